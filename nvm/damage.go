@@ -30,7 +30,7 @@ func CheckName(f File) error {
 	var opened fs.FileInfo
 	switch f := f.(type) {
 	case *osFile:
-		opened, _ = f.Stat()
+		opened = f.info
 	case *daxFile:
 		opened = f.info
 	}

@@ -122,8 +122,7 @@ func (d *daxDir) OpenWrite(name string, size int64) (File, error) {
 // mapFile maps f and closes its descriptor, which the mapping does not need.
 func (d *daxDir) mapFile(f *osFile, writable bool) (File, error) {
 	defer f.File.Close()
-	m := &daxFile{name: f.Name(), writable: writable, fl: d.fl, unmap: unix.Munmap}
-	m.info, _ = f.Stat()
+	m := &daxFile{name: f.Name(), info: f.info, writable: writable, fl: d.fl, unmap: unix.Munmap}
 	if f.size > 0 {
 		var err error
 		if m.mem, err = mapSync(f.File, int(f.size), writable); err != nil {

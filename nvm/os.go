@@ -77,12 +77,16 @@ func (d *osDir) Create(name string, size int64) (File, error) {
 	if err != nil {
 		return nil, wrapOSError(err, "create", path)
 	}
-	if err := reserve(f, size); err != nil {
+	info, err := f.Stat()
+	if err == nil {
+		err = reserve(f, size)
+	}
+	if err != nil {
 		_ = f.Close()
 		_ = os.Remove(path)
 		return nil, wrapOSError(err, "reserve space for", path)
 	}
-	return &osFile{File: f, size: size, sync: d.sync}, nil
+	return &osFile{File: f, info: info, size: size, sync: d.sync}, nil
 }
 
 // reserve extends f to size bytes and allocates its blocks if the filesystem supports that.
@@ -144,7 +148,7 @@ func (d *osDir) open(name string, flag int, size int64) (*osFile, error) {
 		_ = f.Close()
 		return nil, wrapOSError(err, "open", path)
 	}
-	return &osFile{File: f, size: max(info.Size(), size), sync: d.sync}, nil
+	return &osFile{File: f, info: info, size: max(info.Size(), size), sync: d.sync}, nil
 }
 
 func (d *osDir) List() ([]Entry, error) {
@@ -206,6 +210,7 @@ func syncDir(path string) error {
 // osFile implements File with a regular file.
 type osFile struct {
 	*os.File
+	info fs.FileInfo // for CheckName
 	size int64
 	sync func(fd int) error
 

@@ -75,7 +75,7 @@
 //	L3  Bytes written by a failed Append are durably erased before the next Append writes, and when
 //	    DiscardFailedAppend succeeds.
 //	L4  Durable, the watermark and the durable field of records never exceed what is on stable
-//	    storage.
+//	    storage, in files that still had their names after the sync.
 //	L5  Corruption in the range that was reported durable is reported with file and offset, and
 //	    never truncated away. (It is undetectable if it hits the last records and also everything
 //	    written after them, because the watermark is not synced.)

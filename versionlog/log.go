@@ -33,6 +33,8 @@ type Log struct {
 	intactFrom   atomic.Uint64
 	expectErased bool // see ExpectErased; owned by the caller of Append
 
+	detached atomic.Pointer[error] // see Detached
+
 	mu         sync.Mutex
 	segs       []segment        // consecutive segments; the last is the active one
 	compacted  map[uint64]int64 // file sizes of compacted segments, by number
@@ -127,6 +129,15 @@ func (l *Log) Err() error {
 	return l.err
 }
 
+// Detached is Err if a segment that was being written had been removed, renamed or replaced when the log
+// stopped, and otherwise nil. The error is errs.Corrupt. Detached takes no lock.
+func (l *Log) Detached() error {
+	if err := l.detached.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
 // fail stops the log and returns its first fatal error. It converts errs.NoSpace to errs.IO,
 // because callers treat errs.NoSpace as retryable.
 func (l *Log) fail(err error) error {
@@ -135,10 +146,15 @@ func (l *Log) fail(err error) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.err == nil {
-		l.err = err
+	if l.err != nil {
+		return l.err
 	}
-	return l.err
+	if gone := checkOpen(l.full, l.active); gone != nil { // this also explains a failure to allocate a segment
+		err = gone
+		l.detached.Store(&gone)
+	}
+	l.err = err
+	return err
 }
 
 // After smallSyncStreak consecutive syncs of at most smallSyncBytes, Append writes zeroAhead zeros

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"path/filepath"
 	"testing"
 
@@ -340,5 +341,46 @@ func TestZerosAhead(t *testing.T) {
 				t.Fatal(err)
 			}
 		})
+	}
+}
+
+// L4: records do not become durable in a file that Open would not find.
+func TestSyncFailsAfterRemoval(t *testing.T) {
+	away := func(path string) error { return os.Rename(path, path+".away") }
+	replace := func(path string) error { return errors.Join(away(path), os.WriteFile(path, nil, 0o600)) }
+	for _, c := range []struct {
+		name string
+		harm func(string) error
+	}{
+		{segmentName(0), os.Remove}, // full, and not yet synced
+		{segmentName(1), os.Remove},
+		{segmentName(1), away},
+		{segmentName(1), replace},
+		{".", os.RemoveAll},
+		{".", replace},
+		{"..", away},
+	} {
+		path := filepath.Join(t.TempDir(), "data", "segments")
+		if err := os.MkdirAll(path, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		dir, err := nvm.OpenOS(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		l := open(t, dir)
+		before := l.Durable()
+		_, err = l.Append([]record.Record{rec(1, testSize/2), rec(2, testSize/2)})
+		if err := errors.Join(err, c.harm(filepath.Join(path, c.name))); err != nil {
+			t.Fatal(err)
+		}
+		durable, err := l.Sync()
+		if !errors.Is(err, errs.Corrupt) || l.Detached() == nil || durable != before || l.Durable() != before {
+			t.Errorf("without %s: Sync returned %d, %v; the log was durable up to %d", c.name, durable, err, before)
+		}
+		if _, err := l.Append([]record.Record{rec(3, 1)}); err == nil {
+			t.Errorf("without %s: the log accepts more records", c.name)
+		}
+		_ = l.Close() // repeats the error
 	}
 }

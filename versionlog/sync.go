@@ -9,7 +9,8 @@ import (
 )
 
 // Sync makes all records appended before the call durable, and returns the new durable LSN. It does
-// not block Append. Any error is fatal: Durable stops advancing and further appends fail (L6).
+// not block Append. Any error is fatal: Durable stops advancing and further appends fail (L6). That
+// includes the removal of a segment that the records went to; see Detached.
 //
 // Sync also preallocates the next segment, so that Append rarely has to. Lack of space for it is
 // not an error (see LowOnSpace).
@@ -61,6 +62,11 @@ func (l *Log) persist(end LSN, full []nvm.File, active nvm.File, dirDirty bool) 
 		if err := l.dir.Sync(); err != nil {
 			return err
 		}
+	}
+	// An open file can be written and synced after it has lost its name, but Open would not find it.
+	// Compact does not replace these files, because Durable has not passed them.
+	if err := checkOpen(full, active); err != nil {
+		return err
 	}
 	if err := l.watermark.write(end); err != nil {
 		return err

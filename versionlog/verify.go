@@ -1,28 +1,32 @@
 package versionlog
 
 import (
+	"cmp"
 	"errors"
 	"io"
-	"slices"
 
 	"dfs/internal/errs"
 	"dfs/nvm"
 )
 
 // CheckOpenFiles fails with errs.Corrupt if a segment that is being written has been removed or
-// replaced. Append and Sync do not notice that, although their records will not survive Close.
+// replaced. Sync finds that too, but only when there are new records.
 func (l *Log) CheckOpenFiles() error {
 	l.syncMu.Lock()
 	defer l.syncMu.Unlock()
 	l.mu.Lock()
-	files := append(slices.Clone(l.full), l.active)
+	full, active := l.full, l.active
 	l.mu.Unlock()
-	for _, f := range files {
+	return cmp.Or(l.Detached(), checkOpen(full, active))
+}
+
+func checkOpen(full []nvm.File, active nvm.File) error {
+	for _, f := range full {
 		if err := nvm.CheckName(f); err != nil {
 			return err
 		}
 	}
-	return nil
+	return nvm.CheckName(active)
 }
 
 // CheckNames fails with errs.Corrupt if a segment has no file. It only lists the directory.

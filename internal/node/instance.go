@@ -284,7 +284,7 @@ func (n *instance) openStore() {
 	})
 	n.engine.SetPinSource(func() retention.Pins { return n.store.Pins(n.storage.space.NearlyFull()) })
 	n.mounter.store, n.locks.store = n.store, n.store
-	n.mounter.indexErr = n.storage.index.Err
+	n.mounter.storeErr = n.storage.failure
 	n.store.Watch(n.locks.fenceIfRevoked)
 }
 

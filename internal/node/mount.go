@@ -31,7 +31,7 @@ type mounter struct {
 	log      *slog.Logger
 	watchdog bool           // see Options.Watchdog
 	store    *fsstore.Store // set once the engine is open
-	indexErr func() error   // of the root group; set with store
+	storeErr func() error   // of the root group; set with store
 	overview func(context.Context) (*control.Overview, error)
 	watch    func(context.Context, mountcall.WatchRequest, ids.Ino) (mountcall.WatchReply, error)
 
@@ -62,7 +62,7 @@ func (m *mounter) mountConfig() fusefs.Config {
 		Standalone: m.cfg.Listen == "",
 		MountPoint: m.cfg.Mount,
 		Store:      m.store,
-		StoreErr:   m.indexErr,
+		StoreErr:   m.storeErr,
 		Purger:     purge.Client{Router: m.store.Router},
 		Source:     m.data.Path,
 		Strict:     m.cfg.Consistency == config.Strict,

@@ -14,9 +14,10 @@ import (
 // its log, or has an index that has failed.
 type damageError struct {
 	error
-	inIndex bool
-	alone   bool // the node has no peers
-	served  bool // the incarnation has served
+	inIndex  bool
+	detached bool // the end of the log was removed or replaced
+	alone    bool // the node has no peers
+	served   bool // the incarnation has served
 
 	state *UpgradeState // with the suspended mount, or nil
 }
@@ -46,6 +47,9 @@ func (r *rootRepairs) repair(data string, cause error, log *slog.Logger) error {
 		return datadir.DiscardIndex(data, 0)
 	case !errors.As(cause, &damage):
 		return cause
+	}
+	if damage.detached { // no sign of a bad disk, or of an earlier repair that has failed
+		*r = rootRepairs{}
 	}
 	if damage.inIndex && r.rebuilds < 2 {
 		keep := datadir.AnyCheckpoint

@@ -420,8 +420,64 @@ func await[T any](t *testing.T, what string, c <-chan T) (v T) {
 	return v
 }
 
-// A node without peers stops if its log or its data directory is removed, because fsync would otherwise
-// succeed for data that is on no disk.
+// The very next fsync fails if the only replica has lost its log.
+func TestSyncWithoutLog(t *testing.T) {
+	if os.Geteuid() != 0 {
+		testenv.Unavailable(t, "aborting a busy mount requires root")
+	}
+	c := mountConfig(t)
+	l := startNode(t, c)
+	f, err := os.Create(filepath.Join(c.Mount, "file"))
+	must(t, err)
+	defer f.Close()
+	must(t, errors.Join(f.Sync(), os.Rename(filepath.Join(c.Data, "segments"), filepath.Join(c.Data, "away"))))
+	if _, err := f.WriteString("lost"); err == nil && f.Sync() == nil {
+		t.Error("fsync has succeeded")
+	}
+	if err := await(t, "the node to stop", l.ended); !errors.Is(err, errs.Corrupt) {
+		t.Errorf("the node has stopped with %v", err)
+	}
+}
+
+// A node with peers keeps its mount when a sync finds the log gone.
+func TestMountSurvivesRemovedLog(t *testing.T) {
+	if os.Geteuid() != 0 {
+		testenv.Unavailable(t, "aborting a busy mount requires root")
+	}
+	mount := mountConfig(t).Mount
+	cluster := newMovingCluster(t, 3)
+	cluster.stop(1)
+	c := *cluster.config[1]
+	c.Mount = mount
+	l := startNode(t, c)
+	await(t, "the first incarnation", l.serves)
+	name := filepath.Join(mount, "file")
+	must(t, os.WriteFile(name, []byte(name), 0o600))
+	f, err := os.OpenFile(name, os.O_WRONLY, 0)
+	must(t, err)
+	defer f.Close()
+	must(t, errors.Join(f.Sync(), os.Rename(filepath.Join(c.Data, "segments"), filepath.Join(t.TempDir(), "away"))))
+	// A change by another node gives this one a record to sync. It may fail with the view.
+	_, _ = control.Call(t.Context(), cluster.config[2].Data,
+		control.Request{Command: control.CommandRetain, Policy: control.Policy{All: time.Hour}})
+	await(t, "the second incarnation", l.serves)
+	_, err = f.WriteString(name)
+	must(t, errors.Join(err, f.Sync(), f.Close()))
+	checkFiles(t, []string{name})
+	l.release()
+}
+
+// Damage that returns after a rebuild means a bad disk, but a log that is removed again does not.
+func TestRepeatedDamage(t *testing.T) {
+	for _, detached := range []bool{false, true} {
+		repairs, damage := rootRepairs{setAside: true}, &damageError{error: errs.Corrupt, detached: detached}
+		if err := repairs.repair(t.TempDir(), damage, slog.New(slog.DiscardHandler)); (err == nil) != detached {
+			t.Errorf("detached %v: %v", detached, err)
+		}
+	}
+}
+
+// A node without peers stops if its log or its data directory is removed, even if it has nothing to sync.
 func TestFilesRemovedUnderOnlyNode(t *testing.T) {
 	c := Config{Data: filepath.Join(t.TempDir(), "data")}
 	for _, path := range []string{c.Data, filepath.Join(c.Data, "segments")} {

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -179,6 +180,9 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 	if err = n.open(listener, metrics, stop); err == nil {
 		err = n.serve(ctx)
 		moved, detached = n.data.CheckInPlace() != nil, n.storage.vlog.CheckOpenFiles() != nil
+		if moved && errors.Is(err, errs.Corrupt) { // a sync has noticed it first
+			err = cmp.Or(n.data.CheckInPlace(), err)
+		}
 		var exported *UpgradeState
 		rebuilt := errors.As(n.engine.Err(), new(*shards.StateReceivedError))
 		if errors.Is(err, errUpgrading) {
@@ -215,7 +219,8 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 	unreadable := n.storage != nil && n.engine == nil && errors.Is(err, errs.Corrupt)
 	if err = n.withCorruptionHint(err); err != nil && !moved && (indexDamaged || unreadable || detached) {
 		return &damageError{
-			error: err, inIndex: indexDamaged && !detached, alone: n.alone(), served: n.served, state: suspended,
+			error: err, inIndex: indexDamaged && !detached, detached: detached, alone: n.alone(), served: n.served,
+			state: suspended,
 		}
 	}
 	suspended.close()

@@ -95,8 +95,8 @@ func (c *controlAPI) checkInPlace() error {
 // checkFiles starts the repair of what datadir.Storage.CheckFiles finds, and returns the files that it has
 // rewritten.
 //
-// A replica whose log is detached acknowledges records that it does not keep. That is tolerable while it is
-// being rebuilt, because its source has them. Otherwise it stops, so that fsync does not succeed in vain.
+// A replica whose log is detached stops at its next sync. Until then it can be rebuilt while it serves,
+// provided that it has peers.
 func (r localReplica) checkFiles(verify bool) (rewritten []string, err error) {
 	found, err := r.storage.CheckFiles(verify)
 	for _, path := range found.Rewritten {
@@ -107,9 +107,9 @@ func (r localReplica) checkFiles(verify bool) (rewritten []string, err error) {
 	if found.Detached && !alone {
 		err = errors.Join(err, r.dir.DistrustLog())
 	}
-	switch known, stuck := r.engine.Damage(); {
-	case found.Detached && (alone || stuck != nil):
-		r.engine.Abandon(errs.Wrap(errs.Corrupt, found.Log, "new records do not reach the disk"))
+	switch known, _ := r.engine.Damage(); {
+	case found.Detached && alone:
+		r.engine.Abandon(found.Log)
 	case known != nil:
 	case found.Log != nil:
 		r.engine.ReportDamage(found.Log)

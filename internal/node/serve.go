@@ -139,7 +139,7 @@ func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended 
 		case err := <-n.members.Removed():
 			return false, err
 		case <-ticker.C:
-			if err := n.storage.index.Err(); err != nil {
+			if err := n.storage.failure(); err != nil {
 				return false, err // reads already fail, but the engine would notice only at its next commit
 			}
 			if n.engine.Rebuilt() && n.finishRebuild(ctx, *server) {
@@ -186,9 +186,9 @@ func (n *instance) finishRebuild(ctx context.Context, server *fusefs.Server) boo
 }
 
 // suspendMount keeps the mount for the next incarnation if this one has failed because its index is
-// damaged, and reports whether it did. Applications then wait until the index is rebuilt.
+// damaged or its log is detached, and reports whether it did. Applications then wait for the repair.
 func (n *instance) suspendMount(ctx context.Context, server *fusefs.Server, cause error, ended <-chan error) bool {
-	failed := n.storage.index.Err()
+	failed := n.storage.failure()
 	if server == nil || !errors.Is(failed, errs.Corrupt) || !n.store.Local() ||
 		errors.As(failed, new(*shards.StateError)) { // the mount may have served wrong contents
 		return false
@@ -199,7 +199,7 @@ func (n *instance) suspendMount(ctx context.Context, server *fusefs.Server, caus
 	ctx, cancel := context.WithTimeout(ctx, suspendTimeout)
 	defer cancel()
 	if err := server.Suspend(ctx); err != nil {
-		n.log.Warn("cannot keep the mount while the index is rebuilt", "reason", err)
+		n.log.Warn("cannot keep the mount during the repair", "reason", err)
 		return false
 	}
 	n.mounter.suspended = true

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"sync"
@@ -55,6 +56,10 @@ func (s *storage) open(c datadir.StorageConfig, cleanup *cleanupStack, inUse fun
 	}
 	return err
 }
+
+// failure returns why the index has failed or the log is detached, or nil. It is cheap enough to call for
+// every request.
+func (s *storage) failure() error { return cmp.Or(s.vlog.Detached(), s.index.Err()) }
 
 // indexDamaged reports whether the index failed verification.
 func (s *storage) indexDamaged() bool { return s.root.IndexDamaged() }

@@ -91,9 +91,10 @@ func (s *Storage) Open(d *Dir, disk *Disk, c StorageConfig) (err error) {
 		keysName+"/"+authorityCrtName, keysName+"/"+nodeCrtName, keysName+"/"+nodeKeyName)
 }
 
-// IndexDamaged reports whether the index failed verification.
+// IndexDamaged reports whether the index failed verification. An index that could not be flushed because
+// the log is detached does not count.
 func (s *Storage) IndexDamaged() bool {
-	return s.indexDamaged || s.Index != nil && errs.KindOf(s.Index.Err()) == errs.Corrupt
+	return s.indexDamaged || s.Index != nil && errs.KindOf(s.Index.Err()) == errs.Corrupt && s.Log.Detached() == nil
 }
 
 // Flush makes the index and the log durable.

@@ -272,6 +272,9 @@ func (k *supervisor) reap() error {
 // repair closes a replica that has ended with cause, and prepares its directory for the next start.
 // It returns nil if that may happen at once.
 func (k *supervisor) repair(r *Replica, cause error) error {
+	if r.Replica != nil && r.Dir != nil && r.Storage.Log.Detached() != nil && len(r.Engine.Members()) > 1 {
+		cause = errors.Join(cause, r.Dir.DistrustLog()) // an older copy may have taken the place of the log
+	}
 	closeErr := r.close()
 	k.state = nil
 	var cut *shards.TruncateError
