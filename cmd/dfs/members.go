@@ -108,26 +108,37 @@ cluster.`,
 
 // approveRemoval reports whether the removal of a node should go on. 0 stands for the local one.
 func (e *env) approveRemoval(ctx context.Context, d discardFlags, data string, id ids.NodeID, force bool) (bool, error) {
-	return e.approveNamed(ctx, d, func() (text string, _ error) {
+	return e.approveNamed(ctx, d, func() (string, error) {
 		if !force && !d.dryRun { // the node moves its data first, or refuses
 			return "", nil
 		}
-		resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandLosses, Node: id, Force: force})
-		for _, loss := range resp.Losses {
-			text += loss + "\n"
-		}
-		return text, err
+		return e.losses(ctx, data, control.Request{Node: id, Force: force})
 	})
+}
+
+// losses describes what the cluster would lose with a node, one line for each group.
+func (e *env) losses(ctx context.Context, data string, req control.Request) (text string, _ error) {
+	req.Command = control.CommandLosses
+	resp, err := e.askNode(ctx, data, req)
+	for _, loss := range resp.Losses {
+		text += loss + "\n"
+	}
+	return text, err
 }
 
 func newNodeReplace(e *env) *cobra.Command {
 	var data string
 	var expires time.Duration
+	var discard discardFlags
 	cmd := &cobra.Command{
 		Use:   "replace ID",
 		Short: "Print a token to replace a lost node",
 		Long: `Print a token for dfs join that gives a new data directory the ID of a lost node. The new node
-copies all data from the others. From then on the old data directory is refused.`,
+copies all data from the others. From then on the old data directory is refused.
+
+If the lost node has the last current replica of a group, the join gives that up, as dfs node remove
+--force does. The command then says what would be lost, and asks; --dry-run only shows it. That check
+needs a quorum, and --yes skips it.`,
 		Example: `  dfs node replace 3
   dfs join dfs2_… --data /var/lib/dfs --listen 10.0.0.3:7940      # on the machine with the new disk`,
 		Args: needArgs("the number of a node"),
@@ -136,10 +147,16 @@ copies all data from the others. From then on the old data directory is refused.
 			if err != nil {
 				return err
 			}
+			if ok, err := e.approve(cmd.Context(), discard, false, func() (string, error) {
+				return e.losses(cmd.Context(), data, control.Request{Node: id, Replace: true})
+			}); !ok {
+				return err
+			}
 			return e.printToken(cmd.Context(), data, expires, id)
 		},
 	}
 	tokenFlags(cmd, &data, &expires)
+	discard.addTo(cmd)
 	return cmd
 }
 

@@ -66,6 +66,7 @@ type Request struct {
 	Lifetime int64       `json:"lifetime,omitempty"` // token: validity in seconds
 	Node     ids.NodeID  `json:"node,omitempty"`     // token: ID to replace, or 0; remove, move: the target
 	Force    bool        `json:"force,omitempty"`    // remove, leave, replicas: skip the checks and waits
+	Replace  bool        `json:"replace,omitempty"`  // losses: Node is to be replaced, not removed
 	Address  string      `json:"address,omitempty"`
 	Replicas int         `json:"replicas,omitempty"`
 	From     uint64      `json:"from,omitempty"`  // scrub: where to start in Part

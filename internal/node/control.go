@@ -99,9 +99,12 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 
 // losses handles control.CommandLosses.
 func (c *controlAPI) losses(ctx context.Context, req control.Request) (resp control.Response, err error) {
-	if req.Node == 0 {
+	switch {
+	case req.Node == 0:
 		err = c.members.CheckLeave(ctx, req.Force, c.placement)
-	} else {
+	case req.Replace:
+		err = c.members.CheckReplacement(req.Node)
+	default:
 		err = c.members.CheckRemoval(req.Node, req.Force, c.placement)
 	}
 	if drains := req.Node == 0 && !req.Force; err == nil && !drains {

@@ -120,6 +120,10 @@ func testStaleReplica(t *testing.T, way string) {
 		if !strings.Contains(out, "holds the namespace") || !strings.Contains(out, "older snapshot") {
 			t.Errorf("the dry run understates the loss:\n%s", out)
 		}
+		out = c.shell(`! $0 node replace $2 --data $1 2>&1 </dev/null`, c.program, data(x), strconv.Itoa(b))
+		if !strings.Contains(out, fmt.Sprintf("would continue from node %d", stale)) || strings.Contains(out, "dfs2_") {
+			t.Errorf("dfs node replace does not ask before the loss:\n%s", out)
+		}
 		c.shell(`$0 node remove $2 --force --data $1`, c.program, data(x), strconv.Itoa(b))
 		if err := <-started; err != nil {
 			t.Fatal(err)

@@ -23,7 +23,7 @@ func (m *Manager) CreateToken(req control.Request) (control.Response, error) {
 		return control.Response{}, errStaticCluster(m.cfg.Cluster)
 	}
 	if req.Node != 0 {
-		if err := m.checkDown(req.Node, "stop it, or wait until it is gone"); err != nil {
+		if err := m.CheckReplacement(req.Node); err != nil {
 			return control.Response{}, err
 		}
 	}
@@ -37,6 +37,14 @@ func (m *Manager) CreateToken(req control.Request) (control.Response, error) {
 			"expires", m.clock.Time().Add(lifetime).UTC().Format(time.RFC3339), "replaces", req.Node)
 	}
 	return control.Response{Token: token}, err
+}
+
+// CheckReplacement fails unless CreateToken would make a token that replaces node.
+func (m *Manager) CheckReplacement(node ids.NodeID) error {
+	if m.admission == nil {
+		return errStaticCluster(m.cfg.Cluster)
+	}
+	return m.checkDown(node, "stop it, or wait until it is gone")
 }
 
 // errStaticCluster is the error for a membership change in a static cluster.
