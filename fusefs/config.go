@@ -65,6 +65,8 @@ type Config struct {
 	// and find no rows. Once it returns an error, every request fails with EIO, or with
 	// errs.Corrupt waits for Server.Suspend, Abort or Unmount. It must not block.
 	StoreErr func() error
+	// StandIn is set if the Store is a client that serves a node's mount during a repair.
+	StandIn *StandIn
 	// Watchdog starts a helper process that aborts the mount if this process dies; see package
 	// watchdog.
 	Watchdog bool

@@ -93,5 +93,9 @@ func (f *filesystem) checkInside(ctx context.Context, r index.Reader, dir ids.In
 // generation returns the generation number of historical node IDs, whose meaning differs between
 // nodes and mounts. File handles include it, so an old handle is stale rather than wrong.
 func (f *filesystem) generation() uint64 {
-	return uint64(uint32(mix(uint64(f.store.Self())<<32 | uint64(f.store.Incarnation()))))
+	node, incarnation := f.store.Self(), f.store.Incarnation()
+	if s := f.cfg.StandIn; s != nil { // the kernel discards an inode whose generation changes
+		node, incarnation = s.Node, s.Incarnation
+	}
+	return uint64(uint32(mix(uint64(node)<<32 | uint64(incarnation))))
 }

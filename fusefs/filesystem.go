@@ -108,7 +108,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 	f.locks = newLockTable(lockDeps{
 		ctx: ctx, store: store, reads: f.reads, ops: f.ops, nodes: f.nodes, pages: f.pages, tasks: f.tasks, log: f.log,
 		flushMappings: f.writeback.flush, inoOf: f.history.lockNumber, onUnused: f.reaper.onUnused,
-		revalidate: f.revalidateAfterLock, standalone: cfg.Standalone,
+		revalidate: f.revalidateAfterLock, standalone: cfg.Standalone, standIn: cfg.StandIn,
 	})
 	return f
 }

@@ -166,7 +166,7 @@ func (f *filesystem) SetLk(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 	if err == nil && !acquired {
 		return status(errs.WouldBlock)
 	}
-	return f.toStatus("lock", err)
+	return f.lockStatus(err)
 }
 
 // SetLkw acquires a lock, waiting if necessary. Any signal interrupts the wait unless the lock has
@@ -183,12 +183,16 @@ func (f *filesystem) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 	}
 	acquired, err := f.locks.tryLock(ctx, &req)
 	if err != nil || acquired {
-		return f.toStatus("lock", err)
+		return f.lockStatus(err)
 	}
 	f.locks.waiting.Add(1)
 	defer f.locks.waiting.Add(-1)
 	defer f.store.DeliverEagerly()()
 	err = f.locks.waitLock(ctx, cancel, &req, !req.lock.Flock && !waitsForOFDLock(in.InHeader.Pid))
+	return f.lockStatus(err)
+}
+
+func (f *filesystem) lockStatus(err error) fuse.Status {
 	if errors.Is(err, errPostponed) {
 		return statusPostponed
 	}

@@ -53,6 +53,7 @@ type lockDeps struct {
 	inoOf         func(nodeKey) uint64         // returns the number under which a node is locked
 	onUnused      func(ids.Ino)                // called after a background retry lets go of its file
 	standalone    bool                         // Config.Standalone
+	standIn       *StandIn                     // Config.StandIn
 }
 
 // holderCheckInterval is how often a waiter repeats its request, in case the holder's node has
@@ -175,6 +176,9 @@ func (t *lockTable) lockResult(ctx context.Context, op []byte) (namespace.LockRe
 
 // tryLock acquires a lock unless it conflicts with another.
 func (t *lockTable) tryLock(ctx context.Context, req *lockRequest) (acquired bool, err error) {
+	if t.standIn != nil {
+		return false, t.awaitNode(ctx)
+	}
 	err = waitKillable(ctx, func(ctx context.Context) error {
 		select {
 		case <-t.ready:

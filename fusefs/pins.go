@@ -325,6 +325,21 @@ func (m *pinTable) restore(c *upgradeState) {
 	}
 }
 
+// dropExpired empties the pins of the timestamps that are not retained, after the mount has moved to a
+// replica that has not known of them.
+func (m *pinTable) dropExpired() {
+	if !m.local() {
+		return
+	}
+	retained := m.lock()
+	defer m.mu.Unlock()
+	for at, u := range m.uses {
+		if !retained.Has(at) {
+			u.pin = retention.Pin{At: at}
+		}
+	}
+}
+
 // restoreHandle counts a handle of a historical node that was opened before a live upgrade.
 func (m *pinTable) restoreHandle(n *node, dir bool) {
 	m.mu.Lock()

@@ -211,21 +211,16 @@ func (l *loop) restore(g initHandshake, requests [][]byte) error {
 	}
 	l.handshake = g
 	l.onInit(g)
-	l.adopt(requests)
-	l.quiescing.stopped.Store(true)
-	l.initialized = true
-	close(l.ready)
-	return nil
-}
-
-// adopt gives a loop that has not served yet the requests to replay.
-func (l *loop) adopt(requests [][]byte) {
 	for _, request := range requests {
 		if h, _ := parseHeader(request); h.opcode == opWrite {
 			l.onWriteReceived(request)
 		}
 	}
 	l.quiescing.postponed = requests
+	l.quiescing.stopped.Store(true)
+	l.initialized = true
+	close(l.ready)
+	return nil
 }
 
 // handOver ends a quiescent loop, leaving the connection open, and returns the postponed requests.

@@ -39,8 +39,8 @@ type Server struct {
 	unreadable []byte // a PROT_NONE page; see extendSize
 	unwatch    func() // stops the watchdog
 
-	missedOps bool         // see Handover.Suspended
-	waiting   *waitingRoom // reads the connection until Continue, or nil
+	missedOps bool // see Handover.Suspended
+	newOwner  bool // the mount has come from a stand-in, or has gone to one
 }
 
 const (

@@ -3,10 +3,13 @@ package fusefs
 import (
 	"context"
 	"encoding/binary"
+	"maps"
 	"slices"
 	"syscall"
+	"time"
 
 	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 // When the Store's index turns out to be corrupt, its owner can rebuild it and pass the mount to a new
@@ -127,8 +130,57 @@ func (s *Server) Suspend(ctx context.Context) error {
 	if slices.ContainsFunc(c.nodes, func(n savedNode) bool { return n.writeErrors.failures > n.writeErrors.reported }) {
 		return errs.New(errs.IO, "a write has failed after it returned")
 	}
-	if len(c.lockOwners) > 0 || slices.ContainsFunc(c.handles, func(h savedHandle) bool { return len(h.locked) > 0 }) {
+	if c.hasLocks() {
 		return errs.New(errs.Busy, "an application holds a lock")
 	}
 	return nil
+}
+
+func (c *upgradeState) hasLocks() bool {
+	return len(c.lockOwners) > 0 || slices.ContainsFunc(c.handles, func(h savedHandle) bool { return len(h.locked) > 0 })
+}
+
+// A StandIn describes a Server whose Store reads and writes through the other nodes while the node's own
+// replica is repaired. It takes over a suspended mount, or makes a new one, and later hands it to the node:
+//
+//	Hold --> TakeOver by the stand-in --> Pause --> HandOver --> TakeOver by the node
+//
+// A lock belongs to the Store that took it, and cannot be handed to another. So lock requests wait for
+// the node.
+type StandIn struct {
+	Node        ids.NodeID    // Store.Self of the node
+	Incarnation uint32        // Store.Incarnation of the node
+	Soft        time.Duration // after this, a lock request fails with EIO; 0 means never
+}
+
+// awaitNode holds a lock request of a stand-in, and returns errPostponed when the mount pauses.
+func (t *lockTable) awaitNode(ctx context.Context) error {
+	var timeout <-chan time.Time
+	if t.standIn.Soft > 0 {
+		timeout = time.After(t.standIn.Soft)
+	}
+	return waitKillable(ctx, func(ctx context.Context) error {
+		select {
+		case <-t.pauseChan():
+			return errPostponed
+		case <-timeout:
+			return errs.New(errs.IO, "the node grants no locks until its replica is repaired")
+		case <-ctx.Done():
+			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the repair of the replica")
+		}
+	})
+}
+
+// relockPrograms gives the locks of running programs to the present Store, after a handover to or from a
+// stand-in. There are no other locks.
+func (f *filesystem) relockPrograms(ctx context.Context) {
+	f.locks.run(ctx) // those of programs that have ended meanwhile
+	f.handles.mu.RLock()
+	handles := maps.Clone(f.handles.all)
+	f.handles.mu.RUnlock()
+	for fh, h := range handles {
+		if f.beginExec(ctx, h, fh); f.handles.get(fh) != h {
+			f.endExec(h, fh)
+		}
+	}
 }

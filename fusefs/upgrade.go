@@ -25,9 +25,11 @@ import (
 type Handover struct {
 	Connection int    // descriptor of the FUSE connection; closing the last one ends the mount
 	State      []byte // encoded as HandoverFormat
-	Suspended  bool   // the old Store failed, and may not have reported all changes; see Suspend
+	Suspended  bool   // the new Store has another replica, and may not report all changes; see Suspend
+	Locked     bool   // an application holds a lock; not passed to a new binary
 
 	waiting *waitingRoom // set by Hold
+	standIn bool         // the old Server was one
 }
 
 // Pause blocks all applications on the mount, and returns once every completed request is durable
@@ -119,14 +121,15 @@ func (s *Server) HandOver() (h Handover, err error) {
 	}
 	c := s.f.save()
 	c.mount, c.handshake, c.requests = s.mount, s.loop.handshake, s.loop.handOver()
-	h.State, h.Suspended = c.encode(), s.loop.storeErr() != nil
+	h.State, h.Locked, h.standIn = c.encode(), c.hasLocks(), s.cfg.StandIn != nil
+	h.Suspended = h.standIn || s.loop.storeErr() != nil
 	return h, s.Wait()
 }
 
 // TakeOver returns a paused Server for a mount that was handed over. Call it before the Store
-// starts, and then Continue or Abandon. It takes ownership of h.Connection, so a failure ends the
-// mount. The error is errs.NotSupported for an incompatible predecessor and errs.Corrupt for
-// malformed state.
+// starts, or with h.Suspended once the Store is current, and then Continue or Abandon. It takes
+// ownership of h.Connection, so a failure ends the mount. The error is errs.NotSupported for an
+// incompatible predecessor and errs.Corrupt for malformed state.
 func TakeOver(cfg Config, h Handover) (*Server, error) {
 	cfg = cfg.withDefaults()
 	c, err := decodeUpgradeState(h.State)
@@ -134,13 +137,13 @@ func TakeOver(cfg Config, h Handover) (*Server, error) {
 		err = cfg.Validate()
 	}
 	if err != nil {
-		unix.Close(h.Connection)
+		h.Close()
 		return nil, err
 	}
 	s := newServer(cfg, h.Connection)
-	s.mount, s.missedOps, s.waiting = c.mount, h.Suspended, h.waiting
-	if s.waiting != nil {
-		c.requests = nil // Continue gets those that still wait
+	s.mount, s.missedOps, s.newOwner = c.mount, h.Suspended, h.standIn || cfg.StandIn != nil
+	if h.waiting != nil {
+		c.requests = h.waiting.leave()
 	}
 	if err = s.connect(); err == nil {
 		if err = s.f.restore(&c); err == nil {
@@ -157,11 +160,14 @@ func TakeOver(cfg Config, h Handover) (*Server, error) {
 
 // Continue starts serving a mount after TakeOver. The Store must be running.
 func (s *Server) Continue() {
-	if s.waiting != nil {
-		s.loop.adopt(s.waiting.leave())
-		s.waiting = nil
+	if s.newOwner {
+		s.workers.Go(func() { s.f.relockPrograms(s.ctx) })
+	} else {
+		close(s.f.locks.ready) // existing locks stay valid
 	}
-	close(s.f.locks.ready)                 // existing locks stay valid
+	if s.missedOps {
+		s.f.history.pins.dropExpired()
+	}
 	if s.missedOps || !s.f.store.Local() { // the new Store does not know which keys the mount has read
 		for sub := range s.f.store.DataShards() + 1 {
 			s.f.onMissedOps(ids.Subgroup(sub))

@@ -30,7 +30,7 @@ type waitingRequest struct {
 	interrupted func() bool // see interruptCheck; nil until the kernel sends an INTERRUPT
 }
 
-// Hold looks after the applications of a suspended mount until Server.Continue or Close. A caller that is
+// Hold looks after the applications of a suspended mount until TakeOver or Close. A caller that is
 // killed or interrupted (U34) stops waiting. After soft, unless that is 0, all calls fail with EIO.
 func (h *Handover) Hold(soft time.Duration) error {
 	c, err := decodeUpgradeState(h.State)

@@ -49,8 +49,6 @@ type process struct {
 	stop    context.CancelFunc
 	data    *dataDir // its state changes only on the goroutine of Run, under mu
 
-	watching chan struct{} // has an element for each request of the change feed
-
 	mu      sync.Mutex
 	phase   control.Phase
 	waiting error    // why there is no session
@@ -74,7 +72,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 	p := &process{
 		cfg: c, opts: o, log: lograte.Limit(o.Logger).With("client", data.state.Client.ClientNumber()),
 		clock: wall, started: wall.Time(),
-		stop: stop, data: data, phase: control.Starting, watching: make(chan struct{}, maxWatchRequests),
+		stop: stop, data: data, phase: control.Starting,
 	}
 	p.opts.Ready = sync.OnceFunc(o.Ready)
 	api, err := control.Serve(c.Data, p.handle)
@@ -128,7 +126,7 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) (mo
 	}
 	if err == nil {
 		mount := p.mountConfig(r.store, g.Grant)
-		mount.Purger = purge.Client{Router: r.store.Router}
+		mount.Purger, mount.Watch = purge.Client{Router: r.store.Router}, s.watch
 		server, err = fusefs.Mount(mount)
 	}
 	if err != nil {
@@ -179,7 +177,7 @@ func (p *process) mountConfig(store fusefs.Store, grant clientlink.Grant) fusefs
 	c := p.cfg
 	return fusefs.Config{
 		MountPoint: c.Mount, Source: c.Data, Store: store, Logger: p.log, Watchdog: p.opts.Watchdog,
-		ReadOnly: c.ReadOnly || grant.ReadOnly, Root: grant.Root, Overview: p.overview, Watch: p.watch,
+		ReadOnly: c.ReadOnly || grant.ReadOnly, Root: grant.Root, Overview: p.overview,
 		Strict: c.Consistency == config.Strict, Cache: time.Duration(c.Cache), History: c.HistoryAccess(),
 		AllowOther: *c.AllowOther, Suid: c.Suid, Dev: c.Dev, NoExec: c.NoExec, NoAtime: c.Atime == config.NoAtime,
 	}

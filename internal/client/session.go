@@ -46,6 +46,7 @@ type session struct {
 	cluster        atomic.Pointer[clientlink.Cluster] // never nil
 	clusterChanged chan struct{}                      // capacity 1
 	homeless       chan struct{}                      // the home was lost; capacity 1
+	watching       chan struct{}                      // has an element for each request of the change feed
 	lastRequest    atomic.Uint64
 
 	mu      sync.Mutex
@@ -72,7 +73,7 @@ func newSession(d dialer, g *greeting, log *slog.Logger) *session {
 	s := &session{
 		dialer: d, log: log, clusterChanged: make(chan struct{}, 1), homeless: make(chan struct{}, 1),
 		links: map[ids.NodeID]*link{}, wanted: map[ids.NodeID]bool{g.Node: false},
-		first: g, home: g.Node,
+		first: g, home: g.Node, watching: make(chan struct{}, maxWatchRequests),
 	}
 	s.ctx, s.end = context.WithCancelCause(context.Background())
 	s.cluster.Store(&clientlink.Cluster{})

@@ -82,9 +82,18 @@ func (p *process) overview(ctx context.Context) (*control.Overview, error) {
 	if s == nil || st.Phase != control.Serving {
 		return st.Overview(), nil
 	}
-	reply, err := s.request(ctx, st.Client.Home, clientlink.Request{Action: clientlink.Survey})
+	return s.overview(ctx)
+}
+
+// overview implements fusefs.Config.Overview by asking the home.
+func (s *session) overview(ctx context.Context) (*control.Overview, error) {
+	home, err := s.currentHome()
+	if err != nil {
+		return nil, errs.Wrap(errs.Unavailable, err, "the client has no home node")
+	}
+	reply, err := s.request(ctx, home, clientlink.Request{Action: clientlink.Survey})
 	if err == nil && reply.Overview == nil {
-		err = errs.New(errs.Invalid, "node %d sent no overview of the cluster", st.Client.Home)
+		err = errs.New(errs.Invalid, "node %d sent no overview of the cluster", home)
 	}
 	return reply.Overview, err
 }

@@ -12,19 +12,13 @@ import (
 const maxWatchRequests = 8
 
 // watch implements fusefs.Config.Watch by asking the home.
-func (p *process) watch(ctx context.Context, req mountcall.WatchRequest) (none mountcall.WatchReply, _ error) {
+func (s *session) watch(ctx context.Context, req mountcall.WatchRequest) (none mountcall.WatchReply, _ error) {
 	select {
-	case p.watching <- struct{}{}:
+	case s.watching <- struct{}{}:
 	case <-ctx.Done():
 		return none, errs.Interrupted
 	}
-	defer func() { <-p.watching }()
-	p.mu.Lock()
-	s := p.session
-	p.mu.Unlock()
-	if s == nil {
-		return none, errs.New(errs.Unavailable, "the client is not connected")
-	}
+	defer func() { <-s.watching }()
 	home, err := s.currentHome()
 	if err != nil {
 		return none, errs.Wrap(errs.Unavailable, err, "the client has no home node")

@@ -54,6 +54,10 @@ type Hello struct {
 	// Nonce is the same in all attempts of one Mount, which makes them idempotent.
 	Nonce string `json:"nonce,omitempty"`
 	Name  string `json:"name,omitempty"` // HOST:MOUNTPOINT, for display only
+	// Node is set if the client is the stand-in of a node, which serves that node's mount during a repair.
+	// It has the node's key, and presents the node's DER-encoded Certificate instead of a token.
+	Node        ids.NodeID `json:"node,omitempty"`
+	Certificate []byte     `json:"certificate,omitempty"`
 }
 
 // MaxName is the maximum length of Hello.Name, Directory and Nonce in bytes.

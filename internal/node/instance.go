@@ -132,7 +132,7 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 	sc := datadir.StorageConfig{Unreplicated: n.alone()}
 	if n.tolerated != nil {
 		sc.Store.Damaged, sc.Index.Damaged = true, true
-	} else if !n.opts.UpgradeState.hasMount() { // with a mount, applications are waiting
+	} else if !n.opts.UpgradeState.blocksCalls() {
 		sc.VerifyBytes = startVerifyBytes
 	}
 	if err := n.storage.open(sc, &n.cleanup, func() bool { return n.mounter.inUse }); err != nil {

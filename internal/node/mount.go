@@ -9,8 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"dfs/fusefs"
 	"dfs/internal/control"
 	"dfs/internal/errs"
@@ -56,14 +54,12 @@ func (m *mounter) mount() (*fusefs.Server, error) {
 	return server, err
 }
 
+// mountConfig returns the configuration of the mount. It lacks the Store until that is open.
 func (m *mounter) mountConfig() fusefs.Config {
-	return fusefs.Config{
+	c := fusefs.Config{
 		Watchdog:   m.watchdog,
 		Standalone: m.cfg.Listen == "",
 		MountPoint: m.cfg.Mount,
-		Store:      m.store,
-		StoreErr:   m.storeErr,
-		Purger:     purge.Client{Router: m.store.Router},
 		Source:     m.data.Path,
 		Strict:     m.cfg.Consistency == config.Strict,
 		Cache:      m.cacheTimeout(),
@@ -78,6 +74,10 @@ func (m *mounter) mountConfig() fusefs.Config {
 			return m.watch(ctx, req, 0)
 		},
 	}
+	if m.store != nil {
+		c.Store, c.StoreErr, c.Purger = m.store, m.storeErr, purge.Client{Router: m.store.Router}
+	}
+	return c
 }
 
 // cover puts a dead mount on the mount point, so that applications cannot write to the underlying
@@ -142,27 +142,37 @@ func (m *mounter) requests() []fusefs.RequestCount {
 	return nil
 }
 
-// takeOver adopts the inherited mount, if any. It must be called before the engine starts. If
-// adoption fails, that mount is aborted and the node later creates a new one.
-//
-// A suspended mount also stays in m.previous until it is resumed, because a repair may take several
-// incarnations.
+// takeOver adopts the mount of a live upgrade, if any. It must be called before the engine starts.
 func (m *mounter) takeOver() error {
-	if !m.previous.hasMount() {
+	if m.previous == nil || m.previous.mount == nil {
 		return nil
 	}
-	h := *m.previous.mount
-	var err error
-	if !h.Suspended {
-		m.previous.mount = nil
-	} else if h.Connection, err = unix.FcntlInt(uintptr(h.Connection), unix.F_DUPFD_CLOEXEC, 0); err != nil {
-		return errs.Wrap(errs.IO, err, "duplicate the FUSE connection")
-	}
-	if m.inherited, err = fusefs.TakeOver(m.mountConfig(), h); err == nil {
+	h := m.previous.mount
+	m.previous.mount = nil
+	return m.inherit(h)
+}
+
+// unpark adopts the parked mount, if any. The node must be in a view. It fails like parkedMount.take.
+func (m *mounter) unpark(ctx context.Context) error {
+	if !m.previous.isParked() {
 		return nil
+	}
+	h, err := m.previous.parked.take(ctx)
+	if err != nil {
+		return err
+	}
+	return m.inherit(h)
+}
+
+// inherit adopts a mount. If h is nil or adoption fails, the node later creates a new one.
+func (m *mounter) inherit(h *fusefs.Handover) (err error) {
+	if h != nil {
+		if m.inherited, err = fusefs.TakeOver(m.mountConfig(), *h); err == nil {
+			return nil
+		}
+		m.log.Error("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount, "err", err)
 	}
 	m.previous.close()
-	m.log.Error("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount, "err", err)
 	m.store.SetIncarnation(m.data.Incarnation)
 	return m.cover()
 }
@@ -183,9 +193,7 @@ func (m *mounter) resumeInherited() *fusefs.Server {
 // abortInherited aborts an inherited mount that was never resumed.
 func (m *mounter) abortInherited() {
 	if m.inherited != nil {
-		if !m.previous.hasMount() {
-			m.log.Warn("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount)
-		}
+		m.log.Warn("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount)
 		m.inherited.Abandon()
 		m.inherited = nil
 	}

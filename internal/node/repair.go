@@ -19,7 +19,8 @@ type damageError struct {
 	alone    bool // the node has no peers
 	served   bool // the incarnation has served
 
-	state *UpgradeState // with the suspended mount, or nil
+	state   *UpgradeState  // with the parked mount, or nil
+	standIn *standInConfig // nil if there can be none
 }
 
 func (d *damageError) Unwrap() error { return d.error }

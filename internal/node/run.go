@@ -92,18 +92,18 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 		}
 		var damage *damageError
 		var copied *shards.StateReceivedError
-		if repairing := errors.As(err, &damage) || errors.As(err, &copied); !repairing || !o.UpgradeState.suspended() {
+		if repairing := errors.As(err, &damage) || errors.As(err, &copied); !repairing || !o.UpgradeState.isParked() {
 			o.UpgradeState.close()
 			o.UpgradeState = nil
 		}
-		if damage != nil && damage.state != nil {
-			o.UpgradeState = damage.state
+		if damage != nil && o.UpgradeState == nil {
+			o.UpgradeState = damage.state.withStandIn(damage.standIn)
 		}
 		var cut *shards.TruncateError
 		var upgrade *upgradeError
 		switch {
 		case errors.As(err, &upgrade) && upgrade.rebuilt:
-			o.UpgradeState = upgrade.state
+			o.UpgradeState = upgrade.state.withStandIn(upgrade.standIn)
 			if err := datadir.InstallTransfer(c.Data); err != nil {
 				return err
 			}
@@ -190,13 +190,12 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 				n.log.Info("starting live upgrade", "mount", c.Mount)
 			}
 			if exported, err = n.mounter.exportState(listener); err == nil && rebuilt && exported.hasMount() {
-				exported.mount.Suspended = true // it resumes only in a view, which may take long
-				err = exported.mount.Hold(time.Duration(c.Soft))
+				err = exported.park(time.Duration(c.Soft), n.log)
 			}
 		} else if n.mounter.suspended {
 			var failed error
 			if suspended, failed = n.mounter.exportState(listener); failed == nil {
-				failed = suspended.mount.Hold(time.Duration(c.Soft))
+				failed = suspended.park(time.Duration(c.Soft), n.log)
 			}
 			err = errors.Join(err, failed)
 		}
@@ -211,8 +210,10 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 		switch {
 		case err != nil, ctx.Err() != nil: // a failure or shutdown cancels the upgrade
 			exported.close()
+		case exported != nil && rebuilt:
+			return &upgradeError{state: exported, rebuilt: true, standIn: n.newStandInConfig(true)}
 		case exported != nil:
-			return &upgradeError{exported, rebuilt}
+			return &upgradeError{state: exported}
 		}
 	}
 	indexDamaged := n.storage != nil && n.storage.indexDamaged()
@@ -220,7 +221,7 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 	if err = n.withCorruptionHint(err); err != nil && !moved && (indexDamaged || unreadable || detached) {
 		return &damageError{
 			error: err, inIndex: indexDamaged && !detached, detached: detached, alone: n.alone(), served: n.served,
-			state: suspended,
+			state: suspended, standIn: n.newStandInConfig(suspended != nil),
 		}
 	}
 	suspended.close()

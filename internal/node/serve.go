@@ -64,8 +64,12 @@ func (n *instance) serve(ctx context.Context) error {
 	if !n.storage.logLost { // a rebuilt replica is older than what the mount has seen
 		server = n.mounter.resumeInherited()
 	}
-	if err := n.awaitFirstView(ctx, ended); err != nil {
-		stopped := ctx.Err() != nil && errors.Is(err, errs.Interrupted) // shut down while waiting
+	err := n.awaitFirstView(ctx, ended)
+	if err == nil {
+		err = n.unpark(ctx)
+	}
+	if err != nil {
+		stopped := errors.Is(err, errUnmounted) || ctx.Err() != nil && errors.Is(err, errs.Interrupted)
 		n.mounter.unmount(server, !stopped)
 		switch {
 		case stopped:
@@ -79,11 +83,11 @@ func (n *instance) serve(ctx context.Context) error {
 		server = n.mounter.resumeInherited()
 	}
 	if server == nil {
-		var err error
 		if server, err = n.mounter.mount(); err != nil {
 			return err
 		}
 	}
+	n.background.Go(func() { _ = n.clients.server.DetachStandIn(engineCtx) }) // otherwise it expires
 	n.api.gate.setPhase(control.Serving)
 	n.served = true
 	n.log.Info("serving", "mount", n.cfg.Mount)
@@ -116,6 +120,23 @@ func (n *instance) serve(ctx context.Context) error {
 		n.finalSync()
 	}
 	return nil
+}
+
+// unpark takes the mount back after a repair. It retries while the stand-in cannot be paused.
+func (n *instance) unpark(ctx context.Context) error {
+	for {
+		switch err := n.mounter.unpark(ctx); {
+		case ctx.Err() != nil && n.mounter.inherited == nil:
+			return errs.Interrupted
+		case !errors.Is(err, errs.Unavailable):
+			return err
+		case n.engine.Err() != nil:
+			return n.engine.Err()
+		default:
+			n.log.Warn("cannot take the mount back from the other nodes; retrying", "reason", err)
+			time.Sleep(restartPause)
+		}
+	}
 }
 
 // supervise is the main loop of a serving node. It returns on shutdown, unmount, departure from the
@@ -186,7 +207,7 @@ func (n *instance) finishRebuild(ctx context.Context, server *fusefs.Server) boo
 }
 
 // suspendMount keeps the mount for the next incarnation if this one has failed because its index is
-// damaged or its log is detached, and reports whether it did. Applications then wait for the repair.
+// damaged or its log is detached, and reports whether it did. See parkedMount.
 func (n *instance) suspendMount(ctx context.Context, server *fusefs.Server, cause error, ended <-chan error) bool {
 	failed := n.storage.failure()
 	if server == nil || !errors.Is(failed, errs.Corrupt) || !n.store.Local() ||

@@ -18,7 +18,7 @@ import (
 const spacePeriod = 250 * time.Millisecond
 
 // startVerifyBytes is how much of the root group's index a start verifies. Damage that a read finds
-// later stalls the mount, which cannot leave that replica.
+// later interrupts the mount.
 const startVerifyBytes = 256 << 20
 
 // storage is the open log and index of the root group in one incarnation.

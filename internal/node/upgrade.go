@@ -38,7 +38,8 @@ type Reload struct {
 // upgradeError ends an incarnation and carries its exported state to Run.
 type upgradeError struct {
 	state   *UpgradeState
-	rebuilt bool // the same binary continues, on a rebuilt replica of the root group
+	rebuilt bool           // the same binary continues, on a rebuilt replica of the root group
+	standIn *standInConfig // for a rebuild, or nil
 }
 
 func (*upgradeError) Error() string { return "live upgrade requested" }

@@ -13,10 +13,11 @@ import (
 	"dfs/internal/fabric/tcp"
 )
 
-// UpgradeState is the state that one incarnation passes to the next in a live upgrade.
+// UpgradeState is the state that one incarnation passes to the next in a live upgrade or a repair.
 type UpgradeState struct {
 	incarnation uint32           // incarnation that created the mount and owns its locks
 	mount       *fusefs.Handover // nil without a mount, or once it is taken over
+	parked      *parkedMount     // instead of mount, during a repair
 	port        *os.File         // listening socket for peers, or nil
 }
 
@@ -29,23 +30,32 @@ func (s *UpgradeState) close() {
 		s.mount.Close()
 		s.mount = nil
 	}
+	if s.parked != nil {
+		s.parked.close()
+		s.parked = nil
+	}
 	if s.port != nil {
 		_ = s.port.Close()
 		s.port = nil
 	}
 }
 
-// suspended reports whether s has a mount that waits for the repair of the root group's replica.
-func (s *UpgradeState) suspended() bool { return s.hasMount() && s.mount.Suspended }
+// isParked reports whether s has a mount that waits for the repair of the root group's replica.
+func (s *UpgradeState) isParked() bool { return s != nil && s.parked != nil }
 
-func (s *UpgradeState) hasMount() bool { return s != nil && s.mount != nil }
+func (s *UpgradeState) hasMount() bool { return s.isParked() || s != nil && s.mount != nil }
+
+// blocksCalls reports whether applications wait for the node to serve.
+func (s *UpgradeState) blocksCalls() bool {
+	return s.hasMount() && (s.parked == nil || s.parked.stopStandIn == nil)
+}
 
 // listen returns the inherited listener if there is one, and otherwise listens on address.
 func (s *UpgradeState) listen(address string) (net.Listener, error) {
 	if s == nil || s.port == nil {
 		return tcp.Listen(address)
 	}
-	if !s.suspended() { // a repair may restart again, and peers fence a node whose port is closed
+	if !s.isParked() { // a repair may restart again, and peers fence a node whose port is closed
 		defer func() {
 			_ = s.port.Close()
 			s.port = nil

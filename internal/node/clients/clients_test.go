@@ -72,7 +72,14 @@ func (c *cluster) ReleaseLocks(_ context.Context, id ids.NodeID, incarnation uin
 	return c.note("release %d.%d", id.ClientNumber(), incarnation)
 }
 
-func (c *cluster) RefreshRoutes(context.Context) error  { return nil }
+func (c *cluster) RefreshRoutes(context.Context) error { return nil }
+func (c *cluster) CheckNode(node ids.NodeID, _ ed25519.PublicKey, _ []byte) error {
+	if !slices.Contains(c.view.Members, node) {
+		return errs.AccessDenied
+	}
+	return nil
+}
+
 func (c *cluster) View() View                           { return c.view }
 func (c *cluster) Placement() ([]byte, <-chan struct{}) { return []byte("{}"), nil }
 
@@ -359,3 +366,29 @@ func (*scripted) Write(p []byte) (int, error)      { return len(p), nil }
 func (*scripted) SetWriteDeadline(time.Time) error { return nil }
 func (*scripted) RemoteAddr() net.Addr             { return &net.TCPAddr{} }
 func (*scripted) Close() error                     { return nil }
+
+// CN6.
+func TestStandIn(t *testing.T) {
+	c := newCluster(t)
+	c.view.Members = []ids.NodeID{1, 2}
+	own, peer := c.node(1), c.node(2)
+	c.want(errs.AccessDenied, peer, clientlink.Hello{Action: clientlink.Enroll, Node: 3})
+	for range 2 {
+		if w := c.want(errs.OK, peer, clientlink.Hello{Action: clientlink.Enroll, Node: 1}); w.Client != ids.ClientID(1) {
+			t.Errorf("the stand-in is client %d", w.Client.ClientNumber())
+		}
+	}
+	c.want(errs.AccessDenied, peer, clientlink.Hello{Action: clientlink.Mount, Nonce: "as an ordinary client"})
+	w := c.want(errs.OK, peer, clientlink.Hello{Action: clientlink.Mount, Node: 1, Nonce: "first"})
+	link := clientlink.Hello{Action: clientlink.Link, Node: 1, Incarnation: w.Incarnation}
+	c.view.Members = []ids.NodeID{2}
+	c.want(errs.AccessDenied, peer, link)
+	c.view.Members = []ids.NodeID{1, 2}
+	if err := errors.Join(peer.DetachStandIn(t.Context()), own.DetachStandIn(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	c.expect("release 1.1")
+	if state := c.pass(own, 0); state != control.ClientUnmounted {
+		t.Errorf("the stand-in is %s", state)
+	}
+}

@@ -94,10 +94,12 @@ func (s *Server) admit(ctx context.Context, c *conn) (r *record, err error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	switch h := c.hello; {
+	switch h, impostor := c.hello, s.checkNode(c.hello); {
 	case h.Cluster != s.cfg.Cluster: // not final: another cluster may have taken over an old address
 		err = errs.New(errs.Unavailable, "node %d belongs to cluster %q, not to %q",
 			s.cfg.Self, s.cfg.Cluster, h.Cluster)
+	case impostor != nil:
+		err = impostor
 	case h.Action == clientlink.Enroll:
 		if r, err = s.enroll(ctx, h); err == nil {
 			s.cfg.Logger.Info("admitted a client", "client", r.ID.ClientNumber(), "name", h.Name, "from", c.address)

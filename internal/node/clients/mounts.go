@@ -2,7 +2,6 @@ package clients
 
 import (
 	"context"
-	"crypto/ed25519"
 	"time"
 
 	"dfs/internal/clientlink"
@@ -17,11 +16,11 @@ import (
 // for these and all nodes.
 const MaxMounted = 1000
 
-// checkKey fails with errs.AccessDenied unless r is a valid client with the given key. r may be
+// checkKey fails with errs.AccessDenied unless r is a valid client, and has sent h. r may be
 // nil.
-func (r *record) checkKey(key ed25519.PublicKey) error {
+func (r *record) checkKey(h *clientlink.Hello) error {
 	switch {
-	case r == nil || r.Key != keyHash(key):
+	case r == nil || r.Key != keyHash(h.Key) || r.Node != h.Node:
 		return withTokenHint(errs.New(errs.AccessDenied, "the cluster does not know this client"))
 	case r.Revoked:
 		return withTokenHint(errs.New(errs.AccessDenied, "client %d was revoked", r.ID.ClientNumber()))
@@ -32,7 +31,7 @@ func (r *record) checkKey(key ed25519.PublicKey) error {
 // checkMount fails unless the sender of h is the mount with the given incarnation, and that has not
 // ended (CN2). r may be nil.
 func (l *roll) checkMount(r *record, h *clientlink.Hello, incarnation uint32) error {
-	if err := r.checkKey(h.Key); err != nil {
+	if err := r.checkKey(h); err != nil {
 		return err
 	}
 	if r.Incarnation != incarnation || r.State == control.ClientUnmounted || l.fenced[r.ID] >= incarnation {
@@ -82,7 +81,7 @@ func (s *Server) mount(ctx context.Context, h *clientlink.Hello, address string)
 		return nil, err
 	}
 	previous := s.roll().records[h.Client]
-	if err := previous.checkKey(h.Key); err != nil {
+	if err := previous.checkKey(h); err != nil {
 		return nil, err
 	}
 	if previous.Nonce == h.Nonce && previous.State != control.ClientUnmounted { // the Welcome was lost
@@ -128,6 +127,30 @@ func (s *Server) detach(ctx context.Context, id ids.NodeID, incarnation uint32) 
 		}
 		return nil
 	})
+}
+
+// DetachStandIn ends the mount of this node's stand-in, if there is one. The node calls it once it has
+// taken its mount back, and after any start, because the stand-in may have died with the process.
+func (s *Server) DetachStandIn(ctx context.Context) error {
+	if _, err := s.cfg.Registry.Refresh(ctx); err != nil {
+		return err
+	}
+	for _, r := range s.roll().records {
+		if r.Node == s.cfg.Self && r.State != control.ClientUnmounted && !r.Revoked {
+			if err := s.detach(ctx, r.ID, r.Incarnation); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// checkNode fails if the sender of h claims to be the stand-in of a node, and cannot prove it (CN6).
+func (s *Server) checkNode(h *clientlink.Hello) error {
+	if h.Node == 0 {
+		return nil
+	}
+	return s.cfg.Backend.CheckNode(h.Node, h.Key, h.Certificate)
 }
 
 // expire records that a client has been silent for a lease, unless it has attached since the record

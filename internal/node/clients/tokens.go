@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/ed25519"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -79,8 +80,15 @@ func (s *Server) UseJoinToken(ctx context.Context, t identity.Token, key ed25519
 	})
 }
 
-// enroll redeems a client token and returns its client. The same key may repeat it (CN1).
+// enroll redeems a client token and returns its client. The same key may repeat it (CN1). The stand-in of
+// a node needs no token.
 func (s *Server) enroll(ctx context.Context, h *clientlink.Hello) (*record, error) {
+	if h.Node != 0 {
+		if _, err := s.cfg.Registry.Refresh(ctx); err != nil {
+			return nil, err
+		}
+		return s.register(ctx, h, fmt.Sprint("node ", h.Node, " ", keyHash(h.Key)), clientlink.Grant{})
+	}
 	t, err := identity.ParseToken(h.Token)
 	if err != nil {
 		return nil, err
@@ -89,15 +97,20 @@ func (s *Server) enroll(ctx context.Context, h *clientlink.Hello) (*record, erro
 	if err != nil {
 		return nil, withTokenHint(err)
 	}
+	return s.register(ctx, h, t.Digest(), grant)
+}
+
+// register returns the client that a token has admitted, and creates it if there is none.
+func (s *Server) register(ctx context.Context, h *clientlink.Hello, token string, grant clientlink.Grant) (*record, error) {
 	// IDs are consecutive, so concurrent attempts with one token compete for the same key.
 	for {
 		l := s.roll()
-		if r := l.admittedBy(t.Digest()); r != nil {
+		if r := l.admittedBy(token); r != nil {
 			return r, nil
 		}
 		fresh := &record{
-			ID: ids.ClientID(l.last.ClientNumber() + 1), Token: t.Digest(), Key: keyHash(h.Key),
-			Grant: grant, Name: h.Name,
+			ID: ids.ClientID(l.last.ClientNumber() + 1), Token: token, Key: keyHash(h.Key),
+			Grant: grant, Name: h.Name, Node: h.Node,
 		}
 		fresh.enter(control.ClientUnmounted, 0, s.cfg.Clock())
 		err := registry.Update(ctx, s.cfg.Registry, recordKey(fresh.ID), func(taken *record) (*record, error) {
