@@ -153,28 +153,27 @@ type StandIn struct {
 	Soft        time.Duration // after this, a lock request fails with EIO; 0 means never
 }
 
-// awaitNode holds a lock request of a stand-in, and returns errPostponed when the mount pauses.
+// awaitNode holds a lock request of a stand-in, and returns errPostponed when the mount pauses. Any signal
+// ends the wait, as fcntl(2) allows for remote locks.
 func (t *lockTable) awaitNode(ctx context.Context) error {
 	var timeout <-chan time.Time
 	if t.standIn.Soft > 0 {
 		timeout = time.After(t.standIn.Soft)
 	}
-	return waitKillable(ctx, func(ctx context.Context) error {
-		select {
-		case <-t.pauseChan():
-			return errPostponed
-		case <-timeout:
-			return errs.New(errs.IO, "the node grants no locks until its replica is repaired")
-		case <-ctx.Done():
-			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the repair of the replica")
-		}
-	})
+	select {
+	case <-t.pauseChan():
+		return errPostponed
+	case <-timeout:
+		return errs.New(errs.IO, "the node grants no locks until its replica is repaired")
+	case <-ctx.Done():
+		return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the repair of the replica")
+	}
 }
 
 // relockPrograms gives the locks of running programs to the present Store, after a handover to or from a
 // stand-in. There are no other locks.
 func (f *filesystem) relockPrograms(ctx context.Context) {
-	f.locks.run(ctx) // those of programs that have ended meanwhile
+	f.locks.run(ctx) // releases what this Store held before, for programs that may have ended since
 	f.handles.mu.RLock()
 	handles := maps.Clone(f.handles.all)
 	f.handles.mu.RUnlock()

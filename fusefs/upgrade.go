@@ -41,6 +41,9 @@ func (s *Server) Pause(ctx context.Context) error {
 	case <-ctx.Done():
 		return errs.Wrap(errs.Unavailable, ctx.Err(), "waiting for old locks to be released")
 	}
+	if s.cfg.StandIn != nil { // the node may stop instead of taking the mount back
+		s.f.writeback.finalFlush(ctx)
+	}
 	s.stopWorkers()
 	s.workers.Wait() // before quiescing: workers may wait for the kernel, and it for replies
 	s.pauseMu.Lock()

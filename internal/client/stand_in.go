@@ -6,14 +6,17 @@ import (
 	"crypto/rand"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"dfs/fusefs"
 	"dfs/internal/clientlink"
 	"dfs/internal/clock"
+	"dfs/internal/errs"
 	"dfs/internal/identity"
 	"dfs/internal/ids"
 	"dfs/internal/node/purge"
+	"dfs/shards/group"
 )
 
 // A Node is what the stand-in of a node needs to know.
@@ -38,7 +41,8 @@ type Node struct {
 type StandIn struct{ remote *remote }
 
 // DialStandIn connects to the peers of a node, and waits until they have a quorum or ctx ends. It fails
-// with errs.AccessDenied if they do not accept the node, and with errs.Fenced if they have lost n.Seen.
+// with errs.AccessDenied if they do not accept the node, errs.Fenced if they have lost n.Seen, and
+// errs.NotSupported unless the root group has all files.
 func DialStandIn(ctx context.Context, n Node) (*StandIn, error) {
 	d := newDialer(state{Cluster: n.Cluster, Authority: n.Authority}, n.Key, "", n.Clock)
 	d.hello.Node, d.hello.Certificate, d.hello.Name = n.ID, n.Certificate, fmt.Sprint("stand-in of node ", n.ID)
@@ -54,6 +58,10 @@ func DialStandIn(ctx context.Context, n Node) (*StandIn, error) {
 	r := newRemote(newSession(d, g, n.Logger), n.Soft)
 	if err = g.skew; err == nil {
 		err = r.awaitRoutes(ctx)
+	}
+	if groups, _ := r.router.Owners(); err == nil && !slices.Equal(groups, []ids.Group{group.Root}) {
+		// The repair is short then, and a group that is down would keep the node from taking the mount back.
+		err = errs.New(errs.NotSupported, "the files are not in the root group")
 	}
 	if err == nil {
 		err = r.router.SyncOwner(ctx, ids.Namespace, n.Seen)

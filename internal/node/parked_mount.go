@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"dfs/fusefs"
@@ -22,7 +23,9 @@ type parkedMount struct {
 	log *slog.Logger
 
 	stopStandIn context.CancelFunc // nil unless startStandIn was called
-	stopped     chan struct{}      // until it is closed, runStandIn owns the fields below
+	// independent is set if nothing that the mount has seen depends on the node's own log.
+	independent atomic.Bool
+	stopped     chan struct{} // until it is closed, runStandIn owns the fields below
 
 	// At most one of held and server is set. Neither is if there is no mount.
 	held      *fusefs.Handover
@@ -51,10 +54,10 @@ type standInConfig struct {
 	mount fusefs.Config
 }
 
-// newStandInConfig returns nil if the node has no mount or no peers. hasSeen says that the mount of this
-// incarnation lives on.
+// newStandInConfig returns nil if the node has no mount or no peers, or if the files are in other groups.
+// hasSeen says that the mount of this incarnation lives on.
 func (n *instance) newStandInConfig(hasSeen bool) *standInConfig {
-	if n.cfg.Mount == "" || n.alone() {
+	if n.cfg.Mount == "" || n.alone() || n.served && !n.store.Local() {
 		return nil
 	}
 	c := &standInConfig{mount: n.mounter.mountConfig(), node: client.Node{
@@ -66,7 +69,8 @@ func (n *instance) newStandInConfig(hasSeen bool) *standInConfig {
 	if hasSeen {
 		c.node.Seen = n.engine.Progress().Visible
 	}
-	c.mount.StandIn = &fusefs.StandIn{Node: n.cfg.ID, Incarnation: n.data.Incarnation, Soft: c.node.Soft}
+	// A new mount belongs to the next incarnation, because the peers may fence this one.
+	c.mount.StandIn = &fusefs.StandIn{Node: n.cfg.ID, Incarnation: n.data.Incarnation + 1, Soft: c.node.Soft}
 	return c
 }
 
@@ -91,6 +95,7 @@ func (p *parkedMount) startStandIn(c *standInConfig) {
 	var ctx context.Context
 	ctx, p.stopStandIn = context.WithCancel(context.Background())
 	p.stopped = make(chan struct{})
+	p.independent.Store(p.held == nil)
 	go func() {
 		defer close(p.stopped)
 		if err := p.runStandIn(ctx, c); err != nil && ctx.Err() == nil {
@@ -104,6 +109,7 @@ func (p *parkedMount) runStandIn(ctx context.Context, c *standInConfig) (err err
 	if p.standIn, err = client.DialStandIn(ctx, c.node); err != nil {
 		return err
 	}
+	p.independent.Store(true)
 	p.config = p.standIn.Serve(c.mount)
 	if h := p.held; h == nil {
 		p.server, err = fusefs.Mount(p.config)
@@ -195,5 +201,9 @@ func (p *parkedMount) close() {
 	defer cancel()
 	if h, _ := p.take(ctx); h != nil {
 		h.Close()
+	}
+	if p.server != nil {
+		p.standIn.Close()
+		_ = p.dropIfEnded()
 	}
 }

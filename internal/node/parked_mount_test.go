@@ -140,14 +140,14 @@ func TestMountUsesPeersDuringRepair(t *testing.T) {
 	must(t, os.Rename(filepath.Join(c.config[3].Data, "index"), filepath.Join(t.TempDir(), "index")))
 	await(t, "the repair", began)
 	check("during the repair", "two")
+	if err := exec.Command("flock", "--wait", "0.1", here("file"), "true").Run(); err == nil {
+		t.Error("the stand-in has granted a lock")
+	}
 	locker := exec.Command("flock", "--nonblock", here("file"), "true")
 	must(t, locker.Start())
 	locked := make(chan error, 1)
 	go func() { locked <- locker.Wait() }()
-	time.Sleep(300 * time.Millisecond) // long enough for a grant, on most machines
-	if len(locked) > 0 {
-		t.Error("the stand-in has answered a lock request")
-	}
+	awaitCall(t, locker.Process.Pid)
 
 	finish()
 	must(t, await(t, "the lock", locked))
@@ -159,18 +159,38 @@ func TestMountUsesPeersDuringRepair(t *testing.T) {
 	must(t, errors.Join(file.Close(), unlinked.Close(), past.Close()))
 }
 
-// The read that finds the index corrupt is answered by the other nodes.
+// The read that finds the index corrupt is answered by the other nodes. A lock costs the applications their
+// mount, and the one that the stand-in makes instead lasts.
 func TestReadOfDamagedIndexGoesToPeers(t *testing.T) {
 	c := mountedCluster(t)
 	names := fill(t, *c.config[3])
-	began, finish := startStalled(t, c)
-	c.awaitSettled()
-	flipTables(t, tablesOf(*c.config[3]), 1000)
-	checkFiles(t, names)
-	await(t, "the repair", began)
-	finish()
-	c.awaitSettled()
-	checkFiles(t, names)
+	for _, locked := range []bool{false, true} {
+		began, finish := startStalled(t, c)
+		c.awaitSettled()
+		holder, err := os.Open(names[0])
+		must(t, err)
+		defer holder.Close()
+		if locked {
+			must(t, syscall.Flock(int(holder.Fd()), syscall.LOCK_EX))
+		}
+		flipTables(t, tablesOf(*c.config[3]), 1000)
+		if locked {
+			for _, name := range names {
+				_, _ = os.ReadFile(name) // one of these meets the damage
+			}
+			await(t, "the repair", began)
+			eventually(t, "the stand-in has mounted", func() bool { return hasText(names[0], names[0]) })
+		}
+		checkFiles(t, names)
+		await(t, "the repair", began)
+		f, err := os.Open(names[1])
+		must(t, err)
+		finish()
+		c.awaitSettled()
+		checkFiles(t, names)
+		must(t, errors.Join(f.Sync(), f.Close(), mountpoint.Abort(c.config[3].Mount))) // see release
+		c.stop(3)
+	}
 }
 
 // A node that finds damage as it starts mounts before the repair, and can be stopped during it.

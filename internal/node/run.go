@@ -90,13 +90,11 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 		if time.Since(began) > stableAfter {
 			repairs, restarts = rootRepairs{}, 0
 		}
-		var damage *damageError
-		var copied *shards.StateReceivedError
-		if repairing := errors.As(err, &damage) || errors.As(err, &copied); !repairing || !o.UpgradeState.isParked() {
+		if !o.UpgradeState.outlives(err) {
 			o.UpgradeState.close()
 			o.UpgradeState = nil
 		}
-		if damage != nil && o.UpgradeState == nil {
+		if damage := (*damageError)(nil); errors.As(err, &damage) && o.UpgradeState == nil {
 			o.UpgradeState = damage.state.withStandIn(damage.standIn)
 		}
 		var cut *shards.TruncateError
@@ -119,7 +117,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 				return errs.Wrap(errs.KindOf(err), err, "truncate the log after version %v", cut.After)
 			}
 		case errors.As(err, new(*fencedError)): // restart with a new mount
-		case errors.As(err, &copied):
+		case errors.As(err, new(*shards.StateReceivedError)):
 			if err := datadir.InstallTransfer(c.Data); err != nil {
 				return err
 			}

@@ -66,7 +66,7 @@ func (n *instance) serve(ctx context.Context) error {
 	}
 	err := n.awaitFirstView(ctx, ended)
 	if err == nil {
-		err = n.unpark(ctx)
+		err = n.unpark(ctx, ended)
 	}
 	if err != nil {
 		stopped := errors.Is(err, errUnmounted) || ctx.Err() != nil && errors.Is(err, errs.Interrupted)
@@ -123,18 +123,23 @@ func (n *instance) serve(ctx context.Context) error {
 }
 
 // unpark takes the mount back after a repair. It retries while the stand-in cannot be paused.
-func (n *instance) unpark(ctx context.Context) error {
-	for {
-		switch err := n.mounter.unpark(ctx); {
-		case ctx.Err() != nil && n.mounter.inherited == nil:
+func (n *instance) unpark(ctx context.Context, ended <-chan error) error {
+	for pause := restartPause; ; pause = min(2*pause, time.Minute) { // each attempt blocks the applications
+		err := n.mounter.unpark(ctx)
+		if ctx.Err() != nil && n.mounter.inherited == nil {
 			return errs.Interrupted
-		case !errors.Is(err, errs.Unavailable):
+		}
+		if !errors.Is(err, errs.Unavailable) {
 			return err
-		case n.engine.Err() != nil:
-			return n.engine.Err()
-		default:
-			n.log.Warn("cannot take the mount back from the other nodes; retrying", "reason", err)
-			time.Sleep(restartPause)
+		}
+		n.log.Warn("cannot take the mount back from the stand-in; retrying", "reason", err)
+		select {
+		case <-ctx.Done():
+		case <-time.After(pause):
+		case err := <-ended:
+			return err
+		case err := <-n.members.Removed():
+			return err
 		}
 	}
 }

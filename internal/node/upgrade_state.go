@@ -2,6 +2,7 @@ package node
 
 import (
 	"encoding/json"
+	"errors"
 	"io"
 	"net"
 	"os"
@@ -11,6 +12,7 @@ import (
 	"dfs/fusefs"
 	"dfs/internal/errs"
 	"dfs/internal/fabric/tcp"
+	"dfs/shards"
 )
 
 // UpgradeState is the state that one incarnation passes to the next in a live upgrade or a repair.
@@ -45,7 +47,13 @@ func (s *UpgradeState) isParked() bool { return s != nil && s.parked != nil }
 
 func (s *UpgradeState) hasMount() bool { return s.isParked() || s != nil && s.mount != nil }
 
-// blocksCalls reports whether applications wait for the node to serve.
+// outlives reports whether s has a parked mount that may go on after an incarnation has ended with err.
+func (s *UpgradeState) outlives(err error) bool {
+	return s.isParked() && (errors.As(err, new(*damageError)) || errors.As(err, new(*shards.StateReceivedError)) ||
+		errors.As(err, new(*shards.TruncateError)) && s.parked.independent.Load())
+}
+
+// blocksCalls reports whether s has a mount for which no stand-in was started.
 func (s *UpgradeState) blocksCalls() bool {
 	return s.hasMount() && (s.parked == nil || s.parked.stopStandIn == nil)
 }

@@ -62,7 +62,7 @@ func (m *Manager) Proof() (key ed25519.PrivateKey, certificate []byte) {
 }
 
 // CheckNode fails with errs.AccessDenied unless key and certificate are those of a configured node. That may
-// be this one, which may have the only replica of a group that its stand-in needs.
+// be this one, which its own stand-in can use like any other once it serves.
 func (m *Manager) CheckNode(node ids.NodeID, key ed25519.PublicKey, certificate []byte) error {
 	denied := errs.New(errs.AccessDenied, "the client is not node %d of this cluster", node)
 	if _, configured := m.roster.Others()[node]; !configured && node != m.cfg.ID {
