@@ -11,6 +11,7 @@ import (
 	"reflect"
 	"runtime"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -367,5 +368,22 @@ func TestNewerNode(t *testing.T) {
 	if _, err := DecodeResponse(strings.NewReader(`{"status": {"mood": "good"}, "weather": "fine"}` +
 		"\n")); err != nil {
 		t.Errorf("answer of a newer node: %v", err)
+	}
+}
+
+// A copy of the descriptor, such as a child process has before its exec, does not keep the lock.
+func TestReleaseWithInheritedDescriptor(t *testing.T) {
+	data := t.TempDir()
+	lock, err := TakeLock(data)
+	if err != nil {
+		t.Fatal(err)
+	}
+	inherited, err := syscall.Dup(int(lock.file.Fd()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer syscall.Close(inherited)
+	if err := errors.Join(lock.Release(), CheckFree(data)); err != nil {
+		t.Error(err)
 	}
 }

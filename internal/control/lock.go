@@ -71,8 +71,12 @@ func writePID(f *os.File) error {
 	return err
 }
 
-// Release unlocks the data directory.
-func (l *Lock) Release() error { return l.file.Close() }
+// Release unlocks the data directory. Closing the file would not be enough: a child process shares the
+// lock from its fork until its exec.
+func (l *Lock) Release() error {
+	_ = unix.FcntlFlock(l.file.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_UNLCK})
+	return l.file.Close()
+}
 
 // Holder returns the PID of the lock holder, or 0 if the directory is unlocked. It fails with
 // errs.Busy if the holder has not written its PID yet.

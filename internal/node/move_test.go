@@ -36,6 +36,11 @@ type movingCluster struct {
 
 func newMovingCluster(t *testing.T, size int) *movingCluster {
 	t.Parallel()
+	return newSerialCluster(t, size)
+}
+
+// newSerialCluster is newMovingCluster for a test that must run alone.
+func newSerialCluster(t *testing.T, size int) *movingCluster {
 	made, err := membership.Init(Config{Data: t.TempDir(), Listen: uniqueAddress(), Shards: 2})
 	if err != nil {
 		t.Fatal(err)

@@ -63,7 +63,7 @@ func mountedCluster(t *testing.T) *movingCluster {
 		testenv.Unavailable(t, "aborting a busy mount requires root")
 	}
 	mounts := []string{2: mountConfig(t).Mount, 3: mountConfig(t).Mount}
-	c := newMovingCluster(t, 3)
+	c := newSerialCluster(t, 3) // the child processes of other tests would inherit its open files
 	c.stop(2, 3)
 	c.config[2].Mount, c.config[3].Mount = mounts[2], mounts[3]
 	c.start(2)
