@@ -107,6 +107,11 @@ func (p *parkedMount) startStandIn(c *standInConfig) {
 // runStandIn connects and watches the stand-in. That keeps serving after ctx has ended.
 func (p *parkedMount) runStandIn(ctx context.Context, c *standInConfig) (err error) {
 	if p.standIn, err = client.DialStandIn(ctx, c.node); err != nil {
+		if errors.Is(err, errs.Fenced) && p.held != nil { // fsync must not succeed for writes that are lost
+			p.log.Warn("aborting the mount; applications must reopen their files", "mount", c.mount.MountPoint)
+			p.held.Close()
+			p.held = nil
+		}
 		return err
 	}
 	p.independent.Store(true)

@@ -219,11 +219,12 @@ func TestMountDuringRepairAtStart(t *testing.T) {
 	}
 }
 
-// Only a configured node, with its own key, can have a stand-in.
-func TestCheckNode(t *testing.T) {
+// Only a configured node, with its own key, can have a stand-in, and only if the peers have what it has seen.
+func TestDialStandIn(t *testing.T) {
 	c := newMovingCluster(t, 3)
 	other, err := membership.Init(Config{Data: t.TempDir(), Listen: uniqueAddress()})
 	must(t, err)
+	var seen ids.Version
 	dial := func(id ids.NodeID, keyOf, certificateOf string) error {
 		key, err := datadir.LoadCredentials(keyOf, time.Now)
 		must(t, err)
@@ -233,7 +234,7 @@ func TestCheckNode(t *testing.T) {
 		must(t, err)
 		s, err := client.DialStandIn(t.Context(), client.Node{
 			ID: id, Cluster: own.Name.Cluster, Authority: own.Authority.Fingerprint(), Key: key.Key,
-			Certificate: certificate.Certificate().Raw, Peers: []string{c.config[2].Listen},
+			Certificate: certificate.Certificate().Raw, Peers: []string{c.config[2].Listen}, Seen: seen,
 			Clock: clock.New(clock.Machine(time.Now), clock.State{}), Logger: slog.New(slog.DiscardHandler),
 		})
 		if err == nil {
@@ -252,5 +253,9 @@ func TestCheckNode(t *testing.T) {
 		if !errors.Is(err, errs.AccessDenied) {
 			t.Errorf("%s: %v", what, err)
 		}
+	}
+	seen = ids.MakeVersion(1, 1<<20)
+	if err := dial(1, one, one); !errors.Is(err, errs.Fenced) {
+		t.Errorf("after a version that the peers do not have: %v", err)
 	}
 }
