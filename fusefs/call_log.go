@@ -139,7 +139,8 @@ func (f *filesystem) callLog(c *call, req mountcall.LogRequest) (reply mountcall
 	if err != nil {
 		return reply, err
 	}
-	if err := f.history.checkNotMissed(req.Since); err != nil {
+	// The changes after the last moment before a gap can be listed, although the first of them is in the gap.
+	if err := f.history.checkNotMissed(req.Since); err != nil && f.history.checkNotMissed(req.Since-1) != nil {
 		return reply, err
 	}
 	if req.Deleted && !q.isTree() && q.bindings[0].until == hlc.Latest {

@@ -161,6 +161,9 @@ func TestMissedMoment(t *testing.T) {
 	now := func() hlc.Timestamp { return m.store.must(ids.Namespace, namespace.NoOp()).Timestamp }
 	before, missed := now(), now()
 	after := m.store.must(ids.Namespace, namespace.Missed{Since: before}.Encode()).Timestamp
+	if _, err := m.events(t, mountcall.LogRequest{Path: "d", Since: before + 1}); err != nil {
+		t.Errorf("the log after the last known moment: %v", err)
+	}
 	for at, known := range map[hlc.Timestamp]bool{before: true, missed: false, after: true} {
 		text := formatVersion(at)
 		for _, path := range []string{"@t=" + text, "d/f@t=" + text, "d/@history/f/" + text, "@history/d/" + text} {

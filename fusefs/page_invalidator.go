@@ -229,14 +229,14 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *node) {
 	if err != nil || before.Size <= n.kernel.minSize.Load() {
 		return // the next read reports any error
 	}
-	after, err := p.reads.fileAttr(ctx, n) // a local truncation may have come in between
+	old := n.kernel.minSize.Swap(before.Size) // first, so that a concurrent lowerSize prevails
+	after, err := p.reads.fileAttr(ctx, n)    // a local truncation may have come in between
 	size := min(before.Size, after.Size)
-	if err != nil || size == 0 || n.file().remote.sizeMayBeStale() && p.revalidator.permitted.Load() {
-		return
+	if err != nil || size == 0 || n.file().remote.sizeMayBeStale() && p.revalidator.permitted.Load() ||
+		p.extendSize(n.ino, size) != nil { // on failure, the next read finds the end of file
+		size = min(size, old)
 	}
-	if p.extendSize(n.ino, size) == nil { // on failure, the next read finds the end of file
-		n.kernel.minSize.Store(size)
-	}
+	n.kernel.lowerSize(size)
 }
 
 func (p *pageInvalidator) dropPages(n *node, from int64) {

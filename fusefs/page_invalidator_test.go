@@ -212,6 +212,23 @@ func TestExtendSizePreservesPages(t *testing.T) {
 	}
 }
 
+// U2: a local truncation that overlaps an extension leaves the kernel with the smaller size.
+func TestTruncationDuringExtension(t *testing.T) {
+	w := newWire(t)
+	made, err := namespace.DecodeCreateResult(w.store.must(ids.Namespace,
+		namespace.Create{Parent: 1, Name: "f", Mode: 0o100644}.Encode()).Body)
+	must(t, err)
+	w.store.must(w.store.DataShard(made.Ino), objects.Write{Ino: made.Ino}.Encode(), []byte("text"))
+	k := newFakeKernel(w, made.Ino)
+	k.pages.extendSize = func(ids.Ino, int64) error {
+		k.n.kernel.lowerSize(1)
+		return nil
+	}
+	if k.pages.invalidateNow(t.Context(), k.n); k.n.kernel.minSize.Load() != 1 {
+		t.Errorf("the mount believes that the kernel has a size of %d", k.n.kernel.minSize.Load())
+	}
+}
+
 // U2: a SETATTR reply can lower the kernel's cached size, and the mount must track that.
 func TestSetAttrLowersCachedSize(t *testing.T) {
 	w := newWire(t)

@@ -45,8 +45,9 @@ func (c *sizeCuts) expireLocked() {
 	c.any.Store(len(c.until) > 0)
 }
 
-// intact returns the part of a WRITE from the page cache that the kernel cannot have zeroed. It is never
-// empty: a write that begins inside a page keeps that page locked.
+// intact returns the part of a WRITE from the page cache that precedes the zeros after a cut. It is never
+// empty, because the kernel turns an empty write into EIO. A write that begins at or after the cut is therefore
+// not protected. The kernel zeroes that too, if the page was cached.
 func (c *sizeCuts) intact(off int64, data []byte) []byte {
 	if !c.any.Load() {
 		return data

@@ -227,7 +227,9 @@ const minForgottenInodes = 1 << 28
 func SkipForgottenInodes(w index.Writer, skipped ids.Ino) {
 	if n := loadCounters(w); n.inodes > 0 {
 		n.next = max(n.next, skipped+1)
-		n.next += max(n.next, minForgottenInodes)
+		n.skipForgotten()
 		w.Put(counterKey(), n.encode())
 	}
 }
+
+func (n *counters) skipForgotten() { n.next += max(n.next, minForgottenInodes) }

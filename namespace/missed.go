@@ -13,6 +13,10 @@ import (
 // Missed records that the namespace continues from a replica which may lack the changes between Since and
 // Until. The state at a timestamp in between may thus differ from what applications saw then. An Until of 0
 // means the time of this operation. Result: none.
+//
+// The survivors of a lost quorum set Until, to hlc.Latest if they do not know it. They cannot tell whether
+// the lost nodes gave out inode numbers of which a shard has kept contents, so their first report also skips
+// those, like SkipForgottenInodes.
 type Missed struct{ Since, Until hlc.Timestamp }
 
 // Encode implements Op.
@@ -25,6 +29,9 @@ func (o Missed) apply(c *change) (errs.Kind, []byte) {
 	added := hlc.Gap{After: max(o.Since, 0), Before: min(cmp.Or(o.Until, now), now)}
 	if added.After >= added.Before {
 		return errs.OK, nil
+	}
+	if _, known := GapAt(c.r, added.After+1); o.Until != 0 && !known {
+		c.counters().skipForgotten()
 	}
 	var row []byte
 	for _, g := range hlc.MergeGaps(append(Gaps(c.r), added)) {

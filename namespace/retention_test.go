@@ -82,6 +82,17 @@ func TestSnapshotNames(t *testing.T) {
 }
 
 // A gap excludes its bounds, and swallows the earlier ones that it overlaps.
+func TestRecoverySkipsInodesOnce(t *testing.T) {
+	h := newWithRoot(t)
+	report, last := Missed{Since: h.now, Until: hlc.Latest}, LastInode(h.r())
+	for range 2 {
+		h.now += 100
+		if h.must(report); LastInode(h.r()) != last+minForgottenInodes {
+			t.Errorf("the last inode is %d, and was %d", LastInode(h.r()), last)
+		}
+	}
+}
+
 func TestGaps(t *testing.T) {
 	h := newWithRoot(t)
 	miss := func(since hlc.Timestamp) hlc.Gap {

@@ -40,7 +40,8 @@ Paths are relative to PATH if that is a directory, and otherwise to its parent. 
 unprintable bytes are quoted as in Go. Directories that you cannot read, then or now, are left out.
 
 After a recovery from a replica that was out of date, changes may be lost. The command then lists
-those that have survived, names the interval that is incomplete, and exits with 1.`,
+those that have survived, names the interval that is incomplete, and exits with 1. It refuses
+a --since at which the state is unknown.`,
 		Example: `  dfs log /mnt/dfs/src/main.go
   dfs log -p -n 3 /mnt/dfs/src/main.go          # the last three changes, line by line
   dfs log --since -2h /mnt/dfs/src

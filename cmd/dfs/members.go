@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"dfs/internal/control"
+	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/ids"
 	"dfs/internal/node/datadir"
@@ -148,7 +149,11 @@ needs a quorum, and --yes skips it.`,
 				return err
 			}
 			if ok, err := e.approve(cmd.Context(), discard, false, func() (string, error) {
-				return e.losses(cmd.Context(), data, control.Request{Node: id, Replace: true})
+				text, err := e.losses(cmd.Context(), data, control.Request{Node: id, Replace: true})
+				if errors.Is(err, errs.Unavailable) && !errors.Is(err, control.ErrNotRunning) {
+					err = hint.Add(err, "without a quorum, dfs cannot tell what would be lost; --yes skips that check")
+				}
+				return text, err
 			}); !ok {
 				return err
 			}

@@ -54,8 +54,7 @@ func GapError(what string, gaps []hlc.Gap) error {
 	for _, g := range gaps {
 		intervals = append(intervals, fmt.Sprintf("between %v and %v", g.After, g.Before))
 	}
-	return errs.New(errs.IO, "%s: the filesystem was recovered from a replica that was out of date, "+
-		"and may lack changes %s", what, strings.Join(intervals, ", and "))
+	return errs.New(errs.IO, "%s: replicas were lost, and the filesystem may lack changes %s", what, strings.Join(intervals, ", and "))
 }
 
 // Moments returns, in ascending order, the retained moments in (after, until] at which a change at

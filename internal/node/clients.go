@@ -57,6 +57,7 @@ func (b *clientBackend) onView(v views.View) {
 // View implements clients.Backend.
 func (b *clientBackend) View() clients.View {
 	v := clients.View{Nodes: b.members.Nodes(), Members: b.nodes(), Silent: b.holders.silent(b.api.clock.Time())}
+	v.Recovering = b.api.recovering.Load()
 	if nodes := b.inView.Load(); nodes != nil {
 		v.Serving, v.InView = b.root.Serving(), *nodes
 	}

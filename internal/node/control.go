@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"dfs/internal/clock"
@@ -31,6 +32,9 @@ type controlAPI struct {
 	members *membership.Manager
 	gate    *requestGate
 	log     *slog.Logger
+
+	// recovering is set until the gap after dfs node recover is recorded. History would lack it before.
+	recovering atomic.Bool
 
 	stop    context.CancelFunc    // starts a graceful shutdown
 	leaves  chan lifecycleRequest // received by instance.supervise

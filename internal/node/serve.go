@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -10,6 +11,7 @@ import (
 	"dfs/fusefs"
 	"dfs/internal/control"
 	"dfs/internal/errs"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/node/datadir"
 	"dfs/namespace"
@@ -26,6 +28,8 @@ const (
 // serve runs the engine and the mount until ctx ends, the filesystem is unmounted, or either fails.
 func (n *instance) serve(ctx context.Context) error {
 	n.log.Info("starting", "data", n.data.Path, "incarnation", n.data.Incarnation)
+	_, recovered := n.data.Recovered()
+	n.api.recovering.Store(recovered)
 	engineCtx, stopEngine := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	n.engine.Start(n.mux.Root())
@@ -265,7 +269,7 @@ func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error
 func (n *instance) initialize(ctx context.Context) error {
 	err := n.apply(ctx, "create the root directory", namespace.Init{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())})
 	if missed, recovered := n.data.Recovered(); err == nil && recovered {
-		err = n.finishRecovery(ctx, namespace.Missed{Since: missed.From, Until: missed.Until})
+		err = n.finishRecovery(ctx, namespace.Missed{Since: missed.From, Until: cmp.Or(missed.Until, hlc.Latest)})
 	}
 	if err == nil && n.store.Incarnation() == n.data.Incarnation {
 		err = n.locks.releaseOwnLocks(ctx)
@@ -295,6 +299,7 @@ func (n *instance) finishRecovery(ctx context.Context, gap namespace.Missed) err
 	if err := n.router.Sync(ctx); err != nil {
 		return err
 	}
+	n.api.recovering.Store(false)
 	return n.data.ClearRecovered()
 }
 

@@ -54,7 +54,7 @@ func (c *controlAPI) watch(ctx context.Context, req mountcall.WatchRequest, root
 	mountcall.WatchReply, error) {
 	ctx, release, ok := c.gate.enter(ctx)
 	defer release()
-	if !ok {
+	if !ok || c.recovering.Load() {
 		return mountcall.WatchReply{}, errs.New(errs.Unavailable, "the node is starting or stopping")
 	}
 	ctx, cancel := context.WithTimeout(ctx, watchTimeout)

@@ -392,3 +392,13 @@ func TestStandIn(t *testing.T) {
 		t.Errorf("the stand-in is %s", state)
 	}
 }
+
+func TestNoClientDuringRecovery(t *testing.T) {
+	c := newCluster(t)
+	_, home := c.mounted()
+	link := clientlink.Hello{Action: clientlink.Link, Incarnation: 1}
+	c.view.Recovering = true
+	c.want(errs.Unavailable, home, link)
+	c.view.Recovering = false
+	c.want(errs.OK, home, link)
+}

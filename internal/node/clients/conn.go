@@ -98,6 +98,8 @@ func (s *Server) admit(ctx context.Context, c *conn) (r *record, err error) {
 	case h.Cluster != s.cfg.Cluster: // not final: another cluster may have taken over an old address
 		err = errs.New(errs.Unavailable, "node %d belongs to cluster %q, not to %q",
 			s.cfg.Self, s.cfg.Cluster, h.Cluster)
+	case s.cfg.Backend.View().Recovering:
+		err = errs.New(errs.Unavailable, "node %d is finishing a recovery", s.cfg.Self)
 	case impostor != nil:
 		err = impostor
 	case h.Action == clientlink.Enroll:

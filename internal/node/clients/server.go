@@ -54,6 +54,8 @@ type View struct {
 	Nodes   []identity.Peer       // all configured nodes
 	Members []ids.NodeID          // the nodes that may have files open, ascending
 	Silent  map[ids.NodeID]uint32 // the last incarnation of each node whose locks may be revoked
+	// Recovering means that history does not show yet what dfs node recover has lost. No client is served then.
+	Recovering bool
 }
 
 // Config configures a Server. All fields are required.
