@@ -137,11 +137,16 @@ func TestChangesAcrossMoves(t *testing.T) {
 		t.Errorf("version %v of the root group is %v, want %v", version, at, begin)
 	}
 
-	now := w.resolve(mountcall.WatchRequest{})
-	w.stale.Store(&placement.Layout{})
-	if page, err := w.feed.scanAll(t.Context(), begin, now); err != nil || len(page.Ops) != len(want) {
-		t.Errorf("with an old layout: %d operations, want %d; error %v", len(page.Ops), len(want), err)
+	checkOld := func(layout *placement.Layout) {
+		now := w.resolve(mountcall.WatchRequest{})
+		w.stale.Store(layout)
+		if page, err := w.feed.scanAll(t.Context(), begin, now); err != nil || len(page.Ops) != len(want) {
+			t.Errorf("with an old layout: %d operations, want %d; error %v", len(page.Ops), len(want), err)
+		}
 	}
+	checkOld(&placement.Layout{})
+	w.move(1, 1) // group 2 has no subgroup any more, but still has some of their operations
+	checkOld(&placement.Layout{Owner: w.layout.Load().Owner, Groups: []placement.Group{{ID: 1}}, LastMove: 1})
 	deleted := *w.layout.Load()
 	deleted.Forgotten = begin + 1
 	w.layout.Store(&deleted)
