@@ -212,13 +212,19 @@ func TestExtendSizePreservesPages(t *testing.T) {
 	}
 }
 
+// fileWith creates the file f in the store, with the given contents.
+func (w *wire) fileWith(text string) namespace.CreateResult {
+	made, err := namespace.DecodeCreateResult(w.store.must(ids.Namespace,
+		namespace.Create{Parent: 1, Name: "f", Mode: 0o100644}.Encode()).Body)
+	must(w.t, err)
+	w.store.must(w.store.DataShard(made.Ino), objects.Write{Ino: made.Ino}.Encode(), []byte(text))
+	return made
+}
+
 // U2: a local truncation that overlaps an extension leaves the kernel with the smaller size.
 func TestTruncationDuringExtension(t *testing.T) {
 	w := newWire(t)
-	made, err := namespace.DecodeCreateResult(w.store.must(ids.Namespace,
-		namespace.Create{Parent: 1, Name: "f", Mode: 0o100644}.Encode()).Body)
-	must(t, err)
-	w.store.must(w.store.DataShard(made.Ino), objects.Write{Ino: made.Ino}.Encode(), []byte("text"))
+	made := w.fileWith("text")
 	k := newFakeKernel(w, made.Ino)
 	k.pages.extendSize = func(ids.Ino, int64) error {
 		k.n.kernel.lowerSize(1)
@@ -232,10 +238,7 @@ func TestTruncationDuringExtension(t *testing.T) {
 // U2: a SETATTR reply can lower the kernel's cached size, and the mount must track that.
 func TestSetAttrLowersCachedSize(t *testing.T) {
 	w := newWire(t)
-	made, err := namespace.DecodeCreateResult(w.store.must(ids.Namespace,
-		namespace.Create{Parent: 1, Name: "f", Mode: 0o100644}.Encode()).Body)
-	must(t, err)
-	w.store.must(w.store.DataShard(made.Ino), objects.Write{Ino: made.Ino}.Encode(), []byte("text"))
+	made := w.fileWith("text")
 	n := w.f.nodes.ref(nodeKey{ino: made.Ino})
 	n.kernel.minSize.Store(10)
 	in := fuse.SetAttrIn{

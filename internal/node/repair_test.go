@@ -399,15 +399,10 @@ func TestCallsDuringIndexRebuild(t *testing.T) {
 // awaitCall waits until a process is in a call to a mount. The name of the wait varies with the kernel.
 func awaitCall(t *testing.T, pid int) {
 	t.Helper()
-	for deadline := time.Now().Add(nodeTimeout); ; time.Sleep(10 * time.Millisecond) {
+	eventually(t, "the process is in a call to the mount", func() bool {
 		wchan, _ := os.ReadFile(fmt.Sprintf("/proc/%d/wchan", pid))
-		if bytes.Contains(wchan, []byte("request_wait")) || bytes.Contains(wchan, []byte("fuse")) {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("process %d is not in a call to the mount, but in %q", pid, wchan)
-		}
-	}
+		return bytes.Contains(wchan, []byte("request_wait")) || bytes.Contains(wchan, []byte("fuse"))
+	})
 }
 
 func await[T any](t *testing.T, what string, c <-chan T) (v T) {
