@@ -77,7 +77,7 @@ func (f *filesystem) beginChange(sub ids.Subgroup, op []byte, end func(Result, e
 // truncate.
 func (f *filesystem) beginSetAttr(request []byte, reply replyFunc) bool {
 	in, _, ok := parse[fuse.SetAttrIn](request, 0)
-	if !ok || in.Valid&fuse.FATTR_SIZE != 0 ||
+	if !ok || in.Valid&fuse.FATTR_SIZE != 0 || f.pages.revalidator.of(in.Pid) != nil ||
 		in.Valid&(fuse.FATTR_ATIME|fuse.FATTR_ATIME_NOW) != 0 && f.atimes.count.Load() > 0 {
 		return false
 	}

@@ -5,8 +5,6 @@ import (
 	"sync/atomic"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
-
-	"dfs/internal/hlc"
 )
 
 // kernelCacheState tracks what the kernel has cached about a regular file.
@@ -30,6 +28,12 @@ func (a *kernelCacheState) lowerSize(size int64) {
 func (p *pageInvalidator) beforeAttrReply(ctx context.Context, n *node, a *fuse.Attr, reads bool) {
 	c, ok := ctx.(*caller)
 	detached := ok && p.isDetached(c.unique)
+	if ok {
+		if r := p.revalidator.of(c.thread); r != nil && r.n == n && r.isLocked() {
+			r.sending(a)
+			return
+		}
+	}
 	if end := n.file().eof.appending.Load(); end > 0 && detached {
 		if n.kernel.invalidateMu.lock(ctx) == nil {
 			n.kernel.invalidateMu.unlock()
@@ -38,14 +42,8 @@ func (p *pageInvalidator) beforeAttrReply(ctx context.Context, n *node, a *fuse.
 		a.Size = min(a.Size, uint64(end-1))
 	}
 	n.kernel.lowerSize(int64(a.Size))
-	if n.file().remote.sizeMayBeStale() {
-		n.mutableFile().remote.cuts.add(int64(a.Size))
-	}
-	if ok && p.revalidator.isCaller(c) { // the holder of invalidateMu awaits this reply
-		if u := n.state.Load(); u != nil {
-			u.remote.revalidatedAt.Store(int64(hlc.FromTime(a.ChangeTime())))
-		}
-		return
+	if n.file().remote.sizeMayBeStale() && p.revalidator.running() {
+		p.invalidateAttr(n.id) // makes the kernel ignore the size in this reply; see sizeRevalidator
 	}
 	if !reads || !p.isStale(n) {
 		return // a read will send its own GETATTR

@@ -28,8 +28,8 @@ func (f *filesystem) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) error {
 	ctx := f.caller(cancel, h)
 	defer ctx.end()
-	if f.writeback.thread.sent(h.Pid) {
-		return f.lookupForWriteback(ctx, name, out)
+	if f.writeback.thread.sent(h.Pid) || strings.HasPrefix(name, nodePrefix) && f.pages.revalidator.of(h.Pid) != nil {
+		return f.lookupNodeName(ctx, name, out)
 	}
 	switch name {
 	case ".":
@@ -222,7 +222,7 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	ctx.impatient = f.writeback.thread.sent(in.Pid)
+	ctx.impatient = f.writeback.thread.sent(in.Pid) || f.pages.revalidator.of(in.Pid) != nil
 	before := f.attrLeases.epoch()
 	inode, err := f.attr(ctx, n, &out.Attr)
 	if err != nil {
@@ -408,8 +408,8 @@ func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte,
 	return []byte(inode.Target), fuse.OK
 }
 
-// lookupForWriteback serves the LOOKUP that writeback.open causes.
-func (f *filesystem) lookupForWriteback(ctx *caller, name string, out *fuse.EntryOut) error {
+// lookupNodeName serves the LOOKUP of a nodeName.
+func (f *filesystem) lookupNodeName(ctx *caller, name string, out *fuse.EntryOut) error {
 	id, err := strconv.ParseUint(strings.TrimPrefix(name, nodePrefix), 10, 64)
 	if err != nil {
 		return errs.NotFound

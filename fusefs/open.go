@@ -58,6 +58,9 @@ func (f *filesystem) openExisting(cancel <-chan struct{}, in *fuse.CreateIn, nam
 		isDown(f.store, f.store.DataShard(ino)) { // the caller must not wait while it holds the lock of the directory
 		return errs.New(errs.Stale, "%q was created concurrently", name)
 	}
+	if n := f.nodes.findLive(ino); n != nil && n.file().remote.sizeMayBeStale() { // see sizeRevalidator
+		return errs.New(errs.Stale, "%q was truncated concurrently", name)
+	}
 	n := f.nodes.ref(nodeKey{ino: ino})
 	if err := f.fillEntry(ctx, n, &inode, &out.EntryOut); err != nil {
 		return err

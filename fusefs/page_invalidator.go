@@ -34,8 +34,9 @@ type pageInvalidator struct {
 	nodes *nodeTable
 	log   *slog.Logger
 
-	invalidateAttr func(id nodeID) bool // nil without Config.Cache
+	cache bool // Config.Cache is set
 
+	invalidateAttr   func(id nodeID) bool                  // drops cached attributes, without blocking
 	notifyInvalidate func(ino ids.Ino, from int64) error   // drops cached pages from an offset on
 	dropRange        func(ino ids.Ino, from, length int64) // is notifyInvalidate for some bytes
 	extendSize       func(ino ids.Ino, size int64) error   // raises the kernel's cached file size
@@ -77,11 +78,12 @@ func newPageInvalidator(
 	return &pageInvalidator{
 		ctx: ctx, store: store, reads: reads, nodes: nodes, log: log,
 
+		invalidateAttr:   func(nodeID) bool { return true },
 		notifyInvalidate: func(ids.Ino, int64) error { return nil },
 		dropRange:        func(ids.Ino, int64, int64) {},
 		extendSize:       func(ids.Ino, int64) error { return nil },
 		isDetached:       func(uint64) bool { return true },
-		revalidator:      &sizeRevalidator{mountPoint: mountPoint, requests: make(chan revalidation)},
+		revalidator:      newSizeRevalidator(mountPoint),
 		wake:             make(chan struct{}, 1),
 		stale:            map[ids.Ino]staleMark{},
 	}
@@ -132,9 +134,9 @@ func (p *pageInvalidator) run(ctx context.Context) {
 			switch n := p.nodes.findLive(ino); {
 			case n == nil:
 				p.clearMark(ino, math.MaxUint64)
-			case p.store.Local():
+			case p.store.Local() && !n.file().remote.sizeMayBeStale():
 				p.refresh(p.ctx, n) // the mount's context: finish even if a pause stops run
-			default: // an unavailable group must not delay the files of the others
+			default: // an unavailable group, or the lock of an inode, must not delay other files
 				running.Go(func() { p.refresh(p.ctx, n) })
 			}
 		}
@@ -232,7 +234,7 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *node) {
 	old := n.kernel.minSize.Swap(before.Size) // first, so that a concurrent lowerSize prevails
 	after, err := p.reads.fileAttr(ctx, n)    // a local truncation may have come in between
 	size := min(before.Size, after.Size)
-	if err != nil || size == 0 || n.file().remote.sizeMayBeStale() && p.revalidator.permitted.Load() ||
+	if err != nil || size == 0 || n.file().remote.sizeMayBeStale() && p.revalidator.running() ||
 		p.extendSize(n.ino, size) != nil { // on failure, the next read finds the end of file
 		size = min(size, old)
 	}
@@ -284,7 +286,7 @@ func (p *pageInvalidator) clearMark(ino ids.Ino, seq uint64) {
 
 // expireAttrs makes the kernel fetch a node's attributes again before it reads cached pages.
 func (p *pageInvalidator) expireAttrs(n *node) {
-	if p.invalidateAttr != nil {
+	if p.cache {
 		p.invalidateAttr(n.id)
 	}
 }

@@ -60,13 +60,24 @@ func (m *testMount) cacheFile(t testing.TB, name string) (f *os.File, overwrite 
 	}
 }
 
+// awaitInvalidation checks that the first page of a file is gone once the mount has nothing left to
+// invalidate. To wait for the page would prove nothing, because the kernel may evict it by itself.
+func (m *testMount) awaitInvalidation(t testing.TB, f *os.File) {
+	t.Helper()
+	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
+	eventually(t, "the mount has nothing to invalidate", func() bool { return !m.f.pages.isStale(n) })
+	if cachedPage(t, f) {
+		t.Fatal("a stale page is cached")
+	}
+}
+
 // U28: a remote write invalidates the pages of a file that this mount has only created and written.
 func TestRemoteWriteToNewFile(t *testing.T) {
 	m, s := mountRemote(t)
 	f, overwrite := m.cacheFile(t, "f")
 	overwrite()
 	s.reportAll()
-	eventually(t, "the page is invalidated", func() bool { return !cachedPage(t, f) })
+	m.awaitInvalidation(t, f)
 }
 
 // U28: after a failover the mount invalidates open files, and learns of later changes again.
@@ -77,7 +88,7 @@ func TestFailoverInvalidatesPages(t *testing.T) {
 	s.failOver(func() {
 		m.store.mustFrom(fakeOther, m.store.DataShard(n.ino), objects.Truncate{Ino: n.ino, Size: 5}.Encode())
 	})
-	eventually(t, "the page is invalidated", func() bool { return !cachedPage(t, f) && !m.f.pages.isStale(n) })
+	m.awaitInvalidation(t, f)
 	if size, err := f.Seek(0, unix.SEEK_END); size != 5 {
 		t.Errorf("the size is %d, %v", size, err)
 	}
@@ -85,7 +96,7 @@ func TestFailoverInvalidatesPages(t *testing.T) {
 	must(t, err)
 	overwrite()
 	s.reportAll()
-	eventually(t, "the page is invalidated again", func() bool { return !cachedPage(t, f) })
+	m.awaitInvalidation(t, f)
 }
 
 // U24: a new lock holder sees the writes to other files, although their shards report them late.

@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"runtime"
+	"strconv"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
@@ -26,6 +27,11 @@ func (s *Server) openRoot() (fd int, private bool, err error) {
 	fd, err = unix.Openat(root, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	return fd, private, err
 }
+
+const nodePrefix = "@v=node-"
+
+// nodeName returns the name under which the server's own threads find a node in the root.
+func nodeName(id nodeID) string { return nodePrefix + strconv.FormatUint(uint64(id), 10) }
 
 // ownThread identifies the requests that the server's own system calls cause.
 type ownThread struct{ id atomic.Uint32 }

@@ -123,13 +123,14 @@ func (s *Server) connect() (err error) {
 
 	// Notifications and system calls, from the components to the kernel.
 	f.pages.notifyInvalidate, f.pages.dropRange, f.pages.extendSize = s.invalidatePages, s.invalidateRange, s.extendSize
+	f.pages.invalidateAttr = s.invalidateAttr
 	f.attrLeases.invalidate, f.attrLeases.onUnknown = s.invalidateAttr, f.pages.markStale
 	f.writeback.openRoot, f.follower.openRoot = s.openRoot, s.openRoot
 	f.reaper.prune = s.pruneNodes
 	f.invalidateNode = func(id nodeID) error { return s.invalidateNodePages(id, 0) }
 	if t := f.notifier; t != nil {
 		t.invalidateAttr, t.invalidateEntry, t.onUnknown = s.invalidateAttr, s.invalidateEntry, f.pages.markStale
-		f.pages.invalidateAttr = s.invalidateAttr
+		f.pages.cache = true
 	}
 
 	if s.cfg.Watchdog {

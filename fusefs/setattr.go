@@ -17,12 +17,15 @@ func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 }
 
 func (f *filesystem) setAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) error {
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.end()
+	if r := f.pages.revalidator.of(in.Pid); r != nil {
+		return f.setAttrForRevalidation(ctx, r, &out.Attr)
+	}
 	n, err := f.mutableNode(in.NodeId)
 	if err != nil {
 		return err
 	}
-	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
 	r, err := f.reads.latest(ctx, ids.Namespace)
 	if err != nil {
 		return err

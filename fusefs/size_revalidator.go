@@ -3,81 +3,135 @@ package fusefs
 import (
 	"context"
 	"encoding/binary"
+	"os"
 	"runtime"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/internal/objects"
 )
 
-// sizeRevalidator forces the kernel to refetch a file's size after a remote truncation.
+// sizeRevalidator tells the kernel that a file which is open here has shrunk on another node. The reply
+// to a GETATTR or LOOKUP cannot do that, for two reasons:
 //
-// The kernel ignores a smaller size in a reply if pages or attributes were invalidated after it
-// sent the request. Until the next GETATTR, SEEK_END would return the old size, and reads past the
-// new end would return zeros. So after another node truncates a file that is open here, the first
-// attribute request waits until a thread of this process has called statx(2) on the file.
+//   - The kernel ignores it if pages or attributes were invalidated, or a write completed, after it sent
+//     the request. SEEK_END would return the old size, and reads past the new end would return zeros.
+//   - If the kernel accepts it, it zeroes the cached page after the new end without the inode's lock. A
+//     write that has just filled that page then sends zeros in place of the application's bytes
+//     (fuse_change_attributes and fuse_fill_write_pages in Linux's fs/fuse).
 //
-// That thread may be waiting for a reply when this process is killed. If it shared the descriptor
+// The reply to a SETATTR is always accepted, and under that lock. So a thread of this process calls
+// chown(2) on the file, with arguments that change nothing. Until then the kernel is made to ignore the
+// size in other replies (beforeAttrReply). If the caller that waits for the size holds the lock itself, the
+// thread calls statx(2) instead.
+//
+// Such a thread may be waiting for a reply when this process is killed. If it shared the descriptor
 // of the FUSE connection, the connection would never close and the thread would never exit. It
 // therefore has its own descriptor table.
 type sizeRevalidator struct {
 	mountPoint string
-	thread     atomic.Uint32 // ID of the worker thread; 0 if it is not running
-	permitted  atomic.Bool   // the thread is running, and may open files by handle
-	requests   chan revalidation
+	requests   chan *revalidation
+	starved    chan struct{} // signals that all threads are busy
+	threads    sync.Map      // from the ID of each thread to its *revalidation, which is nil while it is idle
+	count      atomic.Int32  // of threads
+	byName     atomic.Bool   // this process may not open files by handle
 }
 
+// A revalidation is one attempt to give the kernel the size of a file.
 type revalidation struct {
-	ino  ids.Ino
-	done chan struct{} // closed once the kernel has the size
+	n         *node
+	inodeHeld bool          // a call that is no write holds the inode's lock, so the revalidation must not wait for that
+	done      chan struct{} // closed when it has ended
+
+	mu     sync.Mutex
+	locked bool // it holds n.kernel.invalidateMu, so that nothing else changes the kernel's size
+	ended  bool
+	// The file's remoteChanges that the size will reflect.
+	truncated int64
+	missed    int32
 }
 
-// revalidateTimeout bounds the wait for a revalidation, which blocks while there is no quorum.
-const revalidateTimeout = time.Second
+const (
+	// starvedAfter is how long a revalidation waits for a thread before another one starts. A thread
+	// waits for the inode's lock, which a write to a group that is down can hold for ever.
+	starvedAfter = 50 * time.Millisecond
+	// revalidateTimeout bounds the wait for a revalidation, which blocks while there is no quorum.
+	revalidateTimeout = time.Second
+	revalidateTries   = 10
+)
+
+func newSizeRevalidator(mountPoint string) *sizeRevalidator {
+	return &sizeRevalidator{mountPoint: mountPoint, requests: make(chan *revalidation), starved: make(chan struct{}, 1)}
+}
 
 // run serves revalidations until ctx ends. Once it returns, no call on the process's own mount is
 // in progress.
 func (m *sizeRevalidator) run(ctx context.Context) {
+	var threads sync.WaitGroup
+	defer threads.Wait()
+	for ctx.Err() == nil {
+		threads.Go(func() { m.serve(ctx) })
+		select {
+		case <-ctx.Done():
+		case <-time.After(starvedAfter): // many revalidations at once must not start as many threads
+		}
+		select {
+		case <-ctx.Done():
+		case <-m.starved:
+		}
+	}
+}
+
+// serve is one thread.
+func (m *sizeRevalidator) serve(ctx context.Context) {
 	runtime.LockOSThread()
 	if unix.Gettid() == unix.Getpid() { // avoid the main thread, whose descriptors /proc/PID/fd shows
 		defer runtime.UnlockOSThread()
-		ended := make(chan struct{})
-		go func() {
-			defer close(ended)
-			m.run(ctx)
-		}()
-		<-ended
+		var other sync.WaitGroup
+		other.Go(func() { m.serve(ctx) })
+		other.Wait()
 		return
 	}
 	// The thread stays locked, so it exits with the goroutine and the runtime never clones it.
 	if unshareDescriptors() != nil {
 		return
 	}
-	m.permitted.Store(mayOpenByHandle())
-	defer m.permitted.Store(false)
-	m.thread.Store(uint32(unix.Gettid()))
-	defer m.thread.Store(0)
+	thread := uint32(unix.Gettid())
+	defer m.threads.Delete(thread)
+	m.threads.Store(thread, (*revalidation)(nil))
+	m.count.Add(1)
+	defer m.count.Add(-1)
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case w := <-m.requests:
-			m.forceGetattr(w.ino)
-			close(w.done)
+		case r := <-m.requests:
+			m.threads.Store(thread, r)
+			err := m.revalidate(ctx, r)
+			m.threads.Store(thread, (*revalidation)(nil))
+			r.end(err == nil)
 		}
 	}
 }
 
-// isCaller reports whether a request comes from the revalidator's thread.
-func (m *sizeRevalidator) isCaller(c *caller) bool {
-	return c.thread != 0 && c.thread == m.thread.Load()
+// running reports whether revalidations are served. They are not during a pause.
+func (m *sizeRevalidator) running() bool { return m.count.Load() > 0 }
+
+// of returns the revalidation that has caused a request from a thread, or nil.
+func (m *sizeRevalidator) of(thread uint32) *revalidation {
+	found, _ := m.threads.Load(thread)
+	r, _ := found.(*revalidation)
+	return r
 }
 
 // unshareDescriptors gives the calling thread a private descriptor table, and closes everything in
@@ -114,65 +168,163 @@ func unshareDescriptors() error {
 	return nil
 }
 
-// revalidate waits up to revalidateTimeout for the kernel to refetch a file's size. It returns
-// false if the worker is not running.
-func (m *sizeRevalidator) revalidate(ino ids.Ino) bool {
-	if m.thread.Load() == 0 {
-		return false
-	}
-	limit := time.NewTimer(revalidateTimeout)
-	defer limit.Stop()
-	w := revalidation{ino, make(chan struct{})}
-	select {
-	case m.requests <- w:
-	case <-limit.C:
-		return m.thread.Load() != 0
-	}
-	select {
-	case <-w.done:
-	case <-limit.C:
-	}
-	return true
-}
-
-const (
-	inoHandle       = 0x81 // FILEID_INO64_GEN: the node ID's high and low words, then the generation
-	revalidateTries = 10
-)
-
-// mayOpenByHandle reports whether this thread has the capability that open_by_handle_at(2) requires.
-// The kernel checks it before it decodes the handle.
-func mayOpenByHandle() bool {
-	fd, err := unix.OpenByHandleAt(unix.AT_FDCWD, unix.NewFileHandle(inoHandle, make([]byte, 12)), unix.O_PATH|unix.O_CLOEXEC)
-	if err == nil {
-		unix.Close(fd)
-	}
-	return err != unix.EPERM && err != unix.ENOSYS
-}
-
-// forceGetattr calls statx(2) until the kernel's cached size matches the reply. It requires root.
-func (m *sizeRevalidator) forceGetattr(ino ids.Ino) {
-	root, err := unix.Open(m.mountPoint, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return
-	}
-	defer unix.Close(root)
-	handle := binary.NativeEndian.AppendUint32(nil, uint32(ino>>32))
-	handle = binary.NativeEndian.AppendUint32(handle, uint32(ino))
-	handle = binary.NativeEndian.AppendUint32(handle, 0)
-	file, err := unix.OpenByHandleAt(root, unix.NewFileHandle(inoHandle, handle), unix.O_PATH|unix.O_CLOEXEC)
-	if err != nil {
-		return
-	}
-	defer unix.Close(file)
-	for range revalidateTries {
-		var fresh, cached unix.Statx_t
-		if unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &fresh) != nil ||
-			unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_SIZE, &cached) != nil ||
-			fresh.Size == cached.Size {
-			return
+// join returns the file's revalidation that takes the inode's lock, and starts one if there is none.
+func (m *sizeRevalidator) join(n *node) (_ *revalidation, started bool) {
+	current := &n.file().remote.revalidation
+	for {
+		if r := current.Load(); r != nil {
+			return r, false
+		}
+		if r := (&revalidation{n: n, done: make(chan struct{})}); current.CompareAndSwap(nil, r) {
+			go m.submit(r)
+			return r, true
 		}
 	}
+}
+
+// submit passes r to a thread, or ends it if there is none.
+func (m *sizeRevalidator) submit(r *revalidation) {
+	starved := time.NewTicker(starvedAfter)
+	defer starved.Stop()
+	for m.running() {
+		select {
+		case m.requests <- r:
+			return
+		case <-starved.C:
+			poke(m.starved)
+		}
+	}
+	r.end(false)
+}
+
+// revalidate makes the system calls for r. If it fails, the kernel's size stays marked as stale. It does
+// not fail if the file cannot be reached, because the kernel could then never learn the size.
+func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error {
+	file, err := m.open(r.n.ino)
+	if err != nil {
+		return r.lock(ctx)
+	}
+	defer unix.Close(file)
+	if !r.inodeHeld {
+		if err := unix.Fchownat(file, "", -1, -1, unix.AT_EMPTY_PATH); r.isLocked() { // see setAttrForRevalidation
+			return err
+		}
+	}
+	// Another call holds the inode's lock, or the mount is read-only. So no write is at risk, and little
+	// makes the kernel ignore a GETATTR.
+	if err := r.lock(ctx); err != nil {
+		return err
+	}
+	for range revalidateTries {
+		var fresh, cached unix.Statx_t
+		if err := unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &fresh); err != nil {
+			return err
+		}
+		err = unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_SIZE, &cached)
+		if err != nil || fresh.Size == cached.Size {
+			break
+		}
+	}
+	return err
+}
+
+// inoHandle is FILEID_INO64_GEN: the node ID's high and low words, then the generation.
+const inoHandle = 0x81
+
+// open opens a file with O_PATH. It prefers a handle, which only root may use, because a name
+// makes it wait for changes to the root directory.
+func (m *sizeRevalidator) open(ino ids.Ino) (int, error) {
+	root, err := unix.Open(m.mountPoint, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return -1, err
+	}
+	defer unix.Close(root)
+	if !m.byName.Load() {
+		handle := binary.NativeEndian.AppendUint32(nil, uint32(ino>>32))
+		handle = binary.NativeEndian.AppendUint32(handle, uint32(ino))
+		handle = binary.NativeEndian.AppendUint32(handle, 0)
+		file, err := unix.OpenByHandleAt(root, unix.NewFileHandle(inoHandle, handle), unix.O_PATH|unix.O_CLOEXEC)
+		if err != unix.EPERM && err != unix.ENOSYS {
+			return file, err
+		}
+		m.byName.Store(true)
+	}
+	return unix.Openat(root, nodeName(nodeID(ino)), unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+}
+
+// lock takes the file's invalidateMu until r ends. It must not be called while r still waits for the
+// inode's lock, because an append takes the two in the other order.
+func (r *revalidation) lock(ctx context.Context) error {
+	if r.isLocked() { // the kernel has repeated its request
+		return nil
+	}
+	if err := r.n.kernel.invalidateMu.lock(ctx); err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.ended {
+		r.n.kernel.invalidateMu.unlock()
+		return errs.Interrupted
+	}
+	c := &r.n.file().remote
+	r.locked, r.truncated, r.missed = true, c.lastTruncate.Load(), c.missed.Load()
+	return nil
+}
+
+func (r *revalidation) isLocked() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.locked
+}
+
+// sending notes the attributes that the kernel is about to get.
+func (r *revalidation) sending(a *fuse.Attr) {
+	r.n.kernel.lowerSize(int64(a.Size))
+	r.n.file().remote.revalidatedAt.Store(int64(hlc.FromTime(a.ChangeTime())))
+}
+
+// wait reports whether r ends within a time. It also returns true if the caller gives up.
+func (r *revalidation) wait(ctx context.Context, limit time.Duration) (over bool) {
+	timer := time.NewTimer(limit)
+	defer timer.Stop()
+	return waitKillable(ctx, func(ctx context.Context) error {
+		select {
+		case <-r.done:
+			return nil
+		case <-timer.C:
+			return os.ErrDeadlineExceeded
+		case <-ctx.Done():
+			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the kernel to learn a file's size")
+		}
+	}) != os.ErrDeadlineExceeded
+}
+
+// end ends r. ok says that the kernel has the size.
+func (r *revalidation) end(ok bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	c := &r.n.file().remote
+	if ok {
+		c.sizeKnownAt.Store(max(r.truncated, c.revalidatedAt.Load()))
+		c.missed.Add(-r.missed)
+	}
+	c.revalidation.CompareAndSwap(r, nil)
+	if r.locked {
+		r.n.kernel.invalidateMu.unlock()
+	}
+	r.locked, r.ended = false, true
+	close(r.done)
+}
+
+// setAttrForRevalidation serves the SETATTR that a revalidation causes. It changes nothing.
+func (f *filesystem) setAttrForRevalidation(ctx *caller, r *revalidation, out *fuse.Attr) error {
+	if err := r.lock(ctx); err != nil {
+		return err
+	}
+	ctx.impatient = true // the kernel holds the inode's lock, which an unlink needs too
+	_, err := f.attr(ctx, r.n, out)
+	return err
 }
 
 // remoteChanges tracks other nodes' changes to an open file. Times are hlc.Timestamps.
@@ -187,7 +339,8 @@ type remoteChanges struct {
 	missed atomic.Int32
 	unread atomic.Bool // the file is new, and its remote shard reports no changes to it yet
 	locked lockedPages
-	cuts   sizeCuts
+
+	revalidation atomic.Pointer[revalidation] // see sizeRevalidator.join
 }
 
 // sizeMayBeStale reports whether the kernel's cached size may be too large.
@@ -218,19 +371,47 @@ func (p *pageInvalidator) recordRemoteChange(n *node, at hlc.Timestamp, truncate
 }
 
 // revalidateSize returns once the kernel's cached size reflects all truncations applied before the
-// call.
+// call. The size stays stale if the revalidator is stopped for a pause, or if ctx ends.
 func (p *pageInvalidator) revalidateSize(ctx context.Context, n *node) {
 	c := &n.file().remote
-	if !c.sizeMayBeStale() || n.kernel.invalidateMu.lock(ctx) != nil {
+	if !c.sizeMayBeStale() {
 		return
 	}
-	defer n.kernel.invalidateMu.unlock()
-	truncated, missed := c.lastTruncate.Load(), c.missed.Load()
-	if !c.sizeMayBeStale() || !p.revalidator.revalidate(n.ino) {
-		return // already revalidated, or the worker is stopped for a pause and the size stays stale
+	// A revalidation that is in progress may have missed the last truncation, but the next one cannot.
+	for left, patience := 2, patienceOf(ctx); patience > 0; left-- {
+		r, started := p.revalidator.join(n)
+		if !r.wait(ctx, patience) {
+			break
+		}
+		if started || left == 1 || !c.sizeMayBeStale() {
+			return
+		}
 	}
-	c.sizeKnownAt.Store(max(truncated, c.revalidatedAt.Load()))
-	c.missed.Add(-missed)
+	r := &revalidation{n: n, inodeHeld: true, done: make(chan struct{})}
+	go p.revalidator.submit(r)
+	r.wait(ctx, revalidateTimeout)
+}
+
+// patienceOf returns how long a caller waits for the inode's lock before it concludes that the holder is no
+// write about to be sent. The caller may be the holder itself: lseek(2) is, and so is setxattr(2) while
+// it checks the permissions.
+func patienceOf(ctx context.Context) time.Duration {
+	c, ok := ctx.(*caller)
+	if !ok {
+		return revalidateTimeout
+	}
+	call := systemCall(c.thread)
+	for tries := 0; len(call) == 1 && tries < 100; tries++ { // "running": it has not begun to wait yet
+		time.Sleep(100 * time.Microsecond)
+		call = systemCall(c.thread)
+	}
+	switch {
+	case len(call) <= 1: // a process that is not root may not be allowed to look
+		return revalidateTimeout / 10
+	case call[0] == strconv.Itoa(unix.SYS_LSEEK):
+		return 0
+	}
+	return revalidateTimeout
 }
 
 // preTruncateState returns the state that matches the kernel's cached file size if the file has
@@ -242,7 +423,7 @@ func (p *pageInvalidator) revalidateSize(ctx context.Context, n *node) {
 func (p *pageInvalidator) preTruncateState(n *node) index.Reader {
 	u := n.file()
 	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())
-	if known == 0 || !u.remote.sizeMayBeStale() || u.openRuns.Load() > 0 || p.revalidator.thread.Load() == 0 ||
+	if known == 0 || !u.remote.sizeMayBeStale() || u.openRuns.Load() > 0 || !p.revalidator.running() ||
 		u.remote.missed.Load() > 0 || !p.store.Retained().Has(known) || !p.reads.intact(n.ino, known) {
 		return nil // in particular, a local writer must see its own writes
 	}

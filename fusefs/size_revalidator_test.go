@@ -2,29 +2,56 @@ package fusefs
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/ids"
 	"dfs/internal/objects"
+	"dfs/namespace"
 )
+
+func mountRevalidating(t *testing.T) *testMount {
+	m := mount(t)
+	eventually(t, "the size revalidator starts", m.f.pages.revalidator.running)
+	return m
+}
+
+// truncateRemotely sets the size of a file as another node.
+func (s *fakeStore) truncateRemotely(ino ids.Ino, size int64) {
+	s.mustFrom(fakeOther, s.DataShard(ino), objects.Truncate{Ino: ino, Size: size}.Encode())
+}
 
 // U2: SEEK_END sees a remote truncate immediately.
 func TestSeekEndAfterRemoteTruncate(t *testing.T) {
-	m := mount(t)
-	eventually(t, "the size revalidator starts", func() bool { return m.f.pages.revalidator.thread.Load() != 0 })
-	f := m.openFile(t, "f", os.O_RDWR)
+	t.Run("root", func(t *testing.T) { seekAfterTruncations(t, mountRevalidating(t)) })
+	t.Run("unprivileged", func(t *testing.T) {
+		m := mountRevalidating(t)
+		m.f.pages.revalidator.byName.Store(true)
+		seekAfterTruncations(t, m)
+	})
+	t.Run("read-only", func(t *testing.T) {
+		m := mountRevalidating(t)
+		m.sh(t, ": >f")
+		must(t, unix.Mount("", m.dir, "", unix.MS_REMOUNT|unix.MS_BIND|unix.MS_RDONLY, ""))
+		seekAfterTruncations(t, m)
+	})
+}
+
+func seekAfterTruncations(t *testing.T, m *testMount) {
+	f := m.openFile(t, "f", os.O_RDONLY)
 	ino := ids.Ino(cachedIno(t, f))
 	for i := range int64(100) {
 		for _, size := range []int64{10_000, i} {
-			m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.Truncate{Ino: ino, Size: size}.Encode())
+			m.store.truncateRemotely(ino, size)
 			if end, err := f.Seek(0, io.SeekEnd); end != size {
 				t.Fatalf("U2: the file ends at %d, want %d, %v", end, size, err)
 			}
@@ -34,8 +61,7 @@ func TestSeekEndAfterRemoteTruncate(t *testing.T) {
 
 // U2: a read that races with a remote truncate and rewrite may be short, but never returns zeros.
 func TestReadDuringRemoteRewrite(t *testing.T) {
-	m := mount(t)
-	eventually(t, "the size revalidator starts", func() bool { return m.f.pages.revalidator.thread.Load() != 0 })
+	m := mountRevalidating(t)
 	f := m.openFile(t, "f", os.O_RDONLY|os.O_CREATE)
 	ino := ids.Ino(cachedIno(t, f))
 	sub, text := m.store.DataShard(ino), []byte("written")
@@ -71,7 +97,7 @@ func TestReadDuringRemoteRewrite(t *testing.T) {
 func TestTruncateDuringRevalidation(t *testing.T) {
 	w := newWire(t)
 	p, n, sub := w.f.pages, w.f.nodes.ref(nodeKey{ino: 7}), w.store.DataShard(7)
-	p.revalidator.thread.Store(1)
+	p.revalidator.count.Store(1)
 	emptied := w.store.mustFrom(fakeOther, sub, objects.Truncate{Ino: 7}.Encode()).Timestamp
 	written := w.store.mustFrom(fakeOther, sub, objects.Write{Ino: 7}.Encode(), []byte("written")).Timestamp
 	again := w.store.mustFrom(fakeOther, sub, objects.Truncate{Ino: 7}.Encode()).Timestamp
@@ -82,6 +108,7 @@ func TestTruncateDuringRevalidation(t *testing.T) {
 
 	reply, ctime := fuse.Attr{Size: 7}, written.Time()
 	reply.SetTimes(nil, nil, &ctime)
+	p.revalidator.threads.Store(uint32(1), &revalidation{n: n, locked: true})
 	p.beforeAttrReply(&caller{mount: p.ctx, thread: 1}, n, &reply, true)
 	if got := c.revalidatedAt.Load(); got != int64(written) {
 		t.Errorf("U2: the kernel counts as having the size at %d, want %d", got, written)
@@ -93,13 +120,12 @@ func TestTruncateDuringRevalidation(t *testing.T) {
 
 // U2: after a remote truncate, an append under a lock leaves the file offset at the new end.
 func TestAppendAfterRemoteTruncate(t *testing.T) {
-	m := mount(t)
-	eventually(t, "the size revalidator starts", func() bool { return m.f.pages.revalidator.thread.Load() != 0 })
+	m := mountRevalidating(t)
 	f := m.openFile(t, "f", os.O_RDWR|os.O_APPEND)
 	ino := ids.Ino(cachedIno(t, f))
 	for i := range int64(20) {
 		for _, size := range []int64{10_000, i} {
-			m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.Truncate{Ino: ino, Size: size}.Encode())
+			m.store.truncateRemotely(ino, size)
 			must(t, unix.Flock(int(f.Fd()), unix.LOCK_EX))
 			_, err := f.WriteString("line\n")
 			must(t, err)
@@ -114,9 +140,11 @@ func TestAppendAfterRemoteTruncate(t *testing.T) {
 // The revalidator's thread must not hold /dev/fuse open. It blocks on its own mount, so a killed
 // process could otherwise never exit.
 func TestRevalidatorHoldsNoConnection(t *testing.T) {
-	m := mount(t)
-	eventually(t, "the size revalidator starts", func() bool { return m.f.pages.revalidator.thread.Load() != 0 })
-	all := fmt.Sprintf("/proc/self/task/%d/fd", m.f.pages.revalidator.thread.Load())
+	m := mountRevalidating(t)
+	var all string
+	for thread := range m.f.pages.revalidator.threads.Range {
+		all = fmt.Sprintf("/proc/self/task/%d/fd", thread)
+	}
 	fds, err := os.ReadDir(all)
 	must(t, err)
 	for _, fd := range fds {
@@ -136,4 +164,88 @@ func TestSizeStaysStaleWithoutRevalidator(t *testing.T) {
 	if !w.f.pages.isStale(n) {
 		t.Error("U19: size considered fresh without revalidation")
 	}
+}
+
+// Linux 7.3 zeroes the cached page after the end of a file when a GETATTR or LOOKUP tells it that the file has
+// shrunk, even if a write has just filled that page. The write must reach the Store without those zeros.
+func TestWriteDuringRemoteTruncation(t *testing.T) {
+	m := mountRevalidating(t)
+	m.store.mu.Lock()
+	m.store.readLease = 0 // or the mount takes back the lease of each LOOKUP, which also voids its size
+	m.store.mu.Unlock()
+	text := bytes.Repeat([]byte{1}, 2*pageSize)
+	f, source := m.openFile(t, "f", os.O_RDWR), m.openFile(t, "source", os.O_RDWR)
+	_, err := f.WriteAt(text, 0)
+	must(t, errors.Join(err, f.Sync()))
+	_, err = source.WriteAt(text, 0)
+	must(t, errors.Join(err, source.Sync(), unix.Fadvise(int(source.Fd()), int64(pageSize), 0, unix.FADV_DONTNEED)))
+	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
+
+	// The write fills the first page, and then waits for the second page of its buffer.
+	buffer, err := unix.Mmap(int(source.Fd()), 0, len(text), unix.PROT_READ, unix.MAP_SHARED)
+	must(t, err)
+	defer unix.Munmap(buffer)
+	must(t, unix.Madvise(buffer, unix.MADV_RANDOM))
+	must(t, unix.Madvise(buffer[:pageSize], unix.MADV_POPULATE_READ))
+	waiting, release := make(chan struct{}), make(chan struct{})
+	wait := sync.OnceFunc(func() { close(waiting); <-release })
+	m.store.onRead.Store(&wait)
+	written := inBackground(func() {
+		if n, err := unix.Pwrite(int(f.Fd()), buffer[200:], 200); n != len(text)-200 {
+			t.Errorf("the write returns %d, %v", n, err)
+		}
+	})
+	<-waiting
+
+	// Unlike a remote operation, this leaves the page in the cache.
+	m.store.must(m.store.DataShard(n.ino), objects.Truncate{Ino: n.ino, Size: 100}.Encode())
+	n.mutableFile().remote.missed.Add(1)
+	if fd, err := unix.Open(f.Name(), unix.O_PATH|unix.O_CLOEXEC, 0); err == nil { // sends only a LOOKUP
+		unix.Close(fd)
+	}
+	r, _ := m.f.pages.revalidator.join(n)
+	if r.wait(t.Context(), 100*time.Millisecond) {
+		t.Error("the kernel has learned the size during the write")
+	}
+	close(release)
+	<-written
+	clear(text[100:200])
+	if got, err := os.ReadFile(f.Name()); !bytes.Equal(got, text) {
+		t.Errorf("the file has %d bytes, of which %d are zeros: %v", len(got), bytes.Count(got, []byte{0}), err)
+	}
+}
+
+// The revalidator's chown(2) changes nothing, although a real one clears set-user-ID bits and capabilities.
+func TestRevalidationChangesNothing(t *testing.T) {
+	m := mountRevalidating(t)
+	f := m.openFile(t, "f", os.O_RDWR)
+	ino := ids.Ino(cachedIno(t, f))
+	must(t, unix.Fchmod(int(f.Fd()), 0o6755))
+	capability := append([]byte{0, 0, 0, 2, 1}, make([]byte, 15)...) // revision 2, with CAP_CHOWN
+	must(t, unix.Fsetxattr(int(f.Fd()), "security.capability", capability, 0))
+	before := namespace.Digest(m.store.Applied(ids.Namespace))
+	m.store.truncateRemotely(ino, 5)
+	m.awaitInvalidation(t, f)
+	if namespace.Digest(m.store.Applied(ids.Namespace)) != before {
+		t.Error("the inode has changed")
+	}
+}
+
+// A revalidation that cannot proceed does not delay those of other files.
+func TestRevalidationsAreIndependent(t *testing.T) {
+	m := mountRevalidating(t)
+	stuck := m.f.nodes.findLive(ids.Ino(cachedIno(t, m.openFile(t, "stuck", os.O_RDWR))))
+	must(t, stuck.kernel.invalidateMu.lock(t.Context()))
+	defer stuck.kernel.invalidateMu.unlock()
+	stuck.mutableFile().remote.missed.Add(1)
+	r, _ := m.f.pages.revalidator.join(stuck)
+	eventually(t, "a thread to take it", func() bool {
+		for _, current := range m.f.pages.revalidator.threads.Range {
+			if current == r {
+				return true
+			}
+		}
+		return false
+	})
+	seekAfterTruncations(t, m)
 }

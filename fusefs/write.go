@@ -30,9 +30,6 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 		locked := &h.n.mutableFile().remote.locked
 		defer locked.remove(locked.add(end-1, end, true)) // the kernel unlocks all pages but the last
 	}
-	if in.WriteFlags&fuse.WRITE_CACHE == 0 && !h.direct && !isAppend(in) {
-		data = h.n.file().remote.cuts.intact(int64(in.Offset), data)
-	}
 	var err error
 	if isAppend(in) {
 		defer func() {
@@ -162,7 +159,6 @@ func (f *filesystem) tryWrite(request []byte) bool {
 	}
 	n := h.n
 	if how&fuse.WRITE_KILL_SUIDGID != 0 && !f.unprivileged(n) || h.ruleChanges.Load() != f.ruleChanges.Load() ||
-		n.file().remote.cuts.any.Load() && !h.direct && flags&syscall.O_APPEND == 0 ||
 		h.hasError() || h.lost.Load() || int(n.file().writes.count.Load()) >= f.cfg.MaxPending {
 		return false
 	}

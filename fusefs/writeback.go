@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
-	"strconv"
 	"sync"
 	"syscall"
 	"time"
@@ -55,8 +54,6 @@ const (
 	rootLinger = 50 * time.Millisecond
 	// maxWritebackFiles bounds the descriptors kept between flushes.
 	maxWritebackFiles = 2048
-	// nodePrefix, followed by a node ID, names that node in the root, for writeback.thread only.
-	nodePrefix = "@v=node-"
 	// directWritebackMinor is the FUSE version of Linux 6.16, which stopped copying dirty pages.
 	directWritebackMinor = 44
 )
@@ -186,8 +183,7 @@ func (w *writeback) open(n *node) (fd int, ok bool) {
 	if !w.holdRoot() {
 		return -1, false
 	}
-	name := nodePrefix + strconv.FormatUint(uint64(n.id), 10)
-	fd, err := w.thread.openat(w.root, name, unix.O_RDONLY|unix.O_NONBLOCK) // do not wait for a lease
+	fd, err := w.thread.openat(w.root, nodeName(n.id), unix.O_RDONLY|unix.O_NONBLOCK) // do not wait for a lease
 	return fd, err == nil
 }
 

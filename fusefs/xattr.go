@@ -46,6 +46,9 @@ func (f *filesystem) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr 
 	if !knownXattr(attr) {
 		return f.toStatus("removexattr", errs.NotSupported)
 	}
+	if f.pages.revalidator.of(h.Pid) != nil { // its chown(2) must not remove the file's capabilities
+		return fuse.OK
+	}
 	err := f.changeInode(cancel, h, func(ino ids.Ino) []byte {
 		return namespace.RemoveXattr{Ino: ino, Name: attr}.Encode()
 	})
