@@ -136,7 +136,7 @@ model: prepare ## check the Promela models of view change, takeover and hand-ove
 	@set -o pipefail; $(gotest) -v -timeout 15m ./tests/model | grep -a -v -e '^=== '
 
 mutants: prepare ## every seeded bug must be caught by a test
-	@set -o pipefail; $(gotest) -timeout 60m -v ./tests/mutants -args -all | grep -a -v -e '^=== '
+	@set -o pipefail; $(gotest) -timeout 60m -v ./tests/mutants -args -all | grep -a -v -e '^=== ' -e '--- PASS'
 
 bench: build ## benchmarks of the packages, then of a cluster through its mounts
 	go test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) ./...

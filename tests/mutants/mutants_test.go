@@ -267,6 +267,7 @@ func TestMutantsAreCaught(t *testing.T) {
 	compiled := time.Since(began).Round(time.Second)
 	var mu sync.Mutex
 	var lines []line
+	var escaped []string
 	t.Cleanup(func() {
 		slices.SortFunc(lines, func(a, b line) int { return cmp.Compare(a.name, b.name) })
 		for _, l := range lines {
@@ -274,6 +275,7 @@ func TestMutantsAreCaught(t *testing.T) {
 		}
 		fmt.Printf("%d of %d mutants caught in %v, %v of it to compile\n",
 			len(lines), len(table), time.Since(began).Round(time.Second), compiled)
+		fmt.Print(strings.Join(escaped, "")) // last, where a reader of a long log looks
 	})
 	done := map[string]bool{}
 	for i, m := range table {
@@ -290,12 +292,13 @@ func TestMutantsAreCaught(t *testing.T) {
 			t.Parallel()
 			text, took, err := run(t, dir, m.by, i+1, *seedsFlag)
 			caught, problem := verdict(text, err)
-			if problem != "" {
-				t.Errorf("%s (mutant %d, %s, %v)", problem, i+1, m.by, took)
-				return
-			}
 			mu.Lock()
 			defer mu.Unlock()
+			if problem != "" {
+				escaped = append(escaped, fmt.Sprintf("%q: %s (mutant %d, %s, %v)\n", m.name, problem, i+1, m.by, took))
+				t.Fail()
+				return
+			}
 			lines = append(lines, line{m.name, m.by, caught, took})
 		})
 	}
