@@ -4,8 +4,10 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
+	"sort"
 
 	"dfs/internal/errs"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
 )
@@ -140,6 +142,24 @@ func Orphans(r index.Reader, after ids.Ino, fn func(ino ids.Ino, o Orphan) bool)
 		ino := keyIno(k)
 		return fn(ino, mustOrphan(ino, v))
 	})
+}
+
+// FilesCreatedIn returns the regular files that were created in an interval and still exist, ascending.
+func FilesCreatedIn(r index.Reader, interval hlc.Gap) (files []ids.Ino) {
+	// A later inode has a higher number.
+	first := sort.Search(int(LastInode(r))+1, func(i int) bool {
+		k, v, ok := r.Last(InodeKey(0), InodeKey(ids.Ino(i)+1))
+		return ok && mustInode(keyIno(k), v).Btime > int64(interval.After)
+	})
+	r.Scan(InodeKey(ids.Ino(first)), []byte{tableInode + 1}, func(k, v []byte) bool {
+		inode := mustInode(keyIno(k), v)
+		inside := interval.Contains(hlc.Timestamp(inode.Btime))
+		if inside && inode.Type() == Regular {
+			files = append(files, keyIno(k))
+		}
+		return inside
+	})
+	return files
 }
 
 // Count returns the number of inodes, orphans included.

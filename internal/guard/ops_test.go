@@ -135,6 +135,7 @@ func (w *world) dataCases() (all []opCase) {
 		add("wrong shard "+p, 3-sub, objects.Write{Ino: ino}, 5, outcomes{invalid, readOnly, invalid})
 		add("drop "+p, sub, objects.Drop{Inos: []ids.Ino{ino}}, 0, nodesOnly)
 		add("defragment "+p, sub, objects.Defragment{Ino: ino, Extents: 2}, 0, nodesOnly)
+		add("mark as lost "+p, sub, objects.MarkLost{Inos: []ids.Ino{ino}}, 0, nodesOnly)
 		add("charge "+p, sub, objects.Charge{Inos: []ids.Ino{ino}}, 0, nodesOnly)
 	}
 	src := w.inos["/secret/f"]

@@ -347,17 +347,5 @@ func (n *instance) onView(v views.View) {
 	n.hub.OnView(v)
 }
 
-// noteRecovery records since when the survivors of dfs node recover may have missed changes. Nothing has
-// happened since they restarted, so the floor of their first view is the last time at which one of them
-// was current. It blocks the event loop, because the next view would have a later floor.
-func (n *instance) noteRecovery(first views.View) {
-	if missed, recovered := n.data.Recovered(); recovered && missed.From == 0 {
-		missed.From = first.Floor
-		if err := n.data.SetRecovered(missed); err != nil {
-			n.engine.Abandon(err)
-		}
-	}
-}
-
 // alone reports whether this node knows no peers.
 func (n *instance) alone() bool { return n.roster == nil || len(n.roster.Others()) == 0 }

@@ -267,9 +267,10 @@ func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error
 // initialize creates the root directory if necessary, and releases the locks of earlier mounts.
 // Operations are delivered only in an open view, so it also waits for one.
 func (n *instance) initialize(ctx context.Context) error {
-	err := n.apply(ctx, "create the root directory", namespace.Init{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())})
+	root := namespace.Init{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}
+	err := n.apply(ctx, "create the root directory", ids.Namespace, root.Encode())
 	if missed, recovered := n.data.Recovered(); err == nil && recovered {
-		err = n.finishRecovery(ctx, namespace.Missed{Since: missed.From, Until: cmp.Or(missed.Until, hlc.Latest)})
+		err = n.finishRecovery(ctx, hlc.Gap{After: missed.From, Before: cmp.Or(missed.Until, hlc.Latest)})
 	}
 	if err == nil && n.store.Incarnation() == n.data.Incarnation {
 		err = n.locks.releaseOwnLocks(ctx)
@@ -277,9 +278,9 @@ func (n *instance) initialize(ctx context.Context) error {
 	return err
 }
 
-// apply submits an operation to the namespace, and waits for it to succeed.
-func (n *instance) apply(ctx context.Context, what string, op namespace.Op) error {
-	call, err := n.router.Foreground().Submit(ctx, ids.Namespace, op.Encode())
+// apply submits an operation, and waits for it to succeed.
+func (n *instance) apply(ctx context.Context, what string, sub ids.Subgroup, op []byte) error {
+	call, err := n.router.Foreground().Submit(ctx, sub, op)
 	if err != nil {
 		return err
 	}
@@ -288,19 +289,6 @@ func (n *instance) apply(ctx context.Context, what string, op namespace.Op) erro
 		err = errs.New(result.Kind, "%s: %v", what, result.Kind)
 	}
 	return err
-}
-
-// finishRecovery tells the namespace that it may have missed changes. The survivors of
-// dfs node recover cannot tell whether the lost nodes went on without them.
-func (n *instance) finishRecovery(ctx context.Context, gap namespace.Missed) error {
-	if err := n.apply(ctx, "note the gap in history", gap); err != nil {
-		return err
-	}
-	if err := n.router.Sync(ctx); err != nil {
-		return err
-	}
-	n.api.recovering.Store(false)
-	return n.data.ClearRecovered()
 }
 
 // leave unmounts, waits until the peers have persisted this node's operations, and asks them to

@@ -48,8 +48,8 @@
 // # Lost files
 //
 // A file without an attribute record is not empty if the shard may have lost that record, and
-// DeclareLoss says which files those are. Reading or changing their contents fails with errs.IO. Their
-// times can be set. A Truncate to zero makes such a file an ordinary one, and Drop deletes it.
+// DeclareLoss and MarkLost say which files those are. Reading or changing their contents fails with errs.IO.
+// Their times can be set. A Truncate to zero makes such a file an ordinary one, and Drop deletes it.
 //
 // History may be incomplete too: where the shard has missed changes (DeclareLoss), or has collected
 // rows by rules that the namespace has forgotten (DeclareRevival). HistoricalReader shows a file as lost

@@ -90,6 +90,17 @@ func DeclareLoss(w index.Writer, since, now hlc.Timestamp, upTo ids.Ino) {
 	l.declare(w, now, upTo)
 }
 
+func (o MarkLost) apply(c *change) (errs.Kind, []byte) {
+	for _, ino := range o.Inos {
+		if a, ok := Stat(c.w, ino); !ok && !a.Lost {
+			a = losses{at: hlc.Timestamp(c.now)}.attr()
+			a.Epoch = freshEpoch(c.w, ino)
+			c.w.Put(AttrKey(ino), a.Encode())
+		}
+	}
+	return errs.OK, nil
+}
+
 // DeclareRevival records that the namespace has forgotten changes, and may refer again to what the
 // shard has deleted or collected. Only the present state is certain to be complete. So the files up to
 // upTo are lost if they have no record, and every file is lost in the history before its last change.

@@ -56,6 +56,24 @@ func TestLostFile(t *testing.T) {
 	h.check()
 }
 
+// MarkLost affects only the files that it names, and only if nothing was ever done to them.
+func TestMarkLost(t *testing.T) {
+	const written, emptied, blank, other = 2, 3, 4, 5
+	h := newHarness(t)
+	h.must(Write{Ino: written}, []byte("kept"))
+	h.must(Truncate{Ino: emptied}, nil)
+	h.must(MarkLost{Inos: []ids.Ino{written, emptied, blank}}, nil)
+	for _, ino := range []ids.Ino{written, emptied, blank, other} {
+		if a, _ := Stat(h.r(), ino); a.Lost != (ino == blank) || a.Lost && a.Size != LostSize {
+			t.Errorf("file %d: %+v", ino, a)
+		}
+	}
+	h.check()
+	h.must(Truncate{Ino: blank}, nil)
+	h.must(MarkLost{Inos: []ids.Ino{blank}}, nil) // as a second survivor does
+	h.must(Append{Ino: blank}, []byte("new"))
+}
+
 // No number of losses makes a shard forget one.
 func TestManyLosses(t *testing.T) {
 	h := newHarness(t)

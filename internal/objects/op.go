@@ -10,7 +10,7 @@ import (
 
 // Limits on the work of one operation, so that none stalls the others for long.
 const (
-	MaxBatch  = 4096 // inodes in one Drop, Touch, Closed or Charge, parts of a WriteMany
+	MaxBatch  = 4096 // inodes in one Drop, Touch, Closed, Charge or MarkLost, parts of a WriteMany
 	MaxPieces = 4096 // extents created by one Clone
 	MaxPurge  = 1024 // extents deleted by one Purge or Drop
 	MaxUnmap  = 1024 // extents deleted by one Truncate, PunchHole, ZeroRange, Clone or Defragment
@@ -43,6 +43,7 @@ const (
 	codeWriteMany  code = 14
 	codeDefragment code = 15
 	codeCloneFrom  code = 16 // Clone with a Source
+	codeMarkLost   code = 17
 
 	codeTruncateStep code = 24 // Truncate with a Limit
 	codePurgeStep    code = 25 // Purge with a Limit
@@ -193,6 +194,10 @@ type Closed struct{ Inos []ids.Ino }
 // Drop deletes the contents of files whose inodes have been deleted. Result: none.
 type Drop struct{ Inos []ids.Ino }
 
+// MarkLost turns those of some files that have no attribute record into lost files, because the shard may
+// have missed their first writes. Result: none.
+type MarkLost struct{ Inos []ids.Ino }
+
 // PunchHole deallocates a range, which then reads as zeros. It does not change the size, and stops
 // after MaxUnmap extents. Result: the number of bytes processed; see DecodeLength.
 type PunchHole struct {
@@ -294,6 +299,9 @@ func encodeInos(c code, inos []ids.Ino) []byte {
 
 // Encode implements Op.
 func (o Drop) Encode() []byte { return encodeInos(codeDrop, o.Inos) }
+
+// Encode implements Op.
+func (o MarkLost) Encode() []byte { return encodeInos(codeMarkLost, o.Inos) }
 
 // Encode implements Op.
 func (o Closed) Encode() []byte { return encodeInos(codeClosed, o.Inos) }

@@ -193,7 +193,8 @@ func testStaleReplica(t *testing.T, way string) {
 }
 
 // The survivors of a lost quorum had dropped out together, so their registry takes their replicas for
-// current. They refuse the moments that they may have missed, and keep the earlier ones.
+// current. They refuse the moments that they may have missed, and keep the earlier ones. A file that was
+// created in such a moment is not taken for empty.
 func TestStaleSurvivors(t *testing.T) {
 	c := newSecure(t, noSettings)
 	for len(c.Nodes) < 5 {
@@ -205,19 +206,21 @@ func TestStaleSurvivors(t *testing.T) {
 	lost := slices.DeleteFunc(upTo(5), func(n int) bool { return slices.Contains(survivors, n) })
 
 	now := func() string { return strings.TrimSpace(c.shell(`date +%s.%N`)) }
-	c.shell(`echo kept >$0; sync $0`, c.path(lost[0], "kept"))
+	c.shell(`cd $0; echo kept >kept; : >>empty; sync kept empty`, c.path(lost[0]))
 	before, asked := now(), hlc.FromTime(time.Now())
 	waitFor(t, "the root group to save its floor", func() bool { // it does when it has been idle for a while
 		time.Sleep(200 * time.Millisecond)
 		floor, _ := os.ReadFile(c.Nodes[survivors[0]-1].Config.Data + "/floor")
 		return len(floor) >= 8 && hlc.Timestamp(encoding.LittleEndian.Uint64(floor)) >= asked
 	})
+	created := strings.TrimSpace(c.shell(`cd $0; : >>pending; echo late >late; sync pending late; stat -c %.9W pending`,
+		c.path(lost[0])))
 	for _, n := range survivors { // neither must hear that the other is gone
 		c.signal(n, unix.SIGSTOP)
 	}
 	c.kill(survivors...)
 	c.awaitMembers(lost[0], 3)
-	c.shell(`mkdir $0; sync $0`, c.path(lost[0], "missed"))
+	c.shell(`cd $0; mkdir missed; echo missed >>pending; sync missed pending`, c.path(lost[0]))
 	missed := now()
 	c.kill(lost...)
 
@@ -232,6 +235,14 @@ func TestStaleSurvivors(t *testing.T) {
 	}
 	if out := c.shell(`cat $0`, c.path(survivors[0], "@t="+before, "kept")); out != "kept\n" {
 		t.Errorf("a moment before they dropped out: %q", out)
+	}
+	want := "late\ncat: pending: Input/output error\npending\n"
+	if _, err := os.Stat(c.path(survivors[0], "@t="+created)); err == nil {
+		t.Log("the root group has saved its floor again, so the survivors have gone back to a later moment")
+		want = "late\n"
+	}
+	if out := c.shell(`cd $1; cat empty late pending 2>&1 || :; $0 lost`, c.program, c.path(survivors[0])); out != want {
+		t.Errorf("the files that were created before and in the gap give %q, want %q", out, want)
 	}
 }
 

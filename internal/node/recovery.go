@@ -1,0 +1,67 @@
+package node
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/namespace"
+	"dfs/views"
+)
+
+// noteRecovery records since when the survivors of dfs node recover may have missed changes. Nothing has
+// happened since they restarted, so the floor of their first view is the last time at which one of them
+// was current. It blocks the event loop, because the next view would have a later floor.
+func (n *instance) noteRecovery(first views.View) {
+	if missed, recovered := n.data.Recovered(); recovered && missed.From == 0 {
+		missed.From = first.Floor
+		if err := n.data.SetRecovered(missed); err != nil {
+			n.engine.Abandon(err)
+		}
+	}
+}
+
+// finishRecovery records that the cluster may have missed the changes in a gap. The survivors of
+// dfs node recover cannot tell whether the lost nodes went on without them.
+func (n *instance) finishRecovery(ctx context.Context, gap hlc.Gap) error {
+	missed := namespace.Missed{Since: gap.After, Until: gap.Before}
+	if err := n.apply(ctx, "note the gap in history", ids.Namespace, missed.Encode()); err != nil {
+		return err
+	}
+	if !n.router.Direct() { // a single log cannot have a name without the writes that preceded a later change
+		if err := n.markUnwrittenFiles(ctx, gap); err != nil {
+			return err
+		}
+	}
+	if err := n.router.Sync(ctx); err != nil {
+		return err
+	}
+	n.api.recovering.Store(false)
+	return n.data.ClearRecovered()
+}
+
+// markUnwrittenFiles declares the files lost that were created in a gap and have no contents. A survivor may
+// have dropped out of their group earlier than another one did out of the namespace's. The registry of that
+// time is lost, so the replica counts as current and its takeover declares no loss.
+func (n *instance) markUnwrittenFiles(ctx context.Context, gap hlc.Gap) error {
+	names, err := n.router.ReadLatest(ctx, ids.Namespace)
+	if err != nil {
+		return err
+	}
+	files := map[ids.Subgroup][]ids.Ino{}
+	for _, ino := range namespace.FilesCreatedIn(names, gap) {
+		sub := ids.ShardOf(ino, n.data.Shards)
+		files[sub] = append(files[sub], ino)
+	}
+	for _, sub := range slices.Sorted(maps.Keys(files)) {
+		for inos := range slices.Chunk(files[sub], objects.MaxBatch) {
+			if err := n.apply(ctx, "mark files as lost", sub, objects.MarkLost{Inos: inos}.Encode()); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
