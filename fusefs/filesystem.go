@@ -87,7 +87,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 	f.attrLeases = newAttrLeases(readLeaseOf(store))
 	f.reads = &stateReader{store: store, rootTimeout: cfg.rootTimeout}
 	f.history = newHistory(store, f.reads, f.nodes, cfg.History, cfg.Zone)
-	f.pages = newPageInvalidator(ctx, store, f.reads, f.nodes, f.log, cfg.MountPoint)
+	f.pages = newPageInvalidator(ctx, store, f.reads, f.nodes, f.log)
 	f.coalescer = newWriteCoalescer(store, f.pages.trackWrite, cfg.Logger)
 	f.ops = &submitter{
 		ctx: ctx, store: store, coalescer: f.coalescer, notifier: f.notifier, tasks: f.tasks,

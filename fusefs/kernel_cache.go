@@ -42,7 +42,7 @@ func (p *pageInvalidator) beforeAttrReply(ctx context.Context, n *node, a *fuse.
 		a.Size = min(a.Size, uint64(end-1))
 	}
 	n.kernel.lowerSize(int64(a.Size))
-	if n.file().remote.sizeMayBeStale() && p.revalidator.running() {
+	if n.file().remote.sizeMayBeStale() && !p.revalidator.unusable.Load() {
 		p.invalidateAttr(n.id) // makes the kernel ignore the size in this reply; see sizeRevalidator
 	}
 	if !reads || !p.isStale(n) {

@@ -73,9 +73,8 @@ const invalidateDelay = 10 * time.Millisecond
 // Server.connect replaces them.
 func newPageInvalidator(
 	ctx context.Context, store invalidatorStore, reads *stateReader, nodes *nodeTable, log *slog.Logger,
-	mountPoint string,
 ) *pageInvalidator {
-	return &pageInvalidator{
+	p := &pageInvalidator{
 		ctx: ctx, store: store, reads: reads, nodes: nodes, log: log,
 
 		invalidateAttr:   func(nodeID) bool { return true },
@@ -83,10 +82,11 @@ func newPageInvalidator(
 		dropRange:        func(ids.Ino, int64, int64) {},
 		extendSize:       func(ids.Ino, int64) error { return nil },
 		isDetached:       func(uint64) bool { return true },
-		revalidator:      newSizeRevalidator(mountPoint),
 		wake:             make(chan struct{}, 1),
 		stale:            map[ids.Ino]staleMark{},
 	}
+	p.revalidator = newSizeRevalidator(p.dropPages)
+	return p
 }
 
 // markStale schedules the invalidation of a file's pages. Call it after the change is applied and
@@ -234,7 +234,7 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *node) {
 	old := n.kernel.minSize.Swap(before.Size) // first, so that a concurrent lowerSize prevails
 	after, err := p.reads.fileAttr(ctx, n)    // a local truncation may have come in between
 	size := min(before.Size, after.Size)
-	if err != nil || size == 0 || n.file().remote.sizeMayBeStale() && p.revalidator.running() ||
+	if err != nil || size == 0 || n.file().remote.sizeMayBeStale() && p.revalidator.running.Load() ||
 		p.extendSize(n.ino, size) != nil { // on failure, the next read finds the end of file
 		size = min(size, old)
 	}

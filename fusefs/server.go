@@ -124,6 +124,7 @@ func (s *Server) connect() (err error) {
 	// Notifications and system calls, from the components to the kernel.
 	f.pages.notifyInvalidate, f.pages.dropRange, f.pages.extendSize = s.invalidatePages, s.invalidateRange, s.extendSize
 	f.pages.invalidateAttr = s.invalidateAttr
+	f.pages.revalidator.openRoot = func() (int, error) { return s.mount.OpenRoot() }
 	f.attrLeases.invalidate, f.attrLeases.onUnknown = s.invalidateAttr, f.pages.markStale
 	f.writeback.openRoot, f.follower.openRoot = s.openRoot, s.openRoot
 	f.reaper.prune = s.pruneNodes
@@ -153,6 +154,7 @@ func (s *Server) registerCallbacks() {
 func (s *Server) startWorkers() {
 	ctx, cancel := context.WithCancel(s.ctx)
 	s.stopWorkers = cancel
+	s.f.pages.revalidator.start()
 	runs := []func(ctx context.Context){
 		s.f.reaper.run, s.f.pages.run, s.f.pages.revalidator.run, s.f.atimes.run, s.f.closes.run, s.f.coalescer.run,
 		s.f.writeback.run, s.f.follower.run, s.f.readNewFiles, s.f.watchPurges,

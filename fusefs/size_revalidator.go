@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"os"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -39,18 +40,20 @@ import (
 // of the FUSE connection, the connection would never close and the thread would never exit. It
 // therefore has its own descriptor table.
 type sizeRevalidator struct {
-	mountPoint string
-	requests   chan *revalidation
-	starved    chan struct{} // signals that all threads are busy
-	threads    sync.Map      // from the ID of each thread to its *revalidation, which is nil while it is idle
-	count      atomic.Int32  // of threads
-	byName     atomic.Bool   // this process may not open files by handle
+	openRoot  func() (int, error) // opens the mount's root with O_PATH
+	dropPages func(n *node, from int64)
+	requests  chan *revalidation
+	starved   chan struct{} // signals that all threads are busy
+	threads   sync.Map      // from the ID of each thread to its *revalidation, which is nil while it is idle
+	running   atomic.Bool   // revalidations are served; they are not during a pause
+	unusable  atomic.Bool   // no thread can have its own descriptors
+	byName    atomic.Bool   // this process may not open files by handle
 }
 
 // A revalidation is one attempt to give the kernel the size of a file.
 type revalidation struct {
 	n         *node
-	inodeHeld bool          // a call that is no write holds the inode's lock, so the revalidation must not wait for that
+	inodeHeld bool          // the caller that waits for it may hold the inode's lock
 	done      chan struct{} // closed when it has ended
 
 	mu     sync.Mutex
@@ -67,18 +70,22 @@ const (
 	starvedAfter = 50 * time.Millisecond
 	// revalidateTimeout bounds the wait for a revalidation, which blocks while there is no quorum.
 	revalidateTimeout = time.Second
-	revalidateTries   = 10
+	revalidateTries   = 100 // each concurrent reply can make the kernel ignore one
 )
 
-func newSizeRevalidator(mountPoint string) *sizeRevalidator {
-	return &sizeRevalidator{mountPoint: mountPoint, requests: make(chan *revalidation), starved: make(chan struct{}, 1)}
+func newSizeRevalidator(dropPages func(*node, int64)) *sizeRevalidator {
+	return &sizeRevalidator{dropPages: dropPages, requests: make(chan *revalidation), starved: make(chan struct{}, 1)}
 }
+
+// start makes revalidations wait for run, which must follow.
+func (m *sizeRevalidator) start() { m.running.Store(!m.unusable.Load()) }
 
 // run serves revalidations until ctx ends. Once it returns, no call on the process's own mount is
 // in progress.
 func (m *sizeRevalidator) run(ctx context.Context) {
 	var threads sync.WaitGroup
 	defer threads.Wait()
+	defer m.running.Store(false)
 	for ctx.Err() == nil {
 		threads.Go(func() { m.serve(ctx) })
 		select {
@@ -103,14 +110,16 @@ func (m *sizeRevalidator) serve(ctx context.Context) {
 		return
 	}
 	// The thread stays locked, so it exits with the goroutine and the runtime never clones it.
-	if unshareDescriptors() != nil {
+	if err := unshareDescriptors(); err != nil {
+		if err == unix.EPERM || err == unix.ENOSYS || err == unix.ENOENT { // a sandbox
+			m.unusable.Store(true)
+			m.running.Store(false)
+		}
 		return
 	}
 	thread := uint32(unix.Gettid())
 	defer m.threads.Delete(thread)
 	m.threads.Store(thread, (*revalidation)(nil))
-	m.count.Add(1)
-	defer m.count.Add(-1)
 	for {
 		select {
 		case <-ctx.Done():
@@ -123,9 +132,6 @@ func (m *sizeRevalidator) serve(ctx context.Context) {
 		}
 	}
 }
-
-// running reports whether revalidations are served. They are not during a pause.
-func (m *sizeRevalidator) running() bool { return m.count.Load() > 0 }
 
 // of returns the revalidation that has caused a request from a thread, or nil.
 func (m *sizeRevalidator) of(thread uint32) *revalidation {
@@ -186,7 +192,7 @@ func (m *sizeRevalidator) join(n *node) (_ *revalidation, started bool) {
 func (m *sizeRevalidator) submit(r *revalidation) {
 	starved := time.NewTicker(starvedAfter)
 	defer starved.Stop()
-	for m.running() {
+	for m.running.Load() {
 		select {
 		case m.requests <- r:
 			return
@@ -197,11 +203,12 @@ func (m *sizeRevalidator) submit(r *revalidation) {
 	r.end(false)
 }
 
-// revalidate makes the system calls for r. If it fails, the kernel's size stays marked as stale. It does
-// not fail if the file cannot be reached, because the kernel could then never learn the size.
+// revalidate makes the system calls for r. If it fails, the kernel's size stays marked as stale.
 func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error {
 	file, err := m.open(r.n.ino)
-	if err != nil {
+	if err == unix.EIO || err == unix.EINTR { // a group is down
+		return err
+	} else if err != nil { // as after umount -l; the kernel must then learn the size from other replies
 		return r.lock(ctx)
 	}
 	defer unix.Close(file)
@@ -210,11 +217,15 @@ func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error
 			return err
 		}
 	}
-	// Another call holds the inode's lock, or the mount is read-only. So no write is at risk, and little
-	// makes the kernel ignore a GETATTR.
+	// Another call holds the inode's lock, or the mount is read-only.
 	if err := r.lock(ctx); err != nil {
 		return err
 	}
+	// If that call is a write that has stalled, the kernel must no longer find its pages. This thread
+	// has no descriptor of the connection.
+	var other sync.WaitGroup
+	other.Go(func() { m.dropPages(r.n, 0) })
+	other.Wait()
 	for range revalidateTries {
 		var fresh, cached unix.Statx_t
 		if err := unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &fresh); err != nil {
@@ -222,10 +233,10 @@ func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error
 		}
 		err = unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_SIZE, &cached)
 		if err != nil || fresh.Size == cached.Size {
-			break
+			return err
 		}
 	}
-	return err
+	return unix.EAGAIN
 }
 
 // inoHandle is FILEID_INO64_GEN: the node ID's high and low words, then the generation.
@@ -234,7 +245,12 @@ const inoHandle = 0x81
 // open opens a file with O_PATH. It prefers a handle, which only root may use, because a name
 // makes it wait for changes to the root directory.
 func (m *sizeRevalidator) open(ino ids.Ino) (int, error) {
-	root, err := unix.Open(m.mountPoint, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	path, err := m.openRoot()
+	if err != nil {
+		return -1, err
+	}
+	defer unix.Close(path)
+	root, err := unix.Openat(path, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return -1, err
 	}
@@ -377,8 +393,9 @@ func (p *pageInvalidator) revalidateSize(ctx context.Context, n *node) {
 	if !c.sizeMayBeStale() {
 		return
 	}
+	patience, mayHold := inodeLockUse(ctx)
 	// A revalidation that is in progress may have missed the last truncation, but the next one cannot.
-	for left, patience := 2, patienceOf(ctx); patience > 0; left-- {
+	for left := 2; patience > 0; left-- {
 		r, started := p.revalidator.join(n)
 		if !r.wait(ctx, patience) {
 			break
@@ -387,31 +404,38 @@ func (p *pageInvalidator) revalidateSize(ctx context.Context, n *node) {
 			return
 		}
 	}
-	r := &revalidation{n: n, inodeHeld: true, done: make(chan struct{})}
-	go p.revalidator.submit(r)
-	r.wait(ctx, revalidateTimeout)
+	if mayHold {
+		r := &revalidation{n: n, inodeHeld: true, done: make(chan struct{})}
+		go p.revalidator.submit(r)
+		r.wait(ctx, revalidateTimeout)
+	}
 }
 
-// patienceOf returns how long a caller waits for the inode's lock before it concludes that the holder is no
-// write about to be sent. The caller may be the holder itself: lseek(2) is, and so is setxattr(2) while
-// it checks the permissions.
-func patienceOf(ctx context.Context) time.Duration {
+// lockingCalls are the system calls that ask for a file's attributes while they hold its inode's lock.
+var lockingCalls = []int{
+	unix.SYS_LSEEK, unix.SYS_UTIMENSAT, unix.SYS_SETXATTR, unix.SYS_LSETXATTR, unix.SYS_FSETXATTR,
+	unix.SYS_REMOVEXATTR, unix.SYS_LREMOVEXATTR, unix.SYS_FREMOVEXATTR,
+}
+
+// inodeLockUse returns how long a caller waits for the inode's lock, and whether it may be holding that
+// itself. Any application may, because not all ways into the kernel are known here.
+func inodeLockUse(ctx context.Context) (patience time.Duration, mayHold bool) {
 	c, ok := ctx.(*caller)
 	if !ok {
-		return revalidateTimeout
+		return revalidateTimeout, false
 	}
 	call := systemCall(c.thread)
 	for tries := 0; len(call) == 1 && tries < 100; tries++ { // "running": it has not begun to wait yet
 		time.Sleep(100 * time.Microsecond)
 		call = systemCall(c.thread)
 	}
-	switch {
-	case len(call) <= 1: // a process that is not root may not be allowed to look
-		return revalidateTimeout / 10
-	case call[0] == strconv.Itoa(unix.SYS_LSEEK):
-		return 0
+	if len(call) <= 1 { // a process that is not root may not be allowed to look
+		return revalidateTimeout / 10, true
 	}
-	return revalidateTimeout
+	if number, _ := strconv.Atoi(call[0]); slices.Contains(lockingCalls, number) {
+		return 0, true
+	}
+	return revalidateTimeout, true
 }
 
 // preTruncateState returns the state that matches the kernel's cached file size if the file has
@@ -423,7 +447,7 @@ func patienceOf(ctx context.Context) time.Duration {
 func (p *pageInvalidator) preTruncateState(n *node) index.Reader {
 	u := n.file()
 	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())
-	if known == 0 || !u.remote.sizeMayBeStale() || u.openRuns.Load() > 0 || !p.revalidator.running() ||
+	if known == 0 || !u.remote.sizeMayBeStale() || u.openRuns.Load() > 0 || !p.revalidator.running.Load() ||
 		u.remote.missed.Load() > 0 || !p.store.Retained().Has(known) || !p.reads.intact(n.ino, known) {
 		return nil // in particular, a local writer must see its own writes
 	}

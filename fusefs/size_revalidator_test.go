@@ -21,8 +21,20 @@ import (
 
 func mountRevalidating(t *testing.T) *testMount {
 	m := mount(t)
-	eventually(t, "the size revalidator starts", m.f.pages.revalidator.running)
+	eventually(t, "the size revalidator has closed its copies of the descriptors", func() bool {
+		return m.revalidatorThread(nil) != 0
+	})
 	return m
+}
+
+// revalidatorThread returns the ID of a thread that serves r, or is idle if r is nil, or 0.
+func (m *testMount) revalidatorThread(r *revalidation) uint32 {
+	for thread, current := range m.f.pages.revalidator.threads.Range {
+		if current == r {
+			return thread.(uint32)
+		}
+	}
+	return 0
 }
 
 // truncateRemotely sets the size of a file as another node.
@@ -97,7 +109,7 @@ func TestReadDuringRemoteRewrite(t *testing.T) {
 func TestTruncateDuringRevalidation(t *testing.T) {
 	w := newWire(t)
 	p, n, sub := w.f.pages, w.f.nodes.ref(nodeKey{ino: 7}), w.store.DataShard(7)
-	p.revalidator.count.Store(1)
+	p.revalidator.start()
 	emptied := w.store.mustFrom(fakeOther, sub, objects.Truncate{Ino: 7}.Encode()).Timestamp
 	written := w.store.mustFrom(fakeOther, sub, objects.Write{Ino: 7}.Encode(), []byte("written")).Timestamp
 	again := w.store.mustFrom(fakeOther, sub, objects.Truncate{Ino: 7}.Encode()).Timestamp
@@ -141,10 +153,7 @@ func TestAppendAfterRemoteTruncate(t *testing.T) {
 // process could otherwise never exit.
 func TestRevalidatorHoldsNoConnection(t *testing.T) {
 	m := mountRevalidating(t)
-	var all string
-	for thread := range m.f.pages.revalidator.threads.Range {
-		all = fmt.Sprintf("/proc/self/task/%d/fd", thread)
-	}
+	all := fmt.Sprintf("/proc/self/task/%d/fd", m.revalidatorThread(nil))
 	fds, err := os.ReadDir(all)
 	must(t, err)
 	for _, fd := range fds {
@@ -169,6 +178,11 @@ func TestSizeStaysStaleWithoutRevalidator(t *testing.T) {
 // Linux 7.3 zeroes the cached page after the end of a file when a GETATTR or LOOKUP tells it that the file has
 // shrunk, even if a write has just filled that page. The write must reach the Store without those zeros.
 func TestWriteDuringRemoteTruncation(t *testing.T) {
+	t.Run("waits for the write", func(t *testing.T) { writeDuringTruncation(t, false) })
+	t.Run("gives up waiting", func(t *testing.T) { writeDuringTruncation(t, true) })
+}
+
+func writeDuringTruncation(t *testing.T, stat bool) {
 	m := mountRevalidating(t)
 	m.store.mu.Lock()
 	m.store.readLease = 0 // or the mount takes back the lease of each LOOKUP, which also voids its size
@@ -177,6 +191,9 @@ func TestWriteDuringRemoteTruncation(t *testing.T) {
 	f, source := m.openFile(t, "f", os.O_RDWR), m.openFile(t, "source", os.O_RDWR)
 	_, err := f.WriteAt(text, 0)
 	must(t, errors.Join(err, f.Sync()))
+	cached, err := unix.Mmap(int(f.Fd()), 0, pageSize, unix.PROT_READ, unix.MAP_SHARED|unix.MAP_LOCKED)
+	must(t, err)
+	defer unix.Munmap(cached)
 	_, err = source.WriteAt(text, 0)
 	must(t, errors.Join(err, source.Sync(), unix.Fadvise(int(source.Fd()), int64(pageSize), 0, unix.FADV_DONTNEED)))
 	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
@@ -195,7 +212,11 @@ func TestWriteDuringRemoteTruncation(t *testing.T) {
 			t.Errorf("the write returns %d, %v", n, err)
 		}
 	})
-	<-waiting
+	select {
+	case <-waiting:
+	case <-written:
+		t.Fatal("the second page of the buffer was cached")
+	}
 
 	// Unlike a remote operation, this leaves the page in the cache.
 	m.store.must(m.store.DataShard(n.ino), objects.Truncate{Ino: n.ino, Size: 100}.Encode())
@@ -206,6 +227,11 @@ func TestWriteDuringRemoteTruncation(t *testing.T) {
 	r, _ := m.f.pages.revalidator.join(n)
 	if r.wait(t.Context(), 100*time.Millisecond) {
 		t.Error("the kernel has learned the size during the write")
+	}
+	if stat {
+		if info, err := f.Stat(); err != nil || info.Size() != 100 {
+			t.Errorf("stat: %+v, %v", info, err)
+		}
 	}
 	close(release)
 	<-written
@@ -234,18 +260,22 @@ func TestRevalidationChangesNothing(t *testing.T) {
 // A revalidation that cannot proceed does not delay those of other files.
 func TestRevalidationsAreIndependent(t *testing.T) {
 	m := mountRevalidating(t)
-	stuck := m.f.nodes.findLive(ids.Ino(cachedIno(t, m.openFile(t, "stuck", os.O_RDWR))))
+	stuck := m.f.nodes.findLive(ids.Ino(cachedIno(t, m.openFile(t, "stuck", os.O_RDONLY))))
 	must(t, stuck.kernel.invalidateMu.lock(t.Context()))
 	defer stuck.kernel.invalidateMu.unlock()
 	stuck.mutableFile().remote.missed.Add(1)
 	r, _ := m.f.pages.revalidator.join(stuck)
-	eventually(t, "a thread to take it", func() bool {
-		for _, current := range m.f.pages.revalidator.threads.Range {
-			if current == r {
-				return true
-			}
-		}
-		return false
-	})
+	eventually(t, "a thread takes it", func() bool { return m.revalidatorThread(r) != 0 })
 	seekAfterTruncations(t, m)
+}
+
+// A truncation between the lookup of a file and its open is not missed.
+func TestTruncateBeforeOpen(t *testing.T) {
+	w := newWire(t)
+	n := w.f.nodes.ref(nodeKey{ino: w.fileWith("text").Ino})
+	w.f.pages.markStale(n.ino)
+	must(t, w.f.open(t.Context(), n, &fuse.OpenIn{}, &fuse.OpenOut{}))
+	if !n.file().remote.sizeMayBeStale() {
+		t.Error("the kernel counts as having the size")
+	}
 }
