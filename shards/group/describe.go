@@ -21,7 +21,7 @@ func Describe(op []byte, dataLen int, application func(op []byte) string) string
 	}
 	d := codec.NewDecoder(op[min(2, len(op)):])
 	switch {
-	case isCode(op, codeEnvelope):
+	case isEnvelope(op):
 		if e, ok := decodeEnvelope(op); ok {
 			text := fmt.Sprintf("refused (%v)", e.Refusal)
 			if e.Refusal == errs.OK {

@@ -122,6 +122,18 @@ func TestRejectionIsFinal(t *testing.T) {
 	})
 }
 
+// A log of data format 13 replays as it was first applied. Its replicas would differ otherwise.
+func TestOldRejectionChangesNothing(t *testing.T) {
+	old := envelope(1, 1, 0, 9)
+	old[1] = codeOldEnvelope
+	newHarness(1).run(t, []transition{
+		{"begin", step(Begin, 2, 1, 0), errs.OK, 0},
+		{"too early", old, errs.Moved, 0},
+		{"activate", step(Activate, 2, 1, 0), errs.OK, 0},
+		{"the same again", old, errs.OK, 9},
+	})
+}
+
 // GR4.
 func TestDestination(t *testing.T) {
 	source := newHarness(Root)

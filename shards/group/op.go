@@ -16,10 +16,11 @@ import (
 const marker = 0xff
 
 const (
-	codeEnvelope = 1
-	codePut      = 2
-	codeFence    = 3
-	codeStep     = 4
+	codeOldEnvelope = 1 // of data format 13, whose rejection did not use up its counter
+	codePut         = 2
+	codeFence       = 3
+	codeStep        = 4
+	codeEnvelope    = 5
 )
 
 func isCode(op []byte, code byte) bool { return len(op) >= 2 && op[0] == marker && op[1] == code }
@@ -52,8 +53,10 @@ func (e *Envelope) Encode() []byte {
 	return append(b, e.Op...)
 }
 
+func isEnvelope(op []byte) bool { return isCode(op, codeEnvelope) || isCode(op, codeOldEnvelope) }
+
 func decodeEnvelope(op []byte) (e Envelope, ok bool) {
-	if !isCode(op, codeEnvelope) {
+	if !isEnvelope(op) {
 		return e, false
 	}
 	d := codec.NewDecoder(op[2:])
