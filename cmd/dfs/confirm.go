@@ -71,6 +71,9 @@ func (e *env) approve(ctx context.Context, d discardFlags, asJSON bool, effect f
 // approveNamed is approve for a command whose arguments already name what it gives up, such as
 // --force or --lost. In a script they count as --yes. A person at a terminal is still asked.
 func (e *env) approveNamed(ctx context.Context, d discardFlags, effect func() (string, error)) (bool, error) {
-	d.yes = d.yes || !isTerminal(e.stdin) || !isTerminal(e.stderr)
+	d.yes = d.yes || !e.isInteractive()
 	return e.approve(ctx, d, false, effect)
 }
+
+// isInteractive reports whether a person can see a question and answer it.
+func (e *env) isInteractive() bool { return isTerminal(e.stdin) && isTerminal(e.stderr) }

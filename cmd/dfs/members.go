@@ -76,7 +76,8 @@ nodes refuse its connections. Its ID is never reused. The other nodes rebuild it
 --force, the command refuses if the data will not fit or if the node has the only copy of some.
 With --force, a replica that was out of date continues without the changes that it has missed. If there
 is none, the files are given up; dfs lost lists them. --dry-run makes the same checks, and shows
-what would be lost. At a terminal, the command asks before it loses anything.
+what would be lost. At a terminal, the command asks before it loses anything. In a script, --force
+counts as the answer, and the command prints the losses.
 
 Every node holds the key of the certificate authority. If a node was compromised, create a new
 cluster.`,
@@ -109,12 +110,18 @@ cluster.`,
 
 // approveRemoval reports whether the removal of a node should go on. 0 stands for the local one.
 func (e *env) approveRemoval(ctx context.Context, d discardFlags, data string, id ids.NodeID, force bool) (bool, error) {
-	return e.approveNamed(ctx, d, func() (string, error) {
+	effect := func() (string, error) {
 		if !force && !d.dryRun { // the node moves its data first, or refuses
 			return "", nil
 		}
 		return e.losses(ctx, data, control.Request{Node: id, Force: force})
-	})
+	}
+	if !d.yes && !d.dryRun && !e.isInteractive() { // the log of the script must show the loss
+		if text, _ := effect(); text != "" { // the removal itself reports any error
+			fmt.Fprint(e.stderr, text, "going on, because of --force\n")
+		}
+	}
+	return e.approveNamed(ctx, d, effect)
 }
 
 // losses describes what the cluster would lose with a node, one line for each group.

@@ -124,7 +124,10 @@ func testStaleReplica(t *testing.T, way string) {
 		if !strings.Contains(out, fmt.Sprintf("would continue from node %d", stale)) || strings.Contains(out, "dfs2_") {
 			t.Errorf("dfs node replace does not ask before the loss:\n%s", out)
 		}
-		c.shell(`$0 node remove $2 --force --data $1`, c.program, data(x), strconv.Itoa(b))
+		out = c.shell(`$0 node remove $2 --force --data $1 2>&1`, c.program, data(x), strconv.Itoa(b))
+		if !strings.Contains(out, fmt.Sprintf("would continue from node %d", stale)) {
+			t.Errorf("dfs node remove --force does not tell a script what is lost:\n%s", out)
+		}
 		if err := <-started; err != nil {
 			t.Fatal(err)
 		}
