@@ -81,7 +81,6 @@ func TestSnapshotNames(t *testing.T) {
 	}
 }
 
-// A gap excludes its bounds, and swallows the earlier ones that it overlaps.
 func TestRecoverySkipsInodesOnce(t *testing.T) {
 	h := newWithRoot(t)
 	report, last := Missed{Since: h.now, Until: hlc.Latest}, LastInode(h.r())
@@ -93,6 +92,7 @@ func TestRecoverySkipsInodesOnce(t *testing.T) {
 	}
 }
 
+// A gap excludes its bounds, and swallows the earlier ones that it overlaps.
 func TestGaps(t *testing.T) {
 	h := newWithRoot(t)
 	miss := func(since hlc.Timestamp) hlc.Gap {

@@ -9,7 +9,8 @@
 // Checks run before any persistent change, and each failure carries a hint for the operator
 // (package hint). After a fatal error, such as a failed sync, the node stops serving and exits; it
 // never retries and acknowledges. A corrupt index is not fatal: the node restarts and rebuilds it
-// from the log or from its peers, and its mount waits meanwhile (repair.go).
+// from the log or from its peers, and meanwhile its mount waits or is served by a stand-in (repair.go,
+// parked_mount.go).
 //
 // # Components
 //

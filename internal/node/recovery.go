@@ -56,6 +56,7 @@ func (n *instance) markUnwrittenFiles(ctx context.Context, gap hlc.Gap) error {
 		sub := ids.ShardOf(ino, n.data.Shards)
 		files[sub] = append(files[sub], ino)
 	}
+	n.log.Info("looking for files whose contents are lost; this needs the groups of all survivors", "shards", len(files))
 	for _, sub := range slices.Sorted(maps.Keys(files)) {
 		for inos := range slices.Chunk(files[sub], objects.MaxBatch) {
 			if err := n.apply(ctx, "mark files as lost", sub, objects.MarkLost{Inos: inos}.Encode()); err != nil {

@@ -153,6 +153,7 @@ func (n *instance) unpark(ctx context.Context, ended <-chan error) error {
 func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended <-chan error) (left bool, err error) {
 	ticker := time.NewTicker(healthCheckPeriod)
 	defer ticker.Stop()
+	retryAt, backoff := time.Now(), pauseTimeout // of finishRebuild, whose attempts block the applications
 	for {
 		var unmounted <-chan struct{}
 		if *server != nil {
@@ -172,8 +173,14 @@ func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended 
 			if err := n.storage.failure(); err != nil {
 				return false, err // reads already fail, but the engine would notice only at its next commit
 			}
-			if n.engine.Rebuilt() && n.finishRebuild(ctx, *server) {
-				return false, errUpgrading
+			if n.engine.Rebuilt() && time.Now().After(retryAt) && !n.awaitsGroup() {
+				began := time.Now()
+				if n.finishRebuild(ctx, *server) {
+					return false, errUpgrading
+				}
+				if time.Since(began) >= pauseTimeout {
+					retryAt, backoff = time.Now().Add(backoff), min(2*backoff, time.Minute)
+				}
 			}
 			if !n.opts.Embedded {
 				adjustMemoryLimit(n.cfg.Memory+idleRings(n.root)+streamBuffers(n.hub), *server)
@@ -194,6 +201,17 @@ func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended 
 			n.log.Warn("could not leave the cluster", "reason", err)
 		}
 	}
+}
+
+// awaitsGroup reports whether a call may be waiting for a group that is down. The mount cannot be paused
+// then, and the attempt would block the calls on other files.
+func (n *instance) awaitsGroup() bool {
+	for sub := range ids.Subgroup(n.data.Shards + 1) {
+		if outage, _ := n.router.Outage(sub); outage > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // finishRebuild stops the root group's engine for its rebuilt state, and reports whether it did. It

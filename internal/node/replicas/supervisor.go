@@ -301,7 +301,7 @@ func (k *supervisor) repair(r *Replica, cause error) error {
 		return errors.Join(cause, datadir.ErrIndexNeeded)
 	case cause == nil, errors.Is(cause, shards.ErrSalvaged):
 		return closeErr
-	case errors.Is(cause, errs.Corrupt), errors.Is(cause, shards.ErrLogCompacted):
+	case errors.Is(cause, errs.Corrupt):
 		k.damagedUntil = k.scheduler.Now() + k.backoff + damageTimeout
 	}
 	return cause
