@@ -1,6 +1,9 @@
 package fusefs
 
 import (
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"slices"
 	"strings"
@@ -15,6 +18,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/mountcall"
 	"dfs/internal/objects"
+	"dfs/internal/ui"
 	"dfs/namespace"
 )
 
@@ -159,5 +163,29 @@ func TestLogOfLostVersions(t *testing.T) {
 	log, err = commands.Log(t.Context(), m.target(t, "steady"), commands.LogOptions{Since: since})
 	if err != nil || len(log.Gaps) > 0 {
 		t.Errorf("an unchanged file: %+v, %v", log, err)
+	}
+}
+
+// The views of the web page say when a gap may hide something from them.
+func TestPageAcrossGap(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir d; touch d/f d/g; rm d/g")
+	page, err := ui.New(m.target(t, ""))
+	must(t, err)
+	server := httptest.NewServer(page)
+	defer server.Close()
+	for _, want := range []bool{false, true} {
+		for _, view := range []string{"deleted?path=d", "versions?path=d/f", "activity?path=d"} {
+			response, err := server.Client().Get(page.URL(server.Listener) + "api/" + view)
+			must(t, err)
+			var reply struct{ Gaps bool }
+			err = json.NewDecoder(response.Body).Decode(&reply)
+			response.Body.Close()
+			if err != nil || response.StatusCode != http.StatusOK || reply.Gaps != want {
+				t.Errorf("%s: %s, %v, gaps %v; want %v", view, response.Status, err, reply.Gaps, want)
+			}
+		}
+		since := m.store.must(ids.Namespace, namespace.NoOp()).Timestamp
+		m.store.must(ids.Namespace, namespace.Missed{Since: since}.Encode())
 	}
 }

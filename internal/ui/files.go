@@ -26,6 +26,10 @@ type listing[T any] struct {
 	Items []T `json:"items"`
 	Total int `json:"total"` // on all pages
 	Size  int `json:"size"`  // of a full page
+	// Gaps means that items may be missing, because the filesystem was recovered without some changes.
+	Gaps bool `json:"gaps,omitempty"`
+	// Omitted counts the paths that were left out, with all below them, as closed to the user or expired.
+	Omitted int `json:"omitted,omitempty"`
 }
 
 // paginate applies the filter and the offset of q to all, and converts the items that remain.

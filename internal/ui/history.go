@@ -60,7 +60,9 @@ func (s *Server) activity(ctx context.Context, q url.Values) (any, error) {
 	for _, at := range found.Moments {
 		counts[min(bars-1, int(bars*float64(at-from)/float64(to-from)))]++
 	}
-	return map[string]any{"from": mountcall.FormatTime(from), "to": mountcall.FormatTime(to), "counts": counts}, nil
+	return map[string]any{
+		"from": mountcall.FormatTime(from), "to": mountcall.FormatTime(to), "counts": counts, "gaps": len(found.Gaps) > 0,
+	}, nil
 }
 
 // A version is a file as an event left it. If the event removed it, it is the file before that.
@@ -131,8 +133,10 @@ func (s *Server) deleted(ctx context.Context, q url.Values) (any, error) {
 	}
 	log, err := history.Deleted(ctx, t, history.LogOptions{})
 	users := userNames{}
-	return paginate(q, described(log.Events), func(e mountcall.Event) string { return subject(e).Path },
-		func(e mountcall.Event) version { return versionOf(e, users) }), err
+	list := paginate(q, described(log.Events), func(e mountcall.Event) string { return subject(e).Path },
+		func(e mountcall.Event) version { return versionOf(e, users) })
+	list.Gaps = len(log.Gaps) > 0
+	return list, err
 }
 
 // A change is a difference in one path.
@@ -155,14 +159,16 @@ func (s *Server) changes(ctx context.Context, q url.Values) (any, error) {
 	}
 	diff, err := history.Diff(ctx, t, at, now)
 	name := func(c mountcall.Change) string { return cmp.Or(c.New, c.Old).Path }
-	return paginate(q, diff.Changes, name, func(c mountcall.Change) change {
+	list := paginate(q, diff.Changes, name, func(c mountcall.Change) change {
 		f := cmp.Or(c.New, c.Old)
 		item := change{Path: escape(f.Path), Action: c.Action, Type: typeName(f.Mode)}
 		if c.Action == mountcall.Renamed {
 			item.From = escape(c.Old.Path)
 		}
 		return item
-	}), err
+	})
+	list.Omitted = len(diff.Skipped) + len(diff.Expired)
+	return list, err
 }
 
 // cluster describes the cluster and its space.

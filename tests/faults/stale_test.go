@@ -173,9 +173,11 @@ func testStaleReplica(t *testing.T, way string) {
 		`bisect --good $2 . -- true`: "could blame the wrong change",
 		`watch --once --after $2 .`:  "the changes ", // in the gap, or in the log of a group that was deleted since
 	} {
-		out := c.shell(`cd $1; $0 `+command+` 2>&1 >/dev/null || echo exit $?`, c.program, c.path(stale), begin)
-		if !strings.Contains(out, want) || !strings.HasSuffix(out, "exit 1\n") {
-			t.Errorf("dfs %s:\n%s", command, out)
+		for _, command := range []string{command, strings.Replace(command, " ", " --json ", 1)} {
+			out := c.shell(`cd $1; $0 `+command+` 2>&1 >/dev/null || echo exit $?`, c.program, c.path(stale), begin)
+			if !strings.Contains(out, want) || !strings.HasSuffix(out, "exit 1\n") {
+				t.Errorf("dfs %s:\n%s", command, out)
+			}
 		}
 	}
 	if kept := c.shell(`cd $0; ls kept* | wc -l`, c.path(stale)); kept != "60\n" {

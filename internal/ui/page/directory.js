@@ -28,13 +28,19 @@ async function frame({view, path, at}, tools, body) {
   return card([tabs, ...tools], await body().catch(errorBox));
 }
 
-// page shows one page of a long list.
-function page(s, {items, total, size}, headings, row, nothing) {
+const notice = text => el('p', {class: 'notice'}, text);
+
+// page shows one page of a long list, and says if the list is incomplete.
+function page(s, {items, total, size, gaps, omitted}, headings, row, nothing) {
   const offset = Number(s.offset) || 0;
-  if (!items.length && !offset) return empty(s.filter ? 'No name matches the filter.' : nothing);
+  const incomplete =
+    gaps && notice('This list may be incomplete: replicas were lost, and the filesystem may lack changes.') ||
+    omitted && notice(`This list leaves out ${count(omitted, 'path')} that you may not read or whose history is gone.`);
+  if (!items.length && !offset) return incomplete || empty(s.filter ? 'No name matches the filter.' : nothing);
   const turn = (text, to, possible) =>
     el('button', {id: `page-${text}`, disabled: !possible, click: () => adjust({offset: to})}, text);
-  return [table(headings, items.map(row)), (total > size || offset > 0) && el('div', {class: 'bar'},
+  const paged = total > size || offset > 0;
+  return [incomplete, table(headings, items.map(row)), paged && el('div', {class: 'bar'},
     el('span', {class: 'dim'}, `${offset + 1} to ${offset + items.length} of ${count(total, 'entry', 'entries')}`),
     turn('Previous', Math.max(0, offset - size), offset > 0), turn('Next', offset + size, offset + size < total))];
 }

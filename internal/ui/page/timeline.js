@@ -40,8 +40,9 @@ function showPlot() {
     bar.style.height = n ? `${Math.max(6, 100 * Math.sqrt(n / most))}%` : '0';
     return bar;
   }));
-  $('plot').ariaLabel = `${count(total, 'change')} since ${clock(activity.from)}`;
-  $('axis').replaceChildren(...[clock(activity.from), count(total, 'change'), 'now'].map(text => el('span', {}, text)));
+  const changes = count(total, 'change') + (activity.gaps ? ' (others may be lost)' : '');
+  $('plot').ariaLabel = `${changes} since ${clock(activity.from)}`;
+  $('axis').replaceChildren(...[clock(activity.from), changes, 'now'].map(text => el('span', {}, text)));
   slider.max = counts.length;
 }
 
