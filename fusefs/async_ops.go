@@ -201,7 +201,7 @@ func (f *filesystem) beginCreate(request []byte, reply replyFunc) bool {
 		if err != nil {
 			return reply(f.toStatus("create", err))
 		}
-		return finish(f.openCreated(&in, &out), &out)
+		return finish(f.openCreated(f.ctx, &in, &out), &out) // the loop answers a killed caller
 	})
 	if !begun {
 		createDone()

@@ -3,6 +3,7 @@ package fusefs
 import (
 	"context"
 	"strconv"
+	"strings"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -21,10 +22,12 @@ func (f *filesystem) authorOf(h *fuse.InHeader) ids.Author {
 }
 
 // identify fills in the user ID if the kernel has not sent it; see fsOwner. The owner of a thread's
-// directory in /proc is its effective user ID, and far cheaper to read than its status.
+// directory in /proc is its effective user ID, and far cheaper to read than its status. A kernel thread
+// appears as root whichever user it acts for, so it stays unknown. It has no memory.
 func identify(a ids.Author, thread uint32) ids.Author {
 	var st unix.Stat_t
-	if a.UID == ids.UnknownUID && thread != 0 && unix.Stat("/proc/"+strconv.Itoa(int(thread)), &st) == nil {
+	if a.UID == ids.UnknownUID && thread != 0 && unix.Stat("/proc/"+strconv.Itoa(int(thread)), &st) == nil &&
+		(st.Uid != 0 || !strings.HasPrefix(procFile(thread, "statm"), "0 ")) {
 		a.UID = st.Uid
 	}
 	return a

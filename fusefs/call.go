@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io/fs"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -31,7 +30,6 @@ type call struct {
 	dir      ids.Ino     // the live directory to which paths are relative
 	creds    credentials // as of the last page of the request
 	owner    fuse.Owner  // the filesystem user and group IDs
-	caps     uint64      // the effective capabilities, if the caller is in the mount's user namespace
 	readOnly error       // why the call may change nothing, or nil
 	auth     *authorizer // checks creds against history; concurrent use only after auth.latest
 
@@ -42,12 +40,9 @@ type call struct {
 	frames chan []byte // encoded replies; closed when the handler has returned
 }
 
-// capable reports whether the caller has a capability, such as unix.CAP_CHOWN.
-func (c *call) capable(capability int) bool { return c.caps&(1<<capability) != 0 }
-
 // isAdministrator reports whether the caller is root with CAP_SYS_ADMIN, which quotactl(2) takes too.
 // The root of a container that was given a directory is not.
-func (c *call) isAdministrator() bool { return c.owner.Uid == 0 && c.capable(unix.CAP_SYS_ADMIN) }
+func (c *call) isAdministrator() bool { return c.owner.Uid == 0 && c.creds.capable(unix.CAP_SYS_ADMIN) }
 
 const administratorHint = "run the command with sudo; root needs CAP_SYS_ADMIN, and the mount must see its process"
 
@@ -233,9 +228,6 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 		dir: h.n.ino, owner: owner, table: &f.calls, frames: s.frames,
 	}
 	refusal := f.inspectMount(c, in.Pid, h.n)
-	if c.creds.identified && procFile(in.Pid, "uid_map") == ownUIDMap() {
-		c.caps, _ = strconv.ParseUint(procStatusField(in.Pid, "CapEff:"), 16, 64)
-	}
 	c.auth = &authorizer{history: f.history, ctx: c.ctx, creds: &c.creds}
 	s.running.Add(1)
 	f.tasks.start(func() {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"math"
 	"os"
 	"slices"
 	"strconv"
@@ -168,56 +167,8 @@ func isPending(status []byte, signals ...syscall.Signal) bool {
 
 // processOf returns the process ID of a thread, or 0 if it is unknown.
 func processOf(thread uint32) uint32 {
-	n, _ := strconv.ParseUint(procStatusField(thread, "Tgid:"), 10, 32)
+	n, _ := strconv.ParseUint(statusField(procFile(thread, "status"), "Tgid"), 10, 32)
 	return uint32(n)
-}
-
-// fsOwner returns the caller's filesystem user and group IDs. Kernels that support idmapped mounts
-// send them only with requests that create an inode; otherwise they come from /proc.
-func fsOwner(caller *fuse.Caller) fuse.Owner {
-	const unknownID = math.MaxUint32
-	if caller.Uid != unknownID {
-		return caller.Owner
-	}
-	fsID := func(key string) uint32 {
-		all := strings.Fields(procStatusField(caller.Pid, key)) // real, effective, saved, filesystem
-		if len(all) == 4 {
-			if id, err := strconv.ParseUint(all[3], 10, 32); err == nil {
-				return uint32(id)
-			}
-		}
-		return unknownID
-	}
-	return fuse.Owner{Uid: fsID("Uid:"), Gid: fsID("Gid:")}
-}
-
-// mayKeepSetgid reports whether the caller may modify a file of group gid without clearing a setgid
-// bit that confers no privilege.
-func mayKeepSetgid(caller *fuse.Caller, gid uint32) bool {
-	owner := fsOwner(caller)
-	return owner.Uid == 0 || owner.Gid == gid ||
-		slices.Contains(strings.Fields(procStatusField(caller.Pid, "Groups:")), strconv.FormatUint(uint64(gid), 10))
-}
-
-// hasCapSysAdmin reports whether a thread has CAP_SYS_ADMIN, which trusted.* attributes require. A
-// thread that this process cannot see does not have it.
-func hasCapSysAdmin(thread uint32) bool {
-	caps, err := strconv.ParseUint(procStatusField(thread, "CapEff:"), 16, 64)
-	return err == nil && caps&(1<<unix.CAP_SYS_ADMIN) != 0 && procFile(thread, "uid_map") == ownUIDMap()
-}
-
-// procStatusField returns the value after key in a thread's proc_pid_status(5), or "".
-func procStatusField(thread uint32, key string) string {
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", thread))
-	if err != nil || thread == 0 {
-		return ""
-	}
-	for line := range strings.Lines(string(status)) {
-		if value, ok := strings.CutPrefix(line, key); ok {
-			return strings.TrimSpace(value)
-		}
-	}
-	return ""
 }
 
 // systemCall returns the number and arguments of the system call in which a thread is blocked, as

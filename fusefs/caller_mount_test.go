@@ -3,14 +3,18 @@ package fusefs
 import (
 	"log/slog"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/internal/mountcall"
+	"dfs/namespace"
 )
 
 // Through an idmapped mount, a user does not get the rights of the stored user with the same number.
@@ -43,6 +47,36 @@ func TestCallerThatCannotBeSeen(t *testing.T) {
 	must(t, m.f.inspectMount(&c, 0, m.f.nodes.find(uint64(rootID))))
 	if c.readOnly != errUnknownMount || c.creds.identified || hasCapSysAdmin(0) {
 		t.Errorf("read-only: %v; credentials %+v", c.readOnly, c.creds)
+	}
+}
+
+// A kernel thread, such as the NFS server's, appears in /proc as root whichever user it acts for.
+func TestKernelThreadIsNotRoot(t *testing.T) {
+	// A process that has exited looks the same: it has no memory.
+	zombie := exec.Command("true")
+	must(t, zombie.Start())
+	defer zombie.Wait()
+	must(t, unix.Waitid(unix.P_PID, zombie.Process.Pid, new(unix.Siginfo), unix.WEXITED|unix.WNOWAIT, nil))
+	m := mount(t)
+	m.sh(t, "mkdir @snapshots/s; touch f; chmod 4777 f")
+	m.openFile(t, "f", os.O_RDONLY)
+	n := m.f.nodes.findLive(m.store.inoAt(t, "f"))
+	for _, thread := range []int{os.Getpid(), zombie.Process.Pid} {
+		caller := fuse.Caller{Owner: fuse.Owner{Uid: ids.UnknownUID, Gid: ids.UnknownUID}, Pid: uint32(thread)}
+		must(t, m.f.killUnlessRoot(t.Context(), n, &caller))
+		inode, err := namespace.Stat(m.store.Applied(ids.Namespace), n.ino)
+		must(t, err)
+		for what, got := range map[string]bool{
+			"may remove a snapshot": m.f.checkSnapshotOwner(t.Context(), &caller, "s") == nil,
+			"keeps setuid":          inode.Mode&namespace.ModeSetuid != 0,
+			"keeps setgid":          mayKeepSetgid(&caller, 0),
+			"has CAP_SYS_ADMIN":     hasCapSysAdmin(caller.Pid),
+			"is logged as root":     m.f.authorOf(&fuse.InHeader{Caller: caller}).UID == 0,
+		} {
+			if root := thread == os.Getpid(); got != root {
+				t.Errorf("%s: %v, want %v", what, got, root)
+			}
+		}
 	}
 }
 

@@ -66,7 +66,14 @@ func (c *cloner) source(
 			return from, err
 		}
 	}
-	if !namespace.ContentsRetained(check.names, src, at) {
+	names := check.names
+	retained, err := fetchNames(ctx, c.store, func() (bool, error) {
+		return namespace.ContentsRetained(names, src, at), nil
+	})
+	if err != nil {
+		return from, err
+	}
+	if !retained {
 		return from, errs.CrossDevice
 	}
 	return objects.Source{Shard: shard, At: at, Checked: check.at}, nil
@@ -142,7 +149,7 @@ func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRang
 }
 
 func (f *filesystem) clone(ctx context.Context, src *node, dst *handle, in *fuse.CopyFileRangeIn) (int64, error) {
-	if err := f.reads.checkPurged(src); err != nil {
+	if err := f.reads.check(ctx, func() error { return f.reads.checkPurged(src) }); err != nil {
 		return 0, err
 	}
 	var at hlc.Timestamp

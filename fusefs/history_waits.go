@@ -63,11 +63,12 @@ func (w *watchedRequests) contextOf(unique uint64, mount context.Context) contex
 	return mount
 }
 
-// watch returns nil unless a request may wait for history, and changes nothing that end cannot undo.
+// watch returns nil unless a request may wait for history, and changes nothing that end cannot undo. The
+// exception is MKDIR in @snapshots, which reads history only after it has submitted its operation.
 func (f *filesystem) watch(h header, request []byte) *watchedRequest {
 	switch h.opcode {
 	case opLookup, opGetattr, opStatx, opReadlink, opOpen, opRead, opLseek, opGetxattr, opListxattr,
-		opOpendir, opReaddir, opReaddirplus:
+		opOpendir, opReaddir, opReaddirplus, opIoctl, opMkdir:
 	default:
 		return nil
 	}
@@ -90,7 +91,7 @@ func (f *filesystem) watch(h header, request []byte) *watchedRequest {
 				return
 			}
 			switch id := binary.NativeEndian.Uint64(discarded); { // the first field of these replies
-			case h.opcode == opLookup && id != 0:
+			case h.opcode == opLookup && id != 0, h.opcode == opMkdir:
 				f.Forget(id, 1)
 			case h.opcode == opOpen:
 				f.Release(nil, &fuse.ReleaseIn{Fh: id})

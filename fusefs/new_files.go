@@ -25,10 +25,10 @@ type newFiles struct {
 }
 
 // onCreated prepares the handle of a new file with attributes a, in a Store that is not Local.
-func (f *filesystem) onCreated(h *handle, a *fuse.Attr) {
+func (f *filesystem) onCreated(ctx context.Context, h *handle, a *fuse.Attr) {
 	n, names := h.n, f.attrLeases.epoch().namespaceOps
 	inode := namespace.Inode{UID: a.Uid, Quota: ids.Quota(n.quota.Load())}
-	f.precheckRules(f.ctx, h, f.ruleChanges.Load(), &inode)
+	f.precheckRules(ctx, h, f.ruleChanges.Load(), &inode)
 	remoteNames, remoteData := isRemote(f.store, ids.Namespace), isRemote(f.store, f.store.DataShard(n.ino))
 	if !remoteNames && !remoteData {
 		return

@@ -20,13 +20,15 @@ func isWritable(flags uint32) bool { return flags&syscall.O_ACCMODE != syscall.O
 // Create is open(2) with O_CREAT of a name that the kernel did not find.
 func (f *filesystem) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
 	defer f.reaper.trackCreate()()
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.end()
 	for {
 		err := f.createEntry(cancel, &in.InHeader, newFile(in, name), &out.EntryOut)
 		if err == nil {
-			return f.openCreated(in, out)
+			return f.openCreated(ctx, in, out)
 		}
 		if errs.KindOf(err) == errs.Exists && in.Flags&syscall.O_EXCL == 0 { // another node won the race
-			err = f.openExisting(cancel, in, name, out)
+			err = f.openExisting(ctx, in, name, out)
 			if errs.KindOf(err) == errs.NotFound {
 				continue // the file has been removed again
 			}
@@ -43,13 +45,11 @@ func newFile(in *fuse.CreateIn, name string) namespace.Create {
 // kernel's to check, and ESTALE makes it repeat the lookup. But it retries only once, and
 // applications do not expect that error, so an owner with read and write permission gets the file
 // directly.
-func (f *filesystem) openExisting(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) error {
+func (f *filesystem) openExisting(ctx context.Context, in *fuse.CreateIn, name string, out *fuse.CreateOut) error {
 	parent, err := f.node(in.NodeId)
 	if err != nil {
 		return err
 	}
-	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
 	ino, inode, err := f.reads.resolveName(ctx, nil, parent, name)
 	if err != nil {
 		return err
@@ -78,19 +78,19 @@ func (f *filesystem) openExisting(cancel <-chan struct{}, in *fuse.CreateIn, nam
 // Tmpfile is open(2) with O_TMPFILE: a file without a name.
 func (f *filesystem) Tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
 	defer f.reaper.trackCreate()()
-	if err := f.tmpfile(cancel, in, &out.EntryOut); err != nil {
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.end()
+	if err := f.tmpfile(ctx, in, &out.EntryOut); err != nil {
 		return f.toStatus("tmpfile", err)
 	}
-	return f.openCreated(in, out)
+	return f.openCreated(ctx, in, out)
 }
 
-func (f *filesystem) tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fuse.EntryOut) error {
+func (f *filesystem) tmpfile(ctx context.Context, in *fuse.CreateIn, out *fuse.EntryOut) error {
 	parent, err := f.mutableNode(in.NodeId)
 	if err != nil {
 		return err
 	}
-	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
 	op := namespace.Tmpfile{Parent: parent.ino, Mode: in.Mode & namespace.ModePerm, Umask: in.Umask, UID: in.Uid,
 		GID: in.Gid, Linkable: in.Flags&syscall.O_EXCL == 0, Shards: f.preferredShards(), Track: true}
 	res, err := f.ops.do(ctx, ids.Namespace, op.Encode())
@@ -101,7 +101,7 @@ func (f *filesystem) tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fus
 }
 
 // openCreated opens a handle for a newly created file.
-func (f *filesystem) openCreated(in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
+func (f *filesystem) openCreated(ctx context.Context, in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
 	n := f.nodes.find(out.NodeId)
 	f.nodes.open(n)
 	f.attrLeases.revokeOnOpen(n.ino)
@@ -111,7 +111,7 @@ func (f *filesystem) openCreated(in *fuse.CreateIn, out *fuse.CreateOut) fuse.St
 	f.writeback.opened(h)
 	out.Fh = f.handles.add(h)
 	if !f.store.Local() {
-		f.onCreated(h, &out.Attr)
+		f.onCreated(ctx, h, &out.Attr)
 	} else if isWritable(in.Flags) && !f.cfg.Strict && in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) == 0 {
 		n.mutableFile().attrs.creator.Store(h)
 	}

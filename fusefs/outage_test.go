@@ -105,10 +105,11 @@ func TestLockDropsPagesAroundBlockedOne(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			m, s := mountRemote(t)
-			f, _ := m.cacheFile(t, "down")
+			f := m.settledFile(t, "down")
 			other := m.openFile(t, "other", os.O_RDWR)
-			_, err := f.WriteAt(make([]byte, pageSize), int64(pageSize))
+			_, err := f.WriteAt(make([]byte, pageSize), 0)
 			must(t, err)
+			cachePage(t, f, int64(pageSize))
 			must(t, f.Sync())
 			must(t, unix.Fadvise(int(f.Fd()), 0, int64(pageSize), unix.FADV_DONTNEED))
 			n := m.f.nodes.findLive(m.store.inoAt(t, "down"))
@@ -248,9 +249,17 @@ func TestOutageAtEveryRead(t *testing.T) {
 				go m.f.Release(nil, &fuse.ReleaseIn{InHeader: header, Fh: out.Fh})
 			}
 		},
-		"listxattr": func() { m.f.ListXAttr(nil, &header, nil) },
-		"lookup .":  func() { m.f.Lookup(nil, &header, ".", new(fuse.EntryOut)) },
-		"lookup ..": func() { m.f.Lookup(nil, &fuse.InHeader{NodeId: uint64(dir.id)}, "..", new(fuse.EntryOut)) },
+		"write beyond the quota": func() {
+			m.f.Write(nil, &fuse.WriteIn{InHeader: header, Fh: fh, Size: 9000}, make([]byte, 9000))
+		},
+		"copy":              func() { m.f.CopyFileRange(nil, &fuse.CopyFileRangeIn{FhIn: fh, FhOut: fh, OffOut: 1, Len: 1}) },
+		"fallocate":         func() { m.f.Fallocate(nil, &fuse.FallocateIn{InHeader: header, Fh: fh, Length: 1}) },
+		"getxattr":          func() { m.f.GetXAttr(nil, &header, "user.a", nil) },
+		"remove a snapshot": func() { _ = m.f.removeSnapshot(nil, &header, "none") },
+		"rename a snapshot": func() { _ = m.f.renameSnapshot(nil, new(fuse.RenameIn), "none", "other") },
+		"listxattr":         func() { m.f.ListXAttr(nil, &header, nil) },
+		"lookup .":          func() { m.f.Lookup(nil, &header, ".", new(fuse.EntryOut)) },
+		"lookup ..":         func() { m.f.Lookup(nil, &fuse.InHeader{NodeId: uint64(dir.id)}, "..", new(fuse.EntryOut)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, sub := range []ids.Subgroup{ids.Namespace, s.DataShard(n.ino)} {
@@ -265,6 +274,46 @@ func TestOutageAtEveryRead(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The same holds for the requests that the loop answers in the place of their handlers.
+func TestOutageAtEveryReadOfHistory(t *testing.T) {
+	m, s := mountRemote(t)
+	m.sh(t, "touch f; mkdir @snapshots/s")
+	old, err := unix.Open(m.dir+"/@snapshots/s/f", unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	must(t, err)
+	defer unix.Close(old)
+	defer s.down.Store(0)
+	s.soft.Store(true)
+	for name, request := range map[string]func(read int32){
+		"mkdir":  func(read int32) { _ = unix.Mkdir(fmt.Sprint(m.dir, "/@snapshots/s", read), 0o755) },
+		"lsattr": func(int32) { _, _ = unix.IoctlGetUint32(old, iocGetFlags) },
+	} {
+		for read, failed := int32(1), true; failed; read++ {
+			s.failIn[ids.Namespace].Store(read)
+			done := inBackground(func() { request(read) })
+			eventually(t, fmt.Sprintf("%s ends when read %d fails", name, read), func() bool { return isDone(done) })
+			failed = s.failIn[ids.Namespace].Swap(0) <= 0
+			eventually(t, "the handler returns", func() bool { s.down.Store(0); return m.f.watched.count.Load() == 0 })
+		}
+	}
+}
+
+// A killed caller does not wait for the reads that follow the creation of its file.
+func TestOutageEndsKilledCreate(t *testing.T) {
+	m, s := mountRemote(t)
+	signal := make(chan struct{})
+	close(signal)
+	const gone = 1 << 30 // no such thread
+	in := fuse.CreateIn{InHeader: fuse.InHeader{NodeId: uint64(rootID), Caller: fuse.Caller{Pid: gone}}}
+	var out fuse.CreateOut
+	must(t, m.f.createEntry(nil, &in.InHeader, newFile(&in, "f"), &out.EntryOut))
+	s.failOver(func() { s.down.Store(1) }) // no row is cached
+	defer s.down.Store(0)
+	done := inBackground(func() { m.f.openCreated(m.f.caller(signal, &in.InHeader), &in, &out) })
+	eventually(t, "the request ends", func() bool { return isDone(done) })
+	s.down.Store(0)
+	m.f.Release(nil, &fuse.ReleaseIn{Fh: out.Fh})
 }
 
 // An absent mount keeps the files that it has unlinked itself, and no others.

@@ -264,7 +264,14 @@ func (q *quotaEnforcer) admit(ctx context.Context, n *node, id ids.Quota, bytes,
 			if err := q.drain(ctx, id); err != nil {
 				return 0, err
 			}
-		case q.inBackoff(id) || !q.awaitReclaim(ctx, id, fits):
+		default:
+			if !q.inBackoff(id) {
+				if freed, err := q.awaitReclaim(ctx, id, fits); err != nil {
+					return 0, err
+				} else if freed {
+					continue
+				}
+			}
 			if err := interruption(ctx); err != nil {
 				return 0, err
 			}
@@ -321,12 +328,19 @@ func (q *quotaEnforcer) measure(ctx context.Context, n *node, off, length int64)
 
 // awaitReclaim waits for removed files to free enough of a quota, and reports whether they did.
 // Applications expect the space to be free as soon as unlink(2) returns.
-func (q *quotaEnforcer) awaitReclaim(ctx context.Context, id ids.Quota, fits func() bool) (available bool) {
+func (q *quotaEnforcer) awaitReclaim(ctx context.Context, id ids.Quota, fits func() bool) (available bool, _ error) {
 	tick := time.NewTicker(reclaimPollInterval)
 	defer tick.Stop()
 	began := time.Now()
 	err := waitKillable(ctx, func(ctx context.Context) error {
-		for q.hasReclaimable(id) {
+		for {
+			found, err := fetchNames(ctx, q.reads.store, func() (bool, error) { return q.hasReclaimable(id), nil })
+			if err != nil {
+				return err
+			}
+			if !found {
+				break
+			}
 			if time.Since(began) > reclaimTimeout {
 				q.startBackoff(id)
 				return nil
@@ -347,7 +361,7 @@ func (q *quotaEnforcer) awaitReclaim(ctx context.Context, id ids.Quota, fits fun
 		available = fits() // the last file may have just been reclaimed
 		return nil
 	})
-	return err == nil && available
+	return available, err
 }
 
 // hasReclaimable reports whether a quota is still charged for removed files that are not open here.

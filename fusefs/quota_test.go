@@ -66,8 +66,8 @@ func TestSignalDuringQuotaWait(t *testing.T) {
 	ctx := w.f.caller(signal, &fuse.InHeader{Caller: fuse.Caller{Pid: uint32(os.Getpid())}})
 	defer ctx.end()
 	looks := 0
-	if !w.f.quotas.awaitReclaim(ctx, id, func() bool { looks++; return looks == 2 }) {
-		t.Error("gave up before the quota was freed")
+	if freed, err := w.f.quotas.awaitReclaim(ctx, id, func() bool { looks++; return looks == 2 }); !freed {
+		t.Errorf("gave up before the quota was freed: %v", err)
 	}
 }
 

@@ -43,25 +43,43 @@ func cachedPageAt(t testing.TB, f *os.File, off int64) bool {
 	return resident[0]&1 != 0
 }
 
-// cacheFile creates a file of one page, and returns once the kernel has that page and the mount has
-// nothing left to invalidate. It does not read through the mount.
+// cachePage writes a page of a file, and keeps the kernel from evicting it by itself until the test ends.
+// An invalidation still removes it.
+func cachePage(t testing.TB, f *os.File, off int64) {
+	t.Helper()
+	eventually(t, "a written page is cached", func() bool { // or mlock would read it through the mount
+		_, err := f.WriteAt(make([]byte, pageSize), off)
+		must(t, err)
+		return cachedPageAt(t, f, off)
+	})
+	page, err := unix.Mmap(int(f.Fd()), off, pageSize, unix.PROT_READ, unix.MAP_SHARED)
+	must(t, err)
+	t.Cleanup(func() { unix.Munmap(page) })
+	must(t, unix.Mlock(page))
+}
+
+// settledFile creates an empty file, and returns once the mount has nothing left to invalidate.
+func (m *testMount) settledFile(t testing.TB, name string) *os.File {
+	t.Helper()
+	f := m.openFile(t, name, os.O_RDWR)
+	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
+	eventually(t, "the mount has read the new file", func() bool { return !m.f.pages.isStale(n) })
+	return f
+}
+
+// cacheFile is settledFile with one page, which the kernel has. It does not read through the mount.
 func (m *testMount) cacheFile(t testing.TB, name string) (f *os.File, overwrite func()) {
 	t.Helper()
-	f = m.openFile(t, name, os.O_RDWR)
+	f = m.settledFile(t, name)
 	ino := ids.Ino(cachedIno(t, f))
-	eventually(t, "the mount has read the new file", func() bool { return !m.f.pages.isStale(m.f.nodes.findLive(ino)) })
-	_, err := f.WriteAt(make([]byte, pageSize), 0)
-	must(t, err)
-	if !cachedPage(t, f) {
-		t.Fatal("a written page is not cached")
-	}
+	cachePage(t, f, 0)
 	return f, func() {
 		m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.Write{Ino: ino}.Encode(), []byte("new"))
 	}
 }
 
 // awaitInvalidation checks that the first page of a file is gone once the mount has nothing left to
-// invalidate. To wait for the page would prove nothing, because the kernel may evict it by itself.
+// invalidate.
 func (m *testMount) awaitInvalidation(t testing.TB, f *os.File) {
 	t.Helper()
 	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
@@ -92,8 +110,7 @@ func TestFailoverInvalidatesPages(t *testing.T) {
 	if size, err := f.Seek(0, unix.SEEK_END); size != 5 {
 		t.Errorf("the size is %d, %v", size, err)
 	}
-	_, err := f.WriteAt(make([]byte, pageSize), 0)
-	must(t, err)
+	cachePage(t, f, 0)
 	overwrite()
 	s.reportAll()
 	m.awaitInvalidation(t, f)

@@ -33,18 +33,17 @@ var (
 // restoringUser is the caller of a restore.
 type restoringUser struct {
 	*credentials
-	has func(capability int) bool
 	// privileged means that the capabilities override all checks of ownership and modes.
 	privileged bool
 }
 
 func newRestoringUser(c *call) (restoringUser, error) {
-	u := restoringUser{credentials: &c.creds, has: c.capable}
+	u := restoringUser{credentials: &c.creds}
 	if !u.identified {
 		return u, errs.New(errs.AccessDenied, "permission denied: the caller is outside the PID namespace of the mount")
 	}
-	u.privileged = u.has(unix.CAP_CHOWN) && u.has(unix.CAP_DAC_OVERRIDE) && u.has(unix.CAP_FOWNER) &&
-		u.has(unix.CAP_FSETID)
+	u.privileged = u.capable(unix.CAP_CHOWN) && u.capable(unix.CAP_DAC_OVERRIDE) && u.capable(unix.CAP_FOWNER) &&
+		u.capable(unix.CAP_FSETID)
 	return u, nil
 }
 
@@ -95,7 +94,7 @@ func (u restoringUser) mayChange(s *inodeState, write bool) error {
 
 func (u restoringUser) mayCreate(old *inodeState) error {
 	whiteout := old.Type() == namespace.CharDev && old.Rdev == 0
-	if t := old.Type(); (t == namespace.CharDev || t == namespace.BlockDev) && !whiteout && !u.has(unix.CAP_MKNOD) {
+	if t := old.Type(); (t == namespace.CharDev || t == namespace.BlockDev) && !whiteout && !u.capable(unix.CAP_MKNOD) {
 		return errs.New(errs.NotPermitted, "only root can restore a device")
 	}
 	return nil
@@ -108,9 +107,9 @@ func (u restoringUser) maySet(name string) bool {
 	case name == aclAccess || name == aclDefault || strings.HasPrefix(name, "user."):
 		return true
 	case name == capabilityXattr:
-		return u.privileged && u.has(unix.CAP_SETFCAP)
+		return u.privileged && u.capable(unix.CAP_SETFCAP)
 	}
-	return u.privileged && u.has(unix.CAP_SYS_ADMIN)
+	return u.privileged && u.capable(unix.CAP_SYS_ADMIN)
 }
 
 // restoredAttrs are the attributes that a restore sets.

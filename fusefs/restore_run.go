@@ -324,7 +324,12 @@ func (r *restoreRun) checkQuotas(ctx context.Context, items []*restoreItem) erro
 		}
 		q.setShare(id, 0) // the share does not allow for the restore
 		fits := func() bool { return need <= q.available(ctx, id, limits.Bytes) }
-		if !fits() && !q.awaitReclaim(ctx, id, fits) {
+		if fits() {
+			continue
+		}
+		if freed, err := q.awaitReclaim(ctx, id, fits); err != nil {
+			return err
+		} else if !freed {
 			return errs.New(errs.OverQuota, "quota exceeded: %d more bytes are needed, and %d are left",
 				need, q.available(ctx, id, limits.Bytes))
 		}

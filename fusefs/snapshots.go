@@ -170,18 +170,24 @@ func (f *filesystem) removeSnapshot(cancel <-chan struct{}, h *fuse.InHeader, na
 }
 
 // checkSnapshotOwner applies the rule of a sticky directory, whatever the mode of the root: a
-// snapshot is for root, its owner and the owner of the root to remove or rename.
+// snapshot is for root, its owner and the owner of the root to remove or rename. An unidentified caller
+// is none of them.
 func (f *filesystem) checkSnapshotOwner(ctx context.Context, caller *fuse.Caller, name string) error {
 	r, err := f.reads.latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
-	_, attr, err := namespace.StatSnapshot(r, name)
-	root, _ := namespace.Stat(r, ids.RootIno)
 	uid := fsOwner(caller).Uid
-	owns := (uid == attr.UID || uid == root.UID) && !mayBeIdmapped(caller.Pid, f.history.device)
-	if err == nil && uid != 0 && !owns {
-		return errs.NotPermitted
-	}
-	return err
+	privileged, trusted := uid == 0, uid != ids.UnknownUID && !mayBeIdmapped(caller.Pid, f.history.device)
+	return f.reads.check(ctx, func() error {
+		_, attr, err := namespace.StatSnapshot(r, name)
+		if err != nil || privileged {
+			return err
+		}
+		root, err := namespace.Stat(r, ids.RootIno)
+		if err == nil && !(trusted && (uid == attr.UID || uid == root.UID)) {
+			return errs.NotPermitted
+		}
+		return err
+	})
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -192,8 +193,9 @@ func TestUnresolvableTimeTravelNames(t *testing.T) {
 	for range 100 {
 		_, _ = os.Stat(filepath.Join(m.dir, "@t=again"))
 	}
-	const perSecond = 20 // and as many at once
-	if n := strings.Count(m.log.String(), "again"); n > perSecond*(2+int(time.Since(began)/time.Second)) {
+	const burst = 20 // and then one line a second
+	n := len(regexp.MustCompile(`(?m)^.*again`).FindAllString(m.log.String(), -1))
+	if n > burst+int(time.Since(began)/time.Second) {
 		t.Errorf("a repeated failure was logged %d times", n)
 	}
 }
