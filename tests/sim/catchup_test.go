@@ -31,11 +31,7 @@ func TestReturnsWhileOthersWrite(t *testing.T) {
 	w.ringBytes, w.segmentSize = 64<<10, 1<<20
 	w.workload.sizes = []int{w.ringBytes / 8}
 	w.delays.link, w.delays.background = 500*time.Microsecond, 200*time.Millisecond
-	defer func() {
-		if f, ok := recover().(failure); ok {
-			t.Fatal(f.text)
-		}
-	}()
+	defer fatalOnFailure(t)
 	for _, m := range w.machines {
 		m.start()
 	}

@@ -11,11 +11,7 @@ import (
 // A large backward clock jump causes no view change, even in an idle cluster. The node still
 // accepts its peers' frontiers, because each is close to the previous one.
 func TestClockIsSetBack(t *testing.T) {
-	defer func() {
-		if f, ok := recover().(failure); ok {
-			t.Fatal(f.text)
-		}
-	}()
+	defer fatalOnFailure(t)
 	w := quietWorld(1)
 	for _, m := range w.machines {
 		m.start()
@@ -35,11 +31,7 @@ func TestClockIsSetBack(t *testing.T) {
 // W3: an excluded node's read lease expires before its peers stop waiting for it, even if its clock
 // is slow and theirs are fast.
 func TestLeaseOfSlowClock(t *testing.T) {
-	defer func() {
-		if f, ok := recover().(failure); ok {
-			t.Fatal(f.text)
-		}
-	}()
+	defer fatalOnFailure(t)
 	const phases = 20 // points within a heartbeat interval at which to break the links
 	for phase := range time.Duration(phases) {
 		w := quietWorld(1)

@@ -12,11 +12,7 @@ import (
 // W11: corrupt record metadata hides its operation and the following ones from a scan. It is
 // repaired from a peer when a read or another node's catch-up encounters it.
 func TestCorruptMetadata(t *testing.T) {
-	defer func() {
-		if f, ok := recover().(failure); ok {
-			t.Fatal(f.text)
-		}
-	}()
+	defer fatalOnFailure(t)
 	w := quietWorld(1)
 	bad, other, away := w.machines[0], w.machines[1], w.machines[2]
 	for _, m := range w.machines {

@@ -35,11 +35,7 @@ func TestDiskHangs(t *testing.T) {
 }
 
 func runHungDisk(t *testing.T, seed uint64, begin func(w *world, bad *machine)) {
-	defer func() {
-		if f, ok := recover().(failure); ok {
-			t.Fatal(f.text)
-		}
-	}()
+	defer fatalOnFailure(t)
 	w := quietWorld(seed)
 	for _, m := range w.machines {
 		m.start()

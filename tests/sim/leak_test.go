@@ -17,11 +17,7 @@ func TestThousandViews(t *testing.T) {
 	if testing.Short() {
 		changes = 50
 	}
-	defer func() {
-		if f, ok := recover().(failure); ok {
-			t.Fatal(f.text)
-		}
-	}()
+	defer fatalOnFailure(t)
 	for i := 0; w.changes.newest.ID < 2 || int(w.changes.newest.ID) <= changes; i++ {
 		w.finish("the view change")
 		for _, m := range w.present() {

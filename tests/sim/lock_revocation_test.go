@@ -11,11 +11,7 @@ import (
 // G14: peers keep revoking a node's lock while it leaves and rejoins the view. No revocation is
 // delivered in a view that includes the node, even one submitted before that view.
 func TestNoLockIsTakenFromAMember(t *testing.T) {
-	defer func() {
-		if f, ok := recover().(failure); ok {
-			t.Fatal(f.text)
-		}
-	}()
+	defer fatalOnFailure(t)
 	w := quietWorld(1)
 	for _, m := range w.machines {
 		m.start()

@@ -11,11 +11,7 @@ import (
 // W9: some links fail permanently, as behind a firewall. If a fully connected quorum remains, it
 // makes progress in a stable view.
 func TestPartlyConnected(t *testing.T) {
-	defer func() {
-		if f, ok := recover().(failure); ok {
-			t.Fatal(f.text)
-		}
-	}()
+	defer fatalOnFailure(t)
 	for seed, runs := uint64(1), 0; runs < 40; seed++ {
 		w := newWorld(seed)
 		if len(w.machines) < 4 || w.spares > 0 || w.rots || w.workload.thins || w.replicas < 3 && w.replicas > 0 {

@@ -10,11 +10,7 @@ import (
 // G20: a damaged replica serves until a peer has an intact copy for it. It does not take the copy of
 // a peer that is damaged too, even if that peer does not know.
 func TestRebuild(t *testing.T) {
-	defer func() {
-		if f, ok := recover().(failure); ok {
-			t.Fatal(f.text)
-		}
-	}()
+	defer fatalOnFailure(t)
 	w := quietWorld(1)
 	first, second, intact := w.machines[0], w.machines[1], w.machines[2]
 	for _, m := range w.machines {

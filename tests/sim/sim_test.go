@@ -162,3 +162,14 @@ func TestFoundSeeds(t *testing.T) {
 		}
 	}
 }
+
+// fatalOnFailure, when deferred, fails the test if a checker has failed. Any other panic continues.
+func fatalOnFailure(t *testing.T) {
+	switch p := recover().(type) {
+	case nil:
+	case failure:
+		t.Fatal(p.text)
+	default:
+		panic(p)
+	}
+}

@@ -17,11 +17,7 @@ func TestStuckNode(t *testing.T) {
 }
 
 func runStuckNode(t *testing.T, seed uint64) {
-	defer func() {
-		if f, ok := recover().(failure); ok {
-			t.Fatal(f.text)
-		}
-	}()
+	defer fatalOnFailure(t)
 	w := quietWorld(seed)
 	for _, m := range w.machines {
 		m.start()
