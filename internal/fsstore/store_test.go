@@ -20,11 +20,12 @@ import (
 // fencer is a Cluster that only fences.
 type fencer struct {
 	Cluster
-	router *router.Router
+	c    *routertest.Cluster
+	self ids.NodeID
 }
 
 func (f fencer) Fence(ctx context.Context, node ids.NodeID, incarnation uint32) error {
-	return f.router.Fence(ctx, node, incarnation)
+	return f.c.Fence(ctx, f.self, node, incarnation)
 }
 
 // newCluster returns a cluster with the namespace in group 1 and the data in group 2.
@@ -46,7 +47,7 @@ const file ids.Ino = 2
 func newStore(c *routertest.Cluster, node ids.NodeID) *Store {
 	r := c.Router(node)
 	return New(Config{
-		Router: r, Cluster: fencer{router: r}, Self: node, Incarnation: 2, Shards: 1,
+		Router: r, Cluster: fencer{c: c, self: node}, Self: node, Incarnation: 2, Shards: 1,
 		Clock: clock.New(clock.Machine(time.Now), clock.State{}),
 	})
 }

@@ -31,7 +31,7 @@ type Config struct {
 	// Query answers Router.Query on a replica. It fills p and returns the bytes used. request comes
 	// from the network. It may block.
 	Query func(r index.Reader, readData ReadData, request, p []byte) (int, error)
-	// Fences, if set on all nodes, lets Fence skip groups that are unavailable.
+	// Fences is required on a node. It gives a group the fences that it missed while it was unavailable.
 	Fences FenceRegistry
 	// Prover is set on a client whose Guard needs proofs.
 	Prover Prover

@@ -80,5 +80,6 @@
 //	RT9  CallNode runs the handler at most once. It ends when the link does, and so does the context
 //	     of the handler.
 //	RT10 Once a router has a response from the owner of subgroup 0 that follows a Fence, no operation
-//	     of the fenced mount takes effect after one of that router's later operations or reads.
+//	     of the fenced mount takes effect in a subgroup after one of that router's later operations or
+//	     current reads there.
 package router

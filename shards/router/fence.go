@@ -27,7 +27,7 @@ const fencePatience = time.Second
 // Fence makes the later operations of a node's or a client's mounts fail, up to an incarnation, in
 // the groups of the current routes. It waits until that is durable.
 //
-// With Config.Fences, which must have the fence already, it needs only the root group and the owner of
+// Config.Fences must have the fence already. Fence needs only the root group and the owner of
 // subgroup 0. The others get the fence before anyone who depends on it uses them (RT10).
 func (r *Router) Fence(ctx context.Context, origin ids.NodeID, mount uint32) error {
 	op := group.Fence{Origin: origin, Mount: mount}.Encode()
@@ -43,7 +43,7 @@ func (r *Router) Fence(ctx context.Context, origin ids.NodeID, mount uint32) err
 	slices.Sort(groups)
 	var optional []ids.Group
 	for _, g := range slices.Compact(groups) {
-		if r.cfg.Fences != nil && g != group.Root {
+		if g != group.Root {
 			optional = append(optional, g)
 		} else if err := fence(ctx, g); err != nil {
 			return err
@@ -103,8 +103,7 @@ func (r *Router) expectFencesLocked(skipped uint32) {
 // mayLackFences reports whether the group must be compared with the registry before q is served.
 // Every new session does so, which stops a fenced mount as soon as a group is back.
 func (s *session) mayLackFences(q *request) bool {
-	return s.router.cfg.Fences != nil &&
-		(q.verb == verbOpen || q.verb == verbSync && q.skipped > s.replica.SkippedFences())
+	return q.verb == verbOpen || q.verb == verbSync && q.skipped > s.replica.SkippedFences()
 }
 
 // syncFenced is sync, after the group has got the fences that it lacks.

@@ -215,12 +215,12 @@ func TestLostTailFences(t *testing.T) {
 // GR3: a fence stops a mount in all groups.
 func TestFence(t *testing.T) {
 	c := newSplitCluster(t, nil)
-	if err := c.Router(1).Fence(t.Context(), outsider, 1); err != nil {
+	if err := c.Fence(t.Context(), 1, outsider, 1); err != nil {
 		t.Fatal(err)
 	}
 	r := c.Router(outsider)
 	do(t, r, 2, appendOp, []byte("incarnation 2"))
-	if err := c.Router(1).Fence(t.Context(), outsider, 2); err != nil {
+	if err := c.Fence(t.Context(), 1, outsider, 2); err != nil {
 		t.Fatal(err)
 	}
 	_, err := must(r.Foreground().Submit(t.Context(), 2, appendOp, []byte("fenced"))).Wait(t.Context())

@@ -194,7 +194,7 @@ func (s *session) handle(q *request) {
 		s.control(q)
 	case s.mayLackFences(q):
 		s.router.cfg.Go(func() { s.syncFenced(q) })
-	case q.verb == verbOpen || q.verb == verbSync:
+	case q.verb == verbSync:
 		s.sync(q)
 	case q.verb == verbReadLatest:
 		holder := group.Sender{Origin: s.origin, Incarnation: q.envelope.Incarnation}

@@ -55,6 +55,8 @@ var routing = []mutant{
 	// Fences (GR3, RT10).
 	one("a router keeps its session with a group that a fence has skipped", "./shards/router TestFenceSkipsGroup",
 		"shards/router/fence.go", "if c.skipped < skipped && c.sessionID != 0", "if false && c.sessionID != 0"),
+	one("a group gets the count of skipped fences without the fences", groups, "internal/registry/fences.go",
+		"ok && err == nil", "ok && err == nil && origin == 0"),
 	one("a fenced mount goes on writing", groups, "shards/group/machine.go",
 		" || uint64(e.Mount) <= getNumber(w, nodeKey(tableFence, e.Origin))", ""),
 

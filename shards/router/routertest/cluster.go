@@ -37,8 +37,9 @@ type Config struct {
 
 // A Cluster is a set of routers and groups. The test's cleanup stops it.
 type Cluster struct {
-	t   testing.TB
-	cfg Config
+	t      testing.TB
+	cfg    Config
+	fences fences
 
 	mu       sync.Mutex
 	routers  map[ids.NodeID]*router.Router
@@ -60,6 +61,9 @@ type replica struct {
 // New starts a cluster whose root group owns everything.
 func New(t testing.TB, cfg Config) *Cluster {
 	c := &Cluster{t: t, cfg: cfg, routers: map[ids.NodeID]*router.Router{}, links: map[[2]ids.NodeID]*link{}}
+	if cfg.Router.Fences == nil {
+		c.cfg.Router.Fences = &c.fences
+	}
 	c.routes = router.Routes{Owner: make([]ids.Group, cfg.Shards+1), Nodes: map[ids.Group][]ids.NodeID{}}
 	for g := range ids.Group(cfg.Groups) {
 		c.routes.Nodes[g] = []ids.NodeID{ids.NodeID(g + 1)}

@@ -45,6 +45,9 @@ func (s *scenario) check() {
 	k.buildModel()
 	k.from = fsmachine.Machine{}.Retained(k.model.At(ids.Namespace, hlc.Latest)).From
 	k.markVisible()
+	for _, f := range s.fences {
+		k.checkFence(f)
+	}
 	for _, m := range s.mounts {
 		k.checkOrder(m)
 		k.checkSyncs(m)
@@ -106,8 +109,6 @@ func (k *checker) classify() {
 				fail("GS1: %v takes effect again as %v", kept, e)
 			case o.result != nil && o.result != e:
 				fail("GS1: %v took effect, but its result is that of %v", e, o.result)
-			case o.mount.fencedAt != 0 && e.executed > o.mount.fencedAt:
-				fail("GS8: %v took effect after its mount was fenced", e)
 			default:
 				kept = e
 			}

@@ -13,13 +13,15 @@
 //     the nodes also defragment files.
 //   - Layout: groups of 1 to 3 replicas are created and deleted and change their replicas. Subgroups
 //     move out of the root group, onward and back, and some moves are canceled or reverted.
-//   - Faults: clock skew, pauses, partitions, broken links, late routes, fences, killed processes,
+//   - Faults: clock skew, pauses, partitions, broken links, late routes, killed processes,
 //     and power failures of one node, of one group and of all nodes. They are aimed at operations in
 //     flight and at the hand-over of a move. Garbage collection runs between the rounds of a move.
 //   - Storms: arbitrary sets of links fail, in one direction or both. The set changes at the steps of
 //     view changes, takeovers and moves (storm.go).
 //   - Clock steps: the system clocks of any machines go forward or back, by milliseconds, seconds or a
 //     day, also across a power failure, and the operator may accept a wrong time (clock.go).
+//   - Fences: a node fences a mount that goes on writing. It may be unable to reach a group, which
+//     Fence then skips, and another mount takes over from the fenced one (fence.go).
 //   - Losses: at some step of a move, its source, its destination or both go down for seconds, or for
 //     good and are removed. The real planner then has to settle the layout (loss.go).
 //
@@ -45,9 +47,10 @@
 //
 // The simulator has its own code for what package node does to start a node, for the data directory,
 // and for the handshakes and the links of clients. Only the namespace's group discards history. Full
-// and failing disks, timeouts of calls, forced recovery, and races between goroutines are not
-// covered. Neither are the deletion of objects, snapshots of several chunks, and the limits of the
-// hub's memory. Runs with objects have no losses, and their clocks stay within the allowed skew.
+// and failing disks, timeouts of calls, optional operations (SubmitOptional), forced recovery, and
+// races between goroutines are not covered. Neither are the deletion of objects, snapshots of several
+// chunks, and the limits of the hub's memory. Runs with objects have no losses, and their clocks stay
+// within the allowed skew.
 //
 // # Costs
 //
@@ -69,8 +72,9 @@
 //	GS5  After any moves, each replica has every retained version of every row.
 //	GS6  An operation is lost only in a crash, and not after a Sync that covers it has succeeded.
 //	GS7  No call fails, and after the faults all calls, moves and replica changes finish.
-//	GS8  No operation of a mount takes effect after Fence. A router stops only if it was fenced, or
-//	     after a crash or the deletion of a group.
+//	GS8  No operation of a mount takes effect after Fence or, in a group that Fence has skipped, after
+//	     a mount that knows of the fence has used the subgroup. A router stops only if it was fenced,
+//	     or after a crash or the deletion of a group.
 //	GS9  The observer hears of a change to a key that was read, before a current read shows it.
 //	GS10 The same seed gives the same run.
 //	GS11 Throughput grows with the nodes, within the default memory limit for each. A slow node or

@@ -1,13 +1,11 @@
 package groups
 
 import (
-	"context"
 	"slices"
 	"time"
 
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
-	"dfs/internal/registry"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/placement"
@@ -259,36 +257,4 @@ func (s *scenario) replicasOf(g ids.Group) []ids.NodeID {
 		return s.nodes
 	}
 	return s.registry.replicas(g)
-}
-
-// fence makes a node fence a mount, as it does before it revokes that mount's locks. Between nodes
-// that is done only once a subgroup has left the root group.
-func (s *scenario) fence() {
-	p, victim := s.node(pick(s.rng, s.nodes...)).process, s.running[pick(s.rng, s.machines...).id]
-	if p == nil || victim.dead || victim.id == p.id || !victim.id.IsClient() && p.router.Direct() {
-		return
-	}
-	id, incarnation := victim.id, victim.incarnation
-	s.note(p.id, "fences %s", name(id))
-	victim.staleUntil = s.now() + s.delay(s.duration/2)
-	if s.aimed {
-		s.after(s.delay(s.sync+8*s.roundTrip()), s.cutGroupPower)
-	}
-	p.spawn(func() {
-		ctx := context.Background()
-		err := registry.Update(ctx, p.registry, registry.FenceKey(id), func(old *uint32) (*uint32, error) {
-			if old != nil && *old > incarnation {
-				return old, nil
-			}
-			return &incarnation, nil
-		})
-		if err != nil || p.placement.RefreshRoutes(ctx) != nil {
-			return
-		}
-		if p.router.Fence(ctx, id, incarnation) == nil && victim.fencedAt == 0 {
-			s.note(p.id, "has fenced %s", name(id))
-			victim.fencedAt = s.tick()
-			s.burst()
-		}
-	})
 }

@@ -43,7 +43,7 @@ type totals struct {
 	moves, crashes, takeovers, truncations, fencings        int
 	updates, lostUpdates, panics, queries, restores, epochs int
 	reverts, losses, emptied, rewinds, beyondRepair         int
-	defragmented, outrun                                    int
+	defragmented, outrun, fences, skips                     int
 	simulated                                               time.Duration
 }
 
@@ -61,6 +61,9 @@ func (t *totals) add(s *scenario) {
 		} else if o.result != nil && o.result.kind != 0 {
 			t.rejected++
 		}
+	}
+	for _, f := range s.fences {
+		t.fences, t.skips = t.fences+1, t.skips+count(f.skipped)
 	}
 	for _, m := range s.mounts {
 		t.reads, t.syncs = t.reads+len(m.reads), t.syncs+len(m.syncs)
@@ -85,12 +88,13 @@ func (t totals) String() string {
 		"%d reads, %d syncs, %d moves, %d crashes, %d takeovers, %d log truncations, %d fenced routers",
 		t.seeds, t.simulated.Hours(), t.operations, t.rejected, t.lost, t.reads, t.syncs,
 		t.moves, t.crashes, t.takeovers, t.truncations, t.fencings) +
+		fmt.Sprintf(", %d fences (%d skipped a group)", t.fences, t.skips) +
 		fmt.Sprintf(", %d defragmentations (%d more refused)", t.defragmented, t.outrun) +
 		fmt.Sprintf(", %d reverted moves, %d losses (%d emptied subgroups, %d rewinds, %d beyond repair)",
 			t.reverts, t.losses, t.emptied, t.rewinds, t.beyondRepair)
 }
 
-// GS1 GS2 GS3 GS4 GS5 GS6 GS7 GS8 GS9 GS18 GS19 GS20 GS21: TestSim runs the seeds, with one worker per processor.
+// GS1 GS2 GS3 GS4 GS5 GS6 GS7 GS8 GS9 GS18 GS19 GS20 GS21 RT10: TestSim runs the seeds, one worker per processor.
 func TestSim(t *testing.T) { t.Log(runSeeds(t, newScenario)) }
 
 // GS12 GS13 GS14 GS15 GS16 GS17 OB1 OB3 OB4 OB5 OB7 SS1: TestObjects is TestSim with objects.

@@ -23,6 +23,7 @@ type history struct {
 	effects    []*effect    // by ID; the first ones stand for the empty subgroups
 	mounts     []*mount
 	crashes    []moment
+	fences     []fenceCall
 }
 
 func newHistory(subgroups int) *history {

@@ -29,7 +29,6 @@ type mount struct {
 	reported   map[*operation]moment    // the first report of each operation to the observer
 	resets     [dataShards + 1][]moment // reports that anything may have changed
 	depth      [dataShards + 1]int      // of the latest effect seen
-	fencedAt   moment                   // when a call of Fence for this mount returned
 
 	workers          int // tasks that have not stopped yet
 	synced, verified bool
@@ -60,6 +59,18 @@ func (s *scenario) startMount(p *process) {
 
 func (m *mount) newWorker() *worker {
 	return &worker{mount: m, rng: rand.New(rand.NewPCG(m.s.rng.Uint64(), 0)), buf: make([]byte, fileBytes)}
+}
+
+// addWorker runs fn in a further worker, unless the first phase is over.
+func (m *mount) addWorker(fn func(*worker)) {
+	if m.s.phase == working {
+		m.workers++
+		w := m.newWorker()
+		m.spawn(func() {
+			fn(w)
+			w.retire()
+		})
+	}
 }
 
 func (m *mount) onApplied(sub ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
@@ -170,6 +181,11 @@ func (w *worker) write() {
 	for _, c := range calls {
 		w.finish(c)
 	}
+}
+
+func (w *worker) writeOne(sub ids.Subgroup) {
+	op, data := w.randomOperation(sub)
+	w.finish(w.submit(sub, op, data, w.rng.IntN(4) == 0))
 }
 
 // randomOperation returns an operation on a subgroup, and its data. If a subgroup may be emptied,

@@ -24,7 +24,9 @@ func (p *process) startNode() {
 	c, r, ctx, scheduler, logger := p.c, p.router, context.Background(), p.scheduler(), p.logger()
 	p.openRoot()
 	p.mux = mux.New(p.id, p.incarnation, p.root.Engine.Events(), fabric.Events{
-		Up: r.OnUp, Down: func(peer ids.NodeID, _ error) { r.OnDown(peer) }, Message: r.OnMessage,
+		Up:      func(peer ids.NodeID) { delete(p.held, peer); r.OnUp(peer) },
+		Down:    func(peer ids.NodeID, _ error) { delete(p.held, peer); r.OnDown(peer) },
+		Message: r.OnMessage,
 	})
 	p.connect()
 	r.Attach(p.root.Replica)

@@ -65,6 +65,9 @@ type process struct {
 	view      views.View // of the root group
 	editing   bool       // editLayout is under way
 	hub       *hub.Hub   // nil unless the node serves streams
+	skips     int        // calls of Fence that have skipped a group
+
+	held map[ids.NodeID][][]byte // see holdMessages
 
 	tasks       []*task
 	inbox       []func()
@@ -92,13 +95,14 @@ func (m *machine) start() {
 	}
 	m.incarnation++
 	c.note(m.id, "starts incarnation %d", m.incarnation)
-	p := &process{machine: m, dialing: map[ids.NodeID]bool{}}
+	p := &process{machine: m, dialing: map[ids.NodeID]bool{}, held: map[ids.NodeID][][]byte{}}
 	m.process = p
 	p.startClock()
 	p.router = router.New(router.Config{
 		Self: m.id, Incarnation: m.incarnation, Shards: c.engine.Shards, Send: p.send, Dial: p.dial,
-		OnFenced: func(err error) { p.fenced = err; p.wake() }, Query: fsstore.Query, Logger: p.logger(),
-		ImportBytes: c.importBytes, Lease: c.lease, Monotonic: c.now, Go: p.spawn, Sleep: p.sleep, Await: p.await,
+		OnFenced: func(err error) { p.fenced = err; p.wake() }, Query: fsstore.Query, Fences: fenceRegistry{p},
+		Logger: p.logger(), ImportBytes: c.importBytes, Lease: c.lease,
+		Monotonic: c.now, Go: p.spawn, Sleep: p.sleep, Await: p.await,
 	})
 	if m.id.IsClient() {
 		known := c.registry
@@ -115,10 +119,28 @@ func (p *process) send(to ids.NodeID, msg []byte) {
 	case p.dead:
 	case p.id.IsClient():
 		p.sendToNode(to, msg)
+	case p.held[to] != nil:
+		p.held[to] = append(p.held[to], msg)
 	default:
 		p.mux.Messages().Send(to, msg)
 		p.mux.Messages().Flush()
 	}
+}
+
+// holdMessages delays what a node's router sends to a peer, for d or until their link changes. The
+// engines do not notice.
+func (p *process) holdMessages(to ids.NodeID, d time.Duration) {
+	if p.held[to] != nil {
+		return
+	}
+	p.held[to] = [][]byte{}
+	p.after(d, func() {
+		held := p.held[to]
+		delete(p.held, to)
+		for _, msg := range held {
+			p.send(to, msg)
+		}
+	})
 }
 
 // kill stops the process abruptly. If power is set, unsynced writes may be lost too.

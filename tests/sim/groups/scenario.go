@@ -29,7 +29,7 @@ type scenario struct {
 	world      *world // nil unless the run has objects
 	seed       uint64
 	duration   time.Duration // of the first phase, as planned
-	end        time.Duration // of the first phase; removeQuorum may postpone it
+	end        time.Duration // of the first phase; removeQuorum or hideGroup may postpone it
 	quietUntil time.Duration // there is no new fault or change of the layout before this time
 	think      time.Duration // mean pause of a worker
 	skew       time.Duration // largest offset of a clock
@@ -142,14 +142,10 @@ func (s *scenario) burst() {
 // volley makes most mounts write to a subgroup at about the same time.
 func (s *scenario) volley(sub ids.Subgroup) {
 	for _, m := range s.machines {
-		if mount := s.running[m.id]; m.process != nil && s.phase == working && s.rng.IntN(4) > 0 {
-			mount.workers++
-			w := mount.newWorker()
-			w.spawn(func() {
+		if m.process != nil && s.phase == working && s.rng.IntN(4) > 0 {
+			s.running[m.id].addWorker(func(w *worker) {
 				w.sleep(s.delay(s.roundTrip()))
-				op, data := w.randomOperation(sub)
-				w.finish(w.submit(sub, op, data, w.rng.IntN(4) == 0))
-				w.retire()
+				w.writeOne(sub)
 			})
 		}
 	}
