@@ -1,10 +1,12 @@
 package shards
 
 import (
+	"errors"
 	"testing"
 	"time"
 
 	"dfs/internal/ids"
+	"dfs/namespace"
 	"dfs/shards/arbiter"
 	"dfs/sst"
 	"dfs/views"
@@ -61,6 +63,34 @@ func TestArbitratedTrimAfterLateConfirm(t *testing.T) {
 	n.Step()
 	if !n.holdTrim(views.Effect{Kind: views.DeliverTrim, Trim: &views.Trim{View: 5}}) {
 		t.Error("the trim is not held")
+	}
+}
+
+// A takeover keeps all that the survivor has received, unless the registry has a trim of its view.
+// Other replicas may have logged that trim.
+func TestArbitratedSalvage(t *testing.T) {
+	for _, registered := range []bool{false, true} {
+		n, _ := newManualNode(t, &rowFabric{}, 3)
+		n.activate(viewOf(n, 2, 3), false)
+		n.open()
+		trim := &views.Trim{View: n.view.ID}
+		for _, o := range n.orders {
+			trim.Upto = append(trim.Upto, o.mc.ReceivedVector(nil))
+		}
+		if call, _, err := n.TrySubmit(ids.Namespace, namespace.Init{}.Encode()); call == nil {
+			t.Fatal("submit failed:", err)
+		}
+		n.Step()
+		if !registered {
+			trim = nil
+		}
+		n.wedge() // the core does not know of the view
+		n.Salvage(trim)
+		n.Step()
+		applied := n.applier.subgroups[ids.Namespace].Applied
+		if !errors.Is(n.Err(), ErrSalvaged) || (applied == 0) != registered {
+			t.Errorf("with the trim %+v, %d operations are applied: %v", trim, applied, n.Err())
+		}
 	}
 }
 

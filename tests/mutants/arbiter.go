@@ -10,7 +10,7 @@ var arbitration = []mutant{
 	one("a view opens before it is registered", arbitrated, "shards/view.go", " || !n.isConfirmed(n.view)", ""),
 	one("a trim is logged before the registry has accepted it", groups, "shards/arbitration.go",
 		"a.held = &e", "a.held = nil"),
-	one("a takeover ignores the registered trim", groups, "shards/arbitration.go",
+	one("a takeover ignores the registered trim", arbitrated, "shards/arbitration.go",
 		"if trim == nil || trim.View != v.ID {", "if trim == nil || trim.View != 0 {"),
 	one("an arbitrated lease needs only a quorum", arbitrated, "shards/read_lease.go",
 		"need = len(v.Members) - 1", "need += 0"),
