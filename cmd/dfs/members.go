@@ -296,7 +296,7 @@ func recoveredGroups(r datadir.Recovered) (lines []string) {
 	for _, g := range r.Replicas {
 		text := fmt.Sprintf("group %d: node %d has the changes up to %v", g.Group, r.Node, g.Upto)
 		if len(g.Others) > 0 {
-			text += fmt.Sprintf("; nothing is lost if the replica on %s is current", ids.Names(g.Others))
+			text += fmt.Sprintf("; any later changes are lost, unless the replica on %s has them", ids.Names(g.Others))
 		} else {
 			text += ", and the last replica; any later changes are lost"
 		}
@@ -328,5 +328,6 @@ func (e *env) reportRecovery(r datadir.Recovered, data string) {
 	}
 	if len(r.Stale)+len(r.Replicas) > 0 {
 		e.say("then list the files whose contents are gone: dfs lost MOUNT, or MOUNT/@snapshots/NAME")
+		e.say("the other files may have the contents of the times above; compare them with a backup before you overwrite that")
 	}
 }
