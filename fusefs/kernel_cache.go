@@ -10,6 +10,8 @@ import (
 // kernelCacheState tracks what the kernel has cached about a regular file.
 type kernelCacheState struct {
 	minSize atomic.Int64 // lower bound on the kernel's cached file size
+	// truncatedClosed is set if another node has truncated the file since it was last open here.
+	truncatedClosed atomic.Bool
 
 	// invalidateMu is held during page cache invalidation. The kernel may block the holder until
 	// page reads and writes have replies, so neither their handlers nor a reader of requests may

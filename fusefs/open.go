@@ -202,9 +202,7 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 	f.nodes.open(n) // first, so that the reaper does not release it meanwhile
 	f.attrLeases.revokeOnOpen(n.ino)
 	f.pages.expireAttrs(n)
-	if _, changed := f.pages.findMark(n.ino); changed && in.Flags&syscall.O_TRUNC == 0 {
-		n.mutableFile().remote.missed.Add(1) // it may have been truncated since the lookup
-	}
+	f.pages.onOpen(n)
 	inode, err := f.checkOpen(ctx, n, in.Flags)
 	if err != nil {
 		f.nodes.close(n)

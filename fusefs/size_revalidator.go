@@ -364,10 +364,23 @@ func (c *remoteChanges) sizeMayBeStale() bool {
 	return c.lastTruncate.Load() > c.sizeKnownAt.Load() || c.missed.Load() > 0
 }
 
-// recordRemoteChange records that another node changed a file. It ignores files that are not open,
-// whose next lookup refreshes the size.
+// onOpen notices a truncation that has come between the lookup of a file and its open. The file is then
+// still marked as stale.
+func (p *pageInvalidator) onOpen(n *node) {
+	if n.kernel.truncatedClosed.Swap(false) && !p.revalidator.unusable.Load() {
+		if _, marked := p.findMark(n.ino); marked {
+			n.mutableFile().remote.missed.Add(1)
+		}
+	}
+}
+
+// recordRemoteChange records that another node changed a file. A file that is not open needs no
+// revalidation, because its next lookup refreshes the size.
 func (p *pageInvalidator) recordRemoteChange(n *node, at hlc.Timestamp, truncated bool) {
 	if !p.nodes.isOpen(n) {
+		if truncated {
+			n.kernel.truncatedClosed.Store(true)
+		}
 		return
 	}
 	c := &n.mutableFile().remote

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -225,7 +225,11 @@ func writeDuringTruncation(t *testing.T, stat bool) {
 		unix.Close(fd)
 	}
 	r, _ := m.f.pages.revalidator.join(n)
-	if r.wait(t.Context(), 100*time.Millisecond) {
+	eventually(t, "the revalidation waits for the inode's lock", func() bool {
+		call := systemCall(m.revalidatorThread(r))
+		return isDone(r.done) || len(call) > 0 && call[0] == strconv.Itoa(unix.SYS_FCHOWNAT)
+	})
+	if isDone(r.done) {
 		t.Error("the kernel has learned the size during the write")
 	}
 	if stat {
@@ -269,13 +273,16 @@ func TestRevalidationsAreIndependent(t *testing.T) {
 	seekAfterTruncations(t, m)
 }
 
-// A truncation between the lookup of a file and its open is not missed.
+// A truncation between the lookup of a file and its open is not missed. A write needs no revalidation.
 func TestTruncateBeforeOpen(t *testing.T) {
-	w := newWire(t)
-	n := w.f.nodes.ref(nodeKey{ino: w.fileWith("text").Ino})
-	w.f.pages.markStale(n.ino)
-	must(t, w.f.open(t.Context(), n, &fuse.OpenIn{}, &fuse.OpenOut{}))
-	if !n.file().remote.sizeMayBeStale() {
-		t.Error("the kernel counts as having the size")
+	for _, truncated := range []bool{false, true} {
+		w := newWire(t)
+		n := w.f.nodes.ref(nodeKey{ino: w.fileWith("text").Ino})
+		w.f.pages.recordRemoteChange(n, 1, truncated)
+		w.f.pages.markStale(n.ino)
+		must(t, w.f.open(t.Context(), n, &fuse.OpenIn{}, &fuse.OpenOut{}))
+		if got := n.file().remote.sizeMayBeStale(); got != truncated {
+			t.Errorf("the size counts as stale: %v, want %v", got, truncated)
+		}
 	}
 }
