@@ -117,8 +117,10 @@ func (e *env) approveRemoval(ctx context.Context, d discardFlags, data string, i
 		return e.losses(ctx, data, control.Request{Node: id, Force: force})
 	}
 	if !d.yes && !d.dryRun && !e.isInteractive() { // the log of the script must show the loss
-		if text, _ := effect(); text != "" { // the removal itself reports any error
+		if text, err := effect(); text != "" {
 			fmt.Fprint(e.stderr, text, "going on, because of --force\n")
+		} else if errors.Is(err, errs.Unavailable) || errors.Is(err, errs.Interrupted) { // the removal reports others
+			e.say("cannot tell what this gives up (%v); afterwards, check with dfs lost", err)
 		}
 	}
 	return e.approveNamed(ctx, d, effect)
@@ -328,6 +330,6 @@ func (e *env) reportRecovery(r datadir.Recovered, data string) {
 	}
 	if len(r.Stale)+len(r.Replicas) > 0 {
 		e.say("then list the files whose contents are gone: dfs lost MOUNT, or MOUNT/@snapshots/NAME")
-		e.say("the other files may have the contents of the times above; compare them with a backup before you overwrite that")
+		e.say("other files may have the contents of the times above; keep your backups until you have checked")
 	}
 }

@@ -173,7 +173,7 @@ func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended 
 			if err := n.storage.failure(); err != nil {
 				return false, err // reads already fail, but the engine would notice only at its next commit
 			}
-			if n.engine.Rebuilt() && time.Now().After(retryAt) && !n.awaitsGroup() {
+			if n.engine.Rebuilt() && time.Now().After(retryAt) {
 				began := time.Now()
 				if n.finishRebuild(ctx, *server) {
 					return false, errUpgrading
@@ -219,6 +219,10 @@ func (n *instance) awaitsGroup() bool {
 func (n *instance) finishRebuild(ctx context.Context, server *fusefs.Server) bool {
 	if server == nil {
 		return n.engine.FinishRebuild()
+	}
+	if n.awaitsGroup() {
+		n.log.Warn("the rebuilt replica will be installed when all groups answer")
+		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
 	defer cancel()
