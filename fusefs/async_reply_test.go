@@ -74,6 +74,23 @@ func TestInterruptDuringBegin(t *testing.T) {
 	l.serving.Wait()
 }
 
+// An INTERRUPT reaches a request that became watched after the reader had looked for it.
+func TestInterruptBeforeWatch(t *testing.T) {
+	l, reply := newPipeLoop(t)
+	l.protocol, l.storeErr = newWire(t).protocol, func() error { return nil }
+	interrupt := binary.NativeEndian.AppendUint64(make([]byte, inHeaderSize), 8)
+	binary.NativeEndian.PutUint32(interrupt[0:], uint32(len(interrupt)))
+	binary.NativeEndian.PutUint32(interrupt[4:], opInterrupt)
+	const killed = 1 << 30 // a nonexistent thread
+	l.addAsync(&asyncReply{h: header{unique: 8, thread: killed}, handled: true})
+	l.handle(interrupt, make([]byte, smallReply))
+	eventually(t, "the request fails with EINTR", func() bool {
+		unique, errno := reply()
+		return unique == 8 && errno == unix.EINTR
+	})
+	l.serving.Wait()
+}
+
 // openNew creates a file in the root and returns an open handle.
 func (w *wire) openNew(name string) (fh uint64) {
 	w.t.Helper()

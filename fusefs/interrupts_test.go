@@ -109,16 +109,26 @@ func TestStopSignalsInterrupt(t *testing.T) {
 // U34: a call that is merely slow is not interrupted. Once there is no quorum, one that has submitted a
 // change still is not, because the change will take effect.
 func TestSubmittedChangeIsNotInterrupted(t *testing.T) {
-	m := mount(t)
+	for _, path := range []string{"callback", "goroutine"} {
+		t.Run(path, func(t *testing.T) {
+			m := mount(t)
+			m.loop.slow.forced.Store(new(path == "goroutine"))
+			interruptSyncAndTruncate(t, m)
+		})
+	}
+}
+
+func interruptSyncAndTruncate(t *testing.T, m *testMount) {
 	sync := newCatcher(t, m, `open F, ">h"; syswrite F, "x"; F->sync`, `syswrite(F, "x") && F->sync`)
 	truncate := newCatcher(t, m, `open F, ">f"; syswrite F, "text"; F->sync`, `truncate F, 1`)
 	m.store.hold(true)
 	defer m.store.hold(false)
-	syncs := m.store.syncs.Load()
 	truncate.begin()
 	eventually(t, "the truncation is submitted", func() bool { return m.store.undelivered() > 0 })
 	sync.begin()
-	eventually(t, "the sync waits", func() bool { return m.store.syncs.Load() > syncs })
+	eventually(t, "the sync waits", func() bool {
+		return strings.HasPrefix(procFile(uint32(sync.Process.Pid), "syscall"), fmt.Sprint(unix.SYS_FSYNC, " "))
+	})
 	must(t, sync.Process.Signal(unix.SIGINT))
 	must(t, truncate.Process.Signal(unix.SIGINT))
 	time.Sleep(downAfter * 3 / 2)
@@ -129,7 +139,7 @@ func TestSubmittedChangeIsNotInterrupted(t *testing.T) {
 	m.store.readLease = 0
 	m.store.mu.Unlock()
 	sync.want(t, "fsync", interruptedText)
-	time.Sleep(downAfter / 4)
+	time.Sleep(downAfter) // in which the truncation must not fail
 	m.store.hold(false)
 	truncate.want(t, "truncate", "OK")
 }

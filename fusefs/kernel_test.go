@@ -341,7 +341,9 @@ func TestIdmappedMount(t *testing.T) {
 	const shift = idShift
 	tree := idmappedTree(t, m)
 	<-inBackground(func() {
-		runtime.LockOSThread() // never unlocked, so the thread and its fsuid are discarded
+		runtime.LockOSThread() // the thread ends with the goroutine
+		defer unix.Setfsuid(0) // unless it is the main thread
+		defer unix.Setfsgid(0)
 		err := errors.Join(unix.Setfsgid(shift+2), unix.Setfsuid(shift))
 		fd, failed := unix.Openat(tree, "f", unix.O_CREAT|unix.O_WRONLY, 0o644)
 		if err = errors.Join(err, failed, unix.Close(fd)); err != nil {
@@ -482,27 +484,31 @@ func TestSlowDiskReadIsDetached(t *testing.T) {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECT, 0) // bypass the page cache
 	must(t, err)
 	defer f.Close()
-	read := func(detached int) {
-		t.Helper()
-		var reads atomic.Int32
+	isReadDetached := func() bool {
+		var reads, detached atomic.Int32
 		look := func() {
 			reads.Add(1)
 			m.loop.mu.Lock()
 			defer m.loop.mu.Unlock()
-			if len(m.loop.detachedReqs) != detached || m.loop.reading == 0 {
-				t.Errorf("during a read: %d detached requests, want %d; %d readers", len(m.loop.detachedReqs), detached,
-					m.loop.reading)
+			if m.loop.reading > 0 {
+				detached.Store(int32(len(m.loop.detachedReqs)))
 			}
 		}
 		m.store.onRead.Store(&look)
 		b := make([]byte, 100)
 		if n, err := f.ReadAt(b, 0); string(b[:n]) != "text" || reads.Load() != 1 {
-			t.Errorf("read %q, %v, with %d disk reads", b[:n], err, reads.Load())
+			t.Fatalf("read %q, %v, with %d disk reads", b[:n], err, reads.Load())
 		}
+		return detached.Load() > 0
 	}
-	read(0)
+	eventually(t, "a fast read is served inline", func() bool { // a busy machine looks like a slow disk
+		m.loop.slow.excess.Store(0)
+		return !isReadDetached()
+	})
 	m.loop.slow.observe(maxExcess)
-	read(1)
+	if !isReadDetached() {
+		t.Error("U6: a read from a slow disk keeps its reader from serving other requests")
+	}
 }
 
 // U6: new requests are served however many are blocked.

@@ -37,7 +37,6 @@ func TestKilledCallerAbandonsMutex(t *testing.T) {
 	close(signal)
 	dead := fuse.InHeader{NodeId: 1, Caller: fuse.Caller{Pid: 1 << 30}} // a nonexistent thread
 	unlink := func() fuse.Status { return w.f.Unlink(signal, &dead, "f") }
-	w.f.coalescer.hasBatch.Store(true)
 	w.f.closes.count.Store(1)
 	for name, c := range map[string]struct {
 		held *killableMutex
@@ -59,9 +58,13 @@ func TestKilledCallerAbandonsMutex(t *testing.T) {
 		if err := c.held.lock(context.Background()); err != nil {
 			t.Fatal(err)
 		}
+		if c.held == &w.f.coalescer.mu {
+			w.f.coalescer.batch.Store(&writeBatch{}) // or no caller needs the mutex
+		}
 		done := make(chan fuse.Status, 1)
 		go func() { done <- c.call() }()
 		eventually(t, "the killed caller stops waiting for the "+name, func() bool { return len(done) > 0 })
+		w.f.coalescer.batch.Store(nil)
 		c.held.unlock()
 	}
 }

@@ -437,6 +437,11 @@ func (l *loop) handle(request, reply []byte) (took time.Duration) {
 	h, _ := parseHeader(request)
 	began := time.Now()
 	n, _ := l.protocol.HandleRequest([][]byte{request}, [][]byte{reply})
+	if h.opcode == opInterrupt {
+		// Its target may have entered handleWatched since serve looked. go-fuse has then consumed
+		// the INTERRUPT, and the kernel will not send another.
+		l.interruptAsync(request)
+	}
 	for isPostponedReply(reply[:n]) {
 		if l.addPostponed(request) {
 			return 0

@@ -112,7 +112,7 @@ func TestLogAcrossGap(t *testing.T) {
 		} else {
 			gap.Before = m.store.declare(t, func(w index.Writer, at hlc.Timestamp) { objects.DeclareLoss(w, gap.After, at, 0) })
 		}
-		m.sh(t, "echo new >d/g")
+		m.sh(t, ": >d/g") // one event, however slow the machine is
 		for req, incomplete := range map[mountcall.LogRequest]bool{
 			{Path: "d"}:                    true,
 			{Path: "d", Since: good}:       true, // no record of f is in this interval

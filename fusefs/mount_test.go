@@ -95,6 +95,10 @@ func remount(t testing.TB, store *fakeStore, change ...func(*Config)) *testMount
 	})
 	// Wait for the initial ReleaseNode, which would disturb tests that count or hold operations.
 	eventually(t, "the mount is idle", func() bool { return store.locksReset.Load() && store.CanReadLatest() })
+	// Closing a copy of a test's descriptor would send a FLUSH that the test does not expect.
+	eventually(t, "the size revalidator has closed its copies of the descriptors", func() bool {
+		return cfg.serve != nil || m.f.pages.revalidator.unusable.Load() || m.revalidatorThread(nil) != 0
+	})
 	return m
 }
 

@@ -31,8 +31,9 @@ func (s *remoteStore) takeDown(t *testing.T, name string) {
 func TestOutageSparesOtherFiles(t *testing.T) {
 	m, s := mountRemote(t)
 	m.store.must(ids.Namespace, namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: 8000}}.Encode())
-	cached, _ := m.cacheFile(t, "down")
+	cached := m.settledFile(t, "down")
 	m.openFile(t, "down", os.O_RDWR)
+	cachePage(t, cached, 0)                    // after the second open, which would drop it
 	other := m.openFile(t, "other", os.O_RDWR) // in the next shard
 	s.takeDown(t, "down")
 	m.f.closes.add(m.store.inoAt(t, "down"))

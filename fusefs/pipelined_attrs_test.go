@@ -16,7 +16,7 @@ import (
 
 // newFileOf creates a file and writes to it once, which gets the kernel's one-time checks done.
 func newFileOf(t *testing.T, m *testMount, flags int) *os.File {
-	m.loop.slow.disabled.Store(true) // a detached request is not pipelined
+	m.loop.slow.forced.Store(new(false)) // a detached request is not pipelined
 	t.Helper()
 	f, err := os.OpenFile(filepath.Join(m.dir, "new"), os.O_CREATE|os.O_EXCL|flags, 0o600)
 	must(t, err)

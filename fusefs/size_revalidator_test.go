@@ -19,14 +19,6 @@ import (
 	"dfs/namespace"
 )
 
-func mountRevalidating(t *testing.T) *testMount {
-	m := mount(t)
-	eventually(t, "the size revalidator has closed its copies of the descriptors", func() bool {
-		return m.revalidatorThread(nil) != 0
-	})
-	return m
-}
-
 // revalidatorThread returns the ID of a thread that serves r, or is idle if r is nil, or 0.
 func (m *testMount) revalidatorThread(r *revalidation) uint32 {
 	for thread, current := range m.f.pages.revalidator.threads.Range {
@@ -44,14 +36,14 @@ func (s *fakeStore) truncateRemotely(ino ids.Ino, size int64) {
 
 // U2: SEEK_END sees a remote truncate immediately.
 func TestSeekEndAfterRemoteTruncate(t *testing.T) {
-	t.Run("root", func(t *testing.T) { seekAfterTruncations(t, mountRevalidating(t)) })
+	t.Run("root", func(t *testing.T) { seekAfterTruncations(t, mount(t)) })
 	t.Run("unprivileged", func(t *testing.T) {
-		m := mountRevalidating(t)
+		m := mount(t)
 		m.f.pages.revalidator.byName.Store(true)
 		seekAfterTruncations(t, m)
 	})
 	t.Run("read-only", func(t *testing.T) {
-		m := mountRevalidating(t)
+		m := mount(t)
 		m.sh(t, ": >f")
 		must(t, unix.Mount("", m.dir, "", unix.MS_REMOUNT|unix.MS_BIND|unix.MS_RDONLY, ""))
 		seekAfterTruncations(t, m)
@@ -73,7 +65,7 @@ func seekAfterTruncations(t *testing.T, m *testMount) {
 
 // U2: a read that races with a remote truncate and rewrite may be short, but never returns zeros.
 func TestReadDuringRemoteRewrite(t *testing.T) {
-	m := mountRevalidating(t)
+	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDONLY|os.O_CREATE)
 	ino := ids.Ino(cachedIno(t, f))
 	sub, text := m.store.DataShard(ino), []byte("written")
@@ -132,7 +124,7 @@ func TestTruncateDuringRevalidation(t *testing.T) {
 
 // U2: after a remote truncate, an append under a lock leaves the file offset at the new end.
 func TestAppendAfterRemoteTruncate(t *testing.T) {
-	m := mountRevalidating(t)
+	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDWR|os.O_APPEND)
 	ino := ids.Ino(cachedIno(t, f))
 	for i := range int64(20) {
@@ -152,7 +144,7 @@ func TestAppendAfterRemoteTruncate(t *testing.T) {
 // The revalidator's thread must not hold /dev/fuse open. It blocks on its own mount, so a killed
 // process could otherwise never exit.
 func TestRevalidatorHoldsNoConnection(t *testing.T) {
-	m := mountRevalidating(t)
+	m := mount(t)
 	all := fmt.Sprintf("/proc/self/task/%d/fd", m.revalidatorThread(nil))
 	fds, err := os.ReadDir(all)
 	must(t, err)
@@ -183,7 +175,7 @@ func TestWriteDuringRemoteTruncation(t *testing.T) {
 }
 
 func writeDuringTruncation(t *testing.T, stat bool) {
-	m := mountRevalidating(t)
+	m := mount(t)
 	m.store.mu.Lock()
 	m.store.readLease = 0 // or the mount takes back the lease of each LOOKUP, which also voids its size
 	m.store.mu.Unlock()
@@ -247,7 +239,7 @@ func writeDuringTruncation(t *testing.T, stat bool) {
 
 // The revalidator's chown(2) changes nothing, although a real one clears set-user-ID bits and capabilities.
 func TestRevalidationChangesNothing(t *testing.T) {
-	m := mountRevalidating(t)
+	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDWR)
 	ino := ids.Ino(cachedIno(t, f))
 	must(t, unix.Fchmod(int(f.Fd()), 0o6755))
@@ -263,7 +255,7 @@ func TestRevalidationChangesNothing(t *testing.T) {
 
 // A revalidation that cannot proceed does not delay those of other files.
 func TestRevalidationsAreIndependent(t *testing.T) {
-	m := mountRevalidating(t)
+	m := mount(t)
 	stuck := m.f.nodes.findLive(ids.Ino(cachedIno(t, m.openFile(t, "stuck", os.O_RDONLY))))
 	must(t, stuck.kernel.invalidateMu.lock(t.Context()))
 	defer stuck.kernel.invalidateMu.unlock()

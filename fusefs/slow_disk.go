@@ -9,8 +9,8 @@ import (
 // accumulates the time that they take beyond handoffCost, the cost of detaching. A fast disk stays
 // below that cost.
 type slowDiskDetector struct {
-	excess   atomic.Int64 // nanoseconds
-	disabled atomic.Bool  // by tests that need a request to be served in a certain way
+	excess atomic.Int64         // nanoseconds
+	forced atomic.Pointer[bool] // the verdict, in tests that need a request to be served in a certain way
 }
 
 const (
@@ -26,5 +26,8 @@ func (s *slowDiskDetector) observe(d time.Duration) {
 
 // isSlow reports whether the next request should be served detached.
 func (s *slowDiskDetector) isSlow() bool {
-	return s.excess.Load() > int64(slowThreshold) && !s.disabled.Load()
+	if slow := s.forced.Load(); slow != nil {
+		return *slow
+	}
+	return s.excess.Load() > int64(slowThreshold)
 }

@@ -23,12 +23,11 @@ type writeCoalescer struct {
 	trackWrite func(fileWrite, Call) // adds a batch to its file's pending writes
 	log        *slog.Logger
 
-	wake     chan struct{}
-	hasBatch atomic.Bool // batch != nil, for a lock-free fast path
+	wake chan struct{}
 
-	mu    killableMutex // guards the fields below; held while submitting
-	batch *writeBatch   // the unsubmitted batch, or nil
-	data  []byte        // payload of batch
+	mu    killableMutex              // guards the fields below; held while submitting
+	batch atomic.Pointer[writeBatch] // the unsubmitted batch, or nil; may be loaded without mu
+	data  []byte                     // payload of batch
 }
 
 // coalescerStore is the part of Store that writeCoalescer uses.
@@ -97,7 +96,7 @@ func (c *writeCoalescer) addLocked(w fileWrite) bool {
 		return false // the write must fail synchronously
 	}
 	part := objects.Part{Off: w.off, Len: int64(len(w.data))}
-	if b := c.batch; b != nil {
+	if b := c.batch.Load(); b != nil {
 		if b.h != w.h || b.quota != w.quota || b.atEnd != w.atEnd {
 			return false
 		}
@@ -119,13 +118,13 @@ func (c *writeCoalescer) addLocked(w fileWrite) bool {
 	if earlier, ok := prev.(*writeBatch); ok {
 		prev = earlier.call // avoid keeping a chain of batches alive
 	}
-	c.batch = &writeBatch{
+	b := &writeBatch{
 		coalescer: c, h: w.h, quota: w.quota, parts: []objects.Part{part}, atEnd: w.atEnd, prev: prev,
 		submitted: make(chan struct{}),
 	}
 	c.data = append(slices.Grow(c.data[:0], maxBatchBytes), w.data...)
-	c.hasBatch.Store(true)
-	c.trackWrite(w, c.batch)
+	c.batch.Store(b)
+	c.trackWrite(w, b)
 	poke(c.wake)
 	return true
 }
@@ -159,7 +158,7 @@ func (b *writeBatch) op() objects.Op {
 
 // flush submits the batch, if any. It fails only if ctx ends.
 func (c *writeCoalescer) flush(ctx context.Context) error {
-	if !c.hasBatch.Load() {
+	if c.batch.Load() == nil {
 		return nil
 	}
 	if err := c.mu.lock(ctx); err != nil {
@@ -171,7 +170,7 @@ func (c *writeCoalescer) flush(ctx context.Context) error {
 
 // tryFlush is the non-blocking form of flush. It returns false if a batch remains.
 func (c *writeCoalescer) tryFlush() bool {
-	if !c.hasBatch.Load() {
+	if c.batch.Load() == nil {
 		return true
 	}
 	if !c.mu.tryLock() {
@@ -183,7 +182,7 @@ func (c *writeCoalescer) tryFlush() bool {
 
 // trySubmitLocked submits the batch without blocking. It returns false if a batch remains.
 func (c *writeCoalescer) trySubmitLocked() bool {
-	b := c.batch
+	b := c.batch.Load()
 	if b == nil {
 		return true
 	}
@@ -195,7 +194,7 @@ func (c *writeCoalescer) trySubmitLocked() bool {
 }
 
 func (c *writeCoalescer) submitLocked(ctx context.Context) error {
-	b := c.batch
+	b := c.batch.Load()
 	if b == nil {
 		return nil
 	}
@@ -213,10 +212,10 @@ func (c *writeCoalescer) submitLocked(ctx context.Context) error {
 
 // finishLocked records the outcome of submitting the batch.
 func (c *writeCoalescer) finishLocked(call Call, err error) {
-	c.batch.call, c.batch.err = call, err
-	close(c.batch.submitted)
-	c.batch = nil
-	c.hasBatch.Store(false)
+	b := c.batch.Load()
+	b.call, b.err = call, err
+	close(b.submitted)
+	c.batch.Store(nil)
 }
 
 // coalescerFinalTimeout bounds finalFlush.
@@ -244,18 +243,14 @@ func (c *writeCoalescer) run(ctx context.Context) {
 			return
 		case <-time.After(batchDelay):
 		}
-		if c.mu.lock(ctx) != nil {
-			return
-		}
-		b := c.batch
-		c.mu.unlock()
-		if b == nil || waitDelivered(ctx, b.prev) != nil {
+		b := c.batch.Load() // without the lock, which would make tryAdd fail and split the batch
+		if b == nil || waitDelivered(ctx, b.prev) != nil || c.batch.Load() != b {
 			continue
 		}
 		if c.mu.lock(ctx) != nil {
 			return
 		}
-		if c.batch == b {
+		if c.batch.Load() == b {
 			_ = c.submitLocked(ctx) // fails only if ctx ends
 		}
 		c.mu.unlock()

@@ -71,11 +71,11 @@ func TestSmallWritesAreCoalesced(t *testing.T) {
 		write(strings.Repeat("large", maxCoalescedWrite))
 		write("small")
 		write("er")
-		if got := m.store.queuedWrites(); len(got) <= len(want) || !m.f.coalescer.hasBatch.Load() {
+		if got := m.store.queuedWrites(); len(got) <= len(want) || m.f.coalescer.batch.Load() == nil {
 			t.Errorf("want the large write submitted and the small ones buffered, got %s", got)
 		}
 		m.store.hold(false)
-		eventually(t, "the batch is flushed in the background", func() bool { return !m.f.coalescer.hasBatch.Load() })
+		eventually(t, "the batch is flushed in the background", func() bool { return m.f.coalescer.batch.Load() == nil })
 		if b, err := os.ReadFile(f.Name()); err != nil || string(b) != text {
 			t.Errorf("U7: the file has %d bytes, want %d, %v", len(b), len(text), err)
 		}
@@ -131,9 +131,7 @@ func TestUnmountFlushesBatch(t *testing.T) {
 			must(t, err)
 		}
 		end(m)
-		// The third write is submitted separately if it arrives while the background flusher is
-		// inspecting the batch. Either way, all three bytes must be there.
-		if got := m.store.queuedWrites(); got != "Write(1) Write(2)" && got != "Write(1) Write(1) Write(1)" {
+		if got := m.store.queuedWrites(); got != "Write(1) Write(2)" {
 			t.Errorf("U7: %s: submitted: %s", name, got)
 		}
 		m.store.hold(false)
@@ -179,7 +177,7 @@ func TestCloseAndFsyncFlushBatch(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if !m.f.coalescer.hasBatch.Load() {
+		if m.f.coalescer.batch.Load() == nil {
 			t.Error("no write was buffered")
 		}
 		asked := inBackground(ask)

@@ -297,7 +297,8 @@ func TestUnprivilegedWritesArePipelined(t *testing.T) {
 	m.store.hold(true)
 	defer m.store.hold(false)
 	wrote := inBackground(func() {
-		runtime.LockOSThread() // never unlocked, so the thread and its fsuid are discarded
+		runtime.LockOSThread() // the thread ends with the goroutine
+		defer unix.Setfsuid(0) // unless it is the main thread
 		if err := unix.Setfsuid(1000); err != nil {
 			t.Error(err)
 		}

@@ -81,8 +81,16 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	}
 }
 
+// hasText reports whether a file holds want. It avoids os.Open, which polls the file: that can deadlock
+// this process if its mount has only just begun to serve.
 func hasText(name, want string) bool {
-	text, err := os.ReadFile(name)
+	fd, err := syscall.Open(name, syscall.O_RDONLY|syscall.O_CLOEXEC, 0)
+	if err != nil {
+		return false
+	}
+	f := os.NewFile(uintptr(fd), name)
+	defer f.Close()
+	text, err := io.ReadAll(f)
 	return err == nil && string(text) == want
 }
 

@@ -110,8 +110,10 @@ func TestIndexRebuildWhileServing(t *testing.T) {
 			for repaired := false; !repaired; {
 				select {
 				case <-l.serves:
-					_, err := os.Stat(names[0])
-					repaired = err == nil && incarnationOf(t, c) != before
+					if incarnationOf(t, c) != before { // then the old mount is gone
+						_, err := os.Stat(names[0])
+						repaired = err == nil
+					}
 				case <-time.After(time.Minute):
 					t.Fatal("the node does not serve again")
 				}

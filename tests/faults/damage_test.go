@@ -210,7 +210,7 @@ func testDamage(t *testing.T, nodes int) {
 			t.Fatalf("%s: node 1 reads other contents", what)
 		}
 		c.awaitMembers(1, nodes)
-		if d.by == byRead { // the restart at the end of the rebuild would cut off the scrub
+		if d.by != byScrub { // the restart at the end of the rebuild would cut off the scrub
 			waitFor(t, "the rebuild: "+what, func() bool {
 				st := c.wholeStatus()
 				return st.Phase == control.Serving && len(st.Members) == nodes && len(st.Damaged) == 0

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -154,6 +155,9 @@ func testGroupIsDown(t *testing.T, soft time.Duration) {
 			continue
 		}
 		text := strings.ToLower(s.output.String())
+		if soft == 0 { // a command may say why it waits
+			text = regexp.MustCompile(`(?m)^dfs: (waiting|hint): .*\n`).ReplaceAllString(text, "")
+		}
 		timedOut := strings.Contains(text, "input/output error") || strings.Contains(text, "unavailable")
 		if s.err == nil || soft == 0 && text != "" || soft > 0 && !timedOut {
 			t.Errorf("%v has ended with %v: %s", s, s.err, text)

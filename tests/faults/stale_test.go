@@ -78,7 +78,11 @@ func testStaleReplica(t *testing.T, way string) {
 			count, _ := strconv.Atoi(c.shell(`sync $0; printf $(($(stat -f -c '%c - %d' $0)))`, c.path(a)))
 			return count
 		}
-		want := inodes() - 60
+		var want int
+		waitFor(t, "a count of all files", func() bool { // a slow statfs returns an earlier count
+			want = inodes() - 60
+			return want >= 60
+		})
 		c.shell(`cd $0; rm deleted*`, c.path(x))
 		waitFor(t, "their release", func() bool { time.Sleep(100 * time.Millisecond); return inodes() <= want })
 		time.Sleep(time.Second) // their contents are dropped next

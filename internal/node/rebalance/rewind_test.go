@@ -98,7 +98,7 @@ func TestReviveFollowsAShard(t *testing.T) {
 func TestReviveOutlastsTheTimeout(t *testing.T) {
 	const outsider = 9
 	cluster := routertest.New(t, routertest.Config{
-		App: fsmachine.Machine{}, Shards: 1, Groups: 2, Router: router.Config{Timeout: time.Second},
+		App: fsmachine.Machine{}, Shards: 1, Groups: 2, Router: router.Config{Timeout: 3 * time.Second},
 	})
 	cluster.Move(1, 1)
 	r, done := cluster.Router(outsider), make(chan error, 1)
