@@ -22,7 +22,8 @@ type Config struct {
 	// Purger serves dfs purge. If it is nil, the mount refuses that.
 	Purger Purger
 
-	// Source is shown as the mount's device. It should name the node's data directory.
+	// Source is shown as the mount's device. It should name the node's data directory. No other mount
+	// may have it, because the kernel reuses mount IDs. The default is MountPoint.
 	Source string
 	// Root is the directory that the mount shows as its root. Neither paths nor history lead out of
 	// it. 0 means the root of the filesystem.
@@ -92,7 +93,7 @@ const (
 
 func (c Config) withDefaults() Config {
 	if c.Source == "" {
-		c.Source = "dfs"
+		c.Source = c.MountPoint
 	}
 	if c.Root == 0 {
 		c.Root = ids.RootIno

@@ -275,7 +275,7 @@ func TestStatFS(t *testing.T) {
 		t.Errorf("%+v, want %+v", st, s)
 	}
 	mnt, ok := mountpoint.At(m.dir)
-	if !ok || mnt.Type != mountpoint.Type || mnt.Source != "dfs" {
+	if !ok || mnt.Type != mountpoint.Type || mnt.Source != m.dir {
 		t.Errorf("mount table entry = %+v", mnt)
 	}
 	if kb := m.sh(t, "cat /sys/class/bdi/0:$(stat -c %d . | awk '{print $1 % 256}')/read_ahead_kb"); kb != fmt.Sprint(readAheadKB) {
