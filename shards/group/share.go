@@ -1,6 +1,7 @@
 package group
 
 import (
+	"bytes"
 	"encoding/binary"
 
 	"dfs/internal/errs"
@@ -71,7 +72,10 @@ func lend(own index.Writer, lender, borrower ids.Subgroup) {
 // stillShared reports whether a subgroup of the root group may refer to data that sub wrote. The
 // data can have passed through other subgroups, so any borrower counts.
 func stillShared(own index.Reader, sub ids.Subgroup) (shared bool) {
-	if _, _, lent := own.Last(subKey(tableLent, sub), subKey(tableLent, sub+1)); !lent {
+	// A view change asks this for every shard. The index remembers the gap after a key that Last has
+	// found, but not an empty range, so the range begins in the tables before.
+	last, _, _ := own.Last([]byte{tableEpoch}, subKey(tableLent, sub+1))
+	if !bytes.HasPrefix(last, subKey(tableLent, sub)) {
 		return false
 	}
 	own.Scan([]byte{tableLent}, []byte{tableLent + 1}, func(key, _ []byte) bool {
