@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -191,6 +192,9 @@ func TestWriteErrorSurvivesKilledCaller(t *testing.T) {
 		if status := <-w.beginAsync(opFlush, fh, accepted); status != want {
 			t.Errorf("U7: close %d returns %v, want %v", i, status, want)
 		}
+		if !accepted { // the mount learns that only after it has tried to reply
+			eventually(t, "U7: the error is saved again", w.f.handles.get(fh).hasError)
+		}
 	}
 }
 
@@ -203,7 +207,7 @@ func TestLeasedNameIsRemovedSynchronously(t *testing.T) {
 	}.Encode())
 	l := w.f.attrLeases.dentries
 	l.mu.Lock()
-	l.expiry[entryKey{ids.RootIno, "d"}] = l.clock().Add(l.lifetime())
+	l.expiry[entryKey{ids.RootIno, "d"}] = l.clock().Add(time.Hour)
 	l.mu.Unlock()
 	if w.f.begin(header{opcode: opRmdir, node: 1}, append(make([]byte, inHeaderSize), "d\x00"...),
 		func(fuse.Status, ...byte) bool { return true }) {

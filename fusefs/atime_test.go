@@ -39,6 +39,8 @@ func TestRelatime(t *testing.T) {
 }
 
 func testRelatime(t *testing.T, m *testMount) {
+	m.stopWorkers() // so that only the test flushes atimes
+	m.workers.Wait()
 	p := func(name string) string { return filepath.Join(m.dir, name) }
 	write(t, p("f"), "text")
 	write(t, p("m"), strings.Repeat("x", 10_000))

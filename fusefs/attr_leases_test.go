@@ -336,9 +336,9 @@ func TestNoAttrLeaseWithStalePages(t *testing.T) {
 		t.Errorf("U2: file with stale pages leased for %v", d)
 	}
 	m.f.pages.clearMark(n.ino, 0)
-	if d := m.f.leaseOpenFileAttrs(n, inode, attr, m.f.attrLeases.epoch()); d != minAttrLease {
-		t.Errorf("leased for %v, want %v", d, minAttrLease)
-	}
+	eventually(t, "the file is leased", func() bool { // not while the report of its close arrives
+		return m.f.leaseOpenFileAttrs(n, inode, attr, m.f.attrLeases.epoch()) == minAttrLease
+	})
 }
 
 // Every unlink revokes all leases on files whose name is unknown, so their number is limited.

@@ -23,7 +23,7 @@ type Config struct {
 	Purger Purger
 
 	// Source is shown as the mount's device. It should name the node's data directory. No other mount
-	// may have it, because the kernel reuses mount IDs. The default is MountPoint.
+	// may have it, because the kernel reuses mount IDs. The default is derived from MountPoint.
 	Source string
 	// Root is the directory that the mount shows as its root. Neither paths nor history lead out of
 	// it. 0 means the root of the filesystem.
@@ -93,7 +93,7 @@ const (
 
 func (c Config) withDefaults() Config {
 	if c.Source == "" {
-		c.Source = c.MountPoint
+		c.Source = "dfs:" + c.MountPoint // commands take an absolute path for a data directory
 	}
 	if c.Root == 0 {
 		c.Root = ids.RootIno

@@ -275,7 +275,7 @@ func TestStatFS(t *testing.T) {
 		t.Errorf("%+v, want %+v", st, s)
 	}
 	mnt, ok := mountpoint.At(m.dir)
-	if !ok || mnt.Type != mountpoint.Type || mnt.Source != m.dir {
+	if !ok || mnt.Type != mountpoint.Type || mnt.Source != "dfs:"+m.dir {
 		t.Errorf("mount table entry = %+v", mnt)
 	}
 	if kb := m.sh(t, "cat /sys/class/bdi/0:$(stat -c %d . | awk '{print $1 % 256}')/read_ahead_kb"); kb != fmt.Sprint(readAheadKB) {
@@ -490,8 +490,9 @@ func TestSlowDiskReadIsDetached(t *testing.T) {
 			reads.Add(1)
 			m.loop.mu.Lock()
 			defer m.loop.mu.Unlock()
-			if m.loop.reading > 0 {
-				detached.Store(int32(len(m.loop.detachedReqs)))
+			detached.Store(int32(len(m.loop.detachedReqs)))
+			if m.loop.reading == 0 {
+				t.Error("U6: the mount has no reader during a read")
 			}
 		}
 		m.store.onRead.Store(&look)

@@ -66,10 +66,11 @@ func (l *fakeKernel) runDue(when time.Time) (invalidations int) {
 // U2: a remote change invalidates the page cache after a delay, unless a GETATTR has done so first.
 func TestDelayedInvalidation(t *testing.T) {
 	l := newFakeKernel(newWire(t), 9)
-	later := time.Now().Add(time.Hour)
+	start := time.Now()
+	later := start.Add(time.Hour)
 	l.pages.markStale(8) // unknown to the kernel
 	l.pages.markStale(9)
-	if l.runDue(time.Now()) != 0 {
+	if l.runDue(start) != 0 {
 		t.Error("U2: invalidated without delay")
 	}
 	l.pages.markStale(9)

@@ -53,7 +53,7 @@ func TestReaperResumes(t *testing.T) {
 		Node: fakeSelf, Members: []ids.NodeID{fakeSelf}, Inos: all[5:15],
 	}.Encode())
 	m := remount(t, store)
-	m.awaitOrphans(t, 10)
+	eventually(t, "the first pass ends", func() bool { return len(store.orphans()) <= 10 })
 	m.f.reaper.poke() // orphans abandoned by another reaper are dropped on the second pass
 	m.awaitOrphans(t, 0)
 	for _, ino := range all {

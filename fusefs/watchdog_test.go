@@ -59,7 +59,7 @@ func TestBlockedServerExits(t *testing.T) {
 			}
 			must(t, kill())
 			if how == "no watchdog" {
-				watchdog.Rescue(cmd.Process.Pid, dir, dir)
+				watchdog.Rescue(cmd.Process.Pid, dir, "dfs:"+dir)
 			}
 			eventually(t, "WD1: the server exits", func() bool {
 				var info unix.Siginfo

@@ -166,9 +166,12 @@ func TestCloseAndFsyncFlushBatch(t *testing.T) {
 	f := m.openFile(t, "f", os.O_RDWR)
 	_, _ = f.WriteString("first")
 	m.awaitWrites(t, f)
-	for name, ask := range map[string]func(){
-		"fsync": func() { _ = f.Sync() },
-		"close": func() { _ = unix.Close(dup(t, f)) },
+	for _, c := range []struct {
+		name string
+		ask  func()
+	}{
+		{"fsync", func() { _ = f.Sync() }},
+		{"close", func() { _ = unix.Close(dup(t, f)) }}, // last, because its delayed report flushes any batch
 	} {
 		m.store.hold(true)
 		defer m.store.hold(false)
@@ -180,8 +183,8 @@ func TestCloseAndFsyncFlushBatch(t *testing.T) {
 		if m.f.coalescer.batch.Load() == nil {
 			t.Error("no write was buffered")
 		}
-		asked := inBackground(ask)
-		eventually(t, name+" flushes the batch", func() bool { return m.store.queuedWrites() == "Write(1) Write(2)" })
+		asked := inBackground(c.ask)
+		eventually(t, c.name+" flushes the batch", func() bool { return m.store.queuedWrites() == "Write(1) Write(2)" })
 		m.store.hold(false)
 		<-asked
 		m.awaitWrites(t, f)

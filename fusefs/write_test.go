@@ -320,7 +320,11 @@ func testKilledCaller(t *testing.T, m *testMount) {
 	for i, c := range []struct {
 		program, name string
 		there         bool // whether name exists afterwards
-	}{{"mkdir", "d", true}, {"unlink", "f", false}, {"ln -s nowhere", "l", true}} {
+	}{
+		{"mkdir", "d", true},
+		{"ln -s nowhere", "l", true},
+		{"unlink", "f", false}, // last, or a LOOKUP could wait behind the held release of the orphan
+	} {
 		m.store.hold(true)
 		args := append(strings.Fields(c.program), filepath.Join(m.dir, c.name))
 		cmd := exec.Command(args[0], args[1:]...)

@@ -81,7 +81,7 @@ func testStaleReplica(t *testing.T, way string) {
 		var want int
 		waitFor(t, "a count of all files", func() bool { // a slow statfs returns an earlier count
 			want = inodes() - 60
-			return want >= 60
+			return want > 60+12+36 // kept, .version and missed
 		})
 		c.shell(`cd $0; rm deleted*`, c.path(x))
 		waitFor(t, "their release", func() bool { time.Sleep(100 * time.Millisecond); return inodes() <= want })
