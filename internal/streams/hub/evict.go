@@ -21,7 +21,7 @@ type eviction struct {
 // sweeper is the state of the search for dead members. It is guarded by Hub.mu.
 type sweeper struct {
 	due, running bool
-	evicting     map[eviction]bool
+	evicting     map[eviction]bool // those under way; true if one has been requested again meanwhile
 }
 
 // dead reports whether a member has ended or is cut off, according to the last view.
@@ -80,15 +80,19 @@ func (h *Hub) evict(ctx context.Context, e eviction) error {
 func (h *Hub) evictLater(e eviction) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.sweeper.evicting[e] || h.ctx.Err() != nil {
+	_, underWay := h.sweeper.evicting[e]
+	if h.sweeper.evicting[e] = underWay; underWay || h.ctx.Err() != nil {
 		return
 	}
-	h.sweeper.evicting[e] = true
 	h.sched.Go(func() {
 		_ = h.evict(h.ctx, e) // after a failure the other nodes take over
 		h.mu.Lock()
-		defer h.mu.Unlock()
+		again := h.sweeper.evicting[e]
 		delete(h.sweeper.evicting, e)
+		h.mu.Unlock()
+		if again { // a late Join may have followed the Leave
+			h.requestSweep()
+		}
 	})
 }
 
