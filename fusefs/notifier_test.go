@@ -42,16 +42,21 @@ func TestCacheSavesRequests(t *testing.T) {
 		look()
 		return m.requests() == before
 	})
-	// READDIRPLUS returns the attributes with the listing.
+}
+
+// With Config.Cache, READDIRPLUS returns the attributes with the listing.
+func TestCachedListingSavesRequests(t *testing.T) {
+	store := newFakeStore()
+	t.Cleanup(store.close)
 	const files = 300
-	dir := ids.Ino(stat(t, filepath.Join(m.dir, "a")).Ino)
-	for i := range files {
-		m.store.mustFrom(fakeOther, ids.Namespace, namespace.Create{
-			Parent: dir, Name: fmt.Sprint(i), Mode: unix.S_IFREG | 0o644,
+	for i := range files { // before the mount, which would invalidate the entries some time later
+		store.mustFrom(fakeOther, ids.Namespace, namespace.Create{
+			Parent: ids.RootIno, Name: fmt.Sprint(i), Mode: unix.S_IFREG | 0o644,
 		}.Encode())
 	}
+	m := remount(t, store, cached)
 	before := m.requests()
-	m.sh(t, "test $(du -a a | wc -l) = 303")
+	m.sh(t, "test $(du -a . | wc -l) = 301")
 	if n := m.requests() - before; n > files/5 {
 		t.Errorf("stat of %d files cost %d requests", files, n)
 	}
