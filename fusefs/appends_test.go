@@ -15,8 +15,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -27,7 +27,7 @@ func TestAppendSurvivesStaleWriteback(t *testing.T) {
 	made, err := namespace.DecodeCreateResult(w.store.must(ids.Namespace,
 		namespace.Create{Parent: 1, Name: "f", Mode: 0o100644}.Encode()).Body)
 	must(t, err)
-	w.store.must(w.store.DataShard(made.Ino), objects.Write{Ino: made.Ino}.Encode(), []byte("old "))
+	w.store.must(w.store.DataShard(made.Ino), contents.Write{Ino: made.Ino}.Encode(), []byte("old "))
 	h := fuse.InHeader{NodeId: uint64(w.f.nodes.ref(nodeKey{ino: made.Ino}).id)}
 	open := func(flags uint32) uint64 {
 		var out fuse.OpenOut

@@ -10,9 +10,9 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -127,9 +127,9 @@ func (f *filesystem) beginSetAttr(request []byte, reply replyFunc) bool {
 		if err != nil {
 			return reply(f.toStatus("setattr", staleIfMissing(n, err)))
 		}
-		var a objects.Attr
+		var a contents.Attr
 		if regular {
-			a, _ = objects.Stat(f.store.Applied(f.store.DataShard(n.ino)), n.ino)
+			a, _ = contents.Stat(f.store.Applied(f.store.DataShard(n.ino)), n.ino)
 			n.kernel.lowerSize(a.Size) // the kernel always accepts the size in this reply
 		}
 		f.mergeAttr(n, &inode, a, &out.Attr)

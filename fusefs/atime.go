@@ -11,8 +11,8 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -200,8 +200,8 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
 		submit(ids.Namespace, namespace.Touch{Inodes: batch}.Encode())
 	}
 	for _, sub := range slices.Concat(byGroup(a.store, slices.Collect(maps.Keys(updates.files)))...) {
-		for batch := range slices.Chunk(updates.files[sub], objects.MaxBatch) {
-			submit(sub, objects.Touch{Files: batch}.Encode())
+		for batch := range slices.Chunk(updates.files[sub], contents.MaxBatch) {
+			submit(sub, contents.Touch{Files: batch}.Encode())
 		}
 	}
 	a.calls = calls
@@ -212,16 +212,16 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
 // namespace until it is first set explicitly, and in its data shard afterwards.
 type atimeUpdates struct {
 	inodes []namespace.Access
-	files  map[ids.Subgroup][]objects.Access
+	files  map[ids.Subgroup][]contents.Access
 }
 
 func (a *atimeTracker) partition(batch []namespace.Access) atimeUpdates {
-	u := atimeUpdates{files: map[ids.Subgroup][]objects.Access{}}
+	u := atimeUpdates{files: map[ids.Subgroup][]contents.Access{}}
 	for _, s := range batch {
 		switch sub := a.store.DataShard(s.Ino); {
 		case isDown(a.store, sub): // the update is dropped
 		case a.inDataShard(s.Ino, sub):
-			u.files[sub] = append(u.files[sub], objects.Access(s))
+			u.files[sub] = append(u.files[sub], contents.Access(s))
 		default:
 			u.inodes = append(u.inodes, s)
 		}
@@ -235,6 +235,6 @@ func (a *atimeTracker) inDataShard(ino ids.Ino, sub ids.Subgroup) bool {
 			return false
 		}
 	}
-	file, _ := objects.Stat(a.store.Applied(sub), ino)
-	return file.Set&objects.AtimeSet != 0
+	file, _ := contents.Stat(a.store.Applied(sub), ino)
+	return file.Set&contents.AtimeSet != 0
 }

@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -26,7 +26,7 @@ func (m *testMount) atimes(t *testing.T, name string) (local, replicated int64) 
 	must(t, err)
 	inode, err := namespace.Stat(names, ino)
 	must(t, err)
-	a, _ := objects.Stat(files, ino)
+	a, _ := contents.Stat(files, ino)
 	replicated, _, _ = a.Times(inode.Atime, 0, 0)
 	return st.Atim.Nano(), replicated
 }
@@ -111,8 +111,8 @@ func TestExplicitAtimeWins(t *testing.T) {
 		}
 	}
 	read(t, path)
-	m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.SetTimes{
-		Ino: ino, Atime: objects.Time{Kind: objects.TimeAt, At: 99},
+	m.store.mustFrom(fakeOther, m.store.DataShard(ino), contents.SetTimes{
+		Ino: ino, Atime: contents.Time{Kind: contents.TimeAt, At: 99},
 	}.Encode())
 	if local, _ := m.atimes(t, "f"); local != 99 {
 		t.Errorf("U14: atime = %d, want 99 as set by another node", local)

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -327,22 +327,22 @@ func changedAttrs(sub ids.Subgroup, b []byte) changedInodes {
 }
 
 func changedContents(b []byte) changedInodes {
-	op, err := objects.Decode(b)
+	op, err := contents.Decode(b)
 	if err != nil {
 		return changedInodes{all: true}
 	}
 	switch op := op.(type) {
-	case objects.SetTimes:
+	case contents.SetTimes:
 		return changedInodes{inos: []ids.Ino{op.Ino}}
-	case objects.Touch:
+	case contents.Touch:
 		c := changedInodes{}
 		for _, a := range op.Files {
 			c.inos = append(c.inos, a.Ino)
 		}
 		return c
-	case objects.Drop, objects.Purge, objects.Closed, objects.Charge, objects.Defragment:
+	case contents.Drop, contents.Purge, contents.Closed, contents.Charge, contents.Defragment:
 		return changedInodes{}
 	}
-	ino := objects.WrittenInode(op)
+	ino := contents.WrittenInode(op)
 	return changedInodes{inos: []ids.Ino{ino}, all: ino == 0}
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -206,12 +206,12 @@ func TestFileAttrLeaseIsRevoked(t *testing.T) {
 	}{
 		{"chmod", "f", ids.Namespace, namespace.SetAttr{Ino: ino, Valid: namespace.AttrMode, Mode: 0o600}, "",
 			func(_, s unix.Stat_t) bool { return s.Mode&0o777 == 0o600 }},
-		{"write", "f", data, objects.Write{Ino: ino}, "longer", func(_, s unix.Stat_t) bool { return s.Size == 6 }},
-		{"truncate", "f", data, objects.Truncate{Ino: ino, Size: 3}, "", func(_, s unix.Stat_t) bool {
+		{"write", "f", data, contents.Write{Ino: ino}, "longer", func(_, s unix.Stat_t) bool { return s.Size == 6 }},
+		{"truncate", "f", data, contents.Truncate{Ino: ino, Size: 3}, "", func(_, s unix.Stat_t) bool {
 			return s.Size == 3
 		}},
-		{"utimensat", "f", data, objects.SetTimes{
-			Ino: ino, Mtime: objects.Time{Kind: objects.TimeAt, At: 5e9},
+		{"utimensat", "f", data, contents.SetTimes{
+			Ino: ino, Mtime: contents.Time{Kind: contents.TimeAt, At: 5e9},
 		}, "", func(_, s unix.Stat_t) bool { return s.Mtim.Sec == 5 }},
 		{"rename", "f", ids.Namespace, namespace.Rename{
 			OldParent: dir, OldName: "f", NewParent: dir, NewName: "g",
@@ -291,9 +291,9 @@ func TestOpenFileAttrLeaseIsRevoked(t *testing.T) {
 		data string
 		text string
 	}{
-		{"write", data, objects.Write{Ino: ino}, "next", "next"},
-		{"append", data, objects.Append{Ino: ino}, "s", "nexts"},
-		{"truncate", data, objects.Truncate{Ino: ino, Size: 2}, "", "ne"},
+		{"write", data, contents.Write{Ino: ino}, "next", "next"},
+		{"append", data, contents.Append{Ino: ino}, "s", "nexts"},
+		{"truncate", data, contents.Truncate{Ino: ino, Size: 2}, "", "ne"},
 		{"chmod", ids.Namespace, namespace.SetAttr{Ino: ino, Valid: namespace.AttrMode, Mode: 0o600}, "", "ne"},
 		{"link", ids.Namespace, namespace.Link{Ino: ino, Parent: dir, Name: "g"}, "", "ne"},
 		{"rename", ids.Namespace, namespace.Rename{
@@ -417,16 +417,16 @@ func TestChangedAttrs(t *testing.T) {
 		for _, ino := range inos {
 			names, err := s.ReadLatest(ctx, ids.Namespace)
 			must(t, err)
-			contents, err := s.ReadLatest(ctx, s.DataShard(ino))
+			state, err := s.ReadLatest(ctx, s.DataShard(ino))
 			must(t, err)
 			if inode, err := namespace.Stat(names, ino); err == nil {
-				attr, _ := objects.Stat(contents, ino)
+				attr, _ := contents.Stat(state, ino)
 				all[ino] = fmt.Sprintf("%x %+v", inode.Encode(), attr)
 			}
 		}
 		return all
 	}
-	now := objects.Time{Kind: objects.TimeNow}
+	now := contents.Time{Kind: contents.TimeNow}
 	for _, c := range []struct {
 		sub ids.Subgroup
 		op  interface{ Encode() []byte }
@@ -436,12 +436,12 @@ func TestChangedAttrs(t *testing.T) {
 		}},
 		{0, namespace.Tmpfile{Parent: a, Mode: 0o600}}, {0, namespace.Link{Ino: f, Parent: b, Name: "g"}},
 		{0, namespace.Unlink{Parent: b, Name: "g"}},
-		{data, objects.Write{Ino: f}}, {data, objects.Append{Ino: f}}, {data, objects.Truncate{Ino: f, Size: 9}},
-		{data, objects.SetTimes{Ino: f, Atime: now, KeepCtime: true}}, {data, objects.Touch{
-			Files: []objects.Access{{Ino: f, At: 1 << 60}},
-		}}, {data, objects.PunchHole{Ino: f, Len: 1}}, {data, objects.ZeroRange{Ino: f, Len: 50}},
-		{data, objects.Allocate{Ino: f, Len: 99}}, {data, objects.Clone{Src: f, Dst: f, DstOff: 200, Len: 9}},
-		{data, objects.Purge{}},
+		{data, contents.Write{Ino: f}}, {data, contents.Append{Ino: f}}, {data, contents.Truncate{Ino: f, Size: 9}},
+		{data, contents.SetTimes{Ino: f, Atime: now, KeepCtime: true}}, {data, contents.Touch{
+			Files: []contents.Access{{Ino: f, At: 1 << 60}},
+		}}, {data, contents.PunchHole{Ino: f, Len: 1}}, {data, contents.ZeroRange{Ino: f, Len: 50}},
+		{data, contents.Allocate{Ino: f, Len: 99}}, {data, contents.Clone{Src: f, Dst: f, DstOff: 200, Len: 9}},
+		{data, contents.Purge{}},
 		{0, namespace.Rename{OldParent: a, OldName: "f", NewParent: b, NewName: "over"}},
 		{0, namespace.Rename{OldParent: b, OldName: "over", NewParent: a, NewName: "f"}},
 		{0, namespace.Rename{OldParent: a, OldName: "sub", NewParent: b, NewName: "sub"}},
@@ -457,7 +457,7 @@ func TestChangedAttrs(t *testing.T) {
 		{0, namespace.SetLock{}}, {0, namespace.Unlock{}}, {0, namespace.TestLock{}}, {0, namespace.CancelLock{}},
 		{0, namespace.ReleaseNode{Node: fakeOther}},
 		{0, namespace.Release{Node: fakeSelf, Members: []ids.NodeID{fakeSelf}, Inos: []ids.Ino{sub, empty, over}}},
-		{0, namespace.Dropped{Inos: []ids.Ino{over}}}, {data, objects.Drop{Inos: []ids.Ino{over}}},
+		{0, namespace.Dropped{Inos: []ids.Ino{over}}}, {data, contents.Drop{Inos: []ids.Ino{over}}},
 		{0, namespace.Unlink{Parent: b, Name: "empty"}}, {0, namespace.Init{}},
 	} {
 		names, err := s.ReadLatest(ctx, ids.Namespace)

@@ -8,8 +8,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -38,13 +38,13 @@ func withAuthor(sub ids.Subgroup, op []byte, a ids.Author) []byte {
 	if sub == ids.Namespace {
 		return namespace.WithAuthor(op, a)
 	}
-	return objects.WithAuthor(op, a)
+	return contents.WithAuthor(op, a)
 }
 
 // withCaller is withAuthor for the caller of a request, if ctx belongs to one.
 func withCaller(ctx context.Context, sub ids.Subgroup, op []byte) []byte {
 	c, ok := ctx.(*caller)
-	if !ok || sub == ids.Namespace && !namespace.TakesAuthor(op) || sub != ids.Namespace && !objects.TakesAuthor(op) {
+	if !ok || sub == ids.Namespace && !namespace.TakesAuthor(op) || sub != ids.Namespace && !contents.TakesAuthor(op) {
 		return op
 	}
 	// The caller goes on using op, which withAuthor changes in place.

@@ -6,8 +6,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
-	"dfs/internal/mountcall"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/leaf/errs"
 )
 
 // delayedRestore plans a restore, calls whileDelayed, and then carries out the plan.

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"strings"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/api/mountcall"
 	"dfs/internal/index"
-	"dfs/internal/mountcall"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 

@@ -17,9 +17,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/mountcall"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/tests/testenv"
 )
 

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/mountcall"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/leaf/errs"
 )
 
 func (m *testMount) events(t *testing.T, req mountcall.LogRequest) ([]mountcall.Event, error) {

@@ -1,9 +1,9 @@
 package fusefs
 
 import (
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/mountcall"
+	"dfs/internal/api/control"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/leaf/errs"
 )
 
 func init() { handleCall(mountcall.Overview, (*filesystem).callOverview) }

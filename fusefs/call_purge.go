@@ -4,10 +4,10 @@ import (
 	"context"
 	"path"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/ids"
-	"dfs/internal/mountcall"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 

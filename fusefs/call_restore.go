@@ -10,12 +10,12 @@ import (
 	"strings"
 	"sync"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/api/mountcall"
 	"dfs/internal/index"
-	"dfs/internal/mountcall"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 

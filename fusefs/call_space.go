@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"os"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/ids"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/usage"
 	"dfs/internal/index"
-	"dfs/internal/mountcall"
-	"dfs/internal/usage"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 

@@ -7,9 +7,9 @@ import (
 	"strconv"
 	"strings"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/mountpoint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/mountpoint"
 )
 
 // FUSE does not say through which mount a request came. That matters where the server checks

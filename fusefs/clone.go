@@ -7,11 +7,11 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -51,7 +51,7 @@ func (c *cloner) groupOf(ino ids.Ino) ids.Group {
 // namespace between calls, and starts as the zero value.
 func (c *cloner) source(
 	ctx context.Context, src ids.Ino, at hlc.Timestamp, dst ids.Ino, check *retentionCheck,
-) (from objects.Source, err error) {
+) (from contents.Source, err error) {
 	shard, group := c.store.DataShard(src), c.groupOf(src)
 	switch names, _ := c.store.Locate(ids.Namespace); {
 	case group != c.groupOf(dst):
@@ -59,7 +59,7 @@ func (c *cloner) source(
 	case at == 0 && shard == c.store.DataShard(dst):
 		return from, nil
 	case at == 0 || names == group: // the state machine checks retention
-		return objects.Source{Shard: shard, At: at}, nil
+		return contents.Source{Shard: shard, At: at}, nil
 	}
 	if now := c.store.Physical(); time.Duration(now-check.at) > checkReuse {
 		if *check, err = c.checkRetention(ctx, now); err != nil {
@@ -76,7 +76,7 @@ func (c *cloner) source(
 	if !retained {
 		return from, errs.CrossDevice
 	}
-	return objects.Source{Shard: shard, At: at, Checked: check.at}, nil
+	return contents.Source{Shard: shard, At: at, Checked: check.at}, nil
 }
 
 // checkRetention reads the namespace for a group that does not hold it.
@@ -136,7 +136,7 @@ func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRang
 	if src == nil || dst == nil || src.dir != nil || dst.dir != nil || !isWritable(dst.flags) || in.Flags != 0 {
 		return 0, fuse.EBADF
 	}
-	if in.OffIn > objects.MaxSize || in.OffOut > objects.MaxSize {
+	if in.OffIn > contents.MaxSize || in.OffOut > contents.MaxSize {
 		return 0, f.toStatus("copy_file_range", errs.TooLarge)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
@@ -168,7 +168,7 @@ func (f *filesystem) clone(ctx context.Context, src *node, dst *handle, in *fuse
 		return 0, err
 	}
 	const maxLen = 1<<32 - 4096 // the reply has 32 bits
-	op := objects.Clone{Src: src.ino, SrcOff: int64(in.OffIn), Dst: dst.n.ino, DstOff: int64(in.OffOut),
+	op := contents.Clone{Src: src.ino, SrcOff: int64(in.OffIn), Dst: dst.n.ino, DstOff: int64(in.OffOut),
 		Len: int64(min(in.Len, maxLen)), Quota: ids.Quota(dst.n.quota.Load()), From: from}
 	var res Result
 	err = f.quotas.checkCopyQuota(ctx, src, dst.n, &op, func() (err error) {
@@ -181,7 +181,7 @@ func (f *filesystem) clone(ctx context.Context, src *node, dst *handle, in *fuse
 	if err != nil {
 		return 0, err
 	}
-	copied, err := objects.DecodeLength(res.Body)
+	copied, err := contents.DecodeLength(res.Body)
 	if copied > 0 {
 		dst.advanceRun(runWrote)
 	}

@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // closeReporter announces to other nodes and to the change feed that files were closed after being
@@ -95,10 +95,10 @@ func (c *closeReporter) flush(ctx context.Context) {
 // submit submits the reports for files of one group. If that is down, it keeps them for later,
 // because every rename and removal waits for flush.
 func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
-	for batch := range slices.Chunk(inos, objects.MaxBatch) {
+	for batch := range slices.Chunk(inos, contents.MaxBatch) {
 		sub := c.store.DataShard(batch[0])
 		call, err := fetchUnlessDown(ctx, c.store, sub, func(ctx context.Context) (Call, error) {
-			return c.ops.submit(ctx, sub, objects.Closed{Inos: batch}.Encode())
+			return c.ops.submit(ctx, sub, contents.Closed{Inos: batch}.Encode())
 		})
 		repeat := func() {
 			for _, ino := range batch {

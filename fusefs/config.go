@@ -7,11 +7,11 @@ import (
 	"path/filepath"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/mountcall"
-	"dfs/internal/timefmt"
+	"dfs/internal/api/control"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/timefmt"
 )
 
 // Config configures a mount. MountPoint, an absolute path, and Store are required; the other fields

@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // errnos is the only mapping from error kinds to errno values (U1).

@@ -7,7 +7,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // U1: every error kind maps to an errno, and unknown kinds map to EIO.

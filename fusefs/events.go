@@ -1,9 +1,9 @@
 package fusefs
 
 import (
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -47,13 +47,13 @@ func (f *filesystem) onNamespaceOp(op []byte, remote bool) {
 
 // onRemoteDataOp handles another node's operation on a data shard.
 func (f *filesystem) onRemoteDataOp(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, encoded []byte) {
-	op, err := objects.Decode(encoded)
+	op, err := contents.Decode(encoded)
 	if err != nil {
 		return
 	}
-	if ino := objects.WrittenInode(op); ino != 0 {
+	if ino := contents.WrittenInode(op); ino != 0 {
 		if n := f.nodes.findLive(ino); n != nil {
-			_, truncated := op.(objects.Truncate)
+			_, truncated := op.(contents.Truncate)
 			f.pages.recordRemoteChange(n, at, truncated)
 			f.writeback.markShared(n)
 		}
@@ -63,9 +63,9 @@ func (f *filesystem) onRemoteDataOp(sub ids.Subgroup, origin ids.NodeID, at hlc.
 		}
 	}
 	switch op := op.(type) {
-	case objects.Closed:
+	case contents.Closed:
 		f.closes.onRemoteClose(op.Inos)
-	case objects.Truncate, objects.Drop:
+	case contents.Truncate, contents.Drop:
 		if origin.IsClient() || !f.store.Local() { // the origin may have no replica
 			f.reaper.schedulePurge(sub)
 		}

@@ -7,10 +7,10 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // remoteStore makes a fakeStore look like a cluster in which each subgroup is remote and a group of

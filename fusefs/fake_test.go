@@ -10,14 +10,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/fs/usage"
 	"dfs/internal/index"
-	"dfs/internal/objects"
-	"dfs/internal/retention"
-	"dfs/internal/usage"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
 
@@ -246,7 +246,7 @@ func (s *fakeStore) apply(tx *index.Tx, c *fakeCall) {
 			return
 		}
 	}
-	ref := objects.DataRef{Len: len(c.data)}
+	ref := contents.DataRef{Len: len(c.data)}
 	if len(c.data) > 0 {
 		log := append(*s.data.Load(), c.data)
 		ref.LSN = uint64(len(log) - 1)
@@ -259,7 +259,7 @@ func (s *fakeStore) apply(tx *index.Tx, c *fakeCall) {
 		var m fsmachine.Machine
 		c.result.Kind, c.result.Body = m.Share(w, at, c.op, source.In(tx, m), tx.Reader(ids.Namespace))
 	} else {
-		c.result.Kind, c.result.Body = objects.Apply(w, at, c.op, ref)
+		c.result.Kind, c.result.Body = contents.Apply(w, at, c.op, ref)
 	}
 	s.newest = at
 }
@@ -384,11 +384,11 @@ func (s *fakeStore) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestam
 	if sub == ids.Namespace {
 		return namespace.HistoricalReader(s.index, t), nil
 	}
-	return objects.HistoricalReader(s.index, sub, t), nil
+	return contents.HistoricalReader(s.index, sub, t), nil
 }
 
 func (s *fakeStore) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
-	return objects.Read(r, ino, off, p, func(ranges []objects.DataRange) error {
+	return contents.Read(r, ino, off, p, func(ranges []contents.DataRange) error {
 		for _, r := range ranges {
 			if err := s.readData(ctx, r.LSN, r.Off, r.P); err != nil {
 				return err

@@ -5,13 +5,13 @@ import (
 	"cmp"
 	"maps"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/mountcall"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -20,7 +20,7 @@ type fileAt struct {
 	ino    ids.Ino
 	at     hlc.Timestamp
 	inode  namespace.Inode
-	attr   objects.Attr
+	attr   contents.Attr
 	xattrs map[string]string
 	purged bool
 }
@@ -46,7 +46,7 @@ func (f *filesystem) readFileAt(c *call, then index.Reader, ino ids.Ino, at hlc.
 		if err != nil {
 			return nil, err
 		}
-		file.attr, _ = objects.Stat(r, ino)
+		file.attr, _ = contents.Stat(r, ino)
 		file.purged = f.reads.isPurged(ino, at)
 	}
 	return file, f.reads.checkThinned(ino, at, namespace.Traversable)

@@ -7,10 +7,10 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/api/mountcall"
 	"dfs/internal/index"
-	"dfs/internal/mountcall"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/errs"
-	"dfs/internal/lograte"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/lograte"
 	"dfs/namespace"
 )
 

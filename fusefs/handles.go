@@ -6,9 +6,9 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // handle is one open file or directory.
@@ -84,7 +84,7 @@ func (h *handle) addToRun(op []byte) []byte {
 // withdraw undoes addToRun for an operation that was not submitted. If op was to start the run, the
 // next operation does.
 func (h *handle) withdraw(op []byte) {
-	if objects.Begins(op) {
+	if contents.Begins(op) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.resetRunLocked()
@@ -103,12 +103,12 @@ func (h *handle) tagForRun(op []byte) []byte {
 // tagForRunLocked also starts a new run if another run of the file has ended, whose result must
 // remain a version (U8).
 func (h *handle) tagForRunLocked(op []byte) []byte {
-	op = objects.WithAuthor(op, h.author)
+	op = contents.WithAuthor(op, h.author)
 	if h.run != runNone && h.runEpoch != h.n.file().endedRuns.Load() {
 		h.resetRunLocked()
 	}
 	if h.run == runNone {
-		return objects.Begin(op)
+		return contents.Begin(op)
 	}
 	return op
 }

@@ -10,11 +10,11 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
-	"dfs/internal/retention"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
 
@@ -192,7 +192,7 @@ func (h *history) checkUnchanged(ctx context.Context, t nameBinding, from, to hl
 		if err != nil {
 			return err
 		}
-		a, _ := objects.Stat(r, t.ino)
+		a, _ := contents.Stat(r, t.ino)
 		changed = a.Written > int64(from)
 	case t.typ == namespace.Directory:
 		t.since, t.until = from, to+1

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
-	"dfs/internal/retention"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
 
@@ -55,8 +55,8 @@ func (h *history) collectChanges(
 		if _, err := h.reads.latest(ctx, h.store.DataShard(t.ino)); err != nil {
 			return err
 		}
-		rows(h.store.DataShard(t.ino), objects.AttrKey(t.ino), func(value []byte) int64 {
-			a, _ := objects.DecodeAttr(value)
+		rows(h.store.DataShard(t.ino), contents.AttrKey(t.ino), func(value []byte) int64 {
+			a, _ := contents.DecodeAttr(value)
 			return a.Ctime
 		})
 	}

@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/hlc"
-	"dfs/internal/retention"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/retention"
 )
 
 // U21: a relative link resolves at the time of the name that it was reached through.

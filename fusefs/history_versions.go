@@ -5,10 +5,10 @@ import (
 	"context"
 	"slices"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
-	"dfs/internal/retention"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
 
@@ -83,7 +83,7 @@ func (h *history) bindings(retained retention.Retained, dir ids.Ino, name string
 func (h *history) fileVersions(retained retention.Retained, t nameBinding) []hlc.Timestamp {
 	var run runFinder
 	until := t.until
-	key := objects.AttrKey(t.ino)
+	key := contents.AttrKey(t.ino)
 	h.store.History(h.store.DataShard(t.ino), key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 		begins, ends := max(since, t.since), until
 		until = min(until, since)
@@ -149,16 +149,16 @@ func (r *runFinder) addVersion(since hlc.Timestamp, value []byte) {
 // onlyAtimeChanged reports whether two records differ only in the atime, the run flag and the quota
 // ID.
 func onlyAtimeChanged(before, after []byte) bool {
-	b, err := objects.DecodeAttr(before)
-	a, err2 := objects.DecodeAttr(after)
+	b, err := contents.DecodeAttr(before)
+	a, err2 := contents.DecodeAttr(after)
 	b.Atime, b.First, b.Quota = a.Atime, a.First, a.Quota
 	return err == nil && err2 == nil && a == b
 }
 
 // sameContents reports whether the file was not written between two records.
 func sameContents(before, after []byte) bool {
-	b, err := objects.DecodeAttr(before)
-	a, err2 := objects.DecodeAttr(after)
+	b, err := contents.DecodeAttr(before)
+	a, err2 := contents.DecodeAttr(after)
 	return err == nil && err2 == nil && a.Written == b.Written && a.Size == b.Size && a.Bytes == b.Bytes
 }
 
@@ -168,7 +168,7 @@ func (r *runFinder) consume() {
 		return
 	}
 	r.at = max(r.at, r.newer.since)
-	a, err := objects.DecodeAttr(r.newer.value)
+	a, err := contents.DecodeAttr(r.newer.value)
 	if err == nil && a.Written == int64(r.newer.since) {
 		r.written = true
 	}

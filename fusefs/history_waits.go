@@ -9,7 +9,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // History is read through many index.Readers and through Archive, which wait for as long as a group is

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"syscall"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"sync"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -77,7 +77,7 @@ func (s *inodeFilter) scan(ctx context.Context, b inodeBlock) (inos []ids.Ino, _
 	if _, err := s.f.reads.asOf(ctx, b.sub, s.until); err != nil {
 		return nil, err
 	}
-	keyOf, owner := objects.AttrKey, objects.Owner
+	keyOf, owner := contents.AttrKey, contents.Owner
 	if b.sub == ids.Namespace {
 		keyOf, owner = namespace.InodeKey, namespace.Owner
 	} else if s.touchesLoss(b.sub) {
@@ -92,7 +92,7 @@ func (s *inodeFilter) scan(ctx context.Context, b inodeBlock) (inos []ids.Ino, _
 
 // touchesLoss reports whether a data shard has lost files during the interval, or cannot vouch for a part of it.
 func (s *inodeFilter) touchesLoss(sub ids.Subgroup) bool {
-	gaps, revived := objects.Gaps(s.f.store.Applied(sub))
+	gaps, revived := contents.Gaps(s.f.store.Applied(sub))
 	return s.after < revived ||
 		slices.ContainsFunc(gaps, func(g hlc.Gap) bool { return g.After < s.until && s.after < g.Before })
 }

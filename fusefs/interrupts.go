@@ -6,8 +6,8 @@ import (
 	"syscall"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // A program that catches SIGINT or SIGTERM cannot run its handler until its system call returns. So during

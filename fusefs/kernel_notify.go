@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // pruneNodes asks the kernel to evict the given inodes if they are unused. It has no effect before

@@ -17,11 +17,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/ids"
-	"dfs/internal/mountpoint"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/mountpoint"
 	"dfs/namespace"
 	"dfs/tests/testenv"
 )
@@ -191,7 +191,7 @@ func TestMmap(t *testing.T) {
 	}
 	expect("mapped")
 	ino := ids.Ino(stat(t, filepath.Join(m.dir, "f")).Ino)
-	m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.Write{Ino: ino, Off: 5000}.Encode(), []byte("remote"))
+	m.store.mustFrom(fakeOther, m.store.DataShard(ino), contents.Write{Ino: ino, Off: 5000}.Encode(), []byte("remote"))
 	say("look")
 	expect("seen")
 	must(t, cmd.Wait())
@@ -240,7 +240,7 @@ func TestRemoteWritesAreSeen(t *testing.T) {
 	buf := make([]byte, 100)
 	for i := range 1000 {
 		text := fmt.Sprintf("write %03d", i) // the size stays constant
-		m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.Write{Ino: ino}.Encode(), []byte(text))
+		m.store.mustFrom(fakeOther, m.store.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte(text))
 		if n, _ := f.ReadAt(buf, 0); string(buf[:n]) != text {
 			t.Fatalf("U2: read %q, want %q", buf[:n], text)
 		}

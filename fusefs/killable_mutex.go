@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // killableMutex may be held across calls to the Store or the kernel, which can block until quorum

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // When a lock is granted while the group of an open file is down, the mount drops the file's pages, so

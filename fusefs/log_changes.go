@@ -6,10 +6,10 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
-	"dfs/internal/retention"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
 
@@ -55,7 +55,7 @@ type changeFinder struct {
 	final   sync.Map  // the shardLosses of the data shards that are known to be final up to until
 }
 
-// shardLosses is the result of objects.Gaps.
+// shardLosses is the result of contents.Gaps.
 type shardLosses struct {
 	gaps    []hlc.Gap
 	revived hlc.Timestamp
@@ -103,7 +103,7 @@ func (s *changeFinder) addFileGaps(n namedFile) error {
 		if _, err := s.f.reads.asOf(s.c.ctx, sub, s.until); err != nil {
 			return err
 		}
-		gaps, revived := objects.Gaps(s.f.store.Applied(sub))
+		gaps, revived := contents.Gaps(s.f.store.Applied(sub))
 		known = shardLosses{gaps, revived}
 		s.final.Store(sub, known)
 	}
@@ -115,7 +115,7 @@ func (s *changeFinder) addFileGaps(n namedFile) error {
 	// The shard may have collected versions that the rewound namespace takes for retained.
 	then, err := s.f.reads.asOf(s.c.ctx, sub, first)
 	if err == nil {
-		if a, _ := objects.Stat(then, n.ino); a.Lost {
+		if a, _ := contents.Stat(then, n.ino); a.Lost {
 			s.addGaps([]hlc.Gap{{After: first, Before: losses.revived}}, first, last)
 		}
 	}
@@ -133,7 +133,7 @@ func (s *changeFinder) check() error {
 // first write, and from moving the old file aside to creating the new one.
 const sameSave = hlc.Timestamp(time.Second)
 
-// writeRun is a series of changes to a regular file by one writer; see objects.Begin.
+// writeRun is a series of changes to a regular file by one writer; see contents.Begin.
 type writeRun struct {
 	first, last hlc.Timestamp // the times of its changes
 	at          hlc.Timestamp // a retained timestamp that shows its result
@@ -160,8 +160,8 @@ func (s *changeFinder) versions(
 // Where retention has thinned history, each retained state is a run of its own.
 func (s *changeFinder) writeRuns(n namedFile) (runs []writeRun) {
 	open := false
-	s.versions(n, s.f.store.DataShard(n.ino), objects.AttrKey(n.ino), func(value []byte, since, at hlc.Timestamp) bool {
-		a, err := objects.DecodeAttr(value)
+	s.versions(n, s.f.store.DataShard(n.ino), contents.AttrKey(n.ino), func(value []byte, since, at hlc.Timestamp) bool {
+		a, err := contents.DecodeAttr(value)
 		changed := min(since, hlc.Timestamp(a.Ctime)) // earlier if the row changed only the atime
 		if err != nil || changed <= n.since {
 			return false
@@ -174,7 +174,7 @@ func (s *changeFinder) writeRuns(n namedFile) (runs []writeRun) {
 		if run.first = changed; changed == run.last {
 			run.at = at
 		}
-		run.reopened = a.Written == 0 && a.Set&objects.AtimeSet == 0
+		run.reopened = a.Written == 0 && a.Set&contents.AtimeSet == 0
 		open = !thinned && !(a.First && changed == since)
 		return run.last > s.after && len(runs) <= maxItemsOfRoot
 	})

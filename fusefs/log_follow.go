@@ -3,8 +3,8 @@ package fusefs
 import (
 	"slices"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 

@@ -10,10 +10,10 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -170,7 +170,7 @@ func (f *filesystem) lookedUpEntry(
 // If the kernel has the file already, the wrong size would make it drop even dirty pages. But it ignores
 // the attributes in a reply if they were invalidated after it sent the request.
 func (f *filesystem) partialAttr(n *node, inode *namespace.Inode, out *fuse.Attr) {
-	f.mergeAttr(n, inode, objects.Attr{}, out)
+	f.mergeAttr(n, inode, contents.Attr{}, out)
 	n.kernel.lowerSize(0)
 	f.attrLeases.invalidate(n.id)
 }
@@ -183,7 +183,7 @@ func (f *filesystem) createdEntry(res Result, at dentry, out *fuse.EntryOut) err
 		return err
 	}
 	n := f.nodes.refLive(made.Ino, made.Inode.IsDir(), at)
-	f.mergeAttr(n, &made.Inode, objects.Attr{}, &out.Attr) // the kernel refetches the attributes before it reads
+	f.mergeAttr(n, &made.Inode, contents.Attr{}, &out.Attr) // the kernel refetches the attributes before it reads
 	n.kernel.lowerSize(0)
 	f.finishEntry(n, &made.Inode, out)
 	return nil
@@ -310,7 +310,7 @@ func (f *filesystem) fillAttr(ctx context.Context, n *node, inode *namespace.Ino
 
 // attrOf is fillAttr without the page cache bookkeeping.
 func (f *filesystem) attrOf(ctx context.Context, n *node, inode *namespace.Inode, out *fuse.Attr) error {
-	var a objects.Attr
+	var a contents.Attr
 	if inode.Type() == namespace.Regular {
 		var err error
 		if a, err = f.reads.fileAttr(ctx, n); err != nil {
@@ -333,7 +333,7 @@ func (f *filesystem) attrOf(ctx context.Context, n *node, inode *namespace.Inode
 }
 
 // mergeAttr combines the attributes from the namespace with those from the data shard.
-func (f *filesystem) mergeAttr(n *node, inode *namespace.Inode, a objects.Attr, out *fuse.Attr) {
+func (f *filesystem) mergeAttr(n *node, inode *namespace.Inode, a contents.Attr, out *fuse.Attr) {
 	at, mt, ct := inode.Atime, inode.Mtime, inode.Ctime
 	*out = fuse.Attr{
 		Ino: uint64(n.ino), Mode: inode.Mode, Nlink: inode.Nlink, Owner: fuse.Owner{Uid: inode.UID, Gid: inode.GID},

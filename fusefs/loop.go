@@ -13,7 +13,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/sched"
+	"dfs/internal/linux/sched"
 )
 
 // loop reads and dispatches the requests of one kernel connection (U6).

@@ -6,12 +6,12 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
 )
 
 // LostSize is the st_size of a file whose contents were lost with their last replica. Its st_blocks
 // is 0.
-const LostSize = objects.LostSize
+const LostSize = contents.LostSize
 
 // needsContents reports whether open(2) flags lead to more than replacing a file's contents. Such an
 // open of a lost file fails, so that cp(1) gives up before it has truncated its target. O_WRONLY
@@ -23,11 +23,11 @@ func needsContents(flags uint32) bool {
 // mayBeLost reports whether attributes are those of a lost file, or of a hole of the same size.
 func mayBeLost(a *fuse.Attr) bool { return a.IsRegular() && a.Size == LostSize && a.Blocks == 0 }
 
-// checkNotLost fails with objects.ErrLost if a regular file is lost at its node's timestamp.
+// checkNotLost fails with contents.ErrLost if a regular file is lost at its node's timestamp.
 func (sr *stateReader) checkNotLost(ctx context.Context, n *node) error {
 	a, err := sr.fileAttr(ctx, n)
 	if err == nil && a.Lost {
-		return objects.ErrLost
+		return contents.ErrLost
 	}
 	return err
 }

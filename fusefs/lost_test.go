@@ -11,21 +11,21 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
-	commands "dfs/internal/history"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/api/mountcall"
+	commands "dfs/internal/cli/history"
+	"dfs/internal/cli/ui"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/mountcall"
-	"dfs/internal/objects"
-	"dfs/internal/ui"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
 // loseEmptyFiles makes the files lost that have never been written, up to the one with the path last.
 func (s *fakeStore) loseEmptyFiles(t *testing.T, last string) {
 	upTo := s.inoAt(t, last)
-	s.declare(t, func(w index.Writer, at hlc.Timestamp) { objects.DeclareLoss(w, at-1, at, upTo) })
+	s.declare(t, func(w index.Writer, at hlc.Timestamp) { contents.DeclareLoss(w, at-1, at, upTo) })
 }
 
 // declare applies fn to each data shard, and returns the timestamp of that.
@@ -110,7 +110,7 @@ func TestLogAcrossGap(t *testing.T) {
 		if now(); names {
 			gap.Before = m.store.must(ids.Namespace, namespace.Missed{Since: gap.After}.Encode()).Timestamp
 		} else {
-			gap.Before = m.store.declare(t, func(w index.Writer, at hlc.Timestamp) { objects.DeclareLoss(w, gap.After, at, 0) })
+			gap.Before = m.store.declare(t, func(w index.Writer, at hlc.Timestamp) { contents.DeclareLoss(w, gap.After, at, 0) })
 		}
 		m.sh(t, ": >d/g") // one event, however slow the machine is
 		for req, incomplete := range map[mountcall.LogRequest]bool{
@@ -154,7 +154,7 @@ func TestLogOfLostVersions(t *testing.T) {
 	since := m.moment(t)
 	m.sh(t, "echo two >>f; echo three >>f")
 	upTo := m.store.inoAt(t, "steady")
-	revived := m.store.declare(t, func(w index.Writer, at hlc.Timestamp) { objects.DeclareRevival(w, at, upTo) })
+	revived := m.store.declare(t, func(w index.Writer, at hlc.Timestamp) { contents.DeclareRevival(w, at, upTo) })
 	log, err := commands.Log(t.Context(), m.target(t, "f"), commands.LogOptions{Since: since})
 	if err != nil || len(log.Events) != 2 || log.Events[1].Action != mountcall.Unknown ||
 		len(log.Gaps) != 1 || log.Gaps[0].Before != revived {

@@ -6,8 +6,8 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -90,7 +90,7 @@ func (f *filesystem) readNewContents(ctx context.Context, n *node) {
 func (sr *stateReader) subscribe(ctx context.Context, ino ids.Ino) (written bool, err error) {
 	sub := sr.store.DataShard(ino)
 	return fetch(ctx, sr.store, sub, func(context.Context) (bool, error) {
-		_, ok := objects.Stat(sr.store.Applied(sub), ino)
+		_, ok := contents.Stat(sr.store.Applied(sub), ino)
 		return ok, nil
 	})
 }

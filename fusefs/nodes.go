@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"unique"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // nodeID is the kernel's identifier for a node. For a live inode it is the ids.Ino, plus a counter

@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 

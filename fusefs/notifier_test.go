@@ -12,9 +12,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -81,10 +81,10 @@ func TestRemoteChangesInvalidateCache(t *testing.T) {
 		{"chmod", ids.Namespace, namespace.SetAttr{Ino: ino, Valid: namespace.AttrMode, Mode: 0o600}, "", func() bool {
 			return stat(t, at("f")).Mode&0o777 == 0o600
 		}},
-		{"write", m.store.DataShard(ino), objects.Write{Ino: ino}, "longer", func() bool {
+		{"write", m.store.DataShard(ino), contents.Write{Ino: ino}, "longer", func() bool {
 			return stat(t, at("f")).Size == 6
 		}},
-		{"write to an open file", m.store.DataShard(ino), objects.Write{Ino: ino}, "LONGER", func() bool {
+		{"write to an open file", m.store.DataShard(ino), contents.Write{Ino: ino}, "LONGER", func() bool {
 			var b [6]byte
 			_, err := unix.Pread(fd, b[:], 0)
 			return err == nil && string(b[:]) == "LONGER"
@@ -157,7 +157,7 @@ func TestOpenAndLockRevalidateCache(t *testing.T) {
 			stat(t, path)
 			return m.requests() == before
 		})
-		m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.Write{Ino: ino}.Encode(), []byte(text))
+		m.store.mustFrom(fakeOther, m.store.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte(text))
 		if i%2 == 0 {
 			if got := read(t, path); got != text {
 				t.Fatalf("U16: opened after %q was written, read %q", text, got)

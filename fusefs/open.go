@@ -8,9 +8,9 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -220,7 +220,7 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 			err = f.killPrivileges(ctx, n, &in.Caller)
 		}
 		if err == nil {
-			_, err = f.ops.do(ctx, f.store.DataShard(n.ino), h.tagForRun(objects.Truncate{Ino: n.ino}.Encode()))
+			_, err = f.ops.do(ctx, f.store.DataShard(n.ino), h.tagForRun(contents.Truncate{Ino: n.ino}.Encode()))
 		}
 		if err != nil {
 			f.nodes.close(n)
@@ -233,7 +233,7 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 	out.OpenFlags = f.openFlags(in.Flags, n)
 	unchanged, lost := f.contentsAtOpen(ctx, n)
 	if err = interruption(ctx); lost && needsContents(in.Flags) {
-		err = objects.ErrLost
+		err = contents.ErrLost
 	}
 	if err != nil {
 		f.nodes.close(n)
@@ -370,11 +370,11 @@ func (f *filesystem) openForWriteback(n *node, out *fuse.OpenOut) {
 type lastOpenAttr struct {
 	mu    sync.Mutex
 	valid bool
-	attr  objects.Attr
+	attr  contents.Attr
 }
 
 // update stores a and reports whether it equals the previous value, ignoring the atime.
-func (s *lastOpenAttr) update(a objects.Attr) bool {
+func (s *lastOpenAttr) update(a contents.Attr) bool {
 	a.Atime, a.First = 0, false
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -13,11 +13,11 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/mountcall"
-	"dfs/internal/objects"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -322,7 +322,7 @@ func TestAbsentMountKeepsItsOrphans(t *testing.T) {
 	m, _ := mountRemote(t, func(cfg *Config) { cfg.Store.(*remoteStore).absent = []ids.NodeID{fakeOther} })
 	m.store.must(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "own", Mode: 0o100644}.Encode())
 	own, unlink := m.store.inoAt(t, "own"), namespace.Unlink{Parent: ids.RootIno, Name: "own"}
-	m.store.mustFrom(fakeOther, m.store.DataShard(own), objects.Append{Ino: own}.Encode(), []byte("data"))
+	m.store.mustFrom(fakeOther, m.store.DataShard(own), contents.Append{Ino: own}.Encode(), []byte("data"))
 	m.store.mustFrom(fakeOther, ids.Namespace, namespace.WithAuthor(unlink.Encode(), ids.Author{Node: fakeOther}))
 	for _, name := range []string{"a", "b"} { // two rounds of the reaper
 		other := m.store.orphan(t, name)
@@ -343,7 +343,7 @@ func TestReadOfDroppedFile(t *testing.T) {
 	m.store.mustFrom(fakeOther, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
 	m.store.mustFrom(fakeOther, ids.Namespace,
 		namespace.Release{Node: fakeOther, Members: others, Inos: []ids.Ino{ino}}.Encode())
-	m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.Drop{Inos: []ids.Ino{ino}}.Encode())
+	m.store.mustFrom(fakeOther, m.store.DataShard(ino), contents.Drop{Inos: []ids.Ino{ino}}.Encode())
 	fh := m.f.handles.add(&handle{n: m.f.nodes.findLive(ino)})
 	defer m.f.handles.remove(fh)
 	if _, status := m.f.Read(nil, &fuse.ReadIn{Fh: fh}, make([]byte, 4)); status != fuse.Status(unix.ESTALE) {

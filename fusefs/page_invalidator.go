@@ -11,9 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // pageInvalidator performs page cache invalidation for files that other nodes change (U2).
@@ -305,7 +305,7 @@ func (p *pageInvalidator) appendDone(ino ids.Ino, assumed uint64, atEnd bool) fu
 		return nil
 	}
 	return func(res Result) {
-		if at, err := objects.DecodeOffset(res.Body); err != nil || uint64(at) != assumed {
+		if at, err := contents.DecodeOffset(res.Body); err != nil || uint64(at) != assumed {
 			p.markStale(ino)
 		}
 	}

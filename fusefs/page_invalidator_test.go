@@ -10,8 +10,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -142,7 +142,7 @@ func TestInvalidationExtendsSize(t *testing.T) {
 	l := newFakeKernel(w, 9)
 	sub := w.store.DataShard(9)
 	grow := func(text string) {
-		w.store.mustFrom(fakeOther, sub, objects.Append{Ino: 9}.Encode(), []byte(text))
+		w.store.mustFrom(fakeOther, sub, contents.Append{Ino: 9}.Encode(), []byte(text))
 		l.pages.markStale(9)
 		l.order = nil
 		l.getattr(0, true)
@@ -176,7 +176,7 @@ func TestSizeNeverExceedsPages(t *testing.T) {
 	w := newWire(t)
 	l := newFakeKernel(w, 9)
 	grow := func(text string) {
-		w.store.mustFrom(fakeOther, w.store.DataShard(9), objects.Append{Ino: 9}.Encode(), []byte(text))
+		w.store.mustFrom(fakeOther, w.store.DataShard(9), contents.Append{Ino: 9}.Encode(), []byte(text))
 	}
 	grow("read")
 	l.pages.markStale(9)
@@ -218,7 +218,7 @@ func (w *wire) fileWith(text string) namespace.CreateResult {
 	made, err := namespace.DecodeCreateResult(w.store.must(ids.Namespace,
 		namespace.Create{Parent: 1, Name: "f", Mode: 0o100644}.Encode()).Body)
 	must(w.t, err)
-	w.store.must(w.store.DataShard(made.Ino), objects.Write{Ino: made.Ino}.Encode(), []byte(text))
+	w.store.must(w.store.DataShard(made.Ino), contents.Write{Ino: made.Ino}.Encode(), []byte(text))
 	return made
 }
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
 )
 
 // pageMerger submits written-back pages of files that other nodes also write. It compares each page
@@ -78,7 +78,7 @@ func (m *pageMerger) submitDiff(ctx context.Context, w fileWrite) error {
 		for _, p := range parts {
 			data = append(data, w.data[p.Off-w.off:][:p.Len]...)
 		}
-		op := w.h.addToRun(objects.WriteMany{Ino: n.ino, Parts: parts, Quota: w.quota}.Encode())
+		op := w.h.addToRun(contents.WriteMany{Ino: n.ino, Parts: parts, Quota: w.quota}.Encode())
 		call, err := m.ops.submit(ctx, m.store.DataShard(n.ino), op, data)
 		if err != nil {
 			w.h.withdraw(op)
@@ -109,14 +109,14 @@ func (m *pageMerger) rebuildTwin(ctx context.Context, n *node, off int64, page [
 }
 
 // diff returns the ranges in which data differs from base. Both start at file offset off.
-func diff(off int64, base, data []byte) (parts []objects.Part) {
+func diff(off int64, base, data []byte) (parts []contents.Part) {
 	for i := 0; i < len(data); i++ {
 		start := i
 		for i < len(data) && data[i] != base[i] {
 			i++
 		}
 		if i > start {
-			parts = append(parts, objects.Part{Off: off + int64(start), Len: int64(i - start)})
+			parts = append(parts, contents.Part{Off: off + int64(start), Len: int64(i - start)})
 		}
 	}
 	return parts

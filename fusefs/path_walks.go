@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/hlc"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
 )
 
 // pathWalks saves one round trip to a remote namespace for each component of a path (U31).

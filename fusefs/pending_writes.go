@@ -5,7 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // pendingWrite is a write that has returned to the application but may not be delivered yet.

@@ -6,8 +6,8 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -67,7 +67,7 @@ func (f *filesystem) pipelineSetAttr(n *node, in *fuse.SetAttrIn, sub ids.Subgro
 		p.last, p.mode, p.uid, p.gid = call, inode.Mode, inode.UID, inode.GID
 	}
 	// The kernel keeps the size, mode and owner from this reply, and refetches the rest before use.
-	a, _ := objects.Stat(f.store.Applied(f.store.DataShard(n.ino)), n.ino)
+	a, _ := contents.Stat(f.store.Applied(f.store.DataShard(n.ino)), n.ino)
 	a.Size = max(a.Size, end)
 	n.kernel.lowerSize(a.Size)
 	f.mergeAttr(n, &inode, a, out)

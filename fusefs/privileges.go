@@ -5,8 +5,8 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 

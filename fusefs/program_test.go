@@ -14,9 +14,9 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	reference "dfs/tests/posix/model"
 	"dfs/tests/testenv"
@@ -542,7 +542,7 @@ func runProgram(t testing.TB, p reference.Program) error {
 	report := func(problem string) { unsound = fmt.Errorf("inconsistent state: %s", problem) }
 	namespace.Check(m.store.index.At(ids.Namespace, hlc.Latest), report)
 	for sub := range m.store.shards {
-		objects.Check(m.store.index.At(ids.Subgroup(sub+1), hlc.Latest), report)
+		contents.Check(m.store.index.At(ids.Subgroup(sub+1), hlc.Latest), report)
 	}
 	return unsound
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // A loop is quiescent when it is neither reading nor serving requests; applications see a pause.

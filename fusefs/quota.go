@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -135,7 +135,7 @@ func (q *quotaEnforcer) reset() {
 // charged returns the bytes charged to a quota across all shards. A group that is down counts with
 // what this mount last saw of it.
 func (q *quotaEnforcer) charged(id ids.Quota) (bytes uint64) {
-	of := func(sub ids.Subgroup) uint64 { return uint64(objects.Charged(q.store.Applied(sub), id)) }
+	of := func(sub ids.Subgroup) uint64 { return uint64(contents.Charged(q.store.Applied(sub), id)) }
 	if q.store.Local() {
 		for i := range q.store.DataShards() {
 			bytes += of(ids.Subgroup(i + 1))
@@ -295,7 +295,7 @@ func (q *quotaEnforcer) drain(ctx context.Context, id ids.Quota) error {
 
 // checkCopyQuota is checkQuota for a range copied from another file.
 func (q *quotaEnforcer) checkCopyQuota(
-	ctx context.Context, src, dst *node, op *objects.Clone, submit func() error,
+	ctx context.Context, src, dst *node, op *contents.Clone, submit func() error,
 ) error {
 	if op.Quota == 0 {
 		return submit()
@@ -316,7 +316,7 @@ func (q *quotaEnforcer) measure(ctx context.Context, n *node, off, length int64)
 		return rangeSize{}, err
 	}
 	return fetch(ctx, q.reads.store, q.store.DataShard(n.ino), func(context.Context) (size rangeSize, _ error) {
-		size.length = objects.Map(r, n.ino, off, length, func(p objects.Piece) bool {
+		size.length = contents.Map(r, n.ino, off, length, func(p contents.Piece) bool {
 			if !p.Hole {
 				size.data += p.Len
 			}
@@ -369,8 +369,8 @@ func (q *quotaEnforcer) hasReclaimable(id ids.Quota) (found bool) {
 	names := q.store.Applied(ids.Namespace)
 	namespace.Orphans(names, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
 		sub := q.store.DataShard(ino)
-		a, _ := fetchUnlessDown(context.Background(), q.reads.store, sub, func(context.Context) (objects.Attr, error) {
-			a, _ := objects.Stat(q.store.Applied(sub), ino)
+		a, _ := fetchUnlessDown(context.Background(), q.reads.store, sub, func(context.Context) (contents.Attr, error) {
+			a, _ := contents.Stat(q.store.Applied(sub), ino)
 			return a, nil
 		})
 		n := q.nodes.findLive(ino)

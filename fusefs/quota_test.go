@@ -10,8 +10,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -30,7 +30,7 @@ func newQuotaFile(t *testing.T, limit, used int) (w *wire, node, fh uint64) {
 	}
 	node, fh = binary.NativeEndian.Uint64(reply), binary.NativeEndian.Uint64(reply[128:])
 	ino := ids.Ino(node)
-	w.store.must(w.store.DataShard(ino), objects.Write{
+	w.store.must(w.store.DataShard(ino), contents.Write{
 		Ino: ino, Quota: ids.Quota(w.f.nodes.find(node).quota.Load()),
 	}.Encode(), make([]byte, used))
 	return w, node, fh

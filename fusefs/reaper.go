@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -338,7 +338,7 @@ func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 		first := len(drops)
 		for _, sub := range subs {
 			for batch := range slices.Chunk(files[sub], reapBatch) {
-				call, err := r.submit(ctx, sub, objects.Drop{Inos: batch}.Encode())
+				call, err := r.submit(ctx, sub, contents.Drop{Inos: batch}.Encode())
 				if err != nil {
 					return err
 				}
@@ -408,8 +408,8 @@ func (r *reaper) purge(ctx context.Context, sub ids.Subgroup) bool {
 	if isRemote(r.store, sub) {
 		return true
 	}
-	for more := objects.HasGarbage(r.store.Applied(sub)); more; {
-		call, err := r.submit(ctx, sub, objects.Purge{Limit: objects.StepLimit}.Encode())
+	for more := contents.HasGarbage(r.store.Applied(sub)); more; {
+		call, err := r.submit(ctx, sub, contents.Purge{Limit: contents.StepLimit}.Encode())
 		if err != nil {
 			return false
 		}
@@ -417,7 +417,7 @@ func (r *reaper) purge(ctx context.Context, sub ids.Subgroup) bool {
 		if err != nil || res.Kind != errs.OK {
 			return false
 		}
-		more, _ = objects.DecodeMore(res.Body)
+		more, _ = contents.DecodeMore(res.Body)
 	}
 	return true
 }

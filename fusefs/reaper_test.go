@@ -14,10 +14,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -27,13 +27,13 @@ func (s *fakeStore) orphan(t testing.TB, name string) ids.Ino {
 	res := s.must(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: name, Mode: unix.S_IFREG | 0o644}.Encode())
 	made, err := namespace.DecodeCreateResult(res.Body)
 	must(t, err)
-	s.must(s.DataShard(made.Ino), objects.Write{Ino: made.Ino}.Encode(), []byte("contents"))
+	s.must(s.DataShard(made.Ino), contents.Write{Ino: made.Ino}.Encode(), []byte("contents"))
 	s.must(ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: name}.Encode())
 	return made.Ino
 }
 
 func (s *fakeStore) hasContents(ino ids.Ino) bool {
-	_, ok := objects.Stat(s.index.At(s.DataShard(ino), hlc.Latest), ino)
+	_, ok := contents.Stat(s.index.At(s.DataShard(ino), hlc.Latest), ino)
 	return ok
 }
 
@@ -143,7 +143,7 @@ func TestGarbageIsPurged(t *testing.T) {
 	must(t, f.Truncate(0))
 	sub := m.store.DataShard(ids.Ino(cachedIno(t, f)))
 	eventually(t, "the garbage is purged", func() bool {
-		return !objects.HasGarbage(m.store.index.At(sub, hlc.Latest))
+		return !contents.HasGarbage(m.store.index.At(sub, hlc.Latest))
 	})
 }
 
@@ -153,12 +153,12 @@ func TestGarbageOfClientIsPurged(t *testing.T) {
 	const ino = 7
 	sub, client := m.store.DataShard(ino), ids.ClientID(1)
 	for i := range 200 {
-		m.store.mustFrom(client, sub, objects.Write{Ino: ino, Off: int64(i) * 8192}.Encode(), []byte("x"))
+		m.store.mustFrom(client, sub, contents.Write{Ino: ino, Off: int64(i) * 8192}.Encode(), []byte("x"))
 	}
 	m.store.orphan(t, "f")
 	m.awaitOrphans(t, 0) // the first round, which checks all shards, is over
-	m.store.mustFrom(client, sub, objects.Truncate{Ino: ino}.Encode())
-	eventually(t, "the garbage is purged", func() bool { return !objects.HasGarbage(m.store.Applied(sub)) })
+	m.store.mustFrom(client, sub, contents.Truncate{Ino: ino}.Encode())
+	eventually(t, "the garbage is purged", func() bool { return !contents.HasGarbage(m.store.Applied(sub)) })
 }
 
 // U9: an orphan is not released between its creation and its first open.

@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // isRemote reports whether this node has no replica of a subgroup.

@@ -15,9 +15,9 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -74,7 +74,7 @@ func (m *testMount) cacheFile(t testing.TB, name string) (f *os.File, overwrite 
 	ino := ids.Ino(cachedIno(t, f))
 	cachePage(t, f, 0)
 	return f, func() {
-		m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.Write{Ino: ino}.Encode(), []byte("new"))
+		m.store.mustFrom(fakeOther, m.store.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte("new"))
 	}
 }
 
@@ -104,7 +104,7 @@ func TestFailoverInvalidatesPages(t *testing.T) {
 	f, overwrite := m.cacheFile(t, "f")
 	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
 	s.failOver(func() {
-		m.store.mustFrom(fakeOther, m.store.DataShard(n.ino), objects.Truncate{Ino: n.ino, Size: 5}.Encode())
+		m.store.mustFrom(fakeOther, m.store.DataShard(n.ino), contents.Truncate{Ino: n.ino, Size: 5}.Encode())
 	})
 	m.awaitInvalidation(t, f)
 	if size, err := f.Seek(0, unix.SEEK_END); size != 5 {
@@ -186,7 +186,7 @@ func TestRemoteChangesToNewFile(t *testing.T) {
 	must(t, w.f.mayChange(t.Context(), h))
 	ino := h.n.ino
 	w.store.mustFrom(fakeOther, ids.Namespace, namespace.SetFlags{Ino: ino, Flags: namespace.Immutable}.Encode())
-	w.store.mustFrom(fakeOther, s.DataShard(ino), objects.Write{Ino: ino}.Encode(), []byte("new"))
+	w.store.mustFrom(fakeOther, s.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte("new"))
 	go w.f.readNewFiles(t.Context())
 	eventually(t, "writes are refused and the pages are stale", func() bool {
 		_, stale := w.f.pages.findMark(ino)
@@ -276,7 +276,7 @@ func TestRemoteQuota(t *testing.T) {
 	ino := m.store.inoAt(t, "a")
 	inode, err := namespace.Stat(m.store.Applied(ids.Namespace), ino)
 	must(t, err)
-	op := objects.Append{Ino: ino, Quota: inode.Quota}
+	op := contents.Append{Ino: ino, Quota: inode.Quota}
 	m.store.mustFrom(fakeOther, m.store.DataShard(ino), op.Encode(), make([]byte, 200))
 	if err := write("c", 41); !errors.Is(err, unix.EDQUOT) {
 		t.Errorf("a write beyond the limit: %v", err)

@@ -11,10 +11,10 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -217,7 +217,7 @@ func TestCreateFindsFile(t *testing.T) {
 	}.Encode())
 	made, err := namespace.DecodeCreateResult(res.Body)
 	must(t, err)
-	w.store.mustFrom(fakeOther, w.store.DataShard(made.Ino), objects.Write{Ino: made.Ino}.Encode(), []byte("theirs"))
+	w.store.mustFrom(fakeOther, w.store.DataShard(made.Ino), contents.Write{Ino: made.Ino}.Encode(), []byte("theirs"))
 	for _, c := range []struct {
 		uid, flags uint32
 		want       unix.Errno
@@ -281,7 +281,7 @@ func FuzzRequest(f *testing.F) {
 		}
 		namespace.Check(w.store.index.At(ids.Namespace, hlc.Latest), report)
 		for sub := range w.store.shards {
-			objects.Check(w.store.index.At(ids.Subgroup(sub+1), hlc.Latest), report)
+			contents.Check(w.store.index.At(ids.Subgroup(sub+1), hlc.Latest), report)
 		}
 	})
 }
@@ -336,7 +336,7 @@ func TestHistoryWaitsForWrites(t *testing.T) {
 	}
 	w.store.hold(true)
 	defer w.store.hold(false)
-	w.store.submit(fakeSelf+1, w.store.DataShard(n.ino), objects.Write{Ino: n.ino}.Encode(), []byte("new"))
+	w.store.submit(fakeSelf+1, w.store.DataShard(n.ino), contents.Write{Ino: n.ino}.Encode(), []byte("new"))
 	if _, err := w.f.history.listVersionDir(v, versionDir); errs.KindOf(err) != errs.Interrupted {
 		t.Errorf("U2: listing did not wait for the remote write: %v", err)
 	}

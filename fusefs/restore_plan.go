@@ -7,12 +7,12 @@ import (
 	"path"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -27,7 +27,7 @@ type inodeState struct {
 	ino             ids.Ino
 	perm            namespace.Permission
 	xattrs          map[string]string
-	contents        objects.Attr
+	contents        contents.Attr
 	rows            index.Reader // the data shard of a regular file
 }
 
@@ -274,7 +274,7 @@ func (s *inodeState) read(names index.Reader) (err error) {
 		}
 	}
 	if s.rows != nil {
-		s.contents, _ = objects.Stat(s.rows, s.ino)
+		s.contents, _ = contents.Stat(s.rows, s.ino)
 		s.Atime, s.Mtime, s.Ctime = s.contents.Times(s.Atime, s.Mtime, s.Ctime)
 	}
 	return nil
@@ -427,7 +427,7 @@ func (p *restorePlanner) mayRead(it *restoreItem, from ids.Ino, oldName string) 
 		return errPurged
 	}
 	if it.old.contents.Lost {
-		return hint.Add(objects.ErrLost, "dfs lost lists such files; --partial restores the rest of a directory")
+		return hint.Add(contents.ErrLost, "dfs lost lists such files; --partial restores the rest of a directory")
 	}
 	if p.user.privileged {
 		return nil
@@ -612,8 +612,8 @@ func (p *restorePlanner) sameContents(old, cur *inodeState) (bool, error) {
 	return true, nil
 }
 
-func piecesOf(s *inodeState) (all []objects.Piece) {
-	objects.Map(s.rows, s.ino, 0, s.contents.Size, func(p objects.Piece) bool {
+func piecesOf(s *inodeState) (all []contents.Piece) {
+	contents.Map(s.rows, s.ino, 0, s.contents.Size, func(p contents.Piece) bool {
 		all = append(all, p)
 		return true
 	})
@@ -621,11 +621,11 @@ func piecesOf(s *inodeState) (all []objects.Piece) {
 }
 
 // dataRanges returns the parts of a file that are not holes, none longer than restoreChunk.
-func dataRanges(s *inodeState) (all []objects.Part) {
+func dataRanges(s *inodeState) (all []contents.Part) {
 	for _, p := range piecesOf(s) {
 		for off, end := p.FileOff, p.FileOff+p.Len; off < end && !p.Hole; {
 			if n := len(all) - 1; n < 0 || all[n].Off+all[n].Len != off || all[n].Len == restoreChunk {
-				all = append(all, objects.Part{Off: off})
+				all = append(all, contents.Part{Off: off})
 			}
 			last := &all[len(all)-1]
 			more := min(end-off, restoreChunk-last.Len)

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -291,9 +291,9 @@ func (r *restoreRun) setTimes(p *pipeline, it *restoreItem) {
 	switch a := it.want; {
 	case a.keepTimes:
 	case it.old.Type() == namespace.Regular:
-		op := objects.SetTimes{
-			Ino: it.ino, Atime: objects.Time{Kind: objects.TimeAt, At: a.atime},
-			Mtime: objects.Time{Kind: objects.TimeAt, At: a.mtime},
+		op := contents.SetTimes{
+			Ino: it.ino, Atime: contents.Time{Kind: contents.TimeAt, At: a.atime},
+			Mtime: contents.Time{Kind: contents.TimeAt, At: a.mtime},
 		}
 		p.submit(r.f.store.DataShard(it.ino), op.Encode(), it.failure())
 	default:
@@ -349,12 +349,12 @@ type contentCopy struct {
 func (c *contentCopy) done() bool { return c.off == c.old.contents.Size && c.size == c.off }
 
 // tag makes the first operation on a file start a version.
-func (c *contentCopy) tag(op objects.Op) []byte {
+func (c *contentCopy) tag(op contents.Op) []byte {
 	if c.begun {
 		return op.Encode()
 	}
 	c.begun = true
-	return objects.Begin(op.Encode())
+	return contents.Begin(op.Encode())
 }
 
 // restoreContents gives files their historical contents. Most need one operation, and the others go
@@ -364,7 +364,7 @@ func (r *restoreRun) restoreContents(p *pipeline, items []*restoreItem) error {
 	for _, it := range items {
 		c := &contentCopy{restoreItem: it}
 		if left = append(left, c); it.kept() {
-			c.size = objects.MaxSize // a writer may have extended it since the plan
+			c.size = contents.MaxSize // a writer may have extended it since the plan
 		}
 	}
 	byGroup := func(a, b *contentCopy) int { return cmp.Compare(r.f.cloner.groupOf(a.ino), r.f.cloner.groupOf(b.ino)) }
@@ -392,9 +392,9 @@ func (r *restoreRun) restoreContents(p *pipeline, items []*restoreItem) error {
 
 func (r *restoreRun) truncate(p *pipeline, c *contentCopy, size int64) {
 	sub := r.f.store.DataShard(c.ino)
-	p.submit(sub, c.tag(objects.Truncate{Ino: c.ino, Size: size}), func(res Result, err error) error {
+	p.submit(sub, c.tag(contents.Truncate{Ino: c.ino, Size: size}), func(res Result, err error) error {
 		if err == nil {
-			c.size, err = objects.DecodeOffset(res.Body)
+			c.size, err = contents.DecodeOffset(res.Body)
 			r.f.reaper.schedulePurge(sub)
 		}
 		return pathError(c.restoreItem, err)
@@ -408,7 +408,7 @@ func (r *restoreRun) share(p *pipeline, c *contentCopy, check *retentionCheck) {
 		var length int64
 		switch kindOf(err) {
 		case errs.OK:
-			if length, err = objects.DecodeLength(res.Body); err == nil && length == 0 {
+			if length, err = contents.DecodeLength(res.Body); err == nil && length == 0 {
 				err = errNotRetained(r.at)
 			}
 			c.off, c.size, c.attempts = c.off+length, max(c.size, c.off+length), 0
@@ -424,7 +424,7 @@ func (r *restoreRun) share(p *pipeline, c *contentCopy, check *retentionCheck) {
 		p.err = cmp.Or(p.err, finish(Result{}, err))
 		return
 	}
-	op := objects.Clone{
+	op := contents.Clone{
 		Src: c.old.ino, SrcOff: c.off, Dst: c.ino, DstOff: c.off, Len: c.old.contents.Size - c.off,
 		Quota: c.want.quota, From: from,
 	}
@@ -453,13 +453,13 @@ func (r *restoreRun) copyBytes(p *pipeline, c *contentCopy) error {
 			_ = p.wait()
 			return err
 		}
-		op := objects.Write{Ino: c.ino, Off: part.Off, Quota: c.want.quota}
+		op := contents.Write{Ino: c.ino, Off: part.Off, Quota: c.want.quota}
 		p.submit(r.f.store.DataShard(c.ino), c.tag(op), c.failure(), buf[:n])
 		if r.copied += int64(n); i%window == window-1 {
 			_ = p.wait()
 		}
 	}
-	c.off, c.size = c.old.contents.Size, objects.MaxSize // the next round sets the size
+	c.off, c.size = c.old.contents.Size, contents.MaxSize // the next round sets the size
 	return nil
 }
 

@@ -7,9 +7,9 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/ids"
 )
 
 // seekBlock is the granularity of SEEK_DATA and SEEK_HOLE. Extents are byte-granular, but
@@ -21,23 +21,23 @@ func blockOf(off int64) int64 { return off &^ (seekBlock - 1) }
 // seekData returns the first offset at or after off in a block with data. ok is false if there is
 // none.
 func seekData(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
-	if a, _ := objects.Stat(r, ino); off >= a.Size {
+	if a, _ := contents.Stat(r, ino); off >= a.Size {
 		return 0, false
 	}
-	at, ok = objects.SeekData(r, ino, blockOf(off))
+	at, ok = contents.SeekData(r, ino, blockOf(off))
 	return max(off, blockOf(at)), ok
 }
 
 // seekHole returns the first offset at or after off in a block without data, or the file size. ok
 // is false if off is at or past the end of the file.
 func seekHole(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
-	a, _ := objects.Stat(r, ino)
+	a, _ := contents.Stat(r, ino)
 	for at = off; off <= at && at < a.Size; { // off <= at detects overflow in the last block
-		data, more := objects.SeekData(r, ino, blockOf(at))
+		data, more := contents.SeekData(r, ino, blockOf(at))
 		if !more || blockOf(data) > blockOf(at) {
 			return at, true
 		}
-		hole, inside := objects.SeekHole(r, ino, max(data, at))
+		hole, inside := contents.SeekHole(r, ino, max(data, at))
 		if !inside {
 			break
 		}
@@ -66,13 +66,13 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 	default:
 		return fuse.EINVAL
 	}
-	if in.Offset > objects.MaxSize {
+	if in.Offset > contents.MaxSize {
 		return fuse.Status(syscall.ENXIO)
 	}
 	from := int64(in.Offset)
 	at, err := fetch(ctx, f.store, f.store.DataShard(h.n.ino), func(context.Context) (int64, error) {
-		if a, _ := objects.Stat(r, h.n.ino); a.Lost {
-			return 0, objects.ErrLost
+		if a, _ := contents.Stat(r, h.n.ino); a.Lost {
+			return 0, contents.ErrLost
 		}
 		if at, ok := seek(r, h.n.ino, from); ok {
 			return at, nil

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
 )
 
 // SEEK_DATA and SEEK_HOLE work in whole blocks, and fallocate fails beyond the free space.
@@ -50,9 +50,9 @@ func TestSeekByBlocks(t *testing.T) {
 func TestSeekAtTheLargestOffset(t *testing.T) {
 	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDWR)
-	_, err := f.WriteAt([]byte("x"), objects.MaxSize-1)
+	_, err := f.WriteAt([]byte("x"), contents.MaxSize-1)
 	must(t, err)
-	if got, err := unix.Seek(int(f.Fd()), objects.MaxSize-1, unix.SEEK_HOLE); err != nil || got != objects.MaxSize {
+	if got, err := unix.Seek(int(f.Fd()), contents.MaxSize-1, unix.SEEK_HOLE); err != nil || got != contents.MaxSize {
 		t.Errorf("SEEK_HOLE from the last byte = %d, %v", got, err)
 	}
 }

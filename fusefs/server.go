@@ -13,11 +13,11 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/mountpoint"
-	"dfs/internal/retention"
-	"dfs/internal/watchdog"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+	"dfs/internal/linux/mountpoint"
+	"dfs/internal/linux/watchdog"
 )
 
 // Server serves one mount. Create it with Mount or TakeOver.

@@ -5,9 +5,9 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -118,7 +118,7 @@ func namespaceSetAttr(in *fuse.SetAttrIn, ino ids.Ino, regular bool) namespace.S
 func (f *filesystem) setFileAttrs(ctx context.Context, n *node, in *fuse.SetAttrIn) error {
 	sub := f.store.DataShard(n.ino)
 	if in.Valid&fuse.FATTR_SIZE != 0 {
-		if in.Size > objects.MaxSize {
+		if in.Size > contents.MaxSize {
 			return errs.TooLarge
 		}
 		if err := f.truncate(ctx, n, in); err != nil {
@@ -135,17 +135,17 @@ func (f *filesystem) setFileAttrs(ctx context.Context, n *node, in *fuse.SetAttr
 // timesOp returns the operation that sets the times of a regular file, or nil if there are none to
 // be set.
 func timesOp(n *node, in *fuse.SetAttrIn) []byte {
-	op := objects.SetTimes{
+	op := contents.SetTimes{
 		Ino:   n.ino,
 		Atime: fileTime(in.Valid, fuse.FATTR_ATIME, fuse.FATTR_ATIME_NOW, in.Atime, in.Atimensec),
 		Mtime: fileTime(in.Valid, fuse.FATTR_MTIME, fuse.FATTR_MTIME_NOW, in.Mtime, in.Mtimensec),
 	}
-	if op.Atime.Kind == objects.TimeOmit && op.Mtime.Kind == objects.TimeOmit {
+	if op.Atime.Kind == contents.TimeOmit && op.Mtime.Kind == contents.TimeOmit {
 		return nil
 	}
 	b := op.Encode()
 	if n.file().openRuns.Load() == 0 {
-		b = objects.Begin(b) // keep it out of the previous write run
+		b = contents.Begin(b) // keep it out of the previous write run
 	}
 	return b
 }
@@ -164,15 +164,15 @@ func (f *filesystem) truncate(ctx context.Context, n *node, in *fuse.SetAttrIn) 
 		defer f.closes.closeRun(h, runWrote)
 	}
 	sub := f.store.DataShard(n.ino)
-	op := objects.Truncate{Ino: n.ino, Size: int64(in.Size)}
+	op := contents.Truncate{Ino: n.ino, Size: int64(in.Size)}
 	for size := int64(-1); size != int64(in.Size); { // a fragmented file takes several operations
 		res, err := f.ops.do(ctx, sub, h.tagForRun(op.Encode()))
 		if err != nil {
 			return err
 		}
 		h.advanceRun(runWrote)
-		op.Limit = objects.StepLimit // the first step is larger, so that most files need no other
-		if size, err = objects.DecodeOffset(res.Body); err != nil {
+		op.Limit = contents.StepLimit // the first step is larger, so that most files need no other
+		if size, err = contents.DecodeOffset(res.Body); err != nil {
 			return err
 		}
 	}
@@ -181,12 +181,12 @@ func (f *filesystem) truncate(ctx context.Context, n *node, in *fuse.SetAttrIn) 
 	return nil
 }
 
-func fileTime(valid, given, now uint32, sec uint64, nsec uint32) objects.Time {
+func fileTime(valid, given, now uint32, sec uint64, nsec uint32) contents.Time {
 	switch {
 	case valid&now != 0:
-		return objects.Time{Kind: objects.TimeNow}
+		return contents.Time{Kind: contents.TimeNow}
 	case valid&given != 0:
-		return objects.Time{Kind: objects.TimeAt, At: joinTime(sec, nsec)}
+		return contents.Time{Kind: contents.TimeAt, At: joinTime(sec, nsec)}
 	}
-	return objects.Time{}
+	return contents.Time{}
 }

@@ -15,11 +15,11 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // sizeRevalidator tells the kernel that a file which is open here has shrunk on another node. The reply
@@ -469,8 +469,8 @@ func (p *pageInvalidator) preTruncateState(n *node) index.Reader {
 	state := p.store.Before(sub, known+1)
 	if next := hlc.Timestamp(u.remote.revalidatedAt.Load()); next > known { // the kernel has either size
 		later := p.store.Before(sub, next+1)
-		a, _ := objects.Stat(state, n.ino)
-		if b, _ := objects.Stat(later, n.ino); b.Size > a.Size {
+		a, _ := contents.Stat(state, n.ino)
+		if b, _ := contents.Stat(later, n.ino); b.Size > a.Size {
 			return later
 		}
 	}

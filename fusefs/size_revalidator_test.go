@@ -14,8 +14,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -31,7 +31,7 @@ func (m *testMount) revalidatorThread(r *revalidation) uint32 {
 
 // truncateRemotely sets the size of a file as another node.
 func (s *fakeStore) truncateRemotely(ino ids.Ino, size int64) {
-	s.mustFrom(fakeOther, s.DataShard(ino), objects.Truncate{Ino: ino, Size: size}.Encode())
+	s.mustFrom(fakeOther, s.DataShard(ino), contents.Truncate{Ino: ino, Size: size}.Encode())
 }
 
 // U2: SEEK_END sees a remote truncate immediately.
@@ -77,8 +77,8 @@ func TestReadDuringRemoteRewrite(t *testing.T) {
 			case <-read:
 				return
 			default:
-				m.store.mustFrom(fakeOther, sub, objects.Truncate{Ino: ino}.Encode())
-				m.store.mustFrom(fakeOther, sub, objects.Write{Ino: ino}.Encode(), text)
+				m.store.mustFrom(fakeOther, sub, contents.Truncate{Ino: ino}.Encode())
+				m.store.mustFrom(fakeOther, sub, contents.Write{Ino: ino}.Encode(), text)
 			}
 		}
 	})
@@ -102,9 +102,9 @@ func TestTruncateDuringRevalidation(t *testing.T) {
 	w := newWire(t)
 	p, n, sub := w.f.pages, w.f.nodes.ref(nodeKey{ino: 7}), w.store.DataShard(7)
 	p.revalidator.start()
-	emptied := w.store.mustFrom(fakeOther, sub, objects.Truncate{Ino: 7}.Encode()).Timestamp
-	written := w.store.mustFrom(fakeOther, sub, objects.Write{Ino: 7}.Encode(), []byte("written")).Timestamp
-	again := w.store.mustFrom(fakeOther, sub, objects.Truncate{Ino: 7}.Encode()).Timestamp
+	emptied := w.store.mustFrom(fakeOther, sub, contents.Truncate{Ino: 7}.Encode()).Timestamp
+	written := w.store.mustFrom(fakeOther, sub, contents.Write{Ino: 7}.Encode(), []byte("written")).Timestamp
+	again := w.store.mustFrom(fakeOther, sub, contents.Truncate{Ino: 7}.Encode()).Timestamp
 	c := &n.mutableFile().remote
 	c.sizeKnownAt.Store(int64(emptied))
 	c.last.Store(int64(again))
@@ -117,7 +117,7 @@ func TestTruncateDuringRevalidation(t *testing.T) {
 	if got := c.revalidatedAt.Load(); got != int64(written) {
 		t.Errorf("U2: the kernel counts as having the size at %d, want %d", got, written)
 	}
-	if a, _ := objects.Stat(p.preTruncateState(n), 7); a.Size != 7 {
+	if a, _ := contents.Stat(p.preTruncateState(n), 7); a.Size != 7 {
 		t.Errorf("U2: a read sees %d bytes, but the kernel may have the size 7", a.Size)
 	}
 }
@@ -211,7 +211,7 @@ func writeDuringTruncation(t *testing.T, stat bool) {
 	}
 
 	// Unlike a remote operation, this leaves the page in the cache.
-	m.store.must(m.store.DataShard(n.ino), objects.Truncate{Ino: n.ino, Size: 100}.Encode())
+	m.store.must(m.store.DataShard(n.ino), contents.Truncate{Ino: n.ino, Size: 100}.Encode())
 	n.mutableFile().remote.missed.Add(1)
 	if fd, err := unix.Open(f.Name(), unix.O_PATH|unix.O_CLOEXEC, 0); err == nil { // sends only a LOOKUP
 		unix.Close(fd)

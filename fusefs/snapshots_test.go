@@ -12,11 +12,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
-	"dfs/internal/retention"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 	"dfs/tests/testenv"
 )
@@ -244,17 +244,17 @@ func TestVersionsAfterGC(t *testing.T) {
 			case n == 4:
 				op = namespace.Thin{Now: hlc.Latest}
 			case n == 5:
-				s.must(s.DataShard(ino), objects.Begin(objects.SetTimes{
-					Ino: ino, Mtime: objects.Time{Kind: objects.TimeNow},
+				s.must(s.DataShard(ino), contents.Begin(contents.SetTimes{
+					Ino: ino, Mtime: contents.Time{Kind: contents.TimeNow},
 				}.Encode()))
 				continue
 			case n < 8:
-				s.must(s.DataShard(ino), objects.SetTimes{Ino: ino, KeepCtime: true}.Encode())
+				s.must(s.DataShard(ino), contents.SetTimes{Ino: ino, KeepCtime: true}.Encode())
 				continue
 			default:
-				write := objects.Write{Ino: ino}.Encode()
+				write := contents.Write{Ino: ino}.Encode()
 				if rng.IntN(2) == 0 {
-					write = objects.Begin(write)
+					write = contents.Begin(write)
 				}
 				s.must(s.DataShard(ino), write, fmt.Append(nil, rng.Uint32()))
 				continue

@@ -6,11 +6,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -240,21 +240,21 @@ func (sr *stateReader) contents(ctx context.Context, n *node) (index.Reader, err
 }
 
 // fileAttr returns the data shard's part of a regular file's attributes.
-func (sr *stateReader) fileAttr(ctx context.Context, n *node) (objects.Attr, error) {
+func (sr *stateReader) fileAttr(ctx context.Context, n *node) (contents.Attr, error) {
 	if sr.store.Local() { // saves an allocation
 		return sr.readFileAttr(ctx, n)
 	}
-	return fetch(ctx, sr.store, sr.store.DataShard(n.ino), func(ctx context.Context) (objects.Attr, error) {
+	return fetch(ctx, sr.store, sr.store.DataShard(n.ino), func(ctx context.Context) (contents.Attr, error) {
 		return sr.readFileAttr(ctx, n)
 	})
 }
 
-func (sr *stateReader) readFileAttr(ctx context.Context, n *node) (objects.Attr, error) {
+func (sr *stateReader) readFileAttr(ctx context.Context, n *node) (contents.Attr, error) {
 	r, err := sr.contents(ctx, n)
 	if err != nil {
-		return objects.Attr{}, err
+		return contents.Attr{}, err
 	}
-	a, _ := objects.Stat(r, n.ino)
+	a, _ := contents.Stat(r, n.ino)
 	return a, nil
 }
 

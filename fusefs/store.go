@@ -4,12 +4,12 @@ import (
 	"context"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/usage"
 	"dfs/internal/index"
-	"dfs/internal/retention"
-	"dfs/internal/usage"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 )
 
 // Store is the mount's interface to the storage engine of its node, in production package shards.
@@ -39,7 +39,7 @@ type Writer interface {
 	// Submit copies an operation and its data into the multicast ring. It blocks only for ring
 	// space or while the subgroup's group is unavailable. Operations submitted in sequence are
 	// delivered in that order; see IsBackground for the exception. On error, nothing was submitted.
-	// Later operations do not wait for an objects.Closed whose group is down: its Call fails.
+	// Later operations do not wait for an contents.Closed whose group is down: its Call fails.
 	Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
 	// TrySubmit is the non-blocking form of Submit. If it returns false, nothing was submitted.
 	// The operation may be corked for a few milliseconds, so that it shares a round with later

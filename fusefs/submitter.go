@@ -3,8 +3,8 @@ package fusefs
 import (
 	"context"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // submitter submits operations on behalf of requests, after any coalesced writes (U17). It waits

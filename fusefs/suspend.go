@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // When the Store's index turns out to be corrupt, its owner can rebuild it and pass the mount to a new

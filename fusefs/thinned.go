@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"context"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/retention"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
 

@@ -11,11 +11,11 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 

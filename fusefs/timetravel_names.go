@@ -5,8 +5,8 @@ import (
 	"strings"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 )
 
 // Time travel names. They can be looked up in every live directory but are never listed.

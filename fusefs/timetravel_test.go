@@ -11,12 +11,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/mountcall"
-	"dfs/internal/objects"
-	"dfs/internal/retention"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
 
@@ -206,8 +206,8 @@ func TestTimeTravelByVersionAndZone(t *testing.T) {
 	write(t, filepath.Join(m.dir, "f"), "first")
 	st := stat(t, filepath.Join(m.dir, "f"))
 	ino := ids.Ino(st.Ino)
-	res := m.store.must(m.store.DataShard(ino), objects.Write{Ino: ino}.Encode(), []byte("SECOND"))
-	m.store.must(m.store.DataShard(ino), objects.Write{Ino: ino}.Encode(), []byte("THIRD."))
+	res := m.store.must(m.store.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte("SECOND"))
+	m.store.must(m.store.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte("THIRD."))
 	for name, want := range map[string]string{
 		fmt.Sprintf("f@v=%v", res.Version):                                                "SECOND",
 		fmt.Sprintf("@v=%v/f", res.Version):                                               "SECOND",
@@ -423,7 +423,7 @@ func TestTouchMakesNoVersion(t *testing.T) {
 		}
 	}
 	ino := ids.Ino(stat(t, filepath.Join(m.dir, "f")).Ino)
-	m.store.must(m.store.DataShard(ino), objects.Charge{Quota: 7, Inos: []ids.Ino{ino}}.Encode())
+	m.store.must(m.store.DataShard(ino), contents.Charge{Quota: 7, Inos: []ids.Ino{ino}}.Encode())
 	if got := names(); got != was {
 		t.Errorf("U8: versions after assigning a quota = %q, want %q", got, was)
 	}
@@ -493,8 +493,8 @@ func TestVersionOfOtherNodeBetweenWrites(t *testing.T) {
 	must(t, err)
 	ino := ids.Ino(stat(t, filepath.Join(m.dir, "f")).Ino)
 	shard := m.store.DataShard(ino)
-	m.store.mustFrom(fakeOther, shard, objects.Begin(objects.Append{Ino: ino}.Encode()), []byte("2"))
-	m.store.mustFrom(fakeOther, shard, objects.Closed{Inos: []ids.Ino{ino}}.Encode())
+	m.store.mustFrom(fakeOther, shard, contents.Begin(contents.Append{Ino: ino}.Encode()), []byte("2"))
+	m.store.mustFrom(fakeOther, shard, contents.Closed{Inos: []ids.Ino{ino}}.Encode())
 	for _, text := range []string{"3", "4"} {
 		_, err := f.WriteString(text)
 		must(t, err)
@@ -509,11 +509,11 @@ func TestVersionOfOtherNodeBetweenWrites(t *testing.T) {
 // marker.
 func TestWriteWhileFirstMayFail(t *testing.T) {
 	h := &handle{n: &node{}}
-	fails := h.tagForRun(objects.Allocate{}.Encode())
-	if written := h.addToRun(objects.Write{}.Encode()); !objects.Begins(fails) || !objects.Begins(written) {
+	fails := h.tagForRun(contents.Allocate{}.Encode())
+	if written := h.addToRun(contents.Write{}.Encode()); !contents.Begins(fails) || !contents.Begins(written) {
 		t.Error("U8: both operations must carry the start marker")
 	}
-	if next := h.tagForRun(objects.Allocate{}.Encode()); objects.Begins(next) {
+	if next := h.tagForRun(contents.Allocate{}.Encode()); contents.Begins(next) {
 		t.Error("U8: start marker repeated within a run")
 	}
 }
@@ -546,14 +546,14 @@ func testVersionsOfRename(t *testing.T, marks bool) {
 	}
 	runEnded := map[ids.Ino]bool{} // whether the inode's run of writes has ended
 	put := func(ino ids.Ino, text string, last bool) hlc.Timestamp {
-		op := objects.Write{Ino: ino}.Encode()
+		op := contents.Write{Ino: ino}.Encode()
 		if !marks && (runEnded[ino] || text == "1" || text == "5") {
-			op = objects.Begin(op)
+			op = contents.Begin(op)
 		}
 		runEnded[ino] = last
 		res := s.must(s.DataShard(ino), op, []byte(text))
 		if marks && last {
-			s.must(s.DataShard(ino), objects.SetTimes{Ino: ino, KeepCtime: true}.Encode())
+			s.must(s.DataShard(ino), contents.SetTimes{Ino: ino, KeepCtime: true}.Encode())
 		}
 		return res.Timestamp
 	}

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"syscall"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 )
 
 // The kernel writes back whole pages. If two nodes change different records of one mapped page,
@@ -148,15 +148,15 @@ func (t *twins) onApply(sub ids.Subgroup, op []byte) {
 	if sub == ids.Namespace || t.tracked.Load() == 0 {
 		return
 	}
-	decoded, _ := objects.Decode(op)
+	decoded, _ := contents.Decode(op)
 	switch o := decoded.(type) {
-	case objects.Truncate:
+	case contents.Truncate:
 		t.drop(o.Ino, o.Size)
-	case objects.PunchHole:
+	case contents.PunchHole:
 		t.drop(o.Ino, o.Off)
-	case objects.ZeroRange:
+	case contents.ZeroRange:
 		t.drop(o.Ino, o.Off)
-	case objects.Clone:
+	case contents.Clone:
 		t.drop(o.Dst, o.DstOff)
 	}
 }

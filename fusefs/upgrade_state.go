@@ -4,12 +4,12 @@ import (
 	"math"
 	"unique"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/mountpoint"
-	"dfs/internal/retention"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+	"dfs/internal/linux/mountpoint"
 )
 
 // upgradeState is the state that a Server passes to its successor in a live upgrade: the node IDs

@@ -14,9 +14,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/ids"
-	"dfs/internal/mountpoint"
-	"dfs/internal/watchdog"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/mountpoint"
+	"dfs/internal/linux/watchdog"
 	"dfs/tests/testenv"
 )
 

@@ -9,9 +9,9 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // Write serves write(2) and the writeback of mapped pages.
@@ -221,9 +221,9 @@ func (w *fileWrite) end() int64 { return w.off + int64(len(w.data)) }
 
 // op encodes the write and adds it to its handle's write run.
 func (w *fileWrite) op() []byte {
-	op := objects.Write{Ino: w.h.n.ino, Off: w.off, Quota: w.quota}.Encode()
+	op := contents.Write{Ino: w.h.n.ino, Off: w.off, Quota: w.quota}.Encode()
 	if w.atEnd {
-		op = objects.Append{Ino: w.h.n.ino, Quota: w.quota}.Encode()
+		op = contents.Append{Ino: w.h.n.ino, Quota: w.quota}.Encode()
 	}
 	return w.h.addToRun(op)
 }
@@ -234,12 +234,12 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fus
 	if h == nil || h.dir != nil || !isWritable(h.flags) {
 		return fuse.EBADF
 	}
-	if in.Offset > objects.MaxSize || in.Length > objects.MaxSize {
+	if in.Offset > contents.MaxSize || in.Length > contents.MaxSize {
 		return f.toStatus("fallocate", errs.TooLarge)
 	}
 	ino, off, length := h.n.ino, int64(in.Offset), int64(in.Length)
 	keep := in.Mode&unix.FALLOC_FL_KEEP_SIZE != 0
-	var op func() objects.Op
+	var op func() contents.Op
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
 	deletes := in.Mode&unix.FALLOC_FL_PUNCH_HOLE != 0
@@ -256,11 +256,11 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fus
 		if err := f.checkSpace(ctx, h.n, off, length); err != nil {
 			return f.toStatus("fallocate", err)
 		}
-		op = func() objects.Op { return objects.Allocate{Ino: ino, Off: off, Len: length, KeepSize: keep} }
+		op = func() contents.Op { return contents.Allocate{Ino: ino, Off: off, Len: length, KeepSize: keep} }
 	case unix.FALLOC_FL_PUNCH_HOLE:
-		op = func() objects.Op { return objects.PunchHole{Ino: ino, Off: off, Len: length} }
+		op = func() contents.Op { return contents.PunchHole{Ino: ino, Off: off, Len: length} }
 	case unix.FALLOC_FL_ZERO_RANGE:
-		op = func() objects.Op { return objects.ZeroRange{Ino: ino, Off: off, Len: length, KeepSize: keep} }
+		op = func() contents.Op { return contents.ZeroRange{Ino: ino, Off: off, Len: length, KeepSize: keep} }
 	default:
 		return f.toStatus("fallocate", errs.NotSupported)
 	}
@@ -273,7 +273,7 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fus
 			return f.toStatus("fallocate", err)
 		}
 		h.advanceRun(runWrote)
-		done, err := objects.DecodeLength(res.Body)
+		done, err := contents.DecodeLength(res.Body)
 		off, length = off+done, length-done
 		if err != nil || length <= 0 {
 			return f.toStatus("fallocate", err)

@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // writeCoalescer merges small writes to a file into one operation, like Nagle's algorithm (RFC
@@ -45,7 +45,7 @@ type writeBatch struct {
 	coalescer *writeCoalescer
 	h         *handle
 	quota     ids.Quota
-	parts     []objects.Part
+	parts     []contents.Part
 	atEnd     bool // an append; its only part starts at the kernel's end of file
 	prev      Call // the previous write, whose delivery triggers submission
 
@@ -95,7 +95,7 @@ func (c *writeCoalescer) addLocked(w fileWrite) bool {
 	if !c.store.HasDiskSpace(c.store.DataShard(w.h.n.ino)) {
 		return false // the write must fail synchronously
 	}
-	part := objects.Part{Off: w.off, Len: int64(len(w.data))}
+	part := contents.Part{Off: w.off, Len: int64(len(w.data))}
 	if b := c.batch.Load(); b != nil {
 		if b.h != w.h || b.quota != w.quota || b.atEnd != w.atEnd {
 			return false
@@ -119,7 +119,7 @@ func (c *writeCoalescer) addLocked(w fileWrite) bool {
 		prev = earlier.call // avoid keeping a chain of batches alive
 	}
 	b := &writeBatch{
-		coalescer: c, h: w.h, quota: w.quota, parts: []objects.Part{part}, atEnd: w.atEnd, prev: prev,
+		coalescer: c, h: w.h, quota: w.quota, parts: []contents.Part{part}, atEnd: w.atEnd, prev: prev,
 		submitted: make(chan struct{}),
 	}
 	c.data = append(slices.Grow(c.data[:0], maxBatchBytes), w.data...)
@@ -130,7 +130,7 @@ func (c *writeCoalescer) addLocked(w fileWrite) bool {
 }
 
 // addPart adds a range to the batch, and reports whether it fit.
-func (b *writeBatch) addPart(p objects.Part) bool {
+func (b *writeBatch) addPart(p contents.Part) bool {
 	last := &b.parts[len(b.parts)-1]
 	switch {
 	case last.Off+last.Len == p.Off:
@@ -143,17 +143,17 @@ func (b *writeBatch) addPart(p objects.Part) bool {
 	return true
 }
 
-func (b *writeBatch) encode() []byte { return objects.WithAuthor(b.op().Encode(), b.h.author) }
+func (b *writeBatch) encode() []byte { return contents.WithAuthor(b.op().Encode(), b.h.author) }
 
-func (b *writeBatch) op() objects.Op {
+func (b *writeBatch) op() contents.Op {
 	ino := b.h.n.ino
 	switch {
 	case b.atEnd:
-		return objects.Append{Ino: ino, Quota: b.quota}
+		return contents.Append{Ino: ino, Quota: b.quota}
 	case len(b.parts) == 1:
-		return objects.Write{Ino: ino, Off: b.parts[0].Off, Quota: b.quota}
+		return contents.Write{Ino: ino, Off: b.parts[0].Off, Quota: b.quota}
 	}
-	return objects.WriteMany{Ino: ino, Parts: b.parts, Quota: b.quota}
+	return contents.WriteMany{Ino: ino, Parts: b.parts, Quota: b.quota}
 }
 
 // flush submits the batch, if any. It fails only if ctx ends.

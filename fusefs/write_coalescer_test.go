@@ -11,7 +11,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
 )
 
 // queuedWrites formats the undelivered writes with their lengths, as in "Write(5) Append(7)".
@@ -20,7 +20,7 @@ func (s *fakeStore) queuedWrites() string {
 	defer s.mu.Unlock()
 	var words []string
 	for _, c := range s.queue {
-		if op, err := objects.Decode(c.op); err == nil && len(c.data) > 0 {
+		if op, err := contents.Decode(c.op); err == nil && len(c.data) > 0 {
 			words = append(words, fmt.Sprintf("%s(%d)", strings.TrimPrefix(fmt.Sprintf("%T", op), "objects."),
 				len(c.data)))
 		}
@@ -215,7 +215,7 @@ func TestRunStartsAtFirstSubmittedWrite(t *testing.T) {
 			t.Fatal(status)
 		}
 		w.store.mu.Lock()
-		if !objects.Begins(w.store.queue[0].op) {
+		if !contents.Begins(w.store.queue[0].op) {
 			t.Errorf("U8: the first submitted write (%d bytes) does not start a run", size)
 		}
 		w.store.mu.Unlock()

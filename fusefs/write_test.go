@@ -17,9 +17,9 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // openFile opens or creates a file in the mount, and closes it when the test ends.
@@ -95,8 +95,8 @@ func cachedIno(t testing.TB, f *os.File) uint64 {
 // failWrites makes writes fail with k at delivery, after write(2) has returned.
 func (s *fakeStore) failWrites(k errs.Kind) {
 	s.failWith(func(sub ids.Subgroup, op []byte) errs.Kind {
-		if o, err := objects.Decode(op); sub != ids.Namespace && err == nil {
-			if _, ok := o.(objects.Write); ok {
+		if o, err := contents.Decode(op); sub != ids.Namespace && err == nil {
+			if _, ok := o.(contents.Write); ok {
 				return k
 			}
 		}
@@ -243,7 +243,7 @@ func TestAppends(t *testing.T) {
 		_, err := a.WriteString("a")
 		must(t, err)
 		if i%5 == 0 {
-			m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.Append{Ino: ino}.Encode(), []byte("o"))
+			m.store.mustFrom(fakeOther, m.store.DataShard(ino), contents.Append{Ino: ino}.Encode(), []byte("o"))
 		}
 		_, err = b.WriteString("b")
 		must(t, err)

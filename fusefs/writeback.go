@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
 )
 
 // writeback makes the kernel send the pages that applications have dirtied through shared mappings:
@@ -174,7 +174,7 @@ func (w *writeback) empty(n *node) bool {
 	if !n.file().writes.idle() || isRemote(w.store, w.store.DataShard(n.ino)) {
 		return false // a cached size may be out of date
 	}
-	a, _ := objects.Stat(w.store.Applied(w.store.DataShard(n.ino)), n.ino)
+	a, _ := contents.Stat(w.store.Applied(w.store.DataShard(n.ino)), n.ino)
 	return a.Size == 0
 }
 

@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 )
 
 // U24: each way of writing pages back works, and none keeps a handle or the mount in use.
@@ -74,7 +74,7 @@ func TestTwins(t *testing.T) {
 		!tw.get(ino, size, page) || !bytes.HasPrefix(page, []byte("ya\x00")) {
 		t.Error("a write across two pages is not in their twins")
 	}
-	tw.onApply(1, objects.Truncate{Ino: ino, Size: size + 1}.Encode())
+	tw.onApply(1, contents.Truncate{Ino: ino, Size: size + 1}.Encode())
 	if !tw.get(ino, 0, page) || tw.get(ino, size, page) {
 		t.Error("truncation must drop exactly the twin of the second page")
 	}

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"testing"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/sst"
 	"dfs/versionlog/record"
 )

@@ -3,7 +3,7 @@ package multicast
 import (
 	"time"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 	"dfs/sst"
 )
 

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/sst"
 	"dfs/versionlog/record"
 )

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/sst"
 	"dfs/versionlog/record"
 )

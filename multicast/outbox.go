@@ -3,7 +3,7 @@ package multicast
 import (
 	"fmt"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 	"dfs/versionlog/record"
 )
 

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 	"dfs/versionlog/record"
 )
 

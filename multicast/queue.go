@@ -1,6 +1,6 @@
 package multicast
 
-import "dfs/internal/hlc"
+import "dfs/internal/leaf/hlc"
 
 // entry describes a message in a ring.
 type entry struct {

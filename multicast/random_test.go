@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 	"dfs/tests/testenv"
 	"dfs/versionlog/record"
 )

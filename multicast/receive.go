@@ -1,9 +1,9 @@
 package multicast
 
 import (
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/sst"
 	"dfs/versionlog/record"
 )

@@ -1,8 +1,8 @@
 package multicast
 
 import (
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/sst"
 	"dfs/versionlog/record"
 )

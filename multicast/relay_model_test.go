@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 const (

@@ -1,6 +1,6 @@
 package multicast
 
-import "dfs/internal/hlc"
+import "dfs/internal/leaf/hlc"
 
 // relaySelector chooses between direct and relayed sending by measuring both. Relaying wins when
 // the sender's link is the bottleneck. When the CPU is, as on a single machine or with fast

@@ -5,7 +5,7 @@ import (
 	"math"
 	"slices"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/versionlog/record"
 )
 

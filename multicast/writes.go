@@ -1,7 +1,7 @@
 package multicast
 
 import (
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/versionlog/record"
 )
 

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // POSIX ACLs (acl(5)) are stored in the kernel's format, in two extended attributes. The kernel

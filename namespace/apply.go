@@ -4,10 +4,10 @@ import (
 	"math"
 	"strings"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Apply executes an encoded operation at timestamp now and returns the encoded result, which the

@@ -1,7 +1,7 @@
 package namespace
 
 import (
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // capabilityXattr holds file capabilities (capabilities(7)). It is cleared along with setuid.
@@ -50,7 +50,7 @@ func (o SetAttr) check(n *loadedInode) errs.Kind {
 	case o.Valid&^attrAll != 0, both(AttrAtime, AttrAtimeNow), both(AttrMtime, AttrMtimeNow):
 		return errs.Invalid
 	case n.Type() == Regular && o.Valid&attrTimes != 0:
-		return errs.Invalid // package objects owns these times
+		return errs.Invalid // package contents owns these times
 	case n.Type() == Symlink && o.Valid&AttrMode != 0:
 		return errs.NotSupported
 	}

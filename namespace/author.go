@@ -1,6 +1,6 @@
 package namespace
 
-import "dfs/internal/ids"
+import "dfs/internal/leaf/ids"
 
 // authorMark precedes the author at the end of an operation.
 const authorMark = 0xa5

@@ -4,7 +4,7 @@ import (
 	"reflect"
 	"testing"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // An author changes nothing else about an operation, and a truncated one is rejected.

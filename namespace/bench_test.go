@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // batch is the number of operations per commit, modelling an engine under load.

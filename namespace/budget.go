@@ -4,11 +4,11 @@ import (
 	"encoding/binary"
 	"math"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Unlimited is a history budget that is never exceeded.

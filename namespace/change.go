@@ -4,10 +4,10 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // A change is the transaction of one operation. It buffers writes, which reach the index only if

@@ -5,9 +5,9 @@ import (
 	"maps"
 	"slices"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Check scans all records and calls report for each violation of T2, T3, T6, T7, T8, T9, T11 and

@@ -49,7 +49,7 @@
 // Apply checks every condition that depends on the state, except access control. The caller's
 // kernel has already checked permissions, the sticky bit and the group membership needed for
 // setgid. As on other shared filesystems, a concurrent permission change does not affect the
-// operation. The size, atime and mtime of a regular file belong to package objects.
+// operation. The size, atime and mtime of a regular file belong to package contents.
 //
 // # Locks
 //

@@ -1,9 +1,9 @@
 package namespace
 
 import (
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // FileFlags are the inode flags that chattr(1) sets. The values match ioctl_iflags(2).

@@ -3,12 +3,12 @@ package namespace
 import (
 	"slices"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
-	"dfs/internal/retention"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 )
 
 // A Horizon limits the history of one inode: its attributes, extended attributes, contents and

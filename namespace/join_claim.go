@@ -4,10 +4,10 @@ import (
 	"encoding/binary"
 	"time"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // TokenID identifies a join token.

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 func (h *harness) claim(o Claim) ClaimRecord {

@@ -3,12 +3,12 @@ package namespace
 import (
 	"time"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
-	"dfs/internal/retention"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 )
 
 // A KeepRule shortens the history below a directory. Package usage determines which inodes it

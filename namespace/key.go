@@ -3,8 +3,8 @@ package namespace
 import (
 	"encoding/binary"
 
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/ids"
 )
 
 // The first byte of a key selects its table.

@@ -5,10 +5,10 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // MaxLockEnd is the End of a lock that extends to the largest file offset.

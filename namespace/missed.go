@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"encoding/binary"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
 	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 )
 
 // Missed records that the namespace continues from a replica which may lack the changes between Since and

@@ -3,9 +3,9 @@ package namespace
 import (
 	"encoding/binary"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // Size limits of operations.

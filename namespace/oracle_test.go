@@ -6,10 +6,10 @@ import (
 	"slices"
 	"strings"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/retention"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 )
 
 // oracle is a naive reference model of the namespace: an in-memory tree that recomputes all counts

@@ -3,9 +3,9 @@ package namespace
 import (
 	"slices"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Right is one permission bit of a class in a mode.

@@ -3,11 +3,11 @@ package namespace
 import (
 	"encoding/binary"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // MaxPurge is the maximum number of files in a Purge, and MaxPurgePath that of bytes in its path.

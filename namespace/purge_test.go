@@ -3,9 +3,9 @@ package namespace
 import (
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/tests/testenv"
 )
 

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"sort"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Stat returns an inode, which may be an orphan. It fails with errs.NotFound.
@@ -119,7 +119,7 @@ func ListXattr(r index.Reader, ino ids.Ino) ([]string, error) {
 type Orphan struct {
 	Released []ids.NodeID // nodes that have released the inode, in ascending order
 	// Gone means that all members released the inode and it is deleted, but its contents may
-	// remain: objects.Drop and then Dropped must follow. Only regular files enter this state.
+	// remain: contents.Drop and then Dropped must follow. Only regular files enter this state.
 	Gone bool
 	// Dir is the directory of the last link or of the Tmpfile, or 0 if that was not tracked.
 	Dir ids.Ino

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 func TestFilesCreatedIn(t *testing.T) {

@@ -4,15 +4,15 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // Limits are the limits of a quota. Zero Bytes or Files means unlimited.
 type Limits struct {
-	Bytes uint64 // file data; counted by package objects and enforced by the writing node
+	Bytes uint64 // file data; counted by package contents and enforced by the writing node
 	Files uint64 // inodes of all types, including the quota's directory
 
 	History uint64 // bytes of history; 0 is the default, see HistoryBudget

@@ -3,8 +3,8 @@ package namespace
 import (
 	"math"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // A move is a Rename with its names resolved to inodes.

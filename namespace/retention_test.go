@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/retention"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/retention"
 )
 
 func snapshots(h *harness) map[string]hlc.Timestamp {

@@ -3,8 +3,8 @@ package namespace
 import (
 	"encoding/binary"
 
-	"dfs/internal/codec"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/ids"
 )
 
 // MaxShards is the largest number of data shards that a ShardSet can describe.

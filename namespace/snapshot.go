@@ -3,10 +3,10 @@ package namespace
 import (
 	"strings"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
 	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 )
 
 // MaxSnapshots is the maximum number of snapshots.

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"strings"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 func (o SetXattr) apply(c *change) (errs.Kind, []byte) {

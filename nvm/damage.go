@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // KindOfRead classifies the failure to read and verify a file that must exist. That is errs.Corrupt,

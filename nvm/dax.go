@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/nvm"
 	"dfs/nvm/nvmtest"
 )

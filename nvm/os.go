@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // maxParts is the maximum number of buffers per pwritev (IOV_MAX).

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sync"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // Traced is an in-memory Dir for tests. It runs the DAX write path and records every store, flush

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"strings"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/streams/client"
 )
 

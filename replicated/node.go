@@ -6,9 +6,9 @@ import (
 	"log/slog"
 	"path/filepath"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/node/embedded"
 	"dfs/internal/streams/socket"
 )

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 	"dfs/replicated"
 )
 

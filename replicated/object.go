@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/lograte"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/lograte"
 	"dfs/internal/streams"
 	"dfs/internal/streams/object"
 	"dfs/internal/streams/session"

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams/object"
 )
 

@@ -8,7 +8,7 @@ import (
 	"maps"
 	"sync"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/streams"
 	"dfs/internal/streams/object"
 )

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams/object"
 )
 

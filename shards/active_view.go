@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"dfs/internal/fabric"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/shards/placement"
 	"dfs/sst"

@@ -5,10 +5,10 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/statemachine"
 	"dfs/versionlog"
 	"dfs/versionlog/record"

@@ -3,8 +3,8 @@ package shards
 import (
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
 	"dfs/shards/placement"
 	"dfs/versionlog"

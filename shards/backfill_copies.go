@@ -3,8 +3,8 @@ package shards
 import (
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/versionlog"
 	"dfs/versionlog/record"

@@ -4,9 +4,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/internal/wire"
 	"dfs/shards/placement"
@@ -25,7 +25,7 @@ func newBackfillingNode(t *testing.T, delay time.Duration) (n *Node, f *slowFabr
 		Origin: 2, Incarnation: 1, Counter: 1, Kind: record.Op, Subgroup: 1,
 		Version: ids.MakeVersion(1, 1), Timestamp: 5,
 	}
-	op := objects.Write{Ino: 7}.Encode()
+	op := contents.Write{Ino: 7}.Encode()
 	full := buildRecord(h, op, data)
 	f.answer = func(from ids.NodeID, request wire.Message) {
 		*asked++
@@ -192,7 +192,7 @@ func TestContinuesWithoutLostData(t *testing.T) {
 	for ShardOf(ino, 2) != 1 {
 		ino++
 	}
-	c.do(0, 1, objects.Write{Ino: ino}.Encode(), []byte("precious"))
+	c.do(0, 1, contents.Write{Ino: ino}.Encode(), []byte("precious"))
 	for i := range c.members {
 		c.digests(i) // waits until the node has applied the writes
 	}

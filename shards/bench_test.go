@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"testing"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 

@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -19,7 +19,7 @@ func TestBulkThrottle(t *testing.T) {
 	data := make([]byte, n.cfg.RingBytes/bulkRingDivisor)
 	write := func() (waits bool) {
 		t.Helper()
-		_, retry, err := n.TrySubmit(1, objects.Write{Ino: 2}.Encode(), data)
+		_, retry, err := n.TrySubmit(1, contents.Write{Ino: 2}.Encode(), data)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // callers is the state that the event loop shares with goroutines that submit or wait. Methods in

@@ -4,7 +4,7 @@ import (
 	"math"
 	"slices"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/placement"
 )
 

@@ -3,9 +3,9 @@ package shards
 import (
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/internal/wire"
 	"dfs/shards/placement"
@@ -61,10 +61,10 @@ func TestExhaustedDiskRefuses(t *testing.T) {
 		{ids.Namespace, namespace.Unlink{}, false},
 		{ids.Namespace, namespace.RemoveSnapshot{Name: "s"}, false},
 		{ids.Namespace, namespace.Thin{}, false},
-		{1, objects.Touch{}, true},
-		{1, objects.Truncate{Ino: 2, Size: 1}, true},
-		{1, objects.Truncate{Ino: 2}, false},
-		{1, objects.Drop{Inos: []ids.Ino{2}}, false},
+		{1, contents.Touch{}, true},
+		{1, contents.Truncate{Ino: 2, Size: 1}, true},
+		{1, contents.Truncate{Ino: 2}, false},
+		{1, contents.Drop{Inos: []ids.Ino{2}}, false},
 	} {
 		if _, _, err := n.TrySubmit(c.sub, c.op.Encode()); (errs.KindOf(err) == errs.NoSpace) != c.refused {
 			t.Errorf("%#v: %v", c.op, err)

@@ -3,7 +3,7 @@ package shards
 import (
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/versionlog"
 )
 

@@ -3,7 +3,7 @@ package shards
 import (
 	"sync"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 const (

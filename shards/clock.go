@@ -3,8 +3,8 @@ package shards
 import (
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 )
 
 // maxClockJump is the largest forward step of the wall clock that a node follows. It is below the

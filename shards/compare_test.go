@@ -6,8 +6,8 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
 )
 

@@ -5,9 +5,9 @@ import (
 	"log/slog"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/shards/arbiter"
 	"dfs/shards/placement"

@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // A round costs each member a wakeup, a system call and a TLS record, however many operations it

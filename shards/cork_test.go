@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // G18: a corked operation waits for Publish, Sync, or an operation that is not corked.
@@ -89,7 +89,7 @@ func TestCorkOvertaken(t *testing.T) {
 // G18: a corked operation is delivered even if nothing else happens.
 func TestCorkExpires(t *testing.T) {
 	c := newTestCluster(t, 3)
-	c.do(0, 1, objects.Append{Ino: 7}.Encode(), []byte("first")) // waits for a view
+	c.do(0, 1, contents.Append{Ino: 7}.Encode(), []byte("first")) // waits for a view
 	for i := range 3 {
 		call, _, err := c.members[0].node.TrySubmitCorked(ids.Namespace, create(fmt.Sprint(i)))
 		if err != nil {

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/multicast"
 	"dfs/shards/statemachine"
 	"dfs/versionlog/record"

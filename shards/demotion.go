@@ -4,9 +4,9 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
 	"dfs/shards/slow"
 	"dfs/versionlog"

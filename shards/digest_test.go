@@ -5,7 +5,7 @@ import (
 	"errors"
 	"testing"
 
-	"dfs/internal/fsmachine"
+	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
 )
 

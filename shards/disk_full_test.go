@@ -4,10 +4,10 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/namespace"
 	"dfs/shards/internal/wire"
@@ -201,7 +201,7 @@ func TestFullDiskRefuses(t *testing.T) {
 			t.Errorf("%#v on a full disk: %v", c.op, err)
 		}
 	}
-	write := objects.Write{Ino: 2}.Encode()
+	write := contents.Write{Ino: 2}.Encode()
 	if _, err := n.Submit(t.Context(), 1, write, []byte("new")); errs.KindOf(err) != errs.NoSpace || n.HasDiskSpace() {
 		t.Errorf("new data on a full disk: %v", err)
 	}
@@ -217,7 +217,7 @@ func TestWritesInFlightFit(t *testing.T) {
 	n.cfg.Disk = func() Disk { return Disk{Total: 1 << 30, Available: room} }
 	stepUntilServing(t, n, now)
 	n.disks.poll(true)
-	op, data := objects.Append{Ino: 7}.Encode(), make([]byte, 1<<20)
+	op, data := contents.Append{Ino: 7}.Encode(), make([]byte, 1<<20)
 	for sent := 0; sent <= room; sent += len(data) {
 		if _, wait, err := n.TrySubmit(1, op, data); err != nil {
 			t.Fatal(err)

@@ -3,8 +3,8 @@ package shards
 import (
 	"fmt"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
 )
 

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
@@ -22,7 +22,7 @@ func TestFetchDetectsDivergence(t *testing.T) {
 	f := &silentFabric{}
 	n, now := newManualNode(t, f, 1)
 	stepUntilServing(t, n, now)
-	_, retry, err := n.TrySubmit(1, objects.Append{Ino: 7}.Encode(), []byte("precious"))
+	_, retry, err := n.TrySubmit(1, contents.Append{Ino: 7}.Encode(), []byte("precious"))
 	if retry != nil || err != nil {
 		t.Fatal("submit failed:", err)
 	}
@@ -59,7 +59,7 @@ func (c *simCluster) prepare(id ids.NodeID, count, odd int) {
 		if i == odd {
 			data[0] = 1
 		}
-		if _, err := r.log.Append([]record.Record{buildRecord(h, objects.Append{Ino: 7}.Encode(), data)}); err != nil {
+		if _, err := r.log.Append([]record.Record{buildRecord(h, contents.Append{Ino: 7}.Encode(), data)}); err != nil {
 			c.t.Fatal(err)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
 	"dfs/views"
 )

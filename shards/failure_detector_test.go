@@ -4,7 +4,7 @@ import (
 	"strconv"
 	"testing"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/views"
 )

@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // A future is the outcome of a request for data from other nodes.

@@ -3,7 +3,7 @@ package shards
 import (
 	"slices"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // checkpoint tracks the copy of the index that stands in for dropped records (G12). A checkpoint

@@ -3,8 +3,8 @@ package shards
 import (
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/versionlog"
 )
 

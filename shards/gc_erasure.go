@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sort"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/shards/statemachine"
 	"dfs/versionlog"
 )

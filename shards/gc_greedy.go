@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )

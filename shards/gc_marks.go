@@ -3,7 +3,7 @@ package shards
 import (
 	"math/bits"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/statemachine"
 	"dfs/versionlog"
 	"dfs/versionlog/record"

@@ -5,10 +5,10 @@ import (
 	"time"
 
 	"dfs/internal/fabric"
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog/record"

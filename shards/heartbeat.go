@@ -1,8 +1,8 @@
 package shards
 
 import (
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Members of an open view exchange heartbeats as counters in their rows. Heartbeats feed the

@@ -1,7 +1,7 @@
 package shards
 
 import (
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/placement"
 )
 

@@ -3,7 +3,7 @@ package shards
 import (
 	"slices"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
 	"dfs/shards/placement"
 	"dfs/versionlog/record"

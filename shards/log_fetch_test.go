@@ -6,11 +6,11 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
@@ -50,7 +50,7 @@ func TestCorruptSource(t *testing.T) {
 	stepUntilServing(t, n, now)
 	log := n.cfg.Log.(*memLog)
 	for range 3 {
-		_, retry, err := n.TrySubmit(1, objects.Append{Ino: 7}.Encode(), []byte("precious"))
+		_, retry, err := n.TrySubmit(1, contents.Append{Ino: 7}.Encode(), []byte("precious"))
 		if retry != nil || err != nil {
 			t.Fatal("submit failed:", err)
 		}

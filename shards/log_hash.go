@@ -4,9 +4,9 @@ import (
 	"encoding/binary"
 	"errors"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"sync"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )

@@ -4,10 +4,10 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/placement"
 	"dfs/versionlog"
 	"dfs/versionlog/record"

@@ -6,10 +6,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog"
 	"dfs/views"

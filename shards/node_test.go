@@ -12,13 +12,13 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric/tcp"
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/namespace"
 	"dfs/versionlog/record"
@@ -53,7 +53,7 @@ func (c *testCluster) readAll(i int, ino ids.Ino, size int) []byte {
 		c.t.Fatal(err)
 	}
 	var all []byte
-	objects.Map(r, ino, 0, int64(size), func(p objects.Piece) bool {
+	contents.Map(r, ino, 0, int64(size), func(p contents.Piece) bool {
 		buf := make([]byte, p.Len)
 		if !p.Hole {
 			if err := m.node.ReadData(context.Background(), p.LSN, int(p.Off), buf); err != nil {
@@ -213,7 +213,7 @@ func (c *testCluster) digests(i int) string {
 		if sub == ids.Namespace {
 			out += fmt.Sprintf("%x ", namespace.Digest(r))
 		} else {
-			out += fmt.Sprintf("%x ", objects.Digest(r))
+			out += fmt.Sprintf("%x ", contents.Digest(r))
 		}
 	}
 	return out
@@ -230,7 +230,7 @@ func TestThreeNodes(t *testing.T) {
 			t.Fatal(err)
 		}
 		ino := made.Ino
-		c.do((k+1)%3, c.members[0].node.DataShard(ino), objects.Write{Ino: ino, Off: 0}.Encode(), make([]byte, 5000))
+		c.do((k+1)%3, c.members[0].node.DataShard(ino), contents.Write{Ino: ino, Off: 0}.Encode(), make([]byte, 5000))
 		for i := range 3 {
 			if a, b := c.digests(i), c.digests((i+1)%3); a != b {
 				t.Fatalf("G1: digests differ: %s and %s", a, b)
@@ -248,10 +248,10 @@ func TestOnApply(t *testing.T) {
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
 	callbacks := 0
 	c.onApply = func(node *Node, sub ids.Subgroup, op []byte) {
-		o, err := objects.Decode(op)
-		if w, ok := o.(objects.Write); sub != ids.Namespace && err == nil && ok {
+		o, err := contents.Decode(op)
+		if w, ok := o.(contents.Write); sub != ids.Namespace && err == nil && ok {
 			callbacks++
-			if a, _ := objects.Stat(node.cfg.Index.At(sub, hlc.Latest), w.Ino); a.Size < w.Off+100 {
+			if a, _ := contents.Stat(node.cfg.Index.At(sub, hlc.Latest), w.Ino); a.Size < w.Off+100 {
 				t.Errorf("G5: callback for a write up to %d saw a file of %d bytes", w.Off+100, a.Size)
 			}
 			if node.CanReadLatest() {
@@ -266,7 +266,7 @@ func TestOnApply(t *testing.T) {
 	}
 	const writes = 50
 	for k := range writes {
-		op := objects.Write{Ino: 9, Off: int64(k * 100)}.Encode()
+		op := contents.Write{Ino: 9, Off: int64(k * 100)}.Encode()
 		c.do(k%2, c.members[0].node.DataShard(9), op, make([]byte, 100))
 	}
 	if _, err := c.members[2].node.ReadLatest(t.Context(), c.members[0].node.DataShard(9)); err != nil {

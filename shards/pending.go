@@ -6,10 +6,10 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Pending is the future of a read or a Sync. The methods that return one never block, so the

@@ -4,11 +4,11 @@ import (
 	"context"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
-	"dfs/internal/retention"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 )
 
 // ReadLatest returns a linearizable snapshot of a subgroup (G2). It waits for a read lease, and

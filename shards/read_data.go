@@ -5,7 +5,7 @@ import (
 	"context"
 	"slices"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/versionlog"
 )
 

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/views"
 )
 

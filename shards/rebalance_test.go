@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/placement"
 	"dfs/views"
@@ -76,7 +76,7 @@ func TestRebalance(t *testing.T) {
 			data[i] = byte(rng.Uint32())
 		}
 		for off := 0; off < size; off += 200_000 {
-			c.do(int(ino)%3, ShardOf(ino, 2), objects.Write{Ino: ino, Off: int64(off)}.Encode(), data[off:off+200_000])
+			c.do(int(ino)%3, ShardOf(ino, 2), contents.Write{Ino: ino, Off: int64(off)}.Encode(), data[off:off+200_000])
 		}
 		files[ino] = data
 	}

@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // The pause after a pass over all sources doubles from minRebuildBackoff to maxRebuildBackoff. A

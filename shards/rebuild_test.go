@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // A damaged replica that has no space for a second copy says so, keeps serving, and starts the copy

@@ -5,8 +5,8 @@ import (
 	"log/slog"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/views"
 )
 

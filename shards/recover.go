@@ -5,9 +5,9 @@ import (
 	"math"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )

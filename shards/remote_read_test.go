@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/internal/wire"
 	"dfs/shards/placement"
@@ -150,7 +150,7 @@ func TestDataOnSomeNodes(t *testing.T) {
 			data[i] = byte(rng.Uint32())
 		}
 		for off := 0; off < size; off += 100_000 {
-			c.do(by, ShardOf(ino, 2), objects.Write{Ino: ino, Off: int64(off)}.Encode(), data[off:off+100_000])
+			c.do(by, ShardOf(ino, 2), contents.Write{Ino: ino, Off: int64(off)}.Encode(), data[off:off+100_000])
 		}
 		files[ino] = data
 	}
@@ -212,7 +212,7 @@ func TestReadWithReplicaDown(t *testing.T) {
 		ino++
 	}
 	reader := (replica + 1) % 3
-	c.do(reader, 1, objects.Write{Ino: ino}.Encode(), []byte("precious"))
+	c.do(reader, 1, contents.Write{Ino: ino}.Encode(), []byte("precious"))
 	m := c.members[reader]
 	if err := m.node.Sync(context.Background()); err != nil { // or the write could be lost with the replica
 		t.Fatal(err)

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog"
@@ -18,7 +18,7 @@ import (
 func TestRepair(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
-	write := objects.Write{Ino: 77, Off: 0}.Encode()
+	write := contents.Write{Ino: 77, Off: 0}.Encode()
 	call, err := c.members[0].node.Submit(context.Background(), ShardOf(77, 2), write, []byte("precious"))
 	if err != nil {
 		t.Fatal(err)
@@ -72,7 +72,7 @@ func TestScrubContinuesAfterFailure(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
 	for i := range int64(4) {
-		c.do(0, ShardOf(77, 2), objects.Write{Ino: 77, Off: 8 * i}.Encode(), []byte("precious"))
+		c.do(0, ShardOf(77, 2), contents.Write{Ino: 77, Off: 8 * i}.Encode(), []byte("precious"))
 	}
 	for i := range c.members {
 		c.digests(i) // waits until the node has applied the writes
@@ -112,7 +112,7 @@ func TestScrubContinuesAfterFailure(t *testing.T) {
 func TestCorruptionOnSingleNode(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
-	c.do(0, ShardOf(77, 2), objects.Write{Ino: 77}.Encode(), []byte("precious"))
+	c.do(0, ShardOf(77, 2), contents.Write{Ino: 77}.Encode(), []byte("precious"))
 	m := c.members[0]
 	m.log.mu.Lock()
 	lsn := m.log.lsns[len(m.log.lsns)-1]

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 )
 

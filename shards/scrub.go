@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )

@@ -5,10 +5,10 @@ import (
 	"time"
 
 	"dfs/internal/fabric/sim"
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm/nvmtest"
 	"dfs/shards/arbiter"
 	"dfs/versionlog"

@@ -4,9 +4,9 @@ import (
 	"errors"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog"
 )

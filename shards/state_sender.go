@@ -5,9 +5,9 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog"
 )

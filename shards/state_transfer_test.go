@@ -3,9 +3,9 @@ package shards
 import (
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm/nvmtest"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog"

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/sst"
 )

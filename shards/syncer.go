@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/sched"
+	"dfs/internal/linux/sched"
 	"dfs/versionlog"
 )
 

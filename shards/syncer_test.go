@@ -5,10 +5,10 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -17,7 +17,7 @@ func TestSyncCoversOthers(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
 	for range 100 {
-		done := c.do(0, 1, objects.Write{Ino: 2}.Encode(), []byte("data"))
+		done := c.do(0, 1, contents.Write{Ino: 2}.Encode(), []byte("data"))
 		if err := c.members[1].node.Sync(t.Context()); err != nil {
 			t.Fatal(err)
 		}

@@ -3,10 +3,10 @@ package shards
 import (
 	"slices"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/shards/internal/wire"
 	"dfs/sst"

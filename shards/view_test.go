@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/versionlog/record"
 	"dfs/views"
@@ -42,7 +42,7 @@ func TestTrimSkipsFetchedRecords(t *testing.T) {
 	stepUntilServing(t, n, now)
 	log := fillLog(n)
 	for range 2 {
-		call, _, err := n.TrySubmit(1, objects.Append{Ino: 7}.Encode(), []byte("precious"))
+		call, _, err := n.TrySubmit(1, contents.Append{Ino: 7}.Encode(), []byte("precious"))
 		if err != nil || call == nil {
 			t.Fatal("submit failed:", err)
 		}

@@ -3,8 +3,8 @@ package shards
 import (
 	"context"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 )
 

@@ -3,7 +3,7 @@ package sst
 import (
 	"fmt"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // Column is the index of a word within a row.

@@ -3,8 +3,8 @@ package sst
 import (
 	"fmt"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // Upper bounds for the values in a peer's row. They are far beyond what a view can reach, but low

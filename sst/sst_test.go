@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // allColumns maps every column to its name. It panics if two columns overlap.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // Table is one member's copy of the shared state table of a view.

@@ -9,8 +9,8 @@ import (
 	"sort"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm/nvmtest"
 	"dfs/tests/testenv"
 	"dfs/versionlog/record"

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 	"dfs/nvm"
 	"dfs/nvm/nvmtest"
 	"dfs/tests/testenv"

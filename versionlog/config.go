@@ -3,7 +3,7 @@ package versionlog
 import (
 	"errors"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/nvm"
 )
 

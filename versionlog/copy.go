@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/versionlog/record"
 )
 

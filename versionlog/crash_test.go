@@ -6,7 +6,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/nvm"
 	"dfs/nvm/nvmtest"
 	"dfs/tests/testenv"

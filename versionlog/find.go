@@ -4,8 +4,8 @@ import (
 	"sort"
 	"sync"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm"
 	"dfs/versionlog/record"
 )

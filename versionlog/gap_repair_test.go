@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/nvm/nvmtest"
 	"dfs/tests/testenv"
 	"dfs/versionlog/record"

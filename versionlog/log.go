@@ -8,9 +8,9 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm"
 	"dfs/versionlog/record"
 )

@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm"
 	"dfs/nvm/nvmtest"
 	"dfs/versionlog/record"

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"slices"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // Open opens or creates the log in cfg.Dir, and durably removes a tail that was torn by a crash. If

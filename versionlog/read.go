@@ -9,7 +9,7 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/nvm"
 	"dfs/versionlog/record"
 )

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"slices"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/versionlog/record"
 )
 

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"sort"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm"
 	"dfs/versionlog/record"
 )

@@ -3,7 +3,7 @@ package versionlog
 import (
 	"errors"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // The ballast is a file that holds the space for one rewrite of a segment, so that nothing else on

@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/nvm/nvmtest"
 	"dfs/tests/testenv"
 	"dfs/versionlog/record"

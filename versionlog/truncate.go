@@ -7,8 +7,8 @@ import (
 	"math"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm"
 	"dfs/versionlog/record"
 )

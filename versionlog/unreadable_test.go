@@ -5,8 +5,8 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm"
 	"dfs/nvm/nvmtest"
 	"dfs/versionlog/record"

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"io"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/nvm"
 )
 

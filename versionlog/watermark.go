@@ -7,7 +7,7 @@ import (
 	"hash/crc32"
 	"io"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/nvm"
 )
 

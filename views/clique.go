@@ -5,7 +5,7 @@ import (
 	"math/bits"
 	"slices"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // largestClique returns a large fully connected subset of nodes, which must be sorted. It grows a

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 func TestPersistentStateRoundTrip(t *testing.T) {

@@ -3,7 +3,7 @@ package views
 import (
 	"slices"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // CanExclude reports whether node is a member of the open view, and the other members include a

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // hash fingerprints a TestExplore state: all Cores, logs and links. To merge equivalent states, it

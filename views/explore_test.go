@@ -9,7 +9,7 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 var (

@@ -3,7 +3,7 @@ package views
 import (
 	"slices"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // awaitingPeers reports whether it is too early for a ballot because a connected peer has not sent

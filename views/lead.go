@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // leader holds the state of the ballot that this node leads.

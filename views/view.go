@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Peer is a configured node of the cluster. Addr is its listen address, as host:port.

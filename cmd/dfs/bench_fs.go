@@ -12,10 +12,10 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"dfs/internal/api/control"
 	"dfs/internal/bench"
-	"dfs/internal/control"
-	"dfs/internal/devcluster"
-	"dfs/internal/mountpoint"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/linux/mountpoint"
 
 	"github.com/spf13/cobra"
 )

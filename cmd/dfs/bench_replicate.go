@@ -7,7 +7,7 @@ import (
 	"text/tabwriter"
 
 	"dfs/internal/bench"
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 
 	"github.com/spf13/cobra"
 )

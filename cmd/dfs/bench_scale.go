@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"dfs/internal/bench"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/mountpoint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/mountpoint"
 
 	"github.com/spf13/cobra"
 )

@@ -12,11 +12,11 @@ import (
 	"slices"
 	"strings"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/history"
-	"dfs/internal/hlc"
-	"dfs/internal/mountcall"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/history"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
 
 	"github.com/spf13/cobra"
 )

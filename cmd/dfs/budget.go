@@ -5,8 +5,8 @@ import (
 	"strings"
 	"text/tabwriter"
 
-	"dfs/internal/control"
-	"dfs/internal/hint"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
 )
 

@@ -1,9 +1,9 @@
 package main
 
 import (
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
 
 	"github.com/spf13/cobra"

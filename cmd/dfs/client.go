@@ -9,8 +9,8 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/ids"
 
 	"github.com/spf13/cobra"
 )

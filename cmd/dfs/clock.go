@@ -7,9 +7,9 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"dfs/internal/clock"
-	"dfs/internal/control"
-	"dfs/internal/hlc"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/linux/clock"
 
 	"github.com/spf13/cobra"
 )

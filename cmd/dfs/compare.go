@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"context"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 )
 
 // compare is the second half of dfs scrub. It prints a line for each group of the node.

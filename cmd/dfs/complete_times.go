@@ -6,9 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"dfs/internal/history"
-	"dfs/internal/mountcall"
-	"dfs/internal/mountpoint"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/history"
+	"dfs/internal/linux/mountpoint"
 
 	"github.com/spf13/cobra"
 )

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"strings"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 
 	"github.com/spf13/cobra"
 )

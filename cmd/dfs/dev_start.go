@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"time"
 
-	"dfs/internal/devcluster"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/mountpoint"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/mountpoint"
 
 	"github.com/spf13/cobra"
 )

@@ -5,9 +5,9 @@ import (
 	"strconv"
 	"text/tabwriter"
 
-	"dfs/internal/control"
-	"dfs/internal/devcluster"
-	"dfs/internal/mountpoint"
+	"dfs/internal/api/control"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/linux/mountpoint"
 
 	"github.com/spf13/cobra"
 )

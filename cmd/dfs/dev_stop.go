@@ -3,9 +3,9 @@ package main
 import (
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/devcluster"
-	"dfs/internal/hint"
+	"dfs/internal/api/control"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/leaf/hint"
 
 	"github.com/spf13/cobra"
 )

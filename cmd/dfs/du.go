@@ -10,8 +10,8 @@ import (
 	"strconv"
 	"strings"
 
-	"dfs/internal/history"
-	"dfs/internal/mountcall"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/history"
 
 	"github.com/spf13/cobra"
 )

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"io"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
 	"dfs/versionlog"
 

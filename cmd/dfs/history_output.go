@@ -10,10 +10,10 @@ import (
 	"strings"
 	"syscall"
 
-	"dfs/internal/errs"
-	"dfs/internal/history"
-	"dfs/internal/hlc"
-	"dfs/internal/mountcall"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/history"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 
 	"github.com/spf13/cobra"
 )

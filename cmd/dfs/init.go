@@ -1,7 +1,7 @@
 package main
 
 import (
-	"dfs/internal/hint"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/node"
 	"dfs/internal/node/membership"
 

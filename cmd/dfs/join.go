@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"dfs/internal/hint"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/node"
 	"dfs/internal/node/membership"
 

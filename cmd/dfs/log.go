@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"strings"
 
-	"dfs/internal/hint"
-	"dfs/internal/history"
-	"dfs/internal/mountcall"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/history"
+	"dfs/internal/leaf/hint"
 
 	"github.com/spf13/cobra"
 )

@@ -10,9 +10,9 @@ import (
 	"syscall"
 
 	"dfs/fusefs"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/mountcall"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 
 	"github.com/spf13/cobra"
 )

@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"dfs/internal/watchdog"
+	"dfs/internal/linux/watchdog"
 )
 
 func main() {

@@ -4,7 +4,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/cobra/doc"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // newManual returns the hidden command that generates man pages for packaging.

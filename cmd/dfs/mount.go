@@ -11,13 +11,13 @@ import (
 	"syscall"
 	"time"
 
+	"dfs/internal/api/control"
+	"dfs/internal/cli/devcluster"
 	"dfs/internal/client"
-	"dfs/internal/control"
-	"dfs/internal/devcluster"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
 	"dfs/internal/identity"
-	"dfs/internal/mountpoint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/mountpoint"
 
 	"github.com/spf13/cobra"
 )

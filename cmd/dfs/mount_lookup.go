@@ -10,12 +10,12 @@ import (
 	"strings"
 	"syscall"
 
+	"dfs/internal/api/control"
 	"dfs/internal/client"
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/ids"
-	"dfs/internal/mountpoint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/mountpoint"
 )
 
 // mountDir is a directory in a dfs mount.

@@ -10,12 +10,12 @@ import (
 	"strings"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/watchdog"
 	"dfs/internal/node"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
-	"dfs/internal/watchdog"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"

@@ -11,10 +11,10 @@ import (
 	"syscall"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/devcluster"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/api/control"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/node"
 
 	"github.com/spf13/cobra"

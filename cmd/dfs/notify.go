@@ -3,7 +3,7 @@ package main
 import (
 	"github.com/coreos/go-systemd/v22/daemon"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // notify sends a state such as READY=1 to systemd; see sd_notify(3). It does nothing if the process

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"syscall"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 )
 
 // output wraps stdout and records the first write error, so commands need not check each write.

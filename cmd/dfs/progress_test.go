@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 
 	"golang.org/x/sys/unix"
 )

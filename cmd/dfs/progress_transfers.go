@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 )
 
 // showTransfers shows on a terminal how far a node has caught up, and how far the cluster has

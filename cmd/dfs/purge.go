@@ -10,11 +10,11 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/history"
-	"dfs/internal/ids"
-	"dfs/internal/mountcall"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/history"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 
 	"github.com/spf13/cobra"
 )

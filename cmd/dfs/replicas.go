@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"strconv"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
 
 	"github.com/spf13/cobra"

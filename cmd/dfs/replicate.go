@@ -6,9 +6,9 @@ import (
 	"log/slog"
 	"net"
 
-	"dfs/internal/control"
-	"dfs/internal/hlc"
-	"dfs/internal/lograte"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/lograte"
 	"dfs/internal/node/config"
 	"dfs/internal/service"
 	"dfs/internal/streams"

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"path/filepath"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/history"
-	"dfs/internal/mountcall"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/history"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 
 	"github.com/spf13/cobra"
 )

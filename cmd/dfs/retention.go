@@ -8,12 +8,12 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/history"
-	"dfs/internal/hlc"
-	"dfs/internal/retention"
+	"dfs/internal/api/control"
+	"dfs/internal/cli/history"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/retention"
 
 	"github.com/spf13/cobra"
 )

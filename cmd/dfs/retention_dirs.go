@@ -9,9 +9,9 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/history"
-	"dfs/internal/retention"
+	"dfs/internal/api/control"
+	"dfs/internal/cli/history"
+	"dfs/internal/leaf/retention"
 
 	"github.com/spf13/cobra"
 )

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/hlc"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/hlc"
 )
 
 // The preview of a policy goes by the node's time, since the system clock may have jumped back.

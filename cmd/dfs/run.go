@@ -11,11 +11,11 @@ import (
 	"strings"
 	"sync"
 
+	"dfs/internal/api/control"
+	"dfs/internal/cli/devcluster"
 	"dfs/internal/client"
-	"dfs/internal/control"
-	"dfs/internal/devcluster"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 

@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/mountpoint"
-	"dfs/internal/watchdog"
+	"dfs/internal/api/control"
+	"dfs/internal/linux/mountpoint"
+	"dfs/internal/linux/watchdog"
 	"dfs/tests/testenv"
 
 	"github.com/rogpeppe/go-internal/testscript"

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"strconv"
 
+	"dfs/internal/api/mountcall"
 	"dfs/internal/client"
-	"dfs/internal/hint"
-	"dfs/internal/mountcall"
-	"dfs/internal/mountpoint"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/mountpoint"
 
 	"github.com/spf13/cobra"
 )

@@ -13,12 +13,12 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/mountpoint"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/mountpoint"
 
 	"github.com/spf13/cobra"
 )

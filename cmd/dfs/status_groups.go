@@ -7,7 +7,7 @@ import (
 	"strings"
 	"text/tabwriter"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 )
 
 // writeGroups writes the tables of groups and of the moves between them.

@@ -3,7 +3,7 @@ package main
 import (
 	"testing"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 )
 
 func TestLayoutText(t *testing.T) {

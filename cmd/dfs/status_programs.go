@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"text/tabwriter"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 )
 
 // writePrograms writes the table of services and objects, with a line for each copy.

@@ -9,12 +9,12 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"dfs/internal/api/control"
 	"dfs/internal/client"
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/ids"
-	"dfs/internal/mountpoint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/membership"
 

@@ -3,8 +3,8 @@ package main
 import (
 	"fmt"
 
-	"dfs/internal/hint"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
 
 	"github.com/spf13/cobra"

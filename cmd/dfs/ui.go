@@ -3,9 +3,9 @@ package main
 import (
 	"encoding/json"
 
-	"dfs/internal/hint"
-	"dfs/internal/mountcall"
-	"dfs/internal/ui"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/ui"
+	"dfs/internal/leaf/hint"
 
 	"github.com/spf13/cobra"
 )

@@ -6,7 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/node"
 
 	"github.com/spf13/cobra"

@@ -5,7 +5,7 @@ import (
 	"runtime"
 	"runtime/debug"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 	"dfs/internal/node/datadir"
 
 	"github.com/spf13/cobra"

@@ -5,9 +5,9 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 )
 
 // longWait is the interval at which a blocked command looks for a reason to print.

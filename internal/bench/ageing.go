@@ -10,10 +10,10 @@ import (
 	"path/filepath"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/devcluster"
-	"dfs/internal/hlc"
-	"dfs/internal/mountcall"
+	"dfs/internal/api/control"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/node/config"
 )
 

@@ -6,12 +6,12 @@ import (
 	"errors"
 	"fmt"
 
-	"dfs/internal/devcluster"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	dfsnode "dfs/internal/node"
-	"dfs/internal/objects"
 	"dfs/namespace"
 	"dfs/shards"
 	"dfs/shards/router"
@@ -166,7 +166,7 @@ func (a *aged) buildVersions(ctx context.Context, n int) error {
 		return err
 	}
 	a.versionTimes, err = a.pipeline(ctx, a.shardOf(ino), n, func(i int) (_, _ []byte) {
-		return objects.Write{Ino: ino}.Encode(), appendRecord(nil, i)
+		return contents.Write{Ino: ino}.Encode(), appendRecord(nil, i)
 	})
 	return err
 }
@@ -178,9 +178,9 @@ func (a *aged) buildExtents(ctx context.Context, n int) error {
 	}
 	sub := a.shardOf(ino)
 	a.extentTimes, err = a.pipeline(ctx, sub, n/extentsPerCall, func(i int) (_, data []byte) {
-		op := objects.WriteMany{Ino: ino}
+		op := contents.WriteMany{Ino: ino}
 		for k := i * extentsPerCall; k < (i+1)*extentsPerCall; k++ {
-			op.Parts = append(op.Parts, objects.Part{Off: int64(k * extentStride), Len: recordBytes})
+			op.Parts = append(op.Parts, contents.Part{Off: int64(k * extentStride), Len: recordBytes})
 			data = appendRecord(data, k)
 		}
 		return op.Encode(), data

@@ -12,13 +12,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric/tcp"
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm"
 	"dfs/shards"
 	"dfs/versionlog"
@@ -183,7 +183,7 @@ const clientFileSize = 1 << 20
 func (s *session) submit(rng *rand.Rand, client int, payload []byte) (*shards.Call, error) {
 	ino := ids.Ino(1000 + 100*int(s.e.rank) + client)
 	slots := max(clientFileSize/len(payload), 1)
-	op := objects.Write{Ino: ino, Off: int64(rng.IntN(slots) * len(payload))}
+	op := contents.Write{Ino: ino, Off: int64(rng.IntN(slots) * len(payload))}
 	return s.e.node.Submit(s.ctx, s.e.node.DataShard(ino), op.Encode(), payload)
 }
 

@@ -13,8 +13,8 @@ import (
 	"strings"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/devcluster"
+	"dfs/internal/api/control"
+	"dfs/internal/cli/devcluster"
 
 	"golang.org/x/sys/unix"
 )

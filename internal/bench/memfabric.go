@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // memFabric is a fabric.Fabric for members in one process, which measures the cost of the protocol

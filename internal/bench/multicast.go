@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // Multicast configures the atomic multicast benchmark. Each combination of Senders and Sizes is one

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"dfs/internal/fabric"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/sst"
 	"dfs/versionlog/record"

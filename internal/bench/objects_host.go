@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 	"dfs/internal/node/membership"
 	"dfs/replicated"

@@ -16,9 +16,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/devcluster"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 
 	"golang.org/x/sys/unix"
 )

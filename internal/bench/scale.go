@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/devcluster"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // ScaleNodes is the size of the cluster that Scale compares others with, and its replica count.

@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/devcluster"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // A scaleWriter works in a new directory of one mount. It uses system calls directly, because

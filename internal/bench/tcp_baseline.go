@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 
 	"golang.org/x/sys/unix"
 )

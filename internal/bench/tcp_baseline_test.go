@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // A member that cannot create its file fails without blocking its peers.

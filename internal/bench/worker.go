@@ -18,7 +18,7 @@ import (
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/fabric/verbs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // A worker is a process that hosts one member. It reads commands from its parent, one JSON value

@@ -8,7 +8,7 @@ import (
 	"io"
 	"os/exec"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // process is the parent's handle on a worker process.

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/api/clientlink"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 )
 
 // CM1: the key outlives an enrolment that failed, and the directory admits one process.

@@ -12,13 +12,13 @@ import (
 	"time"
 	"unicode"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/clock"
-	"dfs/internal/errs"
+	"dfs/internal/api/clientlink"
 	"dfs/internal/fabric/tcp"
-	"dfs/internal/hint"
 	"dfs/internal/identity"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/clock"
 )
 
 const (

@@ -4,11 +4,11 @@ import (
 	"context"
 	"time"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/clock"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/api/clientlink"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/clock"
 )
 
 // Enroll redeems a client token and saves the credentials in c.Data, replacing any from another

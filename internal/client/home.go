@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/api/clientlink"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // maxHomeBackoff bounds the pause between attempts to find a home, which count against the lease.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/node/config"
 )
 

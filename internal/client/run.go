@@ -11,14 +11,14 @@ import (
 	"time"
 
 	"dfs/fusefs"
-	"dfs/internal/clientlink"
-	"dfs/internal/clock"
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/lograte"
-	"dfs/internal/mountpoint"
+	"dfs/internal/api/clientlink"
+	"dfs/internal/api/control"
+	"dfs/internal/fs/purge"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/lograte"
+	"dfs/internal/linux/clock"
+	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/config"
-	"dfs/internal/node/purge"
 )
 
 // finalTimeout limits each of the two steps after an unmount: syncing and detaching.

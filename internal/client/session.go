@@ -9,10 +9,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/errs"
+	"dfs/internal/api/clientlink"
 	"dfs/internal/identity"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // maxSilence is how long a node may be silent before the client uses another.

@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"dfs/fusefs"
-	"dfs/internal/clientlink"
-	"dfs/internal/clock"
-	"dfs/internal/errs"
+	"dfs/internal/api/clientlink"
+	"dfs/internal/fs/purge"
 	"dfs/internal/identity"
-	"dfs/internal/ids"
-	"dfs/internal/node/purge"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/clock"
 	"dfs/shards/group"
 )
 

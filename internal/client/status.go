@@ -4,11 +4,11 @@ import (
 	"context"
 	"os"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/api/clientlink"
+	"dfs/internal/api/control"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 )
 
 // handle serves the control socket, where a client offers only its status and a shutdown.

@@ -3,9 +3,9 @@ package client
 import (
 	"context"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/errs"
-	"dfs/internal/mountcall"
+	"dfs/internal/api/clientlink"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/leaf/errs"
 )
 
 // maxWatchRequests leaves room for other requests among those that a node serves at once.

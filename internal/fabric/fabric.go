@@ -3,7 +3,7 @@ package fabric
 import (
 	"errors"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // ErrPeerClosed is wrapped by the error passed to Events.Down when the peer closed the connection

@@ -12,7 +12,7 @@ import (
 	"net/url"
 	"time"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // Certificate lifetimes. Credentials renews a node certificate when a third of its lifetime

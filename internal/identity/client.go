@@ -9,8 +9,8 @@ import (
 	"net"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // DialClient performs the TLS handshake of a client mount on nc, and returns the ID of the node

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // ID6: a node learns a client's key, but does not identify the client as a node.

@@ -11,8 +11,8 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // ALPN protocol names (RFC 7301). They tell apart the kinds of connections on a node's port.

@@ -9,9 +9,9 @@ import (
 	"encoding/json"
 	"io"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 )
 
 // Format is the version of the join and membership messages.

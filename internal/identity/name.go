@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // Name is the identity in a node certificate.

@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 )
 
 // Token is a single-use credential that admits one node to a cluster. It is signed by the CA, so

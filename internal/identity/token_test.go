@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 )
 
 func sampleToken(t testing.TB, a *Authority) Token {

@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 )
 
 func benchStores(b *testing.B, bench func(b *testing.B, kv KV)) {

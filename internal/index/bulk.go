@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"slices"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Backdated returns a Writer for copying history from another index: its changes have timestamp

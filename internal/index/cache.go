@@ -6,7 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 )
 
 // cacheShards is a power of two. It is large because a commit invalidates all concurrent fills of

@@ -1,8 +1,8 @@
 package index
 
 import (
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // ChangedKeys calls fn for the keys in [from, to) that were set or deleted in (after, until], in

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 	"dfs/tests/testenv"
 )
 

@@ -17,8 +17,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 )
 
 func openSmall(t testing.TB, fs vfs.FS, beforeFlush func() error) KV {

@@ -6,8 +6,8 @@ import (
 	"math"
 	"sync"
 
-	"dfs/internal/ids"
 	"dfs/internal/index/btree"
+	"dfs/internal/leaf/ids"
 )
 
 // maxGaps bounds the number of recorded gaps. At the limit all are dropped and relearned on demand.

@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"encoding/binary"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Listed is the first byte of the keys that form families: those that share this byte and the next

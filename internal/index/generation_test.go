@@ -10,7 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 )
 
 // member returns a key of the family with the given number.

@@ -7,8 +7,8 @@ import (
 	"math"
 	"slices"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 const (

@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"encoding/binary"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // stepsBeforeSeek is how many rows an iterator steps over before a seek is assumed to be cheaper.

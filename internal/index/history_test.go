@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 )
 
 // HistoryKeys visits exactly the changed or deleted keys, once each.

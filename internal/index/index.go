@@ -8,9 +8,9 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Reader reads one subgroup as of one timestamp. It is safe for concurrent use, including during a

@@ -4,8 +4,8 @@ import (
 	"encoding/binary"
 	"math"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Layout of keys in the store. The first byte selects the table.

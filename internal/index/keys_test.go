@@ -6,8 +6,8 @@ import (
 	"encoding/binary"
 	"testing"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // History keys sort by subgroup, key and descending timestamp, and fall within the bounds used to

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"testing"
 
-	"dfs/internal/errs"
 	"dfs/internal/index/btree"
+	"dfs/internal/leaf/errs"
 )
 
 // randomChanges applies random changes to m and returns them, with New set accurately.

@@ -13,7 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // Defaults of PebbleConfig.

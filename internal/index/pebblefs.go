@@ -10,7 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // stoppableFS shields Pebble from disk failures. On an I/O error or a full disk, Pebble either

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 )
 
 // watchedKV runs hooks at the points where commits and reads can interleave.

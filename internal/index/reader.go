@@ -3,7 +3,7 @@ package index
 import (
 	"bytes"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 )
 
 // keyBufSize is the longest live key that can be looked up in the cache without allocating.

@@ -1,8 +1,8 @@
 package index
 
 import (
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Since returns when key got its newest value.

@@ -3,8 +3,8 @@ package index
 import (
 	"encoding/binary"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // A Snapshot is a scan of the newest rows of all subgroups as they were when it was taken, including

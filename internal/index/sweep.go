@@ -3,8 +3,8 @@ package index
 import (
 	"bytes"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Sweep is a garbage collection scan that finds the history rows and generations of a subgroup that

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // retention is a set of retained timestamps: all at or after from, plus the earlier cuts.

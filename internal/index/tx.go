@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index/btree"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Tx is an atomic transaction that may span subgroups and timestamps (X1). Live rows are buffered

@@ -13,7 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/record"
 	"github.com/cockroachdb/pebble/v2/sstable"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/nvm"
 )
 

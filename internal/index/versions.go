@@ -3,8 +3,8 @@ package index
 import (
 	"bytes"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // A Version is a value that a key had during [Since, Until). Where a sweep has removed the versions

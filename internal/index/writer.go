@@ -3,7 +3,7 @@ package index
 import (
 	"bytes"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 )
 
 // writer implements Writer by layering the Tx's overlay over the newest committed state.

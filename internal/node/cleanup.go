@@ -4,7 +4,7 @@ import (
 	"errors"
 	"slices"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // cleanupStack closes the parts of a node in the reverse order of their opening (ND4).

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // clockSavePeriod is how often the node stores the state of a clock that has not changed. After a

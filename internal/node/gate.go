@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 )
 
 // requestGate tracks the node's phase, and keeps the engine and the storage open while control

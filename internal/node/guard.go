@@ -3,9 +3,9 @@ package node
 import (
 	"time"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/guard"
-	"dfs/internal/ids"
+	"dfs/internal/api/clientlink"
+	"dfs/internal/fs/guard"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/router"
 )
 

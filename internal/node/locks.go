@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/fsstore"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/fsstore"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards"
 	"dfs/views"

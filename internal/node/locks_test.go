@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/views"
 )
 

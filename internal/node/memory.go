@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"dfs/fusefs"
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 	"dfs/internal/node/config"
 	"dfs/shards"
 	"dfs/shards/group"

@@ -6,7 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 )
 
 var (

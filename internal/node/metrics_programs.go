@@ -3,7 +3,7 @@ package node
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 )
 
 var (

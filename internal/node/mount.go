@@ -10,16 +10,16 @@ import (
 	"time"
 
 	"dfs/fusefs"
-	"dfs/internal/control"
-	"dfs/internal/errs"
+	"dfs/internal/api/control"
+	"dfs/internal/api/mountcall"
 	"dfs/internal/fabric/tcp"
-	"dfs/internal/fsstore"
-	"dfs/internal/hint"
-	"dfs/internal/ids"
-	"dfs/internal/mountcall"
+	"dfs/internal/fs/fsstore"
+	"dfs/internal/fs/purge"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
-	"dfs/internal/node/purge"
 )
 
 // mounter owns the FUSE mount of one incarnation. Only requests may be called concurrently.

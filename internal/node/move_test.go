@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/membership"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"dfs/fusefs"
 	"dfs/internal/client"
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // A parkedMount keeps the mount while the replica of the root group is repaired, which may take several

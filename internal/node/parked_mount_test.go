@@ -17,12 +17,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/api/control"
 	"dfs/internal/client"
-	"dfs/internal/clock"
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/mountpoint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/clock"
+	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
 	"dfs/tests/testenv"

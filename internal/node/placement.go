@@ -3,8 +3,8 @@ package node
 import (
 	"time"
 
+	"dfs/internal/linux/sched"
 	"dfs/internal/node/rebalance"
-	"dfs/internal/sched"
 	"dfs/shards/group"
 	"dfs/versionlog"
 )

@@ -5,13 +5,13 @@ import (
 	"net"
 	"slices"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/mountpoint"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/mountpoint"
+	"dfs/internal/linux/watchdog"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
-	"dfs/internal/watchdog"
 )
 
 // fuseDevice is the path of the kernel's FUSE device.

@@ -9,7 +9,7 @@ import (
 	"time"
 	"unicode"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 	"dfs/internal/streams/hub"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 	"dfs/internal/streams"
 	"dfs/internal/streams/hub"
 )

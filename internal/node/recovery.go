@@ -5,9 +5,9 @@ import (
 	"maps"
 	"slices"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/views"
 )
@@ -58,8 +58,8 @@ func (n *instance) markUnwrittenFiles(ctx context.Context, gap hlc.Gap) error {
 	}
 	n.log.Info("looking for files whose contents are lost; this needs the groups of all survivors", "shards", len(files))
 	for _, sub := range slices.Sorted(maps.Keys(files)) {
-		for inos := range slices.Chunk(files[sub], objects.MaxBatch) {
-			if err := n.apply(ctx, "mark files as lost", sub, objects.MarkLost{Inos: inos}.Encode()); err != nil {
+		for inos := range slices.Chunk(files[sub], contents.MaxBatch) {
+			if err := n.apply(ctx, "mark files as lost", sub, contents.MarkLost{Inos: inos}.Encode()); err != nil {
 				return err
 			}
 		}

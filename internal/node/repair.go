@@ -4,8 +4,8 @@ import (
 	"errors"
 	"log/slog"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/node/datadir"
 	"dfs/shards"
 )

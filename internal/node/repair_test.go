@@ -20,10 +20,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/api/control"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/nvm"

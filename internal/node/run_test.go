@@ -16,9 +16,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/mountpoint"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/shards/router"

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"dfs/internal/identity"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
 	"dfs/tests/testenv"

@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/clock"
-	"dfs/internal/hint"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/clock"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
 	"dfs/tests/testenv"

@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"

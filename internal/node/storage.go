@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/maintenance"
 	"dfs/versionlog"

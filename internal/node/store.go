@@ -5,12 +5,12 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/clients"
 	"dfs/internal/node/rebalance"
-	"dfs/internal/registry"
 	"dfs/shards"
+	"dfs/shards/registry"
 	"dfs/shards/router"
 )
 

@@ -3,10 +3,10 @@ package node
 import (
 	"context"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/hlc"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/node/config"
 	"dfs/internal/node/replicas"
 	"dfs/internal/streams/hub"

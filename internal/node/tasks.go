@@ -4,15 +4,15 @@ import (
 	"context"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/mountcall"
-	"dfs/internal/node/changefeed"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/changefeed"
+	"dfs/internal/fs/purge"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/maintenance"
-	"dfs/internal/node/purge"
 	"dfs/internal/node/replicas"
-	"dfs/internal/registry"
 	"dfs/shards/placement"
+	"dfs/shards/registry"
 )
 
 // openTasks creates the maintenance tasks and the change feed, and attaches every replica to them.

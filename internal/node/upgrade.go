@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"dfs/fusefs"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/replicas"

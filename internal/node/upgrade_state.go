@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/fusefs"
-	"dfs/internal/errs"
 	"dfs/internal/fabric/tcp"
+	"dfs/internal/leaf/errs"
 	"dfs/shards"
 )
 

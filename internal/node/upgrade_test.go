@@ -15,11 +15,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/fusefs"
-	"dfs/internal/control"
-	"dfs/internal/errs"
+	"dfs/internal/api/control"
 	"dfs/internal/fabric/tcp"
-	"dfs/internal/hint"
-	"dfs/internal/mountpoint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/datadir"
 	"dfs/tests/testenv"
 )

@@ -5,8 +5,8 @@ import (
 	"log/slog"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
 )

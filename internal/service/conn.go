@@ -6,7 +6,7 @@ import (
 	"os"
 	"time"
 
-	"dfs/internal/sched"
+	"dfs/internal/linux/sched"
 	"dfs/internal/service/order"
 
 	"golang.org/x/sys/unix"

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/sched"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/sched"
 	"dfs/internal/service/order"
 
 	"golang.org/x/sys/unix"

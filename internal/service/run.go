@@ -12,9 +12,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/service/interpose"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"

@@ -9,9 +9,9 @@ import (
 	"slices"
 	"strings"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/service/interpose"
 	"dfs/internal/service/order"
 	"dfs/internal/streams"

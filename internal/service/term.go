@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/service/order"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"

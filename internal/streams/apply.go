@@ -5,9 +5,9 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 )
 
 // maxRows is the most rows that one operation deletes, and the most senders that it examines (ST6).

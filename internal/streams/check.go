@@ -3,8 +3,8 @@ package streams
 import (
 	"fmt"
 
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/ids"
 )
 
 // Usage estimates the bytes that the persistent streams of a subgroup keep in the log.

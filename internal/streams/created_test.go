@@ -3,9 +3,9 @@ package streams
 import (
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 )
 
 // A sender that was paused while its stream was replaced must not reach the new one.

@@ -4,9 +4,9 @@ import (
 	"encoding/binary"
 	"math"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 )
 
 func appendMember(b []byte, m Member) []byte {

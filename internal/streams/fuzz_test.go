@@ -3,8 +3,8 @@ package streams
 import (
 	"testing"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
 )
 
 // populated returns a harness whose stream has a row in every table, and an unfinished upload.

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 )
 
 var testID = ID{Name: "a", Shard: 1}

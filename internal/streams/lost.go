@@ -3,9 +3,9 @@ package streams
 import (
 	"encoding/binary"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 )
 
 // A data shard that has lost changes cannot tell which streams it has forgotten, because nothing

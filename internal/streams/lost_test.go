@@ -3,9 +3,9 @@ package streams
 import (
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 )
 
 // ST7: after each loss, a missing stream is refused until it is deleted. Those that the shard still has

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"iter"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // opPrefix is the first byte of every operation.

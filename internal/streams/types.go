@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Limits of a stream. Sizes are in bytes.

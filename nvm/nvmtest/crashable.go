@@ -9,7 +9,7 @@ import (
 	"slices"
 	"sync"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/nvm"
 )
 

@@ -3,7 +3,7 @@ package nvmtest
 import (
 	"fmt"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // Verb is the type of an Op.

@@ -15,7 +15,7 @@ import (
 	"sync"
 	"testing"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/nvm"
 )
 

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 	"dfs/replicated"
 )
 

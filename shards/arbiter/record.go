@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strconv"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/views"
 )
 

@@ -3,8 +3,8 @@ package group
 import (
 	"fmt"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
 )
 
 var actionNames = map[Action]string{

@@ -4,12 +4,12 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/statemachine"
 )
@@ -36,11 +36,11 @@ func (h *harness) apply(t testing.TB, op []byte) errs.Kind {
 }
 
 func (h *harness) size() int64 {
-	a, _ := objects.Stat(h.x.At(1, hlc.Latest), 7)
+	a, _ := contents.Stat(h.x.At(1, hlc.Latest), 7)
 	return a.Size
 }
 
-func resize(size int64) []byte { return objects.Truncate{Ino: 7, Size: size}.Encode() }
+func resize(size int64) []byte { return contents.Truncate{Ino: 7, Size: size}.Encode() }
 
 func envelope(incarnation uint32, counter, epoch uint64, size int64) []byte {
 	e := Envelope{Origin: 5, Incarnation: incarnation, Mount: incarnation, Counter: counter, Epoch: epoch, Op: resize(size)}
@@ -139,9 +139,9 @@ func TestDestination(t *testing.T) {
 	source := newHarness(Root)
 	rows := func(attempt, seq uint64, size int64) []byte {
 		source.apply(t, resize(size))
-		value, _ := source.x.At(1, hlc.Latest).Get(objects.AttrKey(7))
+		value, _ := source.x.At(1, hlc.Latest).Get(contents.AttrKey(7))
 		s := Step{Action: Import, Move: 2, Attempt: attempt, Seq: seq}
-		s.Rows = []Row{{Key: objects.AttrKey(7), Value: value, Since: source.at}}
+		s.Rows = []Row{{Key: contents.AttrKey(7), Value: value, Since: source.at}}
 		return s.Encode()
 	}
 	newHarness(1).run(t, []transition{
@@ -235,7 +235,7 @@ func TestLossPrecedesOwnership(t *testing.T) {
 			if kind := h.apply(t, s.Encode()); kind != errs.OK {
 				t.Fatalf("%+v: %+v fails with %v", c, s, kind)
 			}
-			if file, _ := objects.Stat(h.x.At(1, hlc.Latest), 7); state().state == Owned && !file.Lost {
+			if file, _ := contents.Stat(h.x.At(1, hlc.Latest), 7); state().state == Owned && !file.Lost {
 				t.Fatalf("%+v: after %+v, the file reads as empty", c, s)
 			}
 		}
@@ -302,7 +302,7 @@ func TestBeginningOfALoss(t *testing.T) {
 			h.at += 5
 		}
 		for _, at := range []hlc.Timestamp{c.want, c.want + 1} {
-			if a, _ := objects.Stat(h.m.ReadAt(h.x, 1, at), 7); a.Lost != (at > c.want) {
+			if a, _ := contents.Stat(h.m.ReadAt(h.x, 1, at), 7); a.Lost != (at > c.want) {
 				t.Errorf("%+v: at %d, the file is %+v", c, at, a)
 			}
 		}

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"sync"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // journalBytes bounds the memory of a Journal.

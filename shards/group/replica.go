@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"sync/atomic"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/shards"
 )
 

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
@@ -21,7 +21,7 @@ func TestRewind(t *testing.T) {
 	const file, outsider = 7, 9
 	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 3, Groups: 2})
 	c.Move(1, 1, 3)
-	call, err := c.Router(outsider).Foreground().Submit(t.Context(), 1, objects.Append{Ino: file}.Encode(), []byte("kept"))
+	call, err := c.Router(outsider).Foreground().Submit(t.Context(), 1, contents.Append{Ino: file}.Encode(), []byte("kept"))
 	if err == nil {
 		_, err = call.Wait(t.Context())
 	}
@@ -38,7 +38,7 @@ func TestRewind(t *testing.T) {
 	c.PowerCycle(1)
 	r := c.Replica(1)
 	lost := func(sub ids.Subgroup, ino ids.Ino) bool {
-		a, _ := objects.Stat(r.Index.At(sub, hlc.Latest), ino)
+		a, _ := contents.Stat(r.Index.At(sub, hlc.Latest), ino)
 		return a.Lost
 	}
 	if r.State(1) != group.Owned || r.State(2) != group.Owned || r.State(3) != group.Absent {
@@ -54,7 +54,7 @@ func TestRewind(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if a, _ := objects.Stat(state, file); a.Size != 4 {
+	if a, _ := contents.Stat(state, file); a.Size != 4 {
 		t.Errorf("a new router finds %+v", a)
 	}
 }
@@ -76,7 +76,7 @@ func TestRewindAfterAMissedEnd(t *testing.T) {
 	} {
 		ctx, cluster := t.Context(), routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 1, Groups: 3})
 		cluster.Move(1, 1)
-		call, err := cluster.Router(2).Foreground().Submit(ctx, 1, objects.Append{Ino: 7}.Encode(), []byte("data"))
+		call, err := cluster.Router(2).Foreground().Submit(ctx, 1, contents.Append{Ino: 7}.Encode(), []byte("data"))
 		if err == nil {
 			_, err = call.Wait(ctx)
 		}
@@ -104,7 +104,7 @@ func TestRewindAfterAMissedRevival(t *testing.T) {
 	if err := r.Rewind(t.Context(), nil, since, assigned, func(context.Context) (uint64, error) { return 7, nil }); err != nil {
 		t.Fatal(err)
 	}
-	if a, _ := objects.Stat(r.Application().ReadAt(r.Index, 1, since), 7); !a.Lost {
+	if a, _ := contents.Stat(r.Application().ReadAt(r.Index, 1, since), 7); !a.Lost {
 		t.Errorf("a file that may have been collected is %+v", a)
 	}
 }

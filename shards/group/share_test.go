@@ -3,11 +3,11 @@ package group
 import (
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
-	"dfs/internal/retention"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 	"dfs/shards/statemachine"
 )
@@ -31,13 +31,13 @@ func TestSharing(t *testing.T) {
 	copyFrom := func(at, checked hlc.Timestamp, want errs.Kind, size int64) {
 		t.Helper()
 		apply(1, resize(0), errs.OK)
-		from := objects.Source{Shard: 2, At: at, Checked: checked}
-		if apply(1, objects.Clone{Src: 8, Dst: 7, Len: 100, From: from}.Encode(), want); h.size() != size {
+		from := contents.Source{Shard: 2, At: at, Checked: checked}
+		if apply(1, contents.Clone{Src: 8, Dst: 7, Len: 100, From: from}.Encode(), want); h.size() != size {
 			t.Fatalf("size %d, want %d", h.size(), size)
 		}
 	}
-	expired := apply(2, objects.Truncate{Ino: 8, Size: 10}.Encode(), errs.OK)
-	apply(2, objects.Truncate{Ino: 8, Size: 20}.Encode(), errs.OK)
+	expired := apply(2, contents.Truncate{Ino: 8, Size: 10}.Encode(), errs.OK)
+	apply(2, contents.Truncate{Ino: 8, Size: 20}.Encode(), errs.OK)
 	copyFrom(0, 0, errs.OK, 20)
 	copyFrom(expired, 0, errs.OK, 10)
 	copyFrom(h.at+100, 0, errs.Stale, 0)

@@ -6,8 +6,8 @@ import (
 	"hash/fnv"
 	"slices"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // A Cluster is the input of Plan. Sizes are in bytes.

@@ -4,8 +4,8 @@ import (
 	"maps"
 	"slices"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // LayoutKey is the registry key of the Layout.

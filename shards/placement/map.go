@@ -5,8 +5,8 @@ import (
 	"math"
 	"slices"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // A Map tells a mount where subgroups are and how much space there is. It must not be modified.

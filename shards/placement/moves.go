@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 const (

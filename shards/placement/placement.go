@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // ReplicasOf returns the min(replicas, len(nodes)) nodes that store a shard's data, in ascending

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // someNodes returns count distinct random node IDs, sorted.

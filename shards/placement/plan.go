@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 const (

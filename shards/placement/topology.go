@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 const (

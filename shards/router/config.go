@@ -6,9 +6,9 @@ import (
 	"log/slog"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/shards"
 	"dfs/shards/group"
 )

@@ -3,8 +3,8 @@ package router
 import (
 	"testing"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // RT5: what another node has seen of a later view does not hide a version that a crash may have lost.

@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
 )
 

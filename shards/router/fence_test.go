@@ -6,9 +6,9 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/fsmachine"
-	"dfs/internal/ids"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -47,7 +47,7 @@ func TestFenceSkipsGroup(t *testing.T) {
 	do(t, next, ids.Namespace, namespace.NoOp()) // in place of a lock
 	do(t, next, 1, appendOp, []byte("next"))
 	_, err := must(old.Foreground().Submit(t.Context(), 1, appendOp, []byte("late"))).Wait(t.Context())
-	if got := contents(t, next, 1); !errors.Is(err, errs.Fenced) || got != "old before next" {
+	if got := readAll(t, next, 1); !errors.Is(err, errs.Fenced) || got != "old before next" {
 		t.Errorf("append after the fence: %v, and the file has %q", err, got)
 	}
 }

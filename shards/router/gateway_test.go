@@ -6,12 +6,12 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/fsmachine"
-	"dfs/internal/fsstore"
-	"dfs/internal/guard"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/fs/fsstore"
+	"dfs/internal/fs/guard"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -31,7 +31,7 @@ func FuzzGateway(f *testing.F) {
 		c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 3, Groups: 1})
 		r := c.Router(1)
 		do(t, r, 1, appendOp, []byte("data"))
-		before := objects.Digest(r.Applied(1))
+		before := contents.Digest(r.Applied(1))
 		peer := r.Accept(outsider, denyAll, func([]byte) {})
 		defer peer.Close()
 		if err := peer.Handle(router.Seeds()[0]); err != nil {
@@ -41,7 +41,7 @@ func FuzzGateway(f *testing.F) {
 			t.Fatal(err)
 		}
 		do(t, r, 2, appendOp, []byte("after"))
-		if objects.Digest(r.Applied(1)) != before || !r.Direct() || len(group.Entries(c.Replica(0).Index)) > 0 {
+		if contents.Digest(r.Applied(1)) != before || !r.Direct() || len(group.Entries(c.Replica(0).Index)) > 0 {
 			t.Fatal("an unauthorized request changed the state")
 		}
 	})
@@ -60,7 +60,7 @@ func FuzzGuardedGateway(f *testing.F) {
 		r := c.Router(1)
 		do(t, r, 0, namespace.Init{}.Encode())
 		do(t, r, 0, namespace.Create{Parent: ids.RootIno, Name: "f", Mode: namespace.Regular.Mode()}.Encode())
-		do(t, r, ids.ShardOf(2, 3), objects.Append{Ino: 2}.Encode(), []byte("data"))
+		do(t, r, ids.ShardOf(2, 3), contents.Append{Ino: 2}.Encode(), []byte("data"))
 		peer := r.Accept(outsider, guard.New(guard.Config{
 			Client: outsider, Incarnation: 1, State: r, Shards: 3, Now: time.Now,
 			Members: func() []ids.NodeID { return []ids.NodeID{1} },
@@ -73,7 +73,7 @@ func FuzzGuardedGateway(f *testing.F) {
 		do(t, r, 0, namespace.NoOp())
 		namespace.Check(r.Applied(0), func(problem string) { t.Error(problem) })
 		for sub := range ids.Subgroup(3) {
-			objects.Check(r.Applied(sub+1), func(problem string) { t.Error(problem) })
+			contents.Check(r.Applied(sub+1), func(problem string) { t.Error(problem) })
 		}
 	})
 }

@@ -8,10 +8,10 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
@@ -73,7 +73,7 @@ func TestGuardedOperations(t *testing.T) {
 		case q.Sub == 2:
 			return router.Permit{}, errs.ReadOnly
 		}
-		return router.Permit{Op: objects.Append{Ino: file + 1}.Encode()}, nil
+		return router.Permit{Op: contents.Append{Ino: file + 1}.Encode()}, nil
 	}))
 	do(t, r, 1, appendOp, []byte("data"))
 	if res := must(must(r.Foreground().Submit(t.Context(), 2, appendOp)).Wait(t.Context())); res.Kind != errs.ReadOnly {
@@ -108,13 +108,13 @@ func TestGuardedHistory(t *testing.T) {
 	must(calls[len(calls)-1].Wait(t.Context()))
 	r, _ := connectClient(t, c, funcGuard(func(router.Request) (router.Permit, error) {
 		return router.Permit{Filter: func(row group.Row) (bool, error) {
-			return must(objects.DecodeAttr(row.Value)).Size%150 == 1, nil
+			return must(contents.DecodeAttr(row.Value)).Size%150 == 1, nil
 		}}, nil
 	}))
 	must(r.ReadLatest(t.Context(), 1))
 	var sizes []int64
-	r.History(1, objects.AttrKey(file), func(_ hlc.Timestamp, value []byte, _ bool) bool {
-		sizes = append(sizes, must(objects.DecodeAttr(value)).Size)
+	r.History(1, contents.AttrKey(file), func(_ hlc.Timestamp, value []byte, _ bool) bool {
+		sizes = append(sizes, must(contents.DecodeAttr(value)).Size)
 		return true
 	})
 	if fmt.Sprint(sizes) != "[151 1]" {

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
 )
 

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
 )
 

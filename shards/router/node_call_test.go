@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/fsmachine"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/errs"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
 )

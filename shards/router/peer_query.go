@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/shards/group"
 )
 

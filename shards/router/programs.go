@@ -3,7 +3,7 @@ package router
 import (
 	"context"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
 )
 

@@ -11,12 +11,12 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards"
 	"dfs/shards/group"
@@ -38,7 +38,7 @@ func newCluster(t *testing.T, skew map[ids.Group]time.Duration) *routertest.Clus
 }
 
 func readFile(r index.Reader, read router.ReadData, request, p []byte) (int, error) {
-	return objects.Read(r, ids.Ino(request[0]), 0, p, read)
+	return contents.Read(r, ids.Ino(request[0]), 0, p, read)
 }
 
 // newSplitCluster returns a cluster in which group 1 owns shard 1 and group 2 owns shard 2.
@@ -65,14 +65,14 @@ func do(t *testing.T, r *router.Router, sub ids.Subgroup, op []byte, data ...[]b
 	return res
 }
 
-var appendOp = objects.Append{Ino: file}.Encode()
+var appendOp = contents.Append{Ino: file}.Encode()
 
 func contentsOf(t *testing.T, r *router.Router, state index.Reader, ino ids.Ino) string {
 	p := make([]byte, 2<<20)
 	return string(p[:must(r.Query(t.Context(), state, []byte{byte(ino)}, p))])
 }
 
-func contents(t *testing.T, r *router.Router, sub ids.Subgroup) string {
+func readAll(t *testing.T, r *router.Router, sub ids.Subgroup) string {
 	return contentsOf(t, r, must(r.ReadLatest(t.Context(), sub)), file)
 }
 
@@ -83,14 +83,14 @@ func TestLostResponse(t *testing.T) {
 	do(t, r, 1, appendOp, []byte("a"))
 	c.Hold(2, outsider)
 	call := must(r.Foreground().Submit(t.Context(), 1, appendOp, []byte("b")))
-	for contents(t, c.Router(2), 1) != "ab" {
+	for readAll(t, c.Router(2), 1) != "ab" {
 		time.Sleep(time.Millisecond)
 	}
 	c.Reconnect(2, outsider)
-	if at := must(objects.DecodeOffset(must(call.Wait(t.Context())).Body)); at != 1 {
+	if at := must(contents.DecodeOffset(must(call.Wait(t.Context())).Body)); at != 1 {
 		t.Errorf("the repeated append reports offset %d, want 1", at)
 	}
-	if got := contents(t, r, 1); got != "ab" {
+	if got := readAll(t, r, 1); got != "ab" {
 		t.Errorf("file has %q, want %q", got, "ab")
 	}
 }
@@ -132,7 +132,7 @@ func TestOrderAcrossMoves(t *testing.T) {
 			last = res.Timestamp
 		}
 		for _, sub := range []ids.Subgroup{1, 2} {
-			if got := contents(t, r, sub); got != want[sub].String() {
+			if got := readAll(t, r, sub); got != want[sub].String() {
 				t.Errorf("node %d, shard %d: file has %d bytes, want %d in order", node, sub, len(got), want[sub].Len())
 			}
 		}
@@ -145,11 +145,11 @@ func TestEffectFollowsCause(t *testing.T) {
 	for _, node := range []ids.NodeID{2, 3, outsider} {
 		c := newSplitCluster(t, map[ids.Group]time.Duration{1: 2 * time.Second})
 		r := c.Router(node)
-		contents(t, r, 1)
+		readAll(t, r, 1)
 		do(t, c.Router(8), 1, appendOp, []byte("first"))
 		time.Sleep(30 * time.Millisecond) // after a sync, the engine syncs eagerly for a while
 		cause := do(t, c.Router(8), 1, appendOp, []byte("cause"))
-		contents(t, r, 1)
+		readAll(t, r, 1)
 		effect := do(t, r, 2, appendOp, []byte("effect"))
 		if durable := c.Replica(1).Engine.Progress().Durable; durable < cause.Version {
 			t.Errorf("node %d: the cause is version %v, but only %v is durable", node, cause.Version, durable)
@@ -172,17 +172,17 @@ func TestCacheCoherence(t *testing.T) {
 		}
 	}})
 	for size := range int64(20) {
-		a, _ := objects.Stat(must(r.ReadLatest(t.Context(), 1)), file)
+		a, _ := contents.Stat(must(r.ReadLatest(t.Context(), 1)), file)
 		if a.Size != size || int64(heard.Load()) != size {
 			t.Fatalf("after %d appends the size is %d and the observer has heard of %d", size, a.Size, heard.Load())
 		}
 		do(t, c.Router(2), 1, appendOp, []byte("x"))
-		do(t, c.Router(2), 1, objects.Append{Ino: file + 1}.Encode(), []byte("y"))
+		do(t, c.Router(2), 1, contents.Append{Ino: file + 1}.Encode(), []byte("y"))
 	}
 	state := must(r.ReadLatest(t.Context(), 1))
-	objects.Stat(state, file)
+	contents.Stat(state, file)
 	c.Hold(outsider, 2)
-	if a, _ := objects.Stat(state, file); a.Size != 20 { // blocks unless it is cached
+	if a, _ := contents.Stat(state, file); a.Size != 20 { // blocks unless it is cached
 		t.Errorf("cached size is %d, want 20", a.Size)
 	}
 }
@@ -193,7 +193,7 @@ func TestLostTailFences(t *testing.T) {
 	c := newSplitCluster(t, nil)
 	careful, exposed := c.Router(8), c.Router(outsider)
 	do(t, careful, 1, appendOp, []byte("kept"))
-	contents(t, exposed, 1)
+	readAll(t, exposed, 1)
 	if err := careful.Sync(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -207,7 +207,7 @@ func TestLostTailFences(t *testing.T) {
 	if err := exposed.Sync(t.Context()); !errors.Is(err, errs.Fenced) {
 		t.Errorf("Sync after the loss of a write: %v, want %v", err, errs.Fenced)
 	}
-	if got := contents(t, careful, 1); got[:4] != "kept" {
+	if got := readAll(t, careful, 1); got[:4] != "kept" {
 		t.Errorf("file has %q after the crash", got)
 	}
 }
@@ -224,7 +224,7 @@ func TestFence(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := must(r.Foreground().Submit(t.Context(), 2, appendOp, []byte("fenced"))).Wait(t.Context())
-	if got := contents(t, c.Router(1), 2); !errors.Is(err, errs.Fenced) || got != "incarnation 2" {
+	if got := readAll(t, c.Router(1), 2); !errors.Is(err, errs.Fenced) || got != "incarnation 2" {
 		t.Errorf("append after the fence: %v, and the file has %q", err, got)
 	}
 }
@@ -237,17 +237,17 @@ func TestMoveKeepsHistory(t *testing.T) {
 	past := map[hlc.Timestamp]string{}
 	write := func(op []byte, data ...[]byte) {
 		at := do(t, r, 1, op, data...).Timestamp
-		past[at] = contents(t, r, 1)
+		past[at] = readAll(t, r, 1)
 	}
 	big := bytes.Repeat([]byte("0123456789abcdef"), 1<<16)
 	write(appendOp, big)
 	for i := range 20 {
-		write(objects.Write{Ino: file, Off: int64(i * 50000)}.Encode(), []byte("overwritten"))
+		write(contents.Write{Ino: file, Off: int64(i * 50000)}.Encode(), []byte("overwritten"))
 	}
-	write(objects.Clone{Src: file, Dst: file + 1, Len: int64(len(big))}.Encode())
-	clone := contents(t, r, 1)
-	write(objects.Truncate{Ino: file, Size: 10}.Encode())
-	write(objects.Drop{Inos: []ids.Ino{file}}.Encode())
+	write(contents.Clone{Src: file, Dst: file + 1, Len: int64(len(big))}.Encode())
+	clone := readAll(t, r, 1)
+	write(contents.Truncate{Ino: file, Size: 10}.Encode())
+	write(contents.Drop{Inos: []ids.Ino{file}}.Encode())
 	opened := must(r.ReadLatest(t.Context(), 1))
 
 	for i, to := range []ids.Group{1, 2, 1} {
@@ -315,9 +315,9 @@ func TestRepeatedMove(t *testing.T) {
 	if !errors.Is(err, errs.Busy) || c.Replica(1).State(1) != group.Incoming {
 		t.Fatalf("abandoned move: %v, state %v", err, c.Replica(1).State(1))
 	}
-	do(t, r, 1, objects.Drop{Inos: []ids.Ino{file}}.Encode())
+	do(t, r, 1, contents.Drop{Inos: []ids.Ino{file}}.Encode())
 	c.Move(1, 1)
-	if got := contents(t, r, 1); got != "" {
+	if got := readAll(t, r, 1); got != "" {
 		t.Errorf("a deleted file has %q", got)
 	}
 }
@@ -393,7 +393,7 @@ func TestRecreateKeepsACompleteCopy(t *testing.T) {
 	if err := errors.Join(r.Recreate(t.Context(), m, nil), r.Activate(t.Context(), m)); err != nil {
 		t.Fatal(err)
 	}
-	if a, _ := objects.Stat(c.Replica(1).Index.At(1, hlc.Latest), file); a.Size != 4 {
+	if a, _ := contents.Stat(c.Replica(1).Index.At(1, hlc.Latest), file); a.Size != 4 {
 		t.Errorf("the file has %d bytes, want 4", a.Size)
 	}
 	m.ID, m.Shards = 2, []ids.Subgroup{ids.Namespace}
@@ -414,7 +414,7 @@ func TestSourceLosesItsSeal(t *testing.T) {
 		t.Fatal(err)
 	}
 	do(t, r, 1, appendOp, []byte(" more"))
-	if got := contents(t, r, 1); got != "once more" {
+	if got := readAll(t, r, 1); got != "once more" {
 		t.Errorf("after Unseal the file has %q", got)
 	}
 	if err := transfer(t, c, m); !errors.Is(err, router.ErrMustRevert) {
@@ -441,12 +441,12 @@ func TestOldReadIsNotCachedAfterRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Restart(1)
-	objects.Stat(old, file)
+	contents.Stat(old, file)
 	latest, err := r.ReadLatest(t.Context(), 1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if a, _ := objects.Stat(latest, file); a.Size != 9 {
+	if a, _ := contents.Stat(latest, file); a.Size != 9 {
 		t.Errorf("the file has %d bytes, want 9", a.Size)
 	}
 }
@@ -458,8 +458,8 @@ func TestOutageSparesStream(t *testing.T) {
 	c.Move(1, 1, 3)
 	c.Move(2, 2)
 	r, other, exposed := c.Router(outsider), c.Router(8), c.Router(7)
-	contents(t, exposed, 3) // opening a session syncs the group
-	contents(t, r, 3)
+	readAll(t, exposed, 3) // opening a session syncs the group
+	readAll(t, r, 3)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	do(t, other, 1, appendOp, []byte("durable"))
@@ -468,8 +468,8 @@ func TestOutageSparesStream(t *testing.T) {
 	}
 	time.Sleep(100 * time.Millisecond) // after a sync, the engine syncs eagerly for a while
 	must(must(r.Foreground().SubmitOptional(ctx, 3, appendOp, []byte("a"))).Wait(ctx))
-	contents(t, r, 1)
-	contents(t, exposed, 3)
+	readAll(t, r, 1)
+	readAll(t, exposed, 3)
 	held := c.Hold(outsider, 2)
 	unanswered := must(r.Foreground().SubmitOptional(ctx, 3, appendOp, []byte("b")))
 	<-held

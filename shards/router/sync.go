@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // Sync blocks until everything that the foreground stream was given or the router has read is

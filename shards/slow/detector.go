@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // Config configures a Detector.

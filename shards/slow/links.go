@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // The shortest and the longest probation, in multiples of Config.Timeout.

@@ -3,7 +3,7 @@ package slow
 import (
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // Cause is the resource that makes a member slow.

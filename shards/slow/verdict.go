@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // namedFor is how long a member stays named after the last verdict, in multiples of

@@ -1,11 +1,11 @@
 package statemachine
 
 import (
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
-	"dfs/internal/retention"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 )
 
 // A Machine is a replicated application. Its methods may be called concurrently and must not modify

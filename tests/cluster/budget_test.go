@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 )
 
 func (c *cluster) retention(node int, args ...string) string {

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 )
 
 // clientStatus returns the status of client n of a development cluster.

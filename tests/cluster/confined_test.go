@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 )
 
 // mountLimited mounts a client with the given options of "dfs token create", and returns its mount

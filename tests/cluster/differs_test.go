@@ -9,10 +9,10 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/control"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // deleteName removes a directory entry from the index of a stopped replica. All checksums stay valid.

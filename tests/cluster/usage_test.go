@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/history"
+	"dfs/internal/cli/history"
 )
 
 // dfsAs runs a copy of the binary that every user can reach, and returns its stdout and stderr.

@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/control"
-	"dfs/internal/mountpoint"
-	"dfs/internal/watchdog"
+	"dfs/internal/api/control"
+	"dfs/internal/linux/mountpoint"
+	"dfs/internal/linux/watchdog"
 )
 
 // pid returns the process that holds the data directory of node n, or 0.

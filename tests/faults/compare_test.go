@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/devcluster"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/leaf/ids"
 )
 
 func isRunning(n *devcluster.Node) bool {

@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
 	"dfs/internal/index"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"

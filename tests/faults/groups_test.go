@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/control"
-	"dfs/internal/devcluster"
+	"dfs/internal/api/control"
+	"dfs/internal/cli/devcluster"
 	"dfs/internal/node/config"
 	"dfs/tests/testenv"
 )

@@ -14,10 +14,10 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/devcluster"
-	commands "dfs/internal/history"
-	"dfs/internal/hlc"
-	"dfs/internal/mountcall"
+	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/devcluster"
+	commands "dfs/internal/cli/history"
+	"dfs/internal/leaf/hlc"
 	"dfs/tests/testenv"
 )
 

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/devcluster"
+	"dfs/internal/cli/devcluster"
 	"dfs/internal/node/config"
 	"dfs/tests/testenv"
 

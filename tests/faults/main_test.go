@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/devcluster"
+	"dfs/internal/api/control"
+	"dfs/internal/cli/devcluster"
 	"dfs/tests/program"
 
 	"golang.org/x/sys/unix"

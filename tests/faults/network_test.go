@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/devcluster"
-	"dfs/internal/ids"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
 	"dfs/tests/testenv"
 )

@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/devcluster"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/leaf/ids"
 )
 
 // The scripts of TestGroupIsDown run in a directory with the subdirectories down and up. The files in

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/devcluster"
+	"dfs/internal/api/control"
+	"dfs/internal/cli/devcluster"
 	"dfs/internal/node"
 	"dfs/internal/node/config"
 	"dfs/tests/testenv"

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
 	"dfs/internal/node/config"
 	"dfs/tests/residue"

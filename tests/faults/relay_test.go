@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/devcluster"
+	"dfs/internal/cli/devcluster"
 	"dfs/internal/node"
 	"dfs/internal/node/config"
 	"dfs/tests/testenv"

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/devcluster"
-	"dfs/internal/errs"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/service"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"

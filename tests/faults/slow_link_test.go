@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 	"dfs/internal/node"
 )
 

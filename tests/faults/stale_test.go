@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/control"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
 	"dfs/internal/node/config"
 )

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 	"dfs/internal/node"
 	"dfs/internal/node/config"
 	"dfs/tests/testenv"

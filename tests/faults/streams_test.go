@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/devcluster"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"

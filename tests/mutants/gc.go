@@ -2,7 +2,7 @@ package mutants
 
 // sweeping holds the garbage collection bugs that would delete live data or leak dead data.
 var sweeping = []mutant{
-	one("garbage collection ignores retained points in time", simulation, "internal/fsmachine/machine.go",
+	one("garbage collection ignores retained points in time", simulation, "internal/fs/fsmachine/machine.go",
 		"retained.Any(since, until)", "max(since, retained.From) < until"),
 	one("garbage collection marks only current extents", simulation, "internal/index/sweep.go",
 		"if !going {", "if !going || x != nil {"),

@@ -4,7 +4,7 @@ package mutants
 var historyCommands = []mutant{
 	one("a scan for changes includes the start of its interval", "./internal/index TestChangedKeys",
 		"internal/index/changed.go", "rowTime(history.it.Key()) > after", "rowTime(history.it.Key()) >= after"),
-	one("a client names a node as the author", "./internal/guard TestAuthors", "internal/guard/guard.go",
+	one("a client names a node as the author", "./internal/fs/guard TestAuthors", "internal/fs/guard/guard.go",
 		"node == 0 || node == c.cfg.Client", "node == 0 || node != 0"),
 	one("a diff misses writes", "./fusefs TestDiffOfRandomHistories", "fusefs/inode_filter.go",
 		"if e.typ == namespace.Regular {", "if e.typ == namespace.Fifo {"),

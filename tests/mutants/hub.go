@@ -12,7 +12,7 @@ var hubs = []mutant{
 		"logged[i] = r.AsReclaimed()", "logged[i] = r"),
 	one("data is collected before its Trim is durable", hubTest("TestGarbageCollection"), "shards/gc.go",
 		"until > g.Durable || ", ""),
-	one("trimmed entries count as history", hubTest("TestGarbageCollection"), "internal/fsmachine/machine.go",
+	one("trimmed entries count as history", hubTest("TestGarbageCollection"), "internal/fs/fsmachine/machine.go",
 		"} else if streams.IsKey(key) {", "} else if false {"),
 	one("a mount hears of streams", hubTest("TestMountsHearNothing"), "shards/group/replica.go",
 		" && !r.machine.IsMessage(sub, op) {", " {"),

@@ -55,7 +55,7 @@ var routing = []mutant{
 	// Fences (GR3, RT10).
 	one("a router keeps its session with a group that a fence has skipped", "./shards/router TestFenceSkipsGroup",
 		"shards/router/fence.go", "if c.skipped < skipped && c.sessionID != 0", "if false && c.sessionID != 0"),
-	one("a group gets the count of skipped fences without the fences", groups, "internal/registry/fences.go",
+	one("a group gets the count of skipped fences without the fences", groups, "shards/registry/fences.go",
 		"ok && err == nil", "ok && err == nil && origin == 0"),
 	one("a fenced mount goes on writing", groups, "shards/group/machine.go",
 		" || uint64(e.Mount) <= getNumber(w, nodeKey(tableFence, e.Origin))", ""),
@@ -89,10 +89,10 @@ var routing = []mutant{
 		"shards/placement/plan.go", "m.Phase == Activating && p.removed(to)", "false"),
 	one("the source of a reverted move misses a revival", "./internal/node/rebalance TestRevertRewindsTheSource",
 		"internal/node/rebalance/rewind.go", "revived = s.Layout.Mark", "revived = 0"),
-	one("a rewound namespace shows old names in the history that it has missed", "./internal/fsmachine TestRewoundNamespace",
-		"internal/fsmachine/machine.go", "Missed{Since: since}", "Missed{Since: at}"),
-	one("the versions that a revived snapshot needs are collected", "./internal/fsmachine TestRevivedSnapshot",
-		"internal/objects/lost.go", "since <= revived && revived < until", "since <= revived && until < 0"),
+	one("a rewound namespace shows old names in the history that it has missed", "./internal/fs/fsmachine TestRewoundNamespace",
+		"internal/fs/fsmachine/machine.go", "Missed{Since: since}", "Missed{Since: at}"),
+	one("the versions that a revived snapshot needs are collected", "./internal/fs/fsmachine TestRevivedSnapshot",
+		"internal/fs/contents/lost.go", "since <= revived && revived < until", "since <= revived && until < 0"),
 	one("a move goes on before its step is durable", groups, "shards/router/move.go",
 		"if err == nil && lastOfView {", "if err == nil && lastOfView && false {"),
 }

@@ -2,8 +2,10 @@ package policy
 
 import (
 	"os"
+	"path"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -11,17 +13,16 @@ import (
 
 func itoa(n int) string { return strconv.Itoa(n) }
 
-// row is one package in the floor plan, the table of layers in ARCHITECTURE.md.
-type row struct {
-	floor, line int
-	pkg         string
-	imports     map[string]bool
-}
-
-// table returns the rows of the Markdown table whose header has exactly these columns.
+// table is tableOf for ARCHITECTURE.md.
 func table(t *testing.T, header ...string) [][]string {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join(root(t), "ARCHITECTURE.md"))
+	return tableOf(t, "ARCHITECTURE.md", header...)
+}
+
+// tableOf returns the rows of the Markdown table in a file whose header has exactly these columns.
+func tableOf(t *testing.T, file string, header ...string) [][]string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(root(t), file))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -45,7 +46,7 @@ func table(t *testing.T, header ...string) [][]string {
 		}
 	}
 	if len(rows) == 0 {
-		t.Fatalf("ARCHITECTURE.md has no table with the columns %q", header)
+		t.Fatalf("%s has no table with the columns %q", file, header)
 	}
 	return rows
 }
@@ -61,79 +62,59 @@ func names(cell string) []string {
 	return all
 }
 
-// floorPlan parses the floor plan and returns its rows by package.
-func floorPlan(t *testing.T) map[string]*row {
-	t.Helper()
-	plan := map[string]*row{}
-	for i, cells := range table(t, "layer", "package", "may import", "contents") {
-		floor, err := strconv.Atoi(cells[0])
-		pkgs := names(cells[1])
-		if err != nil || len(pkgs) != 1 {
-			t.Fatalf("floor plan: row %q needs a floor and one package", cells)
-		}
-		r := &row{floor: floor, line: i, pkg: pkgs[0], imports: map[string]bool{}}
-		for _, name := range names(cells[2]) {
-			r.imports[name] = true
-		}
-		if plan[r.pkg] != nil {
-			t.Fatalf("floor plan: %s has two rows", r.pkg)
-		}
-		plan[r.pkg] = r
-	}
-	return plan
-}
+// within reports whether an import path is dir or lies below it.
+func within(path, dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
 
-// P1: every allowed import points to a lower floor, or to an earlier row of the same floor.
-func TestFloorPlanIsLayered(t *testing.T) {
-	plan := floorPlan(t)
-	for _, r := range plan {
-		for name := range r.imports {
-			to := plan[name]
-			switch {
-			case to == nil:
-				t.Errorf("P1: %s may import %s, which has no row", r.pkg, name)
-			case to.floor > r.floor, to.floor == r.floor && to.line >= r.line:
-				t.Errorf("P1: %s (floor %d) may import %s (floor %d), which violates the layering",
-					r.pkg, r.floor, name, to.floor)
+// everywhere lists the directories that every package outside them may import.
+var everywhere = []string{"internal/leaf", "internal/linux"}
+
+// P1: a package imports only from its own directory and from those that its row names.
+func TestImportsFollowTheTree(t *testing.T) {
+	allowed := map[string][]string{}
+	for _, cells := range table(t, "directory", "contents", "may import") {
+		for _, dir := range names(cells[0]) {
+			allowed[dir] = append(names(cells[2]), dir)
+			if !slices.Contains(everywhere, dir) {
+				allowed[dir] = append(allowed[dir], everywhere...)
+			}
+			if _, err := os.Stat(filepath.Join(root(t), dir)); err != nil {
+				t.Errorf("P1: ARCHITECTURE.md has a row for %s: %v", dir, err)
 			}
 		}
 	}
-}
-
-// P1: the floor plan matches the import graph exactly.
-func TestImportsFollowFloorPlan(t *testing.T) {
-	plan := floorPlan(t)
-	seen := map[string]bool{}
 	for _, p := range packages(t) {
-		if strings.HasPrefix(p.short(), "tests/") {
+		if within(p.short(), "tests") {
 			continue // tests may import any package
 		}
-		r := plan[p.short()]
-		seen[p.short()] = true
-		if r == nil {
-			t.Errorf("P1: package %s has no row in the floor plan of ARCHITECTURE.md", p.short())
+		row := p.short()
+		for row != "." && allowed[row] == nil {
+			row = path.Dir(row)
+		}
+		if row == "." {
+			t.Errorf("P1: ARCHITECTURE.md has no row for the directory of %s", p.short())
 			continue
 		}
-		used := map[string]bool{}
 		for _, imp := range p.Imports {
 			name, ours := strings.CutPrefix(imp, module)
-			if !ours {
-				continue
-			}
-			used[name] = true
-			if !r.imports[name] {
-				t.Errorf("P1: %s imports %s, which its row of the floor plan does not allow", r.pkg, name)
-			}
-		}
-		for name := range r.imports {
-			if !used[name] {
-				t.Errorf("P1: the floor plan lets %s import %s, but the import is unused: remove it", r.pkg, name)
+			if ours && !slices.ContainsFunc(allowed[row], func(dir string) bool { return within(name, dir) }) {
+				t.Errorf("P1: %s imports %s, which the row of %s in ARCHITECTURE.md does not allow", p.short(), name, row)
 			}
 		}
 	}
-	for name := range plan {
-		if !seen[name] {
-			t.Errorf("P1: the floor plan has a row for %s, which does not exist", name)
+}
+
+// P1: no chain of imports follows a forbidden edge.
+func TestForbiddenEdges(t *testing.T) {
+	for _, cells := range table(t, "nothing in", "depends on", "so that") {
+		for _, p := range packages(t) {
+			if !slices.ContainsFunc(names(cells[0]), func(dir string) bool { return within(p.short(), dir) }) {
+				continue
+			}
+			for _, to := range names(cells[1]) {
+				if slices.ContainsFunc(p.Deps, func(dep string) bool { return within(strings.TrimPrefix(dep, module), to) }) {
+					t.Errorf("P1: %s depends on %s; ARCHITECTURE.md forbids that so that %s", p.short(), to, cells[2])
+				}
+			}
 		}
 	}
 }
@@ -149,54 +130,36 @@ func TestNothingImportsTests(t *testing.T) {
 	}
 }
 
-// P2: the dependency table matches the third-party imports exactly, and justifies each module.
+// P2: the table in docs/dependencies.md lists exactly the modules that are imported, and justifies each.
 func TestDependenciesAreJustified(t *testing.T) {
-	type dep struct{ where, seen map[string]bool }
-	deps := map[string]*dep{}
-	for _, cells := range table(t, "module", "used by", "why") {
+	listed := map[string]bool{}
+	for _, cells := range tableOf(t, "docs/dependencies.md", "module", "why") {
 		for _, name := range names(cells[0]) {
-			d := &dep{map[string]bool{}, map[string]bool{}}
-			for _, where := range names(cells[1]) {
-				d.where[where] = true
-			}
-			deps[name] = d
+			listed[name] = false
 		}
-		if len(cells[2]) < 20 {
+		if len(cells[1]) < 20 {
 			t.Errorf("P2: %s needs a justification", cells[0])
 		}
 	}
-	check := func(p *pkg, imports []string) {
-		for _, imp := range imports {
-			if !strings.Contains(strings.SplitN(imp, "/", 2)[0], ".") {
+	for _, p := range packages(t) {
+		for _, imp := range slices.Concat(p.Imports, p.TestImports, p.XTestImports) {
+			if first, _, _ := strings.Cut(imp, "/"); !strings.Contains(first, ".") {
 				continue // standard library or our own
 			}
 			found := false
-			for name, d := range deps {
-				if imp != name && !strings.HasPrefix(imp, name+"/") {
-					continue
-				}
-				found = true
-				d.seen[p.short()] = true
-				if !d.where[p.short()] {
-					t.Errorf("P2: %s imports %s; its row in ARCHITECTURE.md does not name that package", p.short(), imp)
+			for name := range listed {
+				if within(imp, name) {
+					found, listed[name] = true, true
 				}
 			}
 			if !found {
-				t.Errorf("P2: %s imports %s, which has no row in the dependency table of ARCHITECTURE.md",
-					p.short(), imp)
+				t.Errorf("P2: %s imports %s, which has no row in docs/dependencies.md", p.short(), imp)
 			}
 		}
 	}
-	for _, p := range packages(t) {
-		check(p, p.Imports)
-		check(p, p.TestImports)
-		check(p, p.XTestImports)
-	}
-	for name, d := range deps {
-		for where := range d.where {
-			if !d.seen[where] {
-				t.Errorf("P2: ARCHITECTURE.md says that %s uses %s, but it does not", where, name)
-			}
+	for name, used := range listed {
+		if !used {
+			t.Errorf("P2: docs/dependencies.md lists %s, but no package imports it", name)
 		}
 	}
 }

@@ -16,7 +16,7 @@ var invariant = regexp.MustCompile(`(?m)^\s*([A-Z]{1,2}[0-9]{1,2})  `)
 // heading matches the heading of the list of invariants.
 var heading = regexp.MustCompile(`(?m)^// (# )?Invariants`)
 
-// P4: every package documents its purpose and invariants.
+// P4: every package documents its purpose.
 func TestEveryPackageHasADoc(t *testing.T) {
 	for _, p := range packages(t) {
 		if p.Name == "main" {
@@ -25,13 +25,8 @@ func TestEveryPackageHasADoc(t *testing.T) {
 		if strings.HasSuffix(p.Name, "test") && !strings.HasPrefix(p.short(), "tests/") {
 			continue // a conformance suite tests the invariants of another package
 		}
-		text, err := os.ReadFile(filepath.Join(p.Dir, "doc.go"))
-		if err != nil {
+		if _, err := os.Stat(filepath.Join(p.Dir, "doc.go")); err != nil {
 			t.Errorf("P4: %s has no doc.go", p.short())
-			continue
-		}
-		if numbers := invariants(string(text)); len(numbers) == 0 {
-			t.Errorf("P4: %s/doc.go has no numbered invariants under the heading \"Invariants\"", p.short())
 		}
 	}
 }

@@ -29,6 +29,7 @@ type pkg struct {
 	TestGoFiles  []string
 	XTestGoFiles []string
 	Imports      []string
+	Deps         []string // direct and indirect imports
 	TestImports  []string
 	XTestImports []string
 }
@@ -68,7 +69,7 @@ func packages(t *testing.T) []*pkg {
 
 func goList(dir string) ([]*pkg, error) {
 	cmd := exec.Command("go", "list", "-e",
-		"-json=ImportPath,Name,Dir,GoFiles,CgoFiles,TestGoFiles,XTestGoFiles,Imports,TestImports,XTestImports", "./...")
+		"-json=ImportPath,Name,Dir,GoFiles,CgoFiles,TestGoFiles,XTestGoFiles,Imports,Deps,TestImports,XTestImports", "./...")
 	cmd.Dir = dir
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr

@@ -10,8 +10,8 @@ import (
 
 // pure lists the deterministic core packages. Do not remove entries.
 var pure = []string{
-	"internal/ids", "internal/errs", "internal/hlc", "internal/codec", "versionlog/record", "internal/retention",
-	"sst", "multicast", "views", "shards/arbiter", "namespace", "internal/objects", "internal/streams",
+	"internal/leaf/ids", "internal/leaf/errs", "internal/leaf/hlc", "internal/leaf/codec", "versionlog/record", "internal/leaf/retention",
+	"sst", "multicast", "views", "shards/arbiter", "namespace", "internal/fs/contents", "internal/streams",
 	"internal/service/order",
 }
 

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/ids"
 	"dfs/tests/program"
 	"dfs/tests/testenv"
 

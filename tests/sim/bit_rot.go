@@ -6,8 +6,8 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm/nvmtest"
 	"dfs/versionlog"
 	"dfs/versionlog/record"

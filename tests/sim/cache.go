@@ -3,7 +3,7 @@ package sim
 import (
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // readCache models the kernel's attribute cache. It holds one read result until the node

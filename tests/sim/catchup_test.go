@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // quietWorld returns a world of three machines without random faults or clients. It uses the first

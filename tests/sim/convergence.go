@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards"
 	"dfs/versionlog"
@@ -172,7 +172,7 @@ func (w *world) compareAll(m *machine) {
 		if sub == ids.Namespace {
 			namespace.Check(r, problem)
 		} else {
-			objects.Check(r, problem)
+			contents.Check(r, problem)
 		}
 	}
 }

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
@@ -22,7 +22,7 @@ func TestCorruptMetadata(t *testing.T) {
 	var lsns []versionlog.LSN
 	write := func() {
 		for i := range int64(4) {
-			newClient(other, 99).submit(1, objects.Write{Ino: 2, Off: 8 * i}.Encode(), []byte("precious"), true)
+			newClient(other, 99).submit(1, contents.Write{Ino: 2, Off: 8 * i}.Encode(), []byte("precious"), true)
 		}
 		w.runUntil(w.now()+2*suspectAfter, nil)
 		bad.flushIndex()

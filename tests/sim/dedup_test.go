@@ -3,11 +3,11 @@ package sim
 import (
 	"testing"
 
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm/nvmtest"
 	"dfs/shards"
 	"dfs/versionlog"
@@ -21,7 +21,7 @@ import (
 func TestRepeatedOperationIsAppliedOnce(t *testing.T) {
 	const ino = 7
 	sub := shards.ShardOf(ino, dataShards)
-	op, data := objects.Append{Ino: ino}.Encode(), []byte("once")
+	op, data := contents.Append{Ino: ino}.Encode(), []byte("once")
 	log, err := versionlog.Open(versionlog.Config{Dir: nvmtest.NewCrashableDir()})
 	if err != nil {
 		t.Fatal(err)
@@ -54,7 +54,7 @@ func TestRepeatedOperationIsAppliedOnce(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if a, _ := objects.Stat(x.At(sub, hlc.Latest), ino); a.Size != int64(3*len(data)) {
+		if a, _ := contents.Stat(x.At(sub, hlc.Latest), ino); a.Size != int64(3*len(data)) {
 			t.Fatalf("W2: the file has %d bytes, want 3 times %d", a.Size, len(data))
 		}
 		deliver(2, 1)

@@ -4,8 +4,8 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"dfs/internal/codec"
 	"dfs/internal/fabric/sim"
+	"dfs/internal/leaf/codec"
 	"dfs/shards/slow"
 )
 

@@ -4,7 +4,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/nvm/nvmtest"
 )
 

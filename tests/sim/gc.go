@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/retention"
+	"dfs/internal/leaf/retention"
 	"dfs/shards"
 )
 

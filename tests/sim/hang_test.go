@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"dfs/internal/fabric/sim"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm/nvmtest"
 	"dfs/shards"
 	"dfs/views"
@@ -45,7 +45,7 @@ func (w *world) totalRingBytes() (total int) {
 // sendLargest submits an operation that takes nearly a quarter of a full ring.
 func (w *world) sendLargest(m *machine) {
 	c := newClient(m, 1)
-	op := objects.Append{Ino: c.own}.Encode()
+	op := contents.Append{Ino: c.own}.Encode()
 	c.send(shards.ShardOf(c.own, dataShards), op, make([]byte, w.ringBytes/4-1024), nil, nil)
 }
 

@@ -4,7 +4,7 @@ import (
 	"math/bits"
 	"testing"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"sort"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // model is a naive reference implementation of the index. It stores every value that each key ever

@@ -1,9 +1,9 @@
 package sim
 
 import (
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )

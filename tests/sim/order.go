@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/versionlog/record"
 	"dfs/views"
@@ -199,8 +199,8 @@ func (o *order) run(pos int) {
 			rows, names := o.model.at(source.Sub, cmp.Or(source.At, hlc.Latest)), o.model.at(ids.Namespace, hlc.Latest)
 			e.kind, e.body = fsmachine.Machine{}.Share(w, e.time, e.op, rows, names)
 		} else {
-			e.kind, e.body = objects.Apply(w, e.time, e.op,
-				objects.DataRef{LSN: uint64(o.modeled + 1), Len: len(e.data)})
+			e.kind, e.body = contents.Apply(w, e.time, e.op,
+				contents.DataRef{LSN: uint64(o.modeled + 1), Len: len(e.data)})
 		}
 	}
 }

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/views"
 )
 

@@ -7,12 +7,12 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/objects"
-	"dfs/internal/retention"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 	"dfs/nvm/nvmtest"
 	"dfs/shards"
@@ -150,7 +150,7 @@ func digest(sub ids.Subgroup, r index.Reader) uint64 {
 	if sub == ids.Namespace {
 		return namespace.Digest(r)
 	}
-	return objects.Digest(r)
+	return contents.Digest(r)
 }
 
 // compare checks a reader against the model at a timestamp. It compares one random directory or
@@ -184,10 +184,10 @@ func (r *reads) compare(
 		return
 	}
 	var asked []*shards.DataRead
-	a := contents(got, ino, func(p objects.Piece, buf []byte) {
+	a := readPieces(got, ino, func(p contents.Piece, buf []byte) {
 		asked = append(asked, m.node.ReadDataAsync(p.LSN, int(p.Off), buf))
 	})
-	b := bytes.Join(contents(want, ino, func(p objects.Piece, buf []byte) {
+	b := bytes.Join(readPieces(want, ino, func(p contents.Piece, buf []byte) {
 		copy(buf, r.w.order.entries[p.LSN-1].data[p.Off:])
 	}), nil)
 	m.wake()
@@ -265,8 +265,8 @@ func visibleVersions(past []value, retained retention.Retained) (all []value) {
 
 // sameValue compares two index values, ignoring LSNs, which differ between nodes.
 func sameValue(sub ids.Subgroup, key string, a, b []byte) bool {
-	x, err1 := objects.DecodeExtent([]byte(key), a)
-	y, err2 := objects.DecodeExtent([]byte(key), b)
+	x, err1 := contents.DecodeExtent([]byte(key), a)
+	y, err2 := contents.DecodeExtent([]byte(key), b)
 	if sub == ids.Namespace || err1 != nil || err2 != nil {
 		return bytes.Equal(a, b)
 	}
@@ -288,9 +288,9 @@ func listing(r index.Reader, dir ids.Ino) uint64 {
 	return h.Sum64()
 }
 
-// contents reads up to 64 KiB of a file.
-func contents(r index.Reader, ino ids.Ino, read func(objects.Piece, []byte)) (all [][]byte) {
-	objects.Map(r, ino, 0, 64<<10, func(p objects.Piece) bool {
+// readPieces reads up to 64 KiB of a file.
+func readPieces(r index.Reader, ino ids.Ino, read func(contents.Piece, []byte)) (all [][]byte) {
+	contents.Map(r, ino, 0, 64<<10, func(p contents.Piece) bool {
 		buf := make([]byte, p.Len)
 		if !p.Hole {
 			read(p, buf)

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
 )
 
 // G20: a damaged replica serves until a peer has an intact copy for it. It does not take the copy of
@@ -19,7 +19,7 @@ func TestRebuild(t *testing.T) {
 	w.quiet = true
 	write := func(via *machine) {
 		for i := range int64(4) {
-			newClient(via, 99).submit(1, objects.Write{Ino: 2, Off: 8 * i}.Encode(), []byte("precious"), true)
+			newClient(via, 99).submit(1, contents.Write{Ino: 2, Off: 8 * i}.Encode(), []byte("precious"), true)
 		}
 		w.runUntil(w.now()+2*suspectAfter, nil)
 	}

@@ -4,7 +4,7 @@ import (
 	"math/rand/v2"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/sst"
 	"dfs/versionlog/record"
 	"dfs/views"

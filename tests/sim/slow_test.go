@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"dfs/internal/fabric/sim"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/namespace"
 	"dfs/shards"
@@ -80,7 +80,7 @@ func (r *slowRun) write(m *machine, size int, every time.Duration) {
 	var next func()
 	next = func() {
 		if r.writing {
-			op, began := objects.Append{Ino: c.own}.Encode(), r.now()
+			op, began := contents.Append{Ino: c.own}.Encode(), r.now()
 			c.send(shards.ShardOf(c.own, dataShards), op, data, nil, func() {
 				r.blocked[m] += r.now() - began
 				r.after(every, next)

@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
-	"dfs/internal/retention"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
 
@@ -29,7 +29,7 @@ func (c *client) operation() (sub ids.Subgroup, op, data []byte) {
 	case sub == ids.Namespace:
 		return sub, namespace.WithAuthor(op, author), data
 	}
-	return sub, objects.WithAuthor(op, author), data
+	return sub, contents.WithAuthor(op, author), data
 }
 
 // trim draws an operation that thins the history of one inode, or sets a directory's rule.
@@ -59,7 +59,7 @@ func (m *machine) untrimmed(at hlc.Timestamp) bool {
 
 // retainedFor returns the timestamps at which m must be able to read key.
 func (m *machine) retainedFor(sub ids.Subgroup, key []byte) retention.Retained {
-	owner, names, retained := objects.Owner, m.node.Applied(ids.Namespace), m.node.Retained()
+	owner, names, retained := contents.Owner, m.node.Applied(ids.Namespace), m.node.Retained()
 	if sub == ids.Namespace {
 		owner = namespace.Owner
 	}
@@ -81,6 +81,6 @@ func (w *world) compareHorizons(m *machine) {
 			}
 		}
 		compare(ids.Namespace, namespace.InodeKey(ino))
-		compare(m.node.DataShard(ino), objects.AttrKey(ino))
+		compare(m.node.DataShard(ino), contents.AttrKey(ino))
 	})
 }

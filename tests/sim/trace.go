@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // event is one line of the trace.

@@ -4,10 +4,10 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
-	"dfs/internal/retention"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 	"dfs/shards"
 )
@@ -85,7 +85,7 @@ func (p *workload) operation(rng *rand.Rand, own ids.Ino) (sub ids.Subgroup, op,
 	ino := p.file(rng)
 	o := p.dataOp(rng, ino)
 	switch o.(type) {
-	case objects.Write, objects.Append:
+	case contents.Write, contents.Append:
 		data = p.data(rng)
 	}
 	return shards.ShardOf(ino, dataShards), o.Encode(), data
@@ -105,11 +105,11 @@ func (p *workload) privateOp(rng *rand.Rand, own ids.Ino) (sub ids.Subgroup, op,
 	sub = shards.ShardOf(own, dataShards)
 	switch rng.IntN(4) {
 	case 0:
-		return sub, objects.Purge{}.Encode(), nil
+		return sub, contents.Purge{}.Encode(), nil
 	case 1:
-		return sub, objects.Drop{Inos: []ids.Ino{own}}.Encode(), nil
+		return sub, contents.Drop{Inos: []ids.Ino{own}}.Encode(), nil
 	}
-	return sub, objects.Append{Ino: own}.Encode(), p.data(rng)
+	return sub, contents.Append{Ino: own}.Encode(), p.data(rng)
 }
 
 func (p *workload) namespaceOp(rng *rand.Rand) namespace.Op {
@@ -171,27 +171,27 @@ func (p *workload) retentionOp(rng *rand.Rand) namespace.Op {
 	return namespace.Thin{Now: hlc.Latest}
 }
 
-func (p *workload) dataOp(rng *rand.Rand, ino ids.Ino) objects.Op {
+func (p *workload) dataOp(rng *rand.Rand, ino ids.Ino) contents.Op {
 	off, length := rng.Int64N(20000), 1+rng.Int64N(9000)
 	switch rng.IntN(16) {
 	case 0, 1, 2, 3, 4, 5:
-		return objects.Write{Ino: ino, Off: off}
+		return contents.Write{Ino: ino, Off: off}
 	case 6, 7, 8, 9:
-		return objects.Append{Ino: ino}
+		return contents.Append{Ino: ino}
 	case 10:
-		return objects.Truncate{Ino: ino, Size: pick(rng, 0, off)}
+		return contents.Truncate{Ino: ino, Size: pick(rng, 0, off)}
 	case 11:
-		return objects.PunchHole{Ino: ino, Off: off, Len: length}
+		return contents.PunchHole{Ino: ino, Off: off, Len: length}
 	case 12:
-		return objects.ZeroRange{Ino: ino, Off: off, Len: length, KeepSize: rng.IntN(2) == 0}
+		return contents.ZeroRange{Ino: ino, Off: off, Len: length, KeepSize: rng.IntN(2) == 0}
 	case 13:
-		return objects.SetTimes{
-			Ino: ino, Mtime: objects.Time{Kind: objects.TimeNow}, Atime: objects.Time{Kind: objects.TimeAt, At: off},
+		return contents.SetTimes{
+			Ino: ino, Mtime: contents.Time{Kind: contents.TimeNow}, Atime: contents.Time{Kind: contents.TimeAt, At: off},
 		}
 	case 14:
-		return objects.Allocate{Ino: ino, Off: off, Len: length}
+		return contents.Allocate{Ino: ino, Off: off, Len: length}
 	}
-	clone := objects.Clone{Src: ino, SrcOff: off / 2, Dst: ino, DstOff: 30000 + off, Len: length}
+	clone := contents.Clone{Src: ino, SrcOff: off / 2, Dst: ino, DstOff: 30000 + off, Len: length}
 	if off%3 > 0 && len(p.files) > 0 { // from any shard, and half of these from history
 		clone.Src = p.files[int(length)%min(len(p.files), 6)]
 		clone.From.Shard = shards.ShardOf(clone.Src, dataShards)

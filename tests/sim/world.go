@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"dfs/internal/fabric/sim"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/nvm/nvmtest"
 	"dfs/shards"

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // MetadataSize returns the length in bytes of a record's metadata (header, checksums and

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"testing"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // R4: a metadata-only record has the full record's metadata and can verify its data.

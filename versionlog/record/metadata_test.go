@@ -5,7 +5,7 @@ import (
 	"errors"
 	"testing"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // R1: metadata verifies without the data, and is rejected if truncated or corrupt.

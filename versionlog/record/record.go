@@ -4,9 +4,9 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // Sizes of the format, in bytes.

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"testing"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 func build(op string, data []byte) Record {

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // F4: writes to an unknown region or out of bounds are counted and discarded, and later valid

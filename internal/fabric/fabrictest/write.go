@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // F1: a counter written after bytes becomes visible after them, for writes of any size.

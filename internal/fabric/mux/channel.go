@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // Channel is one user's share of the fabric. It implements fabric.Shared.

@@ -3,8 +3,8 @@ package mux
 import (
 	"errors"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
+	"dfs/internal/leaf/errs"
 )
 
 type linkState int

@@ -8,9 +8,9 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // Key names a channel. Only channels with equal keys connect.

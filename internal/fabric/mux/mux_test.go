@@ -9,7 +9,7 @@ import (
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/fabrictest"
 	"dfs/internal/fabric/sim"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 func newMux(network *sim.Network, id ids.NodeID, root fabric.Events) *Mux {

@@ -3,9 +3,9 @@ package mux
 import (
 	"encoding/binary"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 type kind byte

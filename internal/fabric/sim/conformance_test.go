@@ -6,7 +6,7 @@ import (
 
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/fabrictest"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 func testNet(cfg Config) fabrictest.Open {

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // Endpoint is one node's fabric.

@@ -5,9 +5,9 @@ import (
 	"maps"
 	"slices"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // mustLink returns the link between two nodes. It panics if they have never run at the same time.

@@ -2,7 +2,7 @@ package sim
 
 import (
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // conn is one connection over a link. Both ends receive its Up and Down through their inboxes.

@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // Nanos is a virtual duration, or a time since the start of the simulation, in nanoseconds.

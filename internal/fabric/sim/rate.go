@@ -3,7 +3,7 @@ package sim
 import (
 	"slices"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // chunkBytes is the unit in which links share a rate limit.

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // Two senders share a receiver's rate equally, whatever the size of their packets.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // startPair starts two connected fabrics. Each node's Wake signals wake[id].

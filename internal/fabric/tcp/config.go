@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // Config configures a Fabric. Self and Listener are required; all other fields are optional.

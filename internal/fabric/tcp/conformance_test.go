@@ -9,7 +9,7 @@ import (
 
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/fabrictest"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // wrappedConn hides a connection's socket, as TLS does.

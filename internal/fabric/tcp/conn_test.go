@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // trace returns callbacks that send each event to c as text.

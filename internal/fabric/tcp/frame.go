@@ -3,8 +3,8 @@ package tcp
 import (
 	"encoding/binary"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
+	"dfs/internal/leaf/errs"
 )
 
 // Frame kinds.

@@ -7,8 +7,8 @@ import (
 	"io"
 	"net"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // Handshake message kinds.

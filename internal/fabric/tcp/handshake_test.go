@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // await receives from c, or fails the test after a timeout.

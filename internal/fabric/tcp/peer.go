@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // peer is the state for another node, connected or not. It outlives RemovePeer so that its fence is

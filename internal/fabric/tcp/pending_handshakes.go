@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // pendingHandshakes tracks accepted connections that are not yet authenticated (K6). Any host can

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/sched"
+	"dfs/internal/linux/sched"
 )
 
 // pollerCount returns the number of pollers per Fabric. Each occupies an OS thread.

@@ -18,7 +18,7 @@ import (
 
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/fabrictest"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // authority is a test CA. Its certificates carry the node ID as the common name.

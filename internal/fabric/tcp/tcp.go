@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // Fabric implements fabric.Fabric over TCP and Unix sockets.

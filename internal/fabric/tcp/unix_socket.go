@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // Listen returns a TCP listener for Config.Listener. For a loopback address it also listens on a

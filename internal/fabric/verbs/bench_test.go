@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // onDevice configures the adapter named by DFS_VERBS, or an in-memory fake if it is unset.

@@ -8,7 +8,7 @@ import (
 
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/tcp"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // Mode selects when links use RDMA. The default is Auto.

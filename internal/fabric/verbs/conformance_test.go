@@ -11,7 +11,7 @@ import (
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/fabrictest"
 	"dfs/internal/fabric/tcp"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // startCluster starts n fabrics on loopback. edit may change each node's configuration.

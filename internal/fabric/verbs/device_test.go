@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 func countDescriptors(t *testing.T) int {

@@ -7,7 +7,7 @@ import (
 
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/tcp"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // forger plays node 2 and sends arbitrary setup messages to an honest node 1.

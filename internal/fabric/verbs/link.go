@@ -8,8 +8,8 @@ import (
 	"runtime"
 	"time"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
+	"dfs/internal/leaf/errs"
 )
 
 // link is the state of one queue pair. Its fields are guarded by p.mu, which methods expect the

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // watcher counts callbacks and lets a test wait for them.

@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 var errClosed = errors.New("closed by this node")

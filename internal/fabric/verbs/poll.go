@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"sync/atomic"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
+	"dfs/internal/leaf/errs"
 )
 
 // poll processes send and receive completions, then posts the queued operations that now fit. It

@@ -8,8 +8,8 @@ import (
 	"time"
 	"unsafe"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
+	"dfs/internal/leaf/errs"
 )
 
 // localRegion is a region of this node that is registered for the peer to write to.

@@ -13,7 +13,7 @@ import (
 
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/tcp"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // Fabric implements fabric.Fabric, using RDMA or TCP for each peer as negotiated.

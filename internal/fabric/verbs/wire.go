@@ -3,8 +3,8 @@ package verbs
 import (
 	"encoding/binary"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
+	"dfs/internal/leaf/errs"
 )
 
 // Kinds and layout of immediate data; see the package comment.

@@ -9,7 +9,7 @@ import (
 
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/tcp"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // idleTCPConfig returns a TCP configuration for a node that is never started.

@@ -12,14 +12,14 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/clock"
-	"dfs/internal/control"
-	"dfs/internal/errs"
+	"dfs/internal/api/clientlink"
+	"dfs/internal/api/control"
+	"dfs/internal/api/mountcall"
 	"dfs/internal/identity"
-	"dfs/internal/ids"
-	"dfs/internal/mountcall"
-	"dfs/internal/registry"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/clock"
+	"dfs/shards/registry"
 )
 
 // cluster is the Backend of all nodes of a test. Time passes only in ticks.

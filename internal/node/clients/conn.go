@@ -7,10 +7,10 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/api/clientlink"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 )
 
 // Limits on what clients may ask of a node, apart from the router.

@@ -4,12 +4,12 @@ import (
 	"context"
 	"time"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/ids"
-	"dfs/internal/registry"
+	"dfs/internal/api/clientlink"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/shards/registry"
 )
 
 // MaxMounted is the maximum number of mounted clients. Operations that list the members have room

@@ -9,10 +9,10 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/control"
-	"dfs/internal/ids"
-	"dfs/internal/registry"
+	"dfs/internal/api/clientlink"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/ids"
+	"dfs/shards/registry"
 )
 
 const clientPrefix = "client/"

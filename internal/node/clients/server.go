@@ -9,13 +9,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/clock"
-	"dfs/internal/control"
+	"dfs/internal/api/clientlink"
+	"dfs/internal/api/control"
+	"dfs/internal/api/mountcall"
 	"dfs/internal/identity"
-	"dfs/internal/ids"
-	"dfs/internal/mountcall"
-	"dfs/internal/registry"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/clock"
+	"dfs/shards/registry"
 )
 
 // Backend is the rest of the node. Its methods must be safe for concurrent use.

@@ -9,13 +9,13 @@ import (
 	"strings"
 	"time"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/api/clientlink"
+	"dfs/internal/api/control"
 	"dfs/internal/identity"
-	"dfs/internal/ids"
-	"dfs/internal/registry"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/shards/registry"
 )
 
 const (

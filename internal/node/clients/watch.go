@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/api/clientlink"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // maxUnserved is how long a node without a quorum remains a home. It exceeds the duration of a view

@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 )
 
 // MaxAddressLen is the longest address, in bytes. A token stores the length in one byte.

@@ -13,11 +13,11 @@ import (
 	"time"
 
 	"dfs/fusefs"
-	"dfs/internal/errs"
 	"dfs/internal/fabric/verbs"
-	"dfs/internal/hint"
-	"dfs/internal/ids"
-	"dfs/internal/mountpoint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/mountpoint"
 )
 
 // Limits and defaults of the configuration.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/pelletier/go-toml/v2"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 )
 
 // Duration is a time.Duration that TOML writes as "500ms".

@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
 )
 

@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/nvm"
 )
 

@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/clock"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/clock"
 	"dfs/versionlog/record"
 	"dfs/views"
 )

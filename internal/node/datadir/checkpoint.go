@@ -12,9 +12,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm"
 	"dfs/shards"
 	"dfs/versionlog"

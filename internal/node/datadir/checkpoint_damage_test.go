@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
 	"dfs/versionlog/record"
 )
 

@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/ids"
 )
 
 // indexWith creates an index in dir that holds one value.

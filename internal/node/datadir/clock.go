@@ -8,7 +8,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"dfs/internal/clock"
+	"dfs/internal/linux/clock"
 )
 
 // clockName is the file with the state of the node's clock: a checksum and JSON, twice. The periods in

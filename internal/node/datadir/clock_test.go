@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/clock"
+	"dfs/internal/linux/clock"
 )
 
 // A file with one damaged byte gives the state that was stored.

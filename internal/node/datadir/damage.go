@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 )
 
 // A truncated TOML file is often still valid TOML. The checks in this file attribute such damage to

@@ -10,11 +10,11 @@ import (
 	"strings"
 	"time"
 
-	"dfs/internal/clock"
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/clock"
 	"dfs/internal/node/config"
 	"dfs/shards"
 )

@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
 	"dfs/shards"
 )

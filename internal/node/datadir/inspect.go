@@ -10,15 +10,15 @@ import (
 	"strconv"
 	"strings"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/fsmachine"
-	"dfs/internal/hint"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
-	"dfs/internal/objects"
 	"dfs/internal/streams"
 	"dfs/namespace"
 	"dfs/nvm"
@@ -154,7 +154,7 @@ func (i *Inspection) CheckState(report func(problem string)) error {
 			case sub == ids.Namespace:
 				namespace.Check(x.At(sub, hlc.Latest), report)
 			default:
-				objects.Check(x.At(sub, hlc.Latest), report)
+				contents.Check(x.At(sub, hlc.Latest), report)
 				streams.Check(x.At(sub, hlc.Latest), report)
 			}
 		}
@@ -244,7 +244,7 @@ func operationText(sub ids.Subgroup, b []byte, dataLen int) string {
 	if sub == ids.Namespace {
 		op, err = namespace.Decode(b)
 	} else {
-		op, err = objects.Decode(b)
+		op, err = contents.Decode(b)
 	}
 	if err != nil {
 		return fmt.Sprintf("cannot decode: %v", err)

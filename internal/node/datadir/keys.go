@@ -8,9 +8,9 @@ import (
 	"path/filepath"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 )
 
 // The key directory (mode 0700) and its files. It exists only in dynamic clusters.

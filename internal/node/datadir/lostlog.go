@@ -8,9 +8,9 @@ import (
 	"path/filepath"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 )
 
 // DetectLostLog reports whether a node that has been in a view has lost its log, for example

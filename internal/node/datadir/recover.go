@@ -6,17 +6,17 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/clock"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
-	"dfs/internal/registry"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/clock"
 	"dfs/shards"
 	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/placement"
+	"dfs/shards/registry"
 	"dfs/views"
 )
 

@@ -3,8 +3,8 @@ package datadir
 import (
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/arbiter"
 	"dfs/shards/placement"
 	"dfs/views"

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/errs"
 	"dfs/internal/identity"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // The certificate of a replaced node stays rejected across restarts.

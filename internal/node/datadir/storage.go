@@ -4,9 +4,9 @@ import (
 	"errors"
 	"sync"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/nvm"
 	"dfs/versionlog"
 	"dfs/views"

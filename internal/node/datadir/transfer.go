@@ -6,9 +6,9 @@ import (
 	"os"
 	"path/filepath"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/nvm"
 	"dfs/shards"
 	"dfs/versionlog"

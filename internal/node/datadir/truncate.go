@@ -3,8 +3,8 @@ package datadir
 import (
 	"errors"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/shards"
 	"dfs/versionlog"
 	"dfs/versionlog/record"

@@ -7,8 +7,8 @@ import (
 	"net"
 	"strings"
 
-	"dfs/internal/errs"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
 	"dfs/internal/streams/session"

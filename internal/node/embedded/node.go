@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
 	"dfs/internal/node/membership"
 	"dfs/internal/streams/session"

@@ -4,10 +4,10 @@ import (
 	"context"
 	"time"
 
-	"dfs/internal/budget"
-	"dfs/internal/ids"
+	"dfs/internal/fs/budget"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/remote"
-	"dfs/internal/objects"
 	"dfs/namespace"
 	"dfs/shards"
 	"dfs/shards/group"
@@ -74,7 +74,7 @@ func (a *allowance) refresh(ctx context.Context, w *worker) error {
 }
 
 // spend deducts the history of an operation with length bytes of data, and reports whether it could.
-func (a *allowance) spend(quota ids.Quota, op objects.Defragment, length int64) bool {
+func (a *allowance) spend(quota ids.Quota, op contents.Defragment, length int64) bool {
 	cost := length + int64(op.Extents)*budget.ExtentCost
 	left, limited := a.Quotas[quota]
 	if cost > a.Total || limited && cost > left {

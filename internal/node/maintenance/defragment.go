@@ -6,11 +6,11 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/remote"
-	"dfs/internal/objects"
 	"dfs/shards/group"
 	"dfs/versionlog"
 )
@@ -112,7 +112,7 @@ func (d *defragmenter) visitShard(ctx context.Context, s *watchedShard) error {
 	}
 	if s.settled > s.searched {
 		began := time.Now()
-		objects.FragmentedFiles(d.Index.At(s.sub, hlc.Latest), s.searched, func(ino ids.Ino) {
+		contents.FragmentedFiles(d.Index.At(s.sub, hlc.Latest), s.searched, func(ino ids.Ino) {
 			if s.files[ino] == nil {
 				s.files[ino] = &watchedFile{}
 			}
@@ -130,9 +130,9 @@ func (d *defragmenter) visitShard(ctx context.Context, s *watchedShard) error {
 // visitFile defragments the part of a file that is due, or forgets a file that has come to rest.
 func (d *defragmenter) visitFile(ctx context.Context, s *watchedShard, ino ids.Ino) error {
 	f, now := s.files[ino], time.Now()
-	a, _ := objects.Stat(d.Index.At(s.sub, hlc.Latest), ino)
+	a, _ := contents.Stat(d.Index.At(s.sub, hlc.Latest), ino)
 	changed := max(hlc.Timestamp(a.Written), f.rewritten)
-	finder := objects.Finder{Index: d.Index, Sub: s.sub, Ino: ino, AsOf: s.settled}
+	finder := contents.Finder{Index: d.Index, Sub: s.sub, Ino: ino, AsOf: s.settled}
 	whole := now.After(f.revisit)
 	switch {
 	case !a.Fragmented() || changed <= f.done && now.Sub(f.revisit) > f.delay:
@@ -160,7 +160,7 @@ func (d *defragmenter) visitFile(ctx context.Context, s *watchedShard, ino ids.I
 // rewriteRuns rewrites the runs that finder finds. finished is false if the file must be visited
 // again. An error ends the pass.
 func (d *defragmenter) rewriteRuns(
-	ctx context.Context, s *watchedShard, finder *objects.Finder, quota ids.Quota,
+	ctx context.Context, s *watchedShard, finder *contents.Finder, quota ids.Quota,
 ) (finished bool, err error) {
 	for ctx.Err() == nil {
 		began := time.Now()
@@ -180,7 +180,7 @@ func (d *defragmenter) rewriteRuns(
 			return false, nil
 		}
 		began = time.Now()
-		data, err := run.Read(func(ranges []objects.DataRange) error { return d.Engine.ReadRanges(ctx, ranges) })
+		data, err := run.Read(func(ranges []contents.DataRange) error { return d.Engine.ReadRanges(ctx, ranges) })
 		if err != nil || !d.owns(s) { // the rows of a shard that is moving may be incomplete
 			return false, nil
 		}
@@ -227,14 +227,14 @@ func (d *defragmenter) hasSpace() bool {
 
 // cloned reports whether the data of a run was written to another file, judging by one extent.
 // Rewriting every clone would store the data many times.
-func (d *defragmenter) cloned(run objects.Run) bool {
+func (d *defragmenter) cloned(run contents.Run) bool {
 	e := run[len(run)/2]
 	record, err := d.Storage.Log.Metadata(versionlog.LSN(e.LSN))
 	if err != nil {
 		return false
 	}
 	encoded, _, _ := group.Unwrap(record.Op())
-	op, _ := objects.Decode(encoded)
-	written := objects.WrittenInode(op)
+	op, _ := contents.Decode(encoded)
+	written := contents.WrittenInode(op)
 	return written != 0 && written != e.Ino
 }

@@ -7,13 +7,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/codec"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/internal/node/datadir"
-	"dfs/internal/objects"
-	"dfs/internal/retention"
 	"dfs/namespace"
 	"dfs/shards"
 	"dfs/shards/group"
@@ -64,9 +64,9 @@ type eraser struct {
 // noteDefragment records the files whose data is copied to the end of the log. A copy that was in
 // flight during a purge may arrive after the erasure has begun.
 func (w *worker) noteDefragment(sub ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
-	if inner, _, ok := group.Unwrap(op); ok && sub != ids.Namespace && objects.Rewrites(inner) > 0 {
-		decoded, _ := objects.Decode(inner)
-		w.eraser.defragmented.Store(decoded.(objects.Defragment).Ino, nil)
+	if inner, _, ok := group.Unwrap(op); ok && sub != ids.Namespace && contents.Rewrites(inner) > 0 {
+		decoded, _ := contents.Decode(inner)
+		w.eraser.defragmented.Store(decoded.(contents.Defragment).Ino, nil)
 	}
 }
 

@@ -8,12 +8,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/budget"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/budget"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/remote"
-	"dfs/internal/objects"
 	"dfs/shards"
 	"dfs/shards/group"
 )
@@ -71,7 +71,7 @@ func (w *worker) runGauge(ctx context.Context) {
 func (w *worker) liveBytes() (bytes int64, owned []ids.Subgroup) {
 	for sub := ids.Subgroup(1); int(sub) <= w.cfg.Shards; sub++ {
 		if w.State(sub) == group.Owned {
-			bytes, owned = bytes+objects.Usage(w.Engine.Applied(sub)), append(owned, sub)
+			bytes, owned = bytes+contents.Usage(w.Engine.Applied(sub)), append(owned, sub)
 		}
 	}
 	return bytes, owned

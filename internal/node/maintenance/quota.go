@@ -6,12 +6,12 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/usage"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/remote"
-	"dfs/internal/objects"
-	"dfs/internal/usage"
 	"dfs/namespace"
 	"dfs/shards/group"
 )
@@ -105,13 +105,13 @@ func (w *worker) inheritIn(ctx context.Context, id ids.Quota, dir ids.Ino) (belo
 
 // charge charges the data of files to a quota, and reports whether any needed it.
 func (w *worker) charge(ctx context.Context, id ids.Quota, files []ids.Ino) (changed bool, err error) {
-	for batch := range slices.Chunk(files, objects.MaxBatch) {
+	for batch := range slices.Chunk(files, contents.MaxBatch) {
 		others, err := w.findUncharged(ctx, id, batch)
 		if err != nil {
 			return false, err
 		}
 		for sub, inos := range others {
-			if _, err := w.submit(ctx, sub, objects.Charge{Quota: id, Inos: inos}.Encode()); err != nil {
+			if _, err := w.submit(ctx, sub, contents.Charge{Quota: id, Inos: inos}.Encode()); err != nil {
 				return false, err
 			}
 			changed = true
@@ -157,7 +157,7 @@ func serveUncharged(_ context.Context, r *group.Replica, q unchargedRequest) (fi
 	others := filesByShard{}
 	for sub, inos := range q.Files {
 		for _, ino := range inos {
-			if a, _ := objects.Stat(r.Index.At(sub, hlc.Latest), ino); a.Bytes > 0 && a.Quota != q.Quota {
+			if a, _ := contents.Stat(r.Index.At(sub, hlc.Latest), ino); a.Bytes > 0 && a.Quota != q.Quota {
 				others[sub] = append(others[sub], ino)
 			}
 		}
@@ -226,7 +226,7 @@ func serveCharged(ctx context.Context, r *group.Replica, q chargedRequest) ([]ui
 	bytes := make([]uint64, len(q.Quotas))
 	for _, sub := range q.Shards {
 		for i, id := range q.Quotas {
-			bytes[i] += uint64(objects.Charged(r.Index.At(sub, hlc.Latest), id))
+			bytes[i] += uint64(contents.Charged(r.Index.At(sub, hlc.Latest), id))
 		}
 	}
 	return bytes, nil

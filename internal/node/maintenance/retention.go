@@ -4,13 +4,13 @@ import (
 	"context"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/hint"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/internal/node/remote"
-	"dfs/internal/retention"
 	"dfs/namespace"
 	"dfs/shards/group"
 )

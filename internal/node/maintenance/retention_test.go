@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/retention"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/retention"
 )
 
 // MT1: history expires in worthwhile steps, and in large ones only if the node has run for a while.

@@ -8,13 +8,13 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/budget"
-	"dfs/internal/errs"
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/budget"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards"
 	"dfs/shards/router/routertest"
@@ -125,7 +125,7 @@ func TestGroupLimit(t *testing.T) {
 	}
 	for range 20 {
 		for sub, ino := range files {
-			s.apply(sub, objects.Write{Ino: ino}.Encode(), 1<<20)
+			s.apply(sub, contents.Write{Ino: ino}.Encode(), 1<<20)
 		}
 	}
 	census := budget.NewCensus(s.x, s.now)

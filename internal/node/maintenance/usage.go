@@ -6,12 +6,12 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/usage"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/remote"
-	"dfs/internal/usage"
 	"dfs/namespace"
 	"dfs/shards/group"
 )

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/api/control"
 	"dfs/internal/identity"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/maintenance"
 )
 

@@ -4,10 +4,10 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/api/control"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
 )
 

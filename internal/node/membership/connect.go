@@ -9,13 +9,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/clientlink"
-	"dfs/internal/errs"
+	"dfs/internal/api/clientlink"
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/tcp"
-	"dfs/internal/hlc"
 	"dfs/internal/identity"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
 )
 

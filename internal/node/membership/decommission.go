@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/errs"
+	"dfs/internal/api/control"
 	"dfs/internal/identity"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // With more nodes than replicas, a node drains its data before it leaves. It marks itself as

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
 	"dfs/internal/identity"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/maintenance"

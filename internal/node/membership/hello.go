@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/clock"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/clock"
 )
 
 // hello is the handshake message with which two nodes check that they are compatible.

@@ -12,9 +12,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // links tracks the state of the connection to each peer, for status reports and diagnostics.

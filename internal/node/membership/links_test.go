@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // The link of a removed node may go down after its state was dropped.

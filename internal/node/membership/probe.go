@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/internal/hint"
+	"dfs/internal/leaf/hint"
 	"dfs/tests/testenv"
 )
 

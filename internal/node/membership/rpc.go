@@ -7,9 +7,9 @@ import (
 	"net"
 	"slices"
 
-	"dfs/internal/errs"
 	"dfs/internal/identity"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // RequestRemoval asks a peer to remove this node from the configuration. A removed node never sees

@@ -5,9 +5,9 @@ import (
 	"strings"
 	"time"
 
-	"dfs/internal/control"
+	"dfs/internal/api/control"
 	"dfs/internal/fabric/verbs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
 	"dfs/shards"
 )

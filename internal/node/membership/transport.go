@@ -3,10 +3,10 @@ package membership
 import (
 	"net"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/fabric/verbs"
-	"dfs/internal/hint"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 )
 
 // newFabric creates a fabric that uses RDMA where the configuration and both ends allow it, and TCP

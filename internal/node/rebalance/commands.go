@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 	"dfs/shards/group"
 	"dfs/shards/placement"

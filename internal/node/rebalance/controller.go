@@ -10,15 +10,15 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
-	"dfs/internal/registry"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
-	"dfs/internal/tasks"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/placement"
+	"dfs/shards/registry"
 	"dfs/shards/router"
 	"dfs/views"
 )
@@ -259,7 +259,7 @@ func measure(l Local, s *State) map[ids.Subgroup]int64 {
 			current[sub] = 0
 		default:
 			rows := l.Index.At(sub, hlc.Latest)
-			current[sub] = objects.Usage(rows) + streams.Usage(rows)
+			current[sub] = contents.Usage(rows) + streams.Usage(rows)
 		}
 	}
 	if s.hasGarbage(l.ID) {

@@ -5,11 +5,11 @@ import (
 	"strconv"
 	"strings"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/registry"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/arbiter"
 	"dfs/shards/placement"
+	"dfs/shards/registry"
 )
 
 // Prefixes of registry keys, which end in a decimal ID.

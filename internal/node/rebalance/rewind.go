@@ -5,13 +5,13 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/registry"
-	"dfs/internal/tasks"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/shards/group"
 	"dfs/shards/placement"
+	"dfs/shards/registry"
 	"dfs/shards/router"
 )
 

@@ -7,15 +7,15 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
-	"dfs/internal/registry"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/placement"
+	"dfs/shards/registry"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
 )
@@ -60,12 +60,12 @@ func TestRevertRewindsTheSource(t *testing.T) {
 			check(controller.mover.perform(ctx, source, &job{task: task}))
 		}
 		for sub := ids.Subgroup(1); sub <= 2; sub++ {
-			a, _ := objects.Stat(source.Index.At(sub, hlc.Latest), 1)
+			a, _ := contents.Stat(source.Index.At(sub, hlc.Latest), 1)
 			if source.State(sub) != group.Owned || a.Lost != slices.Contains(c.lossy, sub) {
 				t.Errorf("%+v: shard %d is in state %d, and its missing file is %+v", c, sub, source.State(sub), a)
 			}
 			// The last rewind of the namespace may have brought back a version that the shard had collected.
-			if a, _ = objects.Stat(source.Application().ReadAt(source.Index, sub, unsealed), 1); a.Lost != slices.Contains(c.lossy, sub) {
+			if a, _ = contents.Stat(source.Application().ReadAt(source.Index, sub, unsealed), 1); a.Lost != slices.Contains(c.lossy, sub) {
 				t.Errorf("%+v: before the move, the missing file of shard %d is %+v", c, sub, a)
 			}
 		}
@@ -89,7 +89,7 @@ func TestReviveFollowsAShard(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
-	if a, _ := objects.Stat(cluster.Replica(2).Index.At(1, hlc.Latest), 7); !a.Lost {
+	if a, _ := contents.Stat(cluster.Replica(2).Index.At(1, hlc.Latest), 7); !a.Lost {
 		t.Errorf("the new owner has not heard of the rewind: %+v", a)
 	}
 }

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/shards"
 	"dfs/shards/arbiter"
 	"dfs/shards/group"

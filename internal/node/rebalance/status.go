@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/control"
-	"dfs/internal/ids"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/membership"
 	"dfs/shards"
 	"dfs/shards/group"

@@ -9,13 +9,13 @@ import (
 	"sync"
 
 	"dfs/internal/fabric/mux"
-	"dfs/internal/ids"
-	"dfs/internal/registry"
-	"dfs/internal/tasks"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/shards"
 	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/placement"
+	"dfs/shards/registry"
 )
 
 // Config configures a Host.

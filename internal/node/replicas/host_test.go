@@ -14,20 +14,20 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/mux"
 	"dfs/internal/fabric/tcp"
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
-	"dfs/internal/registry"
 	"dfs/shards"
 	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/placement"
+	"dfs/shards/registry"
 )
 
 const testGroup = 1

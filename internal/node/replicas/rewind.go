@@ -6,13 +6,13 @@ import (
 	"reflect"
 	"slices"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/registry"
-	"dfs/internal/tasks"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/placement"
+	"dfs/shards/registry"
 )
 
 // A replica that was out of date takes over if the operator has given up all current ones. The group

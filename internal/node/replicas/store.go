@@ -3,9 +3,9 @@ package replicas
 import (
 	"log/slog"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
 	"dfs/shards"
 	"dfs/views"

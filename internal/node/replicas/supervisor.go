@@ -7,14 +7,14 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/datadir"
-	"dfs/internal/registry"
-	"dfs/internal/tasks"
 	"dfs/shards"
 	"dfs/shards/arbiter"
 	"dfs/shards/placement"
+	"dfs/shards/registry"
 	"dfs/views"
 )
 

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"sync"
 
-	"dfs/internal/hint"
+	"dfs/internal/leaf/hint"
 )
 
 // shim holds the source of the library and, after `make build`, the compiled library.

@@ -12,7 +12,7 @@ import (
 	"slices"
 	"strings"
 
-	"dfs/internal/hint"
+	"dfs/internal/leaf/hint"
 )
 
 // mariadbDefaults precede the user's options. --user has an effect only for root, and is required

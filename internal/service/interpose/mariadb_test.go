@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/hint"
+	"dfs/internal/leaf/hint"
 	"dfs/tests/testenv"
 )
 

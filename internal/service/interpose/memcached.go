@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	"dfs/internal/hint"
+	"dfs/internal/leaf/hint"
 )
 
 // memcached is the profile of memcached 1.6. It is the server's argv. The background threads need

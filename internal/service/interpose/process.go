@@ -15,8 +15,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/hint"
-	"dfs/internal/sched"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/sched"
 )
 
 // A process is a running server and the pipes to its library.

@@ -17,7 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/hint"
+	"dfs/internal/leaf/hint"
 )
 
 // maxFiles is the highest limit on open files that a server gets: MAX_FILES of the library.

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"dfs/internal/hint"
+	"dfs/internal/leaf/hint"
 )
 
 // redisForced are the directives that replace the user's. dfs provides the network and durability.

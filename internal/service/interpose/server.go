@@ -12,7 +12,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"dfs/internal/hint"
+	"dfs/internal/leaf/hint"
 )
 
 var (

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams"
 	"dfs/tests/testenv"
 )

@@ -5,8 +5,8 @@ import (
 	"iter"
 	"time"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/streams"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 )
 
 // Never is the delay that Next returns if nothing will become due by itself.

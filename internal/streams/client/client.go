@@ -6,10 +6,10 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
-	"dfs/internal/tasks"
 )
 
 // RetryInterval is the pause before a failed attempt is repeated.

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"sync"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
-	"dfs/internal/tasks"
 )
 
 const (

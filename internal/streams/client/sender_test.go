@@ -10,9 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
 	"dfs/tests/testenv"

@@ -4,9 +4,9 @@ import (
 	"context"
 	"io"
 
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
-	"dfs/internal/tasks"
 )
 
 // ChunkBytes is the size of the chunks of a snapshot.

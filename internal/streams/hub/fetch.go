@@ -5,11 +5,11 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
-	"dfs/internal/tasks"
 	"dfs/shards/group"
 	"dfs/views"
 )

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"testing"
 
-	"dfs/internal/codec"
+	"dfs/internal/leaf/codec"
 	"dfs/internal/streams"
 )
 

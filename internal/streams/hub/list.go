@@ -6,11 +6,11 @@ import (
 	"errors"
 	"slices"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
-	"dfs/internal/tasks"
 	"dfs/shards/group"
 )
 

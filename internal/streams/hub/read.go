@@ -1,9 +1,9 @@
 package hub
 
 import (
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
-	"dfs/internal/tasks"
 )
 
 // A page is the result of one Read. It exceeds pageBytes only if it has one entry, and so fits into

@@ -7,11 +7,11 @@ import (
 	"maps"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
-	"dfs/internal/tasks"
 )
 
 // A localSession implements session.Session, whose documentation is the contract of its methods.

@@ -3,9 +3,9 @@ package hub
 import (
 	"context"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
-	"dfs/internal/tasks"
 	"dfs/shards/router"
 )
 

@@ -3,10 +3,10 @@ package hub
 import (
 	"testing"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
-	"dfs/internal/tasks"
 )
 
 func position(n int) streams.Position {

@@ -6,13 +6,13 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/fsmachine"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
-	"dfs/internal/tasks"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -246,7 +246,7 @@ func (u *user) startRead(id streams.ID, after streams.Position, on ids.NodeID) f
 // writeFile writes to a file of a data shard, as the mount of a node would.
 func (w *world) writeFile(node ids.NodeID, sub ids.Subgroup) {
 	w.t.Helper()
-	call, err := w.Router(node).Foreground().Submit(w.ctx, sub, objects.Write{Ino: 9}.Encode(), []byte("data"))
+	call, err := w.Router(node).Foreground().Submit(w.ctx, sub, contents.Write{Ino: 9}.Encode(), []byte("data"))
 	w.check(err)
 	result, err := call.Wait(w.ctx)
 	if w.check(err); result.Kind != errs.OK {

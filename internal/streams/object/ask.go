@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
 	"dfs/internal/streams/session"

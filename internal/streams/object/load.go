@@ -4,11 +4,11 @@ import (
 	"bytes"
 	"context"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
-	"dfs/internal/tasks"
 )
 
 // load gives the replica a state to continue from, unless it has one. It returns the entries after

@@ -9,9 +9,9 @@ import (
 	"math"
 	"runtime/debug"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams"
 )
 

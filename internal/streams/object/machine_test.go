@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/streams"
 )
 

@@ -8,12 +8,12 @@ import (
 	"slices"
 	"sync"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
 	"dfs/internal/streams/session"
-	"dfs/internal/tasks"
 )
 
 // errNotServing makes the caller try another member.

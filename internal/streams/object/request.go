@@ -6,11 +6,11 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
-	"dfs/internal/tasks"
 )
 
 // A verb selects what a request asks of a member.

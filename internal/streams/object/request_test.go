@@ -5,7 +5,7 @@ import (
 	"reflect"
 	"testing"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
 )

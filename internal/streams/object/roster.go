@@ -8,11 +8,11 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
 	"dfs/internal/streams/session"
-	"dfs/internal/tasks"
 )
 
 // localityInterval is how often a host checks which of the object's streams its node stores.

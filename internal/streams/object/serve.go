@@ -4,8 +4,8 @@ import (
 	"context"
 	"math"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
 )

@@ -6,7 +6,7 @@ import (
 	"hash/fnv"
 	"slices"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
 )
 

@@ -4,9 +4,9 @@ import (
 	"errors"
 	"testing"
 
-	"dfs/internal/errs"
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams/hub"
 	"dfs/shards/router/routertest"
 )

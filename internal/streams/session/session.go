@@ -3,7 +3,7 @@ package session
 import (
 	"context"
 
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams"
 )
 

@@ -7,9 +7,9 @@ import (
 	"io"
 	"net"
 
-	"dfs/internal/codec"
-	"dfs/internal/control"
-	"dfs/internal/hlc"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
 )

@@ -7,9 +7,9 @@ import (
 	"sync"
 	"syscall"
 
-	"dfs/internal/errs"
-	"dfs/internal/sched"
-	"dfs/internal/tasks"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
+	"dfs/internal/linux/sched"
 )
 
 const (

@@ -5,9 +5,9 @@ import (
 	"encoding/binary"
 	"time"
 
-	"dfs/internal/codec"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
-	"dfs/internal/tasks"
 )
 
 // The limits of SK5.

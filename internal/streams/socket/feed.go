@@ -3,7 +3,7 @@ package socket
 import (
 	"context"
 
-	"dfs/internal/codec"
+	"dfs/internal/leaf/codec"
 	"dfs/internal/streams"
 )
 

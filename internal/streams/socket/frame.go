@@ -6,9 +6,9 @@ import (
 	"io"
 	"slices"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 )
 
 // Name is the socket's name in the data directory.

@@ -9,11 +9,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/codec"
-	"dfs/internal/control"
-	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/hlc"
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
 )

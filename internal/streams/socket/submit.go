@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"context"
 
-	"dfs/internal/codec"
-	"dfs/internal/errs"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/streams"
 )
 

@@ -1,9 +1,9 @@
 package wire
 
 import (
-	"dfs/internal/codec"
-	"dfs/internal/errs"
 	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
 	"dfs/versionlog"
 )
 

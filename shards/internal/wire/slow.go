@@ -3,8 +3,8 @@ package wire
 import (
 	"time"
 
-	"dfs/internal/codec"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/slow"
 )
 

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"dfs/internal/fabric"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm/nvmtest"
 	"dfs/shards"
 	"dfs/shards/group"

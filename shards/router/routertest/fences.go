@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
 )
 

@@ -3,7 +3,7 @@ package routertest
 import (
 	"sync"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // link carries the messages from one router to another.

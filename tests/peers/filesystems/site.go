@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/bench"
-	"dfs/internal/devcluster"
+	"dfs/internal/cli/devcluster"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"dfs/internal/devcluster"
+	"dfs/internal/cli/devcluster"
 )
 
 // All filesystems have their default settings, except for those that three copies on one machine

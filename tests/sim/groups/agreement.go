@@ -9,9 +9,9 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
 	"dfs/shards/group"
 	"dfs/shards/statemachine"
@@ -142,5 +142,5 @@ func hasLogPositions(sub ids.Subgroup, key []byte) bool {
 	if sub == statemachine.Private {
 		return key[0] == 'p' // the pieces of a move; see package group
 	}
-	return sub != ids.Namespace && (objects.IsExtentKey(key) || streams.IsKey(key))
+	return sub != ids.Namespace && (contents.IsExtentKey(key) || streams.IsKey(key))
 }

@@ -9,13 +9,13 @@ import (
 	"sort"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/fsmachine"
-	"dfs/internal/fsstore"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/fs/fsstore"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
 	"dfs/shards/statemachine"
 )
@@ -322,7 +322,7 @@ func (k *checker) checkRead(m *mount, r *read) {
 	}
 }
 
-func (k *checker) readData(ranges []objects.DataRange) error {
+func (k *checker) readData(ranges []contents.DataRange) error {
 	for _, r := range ranges {
 		copy(r.P, k.operations[r.LSN].data[r.Off:])
 	}
@@ -384,7 +384,7 @@ func (k *checker) versions(x *index.Index, sub ids.Subgroup, key []byte) (all []
 		return []version{{0, string(value), !ok}}
 	}
 	x.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
-		if sub != ids.Namespace && objects.IsExtentKey(key) {
+		if sub != ids.Namespace && contents.IsExtentKey(key) {
 			value = nil
 		}
 		all = append(all, version{since, string(value), deleted})

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"dfs/internal/clock"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/linux/clock"
 )
 
 // system reads the machine's system clock.

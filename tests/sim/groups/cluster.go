@@ -9,14 +9,14 @@ import (
 	"time"
 
 	"dfs/internal/fabric/sim"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/rebalance"
-	"dfs/internal/registry"
 	"dfs/shards"
 	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/placement"
+	"dfs/shards/registry"
 )
 
 // epoch is virtual time 0: 2026-11-22T10:00:00Z.

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"dfs/internal/fabric"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 )
 
 // costs is what work takes on one machine. The zero value makes all work free.

@@ -5,11 +5,11 @@ import (
 	"context"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
 )
 
@@ -24,7 +24,7 @@ func (w *worker) defragment() {
 	}
 	ino := fileIn(w.rng, sub)
 	for range w.rng.IntN(3) {
-		w.finish(w.submit(sub, objects.Append{Ino: ino}.Encode(), randomData(w.rng), false))
+		w.finish(w.submit(sub, contents.Append{Ino: ino}.Encode(), randomData(w.rng), false))
 	}
 	if r.State(sub) != group.Owned {
 		return
@@ -42,7 +42,7 @@ func (w *worker) defragment() {
 		return
 	}
 	run := anyRun(r.Index, sub, ino, pick(w.rng, 0, 1000*w.rng.Int64N(6)), 2+w.rng.IntN(4))
-	data, err := run.Read(func(ranges []objects.DataRange) error {
+	data, err := run.Read(func(ranges []contents.DataRange) error {
 		for _, rest := range r.Engine.ReadNearby(ranges) {
 			read := r.Engine.ReadDataAsync(rest.LSN, rest.Off, rest.P)
 			if !read.Ready() || read.Wait(context.Background()) != nil {
@@ -57,10 +57,10 @@ func (w *worker) defragment() {
 	}
 	if e := pick(w.rng, run...); w.rng.IntN(3) == 0 { // only its timestamp gives this write away
 		overwrite := bytes.Repeat([]byte{byte(w.rng.Uint32())}, int(e.Len))
-		w.finish(w.submit(sub, objects.Write{Ino: ino, Off: e.FileOff}.Encode(), overwrite, false))
+		w.finish(w.submit(sub, contents.Write{Ino: ino, Off: e.FileOff}.Encode(), overwrite, false))
 	}
 	w.sleep(w.c.delay(pick(w.rng, w.c.link, 4*w.s.think)))
-	op := objects.Defragment{Ino: run[0].Ino, Off: run[0].FileOff, Extents: len(run), AsOf: asOf}
+	op := contents.Defragment{Ino: run[0].Ino, Off: run[0].FileOff, Extents: len(run), AsOf: asOf}
 	call := w.submit(sub, op.Encode(), data, true)
 	if w.finish(call); call.result.kind == errs.OK {
 		w.s.defragmented++
@@ -70,11 +70,11 @@ func (w *worker) defragment() {
 }
 
 // anyRun returns up to limit adjacent extents that begin at from or later.
-func anyRun(x *index.Index, sub ids.Subgroup, ino ids.Ino, from int64, limit int) (run objects.Run) {
-	a, _ := objects.Stat(x.At(sub, hlc.Latest), ino)
-	lo, hi := objects.ExtentKey(ino, a.Epoch, from), objects.ExtentKey(ino, a.Epoch, a.Size)
+func anyRun(x *index.Index, sub ids.Subgroup, ino ids.Ino, from int64, limit int) (run contents.Run) {
+	a, _ := contents.Stat(x.At(sub, hlc.Latest), ino)
+	lo, hi := contents.ExtentKey(ino, a.Epoch, from), contents.ExtentKey(ino, a.Epoch, a.Size)
 	x.Live(sub, lo, hi, func(key, value []byte, _ hlc.Timestamp) bool {
-		e, _ := objects.DecodeExtent(key, value)
+		e, _ := contents.DecodeExtent(key, value)
 		if len(run) > 0 && e.FileOff != run[0].FileOff+run.Len() {
 			if len(run) > 1 {
 				return false
@@ -89,13 +89,13 @@ func anyRun(x *index.Index, sub ids.Subgroup, ino ids.Ino, from int64, limit int
 
 // checkDefragment checks an effect, if it is a Defragment, against the state before it (GS18).
 func (k *checker) checkDefragment(before index.Reader, e *effect) {
-	decoded, _ := objects.Decode(e.op.op)
-	op, ok := decoded.(objects.Defragment)
+	decoded, _ := contents.Decode(e.op.op)
+	op, ok := decoded.(contents.Defragment)
 	if !ok || e.op.sub == ids.Namespace {
 		return
 	}
 	old := make([]byte, len(e.op.data))
-	if n, _ := objects.Read(before, op.Ino, op.Off, old, k.readData); !bytes.Equal(old[:n], e.op.data) {
+	if n, _ := contents.Read(before, op.Ino, op.Off, old, k.readData); !bytes.Equal(old[:n], e.op.data) {
 		fail("GS18: %v changes the contents of file %d", e, op.Ino)
 	}
 }

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/placement"

@@ -5,11 +5,11 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
-	"dfs/internal/registry"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/group"
+	"dfs/shards/registry"
 )
 
 // fenceRegistry is a node's registry.Fences, which exists only after its router. It counts the skips.

@@ -5,11 +5,11 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/object"
-	"dfs/internal/tasks"
 )
 
 // A handle is an object that an instance has opened. Its callers use it at random, and record what

@@ -3,11 +3,11 @@ package groups
 import (
 	"encoding/binary"
 
-	"dfs/internal/errs"
-	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
 	"dfs/shards/statemachine"
 )

@@ -3,7 +3,7 @@ package groups
 import (
 	"slices"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/placement"
 )
 

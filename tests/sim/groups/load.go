@@ -6,11 +6,11 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
 	"dfs/internal/fabric/sim"
-	"dfs/internal/fsmachine"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/shards"
 	"dfs/shards/placement"
 	"dfs/shards/router"
@@ -150,7 +150,7 @@ func (b *testbed) write(p *process, l load, first ids.Ino) {
 	for i := 0; !b.stopping; i++ {
 		sub := subs[i%len(subs)]
 		p.spend(p.requestCost)
-		call, err := p.router.Foreground().Submit(ctx, sub, objects.Write{Ino: first + ids.Ino(sub)}.Encode(), data)
+		call, err := p.router.Foreground().Submit(ctx, sub, contents.Write{Ino: first + ids.Ino(sub)}.Encode(), data)
 		check(err)
 		if calls = append(calls, call); l.fsync {
 			check(p.router.Sync(ctx, sub))

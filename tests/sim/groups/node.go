@@ -7,15 +7,15 @@ import (
 
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/mux"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/rebalance"
 	"dfs/internal/node/replicas"
-	"dfs/internal/registry"
 	"dfs/internal/streams/hub"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/placement"
+	"dfs/shards/registry"
 	"dfs/views"
 )
 

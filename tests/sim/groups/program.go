@@ -6,12 +6,12 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/object"
 	"dfs/internal/streams/session"
-	"dfs/internal/tasks"
 )
 
 // A world is the part of a scenario that runs replicated objects.

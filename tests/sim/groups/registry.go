@@ -7,12 +7,12 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/rebalance"
-	"dfs/internal/registry"
 	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/placement"
+	"dfs/shards/registry"
 	"dfs/shards/router"
 )
 

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"time"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm/nvmtest"
 	"dfs/shards"
 	"dfs/shards/arbiter"

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"dfs/internal/fabric/sim"
-	"dfs/internal/ids"
+	"dfs/internal/leaf/ids"
 	"dfs/shards"
 	"dfs/versionlog"
 )

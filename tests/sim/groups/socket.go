@@ -5,11 +5,11 @@ import (
 	"context"
 	"slices"
 
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
-	"dfs/internal/tasks"
 )
 
 // errEnded is the error of calls on a socket that has ended.

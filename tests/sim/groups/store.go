@@ -5,9 +5,9 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/replicas"
 	"dfs/nvm/nvmtest"

@@ -5,11 +5,11 @@ import (
 	"hash/crc32"
 	"math/rand/v2"
 
-	"dfs/internal/codec"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/objects"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -38,7 +38,7 @@ func fileIn(rng *rand.Rand, sub ids.Subgroup) ids.Ino {
 }
 
 // randomOperation returns an operation on a subgroup, and its data. past is 0 or the timestamp
-// of an operation that has completed, and checked its objects.Source.Checked.
+// of an operation that has completed, and checked its contents.Source.Checked.
 func randomOperation(rng *rand.Rand, sub ids.Subgroup, past, checked hlc.Timestamp) (op, data []byte) {
 	if sub == ids.Namespace {
 		return namespaceOperation(rng).Encode(), nil
@@ -46,23 +46,23 @@ func randomOperation(rng *rand.Rand, sub ids.Subgroup, past, checked hlc.Timesta
 	ino, off, length := fileIn(rng, sub), 1000*rng.Int64N(6), 1+rng.Int64N(3000)
 	switch rng.IntN(10) {
 	case 0:
-		return objects.Truncate{Ino: ino, Size: pick(rng, 0, off)}.Encode(), nil
+		return contents.Truncate{Ino: ino, Size: pick(rng, 0, off)}.Encode(), nil
 	case 1:
-		return objects.PunchHole{Ino: ino, Off: off, Len: length}.Encode(), nil
+		return contents.PunchHole{Ino: ino, Off: off, Len: length}.Encode(), nil
 	case 2:
-		clone := objects.Clone{Src: ino, SrcOff: off / 4, Dst: ino, DstOff: fileBytes / 2, Len: length}
+		clone := contents.Clone{Src: ino, SrcOff: off / 4, Dst: ino, DstOff: fileBytes / 2, Len: length}
 		if length%4 > 0 { // from any shard, which may be in another group
 			clone.Src = ids.RootIno + ids.Ino(length/4%(2*dataShards))
-			clone.From = objects.Source{Shard: ids.ShardOf(clone.Src, dataShards), Checked: checked}
+			clone.From = contents.Source{Shard: ids.ShardOf(clone.Src, dataShards), Checked: checked}
 			if length%4 == 1 {
 				clone.From.At = past
 			}
 		}
 		return clone.Encode(), nil
 	case 3, 4:
-		return objects.Append{Ino: ino}.Encode(), randomData(rng)
+		return contents.Append{Ino: ino}.Encode(), randomData(rng)
 	}
-	return objects.Write{Ino: ino, Off: off}.Encode(), randomData(rng)
+	return contents.Write{Ino: ino, Off: off}.Encode(), randomData(rng)
 }
 
 func randomData(rng *rand.Rand) []byte {
@@ -104,7 +104,7 @@ func randomProbe(rng *rand.Rand, sub ids.Subgroup) probe {
 	case sub != ids.Namespace && n == 0:
 		return probe{file: fileIn(rng, sub)}
 	case sub != ids.Namespace:
-		return probe{key: objects.AttrKey(fileIn(rng, sub))}
+		return probe{key: contents.AttrKey(fileIn(rng, sub))}
 	case n == 0:
 		return probe{}
 	case n == 1:

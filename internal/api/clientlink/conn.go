@@ -1,0 +1,215 @@
+package clientlink
+
+import (
+	"bufio"
+	"net"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/leaf/errs"
+)
+
+// Interval is the period at which the owner of a Conn must call Tick.
+const Interval = 500 * time.Millisecond
+
+// Lease is how long a client may be silent before others may revoke its locks.
+const Lease = 10 * time.Second
+
+// Buffer sizes in bytes.
+const (
+	maxQueued  = 128 << 20 // a longer queue closes the connection (CL1)
+	maxBacklog = 4 << 20   // AwaitRoom waits while the queue is longer
+	batchSize  = 64 << 10  // small frames are read and written together up to this size
+	writeChunk = 256 << 10 // granularity at which the writer reports progress
+)
+
+// A Conn exchanges frames after the handshake. Receive and AwaitRoom must be called from one
+// goroutine; the other methods are safe for concurrent use.
+type Conn struct {
+	nc     net.Conn
+	socket syscall.RawConn // nil with TLS
+	in     *bufio.Reader
+	limit  int // maxQueued, except in tests
+
+	sent    atomic.Bool  // a frame was sent since the last Tick
+	waiting atomic.Bool  // the owner is waiting for the peer in Receive or AwaitRoom
+	silence atomic.Int32 // ticks spent waiting since the last sign of life
+
+	mu      sync.Mutex
+	changed sync.Cond // signals a shorter queue or err
+	queue   [][]byte  // batches of frames that the writer has not taken yet
+	queued  int       // bytes not yet written, including those that the writer has taken
+	scratch []byte    // buffer of direct writes
+	err     error     // why the connection ended
+	wake    chan struct{}
+}
+
+// NewConn takes ownership of nc. The caller must call Close.
+func NewConn(nc net.Conn) *Conn {
+	c := &Conn{nc: nc, limit: maxQueued, wake: make(chan struct{}, 1)}
+	c.changed.L = &c.mu
+	c.in = bufio.NewReaderSize(observedReader{c}, batchSize)
+	if plain, ok := nc.(syscall.Conn); ok {
+		c.socket, _ = plain.SyscallConn() // without it, the writer sends everything
+	}
+	go c.writeLoop()
+	return c
+}
+
+// observedReader resets the silence whenever bytes arrive, so that a large frame on a slow link
+// counts as a sign of life.
+type observedReader struct{ c *Conn }
+
+func (r observedReader) Read(p []byte) (int, error) {
+	r.c.waiting.Store(true)
+	n, err := r.c.nc.Read(p)
+	r.c.waiting.Store(false)
+	if n > 0 {
+		r.c.silence.Store(0)
+	}
+	return n, err
+}
+
+// Receive returns the next frame other than a heartbeat. The caller owns body. After an error the
+// connection is closed.
+func (c *Conn) Receive() (kind Kind, body []byte, err error) {
+	for {
+		kind, size, err := readHeader(c.in)
+		if err == nil {
+			body, err = readBody(c.in, size)
+		}
+		if err != nil {
+			return 0, nil, c.Close(err)
+		}
+		if kind != KindHeartbeat {
+			return kind, body, nil
+		}
+	}
+}
+
+// Send copies a frame to the socket or the queue, without blocking (CL1). It drops the frame if the
+// connection has ended.
+func (c *Conn) Send(kind Kind, body []byte) {
+	c.sent.Store(true)
+	c.send(kind, body)
+}
+
+func (c *Conn) send(kind Kind, body []byte) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	size, last := headerSize+len(body), len(c.queue)-1
+	switch {
+	case c.err != nil:
+		return
+	case c.queued+size > c.limit:
+		c.closeLocked(errs.New(errs.Unavailable, "the peer does not read: %d bytes are queued", c.queued))
+		return
+	case c.queued == 0 && c.socket != nil && size <= batchSize: // saves waking the writer
+		c.scratch = appendFrame(c.scratch[:0], kind, body)
+		rest := c.scratch[c.tryWrite(c.scratch):]
+		if size = len(rest); size == 0 {
+			return
+		}
+		c.queue, c.scratch = append(c.queue, rest), nil
+	case last >= 0 && len(c.queue[last])+size <= batchSize:
+		c.queue[last] = appendFrame(c.queue[last], kind, body)
+	default:
+		c.queue = append(c.queue, appendFrame(make([]byte, 0, size), kind, body))
+	}
+	c.queued += size
+	select {
+	case c.wake <- struct{}{}:
+	default:
+	}
+}
+
+// tryWrite writes as much of b as the socket accepts at once. It leaves errors to the writer.
+func (c *Conn) tryWrite(b []byte) (n int) {
+	_ = c.socket.Control(func(fd uintptr) { n, _ = unix.Write(int(fd), b) })
+	return max(n, 0)
+}
+
+// writeLoop writes the queue until the connection ends.
+func (c *Conn) writeLoop() {
+	for range c.wake {
+		c.mu.Lock()
+		batches := c.queue
+		c.queue = nil
+		c.mu.Unlock()
+		for i, b := range batches {
+			batches[i] = nil
+			if err := c.write(b); err != nil {
+				c.Close(errs.Wrap(errs.Unavailable, err, "write to the connection"))
+				return
+			}
+		}
+	}
+}
+
+func (c *Conn) write(b []byte) error {
+	for len(b) > 0 {
+		n, err := c.nc.Write(b[:min(len(b), writeChunk)])
+		if err != nil {
+			return err
+		}
+		b = b[n:]
+		c.mu.Lock()
+		c.queued -= n
+		c.changed.Broadcast()
+		c.mu.Unlock()
+	}
+	return nil
+}
+
+// AwaitRoom blocks while the queue is long. A node calls it before each Receive, so that a client
+// cannot request more than it reads. A shrinking queue counts as a sign of life.
+func (c *Conn) AwaitRoom() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for c.queued > maxBacklog && c.err == nil {
+		c.waiting.Store(true)
+		c.changed.Wait()
+		c.waiting.Store(false)
+		c.silence.Store(0)
+	}
+}
+
+// Tick sends a heartbeat if one is due. It returns for how long the peer has been silent, rounded
+// down to a multiple of Interval. Time that the owner spends outside Receive and AwaitRoom does not
+// count.
+func (c *Conn) Tick() (silence time.Duration) {
+	if !c.sent.Swap(false) {
+		c.send(KindHeartbeat, nil)
+	}
+	if !c.waiting.Load() {
+		return 0
+	}
+	return time.Duration(c.silence.Add(1)-1) * Interval
+}
+
+// Close ends the connection without blocking, and discards the queue. It returns the first reason
+// for which the connection ended. reason must not be nil.
+func (c *Conn) Close(reason error) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.closeLocked(reason)
+	return c.err
+}
+
+func (c *Conn) closeLocked(reason error) {
+	if c.err != nil {
+		return
+	}
+	c.err, c.queue = reason, nil
+	close(c.wake)
+	c.changed.Broadcast()
+	transport := c.nc
+	if secured, ok := transport.(interface{ NetConn() net.Conn }); ok {
+		transport = secured.NetConn() // closing TLS would wait to send an alert
+	}
+	_ = transport.Close()
+}

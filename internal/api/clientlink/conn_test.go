@@ -1,0 +1,100 @@
+package clientlink
+
+import (
+	"bytes"
+	"errors"
+	"net"
+	"testing"
+
+	"dfs/internal/leaf/errs"
+)
+
+var errDone = errors.New("the test is over")
+
+// pair returns both ends of a TCP connection. With wrapped, the first end hides its socket as TLS
+// does.
+func pair(t *testing.T, wrapped bool) (*Conn, *Conn) {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	near, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	far, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if wrapped {
+		near = struct{ net.Conn }{near}
+	}
+	a, b := NewConn(near), NewConn(far)
+	t.Cleanup(func() { a.Close(errDone); b.Close(errDone) })
+	return a, b
+}
+
+// CL2: frames of all sizes keep their order across direct writes, partial writes and the queue.
+func TestOrder(t *testing.T) {
+	const frames = 600
+	body := func(i int) []byte { return bytes.Repeat([]byte{byte(i)}, i*i*7919%(batchSize+1000)) }
+	for _, wrapped := range []bool{false, true} {
+		a, b := pair(t, wrapped)
+		for i := range frames {
+			a.Send(KindRouter, body(i))
+			a.Tick()
+			a.Tick()
+		}
+		for i := range frames {
+			if kind, got, err := b.Receive(); err != nil || kind != KindRouter || !bytes.Equal(got, body(i)) {
+				t.Fatalf("frame %d: kind %q, %d bytes, %v", i, kind, len(got), err)
+			}
+		}
+		a.AwaitRoom()
+	}
+}
+
+// CL1: a peer that does not read loses its connection, and does not block the sender.
+func TestPeerDoesNotRead(t *testing.T) {
+	a, _ := pair(t, false)
+	a.limit = 1 << 20
+	for range 1024 {
+		a.Send(KindRouter, make([]byte, 60<<10))
+	}
+	if _, _, err := a.Receive(); errs.KindOf(err) != errs.Unavailable {
+		t.Errorf("got %v, want a closed connection", err)
+	}
+}
+
+func TestSilence(t *testing.T) {
+	a, b := pair(t, false)
+	for range 3 {
+		if a.Tick() != 0 {
+			t.Fatal("the peer is blamed while the owner does not read")
+		}
+	}
+	go a.Receive()
+	for a.Tick() < 4*Interval {
+	}
+	b.Tick()
+	for a.silence.Load() != 0 { // the heartbeat resets it
+	}
+}
+
+// CL3.
+func FuzzRead(f *testing.F) {
+	f.Add(appendFrame(nil, KindHello, Encode(Hello{Format: Format, Action: Enroll, Token: "dfsc_"})))
+	f.Add(appendFrame(nil, KindRequest, Encode(Request{ID: 1, Action: Fence, Holder: 3})))
+	f.Add(appendFrame(nil, KindCluster, Encode(Cluster{LastClient: 1 << 31})))
+	f.Add([]byte{byte(KindHello), 255, 255, 255, 255})
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if hello, err := Read[Hello](bytes.NewReader(b), KindHello); err == nil {
+			_ = hello.Check()
+		}
+		_, _ = Read[Welcome](bytes.NewReader(b), KindWelcome)
+		_, _ = Read[Request](bytes.NewReader(b), KindRequest)
+		_, _ = Read[Cluster](bytes.NewReader(b), KindCluster)
+	})
+}

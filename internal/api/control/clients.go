@@ -1,0 +1,47 @@
+package control
+
+import (
+	"time"
+
+	"dfs/internal/leaf/ids"
+)
+
+// The values of Client.State.
+const (
+	ClientMounted   = "mounted"
+	ClientUnmounted = "unmounted"
+	ClientExpired   = "expired" // silent for a lease; others may revoke its locks
+	ClientRevoked   = "revoked"
+)
+
+// Client is a machine that may mount the filesystem without storing any of it.
+type Client struct {
+	Number   uint32     `json:"client"`
+	Name     string     `json:"name"` // HOST:MOUNTPOINT, as the client reports it
+	State    string     `json:"state"`
+	Since    time.Time  `json:"since,omitzero"`    // the last change of State or Home
+	Home     ids.NodeID `json:"home,omitempty"`    // the node that watches it, while it is mounted
+	Address  string     `json:"address,omitempty"` // from where it last connected to a home
+	ReadOnly bool       `json:"read_only"`
+	Path     string     `json:"path,omitempty"` // the directory that confines it
+}
+
+// The values of Token.State.
+const (
+	TokenUnused  = "unused"
+	TokenUsed    = "used"
+	TokenExpired = "expired"
+	TokenRevoked = "revoked"
+)
+
+// Token describes a join token or a client token, without its secret.
+type Token struct {
+	ID       string     `json:"id"`
+	Client   bool       `json:"client"`
+	State    string     `json:"state"`
+	Expires  time.Time  `json:"expires"`
+	Replace  ids.NodeID `json:"replace,omitempty"` // join token: the node that it replaces
+	ReadOnly bool       `json:"read_only,omitempty"`
+	Path     string     `json:"path,omitempty"`
+	UsedBy   uint32     `json:"used_by,omitempty"` // client token: the number of its client
+}

@@ -1,0 +1,78 @@
+package mountcall
+
+import (
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+)
+
+// Purge makes the contents of all regular files that have ever been at or below a path unreadable,
+// and has the nodes erase them. A file that still has a name keeps what it has had since it left
+// the path, so the caller first deletes the files there. Only root may call it, on a writable mount
+// of the whole filesystem. A dry run fails with errs.NotFound if there is no such file in history.
+var Purge = Call[PurgeRequest, PurgeReply]{Name: "purge", Repeatable: true}
+
+// PurgeRequest is the request of Purge.
+type PurgeRequest struct {
+	Path   string
+	ID     uint64 // random; calls with the same ID leave one audit record
+	DryRun bool   // only fill in the reply
+}
+
+// PurgeReply is the reply of Purge. Unlike in other calls, its paths are relative to the root of the
+// filesystem, because they may be anywhere.
+type PurgeReply struct {
+	Dir     string       // the directory of the call
+	Files   int          // regular files that are or have been at or below the path
+	Current int          // how many of their names exist there now
+	Shared  []SharedPath // those that keep data come first
+	Omitted int          // further elements of Shared, which did not fit
+}
+
+// A SharedPath is a path outside a purged one that has or had some of the same data.
+type SharedPath struct {
+	Path     string
+	Relation Relation
+	Exists   bool // the file has this path now
+	Keeps    bool // data remains readable there or in its history, and so stays on the disks
+}
+
+// Relation says how a SharedPath came by the data.
+type Relation string
+
+// The relations.
+const (
+	HardLink  Relation = "hard link" // the same file had both paths at once
+	OtherName Relation = "rename"    // the same file had the paths at different times
+	Copy      Relation = "copy"      // another file, which shares stored data
+)
+
+// Purges returns the audit records of purges, oldest first. Only root may call it, on a mount of the
+// whole filesystem.
+var Purges = Call[PurgesRequest, PurgesReply]{Name: "purges", Repeatable: true}
+
+// PurgesRequest is the request of Purges.
+type PurgesRequest struct {
+	ID    uint64 // selects one record; 0 for all
+	After uint64 // selects the records with a greater Number
+}
+
+// PurgesReply is the reply of Purges.
+type PurgesReply struct {
+	Dir     string // as in PurgeReply
+	Records []PurgeRecord
+	More    bool // call again for the records after these
+}
+
+// A PurgeRecord is the audit record of a purge, and its progress.
+type PurgeRecord struct {
+	Number uint64 // ascending, with gaps
+	At     hlc.Timestamp
+	Origin ids.NodeID // the node or client on whose mount it was run
+	UID    uint32
+	Path   string // relative to the root of the filesystem
+	Files  uint64
+
+	Erased  []ids.NodeID // the nodes that have erased the data from all of their replicas
+	Pending []ids.NodeID // the other nodes of the cluster
+	Absent  []ids.NodeID // those of Pending that are unreachable
+}

@@ -1,0 +1,38 @@
+package mountcall
+
+import (
+	"time"
+
+	"dfs/internal/fs/usage"
+)
+
+// Usage asks about the space at and below a path. The places in the reply are relative to Mount.Dir.
+var Usage = Call[UsageRequest, usage.Report]{Name: "usage", Repeatable: true}
+
+// UsageRequest is the request of Usage. The mount fills in the caller and the inodes of Query.
+type UsageRequest struct {
+	Path  string // a directory; for usage.TopicTree also a file, or a deleted entry of a directory
+	Query usage.Query
+}
+
+// SetKeep sets or removes the keep rule of a directory, and returns once that is durable.
+var SetKeep = Call[SetKeepRequest, struct{}]{Name: "set-keep"}
+
+// SetKeepRequest is the request of SetKeep. See namespace.SetKeep for the fields and the rights.
+type SetKeepRequest struct {
+	Path   string
+	Keep   time.Duration
+	Remove bool
+}
+
+// SetQuota changes or removes the quota of a directory, and returns once that is durable. Only root
+// and the user that runs the mount may call it.
+var SetQuota = Call[SetQuotaRequest, struct{}]{Name: "set-quota"}
+
+// SetQuotaRequest is the request of SetQuota. See namespace.Limits for the limits; nil leaves one as
+// it is.
+type SetQuotaRequest struct {
+	Path                  string
+	Bytes, Files, History *uint64
+	Remove                bool
+}

@@ -1,0 +1,308 @@
+package devcluster
+
+import (
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	mathrand "math/rand/v2"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"time"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/node"
+	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
+
+	"golang.org/x/sys/unix"
+)
+
+// MaxNodes is the maximum size of a development cluster.
+const MaxNodes = 16
+
+// Node is one node or client mount of the cluster. Each kind is numbered from 1.
+type Node struct {
+	N      int
+	Client bool
+	Dir    string      // DIR/nodeN or DIR/clients/N
+	Config node.Config // only Data and Mount for a client
+}
+
+// String returns "node N" or "client N".
+func (n *Node) String() string {
+	if n.Client {
+		return fmt.Sprintf("client %d", n.N)
+	}
+	return fmt.Sprintf("node %d", n.N)
+}
+
+// ConfigPath returns the path of the node's configuration file.
+func (n *Node) ConfigPath() string { return filepath.Join(n.Dir, "node.toml") }
+
+// tempConfigPath returns the path to which the configuration is written before it is renamed.
+func (n *Node) tempConfigPath() string { return n.ConfigPath() + ".new" }
+
+// LogPath returns the path of the file that receives the node's standard output and error.
+func (n *Node) LogPath() string { return filepath.Join(n.Dir, "log") }
+
+// Cluster is an open cluster directory. It holds an exclusive lock until Close (DC4).
+type Cluster struct {
+	Dir     string
+	Nodes   []*Node
+	Clients []*Node
+	lock    *os.File
+}
+
+// Options configures the cluster that Create sets up. Nodes must be between 1 and MaxNodes. The
+// other fields are passed to node.Config, where zero values select the defaults.
+type Options struct {
+	Nodes       int
+	Shards      int
+	Replicas    int
+	Consistency string
+	Cache       time.Duration
+	Soft        time.Duration
+}
+
+// Open opens and locks the cluster in dir. It returns errs.NotFound if dir has no cluster, and
+// errs.Busy if another command holds the lock.
+func Open(dir string) (*Cluster, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, errs.Wrap(errs.Invalid, err, "%s", dir)
+	}
+	c := &Cluster{Dir: dir}
+	for n := 1; n <= MaxNodes; n++ {
+		node, err := c.read(n)
+		if errors.Is(err, fs.ErrNotExist) && n > 1 && n <= len(c.Nodes[0].Config.Peers) {
+			// Create was killed before it wrote this node's configuration (DC5).
+			node, err = c.node(n, c.Nodes[0].Config), nil
+		}
+		if errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+		if err != nil {
+			return nil, err
+		}
+		c.Nodes = append(c.Nodes, node)
+	}
+	if len(c.Nodes) == 0 {
+		err := errs.New(errs.NotFound, "there is no cluster in %s", dir)
+		return nil, hint.Add(err, "dfs dev start %s", hint.Quote(dir))
+	}
+	c.findClients()
+	return c, c.takeLock()
+}
+
+// node returns node n, configured like template but with its own ID and paths, and no addresses.
+func (c *Cluster) node(n int, template node.Config) *Node {
+	dir := filepath.Join(c.Dir, "node"+strconv.Itoa(n))
+	template.ID, template.Listen, template.Peers = ids.NodeID(n), "", nil
+	template.Data, template.Mount = filepath.Join(dir, "data"), filepath.Join(c.Dir, "mnt"+strconv.Itoa(n))
+	return &Node{N: n, Dir: dir, Config: template}
+}
+
+func (c *Cluster) read(n int) (*Node, error) {
+	m := c.node(n, node.Config{})
+	if _, err := os.Stat(m.ConfigPath()); err != nil {
+		return nil, addDirHint(err)
+	}
+	var err error
+	m.Config, err = datadir.ReadConfig(m.ConfigPath())
+	return m, err
+}
+
+func addDirHint(err error) error {
+	return hint.Add(err, "choose a directory where you may write, or run as the owner of this one")
+}
+
+// Create writes the directories and configuration files of a new cluster and locks it. It does not
+// start the nodes. It returns errs.NotEmpty unless dir is empty or missing.
+func Create(dir string, o Options) (*Cluster, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, errs.Wrap(errs.Invalid, err, "%s", dir)
+	}
+	c := &Cluster{Dir: dir}
+	if err := c.plan(o); err != nil {
+		return nil, err
+	}
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return nil, addDirHint(errs.Wrap(errs.IO, err, "create the cluster's directory"))
+	}
+	if err := c.takeLock(); err != nil {
+		return nil, err
+	}
+	err = c.checkEmpty()
+	if err == nil {
+		err = c.assignPorts()
+	}
+	if err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+// checkEmpty checks that the cluster directory is empty. It first removes the leftovers of a Create
+// that was killed before it finished the first configuration file.
+func (c *Cluster) checkEmpty() error {
+	first := c.node(1, node.Config{})
+	_ = os.Remove(first.tempConfigPath())
+	_ = os.Remove(first.Dir) // fails unless empty
+	entries, err := os.ReadDir(c.Dir)
+	if err != nil {
+		return errs.Wrap(errs.IO, err, "read the cluster's directory")
+	}
+	if len(entries) > 0 {
+		err := errs.New(errs.NotEmpty, "%s is not empty and has no cluster in it", c.Dir)
+		return hint.Add(err, "choose a new directory: dfs dev start %s", hint.Quote(c.Dir+"/dfs"))
+	}
+	return nil
+}
+
+// Found lets the first node found the cluster, unless it has been launched before. Start calls it.
+func (c *Cluster) Found() error {
+	first := c.Nodes[0]
+	if _, err := os.Stat(first.LogPath()); err == nil || len(first.Config.Peers) < 2 {
+		return nil
+	}
+	if err := datadir.Found(first.Config.WithDefaults()); !errors.Is(err, errs.Exists) { // its log was deleted
+		return err
+	}
+	return nil
+}
+
+// plan validates o and builds the node configurations in memory.
+func (c *Cluster) plan(o Options) error {
+	if o.Nodes < 1 || o.Nodes > MaxNodes {
+		return config.ValidationErrors{fmt.Sprintf("nodes: %d is not between 1 and %d", o.Nodes, MaxNodes)}
+	}
+	name := make([]byte, 4)
+	rand.Read(name)
+	for n := 1; n <= o.Nodes; n++ {
+		c.Nodes = append(c.Nodes, c.node(n, node.Config{
+			Cluster: "dev-" + hex.EncodeToString(name), Shards: o.Shards, Replicas: o.Replicas,
+			Consistency: o.Consistency, Cache: config.Duration(o.Cache), Soft: config.Duration(o.Soft),
+		}))
+	}
+	return c.Nodes[0].Config.Validate()
+}
+
+// assignPorts picks a loopback address for the cluster and a port for each node, and writes all
+// configuration files. No node may be running.
+func (c *Cluster) assignPorts() error {
+	host := randomLoopback()
+	ports, err := freePorts(host, len(c.Nodes))
+	if err != nil {
+		return err
+	}
+	addresses := map[string]string{}
+	for i, n := range c.Nodes {
+		addresses[strconv.Itoa(n.N)] = net.JoinHostPort(host.String(), strconv.Itoa(ports[i]))
+	}
+	for _, n := range c.Nodes {
+		n.Config.Listen, n.Config.Peers = addresses[strconv.Itoa(n.N)], addresses
+		text, err := n.Config.Encode()
+		if err != nil {
+			return err
+		}
+		if err := os.MkdirAll(n.Dir, 0o700); err != nil {
+			return errs.Wrap(errs.IO, err, "create the node's directory")
+		}
+		text = append(fmt.Appendf(nil, "# Node %d of a cluster created by: dfs dev start %s\n", n.N, c.Dir), text...)
+		if err = os.WriteFile(n.tempConfigPath(), text, 0o600); err == nil {
+			err = os.Rename(n.tempConfigPath(), n.ConfigPath())
+		}
+		if err != nil {
+			return errs.Wrap(errs.IO, err, "write the node's configuration")
+		}
+	}
+	return nil
+}
+
+// portsFree reports whether all configurations agree on the addresses and all of those are free.
+// They can disagree if assignPorts was interrupted.
+func (c *Cluster) portsFree() bool {
+	for _, n := range c.Nodes {
+		if !maps.Equal(n.Config.Peers, c.Nodes[0].Config.Peers) {
+			return false
+		}
+		l, err := net.Listen("tcp", n.Config.Listen)
+		if err != nil {
+			return false
+		}
+		l.Close()
+	}
+	return true
+}
+
+// randomLoopback returns a random address in 127.0.0.0/8. On an address of its own, a stopped node
+// is unlikely to lose its port, which its peers still dial, to another cluster or to an outgoing
+// connection.
+func randomLoopback() net.IP {
+	return net.IPv4(127, byte(1+mathrand.IntN(254)), byte(mathrand.IntN(256)), byte(1+mathrand.IntN(254)))
+}
+
+// freePorts returns n unused ports on host. It stays below the ephemeral range, where the kernel
+// could assign the same port to a process that listens on all addresses.
+func freePorts(host net.IP, n int) ([]int, error) {
+	const low, high, tries = 17000, 32000, 1000
+	var ports []int
+	for range tries {
+		l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: host, Port: low + mathrand.IntN(high-low)})
+		if err != nil {
+			continue
+		}
+		defer l.Close() // hold the port until all are found, to avoid duplicates
+		ports = append(ports, l.Addr().(*net.TCPAddr).Port)
+		if len(ports) == n {
+			return ports, nil
+		}
+	}
+	return nil, errs.New(errs.Unavailable, "cannot find %d free ports on %v between %d and %d", n, host, low, high)
+}
+
+// takeLock locks the cluster directory against other commands (DC4).
+func (c *Cluster) takeLock() error {
+	f, err := os.Open(c.Dir)
+	if err != nil {
+		return errs.Wrap(errs.IO, err, "open the cluster's directory")
+	}
+	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		f.Close()
+		err := errs.New(errs.Busy, "another dfs dev command is using %s", c.Dir)
+		return hint.Add(err, "wait for it, then try again")
+	}
+	c.lock = f
+	return nil
+}
+
+// Close releases the lock. The nodes keep running.
+func (c *Cluster) Close() error { return c.lock.Close() }
+
+// Select returns the nodes named by which: a node number, "clientN", or "all" for all nodes and
+// clients. It returns errs.Invalid for anything else.
+func (c *Cluster) Select(which string) ([]*Node, error) {
+	if which == "all" {
+		return c.All(), nil
+	}
+	for _, n := range c.Clients {
+		if which == filepath.Base(n.Config.Mount) {
+			return []*Node{n}, nil
+		}
+	}
+	n, err := strconv.Atoi(which)
+	if err != nil || n < 1 || n > len(c.Nodes) {
+		err := errs.New(errs.Invalid, "%q is not a node number between 1 and %d", which, len(c.Nodes))
+		return nil, hint.Add(err, "dfs dev status %s", hint.Quote(c.Dir))
+	}
+	return c.Nodes[n-1 : n], nil
+}

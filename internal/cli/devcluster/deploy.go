@@ -1,0 +1,121 @@
+package devcluster
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"time"
+
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/shards"
+
+	"golang.org/x/sys/unix"
+)
+
+// Deploy creates and starts a cluster in the existing, empty directory dir in the way that users do:
+// with dfs init, and dfs join for each further node. Its links are TCP with TLS. Open does not find
+// such a cluster, and Start can start only its clients. It ignores o.Cache. Deploy returns when the
+// groups have formed. On failure it stops what it has started.
+func Deploy(ctx context.Context, binary, dir string, o Options) (*Cluster, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, errs.Wrap(errs.Invalid, err, "%s", dir)
+	}
+	c := &Cluster{Dir: dir}
+	if err := c.plan(o); err != nil {
+		return nil, err
+	}
+	ports, err := freePorts(net.IPv4(127, 0, 0, 1), o.Nodes)
+	if err == nil {
+		err = c.takeLock()
+	}
+	if err != nil {
+		return nil, err
+	}
+	for i, n := range c.Nodes {
+		// Nodes reach a loopback address through a Unix socket, but a host name through TCP.
+		n.Config.Listen = net.JoinHostPort("localhost", strconv.Itoa(ports[i]))
+		if err := c.deploy(ctx, binary, n); err != nil {
+			_, stopErr := stopAll(c.Nodes[:i])
+			return nil, errors.Join(errs.Wrap(errs.KindOf(err), err, "deploy %v", n), stopErr, c.Close())
+		}
+	}
+	// A single group has nothing to rebalance, and older binaries do not report that.
+	if o.Nodes > cmp.Or(o.Replicas, shards.DefaultReplicas) {
+		if err := c.AwaitSettled(ctx); err != nil {
+			_, stopErr := stopAll(c.Nodes)
+			return nil, errors.Join(err, stopErr, c.Close())
+		}
+	}
+	return c, nil
+}
+
+// deploy creates the data directory of a node, starts the node and waits until it serves.
+func (c *Cluster) deploy(ctx context.Context, binary string, n *Node) error {
+	err := errors.Join(os.MkdirAll(n.Dir, 0o700), os.MkdirAll(n.Config.Mount, 0o755))
+	if err == nil {
+		err = c.enrollNode(ctx, binary, n)
+	}
+	if err != nil {
+		return err
+	}
+	s, err := n.launch(binary, "node", "--data", n.Config.Data)
+	if err != nil {
+		return err
+	}
+	if err = s.await(ctx); err != nil {
+		abortStartups([]*startup{s})
+	}
+	return err
+}
+
+// enrollNode runs dfs init or dfs join. The binary does that itself, because it may use another data
+// format than this program.
+func (c *Cluster) enrollNode(ctx context.Context, binary string, n *Node) error {
+	cfg := n.Config
+	args := []string{
+		"init", "--cluster", cfg.Cluster,
+		"--shards", strconv.Itoa(cfg.Shards), "--replicas", strconv.Itoa(cfg.Replicas),
+	}
+	if n.N > 1 {
+		req := control.Request{Command: control.CommandToken, Lifetime: int64(time.Hour / time.Second)}
+		resp, err := control.Call(ctx, c.Nodes[0].Config.Data, req)
+		if err != nil {
+			return err
+		}
+		args = []string{"join", resp.Token}
+	}
+	args = append(args, "--data", cfg.Data, "--listen", cfg.Listen, "--mount", cfg.Mount, "--consistency", cfg.Consistency)
+	if out, err := exec.CommandContext(ctx, binary, args...).CombinedOutput(); err != nil {
+		return errs.Wrap(errs.Unavailable, err, "%s %s: %s", binary, args[0], bytes.TrimSpace(out))
+	}
+	return nil
+}
+
+// Pause stops the node's process for d, or until ctx ends. It fails with errs.Unavailable if the
+// node is not running.
+func (n *Node) Pause(ctx context.Context, d time.Duration) error {
+	p, err := n.findProcess()
+	if err != nil {
+		return err
+	}
+	if p == nil {
+		return errs.New(errs.Unavailable, "%v is not running", n)
+	}
+	defer p.close()
+	if err := p.signal(unix.SIGSTOP); err != nil {
+		return err
+	}
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return p.signal(unix.SIGCONT)
+}

@@ -1,0 +1,125 @@
+package history
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/api/mountcall"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+)
+
+// PlanPurge returns what Purge would do, and fails if it would. It changes nothing.
+func PlanPurge(ctx context.Context, t mountcall.Target) (mountcall.PurgeReply, error) {
+	if t.Time != "" {
+		return mountcall.PurgeReply{}, hint.Add(errs.New(errs.Invalid, "a purge covers all versions, not one moment"),
+			"name the path in the present: dfs purge %s", hint.Quote(t.Abs()))
+	}
+	return mountcall.Purge.Do(ctx, t.Mount, mountcall.PurgeRequest{Path: t.Path, DryRun: true})
+}
+
+// Purge deletes the regular files at or below a path for which PlanPurge has succeeded, and purges all
+// that have ever been there. It calls deleted after each deletion. It returns the ID for Purges. The
+// nodes erase the data afterwards. A purge that fails can be repeated.
+func Purge(ctx context.Context, t mountcall.Target, deleted func()) (id uint64, err error) {
+	if err := deleteFiles(ctx, t, deleted); err != nil {
+		return 0, err
+	}
+	id = rand.Uint64() | 1
+	_, err = mountcall.Purge.Do(ctx, t.Mount, mountcall.PurgeRequest{Path: t.Path, ID: id})
+	return id, err
+}
+
+// deleteFiles unlinks the regular files of a tree. It follows no symbolic link out of the mount, and
+// enters no other mount.
+func deleteFiles(ctx context.Context, t mountcall.Target, deleted func()) error {
+	root, err := os.OpenRoot(t.Mount.Dir)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	mount, err := mountIDOf(root)
+	if err != nil {
+		return err
+	}
+	return deleter{ctx, mount, deleted}.remove(root, t.Path)
+}
+
+func mountIDOf(dir *os.Root) (uint64, error) {
+	f, err := dir.Open(".")
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	var st unix.Statx_t
+	err = unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_MNT_ID, &st)
+	return st.Mnt_id, err
+}
+
+type deleter struct {
+	ctx     context.Context
+	mount   uint64
+	deleted func()
+}
+
+func (d deleter) remove(parent *os.Root, name string) error {
+	info, err := parent.Lstat(name)
+	switch {
+	case d.ctx.Err() != nil:
+		return errs.Wrap(errs.Interrupted, d.ctx.Err(), "delete the files")
+	case err != nil:
+	case info.IsDir():
+		return d.removeBelow(parent, name, info)
+	case info.Mode().IsRegular():
+		err = parent.Remove(name)
+		d.deleted()
+	}
+	return deletionError(parent, name, err)
+}
+
+func (d deleter) removeBelow(parent *os.Root, name string, info fs.FileInfo) error {
+	dir, err := parent.OpenRoot(name)
+	if err != nil {
+		return deletionError(parent, name, err)
+	}
+	defer dir.Close()
+	if opened, err := dir.Lstat("."); err != nil || !os.SameFile(info, opened) { // it was replaced meanwhile
+		return deletionError(parent, name, err)
+	}
+	if mount, err := mountIDOf(dir); err != nil || mount != d.mount {
+		return deletionError(parent, name, err)
+	}
+	entries, err := fs.ReadDir(dir.FS(), ".")
+	for _, e := range entries {
+		if err := d.remove(dir, e.Name()); err != nil {
+			return err
+		}
+	}
+	return deletionError(parent, name, err)
+}
+
+// deletionError explains err, or returns nil if it means that there is nothing to delete.
+func deletionError(parent *os.Root, name string, err error) error {
+	if err == nil || errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
+		return nil
+	}
+	return hint.Add(errs.Wrap(errs.IO, err, "cannot delete %q", filepath.Join(parent.Name(), name)),
+		"if it or its directory is immutable or append-only, clear that with chattr -ia")
+}
+
+// Purges returns the audit record with an ID, or all for 0, oldest first. dir is as in
+// mountcall.PurgeReply.
+func Purges(ctx context.Context, m mountcall.Mount, id uint64) (all []mountcall.PurgeRecord, dir string, _ error) {
+	for req := (mountcall.PurgesRequest{ID: id}); ; req.After = all[len(all)-1].Number {
+		reply, err := mountcall.Purges.Do(ctx, m, req)
+		if all = append(all, reply.Records...); err != nil || !reply.More {
+			return all, reply.Dir, err
+		}
+	}
+}

@@ -1,0 +1,99 @@
+package history
+
+import (
+	"context"
+	"errors"
+	"os"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/api/mountcall"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+)
+
+// RestoreOptions says what Restore does. The zero value undeletes.
+type RestoreOptions struct {
+	At hlc.Timestamp // the moment to restore; 0 for the one before the path was deleted
+	// To is where to put the restored files: a path that does not exist, relative to the target's
+	// Mount.Dir. If it is "", they replace the target, and what the target has gained since is
+	// removed.
+	To     string
+	Remove bool // remove the target if it did not exist at At, instead of failing
+	DryRun bool // only report the changes
+	// Partial leaves alone the paths whose history has been discarded, instead of failing. That is
+	// always done in a directory below the target that has a retention rule.
+	Partial bool
+	// Progress, if not nil, is called with the steps done and their total.
+	Progress func(done, total int)
+}
+
+// Restored is the outcome of Restore.
+type Restored struct {
+	mountcall.RestoreReply // with all changes
+	// Undo is the shell command that undoes the changes, or "" if there were none.
+	Undo string
+}
+
+// Restore makes a file or tree what it was at a retained moment, sharing the stored data. When it
+// returns nil, the changes are durable. If nothing had the path then, it follows renames as Log does.
+//
+// Bad input changes nothing. It fails with errs.NotFound, errs.Exists, errs.AccessDenied,
+// errs.NotPermitted, errs.ReadOnly, errs.OverQuota, or as mountcall.ResolveTime does. After any
+// other failure the call can be repeated, and the result has an Undo if the target may have
+// changed.
+func Restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restored, error) {
+	var result Restored
+	var fs unix.Statfs_t
+	if !o.DryRun && unix.Statfs(t.Mount.Dir, &fs) == nil && fs.Flags&unix.ST_RDONLY != 0 {
+		return result, hint.Add(errs.New(errs.ReadOnly, "%s is mounted read-only", t.Mount.Dir),
+			"restore through a writable mount")
+	}
+	add := func(part mountcall.RestoreReply) error {
+		part.Changes = append(result.Changes, part.Changes...)
+		part.Expired = append(result.Expired, part.Expired...)
+		if result.RestoreReply = part; o.Progress != nil && part.Before != 0 {
+			o.Progress(part.Done, part.Total)
+		}
+		return nil
+	}
+	req := mountcall.RestoreRequest{
+		Path: t.Path, At: o.At, To: o.To, Remove: o.Remove, DryRun: o.DryRun, Partial: o.Partial,
+	}
+	last, err := mountcall.Restore.Stream(ctx, t.Mount, req, add)
+	if errors.Is(err, errs.NotFound) && o.At != 0 && result.At == 0 {
+		if req.From = formerPath(ctx, t, o.At); req.From != "" {
+			last, err = mountcall.Restore.Stream(ctx, t.Mount, req, add)
+		}
+	}
+	if err == nil {
+		err = add(last)
+	}
+	if result.Before != 0 && (err == nil || !result.New) { // a new tree gets its name last
+		result.Undo = "dfs restore --at " + mountcall.FormatTime(result.Before)
+		if result.New {
+			result.Undo += " --remove"
+		} else if result.LostNow {
+			result.Undo += " --partial"
+		}
+		result.Undo += " " + hint.Quote(mountcall.Target{Mount: t.Mount, Path: result.Top}.Abs())
+	}
+	return result, err
+}
+
+// formerPath returns the path that a present file had at a moment. It returns "" for a directory,
+// and unless the file has existed ever since.
+func formerPath(ctx context.Context, t mountcall.Target, at hlc.Timestamp) string {
+	if info, err := os.Lstat(t.Abs()); err != nil || info.IsDir() {
+		return ""
+	}
+	log, _ := Log(ctx, t, LogOptions{Since: at + 1})
+	events := log.Events
+	gap := func(e mountcall.Event) bool { return e.Old == nil || e.New == nil }
+	if len(events) == 0 || slices.ContainsFunc(events, gap) {
+		return ""
+	}
+	return events[len(events)-1].Old.Path
+}

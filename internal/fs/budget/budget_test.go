@@ -1,0 +1,285 @@
+package budget
+
+import (
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+	"dfs/namespace"
+	"dfs/tests/testenv"
+)
+
+var unlimited = Limit{Bytes: namespace.Unlimited}
+
+// churns are ways to produce history in a directory that has the file f.
+var churns = map[string]func(w *world, dir, f ids.Ino, i int){
+	"overwrite": func(w *world, _, f ids.Ino, _ int) { w.overwrite(f, 1000, 1) },
+	"chmod": func(w *world, _, f ids.Ino, i int) {
+		w.must(namespace.SetAttr{Ino: f, Valid: namespace.AttrMode, Mode: uint32(i % 0o777)})
+	},
+	"xattr": func(w *world, _, f ids.Ino, _ int) {
+		w.must(namespace.SetXattr{Ino: f, Name: "user.a", Value: make([]byte, 100)})
+	},
+	"rename": func(w *world, dir, _ ids.Ino, i int) {
+		w.must(namespace.Rename{OldParent: dir, OldName: fmt.Sprint(i), NewParent: dir, NewName: fmt.Sprint(i + 1)})
+	},
+	"create and delete trees": func(w *world, dir, _ ids.Ino, i int) {
+		name := fmt.Sprint("tree", i)
+		tree := w.create(dir, name, namespace.Directory, 0)
+		w.overwrite(w.create(tree, "f", namespace.Regular, 0), 500, 1)
+		w.must(namespace.Unlink{Parent: tree, Name: "f"})
+		w.must(namespace.Rmdir{Parent: dir, Name: name})
+		w.reap()
+	},
+}
+
+// BU1: churn is bounded, and a quiet file of the same user in the same directory keeps its history.
+func TestChurnIsBounded(t *testing.T) {
+	const budget = 24 << 10
+	for name, churn := range churns {
+		for _, scope := range []string{"quota", "cluster"} {
+			t.Run(name+"/"+scope, func(t *testing.T) {
+				w, limit := newWorld(t), Limit{Bytes: budget}
+				dir := w.create(ids.RootIno, "d", namespace.Directory, 0)
+				if scope == "quota" {
+					limit = unlimited
+					w.must(namespace.SetQuota{Dir: dir, Limits: namespace.Limits{History: budget}})
+				}
+				quiet, f := w.create(dir, "quiet", namespace.Regular, 0), w.create(dir, "0", namespace.Regular, 0)
+				then := w.now
+				w.overwrite(quiet, 1000, 3)
+				var rows []int
+				for i := range 750 {
+					churn(w, dir, f, i)
+					if i%150 == 149 {
+						w.enforce(limit, w.now)
+						w.sweep(math.MaxInt)
+						rows = append(rows, w.rows.Len())
+					}
+				}
+				if got := w.census(w.now).Total(); got > budget || got < budget/4 {
+					t.Errorf("%d bytes of history under a budget of %d", got, budget)
+				}
+				if rows[4] > rows[0]+150 { // the directory's newest generation in the index varies by that much
+					t.Errorf("the index keeps growing: %v rows", rows)
+				}
+				ino, _, err := namespace.Lookup(namespace.HistoricalReader(w.x, then), dir, "quiet")
+				if ino != quiet || !w.intact(quiet, then) {
+					t.Errorf("the quiet file lost its history: inode %d, %v", ino, err)
+				}
+			})
+		}
+	}
+}
+
+// BU1: spreading history over many files does not shift the cost to a user with one large file.
+func TestHeaviestUserPays(t *testing.T) {
+	w := newWorld(t)
+	quiet := w.create(ids.RootIno, "quiet", namespace.Regular, 1)
+	then := w.now
+	w.overwrite(quiet, mib, 5)
+	for i := range 50 {
+		w.overwrite(w.create(ids.RootIno, fmt.Sprint(i), namespace.Regular, 2), mib, 2)
+	}
+	w.enforce(Limit{Bytes: 10 * mib}, w.now)
+	if total := w.census(w.now).Total(); total > 10*mib || !w.intact(quiet, then) {
+		t.Errorf("%d bytes of history; quiet file intact: %t", total, w.intact(quiet, then))
+	}
+}
+
+func TestSplitExtentsCountOnce(t *testing.T) {
+	w := newWorld(t)
+	f := w.create(ids.RootIno, "db", namespace.Regular, 0)
+	w.overwrite(f, mib, 1)
+	for page := range int64(64) {
+		w.data(contents.Write{Ino: f, Off: page * 8192}, 8192)
+	}
+	if got := w.census(w.now).Total(); got < mib/2 || got > mib*6/10 {
+		t.Errorf("overwriting 512 KiB made %d bytes of history", got)
+	}
+}
+
+// BU3: a producer is refused only while its snapshots exceed a hard budget.
+func TestSnapshotsRefuseTheirProducer(t *testing.T) {
+	w := newWorld(t)
+	heavy, quiet := w.create(ids.RootIno, "a", namespace.Regular, 1), w.create(ids.RootIno, "b", namespace.Regular, 2)
+	for i := range 5 {
+		w.overwrite(heavy, mib, 1)
+		w.overwrite(quiet, 100, 1)
+		w.must(namespace.Snapshot{Name: fmt.Sprint(i)})
+	}
+	create := func(hard bool, uid uint32, want errs.Kind) {
+		t.Helper()
+		w.enforce(Limit{Bytes: 4 * mib, Hard: hard}, w.now)
+		op := namespace.Create{Parent: ids.RootIno, Name: fmt.Sprint(int64(w.now)), Mode: 0o100644, UID: uid}
+		if got, _ := w.do(op); got != want {
+			t.Errorf("create by uid %d: %v, want %v", uid, got, want)
+		}
+	}
+	create(false, 1, errs.OK)
+	create(true, 1, errs.OverQuota)
+	create(true, 2, errs.OK)
+	w.must(namespace.Unlink{Parent: ids.RootIno, Name: "a"})
+	w.must(namespace.RemoveSnapshot{Name: "0"})
+	create(true, 1, errs.OK)
+}
+
+// BU3: writes that each leave one byte of a block in use are refused; writes of one byte are not.
+func TestFragments(t *testing.T) {
+	for size, want := range map[int]bool{4096: true, 1: false} {
+		w := newWorld(t)
+		w.must(namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{History: 8 << 10}})
+		f := w.create(ids.RootIno, "f", namespace.Regular, 0)
+		inode, _ := namespace.Stat(w.names(), f)
+		for off := range int64(200) {
+			w.data(contents.Write{Ino: f, Off: off, Quota: inode.Quota}, size)
+		}
+		w.enforce(unlimited, w.now)
+		w.enforce(unlimited, w.now)
+		if namespace.Refused(w.names(), &inode) != want {
+			t.Errorf("writes of %d bytes: refused is %t", size, !want)
+		}
+		w.data(contents.Truncate{Ino: f}, 0)
+		w.enforce(unlimited, w.now)
+		if namespace.Refused(w.names(), &inode) {
+			t.Error("still refused after the file was emptied")
+		}
+	}
+}
+
+// BU2, BU4, T12: after any mix of thinning, expiry and partial garbage collection, a read is either
+// correct or refused.
+func TestThinnedIsNeverWrong(t *testing.T) {
+	seen := map[namespace.Visibility]int{}
+	for seed := range testenv.Seeds(t, 0, 20) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			w, rng := newWorld(t), rand.New(rand.NewPCG(seed, 0))
+			policy := retention.Policy{All: 150, Thin: []retention.Tier{{Every: 20, For: 400}}}
+			w.must(namespace.SetPolicy{Policy: policy})
+			for range 10 {
+				for range 50 {
+					w.randomOp(rng)
+				}
+				w.enforce(Limit{Bytes: 3000 + rng.Int64N(45000)}, w.now-10)
+				w.sweep(rng.IntN(400))
+				_, retained := namespace.Retained(w.names())
+				timestamps := append(namespace.SnapshotTimes(w.names()), namespace.GetBudget(w.names()).Cutoff)
+				protected := len(timestamps)
+				for range 20 {
+					timestamps = append(timestamps, hlc.Timestamp(rng.Int64N(int64(w.now))))
+				}
+				for i, at := range timestamps {
+					for ino := ids.RootIno; ino < 30; ino++ {
+						v := w.compare(ino, retained.First(at))
+						seen[v]++
+						if i < protected && v != namespace.Intact {
+							t.Fatalf("inode %d was thinned at %d", ino, int64(at))
+						}
+					}
+				}
+			}
+		})
+	}
+	if len(seen) != 3 {
+		t.Errorf("not every visibility was checked: %v", seen)
+	}
+}
+
+var someNames = []string{"a", "b", "c", "d"}
+
+func (w *world) randomOp(rng *rand.Rand) {
+	name := func() string { return someNames[rng.IntN(len(someNames))] }
+	pickDir := func() ids.Ino {
+		if ino, t, _ := namespace.Lookup(w.names(), ids.RootIno, name()); t == namespace.Directory {
+			return ino
+		}
+		return ids.RootIno
+	}
+	dir := pickDir()
+	ino, t, _ := namespace.Lookup(w.names(), dir, name())
+	if t == namespace.Regular && rng.IntN(2) == 0 {
+		w.data(contents.Write{Ino: ino, Off: rng.Int64N(500)}, 1+rng.IntN(500))
+		return
+	}
+	ops := []namespace.Op{
+		namespace.Create{Parent: dir, Name: name(), Mode: 0o100644, UID: rng.Uint32N(2)},
+		namespace.Create{Parent: dir, Name: name(), Mode: 0o100644},
+		namespace.Create{Parent: dir, Name: name(), Mode: 0o40755},
+		namespace.Unlink{Parent: dir, Name: name()},
+		namespace.Rmdir{Parent: dir, Name: name()},
+		namespace.Rename{OldParent: dir, OldName: name(), NewParent: pickDir(), NewName: name()},
+		namespace.SetAttr{Ino: ino, Valid: namespace.AttrMode, Mode: 0o754 + rng.Uint32N(2)},
+		namespace.SetXattr{Ino: ino, Name: "user.a", Value: []byte(name())},
+		namespace.RemoveXattr{Ino: ino, Name: "user.a"},
+		namespace.Snapshot{Name: name()},
+		namespace.RemoveSnapshot{Name: someNames[rng.IntN(2)]},
+		namespace.Thin{Now: hlc.Latest},
+	}
+	w.do(ops[rng.IntN(len(ops))])
+	if rng.IntN(20) == 0 {
+		w.reap()
+	}
+}
+
+// compare checks what is visible of an inode against the model.
+func (w *world) compare(ino ids.Ino, at hlc.Timestamp) namespace.Visibility {
+	v := namespace.VisibilityAt(w.names(), ino, at)
+	past, model := namespace.HistoricalReader(w.x, at), w.model.At(ids.Namespace, at)
+	if v == namespace.Invisible {
+		if _, err := namespace.Stat(past, ino); err == nil {
+			w.Fatalf("inode %d is invisible at %d, but can be read", ino, int64(at))
+		}
+		return v
+	}
+	describe := func(names, data index.Reader) string {
+		n, err := namespace.Stat(names, ino)
+		xattr, _ := namespace.GetXattr(names, ino, "user.a")
+		text := fmt.Sprint(err, n.Mode, n.UID, n.Parent, xattr)
+		if v == namespace.Intact {
+			text += fmt.Sprint(n)
+			contents.Map(data, ino, 0, mib, func(p contents.Piece) bool { text += fmt.Sprint(p); return true })
+		}
+		return text
+	}
+	if got, want := describe(past, w.x.At(shard, at)), describe(model, w.model.At(shard, at)); got != want {
+		w.Fatalf("inode %d at %d is %s, want %s", ino, int64(at), got, want)
+	}
+	for _, name := range someNames {
+		got, _, err := namespace.Lookup(past, ino, name)
+		if want, _, _ := namespace.Lookup(model, ino, name); got != want && (err == nil || v == namespace.Intact) {
+			w.Fatalf("%q in %d at %d is inode %d, want %d", name, ino, int64(at), got, want)
+		}
+	}
+	return v
+}
+
+func TestThrottle(t *testing.T) {
+	const tick, perTick = 100 * time.Millisecond, 20 * mib
+	written := func(free int64) (sum int64) {
+		var throttle Throttle
+		grown := int64(0)
+		for range 50 {
+			engaged := throttle.Observe(grown, free, tick)
+			grown = perTick
+			if engaged {
+				grown = 0
+			}
+			sum += grown
+		}
+		return sum
+	}
+	if got := written(100 << 30); got != 50*perTick {
+		t.Errorf("with plenty of space, only %d MiB were written", got/mib)
+	}
+	if got := written(200 * mib); got < 50*mib || got >= 200*mib {
+		t.Errorf("with 200 MiB free, %d MiB were written in 5 s", got/mib)
+	}
+}

@@ -1,0 +1,323 @@
+package budget
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"slices"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+const (
+	// MetadataWeight is how many bytes of disk a byte of metadata takes: it is in the log and in
+	// the index, and nodes reserve up to twice the size of the index for compacting it.
+	MetadataWeight = 4
+	// rowOverhead is what a version costs in bytes besides its key and value: timestamps, a
+	// tombstone, and the versions of counters that came with it.
+	rowOverhead = 64
+	// ExtentCost is about the bytes of history that a replaced extent takes, besides its data.
+	ExtentCost = MetadataWeight*32 + rowOverhead
+	// resolution is the number of steps in which the versions of one inode can be discarded.
+	resolution = 64
+)
+
+// Usage is an amount of history, in bytes of one replica before compression.
+type Usage struct {
+	Thinnable int64
+	Snapshots int64 // no longer current, but visible in a snapshot
+	Fragments int64 // no longer current, but in the same blocks as current data; not part of Total
+}
+
+// Total returns all bytes of history.
+func (u Usage) Total() int64 { return u.Thinnable + u.Snapshots }
+
+func (u Usage) plus(v Usage) Usage {
+	return Usage{u.Thinnable + v.Thinnable, u.Snapshots + v.Snapshots, u.Fragments + v.Fragments}
+}
+
+// A Census is a measurement of retained history.
+type Census struct {
+	Usage
+	Producers map[namespace.Producer]Usage
+
+	scanner
+	names   index.Reader    // the newest state
+	counted []*inodeHistory // the inodes that have history
+}
+
+// scanner measures the history in one index.
+type scanner struct {
+	x      *index.Index
+	filter *Filter
+	cutoff hlc.Timestamp
+	inodes map[ids.Ino]*inodeHistory
+}
+
+// inodeHistory is the measured history of one inode.
+type inodeHistory struct {
+	Usage
+	ino      ids.Ino
+	inShard  int64 // the part of Total that is in the data shard
+	quota    ids.Quota
+	uid      uint32
+	owned    bool // quota and uid are known
+	linked   bool // the inode currently has a link
+	producer namespace.Producer
+	parent   ids.Ino       // a directory that the inode was removed from
+	changed  hlc.Timestamp // when a version of the inode was last superseded
+	steps    []step        // history that can be discarded, up to the cutoff
+
+	dir       bool          // the removed entry was a directory
+	recurring bool          // the inode had a frequently reused name
+	unlinked  hlc.Timestamp // when the inode last lost a link
+}
+
+// A step is an amount of history that a horizon at until or later discards.
+type step struct {
+	until hlc.Timestamp
+	bytes int64
+}
+
+// Store describes where a replica keeps file data.
+type Store interface {
+	DataShard(ids.Ino) ids.Subgroup
+	// DataLen returns the bytes of data in a log record, or 0 if it cannot be read.
+	DataLen(lsn uint64) int64
+}
+
+// NewCensus begins to measure history. x is the index of the group that holds the namespace.
+// Versions that were current after cutoff are counted, but not offered for thinning. The caller
+// must Add the parts of all data shards and then call Finish. A census reads every row of history,
+// and may run while operations are applied.
+func NewCensus(x *index.Index, cutoff hlc.Timestamp) *Census {
+	return &Census{
+		Producers: map[namespace.Producer]Usage{}, names: x.At(ids.Namespace, hlc.Latest),
+		scanner: newScanner(x, x.At(ids.Namespace, x.Newest(ids.Namespace)), cutoff),
+	}
+}
+
+func newScanner(x *index.Index, names index.Reader, cutoff hlc.Timestamp) scanner {
+	return scanner{x: x, filter: NewFilter(names), cutoff: cutoff, inodes: map[ids.Ino]*inodeHistory{}}
+}
+
+// Finish measures the namespace and charges all history to its producers. The namespace comes last,
+// so that it has the names of the deleted files found in the shards. Finish fails if ctx ends or
+// the index fails.
+func (c *Census) Finish(ctx context.Context) error {
+	c.scanNamespace(ctx)
+	for _, n := range c.inodes {
+		if now, err := namespace.Stat(c.names, n.ino); err == nil {
+			n.quota, n.uid, n.linked = now.Quota, now.UID, now.Nlink > 0
+		}
+		if n.Total() > 0 {
+			n.producer = namespace.ProducerOf(c.names, n.quota, n.uid)
+			c.charge(n)
+		}
+	}
+	return cmp.Or(ctx.Err(), c.x.Err())
+}
+
+func (c *Census) charge(n *inodeHistory) {
+	c.Producers[n.producer] = c.Producers[n.producer].plus(n.Usage)
+	c.Usage, c.counted = c.plus(n.Usage), append(c.counted, n)
+}
+
+// ByGroup divides a finished census among the groups. Each inode counts in full for the group that
+// stores most of its history. owners is indexed by subgroup.
+func (c *Census) ByGroup(owners []ids.Group) map[ids.Group]*Census {
+	parts := map[ids.Group]*Census{}
+	for _, n := range c.counted {
+		g := owners[ids.Namespace]
+		if 2*n.inShard >= n.Total() {
+			g = owners[ids.ShardOf(n.ino, len(owners)-1)]
+		}
+		if parts[g] == nil {
+			parts[g] = &Census{Producers: map[namespace.Producer]Usage{}, scanner: c.scanner, names: c.names}
+		}
+		parts[g].charge(n)
+	}
+	return parts
+}
+
+func (c *scanner) inode(ino ids.Ino) *inodeHistory {
+	n := c.inodes[ino]
+	if n == nil {
+		n = &inodeHistory{ino: ino}
+		c.inodes[ino] = n
+	}
+	return n
+}
+
+func (c *Census) scanNamespace(ctx context.Context) {
+	var entry string            // key of the directory entry being scanned
+	var holders []*inodeHistory // the inodes that entry has referred to
+	c.scan(ctx, ids.Namespace, nil, namespace.Owner, func(n *inodeHistory, v index.Version) {
+		c.count(n, v)
+		if namespace.IsDirentKey(v.Key) {
+			ino, t, err := namespace.DecodeDirent(v.Value)
+			if err != nil {
+				return
+			}
+			child := c.inode(ino)
+			child.parent, child.dir, child.unlinked = n.ino, t == namespace.Directory, max(child.unlinked, v.Until)
+			if entry != string(v.Key) {
+				entry, holders = string(v.Key), holders[:0]
+			}
+			holders = append(holders, child)
+			if len(holders) >= recurringName {
+				for _, h := range holders[len(holders)-recurringName:] {
+					h.recurring = true
+				}
+			}
+		} else if namespace.IsInodeKey(v.Key) && !n.owned {
+			last, err := namespace.DecodeInode(v.Value)
+			n.quota, n.uid, n.owned = last.Quota, last.UID, err == nil
+		}
+	}, func(*inodeHistory) bool { return true })
+}
+
+// scanShard counts file data by log record. Overwriting part of an extent supersedes all of it, so
+// adding up the lengths of old extents would count the same bytes many times. It starts at key
+// from, and returns the key at which to continue once it has spent room, or nil at the end.
+func (c *scanner) scanShard(ctx context.Context, sub ids.Subgroup, from []byte, room *int) (next []byte) {
+	type record struct {
+		all, snapshots coverage
+		until          hlc.Timestamp
+	}
+	records := map[uint64]record{}
+	return c.scan(ctx, sub, from, contents.Owner, func(n *inodeHistory, v index.Version) {
+		retained, inSnapshot := c.count(n, v)
+		if !retained || !contents.IsExtentKey(v.Key) {
+			return
+		}
+		e, _ := contents.DecodeExtent(v.Key, v.Value) // a corrupt extent counts as empty
+		r := records[e.LSN]
+		r.all.add(e.Off, e.Len)
+		if inSnapshot {
+			r.snapshots.add(e.Off, e.Len)
+		} else {
+			r.until = max(r.until, v.Until)
+		}
+		records[e.LSN] = r
+	}, func(n *inodeHistory) bool {
+		*room -= 1 + min(len(n.steps)+len(records), 2*resolution)
+		if len(records) == 0 {
+			return *room > 0
+		}
+		contents.Map(c.x.At(sub, c.x.Newest(sub)), n.ino, 0, contents.MaxSize, func(p contents.Piece) bool {
+			if r, ok := records[p.LSN]; ok && !p.Hole {
+				r.all.exclude(p.Off, p.Len)
+				r.snapshots.exclude(p.Off, p.Len)
+				records[p.LSN] = r
+			}
+			return true
+		})
+		for _, r := range records {
+			n.Snapshots += r.snapshots.bytes()
+			c.addThinnable(n, step{r.until, r.all.bytes() - r.snapshots.bytes()})
+		}
+		records = map[uint64]record{}
+		return *room > 0
+	})
+}
+
+// scan calls visit for each superseded version in a subgroup that belongs to an inode, starting at
+// key from, and finish after each run of versions of the same inode. If finish returns false, scan
+// returns the first key of the next run.
+func (c *scanner) scan(ctx context.Context, sub ids.Subgroup, from []byte, owner func([]byte) ids.Ino,
+	visit func(*inodeHistory, index.Version), finish func(*inodeHistory) bool) (next []byte) {
+	var n *inodeHistory
+	flush := func() (more bool) {
+		if n == nil {
+			return true
+		}
+		more = finish(n)
+		n.steps, n = coarsen(n.steps, n.Thinnable/resolution), nil
+		return more
+	}
+	c.x.Superseded(sub, from, nil, func(v index.Version) bool {
+		if ino := owner(v.Key); ino != 0 {
+			if n == nil || n.ino != ino {
+				if !flush() {
+					next = bytes.Clone(v.Key)
+					return false
+				}
+				n = c.inode(ino)
+			}
+			visit(n, v)
+		}
+		return ctx.Err() == nil
+	})
+	flush()
+	return next
+}
+
+// RowCost returns the bytes of history that the index row of a version takes.
+func RowCost(v index.Version) int64 {
+	return int64(MetadataWeight*(len(v.Key)+len(v.Value)) + rowOverhead)
+}
+
+// count charges the index row of a version, unless it only awaits garbage collection.
+func (c *scanner) count(n *inodeHistory, v index.Version) (retained, inSnapshot bool) {
+	n.changed = max(n.changed, v.Until)
+	bytes := RowCost(v)
+	switch {
+	case c.filter.snapshots.Any(v.Since, v.Until):
+		n.Snapshots += bytes
+		return true, true
+	case c.filter.Keeps(n.ino, v.Since, v.Until, c.filter.retained.Any(v.Since, v.Until)):
+		c.addThinnable(n, step{v.Until, bytes})
+		return true, false
+	}
+	return false, false
+}
+
+func (c *scanner) addThinnable(n *inodeHistory, s step) {
+	if s.bytes <= 0 {
+		return
+	}
+	n.Thinnable += s.bytes
+	s.until = c.filter.retained.First(s.until)
+	if s.until <= c.cutoff { // a horizon must be a retained timestamp
+		n.steps = append(n.steps, s)
+	}
+}
+
+func sortSteps(steps []step) {
+	slices.SortFunc(steps, func(a, b step) int { return cmp.Compare(a.until, b.until) })
+}
+
+// coarsen sorts steps by time, and merges neighbours that have at most size bytes together.
+func coarsen(steps []step, size int64) (merged []step) {
+	sortSteps(steps)
+	for _, s := range steps {
+		if last := len(merged) - 1; last >= 0 && merged[last].bytes+s.bytes <= size {
+			merged[last] = step{s.until, merged[last].bytes + s.bytes}
+		} else {
+			merged = append(merged, s)
+		}
+	}
+	return merged
+}
+
+// coverage computes an upper bound on the size of a union of ranges within one log record.
+type coverage struct{ from, to, sum, excluded int64 }
+
+func (c *coverage) add(off, length int64) {
+	if c.sum == 0 {
+		c.from = off
+	}
+	c.from, c.to, c.sum = min(c.from, off), max(c.to, off+length), c.sum+length
+}
+
+// exclude removes a range. It is called after all calls of add.
+func (c *coverage) exclude(off, length int64) {
+	c.excluded += max(0, min(c.to, off+length)-max(c.from, off))
+}
+
+func (c *coverage) bytes() int64 { return max(0, min(c.sum, c.to-c.from-c.excluded)) }

@@ -1,0 +1,231 @@
+package changefeed
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/node/remote"
+	"dfs/namespace"
+	"dfs/shards/group"
+)
+
+// describeMethod returns the changes that operations have made.
+const describeMethod remote.Method[describeRequest, []change] = "changefeed.describe"
+
+type describeRequest struct {
+	From hlc.Timestamp // precedes all operations, and must be retained
+	Ops  []operation   // durable, ascending
+}
+
+func serveDescribe(ctx context.Context, r *group.Replica, q describeRequest) (changes []change, _ error) {
+	for _, o := range q.Ops {
+		if o.Sub == ids.Namespace && o.At > r.Engine.Progress().Time {
+			if _, err := r.Engine.ReadAt(ctx, ids.Namespace, o.At); err != nil {
+				return nil, err
+			}
+		}
+		changes = append(changes, changesOf(r.Index, o)...)
+	}
+	return changes, cmp.Or(r.Index.Err(), checkRetained(r, q.From))
+}
+
+// mayChange reports whether changesOf can find a change in an encoded operation.
+func mayChange(sub ids.Subgroup, b []byte) bool {
+	if sub != ids.Namespace {
+		return changesOf(nil, operation{Sub: sub, Op: b}) != nil
+	}
+	op, err := namespace.Decode(b)
+	what, _ := subjects(op)
+	return err == nil && what != ""
+}
+
+// changesOf returns the visible changes made by an operation. For one on the namespace, x must be
+// the index of its current owner.
+func changesOf(x *index.Index, o operation) []change {
+	c := change{Version: o.Version, At: o.At, Node: o.Origin}
+	if o.Sub != ids.Namespace {
+		op, err := contents.Decode(o.Op)
+		if err != nil {
+			return nil
+		}
+		return contentChanges(c, op, contents.Begins(o.Op))
+	}
+	op, err := namespace.Decode(o.Op)
+	if err != nil {
+		return nil
+	}
+	d := namespaceDiff{before: x.At(ids.Namespace, o.At-1), after: x.At(ids.Namespace, o.At), base: c}
+	return unlessThinned(x, c, op, d.changes(op))
+}
+
+func thinned(x *index.Index, ino ids.Ino, at hlc.Timestamp) bool {
+	return namespace.VisibilityAt(x.At(ids.Namespace, hlc.Latest), ino, at) != namespace.Intact
+}
+
+// unlessThinned returns the changes found for an operation if the records that they were derived
+// from are intact. Otherwise it returns what can be told from the operation alone.
+func unlessThinned(x *index.Index, base change, op namespace.Op, found []change) []change {
+	what, inos := subjects(op)
+	if !slices.ContainsFunc(inos, func(ino ids.Ino) bool { return thinned(x, ino, base.At-1) }) {
+		return found
+	}
+	var out []change
+	for _, ino := range inos {
+		base.What, base.Ino = what, ino
+		out = append(out, base)
+	}
+	return out
+}
+
+// subjects returns the inodes whose records show the effect of an operation, and what to report
+// without those records.
+func subjects(op namespace.Op) (what string, inos []ids.Ino) {
+	switch op := op.(type) {
+	case namespace.Create:
+		return mountcall.WatchThinned, []ids.Ino{op.Parent}
+	case namespace.Link:
+		return mountcall.WatchThinned, []ids.Ino{op.Parent}
+	case namespace.Unlink:
+		return mountcall.WatchThinned, []ids.Ino{op.Parent}
+	case namespace.Rmdir:
+		return mountcall.WatchThinned, []ids.Ino{op.Parent}
+	case namespace.Rename:
+		return mountcall.WatchThinned, []ids.Ino{op.OldParent, op.NewParent}
+	case namespace.SetAttr:
+		return mountcall.WatchAttrib, []ids.Ino{op.Ino}
+	case namespace.SetXattr:
+		return mountcall.WatchAttrib, []ids.Ino{op.Ino}
+	case namespace.RemoveXattr:
+		return mountcall.WatchAttrib, []ids.Ino{op.Ino}
+	case namespace.SetFlags:
+		return mountcall.WatchAttrib, []ids.Ino{op.Ino}
+	}
+	return "", nil
+}
+
+// contentChanges returns the changes made by an operation on file contents. A run of writes is
+// reported twice: at the first write and at close.
+func contentChanges(base change, op contents.Op, begins bool) []change {
+	one := func(what string, ino ids.Ino) change {
+		c := base
+		c.What, c.Ino = what, ino
+		return c
+	}
+	switch op := op.(type) {
+	case contents.Closed:
+		var all []change
+		seen := map[ids.Ino]bool{} // op.Inos has one entry per close
+		for _, ino := range op.Inos {
+			if !seen[ino] {
+				seen[ino] = true
+				all = append(all, one(mountcall.WatchWrite, ino))
+			}
+		}
+		return all
+	case contents.SetTimes:
+		if op == (contents.SetTimes{Ino: op.Ino, KeepCtime: true}) { // how older releases logged a close
+			return []change{one(mountcall.WatchWrite, op.Ino)}
+		}
+		return []change{one(mountcall.WatchAttrib, op.Ino)}
+	case contents.Truncate:
+		return []change{one(mountcall.WatchTruncate, op.Ino)}
+	}
+	if ino := contents.WrittenInode(op); begins && ino != 0 {
+		return []change{one(mountcall.WatchModify, ino)}
+	}
+	return nil
+}
+
+// namespaceDiff compares the namespace before and after one operation.
+type namespaceDiff struct {
+	before, after index.Reader
+	base          change
+}
+
+// changes returns the effect of op, or nil if it had none.
+func (d *namespaceDiff) changes(op namespace.Op) []change {
+	switch op := op.(type) {
+	case namespace.Create:
+		return d.appeared(mountcall.WatchCreate, op.Parent, op.Name)
+	case namespace.Link:
+		return d.appeared(mountcall.WatchLink, op.Parent, op.Name)
+	case namespace.Unlink:
+		return d.disappeared(op.Parent, op.Name)
+	case namespace.Rmdir:
+		return d.disappeared(op.Parent, op.Name)
+	case namespace.Rename:
+		out := d.moved(op.OldParent, op.OldName, op.NewParent, op.NewName)
+		if op.Flags&namespace.RenameExchange != 0 && out != nil {
+			out[0].Replaced = 0
+			out = append(out, d.moved(op.NewParent, op.NewName, op.OldParent, op.OldName)...)
+			out[len(out)-1].Replaced = 0
+		}
+		return out
+	case namespace.SetAttr:
+		return d.altered(op.Ino)
+	case namespace.SetXattr:
+		return d.altered(op.Ino)
+	case namespace.RemoveXattr:
+		return d.altered(op.Ino)
+	case namespace.SetFlags:
+		return d.altered(op.Ino)
+	}
+	return nil
+}
+
+func lookup(r index.Reader, parent ids.Ino, name string) (ino ids.Ino, dir bool) {
+	ino, t, err := namespace.Lookup(r, parent, name)
+	if err != nil {
+		return 0, false
+	}
+	return ino, t == namespace.Directory
+}
+
+func (d *namespaceDiff) appeared(what string, parent ids.Ino, name string) []change {
+	c := d.base
+	was, _ := lookup(d.before, parent, name)
+	c.Ino, c.Dir = lookup(d.after, parent, name)
+	if c.Ino == 0 || c.Ino == was {
+		return nil
+	}
+	c.What, c.To = what, &dentry{Parent: parent, Name: []byte(name)}
+	return []change{c}
+}
+
+func (d *namespaceDiff) disappeared(parent ids.Ino, name string) []change {
+	c := d.base
+	is, _ := lookup(d.after, parent, name)
+	c.Ino, c.Dir = lookup(d.before, parent, name)
+	if c.Ino == 0 || is != 0 {
+		return nil
+	}
+	c.What, c.From = mountcall.WatchRemove, &dentry{Parent: parent, Name: []byte(name)}
+	return []change{c}
+}
+
+func (d *namespaceDiff) moved(parent ids.Ino, name string, to ids.Ino, as string) []change {
+	out := d.appeared(mountcall.WatchRename, to, as)
+	if was, _ := lookup(d.before, parent, name); out == nil || out[0].Ino != was {
+		return nil
+	}
+	out[0].From = &dentry{Parent: parent, Name: []byte(name)}
+	out[0].Replaced, _ = lookup(d.before, to, as)
+	return out
+}
+
+func (d *namespaceDiff) altered(ino ids.Ino) []change {
+	was, missing := namespace.Stat(d.before, ino)
+	is, gone := namespace.Stat(d.after, ino)
+	if missing != nil || gone != nil || was == is {
+		return nil
+	}
+	c := d.base
+	c.What, c.Ino, c.Dir = mountcall.WatchAttrib, ino, is.IsDir()
+	return []change{c}
+}

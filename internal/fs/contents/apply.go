@@ -1,0 +1,327 @@
+package contents
+
+import (
+	"cmp"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+)
+
+// Apply executes an encoded operation at timestamp now and returns the encoded result. data locates
+// the operation's payload in the log; only Write, WriteMany, Append and Defragment use it. Apart
+// from log positions, Apply is deterministic (O1). On any kind other than errs.OK, the state is
+// unchanged (O5) and the result is nil.
+func Apply(w index.Writer, now hlc.Timestamp, op []byte, data DataRef) (errs.Kind, []byte) {
+	o, author, err := decode(op)
+	if err != nil {
+		return errs.Invalid, nil
+	}
+	c := newChange(w, now, data)
+	c.begins, c.author = Begins(op), author
+	return o.apply(c)
+}
+
+func (o Write) apply(c *change) (errs.Kind, []byte) {
+	length := int64(c.data.Len)
+	switch {
+	case o.Off > MaxSize-length:
+		return errs.TooLarge, nil
+	case length == 0:
+		return errs.OK, nil
+	}
+	f := c.file(o.Ino)
+	if f.Lost {
+		return errs.IO, nil
+	}
+	f.quota = o.Quota
+	f.write(o.Off, length, c.data.LSN, int64(c.data.Off))
+	f.markWritten()
+	f.save()
+	return errs.OK, nil
+}
+
+func (o WriteMany) apply(c *change) (errs.Kind, []byte) {
+	left := int64(c.data.Len)
+	for _, p := range o.Parts {
+		switch {
+		case p.Len == 0 || p.Len > left:
+			return errs.Invalid, nil
+		case p.Off > MaxSize-p.Len:
+			return errs.TooLarge, nil
+		}
+		left -= p.Len
+	}
+	if left > 0 || len(o.Parts) == 0 {
+		return errs.Invalid, nil
+	}
+	f := c.file(o.Ino)
+	if f.Lost {
+		return errs.IO, nil
+	}
+	f.quota = o.Quota
+	at := int64(c.data.Off)
+	for _, p := range o.Parts {
+		f.write(p.Off, p.Len, c.data.LSN, at)
+		at += p.Len
+	}
+	f.markWritten()
+	f.save()
+	return errs.OK, nil
+}
+
+func (o Append) apply(c *change) (errs.Kind, []byte) {
+	f := c.file(o.Ino)
+	if f.Lost {
+		return errs.IO, nil
+	}
+	f.quota = o.Quota
+	at, length := f.Size, int64(c.data.Len)
+	switch {
+	case at > MaxSize-length:
+		return errs.TooLarge, nil
+	case length > 0:
+		f.write(at, length, c.data.LSN, int64(c.data.Off))
+		f.markWritten()
+		f.save()
+	}
+	return errs.OK, encodeSize(at)
+}
+
+func (o Truncate) apply(c *change) (errs.Kind, []byte) {
+	f := c.file(o.Ino)
+	if f.Lost && o.Size > 0 {
+		return errs.IO, nil
+	}
+	f.Lost = false
+	if o.Size == 0 && f.Extents > maxInlineDelete {
+		c.discard(f.ino, f.Epoch)
+		f.Epoch++
+		f.Extents, f.Bytes = 0, 0
+	}
+	size := o.Size
+	if limit := cmp.Or(o.Limit, MaxUnmap); f.Extents > uint64(limit) {
+		size = f.truncateStep(o.Size, limit)
+	}
+	f.unmap(size, f.Size, MaxUnmap)
+	if f.Size == size {
+		f.updateMtime()
+	} else {
+		f.markWritten()
+	}
+	f.Size = size
+	f.save()
+	return errs.OK, encodeSize(size)
+}
+
+func (o SetTimes) apply(c *change) (errs.Kind, []byte) {
+	f := c.file(o.Ino)
+	set := func(field *int64, bit TimeMask, t Time) {
+		switch t.Kind {
+		case TimeNow:
+			*field = c.now
+		case TimeAt:
+			*field = t.At
+		default:
+			return
+		}
+		f.Set |= bit
+	}
+	set(&f.Atime, AtimeSet, o.Atime)
+	set(&f.Mtime, MtimeSet, o.Mtime)
+	if !o.KeepCtime {
+		f.updateCtime()
+	}
+	f.save()
+	return errs.OK, nil
+}
+
+func (o Touch) apply(c *change) (errs.Kind, []byte) {
+	for _, t := range o.Files {
+		if a, ok := Stat(c.w, t.Ino); ok && a.Set&AtimeSet != 0 && t.applies(a.Atime, a.Ctime) {
+			a.Atime, a.First = t.At, false
+			c.w.Put(AttrKey(t.Ino), a.Encode())
+		}
+	}
+	return errs.OK, nil
+}
+
+func (o Closed) apply(*change) (errs.Kind, []byte) { return errs.OK, nil }
+
+func (o Charge) apply(c *change) (errs.Kind, []byte) {
+	for _, ino := range o.Inos {
+		if a, ok := Stat(c.w, ino); ok && a.Bytes > 0 && a.Quota != o.Quota {
+			c.charge(a.Quota, -a.Bytes)
+			c.charge(o.Quota, a.Bytes)
+			a.Quota, a.First = o.Quota, false
+			c.w.Put(AttrKey(ino), a.Encode())
+		}
+	}
+	return errs.OK, nil
+}
+
+func (o Drop) apply(c *change) (errs.Kind, []byte) {
+	left := MaxPurge
+	for _, ino := range o.Inos {
+		a, ok := Stat(c.w, ino)
+		if !ok {
+			continue
+		}
+		if a.Extents > maxInlineDelete || left < maxInlineDelete {
+			c.discard(ino, a.Epoch)
+		} else {
+			left -= c.deleteInline(ino, &a)
+		}
+		c.w.Delete(AttrKey(ino))
+		c.addUsage(-a.Bytes, a.Quota)
+	}
+	return errs.OK, nil
+}
+
+// deleteInline deletes all extents of a file that has at most maxInlineDelete, and returns their
+// number. Most files have a single extent at offset 0, which needs no scan.
+func (c *change) deleteInline(ino ids.Ino, a *Attr) int {
+	switch {
+	case a.Extents == 0:
+		return 0
+	case a.Extents == 1:
+		if e, ok := extentAt(c.w, ino, a.Epoch, 0); ok {
+			c.w.Delete(e.Key())
+			return 1
+		}
+	}
+	n, _ := c.deleteExtents(ino, a.Epoch, 0, maxInlineDelete)
+	return n
+}
+
+// deleteExtents deletes up to limit extents of an epoch, beginning at file offset from. It returns
+// their number and the end of the last one.
+func (c *change) deleteExtents(ino ids.Ino, epoch Epoch, from int64, limit int) (n int, end int64) {
+	var keys [][]byte
+	scanExtents(c.w, ino, epoch, from, MaxSize, func(e Extent) bool {
+		keys, end = append(keys, e.Key()), e.end()
+		return len(keys) < limit
+	})
+	for _, k := range keys {
+		c.w.Delete(k)
+	}
+	return len(keys), end
+}
+
+// checkRange validates the range [off, off+length).
+func checkRange(off, length int64) errs.Kind {
+	switch {
+	case length == 0:
+		return errs.Invalid
+	case off > MaxSize-length:
+		return errs.TooLarge
+	}
+	return errs.OK
+}
+
+func (o PunchHole) apply(c *change) (errs.Kind, []byte) {
+	return ZeroRange{Ino: o.Ino, Off: o.Off, Len: o.Len, KeepSize: true}.apply(c)
+}
+
+func (o ZeroRange) apply(c *change) (errs.Kind, []byte) {
+	if kind := checkRange(o.Off, o.Len); kind != errs.OK {
+		return kind, nil
+	}
+	f := c.file(o.Ino)
+	if f.Lost {
+		return errs.IO, nil
+	}
+	end := f.unmap(o.Off, o.Off+o.Len, MaxUnmap)
+	if !o.KeepSize {
+		f.Size = max(f.Size, end)
+	}
+	f.markWritten()
+	f.save()
+	return errs.OK, encodeSize(end - o.Off)
+}
+
+func (o Allocate) apply(c *change) (errs.Kind, []byte) {
+	if kind := checkRange(o.Off, o.Len); kind != errs.OK {
+		return kind, nil
+	}
+	f := c.file(o.Ino)
+	if f.Lost {
+		return errs.IO, nil
+	}
+	if end := o.Off + o.Len; !o.KeepSize && end > f.Size {
+		f.Size = end
+		f.markWritten()
+	} else {
+		f.updateCtime()
+	}
+	f.save()
+	return errs.OK, encodeSize(o.Len)
+}
+
+func (o Clone) apply(c *change) (errs.Kind, []byte) {
+	source := c.source
+	if o.From == (Source{}) {
+		source = c.w
+	}
+	switch {
+	case source == nil:
+		return errs.CrossDevice, nil
+	case o.SrcOff > MaxSize-o.Len, o.DstOff > MaxSize-o.Len:
+		return errs.TooLarge, nil
+	case o.Src == o.Dst && o.From.At == 0 && o.SrcOff < o.DstOff+o.Len && o.DstOff < o.SrcOff+o.Len:
+		return errs.Invalid, nil
+	}
+	src, _ := Stat(source, o.Src)
+	if src.Lost {
+		return errs.IO, nil
+	}
+	var pieces []Piece
+	copied := mapFile(source, o.Src, &src, o.SrcOff, o.Len, func(p Piece) bool {
+		pieces = append(pieces, p)
+		return len(pieces) < MaxPieces
+	})
+	if copied == 0 {
+		return errs.OK, encodeSize(0)
+	}
+	f := c.file(o.Dst)
+	if f.Lost {
+		return errs.IO, nil
+	}
+	f.quota = o.Quota
+	copied = f.unmap(o.DstOff, o.DstOff+copied, MaxUnmap) - o.DstOff
+	for _, p := range pieces {
+		if left := o.SrcOff + copied - p.FileOff; !p.Hole && left > 0 {
+			f.put(Extent{
+				Ino: f.ino, Epoch: f.Epoch, FileOff: o.DstOff + p.FileOff - o.SrcOff, Len: min(p.Len, left),
+				LSN: p.LSN, Off: p.Off,
+			})
+		}
+	}
+	f.Size = max(f.Size, o.DstOff+copied)
+	f.markWritten()
+	f.save()
+	return errs.OK, encodeSize(copied)
+}
+
+func (o Purge) apply(c *change) (errs.Kind, []byte) {
+	counts := loadCounters(c.w)
+	left := cmp.Or(o.Limit, MaxPurge)
+	for left > 0 && counts.garbage > 0 {
+		ino, epoch, from, ok := firstGarbage(c.w)
+		if !ok {
+			panicf("O6: garbage counter is %d, but there are no garbage records", counts.garbage)
+		}
+		n, end := c.deleteExtents(ino, epoch, from, left)
+		if n < left { // the epoch has no extents left
+			c.w.Delete(garbageKey(ino, epoch))
+			counts.garbage--
+			c.w.Put(counterKey(), counts.encode())
+		} else {
+			c.w.Put(garbageKey(ino, epoch), encodeSize(end))
+		}
+		left -= n
+	}
+	return errs.OK, codec.AppendBool(nil, counts.garbage > 0)
+}

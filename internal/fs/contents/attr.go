@@ -1,0 +1,178 @@
+package contents
+
+import (
+	"encoding/binary"
+	"math"
+
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+)
+
+// MaxSize is the maximum file size in bytes.
+const MaxSize = math.MaxInt64
+
+// MaxExtent is the maximum extent length in bytes. Longer writes are split.
+const MaxExtent = 1 << 20
+
+// Epoch is the generation number of a file's extents. Truncating a file with many extents to zero
+// starts a new epoch, and Purge deletes the old one incrementally.
+type Epoch uint32
+
+// Attr holds a file's attributes. Times are nanoseconds since the Unix epoch; Set tells which of
+// Atime, Mtime and Ctime are valid.
+type Attr struct {
+	Size                int64
+	Bytes               int64  // total length of the extents: Size minus holes
+	Extents             uint64 // number of extents, without the savings of Defragment
+	Epoch               Epoch  // generation of the live extents
+	Set                 TimeMask
+	Quota               ids.Quota // quota that Bytes is charged to
+	First               bool      // this version starts a write session; see Begin
+	Lost                bool      // the contents are unknown; see DeclareLoss
+	Atime, Mtime, Ctime int64
+	Written             int64      // last change of the contents; equals Mtime unless that was set later
+	Author              ids.Author // of the operation that last set Ctime
+}
+
+// TimeMask records which times of an Attr have been set. The others come from the inode.
+type TimeMask uint8
+
+// The bits of a TimeMask.
+const (
+	AtimeSet TimeMask = 1 << iota
+	MtimeSet
+	CtimeSet
+	allSet TimeMask = 1<<iota - 1
+)
+
+// Times merges the file's times with the given times of its inode, and returns the effective atime,
+// mtime and ctime. Unset times come from the inode, and the later ctime wins.
+func (a *Attr) Times(atime, mtime, ctime int64) (int64, int64, int64) {
+	if a.Set&AtimeSet != 0 {
+		atime = a.Atime
+	}
+	if a.Set&MtimeSet != 0 {
+		mtime = a.Mtime
+	}
+	if a.Set&CtimeSet != 0 {
+		ctime = max(ctime, a.Ctime)
+	}
+	return atime, mtime, ctime
+}
+
+const (
+	attrFormat = 1
+	firstBit   = 0x80 // Attr.First; these bits share a byte with the TimeMask
+	quotaBit   = 0x40 // the record includes Quota
+	writtenBit = 0x20 // the record ends with Written
+	authorBit  = 0x10 // the author follows everything else
+	lostBit    = 0x08 // Attr.Lost
+)
+
+// Encode returns the attribute record. See the package comment for the layout.
+func (a *Attr) Encode() []byte {
+	set := byte(a.Set)
+	if a.First {
+		set |= firstBit
+	}
+	if a.Lost {
+		set |= lostBit
+	}
+	if a.Quota != 0 {
+		set |= quotaBit
+	}
+	if a.Written != a.Mtime {
+		set |= writtenBit
+	}
+	if a.Author.Node != 0 {
+		set |= authorBit
+	}
+	b := append(make([]byte, 0, 48), attrFormat, set)
+	for _, v := range [...]uint64{uint64(a.Size), uint64(a.Bytes), a.Extents, uint64(a.Epoch)} {
+		b = binary.AppendUvarint(b, v)
+	}
+	b = binary.AppendVarint(b, a.Ctime)
+	b = binary.AppendVarint(b, a.Mtime-a.Ctime)
+	b = binary.AppendVarint(b, a.Atime-a.Ctime)
+	if a.Quota != 0 {
+		b = binary.AppendUvarint(b, uint64(a.Quota))
+	}
+	if a.Written != a.Mtime {
+		b = binary.AppendVarint(b, a.Written-a.Ctime)
+	}
+	if a.Author.Node != 0 {
+		b = a.Author.Append(b)
+	}
+	return b
+}
+
+// DecodeAttr parses a file's attributes. It fails with errs.Corrupt.
+func DecodeAttr(b []byte) (Attr, error) {
+	d := decoder{Decoder: codec.NewDecoder(b)}
+	format, set := d.Byte(), d.Byte()
+	a := Attr{
+		Set:   TimeMask(set &^ (firstBit | quotaBit | writtenBit | authorBit | lostBit)),
+		First: set&firstBit != 0, Lost: set&lostBit != 0,
+		Size: d.size(), Bytes: d.size(), Extents: d.Uvarint(), Epoch: Epoch(d.Uint32()),
+	}
+	a.Ctime = d.Varint()
+	a.Mtime, a.Atime = a.Ctime+d.Varint(), a.Ctime+d.Varint()
+	d.quotaPending = set&quotaBit != 0
+	a.Quota = d.quota()
+	a.Written = a.Mtime
+	if set&writtenBit != 0 {
+		a.Written = a.Ctime + d.Varint()
+		d.Require(a.Written != a.Mtime)
+	}
+	if set&authorBit != 0 {
+		a.Author = d.author()
+	}
+	if !d.Done() || format != attrFormat || a.Set&^allSet != 0 {
+		return Attr{}, errs.New(errs.Corrupt, "malformed attributes %x", b)
+	}
+	return a, nil
+}
+
+// An Extent maps a byte range of a file to contiguous data in one log record.
+type Extent struct {
+	Ino     ids.Ino
+	Epoch   Epoch
+	FileOff int64
+	Len     int64
+	LSN     uint64 // log record that holds the data
+	Off     int64  // offset within the record's data
+}
+
+func (e *Extent) end() int64 { return e.FileOff + e.Len }
+
+// Key returns the extent's key.
+func (e *Extent) Key() []byte { return ExtentKey(e.Ino, e.Epoch, e.FileOff) }
+
+// Encode returns the extent's value.
+func (e *Extent) Encode() []byte {
+	b := make([]byte, 0, 16)
+	b = binary.AppendUvarint(b, uint64(e.Len))
+	b = binary.AppendUvarint(b, e.LSN)
+	return binary.AppendUvarint(b, uint64(e.Off))
+}
+
+// DecodeExtent parses an extent from its key and value. It fails with errs.Corrupt.
+func DecodeExtent(key, value []byte) (Extent, error) {
+	if len(key) != extentKeySize || key[0] != tableExtent {
+		return Extent{}, errs.New(errs.Corrupt, "malformed extent key %x", key)
+	}
+	be := binary.BigEndian
+	e := Extent{Ino: ids.Ino(be.Uint64(key[1:])), Epoch: Epoch(be.Uint32(key[9:])), FileOff: int64(be.Uint64(key[13:]))}
+	if !e.decodeValue(value) || e.FileOff < 0 || e.Len == 0 || e.Len > MaxExtent || e.FileOff > MaxSize-e.Len {
+		return Extent{}, errs.New(errs.Corrupt, "malformed extent %x of %x", value, key)
+	}
+	return e, nil
+}
+
+// decodeValue sets Len, LSN and Off from an extent's value, and reports whether it was well-formed.
+func (e *Extent) decodeValue(value []byte) bool {
+	d := decoder{Decoder: codec.NewDecoder(value)}
+	e.Len, e.LSN, e.Off = d.size(), d.Uvarint(), d.size()
+	return d.Done()
+}

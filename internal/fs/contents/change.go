@@ -1,0 +1,252 @@
+package contents
+
+import (
+	"encoding/binary"
+	"fmt"
+	"math"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+)
+
+// A change is the context of one operation. Writes are not buffered, so operations must finish
+// validating before they write (O5).
+type change struct {
+	w      index.Writer
+	now    int64
+	data   DataRef
+	source index.Reader // the state that Clone.From names; see ApplyFrom
+	author ids.Author
+	begins bool // the operation was marked by Begin
+}
+
+// DataRef locates an operation's payload: Len bytes at offset Off in the data of the log record at
+// LSN.
+type DataRef struct {
+	LSN uint64
+	Off int
+	Len int
+}
+
+func newChange(w index.Writer, now hlc.Timestamp, data DataRef) *change {
+	return &change{w: w, now: int64(now), data: data}
+}
+
+func panicf(format string, args ...any) { panic("objects: " + fmt.Sprintf(format, args...)) }
+
+// A file is a file being modified. Its methods keep Attr consistent with the extents, and save
+// writes Attr back.
+type file struct {
+	Attr
+	c        *change
+	ino      ids.Ino
+	oldBytes int64     // Bytes before the operation
+	quota    ids.Quota // quota to adopt if the file had no data
+}
+
+func (c *change) file(ino ids.Ino) *file {
+	a, ok := Stat(c.w, ino)
+	if !ok {
+		a.Epoch = freshEpoch(c.w, ino)
+	}
+	return &file{Attr: a, c: c, ino: ino, oldBytes: a.Bytes, quota: a.Quota}
+}
+
+// markWritten records a change of the contents by setting Written, mtime and ctime.
+func (f *file) markWritten() {
+	f.Written = f.c.now
+	f.updateMtime()
+}
+
+// updateMtime sets mtime and ctime to the operation's timestamp.
+func (f *file) updateMtime() {
+	f.Mtime = f.c.now
+	f.Set |= MtimeSet
+	f.updateCtime()
+}
+
+// updateCtime sets the ctime and the author to those of the operation.
+func (f *file) updateCtime() {
+	f.Ctime, f.Author = f.c.now, f.c.author
+	f.Set |= CtimeSet
+}
+
+// save stores the attributes and updates the usage counters.
+func (f *file) save() {
+	f.First = f.c.begins
+	if f.Bytes == 0 {
+		f.Extents = 0
+	}
+	if f.oldBytes == 0 {
+		f.Quota = f.quota
+	}
+	f.c.w.Put(AttrKey(f.ino), f.Encode())
+	f.c.addUsage(f.Bytes-f.oldBytes, f.Quota)
+}
+
+// addUsage adds delta bytes to the usage of the shard and of quota q.
+func (c *change) addUsage(delta int64, q ids.Quota) {
+	if delta != 0 {
+		n := loadCounters(c.w)
+		n.bytes += delta
+		c.w.Put(counterKey(), n.encode())
+		c.charge(q, delta)
+	}
+}
+
+// charge adds delta bytes to a quota's usage.
+func (c *change) charge(q ids.Quota, delta int64) {
+	if q == 0 {
+		return
+	}
+	if n := Charged(c.w, q) + delta; n != 0 {
+		c.w.Put(quotaKey(q), binary.AppendUvarint(nil, uint64(n)))
+	} else {
+		c.w.Delete(quotaKey(q))
+	}
+}
+
+// discard marks an epoch's extents as garbage for Purge. The caller must subtract their bytes from
+// the usage.
+func (c *change) discard(ino ids.Ino, epoch Epoch) {
+	c.w.Put(garbageKey(ino, epoch), nil)
+	n := loadCounters(c.w)
+	n.garbage++
+	c.w.Put(counterKey(), n.encode())
+}
+
+// counters is the record of shard-wide totals.
+type counters struct {
+	bytes   int64  // total length of all live extents
+	garbage uint64 // number of epochs that await Purge
+}
+
+func (n *counters) encode() []byte {
+	return binary.AppendUvarint(binary.AppendUvarint(nil, uint64(n.bytes)), n.garbage)
+}
+
+func loadCounters(r index.Reader) counters {
+	v, ok := r.Get(counterKey())
+	if !ok {
+		return counters{}
+	}
+	d := decoder{Decoder: codec.NewDecoder(v)}
+	n := counters{bytes: d.size(), garbage: d.Uvarint()}
+	if !d.Done() {
+		panicf("O6: malformed counters %x", v)
+	}
+	return n
+}
+
+// put adds an extent, which must not overlap an existing one.
+func (f *file) put(e Extent) {
+	f.c.w.Add(e.Key(), e.Encode())
+	f.Bytes += e.Len
+	f.Extents++
+}
+
+// replace overwrites old with an extent at the same file offset.
+func (f *file) replace(old, e Extent) {
+	f.c.w.Put(e.Key(), e.Encode())
+	f.Bytes += e.Len - old.Len
+}
+
+// shorten reduces an extent's length in place.
+func (f *file) shorten(e Extent, length int64) {
+	old := e
+	e.Len = length
+	f.replace(old, e)
+}
+
+// remove deletes an extent.
+func (f *file) remove(e Extent) {
+	f.c.w.Delete(e.Key())
+	f.Bytes -= e.Len
+	f.Extents--
+}
+
+// from returns the part of the extent that starts at file offset off.
+func (e Extent) from(off int64) Extent {
+	skip := off - e.FileOff
+	e.FileOff, e.Off, e.Len = off, e.Off+skip, e.Len-skip
+	return e
+}
+
+// unmap removes [from, to) from the file's extents by deleting, trimming or splitting them. It
+// deletes at most limit extents and returns the offset reached, which is to if it finished.
+func (f *file) unmap(from, to int64, limit int) int64 {
+	if from >= f.Size || from >= to || f.Extents == 0 {
+		return to // no extent reaches beyond the size (O2)
+	}
+	if e, ok := extentAcross(f.c.w, f.ino, f.Epoch, from); ok {
+		f.shorten(e, from-e.FileOff)
+		if e.end() > to {
+			f.put(e.from(to))
+		}
+		if e.end() >= to {
+			return to
+		}
+	}
+	var inside []Extent
+	scanExtents(f.c.w, f.ino, f.Epoch, from, to, func(e Extent) bool {
+		if len(inside) == limit {
+			to = e.FileOff
+			return false
+		}
+		inside = append(inside, e)
+		return true
+	})
+	for _, e := range inside {
+		f.remove(e)
+		if e.end() > to {
+			f.put(e.from(to))
+		}
+	}
+	return to
+}
+
+// truncateStep returns the smallest size, not less than from, that the file can be truncated to by
+// deleting at most limit extents.
+func (f *file) truncateStep(from int64, limit int) int64 {
+	at := f.Size
+	for range limit {
+		e, ok := lastBefore(f.c.w, f.ino, f.Epoch, at)
+		if !ok || e.FileOff <= from {
+			return from
+		}
+		at = e.FileOff
+	}
+	return at
+}
+
+// write maps [off, off+length) to the given log data. The caller must have validated the range.
+func (f *file) write(off, length int64, lsn uint64, dataOff int64) {
+	e := Extent{Ino: f.ino, Epoch: f.Epoch, FileOff: off, Len: length, LSN: lsn, Off: dataOff}
+	if old, ok := f.covering(off, e.end()); ok {
+		if old.end() > e.end() {
+			f.put(old.from(e.end()))
+		}
+		f.replace(old, e)
+		return
+	}
+	f.unmap(off, e.end(), math.MaxInt)
+	f.Size = max(f.Size, e.end())
+	for ; e.Len > MaxExtent; e = e.from(e.FileOff + MaxExtent) {
+		first := e
+		first.Len = MaxExtent
+		f.put(first)
+	}
+	f.put(e)
+}
+
+// covering returns the extent that starts at from and covers [from, to), if any. This is the fast
+// path for block overwrites, which then need a single point lookup.
+func (f *file) covering(from, to int64) (Extent, bool) {
+	if from >= f.Size {
+		return Extent{}, false
+	}
+	e, ok := extentAt(f.c.w, f.ino, f.Epoch, from)
+	return e, ok && e.end() >= to
+}

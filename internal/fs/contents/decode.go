@@ -1,0 +1,161 @@
+package contents
+
+import (
+	"encoding/binary"
+
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+)
+
+// decoder parses the fields of operations, results and records.
+type decoder struct {
+	codec.Decoder
+	quotaPending bool // a flag announced a quota field that has not been read yet
+}
+
+// Done reports whether all input was decoded successfully, including any announced quota.
+func (d *decoder) Done() bool { return !d.quotaPending && d.Decoder.Done() }
+
+// Decode parses an encoded operation. It fails with errs.Invalid.
+func Decode(b []byte) (Op, error) {
+	op, _, err := decode(b)
+	return op, err
+}
+
+func decode(b []byte) (_ Op, author ids.Author, _ error) {
+	d := decoder{Decoder: codec.NewDecoder(b)}
+	op := d.op()
+	if op != nil && code(b[0])&flagAuthor != 0 {
+		d.Require(TakesAuthor([]byte{b[0] &^ byte(flagAuthor)}))
+		author = d.author()
+	}
+	if op == nil || !d.Done() {
+		return nil, ids.Author{}, errs.New(errs.Invalid, "malformed objects operation of %d bytes", len(b))
+	}
+	return op, author, nil
+}
+
+// op decodes an operation. It relies on the calls in a composite literal running left to right.
+func (d *decoder) op() Op {
+	c := code(d.Byte()) &^ (flagBegin | flagAuthor)
+	d.quotaPending = c&flagQuota != 0
+	switch c &^ flagQuota {
+	case codeWrite:
+		return Write{Ino: d.ino(), Off: d.size(), Quota: d.quota()}
+	case codeWriteMany:
+		return WriteMany{Ino: d.ino(), Parts: d.parts(), Quota: d.quota()}
+	case codeAppend:
+		return Append{Ino: d.ino(), Quota: d.quota()}
+	case codeTruncate:
+		return Truncate{Ino: d.ino(), Size: d.size()}
+	case codeTruncateStep:
+		return Truncate{Ino: d.ino(), Size: d.size(), Limit: d.limit(MaxUnmap)}
+	case codeSetTimes:
+		return SetTimes{Ino: d.ino(), Atime: d.time(), Mtime: d.time(), KeepCtime: d.Bool()}
+	case codeMarkLost:
+		return MarkLost{Inos: d.inos()}
+	case codeDrop:
+		return Drop{Inos: d.inos()}
+	case codePunchHole:
+		return PunchHole{Ino: d.ino(), Off: d.size(), Len: d.size()}
+	case codeZeroRange:
+		return ZeroRange{Ino: d.ino(), Off: d.size(), Len: d.size(), KeepSize: d.Bool()}
+	case codeAllocate:
+		return Allocate{Ino: d.ino(), Off: d.size(), Len: d.size(), KeepSize: d.Bool()}
+	case codeClone:
+		return Clone{Src: d.ino(), SrcOff: d.size(), Dst: d.ino(), DstOff: d.size(), Len: d.size(), Quota: d.quota()}
+	case codeCloneFrom:
+		return d.cloneFrom()
+	case codePurge:
+		return Purge{}
+	case codePurgeStep:
+		return Purge{Limit: d.limit(MaxPurge)}
+	case codeTouch:
+		return Touch{Files: codec.List(d.Count(MaxBatch), d.access)}
+	case codeClosed:
+		return Closed{Inos: d.inos()}
+	case codeDefragment:
+		return d.defragment()
+	case codeCharge:
+		return Charge{Quota: ids.Quota(d.Uvarint()), Inos: d.inos()}
+	}
+	return nil
+}
+
+func (d *decoder) ino() ids.Ino { return ids.Ino(d.Uvarint()) }
+
+// size decodes an offset or a length.
+func (d *decoder) size() int64 {
+	v := d.Uvarint()
+	if v > MaxSize {
+		d.Require(false)
+		return 0
+	}
+	return int64(v)
+}
+
+// limit decodes a number of extents from 1 to most.
+func (d *decoder) limit(most uint64) int {
+	v := d.Uvarint()
+	d.Require(v > 0 && v <= most)
+	return int(v)
+}
+
+// quota decodes the optional quota field, or returns 0 if it is absent.
+func (d *decoder) quota() ids.Quota {
+	if !d.quotaPending {
+		return 0
+	}
+	d.quotaPending = false
+	q := ids.Quota(d.Uvarint())
+	d.Require(q != 0)
+	return q
+}
+
+func (d *decoder) time() Time {
+	t := Time{Kind: TimeKind(d.Byte()), At: d.Varint()}
+	d.Require(t.Kind <= TimeAt)
+	return t
+}
+
+func (d *decoder) inos() []ids.Ino { return codec.List(d.Count(MaxBatch), d.ino) }
+
+func (d *decoder) parts() []Part {
+	return codec.List(d.Count(MaxBatch), func() Part { return Part{Off: d.size(), Len: d.size()} })
+}
+
+func (d *decoder) access() Access {
+	a := Access{Ino: d.ino(), OldAtime: d.Varint()}
+	a.At = a.OldAtime + d.Varint()
+	return a
+}
+
+// DecodeOffset parses the result of Append (the offset written at) or Truncate (the new size). It
+// fails with errs.Corrupt.
+func DecodeOffset(b []byte) (int64, error) { return decodeSize(b) }
+
+// DecodeLength parses the result of Clone, PunchHole, ZeroRange or Allocate: the number of bytes
+// processed. It fails with errs.Corrupt.
+func DecodeLength(b []byte) (int64, error) { return decodeSize(b) }
+
+func decodeSize(b []byte) (int64, error) {
+	d := decoder{Decoder: codec.NewDecoder(b)}
+	n := d.size()
+	if !d.Done() {
+		return 0, errs.New(errs.Corrupt, "malformed result %x", b)
+	}
+	return n, nil
+}
+
+func encodeSize(n int64) []byte { return binary.AppendUvarint(nil, uint64(n)) }
+
+// DecodeMore parses the result of Purge: whether there is more garbage. It fails with errs.Corrupt.
+func DecodeMore(b []byte) (bool, error) {
+	d := decoder{Decoder: codec.NewDecoder(b)}
+	more := d.Bool()
+	if !d.Done() {
+		return false, errs.New(errs.Corrupt, "malformed result %x", b)
+	}
+	return more, nil
+}

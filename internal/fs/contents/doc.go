@@ -1,0 +1,81 @@
+// Package contents is the replicated state machine for file contents: extent maps, sizes and times,
+// with writes, appends, truncation, holes and reflink copies. All state lives in versioned records
+// of the index. Apply writes new versions, and the query functions read through an index.Reader, so
+// current and historical reads share one code path. File data stays in the log record that carried
+// it, and extents point there.
+//
+// Ranges without an extent read as zeros, and a file without an attribute record is empty. Callers
+// merge a file's times with its inode's using Attr.Times. This package does not know which inodes
+// exist, so callers must not write to a file after its Drop: the data would leak.
+//
+// # Encoding
+//
+// The first byte of a key selects the table. Inode numbers, epochs and offsets in keys are
+// big-endian and 8, 4 and 8 bytes long, so a file's extents are adjacent and sorted by offset.
+//
+//	'L'                     losses: inode number, timestamp; timestamp and inode number of the last
+//	                        revival; list of gaps, each two timestamps
+//	'a' inode               attributes: format (1), flags, size, bytes in extents, number of
+//	                        extents, epoch; ctime; mtime and atime relative to ctime; quota,
+//	                        if any; Written relative to ctime, unless it equals mtime
+//	'e' inode epoch offset  extent: length, LSN, offset within the log record's data
+//	'g' inode epoch         marks the epoch's extents as garbage; the offset that Purge has reached,
+//	                        or empty
+//	'q' quota               bytes charged to the quota
+//	's'                     bytes in all live extents, number of 'g' records
+//
+// The format and flags are single bytes, times are signed varints, and other numbers are unsigned
+// varints. An operation is an opcode byte followed by its struct fields in declaration order, with
+// length-prefixed lists. One bit of the opcode byte is set by Begin. Another indicates that a
+// Write, WriteMany, Append or Clone ends with a quota. A third, and a bit in the flags of the
+// attributes, indicate that the node and user ID of the author follow; see WithAuthor.
+//
+// # Bounded work
+//
+// An operation takes time proportional to the number of extents it touches, so emptying or dropping
+// a file with many extents would stall all other operations. Instead, the file's epoch is marked as
+// garbage, and a file that still exists starts the next epoch. While HasGarbage is true, the caller
+// submits Purge operations, each of which deletes a bounded number of extents. The index
+// steps over deleted rows until it compacts them, so each Purge resumes where the last one stopped.
+//
+// # Sharing
+//
+// A Clone makes extents that refer to the data of another file's extents, current or historical.
+// That file may be in any shard of the same group, since a group has one log. Nothing counts or lists
+// the sharers: to find all users of some log data, scan the extents of every shard of the group, with
+// their history (References). A log record's shard is only that of the file that first wrote it.
+//
+// # Lost files
+//
+// A file without an attribute record is not empty if the shard may have lost that record, and
+// DeclareLoss and MarkLost say which files those are. Reading or changing their contents fails with errs.IO.
+// Their times can be set. A Truncate to zero makes such a file an ordinary one, and Drop deletes it.
+//
+// History may be incomplete too: where the shard has missed changes (DeclareLoss), or has collected
+// rows by rules that the namespace has forgotten (DeclareRevival). HistoricalReader shows a file as lost
+// at every timestamp at which that is possible.
+//
+// # Defragmentation
+//
+// Small writes leave small extents. A Finder selects runs of them, and Defragment replaces a run by
+// a copy of its data if none of its rows has changed meanwhile. Earlier timestamps keep the old
+// extents. The attribute record stays as it is, so nothing that watches a file sees a change.
+//
+// # Invariants
+//
+//	O1  Apart from LSNs and offsets within log records, the state depends only on the operations and
+//	    their timestamps, so replicas have equal Digests.
+//	O2  A file's extents do not overlap. None is empty, is longer than MaxExtent or extends past the
+//	    end of the file.
+//	O3  The byte counts of files, quotas and the shard equal the sums over live extents. A file's
+//	    extent count is an upper bound, and exact unless the file has been defragmented.
+//	O4  Later operations never change the result of a read at a timestamp, except that
+//	    DeclareLoss and DeclareRevival can make it fail.
+//	O5  A failed operation changes nothing.
+//	O6  Every record decodes. Every extent belongs either to its file's current epoch or to a
+//	    garbage epoch, never both. The count of garbage records is exact.
+//	O7  Defragment changes neither the bytes nor the holes of any file, whatever was applied since
+//	    its data was read, and no record other than the extents of its range.
+//
+// Check verifies O2, O3 and O6 over an entire state.
+package contents

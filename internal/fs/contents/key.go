@@ -1,0 +1,63 @@
+package contents
+
+import (
+	"encoding/binary"
+
+	"dfs/internal/leaf/ids"
+)
+
+// The first byte of a key selects its table.
+const (
+	tableLoss    = 'L' // sorts first, so that a move copies it before the rows that it keeps from collection
+	tableAttr    = 'a'
+	tableExtent  = 'e'
+	tableGarbage = 'g'
+	tableQuota   = 'q'
+	tableCounter = 's'
+)
+
+const extentKeySize = 1 + 8 + 4 + 8
+
+// AttrKey returns the key of a file's attributes; DecodeAttr parses its value. Every change to the
+// file writes a new version of this key.
+func AttrKey(ino ids.Ino) []byte {
+	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), tableAttr), uint64(ino))
+}
+
+// ExtentKey returns the key of the extent that begins at an offset; DecodeExtent parses key and
+// value.
+func ExtentKey(ino ids.Ino, epoch Epoch, off int64) []byte {
+	k := append(make([]byte, 0, extentKeySize), tableExtent)
+	k = binary.BigEndian.AppendUint64(k, uint64(ino))
+	k = binary.BigEndian.AppendUint32(k, uint32(epoch))
+	return binary.BigEndian.AppendUint64(k, uint64(off))
+}
+
+// IsExtentKey reports whether a key was made by ExtentKey.
+func IsExtentKey(key []byte) bool { return key[0] == tableExtent }
+
+func garbageKey(ino ids.Ino, epoch Epoch) []byte {
+	k := binary.BigEndian.AppendUint64(append(make([]byte, 0, 13), tableGarbage), uint64(ino))
+	return binary.BigEndian.AppendUint32(k, uint32(epoch))
+}
+
+func parseGarbageKey(k []byte) (ids.Ino, Epoch) {
+	return ids.Ino(binary.BigEndian.Uint64(k[1:])), Epoch(binary.BigEndian.Uint32(k[9:]))
+}
+
+func counterKey() []byte { return []byte{tableCounter} }
+
+func quotaKey(q ids.Quota) []byte {
+	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), tableQuota), uint64(q))
+}
+
+// tableRange returns the bounds of a table.
+func tableRange(table byte) (from, to []byte) { return []byte{table}, []byte{table + 1} }
+
+// Owner returns the file whose attributes or extent is stored under key, and 0 for any other key.
+func Owner(key []byte) ids.Ino {
+	if key[0] != tableAttr && key[0] != tableExtent {
+		return 0
+	}
+	return ids.Ino(binary.BigEndian.Uint64(key[1:]))
+}

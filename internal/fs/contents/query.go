@@ -1,0 +1,299 @@
+package contents
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"slices"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/ids"
+)
+
+// Stat returns a file's attributes. ok is false if the file has not been modified since its
+// creation; it is then empty and has its inode's times, unless it is lost.
+func Stat(r index.Reader, ino ids.Ino) (a Attr, ok bool) {
+	v, ok := r.Get(AttrKey(ino))
+	if !ok {
+		return statMissing(r, ino), false
+	}
+	a, err := DecodeAttr(v)
+	if err != nil {
+		panicf("O6: file %d: %v", ino, err)
+	}
+	return a, true
+}
+
+// A Piece is a range of a file that is either a hole or contiguous data in the log.
+type Piece struct {
+	FileOff int64
+	Len     int64
+	Hole    bool
+	LSN     uint64 // log record that holds the data
+	Off     int64  // offset within the record's data
+}
+
+// Map calls fn for consecutive pieces of [off, off+length) until fn returns false or the file ends.
+// It returns the total length of the pieces passed to fn.
+func Map(r index.Reader, ino ids.Ino, off, length int64, fn func(Piece) bool) int64 {
+	a, _ := Stat(r, ino)
+	return mapFile(r, ino, &a, off, length, fn)
+}
+
+func mapFile(r index.Reader, ino ids.Ino, a *Attr, off, length int64, fn func(Piece) bool) int64 {
+	if off < 0 || length <= 0 || off >= a.Size {
+		return 0
+	}
+	m := mapping{at: off, to: off + min(length, a.Size-off), fn: fn}
+	if a.Extents > 0 {
+		m.emitExtents(r, ino, a)
+	}
+	if !m.stopped && m.at < m.to {
+		m.emit(Piece{FileOff: m.at, Len: m.to - m.at, Hole: true})
+	}
+	return m.at - off
+}
+
+// A DataRange asks for len(P) bytes at offset Off in the data of the log record at LSN.
+type DataRange = struct {
+	LSN uint64
+	Off int
+	P   []byte
+}
+
+// Read fills p with a file's contents from offset off and returns the number of bytes, which is
+// less than len(p) only at the end of the file. readData must fill all of its ranges, and may
+// reorder them. It is called at most once, and not during a scan of r, so it may block. Read fails
+// with ErrLost for a lost file.
+func Read(r index.Reader, ino ids.Ino, off int64, p []byte, readData func([]DataRange) error) (int, error) {
+	a, _ := Stat(r, ino)
+	if a.Lost {
+		return 0, ErrLost
+	}
+	var ranges []DataRange
+	var prev Piece
+	n := mapFile(r, ino, &a, off, int64(len(p)), func(piece Piece) bool {
+		switch part := p[piece.FileOff-off:][:piece.Len]; {
+		case piece.Hole:
+			clear(part)
+		case len(ranges) > 0 && !prev.Hole && piece.LSN == prev.LSN && piece.Off == prev.Off+prev.Len:
+			last := &ranges[len(ranges)-1]
+			last.P = last.P[:len(last.P)+len(part)]
+		default:
+			if len(ranges) == cap(ranges) { // append grows a long slice too slowly
+				ranges = slices.Grow(ranges, 3*len(ranges))
+			}
+			ranges = append(ranges, DataRange{LSN: piece.LSN, Off: int(piece.Off), P: part})
+		}
+		prev = piece
+		return true
+	})
+	if len(ranges) > 0 {
+		if err := readData(ranges); err != nil {
+			return 0, err
+		}
+	}
+	return int(n), nil
+}
+
+// mapping is the state of a call to Map.
+type mapping struct {
+	at, to  int64 // the range not yet emitted
+	fn      func(Piece) bool
+	stopped bool
+}
+
+func (m *mapping) emit(p Piece) {
+	m.at = p.FileOff + p.Len
+	m.stopped = !m.fn(p)
+}
+
+// emitExtent emits an extent and any hole before it, and reports whether to continue.
+func (m *mapping) emitExtent(e Extent) bool {
+	if e.end() <= m.at { // the rows of a discarded timestamp may overlap
+		return true
+	}
+	if e.FileOff > m.at {
+		m.emit(Piece{FileOff: m.at, Len: e.FileOff - m.at, Hole: true})
+	}
+	if m.stopped {
+		return false
+	}
+	e = e.from(m.at)
+	m.emit(Piece{FileOff: e.FileOff, Len: min(e.Len, m.to-e.FileOff), LSN: e.LSN, Off: e.Off})
+	return !m.stopped
+}
+
+// emitExtents emits all extents in the range. A read that starts at an extent boundary and stays
+// within that extent needs only a point lookup, which the index caches.
+func (m *mapping) emitExtents(r index.Reader, ino ids.Ino, a *Attr) {
+	if a.Fragmented() && m.followStrides(r, ino, a.Epoch) {
+		return
+	}
+	e, ok := extentAt(r, ino, a.Epoch, m.at)
+	if !ok {
+		e, ok = extentAcross(r, ino, a.Epoch, m.at)
+	}
+	if ok && !m.emitExtent(e) || m.at >= m.to {
+		return
+	}
+	scanExtents(r, ino, a.Epoch, m.at, m.to, m.emitExtent)
+}
+
+// followStrides emits the extents that Defragment has made, and reports whether the mapping is
+// complete. It goes from each to the next by a point lookup, because a scan would step over all
+// that they replaced. It gives up where the extents are small.
+func (m *mapping) followStrides(r index.Reader, ino ids.Ino, epoch Epoch) (done bool) {
+	if e, ok := extentAt(r, ino, epoch, m.at); ok && e.end() >= m.to {
+		m.emitExtent(e)
+		return true
+	}
+	for at, small := m.at-m.at%stride, 0; small < 3; {
+		e, ok := extentAt(r, ino, epoch, at)
+		if !ok {
+			break
+		}
+		if !m.emitExtent(e) || m.at >= m.to {
+			return true
+		}
+		if at, small = e.end(), small+1; e.Len >= largeExtent {
+			small = 0
+		}
+	}
+	return false
+}
+
+// SeekData returns the first offset at or after off that holds data, like SEEK_DATA in lseek(2). ok
+// is false if there is none.
+func SeekData(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
+	Map(r, ino, off, MaxSize-off, func(p Piece) bool {
+		if !p.Hole {
+			at, ok = p.FileOff, true
+		}
+		return p.Hole
+	})
+	return at, ok
+}
+
+// SeekHole returns the first offset at or after off that is in a hole, like SEEK_HOLE in lseek(2).
+// The end of the file counts as a hole. ok is false if off is at or past the end.
+func SeekHole(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
+	Map(r, ino, off, MaxSize-off, func(p Piece) bool {
+		ok = true
+		at = p.FileOff
+		if !p.Hole {
+			at += p.Len
+		}
+		return !p.Hole
+	})
+	return at, ok
+}
+
+// Usage returns the total bytes in live extents. Shared data counts once per file.
+func Usage(r index.Reader) int64 { return loadCounters(r).bytes }
+
+// Charged returns the bytes that this shard charges to a quota.
+func Charged(r index.Reader, q ids.Quota) int64 {
+	v, ok := r.Get(quotaKey(q))
+	if !ok {
+		return 0
+	}
+	d := decoder{Decoder: codec.NewDecoder(v)}
+	n := d.size()
+	if !d.Done() {
+		panicf("O6: malformed usage record %x of quota %d", v, q)
+	}
+	return n
+}
+
+// HasGarbage reports whether any extents await Purge.
+func HasGarbage(r index.Reader) bool { return loadCounters(r).garbage > 0 }
+
+// firstGarbage returns the first epoch that awaits Purge, and the offset that Purge has reached.
+func firstGarbage(r index.Reader) (ino ids.Ino, epoch Epoch, reached int64, ok bool) {
+	from, to := tableRange(tableGarbage)
+	r.Scan(from, to, func(k, v []byte) bool {
+		ino, epoch = parseGarbageKey(k)
+		reached, _ = decodeSize(v) // 0 for an empty value
+		ok = true
+		return false
+	})
+	return ino, epoch, reached, ok
+}
+
+// freshEpoch returns the initial epoch for a file without attributes. It skips epochs that still
+// have extents from an earlier Drop of the same inode.
+func freshEpoch(r index.Reader, ino ids.Ino) Epoch {
+	if !HasGarbage(r) {
+		return 0
+	}
+	k, _, ok := r.Last(garbageKey(ino, 0), garbageKey(ino+1, 0))
+	if !ok {
+		return 0
+	}
+	_, epoch := parseGarbageKey(k)
+	return epoch + 1
+}
+
+// Digest hashes all records, for comparing replicas. It ignores log positions, which differ between
+// replicas, and is independent of the storage layout and of older versions.
+func Digest(r index.Reader) uint64 {
+	h := sha256.New()
+	var buf []byte
+	r.Scan([]byte{0}, []byte{0xff}, func(k, v []byte) bool {
+		if k[0] == tableExtent {
+			e := mustExtent(k, v)
+			v = binary.AppendUvarint(nil, uint64(e.Len))
+		}
+		buf = binary.BigEndian.AppendUint32(buf[:0], uint32(len(k)))
+		buf = binary.BigEndian.AppendUint32(buf, uint32(len(v)))
+		h.Write(append(append(buf, k...), v...))
+		return true
+	})
+	return binary.BigEndian.Uint64(h.Sum(nil))
+}
+
+func mustExtent(key, value []byte) Extent {
+	e, err := DecodeExtent(key, value)
+	if err != nil {
+		panicf("O6: %v", err)
+	}
+	return e
+}
+
+// extentAt returns the extent that begins at off.
+func extentAt(r index.Reader, ino ids.Ino, epoch Epoch, off int64) (Extent, bool) {
+	k := ExtentKey(ino, epoch, off)
+	v, ok := r.Get(k)
+	if !ok {
+		return Extent{}, false
+	}
+	return mustExtent(k, v), true
+}
+
+// lastBefore returns the last extent that begins before off.
+func lastBefore(r index.Reader, ino ids.Ino, epoch Epoch, off int64) (Extent, bool) {
+	k, v, ok := r.Last(ExtentKey(ino, epoch, 0), ExtentKey(ino, epoch, off))
+	if !ok {
+		return Extent{}, false
+	}
+	return mustExtent(k, v), true
+}
+
+// extentAcross returns the extent that begins before off and ends after it. It looks back no
+// further than an extent can reach (O2), because deleted rows cost time too.
+func extentAcross(r index.Reader, ino ids.Ino, epoch Epoch, off int64) (Extent, bool) {
+	k, v, ok := r.Last(ExtentKey(ino, epoch, max(0, off-MaxExtent)), ExtentKey(ino, epoch, off))
+	if !ok {
+		return Extent{}, false
+	}
+	e := mustExtent(k, v)
+	return e, e.end() > off
+}
+
+// scanExtents calls fn for the extents that begin in [from, to).
+func scanExtents(r index.Reader, ino ids.Ino, epoch Epoch, from, to int64, fn func(Extent) bool) {
+	r.Scan(ExtentKey(ino, epoch, from), ExtentKey(ino, epoch, to), func(k, v []byte) bool {
+		return fn(mustExtent(k, v))
+	})
+}

@@ -1,0 +1,62 @@
+package contents
+
+import (
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+)
+
+// References calls fn for the log data of every current or historical extent of a file, or of all
+// files in the subgroup if ino is 0, until fn returns an error.
+//
+// It visits every record that stays referenced throughout the call. A concurrent Clone cannot hide a
+// record, because the source extent is visited either as a current or as a historical version. It
+// fails with errs.Corrupt or fn's error.
+func References(x *index.Index, sub ids.Subgroup, ino ids.Ino, fn func(ids.Ino, DataRef) error) (err error) {
+	from, to := tableRange(tableExtent)
+	if ino != 0 {
+		from, to = ExtentKey(ino, 0, 0), ExtentKey(ino+1, 0, 0)
+	}
+	x.Values(sub, from, to, func(key, value []byte) bool {
+		var e Extent
+		if !e.decodeValue(value) {
+			err = errs.New(errs.Corrupt, "malformed extent %x in subgroup %d", value, sub)
+		} else {
+			err = fn(Owner(key), DataRef{LSN: e.LSN, Off: int(e.Off), Len: int(e.Len)})
+		}
+		return err == nil
+	})
+	return err
+}
+
+// Reference returns the log data that a record refers to. ok is false unless it is an extent.
+func Reference(key, value []byte) (ref DataRef, ok bool) {
+	var e Extent
+	if !IsExtentKey(key) || !e.decodeValue(value) {
+		return DataRef{}, false
+	}
+	return DataRef{LSN: e.LSN, Off: int(e.Off), Len: int(e.Len)}, true
+}
+
+// ExtentValue returns the value of an extent that consists of the given data.
+func ExtentValue(ref DataRef) []byte {
+	e := Extent{Len: int64(ref.Len), LSN: ref.LSN, Off: int64(ref.Off)}
+	return e.Encode()
+}
+
+// Extents calls fn for all extents in a state of a shard, by file, until fn returns false. current
+// is false for an extent that awaits Purge.
+func Extents(r index.Reader, fn func(e Extent, current bool) bool) {
+	var ino ids.Ino
+	var attr Attr
+	var exists bool
+	from, to := tableRange(tableExtent)
+	r.Scan(from, to, func(k, v []byte) bool {
+		e := mustExtent(k, v)
+		if e.Ino != ino {
+			ino = e.Ino
+			attr, exists = Stat(r, ino)
+		}
+		return fn(e, exists && attr.Epoch == e.Epoch)
+	})
+}

@@ -1,0 +1,229 @@
+package fsmachine
+
+import (
+	"slices"
+
+	"dfs/internal/fs/budget"
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+	"dfs/internal/streams"
+	"dfs/namespace"
+	"dfs/shards/statemachine"
+)
+
+// Machine is the filesystem's statemachine.Machine. All of its state is in the index.
+type Machine struct{}
+
+// Apply executes an operation on the namespace, on a stream or on file contents.
+func (Machine) Apply(
+	w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
+) (errs.Kind, []byte) {
+	if sub == ids.Namespace {
+		return namespace.Apply(w, at, op)
+	}
+	if streams.IsOp(op) {
+		return streams.Apply(w, at, op, streams.DataRef(data))
+	}
+	return contents.Apply(w, at, op, contents.DataRef(data))
+}
+
+// References reports the data of every extent and every stream in a data shard. It omits the
+// files that are purged entirely, whose extents exist for as long as a node may have them open.
+func (Machine) References(
+	x *index.Index, names index.Reader, sub ids.Subgroup, fn func(statemachine.DataRef) error,
+) error {
+	err := streams.References(x, sub, func(ref streams.DataRef) error { return fn(statemachine.DataRef(ref)) })
+	if err != nil {
+		return err
+	}
+	purgedBefore := purgeFinder(names)
+	return contents.References(x, sub, 0, func(ino ids.Ino, ref contents.DataRef) error {
+		if purgedBefore(ino) == hlc.Latest {
+			return nil
+		}
+		return fn(statemachine.DataRef(ref))
+	})
+}
+
+// purgeFinder returns a namespace.PurgedBefore that is fast for runs of calls with the same inode.
+func purgeFinder(names index.Reader) func(ids.Ino) hlc.Timestamp {
+	purges, last := namespace.Purges(names), namespace.PurgedFile{}
+	return func(ino ids.Ino) hlc.Timestamp {
+		if purges > 0 && ino != last.Ino {
+			last = namespace.PurgedFile{Ino: ino, Before: namespace.PurgedBefore(names, ino)}
+		}
+		return last.Before
+	}
+}
+
+// IsMessage reports whether op belongs to a stream (FM2).
+func (Machine) IsMessage(sub ids.Subgroup, op []byte) bool {
+	return sub != ids.Namespace && streams.IsOp(op)
+}
+
+// IsVolatile reports whether op appends to a volatile stream.
+func (Machine) IsVolatile(sub ids.Subgroup, op []byte) bool {
+	return sub != ids.Namespace && streams.IsVolatile(op)
+}
+
+// Grows reports whether op adds to the namespace or to a stream.
+func (Machine) Grows(sub ids.Subgroup, op []byte) bool {
+	if sub == ids.Namespace {
+		return namespace.Grows(op)
+	}
+	return streams.Grows(op)
+}
+
+// Optional reports whether space can be freed without op.
+func (Machine) Optional(sub ids.Subgroup, op []byte) bool {
+	if sub == ids.Namespace {
+		return namespace.Optional(op)
+	}
+	return !streams.IsOp(op) && contents.Optional(op)
+}
+
+// opOverhead approximates the bytes of the index rows that one operation supersedes.
+const opOverhead = 768
+
+// Cost estimates the bytes of history that op adds, weighted as in history budgets. Streams have
+// no history (FM2).
+func (Machine) Cost(op []byte) int64 {
+	if streams.IsOp(op) {
+		return 0
+	}
+	return opOverhead + budget.MetadataWeight*int64(len(op)) + budget.ExtentCost*int64(contents.Rewrites(op))
+}
+
+// Fence replaces the revocation of a member's locks with a no-op (FM1), because it was meant for a
+// view without that node. This includes locks of earlier incarnations: only the node itself knows
+// which of its applications survived a restart.
+func (Machine) Fence(sub ids.Subgroup, op []byte, origin ids.NodeID, members []ids.NodeID) []byte {
+	if sub != ids.Namespace {
+		return nil
+	}
+	if holder, _, ok := namespace.RevokesLocks(op, origin); ok && slices.Contains(members, holder) {
+		return namespace.NoOp()
+	}
+	return nil
+}
+
+// ReadAt returns the state at t, without the inodes whose history a budget has discarded. A file
+// whose history may be incomplete is lost in it.
+func (Machine) ReadAt(x *index.Index, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
+	if sub == ids.Namespace {
+		return namespace.HistoricalReader(x, t)
+	}
+	return contents.HistoricalReader(x, sub, t)
+}
+
+// Retained returns the timestamps that the retention policy and the snapshots preserve.
+func (Machine) Retained(names index.Reader) retention.Retained {
+	_, retained := namespace.Retained(names)
+	return retained
+}
+
+// Trims returns the number of namespace.Trim operations and their latest cutoff.
+func (Machine) Trims(names index.Reader) (count uint64, cutoff hlc.Timestamp) {
+	b := namespace.GetBudget(names)
+	return b.Trims, b.Cutoff
+}
+
+// Visible accepts the rows that are retained or pinned, subject to the horizon of their inode. The
+// last permissions of a deleted inode guard all of its history, so they stay as long as any does.
+// A purged version keeps its attributes, and loses its extents.
+func (m Machine) Visible(x *index.Index, names index.Reader, pins retention.Pins) statemachine.RowFilter {
+	retained, horizons := m.Retained(names), budget.NewFilter(names)
+	purgedBefore := purgeFinder(names)
+	return func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool {
+		owner, from := contents.Owner, hlc.Timestamp(0) // nothing before from is needed
+		if sub == ids.Namespace {
+			owner = namespace.Owner
+		} else if streams.IsKey(key) {
+			return false
+		} else if contents.IsLossKey(key) {
+			return true
+		} else if contents.IsExtentKey(key) {
+			if from = purgedBefore(owner(key)); max(since, from) >= until {
+				return false
+			}
+		}
+		ino := owner(key)
+		needed := func(since hlc.Timestamp) bool {
+			return horizons.Keeps(ino, since, until, retained.Any(since, until) || pins.Any(ino, since, until))
+		}
+		if needed(max(since, from)) {
+			return true
+		}
+		if sub != ids.Namespace {
+			return ino != 0 && contents.ServesEarlier(x, sub, since, until) && needed(from)
+		}
+		created, last := namespace.IsLastPermission(x, key, until)
+		return last && needed(created)
+	}
+}
+
+// Reference returns the data of a row that is an extent, or an entry or a chunk of a stream.
+func (Machine) Reference(sub ids.Subgroup, key, value []byte) (statemachine.DataRef, bool) {
+	if sub == ids.Namespace {
+		return statemachine.DataRef{}, false
+	}
+	if streams.IsKey(key) {
+		ref, ok := streams.Reference(key, value)
+		return statemachine.DataRef(ref), ok
+	}
+	ref, ok := contents.Reference(key, value)
+	return statemachine.DataRef(ref), ok
+}
+
+// Relocate returns the value of a row whose data is now at ref.
+func (Machine) Relocate(_ ids.Subgroup, key, value []byte, ref statemachine.DataRef) []byte {
+	if streams.IsKey(key) {
+		return streams.Relocate(value, streams.DataRef(ref))
+	}
+	return contents.ExtentValue(contents.DataRef(ref))
+}
+
+// Unversioned reports whether a key belongs to the lock table, or describes a stream.
+func (Machine) Unversioned(sub ids.Subgroup, key []byte) bool {
+	if sub == ids.Namespace {
+		return namespace.Unversioned(key)
+	}
+	return streams.Unversioned(key)
+}
+
+// ResidentKey reports whether a key belongs to the join claims, which every node needs locally.
+func (Machine) ResidentKey(sub ids.Subgroup, key []byte) bool {
+	return sub == ids.Namespace && namespace.IsClaimKey(key)
+}
+
+// ResidentOp reports whether op changes the join claims.
+func (Machine) ResidentOp(sub ids.Subgroup, op []byte) bool {
+	return sub == ids.Namespace && namespace.ChangesClaims(op)
+}
+
+// Mark returns the highest inode number that has been given out.
+func (Machine) Mark(names index.Reader) uint64 { return uint64(namespace.LastInode(names)) }
+
+// Rewind marks the history that a subgroup has missed, so that it does not show an older state there.
+// It also keeps the namespace from giving out numbers whose contents the shards may still have, and a
+// shard from showing the files and streams that it has forgotten as empty.
+func (Machine) Rewind(tx *index.Tx, sub ids.Subgroup, since, at hlc.Timestamp, mark uint64) {
+	if sub == ids.Namespace {
+		namespace.SkipForgottenInodes(tx.Writer(sub, at), ids.Ino(mark))
+		namespace.Apply(tx.Writer(sub, at), at, namespace.Missed{Since: since}.Encode()) // cannot fail
+		return
+	}
+	// A shard that goes back together with the namespace has no mark, but has missed history all the same.
+	streams.DeclareLoss(tx.Backdated(sub, at, 1), at)
+	contents.DeclareLoss(tx.Writer(sub, at), since, at, ids.Ino(mark))
+}
+
+// Revive keeps a shard from showing what it has deleted or collected as empty or old, now that the
+// names, snapshots and retention rules of an earlier time are back.
+func (Machine) Revive(w index.Writer, at hlc.Timestamp, mark uint64) {
+	contents.DeclareRevival(w, at, ids.Ino(mark))
+}

@@ -1,0 +1,31 @@
+package fsmachine
+
+import (
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+	"dfs/shards/statemachine"
+)
+
+// Source returns the state that a copy from another shard or from history reads.
+func (Machine) Source(sub ids.Subgroup, op []byte) (statemachine.Source, bool) {
+	if sub == ids.Namespace {
+		return statemachine.Source{}, false
+	}
+	clone, ok := contents.DecodeCloneFrom(op)
+	return statemachine.Source{Sub: clone.From.Shard, At: clone.From.At, Checked: clone.From.Checked}, ok
+}
+
+// Share executes such a copy. It fails with errs.Stale unless the source is current, or past and
+// retained. Pins do not count, because only one replica knows them.
+func (Machine) Share(w index.Writer, at hlc.Timestamp, op []byte, source, names index.Reader) (errs.Kind, []byte) {
+	clone, _ := contents.DecodeCloneFrom(op)
+	then := clone.From.At
+	if then >= at || then != 0 && names != nil && !namespace.ContentsRetained(names, clone.Src, then) {
+		return errs.Stale, nil
+	}
+	return contents.ApplyFrom(w, at, op, source)
+}

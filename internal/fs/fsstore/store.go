@@ -1,0 +1,187 @@
+package fsstore
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"dfs/fusefs"
+	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+	"dfs/internal/linux/clock"
+	"dfs/namespace"
+	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/shards/router"
+)
+
+// Cluster is what a Store knows about the cluster apart from its state. Only Fence may block.
+type Cluster interface {
+	Members() []ids.NodeID           // see fusefs.Membership
+	Absent() []ids.NodeID            // see fusefs.Membership
+	Silent(node ids.NodeID) bool     // see fusefs.Membership
+	PreferredShards() []ids.Subgroup // see fusefs.Writer
+	Capacity() shards.Capacity
+	// Fence stops a node's or a client's mounts, up to an incarnation, in all present and future
+	// groups; see router.Router.Fence.
+	Fence(ctx context.Context, node ids.NodeID, incarnation uint32) error
+}
+
+// Config configures a Store.
+type Config struct {
+	Router      *router.Router // its Config.Query must be Query
+	Cluster     Cluster
+	Self        ids.NodeID
+	Incarnation uint32 // of the mount
+	Shards      int
+	Clock       *clock.Clock
+}
+
+// A Store is a fusefs.Store.
+type Store struct {
+	*router.Router
+	Cluster
+	cfg Config
+
+	incarnation atomic.Uint32
+	applied     atomic.Pointer[func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)]
+	acked       atomic.Pointer[func(sub ids.Subgroup, op []byte)]
+	pins        atomic.Pointer[func(urgent bool) retention.Pins]
+	watchers    []func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)
+
+	files    atomic.Uint64 // the last known number of inodes
+	counting atomic.Bool   // files is being refreshed
+}
+
+var _ fusefs.Store = (*Store)(nil)
+
+// New returns a Store, which becomes the router's observer.
+func New(cfg Config) *Store {
+	s := &Store{Router: cfg.Router, Cluster: cfg.Cluster, cfg: cfg}
+	s.SetIncarnation(cfg.Incarnation)
+	cfg.Router.SetObserver(group.Observer{Applied: s.onApply, Acknowledged: func(sub ids.Subgroup, op []byte) {
+		if fn := s.acked.Load(); fn != nil {
+			(*fn)(sub, op)
+		}
+	}})
+	return s
+}
+
+func (s *Store) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
+	for _, fn := range s.watchers {
+		fn(sub, origin, at, op)
+	}
+	if fn := s.applied.Load(); fn != nil {
+		(*fn)(sub, origin, at, op)
+	}
+}
+
+// Watch adds a callback like that of OnApply, for a component other than the mount. Call it before
+// the router is in use.
+func (s *Store) Watch(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)) {
+	s.watchers = append(s.watchers, fn)
+}
+
+// OnApply sets the mount's callback for applied operations.
+func (s *Store) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)) {
+	s.applied.Store(&fn)
+}
+
+// OnAcknowledge sets the mount's callback for operations that are about to be acknowledged.
+func (s *Store) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) { s.acked.Store(&fn) }
+
+// SetPinSource sets the callback behind Pins.
+func (s *Store) SetPinSource(fn func(urgent bool) retention.Pins) { s.pins.Store(&fn) }
+
+// Pins returns the history that the mount still uses. urgent means that the disk is nearly full.
+func (s *Store) Pins(urgent bool) retention.Pins {
+	if fn := s.pins.Load(); fn != nil {
+		return (*fn)(urgent)
+	}
+	return nil
+}
+
+// Self returns the ID of this node or client.
+func (s *Store) Self() ids.NodeID { return s.cfg.Self }
+
+// Incarnation returns the incarnation that owns the mount's locks.
+func (s *Store) Incarnation() uint32 { return s.incarnation.Load() }
+
+// SetIncarnation changes the result of Incarnation, before a new mount is made.
+func (s *Store) SetIncarnation(incarnation uint32) {
+	s.incarnation.Store(incarnation)
+	s.SetMount(incarnation)
+}
+
+// Physical returns the physical time for timestamps.
+func (s *Store) Physical() hlc.Timestamp { return s.cfg.Clock.Now() }
+
+// Time implements fusefs.Clock.
+func (s *Store) Time() time.Time { return s.cfg.Clock.Time() }
+
+// CheckTime implements fusefs.Clock.
+func (s *Store) CheckTime(t hlc.Timestamp, relative bool) error {
+	return s.cfg.Clock.Check(t, relative)
+}
+
+// Local reports whether this node has all subgroups in one group.
+func (s *Store) Local() bool { return s.Direct() }
+
+// DataShard returns the subgroup that stores a file's contents.
+func (s *Store) DataShard(ino ids.Ino) ids.Subgroup { return ids.ShardOf(ino, s.cfg.Shards) }
+
+// DataShards returns the number of data shards.
+func (s *Store) DataShards() int { return s.cfg.Shards }
+
+// Before returns a subgroup's state just before t.
+func (s *Store) Before(sub ids.Subgroup, t hlc.Timestamp) index.Reader { return s.At(sub, t-1) }
+
+// TimeOf returns the timestamp of a version in the group that holds the namespace.
+func (s *Store) TimeOf(v ids.Version) (hlc.Timestamp, error) {
+	return s.Router.TimeOf(context.Background(), v)
+}
+
+// Retained returns the retained timestamps in the applied state.
+func (s *Store) Retained() retention.Retained {
+	_, retained := namespace.Retained(s.Applied(ids.Namespace))
+	return retained
+}
+
+// bytesPerFile is the least that a new file adds to a log.
+const bytesPerFile = 512
+
+// Space returns the cluster's capacity and file count, for statfs(2).
+func (s *Store) Space() fusefs.Space {
+	c := s.Capacity()
+	freeFiles := uint64(c.FileFree) / bytesPerFile
+	return fusefs.Space{
+		TotalBytes: uint64(c.Total), FreeBytes: uint64(c.Free), FileFreeBytes: uint64(c.FileFree),
+		Files: s.countFiles() + freeFiles, FreeFiles: freeFiles,
+	}
+}
+
+// countTimeout is how long Space waits for a remote namespace before it uses an earlier count.
+const countTimeout = 100 * time.Millisecond
+
+// countFiles returns the number of inodes. It reads with At, or the mount would hear of every later
+// create.
+func (s *Store) countFiles() uint64 {
+	if s.Direct() {
+		return namespace.Count(s.At(ids.Namespace, hlc.Latest))
+	}
+	if s.counting.CompareAndSwap(false, true) {
+		done := make(chan struct{})
+		go func() {
+			s.files.Store(namespace.Count(s.At(ids.Namespace, hlc.Latest)))
+			s.counting.Store(false)
+			close(done)
+		}()
+		select {
+		case <-done:
+		case <-time.After(countTimeout):
+		}
+	}
+	return s.files.Load()
+}

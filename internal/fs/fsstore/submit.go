@@ -1,0 +1,187 @@
+package fsstore
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"dfs/fusefs"
+	"dfs/internal/fs/budget"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+	"dfs/shards/router"
+)
+
+// call adapts an operation in flight to fusefs.Call.
+type call struct{ *router.Call }
+
+// Wait returns the result of the operation.
+func (c call) Wait(ctx context.Context) (fusefs.Result, error) {
+	r, err := c.Call.Wait(ctx)
+	return fusefs.Result(r), err
+}
+
+func wrap(c *router.Call, err error) (fusefs.Call, error) {
+	if err != nil {
+		return nil, err
+	}
+	return call{c}, nil
+}
+
+// Submit submits an operation, subject to admission control and the history throttle.
+func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, error) {
+	if sub == ids.Namespace {
+		if err := s.prepare(ctx, op); err != nil {
+			return nil, err
+		}
+	}
+	s.throttle(sub, op, data)
+	stream := s.Foreground()
+	if fusefs.IsBackground(ctx) {
+		stream = s.Background()
+	}
+	submit := stream.Submit
+	if sub != ids.Namespace && (fusefs.IsBackground(ctx) || contents.IsClosed(op)) {
+		submit = stream.SubmitOptional
+	}
+	c, err := submit(ctx, sub, op, data...)
+	if err == nil && sub == ids.Namespace && s.spansGroups(op) {
+		s.settleSnapshot(ctx, c)
+	}
+	return wrap(c, err)
+}
+
+// SubmitAdmitted is like Submit for data that has already passed the disk space check.
+func (s *Store) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, error) {
+	s.throttle(sub, op, data)
+	return wrap(s.Foreground().SubmitAdmitted(ctx, sub, op, data...))
+}
+
+// TrySubmit is like Submit, but returns false instead of blocking.
+func (s *Store) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, bool) {
+	if sub == ids.Namespace {
+		if _, _, fences := s.mustFence(op); fences || namespace.Bulky(op) || s.spansGroups(op) {
+			return nil, false
+		}
+	}
+	if d, _ := s.delay(sub, op, data); d > 0 {
+		return nil, false
+	}
+	c := s.Foreground().TrySubmit(sub, op, data...)
+	return call{c}, c != nil
+}
+
+// delay returns how long the history throttle delays an operation, unless released is closed first.
+func (s *Store) delay(sub ids.Subgroup, op []byte, data [][]byte) (d time.Duration, released <-chan struct{}) {
+	engaged, released := s.Throttled(sub)
+	if !engaged {
+		return 0, nil
+	}
+	size := budget.MetadataWeight * len(op)
+	for _, part := range data {
+		size += len(part)
+	}
+	return budget.Delay(size), released
+}
+
+// throttle delays an operation while the throttle is engaged. The wait is short and cannot be
+// interrupted: an application that receives many signals would otherwise escape it, or never finish
+// it.
+func (s *Store) throttle(sub ids.Subgroup, op []byte, data [][]byte) {
+	if d, released := s.delay(sub, op, data); d > 0 {
+		select {
+		case <-released:
+		case <-time.After(d):
+		}
+	}
+}
+
+// prepare does what must precede a namespace operation.
+func (s *Store) prepare(ctx context.Context, op []byte) error {
+	if holder, incarnation, ok := s.mustFence(op); ok {
+		return s.fenceHolder(ctx, holder, incarnation)
+	}
+	if s.spansGroups(op) { // the snapshot is stamped later than all that these reads see
+		s.eachGroup(ctx, func(ctx context.Context, sub ids.Subgroup) {
+			if s.Sync(ctx, sub) == nil {
+				_, _ = s.ReadLatest(ctx, sub)
+			}
+		})
+	}
+	if namespace.Bulky(op) {
+		return s.admitBulky(ctx, op)
+	}
+	return nil
+}
+
+// mustFence reports whether op takes the locks of other mounts that may still write (FS1). Between
+// nodes that share one group, its order already ensures that they do not (G14 of shards).
+func (s *Store) mustFence(op []byte) (holder ids.NodeID, incarnation uint32, ok bool) {
+	holder, incarnation, ok = namespace.RevokesLocks(op, 0)
+	if !ok || s.Direct() && !holder.IsClient() {
+		return 0, 0, false
+	}
+	if holder == s.cfg.Self {
+		incarnation = min(incarnation, s.Incarnation()-1)
+		return holder, incarnation, namespace.ReleasesNode(op)
+	}
+	return holder, incarnation, true
+}
+
+// fenceHolder fences a mount unless it has no lock, in which case no group has to be available.
+func (s *Store) fenceHolder(ctx context.Context, holder ids.NodeID, incarnation uint32) error {
+	if _, err := s.ReadLatest(ctx, ids.Namespace); err != nil {
+		return err
+	}
+	if !namespace.HoldsLocks(s.Applied(ids.Namespace), holder, incarnation) {
+		return s.Err()
+	}
+	return s.Cluster.Fence(ctx, holder, incarnation)
+}
+
+// snapshotTimeout is how long a snapshot waits for the other groups, before and after.
+const snapshotTimeout = 5 * time.Second
+
+// spansGroups reports whether op is a snapshot whose timestamp other groups must agree with (FS2).
+// Their clocks may differ from that of the namespace.
+func (s *Store) spansGroups(op []byte) bool { return namespace.IsSnapshot(op) && !s.Direct() }
+
+// settleSnapshot makes all groups stamp their later operations after a snapshot.
+func (s *Store) settleSnapshot(ctx context.Context, c *router.Call) {
+	if res, err := c.Wait(ctx); err == nil && res.Kind == errs.OK {
+		s.eachGroup(ctx, func(ctx context.Context, sub ids.Subgroup) { _, _ = s.ReadAt(ctx, sub, res.Timestamp) })
+	}
+}
+
+// eachGroup calls fn concurrently with one subgroup of each group, unless that has been down for
+// snapshotTimeout already.
+func (s *Store) eachGroup(ctx context.Context, fn func(context.Context, ids.Subgroup)) {
+	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	groups, subs := s.Owners()
+	for _, g := range groups {
+		if outage, _ := s.Outage(subs[g][0]); outage < snapshotTimeout {
+			wg.Go(func() { fn(ctx, subs[g][0]) })
+		}
+	}
+	wg.Wait()
+}
+
+// admitBulky keeps a namespace.Bulky operation out of the log if it would fail. It also refuses
+// very large ones before the disks are full, because their space is slow to come back.
+func (s *Store) admitBulky(ctx context.Context, op []byte) error {
+	if len(op) > 2*namespace.MaxTarget && s.Capacity().FileFree < budget.ScarceBytes {
+		return errs.New(errs.NoSpace, "too little space is left for large extended attributes")
+	}
+	r, err := s.ReadLatest(ctx, ids.Namespace)
+	if err != nil {
+		return err
+	}
+	if kind := namespace.Try(r, s.Physical(), op); kind != errs.OK {
+		return kind
+	}
+	return nil
+}

@@ -1,0 +1,32 @@
+package guard
+
+import (
+	"fmt"
+	"testing"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/shards/router"
+)
+
+// GD5, GD7: a client may ask about usage, within its root.
+func TestCalls(t *testing.T) {
+	w := newWorld(t)
+	about := func(root ids.Ino) string { return fmt.Sprintf(`{"Subs":[0],"Body":{"Root":%d}}`, root) }
+	for _, c := range []struct {
+		root, method, request string
+		want                  errs.Kind
+	}{
+		{"/", "usage", about(ids.RootIno), errs.OK},
+		{"/home", "usage", about(w.inos["/home"]), errs.OK},
+		{"/home", "usage", about(ids.RootIno), errs.Stale},
+		{"/", "maintenance.rules", about(ids.RootIno), errs.AccessDenied},
+		{"/", "usage", `{"Subs":[60000],"Body":{"Root":1}}`, errs.AccessDenied},
+		{"/", "usage", "{", errs.AccessDenied},
+	} {
+		q := router.Request{Access: router.AccessCall, Key: []byte(c.method), Op: []byte(c.request)}
+		if _, err := w.guard(true, c.root).Check(t.Context(), q); errs.KindOf(err) != c.want {
+			t.Errorf("%+v: %v", c, err)
+		}
+	}
+}

@@ -1,0 +1,270 @@
+package guard
+
+import (
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+	"dfs/shards/router"
+)
+
+var (
+	errWrongShard = errs.New(errs.Invalid, "the file belongs to another shard")
+	errStrayData  = errs.New(errs.Invalid, "the operation takes no data")
+)
+
+// dataOp checks an operation on a data shard, and returns its replacement or nil (GD2).
+func (c *check) dataOp(q router.Request) ([]byte, error) {
+	op, err := contents.Decode(q.Op)
+	switch {
+	case err != nil:
+		return nil, err
+	case c.cfg.ReadOnly: // GD3
+		return nil, errReadOnly
+	case q.Size > 0 && !takesData(op):
+		return nil, errStrayData
+	}
+	switch op := op.(type) {
+	case contents.Purge:
+		return nil, nil
+	case contents.Touch: // it skips the files of other shards
+		op.Files, err = keepReachable(c, op.Files, func(a contents.Access) ids.Ino { return a.Ino })
+		return op.Encode(), err
+	case contents.Closed:
+		op.Inos, err = keepReachable(c, op.Inos, func(ino ids.Ino) ids.Ino { return ino })
+		return op.Encode(), err
+	case contents.SetTimes:
+		_, err = c.file(q.Sub, op.Ino)
+		return nil, err
+	case contents.Clone:
+		if err := c.cloneSource(q.Sub, op); err != nil {
+			return nil, err
+		}
+	}
+	return c.write(q, op)
+}
+
+// cloneSource checks that the client may read what a Clone copies. It also repeats the client's check
+// that the history is retained, on which the replicas rely to stay equal (GD7).
+func (c *check) cloneSource(sub ids.Subgroup, op contents.Clone) error {
+	from := op.From
+	if from.Shard != 0 {
+		if sub = from.Shard; sub != ids.ShardOf(op.Src, c.cfg.Shards) {
+			return errWrongShard
+		}
+	}
+	if from.At == 0 {
+		if _, err := c.file(sub, op.Src); err != nil && c.confined {
+			return err
+		}
+		return nil
+	}
+	if from.Checked != 0 {
+		if _, err := c.cfg.State.ReadAt(c.ctx, ids.Namespace, from.Checked); err != nil {
+			return errs.Wrap(errs.Stale, err, "check the source of a copy")
+		}
+		if err := c.refresh(); err != nil {
+			return err
+		}
+		if !namespace.ContentsRetained(c.now.names, op.Src, from.At) {
+			return errs.Stale
+		}
+	}
+	return c.requireAt(op.Src, from.At)
+}
+
+func takesData(op contents.Op) bool {
+	switch op.(type) {
+	case contents.Write, contents.WriteMany, contents.Append:
+		return true
+	}
+	return false
+}
+
+// file returns the inode of a regular file that the client can reach and that belongs to sub.
+func (c *check) file(sub ids.Subgroup, ino ids.Ino) (namespace.Inode, error) {
+	if sub != ids.ShardOf(ino, c.cfg.Shards) {
+		return namespace.Inode{}, errWrongShard
+	}
+	inode, err := namespace.Stat(c.now.names, ino)
+	if err != nil || inode.Type() != namespace.Regular {
+		return inode, errUnreachable
+	}
+	return inode, c.require(ino)
+}
+
+// write checks an operation that changes the contents of a file, and corrects its quota.
+func (c *check) write(q router.Request, op contents.Op) ([]byte, error) {
+	ino := contents.WrittenInode(op)
+	if ino == 0 {
+		return nil, errForbidden
+	}
+	inode, err := c.file(q.Sub, ino)
+	if err != nil {
+		return nil, err
+	}
+	charged, ok := withQuota(op, inode.Quota)
+	if !ok {
+		return nil, nil
+	}
+	if err := c.checkQuota(q, op, &inode); err != nil {
+		return nil, err
+	}
+	encoded := contents.WithAuthor(charged.Encode(), contents.AuthorOf(q.Op))
+	if contents.Begins(q.Op) {
+		contents.Begin(encoded)
+	}
+	if string(encoded) != string(q.Op) && !c.fresh { // the client may know better
+		return nil, errs.Stale
+	}
+	return encoded, nil
+}
+
+// withQuota returns op charged to a quota. ok is false if op adds no data to a file.
+func withQuota(op contents.Op, id ids.Quota) (_ contents.Op, ok bool) {
+	switch op := op.(type) {
+	case contents.Write:
+		op.Quota = id
+		return op, true
+	case contents.WriteMany:
+		op.Quota = id
+		return op, true
+	case contents.Append:
+		op.Quota = id
+		return op, true
+	case contents.Clone:
+		op.Quota = id
+		return op, true
+	}
+	return nil, false
+}
+
+// Mounts enforce the byte limit of a quota before write(2) returns, and may overshoot it a little.
+// The guard only stops a client that ignores the limit, so it allows more than they would.
+const (
+	quotaSlack        = 16 << 20 // bytes beyond the limit
+	quotaSlackDivisor = 4        // in addition, this fraction of the limit
+	maxCredit         = 4 << 20  // bytes between two sums of a quota's usage
+)
+
+// checkQuota fails with errs.OverQuota if op would take a file's quota far beyond its limit, or if a
+// history budget refuses the file's writes.
+func (c *check) checkQuota(q router.Request, op contents.Op, inode *namespace.Inode) error {
+	if namespace.Refused(c.now.names, inode) {
+		return errs.OverQuota
+	}
+	quota, _ := namespace.GetQuota(c.now.names, inode.Quota)
+	if quota.Bytes == 0 || quota.Bytes > namespace.Unlimited/2 {
+		return nil
+	}
+	size := int64(q.Size)
+	if clone, ok := op.(contents.Clone); ok {
+		size = min(clone.Len, contents.MaxPieces*contents.MaxExtent)
+	}
+	if c.credit.update(inode.Quota, func(left int64) int64 { return max(left-size, -1) }) >= 0 {
+		return nil
+	}
+	rows, err := c.shard(q.Sub)
+	if err != nil {
+		return err
+	}
+	left := int64(quota.Bytes+quota.Bytes/quotaSlackDivisor+quotaSlack) - contents.Charged(rows, inode.Quota)
+	for sub := ids.Subgroup(1); int(sub) <= c.cfg.Shards; sub++ {
+		if sub != q.Sub {
+			left -= c.charged(sub, inode.Quota)
+		}
+	}
+	if size > left {
+		if size = c.growth(rows, op, size); size > max(left, 0) {
+			return errs.OverQuota
+		}
+	}
+	c.credit.put(inode.Quota, min(left-size, maxCredit))
+	return nil
+}
+
+// maxOutage is how long a write waits for the group of another shard.
+const maxOutage = time.Second
+
+// charged returns the bytes that a shard charges to a quota, or 0 if its group is down.
+func (c *check) charged(sub ids.Subgroup, id ids.Quota) int64 {
+	down := func() bool {
+		outage, _ := c.cfg.State.Outage(sub)
+		return outage >= maxOutage || c.ctx.Err() != nil
+	}
+	if down() {
+		return 0
+	}
+	bytes, reader := make(chan int64, 1), check{Guard: c.Guard, ctx: c.ctx, fresh: c.fresh}
+	go func() { // a reader cannot be interrupted
+		defer close(bytes)
+		if r, err := reader.shard(sub); err == nil {
+			bytes <- contents.Charged(r, id)
+		}
+	}()
+	for poll := time.Tick(maxOutage / 10); ; {
+		select {
+		case n := <-bytes:
+			return n
+		case <-poll:
+			if down() {
+				return 0
+			}
+		}
+	}
+}
+
+func (c *check) shard(sub ids.Subgroup) (index.Reader, error) {
+	if !c.fresh {
+		return c.cfg.State.Applied(sub), nil
+	}
+	r, err := c.cfg.State.ReadLatest(c.ctx, sub)
+	if err != nil {
+		return nil, unavailable(err)
+	}
+	return r, nil
+}
+
+// growth estimates how much of the size bytes that op writes are new. Overwritten bytes are free.
+func (c *check) growth(r index.Reader, op contents.Op, size int64) int64 {
+	stored := func(r index.Reader, ino ids.Ino, off, length int64) (bytes, end int64) {
+		end = contents.Map(r, ino, off, length, func(p contents.Piece) bool {
+			if !p.Hole {
+				bytes += p.Len
+			}
+			return c.step()
+		})
+		return bytes, end
+	}
+	var parts []contents.Part
+	switch op := op.(type) {
+	case contents.Write:
+		parts = []contents.Part{{Off: op.Off, Len: size}}
+	case contents.WriteMany:
+		parts = op.Parts
+	case contents.Clone:
+		parts = []contents.Part{{Off: op.DstOff}}
+		if source, err := c.sourceRows(r, op.From); err == nil {
+			size, parts[0].Len = stored(source, op.Src, op.SrcOff, op.Len)
+		}
+	}
+	for _, p := range parts {
+		old, _ := stored(r, contents.WrittenInode(op), p.Off, p.Len)
+		size -= old
+	}
+	return max(size, 0)
+}
+
+// sourceRows returns the state that a Clone reads. own is that of the shard that it changes.
+func (c *check) sourceRows(own index.Reader, from contents.Source) (index.Reader, error) {
+	switch {
+	case from.At != 0:
+		return c.cfg.State.ReadAt(c.ctx, from.Shard, from.At)
+	case from.Shard != 0:
+		return c.shard(from.Shard)
+	}
+	return own, nil
+}

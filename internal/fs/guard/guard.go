@@ -1,0 +1,206 @@
+package guard
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+	"dfs/shards/router"
+)
+
+// State is the node's access to all subgroups, in production its router.Router.
+type State interface {
+	Applied(sub ids.Subgroup) index.Reader
+	ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error)
+	ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error)
+	History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool)
+	// Outage returns for how long the group of a subgroup has been unavailable.
+	Outage(sub ids.Subgroup) (time.Duration, error)
+	// Err is not nil once readers have stopped finding rows.
+	Err() error
+}
+
+// Config describes a client's grant and the node that enforces it.
+type Config struct {
+	Client      ids.NodeID
+	Incarnation uint32
+	ReadOnly    bool
+	Root        ids.Ino // 0 or ids.RootIno for the whole filesystem
+
+	State  State
+	Shards int // number of data shards
+	// Members returns the nodes and clients that may have files open. It does not block.
+	Members func() []ids.NodeID
+	// Absent returns the mounts that may return with open files; see fusefs.Membership.
+	Absent func() []ids.NodeID
+	// Fence stops the later operations of a lock holder (FS1). It fails with
+	// errs.NotPermitted unless the holder is silent.
+	Fence func(ctx context.Context, holder ids.NodeID, incarnation uint32) error
+	// Now returns the wall clock, and MaxSkew by how much that of another node may be ahead.
+	Now     func() time.Time
+	MaxSkew time.Duration
+}
+
+// A Guard is the router.Guard of one client connection.
+type Guard struct {
+	cfg      Config
+	confined bool
+
+	renamed cache[ids.Ino, link]          // links that a search has found
+	until   cache[ids.Ino, hlc.Timestamp] // the latest past timestamp at which an inode was found reachable
+	credit  cache[ids.Quota, int64]       // bytes that may be written before a quota is checked again
+
+	mu         sync.Mutex
+	lockCredit int // lock requests before the client's locks are counted again
+}
+
+var _ router.Guard = (*Guard)(nil)
+
+// New returns the Guard for a connection.
+func New(cfg Config) *Guard { return &Guard{cfg: cfg, confined: cfg.Root > ids.RootIno} }
+
+// Incarnation implements router.Guard.
+func (g *Guard) Incarnation() uint32 { return g.cfg.Incarnation }
+
+var (
+	errForbidden = errs.New(errs.AccessDenied, "clients may not do this")
+	errReadOnly  = errs.New(errs.ReadOnly, "the client is read-only")
+	// errUnreachable does not tell whether the inode exists. NFS also reports ESTALE for a file
+	// outside of the export.
+	errUnreachable = errs.New(errs.Stale, "the inode does not exist or is outside of the client's directory")
+)
+
+// Check implements router.Guard.
+func (g *Guard) Check(ctx context.Context, q router.Request) (router.Permit, error) {
+	if err := g.awaitClock(ctx, q.Clock); err != nil || q.Access == router.AccessBarrier {
+		return router.Permit{}, err
+	}
+	proof, err := decodeProof(q.Proof)
+	if err != nil {
+		return router.Permit{}, err
+	}
+	c := &check{Guard: g, ctx: ctx, proof: proof, steps: maxSteps}
+	c.now = c.newView(g.cfg.State.Applied(ids.Namespace), true)
+	permit, err := c.decide(q)
+	if kind := errs.KindOf(err); kind == errs.Stale || kind == errs.OverQuota {
+		if err = c.refresh(); err == nil {
+			permit, err = c.decide(q)
+		}
+	}
+	if stopped := g.cfg.State.Err(); stopped != nil {
+		return router.Permit{}, unavailable(stopped)
+	}
+	return permit, err
+}
+
+// unavailable turns an error of the node into one that makes the client try again.
+func unavailable(err error) error {
+	return errs.Wrap(errs.Unavailable, err, "authorize a request")
+}
+
+// maxClockWait is the longest wait for the wall clock to reach a client's.
+const maxClockWait = 5 * time.Second
+
+// awaitClock keeps a client from moving the timestamps of a group into the future. It waits instead
+// of refusing, because an honest client may have learned its clock from another node.
+func (g *Guard) awaitClock(ctx context.Context, clock hlc.Timestamp) error {
+	ahead := time.Duration(clock-hlc.FromTime(g.cfg.Now())) - g.cfg.MaxSkew
+	if ahead <= 0 {
+		return nil
+	}
+	if ahead > maxClockWait {
+		return errs.New(errs.Unavailable, "the client's clock is %v too far ahead", ahead)
+	}
+	select {
+	case <-time.After(ahead):
+		return nil
+	case <-ctx.Done():
+		return unavailable(ctx.Err())
+	}
+}
+
+// A check is the authorization of one request.
+type check struct {
+	*Guard
+	ctx   context.Context
+	proof proof
+	now   *view // the newest namespace
+	fresh bool  // now comes from a linearizable read
+	steps int   // rows that the check may still examine (GD7)
+}
+
+// refresh prepares a second decision, which is final.
+func (c *check) refresh() error {
+	names, err := c.cfg.State.ReadLatest(c.ctx, ids.Namespace)
+	if err != nil {
+		return unavailable(err)
+	}
+	c.now, c.fresh, c.steps = c.newView(names, true), true, maxSteps
+	return nil
+}
+
+// decide fails with errs.Stale or errs.OverQuota if a fresh state might change the outcome.
+func (c *check) decide(q router.Request) (permit router.Permit, err error) {
+	switch {
+	case q.Access == router.AccessQuery:
+		err = c.query(q)
+	case q.Access == router.AccessCall:
+		err = c.call(q)
+	case q.Access != router.AccessSubmit:
+		permit.Filter, err = c.read(q)
+	case !c.mayAuthor(q):
+		err = errForbidden
+	case q.Sub == ids.Namespace:
+		permit.Op, err = c.namespaceOp(q.Op)
+		permit.Op = namespace.WithAuthor(permit.Op, namespace.AuthorOf(q.Op))
+	default:
+		permit.Op, err = c.dataOp(q)
+	}
+	return permit, err
+}
+
+// mayAuthor reports whether an operation names no other author than the client (GD1).
+func (c *check) mayAuthor(q router.Request) bool {
+	authorOf := contents.AuthorOf
+	if q.Sub == ids.Namespace {
+		authorOf = namespace.AuthorOf
+	}
+	node := authorOf(q.Op).Node
+	return node == 0 || node == c.cfg.Client
+}
+
+// cacheEntries bounds each cache of a connection.
+const cacheEntries = 1 << 13
+
+// A cache is a map that is emptied when it is full. The zero value is ready for concurrent use.
+type cache[K comparable, V any] struct {
+	mu      sync.Mutex
+	entries map[K]V
+}
+
+// get returns the value of key, or the zero value.
+func (c *cache[K, V]) get(key K) V {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.entries[key]
+}
+
+// update replaces the value of key with the result of fn, which it returns.
+func (c *cache[K, V]) update(key K, fn func(old V) V) V {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	value := fn(c.entries[key])
+	if c.entries == nil || len(c.entries) >= cacheEntries {
+		c.entries = map[K]V{}
+	}
+	c.entries[key] = value
+	return value
+}
+
+func (c *cache[K, V]) put(key K, value V) { c.update(key, func(V) V { return value }) }

@@ -1,0 +1,28 @@
+package guard
+
+import (
+	"fmt"
+	"testing"
+
+	"dfs/internal/leaf/errs"
+	"dfs/shards/router"
+)
+
+// GD3, GD5: a client purges only with an unrestricted grant.
+func TestPurgeCalls(t *testing.T) {
+	w := newWorld(t)
+	cases := map[string]outcomes{purgeMethod: {ok, readOnly, denied}, purgeListMethod: {ok, ok, denied}}
+	for method, want := range cases {
+		for i := range want {
+			q := router.Request{Access: router.AccessCall, Key: []byte(method), Op: []byte(`{"Body":{"Origin":1}}`)}
+			if _, err := w.check(w.grant(i), q); err == nil && method == purgeMethod {
+				t.Errorf("grant %d may purge in the name of a node", i)
+			}
+			q.Op = fmt.Appendf(nil, `{"Body":{"Origin":%d}}`, uint32(client))
+			_, err := w.check(w.grant(i), q)
+			if errs.KindOf(err) != want[i] {
+				t.Errorf("%s with grant %d: %v", method, i, err)
+			}
+		}
+	}
+}

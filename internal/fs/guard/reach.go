@@ -1,0 +1,165 @@
+package guard
+
+import (
+	"slices"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// maxSteps bounds the directories and entries that one decision examines.
+const maxSteps = 1 << 17
+
+// step accounts for one examined row, and reports whether the check may go on.
+func (c *check) step() bool {
+	c.steps--
+	return c.steps >= 0
+}
+
+// A view answers what a confined client can reach in one state of the namespace.
+type view struct {
+	*check
+	names index.Reader
+	// current means that names is the newest state, in which a missing directory has been deleted.
+	current bool
+	dirs    map[ids.Ino]bool // results of contains
+}
+
+func (c *check) newView(names index.Reader, current bool) *view {
+	return &view{check: c, names: names, current: current}
+}
+
+// require fails with errUnreachable unless the client reaches all of inos now.
+func (c *check) require(inos ...ids.Ino) error {
+	for _, ino := range inos {
+		if !c.now.reaches(ino) {
+			return errUnreachable
+		}
+	}
+	return nil
+}
+
+// reaches reports whether an inode is within the client's grant.
+func (v *view) reaches(ino ids.Ino) bool {
+	if !v.confined {
+		return true
+	}
+	inode, err := namespace.Stat(v.names, ino)
+	switch {
+	case err == nil && inode.IsDir():
+		return v.contains(ino)
+	case err != nil || inode.Nlink == 0:
+		orphan, _ := namespace.GetOrphan(v.names, ino)
+		return v.contains(orphan.Dir)
+	}
+	links := append(slices.Clip(v.proof[ino]), v.renamed.get(ino))
+	if slices.ContainsFunc(links, func(l link) bool { return v.leadsTo(l, ino) }) {
+		return true
+	}
+	return v.fresh && (v.search(inode.Parent, ino) ||
+		slices.ContainsFunc(links, func(l link) bool { return v.search(l.dir, ino) }))
+}
+
+// leadsTo reports whether l is a link to ino below the root.
+func (v *view) leadsTo(l link, ino ids.Ino) bool {
+	if !v.contains(l.dir) {
+		return false
+	}
+	value, _ := v.names.Get(namespace.DirentKey(l.dir, l.name))
+	found, _, err := namespace.DecodeDirent(value)
+	return err == nil && found == ino
+}
+
+// search reports whether dir is below the root and has a link to ino, and remembers that link.
+func (v *view) search(dir, ino ids.Ino) bool {
+	if !v.contains(dir) {
+		return false
+	}
+	var l link
+	namespace.List(v.names, dir, "", func(name string, entry ids.Ino, _ namespace.Type) bool {
+		if entry == ino {
+			l = link{dir, name}
+		}
+		return entry != ino && v.step()
+	})
+	if !v.leadsTo(l, ino) { // only Get respects history budgets
+		return false
+	}
+	v.renamed.put(ino, l)
+	return true
+}
+
+// contains reports whether dir is the root or a directory below it.
+func (v *view) contains(dir ids.Ino) bool {
+	var path []ids.Ino
+	inside, known := v.dirs[dir]
+	for !known && dir != v.cfg.Root && dir > ids.RootIno && v.step() {
+		path = append(path, dir)
+		dir = v.parent(dir)
+		inside, known = v.dirs[dir]
+	}
+	inside = inside || dir == v.cfg.Root
+	if v.dirs == nil && len(path) > 0 {
+		v.dirs = map[ids.Ino]bool{}
+	}
+	for _, dir := range path {
+		v.dirs[dir] = inside
+	}
+	return inside
+}
+
+// parent returns the parent of a directory, or 0 if dir is none. An orphan may outlive its
+// directory, so a deleted one stays where it was last.
+func (v *view) parent(dir ids.Ino) ids.Ino {
+	inode, err := namespace.Stat(v.names, dir)
+	if err != nil && v.current {
+		v.cfg.State.History(ids.Namespace, namespace.InodeKey(dir), func(_ hlc.Timestamp, value []byte, deleted bool) bool {
+			if !deleted {
+				inode, _ = namespace.DecodeInode(value)
+			}
+			return deleted
+		})
+	}
+	if !inode.IsDir() {
+		return 0
+	}
+	return inode.Parent
+}
+
+// requireAt fails with errUnreachable unless the client may read an inode at t.
+func (c *check) requireAt(ino ids.Ino, t hlc.Timestamp) error {
+	if until := c.until.get(ino); until > 0 && t <= until || c.now.reaches(ino) {
+		return nil
+	}
+	if !c.fresh {
+		return errUnreachable
+	}
+	return c.requirePast(ino, t)
+}
+
+// requirePast fails with errUnreachable unless the client could reach an inode at t or later. The
+// check must be fresh.
+func (c *check) requirePast(ino ids.Ino, t hlc.Timestamp) error {
+	if until := c.until.get(ino); until > 0 && t <= until {
+		return nil
+	}
+	if t > index.TimestampOf(c.now.names) || !c.step() {
+		return errUnreachable
+	}
+	then, err := c.cfg.State.ReadAt(c.ctx, ids.Namespace, t)
+	if err != nil && errs.KindOf(err) != errs.BeforeBeginning {
+		return unavailable(err)
+	}
+	if err != nil || !c.newView(then, false).reaches(ino) {
+		return errUnreachable
+	}
+	// A read at a discarded timestamp mixes rows of different times.
+	if _, retained := namespace.Retained(c.cfg.State.Applied(ids.Namespace)); !retained.Has(t) {
+		return errUnreachable
+	}
+	c.until.update(ino, func(old hlc.Timestamp) hlc.Timestamp { return max(old, t) })
+	return nil
+}

@@ -1,0 +1,253 @@
+package guard
+
+import (
+	"bytes"
+	"fmt"
+	"testing"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+	"dfs/namespace"
+	"dfs/shards/router"
+)
+
+// GD6: what a new gateway says about an open file after another mount has done something to it.
+func TestOpenFiles(t *testing.T) {
+	for name, tc := range map[string]struct {
+		change func(w *world)
+		want   bool
+	}{
+		"renamed":    {func(w *world) { w.rename("/home/d/f", "/home/d/g") }, true},
+		"moved":      {func(w *world) { w.rename("/home/d/f", "/home/g") }, true},
+		"unlinked":   {func(w *world) { w.unlink("/home/d/f") }, true},
+		"replaced":   {func(w *world) { w.rename("/home/f", "/home/d/f") }, true},
+		"root moved": {func(w *world) { w.rename("/home", "/secret/home") }, true},
+		"removed with its directory": {func(w *world) {
+			w.unlink("/home/d/f")
+			w.do(0, namespace.Rmdir{Parent: w.inos["/home"], Name: "d"}, 0)
+			w.reap(w.inos["/home/d"])
+		}, true},
+		"moved out":           {func(w *world) { w.rename("/home/d/f", "/secret/g") }, false},
+		"directory moved out": {func(w *world) { w.rename("/home/d", "/secret/d") }, false},
+		"moved out and unlinked": {func(w *world) {
+			w.rename("/home/d/f", "/secret/g")
+			w.unlink("/secret/g")
+		}, false},
+		"moved out and name reused": {func(w *world) {
+			w.rename("/home/d/f", "/secret/g")
+			w.create("/home/d/f", namespace.Regular)
+		}, false},
+	} {
+		w := newWorld(t)
+		w.create("/home/d", namespace.Directory)
+		ino := w.create("/home/d/f", namespace.Regular)
+		before, old := w.now, w.grant(2)
+		if !w.mayRead(old, ino, before) {
+			t.Fatal("the file is unreachable")
+		}
+		tc.change(w)
+		for _, g := range []*Guard{old, w.grant(2)} {
+			kind := w.submit(g, router.Request{Sub: shardOf(ino), Op: contents.Append{Ino: ino}.Encode(), Size: 1})
+			if (kind == ok) != tc.want || w.mayRead(g, ino, w.now) != tc.want || w.mayRead(g, ino, hlc.Latest) != tc.want {
+				t.Errorf("%s: write: %v, read: %t", name, kind, w.mayRead(g, ino, w.now))
+			}
+			if !w.mayRead(g, ino, before) {
+				t.Errorf("%s: the history from before is unreachable", name)
+			}
+		}
+	}
+}
+
+// GD6: a gateway whose namespace lags refuses nothing for that reason.
+func TestLaggingGateway(t *testing.T) {
+	w := newWorld(t)
+	g := w.grant(2)
+	w.lagsAt = w.now
+	if kind := w.submit(g, router.Request{Op: namespace.Tmpfile{Parent: w.inos["/home"]}.Encode()}); kind != ok {
+		t.Fatal(kind)
+	}
+	file := w.create("/home/new", namespace.Regular)
+	for _, ino := range []ids.Ino{file, file - 1} {
+		kind := w.submit(g, router.Request{Sub: shardOf(ino), Op: contents.Append{Ino: ino}.Encode(), Size: 1})
+		if kind != ok || !w.mayRead(g, ino, w.now) {
+			t.Errorf("new file %d: %v", ino, kind)
+		}
+	}
+}
+
+// GD5: a confined client reads history only as far as it was inside, and only at retained timestamps.
+func TestHistory(t *testing.T) {
+	w := newWorld(t)
+	dir := w.create("/secret/d", namespace.Directory)
+	early, file := w.create("/secret/d/early", namespace.Regular), w.create("/secret/d/f", namespace.Regular)
+	outsideAt := w.now
+	w.unlink("/secret/d/early")
+	w.reap(early)
+	w.rename("/secret/d", "/home/d")
+	w.write(file, 1)
+	insideAt := w.now
+	if w.mayRead(w.grant(2), early, outsideAt) {
+		t.Error("read a file that was deleted before its directory moved in")
+	}
+	w.rename("/home/d", "/secret/d")
+	w.write(file, 1)
+	w.create("/secret/d/late", namespace.Regular)
+	w.unlink("/secret/d/late")
+
+	g := w.grant(2)
+	for _, row := range w.read(g, router.Request{Access: router.AccessHistory, Sub: shardOf(file), Key: contents.AttrKey(file)}) {
+		if insideAt -= row.Since; insideAt != 0 {
+			t.Errorf("saw the version from %v", row.Since)
+		}
+	}
+	keys := w.read(g, router.Request{
+		Access: router.AccessHistoryKeys, Key: namespace.DirentKey(dir, ""), End: namespace.DirentKey(dir+1, ""),
+	})
+	if insideAt != 0 || len(keys) > 0 && bytes.HasSuffix(keys[len(keys)-1].Key, []byte("late")) {
+		t.Errorf("missed the version from the inside, or saw the names %v", keys)
+	}
+
+	ino, then := w.inos["/home/f"], w.now
+	w.rename("/home/f", "/secret/g")
+	w.do(0, namespace.SetPolicy{Policy: retention.Policy{All: time.Minute}}, 0)
+	w.now += hlc.Timestamp(time.Hour)
+	w.do(0, namespace.Thin{Now: w.now}, 0)
+	snapshot, _ := namespace.FindSnapshot(w.Applied(0), "first")
+	if g = w.grant(2); w.mayRead(g, ino, then) || !w.mayRead(g, ino, snapshot) {
+		t.Error("access does not follow retention")
+	}
+}
+
+type readCase struct {
+	name string
+	q    router.Request
+	want [2]bool // with full access, and confined to /home
+}
+
+func (w *world) readCases() (all []readCase) {
+	get := func(name string, sub ids.Subgroup, key []byte, want [2]bool) {
+		all = append(all, readCase{name, router.Request{Access: router.AccessGet, Sub: sub, Key: key}, want})
+	}
+	scan := func(name string, from, to []byte, want [2]bool) {
+		all = append(all, readCase{name, router.Request{Access: router.AccessScan, Key: from, End: to}, want})
+	}
+	numbered := func(table byte, n ids.Ino) []byte { return append([]byte{table}, namespace.InodeKey(n)[1:]...) }
+	both, full, neither := [2]bool{true, true}, [2]bool{true, false}, [2]bool{}
+	for dir, want := range map[string][2]bool{"/home": both, "/secret": full} {
+		parent, file, quota := w.inos[dir], w.inos[dir+"/f"], ids.Ino(w.stat(w.inos[dir+"/sub"]).Quota)
+		get("inode in "+dir, 0, namespace.InodeKey(file), want)
+		get("entry in "+dir, 0, namespace.DirentKey(parent, "f"), want)
+		get("xattr of "+dir, 0, namespace.XattrKey(parent, "user.a"), want)
+		get("locks in "+dir, 0, numbered('y', file), want)
+		get("quota in "+dir, 0, numbered('q', quota), want)
+		get("usage in "+dir, 1, numbered('q', quota), want)
+		get("size in "+dir, shardOf(file), contents.AttrKey(file), want)
+		get("extent in "+dir, shardOf(file), contents.ExtentKey(file, 0, 0), want)
+		scan("listing of "+dir, namespace.DirentKey(parent, ""), namespace.DirentKey(parent+1, ""), want)
+	}
+	home := namespace.DirentKey(w.inos["/home"], "")
+	get("the parent of the root", 0, namespace.InodeKey(ids.RootIno), full)
+	get("node counter", 0, []byte("n"), neither)
+	stream := []byte("t\x01a\x00\x00p")
+	get("the specification of a stream", 1, stream, neither)
+	for _, access := range []router.Access{router.AccessScan, router.AccessHistory, router.AccessHistoryKeys} {
+		q := router.Request{Access: access, Sub: 1, Key: stream, End: []byte("u")}
+		all = append(all, readCase{"streams", q, neither})
+	}
+	into := router.Request{Access: router.AccessScan, Sub: 1, Key: []byte("s"), End: []byte("u")}
+	all = append(all, readCase{"into the streams", into, neither})
+	get("short key", 0, []byte("i"), full)
+	scan("into the next directory", home, namespace.DirentKey(w.inos["/home"]+1, "z"), full)
+	scan("all entries", home, []byte("e"), full)
+	scan("no end", home, nil, neither)
+	scan("no beginning", nil, home, neither)
+	scan("claims", []byte("t"), []byte("u"), neither)
+	scan("into the claims", []byte("s"), []byte("u"), neither)
+	scan("all locks", []byte("y"), []byte("z"), full)
+	scan("orphans", []byte("o"), []byte("p"), both)
+	scan("snapshots", []byte("p"), []byte("q"), both)
+	return all
+}
+
+// GD5: which rows each client may read.
+func TestReads(t *testing.T) {
+	w := newWorld(t)
+	for _, tc := range w.readCases() {
+		for i, want := range tc.want {
+			tc.q.At = w.now
+			if _, err := w.check(w.grant(2*i), tc.q); (err == nil) != want {
+				t.Errorf("%s under grant %d: %v", tc.name, 2*i, err)
+			}
+		}
+	}
+	file := w.inos["/home/f"]
+	for _, sub := range []ids.Subgroup{0, 3 - shardOf(file)} {
+		q := router.Request{Access: router.AccessQuery, Sub: sub, Key: []byte{byte(file), 0}}
+		if _, err := w.check(w.grant(0), q); errs.KindOf(err) != invalid {
+			t.Errorf("reading a file from subgroup %d: %v", sub, err)
+		}
+	}
+}
+
+// GD5: a notification has no names or values from outside the root, even if the client has read
+// every key.
+func TestRedact(t *testing.T) {
+	w := newWorld(t)
+	home, secret := w.inos["/home"], w.inos["/secret"]
+	created := namespace.Create{Parent: home, Name: "n"}
+	for i, tc := range []struct {
+		sub      ids.Subgroup
+		op, want encoder
+	}{
+		{0, created, created},
+		{0, w.renameOp("/home/f", "/home/sub/f"), w.renameOp("/home/f", "/home/sub/f")},
+		{0, w.renameOp("/home/f", "/secret/n"), nil},
+		{0, w.renameOp("/secret/f", "/home/n"), nil},
+		{0, namespace.Create{Parent: secret, Name: "n"}, nil},
+		{0, namespace.SetXattr{Ino: secret, Name: "user.a", Value: []byte("v")}, namespace.SetAttr{Ino: secret}},
+		{0, w.lock("/secret/f", liveNode), namespace.ReleaseNode{}},
+		{0, namespace.SetQuota{Dir: secret}, nil},
+		{1, contents.Write{Ino: 9, Off: 99, Quota: 5}, contents.Write{Ino: 9}},
+		{1, contents.Truncate{Ino: 9, Size: 99}, contents.Truncate{Ino: 9}},
+		{1, contents.Drop{Inos: []ids.Ino{9}}, contents.Closed{}},
+	} {
+		c := router.Change{Sub: tc.sub, Op: tc.op.Encode(), Rows: w.Applied(tc.sub), Tracked: func([]byte) bool { return true }}
+		var want []byte
+		if tc.want != nil {
+			want = tc.want.Encode()
+		}
+		if got := w.grant(2).Redact(c); !bytes.Equal(got, want) || !bytes.Equal(w.grant(1).Redact(c), c.Op) {
+			t.Errorf("case %d: %x, want %x", i, got, want)
+		}
+	}
+}
+
+// GD6: a Prover forgets old inodes, but not those in use.
+func TestProverKeepsInodesInUse(t *testing.T) {
+	var p Prover
+	const open, closed = 2, 3
+	p.Keep(func() []ids.Ino { return []ids.Ino{open} })
+	for ino := ids.Ino(open); ino < 3*generationSize; ino++ {
+		p.learn(ino, link{ids.RootIno, "f"})
+	}
+	prove := func(ino ids.Ino) proof {
+		links, err := decodeProof(p.Prove(router.Request{Access: router.AccessGet, Key: namespace.InodeKey(ino)}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return links
+	}
+	if len(prove(open)) != 1 || len(prove(closed)) != 0 {
+		t.Errorf("proofs: %v, %v", prove(open), prove(closed))
+	}
+	for i := range 2 * maxLinks {
+		p.learn(open, link{ids.RootIno, fmt.Sprint(i)})
+	}
+	if links := prove(open)[open]; len(links) != maxLinks || links[0].name != fmt.Sprint(2*maxLinks-1) {
+		t.Errorf("links: %v", links)
+	}
+}

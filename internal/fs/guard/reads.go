@@ -1,0 +1,168 @@
+package guard
+
+import (
+	"bytes"
+	"encoding/binary"
+
+	"dfs/internal/fs/fsstore"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+	"dfs/shards/group"
+	"dfs/shards/router"
+)
+
+// A class says which rows of a table a confined client may read. Other clients may read all rows of
+// a table that is not private.
+type class byte
+
+const (
+	private   class = iota
+	shared          // all rows
+	pointwise       // rows whose keys it knows
+	perInode        // those of reachable inodes
+	perLock         // those of the files that it may lock
+	perQuota        // those of the quotas that apply to its tree
+)
+
+// The tables by the first byte of their keys; see packages namespace and objects.
+var (
+	namespaceTables = [256]class{
+		'i': perInode, 'd': perInode, 'x': perInode, 'y': perLock, 'q': perQuota, 'u': pointwise, 'e': pointwise,
+		'b': shared, 'g': shared, 'h': shared, 'k': shared, 'm': shared, 'o': shared, 'p': shared, 's': shared,
+	}
+	dataTables = [256]class{'a': perInode, 'e': perInode, 'q': perQuota, 'L': shared, 's': shared}
+)
+
+func classOf(sub ids.Subgroup, key []byte) class {
+	switch {
+	case len(key) == 0:
+		return private
+	case sub == ids.Namespace:
+		return namespaceTables[key[0]]
+	}
+	return dataTables[key[0]]
+}
+
+// numberedPrefix is the length of a table's byte followed by an inode number or a quota.
+const numberedPrefix = 9
+
+// keyNumber returns the inode number or the quota in a key, or 0 if it is too short.
+func keyNumber(key []byte) uint64 {
+	if len(key) < numberedPrefix {
+		return 0
+	}
+	return binary.BigEndian.Uint64(key[1:])
+}
+
+// staysWithin reports whether all keys that q reads share their first n bytes.
+func staysWithin(q router.Request, n int) bool {
+	if len(q.Key) < n {
+		return false
+	}
+	if q.Access == router.AccessGet || q.Access == router.AccessHistory {
+		return true
+	}
+	next := bytes.Clone(q.Key[:n])
+	for next[len(next)-1] == 0xff { // the first byte is a letter
+		next = next[:len(next)-1]
+	}
+	next[len(next)-1]++
+	next = append(next, make([]byte, n-len(next))...) // no key is shorter than n
+	return bytes.Compare(q.Key, q.End) < 0 && bytes.Compare(q.End, next) <= 0
+}
+
+type rowFilter = func(group.Row) (bool, error)
+
+// read checks a read of rows (GD5).
+func (c *check) read(q router.Request) (rowFilter, error) {
+	class, number := classOf(q.Sub, q.Key), keyNumber(q.Key)
+	switch {
+	case class == private || !staysWithin(q, 1):
+		return nil, errForbidden
+	case !c.confined || class == shared:
+		return nil, nil
+	case class == perInode && staysWithin(q, numberedPrefix):
+		return c.readInode(q, ids.Ino(number))
+	case q.Access != router.AccessGet:
+	case class == pointwise:
+		return nil, nil
+	case class == perLock:
+		return nil, c.requireLockable(ids.Ino(number))
+	case class == perQuota:
+		return nil, c.requireQuota(ids.Quota(number))
+	}
+	return nil, errForbidden
+}
+
+// readInode checks a read of an inode's rows by a confined client.
+func (c *check) readInode(q router.Request, ino ids.Ino) (rowFilter, error) {
+	if c.isLastPermission(q, ino) {
+		return nil, nil
+	}
+	if q.Access == router.AccessGet || q.Access == router.AccessScan {
+		return nil, c.requireAt(ino, q.At)
+	}
+	if err := c.require(ino); err == nil || !c.fresh {
+		return nil, err
+	}
+	_, retained := namespace.Retained(c.now.names)
+	return func(row group.Row) (bool, error) {
+		if q.Access == router.AccessHistoryKeys {
+			row.Since = c.firstVersion(q.Sub, row.Key)
+		}
+		err := c.requirePast(ino, retained.First(row.Since))
+		if errs.KindOf(err) == errs.Stale && c.steps > 0 {
+			return false, nil
+		}
+		return err == nil, err
+	}, nil
+}
+
+// isLastPermission reports whether q reads the owner, mode or ACL of a deleted inode whose history
+// the client has read. The mount guards that history with them, even if they are from a discarded
+// timestamp.
+func (c *check) isLastPermission(q router.Request, ino ids.Ino) bool {
+	if q.Sub != ids.Namespace || c.until.get(ino) == 0 {
+		return false
+	}
+	inode := q.Access == router.AccessHistory && namespace.IsInodeKey(q.Key)
+	acl := q.Access == router.AccessGet && bytes.Equal(q.Key, namespace.XattrKey(ino, "system.posix_acl_access"))
+	if !inode && !acl {
+		return false
+	}
+	_, err := namespace.Stat(c.now.names, ino)
+	return err != nil
+}
+
+// firstVersion returns the timestamp of the oldest version of a key, or hlc.Latest.
+func (c *check) firstVersion(sub ids.Subgroup, key []byte) hlc.Timestamp {
+	first := hlc.Latest
+	c.cfg.State.History(sub, key, func(since hlc.Timestamp, _ []byte, _ bool) bool {
+		first = since
+		return c.step()
+	})
+	return first
+}
+
+// requireQuota fails unless a quota is that of the client's root or of a directory below it.
+func (c *check) requireQuota(id ids.Quota) error {
+	quota, exists := namespace.GetQuota(c.now.names, id)
+	if root, _ := namespace.Stat(c.now.names, c.cfg.Root); root.Quota == id || exists && c.now.contains(quota.Dir) {
+		return nil
+	}
+	return errUnreachable
+}
+
+// query checks a read of file contents.
+func (c *check) query(q router.Request) error {
+	ino, _, err := fsstore.DecodeQuery(q.Key)
+	if err != nil {
+		return err
+	}
+	if q.Sub != ids.ShardOf(ino, c.cfg.Shards) {
+		return errWrongShard
+	}
+	return c.requireAt(ino, q.At)
+}

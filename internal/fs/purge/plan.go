@@ -1,0 +1,150 @@
+package purge
+
+import (
+	"cmp"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+
+	"dfs/internal/api/mountcall"
+	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// A plan is what the namespace says about a path.
+type plan struct {
+	x      *index.Index
+	files  map[ids.Ino]stay
+	inside map[entryID]hlc.Timestamp // entries of those files, and until when each was within the path
+	walked map[ids.Ino]hlc.Timestamp // directories, and until when each was
+}
+
+// A stay is the time from a file's first arrival at the path to its last departure.
+type stay struct{ since, until hlc.Timestamp }
+
+type entryID struct {
+	dir   ids.Ino
+	name  string
+	since hlc.Timestamp
+}
+
+// newPlan finds the files that have been at or below a clean path from the root (PG1).
+func newPlan(x *index.Index, relative string) *plan {
+	p := &plan{
+		x: x, files: map[ids.Ino]stay{}, inside: map[entryID]hlc.Timestamp{}, walked: map[ids.Ino]hlc.Timestamp{},
+	}
+	dirs := map[ids.Ino]hlc.Timestamp{ids.RootIno: hlc.Latest}
+	if relative != "." {
+		names := strings.Split(relative, "/")
+		for i, name := range names {
+			dirs = p.descend(dirs, name, i == len(names)-1)
+		}
+	}
+	for len(dirs) > 0 {
+		maps.DeleteFunc(dirs, func(dir ids.Ino, until hlc.Timestamp) bool { return until <= p.walked[dir] })
+		maps.Copy(p.walked, dirs)
+		dirs = p.descend(dirs, "", true)
+	}
+	return p
+}
+
+// descend visits the entries with a name, or all if it is empty, that each of dirs had before its
+// timestamp. It returns the subdirectories in the same form, and adds the files if asked to.
+func (p *plan) descend(dirs map[ids.Ino]hlc.Timestamp, name string, addFiles bool) map[ids.Ino]hlc.Timestamp {
+	subdirs := map[ids.Ino]hlc.Timestamp{}
+	for dir, left := range dirs {
+		namespace.Entries(p.x, dir, name, func(e namespace.Entry) {
+			switch until := min(e.Until, left); {
+			case e.Since >= until:
+			case e.Type == namespace.Directory:
+				subdirs[e.Ino] = max(subdirs[e.Ino], until)
+			case e.Type == namespace.Regular && addFiles:
+				s, id := p.files[e.Ino], entryID{e.Dir, e.Name, e.Since}
+				p.files[e.Ino] = stay{min(cmp.Or(s.since, e.Since), e.Since), max(s.until, until)}
+				p.inside[id] = max(p.inside[id], until)
+			}
+		})
+	}
+	return subdirs
+}
+
+// purged returns the files in ascending order.
+func (p *plan) purged() (files []namespace.PurgedFile) {
+	for _, ino := range slices.Sorted(maps.Keys(p.files)) {
+		files = append(files, namespace.PurgedFile{Ino: ino, Before: p.files[ino].until})
+	}
+	return files
+}
+
+// current returns the number of entries that exist within the path.
+func (p *plan) current() (count int) {
+	for _, until := range p.inside {
+		if until == hlc.Latest {
+			count++
+		}
+	}
+	return count
+}
+
+// shared returns the other paths of the plan's files, and the paths of copies. Each path goes through
+// the last names of its directories. It scans all directory entries.
+func (p *plan) shared(copies map[ids.Ino]bool) []mountcall.SharedPath {
+	dirs := map[ids.Ino]namespace.Entry{}
+	var entries []namespace.Entry
+	namespace.Entries(p.x, 0, "", func(e namespace.Entry) {
+		_, planned := p.files[e.Ino]
+		if e.Type == namespace.Directory && e.Until > dirs[e.Ino].Until {
+			dirs[e.Ino] = e
+		} else if copies[e.Ino] || planned && p.inside[entryID{e.Dir, e.Name, e.Since}] < e.Until {
+			entries = append(entries, e)
+		}
+	})
+	survives := map[ids.Ino]bool{}
+	for _, e := range entries {
+		survives[e.Ino] = survives[e.Ino] || e.Until == hlc.Latest
+	}
+	byPath := map[string]mountcall.SharedPath{}
+	for _, e := range entries {
+		s := mountcall.SharedPath{Path: pathOf(e, dirs), Exists: e.Until == hlc.Latest}
+		s.Relation, s.Keeps = mountcall.Copy, true
+		if stay, planned := p.files[e.Ino]; planned {
+			s.Relation, s.Keeps = mountcall.OtherName, s.Exists || survives[e.Ino] && e.Until > stay.until
+			_, moved := p.inside[entryID{e.Dir, e.Name, e.Since}] // with its directory
+			if !moved && e.Since < stay.until && e.Until > stay.since {
+				s.Relation = mountcall.HardLink
+			}
+		}
+		if old, ok := byPath[s.Path]; !ok || rank(s) < rank(old) {
+			byPath[s.Path] = s
+		}
+	}
+	return slices.SortedFunc(maps.Values(byPath), func(a, b mountcall.SharedPath) int {
+		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.Path, b.Path))
+	})
+}
+
+// rank orders paths by how much they matter to the user.
+func rank(s mountcall.SharedPath) int {
+	switch {
+	case s.Exists:
+		return 0
+	case s.Keeps:
+		return 1
+	}
+	return 2
+}
+
+// pathOf returns the path of an entry. "?" stands for directories whose history has expired.
+func pathOf(e namespace.Entry, dirs map[ids.Ino]namespace.Entry) string {
+	name := e.Name
+	for steps := len(dirs); e.Dir != ids.RootIno; steps-- {
+		if e = dirs[e.Dir]; e.Ino == 0 || steps == 0 {
+			return path.Join("?", name)
+		}
+		name = e.Name + "/" + name
+	}
+	return name
+}

@@ -1,0 +1,179 @@
+package purge
+
+import (
+	"cmp"
+	"context"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"net/url"
+	"slices"
+	"strings"
+
+	"dfs/internal/api/mountcall"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/lograte"
+	"dfs/internal/node/remote"
+	"dfs/namespace"
+	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/shards/router"
+)
+
+// Package guard decides by these names which clients may call the methods. Paths travel escaped,
+// because JSON has only UTF-8.
+const (
+	runMethod  remote.Method[runRequest, mountcall.PurgeReply]               = "purge.run"
+	listMethod remote.Method[mountcall.PurgesRequest, mountcall.PurgesReply] = "purge.list"
+)
+
+type runRequest struct {
+	namespace.PurgeRequest
+	DryRun bool
+}
+
+// replyBytes bounds the lists in a response, in which each element takes about itemBytes and its path.
+const replyBytes, itemBytes = 512 << 10, 128
+
+// A Client is the fusefs.Purger of a node's or a client's mount.
+type Client struct{ Router *router.Router }
+
+// Purge implements fusefs.Purger.
+func (c Client) Purge(ctx context.Context, q namespace.PurgeRequest, dryRun bool) (mountcall.PurgeReply, error) {
+	q.Path = url.PathEscape(q.Path)
+	reply, err := runMethod.CallNamespace(ctx, c.Router, runRequest{q, dryRun})
+	for i := range reply.Shared {
+		unescape(&reply.Shared[i].Path)
+	}
+	return reply, err
+}
+
+// Purges implements fusefs.Purger.
+func (c Client) Purges(ctx context.Context, q mountcall.PurgesRequest) (mountcall.PurgesReply, error) {
+	reply, err := listMethod.CallNamespace(ctx, c.Router, q)
+	for i := range reply.Records {
+		unescape(&reply.Records[i].Path)
+	}
+	return reply, err
+}
+
+// unescape decodes a path in place. A malformed one becomes empty.
+func unescape(path *string) { *path, _ = url.PathUnescape(*path) }
+
+// A Service serves the Clients of a cluster, on one node.
+type Service struct {
+	Router *router.Router
+	Root   *shards.Node // the engine of the root group
+	Logger *slog.Logger
+}
+
+// Register adds the service's methods to the router.
+func (s Service) Register() {
+	runMethod.Handle(s.Router, s.run)
+	listMethod.Handle(s.Router, s.list)
+	sharingMethod.Handle(s.Router, serveSharing)
+}
+
+func (s Service) run(ctx context.Context, r *group.Replica, q runRequest) (reply mountcall.PurgeReply, err error) {
+	if unescape(&q.Path); !fs.ValidPath(strings.ToValidUTF8(q.Path, "_")) || len(q.Path) > namespace.MaxPurgePath {
+		return reply, errs.New(errs.Invalid, "the path is not clean, or is too long")
+	}
+	if _, err := r.Engine.ReadLatest(ctx, ids.Namespace); err != nil {
+		return reply, err
+	}
+	p := newPlan(r.Index, q.Path)
+	if len(p.files) == 0 && q.DryRun { // otherwise the history of the deleted files may just have expired
+		return reply, hint.Add(errs.New(errs.NotFound, "no regular file is or was at or below this path"),
+			"see dfs log --deleted DIR; contents whose history has expired are erased within a day")
+	}
+	copies, err := findSharing(ctx, s.Router, r.Engine.DataShards(), slices.Sorted(maps.Keys(p.files)))
+	if err != nil {
+		return reply, err
+	}
+	names := r.Index.At(ids.Namespace, hlc.Latest)
+	maps.DeleteFunc(copies, func(ino ids.Ino, _ bool) bool {
+		_, planned := p.files[ino]
+		return planned || namespace.Purged(names, ino, hlc.Latest)
+	})
+	reply.Files, reply.Current = len(p.files), p.current()
+	size := 0
+	for _, shared := range p.shared(copies) {
+		shared.Path = url.PathEscape(shared.Path)
+		if size += itemBytes + len(shared.Path); size <= replyBytes {
+			reply.Shared = append(reply.Shared, shared)
+		} else {
+			reply.Omitted++
+		}
+	}
+	if err := r.Index.Err(); err != nil || q.DryRun {
+		return reply, err
+	}
+	if !remote.Owns(r, ids.Namespace) { // the plan may be incomplete
+		return reply, errs.Moved
+	}
+	return reply, s.commit(ctx, q.PurgeRequest, p.purged())
+}
+
+// commit replicates a purge, and waits until it is durable.
+func (s Service) commit(ctx context.Context, q namespace.PurgeRequest, files []namespace.PurgedFile) error {
+	q.Total = uint64(len(files))
+	for from := 0; from == 0 || from < len(files); from += namespace.MaxPurge {
+		op := namespace.Purge{PurgeRequest: q, Files: files[from:min(from+namespace.MaxPurge, len(files))]}
+		call, err := s.Router.Background().Submit(ctx, ids.Namespace, op.Encode())
+		if err != nil {
+			return err
+		}
+		result, err := call.Wait(ctx)
+		if err != nil {
+			return err
+		}
+		if result.Kind != errs.OK {
+			return errs.New(result.Kind, "the purge was refused: %v", result.Kind)
+		}
+	}
+	s.Logger.WarnContext(lograte.Audit(context.Background()), "purged",
+		"path", q.Path, "files", q.Total, "origin", q.Origin, "uid", q.UID)
+	return s.Router.Sync(ctx, ids.Namespace)
+}
+
+func (s Service) list(
+	ctx context.Context, r *group.Replica, q mountcall.PurgesRequest,
+) (reply mountcall.PurgesReply, _ error) {
+	if _, err := r.Engine.ReadLatest(ctx, ids.Namespace); err != nil {
+		return reply, err
+	}
+	root, err := s.Root.Status(ctx)
+	if err != nil {
+		return reply, err
+	}
+	names, nodes, size := r.Index.At(ids.Namespace, hlc.Latest), s.Root.Members(), 0
+	records := namespace.PurgeRecords(names)
+	slices.SortFunc(records, func(a, b namespace.PurgeRecord) int { return cmp.Compare(a.Number, b.Number) })
+	for _, p := range records {
+		if p.Number <= q.After || q.ID != 0 && p.ID != q.ID {
+			continue
+		}
+		out := mountcall.PurgeRecord{
+			Number: p.Number, At: p.At, Origin: p.Origin, UID: p.UID, Path: url.PathEscape(p.Path), Files: p.Total,
+		}
+		if size += itemBytes + len(out.Path) + 8*len(nodes); size > replyBytes {
+			reply.More = true
+			break
+		}
+		for _, node := range nodes {
+			if namespace.ErasedOn(names, node) >= p.Number {
+				out.Erased = append(out.Erased, node)
+				continue
+			}
+			out.Pending = append(out.Pending, node)
+			if !slices.Contains(root.Connected, node) {
+				out.Absent = append(out.Absent, node)
+			}
+		}
+		reply.Records = append(reply.Records, out)
+	}
+	return reply, r.Index.Err()
+}

@@ -1,0 +1,322 @@
+package usage
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"maps"
+	"math"
+	"slices"
+
+	"dfs/internal/fs/budget"
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+	"dfs/namespace"
+)
+
+// A Survey asks a replica for the contents of its data shards.
+type Survey struct {
+	Shards []ids.Subgroup // all those of one group, because they share a log
+	Bytes  bool           // measure Part.Shares, which reads the current extents too
+	Before hlc.Timestamp  // versions that ended by then are old
+	// Unlinked has the time at which files lost their last link, if their contents still exist. Those
+	// count as history from then on, although they are deleted only when no mount has the file open.
+	Unlinked map[ids.Ino]hlc.Timestamp
+}
+
+// maxUnlinked keeps a Survey within the size of a request. Further files count as live for a while.
+const maxUnlinked = 50_000
+
+// NewSurvey returns a survey of bytes, without Shards. x is an index that holds the namespace.
+func NewSurvey(x *index.Index, before hlc.Timestamp) Survey {
+	s := Survey{Bytes: true, Before: before, Unlinked: map[ids.Ino]hlc.Timestamp{}}
+	at := x.Newest(ids.Namespace)
+	names := x.At(ids.Namespace, at)
+	namespace.Orphans(names, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
+		s.Unlinked[ino] = at
+		if inode, err := namespace.Stat(names, ino); err == nil {
+			s.Unlinked[ino] = min(at, hlc.Timestamp(inode.Ctime))
+		}
+		return len(s.Unlinked) < maxUnlinked
+	})
+	return s
+}
+
+// A Part is the result of a Survey. It can be sent as JSON.
+type Part struct {
+	Spans  map[ids.Ino]Span
+	Shares []Share
+}
+
+// A Span tells when the versions of an inode ended.
+type Span struct {
+	Oldest hlc.Timestamp // of those that the policy retains; 0 if there is none
+	Newest hlc.Timestamp // of all
+}
+
+func (s Span) union(t Span) Span {
+	return Span{min(cmp.Or(s.Oldest, t.Oldest), cmp.Or(t.Oldest, s.Oldest)), max(s.Newest, t.Newest)}
+}
+
+// A Share is an amount of stored bytes that the same inodes hold for the same reasons (US1).
+type Share struct {
+	Bytes    int64         `json:"b"`
+	Holders  []holder      `json:"h"`           // by inode; if any is live, all are
+	Snapshot hlc.Timestamp `json:"s,omitempty"` // of the one snapshot that shows the bytes, 0, or several
+}
+
+// several stands for more than one snapshot.
+const several hlc.Timestamp = -1
+
+// A holder is an inode number and, in the low two bits, a reason.
+type holder uint64
+
+// A reason is why an inode holds bytes.
+type reason byte
+
+const (
+	live       reason = iota // they are its current contents
+	recent                   // the policy retains a version that ended after Survey.Before
+	old                      // the policy retains an earlier version
+	inSnapshot               // only snapshots retain a version
+)
+
+func (h holder) ino() ids.Ino   { return ids.Ino(h >> 2) }
+func (h holder) reason() reason { return reason(h & 3) }
+
+// A claim is the hold of one version.
+type claim struct {
+	holder
+	snapshot hlc.Timestamp // as in Share
+}
+
+func newClaim(ino ids.Ino, why reason, snapshot hlc.Timestamp) claim {
+	return claim{holder(ino)<<2 | holder(why), snapshot}
+}
+
+// A meter classifies the versions in one index, and adds up their bytes.
+type meter struct {
+	Survey
+	names     index.Reader
+	policy    retention.Retained // without the snapshots
+	snapshots []hlc.Timestamp
+
+	ino     ids.Ino // inode whose horizon is cached; the rows of an inode are adjacent
+	horizon namespace.Horizon
+
+	spans  map[ids.Ino]Span
+	shares map[string]*Share // by holders and snapshot
+	key    []byte            // scratch
+}
+
+func newMeter(s Survey, names index.Reader) *meter {
+	m := &meter{
+		Survey: s, names: names, snapshots: namespace.SnapshotTimes(names),
+		spans: map[ids.Ino]Span{}, shares: map[string]*Share{},
+	}
+	_, m.policy = namespace.Retained(names)
+	m.policy.Points = slices.DeleteFunc(m.policy.Points, func(t hlc.Timestamp) bool {
+		_, found := slices.BinarySearch(m.snapshots, t)
+		return found
+	})
+	return m
+}
+
+// classify returns the claim of a superseded version, or false if it only awaits garbage collection.
+// It agrees with budget.Filter.
+func (m *meter) classify(ino ids.Ino, v index.Version) (claim, bool) {
+	if ino != m.ino {
+		m.ino, m.horizon = ino, namespace.HorizonOf(m.names, ino)
+	}
+	var snapshot hlc.Timestamp
+	first, _ := slices.BinarySearch(m.snapshots, v.Since)
+	if end, _ := slices.BinarySearch(m.snapshots, v.Until); end > first+1 {
+		snapshot = several
+	} else if end > first {
+		snapshot = m.snapshots[first]
+	}
+	h := m.horizon
+	traversed := v.Since <= h.Before && m.policy.Any(h.Stable, h.Before)
+	switch {
+	case v.Until <= h.Before || !traversed && !m.policy.Any(v.Since, v.Until):
+		return newClaim(ino, inSnapshot, snapshot), snapshot != 0
+	case v.Until <= m.Before:
+		return newClaim(ino, old, snapshot), true
+	}
+	return newClaim(ino, recent, snapshot), true
+}
+
+// countRow is classify, and also counts the index row of the version.
+func (m *meter) countRow(ino ids.Ino, v index.Version) (c claim, retained bool) {
+	c, retained = m.classify(ino, v)
+	span := Span{Newest: v.Until}
+	if c.reason() != inSnapshot {
+		span.Oldest = v.Until
+	}
+	m.spans[ino] = m.spans[ino].union(span)
+	if retained && m.Bytes {
+		m.add(budget.RowCost(v), []holder{c.holder}, c.snapshot)
+	}
+	return c, retained
+}
+
+// add counts bytes for sorted holders.
+func (m *meter) add(bytes int64, holders []holder, snapshot hlc.Timestamp) {
+	m.key = binary.AppendVarint(m.key[:0], int64(snapshot))
+	for _, h := range holders {
+		m.key = binary.AppendUvarint(m.key, uint64(h))
+	}
+	if s := m.shares[string(m.key)]; s != nil {
+		s.Bytes += bytes
+	} else {
+		m.shares[string(m.key)] = &Share{bytes, slices.Clone(holders), snapshot}
+	}
+}
+
+func (m *meter) part() Part {
+	p := Part{Spans: m.spans}
+	for _, s := range m.shares {
+		p.Shares = append(p.Shares, *s)
+	}
+	return p
+}
+
+// maxReferences bounds the memory of a survey, which takes more passes for more extents.
+const maxReferences = 2 << 20
+
+// Measure returns the part that s asks for. x is the index of the replica. names is a fixed state
+// of the namespace, of which only namespace.RetentionRows and namespace.HorizonRows are used.
+// Measure may run while operations are applied. It fails if ctx ends or the index fails.
+func (s Survey) Measure(ctx context.Context, x *index.Index, names index.Reader) (Part, error) {
+	return s.measure(ctx, x, names, maxReferences)
+}
+
+func (s Survey) measure(ctx context.Context, x *index.Index, names index.Reader, limit int) (Part, error) {
+	m := newMeter(s, names)
+	for _, sub := range s.Shards {
+		x.Superseded(sub, nil, nil, func(v index.Version) bool {
+			if ino := contents.Owner(v.Key); ino != 0 {
+				m.countRow(ino, v)
+			}
+			return ctx.Err() == nil
+		})
+	}
+	for w := (window{}); s.Bytes && w.end != math.MaxUint64 && ctx.Err() == nil; {
+		w = window{first: w.end, end: math.MaxUint64, limit: limit}
+		for _, sub := range s.Shards {
+			m.collect(ctx, x, sub, &w)
+		}
+		w.sort()
+		for refs := w.refs; len(refs) > 0; {
+			n := 1
+			for n < len(refs) && refs[n].lsn == refs[0].lsn {
+				n++
+			}
+			m.divide(refs[:n])
+			refs = refs[n:]
+		}
+	}
+	return m.part(), cmp.Or(ctx.Err(), x.Err())
+}
+
+// A reference is the claim of an extent on a range of a log record's data.
+type reference struct {
+	claim
+	lsn      uint64
+	from, to int32
+}
+
+// A window collects the references to the log records in [first, end). It lowers end to stay within
+// limit references, unless they are all to one record.
+type window struct {
+	first, end uint64
+	limit      int
+	refs       []reference
+}
+
+func (w *window) sort() {
+	slices.SortFunc(w.refs, func(a, b reference) int { return cmp.Compare(a.lsn, b.lsn) })
+}
+
+func (w *window) add(e contents.Extent, c claim) {
+	if e.LSN < w.first || e.LSN >= w.end {
+		return
+	}
+	if w.refs = append(w.refs, reference{c, e.LSN, int32(e.Off), int32(e.Off + e.Len)}); len(w.refs) > w.limit {
+		w.sort()
+		w.end = w.refs[len(w.refs)/2].lsn + 1
+		w.refs = slices.DeleteFunc(w.refs, func(r reference) bool { return r.lsn >= w.end })
+		w.limit = max(w.limit, len(w.refs)*3/2)
+	}
+}
+
+// collect adds the current and the retained extents of a shard to w.
+func (m *meter) collect(ctx context.Context, x *index.Index, sub ids.Subgroup, w *window) {
+	contents.Extents(x.At(sub, x.Newest(sub)), func(e contents.Extent, current bool) bool {
+		c := newClaim(e.Ino, live, 0)
+		until, ended := m.Unlinked[e.Ino]
+		if !ended && !current { // its row outlives a truncation, until a purge deletes it
+			until, ended = x.Newest(sub), true
+		}
+		if ended {
+			since, _ := x.Since(sub, e.Key(), hlc.Latest)
+			c, _ = m.classify(e.Ino, index.Version{Since: since, Until: max(until, since+1)})
+		}
+		w.add(e, c)
+		return ctx.Err() == nil
+	})
+	x.Superseded(sub, nil, nil, func(v index.Version) bool {
+		if contents.IsExtentKey(v.Key) {
+			e, _ := contents.DecodeExtent(v.Key, v.Value) // a corrupt extent counts as empty
+			if c, retained := m.classify(e.Ino, v); retained {
+				w.add(e, c)
+			}
+		}
+		return ctx.Err() == nil
+	})
+}
+
+// divide counts each byte of one log record for the references that cover it.
+func (m *meter) divide(refs []reference) {
+	type boundary struct {
+		claim
+		off, step int32
+	}
+	boundaries := make([]boundary, 0, 2*len(refs))
+	for _, r := range refs {
+		boundaries = append(boundaries, boundary{r.claim, r.from, 1}, boundary{r.claim, r.to, -1})
+	}
+	slices.SortFunc(boundaries, func(a, b boundary) int { return cmp.Compare(a.off, b.off) })
+	covering, at := map[claim]int32{}, int32(0)
+	for _, b := range boundaries {
+		if b.off > at && len(covering) > 0 {
+			holders, snapshot := merge(slices.Collect(maps.Keys(covering)))
+			m.add(int64(b.off-at), holders, snapshot)
+		}
+		at = b.off
+		if covering[b.claim] += b.step; covering[b.claim] == 0 {
+			delete(covering, b.claim)
+		}
+	}
+}
+
+// merge returns the fields of the Share for bytes that have several claims.
+func merge(claims []claim) (holders []holder, snapshot hlc.Timestamp) {
+	isLive := slices.ContainsFunc(claims, func(c claim) bool { return c.reason() == live })
+	for _, c := range claims {
+		if isLive && c.reason() != live {
+			continue
+		}
+		holders = append(holders, c.holder)
+		if snapshot == 0 {
+			snapshot = c.snapshot
+		} else if c.snapshot != 0 && c.snapshot != snapshot {
+			snapshot = several
+		}
+	}
+	slices.Sort(holders)
+	return slices.Compact(holders), snapshot
+}

@@ -1,0 +1,49 @@
+package retention
+
+import (
+	"slices"
+
+	"dfs/internal/leaf/hlc"
+)
+
+// Retained is a set of timestamps: all from From onwards, plus the earlier Points. The zero value
+// retains everything.
+type Retained struct {
+	From   hlc.Timestamp
+	Points []hlc.Timestamp // ascending, all before From
+}
+
+// Resolve returns the last retained timestamp at or before t, if there is one (R5).
+func (k Retained) Resolve(t hlc.Timestamp) (point hlc.Timestamp, ok bool) {
+	if t >= k.From {
+		return t, true
+	}
+	i, exact := slices.BinarySearch(k.Points, t)
+	switch {
+	case exact:
+		return t, true
+	case i == 0:
+		return 0, false
+	}
+	return k.Points[i-1], true
+}
+
+// Has reports whether t is retained.
+func (k Retained) Has(t hlc.Timestamp) bool {
+	point, ok := k.Resolve(t)
+	return ok && point == t
+}
+
+// First returns the first retained timestamp at or after t (R5).
+func (k Retained) First(t hlc.Timestamp) hlc.Timestamp {
+	if t >= k.From {
+		return t
+	}
+	if i, _ := slices.BinarySearch(k.Points, t); i < len(k.Points) {
+		return k.Points[i]
+	}
+	return k.From
+}
+
+// Any reports whether [since, until) contains a retained timestamp (R5).
+func (k Retained) Any(since, until hlc.Timestamp) bool { return k.First(since) < until }

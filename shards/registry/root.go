@@ -1,0 +1,78 @@
+package registry
+
+import (
+	"context"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
+	"dfs/shards"
+	"dfs/shards/group"
+)
+
+// rootStore is the registry in the root group.
+type rootStore struct {
+	root      *group.Replica
+	scheduler *tasks.Scheduler
+}
+
+// NewStore returns the Store in a node's replica of the root group. scheduler is nil except in a
+// simulator.
+func NewStore(root *group.Replica, scheduler *tasks.Scheduler) Store {
+	return rootStore{root, scheduler}
+}
+
+// Load implements Store.
+func (s rootStore) Load(ctx context.Context) (Snapshot, error) {
+	read, err := s.root.Engine.ReadLatestAsync(ids.Namespace)
+	if err == nil {
+		err = s.wait(ctx, read)
+	}
+	if err != nil {
+		return nil, err
+	}
+	snapshot := Snapshot{}
+	for key, e := range group.Entries(s.root.Index) {
+		snapshot[key] = Entry(e)
+	}
+	if err := s.root.Index.Err(); err != nil {
+		return nil, err
+	}
+	sync, err := s.root.Engine.SyncAsync()
+	if err != nil {
+		return nil, err
+	}
+	return snapshot, s.wait(ctx, sync)
+}
+
+func (s rootStore) wait(ctx context.Context, p shards.Pending) error {
+	s.scheduler.Expect(ctx, p.Ready)
+	_, err := p.Wait(ctx)
+	return err
+}
+
+// Put implements Store.
+func (s rootStore) Put(ctx context.Context, key string, revision uint64, value []byte) error {
+	call, err := s.submit(ctx, group.Put{Key: key, Revision: revision, Value: value}.Encode())
+	if err != nil {
+		return err
+	}
+	s.scheduler.Expect(ctx, call.Ready)
+	result, err := call.Wait(ctx)
+	if err == nil && result.Kind != errs.OK {
+		err = errs.New(result.Kind, "update %s in the registry: %v", key, result.Kind)
+	}
+	return err
+}
+
+func (s rootStore) submit(ctx context.Context, op []byte) (*shards.Call, error) {
+	for {
+		call, retry, err := s.root.Engine.TrySubmit(ids.Namespace, op)
+		if retry == nil {
+			return call, err
+		}
+		if err := s.scheduler.Wait(ctx, retry); err != nil {
+			return nil, err
+		}
+	}
+}
