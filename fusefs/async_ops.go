@@ -38,7 +38,7 @@ func (f *filesystem) begin(h header, request []byte, reply replyFunc) bool {
 		return f.beginRename(request, reply)
 	case opUnlink:
 		return f.beginRemoval("unlink", request, reply, func(parent ids.Ino, name string) []byte {
-			return namespace.Unlink{Parent: parent, Name: name, Track: true}.Encode()
+			return namespace.Unlink{Parent: parent, Name: name}.Encode()
 		})
 	case opRmdir:
 		return f.beginRemoval("rmdir", request, reply, func(parent ids.Ino, name string) []byte {
@@ -227,7 +227,7 @@ func (f *filesystem) beginRename(request []byte, reply replyFunc) bool {
 		return false
 	}
 	op := namespace.Rename{OldParent: from.ino, OldName: oldEntry.name, NewParent: to.ino, NewName: newEntry.name,
-		Flags: namespace.RenameTrackAll, UID: in.Uid, GID: in.Gid}
+		UID: in.Uid, GID: in.Gid}
 	encoded := namespace.WithAuthor(op.Encode(), f.authorOf(&in.InHeader))
 	return f.beginChange(ids.Namespace, encoded, func(res Result, err error) bool {
 		replied := reply(f.toStatus("rename", f.finishRename(res, err, oldEntry, newEntry, 0)))

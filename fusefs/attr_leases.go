@@ -318,8 +318,8 @@ func changedAttrs(sub ids.Subgroup, b []byte) changedInodes {
 		}
 		return c
 	case namespace.SetLock, namespace.Unlock, namespace.TestLock, namespace.CancelLock, namespace.ReleaseNode,
-		namespace.Release, namespace.ReleaseAll, namespace.Dropped, namespace.SetQuota, namespace.Inherit,
-		namespace.Inherited, namespace.MeterQuota, namespace.SetBudget, namespace.Trim, namespace.Refuse,
+		namespace.Release, namespace.Dropped, namespace.SetQuota, namespace.Inherit,
+		namespace.Inherited, namespace.SetBudget, namespace.Trim, namespace.Refuse,
 		namespace.SetKeep, namespace.Expire, namespace.Purge, namespace.ReportErasure:
 		return changedInodes{}
 	}

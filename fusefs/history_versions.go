@@ -125,10 +125,7 @@ type runFinder struct {
 
 // add processes the next older record.
 func (r *runFinder) add(since hlc.Timestamp, value []byte) {
-	switch {
-	case r.newer.value != nil && bytes.Equal(r.newer.value, value):
-		r.endRun() // older binaries marked the end of a run with a duplicate record
-	case !onlyAtimeChanged(value, r.newer.value):
+	if !onlyAtimeChanged(value, r.newer.value) {
 		r.consume()
 	}
 	r.newer.since, r.newer.value = since, append(r.newer.value[:0], value...)

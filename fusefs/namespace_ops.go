@@ -143,7 +143,7 @@ func (f *filesystem) link(cancel <-chan struct{}, in *fuse.LinkIn, name string, 
 // Unlink is unlink(2).
 func (f *filesystem) Unlink(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
 	return f.toStatus("unlink", f.remove(cancel, h, name, func(parent ids.Ino) []byte {
-		return namespace.Unlink{Parent: parent, Name: name, Track: true}.Encode()
+		return namespace.Unlink{Parent: parent, Name: name}.Encode()
 	}))
 }
 
@@ -202,7 +202,7 @@ func (f *filesystem) rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, 
 	defer ctx.end()
 	f.closes.flush(ctx)
 	op := namespace.Rename{OldParent: from.ino, OldName: oldName, NewParent: to.ino, NewName: newName,
-		Flags: flags | namespace.RenameTrackAll, UID: in.Uid, GID: in.Gid}
+		Flags: flags, UID: in.Uid, GID: in.Gid}
 	res, err := f.ops.do(ctx, ids.Namespace, op.Encode())
 	return f.finishRename(res, err, dentry{in.NodeId, oldName}, dentry{in.Newdir, newName}, flags)
 }

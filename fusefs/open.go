@@ -92,7 +92,7 @@ func (f *filesystem) tmpfile(ctx context.Context, in *fuse.CreateIn, out *fuse.E
 		return err
 	}
 	op := namespace.Tmpfile{Parent: parent.ino, Mode: in.Mode & namespace.ModePerm, Umask: in.Umask, UID: in.Uid,
-		GID: in.Gid, Linkable: in.Flags&syscall.O_EXCL == 0, Shards: f.preferredShards(), Track: true}
+		GID: in.Gid, Linkable: in.Flags&syscall.O_EXCL == 0, Shards: f.preferredShards()}
 	res, err := f.ops.do(ctx, ids.Namespace, op.Encode())
 	if err != nil {
 		return err

@@ -63,7 +63,7 @@ func TestReaperResumes(t *testing.T) {
 	}
 }
 
-// slowReleaseStore blocks Release and ReleaseAll operations until free is closed.
+// slowReleaseStore blocks Release operations until free is closed.
 type slowReleaseStore struct {
 	*fakeStore
 	free chan struct{}
@@ -72,7 +72,7 @@ type slowReleaseStore struct {
 func (s *slowReleaseStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
 	if o, err := namespace.Decode(op); sub == ids.Namespace && err == nil {
 		switch o.(type) {
-		case namespace.Release, namespace.ReleaseAll:
+		case namespace.Release:
 			<-s.free
 		}
 	}

@@ -157,7 +157,7 @@ func nextBatch[T any](all []T, done *int) []T {
 
 func (r *restoreRun) removeNames(p *pipeline, batch []removal) {
 	for _, e := range batch {
-		op := namespace.Unlink{Parent: e.parent, Name: e.name, Track: true}.Encode()
+		op := namespace.Unlink{Parent: e.parent, Name: e.name}.Encode()
 		if e.typ == namespace.Directory {
 			op = namespace.Rmdir{Parent: e.parent, Name: e.name}.Encode()
 		}
@@ -484,7 +484,7 @@ func (r *restoreRun) finish(ctx context.Context, p *pipeline) error {
 		r.f.closes.flush(ctx)
 		op := namespace.Rename{
 			OldParent: top.parent.ino, OldName: r.staging, NewParent: top.parent.ino, NewName: top.name,
-			Flags: namespace.RenameNoReplace | namespace.RenameTrackAll,
+			Flags: namespace.RenameNoReplace,
 		}
 		if p.submit(ids.Namespace, op.Encode(), top.failure()); p.wait() != nil {
 			return p.err

@@ -88,7 +88,7 @@ func (h *history) isSpec(name string) bool {
 }
 
 // hasSnapshot reports whether this replica knows a snapshot with the name. A snapshot takes
-// precedence over a time: it may predate the format that its name matches. hasSnapshot does not
+// precedence over a time: a later dfs may read its name as one. hasSnapshot does not
 // wait, so times still resolve without a quorum.
 func (h *history) hasSnapshot(name string) bool {
 	_, err := namespace.FindSnapshot(h.store.Applied(ids.Namespace), name)

@@ -137,7 +137,6 @@ func (o Tmpfile) apply(c *change) (errs.Kind, []byte) {
 	n := c.inherit(dir, Inode{
 		Mode: o.Mode | Regular.Mode(), UID: o.UID, GID: o.GID, Linkable: o.Linkable,
 	}, o.Umask)
-	c.track = o.Track
 	c.orphan(n.ino, dir.ino)
 	return errs.OK, CreateResult{Ino: n.ino, Inode: n.Inode}.encode()
 }
@@ -277,7 +276,6 @@ func (o Unlink) apply(c *change) (errs.Kind, []byte) {
 	case n.IsDir():
 		return errs.IsDirectory, nil
 	}
-	c.track = o.Track
 	orphan := c.unlink(dir, o.Name, n)
 	return errs.OK, UnlinkResult{Ino: n.ino, Type: n.Type(), Orphan: orphan}.encode()
 }

@@ -21,7 +21,7 @@ func TakesAuthor(op []byte) bool {
 		return false
 	}
 	switch code(op[0]) {
-	case codeCreate, codePlacedCreate, codeTmpfile, codePlacedTmpfile, codeLink, codeUnlink, codeRmdir, codeRename,
+	case codeCreate, codeTmpfile, codeLink, codeUnlink, codeRmdir, codeRename,
 		codeSetAttr, codeSetXattr, codeRemoveXattr, codeSetFlags:
 		return true
 	}

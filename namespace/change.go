@@ -16,7 +16,6 @@ type change struct {
 	r      index.Reader
 	now    int64
 	author ids.Author
-	track  bool // record Orphan.Dir
 
 	inodes   []*loadedInode
 	accounts []*account
@@ -145,11 +144,7 @@ func (c *change) delete(key []byte)     { c.writes = append(c.writes, write{key:
 // orphan adds the orphan record of an inode that lost its last link in dir, or was created there
 // without one.
 func (c *change) orphan(ino, dir ids.Ino) {
-	var o Orphan
-	if c.track {
-		o.Dir = dir
-	}
-	c.writes = append(c.writes, write{key: orphanKey(ino), value: o.encode(), isNew: true})
+	c.writes = append(c.writes, write{key: orphanKey(ino), value: Orphan{Dir: dir}.encode(), isNew: true})
 }
 
 // counters loads the counters for modification.

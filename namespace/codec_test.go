@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -29,7 +30,6 @@ var ops = []Op{
 	SetFlags{Ino: 1, Flags: KnownFlags},
 	Touch{Inodes: []Access{{Ino: 1, OldAtime: math.MinInt64, At: math.MaxInt64}, {Ino: 2, OldAtime: 5, At: 4}}},
 	Release{Node: 1, Members: []ids.NodeID{1, 2}, Inos: []ids.Ino{3, 4, 5}},
-	ReleaseAll{Node: 1, Members: []ids.NodeID{1, 2}, After: 9},
 	Dropped{Inos: []ids.Ino{3, 4}},
 	SetLock{
 		Ino: 5, Wait: true, Ticket: 8, Detect: true,
@@ -43,7 +43,6 @@ var ops = []Op{
 		Token: TokenID{1, 15: 2}, Key: KeyHash{3, 31: 4}, Address: "10.0.0.4:7940", Expires: -5, Replace: 6,
 		Highest: math.MaxUint32,
 	},
-	Claim{Address: "10.0.0.4:7940", Displace: true},
 	AdvanceClaim{Token: TokenID{1, 15: 2}, State: Closed},
 	SetPolicy{retention.Policy{All: retention.Forever,
 		Thin: []retention.Tier{{Every: 1, For: 2}, {Every: 1 << 40, For: 1 << 50}}}},
@@ -52,9 +51,7 @@ var ops = []Op{
 	Snapshot{Name: "before"},
 	RemoveSnapshot{Name: "before"},
 	RenameSnapshot{OldName: "before", NewName: "after"},
-	SetQuota{Dir: 1, Limits: Limits{Bytes: 7}, unmetered: true},
 	SetQuota{Dir: 1, Limits: Limits{History: Unlimited}},
-	MeterQuota{Quota: 7},
 	Purge{PurgeRequest{ID: 9, Origin: 2, UID: 1, Path: "a/key", Total: 2}, []PurgedFile{{2, 30}, {3, hlc.Latest}}},
 	ReportErasure{Node: 2, Purges: 7, Nodes: []ids.NodeID{1, 2}},
 	SetKeep{Dir: 1, UID: 1000, Keep: retention.Forever, Remove: true},
@@ -85,8 +82,8 @@ func TestOpsRoundTrip(t *testing.T) {
 			t.Errorf("%T with a trailing byte: %v", op, err)
 		}
 	}
-	for c := codeInit; c <= codeInherited; c++ {
-		if !seen[c] {
+	for c := codeInit; c <= codeMissed; c++ {
+		if d := (decoder{codec.NewDecoder([]byte{byte(c)})}); d.op() != nil && !seen[c] {
 			t.Errorf("opcode %d has no test case", c)
 		}
 	}

@@ -35,17 +35,17 @@ func (d *decoder) op() Op {
 	switch c := code(d.Byte()); c {
 	case codeInit:
 		return Init{UID: d.Uint32(), GID: d.Uint32()}
-	case codeCreate, codePlacedCreate:
-		return Create{Shards: d.shardSet(c == codePlacedCreate), Parent: d.ino(), Name: d.name(), Mode: d.Uint32(),
+	case codeCreate:
+		return Create{Shards: d.shardSet(), Parent: d.ino(), Name: d.name(), Mode: d.Uint32(),
 			Umask: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Rdev: d.Uint32(), Target: d.name(),
 			Exclusive: d.Bool()}
-	case codeTmpfile, codePlacedTmpfile:
-		return Tmpfile{Shards: d.shardSet(c == codePlacedTmpfile), Parent: d.ino(), Mode: d.Uint32(),
-			Umask: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Linkable: d.Bool(), Track: d.track()}
+	case codeTmpfile:
+		return Tmpfile{Shards: d.shardSet(), Parent: d.ino(), Mode: d.Uint32(),
+			Umask: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Linkable: d.Bool()}
 	case codeLink:
 		return Link{Ino: d.ino(), Parent: d.ino(), Name: d.name()}
 	case codeUnlink:
-		return Unlink{Parent: d.ino(), Name: d.name(), Track: d.track()}
+		return Unlink{Parent: d.ino(), Name: d.name()}
 	case codeRmdir:
 		return Rmdir{Parent: d.ino(), Name: d.name()}
 	case codeRename:
@@ -62,13 +62,11 @@ func (d *decoder) op() Op {
 		return Touch{Inodes: codec.List(d.Count(MaxBatch), d.access)}
 	case codeRelease:
 		return Release{Node: d.node(), Members: d.nodes(), Inos: d.inos()}
-	case codeReleaseAll:
-		return ReleaseAll{Node: d.node(), Members: d.nodes(), After: d.ino()}
 	case codeDropped:
 		return Dropped{Inos: d.inos()}
 	case codeSetFlags:
 		return SetFlags{Ino: d.ino(), Flags: FileFlags(d.Byte())}
-	case codeClaimDisplace, codeClaim, codeAdvanceClaim:
+	case codeClaim, codeAdvanceClaim:
 		return d.claimOp(c)
 	case codeSetBudget:
 		return SetBudget{Bytes: d.Uvarint()}
@@ -82,19 +80,13 @@ func (d *decoder) op() Op {
 		return Missed{hlc.Timestamp(d.Varint()), hlc.Timestamp(d.Varint())}
 	case codeRefuse:
 		return Refuse{Producer: d.producer(), Refused: d.Bool()}
-	case codeSetQuota, codeSetMeteredQuota, codeMeterQuota, codeInherit, codeInherited:
+	case codeSetQuota, codeInherit, codeInherited:
 		return d.quotaOp(c)
 	case codeSetPolicy, codeThin, codeSnapshot, codeRenameSnapshot, codeRemoveSnapshot:
 		return d.retentionOp(c)
 	default:
 		return d.lockOp(c)
 	}
-}
-
-func (d *decoder) track() bool {
-	present := d.Len() > 0 && !d.atAuthor()
-	d.Require(!present || d.Byte() == trackMark)
-	return present
 }
 
 func (d *decoder) name() string { return d.String(d.Len()) }

@@ -26,10 +26,10 @@
 //	                 list of delta-encoded retention points
 //	'm'              gaps in history (see Missed): the two bounds of each
 //	'n'              highest node ID allocated
-//	'o' inode        orphan: Gone (0 or 1), list of nodes that released it, optionally Dir
+//	'o' inode        orphan: Gone (0 or 1), list of nodes that released it, Dir
 //	'p' name         snapshot: timestamp, then optionally mode, uid and gid
-//	'q' quota        quota: Pending (0 or 1), directory, byte limit, file limit, files used;
-//	                 if metered, history budget, metadata bytes, bytes logged and when
+//	'q' quota        quota: Pending (0 or 1), directory, byte limit, file limit, history budget,
+//	                 files used, metadata bytes, bytes logged and when
 //	's'              next inode number (also used for quota IDs), number of inodes
 //	't' token(16)    join claim: state, key hash(32), node ID, address, time of use, expiry
 //	'u' quota uid    producer (key in varints): bytes thinned, time of last Trim, Refused
@@ -116,8 +116,8 @@
 //	T12  Horizons only advance and never affect a snapshot. A read that VisibilityAt allows returns
 //	     the same result as before any Trim, except for the times and counts of a Traversable
 //	     directory.
-//	T13  A quota's Metadata is at most that of the inodes charged to it, and equal if it was always
-//	     metered. Only SetQuota and Inherit can take it over the limit.
+//	T13  A quota's Metadata is that of the inodes charged to it. Only SetQuota and Inherit can take
+//	     it over the limit.
 //	T14  Contents that are Purged stay so. The current contents of a file with links never are.
 //
 // Check verifies T2, T3, T6, T7, T8, T9, T11 and T13 over an entire state.

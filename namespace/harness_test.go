@@ -153,6 +153,9 @@ func abbreviate(s string) string {
 // describe formats an inode on one line, omitting zero fields and times equal to the btime.
 func describe(n *Inode) string {
 	s := fmt.Sprintf("%06o nlink=%d owner=%d:%d b=%d", n.Mode, n.Nlink, n.UID, n.GID, n.Btime)
+	if !n.IsDir() {
+		n.Parent = 0
+	}
 	for _, f := range []struct {
 		name  string
 		value int64

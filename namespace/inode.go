@@ -60,8 +60,8 @@ type Inode struct {
 	Flags                      FileFlags
 	Quota                      ids.Quota // quota that the inode is charged to; see GetQuota
 	Linkable                   bool      // created by Tmpfile and still eligible for its first Link
-	// Parent is a directory's parent; the root is its own. For other types it is 0 unless set by
-	// RenameTrack.
+	// Parent is a directory's parent; the root is its own. For other types it is the directory
+	// into which a Rename last moved the inode, or 0.
 	Parent  ids.Ino
 	Entries uint64     // number of entries in a Directory
 	Target  string     // target of a Symlink

@@ -40,10 +40,6 @@ type Claim struct {
 	Expires int64      // token expiry, in nanoseconds since the Unix epoch
 	Replace ids.NodeID // ID of the node to replace, or 0 to allocate an ID
 	Highest ids.NodeID // highest ID known to be in use; an allocated ID is greater
-	// Displace closes an open claim with the same address instead of failing with Exists. It is
-	// supported only to replay old logs: the displaced node already had its certificate, so both
-	// nodes competed for the address.
-	Displace bool
 }
 
 // AdvanceClaim moves a claim to State, unless the claim is already further along. Result: none.
@@ -80,7 +76,7 @@ func ChangesClaims(op []byte) bool {
 		return false
 	}
 	c := code(op[0])
-	return c == codeClaimDisplace || c == codeClaim || c == codeAdvanceClaim
+	return c == codeClaim || c == codeAdvanceClaim
 }
 
 // Claims calls fn for each stored claim until fn returns false.
@@ -91,11 +87,7 @@ func Claims(r index.Reader, fn func(TokenID, ClaimRecord) bool) {
 
 // Encode implements Op.
 func (o Claim) Encode() []byte {
-	c := codeClaim
-	if o.Displace {
-		c = codeClaimDisplace
-	}
-	b := append(append([]byte{byte(c)}, o.Token[:]...), o.Key[:]...)
+	b := append(append([]byte{byte(codeClaim)}, o.Token[:]...), o.Key[:]...)
 	b = binary.AppendVarint(codec.AppendBytes(b, o.Address), o.Expires)
 	return codec.AppendUvarints(b, uint64(o.Replace), uint64(o.Highest))
 }
@@ -108,8 +100,8 @@ func (o AdvanceClaim) Encode() []byte {
 // claimOp decodes a claim operation.
 func (d *decoder) claimOp(c code) Op {
 	switch c {
-	case codeClaimDisplace, codeClaim:
-		o := Claim{Displace: c == codeClaimDisplace}
+	case codeClaim:
+		o := Claim{}
 		copy(o.Token[:], d.Take(len(o.Token)))
 		copy(o.Key[:], d.Take(len(o.Key)))
 		o.Address, o.Expires = d.String(MaxAddress), d.Varint()
@@ -210,9 +202,9 @@ func (o Claim) supersede(c *change, r *ClaimRecord) (free bool) {
 	Claims(c.r, func(t TokenID, other ClaimRecord) bool {
 		switch {
 		case t == o.Token:
-		case other.State < Closed && other.Node != r.Node && other.Address == r.Address && !o.Displace:
+		case other.State < Closed && other.Node != r.Node && other.Address == r.Address:
 			free = false
-		case other.State < Closed && (other.Node == r.Node || other.Address == r.Address):
+		case other.State < Closed && other.Node == r.Node:
 			other.State = Closed
 			c.put(claimKey(t), other.encode())
 		case other.State == Closed && c.now-other.Expires > claimRetention:

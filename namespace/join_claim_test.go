@@ -56,8 +56,7 @@ func TestTokenIsClaimedOnce(t *testing.T) {
 	h.check()
 }
 
-// T8: among open claims, the last one wins a node ID and the first one wins an address. With
-// Displace, as in old logs, the last one wins the address too.
+// T8: among open claims, the last one wins a node ID and the first one wins an address.
 func TestClaimsSupersede(t *testing.T) {
 	h := newHarness(t)
 	states := func() (all []string) {
@@ -83,7 +82,7 @@ func TestClaimsSupersede(t *testing.T) {
 			t.Errorf("T8: token %d claims the address of node 3: got %v, want Exists", late.Token[0], kind)
 		}
 	}
-	second.Displace = true
+	h.must(AdvanceClaim{Token: TokenID{1}, State: Closed})
 	h.claim(second)
 	claim(4, "c", 2)
 	claim(5, "d", 2)
@@ -110,14 +109,14 @@ func TestRandomClaims(t *testing.T) {
 	for range 3000 {
 		o := Claim{
 			Token: TokenID{byte(rng.IntN(40))}, Key: KeyHash{byte(rng.IntN(4))}, Address: fmt.Sprint(rng.IntN(30)),
-			Expires: 20_000, Highest: ids.NodeID(rng.IntN(20)), Displace: rng.IntN(2) == 0,
+			Expires: 20_000, Highest: ids.NodeID(rng.IntN(20)),
 		}
 		if rng.IntN(3) == 0 {
 			h.must(AdvanceClaim{Token: o.Token, State: ClaimState(1 + rng.IntN(3))})
 			continue
 		}
 		kind, body := h.do(o)
-		if kind == errs.AccessDenied && int64(h.now) >= o.Expires || kind == errs.Exists && !o.Displace {
+		if kind == errs.AccessDenied && int64(h.now) >= o.Expires || kind == errs.Exists {
 			continue
 		}
 		r, err := DecodeClaimResult(body)

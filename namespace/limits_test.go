@@ -81,35 +81,6 @@ func TestXattrNamesLimit(t *testing.T) {
 	}
 }
 
-// ReleaseAll resumes from the Next of the previous batch.
-func TestReleaseAllInBatches(t *testing.T) {
-	h := newWithRoot(t)
-	const total = MaxBatch + 10
-	tx := h.x.Begin()
-	for range total {
-		h.now += 10
-		kind, _ := Apply(tx.Writer(ids.Namespace, h.now), h.now, Tmpfile{Parent: 1, Mode: 0o600}.Encode())
-		if kind != errs.OK {
-			t.Fatal(kind)
-		}
-	}
-	if err := tx.Commit(); err != nil {
-		t.Fatal(err)
-	}
-	var after ids.Ino
-	gone := 0
-	for rounds := 0; rounds == 0 || after != 0; rounds++ {
-		res, err := DecodeReleaseResult(h.must(ReleaseAll{Node: 1, Members: []ids.NodeID{1}, After: after}))
-		if err != nil || rounds > 1 {
-			t.Fatal(rounds, err)
-		}
-		gone, after = gone+len(res.Gone), res.Next
-	}
-	if gone != total || Count(h.r()) != 1 {
-		t.Fatalf("deleted %d of %d orphans, %d inodes remain", gone, total, Count(h.r()))
-	}
-}
-
 // T4: the history of a key has every version of the inode or entry.
 func TestHistoryOfKeys(t *testing.T) {
 	h := newWithRoot(t)

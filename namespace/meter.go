@@ -134,12 +134,11 @@ func (c *change) meter(op []byte) errs.Kind {
 	}
 	limited := Grows(op) || code(op[0]) == codeRename
 	for _, a := range c.accounts {
-		if a.removed || !a.Metered {
+		if a.removed {
 			continue
 		}
 		if a.growth != 0 {
-			// Metadata that predates MeterQuota was never added, so the sum can be negative.
-			a.Metadata, a.changed = uint64(max(0, int64(a.Metadata)+a.growth)), true
+			a.Metadata, a.changed = uint64(int64(a.Metadata)+a.growth), true
 			if limited && a.growth > 0 && a.Metadata > a.MetadataLimit() {
 				return errs.OverQuota
 			}
@@ -158,7 +157,7 @@ func (c *change) meter(op []byte) errs.Kind {
 // The log stores failed operations too, so callers submit a bulky one only if Try accepts it.
 func Bulky(op []byte) bool {
 	return len(op) > freeOpBytes && code(op[0]) == codeSetXattr ||
-		len(op) > 2*MaxName && (code(op[0]) == codeCreate || code(op[0]) == codePlacedCreate)
+		len(op) > 2*MaxName && code(op[0]) == codeCreate
 }
 
 // Try returns the kind that Apply would return in state r, and changes nothing.

@@ -59,7 +59,10 @@ func TestMetadataIsLimited(t *testing.T) {
 				h.must(Unlink{Parent: root, Name: name})
 				return true
 			})
-			h.must(ReleaseAll{Node: 1, Members: []ids.NodeID{1}})
+			Orphans(h.r(), 0, func(ino ids.Ino, _ Orphan) bool {
+				h.must(Release{Node: 1, Members: []ids.NodeID{1}, Inos: []ids.Ino{ino}})
+				return true
+			})
 			if q, _ := GetQuota(h.r(), id); q.Metadata != nameCost {
 				t.Errorf("an empty directory has %d bytes of metadata", q.Metadata)
 			}
@@ -81,21 +84,4 @@ func TestLargeOperationsAreRateLimited(t *testing.T) {
 	if got := h.untilRefused(100, rewrite); got != 8 {
 		t.Errorf("%d rewrites fit after half of the period", got)
 	}
-}
-
-// Logs of older data formats replay without the limits that came later.
-func TestOldQuotaIsMeteredOnRequest(t *testing.T) {
-	h, id, file := limitedRoot(t, SetQuota{Limits: Limits{Bytes: 1}, unmetered: true})
-	add := func(prefix string) int {
-		return h.untilRefused(20, func(name string) Op {
-			return SetXattr{Ino: file, Name: prefix + name, Value: make([]byte, MaxXattr)}
-		})
-	}
-	before := add("a")
-	h.must(MeterQuota{Quota: id})
-	h.must(RemoveXattr{Ino: file, Name: "auser.0"})
-	if after := add("b"); before != 20 || after != 15 {
-		t.Errorf("%d attributes fit before MeterQuota and %d after, want 20 and 15", before, after)
-	}
-	h.check()
 }

@@ -15,36 +15,34 @@ const (
 	MaxLinks     = 65000    // hard links to a non-directory
 	MaxXattrName = 255      // bytes in the name of an extended attribute
 	MaxXattr     = 64 << 10 // bytes in an xattr value, and in an inode's list of xattr names
-	MaxBatch     = 4096     // inodes in one Release, ReleaseAll, Dropped or Touch
+	MaxBatch     = 4096     // inodes in one Release, Dropped or Touch
 	MaxMembers   = 4096     // nodes in the member list of a Release
 )
 
-// code is the opcode, the first byte of an encoded operation. The values are stored in logs and
-// must never change.
+// code is the opcode, the first byte of an encoded operation. The values are stored in logs.
 type code byte
 
 const (
-	codeInit          code = 1
-	codeCreate        code = 2
-	codeTmpfile       code = 3
-	codeLink          code = 4
-	codeUnlink        code = 5
-	codeRmdir         code = 6
-	codeRename        code = 7
-	codeSetAttr       code = 8
-	codeSetXattr      code = 9
-	codeRemoveXattr   code = 10
-	codeTouch         code = 11
-	codeRelease       code = 12
-	codeReleaseAll    code = 13
-	codeDropped       code = 14
-	codeSetLock       code = 15
-	codeUnlock        code = 16
-	codeTestLock      code = 17
-	codeCancelLock    code = 18
-	codeReleaseNode   code = 19
-	codeClaimDisplace code = 20
-	codeAdvanceClaim  code = 21
+	codeInit         code = 1
+	codeCreate       code = 2
+	codeTmpfile      code = 3
+	codeLink         code = 4
+	codeUnlink       code = 5
+	codeRmdir        code = 6
+	codeRename       code = 7
+	codeSetAttr      code = 8
+	codeSetXattr     code = 9
+	codeRemoveXattr  code = 10
+	codeTouch        code = 11
+	codeRelease      code = 12
+	codeDropped      code = 14
+	codeSetLock      code = 15
+	codeUnlock       code = 16
+	codeTestLock     code = 17
+	codeCancelLock   code = 18
+	codeReleaseNode  code = 19
+	codeClaim        code = 20
+	codeAdvanceClaim code = 21
 
 	codeSetPolicy      code = 22
 	codeThin           code = 23
@@ -57,18 +55,11 @@ const (
 	codeInherit   code = 28
 	codeInherited code = 29
 
-	codeClaim code = 30 // Claim without Displace
-
 	codeRenameSnapshot code = 31
 
-	codeSetMeteredQuota code = 32
-	codeMeterQuota      code = 33
-	codeSetBudget       code = 34
-	codeTrim            code = 35
-	codeRefuse          code = 36
-
-	codePlacedCreate  code = 37 // Create with a ShardSet
-	codePlacedTmpfile code = 38 // Tmpfile with a ShardSet
+	codeSetBudget code = 34
+	codeTrim      code = 35
+	codeRefuse    code = 36
 
 	codeSetKeep code = 44
 	codeExpire  code = 45
@@ -112,7 +103,6 @@ type Tmpfile struct {
 	UID, GID    uint32
 	Linkable    bool     // Link may give it a name later (O_TMPFILE without O_EXCL)
 	Shards      ShardSet // where the contents should go
-	Track       bool     // as in Unlink
 }
 
 // Link adds a hard link to a non-directory. Result: InodeResult.
@@ -126,9 +116,6 @@ type Link struct {
 type Unlink struct {
 	Parent ids.Ino
 	Name   string
-	// Track records Parent in Orphan.Dir. Mounts always set it, and operations logged before data
-	// format 12 lack it.
-	Track bool
 }
 
 // Rmdir removes an empty directory. Result: UnlinkResult.
@@ -145,14 +132,6 @@ const (
 	RenameNoReplace RenameFlags = 1 // the new name must not exist
 	RenameExchange  RenameFlags = 2 // swap two existing names
 	RenameWhiteout  RenameFlags = 4 // leave a whiteout (a character device 0:0) at the old name
-
-	// RenameTrack records the new directory of a moved file in Inode.Parent. It is not a flag of
-	// renameat2: mounts always set it, and operations logged before data format 11 lack it.
-	RenameTrack RenameFlags = 64
-	// RenameTrackOrphan is Unlink.Track for the replaced inode.
-	RenameTrackOrphan RenameFlags = 128
-	// RenameTrackAll is the set of flags that mounts add to those of the caller.
-	RenameTrackAll = RenameTrack | RenameTrackOrphan
 )
 
 // Rename moves a directory entry, replacing any entry at the new name. Result: RenameResult.
@@ -251,17 +230,6 @@ type Release struct {
 	Inos    []ids.Ino
 }
 
-// ReleaseAll releases, for a restarted Node, the first MaxBatch orphans numbered above After.
-// Result: ReleaseResult, whose Next is the After of the following batch.
-//
-// It is supported only to replay old logs, because the node could open one of the orphans before
-// the operation was applied.
-type ReleaseAll struct {
-	Node    ids.NodeID
-	Members []ids.NodeID
-	After   ids.Ino
-}
-
 // Dropped removes the orphan records of Gone files after their contents have been deleted. Result:
 // none.
 type Dropped struct{ Inos []ids.Ino }
@@ -286,7 +254,7 @@ func Grows(op []byte) bool {
 		return false
 	}
 	switch code(op[0]) {
-	case codeCreate, codePlacedCreate, codeTmpfile, codePlacedTmpfile, codeLink, codeSetXattr:
+	case codeCreate, codeTmpfile, codeLink, codeSetXattr:
 		return true
 	}
 	return false
@@ -300,7 +268,7 @@ func (o Init) Encode() []byte {
 // Encode implements Op.
 func (o Create) Encode() []byte {
 	b := make([]byte, 0, 48+len(o.Name)+len(o.Target)+len(o.Shards.bits))
-	b = o.Shards.appendOpcode(b, codeCreate, codePlacedCreate)
+	b = o.Shards.append(append(b, byte(codeCreate)))
 	b = codec.AppendBytes(binary.AppendUvarint(b, uint64(o.Parent)), o.Name)
 	b = codec.AppendUvarints(b, uint64(o.Mode), uint64(o.Umask), uint64(o.UID), uint64(o.GID), uint64(o.Rdev))
 	return codec.AppendBool(codec.AppendBytes(b, o.Target), o.Exclusive)
@@ -308,20 +276,10 @@ func (o Create) Encode() []byte {
 
 // Encode implements Op.
 func (o Tmpfile) Encode() []byte {
-	b := codec.AppendUvarints(o.Shards.appendOpcode(nil, codeTmpfile, codePlacedTmpfile), uint64(o.Parent),
+	b := codec.AppendUvarints(o.Shards.append([]byte{byte(codeTmpfile)}), uint64(o.Parent),
 		uint64(o.Mode), uint64(o.Umask), uint64(o.UID), uint64(o.GID))
-	return appendTrack(codec.AppendBool(b, o.Linkable), o.Track)
+	return codec.AppendBool(b, o.Linkable)
 }
-
-// appendTrack encodes Track as the optional last field of an operation.
-func appendTrack(op []byte, track bool) []byte {
-	if track {
-		return append(op, trackMark)
-	}
-	return op
-}
-
-const trackMark = 't'
 
 // Encode implements Op.
 func (o Link) Encode() []byte {
@@ -330,8 +288,7 @@ func (o Link) Encode() []byte {
 
 // Encode implements Op.
 func (o Unlink) Encode() []byte {
-	b := codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeUnlink)}, uint64(o.Parent)), o.Name)
-	return appendTrack(b, o.Track)
+	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeUnlink)}, uint64(o.Parent)), o.Name)
 }
 
 // Encode implements Op.
@@ -382,12 +339,6 @@ func (o Touch) Encode() []byte {
 func (o Release) Encode() []byte {
 	b := codec.AppendUvarints([]byte{byte(codeRelease)}, uint64(o.Node))
 	return codec.AppendList(codec.AppendList(b, o.Members), o.Inos)
-}
-
-// Encode implements Op.
-func (o ReleaseAll) Encode() []byte {
-	b := codec.AppendUvarints([]byte{byte(codeReleaseAll)}, uint64(o.Node))
-	return codec.AppendUvarints(codec.AppendList(b, o.Members), uint64(o.After))
 }
 
 // Encode implements Op.

@@ -275,9 +275,6 @@ func (w *oracle) apply(op Op, now int64) errs.Kind {
 		}
 	case Release:
 		return w.release(op.Node, op.Members, op.Inos)
-	case ReleaseAll:
-		all := slices.DeleteFunc(slices.Collect(maps.Keys(w.inodes)), func(ino ids.Ino) bool { return ino <= op.After })
-		return w.release(op.Node, op.Members, all)
 	case Dropped:
 		for _, ino := range op.Inos {
 			delete(w.gone, ino)
@@ -633,7 +630,7 @@ func (w *oracle) dump() string {
 	fmt.Fprintf(&b, "count %d\n", len(w.inodes))
 	for _, id := range slices.Sorted(maps.Keys(w.quotas)) {
 		q := *w.quotas[id]
-		q.Used, q.Metered, q.Metadata = w.used(id), true, w.metadata(id)
+		q.Used, q.Metadata = w.used(id), w.metadata(id)
 		fmt.Fprintf(&b, "quota %d %+v\n", id, q)
 	}
 	return b.String() + describeRetention(w.policy, w.retained, w.snapshots)

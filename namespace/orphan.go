@@ -11,19 +11,13 @@ import (
 
 func (o Orphan) encode() []byte {
 	b := codec.AppendList(codec.AppendBool(make([]byte, 0, 8+2*len(o.Released)), o.Gone), o.Released)
-	if o.Dir != 0 {
-		b = codec.AppendUvarints(b, uint64(o.Dir))
-	}
-	return b
+	return codec.AppendUvarints(b, uint64(o.Dir))
 }
 
 func decodeOrphan(b []byte) (Orphan, error) {
 	d := decoder{codec.NewDecoder(b)}
-	o := Orphan{Gone: d.Bool(), Released: codec.List(d.Count(d.Len()), d.node)} // clients come and go
-	if d.Len() > 0 {
-		o.Dir = d.ino()
-		d.Require(o.Dir != 0)
-	}
+	// Clients come and go, so MaxMembers does not bound Released.
+	o := Orphan{Gone: d.Bool(), Released: codec.List(d.Count(d.Len()), d.node), Dir: d.ino()}
 	if !d.Done() {
 		return Orphan{}, errs.New(errs.Corrupt, "malformed orphan record %x", b)
 	}
@@ -61,29 +55,6 @@ func (o Release) apply(c *change) (errs.Kind, []byte) {
 		if v, ok := c.r.Get(orphanKey(ino)); ok {
 			c.release(ino, mustOrphan(ino, v), o.Node, o.Members, &res)
 		}
-	}
-	return errs.OK, res.encode()
-}
-
-func (o ReleaseAll) apply(c *change) (errs.Kind, []byte) {
-	if len(o.Members) == 0 {
-		return errs.Invalid, nil
-	}
-	var res ReleaseResult
-	type found struct {
-		ino    ids.Ino
-		orphan Orphan
-	}
-	var batch []found
-	Orphans(c.r, o.After, func(ino ids.Ino, orphan Orphan) bool {
-		batch = append(batch, found{ino, orphan})
-		return len(batch) < MaxBatch
-	})
-	for _, f := range batch {
-		c.release(f.ino, f.orphan, o.Node, o.Members, &res)
-	}
-	if len(batch) == MaxBatch {
-		res.Next = batch[MaxBatch-1].ino
 	}
 	return errs.OK, res.encode()
 }

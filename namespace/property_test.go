@@ -103,7 +103,7 @@ func (p *generator) op() Op {
 		if coin {
 			return Dropped{p.inos()}
 		}
-		return ReleaseAll{Node: node, Members: p.members(), After: p.ino() - 1}
+		return Release{Node: node, Members: p.members(), Inos: append(p.inos(), p.inos()...)}
 	case 19, 20, 21, 22:
 		return p.retentionOp(coin)
 	case 23, 24:

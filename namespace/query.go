@@ -121,7 +121,7 @@ type Orphan struct {
 	// Gone means that all members released the inode and it is deleted, but its contents may
 	// remain: contents.Drop and then Dropped must follow. Only regular files enter this state.
 	Gone bool
-	// Dir is the directory of the last link or of the Tmpfile, or 0 if that was not tracked.
+	// Dir is the directory of the last link or of the Tmpfile.
 	Dir ids.Ino
 }
 

@@ -24,7 +24,6 @@ type Quota struct {
 	Dir     ids.Ino
 	Used    uint64 // number of linked inodes charged to the quota
 	Pending bool   // Inherit has yet to propagate the quota below Dir
-	Metered bool   // false for a quota of an older data format until MeterQuota
 	Meter
 }
 
@@ -34,12 +33,7 @@ type Quota struct {
 type SetQuota struct {
 	Dir ids.Ino
 	Limits
-	unmetered bool // use the encoding of older data formats; occurs only in old logs
 }
-
-// MeterQuota starts the Meter of a quota of an older data format. Existing metadata is not counted.
-// Result: none. Errors: NotFound.
-type MeterQuota struct{ Quota ids.Quota }
 
 // Inherit charges a batch of Dir's entries, starting after the name After, to Dir's quota. Only
 // files that predate the quota need it. Result: see DecodeNext.
@@ -58,21 +52,12 @@ const inheritBatch = 512
 // ChangesQuotas reports whether an encoded operation may change a quota's limits or the quota that
 // a file is charged to.
 func ChangesQuotas(op []byte) bool {
-	return len(op) > 0 &&
-		slices.Contains([]code{codeSetQuota, codeSetMeteredQuota, codeInherit, codeRefuse}, code(op[0]))
+	return len(op) > 0 && slices.Contains([]code{codeSetQuota, codeInherit, codeRefuse}, code(op[0]))
 }
 
 // Encode implements Op.
 func (o SetQuota) Encode() []byte {
-	if o.unmetered {
-		return codec.AppendUvarints([]byte{byte(codeSetQuota)}, uint64(o.Dir), o.Bytes, o.Files)
-	}
-	return codec.AppendUvarints([]byte{byte(codeSetMeteredQuota)}, uint64(o.Dir), o.Bytes, o.Files, o.History)
-}
-
-// Encode implements Op.
-func (o MeterQuota) Encode() []byte {
-	return codec.AppendUvarints([]byte{byte(codeMeterQuota)}, uint64(o.Quota))
+	return codec.AppendUvarints([]byte{byte(codeSetQuota)}, uint64(o.Dir), o.Bytes, o.Files, o.History)
 }
 
 // Encode implements Op.
@@ -88,11 +73,7 @@ func (o Inherited) Encode() []byte {
 func (d *decoder) quotaOp(c code) Op {
 	switch c {
 	case codeSetQuota:
-		return SetQuota{Dir: d.ino(), Limits: Limits{Bytes: d.Uvarint(), Files: d.Uvarint()}, unmetered: true}
-	case codeSetMeteredQuota:
 		return SetQuota{Dir: d.ino(), Limits: Limits{Bytes: d.Uvarint(), Files: d.Uvarint(), History: d.Uvarint()}}
-	case codeMeterQuota:
-		return MeterQuota{Quota: ids.Quota(d.Uvarint())}
 	case codeInherit:
 		return Inherit{Dir: d.ino(), After: d.name()}
 	}
@@ -130,21 +111,15 @@ func Quotas(r index.Reader, fn func(id ids.Quota, q Quota) bool) {
 }
 
 func (q *Quota) encode() []byte {
-	b := codec.AppendUvarints(codec.AppendBool(nil, q.Pending), uint64(q.Dir), q.Bytes, q.Files, q.Used)
-	if q.Metered {
-		b = codec.AppendUvarints(b, q.History, q.Metadata, q.logged, uint64(q.loggedAt))
-	}
-	return b
+	return codec.AppendUvarints(codec.AppendBool(nil, q.Pending), uint64(q.Dir), q.Bytes, q.Files, q.History, q.Used,
+		q.Metadata, q.logged, uint64(q.loggedAt))
 }
 
 func decodeQuota(b []byte) (Quota, error) {
 	d := decoder{codec.NewDecoder(b)}
 	q := Quota{
-		Pending: d.Bool(), Dir: d.ino(), Limits: Limits{Bytes: d.Uvarint(), Files: d.Uvarint()}, Used: d.Uvarint(),
-	}
-	q.Metered = d.Len() > 0
-	if q.Metered {
-		q.History, q.Metadata, q.logged, q.loggedAt = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.timestamp()
+		Pending: d.Bool(), Dir: d.ino(), Limits: Limits{Bytes: d.Uvarint(), Files: d.Uvarint(), History: d.Uvarint()},
+		Used: d.Uvarint(), Meter: Meter{Metadata: d.Uvarint(), logged: d.Uvarint(), loggedAt: d.timestamp()},
 	}
 	if !d.Done() {
 		return Quota{}, errs.New(errs.Corrupt, "malformed quota record %x", b)
@@ -254,13 +229,11 @@ func (o SetQuota) apply(c *change) (errs.Kind, []byte) {
 	switch {
 	case o.Limits != Limits{} && own != nil:
 		own.Limits, own.changed = o.Limits, true
-		own.Metered = own.Metered || !o.unmetered
 	case o.Limits != Limits{}:
 		count := c.counters()
 		own = &account{
 			Quota: Quota{Limits: o.Limits, Dir: dir.ino, Pending: dir.Entries > 0}, id: ids.Quota(count.next),
 		}
-		own.Metered = !o.unmetered
 		count.next++
 		c.accounts = append(c.accounts, own)
 		c.recharge(dir, own)
@@ -314,15 +287,6 @@ func (o Inherited) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, nil
 }
 
-func (o MeterQuota) apply(c *change) (errs.Kind, []byte) {
-	a := c.account(o.Quota)
-	if a == nil {
-		return errs.NotFound, nil
-	}
-	a.Metered, a.changed = true, true
-	return errs.OK, nil
-}
-
 func quotaKey(id ids.Quota) []byte {
 	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), tableQuota), uint64(id))
 }
@@ -343,7 +307,7 @@ func (c *checker) checkQuotas() {
 		if dir, ok := c.inodes[q.Dir]; !ok || !dir.IsDir() || dir.Quota != id || dir.Nlink == 0 {
 			c.report("T11: quota %d is rooted at inode %d, which does not have it", id, q.Dir)
 		}
-		if int64(q.Metadata) > metadata[id] {
+		if int64(q.Metadata) != metadata[id] {
 			c.report("T13: quota %d has %d bytes of metadata, counted %d", id, q.Metadata, metadata[id])
 		}
 		if q.Used != files[id] {

@@ -39,9 +39,9 @@ func (o Rename) apply(c *change) (errs.Kind, []byte) {
 // resolve loads the inodes and runs the checks common to replace and exchange. It checks in the
 // same order as Linux, so that invalid calls fail with the same errors.
 func (m *move) resolve() errs.Kind {
-	const known = RenameNoReplace | RenameExchange | RenameWhiteout | RenameTrackAll
+	const known = RenameNoReplace | RenameExchange | RenameWhiteout
 	exchange := m.Flags&RenameExchange != 0
-	if m.Flags&^known != 0 || exchange && m.Flags&^RenameTrackAll != RenameExchange {
+	if m.Flags&^known != 0 || exchange && m.Flags != RenameExchange {
 		return errs.Invalid
 	}
 	var kind errs.Kind
@@ -95,7 +95,7 @@ func (m *move) reparent(n, from, to *loadedInode) {
 		from.Nlink--
 		to.Nlink++
 		n.Parent = to.ino
-	case from != to && m.Flags&RenameTrack != 0:
+	case from != to:
 		n.Parent = to.ino
 	}
 }
@@ -141,7 +141,6 @@ func (m *move) replace() (errs.Kind, []byte) {
 	res := RenameResult{Ino: from.ino}
 	if to != nil {
 		m.newDir.Entries--
-		c.track = m.Flags&RenameTrackOrphan != 0
 		res.Replaced, res.Type, res.Orphan = to.ino, to.Type(), c.dropLink(m.newDir, to)
 	}
 	c.delete(DirentKey(m.oldDir.ino, m.OldName))

@@ -44,11 +44,8 @@ type Gone struct {
 	Type Type
 }
 
-// ReleaseResult is the result of Release and ReleaseAll.
-type ReleaseResult struct {
-	Gone []Gone
-	Next ids.Ino // After for the next ReleaseAll, or 0 if finished
-}
+// ReleaseResult is the result of Release.
+type ReleaseResult struct{ Gone []Gone }
 
 func (r InodeResult) encode() []byte {
 	return append(binary.AppendUvarint(nil, uint64(r.Ino)), r.Inode.Encode()...)
@@ -69,7 +66,7 @@ func (r RenameResult) encode() []byte {
 }
 
 func (r ReleaseResult) encode() []byte {
-	b := codec.AppendUvarints(nil, uint64(r.Next), uint64(len(r.Gone)))
+	b := codec.AppendUvarints(nil, uint64(len(r.Gone)))
 	for _, g := range r.Gone {
 		b = append(binary.AppendUvarint(b, uint64(g.Ino)), byte(g.Type))
 	}
@@ -105,10 +102,10 @@ func DecodeRenameResult(b []byte) (RenameResult, error) {
 	return r, d.resultErr("rename", b)
 }
 
-// DecodeReleaseResult parses the result of Release and ReleaseAll.
+// DecodeReleaseResult parses the result of Release.
 func DecodeReleaseResult(b []byte) (ReleaseResult, error) {
 	d := decoder{codec.NewDecoder(b)}
-	r := ReleaseResult{Next: d.ino(), Gone: codec.List(d.Count(MaxBatch), func() Gone {
+	r := ReleaseResult{Gone: codec.List(d.Count(MaxBatch), func() Gone {
 		return Gone{Ino: d.ino(), Type: Type(d.Byte())}
 	})}
 	return r, d.resultErr("release", b)

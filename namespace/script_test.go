@@ -183,8 +183,6 @@ func (h *harness) op(verb string, a args) Op {
 		return Touch{list}
 	case "release":
 		return Release{Node: ids.NodeID(a.num("node", 10)), Members: a.members(), Inos: h.inos(a)}
-	case "releaseall":
-		return ReleaseAll{Node: ids.NodeID(a.num("node", 10)), Members: a.members(), After: ids.Ino(a.num("after", 10))}
 	case "dropped":
 		return Dropped{h.inos(a)}
 	case "quota":
@@ -271,7 +269,7 @@ func result(op Op, body []byte) string {
 		res, err = DecodeUnlinkResult(body)
 	case Rename:
 		res, err = DecodeRenameResult(body)
-	case Release, ReleaseAll:
+	case Release:
 		res, err = DecodeReleaseResult(body)
 	case Inherit:
 		next, err := DecodeNext(body)

@@ -3,7 +3,6 @@ package namespace
 import (
 	"encoding/binary"
 
-	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/ids"
 )
 
@@ -52,21 +51,14 @@ func (c *change) skipInodes(s ShardSet) {
 	count.next = s.firstFit(count.next)
 }
 
-// appendOpcode starts an operation: with the opcode plain if s is the zero value, and otherwise
-// with the opcode placed and s.
-func (s ShardSet) appendOpcode(b []byte, plain, placed code) []byte {
-	if s.count == 0 {
-		return append(b, byte(plain))
-	}
-	return codec.AppendBytes(binary.AppendUvarint(append(b, byte(placed)), uint64(s.count)), s.bits)
+// append encodes s as the number of shards, followed by one bit for each.
+func (s ShardSet) append(b []byte) []byte {
+	return append(binary.AppendUvarint(b, uint64(s.count)), s.bits...)
 }
 
-// shardSet decodes a set if the operation has one.
-func (d *decoder) shardSet(present bool) ShardSet {
-	if !present {
-		return ShardSet{}
-	}
-	count, bits := d.Uvarint(), d.String(MaxShards/8)
-	d.Require(count >= 1 && count <= MaxShards && uint64(len(bits)) == (count+7)/8)
-	return ShardSet{count: int(count), bits: bits}
+func (d *decoder) shardSet() ShardSet {
+	count := d.Uvarint()
+	d.Require(count <= MaxShards)
+	bits := d.Take(int(min(count, MaxShards)+7) / 8)
+	return ShardSet{count: int(count), bits: string(bits)}
 }

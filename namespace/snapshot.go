@@ -28,7 +28,7 @@ type RenameSnapshot struct{ OldName, NewName string }
 type RemoveSnapshot struct{ Name string }
 
 // SnapshotAttr is the st_mode, including the type bits, and the owner of a snapshot's directory.
-// It is zero for snapshots taken before data format 11.
+// If it is zero, the directory has the attributes of the root.
 type SnapshotAttr struct{ Mode, UID, GID uint32 }
 
 // Encode implements Op.

@@ -6,7 +6,7 @@ import (
 	"runtime/debug"
 
 	"dfs/internal/api/control"
-	"dfs/internal/node/datadir"
+	"dfs/internal/leaf/dataformat"
 
 	"github.com/spf13/cobra"
 )
@@ -32,7 +32,7 @@ func binaryVersion() string {
 // versionLine is what dfs version and dfs --version print.
 func versionLine() string {
 	return fmt.Sprintf("dfs %s, data format %d, control protocol %d, %s %s/%s\n",
-		binaryVersion(), datadir.Format, control.Protocol, runtime.Version(), runtime.GOOS, runtime.GOARCH)
+		binaryVersion(), dataformat.Current, control.Protocol, runtime.Version(), runtime.GOOS, runtime.GOARCH)
 }
 
 func newVersion(e *env) *cobra.Command {

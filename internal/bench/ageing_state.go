@@ -209,7 +209,7 @@ func (a *aged) buildSpool(ctx context.Context, n int) error {
 		if i%2 == 0 {
 			return link(spoolEntries + i/2), nil
 		}
-		return namespace.Unlink{Parent: spool, Name: scatteredName(i / 2), Track: true}.Encode(), nil
+		return namespace.Unlink{Parent: spool, Name: scatteredName(i / 2)}.Encode(), nil
 	})
 	return err
 }

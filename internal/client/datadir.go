@@ -18,6 +18,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -38,6 +39,7 @@ const unmountGrace = 2*finalTimeout + time.Second
 
 // state is the content of client.json.
 type state struct {
+	Format      int                  `json:"format"`
 	Cluster     string               `json:"cluster"`
 	Authority   identity.Fingerprint `json:"authority"` // zero for a static cluster
 	Token       string               `json:"token"`     // digest of the token that admitted the client
@@ -96,6 +98,9 @@ func openData(ctx context.Context, path string, create bool) (*dataDir, error) {
 		return nil, hint.Add(errs.New(errs.NotFound, "there are no client credentials in %s", path),
 			"mount with a token first: dfs token create --client on a node, then dfs mount TOKEN MOUNTPOINT here")
 	}
+	if err := checkFormat(path); err != nil { // before the lock, which writes to the directory
+		return nil, err
+	}
 	lock, err := lockData(ctx, path)
 	if err != nil {
 		return nil, err
@@ -105,6 +110,20 @@ func openData(ctx context.Context, path string, create bool) (*dataDir, error) {
 		return nil, errors.Join(err, lock.Release())
 	}
 	return d, nil
+}
+
+// checkFormat fails if a client of another data format has enrolled in the directory. It leaves a
+// missing or damaged state to load.
+func checkFormat(path string) error {
+	var s struct{ Format int }
+	text, _ := os.ReadFile(filepath.Join(path, stateName))
+	if json.Unmarshal(text, &s) != nil || s.Format == dataformat.Current {
+		return nil
+	}
+	err := errs.New(errs.NotSupported, "the client in %s belongs to a filesystem of another data format than %d, "+
+		"which this version of dfs uses", path, dataformat.Current)
+	return hint.Add(err, "mount it with the version of dfs that made it, to copy the files into a new filesystem; "+
+		"mount that one with a new token and another --data")
 }
 
 // lockData locks a data directory. It waits for a process that is no longer mounted to exit.
@@ -161,6 +180,7 @@ func (d *dataDir) createKey() (err error) {
 
 // save durably writes d.state.
 func (d *dataDir) save() error {
+	d.state.Format = dataformat.Current
 	text, err := json.Marshal(d.state)
 	if err != nil {
 		return errs.Wrap(errs.Invalid, err, "encode %s", stateName)

@@ -9,13 +9,14 @@ import (
 	"encoding/json"
 	"io"
 
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 )
 
 // Format is the version of the join and membership messages.
-const Format = 2
+const Format = dataformat.Current
 
 const versionHint = "use the same version of dfs on both nodes; see: dfs version"
 

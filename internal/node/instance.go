@@ -310,7 +310,7 @@ func (n *instance) attachComponents(lastView views.View) {
 
 	n.upgrader = &upgrader{
 		reload: n.opts.Reload, engine: n.engine, index: n.storage.index, dir: n.data.Path,
-		host: n.host, checkPeers: n.members.CheckPeersPreserveLocks,
+		host: n.host,
 	}
 	n.api.storage, n.api.engine = n.storage, n.engine
 }

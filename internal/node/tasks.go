@@ -20,7 +20,7 @@ import (
 func (n *instance) openTasks() {
 	tasks := maintenance.New(maintenance.Config{
 		Router: n.router, Shards: n.data.Shards, MountPoint: n.cfg.Mount,
-		Clock: n.clock, Capacity: n.store.Capacity, DelayBudgets: n.data.PreBudget,
+		Clock: n.clock, Capacity: n.store.Capacity,
 	})
 	purge.Service{Router: n.router, Root: n.root.Engine, Logger: n.log}.Register()
 	feed := changefeed.New(n.router, func() placement.Layout {

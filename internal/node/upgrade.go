@@ -10,6 +10,7 @@ import (
 
 	"dfs/fusefs"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
@@ -76,7 +77,7 @@ func UpgradeFingerprint(c Config) (string, error) {
 		c.Mount, *c.AllowOther, c.Suid, c.Dev, c.Atime, c.Cache > 0)
 	return fmt.Sprintf("estate=%d format=%d cluster=%q id=%d data=%q "+
 		"listen=%q metrics=%q fabric=%q rdma_device=%q %s\n",
-		fusefs.HandoverFormat, datadir.Format, c.Cluster, c.ID, c.Data,
+		fusefs.HandoverFormat, dataformat.Current, c.Cluster, c.ID, c.Data,
 		c.Listen, c.Metrics, c.Fabric, c.Device, mounted), nil
 }
 
@@ -100,12 +101,11 @@ func CheckUpgradeFingerprint(c Config, theirs string) error {
 
 // upgrader brings a serving node to the point where it can export its state.
 type upgrader struct {
-	reload     *Reload // nil if live upgrade is not supported
-	engine     *shards.Node
-	index      *index.Index
-	host       *replicas.Host
-	dir        string       // the data directory
-	checkPeers func() error // fails if a peer does not support live upgrade
+	reload *Reload // nil if live upgrade is not supported
+	engine *shards.Node
+	index  *index.Index
+	host   *replicas.Host
+	dir    string // the data directory
 }
 
 // pause checks that an upgrade is possible and pauses the mount, so that applications block until
@@ -114,10 +114,7 @@ func (u *upgrader) pause(ctx context.Context, server *fusefs.Server) error {
 	if u.reload == nil {
 		return errs.New(errs.NotSupported, "this node does not support live upgrade")
 	}
-	err := u.checkPeers()
-	if err == nil {
-		err = u.reload.Check(ctx)
-	}
+	err := u.reload.Check(ctx)
 	if err == nil {
 		err = u.preflush(ctx)
 	}

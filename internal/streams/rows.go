@@ -84,8 +84,7 @@ func hasData(key []byte) bool { return tableOf(key) == tableChunk || tableOf(key
 // Unversioned reports whether a key belongs to this package and has no history.
 func Unversioned(key []byte) bool { return IsKey(key) && !hasData(key) }
 
-// Reference returns the data that a row refers to, if any. That may be empty; data format 13
-// stored a position for it, which differs among the replicas.
+// Reference returns the data that a row refers to, if any. That may be empty.
 func Reference(key, value []byte) (DataRef, bool) {
 	return decodeRef(value), hasData(key) && len(value) >= refSize
 }

@@ -122,18 +122,6 @@ func TestRejectionIsFinal(t *testing.T) {
 	})
 }
 
-// A log of data format 13 replays as it was first applied. Its replicas would differ otherwise.
-func TestOldRejectionChangesNothing(t *testing.T) {
-	old := envelope(1, 1, 0, 9)
-	old[1] = codeOldEnvelope
-	newHarness(1).run(t, []transition{
-		{"begin", step(Begin, 2, 1, 0), errs.OK, 0},
-		{"too early", old, errs.Moved, 0},
-		{"activate", step(Activate, 2, 1, 0), errs.OK, 0},
-		{"the same again", old, errs.OK, 9},
-	})
-}
-
 // GR4.
 func TestDestination(t *testing.T) {
 	source := newHarness(Root)
@@ -177,7 +165,9 @@ func TestDestination(t *testing.T) {
 		{"begin, delayed", step(Begin, 2, 2, 0), errs.Stale, 0},
 		{"activate, delayed", step(Activate, 2, 0, 0), errs.Stale, 0},
 		{"the next move", step(Begin, 3, 1, 0), errs.OK, 0},
-		{"activate as in format 13", step(Activate, 3, 1, 0), errs.OK, 0},
+		{"activate too early", step(Activate, 3, 1, 0), errs.Stale, 0},
+		{"complete", step(Complete, 3, 1, 0), errs.OK, 0},
+		{"activate", step(Activate, 3, 0, 0), errs.OK, 0},
 		{"owned", envelope(1, 1, 0, 9), errs.OK, 9},
 	})
 }

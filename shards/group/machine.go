@@ -62,7 +62,7 @@ func (m *Machine) Dispatch(
 		return m.apply(tx, sub, origin, at, op, data)
 	case isEnvelope(op):
 		if e, ok := decodeEnvelope(op); ok {
-			return m.applyEnvelope(tx, sub, at, &e, data, isCode(op, codeOldEnvelope))
+			return m.applyEnvelope(tx, sub, at, &e, data)
 		}
 	case isCode(op, codePut):
 		return applyPut(tx.Writer(system, at), at, op), nil
@@ -111,7 +111,7 @@ func (m *Machine) noteChange(sub ids.Subgroup, at hlc.Timestamp) {
 }
 
 func (m *Machine) applyEnvelope(
-	tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, e *Envelope, data statemachine.DataRef, old bool,
+	tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, e *Envelope, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
 	w, key := tx.Writer(system, at), sessionKey(e)
 	s := getSession(w, key)
@@ -129,10 +129,8 @@ func (m *Machine) applyEnvelope(
 	if e.Epoch != m.epoch || getShard(w, m.id, sub).state != Owned { // GR2
 		// The origin sends the operation again with a new counter. A copy of this envelope may still come
 		// through another gateway, and must be rejected too, even if the subgroup has arrived by then.
-		if !old { // a replay must reach the state that the other replicas have
-			s.advance(e)
-			w.PutUnversioned(key, s.encode())
-		}
+		s.advance(e)
+		w.PutUnversioned(key, s.encode())
 		return skip(w, errs.Moved, m.ownership(w))
 	}
 	out := Outcome{Kind: e.Refusal, Timestamp: at}

@@ -140,9 +140,6 @@ func (m *Machine) seal(w index.Writer, step *Step, s *shard) errs.Kind {
 }
 
 func (m *Machine) activate(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) errs.Kind {
-	if step.Move == s.move && s.state == Incoming && step.Attempt == s.attempt && step.Seq == s.seq {
-		s.state, s.seq = Received, s.seq+1 // in a log of data format 13, Activate includes Complete
-	}
 	if step.Move != s.move || s.state != Received && s.state != Owned {
 		return errs.Stale
 	}

@@ -16,11 +16,10 @@ import (
 const marker = 0xff
 
 const (
-	codeOldEnvelope = 1 // of data format 13, whose rejection did not use up its counter
-	codePut         = 2
-	codeFence       = 3
-	codeStep        = 4
-	codeEnvelope    = 5
+	codePut      = 2
+	codeFence    = 3
+	codeStep     = 4
+	codeEnvelope = 5
 )
 
 func isCode(op []byte, code byte) bool { return len(op) >= 2 && op[0] == marker && op[1] == code }
@@ -53,7 +52,7 @@ func (e *Envelope) Encode() []byte {
 	return append(b, e.Op...)
 }
 
-func isEnvelope(op []byte) bool { return isCode(op, codeEnvelope) || isCode(op, codeOldEnvelope) }
+func isEnvelope(op []byte) bool { return isCode(op, codeEnvelope) }
 
 func decodeEnvelope(op []byte) (e Envelope, ok bool) {
 	if !isEnvelope(op) {

@@ -13,7 +13,7 @@ var authorization = []mutant{
 	one("a proof is believed without its entry", "./internal/fs/guard TestOpenFiles",
 		"internal/fs/guard/reach.go", "return err == nil && found == ino", "return err == nil || found == ino"),
 	one("an unlinked file forgets its directory", "./internal/fs/guard TestOpenFiles",
-		"namespace/change.go", "o.Dir = dir", "_ = dir"),
+		"namespace/change.go", "Orphan{Dir: dir}.encode(), isNew", "Orphan{}.encode(), isNew"),
 	one("a discarded timestamp proves reachability", "./internal/fs/guard TestHistory",
 		"internal/fs/guard/reach.go", "!retained.Has(t)", "!retained.Has(t) && false"),
 	one("a lagging gateway refuses for good", "./internal/fs/guard TestLaggingGateway",

@@ -24,7 +24,7 @@ func (c *client) operation() (sub ids.Subgroup, op, data []byte) {
 	sub, op, data = p.operation(c.rng, c.own)
 	author := ids.Author{Node: c.m.id, UID: uint32(c.m.counter % 3 * 1000)}
 	switch {
-	case c.m.counter%4 == 0: // as in the logs of older formats
+	case c.m.counter%4 == 0: // the author is unknown
 		return sub, op, data
 	case sub == ids.Namespace:
 		return sub, namespace.WithAuthor(op, author), data

@@ -15,7 +15,7 @@
 //	    52       4  dataLen      length of the data in bytes
 //	    56       2  subgroup     subgroup that the operation belongs to
 //	    58       1  kind         Op, Pad, View, Mark or Copy
-//	    59       1  format       2, or 1 if the record is not part of the running hash (see Chain)
+//	    59       1  format       2
 //	    60       4  durable      ring: 1 if the data is relayed; log: distance back to the
 //	                             durable LSN at append time, in 64-byte units, saturating
 //	    64     4*n  checksums    CRC-32C of each 4096-byte data block (the last may be shorter)

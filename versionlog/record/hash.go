@@ -11,12 +11,8 @@ import (
 //
 // Chain reads only r's metadata, and leaves out the fields in which the logs of a group differ: the
 // magic, the position and the durable field. It covers the data through the block checksums, which
-// remain when a replica erases or drops that data. Records of format 1 do not change the hash, so
-// replicas agree on it even if some have compacted such records away.
+// remain when a replica erases or drops that data.
 func (r Record) Chain(prev uint64) uint64 {
-	if r[59] == unhashedFormat {
-		return prev
-	}
 	var b [8 + 16 + 28 + 8]byte
 	binary.LittleEndian.PutUint64(b[:], prev)
 	copy(b[8:], r[8:24])   // version and timestamp

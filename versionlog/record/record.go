@@ -21,8 +21,6 @@ const (
 const (
 	magic  = 0x52736664 // "dfsR"
 	format = 2
-
-	unhashedFormat = 1 // the same layout, from before logs had a running hash
 )
 
 // Kind is the type of a record. Its values are stored.
@@ -166,7 +164,7 @@ func PeekSize(b []byte) (int, error) {
 	if !HasMagic(b) {
 		return 0, errs.New(errs.Corrupt, "record magic is %#x, want %#x", m, uint32(magic))
 	}
-	if b[59] != format && b[59] != unhashedFormat {
+	if b[59] != format {
 		return 0, errs.New(errs.Corrupt, "unsupported record format %d, want %d", b[59], format)
 	}
 	kind, opLen, dataLen := Kind(b[58]), le.Uint32(b[48:]), le.Uint32(b[52:])

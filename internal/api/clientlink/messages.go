@@ -9,6 +9,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -17,7 +18,7 @@ import (
 )
 
 // Format is the version of the protocol, including the messages of package router.
-const Format = 1
+const Format = dataformat.Current
 
 // Action says what a Hello or a Request asks for.
 type Action string
@@ -67,7 +68,7 @@ const MaxName = 256
 func (h *Hello) Check() error {
 	switch {
 	case h.Format != Format:
-		err := errs.New(errs.NotSupported, "the client uses protocol %d, the node uses %d", h.Format, Format)
+		err := errs.New(errs.NotSupported, "the client uses data format %d, the node uses %d", h.Format, Format)
 		return hint.Add(err, "use the same version of dfs on both; see: dfs version")
 	case h.Action != Enroll && h.Action != Mount && h.Action != Link,
 		h.Action != Enroll && !h.Client.IsClient(),

@@ -47,7 +47,7 @@ func Deploy(ctx context.Context, binary, dir string, o Options) (*Cluster, error
 			return nil, errors.Join(errs.Wrap(errs.KindOf(err), err, "deploy %v", n), stopErr, c.Close())
 		}
 	}
-	// A single group has nothing to rebalance, and older binaries do not report that.
+	// A single group has nothing to rebalance.
 	if o.Nodes > cmp.Or(o.Replicas, shards.DefaultReplicas) {
 		if err := c.AwaitSettled(ctx); err != nil {
 			_, stopErr := stopAll(c.Nodes)

@@ -129,9 +129,6 @@ func contentChanges(base change, op contents.Op, begins bool) []change {
 		}
 		return all
 	case contents.SetTimes:
-		if op == (contents.SetTimes{Ino: op.Ino, KeepCtime: true}) { // how older releases logged a close
-			return []change{one(mountcall.WatchWrite, op.Ino)}
-		}
 		return []change{one(mountcall.WatchAttrib, op.Ino)}
 	case contents.Truncate:
 		return []change{one(mountcall.WatchTruncate, op.Ino)}

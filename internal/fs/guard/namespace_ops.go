@@ -39,33 +39,19 @@ func (c *check) namespaceOp(encoded []byte) ([]byte, error) {
 		op.Inodes, err = keepReachable(c, op.Inodes, func(a namespace.Access) ids.Ino { return a.Ino })
 		return op.Encode(), err
 	}
-	return c.change(op, encoded)
+	return nil, c.change(op, encoded)
 }
 
 // change checks an operation that changes the tree, the snapshots or the settings of a directory.
-func (c *check) change(op namespace.Op, encoded []byte) ([]byte, error) {
+func (c *check) change(op namespace.Op, encoded []byte) error {
 	inos := operands(op)
 	if inos == nil && (c.confined || !changesWhole(op)) { // GD1
-		return nil, errForbidden
+		return errForbidden
 	}
 	if err := c.require(inos...); err != nil { // GD4
-		return nil, err
+		return err
 	}
-	if err := c.checkSize(encoded); err != nil {
-		return nil, err
-	}
-	switch op := op.(type) { // other mounts rely on the tracking
-	case namespace.Tmpfile:
-		op.Track = true
-		return op.Encode(), nil
-	case namespace.Unlink:
-		op.Track = true
-		return op.Encode(), nil
-	case namespace.Rename:
-		op.Flags |= namespace.RenameTrackAll
-		return op.Encode(), nil
-	}
-	return nil, nil
+	return c.checkSize(encoded)
 }
 
 // maxPlainOp exceeds the length of any valid change that is not namespace.Bulky.

@@ -84,8 +84,8 @@ func (w *world) namespaceCases() (all []opCase) {
 		namespace.Init{}, namespace.Claim{}, namespace.AdvanceClaim{State: 2}, namespace.Thin{}, namespace.Trim{},
 		namespace.Missed{},
 		namespace.SetBudget{}, namespace.Refuse{}, namespace.Expire{}, namespace.SetPolicy{},
-		namespace.MeterQuota{Quota: 1}, namespace.Inherit{Dir: w.inos["/home"]}, namespace.Inherited{Quota: 1},
-		namespace.Dropped{}, namespace.ReleaseAll{Node: client, Members: []ids.NodeID{client}},
+		namespace.Inherit{Dir: w.inos["/home"]}, namespace.Inherited{Quota: 1},
+		namespace.Dropped{},
 	} {
 		add("administration", op, nodesOnly)
 	}

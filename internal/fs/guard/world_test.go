@@ -189,13 +189,12 @@ func (w *world) write(ino ids.Ino, size int) {
 
 func (w *world) unlink(p string) {
 	dir, name := w.entry(p)
-	w.do(0, namespace.Unlink{Parent: dir, Name: name, Track: true}, 0)
+	w.do(0, namespace.Unlink{Parent: dir, Name: name}, 0)
 }
 
 func (w *world) renameOp(from, to string) (op namespace.Rename) {
 	op.OldParent, op.OldName = w.entry(from)
 	op.NewParent, op.NewName = w.entry(to)
-	op.Flags = namespace.RenameTrackAll
 	return op
 }
 

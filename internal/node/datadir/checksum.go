@@ -15,12 +15,8 @@ func withChecksum(text []byte) []byte {
 	return append(fmt.Appendf(nil, "%s%08x\n", checksumPrefix, crc32.Checksum(text, castagnoli)), text...)
 }
 
-// checkedText undoes withChecksum, and reports whether the file is intact. A file of a format before
-// 14 has no checksum, and is returned as it is.
+// checkedText undoes withChecksum, and reports whether the file is intact.
 func checkedText(file []byte) (text []byte, ok bool) {
-	if !bytes.HasPrefix(file, []byte(checksumPrefix)) {
-		return file, true
-	}
 	_, text, _ = bytes.Cut(file, []byte("\n"))
 	return text, bytes.Equal(file, withChecksum(text))
 }

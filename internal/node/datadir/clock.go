@@ -32,7 +32,7 @@ func (d *Dir) LoadClock() (clock.State, error) {
 func decodeClock(file []byte) (clock.State, bool) {
 	for _, part := range [][]byte{file[:len(file)/2], file[len(file)/2:], file} { // all, if the second is cut off
 		var s clock.State
-		if text, ok := checkedText(part); ok && len(text) < len(part) && json.Unmarshal(text, &s) == nil {
+		if text, ok := checkedText(part); ok && json.Unmarshal(text, &s) == nil {
 			return s, true
 		}
 	}

@@ -17,8 +17,7 @@ import (
 
 // verify fails if the identity is incomplete or contradicts the certificate in the directory.
 func (id Identity) verify(dir string) error {
-	if id.Cluster == "" || !slices.Contains(id.Members, id.Node) || id.Shards < 1 ||
-		id.Format > oldestFormat && id.Created.IsZero() {
+	if id.Cluster == "" || !slices.Contains(id.Members, id.Node) || id.Shards < 1 || id.Created.IsZero() {
 		return damagedIdentity(dir, "is damaged")
 	}
 	if !exists(dir, keysName, nodeCrtName) {

@@ -11,21 +11,13 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
 	"dfs/internal/node/config"
 	"dfs/shards"
-)
-
-// Format is the version of the data directory (identity, view state, log, index) and of the wire
-// protocol. It increases with every change that an older binary would misread. Data directories
-// from oldestFormat on are upgraded when opened.
-const (
-	Format       = 14
-	oldestFormat = 2
-	budgetFormat = 11 // the first with history budgets
 )
 
 // Names in the data directory.
@@ -53,7 +45,6 @@ type Dir struct {
 	Replicas    int
 	Group       ids.Group // 0 for the data directory itself; see GroupDir
 	Incarnation uint32    // identifies this start of the node (ND3)
-	PreBudget   bool      // just upgraded from a format without history budgets
 	lock        *control.Lock
 	opened      os.FileInfo // of the lock file, if this is the data directory itself
 	kept        *keptFiles  // set by start
@@ -71,12 +62,9 @@ func (d *Dir) Close() error { return d.lock.Release() }
 // Open opens or creates c.Data and starts a new incarnation. c must be valid. It fails with
 // errs.Busy if the directory is locked, and with errs.Invalid if it belongs to another node.
 func Open(c config.Config) (*Dir, error) {
-	if err := os.MkdirAll(c.Data, 0o700); err != nil {
-		return nil, WithDiskHint(errs.Wrap(errs.IO, err, "create the data directory"), c.Data)
-	}
-	lock, err := control.TakeLock(c.Data)
+	lock, err := createAndLock(c.Data)
 	if err != nil {
-		return nil, WithDiskHint(err, c.Data)
+		return nil, err
 	}
 	d := &Dir{Path: c.Data, lock: lock}
 	if err := d.open(c); err != nil {
@@ -84,6 +72,19 @@ func Open(c config.Config) (*Dir, error) {
 		return nil, WithDiskHint(err, c.Data)
 	}
 	return d, nil
+}
+
+// createAndLock locks a directory, which it creates if necessary. Locking writes to the directory, so
+// it refuses another format first.
+func createAndLock(dir string) (*control.Lock, error) {
+	if _, err := ReadIdentity(dir); errors.Is(err, errs.NotSupported) {
+		return nil, err
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, WithDiskHint(errs.Wrap(errs.IO, err, "create the data directory"), dir)
+	}
+	lock, err := control.TakeLock(dir)
+	return lock, WithDiskHint(err, dir)
 }
 
 func (d *Dir) open(c config.Config) error {
@@ -97,10 +98,6 @@ func (d *Dir) open(c config.Config) error {
 		return err
 	}
 	if err := id.Check(c); err != nil {
-		return err
-	}
-	d.PreBudget = id.Format < budgetFormat
-	if err := id.upgradeFormat(d.Path); err != nil {
 		return err
 	}
 	if when, err := os.ReadFile(filepath.Join(d.Path, leftName)); err == nil {
@@ -144,7 +141,7 @@ func (d *Dir) create(c config.Config) (Identity, error) {
 		return Identity{}, err
 	}
 	id := Identity{
-		Format:   Format,
+		Format:   dataformat.Current,
 		Cluster:  c.Cluster,
 		Node:     c.ID,
 		Members:  c.Members(),
@@ -158,12 +155,9 @@ func (d *Dir) create(c config.Config) (Identity, error) {
 // LockEmpty creates and locks the directory for a new node. It fails unless the directory is empty,
 // apart from leftovers of an interrupted init or join.
 func LockEmpty(dir string) (*control.Lock, error) {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, WithDiskHint(errs.Wrap(errs.IO, err, "create the data directory"), dir)
-	}
-	lock, err := control.TakeLock(dir)
+	lock, err := createAndLock(dir)
 	if err != nil {
-		return nil, WithDiskHint(err, dir)
+		return nil, err
 	}
 	if id, err := ReadIdentity(dir); err == nil {
 		lock.Release()

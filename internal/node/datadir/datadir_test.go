@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
@@ -215,35 +216,17 @@ func TestOtherFormat(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, format := range []int{oldestFormat - 1, Format + 1} {
-		other := strings.Replace(string(text), fmt.Sprint("format = ", Format), fmt.Sprint("format = ", format), 1)
+	for _, format := range []int{dataformat.Current - 1, dataformat.Current + 1} {
+		other := strings.Replace(string(text), fmt.Sprint("format = ", dataformat.Current), fmt.Sprint("format = ", format), 1)
 		unchecked, _ := checkedText([]byte(other))
 		if err := os.WriteFile(path, withChecksum(unchecked), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := Open(c); errs.KindOf(err) != errs.NotSupported ||
 			!strings.Contains(err.Error(), "this version of dfs uses format") ||
-			!strings.Contains(hint.Of(err), "dfs version") {
+			!strings.Contains(hint.Of(err), "version") {
 			t.Errorf("format %d: %v, hint %q", format, err, hint.Of(err))
 		}
-	}
-}
-
-// Opening a data directory of an older format upgrades it.
-func TestOlderFormat(t *testing.T) {
-	c := testConfig(t)
-	mustOpen(t, c).Close()
-	id, err := ReadIdentity(c.Data)
-	if err != nil {
-		t.Fatal(err)
-	}
-	id.Format = oldestFormat
-	if err := writeIdentity(c.Data, id); err != nil {
-		t.Fatal(err)
-	}
-	mustOpen(t, c).Close()
-	if id, err = ReadIdentity(c.Data); err != nil || id.Format != Format {
-		t.Errorf("after it was opened the format is %d, %v", id.Format, err)
 	}
 }
 

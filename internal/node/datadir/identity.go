@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -76,18 +77,6 @@ func Found(c config.Config) (err error) {
 	return err
 }
 
-// upgradeFormat upgrades the directory to Format, after which older binaries refuse to open it.
-func (id *Identity) upgradeFormat(dir string) error {
-	if id.Format == Format {
-		return nil
-	}
-	if err := id.padViewFile(dir); err != nil {
-		return err
-	}
-	id.Format = Format
-	return writeIdentity(dir, *id)
-}
-
 // writeIdentity atomically writes the identity file.
 func writeIdentity(dir string, id Identity) error {
 	text, err := toml.Marshal(id)
@@ -99,7 +88,7 @@ func writeIdentity(dir string, id Identity) error {
 }
 
 // ReadIdentity reads and verifies the identity file. It fails with errs.NotFound if dir is not a
-// data directory.
+// data directory, and with errs.NotSupported if it has another format.
 func ReadIdentity(dir string) (Identity, error) {
 	path := filepath.Join(dir, identityName)
 	text, err := os.ReadFile(path)
@@ -111,18 +100,29 @@ func ReadIdentity(dir string) (Identity, error) {
 	}
 	var id Identity
 	err = toml.NewDecoder(bytes.NewReader(text)).Decode(&id)
-	if _, ok := checkedText(text); !ok || err != nil || id.Format < 1 || id.Format <= Format && id.Node == 0 {
-		return Identity{}, damagedIdentity(dir, "is damaged")
+	// The identity of another format may have other fields and no checksum. A checksum that fails means
+	// that the number cannot be trusted.
+	_, intact := checkedText(text)
+	if id.Format > 0 && id.Format != dataformat.Current && (intact || !bytes.HasPrefix(text, []byte(checksumPrefix))) {
+		return Identity{}, otherFormat(dir, id.Format)
 	}
-	if id.Format < oldestFormat || id.Format > Format {
-		err := errs.New(errs.NotSupported, "data directory %s has format %d, but this version of dfs uses format %d",
-			dir, id.Format, Format)
-		return Identity{}, hint.Add(err, "use the dfs binary that wrote it; see: dfs version")
+	if !intact || err != nil || id.Format != dataformat.Current {
+		return Identity{}, damagedIdentity(dir, "is damaged")
 	}
 	if err := id.verify(dir); err != nil {
 		return Identity{}, err
 	}
 	return id, nil
+}
+
+func otherFormat(dir string, format int) error {
+	err := errs.New(errs.NotSupported, "data directory %s has format %d, but this version of dfs uses format %d",
+		dir, format, dataformat.Current)
+	if format > dataformat.Current {
+		return hint.Add(err, "use the dfs binary that wrote it; see: dfs version")
+	}
+	return hint.Add(err, "it is unchanged: mount it with the version of dfs that made it, and copy the files "+
+		"into a new filesystem, for example with rsync -aHAX")
 }
 
 // Check fails if the configuration contradicts the identity (ND2).

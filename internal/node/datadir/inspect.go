@@ -84,7 +84,7 @@ func InspectGroup(data string, g ids.Group, verify bool) (*Inspection, error) {
 
 func (i *Inspection) openLog(verify bool) error {
 	d := &i.dir
-	if err := errors.Join(resumeInstall(d.Path), i.id.padViewFile(d.Path)); err != nil {
+	if err := resumeInstall(d.Path); err != nil {
 		return err
 	}
 	// Opening a missing log would create an empty one, and hide the loss from the next start.

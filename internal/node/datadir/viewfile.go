@@ -85,23 +85,6 @@ func createViewFile(dir string) error {
 	return ReplaceFile(filepath.Join(dir, viewName), b)
 }
 
-// padViewFile extends a view file from before format 9, which grew on demand, to its full size.
-// Older binaries can still read it.
-func (id Identity) padViewFile(dir string) error {
-	if id.Format >= 9 {
-		return nil
-	}
-	path := filepath.Join(dir, viewName)
-	b, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return createViewFile(dir)
-	}
-	if err != nil {
-		return errs.Wrap(errs.IO, err, "read the view state")
-	}
-	return ReplaceFile(path, append(b, make([]byte, max(0, viewFileSize-len(b)))...))
-}
-
 // decodeView parses and verifies the copy at the start of b.
 func decodeView(b []byte) (number uint64, state []byte, ok bool) {
 	le := binary.LittleEndian

@@ -123,30 +123,3 @@ func TestViewStateHeals(t *testing.T) {
 		f.Close()
 	}
 }
-
-// Before format 9, the view file may be short or missing.
-func TestOlderViewState(t *testing.T) {
-	c := testConfig(t)
-	mustOpen(t, c).Close()
-	id, err := ReadIdentity(c.Data)
-	if err != nil {
-		t.Fatal(err)
-	}
-	path := filepath.Join(c.Data, viewName)
-	want := views.PersistentState{View: views.View{ID: 3}}
-	for _, state := range []views.PersistentState{{}, want} {
-		id.Format = 8
-		err := errors.Join(writeIdentity(c.Data, id), os.Remove(path))
-		if state.View.ID != 0 {
-			err = errors.Join(err, os.WriteFile(path, encodeView(state, 5), 0o600))
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		d := mustOpen(t, c)
-		if got, _, err := d.loadView(); err != nil || !reflect.DeepEqual(got, state) {
-			t.Errorf("got %+v, %v; want %+v", got, err, state)
-		}
-		d.Close()
-	}
-}

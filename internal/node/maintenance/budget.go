@@ -73,14 +73,6 @@ func (t *tally) due(now time.Time, gauges map[ids.Group]reading, reconfigured bo
 // runBudgets thins history and refuses the writes of producers that are over budget, until ctx
 // ends. Package budget has the algorithms.
 func (w *worker) runBudgets(ctx context.Context) {
-	if w.cfg.DelayBudgets { // thinning cannot be undone, so the operator gets time to choose budgets
-		if w.ID == group.Root {
-			w.Logger.Warn("history now has a space budget; see dfs retention", "enforced_in", gracePeriod)
-		}
-		if Sleep(ctx, gracePeriod-time.Since(w.started)) != nil {
-			return
-		}
-	}
 	var known readings
 	last, names := tally{headroom: -1}, w.Engine.Applied(ids.Namespace)
 	limit := func(history int64) int64 { return w.clusterLimit(names, history).Bytes }

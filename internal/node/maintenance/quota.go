@@ -26,9 +26,6 @@ func (w *worker) runQuotas(ctx context.Context) {
 			return
 		}
 		namespace.Quotas(w.Index.At(ids.Namespace, hlc.Latest), func(id ids.Quota, q namespace.Quota) bool {
-			if !q.Metered {
-				_, _ = w.submit(ctx, ids.Namespace, namespace.MeterQuota{Quota: id}.Encode()) // retried next period
-			}
 			if q.Pending {
 				if err := w.inherit(ctx, id, q.Dir); err != nil && ctx.Err() == nil {
 					w.Logger.Debug("failed to apply a quota to existing files; will retry",

@@ -21,7 +21,7 @@ import (
 	"dfs/shards/router"
 )
 
-// Config configures Tasks. All fields except MountPoint and DelayBudgets are required.
+// Config configures Tasks. All fields except MountPoint are required.
 type Config struct {
 	Router     *router.Router
 	Shards     int    // number of data shards
@@ -30,8 +30,6 @@ type Config struct {
 	Clock    *clock.Clock
 	Capacity func() shards.Capacity // of the cluster; must not block
 
-	// DelayBudgets postpones enforcement after an upgrade from a release without budgets.
-	DelayBudgets bool
 }
 
 // Tasks is the maintenance of one node. It is safe for concurrent use. Its commands wait while a

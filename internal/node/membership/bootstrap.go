@@ -12,6 +12,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
@@ -142,7 +143,7 @@ func (n *Created) finish(dataShards, replicas int) error {
 		return err
 	}
 	id := datadir.Identity{
-		Format:    datadir.Format,
+		Format:    dataformat.Current,
 		Cluster:   c.Cluster,
 		Node:      c.ID,
 		Shards:    dataShards,

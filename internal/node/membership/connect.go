@@ -13,10 +13,10 @@ import (
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/datadir"
 )
 
 // Network is a fabric with a changeable set of peers. It is idle until Start.
@@ -53,7 +53,7 @@ func (m *Manager) Connect(listener net.Listener, events fabric.Events) (Network,
 // hello returns this node's handshake message, with the current time.
 func (m *Manager) hello() hello {
 	h := hello{
-		Format:      datadir.Format,
+		Format:      dataformat.Current,
 		Cluster:     m.cfg.Cluster,
 		Shards:      m.data.Shards,
 		Replicas:    m.data.Replicas,
@@ -61,7 +61,6 @@ func (m *Manager) hello() hello {
 		Clock:       hlc.FromTime(m.clock.Time()),
 		ClockReport: m.clock.Report(m.engine.Serving()),
 		Incarnation: m.data.Incarnation,
-		SparesLocks: true,
 	}
 	if h.Authority == "" {
 		h.Members = m.data.Identity.Members

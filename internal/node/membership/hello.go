@@ -25,9 +25,6 @@ type hello struct {
 	Clock       hlc.Timestamp `json:"clock"`
 	ClockReport clock.Report  `json:"clock_report,omitzero"`
 	Incarnation uint32        `json:"incarnation,omitempty"` // see ND3
-	// SparesLocks is set by binaries that let a restarted node release its own locks, which live
-	// upgrade requires (ND8).
-	SparesLocks bool `json:"spares_locks,omitempty"`
 }
 
 // encode returns the wire form of h.

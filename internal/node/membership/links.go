@@ -27,7 +27,6 @@ type links struct {
 	refused      map[ids.NodeID]string        // why either side rejected the link
 	lastHello    map[ids.NodeID]time.Time     // time of the last handshake, successful or not
 	incarnations map[ids.NodeID]uint32        // from the last accepted handshake
-	legacyLocks  map[ids.NodeID]struct{}      // peers without hello.SparesLocks
 }
 
 func newLinks(peers func() map[ids.NodeID]string) *links {
@@ -38,7 +37,6 @@ func newLinks(peers func() map[ids.NodeID]string) *links {
 		refused:      map[ids.NodeID]string{},
 		lastHello:    map[ids.NodeID]time.Time{},
 		incarnations: map[ids.NodeID]uint32{},
-		legacyLocks:  map[ids.NodeID]struct{}{},
 	}
 }
 
@@ -83,7 +81,6 @@ func (l *links) forget(p ids.NodeID) {
 	delete(l.refused, p)
 	delete(l.lastHello, p)
 	delete(l.incarnations, p)
-	delete(l.legacyLocks, p)
 }
 
 // checkIncarnation records a peer's handshake. It fails if a later incarnation of the peer is
@@ -93,29 +90,13 @@ func (l *links) checkIncarnation(p ids.NodeID, theirs hello) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	incarnation := theirs.Incarnation
-	if last := l.incarnations[p]; l.up[p] && incarnation < last && incarnation != 0 { // older binaries send 0
+	if last := l.incarnations[p]; l.up[p] && incarnation < last {
 		at := func(incarnation uint32) string { return time.Unix(int64(incarnation), 0).UTC().Format(time.RFC3339) }
 		return errs.New(errs.Busy, "node %d runs twice, on a copy of its data: started at %s and at %s. "+
 			"Stop the copy, and make sure that it never starts again", p, at(incarnation), at(last))
 	}
 	l.incarnations[p] = incarnation
-	delete(l.legacyLocks, p)
-	if !theirs.SparesLocks {
-		l.legacyLocks[p] = struct{}{}
-	}
 	return nil
-}
-
-// checkPeersPreserveLocks fails if a peer would release this node's locks when it returns from a
-// live upgrade with a new incarnation.
-func (l *links) checkPeersPreserveLocks() error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if len(l.legacyLocks) == 0 {
-		return nil
-	}
-	return errs.New(errs.NotSupported, "the dfs version on %s is too old to preserve this node's file locks",
-		ids.Names(slices.Sorted(maps.Keys(l.legacyLocks))))
 }
 
 // recordRefusal records why there is no link to p, and reports whether the reason changed.
@@ -168,9 +149,6 @@ func (l *links) problems() string {
 	}
 	return "not connected to " + ids.Names(missing)
 }
-
-// CheckPeersPreserveLocks fails with errs.NotSupported if a peer is too old for a live upgrade.
-func (m *Manager) CheckPeersPreserveLocks() error { return m.links.checkPeersPreserveLocks() }
 
 // AwaitProcessExit waits for proof that a missing node's process has exited: it closed the
 // connection, and its port refuses new ones. A closed connection alone is no proof, because a live

@@ -1,12 +1,10 @@
 package membership
 
 import (
-	"errors"
 	"strings"
 	"testing"
 
 	"dfs/internal/fabric"
-	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
 
@@ -41,17 +39,4 @@ func TestClonedNodeIsRejected(t *testing.T) {
 	l.onUp(3)
 	l.forget(3) // node 3 is replaced
 	connect(50, true)
-}
-
-// ND8: a peer that would release this node's locks prevents a live upgrade.
-func TestOldPeerPreventsUpgrade(t *testing.T) {
-	old := newLinks(nil)
-	if err := errors.Join(old.checkIncarnation(2, hello{SparesLocks: true}),
-		old.checkPeersPreserveLocks()); err != nil {
-		t.Error(err)
-	}
-	if err := errors.Join(old.checkIncarnation(2, hello{}),
-		old.checkPeersPreserveLocks()); errs.KindOf(err) != errs.NotSupported {
-		t.Errorf("ND8: with an older peer: %v", err)
-	}
 }
