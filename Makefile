@@ -39,7 +39,7 @@ gotest := go test -count=1 -vet=off
 export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
-.PHONY: help build package demo test long check race faults posix ui sim model soak mutants bench peers lab lab-programs lint fuzz clean shim prepare prepare-race
+.PHONY: help build package demo test long check race faults posix ui sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race
 .PHONY: soak-groups soak-objects soak-engine soak-clusters
 
 help: ## list the targets
@@ -78,7 +78,7 @@ long: build ## the long tests that no other target runs
 check: test long sim lint race demo mutants ## the checks before a commit; .ci/run adds posix, model, faults, fuzz, ui and lab
 
 # The pure cores have nothing that could race.
-CONCURRENT := ./examples/... ./internal/bench/... ./cmd/... ./internal/api/control/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/client/... ./internal/fs/guard/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
+CONCURRENT := ./examples/... ./tests/bench/... ./cmd/... ./internal/api/control/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/client/... ./internal/fs/guard/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
 
 race: prepare-race shim ## tests of the packages with goroutines under the race detector
 	@scripts/prepare fuse programs servers
@@ -138,13 +138,17 @@ model: prepare ## check the Promela models of view change, takeover and hand-ove
 mutants: prepare ## every seeded bug must be caught by a test
 	@set -o pipefail; $(gotest) -timeout 60m -v ./tests/mutants -args -all | grep -a -v -e '^=== ' -e '--- PASS'
 
-bench: build ## benchmarks of the packages, then of a cluster through its mounts
+bench: build ## build bin/dfs-bench, which measures and compares dfs binaries
+	$(verbs_build) go build $(verbs_tags) -o bin/dfs-bench ./tests/bench/dfs-bench
+
+benchmarks: bench ## run the benchmarks of the packages, then those of a cluster through its mounts
 	go test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) ./...
-	bin/dfs bench multicast
-	bin/dfs bench replication
-	bin/dfs bench objects
-	bin/dfs bench fs --cluster
-	bin/dfs bench scale
+	bin/dfs-bench multicast
+	bin/dfs-bench replication
+	bin/dfs-bench objects
+	bin/dfs-bench fs --cluster
+	bin/dfs-bench failover
+	bin/dfs-bench scale
 
 peers: build ## benchmarks against other systems: PEERS="etcd filesystems zookeeper", with FLAGS for one
 	@scripts/prepare $(if $(filter-out filesystems,$(PEERS)),peers) $(if $(filter filesystems,$(PEERS)),fuse filesystems)
@@ -156,8 +160,8 @@ lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw clust
 	CUTS=$(CUTS) tests/lab/run $(JOBS)
 
 lab-programs: # binaries for the guest
-	$(MAKE) --no-print-directory build VERBS=1
-	install -D bin/dfs bin/lab/dfs
+	$(MAKE) --no-print-directory bench VERBS=1
+	install -D -t bin/lab bin/dfs bin/dfs-bench
 	CGO_ENABLED=1 go test -c -tags "verbs netgo osusergo" -o bin/lab/verbs.test ./internal/fabric/verbs
 	go test -c -o bin/lab/nvm.test ./nvm
 

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -60,6 +61,13 @@ func (e *env) say(format string, args ...any) { fmt.Fprintf(e.stderr, "dfs: "+fo
 
 // print prints a result to stdout.
 func (e *env) print(format string, args ...any) { fmt.Fprintf(e.stdout, format, args...) }
+
+// printJSON prints a result to stdout as indented JSON.
+func (e *env) printJSON(v any) error {
+	enc := json.NewEncoder(e.stdout)
+	enc.SetIndent("", "  ")
+	return enc.Encode(v)
+}
 
 // run executes a command line and returns the exit code.
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
@@ -167,7 +175,7 @@ func newRoot(e *env) *cobra.Command {
 	simplifyUsage(root)
 	root.AddCommand(newUp(e), newInit(e), newJoin(e), newToken(e), newNode(e), newDev(e), newStatus(e), newRetention(e),
 		newReplicas(e), newClock(e),
-		newQuota(e), newCheck(e), newScrub(e), newWatch(e), newDump(e), newBench(e), newVersion(e), newManual())
+		newQuota(e), newCheck(e), newScrub(e), newWatch(e), newDump(e), newVersion(e), newManual())
 	root.AddCommand(newLog(e), newDiff(e), newRestore(e), newPurge(e), newBisect(e))
 	root.AddCommand(newMount(e), newClient(e), newReplicate(e), newUI(e))
 	root.AddCommand(newSnapshot(e), newDu(e), newLost(e))

@@ -66,8 +66,7 @@ func isErrorText(e ast.Expr) bool {
 // P5: libraries return errors. Only commands and examples exit the process or print to stdout.
 func TestOnlyCommandsExit(t *testing.T) {
 	eachSource(t, func(s *source) {
-		if strings.HasPrefix(s.path, "cmd/") || strings.HasPrefix(s.path, "examples/") && s.pkg.Name == "main" ||
-			strings.HasPrefix(path.Base(s.path), "example_") {
+		if s.pkg.Name == "main" || strings.HasPrefix(path.Base(s.path), "example_") {
 			return
 		}
 		s.uses("log", func(sel *ast.SelectorExpr) {

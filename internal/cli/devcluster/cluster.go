@@ -33,6 +33,8 @@ type Node struct {
 	Client bool
 	Dir    string      // DIR/nodeN or DIR/clients/N
 	Config node.Config // only Data and Mount for a client
+
+	deployed string // the binary that Deploy started, which may speak another protocol than this program
 }
 
 // String returns "node N" or "client N".

@@ -2,8 +2,8 @@ package devcluster
 
 import (
 	"bytes"
-	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"net"
 	"os"
@@ -14,7 +14,6 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
-	"dfs/shards"
 
 	"golang.org/x/sys/unix"
 )
@@ -40,6 +39,7 @@ func Deploy(ctx context.Context, binary, dir string, o Options) (*Cluster, error
 		return nil, err
 	}
 	for i, n := range c.Nodes {
+		n.deployed = binary
 		// Nodes reach a loopback address through a Unix socket, but a host name through TCP.
 		n.Config.Listen = net.JoinHostPort("localhost", strconv.Itoa(ports[i]))
 		if err := c.deploy(ctx, binary, n); err != nil {
@@ -47,12 +47,9 @@ func Deploy(ctx context.Context, binary, dir string, o Options) (*Cluster, error
 			return nil, errors.Join(errs.Wrap(errs.KindOf(err), err, "deploy %v", n), stopErr, c.Close())
 		}
 	}
-	// A single group has nothing to rebalance.
-	if o.Nodes > cmp.Or(o.Replicas, shards.DefaultReplicas) {
-		if err := c.AwaitSettled(ctx); err != nil {
-			_, stopErr := stopAll(c.Nodes)
-			return nil, errors.Join(err, stopErr, c.Close())
-		}
+	if err := c.AwaitSettled(ctx); err != nil {
+		_, stopErr := stopAll(c.Nodes)
+		return nil, errors.Join(err, stopErr, c.Close())
 	}
 	return c, nil
 }
@@ -85,18 +82,44 @@ func (c *Cluster) enrollNode(ctx context.Context, binary string, n *Node) error 
 		"--shards", strconv.Itoa(cfg.Shards), "--replicas", strconv.Itoa(cfg.Replicas),
 	}
 	if n.N > 1 {
-		req := control.Request{Command: control.CommandToken, Lifetime: int64(time.Hour / time.Second)}
-		resp, err := control.Call(ctx, c.Nodes[0].Config.Data, req)
+		token, err := output(ctx, binary, "token", "create", "--data", c.Nodes[0].Config.Data)
 		if err != nil {
 			return err
 		}
-		args = []string{"join", resp.Token}
+		args = []string{"join", string(bytes.TrimSpace(token))}
 	}
 	args = append(args, "--data", cfg.Data, "--listen", cfg.Listen, "--mount", cfg.Mount, "--consistency", cfg.Consistency)
-	if out, err := exec.CommandContext(ctx, binary, args...).CombinedOutput(); err != nil {
-		return errs.Wrap(errs.Unavailable, err, "%s %s: %s", binary, args[0], bytes.TrimSpace(out))
+	_, err := output(ctx, binary, args...)
+	return err
+}
+
+// output runs a dfs command and returns what it prints.
+func output(ctx context.Context, binary string, args ...string) ([]byte, error) {
+	var stderr bytes.Buffer
+	cmd := exec.CommandContext(ctx, binary, args...)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return nil, errs.Wrap(errs.Unavailable, err, "%s %s: %s", binary, args[0], bytes.TrimSpace(stderr.Bytes()))
 	}
-	return nil
+	return out, nil
+}
+
+// Status returns the status of a running node. A node that Deploy started is asked through its own
+// binary, so that benchmarks can compare two versions.
+func (n *Node) Status(ctx context.Context) (*control.Status, error) {
+	if n.deployed == "" {
+		return control.GetStatus(ctx, n.Config.Data)
+	}
+	out, err := output(ctx, n.deployed, "status", "--json", "--data", n.Config.Data)
+	if err != nil {
+		return nil, err
+	}
+	st := new(control.Status)
+	if err := json.Unmarshal(out, st); err != nil {
+		return nil, errs.Wrap(errs.Invalid, err, "decode the status of %v", n)
+	}
+	return st, nil
 }
 
 // Pause stops the node's process for d, or until ctx ends. It fails with errs.Unavailable if the

@@ -171,7 +171,7 @@ func (n *Node) State(ctx context.Context) State {
 	s := State{Node: n, Mount: mountpoint.StateOf(n.Config.Mount)}
 	s.PID, s.Err = control.Holder(n.Config.Data)
 	if s.PID != 0 {
-		s.Status, s.Err = control.GetStatus(ctx, n.Config.Data)
+		s.Status, s.Err = n.Status(ctx)
 	}
 	return s
 }

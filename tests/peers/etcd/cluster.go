@@ -14,7 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
-	"dfs/internal/bench"
+	"dfs/tests/bench"
 )
 
 const members = 3

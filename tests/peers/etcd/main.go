@@ -16,7 +16,7 @@ import (
 
 	flag "github.com/spf13/pflag"
 
-	"dfs/internal/bench"
+	"dfs/tests/bench"
 )
 
 func main() {

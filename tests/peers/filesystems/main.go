@@ -1,5 +1,5 @@
 // Filesystems compares dfs with MooseFS, GlusterFS and CephFS from Debian's packages, each with three
-// copies on this machine and on the same disk. It runs the workloads of dfs bench fs, prints a
+// copies on this machine and on the same disk. It runs the workloads of dfs-bench fs, prints a
 // Markdown table, and draws a plot. It must run as root. See docs/performance.md.
 package main
 
@@ -18,7 +18,7 @@ import (
 
 	flag "github.com/spf13/pflag"
 
-	"dfs/internal/bench"
+	"dfs/tests/bench"
 )
 
 type options struct {
@@ -37,7 +37,7 @@ func main() {
 	flag.StringVar(&o.against, "against", "", "also measure this older dfs `binary`")
 	flag.StringVar(&o.againstName, "against-name", "older dfs", "heading for --against")
 	flag.StringSliceVar(&o.peers, "peers", []string{"MooseFS", "GlusterFS", "CephFS"}, "the other filesystems")
-	flag.StringSliceVar(&o.Only, "only", nil, "run only these workloads of dfs bench fs, and their prerequisites")
+	flag.StringSliceVar(&o.Only, "only", nil, "run only these workloads of dfs-bench fs, and their prerequisites")
 	flag.IntVar(&o.Rounds, "rounds", 3, "measurements of each case, of which the median is shown")
 	flag.Float64Var(&o.Scale, "scale", 0.25, "factor for the size of each workload")
 	flag.IntVar(&o.FileSize, "file-size", 128, "`MiB` in the file for sequential and random access")

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"dfs/internal/bench"
+	"dfs/tests/bench"
 )
 
 // A report is the result of a comparison. Its filesystems are dfs, the older dfs if there is one,

@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/bench"
+	"dfs/tests/bench"
 	"dfs/internal/cli/devcluster"
 )
 

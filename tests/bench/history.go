@@ -13,7 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"dfs/internal/api/control"
 	"dfs/internal/cli/devcluster"
 
 	"golang.org/x/sys/unix"
@@ -205,7 +204,7 @@ func timeProgram(ctx context.Context, c *devcluster.Cluster, limit time.Duration
 // storedBytes returns the bytes that the first node has ever logged, plus the size of its index files.
 func storedBytes(ctx context.Context, c *devcluster.Cluster) (int64, error) {
 	data := c.Nodes[0].Config.Data
-	st, err := control.GetStatus(ctx, data)
+	st, err := c.Nodes[0].Status(ctx)
 	if err != nil {
 		return 0, err
 	}

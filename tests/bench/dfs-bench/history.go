@@ -6,12 +6,12 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"dfs/internal/bench"
+	"dfs/tests/bench"
 
 	"github.com/spf13/cobra"
 )
 
-const benchHistoryHelp = `Measure dfs diff and dfs restore on a temporary cluster of three nodes with TCP and TLS. The cases:
+const historyHelp = `Measure dfs diff and dfs restore on a temporary cluster of three nodes with TCP and TLS. The cases:
 
   diff    100 changes in 100,000 files, against diff -rq on the same two moments
   large   restore 1 GiB in 8 files, against cp -a from history
@@ -22,36 +22,35 @@ cluster with --reflink=never, which makes it copy the data. A baseline that reac
 stopped and not repeated, and its time and the ratio are lower bounds. SPACE is the growth of one
 node's log and index files, relative to the size of the restored files.`
 
-func newBenchHistory(e *env) *cobra.Command {
+func newHistory(e *env) *cobra.Command {
 	var c bench.History
-	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "history",
 		Short: "Measure dfs diff and dfs restore against diff -rq and cp -a",
-		Long:  benchHistoryHelp,
-		Example: `  dfs bench history
-  dfs bench history --only large,small --against /usr/bin/dfs
-  dfs bench history --only diff --limit 10m`,
-		Args: needArgs(),
+		Long:  historyHelp,
+		Example: `  dfs-bench history
+  dfs-bench history --only large,small --against /usr/bin/dfs
+  dfs-bench history --only diff --limit 10m`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if !(c.Scale > 0 && c.Scale <= 10) {
 				return usageError("for example: --scale 0.1", "the scale must be above 0 and at most 10")
 			}
-			if c.Binary, err = executable(); err == nil && c.Against != "" {
+			if c.Binary, err = e.binary(); err == nil && c.Against != "" {
 				c.Against, err = findBinary(c.Against)
 			}
 			if err != nil {
 				return err
 			}
-			c.Progress = e.benchProgress(asJSON)
+			c.Progress = e.progress
 			rows, err := c.Run(cmd.Context())
 			if err != nil {
 				return err
 			}
-			if asJSON {
-				return e.printJSON(rows)
+			if e.asJSON {
+				return printJSON(rows)
 			}
-			w := tabwriter.NewWriter(e.stdout, 0, 0, 2, ' ', 0)
+			w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 			fmt.Fprintln(w, "CASE\tTIME\tSPACE\tBASELINE\tTIME\tSPACE\tRATIO")
 			for _, r := range rows {
 				bound := ""
@@ -72,7 +71,6 @@ func newBenchHistory(e *env) *cobra.Command {
 	f.Float64Var(&c.Scale, "scale", 1, "factor for the number of files and bytes")
 	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
 	f.DurationVar(&c.Limit, "limit", 2*time.Minute, "stop a baseline after this long; 0 is no limit")
-	f.BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
 

@@ -1,50 +1,45 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"strings"
 	"text/tabwriter"
 	"time"
 
-	"dfs/internal/bench"
+	"dfs/tests/bench"
 
 	"github.com/spf13/cobra"
 )
 
-func newBenchReplication(e *env) *cobra.Command {
+func newReplication(e *env) *cobra.Command {
 	c := bench.Replication{}
 	var size string
-	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "replication",
 		Short: "Measure the replication engine (multicast, log and index) without mounts",
 		Long: `Start nodes without mounts and submit writes on one of them: from one client, from many clients,
 and pipelined, waiting either for delivery or for durability on all members. The baseline for one
 client is a round trip from a leader to its followers over plain TCP.`,
-		Example: `  dfs bench replication
-  dfs bench replication --size 4k --dir /var/tmp`,
-		Args: needArgs(),
+		Example: `  dfs-bench replication
+  dfs-bench replication --size 4k --dir /var/tmp`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			sizes, err := parseSizes([]string{size})
 			if err != nil {
 				return err
 			}
 			c.Size = sizes[0]
-			if c.Worker, err = e.benchWorker(); err != nil {
-				return err
-			}
-			c.Progress = e.benchProgress(asJSON)
+			c.Worker = worker
+			c.Progress = e.progress
 			rows, err := c.Run(cmd.Context())
 			if err != nil {
 				return err
 			}
-			if asJSON {
-				return e.printJSON(rows)
+			if e.asJSON {
+				return printJSON(rows)
 			}
-			e.print("%s", replicationText(rows))
+			fmt.Print(replicationText(rows))
 			return nil
 		},
 	}
@@ -58,27 +53,7 @@ client is a round trip from a leader to its followers over plain TCP.`,
 	f.DurationVar(&c.WarmUp, "warm-up", 300*time.Millisecond, "warm-up time per case")
 	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
 	f.StringVar(&c.Profile, "profile", "", "directory to write CPU profiles to")
-	f.BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
-}
-
-// benchWorker returns a function that builds the command for a worker process.
-func (e *env) benchWorker() (func(ctx context.Context) *exec.Cmd, error) {
-	self, err := executable()
-	return func(ctx context.Context) *exec.Cmd {
-		w := exec.CommandContext(ctx, self, "bench", "member")
-		w.Stderr = e.stderr
-		return w
-	}, err
-}
-
-// benchProgress returns a function that prints progress to stderr unless quiet is set.
-func (e *env) benchProgress(quiet bool) func(string) {
-	return func(text string) {
-		if !quiet {
-			e.say("%s", text)
-		}
-	}
 }
 
 func replicationText(rows []bench.ReplicationResult) string {

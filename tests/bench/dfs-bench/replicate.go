@@ -1,18 +1,16 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"text/tabwriter"
 
-	"dfs/internal/bench"
-	"dfs/internal/leaf/errs"
+	"dfs/tests/bench"
 
 	"github.com/spf13/cobra"
 )
 
-const benchReplicateHelp = `Measure three copies of redis-server under dfs replicate, on three nodes with TCP and TLS. The
+const replicateHelp = `Measure three copies of redis-server under dfs replicate, on three nodes with TCP and TLS. The
 baselines are one bare Redis, and Redis's own replication to two replicas, with and without WAIT 2
 after each write. Only with WAIT does Redis reply after all three servers have it.
 
@@ -22,32 +20,29 @@ is the time that all servers, copies and nodes use for one request; that of the 
 
 It needs the Debian packages redis-server and redis-tools. Run it on an idle machine.`
 
-func newBenchReplicate(e *env) *cobra.Command {
+func newReplicate(e *env) *cobra.Command {
 	var c bench.Replicate
-	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "replicate",
 		Short: "Measure replicated Redis against one server and its own replication",
-		Long:  benchReplicateHelp,
-		Example: `  dfs bench replicate
-  dfs bench replicate --pipeline 16 --requests 500000
-  dfs bench replicate --clients 1 --requests 10000 --sync`,
-		Args: needArgs(),
+		Long:  replicateHelp,
+		Example: `  dfs-bench replicate
+  dfs-bench replicate --pipeline 16 --requests 500000
+  dfs-bench replicate --clients 1 --requests 10000 --sync`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			if c.Binary, err = executable(); err != nil {
+			if c.Binary, err = e.binary(); err != nil {
 				return err
 			}
-			c.Progress = e.benchProgress(asJSON)
+			c.Progress = e.progress
 			results, err := c.Run(cmd.Context())
 			switch {
-			case errors.Is(err, errs.Invalid):
-				return usageError("dfs bench replicate --help", "%v", err)
 			case err != nil:
 				return err
-			case asJSON:
-				return e.printJSON(results)
+			case e.asJSON:
+				return printJSON(results)
 			}
-			w := tabwriter.NewWriter(e.stdout, 0, 0, 2, ' ', 0)
+			w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 			fmt.Fprintln(w, "SERVERS\tPER SECOND\tRATIO\tCPU EACH\tRATIO")
 			for _, r := range results {
 				fmt.Fprintf(w, "%s\t%.0f\t%.2f\t%s\t%.2f\n",
@@ -63,6 +58,5 @@ func newBenchReplicate(e *env) *cobra.Command {
 	f.IntVar(&c.Rounds, "rounds", 5, "number of rounds; medians are reported")
 	f.BoolVar(&c.Sync, "sync", false, "run the copies with --sync")
 	f.StringVar(&c.Dir, "dir", os.TempDir(), "directory for the temporary cluster")
-	f.BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }

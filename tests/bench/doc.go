@@ -1,5 +1,5 @@
-// Package bench implements the benchmarks of "dfs bench". It returns results; the command prints
-// them. They are:
+// Package bench implements the benchmarks of the program dfs-bench, which make bench builds. It
+// returns results; the program prints them. They are:
 //
 //   - Multicast measures atomic multicast without a log or a state machine. Each member runs in a
 //     worker process (RunWorker), or all run in this process over shared memory.
@@ -7,6 +7,7 @@
 //   - Objects and Puts measure package replicated, with a node embedded in each worker.
 //   - FS runs application workloads on one or more mounts of a filesystem, or compares several
 //     filesystems (FS.Compare).
+//   - Failover measures how long a writer waits when one of three nodes is killed.
 //   - Scale deploys clusters of two sizes, and compares the cost of an operation.
 //   - History compares dfs diff and dfs restore with diff -rq and cp -a.
 //   - Ageing compares a mounted filesystem with many files, versions and extents with a young one.

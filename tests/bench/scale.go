@@ -128,7 +128,7 @@ func (c *scaleCluster) settle(ctx context.Context) error {
 		}
 		c.pids = nil
 		for _, n := range slices.Backward(c.Nodes) {
-			if c.status, err = control.GetStatus(ctx, n.Config.Data); err != nil {
+			if c.status, err = n.Status(ctx); err != nil {
 				return err
 			}
 			if len(c.status.Members) == len(c.Nodes) && c.status.Rebalancing == nil {
@@ -215,7 +215,7 @@ func (s *Scale) measureWithClients(ctx context.Context, c *scaleCluster) (_ []Sc
 		return nil, 0, err
 	}
 	for _, n := range c.Clients {
-		st, err := control.GetStatus(ctx, n.Config.Data)
+		st, err := n.Status(ctx)
 		if err != nil {
 			return nil, 0, err
 		}

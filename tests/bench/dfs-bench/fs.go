@@ -13,17 +13,17 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
-	"dfs/internal/bench"
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/linux/mountpoint"
+	"dfs/tests/bench"
 
 	"github.com/spf13/cobra"
 )
 
-func newBenchFS(e *env) *cobra.Command {
+func newFS(e *env) *cobra.Command {
 	var c bench.FS
 	var o devcluster.Options
-	var cluster, dev, plain, asJSON bool
+	var cluster, plain bool
 	var against string
 	var timeout time.Duration
 	cmd := &cobra.Command{
@@ -40,21 +40,17 @@ that three replicas on this disk could write.
 
 Workloads:
   ` + strings.Join(bench.WorkloadNames(), "\n  "),
-		Example: `  dfs bench fs --cluster
-  dfs bench fs /tmp/dfs/mnt1 /tmp/dfs/mnt2 /tmp/dfs/mnt3 --disk /tmp
-  dfs bench fs --cluster --only stat,rename --rounds 5
-  dfs bench fs --cluster --against /usr/bin/dfs`,
+		Example: `  dfs-bench fs --cluster
+  dfs-bench fs /tmp/dfs/mnt1 /tmp/dfs/mnt2 /tmp/dfs/mnt3 --disk /tmp
+  dfs-bench fs --cluster --only stat,rename --rounds 5
+  dfs-bench fs --cluster --against /usr/bin/dfs`,
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if cluster == (len(args) > 0) {
-				return usageError("for example: dfs bench fs --cluster", "give either directories or --cluster")
+				return usageError("for example: dfs-bench fs --cluster", "give either directories or --cluster")
 			}
-			if !cluster && (dev || against != "") || plain && against != "" {
-				return usageError("for example: dfs bench fs --cluster --against /usr/bin/dfs",
-					"--against and --dev need --cluster, and --against excludes --alone")
-			}
-			self, err := executable()
-			if err != nil {
-				return err
+			if against != "" && (!cluster || plain) {
+				return usageError("for example: dfs-bench fs --cluster --against /usr/bin/dfs",
+					"--against needs --cluster and excludes --alone")
 			}
 			c.Dirs = args
 			if against != "" {
@@ -62,42 +58,43 @@ Workloads:
 					return err
 				}
 				var stop func() error
-				if c.Against, stop, err = e.benchCluster(cmd.Context(), against, c.DiskDir, dev, o); err != nil {
+				if c.Against, c.AgainstPids, stop, err = deploy(cmd.Context(), against, c.DiskDir, o); err != nil {
 					return err
 				}
 				defer func() { err = errors.Join(err, stop()) }()
 			}
 			if cluster {
+				var binary string
+				if binary, err = e.binary(); err != nil {
+					return err
+				}
 				var stop func() error
-				if c.Dirs, stop, err = e.benchCluster(cmd.Context(), self, c.DiskDir, dev, o); err != nil {
+				if c.Dirs, c.Pids, stop, err = deploy(cmd.Context(), binary, c.DiskDir, o); err != nil {
 					return err
 				}
 				defer func() { err = errors.Join(err, stop()) }()
+			} else {
+				c.Pids = serverPIDs(c.Dirs)
 			}
-			c.Pids, c.AgainstPids = serverPIDs(cmd.Context(), c.Dirs), serverPIDs(cmd.Context(), c.Against)
 			if !plain {
 				c.Baseline = func(ctx context.Context, dir, mount string) *exec.Cmd {
-					w := exec.CommandContext(context.WithoutCancel(ctx), self, "bench", "loopback", dir, mount,
-						"--timeout", timeout.String())
-					w.Stderr = e.stderr
-					return w
+					return self(context.WithoutCancel(ctx), "loopback", dir, mount, "--timeout", timeout.String())
 				}
 			}
-			c.Progress = e.benchProgress(asJSON)
+			c.Progress = e.progress
 			rows, err := c.Run(cmd.Context())
 			if err != nil {
 				return err
 			}
-			if asJSON {
-				return e.printJSON(rows)
+			if e.asJSON {
+				return printJSON(rows)
 			}
-			e.print("%s", fsText(rows))
+			fmt.Print(fsText(rows))
 			return nil
 		},
 	}
 	f := cmd.Flags()
 	f.BoolVar(&cluster, "cluster", false, "run on a temporary local cluster, with TCP and TLS")
-	f.BoolVar(&dev, "dev", false, "for --cluster: use Unix sockets without TLS, as dfs dev does")
 	f.StringVar(&against, "against", "", "for --cluster: use a cluster of this dfs `binary` as the baseline")
 	f.IntVar(&o.Nodes, "nodes", 3, "number of nodes for --cluster")
 	f.StringVar(&o.Consistency, "consistency", "", "consistency mode for --cluster: causal or strict")
@@ -108,82 +105,67 @@ Workloads:
 	f.StringSliceVar(&c.Only, "only", nil, "run only these workloads and their prerequisites")
 	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
 	f.Float64Var(&c.Scale, "scale", 1, "factor for the size of each workload")
-	f.BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
 
-// findBinary returns the absolute path of a program.
-func findBinary(name string) (string, error) {
-	path, err := exec.LookPath(name)
-	if err != nil {
-		return "", usageError("give the path of a dfs binary", "%v", err)
-	}
-	return filepath.Abs(path)
-}
-
-// benchCluster starts a cluster of binary in a temporary directory. stop shuts it down and removes
-// it.
-func (e *env) benchCluster(ctx context.Context, binary, disk string, dev bool, o devcluster.Options) (mounts []string,
-	stop func() error, err error) {
+// deploy starts a cluster of binary in a temporary directory below disk, and returns its mounts and
+// processes. stop shuts it down and removes it.
+func deploy(
+	ctx context.Context, binary, disk string, o devcluster.Options,
+) (mounts []string, pids []int, stop func() error, err error) {
 	if err := mountpoint.CheckFUSE("/dev/fuse"); err != nil {
-		return nil, nil, refused{err}
+		return nil, nil, nil, err
 	}
 	top, err := os.MkdirTemp(disk, "dfs-bench-cluster-")
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
-	var c *devcluster.Cluster
-	if dev {
-		c, err = devcluster.Create(top, o)
-	} else {
-		c, err = devcluster.Deploy(ctx, binary, top, o)
-	}
+	c, err := devcluster.Deploy(ctx, binary, top, o)
 	if err != nil {
-		return nil, nil, errors.Join(err, os.RemoveAll(top))
-	}
-	stop = func() error { return errors.Join(e.stop(c, c.Nodes), c.Close(), os.RemoveAll(top)) }
-	if dev {
-		if _, err = c.Start(ctx, binary, c.Nodes); err == nil {
-			err = c.AwaitSettled(ctx)
-		}
-	}
-	if err != nil {
-		return nil, nil, errors.Join(err, stop())
+		return nil, nil, nil, errors.Join(err, os.RemoveAll(top))
 	}
 	for _, n := range c.Nodes {
 		mounts = append(mounts, n.Config.Mount)
 	}
-	return mounts, stop, nil
+	return mounts, serverPIDs(mounts), func() error {
+		_, err := c.Stop(c.Nodes)
+		return errors.Join(err, c.Close(), os.RemoveAll(top))
+	}, nil
 }
 
 // serverPIDs returns the process IDs of the local nodes that serve dirs.
-func serverPIDs(ctx context.Context, dirs []string) (pids []int) {
-	for _, dir := range dirs {
-		if data, ok := nodeOf(dir); ok {
-			if st, err := control.GetStatus(ctx, data); err == nil && !slices.Contains(pids, st.PID) {
-				pids = append(pids, st.PID)
+func serverPIDs(dirs []string) (pids []int) {
+	mounts, _ := mountpoint.List()
+	for _, m := range mounts {
+		below := func(dir string) bool {
+			dir, _ = filepath.Abs(dir)
+			return strings.HasPrefix(dir+"/", m.Path+"/")
+		}
+		if m.Type == mountpoint.Type && slices.ContainsFunc(dirs, below) {
+			if pid, _ := control.Holder(m.Source); pid > 0 && !slices.Contains(pids, pid) {
+				pids = append(pids, pid)
 			}
 		}
 	}
 	return pids
 }
 
-// newBenchLoopback returns the hidden command that serves the baseline mount until stdin closes.
-func newBenchLoopback(e *env) *cobra.Command {
+// newLoopback returns the hidden command that serves the baseline mount until stdin closes.
+func newLoopback() *cobra.Command {
 	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use:    "loopback",
 		Hidden: true,
-		Args:   needArgs("a directory", "a mount point"),
+		Args:   cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, stop := context.WithCancel(context.WithoutCancel(cmd.Context()))
 			go func() {
-				_, _ = e.stdin.Read(make([]byte, 1))
+				_, _ = os.Stdin.Read(make([]byte, 1))
 				stop()
 			}()
-			return bench.Loopback(ctx, args[0], args[1], timeout, e.stdout)
+			return bench.Loopback(ctx, args[0], args[1], timeout, os.Stdout)
 		},
 	}
 	cmd.Flags().DurationVar(&timeout, "timeout", 0, "entry and attribute cache timeout")

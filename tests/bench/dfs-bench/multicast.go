@@ -2,32 +2,31 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
+	"os"
 	"strconv"
 	"strings"
 	"text/tabwriter"
 	"time"
 
-	"dfs/internal/bench"
+	"dfs/tests/bench"
 
 	"github.com/spf13/cobra"
 )
 
-func newBenchMulticast(e *env) *cobra.Command {
+func newMulticast(e *env) *cobra.Command {
 	c := bench.Multicast{Latency: true}
 	var sizes, senders []string
-	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "multicast",
 		Short: "Measure atomic multicast, without log and filesystem",
 		Long: `Start member processes that multicast to each other over TCP on this machine. Report the delivery
 rate of all senders together, as seen by the slowest member, and the latency from send to delivery
 with one message in flight. BARE columns are ratios to plain TCP between the same processes.`,
-		Example: `  dfs bench multicast
-  dfs bench multicast --sizes 256,64k --senders all
-  dfs bench multicast --in-process --sizes 64`,
-		Args: needArgs(),
+		Example: `  dfs-bench multicast
+  dfs-bench multicast --sizes 256,64k --senders all
+  dfs-bench multicast --in-process --sizes 64`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var err error
 			if c.Sizes, err = parseSizes(sizes); err != nil {
@@ -36,21 +35,19 @@ with one message in flight. BARE columns are ratios to plain TCP between the sam
 			if c.Senders, err = parseSenders(senders, c.Members); err != nil {
 				return err
 			}
-			if c.Worker, err = e.benchWorker(); err != nil {
-				return err
-			}
+			c.Worker = worker
 			if c.Fabric != "tcp" && c.Fabric != "tls" && c.Fabric != "verbs" {
 				return usageError("one of: tcp, tls, verbs", "unknown fabric %q", c.Fabric)
 			}
-			c.Progress = e.benchProgress(asJSON)
+			c.Progress = e.progress
 			rows, err := c.Run(cmd.Context())
 			if err != nil {
 				return err
 			}
-			if asJSON {
-				return e.printJSON(rows)
+			if e.asJSON {
+				return printJSON(rows)
 			}
-			e.print("%s", multicastText(rows))
+			fmt.Print(multicastText(rows))
 			return nil
 		},
 	}
@@ -67,27 +64,20 @@ with one message in flight. BARE columns are ratios to plain TCP between the sam
 	f.BoolVar(&c.InProcess, "in-process", false, "all members in one process, over shared memory")
 	f.BoolVar(&c.Latency, "latency", true, "also measure latency with one message in flight")
 	f.StringVar(&c.Profile, "profile", "", "directory to write CPU profiles to")
-	f.BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
 
-// newBenchMember returns the hidden command that runs one benchmark worker.
-func newBenchMember(e *env) *cobra.Command {
+// newMember returns the hidden command that runs one benchmark worker.
+func newMember() *cobra.Command {
 	return &cobra.Command{
 		Use:    "member",
 		Hidden: true,
-		Args:   needArgs(),
+		Args:   cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			// Ignore interrupts: the parent stops its workers.
-			return bench.RunWorker(context.WithoutCancel(cmd.Context()), e.stdin, e.stdout)
+			return bench.RunWorker(context.WithoutCancel(cmd.Context()), os.Stdin, os.Stdout)
 		},
 	}
-}
-
-func (e *env) printJSON(v any) error {
-	enc := json.NewEncoder(e.stdout)
-	enc.SetIndent("", "  ")
-	return enc.Encode(v)
 }
 
 // parseSizes parses byte counts with an optional suffix k (KiB) or m (MiB).

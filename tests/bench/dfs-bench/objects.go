@@ -8,15 +8,14 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"dfs/internal/bench"
+	"dfs/tests/bench"
 
 	"github.com/spf13/cobra"
 )
 
-func newBenchObjects(e *env) *cobra.Command {
+func newObjects(e *env) *cobra.Command {
 	var c bench.Objects
 	var size string
-	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "objects",
 		Short: "Measure replicated objects against atomic multicast",
@@ -24,11 +23,11 @@ func newBenchObjects(e *env) *cobra.Command {
 pipelined updates. Report the rate at which the slowest executes them, for a volatile object and for
 a persistent one, whose senders wait until their updates are durable on all members.
 
-The baseline is dfs bench multicast with the same load. One ratio compares with multicast over the
+The baseline is dfs-bench multicast with the same load. One ratio compares with multicast over the
 same transport, and the other with multicast over the first one.`,
-		Example: `  dfs bench objects
-  dfs bench objects --transports tls --size 4k --dir /var/tmp`,
-		Args: needArgs(),
+		Example: `  dfs-bench objects
+  dfs-bench objects --transports tls --size 4k --dir /var/tmp`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			sizes, err := parseSizes([]string{size})
 			if err != nil {
@@ -39,18 +38,16 @@ same transport, and the other with multicast over the first one.`,
 			if len(c.Transports) == 0 || slices.ContainsFunc(c.Transports, unknown) {
 				return usageError("for example: --transports tcp,tls", "invalid transports %q", c.Transports)
 			}
-			if c.Worker, err = e.benchWorker(); err != nil {
-				return err
-			}
-			c.Progress = e.benchProgress(asJSON)
+			c.Worker = worker
+			c.Progress = e.progress
 			rows, err := c.Run(cmd.Context())
 			if err != nil {
 				return err
 			}
-			if asJSON {
-				return e.printJSON(rows)
+			if e.asJSON {
+				return printJSON(rows)
 			}
-			e.print("%s", objectsText(rows))
+			fmt.Print(objectsText(rows))
 			return nil
 		},
 	}
@@ -63,7 +60,6 @@ same transport, and the other with multicast over the first one.`,
 	f.DurationVar(&c.WarmUp, "warm-up", 3*time.Second, "warm-up time per case, in which the heaps grow")
 	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
 	f.StringVar(&c.Profile, "profile", "", "directory to write CPU profiles to")
-	f.BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
 

@@ -1,22 +1,20 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"strings"
 	"text/tabwriter"
 	"time"
 
-	"dfs/internal/bench"
-	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/mountpoint"
+	"dfs/tests/bench"
 
 	"github.com/spf13/cobra"
 )
 
-const benchScaleHelp = `Deploy a cluster of 3 nodes and a larger one on this machine, as dfs init and dfs join do: with TCP,
+const scaleHelp = `Deploy a cluster of 3 nodes and a larger one on this machine, as dfs init and dfs join do: with TCP,
 TLS and three replicas. Once each has settled, measure one writer:
 
   - The CPU time of all nodes together for each 4 KiB write + fsync and for each create. RATIO
@@ -28,34 +26,31 @@ TLS and three replicas. Once each has settled, measure one writer:
 
 Run it on an idle machine. It takes about a minute.`
 
-func newBenchScale(e *env) *cobra.Command {
+func newScale(e *env) *cobra.Command {
 	var c bench.Scale
-	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "scale",
 		Short: "Measure how costs grow with the number of nodes and clients",
-		Long:  benchScaleHelp,
-		Example: `  dfs bench scale
-  dfs bench scale --nodes 7 --clients 0 --rounds 1`,
-		Args: needArgs(),
+		Long:  scaleHelp,
+		Example: `  dfs-bench scale
+  dfs-bench scale --nodes 7 --clients 0 --rounds 1`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if err := mountpoint.CheckFUSE("/dev/fuse"); err != nil {
-				return refused{err}
-			}
-			if c.Binary, err = executable(); err != nil {
 				return err
 			}
-			c.Progress = e.benchProgress(asJSON)
+			if c.Binary, err = e.binary(); err != nil {
+				return err
+			}
+			c.Progress = e.progress
 			res, err := c.Run(cmd.Context())
 			switch {
-			case errors.Is(err, errs.Invalid):
-				return usageError("dfs bench scale --help", "%v", err)
 			case err != nil:
 				return err
-			case asJSON:
-				return e.printJSON(res)
+			case e.asJSON:
+				return printJSON(res)
 			}
-			e.print("%s", scaleText(res))
+			fmt.Print(scaleText(res))
 			return nil
 		},
 	}
@@ -66,7 +61,6 @@ func newBenchScale(e *env) *cobra.Command {
 	f.DurationVar(&c.Time, "time", time.Second, "measurement time per case")
 	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
 	f.StringVar(&c.Dir, "dir", os.TempDir(), "directory for the temporary clusters")
-	f.BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
 
