@@ -84,10 +84,10 @@ func (e *eofState) clampWriteback(off int64, length int) int {
 // waits in beforeAttrReply.
 func (p *pageInvalidator) append(ctx context.Context, w fileWrite, submit func() error) error {
 	n, e := w.h.n, &w.h.n.mutableFile().eof
-	if err := n.kernel.invalidateMu.lock(ctx); err != nil {
+	if err := n.kernel.invalidateMu.Lock(ctx); err != nil {
 		return err
 	}
-	defer n.kernel.invalidateMu.unlock()
+	defer n.kernel.invalidateMu.Unlock()
 	p.appends.Add(1)
 	e.appending.Store(w.off + 1)
 	defer func() {

@@ -24,10 +24,10 @@ import (
 // stores to that page. GETATTR reports the new size only after the page has been invalidated.
 func TestAppendSurvivesStaleWriteback(t *testing.T) {
 	w := newWire(t)
-	made, err := namespace.DecodeCreateResult(w.store.must(ids.Namespace,
+	made, err := namespace.DecodeCreateResult(w.store.Must(ids.Namespace,
 		namespace.Create{Parent: 1, Name: "f", Mode: 0o100644}.Encode()).Body)
 	must(t, err)
-	w.store.must(w.store.DataShard(made.Ino), contents.Write{Ino: made.Ino}.Encode(), []byte("old "))
+	w.store.Must(w.store.DataShard(made.Ino), contents.Write{Ino: made.Ino}.Encode(), []byte("old "))
 	h := fuse.InHeader{NodeId: uint64(w.f.nodes.ref(nodeKey{ino: made.Ino}).id)}
 	open := func(flags uint32) uint64 {
 		var out fuse.OpenOut

@@ -11,6 +11,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -52,7 +53,7 @@ func (f *filesystem) begin(h header, request []byte, reply replyFunc) bool {
 
 // beginChange submits an operation without blocking, and reports whether it could. On completion it
 // calls end, which must reply and return the replyFunc's result.
-func (f *filesystem) beginChange(sub ids.Subgroup, op []byte, end func(Result, error) (replied bool)) bool {
+func (f *filesystem) beginChange(sub ids.Subgroup, op []byte, end func(vfs.Result, error) (replied bool)) bool {
 	if !f.coalescer.tryFlush() {
 		return false
 	}
@@ -116,7 +117,7 @@ func (f *filesystem) beginSetAttr(request []byte, reply replyFunc) bool {
 		reply(fuse.OK, bytesOf(&out)...)
 		return true
 	}
-	return f.beginChange(sub, op, func(res Result, err error) bool {
+	return f.beginChange(sub, op, func(res vfs.Result, err error) bool {
 		if err == nil && sub == ids.Namespace {
 			var changed namespace.InodeResult
 			changed, err = namespace.DecodeInodeResult(res.Body)
@@ -148,7 +149,7 @@ func (f *filesystem) beginMkdir(request []byte, reply replyFunc) bool {
 		return false
 	}
 	encoded := namespace.WithAuthor(op.Encode(), f.authorOf(&in.InHeader))
-	return f.beginChange(ids.Namespace, encoded, func(res Result, err error) bool {
+	return f.beginChange(ids.Namespace, encoded, func(res vfs.Result, err error) bool {
 		var out fuse.EntryOut
 		if err == nil {
 			err = f.createdEntry(res, dentry{in.NodeId, op.Name}, &out)
@@ -174,7 +175,7 @@ func (f *filesystem) beginCreate(request []byte, reply replyFunc) bool {
 	finish := func(status fuse.Status, out *fuse.CreateOut) bool {
 		replied := reply(status, bytesOf(out)...)
 		if !replied && status.Ok() {
-			f.tasks.start(func() { // Release may block on another process's writes
+			f.tasks.Start(func() { // Release may block on another process's writes
 				f.Release(nil, &fuse.ReleaseIn{Fh: out.Fh})
 				f.Forget(out.NodeId, 1)
 			})
@@ -183,12 +184,12 @@ func (f *filesystem) beginCreate(request []byte, reply replyFunc) bool {
 	}
 	createDone := f.reaper.trackCreate()
 	encoded := namespace.WithAuthor(op.Encode(), f.authorOf(&in.InHeader))
-	begun := f.beginChange(ids.Namespace, encoded, func(res Result, err error) bool {
+	begun := f.beginChange(ids.Namespace, encoded, func(res vfs.Result, err error) bool {
 		var out fuse.CreateOut
 		if errs.KindOf(err) == errs.Exists && in.Flags&syscall.O_EXCL == 0 { // another node won the race
 			signal := make(chan struct{})
 			close(signal) // no INTERRUPT can reach the retry, so watch the caller from the start
-			f.tasks.start(func() {
+			f.tasks.Start(func() {
 				defer createDone()
 				finish(f.Create(signal, &in, op.Name, &out), &out)
 			})
@@ -229,7 +230,7 @@ func (f *filesystem) beginRename(request []byte, reply replyFunc) bool {
 	op := namespace.Rename{OldParent: from.ino, OldName: oldEntry.name, NewParent: to.ino, NewName: newEntry.name,
 		UID: in.Uid, GID: in.Gid}
 	encoded := namespace.WithAuthor(op.Encode(), f.authorOf(&in.InHeader))
-	return f.beginChange(ids.Namespace, encoded, func(res Result, err error) bool {
+	return f.beginChange(ids.Namespace, encoded, func(res vfs.Result, err error) bool {
 		replied := reply(f.toStatus("rename", f.finishRename(res, err, oldEntry, newEntry, 0)))
 		if !replied && err == nil {
 			_ = f.finishRename(res, nil, newEntry, oldEntry, 0) // the kernel keeps the old name
@@ -251,7 +252,7 @@ func (f *filesystem) beginRemoval(what string, request []byte, reply replyFunc, 
 		return false
 	}
 	encoded := namespace.WithAuthor(op(parent.ino, names[0]), f.authorOf(&in))
-	return f.beginChange(ids.Namespace, encoded, func(_ Result, err error) bool {
+	return f.beginChange(ids.Namespace, encoded, func(_ vfs.Result, err error) bool {
 		return reply(f.toStatus(what, f.nameError(names[0], err)))
 	})
 }
@@ -296,7 +297,7 @@ func (f *filesystem) beginClose(file *handle, reply replyFunc) bool {
 func (f *filesystem) replyWriteError(what string, synced bool, file *handle, reply replyFunc) {
 	err := file.writeError(synced)
 	if !reply(f.toStatus(what, err)) && err != nil {
-		file.fail(kindOf(err))
+		file.fail(vfs.KindOf(err))
 	}
 }
 

@@ -10,6 +10,9 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
+
+	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/vfs"
 )
 
 // A request that waits only for other nodes, and whose reply needs only the operation's result,
@@ -30,7 +33,7 @@ type asyncReplies struct {
 type asyncReply struct {
 	h         header
 	began     time.Time
-	stopWatch context.CancelFunc // stops watchCaller; nil until the caller gets a signal
+	stopWatch context.CancelFunc // stops vfs.WatchCaller; nil until the caller gets a signal
 	handled   bool               // a handler is running too; see handleWatched
 }
 
@@ -77,12 +80,12 @@ func (l *loop) handleWatched(h header, request, reply []byte, w *watchedRequest)
 			return
 		}
 		if status := w.overdue(); status.Ok() {
-			time.AfterFunc(outagePollInterval, poll)
+			time.AfterFunc(vfs.OutagePollInterval, poll)
 		} else {
 			l.completeAsync(h.unique, status)
 		}
 	}
-	first := time.AfterFunc(outagePollInterval, poll)
+	first := time.AfterFunc(vfs.OutagePollInterval, poll)
 	n, _ := l.protocol.HandleRequest([][]byte{request}, [][]byte{reply})
 	returned.Store(true)
 	first.Stop()
@@ -180,9 +183,9 @@ func (l *loop) interruptAsync(request []byte) bool {
 	if p.stopWatch == nil {
 		var ctx context.Context
 		ctx, p.stopWatch = context.WithCancel(context.Background())
-		op, interrupted := p.h.opcode, interruptCheck(p.h.thread, l.hasOutage)
+		op, interrupted := p.h.opcode, vfs.InterruptCheck(proc.Threads{}, p.h.thread, l.hasOutage)
 		interruptible := op == opFsync || op == opFlush || p.handled && isInterruptible(op) // the rest have submitted
-		go watchCaller(ctx, func() bool { return isBeingKilled(p.h.thread) || interruptible && interrupted() }, func() {
+		go vfs.WatchCaller(ctx, func() bool { return (proc.Threads{}).Killed(p.h.thread) || interruptible && interrupted() }, func() {
 			if l.completeAsync(unique, fuse.Status(unix.EINTR)) {
 				l.onKilled()
 			}

@@ -11,6 +11,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -96,7 +98,7 @@ func TestInterruptBeforeWatch(t *testing.T) {
 func (w *wire) openNew(name string) (fh uint64) {
 	w.t.Helper()
 	op := namespace.Create{Parent: ids.RootIno, Name: name, Mode: syscall.S_IFREG | 0o644}
-	made, err := namespace.DecodeCreateResult(w.store.must(ids.Namespace, op.Encode()).Body)
+	made, err := namespace.DecodeCreateResult(w.store.Must(ids.Namespace, op.Encode()).Body)
 	must(w.t, err)
 	n := w.f.nodes.ref(nodeKey{ino: made.Ino})
 	w.f.nodes.open(n)
@@ -132,12 +134,12 @@ func (w *wire) beginAsync(opcode uint32, fh uint64, accepted bool) <-chan fuse.S
 // reorderingStore delays the return of Submit, so that the mount tracks writes in a different order
 // than it submitted them.
 type reorderingStore struct {
-	*fakeStore
+	*vfstest.Store
 	late atomic.Pointer[func()] // called before the next Submit returns
 }
 
-func (s *reorderingStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
-	c, err := s.fakeStore.Submit(ctx, sub, op, data...)
+func (s *reorderingStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
+	c, err := s.Store.Submit(ctx, sub, op, data...)
 	if late := s.late.Swap(nil); late != nil {
 		(*late)()
 	}
@@ -155,12 +157,12 @@ func (s *reorderingStore) SyncThen(fn func(error), _ ...ids.Subgroup) bool {
 func TestAsyncReplyWaitsForWrites(t *testing.T) {
 	for _, opcode := range []uint32{opFlush, opFsync} {
 		w := newWire(t)
-		s := &reorderingStore{fakeStore: w.store}
+		s := &reorderingStore{Store: w.store}
 		w.proxy.Store = s
 		fh := w.openNew("f")
 		second := func() {
-			must(t, w.store.drain(t.Context())) // the first write is delivered but not yet tracked
-			w.store.hold(true)
+			must(t, w.store.Drain(t.Context())) // the first write is delivered but not yet tracked
+			w.store.Hold(true)
 			w.writePages(fh)
 		}
 		s.late.Store(&second)
@@ -169,7 +171,7 @@ func TestAsyncReplyWaitsForWrites(t *testing.T) {
 		if len(answers) > 0 {
 			t.Errorf("U7: opcode %d returned %v before a write was delivered", opcode, <-answers)
 		}
-		w.store.hold(false)
+		w.store.Hold(false)
 		if status := <-answers; status != 0 {
 			t.Errorf("opcode %d: %v", opcode, status)
 		}
@@ -180,9 +182,9 @@ func TestAsyncReplyWaitsForWrites(t *testing.T) {
 func TestWriteErrorSurvivesKilledCaller(t *testing.T) {
 	w := newWire(t)
 	fh := w.openNew("f")
-	w.store.mu.Lock()
-	w.store.refuse = func(ids.Subgroup, []byte) errs.Kind { return errs.NoSpace }
-	w.store.mu.Unlock()
+	w.store.Mu.Lock()
+	w.store.Refuse = func(ids.Subgroup, []byte) errs.Kind { return errs.NoSpace }
+	w.store.Mu.Unlock()
 	w.writePages(fh)
 	for i, accepted := range []bool{false, true, true} {
 		want := fuse.Status(unix.ENOSPC)
@@ -202,7 +204,7 @@ func TestWriteErrorSurvivesKilledCaller(t *testing.T) {
 // goroutine.
 func TestLeasedNameIsRemovedSynchronously(t *testing.T) {
 	w := newWire(t)
-	w.store.must(ids.Namespace, namespace.Create{
+	w.store.Must(ids.Namespace, namespace.Create{
 		Parent: ids.RootIno, Name: "d", Mode: syscall.S_IFDIR | 0o755,
 	}.Encode())
 	l := w.f.attrLeases.dentries
@@ -319,7 +321,7 @@ func TestKilledCreateWithPendingWrites(t *testing.T) {
 	if !w.f.begin(header{opcode: opCreate, node: 1}, request(opCreate, 1, in, "f"),
 		func(_ fuse.Status, body ...byte) bool {
 			n := w.f.nodes.ref(nodeKey{ino: ids.Ino(binary.NativeEndian.Uint64(body))})
-			w.store.hold(true)
+			w.store.Hold(true)
 			w.writePages(w.f.handles.add(&handle{n: n, flags: syscall.O_RDWR}))
 			return false
 		}) {
@@ -337,12 +339,12 @@ func TestKilledCreateWithPendingWrites(t *testing.T) {
 func TestKilledWhileOpeningExisting(t *testing.T) {
 	w := newWire(t)
 	w.openNew("f")
-	w.store.mu.Lock()
-	w.store.refuse = func(ids.Subgroup, []byte) errs.Kind { // lose quorum after the first operation
-		w.store.held = true
+	w.store.Mu.Lock()
+	w.store.Refuse = func(ids.Subgroup, []byte) errs.Kind { // lose quorum after the first operation
+		w.store.Held = true
 		return errs.OK
 	}
-	w.store.mu.Unlock()
+	w.store.Mu.Unlock()
 	in := append(binary.NativeEndian.AppendUint64(nil, syscall.O_RDWR|syscall.O_TRUNC|(syscall.S_IFREG|0o644)<<32),
 		make([]byte, 8)...)
 	create := request(opCreate, 1, in, "f")

@@ -12,6 +12,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -23,7 +24,7 @@ import (
 //
 // An atime that is set explicitly in the meantime overrides the pending update (U14).
 type atimeTracker struct {
-	store    atimeStore
+	store    vfs.Store
 	disabled bool // Config.NoAtime
 
 	wake  chan struct{}
@@ -31,18 +32,11 @@ type atimeTracker struct {
 
 	// flushMu is held from taking a batch until it is submitted, so that an explicit change of the
 	// atime is ordered before or after the whole batch.
-	flushMu  killableMutex
-	calls    []Call // of the batch in flight; guarded by flushMu
+	flushMu  vfs.Mutex
+	calls    []vfs.Call // of the batch in flight; guarded by flushMu
 	mu       sync.Mutex
 	pending  map[ids.Ino]namespace.Access
 	inFlight map[ids.Ino]namespace.Access // being submitted; changes also require flushMu
-}
-
-// atimeStore is the part of Store that atimeTracker uses.
-type atimeStore interface {
-	Writer
-	Replica
-	Clock
 }
 
 const (
@@ -51,7 +45,7 @@ const (
 	relatimeMaxAge    = 24 * time.Hour // age at which an unchanged file's atime is updated
 )
 
-func newAtimeTracker(store atimeStore, disabled bool) *atimeTracker {
+func newAtimeTracker(store vfs.Store, disabled bool) *atimeTracker {
 	return &atimeTracker{
 		store: store, disabled: disabled,
 		wake: make(chan struct{}, 1), pending: map[ids.Ino]namespace.Access{},
@@ -107,7 +101,7 @@ func (a *atimeTracker) record(ino ids.Ino, flags uint32, atime, mtime, ctime int
 	}
 	a.pending[ino] = next
 	a.updateCountLocked()
-	poke(a.wake)
+	vfs.Poke(a.wake)
 	return true
 }
 
@@ -136,10 +130,10 @@ func (a *atimeTracker) discard(ctx context.Context, ino ids.Ino) error {
 	if !inFlight {
 		return nil
 	}
-	if err := a.flushMu.lock(ctx); err != nil {
+	if err := a.flushMu.Lock(ctx); err != nil {
 		return err
 	}
-	defer a.flushMu.unlock()
+	defer a.flushMu.Unlock()
 	if !a.store.Local() { // the caller's operation could overtake background operations
 		for _, call := range a.calls {
 			if err := waitDelivered(ctx, call); err != nil {
@@ -157,18 +151,18 @@ func (a *atimeTracker) discard(ctx context.Context, ino ids.Ino) error {
 
 // run flushes updates until ctx ends, and once more after that.
 func (a *atimeTracker) run(ctx context.Context) {
-	runBatched(ctx, a.wake, atimeFlushDelay, atimeFinalTimeout, a.flush)
+	vfs.RunBatched(ctx, a.wake, atimeFlushDelay, atimeFinalTimeout, a.flush)
 }
 
 // flush submits the pending updates and waits for their delivery. Updates that fail are dropped.
 func (a *atimeTracker) flush(ctx context.Context) {
-	for _, call := range a.submit(asBackground(ctx)) {
+	for _, call := range a.submit(vfs.AsBackground(ctx)) {
 		_, _ = call.Wait(ctx)
 	}
-	if a.flushMu.lock(ctx) != nil {
+	if a.flushMu.Lock(ctx) != nil {
 		return // unmounted
 	}
-	defer a.flushMu.unlock()
+	defer a.flushMu.Unlock()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.inFlight, a.calls = nil, nil
@@ -176,11 +170,11 @@ func (a *atimeTracker) flush(ctx context.Context) {
 }
 
 // submit submits the pending updates, batched by subgroup.
-func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
-	if a.flushMu.lock(ctx) != nil {
+func (a *atimeTracker) submit(ctx context.Context) (calls []vfs.Call) {
+	if a.flushMu.Lock(ctx) != nil {
 		return nil
 	}
-	defer a.flushMu.unlock()
+	defer a.flushMu.Unlock()
 	a.mu.Lock()
 	a.inFlight, a.pending = a.pending, map[ids.Ino]namespace.Access{}
 	batch := slices.Collect(maps.Values(a.inFlight))
@@ -190,7 +184,7 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
 		ctx, cancel = context.WithTimeout(ctx, defaultGroupTimeout)
 		defer cancel()
 	}
-	updates, _ := fetchAny(ctx, a.store, func() atimeUpdates { return a.partition(batch) })
+	updates, _ := vfs.FetchAny(ctx, a.store, func() atimeUpdates { return a.partition(batch) })
 	submit := func(sub ids.Subgroup, op []byte) {
 		if call, err := a.store.Submit(ctx, sub, op); err == nil {
 			calls = append(calls, call)
@@ -199,7 +193,7 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
 	for batch := range slices.Chunk(updates.inodes, namespace.MaxBatch) {
 		submit(ids.Namespace, namespace.Touch{Inodes: batch}.Encode())
 	}
-	for _, sub := range slices.Concat(byGroup(a.store, slices.Collect(maps.Keys(updates.files)))...) {
+	for _, sub := range slices.Concat(vfs.ByGroup(a.store, slices.Collect(maps.Keys(updates.files)))...) {
 		for batch := range slices.Chunk(updates.files[sub], contents.MaxBatch) {
 			submit(sub, contents.Touch{Files: batch}.Encode())
 		}
@@ -219,7 +213,7 @@ func (a *atimeTracker) partition(batch []namespace.Access) atimeUpdates {
 	u := atimeUpdates{files: map[ids.Subgroup][]contents.Access{}}
 	for _, s := range batch {
 		switch sub := a.store.DataShard(s.Ino); {
-		case isDown(a.store, sub): // the update is dropped
+		case vfs.IsDown(a.store, sub): // the update is dropped
 		case a.inDataShard(s.Ino, sub):
 			u.files[sub] = append(u.files[sub], contents.Access(s))
 		default:
@@ -230,7 +224,7 @@ func (a *atimeTracker) partition(batch []namespace.Access) atimeUpdates {
 }
 
 func (a *atimeTracker) inDataShard(ino ids.Ino, sub ids.Subgroup) bool {
-	if isRemote(a.store, sub) { // the inode is cached, but a directory's missing attributes are not
+	if vfs.IsRemote(a.store, sub) { // the inode is cached, but a directory's missing attributes are not
 		if inode, _ := namespace.Stat(a.store.Applied(ids.Namespace), ino); inode.Type() != namespace.Regular {
 			return false
 		}

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -111,7 +112,7 @@ func TestExplicitAtimeWins(t *testing.T) {
 		}
 	}
 	read(t, path)
-	m.store.mustFrom(fakeOther, m.store.DataShard(ino), contents.SetTimes{
+	m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), contents.SetTimes{
 		Ino: ino, Atime: contents.Time{Kind: contents.TimeAt, At: 99},
 	}.Encode())
 	if local, _ := m.atimes(t, "f"); local != 99 {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -74,7 +75,7 @@ const (
 
 // readLeaseOf returns a function that gives the time left on the read leases that cover an inode's
 // attributes: the namespace's and, for a file, its data shard's.
-func readLeaseOf(store readerStore) func(ino ids.Ino, file bool) time.Duration {
+func readLeaseOf(store vfs.Store) func(ino ids.Ino, file bool) time.Duration {
 	return func(ino ids.Ino, file bool) time.Duration {
 		left := store.LeaseRemaining(ids.Namespace)
 		if file && left > 0 && !store.Local() {

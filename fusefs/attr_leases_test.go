@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -85,7 +86,7 @@ func TestDirAttrLeaseIsRevoked(t *testing.T) {
 	} {
 		eventually(t, "an attribute lease is granted", func() bool { shown(); return m.hasAttrLease(ino) })
 		before := shown()
-		m.store.mustFrom(fakeOther, ids.Namespace, c.op.Encode())
+		m.store.MustFrom(vfstest.Other, ids.Namespace, c.op.Encode())
 		if after := shown(); !c.seen(before, after) {
 			t.Errorf("U13: remote %s is not visible: %+v", c.what, after)
 		}
@@ -103,7 +104,7 @@ func TestRemoteChmodIsEnforced(t *testing.T) {
 	if out, err := m.run("setpriv --reuid 65534 --clear-groups cat d/f"); err != nil || out != "x" {
 		t.Fatalf("%q, %v", out, err)
 	}
-	m.store.mustFrom(fakeOther, ids.Namespace, namespace.SetAttr{
+	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.SetAttr{
 		Ino: ino, Valid: namespace.AttrMode, Mode: 0o700,
 	}.Encode())
 	if out, err := m.run("setpriv --reuid 65534 --clear-groups cat d/f"); err == nil {
@@ -225,7 +226,7 @@ func TestFileAttrLeaseIsRevoked(t *testing.T) {
 			return m.hasAttrLease(ino)
 		})
 		before := shown()
-		m.store.mustFrom(fakeOther, c.sub, c.op.Encode(), []byte(c.data))
+		m.store.MustFrom(vfstest.Other, c.sub, c.op.Encode(), []byte(c.data))
 		if after := shown(); !c.seen(before, after) {
 			t.Errorf("U13: remote %s is not visible: %+v", c.what, after)
 		}
@@ -234,12 +235,12 @@ func TestFileAttrLeaseIsRevoked(t *testing.T) {
 	if m.hasAttrLease(ino) {
 		t.Error("U13: leased a file with two links; unlinking the other would not revoke the lease")
 	}
-	m.store.mustFrom(fakeOther, ids.Namespace, namespace.Unlink{Parent: dir, Name: "h"}.Encode())
+	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlink{Parent: dir, Name: "h"}.Encode())
 	eventually(t, "an attribute lease is granted", func() bool {
 		stat(t, filepath.Join(m.dir, "g"))
 		return m.hasAttrLease(ino)
 	})
-	m.store.mustFrom(fakeOther, ids.Namespace, namespace.Unlink{Parent: dir, Name: "g"}.Encode())
+	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlink{Parent: dir, Name: "g"}.Encode())
 	if s := shown(); s.Nlink != 0 {
 		t.Errorf("U13: remote unlink is not visible: %+v", s)
 	}
@@ -307,7 +308,7 @@ func TestOpenFileAttrLeaseIsRevoked(t *testing.T) {
 			return m.hasAttrLease(ino)
 		})
 		before := fstat()
-		m.store.mustFrom(fakeOther, c.sub, c.op.Encode(), []byte(c.data))
+		m.store.MustFrom(vfstest.Other, c.sub, c.op.Encode(), []byte(c.data))
 		text = c.text
 		m.wantContents(t, f, text)
 		if after := fstat(); after.Ctim == before.Ctim || after.Size != int64(len(text)) {
@@ -398,11 +399,11 @@ func TestOpenRevokesAttrLease(t *testing.T) {
 
 // changedAttrs reports every inode whose attributes an operation changes, except for orphans.
 func TestChangedAttrs(t *testing.T) {
-	s := newFakeStore()
-	defer s.close()
+	s := vfstest.NewStore()
+	defer s.Close()
 	inos := []ids.Ino{ids.RootIno}
 	made := func(parent ids.Ino, name string, mode uint32) ids.Ino {
-		res := s.must(ids.Namespace, namespace.Create{Parent: parent, Name: name, Mode: mode, Exclusive: true}.Encode())
+		res := s.Must(ids.Namespace, namespace.Create{Parent: parent, Name: name, Mode: mode, Exclusive: true}.Encode())
 		c, err := namespace.DecodeCreateResult(res.Body)
 		must(t, err)
 		inos = append(inos, c.Ino)
@@ -455,8 +456,8 @@ func TestChangedAttrs(t *testing.T) {
 		{0, namespace.Touch{Inodes: []namespace.Access{{Ino: a, At: 1 << 60}, {Ino: f, At: 1 << 60}}}},
 		{0, namespace.Rmdir{Parent: a, Name: "f"}},
 		{0, namespace.SetLock{}}, {0, namespace.Unlock{}}, {0, namespace.TestLock{}}, {0, namespace.CancelLock{}},
-		{0, namespace.ReleaseNode{Node: fakeOther}},
-		{0, namespace.Release{Node: fakeSelf, Members: []ids.NodeID{fakeSelf}, Inos: []ids.Ino{sub, empty, over}}},
+		{0, namespace.ReleaseNode{Node: vfstest.Other}},
+		{0, namespace.Release{Node: vfstest.Self, Members: []ids.NodeID{vfstest.Self}, Inos: []ids.Ino{sub, empty, over}}},
 		{0, namespace.Dropped{Inos: []ids.Ino{over}}}, {data, contents.Drop{Inos: []ids.Ino{over}}},
 		{0, namespace.Unlink{Parent: b, Name: "empty"}}, {0, namespace.Init{}},
 	} {
@@ -470,7 +471,7 @@ func TestChangedAttrs(t *testing.T) {
 			}
 		}
 		before := attrs()
-		call := s.submit(fakeSelf, c.sub, c.op.Encode(), make([]byte, 10))
+		call := s.SubmitFrom(vfstest.Self, c.sub, c.op.Encode(), make([]byte, 10))
 		_, err = call.Wait(ctx)
 		must(t, err)
 		for ino, is := range attrs() {
@@ -484,7 +485,7 @@ func TestChangedAttrs(t *testing.T) {
 // startupProbeStore detects whether the mount serves requests before it has registered its
 // OnAcknowledge callback.
 type startupProbeStore struct {
-	*fakeStore
+	*vfstest.Store
 	dir      string
 	answered bool
 }
@@ -500,14 +501,14 @@ func (s *startupProbeStore) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) 
 		s.answered = true
 	case <-time.After(100 * time.Millisecond):
 	}
-	s.fakeStore.OnAcknowledge(fn)
+	s.Store.OnAcknowledge(fn)
 }
 
 // U13: no lease is granted before the mount is able to revoke it.
 func TestNoAttrLeaseBeforeCallbacks(t *testing.T) {
 	var s *startupProbeStore
 	mount(t, func(cfg *Config) {
-		s = &startupProbeStore{fakeStore: cfg.Store.(*fakeStore), dir: cfg.MountPoint}
+		s = &startupProbeStore{Store: cfg.Store.(*vfstest.Store), dir: cfg.MountPoint}
 		cfg.Store = s
 	})
 	if s.answered {

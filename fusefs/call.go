@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io/fs"
+	"runtime/debug"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -14,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -26,12 +28,12 @@ import (
 // open dir, so the handler must check every other permission.
 type call struct {
 	// ctx ends when the client closes the directory or dies, and when the mount pauses or ends.
-	ctx      *caller
-	dir      ids.Ino     // the live directory to which paths are relative
-	creds    credentials // as of the last page of the request
-	owner    fuse.Owner  // the filesystem user and group IDs
-	readOnly error       // why the call may change nothing, or nil
-	auth     *authorizer // checks creds against history; concurrent use only after auth.latest
+	ctx      *vfs.Caller
+	dir      ids.Ino         // the live directory to which paths are relative
+	creds    vfs.Credentials // as of the last page of the request
+	owner    fuse.Owner      // the filesystem user and group IDs
+	readOnly error           // why the call may change nothing, or nil
+	auth     *authorizer     // checks creds against history; concurrent use only after auth.latest
 
 	changes, extra atomic.Int64 // see checkItems and hold
 	items          atomic.Int64 // their sum, as included in callTable.items
@@ -42,7 +44,7 @@ type call struct {
 
 // isAdministrator reports whether the caller is root with CAP_SYS_ADMIN, which quotactl(2) takes too.
 // The root of a container that was given a directory is not.
-func (c *call) isAdministrator() bool { return c.owner.Uid == 0 && c.creds.capable(unix.CAP_SYS_ADMIN) }
+func (c *call) isAdministrator() bool { return c.owner.Uid == 0 && c.creds.Capable(unix.CAP_SYS_ADMIN) }
 
 const administratorHint = "run the command with sudo; root needs CAP_SYS_ADMIN, and the mount must see its process"
 
@@ -117,7 +119,7 @@ type callState struct {
 	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup // the handler
-	reads   readSet        // of ctx
+	reads   vfs.ReadSet    // of ctx
 
 	mu      sync.Mutex // serializes the ioctls of the call
 	request mountcall.Assembler
@@ -146,7 +148,7 @@ func (t *callTable) open(mount context.Context, fh uint64, uid uint32) *callStat
 		t.all, t.counts = map[uint64]*callState{}, map[uint32]int{}
 	}
 	s := &callState{uid: uid}
-	s.ctx, s.cancel = context.WithCancel(context.WithValue(mount, readSetKey{}, &s.reads))
+	s.ctx, s.cancel = context.WithCancel(s.reads.Track(mount))
 	t.all[fh] = s
 	t.countLocked(uid, 1)
 	context.AfterFunc(s.ctx, func() {
@@ -224,16 +226,16 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 	}
 	s.frames, s.local = make(chan []byte), request.Name == mountcall.Overview.Name
 	c := &call{
-		ctx: &caller{mount: s.ctx, signal: s.ctx.Done(), author: ids.Author{Node: f.store.Self(), UID: owner.Uid}},
+		ctx: f.callers.New(s.ctx, s.ctx.Done(), vfs.Origin{UID: owner.Uid}),
 		dir: h.n.ino, owner: owner, table: &f.calls, frames: s.frames,
 	}
 	refusal := f.inspectMount(c, in.Pid, h.n)
 	c.auth = &authorizer{history: f.history, ctx: c.ctx, creds: &c.creds}
 	s.running.Add(1)
-	f.tasks.start(func() {
+	f.tasks.Start(func() {
 		defer s.running.Done()
 		defer close(c.frames)
-		defer c.ctx.end()
+		defer c.ctx.End()
 		defer func() { f.calls.items.Add(-c.items.Load()) }()
 		data, err := []byte(nil), refusal
 		if err == nil {
@@ -253,7 +255,7 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 func (f *filesystem) runCall(c *call, request *mountcall.Request) (data []byte, err error) {
 	defer func() {
 		if v := recover(); v != nil {
-			f.cfg.Logger.Error("call handler panicked", "call", request.Name, "panic", fmt.Sprint(v), "stack", stack())
+			f.cfg.Logger.Error("call handler panicked", "call", request.Name, "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
 			err = hint.Add(errs.New(errs.IO, "the mount failed to serve %q", request.Name), "see the node's log")
 		}
 	}()
@@ -263,8 +265,8 @@ func (f *filesystem) runCall(c *call, request *mountcall.Request) (data []byte, 
 			"run the same version of dfs as the mount")
 	}
 	// A handler that waits in a reader counts towards the limits until the group is back, so wait here.
-	if request.Name != mountcall.Overview.Name && isDown(f.store, ids.Namespace) {
-		if _, err := f.reads.latest(c.ctx, ids.Namespace); err != nil {
+	if request.Name != mountcall.Overview.Name && vfs.IsDown(f.store, ids.Namespace) {
+		if _, err := f.reads.Latest(c.ctx, ids.Namespace); err != nil {
 			return nil, err
 		}
 	}
@@ -293,7 +295,7 @@ func (f *filesystem) receiveCall(in *fuse.IoctlIn, page []byte) (n int, _ syscal
 		case <-s.ctx.Done():
 			return 0, mountcall.ErrDropped
 		case <-timer.C:
-			if err := s.reads.overdue(f.store); err != nil && !s.local {
+			if err := s.reads.Overdue(f.store); err != nil && !s.local {
 				s.cancel()
 				s.unsent = mountcall.EncodeError(err)
 			}

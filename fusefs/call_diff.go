@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -113,11 +114,11 @@ func (d *treeDiff) run(path string) error {
 
 // top returns the entry that the request names on one side, or nil if there is none.
 func (d *treeDiff) top(s *diffSide, path string) (_ *diffEntry, err error) {
-	if s.names, err = d.f.reads.namespaceAt(d.c.ctx, s.at); err != nil {
+	if s.names, err = d.f.reads.NamespaceAt(d.c.ctx, s.at); err != nil {
 		return nil, err
 	}
 	e, err := d.f.lookupAt(d.c, path, s.at)
-	if kindOf(err) == errs.NotFound {
+	if vfs.KindOf(err) == errs.NotFound {
 		return nil, nil
 	}
 	if err != nil {
@@ -128,7 +129,7 @@ func (d *treeDiff) top(s *diffSide, path string) (_ *diffEntry, err error) {
 	if !ok {
 		return nil, errDenied(path)
 	}
-	if !d.f.reads.intact(e.ino, s.at) {
+	if !d.f.reads.Intact(e.ino, s.at) {
 		return nil, d.f.errDiscarded(path, e.ino, s.at)
 	}
 	s.top = then
@@ -138,7 +139,7 @@ func (d *treeDiff) top(s *diffSide, path string) (_ *diffEntry, err error) {
 // readable reports whether the entries of a directory can be compared, and records why not.
 func (d *treeDiff) readable(s *diffSide, dir *diffEntry) bool {
 	switch {
-	case !d.f.reads.intact(dir.ino, s.at):
+	case !d.f.reads.Intact(dir.ino, s.at):
 		d.result.Expired = append(d.result.Expired, dir.path)
 	case !d.c.mayUse(s.names, s.at, dir.pathEntry, namespace.MayRead),
 		!d.c.mayUse(s.names, s.at, dir.pathEntry, namespace.MayExecute):
@@ -166,7 +167,7 @@ func (d *treeDiff) walk(a, b *diffEntry) error {
 	if a.ino != b.ino || a.parent == nil || d.changed.has(a.ino) {
 		after = listEntries(d.to.names, b.ino)
 	}
-	if !d.f.reads.intact(a.ino, d.from.at) || !d.f.reads.intact(b.ino, d.to.at) {
+	if !d.f.reads.Intact(a.ino, d.from.at) || !d.f.reads.Intact(b.ino, d.to.at) {
 		return errNotRetained(min(d.from.at, d.to.at))
 	}
 	same, gone, come := splitEntries(before, after)
@@ -225,7 +226,7 @@ func (d *treeDiff) expand(s *diffSide, e *diffEntry) error {
 			return err
 		}
 	}
-	return d.f.reads.checkThinned(e.ino, s.at, namespace.Intact)
+	return d.f.reads.CheckThinned(e.ino, s.at, namespace.Intact)
 }
 
 // diffSlot is a name in a directory of the first side.
@@ -331,7 +332,7 @@ func (d *treeDiff) compare(a, b *diffEntry) (err error) {
 		}
 	}
 	switch {
-	case kindOf(err) == errs.Stale:
+	case vfs.KindOf(err) == errs.Stale:
 		d.result.Expired = append(d.result.Expired, cmp.Or(b, a).path)
 		d.c.hold(len(cmp.Or(b, a).path))
 		return d.checkSize()

@@ -170,7 +170,7 @@ func TestDiffOfRandomHistories(t *testing.T) {
 		for range 1 + rng.IntN(40) {
 			changeRandomly(rng, m.dir)
 		}
-		moments, trees = append(moments, m.store.mark()), append(trees, comparedState(t, m.dir, "top"))
+		moments, trees = append(moments, m.store.Mark()), append(trees, comparedState(t, m.dir, "top"))
 		if i%2 == 0 {
 			m.sh(t, fmt.Sprint("mkdir @snapshots/s", i))
 			moments[i] = m.resolveTime(t, fmt.Sprint("s", i))
@@ -205,8 +205,8 @@ func TestDiffOfRandomHistories(t *testing.T) {
 		}
 	}
 
-	m.store.expireHistory()
-	m.store.gc()
+	m.store.ExpireHistory()
+	m.store.GC()
 	compareAll(2)
 	if _, err := m.diff(t, "top", moments[1], moments[0]); !errors.Is(err, errs.BeforeBeginning) {
 		t.Errorf("diff from an expired moment: %v", err)
@@ -241,10 +241,10 @@ func onThreadOf(t *testing.T, uid int, fn func()) {
 func TestLogAndDiffPermissions(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir open later; mkdir -m 700 earlier closed; mkdir -m 711 blind; touch earlier/secret closed/secret")
-	from := m.store.mark()
+	from := m.store.Mark()
 	m.sh(t, `touch open/a later/secret blind/secret; rm earlier/secret; mv closed/secret open/b
 		chmod 700 later; chmod 755 earlier`)
-	to := m.store.mark()
+	to := m.store.Mark()
 	onThreadOf(t, 1002, func() {
 		reply, err := m.diff(t, ".", from, to)
 		const want = "changed earlier; changed later; added open/a; added open/b [blind closed earlier later] <nil>"
@@ -271,10 +271,10 @@ func TestLogAndDiffPermissions(t *testing.T) {
 func TestDiffSkipsThinnedFiles(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "echo 1 >busy; echo 1 >calm")
-	from := m.store.mark()
+	from := m.store.Mark()
 	m.sh(t, "echo 2 >busy; echo 2 >calm")
-	to := m.store.mark()
-	m.store.trim("busy", to)
+	to := m.store.Mark()
+	m.store.Trim("busy", to)
 	reply, err := m.diff(t, ".", from, to)
 	if got := fmt.Sprint(changesText(reply.Changes), reply.Expired, err); got != "modified calm[busy] <nil>" {
 		t.Error(got)

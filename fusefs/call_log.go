@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -76,7 +77,7 @@ func (q *logQuery) resolve(names []string) error {
 		return err
 	}
 	if len(live) > len(names) {
-		if inode, _ := namespace.Stat(now, dir.ino); !q.c.creds.may(namespace.PermissionOf(now, dir.ino, &inode),
+		if inode, _ := namespace.Stat(now, dir.ino); !q.c.creds.May(namespace.PermissionOf(now, dir.ino, &inode),
 			namespace.MayRead) {
 			return errDenied(cmp.Or(strings.Join(names, "/"), "."))
 		}
@@ -186,9 +187,9 @@ func (q *logQuery) events(limit int, fn func(mountcall.Event) error) error {
 		q.changes = slices.DeleteFunc(q.changes, func(l logChange) bool { return l.new.at != 0 })
 	}
 	count, listed, staged := 0, map[string]bool{}, stagedPaths{}
-	for first := 0; first < len(q.changes); first += maxParallelReads {
-		batch := make([]*mountcall.Event, min(maxParallelReads, len(q.changes)-first))
-		err := inParallel(len(batch), func(i int) (err error) {
+	for first := 0; first < len(q.changes); first += vfs.MaxParallelReads {
+		batch := make([]*mountcall.Event, min(vfs.MaxParallelReads, len(q.changes)-first))
+		err := vfs.InParallel(len(batch), func(i int) (err error) {
 			batch[i], err = q.describe(first + i)
 			if e := batch[i]; e != nil && q.namesOnly && q.existsNow(q.changes[first+i].old.pathEntry, e.Old.Path) {
 				batch[i] = nil
@@ -254,12 +255,12 @@ func (q *logQuery) state(e entryAt) (*fileAt, *mountcall.State, error) {
 	if !ok {
 		return nil, nil, q.c.ctx.Err()
 	}
-	then, err := q.f.reads.namespaceAt(q.c.ctx, e.at)
+	then, err := q.f.reads.NamespaceAt(q.c.ctx, e.at)
 	var file *fileAt
 	if err == nil {
 		file, err = q.f.readFileAt(q.c, then, e.ino, e.at)
 	}
-	switch k := kindOf(err); {
+	switch k := vfs.KindOf(err); {
 	case k == errs.Stale || k == errs.BeforeBeginning || k == errs.OK && !q.f.store.Retained().Has(e.at):
 		return nil, nil, nil
 	case err != nil:

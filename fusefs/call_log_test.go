@@ -104,7 +104,7 @@ func TestLogOfThinnedHistory(t *testing.T) {
 	m.sh(t, `mkdir d; cd d; echo 1 >f; echo 22 >f; cat f; touch gone; mkdir ../@snapshots/a
 		echo 333 >f; echo 4444 >f; rm gone; touch brief; rm brief; mkdir ../@snapshots/b
 		mv f g; mv g h; mkdir ../@snapshots/c`)
-	m.store.expireHistory()
+	m.store.ExpireHistory()
 	for range 2 {
 		for req, want := range map[mountcall.LogRequest]string{
 			{Path: "d/h"}:              "added d/f 3; modified d/f 5; renamed d/f d/h 5",
@@ -114,6 +114,6 @@ func TestLogOfThinnedHistory(t *testing.T) {
 				t.Errorf("%+v: got %q, want %q", req, got, want)
 			}
 		}
-		m.store.gc()
+		m.store.GC()
 	}
 }

@@ -3,6 +3,7 @@ package fusefs
 import (
 	"strings"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -29,7 +30,7 @@ func (f *filesystem) walkLive(c *call, r index.Reader, names []string) ([]pathEn
 		if err != nil || !inode.IsDir() {
 			break
 		}
-		if !c.creds.may(namespace.PermissionOf(r, dir, &inode), namespace.MayExecute) {
+		if !c.creds.May(namespace.PermissionOf(r, dir, &inode), namespace.MayExecute) {
 			return nil, errDenied(strings.Join(names, "/"))
 		}
 		ino, typ, err := namespace.Lookup(r, dir, name)
@@ -59,7 +60,7 @@ func (f *filesystem) lookupAt(c *call, path string, at hlc.Timestamp) (pathEntry
 	if err != nil {
 		return pathEntry{}, err
 	}
-	then, err := f.reads.namespaceAt(c.ctx, at)
+	then, err := f.reads.NamespaceAt(c.ctx, at)
 	if err != nil {
 		return pathEntry{}, err
 	}
@@ -67,7 +68,7 @@ func (f *filesystem) lookupAt(c *call, path string, at hlc.Timestamp) (pathEntry
 		if start.typ != namespace.Directory {
 			break
 		}
-		switch e, err := f.walkHistory(c, then, at, start.ino, names[i:]); kindOf(err) {
+		switch e, err := f.walkHistory(c, then, at, start.ino, names[i:]); vfs.KindOf(err) {
 		case errs.NotFound:
 		case errs.AccessDenied:
 			return e, errDenied(path)
@@ -97,7 +98,7 @@ func (f *filesystem) walkHistory(
 		}
 		e.dir, e.name = e.ino, name
 		if e.ino, e.typ, err = namespace.Lookup(then, e.dir, name); err != nil {
-			if thinned := f.reads.checkThinned(e.dir, at, namespace.Intact); thinned != nil {
+			if thinned := f.reads.CheckThinned(e.dir, at, namespace.Intact); thinned != nil {
 				err = thinned
 			}
 			return e, err

@@ -64,7 +64,7 @@ func (f *filesystem) admitPurger(c *call) (dir string, _ error) {
 		return "", hint.Add(errs.New(errs.AccessDenied, "a mount that is confined to a directory may not purge"),
 			"run dfs purge on a node")
 	}
-	r, err := f.reads.latest(c.ctx, ids.Namespace)
+	r, err := f.reads.Latest(c.ctx, ids.Namespace)
 	if err != nil {
 		return "", err
 	}

@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -54,7 +55,7 @@ func (t *restoreTable) acquire(ctx context.Context, target restoreTarget) (relea
 }
 
 func (f *filesystem) callRestore(c *call, req mountcall.RestoreRequest) (reply mountcall.RestoreReply, err error) {
-	release, err := f.restores.acquire(c.ctx, restoreTarget{c.creds.uid, c.dir, cmp.Or(req.To, req.Path)})
+	release, err := f.restores.acquire(c.ctx, restoreTarget{c.creds.UID, c.dir, cmp.Or(req.To, req.Path)})
 	if err != nil {
 		return reply, err
 	}
@@ -122,7 +123,7 @@ func (f *filesystem) planRestore(
 	if err := f.checkMoment(c, p.at); err != nil {
 		return nil, err
 	}
-	if p.then, err = f.reads.namespaceAt(c.ctx, p.at); err != nil {
+	if p.then, err = f.reads.NamespaceAt(c.ctx, p.at); err != nil {
 		return nil, err
 	}
 	reply.Top, reply.New = top.path(), top.cur == nil
@@ -131,17 +132,17 @@ func (f *filesystem) planRestore(
 	}
 	run := &restoreRun{f: f, user: p.user}
 	switch source, err := f.lookupAt(c, cmp.Or(req.From, req.Path), p.at); {
-	case kindOf(err) == errs.NotFound && req.Remove && req.To == "" && top.name != ".":
+	case vfs.KindOf(err) == errs.NotFound && req.Remove && req.To == "" && top.name != ".":
 		if top.cur != nil {
 			if err := p.remove(top); err != nil {
 				return nil, err
 			}
 		}
-	case kindOf(err) == errs.NotFound:
+	case vfs.KindOf(err) == errs.NotFound:
 		return nil, hint.Add(err, "dfs log shows when it existed")
 	case err != nil:
 		return nil, err
-	case !f.reads.intact(source.ino, p.at):
+	case !f.reads.Intact(source.ino, p.at):
 		return nil, f.errDiscarded(req.Path, source.ino, p.at)
 	case req.From != "" && (source.typ == namespace.Directory || len(top.only) > 0):
 		return nil, errs.New(errs.NotFound, "%s did not exist at %v", req.Path, p.at)
@@ -248,7 +249,7 @@ func (p *restorePlanner) planFrom(source pathEntry, top *restoreItem, run *resto
 		return err
 	}
 	hash := fnv.New64a()
-	fmt.Fprint(hash, p.user.uid, "/", top.name)
+	fmt.Fprint(hash, p.user.UID, "/", top.name)
 	run.top, run.staging = top, fmt.Sprintf("%s%016x", stagingPrefix, hash.Sum64())
 	left, err := p.loadEntry(top.parent.ino, run.staging, false)
 	if left == nil {
@@ -292,7 +293,7 @@ func (f *filesystem) deletedAt(c *call, name string) (at, fuller hlc.Timestamp, 
 		at, err = f.present(c)
 		return at, 0, err
 	}
-	if _, err := f.lookupAt(c, name, at); kindOf(err) == errs.AccessDenied {
+	if _, err := f.lookupAt(c, name, at); vfs.KindOf(err) == errs.AccessDenied {
 		return 0, 0, missing // the names in that directory were private
 	}
 	if last.typ == namespace.Directory {
@@ -316,11 +317,11 @@ func (r *restoreRun) checkRetained(c *call) error {
 		return err
 	}
 	for _, it := range slices.Concat(r.dirs, r.items) {
-		if err := r.f.reads.checkThinned(it.old.ino, r.at, namespace.Intact); err != nil && len(it.only) == 0 {
+		if err := r.f.reads.CheckThinned(it.old.ino, r.at, namespace.Intact); err != nil && len(it.only) == 0 {
 			return oldPathError(it, err)
 		}
-		if r.f.reads.isPurged(it.old.ino, r.at) {
-			return oldPathError(it, errPurged)
+		if r.f.reads.IsPurged(it.old.ino, r.at) {
+			return oldPathError(it, vfs.ErrPurged)
 		}
 	}
 	return nil

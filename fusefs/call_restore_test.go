@@ -121,10 +121,10 @@ func TestRestore(t *testing.T) {
 			m := mount(t, func(c *Config) { c.Cache = cache })
 			m.sh(t, everyKindOfFile)
 			old, at := describeTree(t, m.dir+"/d"), m.moment(t)
-			stored := len(*m.store.data.Load())
+			stored := len(*m.store.Log.Load())
 			m.restore(t, restoreRequest{Path: "d", At: at, To: "copy"})
 			m.wantTree(t, "restored elsewhere", "copy", old)
-			if got := len(*m.store.data.Load()); got != stored {
+			if got := len(*m.store.Log.Load()); got != stored {
 				t.Errorf("%d records of data were added", got-stored)
 			}
 
@@ -178,7 +178,7 @@ func TestRestoreRefusals(t *testing.T) {
 	m.sh(t, `rm open/secret open/null private/f closed/f tmp/f; ln -s x tmp/f; echo new >open/roots; echo new >frozen
 		chattr +i frozen; chmod 755 private`)
 	quota := namespace.SetQuota{Dir: ids.Ino(stat(t, m.dir+"/q").Ino), Limits: namespace.Limits{Bytes: 4096, Files: 3}}
-	m.store.must(ids.Namespace, quota.Encode())
+	m.store.Must(ids.Namespace, quota.Encode())
 	before := describeTree(t, m.dir)
 	for _, c := range []struct {
 		uid  int
@@ -264,13 +264,13 @@ func TestRestoreIsRepeatable(t *testing.T) {
 func TestCopySharesData(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "echo old >f; mkdir @snapshots/s; echo new >f")
-	stored := len(*m.store.data.Load())
+	stored := len(*m.store.Log.Load())
 	m.sh(t, "for i in $(seq 8); do cp f new$i; cp @t=s/f old$i; done; rm f; rmdir @snapshots/s")
-	if got := len(*m.store.data.Load()); got != stored {
+	if got := len(*m.store.Log.Load()); got != stored {
 		t.Errorf("%d records of data were added", got-stored)
 	}
-	m.store.expireHistory()
-	m.store.gc()
+	m.store.ExpireHistory()
+	m.store.GC()
 	m.expect(t, "", "cat new? old? | uniq -c | xargs", "8 new 8 old")
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/usage"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -24,7 +25,7 @@ func init() {
 func (f *filesystem) findLiveDir(c *call, path string) (r index.Reader, dir ids.Ino, last string, err error) {
 	names, err := splitPath(path)
 	if err == nil {
-		r, err = f.reads.latest(c.ctx, ids.Namespace)
+		r, err = f.reads.Latest(c.ctx, ids.Namespace)
 	}
 	if err != nil {
 		return nil, 0, "", err
@@ -71,16 +72,16 @@ func (f *filesystem) callUsage(c *call, req mountcall.UsageRequest) (report usag
 	}
 	q.Root, q.Base, q.Name = f.nodes.root, c.dir, []byte(name)
 	q.Caller = usage.Caller{
-		Identified: c.creds.identified, UID: c.owner.Uid, Groups: c.creds.groups,
-		Override: c.creds.override && !c.creds.nested,
+		Identified: c.creds.Identified, UID: c.owner.Uid, Groups: c.creds.Groups,
+		Override: c.creds.Override && !c.creds.Nested,
 	}
 	if q.Topic != usage.TopicQuotas && !f.store.Local() { // the node that answers waits for all groups
 		var subs []ids.Subgroup
-		for _, group := range byGroup(f.store, dataShards(f.store)) {
+		for _, group := range vfs.ByGroup(f.store, vfs.DataShards(f.store)) {
 			subs = append(subs, group[0])
-			noteRead(c.ctx, group[0])
+			vfs.NoteRead(c.ctx, group[0])
 		}
-		if _, err := f.reads.catchUp(c.ctx, subs); err != nil { // from now on, the Store notices their outages
+		if _, err := f.reads.CatchUp(c.ctx, subs); err != nil { // from now on, the Store notices their outages
 			return report, err
 		}
 	}

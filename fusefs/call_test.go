@@ -93,7 +93,7 @@ func TestCallTransport(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	done, run := start(ctx, true), <-blocked
-	if !run.creds.is(uint32(os.Geteuid())) {
+	if !run.creds.Is(uint32(os.Geteuid())) {
 		t.Errorf("the credentials are %+v", run.creds)
 	}
 	cancel()
@@ -158,9 +158,9 @@ func TestCallPathsAndTimes(t *testing.T) {
 func TestMissedMoment(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir d; echo old >d/f")
-	now := func() hlc.Timestamp { return m.store.must(ids.Namespace, namespace.NoOp()).Timestamp }
+	now := func() hlc.Timestamp { return m.store.Must(ids.Namespace, namespace.NoOp()).Timestamp }
 	before, missed := now(), now()
-	after := m.store.must(ids.Namespace, namespace.Missed{Since: before}.Encode()).Timestamp
+	after := m.store.Must(ids.Namespace, namespace.Missed{Since: before}.Encode()).Timestamp
 	if _, err := m.events(t, mountcall.LogRequest{Path: "d", Since: before + 1}); err != nil {
 		t.Errorf("the log after the last known moment: %v", err)
 	}

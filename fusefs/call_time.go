@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -41,7 +42,7 @@ func (c *call) admit() error {
 
 // present returns a timestamp that follows every completed operation on the namespace.
 func (f *filesystem) present(c *call) (hlc.Timestamp, error) {
-	r, err := f.reads.latest(c.ctx, ids.Namespace)
+	r, err := f.reads.Latest(c.ctx, ids.Namespace)
 	if err != nil {
 		return 0, err
 	}
@@ -60,7 +61,7 @@ func (f *filesystem) earliest() hlc.Timestamp {
 
 // parseTime returns the timestamp that follows "@t=" in a name, whether or not it is retained.
 func (f *filesystem) parseTime(c *call, text string, now hlc.Timestamp) (hlc.Timestamp, error) {
-	if at, err := f.history.snapshotTime(c.ctx, text); text != "" && kindOf(err) != errs.NotFound {
+	if at, err := f.history.snapshotTime(c.ctx, text); text != "" && vfs.KindOf(err) != errs.NotFound {
 		return at, err
 	}
 	if text == "" || text == "now" {
@@ -87,7 +88,7 @@ func (f *filesystem) checkMoment(c *call, at hlc.Timestamp) error {
 		return err
 	}
 	if at > now { // a node with a faster clock may have stamped it
-		if _, err := f.reads.asOf(c.ctx, ids.Namespace, at); kindOf(err) == errs.Future {
+		if _, err := f.reads.AsOf(c.ctx, ids.Namespace, at); vfs.KindOf(err) == errs.Future {
 			return hint.Add(errs.New(errs.Future, "%v is in the future", at), "it is now %v", now)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -20,7 +21,7 @@ func (f *filesystem) callWatch(c *call, req mountcall.WatchRequest) (reply mount
 		return reply, errs.New(errs.NotSupported, "this mount has no change feed")
 	}
 	// Such a caller passes every check, also on a mount that hides history.
-	privileged := c.creds.override && !c.creds.nested
+	privileged := c.creds.Override && !c.creds.Nested
 	if !privileged {
 		if err := c.admit(); err != nil {
 			return reply, err
@@ -57,7 +58,7 @@ func (f *filesystem) beginWatch(c *call, req mountcall.WatchRequest) (reply moun
 	if err != nil {
 		return reply, err
 	}
-	now, err := f.reads.latest(c.ctx, ids.Namespace)
+	now, err := f.reads.Latest(c.ctx, ids.Namespace)
 	if err != nil {
 		return reply, err
 	}
@@ -72,7 +73,7 @@ func (f *filesystem) beginWatch(c *call, req mountcall.WatchRequest) (reply moun
 	case !inode.IsDir():
 		return reply, hint.Add(errs.New(errs.NotDirectory, "%s is not a directory", req.Path),
 			"name the directory that it is in")
-	case !c.creds.may(namespace.PermissionOf(now, dir, &inode), namespace.MayRead|namespace.MayExecute):
+	case !c.creds.May(namespace.PermissionOf(now, dir, &inode), namespace.MayRead|namespace.MayExecute):
 		return reply, hint.Add(errDenied(req.Path), "watching a directory needs the rights to read and search it")
 	}
 	reply, err = f.cfg.Watch(c.ctx, req)
@@ -93,12 +94,12 @@ func (f *filesystem) mayWatch(c *call, dirs []ids.Ino, at hlc.Timestamp) (bool, 
 		return nil
 	}
 	err := check(at)
-	if kindOf(err) == errs.Stale {
+	if vfs.KindOf(err) == errs.Stale {
 		if now, failed := f.present(c); failed == nil && check(now) != nil {
 			return false, nil
 		}
 	}
-	if kindOf(err) == errs.AccessDenied {
+	if vfs.KindOf(err) == errs.AccessDenied {
 		return false, nil
 	}
 	return err == nil, err

@@ -11,7 +11,9 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -45,7 +47,7 @@ func TestCallerThatCannotBeSeen(t *testing.T) {
 	m := mount(t)
 	var c call
 	must(t, m.f.inspectMount(&c, 0, m.f.nodes.find(uint64(rootID))))
-	if c.readOnly != errUnknownMount || c.creds.identified || hasCapSysAdmin(0) {
+	if c.readOnly != errUnknownMount || c.creds.Identified || hasCapSysAdmin(0) {
 		t.Errorf("read-only: %v; credentials %+v", c.readOnly, c.creds)
 	}
 }
@@ -60,7 +62,7 @@ func TestKernelThreadIsNotRoot(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir @snapshots/s; touch f; chmod 4777 f")
 	m.openFile(t, "f", os.O_RDONLY)
-	n := m.f.nodes.findLive(m.store.inoAt(t, "f"))
+	n := m.f.nodes.findLive(m.store.InoAt(t, "f"))
 	for _, thread := range []int{os.Getpid(), zombie.Process.Pid} {
 		caller := fuse.Caller{Owner: fuse.Owner{Uid: ids.UnknownUID, Gid: ids.UnknownUID}, Pid: uint32(thread)}
 		must(t, m.f.killUnlessRoot(t.Context(), n, &caller))
@@ -84,18 +86,18 @@ func TestKernelThreadIsNotRoot(t *testing.T) {
 func TestCallerThatSeesNoMount(t *testing.T) {
 	m := mount(t)
 	self := uint32(os.Getpid())
-	if mayBeIdmapped(self, m.f.history.device) {
+	if proc.MayBeIdmapped(self, m.f.history.device) {
 		t.Error("a caller that sees only a plain mount counts as idmapped")
 	}
 	m.f.history.device = "0:0" // of no mount
 	onThreadOf(t, 1000, func() {
 		thread := uint32(unix.Gettid())
-		if v := m.f.history.authorizer(&caller{thread: thread}); v.credentials().identified {
+		if v := m.f.history.authorizer(m.f.callers.New(t.Context(), nil, vfs.Origin{Thread: thread})); v.credentials().Identified {
 			t.Errorf("the caller has the credentials %+v in history", *v.creds)
 		}
 		var c call
 		if err := m.f.inspectMount(&c, thread, m.f.nodes.find(uint64(rootID))); err != nil ||
-			c.creds.identified || c.readOnly != errUnknownMount {
+			c.creds.Identified || c.readOnly != errUnknownMount {
 			t.Errorf("call: %v; read-only: %v; credentials %+v", err, c.readOnly, c.creds)
 		}
 	})

@@ -8,6 +8,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -21,7 +22,7 @@ const checkReuse = 250 * time.Millisecond
 
 // cloner prepares copies that share stored data, which is possible within one group.
 type cloner struct {
-	store Store
+	store vfs.Store
 	reads *stateReader
 
 	checked atomic.Int64 // a timestamp that the namespace has reached
@@ -67,7 +68,7 @@ func (c *cloner) source(
 		}
 	}
 	names := check.names
-	retained, err := fetchNames(ctx, c.store, func() (bool, error) {
+	retained, err := vfs.FetchNames(ctx, c.store, func() (bool, error) {
 		return namespace.ContentsRetained(names, src, at), nil
 	})
 	if err != nil {
@@ -82,7 +83,7 @@ func (c *cloner) source(
 // checkRetention reads the namespace for a group that does not hold it.
 func (c *cloner) checkRetention(ctx context.Context, now hlc.Timestamp) (check retentionCheck, err error) {
 	if check.at = hlc.Timestamp(c.checked.Load()); time.Duration(now-check.at) > checkReuse {
-		if _, err := c.reads.asOf(ctx, ids.Namespace, now); kindOf(err) == errs.Future {
+		if _, err := c.reads.AsOf(ctx, ids.Namespace, now); vfs.KindOf(err) == errs.Future {
 			return retentionCheck{}, errs.CrossDevice // this clock is ahead
 		} else if err != nil {
 			return retentionCheck{}, err
@@ -90,7 +91,7 @@ func (c *cloner) checkRetention(ctx context.Context, now hlc.Timestamp) (check r
 		check.at = now
 		c.checked.Store(int64(now))
 	}
-	check.names, err = c.reads.latest(ctx, ids.Namespace)
+	check.names, err = c.reads.Latest(ctx, ids.Namespace)
 	return check, err
 }
 
@@ -101,7 +102,7 @@ func (c *cloner) shardsNear(src ids.Ino) namespace.ShardSet {
 	}
 	var subs []ids.Subgroup
 	want := c.groupOf(src)
-	for _, sub := range dataShards(c.store) {
+	for _, sub := range vfs.DataShards(c.store) {
 		if g, _ := c.store.Locate(sub); g == want {
 			subs = append(subs, sub)
 		}
@@ -140,16 +141,16 @@ func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRang
 		return 0, f.toStatus("copy_file_range", errs.TooLarge)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	copied, err := f.clone(ctx, src.n, dst, in)
-	if kindOf(err) == errs.Stale && !src.n.live() { // a pin may still let this node read it
+	if vfs.KindOf(err) == errs.Stale && !src.n.live() { // a pin may still let this node read it
 		err = errs.CrossDevice
 	}
 	return uint32(copied), f.toStatus("copy_file_range", err)
 }
 
 func (f *filesystem) clone(ctx context.Context, src *node, dst *handle, in *fuse.CopyFileRangeIn) (int64, error) {
-	if err := f.reads.check(ctx, func() error { return f.reads.checkPurged(src) }); err != nil {
+	if err := f.reads.Check(ctx, func() error { return f.reads.checkPurged(src) }); err != nil {
 		return 0, err
 	}
 	var at hlc.Timestamp
@@ -170,7 +171,7 @@ func (f *filesystem) clone(ctx context.Context, src *node, dst *handle, in *fuse
 	const maxLen = 1<<32 - 4096 // the reply has 32 bits
 	op := contents.Clone{Src: src.ino, SrcOff: int64(in.OffIn), Dst: dst.n.ino, DstOff: int64(in.OffOut),
 		Len: int64(min(in.Len, maxLen)), Quota: ids.Quota(dst.n.quota.Load()), From: from}
-	var res Result
+	var res vfs.Result
 	err = f.quotas.checkCopyQuota(ctx, src, dst.n, &op, func() (err error) {
 		if err := f.killUnlessRoot(ctx, dst.n, &in.Caller); err != nil {
 			return err

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -18,7 +19,7 @@ import (
 // written. Reports are batched and asynchronous, but precede this node's later renames and
 // removals. A crash loses pending reports.
 type closeReporter struct {
-	store readerStore
+	store vfs.Store
 	ops   *submitter
 	nodes *nodeTable
 	log   *slog.Logger
@@ -26,7 +27,7 @@ type closeReporter struct {
 	wake  chan struct{}
 	count atomic.Int32 // len(inos), for a lock-free fast path
 
-	flushMu killableMutex // held from taking a batch until it is submitted
+	flushMu vfs.Mutex // held from taking a batch until it is submitted
 	mu      sync.Mutex
 	inos    []ids.Ino
 }
@@ -36,7 +37,7 @@ const (
 	closeFinalTimeout = time.Second // for the last flush, at unmount
 )
 
-func newCloseReporter(store readerStore, ops *submitter, nodes *nodeTable, log *slog.Logger) *closeReporter {
+func newCloseReporter(store vfs.Store, ops *submitter, nodes *nodeTable, log *slog.Logger) *closeReporter {
 	return &closeReporter{store: store, ops: ops, nodes: nodes, log: log, wake: make(chan struct{}, 1)}
 }
 
@@ -54,7 +55,7 @@ func (c *closeReporter) add(ino ids.Ino) {
 	c.inos = append(c.inos, ino)
 	c.count.Store(int32(len(c.inos)))
 	c.mu.Unlock()
-	poke(c.wake)
+	vfs.Poke(c.wake)
 }
 
 // onRemoteClose ends the local write runs of files that another node has closed, so that its result
@@ -73,10 +74,10 @@ func (c *closeReporter) flush(ctx context.Context) {
 	if c.count.Load() == 0 {
 		return
 	}
-	if c.flushMu.lock(ctx) != nil {
+	if c.flushMu.Lock(ctx) != nil {
 		return // the caller is being killed
 	}
-	defer c.flushMu.unlock()
+	defer c.flushMu.Unlock()
 	c.mu.Lock()
 	inos := c.inos
 	c.inos = nil
@@ -97,7 +98,7 @@ func (c *closeReporter) flush(ctx context.Context) {
 func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
 	for batch := range slices.Chunk(inos, contents.MaxBatch) {
 		sub := c.store.DataShard(batch[0])
-		call, err := fetchUnlessDown(ctx, c.store, sub, func(ctx context.Context) (Call, error) {
+		call, err := vfs.FetchUnlessDown(ctx, c.store, sub, func(ctx context.Context) (vfs.Call, error) {
 			return c.ops.submit(ctx, sub, contents.Closed{Inos: batch}.Encode())
 		})
 		repeat := func() {
@@ -107,11 +108,11 @@ func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
 		}
 		if err == nil && !c.store.Local() {
 			call.Then(func() {
-				if _, err := call.Wait(context.Background()); kindOf(err) == errs.Unavailable {
+				if _, err := call.Wait(context.Background()); vfs.KindOf(err) == errs.Unavailable {
 					repeat()
 				}
 			})
-		} else if errors.Is(err, errGroupDown) {
+		} else if errors.Is(err, vfs.ErrGroupDown) {
 			repeat()
 		} else if err != nil {
 			c.log.Warn("failed to report closed files; watchers will miss them", "files", len(batch), "error", err)
@@ -121,5 +122,5 @@ func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
 
 // run flushes reports until ctx ends, and once more after that.
 func (c *closeReporter) run(ctx context.Context) {
-	runBatched(ctx, c.wake, closeFlushDelay, closeFinalTimeout, c.flush)
+	vfs.RunBatched(ctx, c.wake, closeFlushDelay, closeFinalTimeout, c.flush)
 }

@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/timefmt"
@@ -18,7 +19,7 @@ import (
 // have usable zero values.
 type Config struct {
 	MountPoint string
-	Store      Store
+	Store      vfs.Store
 	// Purger serves dfs purge. If it is nil, the mount refuses that.
 	Purger Purger
 

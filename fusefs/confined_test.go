@@ -25,7 +25,7 @@ func TestSubdirectoryMount(t *testing.T) {
 	then := "@t=" + unixSpec(hlc.FromTime(time.Now()))
 	whole.sh(t, "echo new >top/in/d/f; echo public >moved/f; mv moved top/in; chmod 0 top")
 	whole.unmount(t)
-	root := whole.store.inoAt(t, "top/in")
+	root := whole.store.InoAt(t, "top/in")
 	m := remount(t, whole.store, func(cfg *Config) { cfg.Root = root })
 	m.upgrade(t)
 	for script, want := range map[string]string{
@@ -53,7 +53,7 @@ func TestSubdirectoryMount(t *testing.T) {
 	dir, err := os.Open(m.dir)
 	must(t, err)
 	defer dir.Close()
-	handle := binary.NativeEndian.AppendUint32(make([]byte, 4), uint32(m.store.inoAt(t, "outside")))
+	handle := binary.NativeEndian.AppendUint32(make([]byte, 4), uint32(m.store.InoAt(t, "outside")))
 	fd, err := unix.OpenByHandleAt(int(dir.Fd()), unix.NewFileHandle(inoHandle, append(handle, 0, 0, 0, 0)), 0)
 	if err == nil {
 		unix.Close(fd)
@@ -66,8 +66,8 @@ func TestReadOnlyMount(t *testing.T) {
 	whole := mount(t)
 	whole.sh(t, "mkdir d @snapshots/s; echo data >f")
 	whole.unmount(t)
-	must(t, whole.store.drain(t.Context())) // the unmount has reported that f was closed
-	whole.store.failWith(func(sub ids.Subgroup, op []byte) errs.Kind {
+	must(t, whole.store.Drain(t.Context())) // the unmount has reported that f was closed
+	whole.store.FailWith(func(sub ids.Subgroup, op []byte) errs.Kind {
 		if sub != ids.Namespace || !namespace.ChangesLocks(op) {
 			t.Errorf("submitted %x to subgroup %d", op, sub)
 		}

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -63,7 +64,7 @@ func TestRenameOfLeasedDentry(t *testing.T) {
 			stat(t, filepath.Join(m.dir, oldName, "f"))
 			return m.hasDentryLease(entryKey{dir, oldName})
 		})
-		m.store.mustFrom(fakeOther, ids.Namespace, namespace.Rename{
+		m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Rename{
 			OldParent: dir, OldName: oldName, NewParent: dir, NewName: newName,
 		}.Encode())
 		if _, err := os.Stat(filepath.Join(m.dir, oldName, "f")); !errors.Is(err, fs.ErrNotExist) {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -36,10 +37,10 @@ type lister func(after string, fn func(e dirEntry) bool)
 type dirStream struct {
 	// open returns a lister for the directory at a timestamp (0 for the current state), and the
 	// timestamp that it used.
-	open   func(ctx *caller, at hlc.Timestamp) (lister, hlc.Timestamp, error)
+	open   func(ctx *vfs.Caller, at hlc.Timestamp) (lister, hlc.Timestamp, error)
 	n      *node
 	recent *recentDirs
-	store  readerStore
+	store  vfs.Store
 
 	mu    sync.Mutex
 	list  lister        // nil until the first read
@@ -64,7 +65,7 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 		return f.toStatus("opendir", err)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	if err := f.history.authorizer(ctx).authorize(n.nodeKey, namespace.MayRead); err != nil {
 		return f.toStatus("opendir", err)
 	}
@@ -86,7 +87,7 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 }
 
 func (f *filesystem) newStream(n *node, flags uint32, dots [2]uint64) *dirStream {
-	open := func(ctx *caller, at hlc.Timestamp) (list lister, _ hlc.Timestamp, err error) {
+	open := func(ctx *vfs.Caller, at hlc.Timestamp) (list lister, _ hlc.Timestamp, err error) {
 		switch n.kind {
 		case kindHistoryDir:
 			list, err = f.history.listHistory(f.history.authorizer(ctx), n)
@@ -108,23 +109,23 @@ func (f *filesystem) lister(
 	ctx context.Context, n *node, flags uint32, at hlc.Timestamp,
 ) (list lister, _ hlc.Timestamp, err error) {
 	began, r := f.store.Physical(), index.Reader(nil)
-	if n.live() && at != 0 && at != hlc.Latest && f.store.Retained().From <= at && f.reads.intact(n.ino, at) {
+	if n.live() && at != 0 && at != hlc.Latest && f.store.Retained().From <= at && f.reads.Intact(n.ino, at) {
 		began = at
-		r, err = f.reads.asOf(ctx, ids.Namespace, at)
+		r, err = f.reads.AsOf(ctx, ids.Namespace, at)
 	} else {
 		r, err = f.reads.namespace(ctx, n)
 	}
 	if err != nil {
 		return nil, 0, err
 	}
-	inode, err := f.reads.stat(ctx, r, n.ino)
+	inode, err := f.reads.Stat(ctx, r, n.ino)
 	if err != nil {
 		return nil, 0, err
 	}
 	f.atimes.recordInodeRead(n, flags, &inode)
 	return func(after string, fn func(e dirEntry) bool) {
 		r := r // several streams may share this lister
-		if n.live() && (f.store.Retained().From > began || !f.reads.intact(n.ino, index.TimestampOf(r))) {
+		if n.live() && (f.store.Retained().From > began || !f.reads.Intact(n.ino, index.TimestampOf(r))) {
 			// The old row of a name that was rebound may have been garbage-collected, and the name
 			// would be skipped.
 			r = f.store.Applied(ids.Namespace)
@@ -155,7 +156,7 @@ func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
 	if err != nil {
 		return [2]uint64{}, err
 	}
-	parent, err := fetchNames(ctx, f.store, func() (ids.Ino, error) { return namespace.Parent(r, n.ino) })
+	parent, err := vfs.FetchNames(ctx, f.store, func() (ids.Ino, error) { return namespace.Parent(r, n.ino) })
 	if err != nil {
 		return [2]uint64{}, err
 	}
@@ -167,7 +168,7 @@ func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
 }
 
 // rewind restarts the stream on the directory's current state.
-func (d *dirStream) rewind(ctx *caller) error {
+func (d *dirStream) rewind(ctx *vfs.Caller) error {
 	list, at, err := d.open(ctx, 0)
 	if err != nil {
 		return err
@@ -177,7 +178,7 @@ func (d *dirStream) rewind(ctx *caller) error {
 }
 
 // resume continues a stream that was opened before a live upgrade.
-func (d *dirStream) resume(ctx *caller) error {
+func (d *dirStream) resume(ctx *vfs.Caller) error {
 	list, at, err := d.open(ctx, d.at)
 	if err != nil {
 		return err
@@ -272,7 +273,7 @@ func (d *dirStream) fill(ctx context.Context) (more bool, err error) {
 		return true, nil
 	}
 	list, last := d.list, d.last
-	d.ahead, err = fetchNames(ctx, d.store, func() ([]dirEntry, error) {
+	d.ahead, err = vfs.FetchNames(ctx, d.store, func() ([]dirEntry, error) {
 		batch := make([]dirEntry, 0, batchSize)
 		list(last, func(e dirEntry) bool {
 			batch = append(batch, e)
@@ -285,7 +286,7 @@ func (d *dirStream) fill(ctx context.Context) (more bool, err error) {
 
 // read calls add for each entry from offset off until add returns false. after is the offset of the
 // following entry.
-func (d *dirStream) read(ctx *caller, off uint64, add func(e dirEntry, after uint64) bool) error {
+func (d *dirStream) read(ctx *vfs.Caller, off uint64, add func(e dirEntry, after uint64) bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var err error
@@ -350,7 +351,7 @@ func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.
 		return fuse.EBADF
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	err := h.dir.read(ctx, in.Offset, func(e dirEntry, after uint64) bool {
 		return out.AddDirEntry(f.fuseDirEntry(h, e, after))
 	})
@@ -365,7 +366,7 @@ func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *f
 		return fuse.EBADF
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	err := h.dir.read(ctx, in.Offset, func(e dirEntry, after uint64) bool {
 		entry := out.AddDirLookupEntry(f.fuseDirEntry(h, e, after))
 		if entry == nil {
@@ -400,7 +401,7 @@ func (f *filesystem) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.
 	ctx, stop := context.WithTimeout(f.ctx, statfsTimeout)
 	defer stop()
 	id, total := h.NodeId, f.store.Space()
-	space, err := fetchAny(ctx, f.store, func() Space { return f.quotas.capSpace(id, total) })
+	space, err := vfs.FetchAny(ctx, f.store, func() vfs.Space { return f.quotas.capSpace(id, total) })
 	if err != nil {
 		space = total
 	}

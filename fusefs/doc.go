@@ -124,10 +124,10 @@
 //	U8   @history shows exactly one version for each write run.
 //	U9   An unlinked inode is released only when it is not open here, and is never opened
 //	     afterwards. Its contents are deleted, despite any crashes, once all nodes have released it,
-//	     except those absent for very long (Store.Members).
+//	     except those absent for very long (vfs.Store.Members).
 //	U10  A granted lock is released when POSIX requires, at the latest when the handle that
 //	     requested it is closed or the node restarts. Until then no conflicting lock is granted,
-//	     unless the node has long been unreachable (Store.Silent). In that case its mount is aborted
+//	     unless the node has long been unreachable (vfs.Store.Silent). In that case its mount is aborted
 //	     before it makes another change.
 //	U11  No application finds a directory's node ID under a parent other than the one that the
 //	     kernel has cached for it.
@@ -192,7 +192,7 @@
 //   - Server.pauseMu may be held around all others. HandOver nests several, while nothing else
 //     runs.
 //
-// A killableMutex may be held while waiting, and around other mutexes. No reader of requests and no
+// A vfs.Mutex may be held while waiting, and around other mutexes. No reader of requests and no
 // READ waits for one. A WRITE waits only for writeCoalescer.mu and, if it is direct, for
 // kernelCacheState.invalidateMu.
 //

@@ -1,8 +1,6 @@
 package fusefs
 
 import (
-	"context"
-	"errors"
 	"syscall"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -60,12 +58,4 @@ func status(k errs.Kind) fuse.Status {
 		return fuse.Status(e)
 	}
 	return fuse.EIO
-}
-
-// kindOf is errs.KindOf, except that it maps context errors to errs.Interrupted.
-func kindOf(err error) errs.Kind {
-	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-		return errs.Interrupted
-	}
-	return errs.KindOf(err)
 }

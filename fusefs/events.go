@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -13,7 +14,7 @@ func (f *filesystem) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timesta
 		f.onMissedOps(sub)
 		return
 	}
-	remote, own := isRemote(f.store, sub), origin == f.store.Self()
+	remote, own := vfs.IsRemote(f.store, sub), origin == f.store.Self()
 	if remote && !own {
 		f.attrLeases.advance(sub) // there was no OnAcknowledge
 	}
@@ -30,11 +31,11 @@ func (f *filesystem) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timesta
 }
 
 func (f *filesystem) onNamespaceOp(op []byte, remote bool) {
-	f.reads.markAvailable()
+	f.reads.MarkAvailable()
 	f.history.rules.epoch.Add(1)
 	f.locks.onApply(op)
 	if namespace.IsPurge(op) {
-		poke(f.purged)
+		vfs.Poke(f.purged)
 	}
 	if namespace.ChangesFlags(op) || namespace.ChangesQuotas(op) {
 		f.ruleChanges.Add(1)
@@ -58,7 +59,7 @@ func (f *filesystem) onRemoteDataOp(sub ids.Subgroup, origin ids.NodeID, at hlc.
 			f.writeback.markShared(n)
 		}
 		f.pages.markStaleAt(ino, at)
-		if isRemote(f.store, sub) { // it reports no closes, so any write may be a run's last
+		if vfs.IsRemote(f.store, sub) { // it reports no closes, so any write may be a run's last
 			f.closes.onRemoteClose([]ids.Ino{ino})
 		}
 	}
@@ -86,8 +87,8 @@ func (f *filesystem) onMissedOps(sub ids.Subgroup) {
 		f.ruleChanges.Add(1)
 		f.quotas.reset()
 		f.locks.wakeWaiters()
-		poke(f.follower.missed)
-		poke(f.purged)
+		vfs.Poke(f.follower.missed)
+		vfs.Poke(f.purged)
 		f.reaper.poke()
 		return
 	}
@@ -109,7 +110,7 @@ func (f *filesystem) onMissedWrites(n *node) {
 // onOwnInodeChange makes this mount's next write respect an operation that it has submitted for an
 // inode. A remote namespace may report the operation too late for that.
 func (f *filesystem) onOwnInodeChange(op []byte) {
-	if isRemote(f.store, ids.Namespace) {
+	if vfs.IsRemote(f.store, ids.Namespace) {
 		f.attrLeases.advance(ids.Namespace)
 		f.onNamespaceOp(op, true)
 	}

@@ -56,7 +56,7 @@ func (f *filesystem) checkNotRunning(ctx context.Context, n *node) (err error) {
 	r := f.store.Applied(ids.Namespace)
 	elsewhere := func(l namespace.Lock) bool { return l.Owner.Node != f.store.Self() && !f.store.Silent(l.Owner.Node) }
 	for waited := time.Duration(0); ; {
-		if locks, err := f.reads.locks(ctx, r, n.ino|execLockBit); err != nil || !slices.ContainsFunc(locks, elsewhere) {
+		if locks, err := f.reads.Locks(ctx, r, n.ino|execLockBit); err != nil || !slices.ContainsFunc(locks, elsewhere) {
 			return err
 		}
 		if waited >= exitGrace {
@@ -66,7 +66,7 @@ func (f *filesystem) checkNotRunning(ctx context.Context, n *node) (err error) {
 		pause := max(waited, closeGrace)
 		time.Sleep(pause)
 		waited += pause
-		if r, err = f.reads.newest(ctx); err != nil {
+		if r, err = f.reads.Newest(ctx); err != nil {
 			return err
 		}
 	}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -18,12 +19,12 @@ import (
 // while the kernel references them.
 
 // lookupSelf looks up ".". The ID must belong to a known node or to a linked live inode.
-func (f *filesystem) lookupSelf(ctx *caller, id uint64, out *fuse.EntryOut) error {
+func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) error {
 	n := f.nodes.find(id)
 	if n != nil && !n.live() {
 		return f.historicalEntry(f.history.authorizer(ctx), n.nodeKey, out)
 	}
-	r, err := f.reads.latest(ctx, ids.Namespace)
+	r, err := f.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
@@ -31,7 +32,7 @@ func (f *filesystem) lookupSelf(ctx *caller, id uint64, out *fuse.EntryOut) erro
 	if n != nil {
 		ino = n.ino
 	}
-	inode, err := f.reads.stat(ctx, r, ino)
+	inode, err := f.reads.Stat(ctx, r, ino)
 	if err != nil {
 		return err
 	}
@@ -57,11 +58,11 @@ func (f *filesystem) lookupParent(ctx context.Context, id uint64, out *fuse.Entr
 	if !n.live() {
 		return errs.New(errs.Stale, "stale file handle for a historical directory")
 	}
-	r, err := f.reads.latest(ctx, ids.Namespace)
+	r, err := f.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
-	parent, err := fetchNames(ctx, f.store, func() (ids.Ino, error) { return namespace.Parent(r, n.ino) })
+	parent, err := vfs.FetchNames(ctx, f.store, func() (ids.Ino, error) { return namespace.Parent(r, n.ino) })
 	if err != nil {
 		return err
 	}
@@ -70,7 +71,7 @@ func (f *filesystem) lookupParent(ctx context.Context, id uint64, out *fuse.Entr
 	} else if err := f.checkInside(ctx, r, parent); err != nil {
 		return err
 	}
-	inode, err := f.reads.stat(ctx, r, parent)
+	inode, err := f.reads.Stat(ctx, r, parent)
 	if err != nil {
 		return err
 	}
@@ -82,7 +83,7 @@ func (f *filesystem) checkInside(ctx context.Context, r index.Reader, dir ids.In
 	if f.cfg.Root == ids.RootIno {
 		return nil
 	}
-	return f.reads.check(ctx, func() error {
+	return f.reads.Check(ctx, func() error {
 		if _, err := f.history.dirNames.path(r, dir); err != nil {
 			return errs.New(errs.Stale, "directory %d is outside the mount", dir)
 		}

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -89,7 +90,7 @@ func TestFileHandlesOfMovedDirectories(t *testing.T) {
 	from, to := ids.Ino(stat(t, filepath.Join(m.dir, "from")).Ino), ids.Ino(stat(t, filepath.Join(m.dir, "to")).Ino)
 	held, err := os.Open(filepath.Join(m.dir, "from/d")) // pins the old dentry
 	must(t, err)
-	m.store.mustFrom(fakeOther, ids.Namespace, namespace.Rename{
+	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Rename{
 		OldParent: from, OldName: "d", NewParent: to, NewName: "e",
 	}.Encode())
 	after := m.handleOf(t, "to/e")
@@ -98,7 +99,7 @@ func TestFileHandlesOfMovedDirectories(t *testing.T) {
 	}
 	must(t, held.Close())
 	m.unmount(t)
-	m.store.mustFrom(fakeOther, ids.Namespace, namespace.Rename{
+	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Rename{
 		OldParent: root, OldName: "to", NewParent: root, NewName: "then",
 	}.Encode())
 	for what, h := range map[string]unix.FileHandle{"first": before, "second": after} {
@@ -119,7 +120,7 @@ func TestForgedFileHandles(t *testing.T) {
 	then := m.timestamp()
 	past, file, dir := m.handleOf(t, "f@t="+then), m.handleOf(t, "f"), m.handleOf(t, "d")
 	m.unmount(t)
-	m.store.restarts++
+	m.store.Restarts++
 	other := remount(t, m.store)
 	other.sh(t, "cat f@t="+then) // reuses the first historical node ID
 	forged := func(h unix.FileHandle, change func(b []byte)) unix.FileHandle {

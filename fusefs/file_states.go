@@ -42,14 +42,14 @@ func (f *filesystem) readFileAt(c *call, then index.Reader, ino ids.Ino, at hlc.
 		}
 	}
 	if inode.Type() == namespace.Regular {
-		r, err := f.reads.asOf(c.ctx, f.store.DataShard(ino), at)
+		r, err := f.reads.AsOf(c.ctx, f.store.DataShard(ino), at)
 		if err != nil {
 			return nil, err
 		}
 		file.attr, _ = contents.Stat(r, ino)
-		file.purged = f.reads.isPurged(ino, at)
+		file.purged = f.reads.IsPurged(ino, at)
 	}
-	return file, f.reads.checkThinned(ino, at, namespace.Traversable)
+	return file, f.reads.CheckThinned(ino, at, namespace.Traversable)
 }
 
 func (s *fileAt) mtime() int64 {
@@ -99,7 +99,7 @@ const compareChunk = 256 << 10
 func (f *filesystem) equalBytes(c *call, a, b *fileAt) bool {
 	size := a.attr.Size
 	read := func(s *fileAt, off int64, p []byte) error {
-		r, err := f.reads.asOf(c.ctx, f.store.DataShard(s.ino), s.at)
+		r, err := f.reads.AsOf(c.ctx, f.store.DataShard(s.ino), s.at)
 		if err == nil {
 			_, err = f.store.ReadFile(c.ctx, r, s.ino, off, p)
 		}
@@ -118,7 +118,7 @@ func (f *filesystem) equalBytes(c *call, a, b *fileAt) bool {
 // mayUse reports whether the caller has a right on an entry of then, the namespace at a timestamp.
 // It is false if the permissions are not retained.
 func (c *call) mayUse(then index.Reader, at hlc.Timestamp, e pathEntry, want namespace.Right) bool {
-	return c.creds.override && !c.creds.nested ||
+	return c.creds.Override && !c.creds.Nested ||
 		c.auth.checkIn(then, searchKey{dir: e.dir, at: at}, inodeUse{ino: e.ino, name: e.name, want: want}) == nil
 }
 
@@ -154,7 +154,7 @@ func (c *call) checkItems(n int) error {
 
 // checkHeld is checkItems for an unchanged number of changes.
 func (c *call) checkHeld() error {
-	n, root := c.changes.Load()+c.extra.Load(), c.creds.is(0)
+	n, root := c.changes.Load()+c.extra.Load(), c.creds.Is(0)
 	if n > maxItemsOfRoot || n > maxItems && !root {
 		return hint.Add(errs.New(errs.TooLarge, "there are too many changes, or their paths are too long"),
 			"name a subdirectory or a shorter interval")

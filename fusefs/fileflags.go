@@ -32,7 +32,7 @@ func (f *filesystem) Ioctl(
 	cancel <-chan struct{}, in *fuse.IoctlIn, arg []byte, out *fuse.IoctlOut, reply []byte,
 ) fuse.Status {
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	switch {
 	case in.Cmd == mountcall.IoctlSend:
 		return fuse.Status(f.sendCall(in, arg))
@@ -135,11 +135,11 @@ func (f *filesystem) mayOverwrite(ctx context.Context, h *handle) error {
 	if h.flags&syscall.O_APPEND == 0 {
 		return nil // opened before the flag was set, if it is
 	}
-	r, err := f.reads.latest(ctx, ids.Namespace)
+	r, err := f.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
-	inode, err := f.reads.stat(ctx, r, h.n.ino)
+	inode, err := f.reads.Stat(ctx, r, h.n.ino)
 	if err != nil {
 		return staleIfMissing(h.n, err)
 	}
@@ -157,11 +157,11 @@ func (f *filesystem) mayChange(ctx context.Context, h *handle) error {
 	if h.ruleChanges.Load() == changes {
 		return nil
 	}
-	r, err := f.reads.newest(ctx)
+	r, err := f.reads.Newest(ctx)
 	if err != nil {
 		return err
 	}
-	inode, err := f.reads.stat(ctx, r, h.n.ino)
+	inode, err := f.reads.Stat(ctx, r, h.n.ino)
 	if err != nil {
 		return staleIfMissing(h.n, err)
 	}
@@ -178,7 +178,7 @@ func (f *filesystem) mayChange(ctx context.Context, h *handle) error {
 
 // checkBudget fails with errs.OverQuota if the producer of a file has exceeded its history budget.
 func (sr *stateReader) checkBudget(ctx context.Context, r index.Reader, inode namespace.Inode) error {
-	return sr.check(ctx, func() error {
+	return sr.Check(ctx, func() error {
 		if namespace.Refused(r, &inode) {
 			return errs.New(errs.OverQuota, "the history budget is exceeded")
 		}

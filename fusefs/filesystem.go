@@ -8,6 +8,8 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/lograte"
 	"dfs/namespace"
@@ -19,11 +21,12 @@ import (
 type filesystem struct {
 	fuse.RawFileSystem // returns ENOSYS for unimplemented requests
 
-	ctx   context.Context // ends with the mount
-	cfg   Config
-	store Store
-	log   *slog.Logger
-	tasks *backgroundTasks
+	ctx     context.Context // ends with the mount
+	cfg     Config
+	store   vfs.Store
+	log     *slog.Logger
+	tasks   *vfs.Tasks
+	callers *vfs.Callers
 
 	// What the kernel references.
 	nodes      *nodeTable
@@ -75,8 +78,9 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 	f := &filesystem{
 		RawFileSystem: fuse.NewDefaultRawFileSystem(),
 
-		ctx: ctx, cfg: cfg, store: store, log: lograte.Limit(cfg.Logger), tasks: new(backgroundTasks),
+		ctx: ctx, cfg: cfg, store: store, log: lograte.Limit(cfg.Logger), tasks: new(vfs.Tasks),
 		nodes: newNodeTable(cfg.Root), handles: newHandleTable(), twins: new(twins),
+		callers:     &vfs.Callers{Store: store, Threads: proc.Threads{}},
 		newFiles:    newFiles{wake: make(chan struct{}, 1)},
 		readBarrier: func() {}, willWait: func() {},
 		purged: make(chan struct{}, 1), invalidateNode: func(nodeID) error { return nil },
@@ -85,7 +89,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 		f.notifier = newNotifier(f.nodes, store.Self(), store.DataShard)
 	}
 	f.attrLeases = newAttrLeases(readLeaseOf(store))
-	f.reads = &stateReader{store: store, rootTimeout: cfg.rootTimeout}
+	f.reads = &stateReader{StateReader: vfs.NewStateReader(store, cfg.Root, cfg.rootTimeout), store: store}
 	f.history = newHistory(store, f.reads, f.nodes, cfg.History, cfg.Zone)
 	f.pages = newPageInvalidator(ctx, store, f.reads, f.nodes, f.log)
 	f.coalescer = newWriteCoalescer(store, f.pages.trackWrite, cfg.Logger)
@@ -117,7 +121,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 // from before they were read.
 func (f *filesystem) cacheTTL(n *node, inode *namespace.Inode, attr *fuse.Attr, before ackEpoch) time.Duration {
 	switch {
-	case f.reads.quorumLost():
+	case f.reads.QuorumLost():
 		return 0
 	case f.attrLeases.epoch() != before: // an invalidation could overtake this reply
 		return 0
@@ -136,7 +140,7 @@ func (f *filesystem) toStatus(what string, err error) fuse.Status {
 	if err == nil {
 		return fuse.OK
 	}
-	k := kindOf(err)
+	k := vfs.KindOf(err)
 	switch k {
 	case errs.IO, errs.Corrupt, errs.Unavailable:
 		f.log.Warn("request failed", "request", what, "error", err)

@@ -1,12 +1,10 @@
 package fusefs
 
 import (
-	"context"
+	"fmt"
+	"os"
 	"testing"
 	"time"
-
-	"dfs/internal/leaf/ids"
-	"dfs/namespace"
 )
 
 // eventually polls ok for up to a minute. It is for background work that signals no completion.
@@ -24,22 +22,14 @@ func eventually(t testing.TB, what string, ok func() bool) {
 	}
 }
 
-// orphans returns the unlinked inodes that have not been reaped yet.
-func (s *fakeStore) orphans() []ids.Ino {
-	var all []ids.Ino
-	r, err := s.ReadLatest(context.Background(), ids.Namespace)
-	if err != nil {
-		panic(err)
-	}
-	namespace.Orphans(r, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
-		all = append(all, ino)
-		return true
-	})
-	return all
-}
-
 // awaitOrphans waits until exactly left orphans remain.
 func (m *testMount) awaitOrphans(t testing.TB, left int) {
 	t.Helper()
-	eventually(t, "the orphans are reaped", func() bool { return len(m.store.orphans()) == left })
+	eventually(t, "the orphans are reaped", func() bool { return len(m.store.Orphans()) == left })
+}
+
+// procFileOf returns a file in a process's directory in /proc, or "".
+func procFileOf(id uint32, name string) string {
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/%s", id, name))
+	return string(b)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -23,7 +24,7 @@ import (
 type history struct {
 	device string // of the mount; see mountpoint.Mount
 
-	store  historyStore
+	store  vfs.Store
 	reads  *stateReader
 	nodes  *nodeTable
 	access HistoryAccess  // Config.History
@@ -34,16 +35,8 @@ type history struct {
 	dirNames dirNames
 }
 
-// historyStore is the part of Store that history uses.
-type historyStore interface {
-	Reader
-	Replica
-	Archive
-	Clock
-}
-
 func newHistory(
-	store historyStore, reads *stateReader, nodes *nodeTable, access HistoryAccess, zone *time.Location,
+	store vfs.Store, reads *stateReader, nodes *nodeTable, access HistoryAccess, zone *time.Location,
 ) *history {
 	h := &history{store: store, reads: reads, nodes: nodes, access: access, zone: zone}
 	h.dirNames.root = nodes.root
@@ -123,7 +116,7 @@ func (h *history) historyDirs(v *authorizer, retained retention.Retained, dir id
 // findVisible fails with errs.NotFound unless o allows one of the bindings at some timestamp.
 func findVisible(o *accessFinder, bindings []nameBinding) error {
 	for _, t := range bindings {
-		if _, err := o.first(t, t.since, t.until); kindOf(err) != errs.AccessDenied {
+		if _, err := o.first(t, t.since, t.until); vfs.KindOf(err) != errs.AccessDenied {
 			return err
 		}
 	}
@@ -151,7 +144,7 @@ func (f *filesystem) lookupVersion(v *authorizer, versionDir *node, name string,
 		return err
 	}
 	retained := f.store.Retained()
-	if _, err = f.reads.namespaceAt(v.ctx, retained.First(requested)); err == nil {
+	if _, err = f.reads.NamespaceAt(v.ctx, retained.First(requested)); err == nil {
 		err = f.history.checkNotMissed(requested)
 	}
 	if err != nil {
@@ -170,7 +163,7 @@ func (f *filesystem) lookupVersion(v *authorizer, versionDir *node, name string,
 		if err == nil {
 			err = f.history.checkUnchanged(v.ctx, t, requested, at)
 		}
-		if kindOf(err) == errs.AccessDenied {
+		if vfs.KindOf(err) == errs.AccessDenied {
 			break
 		}
 		if err != nil {
@@ -188,7 +181,7 @@ func (h *history) checkUnchanged(ctx context.Context, t nameBinding, from, to hl
 	switch {
 	case from == to:
 	case t.typ == namespace.Regular:
-		r, err := h.reads.asOf(ctx, h.store.DataShard(t.ino), to)
+		r, err := h.reads.AsOf(ctx, h.store.DataShard(t.ino), to)
 		if err != nil {
 			return err
 		}
@@ -257,7 +250,7 @@ func (h *history) listHistory(v *authorizer, n *node) (lister, error) {
 	o := v.accessFinder(v.list)
 	var entries []dirEntry
 	for name := range h.allNames(dirs, "") {
-		switch err := findVisible(o, h.bindingsIn(retained, dirs, name)); kindOf(err) {
+		switch err := findVisible(o, h.bindingsIn(retained, dirs, name)); vfs.KindOf(err) {
 		case errs.OK:
 			key := nodeKey{kind: kindVersionDir, ino: n.ino, name: name}
 			entries = append(entries, dirEntry{name, key, namespace.Directory.Mode()})
@@ -288,7 +281,7 @@ func (h *history) listVersionDir(v *authorizer, n *node) (lister, error) {
 		if err == nil && at != retained.First(ver.at) {
 			err = h.checkUnchanged(v.ctx, ver.nameBinding, ver.at, at)
 		}
-		switch kindOf(err) {
+		switch vfs.KindOf(err) {
 		case errs.OK:
 			entries = append(entries, dirEntry{formatVersion(ver.at), versionKey(n, ver, at), ver.typ.Mode()})
 		case errs.AccessDenied, errs.NotFound, errs.Stale:

@@ -6,6 +6,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -32,18 +34,18 @@ const (
 // authorizer checks the access to history of one request's caller.
 type authorizer struct {
 	history *history
-	ctx     *caller
-	creds   *credentials // nil until needed
-	current bool         // latest has already waited for the current namespace
+	ctx     *vfs.Caller
+	creds   *vfs.Credentials // nil until needed
+	current bool             // latest has already waited for the current namespace
 }
 
-func (h *history) authorizer(ctx *caller) *authorizer { return &authorizer{history: h, ctx: ctx} }
+func (h *history) authorizer(ctx *vfs.Caller) *authorizer { return &authorizer{history: h, ctx: ctx} }
 
-func (v *authorizer) credentials() *credentials {
+func (v *authorizer) credentials() *vfs.Credentials {
 	if v.creds == nil {
-		c := readCredentials(v.ctx.thread)
-		if c.identified && !c.isRoot() && mayBeIdmapped(v.ctx.thread, v.history.device) {
-			c = credentials{}
+		c := proc.CredentialsOf(v.ctx.Thread)
+		if c.Identified && !c.IsRoot() && proc.MayBeIdmapped(v.ctx.Thread, v.history.device) {
+			c = vfs.Credentials{}
 		}
 		v.creds = &c
 	}
@@ -52,7 +54,7 @@ func (v *authorizer) credentials() *credentials {
 
 // admit applies Config.History.
 func (v *authorizer) admit() error {
-	if mode := v.history.access; mode == HistoryOff || mode == HistoryRoot && !v.credentials().is(0) {
+	if mode := v.history.access; mode == HistoryOff || mode == HistoryRoot && !v.credentials().Is(0) {
 		return errs.AccessDenied
 	}
 	return nil
@@ -71,7 +73,7 @@ func (v *authorizer) latest() (index.Reader, error) {
 
 // awaitNamespace waits until Applied shows the current namespace, unless there is no quorum.
 func (h *history) awaitNamespace(ctx context.Context) (err error) {
-	if !h.reads.quorumLost() || h.store.CanReadLatest(ids.Namespace) || isRemote(h.store, ids.Namespace) {
+	if !h.reads.QuorumLost() || h.store.CanReadLatest(ids.Namespace) || vfs.IsRemote(h.store, ids.Namespace) {
 		_, err = h.reads.forTraversal(ctx, h.nodes.find(uint64(rootID)))
 	}
 	return err
@@ -95,7 +97,7 @@ func (v *authorizer) check(key searchKey, u inodeUse) error {
 	if _, err := v.latest(); err != nil {
 		return err
 	}
-	then, err := v.history.reads.asOf(v.ctx, ids.Namespace, key.at)
+	then, err := v.history.reads.AsOf(v.ctx, ids.Namespace, key.at)
 	if err != nil {
 		return err
 	}
@@ -119,7 +121,7 @@ func (v *authorizer) checkIn(then index.Reader, key searchKey, u inodeUse) (err 
 
 func (v *authorizer) fails(r rule) bool {
 	c := v.credentials()
-	return !c.may(r.perm, r.want) && !(r.deleted && c.is(r.perm.UID))
+	return !c.May(r.perm, r.want) && !(r.deleted && c.Is(r.perm.UID))
 }
 
 // search checks the right to look up names in a directory that the kernel has not checked.
@@ -129,7 +131,7 @@ func (v *authorizer) search(dir ids.Ino, at hlc.Timestamp) error {
 
 // list checks the right to read the names in a directory that the kernel has not checked.
 func (v *authorizer) list(dir ids.Ino, at hlc.Timestamp) error {
-	then, err := v.history.reads.asOf(v.ctx, ids.Namespace, at)
+	then, err := v.history.reads.AsOf(v.ctx, ids.Namespace, at)
 	if err != nil {
 		return err
 	}
@@ -164,10 +166,10 @@ func (v *authorizer) authorize(key nodeKey, want namespace.Right) error {
 // answerAccess completes access(2) for a node that is not live. The kernel decides from the mode,
 // and the mode keeps its write bits so that restored copies have them.
 func (v *authorizer) answerAccess(key nodeKey, dir bool) error {
-	in := readIntent(v.ctx.thread)
-	switch mode := in.accessMode(); {
+	in := proc.SyscallOf(v.ctx.Thread)
+	switch mode := in.AccessMode(); {
 	case key.kind == kindSnapshotsDir:
-	case mode&unix.W_OK != 0 && !(dir && in.climbs()): // ".." may lead back to a live directory
+	case mode&unix.W_OK != 0 && !(dir && in.Climbs()): // ".." may lead back to a live directory
 		return errs.ReadOnly
 	case mode&unix.R_OK != 0 && !dir:
 		return v.authorize(key, namespace.MayRead)
@@ -177,7 +179,7 @@ func (v *authorizer) answerAccess(key nodeKey, dir bool) error {
 
 // accessFinder finds the timestamps at which a caller could use a directory.
 type accessFinder struct {
-	store   historyStore
+	store   vfs.Store
 	root    ids.Ino
 	check   func(dir ids.Ino, at hlc.Timestamp) error // authorizer.search or authorizer.list
 	changes map[ids.Ino][]hlc.Timestamp               // caches permissionChanges
@@ -193,7 +195,7 @@ func (o *accessFinder) first(t nameBinding, since, until hlc.Timestamp) (hlc.Tim
 	dir, retained := t.dir, t.readable(o.store, o.store.Retained())
 	for at := retained.First(since); at < until; {
 		// Stale means that an ancestor was thinned, which a later timestamp may not be.
-		if err := o.check(dir, at); kindOf(err) != errs.AccessDenied && kindOf(err) != errs.Stale {
+		if err := o.check(dir, at); vfs.KindOf(err) != errs.AccessDenied && vfs.KindOf(err) != errs.Stale {
 			return at, err
 		}
 		if o.changes[dir] == nil {
@@ -207,7 +209,7 @@ func (o *accessFinder) first(t nameBinding, since, until hlc.Timestamp) (hlc.Tim
 
 // permissionChanges returns, in ascending order, the timestamps at which dir or any directory that
 // was ever above it, up to root, may have moved or got other permissions.
-func permissionChanges(store historyStore, root, dir ids.Ino) (all []hlc.Timestamp) {
+func permissionChanges(store vfs.Store, root, dir ids.Ino) (all []hlc.Timestamp) {
 	from := store.Retained().From
 	for dirs, i := []ids.Ino{dir}, 0; i < len(dirs); i++ {
 		key := namespace.InodeKey(dirs[i])

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/tests/testenv"
@@ -101,7 +102,7 @@ func TestHistoryMetadataIsProtected(t *testing.T) {
 	m.expect(t, asBob, xattr+"; test -r @t=s/d/kept && echo readable", "")
 
 	ino := ids.Ino(stat(t, filepath.Join(m.dir, "d")).Ino)
-	m.store.mustFrom(fakeOther, ids.Namespace, namespace.SetAttr{
+	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.SetAttr{
 		Ino: ino, Valid: namespace.AttrMode, Mode: 0o700,
 	}.Encode())
 	m.expect(t, asBob, probe, "")
@@ -125,9 +126,9 @@ func TestHistoryStaysClosedAfterGC(t *testing.T) {
 	m.sh(t, `mkdir d; for f in open mode acl d/f; do echo $f >$f; done; mkdir @snapshots/s
 		chmod 700 mode d; setfacl -m u:1002:- acl; rm -r open mode acl d`)
 	m.awaitOrphans(t, 0)
-	m.store.expireHistory()
+	m.store.ExpireHistory()
 	for range 2 {
-		m.store.gc()
+		m.store.GC()
 	}
 	m.expect(t, asBob, "cd @t=s; cat open mode acl d/f", "open")
 }
@@ -158,18 +159,5 @@ func TestHistoryIsNotWritable(t *testing.T) {
 		m.expect(t, as, "for p in "+paths+"; do [ -r $p ] && [ ! -w $p ] || echo $p; done", "")
 		m.expect(t, as, "cd @t=s/s; find . -writable; stat -c %a a a/b/f; /bin/pwd", "755\n644\n"+m.dir+"/@t=s/s")
 		m.expect(t, as, "[ -w @snapshots ] && cd @t=s && [ -w ../s ] && echo live", "live")
-	}
-}
-
-func TestParseCredentials(t *testing.T) {
-	const thread = "Name:\tx\nUid:\t1\t2\t3\t4\nGid:\t5\t6\t7\t8\nGroups:\t9 10 \nCapEff:\t0000000000000004\n"
-	c := parseCredentials(thread + "VmSize:\t1 kB\n")
-	if !c.is(4) || fmt.Sprint(c.groups) != "[9 10 8]" || !c.override {
-		t.Errorf("got %+v", c)
-	}
-	for what, status := range map[string]string{"a kernel thread": thread, "an invisible thread": ""} {
-		if c := parseCredentials(status); c.is(0) || c.may(namespace.Permission{}, namespace.MayRead) {
-			t.Errorf("U20: %s has rights: %+v", what, c)
-		}
 	}
 }

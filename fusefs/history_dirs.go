@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
@@ -25,7 +26,7 @@ type treeChanges map[hlc.Timestamp]int
 func (h *history) changesBelow(
 	ctx context.Context, retained retention.Retained, t nameBinding,
 ) (changes treeChanges, err error) {
-	err = waitKillable(ctx, func(ctx context.Context) error {
+	err = vfs.WaitKillable(ctx, func(ctx context.Context) error {
 		changes = treeChanges{t.since: 0}
 		return h.collectChanges(ctx, retained, t, changes)
 	})
@@ -52,7 +53,7 @@ func (h *history) collectChanges(
 		return inode.Ctime
 	})
 	if t.typ == namespace.Regular {
-		if _, err := h.reads.latest(ctx, h.store.DataShard(t.ino)); err != nil {
+		if _, err := h.reads.Latest(ctx, h.store.DataShard(t.ino)); err != nil {
 			return err
 		}
 		rows(h.store.DataShard(t.ino), contents.AttrKey(t.ino), func(value []byte) int64 {

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -34,7 +35,7 @@ func (rs rules) with(r rule) rules {
 // timestamp and the latest permissions, of the inode and of all its ancestors. Rules do not depend
 // on the caller, and are cached until the namespace changes.
 type ruleTable struct {
-	store historyStore
+	store vfs.Store
 	names *dirNames
 	epoch atomic.Uint64 // counts applied namespace operations
 

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 
+	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -31,7 +33,7 @@ func (v *authorizer) linkTarget(n *node, then index.Reader, target string) (stri
 	if isTop {
 		name = route[len(route)-1]
 	}
-	if (!isTop || len(route) > 1) && readIntent(v.ctx.thread).readsLink(name) {
+	if (!isTop || len(route) > 1) && proc.SyscallOf(v.ctx.Thread).ReadsLink(name) {
 		return target, nil
 	}
 	path, err := v.history.dirNames.path(then, n.parent)
@@ -45,7 +47,7 @@ func (v *authorizer) linkTarget(n *node, then index.Reader, target string) (stri
 	}
 	w := linkWalk{r: then, path: path, rest: words, shortest: len(path)}
 	switch err := w.run(func(dir ids.Ino) error { return v.search(dir, n.at) }); {
-	case !isTop && w.shortest > top && kindOf(err) != errs.AccessDenied:
+	case !isTop && w.shortest > top && vfs.KindOf(err) != errs.AccessDenied:
 		return target, nil
 	case err != nil:
 		return "", err

@@ -53,8 +53,8 @@ func TestHistoryOfRemadeDirectory(t *testing.T) {
 		mv a/b elsewhere; mkdir a/b; echo 4 >a/b/f; echo other >elsewhere/f`)
 	m.expect(t, "", "ls a/b/@history; cat a/b/@history/*/*", "f\ng\n1\n2\n3\n4\ngone")
 	m.expect(t, "", "cat a/b/f@t=s a/b/@t=s/f a/@t=s/b/f", "1\n1\n1")
-	m.store.expireHistory()
-	m.store.gc()
+	m.store.ExpireHistory()
+	m.store.GC()
 	m.expect(t, "", "cat a/b/@history/f/*", "1\n4")
 }
 
@@ -65,8 +65,8 @@ func TestDirectoryVersionIsComplete(t *testing.T) {
 		cp -r src lost; echo more | tee -a src/a/b/z >>lost/a/b/z; mkdir @snapshots/s; rm -r lost`)
 	const complete = "for v in @history/lost/*; do diff -r src $v >/dev/null && echo complete; done"
 	m.expect(t, "", complete, "complete")
-	m.store.expireHistory()
-	m.store.gc()
+	m.store.ExpireHistory()
+	m.store.GC()
 	m.expect(t, "", complete, "complete")
 }
 

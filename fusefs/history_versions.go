@@ -34,7 +34,7 @@ func (h *history) versions(ctx context.Context, retained retention.Retained, bin
 		var found []hlc.Timestamp // newest first
 		switch t.typ {
 		case namespace.Regular:
-			if _, err := h.reads.latest(ctx, h.store.DataShard(t.ino)); err != nil {
+			if _, err := h.reads.Latest(ctx, h.store.DataShard(t.ino)); err != nil {
 				return nil, err
 			}
 			found = h.fileVersions(t.readable(h.store, retained), t)

@@ -9,36 +9,13 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/leaf/ids"
+	"dfs/internal/fs/vfs"
 )
 
 // History is read through many index.Readers and through Archive, which wait for as long as a group is
 // down. So the handlers do not end such a wait themselves, as with fetch. Instead the mount answers in
 // their place once the caller is killed or the Store has given up on a group that they use, and discards
 // their result: receiveCall does so for a call, and loop.handleWatched for a request.
-
-// readSet holds the data shards that a request or a call has begun to read.
-type readSet struct{ subs sync.Map }
-
-type readSetKey struct{}
-
-// noteRead adds a subgroup to the readSet of ctx, if it has one.
-func noteRead(ctx context.Context, sub ids.Subgroup) {
-	if s, ok := ctx.Value(readSetKey{}).(*readSet); ok {
-		s.subs.LoadOrStore(sub, nil)
-	}
-}
-
-// overdue fails if the Store has given up on the namespace or on a subgroup in s.
-func (s *readSet) overdue(store Replica) error {
-	_, err := store.Outage(ids.Namespace)
-	for sub := range s.subs.Range {
-		if err == nil {
-			_, err = store.Outage(sub.(ids.Subgroup))
-		}
-	}
-	return err
-}
 
 // A watchedRequest reads history that may be remote.
 type watchedRequest struct {
@@ -79,11 +56,11 @@ func (f *filesystem) watch(h header, request []byte) *watchedRequest {
 	if n := f.nodes.find(h.node); n == nil || n.live() && !timeTravel {
 		return nil
 	}
-	reads := new(readSet)
+	reads := new(vfs.ReadSet)
 	f.watched.count.Add(1)
-	f.watched.contexts.Store(h.unique, context.WithValue(f.ctx, readSetKey{}, reads))
+	f.watched.contexts.Store(h.unique, reads.Track(f.ctx))
 	return &watchedRequest{
-		overdue: func() fuse.Status { return f.toStatus("read history", reads.overdue(f.store)) },
+		overdue: func() fuse.Status { return f.toStatus("read history", reads.Overdue(f.store)) },
 		end: func(discarded []byte) {
 			f.watched.contexts.Delete(h.unique)
 			f.watched.count.Add(-1)

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -38,7 +39,7 @@ func (f *filesystem) newInodeFilter(after, until hlc.Timestamp) *inodeFilter {
 }
 
 // load prepares has for entries that exist at until.
-func (s *inodeFilter) load(ctx *caller, entries []pathEntry) error {
+func (s *inodeFilter) load(ctx *vfs.Caller, entries []pathEntry) error {
 	var blocks []inodeBlock
 	add := func(sub ids.Subgroup, ino, size ids.Ino) {
 		if s.f.nodes.root != ids.RootIno { // the mount may read no inode outside of its root
@@ -56,8 +57,8 @@ func (s *inodeFilter) load(ctx *caller, entries []pathEntry) error {
 		}
 	}
 	found := make([][]ids.Ino, len(blocks))
-	err := inParallel(len(blocks), func(i int) (err error) {
-		found[i], err = s.scan(ctx.mount, blocks[i])
+	err := vfs.InParallel(len(blocks), func(i int) (err error) {
+		found[i], err = s.scan(ctx.Mount, blocks[i])
 		return err
 	})
 	for _, inos := range found {
@@ -74,7 +75,7 @@ func (s *inodeFilter) load(ctx *caller, entries []pathEntry) error {
 }
 
 func (s *inodeFilter) scan(ctx context.Context, b inodeBlock) (inos []ids.Ino, _ error) {
-	if _, err := s.f.reads.asOf(ctx, b.sub, s.until); err != nil {
+	if _, err := s.f.reads.AsOf(ctx, b.sub, s.until); err != nil {
 		return nil, err
 	}
 	keyOf, owner := contents.AttrKey, contents.Owner

@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -10,7 +11,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/vfs"
 )
 
 // catcher is a program that catches signals, and makes one call when it is told to.
@@ -39,7 +43,7 @@ func newCatcher(t *testing.T, m *testMount, setup, call string) *catcher {
 	c.begin = func() {
 		fmt.Fprintln(in)
 		eventually(t, call+" waits", func() bool {
-			wchan := procFile(uint32(c.Process.Pid), "wchan")
+			wchan := procFileOf(uint32(c.Process.Pid), "wchan")
 			return strings.Contains(wchan, "request_wait") || strings.Contains(wchan, "fuse") // it depends on inlining
 		})
 	}
@@ -82,7 +86,7 @@ func TestStopSignalsInterrupt(t *testing.T) {
 	for i, c := range calls {
 		calls[i].catcher = newCatcher(t, m, c.setup, c.call)
 	}
-	s.takeDown(t, "f")
+	s.TakeDown(t, "f")
 	for _, c := range calls {
 		c.begin()
 		for _, signal := range c.signals {
@@ -94,8 +98,8 @@ func TestStopSignalsInterrupt(t *testing.T) {
 			c.want(t, c.call, interruptedText)
 		}
 	}
-	time.Sleep(downAfter / 2) // the other calls got their signals a little later
-	s.down.Store(0)
+	time.Sleep(vfs.DownAfter / 2) // the other calls got their signals a little later
+	s.Down.Store(0)
 	for _, c := range calls {
 		if !c.interrupted {
 			c.want(t, fmt.Sprint(c.call, " with ", c.signals), "OK")
@@ -121,25 +125,64 @@ func TestSubmittedChangeIsNotInterrupted(t *testing.T) {
 func interruptSyncAndTruncate(t *testing.T, m *testMount) {
 	sync := newCatcher(t, m, `open F, ">h"; syswrite F, "x"; F->sync`, `syswrite(F, "x") && F->sync`)
 	truncate := newCatcher(t, m, `open F, ">f"; syswrite F, "text"; F->sync`, `truncate F, 1`)
-	m.store.hold(true)
-	defer m.store.hold(false)
+	m.store.Hold(true)
+	defer m.store.Hold(false)
 	truncate.begin()
-	eventually(t, "the truncation is submitted", func() bool { return m.store.undelivered() > 0 })
+	eventually(t, "the truncation is submitted", func() bool { return m.store.Undelivered() > 0 })
 	sync.begin()
 	eventually(t, "the sync waits", func() bool {
-		return strings.HasPrefix(procFile(uint32(sync.Process.Pid), "syscall"), fmt.Sprint(unix.SYS_FSYNC, " "))
+		return strings.HasPrefix(procFileOf(uint32(sync.Process.Pid), "syscall"), fmt.Sprint(unix.SYS_FSYNC, " "))
 	})
 	must(t, sync.Process.Signal(unix.SIGINT))
 	must(t, truncate.Process.Signal(unix.SIGINT))
-	time.Sleep(downAfter * 3 / 2)
+	time.Sleep(vfs.DownAfter * 3 / 2)
 	if len(sync.result) > 0 {
 		t.Fatalf("U34: a slow fsync: %s", <-sync.result)
 	}
-	m.store.mu.Lock()
-	m.store.readLease = 0
-	m.store.mu.Unlock()
+	m.store.Mu.Lock()
+	m.store.ReadLease = 0
+	m.store.Mu.Unlock()
 	sync.want(t, "fsync", interruptedText)
-	time.Sleep(downAfter) // in which the truncation must not fail
-	m.store.hold(false)
+	time.Sleep(vfs.DownAfter) // in which the truncation must not fail
+	m.store.Hold(false)
 	truncate.want(t, "truncate", "OK")
+}
+
+// A killed caller does not block on a mutex whose holder may be waiting for quorum.
+func TestKilledCallerAbandonsMutex(t *testing.T) {
+	w := newWire(t)
+	signal := make(chan struct{})
+	close(signal)
+	dead := fuse.InHeader{NodeId: 1, Caller: fuse.Caller{Pid: 1 << 30}} // a nonexistent thread
+	unlink := func() fuse.Status { return w.f.Unlink(signal, &dead, "f") }
+	w.f.closes.count.Store(1)
+	for name, c := range map[string]struct {
+		held *vfs.Mutex
+		call func() fuse.Status
+	}{
+		"write coalescer": {&w.f.coalescer.mu, unlink},
+		"close reporter":  {&w.f.closes.flushMu, unlink},
+		"atime tracker": {&w.f.atimes.flushMu, func() fuse.Status {
+			in := fuse.SetAttrIn{
+				SetAttrInCommon: fuse.SetAttrInCommon{InHeader: dead, Valid: fuse.FATTR_ATIME | fuse.FATTR_ATIME_NOW},
+			}
+			return w.f.SetAttr(signal, &in, &fuse.AttrOut{})
+		}},
+		"lock release": {&w.f.nodes.find(1).mutableFile().lockOwners.releaseMu, func() fuse.Status {
+			fh := w.f.handles.add(&handle{n: w.f.nodes.find(1)})
+			return w.f.SetLk(signal, &fuse.LkIn{InHeader: dead, Fh: fh, Lk: fuse.FileLock{Typ: unix.F_RDLCK, End: 9}})
+		}},
+	} {
+		if err := c.held.Lock(context.Background()); err != nil {
+			t.Fatal(err)
+		}
+		if c.held == &w.f.coalescer.mu {
+			w.f.coalescer.batch.Store(&writeBatch{}) // or no caller needs the mutex
+		}
+		done := make(chan fuse.Status, 1)
+		go func() { done <- c.call() }()
+		eventually(t, "the killed caller stops waiting for the "+name, func() bool { return len(done) > 0 })
+		w.f.coalescer.batch.Store(nil)
+		c.held.Unlock()
+	}
 }

@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"dfs/internal/fs/vfs"
 )
 
 // kernelCacheState tracks what the kernel has cached about a regular file.
@@ -16,7 +18,7 @@ type kernelCacheState struct {
 	// invalidateMu is held during page cache invalidation. The kernel may block the holder until
 	// page reads and writes have replies, so neither their handlers nor a reader of requests may
 	// wait for it.
-	invalidateMu killableMutex
+	invalidateMu vfs.Mutex
 }
 
 // lowerSize records that the kernel's cached file size may be as small as size.
@@ -28,17 +30,17 @@ func (a *kernelCacheState) lowerSize(size int64) {
 // beforeAttrReply is called with the attributes that are about to be sent to the kernel. If reads
 // is set, the kernel may go on to read cached pages, so stale ones are invalidated first.
 func (p *pageInvalidator) beforeAttrReply(ctx context.Context, n *node, a *fuse.Attr, reads bool) {
-	c, ok := ctx.(*caller)
-	detached := ok && p.isDetached(c.unique)
+	c, ok := ctx.(*vfs.Caller)
+	detached := ok && p.isDetached(c.Request)
 	if ok {
-		if r := p.revalidator.of(c.thread); r != nil && r.n == n && r.isLocked() {
+		if r := p.revalidator.of(c.Thread); r != nil && r.n == n && r.isLocked() {
 			r.sending(a)
 			return
 		}
 	}
 	if end := n.file().eof.appending.Load(); end > 0 && detached {
-		if n.kernel.invalidateMu.lock(ctx) == nil {
-			n.kernel.invalidateMu.unlock()
+		if n.kernel.invalidateMu.Lock(ctx) == nil {
+			n.kernel.invalidateMu.Unlock()
 		}
 	} else if end > 0 { // the request predates the append
 		a.Size = min(a.Size, uint64(end-1))

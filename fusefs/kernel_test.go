@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -33,7 +34,7 @@ func TestBigDirectory(t *testing.T) {
 	const entries = 100_000
 	for i := range entries {
 		op := namespace.Create{Parent: ids.RootIno, Name: fmt.Sprintf("file-%06d", i), Mode: unix.S_IFREG | 0o644}
-		m.store.submit(fakeSelf, ids.Namespace, op.Encode())
+		m.store.SubmitFrom(vfstest.Self, ids.Namespace, op.Encode())
 	}
 	m.client(t, "^TestClientBigDirectory$")
 }
@@ -75,7 +76,7 @@ func TestDirectoryInParts(t *testing.T) {
 	m := mount(t)
 	const entries = 1000
 	for i := range entries {
-		m.store.must(ids.Namespace, namespace.Create{
+		m.store.Must(ids.Namespace, namespace.Create{
 			Parent: ids.RootIno, Name: fmt.Sprintf("file-%06d", i), Mode: unix.S_IFREG | 0o644,
 		}.Encode())
 	}
@@ -191,7 +192,7 @@ func TestMmap(t *testing.T) {
 	}
 	expect("mapped")
 	ino := ids.Ino(stat(t, filepath.Join(m.dir, "f")).Ino)
-	m.store.mustFrom(fakeOther, m.store.DataShard(ino), contents.Write{Ino: ino, Off: 5000}.Encode(), []byte("remote"))
+	m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), contents.Write{Ino: ino, Off: 5000}.Encode(), []byte("remote"))
 	say("look")
 	expect("seen")
 	must(t, cmd.Wait())
@@ -240,7 +241,7 @@ func TestRemoteWritesAreSeen(t *testing.T) {
 	buf := make([]byte, 100)
 	for i := range 1000 {
 		text := fmt.Sprintf("write %03d", i) // the size stays constant
-		m.store.mustFrom(fakeOther, m.store.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte(text))
+		m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte(text))
 		if n, _ := f.ReadAt(buf, 0); string(buf[:n]) != text {
 			t.Fatalf("U2: read %q, want %q", buf[:n], text)
 		}
@@ -248,10 +249,10 @@ func TestRemoteWritesAreSeen(t *testing.T) {
 }
 
 func TestCopyFileRange(t *testing.T) {
-	m := mount(t, func(c *Config) { c.Store.(*fakeStore).shards = 1 })
+	m := mount(t, func(c *Config) { c.Store.(*vfstest.Store).Shards = 1 })
 	text := strings.Repeat("0123456789", 100_000)
 	write(t, filepath.Join(m.dir, "a"), text)
-	before := len(*m.store.data.Load())
+	before := len(*m.store.Log.Load())
 	a, err := os.Open(filepath.Join(m.dir, "a"))
 	must(t, err)
 	defer a.Close()
@@ -259,7 +260,7 @@ func TestCopyFileRange(t *testing.T) {
 	if n, err := unix.CopyFileRange(int(a.Fd()), nil, int(b.Fd()), nil, len(text), 0); err != nil || n != len(text) {
 		t.Fatalf("copied %d bytes, %v", n, err)
 	}
-	if read(t, b.Name()) != text || len(*m.store.data.Load()) != before {
+	if read(t, b.Name()) != text || len(*m.store.Log.Load()) != before {
 		t.Error("the copy differs from its source or does not share its data")
 	}
 	then := m.timestamp()
@@ -390,9 +391,9 @@ func idmappedTree(t *testing.T, m *testMount) int {
 
 // A forced unmount fails blocked system calls.
 func TestUnmountWhileWaiting(t *testing.T) {
-	pending := func(m *testMount) bool { return m.store.undelivered() > 0 }
-	syncing := func(m *testMount) bool { return m.store.syncs.Load() > 0 }
-	reading := func(m *testMount) bool { return m.store.blockedReads.Load() > 0 }
+	pending := func(m *testMount) bool { return m.store.Undelivered() > 0 }
+	syncing := func(m *testMount) bool { return m.store.Syncs.Load() > 0 }
+	reading := func(m *testMount) bool { return m.store.BlockedReads.Load() > 0 }
 	for name, c := range map[string]struct {
 		call  func(m *testMount, path string, fd int) error
 		waits func(m *testMount) bool
@@ -403,7 +404,7 @@ func TestUnmountWhileWaiting(t *testing.T) {
 		"close":  {func(_ *testMount, _ string, fd int) error { return errors.Join(writeByte(fd), unix.Close(fd)) }, pending},
 		"fsync": {func(m *testMount, _ string, fd int) error {
 			// After a write of its own, fsync might wait for that instead of the sync.
-			m.store.submit(fakeOther, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "g"}.Encode())
+			m.store.SubmitFrom(vfstest.Other, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "g"}.Encode())
 			return unix.Fsync(fd)
 		}, syncing},
 	} {
@@ -413,8 +414,8 @@ func TestUnmountWhileWaiting(t *testing.T) {
 			fd, err := unix.Open(path, unix.O_RDWR|unix.O_CREAT, 0o644)
 			must(t, errors.Join(err, writeByte(fd))) // triggers the one-time privilege check
 			eventually(t, "the store is idle", func() bool { return m.store.CanReadLatest() })
-			m.store.hold(true)
-			m.store.replicasDown.Store(true)
+			m.store.Hold(true)
+			m.store.ReplicasDown.Store(true)
 			done := inBackground(func() { err = c.call(m, path, fd) })
 			eventually(t, "the call blocks", func() bool { return c.waits(m) })
 			must(t, unix.Unmount(m.dir, unix.MNT_FORCE|unix.MNT_DETACH))
@@ -455,10 +456,10 @@ func TestStalledReadersAreReplaced(t *testing.T) {
 		write(t, path, "")
 		waits[i] = exec.Command("stat", path)
 	}
-	m.store.alwaysReady.Store(true)
-	m.store.hold(true)
-	defer m.store.hold(false)
-	m.store.submit(fakeOther, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "g"}.Encode())
+	m.store.AlwaysReady.Store(true)
+	m.store.Hold(true)
+	defer m.store.Hold(false)
+	m.store.SubmitFrom(vfstest.Other, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "g"}.Encode())
 	for _, w := range waits {
 		must(t, w.Start())
 	}
@@ -495,7 +496,7 @@ func TestSlowDiskReadIsDetached(t *testing.T) {
 				t.Error("U6: the mount has no reader during a read")
 			}
 		}
-		m.store.onRead.Store(&look)
+		m.store.OnRead.Store(&look)
 		b := make([]byte, 100)
 		if n, err := f.ReadAt(b, 0); string(b[:n]) != "text" || reads.Load() != 1 {
 			t.Fatalf("read %q, %v, with %d disk reads", b[:n], err, reads.Load())
@@ -515,7 +516,7 @@ func TestSlowDiskReadIsDetached(t *testing.T) {
 // U6: new requests are served however many are blocked.
 func TestManyWaiting(t *testing.T) {
 	m := mount(t)
-	m.store.hold(true)
+	m.store.Hold(true)
 	const count = 12
 	var waiting []<-chan struct{}
 	for k := range count {
@@ -524,12 +525,12 @@ func TestManyWaiting(t *testing.T) {
 		}))
 	}
 	// mkdir holds the kernel's directory lock, so only one of the calls reaches the store.
-	eventually(t, "a mkdir blocks", func() bool { return m.store.undelivered() > 0 })
+	eventually(t, "a mkdir blocks", func() bool { return m.store.Undelivered() > 0 })
 	for range 100 {
 		var s unix.Statfs_t
 		must(t, unix.Statfs(m.dir, &s))
 	}
-	m.store.hold(false)
+	m.store.Hold(false)
 	for _, w := range waiting {
 		<-w
 	}

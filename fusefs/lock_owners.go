@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+
+	"dfs/internal/fs/vfs"
 )
 
 // lockOwners is the set of owners that may hold locks on a file through this mount.
@@ -14,7 +16,7 @@ type lockOwners struct {
 	// releaseMu is held from when RELEASE removes an owner until the unlock is submitted. A
 	// concurrent request may have the same owner ID, because the kernel derives it from the open
 	// file's address, which is reused.
-	releaseMu killableMutex
+	releaseMu vfs.Mutex
 
 	mu  sync.Mutex
 	all map[uint64]*handle // the handle of each owner's latest request
@@ -22,8 +24,8 @@ type lockOwners struct {
 
 func (l *lockOwners) add(ctx context.Context, owner uint64, h *handle) {
 	l.used.Store(true)
-	if l.releaseMu.lock(ctx) == nil { // fails only for a caller that will not get the lock
-		defer l.releaseMu.unlock()
+	if l.releaseMu.Lock(ctx) == nil { // fails only for a caller that will not get the lock
+		defer l.releaseMu.Unlock()
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

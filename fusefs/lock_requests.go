@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strconv"
 	"syscall"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
-	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -59,7 +59,7 @@ func (req *lockRequest) registerOwner(ctx context.Context) {
 func (f *filesystem) revalidateAfterLock(ctx context.Context, locked *node) {
 	if f.store.Local() { // one order: the earlier writes were applied before the grant
 		// A batch completes its calls before it reports its writes. This read waits for the reports.
-		if _, err := f.reads.latest(ctx, ids.Namespace); err != nil {
+		if _, err := f.reads.Latest(ctx, ids.Namespace); err != nil {
 			return // the next read reports the error
 		}
 		if locked.live() {
@@ -78,7 +78,7 @@ func (f *filesystem) revalidateAfterLock(ctx context.Context, locked *node) {
 		}
 	}
 	slices.Sort(subs)
-	down, err := f.reads.catchUp(ctx, slices.Compact(subs))
+	down, err := f.reads.CatchUp(ctx, slices.Compact(subs))
 	if err != nil {
 		return // the next read reports the error
 	}
@@ -93,7 +93,7 @@ func (f *filesystem) revalidateAfterLock(ctx context.Context, locked *node) {
 
 // unlessDown calls do, and reports whether it returned before the file's group went down.
 func (f *filesystem) unlessDown(ctx context.Context, n *node, do func(context.Context, *node)) bool {
-	_, err := fetchUnlessDown(ctx, f.store, f.store.DataShard(n.ino), func(ctx context.Context) (struct{}, error) {
+	_, err := vfs.FetchUnlessDown(ctx, f.store, f.store.DataShard(n.ino), func(ctx context.Context) (struct{}, error) {
 		do(ctx, n)
 		return struct{}{}, nil
 	})
@@ -122,7 +122,7 @@ func (f *filesystem) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOu
 		return bad
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	test := namespace.TestLock{Ino: req.ino, Lock: req.lock}.Encode()
 	res, err := f.locks.lockResult(ctx, test)
 	if err == nil && !res.Granted {
@@ -154,7 +154,7 @@ func (f *filesystem) SetLk(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 		return bad
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	if req.typ == syscall.F_UNLCK {
 		return f.toStatus("unlock", f.locks.unlock(ctx, &req))
 	}
@@ -177,7 +177,7 @@ func (f *filesystem) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 		return bad
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	if req.typ == syscall.F_UNLCK {
 		return f.toStatus("unlock", f.locks.unlock(ctx, &req))
 	}
@@ -188,7 +188,9 @@ func (f *filesystem) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 	f.locks.waiting.Add(1)
 	defer f.locks.waiting.Add(-1)
 	defer f.store.DeliverEagerly()()
-	err = f.locks.waitLock(ctx, cancel, &req, !req.lock.Flock && !waitsForOFDLock(in.InHeader.Pid))
+	// OFD locks are exempt from deadlock detection, because another thread may release them. FUSE does
+	// not pass the command of fcntl(2).
+	err = f.locks.waitLock(ctx, cancel, &req, !req.lock.Flock && !proc.SyscallOf(in.Pid).WaitsForOFDLock())
 	return f.lockStatus(err)
 }
 
@@ -197,19 +199,4 @@ func (f *filesystem) lockStatus(err error) fuse.Status {
 		return statusPostponed
 	}
 	return f.toStatus("lock", err)
-}
-
-// fcntlOFDSetLkw is F_OFD_SETLKW.
-const fcntlOFDSetLkw = 38
-
-// waitsForOFDLock reports whether a thread blocked in fcntl(2) wants an OFD lock. Those are exempt
-// from deadlock detection, because another thread may release them. FUSE does not pass the command,
-// so it is read from the system call's second argument; if that fails, the result is false.
-func waitsForOFDLock(thread uint32) bool {
-	fields := systemCall(thread)
-	if len(fields) < 3 || fields[0] != strconv.Itoa(unix.SYS_FCNTL) {
-		return false
-	}
-	command, err := strconv.ParseUint(fields[2], 0, 64)
-	return err == nil && uint32(command) == fcntlOFDSetLkw
 }

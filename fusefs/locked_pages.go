@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 )
 
@@ -61,7 +62,7 @@ func (l *lockedPages) skip() (all []pageRequest) {
 
 // dropAllPages drops the cached pages of a file, whether or not its group is down.
 func (p *pageInvalidator) dropAllPages(n *node) {
-	if isDown(p.store, p.store.DataShard(n.ino)) {
+	if vfs.IsDown(p.store, p.store.DataShard(n.ino)) {
 		p.dropUnverified(p.ctx, n)
 	} else {
 		p.dropPages(n, 0)
@@ -72,7 +73,7 @@ func (p *pageInvalidator) dropAllPages(n *node) {
 // is dirty, because the kernel writes that back first.
 func (p *pageInvalidator) dropUnverified(ctx context.Context, n *node) {
 	locked, done := &n.mutableFile().remote.locked, make(chan struct{}, 1)
-	poll := time.NewTicker(outagePollInterval)
+	poll := time.NewTicker(vfs.OutagePollInterval)
 	defer poll.Stop()
 	drop := func(busy []pageRequest) {
 		from := int64(0)
@@ -83,10 +84,10 @@ func (p *pageInvalidator) dropUnverified(ctx context.Context, n *node) {
 			from = max(from, r.to)
 		}
 		p.dropPages(n, from)
-		poke(done)
+		vfs.Poke(done)
 	}
 	isNew := func(r pageRequest) bool { return !r.skipped }
-	_ = waitKillable(ctx, func(ctx context.Context) error {
+	_ = vfs.WaitKillable(ctx, func(ctx context.Context) error {
 		for first := true; ; first = false {
 			busy := locked.skip()
 			for _, r := range busy {
@@ -110,9 +111,9 @@ func (p *pageInvalidator) dropUnverified(ctx context.Context, n *node) {
 
 // dropUnlessLocked drops the page of a WRITE. The kernel has locked it only if it has no contents.
 func (p *pageInvalidator) dropUnlessLocked(n *node, r pageRequest) {
-	limited, cancel := context.WithTimeout(p.ctx, downAfter)
+	limited, cancel := context.WithTimeout(p.ctx, vfs.DownAfter)
 	defer cancel()
-	_, _ = fetchAny(limited, p.store, func() (none struct{}) {
+	_, _ = vfs.FetchAny(limited, p.store, func() (none struct{}) {
 		p.dropRange(n.ino, r.from, r.to-r.from)
 		return none
 	})

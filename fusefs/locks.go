@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -31,21 +32,15 @@ type lockTable struct {
 	paused chan struct{} // closed while the mount is paused; waiters must be postponed
 }
 
-// lockStore is the part of Store that lockTable uses.
-type lockStore interface {
-	Writer
-	Membership
-}
-
 // lockDeps is what a lockTable needs from the rest of the mount.
 type lockDeps struct {
 	ctx   context.Context // ends with the mount
-	store lockStore
+	store vfs.Store
 	reads *stateReader
 	ops   *submitter
 	nodes *nodeTable
 	pages *pageInvalidator
-	tasks *backgroundTasks
+	tasks *vfs.Tasks
 	log   *slog.Logger
 
 	flushMappings func(context.Context) error  // writes back all dirty mapped pages
@@ -179,7 +174,7 @@ func (t *lockTable) tryLock(ctx context.Context, req *lockRequest) (acquired boo
 	if t.standIn != nil {
 		return false, t.awaitNode(ctx)
 	}
-	err = waitKillable(ctx, func(ctx context.Context) error {
+	err = vfs.WaitKillable(ctx, func(ctx context.Context) error {
 		select {
 		case <-t.ready:
 			return nil
@@ -244,13 +239,13 @@ func (t *lockTable) waitLock(ctx context.Context, signal <-chan struct{}, req *l
 		}
 		for waits := true; waits; {
 			changed := t.changed()
-			r, err := t.reads.newest(ctx)
+			r, err := t.reads.Newest(ctx)
 			if err != nil {
 				return t.abandonWait(req, &op, err)
 			}
 			// Read before waiting: a remote namespace reports changes only to records that were read.
 			ino, owner, ticket := req.ino, req.lock.Owner, op.Ticket
-			queued, err := fetchNames(ctx, t.reads.store, func() (bool, error) {
+			queued, err := vfs.FetchNames(ctx, t.reads.store, func() (bool, error) {
 				return namespace.IsWaiting(r, ino, owner, ticket), nil
 			})
 			if err != nil {
@@ -296,10 +291,10 @@ func (t *lockTable) abandonWait(req *lockRequest, op *namespace.SetLock, cause e
 	n, owner := req.h.n, op.Lock.Owner
 	t.retryInBackground(n, func() error {
 		l := &n.mutableFile().lockOwners
-		if err := l.releaseMu.lock(t.ctx); err != nil {
+		if err := l.releaseMu.Lock(t.ctx); err != nil {
 			return err
 		}
-		defer l.releaseMu.unlock()
+		defer l.releaseMu.Unlock()
 		cancel := namespace.CancelLock{Ino: op.Ino, Owner: owner, Ticket: op.Ticket}
 		_, err := t.ops.submit(t.ctx, ids.Namespace, cancel.Encode())
 		if err == nil && !l.has(owner.ID) {
@@ -313,7 +308,7 @@ func (t *lockTable) abandonWait(req *lockRequest, op *namespace.SetLock, cause e
 // retryInBackground retries an operation on a file's locks until it succeeds or the mount ends.
 func (t *lockTable) retryInBackground(n *node, do func() error) {
 	t.nodes.open(n) // keeps the node, and thus its lockOwners, in the table
-	t.tasks.start(func() {
+	t.tasks.Start(func() {
 		retry(t.ctx, do)
 		t.nodes.close(n)
 		t.onUnused(n.ino)
@@ -321,7 +316,7 @@ func (t *lockTable) retryInBackground(n *node, do func() error) {
 }
 
 // unlockAll submits the release of all of an owner's locks on a file, without waiting for delivery.
-func (t *lockTable) unlockAll(ctx context.Context, n *node, owner uint64) (last Call, err error) {
+func (t *lockTable) unlockAll(ctx context.Context, n *node, owner uint64) (last vfs.Call, err error) {
 	if err := t.beforeRelease(ctx); err != nil {
 		return nil, err
 	}
@@ -353,7 +348,7 @@ func (t *lockTable) onFlush(ctx context.Context, h *handle, owner uint64) error 
 		t.retryInBackground(h.n, func() error { return t.releaseOwner(h.n, owner, released) })
 		return err
 	}
-	_, err = await(ctx, call)
+	_, err = vfs.Await(ctx, call)
 	return err
 }
 
@@ -373,10 +368,10 @@ func (t *lockTable) onRelease(h *handle) {
 // releaseOwner releases an owner's locks if its latest request used the released handle.
 func (t *lockTable) releaseOwner(n *node, owner uint64, released *handle) error {
 	l := &n.mutableFile().lockOwners
-	if err := l.releaseMu.lock(t.ctx); err != nil {
+	if err := l.releaseMu.Lock(t.ctx); err != nil {
 		return err
 	}
-	defer l.releaseMu.unlock()
+	defer l.releaseMu.Unlock()
 	if !l.removeLast(owner, released) {
 		return nil
 	}

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -35,15 +36,15 @@ func newLockedFile(t *testing.T) (w *wire, node, fh uint64, theirs namespace.Loc
 		t.Fatal(status)
 	}
 	node, fh = binary.NativeEndian.Uint64(reply), binary.NativeEndian.Uint64(reply[128:])
-	theirs = namespace.LockOwner{Node: fakeOther, Incarnation: 3, ID: 1}
-	w.store.mustFrom(fakeOther, ids.Namespace, namespace.SetLock{
+	theirs = namespace.LockOwner{Node: vfstest.Other, Incarnation: 3, ID: 1}
+	w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.SetLock{
 		Ino: ids.Ino(node), Lock: namespace.Lock{Owner: theirs, Exclusive: true, End: namespace.MaxLockEnd, PID: 9},
 	}.Encode())
 	return w, node, fh, theirs
 }
 
 func (w *wire) lockHolders(ino uint64) (holders []namespace.LockOwner) {
-	res := w.store.must(ids.Namespace, namespace.TestLock{
+	res := w.store.Must(ids.Namespace, namespace.TestLock{
 		Ino: ids.Ino(ino), Lock: namespace.Lock{Exclusive: true, End: namespace.MaxLockEnd},
 	}.Encode())
 	if lock, err := namespace.DecodeLockResult(res.Body); err == nil && !lock.Granted {
@@ -81,7 +82,7 @@ func TestLocksOfOtherNodes(t *testing.T) {
 		if signal {
 			close(cancel)
 		} else {
-			w.store.mustFrom(fakeOther, ids.Namespace, namespace.ReleaseNode{Node: fakeOther, Incarnation: 3}.Encode())
+			w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.ReleaseNode{Node: vfstest.Other, Incarnation: 3}.Encode())
 			w.f.locks.onApply(namespace.ReleaseNode{}.Encode()) // a wire registers no OnApply callback
 		}
 		return <-done
@@ -113,19 +114,19 @@ func TestLocksOfOtherNodes(t *testing.T) {
 func TestLocksOfUnreachableNode(t *testing.T) {
 	w, node, fh, theirs := newLockedFile(t)
 	other := namespace.Lock{Owner: theirs, Flock: true, Exclusive: true, End: namespace.MaxLockEnd}
-	w.store.mustFrom(fakeOther, ids.Namespace, namespace.SetLock{Ino: ids.Ino(node), Lock: other}.Encode())
-	w.store.silent.Store(true)
+	w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.SetLock{Ino: ids.Ino(node), Lock: other}.Encode())
+	w.store.OtherSilent.Store(true)
 	if status, _ := w.call(opSetlk, node, lockIn(fh, 5, syscall.F_WRLCK, 0)); status != 0 {
 		t.Fatalf("U10: SETLK: %d", status)
 	}
 	if holders := w.lockHolders(node); len(holders) != 1 || holders[0].ID != 5 {
 		t.Fatalf("U10: held by %v", holders)
 	}
-	w.store.silent.Store(false)
+	w.store.OtherSilent.Store(false)
 	if status, _ := w.call(opSetlk, node, lockIn(fh, 6, syscall.F_WRLCK, 1)); status != -int32(unix.EAGAIN) {
 		t.Fatalf("U10: flock: %d", status)
 	}
-	w.store.silent.Store(true)
+	w.store.OtherSilent.Store(true)
 	if status, _ := w.call(opSetlkw, node, lockIn(fh, 6, syscall.F_WRLCK, 1)); status != 0 {
 		t.Fatalf("U10: blocking flock: %d", status)
 	}
@@ -134,7 +135,7 @@ func TestLocksOfUnreachableNode(t *testing.T) {
 // U10: closing a handle releases its locks, and a new mount releases those of the previous one.
 func TestCloseAndRemountReleaseLocks(t *testing.T) {
 	w, node, fh, theirs := newLockedFile(t)
-	w.store.mustFrom(fakeOther, ids.Namespace, namespace.Unlock{
+	w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlock{
 		Ino: ids.Ino(node), Owner: theirs, End: namespace.MaxLockEnd,
 	}.Encode())
 	if status, _ := w.call(opSetlk, node, lockIn(fh, 5, syscall.F_WRLCK, 0)); status != 0 {
@@ -151,7 +152,7 @@ func TestCloseAndRemountReleaseLocks(t *testing.T) {
 		t.Fatalf("U10: held by %v", holders)
 	}
 	old := w.f.locks.lockOwner(8)
-	w.store.must(ids.Namespace, namespace.SetLock{
+	w.store.Must(ids.Namespace, namespace.SetLock{
 		Ino: ids.Ino(node), Lock: namespace.Lock{Owner: old, Exclusive: true, End: 9},
 	}.Encode())
 	newFilesystem(context.Background(), w.f.cfg).locks.run(context.Background())
@@ -163,7 +164,7 @@ func TestCloseAndRemountReleaseLocks(t *testing.T) {
 // U10: a late RELEASE does not drop a lock that the process has since taken through a new handle.
 func TestReleaseFreesNoNewLock(t *testing.T) {
 	w, node, first, theirs := newLockedFile(t)
-	w.store.mustFrom(fakeOther, ids.Namespace, namespace.Unlock{
+	w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlock{
 		Ino: ids.Ino(node), Owner: theirs, End: namespace.MaxLockEnd,
 	}.Encode())
 	lock := func(fh uint64) {
@@ -201,7 +202,7 @@ func TestReleaseFreesNoNewLock(t *testing.T) {
 // quorum, is retried in the background.
 func TestUnlockIsRetried(t *testing.T) {
 	w, node, fh, theirs := newLockedFile(t)
-	w.store.mustFrom(fakeOther, ids.Namespace, namespace.Unlock{
+	w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlock{
 		Ino: ids.Ino(node), Owner: theirs, End: namespace.MaxLockEnd,
 	}.Encode())
 	h := w.f.handles.get(fh)
@@ -214,7 +215,7 @@ func TestUnlockIsRetried(t *testing.T) {
 			}
 		},
 		"FLUSH without quorum": func() {
-			w.store.noQuorum.Store(true)
+			w.store.NoQuorum.Store(true)
 			flush := append(binary.NativeEndian.AppendUint64(nil, fh), make([]byte, 8)...)
 			if status, _ := w.call(opFlush, node,
 				binary.NativeEndian.AppendUint64(flush, 5)); status != -int32(unix.EIO) {
@@ -222,7 +223,7 @@ func TestUnlockIsRetried(t *testing.T) {
 			}
 		},
 		"RELEASE without quorum": func() {
-			w.store.noQuorum.Store(true)
+			w.store.NoQuorum.Store(true)
 			w.f.locks.onRelease(h)
 		},
 	} {
@@ -230,15 +231,15 @@ func TestUnlockIsRetried(t *testing.T) {
 			t.Fatalf("U10: SETLK: %d", status)
 		}
 		end()
-		w.store.noQuorum.Store(false)
+		w.store.NoQuorum.Store(false)
 		eventually(t, name+": the lock is free", func() bool { return len(w.lockHolders(node)) == 0 })
 	}
-	w.store.noQuorum.Store(true)
+	w.store.NoQuorum.Store(true)
 	h.n.mutableFile().lockOwners.add(t.Context(), 5, h)
 	if err := w.f.locks.onFlush(t.Context(), h, 5); err == nil {
 		t.Error("U10: unlock succeeded without quorum")
 	}
-	w.store.noQuorum.Store(false)
+	w.store.NoQuorum.Store(false)
 	if status, _ := w.call(opSetlk, node, lockIn(fh, 5, syscall.F_WRLCK, 0)); status != 0 {
 		t.Fatalf("U10: SETLK: %d", status)
 	}
@@ -276,7 +277,7 @@ func TestKilledWaiterGetsNoLock(t *testing.T) {
 		t.Fatalf("U10: killed: %v", err)
 	}
 	eventually(t, "the request leaves the queue", func() bool { return !waits() })
-	w.store.mustFrom(fakeOther, ids.Namespace, namespace.Unlock{
+	w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlock{
 		Ino: ids.Ino(node), Owner: theirs, End: namespace.MaxLockEnd,
 	}.Encode())
 	if holders := w.lockHolders(node); len(holders) != 0 {
@@ -287,18 +288,10 @@ func TestKilledWaiterGetsNoLock(t *testing.T) {
 // U10: if a soft mount starts without quorum, locking becomes available once quorum returns.
 func TestLockStartupIsRetried(t *testing.T) {
 	w := newWire(t)
-	w.store.noQuorum.Store(true)
+	w.store.NoQuorum.Store(true)
 	f := newFilesystem(t.Context(), w.f.cfg)
 	go f.locks.run(t.Context())
-	eventually(t, "the first attempt is rejected", func() bool { return w.store.refused.Load() > 0 })
-	w.store.noQuorum.Store(false)
+	eventually(t, "the first attempt is rejected", func() bool { return w.store.Refused.Load() > 0 })
+	w.store.NoQuorum.Store(false)
 	<-f.locks.ready
-}
-
-// A nonexistent thread is not mistaken for an OFD lock waiter. Cluster tests cannot cover this
-// case.
-func TestWaitsForOFDLock(t *testing.T) {
-	if waitsForOFDLock(0) || waitsForOFDLock(1<<31) {
-		t.Error("a nonexistent thread is reported as waiting for an OFD lock")
-	}
 }

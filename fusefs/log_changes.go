@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
@@ -100,7 +101,7 @@ func (s *changeFinder) addFileGaps(n namedFile) error {
 	sub := s.f.store.DataShard(n.ino)
 	known, final := s.final.Load(sub)
 	if !final {
-		if _, err := s.f.reads.asOf(s.c.ctx, sub, s.until); err != nil {
+		if _, err := s.f.reads.AsOf(s.c.ctx, sub, s.until); err != nil {
 			return err
 		}
 		gaps, revived := contents.Gaps(s.f.store.Applied(sub))
@@ -113,7 +114,7 @@ func (s *changeFinder) addFileGaps(n namedFile) error {
 		return nil
 	}
 	// The shard may have collected versions that the rewound namespace takes for retained.
-	then, err := s.f.reads.asOf(s.c.ctx, sub, first)
+	then, err := s.f.reads.AsOf(s.c.ctx, sub, first)
 	if err == nil {
 		if a, _ := contents.Stat(then, n.ino); a.Lost {
 			s.addGaps([]hlc.Gap{{After: first, Before: losses.revived}}, first, last)
@@ -266,7 +267,7 @@ func (s *changeFinder) below(dir nameBinding, depth int) error {
 		return err
 	}
 	found := make([][]nameBinding, len(names))
-	err = inParallel(len(names), func(i int) error {
+	err = vfs.InParallel(len(names), func(i int) error {
 		if err := s.check(); err != nil {
 			return err
 		}
@@ -298,7 +299,7 @@ func (s *changeFinder) below(dir nameBinding, depth int) error {
 func (s *changeFinder) changedNames(
 	dir nameBinding, after, end hlc.Timestamp,
 ) (names []string, subdirs []nameBinding, _ error) {
-	then, err := s.f.reads.namespaceAt(s.c.ctx, end)
+	then, err := s.f.reads.NamespaceAt(s.c.ctx, end)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -78,7 +78,7 @@ func (s *changeFinder) end(n namedFile) logChange {
 func (s *changeFinder) previous(n namedFile) (namedFile, bool) {
 	var path []pathStep
 	for _, at := range []hlc.Timestamp{s.first(n).at, s.last(n).at} { // a restored tree gets its name late
-		then, err := s.f.reads.namespaceAt(s.c.ctx, at)
+		then, err := s.f.reads.NamespaceAt(s.c.ctx, at)
 		if err != nil {
 			return namedFile{}, false
 		}
@@ -118,8 +118,8 @@ func (s *changeFinder) renamedFrom(n namedFile) (namedFile, bool) {
 // the file was renamed in between. A file does not know its names, so this searches the tree at
 // there, starting near e.
 func (s *changeFinder) otherName(e pathEntry, here, there hlc.Timestamp) (pathEntry, bool) {
-	near, err := s.f.reads.namespaceAt(s.c.ctx, here)
-	far, err2 := s.f.reads.namespaceAt(s.c.ctx, there)
+	near, err := s.f.reads.NamespaceAt(s.c.ctx, here)
+	far, err2 := s.f.reads.NamespaceAt(s.c.ctx, there)
 	if err != nil || err2 != nil {
 		return e, false
 	}

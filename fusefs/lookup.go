@@ -11,6 +11,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -27,7 +28,7 @@ func (f *filesystem) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 
 func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) error {
 	ctx := f.caller(cancel, h)
-	defer ctx.end()
+	defer ctx.End()
 	if f.writeback.thread.sent(h.Pid) || strings.HasPrefix(name, nodePrefix) && f.pages.revalidator.of(h.Pid) != nil {
 		return f.lookupNodeName(ctx, name, out)
 	}
@@ -72,13 +73,13 @@ func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 
 // liveEntry looks up a name in a live directory for a thread, fills the reply, and counts the
 // kernel's reference.
-func (f *filesystem) liveEntry(ctx *caller, parent *node, name string, thread uint32, out *fuse.EntryOut) error {
+func (f *filesystem) liveEntry(ctx *vfs.Caller, parent *node, name string, thread uint32, out *fuse.EntryOut) error {
 	before := f.attrLeases.epoch()
 	var r index.Reader
 	if f.sharesWalkReads() {
 		r = f.walks.take(thread, parent)
 	}
-	ino, inode, err := f.reads.resolveName(ctx, r, parent, name)
+	ino, inode, err := f.reads.ResolveName(ctx, r, parent.ino, name)
 	if err != nil {
 		return err
 	}
@@ -109,7 +110,7 @@ func (f *filesystem) liveEntry(ctx *caller, parent *node, name string, thread ui
 
 // sharesWalkReads reports whether every LOOKUP follows a GETATTR of its directory; see pathWalks.
 func (f *filesystem) sharesWalkReads() bool {
-	return f.cfg.Cache == 0 && isRemote(f.store, ids.Namespace)
+	return f.cfg.Cache == 0 && vfs.IsRemote(f.store, ids.Namespace)
 }
 
 // leaseAttrs returns how long the kernel may cache the attributes in a lookup reply.
@@ -148,13 +149,13 @@ func (f *filesystem) leaseOpenFileAttrs(
 // reference. The kernel locks the directory meanwhile, so waiting for a file whose group is down would
 // block every create and remove there. The reply is then not complete; see partialAttr.
 func (f *filesystem) lookedUpEntry(
-	ctx *caller, ino ids.Ino, inode *namespace.Inode, at dentry, out *fuse.EntryOut,
+	ctx *vfs.Caller, ino ids.Ino, inode *namespace.Inode, at dentry, out *fuse.EntryOut,
 ) (complete bool, err error) {
 	n := f.nodes.refLive(ino, inode.IsDir(), at)
-	ctx.impatient = !f.store.Local()
+	ctx.Impatient = !f.store.Local()
 	err = f.fillAttr(ctx, n, inode, &out.Attr, false)
-	ctx.impatient, complete = false, err == nil
-	if errors.Is(err, errGroupDown) {
+	ctx.Impatient, complete = false, err == nil
+	if errors.Is(err, vfs.ErrGroupDown) {
 		f.partialAttr(n, inode, &out.Attr)
 	} else if err != nil {
 		f.nodes.forget(uint64(n.id), 1)
@@ -177,7 +178,7 @@ func (f *filesystem) partialAttr(n *node, inode *namespace.Inode, out *fuse.Attr
 
 // createdEntry fills the reply for a newly created inode and counts the kernel's reference. It
 // never blocks.
-func (f *filesystem) createdEntry(res Result, at dentry, out *fuse.EntryOut) error {
+func (f *filesystem) createdEntry(res vfs.Result, at dentry, out *fuse.EntryOut) error {
 	made, err := namespace.DecodeCreateResult(res.Body)
 	if err != nil {
 		return err
@@ -221,8 +222,8 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 		return f.toStatus("getattr", err)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
-	ctx.impatient = f.writeback.thread.sent(in.Pid) || f.pages.revalidator.of(in.Pid) != nil
+	defer ctx.End()
+	ctx.Impatient = f.writeback.thread.sent(in.Pid) || f.pages.revalidator.of(in.Pid) != nil
 	before := f.attrLeases.epoch()
 	inode, err := f.attr(ctx, n, &out.Attr)
 	if err != nil {
@@ -269,7 +270,7 @@ func (f *filesystem) attr(ctx context.Context, n *node, out *fuse.Attr) (inode n
 	if f.sharesWalkReads() {
 		f.walks.record(ctx, n, r, changes)
 	}
-	inode, err = f.reads.stat(ctx, r, n.ino)
+	inode, err = f.reads.Stat(ctx, r, n.ino)
 	if err != nil {
 		return inode, f.history.checkRetained(ctx, n, staleIfMissing(n, err))
 	}
@@ -305,7 +306,7 @@ func (f *filesystem) fillAttr(ctx context.Context, n *node, inode *namespace.Ino
 	if n.live() {
 		f.pages.beforeAttrReply(ctx, n, out, reads)
 	}
-	return interruption(ctx) // stale pages may be left
+	return vfs.Interruption(ctx) // stale pages may be left
 }
 
 // attrOf is fillAttr without the page cache bookkeeping.
@@ -317,13 +318,13 @@ func (f *filesystem) attrOf(ctx context.Context, n *node, inode *namespace.Inode
 			return err
 		}
 		if n.file().attrs.used.Load() { // inode may predate a change that fileAttr has waited for (U32)
-			r, err := f.reads.latest(ctx, ids.Namespace)
+			r, err := f.reads.Latest(ctx, ids.Namespace)
 			if err != nil {
 				return err
 			}
-			if changed, err := f.reads.stat(ctx, r, n.ino); err == nil {
+			if changed, err := f.reads.Stat(ctx, r, n.ino); err == nil {
 				*inode = changed
-			} else if kindOf(err) != errs.NotFound {
+			} else if vfs.KindOf(err) != errs.NotFound {
 				return err
 			}
 		}
@@ -388,12 +389,12 @@ func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte,
 		return []byte(n.name), fuse.OK
 	}
 	ctx := f.caller(cancel, h)
-	defer ctx.end()
+	defer ctx.End()
 	r, err := f.reads.namespace(ctx, n)
 	if err != nil {
 		return nil, f.toStatus("readlink", err)
 	}
-	inode, err := f.reads.stat(ctx, r, n.ino)
+	inode, err := f.reads.Stat(ctx, r, n.ino)
 	if err := f.history.checkRetained(ctx, n, staleIfMissing(n, err)); err != nil {
 		return nil, f.toStatus("readlink", err)
 	}
@@ -409,12 +410,12 @@ func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte,
 }
 
 // lookupNodeName serves the LOOKUP of a nodeName.
-func (f *filesystem) lookupNodeName(ctx *caller, name string, out *fuse.EntryOut) error {
+func (f *filesystem) lookupNodeName(ctx *vfs.Caller, name string, out *fuse.EntryOut) error {
 	id, err := strconv.ParseUint(strings.TrimPrefix(name, nodePrefix), 10, 64)
 	if err != nil {
 		return errs.NotFound
 	}
-	ctx.impatient = true
+	ctx.Impatient = true
 	defer out.SetEntryTimeout(0) // or other processes could use the name
 	return f.lookupSelf(ctx, id, out)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/linux/sched"
 )
 
@@ -296,7 +297,7 @@ func (l *loop) dispatch(slot *readerSlot, h header, n int, ready bool) *readerSl
 	}
 	slot.busy.Store(h.unique) // cleared if the request is detached
 	if l.monitorParked.Load() {
-		poke(l.wakeMonitor)
+		vfs.Poke(l.wakeMonitor)
 	}
 	if h.opcode == opWrite && l.tryWrite((*request)[:n]) {
 		l.replyWrite(h, n-inHeaderSize-writeInSize)

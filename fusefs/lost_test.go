@@ -22,30 +22,11 @@ import (
 	"dfs/namespace"
 )
 
-// loseEmptyFiles makes the files lost that have never been written, up to the one with the path last.
-func (s *fakeStore) loseEmptyFiles(t *testing.T, last string) {
-	upTo := s.inoAt(t, last)
-	s.declare(t, func(w index.Writer, at hlc.Timestamp) { contents.DeclareLoss(w, at-1, at, upTo) })
-}
-
-// declare applies fn to each data shard, and returns the timestamp of that.
-func (s *fakeStore) declare(t *testing.T, fn func(index.Writer, hlc.Timestamp)) hlc.Timestamp {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	tx, at := s.index.Begin(), s.clock.Now(s.Physical())
-	for sub := range s.shards {
-		fn(tx.Writer(ids.Subgroup(sub+1), at), at)
-	}
-	must(t, tx.Commit())
-	s.newest = at
-	return at
-}
-
 // A write to a lost file fails at once, until the file is truncated. Any backup counts as newer.
 func TestWriteToLostFile(t *testing.T) {
 	m := mount(t)
 	m.sh(t, ": >>f; : >>g")
-	m.store.loseEmptyFiles(t, "g")
+	m.store.LoseEmptyFiles(t, "g")
 	f := m.openFile(t, "f", os.O_WRONLY)
 	_, err := f.WriteAt([]byte("x"), 0)
 	wantErrno(t, "pwrite", err, unix.EIO)
@@ -62,7 +43,7 @@ func TestWriteToLostFile(t *testing.T) {
 func TestRestoreAroundLostFiles(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir -p d/sub; cd d; for f in a b sub/c; do : >>$f; done; echo text >good; echo text >sub/good")
-	m.store.loseEmptyFiles(t, "d/sub/c")
+	m.store.LoseEmptyFiles(t, "d/sub/c")
 	m.sh(t, "mkdir other")
 	at := m.moment(t)
 	m.sh(t, "cd d; mv a moved; mv sub sub2; ln b link; echo new >new")
@@ -90,7 +71,7 @@ func TestDiffListsLostFiles(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir d; : >>d/f; echo text >d/good")
 	before := m.moment(t)
-	m.store.loseEmptyFiles(t, "d/good")
+	m.store.LoseEmptyFiles(t, "d/good")
 	after := m.moment(t)
 	for from, want := range map[hlc.Timestamp]string{before: "unknown d/f", after: ""} {
 		reply, err := m.diff(t, "d", from, after)
@@ -104,13 +85,13 @@ func TestDiffListsLostFiles(t *testing.T) {
 func TestLogAcrossGap(t *testing.T) {
 	for _, names := range []bool{true, false} {
 		m := mount(t)
-		now := func() hlc.Timestamp { return m.store.must(ids.Namespace, namespace.NoOp()).Timestamp }
+		now := func() hlc.Timestamp { return m.store.Must(ids.Namespace, namespace.NoOp()).Timestamp }
 		m.sh(t, "mkdir d; echo old >d/f")
 		good, gap := now(), hlc.Gap{After: now()}
 		if now(); names {
-			gap.Before = m.store.must(ids.Namespace, namespace.Missed{Since: gap.After}.Encode()).Timestamp
+			gap.Before = m.store.Must(ids.Namespace, namespace.Missed{Since: gap.After}.Encode()).Timestamp
 		} else {
-			gap.Before = m.store.declare(t, func(w index.Writer, at hlc.Timestamp) { contents.DeclareLoss(w, gap.After, at, 0) })
+			gap.Before = m.store.Declare(t, func(w index.Writer, at hlc.Timestamp) { contents.DeclareLoss(w, gap.After, at, 0) })
 		}
 		m.sh(t, ": >d/g") // one event, however slow the machine is
 		for req, incomplete := range map[mountcall.LogRequest]bool{
@@ -153,8 +134,8 @@ func TestLogOfLostVersions(t *testing.T) {
 	m.sh(t, "echo one >f; echo only >steady")
 	since := m.moment(t)
 	m.sh(t, "echo two >>f; echo three >>f")
-	upTo := m.store.inoAt(t, "steady")
-	revived := m.store.declare(t, func(w index.Writer, at hlc.Timestamp) { contents.DeclareRevival(w, at, upTo) })
+	upTo := m.store.InoAt(t, "steady")
+	revived := m.store.Declare(t, func(w index.Writer, at hlc.Timestamp) { contents.DeclareRevival(w, at, upTo) })
 	log, err := commands.Log(t.Context(), m.target(t, "f"), commands.LogOptions{Since: since})
 	if err != nil || len(log.Events) != 2 || log.Events[1].Action != mountcall.Unknown ||
 		len(log.Gaps) != 1 || log.Gaps[0].Before != revived {
@@ -185,7 +166,7 @@ func TestPageAcrossGap(t *testing.T) {
 				t.Errorf("%s: %s, %v, gaps %v; want %v", view, response.Status, err, reply.Gaps, want)
 			}
 		}
-		since := m.store.must(ids.Namespace, namespace.NoOp()).Timestamp
-		m.store.must(ids.Namespace, namespace.Missed{Since: since}.Encode())
+		since := m.store.Must(ids.Namespace, namespace.NoOp()).Timestamp
+		m.store.Must(ids.Namespace, namespace.Missed{Since: since}.Encode())
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/posixtest"
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/linux/mountpoint"
 	"dfs/tests/testenv"
@@ -44,7 +45,7 @@ func (l *logBuffer) String() string {
 // testMount is a real FUSE mount backed by a fakeStore.
 type testMount struct {
 	*Server
-	store *fakeStore
+	store *vfstest.Store
 	dir   string
 	log   *logBuffer
 }
@@ -55,12 +56,12 @@ func mount(t testing.TB, change ...func(*Config)) *testMount {
 	if os.Geteuid() != 0 {
 		testenv.Unavailable(t, "needs root to mount")
 	}
-	store := newFakeStore()
-	t.Cleanup(store.close)
+	store := vfstest.NewStore()
+	t.Cleanup(store.Close)
 	return remount(t, store, change...)
 }
 
-func remount(t testing.TB, store *fakeStore, change ...func(*Config)) *testMount {
+func remount(t testing.TB, store *vfstest.Store, change ...func(*Config)) *testMount {
 	t.Helper()
 	m := &testMount{store: store, dir: filepath.Join(t.TempDir(), "mnt"), log: &logBuffer{}}
 	if err := os.Mkdir(m.dir, 0o755); err != nil {
@@ -79,7 +80,7 @@ func remount(t testing.TB, store *fakeStore, change ...func(*Config)) *testMount
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		store.hold(false)
+		store.Hold(false)
 		if t.Failed() { // files may still be open
 			_ = unix.Unmount(m.dir, unix.MNT_FORCE|unix.MNT_DETACH)
 		}
@@ -94,7 +95,7 @@ func remount(t testing.TB, store *fakeStore, change ...func(*Config)) *testMount
 		}
 	})
 	// Wait for the initial ReleaseNode, which would disturb tests that count or hold operations.
-	eventually(t, "the mount is idle", func() bool { return store.locksReset.Load() && store.CanReadLatest() })
+	eventually(t, "the mount is idle", func() bool { return store.LocksReset.Load() && store.CanReadLatest() })
 	// Closing a copy of a test's descriptor would send a FLUSH that the test does not expect.
 	eventually(t, "the size revalidator has closed its copies of the descriptors", func() bool {
 		return cfg.serve != nil || m.f.pages.revalidator.unusable.Load() || m.revalidatorThread(nil) != 0
@@ -195,8 +196,8 @@ func TestServe(t *testing.T) {
 	if dir == "" {
 		t.Skip("DFS_TEST_SERVE is not set")
 	}
-	store := newFakeStore()
-	defer store.close()
+	store := vfstest.NewStore()
+	defer store.Close()
 	root := os.Geteuid() == 0
 	s, err := Mount(Config{MountPoint: dir, Store: store, AllowOther: root, Suid: root, Dev: root})
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -37,7 +38,7 @@ func checkNewName(name string) error {
 // time travel names, but the kernel has looked them up, so they are reported as read-only rather
 // than missing.
 func (f *filesystem) nameError(name string, err error) error {
-	if k := kindOf(err); k != errs.NotFound && k != errs.OK {
+	if k := vfs.KindOf(err); k != errs.NotFound && k != errs.OK {
 		return err
 	}
 	_, timeTravel, _ := parseTimeTravelName(name, f.cfg.Zone)
@@ -55,7 +56,7 @@ func (f *filesystem) createEntry(
 		return err
 	}
 	ctx := f.caller(cancel, h)
-	defer ctx.end()
+	defer ctx.End()
 	res, err := f.ops.do(ctx, ids.Namespace, op.Encode())
 	if err != nil {
 		return err
@@ -128,7 +129,7 @@ func (f *filesystem) link(cancel <-chan struct{}, in *fuse.LinkIn, name string, 
 		return err
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	res, err := f.ops.do(ctx, ids.Namespace, namespace.Link{Ino: n.ino, Parent: parent.ino, Name: name}.Encode())
 	if err != nil {
 		return err
@@ -165,7 +166,7 @@ func (f *filesystem) remove(
 		return err
 	}
 	ctx := f.caller(cancel, h)
-	defer ctx.end()
+	defer ctx.End()
 	f.closes.flush(ctx)
 	_, err = f.ops.do(ctx, ids.Namespace, op(parent.ino))
 	return f.nameError(name, err)
@@ -199,7 +200,7 @@ func (f *filesystem) rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, 
 		return err
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	f.closes.flush(ctx)
 	op := namespace.Rename{OldParent: from.ino, OldName: oldName, NewParent: to.ino, NewName: newName,
 		Flags: flags, UID: in.Uid, GID: in.Gid}
@@ -208,7 +209,7 @@ func (f *filesystem) rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, 
 }
 
 // finishRename updates the node table after a successful rename, or returns the error to report.
-func (f *filesystem) finishRename(res Result, err error, oldEntry, newEntry dentry, flags namespace.RenameFlags) error {
+func (f *filesystem) finishRename(res vfs.Result, err error, oldEntry, newEntry dentry, flags namespace.RenameFlags) error {
 	if err != nil {
 		return f.nameError(oldEntry.name, err)
 	}
@@ -229,7 +230,7 @@ func (f *filesystem) changeInode(cancel <-chan struct{}, h *fuse.InHeader, op fu
 		return err
 	}
 	ctx := f.caller(cancel, h)
-	defer ctx.end()
+	defer ctx.End()
 	encoded := op(n.ino)
 	_, err = f.ops.do(ctx, ids.Namespace, encoded)
 	f.onOwnInodeChange(encoded)

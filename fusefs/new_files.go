@@ -7,6 +7,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -29,7 +30,7 @@ func (f *filesystem) onCreated(ctx context.Context, h *handle, a *fuse.Attr) {
 	n, names := h.n, f.attrLeases.epoch().namespaceOps
 	inode := namespace.Inode{UID: a.Uid, Quota: ids.Quota(n.quota.Load())}
 	f.precheckRules(ctx, h, f.ruleChanges.Load(), &inode)
-	remoteNames, remoteData := isRemote(f.store, ids.Namespace), isRemote(f.store, f.store.DataShard(n.ino))
+	remoteNames, remoteData := vfs.IsRemote(f.store, ids.Namespace), vfs.IsRemote(f.store, f.store.DataShard(n.ino))
 	if !remoteNames && !remoteData {
 		return
 	}
@@ -40,12 +41,12 @@ func (f *filesystem) onCreated(ctx context.Context, h *handle, a *fuse.Attr) {
 	f.newFiles.mu.Lock()
 	f.newFiles.nodes = append(f.newFiles.nodes, n)
 	f.newFiles.mu.Unlock()
-	poke(f.newFiles.wake)
+	vfs.Poke(f.newFiles.wake)
 }
 
 // readNewFiles reads the keys of new files that stay open, until ctx ends.
 func (f *filesystem) readNewFiles(ctx context.Context) {
-	runBatched(ctx, f.newFiles.wake, invalidateDelay, 0, func(context.Context) {
+	vfs.RunBatched(ctx, f.newFiles.wake, invalidateDelay, 0, func(context.Context) {
 		f.newFiles.mu.Lock()
 		nodes := f.newFiles.nodes
 		f.newFiles.nodes = nil
@@ -89,7 +90,7 @@ func (f *filesystem) readNewContents(ctx context.Context, n *node) {
 // has ever been changed.
 func (sr *stateReader) subscribe(ctx context.Context, ino ids.Ino) (written bool, err error) {
 	sub := sr.store.DataShard(ino)
-	return fetch(ctx, sr.store, sub, func(context.Context) (bool, error) {
+	return vfs.Fetch(ctx, sr.store, sub, func(context.Context) (bool, error) {
 		_, ok := contents.Stat(sr.store.Applied(sub), ino)
 		return ok, nil
 	})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -77,7 +78,7 @@ func (t *notifier) onApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
 		}
 	}
 	if queued {
-		poke(t.wake)
+		vfs.Poke(t.wake)
 	}
 }
 
@@ -87,12 +88,12 @@ func (t *notifier) onMissedOps(sub ids.Subgroup) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.missed[sub] = true
-	poke(t.wake)
+	vfs.Poke(t.wake)
 }
 
 // awaitAbandoned waits for an operation whose caller was killed, and treats it as remote, because
 // the kernel assumes that it failed.
-func (t *notifier) awaitAbandoned(ctx context.Context, call Call, sub ids.Subgroup, op []byte) {
+func (t *notifier) awaitAbandoned(ctx context.Context, call vfs.Call, sub ids.Subgroup, op []byte) {
 	if _, err := call.Wait(ctx); err == nil {
 		t.onApply(sub, 0, op)
 	}

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -46,11 +47,11 @@ func TestCacheSavesRequests(t *testing.T) {
 
 // With Config.Cache, READDIRPLUS returns the attributes with the listing.
 func TestCachedListingSavesRequests(t *testing.T) {
-	store := newFakeStore()
-	t.Cleanup(store.close)
+	store := vfstest.NewStore()
+	t.Cleanup(store.Close)
 	const files = 300
 	for i := range files { // before the mount, which would invalidate the entries some time later
-		store.mustFrom(fakeOther, ids.Namespace, namespace.Create{
+		store.MustFrom(vfstest.Other, ids.Namespace, namespace.Create{
 			Parent: ids.RootIno, Name: fmt.Sprint(i), Mode: unix.S_IFREG | 0o644,
 		}.Encode())
 	}
@@ -107,7 +108,7 @@ func TestRemoteChangesInvalidateCache(t *testing.T) {
 		if c.seen() {
 			t.Errorf("%s: visible before the operation", c.what)
 		}
-		m.store.mustFrom(fakeOther, c.sub, c.op.Encode(), []byte(c.data))
+		m.store.MustFrom(vfstest.Other, c.sub, c.op.Encode(), []byte(c.data))
 		eventually(t, "U16: "+c.what+" on another node is visible", c.seen)
 	}
 }
@@ -119,11 +120,11 @@ func TestMovedDirectoryIsInvalidated(t *testing.T) {
 	oldNode := nodes.refDir(9, dentry{1, "before"})
 	newNode := nodes.refDir(9, dentry{1, "after"})
 	nodes.forget(uint64(newNode.id), 1)
-	n := newNotifier(nodes, fakeSelf, nil)
+	n := newNotifier(nodes, vfstest.Self, nil)
 	invalidated := make(chan uint64, 1)
 	n.invalidateEntry = func(parent uint64, _ string, _ bool) { invalidated <- parent }
 	go n.run(t.Context())
-	n.onApply(ids.Namespace, fakeOther, namespace.Create{Parent: 9, Name: "new", Mode: unix.S_IFREG | 0o644}.Encode())
+	n.onApply(ids.Namespace, vfstest.Other, namespace.Create{Parent: 9, Name: "new", Mode: unix.S_IFREG | 0o644}.Encode())
 	select {
 	case id := <-invalidated:
 		if id != uint64(oldNode.id) {
@@ -146,8 +147,8 @@ func TestOpenAndLockRevalidateCache(t *testing.T) {
 	m.store.OnApply(func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
 		if sub == ids.Namespace {
 			m.f.onNamespaceOp(op, false)
-		} else if origin != fakeSelf {
-			m.f.onRemoteDataOp(1, fakeOther, at, op)
+		} else if origin != vfstest.Self {
+			m.f.onRemoteDataOp(1, vfstest.Other, at, op)
 		}
 	}) // simulate a lagging notifier
 	for i := range 300 {
@@ -157,7 +158,7 @@ func TestOpenAndLockRevalidateCache(t *testing.T) {
 			stat(t, path)
 			return m.requests() == before
 		})
-		m.store.mustFrom(fakeOther, m.store.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte(text))
+		m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte(text))
 		if i%2 == 0 {
 			if got := read(t, path); got != text {
 				t.Fatalf("U16: opened after %q was written, read %q", text, got)

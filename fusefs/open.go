@@ -9,6 +9,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -21,7 +22,7 @@ func isWritable(flags uint32) bool { return flags&syscall.O_ACCMODE != syscall.O
 func (f *filesystem) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
 	defer f.reaper.trackCreate()()
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	for {
 		err := f.createEntry(cancel, &in.InHeader, newFile(in, name), &out.EntryOut)
 		if err == nil {
@@ -50,12 +51,12 @@ func (f *filesystem) openExisting(ctx context.Context, in *fuse.CreateIn, name s
 	if err != nil {
 		return err
 	}
-	ino, inode, err := f.reads.resolveName(ctx, nil, parent, name)
+	ino, inode, err := f.reads.ResolveName(ctx, nil, parent.ino, name)
 	if err != nil {
 		return err
 	}
 	if inode.Type() != namespace.Regular || inode.UID != in.Uid || inode.Mode&0o600 != 0o600 ||
-		isDown(f.store, f.store.DataShard(ino)) { // the caller must not wait while it holds the lock of the directory
+		vfs.IsDown(f.store, f.store.DataShard(ino)) { // the caller must not wait while it holds the lock of the directory
 		return errs.New(errs.Stale, "%q was created concurrently", name)
 	}
 	if n := f.nodes.findLive(ino); n != nil && n.file().remote.sizeMayBeStale() { // see sizeRevalidator
@@ -79,7 +80,7 @@ func (f *filesystem) openExisting(ctx context.Context, in *fuse.CreateIn, name s
 func (f *filesystem) Tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
 	defer f.reaper.trackCreate()()
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	if err := f.tmpfile(ctx, in, &out.EntryOut); err != nil {
 		return f.toStatus("tmpfile", err)
 	}
@@ -156,7 +157,7 @@ func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 		return fuse.OK
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	if n.live() {
 		err = f.open(ctx, n, in, out)
 	} else {
@@ -168,7 +169,7 @@ func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 	return f.toStatus("open", err)
 }
 
-func (f *filesystem) openHistorical(ctx *caller, n *node, in *fuse.OpenIn, out *fuse.OpenOut) error {
+func (f *filesystem) openHistorical(ctx *vfs.Caller, n *node, in *fuse.OpenIn, out *fuse.OpenOut) error {
 	if isWritable(in.Flags) || in.Flags&syscall.O_TRUNC != 0 {
 		return errs.New(errs.ReadOnly, "history is read-only")
 	}
@@ -232,7 +233,7 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 	}
 	out.OpenFlags = f.openFlags(in.Flags, n)
 	unchanged, lost := f.contentsAtOpen(ctx, n)
-	if err = interruption(ctx); lost && needsContents(in.Flags) {
+	if err = vfs.Interruption(ctx); lost && needsContents(in.Flags) {
 		err = contents.ErrLost
 	}
 	if err != nil {
@@ -258,11 +259,11 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 // checkOpen returns the inode to open. It fails for a deleted inode, a released orphan, and access
 // that the inode flags or a remote execution forbid.
 func (f *filesystem) checkOpen(ctx context.Context, n *node, how uint32) (inode namespace.Inode, err error) {
-	r, err := f.reads.newest(ctx)
+	r, err := f.reads.Newest(ctx)
 	if err != nil {
 		return inode, err
 	}
-	if inode, err = f.reads.stat(ctx, r, n.ino); err != nil {
+	if inode, err = f.reads.Stat(ctx, r, n.ino); err != nil {
 		return inode, staleIfMissing(n, err)
 	}
 	if inode.Nlink == 0 && f.nodes.isReleased(n.ino) {
@@ -279,7 +280,7 @@ func (f *filesystem) checkOpen(ctx context.Context, n *node, how uint32) (inode 
 // the kernel may keep its pages. This matters for mappings; reads revalidate the attributes anyway.
 // It also reports whether the file is lost.
 func (f *filesystem) contentsAtOpen(ctx context.Context, n *node) (unchanged, lost bool) {
-	if isRemote(f.store, f.store.DataShard(n.ino)) {
+	if vfs.IsRemote(f.store, f.store.DataShard(n.ino)) {
 		_, _ = f.reads.subscribe(ctx, n.ino) // on failure, the next call fails too
 	}
 	a, err := f.reads.fileAttr(ctx, n)
@@ -293,7 +294,7 @@ func (f *filesystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) fuse.Status
 		return fuse.EBADF
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	var err error
 	if h.n.live() {
 		h.n.file().attrs.onClose(h)
@@ -321,7 +322,7 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status
 		return fuse.OK
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	if err := f.drainHandle(ctx, h, true); err != nil {
 		return f.toStatus("fsync", err)
 	}
@@ -331,7 +332,7 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status
 // FsyncDir is fsync(2) of a directory.
 func (f *filesystem) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	return f.toStatus("fsync", f.ops.sync(ctx, ids.Namespace))
 }
 

@@ -15,28 +15,24 @@ import (
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
-// takeDown makes the group of a file unavailable until the test ends.
-func (s *remoteStore) takeDown(t *testing.T, name string) {
-	s.down.Store(int32(s.DataShard(s.inoAt(t, name))) + 1)
-	t.Cleanup(func() { s.down.Store(0) })
-}
-
 // Locks, renames and writes under a quota work while the group of another open file is down.
 func TestOutageSparesOtherFiles(t *testing.T) {
 	m, s := mountRemote(t)
-	m.store.must(ids.Namespace, namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: 8000}}.Encode())
+	m.store.Must(ids.Namespace, namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: 8000}}.Encode())
 	cached := m.settledFile(t, "down")
 	m.openFile(t, "down", os.O_RDWR)
 	cachePage(t, cached, 0)                    // after the second open, which would drop it
 	other := m.openFile(t, "other", os.O_RDWR) // in the next shard
-	s.takeDown(t, "down")
-	m.f.closes.add(m.store.inoAt(t, "down"))
+	s.TakeDown(t, "down")
+	m.f.closes.add(m.store.InoAt(t, "down"))
 
 	must(t, unix.Flock(int(other.Fd()), unix.LOCK_EX))
 	if cachedPage(t, cached) {
@@ -56,8 +52,8 @@ func TestOutageLeavesDirectoryUnlocked(t *testing.T) {
 	name := filepath.Join(m.dir, "down")
 	must(t, os.WriteFile(name, []byte("data"), 0o644))
 	eventually(t, "the file is released", func() bool { return len(m.f.handles.liveFiles()) == 0 })
-	s.takeDown(t, "down")
-	accesses := &s.accesses[s.down.Load()-1]
+	s.TakeDown(t, "down")
+	accesses := &s.Accesses[s.Down.Load()-1]
 	before, size := accesses.Load(), make(chan int64)
 	go func() {
 		var st unix.Stat_t
@@ -69,7 +65,7 @@ func TestOutageLeavesDirectoryUnlocked(t *testing.T) {
 	}()
 	eventually(t, "the open waits", func() bool { return accesses.Load() > before })
 	must(t, os.Mkdir(filepath.Join(m.dir, "new"), 0o755))
-	s.down.Store(0)
+	s.Down.Store(0)
 	if got := <-size; got != 4 {
 		t.Errorf("size %d after the outage, want 4", got)
 	}
@@ -79,7 +75,7 @@ func TestOutageLeavesDirectoryUnlocked(t *testing.T) {
 func TestOutageOfOpenFileLeavesDirectoryUnlocked(t *testing.T) {
 	m, s := mountRemote(t)
 	cached, _ := m.cacheFile(t, "down")
-	s.takeDown(t, "down")
+	s.TakeDown(t, "down")
 	fd, err := openInTime(t, cached.Name(), unix.O_PATH) // only a LOOKUP
 	must(t, err)
 	defer unix.Close(fd)
@@ -113,8 +109,8 @@ func TestLockDropsPagesAroundBlockedOne(t *testing.T) {
 			cachePage(t, f, int64(pageSize))
 			must(t, f.Sync())
 			must(t, unix.Fadvise(int(f.Fd()), 0, int64(pageSize), unix.FADV_DONTNEED))
-			n := m.f.nodes.findLive(m.store.inoAt(t, "down"))
-			s.takeDown(t, "down")
+			n := m.f.nodes.findLive(m.store.InoAt(t, "down"))
+			s.TakeDown(t, "down")
 			go block(int(f.Fd()))
 			eventually(t, "the first page waits", func() bool {
 				locked := &n.mutableFile().remote.locked
@@ -136,18 +132,18 @@ func TestLockDropsPagesAroundBlockedOne(t *testing.T) {
 
 // failingStore takes a subgroup down when it is about to be read through Archive.
 type failingStore struct {
-	*remoteStore
+	*vfstest.RemoteStore
 	fails  atomic.Int32  // 1 + the subgroup, or 0
 	failed chan struct{} // is poked when that happens
 }
 
 func (s *failingStore) History(sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool) {
 	if s.fails.CompareAndSwap(int32(sub)+1, 0) {
-		s.down.Store(int32(sub) + 1)
-		poke(s.failed)
+		s.Down.Store(int32(sub) + 1)
+		vfs.Poke(s.failed)
 	}
-	_ = s.reach(context.Background(), sub)
-	s.remoteStore.History(sub, key, fn)
+	_ = s.Reach(context.Background(), sub)
+	s.RemoteStore.History(sub, key, fn)
 }
 
 // Requests and calls that are reading history when a group fails obey the Store's timeout, and end when
@@ -155,15 +151,15 @@ func (s *failingStore) History(sub ids.Subgroup, key []byte, fn func(hlc.Timesta
 func TestOutageEndsReadsOfHistory(t *testing.T) {
 	var s *failingStore
 	m, _ := mountRemote(t, func(cfg *Config) {
-		s = &failingStore{remoteStore: cfg.Store.(*remoteStore)}
+		s = &failingStore{RemoteStore: cfg.Store.(*vfstest.RemoteStore)}
 		cfg.Store = s
 	})
 	m.sh(t, "echo text >f")
-	defer s.down.Store(0)
-	for _, sub := range []ids.Subgroup{ids.Namespace, s.DataShard(s.inoAt(t, "f"))} {
+	defer s.Down.Store(0)
+	for _, sub := range []ids.Subgroup{ids.Namespace, s.DataShard(s.InoAt(t, "f"))} {
 		for name, run := range map[string]func() bool{
 			"kill": func() bool {
-				s.soft.Store(false)
+				s.Soft.Store(false)
 				ls := exec.Command("ls", m.dir+"/@history/f")
 				if ls.Start() != nil {
 					return false
@@ -180,15 +176,15 @@ func TestOutageEndsReadsOfHistory(t *testing.T) {
 				return errs.KindOf(err) == errs.IO
 			},
 		} {
-			s.soft.Store(true)
+			s.Soft.Store(true)
 			s.failed = make(chan struct{}, 1)
 			s.fails.Store(int32(sub) + 1)
 			var failed atomic.Bool
 			go func() { failed.Store(run()) }()
 			eventually(t, fmt.Sprintf("%s ends the wait for subgroup %d", name, sub), failed.Load)
-			s.down.Store(0)
+			s.Down.Store(0)
 			eventually(t, "the handlers return", func() bool {
-				return m.f.watched.count.Load() == 0 && m.f.handles.count() == 0 && m.f.tasks.running.Load() == 0
+				return m.f.watched.count.Load() == 0 && m.f.handles.count() == 0 && m.f.tasks.Wait(t.Context()) == nil
 			})
 		}
 	}
@@ -199,15 +195,15 @@ func TestOutageEndsReads(t *testing.T) {
 	m, s := mountRemote(t)
 	root := m.f.nodes.findLive(ids.RootIno)
 	ctx := m.f.caller(nil, &fuse.InHeader{})
-	r, err := m.f.reads.latest(ctx, ids.Namespace)
+	r, err := m.f.reads.Latest(ctx, ids.Namespace)
 	must(t, err)
 	list := m.f.newStream(root, 0, [2]uint64{})
 	must(t, list.rewind(ctx))
-	s.soft.Store(true)
-	s.down.Store(1)
-	defer s.down.Store(0)
-	_, _, lookup := m.f.reads.resolveName(ctx, r, root, "name")
-	_, stat := m.f.reads.stat(ctx, r, 99)
+	s.Soft.Store(true)
+	s.Down.Store(1)
+	defer s.Down.Store(0)
+	_, _, lookup := m.f.reads.ResolveName(ctx, r, root.ino, "name")
+	_, stat := m.f.reads.Stat(ctx, r, 99)
 	_, readdir := list.fill(ctx)
 	for call, err := range map[string]error{"lookup": lookup, "stat": stat, "readdir": readdir} {
 		if m.f.toStatus(call, err) != fuse.EIO {
@@ -219,18 +215,18 @@ func TestOutageEndsReads(t *testing.T) {
 // A request ends once the Store gives up on a group, at whichever of its reads the group fails.
 func TestOutageAtEveryRead(t *testing.T) {
 	m, s := mountRemote(t)
-	m.store.must(ids.Namespace, namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: 8000}}.Encode())
+	m.store.Must(ids.Namespace, namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: 8000}}.Encode())
 	m.sh(t, "mkdir d; echo text >f")
 	m.openFile(t, "f", os.O_RDWR)
 	d, err := os.Open(m.dir + "/d")
 	must(t, err)
 	defer d.Close()
-	n, dir := m.f.nodes.findLive(m.store.inoAt(t, "f")), m.f.nodes.findLive(m.store.inoAt(t, "d"))
+	n, dir := m.f.nodes.findLive(m.store.InoAt(t, "f")), m.f.nodes.findLive(m.store.InoAt(t, "d"))
 	h := &handle{n: n, flags: unix.O_RDWR}
 	fh, header := m.f.handles.add(h), fuse.InHeader{NodeId: uint64(n.id)}
 	defer m.f.handles.remove(fh)
-	defer s.down.Store(0)
-	s.soft.Store(true)
+	defer s.Down.Store(0)
+	s.Soft.Store(true)
 	for name, request := range map[string]func(){
 		"lseek": func() {
 			m.f.Lseek(nil, &fuse.LseekIn{InHeader: header, Fh: fh, Whence: unix.SEEK_DATA}, new(fuse.LseekOut))
@@ -265,12 +261,12 @@ func TestOutageAtEveryRead(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			for _, sub := range []ids.Subgroup{ids.Namespace, s.DataShard(n.ino)} {
 				for read, failed := int32(1), true; failed; read++ {
-					s.down.Store(0)
-					s.failIn[sub].Store(read)
+					s.Down.Store(0)
+					s.FailIn[sub].Store(read)
 					done := inBackground(request)
 					eventually(t, fmt.Sprintf("it ends when read %d of subgroup %d fails", read, sub),
 						func() bool { return isDone(done) })
-					failed = s.failIn[sub].Swap(0) <= 0
+					failed = s.FailIn[sub].Swap(0) <= 0
 				}
 			}
 		})
@@ -284,18 +280,18 @@ func TestOutageAtEveryReadOfHistory(t *testing.T) {
 	old, err := unix.Open(m.dir+"/@snapshots/s/f", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	must(t, err)
 	defer unix.Close(old)
-	defer s.down.Store(0)
-	s.soft.Store(true)
+	defer s.Down.Store(0)
+	s.Soft.Store(true)
 	for name, request := range map[string]func(read int32){
 		"mkdir":  func(read int32) { _ = unix.Mkdir(fmt.Sprint(m.dir, "/@snapshots/s", read), 0o755) },
 		"lsattr": func(int32) { _, _ = unix.IoctlGetUint32(old, iocGetFlags) },
 	} {
 		for read, failed := int32(1), true; failed; read++ {
-			s.failIn[ids.Namespace].Store(read)
+			s.FailIn[ids.Namespace].Store(read)
 			done := inBackground(func() { request(read) })
 			eventually(t, fmt.Sprintf("%s ends when read %d fails", name, read), func() bool { return isDone(done) })
-			failed = s.failIn[ids.Namespace].Swap(0) <= 0
-			eventually(t, "the handler returns", func() bool { s.down.Store(0); return m.f.watched.count.Load() == 0 })
+			failed = s.FailIn[ids.Namespace].Swap(0) <= 0
+			eventually(t, "the handler returns", func() bool { s.Down.Store(0); return m.f.watched.count.Load() == 0 })
 		}
 	}
 }
@@ -309,26 +305,26 @@ func TestOutageEndsKilledCreate(t *testing.T) {
 	in := fuse.CreateIn{InHeader: fuse.InHeader{NodeId: uint64(rootID), Caller: fuse.Caller{Pid: gone}}}
 	var out fuse.CreateOut
 	must(t, m.f.createEntry(nil, &in.InHeader, newFile(&in, "f"), &out.EntryOut))
-	s.failOver(func() { s.down.Store(1) }) // no row is cached
-	defer s.down.Store(0)
+	s.FailOver(func() { s.Down.Store(1) }) // no row is cached
+	defer s.Down.Store(0)
 	done := inBackground(func() { m.f.openCreated(m.f.caller(signal, &in.InHeader), &in, &out) })
 	eventually(t, "the request ends", func() bool { return isDone(done) })
-	s.down.Store(0)
+	s.Down.Store(0)
 	m.f.Release(nil, &fuse.ReleaseIn{Fh: out.Fh})
 }
 
 // An absent mount keeps the files that it has unlinked itself, and no others.
 func TestAbsentMountKeepsItsOrphans(t *testing.T) {
-	m, _ := mountRemote(t, func(cfg *Config) { cfg.Store.(*remoteStore).absent = []ids.NodeID{fakeOther} })
-	m.store.must(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "own", Mode: 0o100644}.Encode())
-	own, unlink := m.store.inoAt(t, "own"), namespace.Unlink{Parent: ids.RootIno, Name: "own"}
-	m.store.mustFrom(fakeOther, m.store.DataShard(own), contents.Append{Ino: own}.Encode(), []byte("data"))
-	m.store.mustFrom(fakeOther, ids.Namespace, namespace.WithAuthor(unlink.Encode(), ids.Author{Node: fakeOther}))
+	m, _ := mountRemote(t, func(cfg *Config) { cfg.Store.(*vfstest.RemoteStore).AbsentIDs = []ids.NodeID{vfstest.Other} })
+	m.store.Must(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "own", Mode: 0o100644}.Encode())
+	own, unlink := m.store.InoAt(t, "own"), namespace.Unlink{Parent: ids.RootIno, Name: "own"}
+	m.store.MustFrom(vfstest.Other, m.store.DataShard(own), contents.Append{Ino: own}.Encode(), []byte("data"))
+	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.WithAuthor(unlink.Encode(), ids.Author{Node: vfstest.Other}))
 	for _, name := range []string{"a", "b"} { // two rounds of the reaper
-		other := m.store.orphan(t, name)
-		eventually(t, "another orphan is dropped", func() bool { return !m.store.hasContents(other) })
+		other := m.store.Orphan(t, name)
+		eventually(t, "another orphan is dropped", func() bool { return !m.store.HasContents(other) })
 	}
-	if !m.store.hasContents(own) {
+	if !m.store.HasContents(own) {
 		t.Fatal("the file of the absent mount was dropped")
 	}
 }
@@ -337,13 +333,13 @@ func TestAbsentMountKeepsItsOrphans(t *testing.T) {
 func TestReadOfDroppedFile(t *testing.T) {
 	m := mount(t)
 	must(t, os.WriteFile(filepath.Join(m.dir, "f"), []byte("data"), 0o644))
-	ino := m.store.inoAt(t, "f")
+	ino := m.store.InoAt(t, "f")
 	m.openFile(t, "f", os.O_RDONLY)
-	others := []ids.NodeID{fakeOther}
-	m.store.mustFrom(fakeOther, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
-	m.store.mustFrom(fakeOther, ids.Namespace,
-		namespace.Release{Node: fakeOther, Members: others, Inos: []ids.Ino{ino}}.Encode())
-	m.store.mustFrom(fakeOther, m.store.DataShard(ino), contents.Drop{Inos: []ids.Ino{ino}}.Encode())
+	others := []ids.NodeID{vfstest.Other}
+	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
+	m.store.MustFrom(vfstest.Other, ids.Namespace,
+		namespace.Release{Node: vfstest.Other, Members: others, Inos: []ids.Ino{ino}}.Encode())
+	m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), contents.Drop{Inos: []ids.Ino{ino}}.Encode())
 	fh := m.f.handles.add(&handle{n: m.f.nodes.findLive(ino)})
 	defer m.f.handles.remove(fh)
 	if _, status := m.f.Read(nil, &fuse.ReadIn{Fh: fh}, make([]byte, 4)); status != fuse.Status(unix.ESTALE) {
@@ -353,7 +349,7 @@ func TestReadOfDroppedFile(t *testing.T) {
 
 // unsyncedStore cannot make a data shard durable until it is told to.
 type unsyncedStore struct {
-	*remoteStore
+	*vfstest.RemoteStore
 	refusals atomic.Int32
 	durable  atomic.Bool
 }
@@ -370,10 +366,10 @@ func (s *unsyncedStore) SyncOwner(_ context.Context, _ ids.Subgroup, v ids.Versi
 func TestReaperAwaitsDurableDrop(t *testing.T) {
 	var s *unsyncedStore
 	m, _ := mountRemote(t, func(cfg *Config) {
-		s = &unsyncedStore{remoteStore: cfg.Store.(*remoteStore)}
+		s = &unsyncedStore{RemoteStore: cfg.Store.(*vfstest.RemoteStore)}
 		cfg.Store = s
 	})
-	m.store.orphan(t, "f")
+	m.store.Orphan(t, "f")
 	eventually(t, "the reaper tries", func() bool { return s.refusals.Load() > 0 })
 	eventually(t, "the reaper tries again", func() bool { return s.refusals.Load() > 1 })
 	s.durable.Store(true)
@@ -385,13 +381,13 @@ func TestOutageKeepsPrivilegedFileUnwritten(t *testing.T) {
 	m, s := mountRemote(t)
 	m.sh(t, "echo old >f; chmod 4777 f")
 	m.openFile(t, "f", os.O_RDONLY)
-	h := &handle{n: m.f.nodes.findLive(m.store.inoAt(t, "f")), flags: unix.O_WRONLY}
+	h := &handle{n: m.f.nodes.findLive(m.store.InoAt(t, "f")), flags: unix.O_WRONLY}
 	fh := m.f.handles.add(h)
 	defer m.f.handles.remove(fh)
 	h.ruleChanges.Store(m.f.ruleChanges.Load()) // so nothing else needs the namespace
-	s.soft.Store(true)
-	s.down.Store(1)
-	defer s.down.Store(0)
+	s.Soft.Store(true)
+	s.Down.Store(1)
+	defer s.Down.Store(0)
 	in := fuse.WriteIn{Fh: fh, Size: 1, WriteFlags: fuse.WRITE_KILL_SUIDGID}
 	if _, status := m.f.Write(nil, &in, []byte("x")); status != fuse.EIO {
 		t.Errorf("write: %v, want EIO", status)

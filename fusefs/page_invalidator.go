@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
@@ -29,7 +30,7 @@ import (
 // invalidateDelay, or when an application locks the file.
 type pageInvalidator struct {
 	ctx   context.Context // ends with the mount
-	store invalidatorStore
+	store vfs.Store
 	reads *stateReader
 	nodes *nodeTable
 	log   *slog.Logger
@@ -51,12 +52,6 @@ type pageInvalidator struct {
 	stale map[ids.Ino]staleMark
 }
 
-// invalidatorStore is the part of Store that pageInvalidator uses.
-type invalidatorStore interface {
-	Replica
-	Archive
-}
-
 // staleMark records that a file's cached pages are out of date.
 type staleMark struct {
 	seq   uint64
@@ -72,7 +67,7 @@ const invalidateDelay = 10 * time.Millisecond
 // newPageInvalidator returns an invalidator whose kernel notifications do nothing until
 // Server.connect replaces them.
 func newPageInvalidator(
-	ctx context.Context, store invalidatorStore, reads *stateReader, nodes *nodeTable, log *slog.Logger,
+	ctx context.Context, store vfs.Store, reads *stateReader, nodes *nodeTable, log *slog.Logger,
 ) *pageInvalidator {
 	p := &pageInvalidator{
 		ctx: ctx, store: store, reads: reads, nodes: nodes, log: log,
@@ -112,7 +107,7 @@ func (p *pageInvalidator) markStaleAt(ino ids.Ino, at hlc.Timestamp) {
 	p.stale[ino] = s
 	p.mu.Unlock()
 	if !known {
-		poke(p.wake)
+		vfs.Poke(p.wake)
 	}
 }
 
@@ -173,10 +168,10 @@ func (p *pageInvalidator) refresh(ctx context.Context, n *node) {
 
 // invalidateIfStale invalidates a file's pages if it is marked stale. It waits for the kernel.
 func (p *pageInvalidator) invalidateIfStale(ctx context.Context, n *node) {
-	if n.kernel.invalidateMu.lock(ctx) != nil {
+	if n.kernel.invalidateMu.Lock(ctx) != nil {
 		return
 	}
-	defer n.kernel.invalidateMu.unlock()
+	defer n.kernel.invalidateMu.Unlock()
 	if s, marked := p.findMark(n.ino); marked {
 		p.invalidateNow(ctx, n)
 		p.clearMark(n.ino, s.seq)
@@ -219,7 +214,7 @@ func (p *pageInvalidator) revalidateOpenFiles(ctx context.Context) {
 // which it has read a page. The size is therefore taken before the pages are invalidated, and is left
 // to revalidateSize while reads show the state before a truncation.
 func (p *pageInvalidator) invalidateNow(ctx context.Context, n *node) {
-	if isRemote(p.store, p.store.DataShard(n.ino)) {
+	if vfs.IsRemote(p.store, p.store.DataShard(n.ino)) {
 		if !p.nodes.isOpen(n) {
 			p.dropPages(n, 0)
 			return // the kernel fetches the size after the next open
@@ -281,7 +276,7 @@ func (p *pageInvalidator) clearMark(ino ids.Ino, seq uint64) {
 	}
 	s.due, s.since, s.taken = time.Now().Add(invalidateDelay), 0, false
 	p.stale[ino] = s
-	poke(p.wake)
+	vfs.Poke(p.wake)
 }
 
 // expireAttrs makes the kernel fetch a node's attributes again before it reads cached pages.
@@ -292,7 +287,7 @@ func (p *pageInvalidator) expireAttrs(n *node) {
 }
 
 // trackWrite adds a submitted write to its file's pending writes.
-func (p *pageInvalidator) trackWrite(w fileWrite, call Call) {
+func (p *pageInvalidator) trackWrite(w fileWrite, call vfs.Call) {
 	done := p.appendDone(w.h.n.ino, uint64(w.off), w.atEnd)
 	w.h.n.mutableFile().writes.add(pendingWrite{call: call, h: w.h, end: w.end(), done: done})
 }
@@ -300,11 +295,11 @@ func (p *pageInvalidator) trackWrite(w fileWrite, call Call) {
 // appendDone returns the delivery callback of an append, or nil for other writes. The kernel cached
 // the bytes at the offset that it assumed, so its pages are stale if another node had extended the
 // file.
-func (p *pageInvalidator) appendDone(ino ids.Ino, assumed uint64, atEnd bool) func(Result) {
+func (p *pageInvalidator) appendDone(ino ids.Ino, assumed uint64, atEnd bool) func(vfs.Result) {
 	if !atEnd {
 		return nil
 	}
-	return func(res Result) {
+	return func(res vfs.Result) {
 		if at, err := contents.DecodeOffset(res.Body); err != nil || uint64(at) != assumed {
 			p.markStale(ino)
 		}

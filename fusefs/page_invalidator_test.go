@@ -11,6 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -46,7 +48,7 @@ func newFakeKernel(w *wire, ino ids.Ino) *fakeKernel {
 // getattr simulates a GETATTR reply and returns the number of invalidations that it triggered.
 func (l *fakeKernel) getattr(size uint64, reads bool) (invalidations int) {
 	l.invalidations = 0
-	l.pages.beforeAttrReply(&caller{mount: l.pages.ctx}, l.n, &fuse.Attr{Size: size}, reads)
+	l.pages.beforeAttrReply(new(vfs.Callers).New(l.pages.ctx, nil, vfs.Origin{}), l.n, &fuse.Attr{Size: size}, reads)
 	return l.invalidations
 }
 
@@ -142,7 +144,7 @@ func TestInvalidationExtendsSize(t *testing.T) {
 	l := newFakeKernel(w, 9)
 	sub := w.store.DataShard(9)
 	grow := func(text string) {
-		w.store.mustFrom(fakeOther, sub, contents.Append{Ino: 9}.Encode(), []byte(text))
+		w.store.MustFrom(vfstest.Other, sub, contents.Append{Ino: 9}.Encode(), []byte(text))
 		l.pages.markStale(9)
 		l.order = nil
 		l.getattr(0, true)
@@ -176,7 +178,7 @@ func TestSizeNeverExceedsPages(t *testing.T) {
 	w := newWire(t)
 	l := newFakeKernel(w, 9)
 	grow := func(text string) {
-		w.store.mustFrom(fakeOther, w.store.DataShard(9), contents.Append{Ino: 9}.Encode(), []byte(text))
+		w.store.MustFrom(vfstest.Other, w.store.DataShard(9), contents.Append{Ino: 9}.Encode(), []byte(text))
 	}
 	grow("read")
 	l.pages.markStale(9)
@@ -215,10 +217,10 @@ func TestExtendSizePreservesPages(t *testing.T) {
 
 // fileWith creates the file f in the store, with the given contents.
 func (w *wire) fileWith(text string) namespace.CreateResult {
-	made, err := namespace.DecodeCreateResult(w.store.must(ids.Namespace,
+	made, err := namespace.DecodeCreateResult(w.store.Must(ids.Namespace,
 		namespace.Create{Parent: 1, Name: "f", Mode: 0o100644}.Encode()).Body)
 	must(w.t, err)
-	w.store.must(w.store.DataShard(made.Ino), contents.Write{Ino: made.Ino}.Encode(), []byte(text))
+	w.store.Must(w.store.DataShard(made.Ino), contents.Write{Ino: made.Ino}.Encode(), []byte(text))
 	return made
 }
 

@@ -5,25 +5,19 @@ import (
 	"slices"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 )
 
 // pageMerger submits written-back pages of files that other nodes also write. It compares each page
 // with its twin, so that concurrent changes to different bytes all survive (U25).
 type pageMerger struct {
-	store      mergerStore
+	store      vfs.Store
 	reads      *stateReader
 	ops        *submitter
 	pages      *pageInvalidator
 	twins      *twins
 	markShared func(*node) // starts keeping twins of a file that may be mapped
 	standalone bool        // Config.Standalone
-}
-
-// mergerStore is the part of Store that pageMerger uses.
-type mergerStore interface {
-	Replica
-	Archive
-	Membership
 }
 
 // mayBeShared reports whether written-back pages of a file must go through submitPages.
@@ -35,11 +29,11 @@ func (m *pageMerger) mayBeShared(n *node) bool {
 // them, and otherwise only the bytes that were changed here.
 func (m *pageMerger) submitPages(ctx context.Context, w fileWrite, whole func() error) error {
 	n := w.h.n
-	r, err := m.reads.newest(ctx)
+	r, err := m.reads.Newest(ctx)
 	if err != nil {
 		return err
 	}
-	locks, err := m.reads.locks(ctx, r, n.ino)
+	locks, err := m.reads.Locks(ctx, r, n.ino)
 	if err != nil {
 		return err
 	}
@@ -98,13 +92,13 @@ func (m *pageMerger) rebuildTwin(ctx context.Context, n *node, off int64, page [
 		return err
 	}
 	sub := m.store.DataShard(n.ino)
-	if _, err := m.reads.latest(ctx, sub); err != nil { // after this, every change in r has its stale mark
+	if _, err := m.reads.Latest(ctx, sub); err != nil { // after this, every change in r has its stale mark
 		return err
 	}
 	if s, _ := m.pages.findMark(n.ino); s.since != 0 && m.store.Retained().Has(s.since-1) {
 		r = m.store.Before(sub, s.since)
 	}
-	_, err = m.reads.readFile(ctx, r, n.ino, off, page)
+	_, err = m.reads.ReadFile(ctx, r, n.ino, off, page)
 	return err
 }
 

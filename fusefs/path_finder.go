@@ -87,7 +87,7 @@ func (p *pathFinder) view(dir ids.Ino, at hlc.Timestamp, depth int) *dirView {
 	if v := p.views[key]; v != nil {
 		return v
 	}
-	then, err := p.f.reads.namespaceAt(p.c.ctx, at)
+	then, err := p.f.reads.NamespaceAt(p.c.ctx, at)
 	if err != nil {
 		return &dirView{}
 	}
@@ -98,7 +98,7 @@ func (p *pathFinder) view(dir ids.Ino, at hlc.Timestamp, depth int) *dirView {
 	} else if key.parent != nil && key.parent.path != "" {
 		v.path = p.join(key.parent, p.f.history.dirNames.find(then, e.dir, dir))
 	}
-	if v.search && v.path != "" || p.f.reads.intact(dir, at) && p.f.reads.intact(e.dir, at) {
+	if v.search && v.path != "" || p.f.reads.Intact(dir, at) && p.f.reads.Intact(e.dir, at) {
 		p.views[key] = v // otherwise a later timestamp of the period may show more
 	}
 	return v

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 )
@@ -39,8 +40,8 @@ const maxWalkStep = 50 * time.Millisecond
 
 // record remembers the state that a GETATTR has read.
 func (w *pathWalks) record(ctx context.Context, dir *node, state index.Reader, changes uint64) {
-	c, ok := ctx.(*caller)
-	if !ok || c.thread == 0 {
+	c, ok := ctx.(*vfs.Caller)
+	if !ok || c.Thread == 0 {
 		return
 	}
 	if index.TimestampOf(state) == hlc.Latest { // not a linearizable read; see forTraversal
@@ -48,7 +49,7 @@ func (w *pathWalks) record(ctx context.Context, dir *node, state index.Reader, c
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.steps[int(c.thread)%len(w.steps)] = walkStep{c.thread, dir, state, changes, time.Now()}
+	w.steps[int(c.Thread)%len(w.steps)] = walkStep{c.Thread, dir, state, changes, time.Now()}
 }
 
 // take returns the state for a thread's LOOKUP in dir, or nil if it must be read.

@@ -5,16 +5,17 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 )
 
 // pendingWrite is a write that has returned to the application but may not be delivered yet.
 type pendingWrite struct {
-	call Call
+	call vfs.Call
 	seq  uint64
 	h    *handle
-	end  int64        // offset after its last byte; 0 for a change of attributes
-	done func(Result) // called after successful delivery; may be nil
+	end  int64            // offset after its last byte; 0 for a change of attributes
+	done func(vfs.Result) // called after successful delivery; may be nil
 }
 
 // pendingWrites is the queue of one inode's pending writes, oldest first (U7). Requests for the
@@ -57,7 +58,7 @@ func (w *pendingWrites) add(p pendingWrite) {
 }
 
 // newest returns the newest write if it is still undelivered, and otherwise nil.
-func (w *pendingWrites) newest() Call {
+func (w *pendingWrites) newest() vfs.Call {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if len(w.queue) == 0 || w.queue[len(w.queue)-1].call.Ready() {
@@ -67,7 +68,7 @@ func (w *pendingWrites) newest() Call {
 }
 
 // extend records that a queued call writes up to the offset end.
-func (w *pendingWrites) extend(call Call, end int64) {
+func (w *pendingWrites) extend(call vfs.Call, end int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for i := len(w.queue) - 1; i >= 0; i-- {
@@ -165,8 +166,8 @@ func (w *pendingWrites) drain(ctx context.Context) error {
 }
 
 // waitDelivered waits for a call and ignores its result. It fails only if ctx ends.
-func waitDelivered(ctx context.Context, c Call) error {
-	if _, err := await(ctx, c); err != nil && !c.Ready() {
+func waitDelivered(ctx context.Context, c vfs.Call) error {
+	if _, err := vfs.Await(ctx, c); err != nil && !c.Ready() {
 		return errs.Wrap(errs.Interrupted, err, "waiting for earlier writes")
 	}
 	return nil
@@ -196,7 +197,7 @@ func (p *pendingWrite) finish() errs.Kind {
 	res, err := p.call.Wait(context.Background())
 	switch {
 	case err != nil:
-		return kindOf(err)
+		return vfs.KindOf(err)
 	case res.Kind == errs.OK && p.done != nil:
 		p.done(res)
 	}

@@ -32,8 +32,8 @@ import (
 type pinTable struct {
 	retained func() retention.Retained
 	now      func() hlc.Timestamp
-	before   func(ids.Subgroup, hlc.Timestamp) index.Reader // see Store.Before
-	local    func() bool                                    // see Store.Local
+	before   func(ids.Subgroup, hlc.Timestamp) index.Reader // see vfs.Store.Before
+	local    func() bool                                    // see vfs.Store.Local
 
 	mu       sync.Mutex
 	resolved map[resolutionKey]resolvedTime

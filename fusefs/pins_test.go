@@ -40,13 +40,13 @@ func TestPinScope(t *testing.T) {
 				paths[name] = fmt.Sprint("/proc/self/fd/", open(name, unix.O_PATH).Fd())
 			}
 
-			m.store.expireHistory()
+			m.store.ExpireHistory()
 			now := m.store.Physical()
 			if c.idle {
 				now = hlc.Latest
 			}
 			pins := m.f.history.pins.collect(now, c.urgent)
-			m.store.gc() // neither idle nor urgent: the pins must not grow back
+			m.store.GC() // neither idle nor urgent: the pins must not grow back
 
 			buf := make([]byte, 10)
 			if n, err := file.Read(buf); string(buf[:n]) != "old" {

@@ -7,6 +7,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -21,7 +22,7 @@ type pipelinedAttrs struct {
 	used    atomic.Bool            // a change was pipelined; see attrOf
 
 	mu             sync.Mutex
-	last           Call // the newest change of the fields below
+	last           vfs.Call // the newest change of the fields below
 	mode, uid, gid uint32
 }
 

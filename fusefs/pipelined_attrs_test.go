@@ -38,8 +38,8 @@ func isPipelined(t *testing.T, m *testMount, f *os.File) bool {
 func TestPipelinedAttrs(t *testing.T) {
 	m := mount(t)
 	f := newFileOf(t, m, os.O_RDWR)
-	m.store.hold(true)
-	defer m.store.hold(false)
+	m.store.Hold(true)
+	defer m.store.Hold(false)
 	for _, s := range []string{"second ", "third ", "fourth"} {
 		_, err := f.WriteString(s)
 		must(t, err)
@@ -52,7 +52,7 @@ func TestPipelinedAttrs(t *testing.T) {
 	if cached.Size != uint64(len(text)) || cached.Uid != 12 {
 		t.Errorf("the kernel was told size %d and owner %d, want %d and 12", cached.Size, cached.Uid, len(text))
 	}
-	m.store.hold(false)
+	m.store.Hold(false)
 	m.awaitWrites(t, f)
 
 	// A request reads the inode before it waits for the pending writes.
@@ -77,10 +77,10 @@ func TestPipelinedAttrs(t *testing.T) {
 func TestPipelinedAttrsFailAtClose(t *testing.T) {
 	m := mount(t)
 	f := newFileOf(t, m, os.O_WRONLY)
-	m.store.failWith(func(ids.Subgroup, []byte) errs.Kind { return errs.NotPermitted })
+	m.store.FailWith(func(ids.Subgroup, []byte) errs.Kind { return errs.NotPermitted })
 	must(t, f.Chmod(0o644))
 	wantErrno(t, "close", f.Close(), syscall.EPERM)
-	m.store.failWith(nil)
+	m.store.FailWith(nil)
 }
 
 func TestAttrsThatAreNotPipelined(t *testing.T) {

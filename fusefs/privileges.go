@@ -5,6 +5,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -17,11 +18,11 @@ func (f *filesystem) killPrivileges(ctx context.Context, n *node, caller *fuse.C
 		return nil // avoids waiting for the delivery of earlier writes
 	}
 	names := f.attrLeases.epoch().namespaceOps
-	r, err := f.reads.newest(ctx)
+	r, err := f.reads.Newest(ctx)
 	if err != nil {
 		return err
 	}
-	inode, err := f.reads.stat(ctx, r, n.ino)
+	inode, err := f.reads.Stat(ctx, r, n.ino)
 	if err != nil {
 		return staleIfMissing(n, err)
 	}
@@ -77,7 +78,7 @@ func privilegesToKill(r index.Reader, ino ids.Ino, inode *namespace.Inode, calle
 func (sr *stateReader) privilegesToKill(
 	ctx context.Context, r index.Reader, inode namespace.Inode, ino ids.Ino, caller fuse.Caller,
 ) (namespace.AttrMask, error) {
-	return fetchNames(ctx, sr.store, func() (namespace.AttrMask, error) {
+	return vfs.FetchNames(ctx, sr.store, func() (namespace.AttrMask, error) {
 		return privilegesToKill(r, ino, &inode, &caller), nil
 	})
 }

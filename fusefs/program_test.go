@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -38,15 +39,15 @@ type simFile struct {
 
 // simCluster is three simulated mounts that share a store.
 type simCluster struct {
-	store  *fakeStore
+	store  *vfstest.Store
 	mounts [reference.Nodes]*simMount
 	slots  [reference.Slots]*simFile
 }
 
 func newSimCluster(t testing.TB) *simCluster {
 	ctx, cancel := context.WithCancel(context.Background())
-	m := &simCluster{store: newFakeStore()}
-	t.Cleanup(func() { cancel(); m.store.close() })
+	m := &simCluster{store: vfstest.NewStore()}
+	t.Cleanup(func() { cancel(); m.store.Close() })
 	cfg := Config{MountPoint: "/none", Store: m.store, Logger: slog.New(slog.DiscardHandler)}.withDefaults()
 	for i := range m.mounts {
 		m.mounts[i] = &simMount{f: newFilesystem(ctx, cfg)}
@@ -540,9 +541,9 @@ func runProgram(t testing.TB, p reference.Program) error {
 	}
 	var unsound error
 	report := func(problem string) { unsound = fmt.Errorf("inconsistent state: %s", problem) }
-	namespace.Check(m.store.index.At(ids.Namespace, hlc.Latest), report)
-	for sub := range m.store.shards {
-		contents.Check(m.store.index.At(ids.Subgroup(sub+1), hlc.Latest), report)
+	namespace.Check(m.store.Index.At(ids.Namespace, hlc.Latest), report)
+	for sub := range m.store.Shards {
+		contents.Check(m.store.Index.At(ids.Subgroup(sub+1), hlc.Latest), report)
 	}
 	return unsound
 }

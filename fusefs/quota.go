@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -30,7 +31,7 @@ const (
 
 // quotaEnforcer admits writes against the byte limits of directory quotas.
 type quotaEnforcer struct {
-	store clusterStore
+	store vfs.Store
 	reads *stateReader
 	ops   *submitter
 	nodes *nodeTable
@@ -48,7 +49,7 @@ type groupCharge struct {
 	group ids.Group
 }
 
-func newQuotaEnforcer(store clusterStore, reads *stateReader, ops *submitter, nodes *nodeTable) *quotaEnforcer {
+func newQuotaEnforcer(store vfs.Store, reads *stateReader, ops *submitter, nodes *nodeTable) *quotaEnforcer {
 	q := &quotaEnforcer{
 		store: store, reads: reads, ops: ops, nodes: nodes, flows: map[ids.Quota]flow{},
 		charges: map[groupCharge]uint64{},
@@ -142,12 +143,12 @@ func (q *quotaEnforcer) charged(id ids.Quota) (bytes uint64) {
 		}
 		return bytes
 	}
-	groups := byGroup(q.store, dataShards(q.store))
-	_ = inParallel(len(groups), func(g int) error {
+	groups := vfs.ByGroup(q.store, vfs.DataShards(q.store))
+	_ = vfs.InParallel(len(groups), func(g int) error {
 		subs := groups[g]
-		charge, err := fetchUnlessDown(context.Background(), q.reads.store, subs[0], func(context.Context) (uint64, error) {
+		charge, err := vfs.FetchUnlessDown(context.Background(), q.reads.store, subs[0], func(context.Context) (uint64, error) {
 			var sum atomic.Uint64
-			err := inParallel(len(subs), func(i int) error { sum.Add(of(subs[i])); return nil })
+			err := vfs.InParallel(len(subs), func(i int) error { sum.Add(of(subs[i])); return nil })
 			return sum.Load(), err
 		})
 		group, _ := q.store.Locate(subs[0])
@@ -164,7 +165,7 @@ func (q *quotaEnforcer) charged(id ids.Quota) (bytes uint64) {
 
 // available returns how many bytes are left under a limit, or 0 if the caller has given up.
 func (q *quotaEnforcer) available(ctx context.Context, id ids.Quota, limit uint64) int64 {
-	left, _ := fetchAny(ctx, q.store, func() uint64 { return limit - min(limit, q.charged(id)) })
+	left, _ := vfs.FetchAny(ctx, q.store, func() uint64 { return limit - min(limit, q.charged(id)) })
 	return int64(left)
 }
 
@@ -175,12 +176,12 @@ func (q *quotaEnforcer) refresh(ctx context.Context) error {
 		return nil
 	}
 	var remote []ids.Subgroup
-	for _, subs := range byGroup(q.store, dataShards(q.store)) {
-		if isRemote(q.store, subs[0]) {
+	for _, subs := range vfs.ByGroup(q.store, vfs.DataShards(q.store)) {
+		if vfs.IsRemote(q.store, subs[0]) {
 			remote = append(remote, subs[0])
 		}
 	}
-	_, err := q.reads.catchUp(ctx, remote)
+	_, err := q.reads.CatchUp(ctx, remote)
 	return err
 }
 
@@ -189,7 +190,7 @@ func (q *quotaEnforcer) catchUp(ctx context.Context) error {
 	if q.store.Local() {
 		return nil
 	}
-	_, err := q.reads.catchUp(ctx, dataShards(q.store))
+	_, err := q.reads.CatchUp(ctx, vfs.DataShards(q.store))
 	return err
 }
 
@@ -210,7 +211,7 @@ func (q *quotaEnforcer) checkQuota(
 
 // admit is the slow path of checkQuota. It returns how many bytes it added to the quota's flow.
 func (q *quotaEnforcer) admit(ctx context.Context, n *node, id ids.Quota, bytes, off, length int64) (int64, error) {
-	limits, err := fetchNames(ctx, q.reads.store, func() (namespace.Quota, error) {
+	limits, err := vfs.FetchNames(ctx, q.reads.store, func() (namespace.Quota, error) {
 		limits, _ := namespace.GetQuota(q.store.Applied(ids.Namespace), id)
 		return limits, nil
 	})
@@ -272,7 +273,7 @@ func (q *quotaEnforcer) admit(ctx context.Context, n *node, id ids.Quota, bytes,
 					continue
 				}
 			}
-			if err := interruption(ctx); err != nil {
+			if err := vfs.Interruption(ctx); err != nil {
 				return 0, err
 			}
 			return 0, errs.New(errs.OverQuota, "quota of directory %d exceeded", limits.Dir)
@@ -315,7 +316,7 @@ func (q *quotaEnforcer) measure(ctx context.Context, n *node, off, length int64)
 	if err != nil {
 		return rangeSize{}, err
 	}
-	return fetch(ctx, q.reads.store, q.store.DataShard(n.ino), func(context.Context) (size rangeSize, _ error) {
+	return vfs.Fetch(ctx, q.reads.store, q.store.DataShard(n.ino), func(context.Context) (size rangeSize, _ error) {
 		size.length = contents.Map(r, n.ino, off, length, func(p contents.Piece) bool {
 			if !p.Hole {
 				size.data += p.Len
@@ -332,9 +333,9 @@ func (q *quotaEnforcer) awaitReclaim(ctx context.Context, id ids.Quota, fits fun
 	tick := time.NewTicker(reclaimPollInterval)
 	defer tick.Stop()
 	began := time.Now()
-	err := waitKillable(ctx, func(ctx context.Context) error {
+	err := vfs.WaitKillable(ctx, func(ctx context.Context) error {
 		for {
-			found, err := fetchNames(ctx, q.reads.store, func() (bool, error) { return q.hasReclaimable(id), nil })
+			found, err := vfs.FetchNames(ctx, q.reads.store, func() (bool, error) { return q.hasReclaimable(id), nil })
 			if err != nil {
 				return err
 			}
@@ -369,7 +370,7 @@ func (q *quotaEnforcer) hasReclaimable(id ids.Quota) (found bool) {
 	names := q.store.Applied(ids.Namespace)
 	namespace.Orphans(names, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
 		sub := q.store.DataShard(ino)
-		a, _ := fetchUnlessDown(context.Background(), q.reads.store, sub, func(context.Context) (contents.Attr, error) {
+		a, _ := vfs.FetchUnlessDown(context.Background(), q.reads.store, sub, func(context.Context) (contents.Attr, error) {
 			a, _ := contents.Stat(q.store.Applied(sub), ino)
 			return a, nil
 		})
@@ -381,7 +382,7 @@ func (q *quotaEnforcer) hasReclaimable(id ids.Quota) (found bool) {
 }
 
 // capSpace returns the result of statfs(2), limited to the quota of the node with an ID.
-func (q *quotaEnforcer) capSpace(id uint64, space Space) Space {
+func (q *quotaEnforcer) capSpace(id uint64, space vfs.Space) vfs.Space {
 	n := q.nodes.find(id)
 	if n == nil || !n.live() {
 		return space

@@ -19,7 +19,7 @@ import (
 // bytes.
 func newQuotaFile(t *testing.T, limit, used int) (w *wire, node, fh uint64) {
 	w = newWire(t)
-	w.store.must(ids.Namespace, namespace.SetQuota{
+	w.store.Must(ids.Namespace, namespace.SetQuota{
 		Dir: ids.RootIno, Limits: namespace.Limits{Bytes: uint64(limit)},
 	}.Encode())
 	create := binary.NativeEndian.AppendUint32(nil, unix.O_RDWR|unix.O_APPEND)
@@ -30,7 +30,7 @@ func newQuotaFile(t *testing.T, limit, used int) (w *wire, node, fh uint64) {
 	}
 	node, fh = binary.NativeEndian.Uint64(reply), binary.NativeEndian.Uint64(reply[128:])
 	ino := ids.Ino(node)
-	w.store.must(w.store.DataShard(ino), contents.Write{
+	w.store.Must(w.store.DataShard(ino), contents.Write{
 		Ino: ino, Quota: ids.Quota(w.f.nodes.find(node).quota.Load()),
 	}.Encode(), make([]byte, used))
 	return w, node, fh
@@ -60,11 +60,11 @@ func TestSignalDuringQuotaWait(t *testing.T) {
 	w, node, fh := newQuotaFile(t, 100, 100)
 	w.call(opRelease, node, append(binary.NativeEndian.AppendUint64(nil, fh), make([]byte, 16)...))
 	id := ids.Quota(w.f.nodes.find(node).quota.Load())
-	w.store.must(ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
+	w.store.Must(ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
 	signal := make(chan struct{})
 	close(signal)
 	ctx := w.f.caller(signal, &fuse.InHeader{Caller: fuse.Caller{Pid: uint32(os.Getpid())}})
-	defer ctx.end()
+	defer ctx.End()
 	looks := 0
 	if freed, err := w.f.quotas.awaitReclaim(ctx, id, func() bool { looks++; return looks == 2 }); !freed {
 		t.Errorf("gave up before the quota was freed: %v", err)
@@ -79,7 +79,7 @@ func TestWritesInFlightAreCharged(t *testing.T) {
 		w, node, _ := newQuotaFile(t, fit*piece, 0)
 		n := w.f.nodes.find(node)
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-		w.store.hold(true)
+		w.store.Hold(true)
 		admitted := 0
 		var next func() error
 		next = func() error {
@@ -95,6 +95,6 @@ func TestWritesInFlightAreCharged(t *testing.T) {
 			t.Errorf("%d pieces were admitted where %d fit: %v", admitted, fit, err)
 		}
 		cancel()
-		w.store.hold(false)
+		w.store.Hold(false)
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -27,10 +28,10 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 		return nil, fuse.EBADF
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	cached := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.n.live() // only direct reads carry a lock owner
 	if !cached && h.n.live() {
-		ctx.interruptible.Store(true)
+		ctx.SetInterruptible(true)
 	}
 	if !cached || f.store.Local() {
 		return f.serveRead(ctx, h, in, buf, cached)
@@ -45,7 +46,7 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 }
 
 func (f *filesystem) serveRead(
-	ctx *caller, h *handle, in *fuse.ReadIn, buf []byte, cached bool,
+	ctx *vfs.Caller, h *handle, in *fuse.ReadIn, buf []byte, cached bool,
 ) (fuse.ReadResult, fuse.Status) {
 	if !h.accessed.Load() && h.n.live() && !f.atimes.disabled {
 		f.recordDirectRead(ctx, h)
@@ -62,7 +63,7 @@ func (f *filesystem) serveRead(
 		err = f.checkExists(ctx, h.n)
 	}
 	if err == nil {
-		err = f.reads.check(ctx, func() error { return f.reads.checkPurged(h.n) })
+		err = f.reads.Check(ctx, func() error { return f.reads.checkPurged(h.n) })
 	}
 	if err != nil {
 		return nil, f.toStatus("read", err)
@@ -79,9 +80,9 @@ func (f *filesystem) serveRead(
 // checkExists fails with errs.Stale if an open file was deleted while this mount was absent. Its shard
 // then shows an empty file.
 func (f *filesystem) checkExists(ctx context.Context, n *node) error {
-	r, err := f.reads.latest(ctx, ids.Namespace)
+	r, err := f.reads.Latest(ctx, ids.Namespace)
 	if err == nil {
-		_, err = f.reads.stat(ctx, r, n.ino)
+		_, err = f.reads.Stat(ctx, r, n.ino)
 	}
 	return staleIfMissing(n, err)
 }
@@ -91,7 +92,7 @@ func (f *filesystem) checkExists(ctx context.Context, n *node) error {
 func (f *filesystem) read(ctx context.Context, h *handle, off int64, buf []byte) (length int, err error) {
 	for range 3 {
 		length, err = f.readOnce(ctx, h, off, buf)
-		if !h.n.live() || kindOf(err) != errs.Stale {
+		if !h.n.live() || vfs.KindOf(err) != errs.Stale {
 			break
 		}
 	}
@@ -104,20 +105,20 @@ func (f *filesystem) readOnce(ctx context.Context, h *handle, off int64, buf []b
 	if err != nil {
 		return 0, err
 	}
-	length, err := f.reads.readFile(ctx, r, n.ino, off, buf)
+	length, err := f.reads.ReadFile(ctx, r, n.ino, off, buf)
 	if n.live() && !h.direct { // direct reads do not depend on the kernel's file size
-		if sub := f.store.DataShard(n.ino); length < len(buf) && !isRemote(f.store, sub) {
+		if sub := f.store.DataShard(n.ino); length < len(buf) && !vfs.IsRemote(f.store, sub) {
 			// A state is readable before onApply has reported its last operations. This waits for that.
-			_, _ = f.reads.latest(ctx, sub)
+			_, _ = f.reads.Latest(ctx, sub)
 		}
 		if old := f.pages.preTruncateState(n); old != nil {
 			r = old
-			length, err = f.reads.readFile(ctx, r, n.ino, off, buf)
+			length, err = f.reads.ReadFile(ctx, r, n.ino, off, buf)
 		}
 	}
 	at := index.TimestampOf(r)
-	thinned := f.reads.check(ctx, func() error { return f.reads.checkThinned(n.ino, at, namespace.Intact) })
-	if kindOf(thinned) == errs.Stale && n.live() && f.reads.isCurrent(ctx, f.store.DataShard(n.ino), at) {
+	thinned := f.reads.Check(ctx, func() error { return f.reads.CheckThinned(n.ino, at, namespace.Intact) })
+	if vfs.KindOf(thinned) == errs.Stale && n.live() && f.reads.IsCurrent(ctx, f.store.DataShard(n.ino), at) {
 		thinned = nil // the newest state of an idle group can be older than the file's horizon
 	}
 	return length, cmp.Or(thinned, err)
@@ -131,7 +132,7 @@ func (f *filesystem) recordDirectRead(ctx context.Context, h *handle) {
 	if err != nil {
 		return
 	}
-	if inode, err := f.reads.stat(ctx, r, h.n.ino); err == nil && f.attrOf(ctx, h.n, &inode, &attr) == nil {
+	if inode, err := f.reads.Stat(ctx, r, h.n.ino); err == nil && f.attrOf(ctx, h.n, &inode, &attr) == nil {
 		f.atimes.recordFileRead(h, &inode, &attr)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -23,7 +24,7 @@ import (
 // namespace does not report new orphans, so the reaper polls it. The garbage of a remote shard is
 // left to its replicas.
 type reaper struct {
-	store        clusterStore
+	store        vfs.Store
 	readOnly     bool          // Config.ReadOnly
 	groupTimeout time.Duration // Config.groupTimeout
 	ops          *submitter
@@ -66,7 +67,7 @@ const (
 	pruneBatch = 256
 )
 
-func newReaper(store clusterStore, ops *submitter, nodes *nodeTable, log *slog.Logger) *reaper {
+func newReaper(store vfs.Store, ops *submitter, nodes *nodeTable, log *slog.Logger) *reaper {
 	return &reaper{
 		store: store, ops: ops, nodes: nodes, log: log, prune: func([]ids.Ino) {},
 		wake: make(chan struct{}, 1), shards: map[ids.Subgroup]struct{}{}, firstSeen: map[ids.Ino]sighting{},
@@ -86,7 +87,7 @@ func (r *reaper) trackCreate() (done func()) {
 
 // poke schedules a round. It never blocks.
 func (r *reaper) poke() {
-	poke(r.wake)
+	vfs.Poke(r.wake)
 }
 
 // onUnused schedules a round if ino is a held orphan. It is called when a handle is closed or the
@@ -102,7 +103,7 @@ func (r *reaper) onUnused(ino ids.Ino) {
 
 // schedulePurge schedules the deletion of a shard's garbage, unless the shard is remote.
 func (r *reaper) schedulePurge(sub ids.Subgroup) {
-	if isRemote(r.store, sub) {
+	if vfs.IsRemote(r.store, sub) {
 		return
 	}
 	r.mu.Lock()
@@ -113,7 +114,7 @@ func (r *reaper) schedulePurge(sub ids.Subgroup) {
 
 // run performs rounds until ctx ends.
 func (r *reaper) run(ctx context.Context) {
-	ctx = asBackground(ctx)
+	ctx = vfs.AsBackground(ctx)
 	r.purgeLocalShards()
 	r.poke()
 	tick := time.NewTicker(reapPeriod)
@@ -121,7 +122,7 @@ func (r *reaper) run(ctx context.Context) {
 	delay := reapDelay
 	for {
 		var poll <-chan time.Time
-		if r.postponed || isRemote(r.store, ids.Namespace) {
+		if r.postponed || vfs.IsRemote(r.store, ids.Namespace) {
 			poll = time.After(reapPollInterval - reapDelay)
 		}
 		select {
@@ -148,7 +149,7 @@ func (r *reaper) run(ctx context.Context) {
 // purgeLocalShards schedules the deletion of garbage that a crashed mount has left in the shards of
 // which this node has a replica.
 func (r *reaper) purgeLocalShards() {
-	for _, sub := range dataShards(r.store) {
+	for _, sub := range vfs.DataShards(r.store) {
 		r.schedulePurge(sub)
 	}
 }
@@ -178,7 +179,7 @@ func (r *reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
 
 // reap releases the orphans that are not open here, and drops those that all nodes have released.
 func (r *reaper) reap(ctx context.Context) error {
-	orphans, err := fetchAny(ctx, r.store, r.listOrphans)
+	orphans, err := vfs.FetchAny(ctx, r.store, r.listOrphans)
 	if err != nil {
 		return err
 	}
@@ -191,7 +192,7 @@ func (r *reaper) reap(ctx context.Context) error {
 		if len(absent) == 0 {
 			return members, nil
 		}
-		return fetchAny(ctx, r.store, func() []ids.NodeID {
+		return vfs.FetchAny(ctx, r.store, func() []ids.NodeID {
 			return namespace.WithKeepers(r.store.Applied(ids.Namespace), inos, members, absent)
 		})
 	}
@@ -306,7 +307,7 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) (err error) {
 		}
 	}
 	var dropped []ids.Ino
-	for _, subs := range byGroup(r.store, slices.Collect(maps.Keys(shards))) {
+	for _, subs := range vfs.ByGroup(r.store, slices.Collect(maps.Keys(shards))) {
 		if failure := r.dropIn(ctx, subs, shards); failure != nil {
 			err, r.postponed = failure, r.postponed || !r.store.Local()
 			continue
@@ -330,7 +331,7 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) (err error) {
 func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.Subgroup][]ids.Ino) error {
 	type drop struct {
 		sub     ids.Subgroup
-		call    Call
+		call    vfs.Call
 		version ids.Version
 	}
 	var drops []drop
@@ -346,7 +347,7 @@ func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 			}
 		}
 		for i := first; i < len(drops); i++ {
-			res, err := await(ctx, drops[i].call)
+			res, err := vfs.Await(ctx, drops[i].call)
 			if err != nil {
 				return err
 			} else if res.Kind != errs.OK {
@@ -371,7 +372,7 @@ func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 
 // submit submits an operation to a data shard. If the shard's group is unavailable, it fails after
 // a timeout and schedules another round, so that the other groups get their turn.
-func (r *reaper) submit(ctx context.Context, sub ids.Subgroup, op []byte) (Call, error) {
+func (r *reaper) submit(ctx context.Context, sub ids.Subgroup, op []byte) (vfs.Call, error) {
 	if r.store.Local() {
 		return r.ops.submit(ctx, sub, op)
 	}
@@ -391,7 +392,7 @@ func (r *reaper) purgeGarbage(ctx context.Context) {
 	if r.readOnly {
 		return
 	}
-	for _, subs := range byGroup(r.store, slices.Collect(maps.Keys(shards))) {
+	for _, subs := range vfs.ByGroup(r.store, slices.Collect(maps.Keys(shards))) {
 		for len(subs) > 0 && r.purge(ctx, subs[0]) {
 			subs = subs[1:]
 		}
@@ -405,7 +406,7 @@ func (r *reaper) purgeGarbage(ctx context.Context) {
 
 // purge deletes the garbage of a local shard, and reports whether it could.
 func (r *reaper) purge(ctx context.Context, sub ids.Subgroup) bool {
-	if isRemote(r.store, sub) {
+	if vfs.IsRemote(r.store, sub) {
 		return true
 	}
 	for more := contents.HasGarbage(r.store.Applied(sub)); more; {
@@ -413,7 +414,7 @@ func (r *reaper) purge(ctx context.Context, sub ids.Subgroup) bool {
 		if err != nil {
 			return false
 		}
-		res, err := await(ctx, call)
+		res, err := vfs.Await(ctx, call)
 		if err != nil || res.Kind != errs.OK {
 			return false
 		}

@@ -15,49 +15,35 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
-// orphan creates, writes and unlinks a file directly in the store.
-func (s *fakeStore) orphan(t testing.TB, name string) ids.Ino {
-	t.Helper()
-	res := s.must(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: name, Mode: unix.S_IFREG | 0o644}.Encode())
-	made, err := namespace.DecodeCreateResult(res.Body)
-	must(t, err)
-	s.must(s.DataShard(made.Ino), contents.Write{Ino: made.Ino}.Encode(), []byte("contents"))
-	s.must(ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: name}.Encode())
-	return made.Ino
-}
-
-func (s *fakeStore) hasContents(ino ids.Ino) bool {
-	_, ok := contents.Stat(s.index.At(s.DataShard(ino), hlc.Latest), ino)
-	return ok
-}
-
 // U9: a new mount finishes reaping orphans, at whichever stage a crash left them.
 func TestReaperResumes(t *testing.T) {
-	store := newFakeStore()
-	t.Cleanup(store.close)
+	store := vfstest.NewStore()
+	t.Cleanup(store.Close)
 	var all []ids.Ino
 	for i := range 20 {
-		all = append(all, store.orphan(t, fmt.Sprint(i)))
+		all = append(all, store.Orphan(t, fmt.Sprint(i)))
 	}
-	store.must(ids.Namespace, namespace.Release{
-		Node: fakeSelf, Members: []ids.NodeID{fakeSelf, fakeOther}, Inos: all[:10],
+	store.Must(ids.Namespace, namespace.Release{
+		Node: vfstest.Self, Members: []ids.NodeID{vfstest.Self, vfstest.Other}, Inos: all[:10],
 	}.Encode())
 	// Fully released, but the contents are not dropped yet.
-	store.must(ids.Namespace, namespace.Release{
-		Node: fakeSelf, Members: []ids.NodeID{fakeSelf}, Inos: all[5:15],
+	store.Must(ids.Namespace, namespace.Release{
+		Node: vfstest.Self, Members: []ids.NodeID{vfstest.Self}, Inos: all[5:15],
 	}.Encode())
 	m := remount(t, store)
-	eventually(t, "the first pass ends", func() bool { return len(store.orphans()) <= 10 })
+	eventually(t, "the first pass ends", func() bool { return len(store.Orphans()) <= 10 })
 	m.f.reaper.poke() // orphans abandoned by another reaper are dropped on the second pass
 	m.awaitOrphans(t, 0)
 	for _, ino := range all {
-		if store.hasContents(ino) {
+		if store.HasContents(ino) {
 			t.Errorf("U9: inode %d still has contents", ino)
 		}
 	}
@@ -65,26 +51,26 @@ func TestReaperResumes(t *testing.T) {
 
 // slowReleaseStore blocks Release operations until free is closed.
 type slowReleaseStore struct {
-	*fakeStore
+	*vfstest.Store
 	free chan struct{}
 }
 
-func (s *slowReleaseStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
+func (s *slowReleaseStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
 	if o, err := namespace.Decode(op); sub == ids.Namespace && err == nil {
 		switch o.(type) {
 		case namespace.Release:
 			<-s.free
 		}
 	}
-	return s.fakeStore.Submit(ctx, sub, op, data...)
+	return s.Store.Submit(ctx, sub, op, data...)
 }
 
 // U9: reaping the orphans of an earlier mount spares a file that is opened and unlinked meanwhile.
 func TestReaperSparesNewOrphans(t *testing.T) {
-	store := &slowReleaseStore{newFakeStore(), make(chan struct{})}
-	t.Cleanup(store.close)
-	store.orphan(t, "old")
-	m := remount(t, store.fakeStore, func(cfg *Config) { cfg.Store = store })
+	store := &slowReleaseStore{vfstest.NewStore(), make(chan struct{})}
+	t.Cleanup(store.Close)
+	store.Orphan(t, "old")
+	m := remount(t, store.Store, func(cfg *Config) { cfg.Store = store })
 	f := m.openFile(t, "f", os.O_RDWR)
 	_, err := f.WriteString("new")
 	must(t, err)
@@ -105,7 +91,7 @@ func TestReaperWaitsForHandles(t *testing.T) {
 	f, err := os.Open(path)
 	must(t, err)
 	ino := ids.Ino(cachedIno(t, f))
-	m.store.mustFrom(fakeOther, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
+	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
 	eventually(t, "the reaper finds the orphan", func() bool {
 		m.f.reaper.mu.Lock()
 		defer m.f.reaper.mu.Unlock()
@@ -127,7 +113,7 @@ func TestReaperWaitsForHandles(t *testing.T) {
 	}
 	must(t, f.Close())
 	m.awaitOrphans(t, 0)
-	if m.store.hasContents(ino) {
+	if m.store.HasContents(ino) {
 		t.Error("U9: contents were not dropped")
 	}
 }
@@ -143,7 +129,7 @@ func TestGarbageIsPurged(t *testing.T) {
 	must(t, f.Truncate(0))
 	sub := m.store.DataShard(ids.Ino(cachedIno(t, f)))
 	eventually(t, "the garbage is purged", func() bool {
-		return !contents.HasGarbage(m.store.index.At(sub, hlc.Latest))
+		return !contents.HasGarbage(m.store.Index.At(sub, hlc.Latest))
 	})
 }
 
@@ -153,11 +139,11 @@ func TestGarbageOfClientIsPurged(t *testing.T) {
 	const ino = 7
 	sub, client := m.store.DataShard(ino), ids.ClientID(1)
 	for i := range 200 {
-		m.store.mustFrom(client, sub, contents.Write{Ino: ino, Off: int64(i) * 8192}.Encode(), []byte("x"))
+		m.store.MustFrom(client, sub, contents.Write{Ino: ino, Off: int64(i) * 8192}.Encode(), []byte("x"))
 	}
-	m.store.orphan(t, "f")
+	m.store.Orphan(t, "f")
 	m.awaitOrphans(t, 0) // the first round, which checks all shards, is over
-	m.store.mustFrom(client, sub, contents.Truncate{Ino: ino}.Encode())
+	m.store.MustFrom(client, sub, contents.Truncate{Ino: ino}.Encode())
 	eventually(t, "the garbage is purged", func() bool { return !contents.HasGarbage(m.store.Applied(sub)) })
 }
 
@@ -170,7 +156,7 @@ func TestReaperRacesWithCreate(t *testing.T) {
 		r := newReaper(m.f.store, m.f.ops, m.f.nodes, m.f.log)
 		r.prune = m.f.reaper.prune
 		for !stop.Load() {
-			_, _ = m.store.submit(fakeOther, ids.Namespace,
+			_, _ = m.store.SubmitFrom(vfstest.Other, ids.Namespace,
 				namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode()).Wait(t.Context())
 			if err := r.reap(t.Context()); err != nil {
 				t.Error(err)
@@ -200,12 +186,12 @@ func TestReaperRacesWithCreate(t *testing.T) {
 
 // scanStore calls a hook before each scan of the applied state.
 type scanStore struct {
-	*fakeStore
+	*vfstest.Store
 	before func()
 }
 
 func (s scanStore) Applied(sub ids.Subgroup) index.Reader {
-	return scanReader{s.fakeStore.Applied(sub), s.before}
+	return scanReader{s.Store.Applied(sub), s.before}
 }
 
 type scanReader struct {
@@ -226,7 +212,7 @@ func TestCreateDuringReaperScan(t *testing.T) {
 	w.proxy.Store = scanStore{w.store, sync.OnceFunc(func() {
 		w.f.reaper.trackCreate()
 		op := namespace.Tmpfile{Parent: ids.RootIno, Mode: 0o600}
-		made, err := namespace.DecodeCreateResult(w.store.must(ids.Namespace, op.Encode()).Body)
+		made, err := namespace.DecodeCreateResult(w.store.Must(ids.Namespace, op.Encode()).Body)
 		must(t, err)
 		ino = made.Ino
 	})}

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -74,7 +75,7 @@ func (m *testMount) cacheFile(t testing.TB, name string) (f *os.File, overwrite 
 	ino := ids.Ino(cachedIno(t, f))
 	cachePage(t, f, 0)
 	return f, func() {
-		m.store.mustFrom(fakeOther, m.store.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte("new"))
+		m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte("new"))
 	}
 }
 
@@ -94,7 +95,7 @@ func TestRemoteWriteToNewFile(t *testing.T) {
 	m, s := mountRemote(t)
 	f, overwrite := m.cacheFile(t, "f")
 	overwrite()
-	s.reportAll()
+	s.ReportAll()
 	m.awaitInvalidation(t, f)
 }
 
@@ -103,8 +104,8 @@ func TestFailoverInvalidatesPages(t *testing.T) {
 	m, s := mountRemote(t)
 	f, overwrite := m.cacheFile(t, "f")
 	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
-	s.failOver(func() {
-		m.store.mustFrom(fakeOther, m.store.DataShard(n.ino), contents.Truncate{Ino: n.ino, Size: 5}.Encode())
+	s.FailOver(func() {
+		m.store.MustFrom(vfstest.Other, m.store.DataShard(n.ino), contents.Truncate{Ino: n.ino, Size: 5}.Encode())
 	})
 	m.awaitInvalidation(t, f)
 	if size, err := f.Seek(0, unix.SEEK_END); size != 5 {
@@ -112,7 +113,7 @@ func TestFailoverInvalidatesPages(t *testing.T) {
 	}
 	cachePage(t, f, 0)
 	overwrite()
-	s.reportAll()
+	s.ReportAll()
 	m.awaitInvalidation(t, f)
 }
 
@@ -133,19 +134,19 @@ func TestRemoteLockWaiter(t *testing.T) {
 	for _, failover := range []bool{false, true} {
 		m, s := mountRemote(t)
 		f := m.openFile(t, "f", os.O_RDWR)
-		ino, other := ids.Ino(cachedIno(t, f)), namespace.LockOwner{Node: fakeOther, Incarnation: 1}
+		ino, other := ids.Ino(cachedIno(t, f)), namespace.LockOwner{Node: vfstest.Other, Incarnation: 1}
 		held := namespace.Lock{Owner: other, Flock: true, Exclusive: true, End: namespace.MaxLockEnd}
-		m.store.mustFrom(fakeOther, ids.Namespace, namespace.SetLock{Ino: ino, Lock: held}.Encode())
+		m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.SetLock{Ino: ino, Lock: held}.Encode())
 		fd := int(f.Fd())
 		granted := inBackground(func() {
 			for unix.Flock(fd, unix.LOCK_EX) == unix.EINTR {
 			}
 		})
 		eventually(t, "the waiter has read the lock record", func() bool {
-			s.cacheMu.Lock()
-			defer s.cacheMu.Unlock()
-			for k := range s.cache {
-				if k.key[0] == 'y' { // the table of locks
+			s.CacheMu.Lock()
+			defer s.CacheMu.Unlock()
+			for k := range s.Cache {
+				if k.Key[0] == 'y' { // the table of locks
 					return true
 				}
 			}
@@ -154,13 +155,13 @@ func TestRemoteLockWaiter(t *testing.T) {
 		changed := m.f.locks.changed()
 		unlock := func() {
 			op := namespace.Unlock{Ino: ino, Owner: other, Flock: true, End: namespace.MaxLockEnd}
-			m.store.mustFrom(fakeOther, ids.Namespace, op.Encode())
+			m.store.MustFrom(vfstest.Other, ids.Namespace, op.Encode())
 		}
 		if failover {
-			s.failOver(unlock)
+			s.FailOver(unlock)
 		} else {
 			unlock()
-			s.reportAll()
+			s.ReportAll()
 		}
 		if !isDone(changed) && !isDone(granted) {
 			t.Errorf("failover %v: the waiter was not woken", failover)
@@ -173,7 +174,7 @@ func TestRemoteLockWaiter(t *testing.T) {
 // read the file.
 func TestRemoteChangesToNewFile(t *testing.T) {
 	w := newWire(t)
-	s := newRemoteStore(w.store)
+	s := vfstest.NewRemoteStore(w.store)
 	w.proxy.Store = s
 	s.OnApply(w.f.onApply)
 	w.f.loadRefusals()
@@ -185,8 +186,8 @@ func TestRemoteChangesToNewFile(t *testing.T) {
 	h := w.f.handles.get(out.Fh)
 	must(t, w.f.mayChange(t.Context(), h))
 	ino := h.n.ino
-	w.store.mustFrom(fakeOther, ids.Namespace, namespace.SetFlags{Ino: ino, Flags: namespace.Immutable}.Encode())
-	w.store.mustFrom(fakeOther, s.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte("new"))
+	w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.SetFlags{Ino: ino, Flags: namespace.Immutable}.Encode())
+	w.store.MustFrom(vfstest.Other, s.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte("new"))
 	go w.f.readNewFiles(t.Context())
 	eventually(t, "writes are refused and the pages are stale", func() bool {
 		_, stale := w.f.pages.findMark(ino)
@@ -201,9 +202,9 @@ func TestFailoverFollowsRenames(t *testing.T) {
 	d, err := os.Open(filepath.Join(m.dir, "a/d"))
 	must(t, err)
 	defer d.Close()
-	s.failOver(func() {
-		m.store.mustFrom(fakeOther, ids.Namespace, namespace.Rename{
-			OldParent: m.store.inoAt(t, "a"), OldName: "d", NewParent: m.store.inoAt(t, "b"), NewName: "e",
+	s.FailOver(func() {
+		m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Rename{
+			OldParent: m.store.InoAt(t, "a"), OldName: "d", NewParent: m.store.InoAt(t, "b"), NewName: "e",
 		}.Encode())
 	})
 	eventually(t, "the directory has moved", func() bool {
@@ -212,30 +213,18 @@ func TestFailoverFollowsRenames(t *testing.T) {
 	})
 }
 
-// inoAt returns the inode number at a path from the root of the filesystem.
-func (s *fakeStore) inoAt(t testing.TB, path string) ids.Ino {
-	t.Helper()
-	ino := ids.RootIno
-	for name := range strings.SplitSeq(path, "/") {
-		var err error
-		ino, _, err = namespace.Lookup(s.index.At(ids.Namespace, hlc.Latest), ino, name)
-		must(t, err)
-	}
-	return ino
-}
-
 // U9, U28: the reaper finds unreported orphans, and an unavailable group delays only its own.
 func TestRemoteReaper(t *testing.T) {
 	m, s := mountRemote(t, func(cfg *Config) { cfg.groupTimeout = 5 * time.Millisecond })
-	s.down.Store(2) // shard 1
+	s.Down.Store(2) // shard 1
 	var all []ids.Ino
-	for i := range s.shards {
-		all = append(all, m.store.orphan(t, fmt.Sprint(i)))
+	for i := range s.Shards {
+		all = append(all, m.store.Orphan(t, fmt.Sprint(i)))
 	}
 	m.awaitOrphans(t, 1)
-	s.down.Store(0)
+	s.Down.Store(0)
 	m.awaitOrphans(t, 0)
-	if slices.ContainsFunc(all, m.store.hasContents) {
+	if slices.ContainsFunc(all, m.store.HasContents) {
 		t.Error("contents were not dropped")
 	}
 }
@@ -243,22 +232,22 @@ func TestRemoteReaper(t *testing.T) {
 // A mount that is not the first member releases orphans without touching a data shard. Its blocked
 // background reads do not delay unmounting (U28).
 func TestIdleClientUsesNoDataShard(t *testing.T) {
-	m, s := mountRemote(t, func(cfg *Config) { cfg.Store.(*remoteStore).members = []ids.NodeID{0, fakeSelf} })
-	ino := m.store.orphan(t, "f")
-	m.store.must(ids.Namespace, namespace.Release{Members: s.members, Inos: []ids.Ino{ino}}.Encode())
+	m, s := mountRemote(t, func(cfg *Config) { cfg.Store.(*vfstest.RemoteStore).MemberIDs = []ids.NodeID{0, vfstest.Self} })
+	ino := m.store.Orphan(t, "f")
+	m.store.Must(ids.Namespace, namespace.Release{Members: s.MemberIDs, Inos: []ids.Ino{ino}}.Encode())
 	eventually(t, "the inode is deleted", func() bool {
 		_, err := namespace.Stat(m.store.Applied(ids.Namespace), ino)
 		return err != nil
 	})
-	s.down.Store(1) // the namespace
-	scans := s.accesses[0].Load()
-	eventually(t, "the reaper is blocked", func() bool { return s.accesses[0].Load() > scans })
+	s.Down.Store(1) // the namespace
+	scans := s.Accesses[0].Load()
+	eventually(t, "the reaper is blocked", func() bool { return s.Accesses[0].Load() > scans })
 	m.unmount(t)
 	if !isDone(m.Done()) {
 		t.Error("the mount's goroutines are still running")
 	}
-	for sub := 1; sub <= s.shards; sub++ {
-		if s.accesses[sub].Load()+s.submits[sub].Load() != 0 {
+	for sub := 1; sub <= s.Shards; sub++ {
+		if s.Accesses[sub].Load()+s.Submits[sub].Load() != 0 {
 			t.Errorf("shard %d was used", sub)
 		}
 	}
@@ -267,17 +256,17 @@ func TestIdleClientUsesNoDataShard(t *testing.T) {
 // A quota counts the writes to remote shards, which are reported late, of this and other mounts.
 func TestRemoteQuota(t *testing.T) {
 	m, _ := mountRemote(t)
-	m.store.must(ids.Namespace, namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: 350}}.Encode())
+	m.store.Must(ids.Namespace, namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: 350}}.Encode())
 	write := func(name string, size int) error {
 		return os.WriteFile(filepath.Join(m.dir, name), make([]byte, size), 0o644)
 	}
 	must(t, write("a", 100))
 	must(t, write("b", 10))
-	ino := m.store.inoAt(t, "a")
+	ino := m.store.InoAt(t, "a")
 	inode, err := namespace.Stat(m.store.Applied(ids.Namespace), ino)
 	must(t, err)
 	op := contents.Append{Ino: ino, Quota: inode.Quota}
-	m.store.mustFrom(fakeOther, m.store.DataShard(ino), op.Encode(), make([]byte, 200))
+	m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), op.Encode(), make([]byte, 200))
 	if err := write("c", 41); !errors.Is(err, unix.EDQUOT) {
 		t.Errorf("a write beyond the limit: %v", err)
 	}
@@ -297,7 +286,7 @@ func TestRemoteHistoryIsNotPinned(t *testing.T) {
 	if n, err := unix.Pread(fd, buf, 0); err != nil || string(buf[:n]) != "old\n" {
 		t.Fatalf("read %d bytes, %v", n, err)
 	}
-	m.store.expireHistory()
+	m.store.ExpireHistory()
 	if _, err := unix.Pread(fd, buf, 0); err != unix.ESTALE {
 		t.Errorf("read at a discarded timestamp: %v", err)
 	}
@@ -316,7 +305,7 @@ func TestPathWalkSeesRemoteChanges(t *testing.T) {
 		var st unix.Stat_t
 		must(t, unix.Fstat(int(dir.Fd()), &st))
 		op := namespace.Create{Parent: ids.Ino(st.Ino), Name: fmt.Sprint(i), Mode: unix.S_IFREG | 0o644}
-		m.store.mustFrom(fakeOther, ids.Namespace, op.Encode())
+		m.store.MustFrom(vfstest.Other, ids.Namespace, op.Encode())
 		must(t, unix.Fstatat(int(dir.Fd()), op.Name, &st, 0))
 	}
 }
@@ -324,7 +313,7 @@ func TestPathWalkSeesRemoteChanges(t *testing.T) {
 // U31: a LOOKUP that waited for the directory's lock sees the change made under that lock.
 func TestLookupAfterOwnChange(t *testing.T) {
 	w := newWire(t)
-	s := newRemoteStore(w.store)
+	s := vfstest.NewRemoteStore(w.store)
 	w.proxy.Store = s
 	s.OnApply(w.f.onApply)
 	walker := fuse.InHeader{NodeId: uint64(rootID), Caller: fuse.Caller{Pid: uint32(os.Getpid())}}
@@ -334,4 +323,15 @@ func TestLookupAfterOwnChange(t *testing.T) {
 	if status := w.f.Lookup(nil, &walker, "d", &entry); !status.Ok() {
 		t.Error(status)
 	}
+}
+
+// mountRemote mounts a new remoteStore for the duration of the test.
+func mountRemote(t testing.TB, change ...func(*Config)) (m *testMount, s *vfstest.RemoteStore) {
+	t.Helper()
+	m = mount(t, append([]func(*Config){func(cfg *Config) {
+		s = vfstest.NewRemoteStore(cfg.Store.(*vfstest.Store))
+		cfg.Store = s
+	}}, change...)...)
+	t.Cleanup(func() { close(s.Closed) })
+	return m, s
 }

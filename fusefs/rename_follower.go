@@ -2,14 +2,14 @@ package fusefs
 
 import (
 	"context"
-	"runtime"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -22,7 +22,7 @@ import (
 // ESTALE if a lock is contended, so only the follower's own lookup tries it; an application that
 // gets there first is given a new node ID (see dentry).
 type renameFollower struct {
-	store    clusterStore
+	store    vfs.Store
 	nodes    *nodeTable
 	dirNames *dirNames
 	notifier *notifier // nil without Config.Cache
@@ -35,7 +35,7 @@ type renameFollower struct {
 	moving   atomic.Pointer[move] // the move in progress, or nil
 }
 
-func newRenameFollower(store clusterStore, nodes *nodeTable, names *dirNames, notifier *notifier) *renameFollower {
+func newRenameFollower(store vfs.Store, nodes *nodeTable, names *dirNames, notifier *notifier) *renameFollower {
 	return &renameFollower{
 		store: store, nodes: nodes, dirNames: names, notifier: notifier,
 		willWait: func() {}, renamed: make(chan entryKey, maxRenamed), missed: make(chan struct{}, 1),
@@ -97,7 +97,7 @@ func (w *renameFollower) run(ctx context.Context) {
 // those that have changed.
 func (w *renameFollower) followMissed(ctx context.Context) {
 	for ino, cached := range w.nodes.directories(maxRenamed) {
-		to, err := fetchAny(ctx, w.store, func() entryKey {
+		to, err := vfs.FetchAny(ctx, w.store, func() entryKey {
 			r := w.store.Applied(ids.Namespace)
 			if found, _, _ := namespace.Lookup(r, cached.parent, cached.name); found == ino {
 				return entryKey{}
@@ -131,7 +131,7 @@ func (w *renameFollower) pathTo(to entryKey) []pathStep {
 // follow looks up a new name through the mount, if it names a directory that the kernel knows.
 // After an error the directory stays where the kernel has it.
 func (w *renameFollower) follow(ctx context.Context, to entryKey) {
-	path, _ := fetchAny(ctx, w.store, func() []pathStep { return w.pathTo(to) })
+	path, _ := vfs.FetchAny(ctx, w.store, func() []pathStep { return w.pathTo(to) })
 	if path == nil {
 		return
 	}
@@ -173,7 +173,9 @@ func (w *renameFollower) onLookup(ino ids.Ino, at dentry, thread uint32) {
 	case own:
 		w.moving.Store(&move{ino: ino, from: from, to: at, done: make(chan struct{})})
 		w.nodes.moved(ino, from, at)
-	case from.parent == at.parent && thread != 0 && !inRename(thread):
+	// If the source of a rename(2) moved onto its target, the call would succeed without a request,
+	// although another node won the race.
+	case from.parent == at.parent && thread != 0 && !proc.SyscallOf(thread).Renames():
 		w.nodes.moved(ino, from, at)
 	}
 }
@@ -187,16 +189,4 @@ func (w *renameFollower) finish(m *move, moved bool) {
 		w.moving.CompareAndSwap(m, nil)
 		close(m.done)
 	})
-}
-
-// inRename reports whether a thread is known to be in rename(2). If its source moved onto its
-// target, the call would succeed without a request, although another node won the race.
-func inRename(thread uint32) bool {
-	const sysRenameAMD64 = 82
-	call := systemCall(thread)
-	if len(call) == 0 {
-		return false
-	}
-	n, _ := strconv.Atoi(call[0])
-	return n == unix.SYS_RENAMEAT || n == unix.SYS_RENAMEAT2 || runtime.GOARCH == "amd64" && n == sysRenameAMD64
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"log/slog"
+	"runtime/debug"
 	"slices"
 	"testing"
 
@@ -12,6 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -20,9 +23,9 @@ import (
 
 // wire drives a filesystem with raw FUSE requests, without a kernel.
 type wire struct {
-	proxy    *struct{ Store } // lets a test replace the Store of all components
+	proxy    *struct{ vfs.Store } // lets a test replace the Store of all components
 	t        testing.TB
-	store    *fakeStore
+	store    *vfstest.Store
 	f        *filesystem
 	protocol *fuse.ProtocolServer
 	unique   uint64
@@ -31,10 +34,10 @@ type wire struct {
 }
 
 func newWire(t testing.TB) *wire {
-	store := newFakeStore()
+	store := vfstest.NewStore()
 	ctx, cancel := context.WithCancel(context.Background())
-	t.Cleanup(func() { cancel(); store.close() })
-	proxy := &struct{ Store }{store}
+	t.Cleanup(func() { cancel(); store.Close() })
+	proxy := &struct{ vfs.Store }{store}
 	cfg := Config{MountPoint: "/none", Store: proxy, Logger: slog.New(slog.DiscardHandler)}.withDefaults()
 	w := &wire{
 		t: t, store: store, f: newFilesystem(ctx, cfg), nodes: []uint64{1, 0, 2, historicalBit, 1 << 40},
@@ -44,7 +47,7 @@ func newWire(t testing.TB) *wire {
 	w.f.locks.run(ctx)
 	options := (&Server{cfg: cfg}).options()
 	options.PanicHandler = func(v any) fuse.Status {
-		t.Errorf("a request made the filesystem panic: %v\n%s", v, stack())
+		t.Errorf("a request made the filesystem panic: %v\n%s", v, string(debug.Stack()))
 		return fuse.EIO
 	}
 	w.protocol = fuse.NewProtocolServer(w.f, options)
@@ -176,7 +179,7 @@ func TestMovedDirectories(t *testing.T) {
 		}
 		return binary.NativeEndian.Uint64(reply)
 	}
-	w.store.mustFrom(fakeOther, ids.Namespace, namespace.Rename{
+	w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Rename{
 		OldParent: 1, OldName: "d", NewParent: 1, NewName: "e",
 	}.Encode())
 	second := lookup("e")
@@ -212,12 +215,12 @@ func TestMovedDirectories(t *testing.T) {
 // when the kernel has to check permissions first.
 func TestCreateFindsFile(t *testing.T) {
 	w := newWire(t)
-	res := w.store.mustFrom(fakeOther, ids.Namespace, namespace.Create{
+	res := w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Create{
 		Parent: ids.RootIno, Name: "f", Mode: unix.S_IFREG | 0o600, UID: 5,
 	}.Encode())
 	made, err := namespace.DecodeCreateResult(res.Body)
 	must(t, err)
-	w.store.mustFrom(fakeOther, w.store.DataShard(made.Ino), contents.Write{Ino: made.Ino}.Encode(), []byte("theirs"))
+	w.store.MustFrom(vfstest.Other, w.store.DataShard(made.Ino), contents.Write{Ino: made.Ino}.Encode(), []byte("theirs"))
 	for _, c := range []struct {
 		uid, flags uint32
 		want       unix.Errno
@@ -276,12 +279,12 @@ func FuzzRequest(f *testing.F) {
 			w.call(op, node, body)
 		}
 		report := func(problem string) { t.Error(problem) }
-		if err := w.store.drain(context.Background()); err != nil {
+		if err := w.store.Drain(context.Background()); err != nil {
 			t.Error(err)
 		}
-		namespace.Check(w.store.index.At(ids.Namespace, hlc.Latest), report)
-		for sub := range w.store.shards {
-			contents.Check(w.store.index.At(ids.Subgroup(sub+1), hlc.Latest), report)
+		namespace.Check(w.store.Index.At(ids.Namespace, hlc.Latest), report)
+		for sub := range w.store.Shards {
+			contents.Check(w.store.Index.At(ids.Subgroup(sub+1), hlc.Latest), report)
 		}
 	})
 }
@@ -298,8 +301,8 @@ func TestInlineDuringWrite(t *testing.T) {
 		ino := ids.Ino(binary.NativeEndian.Uint64(reply))
 		files[w.store.DataShard(ino) == w.store.DataShard(w.f.handles.get(fh).n.ino)] = name
 	}
-	w.store.hold(true)
-	defer w.store.hold(false)
+	w.store.Hold(true)
+	defer w.store.Hold(false)
 	w.writePages(fh)
 	lookup := func(name string) bool {
 		return w.f.canServeInline(header{opcode: opLookup, node: 1}, request(opLookup, 1, nil, name))
@@ -334,9 +337,9 @@ func TestHistoryWaitsForWrites(t *testing.T) {
 	if _, err := w.f.history.listVersionDir(v, versionDir); err != nil {
 		t.Fatal(err)
 	}
-	w.store.hold(true)
-	defer w.store.hold(false)
-	w.store.submit(fakeSelf+1, w.store.DataShard(n.ino), contents.Write{Ino: n.ino}.Encode(), []byte("new"))
+	w.store.Hold(true)
+	defer w.store.Hold(false)
+	w.store.SubmitFrom(vfstest.Self+1, w.store.DataShard(n.ino), contents.Write{Ino: n.ino}.Encode(), []byte("new"))
 	if _, err := w.f.history.listVersionDir(v, versionDir); errs.KindOf(err) != errs.Interrupted {
 		t.Errorf("U2: listing did not wait for the remote write: %v", err)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -32,26 +33,26 @@ var (
 
 // restoringUser is the caller of a restore.
 type restoringUser struct {
-	*credentials
+	*vfs.Credentials
 	// privileged means that the capabilities override all checks of ownership and modes.
 	privileged bool
 }
 
 func newRestoringUser(c *call) (restoringUser, error) {
-	u := restoringUser{credentials: &c.creds}
-	if !u.identified {
+	u := restoringUser{Credentials: &c.creds}
+	if !u.Identified {
 		return u, errs.New(errs.AccessDenied, "permission denied: the caller is outside the PID namespace of the mount")
 	}
-	u.privileged = u.capable(unix.CAP_CHOWN) && u.capable(unix.CAP_DAC_OVERRIDE) && u.capable(unix.CAP_FOWNER) &&
-		u.capable(unix.CAP_FSETID)
+	u.privileged = u.Capable(unix.CAP_CHOWN) && u.Capable(unix.CAP_DAC_OVERRIDE) && u.Capable(unix.CAP_FOWNER) &&
+		u.Capable(unix.CAP_FSETID)
 	return u, nil
 }
 
-func (u restoringUser) owns(s *inodeState) bool { return u.privileged || s.UID == u.uid }
+func (u restoringUser) owns(s *inodeState) bool { return u.privileged || s.UID == u.UID }
 
 // may reports whether the caller has a right on a live inode, or could give it to itself.
 func (u restoringUser) may(s *inodeState, want namespace.Right) bool {
-	return u.owns(s) || s.perm.Allows(u.uid, u.groups, want)
+	return u.owns(s) || s.perm.Allows(u.UID, u.Groups, want)
 }
 
 func (u restoringUser) mayList(dir *inodeState) error {
@@ -94,7 +95,7 @@ func (u restoringUser) mayChange(s *inodeState, write bool) error {
 
 func (u restoringUser) mayCreate(old *inodeState) error {
 	whiteout := old.Type() == namespace.CharDev && old.Rdev == 0
-	if t := old.Type(); (t == namespace.CharDev || t == namespace.BlockDev) && !whiteout && !u.capable(unix.CAP_MKNOD) {
+	if t := old.Type(); (t == namespace.CharDev || t == namespace.BlockDev) && !whiteout && !u.Capable(unix.CAP_MKNOD) {
 		return errs.New(errs.NotPermitted, "only root can restore a device")
 	}
 	return nil
@@ -104,12 +105,12 @@ func (u restoringUser) mayCreate(old *inodeState) error {
 // owns.
 func (u restoringUser) maySet(name string) bool {
 	switch {
-	case name == aclAccess || name == aclDefault || strings.HasPrefix(name, "user."):
+	case name == vfs.ACLAccess || name == vfs.ACLDefault || strings.HasPrefix(name, "user."):
 		return true
 	case name == capabilityXattr:
-		return u.privileged && u.capable(unix.CAP_SETFCAP)
+		return u.privileged && u.Capable(unix.CAP_SETFCAP)
 	}
-	return u.privileged && u.capable(unix.CAP_SYS_ADMIN)
+	return u.privileged && u.Capable(unix.CAP_SYS_ADMIN)
 }
 
 // restoredAttrs are the attributes that a restore sets.
@@ -176,19 +177,19 @@ func (u restoringUser) attributes(it *restoreItem, kept *inodeState) restoredAtt
 		return a
 	}
 	switch parent := it.parent.want; {
-	case slices.Contains(u.groups, a.gid):
+	case slices.Contains(u.Groups, a.gid):
 	case kept != nil:
 		a.gid = kept.GID
 	case parent.mode&namespace.ModeSetgid != 0:
 		a.gid = parent.gid
 	default:
-		a.gid = u.groups[len(u.groups)-1] // the filesystem group ID
+		a.gid = u.Groups[len(u.Groups)-1] // the filesystem group ID
 	}
 	untouched := kept != nil && !it.write && kept.Mode == a.mode && kept.GID == a.gid
-	if !it.old.IsDir() && !untouched && (a.uid != u.uid || a.gid != it.old.GID || !slices.Contains(u.groups, a.gid)) {
+	if !it.old.IsDir() && !untouched && (a.uid != u.UID || a.gid != it.old.GID || !slices.Contains(u.Groups, a.gid)) {
 		a.mode &^= setIDBits
 	}
-	a.uid = u.uid
+	a.uid = u.UID
 	return a
 }
 
@@ -212,7 +213,7 @@ func (r *restoreRun) recheck(ctx context.Context) error {
 	case r.top != nil:
 		items = []*restoreItem{r.top}
 	}
-	names, err := r.f.reads.latest(ctx, ids.Namespace)
+	names, err := r.f.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
@@ -224,7 +225,7 @@ func (r *restoreRun) recheck(ctx context.Context) error {
 	}
 	taken := func(it *restoreItem) bool { // an inode that the restore has created
 		now, err := namespace.Stat(names, it.ino)
-		return err == nil && now.UID != r.user.uid
+		return err == nil && now.UID != r.user.UID
 	}
 	revoked := func(it *restoreItem) bool {
 		return it.kept() && differs(it.cur) || !it.kept() && it.ino != 0 && taken(it)
@@ -233,14 +234,14 @@ func (r *restoreRun) recheck(ctx context.Context) error {
 		return hint.Add(errs.New(errs.Busy, "%q was replaced or got other permissions during the restore", path),
 			"run the command again")
 	}
-	return cmp.Or(inParallel(len(removals), func(i int) error {
+	return cmp.Or(vfs.InParallel(len(removals), func(i int) error {
 		e := removals[i]
 		ino, _, err := namespace.Lookup(names, e.parent, e.name)
 		if err == nil && (ino != e.file.ino || differs(e.file) || differs(e.dir)) {
 			return changed(e.path)
 		}
 		return nil
-	}), inParallel(len(items), func(i int) error {
+	}), vfs.InParallel(len(items), func(i int) error {
 		if it := items[i]; revoked(it) || !it.kept() && revoked(it.parent) {
 			return changed(it.path())
 		}

@@ -22,13 +22,13 @@ func TestRestoreOfDiscardedHistory(t *testing.T) {
 	at := m.moment(t)
 	m.sh(t, "cd d; echo new | tee f busy scratch/b db/table >/dev/null")
 	ino := func(path string) ids.Ino { return ids.Ino(stat(t, m.dir+"/d/"+path).Ino) }
-	horizon := m.store.mark()
+	horizon := m.store.Mark()
 	discard := func(path string) {
-		h := namespace.InodeHorizon{Ino: ino(path), Horizon: namespace.NextHorizon(m.store.index, ino(path), horizon)}
-		m.store.must(ids.Namespace, namespace.Expire{Cutoff: horizon, Inodes: []namespace.InodeHorizon{h}}.Encode())
+		h := namespace.InodeHorizon{Ino: ino(path), Horizon: namespace.NextHorizon(m.store.Index, ino(path), horizon)}
+		m.store.Must(ids.Namespace, namespace.Expire{Cutoff: horizon, Inodes: []namespace.InodeHorizon{h}}.Encode())
 	}
 	for dir, path := range map[string]string{"scratch": "scratch", "db": "db/table"} {
-		m.store.must(ids.Namespace, namespace.SetKeep{Dir: ino(dir)}.Encode())
+		m.store.Must(ids.Namespace, namespace.SetKeep{Dir: ino(dir)}.Encode())
 		discard(path)
 	}
 	if got := m.restore(t, restoreRequest{Path: "d", At: at, To: "copy"}).Expired; len(got) != 2 {

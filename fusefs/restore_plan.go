@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -126,9 +127,9 @@ func (p *restorePlanner) dataShard(ino ids.Ino, historical bool) (r index.Reader
 	switch {
 	case cache[sub] != nil:
 	case historical:
-		cache[sub], err = p.f.reads.asOf(p.v.ctx, sub, p.at)
+		cache[sub], err = p.f.reads.AsOf(p.v.ctx, sub, p.at)
 	default:
-		cache[sub], err = p.f.reads.latest(p.v.ctx, sub)
+		cache[sub], err = p.f.reads.Latest(p.v.ctx, sub)
 	}
 	return cache[sub], err
 }
@@ -136,7 +137,7 @@ func (p *restorePlanner) dataShard(ino ids.Ino, historical bool) (r index.Reader
 // each calls read for each index below count, concurrently if it may have to wait for other nodes.
 func (p *restorePlanner) each(count int, read func(i int) error) (err error) {
 	if !p.f.store.Local() {
-		return cmp.Or(inParallel(count, read), p.v.ctx.Err())
+		return cmp.Or(vfs.InParallel(count, read), p.v.ctx.Err())
 	}
 	for i := 0; i < count && err == nil; i++ {
 		err = read(i)
@@ -195,7 +196,7 @@ func (p *restorePlanner) loadEntry(dir ids.Ino, name string, historical bool) (*
 		names = p.then
 	}
 	ino, typ, err := namespace.Lookup(names, dir, name)
-	if kindOf(err) == errs.NotFound {
+	if vfs.KindOf(err) == errs.NotFound {
 		return nil, nil
 	} else if err != nil {
 		return nil, err
@@ -218,9 +219,9 @@ func (p *restorePlanner) loadOldDir(dir *restoreItem) (old map[string]*inodeStat
 	entries := all[:0]
 	for _, e := range all {
 		switch it := (restoreItem{parent: dir, name: e.name}); {
-		case p.f.reads.isPurged(e.ino, p.at):
+		case p.f.reads.IsPurged(e.ino, p.at):
 			left, p.purged = append(left, e.name), p.purged+1
-		case p.f.reads.intact(e.ino, p.at):
+		case p.f.reads.Intact(e.ino, p.at):
 			entries = append(entries, e)
 		case p.partial || p.hasRule(e.ino) || p.belowRule(dir):
 			left, p.expired = append(left, e.name), append(p.expired, it.oldPath())
@@ -285,7 +286,7 @@ func pathError(it *restoreItem, err error) error {
 	if err == nil {
 		return nil
 	}
-	return errs.Wrap(kindOf(err), err, "%q", it.path())
+	return errs.Wrap(vfs.KindOf(err), err, "%q", it.path())
 }
 
 // oldPathError is pathError for an error about the item's history.
@@ -293,7 +294,7 @@ func oldPathError(it *restoreItem, err error) error {
 	if err == nil {
 		return nil
 	}
-	return errs.Wrap(kindOf(err), err, "%q", it.oldPath())
+	return errs.Wrap(vfs.KindOf(err), err, "%q", it.oldPath())
 }
 
 // planTree plans the tree below top, level by level. from is the historical directory of top.
@@ -420,11 +421,11 @@ func (p *restorePlanner) planName(it *restoreItem) error {
 // mayRead checks that the caller may read an item's historical inode, which was oldName in the
 // directory from (U20). A file that has not changed need not be readable.
 func (p *restorePlanner) mayRead(it *restoreItem, from ids.Ino, oldName string) error {
-	if err := p.f.reads.checkThinned(it.old.ino, p.at, namespace.Intact); err != nil && len(it.only) == 0 {
+	if err := p.f.reads.CheckThinned(it.old.ino, p.at, namespace.Intact); err != nil && len(it.only) == 0 {
 		return err
 	}
-	if p.f.reads.isPurged(it.old.ino, p.at) {
-		return errPurged
+	if p.f.reads.IsPurged(it.old.ino, p.at) {
+		return vfs.ErrPurged
 	}
 	if it.old.contents.Lost {
 		return hint.Add(contents.ErrLost, "dfs lost lists such files; --partial restores the rest of a directory")
@@ -435,11 +436,11 @@ func (p *restorePlanner) mayRead(it *restoreItem, from ids.Ino, oldName string) 
 	use := inodeUse{ino: it.old.ino, name: oldName, want: namespace.MayRead}
 	err := p.v.check(searchKey{dir: from, at: p.at}, use)
 	switch old := it.old; {
-	case kindOf(err) != errs.AccessDenied:
+	case vfs.KindOf(err) != errs.AccessDenied:
 		return err
 	case len(it.only) > 0, !old.IsDir() && old.Type() != namespace.Regular:
 		old.xattrs = maps.Clone(old.xattrs) // the rest is what stat(2) shows
-		maps.DeleteFunc(old.xattrs, func(name, _ string) bool { return name != aclAccess && name != aclDefault })
+		maps.DeleteFunc(old.xattrs, func(name, _ string) bool { return name != vfs.ACLAccess && name != vfs.ACLDefault })
 	case old.IsDir() || it.cur == nil || it.cur.ino != old.ino || it.cur.Ctime != old.Ctime || old.Nlink > 1:
 		return errs.New(errs.AccessDenied, "permission denied: the old version is not readable")
 	}
@@ -596,11 +597,11 @@ func (p *restorePlanner) sameContents(old, cur *inodeState) (bool, error) {
 	x, y := make([]byte, size), make([]byte, size)
 	for _, s := range []*inodeState{old, cur} { // where only one has data, the other must read as zeros
 		for _, r := range dataRanges(s) {
-			n, err := p.f.reads.readFile(p.v.ctx, old.rows, old.ino, r.Off, x[:r.Len])
+			n, err := p.f.reads.ReadFile(p.v.ctx, old.rows, old.ino, r.Off, x[:r.Len])
 			if err != nil {
 				return false, err
 			}
-			m, err := p.f.reads.readFile(p.v.ctx, cur.rows, cur.ino, r.Off, y[:r.Len])
+			m, err := p.f.reads.ReadFile(p.v.ctx, cur.rows, cur.ino, r.Off, y[:r.Len])
 			if err != nil || !bytes.Equal(x[:n], y[:m]) {
 				return false, nil // after an error, the file may just have been overwritten
 			}
@@ -645,7 +646,7 @@ func (p *restorePlanner) remove(it *restoreItem) error {
 		return pathError(it, err)
 	}
 	if cur.IsDir() && cur.Entries > 0 {
-		if cur.Btime <= int64(p.at) && !p.f.reads.intact(cur.ino, p.at) && p.hasRule(cur.ino) {
+		if cur.Btime <= int64(p.at) && !p.f.reads.Intact(cur.ino, p.at) && p.hasRule(cur.ino) {
 			return hint.Add(errs.New(errs.NotEmpty, "%q was moved and keeps too little history to be moved back",
 				it.path()), "move it back or out of the tree, or remove it")
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -48,18 +49,18 @@ type pipeline struct {
 type pendingOp struct {
 	sub  ids.Subgroup
 	op   []byte
-	call Call
-	then func(Result, error) error
+	call vfs.Call
+	then func(vfs.Result, error) error
 }
 
 // submit submits an operation. wait passes its outcome to then, which returns any failure.
-func (p *pipeline) submit(sub ids.Subgroup, op []byte, then func(Result, error) error, data ...[]byte) {
+func (p *pipeline) submit(sub ids.Subgroup, op []byte, then func(vfs.Result, error) error, data ...[]byte) {
 	if p.err != nil {
 		return
 	}
 	call, err := p.f.ops.submit(p.ctx, sub, op, data...)
 	if err != nil {
-		p.err = cmp.Or(then(Result{}, err), err)
+		p.err = cmp.Or(then(vfs.Result{}, err), err)
 		return
 	}
 	p.pending = append(p.pending, pendingOp{sub, op, call, then})
@@ -73,8 +74,8 @@ func (p *pipeline) wait() error {
 	defer cancel()
 	for _, o := range pending {
 		res, err := o.call.Wait(ctx)
-		if kindOf(err) == errs.Interrupted {
-			p.f.tasks.start(func() {
+		if vfs.KindOf(err) == errs.Interrupted {
+			p.f.tasks.Start(func() {
 				if res, err := o.call.Wait(p.f.ctx); err == nil {
 					p.f.bypassedKernel(o.sub, res.Timestamp, o.op)
 				}
@@ -111,8 +112,8 @@ func (f *filesystem) bypassedKernel(sub ids.Subgroup, at hlc.Timestamp, op []byt
 }
 
 // failure returns the callback for an operation whose result does not matter.
-func (it *restoreItem) failure() func(Result, error) error {
-	return func(_ Result, err error) error { return pathError(it, err) }
+func (it *restoreItem) failure() func(vfs.Result, error) error {
+	return func(_ vfs.Result, err error) error { return pathError(it, err) }
 }
 
 // progress returns how many steps of the plan are done, and their total.
@@ -161,11 +162,11 @@ func (r *restoreRun) removeNames(p *pipeline, batch []removal) {
 		if e.typ == namespace.Directory {
 			op = namespace.Rmdir{Parent: e.parent, Name: e.name}.Encode()
 		}
-		p.submit(ids.Namespace, op, func(_ Result, err error) error {
-			if err == nil || kindOf(err) == errs.NotFound {
+		p.submit(ids.Namespace, op, func(_ vfs.Result, err error) error {
+			if err == nil || vfs.KindOf(err) == errs.NotFound {
 				return nil
 			}
-			return errs.Wrap(kindOf(err), err, "remove %q", e.path)
+			return errs.Wrap(vfs.KindOf(err), err, "remove %q", e.path)
 		})
 	}
 }
@@ -231,17 +232,17 @@ func (r *restoreRun) create(p *pipeline, it *restoreItem, has *restoredAttrs) {
 	}
 	parent := it.parent.want
 	otherGroup := parent.mode&namespace.ModeSetgid != 0 && parent.gid != op.GID
-	if otherGroup || it.want.xattrs[aclAccess] != "" || parent.xattrs[aclDefault] != "" {
+	if otherGroup || it.want.xattrs[vfs.ACLAccess] != "" || parent.xattrs[vfs.ACLDefault] != "" {
 		op.Mode &^= 0o077 // until setAttributes, these bits would apply to other users
 	}
-	p.submit(ids.Namespace, op.Encode(), func(res Result, err error) error {
+	p.submit(ids.Namespace, op.Encode(), func(res vfs.Result, err error) error {
 		if err != nil {
 			return pathError(it, err)
 		}
 		created, err := namespace.DecodeCreateResult(res.Body)
 		it.ino, *has = created.Ino, attributesOf(&inodeState{Inode: created.Inode})
 		if created.Inode.XattrBytes > 0 { // inherited, with values that differ from any wanted one
-			has.xattrs = map[string]string{aclAccess: "", aclDefault: ""}
+			has.xattrs = map[string]string{vfs.ACLAccess: "", vfs.ACLDefault: ""}
 		}
 		return err
 	})
@@ -256,8 +257,8 @@ func (r *restoreRun) setAttributes(p *pipeline, it *restoreItem, has *restoredAt
 	for _, name := range slices.Sorted(maps.Keys(has.xattrs)) {
 		if _, ok := want.xattrs[name]; !ok {
 			op := namespace.RemoveXattr{Ino: it.ino, Name: name}
-			p.submit(ids.Namespace, op.Encode(), func(_ Result, err error) error {
-				if kindOf(err) == errs.NoAttribute {
+			p.submit(ids.Namespace, op.Encode(), func(_ vfs.Result, err error) error {
+				if vfs.KindOf(err) == errs.NoAttribute {
 					return nil
 				}
 				return pathError(it, err)
@@ -392,7 +393,7 @@ func (r *restoreRun) restoreContents(p *pipeline, items []*restoreItem) error {
 
 func (r *restoreRun) truncate(p *pipeline, c *contentCopy, size int64) {
 	sub := r.f.store.DataShard(c.ino)
-	p.submit(sub, c.tag(contents.Truncate{Ino: c.ino, Size: size}), func(res Result, err error) error {
+	p.submit(sub, c.tag(contents.Truncate{Ino: c.ino, Size: size}), func(res vfs.Result, err error) error {
 		if err == nil {
 			c.size, err = contents.DecodeOffset(res.Body)
 			r.f.reaper.schedulePurge(sub)
@@ -404,9 +405,9 @@ func (r *restoreRun) truncate(p *pipeline, c *contentCopy, size int64) {
 // share submits a Clone of the rest of a file.
 func (r *restoreRun) share(p *pipeline, c *contentCopy, check *retentionCheck) {
 	first := !c.begun
-	finish := func(res Result, err error) error {
+	finish := func(res vfs.Result, err error) error {
 		var length int64
-		switch kindOf(err) {
+		switch vfs.KindOf(err) {
 		case errs.OK:
 			if length, err = contents.DecodeLength(res.Body); err == nil && length == 0 {
 				err = errNotRetained(r.at)
@@ -421,7 +422,7 @@ func (r *restoreRun) share(p *pipeline, c *contentCopy, check *retentionCheck) {
 	}
 	from, err := r.f.cloner.source(p.ctx, c.old.ino, r.at, c.ino, check)
 	if err != nil {
-		p.err = cmp.Or(p.err, finish(Result{}, err))
+		p.err = cmp.Or(p.err, finish(vfs.Result{}, err))
 		return
 	}
 	op := contents.Clone{
@@ -448,7 +449,7 @@ func (r *restoreRun) copyBytes(p *pipeline, c *contentCopy) error {
 		_ = p.wait()
 	}
 	for i, part := range ranges {
-		n, err := r.f.reads.readFile(p.ctx, c.old.rows, c.old.ino, part.Off, buf[:part.Len])
+		n, err := r.f.reads.ReadFile(p.ctx, c.old.rows, c.old.ino, part.Off, buf[:part.Len])
 		if err = retained(err); err != nil || p.err != nil {
 			_ = p.wait()
 			return err
@@ -465,7 +466,7 @@ func (r *restoreRun) copyBytes(p *pipeline, c *contentCopy) error {
 
 // checkStaging fails if a restore on another mount has taken over the temporary name.
 func (r *restoreRun) checkStaging(ctx context.Context) error {
-	names, err := r.f.reads.latest(ctx, ids.Namespace)
+	names, err := r.f.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 )
@@ -53,7 +54,7 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 		return fuse.EBADF
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	r, err := f.reads.contents(ctx, h.n)
 	if err != nil {
 		return f.toStatus("lseek", err)
@@ -70,7 +71,7 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 		return fuse.Status(syscall.ENXIO)
 	}
 	from := int64(in.Offset)
-	at, err := fetch(ctx, f.store, f.store.DataShard(h.n.ino), func(context.Context) (int64, error) {
+	at, err := vfs.Fetch(ctx, f.store, f.store.DataShard(h.n.ino), func(context.Context) (int64, error) {
 		if a, _ := contents.Stat(r, h.n.ino); a.Lost {
 			return 0, contents.ErrLost
 		}

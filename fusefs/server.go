@@ -13,6 +13,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
@@ -114,7 +115,7 @@ func (s *Server) connect() (err error) {
 	// Requests, from the loop to the filesystem.
 	l.onInit, l.onRequest, l.onWriteReceived = f.onInit, f.attrLeases.dentries.onRequest, f.onWriteReceived
 	l.canServeInline, l.tryWrite, l.begin = f.canServeInline, f.tryWrite, f.begin
-	l.publish, l.watch, l.hasOutage = f.store.Publish, f.watch, func() bool { return hasOutage(f.store) }
+	l.publish, l.watch, l.hasOutage = f.store.Publish, f.watch, func() bool { return vfs.HasOutage(f.store) }
 	l.onKilled, l.log = func() { f.interrupted.Add(1) }, f.log.Warn
 
 	// Scheduling, from the filesystem to the loop.
@@ -174,7 +175,7 @@ func (s *Server) options() *fuse.MountOptions {
 		// go-fuse logs only malformed requests, which matter only for debugging.
 		Logger: slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelDebug),
 		PanicHandler: func(v any) fuse.Status {
-			s.cfg.Logger.Error("request handler panicked; returning EIO", "panic", fmt.Sprint(v), "stack", stack())
+			s.cfg.Logger.Error("request handler panicked; returning EIO", "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
 			return fuse.EIO
 		},
 		DisabledCapabilities: fuse.CAP_PASSTHROUGH | fuse.CAP_NO_OPEN_SUPPORT,
@@ -320,5 +321,3 @@ func (s *Server) Stats() Stats {
 	st.Nodes, st.Past = s.f.nodes.counts()
 	return st
 }
-
-func stack() string { return string(debug.Stack()) }

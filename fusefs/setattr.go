@@ -18,7 +18,7 @@ func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 
 func (f *filesystem) setAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) error {
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	if r := f.pages.revalidator.of(in.Pid); r != nil {
 		return f.setAttrForRevalidation(ctx, r, &out.Attr)
 	}
@@ -26,11 +26,11 @@ func (f *filesystem) setAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 	if err != nil {
 		return err
 	}
-	r, err := f.reads.latest(ctx, ids.Namespace)
+	r, err := f.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
-	inode, err := f.reads.stat(ctx, r, n.ino)
+	inode, err := f.reads.Stat(ctx, r, n.ino)
 	if err != nil {
 		return staleIfMissing(n, err)
 	}

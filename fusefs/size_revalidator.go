@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"os"
 	"runtime"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -15,7 +14,9 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -197,7 +198,7 @@ func (m *sizeRevalidator) submit(r *revalidation) {
 		case m.requests <- r:
 			return
 		case <-starved.C:
-			poke(m.starved)
+			vfs.Poke(m.starved)
 		}
 	}
 	r.end(false)
@@ -274,13 +275,13 @@ func (r *revalidation) lock(ctx context.Context) error {
 	if r.isLocked() { // the kernel has repeated its request
 		return nil
 	}
-	if err := r.n.kernel.invalidateMu.lock(ctx); err != nil {
+	if err := r.n.kernel.invalidateMu.Lock(ctx); err != nil {
 		return err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.ended {
-		r.n.kernel.invalidateMu.unlock()
+		r.n.kernel.invalidateMu.Unlock()
 		return errs.Interrupted
 	}
 	c := &r.n.file().remote
@@ -304,7 +305,7 @@ func (r *revalidation) sending(a *fuse.Attr) {
 func (r *revalidation) wait(ctx context.Context, limit time.Duration) (over bool) {
 	timer := time.NewTimer(limit)
 	defer timer.Stop()
-	return waitKillable(ctx, func(ctx context.Context) error {
+	return vfs.WaitKillable(ctx, func(ctx context.Context) error {
 		select {
 		case <-r.done:
 			return nil
@@ -327,18 +328,18 @@ func (r *revalidation) end(ok bool) {
 	}
 	c.revalidation.CompareAndSwap(r, nil)
 	if r.locked {
-		r.n.kernel.invalidateMu.unlock()
+		r.n.kernel.invalidateMu.Unlock()
 	}
 	r.locked, r.ended = false, true
 	close(r.done)
 }
 
 // setAttrForRevalidation serves the SETATTR that a revalidation causes. It changes nothing.
-func (f *filesystem) setAttrForRevalidation(ctx *caller, r *revalidation, out *fuse.Attr) error {
+func (f *filesystem) setAttrForRevalidation(ctx *vfs.Caller, r *revalidation, out *fuse.Attr) error {
 	if err := r.lock(ctx); err != nil {
 		return err
 	}
-	ctx.impatient = true // the kernel holds the inode's lock, which an unlink needs too
+	ctx.Impatient = true // the kernel holds the inode's lock, which an unlink needs too
 	_, err := f.attr(ctx, r.n, out)
 	return err
 }
@@ -424,28 +425,17 @@ func (p *pageInvalidator) revalidateSize(ctx context.Context, n *node) {
 	}
 }
 
-// lockingCalls are the system calls that ask for a file's attributes while they hold its inode's lock.
-var lockingCalls = []int{
-	unix.SYS_LSEEK, unix.SYS_UTIMENSAT, unix.SYS_SETXATTR, unix.SYS_LSETXATTR, unix.SYS_FSETXATTR,
-	unix.SYS_REMOVEXATTR, unix.SYS_LREMOVEXATTR, unix.SYS_FREMOVEXATTR,
-}
-
 // inodeLockUse returns how long a caller waits for the inode's lock, and whether it may be holding that
 // itself. Any application may, because not all ways into the kernel are known here.
 func inodeLockUse(ctx context.Context) (patience time.Duration, mayHold bool) {
-	c, ok := ctx.(*caller)
+	c, ok := ctx.(*vfs.Caller)
 	if !ok {
 		return revalidateTimeout, false
 	}
-	call := systemCall(c.thread)
-	for tries := 0; len(call) == 1 && tries < 100; tries++ { // "running": it has not begun to wait yet
-		time.Sleep(100 * time.Microsecond)
-		call = systemCall(c.thread)
-	}
-	if len(call) <= 1 { // a process that is not root may not be allowed to look
+	switch call := proc.SyscallOf(c.Thread); {
+	case !call.Known(): // a process that is not root may not be allowed to look
 		return revalidateTimeout / 10, true
-	}
-	if number, _ := strconv.Atoi(call[0]); slices.Contains(lockingCalls, number) {
+	case call.HoldsInodeLock():
 		return 0, true
 	}
 	return revalidateTimeout, true
@@ -461,7 +451,7 @@ func (p *pageInvalidator) preTruncateState(n *node) index.Reader {
 	u := n.file()
 	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())
 	if known == 0 || !u.remote.sizeMayBeStale() || u.openRuns.Load() > 0 || !p.revalidator.running.Load() ||
-		u.remote.missed.Load() > 0 || !p.store.Retained().Has(known) || !p.reads.intact(n.ino, known) {
+		u.remote.missed.Load() > 0 || !p.store.Retained().Has(known) || !p.reads.Intact(n.ino, known) {
 		return nil // in particular, a local writer must see its own writes
 	}
 	p.markStale(n.ino) // this read puts stale pages in the cache

@@ -15,6 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -27,11 +29,6 @@ func (m *testMount) revalidatorThread(r *revalidation) uint32 {
 		}
 	}
 	return 0
-}
-
-// truncateRemotely sets the size of a file as another node.
-func (s *fakeStore) truncateRemotely(ino ids.Ino, size int64) {
-	s.mustFrom(fakeOther, s.DataShard(ino), contents.Truncate{Ino: ino, Size: size}.Encode())
 }
 
 // U2: SEEK_END sees a remote truncate immediately.
@@ -55,7 +52,7 @@ func seekAfterTruncations(t *testing.T, m *testMount) {
 	ino := ids.Ino(cachedIno(t, f))
 	for i := range int64(100) {
 		for _, size := range []int64{10_000, i} {
-			m.store.truncateRemotely(ino, size)
+			m.store.TruncateRemotely(ino, size)
 			if end, err := f.Seek(0, io.SeekEnd); end != size {
 				t.Fatalf("U2: the file ends at %d, want %d, %v", end, size, err)
 			}
@@ -77,8 +74,8 @@ func TestReadDuringRemoteRewrite(t *testing.T) {
 			case <-read:
 				return
 			default:
-				m.store.mustFrom(fakeOther, sub, contents.Truncate{Ino: ino}.Encode())
-				m.store.mustFrom(fakeOther, sub, contents.Write{Ino: ino}.Encode(), text)
+				m.store.MustFrom(vfstest.Other, sub, contents.Truncate{Ino: ino}.Encode())
+				m.store.MustFrom(vfstest.Other, sub, contents.Write{Ino: ino}.Encode(), text)
 			}
 		}
 	})
@@ -102,9 +99,9 @@ func TestTruncateDuringRevalidation(t *testing.T) {
 	w := newWire(t)
 	p, n, sub := w.f.pages, w.f.nodes.ref(nodeKey{ino: 7}), w.store.DataShard(7)
 	p.revalidator.start()
-	emptied := w.store.mustFrom(fakeOther, sub, contents.Truncate{Ino: 7}.Encode()).Timestamp
-	written := w.store.mustFrom(fakeOther, sub, contents.Write{Ino: 7}.Encode(), []byte("written")).Timestamp
-	again := w.store.mustFrom(fakeOther, sub, contents.Truncate{Ino: 7}.Encode()).Timestamp
+	emptied := w.store.MustFrom(vfstest.Other, sub, contents.Truncate{Ino: 7}.Encode()).Timestamp
+	written := w.store.MustFrom(vfstest.Other, sub, contents.Write{Ino: 7}.Encode(), []byte("written")).Timestamp
+	again := w.store.MustFrom(vfstest.Other, sub, contents.Truncate{Ino: 7}.Encode()).Timestamp
 	c := &n.mutableFile().remote
 	c.sizeKnownAt.Store(int64(emptied))
 	c.last.Store(int64(again))
@@ -113,7 +110,7 @@ func TestTruncateDuringRevalidation(t *testing.T) {
 	reply, ctime := fuse.Attr{Size: 7}, written.Time()
 	reply.SetTimes(nil, nil, &ctime)
 	p.revalidator.threads.Store(uint32(1), &revalidation{n: n, locked: true})
-	p.beforeAttrReply(&caller{mount: p.ctx, thread: 1}, n, &reply, true)
+	p.beforeAttrReply(new(vfs.Callers).New(p.ctx, nil, vfs.Origin{Thread: 1}), n, &reply, true)
 	if got := c.revalidatedAt.Load(); got != int64(written) {
 		t.Errorf("U2: the kernel counts as having the size at %d, want %d", got, written)
 	}
@@ -129,7 +126,7 @@ func TestAppendAfterRemoteTruncate(t *testing.T) {
 	ino := ids.Ino(cachedIno(t, f))
 	for i := range int64(20) {
 		for _, size := range []int64{10_000, i} {
-			m.store.truncateRemotely(ino, size)
+			m.store.TruncateRemotely(ino, size)
 			must(t, unix.Flock(int(f.Fd()), unix.LOCK_EX))
 			_, err := f.WriteString("line\n")
 			must(t, err)
@@ -176,9 +173,9 @@ func TestWriteDuringRemoteTruncation(t *testing.T) {
 
 func writeDuringTruncation(t *testing.T, stat bool) {
 	m := mount(t)
-	m.store.mu.Lock()
-	m.store.readLease = 0 // or the mount takes back the lease of each LOOKUP, which also voids its size
-	m.store.mu.Unlock()
+	m.store.Mu.Lock()
+	m.store.ReadLease = 0 // or the mount takes back the lease of each LOOKUP, which also voids its size
+	m.store.Mu.Unlock()
 	text := bytes.Repeat([]byte{1}, 2*pageSize)
 	f, source := m.openFile(t, "f", os.O_RDWR), m.openFile(t, "source", os.O_RDWR)
 	_, err := f.WriteAt(text, 0)
@@ -198,7 +195,7 @@ func writeDuringTruncation(t *testing.T, stat bool) {
 	must(t, unix.Madvise(buffer[:pageSize], unix.MADV_POPULATE_READ))
 	waiting, release := make(chan struct{}), make(chan struct{})
 	wait := sync.OnceFunc(func() { close(waiting); <-release })
-	m.store.onRead.Store(&wait)
+	m.store.OnRead.Store(&wait)
 	written := inBackground(func() {
 		if n, err := unix.Pwrite(int(f.Fd()), buffer[200:], 200); n != len(text)-200 {
 			t.Errorf("the write returns %d, %v", n, err)
@@ -211,14 +208,14 @@ func writeDuringTruncation(t *testing.T, stat bool) {
 	}
 
 	// Unlike a remote operation, this leaves the page in the cache.
-	m.store.must(m.store.DataShard(n.ino), contents.Truncate{Ino: n.ino, Size: 100}.Encode())
+	m.store.Must(m.store.DataShard(n.ino), contents.Truncate{Ino: n.ino, Size: 100}.Encode())
 	n.mutableFile().remote.missed.Add(1)
 	if fd, err := unix.Open(f.Name(), unix.O_PATH|unix.O_CLOEXEC, 0); err == nil { // sends only a LOOKUP
 		unix.Close(fd)
 	}
 	r, _ := m.f.pages.revalidator.join(n)
 	eventually(t, "the revalidation waits for the inode's lock", func() bool {
-		call := systemCall(m.revalidatorThread(r))
+		call := strings.Fields(procFileOf(m.revalidatorThread(r), "syscall"))
 		return isDone(r.done) || len(call) > 0 && call[0] == strconv.Itoa(unix.SYS_FCHOWNAT)
 	})
 	if isDone(r.done) {
@@ -246,7 +243,7 @@ func TestRevalidationChangesNothing(t *testing.T) {
 	capability := append([]byte{0, 0, 0, 2, 1}, make([]byte, 15)...) // revision 2, with CAP_CHOWN
 	must(t, unix.Fsetxattr(int(f.Fd()), "security.capability", capability, 0))
 	before := namespace.Digest(m.store.Applied(ids.Namespace))
-	m.store.truncateRemotely(ino, 5)
+	m.store.TruncateRemotely(ino, 5)
 	m.awaitInvalidation(t, f)
 	if namespace.Digest(m.store.Applied(ids.Namespace)) != before {
 		t.Error("the inode has changed")
@@ -257,8 +254,8 @@ func TestRevalidationChangesNothing(t *testing.T) {
 func TestRevalidationsAreIndependent(t *testing.T) {
 	m := mount(t)
 	stuck := m.f.nodes.findLive(ids.Ino(cachedIno(t, m.openFile(t, "stuck", os.O_RDONLY))))
-	must(t, stuck.kernel.invalidateMu.lock(t.Context()))
-	defer stuck.kernel.invalidateMu.unlock()
+	must(t, stuck.kernel.invalidateMu.Lock(t.Context()))
+	defer stuck.kernel.invalidateMu.Unlock()
 	stuck.mutableFile().remote.missed.Add(1)
 	r, _ := m.f.pages.revalidator.join(stuck)
 	eventually(t, "a thread takes it", func() bool { return m.revalidatorThread(r) != 0 })

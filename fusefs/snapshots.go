@@ -6,6 +6,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -24,14 +25,14 @@ func (h *history) checkRetained(ctx context.Context, n *node, err error) error {
 		return errNotRetained(n.at)
 	}
 	if n.kind == kindHistorical {
-		return cmp.Or(h.reads.checkThinned(n.ino, n.at, namespace.Traversable), err)
+		return cmp.Or(h.reads.CheckThinned(n.ino, n.at, namespace.Traversable), err)
 	}
 	return err
 }
 
 // snapshotTime returns the timestamp of a named snapshot.
 func (h *history) snapshotTime(ctx context.Context, name string) (hlc.Timestamp, error) {
-	r, err := h.reads.latest(ctx, ids.Namespace)
+	r, err := h.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
 		return 0, err
 	}
@@ -98,7 +99,7 @@ func (h *history) applySnapshotAttr(n *node, root *namespace.Inode) {
 
 // listSnapshots lists the names in @snapshots.
 func (h *history) listSnapshots(ctx context.Context, dir *node) (lister, error) {
-	r, err := h.reads.latest(ctx, ids.Namespace)
+	r, err := h.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
 		return nil, err
 	}
@@ -126,7 +127,7 @@ func (f *filesystem) makeSnapshot(
 		return err
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	if err := f.writeback.flush(ctx); err != nil {
 		return err
 	}
@@ -147,7 +148,7 @@ func (f *filesystem) renameSnapshot(cancel <-chan struct{}, in *fuse.RenameIn, o
 		return err
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	if err := f.checkSnapshotOwner(ctx, &in.Caller, oldName); err != nil {
 		return err
 	}
@@ -161,7 +162,7 @@ func (f *filesystem) removeSnapshot(cancel <-chan struct{}, h *fuse.InHeader, na
 		return err
 	}
 	ctx := f.caller(cancel, h)
-	defer ctx.end()
+	defer ctx.End()
 	if err := f.checkSnapshotOwner(ctx, &h.Caller, name); err != nil {
 		return err
 	}
@@ -173,13 +174,13 @@ func (f *filesystem) removeSnapshot(cancel <-chan struct{}, h *fuse.InHeader, na
 // snapshot is for root, its owner and the owner of the root to remove or rename. An unidentified caller
 // is none of them.
 func (f *filesystem) checkSnapshotOwner(ctx context.Context, caller *fuse.Caller, name string) error {
-	r, err := f.reads.latest(ctx, ids.Namespace)
+	r, err := f.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
 	uid := fsOwner(caller).Uid
-	privileged, trusted := uid == 0, uid != ids.UnknownUID && !mayBeIdmapped(caller.Pid, f.history.device)
-	return f.reads.check(ctx, func() error {
+	privileged, trusted := uid == 0, uid != ids.UnknownUID && !proc.MayBeIdmapped(caller.Pid, f.history.device)
+	return f.reads.Check(ctx, func() error {
 		_, attr, err := namespace.StatSnapshot(r, name)
 		if err != nil || privileged {
 			return err

@@ -13,36 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/fsmachine"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 	"dfs/tests/testenv"
 )
-
-// expireHistory stops retaining all history except snapshots.
-func (s *fakeStore) expireHistory() {
-	s.must(ids.Namespace, namespace.SetPolicy{Policy: retention.Policy{All: 1}}.Encode())
-	s.must(ids.Namespace, namespace.Thin{Now: hlc.Latest}.Encode())
-}
-
-// gc deletes the index rows that are neither retained nor pinned.
-func (s *fakeStore) gc() {
-	visible := fsmachine.Machine{}.Visible(s.index, s.Applied(ids.Namespace), s.inUse(false))
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	tx := s.index.Begin()
-	for sub := range ids.Subgroup(1 + s.shards) {
-		rows, _ := s.index.Sweep(sub, func(key []byte, since, until hlc.Timestamp) bool {
-			return visible(sub, key, since, until)
-		}).Next(1 << 20)
-		tx.DeleteRows(rows)
-	}
-	if err := tx.Commit(); err != nil {
-		panic(err)
-	}
-}
 
 // U3: a listing that outlasts the retention period still returns every name that existed
 // throughout.
@@ -51,7 +28,7 @@ func TestListingOutlivesRetention(t *testing.T) {
 	const entries = 3 * batchSize
 	name := func(i int) string { return fmt.Sprintf("%04d", i) }
 	for i := range entries {
-		m.store.must(ids.Namespace, namespace.Create{
+		m.store.Must(ids.Namespace, namespace.Create{
 			Parent: ids.RootIno, Name: name(i), Mode: unix.S_IFREG | 0o644,
 		}.Encode())
 	}
@@ -61,15 +38,15 @@ func TestListingOutlivesRetention(t *testing.T) {
 	first, err := dir.Readdirnames(1)
 	must(t, err)
 	for i := range entries { // replace each file by rename, like an editor
-		m.store.must(ids.Namespace, namespace.Create{
+		m.store.Must(ids.Namespace, namespace.Create{
 			Parent: ids.RootIno, Name: "new", Mode: unix.S_IFREG | 0o644,
 		}.Encode())
-		m.store.must(ids.Namespace, namespace.Rename{
+		m.store.Must(ids.Namespace, namespace.Rename{
 			OldParent: ids.RootIno, OldName: "new", NewParent: ids.RootIno, NewName: name(i),
 		}.Encode())
 	}
-	m.store.expireHistory()
-	m.store.gc()
+	m.store.ExpireHistory()
+	m.store.GC()
 	rest, err := dir.Readdirnames(-1)
 	must(t, err)
 	if got := len(first) + len(rest); got != entries {
@@ -91,7 +68,7 @@ func TestSnapshots(t *testing.T) {
 				t.Errorf("%s: %q, want %q", name, got, want)
 			}
 		}
-		m.store.expireHistory()
+		m.store.ExpireHistory()
 	}
 	if got := m.sh(t, "ls @snapshots; ls -l @snapshots >/dev/null; ls"); got != "after\nbefore-upgrade\nd\nf" {
 		t.Errorf("listings: %s", got)
@@ -145,8 +122,8 @@ func TestExpiredTimestamp(t *testing.T) {
 	path, err := unix.Open(p("@t="+then), unix.O_PATH, 0) // behaves like a working directory
 	must(t, err)
 	defer unix.Close(path)
-	m.store.expireHistory()
-	m.store.gc()
+	m.store.ExpireHistory()
+	m.store.GC()
 	if got := read(t, p("@t="+then+"/f")); got != "two, longer" {
 		t.Errorf("U3: read through an already resolved name = %q", got)
 	}
@@ -154,7 +131,7 @@ func TestExpiredTimestamp(t *testing.T) {
 		t.Errorf("fallback to the previous retained timestamp read %q", got)
 	}
 	m.f.history.pins.collect(hlc.Latest, false) // expire cached resolutions
-	m.store.gc()
+	m.store.GC()
 	buf := make([]byte, 20)
 	if n, _ := f.ReadAt(buf, 4); string(buf[:n]) != " longer" {
 		t.Errorf("U3: an open file holds %q", buf[:n])
@@ -171,7 +148,7 @@ func TestExpiredTimestamp(t *testing.T) {
 	eventually(t, "the timestamp is unpinned", func() bool {
 		return len(m.f.history.pins.collect(hlc.Latest, false)) == 0
 	})
-	m.store.gc()
+	m.store.GC()
 	if got := read(t, p("@t="+then+"/f")); got != "one" {
 		t.Errorf("fallback to the previous retained timestamp read %q", got)
 	}
@@ -194,7 +171,7 @@ func TestExpiredVersion(t *testing.T) {
 	write(t, p("f"), "two")
 	gone = append(gone, strings.Split(m.sh(t, "ls @history/f"), "\n")[1])
 	must(t, os.Rename(p("early"), p("f")))
-	m.store.expireHistory()
+	m.store.ExpireHistory()
 	for _, name := range gone {
 		_, err := os.ReadFile(p("@history/f/" + name))
 		wantErrno(t, "expired version", err, unix.ENOENT)
@@ -205,12 +182,12 @@ func TestExpiredVersion(t *testing.T) {
 }
 
 // collectedStore hides the history that garbage collection would delete.
-type collectedStore struct{ *fakeStore }
+type collectedStore struct{ *vfstest.Store }
 
 func (s collectedStore) History(sub ids.Subgroup, key []byte,
 	fn func(since hlc.Timestamp, value []byte, deleted bool) bool) {
 	retained, until := s.Retained(), hlc.Latest
-	s.fakeStore.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+	s.Store.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 		seen := retained.Any(since, until)
 		until = since
 		return !seen || fn(since, value, deleted)
@@ -222,12 +199,12 @@ func (s collectedStore) History(sub ids.Subgroup, key []byte,
 func TestVersionsAfterGC(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 40) {
 		rng := rand.New(rand.NewPCG(seed, 3))
-		s := newFakeStore()
-		t.Cleanup(s.close)
+		s := vfstest.NewStore()
+		t.Cleanup(s.Close)
 		names := []string{"a", "b"}
 		for range 60 {
 			name, other := names[rng.IntN(2)], names[rng.IntN(2)]
-			r := s.index.At(ids.Namespace, hlc.Latest)
+			r := s.Index.At(ids.Namespace, hlc.Latest)
 			ino, _, err := namespace.Lookup(r, ids.RootIno, name)
 			var op namespace.Op
 			switch n := rng.IntN(12); {
@@ -244,22 +221,22 @@ func TestVersionsAfterGC(t *testing.T) {
 			case n == 4:
 				op = namespace.Thin{Now: hlc.Latest}
 			case n == 5:
-				s.must(s.DataShard(ino), contents.Begin(contents.SetTimes{
+				s.Must(s.DataShard(ino), contents.Begin(contents.SetTimes{
 					Ino: ino, Mtime: contents.Time{Kind: contents.TimeNow},
 				}.Encode()))
 				continue
 			case n < 8:
-				s.must(s.DataShard(ino), contents.SetTimes{Ino: ino, KeepCtime: true}.Encode())
+				s.Must(s.DataShard(ino), contents.SetTimes{Ino: ino, KeepCtime: true}.Encode())
 				continue
 			default:
 				write := contents.Write{Ino: ino}.Encode()
 				if rng.IntN(2) == 0 {
 					write = contents.Begin(write)
 				}
-				s.must(s.DataShard(ino), write, fmt.Append(nil, rng.Uint32()))
+				s.Must(s.DataShard(ino), write, fmt.Append(nil, rng.Uint32()))
 				continue
 			}
-			s.must(ids.Namespace, op.Encode())
+			s.Must(ids.Namespace, op.Encode())
 		}
 		all := newFilesystem(t.Context(), Config{Store: s}.withDefaults())
 		less := newFilesystem(t.Context(), Config{Store: collectedStore{s}}.withDefaults())
@@ -270,7 +247,7 @@ func TestVersionsAfterGC(t *testing.T) {
 				t.Fatalf("U8: seed %d: versions of %s are %v, after GC %v; retained %v", seed, name, a, b, retained)
 			}
 			for _, v := range a {
-				ino, _, err := namespace.Lookup(s.index.At(ids.Namespace, retained.First(v.at)), ids.RootIno, name)
+				ino, _, err := namespace.Lookup(s.Index.At(ids.Namespace, retained.First(v.at)), ids.RootIno, name)
 				if err != nil || ino != v.ino {
 					t.Errorf("U8: seed %d: version %v of %s is inode %d, %v; want %d; retained %v", seed, v.at, name,
 						ino, err, v.ino, retained)

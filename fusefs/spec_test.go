@@ -139,7 +139,7 @@ func TestSnapshotNamedLikeTime(t *testing.T) {
 	const name = "Sun Nov 22 10:42:07 UTC 2020"
 	file := filepath.Join(m.dir, "file")
 	must(t, os.WriteFile(file, []byte("old"), 0o600))
-	m.store.must(ids.Namespace, namespace.Snapshot{Name: name}.Encode())
+	m.store.Must(ids.Namespace, namespace.Snapshot{Name: name}.Encode())
 	must(t, os.WriteFile(file, []byte("new"), 0o600))
 	for _, path := range []string{"file@t=" + name, "@t=" + name + "/file", "@snapshots/" + name + "/file"} {
 		if got, err := os.ReadFile(filepath.Join(m.dir, path)); string(got) != "old" {

@@ -13,7 +13,7 @@ func (f *filesystem) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.S
 		return f.toStatus("statx", err)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	var a fuse.Attr
 	inode, err := f.attr(ctx, n, &a)
 	if err != nil {

@@ -3,49 +3,50 @@ package fusefs
 import (
 	"context"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
 
 // submitter submits operations on behalf of requests, after any coalesced writes (U17). It waits
-// with waitKillable.
+// with vfs.WaitKillable.
 type submitter struct {
 	ctx       context.Context // ends with the mount
-	store     Writer
+	store     vfs.Writer
 	coalescer *writeCoalescer
 	notifier  *notifier // nil without Config.Cache
-	tasks     *backgroundTasks
+	tasks     *vfs.Tasks
 	walks     *pathWalks
 }
 
 // submit submits an operation without waiting for its delivery.
-func (s *submitter) submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (call Call, err error) {
-	if !IsBackground(ctx) {
+func (s *submitter) submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (call vfs.Call, err error) {
+	if !vfs.IsBackground(ctx) {
 		if err := s.coalescer.flush(ctx); err != nil {
 			return nil, err
 		}
 	}
 	op = withCaller(ctx, sub, op)
-	err = waitKillable(ctx, func(ctx context.Context) error {
+	err = vfs.WaitKillable(ctx, func(ctx context.Context) error {
 		call, err = s.store.Submit(ctx, sub, op, data...)
 		return err
 	})
-	if c, ok := ctx.(*caller); ok && err == nil {
-		c.interruptible.Store(false) // U34
+	if c, ok := ctx.(*vfs.Caller); ok && err == nil {
+		c.SetInterruptible(false) // U34
 	}
 	return call, err
 }
 
 // do submits an operation and waits for its result.
-func (s *submitter) do(ctx context.Context, sub ids.Subgroup, op []byte) (Result, error) {
+func (s *submitter) do(ctx context.Context, sub ids.Subgroup, op []byte) (vfs.Result, error) {
 	call, err := s.submit(ctx, sub, op)
 	if err != nil {
-		return Result{}, err
+		return vfs.Result{}, err
 	}
-	res, err := await(ctx, call)
+	res, err := vfs.Await(ctx, call)
 	s.completed(sub)
 	if errs.KindOf(err) == errs.Interrupted && s.notifier != nil {
-		s.tasks.start(func() { s.notifier.awaitAbandoned(s.ctx, call, sub, op) })
+		s.tasks.Start(func() { s.notifier.awaitAbandoned(s.ctx, call, sub, op) })
 	}
 	if err == nil && res.Kind != errs.OK {
 		err = res.Kind
@@ -63,11 +64,5 @@ func (s *submitter) completed(sub ids.Subgroup) {
 // sync waits until all submitted operations, and all completed operations on subs, are durable on
 // every replica.
 func (s *submitter) sync(ctx context.Context, subs ...ids.Subgroup) error {
-	return waitKillable(ctx, func(ctx context.Context) error { return s.store.Sync(ctx, subs...) })
-}
-
-// await is a killable call.Wait.
-func await(ctx context.Context, call Call) (res Result, err error) {
-	err = waitKillable(ctx, func(ctx context.Context) error { res, err = call.Wait(ctx); return err })
-	return res, err
+	return vfs.WaitKillable(ctx, func(ctx context.Context) error { return s.store.Sync(ctx, subs...) })
 }

@@ -123,7 +123,7 @@ func (s *Server) Suspend(ctx context.Context) error {
 	if err := s.f.coalescer.flush(ctx); err != nil {
 		return err
 	}
-	if err := s.f.awaitTasks(ctx); err != nil {
+	if err := s.f.tasks.Wait(ctx); err != nil {
 		return err
 	}
 	c := s.f.save()
@@ -148,8 +148,8 @@ func (c *upgradeState) hasLocks() bool {
 // A lock belongs to the Store that took it, and cannot be handed to another. So lock requests wait for
 // the node.
 type StandIn struct {
-	Node        ids.NodeID    // Store.Self of the node
-	Incarnation uint32        // Store.Incarnation of the node
+	Node        ids.NodeID    // vfs.Store.Self of the node
+	Incarnation uint32        // vfs.Store.Incarnation of the node
 	Soft        time.Duration // after this, a lock request fails with EIO; 0 means never
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -11,16 +12,6 @@ import (
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
-
-// checkThinned fails with errs.Stale if a history budget has left less than need of an inode at a
-// timestamp. Callers check after reading. Pins do not protect against thinning, because a user
-// could otherwise exceed any budget by keeping old versions open.
-func (sr *stateReader) checkThinned(ino ids.Ino, at hlc.Timestamp, need namespace.Visibility) error {
-	if namespace.VisibilityAt(sr.store.Applied(ids.Namespace), ino, at) <= need {
-		return nil
-	}
-	return errs.New(errs.Stale, "inode %d at %v was discarded by a budget or a rule: see dfs retention", ino, at)
-}
 
 // errDiscarded is the error of a command for a path whose inode is not intact at a timestamp.
 func (f *filesystem) errDiscarded(path string, ino ids.Ino, at hlc.Timestamp) error {
@@ -36,24 +27,19 @@ func (f *filesystem) errDiscarded(path string, ino ids.Ino, at hlc.Timestamp) er
 	return hint.Add(err, "its nearest retained moment is %v", nearest)
 }
 
-// intact reports whether no history budget has affected an inode at a timestamp.
-func (sr *stateReader) intact(ino ids.Ino, at hlc.Timestamp) bool {
-	return sr.checkThinned(ino, at, namespace.Intact) == nil
-}
-
 // checkEntriesRetained is checkRetained for results that depend on all entries of a directory: a
 // listing, or that a name did not exist.
 func (h *history) checkEntriesRetained(ctx context.Context, n *node, err error) error {
 	err = h.checkRetained(ctx, n, err)
-	if n.kind == kindHistorical && (err == nil || kindOf(err) == errs.NotFound) {
-		err = cmp.Or(h.reads.checkThinned(n.ino, n.at, namespace.Intact), err)
+	if n.kind == kindHistorical && (err == nil || vfs.KindOf(err) == errs.NotFound) {
+		err = cmp.Or(h.reads.CheckThinned(n.ino, n.at, namespace.Intact), err)
 	}
 	return err
 }
 
 // readable narrows the retained timestamps to those at which history budgets have left a binding
 // readable.
-func (t nameBinding) readable(store Replica, retained retention.Retained) retention.Retained {
+func (t nameBinding) readable(store vfs.Replica, retained retention.Retained) retention.Retained {
 	return namespace.RetainedForEntry(store.Applied(ids.Namespace), retained, t.dir, t.ino, t.until)
 }
 

@@ -6,31 +6,17 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
-
-	"dfs/internal/leaf/hlc"
-	"dfs/internal/leaf/ids"
-	"dfs/namespace"
 )
-
-// mark returns a timestamp later than all operations so far.
-func (s *fakeStore) mark() hlc.Timestamp { return s.must(ids.Namespace, namespace.NoOp()).Timestamp }
-
-// trim discards the history before a timestamp, for one name in the root.
-func (s *fakeStore) trim(name string, before hlc.Timestamp) {
-	ino, _, _ := namespace.Lookup(s.Applied(ids.Namespace), ids.RootIno, name)
-	h := namespace.InodeHorizon{Ino: ino, Horizon: namespace.NextHorizon(s.index, ino, before)}
-	s.must(ids.Namespace, namespace.Trim{Cutoff: before, Inodes: []namespace.InodeHorizon{h}}.Encode())
-}
 
 func TestThinnedFile(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "echo 1 >f; mkdir @snapshots/s; echo 2 >f; echo old >quiet")
-	then := "@t=" + formatVersion(m.store.mark())
+	then := "@t=" + formatVersion(m.store.Mark())
 	m.sh(t, "echo 3 >f; echo 4 >f; echo new >quiet")
 	open, err := os.Open(filepath.Join(m.dir, then, "f"))
 	must(t, err)
 	defer open.Close()
-	m.store.trim("f", m.store.mark())
+	m.store.Trim("f", m.store.Mark())
 
 	if n, err := open.Read(make([]byte, 9)); n > 0 || err == nil {
 		t.Errorf("read %d bytes of a thinned version that was open: %v", n, err)
@@ -47,9 +33,9 @@ func TestThinnedFile(t *testing.T) {
 func TestThinnedDirectory(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir d; echo old >d/quiet; echo 1 >d/replaced; touch d/removed")
-	then := filepath.Join(m.dir, "@t="+formatVersion(m.store.mark()), "d")
+	then := filepath.Join(m.dir, "@t="+formatVersion(m.store.Mark()), "d")
 	m.sh(t, "cd d; echo new >quiet; rm removed; echo 2 >next; mv next replaced")
-	m.store.trim("d", m.store.mark())
+	m.store.Trim("d", m.store.Mark())
 
 	_, err := os.ReadDir(then)
 	wantErrno(t, "listing", err, unix.ESTALE)
@@ -67,9 +53,9 @@ func TestThinnedDirectory(t *testing.T) {
 func TestThinnedDirectoryHasNoStandIn(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir a b; echo a >a/f; echo b >b/f")
-	then := "@t=" + formatVersion(m.store.mark())
+	then := "@t=" + formatVersion(m.store.Mark())
 	m.sh(t, "mv b c; mv a b; chmod 700 b")
-	m.store.trim("b", m.store.mark())
+	m.store.Trim("b", m.store.Mark())
 	_, err := os.ReadFile(filepath.Join(m.dir, "b", then, "f"))
 	wantErrno(t, "a file in the thinned directory", err, unix.ENOENT)
 }

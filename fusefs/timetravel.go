@@ -11,6 +11,8 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -62,7 +64,7 @@ func (h *history) historicalInoOf(key nodeKey) uint64 {
 // lookupTimeTravel looks up a name that leads from a live directory into history. done is false for
 // other names. A name that cannot be resolved does not exist, and the reason is logged.
 func (f *filesystem) lookupTimeTravel(
-	ctx *caller, parent *node, name string, out *fuse.EntryOut,
+	ctx *vfs.Caller, parent *node, name string, out *fuse.EntryOut,
 ) (done bool, err error) {
 	p, timeTravel, err := parseTimeTravelName(name, f.cfg.Zone)
 	if f.cfg.History == HistoryOff || !timeTravel && !isReserved(name) {
@@ -81,14 +83,14 @@ func (f *filesystem) lookupTimeTravel(
 	}
 	tree := historicalTree{liveDir: parent.ino, route: name}
 	if err != nil || f.history.hasSnapshot(p.text) {
-		if at, unknown := f.history.snapshotTime(ctx, p.text); kindOf(unknown) != errs.NotFound {
+		if at, unknown := f.history.snapshotTime(ctx, p.text); vfs.KindOf(unknown) != errs.NotFound {
 			p.spec, p.anchored, tree.snapshot, err = Spec{At: at}, false, p.text, unknown
 		}
 	}
 	if err == nil {
 		err = f.enter(v, parent, tree, p, out)
 	}
-	switch k := kindOf(err); k {
+	switch k := vfs.KindOf(err); k {
 	case errs.OK, errs.Interrupted, errs.AccessDenied, errs.ReadOnly:
 	default:
 		f.log.Warn("failed to resolve time travel name", "name", name, "directory", parent.ino, "reason", err)
@@ -108,7 +110,7 @@ func (f *filesystem) enter(
 		return err
 	}
 	key, err := f.history.treeTop(v, tree, p.base, at)
-	if err == nil && p.spec.Relative() && readIntent(v.ctx.thread).entersDirectory() {
+	if err == nil && p.spec.Relative() && proc.SyscallOf(v.ctx.Thread).EntersDirectory() {
 		// The name will mean a later timestamp to the next process, and the kernel would then
 		// detach this caller's working directory. Redirect the caller to a name that never changes.
 		key = nodeKey{kind: kindAnchor, ino: parent.ino, name: anchorName(tree.route, at)}
@@ -122,7 +124,7 @@ func (f *filesystem) enter(
 
 // treeTop returns the key of tree.liveDir at a timestamp or, if base is not empty, of that entry.
 func (h *history) treeTop(v *authorizer, tree historicalTree, base string, at hlc.Timestamp) (nodeKey, error) {
-	r, err := h.reads.namespaceAt(v.ctx, at)
+	r, err := h.reads.NamespaceAt(v.ctx, at)
 	if err == nil {
 		err = h.checkNotMissed(at)
 	}
@@ -131,7 +133,7 @@ func (h *history) treeTop(v *authorizer, tree historicalTree, base string, at hl
 	}
 	dir, err := v.historicalDir(r, tree.liveDir)
 	if err != nil {
-		return nodeKey{}, errs.Wrap(kindOf(err), err, "the directory did not exist at %v", at)
+		return nodeKey{}, errs.Wrap(vfs.KindOf(err), err, "the directory did not exist at %v", at)
 	}
 	if base == "" {
 		tree.top = dir
@@ -144,7 +146,7 @@ func (h *history) treeTop(v *authorizer, tree historicalTree, base string, at hl
 		if denied := v.search(dir, at); denied != nil {
 			return nodeKey{}, denied
 		}
-		return nodeKey{}, errs.Wrap(kindOf(err), err, "%q did not exist at %v", base, at)
+		return nodeKey{}, errs.Wrap(vfs.KindOf(err), err, "%q did not exist at %v", base, at)
 	}
 	return tree.key(at, dir, base), nil
 }
@@ -196,7 +198,7 @@ func (h *history) resolveTime(
 			return 0, err
 		}
 	}
-	key := resolutionKey{process: processOf(v.ctx.thread), dir: parent.id, name: tree.route}
+	key := resolutionKey{process: proc.ProcessOf(v.ctx.Thread), dir: parent.id, name: tree.route}
 	at, ok := h.pins.resolve(key, now, requested, p.spec.Relative())
 	if !ok {
 		return 0, errs.New(errs.BeforeBeginning, "no history that old is retained: see dfs retention")
@@ -207,7 +209,7 @@ func (h *history) resolveTime(
 // cwdTimestamp returns the timestamp of the caller's working directory if that was entered through
 // the same relative name. Shells resolve $PWD again for every cd, and it must not change.
 func (h *history) cwdTimestamp(v *authorizer, tree historicalTree, base string) (hlc.Timestamp, bool) {
-	cwd, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", v.ctx.thread))
+	cwd, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", v.ctx.Thread))
 	_, rest, ok := strings.Cut(cwd, "/"+tree.route+anchorMark)
 	if !ok {
 		return 0, false
@@ -243,10 +245,10 @@ func (f *filesystem) lookupHistorical(v *authorizer, parent *node, name string, 
 func (f *filesystem) historicalEntry(v *authorizer, key nodeKey, out *fuse.EntryOut) error {
 	known := f.nodes.has(key)
 	n := f.nodes.ref(key)
-	v.ctx.impatient = !f.store.Local() // as in lookedUpEntry
+	v.ctx.Impatient = !f.store.Local() // as in lookedUpEntry
 	inode, err := f.attr(v.ctx, n, &out.Attr)
-	v.ctx.impatient = false
-	partial := errors.Is(err, errGroupDown)
+	v.ctx.Impatient = false
+	partial := errors.Is(err, vfs.ErrGroupDown)
 	if partial {
 		f.partialAttr(n, &inode, &out.Attr)
 		err = nil
@@ -291,13 +293,13 @@ func (f *filesystem) renumberOpenFiles(snapshot string, at hlc.Timestamp) {
 
 // authorizeStat authorizes GETATTR and STATX of a node that is not live, and returns how long the
 // kernel may cache the reply. Files were authorized when they were looked up.
-func (h *history) authorizeStat(ctx *caller, n *node, attr *fuse.Attr) (valid time.Duration, err error) {
+func (h *history) authorizeStat(ctx *vfs.Caller, n *node, attr *fuse.Attr) (valid time.Duration, err error) {
 	if !attr.IsDir() {
 		return historicalTTL, nil
 	}
 	v := h.authorizer(ctx)
 	// An open directory can outlive the history of its ancestors.
-	if err := v.authorize(n.nodeKey, 0); err != nil && kindOf(err) != errs.Stale {
+	if err := v.authorize(n.nodeKey, 0); err != nil && vfs.KindOf(err) != errs.Stale {
 		return 0, err
 	}
 	return 0, v.answerAccess(n.nodeKey, true)

@@ -13,6 +13,8 @@ import (
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -22,9 +24,9 @@ import (
 
 // timestamp returns the current time in @t= syntax. Subsequent operations get later timestamps.
 func (m *testMount) timestamp() string {
-	m.store.mu.Lock()
-	defer m.store.mu.Unlock()
-	at := m.store.clock.Now(m.store.Physical())
+	m.store.Mu.Lock()
+	defer m.store.Mu.Unlock()
+	at := m.store.Clock.Now(m.store.Physical())
 	return fmt.Sprintf("%d.%09d", at/1e9, at%1e9)
 }
 
@@ -206,8 +208,8 @@ func TestTimeTravelByVersionAndZone(t *testing.T) {
 	write(t, filepath.Join(m.dir, "f"), "first")
 	st := stat(t, filepath.Join(m.dir, "f"))
 	ino := ids.Ino(st.Ino)
-	res := m.store.must(m.store.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte("SECOND"))
-	m.store.must(m.store.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte("THIRD."))
+	res := m.store.Must(m.store.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte("SECOND"))
+	m.store.Must(m.store.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte("THIRD."))
 	for name, want := range map[string]string{
 		fmt.Sprintf("f@v=%v", res.Version):                                                "SECOND",
 		fmt.Sprintf("@v=%v/f", res.Version):                                               "SECOND",
@@ -226,7 +228,7 @@ func TestTimeTravelByVersionAndZone(t *testing.T) {
 
 // A relative time resolves to the same timestamp for one process, for a limited period.
 func TestRelativeTimes(t *testing.T) {
-	m := newPinTable(func() retention.Retained { return retention.Retained{} }, nil, nil, new(fakeStore).Local)
+	m := newPinTable(func() retention.Retained { return retention.Retained{} }, nil, nil, new(vfstest.Store).Local)
 	resolve := func(key resolutionKey, now hlc.Timestamp) hlc.Timestamp {
 		at, _ := m.resolve(key, now, now-hlc.Timestamp(10*time.Minute), true)
 		return at
@@ -261,7 +263,7 @@ func TestLongWalk(t *testing.T) {
 	now := 100 * minute
 	m := newPinTable(func() retention.Retained {
 		return retention.Retained{}
-	}, func() hlc.Timestamp { return now }, nil, new(fakeStore).Local)
+	}, func() hlc.Timestamp { return now }, nil, new(vfstest.Store).Local)
 	resolve := func() hlc.Timestamp {
 		at, _ := m.resolve(resolutionKey{process: 1, dir: 1, name: "@t=-10m"}, now, now-10*minute, true)
 		return at
@@ -423,11 +425,11 @@ func TestTouchMakesNoVersion(t *testing.T) {
 		}
 	}
 	ino := ids.Ino(stat(t, filepath.Join(m.dir, "f")).Ino)
-	m.store.must(m.store.DataShard(ino), contents.Charge{Quota: 7, Inos: []ids.Ino{ino}}.Encode())
+	m.store.Must(m.store.DataShard(ino), contents.Charge{Quota: 7, Inos: []ids.Ino{ino}}.Encode())
 	if got := names(); got != was {
 		t.Errorf("U8: versions after assigning a quota = %q, want %q", got, was)
 	}
-	m.store.expireHistory()
+	m.store.ExpireHistory()
 	if got := fmt.Sprintf("%q", m.versions(t, "", "f")); got != `["text"]` {
 		t.Errorf("U8: versions with only snapshots retained = %s", got)
 	}
@@ -449,14 +451,14 @@ func TestFailureBeginsNoRun(t *testing.T) {
 		write(t, filepath.Join(m.dir, what), "first")
 		f, err := os.OpenFile(filepath.Join(m.dir, what), os.O_RDWR, 0)
 		must(t, err)
-		m.store.failWith(func(sub ids.Subgroup, _ []byte) errs.Kind {
+		m.store.FailWith(func(sub ids.Subgroup, _ []byte) errs.Kind {
 			if sub == ids.Namespace {
 				return errs.OK
 			}
 			return errs.TooLarge
 		})
 		wantErrno(t, what, change(int(f.Fd())), unix.EFBIG)
-		m.store.failWith(nil)
+		m.store.FailWith(nil)
 		_, err = f.WriteAt([]byte("second"), 0)
 		must(t, err)
 		must(t, f.Close())
@@ -493,8 +495,8 @@ func TestVersionOfOtherNodeBetweenWrites(t *testing.T) {
 	must(t, err)
 	ino := ids.Ino(stat(t, filepath.Join(m.dir, "f")).Ino)
 	shard := m.store.DataShard(ino)
-	m.store.mustFrom(fakeOther, shard, contents.Begin(contents.Append{Ino: ino}.Encode()), []byte("2"))
-	m.store.mustFrom(fakeOther, shard, contents.Closed{Inos: []ids.Ino{ino}}.Encode())
+	m.store.MustFrom(vfstest.Other, shard, contents.Begin(contents.Append{Ino: ino}.Encode()), []byte("2"))
+	m.store.MustFrom(vfstest.Other, shard, contents.Closed{Inos: []ids.Ino{ino}}.Encode())
 	for _, text := range []string{"3", "4"} {
 		_, err := f.WriteString(text)
 		must(t, err)
@@ -534,10 +536,10 @@ func TestVersionsOfRename(t *testing.T) {
 }
 
 func testVersionsOfRename(t *testing.T, marks bool) {
-	s := newFakeStore()
-	defer s.close()
+	s := vfstest.NewStore()
+	defer s.Close()
 	create := func(name string) ids.Ino {
-		res := s.must(ids.Namespace, namespace.Create{
+		res := s.Must(ids.Namespace, namespace.Create{
 			Parent: ids.RootIno, Name: name, Mode: unix.S_IFREG | 0o644,
 		}.Encode())
 		made, err := namespace.DecodeCreateResult(res.Body)
@@ -551,9 +553,9 @@ func testVersionsOfRename(t *testing.T, marks bool) {
 			op = contents.Begin(op)
 		}
 		runEnded[ino] = last
-		res := s.must(s.DataShard(ino), op, []byte(text))
+		res := s.Must(s.DataShard(ino), op, []byte(text))
 		if marks && last {
-			s.must(s.DataShard(ino), contents.SetTimes{Ino: ino, KeepCtime: true}.Encode())
+			s.Must(s.DataShard(ino), contents.SetTimes{Ino: ino, KeepCtime: true}.Encode())
 		}
 		return res.Timestamp
 	}
@@ -563,7 +565,7 @@ func testVersionsOfRename(t *testing.T, marks bool) {
 	want = append(want, put(a, "3", true), put(a, "4", false))
 	b := create("b")
 	put(b, "5", true)
-	moved := s.must(ids.Namespace, namespace.Rename{
+	moved := s.Must(ids.Namespace, namespace.Rename{
 		OldParent: ids.RootIno, OldName: "b", NewParent: ids.RootIno, NewName: "a",
 	}.Encode())
 	want = append(want, moved.Timestamp, put(b, "6", true), put(b, "7", true))
@@ -584,8 +586,8 @@ func TestHistoryWithoutQuorum(t *testing.T) {
 	m := mount(t, func(c *Config) { c.rootTimeout = 50 * time.Millisecond })
 	write(t, filepath.Join(m.dir, "f"), "text")
 	then := "@t=" + m.timestamp()
-	m.store.hold(true)
-	m.store.submit(fakeOther, ids.Namespace, namespace.Create{
+	m.store.Hold(true)
+	m.store.SubmitFrom(vfstest.Other, ids.Namespace, namespace.Create{
 		Parent: ids.RootIno, Name: "late", Mode: unix.S_IFREG | 0o644,
 	}.Encode())
 	for _, how := range []string{"", "setpriv --reuid 65534 --clear-groups "} {
@@ -605,8 +607,8 @@ func TestHistoryWithoutQuorumShortAttempts(t *testing.T) {
 	m := mount(t, func(c *Config) { c.rootTimeout = 2 * time.Second })
 	write(t, filepath.Join(m.dir, "f"), "text")
 	then := "@t=" + m.timestamp()
-	m.store.hold(true)
-	m.store.submit(fakeOther, ids.Namespace, namespace.Create{
+	m.store.Hold(true)
+	m.store.SubmitFrom(vfstest.Other, ids.Namespace, namespace.Create{
 		Parent: ids.RootIno, Name: "late", Mode: unix.S_IFREG | 0o644,
 	}.Encode())
 	if got := m.sh(t, "for i in $(seq 60); do timeout 0.5 cat "+then+"/f && exit; done; true"); got != "text" {
@@ -615,7 +617,7 @@ func TestHistoryWithoutQuorumShortAttempts(t *testing.T) {
 }
 
 // doubtfulStore has a clock that was wrong at all times.
-type doubtfulStore struct{ Store }
+type doubtfulStore struct{ vfs.Store }
 
 func (doubtfulStore) CheckTime(hlc.Timestamp, bool) error { return errs.Invalid }
 
@@ -640,7 +642,7 @@ func TestTimesInDoubt(t *testing.T) {
 
 // skewedStore has timestamps that are ahead of its time by lead, and a system clock that has jumped.
 type skewedStore struct {
-	Store
+	vfs.Store
 	lead, jump time.Duration
 }
 

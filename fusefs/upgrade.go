@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -97,7 +96,7 @@ func (f *filesystem) flushForUpgrade(ctx context.Context) error {
 	if err := f.store.Sync(ctx); err != nil {
 		return err
 	}
-	if err := f.awaitTasks(ctx); err != nil {
+	if err := f.tasks.Wait(ctx); err != nil {
 		return err
 	}
 	if err := f.store.Sync(ctx); err != nil {
@@ -395,18 +394,4 @@ func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
 		t.released[ino] = struct{}{}
 	}
 	return rootID, t.byID(uint64(rootID)) != nil
-}
-
-// awaitTasks waits until the work that requests have left behind has ended.
-func (f *filesystem) awaitTasks(ctx context.Context) error {
-	poll := time.NewTicker(quiescePollInterval)
-	defer poll.Stop()
-	for f.tasks.running.Load() > 0 {
-		select {
-		case <-poll.C:
-		case <-ctx.Done():
-			return errs.Wrap(errs.Unavailable, ctx.Err(), "waiting until files are closed")
-		}
-	}
-	return nil
 }

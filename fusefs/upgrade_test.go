@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/mountpoint"
@@ -124,8 +125,8 @@ func FuzzUpgradeState(f *testing.F) {
 	}
 	f.Add(sample.encode())
 	f.Add([]byte{HandoverFormat})
-	store := newFakeStore()
-	f.Cleanup(store.close)
+	store := vfstest.NewStore()
+	f.Cleanup(store.Close)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		c, err := decodeUpgradeState(b)
 		if err != nil {
@@ -148,8 +149,8 @@ func FuzzUpgradeState(f *testing.F) {
 
 // U7, U19: fsync reports a write error from before the upgrade.
 func TestWriteErrorsSurviveUpgrade(t *testing.T) {
-	store := newFakeStore()
-	t.Cleanup(store.close)
+	store := vfstest.NewStore()
+	t.Cleanup(store.Close)
 	next := newFilesystem(t.Context(), Config{Store: store}.withDefaults())
 	c := sampleUpgradeState()
 	if err := next.restore(&c); err != nil {
@@ -265,19 +266,19 @@ func TestClientLocksSurviveUpgrade(t *testing.T) {
 func TestPauseTimeout(t *testing.T) {
 	m := mount(t)
 	write(t, filepath.Join(m.dir, "f"), "text")
-	m.store.replicasDown.Store(true)
+	m.store.ReplicasDown.Store(true)
 	reader := exec.Command("cat", filepath.Join(m.dir, "f"))
 	must(t, reader.Start())
 	defer reader.Wait()
 	defer reader.Process.Kill()
-	eventually(t, "the read blocks", func() bool { return m.store.blockedReads.Load() > 0 })
+	eventually(t, "the read blocks", func() bool { return m.store.BlockedReads.Load() > 0 })
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	if err := m.Pause(ctx); errs.KindOf(err) != errs.Unavailable {
 		t.Errorf("U19: %v", err)
 	}
 	m.sh(t, "echo new >g; ls -l")
-	m.store.replicasDown.Store(false)
+	m.store.ReplicasDown.Store(false)
 }
 
 // Aborting the mount is safe during Pause and Resume.

@@ -7,6 +7,9 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/vfs"
 )
 
 // A waitingRoom reads the connection of a suspended mount while no Server does, which lasts as long as the
@@ -27,7 +30,7 @@ type waitingRoom struct {
 type waitingRequest struct {
 	header
 	raw         []byte
-	interrupted func() bool // see interruptCheck; nil until the kernel sends an INTERRUPT
+	interrupted func() bool // see vfs.InterruptCheck; nil until the kernel sends an INTERRUPT
 }
 
 // Hold looks after the applications of a suspended mount until TakeOver or Close. A caller that is
@@ -71,7 +74,7 @@ func (w *waitingRoom) leave() (requests [][]byte) {
 func (w *waitingRoom) run() {
 	defer close(w.done)
 	buf := make([]byte, maxIO+headRoom)
-	tick := time.NewTicker(killPollInterval)
+	tick := time.NewTicker(vfs.KillPollInterval)
 	defer tick.Stop()
 	for {
 		for { // each caller has one request at a time, so this ends
@@ -104,7 +107,7 @@ func (w *waitingRoom) admit(request []byte) {
 	case len(request) >= inHeaderSize+8:
 		target := binary.NativeEndian.Uint64(request[inHeaderSize:])
 		if i := slices.IndexFunc(w.requests, func(r waitingRequest) bool { return r.unique == target }); i >= 0 {
-			w.requests[i].interrupted = interruptCheck(w.requests[i].thread, func() bool { return true })
+			w.requests[i].interrupted = vfs.InterruptCheck(proc.Threads{}, w.requests[i].thread, func() bool { return true })
 		}
 	}
 }
@@ -116,7 +119,7 @@ func (w *waitingRoom) verdict(r waitingRequest) unix.Errno {
 		return 0
 	}
 	switch signaled := r.interrupted != nil; {
-	case (signaled || r.opcode == opFlush) && isBeingKilled(r.thread), // a process also flushes as it exits
+	case (signaled || r.opcode == opFlush) && (proc.Threads{}).Killed(r.thread), // a process also flushes as it exits
 		signaled && isInterruptible(r.opcode) && r.interrupted():
 		return unix.EINTR
 	case w.soft > 0 && time.Since(w.opened) >= w.soft:

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
@@ -100,7 +101,7 @@ func TestClientBlockedServer(t *testing.T) {
 	if clientDir == "" {
 		t.Skip("runs in a child process")
 	}
-	store, how := newFakeStore(), os.Getenv("DFS_TEST_HOW")
+	store, how := vfstest.NewStore(), os.Getenv("DFS_TEST_HOW")
 	s, err := Mount(Config{MountPoint: clientDir, Store: store, Watchdog: !strings.HasPrefix(how, "no ")})
 	must(t, err)
 	if how == "no abort file" {
@@ -111,7 +112,7 @@ func TestClientBlockedServer(t *testing.T) {
 	defer f.Close()
 	must(t, f.Truncate(1<<20))
 	ino := ids.Ino(cachedIno(t, f))
-	store.hold(true)
+	store.Hold(true)
 	_, err = f.WriteAt([]byte("READ waits for this write"), 1<<19)
 	must(t, err)
 	must(t, unix.Fadvise(int(f.Fd()), 0, 1, unix.FADV_WILLNEED))

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -25,7 +26,7 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 	}
 	data = data[:in.Size]
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	if end := int64(in.Offset) + int64(in.Size); in.WriteFlags&fuse.WRITE_CACHE == 0 && !h.direct && !f.store.Local() {
 		locked := &h.n.mutableFile().remote.locked
 		defer locked.remove(locked.add(end-1, end, true)) // the kernel unlocks all pages but the last
@@ -65,7 +66,7 @@ func (f *filesystem) write(ctx context.Context, h *handle, in *fuse.WriteIn, dat
 		}
 	}
 	// A mapped page was changed before the file became immutable, but it still needs space.
-	if err := f.mayChange(ctx, h); err != nil && (!cached || kindOf(err) == errs.OverQuota) {
+	if err := f.mayChange(ctx, h); err != nil && (!cached || vfs.KindOf(err) == errs.OverQuota) {
 		return err
 	}
 	if h.lost.Load() { // the shard would refuse the write only after it has returned
@@ -241,9 +242,9 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fus
 	keep := in.Mode&unix.FALLOC_FL_KEEP_SIZE != 0
 	var op func() contents.Op
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.end()
+	defer ctx.End()
 	deletes := in.Mode&unix.FALLOC_FL_PUNCH_HOLE != 0
-	if err := f.mayChange(ctx, h); err != nil && !(deletes && kindOf(err) == errs.OverQuota) {
+	if err := f.mayChange(ctx, h); err != nil && !(deletes && vfs.KindOf(err) == errs.OverQuota) {
 		return f.toStatus("fallocate", err)
 	}
 	if in.Mode&^unix.FALLOC_FL_KEEP_SIZE != 0 {

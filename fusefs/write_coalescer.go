@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -19,24 +20,18 @@ import (
 // Batched writes have already returned, so they must be flushed before the mount submits anything
 // else (U17).
 type writeCoalescer struct {
-	store      coalescerStore
-	trackWrite func(fileWrite, Call) // adds a batch to its file's pending writes
+	store      vfs.Store
+	trackWrite func(fileWrite, vfs.Call) // adds a batch to its file's pending writes
 	log        *slog.Logger
 
 	wake chan struct{}
 
-	mu    killableMutex              // guards the fields below; held while submitting
+	mu    vfs.Mutex                  // guards the fields below; held while submitting
 	batch atomic.Pointer[writeBatch] // the unsubmitted batch, or nil; may be loaded without mu
 	data  []byte                     // payload of batch
 }
 
-// coalescerStore is the part of Store that writeCoalescer uses.
-type coalescerStore interface {
-	Writer
-	Replica
-}
-
-func newWriteCoalescer(store coalescerStore, trackWrite func(fileWrite, Call), log *slog.Logger) *writeCoalescer {
+func newWriteCoalescer(store vfs.Store, trackWrite func(fileWrite, vfs.Call), log *slog.Logger) *writeCoalescer {
 	return &writeCoalescer{store: store, trackWrite: trackWrite, log: log, wake: make(chan struct{}, 1)}
 }
 
@@ -46,11 +41,11 @@ type writeBatch struct {
 	h         *handle
 	quota     ids.Quota
 	parts     []contents.Part
-	atEnd     bool // an append; its only part starts at the kernel's end of file
-	prev      Call // the previous write, whose delivery triggers submission
+	atEnd     bool     // an append; its only part starts at the kernel's end of file
+	prev      vfs.Call // the previous write, whose delivery triggers submission
 
 	submitted chan struct{} // closed once call or err is set
-	call      Call
+	call      vfs.Call
 	err       error
 }
 
@@ -68,10 +63,10 @@ func (c *writeCoalescer) add(ctx context.Context, w fileWrite) (taken bool, err 
 	if len(w.data) > maxCoalescedWrite || !w.h.continuesRun() {
 		return false, nil
 	}
-	if err := c.mu.lock(ctx); err != nil {
+	if err := c.mu.Lock(ctx); err != nil {
 		return false, err
 	}
-	defer c.mu.unlock()
+	defer c.mu.Unlock()
 	if c.addLocked(w) {
 		return true, nil
 	}
@@ -83,10 +78,10 @@ func (c *writeCoalescer) add(ctx context.Context, w fileWrite) (taken bool, err 
 
 // tryAdd is the non-blocking form of add.
 func (c *writeCoalescer) tryAdd(w fileWrite) (taken bool) {
-	if len(w.data) > maxCoalescedWrite || !w.h.continuesRun() || !c.mu.tryLock() {
+	if len(w.data) > maxCoalescedWrite || !w.h.continuesRun() || !c.mu.TryLock() {
 		return false
 	}
-	defer c.mu.unlock()
+	defer c.mu.Unlock()
 	return c.addLocked(w) || c.trySubmitLocked() && c.addLocked(w)
 }
 
@@ -125,7 +120,7 @@ func (c *writeCoalescer) addLocked(w fileWrite) bool {
 	c.data = append(slices.Grow(c.data[:0], maxBatchBytes), w.data...)
 	c.batch.Store(b)
 	c.trackWrite(w, b)
-	poke(c.wake)
+	vfs.Poke(c.wake)
 	return true
 }
 
@@ -161,10 +156,10 @@ func (c *writeCoalescer) flush(ctx context.Context) error {
 	if c.batch.Load() == nil {
 		return nil
 	}
-	if err := c.mu.lock(ctx); err != nil {
+	if err := c.mu.Lock(ctx); err != nil {
 		return err
 	}
-	defer c.mu.unlock()
+	defer c.mu.Unlock()
 	return c.submitLocked(ctx)
 }
 
@@ -173,10 +168,10 @@ func (c *writeCoalescer) tryFlush() bool {
 	if c.batch.Load() == nil {
 		return true
 	}
-	if !c.mu.tryLock() {
+	if !c.mu.TryLock() {
 		return false
 	}
-	defer c.mu.unlock()
+	defer c.mu.Unlock()
 	return c.trySubmitLocked()
 }
 
@@ -198,12 +193,12 @@ func (c *writeCoalescer) submitLocked(ctx context.Context) error {
 	if b == nil {
 		return nil
 	}
-	var call Call
-	err := waitKillable(ctx, func(ctx context.Context) (err error) {
+	var call vfs.Call
+	err := vfs.WaitKillable(ctx, func(ctx context.Context) (err error) {
 		call, err = c.store.SubmitAdmitted(ctx, c.store.DataShard(b.h.n.ino), b.encode(), c.data)
 		return err
 	})
-	if kindOf(err) == errs.Interrupted {
+	if vfs.KindOf(err) == errs.Interrupted {
 		return err
 	}
 	c.finishLocked(call, err)
@@ -211,7 +206,7 @@ func (c *writeCoalescer) submitLocked(ctx context.Context) error {
 }
 
 // finishLocked records the outcome of submitting the batch.
-func (c *writeCoalescer) finishLocked(call Call, err error) {
+func (c *writeCoalescer) finishLocked(call vfs.Call, err error) {
 	b := c.batch.Load()
 	b.call, b.err = call, err
 	close(b.submitted)
@@ -247,13 +242,13 @@ func (c *writeCoalescer) run(ctx context.Context) {
 		if b == nil || waitDelivered(ctx, b.prev) != nil || c.batch.Load() != b {
 			continue
 		}
-		if c.mu.lock(ctx) != nil {
+		if c.mu.Lock(ctx) != nil {
 			return
 		}
 		if c.batch.Load() == b {
 			_ = c.submitLocked(ctx) // fails only if ctx ends
 		}
-		c.mu.unlock()
+		c.mu.Unlock()
 	}
 }
 
@@ -286,16 +281,16 @@ func (b *writeBatch) Ready() bool {
 }
 
 // Wait submits the batch if necessary and waits for its result.
-func (b *writeBatch) Wait(ctx context.Context) (Result, error) {
+func (b *writeBatch) Wait(ctx context.Context) (vfs.Result, error) {
 	select {
 	case <-b.submitted:
 	default:
 		if err := b.coalescer.flush(ctx); err != nil {
-			return Result{}, err
+			return vfs.Result{}, err
 		}
 	}
 	if b.err != nil {
-		return Result{}, b.err
+		return vfs.Result{}, b.err
 	}
 	return b.call.Wait(ctx)
 }

@@ -14,20 +14,6 @@ import (
 	"dfs/internal/fs/contents"
 )
 
-// queuedWrites formats the undelivered writes with their lengths, as in "Write(5) Append(7)".
-func (s *fakeStore) queuedWrites() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	var words []string
-	for _, c := range s.queue {
-		if op, err := contents.Decode(c.op); err == nil && len(c.data) > 0 {
-			words = append(words, fmt.Sprintf("%s(%d)", strings.TrimPrefix(fmt.Sprintf("%T", op), "objects."),
-				len(c.data)))
-		}
-	}
-	return strings.Join(words, " ")
-}
-
 // U17: small writes are coalesced while an earlier one is in flight, and later operations do not
 // overtake them.
 func TestSmallWritesAreCoalesced(t *testing.T) {
@@ -53,28 +39,28 @@ func TestSmallWritesAreCoalesced(t *testing.T) {
 			m.awaitWrites(t, file)
 		}
 		text = "first\n"
-		m.store.hold(true)
-		defer m.store.hold(false)
+		m.store.Hold(true)
+		defer m.store.Hold(false)
 		for i := range 10 {
 			write(fmt.Sprintf("line %d\n", i))
 		}
-		if got := m.store.queuedWrites(); got != op+"(7)" {
+		if got := m.store.QueuedWrites(); got != op+"(7)" {
 			t.Errorf("submitted after ten writes: %s, want only the first", got)
 		}
 		if _, err := other.WriteString("later"); err != nil {
 			t.Fatal(err)
 		}
 		want := op + "(7) " + op + "(63) Write(5)"
-		if got := m.store.queuedWrites(); got != want {
+		if got := m.store.QueuedWrites(); got != want {
 			t.Errorf("U17: submitted: %s\nwant %s", got, want)
 		}
 		write(strings.Repeat("large", maxCoalescedWrite))
 		write("small")
 		write("er")
-		if got := m.store.queuedWrites(); len(got) <= len(want) || m.f.coalescer.batch.Load() == nil {
+		if got := m.store.QueuedWrites(); len(got) <= len(want) || m.f.coalescer.batch.Load() == nil {
 			t.Errorf("want the large write submitted and the small ones buffered, got %s", got)
 		}
-		m.store.hold(false)
+		m.store.Hold(false)
 		eventually(t, "the batch is flushed in the background", func() bool { return m.f.coalescer.batch.Load() == nil })
 		if b, err := os.ReadFile(f.Name()); err != nil || string(b) != text {
 			t.Errorf("U7: the file has %d bytes, want %d, %v", len(b), len(text), err)
@@ -96,17 +82,17 @@ func TestScatteredWritesAreCoalesced(t *testing.T) {
 	}
 	put(4999, "e")
 	m.awaitWrites(t, f)
-	m.store.hold(true)
-	defer m.store.hold(false)
+	m.store.Hold(true)
+	defer m.store.Hold(false)
 	put(0, "first")
 	for i := range maxBatchParts + 1 {
 		put(i*7919%4999, "x")
 		put(i*7919%4999+1, "y")
 	}
-	if got := m.store.queuedWrites(); got != fmt.Sprintf("Write(5) WriteMany(%d)", 2*maxBatchParts) {
+	if got := m.store.QueuedWrites(); got != fmt.Sprintf("Write(5) WriteMany(%d)", 2*maxBatchParts) {
 		t.Errorf("submitted: %s", got)
 	}
-	m.store.hold(false)
+	m.store.Hold(false)
 	if b, err := os.ReadFile(f.Name()); err != nil || string(b) != string(want) {
 		t.Errorf("wrong contents (err = %v)", err)
 	}
@@ -125,16 +111,16 @@ func TestUnmountFlushesBatch(t *testing.T) {
 		f := m.openFile(t, "f", os.O_RDWR)
 		_, _ = f.WriteString("first")
 		m.awaitWrites(t, f)
-		m.store.hold(true)
+		m.store.Hold(true)
 		for range 3 {
 			_, err := f.WriteString("x")
 			must(t, err)
 		}
 		end(m)
-		if got := m.store.queuedWrites(); got != "Write(1) Write(2)" {
+		if got := m.store.QueuedWrites(); got != "Write(1) Write(2)" {
 			t.Errorf("U7: %s: submitted: %s", name, got)
 		}
-		m.store.hold(false)
+		m.store.Hold(false)
 		f.Close()
 	}
 }
@@ -144,16 +130,16 @@ func TestUnmountFlushesBatch(t *testing.T) {
 func TestBatchSurvivesFullDisk(t *testing.T) {
 	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDWR)
-	m.store.hold(true)
-	defer m.store.hold(false)
+	m.store.Hold(true)
+	defer m.store.Hold(false)
 	for range 3 {
 		_, err := f.WriteString("taken")
 		must(t, err)
 	}
-	m.store.diskFull.Store(true)
+	m.store.DiskFull.Store(true)
 	_, err := f.WriteString("refused")
 	wantErrno(t, "a write to a full disk", err, syscall.ENOSPC)
-	m.store.hold(false)
+	m.store.Hold(false)
 	wantErrno(t, "U7: fsync", f.Sync(), 0)
 	if b, err := os.ReadFile(f.Name()); string(b) != "takentakentaken" {
 		t.Errorf("U7: contents = %q, %v", b, err)
@@ -173,8 +159,8 @@ func TestCloseAndFsyncFlushBatch(t *testing.T) {
 		{"fsync", func() { _ = f.Sync() }},
 		{"close", func() { _ = unix.Close(dup(t, f)) }}, // last, because its delayed report flushes any batch
 	} {
-		m.store.hold(true)
-		defer m.store.hold(false)
+		m.store.Hold(true)
+		defer m.store.Hold(false)
 		for range 3 {
 			if _, err := f.WriteString("x"); err != nil {
 				t.Fatal(err)
@@ -184,8 +170,8 @@ func TestCloseAndFsyncFlushBatch(t *testing.T) {
 			t.Error("no write was buffered")
 		}
 		asked := inBackground(c.ask)
-		eventually(t, c.name+" flushes the batch", func() bool { return m.store.queuedWrites() == "Write(1) Write(2)" })
-		m.store.hold(false)
+		eventually(t, c.name+" flushes the batch", func() bool { return m.store.QueuedWrites() == "Write(1) Write(2)" })
+		m.store.Hold(false)
 		<-asked
 		m.awaitWrites(t, f)
 	}
@@ -205,20 +191,20 @@ func TestRunStartsAtFirstSubmittedWrite(t *testing.T) {
 			_, status := w.f.Write(nil, &fuse.WriteIn{Fh: fh, Size: uint32(size)}, data)
 			return status
 		}
-		w.store.noQuorum.Store(true)
+		w.store.NoQuorum.Store(true)
 		if write() == fuse.OK {
 			t.Error("write succeeded without quorum")
 		}
-		w.store.noQuorum.Store(false)
-		w.store.hold(true)
+		w.store.NoQuorum.Store(false)
+		w.store.Hold(true)
 		if status := write(); status != fuse.OK {
 			t.Fatal(status)
 		}
-		w.store.mu.Lock()
-		if !contents.Begins(w.store.queue[0].op) {
+		w.store.Mu.Lock()
+		if !contents.Begins(w.store.Queue[0].Op) {
 			t.Errorf("U8: the first submitted write (%d bytes) does not start a run", size)
 		}
-		w.store.mu.Unlock()
+		w.store.Mu.Unlock()
 	}
 }
 
@@ -233,8 +219,8 @@ func TestOverwritesAreCoalescedInPlace(t *testing.T) {
 	}
 	put(0, "....................")
 	m.awaitWrites(t, f)
-	m.store.hold(true)
-	defer m.store.hold(false)
+	m.store.Hold(true)
+	defer m.store.Hold(false)
 	put(0, "a")
 	put(2, "bb")
 	put(10, "cccccc")
@@ -243,10 +229,10 @@ func TestOverwritesAreCoalescedInPlace(t *testing.T) {
 	put(15, "ff") // reaches beyond the range
 	put(2, "g")   // within an earlier range
 	must(t, m.f.coalescer.flush(t.Context()))
-	if got, want := m.store.queuedWrites(), "Write(1) WriteMany(11)"; got != want {
+	if got, want := m.store.QueuedWrites(), "Write(1) WriteMany(11)"; got != want {
 		t.Errorf("submitted %s, want %s", got, want)
 	}
-	m.store.hold(false)
+	m.store.Hold(false)
 	if got, want := read(t, f.Name()), "a.gb......ddeedff..."; got != want {
 		t.Errorf("the file has %q, want %q", got, want)
 	}

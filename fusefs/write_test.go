@@ -18,6 +18,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -54,7 +56,7 @@ func isDone(done <-chan struct{}) bool {
 func TestWritesArePipelined(t *testing.T) {
 	m := mount(t)
 	f, large := m.openFile(t, "f", os.O_RDWR), make([]byte, 2*maxCoalescedWrite)
-	m.store.hold(true)
+	m.store.Hold(true)
 	for i := range 10 {
 		if _, err := f.WriteAt(large, int64(i*len(large))); err != nil {
 			t.Fatalf("U7: write with delivery paused: %v", err)
@@ -72,11 +74,11 @@ func TestWritesArePipelined(t *testing.T) {
 	})
 	fd := dup(t, f)
 	closed := inBackground(func() { unix.Close(fd) })
-	eventually(t, "all writes are queued", func() bool { return m.store.undelivered() >= 10 })
+	eventually(t, "all writes are queued", func() bool { return m.store.Undelivered() >= 10 })
 	if isDone(looked) || isDone(closed) {
 		t.Error("U7: fstat or close did not wait for pending writes")
 	}
-	m.store.hold(false)
+	m.store.Hold(false)
 	<-looked
 	<-closed
 	if size != int64(10*len(large)) {
@@ -92,18 +94,6 @@ func cachedIno(t testing.TB, f *os.File) uint64 {
 	return st.Ino
 }
 
-// failWrites makes writes fail with k at delivery, after write(2) has returned.
-func (s *fakeStore) failWrites(k errs.Kind) {
-	s.failWith(func(sub ids.Subgroup, op []byte) errs.Kind {
-		if o, err := contents.Decode(op); sub != ids.Namespace && err == nil {
-			if _, ok := o.(contents.Write); ok {
-				return k
-			}
-		}
-		return errs.OK
-	})
-}
-
 // U7: an asynchronous write error is reported once, by the next write, fsync or close.
 func TestLateErrors(t *testing.T) {
 	m := mount(t)
@@ -114,12 +104,12 @@ func TestLateErrors(t *testing.T) {
 	}
 	for name, call := range calls {
 		f := m.openFile(t, name, os.O_RDWR)
-		m.store.failWrites(errs.NoSpace)
+		m.store.FailWrites(errs.NoSpace)
 		if _, err := f.WriteString("lost"); err != nil {
 			t.Errorf("%s: the first write: %v", name, err)
 		}
 		m.awaitWrites(t, f)
-		m.store.failWrites(errs.OK)
+		m.store.FailWrites(errs.OK)
 		wantErrno(t, "U7: "+name+" after a lost write", call(f), syscall.ENOSPC)
 		wantErrno(t, "U7: "+name+" again", call(f), 0)
 	}
@@ -130,11 +120,11 @@ func TestLateErrors(t *testing.T) {
 func TestFsyncReportsWriteErrors(t *testing.T) {
 	m := mount(t)
 	writer, syncer := m.openFile(t, "f", os.O_RDWR), m.openFile(t, "f", os.O_RDWR)
-	m.store.failWrites(errs.NoSpace)
+	m.store.FailWrites(errs.NoSpace)
 	_, err := writer.WriteString("lost")
 	must(t, err)
 	m.awaitWrites(t, writer)
-	m.store.failWrites(errs.OK)
+	m.store.FailWrites(errs.OK)
 	_, err = writer.WriteString("more")
 	wantErrno(t, "the next write", err, syscall.ENOSPC)
 	later := m.openFile(t, "f", os.O_RDONLY)
@@ -149,10 +139,10 @@ func TestFsyncReportsWriteErrors(t *testing.T) {
 func TestPageAfterLostWrite(t *testing.T) {
 	w := newWire(t)
 	fh := w.openNew("f")
-	w.store.failWrites(errs.NoSpace)
+	w.store.FailWrites(errs.NoSpace)
 	w.writePages(fh)
 	eventually(t, "the write fails", w.f.handles.get(fh).n.file().writes.idle)
-	w.store.failWrites(errs.OK)
+	w.store.FailWrites(errs.OK)
 	if _, status := w.f.Write(nil, &fuse.WriteIn{
 		Fh: fh, Size: 4, WriteFlags: fuse.WRITE_CACHE,
 	}, []byte("page")); !status.Ok() {
@@ -182,7 +172,7 @@ func TestPendingIsBounded(t *testing.T) {
 	m := mount(t, func(c *Config) { c.MaxPending = 4 })
 	f, large := m.openFile(t, "f", os.O_RDWR), make([]byte, 2*maxCoalescedWrite)
 	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
-	m.store.hold(true)
+	m.store.Hold(true)
 	done := inBackground(func() {
 		for i := range int64(8) {
 			_, _ = f.WriteAt(large, i*int64(len(large)))
@@ -192,7 +182,7 @@ func TestPendingIsBounded(t *testing.T) {
 	if isDone(done) {
 		t.Error("U7: writes beyond MaxPending did not block")
 	}
-	m.store.hold(false)
+	m.store.Hold(false)
 	<-done
 	if got := stat(t, f.Name()).Size; got != int64(8*len(large)) {
 		t.Errorf("size %d", got)
@@ -202,33 +192,33 @@ func TestPendingIsBounded(t *testing.T) {
 func TestStrictAndSync(t *testing.T) {
 	m := mount(t, func(c *Config) { c.Strict = true })
 	f := m.openFile(t, "strict", os.O_RDWR)
-	m.store.hold(true)
+	m.store.Hold(true)
 	done := inBackground(func() { _, _ = f.WriteString("x") })
-	eventually(t, "the write is submitted", func() bool { return m.store.undelivered() == 1 })
+	eventually(t, "the write is submitted", func() bool { return m.store.Undelivered() == 1 })
 	if isDone(done) {
 		t.Error("a strict write did not wait")
 	}
-	m.store.hold(false)
+	m.store.Hold(false)
 	<-done
 
 	m = mount(t)
 	for _, flag := range []int{unix.O_SYNC, unix.O_DSYNC} {
 		f := m.openFile(t, fmt.Sprint(flag), os.O_RDWR|flag)
-		before := m.store.syncs.Load()
+		before := m.store.Syncs.Load()
 		_, err := f.WriteString("x")
 		must(t, err)
-		if m.store.syncs.Load() == before { // some kernels send FSYNC as well
+		if m.store.Syncs.Load() == before { // some kernels send FSYNC as well
 			t.Errorf("flags %#x: a write was not persisted", flag)
 		}
 	}
 	f = m.openFile(t, "f", os.O_RDWR)
-	before := m.store.syncs.Load()
+	before := m.store.Syncs.Load()
 	must(t, f.Sync())
 	d, err := os.Open(m.dir)
 	must(t, err)
 	defer d.Close()
 	must(t, d.Sync())
-	if m.store.syncs.Load() != before+2 {
+	if m.store.Syncs.Load() != before+2 {
 		t.Error("fsync of a file and a directory did not persist")
 	}
 }
@@ -243,7 +233,7 @@ func TestAppends(t *testing.T) {
 		_, err := a.WriteString("a")
 		must(t, err)
 		if i%5 == 0 {
-			m.store.mustFrom(fakeOther, m.store.DataShard(ino), contents.Append{Ino: ino}.Encode(), []byte("o"))
+			m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), contents.Append{Ino: ino}.Encode(), []byte("o"))
 		}
 		_, err = b.WriteString("b")
 		must(t, err)
@@ -294,8 +284,8 @@ func TestUnprivilegedWritesArePipelined(t *testing.T) {
 	f := m.openFile(t, "f", os.O_RDWR)
 	must(t, f.Chmod(0o666|os.ModeSetgid))
 	must(t, unix.Fsetxattr(int(f.Fd()), "user.a", []byte("b"), 0))
-	m.store.hold(true)
-	defer m.store.hold(false)
+	m.store.Hold(true)
+	defer m.store.Hold(false)
 	wrote := inBackground(func() {
 		runtime.LockOSThread() // the thread ends with the goroutine
 		defer unix.Setfsuid(0) // unless it is the main thread
@@ -325,11 +315,11 @@ func testKilledCaller(t *testing.T, m *testMount) {
 		{"ln -s nowhere", "l", true},
 		{"unlink", "f", false}, // last, or a LOOKUP could wait behind the held release of the orphan
 	} {
-		m.store.hold(true)
+		m.store.Hold(true)
 		args := append(strings.Fields(c.program), filepath.Join(m.dir, c.name))
 		cmd := exec.Command(args[0], args[1:]...)
 		must(t, cmd.Start())
-		eventually(t, "the operation is queued", func() bool { return m.store.hasQueued(c.name) })
+		eventually(t, "the operation is queued", func() bool { return m.store.HasQueued(c.name) })
 		must(t, cmd.Process.Signal(syscall.SIGWINCH)) // ignored by default
 		must(t, cmd.Process.Signal(syscall.SIGTERM))
 		_ = cmd.Wait()
@@ -337,7 +327,7 @@ func testKilledCaller(t *testing.T, m *testMount) {
 			t.Errorf("%s ended with %v", c.program, cmd.ProcessState)
 		}
 		eventually(t, "the interruption is counted", func() bool { return m.Stats().Interrupted == uint64(i)+1 })
-		m.store.hold(false)
+		m.store.Hold(false)
 		eventually(t, "the abandoned operation takes effect", func() bool {
 			_, err := os.Lstat(filepath.Join(m.dir, c.name))
 			return errors.Is(err, os.ErrNotExist) != c.there
@@ -348,7 +338,7 @@ func testKilledCaller(t *testing.T, m *testMount) {
 // A killed process exits without waiting for its pending writes, which are still delivered.
 func TestKilledCallerCloses(t *testing.T) {
 	m := mount(t)
-	defer m.store.hold(false)
+	defer m.store.Hold(false)
 	cmd := exec.Command("sh", "-c", "exec 3>"+m.dir+"/f; echo; read go; echo x >&3; read end")
 	in, err := cmd.StdinPipe()
 	must(t, err)
@@ -357,15 +347,15 @@ func TestKilledCallerCloses(t *testing.T) {
 	must(t, cmd.Start())
 	_, err = out.Read(make([]byte, 1))
 	must(t, err)
-	m.store.hold(true)
+	m.store.Hold(true)
 	_, err = fmt.Fprintln(in)
 	must(t, err)
-	eventually(t, "the write is queued", func() bool { return m.store.undelivered() > 0 })
+	eventually(t, "the write is queued", func() bool { return m.store.Undelivered() > 0 })
 	must(t, cmd.Process.Signal(syscall.SIGTERM))
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
 	eventually(t, "the process exits", func() bool { return len(ended) > 0 })
-	m.store.hold(false)
+	m.store.Hold(false)
 	eventually(t, "the write is visible", func() bool { return read(t, filepath.Join(m.dir, "f")) == "x\n" })
 }
 
@@ -375,14 +365,14 @@ func TestInterruptedContextStaysCancelled(t *testing.T) {
 	w := newWire(t)
 	signal := make(chan struct{})
 	c := w.f.caller(signal, &fuse.InHeader{})
-	defer c.end()
+	defer c.End()
 	close(signal)
 	tries := 0
-	err := waitKillable(c, func(ctx context.Context) error {
+	err := vfs.WaitKillable(c, func(ctx context.Context) error {
 		tries++
 		return errs.Wrap(errs.Interrupted, ctx.Err(), "try %d", tries)
 	})
-	if tries != 2 || kindOf(err) != errs.Interrupted {
+	if tries != 2 || vfs.KindOf(err) != errs.Interrupted {
 		t.Errorf("%d tries, then %v", tries, err)
 	}
 	select {
@@ -393,27 +383,9 @@ func TestInterruptedContextStaysCancelled(t *testing.T) {
 	if c.Err() == nil {
 		t.Error("Err returned nil after cancellation")
 	}
-	err = waitKillable(c, func(ctx context.Context) error { tries++; return ctx.Err() })
+	err = vfs.WaitKillable(c, func(ctx context.Context) error { tries++; return ctx.Err() })
 	if tries != 3 || err != nil {
 		t.Errorf("%d tries, then %v: a signal counts once", tries, err)
-	}
-}
-
-func TestSigkillPending(t *testing.T) {
-	for status, want := range map[string]bool{
-		"Name:\tx\nSigPnd:\t0000000000000000\nShdPnd:\t0000000000000000\n": false,
-		"SigPnd:\t0000000000000100\nShdPnd:\t0000000000000000\n":           true,
-		"SigPnd:\t0000000000000000\nShdPnd:\t0000000000000100\n":           true,
-		"SigPnd:\t0000000000400000\nShdPnd:\t0000000000000000\n":           false, // SIGURG
-		"": false, "SigPnd:\n": false, "SigPnd: x\n": false,
-	} {
-		if isPending([]byte(status), unix.SIGKILL) != want {
-			t.Errorf("%q: %v", status, !want)
-		}
-	}
-	if processOf(uint32(os.Getpid())) != uint32(os.Getpid()) || processOf(0) != 0 ||
-		isBeingKilled(uint32(os.Getpid())) || isBeingKilled(0) {
-		t.Error("wrong process ID or kill status for this process or PID 0")
 	}
 }
 
@@ -448,7 +420,7 @@ func TestPrivilegesAreKilled(t *testing.T) {
 }
 
 // busyStore always reports operations in flight.
-type busyStore struct{ *fakeStore }
+type busyStore struct{ *vfstest.Store }
 
 func (busyStore) CanReadLatest(...ids.Subgroup) bool { return false }
 
@@ -466,7 +438,7 @@ func TestPrivilegesAreCheckedOnce(t *testing.T) {
 		}
 	}
 	write()
-	w.store.hold(true)
+	w.store.Hold(true)
 	w.writePages(fh)
 	next := inBackground(write)
 	eventually(t, "the write returns with an earlier one pending (U7)", func() bool { return isDone(next) })

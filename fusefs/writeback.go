@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 )
 
@@ -25,9 +26,9 @@ import (
 // sync_file_range(2), which sends no request if the file is clean. A file that cannot be opened is
 // invalidated instead, which also writes it back but empties its cache.
 type writeback struct {
-	store     Replica
+	store     vfs.Replica
 	twins     *twins
-	tasks     *backgroundTasks
+	tasks     *vfs.Tasks
 	dropPages func(*node) // invalidates a file's cached pages
 	log       *slog.Logger
 
@@ -41,10 +42,10 @@ type writeback struct {
 	handles map[*node]int // number of O_RDWR handles
 	holding bool          // root is open
 
-	busy    killableMutex // guards the fields below; held while waiting for the kernel
-	running bool          // descriptors may be opened
-	root    int           // -1 if closed
-	private bool          // root does not keep the mount busy
+	busy    vfs.Mutex // guards the fields below; held while waiting for the kernel
+	running bool      // descriptors may be opened
+	root    int       // -1 if closed
+	private bool      // root does not keep the mount busy
 	files   map[*node]int
 }
 
@@ -59,7 +60,7 @@ const (
 )
 
 func newWriteback(
-	store Replica, twins *twins, tasks *backgroundTasks, dropPages func(*node), log *slog.Logger,
+	store vfs.Replica, twins *twins, tasks *vfs.Tasks, dropPages func(*node), log *slog.Logger,
 ) *writeback {
 	return &writeback{
 		store: store, twins: twins, tasks: tasks, dropPages: dropPages, log: log,
@@ -93,7 +94,7 @@ func (w *writeback) released(h *handle) {
 	delete(w.handles, h.n)
 	w.twins.untrack(h.n.ino)
 	if w.holding {
-		poke(w.wake)
+		vfs.Poke(w.wake)
 	}
 }
 
@@ -121,18 +122,18 @@ func (w *writeback) flush(ctx context.Context) error {
 	if len(nodes) == 0 {
 		return nil
 	}
-	if err := w.busy.lock(ctx); err != nil {
+	if err := w.busy.Lock(ctx); err != nil {
 		return err
 	}
 	done := make(chan struct{})
-	w.tasks.start(func() { // the system calls cannot be interrupted
+	w.tasks.Start(func() { // the system calls cannot be interrupted
 		defer close(done)
-		defer w.busy.unlock()
+		defer w.busy.Unlock()
 		for _, n := range nodes {
 			w.flushFile(n)
 		}
 	})
-	return waitKillable(ctx, func(ctx context.Context) error {
+	return vfs.WaitKillable(ctx, func(ctx context.Context) error {
 		select {
 		case <-done:
 			return nil
@@ -149,7 +150,7 @@ func (w *writeback) flushFile(n *node) {
 		if w.empty(n) { // as most lock files are
 			return
 		}
-		if !isDown(w.store, w.store.DataShard(n.ino)) { // or the open would fail
+		if !vfs.IsDown(w.store, w.store.DataShard(n.ino)) { // or the open would fail
 			fd, ok = w.open(n)
 		}
 		if !ok {
@@ -158,7 +159,7 @@ func (w *writeback) flushFile(n *node) {
 		}
 		if len(w.files) < maxWritebackFiles {
 			w.files[n] = fd
-			poke(w.wake) // its last handle may have been released meanwhile
+			vfs.Poke(w.wake) // its last handle may have been released meanwhile
 		} else {
 			defer unix.Close(fd)
 		}
@@ -171,7 +172,7 @@ func (w *writeback) flushFile(n *node) {
 }
 
 func (w *writeback) empty(n *node) bool {
-	if !n.file().writes.idle() || isRemote(w.store, w.store.DataShard(n.ino)) {
+	if !n.file().writes.idle() || vfs.IsRemote(w.store, w.store.DataShard(n.ino)) {
 		return false // a cached size may be out of date
 	}
 	a, _ := contents.Stat(w.store.Applied(w.store.DataShard(n.ino)), n.ino)
@@ -194,7 +195,7 @@ func (w *writeback) holdRoot() bool {
 			w.mu.Lock()
 			w.root, w.private, w.holding = fd, private, true
 			w.mu.Unlock()
-			poke(w.wake)
+			vfs.Poke(w.wake)
 		}
 	}
 	return w.root >= 0
@@ -226,8 +227,8 @@ func (w *writeback) run(ctx context.Context) {
 }
 
 func (w *writeback) exclusively(do func()) {
-	_ = w.busy.lock(context.Background()) // fails only if the context ends
-	defer w.busy.unlock()
+	_ = w.busy.Lock(context.Background()) // fails only if the context ends
+	defer w.busy.Unlock()
 	do()
 }
 

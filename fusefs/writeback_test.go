@@ -26,7 +26,7 @@ func TestWriteback(t *testing.T) {
 			m := mount(t)
 			m.f.writeback.exclusively(func() { change(m.f.writeback) })
 			m.client(t, "^TestClientWriteback$")
-			if syncs := m.store.syncs.Load(); syncs != 0 {
+			if syncs := m.store.Syncs.Load(); syncs != 0 {
 				t.Errorf("writeback waited for the disks %d times", syncs)
 			}
 			eventually(t, "all handles are closed", func() bool { return m.Stats().Handles == 0 })

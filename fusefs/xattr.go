@@ -8,6 +8,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -38,7 +39,7 @@ func knownXattr(name string) bool {
 			return true
 		}
 	}
-	return name == aclAccess || name == aclDefault
+	return name == vfs.ACLAccess || name == vfs.ACLDefault
 }
 
 // RemoveXAttr is removexattr(2).
@@ -52,18 +53,11 @@ func (f *filesystem) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr 
 	err := f.changeInode(cancel, h, func(ino ids.Ino) []byte {
 		return namespace.RemoveXattr{Ino: ino, Name: attr}.Encode()
 	})
-	if (attr == aclAccess || attr == aclDefault) && errs.KindOf(err) == errs.NoAttribute {
+	if (attr == vfs.ACLAccess || attr == vfs.ACLDefault) && errs.KindOf(err) == errs.NoAttribute {
 		return fuse.OK // as on other filesystems, removing a missing ACL succeeds
 	}
 	return f.toStatus("removexattr", err)
 }
-
-// The attributes that hold POSIX ACLs. @history shows its directory's access ACL, because the mode
-// bits alone would grant too much.
-const (
-	aclAccess  = "system.posix_acl_access"
-	aclDefault = "system.posix_acl_default"
-)
 
 // GetXAttr is getxattr(2).
 func (f *filesystem) GetXAttr(
@@ -76,11 +70,11 @@ func (f *filesystem) GetXAttr(
 	if !knownXattr(attr) {
 		return 0, f.toStatus("getxattr", errs.NotSupported)
 	}
-	if n.virtual() && attr != aclAccess || n.isSnapshotDir() && attr == aclAccess {
+	if n.virtual() && attr != vfs.ACLAccess || n.isSnapshotDir() && attr == vfs.ACLAccess {
 		return 0, f.toStatus("getxattr", errs.NoAttribute)
 	}
 	ctx := f.caller(cancel, h)
-	defer ctx.end()
+	defer ctx.End()
 	if strings.HasPrefix(attr, "user.") { // these take read permission, see xattr(7)
 		if err := f.history.authorizer(ctx).authorize(n.nodeKey, namespace.MayRead); err != nil {
 			return 0, f.toStatus("getxattr", err)
@@ -99,8 +93,8 @@ func (f *filesystem) GetXAttr(
 
 // readXattr is namespace.GetXattr with a killable wait. It reads only the inode if that has no
 // attributes, so that the kernel's query for the ACL of the root needs no quorum; see forTraversal.
-func (f *filesystem) readXattr(ctx *caller, r index.Reader, n *node, name string) ([]byte, error) {
-	return fetchNames(ctx, f.store, func() ([]byte, error) {
+func (f *filesystem) readXattr(ctx *vfs.Caller, r index.Reader, n *node, name string) ([]byte, error) {
+	return vfs.FetchNames(ctx, f.store, func() ([]byte, error) {
 		inode, err := namespace.Stat(r, n.ino)
 		if err != nil || inode.XattrBytes == 0 {
 			return nil, cmp.Or[error](err, errs.NoAttribute)
@@ -119,17 +113,17 @@ func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []
 		return 0, fuse.OK
 	}
 	ctx := f.caller(cancel, h)
-	defer ctx.end()
+	defer ctx.End()
 	r, err := f.reads.namespace(ctx, n)
 	if err != nil {
 		return 0, f.toStatus("listxattr", err)
 	}
-	names, err := fetchNames(ctx, f.store, func() ([]string, error) { return namespace.ListXattr(r, n.ino) })
+	names, err := vfs.FetchNames(ctx, f.store, func() ([]string, error) { return namespace.ListXattr(r, n.ino) })
 	if err = f.history.checkRetained(ctx, n, staleIfMissing(n, err)); err != nil {
 		return 0, f.toStatus("listxattr", err)
 	}
 	if n.isSnapshotDir() {
-		names = slices.DeleteFunc(names, func(name string) bool { return name == aclAccess })
+		names = slices.DeleteFunc(names, func(name string) bool { return name == vfs.ACLAccess })
 	}
 	isTrusted := func(name string) bool { return strings.HasPrefix(name, "trusted.") }
 	if slices.ContainsFunc(names, isTrusted) && !hasCapSysAdmin(h.Pid) {

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/api/clientlink"
 	"dfs/internal/api/control"
 	"dfs/internal/fs/purge"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/lograte"
 	"dfs/internal/linux/clock"
@@ -173,7 +174,7 @@ func (p *process) save(change func(*state)) error {
 	return p.data.save()
 }
 
-func (p *process) mountConfig(store fusefs.Store, grant clientlink.Grant) fusefs.Config {
+func (p *process) mountConfig(store vfs.Store, grant clientlink.Grant) fusefs.Config {
 	c := p.cfg
 	return fusefs.Config{
 		MountPoint: c.Mount, Source: c.Data, Store: store, Logger: p.log, Watchdog: p.opts.Watchdog,
@@ -212,7 +213,7 @@ func (p *process) supervise(ctx context.Context, s *session, server *fusefs.Serv
 }
 
 // unmount removes the mount, even if it is in use, and briefly waits until its writes are durable.
-func (p *process) unmount(server *fusefs.Server, store fusefs.Store) {
+func (p *process) unmount(server *fusefs.Server, store vfs.Store) {
 	err := server.Unmount(false)
 	if errors.Is(err, errs.Busy) {
 		p.log.Warn("the mount is in use; detaching it", "mount", p.cfg.Mount, "reason", err)

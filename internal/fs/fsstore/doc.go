@@ -1,4 +1,4 @@
-// Package fsstore implements fusefs.Store on top of a router, for nodes and for client mounts. It
+// Package fsstore implements vfs.Store on top of a router, for nodes and for client mounts. It
 // adds the rules of the filesystem that span groups.
 //
 // # Invariants

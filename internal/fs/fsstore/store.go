@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/fusefs"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -19,10 +19,10 @@ import (
 
 // Cluster is what a Store knows about the cluster apart from its state. Only Fence may block.
 type Cluster interface {
-	Members() []ids.NodeID           // see fusefs.Membership
-	Absent() []ids.NodeID            // see fusefs.Membership
-	Silent(node ids.NodeID) bool     // see fusefs.Membership
-	PreferredShards() []ids.Subgroup // see fusefs.Writer
+	Members() []ids.NodeID           // see vfs.Membership
+	Absent() []ids.NodeID            // see vfs.Membership
+	Silent(node ids.NodeID) bool     // see vfs.Membership
+	PreferredShards() []ids.Subgroup // see vfs.Writer
 	Capacity() shards.Capacity
 	// Fence stops a node's or a client's mounts, up to an incarnation, in all present and future
 	// groups; see router.Router.Fence.
@@ -39,7 +39,7 @@ type Config struct {
 	Clock       *clock.Clock
 }
 
-// A Store is a fusefs.Store.
+// A Store is a vfs.Store.
 type Store struct {
 	*router.Router
 	Cluster
@@ -55,7 +55,7 @@ type Store struct {
 	counting atomic.Bool   // files is being refreshed
 }
 
-var _ fusefs.Store = (*Store)(nil)
+var _ vfs.Store = (*Store)(nil)
 
 // New returns a Store, which becomes the router's observer.
 func New(cfg Config) *Store {
@@ -118,10 +118,10 @@ func (s *Store) SetIncarnation(incarnation uint32) {
 // Physical returns the physical time for timestamps.
 func (s *Store) Physical() hlc.Timestamp { return s.cfg.Clock.Now() }
 
-// Time implements fusefs.Clock.
+// Time implements vfs.Clock.
 func (s *Store) Time() time.Time { return s.cfg.Clock.Time() }
 
-// CheckTime implements fusefs.Clock.
+// CheckTime implements vfs.Clock.
 func (s *Store) CheckTime(t hlc.Timestamp, relative bool) error {
 	return s.cfg.Clock.Check(t, relative)
 }
@@ -153,10 +153,10 @@ func (s *Store) Retained() retention.Retained {
 const bytesPerFile = 512
 
 // Space returns the cluster's capacity and file count, for statfs(2).
-func (s *Store) Space() fusefs.Space {
+func (s *Store) Space() vfs.Space {
 	c := s.Capacity()
 	freeFiles := uint64(c.FileFree) / bytesPerFile
-	return fusefs.Space{
+	return vfs.Space{
 		TotalBytes: uint64(c.Total), FreeBytes: uint64(c.Free), FileFreeBytes: uint64(c.FileFree),
 		Files: s.countFiles() + freeFiles, FreeFiles: freeFiles,
 	}

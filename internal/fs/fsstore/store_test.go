@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/fusefs"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
@@ -52,15 +52,15 @@ func newStore(c *routertest.Cluster, node ids.NodeID) *Store {
 	})
 }
 
-func try(t *testing.T, s *Store, sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Result, error) {
+func try(t *testing.T, s *Store, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Result, error) {
 	call, err := s.Submit(t.Context(), sub, op, data...)
 	if err != nil {
-		return fusefs.Result{}, err
+		return vfs.Result{}, err
 	}
 	return call.Wait(t.Context())
 }
 
-func do(t *testing.T, s *Store, sub ids.Subgroup, op []byte, data ...[]byte) fusefs.Result {
+func do(t *testing.T, s *Store, sub ids.Subgroup, op []byte, data ...[]byte) vfs.Result {
 	t.Helper()
 	res, err := try(t, s, sub, op, data...)
 	if err != nil || res.Kind != errs.OK {

@@ -5,25 +5,25 @@ import (
 	"sync"
 	"time"
 
-	"dfs/fusefs"
 	"dfs/internal/fs/budget"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/router"
 )
 
-// call adapts an operation in flight to fusefs.Call.
+// call adapts an operation in flight to vfs.Call.
 type call struct{ *router.Call }
 
 // Wait returns the result of the operation.
-func (c call) Wait(ctx context.Context) (fusefs.Result, error) {
+func (c call) Wait(ctx context.Context) (vfs.Result, error) {
 	r, err := c.Call.Wait(ctx)
-	return fusefs.Result(r), err
+	return vfs.Result(r), err
 }
 
-func wrap(c *router.Call, err error) (fusefs.Call, error) {
+func wrap(c *router.Call, err error) (vfs.Call, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -31,7 +31,7 @@ func wrap(c *router.Call, err error) (fusefs.Call, error) {
 }
 
 // Submit submits an operation, subject to admission control and the history throttle.
-func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, error) {
+func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
 	if sub == ids.Namespace {
 		if err := s.prepare(ctx, op); err != nil {
 			return nil, err
@@ -39,11 +39,11 @@ func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ..
 	}
 	s.throttle(sub, op, data)
 	stream := s.Foreground()
-	if fusefs.IsBackground(ctx) {
+	if vfs.IsBackground(ctx) {
 		stream = s.Background()
 	}
 	submit := stream.Submit
-	if sub != ids.Namespace && (fusefs.IsBackground(ctx) || contents.IsClosed(op)) {
+	if sub != ids.Namespace && (vfs.IsBackground(ctx) || contents.IsClosed(op)) {
 		submit = stream.SubmitOptional
 	}
 	c, err := submit(ctx, sub, op, data...)
@@ -54,13 +54,13 @@ func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ..
 }
 
 // SubmitAdmitted is like Submit for data that has already passed the disk space check.
-func (s *Store) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, error) {
+func (s *Store) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
 	s.throttle(sub, op, data)
 	return wrap(s.Foreground().SubmitAdmitted(ctx, sub, op, data...))
 }
 
 // TrySubmit is like Submit, but returns false instead of blocking.
-func (s *Store) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, bool) {
+func (s *Store) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, bool) {
 	if sub == ids.Namespace {
 		if _, _, fences := s.mustFence(op); fences || namespace.Bulky(op) || s.spansGroups(op) {
 			return nil, false

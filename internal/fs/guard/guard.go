@@ -37,7 +37,7 @@ type Config struct {
 	Shards int // number of data shards
 	// Members returns the nodes and clients that may have files open. It does not block.
 	Members func() []ids.NodeID
-	// Absent returns the mounts that may return with open files; see fusefs.Membership.
+	// Absent returns the mounts that may return with open files; see vfs.Membership.
 	Absent func() []ids.NodeID
 	// Fence stops the later operations of a lock holder (FS1). It fails with
 	// errs.NotPermitted unless the holder is silent.

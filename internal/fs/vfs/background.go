@@ -1,17 +1,19 @@
-package fusefs
+package vfs
 
 import (
 	"context"
 	"sync/atomic"
 	"time"
+
+	"dfs/internal/leaf/errs"
 )
 
-// backgroundTasks counts the goroutines that finish work after a request has returned. A live
+// Tasks counts the goroutines that finish work after a request has returned. A live
 // upgrade waits for them. The zero value is ready to use.
-type backgroundTasks struct{ running atomic.Int64 }
+type Tasks struct{ running atomic.Int64 }
 
-// start runs task in a new goroutine.
-func (b *backgroundTasks) start(task func()) {
+// Start runs task in a new goroutine.
+func (b *Tasks) Start(task func()) {
 	b.running.Add(1)
 	go func() {
 		defer b.running.Add(-1)
@@ -21,8 +23,8 @@ func (b *backgroundTasks) start(task func()) {
 
 type backgroundKey struct{}
 
-// asBackground returns a context for which IsBackground is true.
-func asBackground(ctx context.Context) context.Context {
+// AsBackground returns a context for which IsBackground is true.
+func AsBackground(ctx context.Context) context.Context {
 	return context.WithValue(ctx, backgroundKey{}, true)
 }
 
@@ -32,17 +34,17 @@ func asBackground(ctx context.Context) context.Context {
 // goes down.
 func IsBackground(ctx context.Context) bool { return ctx.Value(backgroundKey{}) != nil }
 
-// poke wakes the goroutine that receives from a channel of capacity 1.
-func poke(wake chan<- struct{}) {
+// Poke wakes the goroutine that receives from a channel of capacity 1.
+func Poke(wake chan<- struct{}) {
 	select {
 	case wake <- struct{}{}:
 	default:
 	}
 }
 
-// runBatched calls flush one delay after each poke of wake, until ctx ends. It then calls flush a
+// RunBatched calls flush one delay after each poke of wake, until ctx ends. It then calls flush a
 // last time, limited to finalTimeout.
-func runBatched(
+func RunBatched(
 	ctx context.Context, wake <-chan struct{}, delay, finalTimeout time.Duration, flush func(context.Context),
 ) {
 	for ctx.Err() == nil {
@@ -61,4 +63,18 @@ func runBatched(
 	final, cancel := context.WithTimeout(context.WithoutCancel(ctx), finalTimeout)
 	defer cancel()
 	flush(final)
+}
+
+// Wait waits until no task is running.
+func (b *Tasks) Wait(ctx context.Context) error {
+	poll := time.NewTicker(time.Millisecond)
+	defer poll.Stop()
+	for b.running.Load() > 0 {
+		select {
+		case <-poll.C:
+		case <-ctx.Done():
+			return errs.Wrap(errs.Unavailable, ctx.Err(), "waiting until files are closed")
+		}
+	}
+	return nil
 }

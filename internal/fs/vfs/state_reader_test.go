@@ -1,4 +1,4 @@
-package fusefs
+package vfs
 
 import (
 	"context"
@@ -49,10 +49,10 @@ func TestRootOutlivesNamespace(t *testing.T) {
 	namespace.Apply(tx.Writer(ids.Namespace, 1), 1, namespace.Init{UID: 7}.Encode())
 	namespace.Apply(tx.Writer(ids.Namespace, 2), 2,
 		namespace.SetXattr{Ino: ids.RootIno, Name: "user.a", Value: []byte("a")}.Encode())
-	tx.Writer(ids.Namespace, 3).Put(namespace.XattrKey(ids.RootIno, aclAccess), []byte("acl"))
-	must(t, tx.Commit())
-	top := &node{id: rootID}
-	top.ino = ids.RootIno
+	tx.Writer(ids.Namespace, 3).Put(namespace.XattrKey(ids.RootIno, ACLAccess), []byte("acl"))
+	if err := tx.Commit(); err != nil {
+		t.Fatal(err)
+	}
 	signal := make(chan struct{})
 	close(signal)
 	for _, c := range []struct {
@@ -61,19 +61,26 @@ func TestRootOutlivesNamespace(t *testing.T) {
 		signal  chan struct{}
 	}{{"client", false, nil}, {"replica", true, nil}, {"signal", false, signal}} {
 		store := &unreachableStore{names: names, replica: c.replica}
-		reads := &stateReader{store: store, rootTimeout: defaultRootTimeout}
-		_, err := reads.forTraversal(t.Context(), top)
-		must(t, err)
+		reads := NewStateReader(store, ids.RootIno, time.Minute)
+		_, err := reads.ForRoot(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
 		store.down, reads.rootTimeout = true, time.Millisecond
 		mount, stop := context.WithTimeout(t.Context(), 10*time.Second)
 		defer stop()
-		r, err := reads.forTraversal(&caller{mount: mount, signal: c.signal}, top)
+		r, err := reads.ForRoot((&Callers{Store: store, Threads: liveThreads{}}).New(mount, c.signal, Origin{}))
 		if err != nil {
 			t.Fatalf("%s: %v", c.name, err)
 		}
-		acl, _ := namespace.GetXattr(r, ids.RootIno, aclAccess)
+		acl, _ := namespace.GetXattr(r, ids.RootIno, ACLAccess)
 		if root, err := namespace.Stat(r, ids.RootIno); err != nil || root.UID != 7 || string(acl) != "acl" {
 			t.Errorf("%s: the root is %+v with the ACL %q: %v", c.name, root, acl, err)
 		}
 	}
 }
+
+// liveThreads are never killed.
+type liveThreads struct{ Threads }
+
+func (liveThreads) Killed(uint32) bool { return false }

@@ -1,4 +1,4 @@
-package fusefs
+package proc
 
 import (
 	"bytes"
@@ -11,13 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// intent is the system call behind a request, from proc_pid_syscall(5). FUSE does not say why the
-// kernel resolves a path, and history needs to know in three places: access(2) with W_OK, chdir(2)
-// to a relative time, and readlink(2) as opposed to following a link.
+// Syscall is the system call in which a thread waits for a reply, from proc_pid_syscall(5). FUSE does
+// not say why the kernel sends a request. The methods are all that the mount decides from it.
 //
-// The intent is unknown if the node may not trace the caller; all predicates are then false.
+// The call is unknown if the node may not trace the caller, and all predicates are then false.
 // Neither access control nor the immutability of history depends on it.
-type intent struct {
+type Syscall struct {
 	thread uint32
 	number int64 // -1 if unknown
 	args   [3]uint64
@@ -26,8 +25,8 @@ type intent struct {
 // intentTimeout bounds the wait for a caller that was preempted after it queued its request.
 const intentTimeout = 2 * time.Second
 
-// readIntent returns the system call in which a thread waits for a reply.
-func readIntent(thread uint32) intent {
+// SyscallOf returns the system call in which a thread waits for a reply.
+func SyscallOf(thread uint32) Syscall {
 	start := time.Now()
 	for {
 		text := procFile(thread, "syscall")
@@ -43,12 +42,14 @@ func readIntent(thread uint32) intent {
 	}
 }
 
-// amd64PathCalls maps open(2), access(2) and readlink(2), which newer architectures lack, to the
-// equivalents that take a directory descriptor first.
-var amd64PathCalls = map[int64]int64{2: unix.SYS_OPENAT, 21: unix.SYS_FACCESSAT, 89: unix.SYS_READLINKAT}
+// amd64PathCalls maps open(2), access(2), rename(2) and readlink(2), which newer architectures lack,
+// to the equivalents that take a directory descriptor first.
+var amd64PathCalls = map[int64]int64{
+	2: unix.SYS_OPENAT, 21: unix.SYS_FACCESSAT, 82: unix.SYS_RENAMEAT, 89: unix.SYS_READLINKAT,
+}
 
-func parseIntent(thread uint32, text string) intent {
-	in := intent{thread: thread, number: -1}
+func parseIntent(thread uint32, text string) Syscall {
+	in := Syscall{thread: thread, number: -1}
 	words := strings.Fields(text)
 	if len(words) <= len(in.args) {
 		return in
@@ -63,17 +64,17 @@ func parseIntent(thread uint32, text string) intent {
 	return in
 }
 
-// accessMode returns the R_OK, W_OK and X_OK bits that the caller tests, or 0 in other calls.
-func (in intent) accessMode() uint64 {
+// AccessMode returns the R_OK, W_OK and X_OK bits that the caller tests, or 0 in other calls.
+func (in Syscall) AccessMode() uint64 {
 	if in.number == unix.SYS_FACCESSAT || in.number == unix.SYS_FACCESSAT2 {
 		return in.args[2]
 	}
 	return 0
 }
 
-// readsLink reports whether the caller asks for the text of the symbolic link with this name,
+// ReadsLink reports whether the caller asks for the text of the symbolic link with this name,
 // rather than following the link on the way to another one.
-func (in intent) readsLink(name string) bool {
+func (in Syscall) ReadsLink(name string) bool {
 	if in.number != unix.SYS_READLINKAT {
 		return false
 	}
@@ -81,21 +82,21 @@ func (in intent) readsLink(name string) bool {
 	return path == "" || path[strings.LastIndexByte(path, '/')+1:] == name
 }
 
-// entersDirectory reports whether the caller follows symbolic links to a directory that becomes, or
+// EntersDirectory reports whether the caller follows symbolic links to a directory that becomes, or
 // may become, its working directory.
-func (in intent) entersDirectory() bool {
+func (in Syscall) EntersDirectory() bool {
 	if in.number == unix.SYS_OPENAT {
 		return in.args[2]&(unix.O_DIRECTORY|unix.O_PATH) != 0 && in.args[2]&unix.O_NOFOLLOW == 0
 	}
 	return in.number == unix.SYS_CHDIR
 }
 
-// climbs reports whether the path of the call contains "..".
-func (in intent) climbs() bool { return slices.Contains(strings.Split(in.path(), "/"), "..") }
+// Climbs reports whether the path of the call contains "..".
+func (in Syscall) Climbs() bool { return slices.Contains(strings.Split(in.path(), "/"), "..") }
 
 // path returns the path argument of faccessat(2) or readlinkat(2), or "" if it cannot be read. It
 // touches only pages that the kernel has just read the path from.
-func (in intent) path() string {
+func (in Syscall) path() string {
 	const chunk = 256 // divides the page size
 	var path []byte
 	for addr := uintptr(in.args[1]); len(path) < unix.PathMax; {
@@ -115,4 +116,28 @@ func (in intent) path() string {
 		addr += uintptr(len(buf))
 	}
 	return ""
+}
+
+// Known reports whether the system call could be read.
+func (in Syscall) Known() bool { return in.number >= 0 }
+
+// Renames reports whether the call is rename(2) or one of its variants.
+func (in Syscall) Renames() bool {
+	return in.number == unix.SYS_RENAMEAT || in.number == unix.SYS_RENAMEAT2
+}
+
+// WaitsForOFDLock reports whether the call is fcntl(2) with F_OFD_SETLKW.
+func (in Syscall) WaitsForOFDLock() bool {
+	return in.number == unix.SYS_FCNTL && uint32(in.args[1]) == unix.F_OFD_SETLKW
+}
+
+// HoldsInodeLock reports whether the call is one of those that ask for a file's attributes while they
+// hold the lock of its inode.
+func (in Syscall) HoldsInodeLock() bool {
+	switch in.number {
+	case unix.SYS_LSEEK, unix.SYS_UTIMENSAT, unix.SYS_SETXATTR, unix.SYS_LSETXATTR, unix.SYS_FSETXATTR,
+		unix.SYS_REMOVEXATTR, unix.SYS_LREMOVEXATTR, unix.SYS_FREMOVEXATTR:
+		return true
+	}
+	return false
 }

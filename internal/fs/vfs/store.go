@@ -1,4 +1,4 @@
-package fusefs
+package vfs
 
 import (
 	"context"
@@ -12,9 +12,8 @@ import (
 	"dfs/internal/leaf/retention"
 )
 
-// Store is the mount's interface to the storage engine of its node, in production package shards.
-// All methods must be safe for concurrent use. Each component of the mount depends only on the
-// parts that it needs.
+// Store is the mount's interface to the storage engine of its node, in production package fsstore.
+// All methods must be safe for concurrent use.
 //
 // A subgroup is remote if this node has no replica of it. Any index.Reader of a remote subgroup,
 // and the methods of Archive, may block on the network. Get is cached; Scan and Last are not. Once
@@ -176,12 +175,6 @@ type Clock interface {
 	// CheckTime fails if a clock was wrong, so that the state at timestamp t may not be the one at the
 	// time that a user means by it. relative means that t was counted back from Time.
 	CheckTime(t hlc.Timestamp, relative bool) error
-}
-
-// clusterStore is the part of Store for components that consult local state and membership.
-type clusterStore interface {
-	Replica
-	Membership
 }
 
 // Call is the future result of a submitted operation.

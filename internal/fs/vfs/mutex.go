@@ -1,4 +1,4 @@
-package fusefs
+package vfs
 
 import (
 	"context"
@@ -7,20 +7,20 @@ import (
 	"dfs/internal/leaf/errs"
 )
 
-// killableMutex may be held across calls to the Store or the kernel, which can block until quorum
-// returns. A waiter gives up as waitKillable does. The zero value is unlocked.
-type killableMutex struct {
+// Mutex may be held across calls to the Store or the kernel, which can block until quorum
+// returns. A waiter gives up as WaitKillable does. The zero value is unlocked.
+type Mutex struct {
 	mu     sync.Mutex
 	locked bool
 	free   chan struct{} // closed on unlock; nil if there are no waiters
 }
 
-// lock acquires the mutex. It fails only if ctx ends first.
-func (t *killableMutex) lock(ctx context.Context) error {
-	if t.tryLock() {
+// Lock acquires the mutex. It fails only if ctx ends first.
+func (t *Mutex) Lock(ctx context.Context) error {
+	if t.TryLock() {
 		return nil
 	}
-	return waitKillable(ctx, func(ctx context.Context) error {
+	return WaitKillable(ctx, func(ctx context.Context) error {
 		for {
 			free := t.lockOrWaitChan()
 			if free == nil {
@@ -35,8 +35,8 @@ func (t *killableMutex) lock(ctx context.Context) error {
 	})
 }
 
-// tryLock acquires the mutex if it is free, and reports whether it did.
-func (t *killableMutex) tryLock() bool {
+// TryLock acquires the mutex if it is free, and reports whether it did.
+func (t *Mutex) TryLock() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.locked {
@@ -48,7 +48,7 @@ func (t *killableMutex) tryLock() bool {
 
 // lockOrWaitChan acquires the mutex and returns nil, or returns a channel that the next unlock
 // closes.
-func (t *killableMutex) lockOrWaitChan() (free <-chan struct{}) {
+func (t *Mutex) lockOrWaitChan() (free <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.locked {
@@ -61,7 +61,7 @@ func (t *killableMutex) lockOrWaitChan() (free <-chan struct{}) {
 	return t.free
 }
 
-func (t *killableMutex) unlock() {
+func (t *Mutex) Unlock() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.locked = false

@@ -1,0 +1,64 @@
+package proc
+
+import (
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/vfs"
+)
+
+var ownUIDMap = sync.OnceValue(func() string { return procFile(uint32(os.Getpid()), "uid_map") })
+
+// CredentialsOf returns the credentials of a thread, from proc_pid_status(5). They are zero if the
+// thread cannot be identified.
+func CredentialsOf(thread uint32) vfs.Credentials {
+	c := parseCredentials(procStatus(thread))
+	if c.Caps != 0 {
+		if uidMap := procFile(thread, "uid_map"); uidMap != ownUIDMap() {
+			c.Nested, c.Caps = true, 0
+			c.UIDMap, c.GIDMap = readIDMap(uidMap), readIDMap(procFile(thread, "gid_map"))
+		}
+	}
+	return c
+}
+
+func parseCredentials(status string) vfs.Credentials {
+	field := func(name string) string { return statusField(status, name) }
+	const filesystemID = 3 // follows the real, effective and saved IDs
+	uids, gids := parseIDs(field("Uid")), parseIDs(field("Gid"))
+	// A kernel thread, which has no memory, appears as root whichever user it acts for.
+	if len(uids) <= filesystemID || len(gids) <= filesystemID || field("VmSize") == "" || field("Kthread") == "1" {
+		return vfs.Credentials{}
+	}
+	caps, _ := strconv.ParseUint(field("CapEff"), 16, 64)
+	return vfs.Credentials{
+		Identified: true,
+		UID:        uids[filesystemID],
+		Groups:     append(parseIDs(field("Groups")), gids[filesystemID]),
+		Caps:       caps,
+		Override:   caps&(1<<unix.CAP_DAC_OVERRIDE|1<<unix.CAP_DAC_READ_SEARCH) != 0,
+	}
+}
+
+func parseIDs(text string) (all []uint32) {
+	for word := range strings.FieldsSeq(text) {
+		if id, err := strconv.ParseUint(word, 10, 32); err == nil {
+			all = append(all, uint32(id))
+		}
+	}
+	return all
+}
+
+// readIDMap returns the IDs of the node's user namespace that the text of a uid_map or gid_map covers.
+func readIDMap(text string) (m vfs.IDMap) {
+	for line := range strings.Lines(text) {
+		if r := parseIDs(line); len(r) == 3 {
+			m = append(m, vfs.IDRange{First: r[1], Count: r[2]})
+		}
+	}
+	return m
+}

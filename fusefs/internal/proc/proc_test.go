@@ -1,0 +1,50 @@
+package proc
+
+import (
+	"fmt"
+	"os"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/namespace"
+)
+
+func TestParseCredentials(t *testing.T) {
+	const thread = "Name:\tx\nUid:\t1\t2\t3\t4\nGid:\t5\t6\t7\t8\nGroups:\t9 10 \nCapEff:\t0000000000000004\n"
+	c := parseCredentials(thread + "VmSize:\t1 kB\n")
+	if !c.Is(4) || fmt.Sprint(c.Groups) != "[9 10 8]" || !c.Override {
+		t.Errorf("got %+v", c)
+	}
+	for what, status := range map[string]string{"a kernel thread": thread, "an invisible thread": ""} {
+		if c := parseCredentials(status); c.Is(0) || c.May(namespace.Permission{}, namespace.MayRead) {
+			t.Errorf("U20: %s has rights: %+v", what, c)
+		}
+	}
+}
+
+func TestSigkillPending(t *testing.T) {
+	for status, want := range map[string]bool{
+		"Name:\tx\nSigPnd:\t0000000000000000\nShdPnd:\t0000000000000000\n": false,
+		"SigPnd:\t0000000000000100\nShdPnd:\t0000000000000000\n":           true,
+		"SigPnd:\t0000000000000000\nShdPnd:\t0000000000000100\n":           true,
+		"SigPnd:\t0000000000400000\nShdPnd:\t0000000000000000\n":           false, // SIGURG
+		"": false, "SigPnd:\n": false, "SigPnd: x\n": false,
+	} {
+		if isPending([]byte(status), unix.SIGKILL) != want {
+			t.Errorf("%q: %v", status, !want)
+		}
+	}
+	if ProcessOf(uint32(os.Getpid())) != uint32(os.Getpid()) || ProcessOf(0) != 0 ||
+		(Threads{}).Killed(uint32(os.Getpid())) || (Threads{}).Killed(0) {
+		t.Error("wrong process ID or kill status for this process or PID 0")
+	}
+}
+
+// A nonexistent thread is not mistaken for an OFD lock waiter. Cluster tests cannot cover this
+// case.
+func TestWaitsForOFDLock(t *testing.T) {
+	if SyscallOf(0).WaitsForOFDLock() || SyscallOf(1<<31).WaitsForOFDLock() {
+		t.Error("a nonexistent thread is reported as waiting for an OFD lock")
+	}
+}

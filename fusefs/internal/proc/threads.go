@@ -1,0 +1,109 @@
+package proc
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/ids"
+)
+
+// Killed reports whether a thread is about to die. Any fatal signal makes SIGKILL pending
+// for every thread of the process. Thread 0 stands for a thread that this process cannot see.
+func (Threads) Killed(thread uint32) bool {
+	if thread == 0 {
+		return false
+	}
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", thread))
+	if err != nil {
+		return os.IsNotExist(err)
+	}
+	return isPending(status, unix.SIGKILL) || exitingOnSignal(thread)
+}
+
+// exitingOnSignal reports whether a killed thread is already closing its files, by which time
+// SIGKILL is no longer pending. The wait(2) status is the last field of proc_pid_stat(5).
+func exitingOnSignal(thread uint32) bool {
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", thread))
+	code, err := strconv.Atoi(string(bytes.TrimSpace(stat[bytes.LastIndexByte(stat, ' ')+1:])))
+	return err == nil && unix.WaitStatus(code).Signaled()
+}
+
+// isPending reports whether one of some signals is pending for a thread that does not block it. status
+// is the thread's proc_pid_status(5).
+func isPending(status []byte, signals ...unix.Signal) bool {
+	var pending, blocked uint64
+	for line := range bytes.Lines(status) {
+		key, value, _ := bytes.Cut(line, []byte(":"))
+		set, _ := strconv.ParseUint(string(bytes.TrimSpace(value)), 16, 64)
+		switch string(key) {
+		case "SigPnd", "ShdPnd":
+			pending |= set
+		case "SigBlk":
+			blocked = set
+		}
+	}
+	return slices.ContainsFunc(signals, func(s unix.Signal) bool { return pending&^blocked&(1<<(s-1)) != 0 })
+}
+
+// ProcessOf returns the process ID of a thread, or 0 if it is unknown.
+func ProcessOf(thread uint32) uint32 {
+	n, _ := strconv.ParseUint(statusField(procFile(thread, "status"), "Tgid"), 10, 32)
+	return uint32(n)
+}
+
+// procFile returns the first page of a file in /proc/THREAD, or "" if it cannot be read.
+func procFile(thread uint32, name string) string {
+	fd, err := unix.Open(fmt.Sprintf("/proc/%d/%s", thread, name), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return ""
+	}
+	defer unix.Close(fd)
+	var buf [4096]byte
+	n, _ := unix.Read(fd, buf[:])
+	return string(buf[:max(n, 0)])
+}
+
+// procStatus returns a thread's proc_pid_status(5), or "". Its list of groups can exceed a page.
+func procStatus(thread uint32) string {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", thread))
+	return string(status)
+}
+
+// statusField returns the value of a field of proc_pid_status(5) other than the first, or "".
+func statusField(status, name string) string {
+	_, rest, _ := strings.Cut(status, "\n"+name+":")
+	value, _, _ := strings.Cut(rest, "\n")
+	return strings.TrimSpace(value)
+}
+
+var stopSignals = []unix.Signal{unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM}
+
+// Threads implements vfs.Threads.
+type Threads struct{}
+
+// AskedToStop reports whether SIGHUP, SIGINT, SIGQUIT or SIGTERM is pending for a thread.
+func (Threads) AskedToStop(thread uint32) bool {
+	return isPending([]byte(procFile(thread, "status")), stopSignals...)
+}
+
+// Credentials returns the credentials of a thread.
+func (Threads) Credentials(thread uint32) vfs.Credentials { return CredentialsOf(thread) }
+
+// UID returns the effective user ID of a thread, or ids.UnknownUID. That is the owner of its directory
+// in /proc, which is far cheaper to read than its status. A kernel thread appears as root whichever
+// user it acts for, so it stays unknown. It has no memory.
+func (Threads) UID(thread uint32) uint32 {
+	var st unix.Stat_t
+	if thread != 0 && unix.Stat("/proc/"+strconv.Itoa(int(thread)), &st) == nil &&
+		(st.Uid != 0 || !strings.HasPrefix(procFile(thread, "statm"), "0 ")) {
+		return st.Uid
+	}
+	return ids.UnknownUID
+}

@@ -1,0 +1,2 @@
+// Package vfs is the filesystem that one mount serves, without FUSE.
+package vfs

@@ -1,0 +1,279 @@
+package vfs
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// StateReader reads the replicated state on behalf of requests. It waits with WaitKillable.
+type StateReader struct {
+	store       Store
+	root        ids.Ino
+	rootTimeout time.Duration
+	// unavailableSince is when ForRoot first had to wait for the current state. It is nil
+	// while that state is readable.
+	unavailableSince atomic.Pointer[time.Time]
+	// lastRoot has the root's rows as ForRoot last read them. They stand in for a local replica,
+	// so that df(1), umount(8) and the overview of the cluster work while the namespace is down.
+	lastRoot atomic.Pointer[[]knownRow]
+}
+
+// NewStateReader returns a reader for a mount of the directory root; see ForRoot for rootTimeout.
+func NewStateReader(store Store, root ids.Ino, rootTimeout time.Duration) *StateReader {
+	return &StateReader{store: store, root: root, rootTimeout: rootTimeout}
+}
+
+// Latest returns a subgroup's current state (a linearizable read).
+func (sr *StateReader) Latest(ctx context.Context, sub ids.Subgroup) (r index.Reader, err error) {
+	NoteRead(ctx, sub)
+	err = WaitKillable(ctx, func(ctx context.Context) error { r, err = sr.store.ReadLatest(ctx, sub); return err })
+	if err == nil && sub == ids.Namespace {
+		sr.MarkAvailable()
+	}
+	return r, err
+}
+
+// Newest is like latest for the namespace, but the reader is not fixed at a timestamp. Use it for
+// lock records, which a reader does not see once they have changed, and for results that are kept
+// until OnApply reports a change.
+func (sr *StateReader) Newest(ctx context.Context) (index.Reader, error) {
+	if _, err := sr.Latest(ctx, ids.Namespace); err != nil {
+		return nil, err
+	}
+	return sr.store.Applied(ids.Namespace), nil
+}
+
+// IsCurrent reports whether a subgroup's current state is still the one at a timestamp.
+func (sr *StateReader) IsCurrent(ctx context.Context, sub ids.Subgroup, at hlc.Timestamp) bool {
+	r, err := sr.Latest(ctx, sub)
+	return err == nil && index.TimestampOf(r) == at
+}
+
+// AsOf returns a subgroup's state at a timestamp.
+func (sr *StateReader) AsOf(ctx context.Context, sub ids.Subgroup, at hlc.Timestamp) (r index.Reader, err error) {
+	NoteRead(ctx, sub)
+	err = WaitKillable(ctx, func(ctx context.Context) error { r, err = sr.store.ReadAt(ctx, sub, at); return err })
+	return r, err
+}
+
+// NamespaceAt returns the namespace at a retained timestamp. Errors mention the timestamp.
+func (sr *StateReader) NamespaceAt(ctx context.Context, t hlc.Timestamp) (index.Reader, error) {
+	r, err := sr.AsOf(ctx, ids.Namespace, t)
+	if err != nil {
+		return nil, errs.Wrap(KindOf(err), err, "as of %v", t)
+	}
+	return r, nil
+}
+
+// ResolveName returns the inode with a name in a live directory. r is the current namespace, or nil
+// if the caller has not read it.
+func (sr *StateReader) ResolveName(
+	ctx context.Context, r index.Reader, parent ids.Ino, name string,
+) (ino ids.Ino, inode namespace.Inode, err error) {
+	if r == nil {
+		if r, err = sr.Latest(ctx, ids.Namespace); err != nil {
+			return 0, inode, err
+		}
+	}
+	type entry struct {
+		ino   ids.Ino
+		inode namespace.Inode
+	}
+	e, err := FetchNames(ctx, sr.store, func() (e entry, err error) {
+		if e.ino, _, err = namespace.Lookup(r, parent, name); err == nil {
+			e.inode, err = namespace.Stat(r, e.ino)
+		}
+		return e, err
+	})
+	return e.ino, e.inode, err
+}
+
+// Stat is namespace.Stat with the waits of fetch.
+func (sr *StateReader) Stat(ctx context.Context, r index.Reader, ino ids.Ino) (namespace.Inode, error) {
+	if !IsRemote(sr.store, ids.Namespace) { // saves two allocations
+		return namespace.Stat(r, ino)
+	}
+	return FetchNames(ctx, sr.store, func() (namespace.Inode, error) { return namespace.Stat(r, ino) })
+}
+
+// Locks is namespace.Locks with the waits of fetch.
+func (sr *StateReader) Locks(ctx context.Context, r index.Reader, ino ids.Ino) ([]namespace.Lock, error) {
+	return FetchNames(ctx, sr.store, func() ([]namespace.Lock, error) { return namespace.Locks(r, ino), nil })
+}
+
+// Check runs a check that reads the namespace, with the waits of fetch.
+func (sr *StateReader) Check(ctx context.Context, check func() error) error {
+	_, err := FetchNames(ctx, sr.store, func() (struct{}, error) { return struct{}{}, check() })
+	return err
+}
+
+// ForRoot is like Latest for the namespace, for the attributes that the kernel needs to walk a path
+// through the root. History stays readable without a quorum, but every path to it starts at the root. So
+// after rootTimeout the root is served from local state. The timeout is shared: later callers wait only
+// for what remains of it.
+func (sr *StateReader) ForRoot(ctx context.Context) (r index.Reader, err error) {
+	if sr.store.CanReadLatest(ids.Namespace) {
+		sr.MarkAvailable()
+		return sr.rememberRoot(sr.store.Applied(ids.Namespace), sr.root), nil
+	}
+	err = WaitKillable(ctx, func(ctx context.Context) error { r, err = sr.awaitRoot(ctx, sr.root); return err })
+	return r, err
+}
+
+// awaitRoot is the part of ForRoot that waits.
+func (sr *StateReader) awaitRoot(ctx context.Context, root ids.Ino) (index.Reader, error) {
+	remember := func(ctx context.Context, r index.Reader) (index.Reader, error) {
+		return FetchNames(ctx, sr.store, func() (index.Reader, error) { return sr.rememberRoot(r, root), nil })
+	}
+	now := time.Now()
+	sr.unavailableSince.CompareAndSwap(nil, &now)
+	timeout := sr.rootTimeout
+	if since := sr.unavailableSince.Load(); since != nil {
+		timeout = max(timeout-now.Sub(*since), timeout/100)
+	}
+	limited, stop := context.WithTimeout(ctx, timeout)
+	defer stop()
+	r, err := sr.store.ReadLatest(limited, ids.Namespace)
+	if err == nil {
+		r, err = remember(limited, r)
+	}
+	switch last := sr.lastRoot.Load(); {
+	case err == nil:
+		sr.MarkAvailable()
+		return r, nil
+	case ctx.Err() != nil:
+		return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "reading the root")
+	case last != nil && IsRemote(sr.store, ids.Namespace):
+		return withRows{sr.store.Applied(ids.Namespace), *last}, nil
+	}
+	return remember(ctx, sr.store.Applied(ids.Namespace))
+}
+
+// rememberRoot reads the rows by which the kernel checks access to the root, and returns a reader
+// that has them even if the namespace fails next.
+func (sr *StateReader) rememberRoot(r index.Reader, root ids.Ino) index.Reader {
+	read := func(key []byte) knownRow {
+		value, exists := r.Get(key)
+		return knownRow{key, bytes.Clone(value), exists}
+	}
+	rows := []knownRow{read(namespace.InodeKey(root))}
+	inode, err := namespace.DecodeInode(rows[0].value)
+	if err != nil {
+		return r
+	}
+	if inode.XattrBytes != 0 {
+		rows = append(rows, read(namespace.XattrKey(root, ACLAccess)))
+	}
+	sr.lastRoot.Store(&rows)
+	return withRows{r, rows}
+}
+
+type knownRow struct {
+	key, value []byte
+	exists     bool
+}
+
+// withRows is a Reader that knows some rows without asking.
+type withRows struct {
+	index.Reader
+	rows []knownRow
+}
+
+func (r withRows) Timestamp() hlc.Timestamp { return index.TimestampOf(r.Reader) }
+
+func (r withRows) Get(key []byte) ([]byte, bool) {
+	for _, row := range r.rows {
+		if bytes.Equal(key, row.key) {
+			return row.value, row.exists
+		}
+	}
+	return r.Reader.Get(key)
+}
+
+// QuorumLost reports whether the root is being served from local state.
+func (sr *StateReader) QuorumLost() bool {
+	since := sr.unavailableSince.Load()
+	return since != nil && time.Since(*since) >= sr.rootTimeout
+}
+
+// MarkAvailable records that the current state is readable.
+func (sr *StateReader) MarkAvailable() {
+	if sr.unavailableSince.Load() != nil {
+		sr.unavailableSince.Store(nil)
+	}
+}
+
+// ReadFile fills buf with a file's contents in r, from offset off, and returns the number of bytes.
+func (sr *StateReader) ReadFile(
+	ctx context.Context, r index.Reader, ino ids.Ino, off int64, buf []byte,
+) (length int, err error) {
+	err = WaitKillable(ctx, func(ctx context.Context) error {
+		length, err = sr.store.ReadFile(ctx, r, ino, off, buf)
+		return err
+	})
+	if err != nil {
+		return 0, errs.Wrap(KindOf(err), err, "read inode %d at %d", ino, off)
+	}
+	return length, nil
+}
+
+// CheckThinned fails with errs.Stale if a history budget has left less than need of an inode at a
+// timestamp. Callers check after reading. Pins do not protect against thinning, because a user
+// could otherwise exceed any budget by keeping old versions open.
+func (sr *StateReader) CheckThinned(ino ids.Ino, at hlc.Timestamp, need namespace.Visibility) error {
+	if namespace.VisibilityAt(sr.store.Applied(ids.Namespace), ino, at) <= need {
+		return nil
+	}
+	return errs.New(errs.Stale, "inode %d at %v was discarded by a budget or a rule: see dfs retention", ino, at)
+}
+
+// Intact reports whether no history budget has affected an inode at a timestamp.
+func (sr *StateReader) Intact(ino ids.Ino, at hlc.Timestamp) bool {
+	return sr.CheckThinned(ino, at, namespace.Intact) == nil
+}
+
+// ErrPurged is the error for contents that IsPurged reports.
+var ErrPurged = errs.New(errs.Stale, "its contents were erased by dfs purge")
+
+// IsPurged reports whether the contents of a file at a timestamp are purged. Callers check after
+// reading, and after history.checkRetained, which brings the namespace up to date.
+func (sr *StateReader) IsPurged(ino ids.Ino, at hlc.Timestamp) bool {
+	return namespace.Purged(sr.store.Applied(ids.Namespace), ino, at)
+}
+
+// CatchUp returns once OnApply and Applied reflect every operation on subs that was acknowledged
+// before the call. It skips the subgroups whose group is down, and returns them.
+func (sr *StateReader) CatchUp(ctx context.Context, subs []ids.Subgroup) (down []ids.Subgroup, err error) {
+	var mu sync.Mutex
+	err = WaitKillable(ctx, func(ctx context.Context) error {
+		down = nil
+		return InParallel(len(subs), func(i int) error {
+			_, err := FetchUnlessDown(ctx, sr.store, subs[i], func(ctx context.Context) (index.Reader, error) {
+				return sr.store.ReadLatest(ctx, subs[i])
+			})
+			if errors.Is(err, ErrGroupDown) || err != nil && IsDown(sr.store, subs[i]) {
+				mu.Lock()
+				defer mu.Unlock()
+				down, err = append(down, subs[i]), nil
+			}
+			return err
+		})
+	})
+	return down, err
+}
+
+// The extended attributes that hold POSIX ACLs.
+const (
+	ACLAccess  = "system.posix_acl_access"
+	ACLDefault = "system.posix_acl_default"
+)

@@ -1,0 +1,151 @@
+package vfstest
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+	"dfs/namespace"
+)
+
+// LoseEmptyFiles makes the files lost that have never been written, up to the one with the path last.
+func (s *Store) LoseEmptyFiles(t testing.TB, last string) {
+	upTo := s.InoAt(t, last)
+	s.Declare(t, func(w index.Writer, at hlc.Timestamp) { contents.DeclareLoss(w, at-1, at, upTo) })
+}
+
+// Declare applies fn to each data shard, and returns the timestamp of that.
+func (s *Store) Declare(t testing.TB, fn func(index.Writer, hlc.Timestamp)) hlc.Timestamp {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	tx, at := s.Index.Begin(), s.Clock.Now(s.Physical())
+	for sub := range s.Shards {
+		fn(tx.Writer(ids.Subgroup(sub+1), at), at)
+	}
+	if err := tx.Commit(); err != nil {
+		t.Fatal(err)
+	}
+	s.newest = at
+	return at
+}
+
+// Orphan creates, writes and unlinks a file directly in the store.
+func (s *Store) Orphan(t testing.TB, name string) ids.Ino {
+	t.Helper()
+	res := s.Must(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: name, Mode: unix.S_IFREG | 0o644}.Encode())
+	made, err := namespace.DecodeCreateResult(res.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.Must(s.DataShard(made.Ino), contents.Write{Ino: made.Ino}.Encode(), []byte("contents"))
+	s.Must(ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: name}.Encode())
+	return made.Ino
+}
+
+// HasContents reports whether a data shard has a record of a file.
+func (s *Store) HasContents(ino ids.Ino) bool {
+	_, ok := contents.Stat(s.Index.At(s.DataShard(ino), hlc.Latest), ino)
+	return ok
+}
+
+// InoAt returns the inode number at a path from the root of the filesystem.
+func (s *Store) InoAt(t testing.TB, path string) ids.Ino {
+	t.Helper()
+	ino := ids.RootIno
+	for name := range strings.SplitSeq(path, "/") {
+		var err error
+		ino, _, err = namespace.Lookup(s.Index.At(ids.Namespace, hlc.Latest), ino, name)
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	return ino
+}
+
+// TruncateRemotely sets the size of a file as another node.
+func (s *Store) TruncateRemotely(ino ids.Ino, size int64) {
+	s.MustFrom(Other, s.DataShard(ino), contents.Truncate{Ino: ino, Size: size}.Encode())
+}
+
+// ExpireHistory stops retaining all history except snapshots.
+func (s *Store) ExpireHistory() {
+	s.Must(ids.Namespace, namespace.SetPolicy{Policy: retention.Policy{All: 1}}.Encode())
+	s.Must(ids.Namespace, namespace.Thin{Now: hlc.Latest}.Encode())
+}
+
+// GC deletes the index rows that are neither retained nor pinned.
+func (s *Store) GC() {
+	visible := fsmachine.Machine{}.Visible(s.Index, s.Applied(ids.Namespace), s.inUse(false))
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	tx := s.Index.Begin()
+	for sub := range ids.Subgroup(1 + s.Shards) {
+		rows, _ := s.Index.Sweep(sub, func(key []byte, since, until hlc.Timestamp) bool {
+			return visible(sub, key, since, until)
+		}).Next(1 << 20)
+		tx.DeleteRows(rows)
+	}
+	if err := tx.Commit(); err != nil {
+		panic(err)
+	}
+}
+
+// Mark returns a timestamp later than all operations so far.
+func (s *Store) Mark() hlc.Timestamp { return s.Must(ids.Namespace, namespace.NoOp()).Timestamp }
+
+// Trim discards the history before a timestamp, for one name in the root.
+func (s *Store) Trim(name string, before hlc.Timestamp) {
+	ino, _, _ := namespace.Lookup(s.Applied(ids.Namespace), ids.RootIno, name)
+	h := namespace.InodeHorizon{Ino: ino, Horizon: namespace.NextHorizon(s.Index, ino, before)}
+	s.Must(ids.Namespace, namespace.Trim{Cutoff: before, Inodes: []namespace.InodeHorizon{h}}.Encode())
+}
+
+// QueuedWrites formats the undelivered writes with their lengths, as in "Write(5) Append(7)".
+func (s *Store) QueuedWrites() string {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	var words []string
+	for _, c := range s.Queue {
+		if op, err := contents.Decode(c.Op); err == nil && len(c.data) > 0 {
+			words = append(words, fmt.Sprintf("%s(%d)", strings.TrimPrefix(fmt.Sprintf("%T", op), "contents."),
+				len(c.data)))
+		}
+	}
+	return strings.Join(words, " ")
+}
+
+// FailWrites makes writes fail with k at delivery, after write(2) has returned.
+func (s *Store) FailWrites(k errs.Kind) {
+	s.FailWith(func(sub ids.Subgroup, op []byte) errs.Kind {
+		if o, err := contents.Decode(op); sub != ids.Namespace && err == nil {
+			if _, ok := o.(contents.Write); ok {
+				return k
+			}
+		}
+		return errs.OK
+	})
+}
+
+// Orphans returns the unlinked inodes that have not been reaped yet.
+func (s *Store) Orphans() []ids.Ino {
+	var all []ids.Ino
+	r, err := s.ReadLatest(context.Background(), ids.Namespace)
+	if err != nil {
+		panic(err)
+	}
+	namespace.Orphans(r, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
+		all = append(all, ino)
+		return true
+	})
+	return all
+}

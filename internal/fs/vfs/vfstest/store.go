@@ -1,0 +1,501 @@
+package vfstest
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/fs/usage"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+	"dfs/namespace"
+)
+
+// Store is an in-memory, single-node Store. It runs the real state machines on the real index,
+// with a slice as the log. A separate goroutine delivers operations, so writes are truly pipelined;
+// hold pauses it.
+type Store struct {
+	Index    *index.Index
+	Shards   int
+	Restarts uint32 // number of earlier incarnations
+
+	Mu        sync.Mutex
+	changed   *sync.Cond
+	Clock     hlc.Clock
+	Queue     []*Call
+	Held      bool
+	closed    bool
+	newest    hlc.Timestamp
+	versions  map[ids.Version]hlc.Timestamp
+	Refuse    func(sub ids.Subgroup, op []byte) errs.Kind // if set, can fail operations at delivery
+	known     map[string]struct{}                         // every namespace key ever written
+	applied   func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)
+	delivered func(c *Call) // if set, called for each operation that succeeds
+	acked     func(sub ids.Subgroup, op []byte)
+	inUse     func(urgent bool) retention.Pins
+	ReadLease time.Duration
+
+	pending      [16]atomic.Int64 // undelivered operations per subgroup
+	LocksReset   atomic.Bool      // the mount has submitted its initial ReleaseNode
+	Syncs        atomic.Int64
+	Log          atomic.Pointer[[][]byte]
+	createdAt    hlc.Timestamp
+	OnRead       atomic.Pointer[func()] // hook called by ReadFile
+	ReplicasDown atomic.Bool            // makes ReadFile block until it is cancelled
+	BlockedReads atomic.Int64           // number of ReadFile calls that have blocked
+	OtherSilent  atomic.Bool            // reports Other as long unreachable
+	NoQuorum     atomic.Bool            // makes submissions fail with EIO, as on a soft mount
+	DiskFull     atomic.Bool            // makes submissions with data fail with ENOSPC
+	Refused      atomic.Int64           // number of submissions rejected because of NoQuorum
+	AlwaysReady  atomic.Bool            // claims that reads will not block even when they will
+}
+
+type Call struct {
+	sub     ids.Subgroup
+	Op      []byte
+	data    []byte
+	origin  ids.NodeID
+	done    chan struct{}
+	result  vfs.Result
+	changed []string // the keys that the operation wrote or deleted
+}
+
+func (c *Call) Ready() bool {
+	select {
+	case <-c.done:
+		return true
+	default:
+		return false
+	}
+}
+
+func (c *Call) Then(fn func()) {
+	if c.Ready() {
+		fn()
+		return
+	}
+	go func() {
+		<-c.done
+		fn()
+	}()
+}
+
+func (c *Call) Wait(ctx context.Context) (vfs.Result, error) {
+	select {
+	case <-c.done:
+		return c.result, nil
+	case <-ctx.Done():
+		return vfs.Result{}, errs.Wrap(errs.Interrupted, ctx.Err(), "waiting")
+	}
+}
+
+// Self is the ID of the node that has the Store, and Other that of a peer.
+const Self, Other ids.NodeID = 1, 2
+
+// NewStore returns a Store with an empty filesystem. Call Close to stop it.
+func NewStore() *Store {
+	s := &Store{
+		ReadLease: time.Hour,
+		Index:     index.New(index.NewMem(), index.Config{}), Shards: 3, versions: map[ids.Version]hlc.Timestamp{},
+		known: map[string]struct{}{},
+	}
+	s.Log.Store(&[][]byte{})
+	s.changed = sync.NewCond(&s.Mu)
+	s.createdAt = s.Clock.Now(s.Physical())
+	go s.deliver()
+	s.Must(ids.Namespace, namespace.Init{}.Encode())
+	return s
+}
+
+// Must applies an operation from this node and panics if it fails.
+func (s *Store) Must(sub ids.Subgroup, op []byte, data ...[]byte) vfs.Result {
+	return s.MustFrom(Self, sub, op, data...)
+}
+
+// MustFrom is like must, for an operation from the node origin.
+func (s *Store) MustFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]byte) vfs.Result {
+	c := s.SubmitFrom(origin, sub, op, data...)
+	res, err := c.Wait(context.Background())
+	if err != nil || res.Kind != errs.OK {
+		panic(fmt.Sprintf("%v: %v, %v", op, res.Kind, err))
+	}
+	return res
+}
+
+func (s *Store) SubmitFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]byte) *Call {
+	c := &Call{
+		sub: sub, Op: slices.Clone(op), data: slices.Concat(data...), origin: origin, done: make(chan struct{}),
+	}
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	s.Queue = append(s.Queue, c)
+	s.pending[sub].Add(1)
+	if s.acked != nil {
+		s.acked(sub, c.Op)
+	}
+	if o, err := namespace.Decode(op); sub == ids.Namespace && err == nil {
+		if _, first := o.(namespace.ReleaseNode); first {
+			s.LocksReset.Store(true)
+		}
+	}
+	s.changed.Broadcast()
+	return c
+}
+
+func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
+	if ctx.Err() != nil {
+		return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "submit")
+	}
+	if s.DiskFull.Load() && len(data) > 0 {
+		return nil, errs.New(errs.NoSpace, "the disk is full")
+	}
+	return s.SubmitAdmitted(ctx, sub, op, data...)
+}
+
+func (s *Store) Usage(context.Context, usage.Query) (usage.Report, error) {
+	return usage.Report{}, errs.NotSupported
+}
+
+func (s *Store) HasDiskSpace(ids.Subgroup) bool { return !s.DiskFull.Load() }
+
+func (s *Store) SubmitAdmitted(_ context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
+	if s.NoQuorum.Load() {
+		s.Refused.Add(1)
+		return nil, errs.New(errs.IO, "no quorum")
+	}
+	return s.SubmitFrom(Self, sub, op, data...), nil
+}
+
+func (s *Store) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, bool) {
+	c, err := s.Submit(context.Background(), sub, op, data...)
+	return c, err == nil
+}
+
+func (s *Store) Publish() {}
+
+func (s *Store) SyncThen(fn func(error), _ ...ids.Subgroup) bool {
+	go func() { fn(s.Sync(context.Background())) }()
+	return true
+}
+
+// HasQueued reports whether a Create or Unlink of name awaits delivery.
+func (s *Store) HasQueued(name string) bool {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	return slices.ContainsFunc(s.Queue, func(c *Call) bool {
+		o, err := namespace.Decode(c.Op)
+		if c.sub != ids.Namespace || err != nil {
+			return false
+		}
+		made, _ := o.(namespace.Create)
+		removed, _ := o.(namespace.Unlink)
+		return made.Name == name || removed.Name == name
+	})
+}
+
+// deliver applies queued operations in batches until the store is closed.
+func (s *Store) deliver() {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	for {
+		for !s.closed && (s.Held || len(s.Queue) == 0) {
+			s.changed.Wait()
+		}
+		if s.closed {
+			return
+		}
+		batch := s.Queue
+		s.Queue = nil
+		tx := s.Index.Begin()
+		for _, c := range batch {
+			s.apply(tx, c)
+		}
+		if err := tx.Commit(); err != nil {
+			panic(err)
+		}
+		for _, c := range batch {
+			if s.applied != nil && c.result.Kind == errs.OK {
+				s.applied(c.sub, c.origin, c.result.Timestamp, c.Op)
+			}
+			if s.delivered != nil && c.result.Kind == errs.OK {
+				s.delivered(c)
+			}
+			close(c.done)
+			s.pending[c.sub].Add(-1)
+		}
+		s.changed.Broadcast()
+	}
+}
+
+func (s *Store) apply(tx *index.Tx, c *Call) {
+	at := s.Clock.Now(s.Physical())
+	c.result.Timestamp = at
+	c.result.Version = ids.MakeVersion(1, uint64(len(s.versions)+1))
+	s.versions[c.result.Version] = at
+	if s.Refuse != nil {
+		if k := s.Refuse(c.sub, c.Op); k != errs.OK {
+			c.result.Kind = k
+			return
+		}
+	}
+	ref := contents.DataRef{Len: len(c.data)}
+	if len(c.data) > 0 {
+		log := append(*s.Log.Load(), c.data)
+		ref.LSN = uint64(len(log) - 1)
+		s.Log.Store(&log)
+	}
+	w := recorder{tx.Writer(c.sub, at), s, c}
+	if c.sub == ids.Namespace {
+		c.result.Kind, c.result.Body = namespace.Apply(w, at, c.Op)
+	} else if source, ok := (fsmachine.Machine{}).Source(c.sub, c.Op); ok {
+		var m fsmachine.Machine
+		c.result.Kind, c.result.Body = m.Share(w, at, c.Op, source.In(tx, m), tx.Reader(ids.Namespace))
+	} else {
+		c.result.Kind, c.result.Body = contents.Apply(w, at, c.Op, ref)
+	}
+	s.newest = at
+}
+
+// recorder is an index.Writer that records an operation's keys, and namespace keys for HistoryKeys.
+type recorder struct {
+	index.Writer
+	s *Store
+	c *Call
+}
+
+func (r recorder) note(key []byte) []byte {
+	r.c.changed = append(r.c.changed, string(key))
+	return key
+}
+
+func (r recorder) Put(key, value []byte) {
+	if r.c.sub == ids.Namespace {
+		r.s.known[string(key)] = struct{}{}
+	}
+	r.Writer.Put(r.note(key), value)
+}
+
+func (r recorder) Delete(key []byte)                { r.Writer.Delete(r.note(key)) }
+func (r recorder) PutUnversioned(key, value []byte) { r.Writer.PutUnversioned(r.note(key), value) }
+func (r recorder) DeleteUnversioned(key []byte)     { r.Writer.DeleteUnversioned(r.note(key)) }
+
+// FailWith installs a hook that can fail operations at delivery. Passing nil removes it.
+func (s *Store) FailWith(fn func(sub ids.Subgroup, op []byte) errs.Kind) {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	s.Refuse = fn
+}
+
+// Hold pauses or resumes delivery.
+func (s *Store) Hold(held bool) {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	s.Held = held
+	s.changed.Broadcast()
+}
+
+func (s *Store) Close() {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	s.closed = true
+	s.changed.Broadcast()
+}
+
+// Undelivered returns the number of queued operations in subs, or in all subgroups if subs is
+// empty.
+func (s *Store) Undelivered(subs ...ids.Subgroup) (count int64) {
+	for sub := range s.pending {
+		if len(subs) == 0 || slices.Contains(subs, ids.Subgroup(sub)) {
+			count += s.pending[sub].Load()
+		}
+	}
+	return count
+}
+
+// Drain waits until undelivered(subs...) is zero.
+func (s *Store) Drain(ctx context.Context, subs ...ids.Subgroup) error {
+	if s.Undelivered(subs...) == 0 {
+		return nil
+	}
+	stop := context.AfterFunc(ctx, func() {
+		s.Mu.Lock()
+		defer s.Mu.Unlock()
+		s.changed.Broadcast()
+	})
+	defer stop()
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	for s.Undelivered(subs...) > 0 {
+		if ctx.Err() != nil {
+			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting")
+		}
+		s.changed.Wait()
+	}
+	return nil
+}
+
+func (s *Store) SyncOwner(ctx context.Context, sub ids.Subgroup, _ ids.Version) error {
+	return s.Sync(ctx, sub)
+}
+
+func (s *Store) Sync(ctx context.Context, _ ...ids.Subgroup) error {
+	s.Syncs.Add(1)
+	return s.Drain(ctx)
+}
+
+func (s *Store) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
+	if err := s.Drain(ctx, sub); err != nil {
+		return nil, err
+	}
+	return s.Index.At(sub, s.Index.Newest(sub)), nil
+}
+
+func (s *Store) Applied(sub ids.Subgroup) index.Reader { return s.Index.At(sub, hlc.Latest) }
+
+// DeliverEagerly is a no-op, because the fake never delays delivery.
+func (s *Store) DeliverEagerly() (done func()) { return func() {} }
+
+func (s *Store) CanReadLatest(subs ...ids.Subgroup) bool {
+	return s.Undelivered(subs...) == 0 || s.AlwaysReady.Load()
+}
+
+func (s *Store) Before(sub ids.Subgroup, t hlc.Timestamp) index.Reader {
+	return s.Index.At(sub, t-1)
+}
+
+func (s *Store) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	switch {
+	case t > s.Physical() && t > s.newest:
+		return nil, errs.New(errs.Future, "%v has not come yet", t)
+	case t < s.createdAt:
+		return nil, errs.New(errs.BeforeBeginning, "the filesystem began at %v", s.createdAt)
+	}
+	s.Clock.Observe(t)
+	if sub == ids.Namespace {
+		return namespace.HistoricalReader(s.Index, t), nil
+	}
+	return contents.HistoricalReader(s.Index, sub, t), nil
+}
+
+func (s *Store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
+	return contents.Read(r, ino, off, p, func(ranges []contents.DataRange) error {
+		for _, r := range ranges {
+			if err := s.readData(ctx, r.LSN, r.Off, r.P); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func (s *Store) Local() bool                                { return true }
+func (s *Store) Outage(ids.Subgroup) (time.Duration, error) { return 0, nil }
+
+func (s *Store) Locate(ids.Subgroup) (ids.Group, bool) { return 0, true }
+func (s *Store) PreferredShards() []ids.Subgroup       { return nil }
+
+func (s *Store) readData(ctx context.Context, lsn uint64, off int, p []byte) error {
+	if s.ReplicasDown.Load() {
+		s.BlockedReads.Add(1)
+		<-ctx.Done()
+		return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for data")
+	}
+	if read := s.OnRead.Load(); read != nil {
+		(*read)()
+	}
+	copy(p, (*s.Log.Load())[lsn][off:])
+	return nil
+}
+
+func (s *Store) History(sub ids.Subgroup, key []byte,
+	fn func(since hlc.Timestamp, value []byte, deleted bool) bool) {
+	s.Index.History(sub, key, fn)
+}
+
+func (s *Store) ChangedKeys(sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func([]byte) bool) {
+	s.Index.ChangedKeys(sub, from, to, after, until, fn)
+}
+
+func (s *Store) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
+	s.Mu.Lock()
+	keys := slices.Sorted(maps.Keys(s.known))
+	s.Mu.Unlock()
+	for _, k := range keys {
+		if strings.Compare(k, string(from)) >= 0 && k < string(to) && !fn([]byte(k)) {
+			return
+		}
+	}
+}
+
+func (s *Store) Retained() retention.Retained {
+	_, kept := namespace.Retained(s.Index.At(ids.Namespace, hlc.Latest))
+	return kept
+}
+
+func (s *Store) DataShard(ino ids.Ino) ids.Subgroup {
+	return ids.Subgroup(1 + uint64(ino)%uint64(s.Shards))
+}
+
+func (s *Store) TimeOf(v ids.Version) (hlc.Timestamp, error) {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	if at, ok := s.versions[v]; ok {
+		return at, nil
+	}
+	return 0, errs.New(errs.NotFound, "no version %v", v)
+}
+
+func (s *Store) Time() time.Time { return time.Now() }
+
+func (s *Store) CheckTime(hlc.Timestamp, bool) error { return nil }
+
+func (s *Store) Physical() hlc.Timestamp { return hlc.FromTime(time.Now()) }
+
+func (s *Store) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)) {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	s.applied = fn
+}
+
+func (s *Store) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	s.acked = fn
+}
+
+func (s *Store) SetPinSource(fn func(urgent bool) retention.Pins) {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	s.inUse = fn
+}
+
+func (s *Store) LeaseRemaining(ids.Subgroup) time.Duration {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	return s.ReadLease
+}
+
+func (s *Store) Silent(n ids.NodeID) bool { return n == Other && s.OtherSilent.Load() }
+func (s *Store) Self() ids.NodeID         { return Self }
+func (s *Store) Incarnation() uint32      { return 1 + s.Restarts }
+func (s *Store) Absent() []ids.NodeID     { return nil }
+func (s *Store) Members() []ids.NodeID    { return []ids.NodeID{Self} }
+func (s *Store) DataShards() int          { return s.Shards }
+func (s *Store) Space() vfs.Space {
+	return vfs.Space{
+		TotalBytes: 1 << 40, FreeBytes: 1 << 39, FileFreeBytes: 1 << 39, Files: 1000 + 1<<30, FreeFiles: 1 << 30,
+	}
+}
