@@ -68,16 +68,16 @@ func (f *filesystem) admitPurger(c *call) (dir string, _ error) {
 	if err != nil {
 		return "", err
 	}
-	steps, err := f.history.dirNames.path(r, c.dir)
+	steps, err := namespace.Path(r, f.nodes.root, c.dir)
 	if err != nil {
 		return "", err
 	}
 	dir = "."
 	for _, step := range steps[1:] {
-		if step.name == "" {
+		if step.Name == "" {
 			return "", errs.New(errs.NotFound, "the directory has been removed")
 		}
-		dir = path.Join(dir, step.name)
+		dir = path.Join(dir, step.Name)
 	}
 	return dir, nil
 }

@@ -27,7 +27,7 @@ func (f *filesystem) callWatch(c *call, req mountcall.WatchRequest) (reply mount
 			return reply, err
 		}
 	}
-	if req.User = c.owner.Uid; req.Dir == 0 {
+	if req.Dir == 0 {
 		return f.beginWatch(c, req)
 	}
 	page, err := f.cfg.Watch(c.ctx, req)

@@ -84,7 +84,7 @@ func (f *filesystem) checkInside(ctx context.Context, r index.Reader, dir ids.In
 		return nil
 	}
 	return f.reads.Check(ctx, func() error {
-		if _, err := f.history.dirNames.path(r, dir); err != nil {
+		if _, err := namespace.Path(r, f.nodes.root, dir); err != nil {
 			return errs.New(errs.Stale, "directory %d is outside the mount", dir)
 		}
 		return nil

@@ -98,7 +98,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 		walks: &f.walks,
 	}
 	f.cloner = &cloner{store: store, reads: f.reads}
-	f.follower = newRenameFollower(store, f.nodes, &f.history.dirNames, f.notifier)
+	f.follower = newRenameFollower(store, f.nodes, f.notifier)
 	f.writeback = newWriteback(store, f.twins, f.tasks, f.pages.dropAllPages, cfg.Logger)
 	f.merger = &pageMerger{
 		store: store, reads: f.reads, ops: f.ops, pages: f.pages, twins: f.twins,

@@ -30,18 +30,16 @@ type history struct {
 	access HistoryAccess  // Config.History
 	zone   *time.Location // Config.Zone
 
-	pins     *pinTable
-	rules    *ruleTable
-	dirNames dirNames
+	pins  *pinTable
+	rules *ruleTable
 }
 
 func newHistory(
 	store vfs.Store, reads *stateReader, nodes *nodeTable, access HistoryAccess, zone *time.Location,
 ) *history {
 	h := &history{store: store, reads: reads, nodes: nodes, access: access, zone: zone}
-	h.dirNames.root = nodes.root
 	h.pins = newPinTable(store.Retained, store.Physical, store.Before, store.Local)
-	h.rules = &ruleTable{store: store, names: &h.dirNames}
+	h.rules = &ruleTable{store: store, root: nodes.root}
 	return h
 }
 

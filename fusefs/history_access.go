@@ -80,12 +80,12 @@ func (h *history) awaitNamespace(ctx context.Context) (err error) {
 }
 
 // livePath returns the directories from the root to a live directory.
-func (v *authorizer) livePath(dir ids.Ino) ([]pathStep, error) {
+func (v *authorizer) livePath(dir ids.Ino) ([]namespace.PathStep, error) {
 	r, err := v.latest()
 	if err != nil {
 		return nil, err
 	}
-	return v.history.dirNames.path(r, dir)
+	return namespace.Path(r, v.history.nodes.root, dir)
 }
 
 // check fails with errs.AccessDenied unless the caller may search a directory and, if u is not

@@ -36,7 +36,7 @@ func (rs rules) with(r rule) rules {
 // on the caller, and are cached until the namespace changes.
 type ruleTable struct {
 	store vfs.Store
-	names *dirNames
+	root  ids.Ino       // Config.Root
 	epoch atomic.Uint64 // counts applied namespace operations
 
 	mu    sync.Mutex
@@ -79,9 +79,9 @@ func (t *ruleTable) search(then index.Reader, key searchKey, depth int) (searchR
 		return s, errNotRetained(key.at)
 	}
 	var parent searchRules
-	if key.dir != t.names.root {
+	if key.dir != t.root {
 		if key.dir == ids.RootIno {
-			return s, errOutsideRoot
+			return s, namespace.ErrOutsideRoot
 		}
 		up := searchKey{inode.Parent, key.checkedFrom, key.at}
 		if key.dir == key.checkedFrom {
@@ -132,7 +132,7 @@ func (t *ruleTable) use(then index.Reader, parent searchRules, u inodeUse) (_ ru
 	}
 	cur := t.latest(u.ino)
 	require(cur)
-	if u.ino == t.names.root {
+	if u.ino == t.root {
 		return rs, u.ino, nil
 	}
 	if cur.Parent != old.Parent {
@@ -142,7 +142,7 @@ func (t *ruleTable) use(then index.Reader, parent searchRules, u inodeUse) (_ ru
 		if !cur.deleted {
 			return rs, u.ino, nil
 		}
-		u.name = t.names.find(then, old.Parent, u.ino)
+		u.name = namespace.DirName(then, old.Parent, u.ino)
 	}
 	// Editors and git replace inodes, so the permissions of the replacement count too.
 	successor = u.ino
@@ -166,7 +166,7 @@ func (t *ruleTable) use(then index.Reader, parent searchRules, u inodeUse) (_ ru
 func (t *ruleTable) withAncestors(rs rules, dir ids.Ino) rules {
 	for range maxHistoryDepth {
 		cur := t.latest(dir)
-		if !cur.found || dir == t.names.root || dir == ids.RootIno { // every set has the root's rules already
+		if !cur.found || dir == t.root || dir == ids.RootIno { // every set has the root's rules already
 			break
 		}
 		rs, dir = rs.with(cur.rule(namespace.MayExecute)), cur.Parent

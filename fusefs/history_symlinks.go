@@ -36,11 +36,11 @@ func (v *authorizer) linkTarget(n *node, then index.Reader, target string) (stri
 	if (!isTop || len(route) > 1) && proc.SyscallOf(v.ctx.Thread).ReadsLink(name) {
 		return target, nil
 	}
-	path, err := v.history.dirNames.path(then, n.parent)
+	path, err := namespace.Path(then, v.history.nodes.root, n.parent)
 	if err != nil {
 		return "", err
 	}
-	top := slices.IndexFunc(path, func(s pathStep) bool { return s.ino == t.top })
+	top := slices.IndexFunc(path, func(s namespace.PathStep) bool { return s.Ino == t.top })
 	toLiveDir := len(route) - 1 // how many ".." lead from the link to the live directory
 	if !isTop {
 		toLiveDir += len(path) - top
@@ -76,13 +76,13 @@ func (v *authorizer) reenter(n *node, w *linkWalk) (string, error) {
 	var words []string
 	for ; len(live) > 0; live = live[:len(live)-1] {
 		dir, _ := historicalDir(w.r, live)
-		if i := slices.IndexFunc(w.path, func(s pathStep) bool { return s.ino == dir }); i >= 0 {
+		if i := slices.IndexFunc(w.path, func(s namespace.PathStep) bool { return s.Ino == dir }); i >= 0 {
 			words = append(words, timePrefix+spec)
 			for _, s := range w.path[i+1:] {
-				if s.name == "" {
+				if s.Name == "" {
 					return "", errNotRetained(n.at)
 				}
-				words = append(words, s.name)
+				words = append(words, s.Name)
 			}
 			return strings.Join(append(words, w.rest...), "/"), nil
 		}
@@ -94,16 +94,16 @@ func (v *authorizer) reenter(n *node, w *linkWalk) (string, error) {
 // linkWalk resolves a link's text in one state of the namespace, up to its last "..".
 type linkWalk struct {
 	r        index.Reader
-	path     []pathStep // from the root to the directory reached
-	rest     []string   // components not yet resolved
-	shortest int        // the least length of path so far
-	absolute bool       // an absolute link ended the walk, and rest is an absolute path
+	path     []namespace.PathStep // from the root to the directory reached
+	rest     []string             // components not yet resolved
+	shortest int                  // the least length of path so far
+	absolute bool                 // an absolute link ended the walk, and rest is an absolute path
 }
 
 // run calls search before it looks up a name in a directory.
 func (w *linkWalk) run(search func(dir ids.Ino) error) error {
 	for links := 0; !w.absolute && slices.Contains(w.rest, ".."); {
-		name, dir := w.rest[0], w.path[len(w.path)-1].ino
+		name, dir := w.rest[0], w.path[len(w.path)-1].Ino
 		w.rest = w.rest[1:]
 		if name == "" || name == "." {
 			continue
@@ -124,7 +124,7 @@ func (w *linkWalk) run(search func(dir ids.Ino) error) error {
 		case err != nil:
 			return err
 		case t == namespace.Directory:
-			w.path = append(w.path, pathStep{ino: ino, name: name})
+			w.path = append(w.path, namespace.PathStep{Ino: ino, Name: name})
 		case t != namespace.Symlink:
 			return errs.NotDirectory
 		default:

@@ -76,16 +76,16 @@ func (s *changeFinder) end(n namedFile) logChange {
 
 // previous returns the binding that the path of n had before n, unless that was a directory.
 func (s *changeFinder) previous(n namedFile) (namedFile, bool) {
-	var path []pathStep
+	var path []namespace.PathStep
 	for _, at := range []hlc.Timestamp{s.first(n).at, s.last(n).at} { // a restored tree gets its name late
 		then, err := s.f.reads.NamespaceAt(s.c.ctx, at)
 		if err != nil {
 			return namedFile{}, false
 		}
-		if path, err = s.f.history.dirNames.path(then, n.dir); err != nil {
+		if path, err = namespace.Path(then, s.f.nodes.root, n.dir); err != nil {
 			return namedFile{}, false
 		}
-		if !slices.ContainsFunc(path, func(step pathStep) bool { return isStaging(step.name) }) {
+		if !slices.ContainsFunc(path, func(step namespace.PathStep) bool { return isStaging(step.Name) }) {
 			break
 		}
 	}
@@ -115,8 +115,7 @@ func (s *changeFinder) renamedFrom(n namedFile) (namedFile, bool) {
 }
 
 // otherName returns the name at the timestamp there of a file that is e at the timestamp here, if
-// the file was renamed in between. A file does not know its names, so this searches the tree at
-// there, starting near e.
+// the file was renamed in between.
 func (s *changeFinder) otherName(e pathEntry, here, there hlc.Timestamp) (pathEntry, bool) {
 	near, err := s.f.reads.NamespaceAt(s.c.ctx, here)
 	far, err2 := s.f.reads.NamespaceAt(s.c.ctx, there)
@@ -131,32 +130,17 @@ func (s *changeFinder) otherName(e pathEntry, here, there hlc.Timestamp) (pathEn
 	if ino, _, _ := namespace.Lookup(far, e.dir, e.name); ino == e.ino {
 		return e, true // a directory above it was renamed
 	}
-	var queue []ids.Ino
-	seen := map[ids.Ino]bool{0: true}
-	enqueue := func(dir ids.Ino) {
-		if !seen[dir] {
-			seen[dir], queue = true, append(queue, dir)
+	kept := map[entryKey]bool{} // the other hard links
+	namespace.Links(near, e.ino, func(dir ids.Ino, name string) bool {
+		kept[entryKey{dir, name}] = true
+		return true
+	})
+	found := false
+	namespace.Links(far, e.ino, func(dir ids.Ino, name string) bool {
+		if found = !kept[entryKey{dir, name}]; found {
+			e.dir, e.name = dir, name
 		}
-	}
-	for _, dir := range []ids.Ino{other.Parent, e.dir, s.c.dir} {
-		enqueue(dir)
-	}
-	for ; len(queue) > 0 && s.c.ctx.Err() == nil; queue = queue[1:] {
-		entries := listEntries(far, queue[0])
-		i := slices.IndexFunc(entries, func(candidate pathEntry) bool {
-			if candidate.typ == namespace.Directory {
-				enqueue(candidate.ino)
-			}
-			if candidate.ino != e.ino {
-				return false
-			}
-			kept, _, _ := namespace.Lookup(near, candidate.dir, candidate.name) // as another hard link
-			return kept != e.ino
-		})
-		if i >= 0 {
-			return entries[i], true
-		}
-		enqueue(s.f.history.parentOf(far, queue[0]))
-	}
-	return e, false
+		return !found
+	})
+	return e, found
 }

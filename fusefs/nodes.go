@@ -298,20 +298,6 @@ func (t *nodeTable) directories(limit int) map[ids.Ino]entryKey {
 	return all
 }
 
-// inodes returns the inode numbers of all nodes, live or not.
-func (t *nodeTable) inodes() []ids.Ino {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	all := make([]ids.Ino, 0, len(t.live)+len(t.byKey))
-	for ino := range t.live {
-		all = append(all, ino)
-	}
-	for key := range t.byKey {
-		all = append(all, key.ino)
-	}
-	return all
-}
-
 // dentryOf returns the dentry of a live directory's newest node, or the zero dentry.
 func (t *nodeTable) dentryOf(ino ids.Ino) dentry {
 	t.mu.Lock()

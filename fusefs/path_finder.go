@@ -96,7 +96,7 @@ func (p *pathFinder) view(dir ids.Ino, at hlc.Timestamp, depth int) *dirView {
 	if dir == p.c.dir {
 		v.path = "."
 	} else if key.parent != nil && key.parent.path != "" {
-		v.path = p.join(key.parent, p.f.history.dirNames.find(then, e.dir, dir))
+		v.path = p.join(key.parent, namespace.DirName(then, e.dir, dir))
 	}
 	if v.search && v.path != "" || p.f.reads.Intact(dir, at) && p.f.reads.Intact(e.dir, at) {
 		p.views[key] = v // otherwise a later timestamp of the period may show more

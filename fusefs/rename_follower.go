@@ -24,7 +24,6 @@ import (
 type renameFollower struct {
 	store    vfs.Store
 	nodes    *nodeTable
-	dirNames *dirNames
 	notifier *notifier // nil without Config.Cache
 	willWait func()    // see loop.detachAll
 
@@ -35,9 +34,9 @@ type renameFollower struct {
 	moving   atomic.Pointer[move] // the move in progress, or nil
 }
 
-func newRenameFollower(store vfs.Store, nodes *nodeTable, names *dirNames, notifier *notifier) *renameFollower {
+func newRenameFollower(store vfs.Store, nodes *nodeTable, notifier *notifier) *renameFollower {
 	return &renameFollower{
-		store: store, nodes: nodes, dirNames: names, notifier: notifier,
+		store: store, nodes: nodes, notifier: notifier,
 		willWait: func() {}, renamed: make(chan entryKey, maxRenamed), missed: make(chan struct{}, 1),
 	}
 }
@@ -103,7 +102,7 @@ func (w *renameFollower) followMissed(ctx context.Context) {
 				return entryKey{}
 			}
 			parent, _ := namespace.Parent(r, ino)
-			return entryKey{parent, w.dirNames.find(r, parent, ino)}
+			return entryKey{parent, namespace.DirName(r, parent, ino)}
 		})
 		if err != nil {
 			return
@@ -115,35 +114,35 @@ func (w *renameFollower) followMissed(ctx context.Context) {
 }
 
 // pathTo returns the path to a new name, or nil unless it names a directory that the kernel knows.
-func (w *renameFollower) pathTo(to entryKey) []pathStep {
+func (w *renameFollower) pathTo(to entryKey) []namespace.PathStep {
 	r := w.store.Applied(ids.Namespace)
 	ino, typ, err := namespace.Lookup(r, to.parent, to.name)
 	if err != nil || typ != namespace.Directory || w.nodes.findLive(ino) == nil {
 		return nil
 	}
-	path, err := w.dirNames.path(r, to.parent)
+	path, err := namespace.Path(r, w.nodes.root, to.parent)
 	if err != nil {
 		return nil
 	}
-	return append(path, pathStep{ino: ino, name: to.name})
+	return append(path, namespace.PathStep{Ino: ino, Name: to.name})
 }
 
 // follow looks up a new name through the mount, if it names a directory that the kernel knows.
 // After an error the directory stays where the kernel has it.
 func (w *renameFollower) follow(ctx context.Context, to entryKey) {
-	path, _ := vfs.FetchAny(ctx, w.store, func() []pathStep { return w.pathTo(to) })
+	path, _ := vfs.FetchAny(ctx, w.store, func() []namespace.PathStep { return w.pathTo(to) })
 	if path == nil {
 		return
 	}
 	dir, _, err := w.openRoot()
 	for i := 1; err == nil && i < len(path); i++ {
 		if t := w.notifier; t != nil { // the kernel may have cached the name's old target
-			for _, id := range w.nodes.nodeIDs([]ids.Ino{path[i-1].ino}) {
-				t.invalidateEntry(id, path[i].name, false)
+			for _, id := range w.nodes.nodeIDs([]ids.Ino{path[i-1].Ino}) {
+				t.invalidateEntry(id, path[i].Name, false)
 			}
 		}
 		parent := dir
-		dir, err = w.thread.openat(parent, path[i].name, unix.O_PATH|unix.O_DIRECTORY)
+		dir, err = w.thread.openat(parent, path[i].Name, unix.O_PATH|unix.O_DIRECTORY)
 		unix.Close(parent)
 		if m := w.moving.Load(); m != nil {
 			w.finish(m, err == nil)

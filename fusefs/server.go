@@ -15,7 +15,6 @@ import (
 
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
@@ -225,10 +224,6 @@ func (s *Server) Wait() error {
 	<-s.done
 	return s.err
 }
-
-// Inodes returns the inodes that are open or that the kernel knows, in their present or a historical
-// state. It may repeat some.
-func (s *Server) Inodes() []ids.Ino { return s.f.nodes.inodes() }
 
 // Done returns a channel that is closed when Wait would return.
 func (s *Server) Done() <-chan struct{} { return s.done }

@@ -174,14 +174,14 @@ func (c *change) inherit(dir *loadedInode, inode Inode, umask uint32) *loadedIno
 
 // link adds an entry for n.
 func (c *change) link(dir *loadedInode, name string, n *loadedInode) {
-	c.put(DirentKey(dir.ino, name), encodeDirent(n.ino, n.Type()))
+	c.putEntry(dir, name, n)
 	dir.Entries++
 	c.touchDir(dir)
 }
 
 // unlink removes dir's entry for n, and reports whether n became an orphan.
 func (c *change) unlink(dir *loadedInode, name string, n *loadedInode) (orphan bool) {
-	c.delete(DirentKey(dir.ino, name))
+	c.deleteEntry(dir, name, n)
 	dir.Entries--
 	c.touchDir(dir)
 	return c.dropLink(dir, n)

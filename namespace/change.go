@@ -24,7 +24,7 @@ type change struct {
 
 	// Inline backing arrays, so that a typical change takes a single allocation.
 	inodeBuf [4]*loadedInode
-	writeBuf [4]write
+	writeBuf [6]write
 }
 
 // A loadedInode is an inode that the operation has read or created. Each inode is loaded once, so

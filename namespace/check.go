@@ -1,6 +1,7 @@
 package namespace
 
 import (
+	"bytes"
 	"fmt"
 	"maps"
 	"slices"
@@ -67,6 +68,14 @@ func (c *checker) load() {
 		c.inodes[keyIno(k)] = n
 	})
 	scan(tableDirent, func(k, v []byte) { c.checkDirent(keyIno(k), keyName(k), v) })
+	scan(tableLink, func(k, v []byte) {
+		if !IsLinkKey(k) {
+			c.report("T6: link with key %x", k)
+		} else if ino, _, _ := DecodeDirent(get(c.r, DirentKey(linkDir(k), linkName(k, v)))); ino != keyIno(k) {
+			c.report("T2: inode %d has the link %q in directory %d, which has no such entry",
+				keyIno(k), linkName(k, v), linkDir(k))
+		}
+	})
 	scan(tableXattr, func(k, v []byte) { c.xattrs[keyIno(k)] += uint32(len(keyName(k)) + 1) })
 	scan(tableOrphan, func(k, v []byte) {
 		o, err := decodeOrphan(v)
@@ -78,6 +87,12 @@ func (c *checker) load() {
 			c.orphans[keyIno(k)] = true
 		}
 	})
+}
+
+// get returns the value of a key, or nil.
+func get(r index.Reader, key []byte) []byte {
+	value, _ := r.Get(key)
+	return value
 }
 
 func (c *checker) checkDirent(dir ids.Ino, name string, v []byte) {
@@ -97,6 +112,10 @@ func (c *checker) checkDirent(dir ids.Ino, name string, v []byte) {
 		c.report("T2: entry %q of directory %d has type %d, inode %d has %d", name, dir, t, ino, n.Type())
 	case !parent.IsDir() || parent.Nlink == 0:
 		c.report("T2: entry %q is in inode %d, which is not a linked directory", name, dir)
+	}
+	key, want := linkRow(ino, t, dir, name)
+	if value, ok := c.r.Get(key); !ok || !bytes.Equal(value, want) {
+		c.report("T2: inode %d lacks the link for entry %q of directory %d", ino, name, dir)
 	}
 	if t == Directory {
 		c.subdirs[dir]++

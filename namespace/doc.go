@@ -24,6 +24,8 @@
 //	                 node and user ID of the author, if any
 //	'k'              retention: Policy.All, list of tiers (period, duration), From,
 //	                 list of delta-encoded retention points
+//	'l' inode parent link, the reverse of an entry: the name ends the key or, for a directory,
+//	                 is the value
 //	'm'              gaps in history (see Missed): the two bounds of each
 //	'n'              highest node ID allocated
 //	'o' inode        orphan: Gone (0 or 1), list of nodes that released it, Dir
@@ -50,6 +52,12 @@
 // kernel has already checked permissions, the sticky bit and the group membership needed for
 // setgid. As on other shared filesystems, a concurrent permission change does not affect the
 // operation. The size, atime and mtime of a regular file belong to package contents.
+//
+// # Names
+//
+// Each directory entry has a second record, its link, which is keyed by the inode that the entry
+// refers to. Links and Path therefore find the names of an inode, now or in history, without
+// searching. An operation changes both records together, and both follow the horizon of the directory.
 //
 // # Locks
 //
@@ -95,9 +103,9 @@
 //	T1   Apply depends only on the state, the operation and the timestamp, so replicas have equal
 //	     Digests.
 //	T2   An inode's link count is the number of entries that refer to it; a linked directory's is 2
-//	     plus its number of subdirectories. Every entry refers to an existing inode, and entry
-//	     counts are exact. An inode has an orphan record that is not Gone if and only if its link
-//	     count is 0.
+//	     plus its number of subdirectories. Every entry refers to an existing inode, entries and
+//	     links correspond one to one, and entry counts are exact. An inode has an orphan record
+//	     that is not Gone if and only if its link count is 0.
 //	T3   No directory is its own ancestor. Every linked directory below the root has exactly one
 //	     entry, in its Parent, and descends from the root.
 //	T4   Later operations never change the result of a read at a timestamp. Locks are exempt.

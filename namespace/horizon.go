@@ -276,7 +276,9 @@ func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (Visibility, hl
 // HistoricalReader returns a reader of the namespace at a timestamp. Its Get respects horizons,
 // whether or not this node has collected the garbage yet. It finds no record of an Invisible inode.
 // For a Traversable directory it finds the inode as of the horizon, and the other records that were
-// unchanged until then. Callers of Scan and Last must check that the inode is Intact.
+// unchanged until then. Callers of Scan and Last must check that the inode is Intact, except that Scan
+// respects horizons for links. A link is visible if its directory is Intact, or if it lasted until that
+// directory's horizon.
 func HistoricalReader(x *index.Index, at hlc.Timestamp) index.Reader {
 	return &historicalReader{Reader: x.At(ids.Namespace, at), newest: x.At(ids.Namespace, hlc.Latest), x: x, at: at}
 }
@@ -294,6 +296,12 @@ func (p *historicalReader) Timestamp() hlc.Timestamp { return p.at }
 // Get implements index.Reader.
 func (p *historicalReader) Get(key []byte) ([]byte, bool) {
 	value, ok := p.Reader.Get(key)
+	if IsLinkKey(key) {
+		if !ok || !p.keepsLink(key) {
+			return nil, false
+		}
+		return value, true
+	}
 	ino := Owner(key)
 	for readAt := p.at; ino != 0; {
 		v, at := visibilityAt(p.newest, ino, p.at)
@@ -312,6 +320,32 @@ func (p *historicalReader) Get(key []byte) ([]byte, bool) {
 		}
 	}
 	return value, ok
+}
+
+// Scan implements index.Reader.
+func (p *historicalReader) Scan(from, to []byte, fn func(key, value []byte) bool) {
+	if len(from) == 0 || from[0] != tableLink {
+		p.Reader.Scan(from, to, fn)
+		return
+	}
+	p.Reader.Scan(from, to, func(key, value []byte) bool {
+		return IsLinkKey(key) && !p.keepsLink(key) || fn(key, value)
+	})
+}
+
+// keepsLink reports whether a link that was just read is safe from garbage collection.
+func (p *historicalReader) keepsLink(key []byte) bool {
+	dir := linkDir(key)
+	if VisibilityAt(p.newest, dir, p.at) == Intact {
+		return true
+	}
+	for {
+		h := HorizonOf(p.newest, dir)
+		since, ok := p.x.Since(ids.Namespace, key, h.Before)
+		if h == HorizonOf(p.newest, dir) { // otherwise the row at the old horizon may be gone
+			return ok && since <= p.at
+		}
+	}
 }
 
 // IsInodeKey reports whether a key was made by InodeKey.

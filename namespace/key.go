@@ -18,6 +18,7 @@ const (
 	tableDirent    = index.Listed // 'd'
 	tableInode     = 'i'
 	tableRetention = 'k'
+	tableLink      = 'l'
 	tableMissed    = 'm'
 	tableNode      = 'n'
 	tableOrphan    = 'o'
@@ -72,11 +73,16 @@ func orphanKey(ino ids.Ino) []byte { return inoKey(tableOrphan, ino, 0) }
 func counterKey() []byte { return []byte{tableCounter} }
 
 // Owner returns the inode whose attributes, directory entry or extended attribute is stored under
-// key, and 0 for any other key. An entry belongs to the directory that contains it.
+// key, and 0 for any other key. An entry belongs to the directory that contains it. So does its link,
+// which therefore has the same history as the entry.
 func Owner(key []byte) ids.Ino {
 	switch key[0] {
 	case tableInode, tableDirent, tableXattr:
 		return keyIno(key)
+	case tableLink:
+		if IsLinkKey(key) { // a client chooses the keys that it reads
+			return linkDir(key)
+		}
 	}
 	return 0
 }

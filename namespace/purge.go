@@ -179,34 +179,3 @@ func PurgeRecords(r index.Reader) (records []PurgeRecord) {
 
 // IsPurge reports whether an encoded operation is a Purge.
 func IsPurge(op []byte) bool { return len(op) > 0 && code(op[0]) == codePurge }
-
-// An Entry is a directory entry, which existed during [Since, Until).
-type Entry struct {
-	Dir          ids.Ino
-	Name         string
-	Ino          ids.Ino
-	Type         Type
-	Since, Until hlc.Timestamp // Until is hlc.Latest if it still exists
-}
-
-// Entries calls fn for the current and the stored past entries of a directory, or of all directories
-// if dir is 0. Unless name is empty, it selects one name of dir. An entry that changes meanwhile may
-// be reported twice.
-func Entries(x *index.Index, dir ids.Ino, name string, fn func(Entry)) {
-	from, to := inoRange(tableDirent, dir)
-	if dir == 0 {
-		from, to = tableRange(tableDirent)
-	} else if name != "" {
-		from, to = DirentKey(dir, name), DirentKey(dir, name+"\x00")
-	}
-	visit := func(v index.Version) bool {
-		e := Entry{Dir: keyIno(v.Key), Name: keyName(v.Key), Since: v.Since, Until: v.Until}
-		e.Ino, e.Type = mustDirent(e.Dir, e.Name, v.Value)
-		fn(e)
-		return true
-	}
-	x.Live(ids.Namespace, from, to, func(key, value []byte, since hlc.Timestamp) bool {
-		return visit(index.Version{Key: key, Value: value, Since: since, Until: hlc.Latest})
-	})
-	x.Superseded(ids.Namespace, from, to, visit)
-}

@@ -113,8 +113,10 @@ func (m *move) exchange() (errs.Kind, []byte) {
 		m.reparent(from, m.oldDir, m.newDir)
 		m.reparent(to, m.newDir, m.oldDir)
 	}
-	c.put(DirentKey(m.oldDir.ino, m.OldName), encodeDirent(to.ino, to.Type()))
-	c.put(DirentKey(m.newDir.ino, m.NewName), encodeDirent(from.ino, from.Type()))
+	c.deleteLink(m.oldDir, m.OldName, from)
+	c.deleteLink(m.newDir, m.NewName, to)
+	c.putEntry(m.oldDir, m.OldName, to)
+	c.putEntry(m.newDir, m.NewName, from)
 	c.touch(from)
 	c.touch(to)
 	c.touchDir(m.oldDir)
@@ -141,9 +143,10 @@ func (m *move) replace() (errs.Kind, []byte) {
 	res := RenameResult{Ino: from.ino}
 	if to != nil {
 		m.newDir.Entries--
+		c.deleteLink(m.newDir, m.NewName, to)
 		res.Replaced, res.Type, res.Orphan = to.ino, to.Type(), c.dropLink(m.newDir, to)
 	}
-	c.delete(DirentKey(m.oldDir.ino, m.OldName))
+	c.deleteEntry(m.oldDir, m.OldName, from)
 	m.oldDir.Entries--
 	c.touchDir(m.oldDir)
 	m.reparent(from, m.oldDir, m.newDir)

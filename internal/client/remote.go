@@ -9,7 +9,6 @@ import (
 
 	"dfs/internal/api/clientlink"
 	"dfs/internal/fs/fsstore"
-	"dfs/internal/fs/guard"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/sched"
@@ -23,7 +22,6 @@ type remote struct {
 	*session
 	router *router.Router
 	store  *fsstore.Store
-	prover guard.Prover // used if the client is confined
 
 	layout    atomic.Pointer[layout]
 	routed    chan struct{} // closed once layout is set
@@ -45,9 +43,6 @@ func newRemote(s *session, soft time.Duration) *remote {
 	cfg := router.Config{
 		Self: w.Client, Incarnation: w.Incarnation, Shards: w.Shards, Send: s.Send, Dial: s.Dial, OnFenced: s.end,
 		Query: fsstore.Query, Timeout: soft, Monotonic: sched.SinceBoot, Logger: s.log,
-	}
-	if w.Grant.Root != 0 {
-		cfg.Prover = &r.prover
 	}
 	r.router = router.New(cfg)
 	r.store = fsstore.New(fsstore.Config{

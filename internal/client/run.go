@@ -134,7 +134,6 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) (mo
 		p.detach(s)
 		return false, err
 	}
-	r.prover.Keep(server.Inodes)
 	p.setPhase(control.Serving)
 	p.log.Info("serving", "mount", p.cfg.Mount, "incarnation", g.Incarnation, "home", g.Node)
 	p.opts.Ready()

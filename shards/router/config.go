@@ -33,8 +33,6 @@ type Config struct {
 	Query func(r index.Reader, readData ReadData, request, p []byte) (int, error)
 	// Fences is required on a node. It gives a group the fences that it missed while it was unavailable.
 	Fences FenceRegistry
-	// Prover is set on a client whose Guard needs proofs.
-	Prover Prover
 
 	// Timeout makes calls fail with errs.IO after their group was unavailable for this long; 0 means
 	// that they wait. Reads through an index.Reader always wait.

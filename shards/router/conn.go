@@ -300,9 +300,6 @@ func (c *conn) sendLocked(q request) {
 		q.flags |= flagEager
 	}
 	if c.session == nil {
-		if p := r.cfg.Prover; p != nil {
-			q.proof = p.Prove(q.public())
-		}
 		r.cfg.Send(c.gateway, q.encode())
 		return
 	}

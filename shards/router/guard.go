@@ -49,7 +49,6 @@ type Request struct {
 	Key, End []byte        // a nil End means no bound
 	Op       []byte
 	Size     int
-	Proof    []byte // from the client's Prover
 }
 
 // A Permit qualifies an authorized request.
@@ -70,21 +69,6 @@ type Change struct {
 	Tracked func(key []byte) bool // reports whether the client has read a key of Sub
 }
 
-// MaxProof is the longest proof, in bytes.
-const MaxProof = 64 << 10
-
-// A Prover collects, on a client, the evidence that a Guard needs, so that any gateway can authorize
-// any request without state of its own. It must be safe for concurrent use, and must neither block
-// nor call the router. The arguments are valid only during the call.
-type Prover interface {
-	// SawRow reports a row or a version of one, before the reader returns it.
-	SawRow(sub ids.Subgroup, key, value []byte)
-	// SawResult reports a successful operation, before its Call is done.
-	SawResult(sub ids.Subgroup, op, result []byte)
-	// Prove returns the Proof for a request, at most MaxProof bytes.
-	Prove(q Request) []byte
-}
-
 var accessOf = [numVerbs]Access{
 	verbSubmit: AccessSubmit, verbGet: AccessGet, verbScan: AccessScan, verbLast: AccessScan,
 	verbHistory: AccessHistory, verbHistoryKeys: AccessHistoryKeys, verbQuery: AccessQuery, verbChangedKeys: AccessScan,
@@ -98,7 +82,7 @@ func (q *request) public() Request {
 	}
 	return Request{
 		Access: accessOf[q.verb], Sub: q.sub, Clock: q.clock, At: q.at, Key: q.key, End: q.end,
-		Op: op, Size: len(q.data), Proof: q.proof,
+		Op: op, Size: len(q.data),
 	}
 }
 

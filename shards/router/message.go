@@ -16,7 +16,7 @@ import (
 )
 
 // MaxMessage bounds the size of a message between routers, in bytes.
-const MaxMessage = shards.MaxData + record.MaxOp + MaxProof + 4096
+const MaxMessage = shards.MaxData + record.MaxOp + 4096
 
 // MaxResponse is the longest response of a Handler, in bytes: the data of an operation, and a
 // header.
@@ -74,7 +74,6 @@ type request struct {
 	key, end []byte         // a nil end means no bound
 	envelope group.Envelope // Incarnation is always set
 	data     []byte
-	proof    []byte // for the Guard
 
 	// These are set by the session, and not sent.
 	leased bool
@@ -82,7 +81,7 @@ type request struct {
 }
 
 func (q *request) size() int {
-	return 128 + len(q.key) + len(q.end) + len(q.envelope.Op) + len(q.data) + len(q.proof)
+	return 128 + len(q.key) + len(q.end) + len(q.envelope.Op) + len(q.data)
 }
 
 func (q *request) encode() []byte {
@@ -97,7 +96,7 @@ func (q *request) encode() []byte {
 		b = codec.AppendUvarints(append(b, e.Stream), uint64(e.Mount), e.Counter, e.Oldest, e.Epoch)
 		b = codec.AppendBytes(b, e.Op)
 	}
-	return codec.AppendBytes(codec.AppendBytes(b, q.proof), q.data)
+	return codec.AppendBytes(b, q.data)
 }
 
 // decoder adds this protocol's field types.
@@ -144,7 +143,7 @@ func decodeRequest(b []byte, maxSub int) (*request, error) {
 		}
 		d.Require(q.envelope.Stream < numStreams && len(q.envelope.Op) > 0)
 	}
-	q.proof, q.data = d.optional(MaxProof), d.optional(shards.MaxData)
+	q.data = d.optional(shards.MaxData)
 	d.Require(q.verb > verbResponse && q.verb < numVerbs)
 	d.Require(len(q.key) > 0 || q.verb != verbGet && q.verb != verbHistory)
 	d.Require(len(q.data) == 0 || q.sub != ids.Namespace || q.verb == verbCall)

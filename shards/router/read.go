@@ -217,19 +217,10 @@ func (v *reader) Get(key []byte) ([]byte, bool) {
 	}
 	r, q := v.router, v.request(verbGet, bytes.Clone(key), nil)
 	if row, ok := r.cache.get(r.table.Load().conns[v.sub].cacheTag.Load(), &q); ok && v.flags != 0 {
-		v.saw(key, row.value)
 		return row.value, row.exists
 	}
 	_, value, ok := v.first(q)
-	v.saw(key, value)
 	return value, ok
-}
-
-// saw passes a row that came from a gateway to the Prover. value is empty if there is none.
-func (v *reader) saw(key, value []byte) {
-	if p := v.router.cfg.Prover; p != nil && len(value) > 0 {
-		p.SawRow(v.sub, key, value)
-	}
 }
 
 // first returns the row in the response to q.
@@ -292,7 +283,7 @@ func (v *reader) scan(q request, fn func(group.Row) bool) {
 			return
 		}
 		for _, row := range p.rows {
-			if v.saw(row.Key, row.Value); !fn(row) {
+			if !fn(row) {
 				return
 			}
 		}

@@ -398,9 +398,6 @@ func (s *Stream) onResult(c *conn, call *Call, p *response) {
 	if p.kind == errs.Fenced {
 		r.fence(errRevoked)
 	}
-	if prover := r.cfg.Prover; prover != nil && p.kind == errs.OK {
-		prover.SawResult(call.sub, call.op, p.body) // op stays unchanged until the call is answered
-	}
 	r.mu.Lock()
 	defer r.unlock()
 	call.state, call.answer = callAnswered, shards.Result{Kind: p.kind, Body: p.body, Timestamp: p.at, Version: p.version}

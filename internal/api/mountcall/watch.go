@@ -19,7 +19,6 @@ type WatchRequest struct {
 	// or, if both are 0, at the present.
 	After   hlc.Timestamp `json:"after,omitempty"`
 	Version ids.Version   `json:"version,omitempty"`
-	User    uint32        `json:"user,omitempty" cbor:"-"` // set by the mount: whose memory the watch takes
 }
 
 // WatchReply is the reply of Watch.

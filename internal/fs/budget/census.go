@@ -156,7 +156,7 @@ func (c *scanner) inode(ino ids.Ino) *inodeHistory {
 func (c *Census) scanNamespace(ctx context.Context) {
 	var entry string            // key of the directory entry being scanned
 	var holders []*inodeHistory // the inodes that entry has referred to
-	c.scan(ctx, ids.Namespace, nil, namespace.Owner, func(n *inodeHistory, v index.Version) {
+	c.scan(ctx, ids.Namespace, nil, PayerOf, func(n *inodeHistory, v index.Version) {
 		c.count(n, v)
 		if namespace.IsDirentKey(v.Key) {
 			ino, t, err := namespace.DecodeDirent(v.Value)
@@ -257,9 +257,23 @@ func (c *scanner) scan(ctx context.Context, sub ids.Subgroup, from []byte, owner
 	return next
 }
 
-// RowCost returns the bytes of history that the index row of a version takes.
+// PayerOf returns the inode whose history includes a row of the namespace, or 0. Links have none,
+// because RowCost charges them with their entries, which a scan meets directory by directory.
+func PayerOf(key []byte) ids.Ino {
+	if namespace.IsLinkKey(key) {
+		return 0
+	}
+	return namespace.Owner(key)
+}
+
+// RowCost returns the bytes of history that the index row of a version takes. For a directory entry,
+// that includes its link, which has about the same size but no copy in the log.
 func RowCost(v index.Version) int64 {
-	return int64(MetadataWeight*(len(v.Key)+len(v.Value)) + rowOverhead)
+	weight := MetadataWeight
+	if namespace.IsDirentKey(v.Key) {
+		weight += MetadataWeight - 1
+	}
+	return int64(weight*(len(v.Key)+len(v.Value)) + rowOverhead)
 }
 
 // count charges the index row of a version, unless it only awaits garbage collection.

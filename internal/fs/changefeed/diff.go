@@ -1,8 +1,6 @@
 package changefeed
 
 import (
-	"cmp"
-	"context"
 	"slices"
 
 	"dfs/internal/api/mountcall"
@@ -10,30 +8,8 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/remote"
 	"dfs/namespace"
-	"dfs/shards/group"
 )
-
-// describeMethod returns the changes that operations have made.
-const describeMethod remote.Method[describeRequest, []change] = "changefeed.describe"
-
-type describeRequest struct {
-	From hlc.Timestamp // precedes all operations, and must be retained
-	Ops  []operation   // durable, ascending
-}
-
-func serveDescribe(ctx context.Context, r *group.Replica, q describeRequest) (changes []change, _ error) {
-	for _, o := range q.Ops {
-		if o.Sub == ids.Namespace && o.At > r.Engine.Progress().Time {
-			if _, err := r.Engine.ReadAt(ctx, ids.Namespace, o.At); err != nil {
-				return nil, err
-			}
-		}
-		changes = append(changes, changesOf(r.Index, o)...)
-	}
-	return changes, cmp.Or(r.Index.Err(), checkRetained(r, q.From))
-}
 
 // mayChange reports whether changesOf can find a change in an encoded operation.
 func mayChange(sub ids.Subgroup, b []byte) bool {
@@ -159,9 +135,7 @@ func (d *namespaceDiff) changes(op namespace.Op) []change {
 	case namespace.Rename:
 		out := d.moved(op.OldParent, op.OldName, op.NewParent, op.NewName)
 		if op.Flags&namespace.RenameExchange != 0 && out != nil {
-			out[0].Replaced = 0
 			out = append(out, d.moved(op.NewParent, op.NewName, op.OldParent, op.OldName)...)
-			out[len(out)-1].Replaced = 0
 		}
 		return out
 	case namespace.SetAttr:
@@ -191,7 +165,7 @@ func (d *namespaceDiff) appeared(what string, parent ids.Ino, name string) []cha
 	if c.Ino == 0 || c.Ino == was {
 		return nil
 	}
-	c.What, c.To = what, &dentry{Parent: parent, Name: []byte(name)}
+	c.What, c.To = what, &dentry{parent, name}
 	return []change{c}
 }
 
@@ -202,7 +176,7 @@ func (d *namespaceDiff) disappeared(parent ids.Ino, name string) []change {
 	if c.Ino == 0 || is != 0 {
 		return nil
 	}
-	c.What, c.From = mountcall.WatchRemove, &dentry{Parent: parent, Name: []byte(name)}
+	c.What, c.From = mountcall.WatchRemove, &dentry{parent, name}
 	return []change{c}
 }
 
@@ -211,8 +185,7 @@ func (d *namespaceDiff) moved(parent ids.Ino, name string, to ids.Ino, as string
 	if was, _ := lookup(d.before, parent, name); out == nil || out[0].Ino != was {
 		return nil
 	}
-	out[0].From = &dentry{Parent: parent, Name: []byte(name)}
-	out[0].Replaced, _ = lookup(d.before, to, as)
+	out[0].From = &dentry{parent, name}
 	return out
 }
 

@@ -11,8 +11,8 @@
 // scans got (merge.go). The group that owns the namespace then works out the effects (diff.go). A
 // group is scanned even if it owns nothing, because a move leaves the log behind.
 //
-// Operations name inodes. The node finds their paths in a tree of the names below the watched
-// directory (tree.go), which it keeps between requests (watch.go). The mount then removes the events
+// Operations name inodes. That group also finds their paths, from the links that the inodes had at
+// the time (paths.go), so a watch has no state besides its cursor. The mount then removes the events
 // that the caller may not see.
 //
 // # Invariants

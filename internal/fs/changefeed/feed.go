@@ -11,8 +11,6 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/remote"
-	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/router"
@@ -23,8 +21,7 @@ const (
 	pollPeriod  = 100 * time.Millisecond // how often it asks remote groups meanwhile
 	pageWeight  = 768 << 10              // see operation.weight; the last operation may add as much
 	maxScanned  = 100_000                // operations of one group scanned per response
-	maxEntries  = 2000
-	maxMarks    = 64 // positions that a source remembers
+	maxMarks    = 64                     // positions that a source remembers
 )
 
 // A Feed serves the change feed on one node. It is safe for concurrent use. Its methods wait while
@@ -33,19 +30,16 @@ type Feed struct {
 	router   *router.Router
 	layout   func() placement.Layout
 	watchers *watchers
-	watches  watchTable
-	maxNames int      // in all watches
 	sources  sync.Map // *source by *group.Replica
 }
 
 // New returns a feed, and registers its methods with the router. layout returns a recent durable
 // layout without blocking.
 func New(r *router.Router, layout func() placement.Layout) *Feed {
-	f := &Feed{router: r, layout: layout, watchers: newWatchers(), maxNames: maxTreeNames}
+	f := &Feed{router: r, layout: layout, watchers: newWatchers()}
 	onSource(f, headMethod, (*source).head)
 	onSource(f, versionMethod, (*source).version)
 	onSource(f, scanMethod, (*source).scan)
-	entriesMethod.Handle(r, serveEntries)
 	describeMethod.Handle(r, serveDescribe)
 	return f
 }
@@ -114,62 +108,6 @@ func forgotten(after, from hlc.Timestamp) error {
 func missed(g hlc.Gap) error {
 	err := errs.New(errs.Stale, "the changes between %v and %v are unknown, because replicas were lost", g.After, g.Before)
 	return hint.Add(err, "rescan the directory, and then continue with: dfs watch --after %v DIR", g.Before)
-}
-
-// entriesMethod returns a page of a directory. It fails with errs.Stale if the time is not retained.
-const entriesMethod remote.Method[entriesRequest, entries] = "changefeed.entries"
-
-type entriesRequest struct {
-	Ino  ids.Ino
-	At   hlc.Timestamp
-	Name []byte // the page starts after this name
-}
-
-type entries struct {
-	Entries []entry // by name
-	More    bool    // another page follows
-	Thinned bool    // entries may be missing
-}
-
-type entry struct {
-	Name []byte
-	Ino  ids.Ino
-	Dir  bool
-}
-
-func serveEntries(ctx context.Context, r *group.Replica, req entriesRequest) (out entries, _ error) {
-	_ = r.Engine.Observe(req.At) // it may come from another group; if it is too far ahead, ReadAt says so
-	names, err := r.Engine.ReadAt(ctx, ids.Namespace, req.At)
-	if err != nil {
-		return out, err
-	}
-	namespace.List(names, req.Ino, string(req.Name), func(name string, ino ids.Ino, t namespace.Type) bool {
-		if out.More = len(out.Entries) == maxEntries; !out.More {
-			out.Entries = append(out.Entries, entry{[]byte(name), ino, t == namespace.Directory})
-		}
-		return !out.More
-	})
-	out.Thinned = thinned(r.Index, req.Ino, req.At)
-	return out, checkRetained(r, req.At)
-}
-
-// changes returns a page of the changes in (after, through], and waits for a new operation if there
-// is none. It fails with errs.Stale if the changes are no longer retained.
-func (f *Feed) changes(ctx context.Context, after hlc.Timestamp, wait time.Duration) (
-	_ []change, through hlc.Timestamp, _ error) {
-	upTo, err := f.awaitOperation(ctx, after, wait)
-	if err != nil || upTo <= after {
-		return nil, after, err
-	}
-	page, err := f.scanAll(ctx, after, upTo)
-	var changes []change
-	if err == nil && page.First != 0 {
-		changes, err = describeMethod.CallNamespace(ctx, f.router, describeRequest{From: page.First - 1, Ops: page.Ops})
-	}
-	if err != nil {
-		return nil, after, err
-	}
-	return changes, page.Through, nil
 }
 
 // awaitOperation returns the timestamp of the newest operation once that exceeds after, or when

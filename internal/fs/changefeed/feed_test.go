@@ -67,12 +67,12 @@ func (w *world) do(sub ids.Subgroup, op []byte) shards.Result {
 	return result
 }
 
-// touch creates and truncates a file, and returns the changes as read prints them.
+// touch creates and truncates a file, and returns the changes as watch prints them.
 func (w *world) touch(name string) []string {
 	create := namespace.Create{Parent: ids.RootIno, Name: name, Mode: namespace.Regular.Mode()}
 	created, _ := namespace.DecodeCreateResult(w.do(ids.Namespace, create.Encode()).Body)
 	w.do(1, contents.Truncate{Ino: created.Ino, Size: 1}.Encode())
-	return []string{fmt.Sprint("create ", created.Ino), fmt.Sprint("truncate ", created.Ino)}
+	return []string{"create " + name, "truncate " + name}
 }
 
 func (w *world) move(to ids.Group, sub ids.Subgroup) {
@@ -90,24 +90,6 @@ func (w *world) resolve(req mountcall.WatchRequest) hlc.Timestamp {
 		w.Fatal(err)
 	}
 	return p.Through
-}
-
-// read returns all changes after a timestamp.
-func (w *world) read(after hlc.Timestamp) (all []string) {
-	w.Helper()
-	for now := w.resolve(mountcall.WatchRequest{}); after < now; {
-		changes, through, err := w.feed.changes(w.Context(), after, pollTimeout)
-		if err != nil {
-			w.Fatal(err)
-		}
-		for _, c := range changes {
-			if all = append(all, fmt.Sprint(c.What, " ", c.Ino)); c.Node != writer {
-				w.Errorf("%+v has the wrong origin", c)
-			}
-		}
-		after = through
-	}
-	return all
 }
 
 // CF2.
@@ -130,7 +112,7 @@ func TestChangesAcrossMoves(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got := w.read(begin); !slices.Equal(got, want) {
+	if got, _ := w.watch(ids.RootIno, 0, begin); !slices.Equal(got, want) {
 		t.Errorf("changes %q, want %q", got, want)
 	}
 	if at := w.resolve(mountcall.WatchRequest{Version: version}); at != begin {
@@ -150,7 +132,8 @@ func TestChangesAcrossMoves(t *testing.T) {
 	deleted := *w.layout.Load()
 	deleted.Forgotten = begin + 1
 	w.layout.Store(&deleted)
-	if _, _, err := w.feed.changes(t.Context(), begin, pollTimeout); errs.KindOf(err) != errs.Stale {
+	_, err := w.feed.Watch(t.Context(), mountcall.WatchRequest{Dir: ids.RootIno, After: begin}, 0)
+	if errs.KindOf(err) != errs.Stale {
 		t.Errorf("after a group was deleted: %v", err)
 	}
 }

@@ -1,7 +1,6 @@
 package changefeed
 
 import (
-	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -35,7 +34,13 @@ func (w *world) watch(dir, root ids.Ino, after hlc.Timestamp) (all []string, _ h
 			w.Fatal(err)
 		}
 		for _, e := range page.Events {
-			all = append(all, e.What+" "+string(e.Names[0].Path))
+			text := e.What
+			for _, name := range e.Names {
+				text += " " + string(name.Path)
+			}
+			if all = append(all, text); e.Node != writer {
+				w.Errorf("%+v has the wrong origin", e)
+			}
 		}
 		after = page.Through
 	}
@@ -67,38 +72,85 @@ func TestWatch(t *testing.T) {
 	truncate()
 	w.rename(jail, "top", ids.RootIno)
 	w.create(sub, "outside", namespace.Regular)
-	for _, what := range []string{"with the kept tree", "with a new tree"} {
-		got, _ = w.watch(top, 0, middle)
-		check(what, got, "create sub/inside", "truncate sub/file", "create sub/outside")
-	}
+	got, _ = w.watch(top, 0, middle)
+	check("the watched directory moves", got, "create sub/inside", "truncate sub/file", "create sub/outside")
 	got, _ = w.watch(top, jail, begin)
 	check("confined", got, "create sub/inside", "truncate sub/file")
+}
 
-	// Idle watches make room for a new one, which fails only if it is too large by itself.
-	w.feed.maxNames = 4
-	w.watch(top, 0, begin)
-	_, err := w.feed.Watch(t.Context(), mountcall.WatchRequest{Dir: ids.RootIno, After: middle}, 0)
-	if errs.KindOf(err) != errs.TooLarge || w.feed.watches.names != 0 {
-		t.Errorf("with too many names: error %v, and %d names are counted", err, w.feed.watches.names)
+// Events have the paths of their time, also within one page.
+func TestWatchPaths(t *testing.T) {
+	w := newWorld(t)
+	top, other := w.create(1, "top", namespace.Directory), w.create(1, "other", namespace.Directory)
+	sub := w.create(top, "sub", namespace.Directory)
+	f, x := w.create(sub, "f", namespace.Regular), w.create(other, "x", namespace.Regular)
+	rename := func(from ids.Ino, name string, to ids.Ino, as string, flags namespace.RenameFlags) namespace.Op {
+		return namespace.Rename{OldParent: from, OldName: name, NewParent: to, NewName: as, Flags: flags}
+	}
+	chmod := func(ino ids.Ino) namespace.Op { return namespace.SetAttr{Ino: ino, Valid: namespace.AttrMode} }
+	begin := w.resolve(mountcall.WatchRequest{})
+	var want []string
+	for _, step := range []struct {
+		op     namespace.Op
+		events string
+	}{
+		{chmod(f), "attrib sub/f"},
+		{chmod(top), "attrib "},
+		{chmod(x), ""},
+		{rename(top, "sub", top, "new", 0), "rename sub new"},
+		{chmod(f), "attrib new/f"},
+		{rename(top, "new", other, "away", 0), "remove new"},
+		{chmod(f), ""},
+		{rename(other, "away", top, "back", 0), "create back"},
+		{namespace.Link{Ino: f, Parent: top, Name: "g"}, "link g"},
+		{namespace.Link{Ino: f, Parent: other, Name: "secret"}, ""},
+		{chmod(f), "attrib g back/f"},
+		{namespace.Unlink{Parent: top, Name: "g"}, "remove g"},
+		{rename(other, "x", top, "x", 0), "create x"},
+		{rename(top, "x", sub, "f", namespace.RenameExchange), "rename x back/f,rename back/f x"},
+		{chmod(f), "attrib x"},
+		{rename(sub, "f", top, "x", 0), "rename back/f x"},
+		{chmod(f), ""},
+		{chmod(x), "attrib x"},
+	} {
+		if w.do(ids.Namespace, step.op.Encode()); step.events != "" {
+			want = append(want, strings.Split(step.events, ",")...)
+		}
+	}
+	if got, _ := w.watch(top, 0, begin); !slices.Equal(got, want) {
+		t.Errorf("got  %q\nwant %q", got, want)
 	}
 }
 
-// One user cannot take the memory that the watches of others need.
-func TestWatchShares(t *testing.T) {
-	var table watchTable
-	grow := func(user uint32, names int) error {
-		w := table.take(user, ids.RootIno, 1)
-		w.tree.size = names
-		return table.count(w, 30)
+// CF2: the events of one scan may need several replies.
+func TestWatchPages(t *testing.T) {
+	w := newWorld(t)
+	dir, long := ids.RootIno, strings.Repeat("n", namespace.MaxName)
+	begin := w.resolve(mountcall.WatchRequest{})
+	const depth = 50
+	for range depth {
+		dir = w.create(dir, long, namespace.Directory)
 	}
-	if err := grow(1000, 10); err != nil {
-		t.Fatal(err)
+	page, err := w.feed.Watch(t.Context(), mountcall.WatchRequest{Dir: ids.RootIno, After: begin}, 0)
+	rest, _ := w.watch(ids.RootIno, 0, page.Through)
+	if err != nil || len(rest) == 0 || len(page.Events)+len(rest) != depth {
+		t.Errorf("%d and then %d of %d events: %v", len(page.Events), len(rest), depth, err)
 	}
-	if err := grow(1000, 1); errs.KindOf(err) != errs.TooLarge {
-		t.Errorf("beyond the user's share: %v", err)
-	}
-	if err := errors.Join(grow(1001, 5), grow(0, 15)); err != nil || table.names != 30 {
-		t.Errorf("other users: %v, with %d names", err, table.names)
+}
+
+// An event whose path was thinned away is followed by a notice. Other paths through that directory remain.
+func TestWatchThinned(t *testing.T) {
+	w := newWorld(t)
+	dir := w.create(ids.RootIno, "d", namespace.Directory)
+	kept, removed := w.create(dir, "kept", namespace.Regular), w.create(dir, "removed", namespace.Regular)
+	begin := w.resolve(mountcall.WatchRequest{})
+	w.do(1, contents.Truncate{Ino: removed, Size: 1}.Encode())
+	w.do(1, contents.Truncate{Ino: kept, Size: 1}.Encode())
+	at := w.do(ids.Namespace, namespace.Unlink{Parent: dir, Name: "removed"}.Encode()).Timestamp
+	horizon := namespace.InodeHorizon{Ino: dir, Horizon: namespace.Horizon{Before: at, Stable: at}}
+	w.do(ids.Namespace, namespace.Trim{Cutoff: at, Inodes: []namespace.InodeHorizon{horizon}}.Encode())
+	if got, _ := w.watch(ids.RootIno, 0, begin); !slices.Equal(got, []string{"truncate d/kept", "thinned d"}) {
+		t.Errorf("got %q", got)
 	}
 }
 

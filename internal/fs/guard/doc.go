@@ -10,11 +10,9 @@
 //
 //   - A directory records its parent, so the guard walks up to the root.
 //   - An orphan records the directory in which it lost its last link.
-//   - Other inodes do not know their links. The client's Prover remembers under which names it found
-//     them, and sends those with each request. The guard looks the names up in the namespace. After
-//     a rename by another mount, it searches the old directory and the one that the inode records.
+//   - Any other inode is reachable if one of its links is in a reachable directory.
 //
-// A proof is only a hint, and there is no secret, so it works at any gateway and cannot be forged.
+// The guard needs nothing but the namespace for this, so any gateway can decide any request.
 //
 // An inode that is reachable now can be read with all of its own history. Any other can be read up
 // to a retained timestamp at which it was reachable.

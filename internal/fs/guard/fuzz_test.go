@@ -19,7 +19,10 @@ import (
 func (w *world) isOutside(sub ids.Subgroup, key []byte) bool {
 	tables, ino := "aeg", ids.Ino(keyNumber(key))
 	if sub == ids.Namespace {
-		tables = "idxy"
+		tables = "idxyl"
+		if namespace.IsLinkKey(key) {
+			ino = namespace.Owner(key)
+		}
 	}
 	if !strings.Contains(tables, string(key[:1])) || ino == w.inos["/home/shared"] {
 		return false
@@ -123,23 +126,19 @@ func FuzzOperations(f *testing.F) {
 	cases := slices.Concat(w.namespaceCases(), w.dataCases())
 	for i := 0; i+2 < len(cases); i += 3 {
 		a, b, c := cases[i].q, cases[i+1].q, cases[len(cases)-1-i].q
-		a.Access = router.AccessSubmit
-		f.Add(byte(i), byte(a.Sub), a.Op, byte(b.Sub), b.Op, byte(c.Sub), c.Op, uint16(c.Size), w.prover.Prove(a))
+		f.Add(byte(i), byte(a.Sub), a.Op, byte(b.Sub), b.Op, byte(c.Sub), c.Op, uint16(c.Size))
 	}
 	f.Fuzz(func(t *testing.T, grant, sub1 byte, op1 []byte, sub2 byte, op2 []byte, sub3 byte, op3 []byte,
-		size uint16, proof []byte) {
+		size uint16) {
 		w := newWorld(t)
 		g := w.grant(int(grant))
 		defer w.watch(g)()
-		for i := range 6 { // first with the given proof, then with the true links
+		for i := range 6 {
 			q := router.Request{
 				Sub: ids.Subgroup([]byte{sub1, sub2, sub3}[i%3] % (testShards + 1)), Op: [][]byte{op1, op2, op3}[i%3],
 			}
 			if op, _ := contents.Decode(q.Op); q.Sub != ids.Namespace && takesData(op) {
 				q.Size = int(size)
-			}
-			if i < 3 {
-				q.Proof = proof
 			}
 			w.submit(g, q)
 		}
@@ -150,18 +149,16 @@ func FuzzOperations(f *testing.F) {
 func FuzzReads(f *testing.F) {
 	w := newWorld(f)
 	for i, tc := range w.readCases() {
-		f.Add(byte(i), byte(tc.q.Sub), tc.q.Key, tc.q.End, int64(hlc.Latest), w.prover.Prove(tc.q))
+		f.Add(byte(i), byte(tc.q.Sub), tc.q.Key, tc.q.End, int64(hlc.Latest))
 	}
-	f.Fuzz(func(t *testing.T, grant, sub byte, key, end []byte, at int64, proof []byte) {
+	f.Fuzz(func(t *testing.T, grant, sub byte, key, end []byte, at int64) {
 		w.t = t
 		g := w.grant(int(grant))
 		q := router.Request{Sub: ids.Subgroup(sub % (testShards + 1)), At: hlc.Timestamp(max(at, 0)), Key: key, End: end}
 		for q.Access = router.AccessGet; q.Access <= router.AccessQuery; q.Access++ {
-			for _, q.Proof = range [][]byte{proof, nil} {
-				for _, row := range w.read(g, q) {
-					if q.Sub == ids.Namespace && namespace.IsClaimKey(row.Key) || g.confined && w.isOutside(q.Sub, row.Key) {
-						t.Errorf("%+v shows %q", q, row.Key)
-					}
+			for _, row := range w.read(g, q) {
+				if q.Sub == ids.Namespace && namespace.IsClaimKey(row.Key) || g.confined && w.isOutside(q.Sub, row.Key) {
+					t.Errorf("%+v shows %q", q, row.Key)
 				}
 			}
 		}

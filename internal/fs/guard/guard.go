@@ -52,9 +52,9 @@ type Guard struct {
 	cfg      Config
 	confined bool
 
-	renamed cache[ids.Ino, link]          // links that a search has found
-	until   cache[ids.Ino, hlc.Timestamp] // the latest past timestamp at which an inode was found reachable
-	credit  cache[ids.Quota, int64]       // bytes that may be written before a quota is checked again
+	linked cache[ids.Ino, link]          // the link through which a file was last reached
+	until  cache[ids.Ino, hlc.Timestamp] // the latest past timestamp at which an inode was found reachable
+	credit cache[ids.Quota, int64]       // bytes that may be written before a quota is checked again
 
 	mu         sync.Mutex
 	lockCredit int // lock requests before the client's locks are counted again
@@ -81,11 +81,7 @@ func (g *Guard) Check(ctx context.Context, q router.Request) (router.Permit, err
 	if err := g.awaitClock(ctx, q.Clock); err != nil || q.Access == router.AccessBarrier {
 		return router.Permit{}, err
 	}
-	proof, err := decodeProof(q.Proof)
-	if err != nil {
-		return router.Permit{}, err
-	}
-	c := &check{Guard: g, ctx: ctx, proof: proof, steps: maxSteps}
+	c := &check{Guard: g, ctx: ctx, steps: maxSteps}
 	c.now = c.newView(g.cfg.State.Applied(ids.Namespace), true)
 	permit, err := c.decide(q)
 	if kind := errs.KindOf(err); kind == errs.Stale || kind == errs.OverQuota {
@@ -129,7 +125,6 @@ func (g *Guard) awaitClock(ctx context.Context, clock hlc.Timestamp) error {
 type check struct {
 	*Guard
 	ctx   context.Context
-	proof proof
 	now   *view // the newest namespace
 	fresh bool  // now comes from a linearizable read
 	steps int   // rows that the check may still examine (GD7)

@@ -1,8 +1,6 @@
 package guard
 
 import (
-	"slices"
-
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -10,8 +8,9 @@ import (
 	"dfs/namespace"
 )
 
-// maxSteps bounds the directories and entries that one decision examines.
-const maxSteps = 1 << 17
+// maxSteps bounds the directories and links that one decision examines. It suffices for a file that has
+// namespace.MaxLinks links, each in a directory of its own.
+const maxSteps = 1 << 18
 
 // step accounts for one examined row, and reports whether the check may go on.
 func (c *check) step() bool {
@@ -55,41 +54,26 @@ func (v *view) reaches(ino ids.Ino) bool {
 		orphan, _ := namespace.GetOrphan(v.names, ino)
 		return v.contains(orphan.Dir)
 	}
-	links := append(slices.Clip(v.proof[ino]), v.renamed.get(ino))
-	if slices.ContainsFunc(links, func(l link) bool { return v.leadsTo(l, ino) }) {
-		return true
-	}
-	return v.fresh && (v.search(inode.Parent, ino) ||
-		slices.ContainsFunc(links, func(l link) bool { return v.search(l.dir, ino) }))
-}
-
-// leadsTo reports whether l is a link to ino below the root.
-func (v *view) leadsTo(l link, ino ids.Ino) bool {
-	if !v.contains(l.dir) {
-		return false
-	}
-	value, _ := v.names.Get(namespace.DirentKey(l.dir, l.name))
-	found, _, err := namespace.DecodeDirent(value)
-	return err == nil && found == ino
-}
-
-// search reports whether dir is below the root and has a link to ino, and remembers that link.
-func (v *view) search(dir, ino ids.Ino) bool {
-	if !v.contains(dir) {
-		return false
-	}
-	var l link
-	namespace.List(v.names, dir, "", func(name string, entry ids.Ino, _ namespace.Type) bool {
-		if entry == ino {
-			l = link{dir, name}
+	// Unlike the scan, this check is answered from caches.
+	if l := v.linked.get(ino); l.dir != 0 && v.contains(l.dir) {
+		if _, ok := v.names.Get(namespace.LinkKey(ino, l.dir, l.name)); ok {
+			return true
 		}
-		return entry != ino && v.step()
-	})
-	if !v.leadsTo(l, ino) { // only Get respects history budgets
-		return false
 	}
-	v.renamed.put(ino, l)
-	return true
+	inside := false
+	namespace.Links(v.names, ino, func(dir ids.Ino, name string) bool {
+		if inside = v.contains(dir); inside {
+			v.linked.put(ino, link{dir, name})
+		}
+		return !inside && v.step()
+	})
+	return inside
+}
+
+// A link is a directory entry. The zero value is none.
+type link struct {
+	dir  ids.Ino
+	name string
 }
 
 // contains reports whether dir is the root or a directory below it.

@@ -26,6 +26,10 @@ func TestOpenFiles(t *testing.T) {
 		"unlinked":   {func(w *world) { w.unlink("/home/d/f") }, true},
 		"replaced":   {func(w *world) { w.rename("/home/f", "/home/d/f") }, true},
 		"root moved": {func(w *world) { w.rename("/home", "/secret/home") }, true},
+		"replaced by a link elsewhere": {func(w *world) {
+			w.do(0, namespace.Link{Ino: w.inos["/home/d/f"], Parent: w.inos["/home"], Name: "l"}, 0)
+			w.unlink("/home/d/f")
+		}, true},
 		"removed with its directory": {func(w *world) {
 			w.unlink("/home/d/f")
 			w.do(0, namespace.Rmdir{Parent: w.inos["/home"], Name: "d"}, 0)
@@ -36,6 +40,10 @@ func TestOpenFiles(t *testing.T) {
 		"moved out and unlinked": {func(w *world) {
 			w.rename("/home/d/f", "/secret/g")
 			w.unlink("/secret/g")
+		}, false},
+		"left with a link outside": {func(w *world) {
+			w.do(0, namespace.Link{Ino: w.inos["/home/d/f"], Parent: w.inos["/secret"], Name: "l"}, 0)
+			w.unlink("/home/d/f")
 		}, false},
 		"moved out and name reused": {func(w *world) {
 			w.rename("/home/d/f", "/secret/g")
@@ -147,10 +155,22 @@ func (w *world) readCases() (all []readCase) {
 		get("usage in "+dir, 1, numbered('q', quota), want)
 		get("size in "+dir, shardOf(file), contents.AttrKey(file), want)
 		get("extent in "+dir, shardOf(file), contents.ExtentKey(file, 0, 0), want)
+		get("link in "+dir, 0, namespace.LinkKey(file, parent, "f"), want)
+		get("name in "+dir, 0, namespace.LinkKey(w.inos[dir+"/sub"], parent, ""), want)
+		from, to := namespace.LinkRange(file)
+		scan("links in "+dir, from, to, want)
 		scan("listing of "+dir, namespace.DirentKey(parent, ""), namespace.DirentKey(parent+1, ""), want)
 	}
 	home := namespace.DirentKey(w.inos["/home"], "")
 	get("the parent of the root", 0, namespace.InodeKey(ids.RootIno), full)
+	get("the name of the root", 0, namespace.LinkKey(w.inos["/home"], ids.RootIno, ""), full)
+	shared := w.inos["/home/shared"]
+	first, end := namespace.LinkRange(shared)
+	scan("links on both sides", first, end, both)
+	scan("more links", namespace.LinkKey(shared, w.inos["/home"], "a"), end, both)
+	get("a guess at a link outside", 0, namespace.LinkKey(shared, w.inos["/secret"], "shared"), full)
+	scan("links from a guess", namespace.LinkKey(shared, w.inos["/secret"], "m"), end, full)
+	scan("links up to a guess", first, namespace.LinkKey(shared, w.inos["/secret"], "m"), full)
 	get("node counter", 0, []byte("n"), neither)
 	stream := []byte("t\x01a\x00\x00p")
 	get("the specification of a stream", 1, stream, neither)
@@ -193,6 +213,33 @@ func TestReads(t *testing.T) {
 	}
 }
 
+// GD5, GD6: a file with very many links outside is reachable through its one link inside, and shows
+// only that.
+func TestManyLinks(t *testing.T) {
+	w := newWorld(t)
+	ino, dir := w.create("/secret/many", namespace.Regular), w.create("/home/last", namespace.Directory)
+	w.now++
+	tx := w.x.Begin()
+	for i := range namespace.MaxLinks - 2 {
+		op := namespace.Link{Ino: ino, Parent: w.inos["/secret"], Name: fmt.Sprint(i)}
+		if kind, _ := namespace.Apply(tx.Writer(0, w.now), w.now, op.Encode()); kind != ok {
+			t.Fatal(kind)
+		}
+	}
+	if err := tx.Commit(); err != nil {
+		t.Fatal(err)
+	}
+	if w.mayRead(w.grant(2), ino, w.now) {
+		t.Error("read a file without a link inside")
+	}
+	w.do(0, namespace.Link{Ino: ino, Parent: dir, Name: "inside"}, 0)
+	from, to := namespace.LinkRange(ino)
+	rows := w.read(w.grant(2), router.Request{Access: router.AccessScan, Key: from, End: to, At: w.now})
+	if len(rows) != 1 || !bytes.Equal(rows[0].Key, namespace.LinkKey(ino, dir, "inside")) {
+		t.Errorf("saw %d links, want the one inside", len(rows))
+	}
+}
+
 // GD5: a notification has no names or values from outside the root, even if the client has read
 // every key.
 func TestRedact(t *testing.T) {
@@ -223,31 +270,5 @@ func TestRedact(t *testing.T) {
 		if got := w.grant(2).Redact(c); !bytes.Equal(got, want) || !bytes.Equal(w.grant(1).Redact(c), c.Op) {
 			t.Errorf("case %d: %x, want %x", i, got, want)
 		}
-	}
-}
-
-// GD6: a Prover forgets old inodes, but not those in use.
-func TestProverKeepsInodesInUse(t *testing.T) {
-	var p Prover
-	const open, closed = 2, 3
-	p.Keep(func() []ids.Ino { return []ids.Ino{open} })
-	for ino := ids.Ino(open); ino < 3*generationSize; ino++ {
-		p.learn(ino, link{ids.RootIno, "f"})
-	}
-	prove := func(ino ids.Ino) proof {
-		links, err := decodeProof(p.Prove(router.Request{Access: router.AccessGet, Key: namespace.InodeKey(ino)}))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return links
-	}
-	if len(prove(open)) != 1 || len(prove(closed)) != 0 {
-		t.Errorf("proofs: %v, %v", prove(open), prove(closed))
-	}
-	for i := range 2 * maxLinks {
-		p.learn(open, link{ids.RootIno, fmt.Sprint(i)})
-	}
-	if links := prove(open)[open]; len(links) != maxLinks || links[0].name != fmt.Sprint(2*maxLinks-1) {
-		t.Errorf("links: %v", links)
 	}
 }

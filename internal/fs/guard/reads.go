@@ -22,6 +22,7 @@ const (
 	shared          // all rows
 	pointwise       // rows whose keys it knows
 	perInode        // those of reachable inodes
+	perLink         // those in reachable directories
 	perLock         // those of the files that it may lock
 	perQuota        // those of the quotas that apply to its tree
 )
@@ -29,7 +30,8 @@ const (
 // The tables by the first byte of their keys; see packages namespace and objects.
 var (
 	namespaceTables = [256]class{
-		'i': perInode, 'd': perInode, 'x': perInode, 'y': perLock, 'q': perQuota, 'u': pointwise, 'e': pointwise,
+		'i': perInode, 'd': perInode, 'x': perInode, 'l': perLink, 'y': perLock, 'q': perQuota,
+		'u': pointwise, 'e': pointwise,
 		'b': shared, 'g': shared, 'h': shared, 'k': shared, 'm': shared, 'o': shared, 'p': shared, 's': shared,
 	}
 	dataTables = [256]class{'a': perInode, 'e': perInode, 'q': perQuota, 'L': shared, 's': shared}
@@ -85,6 +87,8 @@ func (c *check) read(q router.Request) (rowFilter, error) {
 		return nil, nil
 	case class == perInode && staysWithin(q, numberedPrefix):
 		return c.readInode(q, ids.Ino(number))
+	case class == perLink:
+		return c.readLinks(q, ids.Ino(number))
 	case q.Access != router.AccessGet:
 	case class == pointwise:
 		return nil, nil
@@ -118,6 +122,36 @@ func (c *check) readInode(q router.Request, ino ids.Ino) (rowFilter, error) {
 		}
 		return err == nil, err
 	}, nil
+}
+
+// readLinks checks a read of an inode's links by a confined client. It may see a link if it may list
+// the directory, so a file with hard links on both sides shows only those inside.
+func (c *check) readLinks(q router.Request, ino ids.Ino) (rowFilter, error) {
+	listable := func(key []byte) error { return c.requireAt(namespace.Owner(key), q.At) }
+	if q.Access == router.AccessGet && namespace.IsLinkKey(q.Key) {
+		return nil, listable(q.Key)
+	}
+	// Hidden rows count towards the size of a page. If the client could choose the bounds of a scan, it
+	// would learn whether a hidden name is between them, and so find the name by bisection.
+	from, to := namespace.LinkRange(ino)
+	resumes := namespace.IsLinkKey(q.Key)
+	if q.Access != router.AccessScan || !bytes.Equal(q.End, to) || !resumes && !bytes.Equal(q.Key, from) {
+		return nil, errForbidden
+	}
+	if !c.fresh { // the filter's decisions are final
+		return nil, errUnreachable
+	}
+	err := c.requireAt(ino, q.At)
+	if err == nil && resumes {
+		err = listable(q.Key)
+	}
+	return func(row group.Row) (bool, error) {
+		err := listable(row.Key)
+		if errs.KindOf(err) == errs.Stale && c.steps > 0 {
+			return false, nil
+		}
+		return err == nil, err
+	}, err
 }
 
 // isLastPermission reports whether q reads the owner, mode or ACL of a deleted inode whose history

@@ -38,7 +38,6 @@ type world struct {
 	now    hlc.Timestamp
 	lagsAt hlc.Timestamp // if not 0, Applied shows this timestamp
 	inos   map[string]ids.Ino
-	prover Prover // has seen every link, as if a client had guessed them all
 	fenced []ids.NodeID
 }
 
@@ -122,9 +121,6 @@ func (w *world) apply(sub ids.Subgroup, op []byte, size int) (errs.Kind, []byte)
 	if err := tx.Commit(); err != nil {
 		w.t.Fatal(err)
 	}
-	if kind == errs.OK {
-		w.prover.SawResult(sub, op, body)
-	}
 	return kind, body
 }
 
@@ -153,9 +149,6 @@ func (w *world) submit(g *Guard, q router.Request) errs.Kind {
 }
 
 func (w *world) check(g *Guard, q router.Request) (router.Permit, error) {
-	if q.Proof == nil {
-		q.Proof = w.prover.Prove(q)
-	}
 	return g.Check(context.Background(), q)
 }
 
@@ -198,14 +191,8 @@ func (w *world) renameOp(from, to string) (op namespace.Rename) {
 	return op
 }
 
-// rename is a rename by a node, of which the client does not hear.
 func (w *world) rename(from, to string) {
-	w.now += hlc.Timestamp(time.Second)
-	tx := w.x.Begin()
-	kind, _ := namespace.Apply(tx.Writer(0, w.now), w.now, w.renameOp(from, to).Encode())
-	if err := tx.Commit(); err != nil || kind != errs.OK {
-		w.t.Fatalf("rename %s to %s: %v, %v", from, to, kind, err)
-	}
+	w.do(0, w.renameOp(from, to), 0)
 	w.inos[to] = w.inos[from]
 }
 

@@ -56,12 +56,12 @@ func newPlan(x *index.Index, relative string) *plan {
 func (p *plan) descend(dirs map[ids.Ino]hlc.Timestamp, name string, addFiles bool) map[ids.Ino]hlc.Timestamp {
 	subdirs := map[ids.Ino]hlc.Timestamp{}
 	for dir, left := range dirs {
-		namespace.Entries(p.x, dir, name, func(e namespace.Entry) {
+		namespace.Entries(p.x, dir, name, func(e namespace.Entry, t namespace.Type) {
 			switch until := min(e.Until, left); {
 			case e.Since >= until:
-			case e.Type == namespace.Directory:
+			case t == namespace.Directory:
 				subdirs[e.Ino] = max(subdirs[e.Ino], until)
-			case e.Type == namespace.Regular && addFiles:
+			case t == namespace.Regular && addFiles:
 				s, id := p.files[e.Ino], entryID{e.Dir, e.Name, e.Since}
 				p.files[e.Ino] = stay{min(cmp.Or(s.since, e.Since), e.Since), max(s.until, until)}
 				p.inside[id] = max(p.inside[id], until)
@@ -90,25 +90,26 @@ func (p *plan) current() (count int) {
 }
 
 // shared returns the other paths of the plan's files, and the paths of copies. Each path goes through
-// the last names of its directories. It scans all directory entries.
+// the last names of its directories.
 func (p *plan) shared(copies map[ids.Ino]bool) []mountcall.SharedPath {
 	dirs := map[ids.Ino]namespace.Entry{}
 	var entries []namespace.Entry
-	namespace.Entries(p.x, 0, "", func(e namespace.Entry) {
-		_, planned := p.files[e.Ino]
-		if e.Type == namespace.Directory && e.Until > dirs[e.Ino].Until {
-			dirs[e.Ino] = e
-		} else if copies[e.Ino] || planned && p.inside[entryID{e.Dir, e.Name, e.Since}] < e.Until {
-			entries = append(entries, e)
-		}
-	})
+	inos := slices.AppendSeq(slices.Collect(maps.Keys(p.files)), maps.Keys(copies))
+	slices.Sort(inos)
+	for _, ino := range slices.Compact(inos) {
+		namespace.EntriesOf(p.x, ino, func(e namespace.Entry) {
+			if _, planned := p.files[ino]; copies[ino] || planned && p.inside[entryID{e.Dir, e.Name, e.Since}] < e.Until {
+				entries = append(entries, e)
+			}
+		})
+	}
 	survives := map[ids.Ino]bool{}
 	for _, e := range entries {
 		survives[e.Ino] = survives[e.Ino] || e.Until == hlc.Latest
 	}
 	byPath := map[string]mountcall.SharedPath{}
 	for _, e := range entries {
-		s := mountcall.SharedPath{Path: pathOf(e, dirs), Exists: e.Until == hlc.Latest}
+		s := mountcall.SharedPath{Path: p.pathOf(e, dirs), Exists: e.Until == hlc.Latest}
 		s.Relation, s.Keeps = mountcall.Copy, true
 		if stay, planned := p.files[e.Ino]; planned {
 			s.Relation, s.Keeps = mountcall.OtherName, s.Exists || survives[e.Ino] && e.Until > stay.until
@@ -137,11 +138,21 @@ func rank(s mountcall.SharedPath) int {
 	return 2
 }
 
-// pathOf returns the path of an entry. "?" stands for directories whose history has expired.
-func pathOf(e namespace.Entry, dirs map[ids.Ino]namespace.Entry) string {
+// pathOf returns the path of an entry. "?" stands for directories whose history has expired. dirs
+// caches the last entry of each directory.
+func (p *plan) pathOf(e namespace.Entry, dirs map[ids.Ino]namespace.Entry) string {
 	name := e.Name
-	for steps := len(dirs); e.Dir != ids.RootIno; steps-- {
-		if e = dirs[e.Dir]; e.Ino == 0 || steps == 0 {
+	for steps := 0; e.Dir != ids.RootIno; steps++ {
+		last, known := dirs[e.Dir]
+		if !known {
+			namespace.EntriesOf(p.x, e.Dir, func(other namespace.Entry) {
+				if other.Until > last.Until {
+					last = other
+				}
+			})
+			dirs[e.Dir] = last
+		}
+		if e = last; e.Ino == 0 || steps > len(dirs) { // former parents can form a cycle
 			return path.Join("?", name)
 		}
 		name = e.Name + "/" + name

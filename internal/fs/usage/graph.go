@@ -5,6 +5,7 @@ import (
 	"context"
 	"math"
 
+	"dfs/internal/fs/budget"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -64,7 +65,7 @@ func NewGraph(ctx context.Context, x *index.Index, caller Caller, s Survey, part
 	_, g.retained = namespace.Retained(g.names)
 	m := newMeter(s, g.names)
 	x.Superseded(ids.Namespace, nil, nil, func(v index.Version) bool {
-		if ino := namespace.Owner(v.Key); ino != 0 {
+		if ino := budget.PayerOf(v.Key); ino != 0 {
 			c, retained := m.countRow(ino, v)
 			if namespace.IsInodeKey(v.Key) {
 				g.addAttributes(g.node(ino), v)

@@ -14,14 +14,11 @@ import (
 	"dfs/namespace"
 )
 
-// A Finder finds the paths of current directories for the caller of a query. It caches what it reads.
+// A Finder finds the paths of current directories for the caller of a query.
 type Finder struct {
 	names index.Reader
 	q     Query
 	above []ids.Ino // Query.Dir and its ancestors, nearest first
-
-	entries map[ids.Ino]string // names of directories
-	listed  map[ids.Ino]bool
 }
 
 // Everything is the query of Root about the whole filesystem.
@@ -31,7 +28,7 @@ var Everything = Query{Caller: Root, Root: ids.RootIno, Base: ids.RootIno, Dir: 
 // is a current directory at or below q.Root, and with errs.AccessDenied unless the caller may search
 // the directories from q.Root to q.Dir.
 func NewFinder(names index.Reader, q Query) (*Finder, error) {
-	f := &Finder{names: names, q: q, entries: map[ids.Ino]string{}, listed: map[ids.Ino]bool{}}
+	f := &Finder{names: names, q: q}
 	f.above = f.ancestors(q.Dir)
 	if !slices.Contains(f.above, q.Root) || !slices.Contains(f.ancestors(q.Base), q.Root) {
 		return nil, errs.New(errs.NotFound, "the directory does not exist")
@@ -84,7 +81,7 @@ func (f *Finder) Find(dir ids.Ino) (_ Place, ok bool) {
 				return Place{}, false
 			}
 		}
-		elements = append(elements, f.name(chain[i+1], chain[i]))
+		elements = append(elements, namespace.DirName(f.names, chain[i+1], chain[i]))
 	}
 	return Place{Path: []byte(path.Join(elements...))}, true
 }
@@ -92,19 +89,6 @@ func (f *Finder) Find(dir ids.Ino) (_ Place, ok bool) {
 // Shows reports whether the caller may see the history of a user's files in the whole filesystem.
 func (f *Finder) Shows(uid uint32) bool {
 	return f.q.Root == ids.RootIno && (f.q.Caller.Override || f.q.Caller.is(uid))
-}
-
-func (f *Finder) name(parent, dir ids.Ino) string {
-	if !f.listed[parent] {
-		f.listed[parent] = true
-		namespace.List(f.names, parent, "", func(name string, ino ids.Ino, t namespace.Type) bool {
-			if t == namespace.Directory {
-				f.entries[ino] = name
-			}
-			return true
-		})
-	}
-	return f.entries[dir]
 }
 
 // applies reports whether the quota of a directory is below Query.Dir, or is the nearest above it.

@@ -1,0 +1,148 @@
+package namespace
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+)
+
+// linkPrefix is the length of a link's key without the name: table, inode and directory.
+const linkPrefix = 17
+
+// linkRow returns the record that tells ino of its entry in dir. A file may have several names in
+// one directory, so the name is part of the key. A directory has only one, which is the value: Get
+// can then find it, and unlike Scan that is cached, also on clients.
+func linkRow(ino ids.Ino, t Type, dir ids.Ino, name string) (key, value []byte) {
+	if t == Directory {
+		return LinkKey(ino, dir, ""), []byte(name)
+	}
+	return LinkKey(ino, dir, name), nil
+}
+
+// LinkKey returns the key of a link. name is "" if ino is a directory.
+func LinkKey(ino, dir ids.Ino, name string) []byte {
+	return append(binary.BigEndian.AppendUint64(inoKey(tableLink, ino, 8+len(name)), uint64(dir)), name...)
+}
+
+// LinkRange returns the bounds of the keys of an inode's links.
+func LinkRange(ino ids.Ino) (from, to []byte) { return inoRange(tableLink, ino) }
+
+// IsLinkKey reports whether a key is long enough to have been made by LinkKey, and is in its table.
+func IsLinkKey(key []byte) bool { return len(key) >= linkPrefix && key[0] == tableLink }
+
+func linkDir(key []byte) ids.Ino { return ids.Ino(binary.BigEndian.Uint64(key[9:])) }
+
+func linkName(key, value []byte) string { return string(key[linkPrefix:]) + string(value) }
+
+// Links calls fn for the entries that refer to an inode, ordered by directory number and name, until
+// fn returns false. There may be MaxLinks of them. The root and orphans have none.
+func Links(r index.Reader, ino ids.Ino, fn func(dir ids.Ino, name string) bool) {
+	from, to := LinkRange(ino)
+	r.Scan(from, to, func(k, v []byte) bool { return fn(linkDir(k), linkName(k, v)) })
+}
+
+// DirName returns the name of the directory dir in parent, or "" if it has none there.
+func DirName(r index.Reader, parent, dir ids.Ino) string {
+	name, _ := r.Get(LinkKey(dir, parent, ""))
+	return string(name)
+}
+
+// A PathStep is one directory of a path.
+type PathStep struct {
+	Ino  ids.Ino
+	Name string        // "" for the first step and for a removed directory
+	Born hlc.Timestamp // 0 for the first step
+}
+
+// ErrOutsideRoot reports a directory that is not below the root of a mount.
+var ErrOutsideRoot = errs.New(errs.AccessDenied, "the directory is outside the root of the mount")
+
+// Path returns the directories from root to dir, including both. It reads nothing above root. It fails
+// with ErrOutsideRoot, with errs.NotFound if a directory is missing, and with errs.Stale if r shows an
+// expired timestamp whose records do not form a tree.
+func Path(r index.Reader, root, dir ids.Ino) ([]PathStep, error) {
+	var path []PathStep
+	for seen := map[ids.Ino]bool{}; dir != root; {
+		if dir == ids.RootIno {
+			return nil, ErrOutsideRoot
+		}
+		inode, err := Stat(r, dir)
+		if err != nil {
+			return nil, err
+		}
+		if seen[dir] {
+			return nil, errs.Stale
+		}
+		seen[dir] = true
+		path = append(path, PathStep{dir, DirName(r, inode.Parent, dir), hlc.Timestamp(inode.Btime)})
+		dir = inode.Parent
+	}
+	path = append(path, PathStep{Ino: root})
+	slices.Reverse(path)
+	return path, nil
+}
+
+// An Entry is a directory entry, which existed during [Since, Until).
+type Entry struct {
+	Dir          ids.Ino
+	Name         string
+	Ino          ids.Ino
+	Since, Until hlc.Timestamp // Until is hlc.Latest if it still exists
+}
+
+// Entries calls fn for the current and the stored past entries of a directory. Unless name is empty,
+// it selects one name. An entry that changes meanwhile may be reported twice.
+func Entries(x *index.Index, dir ids.Ino, name string, fn func(Entry, Type)) {
+	from, to := inoRange(tableDirent, dir)
+	if name != "" {
+		from, to = DirentKey(dir, name), DirentKey(dir, name+"\x00")
+	}
+	allVersions(x, from, to, func(v index.Version) {
+		name := keyName(v.Key)
+		ino, t := mustDirent(dir, name, v.Value)
+		fn(Entry{dir, name, ino, v.Since, v.Until}, t)
+	})
+}
+
+// EntriesOf is like Entries for the entries that refer or referred to an inode.
+func EntriesOf(x *index.Index, ino ids.Ino, fn func(Entry)) {
+	from, to := LinkRange(ino)
+	allVersions(x, from, to, func(v index.Version) {
+		fn(Entry{linkDir(v.Key), linkName(v.Key, v.Value), ino, v.Since, v.Until})
+	})
+}
+
+func allVersions(x *index.Index, from, to []byte, fn func(index.Version)) {
+	x.Live(ids.Namespace, from, to, func(key, value []byte, since hlc.Timestamp) bool {
+		fn(index.Version{Key: key, Value: value, Since: since, Until: hlc.Latest})
+		return true
+	})
+	x.Superseded(ids.Namespace, from, to, func(v index.Version) bool {
+		fn(v)
+		return true
+	})
+}
+
+// putEntry points a name at n. If the name referred to another inode, the caller must call deleteLink.
+func (c *change) putEntry(dir *loadedInode, name string, n *loadedInode) {
+	c.put(DirentKey(dir.ino, name), encodeDirent(n.ino, n.Type()))
+	key, value := linkRow(n.ino, n.Type(), dir.ino, name)
+	c.writes = append(c.writes, write{key: key, value: value, isNew: true})
+}
+
+// deleteEntry removes a name of n.
+func (c *change) deleteEntry(dir *loadedInode, name string, n *loadedInode) {
+	c.delete(DirentKey(dir.ino, name))
+	c.deleteLink(dir, name, n)
+}
+
+// deleteLink makes n forget one of its names. It must precede a putEntry of n in the same directory,
+// which may use the same key.
+func (c *change) deleteLink(dir *loadedInode, name string, n *loadedInode) {
+	key, _ := linkRow(n.ino, n.Type(), dir.ino, name)
+	c.delete(key)
+}
