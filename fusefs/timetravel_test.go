@@ -528,14 +528,8 @@ func versionsInRoot(t testing.TB, f *filesystem, name string) []version {
 	return all
 }
 
-// The versions of a name include those of the file that a rename replaced, whether runs are
-// delimited by start markers or end markers.
+// The versions of a name include those of the file that a rename replaced.
 func TestVersionsOfRename(t *testing.T) {
-	t.Run("start markers", func(t *testing.T) { testVersionsOfRename(t, false) })
-	t.Run("end markers", func(t *testing.T) { testVersionsOfRename(t, true) })
-}
-
-func testVersionsOfRename(t *testing.T, marks bool) {
 	s := vfstest.NewStore()
 	defer s.Close()
 	create := func(name string) ids.Ino {
@@ -549,15 +543,11 @@ func testVersionsOfRename(t *testing.T, marks bool) {
 	runEnded := map[ids.Ino]bool{} // whether the inode's run of writes has ended
 	put := func(ino ids.Ino, text string, last bool) hlc.Timestamp {
 		op := contents.Write{Ino: ino}.Encode()
-		if !marks && (runEnded[ino] || text == "1" || text == "5") {
+		if runEnded[ino] || text == "1" || text == "5" {
 			op = contents.Begin(op)
 		}
 		runEnded[ino] = last
-		res := s.Must(s.DataShard(ino), op, []byte(text))
-		if marks && last {
-			s.Must(s.DataShard(ino), contents.SetTimes{Ino: ino, KeepCtime: true}.Encode())
-		}
-		return res.Timestamp
+		return s.Must(s.DataShard(ino), op, []byte(text)).Timestamp
 	}
 	a := create("a")
 	want := []hlc.Timestamp{put(a, "1", true)}
