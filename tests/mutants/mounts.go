@@ -25,5 +25,5 @@ var mounts = []mutant{
 	one("a lookup reuses a state from before the mount's own change", "./fusefs TestLookupAfterOwnChange",
 		"fusefs/path_walks.go", "step.changes != w.changes.Load() || ", ""),
 	one("history shows a directory from before it entered the root", "./fusefs TestSubdirectoryMount",
-		"fusefs/history_rules.go", "return s, errOutsideRoot", "return s, nil"),
+		"fusefs/history_rules.go", "return s, namespace.ErrOutsideRoot", "return s, nil"),
 }
