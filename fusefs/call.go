@@ -19,6 +19,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
 )
 
 // A call is a command's request to the mount; see package mountcall. Its handler runs in a
@@ -51,11 +52,7 @@ const administratorHint = "run the command with sudo; root needs CAP_SYS_ADMIN, 
 // send passes a reply that is not the last one, of the call's reply type. It blocks until the
 // client has started to read the previous one.
 func (c *call) send(reply any) error {
-	data, err := mountcall.EncodeReply(reply, false)
-	if err != nil {
-		return err
-	}
-	return c.sendFrame(data)
+	return c.sendFrame(rpc.Frame(rpc.Part(reply)))
 }
 
 func (c *call) sendFrame(data []byte) error {
@@ -79,16 +76,16 @@ func splitPath(path string) ([]string, error) {
 	return strings.Split(path, "/"), nil
 }
 
-type callHandler func(f *filesystem, c *call, request *mountcall.Request) (any, error)
+type callHandler func(f *filesystem, c *call, request *rpc.Request) (any, error)
 
 var callHandlers = map[string]callHandler{}
 
 // handleCall registers the handler of a call, from an init function. The handler returns the last
 // reply, and must return soon after c.ctx has ended.
 func handleCall[Req, Reply any](def mountcall.Call[Req, Reply], fn func(*filesystem, *call, Req) (Reply, error)) {
-	callHandlers[def.Name] = func(f *filesystem, c *call, request *mountcall.Request) (any, error) {
-		var req Req
-		if err := request.Decode(&req); err != nil {
+	callHandlers[string(def.Method)] = func(f *filesystem, c *call, request *rpc.Request) (any, error) {
+		req, err := def.Method.Argument(*request)
+		if err != nil {
 			return nil, err
 		}
 		return fn(f, c, req)
@@ -224,7 +221,7 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 	if request == nil {
 		return errno
 	}
-	s.frames, s.local = make(chan []byte), request.Name == mountcall.Overview.Name
+	s.frames, s.local = make(chan []byte), request.Method == string(mountcall.Overview.Method)
 	c := &call{
 		ctx: f.callers.New(s.ctx, s.ctx.Done(), vfs.Origin{UID: owner.Uid}),
 		dir: h.n.ino, owner: owner, table: &f.calls, frames: s.frames,
@@ -242,7 +239,7 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 			data, err = f.runCall(c, request)
 		}
 		if err != nil {
-			data = mountcall.EncodeError(err)
+			data = rpc.Frame(rpc.Reply(nil, err))
 		}
 		if c.ctx.Err() == nil {
 			_ = c.sendFrame(data) // fails only if the call is dropped
@@ -252,20 +249,20 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 }
 
 // runCall runs a handler and returns its encoded reply.
-func (f *filesystem) runCall(c *call, request *mountcall.Request) (data []byte, err error) {
+func (f *filesystem) runCall(c *call, request *rpc.Request) (data []byte, err error) {
 	defer func() {
 		if v := recover(); v != nil {
-			f.cfg.Logger.Error("call handler panicked", "call", request.Name, "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
-			err = hint.Add(errs.New(errs.IO, "the mount failed to serve %q", request.Name), "see the node's log")
+			f.cfg.Logger.Error("call handler panicked", "call", request.Method, "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
+			err = hint.Add(errs.New(errs.IO, "the mount failed to serve %q", request.Method), "see the node's log")
 		}
 	}()
-	handler := callHandlers[request.Name]
+	handler := callHandlers[request.Method]
 	if handler == nil {
-		return nil, hint.Add(errs.New(errs.NotSupported, "the mount does not support %q", request.Name),
+		return nil, hint.Add(errs.New(errs.NotSupported, "the mount does not support %q", request.Method),
 			"run the same version of dfs as the mount")
 	}
 	// A handler that waits in a reader counts towards the limits until the group is back, so wait here.
-	if request.Name != mountcall.Overview.Name && vfs.IsDown(f.store, ids.Namespace) {
+	if request.Method != string(mountcall.Overview.Method) && vfs.IsDown(f.store, ids.Namespace) {
 		if _, err := f.reads.Latest(c.ctx, ids.Namespace); err != nil {
 			return nil, err
 		}
@@ -274,7 +271,7 @@ func (f *filesystem) runCall(c *call, request *mountcall.Request) (data []byte, 
 	if err != nil {
 		return nil, err
 	}
-	return mountcall.EncodeReply(reply, true)
+	return rpc.Frame(rpc.Reply(reply, nil)), nil
 }
 
 // receiveCall serves mountcall.IoctlReceive, and returns the number of bytes in page.
@@ -297,7 +294,7 @@ func (f *filesystem) receiveCall(in *fuse.IoctlIn, page []byte) (n int, _ syscal
 		case <-timer.C:
 			if err := s.reads.Overdue(f.store); err != nil && !s.local {
 				s.cancel()
-				s.unsent = mountcall.EncodeError(err)
+				s.unsent = rpc.Frame(rpc.Reply(nil, err))
 			}
 		}
 	}

@@ -12,7 +12,7 @@ import (
 
 // delayedRestore plans a restore, calls whileDelayed, and then carries out the plan.
 var (
-	delayedRestore = mountcall.Call[restoreRequest, bool]{Name: "test-delayed-restore"}
+	delayedRestore = mountcall.Call[restoreRequest, bool]{Method: "test-delayed-restore"}
 	whileDelayed   = make(chan func(), 1)
 )
 

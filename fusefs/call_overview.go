@@ -8,13 +8,9 @@ import (
 
 func init() { handleCall(mountcall.Overview, (*filesystem).callOverview) }
 
-func (f *filesystem) callOverview(c *call, _ struct{}) (control.Overview, error) {
+func (f *filesystem) callOverview(c *call, _ struct{}) (*control.Overview, error) {
 	if f.cfg.Overview == nil {
-		return control.Overview{}, errs.New(errs.NotSupported, "this mount does not know its cluster")
+		return nil, errs.New(errs.NotSupported, "this mount does not know its cluster")
 	}
-	overview, err := f.cfg.Overview(c.ctx)
-	if err != nil {
-		return control.Overview{}, err
-	}
-	return *overview, nil
+	return f.cfg.Overview(c.ctx)
 }

@@ -19,8 +19,8 @@ import (
 )
 
 var (
-	echoCall  = mountcall.Call[[]string, string]{Name: "test-echo"}
-	blockCall = mountcall.Call[bool, bool]{Name: "test-block"}
+	echoCall  = mountcall.Call[[]string, string]{Method: "test-echo"}
+	blockCall = mountcall.Call[bool, bool]{Method: "test-block"}
 	// blocked receives each run of blockCall, which then waits until it is released or canceled.
 	blocked = make(chan blockedCall)
 )
@@ -79,14 +79,14 @@ func TestCallTransport(t *testing.T) {
 	if !errors.Is(err, errs.OverQuota) || err.Error() != "full" || hint.Of(err) != "delete files" {
 		t.Errorf("the error is %v with the hint %q", err, hint.Of(err))
 	}
-	if _, err := (mountcall.Call[int, int]{Name: "none"}).Do(t.Context(), at, 1); !errors.Is(err, errs.NotSupported) {
+	if _, err := (mountcall.Call[int, int]{Method: "none"}).Do(t.Context(), at, 1); !errors.Is(err, errs.NotSupported) {
 		t.Errorf("an unknown call: %v", err)
 	}
 
 	start := func(ctx context.Context, repeatable bool) chan error {
 		done := make(chan error, 1)
 		go func() {
-			_, err := mountcall.Call[bool, bool]{Name: blockCall.Name, Repeatable: repeatable}.Do(ctx, at, true)
+			_, err := mountcall.Call[bool, bool]{Method: blockCall.Method, Repeatable: repeatable}.Do(ctx, at, true)
 			done <- err
 		}()
 		return done

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"dfs/internal/api/control"
+	"dfs/internal/rpc"
 	"dfs/replicated"
 )
 
@@ -55,7 +56,7 @@ func TestConnect(t *testing.T) {
 		t.Errorf("the status lists %+v", p)
 	}
 
-	_, err = control.Call(ctx, config.Dir, control.Request{Command: control.CommandStop})
+	_, err = control.Stop.Call(ctx, config.Dir, rpc.None{})
 	check(err)
 	if <-server.Done(); !errors.Is(server.Err(), replicated.ErrClosed) || program.Err() != nil {
 		t.Errorf("the node has ended with %v, and the program with %v", server.Err(), program.Err())

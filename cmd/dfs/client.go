@@ -11,6 +11,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
 
 	"github.com/spf13/cobra"
 )
@@ -39,14 +40,14 @@ or expired: silent for ten seconds, so that others may take its locks. HOME is t
 		Example: "  dfs client list\n  dfs client list --json",
 		Args:    needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			resp, err := e.askNode(cmd.Context(), data, control.Request{Command: control.CommandClients})
+			clients, err := askNode(cmd.Context(), e, data, control.ListClients, rpc.None{})
 			if err != nil {
 				return err
 			}
 			if asJSON {
-				return printList(e.stdout, resp.Clients)
+				return printList(e.stdout, clients)
 			}
-			return writeClients(e.stdout, resp.Clients)
+			return writeClients(e.stdout, clients)
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", nodeDataUsage)
@@ -68,8 +69,7 @@ its locks are released. Its mount ends, and the machine needs a new token to mou
 			if err != nil {
 				return usageError("dfs client list shows the numbers", "%q is not the number of a client", args[0])
 			}
-			req := control.Request{Command: control.CommandRevokeClient, Node: ids.ClientID(uint32(n))}
-			if _, err := e.askNode(cmd.Context(), data, req); err != nil {
+			if _, err := askNode(cmd.Context(), e, data, control.RevokeClient, ids.ClientID(uint32(n))); err != nil {
 				return err
 			}
 			e.say("revoked client %d", n)

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/linux/clock"
+	"dfs/internal/rpc"
 
 	"github.com/spf13/cobra"
 )
@@ -32,9 +33,9 @@ never go back. It keeps its own time until the clock is corrected, or until you 
 			if len(args) > 0 {
 				return runGroup(cmd, args)
 			}
-			resp, err := e.askNode(cmd.Context(), data, control.Request{Command: control.CommandStatus})
+			st, err := e.askStatus(cmd.Context(), data)
 			if err == nil {
-				e.print("%s", clockText(resp.Status.Now, resp.Status.Clock))
+				e.print("%s", clockText(st.Now, st.Clock))
 			}
 			return err
 		},
@@ -56,18 +57,17 @@ discarded, irreversibly. Check the clock first, for example with chronyc trackin
 }
 
 func (e *env) acceptClock(ctx context.Context, data string, flags discardFlags) error {
-	resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandStatus})
+	st, err := e.askStatus(ctx, data)
 	if err != nil {
 		return err
 	}
-	st := resp.Status
 	effect := fmt.Sprintf("would set the time to %s, and age history by %s\n",
 		timestampText(hlc.FromTime(st.Now.Add(st.Clock.Jump))), secondsText(st.Clock.Jump+st.Clock.Deferred))
 	if ok, err := e.approve(ctx, flags, false, func() (string, error) { return effect, nil }); !ok {
 		return err
 	}
-	if resp, err = e.askNode(ctx, data, control.Request{Command: control.CommandAcceptClock}); err == nil {
-		e.say("the time is %s", timestampText(hlc.FromTime(resp.Status.Now)))
+	if st, err = askNode(ctx, e, data, control.AcceptClock, rpc.None{}); err == nil {
+		e.say("the time is %s", timestampText(hlc.FromTime(st.Now)))
 	}
 	return err
 }

@@ -15,16 +15,16 @@ func (e *env) compare(ctx context.Context, data string) error {
 	bar := e.newProgress(inBytes, false)
 	defer bar.clear()
 	var differs, unknown error
-	req := control.Request{Command: control.CommandCompare}
+	var req control.CompareRequest
 	for running := true; running; {
 		bar.set("comparing the replicas", 0, 0)
-		resp, err := e.askNode(ctx, data, req)
+		comparisons, err := askNode(ctx, e, data, control.CompareReplicas, req)
 		if err != nil {
 			return err
 		}
 		bar.clear()
 		running = false
-		for _, c := range resp.Comparisons {
+		for _, c := range comparisons {
 			if c.Running {
 				running = true
 				continue

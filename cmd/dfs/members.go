@@ -42,12 +42,12 @@ asks first.`,
 			if ok, err := e.approveRemoval(cmd.Context(), discard, data, 0, force); !ok {
 				return err
 			}
-			resp, err, reported := control.Response{Moving: true}, error(nil), ""
+			moving, err, reported := true, error(nil), ""
 			barShown := isTerminal(e.stderr)
 			stop := e.showTransfers(cmd.Context(), data, false)
-			for resp.Moving && err == nil {
-				resp, err = e.askNode(cmd.Context(), data, control.Request{Command: control.CommandLeave, Force: force})
-				if resp.Moving && !barShown {
+			for moving && err == nil {
+				moving, err = askNode(cmd.Context(), e, data, control.Leave, control.LeaveRequest{Force: force})
+				if moving && !barShown {
 					reported = e.reportRebalancing(cmd.Context(), data, reported)
 				}
 			}
@@ -93,9 +93,7 @@ cluster.`,
 			if ok, err := e.approveRemoval(cmd.Context(), discard, data, id, force); !ok {
 				return err
 			}
-			_, err = e.askNode(cmd.Context(), data, control.Request{
-				Command: control.CommandRemove, Node: id, Force: force,
-			})
+			_, err = askNode(cmd.Context(), e, data, control.RemoveNode, control.RemoveRequest{Node: id, Force: force})
 			if err == nil {
 				e.say("removed node %d", id)
 			}
@@ -114,7 +112,7 @@ func (e *env) approveRemoval(ctx context.Context, d discardFlags, data string, i
 		if !force && !d.dryRun { // the node moves its data first, or refuses
 			return "", nil
 		}
-		return e.losses(ctx, data, control.Request{Node: id, Force: force})
+		return e.losses(ctx, data, control.LossesRequest{Node: id, Force: force})
 	}
 	if !d.yes && !d.dryRun && !e.isInteractive() { // the log of the script must show the loss
 		if text, err := effect(); text != "" {
@@ -127,10 +125,9 @@ func (e *env) approveRemoval(ctx context.Context, d discardFlags, data string, i
 }
 
 // losses describes what the cluster would lose with a node, one line for each group.
-func (e *env) losses(ctx context.Context, data string, req control.Request) (text string, _ error) {
-	req.Command = control.CommandLosses
-	resp, err := e.askNode(ctx, data, req)
-	for _, loss := range resp.Losses {
+func (e *env) losses(ctx context.Context, data string, req control.LossesRequest) (text string, _ error) {
+	losses, err := askNode(ctx, e, data, control.PredictLosses, req)
+	for _, loss := range losses {
 		text += loss + "\n"
 	}
 	return text, err
@@ -158,7 +155,7 @@ needs a quorum, and --yes skips it.`,
 				return err
 			}
 			if ok, err := e.approve(cmd.Context(), discard, false, func() (string, error) {
-				text, err := e.losses(cmd.Context(), data, control.Request{Node: id, Replace: true})
+				text, err := e.losses(cmd.Context(), data, control.LossesRequest{Node: id, Replace: true})
 				if errors.Is(err, errs.Unavailable) && !errors.Is(err, control.ErrNotRunning) {
 					err = hint.Add(err, "without a quorum, dfs cannot tell what would be lost; --yes skips that check")
 				}
@@ -192,8 +189,8 @@ dials the new address, passes it on to the others, and commits it once there is 
 			if err != nil {
 				return err
 			}
-			req := control.Request{Command: control.CommandMove, Node: id, Address: args[1]}
-			resp, err := e.askNode(cmd.Context(), data, req)
+			req := control.MoveRequest{Node: id, Address: args[1]}
+			resp, err := askNode(cmd.Context(), e, data, control.MoveNode, req)
 			if errors.Is(err, control.ErrNotRunning) {
 				if data == "" {
 					return hint.Add(err, "name the data directory of a stopped node with --data")

@@ -16,6 +16,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/node"
+	"dfs/internal/rpc"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -45,7 +46,7 @@ says why. Listening addresses and mount options such as allow_other need a resta
 			if err != nil {
 				return err
 			}
-			if _, err := e.askNode(ctx, data, control.Request{Command: control.CommandReload}); err != nil {
+			if _, err := askNode(ctx, e, data, control.Reload, rpc.None{}); err != nil {
 				return err
 			}
 			now, err := e.awaitReload(ctx, data, before)

@@ -26,8 +26,8 @@ func (e *env) showTransfers(ctx context.Context, data string, untilSettled bool)
 		quiet := &env{stdout: io.Discard, stderr: io.Discard}
 		var moves transfers
 		for tick := time.Tick(2 * progressPeriod); ctx.Err() == nil; <-tick {
-			resp, err := quiet.askNode(ctx, data, control.Request{Command: control.CommandStatus})
-			if err == nil && moves.show(bar, resp.Status) && untilSettled {
+			st, err := quiet.askStatus(ctx, data)
+			if err == nil && moves.show(bar, st) && untilSettled {
 				return
 			}
 		}

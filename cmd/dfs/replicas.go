@@ -46,8 +46,8 @@ A lower count deletes replicas, so the command asks first, unless it gets --yes.
 			if ok, err := e.approve(cmd.Context(), discard, false, effect); !ok {
 				return err
 			}
-			req := control.Request{Command: control.CommandReplicas, Replicas: count, Force: force}
-			if _, err = e.askNode(cmd.Context(), data, req); err == nil {
+			req := control.ReplicasRequest{Count: count, Force: force}
+			if _, err = askNode(cmd.Context(), e, data, control.SetReplicas, req); err == nil {
 				e.say("the cluster will keep %s; dfs status shows the progress", countText(count, "replica"))
 			}
 			return err
@@ -61,14 +61,14 @@ A lower count deletes replicas, so the command asks first, unless it gets --yes.
 
 // getReplicas returns the number of replicas that the cluster keeps.
 func (e *env) getReplicas(ctx context.Context, data string) (int, error) {
-	resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandStatus})
+	st, err := e.askStatus(ctx, data)
 	if err != nil {
 		return 0, err
 	}
-	if resp.Status.Replicas == 0 {
+	if st.Replicas == 0 {
 		return 0, hint.Add(errs.New(errs.Unavailable, "the node is not in a view yet"), "see why: dfs status")
 	}
-	return resp.Status.Replicas, nil
+	return st.Replicas, nil
 }
 
 // replicasEffect describes what a new count would discard. It returns "" unless the count is lower.
@@ -83,11 +83,11 @@ func (e *env) replicasEffect(ctx context.Context, data string, count int) (strin
 
 // reportRebalancing prints the progress of rebalancing unless it equals last, and returns it.
 func (e *env) reportRebalancing(ctx context.Context, data, last string) string {
-	resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandStatus})
-	if err != nil || resp.Status.Rebalancing == nil {
+	st, err := e.askStatus(ctx, data)
+	if err != nil || st.Rebalancing == nil {
 		return last
 	}
-	text := rebalancingText(resp.Status.Rebalancing)
+	text := rebalancingText(st.Rebalancing)
 	if text != last {
 		e.say("%s", text)
 	}

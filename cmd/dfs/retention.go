@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/retention"
+	"dfs/internal/rpc"
 
 	"github.com/spf13/cobra"
 )
@@ -83,8 +84,8 @@ func (e *env) retentionOfNode(ctx context.Context, data string) (retentionReport
 	if err != nil {
 		return retentionReport{}, err
 	}
-	resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandHistory})
-	return retentionReport{st.Retention, resp.History}, err
+	used, err := askNode(ctx, e, data, control.MeasureHistory, rpc.None{})
+	return retentionReport{st.Retention, used}, err
 }
 
 func (e *env) retentionOfMount(ctx context.Context, args []string) (retentionReport, error) {
@@ -168,24 +169,22 @@ because it could mean those.`,
 				if !given("budget") {
 					return text, nil
 				}
-				resp, err := e.askNode(cmd.Context(), data, control.Request{Command: control.CommandHistory})
+				used, err := askNode(cmd.Context(), e, data, control.MeasureHistory, rpc.None{})
 				if err != nil {
 					return "", err
 				}
-				return text + clusterBudgetEffect(resp.History, int64(budget)), nil
+				return text + clusterBudgetEffect(used, int64(budget)), nil
 			})
 			if !ok {
 				return err
 			}
 			if slices.ContainsFunc([]string{"all", "hourly", "daily"}, given) {
-				req := control.Request{Command: control.CommandRetain, Policy: wanted}
-				if _, err = e.askNode(cmd.Context(), data, req); err == nil {
+				if _, err = askNode(cmd.Context(), e, data, control.SetPolicy, wanted); err == nil {
 					e.say("the cluster keeps %s", policyText(wanted))
 				}
 			}
 			if err == nil && given("budget") {
-				req := control.Request{Command: control.CommandBudget, Limits: control.Limits{History: uint64(budget)}}
-				if _, err = e.askNode(cmd.Context(), data, req); err == nil {
+				if _, err = askNode(cmd.Context(), e, data, control.SetBudget, uint64(budget)); err == nil {
 					e.say("the history budget of the cluster is %s", budgetText(int64(budget)))
 				}
 			}
@@ -282,15 +281,15 @@ func formatRetention(span time.Duration) string {
 
 // getRetention returns the status of a node, and fails if that lacks the retention state.
 func (e *env) getRetention(ctx context.Context, data string) (*control.Status, error) {
-	resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandStatus})
-	if err == nil && (resp.Status == nil || resp.Status.Retention == nil) {
+	st, err := e.askStatus(ctx, data)
+	if err == nil && st.Retention == nil {
 		err = hint.Add(errs.New(errs.Unavailable, "the node is starting, or cannot reach the namespace"),
 			"try again when it serves: dfs status")
 	}
 	if err != nil {
 		return nil, err
 	}
-	return resp.Status, nil
+	return st, nil
 }
 
 // durationFlag is a flag such as 7d or forever.

@@ -92,7 +92,7 @@ func (e *env) scrub(ctx context.Context, data string) (err error) {
 // scrubReplica verifies the node's replica of a group. After a rebuild it verifies the new one.
 func (s *scrubber) scrubReplica(ctx context.Context, g ids.Group) error {
 	var damaged []string
-	req := control.Request{Command: control.CommandScrub, Group: g}
+	req := control.ScrubRequest{Group: g}
 	for rebuilt := false; ; {
 		r, err := s.ask(ctx, req)
 		if err != nil {
@@ -132,22 +132,19 @@ func (s *scrubber) scrubReplica(ctx context.Context, g ids.Group) error {
 	}
 }
 
-func (s *scrubber) ask(ctx context.Context, req control.Request) (*control.Scrub, error) {
-	resp, err := s.askNode(ctx, s.data, req)
+func (s *scrubber) ask(ctx context.Context, req control.ScrubRequest) (*control.Scrub, error) {
+	r, err := askNode(ctx, s.env, s.data, control.ScrubReplica, req)
 	if err != nil {
 		return nil, err
 	}
-	if resp.Scrub == nil {
-		return nil, errs.New(errs.Invalid, "invalid response from the node")
-	}
-	s.groups, s.repaired = resp.Scrub.Groups, s.repaired+resp.Scrub.Repaired
-	for _, path := range resp.Scrub.Rewritten {
+	s.groups, s.repaired = r.Groups, s.repaired+r.Repaired
+	for _, path := range r.Rewritten {
 		s.repaired, s.report = s.repaired+1, append(s.report, "rewrote "+path)
 	}
 	if !req.Again {
-		s.records += resp.Scrub.Records
+		s.records += r.Records
 	}
-	return resp.Scrub, nil
+	return r, nil
 }
 
 // awaitRebuild waits for the rebuild of a replica. It returns the last state if that does not finish.
@@ -159,7 +156,7 @@ func (s *scrubber) awaitRebuild(ctx context.Context, g ids.Group, last *control.
 			return nil, ctx.Err()
 		case <-time.After(rebuildPoll):
 		}
-		r, err := s.ask(ctx, control.Request{Command: control.CommandScrub, Group: g, Again: true})
+		r, err := s.ask(ctx, control.ScrubRequest{Group: g, Again: true})
 		if err != nil {
 			continue // the node restarts on a rebuilt root group
 		}

@@ -17,6 +17,7 @@ import (
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/membership"
+	"dfs/internal/rpc"
 
 	"github.com/spf13/cobra"
 )
@@ -56,13 +57,13 @@ root, even if it is renamed later.`,
 			if !forClient {
 				return e.printToken(cmd.Context(), data, expires, 0)
 			}
-			req := control.Request{Command: control.CommandClientToken, ReadOnly: readOnly}
+			req := control.ClientTokenRequest{Lifetime: expires, ReadOnly: readOnly}
 			if cmd.Flags().Changed("path") {
 				if req.Path, data, err = e.filesystemPath(cmd.Context(), dir, data); err != nil {
 					return err
 				}
 			}
-			return e.requestToken(cmd.Context(), data, expires, req)
+			return requestToken(cmd.Context(), e, data, expires, control.CreateClientToken, req)
 		},
 	}
 	tokenFlags(cmd, &data, &expires)
@@ -107,16 +108,16 @@ func newTokenList(e *env) *cobra.Command {
 		Example: "  dfs token list\n  dfs token list --json",
 		Args:    needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			resp, err := e.askNode(cmd.Context(), data, control.Request{Command: control.CommandTokens})
+			tokens, err := askNode(cmd.Context(), e, data, control.ListTokens, rpc.None{})
 			if err != nil {
 				return err
 			}
 			if asJSON {
-				return printList(e.stdout, resp.Tokens)
+				return printList(e.stdout, tokens)
 			}
 			w := tabwriter.NewWriter(e.stdout, 0, 0, 2, ' ', 0)
 			fmt.Fprintln(w, "ID\tSTATE\tEXPIRES\tADMITS")
-			for _, t := range resp.Tokens {
+			for _, t := range tokens {
 				fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", t.ID, t.State, t.Expires.Local().Format(time.RFC3339), admitsText(t))
 			}
 			return w.Flush()
@@ -149,17 +150,17 @@ has already admitted is not affected; see dfs node remove and dfs client revoke.
 		Example: "  dfs token revoke 3fa94c07d1e2",
 		Args:    needArgs("a token or its ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := control.Request{Command: control.CommandRevokeToken, Token: args[0]}
-			resp, err := e.askNode(cmd.Context(), data, req)
-			for _, t := range resp.Tokens {
-				e.say("revoked token %s", t.ID)
-				if t.UsedBy != 0 {
-					e.say("it has already admitted a client; to end its access: dfs client revoke %d", t.UsedBy)
-				} else if t.State == control.TokenUsed && !t.Client {
-					e.say("a node has already presented it; check the list of nodes: dfs status")
-				}
+			t, err := askNode(cmd.Context(), e, data, control.RevokeToken, args[0])
+			if err != nil {
+				return err
 			}
-			return err
+			e.say("revoked token %s", t.ID)
+			if t.UsedBy != 0 {
+				e.say("it has already admitted a client; to end its access: dfs client revoke %d", t.UsedBy)
+			} else if t.State == control.TokenUsed && !t.Client {
+				e.say("a node has already presented it; check the list of nodes: dfs status")
+			}
+			return nil
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", nodeDataUsage)
@@ -173,20 +174,22 @@ func tokenFlags(cmd *cobra.Command, data *string, expires *time.Duration) {
 
 // printToken requests a token and prints it. replace is the ID that the new node takes over, or 0.
 func (e *env) printToken(ctx context.Context, data string, expires time.Duration, replace ids.NodeID) error {
-	return e.requestToken(ctx, data, expires, control.Request{Command: control.CommandToken, Node: replace})
+	req := control.TokenRequest{Lifetime: expires, Replace: replace}
+	return requestToken(ctx, e, data, expires, control.CreateToken, req)
 }
 
 // requestToken sends a request for a token of either kind, and prints the token.
-func (e *env) requestToken(ctx context.Context, data string, expires time.Duration, req control.Request) error {
+func requestToken[Req any](
+	ctx context.Context, e *env, data string, expires time.Duration, create control.Command[Req, control.NewToken], req Req,
+) error {
 	if expires < time.Second {
 		return usageError("for example: --expires 15m", "--expires %v is less than a second", expires)
 	}
-	req.Lifetime = int64(expires / time.Second)
-	resp, err := e.askNode(ctx, data, req)
+	resp, err := askNode(ctx, e, data, create, req)
 	if err != nil {
 		return err
 	}
-	if resp.Pending {
+	if resp.Unlisted {
 		e.say("there is no quorum, so dfs token list will not show this token until it is used")
 	}
 	e.print("%s\n", resp.Token)

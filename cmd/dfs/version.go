@@ -5,7 +5,6 @@ import (
 	"runtime"
 	"runtime/debug"
 
-	"dfs/internal/api/control"
 	"dfs/internal/leaf/dataformat"
 
 	"github.com/spf13/cobra"
@@ -31,15 +30,15 @@ func binaryVersion() string {
 
 // versionLine is what dfs version and dfs --version print.
 func versionLine() string {
-	return fmt.Sprintf("dfs %s, data format %d, control protocol %d, %s %s/%s\n",
-		binaryVersion(), dataformat.Current, control.Protocol, runtime.Version(), runtime.GOOS, runtime.GOARCH)
+	return fmt.Sprintf("dfs %s, data format %d, %s %s/%s\n",
+		binaryVersion(), dataformat.Current, runtime.Version(), runtime.GOOS, runtime.GOARCH)
 }
 
 func newVersion(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:     "version",
 		Short:   "Print the version",
-		Long:    "Print the source revision, the data format and the control protocol version.",
+		Long:    "Print the source revision and the data format.",
 		Example: "  dfs version",
 		Args:    needArgs(),
 		RunE: func(*cobra.Command, []string) error {

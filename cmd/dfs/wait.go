@@ -8,6 +8,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/rpc"
 )
 
 // longWait is the interval at which a blocked command looks for a reason to print.
@@ -88,25 +89,23 @@ func whyWaiting(ctx context.Context, data string) (why, next string) {
 	return st.Reason, next
 }
 
-// askNode sends a request to the node of a data directory, or to defaultNode if data is empty.
-func (e *env) askNode(ctx context.Context, data string, req control.Request) (resp control.Response, err error) {
+// askNode sends a command to the node of a data directory, or to defaultNode if data is empty.
+func askNode[Req, Reply any](
+	ctx context.Context, e *env, data string, command control.Command[Req, Reply], req Req,
+) (reply Reply, err error) {
 	if data == "" {
 		if data, err = await(ctx, e, guessNode("."), defaultNode); err != nil {
-			return resp, err
+			return reply, err
 		}
 	}
-	resp, err = await(ctx, e, data, func() (control.Response, error) { return control.Call(ctx, data, req) })
-	if ctx.Err() != nil && changesCluster(req.Command) {
+	reply, err = await(ctx, e, data, func() (Reply, error) { return command.Call(ctx, data, req) })
+	if ctx.Err() != nil && command.Lasting {
 		err = hint.Add(ctx.Err(), "the request was already sent, and may still take effect once there is a quorum")
 	}
-	return resp, err
+	return reply, err
 }
 
-func changesCluster(command string) bool {
-	switch command {
-	case control.CommandRemove, control.CommandLeave, control.CommandMove, control.CommandRetain,
-		control.CommandReplicas, control.CommandRevokeToken, control.CommandRevokeClient:
-		return true
-	}
-	return false
+// askStatus is askNode for the status.
+func (e *env) askStatus(ctx context.Context, data string) (*control.Status, error) {
+	return askNode(ctx, e, data, control.Describe, rpc.None{})
 }

@@ -19,11 +19,12 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
+	"dfs/internal/rpc"
 )
 
 const (
 	connectTimeout = 2 * time.Second // for TCP and TLS
-	replyTimeout   = 5 * time.Second // for a Welcome or a Reply; longer than a node waits for a quorum
+	replyTimeout   = 5 * time.Second // for a Welcome or a reply; longer than a node waits for a quorum
 	minBackoff     = 20 * time.Millisecond
 	maxBackoff     = time.Second
 )
@@ -68,16 +69,13 @@ func (d *dialer) dial(ctx context.Context, address string, action clientlink.Act
 	_ = nc.SetDeadline(time.Now().Add(replyTimeout))
 	g, hello, sent := &greeting{nc: nc, address: address}, d.hello, time.Now()
 	hello.Action = action
-	if err = clientlink.Write(nc, clientlink.KindHello, hello); err == nil {
-		g.Welcome, err = clientlink.Read[clientlink.Welcome](nc, clientlink.KindWelcome)
-	}
-	switch {
+	switch g.Welcome, err = clientlink.Greet(nc, hello); {
+	case rpc.Answered(err):
+		if errs.KindOf(err) != errs.Unavailable {
+			err = refusal{err}
+		}
 	case err != nil:
 		err = errs.Wrap(errs.Unavailable, err, "handshake with %s", address)
-	case g.Failure != nil && g.Failure.Kind == errs.Unavailable:
-		err = clientlink.ErrorOf(g.Failure)
-	case g.Failure != nil:
-		err = refusal{clientlink.ErrorOf(g.Failure)}
 	case node != 0 && node != g.Node:
 		err = errs.New(errs.Unavailable, "node %d presented the certificate of node %d", g.Node, node)
 	default:

@@ -9,8 +9,10 @@ import (
 	"time"
 
 	"dfs/internal/api/clientlink"
+	"dfs/internal/api/mountcall"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
 )
 
 // maxHomeBackoff bounds the pause between attempts to find a home, which count against the lease.
@@ -46,7 +48,7 @@ func (s *session) tryAttach() bool {
 	home := s.home
 	s.mu.Unlock()
 	if home != 0 {
-		_, err := s.request(s.ctx, home, clientlink.Request{Action: clientlink.Attach})
+		_, err := clientlink.Attach.Call(s.ctx, s.to(home), rpc.None{})
 		s.mu.Lock()
 		s.problem = err
 		s.mu.Unlock()
@@ -106,7 +108,7 @@ func (s *session) learn(from ids.NodeID, kind clientlink.Kind, body []byte) erro
 	if kind == clientlink.KindPlacement {
 		return s.place(body)
 	}
-	c, err := clientlink.Decode[clientlink.Cluster](body)
+	c, err := rpc.Unmarshal[clientlink.Cluster](body)
 	if err == nil {
 		s.cluster.Store(&c)
 		signal(s.clusterChanged)
@@ -114,21 +116,43 @@ func (s *session) learn(from ids.NodeID, kind clientlink.Kind, body []byte) erro
 	return err
 }
 
+// toHome is the transport for requests to the home. It fails with errs.Unavailable if there is none.
+func (s *session) toHome(ctx context.Context, request []byte) ([]byte, error) {
+	home, err := s.currentHome()
+	if err != nil {
+		return nil, errs.New(errs.Unavailable, "the client has no home node: %v", err)
+	}
+	return s.to(home)(ctx, request)
+}
+
 // ask sends a request to the home, and retries until a node answers it. It fails with
 // errs.Interrupted if ctx ends first.
-func (s *session) ask(ctx context.Context, req clientlink.Request) error {
+func ask[Req any](ctx context.Context, s *session, method rpc.Method[Req, rpc.None], req Req) error {
 	for backoff := minBackoff; s.ctx.Err() == nil; backoff = min(2*backoff, maxHomeBackoff) {
-		home, err := s.currentHome()
-		if err == nil {
-			if _, err = s.request(ctx, home, req); !errors.Is(err, errs.Unavailable) {
-				return err
-			}
+		_, err := method.Call(ctx, s.toHome, req)
+		if !errors.Is(err, errs.Unavailable) {
+			return err
 		}
 		if !sleep(ctx, backoff) {
 			return errs.New(errs.Interrupted, "waiting for a node: %v", err)
 		}
 	}
 	return context.Cause(s.ctx)
+}
+
+// maxWatchRequests leaves room for other requests among those that a node serves at once.
+const maxWatchRequests = clientlink.MaxRequests / 2
+
+// watch implements fusefs.Config.Watch by asking the home.
+func (s *session) watch(ctx context.Context, req mountcall.WatchRequest) (mountcall.WatchReply, error) {
+	select {
+	case s.watching <- struct{}{}:
+		defer func() { <-s.watching }()
+	case <-ctx.Done():
+		return mountcall.WatchReply{}, errs.Interrupted
+	}
+	req.Path = "" // the mount has resolved it, and it may be longer than a request
+	return mountcall.Watch.Method.Call(ctx, s.toHome, req)
 }
 
 // Members returns the nodes and clients that may have files open, in ascending order.
@@ -146,7 +170,7 @@ func (s *session) Silent(holder ids.NodeID) bool {
 // Fence asks the home to fence a lock holder. It fails with errs.NotPermitted unless the holder is
 // silent.
 func (s *session) Fence(ctx context.Context, holder ids.NodeID, incarnation uint32) error {
-	return s.ask(ctx, clientlink.Request{Action: clientlink.Fence, Holder: holder, Incarnation: incarnation})
+	return ask(ctx, s, clientlink.Fence, clientlink.Holder{ID: holder, Incarnation: incarnation})
 }
 
 // signal puts a token into a channel of capacity 1, unless there is one.

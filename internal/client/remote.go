@@ -7,11 +7,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/api/clientlink"
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/sched"
+	"dfs/internal/rpc"
 	"dfs/shards"
 	"dfs/shards/placement"
 	"dfs/shards/router"
@@ -62,7 +62,7 @@ func (r *remote) close() {
 
 // setPlacement applies an encoded placement.Map.
 func (r *remote) setPlacement(body []byte) error {
-	m, err := clientlink.Decode[placement.Map](body)
+	m, err := rpc.Unmarshal[placement.Map](body)
 	if err != nil {
 		return err
 	}

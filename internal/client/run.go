@@ -20,6 +20,7 @@ import (
 	"dfs/internal/linux/clock"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/config"
+	"dfs/internal/rpc"
 )
 
 // finalTimeout limits each of the two steps after an unmount: syncing and detaching.
@@ -76,7 +77,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 		stop: stop, data: data, phase: control.Starting,
 	}
 	p.opts.Ready = sync.OnceFunc(o.Ready)
-	api, err := control.Serve(c.Data, p.handle)
+	api, err := control.Serve(c.Data, p.handler())
 	if err != nil {
 		return err
 	}
@@ -246,7 +247,7 @@ func (p *process) abort(server *fusefs.Server) {
 func (p *process) detach(s *session) {
 	ctx, cancel := context.WithTimeout(context.Background(), finalTimeout)
 	defer cancel()
-	if err := s.ask(ctx, clientlink.Request{Action: clientlink.Detach}); err != nil && !errors.Is(err, errs.Fenced) {
+	if err := ask(ctx, s, clientlink.Detach, rpc.None{}); err != nil && !errors.Is(err, errs.Fenced) {
 		p.log.Warn("failed to detach; the cluster will notice after a lease", "err", err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
 )
 
 // maxSilence is how long a node may be silent before the client uses another.
@@ -47,7 +48,6 @@ type session struct {
 	clusterChanged chan struct{}                      // capacity 1
 	homeless       chan struct{}                      // the home was lost; capacity 1
 	watching       chan struct{}                      // has an element for each request of the change feed
-	lastRequest    atomic.Uint64
 
 	mu      sync.Mutex
 	links   map[ids.NodeID]*link // the established connections
@@ -61,9 +61,8 @@ type link struct {
 	*clientlink.Conn
 
 	// These are guarded by session.mu.
-	pending map[uint64]chan clientlink.Reply // requests by ID
-	used    bool                             // the router has sent something
-	age     time.Duration
+	used bool // the router has sent something
+	age  time.Duration
 }
 
 // newSession returns a session for the incarnation that g started. The caller must call start and
@@ -189,7 +188,7 @@ func (s *session) endIfRefused(err error) {
 
 // serve handles the frames of a connection until it ends.
 func (s *session) serve(g *greeting) {
-	l := &link{Conn: clientlink.NewConn(g.nc), pending: map[uint64]chan clientlink.Reply{}}
+	l := &link{Conn: clientlink.NewConn(g.nc)}
 	defer context.AfterFunc(s.ctx, func() { l.Close(context.Cause(s.ctx)) })()
 	s.mu.Lock()
 	s.links[g.Node], s.wanted[g.Node] = l, false
@@ -200,7 +199,7 @@ func (s *session) serve(g *greeting) {
 		var kind clientlink.Kind
 		var body []byte
 		if kind, body, err = l.Receive(); err == nil {
-			err = s.handle(g.Node, l, kind, body)
+			err = s.handle(g.Node, kind, body)
 		}
 	}
 	err = errs.Wrap(errs.Unavailable, l.Close(err), "lost the connection to node %d", g.Node)
@@ -209,27 +208,15 @@ func (s *session) serve(g *greeting) {
 	}
 	s.mu.Lock()
 	delete(s.links, g.Node)
-	for _, done := range l.pending {
-		done <- clientlink.Reply{Failure: clientlink.FailureOf(err)}
-	}
 	s.mu.Unlock()
 	s.loseHome(g.Node, err)
 	s.observer.OnDown(g.Node)
 }
 
-func (s *session) handle(node ids.NodeID, l *link, kind clientlink.Kind, body []byte) error {
+func (s *session) handle(node ids.NodeID, kind clientlink.Kind, body []byte) error {
 	switch kind {
 	case clientlink.KindRouter:
 		s.observer.OnMessage(node, body)
-	case clientlink.KindReply:
-		reply, err := clientlink.Decode[clientlink.Reply](body)
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if done := l.pending[reply.ID]; done != nil && err == nil {
-			done <- reply
-			delete(l.pending, reply.ID)
-		}
-		return err
 	case clientlink.KindDisown:
 		s.loseHome(node, errs.New(errs.Unavailable, "node %d has no quorum or has given up on this client", node))
 	case clientlink.KindCluster, clientlink.KindPlacement:
@@ -263,29 +250,24 @@ func (s *session) watchLinks() {
 	}
 }
 
-// request sends req to a node and returns its reply. It fails with errs.Unavailable if there is
-// none.
-func (s *session) request(ctx context.Context, node ids.NodeID, req clientlink.Request) (clientlink.Reply, error) {
-	req.ID = s.lastRequest.Add(1)
-	done := make(chan clientlink.Reply, 1)
-	s.mu.Lock()
-	l := s.links[node]
-	if l != nil {
-		l.pending[req.ID] = done
-		l.Send(clientlink.KindRequest, clientlink.Encode(req))
+// to returns the transport for requests to a node. It fails with errs.Unavailable if there is no reply.
+func (s *session) to(node ids.NodeID) rpc.Transport {
+	return func(ctx context.Context, request []byte) ([]byte, error) {
+		s.mu.Lock()
+		l := s.links[node]
+		s.mu.Unlock()
+		if l == nil {
+			return nil, errs.New(errs.Unavailable, "not connected to node %d", node)
+		}
+		ctx, cancel := context.WithTimeout(ctx, replyTimeout)
+		defer cancel()
+		switch reply, err := l.Call(ctx, request); {
+		case err == nil:
+			return reply, nil
+		case ctx.Err() != nil:
+			return nil, errs.New(errs.Unavailable, "node %d does not answer", node)
+		default: // the reason may be of a kind that the caller would take for the node's answer
+			return nil, errs.New(errs.Unavailable, "lost the connection to node %d: %v", node, err)
+		}
 	}
-	s.mu.Unlock()
-	if l == nil {
-		return clientlink.Reply{}, errs.New(errs.Unavailable, "not connected to node %d", node)
-	}
-	select {
-	case reply := <-done:
-		return reply, clientlink.ErrorOf(reply.Failure)
-	case <-ctx.Done():
-	case <-time.After(replyTimeout):
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(l.pending, req.ID)
-	return clientlink.Reply{}, errs.New(errs.Unavailable, "node %d does not answer", node)
 }

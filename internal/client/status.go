@@ -6,22 +6,29 @@ import (
 
 	"dfs/internal/api/clientlink"
 	"dfs/internal/api/control"
+	"dfs/internal/api/mountcall"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/rpc"
 )
 
-// handle serves the control socket, where a client offers only its status and a shutdown.
-func (p *process) handle(_ context.Context, req control.Request) (control.Response, error) {
-	switch req.Command {
-	case control.CommandStop:
+// handler returns the handler of the control socket, where a client offers only its status and a
+// shutdown.
+func (p *process) handler() rpc.Handler {
+	mux := rpc.Mux{}
+	control.Describe.Handle(mux, func(context.Context, rpc.None) (*control.Status, error) { return p.status(), nil })
+	control.Stop.Handle(mux, func(context.Context, rpc.None) (none rpc.None, _ error) {
 		p.stop()
-	case control.CommandStatus:
-	default:
-		err := errs.New(errs.NotSupported, "%s is a client mount, and this command needs a node", p.cfg.Mount)
-		return control.Response{}, hint.Add(err, "run it on a node of the cluster")
+		return none, nil
+	})
+	return func(ctx context.Context, req rpc.Request) (any, error) {
+		if mux[req.Method] == nil {
+			err := errs.New(errs.NotSupported, "%s is a client mount, and this command needs a node", p.cfg.Mount)
+			return nil, hint.Add(err, "run it on a node of the cluster")
+		}
+		return mux.Serve(ctx, req)
 	}
-	return control.Response{Status: p.status()}, nil
 }
 
 func (p *process) setPhase(phase control.Phase) {
@@ -87,13 +94,5 @@ func (p *process) overview(ctx context.Context) (*control.Overview, error) {
 
 // overview implements fusefs.Config.Overview by asking the home.
 func (s *session) overview(ctx context.Context) (*control.Overview, error) {
-	home, err := s.currentHome()
-	if err != nil {
-		return nil, errs.Wrap(errs.Unavailable, err, "the client has no home node")
-	}
-	reply, err := s.request(ctx, home, clientlink.Request{Action: clientlink.Survey})
-	if err == nil && reply.Overview == nil {
-		err = errs.New(errs.Invalid, "node %d sent no overview of the cluster", home)
-	}
-	return reply.Overview, err
+	return mountcall.Overview.Method.Call(ctx, s.toHome, rpc.None{})
 }

@@ -1,9 +1,7 @@
 package identity
 
 import (
-	"bytes"
 	"crypto/ed25519"
-	"encoding/binary"
 	"reflect"
 	"strings"
 	"testing"
@@ -85,7 +83,7 @@ func TestTokenSignature(t *testing.T) {
 		many[i] = strings.Repeat("a", 250) + ":7940"
 	}
 	long := must[Token](t)(a.NewToken("photos", many, time.Hour, 0, noon))
-	if decoded, err := ParseToken(long.Encode()); err != nil || len(decoded.Addresses) != MaxAddresses {
+	if reply, err := ParseToken(long.Encode()); err != nil || len(reply.Addresses) != MaxAddresses {
 		t.Errorf("the longest token: %v", err)
 	}
 	keyless := &Authority{Cert: a.Cert}
@@ -106,16 +104,12 @@ func FuzzToken(f *testing.F) {
 	})
 }
 
-// Join requests and responses survive a round trip, and Check detects tampering.
+// Check accepts a join request and its reply, and detects tampering.
 func TestJoin(t *testing.T) {
 	a := newAuthority(t, "photos")
 	priv := must[ed25519.PrivateKey](t)(NewKey())
 	token := sampleToken(t, a)
-	var wire bytes.Buffer
-	if err := WriteMessage(&wire, must[JoinRequest](t)(NewJoinRequest(token, priv, "10.0.0.4:7940"))); err != nil {
-		t.Fatal(err)
-	}
-	req := must[JoinRequest](t)(ReadJoinRequest(&wire))
+	req := must[JoinRequest](t)(NewJoinRequest(token, priv, "10.0.0.4:7940"))
 	s, pub, err := req.Check()
 	if err != nil || !reflect.DeepEqual(s, token) || !pub.Equal(priv.Public()) || req.Address != "10.0.0.4:7940" {
 		t.Fatalf("request %+v, %v", req, err)
@@ -124,34 +118,29 @@ func TestJoin(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	resp := Response{
-		Format: Format, Cluster: "photos", Node: 4, Certificate: cert.Raw,
+	reply := JoinReply{
+		Cluster: "photos", Node: 4, Certificate: cert.Raw,
 		Authority: a.Cert.Raw, AuthorityKey: must[[]byte](t)(EncodeAuthorityKey(a)),
 		Nodes: []Peer{{1, "10.0.0.1:7940", false}, {4, "10.0.0.4:7940", true}}, Shards: 4, Replicas: 3,
 	}
-	if err := WriteMessage(&wire, resp); err != nil {
-		t.Fatal(err)
+	got, err := reply.Check(a.Fingerprint(), priv)
+	if err != nil || !got.Key.Equal(a.Key) {
+		t.Errorf("response %+v, %v", reply, err)
 	}
-	decoded := must[Response](t)(ReadResponse(&wire))
-	got, err := decoded.Check(a.Fingerprint(), priv)
-	if err != nil || !reflect.DeepEqual(decoded, resp) || !got.Key.Equal(a.Key) {
-		t.Errorf("response %+v, %v", decoded, err)
-	}
-	if _, err := decoded.Check(newAuthority(t, "photos").Fingerprint(), priv); errs.KindOf(err) != errs.AccessDenied {
+	if _, err := reply.Check(newAuthority(t, "photos").Fingerprint(), priv); errs.KindOf(err) != errs.AccessDenied {
 		t.Errorf("response from another cluster: %v", err)
 	}
-	if _, err := decoded.Check(a.Fingerprint(), must[ed25519.PrivateKey](t)(NewKey())); err == nil {
+	if _, err := reply.Check(a.Fingerprint(), must[ed25519.PrivateKey](t)(NewKey())); err == nil {
 		t.Error("response for another key was accepted")
 	}
-	decoded.Node = 5
-	if _, err := decoded.Check(a.Fingerprint(), priv); errs.KindOf(err) != errs.Corrupt {
+	reply.Node = 5
+	if _, err := reply.Check(a.Fingerprint(), priv); errs.KindOf(err) != errs.Corrupt {
 		t.Errorf("certificate for another node ID: %v", err)
 	}
-	failure := ErrorResponse(hint.Add(errs.New(errs.AccessDenied, "the token expired"), "dfs token create"))
-	err = failure.Err()
-	if errs.KindOf(err) != errs.AccessDenied || err.Error() != "the token expired" ||
-		hint.Of(err) != "dfs token create" {
-		t.Errorf("failure %v", err)
+	other := req
+	other.Format++
+	if _, _, err := other.Check(); errs.KindOf(err) != errs.NotSupported || hint.Of(err) == "" {
+		t.Errorf("request in another format: %v", err)
 	}
 	req.CSR[len(req.CSR)-1] ^= 1
 	if _, _, err := req.Check(); errs.KindOf(err) != errs.Invalid {
@@ -159,62 +148,22 @@ func TestJoin(t *testing.T) {
 	}
 }
 
-// ID5: oversized, truncated and malformed messages are rejected.
-func TestMessageLimits(t *testing.T) {
-	for _, c := range []struct {
-		b    []byte
-		want errs.Kind
-	}{
-		{nil, errs.Unavailable},
-		{binary.LittleEndian.AppendUint32(nil, maxRequest+1), errs.TooLarge},
-		{append(binary.LittleEndian.AppendUint32(nil, maxRequest), "{}"...), errs.Unavailable},
-		{append(binary.LittleEndian.AppendUint32(nil, 4), "{}{}"...), errs.Invalid},
-		{append(binary.LittleEndian.AppendUint32(nil, 3), "{}]"...), errs.Invalid},
-		{append(binary.LittleEndian.AppendUint32(nil, 9), `{"no": 1}`...), errs.Invalid},
-	} {
-		if _, err := ReadJoinRequest(bytes.NewReader(c.b)); errs.KindOf(err) != c.want {
-			t.Errorf("ID5: %q: %v, want %v", c.b, err, c.want)
-		}
-	}
-}
-
-// A request in another format gets the version hint, even if it has unknown fields.
-func TestOtherVersion(t *testing.T) {
-	for _, text := range []string{`{"format": 3}`, `{"format": 3, "mood": "good"}`} {
-		msg := append(binary.LittleEndian.AppendUint32(nil, uint32(len(text))), text...)
-		req, err := ReadJoinRequest(bytes.NewReader(msg))
-		if err == nil {
-			_, _, err = req.Check()
-		}
-		if hint.Of(err) != versionHint {
-			t.Errorf("%s: %v, hint %q", text, err, hint.Of(err))
-		}
-	}
-}
-
+// ID5: Check parses or rejects any token and certificate request.
 func FuzzRequest(f *testing.F) {
-	var b bytes.Buffer
 	token, key := sampleToken(f, newAuthority(f, "photos")), must[ed25519.PrivateKey](f)(NewKey())
-	_ = WriteMessage(&b, must[JoinRequest](f)(NewJoinRequest(token, key, "h:1")))
-	f.Add(b.Bytes())
-	f.Fuzz(func(t *testing.T, p []byte) {
-		if req, err := ReadJoinRequest(bytes.NewReader(p)); err == nil {
-			_, _, _ = req.Check()
-		}
-		if w, err := ReadMembershipRequest(bytes.NewReader(p)); err == nil {
-			_ = w.Check()
-		}
+	valid := must[JoinRequest](f)(NewJoinRequest(token, key, "h:1"))
+	f.Add(valid.Token, valid.CSR)
+	f.Fuzz(func(t *testing.T, token string, csr []byte) {
+		_, _, _ = (&JoinRequest{Format: valid.Format, Token: token, CSR: csr}).Check()
 	})
 }
 
-func FuzzResponse(f *testing.F) {
-	var b bytes.Buffer
-	_ = WriteMessage(&b, ErrorResponse(errs.NotFound))
-	f.Add(b.Bytes())
-	priv := must[ed25519.PrivateKey](f)(NewKey())
-	f.Fuzz(func(t *testing.T, p []byte) {
-		if a, err := ReadResponse(bytes.NewReader(p)); err == nil && a.Err() == nil {
-			_, _ = a.Check(Fingerprint{}, priv)
-		}
+// ID5: Check parses or rejects any certificates and keys.
+func FuzzReply(f *testing.F) {
+	a, key := newAuthority(f, "photos"), must[ed25519.PrivateKey](f)(NewKey())
+	f.Add(a.Cert.Raw, a.Cert.Raw, must[[]byte](f)(EncodeAuthorityKey(a)))
+	f.Fuzz(func(t *testing.T, certificate, authority, authorityKey []byte) {
+		reply := JoinReply{Certificate: certificate, Authority: authority, AuthorityKey: authorityKey}
+		_, _ = reply.Check(a.Fingerprint(), key)
 	})
 }

@@ -18,6 +18,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/clients"
 	"dfs/internal/node/membership"
+	"dfs/internal/rpc"
 	"dfs/namespace"
 	"dfs/shards/router"
 	"dfs/views"
@@ -75,7 +76,7 @@ func (b *clientBackend) Placement() ([]byte, <-chan struct{}) {
 	if m.Owner == nil {
 		return nil, changed
 	}
-	return clientlink.Encode(m), changed
+	return rpc.Marshal(m), changed
 }
 
 // Overview implements clients.Backend.
@@ -115,26 +116,31 @@ func (b *clientBackend) ReleaseLocks(ctx context.Context, client ids.NodeID, inc
 	return b.router.Sync(ctx, ids.Namespace)
 }
 
-// handle serves the commands for tokens and clients.
-func (b *clientBackend) handle(ctx context.Context, req control.Request) (resp control.Response, err error) {
-	switch req.Command {
-	case control.CommandToken:
-		if resp, err = b.members.CreateToken(req); err == nil {
-			resp.Pending = !b.recordJoinToken(ctx, resp.Token)
-		}
-	case control.CommandClientToken:
-		resp.Token, err = b.createClientToken(ctx, req)
-	case control.CommandTokens:
-		resp.Tokens, err = b.server.Tokens(ctx)
-	case control.CommandRevokeToken:
-		resp.Tokens = make([]control.Token, 1)
-		resp.Tokens[0], err = b.server.RevokeToken(ctx, req.Token)
-	case control.CommandClients:
-		resp.Clients, err = b.server.Clients(ctx)
-	case control.CommandRevokeClient:
-		err = b.server.Revoke(ctx, req.Node)
-	}
-	return resp, b.members.WrapTimeout(ctx, err)
+// addClientCommands adds the handlers of the commands for tokens and clients.
+func (c *controlAPI) addClientCommands(mux rpc.Mux) {
+	control.CreateToken.Handle(mux, func(ctx context.Context, req control.TokenRequest) (control.NewToken, error) {
+		token, err := c.members.CreateToken(req)
+		return control.NewToken{Token: token, Unlisted: err == nil && !c.clients.recordJoinToken(ctx, token)}, err
+	})
+	control.CreateClientToken.Handle(mux, func(ctx context.Context, r control.ClientTokenRequest) (control.NewToken, error) {
+		token, err := c.clients.createClientToken(ctx, r)
+		return control.NewToken{Token: token}, c.members.WrapTimeout(ctx, err)
+	})
+	control.ListTokens.Handle(mux, func(ctx context.Context, _ rpc.None) ([]control.Token, error) {
+		all, err := c.clients.server.Tokens(ctx)
+		return all, c.members.WrapTimeout(ctx, err)
+	})
+	control.RevokeToken.Handle(mux, func(ctx context.Context, token string) (control.Token, error) {
+		revoked, err := c.clients.server.RevokeToken(ctx, token)
+		return revoked, c.members.WrapTimeout(ctx, err)
+	})
+	control.ListClients.Handle(mux, func(ctx context.Context, _ rpc.None) ([]control.Client, error) {
+		all, err := c.clients.server.Clients(ctx)
+		return all, c.members.WrapTimeout(ctx, err)
+	})
+	control.RevokeClient.Handle(mux, func(ctx context.Context, client ids.NodeID) (none rpc.None, _ error) {
+		return none, c.members.WrapTimeout(ctx, c.clients.server.Revoke(ctx, client))
+	})
 }
 
 // recordJoinToken reports whether it has added a join token to the list. The token is valid in any
@@ -144,9 +150,8 @@ func (b *clientBackend) recordJoinToken(ctx context.Context, text string) bool {
 	return err == nil && b.root.Serving() && b.server.RecordToken(ctx, t, clientlink.Grant{}) == nil
 }
 
-func (b *clientBackend) createClientToken(ctx context.Context, req control.Request) (string, error) {
-	const year = 365 * 24 * 3600 // above the maximum, and far from an overflow
-	t, err := b.members.NewClientToken(time.Duration(min(max(req.Lifetime, 0), year)) * time.Second)
+func (b *clientBackend) createClientToken(ctx context.Context, req control.ClientTokenRequest) (string, error) {
+	t, err := b.members.NewClientToken(req.Lifetime)
 	if err != nil {
 		return "", err
 	}

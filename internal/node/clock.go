@@ -44,7 +44,7 @@ func (k *clockKeeper) publish(force bool) {
 
 var errClockChanged = errs.New(errs.Unavailable, "the time of the node has changed")
 
-// accept handles control.CommandAcceptClock. The peers follow in the next handshake.
+// accept handles control.AcceptClock. The peers follow in the next handshake.
 func (k *clockKeeper) accept() {
 	step := k.clock.Accept()
 	k.log.Warn("the operator has accepted the system clock", "step", step)

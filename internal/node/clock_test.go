@@ -10,6 +10,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
 )
 
 // The clocks of all nodes of a cluster with several groups jump by a day.
@@ -24,8 +25,8 @@ func TestClocksJump(t *testing.T) {
 				return st.Phase == control.Serving && strings.Contains(st.Clock.Problem, problem) &&
 					(problem != "" || st.Clock.Problem == "")
 			})
-			change := control.Request{Command: control.CommandRetain, Policy: control.Policy{All: day}}
-			if _, err := control.Call(t.Context(), c.config[id].Data, change); err != nil {
+			change := control.Policy{All: day}
+			if _, err := control.SetPolicy.Call(t.Context(), c.config[id].Data, change); err != nil {
 				t.Fatalf("node %d: %v", id, err)
 			}
 			c.await(id, func(st *control.Status) bool {
@@ -41,14 +42,13 @@ func TestClocksJump(t *testing.T) {
 	expect(0, "jumped forward by 1d")
 
 	// The operator accepts the wrong time, and corrects the clocks later.
-	accept := control.Request{Command: control.CommandAcceptClock}
-	if _, err := control.Call(t.Context(), c.config[2].Data, accept); err != nil {
+	if _, err := control.AcceptClock.Call(t.Context(), c.config[2].Data, rpc.None{}); err != nil {
 		t.Fatal(err)
 	}
 	expect(day, "")
 	c.ahead.Store(0)
 	expect(day, "jumped back by 1d")
-	if _, err := control.Call(t.Context(), c.config[3].Data, accept); err != nil {
+	if _, err := control.AcceptClock.Call(t.Context(), c.config[3].Data, rpc.None{}); err != nil {
 		t.Fatal(err)
 	}
 	expect(day, "ahead of the clock")

@@ -16,8 +16,8 @@ import (
 // the next request joins them.
 const comparePatience = 10 * time.Second
 
-// compare handles control.CommandCompare. It compares all groups at once.
-func (c *controlAPI) compare(ctx context.Context, req control.Request) control.Response {
+// compare handles control.CompareReplicas. It compares all groups at once.
+func (c *controlAPI) compare(ctx context.Context, req control.CompareRequest) ([]control.Comparison, error) {
 	engines := c.engines()
 	var all []control.Comparison
 	for _, g := range c.host.Groups() {
@@ -41,7 +41,7 @@ func (c *controlAPI) compare(ctx context.Context, req control.Request) control.R
 	}
 	running.Wait()
 	slices.SortFunc(all, func(a, b control.Comparison) int { return int(a.Group) - int(b.Group) })
-	return control.Response{Comparisons: all}
+	return all, nil
 }
 
 func compareGroup(ctx context.Context, g ids.Group, engine *shards.Node) control.Comparison {

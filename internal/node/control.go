@@ -17,6 +17,7 @@ import (
 	"dfs/internal/node/membership"
 	"dfs/internal/node/rebalance"
 	"dfs/internal/node/replicas"
+	"dfs/internal/rpc"
 	"dfs/internal/streams/hub"
 	"dfs/shards"
 )
@@ -53,56 +54,69 @@ type controlAPI struct {
 	clockKeeper *clockKeeper
 }
 
-// handle serves one request from the control socket.
-func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.Response, error) {
-	if req.Command == control.CommandStop {
+// handler returns the handler of the control socket.
+func (c *controlAPI) handler() rpc.Handler {
+	always, gated := rpc.Mux{}, c.commands()
+	control.Describe.Handle(always, func(ctx context.Context, _ rpc.None) (*control.Status, error) {
+		return c.status(ctx)
+	})
+	control.Stop.Handle(always, func(context.Context, rpc.None) (none rpc.None, _ error) {
 		c.stop()
-	}
-	ctx, release, ok := c.gate.enter(ctx)
-	defer release()
-	if !ok && req.Command != control.CommandStatus && req.Command != control.CommandStop {
-		return control.Response{}, hint.Add(errs.New(errs.Unavailable, "the node is starting or stopping"),
-			"try again when it serves: dfs status")
-	}
-	switch req.Command {
-	case control.CommandToken, control.CommandClientToken, control.CommandTokens, control.CommandRevokeToken,
-		control.CommandClients, control.CommandRevokeClient:
-		return c.clients.handle(ctx, req)
-	case control.CommandRemove:
-		return control.Response{}, c.members.RemovePeer(ctx, req, c.placement)
-	case control.CommandLosses:
-		return c.losses(ctx, req)
-	case control.CommandMove:
-		return c.members.MoveNode(ctx, req)
-	case control.CommandLeave:
-		moving, err := c.members.PrepareLeave(ctx, req.Force, c.placement)
-		if err == nil && !moving {
-			err = c.leave(ctx)
+		return none, nil
+	})
+	return func(ctx context.Context, req rpc.Request) (any, error) {
+		ctx, release, ok := c.gate.enter(ctx)
+		defer release()
+		switch {
+		case always[req.Method] != nil:
+			return always.Serve(ctx, req)
+		case !ok:
+			return nil, hint.Add(errs.New(errs.Unavailable, "the node is starting or stopping"),
+				"try again when it serves: dfs status")
 		}
-		return control.Response{Moving: moving}, err
-	case control.CommandReplicas:
-		return control.Response{}, c.members.WrapTimeout(ctx, c.placement.SetReplicas(ctx, req.Replicas, req.Force))
-	case control.CommandReload:
-		return control.Response{}, c.reload(ctx)
-	case control.CommandCompare:
-		return c.compare(ctx, req), nil
-	case control.CommandAcceptClock:
-		c.clockKeeper.accept()
-	case control.CommandScrub:
-		return c.scrub(ctx, req)
-	case control.CommandRetain, control.CommandBudget, control.CommandHistory:
-		resp, err := c.handleRouted(ctx, req)
-		return resp, c.explain(ctx, err)
+		return gated.Serve(ctx, req)
 	}
-	st, err := c.status(ctx)
-	if err != nil {
-		return control.Response{}, err
-	}
-	return control.Response{Status: st}, nil
 }
 
-// losses handles control.CommandLosses.
-func (c *controlAPI) losses(ctx context.Context, req control.Request) (resp control.Response, err error) {
+// commands returns the handlers that run only while the gate is open.
+func (c *controlAPI) commands() rpc.Mux {
+	mux := rpc.Mux{}
+	control.Reload.Handle(mux, c.reload)
+	control.ScrubReplica.Handle(mux, c.scrub)
+	control.CompareReplicas.Handle(mux, c.compare)
+	control.AcceptClock.Handle(mux, func(ctx context.Context, _ rpc.None) (*control.Status, error) {
+		c.clockKeeper.accept()
+		return c.status(ctx)
+	})
+
+	control.Leave.Handle(mux, c.leave)
+	control.PredictLosses.Handle(mux, c.losses)
+	control.RemoveNode.Handle(mux, func(ctx context.Context, req control.RemoveRequest) (none rpc.None, _ error) {
+		return none, c.members.RemovePeer(ctx, req, c.placement)
+	})
+	control.MoveNode.Handle(mux, func(ctx context.Context, req control.MoveRequest) (control.MoveReply, error) {
+		return c.members.MoveNode(ctx, req)
+	})
+	control.SetReplicas.Handle(mux, func(ctx context.Context, req control.ReplicasRequest) (none rpc.None, _ error) {
+		return none, c.members.WrapTimeout(ctx, c.placement.SetReplicas(ctx, req.Count, req.Force))
+	})
+
+	control.SetPolicy.Handle(mux, func(ctx context.Context, p control.Policy) (none rpc.None, _ error) {
+		return none, c.explain(ctx, c.tasks.SetPolicy(ctx, p))
+	})
+	control.SetBudget.Handle(mux, func(ctx context.Context, bytes uint64) (none rpc.None, _ error) {
+		return none, c.explain(ctx, c.tasks.SetBudget(ctx, bytes))
+	})
+	control.MeasureHistory.Handle(mux, func(ctx context.Context, _ rpc.None) (*control.History, error) {
+		h, err := c.tasks.History(ctx)
+		return h, c.explain(ctx, err)
+	})
+	c.addClientCommands(mux)
+	return mux
+}
+
+// losses handles control.PredictLosses.
+func (c *controlAPI) losses(ctx context.Context, req control.LossesRequest) (losses []string, err error) {
 	switch {
 	case req.Node == 0:
 		err = c.members.CheckLeave(ctx, req.Force, c.placement)
@@ -112,22 +126,9 @@ func (c *controlAPI) losses(ctx context.Context, req control.Request) (resp cont
 		err = c.members.CheckRemoval(req.Node, req.Force, c.placement)
 	}
 	if drains := req.Node == 0 && !req.Force; err == nil && !drains {
-		resp.Losses, err = c.placement.Losses(ctx, cmp.Or(req.Node, c.cfg.ID))
+		losses, err = c.placement.Losses(ctx, cmp.Or(req.Node, c.cfg.ID))
 	}
-	return resp, c.members.WrapTimeout(ctx, err)
-}
-
-// handleRouted serves the commands that need the groups which hold the files.
-func (c *controlAPI) handleRouted(ctx context.Context, req control.Request) (resp control.Response, err error) {
-	switch req.Command {
-	case control.CommandRetain:
-		err = c.tasks.SetPolicy(ctx, req.Policy)
-	case control.CommandBudget:
-		err = c.tasks.SetBudget(ctx, req.Limits.History)
-	case control.CommandHistory:
-		resp.History, err = c.tasks.History(ctx)
-	}
-	return resp, err
+	return losses, c.members.WrapTimeout(ctx, err)
 }
 
 // explain turns an error after which the client may try again into errs.Unavailable, with its cause.
@@ -148,30 +149,34 @@ type lifecycleRequest struct {
 	done chan error
 }
 
-// leave passes a request to leave the cluster to the main loop and waits for the result.
-func (c *controlAPI) leave(ctx context.Context) error {
+// leave handles control.Leave. Once the data has moved, it passes the request to the main loop and waits
+// for the result.
+func (c *controlAPI) leave(ctx context.Context, req control.LeaveRequest) (moving bool, err error) {
+	if moving, err = c.members.PrepareLeave(ctx, req.Force, c.placement); moving || err != nil {
+		return moving, err
+	}
 	f := lifecycleRequest{ctx, make(chan error, 1)}
 	select {
 	case c.leaves <- f:
 	case <-ctx.Done():
-		return errs.New(errs.Unavailable, "the node is not serving yet: %s", c.members.WaitReason())
+		return false, errs.New(errs.Unavailable, "the node is not serving yet: %s", c.members.WaitReason())
 	}
 	select {
 	case err := <-f.done:
-		return err
+		return false, err
 	case <-ctx.Done():
-		return errs.New(errs.Unavailable, "the node has not left yet; see dfs status")
+		return false, errs.New(errs.Unavailable, "the node has not left yet; see dfs status")
 	}
 }
 
-// reload handles control.CommandReload. It returns once the mount is paused. After an error the
-// node keeps serving.
-func (c *controlAPI) reload(ctx context.Context) error {
+// reload handles control.Reload. It returns once the mount is paused. After an error the node keeps
+// serving.
+func (c *controlAPI) reload(ctx context.Context, none rpc.None) (rpc.None, error) {
 	r := lifecycleRequest{ctx, make(chan error, 1)}
 	select {
 	case c.reloads <- r:
 	case <-ctx.Done():
-		return errs.New(errs.Unavailable, "the node is not serving yet: %s", c.members.WaitReason())
+		return none, errs.New(errs.Unavailable, "the node is not serving yet: %s", c.members.WaitReason())
 	}
-	return <-r.done
+	return none, <-r.done
 }

@@ -119,7 +119,7 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		stop: stop, leaves: make(chan lifecycleRequest), reloads: make(chan lifecycleRequest),
 	}
 	n.mounter.overview, n.mounter.watch = n.api.overview, n.api.watch
-	server, err := control.Serve(n.data.Path, n.api.handle)
+	server, err := control.Serve(n.data.Path, n.api.handler())
 	if err != nil {
 		return err
 	}

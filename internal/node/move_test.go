@@ -54,8 +54,7 @@ func newSerialCluster(t *testing.T, size int) *movingCluster {
 }
 
 func (c *movingCluster) join() ids.NodeID {
-	resp, err := control.Call(c.t.Context(), c.config[1].Data,
-		control.Request{Command: control.CommandToken, Lifetime: 600})
+	resp, err := control.CreateToken.Call(c.t.Context(), c.config[1].Data, control.TokenRequest{Lifetime: time.Hour})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -124,12 +123,12 @@ func (c *movingCluster) awaitSettled() {
 }
 
 // move runs "dfs node move" on node at, which may be stopped.
-func (c *movingCluster) move(at, id ids.NodeID, address string) (control.Response, error) {
+func (c *movingCluster) move(at, id ids.NodeID, address string) (control.MoveReply, error) {
 	if c.stops[at] == nil {
-		return control.Response{Pending: true}, membership.Move(c.config[at].Data, id, address)
+		return control.MoveReply{Pending: true}, membership.Move(c.config[at].Data, id, address)
 	}
-	req := control.Request{Command: control.CommandMove, Node: id, Address: address}
-	return control.Call(c.t.Context(), c.config[at].Data, req)
+	req := control.MoveRequest{Node: id, Address: address}
+	return control.MoveNode.Call(c.t.Context(), c.config[at].Data, req)
 }
 
 // tell informs node at of the current addresses of nodes.

@@ -206,20 +206,17 @@ func TestOnlyIndexIsKept(t *testing.T) {
 	l.release()
 	dropOldRecords(t, c)
 	tables := tablesOf(c)
-	ask := func(req control.Request) control.Response {
-		resp, err := control.Call(t.Context(), c.Data, req)
-		must(t, err)
-		return resp
-	}
 	checkReport := func(finder string) {
-		if st := ask(control.Request{Command: control.CommandStatus}).Status; len(st.Damaged) != 1 {
+		st, err := control.GetStatus(t.Context(), c.Data)
+		if must(t, err); len(st.Damaged) != 1 {
 			t.Errorf("found by %s: the status is %v, %s", finder, st.Phase, st.Reason)
 		}
 	}
 
 	l = startNode(t, c)
 	overwrite(t, tables, intact, rotten)
-	ask(control.Request{Command: control.CommandScrub, Part: scrubIndex})
+	_, scrubErr := control.ScrubReplica.Call(t.Context(), c.Data, control.ScrubRequest{Part: scrubIndex})
+	must(t, scrubErr)
 	checkReport("scrub")
 	l.release()
 	for range 5 { // each leaves a table, and four would start a compaction
@@ -455,8 +452,7 @@ func TestMountSurvivesRemovedLog(t *testing.T) {
 	defer f.Close()
 	must(t, errors.Join(f.Sync(), os.Rename(filepath.Join(c.Data, "segments"), filepath.Join(t.TempDir(), "away"))))
 	// A change by another node gives this one a record to sync. It may fail with the view.
-	_, _ = control.Call(t.Context(), cluster.config[2].Data,
-		control.Request{Command: control.CommandRetain, Policy: control.Policy{All: time.Hour}})
+	_, _ = control.SetPolicy.Call(t.Context(), cluster.config[2].Data, control.Policy{All: time.Hour})
 	await(t, "the second incarnation", l.serves)
 	_, err = f.WriteString(name)
 	must(t, errors.Join(err, f.Sync(), f.Close()))

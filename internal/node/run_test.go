@@ -21,6 +21,7 @@ import (
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/rpc"
 	"dfs/shards/router"
 	"dfs/tests/testenv"
 )
@@ -220,7 +221,7 @@ func TestStatusAndStop(t *testing.T) {
 	if _, err := datadir.Open(c.WithDefaults()); errs.KindOf(err) != errs.Busy {
 		t.Errorf("ND2: %v", err)
 	}
-	if _, err := control.Call(t.Context(), c.Data, control.Request{Command: control.CommandStop}); err != nil {
+	if _, err := control.Stop.Call(t.Context(), c.Data, rpc.None{}); err != nil {
 		t.Error(err)
 	}
 	if err := <-l.ended; err != nil {

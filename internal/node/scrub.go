@@ -126,15 +126,15 @@ func (r localReplica) checkCheckpoint() {
 	}
 }
 
-// scrub handles control.CommandScrub: it verifies the next batch of one replica.
-func (c *controlAPI) scrub(ctx context.Context, req control.Request) (control.Response, error) {
+// scrub handles control.ScrubReplica: it verifies the next batch of one replica.
+func (c *controlAPI) scrub(ctx context.Context, req control.ScrubRequest) (*control.Scrub, error) {
 	onDisk, err := datadir.Groups(c.data.Path)
 	if err = cmp.Or(c.checkInPlace(), err); err != nil {
-		return control.Response{}, err
+		return nil, err
 	}
 	out := &control.Scrub{Groups: slices.Compact(slices.Sorted(slices.Values(append(c.groups(), onDisk...))))}
 	if c.withReplica(req.Group, func(r localReplica) { err = r.scrub(ctx, req, out) }) {
-		return control.Response{Scrub: out}, err
+		return out, err
 	}
 	if out.Done = !slices.Contains(out.Groups, req.Group); !out.Done { // otherwise it has moved away meanwhile
 		why := c.whyStopped(req.Group)
@@ -143,10 +143,10 @@ func (c *controlAPI) scrub(ctx context.Context, req control.Request) (control.Re
 			Starting: errors.Is(why, errNotRunning),
 		}
 	}
-	return control.Response{Scrub: out}, nil
+	return out, nil
 }
 
-func (r localReplica) scrub(ctx context.Context, req control.Request, out *control.Scrub) (err error) {
+func (r localReplica) scrub(ctx context.Context, req control.ScrubRequest, out *control.Scrub) (err error) {
 	if !req.Again && req.Part == scrubLog && req.From == 0 {
 		if out.Rewritten, err = r.checkFiles(true); err != nil {
 			out.Damaged, err = []string{err.Error()}, nil // the rest must be verified all the same

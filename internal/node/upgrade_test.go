@@ -21,12 +21,13 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/datadir"
+	"dfs/internal/rpc"
 	"dfs/tests/testenv"
 )
 
 func reload(t *testing.T, c Config) error {
 	t.Helper()
-	_, err := control.Call(t.Context(), c.Data, control.Request{Command: control.CommandReload})
+	_, err := control.Reload.Call(t.Context(), c.Data, rpc.None{})
 	return err
 }
 

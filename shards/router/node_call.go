@@ -1,7 +1,6 @@
 package router
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"math"
@@ -10,6 +9,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
 	"dfs/shards/group"
 )
 
@@ -72,8 +72,8 @@ func (r *Router) callNode(ctx context.Context, node ids.NodeID, verb verb, reque
 	switch m := call.reply; {
 	case m == nil:
 		return nil, errs.New(errs.Moved, "node %d is unreachable", node)
-	case m.kind != errs.OK:
-		return nil, errs.New(m.kind, "%s", cmp.Or(string(m.body), m.kind.Error()))
+	case m.failed:
+		return nil, rpc.ParseError(m.body)
 	default:
 		return m.body, nil
 	}
@@ -133,9 +133,6 @@ func (r *Router) onNodeMessage(from ids.NodeID, m *nodeMessage) {
 	}
 }
 
-// maxErrorText is the most bytes of a handler's error that the caller receives.
-const maxErrorText = 64 << 10
-
 func (r *Router) serveNode(ctx context.Context, handler NodeHandler, id nodeCallID, request []byte) {
 	body, err := []byte(nil), errs.New(errs.NotSupported, "node %d serves no calls", r.cfg.Self)
 	if handler != nil {
@@ -145,15 +142,14 @@ func (r *Router) serveNode(ctx context.Context, handler NodeHandler, id nodeCall
 		err = errs.New(errs.TooLarge, "the response has %d bytes", len(body))
 	}
 	if err != nil {
-		body = []byte(err.Error())
-		body = body[:min(len(body), maxErrorText)]
+		body = rpc.Reply(nil, err)
 	}
 	r.mu.Lock()
 	defer r.unlock()
 	if ctx.Err() == nil { // otherwise id may belong to a call on a later link
 		r.nodeCalls.incoming[id]()
 		delete(r.nodeCalls.incoming, id)
-		r.sendNodeLocked(id.peer, &nodeMessage{verb: verbNodeReply, id: id.id, kind: errs.KindOf(err), body: body})
+		r.sendNodeLocked(id.peer, &nodeMessage{verb: verbNodeReply, id: id.id, failed: err != nil, body: body})
 	}
 }
 
@@ -185,7 +181,7 @@ const (
 type nodeMessage struct {
 	verb    verb
 	id      uint64
-	kind    errs.Kind // of a reply; unless it is errs.OK, body is the text of the error
+	failed  bool // of a reply: body is an rpc.Reply with an error
 	clock   hlc.Timestamp
 	depends []dependency
 	body    []byte
@@ -198,8 +194,8 @@ type dependency struct {
 }
 
 func (m *nodeMessage) encode() []byte {
-	b := append(make([]byte, 0, 64+len(m.body)), byte(m.verb))
-	b = codec.AppendUvarints(b, m.id, uint64(m.kind), uint64(m.clock), uint64(len(m.depends)))
+	b := codec.AppendBool(append(make([]byte, 0, 64+len(m.body)), byte(m.verb)), m.failed)
+	b = codec.AppendUvarints(b, m.id, uint64(m.clock), uint64(len(m.depends)))
 	for _, d := range m.depends {
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(d.group)), uint64(d.version))
 	}
@@ -209,7 +205,7 @@ func (m *nodeMessage) encode() []byte {
 // decodeNodeMessage is like decodeRequest.
 func decodeNodeMessage(b []byte) (*nodeMessage, error) {
 	d := decoder{codec.NewDecoder(b)}
-	m := &nodeMessage{verb: verb(d.Byte()), id: d.Uvarint(), kind: errs.Kind(d.upTo(math.MaxUint16)), clock: d.time()}
+	m := &nodeMessage{verb: verb(d.Byte()), failed: d.Bool(), id: d.Uvarint(), clock: d.time()}
 	m.depends = codec.List(d.Count(math.MaxUint16), func() dependency {
 		return dependency{ids.Group(d.upTo(math.MaxUint16)), ids.Version(d.Uvarint())}
 	})

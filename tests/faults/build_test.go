@@ -26,14 +26,11 @@ var partitionCount = flag.Int("partitions", 4, "number of partitions in TestBuil
 func deployIn(t *testing.T, w *network) *cluster {
 	dir, program := filepath.Join(t.TempDir(), "cluster"), w.wrapper()
 	var c *cluster
-	token := func(command string) string {
-		return c.ask(control.Request{Command: command, Lifetime: 600}).Token
-	}
 	for n := 1; n < w.nodes; n++ {
 		m := &devcluster.Node{N: n, Dir: filepath.Join(dir, fmt.Sprint("node", n))}
 		data, args := filepath.Join(m.Dir, "data"), []string{"init"}
 		if n > 1 {
-			args = []string{"join", token(control.CommandToken)}
+			args = []string{"join", ask(c, control.CreateToken, control.TokenRequest{Lifetime: time.Hour}).Token}
 		}
 		mount := filepath.Join(dir, fmt.Sprint("mnt", n))
 		shell(t, `mkdir -p "$0" "$1"`, m.Dir, mount)
@@ -59,8 +56,8 @@ func deployIn(t *testing.T, w *network) *cluster {
 		t.Fatal(err)
 	}
 	client := c.Clients[0]
-	c.launchWith(client, "mount", "--foreground", "--data", client.Config.Data, token(control.CommandClientToken),
-		client.Config.Mount)
+	token := ask(c, control.CreateClientToken, control.ClientTokenRequest{Lifetime: time.Hour}).Token
+	c.launchWith(client, "mount", "--foreground", "--data", client.Config.Data, token, client.Config.Mount)
 	waitFor(t, "the client to serve", func() bool { s := client.State(t.Context()); return s.Serving() })
 	return c
 }

@@ -24,12 +24,12 @@ func (c *cluster) compareReplicas() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
-	req := control.Request{Command: control.CommandCompare}
+	var req control.CompareRequest
 	for _, n := range nodes {
 		for done := false; !done; time.Sleep(10 * time.Millisecond) {
-			resp, err := control.Call(ctx, n.Config.Data, req)
+			comparisons, err := control.CompareReplicas.Call(ctx, n.Config.Data, req)
 			done = err == nil
-			for _, g := range resp.Comparisons {
+			for _, g := range comparisons {
 				switch {
 				case len(g.Differing) > 0:
 					c.t.Errorf("F8: the replicas differ: %+v", g)
@@ -41,7 +41,7 @@ func (c *cluster) compareReplicas() {
 				}
 			}
 			if !done && ctx.Err() != nil {
-				c.t.Errorf("F8: %v cannot compare its replicas: %+v, %v", n, resp.Comparisons, err)
+				c.t.Errorf("F8: %v cannot compare its replicas: %+v, %v", n, comparisons, err)
 				return
 			}
 		}

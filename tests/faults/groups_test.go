@@ -55,7 +55,7 @@ func TestGroupsUnderFaults(t *testing.T) {
 		log := fmt.Sprint("log", round)
 		ledgers := c.startLedgers(log, rng)
 		if round%2 == 1 {
-			c.ask(control.Request{Command: control.CommandReplicas, Replicas: 4 - round/2%2})
+			ask(c, control.SetReplicas, control.ReplicasRequest{Count: 4 - round/2%2})
 		}
 		if round%3 == 2 {
 			c.killMany(ledgers, []int{3, groupNodes}[round/3%2], rng)

@@ -75,7 +75,7 @@ func TestHistoryPurgeByStateTransfer(t *testing.T) {
 	c.awaitMembers(1, 2)
 	// These records are large enough to be worth dropping.
 	c.shell(`cd $0; mkdir missed-name $(od -vAn -tx1 -w64 -N32768 /dev/urandom | tr -d ' ')`, c.path(1))
-	c.ask(control.Request{Command: control.CommandRetain, Policy: control.Policy{All: time.Second}})
+	ask(c.cluster, control.SetPolicy, control.Policy{All: time.Second})
 	c.shell(`$0 purge --yes $1`, binary, c.path(1, "key"))
 	for n := 1; n <= 2; n++ {
 		waitFor(t, "the first records to be dropped", func() bool {

@@ -32,8 +32,8 @@ func TestRebalancing(t *testing.T) {
 
 	c.kill(3)
 	c.awaitLayout("node 3 to be replaced", 3, func(holders []ids.NodeID) bool { return !slices.Contains(holders, 3) })
-	c.ask(control.Request{Command: control.CommandRemove, Node: 3})
-	c.ask(control.Request{Command: control.CommandReplicas, Replicas: 2})
+	ask(c.cluster, control.RemoveNode, control.RemoveRequest{Node: 3})
+	ask(c.cluster, control.SetReplicas, control.ReplicasRequest{Count: 2})
 	c.awaitLayout("two replicas", 2, func(holders []ids.NodeID) bool { return len(holders) == last-1 })
 	awaitProgress(t, "to continue", ledgers)
 
@@ -45,12 +45,12 @@ func TestRebalancing(t *testing.T) {
 	}
 }
 
-// ask sends a request to node 1.
-func (c *cluster) ask(req control.Request) control.Response {
+// ask sends a command to node 1.
+func ask[Req, Reply any](c *cluster, command control.Command[Req, Reply], req Req) Reply {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
-	resp, err := control.Call(ctx, c.Nodes[0].Config.Data, req)
+	resp, err := command.Call(ctx, c.Nodes[0].Config.Data, req)
 	if err != nil {
 		c.t.Fatal(err)
 	}

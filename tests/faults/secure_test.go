@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"testing"
+	"time"
 
 	"dfs/internal/api/control"
 	"dfs/internal/cli/devcluster"
@@ -95,11 +96,10 @@ func (c *secure) join(replace ids.NodeID) *devcluster.Node {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
-	var got control.Response
+	var got control.NewToken
 	var err error
 	waitFor(c.t, fmt.Sprintf("the failure of node %d to be detected", replace), func() bool {
-		got, err = control.Call(ctx, c.Nodes[0].Config.Data,
-			control.Request{Command: control.CommandToken, Lifetime: 600, Node: replace})
+		got, err = control.CreateToken.Call(ctx, c.Nodes[0].Config.Data, control.TokenRequest{Lifetime: time.Hour, Replace: replace})
 		return replace == 0 || errs.KindOf(err) != errs.Busy
 	})
 	if err != nil {
@@ -133,9 +133,9 @@ func (c *secure) startLeave() <-chan error {
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 		defer cancel()
-		resp, err := control.Response{Moving: true}, error(nil)
-		for resp.Moving && err == nil {
-			resp, err = control.Call(ctx, data, control.Request{Command: control.CommandLeave})
+		moving, err := true, error(nil)
+		for moving && err == nil {
+			moving, err = control.Leave.Call(ctx, data, control.LeaveRequest{})
 		}
 		ended <- err
 	}()

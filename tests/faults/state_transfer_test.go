@@ -20,8 +20,7 @@ import (
 func TestStateTransfer(t *testing.T) {
 	c, rng := newSecure(t, func(c *node.Config) { c.CatchUp = config.Duration(time.Second) }), testenv.Rand(t)
 	keep := control.Policy{All: time.Second}
-	if _, err := control.Call(t.Context(), c.Nodes[0].Config.Data,
-		control.Request{Command: control.CommandRetain, Policy: keep}); err != nil {
+	if _, err := control.SetPolicy.Call(t.Context(), c.Nodes[0].Config.Data, keep); err != nil {
 		t.Fatal(err)
 	}
 	c.kill(3)

@@ -19,6 +19,7 @@ import (
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
+	"dfs/internal/rpc"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
 	"dfs/internal/streams/session"
@@ -170,7 +171,7 @@ func (c *cluster) logBytes(n int) (bytes int64) {
 func TestStreamsBesideFiles(t *testing.T) {
 	c := start(t, devcluster.Options{})
 	users := []*streamUser{c.attach(1), c.attach(2), c.attach(3)}
-	view := c.ask(control.Request{Command: control.CommandStatus}).Status.View
+	view := ask(c, control.Describe, rpc.None{}).View
 	flood := users[0].newFlow(streams.ID{Name: "flood"}, true)
 	flood.read(users[1])
 	var files atomic.Int64
@@ -192,7 +193,7 @@ func TestStreamsBesideFiles(t *testing.T) {
 	}
 	writing.Wait()
 	t.Logf("%d messages and %d files", flood.sent, files.Load())
-	if now := c.ask(control.Request{Command: control.CommandStatus}).Status.View; now != view || files.Load() == 0 {
+	if now := ask(c, control.Describe, rpc.None{}).View; now != view || files.Load() == 0 {
 		t.Errorf("view %d has become %d, and %d files were written", view, now, files.Load())
 	}
 

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
+	"dfs/internal/rpc"
 )
 
 var takeovers = flag.Int("takeovers", 1, "rounds of TestTakeover; every second one pauses the nodes")
@@ -23,7 +24,7 @@ func TestTakeover(t *testing.T) {
 	}
 	settled := func(holders []ids.NodeID) bool { return len(holders) == 5 }
 	c.awaitLayout("all nodes to hold data", 3, settled)
-	groups := c.ask(control.Request{Command: control.CommandStatus}).Status.Groups
+	groups := ask(c.cluster, control.Describe, rpc.None{}).Groups
 	replicas := groups[slices.IndexFunc(groups, func(g control.Group) bool { return g.Namespace })].Nodes
 	a, b := int(replicas[1]), int(replicas[2])
 	var ledgers []*ledger

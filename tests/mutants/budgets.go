@@ -31,7 +31,7 @@ var budgets = []mutant{
 	one("snapshots are copied before the horizons", "./internal/node/maintenance TestCopyOfRules",
 		"internal/node/maintenance/rules.go", "if !page.More {\n\t\tpage.Rows = append(page.Rows, others...)",
 		"if q.After == nil {\n\t\tpage.Rows = append(others, page.Rows...)"),
-	one("a former owner answers a call", "./internal/node/remote TestCall", "internal/node/remote/method.go",
+	one("a former owner answers a call", "./shards/remote TestCall", "shards/remote/method.go",
 		"case !Owns(replica, q.Subs...):", "case false:"),
 	one("the feed reports skipped operations", "./internal/fs/changefeed TestChangesAcrossMoves",
 		"internal/fs/changefeed/source.go", "|| anySkipped &&", "|| false && anySkipped &&"),

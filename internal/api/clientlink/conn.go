@@ -46,11 +46,18 @@ type Conn struct {
 	scratch []byte    // buffer of direct writes
 	err     error     // why the connection ended
 	wake    chan struct{}
+	ended   chan struct{} // closed once err is set
+
+	lastID  uint64
+	pending map[uint64]chan<- []byte // the calls that wait for a reply, by ID
 }
 
 // NewConn takes ownership of nc. The caller must call Close.
 func NewConn(nc net.Conn) *Conn {
-	c := &Conn{nc: nc, limit: maxQueued, wake: make(chan struct{}, 1)}
+	c := &Conn{
+		nc: nc, limit: maxQueued, wake: make(chan struct{}, 1), ended: make(chan struct{}),
+		pending: map[uint64]chan<- []byte{},
+	}
 	c.changed.L = &c.mu
 	c.in = bufio.NewReaderSize(observedReader{c}, batchSize)
 	if plain, ok := nc.(syscall.Conn); ok {
@@ -74,18 +81,21 @@ func (r observedReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Receive returns the next frame other than a heartbeat. The caller owns body. After an error the
-// connection is closed.
+// Receive returns the next frame other than a heartbeat or a reply. The caller owns body. After an
+// error the connection is closed.
 func (c *Conn) Receive() (kind Kind, body []byte, err error) {
 	for {
 		kind, size, err := readHeader(c.in)
 		if err == nil {
 			body, err = readBody(c.in, size)
 		}
+		if err == nil && kind == KindReply {
+			err = c.onReply(body)
+		}
 		if err != nil {
 			return 0, nil, c.Close(err)
 		}
-		if kind != KindHeartbeat {
+		if kind != KindHeartbeat && kind != KindReply {
 			return kind, body, nil
 		}
 	}
@@ -206,6 +216,7 @@ func (c *Conn) closeLocked(reason error) {
 	}
 	c.err, c.queue = reason, nil
 	close(c.wake)
+	close(c.ended)
 	c.changed.Broadcast()
 	transport := c.nc
 	if secured, ok := transport.(interface{ NetConn() net.Conn }); ok {

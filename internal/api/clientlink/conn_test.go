@@ -2,11 +2,14 @@ package clientlink
 
 import (
 	"bytes"
+	"context"
 	"errors"
+	"io"
 	"net"
 	"testing"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/rpc"
 )
 
 var errDone = errors.New("the test is over")
@@ -85,16 +88,60 @@ func TestSilence(t *testing.T) {
 
 // CL3.
 func FuzzRead(f *testing.F) {
-	f.Add(appendFrame(nil, KindHello, Encode(Hello{Format: Format, Action: Enroll, Token: "dfsc_"})))
-	f.Add(appendFrame(nil, KindRequest, Encode(Request{ID: 1, Action: Fence, Holder: 3})))
-	f.Add(appendFrame(nil, KindCluster, Encode(Cluster{LastClient: 1 << 31})))
+	f.Add(appendFrame(nil, KindHello, rpc.Marshal(Hello{Action: Enroll, Token: "dfsc_"})))
+	f.Add(appendFrame(nil, KindWelcome, rpc.Reply(Welcome{Node: 1}, nil)))
 	f.Add([]byte{byte(KindHello), 255, 255, 255, 255})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if hello, err := Read[Hello](bytes.NewReader(b), KindHello); err == nil {
+		if hello, err := ReadHello(bytes.NewReader(b)); err == nil {
 			_ = hello.Check()
 		}
-		_, _ = Read[Welcome](bytes.NewReader(b), KindWelcome)
-		_, _ = Read[Request](bytes.NewReader(b), KindRequest)
-		_, _ = Read[Cluster](bytes.NewReader(b), KindCluster)
+		_, _ = Greet(struct {
+			io.Reader
+			io.Writer
+		}{bytes.NewReader(b), io.Discard}, Hello{})
 	})
+}
+
+// Requests run side by side. A handler ends when its caller gives up, and a call when the connection ends.
+func TestCalls(t *testing.T) {
+	const zeros rpc.Method[int, []byte] = "zeros"
+	client, node := pair(t, false)
+	mux, entered, canceled := rpc.Mux{}, make(chan struct{}), make(chan struct{})
+	zeros.Handle(mux, func(ctx context.Context, n int) ([]byte, error) {
+		if n >= 0 {
+			return make([]byte, n), nil
+		}
+		entered <- struct{}{}
+		<-ctx.Done()
+		canceled <- struct{}{}
+		return nil, ctx.Err()
+	})
+	go node.Serve(t.Context(), mux.Serve, nil)
+	go client.Receive()
+	block := func(ctx context.Context) <-chan error {
+		failed := make(chan error, 1)
+		go func() { _, err := zeros.Call(ctx, client.Call, -1); failed <- err }()
+		<-entered
+		return failed
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	abandoned, cutOff := block(ctx), block(t.Context())
+	cancel()
+	<-canceled
+	if err := <-abandoned; errs.KindOf(err) != errs.Interrupted {
+		t.Errorf("a canceled call: %v", err)
+	}
+	if _, err := zeros.Call(t.Context(), client.Call, bodyLimits[KindReply]); errs.KindOf(err) != errs.TooLarge {
+		t.Errorf("a reply beyond the limit: %v", err)
+	}
+	for n := range 2 * MaxRequests {
+		if b, err := zeros.Call(t.Context(), client.Call, n); err != nil || len(b) != n {
+			t.Fatalf("got %d bytes, %v; want %d", len(b), err, n)
+		}
+	}
+	node.Close(errs.Busy)
+	<-canceled
+	if err := <-cutOff; errs.KindOf(err) != errs.Unavailable {
+		t.Errorf("a call whose connection has ended: %v", err)
+	}
 }

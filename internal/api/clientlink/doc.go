@@ -10,7 +10,9 @@
 //	n      body
 //
 // The client sends a Hello and the node answers with a Welcome. After that, most frames carry the
-// messages of package router, which this package does not interpret. The other bodies are JSON.
+// messages of package router, which this package does not interpret. The other bodies are
+// encoded by package rpc. A request, its reply and its cancellation begin with a number of 8 bytes that
+// the client has chosen.
 //
 // Each side sends a heartbeat in every Interval in which it has sent nothing else. Silence is
 // counted in intervals that the observer has lived through, so a process that was paused does not

@@ -2,11 +2,10 @@ package clientlink
 
 import (
 	"encoding/binary"
-	"encoding/json"
-	"fmt"
 	"io"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/rpc"
 	"dfs/shards/router"
 )
 
@@ -17,11 +16,12 @@ type Kind byte
 // first byte of TLS and of a link between nodes.
 const (
 	KindHello     Kind = 'C' // Hello, from the client
-	KindWelcome   Kind = 'W' // Welcome, from the node
+	KindWelcome   Kind = 'W' // an rpc.Reply with a Welcome, from the node
 	KindHeartbeat Kind = 'H' // no body
 	KindRouter    Kind = 'R' // a message of package router
-	KindRequest   Kind = 'Q' // Request, from the client
-	KindReply     Kind = 'A' // Reply, from the node
+	KindRequest   Kind = 'Q' // an ID and an rpc.Request, from the client
+	KindReply     Kind = 'A' // the request's ID and an rpc.Reply, from the node
+	KindCancel    Kind = 'X' // the ID of a request whose caller has given up
 	KindCluster   Kind = 'S' // Cluster, from the client's home node
 	KindPlacement Kind = 'P' // a placement.Map, from the client's home node
 	KindDisown    Kind = 'D' // no body; the node is no longer the client's home
@@ -32,7 +32,8 @@ const headerSize = 5
 // bodyLimits holds the maximum body size of each kind of frame, in bytes (CL3).
 var bodyLimits = map[Kind]int{
 	KindHello: 16 << 10, KindWelcome: 64 << 10, KindHeartbeat: 0, KindRouter: router.MaxMessage,
-	KindRequest: 1 << 10, KindReply: 4 << 20, KindCluster: 1 << 20, KindPlacement: 1 << 20, KindDisown: 0,
+	KindRequest: 1 << 10, KindReply: 4 << 20, KindCancel: idSize,
+	KindCluster: 1 << 20, KindPlacement: 1 << 20, KindDisown: 0,
 }
 
 func appendFrame(b []byte, kind Kind, body []byte) []byte {
@@ -60,45 +61,45 @@ func readBody(r io.Reader, size int) ([]byte, error) {
 	return body, nil
 }
 
-// Read reads one frame of the given kind and decodes its JSON body. It consumes nothing beyond the
-// frame. It fails with errs.Unavailable if reading fails, and errs.Invalid for malformed input.
-func Read[T any](r io.Reader, want Kind) (v T, err error) {
+// Read returns the body of one frame of the given kind. It consumes nothing beyond the frame. It fails
+// with errs.Unavailable if reading fails, and errs.Invalid for malformed input.
+func Read(r io.Reader, want Kind) ([]byte, error) {
 	kind, size, err := readHeader(r)
 	if err != nil {
-		return v, err
+		return nil, err
 	}
 	if kind != want {
-		return v, errs.New(errs.Invalid, "received a frame of kind %q instead of %q", kind, want)
+		return nil, errs.New(errs.Invalid, "received a frame of kind %q instead of %q", kind, want)
 	}
-	body, err := readBody(r, size)
-	if err != nil {
-		return v, err
-	}
-	return Decode[T](body)
+	return readBody(r, size)
 }
 
-// Write writes one frame with v as its JSON body. It fails with errs.Unavailable.
-func Write(w io.Writer, kind Kind, v any) error {
-	if _, err := w.Write(appendFrame(nil, kind, Encode(v))); err != nil {
+// Write writes one frame. It fails with errs.Unavailable.
+func Write(w io.Writer, kind Kind, body []byte) error {
+	if _, err := w.Write(appendFrame(nil, kind, body)); err != nil {
 		return errs.Wrap(errs.Unavailable, err, "write to the connection")
 	}
 	return nil
 }
 
-// Encode returns the JSON body of one of this package's messages.
-func Encode(v any) []byte {
-	body, err := json.Marshal(v)
-	if err != nil {
-		panic(fmt.Sprintf("clientlink: encode %T: %v", v, err))
+// Greet sends a Hello and waits for the Welcome. It fails like Write and Read, or with the node's
+// refusal, for which rpc.Answered is true.
+func Greet(nc io.ReadWriter, h Hello) (Welcome, error) {
+	if err := Write(nc, KindHello, rpc.Marshal(h)); err != nil {
+		return Welcome{}, err
 	}
-	return body
+	reply, err := Read(nc, KindWelcome)
+	if err != nil {
+		return Welcome{}, err
+	}
+	return rpc.ParseReply[Welcome](reply)
 }
 
-// Decode parses a JSON body. It ignores unknown fields, which a newer peer may send, and fails with
-// errs.Invalid.
-func Decode[T any](body []byte) (v T, err error) {
-	if err := json.Unmarshal(body, &v); err != nil {
-		return v, errs.Wrap(errs.Invalid, err, "malformed message")
+// ReadHello reads what Greet sends. It fails like Read.
+func ReadHello(r io.Reader) (Hello, error) {
+	body, err := Read(r, KindHello)
+	if err != nil {
+		return Hello{}, err
 	}
-	return v, nil
+	return rpc.Unmarshal[Hello](body)
 }

@@ -6,8 +6,6 @@ import (
 	"time"
 	"unicode"
 
-	"dfs/internal/api/control"
-	"dfs/internal/api/mountcall"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -15,12 +13,13 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
+	"dfs/internal/rpc"
 )
 
 // Format is the version of the protocol, including the messages of package router.
 const Format = dataformat.Current
 
-// Action says what a Hello or a Request asks for.
+// Action says what a Hello asks for.
 type Action string
 
 // The actions of a Hello.
@@ -30,35 +29,43 @@ const (
 	Link   Action = "link"   // add a connection to Hello.Incarnation
 )
 
-// The actions of a Request.
+// The requests of a mount. A node also serves mountcall.Overview and mountcall.Watch, which the mount
+// passes on.
 const (
-	Attach Action = "attach" // make this node the client's home
-	Detach Action = "detach" // end the mount and release its locks
-	Fence  Action = "fence"  // fence a silent lock holder
-	Survey Action = "survey" // describe the cluster in Reply.Overview
-	Watch  Action = "watch"  // read the change feed
+	// Attach makes the node the client's home.
+	Attach rpc.Method[rpc.None, rpc.None] = "attach"
+	// Detach ends the mount and releases its locks.
+	Detach rpc.Method[rpc.None, rpc.None] = "detach"
+	// Fence fences a lock holder. It fails with errs.NotPermitted unless the holder is silent.
+	Fence rpc.Method[Holder, rpc.None] = "fence"
 )
+
+// A Holder is a mount that holds locks.
+type Holder struct {
+	ID          ids.NodeID
+	Incarnation uint32
+}
 
 // Hello is the first message of a connection.
 type Hello struct {
-	Format  int    `json:"format"`
-	Action  Action `json:"action"`
-	Cluster string `json:"cluster"`
+	Format  int
+	Action  Action
+	Cluster string
 	// Key identifies the client on a plain connection. With TLS, the handshake does.
-	Key    ed25519.PublicKey `json:"key,omitempty"`
-	Token  string            `json:"token,omitempty"`
-	Client ids.NodeID        `json:"client,omitempty"` // 0 for Enroll
+	Key    ed25519.PublicKey
+	Token  string
+	Client ids.NodeID // 0 for Enroll
 	// Incarnation is the current one for Link, and the last one of this Directory for Mount.
-	Incarnation uint32 `json:"incarnation,omitempty"`
+	Incarnation uint32
 	// Directory identifies the client's data directory, as opposed to a copy of it.
-	Directory string `json:"directory,omitempty"`
+	Directory string
 	// Nonce is the same in all attempts of one Mount, which makes them idempotent.
-	Nonce string `json:"nonce,omitempty"`
-	Name  string `json:"name,omitempty"` // HOST:MOUNTPOINT, for display only
+	Nonce string
+	Name  string // HOST:MOUNTPOINT, for display only
 	// Node is set if the client is the stand-in of a node, which serves that node's mount during a repair.
 	// It has the node's key, and presents the node's DER-encoded Certificate instead of a token.
-	Node        ids.NodeID `json:"node,omitempty"`
-	Certificate []byte     `json:"certificate,omitempty"`
+	Node        ids.NodeID
+	Certificate []byte
 }
 
 // MaxName is the maximum length of Hello.Name, Directory and Nonce in bytes.
@@ -80,24 +87,22 @@ func (h *Hello) Check() error {
 	return nil
 }
 
-// Welcome answers a Hello. If Failure is set, the other fields are empty and the node hangs up. The
-// kind of a failure tells the client how to proceed:
+// Welcome answers a Hello. A node that refuses sends an error instead, and hangs up. The kind of
+// the error tells the client how to proceed:
 //
 //	errs.AccessDenied  the token or key is not valid, or no longer
 //	errs.Fenced        the incarnation has ended
 //	errs.Busy          another mount uses the same credentials
 //	errs.Unavailable   this node cannot tell; try again or try another
 type Welcome struct {
-	Failure *identity.Failure `json:"failure,omitempty"`
-
-	Node        ids.NodeID    `json:"node,omitempty"`
-	Clock       hlc.Timestamp `json:"clock,omitempty"` // the node's clock.Clock.Time
-	ClockReport clock.Report  `json:"clock_report,omitzero"`
-	MaxSkew     time.Duration `json:"max_skew,omitempty"`
-	Shards      int           `json:"shards,omitempty"`
-	Client      ids.NodeID    `json:"client,omitempty"`
-	Incarnation uint32        `json:"incarnation,omitempty"`
-	Grant       Grant         `json:"grant,omitzero"`
+	Node        ids.NodeID
+	Clock       hlc.Timestamp // the node's clock.Clock.Time
+	ClockReport clock.Report
+	MaxSkew     time.Duration
+	Shards      int
+	Client      ids.NodeID
+	Incarnation uint32
+	Grant       Grant
 }
 
 // A Grant limits what a client may do. The zero value allows everything.
@@ -107,42 +112,12 @@ type Grant struct {
 	Path     string  `json:"path,omitempty"` // the path of Root when the token was created
 }
 
-// Request asks a node for an action other than an operation of the router.
-type Request struct {
-	ID          uint64     `json:"id"`
-	Action      Action     `json:"action"`
-	Holder      ids.NodeID `json:"holder,omitempty"`      // for Fence
-	Incarnation uint32     `json:"incarnation,omitempty"` // of Holder
-
-	Watch mountcall.WatchRequest `json:"watch,omitzero"`
-}
-
-// Reply answers the Request with the same ID.
-type Reply struct {
-	ID       uint64            `json:"id"`
-	Failure  *identity.Failure `json:"failure,omitempty"`
-	Overview *control.Overview `json:"overview,omitempty"` // for Survey
-
-	Watch mountcall.WatchReply `json:"watch,omitzero"`
-}
-
 // Cluster is what a client needs to know about the cluster. Its home node sends it after each
 // change.
 type Cluster struct {
-	Nodes   []identity.Peer `json:"nodes"`
-	Members []ids.NodeID    `json:"members"` // nodes and attached clients, ascending
-	Silent  []ids.NodeID    `json:"silent"`  // nodes whose locks may be revoked
+	Nodes   []identity.Peer
+	Members []ids.NodeID // nodes and attached clients, ascending
+	Silent  []ids.NodeID // nodes whose locks may be revoked
 	// LastClient is the highest client ID. A client up to it is silent unless it is in Members.
-	LastClient ids.NodeID `json:"last_client"`
+	LastClient ids.NodeID
 }
-
-// FailureOf returns the wire form of err, or nil.
-func FailureOf(err error) *identity.Failure {
-	if err == nil {
-		return nil
-	}
-	return identity.ErrorResponse(err).Failure
-}
-
-// ErrorOf is the inverse of FailureOf.
-func ErrorOf(f *identity.Failure) error { return (&identity.Response{Failure: f}).Err() }

@@ -1,14 +1,12 @@
 package control
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"io"
 	"net"
 	"os"
 	"path/filepath"
-	"reflect"
 	"runtime"
 	"strings"
 	"syscall"
@@ -17,15 +15,20 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/rpc"
 
 	"golang.org/x/sys/unix"
 )
 
-func answer(_ context.Context, req Request) (Response, error) {
-	if req.Command == CommandStop {
-		return Response{}, hint.Add(errs.New(errs.Busy, "cannot stop"), "wait")
-	}
-	return Response{Status: &Status{Node: 3, Phase: Serving, Started: time.Unix(1, 0).UTC()}}, nil
+func answer(ctx context.Context, req rpc.Request) (any, error) {
+	mux := rpc.Mux{}
+	Describe.Handle(mux, func(context.Context, rpc.None) (*Status, error) {
+		return &Status{Node: 3, Phase: Serving, Started: time.Unix(1, 0).UTC()}, nil
+	})
+	Stop.Handle(mux, func(context.Context, rpc.None) (rpc.None, error) {
+		return rpc.None{}, hint.Add(errs.New(errs.Busy, "cannot stop"), "wait")
+	})
+	return mux.Serve(ctx, req)
 }
 
 func serve(t *testing.T, dir string) {
@@ -51,7 +54,7 @@ func TestExchange(t *testing.T) {
 	if err != nil || st.Node != 3 || st.Phase != Serving {
 		t.Fatalf("status %+v, %v", st, err)
 	}
-	_, err = Call(t.Context(), dir, Request{Command: CommandStop})
+	_, err = Stop.Call(t.Context(), dir, rpc.None{})
 	if errs.KindOf(err) != errs.Busy || hint.Of(err) != "wait" || err.Error() != "cannot stop" {
 		t.Errorf("an error came through as %v, hint %q", err, hint.Of(err))
 	}
@@ -61,22 +64,22 @@ func TestExchange(t *testing.T) {
 func TestHandlerTimesOutFirst(t *testing.T) {
 	dir := t.TempDir()
 	left := make(chan time.Duration, 1)
-	s, err := Serve(dir, func(ctx context.Context, _ Request) (Response, error) {
+	mux := rpc.Mux{}
+	Stop.Handle(mux, func(ctx context.Context, _ rpc.None) (rpc.None, error) {
 		end, _ := ctx.Deadline()
 		left <- time.Until(end)
-		return Response{}, nil
+		return rpc.None{}, nil
 	})
+	s, err := Serve(dir, mux.Serve)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	for command, timeout := range commands {
-		if _, err := Call(t.Context(), dir, Request{Command: command}); err != nil {
-			t.Fatal(err)
-		}
-		if got := <-left; got > timeout*9/10 {
-			t.Errorf("C3: %s may take %v, the client waits for %v", command, got, timeout)
-		}
+	if _, err := Stop.Call(t.Context(), dir, rpc.None{}); err != nil {
+		t.Fatal(err)
+	}
+	if got := <-left; got <= 0 || got > Stop.timeout*9/10 {
+		t.Errorf("C3: the handler may take %v, the client waits for %v", got, Stop.timeout)
 	}
 }
 
@@ -86,17 +89,17 @@ func TestAnswerWhileClosing(t *testing.T) {
 		dir, closed := t.TempDir(), make(chan error, 1)
 		var s *Server
 		serving := make(chan struct{})
-		s, err := Serve(dir, func(ctx context.Context, _ Request) (Response, error) {
+		s, err := Serve(dir, func(ctx context.Context, _ rpc.Request) (any, error) {
 			<-serving
 			go func() { closed <- s.Close() }()
 			<-ctx.Done()
-			return Response{Token: "stopping"}, nil
+			return NewToken{Token: "stopping"}, nil
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
 		close(serving)
-		if resp, err := Call(t.Context(), dir, Request{Command: CommandStop}); err != nil || resp.Token != "stopping" {
+		if resp, err := CreateToken.Call(t.Context(), dir, TokenRequest{}); err != nil || resp.Token != "stopping" {
 			t.Fatalf("%+v, %v", resp, err)
 		}
 		if err := <-closed; err != nil {
@@ -109,16 +112,16 @@ func TestAnswerWhileClosing(t *testing.T) {
 func TestCancel(t *testing.T) {
 	dir := t.TempDir()
 	ctx, cancel := context.WithCancel(t.Context())
-	s, err := Serve(dir, func(ctx context.Context, _ Request) (Response, error) {
+	s, err := Serve(dir, func(ctx context.Context, _ rpc.Request) (any, error) {
 		cancel()
 		<-ctx.Done()
-		return Response{}, ctx.Err()
+		return nil, ctx.Err()
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	if _, err := Call(ctx, dir, Request{Command: CommandStatus}); !errors.Is(err, context.Canceled) {
+	if _, err := GetStatus(ctx, dir); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
 }
@@ -126,7 +129,7 @@ func TestCancel(t *testing.T) {
 // The error for a hung node names the node and has a hint.
 func TestNoAnswer(t *testing.T) {
 	dir, ended := t.TempDir(), make(chan struct{})
-	s, err := Serve(dir, func(context.Context, Request) (Response, error) { <-ended; return Response{}, nil })
+	s, err := Serve(dir, func(context.Context, rpc.Request) (any, error) { <-ended; return nil, nil })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -155,7 +158,7 @@ func TestClosedDirectory(t *testing.T) {
 		}
 		defer unix.Setfsuid(0)
 	}
-	_, err := Call(t.Context(), filepath.Join(closed, "data"), Request{Command: CommandStatus})
+	_, err := GetStatus(t.Context(), filepath.Join(closed, "data"))
 	if errs.KindOf(err) != errs.AccessDenied || hint.Of(err) != hintOwner {
 		t.Errorf("got %v, hint %q", err, hint.Of(err))
 	}
@@ -188,61 +191,25 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 	}
 }
 
-// C1, C2: oversized and malformed requests are rejected.
+// C1, C2: the node answers an oversized or malformed request with an error.
 func TestBadRequests(t *testing.T) {
-	for text, want := range map[string]errs.Kind{
-		"":                                  errs.Unavailable,
-		"\n":                                errs.Unavailable,
-		`{"protocol":1,"command":"status"}`: errs.OK,
-		`{"protocol":1,"command":"status"}` + "\n{":     errs.OK,
-		`{"protocol":2,"command":"status"}`:             errs.NotSupported,
-		`{"protocol":1,"command":"format"}`:             errs.NotSupported,
-		`{"protocol":1,"command":"status","force":1}`:   errs.Invalid,
-		`{"protocol":1,"command":"status"} {}`:          errs.Invalid,
-		`{"protocol":1,"command":"status"}}`:            errs.Invalid,
-		`[1]`:                                           errs.Invalid,
-		`"` + strings.Repeat("x", MaxRequest) + `"`:     errs.TooLarge,
-		strings.Repeat("[", MaxRequest):                 errs.Invalid,
-		`{"protocol":1e99,"command":"status"}`:          errs.Invalid,
-		"\x00\xff" + `{"protocol":1,"command":"status"`: errs.Invalid,
+	dir := t.TempDir()
+	serve(t, dir)
+	for input, want := range map[string]errs.Kind{
+		string(rpc.Frame(make([]byte, MaxRequest+1))[:4]):    errs.TooLarge,
+		string(rpc.Frame(make([]byte, MaxRequest))):          errs.Invalid,
+		string(rpc.Frame(SetBudget.method.Request(1 << 30))): errs.NotSupported,
 	} {
-		if _, err := DecodeRequest(strings.NewReader(text)); errs.KindOf(err) != want {
-			t.Errorf("%.40q: %v (%v), want %v", text, err, errs.KindOf(err), want)
+		conn, err := Dial(t.Context(), dir, SocketName)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		_, _ = io.WriteString(conn, input)
+		if reply, err := rpc.Read(conn, MaxResponse); err != nil || errs.KindOf(rpc.ParseError(reply)) != want {
+			t.Errorf("%.40q: got %q, %v; want %v", input, reply, err, want)
 		}
 	}
-}
-
-// C2: an unknown protocol, command or field yields a hint to use the node's binary.
-func TestOtherVersion(t *testing.T) {
-	for _, text := range []string{
-		`{"protocol":2,"command":"status"}`, `{"protocol":1,"command":"format"}`,
-		`{"protocol":1,"command":"status","mood":2}`,
-	} {
-		if _, err := DecodeRequest(strings.NewReader(text)); hint.Of(err) != hintVersion {
-			t.Errorf("C2: %s: %v, hint %q", text, err, hint.Of(err))
-		}
-	}
-}
-
-// C1: an endless line costs no more memory than the limit.
-func TestEndlessLine(t *testing.T) {
-	endless := &counted{}
-	if _, err := DecodeRequest(endless); errs.KindOf(err) != errs.TooLarge {
-		t.Errorf("got %v", err)
-	}
-	if endless.n > 2*MaxRequest {
-		t.Errorf("C1: read %d bytes of an endless line", endless.n)
-	}
-}
-
-type counted struct{ n int }
-
-func (c *counted) Read(p []byte) (int, error) {
-	c.n += len(p)
-	for i := range p {
-		p[i] = 'x'
-	}
-	return len(p), nil
 }
 
 // C3: a silent client blocks neither other clients nor Close.
@@ -300,7 +267,7 @@ func TestNoDescriptors(t *testing.T) {
 	if spent > 30*time.Millisecond {
 		t.Errorf("used %v of CPU in 300ms", spent)
 	}
-	if _, err := unix.Write(client, []byte("\n")); err != nil {
+	if _, err := unix.Write(client, rpc.Frame(nil)); err != nil {
 		t.Fatal(err)
 	}
 	if n, err := unix.Poll(answer, int(Timeout.Milliseconds())); n != 1 {
@@ -336,38 +303,6 @@ func TestLock(t *testing.T) {
 	}
 	if pid, err := Holder(dir); pid != 0 || err != nil {
 		t.Errorf("after release: %d, %v", pid, err)
-	}
-}
-
-// C1, C2: the decoders never panic, and accepted input can be encoded again.
-func FuzzDecodeRequest(f *testing.F) {
-	f.Add([]byte(`{"protocol":1,"command":"status"}` + "\n"))
-	f.Add([]byte(`{"error":{"kind":65535,"text":"\ud800"}}`))
-	f.Fuzz(func(t *testing.T, text []byte) {
-		req, err := DecodeRequest(bytes.NewReader(text))
-		if err == nil {
-			var out bytes.Buffer
-			if encodeLine(&out, req) != nil {
-				t.Fatal("an accepted request cannot be encoded")
-			}
-			if back, err := DecodeRequest(&out); err != nil || !reflect.DeepEqual(back, req) {
-				t.Fatalf("%+v came back as %+v, %v", req, back, err)
-			}
-		}
-		resp, err := DecodeResponse(bytes.NewReader(text))
-		if err == nil {
-			if err := encodeLine(io.Discard, resp); err != nil {
-				t.Fatal(err)
-			}
-		}
-	})
-}
-
-// Unknown fields in the response of a newer node are ignored.
-func TestNewerNode(t *testing.T) {
-	if _, err := DecodeResponse(strings.NewReader(`{"status": {"mood": "good"}, "weather": "fine"}` +
-		"\n")); err != nil {
-		t.Errorf("answer of a newer node: %v", err)
 	}
 }
 

@@ -12,11 +12,6 @@ import (
 // Unlimited is a history budget that is never exceeded.
 const Unlimited = math.MaxInt64
 
-// Limits is the argument of CommandBudget.
-type Limits struct {
-	History uint64 `json:"history,omitempty"` // budget in bytes; 0 for the default
-}
-
 // History is the space that history takes. Sizes are estimates, in bytes of one replica.
 type History struct {
 	Bytes     int64      `json:"bytes"`

@@ -5,6 +5,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"dfs/internal/rpc"
 )
 
 // SocketName is the socket's name in the data directory.
@@ -19,13 +21,26 @@ const (
 // maxClients bounds concurrent requests (C3).
 const maxClients = 32
 
-// Handler answers a request. It may be called by several goroutines.
-type Handler func(ctx context.Context, req Request) (Response, error)
+// Maximum message sizes in bytes (C1).
+const (
+	MaxRequest  = 8 << 10
+	MaxResponse = 4 << 20
+)
+
+// Handle adds the command's handler to mux. Its context expires before the caller gives up, so that the
+// caller learns the cause.
+func (c Command[Req, Reply]) Handle(mux rpc.Mux, fn func(context.Context, Req) (Reply, error)) {
+	c.method.Handle(mux, func(ctx context.Context, req Req) (Reply, error) {
+		ctx, cancel := context.WithTimeout(ctx, c.timeout-c.timeout/10)
+		defer cancel()
+		return fn(ctx, req)
+	})
+}
 
 // Server answers on the socket of one data directory.
 type Server struct {
 	listener *Listener
-	handle   Handler
+	handle   rpc.Handler
 	slots    chan struct{}
 	running  sync.WaitGroup
 	cancel   context.CancelFunc
@@ -34,7 +49,7 @@ type Server struct {
 
 // Serve listens on the control socket until Close, replacing a stale socket. The caller must hold
 // the lock of the data directory.
-func Serve(data string, handle Handler) (*Server, error) {
+func Serve(data string, handle rpc.Handler) (*Server, error) {
 	listener, err := Listen(data, SocketName)
 	if err != nil {
 		return nil, err
@@ -80,17 +95,11 @@ func (s *Server) exchange(conn *net.UnixConn) {
 	}
 	// Close interrupts only reads, so the response to a stop request is still sent.
 	defer context.AfterFunc(s.ctx, func() { conn.SetReadDeadline(time.Unix(1, 0)) })()
-	req, err := DecodeRequest(conn)
-	var resp Response
+	var reply any
+	req, err := rpc.ReadRequest(conn, MaxRequest)
 	if err == nil {
-		timeout := commands[req.Command] // expire before the client does, so it learns the cause
-		ctx, cancel := context.WithTimeout(s.ctx, timeout-timeout/10)
-		resp, err = s.handle(ctx, req)
-		cancel()
-	}
-	if err != nil {
-		resp = failure(err)
+		reply, err = s.handle(s.ctx, req)
 	}
 	conn.SetWriteDeadline(time.Now().Add(Timeout))
-	encodeLine(conn, resp)
+	rpc.Write(conn, rpc.Reply(reply, err))
 }

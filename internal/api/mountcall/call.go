@@ -1,6 +1,7 @@
 package mountcall
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -10,6 +11,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/rpc"
 )
 
 // Mount is a directory through which calls reach a mount, usually its mount point. The paths in
@@ -19,9 +21,9 @@ type Mount struct {
 	Source string // the data directory of the node or client that serves the mount
 }
 
-// Call describes a call with its request and reply types.
+// A Call is a method that mounts serve.
 type Call[Req, Reply any] struct {
-	Name string
+	Method rpc.Method[Req, Reply]
 	// Repeatable means that running the handler again, after it was canceled at any point or has
 	// finished, does no harm.
 	Repeatable bool
@@ -44,13 +46,13 @@ func (c Call[Req, Reply]) Do(ctx context.Context, m Mount, req Req) (Reply, erro
 // result. An error from fn cancels the call. Once fn has been called, the call is not repeated.
 func (c Call[Req, Reply]) Stream(ctx context.Context, m Mount, req Req, fn func(Reply) error) (Reply, error) {
 	var none Reply
-	request, err := encodeRequest(c.Name, req)
-	if err != nil {
-		return none, err
+	request := c.Method.Request(req)
+	if len(request) > MaxRequest {
+		return none, errs.New(errs.TooLarge, "the request of %q has %d bytes, over %d", c.Method, len(request), MaxRequest)
 	}
 	repeatable, began := c.Repeatable, time.Now()
 	for attempt := 1; ; {
-		last, err := exchange(ctx, m, request, func(part Reply) error {
+		last, err := c.exchange(ctx, m, request, func(part Reply) error {
 			if fn == nil {
 				return nil
 			}
@@ -71,46 +73,24 @@ func (c Call[Req, Reply]) Stream(ctx context.Context, m Mount, req Req, fn func(
 	}
 }
 
-func encodeRequest(name string, req any) ([]byte, error) {
-	body, err := encoding.Marshal(req)
-	if err == nil {
-		body, err = encoding.Marshal(Request{name, body})
-	}
-	if err != nil {
-		return nil, errs.Wrap(errs.Invalid, err, "encode the request of %q", name)
-	}
-	if len(body) > MaxRequest {
-		return nil, errs.New(errs.TooLarge, "the request of %q has %d bytes, over %d", name, len(body), MaxRequest)
-	}
-	return body, nil
-}
-
 // exchange makes one attempt at a call.
-func exchange[Reply any](ctx context.Context, m Mount, request []byte, fn func(Reply) error) (last Reply, _ error) {
+func (c Call[Req, Reply]) exchange(
+	ctx context.Context, m Mount, request []byte, fn func(Reply) error,
+) (last Reply, _ error) {
 	fd, err := openDir(ctx, m.Dir)
 	if err != nil {
 		return last, err
 	}
 	defer unix.Close(fd)
-	c := &conn{ctx: ctx, fd: fd, page: make([]byte, PageSize)}
+	dir := &conn{ctx: ctx, fd: fd, page: make([]byte, PageSize)}
 	for offset := 0; offset < len(request); {
-		offset = fillPage(c.page, request, offset)
-		if _, err := c.ioctl(IoctlSend); err != nil {
+		offset = fillPage(dir.page, request, offset)
+		if _, err := dir.ioctl(IoctlSend); err != nil {
 			return last, err
 		}
 	}
-	for replies := decoding.NewDecoder(c); ; {
-		var f frame[Reply]
-		if err := replies.Decode(&f); err != nil {
-			return last, err
-		}
-		if f.Last {
-			return f.Reply, f.err()
-		}
-		if err := fn(f.Reply); err != nil {
-			return last, err
-		}
-	}
+	last, err = c.Method.Receive(dir, maxReply, fn)
+	return last, cmp.Or(dir.err, err)
 }
 
 // openDir opens a directory. That blocks while the mount has no quorum, so it may be abandoned.
@@ -147,6 +127,7 @@ type conn struct {
 	fd     int
 	page   []byte
 	unread []byte // part of page
+	err    error  // why Read has failed
 }
 
 // transportError is the failure of an ioctl, as opposed to that of a handler.
@@ -170,7 +151,7 @@ func (c *conn) ioctl(command uintptr) (int, error) {
 func (c *conn) Read(p []byte) (int, error) {
 	for len(c.unread) == 0 {
 		n, err := c.ioctl(IoctlReceive)
-		if err != nil {
+		if c.err = err; err != nil {
 			return 0, err
 		}
 		c.unread = c.page[:n]

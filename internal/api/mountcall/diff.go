@@ -3,7 +3,7 @@ package mountcall
 import "dfs/internal/leaf/hlc"
 
 // Diff compares a path at two retained moments.
-var Diff = Call[DiffRequest, DiffReply]{Name: "diff", Repeatable: true}
+var Diff = Call[DiffRequest, DiffReply]{Method: "diff", Repeatable: true}
 
 // DiffRequest is the request of Diff. From may be later than To.
 type DiffRequest struct {

@@ -2,7 +2,7 @@
 // Unlike the control socket, a mount is open to every user, exists on clients too, and knows the
 // caller's credentials from the kernel.
 //
-// A call is a name, a request and one or more replies, all in CBOR. It travels in pages, by ioctls
+// A call is a request and one or more replies of package rpc. It travels in pages, by ioctls
 // on a directory that the client opens for that call alone:
 //
 //	open --> send ... send --> receive ... receive --> close
@@ -17,5 +17,4 @@
 // # Invariants
 //
 //	MC1  A request arrives whole or not at all. Its strings keep their bytes, UTF-8 or not.
-//	MC2  An error keeps its kind, text and hint.
 package mountcall

@@ -6,7 +6,7 @@ import (
 )
 
 // Log lists the changes to a path, or below it, newest first.
-var Log = Call[LogRequest, LogReply]{Name: "log", Repeatable: true}
+var Log = Call[LogRequest, LogReply]{Method: "log", Repeatable: true}
 
 // LogRequest is the request of Log.
 type LogRequest struct {
@@ -69,7 +69,7 @@ type Event struct {
 }
 
 // Moments lists the retained moments at which something changed at or below a path.
-var Moments = Call[MomentsRequest, MomentsReply]{Name: "moments", Repeatable: true}
+var Moments = Call[MomentsRequest, MomentsReply]{Method: "moments", Repeatable: true}
 
 // MomentsRequest is the request of Moments, for the interval (After, Until].
 type MomentsRequest struct {

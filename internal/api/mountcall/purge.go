@@ -9,7 +9,7 @@ import (
 // and has the nodes erase them. A file that still has a name keeps what it has had since it left
 // the path, so the caller first deletes the files there. Only root may call it, on a writable mount
 // of the whole filesystem. A dry run fails with errs.NotFound if there is no such file in history.
-var Purge = Call[PurgeRequest, PurgeReply]{Name: "purge", Repeatable: true}
+var Purge = Call[PurgeRequest, PurgeReply]{Method: "purge", Repeatable: true}
 
 // PurgeRequest is the request of Purge.
 type PurgeRequest struct {
@@ -48,7 +48,7 @@ const (
 
 // Purges returns the audit records of purges, oldest first. Only root may call it, on a mount of the
 // whole filesystem.
-var Purges = Call[PurgesRequest, PurgesReply]{Name: "purges", Repeatable: true}
+var Purges = Call[PurgesRequest, PurgesReply]{Method: "purges", Repeatable: true}
 
 // PurgesRequest is the request of Purges.
 type PurgesRequest struct {

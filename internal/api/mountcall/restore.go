@@ -4,7 +4,7 @@ import "dfs/internal/leaf/hlc"
 
 // Restore makes a path what it was at a retained moment. The mount first replies with the plan, in
 // one or more parts, and then with the progress.
-var Restore = Call[RestoreRequest, RestoreReply]{Name: "restore", Repeatable: true}
+var Restore = Call[RestoreRequest, RestoreReply]{Method: "restore", Repeatable: true}
 
 // RestoreRequest is the request of Restore.
 type RestoreRequest struct {

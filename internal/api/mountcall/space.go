@@ -7,7 +7,7 @@ import (
 )
 
 // Usage asks about the space at and below a path. The places in the reply are relative to Mount.Dir.
-var Usage = Call[UsageRequest, usage.Report]{Name: "usage", Repeatable: true}
+var Usage = Call[UsageRequest, usage.Report]{Method: "usage", Repeatable: true}
 
 // UsageRequest is the request of Usage. The mount fills in the caller and the inodes of Query.
 type UsageRequest struct {
@@ -16,7 +16,7 @@ type UsageRequest struct {
 }
 
 // SetKeep sets or removes the keep rule of a directory, and returns once that is durable.
-var SetKeep = Call[SetKeepRequest, struct{}]{Name: "set-keep"}
+var SetKeep = Call[SetKeepRequest, struct{}]{Method: "set-keep"}
 
 // SetKeepRequest is the request of SetKeep. See namespace.SetKeep for the fields and the rights.
 type SetKeepRequest struct {
@@ -27,7 +27,7 @@ type SetKeepRequest struct {
 
 // SetQuota changes or removes the quota of a directory, and returns once that is durable. Only root
 // and the user that runs the mount may call it.
-var SetQuota = Call[SetQuotaRequest, struct{}]{Name: "set-quota"}
+var SetQuota = Call[SetQuotaRequest, struct{}]{Method: "set-quota"}
 
 // SetQuotaRequest is the request of SetQuota. See namespace.Limits for the limits; nil leaves one as
 // it is.

@@ -8,7 +8,7 @@ import (
 )
 
 // Time resolves the text of a time.
-var Time = Call[TimeRequest, TimeReply]{Name: "time", Repeatable: true}
+var Time = Call[TimeRequest, TimeReply]{Method: "time", Repeatable: true}
 
 // TimeRequest is the request of Time.
 type TimeRequest struct {

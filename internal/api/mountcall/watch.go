@@ -9,24 +9,24 @@ import (
 // and the starting point. Each later one returns the next events, and waits up to a few seconds for
 // them. It fails with errs.Stale if they are no longer retained or may be lost, and with
 // errs.Unavailable if the caller should repeat it.
-var Watch = Call[WatchRequest, WatchReply]{Name: "watch", Repeatable: true}
+var Watch = Call[WatchRequest, WatchReply]{Method: "watch", Repeatable: true}
 
 // WatchRequest is the request of Watch.
 type WatchRequest struct {
-	Path string  `json:"-" cbor:"Path,omitempty"` // only in the first call
-	Dir  ids.Ino `json:"dir,omitempty"`           // in later calls: WatchReply.Dir
+	Path string  // only in the first call
+	Dir  ids.Ino // in later calls: WatchReply.Dir
 	// After is the cursor: the Through of the last reply. The first call starts at After, at Version
 	// or, if both are 0, at the present.
-	After   hlc.Timestamp `json:"after,omitempty"`
-	Version ids.Version   `json:"version,omitempty"`
+	After   hlc.Timestamp
+	Version ids.Version
 }
 
 // WatchReply is the reply of Watch.
 type WatchReply struct {
-	Dir     ids.Ino       `json:"dir,omitempty"`    // only in the first reply
-	Newest  hlc.Timestamp `json:"newest,omitempty"` // of the latest operation; only in the first reply
-	Events  []WatchEvent  `json:"events,omitempty"` // those in (After, Through], in order
-	Through hlc.Timestamp `json:"through"`
+	Dir     ids.Ino       // only in the first reply
+	Newest  hlc.Timestamp // of the latest operation; only in the first reply
+	Events  []WatchEvent  // those in (After, Through], in order
+	Through hlc.Timestamp
 }
 
 // The values of WatchEvent.What.
@@ -44,21 +44,21 @@ const (
 
 // WatchEvent is one effect of an operation on the watched tree.
 type WatchEvent struct {
-	Version ids.Version   `json:"version,omitempty"` // 0 if the cluster has several groups
-	At      hlc.Timestamp `json:"at"`
-	Node    ids.NodeID    `json:"node,omitempty"` // the node or client that submitted the operation
-	What    string        `json:"what"`
-	IsDir   bool          `json:"is_dir,omitempty"`
+	Version ids.Version // 0 if the cluster has several groups
+	At      hlc.Timestamp
+	Node    ids.NodeID // the node or client that submitted the operation
+	What    string
+	IsDir   bool
 	// Names has the paths of the file, of which the caller gets one. For WatchRename it has the old
 	// and the new one.
-	Names []WatchName `json:"names"`
+	Names []WatchName
 }
 
 // WatchName is a path in the watched tree.
 type WatchName struct {
-	Path []byte `json:"path"` // relative to the watched directory, and empty for that itself
+	Path []byte // relative to the watched directory, and empty for that itself
 	// Dirs lists the directories whose contents the event reveals, from the watched one downward.
-	Dirs []ids.Ino `json:"dirs,omitempty"`
+	Dirs []ids.Ino
 }
 
 // Restrict removes the names that are not visible, and reports whether any is left. A rename with

@@ -4,21 +4,8 @@ import (
 	"bytes"
 	"testing"
 
-	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hint"
+	"dfs/internal/rpc"
 )
-
-// MC2: an error keeps its kind, text and hint.
-func TestErrorFrame(t *testing.T) {
-	var f frame[string]
-	err := decoding.Unmarshal(EncodeError(hint.Add(errs.New(errs.Exists, "\xff exists"), "remove it")), &f)
-	if err != nil || !f.Last {
-		t.Fatalf("%+v, %v", f, err)
-	}
-	if got := f.err(); errs.KindOf(got) != errs.Exists || got.Error() != "\xff exists" || hint.Of(got) != "remove it" {
-		t.Errorf("got %q with the hint %q", got, hint.Of(got))
-	}
-}
 
 // FuzzAssembler checks that any request survives paging (MC1), and that Add accepts any page.
 func FuzzAssembler(f *testing.F) {
@@ -30,12 +17,13 @@ func FuzzAssembler(f *testing.F) {
 		_, _ = new(Assembler).Add(page)
 
 		body := append(make([]byte, int(kilobytes)<<10), data...)
-		encoded, err := encodeRequest(name, body)
-		if err != nil {
+		method := rpc.Method[[]byte, rpc.None](name)
+		encoded := method.Request(body)
+		if len(encoded) > MaxRequest {
 			return
 		}
 		var a Assembler
-		var request *Request
+		var request *rpc.Request
 		for offset := 0; offset < len(encoded); {
 			first := offset == 0
 			offset = fillPage(page, encoded, offset)
@@ -44,8 +32,10 @@ func FuzzAssembler(f *testing.F) {
 			}
 			request, _ = a.Add(page)
 		}
-		var got []byte
-		if request == nil || request.Name != name || request.Decode(&got) != nil || !bytes.Equal(got, body) {
+		if request == nil {
+			t.Fatal("the request is incomplete")
+		}
+		if got, err := method.Argument(*request); err != nil || !bytes.Equal(got, body) {
 			t.Fatalf("the request %q of %d bytes did not survive", name, len(body))
 		}
 	})

@@ -114,10 +114,10 @@ func (c *Cluster) launchClient(ctx context.Context, binary string, n *Node) (*st
 
 // enroll creates a client's credentials with a token from the first node that runs.
 func (c *Cluster) enroll(ctx context.Context, n *Node) (err error) {
-	req := control.Request{Command: control.CommandClientToken, Lifetime: int64(time.Hour / time.Second)}
+	req := control.ClientTokenRequest{Lifetime: time.Hour}
 	for _, node := range c.Nodes {
-		var resp control.Response
-		if resp, err = control.Call(ctx, node.Config.Data, req); err == nil {
+		var resp control.NewToken
+		if resp, err = control.CreateClientToken.Call(ctx, node.Config.Data, req); err == nil {
 			return client.Enroll(ctx, resp.Token, client.Config{Config: n.Config})
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/node/datadir"
+	"dfs/internal/rpc"
 
 	"golang.org/x/sys/unix"
 )
@@ -61,12 +62,12 @@ func fakeNode(configPath string) error {
 	if hasMarker("wait") {
 		phase = control.Waiting
 	}
-	server, err := control.Serve(config.Data, func(context.Context, control.Request) (control.Response, error) {
+	server, err := control.Serve(config.Data, func(context.Context, rpc.Request) (any, error) {
 		if os.Remove(filepath.Join(filepath.Dir(configPath), "die")) == nil {
 			os.Exit(1)
 		}
 		status := &control.Status{Node: config.ID, Phase: phase, Reason: "no peers", Incarnation: data.Incarnation}
-		return control.Response{Status: status}, nil
+		return status, nil
 	})
 	if err != nil {
 		return err

@@ -183,5 +183,5 @@ func (s *Server) cluster(ctx context.Context, _ url.Values) (any, error) {
 		control.Overview
 		Free  uint64 `json:"free_bytes"`
 		Total uint64 `json:"total_bytes"`
-	}{overview, space.Bavail * uint64(space.Bsize), space.Blocks * uint64(space.Bsize)}, err
+	}{*overview, space.Bavail * uint64(space.Bsize), space.Blocks * uint64(space.Bsize)}, err
 }

@@ -21,7 +21,7 @@ type Survey struct {
 	Key  []byte // in the next one
 }
 
-// A Part is some of the history in data shards. It can be sent as JSON.
+// A Part is some of the history in data shards. Nodes send it to each other.
 type Part struct {
 	Inodes    []InodePart
 	Fragments map[ids.Quota]int64 // only in the last part

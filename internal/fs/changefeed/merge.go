@@ -8,9 +8,9 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/remote"
 	"dfs/shards/group"
 	"dfs/shards/placement"
+	"dfs/shards/remote"
 )
 
 // groupsOf returns the IDs of all groups in ascending order.

@@ -12,10 +12,10 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/remote"
 	"dfs/internal/streams"
 	"dfs/namespace"
 	"dfs/shards/group"
+	"dfs/shards/remote"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
@@ -121,7 +121,7 @@ type operation struct {
 	Op      []byte
 }
 
-// weight bounds the bytes of JSON for an operation and for its changes.
+// weight bounds the encoded size of an operation and for its changes.
 func (o *operation) weight() int {
 	const overhead, perInode = 512, 160
 	if o.Sub != ids.Namespace {

@@ -9,9 +9,9 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/remote"
 	"dfs/namespace"
 	"dfs/shards/group"
+	"dfs/shards/remote"
 )
 
 const (

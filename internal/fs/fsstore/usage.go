@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"dfs/internal/fs/usage"
-	"dfs/internal/node/remote"
+	"dfs/shards/remote"
 )
 
 // UsageMethod is the call behind Store.Usage, which every node must handle. It is the only one that

@@ -1,9 +1,10 @@
 package guard
 
 import (
-	"fmt"
 	"testing"
 
+	"dfs/internal/fs/fsstore"
+	"dfs/internal/fs/usage"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/router"
@@ -12,7 +13,9 @@ import (
 // GD5, GD7: a client may ask about usage, within its root.
 func TestCalls(t *testing.T) {
 	w := newWorld(t)
-	about := func(root ids.Ino) string { return fmt.Sprintf(`{"Subs":[0],"Body":{"Root":%d}}`, root) }
+	about := func(root ids.Ino) string {
+		return string(fsstore.UsageMethod.Encode(usage.Query{Root: root}, ids.Namespace))
+	}
 	for _, c := range []struct {
 		root, method, request string
 		want                  errs.Kind
@@ -21,7 +24,7 @@ func TestCalls(t *testing.T) {
 		{"/home", "usage", about(w.inos["/home"]), errs.OK},
 		{"/home", "usage", about(ids.RootIno), errs.Stale},
 		{"/", "maintenance.rules", about(ids.RootIno), errs.AccessDenied},
-		{"/", "usage", `{"Subs":[60000],"Body":{"Root":1}}`, errs.AccessDenied},
+		{"/", "usage", string(fsstore.UsageMethod.Encode(usage.Query{Root: 1}, 60000)), errs.AccessDenied},
 		{"/", "usage", "{", errs.AccessDenied},
 	} {
 		q := router.Request{Access: router.AccessCall, Key: []byte(c.method), Op: []byte(c.request)}

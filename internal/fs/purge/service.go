@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"log/slog"
 	"maps"
-	"net/url"
 	"slices"
 	"strings"
 
@@ -16,21 +15,21 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/lograte"
-	"dfs/internal/node/remote"
 	"dfs/namespace"
 	"dfs/shards"
 	"dfs/shards/group"
+	"dfs/shards/remote"
 	"dfs/shards/router"
 )
 
-// Package guard decides by these names which clients may call the methods. Paths travel escaped,
-// because JSON has only UTF-8.
+// The methods behind Client. Package guard decides which clients may call them.
 const (
-	runMethod  remote.Method[runRequest, mountcall.PurgeReply]               = "purge.run"
-	listMethod remote.Method[mountcall.PurgesRequest, mountcall.PurgesReply] = "purge.list"
+	RunMethod  remote.Method[RunRequest, mountcall.PurgeReply]               = "purge.run"
+	ListMethod remote.Method[mountcall.PurgesRequest, mountcall.PurgesReply] = "purge.list"
 )
 
-type runRequest struct {
+// RunRequest is the argument of RunMethod.
+type RunRequest struct {
 	namespace.PurgeRequest
 	DryRun bool
 }
@@ -43,25 +42,13 @@ type Client struct{ Router *router.Router }
 
 // Purge implements fusefs.Purger.
 func (c Client) Purge(ctx context.Context, q namespace.PurgeRequest, dryRun bool) (mountcall.PurgeReply, error) {
-	q.Path = url.PathEscape(q.Path)
-	reply, err := runMethod.CallNamespace(ctx, c.Router, runRequest{q, dryRun})
-	for i := range reply.Shared {
-		unescape(&reply.Shared[i].Path)
-	}
-	return reply, err
+	return RunMethod.CallNamespace(ctx, c.Router, RunRequest{q, dryRun})
 }
 
 // Purges implements fusefs.Purger.
 func (c Client) Purges(ctx context.Context, q mountcall.PurgesRequest) (mountcall.PurgesReply, error) {
-	reply, err := listMethod.CallNamespace(ctx, c.Router, q)
-	for i := range reply.Records {
-		unescape(&reply.Records[i].Path)
-	}
-	return reply, err
+	return ListMethod.CallNamespace(ctx, c.Router, q)
 }
-
-// unescape decodes a path in place. A malformed one becomes empty.
-func unescape(path *string) { *path, _ = url.PathUnescape(*path) }
 
 // A Service serves the Clients of a cluster, on one node.
 type Service struct {
@@ -72,13 +59,13 @@ type Service struct {
 
 // Register adds the service's methods to the router.
 func (s Service) Register() {
-	runMethod.Handle(s.Router, s.run)
-	listMethod.Handle(s.Router, s.list)
+	RunMethod.Handle(s.Router, s.run)
+	ListMethod.Handle(s.Router, s.list)
 	sharingMethod.Handle(s.Router, serveSharing)
 }
 
-func (s Service) run(ctx context.Context, r *group.Replica, q runRequest) (reply mountcall.PurgeReply, err error) {
-	if unescape(&q.Path); !fs.ValidPath(strings.ToValidUTF8(q.Path, "_")) || len(q.Path) > namespace.MaxPurgePath {
+func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply mountcall.PurgeReply, err error) {
+	if !fs.ValidPath(strings.ToValidUTF8(q.Path, "_")) || len(q.Path) > namespace.MaxPurgePath {
 		return reply, errs.New(errs.Invalid, "the path is not clean, or is too long")
 	}
 	if _, err := r.Engine.ReadLatest(ctx, ids.Namespace); err != nil {
@@ -101,7 +88,6 @@ func (s Service) run(ctx context.Context, r *group.Replica, q runRequest) (reply
 	reply.Files, reply.Current = len(p.files), p.current()
 	size := 0
 	for _, shared := range p.shared(copies) {
-		shared.Path = url.PathEscape(shared.Path)
 		if size += itemBytes + len(shared.Path); size <= replyBytes {
 			reply.Shared = append(reply.Shared, shared)
 		} else {
@@ -157,7 +143,7 @@ func (s Service) list(
 			continue
 		}
 		out := mountcall.PurgeRecord{
-			Number: p.Number, At: p.At, Origin: p.Origin, UID: p.UID, Path: url.PathEscape(p.Path), Files: p.Total,
+			Number: p.Number, At: p.At, Origin: p.Origin, UID: p.UID, Path: p.Path, Files: p.Total,
 		}
 		if size += itemBytes + len(out.Path) + 8*len(nodes); size > replyBytes {
 			reply.More = true

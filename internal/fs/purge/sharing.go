@@ -8,8 +8,8 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/remote"
 	"dfs/shards/group"
+	"dfs/shards/remote"
 	"dfs/shards/router"
 )
 

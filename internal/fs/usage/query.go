@@ -21,8 +21,7 @@ const (
 	TopicPreview                    // Report.Preview and Report.Tree
 )
 
-// A Query asks about the space below a directory. Queries and reports can be sent as JSON, which is
-// why their names and paths are bytes.
+// A Query asks about the space below a directory.
 type Query struct {
 	Topic  Topic
 	Caller Caller

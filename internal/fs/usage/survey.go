@@ -45,7 +45,7 @@ func NewSurvey(x *index.Index, before hlc.Timestamp) Survey {
 	return s
 }
 
-// A Part is the result of a Survey. It can be sent as JSON.
+// A Part is the result of a Survey. Nodes send it to each other.
 type Part struct {
 	Spans  map[ids.Ino]Span
 	Shares []Share

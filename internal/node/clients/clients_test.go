@@ -19,6 +19,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
+	"dfs/internal/rpc"
 	"dfs/shards/registry"
 )
 
@@ -124,11 +125,8 @@ func (c *cluster) dial(s *Server, h clientlink.Hello) (net.Conn, clientlink.Welc
 	if h.Key == nil {
 		h.Key = key(1)
 	}
-	if err := clientlink.Write(near, clientlink.KindHello, h); err != nil {
-		c.t.Fatal(err)
-	}
-	w, err := clientlink.Read[clientlink.Welcome](near, clientlink.KindWelcome)
-	return near, w, errors.Join(err, clientlink.ErrorOf(w.Failure))
+	w, err := clientlink.Greet(near, h)
+	return near, w, err
 }
 
 // want performs a handshake and checks the kind of its result.
@@ -324,19 +322,22 @@ func TestFenceOnRequest(t *testing.T) {
 
 // Whatever a stranger or a mounted client sends, the node survives it and admits no new client.
 func FuzzConnection(f *testing.F) {
-	frame := func(kind clientlink.Kind, v any) []byte {
-		body := clientlink.Encode(v)
+	frame := func(kind clientlink.Kind, body []byte) []byte {
 		return append([]byte{byte(kind), byte(len(body)), byte(len(body) >> 8), 0, 0}, body...)
 	}
 	hello := clientlink.Hello{Format: clientlink.Format, Cluster: "test", Key: key(1), Client: ids.ClientID(1)}
 	hello.Action, hello.Incarnation = clientlink.Link, 1
-	for _, action := range []clientlink.Action{clientlink.Attach, clientlink.Detach, clientlink.Fence, "other"} {
-		request := frame(clientlink.KindRequest, clientlink.Request{Action: action})
-		f.Add(append(frame(clientlink.KindHello, hello), request...))
+	for _, request := range [][]byte{
+		clientlink.Attach.Request(rpc.None{}), clientlink.Detach.Request(rpc.None{}),
+		clientlink.Fence.Request(clientlink.Holder{ID: 2}), rpc.Method[int, int]("other").Request(0),
+	} {
+		id := make([]byte, 8)
+		request = append(frame(clientlink.KindRequest, append(id, request...)), frame(clientlink.KindCancel, id)...)
+		f.Add(append(frame(clientlink.KindHello, rpc.Marshal(hello)), request...))
 	}
 	hello.Action = clientlink.Enroll
 	hello.Token = identity.Token{Client: true, Cluster: "test", Addresses: []string{"a:1"}}.Encode()
-	f.Add(frame(clientlink.KindHello, hello))
+	f.Add(frame(clientlink.KindHello, rpc.Marshal(hello)))
 	f.Fuzz(func(t *testing.T, input []byte) {
 		c := newCluster(t)
 		s, _ := c.mounted()

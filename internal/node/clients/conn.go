@@ -4,20 +4,21 @@ import (
 	"context"
 	"errors"
 	"net"
-	"sync"
 	"time"
 
 	"dfs/internal/api/clientlink"
+	"dfs/internal/api/control"
+	"dfs/internal/api/mountcall"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/rpc"
 )
 
 // Limits on what clients may ask of a node, apart from the router.
 const (
-	requestTimeout = 4 * time.Second // for a Hello or a Request; the client retries
+	requestTimeout = 4 * time.Second // for a Hello or a request; the client retries
 	maxGreetings   = 64              // concurrent handshakes
-	maxRequests    = 16              // concurrent requests of one connection
 )
 
 // A conn is an authenticated connection of a mount.
@@ -36,7 +37,7 @@ type conn struct {
 // returns, the caller must treat nc as unauthenticated and limit its lifetime. A plain connection
 // is accepted only in a static cluster.
 func (s *Server) Greet(nc net.Conn) (serve func(context.Context)) {
-	h, err := clientlink.Read[clientlink.Hello](nc, clientlink.KindHello)
+	h, err := clientlink.ReadHello(nc)
 	if s.cfg.Authority != (identity.Fingerprint{}) {
 		h.Key = identity.ClientKey(nc)
 	}
@@ -49,20 +50,20 @@ func (s *Server) Greet(nc net.Conn) (serve func(context.Context)) {
 		}
 		defer s.serving.Done()
 		c := &conn{hello: &h, address: remoteHost(nc)}
-		var r *record
+		var welcome clientlink.Welcome
 		if err == nil {
-			r, err = s.admit(ctx, c)
+			welcome, err = s.admit(ctx, c)
 		}
 		_ = nc.SetWriteDeadline(time.Now().Add(requestTimeout))
-		sendErr := clientlink.Write(nc, clientlink.KindWelcome, s.welcome(r, err))
+		sendErr := clientlink.Write(nc, clientlink.KindWelcome, rpc.Reply(welcome, err))
 		_ = nc.SetWriteDeadline(time.Time{})
 		if err != nil || sendErr != nil || h.Action == clientlink.Enroll {
 			s.cfg.Logger.Debug("ended a client handshake", "from", c.address, "err", errors.Join(err, sendErr))
 			return
 		}
-		c.Conn, c.incarnation = clientlink.NewConn(nc), r.Incarnation
-		err = c.Close(s.serve(ctx, c, r.Grant))
-		s.cfg.Logger.Debug("closed a client connection", "client", r.ID.ClientNumber(), "reason", err)
+		c.Conn, c.incarnation = clientlink.NewConn(nc), welcome.Incarnation
+		err = c.Close(s.serve(ctx, c, welcome.Grant))
+		s.cfg.Logger.Debug("closed a client connection", "client", h.Client.ClientNumber(), "reason", err)
 	}
 }
 
@@ -84,16 +85,17 @@ func remoteHost(nc net.Conn) string {
 	return host
 }
 
-// admit performs the action of a Hello and returns the client's record.
-func (s *Server) admit(ctx context.Context, c *conn) (r *record, err error) {
+// admit performs the action of a Hello.
+func (s *Server) admit(ctx context.Context, c *conn) (none clientlink.Welcome, err error) {
 	select {
 	case s.greetings <- struct{}{}:
 		defer func() { <-s.greetings }()
 	default:
-		return nil, errs.New(errs.Unavailable, "too many clients are connecting")
+		return none, errs.New(errs.Unavailable, "too many clients are connecting")
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+	var r *record
 	switch h, impostor := c.hello, s.checkNode(c.hello); {
 	case h.Cluster != s.cfg.Cluster: // not final: another cluster may have taken over an old address
 		err = errs.New(errs.Unavailable, "node %d belongs to cluster %q, not to %q",
@@ -113,7 +115,14 @@ func (s *Server) admit(ctx context.Context, c *conn) (r *record, err error) {
 	default:
 		r, err = s.link(ctx, h)
 	}
-	return r, s.explain(err)
+	if err != nil {
+		return none, s.explain(err)
+	}
+	return clientlink.Welcome{
+		Node: s.cfg.Self, Clock: hlc.FromTime(s.cfg.Clock()), MaxSkew: s.cfg.MaxSkew, Shards: s.cfg.Shards,
+		Client: r.ID, Incarnation: r.Incarnation, Grant: r.Grant,
+		ClockReport: s.cfg.ClockReport(s.cfg.Backend.View().Serving),
+	}, nil
 }
 
 // explain turns a timeout into an error that tells the client to try elsewhere.
@@ -122,17 +131,6 @@ func (s *Server) explain(err error) error {
 		return errs.New(errs.Unavailable, "node %d is waiting for a quorum", s.cfg.Self)
 	}
 	return err
-}
-
-func (s *Server) welcome(r *record, err error) clientlink.Welcome {
-	if err != nil {
-		return clientlink.Welcome{Failure: clientlink.FailureOf(err)}
-	}
-	return clientlink.Welcome{
-		Node: s.cfg.Self, Clock: hlc.FromTime(s.cfg.Clock()), MaxSkew: s.cfg.MaxSkew, Shards: s.cfg.Shards,
-		Client: r.ID, Incarnation: r.Incarnation, Grant: r.Grant,
-		ClockReport: s.cfg.ClockReport(s.cfg.Backend.View().Serving),
-	}
 }
 
 // serve handles the frames of a connection, and returns why it ended.
@@ -145,31 +143,7 @@ func (s *Server) serve(ctx context.Context, c *conn, grant clientlink.Grant) err
 		c.Send(clientlink.KindRouter, msg)
 	})
 	defer gateway.Close()
-	var requests sync.WaitGroup
-	defer requests.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	slots := make(chan struct{}, maxRequests)
-	for {
-		c.AwaitRoom()
-		kind, body, err := c.Receive()
-		switch {
-		case err != nil:
-		case kind == clientlink.KindRouter:
-			err = gateway.Handle(body)
-		case kind == clientlink.KindRequest:
-			var req clientlink.Request
-			if req, err = clientlink.Decode[clientlink.Request](body); err == nil {
-				slots <- struct{}{}
-				requests.Go(func() { s.answer(ctx, c, grant, req); <-slots })
-			}
-		default:
-			err = errs.New(errs.Invalid, "unexpected frame of kind %q", kind)
-		}
-		if err != nil {
-			return c.Close(err)
-		}
-	}
+	return c.Serve(ctx, s.handler(c, grant), gateway.Handle)
 }
 
 // add registers c in place of the client's previous connection. It returns false if Run has ended.
@@ -203,28 +177,30 @@ func (s *Server) poke() {
 	}
 }
 
-// answer performs a request and sends the reply.
-func (s *Server) answer(ctx context.Context, c *conn, grant clientlink.Grant, req clientlink.Request) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	reply := clientlink.Reply{ID: req.ID}
-	var err error
-	switch req.Action {
-	case clientlink.Attach:
-		err = s.becomeHome(ctx, c)
-	case clientlink.Detach:
-		err = s.detach(ctx, c.hello.Client, c.incarnation)
-	case clientlink.Fence:
-		err = s.FenceSilent(ctx, req.Holder, req.Incarnation)
-	case clientlink.Survey:
-		reply.Overview, err = s.cfg.Backend.Overview(ctx)
-	case clientlink.Watch:
-		reply.Watch, err = s.cfg.Backend.Watch(ctx, req.Watch, grant.Root)
-	default:
-		err = errs.New(errs.NotSupported, "unknown request %q", req.Action)
+// handler returns the handler for the requests of a connection.
+func (s *Server) handler(c *conn, grant clientlink.Grant) rpc.Handler {
+	mux := rpc.Mux{}
+	clientlink.Attach.Handle(mux, func(ctx context.Context, none rpc.None) (rpc.None, error) {
+		return none, s.becomeHome(ctx, c)
+	})
+	clientlink.Detach.Handle(mux, func(ctx context.Context, none rpc.None) (rpc.None, error) {
+		return none, s.detach(ctx, c.hello.Client, c.incarnation)
+	})
+	clientlink.Fence.Handle(mux, func(ctx context.Context, h clientlink.Holder) (none rpc.None, _ error) {
+		return none, s.FenceSilent(ctx, h.ID, h.Incarnation)
+	})
+	mountcall.Overview.Method.Handle(mux, func(ctx context.Context, _ rpc.None) (*control.Overview, error) {
+		return s.cfg.Backend.Overview(ctx)
+	})
+	mountcall.Watch.Method.Handle(mux, func(ctx context.Context, req mountcall.WatchRequest) (mountcall.WatchReply, error) {
+		return s.cfg.Backend.Watch(ctx, req, grant.Root)
+	})
+	return func(ctx context.Context, req rpc.Request) (any, error) {
+		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+		defer cancel()
+		reply, err := mux.Serve(ctx, req)
+		return reply, s.explain(err)
 	}
-	reply.Failure = clientlink.FailureOf(s.explain(err))
-	c.Send(clientlink.KindReply, clientlink.Encode(reply))
 }
 
 func (s *Server) becomeHome(ctx context.Context, c *conn) error {

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
 )
 
 // maxUnserved is how long a node without a quorum remains a home. It exceeds the duration of a view
@@ -81,7 +82,7 @@ func (s *Server) inform() (registryChanged, routesChanged <-chan struct{}) {
 
 func (s *Server) encodeCluster(l *roll) []byte {
 	v := s.cfg.Backend.View()
-	return clientlink.Encode(clientlink.Cluster{
+	return rpc.Marshal(clientlink.Cluster{
 		Nodes: v.Nodes, Members: slices.Concat(v.Members, l.members), Silent: slices.Sorted(maps.Keys(v.Silent)),
 		LastClient: l.last,
 	})

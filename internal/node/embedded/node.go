@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
@@ -110,16 +109,14 @@ func (n *Node) Err() error {
 
 // Token asks the node in a data directory for a join token.
 func Token(ctx context.Context, dir string) (string, error) {
-	lifetime := int64(membership.DefaultLifetime / time.Second)
-	resp, err := control.Call(ctx, dir, control.Request{Command: control.CommandToken, Lifetime: lifetime})
+	resp, err := control.CreateToken.Call(ctx, dir, control.TokenRequest{Lifetime: membership.DefaultLifetime})
 	return resp.Token, err
 }
 
 // Leave makes the node in a data directory move its data to others, leave its cluster and stop.
 func Leave(ctx context.Context, dir string) error {
 	for {
-		resp, err := control.Call(ctx, dir, control.Request{Command: control.CommandLeave})
-		if err != nil || !resp.Moving {
+		if moving, err := control.Leave.Call(ctx, dir, control.LeaveRequest{}); !moving {
 			return err
 		}
 	}

@@ -7,10 +7,10 @@ import (
 	"dfs/internal/fs/budget"
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/remote"
 	"dfs/namespace"
 	"dfs/shards"
 	"dfs/shards/group"
+	"dfs/shards/remote"
 )
 
 // An allowance is how many bytes of history one group's defragmenter may still create. The replaced

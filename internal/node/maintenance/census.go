@@ -13,9 +13,9 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/remote"
 	"dfs/namespace"
 	"dfs/shards/group"
+	"dfs/shards/remote"
 )
 
 const (
@@ -25,7 +25,7 @@ const (
 	surveyTimeout = time.Minute
 	// maxProducers limits the number of producers in a report.
 	maxProducers = 500
-	// maxPathBytes bounds their paths. JSON may take six bytes for one.
+	// maxPathBytes bounds their paths.
 	maxPathBytes = 256 << 10
 )
 
@@ -98,7 +98,7 @@ func (t *Tasks) clusterLimit(names index.Reader, history int64) budget.Limit {
 // The request of reportMethod is the caller's mount point.
 const reportMethod remote.Method[string, *control.History] = "maintenance.report"
 
-// History measures the history of each producer (control.CommandHistory).
+// History measures the history of each producer (control.MeasureHistory).
 func (t *Tasks) History(ctx context.Context) (*control.History, error) {
 	return reportMethod.CallNamespace(ctx, t.cfg.Router, t.cfg.MountPoint)
 }

@@ -10,8 +10,8 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/remote"
 	"dfs/shards/group"
+	"dfs/shards/remote"
 	"dfs/versionlog"
 )
 

@@ -13,9 +13,9 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/remote"
 	"dfs/shards"
 	"dfs/shards/group"
+	"dfs/shards/remote"
 )
 
 const (

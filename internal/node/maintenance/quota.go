@@ -11,9 +11,9 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/remote"
 	"dfs/namespace"
 	"dfs/shards/group"
+	"dfs/shards/remote"
 )
 
 // inheritPeriod is how often the leader checks for new quotas on non-empty directories.

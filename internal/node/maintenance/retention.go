@@ -10,9 +10,9 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
-	"dfs/internal/node/remote"
 	"dfs/namespace"
 	"dfs/shards/group"
+	"dfs/shards/remote"
 )
 
 // thinPeriod is how often the leader checks for expired history.
@@ -54,7 +54,7 @@ func (w *worker) thin(ctx context.Context) error {
 	return err
 }
 
-// SetPolicy validates and replicates a retention policy (control.CommandRetain).
+// SetPolicy validates and replicates a retention policy (control.SetPolicy).
 func (t *Tasks) SetPolicy(ctx context.Context, p control.Policy) error {
 	policy := retention.Calendar(p.All, p.Hourly, p.Daily)
 	if err := policy.Validate(); err != nil {

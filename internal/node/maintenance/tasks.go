@@ -14,10 +14,10 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
 	"dfs/internal/node/datadir"
-	"dfs/internal/node/remote"
 	"dfs/namespace"
 	"dfs/shards"
 	"dfs/shards/group"
+	"dfs/shards/remote"
 	"dfs/shards/router"
 )
 

@@ -17,6 +17,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/rpc"
 	"dfs/namespace"
 )
 
@@ -94,18 +95,21 @@ func (a *admission) tokenAddresses(without ids.NodeID) []string {
 // fabric/tcp treats the connection as an unauthenticated handshake with a deadline, so an idle
 // client cannot occupy a join slot.
 func (a *admission) readJoin(nc net.Conn) (serve func(context.Context)) {
-	req, err := identity.ReadJoinRequest(nc)
+	var req identity.JoinRequest
+	message, err := rpc.ReadRequest(nc, maxJoinRequest)
+	if err == nil {
+		req, err = joinMethod.Argument(message)
+	}
 	return func(ctx context.Context) {
-		from, resp := nc.RemoteAddr().String(), identity.Response{}
+		from, resp := nc.RemoteAddr().String(), identity.JoinReply{}
 		if err == nil {
 			resp, err = a.tryAdmit(ctx, req)
 		}
 		if err != nil {
 			a.log.Warn("rejected a join request", "from", from, "reason", err)
-			resp = identity.ErrorResponse(withTokenHint(err))
 		}
 		_ = nc.SetWriteDeadline(time.Now().Add(messageTimeout))
-		if err := identity.WriteMessage(nc, resp); err != nil {
+		if err := rpc.Write(nc, rpc.Reply(resp, withTokenHint(err))); err != nil {
 			a.log.Warn("failed to send the join response; the node can retry with the same token",
 				"from", from, "reason", err)
 		}
@@ -113,11 +117,11 @@ func (a *admission) readJoin(nc net.Conn) (serve func(context.Context)) {
 }
 
 // tryAdmit calls admit, or fails with errs.Busy if maxJoins joins are in progress.
-func (a *admission) tryAdmit(ctx context.Context, req identity.JoinRequest) (identity.Response, error) {
+func (a *admission) tryAdmit(ctx context.Context, req identity.JoinRequest) (identity.JoinReply, error) {
 	select {
 	case a.joinSlots <- struct{}{}:
 	default:
-		return identity.Response{}, errs.New(errs.Busy, "%d joins are already in progress: try again", maxJoins)
+		return identity.JoinReply{}, errs.New(errs.Busy, "%d joins are already in progress: try again", maxJoins)
 	}
 	defer func() { <-a.joinSlots }()
 	ctx, cancel := context.WithTimeout(ctx, reconfigureTimeout)
@@ -135,7 +139,7 @@ func withTokenHint(err error) error {
 
 // admit claims the token for the joiner (ID3), removes the node that it replaces, if any, and
 // issues its certificate. The joiner is then a learner; see promoteLearner.
-func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identity.Response, error) {
+func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identity.JoinReply, error) {
 	token, key, err := req.Check()
 	if err == nil {
 		err = a.creds.Authority.CheckToken(token, a.creds.Name.Cluster, a.clock())
@@ -153,20 +157,20 @@ func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identi
 		err = a.useToken(ctx, token, key)
 	}
 	if err != nil {
-		return identity.Response{}, err
+		return identity.JoinReply{}, err
 	}
 	claim, err := a.claim(ctx, token, sha256.Sum256(key), req.Address)
 	if err != nil {
-		return identity.Response{}, err
+		return identity.JoinReply{}, err
 	}
 	if claim.State == namespace.Claimed {
 		// Remove the old node first. Its Paxos promises were lost with its disk, so the others must
 		// agree on a view without it before its ID is used again.
 		if err := a.removeFromConfig(ctx, claim.Node); err != nil && !errors.Is(err, errs.NotFound) {
-			return identity.Response{}, err
+			return identity.JoinReply{}, err
 		}
 		if _, _, err := a.submit(ctx, namespace.AdvanceClaim{Token: token.ID, State: namespace.Expected}); err != nil {
-			return identity.Response{}, err
+			return identity.JoinReply{}, err
 		}
 	}
 	// Date the certificate by the claim, not by the local clock. The joiner may retry at a node
@@ -174,22 +178,21 @@ func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identi
 	name := identity.Name{Cluster: a.creds.Name.Cluster, Node: claim.Node, AdmittedAt: claim.At / int64(time.Second)}
 	cert, err := a.creds.Authority.Issue(name, key, a.clock())
 	if err != nil {
-		return identity.Response{}, err
+		return identity.JoinReply{}, err
 	}
 	if err := a.roster.Accept(name); err != nil {
-		return identity.Response{}, err
+		return identity.JoinReply{}, err
 	}
 	authorityKey, err := identity.EncodeAuthorityKey(a.creds.Authority)
 	if err != nil {
-		return identity.Response{}, err
+		return identity.JoinReply{}, err
 	}
 	nodes := slices.DeleteFunc(a.roster.WithMoves(a.roster.All()), func(p identity.Peer) bool {
 		return p.Node == claim.Node
 	})
 	nodes = append(nodes, identity.Peer{Node: claim.Node, Addr: claim.Address})
 	a.log.Info("admitted a node", "new", claim.Node, "address", claim.Address, "replaces", token.Replace != 0)
-	return identity.Response{
-		Format:       identity.Format,
+	return identity.JoinReply{
 		Cluster:      name.Cluster,
 		Node:         name.Node,
 		Certificate:  cert.Raw,

@@ -18,6 +18,7 @@ import (
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/rpc"
 	"dfs/shards"
 )
 
@@ -95,9 +96,6 @@ func Join(ctx context.Context, text string, c config.Config) (*Created, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := resp.Err(); err != nil {
-		return nil, errs.Wrap(errs.KindOf(err), err, "cluster %q rejected this node", token.Cluster)
-	}
 	authority, err := resp.Check(token.Authority, key)
 	if err != nil {
 		return nil, err
@@ -164,29 +162,28 @@ func (n *Created) finish(dataShards, replicas int) error {
 // permanently.
 func requestJoin(
 	ctx context.Context, token identity.Token, key ed25519.PrivateKey, c config.Config,
-) (identity.Response, error) {
+) (identity.JoinReply, error) {
 	req, err := identity.NewJoinRequest(token, key, c.Advertised())
 	if err != nil {
-		return identity.Response{}, err
+		return identity.JoinReply{}, err
 	}
 	if now := time.Now(); now.After(token.Expires) {
-		return identity.Response{}, withTokenHint(identity.ErrExpired(token.Expires))
+		return identity.JoinReply{}, withTokenHint(identity.ErrExpired(token.Expires))
 	}
 	req.Nonce = []byte(rand.Text())
 	var all []error
 	for _, address := range token.Addresses {
 		stop, err := answerProbe(c.Listen, req.Nonce)
 		if err != nil {
-			return identity.Response{}, err
+			return identity.JoinReply{}, err
 		}
 		resp, err := requestJoinAt(ctx, token, address, req)
 		stop()
-		failed := err == nil && resp.Failure != nil
-		if err == nil && (!failed || resp.Failure.Kind != errs.Unavailable && resp.Failure.Kind != errs.Busy) {
+		switch kind := errs.KindOf(err); {
+		case err == nil:
 			return resp, nil
-		}
-		if failed { // a transient failure; try the next node
-			err = resp.Err()
+		case rpc.Answered(err) && kind != errs.Unavailable && kind != errs.Busy: // no node would admit it
+			return resp, errs.Wrap(kind, err, "cluster %q rejected this node", token.Cluster)
 		}
 		all = append(all, errs.Wrap(errs.KindOf(err), err, "join through %s", address))
 		if ctx.Err() != nil {
@@ -195,30 +192,27 @@ func requestJoin(
 	}
 	err = errors.Join(all...)
 	if errs.KindOf(err) == errs.AccessDenied {
-		return identity.Response{}, withTokenHint(err)
+		return identity.JoinReply{}, withTokenHint(err)
 	}
-	return identity.Response{}, hint.Add(err,
+	return identity.JoinReply{}, hint.Add(err,
 		"check that a node of the cluster is reachable at these addresses, then try again with the same token")
 }
 
 func requestJoinAt(
 	ctx context.Context, token identity.Token, address string, req identity.JoinRequest,
-) (identity.Response, error) {
+) (identity.JoinReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	d := net.Dialer{Timeout: joinDialTimeout}
 	nc, err := d.DialContext(ctx, "tcp", address)
 	if err != nil {
-		return identity.Response{}, errs.Wrap(errs.Unavailable, err, "connect")
+		return identity.JoinReply{}, errs.Wrap(errs.Unavailable, err, "connect")
 	}
 	defer nc.Close()
 	defer context.AfterFunc(ctx, func() { nc.Close() })()
 	secured, err := identity.DialJoin(ctx, nc, token.Authority, time.Now)
 	if err != nil {
-		return identity.Response{}, errs.Wrap(errs.KindOf(err), err, "TLS handshake")
+		return identity.JoinReply{}, errs.Wrap(errs.KindOf(err), err, "TLS handshake")
 	}
-	if err := identity.WriteMessage(secured, req); err != nil {
-		return identity.Response{}, err
-	}
-	return identity.ReadResponse(secured)
+	return joinMethod.Call(ctx, rpc.Over(secured, maxMessage), req)
 }

@@ -17,26 +17,22 @@ import (
 // DefaultLifetime is the default validity period of a join token.
 const DefaultLifetime = time.Hour
 
-// CreateToken handles control.CommandToken.
-func (m *Manager) CreateToken(req control.Request) (control.Response, error) {
+// CreateToken handles control.CreateToken.
+func (m *Manager) CreateToken(req control.TokenRequest) (string, error) {
 	if m.admission == nil {
-		return control.Response{}, errStaticCluster(m.cfg.Cluster)
+		return "", errStaticCluster(m.cfg.Cluster)
 	}
-	if req.Node != 0 {
-		if err := m.CheckReplacement(req.Node); err != nil {
-			return control.Response{}, err
+	if req.Replace != 0 {
+		if err := m.CheckReplacement(req.Replace); err != nil {
+			return "", err
 		}
 	}
-	lifetime := time.Duration(req.Lifetime) * time.Second
-	if req.Lifetime < 0 || req.Lifetime > int64(365*24*time.Hour/time.Second) {
-		lifetime = 0 // rejected by NewToken, which reports the valid range
-	}
-	token, err := m.admission.newToken(lifetime, req.Node)
+	token, err := m.admission.newToken(req.Lifetime, req.Replace)
 	if err == nil {
 		m.log.Info("created a join token",
-			"expires", m.clock.Time().Add(lifetime).UTC().Format(time.RFC3339), "replaces", req.Node)
+			"expires", m.clock.Time().Add(req.Lifetime).UTC().Format(time.RFC3339), "replaces", req.Replace)
 	}
-	return control.Response{Token: token}, err
+	return token, err
 }
 
 // CheckReplacement fails unless CreateToken would make a token that replaces node.
@@ -99,8 +95,8 @@ func (m *Manager) without(node ids.NodeID) []identity.Peer {
 	return slices.DeleteFunc(m.roster.All(), func(p identity.Peer) bool { return p.Node == node })
 }
 
-// RemovePeer handles control.CommandRemove.
-func (m *Manager) RemovePeer(ctx context.Context, req control.Request, groups Groups) error {
+// RemovePeer handles control.RemoveNode.
+func (m *Manager) RemovePeer(ctx context.Context, req control.RemoveRequest, groups Groups) error {
 	if err := m.mayRemove(req.Node, req.Force, groups); err != nil {
 		return err
 	}
@@ -184,13 +180,13 @@ func (m *Manager) CheckCanLeave(ctx context.Context) error {
 	if err := m.admission.checkQuorum(m.without(m.cfg.ID)); err != nil {
 		return err
 	}
-	return m.callAnyPeer(ctx, identity.MembershipRequest{Format: identity.Format, CheckMembership: true})
+	return callAnyPeer(ctx, m, checkMethod, nil)
 }
 
-// MoveNode handles control.CommandMove.
-func (m *Manager) MoveNode(ctx context.Context, req control.Request) (control.Response, error) {
+// MoveNode handles control.MoveNode.
+func (m *Manager) MoveNode(ctx context.Context, req control.MoveRequest) (control.MoveReply, error) {
 	if m.mover == nil {
-		return control.Response{}, errStaticMove(m.cfg.Cluster)
+		return control.MoveReply{}, errStaticMove(m.cfg.Cluster)
 	}
 	return m.mover.move(ctx, identity.Peer{Node: req.Node, Addr: req.Address})
 }

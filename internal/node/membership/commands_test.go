@@ -15,7 +15,7 @@ import (
 // forever.
 func TestRemoveItself(t *testing.T) {
 	m := &Manager{cfg: config.Config{ID: 2, Data: "/data"}, creds: &identity.Credentials{}}
-	err := m.RemovePeer(t.Context(), control.Request{Node: 2, Force: true}, nil)
+	err := m.RemovePeer(t.Context(), control.RemoveRequest{Node: 2, Force: true}, nil)
 	if errs.KindOf(err) != errs.NotPermitted || !strings.Contains(hint.Of(err), "dfs node leave --data /data") {
 		t.Errorf("got %v, hint %q", err, hint.Of(err))
 	}

@@ -57,9 +57,7 @@ func (m *Manager) diagnoseLinks(ctx context.Context) (removed []ids.NodeID, chan
 		if m.links.connected(id) {
 			continue
 		}
-		err := callPeer(ctx, m.creds, id, others[id], identity.MembershipRequest{
-			Format: identity.Format, CheckMembership: true,
-		})
+		err := callPeer(ctx, m.creds, id, others[id], checkMethod, nil)
 		reason := fmt.Sprintf("node %d rejects this node: %v", id, err)
 		switch kind := errs.KindOf(err); {
 		case kind == errs.NotFound:

@@ -75,8 +75,8 @@ type mover struct {
 	committing sync.Mutex // keeps an older pending move from overwriting the operator's
 }
 
-// move handles control.CommandMove.
-func (m *mover) move(ctx context.Context, to identity.Peer) (resp control.Response, err error) {
+// move handles control.MoveNode.
+func (m *mover) move(ctx context.Context, to identity.Peer) (resp control.MoveReply, err error) {
 	if err := config.CheckDialable(to.Addr); err != nil {
 		return resp, err
 	}
@@ -125,8 +125,7 @@ func (m *mover) answers(ctx context.Context, p identity.Peer) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	return callPeer(ctx, m.creds, p.Node, p.Addr,
-		identity.MembershipRequest{Format: identity.Format, CheckMembership: true}) == nil
+	return callPeer(ctx, m.creds, p.Node, p.Addr, checkMethod, nil) == nil
 }
 
 func (m *mover) addPending(to identity.Peer) error {
@@ -232,8 +231,7 @@ func (m *mover) resolve(ctx context.Context, to identity.Peer) error {
 func announce(ctx context.Context, creds *identity.Credentials, r *datadir.Roster, to identity.Peer) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	req := identity.MembershipRequest{Format: identity.Format, CheckMembership: true, Addresses: r.WithMoves(r.All())}
-	_ = callPeer(ctx, creds, to.Node, to.Addr, req)
+	_ = callPeer(ctx, creds, to.Node, to.Addr, checkMethod, r.WithMoves(r.All()))
 }
 
 // learn handles an announcement. The sender may be out of date, so learn adopts an address only for

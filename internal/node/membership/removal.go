@@ -11,48 +11,47 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
 )
 
 // serveMembershipConn authenticates the peer and serves one membership request.
 func (a *admission) serveMembershipConn(ctx context.Context, nc net.Conn) {
-	resp := identity.Response{Format: identity.Format}
+	var req rpc.Request
 	id, err := a.creds.Identify(nc)
 	if err == nil {
-		err = a.handleMembershipRequest(ctx, nc, id)
+		_ = nc.SetReadDeadline(time.Now().Add(messageTimeout))
+		req, err = rpc.ReadRequest(nc, maxMessage)
+	}
+	if err == nil {
+		_, err = a.requestsOf(id).Serve(ctx, req)
 	}
 	if err != nil {
 		a.log.Warn("rejected a membership request", "peer", id, "reason", err)
-		resp = identity.ErrorResponse(err)
 	}
 	_ = nc.SetWriteDeadline(time.Now().Add(messageTimeout))
-	_ = identity.WriteMessage(nc, resp) // on failure the peer tries another node
+	_ = rpc.Write(nc, rpc.Reply(nil, err)) // on failure the peer tries another node
 }
 
-// handleMembershipRequest reads and executes the request of node id to check its membership or to
-// leave.
-func (a *admission) handleMembershipRequest(ctx context.Context, nc net.Conn, id ids.NodeID) error {
-	_ = nc.SetReadDeadline(time.Now().Add(messageTimeout))
-	req, err := identity.ReadMembershipRequest(nc)
-	if err == nil {
-		err = req.Check()
-	}
-	if err != nil {
-		return err
-	}
-	if req.CheckMembership {
+// requestsOf returns the handlers for the requests of node id.
+func (a *admission) requestsOf(id ids.NodeID) rpc.Mux {
+	mux := rpc.Mux{}
+	checkMethod.Handle(mux, func(ctx context.Context, addresses []identity.Peer) (none rpc.None, _ error) {
 		err := a.checkMembership(ctx, id)
-		if err == nil && len(req.Addresses) > 0 {
-			a.onAnnounce(ctx, req.Addresses)
+		if err == nil && len(addresses) > 0 {
+			a.onAnnounce(ctx, addresses)
 		}
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, reconfigureTimeout)
-	defer cancel()
-	if err := a.remove(ctx, id); err != nil && !errors.Is(err, errs.NotFound) {
-		return err
-	}
-	a.log.Info("a node has left", "left", id)
-	return nil
+		return none, err
+	})
+	leaveMethod.Handle(mux, func(ctx context.Context, none rpc.None) (rpc.None, error) {
+		ctx, cancel := context.WithTimeout(ctx, reconfigureTimeout)
+		defer cancel()
+		if err := a.remove(ctx, id); err != nil && !errors.Is(err, errs.NotFound) {
+			return none, err
+		}
+		a.log.Info("a node has left", "left", id)
+		return none, nil
+	})
+	return mux
 }
 
 // checkMembership fails with errs.NotFound if id is not part of the cluster. That answer can shut

@@ -10,6 +10,25 @@ import (
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
+)
+
+// The requests that do not use the links between nodes, because their senders may have none. Each
+// takes a TLS connection of its own.
+const (
+	// joinMethod admits a new node. Its token is all that authenticates it.
+	joinMethod rpc.Method[identity.JoinRequest, identity.JoinReply] = "join"
+	// leaveMethod removes the sender from the configuration.
+	leaveMethod rpc.Method[rpc.None, rpc.None] = "leave"
+	// checkMethod confirms that the sender is a member, or fails with errs.NotFound. The sender may
+	// pass on the address at which it dials each node.
+	checkMethod rpc.Method[[]identity.Peer, rpc.None] = "check"
+)
+
+// Message size limits in bytes.
+const (
+	maxJoinRequest = 16 << 10
+	maxMessage     = 256 << 10 // can list every node
 )
 
 // RequestRemoval asks a peer to remove this node from the configuration. A removed node never sees
@@ -18,7 +37,7 @@ import (
 func (m *Manager) RequestRemoval(ctx context.Context) (err error) {
 	const rounds = 5
 	for range rounds {
-		err = m.callAnyPeer(ctx, identity.MembershipRequest{Format: identity.Format, Leave: true})
+		err = callAnyPeer(ctx, m, leaveMethod, rpc.None{})
 		if errs.KindOf(err) != errs.Unavailable || ctx.Err() != nil {
 			return err
 		}
@@ -27,11 +46,11 @@ func (m *Manager) RequestRemoval(ctx context.Context) (err error) {
 }
 
 // callAnyPeer sends req to each peer in turn until one succeeds.
-func (m *Manager) callAnyPeer(ctx context.Context, req identity.MembershipRequest) error {
+func callAnyPeer[Req any](ctx context.Context, m *Manager, method rpc.Method[Req, rpc.None], req Req) error {
 	others := m.roster.Others()
 	var all []error
 	for _, id := range slices.Sorted(maps.Keys(others)) {
-		err := callPeer(ctx, m.creds, id, others[id], req)
+		err := callPeer(ctx, m.creds, id, others[id], method, req)
 		if err == nil {
 			return nil
 		}
@@ -42,8 +61,9 @@ func (m *Manager) callAnyPeer(ctx context.Context, req identity.MembershipReques
 
 // callPeer sends req to a node over a new connection. It fails with errs.Unavailable if the node is
 // unreachable.
-func callPeer(
-	ctx context.Context, creds *identity.Credentials, id ids.NodeID, address string, req identity.MembershipRequest,
+func callPeer[Req any](
+	ctx context.Context, creds *identity.Credentials, id ids.NodeID, address string,
+	method rpc.Method[Req, rpc.None], req Req,
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, reconfigureTimeout)
 	defer cancel()
@@ -58,16 +78,10 @@ func callPeer(
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "TLS handshake")
 	}
-	if err := identity.WriteMessage(secured, req); err != nil {
-		return err
-	}
-	resp, err := identity.ReadResponse(secured)
+	_, err = method.Call(ctx, rpc.Over(secured, maxMessage), req)
 	var op *net.OpError
 	if errors.As(err, &op) && op.Op == "remote error" {
 		return errs.Wrap(errs.AccessDenied, err, "node %d does not accept this node's certificate (see its log)", id)
 	}
-	if err != nil {
-		return err
-	}
-	return resp.Err()
+	return err
 }

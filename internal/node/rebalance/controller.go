@@ -83,7 +83,7 @@ func New(cfg Config) *Controller {
 		cfg: cfg, viewed: make(chan struct{}, 1), state: State{Settings: cfg.Settings}, changed: make(chan struct{}),
 	}
 	c.mover = mover{c: c, running: tasks.Group{Scheduler: cfg.Scheduler}, jobs: map[uint64]*job{}}
-	cfg.Router.Handle(statusMethod, c.serveStatus)
+	statusMethod.Handle(cfg.Router, c.serveStatus)
 	return c
 }
 

@@ -2,7 +2,6 @@ package rebalance
 
 import (
 	"context"
-	"encoding/json"
 	"slices"
 	"sync"
 	"time"
@@ -10,16 +9,18 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/membership"
+	"dfs/internal/rpc"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/placement"
+	"dfs/shards/remote"
 	"dfs/shards/slow"
 )
 
-const (
-	statusMethod  = "status"               // returns a groupReport
-	statusTimeout = 500 * time.Millisecond // a group that takes longer is shown without its report
-)
+const statusMethod remote.Method[rpc.None, *groupReport] = "status"
+
+// statusTimeout is how long a group may take. A slower one is shown without its report.
+const statusTimeout = 500 * time.Millisecond
 
 // A groupReport is the state of a group according to one of its replicas.
 type groupReport struct {
@@ -30,17 +31,16 @@ type groupReport struct {
 }
 
 // serveStatus handles statusMethod.
-func (c *Controller) serveStatus(ctx context.Context, r *group.Replica, _ []byte) ([]byte, error) {
+func (c *Controller) serveStatus(ctx context.Context, r *group.Replica, _ rpc.None) (*groupReport, error) {
 	st, err := r.Engine.Status(ctx)
 	if err != nil {
 		return nil, err
 	}
 	g := st.Groups[0]
-	report := groupReport{
+	return &groupReport{
 		Subgroup: control.Subgroup{Delivered: g.Version.String(), Persisted: g.Durable.String(), Frontier: g.Frontier},
 		Slow:     st.Slow, Lag: st.Lag, Mismatches: membership.Mismatches(&st),
-	}
-	return json.Marshal(report)
+	}, nil
 }
 
 // reports asks all groups of a layout for their state.
@@ -50,12 +50,7 @@ func (c *Controller) reports(ctx context.Context, l placement.Layout) []*groupRe
 	reports := make([]*groupReport, len(l.Groups))
 	var calls sync.WaitGroup
 	for i, g := range l.Groups {
-		calls.Go(func() {
-			var r groupReport
-			if b, err := c.cfg.Router.Call(ctx, g.ID, statusMethod, nil); err == nil && json.Unmarshal(b, &r) == nil {
-				reports[i] = &r
-			}
-		})
+		calls.Go(func() { reports[i], _ = statusMethod.Call(ctx, c.cfg.Router, g.ID, rpc.None{}) })
 	}
 	calls.Wait()
 	return reports

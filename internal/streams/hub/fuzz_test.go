@@ -30,8 +30,5 @@ func FuzzMessages(f *testing.F) {
 		reencode(t, b, decodeQuery, (*query).encode)
 		reencode(t, b, decodeAnswer, (*answer).encode)
 		reencode(t, b, decodeNodeRequest, (*nodeRequest).encode)
-		if roots, err := decodeRoots(b); err == nil && len(b) > 0 && len(roots) == 0 {
-			t.Fatal("the list has bytes but no roots")
-		}
 	})
 }

@@ -68,7 +68,7 @@ func New(cfg Config) *Hub {
 	}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	h.router.Handle(queryMethod, h.serveQuery)
-	h.router.Handle(listMethod, h.serveList)
+	listMethod.Handle(h.router, h.serveList)
 	h.router.HandleNode(h.serveNode)
 	return h
 }

@@ -265,10 +265,3 @@ func TestRoots(t *testing.T) {
 		}
 	}
 }
-
-// The response of a group without streams is an empty list, not a malformed one.
-func TestNoRoots(t *testing.T) {
-	if roots, err := decodeRoots(nil); err != nil || len(roots) > 0 {
-		t.Errorf("decoded %v, %v", roots, err)
-	}
-}

@@ -9,7 +9,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/codec"
-	"dfs/internal/leaf/hlc"
+	"dfs/internal/rpc"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
 )
@@ -26,7 +26,11 @@ func Dialer(data string) session.Dialer {
 		c := newClient(socket, handler)
 		go c.run()
 		hello := codec.AppendBool(binary.AppendUvarint(nil, protocol), handler != nil)
-		if c.self, err = query(ctx, c, kindHello, hello, streams.ReadMemberID); err != nil {
+		self, err := c.roundTrip(ctx, kindHello, hello, nil)
+		if err == nil {
+			c.self, err = rpc.Unmarshal[streams.MemberID](self)
+		}
+		if err != nil {
 			c.Close()
 			return nil, err
 		}
@@ -83,16 +87,6 @@ func (c *client) dispatch(f frame) error {
 	return errMalformed
 }
 
-// query sends a request and decodes its response.
-func query[T any](ctx context.Context, c *client, k kind, body []byte, read func(*codec.Decoder) T) (T, error) {
-	response, err := c.roundTrip(ctx, k, body, nil)
-	if err != nil {
-		return *new(T), err
-	}
-	d := codec.NewDecoder(response)
-	return read(&d), finish(&d)
-}
-
 func (c *client) Self() streams.MemberID { return c.self }
 func (c *client) Done() <-chan struct{}  { return c.ctx.Done() }
 func (c *client) Close()                 { c.end(errors.New("it was closed")) }
@@ -106,37 +100,6 @@ func (c *client) Submit(ctx context.Context, op *streams.Op, data []byte, done f
 		done(streams.DecodeResult(reply))
 	})
 	return err
-}
-
-func (c *client) Head(ctx context.Context, id streams.ID, settled hlc.Timestamp) (streams.Position, error) {
-	return query(ctx, c, kindHead, binary.AppendVarint(streams.AppendID(nil, id), int64(settled)), streams.ReadPosition)
-}
-
-func (c *client) CheckTime(ctx context.Context, t hlc.Timestamp) error {
-	_, err := c.roundTrip(ctx, kindCheckTime, binary.AppendVarint(nil, int64(t)), nil)
-	return err
-}
-
-func (c *client) State(ctx context.Context, id streams.ID) (streams.State, error) {
-	return query(ctx, c, kindState, streams.AppendID(nil, id), streams.ReadState)
-}
-
-func (c *client) Chunk(ctx context.Context, id streams.ID, snapshot hlc.Timestamp, i uint32) ([]byte, error) {
-	body := binary.AppendVarint(streams.AppendID(nil, id), int64(snapshot))
-	return c.roundTrip(ctx, kindChunk, binary.AppendUvarint(body, uint64(i)), nil)
-}
-
-func (c *client) Sync(ctx context.Context, id streams.ID, upTo streams.Position) error {
-	_, err := c.roundTrip(ctx, kindSync, streams.AppendPosition(streams.AppendID(nil, id), upTo), nil)
-	return err
-}
-
-func (c *client) Local(ctx context.Context, all []streams.ID) ([]bool, error) {
-	body := binary.AppendUvarint(nil, uint64(len(all)))
-	for _, id := range all {
-		body = streams.AppendID(body, id)
-	}
-	return query(ctx, c, kindLocal, body, func(d *codec.Decoder) []bool { return codec.List(len(all), d.Bool) })
 }
 
 func (c *client) Call(ctx context.Context, to streams.MemberID, request []byte) ([]byte, error) {

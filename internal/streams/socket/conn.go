@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/sched"
+	"dfs/internal/rpc"
 )
 
 const (
@@ -227,7 +228,7 @@ func (c *conn) onOutcome(f frame) error {
 	case !ok:
 		return errMalformed
 	case f.kind == kindFailure:
-		r.complete(nil, decodeFailure(f.body))
+		r.complete(nil, rpc.ParseError(f.body))
 	default:
 		r.complete(f.body, nil)
 	}

@@ -5,10 +5,10 @@
 // # Protocol
 //
 // Both ends send frames: the length of the body (4 bytes, little-endian), a kind (1 byte), the ID of
-// a request (8 bytes) and the body, in the encoding of package codec. Each end numbers its own
-// requests, and the other ends each of them with one reply or failure, in any order. The client's
-// first request is a hello with its protocol version. The server's only requests are the calls to the
-// client's Handler.
+// a request (8 bytes) and the body. Submissions, entries and calls between programs are encoded by
+// package codec, and the other requests by package rpc. Each end numbers its own requests, and the other
+// ends each of them with one reply or failure, in any order. The client's first request is a hello with
+// its protocol version. The server's only requests are the calls to the client's Handler.
 //
 // # Cost
 //

@@ -8,19 +8,18 @@ import (
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hint"
+	"dfs/internal/rpc"
 )
 
 // Name is the socket's name in the data directory.
 const Name = "streams.sock"
 
 // protocol is the version of the frames. The header, the start of a hello and a failure never change.
-const protocol = 2
+const protocol = 3
 
 const (
 	headerSize = 4 + 1 + 8
 	maxBody    = 8 << 20
-	maxText    = 16 << 10 // of an error or its hint
 )
 
 // A kind is the type of a frame.
@@ -28,22 +27,17 @@ type kind byte
 
 // The kinds, with their bodies. For a request, the body of the reply follows the arrow.
 const (
-	kindHello     kind = iota // protocol, whether there is a Handler -> member ID
-	kindFailure               // ends a request: error kind, text, hint
-	kindReply                 // ends a request
-	kindCancel                // ends the context of a request
-	kindSubmit                // operation, data -> result
-	kindFollow                // stream, position, eager -> only ever a failure
-	kindEntries               // for a follow request: entries
-	kindCredit                // for a follow request: additional bytes of entries, eager
-	kindHead                  // stream, time -> position
-	kindState                 // stream -> state
-	kindChunk                 // stream, time, index -> data
-	kindSync                  // stream, position -> nothing
-	kindLocal                 // streams -> a bool for each
-	kindCall                  // member ID, request -> response
-	kindHandle                // request -> response
-	kindCheckTime             // time -> nothing
+	kindHello   kind = iota // protocol, whether there is a Handler -> member ID
+	kindFailure             // ends a request: an rpc.Reply with an error
+	kindReply               // ends a request
+	kindCancel              // ends the context of a request
+	kindSubmit              // operation, data -> result
+	kindFollow              // stream, position, eager -> only ever a failure
+	kindEntries             // for a follow request: entries
+	kindCredit              // for a follow request: additional bytes of entries, eager
+	kindRequest             // an rpc.Request -> an rpc.Reply
+	kindCall                // member ID, request -> response
+	kindHandle              // request -> response
 )
 
 type frame struct {
@@ -105,25 +99,7 @@ func outcome(response []byte, err error) (kind, func([]byte) []byte) {
 	if err == nil {
 		return kindReply, concat(response)
 	}
-	b := binary.AppendUvarint(nil, uint64(errs.KindOf(err)))
-	for _, text := range []string{err.Error(), hint.Of(err)} {
-		b = codec.AppendBytes(b, text[:min(len(text), maxText)])
-	}
-	return kindFailure, concat(b)
-}
-
-// decodeFailure returns the error in the body of a failure.
-func decodeFailure(body []byte) error {
-	d := codec.NewDecoder(body)
-	k, text, advice := errs.Kind(d.Uint32()), d.String(maxText), d.String(maxText)
-	if d.Require(k != errs.OK); !d.Done() {
-		return errMalformed
-	}
-	err := errs.New(k, "%s", text)
-	if advice != "" {
-		err = hint.Add(err, "%s", advice)
-	}
-	return err
+	return kindFailure, concat(rpc.Reply(nil, err))
 }
 
 // A load is the cost of the requests in progress in one direction, in bytes. The sender waits to

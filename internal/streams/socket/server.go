@@ -13,7 +13,7 @@ import (
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/leaf/hlc"
+	"dfs/internal/rpc"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
 )
@@ -59,7 +59,8 @@ func (s *Server) Close() error {
 // An agent is the node's end of a session. It executes the requests of one client.
 type agent struct {
 	*conn
-	session session.Session
+	session  session.Session
+	handlers rpc.Mux // for kindRequest
 
 	// Guarded by mu.
 	backlog []submission // those that wait for the session, oldest first
@@ -104,7 +105,7 @@ func (a *agent) greet(dial session.Dialer) error {
 	}
 	var self []byte
 	if err = a.open(f, dial); err == nil {
-		self = streams.AppendMemberID(nil, a.session.Self())
+		self, a.handlers = rpc.Marshal(a.session.Self()), handlersFor(a.session)
 	}
 	k, body := outcome(self, err)
 	a.mu.Lock()
@@ -200,35 +201,10 @@ func (a *agent) decode(f frame, d *codec.Decoder) func(context.Context) ([]byte,
 			feed = a.newFeed(f.id, at, eager) // now, because the next frame may be its credit
 		}
 		return func(ctx context.Context) ([]byte, error) { return nil, a.follow(ctx, feed) }
-	case kindHead:
-		id, settled := streams.ReadID(d), hlc.Timestamp(d.Varint())
+	case kindRequest:
+		request := d.Take(d.Len())
 		return func(ctx context.Context) ([]byte, error) {
-			head, err := a.session.Head(ctx, id, settled)
-			return streams.AppendPosition(nil, head), err
-		}
-	case kindCheckTime:
-		t := hlc.Timestamp(d.Varint())
-		return func(ctx context.Context) ([]byte, error) { return nil, a.session.CheckTime(ctx, t) }
-	case kindState:
-		id := streams.ReadID(d)
-		return func(ctx context.Context) ([]byte, error) {
-			state, err := a.session.State(ctx, id)
-			return streams.AppendState(nil, &state), err
-		}
-	case kindChunk:
-		id, snapshot, i := streams.ReadID(d), hlc.Timestamp(d.Varint()), d.Uint32()
-		return func(ctx context.Context) ([]byte, error) { return a.session.Chunk(ctx, id, snapshot, i) }
-	case kindSync:
-		id, upTo := streams.ReadID(d), streams.ReadPosition(d)
-		return func(ctx context.Context) ([]byte, error) { return nil, a.session.Sync(ctx, id, upTo) }
-	case kindLocal:
-		all := codec.List(d.Count(maxBody/streams.MaxName), func() streams.ID { return streams.ReadID(d) })
-		return func(ctx context.Context) (b []byte, _ error) {
-			local, err := a.session.Local(ctx, all)
-			for _, is := range local {
-				b = codec.AppendBool(b, is)
-			}
-			return b, err
+			return rpc.Reply(a.handlers.ServeMessage(ctx, request)), nil
 		}
 	case kindCall:
 		to, request := streams.ReadMemberID(d), d.Take(d.Len())

@@ -17,6 +17,7 @@ import (
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/rpc"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
 	"dfs/tests/testenv"
@@ -244,7 +245,7 @@ func TestHandshake(t *testing.T) {
 	must(t, err)
 	reply, err := readFrame(bufio.NewReader(socket), nil)
 	must(t, err)
-	wantKind(t, decodeFailure(reply.body), errs.NotSupported)
+	wantKind(t, rpc.ParseError(reply.body), errs.NotSupported)
 
 	must(t, f.server.Close())
 	_, err = Dialer(f.data)(t.Context(), nil)
@@ -269,7 +270,7 @@ func TestBadClients(t *testing.T) {
 	}
 	f.update(func() { f.paused = true })
 	for _, input := range [][]byte{
-		[]byte("GET / HTTP/1.1\r\n\r\n"), encode(kindHead, 1), slices.Concat(hello, encode(99, 2)),
+		[]byte("GET / HTTP/1.1\r\n\r\n"), encode(kindRequest, 1), slices.Concat(hello, encode(99, 2)),
 		slices.Concat(hello, encode(kindReply, 2)), slices.Concat(hello, flood),
 	} {
 		socket := f.raw(t)
@@ -302,9 +303,13 @@ func FuzzServer(f *testing.F) {
 	f.Add(slices.Concat(
 		encode(kindFollow, 2, streams.AppendPosition(id, origin), []byte{0}), encode(kindCredit, 2, []byte{9, 1}),
 		encode(kindSubmit, 3, codec.AppendBytes(nil, appendOp(log).Encode()), []byte("data")), encode(kindCancel, 2)))
-	f.Add(slices.Concat(encode(kindHead, 2, id, []byte{0}), encode(kindState, 3, id), encode(kindLocal, 4, []byte{1}, id),
-		encode(kindChunk, 5, id, []byte{2, 2}), encode(kindSync, 6, id, []byte{1, 1})))
-	f.Add(slices.Concat(encode(kindCall, 2, []byte{7, 2, 1}), encode(kindFailure, 1, []byte{2, 0, 0})))
+	for _, request := range [][]byte{
+		headMethod.Request(headRequest{Stream: log}), stateMethod.Request(log), localMethod.Request([]streams.ID{log}),
+		chunkMethod.Request(chunkRequest{log, 1, 2}), syncMethod.Request(syncRequest{log, origin}),
+	} {
+		f.Add(encode(kindRequest, 2, request))
+	}
+	f.Add(slices.Concat(encode(kindCall, 2, []byte{7, 2, 1}), encode(kindFailure, 1, rpc.Reply(nil, errs.NotFound))))
 	fix := newFixture(f)
 	good := fix.connect(f, nil)
 	f.Fuzz(func(t *testing.T, input []byte) {
@@ -322,7 +327,7 @@ func FuzzServer(f *testing.F) {
 // FuzzClient checks that a Read completes whatever the server sends (SK2).
 func FuzzClient(f *testing.F) {
 	entry := streams.AppendEntry(nil, &streams.Entry{Position: position(1), Prev: origin, Sender: 1})
-	f.Add(slices.Concat(encode(kindEntries, 1, entry, entry), encode(kindFailure, 1, []byte{2, 0, 0})))
+	f.Add(slices.Concat(encode(kindEntries, 1, entry, entry), encode(kindFailure, 1, rpc.Reply(nil, errs.NotFound))))
 	f.Add(slices.Concat(encode(kindHandle, 1, []byte("x")), encode(kindCancel, 1), encode(kindReply, 1)))
 	data := f.TempDir()
 	listener, err := control.Listen(data, Name)

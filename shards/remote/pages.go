@@ -8,23 +8,27 @@ import (
 )
 
 const (
-	// pageBytes is how much of a long response one call returns. JSON adds a third.
+	// pageBytes is how much of a long reply one call returns.
 	pageBytes = 1 << 20
-	// A node keeps a long response until its last page is read, for at most pageLifetime after the
+	// A node keeps a long reply until its last page is read, for at most pageLifetime after the
 	// previous page, and keeps at most maxPaged for each method.
 	pageLifetime = time.Minute
 	maxPaged     = 16
 )
 
-// A page is a part of a long response, or a request for one.
+// A page is a part of an encoded reply.
 type page struct {
-	Token  string // identifies the response
-	Offset int
-	Data   []byte `json:",omitempty"`
-	More   bool   `json:",omitempty"`
+	Data  []byte // nil if the reply that a cursor names is not here
+	Token string `cbor:",omitempty"` // identifies the reply, unless this is its last page
 }
 
-// A pager holds long responses while their callers fetch them. The zero value is ready for
+// A cursor asks for the page of a reply that begins at Offset.
+type cursor struct {
+	Token  string
+	Offset int
+}
+
+// A pager holds long replies while their callers fetch them. The zero value is ready for
 // concurrent use.
 type pager struct {
 	mu  sync.Mutex
@@ -37,8 +41,11 @@ type paged struct {
 	expiry *time.Timer
 }
 
-// add stores a response and returns its token.
-func (p *pager) add(data []byte) string {
+// first returns the first page of a reply, and keeps the reply if there are more.
+func (p *pager) first(data []byte) page {
+	if len(data) <= pageBytes {
+		return page{Data: data}
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.all) == maxPaged {
@@ -51,7 +58,7 @@ func (p *pager) add(data []byte) string {
 		p.removeLocked(r)
 	})
 	p.all = append(p.all, r)
-	return r.token
+	return page{data[:pageBytes], r.token}
 }
 
 func (p *pager) removeLocked(r *paged) {
@@ -59,20 +66,20 @@ func (p *pager) removeLocked(r *paged) {
 	p.all = slices.DeleteFunc(p.all, func(other *paged) bool { return other == r })
 }
 
-// get returns the page that q asks for, or nil if the response is not here.
-func (p *pager) get(q page) *page {
+// next returns the page that q asks for.
+func (p *pager) next(q cursor) page {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	i := slices.IndexFunc(p.all, func(r *paged) bool { return r.token == q.Token })
 	if i < 0 || q.Offset < 0 || q.Offset >= len(p.all[i].data) {
-		return nil
+		return page{}
 	}
 	r := p.all[i]
 	rest := r.data[q.Offset:]
-	if q.Data, q.More = rest[:min(len(rest), pageBytes)], len(rest) > pageBytes; q.More {
+	if len(rest) > pageBytes {
 		r.expiry.Reset(pageLifetime)
-	} else {
-		p.removeLocked(r)
+		return page{rest[:pageBytes], r.token}
 	}
-	return &q
+	p.removeLocked(r)
+	return page{Data: rest}
 }
