@@ -11,7 +11,7 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// Check scans all records and calls report for each violation of T2, T3, T6, T7, T8, T9, T11 and
+// Check scans all records and calls report for each violation of T2, T3, T6, T7, T9, T11 and
 // T13. It uses memory proportional to the number of inodes.
 func Check(r index.Reader, report func(problem string)) {
 	c := checker{
@@ -36,7 +36,6 @@ func Check(r index.Reader, report func(problem string)) {
 	}
 	c.checkTree()
 	c.checkLocks()
-	c.checkClaims()
 	c.checkRetention()
 	c.checkQuotas()
 }
@@ -219,29 +218,6 @@ func (c *checker) checkLocks() {
 	for _, k := range slices.Sorted(maps.Keys(waits)) {
 		c.report("T6: missing wait record for owner %x and inode %d", k[1:17], waitIno([]byte(k)))
 	}
-}
-
-// checkClaims verifies the join claims.
-func (c *checker) checkClaims() {
-	expected, addresses := map[ids.NodeID]bool{}, map[string]bool{}
-	from, to := tableRange(tableClaim)
-	c.r.Scan(from, to, func(k, v []byte) bool {
-		r, err := decodeClaim(v)
-		switch {
-		case err != nil || len(k) != len(claimKey(TokenID{})):
-			c.report("T6: claim %x: %v", k[1:], err)
-		case r.Node == 0 || r.Node > MaxNode:
-			c.report("T6: claim %x has invalid node ID %d", k[1:], r.Node)
-		case r.State < Closed && expected[r.Node]:
-			c.report("T8: node %d has two open claims", r.Node)
-		case r.State < Closed && addresses[r.Address]:
-			c.report("T8: address %s has two open claims", r.Address)
-		}
-		if r.State < Closed {
-			expected[r.Node], addresses[r.Address] = true, true
-		}
-		return true
-	})
 }
 
 // checkRetention verifies that the retention record decodes and covers every snapshot.

@@ -39,11 +39,6 @@ var ops = []Op{
 	TestLock{Ino: 5, Lock: Lock{Owner: LockOwner{1, 2, 3}, Start: 4, End: 5, PID: 6}},
 	CancelLock{Ino: 5, Owner: LockOwner{1, 2, 3}, Ticket: 9},
 	ReleaseNode{Node: 1, Incarnation: 2},
-	Claim{
-		Token: TokenID{1, 15: 2}, Key: KeyHash{3, 31: 4}, Address: "10.0.0.4:7940", Expires: -5, Replace: 6,
-		Highest: math.MaxUint32,
-	},
-	AdvanceClaim{Token: TokenID{1, 15: 2}, State: Closed},
 	SetPolicy{retention.Policy{All: retention.Forever,
 		Thin: []retention.Tier{{Every: 1, For: 2}, {Every: 1 << 40, For: 1 << 50}}}},
 	Thin{Now: 1 << 60},

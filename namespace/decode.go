@@ -66,8 +66,6 @@ func (d *decoder) op() Op {
 		return Dropped{Inos: d.inos()}
 	case codeSetFlags:
 		return SetFlags{Ino: d.ino(), Flags: FileFlags(d.Byte())}
-	case codeClaim, codeAdvanceClaim:
-		return d.claimOp(c)
 	case codeSetBudget:
 		return SetBudget{Bytes: d.Uvarint()}
 	case codeTrim:

@@ -27,13 +27,11 @@
 //	'l' inode parent link, the reverse of an entry: the name ends the key or, for a directory,
 //	                 is the value
 //	'm'              gaps in history (see Missed): the two bounds of each
-//	'n'              highest node ID allocated
 //	'o' inode        orphan: Gone (0 or 1), list of nodes that released it, Dir
 //	'p' name         snapshot: timestamp, then optionally mode, uid and gid
 //	'q' quota        quota: Pending (0 or 1), directory, byte limit, file limit, history budget,
 //	                 files used, metadata bytes, bytes logged and when
 //	's'              next inode number (also used for quota IDs), number of inodes
-//	't' token(16)    join claim: state, key hash(32), node ID, address, time of use, expiry
 //	'u' quota uid    producer (key in varints): bytes thinned, time of last Trim, Refused
 //	'x' inode name   xattr value
 //	'y' inode        locks: list of held locks, each with flags (1 exclusive, 2 flock,
@@ -65,12 +63,6 @@
 // see the same locks and can release those of a failed node. Waiters are in the table too. The
 // operation that releases a lock grants it to waiters in FIFO order, and deadlock detection finds
 // cycles that span nodes. Lock records are unversioned: they have no history.
-//
-// # Join tokens
-//
-// Join tokens are unrelated to files, but need the same total order: any node accepts a token, each
-// token works once in the whole cluster, and no node ID is allocated twice. Claim records a token's
-// owner, and AdvanceClaim records the progress of the join.
 //
 // # Quotas
 //
@@ -113,8 +105,6 @@
 //	T6   Every record decodes, the counters are exact, and inode numbers are never reused.
 //	T7   No two owners hold conflicting locks, every waiter conflicts with a held lock, and
 //	     ReleaseNode releases all of a node's locks.
-//	T8   A token belongs permanently to one key, and a new node gets an ID that was never used. Each
-//	     node ID and each address has at most one open claim.
 //	T9   Every snapshot's timestamp is retained. An expired timestamp is never retained again.
 //	T10  No caller can change the links or attributes of an immutable or append-only inode, or
 //	     remove entries from such a directory.
@@ -128,5 +118,5 @@
 //	     it over the limit.
 //	T14  Contents that are Purged stay so. The current contents of a file with links never are.
 //
-// Check verifies T2, T3, T6, T7, T8, T9, T11 and T13 over an entire state.
+// Check verifies T2, T3, T6, T7, T9, T11 and T13 over an entire state.
 package namespace

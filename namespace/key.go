@@ -20,11 +20,9 @@ const (
 	tableRetention = 'k'
 	tableLink      = 'l'
 	tableMissed    = 'm'
-	tableNode      = 'n'
 	tableOrphan    = 'o'
 	tableSnapshot  = 'p'
 	tableCounter   = 's'
-	tableClaim     = 't'
 	tableQuota     = 'q'
 	tableKeep      = 'e'
 	tableXattr     = 'x'
@@ -89,6 +87,3 @@ func Owner(key []byte) ids.Ino {
 
 // Unversioned reports whether a key is stored without history.
 func Unversioned(key []byte) bool { return unversioned(key) }
-
-// IsClaimKey reports whether a key belongs to the join claims rather than to the files.
-func IsClaimKey(key []byte) bool { return key[0] == tableClaim || key[0] == tableNode }

@@ -23,26 +23,24 @@ const (
 type code byte
 
 const (
-	codeInit         code = 1
-	codeCreate       code = 2
-	codeTmpfile      code = 3
-	codeLink         code = 4
-	codeUnlink       code = 5
-	codeRmdir        code = 6
-	codeRename       code = 7
-	codeSetAttr      code = 8
-	codeSetXattr     code = 9
-	codeRemoveXattr  code = 10
-	codeTouch        code = 11
-	codeRelease      code = 12
-	codeDropped      code = 14
-	codeSetLock      code = 15
-	codeUnlock       code = 16
-	codeTestLock     code = 17
-	codeCancelLock   code = 18
-	codeReleaseNode  code = 19
-	codeClaim        code = 20
-	codeAdvanceClaim code = 21
+	codeInit        code = 1
+	codeCreate      code = 2
+	codeTmpfile     code = 3
+	codeLink        code = 4
+	codeUnlink      code = 5
+	codeRmdir       code = 6
+	codeRename      code = 7
+	codeSetAttr     code = 8
+	codeSetXattr    code = 9
+	codeRemoveXattr code = 10
+	codeTouch       code = 11
+	codeRelease     code = 12
+	codeDropped     code = 14
+	codeSetLock     code = 15
+	codeUnlock      code = 16
+	codeTestLock    code = 17
+	codeCancelLock  code = 18
+	codeReleaseNode code = 19
 
 	codeSetPolicy      code = 22
 	codeThin           code = 23

@@ -2,12 +2,10 @@ package shards
 
 import (
 	"context"
-	"slices"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/versionlog/record"
 )
 
 // Result is the outcome of applying an operation. It is the same on every replica.
@@ -24,22 +22,8 @@ type Call struct {
 	latch   latch
 	result  Result
 	err     error
-	record  record.Record // the operation in the ring; once the call is done, see Rejected
 
 	corkedBy *Node // set by TrySubmitCorked
-}
-
-// Rejected returns the operation and the data of a finished call whose result is errs.Moved, so
-// that the caller can submit them elsewhere without keeping a copy of every operation.
-func (c *Call) Rejected() (op, data []byte) { return c.record.Op(), c.record.Data() }
-
-// detach ends the call's reference to the ring, whose space is about to be reused.
-func (c *Call) detach(r Result) {
-	if r.Kind == errs.Moved {
-		c.record = slices.Clone(c.record)
-	} else {
-		c.record = nil
-	}
 }
 
 // Done returns a channel that is closed when the call fails or the operation is applied here, which
@@ -70,6 +54,3 @@ func (c *Call) Wait(ctx context.Context) (Result, error) {
 	}
 	return c.result, c.err
 }
-
-// Moved reports whether the result of a finished call is errs.Moved.
-func (c *Call) Moved() bool { return c.result.Kind == errs.Moved }

@@ -67,6 +67,9 @@ type Config struct {
 	// called like OnView, after every change and also in between. All replicas of a group must agree
 	// on whether it is set.
 	OnStanding func(arbiter.Standing)
+	// FirstEpoch promises that no replica has ever taken this arbitrated group over. A view with one member
+	// then need not wait for the leases of an earlier epoch.
+	FirstEpoch bool
 	// OnAhead, if set, is called on the event loop while an open view uses a timestamp that is far
 	// ahead of Physical. The owner should advance Physical to it; see clock.Clock.Reach.
 	OnAhead func(hlc.Timestamp)
@@ -107,9 +110,6 @@ type Config struct {
 	CatchUp time.Duration
 	// NewTransferTarget creates empty storage for a state transfer. It runs in the background.
 	NewTransferTarget func() (TransferTarget, error)
-	// DeferRebuild lets the owner choose when a serving replica stops for its rebuilt state; see
-	// Node.Rebuilt.
-	DeferRebuild bool
 	// Checkpoint makes a durable copy of the index, which can no longer be rebuilt from the log
 	// alone once compaction drops records. install makes that copy, which has no operation after
 	// upTo, replace the previous one. install is nil if no copy can be made now. Both run in the
@@ -156,12 +156,6 @@ func (c *Config) subgroups() int { return c.Shards + 1 }
 // place returns the union of the placements on nodeSets.
 func (c *Config) place(nodeSets ...[]ids.NodeID) placement.Table {
 	return placement.New(nodeSets, c.Shards, c.Replicas)
-}
-
-// vacant reports whether a shard has left this group, so that no node needs its data.
-func (c *Config) vacant(sub ids.Subgroup) bool {
-	m, ok := c.Machine.(statemachine.Vacater)
-	return ok && m.Vacant(c.Index, sub)
 }
 
 // softExpired reports whether a wait has exceeded both the QuorumTimeout timeout and a minimum.

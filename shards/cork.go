@@ -19,14 +19,11 @@ const (
 	busyInFlight = 4
 )
 
-// TrySubmitCorked is like TrySubmit, for a caller that expects further operations. The operation is
+// TrySubmitCorked is like TrySubmitAdmitted, for a caller that expects further operations. The operation is
 // sent with the next one that is not corked, or by Publish, Call.Wait or Sync, and at the latest
 // after MaxCorkDelay. Reads do not wait for it until then. Its timestamp is the time of this call,
 // unless an earlier operation in the order has a later one.
 func (n *Node) TrySubmitCorked(sub ids.Subgroup, op []byte, data ...[]byte) (*Call, <-chan struct{}, error) {
-	if err := n.disks.admit(sub, op, data); err != nil {
-		return nil, nil, err
-	}
 	return n.trySubmit(sub, op, data, true)
 }
 

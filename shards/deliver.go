@@ -138,7 +138,6 @@ func (n *Node) completeCalls(o *order, recs []record.Record, results []Result) {
 			continue
 		}
 		call := o.calls.pop()
-		call.detach(results[i])
 		if n.view.isOpen() {
 			c.finishCallLocked(call, results[i], nil)
 		} else {

@@ -104,7 +104,7 @@ type GC struct {
 	hasPrivate bool          // phase 1 includes statemachine.Private
 	marking    bool          // phase 1 is complete
 	marked     bool          // phase 2 is complete
-	clearings  uint64        // Vacater.Clearings before the current pass of phase 2
+	clearings  uint64        // Clearer.Clearings before the current pass of phase 2
 	live       liveData
 	segments   []uint64 // the segments left in phase 3
 	deadCopies [][]byte // copyIndex rows that the last compaction made obsolete
@@ -265,7 +265,7 @@ func (g *GC) beginMarking() error {
 // beginPass starts a pass of marking over all shards.
 func (g *GC) beginPass() {
 	g.next = 1
-	if v, ok := g.cfg.Machine.(statemachine.Vacater); ok {
+	if v, ok := g.cfg.Machine.(statemachine.Clearer); ok {
 		g.onLoop(func() error { g.clearings = v.Clearings(); return nil }) // between transactions
 	}
 }
@@ -273,7 +273,7 @@ func (g *GC) beginPass() {
 // endMarking ends phase 2, unless a shard has lost its rows during the pass. A shard that was already
 // marked may have begun to share its data just before that.
 func (g *GC) endMarking() {
-	v, ok := g.cfg.Machine.(statemachine.Vacater)
+	v, ok := g.cfg.Machine.(statemachine.Clearer)
 	if g.marked = !ok || v.Clearings() == g.clearings; !g.marked {
 		g.beginPass()
 	} else if g.exact != nil {

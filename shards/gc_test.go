@@ -140,8 +140,6 @@ type handingOver struct {
 	clearings uint64
 }
 
-func (m *handingOver) Vacant(*index.Index, ids.Subgroup) bool { return false }
-
 func (m *handingOver) Clearings() uint64 { return m.clearings }
 
 func (m *handingOver) References(

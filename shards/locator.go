@@ -61,10 +61,7 @@ func (l *locator) localShards(t placement.Table) wire.SubgroupSet {
 func (l *locator) replicaSets(nodes []ids.NodeID) [][]ids.NodeID {
 	sets := make([][]ids.NodeID, l.cfg.Shards)
 	for s := range sets {
-		sets[s] = nodes // any node has all of no data
-		if sub := ids.Subgroup(s + 1); !l.cfg.vacant(sub) {
-			sets[s] = placement.ReplicasOf(nodes, sub, l.cfg.Replicas)
-		}
+		sets[s] = placement.ReplicasOf(nodes, ids.Subgroup(s+1), l.cfg.Replicas)
 	}
 	return sets
 }

@@ -58,7 +58,7 @@ func (m *missingData) anyIn(t placement.Table) bool {
 func (m *missingData) assigned(t placement.Table) []bool {
 	want := make([]bool, len(m.ranges))
 	for sub := range want {
-		want[sub] = t.Stores(m.cfg.Self.Node, ids.Subgroup(sub)) && !m.cfg.vacant(ids.Subgroup(sub))
+		want[sub] = t.Stores(m.cfg.Self.Node, ids.Subgroup(sub))
 	}
 	return want
 }

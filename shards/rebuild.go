@@ -36,7 +36,6 @@ type rebuilder struct {
 
 	damage atomic.Pointer[error] // the first that was reported
 	stuck  atomic.Pointer[error] // why the latest passes have failed
-	ready  atomic.Bool           // the transfer is complete, and waits for FinishRebuild
 
 	source  ids.NodeID // the last peer asked in this pass
 	lastErr error      // of this pass
@@ -101,7 +100,7 @@ func (r *rebuilder) onFailed(source ids.NodeID, err error) {
 func (r *rebuilder) storesAllOfOurs(peer ids.NodeID) bool {
 	t := r.locator.current
 	for sub := range ids.Subgroup(r.cfg.subgroups()) {
-		if t.Stores(r.cfg.Self.Node, sub) && !t.Stores(peer, sub) && !r.cfg.vacant(sub) {
+		if t.Stores(r.cfg.Self.Node, sub) && !t.Stores(peer, sub) {
 			return false
 		}
 	}
@@ -113,12 +112,10 @@ func (r *rebuilder) storesAllOfOurs(peer ids.NodeID) bool {
 func (n *Node) tickRebuild() {
 	r := n.rebuilder
 	t := r.transfer.completed()
-	r.ready.Store(t != nil && n.view.isOpenWith(t.from))
 	switch f := n.fetcher.active; {
 	case t == nil:
 		r.askNextSource()
-	case r.ready.Load() && n.cfg.DeferRebuild:
-	case r.ready.Load(), f != nil && f.catchUp:
+	case n.view.isOpenWith(t.from), f != nil && f.catchUp:
 		n.restart(&StateReceivedError{})
 	case n.view.isOpen(): // the source has left the view, and lacks what followed
 		r.transfer.abort()
@@ -151,20 +148,6 @@ func (n *Node) Damage() (damage, stuck error) {
 func (n *Node) RetryRebuild() {
 	n.rebuilder.stuck.Store(nil)
 	n.post(n.rebuilder.retryNow)
-}
-
-// Rebuilt reports whether a rebuild waits for FinishRebuild; see Config.DeferRebuild.
-func (n *Node) Rebuilt() bool { return n.rebuilder.ready.Load() }
-
-// FinishRebuild stops the replica with a StateReceivedError if Rebuilt still holds, and reports
-// whether it did.
-func (n *Node) FinishRebuild() bool {
-	return n.askLoop(func() bool {
-		if n.tickRebuild(); n.Rebuilt() {
-			n.restart(&StateReceivedError{})
-		}
-		return n.Rebuilt()
-	})
 }
 
 // askLoop returns the result of fn, which runs on the event loop, or false if the replica stops

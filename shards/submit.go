@@ -123,7 +123,7 @@ func (n *Node) trySubmit(
 		return nil, retry, nil
 	}
 	o.counter++
-	call = &Call{counter: o.counter, latch: newLatch(), record: slot.Buf}
+	call = &Call{counter: o.counter, latch: newLatch()}
 	if corked {
 		call.corkedBy = n
 	}

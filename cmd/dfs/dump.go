@@ -76,7 +76,7 @@ In a cluster with more nodes than replicas, each group has its own log. Choose o
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print one JSON object per line")
-	cmd.Flags().Uint16Var(&group, "group", 0, "ID of the group; 0 is the root group")
+	cmd.Flags().Uint16Var(&group, "group", 1, "ID of the group; 0 is the root group, which holds no files")
 	cmd.Flags().Uint64Var(&from, "from", 0, "LSN of the first record to print")
 	cmd.Flags().IntVar(&count, "count", 1<<62, "how many records to print")
 	cmd.Flags().Lookup("count").DefValue = "all"

@@ -269,20 +269,9 @@ as the answer.`,
 	return cmd
 }
 
-// rootContents says what the log of the root group holds.
-func rootContents(r datadir.Recovered) string {
-	if r.Split {
-		return "the cluster's membership and layout"
-	}
-	return "all changes"
-}
-
 // recoveryEffect says what dfs node recover would give up.
 func recoveryEffect(r datadir.Recovered) string {
 	text := fmt.Sprintf("would reduce the cluster to %s", ids.Names(r.Remaining))
-	if !r.Quorum {
-		text += fmt.Sprintf("; node %d has %s up to %v", r.Node, rootContents(r), r.Upto)
-	}
 	lines := slices.Concat([]string{text}, recoveredGroups(r))
 	return strings.Join(lines, "\n") + "\nwould discard the changes that only the lost nodes have\n"
 }
@@ -310,7 +299,7 @@ func recoveredGroups(r datadir.Recovered) (lines []string) {
 // reportRecovery says what dfs node recover has done, what may be lost, and what to do next.
 func (e *env) reportRecovery(r datadir.Recovered, data string) {
 	if !r.Quorum {
-		e.say("node %d has %s up to %v; the cluster is now %s", r.Node, rootContents(r), r.Upto, ids.Names(r.Remaining))
+		e.say("the cluster is now %s", ids.Names(r.Remaining))
 	}
 	for _, line := range recoveredGroups(r) {
 		e.say("%s", line)

@@ -18,30 +18,23 @@ func (t *Tx) Backdated(sub ids.Subgroup, at, since hlc.Timestamp) Writer {
 	return &writer{t: t, committed: reader{x: t.x, sub: st, at: hlc.Latest}, at: since}
 }
 
-// Clear deletes the keys of a subgroup and their history, except for those that keep accepts. It
-// deletes at most limit rows of each table, and reports whether more may remain.
-func (t *Tx) Clear(sub ids.Subgroup, at hlc.Timestamp, limit int, keep func(key []byte) bool) (more bool) {
+// Clear deletes the keys of a subgroup and their history. It deletes at most limit rows of each
+// table, and reports whether more may remain.
+func (t *Tx) Clear(sub ids.Subgroup, at hlc.Timestamp, limit int) (more bool) {
 	w, count := t.Writer(sub, at), 0
 	t.touched(sub).rewritten = true
 	w.Scan(nil, nil, func(key, _ []byte) bool {
-		if !keep(key) {
-			w.DeleteUnversioned(key)
-			count++
-		}
+		w.DeleteUnversioned(key)
+		count++
 		return count < limit
 	})
 	more, count = count == limit, 0
 
 	lo, hi := historyRange(sub, nil, nil)
-	doomed := func(row []byte) bool {
-		return bytes.HasPrefix(row, lo) && !keep(appendUnescaped(nil, row[prefixLen:len(row)-historyEnd]))
-	}
-	t.out = slices.DeleteFunc(t.out, func(c Change) bool { return !c.Delete && doomed(c.Key) })
+	t.out = slices.DeleteFunc(t.out, func(c Change) bool { return !c.Delete && bytes.HasPrefix(c.Key, lo) })
 	t.x.each(lo, hi, func(row, _ []byte) bool {
-		if doomed(row) {
-			t.out = append(t.out, Change{Key: bytes.Clone(row), Delete: true})
-			count++
-		}
+		t.out = append(t.out, Change{Key: bytes.Clone(row), Delete: true})
+		count++
 		return count < limit
 	})
 	more, count = more || count == limit, 0

@@ -199,7 +199,7 @@ func TestGenerationsOfRewrittenHistory(t *testing.T) {
 	x, kv := churned(t)
 	for more := true; more; {
 		tx := x.Begin()
-		more = tx.Clear(1, 2000, 100, func([]byte) bool { return false })
+		more = tx.Clear(1, 2000, 100)
 		mustCommit(t, tx)
 	}
 	if kv.Len() != 1 {

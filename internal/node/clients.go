@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"crypto/ed25519"
 	"path"
 	"strings"
 	"sync/atomic"
@@ -63,11 +62,6 @@ func (b *clientBackend) View() clients.View {
 		v.Serving, v.InView = b.root.Serving(), *nodes
 	}
 	return v
-}
-
-// CheckNode implements clients.Backend.
-func (b *clientBackend) CheckNode(node ids.NodeID, key ed25519.PublicKey, certificate []byte) error {
-	return b.members.CheckNode(node, key, certificate)
 }
 
 // Placement implements clients.Backend.

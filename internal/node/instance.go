@@ -18,6 +18,7 @@ import (
 	"dfs/internal/leaf/retention"
 	"dfs/internal/linux/clock"
 	"dfs/internal/linux/sched"
+	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
 	"dfs/internal/node/rebalance"
@@ -37,7 +38,8 @@ type instance struct {
 	opts Options
 	log  *slog.Logger
 
-	tolerated error // see rootRepairs
+	tolerated error // see replicas.Repairs
+	isNew     bool  // the node started without a replica of any group but the root
 	served    bool  // set by serve
 	firstView sync.Once
 
@@ -46,7 +48,7 @@ type instance struct {
 	roster   *datadir.Roster
 	storage  *storage
 	engine   *shards.Node   // of the root group
-	root     *group.Replica // the same, for the router
+	root     *group.Replica // the same, with its index
 	router   *router.Router
 	registry *registry.Client
 	store    *fsstore.Store
@@ -69,17 +71,9 @@ type instance struct {
 	cleanup    cleanupStack
 }
 
-// open assembles the node without starting the engine. On failure it closes everything that it
-// opened. stop is called when a control request asks for a shutdown.
+// open assembles the node without starting the engine. The caller must run n.cleanup even if it fails.
+// stop is called when a control request asks for a shutdown.
 func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc) (err error) {
-	defer func() {
-		if err != nil {
-			if closeErr := n.cleanup.run(); closeErr != nil {
-				n.log.Warn("cleanup failed", "err", closeErr) // usually has the same cause as err
-			}
-			err = datadir.WithDiskHint(err, n.cfg.Data)
-		}
-	}()
 	if listener != nil {
 		n.cleanup.push("listener", func() error {
 			if n.fab != nil {
@@ -128,23 +122,12 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		n.cleanup.push("metrics", serveMetrics(metrics, &collector{status: n.api.status, requests: n.mounter.requests}))
 	}
 
-	n.storage = &storage{data: n.data, log: n.log}
-	sc := datadir.StorageConfig{Unreplicated: n.alone()}
-	if n.tolerated != nil {
-		sc.Store.Damaged, sc.Index.Damaged = true, true
-	} else if !n.opts.UpgradeState.blocksCalls() {
-		sc.VerifyBytes = startVerifyBytes
-	}
-	if err := n.storage.open(sc, &n.cleanup, func() bool { return n.mounter.inUse }); err != nil {
-		return err
-	}
-	lastView, err := n.openEngine()
+	lastView, err := n.openRoot()
 	if err != nil {
 		return err
 	}
-	if n.tolerated != nil {
-		n.engine.ReportDamage(n.tolerated)
-	}
+	groups, _ := datadir.Groups(n.data.Path) // the host reports the error
+	n.isNew = len(groups) == 0
 	n.attachComponents(lastView)
 	if err := n.connect(listener); err != nil {
 		return err
@@ -168,55 +151,47 @@ func (n *instance) openMembership() (err error) {
 	return n.data.ResetLostViewState(n.roster, n.log)
 }
 
-// openEngine recovers the engine from the log and the index. It returns the last installed view.
-func (n *instance) openEngine() (_ views.View, err error) {
-	files := &n.storage.root
-	durable := files.ViewState
-	if len(durable.View.Nodes) > 0 {
-		n.roster.Adopt(durable.View.Nodes)
+// engineConfig returns the settings that the engines of all groups share.
+func (n *instance) engineConfig() shards.Config {
+	return shards.Config{
+		Self: views.Member{Node: n.cfg.ID}, Replicas: config.MaxNodes,
+		Relay: shards.Relay(n.cfg.Relay), KeepSlow: n.cfg.KeepSlow,
+		CatchUp: time.Duration(n.cfg.CatchUp), MaxSkew: time.Duration(n.cfg.MaxSkew),
+		Physical: n.clock.Now, OnAhead: n.clock.Reach, Monotonic: sched.SinceBoot, Logger: n.log,
 	}
-	if n.storage.logLost && n.alone() {
-		return views.View{}, n.data.LogLostError(n.cfg.ID) // there is no peer to fetch it from
+}
+
+// openRoot recovers the replica of the root group from its log and its index. It returns the last
+// installed view.
+func (n *instance) openRoot() (_ views.View, err error) {
+	c, machine := n.engineConfig(), group.NewMachine(fsmachine.Machine{}, group.Root)
+	n.storage = &storage{data: n.data, log: n.log}
+	n.cleanup.push("storage", n.storage.Close)
+	if err := n.storage.open(&c, datadir.StorageConfig{Unreplicated: n.alone(), Damaged: n.tolerated != nil}); err != nil {
+		return views.View{}, err
 	}
-	machine := group.NewMachine(fsmachine.Machine{}, group.Root)
-	n.engine, err = shards.New(shards.Config{
-		Machine:       machine,
-		Self:          views.Member{Node: n.cfg.ID, Incarnation: n.data.Incarnation},
-		Nodes:         n.roster.Configured(),
-		Join:          n.data.Identity.Joins(),
-		Shards:        n.data.Shards,
-		Replicas:      n.data.Replicas,
-		Relay:         shards.Relay(n.cfg.Relay),
-		KeepSlow:      n.cfg.KeepSlow,
-		CatchUp:       time.Duration(n.cfg.CatchUp),
-		MaxSkew:       time.Duration(n.cfg.MaxSkew),
-		QuorumTimeout: time.Duration(n.cfg.Soft),
-
-		Log:         n.storage.vlog,
-		Index:       n.storage.index,
-		ViewState:   durable,
-		Floor:       files.SavedFloor,
-		LogLost:     n.storage.logLost,
-		NoOpenFiles: !n.opts.UpgradeState.hasMount(),
-
-		NewTransferTarget: n.data.BeginTransfer,
-		DeferRebuild:      true,
-		Checkpoint:        n.storage.checkpoint,
-		SaveState:         files.View.Save,
-		SaveFloor:         files.Floor.Save,
-		Disk:              n.storage.space.Disk,
-		OnView:            n.onView,
-		OnNodes:           n.members.OnConfigChanged,
-
-		Physical:  n.clock.Now,
-		OnAhead:   n.clock.Reach,
-		Monotonic: sched.SinceBoot,
-		Logger:    n.log,
+	last := c.ViewState.View
+	if len(last.Nodes) > 0 {
+		n.roster.Adopt(last.Nodes)
+	}
+	if c.LogLost && n.alone() {
+		return last, n.data.LogLostError(n.cfg.ID) // there is no peer to fetch it from
+	}
+	c.Machine, c.Nodes, c.Join = machine, n.roster.Configured(), n.data.Identity.Joins()
+	c.QuorumTimeout, c.NoOpenFiles = time.Duration(n.cfg.Soft), !n.opts.UpgradeState.hasMount()
+	c.OnView, c.OnNodes = n.onView, n.members.OnConfigChanged
+	if n.engine, err = shards.New(c); err != nil {
+		return last, err
+	}
+	if n.tolerated != nil {
+		n.engine.ReportDamage(n.tolerated)
+	}
+	n.root = group.NewReplica(machine, n.engine, c.Index)
+	n.cleanup.push("root group", func() error {
+		n.root.Close()
+		return nil
 	})
-	if err == nil {
-		n.root = group.NewReplica(machine, n.engine, n.storage.index)
-	}
-	return durable.View, err
+	return last, nil
 }
 
 // openRouter creates the router and the registry on top of the root group.
@@ -235,35 +210,43 @@ func (n *instance) openRouter() {
 	n.mux = mux.New(n.cfg.ID, n.data.Incarnation, n.engine.Events(), fabric.Events{
 		Up: n.router.OnUp, Down: func(p ids.NodeID, _ error) { n.router.OnDown(p) }, Message: n.router.OnMessage,
 	})
-	n.router.Attach(n.root)
-	n.cleanup.push("root group", func() error {
-		if !n.mounter.inUse {
-			n.root.Close()
-		}
-		return nil
-	})
 	n.engine.OnApply(func(_ ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
-		if group.IsPut(op) {
+		if _, ok := group.PutKey(op); ok {
 			n.registry.Notify()
 		}
 	})
 }
 
-// openHost creates the host of the other groups, whose engines are configured like the root's.
+// openHost creates the host of the other groups.
 func (n *instance) openHost() {
+	verifyBytes := int64(startVerifyBytes)
+	if n.opts.UpgradeState.hasMount() { // the applications are waiting
+		verifyBytes = 0
+	}
 	n.host = replicas.New(replicas.Config{
-		Self: n.cfg.ID, Store: replicas.OnDisk(n.data, n.storage.disk, n.log),
-		Mux: n.mux, Registry: n.registry, Logger: n.log,
+		Self: n.cfg.ID, Store: replicas.OnDisk(n.data, n.storage.disk, verifyBytes, n.log),
+		Mux: n.mux, Registry: n.registry, Logger: n.log, Engine: n.engineConfig(),
 		Removed: func(node ids.NodeID) bool { return !slices.Contains(n.engine.Members(), node) },
 		Mark:    n.placement.Mark, Revive: n.placement.Revive,
 		Application: fsmachine.Machine{}, Address: n.roster.Address, Attach: n.router.Attach, Detach: n.router.Detach,
-		Engine: shards.Config{
-			Relay: shards.Relay(n.cfg.Relay), KeepSlow: n.cfg.KeepSlow,
-			CatchUp: time.Duration(n.cfg.CatchUp), MaxSkew: time.Duration(n.cfg.MaxSkew),
-			Physical: n.clock.Now, OnAhead: n.clock.Reach, Monotonic: sched.SinceBoot,
-		},
+		Alone: n.alone, OnFailure: n.onReplicaFailure,
+		OnUnreadable: func(err error) { n.engine.Abandon(&fencedError{err}) },
+	})
+	n.host.OnStart(func(r *replicas.Replica) func(context.Context) {
+		r.Engine.SetPinSource(func() retention.Pins { return n.store.Pins(r.Storage.Space.NearlyFull()) })
+		if r.Storage.LogLost {
+			n.onReplicaFailure(r.ID, r.Dir.LogLostError(n.cfg.ID))
+		}
+		return nil
 	})
 	n.api.host = n.host
+}
+
+// onReplicaFailure stops a node without peers; see groupError.
+func (n *instance) onReplicaFailure(g ids.Group, err error) {
+	if n.alone() {
+		n.engine.Abandon(&groupError{n.withCorruptionHint(err, &n.data.GroupDir(g).Dir)})
+	}
 }
 
 // openStore creates the mount's access to the groups.
@@ -282,9 +265,7 @@ func (n *instance) openStore() {
 		Router: n.router, Self: n.cfg.ID, Incarnation: incarnation, Shards: n.data.Shards,
 		Clock: n.clock, Cluster: c,
 	})
-	n.engine.SetPinSource(func() retention.Pins { return n.store.Pins(n.storage.space.NearlyFull()) })
 	n.mounter.store, n.locks.store = n.store, n.store
-	n.mounter.storeErr = n.storage.failure
 	n.store.Watch(n.locks.fenceIfRevoked)
 }
 
@@ -293,7 +274,7 @@ func (n *instance) attachComponents(lastView views.View) {
 	n.openRouter()
 	n.openPlacement()
 	n.openHost()
-	n.members.Attach(n.engine, n.storage.index)
+	n.members.Attach(n.root, n.registry)
 
 	n.locks = &lockReaper{
 		self:       views.Member{Node: n.cfg.ID, Incarnation: n.data.Incarnation},
@@ -309,7 +290,7 @@ func (n *instance) attachComponents(lastView views.View) {
 	n.openHub()
 
 	n.upgrader = &upgrader{
-		reload: n.opts.Reload, engine: n.engine, index: n.storage.index, dir: n.data.Path,
+		reload: n.opts.Reload, engine: n.engine, index: n.storage.Index, dir: n.data.Path,
 		host: n.host,
 	}
 	n.api.storage, n.api.engine = n.storage, n.engine
@@ -317,8 +298,10 @@ func (n *instance) attachComponents(lastView views.View) {
 
 // connect takes over an inherited mount and creates the fabric. Neither is started yet.
 func (n *instance) connect(listener net.Listener) (err error) {
-	if err := n.mounter.takeOver(); err != nil {
-		return err
+	if !n.opts.UpgradeState.isHeld() {
+		if err := n.mounter.takeOver(); err != nil {
+			return err
+		}
 	}
 	if n.fab, err = n.members.Connect(listener, n.mux.Events()); err != nil {
 		return err

@@ -10,8 +10,6 @@ import (
 	"dfs/fusefs"
 	"dfs/internal/api/control"
 	"dfs/internal/node/config"
-	"dfs/shards"
-	"dfs/shards/group"
 )
 
 // limitMemory sets the Go runtime's soft memory limit, unless GOMEMLIMIT is set.
@@ -36,15 +34,6 @@ func adjustMemoryLimit(base config.Size, server *fusefs.Server) {
 		base += config.Size(pinned * bytesPerInode)
 	}
 	limitMemory(base, os.Getenv)
-}
-
-// idleRings returns the size of the root group's rings once its subgroups have begun to leave it.
-// The Go runtime counts them against the memory limit, although their pages then stay untouched.
-func idleRings(root *group.Replica) config.Size {
-	if root.AcceptsBare() {
-		return 0
-	}
-	return config.Size(shards.DefaultRingMemory(len(root.Engine.Members())))
 }
 
 // memoryUsage returns the memory usage of this process.

@@ -29,7 +29,6 @@ type mounter struct {
 	log      *slog.Logger
 	watchdog bool           // see Options.Watchdog
 	store    *fsstore.Store // set once the engine is open
-	storeErr func() error   // of the root group; set with store
 	overview func(context.Context) (*control.Overview, error)
 	watch    func(context.Context, mountcall.WatchRequest, ids.Ino) (mountcall.WatchReply, error)
 
@@ -37,11 +36,7 @@ type mounter struct {
 	inherited *fusefs.Server                // taken over from previous and not yet resumed
 	mounted   atomic.Pointer[fusefs.Server] // the latest mount
 
-	suspended bool // the mount waits for the next incarnation; see suspendMount
-
-	// inUse is set if a detached mount still has open files. It serves their reads until the
-	// process exits, so the log and the index must stay open.
-	inUse bool
+	paused bool // the mount waits for the next incarnation; see instance.pauseForRepair
 }
 
 // mount mounts the filesystem. It returns nil if no mount point is configured.
@@ -75,7 +70,7 @@ func (m *mounter) mountConfig() fusefs.Config {
 		},
 	}
 	if m.store != nil {
-		c.Store, c.StoreErr, c.Purger = m.store, m.storeErr, purge.Client{Router: m.store.Router}
+		c.Store, c.StoreErr, c.Purger = m.store, m.store.Err, purge.Client{Router: m.store.Router}
 	}
 	return c
 }
@@ -98,9 +93,8 @@ func (m *mounter) cacheTimeout() time.Duration {
 	return time.Duration(m.cfg.Cache)
 }
 
-// unmount removes the mount. A busy mount is detached, and serves its open files until they are
-// closed or the process exits. After a failure it is aborted instead: it cannot be served, and the
-// next incarnation must reopen the log and the index.
+// unmount removes the mount. A busy mount is detached. After a failure it is aborted instead, because
+// the node cannot serve the requests that an unmount would wait for.
 func (m *mounter) unmount(server *fusefs.Server, failed bool) {
 	if server == nil {
 		return
@@ -111,7 +105,6 @@ func (m *mounter) unmount(server *fusefs.Server, failed bool) {
 		err = server.Abort()
 	} else if err = server.Unmount(false); errors.Is(err, errs.Busy) {
 		m.log.Warn("the mount is in use; detaching it", "mount", m.cfg.Mount, "reason", err)
-		m.inUse = true
 		err = server.Unmount(true)
 	}
 	if err != nil {
@@ -130,7 +123,6 @@ func (m *mounter) unmountIfIdle(server *fusefs.Server) error {
 		return hint.Add(err, "list the processes that use it: fuser -vm %s", hint.Quote(m.cfg.Mount))
 	}
 	m.log.Warn("leaving though the mount is in use", "mount", m.cfg.Mount, "reason", err)
-	m.inUse = true
 	return nil
 }
 
@@ -142,36 +134,18 @@ func (m *mounter) requests() []fusefs.RequestCount {
 	return nil
 }
 
-// takeOver adopts the mount of a live upgrade, if any. It must be called before the engine starts.
-func (m *mounter) takeOver() error {
-	if m.previous == nil || m.previous.mount == nil {
+// takeOver adopts the mount of the previous incarnation, if any. If that fails, the node later creates a
+// new one.
+func (m *mounter) takeOver() (err error) {
+	if !m.previous.hasMount() {
 		return nil
 	}
-	h := m.previous.mount
+	h := *m.previous.mount
 	m.previous.mount = nil
-	return m.inherit(h)
-}
-
-// unpark adopts the parked mount, if any. The node must be in a view. It fails like parkedMount.take.
-func (m *mounter) unpark(ctx context.Context) error {
-	if !m.previous.isParked() {
+	if m.inherited, err = fusefs.TakeOver(m.mountConfig(), h); err == nil {
 		return nil
 	}
-	h, err := m.previous.parked.take(ctx)
-	if err != nil {
-		return err
-	}
-	return m.inherit(h)
-}
-
-// inherit adopts a mount. If h is nil or adoption fails, the node later creates a new one.
-func (m *mounter) inherit(h *fusefs.Handover) (err error) {
-	if h != nil {
-		if m.inherited, err = fusefs.TakeOver(m.mountConfig(), *h); err == nil {
-			return nil
-		}
-		m.log.Error("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount, "err", err)
-	}
+	m.log.Error("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount, "err", err)
 	m.previous.close()
 	m.store.SetIncarnation(m.data.Incarnation)
 	return m.cover()

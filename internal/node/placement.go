@@ -31,7 +31,7 @@ func (n *instance) locals() (all []rebalance.Local) {
 			all = append(all, rebalance.Local{Replica: r, LogBytes: bytes, Logged: int64(log.End())})
 		}
 	}
-	add(n.root, n.storage.vlog)
+	add(n.root, n.storage.Log)
 	for _, r := range n.host.Replicas() {
 		add(r.Replica, r.Storage.Log)
 	}

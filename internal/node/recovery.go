@@ -31,7 +31,7 @@ func (n *instance) finishRecovery(ctx context.Context, gap hlc.Gap) error {
 	if err := n.apply(ctx, "note the gap in history", ids.Namespace, missed.Encode()); err != nil {
 		return err
 	}
-	if !n.router.Direct() { // a single log cannot have a name without the writes that preceded a later change
+	if groups, _ := n.router.Owners(); len(groups) > 1 { // a single log cannot have a name without the writes that preceded a later change
 		if err := n.markUnwrittenFiles(ctx, gap); err != nil {
 			return err
 		}

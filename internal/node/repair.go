@@ -6,83 +6,69 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/node/datadir"
-	"dfs/shards"
+	"dfs/internal/node/replicas"
 )
 
-// damageError ends an incarnation whose replica of the root group cannot start, has lost the end of
-// its log, or has an index that has failed.
-type damageError struct {
-	error
-	inIndex  bool
-	detached bool // the end of the log was removed or replaced
-	alone    bool // the node has no peers
-	served   bool // the incarnation has served
+// The replica of the root group lives as long as the incarnation of its node, because the other nodes
+// learn that incarnation from the views of the root group. To repair that replica, the node therefore
+// starts a new incarnation. The mount does not depend on the root group, so it is paused and handed to
+// the new incarnation as in a live upgrade.
 
-	state   *UpgradeState  // with the parked mount, or nil
-	standIn *standInConfig // nil if there can be none
+// rootFailure ends an incarnation whose replica of the root group needs a repair.
+type rootFailure struct {
+	replicas.Failure
+	detached bool          // the end of the log was removed or replaced
+	state    *UpgradeState // with the paused mount, or nil
 }
 
-func (d *damageError) Unwrap() error { return d.error }
+func (f *rootFailure) Error() string { return f.Cause.Error() }
+func (f *rootFailure) Unwrap() error { return f.Cause }
 
-// rootRepairs remembers what the node has tried against damage to its replica of the root group. It
-// rebuilds the index from the checkpoint, then without it, and then the whole replica from the peers.
-// After that it assumes a bad disk.
-type rootRepairs struct {
-	rebuilds int // of the index
-	setAside bool
-	// tolerated is damage to an index that nothing can replace. The node serves with that index, because
-	// most of it is readable, and reports the damage.
-	tolerated error
-}
-
-// repair prepares the data directory for the next incarnation, after one that has ended with cause. It
-// returns the error with which the node must stop instead, which is cause if that is not damage.
-func (r *rootRepairs) repair(data string, cause error, log *slog.Logger) error {
-	var differs *shards.StateError
-	var damage *damageError
-	switch {
-	case errors.As(cause, &differs) && differs.Replayed:
-		return setAside(data, cause)
-	case errors.As(cause, &differs):
-		return datadir.DiscardIndex(data, 0)
-	case !errors.As(cause, &damage):
-		return cause
+// rootFailure returns the failure of the root group's replica that has caused err, or nil if there is no
+// such failure or no repair could help.
+func (n *instance) rootFailure(err error) *rootFailure {
+	if err == nil || n.storage == nil || errors.As(err, new(*groupError)) || n.data.CheckInPlace() != nil {
+		return nil
 	}
-	if damage.detached { // no sign of a bad disk, or of an earlier repair that has failed
-		*r = rootRepairs{}
+	f := &rootFailure{detached: n.engine != nil && n.storage.Log.CheckOpenFiles() != nil}
+	f.Failure = replicas.Failure{
+		Cause: n.withCorruptionHint(err, n.data), IndexDamaged: n.storage.IndexDamaged() && !f.detached,
+		Sole: n.alone(), Served: n.served,
 	}
-	if damage.inIndex && r.rebuilds < 2 {
-		keep := datadir.AnyCheckpoint
-		if r.rebuilds > 0 {
-			keep = 0
-		}
-		switch err := datadir.RemoveIndex(data, keep); {
-		case !errors.Is(err, datadir.ErrIndexNeeded):
-			log.Error("the index is damaged; rebuilding it from the log", "err", cause)
-			r.rebuilds, r.tolerated = r.rebuilds+1, nil
-			return err
-		case damage.alone && (r.tolerated == nil || damage.served):
-			r.tolerated = errs.Wrap(errs.Corrupt, cause, "%v", datadir.ErrIndexNeeded)
-			return nil
-		case damage.alone: // the start itself needs the damaged part
-			err := errs.Wrap(errs.Corrupt, cause, "%v, and there is no other replica", datadir.ErrIndexNeeded)
-			return hint.Add(err, "restore %s from a backup, and keep the damaged directory: "+
-				"dfs has deleted nothing in it", hint.Quote(data))
-		}
-	}
-	if damage.alone || r.setAside {
-		return cause
-	}
-	log.Error("the replica is damaged; rebuilding it from the other nodes", "err", cause)
-	r.setAside, r.tolerated = true, nil
-	return setAside(data, cause)
-}
-
-// setAside makes the next incarnation fetch everything from the peers.
-func setAside(data string, cause error) error {
-	if failed := datadir.SetAside(data); failed != nil {
-		return hint.Add(errs.New(errs.Corrupt, "%v; %v", cause, failed), "%s", hint.Of(failed))
+	if unreadable := n.engine == nil && errors.Is(err, errs.Corrupt); unreadable || f.detached || f.Repairable() {
+		return f
 	}
 	return nil
 }
+
+// rootRepairs remembers what the node has tried for its replica of the root group. If replicas.Repairs has
+// no remedy, it fetches the replica from the peers, once. After that it assumes a bad disk.
+type rootRepairs struct {
+	replicas.Repairs
+	setAside bool
+}
+
+// repair prepares the data directory for the next incarnation, or returns the error with which the node
+// must stop instead.
+func (r *rootRepairs) repair(data string, f *rootFailure, log *slog.Logger) error {
+	if f.detached { // no sign of a bad disk, or of an earlier repair that has failed
+		*r = rootRepairs{}
+	}
+	files := replicas.FilesAt(data)
+	err := r.Repair(files, f.Failure, log)
+	if err == nil || !f.detached && !errors.Is(err, errs.Corrupt) || f.Sole || r.setAside {
+		return err
+	}
+	log.Error("the replica is damaged; rebuilding it from the other nodes", "err", f.Cause)
+	r.setAside, r.Tolerated = true, nil
+	if failed := files.Discard(); failed != nil {
+		return hint.Add(errs.New(errs.Corrupt, "%v; %v", f.Cause, failed), "%s", hint.Of(failed))
+	}
+	return nil
+}
+
+// groupError ends a node without peers whose replica of a group has failed. No other replica can serve
+// the group's files, so the mount would block for ever.
+type groupError struct{ error }
+
+func (e *groupError) Unwrap() error { return e.error }

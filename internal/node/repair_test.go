@@ -26,6 +26,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/replicas"
 	"dfs/nvm"
 	"dfs/shards"
 	"dfs/tests/testenv"
@@ -83,68 +84,50 @@ func flipTables(t *testing.T, tables []string, every int) {
 	}
 }
 
+// filesOf returns the directory of the replica that holds the files.
+func filesOf(c Config) string { return filepath.Join(c.Data, "groups", "1") }
+
 func tablesOf(c Config) []string {
-	tables, _ := filepath.Glob(filepath.Join(c.Data, "index", "*.sst"))
+	tables, _ := filepath.Glob(filepath.Join(filesOf(c), "index", "*.sst"))
 	return tables
 }
 
-// When a read finds the index corrupt, no call fails, and open files stay valid. Only a lock, which
-// the node might lose meanwhile, costs the applications their mount.
+// When a read finds the only index corrupt, no call fails, and open files and locks stay valid.
 func TestIndexRebuildWhileServing(t *testing.T) {
 	c := mountConfig(t)
 	names := fill(t, c)
-	for _, locked := range []bool{false, true} {
-		l := startNode(t, c)
-		f, err := os.OpenFile(names[0], os.O_RDWR, 0)
-		must(t, err)
-		defer f.Close()
-		if locked {
-			must(t, syscall.Flock(int(f.Fd()), syscall.LOCK_EX))
-		}
-		before := incarnationOf(t, c)
-		flipTables(t, tablesOf(c), 1000)
-		if locked {
-			for _, name := range names {
-				_, _ = os.ReadFile(name) // one of these meets the damage, unless background work already has
-			}
-			for repaired := false; !repaired; {
-				select {
-				case <-l.serves:
-					if incarnationOf(t, c) != before { // then the old mount is gone
-						_, err := os.Stat(names[0])
-						repaired = err == nil
-					}
-				case <-time.After(time.Minute):
-					t.Fatal("the node does not serve again")
-				}
-			}
-			if f.Sync() == nil {
-				t.Error("the mount has outlived the repair with a lock")
-			}
-		} else {
-			checkFiles(t, names)
-			_, err := f.WriteString(names[0])
-			must(t, errors.Join(err, f.Sync()))
-		}
-		if checkFiles(t, names); incarnationOf(t, c) == before {
-			t.Error("no read has met the damage")
-		}
-		f.Close()
-		l.release()
+	l := startNode(t, c)
+	f, err := os.OpenFile(names[0], os.O_RDWR, 0)
+	must(t, err)
+	defer f.Close()
+	must(t, syscall.Flock(int(f.Fd()), syscall.LOCK_EX))
+	before := incarnationOf(t, filesOf(c))
+	flipTables(t, tablesOf(c), 1000)
+	checkFiles(t, names)
+	_, err = f.WriteString(names[0])
+	if must(t, errors.Join(err, f.Sync())); incarnationOf(t, filesOf(c)) == before {
+		t.Error("no read has met the damage")
 	}
+	other, err := os.Open(names[0])
+	must(t, err)
+	if err := syscall.Flock(int(other.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); !errors.Is(err, syscall.EWOULDBLOCK) {
+		t.Errorf("taking the lock after the repair: %v", err)
+	}
+	must(t, errors.Join(other.Close(), f.Close()))
+	l.release()
 }
 
-func incarnationOf(t *testing.T, c Config) string {
-	text, err := os.ReadFile(filepath.Join(c.Data, "incarnation"))
+func incarnationOf(t *testing.T, replica string) string {
+	text, err := os.ReadFile(filepath.Join(replica, "incarnation"))
 	must(t, err)
 	return string(text)
 }
 
-// dropOldRecords compacts the log of a stopped node as garbage collection does after a week, and
+// dropOldRecords compacts a log of a stopped node as garbage collection does after a week, and
 // writes the checkpoint that goes with that.
-func dropOldRecords(t *testing.T, c Config) {
+func dropOldRecords(t *testing.T, c Config, replica string) {
 	withLog := func(fn func(*versionlog.Log) error) {
-		dir, err := nvm.OpenOS(filepath.Join(c.Data, "segments"))
+		dir, err := nvm.OpenOS(filepath.Join(replica, "segments"))
 		must(t, err)
 		log, err := versionlog.Open(versionlog.Config{Dir: dir})
 		must(t, err)
@@ -158,17 +141,17 @@ func dropOldRecords(t *testing.T, c Config) {
 	c.Mount = ""
 	startNode(t, c).shutdown()
 	withLog(func(log *versionlog.Log) error {
-		kv, err := index.OpenPebble(filepath.Join(c.Data, "index"), index.PebbleConfig{})
+		kv, err := index.OpenPebble(filepath.Join(replica, "index"), index.PebbleConfig{})
 		must(t, err)
 		must(t, kv.Compact(t.Context())) // the next starts will not replace the tables
-		commit, err := datadir.WriteCheckpoint(c.Data, kv)
+		commit, err := datadir.WriteCheckpoint(replica, kv)
 		must(t, err)
 		last, _ := log.Last()
 		_, _, err = log.Compact(0, versionlog.CompactOptions{
 			Live: func(versionlog.LSN) bool { return true }, Throttle: func(int) error { return nil },
 			Sparse: true, Force: true,
 		})
-		return errors.Join(err, kv.Close(), commit(last), datadir.CheckReplay(c.Data, log, datadir.AnyCheckpoint))
+		return errors.Join(err, kv.Close(), commit(last), datadir.CheckReplay(replica, log, datadir.AnyCheckpoint))
 	})
 }
 
@@ -204,7 +187,7 @@ func TestOnlyIndexIsKept(t *testing.T) {
 		must(t, unix.Setxattr(names[0], fmt.Sprintf("user.%02d", i), value, 0))
 	}
 	l.release()
-	dropOldRecords(t, c)
+	dropOldRecords(t, c, filesOf(c))
 	tables := tablesOf(c)
 	checkReport := func(finder string) {
 		st, err := control.GetStatus(t.Context(), c.Data)
@@ -215,7 +198,7 @@ func TestOnlyIndexIsKept(t *testing.T) {
 
 	l = startNode(t, c)
 	overwrite(t, tables, intact, rotten)
-	_, scrubErr := control.ScrubReplica.Call(t.Context(), c.Data, control.ScrubRequest{Part: scrubIndex})
+	_, scrubErr := control.ScrubReplica.Call(t.Context(), c.Data, control.ScrubRequest{Group: 1, Part: scrubIndex})
 	must(t, scrubErr)
 	checkReport("scrub")
 	l.release()
@@ -273,18 +256,22 @@ func TestRepairDeletesNothing(t *testing.T) {
 	defer unix.Unmount(disk, unix.MNT_DETACH)
 	must(t, os.Mkdir(c.Mount, 0o700))
 	names := fill(t, c)
-	dropOldRecords(t, c)
+	dropOldRecords(t, c, c.Data)
+	tablesOf := func(c Config) []string {
+		tables, _ := filepath.Glob(filepath.Join(c.Data, "index", "*.sst"))
+		return tables
+	}
 	tables := tablesOf(c)
-	flipTables(t, tables, 1000)
+	flipTables(t, tables, 100)
 	want := inodesIn(t, c.Data)
-	repair := func(cause error) error {
-		err := new(rootRepairs).repair(c.Data, cause, slog.New(slog.DiscardHandler))
+	repair := func(f replicas.Failure) error {
+		err := new(rootRepairs).repair(c.Data, &rootFailure{Failure: f}, slog.New(slog.DiscardHandler))
 		if !maps.Equal(inodesIn(t, c.Data), want) {
-			t.Fatalf("the repair of %q has deleted files", cause)
+			t.Fatalf("the repair of %q has deleted files", f.Cause)
 		}
 		return err
 	}
-	damage := &damageError{error: errs.Corrupt, inIndex: true}
+	damage := replicas.Failure{Cause: errs.Corrupt, IndexDamaged: true}
 
 	total, free, err := datadir.StatDisk(disk)
 	tight := fmt.Sprint("size=", total-free+datadir.IndexReserve)
@@ -299,19 +286,18 @@ func TestRepairDeletesNothing(t *testing.T) {
 	if out, failed := exec.Command("sh", "-ec", command).CombinedOutput(); failed != nil || command == "" {
 		t.Fatalf("%v, hint %q: %v, %s", err, hint.Of(err), failed, out)
 	}
-	flipTables(t, tables, 1000)
+	flipTables(t, tables, 100)
 	l := startNode(t, c)
 	checkFiles(t, names)
 	l.release()
 
 	want = inodesIn(t, c.Data)
-	if must(t, repair(&shards.StateError{})); len(tablesOf(c)) > 0 {
+	if must(t, repair(replicas.Failure{Cause: &shards.StateError{}})); len(tablesOf(c)) > 0 {
 		t.Error("an index that differs from those of the peers is still in use")
 	}
 }
 
-// The mount also survives if only a state transfer can replace the index, which takes two more
-// incarnations.
+// The mount also survives if only a state transfer can replace the index.
 func TestMountSurvivesStateTransfer(t *testing.T) {
 	mount := mountConfig(t).Mount
 	cluster := newMovingCluster(t, 3)
@@ -323,7 +309,7 @@ func TestMountSurvivesStateTransfer(t *testing.T) {
 	for id, config := range cluster.config {
 		cluster.awaitSettled()
 		cluster.stop(id)
-		dropOldRecords(t, *config)
+		dropOldRecords(t, *config, filesOf(*config))
 		cluster.start(id)
 	}
 	cluster.awaitSettled()
@@ -332,17 +318,17 @@ func TestMountSurvivesStateTransfer(t *testing.T) {
 	f, err := os.OpenFile(names[0], os.O_RDWR, 0)
 	must(t, err)
 	defer f.Close()
-	before := incarnationOf(t, c)
+	before := incarnationOf(t, filesOf(c))
 	flipTables(t, tablesOf(c), 1000)
 	checkFiles(t, names)
 	_, err = f.WriteString(names[0])
-	if must(t, errors.Join(err, f.Sync(), f.Close())); incarnationOf(t, c) == before {
+	if must(t, errors.Join(err, f.Sync(), f.Close())); incarnationOf(t, filesOf(c)) == before {
 		t.Error("no read has met the damage")
 	}
 	l.release()
 }
 
-// A node rebuilds an index that is removed while it runs. Calls wait for that, unless their process is
+// A node rebuilds an index of the root group that is removed while it runs. Calls wait for that, unless their process is
 // killed or interrupted, or the mount is soft.
 func TestCallsDuringIndexRebuild(t *testing.T) {
 	if os.Geteuid() != 0 {
@@ -404,6 +390,15 @@ func awaitCall(t *testing.T, pid int) {
 	})
 }
 
+func eventually(t *testing.T, what string, ok func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(nodeTimeout); !ok(); time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("timed out waiting until %s", what)
+		}
+	}
+}
+
 func await[T any](t *testing.T, what string, c <-chan T) (v T) {
 	t.Helper()
 	select {
@@ -424,7 +419,7 @@ func TestSyncWithoutLog(t *testing.T) {
 	f, err := os.Create(filepath.Join(c.Mount, "file"))
 	must(t, err)
 	defer f.Close()
-	must(t, errors.Join(f.Sync(), os.Rename(filepath.Join(c.Data, "segments"), filepath.Join(c.Data, "away"))))
+	must(t, errors.Join(f.Sync(), os.Rename(filepath.Join(filesOf(c), "segments"), filepath.Join(c.Data, "away"))))
 	if _, err := f.WriteString("lost"); err == nil && f.Sync() == nil {
 		t.Error("fsync has succeeded")
 	}
@@ -433,7 +428,7 @@ func TestSyncWithoutLog(t *testing.T) {
 	}
 }
 
-// A node with peers keeps its mount when a sync finds the log gone.
+// A node with peers keeps its mount when the log of any group is gone.
 func TestMountSurvivesRemovedLog(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.Unavailable(t, "aborting a busy mount requires root")
@@ -444,26 +439,30 @@ func TestMountSurvivesRemovedLog(t *testing.T) {
 	c := *cluster.config[1]
 	c.Mount = mount
 	l := startNode(t, c)
-	await(t, "the first incarnation", l.serves)
 	name := filepath.Join(mount, "file")
 	must(t, os.WriteFile(name, []byte(name), 0o600))
 	f, err := os.OpenFile(name, os.O_WRONLY, 0)
 	must(t, err)
 	defer f.Close()
-	must(t, errors.Join(f.Sync(), os.Rename(filepath.Join(c.Data, "segments"), filepath.Join(t.TempDir(), "away"))))
-	// A change by another node gives this one a record to sync. It may fail with the view.
-	_, _ = control.SetPolicy.Call(t.Context(), cluster.config[2].Data, control.Policy{All: time.Hour})
-	await(t, "the second incarnation", l.serves)
-	_, err = f.WriteString(name)
-	must(t, errors.Join(err, f.Sync(), f.Close()))
-	checkFiles(t, []string{name})
+	for _, replica := range []string{c.Data, filesOf(c)} {
+		cluster.awaitSettled()
+		before := incarnationOf(t, replica)
+		must(t, errors.Join(f.Sync(), os.Rename(filepath.Join(replica, "segments"), filepath.Join(t.TempDir(), "away"))))
+		eventually(t, "the replica has restarted", func() bool {
+			_, err := f.WriteAt([]byte(name), 0)
+			must(t, errors.Join(err, f.Sync()))
+			return incarnationOf(t, replica) != before
+		})
+		checkFiles(t, []string{name})
+	}
+	must(t, f.Close())
 	l.release()
 }
 
 // Damage that returns after a rebuild means a bad disk, but a log that is removed again does not.
 func TestRepeatedDamage(t *testing.T) {
 	for _, detached := range []bool{false, true} {
-		repairs, damage := rootRepairs{setAside: true}, &damageError{error: errs.Corrupt, detached: detached}
+		repairs, damage := rootRepairs{setAside: true}, &rootFailure{Failure: replicas.Failure{Cause: errs.Corrupt}, detached: detached}
 		if err := repairs.repair(t.TempDir(), damage, slog.New(slog.DiscardHandler)); (err == nil) != detached {
 			t.Errorf("detached %v: %v", detached, err)
 		}
@@ -473,7 +472,7 @@ func TestRepeatedDamage(t *testing.T) {
 // A node without peers stops if its log or its data directory is removed, even if it has nothing to sync.
 func TestFilesRemovedUnderOnlyNode(t *testing.T) {
 	c := Config{Data: filepath.Join(t.TempDir(), "data")}
-	for _, path := range []string{c.Data, filepath.Join(c.Data, "segments")} {
+	for _, path := range []string{c.Data, filepath.Join(c.Data, "segments"), filepath.Join(filesOf(c), "segments")} {
 		l := startNode(t, c)
 		must(t, os.Rename(path, path+".away"))
 		if err := await(t, "the node to stop", l.ended); err == nil || !strings.Contains(err.Error(), path) {

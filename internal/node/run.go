@@ -86,49 +86,32 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 			}
 		}
 		began := time.Now()
-		err := runIncarnation(ctx, c, o, repairs.tolerated)
+		err := runIncarnation(ctx, c, o, repairs.Tolerated)
 		if time.Since(began) > stableAfter {
 			repairs, restarts = rootRepairs{}, 0
 		}
-		if !o.UpgradeState.outlives(err) {
+		var failure *rootFailure
+		if !errors.As(err, &failure) || !o.UpgradeState.isHeld() { // a held mount outlasts several repairs
 			o.UpgradeState.close()
 			o.UpgradeState = nil
 		}
-		if damage := (*damageError)(nil); errors.As(err, &damage) && o.UpgradeState == nil {
-			o.UpgradeState = damage.state.withStandIn(damage.standIn)
-		}
-		var cut *shards.TruncateError
 		var upgrade *upgradeError
 		switch {
-		case errors.As(err, &upgrade) && upgrade.rebuilt:
-			o.UpgradeState = upgrade.state.withStandIn(upgrade.standIn)
-			if err := datadir.InstallTransfer(c.Data); err != nil {
-				return err
-			}
 		case errors.As(err, &upgrade):
 			o.UpgradeState, restarts = upgrade.state, 0
 			o.Ready = onceReady(ready)
 			err := o.exec(ctx, c)
 			o.logger(c).Error("live upgrade failed; continuing with the old binary", "err", err)
-		case err == nil, ctx.Err() != nil:
+		case failure != nil:
+			o.UpgradeState = cmp.Or(failure.state, o.UpgradeState)
+			if ctx.Err() == nil {
+				err = repairs.repair(c.Data, failure, o.logger(c).With("node", c.ID))
+			}
+			if err != nil {
+				return err
+			}
+		case ctx.Err() != nil || !errors.As(err, new(*fencedError)): // a fenced node restarts with a new mount
 			return err
-		case errors.As(err, &cut):
-			if err := datadir.TruncateLog(c.Data, cut); err != nil {
-				return errs.Wrap(errs.KindOf(err), err, "truncate the log after version %v", cut.After)
-			}
-		case errors.As(err, new(*fencedError)): // restart with a new mount
-		case errors.As(err, new(*shards.StateReceivedError)):
-			if err := datadir.InstallTransfer(c.Data); err != nil {
-				return err
-			}
-		default:
-			if err := repairs.repair(c.Data, err, o.logger(c).With("node", c.ID)); err != nil {
-				return err
-			}
-			if repairs.tolerated != nil {
-				o.UpgradeState.close() // the waiting requests would meet the damage again
-				o.UpgradeState = nil
-			}
 		}
 	}
 }
@@ -161,7 +144,7 @@ func (o *Options) logger(c Config) *slog.Logger {
 	return lograte.Limit(o.Logger(c.Level()))
 }
 
-// runIncarnation opens, serves and closes the node once. tolerated is as in rootRepairs.
+// runIncarnation opens, serves and closes the node once. tolerated is as in replicas.Repairs.
 func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) error {
 	listener, metrics, err := preflight(c, o.UpgradeState)
 	if err != nil {
@@ -173,61 +156,42 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 		o.Clock = time.Now
 	}
 	n := &instance{cfg: c, opts: o, log: o.logger(c), tolerated: tolerated}
-	var suspended *UpgradeState
-	var moved, detached bool // the data directory, or the end of the log, is no longer in its place
 	if err = n.open(listener, metrics, stop); err == nil {
 		err = n.serve(ctx)
-		moved, detached = n.data.CheckInPlace() != nil, n.storage.vlog.CheckOpenFiles() != nil
-		if moved && errors.Is(err, errs.Corrupt) { // a sync has noticed it first
-			err = cmp.Or(n.data.CheckInPlace(), err)
-		}
-		var exported *UpgradeState
-		rebuilt := errors.As(n.engine.Err(), new(*shards.StateReceivedError))
-		if errors.Is(err, errUpgrading) {
-			if !rebuilt {
-				n.log.Info("starting live upgrade", "mount", c.Mount)
-			}
-			if exported, err = n.mounter.exportState(listener); err == nil && rebuilt && exported.hasMount() {
-				err = exported.park(time.Duration(c.Soft), n.log)
-			}
-		} else if n.mounter.suspended {
-			var failed error
-			if suspended, failed = n.mounter.exportState(listener); failed == nil {
-				failed = suspended.park(time.Duration(c.Soft), n.log)
-			}
-			err = errors.Join(err, failed)
-		}
 		n.mounter.abortInherited()
-		closeErr := n.cleanup.run()
-		if err == nil && !rebuilt { // a rebuild replaces the files that could not be closed
-			err = closeErr
-		} else if closeErr != nil {
-			n.log.Warn("cleanup failed", "err", closeErr) // usually has the same cause as err
-		}
-		err = datadir.WithDiskHint(err, n.data.Path)
-		switch {
-		case err != nil, ctx.Err() != nil: // a failure or shutdown cancels the upgrade
-			exported.close()
-		case exported != nil && rebuilt:
-			return &upgradeError{state: exported, rebuilt: true, standIn: n.newStandInConfig(true)}
-		case exported != nil:
-			return &upgradeError{state: exported}
-		}
 	}
-	indexDamaged := n.storage != nil && n.storage.indexDamaged()
-	unreadable := n.storage != nil && n.engine == nil && errors.Is(err, errs.Corrupt)
-	if err = n.withCorruptionHint(err); err != nil && !moved && (indexDamaged || unreadable || detached) {
-		return &damageError{
-			error: err, inIndex: indexDamaged && !detached, detached: detached, alone: n.alone(), served: n.served,
-			state: suspended, standIn: n.newStandInConfig(suspended != nil),
+	var paused *UpgradeState
+	failure := n.rootFailure(err)
+	switch {
+	case errors.Is(err, errUpgrading):
+		n.log.Info("starting live upgrade", "mount", c.Mount)
+		failure = nil
+		paused, err = n.mounter.exportState(listener)
+	case failure != nil && n.mounter.paused:
+		if failure.state, err = n.mounter.exportState(listener); err == nil {
+			err = failure.state.hold(time.Duration(c.Soft))
 		}
+		failure.Cause = errors.Join(failure.Cause, err)
+	case n.data != nil && errors.Is(err, errs.Corrupt):
+		err = cmp.Or(n.data.CheckInPlace(), n.withCorruptionHint(err, n.data)) // a sync may notice a move first
 	}
-	suspended.close()
-	return err
+	if closeErr := n.cleanup.run(); err == nil && failure == nil {
+		err = closeErr
+	} else if closeErr != nil {
+		n.log.Warn("cleanup failed", "err", closeErr) // usually has the same cause as err
+	}
+	switch {
+	case failure != nil:
+		return failure
+	case paused != nil && err == nil && ctx.Err() == nil:
+		return &upgradeError{paused}
+	}
+	paused.close() // a failure or a shutdown cancels the upgrade
+	return datadir.WithDiskHint(err, c.Data)
 }
 
-// withCorruptionHint says how to recover from errs.Corrupt, unless err already has a hint.
-func (n *instance) withCorruptionHint(err error) error {
+// withCorruptionHint says how to recover from errs.Corrupt in a replica, unless err already has a hint.
+func (n *instance) withCorruptionHint(err error, replica *datadir.Dir) error {
 	if !errors.Is(err, errs.Corrupt) || hint.Of(err) != "" {
 		return err
 	}
@@ -239,5 +203,5 @@ func (n *instance) withCorruptionHint(err error) error {
 			hint.Quote(n.cfg.Data), diverged.After)
 	}
 	return hint.Add(err, "rm -r %s %s   (then restart this node to fetch everything from its peers)",
-		hint.Quote(n.data.Segments()), hint.Quote(n.data.Index()))
+		hint.Quote(replica.Segments()), hint.Quote(replica.Index()))
 }

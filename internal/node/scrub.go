@@ -41,7 +41,7 @@ type localReplica struct {
 // withReplica calls fn for this node's replica of a group, and reports whether there is one that runs.
 func (c *controlAPI) withReplica(g ids.Group, fn func(localReplica)) bool {
 	if g == group.Root {
-		fn(localReplica{c.engine, &c.storage.root, c.data, c.log})
+		fn(localReplica{c.engine, &c.storage.Storage, c.data, c.log})
 		return true
 	}
 	for _, r := range c.host.Replicas() {

@@ -14,15 +14,17 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/maintenance"
 	"dfs/namespace"
-	"dfs/shards"
 )
 
 const (
 	slowStartThreshold = 3 * time.Second        // after this, log what the start is waiting for
 	finalSyncTimeout   = 500 * time.Millisecond // how long shutdown waits for peers to sync
-	suspendTimeout     = 20 * time.Second       // for requests in flight; Pebble can take seconds to diagnose a block
-	healthCheckPeriod  = time.Second            // for index errors, missing files and the memory limit
+	repairPauseTimeout = 20 * time.Second       // for requests in flight before a repair of the root group
+	replicaPatience    = 3 * time.Second        // how long a start waits for the node's own replicas
+	replicaPollPeriod  = 5 * time.Millisecond
+	healthCheckPeriod  = time.Second // for index errors, missing files and the memory limit
 )
 
 // serve runs the engine and the mount until ctx ends, the filesystem is unmounted, or either fails.
@@ -64,16 +66,13 @@ func (n *instance) serve(ctx context.Context) error {
 	if n.opts.Opened != nil {
 		n.opts.Opened()
 	}
-	var server *fusefs.Server
-	if !n.storage.logLost { // a rebuilt replica is older than what the mount has seen
-		server = n.mounter.resumeInherited()
-	}
+	server := n.mounter.resumeInherited()
 	err := n.awaitFirstView(ctx, ended)
 	if err == nil {
-		err = n.unpark(ctx, ended)
+		err = n.mounter.takeOver() // a mount that was held for a repair
 	}
 	if err != nil {
-		stopped := errors.Is(err, errUnmounted) || ctx.Err() != nil && errors.Is(err, errs.Interrupted)
+		stopped := ctx.Err() != nil && errors.Is(err, errs.Interrupted)
 		n.mounter.unmount(server, !stopped)
 		switch {
 		case stopped:
@@ -91,7 +90,6 @@ func (n *instance) serve(ctx context.Context) error {
 			return err
 		}
 	}
-	n.background.Go(func() { _ = n.clients.server.DetachStandIn(engineCtx) }) // otherwise it expires
 	n.api.gate.setPhase(control.Serving)
 	n.served = true
 	n.log.Info("serving", "mount", n.cfg.Mount)
@@ -107,7 +105,7 @@ func (n *instance) serve(ctx context.Context) error {
 	n.opts.Ready(n.cfg)
 	left, err := n.supervise(ctx, &server, ended)
 	n.hub.Close() // before the final sync, and before a live upgrade
-	if errors.Is(err, errUpgrading) || err != nil && n.suspendMount(ctx, server, err, ended) {
+	if errors.Is(err, errUpgrading) || err != nil && n.pauseForRepair(ctx, server, err, ended) {
 		n.api.gate.setPhase(control.Stopping)
 		return err
 	}
@@ -126,34 +124,11 @@ func (n *instance) serve(ctx context.Context) error {
 	return nil
 }
 
-// unpark takes the mount back after a repair. It retries while the stand-in cannot be paused.
-func (n *instance) unpark(ctx context.Context, ended <-chan error) error {
-	for pause := restartPause; ; pause = min(2*pause, time.Minute) { // each attempt blocks the applications
-		err := n.mounter.unpark(ctx)
-		if ctx.Err() != nil && n.mounter.inherited == nil {
-			return errs.Interrupted
-		}
-		if !errors.Is(err, errs.Unavailable) {
-			return err
-		}
-		n.log.Warn("cannot take the mount back from the stand-in; retrying", "reason", err)
-		select {
-		case <-ctx.Done():
-		case <-time.After(pause):
-		case err := <-ended:
-			return err
-		case err := <-n.members.Removed():
-			return err
-		}
-	}
-}
-
 // supervise is the main loop of a serving node. It returns on shutdown, unmount, departure from the
-// cluster, live upgrade or rebuild (errUpgrading), or a failure of the engine or the index.
+// cluster, live upgrade (errUpgrading), or a failure of the root group's replica.
 func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended <-chan error) (left bool, err error) {
 	ticker := time.NewTicker(healthCheckPeriod)
 	defer ticker.Stop()
-	retryAt, backoff := time.Now(), pauseTimeout // of finishRebuild, whose attempts block the applications
 	for {
 		var unmounted <-chan struct{}
 		if *server != nil {
@@ -173,17 +148,8 @@ func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended 
 			if err := n.storage.failure(); err != nil {
 				return false, err // reads already fail, but the engine would notice only at its next commit
 			}
-			if n.engine.Rebuilt() && time.Now().After(retryAt) {
-				began := time.Now()
-				if n.finishRebuild(ctx, *server) {
-					return false, errUpgrading
-				}
-				if time.Since(began) >= pauseTimeout {
-					retryAt, backoff = time.Now().Add(backoff), min(2*backoff, time.Minute)
-				}
-			}
 			if !n.opts.Embedded {
-				adjustMemoryLimit(n.cfg.Memory+idleRings(n.root)+streamBuffers(n.hub), *server)
+				adjustMemoryLimit(n.cfg.Memory+streamBuffers(n.hub), *server)
 			}
 		case r := <-n.api.reloads:
 			err := n.upgrader.pause(r.ctx, *server)
@@ -203,58 +169,21 @@ func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended 
 	}
 }
 
-// awaitsGroup reports whether a call may be waiting for a group that is down. The mount cannot be paused
-// then, and the attempt would block the calls on other files.
-func (n *instance) awaitsGroup() bool {
-	for sub := range ids.Subgroup(n.data.Shards + 1) {
-		if outage, _ := n.router.Outage(sub); outage > 0 {
-			return true
-		}
-	}
-	return false
-}
-
-// finishRebuild stops the root group's engine for its rebuilt state, and reports whether it did. It
-// pauses the mount as for a live upgrade, so that applications keep their files open.
-func (n *instance) finishRebuild(ctx context.Context, server *fusefs.Server) bool {
-	if server == nil {
-		return n.engine.FinishRebuild()
-	}
-	if n.awaitsGroup() {
-		n.log.Warn("the rebuilt replica will be installed when all groups answer")
-		return false
-	}
-	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
-	defer cancel()
-	if err := server.Pause(ctx); err != nil {
-		n.log.Warn("cannot pause the mount to install the rebuilt replica; retrying", "err", err)
-		return false
-	}
-	finished := n.engine.FinishRebuild()
-	if !finished {
-		server.Resume()
-	}
-	return finished
-}
-
-// suspendMount keeps the mount for the next incarnation if this one has failed because its index is
-// damaged or its log is detached, and reports whether it did. See parkedMount.
-func (n *instance) suspendMount(ctx context.Context, server *fusefs.Server, cause error, ended <-chan error) bool {
-	failed := n.storage.failure()
-	if server == nil || !errors.Is(failed, errs.Corrupt) || !n.store.Local() ||
-		errors.As(failed, new(*shards.StateError)) { // the mount may have served wrong contents
+// pauseForRepair keeps the mount for the next incarnation if this one has failed because its replica of the
+// root group needs a repair, and reports whether it did.
+func (n *instance) pauseForRepair(ctx context.Context, server *fusefs.Server, cause error, ended <-chan error) bool {
+	if server == nil || n.rootFailure(cause) == nil || n.router.Err() != nil {
 		return false
 	}
 	n.engine.Abandon(cause)
 	<-ended
-	n.engine.Close()
-	ctx, cancel := context.WithTimeout(ctx, suspendTimeout)
+	ctx, cancel := context.WithTimeout(ctx, repairPauseTimeout)
 	defer cancel()
-	if err := server.Suspend(ctx); err != nil {
+	if err := server.Pause(ctx); err != nil {
 		n.log.Warn("cannot keep the mount during the repair", "reason", err)
 		return false
 	}
-	n.mounter.suspended = true
+	n.mounter.paused = true
 	return true
 }
 
@@ -276,7 +205,7 @@ func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error
 			close(failure)
 		}
 	}()
-	explain := time.AfterFunc(slowStartThreshold, func() { n.log.Warn("waiting", "reason", n.members.WaitReason()) })
+	explain := time.AfterFunc(slowStartThreshold, func() { n.log.Warn("waiting", "reason", n.api.waitReason(ctx)) })
 	defer explain.Stop()
 	err := n.initialize(ctx)
 	cancel(nil)
@@ -289,6 +218,9 @@ func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error
 // initialize creates the root directory if necessary, and releases the locks of earlier mounts.
 // Operations are delivered only in an open view, so it also waits for one.
 func (n *instance) initialize(ctx context.Context) error {
+	if err := n.awaitReplicas(ctx); err != nil {
+		return err
+	}
 	root := namespace.Init{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}
 	err := n.apply(ctx, "create the root directory", ids.Namespace, root.Encode())
 	if missed, recovered := n.data.Recovered(); err == nil && recovered {
@@ -298,6 +230,33 @@ func (n *instance) initialize(ctx context.Context) error {
 		err = n.locks.releaseOwnLocks(ctx)
 	}
 	return err
+}
+
+// awaitReplicas waits until the node has current routes, and gives its own replicas a moment to serve, so
+// that the mount starts on them.
+//
+// A new node that every group needs waits until it has all data, however long that takes. Otherwise the
+// operator might take the third node of three for a copy, and stop one of the others.
+func (n *instance) awaitReplicas(ctx context.Context) error {
+	if err := n.placement.RefreshRoutes(ctx); err != nil {
+		return err
+	}
+	for began := time.Now(); ; {
+		groups, needed := n.host.Groups(), n.placement.NeededEverywhere()
+		serving := 0
+		for _, r := range n.host.Replicas() {
+			if r.Engine.Serving() {
+				serving++
+			}
+		}
+		copying := n.isNew && needed && serving < len(groups) && len(n.host.Failures()) == 0
+		if serving == len(groups) && (serving > 0 || !needed) || !copying && time.Since(began) > replicaPatience {
+			return nil
+		}
+		if err := maintenance.Sleep(ctx, replicaPollPeriod); err != nil {
+			return err
+		}
+	}
 }
 
 // apply submits an operation, and waits for it to succeed.

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -18,6 +19,7 @@ import (
 	"dfs/internal/node/membership"
 	"dfs/shards"
 	"dfs/shards/group"
+	"dfs/shards/slow"
 )
 
 // statusTimeout limits the wait for the engine's status. The event loop may be busy, but never
@@ -42,14 +44,11 @@ func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
 		return st, nil
 	}
 	if phase == control.Waiting {
-		st.Reason = c.members.WaitReason()
+		st.Reason = c.waitReason(ctx)
 	}
 	c.members.AddLinks(st)
 	st.Clients = c.clients.server.Status()
-	st.Log.Bytes, st.Log.Segments = c.storage.vlog.Size()
-	st.Log.Storage, st.Log.GC = c.storage.medium, c.tasks.LastGC()
-	st.Log.End, st.Log.Durable = uint64(c.storage.vlog.End()), uint64(c.storage.vlog.Durable())
-	st.Log.Free = max(0, c.storage.space.Disk().Available)
+	c.addLogs(st)
 	st.Retention = c.tasks.Retention(ctx)
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -65,7 +64,65 @@ func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
 	c.placement.AddStatus(ctx, st)
 	listing.Wait()
 	c.addFailures(st)
+	if st.Reason == "" {
+		st.Reason = c.replicaReason(ctx)
+	}
 	return st, nil
+}
+
+// addLogs sums up the logs of the running replicas.
+func (c *controlAPI) addLogs(st *control.Status) {
+	st.Log.Storage, st.Log.GC = c.storage.Medium, c.tasks.LastGC()
+	st.Log.Free = max(0, c.storage.Space.Disk().Available)
+	for _, g := range c.groups() {
+		c.withReplica(g, func(r localReplica) {
+			bytes, segments := r.storage.Log.Size()
+			st.Log.Bytes, st.Log.Segments = st.Log.Bytes+bytes, st.Log.Segments+segments
+			st.Log.End += uint64(r.storage.Log.End())
+			st.Log.Durable += uint64(r.storage.Log.Durable())
+		})
+	}
+}
+
+// waitReason says what a node that does not serve yet is waiting for.
+func (c *controlAPI) waitReason(ctx context.Context) string {
+	if !c.engine.Serving() {
+		return c.members.WaitReason()
+	}
+	return cmp.Or(c.replicaReason(ctx), "waiting for a current replica of the group that holds the namespace")
+}
+
+// replicaReason describes the first of the node's replicas of files that does not work normally, if any.
+func (c *controlAPI) replicaReason(ctx context.Context) string {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	for _, r := range c.host.Replicas() {
+		if engine, err := r.Engine.Status(ctx); err == nil && c.engineReason(&engine) != "" {
+			return c.engineReason(&engine)
+		}
+	}
+	return ""
+}
+
+// engineReason says why a replica does not work normally, or returns "".
+func (c *controlAPI) engineReason(engine *shards.Status) string {
+	demoted := slices.IndexFunc(engine.Slow, func(m slow.Member) bool { return m.Node == c.cfg.ID && m.Demoted })
+	switch {
+	case engine.TransferredBytes > 0:
+		return fmt.Sprintf("receiving a state transfer from node %d: %v so far",
+			engine.FetchSource, config.Size(engine.TransferredBytes>>20<<20))
+	case demoted >= 0:
+		return fmt.Sprintf("this node's %v is slow: it is a learner until it keeps up", engine.Slow[demoted].Cause)
+	case engine.Groups[0].Stalled || errs.KindOf(engine.Evicted) == errs.NoSpace:
+		return "the log is out of space: free space on the disk of " + c.data.Path
+	case engine.Evicted != nil:
+		return "this node has temporarily left the view: " + engine.Evicted.Error()
+	case len(engine.Awaited) > 0:
+		return fmt.Sprintf("reads wait for data that is only at %s: start one", ids.Names(engine.Awaited))
+	case engine.FetchSource != 0:
+		return fmt.Sprintf("catching up from node %d", engine.FetchSource)
+	}
+	return ""
 }
 
 // overview returns what the users of mounts may know of the status.
@@ -128,27 +185,8 @@ func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 				Delivered: g.Version.String(), Persisted: g.Durable.String(), Frontier: g.Frontier,
 			})
 		}
-		if g.Stalled || errs.KindOf(engine.Evicted) == errs.NoSpace {
-			st.Reason = "the log is out of space: free space on the disk of " + c.data.Path
-		} else if engine.Evicted != nil {
-			st.Reason = "this node has temporarily left the view: " + engine.Evicted.Error()
-		}
 	}
-	for _, m := range engine.Slow {
-		if m.Node == st.Node && m.Demoted {
-			st.Reason = fmt.Sprintf("this node's %v is slow: it is a learner until it keeps up", m.Cause)
-		}
-	}
-	if engine.TransferredBytes > 0 {
-		st.Reason = fmt.Sprintf("receiving a state transfer from node %d: %v so far",
-			engine.FetchSource, config.Size(engine.TransferredBytes>>20<<20))
-	}
-	if len(engine.Awaited) > 0 && (st.Reason == "" || st.Phase == control.Waiting) {
-		st.Reason = fmt.Sprintf("reads wait for data that is only at %s: start one", ids.Names(engine.Awaited))
-	}
-	if engine.FetchSource != 0 && st.Reason == "" {
-		st.Reason = fmt.Sprintf("catching up from node %d", engine.FetchSource)
-	}
+	st.Reason = cmp.Or(c.engineReason(engine), st.Reason)
 }
 
 // engines returns the engines of this node's running replicas.

@@ -8,66 +8,51 @@ import (
 	"time"
 
 	"dfs/internal/index"
-	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/maintenance"
-	"dfs/versionlog"
+	"dfs/shards"
 )
 
 // spacePeriod is how often the disk is measured. In between, the log counts what it appends.
 const spacePeriod = 250 * time.Millisecond
 
-// startVerifyBytes is how much of the root group's index a start verifies. Damage that a read finds
-// later interrupts the mount.
+// startVerifyBytes is how much of the index of each replica a start verifies. Damage that a read finds
+// later makes the applications wait for the repair, unless another replica serves them.
 const startVerifyBytes = 256 << 20
 
-// storage is the open log and index of the root group in one incarnation.
+// The memory of the root group's replica, which holds only the registry.
+const (
+	rootRingBytes  = 2 << 20 // must be the same on all nodes; a registry entry takes at most a quarter
+	rootCacheBytes = 1 << 20
+)
+
+// storage is the open files of the root group's replica in one incarnation.
 type storage struct {
+	datadir.Storage
 	data *datadir.Dir
 	log  *slog.Logger
 
 	disk   *datadir.Disk // shared with the other groups
-	root   datadir.Storage
-	vlog   *versionlog.Log
-	kv     *index.Pebble // the store below index
-	index  *index.Index
-	space  *datadir.DiskMonitor
-	medium string // describes the device that holds the log
-
-	logLost bool // the log was lost or replaced before this incarnation
-	viewed  bool // this incarnation has been in a view
+	viewed bool          // this incarnation has been in a view
 }
 
-// open opens the log and the index, and registers their cleanup. If inUse reports true at that
-// time, they are flushed but stay open.
-func (s *storage) open(c datadir.StorageConfig, cleanup *cleanupStack, inUse func() bool) error {
-	s.disk = datadir.NewDisk(s.data.Path)
-	r := &s.root
-	cleanup.push("storage", func() error {
-		if inUse() {
-			return r.Flush()
-		}
-		return r.Close()
-	})
-	err := r.Open(s.data, s.disk, c)
-	s.vlog, s.kv, s.index, s.space, s.medium, s.logLost = r.Log, r.KV, r.Index, r.Space, r.Medium, r.LogLost
-	if s.logLost {
+// open opens the files for the engine that will have the configuration engine. The caller must call Close
+// even if it fails.
+func (s *storage) open(engine *shards.Config, c datadir.StorageConfig) error {
+	s.disk, engine.RingBytes = datadir.NewDisk(s.data.Path), rootRingBytes
+	c.MetadataCacheBytes, c.Index.CacheBytes, c.VerifyBytes = rootCacheBytes, rootCacheBytes, startVerifyBytes
+	c.Store = index.PebbleConfig{
+		BlockCacheBytes: 4 * rootCacheBytes, MemtableBytes: rootCacheBytes, BufferBytes: rootCacheBytes / 4,
+	}
+	err := s.OpenFor(engine, s.data, s.disk, c)
+	if s.LogLost {
 		s.log.Warn("the log was lost or replaced; fetching the missing data from peers")
 	}
 	return err
 }
 
-// failure returns why the index has failed or the log is detached, or nil. It is cheap enough to call for
-// every request.
-func (s *storage) failure() error { return cmp.Or(s.vlog.Detached(), s.index.Err()) }
-
-// indexDamaged reports whether the index failed verification.
-func (s *storage) indexDamaged() bool { return s.root.IndexDamaged() }
-
-// checkpoint implements shards.Config.Checkpoint.
-func (s *storage) checkpoint() (commit func(upTo ids.Version) error, err error) {
-	return datadir.WriteCheckpoint(s.data.Path, s.kv)
-}
+// failure returns why the index has failed or the log is detached, or nil.
+func (s *storage) failure() error { return cmp.Or(s.Log.Detached(), s.Index.Err()) }
 
 // watchDisk measures the disk until ctx ends.
 func (s *storage) watchDisk(ctx context.Context) {

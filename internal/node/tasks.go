@@ -28,20 +28,18 @@ func (n *instance) openTasks() {
 		layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
 		return layout
 	})
-	attach := func(r maintenance.Replica) func(context.Context) {
-		run, detach := tasks.Attach(r), feed.Attach(r.Replica, r.Storage.Log)
+	n.rootTasks = tasks.Attach(maintenance.Replica{
+		Replica: n.root, Storage: &n.storage.Storage, Dir: n.data.Path, Logger: n.log, IsLeader: n.members.IsLeader,
+	})
+	n.host.OnStart(func(r *replicas.Replica) func(context.Context) {
+		run := tasks.Attach(maintenance.Replica{
+			Replica: r.Replica, Storage: r.Storage, Dir: r.Dir.Path, Logger: r.Logger, IsLeader: r.IsLeader,
+		})
+		detach := feed.Attach(r.Replica, r.Storage.Log)
 		return func(ctx context.Context) {
 			defer detach()
 			run(ctx)
 		}
-	}
-	n.rootTasks = attach(maintenance.Replica{
-		Replica: n.root, Storage: &n.storage.root, Dir: n.data.Path, Logger: n.log, IsLeader: n.members.IsLeader,
-	})
-	n.host.OnStart(func(r *replicas.Replica) func(context.Context) {
-		return attach(maintenance.Replica{
-			Replica: r.Replica, Storage: r.Storage, Dir: r.Dir.Path, Logger: r.Logger, IsLeader: r.IsLeader,
-		})
 	})
 	n.api.tasks, n.api.feed = tasks, feed
 }

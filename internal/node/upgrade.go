@@ -37,15 +37,11 @@ type Reload struct {
 }
 
 // upgradeError ends an incarnation and carries its exported state to Run.
-type upgradeError struct {
-	state   *UpgradeState
-	rebuilt bool           // the same binary continues, on a rebuilt replica of the root group
-	standIn *standInConfig // for a rebuild, or nil
-}
+type upgradeError struct{ state *UpgradeState }
 
 func (*upgradeError) Error() string { return "live upgrade requested" }
 
-// errUpgrading is returned by serve once the mount is paused for a live upgrade or a rebuild.
+// errUpgrading is returned by serve once the mount is paused for a live upgrade.
 var errUpgrading = errors.New("mount paused for a live upgrade")
 
 const (

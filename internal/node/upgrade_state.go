@@ -2,24 +2,23 @@ package node
 
 import (
 	"encoding/json"
-	"errors"
 	"io"
 	"net"
 	"os"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"dfs/fusefs"
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/leaf/errs"
-	"dfs/shards"
 )
 
 // UpgradeState is the state that one incarnation passes to the next in a live upgrade or a repair.
 type UpgradeState struct {
 	incarnation uint32           // incarnation that created the mount and owns its locks
 	mount       *fusefs.Handover // nil without a mount, or once it is taken over
-	parked      *parkedMount     // instead of mount, during a repair
+	held        bool             // see hold
 	port        *os.File         // listening socket for peers, or nil
 }
 
@@ -32,38 +31,33 @@ func (s *UpgradeState) close() {
 		s.mount.Close()
 		s.mount = nil
 	}
-	if s.parked != nil {
-		s.parked.close()
-		s.parked = nil
-	}
 	if s.port != nil {
 		_ = s.port.Close()
 		s.port = nil
 	}
 }
 
-// isParked reports whether s has a mount that waits for the repair of the root group's replica.
-func (s *UpgradeState) isParked() bool { return s != nil && s.parked != nil }
+func (s *UpgradeState) hasMount() bool { return s != nil && s.mount != nil }
 
-func (s *UpgradeState) hasMount() bool { return s.isParked() || s != nil && s.mount != nil }
-
-// outlives reports whether s has a parked mount that may go on after an incarnation has ended with err.
-func (s *UpgradeState) outlives(err error) bool {
-	return s.isParked() && (errors.As(err, new(*damageError)) || errors.As(err, new(*shards.StateReceivedError)) ||
-		errors.As(err, new(*shards.TruncateError)) && s.parked.independent.Load())
+// hold makes the mount wait for the repair of the root group's replica. That may take several
+// incarnations, so only the first that enters a view takes the mount over. Until then calls wait, unless
+// their caller is killed or soft has passed.
+func (s *UpgradeState) hold(soft time.Duration) error {
+	if s.mount == nil {
+		return nil
+	}
+	s.held, s.mount.Suspended = true, true
+	return s.mount.Hold(soft)
 }
 
-// blocksCalls reports whether s has a mount for which no stand-in was started.
-func (s *UpgradeState) blocksCalls() bool {
-	return s.hasMount() && (s.parked == nil || s.parked.stopStandIn == nil)
-}
+func (s *UpgradeState) isHeld() bool { return s.hasMount() && s.held }
 
 // listen returns the inherited listener if there is one, and otherwise listens on address.
 func (s *UpgradeState) listen(address string) (net.Listener, error) {
 	if s == nil || s.port == nil {
 		return tcp.Listen(address)
 	}
-	if !s.isParked() { // a repair may restart again, and peers fence a node whose port is closed
+	if !s.isHeld() { // a repair may restart again, and peers fence a node whose port is closed
 		defer func() {
 			_ = s.port.Close()
 			s.port = nil

@@ -21,9 +21,9 @@ import (
 func TestLostService(t *testing.T) {
 	ctx, data := t.Context(), t.TempDir()
 	cluster := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 1, Groups: 2})
-	cluster.Move(1, 1)
+	cluster.Move(2, 1)
 	assigned := func(sub ids.Subgroup) group.Assignment { return group.Assignment{Owns: sub == 1} }
-	if err := cluster.Replica(1).Rewind(ctx, nil, group.Unknown, assigned, func(context.Context) (uint64, error) { return 1, nil }); err != nil {
+	if err := cluster.Replica(2).Rewind(ctx, nil, group.Unknown, assigned, func(context.Context) (uint64, error) { return 1, nil }); err != nil {
 		t.Fatal(err)
 	}
 	connect := func(node ids.NodeID) *hub.Hub {
@@ -31,7 +31,7 @@ func TestLostService(t *testing.T) {
 		t.Cleanup(h.Close)
 		return h
 	}
-	connect(2).Attach(cluster.Replica(1))
+	connect(2).Attach(cluster.Replica(2))
 	h := connect(9)
 	s, err := h.Dial(ctx, nil)
 	if err != nil {

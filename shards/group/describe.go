@@ -16,9 +16,6 @@ var actionNames = map[Action]string{
 // Describe formats a logged operation with dataLen bytes of data on one line. application formats
 // the operations of the application.
 func Describe(op []byte, dataLen int, application func(op []byte) string) string {
-	if isBare(op) {
-		return application(op)
-	}
 	d := codec.NewDecoder(op[min(2, len(op)):])
 	switch {
 	case isEnvelope(op):

@@ -3,7 +3,7 @@
 //
 // # Ownership
 //
-// Each subgroup is owned by one group at a time; at first the root group owns all. A move takes a
+// Each subgroup is owned by one group at a time; at first the group First owns all. A move takes a
 // subgroup through these states, by operations that are safe to repeat:
 //
 //	source       Owned ---------- Seal --> Sealed ------------------------------- Discard --> Absent
@@ -19,24 +19,22 @@
 //
 // # Sessions
 //
-// An operation that may reach the group through several members travels in an Envelope. The group
-// remembers each sender's latest counter and unacknowledged results, as in the client sessions of
-// Raft (Ongaro, Consensus: Bridging Theory and Practice, 2014, section 6.3). Until the root group's
-// first Seal, its members submit their own operations bare, and the engine deduplicates them.
+// An operation of the application may reach the group through several members, so it travels in an
+// Envelope. The group remembers each sender's latest counter and unacknowledged results, as in the
+// client sessions of Raft (Ongaro, Consensus: Bridging Theory and Practice, 2014, section 6.3).
 //
 // # Registry
 //
 // The root group holds a small key-value store with compare-and-set (Put), for the layout of the
-// cluster.
+// cluster, its tokens and its clients. It owns no subgroup.
 //
 // # Encoding
 //
-// The operations of this package begin with the byte 0xff, which the application must not use. Its
-// state is in index subgroup 0xffff, unversioned except for the last row:
+// The operations of this package begin with the byte 0xff. Its state is in
+// index subgroup 0xffff, unversioned except for the last row:
 //
 //	'e'                    epoch
 //	'f' node(4)            highest fenced mount incarnation
-//	'l' sub(2) sub(2)      root group only: the second subgroup shares data of the first
 //	'n'                    identifies the loss of the last Rewind of subgroup 0
 //	'o' node(4) stream(1)  session: incarnation, counter, list of results
 //	'p' sub(2) LSN(8)      during a move: where the data of a record of the source is here

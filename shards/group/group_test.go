@@ -77,8 +77,7 @@ func (h *harness) run(t *testing.T, script []transition) {
 // GR1, GR2, GR3.
 func TestSource(t *testing.T) {
 	refused := Envelope{Origin: 5, Incarnation: 1, Mount: 1, Counter: 3, Refusal: errs.NoSpace}
-	newHarness(Root).run(t, []transition{
-		{"bare", resize(1), errs.OK, 1},
+	newHarness(First).run(t, []transition{
 		{"first", envelope(1, 1, 0, 2), errs.OK, 2},
 		{"second", envelope(1, 2, 0, 3), errs.OK, 3},
 		{"first again", envelope(1, 1, 0, 2), errs.Duplicate, 3},
@@ -94,7 +93,6 @@ func TestSource(t *testing.T) {
 		{"drop while owned", step(Drop, 1, 0, 0), errs.OK, 7},
 		{"seal", step(Seal, 2, 0, 0), errs.OK, 7},
 		{"seal again", step(Seal, 2, 0, 0), errs.OK, 7},
-		{"bare after the seal", resize(8), errs.Moved, 7},
 		{"sealed", envelope(3, 2, 1, 8), errs.Moved, 7},
 		{"repeated after the seal", envelope(3, 1, 0, 7), errs.Duplicate, 7},
 		{"drop of an earlier move", step(Drop, 1, 0, 0), errs.Stale, 7},
@@ -112,7 +110,7 @@ func TestSource(t *testing.T) {
 
 // GR1: the origin repeats a rejected operation with a new counter, so the old one must stay rejected.
 func TestRejectionIsFinal(t *testing.T) {
-	newHarness(1).run(t, []transition{
+	newHarness(2).run(t, []transition{
 		{"begin", step(Begin, 2, 1, 0), errs.OK, 0},
 		{"complete", step(Complete, 2, 1, 0), errs.OK, 0},
 		{"too early", envelope(1, 1, 0, 9), errs.Moved, 0},
@@ -124,16 +122,15 @@ func TestRejectionIsFinal(t *testing.T) {
 
 // GR4.
 func TestDestination(t *testing.T) {
-	source := newHarness(Root)
+	source := newHarness(First)
 	rows := func(attempt, seq uint64, size int64) []byte {
-		source.apply(t, resize(size))
+		source.apply(t, envelope(1, uint64(source.at)+1, 0, size))
 		value, _ := source.x.At(1, hlc.Latest).Get(contents.AttrKey(7))
 		s := Step{Action: Import, Move: 2, Attempt: attempt, Seq: seq}
 		s.Rows = []Row{{Key: contents.AttrKey(7), Value: value, Since: source.at}}
 		return s.Encode()
 	}
-	newHarness(1).run(t, []transition{
-		{"bare", resize(1), errs.Moved, 0},
+	newHarness(2).run(t, []transition{
 		{"begin", step(Begin, 2, 1, 0), errs.OK, 0},
 		{"import", rows(1, 0, 1), errs.OK, 1},
 		{"incoming", envelope(1, 1, 0, 9), errs.Moved, 1},
@@ -157,7 +154,7 @@ func TestDestination(t *testing.T) {
 		{"seal by the same move", step(Seal, 2, 0, 0), errs.Stale, 4},
 		{"owned", envelope(1, 2, 0, 9), errs.OK, 9},
 	})
-	newHarness(1).run(t, []transition{
+	newHarness(2).run(t, []transition{
 		{"begin", step(Begin, 2, 1, 0), errs.OK, 0},
 		{"import", rows(1, 0, 1), errs.OK, 1},
 		{"complete", step(Complete, 2, 1, 1), errs.OK, 1},
@@ -173,7 +170,7 @@ func TestDestination(t *testing.T) {
 }
 
 func TestRegistry(t *testing.T) {
-	h := newHarness(Root)
+	h := newHarness(First)
 	h.run(t, []transition{
 		{"create", Put{Key: "k", Value: []byte("1")}.Encode(), errs.OK, 0},
 		{"create again", Put{Key: "k", Value: []byte("2")}.Encode(), errs.Stale, 0},
@@ -190,14 +187,15 @@ func TestRegistry(t *testing.T) {
 
 // GR5.
 func FuzzDispatch(f *testing.F) {
-	f.Add(envelope(1, 1, 0, 2))
+	f.Add(envelope(1, 2, 0, 2))
+	f.Add(resize(2))
 	f.Add(step(Seal, 1, 0, 0))
 	f.Add(Put{Key: "k", Value: []byte("v")}.Encode())
 	f.Add(Fence{Origin: 1, Mount: 1}.Encode())
 	f.Fuzz(func(t *testing.T, op []byte) {
-		h := newHarness(Root)
-		h.apply(t, resize(1))
-		if h.apply(t, op) != errs.OK && (h.size() != 1 || StateOf(h.x, Root, 1) != Owned || len(Entries(h.x)) > 0) {
+		h := newHarness(First)
+		h.apply(t, envelope(1, 1, 0, 1))
+		if h.apply(t, op) != errs.OK && (h.size() != 1 || StateOf(h.x, First, 1) != Owned || len(Entries(h.x)) > 0) {
 			t.Fatal("a failed operation changed the state")
 		}
 		_, _ = DecodeOutcome(op)
@@ -216,7 +214,7 @@ func TestLossPrecedesOwnership(t *testing.T) {
 		{0, Assignment{Owns: true}}, {1, Assignment{Owns: true}}, {2, Assignment{Owns: true}},
 		{2, Assignment{Owns: true, Arriving: 1}}, {4, Assignment{Owns: true}},
 	} {
-		h := newHarness(1)
+		h := newHarness(2)
 		for _, op := range history[:c.steps] {
 			h.apply(t, op)
 		}
@@ -237,7 +235,7 @@ func TestLossPrecedesOwnership(t *testing.T) {
 
 // GR8: a rewind skips inode numbers once, however often it is repeated. The next one skips again.
 func TestRepeatedRewindOfTheNamespace(t *testing.T) {
-	h := newHarness(Root)
+	h := newHarness(First)
 	apply := func(op []byte) ids.Ino {
 		h.at++
 		tx := h.x.Begin()
@@ -246,7 +244,7 @@ func TestRepeatedRewindOfTheNamespace(t *testing.T) {
 		}
 		return namespace.LastInode(h.x.At(ids.Namespace, hlc.Latest))
 	}
-	last := apply(namespace.Init{}.Encode())
+	last := apply((&Envelope{Origin: 5, Incarnation: 1, Mount: 1, Counter: 1, Op: namespace.Init{}.Encode()}).Encode())
 	rewind := func(s Step) {
 		for i := range 3 {
 			s.Action, s.Seq = Rewind, uint64(last)
@@ -279,8 +277,8 @@ func TestBeginningOfALoss(t *testing.T) {
 		{[]Step{{Action: Seal, Move: 1}, rewind(sealed + 1)}, sealed},
 		{append(rewindSteps(shard{state: Owned}, Assignment{Leaving: 1}, 7), rewind(0)), stale},
 	} {
-		h := newHarness(Root)
-		h.apply(t, resize(3))
+		h := newHarness(First)
+		h.apply(t, envelope(1, 1, 0, 3))
 		h.at = sealed - 1
 		for _, s := range c.steps {
 			if s.Move == 0 {

@@ -32,7 +32,7 @@ type Machine struct {
 	// states is nil until NewReplica. It loses Owned and Readable before the index does, and gains
 	// them after.
 	states  []atomic.Uint32
-	split   atomic.Bool    // the epoch is not 0
+	owned   atomic.Int32   // how many of states are Owned
 	changed []atomic.Int64 // see Replica.Changed; nil until NewReplica
 
 	clearings atomic.Uint64
@@ -55,11 +55,6 @@ func (m *Machine) Dispatch(
 		m.loaded, m.epoch = true, getNumber(tx.Writer(system, at), []byte{tableEpoch})
 	}
 	switch {
-	case isBare(op):
-		if m.id != Root || m.epoch != 0 && !m.ResidentOp(sub, op) {
-			return skip(tx.Writer(system, at), errs.Moved, nil)
-		}
-		return m.apply(tx, sub, origin, at, op, data)
 	case isEnvelope(op):
 		if e, ok := decodeEnvelope(op); ok {
 			return m.applyEnvelope(tx, sub, at, &e, data)
@@ -228,12 +223,7 @@ func (m *Machine) Visible(x *index.Index, root index.Reader, pins retention.Pins
 	}
 }
 
-// Vacant implements statemachine.Vacater. Only the root group stores a shard on some of its members.
-func (m *Machine) Vacant(x *index.Index, sub ids.Subgroup) bool {
-	return m.id == Root && StateOf(x, Root, sub) == Absent && !stillShared(x.At(system, hlc.Latest), sub)
-}
-
-// Clearings implements statemachine.Vacater.
+// Clearings implements statemachine.Clearer.
 func (m *Machine) Clearings() uint64 { return m.clearings.Load() }
 
 // Grows asks the application about its own operations. The others must work on a full disk, unless
@@ -271,9 +261,6 @@ func (m *Machine) Cost(op []byte) int64 {
 
 // Fence asks the application about its own operations, and keeps the envelope of a substitute.
 func (m *Machine) Fence(sub ids.Subgroup, op []byte, origin ids.NodeID, members []ids.NodeID) []byte {
-	if isBare(op) {
-		return m.Application.Fence(sub, op, origin, members)
-	}
 	e, ok := decodeEnvelope(op)
 	if !ok {
 		return nil

@@ -54,8 +54,13 @@ func (m *Machine) applyStep(
 
 // publish makes a state visible to readers, unless the engine is still replaying its log.
 func (m *Machine) publish(sub ids.Subgroup, s ShardState) {
-	if m.states != nil {
-		m.states[sub].Store(uint32(s))
+	if m.states == nil {
+		return
+	}
+	if old := ShardState(m.states[sub].Swap(uint32(s))); old != Owned && s == Owned {
+		m.owned.Add(1)
+	} else if old == Owned && s != Owned {
+		m.owned.Add(-1)
 	}
 }
 
@@ -134,7 +139,6 @@ func (m *Machine) seal(w index.Writer, step *Step, s *shard) errs.Kind {
 	}
 	*s = shard{state: Sealed, move: step.Move}
 	m.epoch++
-	m.split.Store(true)
 	putNumbers(w, []byte{tableEpoch}, m.epoch)
 	return errs.OK
 }
@@ -186,7 +190,7 @@ func (m *Machine) drop(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *S
 func (m *Machine) clear(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, limit int) (more bool) {
 	m.clearings.Add(1)
 	more = forgetPieces(tx.Writer(system, at), sub, limit)
-	return tx.Clear(sub, at, limit, func(key []byte) bool { return m.ResidentKey(sub, key) }) || more
+	return tx.Clear(sub, at, limit) || more
 }
 
 func forgetPieces(w index.Writer, sub ids.Subgroup, limit int) (more bool) {

@@ -24,8 +24,6 @@ const (
 
 func isCode(op []byte, code byte) bool { return len(op) >= 2 && op[0] == marker && op[1] == code }
 
-func isBare(op []byte) bool { return len(op) == 0 || op[0] != marker }
-
 // An Envelope carries an operation of the application, and identifies it for deduplication.
 type Envelope struct {
 	Origin      ids.NodeID
@@ -69,9 +67,6 @@ func decodeEnvelope(op []byte) (e Envelope, ok bool) {
 // Unwrap returns the application's operation in a logged operation, and its origin if that is not
 // the node that submitted it. ok is false if there is none.
 func Unwrap(op []byte) (inner []byte, origin ids.NodeID, ok bool) {
-	if isBare(op) {
-		return op, 0, true
-	}
 	e, ok := decodeEnvelope(op)
 	return e.Op, e.Origin, ok && e.Refusal == errs.OK
 }
@@ -141,8 +136,14 @@ func (p Put) Encode() []byte {
 	return append(b, p.Value...)
 }
 
-// IsPut reports whether an encoded operation is a Put.
-func IsPut(op []byte) bool { return isCode(op, codePut) }
+// PutKey returns the key of an encoded operation, if that is a Put.
+func PutKey(op []byte) (key string, ok bool) {
+	if !isCode(op, codePut) {
+		return "", false
+	}
+	d := codec.NewDecoder(op[2:])
+	return d.String(maxRegistryKey), true
+}
 
 // Fence makes all later operations of a node's mounts, up to an incarnation, fail with errs.Fenced.
 type Fence struct {

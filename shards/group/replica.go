@@ -55,7 +55,6 @@ func NewReplica(m *Machine, engine *shards.Node, x *index.Index) *Replica {
 		m.publish(sub, StateOf(x, m.id, sub))
 		m.noteChange(sub, engine.Progress().Time)
 	}
-	m.split.Store(getNumber(x.At(system, hlc.Latest), []byte{tableEpoch}) != 0)
 	m.journal.begin(engine.Progress().Time) // it lacks the changes of earlier runs
 	m.skipped.Store(fenceOf(x.At(system, hlc.Latest), SkipCounter))
 	m.rewound.Store(int64(getNumber(x.At(system, hlc.Latest), []byte{tableRewound})))
@@ -123,8 +122,8 @@ func (r *Replica) Changed(sub ids.Subgroup) hlc.Timestamp {
 	return hlc.Timestamp(r.machine.changed[sub].Load())
 }
 
-// AcceptsBare reports whether this is the root group and no subgroup has ever left it.
-func (r *Replica) AcceptsBare() bool { return r.ID == Root && !r.machine.split.Load() }
+// OwnsAll reports whether the group owns every subgroup, without blocking.
+func (r *Replica) OwnsAll() bool { return int(r.machine.owned.Load()) == len(r.machine.states) }
 
 // HasFence reports whether the replica has applied f, or a later fence of its origin.
 func (r *Replica) HasFence(f Fence) bool {

@@ -20,7 +20,7 @@ import (
 func TestRewind(t *testing.T) {
 	const file, outsider = 7, 9
 	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 3, Groups: 2})
-	c.Move(1, 1, 3)
+	c.Move(2, 1, 3)
 	call, err := c.Router(outsider).Foreground().Submit(t.Context(), 1, contents.Append{Ino: file}.Encode(), []byte("kept"))
 	if err == nil {
 		_, err = call.Wait(t.Context())
@@ -31,12 +31,12 @@ func TestRewind(t *testing.T) {
 	assigned := func(sub ids.Subgroup) group.Assignment { return group.Assignment{Owns: sub == 1 || sub == 2} }
 	mark := func(context.Context) (uint64, error) { return file + 1, nil }
 	for range 2 {
-		if err := c.Replica(1).Rewind(t.Context(), nil, group.Unknown, assigned, mark); err != nil {
+		if err := c.Replica(2).Rewind(t.Context(), nil, group.Unknown, assigned, mark); err != nil {
 			t.Fatal(err)
 		}
 	}
-	c.PowerCycle(1)
-	r := c.Replica(1)
+	c.PowerCycle(2)
+	r := c.Replica(2)
 	lost := func(sub ids.Subgroup, ino ids.Ino) bool {
 		a, _ := contents.Stat(r.Index.At(sub, hlc.Latest), ino)
 		return a.Lost
@@ -75,15 +75,15 @@ func TestRewindAfterAMissedEnd(t *testing.T) {
 		{2, group.Assignment{Owns: true}, group.Owned, 2},
 	} {
 		ctx, cluster := t.Context(), routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 1, Groups: 3})
-		cluster.Move(1, 1)
+		cluster.Move(2, 1)
 		call, err := cluster.Router(2).Foreground().Submit(ctx, 1, contents.Append{Ino: 7}.Encode(), []byte("data"))
 		if err == nil {
 			_, err = call.Wait(ctx)
 		}
-		r, m := cluster.Replica(c.group), router.Move{ID: 2, From: 1, To: 2, Shards: []ids.Subgroup{1}}
+		r, m := cluster.Replica(c.group), router.Move{ID: 2, From: 2, To: 3, Shards: []ids.Subgroup{1}}
 		assigned := func(sub ids.Subgroup) group.Assignment { return []group.Assignment{{}, c.assigned}[sub] }
 		if err := errors.Join(err,
-			cluster.Router(2).Move(ctx, cluster.Replica(1), m, func(int64) {}, func(context.Context) error { return nil }),
+			cluster.Router(2).Move(ctx, cluster.Replica(2), m, func(int64) {}, func(context.Context) error { return nil }),
 			r.Rewind(ctx, nil, group.Unknown, assigned, func(context.Context) (uint64, error) { return 1, nil }),
 		); err != nil {
 			t.Fatal(err)
@@ -97,8 +97,8 @@ func TestRewindAfterAMissedEnd(t *testing.T) {
 // GR8: a replica that has missed a rewind of the namespace learns of it in its own.
 func TestRewindAfterAMissedRevival(t *testing.T) {
 	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 1, Groups: 2})
-	c.Move(1, 1)
-	r := c.Replica(1)
+	c.Move(2, 1)
+	r := c.Replica(2)
 	since := r.Engine.Progress().Time
 	assigned := func(sub ids.Subgroup) group.Assignment { return group.Assignment{Owns: sub == 1, Mark: 7} }
 	if err := r.Rewind(t.Context(), nil, since, assigned, func(context.Context) (uint64, error) { return 7, nil }); err != nil {

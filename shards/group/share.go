@@ -1,9 +1,6 @@
 package group
 
 import (
-	"bytes"
-	"encoding/binary"
-
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -44,11 +41,7 @@ func (m *Machine) run(
 	} else if source.At != 0 && !checkedLately(own, source, at) {
 		return errs.Stale, nil
 	}
-	kind, body := m.Share(w, at, op, source.In(tx, m), root)
-	if kind == errs.OK && m.id == Root && source.Sub != sub {
-		lend(own, source.Sub, sub)
-	}
-	return kind, body
+	return m.Share(w, at, op, source.In(tx, m), root)
 }
 
 // checkedLately reports whether the submitter's check of retention covers an operation. A group
@@ -58,29 +51,4 @@ func checkedLately(own index.Writer, source statemachine.Source, at hlc.Timestam
 	rootMoved, _ := own.Since(subKey(tableShard, 0))
 	sourceMoved, _ := own.Since(subKey(tableShard, source.Sub))
 	return source.Checked >= max(at-hlc.Timestamp(statemachine.ShareWindow), rootMoved, sourceMoved)
-}
-
-// lend records that borrower refers to data of lender. The root group places data by the subgroup
-// that wrote it, and must keep doing so after that subgroup has left.
-func lend(own index.Writer, lender, borrower ids.Subgroup) {
-	key := binary.BigEndian.AppendUint16(subKey(tableLent, lender), uint16(borrower))
-	if _, ok := own.Get(key); !ok {
-		own.PutUnversioned(key, nil)
-	}
-}
-
-// stillShared reports whether a subgroup of the root group may refer to data that sub wrote. The
-// data can have passed through other subgroups, so any borrower counts.
-func stillShared(own index.Reader, sub ids.Subgroup) (shared bool) {
-	// A view change asks this for every shard. The index remembers the gap after a key that Last has
-	// found, but not an empty range, so the range begins in the tables before.
-	last, _, _ := own.Last([]byte{tableEpoch}, subKey(tableLent, sub+1))
-	if !bytes.HasPrefix(last, subKey(tableLent, sub)) {
-		return false
-	}
-	own.Scan([]byte{tableLent}, []byte{tableLent + 1}, func(key, _ []byte) bool {
-		shared = getShard(own, Root, ids.Subgroup(binary.BigEndian.Uint16(key[3:]))).state != Absent
-		return !shared
-	})
-	return shared
 }

@@ -14,10 +14,10 @@ import (
 
 // GR7.
 func TestSharing(t *testing.T) {
-	h, counter := newHarness(Root), uint64(0)
+	h, counter := newHarness(First), uint64(0)
 	apply := func(sub ids.Subgroup, op []byte, want errs.Kind) hlc.Timestamp {
 		t.Helper()
-		if h.at, counter = h.at+1, counter+1; isBare(op) {
+		if h.at, counter = h.at+1, counter+1; op[0] != marker {
 			e := Envelope{Origin: 5, Incarnation: 1, Mount: 1, Counter: counter, Epoch: h.m.epoch, Op: op}
 			op = e.Encode()
 		}
@@ -54,11 +54,7 @@ func TestSharing(t *testing.T) {
 
 	apply(2, step(Seal, 1, 0, 0), errs.OK)
 	copyFrom(0, 0, errs.CrossDevice, 0)
-	if apply(2, step(Drop, 1, 0, 0), errs.OK); h.m.Vacant(h.x, 2) || h.m.Clearings() != 1 {
-		t.Errorf("shard 2 is vacant while shard 1 shares its data, or %d clearings are counted", h.m.Clearings())
-	}
-	apply(1, step(Seal, 1, 0, 0), errs.OK)
-	if apply(1, step(Drop, 1, 0, 0), errs.OK); !h.m.Vacant(h.x, 2) {
-		t.Error("shard 2 is not vacant after both have left")
+	if apply(2, step(Drop, 1, 0, 0), errs.OK); h.m.Clearings() != 1 {
+		t.Errorf("%d clearings are counted, want 1", h.m.Clearings())
 	}
 }

@@ -12,8 +12,12 @@ import (
 	"dfs/shards/statemachine"
 )
 
-// Root is the group of all nodes. It holds the registry.
-const Root ids.Group = 0
+const (
+	// Root is the group of all nodes. It holds the registry, and never owns a subgroup.
+	Root ids.Group = 0
+	// First is the group that owns every subgroup when a cluster is created.
+	First ids.Group = 1
+)
 
 // system is the index subgroup of this package's state.
 const system = statemachine.Private
@@ -22,7 +26,6 @@ const system = statemachine.Private
 const (
 	tableEpoch    = 'e'
 	tableFence    = 'f'
-	tableLent     = 'l'
 	tableLoss     = 'n'
 	tableSession  = 'o'
 	tablePiece    = 'p'
@@ -85,7 +88,7 @@ func putNumbers(w index.Writer, key []byte, values ...uint64) {
 
 func getShard(r index.Reader, g ids.Group, sub ids.Subgroup) shard {
 	value, ok := r.Get(subKey(tableShard, sub))
-	if !ok && g == Root {
+	if !ok && g == First {
 		return shard{state: Owned}
 	}
 	d := codec.NewDecoder(value)

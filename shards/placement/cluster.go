@@ -15,12 +15,12 @@ type Cluster struct {
 	Now      hlc.Timestamp
 	Born     hlc.Timestamp // timestamp of the cluster's first operation
 	Shards   int           // number of data shards
-	Replicas int           // replica count of the root group, fixed when the cluster was created
+	Replicas int           // replica count with which the cluster was created
 	Nodes    []Node        // the configured nodes, by ascending ID
 
 	// Sizes estimates each subgroup with its history. A missing subgroup is empty.
 	Sizes map[ids.Subgroup]int64
-	// Actual lists the configured replicas of each group that has started, other than the root.
+	// Actual lists the configured replicas of each group that has started.
 	Actual map[ids.Group][]ids.NodeID
 	// Former lists the nodes that a takeover has dropped from Actual, and that still have an
 	// out-of-date replica from which the group can continue.
@@ -41,11 +41,6 @@ type Node struct {
 
 // Wanted returns the number of copies of data that the operator has asked for.
 func (c Cluster) Wanted(l Layout) int { return cmp.Or(l.Replicas, c.Replicas) }
-
-// NeedsGroups reports whether the cluster is split or must be (PL3).
-func (c Cluster) NeedsGroups(l Layout) bool {
-	return l.Split() || len(c.Nodes) > min(c.Replicas, c.Wanted(l))
-}
 
 // namespaceReplicas returns the size of the namespace's group for a replica count.
 func namespaceReplicas(replicas int) int {
@@ -69,9 +64,6 @@ func (c Cluster) basis(replicas int) uint64 {
 
 // Settled reports whether no rebalancing is under way or outstanding in l.
 func (c Cluster) Settled(l Layout) bool {
-	if !l.Split() {
-		return !c.NeedsGroups(l)
-	}
 	for _, g := range l.Groups {
 		if !slices.Equal(g.Nodes, c.Actual[g.ID]) || g.Retired && slices.Contains(l.Owner, g.ID) ||
 			g.Dedicated && slices.Contains(l.Owner[1:], g.ID) {
@@ -79,11 +71,10 @@ func (c Cluster) Settled(l Layout) bool {
 		}
 	}
 	p := newPlanner(l, c)
-	return len(l.Moves) == 0 && l.Basis == c.basis(p.replicas) && !slices.Contains(l.Owner[1:], root) &&
-		(l.Owner[ids.Namespace] != root || p.namespaceInRoot())
+	return l.Planned() && len(l.Moves) == 0 && l.Basis == c.basis(p.replicas)
 }
 
-// Holding returns the groups, other than the root, of which a node is a wanted or actual replica.
+// Holding returns the groups of which a node is a wanted or actual replica.
 func (c Cluster) Holding(l Layout, node ids.NodeID) []ids.Group {
 	var groups []ids.Group
 	for _, g := range l.Groups {
@@ -113,7 +104,7 @@ func (c Cluster) Without(node ids.NodeID) Cluster {
 	return c
 }
 
-// Usage returns how much data a split cluster has, and how much it can hold once it is rebalanced.
+// Usage returns how much data the cluster has, and how much it can hold once it is rebalanced.
 // Both count one copy.
 func (c Cluster) Usage(l Layout) (data, capacity int64) {
 	p := newPlanner(Plan(l, c), c)

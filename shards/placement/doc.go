@@ -12,7 +12,8 @@
 //
 //	PL1  A Table's replica set depends only on the nodes, the shard and the replication factor.
 //	PL2  Adding or removing a node moves only the replicas of a Table that this node gains or loses.
-//	PL3  A cluster with no more nodes than replicas keeps the zero Layout.
+//	PL3  A cluster with no more nodes than replicas has one group, on all nodes. It keeps that group
+//	     when it grows, so only the share of a new node moves.
 //	PL4  With unchanged inputs, planning reaches a layout that it no longer changes. There each
 //	     group has the wanted replicas, spread over the zones, and no node is in more than four data
 //	     groups.

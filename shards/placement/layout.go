@@ -11,16 +11,16 @@ import (
 // LayoutKey is the registry key of the Layout.
 const LayoutKey = "layout"
 
-// root is the group of which every node is a member.
-const root ids.Group = 0
+// first is the group that owns every subgroup at the beginning: group.First.
+const first ids.Group = 1
 
-// A Layout assigns subgroups to groups and groups to nodes. In the zero Layout every subgroup is in
-// the root group.
+// A Layout assigns subgroups to groups and groups to nodes. The root group is not part of it. The zero
+// Layout is that of a new cluster, which has no other group yet.
 type Layout struct {
 	Born     hlc.Timestamp `json:"born,omitempty"`     // timestamp of the cluster's first operation
 	Replicas int           `json:"replicas,omitempty"` // wanted copies of data; 0 means as created
 	Owner    []ids.Group   `json:"owner,omitempty"`    // indexed by subgroup; nil until the first group exists
-	Groups   []Group       `json:"groups,omitempty"`   // all but the root, by ascending ID
+	Groups   []Group       `json:"groups,omitempty"`   // by ascending ID
 	Moves    []Move        `json:"moves,omitempty"`    // by ascending ID
 
 	// The highest IDs used so far. IDs are never reused, so a group that is not listed and whose ID
@@ -108,13 +108,13 @@ func (m Move) Actor() ids.Group {
 	return m.To
 }
 
-// Split reports whether the cluster has ever had a group other than the root.
-func (l Layout) Split() bool { return l.Owner != nil }
+// Planned reports whether the first group has been planned.
+func (l Layout) Planned() bool { return l.Owner != nil }
 
 // OwnerOf returns the group that serves a subgroup.
 func (l Layout) OwnerOf(sub ids.Subgroup) ids.Group {
 	if int(sub) >= len(l.Owner) {
-		return root
+		return first
 	}
 	return l.Owner[sub]
 }
@@ -128,7 +128,7 @@ func (l Layout) Group(id ids.Group) (Group, bool) {
 	return l.Groups[i], true
 }
 
-// Owned returns the subgroups that a group of a split cluster serves, in ascending order.
+// Owned returns the subgroups that a group serves, in ascending order.
 func (l Layout) Owned(id ids.Group) []ids.Subgroup {
 	var subs []ids.Subgroup
 	for sub, owner := range l.Owner {

@@ -13,7 +13,7 @@ import (
 type Map struct {
 	Born   hlc.Timestamp              `json:"born,omitempty"`
 	Owner  []ids.Group                `json:"owner"`            // indexed by subgroup
-	Nodes  map[ids.Group][]ids.NodeID `json:"nodes"`            // replicas of each group, including the root
+	Nodes  map[ids.Group][]ids.NodeID `json:"nodes"`            // replicas of each group
 	Closed []ids.Group                `json:"closed,omitempty"` // groups that should get no new files
 	Undone map[ids.Group]uint64       `json:"undone,omitempty"` // see Layout
 	Disks  map[ids.NodeID]Disk        `json:"disks"`            // of the running nodes
@@ -34,14 +34,9 @@ type Space struct {
 // NewMap returns the map of a layout. disks has the running nodes.
 func NewMap(l Layout, c Cluster, disks map[ids.NodeID]Disk) Map {
 	m := Map{Born: l.Born, Owner: l.Owner, Undone: l.Undone, Nodes: map[ids.Group][]ids.NodeID{}, Disks: disks}
-	for _, n := range c.Nodes {
-		m.Nodes[root] = append(m.Nodes[root], n.ID)
+	if !l.Planned() {
+		m.Owner = slices.Repeat([]ids.Group{first}, c.Shards+1)
 	}
-	if !l.Split() {
-		m.Owner = make([]ids.Group, c.Shards+1)
-		return m
-	}
-	m.Closed = []ids.Group{root}
 	for _, g := range l.Groups {
 		if m.Nodes[g.ID] = c.Actual[g.ID]; m.Nodes[g.ID] == nil {
 			m.Nodes[g.ID] = g.Founders

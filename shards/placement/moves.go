@@ -46,7 +46,7 @@ type mover struct {
 	*planner
 	out      *Layout
 	targets  []*target
-	homeless []ids.Subgroup        // data shards in the root group or in retired groups
+	homeless []ids.Subgroup        // data shards in groups that give theirs up
 	busy     map[ids.Subgroup]bool // in an active or proposed move
 	firstNew int                   // index in out.Moves of the first move of this plan
 }
@@ -94,7 +94,7 @@ func (m *mover) givenUp(id ids.Group, sub ids.Subgroup) bool {
 // reachable reports whether a subgroup can leave its group now.
 func (m *mover) reachable(sub ids.Subgroup) bool {
 	running, _ := m.running(m.Owner[sub])
-	return m.Owner[sub] == root || running > 0 || m.givenUp(m.Owner[sub], sub)
+	return running > 0 || m.givenUp(m.Owner[sub], sub)
 }
 
 // room returns the room of a group's fullest running node.
@@ -184,9 +184,6 @@ func (m *mover) transfer(sub ids.Subgroup, from, to *target) {
 // placeNamespace moves the namespace to its dedicated group if there is one, and otherwise to a
 // data group with much free space, where it stays until a disk is nearly full.
 func (m *mover) placeNamespace() {
-	if m.namespaceInRoot() {
-		return
-	}
 	owner := m.OwnerOf(ids.Namespace)
 	homes := slices.DeleteFunc(slices.Clone(m.Groups), func(g Group) bool {
 		return !g.Dedicated || g.Retired || m.stranded(g)
@@ -227,7 +224,7 @@ func (m *mover) neediest() []*target {
 	})
 }
 
-// placeHomeless spreads the shards of the root group and of retired groups by capacity.
+// placeHomeless spreads the shards of retired and dedicated groups by capacity.
 func (m *mover) placeHomeless() {
 	for _, sub := range m.largestFirst(m.homeless) {
 		targets := m.neediest()

@@ -24,18 +24,18 @@ const (
 // Plan returns the layout that follows l. The caller stores it, carries out its moves and replica
 // changes, and calls Plan again. Plan does not modify its arguments.
 func Plan(l Layout, c Cluster) Layout {
-	if !c.NeedsGroups(l) {
-		return l
-	}
 	p := newPlanner(l.Clone(), c)
 	if p.replicas == 0 {
 		return l
 	}
-	if !p.Split() {
-		p.Born, p.Owner = c.Born, make([]ids.Group, c.Shards+1)
+	if !p.Planned() {
+		p.Born, p.Owner = c.Born, slices.Repeat([]ids.Group{first}, c.Shards+1)
+		p.planNamespaceGroup() // if the namespace needs a group of its own, it starts there
 	}
 	p.protectNamespace()
-	p.planGroups()
+	if p.planGroups(); p.LastGroup < first {
+		return l
+	}
 	p.planNamespaceGroup()
 	p.resolveMoves()
 	p.tidy()
@@ -188,13 +188,6 @@ func (p *planner) adopt(t *topology, replaces func(Group) bool, dedicated bool) 
 	}
 }
 
-// namespaceInRoot reports whether the namespace is in the root group and may stay there.
-func (p *planner) namespaceInRoot() bool {
-	moving := func(m Move) bool { return m.Active() && slices.Contains(m.Shards, ids.Namespace) }
-	return p.OwnerOf(ids.Namespace) == root && !slices.ContainsFunc(p.Moves, moving) &&
-		len(p.c.Nodes) <= namespaceReplicas(p.c.Wanted(p.Layout))
-}
-
 // protectNamespace dedicates the namespace's group if it would lose replicas as a data group.
 func (p *planner) protectNamespace() {
 	size := namespaceReplicas(p.c.Wanted(p.Layout))
@@ -220,7 +213,7 @@ func (p *planner) planNamespaceGroup() {
 	}
 	t := newTopology(nodes, size)
 	dedicated := func(g Group) bool { return g.Dedicated && !g.Retired && !p.stranded(g) }
-	if size != p.replicas && !p.namespaceInRoot() {
+	if size != p.replicas {
 		s := replicaSet{}
 		if i := slices.IndexFunc(p.Groups, dedicated); i >= 0 {
 			s = replicaSet{id: p.Groups[i].ID, nodes: p.Groups[i].Nodes, bytes: p.bytes[p.Groups[i].ID]}
@@ -295,7 +288,7 @@ func (p *planner) tidy() {
 		}
 		return deleted
 	})
-	p.Moves = slices.DeleteFunc(p.Moves, func(m Move) bool { return m.Actor() != root && p.group(m.Actor()) == nil })
+	p.Moves = slices.DeleteFunc(p.Moves, func(m Move) bool { return p.group(m.Actor()) == nil })
 }
 
 // removed reports whether no wanted, actual or former replica of a group is in the cluster.

@@ -159,7 +159,7 @@ func (w *world) checkSafety(before Layout) {
 		w.t.Fatalf("the namespace is on %v", g.Nodes)
 	}
 	for sub, id := range l.Owner {
-		if id != before.OwnerOf(ids.Subgroup(sub)) || id != root && l.group(id) == nil {
+		if id != before.OwnerOf(ids.Subgroup(sub)) || l.group(id) == nil {
 			w.t.Fatalf("subgroup %d is in group %d of %+v", sub, id, l)
 		}
 	}
@@ -216,13 +216,21 @@ func (w *world) routes() Map {
 	return NewMap(w.layout, w.Cluster, disks)
 }
 
-// PL3: nothing is planned for a cluster that the root group serves.
-func TestSmallClusterStaysInRoot(t *testing.T) {
+// PL3: a cluster grows to three nodes in its first group. A fourth node then moves the share of the three
+// new groups, and nothing that stays in the first.
+func TestGrowthKeepsTheFirstGroup(t *testing.T) {
+	w := newWorld(t, 0, 3, 128)
 	for nodes := 1; nodes <= 3; nodes++ {
-		w := newWorld(t, nodes, 3, 128)
-		if w.step() || !reflect.DeepEqual(w.layout, Layout{}) {
-			t.Errorf("%d nodes: %+v", nodes, w.layout)
+		w.join(100*gib, "")
+		if w.settle(); len(w.layout.Groups) != 1 || len(w.layout.Groups[0].Nodes) != nodes || w.layout.LastMove != 0 {
+			t.Fatalf("%d nodes: %+v", nodes, w.layout)
 		}
+	}
+	w.write(32 * gib)
+	w.join(100*gib, "")
+	w.settle()
+	if kept := len(w.layout.Owned(first)); w.layout.Owner[0] != first || kept < 32 {
+		t.Errorf("the first group has kept %d subgroups of %+v", kept, w.layout)
 	}
 }
 
@@ -237,7 +245,7 @@ func TestNewCluster(t *testing.T) {
 		if got, all := w.space().Total, int64(c.nodes)*100*gib/3; got < all*85/100 {
 			t.Errorf("%d nodes hold %d GiB of %d", c.nodes, got/gib, all/gib)
 		}
-		if int(w.layout.LastMove) != c.groups {
+		if int(w.layout.LastMove) != c.groups-1 {
 			t.Errorf("%d nodes took %d moves for %d groups", c.nodes, w.layout.LastMove, c.groups)
 		}
 	}
@@ -377,7 +385,7 @@ func TestMoveLosesASide(t *testing.T) {
 		{Activating, []ids.NodeID{source}, []ids.NodeID{destination}, Reverting, source},
 		{Reverting, nil, []ids.NodeID{source}, Reverted, destination},
 	} {
-		l := Layout{Owner: []ids.Group{root, source, source, destination}, LastGroup: 2, LastMove: 1}
+		l := Layout{Owner: []ids.Group{source, source, source, destination}, LastGroup: 2, LastMove: 1}
 		cluster := Cluster{Now: 1, Shards: 3, Replicas: 1, Actual: map[ids.Group][]ids.NodeID{}}
 		for id := ids.NodeID(1); id <= 3; id++ {
 			if nodes := []ids.NodeID{id}; id <= destination {
@@ -503,10 +511,9 @@ func TestOneWriterFillsTheCluster(t *testing.T) {
 
 func TestPreferredShards(t *testing.T) {
 	m := Map{
-		Owner:  []ids.Group{1, 1, 2, 2, 3},
-		Nodes:  map[ids.Group][]ids.NodeID{1: {1, 2}, 2: {2, 3}, 3: {3, 4}},
-		Disks:  map[ids.NodeID]Disk{1: {100, 90}, 2: {100, 100}, 3: {100, 100}, 4: {100, 100}},
-		Closed: []ids.Group{root},
+		Owner: []ids.Group{1, 1, 2, 2, 3},
+		Nodes: map[ids.Group][]ids.NodeID{1: {1, 2}, 2: {2, 3}, 3: {3, 4}},
+		Disks: map[ids.NodeID]Disk{1: {100, 90}, 2: {100, 100}, 3: {100, 100}, 4: {100, 100}},
 	}
 	check := func(self ids.NodeID, previous []ids.Subgroup, want ...ids.Subgroup) {
 		t.Helper()

@@ -22,6 +22,16 @@ func NewStore(root *group.Replica, scheduler *tasks.Scheduler) Store {
 	return rootStore{root, scheduler}
 }
 
+// Applied returns the registry as a replica of the root group has applied it. That needs no quorum, but
+// the result may be out of date, and its latest changes may not be durable yet.
+func Applied(root *group.Replica) Snapshot {
+	snapshot := Snapshot{}
+	for key, e := range group.Entries(root.Index) {
+		snapshot[key] = Entry(e)
+	}
+	return snapshot
+}
+
 // Load implements Store.
 func (s rootStore) Load(ctx context.Context) (Snapshot, error) {
 	read, err := s.root.Engine.ReadLatestAsync(ids.Namespace)
@@ -31,10 +41,7 @@ func (s rootStore) Load(ctx context.Context) (Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	snapshot := Snapshot{}
-	for key, e := range group.Entries(s.root.Index) {
-		snapshot[key] = Entry(e)
-	}
+	snapshot := Applied(s.root)
 	if err := s.root.Index.Err(); err != nil {
 		return nil, err
 	}

@@ -48,7 +48,7 @@ func (m Method[Req, Reply]) Handle(r *router.Router, fn Handler[Req, Reply]) {
 		switch {
 		case !Owns(replica, q.Subs...):
 			return nil, errs.Moved
-		case err != nil && replica.ID != group.Root && !replica.Engine.Serving():
+		case err != nil && !replica.Engine.Serving():
 			return nil, errs.Wrap(errs.Unavailable, err, "serve a call") // the router tries another replica
 		}
 		return rpc.Marshal(long.first(rpc.Reply(body, err))), nil

@@ -25,7 +25,7 @@ func TestCall(t *testing.T) {
 				if q == "fail" {
 					return 0, hint.Add(errs.New(errs.Unavailable, "not now"), "try later")
 				}
-				if r.ID == group.Root {
+				if r.ID == group.First {
 					close(entered)
 					<-moved
 				}
@@ -46,7 +46,7 @@ func TestCall(t *testing.T) {
 		answer <- g
 	}()
 	<-entered
-	c.Move(1, ids.Namespace)
+	c.Move(2, ids.Namespace)
 	close(moved)
 	if g := <-answer; g != 1 {
 		t.Errorf("group %d answered after the move", g)

@@ -82,10 +82,10 @@ func (c Config) withDefaults() Config {
 
 // Routes says where the subgroups are. Routes may lag behind the groups, but must not go back.
 type Routes struct {
-	Owner []ids.Group                // by subgroup; nil if the root group owns all
+	Owner []ids.Group                // by subgroup; nil if group.First owns all
 	Nodes map[ids.Group][]ids.NodeID // the replicas of each group that exists
 	Full  map[ids.Group]bool         // groups without space for new data
-	Born  hlc.Timestamp              // the beginning of history, or 0 if the root group owns all
+	Born  hlc.Timestamp              // the beginning of history, or 0 if it is not known yet
 	// Fenced is the highest mount incarnation of this node or client that was fenced. It must be as
 	// recent as the other fields: a fence is applied only to the groups that exist at that time.
 	Fenced uint32
@@ -96,7 +96,7 @@ type Routes struct {
 
 func (t *Routes) owner(sub ids.Subgroup) ids.Group {
 	if int(sub) >= len(t.Owner) {
-		return group.Root
+		return group.First
 	}
 	return t.Owner[sub]
 }

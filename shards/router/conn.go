@@ -21,6 +21,8 @@ const (
 	openTimeout = 3 * time.Second
 	// optionalTimeout is how long an optional operation waits for a session.
 	optionalTimeout = time.Second
+	// callbackTimeout is how long a callback on the event loop may wait for a session; see checkCallbacksLocked.
+	callbackTimeout = 10 * time.Second
 )
 
 var errSkipped = errs.New(errs.Unavailable, "the group is down")
@@ -31,16 +33,17 @@ type conn struct {
 	router *Router
 	group  ids.Group
 
-	local    atomic.Pointer[group.Replica] // the replica of the open session, if it is local
-	observed atomic.Pointer[group.Replica] // like local, but set before the observer is reset
-	read     atomic.Bool                   // local was read without a request; see noteReadsLocked
-	full     atomic.Bool                   // the gateway reported that the group is full
-	slowed   atomic.Bool                   // the gateway reported that its throttle is engaged
-	cacheTag atomic.Uint64                 // marks the valid entries of the cache; 0 if there are none
+	local     atomic.Pointer[group.Replica] // the replica of the open session, if it is local
+	observed  atomic.Pointer[group.Replica] // like local, but set before the observer is reset
+	latest    atomic.Pointer[group.Replica] // like local, but kept until another session opens
+	callbacks atomic.Int32                  // that are running without a goroutine of their own
+	read      atomic.Bool                   // local was read without a request; see noteReadsLocked
+	full      atomic.Bool                   // the gateway reported that the group is full
+	slowed    atomic.Bool                   // the gateway reported that its throttle is engaged
+	cacheTag  atomic.Uint64                 // marks the valid entries of the cache; 0 if there are none
 
 	replica *group.Replica // the attached replica, or nil
 	grants  *grants        // of replica
-	pinned  bool           // the conn never leaves replica
 	retired bool           // the group no longer exists
 
 	sessionID uint64        // 0 between sessions
@@ -75,16 +78,6 @@ type pending struct {
 	done func(*response)
 }
 
-// pinLocked opens a permanent session at the local replica of the root group. That replica stops
-// only together with the router, and bare operations could not be repeated elsewhere.
-func (c *conn) pinLocked() {
-	c.pinned, c.wanted = true, true
-	c.startLocked(c.router.cfg.Self)
-	c.observed.Store(c.replica)
-	c.local.Store(c.replica)
-	close(c.opened)
-}
-
 func (c *conn) startLocked(gateway ids.NodeID) {
 	r := c.router
 	r.lastID++
@@ -102,7 +95,7 @@ func (c *conn) advanceLocked() (waiting bool) {
 		return false
 	}
 	now := r.cfg.Monotonic()
-	if c.sessionID != 0 && !c.pinned {
+	if c.sessionID != 0 {
 		timedOut := !isClosed(c.opened) && now >= c.retryAt
 		if timedOut || c.session == nil && c.servingLocally() || c.session != nil && c.session.expired(now) {
 			c.endLocked()
@@ -118,6 +111,7 @@ func (c *conn) advanceLocked() (waiting bool) {
 		if now-c.downSince >= optionalTimeout {
 			c.failLocked(errSkipped, func(p *pending) bool { return p.optional })
 		}
+		c.checkCallbacksLocked(now)
 		r.poke()
 		return true
 	}
@@ -126,6 +120,14 @@ func (c *conn) advanceLocked() (waiting bool) {
 		c.sendLocked(c.pending[c.sent].request)
 	}
 	return false
+}
+
+// checkCallbacksLocked stops the router if a callback is stuck. That happens if it finds the index of the
+// group's only replica damaged: it then waits for the restart of that replica, whose event loop it holds.
+func (c *conn) checkCallbacksLocked(now time.Duration) {
+	if c.callbacks.Load() > 0 && now-c.downSince >= callbackTimeout && c.replica != nil && c.replica.Engine.Err() != nil {
+		c.router.fenceLocked(errs.Wrap(errs.Fenced, c.replica.Engine.Err(), "group %d failed during a call", c.group))
+	}
 }
 
 func (c *conn) servingLocally() bool { return c.replica != nil && c.replica.Engine.Serving() }
@@ -201,9 +203,6 @@ func (c *conn) nextGatewayLocked() ids.NodeID {
 // endLocked abandons the session. The next one gets all unanswered requests again.
 func (c *conn) endLocked() {
 	r := c.router
-	if c.pinned {
-		r.bare.over.Store(true)
-	}
 	c.noteReadsLocked()
 	if s := c.session; s != nil {
 		r.deferLocked(s.close)
@@ -398,6 +397,7 @@ func (c *conn) onOpenLocked(p *response) {
 	if c.session != nil {
 		c.observed.Store(c.replica)
 	}
+	c.latest.Store(c.observed.Load())
 	c.resetLocked()
 	c.local.Store(c.observed.Load())
 	close(c.opened)

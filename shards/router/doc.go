@@ -8,8 +8,8 @@
 //
 // A conn is the router's link to one group. It has a session at one replica: the local one if that
 // is serving, and otherwise any member, the gateway. When the session ends, the conn opens another
-// and repeats its unanswered requests. While all subgroups are in the root group, a node calls its
-// engine directly.
+// and repeats its unanswered requests. A local session takes the same requests without encoding them, and
+// readers use its replica directly. The root group owns no subgroup, so the router has no conn to it.
 //
 // # Order
 //

@@ -70,9 +70,6 @@ func (e *export) copyUpTo(ctx context.Context, upTo hlc.Timestamp, last bool) er
 // copyKey copies the versions of a key in (e.upTo, upTo].
 func (e *export) copyKey(ctx context.Context, key []byte, upTo hlc.Timestamp) error {
 	app, x := e.source.Application(), e.source.Index
-	if app.ResidentKey(e.sub, key) {
-		return nil
-	}
 	if app.Unversioned(e.sub, key) {
 		e.unversioned[string(key)] = true
 		return nil

@@ -41,15 +41,7 @@ func (r *Router) Fence(ctx context.Context, origin ids.NodeID, mount uint32) err
 	groups, _ := r.Owners()
 	groups = slices.Concat(groups, slices.Collect(maps.Keys(r.Routes().Nodes)))
 	slices.Sort(groups)
-	var optional []ids.Group
-	for _, g := range slices.Compact(groups) {
-		if g != group.Root {
-			optional = append(optional, g)
-		} else if err := fence(ctx, g); err != nil {
-			return err
-		}
-	}
-	if r.succeedsInTime(ctx, optional, fence) {
+	if r.succeedsInTime(ctx, slices.Compact(groups), fence) {
 		return nil
 	}
 	skipped, err := r.cfg.Fences.Skip(ctx)
@@ -85,15 +77,14 @@ func (r *Router) succeedsInTime(
 	return true
 }
 
-// expectFencesLocked adopts a value of group.SkipCounter, and leaves the groups that may lack a fence. The
-// root group never does.
+// expectFencesLocked adopts a value of group.SkipCounter, and leaves the groups that may lack a fence.
 func (r *Router) expectFencesLocked(skipped uint32) {
 	if skipped <= r.skipped {
 		return
 	}
 	r.skipped = skipped
 	for _, c := range r.conns {
-		if c.skipped < skipped && c.sessionID != 0 && isClosed(c.opened) && !c.pinned {
+		if c.skipped < skipped && c.sessionID != 0 && isClosed(c.opened) {
 			c.endLocked()
 			r.poke()
 		}

@@ -34,8 +34,8 @@ func TestFenceSkipsGroup(t *testing.T) {
 		App: fsmachine.Machine{}, Shards: 1, Groups: 3,
 		Router: router.Config{Query: readFile, Fences: &staleFences{}},
 	})
-	c.Move(1, 0)
-	c.Move(2, 1)
+	c.Move(2, 0)
+	c.Move(3, 1)
 	old, next := c.Router(outsider), c.Router(outsider+1)
 	do(t, old, 1, appendOp, []byte("old "))
 	do(t, next, 1, appendOp, []byte("before "))

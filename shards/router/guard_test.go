@@ -35,7 +35,7 @@ func connectClient(t *testing.T, c *routertest.Cluster, g router.Guard) (*router
 	requests, responses, failed := make(chan []byte, 4096), make(chan []byte, 4096), make(chan error, 1)
 	id := ids.ClientID(1)
 	r := router.New(router.Config{Self: id, Incarnation: 1, Shards: 3, Send: func(_ ids.NodeID, msg []byte) { requests <- msg }})
-	r.SetRoutes(router.Routes{Nodes: map[ids.Group][]ids.NodeID{group.Root: {1}}})
+	r.SetRoutes(router.Routes{Nodes: map[ids.Group][]ids.NodeID{group.First: {1}}})
 	r.OnUp(1)
 	peer := c.Router(1).Accept(id, g, func(msg []byte) { responses <- msg })
 	var running sync.WaitGroup
@@ -84,10 +84,10 @@ func TestGuardedOperations(t *testing.T) {
 		t.Errorf("the replacement wrote %q", got)
 	}
 	node.Handle("method", func(context.Context, *group.Replica, []byte) ([]byte, error) { return nil, nil })
-	if _, err := r.Call(t.Context(), group.Root, "method", nil); !errors.Is(err, errs.AccessDenied) {
+	if _, err := r.Call(t.Context(), group.First, "method", nil); !errors.Is(err, errs.AccessDenied) {
 		t.Errorf("a call: %v", err)
 	}
-	must(r.Call(t.Context(), group.Root, "method", []byte("allowed")))
+	must(r.Call(t.Context(), group.First, "method", []byte("allowed")))
 	r.SetMount(2)
 	answered := make(chan struct{})
 	must(r.Foreground().Submit(t.Context(), 1, appendOp)).Then(func() { close(answered) })

@@ -75,6 +75,8 @@ type request struct {
 	envelope group.Envelope // Incarnation is always set
 	data     []byte
 
+	corked bool // not sent, so only a local replica corks
+
 	// These are set by the session, and not sent.
 	leased bool
 	verdict

@@ -10,7 +10,6 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/rpc"
-	"dfs/shards/group"
 )
 
 // A NodeHandler serves Router.CallNode. It may block until ctx ends, which it does when the caller
@@ -85,11 +84,6 @@ func (r *Router) sendNodeLocked(to ids.NodeID, m *nodeMessage) {
 	for _, c := range s.undurableLocked() {
 		m.depends = append(m.depends, dependency{c.group, s.groupLocked(c).depends})
 	}
-	if root := r.direct(); root != nil { // bare operations leave no trace in the stream
-		p := root.Engine.Progress()
-		r.observe(p.Time)
-		m.depends = append(m.depends, dependency{group.Root, p.Version})
-	}
 	m.clock = hlc.Timestamp(r.clock.Load())
 	r.cfg.Send(to, m.encode())
 }
@@ -99,7 +93,7 @@ func (r *Router) sendNodeLocked(to ids.NodeID, m *nodeMessage) {
 func (r *Router) adoptLocked(m *nodeMessage) {
 	r.observe(m.clock)
 	for _, d := range m.depends {
-		if _, exists := r.table.Load().Nodes[d.group]; exists || d.group == group.Root {
+		if _, exists := r.table.Load().Nodes[d.group]; exists {
 			c := r.connLocked(d.group)
 			g := r.Programs().groupLocked(c)
 			g.depends, c.adopted = max(g.depends, d.version), max(c.adopted, d.version)

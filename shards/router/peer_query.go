@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
 )
 
@@ -55,7 +56,7 @@ func (r *Router) servePeerQuery(ctx context.Context, msg []byte) ([]byte, error)
 	switch {
 	case !started || !isReadable(replica, q.sub):
 		return nil, errs.Moved
-	case q.flags&flagHistorical != 0 && r.Direct() && !replica.Engine.Retained().Has(q.at):
+	case q.flags&flagHistorical != 0 && replica.State(ids.Namespace) == group.Owned && !replica.Engine.Retained().Has(q.at):
 		return nil, errs.Stale // the caller may rely on a pin, which protects only its own replica
 	}
 	return p[:n], err

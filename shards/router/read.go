@@ -29,18 +29,13 @@ func (r *Router) localOwner(sub ids.Subgroup) (*conn, *group.Replica) {
 func (r *Router) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
 	if c, local := r.localOwner(sub); local != nil {
 		p, err := local.Engine.ReadLatestAsync(sub)
-		if err == nil && (c.pinned || p.Ready()) {
-			r.await(ctx, p.Ready)
-			var state index.Reader
-			if state, err = p.Wait(ctx); err == nil && local.State(sub) == group.Owned {
+		if err == nil && p.Ready() {
+			if state, err := p.Wait(ctx); err == nil && local.State(sub) == group.Owned {
 				if c.noteRead(); c.local.Load() == local {
 					at := index.TimestampOf(state)
 					return &reader{router: r, sub: sub, at: at, flags: flagTracked, replica: local, rows: state}, nil
 				}
 			}
-		}
-		if err != nil && c.pinned {
-			return nil, err
 		}
 	}
 	if at, ok := r.leased(sub); ok {
@@ -56,8 +51,12 @@ func (r *Router) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader
 // CanReadLatest reports whether Applied is linearizable at this moment for each of subs or, if none
 // is given, for all subgroups. It is false for a remote subgroup.
 func (r *Router) CanReadLatest(subs ...ids.Subgroup) bool {
-	if root := r.direct(); root != nil {
-		return root.Engine.CanReadLatest(subs...) && root.AcceptsBare()
+	if len(subs) == 0 {
+		c, local := r.localOwner(ids.Namespace)
+		if local == nil || len(r.table.Load().owners) > 1 || !local.Engine.CanReadLatest() || !local.OwnsAll() {
+			return false
+		}
+		c.noteRead()
 	}
 	for _, sub := range subs {
 		c, local := r.localOwner(sub)
@@ -66,7 +65,7 @@ func (r *Router) CanReadLatest(subs ...ids.Subgroup) bool {
 		}
 		c.noteRead()
 	}
-	return len(subs) > 0
+	return true
 }
 
 // Locate returns the group that owns a subgroup, and whether the router uses a local replica of it.
@@ -74,6 +73,22 @@ func (r *Router) CanReadLatest(subs ...ids.Subgroup) bool {
 func (r *Router) Locate(sub ids.Subgroup) (g ids.Group, local bool) {
 	c, replica := r.localOwner(sub)
 	return c.group, replica != nil
+}
+
+// Colocated reports whether one local replica serves both sub and subgroup 0, or did until it lost its
+// quorum. Their operations then have one order, and their history one retention. It does not block.
+func (r *Router) Colocated(sub ids.Subgroup) bool {
+	t := r.table.Load()
+	local := t.conns[sub].latest.Load()
+	return local != nil && t.conns[sub] == t.conns[ids.Namespace] && local.State(sub) == group.Owned &&
+		local.State(ids.Namespace) == group.Owned
+}
+
+// AllLocal reports whether Colocated holds for every subgroup.
+func (r *Router) AllLocal() bool {
+	t := r.table.Load()
+	local := t.conns[ids.Namespace].latest.Load()
+	return local != nil && len(t.owners) == 1 && local.OwnsAll()
 }
 
 // LeaseRemaining is shards.Node.LeaseRemaining for a subgroup. It is 0 for a remote one.
@@ -90,18 +105,13 @@ func (r *Router) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) 
 	if born := r.table.Load().Born; t < born || t <= 0 {
 		return nil, errs.New(errs.BeforeBeginning, "history begins at %v", born)
 	}
-	if c, local := r.localOwner(sub); local != nil {
-		p, err := local.Engine.ReadAtAsync(sub, t)
-		if err == nil && (c.pinned || p.Ready()) {
-			r.await(ctx, p.Ready)
-			var state index.Reader
-			if state, err = p.Wait(ctx); err == nil && local.State(sub) == group.Owned {
+	// A final state needs no session, so history stays readable on a node that has lost its quorum.
+	if local := r.table.Load().conns[sub].latest.Load(); local != nil && startsReads(local, sub) {
+		if p, err := local.Engine.ReadAtAsync(sub, t); err == nil && p.Ready() {
+			if state, err := p.Wait(ctx); err == nil && local.State(sub) == group.Owned {
 				r.observe(t)
 				return &reader{router: r, sub: sub, at: t, flags: flagHistorical, replica: local, rows: state}, nil
 			}
-		}
-		if err != nil && r.Direct() {
-			return nil, err
 		}
 	}
 	if err := r.awaitFinal(ctx, sub, t); err != nil {
@@ -164,7 +174,7 @@ type reader struct {
 }
 
 func (r *Router) newReader(sub ids.Subgroup, at hlc.Timestamp, f flags) *reader {
-	v := &reader{router: r, sub: sub, at: at, flags: f, replica: r.table.Load().conns[sub].local.Load()}
+	v := &reader{router: r, sub: sub, at: at, flags: f, replica: r.table.Load().conns[sub].latest.Load()}
 	if v.replica != nil && startsReads(v.replica, sub) {
 		v.rows = rowsOf(v.replica, sub, at, f)
 	} else {
@@ -271,12 +281,9 @@ func (r *Router) ChangedKeys(sub ids.Subgroup, from, to []byte, after, until hlc
 // The pages of a scan grow, since many callers stop early.
 const firstLocalPageRows, firstPageRows, maxPageRows = 8, 128, 8192
 
-// scan calls fn for the rows that q selects, until fn returns false. fn may wait for a group, which
-// may be waiting for its local replica to restart. So only the root's replica stays open meanwhile.
+// scan calls fn for the rows that q selects, until fn returns false. It copies pages of rows even from a
+// local replica, because fn may wait for a group, which may be waiting for that replica to restart.
 func (v *reader) scan(q request, fn func(group.Row) bool) {
-	if v.replica != nil && v.replica.ID == group.Root && v.scanInPlace(&q, fn) {
-		return
-	}
 	for q.limit = firstLocalPageRows; ; q.limit = min(4*q.limit, maxPageRows) {
 		p, err := v.page(&q)
 		if err != nil {
@@ -292,29 +299,6 @@ func (v *reader) scan(q request, fn func(group.Row) bool) {
 		}
 		q.continueAfter(p.rows[len(p.rows)-1])
 	}
-}
-
-// scanInPlace scans the local replica without copying, and reports whether the scan is over.
-// Otherwise q selects the rest.
-func (v *reader) scanInPlace(q *request, fn func(group.Row) bool) bool {
-	if !v.acquire() {
-		return false
-	}
-	var last group.Row
-	visited, stopped := false, false
-	eachRow(v.replica, v.rows, q, func(row group.Row) bool {
-		if !v.valid() {
-			return false
-		}
-		last.Key, last.Since, visited = append(last.Key[:0], row.Key...), row.Since, true
-		stopped = !fn(row)
-		return !stopped
-	})
-	over := v.release() || stopped
-	if visited && !over {
-		q.continueAfter(last)
-	}
-	return over
 }
 
 // page returns the first rows that q selects.
@@ -379,7 +363,7 @@ func (r *Router) Query(ctx context.Context, state index.Reader, request, p []byt
 			n = copy(p, body)
 		}
 		// A replica that has stopped or left its view may fail where another succeeds.
-		if v.release() && (err == nil || ctx.Err() != nil || v.replica.ID == group.Root || v.replica.Engine.Serving()) {
+		if v.release() && (err == nil || ctx.Err() != nil || v.replica.Engine.Serving()) {
 			return n, err
 		}
 	}

@@ -41,7 +41,6 @@ type Router struct {
 	conns     []*conn
 	up        map[ids.NodeID]bool
 	streams   [numStreams]Stream
-	bare      bareCalls
 	nodeCalls nodeCalls
 	skipped   uint32 // highest value of group.SkipCounter seen
 	lastID    uint64 // of sessions and requests
@@ -54,10 +53,10 @@ type Router struct {
 type table struct {
 	Routes
 	conns  []*conn // by subgroup
-	inRoot bool    // the root group owns all subgroups
+	owners []*conn // the same, without duplicates
 }
 
-// New returns a router that assumes that the root group owns everything. Call Run or Tick.
+// New returns a router that assumes that group.First owns everything. Call Run or Tick.
 func New(cfg Config) *Router {
 	r := &Router{cfg: cfg.withDefaults(), wake: make(chan struct{}, 1), up: map[ids.NodeID]bool{}}
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
@@ -119,7 +118,7 @@ func (r *Router) SetRoutes(routes Routes) {
 	}
 	r.mu.Lock()
 	defer r.unlock()
-	t, old := &table{Routes: routes, conns: make([]*conn, r.cfg.Shards+1), inRoot: true}, r.table.Load()
+	t, old := &table{Routes: routes, conns: make([]*conn, r.cfg.Shards+1)}, r.table.Load()
 	for _, c := range r.conns {
 		if c.rewound != nil && routes.Undone[c.group] != old.Undone[c.group] { // it has had a session
 			r.fenceLocked(errs.New(errs.Fenced, "group %d has lost what it accepted during a move", c.group))
@@ -129,7 +128,9 @@ func (r *Router) SetRoutes(routes Routes) {
 	var moved []ids.Subgroup
 	for sub := range ids.Subgroup(len(t.conns)) {
 		t.conns[sub] = r.connLocked(routes.owner(sub))
-		t.inRoot = t.inRoot && routes.owner(sub) == group.Root
+		if !slices.Contains(t.owners, t.conns[sub]) {
+			t.owners = append(t.owners, t.conns[sub])
+		}
 		if old != nil && old.conns[sub] != t.conns[sub] {
 			moved = append(moved, sub)
 			t.conns[sub].forgetLocked() // the group may have owned sub before
@@ -149,7 +150,7 @@ func (r *Router) retireLocked() {
 	t := r.table.Load()
 	r.conns = slices.DeleteFunc(r.conns, func(c *conn) bool {
 		_, exists := t.Nodes[c.group]
-		if exists || c.group == group.Root || c.replica != nil || slices.Contains(t.conns, c) {
+		if exists || c.replica != nil || slices.Contains(t.owners, c) {
 			return false
 		}
 		c.retireLocked()
@@ -199,21 +200,15 @@ func (r *Router) Attach(replica *group.Replica) {
 			}
 		},
 	})
-	if replica.ID == group.Root {
-		c.pinLocked()
-	}
 }
 
 // Detach removes a local replica. Requests continue at other members, and moves from it fail.
-// The router cannot leave its replica of the root group, so detaching that one closes the router.
 func (r *Router) Detach(replica *group.Replica) {
-	if replica.ID == group.Root {
-		r.Close()
-	}
 	r.mu.Lock()
 	c := r.connLocked(replica.ID)
-	if c.replica == replica && !c.pinned {
+	if c.replica == replica {
 		c.replica = nil
+		c.latest.Store(nil)
 		grants := c.grants // the next replica knows nothing of them
 		r.deferLocked(func() { grants.await(ids.Namespace, group.Sender{}) })
 		if c.session != nil {

@@ -41,11 +41,11 @@ func readFile(r index.Reader, read router.ReadData, request, p []byte) (int, err
 	return contents.Read(r, ids.Ino(request[0]), 0, p, read)
 }
 
-// newSplitCluster returns a cluster in which group 1 owns shard 1 and group 2 owns shard 2.
+// newSplitCluster returns a cluster in which group 2 owns shard 1 and group 3 owns shard 2.
 func newSplitCluster(t *testing.T, skew map[ids.Group]time.Duration) *routertest.Cluster {
 	c := newCluster(t, skew)
-	c.Move(1, 1)
-	c.Move(2, 2)
+	c.Move(2, 1)
+	c.Move(3, 2)
 	return c
 }
 
@@ -95,8 +95,7 @@ func TestLostResponse(t *testing.T) {
 	}
 }
 
-// RT1, GR2: pipelined operations keep their order while their shards move and links break. The
-// writer on the root group's node starts with bare operations.
+// RT1, GR2: pipelined operations keep their order while their shards move and links break.
 func TestOrderAcrossMoves(t *testing.T) {
 	for _, node := range []ids.NodeID{1, 2, outsider} {
 		c := newCluster(t, nil)
@@ -115,12 +114,12 @@ func TestOrderAcrossMoves(t *testing.T) {
 				}
 			}
 		})
-		c.Move(1, 1)
+		c.Move(2, 1)
 		c.Reconnect(2, outsider)
-		c.Move(1, 2)
-		c.Move(2, 1, 2)
+		c.Move(2, 2)
+		c.Move(3, 1, 2)
 		c.Reconnect(2, 3)
-		c.Move(1, 2)
+		c.Move(2, 2)
 		stop.Store(true)
 		writer.Wait()
 		var last hlc.Timestamp
@@ -143,7 +142,7 @@ func TestOrderAcrossMoves(t *testing.T) {
 // is stamped later although that group's clock is behind.
 func TestEffectFollowsCause(t *testing.T) {
 	for _, node := range []ids.NodeID{2, 3, outsider} {
-		c := newSplitCluster(t, map[ids.Group]time.Duration{1: 2 * time.Second})
+		c := newSplitCluster(t, map[ids.Group]time.Duration{2: 2 * time.Second})
 		r := c.Router(node)
 		readAll(t, r, 1)
 		do(t, c.Router(8), 1, appendOp, []byte("first"))
@@ -151,7 +150,7 @@ func TestEffectFollowsCause(t *testing.T) {
 		cause := do(t, c.Router(8), 1, appendOp, []byte("cause"))
 		readAll(t, r, 1)
 		effect := do(t, r, 2, appendOp, []byte("effect"))
-		if durable := c.Replica(1).Engine.Progress().Durable; durable < cause.Version {
+		if durable := c.Replica(2).Engine.Progress().Durable; durable < cause.Version {
 			t.Errorf("node %d: the cause is version %v, but only %v is durable", node, cause.Version, durable)
 		}
 		if effect.Timestamp <= cause.Timestamp {
@@ -199,11 +198,11 @@ func TestLostTailFences(t *testing.T) {
 	}
 	for {
 		time.Sleep(30 * time.Millisecond) // after a sync, the engine syncs eagerly for a while
-		if res := do(t, exposed, 1, appendOp, []byte("!")); c.Replica(1).Engine.Progress().Durable < res.Version {
+		if res := do(t, exposed, 1, appendOp, []byte("!")); c.Replica(2).Engine.Progress().Durable < res.Version {
 			break
 		}
 	}
-	c.PowerCycle(1)
+	c.PowerCycle(2)
 	if err := exposed.Sync(t.Context()); !errors.Is(err, errs.Fenced) {
 		t.Errorf("Sync after the loss of a write: %v, want %v", err, errs.Fenced)
 	}
@@ -250,7 +249,7 @@ func TestMoveKeepsHistory(t *testing.T) {
 	write(contents.Drop{Inos: []ids.Ino{file}}.Encode())
 	opened := must(r.ReadLatest(t.Context(), 1))
 
-	for i, to := range []ids.Group{1, 2, 1} {
+	for i, to := range []ids.Group{2, 3, 2} {
 		c.Move(to, 1)
 		if grown := c.Replica(to).Engine.AppliedBytes(); i < 2 && grown > int64(len(big))+1<<16 {
 			t.Errorf("group %d received %d bytes for %d bytes of shared data", to, grown, len(big))
@@ -265,14 +264,14 @@ func TestMoveKeepsHistory(t *testing.T) {
 			t.Errorf("in group %d the clone differs for a reader opened before the move", to)
 		}
 	}
-	for _, g := range []ids.Group{group.Root, 2} {
+	for _, g := range []ids.Group{group.First, 3} {
 		if keys := c.Replica(g).Index.Keys(1, nil, 1); len(keys) > 0 {
 			t.Errorf("group %d still has key %x", g, keys[0])
 		}
 	}
 }
 
-// RT6: the namespace moves with its locks, in more than one page, and leaves the join claims behind.
+// RT6: the namespace moves with its locks, in more than one page.
 func TestMoveNamespace(t *testing.T) {
 	c := newCluster(t, nil)
 	r := c.Router(1)
@@ -284,8 +283,7 @@ func TestMoveNamespace(t *testing.T) {
 	}
 	lock := namespace.Lock{Owner: namespace.LockOwner{Node: 1, Incarnation: 2, ID: 3}, End: 9}
 	do(t, r, 0, namespace.SetLock{Ino: 2, Lock: lock}.Encode())
-	do(t, r, 0, namespace.Claim{Address: "a:1", Expires: 1 << 62}.Encode())
-	c.Move(1, 0)
+	c.Move(2, 0)
 
 	names := must(c.Router(outsider).ReadLatest(t.Context(), 0))
 	var got []string
@@ -296,13 +294,6 @@ func TestMoveNamespace(t *testing.T) {
 	if !slices.Equal(got, want) || !slices.Equal(namespace.Locks(names, 2), []namespace.Lock{lock}) {
 		t.Errorf("after the move: %d names, want %d; locks %v", len(got), len(want), namespace.Locks(names, 2))
 	}
-	claims := func(r index.Reader) (n int) {
-		namespace.Claims(r, func(namespace.TokenID, namespace.ClaimRecord) bool { n++; return true })
-		return n
-	}
-	if here, there := claims(c.Replica(0).Index.At(0, hlc.Latest)), claims(names); here != 1 || there != 0 {
-		t.Errorf("the root group has %d claims and the new owner %d, want 1 and 0", here, there)
-	}
 }
 
 // GR4: a move that was abandoned halfway can be repeated, and the abandoned attempt leaves no trace.
@@ -310,13 +301,13 @@ func TestRepeatedMove(t *testing.T) {
 	c := newCluster(t, nil)
 	r := c.Router(1)
 	do(t, r, 1, appendOp, []byte("once"))
-	m := router.Move{ID: 1, From: group.Root, To: 1, Shards: []ids.Subgroup{1}}
-	err := r.Move(t.Context(), c.Replica(0), m, func(int64) {}, func(context.Context) error { return errs.Busy })
-	if !errors.Is(err, errs.Busy) || c.Replica(1).State(1) != group.Incoming {
-		t.Fatalf("abandoned move: %v, state %v", err, c.Replica(1).State(1))
+	m := router.Move{ID: 1, From: group.First, To: 2, Shards: []ids.Subgroup{1}}
+	err := r.Move(t.Context(), c.Replica(1), m, func(int64) {}, func(context.Context) error { return errs.Busy })
+	if !errors.Is(err, errs.Busy) || c.Replica(2).State(1) != group.Incoming {
+		t.Fatalf("abandoned move: %v, state %v", err, c.Replica(2).State(1))
 	}
 	do(t, r, 1, contents.Drop{Inos: []ids.Ino{file}}.Encode())
-	c.Move(1, 1)
+	c.Move(2, 1)
 	if got := readAll(t, r, 1); got != "" {
 		t.Errorf("a deleted file has %q", got)
 	}
@@ -359,31 +350,19 @@ func TestLease(t *testing.T) {
 	}
 }
 
-// A router that loses its replica of the root group stops.
-func TestDetachRoot(t *testing.T) {
-	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 3, Groups: 1})
-	r := c.Router(1)
-	do(t, r, 1, appendOp, []byte("data"))
-	r.Detach(c.Replica(group.Root))
-	r.Tick()
-	if r.Err() == nil {
-		t.Error("the router is still running")
-	}
-}
-
-// handOver is a move of shard 1 from the root group to group 1 that has completed its copy.
+// handOver is a move of shard 1 from group 1 to group 2 that has completed its copy.
 func handOver(t *testing.T) (*routertest.Cluster, router.Move) {
 	c := newCluster(t, nil)
 	do(t, c.Router(1), 1, appendOp, []byte("once"))
-	m := router.Move{ID: 1, From: group.Root, To: 1, Shards: []ids.Subgroup{1}}
-	if err := transfer(t, c, m); err != nil || c.Replica(0).State(1) != group.Sealed {
-		t.Fatalf("Move: %v; the source is in state %v", err, c.Replica(0).State(1))
+	m := router.Move{ID: 1, From: group.First, To: 2, Shards: []ids.Subgroup{1}}
+	if err := transfer(t, c, m); err != nil || c.Replica(1).State(1) != group.Sealed {
+		t.Fatalf("Move: %v; the source is in state %v", err, c.Replica(1).State(1))
 	}
 	return c, m
 }
 
 func transfer(t *testing.T, c *routertest.Cluster, m router.Move) error {
-	return c.Router(1).Move(t.Context(), c.Replica(0), m, func(int64) {}, func(context.Context) error { return nil })
+	return c.Router(1).Move(t.Context(), c.Replica(1), m, func(int64) {}, func(context.Context) error { return nil })
 }
 
 // If the source is lost, a complete copy is kept, and the namespace never starts empty.
@@ -393,7 +372,7 @@ func TestRecreateKeepsACompleteCopy(t *testing.T) {
 	if err := errors.Join(r.Recreate(t.Context(), m, nil), r.Activate(t.Context(), m)); err != nil {
 		t.Fatal(err)
 	}
-	if a, _ := contents.Stat(c.Replica(1).Index.At(1, hlc.Latest), file); a.Size != 4 {
+	if a, _ := contents.Stat(c.Replica(2).Index.At(1, hlc.Latest), file); a.Size != 4 {
 		t.Errorf("the file has %d bytes, want 4", a.Size)
 	}
 	m.ID, m.Shards = 2, []ids.Subgroup{ids.Namespace}
@@ -420,8 +399,8 @@ func TestSourceLosesItsSeal(t *testing.T) {
 	if err := transfer(t, c, m); !errors.Is(err, router.ErrMustRevert) {
 		t.Errorf("repeating the move: %v", err)
 	}
-	if err := r.Discard(t.Context(), c.Replica(0), 1, m.ID+1); err != nil || c.Replica(0).State(1) != group.Absent {
-		t.Errorf("Discard: %v; the source is in state %v", err, c.Replica(0).State(1))
+	if err := r.Discard(t.Context(), c.Replica(1), 1, m.ID+1); err != nil || c.Replica(1).State(1) != group.Absent {
+		t.Errorf("Discard: %v; the source is in state %v", err, c.Replica(1).State(1))
 	}
 }
 
@@ -429,7 +408,7 @@ func TestSourceLosesItsSeal(t *testing.T) {
 // router cache the row of an earlier read.
 func TestOldReadIsNotCachedAfterRestart(t *testing.T) {
 	c := newCluster(t, nil)
-	c.Move(1, 1)
+	c.Move(2, 1)
 	r := c.Router(outsider)
 	do(t, r, 1, appendOp, []byte("once"))
 	old, err := r.ReadLatest(t.Context(), 1)
@@ -440,7 +419,7 @@ func TestOldReadIsNotCachedAfterRestart(t *testing.T) {
 	if err := r.Sync(t.Context(), 1); err != nil {
 		t.Fatal(err)
 	}
-	c.Restart(1)
+	c.Restart(2)
 	contents.Stat(old, file)
 	latest, err := r.ReadLatest(t.Context(), 1)
 	if err != nil {
@@ -455,8 +434,8 @@ func TestOldReadIsNotCachedAfterRestart(t *testing.T) {
 // submitted optional operations, whether or not those were answered.
 func TestOutageSparesStream(t *testing.T) {
 	c := newCluster(t, nil)
-	c.Move(1, 1, 3)
-	c.Move(2, 2)
+	c.Move(2, 1, 3)
+	c.Move(3, 2)
 	r, other, exposed := c.Router(outsider), c.Router(8), c.Router(7)
 	readAll(t, exposed, 3) // opening a session syncs the group
 	readAll(t, r, 3)
@@ -491,7 +470,7 @@ func TestOutageSparesStream(t *testing.T) {
 // The loss of an optional operation does not fence the router, and SyncOwner reports it.
 func TestOptionalOperationIsLost(t *testing.T) {
 	c := newCluster(t, nil)
-	c.Move(1, 1)
+	c.Move(2, 1)
 	r, ctx := c.Router(outsider), t.Context()
 	submit := func() ids.Version {
 		return must(must(r.Background().SubmitOptional(ctx, 1, appendOp, []byte("a"))).Wait(ctx)).Version
@@ -501,7 +480,7 @@ func TestOptionalOperationIsLost(t *testing.T) {
 	}
 	time.Sleep(100 * time.Millisecond) // after a sync, the engine syncs eagerly for a while
 	lost := submit()
-	c.PowerCycle(1)
+	c.PowerCycle(2)
 	if err := r.SyncOwner(ctx, 1, lost); !errors.Is(err, errs.Fenced) || r.Err() != nil {
 		t.Errorf("SyncOwner: %v, want %v; the router has the error %v", err, errs.Fenced, r.Err())
 	}
@@ -510,36 +489,11 @@ func TestOptionalOperationIsLost(t *testing.T) {
 	}
 }
 
-// The streams take over while the root group refuses the router's clock. They would not resend a bare
-// call after that, so the router must not submit one.
-func TestDirectEndsForGood(t *testing.T) {
-	c := newCluster(t, nil)
-	r := c.Router(1)
-	r.SetClock(hlc.FromTime(time.Now().Add(time.Hour)))
-	done, ended := make(chan error), make(chan struct{})
-	end := sync.OnceFunc(func() { close(ended) })
-	r.SetObserver(group.Observer{
-		Applied: func(ids.Subgroup, ids.NodeID, hlc.Timestamp, []byte) {},
-		Acknowledged: func(ids.Subgroup, []byte) { // is called when a session ends
-			if !r.Direct() {
-				end()
-			}
-		},
-	})
-	go func() { done <- r.Revive(t.Context(), []ids.Subgroup{1}, 1) }() // any request that uses the session
-	<-ended
-	r.SetClock(0)
-	if err := <-done; err != nil || r.Direct() {
-		t.Errorf("after the session has ended: %v, Direct is %v", err, r.Direct())
-	}
-	do(t, r, 1, appendOp, []byte("routed"))
-}
-
 // If a move goes back without what its destination had accepted, even synced writes are gone. A router that
 // has used the destination must not continue as if they were there.
 func TestUndoneMoveFences(t *testing.T) {
 	c := newCluster(t, nil)
-	c.Move(1, 1)
+	c.Move(2, 1)
 	writer, bystander := c.Router(outsider), c.Router(8)
 	do(t, writer, 1, appendOp, []byte("synced"))
 	do(t, bystander, 2, appendOp, []byte("elsewhere"))
@@ -547,7 +501,7 @@ func TestUndoneMoveFences(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, r := range []*router.Router{writer, bystander} {
-		r.SetRoutes(router.Routes{Nodes: map[ids.Group][]ids.NodeID{0: {1}, 1: {2}}, Undone: map[ids.Group]uint64{1: 1}})
+		r.SetRoutes(router.Routes{Nodes: map[ids.Group][]ids.NodeID{1: {1}, 2: {2}}, Undone: map[ids.Group]uint64{2: 1}})
 	}
 	if err := writer.Err(); !errors.Is(err, errs.Fenced) || bystander.Err() != nil {
 		t.Errorf("the writer has the error %v, want %v; the other router has %v", err, errs.Fenced, bystander.Err())

@@ -94,12 +94,12 @@ func (s *session) execute(q *request) (*response, error) {
 	return p, err
 }
 
-// startsReads reports whether a replica may begin to serve a reader. Routes that lag may lead to a
-// sealed copy although the reader comes from a later owner, to which the subgroup has moved back. That
-// cannot happen in the root group, whose readers must not wait while they run on its event loop.
+// startsReads reports whether a replica may begin to serve a reader. A reader that has begun may finish on
+// a sealed copy, but none may begin there. Suppose that a subgroup moves from group A to B, where a mount
+// writes to it, and then back to A. If the mount's routes name A again before A has replaced its old
+// copy, a reader of that copy would miss the mount's own write.
 func startsReads(replica *group.Replica, sub ids.Subgroup) bool {
-	state := replica.State(sub)
-	return state == group.Owned || state == group.Sealed && replica.ID == group.Root
+	return replica.State(sub) == group.Owned
 }
 
 // checkVersion fails the request with errs.Fenced if the log lacks q.version.

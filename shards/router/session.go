@@ -161,11 +161,11 @@ func (s *session) push(now time.Duration) {
 }
 
 // fail handles an error of the engine. Unless it is the request's own fault, another replica gets a
-// chance. The local replica of the root group has no alternative.
+// chance.
 func (s *session) fail(q *request, err error) {
 	kind := errs.KindOf(err)
 	replicaFailed := kind == errs.Unavailable || kind == errs.Interrupted || kind == errs.IO && !s.replica.Engine.Serving()
-	if replicaFailed && (s.peer != nil || s.replica.ID != group.Root) {
+	if replicaFailed {
 		s.end()
 	} else {
 		s.respond(q, failure(err))
@@ -265,7 +265,11 @@ func (s *session) drain(b *backlog) {
 			return
 		}
 		q := next.request
-		call, retry, err := s.replica.Engine.TrySubmitAdmitted(q.sub, next.op, q.data)
+		submit := s.replica.Engine.TrySubmitAdmitted
+		if q.corked {
+			submit = s.replica.Engine.TrySubmitCorked
+		}
+		call, retry, err := submit(q.sub, next.op, q.data)
 		if retry != nil {
 			s.router.cfg.Go(func() {
 				if s.router.wait(s.context(), retry) == nil {

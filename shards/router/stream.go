@@ -34,7 +34,6 @@ type Stream struct {
 	sent    int           // length of the prefix of queue that was sent, all of it to conn
 	conn    *conn
 	counter uint64
-	started bool          // the stream has taken over from the bare calls
 	syncing int           // dependencies that queue[sent] is waiting for
 	probing bool          // the call in flight may be rejected within its epoch
 	retryAt time.Duration // when to send rejected calls again
@@ -94,14 +93,10 @@ func (s *Stream) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte
 	return s.submit(ctx, sub, op, data, submitAdmitted)
 }
 
-// TrySubmit is the non-blocking form of Submit. If it returns nil, nothing was submitted. While
-// Router.Direct holds, the operation is corked: see shards.Node.TrySubmitCorked and Router.Publish.
+// TrySubmit is the non-blocking form of Submit. If it returns nil, nothing was submitted. A local
+// replica corks the operation: see shards.Node.TrySubmitCorked and Router.Publish.
 func (s *Stream) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) *Call {
-	if engine := s.router.beginBare(); engine != nil {
-		bare, _, _ := engine.TrySubmitCorked(sub, op, data...)
-		return s.router.endBare(s.id, sub, bare)
-	}
-	call, _, _ := s.try(sub, op, data, submitPlain)
+	call, _, _ := s.try(sub, op, data, submitCorked)
 	return call
 }
 
@@ -112,6 +107,7 @@ const (
 	submitPlain submitMode = iota
 	submitAdmitted
 	submitOptional
+	submitCorked
 )
 
 func (s *Stream) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [][]byte, mode submitMode) (*Call, error) {
@@ -137,14 +133,6 @@ func (s *Stream) try(
 	sub ids.Subgroup, op []byte, data [][]byte, mode submitMode,
 ) (_ *Call, retry <-chan struct{}, err error) {
 	r, admitted := s.router, mode == submitAdmitted
-	if engine := r.beginBare(); engine != nil {
-		submit := engine.TrySubmit
-		if admitted {
-			submit = engine.TrySubmitAdmitted
-		}
-		bare, retry, err := submit(sub, op, data...)
-		return r.endBare(s.id, sub, bare), retry, err
-	}
 	size := 0
 	for _, part := range data {
 		size += len(part)
@@ -166,7 +154,7 @@ func (s *Stream) try(
 	}
 	return s.enqueue(c, &Call{
 		router: r, done: make(chan struct{}), sub: sub, op: bytes.Clone(op), data: bytes.Join(data, nil),
-		admitted: admitted, optional: mode == submitOptional,
+		admitted: admitted, optional: mode == submitOptional, corked: mode == submitCorked,
 	})
 }
 
@@ -192,7 +180,7 @@ func (s *Stream) enqueue(c *conn, call *Call) (_ *Call, retry <-chan struct{}, e
 		return nil, s.freed, nil
 	}
 	s.queue, s.bytes = append(s.queue, call), s.bytes+len(call.op)+len(call.data)
-	s.advanceLocked()
+	s.advanceWithLocked(call)
 	return call, nil, nil
 }
 
@@ -212,7 +200,7 @@ func (s *Stream) timeoutLocked() error {
 
 // failLocked fails the unfinished calls. They stay in the queue, and may still take effect.
 func (s *Stream) failLocked(err error) {
-	for _, c := range slices.Concat(s.router.bare.rejected[s.id], s.queue) {
+	for _, c := range s.queue {
 		c.finishLocked(shards.Result{}, err)
 	}
 	s.wakeLocked()
@@ -227,11 +215,12 @@ func (s *Stream) wakeLocked() {
 func (s *Stream) stalledLocked() bool { return len(s.queue) > 0 && s.sent == 0 && s.syncing == 0 }
 
 // advanceLocked finishes the answered calls and sends those that may follow.
-func (s *Stream) advanceLocked() {
+func (s *Stream) advanceLocked() { s.advanceWithLocked(nil) }
+
+// advanceWithLocked is advanceLocked for a call that has just been queued. Only such a call is corked,
+// because the Publish that was meant for an older one may have passed.
+func (s *Stream) advanceWithLocked(fresh *Call) {
 	r := s.router
-	if !s.started && !s.startLocked() {
-		return
-	}
 	if err := r.Err(); err != nil {
 		s.failLocked(err)
 		return
@@ -241,35 +230,13 @@ func (s *Stream) advanceLocked() {
 	}
 	s.finishLocked()
 	for s.sent < min(len(s.queue), group.MaxInFlight) && s.maySendLocked(s.queue[s.sent]) {
-		s.sendLocked(s.queue[s.sent])
+		s.sendLocked(s.queue[s.sent], s.queue[s.sent] == fresh)
 	}
 	if s.stalledLocked() {
 		r.poke()
+	} else if 0 < s.sent && s.sent < len(s.queue) && s.queue[s.sent-1].corked { // the rest waits for those
+		r.deferLocked(r.Publish)
 	}
-}
-
-// startLocked takes over from the bare calls once they have all finished.
-func (s *Stream) startLocked() bool {
-	r := s.router
-	if r.direct() != nil || r.bare.inFlight.Load() > 0 {
-		return false
-	}
-	root := r.connLocked(group.Root)
-	if !root.pinned && len(s.queue) == 0 { // a client, or a node before Attach
-		return false
-	}
-	s.started = true
-	if root.pinned {
-		p := root.replica.Engine.Progress()
-		r.observe(p.Time)
-		s.dependLocked(root, p.Version)
-	}
-	rejected := r.bare.takeRejectedLocked(s.id)
-	for _, c := range rejected {
-		s.bytes += len(c.op) + len(c.data)
-	}
-	s.queue = append(rejected, s.queue...)
-	return true
 }
 
 // finishLocked removes the answered calls from the front of the queue. Once only rejected calls are
@@ -372,7 +339,7 @@ func (s *Stream) undurableLocked() (conns []*conn) {
 	return conns
 }
 
-func (s *Stream) sendLocked(call *Call) {
+func (s *Stream) sendLocked(call *Call, fresh bool) {
 	s.sent++
 	if call.state == callAnswered { // it failed behind a rejected call
 		return
@@ -381,7 +348,7 @@ func (s *Stream) sendLocked(call *Call) {
 	s.counter++
 	s.probing = !slices.Contains(g.owned, call.sub)
 	call.state, call.counter = callSent, s.counter
-	q := request{verb: verbSubmit, sub: call.sub, data: call.data, envelope: group.Envelope{
+	q := request{verb: verbSubmit, sub: call.sub, data: call.data, corked: call.corked && fresh, envelope: group.Envelope{
 		Stream: s.id, Mount: r.mount.Load(),
 		Counter: call.counter, Oldest: min(s.queue[0].counter, call.counter), Epoch: g.epoch, Op: call.op,
 	}}
@@ -400,7 +367,8 @@ func (s *Stream) onResult(c *conn, call *Call, p *response) {
 	}
 	r.mu.Lock()
 	defer r.unlock()
-	call.state, call.answer = callAnswered, shards.Result{Kind: p.kind, Body: p.body, Timestamp: p.at, Version: p.version}
+	call.state, call.answeredBy = callAnswered, c
+	call.answer = shards.Result{Kind: p.kind, Body: p.body, Timestamp: p.at, Version: p.version}
 	switch g := s.groupLocked(c); {
 	case p.kind == errs.Moved:
 		call.state = callRejected

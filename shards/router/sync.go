@@ -12,16 +12,44 @@ import (
 // durable on all of its replicas, and so is every operation on subs that has completed anywhere
 // (RT5). It fails like Stream.Submit.
 func (r *Router) Sync(ctx context.Context, subs ...ids.Subgroup) error {
-	if root := r.direct(); root != nil {
-		p, err := root.Engine.SyncAsync()
-		if err == nil {
-			r.await(ctx, p.Ready)
-			_, err = p.Wait(ctx)
-		}
-		if err != nil || r.Direct() { // otherwise some operations may have been rejected
+	var complete bool
+	if done := make(chan struct{}); r.trySync(subs, func(ok bool) { complete = ok; close(done) }) {
+		if err := r.wait(ctx, done); err != nil || complete {
 			return err
 		}
 	}
+	return r.syncInTurn(ctx, subs)
+}
+
+// trySync starts a Sync that needs just one request, and reports whether it could. The request follows the
+// calls in flight without waiting for their results, so a write and its sync share a round. done learns
+// whether that was enough; it was not if, for example, one of those calls had to be sent again.
+func (r *Router) trySync(subs []ids.Subgroup, done func(complete bool)) bool {
+	r.mu.Lock()
+	defer r.unlock()
+	s, q := r.Foreground(), request{verb: verbSync}
+	conns, last := s.undurableLocked(), (*Call)(nil)
+	if len(s.queue) > 0 {
+		conns, last = append(conns, s.conn), s.queue[len(s.queue)-1]
+	}
+	if len(subs) > 0 {
+		conns, q.sub, q.limit = append(conns, r.table.Load().conns[subs[0]]), subs[0], 1
+	}
+	if conns = slices.Compact(conns); len(conns) != 1 || len(subs) > 1 || s.sent < len(s.queue) ||
+		!isClosed(conns[0].opened) || last != nil && last.optional {
+		return false
+	}
+	conns[0].enqueueLocked(&pending{request: q, done: func(p *response) {
+		r.mu.Lock()
+		complete := p.kind == errs.OK && (last == nil || last.durableLocked())
+		r.mu.Unlock()
+		done(complete)
+	}})
+	return true
+}
+
+// syncInTurn is Sync for all cases: it waits for the calls in flight, and then syncs the groups.
+func (r *Router) syncInTurn(ctx context.Context, subs []ids.Subgroup) error {
 	if err := r.awaitSubmitted(ctx); err != nil {
 		return err
 	}
@@ -47,51 +75,36 @@ func (r *Router) SyncOwner(ctx context.Context, sub ids.Subgroup, v ids.Version)
 // SyncThen is the non-blocking form of Sync. It calls fn with the result, as Call.Then does, and
 // returns false instead if Sync would fail at once.
 func (r *Router) SyncThen(fn func(error), subs ...ids.Subgroup) bool {
-	routed := func() { r.cfg.Go(func() { fn(r.Sync(context.Background(), subs...)) }) }
-	root := r.direct()
-	if root == nil {
-		routed()
-		return true
-	}
-	p, err := root.Engine.SyncAsync()
-	if err != nil {
+	if r.Err() != nil {
 		return false
 	}
-	p.Then(func(err error) {
-		if r.Direct() {
-			fn(err)
+	finish := func(complete bool) {
+		if complete {
+			r.runCallback(func() { fn(nil) })
 		} else {
-			routed()
+			r.cfg.Go(func() { fn(r.syncInTurn(context.Background(), subs)) })
 		}
-	})
+	}
+	if !r.trySync(subs, finish) {
+		finish(false)
+	}
 	return true
 }
 
 // awaitSubmitted waits for the calls that the foreground stream has now.
 func (r *Router) awaitSubmitted(ctx context.Context) error {
-	s := r.Foreground()
-	for {
-		r.mu.Lock()
-		s.advanceLocked()
-		settled, last := s.started || r.bare.inFlight.Load() == 0, (*Call)(nil)
-		if len(s.queue) > 0 {
-			last = s.queue[len(s.queue)-1]
-		}
-		r.unlock()
-		switch {
-		case !settled:
-			if err := r.pause(ctx); err != nil {
-				return err
-			}
-		case last == nil:
-			return r.Err()
-		default:
-			if err := r.wait(ctx, last.done); err != nil {
-				return err
-			}
-			return last.err
-		}
+	s, last := r.Foreground(), (*Call)(nil)
+	r.mu.Lock()
+	if s.advanceLocked(); len(s.queue) > 0 {
+		last = s.queue[len(s.queue)-1]
 	}
+	r.unlock()
+	if last == nil {
+		return r.Err()
+	}
+	r.Publish()
+	_, err := last.Wait(ctx)
+	return err
 }
 
 // syncGroups syncs the owners of subs and the groups on which the foreground stream depends, all at

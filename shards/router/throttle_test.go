@@ -10,7 +10,7 @@ import (
 func TestThrottle(t *testing.T) {
 	c := newSplitCluster(t, nil)
 	for _, want := range []bool{true, false} {
-		c.Replica(1).SetThrottled(want)
+		c.Replica(2).SetThrottled(want)
 		for _, r := range []*router.Router{c.Router(2), c.Router(outsider)} {
 			do(t, r, 1, appendOp, []byte("x"))
 			do(t, r, 2, appendOp, []byte("x"))

@@ -35,10 +35,6 @@ type Movable interface {
 	Relocate(sub ids.Subgroup, key, value []byte, ref DataRef) []byte
 	// Unversioned reports whether a key is written with index.Writer.PutUnversioned.
 	Unversioned(sub ids.Subgroup, key []byte) bool
-	// ResidentKey and ResidentOp identify the state that stays in the root group when its subgroup
-	// moves, and the operations on it.
-	ResidentKey(sub ids.Subgroup, key []byte) bool
-	ResidentOp(sub ids.Subgroup, op []byte) bool
 }
 
 // A Rewinder is a Machine whose subgroups refer to each other, and which must therefore know when one
@@ -137,11 +133,8 @@ func (Defaults) Visible(*index.Index, index.Reader, retention.Pins) RowFilter {
 	return func(ids.Subgroup, []byte, hlc.Timestamp, hlc.Timestamp) bool { return true }
 }
 
-// A Vacater is a Machine whose shards can leave for another group.
-type Vacater interface {
-	// Vacant reports whether sub has left. Its data then needs neither backfill nor a replica among
-	// the members of a view.
-	Vacant(x *index.Index, sub ids.Subgroup) bool
+// A Clearer is a Machine whose subgroups can leave for another group.
+type Clearer interface {
 	// Clearings counts the operations that have deleted rows of a shard together with their history.
 	Clearings() uint64
 }

@@ -62,10 +62,6 @@ type Hello struct {
 	// Nonce is the same in all attempts of one Mount, which makes them idempotent.
 	Nonce string
 	Name  string // HOST:MOUNTPOINT, for display only
-	// Node is set if the client is the stand-in of a node, which serves that node's mount during a repair.
-	// It has the node's key, and presents the node's DER-encoded Certificate instead of a token.
-	Node        ids.NodeID
-	Certificate []byte
 }
 
 // MaxName is the maximum length of Hello.Name, Directory and Nonce in bytes.

@@ -68,15 +68,19 @@ func (f *Feed) begin(ctx context.Context, req mountcall.WatchRequest) (reply mou
 }
 
 // timeOf returns the timestamp of a version of the namespace's group. A watch that ran before the
-// cluster had several groups has printed versions of the root group, so those count too.
+// cluster had several groups has printed versions of the first group, so those count too.
 func (f *Feed) timeOf(ctx context.Context, v ids.Version) (hlc.Timestamp, error) {
 	current, err := versionMethod.CallNamespace(ctx, f.router, v)
 	if kind := errs.KindOf(err); kind != errs.OK && kind != errs.NotFound && kind != errs.Stale {
 		return 0, err
 	}
-	switch old, _ := versionMethod.Call(ctx, f.router, group.Root, v); {
+	var old versionInfo
+	if f.layout().OwnerOf(ids.Namespace) != group.First {
+		old, _ = versionMethod.Call(ctx, f.router, group.First, v)
+	}
+	switch {
 	case old.Files && current.Files && old.At != current.At:
-		err := errs.New(errs.Invalid, "version %v is ambiguous: it is %v in the root group and %v in the namespace's",
+		err := errs.New(errs.Invalid, "version %v is ambiguous: it is %v in group 1 and %v in the namespace's",
 			v, old.At, current.At)
 		return 0, hint.Add(err, "pass one of these times to --after")
 	case old.Files:
@@ -122,7 +126,7 @@ func (f *Feed) awaitOperation(ctx context.Context, after hlc.Timestamp, wait tim
 			return at, err
 		}
 		var poll <-chan time.Time
-		if !f.router.Direct() || f.layout().Split() {
+		if !f.router.AllLocal() || f.layout().LastGroup > group.First {
 			poll = time.After(pollPeriod)
 		}
 		select {

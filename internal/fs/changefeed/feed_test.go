@@ -44,7 +44,7 @@ func newWorld(t *testing.T) *world {
 		return *w.layout.Load()
 	}
 	w.Cluster = routertest.New(t, routertest.Config{
-		App: fsmachine.Machine{}, Shards: 1, Groups: 3, Skew: map[ids.Group]time.Duration{1: 50 * time.Millisecond},
+		App: fsmachine.Machine{}, Shards: 1, Groups: 3, Skew: map[ids.Group]time.Duration{2: 50 * time.Millisecond},
 		OnStart: func(r *router.Router, replica *group.Replica, log *versionlog.Log) {
 			New(r, layout).Attach(replica, log)
 		},
@@ -78,8 +78,8 @@ func (w *world) touch(name string) []string {
 func (w *world) move(to ids.Group, sub ids.Subgroup) {
 	w.Move(to, sub)
 	w.layout.Store(&placement.Layout{
-		Owner: w.Router(writer).Routes().Owner, Groups: []placement.Group{{ID: 1}, {ID: 2}},
-		LastMove: w.layout.Load().LastMove + 1,
+		Owner: w.Router(writer).Routes().Owner, Groups: []placement.Group{{ID: 1}, {ID: 2}, {ID: 3}},
+		LastGroup: 3, LastMove: w.layout.Load().LastMove + 1,
 	})
 }
 
@@ -100,15 +100,15 @@ func TestChangesAcrossMoves(t *testing.T) {
 	for i, m := range []struct {
 		to  ids.Group
 		sub ids.Subgroup
-	}{{1, 1}, {2, ids.Namespace}, {2, 1}, {1, ids.Namespace}} {
+	}{{2, 1}, {3, ids.Namespace}, {3, 1}, {2, ids.Namespace}} {
 		w.move(m.to, m.sub)
 		want = append(want, w.touch(fmt.Sprint(i))...)
 	}
 	// Neither a repetition nor an operation that reaches a former owner is a change.
 	op := contents.Truncate{Ino: 2, Size: 5}.Encode()
 	repeated := group.Envelope{Origin: writer, Incarnation: 2, Mount: 2, Counter: 1, Op: op}
-	for g, op := range [][]byte{op, repeated.Encode(), repeated.Encode()} {
-		if _, err := w.Replica(ids.Group(g)).Engine.Submit(t.Context(), 1, op); err != nil {
+	for g := range ids.Group(3) {
+		if _, err := w.Replica(g+1).Engine.Submit(t.Context(), 1, repeated.Encode()); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -116,7 +116,7 @@ func TestChangesAcrossMoves(t *testing.T) {
 		t.Errorf("changes %q, want %q", got, want)
 	}
 	if at := w.resolve(mountcall.WatchRequest{Version: version}); at != begin {
-		t.Errorf("version %v of the root group is %v, want %v", version, at, begin)
+		t.Errorf("version %v of the first group is %v, want %v", version, at, begin)
 	}
 
 	checkOld := func(layout *placement.Layout) {
@@ -127,8 +127,8 @@ func TestChangesAcrossMoves(t *testing.T) {
 		}
 	}
 	checkOld(&placement.Layout{})
-	w.move(1, 1) // group 2 has no subgroup any more, but still has some of their operations
-	checkOld(&placement.Layout{Owner: w.layout.Load().Owner, Groups: []placement.Group{{ID: 1}}, LastMove: 1})
+	w.move(2, 1) // group 3 has no subgroup any more, but still has some of their operations
+	checkOld(&placement.Layout{Owner: w.layout.Load().Owner, Groups: []placement.Group{{ID: 1}, {ID: 2}}, LastMove: 1})
 	deleted := *w.layout.Load()
 	deleted.Forgotten = begin + 1
 	w.layout.Store(&deleted)
@@ -171,13 +171,13 @@ func TestMergeAbsent(t *testing.T) {
 // CF2: a group whose clock is behind cannot add an operation to a page that was returned.
 func TestPageIsFinal(t *testing.T) {
 	w := newWorld(t)
-	w.move(1, ids.Namespace)
-	w.move(2, 1)
+	w.move(2, ids.Namespace)
+	w.move(3, 1)
 	ahead := w.resolve(mountcall.WatchRequest{}) + hlc.Timestamp(200*time.Millisecond)
 	if _, err := w.feed.scanAll(t.Context(), ahead-1, ahead); err != nil {
 		t.Fatal(err)
 	}
-	call, err := w.Replica(2).Engine.Submit(context.Background(), 1, group.Fence{}.Encode())
+	call, err := w.Replica(3).Engine.Submit(context.Background(), 1, group.Fence{}.Encode())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,8 +14,10 @@ import (
 )
 
 // groupsOf returns the IDs of all groups in ascending order.
-func groupsOf(layout placement.Layout) []ids.Group {
-	groups := []ids.Group{group.Root}
+func groupsOf(layout placement.Layout) (groups []ids.Group) {
+	if !layout.Planned() {
+		return []ids.Group{group.First}
+	}
 	for _, g := range layout.Groups {
 		groups = append(groups, g.ID)
 	}
@@ -23,9 +25,9 @@ func groupsOf(layout placement.Layout) []ids.Group {
 }
 
 // idle reports whether a group neither owns a subgroup nor takes part in a move. The feed does not
-// wait for all members of such a group, which for the root would be all nodes.
+// wait for all members of such a group.
 func idle(layout placement.Layout, g ids.Group) bool {
-	return layout.Split() && !slices.Contains(layout.Owner, g) &&
+	return layout.Planned() && !slices.Contains(layout.Owner, g) &&
 		!slices.ContainsFunc(layout.Moves, func(m placement.Move) bool { return m.From == g || m.To == g })
 }
 
@@ -64,7 +66,7 @@ func (f *Feed) scanAll(ctx context.Context, after, upTo hlc.Timestamp) (page sca
 		if len(page.Gaps) > 0 && page.Gaps[0].After <= after && after < upTo {
 			return missed(page.Gaps[0])
 		}
-		if layout.Split() { // versions of different groups are unrelated
+		if layout.LastGroup > group.First { // versions of different groups are unrelated
 			for i := range page.Ops {
 				page.Ops[i].Version = 0
 			}

@@ -86,8 +86,8 @@ func (s *source) version(_ context.Context, v ids.Version) (info versionInfo, er
 	}
 	if lsn, err := s.log.Find(v); err == nil {
 		if r, err := s.log.Metadata(lsn); err == nil {
-			op, _, ok := group.Unwrap(r.Op())
-			info.Files = ok && !group.Skipped(s.Index, info.At) && !s.Application().ResidentOp(r.Header().Subgroup, op)
+			_, _, ok := group.Unwrap(r.Op())
+			info.Files = ok && !group.Skipped(s.Index, info.At)
 		}
 	}
 	return info, nil

@@ -158,7 +158,7 @@ func TestWatchThinned(t *testing.T) {
 func TestWatchStopsAtGap(t *testing.T) {
 	for _, sub := range []ids.Subgroup{ids.Namespace, 1} {
 		w := newWorld(t)
-		w.move(1, sub)
+		w.move(2, sub)
 		now := func() hlc.Timestamp { return w.resolve(mountcall.WatchRequest{}) }
 		begin := now()
 		w.touch("before")
@@ -166,7 +166,7 @@ func TestWatchStopsAtGap(t *testing.T) {
 		w.touch("during")
 		inside := now()
 		step := group.Step{Action: group.Rewind, Move: 1, Since: since}
-		call, err := w.Replica(1).Engine.Submit(t.Context(), sub, step.Encode())
+		call, err := w.Replica(2).Engine.Submit(t.Context(), sub, step.Encode())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -174,7 +174,7 @@ func TestWatchStopsAtGap(t *testing.T) {
 		if err != nil || rewound.Kind != errs.OK {
 			t.Fatal(err, rewound.Kind)
 		}
-		w.move(2, sub) // the gap moves with the subgroup
+		w.move(3, sub) // the gap moves with the subgroup
 
 		for after, want := range map[hlc.Timestamp][]string{begin: {"create before", "truncate before"}, inside: nil} {
 			var got []string

@@ -195,16 +195,6 @@ func (Machine) Unversioned(sub ids.Subgroup, key []byte) bool {
 	return streams.Unversioned(key)
 }
 
-// ResidentKey reports whether a key belongs to the join claims, which every node needs locally.
-func (Machine) ResidentKey(sub ids.Subgroup, key []byte) bool {
-	return sub == ids.Namespace && namespace.IsClaimKey(key)
-}
-
-// ResidentOp reports whether op changes the join claims.
-func (Machine) ResidentOp(sub ids.Subgroup, op []byte) bool {
-	return sub == ids.Namespace && namespace.ChangesClaims(op)
-}
-
 // Mark returns the highest inode number that has been given out.
 func (Machine) Mark(names index.Reader) uint64 { return uint64(namespace.LastInode(names)) }
 

@@ -127,7 +127,7 @@ func (s *Store) CheckTime(t hlc.Timestamp, relative bool) error {
 }
 
 // Local reports whether this node has all subgroups in one group.
-func (s *Store) Local() bool { return s.Direct() }
+func (s *Store) Local() bool { return s.AllLocal() }
 
 // DataShard returns the subgroup that stores a file's contents.
 func (s *Store) DataShard(ino ids.Ino) ids.Subgroup { return ids.ShardOf(ino, s.cfg.Shards) }
@@ -168,7 +168,7 @@ const countTimeout = 100 * time.Millisecond
 // countFiles returns the number of inodes. It reads with At, or the mount would hear of every later
 // create.
 func (s *Store) countFiles() uint64 {
-	if s.Direct() {
+	if _, local := s.Locate(ids.Namespace); local {
 		return namespace.Count(s.At(ids.Namespace, hlc.Latest))
 	}
 	if s.counting.CompareAndSwap(false, true) {

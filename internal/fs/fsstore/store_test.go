@@ -31,11 +31,11 @@ func (f fencer) Fence(ctx context.Context, node ids.NodeID, incarnation uint32) 
 // newCluster returns a cluster with the namespace in group 1 and the data in group 2.
 func newCluster(t *testing.T, dataSkew time.Duration) *routertest.Cluster {
 	c := routertest.New(t, routertest.Config{
-		App: fsmachine.Machine{}, Shards: 1, Groups: 3, Skew: map[ids.Group]time.Duration{2: dataSkew},
+		App: fsmachine.Machine{}, Shards: 1, Groups: 3, Skew: map[ids.Group]time.Duration{3: dataSkew},
 		Router: router.Config{Query: Query},
 	})
-	c.Move(1, 0)
-	c.Move(2, 1)
+	c.Move(2, 0)
+	c.Move(3, 1)
 	s := newStore(c, 1)
 	do(t, s, 0, namespace.Init{}.Encode())
 	do(t, s, 0, namespace.Create{Parent: ids.RootIno, Name: "f", Mode: 0o100644}.Encode())

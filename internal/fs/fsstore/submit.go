@@ -116,11 +116,10 @@ func (s *Store) prepare(ctx context.Context, op []byte) error {
 	return nil
 }
 
-// mustFence reports whether op takes the locks of other mounts that may still write (FS1). Between
-// nodes that share one group, its order already ensures that they do not (G14 of shards).
+// mustFence reports whether op takes the locks of other mounts that may still write (FS1).
 func (s *Store) mustFence(op []byte) (holder ids.NodeID, incarnation uint32, ok bool) {
 	holder, incarnation, ok = namespace.RevokesLocks(op, 0)
-	if !ok || s.Direct() && !holder.IsClient() {
+	if !ok {
 		return 0, 0, false
 	}
 	if holder == s.cfg.Self {
@@ -146,7 +145,13 @@ const snapshotTimeout = 5 * time.Second
 
 // spansGroups reports whether op is a snapshot whose timestamp other groups must agree with (FS2).
 // Their clocks may differ from that of the namespace.
-func (s *Store) spansGroups(op []byte) bool { return namespace.IsSnapshot(op) && !s.Direct() }
+func (s *Store) spansGroups(op []byte) bool {
+	if !namespace.IsSnapshot(op) {
+		return false
+	}
+	groups, _ := s.Owners()
+	return len(groups) > 1
+}
 
 // settleSnapshot makes all groups stamp their later operations after a snapshot.
 func (s *Store) settleSnapshot(ctx context.Context, c *router.Call) {

@@ -33,7 +33,7 @@
 //	GD3  A read-only client changes only its locks and its releases of orphans.
 //	GD4  A confined client neither changes nor locks an inode that it cannot reach.
 //	GD5  A confined client reads no attribute, name or content of an inode that it cannot reach, and
-//	     no client reads join claims or streams. Change notifications reveal no more than reads.
+//	     no client reads streams. Change notifications reveal no more than reads.
 //	GD6  Any gateway admits the requests of an honest mount, also for files that were renamed or
 //	     unlinked within its root while they were open.
 //	GD7  No request makes a replica panic or violate an invariant of its state machines, and the

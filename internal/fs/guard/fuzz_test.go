@@ -157,7 +157,7 @@ func FuzzReads(f *testing.F) {
 		q := router.Request{Sub: ids.Subgroup(sub % (testShards + 1)), At: hlc.Timestamp(max(at, 0)), Key: key, End: end}
 		for q.Access = router.AccessGet; q.Access <= router.AccessQuery; q.Access++ {
 			for _, row := range w.read(g, q) {
-				if q.Sub == ids.Namespace && namespace.IsClaimKey(row.Key) || g.confined && w.isOutside(q.Sub, row.Key) {
+				if g.confined && w.isOutside(q.Sub, row.Key) {
 					t.Errorf("%+v shows %q", q, row.Key)
 				}
 			}

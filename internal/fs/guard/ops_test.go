@@ -81,7 +81,7 @@ func (w *world) namespaceCases() (all []opCase) {
 	add("retention", namespace.SetKeep{Dir: w.inos["/home"]}, inside)
 	add("retention above", namespace.SetKeep{Dir: ids.RootIno}, outcomes{ok, readOnly, stale})
 	for _, op := range []encoder{
-		namespace.Init{}, namespace.Claim{}, namespace.AdvanceClaim{State: 2}, namespace.Thin{}, namespace.Trim{},
+		namespace.Init{}, namespace.Thin{}, namespace.Trim{},
 		namespace.Missed{},
 		namespace.SetBudget{}, namespace.Refuse{}, namespace.Expire{}, namespace.SetPolicy{},
 		namespace.Inherit{Dir: w.inos["/home"]}, namespace.Inherited{Quota: 1},

@@ -46,7 +46,6 @@ type world struct {
 func newWorld(t testing.TB) *world {
 	w := &world{t: t, x: index.New(index.NewMem(), index.Config{}), now: 1000, inos: map[string]ids.Ino{"/": ids.RootIno}}
 	w.do(0, namespace.Init{}, 0)
-	w.do(0, namespace.Claim{Address: "secret:1", Expires: 1 << 60}, 0)
 	for _, dir := range []string{"/home", "/home/sub", "/secret", "/secret/sub"} {
 		w.create(dir, namespace.Directory)
 		w.do(0, namespace.SetXattr{Ino: w.inos[dir], Name: "user.a", Value: []byte(dir)}, 0)

@@ -368,32 +368,6 @@ func (*scripted) SetWriteDeadline(time.Time) error { return nil }
 func (*scripted) RemoteAddr() net.Addr             { return &net.TCPAddr{} }
 func (*scripted) Close() error                     { return nil }
 
-// CN6.
-func TestStandIn(t *testing.T) {
-	c := newCluster(t)
-	c.view.Members = []ids.NodeID{1, 2}
-	own, peer := c.node(1), c.node(2)
-	c.want(errs.AccessDenied, peer, clientlink.Hello{Action: clientlink.Enroll, Node: 3})
-	for range 2 {
-		if w := c.want(errs.OK, peer, clientlink.Hello{Action: clientlink.Enroll, Node: 1}); w.Client != ids.ClientID(1) {
-			t.Errorf("the stand-in is client %d", w.Client.ClientNumber())
-		}
-	}
-	c.want(errs.AccessDenied, peer, clientlink.Hello{Action: clientlink.Mount, Nonce: "as an ordinary client"})
-	w := c.want(errs.OK, peer, clientlink.Hello{Action: clientlink.Mount, Node: 1, Nonce: "first"})
-	link := clientlink.Hello{Action: clientlink.Link, Node: 1, Incarnation: w.Incarnation}
-	c.view.Members = []ids.NodeID{2}
-	c.want(errs.AccessDenied, peer, link)
-	c.view.Members = []ids.NodeID{1, 2}
-	if err := errors.Join(peer.DetachStandIn(t.Context()), own.DetachStandIn(t.Context())); err != nil {
-		t.Fatal(err)
-	}
-	c.expect("release 1.1")
-	if state := c.pass(own, 0); state != control.ClientUnmounted {
-		t.Errorf("the stand-in is %s", state)
-	}
-}
-
 func TestNoClientDuringRecovery(t *testing.T) {
 	c := newCluster(t)
 	_, home := c.mounted()

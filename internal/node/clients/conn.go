@@ -96,14 +96,12 @@ func (s *Server) admit(ctx context.Context, c *conn) (none clientlink.Welcome, e
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	var r *record
-	switch h, impostor := c.hello, s.checkNode(c.hello); {
+	switch h := c.hello; {
 	case h.Cluster != s.cfg.Cluster: // not final: another cluster may have taken over an old address
 		err = errs.New(errs.Unavailable, "node %d belongs to cluster %q, not to %q",
 			s.cfg.Self, s.cfg.Cluster, h.Cluster)
 	case s.cfg.Backend.View().Recovering:
 		err = errs.New(errs.Unavailable, "node %d is finishing a recovery", s.cfg.Self)
-	case impostor != nil:
-		err = impostor
 	case h.Action == clientlink.Enroll:
 		if r, err = s.enroll(ctx, h); err == nil {
 			s.cfg.Logger.Info("admitted a client", "client", r.ID.ClientNumber(), "name", h.Name, "from", c.address)

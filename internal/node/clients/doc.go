@@ -27,5 +27,4 @@
 //	CN4  A client expires after a lease of silence, not counting time without a quorum.
 //	CN5  A client can have only a silent lock holder fenced, and only an incarnation that has
 //	     existed.
-//	CN6  The stand-in of a node is served only while that node is configured and has not been replaced.
 package clients

@@ -20,7 +20,7 @@ const MaxMounted = 1000
 // nil.
 func (r *record) checkKey(h *clientlink.Hello) error {
 	switch {
-	case r == nil || r.Key != keyHash(h.Key) || r.Node != h.Node:
+	case r == nil || r.Key != keyHash(h.Key):
 		return withTokenHint(errs.New(errs.AccessDenied, "the cluster does not know this client"))
 	case r.Revoked:
 		return withTokenHint(errs.New(errs.AccessDenied, "client %d was revoked", r.ID.ClientNumber()))
@@ -127,30 +127,6 @@ func (s *Server) detach(ctx context.Context, id ids.NodeID, incarnation uint32) 
 		}
 		return nil
 	})
-}
-
-// DetachStandIn ends the mount of this node's stand-in, if there is one. The node calls it once it has
-// taken its mount back, and after any start, because the stand-in may have died with the process.
-func (s *Server) DetachStandIn(ctx context.Context) error {
-	if _, err := s.cfg.Registry.Refresh(ctx); err != nil {
-		return err
-	}
-	for _, r := range s.roll().records {
-		if r.Node == s.cfg.Self && r.State != control.ClientUnmounted && !r.Revoked {
-			if err := s.detach(ctx, r.ID, r.Incarnation); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// checkNode fails if the sender of h claims to be the stand-in of a node, and cannot prove it (CN6).
-func (s *Server) checkNode(h *clientlink.Hello) error {
-	if h.Node == 0 {
-		return nil
-	}
-	return s.cfg.Backend.CheckNode(h.Node, h.Key, h.Certificate)
 }
 
 // expire records that a client has been silent for a lease, unless it has attached since the record

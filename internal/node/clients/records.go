@@ -23,7 +23,6 @@ type record struct {
 	Token string           `json:"token"` // digest of the token that admitted it
 	Key   string           `json:"key"`   // see keyHash
 	Grant clientlink.Grant `json:"grant,omitzero"`
-	Node  ids.NodeID       `json:"node,omitempty"` // whose stand-in it is; Token is then no digest
 	// Revoked is final. The revocation is complete once State is control.ClientUnmounted.
 	Revoked bool `json:"revoked,omitempty"`
 

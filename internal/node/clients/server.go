@@ -2,7 +2,6 @@ package clients
 
 import (
 	"context"
-	"crypto/ed25519"
 	"log/slog"
 	"slices"
 	"sync"
@@ -26,8 +25,6 @@ type Backend interface {
 	Fence(ctx context.Context, holder ids.NodeID, incarnation uint32) error
 	// ReleaseLocks durably releases the locks of a client's mounts up to incarnation.
 	ReleaseLocks(ctx context.Context, client ids.NodeID, incarnation uint32) error
-	// CheckNode fails with errs.AccessDenied unless key and certificate are those of a configured node.
-	CheckNode(node ids.NodeID, key ed25519.PublicKey, certificate []byte) error
 	// View returns what this node knows about the nodes, without blocking.
 	View() View
 	// Overview describes the cluster as this node sees it.

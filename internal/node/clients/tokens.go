@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/ed25519"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -80,15 +79,8 @@ func (s *Server) UseJoinToken(ctx context.Context, t identity.Token, key ed25519
 	})
 }
 
-// enroll redeems a client token and returns its client. The same key may repeat it (CN1). The stand-in of
-// a node needs no token.
+// enroll redeems a client token and returns its client. The same key may repeat it (CN1).
 func (s *Server) enroll(ctx context.Context, h *clientlink.Hello) (*record, error) {
-	if h.Node != 0 {
-		if _, err := s.cfg.Registry.Refresh(ctx); err != nil {
-			return nil, err
-		}
-		return s.register(ctx, h, fmt.Sprint("node ", h.Node, " ", keyHash(h.Key)), clientlink.Grant{})
-	}
 	t, err := identity.ParseToken(h.Token)
 	if err != nil {
 		return nil, err
@@ -110,7 +102,7 @@ func (s *Server) register(ctx context.Context, h *clientlink.Hello, token string
 		}
 		fresh := &record{
 			ID: ids.ClientID(l.last.ClientNumber() + 1), Token: token, Key: keyHash(h.Key),
-			Grant: grant, Name: h.Name, Node: h.Node,
+			Grant: grant, Name: h.Name,
 		}
 		fresh.enter(control.ClientUnmounted, 0, s.cfg.Clock())
 		err := registry.Update(ctx, s.cfg.Registry, recordKey(fresh.ID), func(taken *record) (*record, error) {

@@ -105,8 +105,6 @@ func (s *Server) tick(ctx context.Context) {
 	for id, c := range s.conns {
 		if heard[id] = c.Tick(); heard[id] >= clientlink.Lease {
 			c.Close(errs.New(errs.Unavailable, "the client is silent"))
-		} else if err := s.checkNode(c.hello); err != nil {
-			c.Close(err)
 		}
 	}
 	if !v.Serving {

@@ -206,7 +206,7 @@ func checkEmpty(dir string, allowed ...string) error {
 			return hint.Add(err, "choose a new or empty directory with --data")
 		}
 	}
-	return checkDiskSpace(dir, reserve)
+	return checkDiskSpace(dir, newNodeSpace)
 }
 
 // nextIncarnation chooses and persists the incarnation of this start. It must be called before the

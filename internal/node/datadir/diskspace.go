@@ -18,21 +18,24 @@ import (
 )
 
 const (
-	// reserve is how much of the disk new data may not use: one segment for compaction, two for the
-	// log to record deletions, and IndexReserve. It grows with a large index (see indexGrowth).
-	reserve = 256 << 20
-	// IndexReserve is the part of reserve that the log leaves to the index.
+	// minReserve is how much of the disk new data may not use, besides three segments: one for compaction,
+	// and two for the log to record deletions. It covers IndexReserve and the engine's overdrafts. The
+	// reserve also grows with a large index; see indexGrowth.
+	minReserve = IndexReserve + 44<<20
+	// newNodeSpace is the free space that a new data directory needs.
+	newNodeSpace = 256 << 20
+	// IndexReserve is the part of the reserve that the log leaves to the index.
 	IndexReserve = 60 << 20
 	// IndexHeadroom is the free space required before the index is asked to flush.
 	IndexHeadroom = 48 << 20
 )
 
-// The logs of groups other than the root have smaller segments, because each preallocates some.
+// The sizes of segments. Each log allocates some ahead, and a node has several logs.
 const (
-	smallDisk           = 16 << 30
-	smallDiskSegment    = 8 << 20
-	largeDiskSegment    = 32 << 20
-	groupReserveMinimum = IndexReserve + 44<<20 // with three segments, it covers the engine's overdrafts
+	rootSegment      = 2 << 20 // the root group logs only changes of the registry
+	smallDisk        = 16 << 30
+	smallDiskSegment = 8 << 20
+	largeDiskSegment = 32 << 20
 )
 
 // indexGrowth returns the part of the reserve that depends on the size of the indexes. Compacting
@@ -64,8 +67,8 @@ type DiskMonitor struct {
 	shared  atomic.Bool // there are other replicas
 }
 
-// groupSegmentSize returns the segment size for a new log of a group other than the root.
-func (d *Disk) groupSegmentSize() int64 {
+// segmentSize returns the segment size for a new log of a group other than the root.
+func (d *Disk) segmentSize() int64 {
 	if d.total.Load() < smallDisk {
 		return smallDiskSegment
 	}

@@ -203,16 +203,12 @@ func (i *Inspection) replay(x *index.Index) error {
 	if err != nil {
 		return err
 	}
-	replicas := i.id.Replicas
-	if d.Group != group.Root {
-		replicas = config.MaxNodes
-	}
 	engine, err := shards.New(shards.Config{
 		Machine:   group.NewMachine(fsmachine.Machine{}, d.Group),
 		Self:      views.Member{Node: i.id.Node},
 		Nodes:     peersOf(i.id.Members),
 		Shards:    i.id.Shards,
-		Replicas:  replicas,
+		Replicas:  config.MaxNodes,
 		Log:       i.vlog,
 		Index:     x,
 		ViewState: durable,

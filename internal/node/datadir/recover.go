@@ -12,7 +12,6 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
-	"dfs/shards"
 	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/placement"
@@ -29,8 +28,6 @@ const (
 // Recovered is the result of Recover.
 type Recovered struct {
 	Node      ids.NodeID
-	Upto      hlc.Timestamp // time of the last operation in the node's log of the root group
-	Split     bool          // there are other groups, whose replicas may be ahead of Upto or behind it
 	Lost      []ids.NodeID
 	Remaining []ids.NodeID // the new configuration
 	Static    bool         // the operator must update the peers setting
@@ -76,14 +73,13 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	if err := i.id.checkRecoverable(v, lost); err != nil {
 		return r, err
 	}
-	layout, records, err := i.readLayout(v)
+	layout, records, err := i.readLayout()
 	if err != nil {
 		return r, err
 	}
-	_, upto := i.vlog.Last()
-	r = Recovered{Node: i.id.Node, Upto: upto, Split: layout.Split(), Lost: lost, Static: i.id.Authority == ""}
+	r = Recovered{Node: i.id.Node, Lost: lost, Static: i.id.Authority == ""}
 	r.Remaining = slices.DeleteFunc(v.NodeIDs(), func(n ids.NodeID) bool { return slices.Contains(lost, n) })
-	r.Quorum = len(r.Remaining) >= v.Quorum() && !(r.Static && r.Split) // a static cluster removes no nodes
+	r.Quorum = len(r.Remaining) >= v.Quorum() && !r.Static // a static cluster removes no nodes
 	if r.Replicas, err = i.affectedReplicas(r, layout, records); err != nil {
 		return r, err
 	}
@@ -179,33 +175,23 @@ func (id Identity) checkData(
 	v views.View, lost []ids.NodeID, layout placement.Layout, records map[ids.Group]arbiter.Record,
 ) (stale []ids.Group, err error) {
 	remains := func(n ids.NodeID) bool { return v.Configured(n) && !slices.Contains(lost, n) }
-	// During rebalancing only the stable placement has all data. It may include nodes that have
-	// left.
-	placements := v.Placements()
 	for sub := range ids.Subgroup(id.Shards + 1) {
 		g := layout.OwnerOf(sub)
 		replicas := records[g].Holders()
-		if g == group.Root {
-			replicas = shards.ReplicasOf(placements[len(placements)-1], sub, id.Replicas)
-		}
 		if !slices.ContainsFunc(replicas, remains) {
 			err := errs.New(errs.Invalid, "all copies of some files are lost with %s", ids.Names(replicas))
 			return nil, hint.Add(err, "start one of these if it is not lost after all; "+
 				"otherwise restore the files from a backup into a new cluster: dfs init --help")
 		}
-		if g != group.Root && !slices.ContainsFunc(records[g].Current(), remains) && !slices.Contains(stale, g) {
+		if !slices.ContainsFunc(records[g].Current(), remains) && !slices.Contains(stale, g) {
 			stale = append(stale, g)
 		}
 	}
 	return stale, nil
 }
 
-// readLayout returns the layout and the records of its groups. It leaves the index alone if the
-// cluster has no reason to have groups.
-func (i *Inspection) readLayout(v views.View) (l placement.Layout, records map[ids.Group]arbiter.Record, err error) {
-	if len(v.Nodes) <= i.id.Replicas && !exists(i.dir.Path, groupsName) {
-		return l, nil, nil
-	}
+// readLayout returns the layout and the records of its groups.
+func (i *Inspection) readLayout() (l placement.Layout, records map[ids.Group]arbiter.Record, err error) {
 	snapshot := registry.Snapshot{}
 	err = i.withIndex(func(x *index.Index) {
 		for key, e := range group.Entries(x) {

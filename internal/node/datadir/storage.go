@@ -7,7 +7,10 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm"
+	"dfs/shards"
+	"dfs/shards/group"
 	"dfs/versionlog"
 	"dfs/views"
 )
@@ -18,6 +21,7 @@ type StorageConfig struct {
 	Unreplicated       bool  // see versionlog.Config
 	MetadataCacheBytes int   // see versionlog.Config
 	VerifyBytes        int64 // how much of the index Open verifies
+	Damaged            bool  // the index is known to be damaged, and is opened all the same
 	Store              index.PebbleConfig
 	Index              index.Config
 }
@@ -54,10 +58,11 @@ func (s *Storage) Open(d *Dir, disk *Disk, c StorageConfig) (err error) {
 		Unreplicated: c.Unreplicated, MetadataCacheBytes: c.MetadataCacheBytes, KeepFree: IndexReserve,
 		Free: func() (int64, error) { _, free, err := StatDisk(d.Segments()); return free, err },
 	}
-	keep := int64(reserve)
-	if d.Group != 0 {
-		log.SegmentSize = disk.groupSegmentSize()
-		keep = groupReserveMinimum + 3*log.SegmentSize
+	if log.SegmentSize = rootSegment; d.Group != group.Root {
+		log.SegmentSize = disk.segmentSize()
+	}
+	if c.Damaged {
+		c.Store.Damaged, c.Index.Damaged, c.VerifyBytes = true, true, 0
 	}
 	if log.Dir, s.Medium, err = nvm.OpenBest(d.Segments()); err != nil {
 		return err
@@ -84,11 +89,25 @@ func (s *Storage) Open(d *Dir, disk *Disk, c StorageConfig) (err error) {
 	if s.Floor, s.SavedFloor, err = d.OpenFloor(); err != nil {
 		return err
 	}
-	if s.Space, err = disk.add(s, keep); err != nil {
+	if s.Space, err = disk.add(s, minReserve+3*log.SegmentSize); err != nil {
 		return err
 	}
 	return d.kept.remember(d.Path, identityName, incarnationName, epochName, rosterName, AuthorityKeyPath,
 		keysName+"/"+authorityCrtName, keysName+"/"+nodeCrtName, keysName+"/"+nodeKeyName)
+}
+
+// OpenFor is Open for a run of an engine. It sets the fields of engine that refer to the files.
+func (s *Storage) OpenFor(engine *shards.Config, d *Dir, disk *Disk, c StorageConfig) error {
+	if err := s.Open(d, disk, c); err != nil {
+		return err
+	}
+	engine.Self.Incarnation, engine.Shards = d.Incarnation, d.Shards
+	engine.Log, engine.Index, engine.LogLost, engine.Disk = s.Log, s.Index, s.LogLost, s.Space.Disk
+	engine.ViewState, engine.SaveState = s.ViewState, s.View.Save
+	engine.Floor, engine.SaveFloor = s.SavedFloor, s.Floor.Save
+	engine.NewTransferTarget = d.BeginTransfer
+	engine.Checkpoint = func() (func(ids.Version) error, error) { return WriteCheckpoint(d.Path, s.KV) }
+	return nil
 }
 
 // IndexDamaged reports whether the index failed verification. An index that could not be flushed because

@@ -91,7 +91,7 @@ func (t *Tasks) localNamespace() *group.Replica {
 	g, _ := t.cfg.Router.Locate(ids.Namespace)
 	for key := range t.gauges.Range {
 		r := key.(*group.Replica)
-		if r.ID == g && (g == group.Root || r.Engine.Serving()) && remote.Owns(r, ids.Namespace) && r.Acquire() {
+		if r.ID == g && (r.Engine.Serving() || t.cfg.Router.Colocated(ids.Namespace)) && remote.Owns(r, ids.Namespace) && r.Acquire() {
 			return r
 		}
 	}

@@ -101,8 +101,8 @@ func TestCopyOfRules(t *testing.T) {
 // MT2: a page is durable.
 func TestRulesAreDurable(t *testing.T) {
 	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 1, Groups: 1})
-	r := c.Replica(0)
-	call, err := r.Engine.Submit(t.Context(), ids.Namespace, namespace.SetBudget{Bytes: 1}.Encode())
+	r := c.Replica(1)
+	call, err := c.Router(1).Foreground().Submit(t.Context(), ids.Namespace, namespace.SetBudget{Bytes: 1}.Encode())
 	if err != nil {
 		t.Fatal(err)
 	}

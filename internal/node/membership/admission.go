@@ -11,14 +11,13 @@ import (
 	"time"
 
 	"dfs/internal/identity"
-	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/rpc"
-	"dfs/namespace"
+	"dfs/shards/registry"
 )
 
 // Limits on join and membership requests.
@@ -33,10 +32,6 @@ const (
 // errs.Unavailable without a quorum.
 type reconfigureFunc func(ctx context.Context, change func([]identity.Peer) []identity.Peer) error
 
-// A submitFunc replicates a namespace operation and returns its result once it is durable on all
-// members. It fails with errs.Unavailable without a quorum.
-type submitFunc func(ctx context.Context, op namespace.Op) (errs.Kind, []byte, error)
-
 // admission issues join tokens, and adds and removes nodes. It accepts tokens issued by any node of
 // the cluster.
 type admission struct {
@@ -49,9 +44,10 @@ type admission struct {
 	clock       func() time.Time
 	log         *slog.Logger
 	reconfigure reconfigureFunc
-	submit      submitFunc
-	claims      func() index.Reader                    // local replica of the token claims
-	readBarrier func(context.Context) error            // waits until the local state is current
+	registry    *registry.Client
+	applied     func() registry.Snapshot // the local replica of the registry
+	claimTime   func() time.Time         // like clock, but not before any earlier change of the registry
+	wrapTimeout func(context.Context, error) error
 	isRunning   func(ids.NodeID) bool                  // true for this node and connected peers
 	onAnnounce  func(context.Context, []identity.Peer) // receives the addresses that a member dials
 	joinSlots   chan struct{}                          // semaphore of size maxJoins
@@ -159,23 +155,23 @@ func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identi
 	if err != nil {
 		return identity.JoinReply{}, err
 	}
-	claim, err := a.claim(ctx, token, sha256.Sum256(key), req.Address)
+	c, err := a.redeem(ctx, token, sha256.Sum256(key), req.Address)
 	if err != nil {
 		return identity.JoinReply{}, err
 	}
-	if claim.State == namespace.Claimed {
+	if c.State == claimed {
 		// Remove the old node first. Its Paxos promises were lost with its disk, so the others must
 		// agree on a view without it before its ID is used again.
-		if err := a.removeFromConfig(ctx, claim.Node); err != nil && !errors.Is(err, errs.NotFound) {
+		if err := a.removeFromConfig(ctx, c.Node); err != nil && !errors.Is(err, errs.NotFound) {
 			return identity.JoinReply{}, err
 		}
-		if _, _, err := a.submit(ctx, namespace.AdvanceClaim{Token: token.ID, State: namespace.Expected}); err != nil {
+		if err := a.advanceClaims(ctx, expected, func(o claim) bool { return o.Token == token.ID }); err != nil {
 			return identity.JoinReply{}, err
 		}
 	}
 	// Date the certificate by the claim, not by the local clock. The joiner may retry at a node
 	// whose clock is behind, and only the latest admission time is accepted (ID2).
-	name := identity.Name{Cluster: a.creds.Name.Cluster, Node: claim.Node, AdmittedAt: claim.At / int64(time.Second)}
+	name := identity.Name{Cluster: a.creds.Name.Cluster, Node: c.Node, AdmittedAt: c.At.Unix()}
 	cert, err := a.creds.Authority.Issue(name, key, a.clock())
 	if err != nil {
 		return identity.JoinReply{}, err
@@ -188,10 +184,10 @@ func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identi
 		return identity.JoinReply{}, err
 	}
 	nodes := slices.DeleteFunc(a.roster.WithMoves(a.roster.All()), func(p identity.Peer) bool {
-		return p.Node == claim.Node
+		return p.Node == c.Node
 	})
-	nodes = append(nodes, identity.Peer{Node: claim.Node, Addr: claim.Address})
-	a.log.Info("admitted a node", "new", claim.Node, "address", claim.Address, "replaces", token.Replace != 0)
+	nodes = append(nodes, identity.Peer{Node: c.Node, Addr: c.Address})
+	a.log.Info("admitted a node", "new", c.Node, "address", c.Address, "replaces", token.Replace != 0)
 	return identity.JoinReply{
 		Cluster:      name.Cluster,
 		Node:         name.Node,
@@ -205,41 +201,27 @@ func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identi
 	}, nil
 }
 
-// claim binds a token to the joiner's key. It is idempotent.
-func (a *admission) claim(
-	ctx context.Context, token identity.Token, key namespace.KeyHash, address string,
-) (r namespace.ClaimRecord, err error) {
-	op := namespace.Claim{
-		Token: token.ID, Key: key, Address: address, Expires: token.Expires.UnixNano(), Replace: token.Replace,
-	}
-	for _, p := range a.roster.All() {
-		op.Highest = max(op.Highest, p.Node)
-	}
-	kind, body := errs.Exists, []byte(nil)
-	for kind == errs.Exists { // lost a race for the address; checkVacancy reports the winner
-		if err := a.checkVacancy(token, key, address); err != nil {
-			return r, err
+// redeem binds a token to the joiner's key. It is idempotent.
+func (a *admission) redeem(ctx context.Context, token identity.Token, key keyHash, address string) (r claim, err error) {
+	err = a.updateClaims(ctx, func(t *claimTable) (err error) {
+		if err := a.checkVacancy(token, key, address); err != nil { // it names the node that has the address
+			return err
 		}
-		if kind, body, err = a.submit(ctx, op); err != nil {
-			return r, err
+		var highest ids.NodeID
+		for _, p := range a.roster.All() {
+			highest = max(highest, p.Node)
 		}
-	}
-	switch {
-	case kind == errs.AccessDenied:
-		return r, identity.ErrExpired(token.Expires)
-	case kind != errs.OK:
-		return r, errs.New(kind, "node IDs are exhausted: the highest is %d", op.Highest)
-	}
-	result, err := namespace.DecodeClaimResult(body)
-	r = result.ClaimRecord
+		r, err = t.redeem(token, key, address, highest, a.claimTime())
+		return err
+	})
 	if err != nil {
 		return r, err
 	}
 	switch {
 	case r.Key != key:
-		at := time.Unix(0, r.At).UTC().Format(time.RFC3339)
+		at := r.At.UTC().Format(time.RFC3339)
 		return r, errs.New(errs.AccessDenied, "the token was used at %s, by node %d at %s", at, r.Node, r.Address)
-	case r.State < namespace.Closed:
+	case r.State < closed:
 		return r, a.checkVacancy(token, key, address) // another node may have taken the address meanwhile
 	case r.Address != address:
 		return r, errs.New(errs.AccessDenied, "the token was used by node %d, which listens on %s", r.Node, r.Address)
@@ -251,24 +233,21 @@ func (a *admission) claim(
 
 // checkVacancy fails if the address is taken, the cluster is full, or the node to replace is still
 // running. It does not consume the token.
-func (a *admission) checkVacancy(token identity.Token, key namespace.KeyHash, address string) error {
-	claimed := ids.NodeID(0) // the ID assigned by an earlier attempt with this token and key
-	namespace.Claims(a.claims(), func(t namespace.TokenID, r namespace.ClaimRecord) bool {
-		if t == token.ID && r.Key == key {
-			claimed = r.Node
-		}
-		return true
-	})
+func (a *admission) checkVacancy(token identity.Token, key keyHash, address string) error {
+	assigned := ids.NodeID(0) // by an earlier attempt with this token and key
+	if c := a.claims().find(token.ID); c != nil && c.Key == key {
+		assigned = c.Node
+	}
 	nodes := a.roster.WithMoves(a.roster.All())
 	for _, p := range nodes {
-		if p.Addr == address && p.Node != token.Replace && p.Node != claimed {
+		if p.Addr == address && p.Node != token.Replace && p.Node != assigned {
 			err := errs.New(errs.Exists, "node %d of the cluster listens on %s", p.Node, p.Addr)
 			return hint.Add(err, "to replace that node with this machine, use a token from: dfs node replace %d",
 				p.Node)
 		}
 	}
-	for _, c := range a.openClaims() {
-		if c.Address == address && c.Node != token.Replace && c.Node != claimed {
+	for _, c := range a.claims().open() {
+		if c.Address == address && c.Node != token.Replace && c.Node != assigned {
 			err := errs.New(errs.Exists, "node %d was admitted with address %s and has not started yet",
 				c.Node, c.Address)
 			return hint.Add(err,
@@ -276,7 +255,7 @@ func (a *admission) checkVacancy(token identity.Token, key namespace.KeyHash, ad
 		}
 	}
 	switch {
-	case claimed != 0:
+	case assigned != 0:
 	case token.Replace == 0 && len(nodes)+len(a.learners()) >= config.MaxNodes:
 		return errs.New(errs.TooLarge, "the cluster has %d nodes and cannot grow further", len(nodes))
 	case token.Replace != 0 && a.isRunning(token.Replace):
@@ -287,28 +266,11 @@ func (a *admission) checkVacancy(token identity.Token, key namespace.KeyHash, ad
 
 // learners returns the nodes that have been admitted but are not in the configuration yet.
 func (a *admission) learners() (all []identity.Peer) {
-	for _, c := range a.openClaims() {
-		if c.State == namespace.Expected && !a.isConfigured(c.Node) {
+	for _, c := range a.claims().open() {
+		if c.State == expected && !a.isConfigured(c.Node) {
 			all = append(all, identity.Peer{Node: c.Node, Addr: c.Address})
 		}
 	}
-	return all
-}
-
-// openClaim is the token claim of a node that has not finished joining.
-type openClaim struct {
-	token namespace.TokenID
-	namespace.ClaimRecord
-}
-
-// openClaims returns the claims that are not closed.
-func (a *admission) openClaims() (all []openClaim) {
-	namespace.Claims(a.claims(), func(t namespace.TokenID, r namespace.ClaimRecord) bool {
-		if r.State < namespace.Closed {
-			all = append(all, openClaim{t, r})
-		}
-		return true
-	})
 	return all
 }
 
@@ -340,16 +302,5 @@ func (a *admission) promoteLearner(ctx context.Context, learner identity.Peer) e
 // closeCompletedClaims closes the claims of learners that are now in the configuration. The leader
 // that promoted them may have crashed before doing so.
 func (a *admission) closeCompletedClaims(ctx context.Context) error {
-	return a.closeClaims(ctx, func(c openClaim) bool { return c.State == namespace.Expected && a.isConfigured(c.Node) })
-}
-
-func (a *admission) closeClaims(ctx context.Context, which func(openClaim) bool) error {
-	for _, c := range a.openClaims() {
-		if which(c) {
-			if _, _, err := a.submit(ctx, namespace.AdvanceClaim{Token: c.token, State: namespace.Closed}); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
+	return a.advanceClaims(ctx, closed, func(c claim) bool { return c.State == expected && a.isConfigured(c.Node) })
 }

@@ -3,6 +3,7 @@ package membership
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -18,14 +19,12 @@ import (
 	"time"
 
 	"dfs/internal/identity"
-	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
-	"dfs/namespace"
+	"dfs/shards/registry"
 	"dfs/tests/testenv"
 )
 
@@ -66,31 +65,36 @@ func (s *fakeConfiguration) ids() (all []ids.NodeID) {
 	return all
 }
 
-// fakeLog stands in for the replicated log: it applies operations directly to one index.
-type fakeLog struct {
-	mu  sync.Mutex
-	x   *index.Index
-	now hlc.Timestamp
-	err error // if set, every operation fails with it
+// fakeRegistry is one server's access to the registry. Its hooks, if set, run before a load or a put,
+// and may make it fail.
+type fakeRegistry struct {
+	*registry.Memory
+	beforeLoad, beforePut func() error
 }
 
-func (o *fakeLog) apply(_ context.Context, op namespace.Op) (errs.Kind, []byte, error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.err != nil {
-		return 0, nil, o.err
+func (r *fakeRegistry) Load(ctx context.Context) (registry.Snapshot, error) {
+	if r.beforeLoad != nil {
+		if err := r.beforeLoad(); err != nil {
+			return nil, err
+		}
 	}
-	o.now = max(o.now+1, hlc.FromTime(time.Now()))
-	tx := o.x.Begin()
-	kind, body := namespace.Apply(tx.Writer(ids.Namespace, o.now), o.now, op.Encode())
-	return kind, body, tx.Commit()
+	return r.Memory.Load(ctx)
+}
+
+func (r *fakeRegistry) Put(ctx context.Context, key string, revision uint64, value []byte) error {
+	if r.beforePut != nil {
+		if err := r.beforePut(); err != nil {
+			return err
+		}
+	}
+	return r.Memory.Put(ctx, key, revision, value)
 }
 
 // joinServer serves join and membership requests on top of the fakes.
 type joinServer struct {
 	*admission
 	cluster     *fakeConfiguration
-	order       *fakeLog
+	store       fakeRegistry
 	serving     atomic.Pointer[admission]
 	config      config.Config
 	downMu      sync.Mutex
@@ -129,7 +133,7 @@ func newJoinServer(t *testing.T, cluster string) *joinServer {
 	// Node 2 exists only in the configuration.
 	d := &joinServer{
 		cluster: &fakeConfiguration{nodes: append(made.Nodes, second)}, config: made.Config,
-		order: &fakeLog{x: index.New(index.NewMem(), index.Config{})},
+		store: fakeRegistry{Memory: new(registry.Memory)},
 	}
 	d.listen(t)
 	return d
@@ -138,7 +142,7 @@ func newJoinServer(t *testing.T, cluster string) *joinServer {
 // newPeer starts another server for the same cluster.
 func (d *joinServer) newPeer(t *testing.T) *joinServer {
 	t.Helper()
-	o := &joinServer{cluster: d.cluster, order: d.order, config: d.config}
+	o := &joinServer{cluster: d.cluster, store: fakeRegistry{Memory: d.store.Memory}, config: d.config}
 	o.config.Listen = testenv.FreeAddress(t)
 	o.listen(t)
 	return o
@@ -193,13 +197,17 @@ func (d *joinServer) restart(t *testing.T) {
 	}
 	d.admission = &admission{
 		creds: creds, roster: r, advertised: c.Listen, shards: 4, replicas: 3, clock: d.now,
-		log: slog.New(slog.NewTextHandler(d, nil)), submit: d.order.apply,
+		log: slog.New(slog.NewTextHandler(d, nil)), registry: registry.New(&d.store, nil), claimTime: time.Now,
+		wrapTimeout: func(_ context.Context, err error) error { return err },
 		reconfigure: func(ctx context.Context, change func([]identity.Peer) []identity.Peer) error {
 			err := d.cluster.change(ctx, change)
 			r.Set(d.cluster.all())
 			return err
 		},
-		claims: func() index.Reader { return d.order.x.At(ids.Namespace, hlc.Latest) },
+		applied: func() registry.Snapshot {
+			s, _ := d.store.Memory.Load(context.Background())
+			return s
+		},
 		isRunning: func(id ids.NodeID) bool {
 			d.downMu.Lock()
 			defer d.downMu.Unlock()
@@ -327,12 +335,10 @@ func TestTokenAtAnyNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.claims().Scan([]byte{0}, []byte{255}, func(_, v []byte) bool {
-		if bytes.Contains(v, shown.Signature[:16]) {
-			t.Errorf("ID4: a claim contains the token's signature: %x", v)
-		}
-		return true
-	})
+	signature, _ := json.Marshal([16]byte(shown.Signature[:16]))
+	if stored := d.applied()[claimsKey].Value; bytes.Contains(stored, bytes.Trim(signature, "[]")) {
+		t.Errorf("ID4: a claim contains the token's signature: %s", stored)
+	}
 	d.restart(t)
 	o.restart(t)
 	if _, err := Join(t.Context(), used, joiner(t)); errs.KindOf(err) != errs.AccessDenied ||
@@ -370,9 +376,7 @@ func TestTokenAtAnyNode(t *testing.T) {
 	// The first node is down, and the second has no quorum.
 	gone := &joinServer{admission: &admission{advertised: testenv.FreeAddress(t)}}
 	alone := d.newPeer(t)
-	alone.submit = func(context.Context, namespace.Op) (errs.Kind, []byte, error) {
-		return 0, nil, errs.New(errs.Unavailable, "no majority")
-	}
+	alone.store.beforeLoad = func() error { return errs.New(errs.Unavailable, "no majority") }
 	if made, err := Join(t.Context(), at(d.token(t, 0), gone, alone, d), joiner(t)); err != nil || made.Config.ID != 5 {
 		t.Errorf("join past two unavailable nodes: %+v, %v", made, err)
 	}
@@ -386,12 +390,10 @@ func TestConcurrentJoinsWithSameAddress(t *testing.T) {
 	looked := make(chan struct{}, 100)
 	both := make(chan struct{})
 	for _, server := range []*joinServer{d, o} {
-		apply := server.submit
-		// both find the address free
-		server.submit = func(ctx context.Context, op namespace.Op) (errs.Kind, []byte, error) {
+		server.store.beforePut = func() error { // both have found the address free
 			looked <- struct{}{}
 			<-both
-			return apply(ctx, op)
+			return nil
 		}
 	}
 	type result struct {
@@ -454,12 +456,12 @@ func TestAdmittingNodeCrashes(t *testing.T) {
 	// The leader promotes the learner, but crashes before closing its claim.
 	d.cluster.nodes = append(d.cluster.nodes, identity.Peer{Node: 3, Addr: c.Listen})
 	o.roster.Set(d.cluster.nodes)
-	if len(o.openClaims()) != 1 || len(o.learners()) != 0 {
-		t.Errorf("open claims %v, learners %v", o.openClaims(), o.learners())
+	if len(o.claims().open()) != 1 || len(o.learners()) != 0 {
+		t.Errorf("open claims %v, learners %v", o.claims().open(), o.learners())
 	}
 	again()
-	if err := o.closeCompletedClaims(t.Context()); err != nil || len(o.openClaims()) != 0 {
-		t.Errorf("got %v, open claims %v", err, o.openClaims())
+	if err := o.closeCompletedClaims(t.Context()); err != nil || len(o.claims().open()) != 0 {
+		t.Errorf("got %v, open claims %v", err, o.claims().open())
 	}
 	again()
 }
@@ -534,12 +536,12 @@ func TestJoinRefused(t *testing.T) {
 func TestJoinRetry(t *testing.T) {
 	d := newJoinServer(t, "photos")
 	token, c := d.token(t, 0), joiner(t)
-	d.order.err = errs.New(errs.Unavailable, "no majority")
+	d.store.beforeLoad = func() error { return errs.New(errs.Unavailable, "no majority") }
 	if _, err := Join(t.Context(), token, c); errs.KindOf(err) != errs.Unavailable ||
 		!strings.Contains(err.Error(), "no majority") {
 		t.Fatalf("without a majority: %v", err)
 	}
-	d.order.err = nil
+	d.store.beforeLoad = nil
 	for range 3 {
 		made, err := Join(t.Context(), token, c)
 		if err != nil || made.Config.ID != 3 {
@@ -648,7 +650,7 @@ func TestReplace(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.promoteAll(t)
-	d.order.now = hlc.FromTime(time.Now().Add(5 * time.Second))
+	d.claimTime = func() time.Time { return time.Now().Add(5 * time.Second) }
 	fresh, token := joiner(t), d.token(t, 3)
 	if _, err := Join(t.Context(), token, fresh); errs.KindOf(err) != errs.Exists ||
 		!strings.Contains(err.Error(), "is running") {
@@ -661,8 +663,8 @@ func TestReplace(t *testing.T) {
 		t.Fatalf("join while the old node cannot be removed: %v, learners %v", err, d.learners())
 	}
 	// node 3 is still the old one
-	if err := d.closeCompletedClaims(t.Context()); err != nil || len(d.openClaims()) != 1 {
-		t.Errorf("got %v, open claims %v", err, d.openClaims())
+	if err := d.closeCompletedClaims(t.Context()); err != nil || len(d.claims().open()) != 1 {
+		t.Errorf("got %v, open claims %v", err, d.claims().open())
 	}
 	d.cluster.err = nil
 	o := d.newPeer(t)
@@ -717,10 +719,10 @@ func TestJoinAddress(t *testing.T) {
 	if made, err := Join(t.Context(), token, taken); err != nil || made.Config.ID != 4 {
 		t.Errorf("on another address, with the same token: %+v, %v", made, err)
 	}
-	late, apply := joiner(t), d.submit
-	d.submit = func(ctx context.Context, op namespace.Op) (errs.Kind, []byte, error) { // loses a race
+	late := joiner(t)
+	d.store.beforePut = func() error { // loses a race
 		d.roster.Set(append(d.roster.All(), identity.Peer{Node: 9, Addr: late.Listen}))
-		return apply(ctx, op)
+		return nil
 	}
 	if _, err := Join(t.Context(), d.token(t, 0), late); errs.KindOf(err) != errs.Exists ||
 		!strings.Contains(err.Error(), "node 9 of the cluster listens on") {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/ed25519"
-	"crypto/x509"
 	"net"
 	"slices"
 	"time"
@@ -50,36 +49,6 @@ func (m *Manager) Nodes() []identity.Peer {
 	}
 	slices.SortFunc(nodes, func(a, b identity.Peer) int { return cmp.Compare(a.Node, b.Node) })
 	return nodes
-}
-
-// Proof returns the key and the DER-encoded certificate with which this node's stand-in passes CheckNode.
-// A static cluster has no certificates, and authenticates no node.
-func (m *Manager) Proof() (key ed25519.PrivateKey, certificate []byte) {
-	if m.creds == nil {
-		return ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), nil
-	}
-	return m.creds.Key, m.creds.Certificate().Raw
-}
-
-// CheckNode fails with errs.AccessDenied unless key and certificate are those of a configured node. That may
-// be this one, which its own stand-in can use like any other once it serves.
-func (m *Manager) CheckNode(node ids.NodeID, key ed25519.PublicKey, certificate []byte) error {
-	denied := errs.New(errs.AccessDenied, "the client is not node %d of this cluster", node)
-	if _, configured := m.roster.Others()[node]; !configured && node != m.cfg.ID {
-		return denied
-	}
-	if m.creds == nil {
-		return nil
-	}
-	cert, err := x509.ParseCertificate(certificate)
-	if err != nil || !key.Equal(cert.PublicKey) {
-		return denied
-	}
-	name, err := m.creds.Authority.Verify(cert, m.clock.Time())
-	if err != nil || name.Node != node {
-		return cmp.Or(err, denied)
-	}
-	return m.roster.Accept(name)
 }
 
 // NewClientToken returns a token for a client mount. It is not valid until it has been recorded.

@@ -11,8 +11,8 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// With more nodes than replicas, a node drains its data before it leaves. It marks itself as
-// leaving in the configuration and keeps serving while other nodes take over its replicas. The
+// A node drains its data before it leaves. It marks itself as leaving
+// in the configuration and keeps serving while other nodes take over its replicas. The
 // client must keep repeating its request: if it stops, or the node restarts, the drain is canceled.
 const (
 	drainPollPeriod     = 50 * time.Millisecond
@@ -24,16 +24,15 @@ const (
 type Groups interface {
 	// CheckRemoval fails if data would be lost or would not fit. drains says that it moves first.
 	CheckRemoval(node ids.NodeID, drains bool) error
-	// Holds reports whether the cluster has or needs groups, and if so whether this node has data
-	// that must move before it leaves.
-	Holds() (split, holds bool)
+	// Holds reports whether this node has replicas that must move before it leaves.
+	Holds() bool
 }
 
 // drain starts draining if necessary, and reports whether the drain was already complete. If not,
 // it waits up to drainWait and returns false even on completion, so that the node leaves only if
 // the client is still there to ask again.
 func (m *Manager) drain(ctx context.Context, groups Groups) (done bool, err error) {
-	if split, _ := groups.Holds(); split && !m.isLeaving() { // otherwise every node has all data
+	if !m.isLeaving() {
 		if err := m.setLeaving(ctx, true); err != nil {
 			return false, err
 		}
@@ -41,11 +40,7 @@ func (m *Manager) drain(ctx context.Context, groups Groups) (done bool, err erro
 	ticker := time.NewTicker(drainPollPeriod)
 	defer ticker.Stop()
 	for began, first := time.Now(), true; time.Since(began) < drainWait; first = false {
-		st, err := m.engine.Status(ctx)
-		if err != nil {
-			return false, m.WrapTimeout(ctx, err)
-		}
-		if split, holds := groups.Holds(); st.Open && !holds && (split || len(st.View.Placements()) == 1) {
+		if m.engine.Serving() && !groups.Holds() {
 			return first, nil
 		}
 		select {

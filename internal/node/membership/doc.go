@@ -6,7 +6,7 @@
 // by Init and has a certificate authority (package identity). Its nodes are added and removed by
 // view changes: the newest view lists the nodes and their addresses.
 //
-// Joining has two steps. First, a replicated namespace.Claim consumes the token and assigns a node
+// Joining has two steps. First, a claim in the registry (claims.go) consumes the token and assigns a node
 // ID. The joiner receives its certificate and becomes a learner ("expected" in the status): all
 // nodes connect to it, but it does not count towards quorums, so a learner that never starts is
 // harmless. Second, once it has caught up, the leader (the first member of the view) adds it to the
@@ -22,7 +22,7 @@
 //
 // # Invariants
 //
-//	ND6  Node IDs are assigned in increasing order by the replicated state machine. Only dfs node
+//	ND6  Node IDs are assigned in increasing order through the registry. Only dfs node
 //	     replace reuses one.
 //	ND7  The identity file is written last when a data directory is created, so an interrupted init
 //	     or join can be repeated.

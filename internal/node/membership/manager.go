@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"dfs/internal/identity"
-	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -20,8 +19,9 @@ import (
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/maintenance"
-	"dfs/namespace"
 	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/shards/registry"
 	"dfs/views"
 )
 
@@ -49,7 +49,6 @@ type Manager struct {
 	clients ClientServer // set by ServeClients, or nil
 
 	engine *shards.Node // set by Attach
-	index  *index.Index // set by Attach
 	fab    Network      // set by Connect
 
 	peersMu sync.Mutex
@@ -91,24 +90,26 @@ func New(
 	}
 	m.admission = &admission{
 		creds: m.creds, roster: m.roster, advertised: cfg.Advertised(), shards: data.Shards, replicas: data.Replicas,
-		insecure: data.Identity.Insecure, clock: clock.Time, log: log, reconfigure: m.reconfigure, submit: m.SubmitDurable,
-		claims:    func() index.Reader { return m.index.At(ids.Namespace, hlc.Latest) },
-		isRunning: func(id ids.NodeID) bool { return id == cfg.ID || m.links.connected(id) },
-		readBarrier: func(ctx context.Context) error {
-			_, err := m.engine.ReadLatest(ctx, ids.Namespace)
-			return err
-		},
-		joinSlots: make(chan struct{}, maxJoins),
+		insecure: data.Identity.Insecure, clock: clock.Time, log: log, reconfigure: m.reconfigure,
+		isRunning:   func(id ids.NodeID) bool { return id == cfg.ID || m.links.connected(id) },
+		claimTime:   func() time.Time { return max(hlc.FromTime(clock.Time()), m.engine.Progress().Time).Time() },
+		wrapTimeout: m.WrapTimeout,
+		joinSlots:   make(chan struct{}, maxJoins),
 	}
 	m.mover = &mover{admission: m.admission, redial: m.connectPeers, added: make(chan struct{}, 1)}
 	m.admission.onAnnounce = m.mover.learn
 	return m, nil
 }
 
-// Attach connects m to the recovered engine, which must not have started, and to its index.
-func (m *Manager) Attach(engine *shards.Node, x *index.Index) {
-	m.engine, m.index = engine, x
-	engine.OnApply(m.onApply)
+// Attach connects m to the replica of the root group, whose engine must not have started, and to the
+// client of its registry.
+func (m *Manager) Attach(root *group.Replica, client *registry.Client) {
+	m.engine = root.Engine
+	if m.admission != nil {
+		m.admission.registry = client
+		m.admission.applied = func() registry.Snapshot { return registry.Applied(root) }
+		m.engine.OnApply(m.onApply)
+	}
 }
 
 // Start starts the background loops of a dynamic cluster. They run until ctx ends.
@@ -169,24 +170,10 @@ func (m *Manager) WrapTimeout(ctx context.Context, err error) error {
 	return err
 }
 
-// SubmitDurable replicates a namespace operation and returns its result once it is durable on all
-// members. It fails with errs.Unavailable if ctx ends first.
-func (m *Manager) SubmitDurable(ctx context.Context, op namespace.Op) (errs.Kind, []byte, error) {
-	var r shards.Result
-	call, err := m.engine.Submit(ctx, ids.Namespace, op.Encode())
-	if err == nil {
-		r, err = call.Wait(ctx)
-	}
-	if err == nil {
-		err = m.engine.Sync(ctx)
-	}
-	return r.Kind, r.Body, m.WrapTimeout(ctx, err)
-}
-
 // onApply updates the links and wakes promoteLoop when token claims change. It runs on the event
 // loop.
-func (m *Manager) onApply(sub ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
-	if sub == ids.Namespace && namespace.ChangesClaims(op) && m.admission != nil {
+func (m *Manager) onApply(_ ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
+	if key, ok := group.PutKey(op); ok && key == claimsKey {
 		m.background.Go(func() {
 			m.connectPeers()
 			m.wakePromoter()

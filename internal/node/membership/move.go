@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -13,7 +14,6 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
-	"dfs/namespace"
 )
 
 // Addresses are part of the replicated configuration, so changing one takes a quorum, and forming a
@@ -115,7 +115,7 @@ func (m *mover) committed(node ids.NodeID) string { return datadir.AddressOf(m.n
 func (m *mover) hasQuorum(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, quorumWait)
 	defer cancel()
-	return m.checkQuorum(m.roster.All()) == nil && m.readBarrier(ctx) == nil
+	return m.checkQuorum(m.roster.All()) == nil && m.refresh(ctx) == nil
 }
 
 // answers reports whether the node at p.Addr proves to be p.Node.
@@ -150,17 +150,17 @@ func (m *mover) dropPending(to identity.Peer) error {
 func (m *mover) commit(ctx context.Context, to identity.Peer) error {
 	ctx, cancel := context.WithTimeout(ctx, reconfigureTimeout)
 	defer cancel()
-	for _, c := range m.openClaims() {
+	for _, c := range m.claims().open() {
 		if c.Node != to.Node {
 			continue
 		}
-		kind, _, err := m.submit(ctx, namespace.Claim{Token: c.token, Key: c.Key, Address: to.Addr})
+		err := m.updateClaims(ctx, func(t *claimTable) error { return t.move(cmp.Or(t.find(c.Token), &c), to.Addr) })
+		if errors.Is(err, errAddressClaimed) {
+			err = hint.Add(errs.New(errs.Exists, "another new node is expected at %s", to.Addr),
+				"move that node to a free address first; see: dfs status")
+		}
 		if err != nil {
 			return err
-		}
-		if kind != errs.OK {
-			return hint.Add(errs.New(kind, "another new node is expected at %s", to.Addr),
-				"move that node to a free address first; see: dfs status")
 		}
 	}
 	err := m.reconfigure(ctx, func(now []identity.Peer) []identity.Peer {

@@ -36,8 +36,8 @@ func TestJoinProbesAddress(t *testing.T) {
 			t.Errorf("%s: got %v, hint %q; want %q", address, err, hint.Of(err), want)
 		}
 	}
-	if len(d.openClaims()) != 0 || len(d.cluster.all()) != 2 {
-		t.Errorf("claims %v, nodes %v", d.openClaims(), d.cluster.all())
+	if len(d.claims().open()) != 0 || len(d.cluster.all()) != 2 {
+		t.Errorf("claims %v, nodes %v", d.claims().open(), d.cluster.all())
 	}
 	if _, err := Join(t.Context(), token, joiner(t)); err != nil {
 		t.Error(err)

@@ -65,7 +65,7 @@ func (a *admission) checkMembership(ctx context.Context, id ids.NodeID) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, messageTimeout)
 	defer cancel()
-	if err := a.readBarrier(ctx); err != nil {
+	if err := a.refresh(ctx); err != nil {
 		return errs.Wrap(errs.Unavailable, err, "node %d cannot determine the current membership", a.creds.Name.Node)
 	}
 	if known() {
@@ -81,13 +81,13 @@ func (a *admission) isLearner(node ids.NodeID) bool {
 
 // isJoining reports whether a node has claimed a token, and has not finished joining.
 func (a *admission) isJoining(node ids.NodeID) bool {
-	return slices.ContainsFunc(a.openClaims(), func(c openClaim) bool { return c.Node == node })
+	return slices.ContainsFunc(a.claims().open(), func(c claim) bool { return c.Node == node })
 }
 
 // remove removes a configured or a joining node. It fails with errs.NotFound if node is neither.
 func (a *admission) remove(ctx context.Context, node ids.NodeID) error {
 	joining := a.isJoining(node)
-	if err := a.closeClaims(ctx, func(c openClaim) bool { return c.Node == node }); err != nil {
+	if err := a.advanceClaims(ctx, closed, func(c claim) bool { return c.Node == node }); err != nil {
 		return err
 	}
 	err := a.removeFromConfig(ctx, node)

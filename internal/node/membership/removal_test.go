@@ -1,7 +1,6 @@
 package membership
 
 import (
-	"context"
 	"slices"
 	"strings"
 	"testing"
@@ -46,11 +45,11 @@ func TestRemoveDuringPromotion(t *testing.T) {
 // not report it are no majority.
 func TestRemovalDetection(t *testing.T) {
 	d := newJoinServer(t, "photos")
-	d.readBarrier = func(context.Context) error { return errs.New(errs.Interrupted, "no majority") }
+	d.store.beforeLoad = func() error { return errs.New(errs.Interrupted, "no majority") }
 	if err := d.checkMembership(t.Context(), 3); errs.KindOf(err) != errs.Unavailable {
 		t.Errorf("without a majority: %v", err)
 	}
-	d.readBarrier = func(context.Context) error { // catching up reveals node 3
+	d.store.beforeLoad = func() error { // catching up reveals node 3
 		d.roster.Set(append(d.cluster.all(), identity.Peer{Node: 3, Addr: "127.0.0.1:3"}))
 		return nil
 	}

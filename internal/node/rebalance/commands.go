@@ -9,14 +9,13 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
-	"dfs/shards/group"
 	"dfs/shards/placement"
 )
 
 // CheckRemoval fails if the removal of a node would lose data, with errs.NotPermitted, or leave too
 // little space, with errs.NoSpace. drains says that the node's data will move first.
 func (s *State) CheckRemoval(node ids.NodeID, drains bool) error {
-	if !s.Layout.Split() || !s.view.Configured(node) {
+	if !s.view.Configured(node) {
 		return nil
 	}
 	if groups := s.onlyCurrentOn(node); !drains && len(groups) > 0 {
@@ -106,7 +105,7 @@ func (s *State) lossWithout(node ids.NodeID, g ids.Group) string {
 	return "give up its files, which dfs lost then lists"
 }
 
-// checkFit fails with errs.NoSpace if the data of a split cluster exceeds its capacity.
+// checkFit fails with errs.NoSpace if the data of the cluster exceeds its capacity.
 func checkFit(c placement.Cluster, l placement.Layout, condition string) error {
 	if data, capacity := c.Usage(l); data > capacity {
 		err := errs.New(errs.NoSpace, "the data will not fit: there is about %v, and %s the cluster holds %v",
@@ -122,16 +121,18 @@ func (c *Controller) CheckRemoval(node ids.NodeID, drains bool) error {
 	return s.CheckRemoval(node, drains)
 }
 
-// Holds reports whether the cluster has or needs groups, and if so whether this node still has
-// data that must move before it leaves.
-func (c *Controller) Holds() (split, holds bool) {
+// Holds reports whether this node has, or is meant to have, a replica of a group other than the root.
+// It is also true while that is unknown.
+func (c *Controller) Holds() bool {
 	s, ok := c.current()
-	cluster := s.Cluster()
-	if ok && !cluster.NeedsGroups(s.Layout) {
-		return false, false
-	}
-	return true, !s.Layout.Split() || slices.Contains(s.Layout.Owner[1:], group.Root) ||
-		len(cluster.Holding(s.Layout, s.Self)) > 0
+	return !ok || !s.Layout.Planned() || len(s.Cluster().Holding(s.Layout, s.Self)) > 0
+}
+
+// NeededEverywhere reports whether the cluster has no more nodes than replicas, so that each group
+// needs this node.
+func (c *Controller) NeededEverywhere() bool {
+	s, _ := c.current()
+	return len(s.view.Nodes) <= s.Cluster().Wanted(s.Layout)
 }
 
 // SetReplicas changes the number of copies of data. It returns once that is durable; the replicas
@@ -145,7 +146,7 @@ func (c *Controller) SetReplicas(ctx context.Context, count int, force bool) err
 		s, _ := c.current()
 		cluster := s.Cluster()
 		raised := count > cluster.Wanted(*l)
-		if l.Replicas = count; force || !raised || !l.Split() {
+		if l.Replicas = count; force || !raised {
 			return nil
 		}
 		return checkFit(cluster, *l, fmt.Sprintf("with %d replicas", count))

@@ -59,6 +59,7 @@ type Config struct {
 type Controller struct {
 	cfg       Config
 	viewed    chan struct{} // wakes the loop that feeds the router; capacity 1
+	replan    chan struct{} // the same for the loop that plans
 	preferred atomic.Pointer[[]ids.Subgroup]
 	mover     mover
 
@@ -80,7 +81,8 @@ func New(cfg Config) *Controller {
 		cfg.Planner = placement.Plan
 	}
 	c := &Controller{
-		cfg: cfg, viewed: make(chan struct{}, 1), state: State{Settings: cfg.Settings}, changed: make(chan struct{}),
+		cfg: cfg, viewed: make(chan struct{}, 1), replan: make(chan struct{}, 1),
+		state: State{Settings: cfg.Settings}, changed: make(chan struct{}),
 	}
 	c.mover = mover{c: c, running: tasks.Group{Scheduler: cfg.Scheduler}, jobs: map[uint64]*job{}}
 	statusMethod.Handle(cfg.Router, c.serveStatus)
@@ -93,9 +95,11 @@ func (c *Controller) OnView(v views.View) {
 	c.state.Monotonic = c.cfg.Monotonic()
 	c.state.SetView(v)
 	c.mu.Unlock()
-	select {
-	case c.viewed <- struct{}{}:
-	default:
+	for _, wake := range []chan struct{}{c.viewed, c.replan} {
+		select {
+		case wake <- struct{}{}:
+		default:
+		}
 	}
 }
 
@@ -122,8 +126,8 @@ func (c *Controller) Run(ctx context.Context) {
 	loops.Go(func() { c.loop(ctx, c.viewed, func(*State) { c.route() }) })
 	loops.Go(func() { c.loop(ctx, nil, func(s *State) { c.mover.reconcile(ctx, s.Tasks()) }) })
 	var published time.Duration
-	c.loop(ctx, nil, func(s *State) {
-		if _, exists := s.Nodes[s.Self]; s.Publishes() && (!exists || s.Monotonic-published >= publishPeriod) {
+	c.loop(ctx, c.replan, func(s *State) {
+		if _, exists := s.Nodes[s.Self]; s.view.Configured(s.Self) && (!exists || s.Monotonic-published >= publishPeriod) {
 			published = s.Monotonic
 			c.warn(ctx, "publish the node's record", c.publish(ctx, s))
 		}
@@ -204,9 +208,6 @@ func (c *Controller) Map() (placement.Map, <-chan struct{}) {
 // Capacity returns the space of the cluster. It does not block.
 func (c *Controller) Capacity() shards.Capacity {
 	m, _ := c.Map()
-	if len(m.Nodes) <= 1 {
-		return c.cfg.Root.Capacity()
-	}
 	return shards.Capacity(m.Space())
 }
 
@@ -225,10 +226,9 @@ func (c *Controller) publish(ctx context.Context, s *State) error {
 		Zone: s.Zone, Capacity: s.Disks[s.Self].Available, Sizes: map[ids.Subgroup]int64{}, Copied: c.mover.progress(),
 		Stale: map[ids.Group]hlc.Timestamp{},
 	}
-	split := s.Cluster().NeedsGroups(s.Layout)
 	for _, l := range c.cfg.Locals() {
 		now.Capacity += l.used()
-		if split && s.Leads(l.ID) {
+		if l.ID != group.Root && s.Leads(l.ID) {
 			maps.Copy(now.Sizes, measure(l, s))
 		}
 		if current := s.Groups[l.ID].Current(); len(current) > 0 && !slices.ContainsFunc(current, s.running) {

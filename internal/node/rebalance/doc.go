@@ -9,7 +9,6 @@
 //
 // Invariants
 //
-//	RB1  A cluster that needs no groups and has no zones writes nothing to the registry.
 //	RB2  A node counts as lost only after it has been outside the root group's view for the
 //	     configured delay.
 //	RB3  The leader plans only with the records and disk reports of all running nodes.

@@ -38,20 +38,20 @@ func TestRevertRewindsTheSource(t *testing.T) {
 			}
 		}
 		ctx, cluster := t.Context(), routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 2, Groups: 2})
-		r, source, client := cluster.Router(1), cluster.Replica(group.Root), new(registry.Memory).NewClient()
+		r, source, client := cluster.Router(1), cluster.Replica(group.First), new(registry.Memory).NewClient()
 		call, err := r.Foreground().Submit(ctx, ids.Namespace, namespace.Init{}.Encode(), nil)
 		check(err)
 		_, err = call.Wait(ctx)
 		check(err)
 		unsealed := source.Engine.Progress().Time
-		check(r.Move(ctx, source, router.Move{ID: 1, To: 1, Shards: c.moved}, func(int64) {},
+		check(r.Move(ctx, source, router.Move{ID: 1, From: 1, To: 2, Shards: c.moved}, func(int64) {},
 			func(context.Context) error { return nil }))
 
 		controller := New(Config{
 			Settings: Settings{Self: 1, Shards: 2}, Root: source.Engine, Registry: client, Router: r,
 			Clock: time.Now, Monotonic: func() time.Duration { return 0 }, Logger: slog.New(slog.DiscardHandler),
 		})
-		task := placement.Move{ID: 1, To: 1, Shards: c.moved, Phase: placement.Reverting, Served: c.served}
+		task := placement.Move{ID: 1, From: 1, To: 2, Shards: c.moved, Phase: placement.Reverting, Served: c.served}
 		check(controller.updateLayout(ctx, func(l *placement.Layout) error {
 			l.Moves, l.Mark = []placement.Move{task}, lastRewind
 			return nil
@@ -80,16 +80,16 @@ func TestRevertRewindsTheSource(t *testing.T) {
 // A rewind of the namespace does not wait for a group that has lost its shard to another.
 func TestReviveFollowsAShard(t *testing.T) {
 	cluster := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 1, Groups: 3})
-	cluster.Move(1, 1)
+	cluster.Move(2, 1)
 	controller := New(Config{Router: cluster.Router(1), Registry: new(registry.Memory).NewClient()})
 	held, done := cluster.Hold(1, 2), make(chan error)
 	go func() { done <- controller.Revive(t.Context(), []ids.Subgroup{1}, 7) }()
 	<-held
-	cluster.Move(2, 1)
+	cluster.Move(3, 1)
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
-	if a, _ := contents.Stat(cluster.Replica(2).Index.At(1, hlc.Latest), 7); !a.Lost {
+	if a, _ := contents.Stat(cluster.Replica(3).Index.At(1, hlc.Latest), 7); !a.Lost {
 		t.Errorf("the new owner has not heard of the rewind: %+v", a)
 	}
 }
@@ -100,7 +100,7 @@ func TestReviveOutlastsTheTimeout(t *testing.T) {
 	cluster := routertest.New(t, routertest.Config{
 		App: fsmachine.Machine{}, Shards: 1, Groups: 2, Router: router.Config{Timeout: 3 * time.Second},
 	})
-	cluster.Move(1, 1)
+	cluster.Move(2, 1)
 	r, done := cluster.Router(outsider), make(chan error, 1)
 	cluster.Hold(outsider, 2)
 	if _, err := r.ReadLatest(t.Context(), 1); errs.KindOf(err) != errs.IO {

@@ -27,7 +27,7 @@ type Settings struct {
 	Self         ids.NodeID
 	Zone         string
 	Shards       int           // number of data shards
-	Replicas     int           // of the root group
+	Replicas     int           // with which the cluster was created
 	RebuildAfter time.Duration // how long a node may be down before it counts as lost
 }
 
@@ -108,26 +108,21 @@ func (s *State) Leads(id ids.Group) bool {
 	return false
 }
 
-// Publishes reports whether this node needs a NodeRecord (RB1).
-func (s *State) Publishes() bool {
-	_, exists := s.Nodes[s.Self]
-	return s.view.Configured(s.Self) && (exists || s.Zone != "" || s.Cluster().NeedsGroups(s.Layout))
-}
-
 // A Planner returns the layout that follows another, like placement.Plan.
 type Planner func(placement.Layout, placement.Cluster) placement.Layout
 
 // Plan returns the next layout. It is s.Layout unless this node is the leader and knows enough
 // (RB3).
 func (s *State) Plan(planner Planner) placement.Layout {
-	if !s.Leads(group.Root) || s.Born == 0 || s.Monotonic-s.viewSince < planDelay {
+	urgent := len(s.view.Nodes) <= s.Cluster().Wanted(s.Layout) // every node is needed, so there is no choice
+	if !s.Leads(group.Root) || s.Born == 0 || !urgent && s.Layout.Planned() && s.Monotonic-s.viewSince < planDelay {
 		return s.Layout
 	}
 	for _, p := range s.view.Nodes {
 		_, published := s.Nodes[p.Node]
 		_, reported := s.Disks[p.Node]
 		since, down := s.downSince[p.Node]
-		if !down && !(published && reported) || down && !published && s.Monotonic-since < firstStartWait {
+		if !down && !(published && reported) || down && !published && !urgent && s.Monotonic-since < firstStartWait {
 			return s.Layout
 		}
 	}
@@ -155,10 +150,8 @@ func (s *State) Obsolete() (keys []string) {
 
 // hasGarbage reports whether a group's log may still hold subgroups that have moved away.
 func (s *State) hasGarbage(id ids.Group) bool {
-	if g, listed := s.Layout.Group(id); listed {
-		return g.Gave != 0 && time.Duration(s.Now-g.Gave) < 10*time.Minute
-	}
-	return slices.ContainsFunc(s.Layout.Owner, func(owner ids.Group) bool { return owner != group.Root })
+	g, _ := s.Layout.Group(id)
+	return g.Gave != 0 && time.Duration(s.Now-g.Gave) < 10*time.Minute
 }
 
 // Tasks returns the moves whose next step is up to this node.

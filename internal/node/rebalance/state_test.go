@@ -60,20 +60,6 @@ func (s *State) settle() {
 	}
 }
 
-// RB1: a node of a small cluster publishes a record only to announce its zone.
-func TestSmallClusterPublishesNothing(t *testing.T) {
-	for _, c := range []struct {
-		nodes int
-		zone  string
-		want  bool
-	}{{3, "", false}, {3, "rack", true}, {4, "", true}} {
-		s := newState(c.nodes, 3)
-		if s.Nodes, s.Zone = nil, c.zone; s.Publishes() != c.want {
-			t.Errorf("%d nodes, zone %q: publishes is %v", c.nodes, c.zone, !c.want)
-		}
-	}
-}
-
 // RB2: a node keeps its replicas until it has been down for the whole delay without interruption.
 func TestRebuildAfterDelay(t *testing.T) {
 	s := newState(6, 3)
@@ -101,7 +87,7 @@ func TestPlanWaitsForRecords(t *testing.T) {
 		"before a first start":  func(s *State) { delete(s.Nodes, 4); s.install(4) },
 	} {
 		s := newState(4, 3)
-		if change(s); s.Plan(placement.Plan).Split() {
+		if change(s); s.Plan(placement.Plan).Planned() {
 			t.Errorf("planned %s", name)
 		}
 	}

@@ -66,7 +66,7 @@ func (c *Controller) AddStatus(ctx context.Context, st *control.Status) {
 	s.addStatus(st, c.reports(ctx, s.Layout))
 	for _, l := range c.cfg.Locals() {
 		i := slices.IndexFunc(st.Groups, func(g control.Group) bool { return g.Group == l.ID })
-		if l.ID == group.Root || i < 0 {
+		if i < 0 {
 			continue
 		}
 		if engine, err := l.Engine.Status(ctx); err == nil {
@@ -86,12 +86,14 @@ func (s *State) addStatus(st *control.Status, reports []*groupReport) {
 		n := &st.Nodes[i]
 		n.Zone, n.Total, n.Free = s.Nodes[n.Node].Zone, m.Disks[n.Node].Total, m.Disks[n.Node].Free
 		if j := slices.IndexFunc(cluster.Nodes, func(p placement.Node) bool { return p.ID == n.Node }); j >= 0 {
-			n.Lost, n.Leaving = cluster.Nodes[j].Lost && s.Layout.Split(), cluster.Nodes[j].Leaving
+			n.Lost, n.Leaving = cluster.Nodes[j].Lost, cluster.Nodes[j].Leaving
 		}
 	}
 	root := &st.Groups[0]
-	root.Nodes, root.Wanted = m.Nodes[group.Root], m.Nodes[group.Root]
-	root.View, root.LogBytes = s.view.ID, st.Log.Bytes
+	for _, n := range cluster.Nodes {
+		root.Nodes = append(root.Nodes, n.ID)
+	}
+	root.Wanted, root.View = root.Nodes, s.view.ID
 	for _, member := range s.view.Members {
 		root.Members = append(root.Members, member.Node)
 	}
@@ -155,8 +157,8 @@ func (s *State) rebalancing(c placement.Cluster) *control.Rebalancing {
 		possible = possible || s.canServe(m.Actor()) && (!m.Transferring() || s.canServe(m.To))
 	}
 	for sub := range ids.Subgroup(s.Shards + 1) {
-		g, listed := s.Layout.Group(s.Layout.OwnerOf(sub))
-		if moving[sub] || g.Retired || (!listed || g.Dedicated) && sub != ids.Namespace {
+		g, _ := s.Layout.Group(s.Layout.OwnerOf(sub))
+		if moving[sub] || g.Retired || g.Dedicated && sub != ids.Namespace {
 			r.Subgroups++
 			r.Bytes += c.Sizes[sub]
 			possible = possible || !moving[sub] && s.canServe(s.Layout.OwnerOf(sub))
@@ -174,7 +176,7 @@ func (s *State) rebalancing(c placement.Cluster) *control.Rebalancing {
 
 // canServe reports whether a current replica of a group is running.
 func (s *State) canServe(id ids.Group) bool {
-	return id == group.Root || slices.ContainsFunc(s.Groups[id].Members, s.running)
+	return slices.ContainsFunc(s.Groups[id].Members, s.running)
 }
 
 // canChange reports whether a group can take the next step toward its wanted replicas.

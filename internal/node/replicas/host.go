@@ -33,6 +33,13 @@ type Config struct {
 	Address func(ids.NodeID) string
 	// Removed reports whether a node is no longer in the cluster. By default none is.
 	Removed func(ids.NodeID) bool
+	// Alone reports whether the cluster has no other node. By default it has.
+	Alone func() bool
+	// OnFailure, if set, is called when a replica has failed and cannot start again at once.
+	OnFailure func(ids.Group, error)
+	// OnUnreadable, if set, is called when a read has met damage that no replica can get around. The
+	// router would repeat that read for ever, so the owner must stop its router.
+	OnUnreadable func(error)
 	// Mark and Revive are the methods of rebalance.Controller. Only a rewind needs them.
 	Mark   func(context.Context, *group.Replica) (uint64, error)
 	Revive func(ctx context.Context, others []ids.Subgroup, mark uint64) error
@@ -63,6 +70,15 @@ type Host struct {
 func New(cfg Config) *Host {
 	if cfg.Removed == nil {
 		cfg.Removed = func(ids.NodeID) bool { return false }
+	}
+	if cfg.Alone == nil {
+		cfg.Alone = func() bool { return false }
+	}
+	if cfg.OnFailure == nil {
+		cfg.OnFailure = func(ids.Group, error) {}
+	}
+	if cfg.OnUnreadable == nil {
+		cfg.OnUnreadable = func(error) {}
 	}
 	if cfg.RunEngine == nil {
 		cfg.RunEngine = func(ctx context.Context, r *Replica) error { return r.Engine.Run(ctx) }
@@ -111,7 +127,7 @@ func (h *Host) Groups() []ids.Group {
 	layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
 	var groups []ids.Group
 	for _, g := range layout.Groups {
-		if g.ID != group.Root && slices.Contains(g.Nodes, h.cfg.Self) {
+		if slices.Contains(g.Nodes, h.cfg.Self) {
 			groups = append(groups, g.ID)
 		}
 	}
@@ -173,6 +189,9 @@ func (h *Host) publish(g ids.Group, r *Replica) {
 
 // setFailure records the failure of a group's replica, or nil.
 func (h *Host) setFailure(g ids.Group, err error) {
+	if err != nil {
+		h.cfg.OnFailure(g, err)
+	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.failures, g)

@@ -30,7 +30,7 @@ import (
 	"dfs/shards/registry"
 )
 
-const testGroup = 1
+const testGroup = 2 // it owns no subgroup
 
 // cluster is a set of hosts with real links and disks, and a registry that is always available.
 type cluster struct {
@@ -92,7 +92,7 @@ func (c *cluster) start(id ids.NodeID, client *registry.Client) {
 	n := c.nodes[id]
 	logger := slog.New(slog.NewTextHandler(c.t.Output(), nil)).With("node", id)
 	n.host = New(Config{
-		Self: id, Store: OnDisk(n.data, datadir.NewDisk(n.data.Path), logger), Mux: n.mux, Registry: client,
+		Self: id, Store: OnDisk(n.data, datadir.NewDisk(n.data.Path), 0, logger), Mux: n.mux, Registry: client,
 		Application: fsmachine.Machine{}, Logger: logger,
 		Engine: shards.Config{
 			Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) }, Heartbeat: 50 * time.Millisecond,

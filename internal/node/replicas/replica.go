@@ -25,10 +25,13 @@ type Replica struct {
 	Storage *datadir.Storage // opened by that Store
 	Logger  *slog.Logger
 
-	hidden   bool          // it runs only for Host.rewind
-	since    hlc.Timestamp // if hidden: it had all changes up to here
-	standing atomic.Pointer[arbiter.Standing]
-	changed  chan<- struct{} // tells the supervisor about a new standing
+	sole      bool          // the group has no other replica, as far as the supervisor knows
+	tolerated error         // see Repairs
+	served    atomic.Bool   // the engine has been in a view
+	hidden    bool          // it runs only for Host.rewind
+	since     hlc.Timestamp // if hidden: it had all changes up to here
+	standing  atomic.Pointer[arbiter.Standing]
+	changed   chan<- struct{} // tells the supervisor about a new standing
 
 	stop  context.CancelFunc // stops the engine
 	done  chan struct{}      // closed when the engine has stopped
@@ -56,12 +59,12 @@ func (r *Replica) onStanding(s arbiter.Standing) {
 }
 
 // open opens the storage and recovers the engine. The caller must call close even if it fails.
-func (r *Replica) open(h *Host, g ids.Group, start arbiter.Action) error {
+func (r *Replica) open(h *Host, g ids.Group, epoch uint32, start arbiter.Action) error {
 	r.standing.Store(&arbiter.Standing{})
 	c, machine := h.cfg.Engine, group.NewMachine(h.cfg.Application, g)
 	c.Self.Node, c.Nodes, c.Join = h.cfg.Self, h.peers(start.Record.Nodes), start.Join
 	c.Machine, c.Replicas, c.Imports, c.Logger = machine, config.MaxNodes, true, r.Logger
-	c.QuorumTimeout = 0 // the router has the deadline
+	c.FirstEpoch = epoch == 1
 	clearMarker := sync.OnceFunc(func() {
 		r.tasks.Go(func() {
 			if err := r.dir.ClearLostMarker(); err != nil {
@@ -72,7 +75,10 @@ func (r *Replica) open(h *Host, g ids.Group, start arbiter.Action) error {
 			}
 		})
 	})
-	c.OnStanding, c.OnView = r.onStanding, func(views.View) { clearMarker() }
+	c.OnStanding, c.OnView = r.onStanding, func(views.View) {
+		r.served.Store(true)
+		clearMarker()
+	}
 	if err := r.dir.Open(r, &c); err != nil {
 		return err
 	}
@@ -81,6 +87,9 @@ func (r *Replica) open(h *Host, g ids.Group, start arbiter.Action) error {
 		return err
 	}
 	r.Replica = group.NewReplica(machine, engine, c.Index)
+	if r.tolerated != nil {
+		engine.ReportDamage(r.tolerated)
+	}
 	return nil
 }
 

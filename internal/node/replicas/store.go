@@ -27,7 +27,6 @@ type Dir interface {
 	Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error
 	SetRewind(epoch uint32, since hlc.Timestamp) error
 	ClearLostMarker() error
-	Discard() error // see datadir.SetAside
 	Delete() error
 
 	// Open opens the log, the index and the view state for a run of the engine. It sets the fields of
@@ -35,11 +34,7 @@ type Dir interface {
 	Open(r *Replica, c *shards.Config) error
 	Close() error
 
-	// These are the functions of package datadir with the same names.
-	TruncateLog(cut *shards.TruncateError) error
-	InstallTransfer() error
-	RemoveIndex(keep ids.Version) error
-	DiscardIndex() error // with all checkpoints
+	Files
 	WithDiskHint(err error) error
 }
 
@@ -53,16 +48,18 @@ const (
 	blockCacheBytes    = 80 << 20
 )
 
-// OnDisk returns the Store in a node's data directory.
-func OnDisk(data *datadir.Dir, disk *datadir.Disk, logger *slog.Logger) Store {
-	return &diskStore{data: data, disk: disk, logger: logger}
+// OnDisk returns the Store in a node's data directory. The first run of each replica begins by verifying
+// verifyBytes of its index.
+func OnDisk(data *datadir.Dir, disk *datadir.Disk, verifyBytes int64, logger *slog.Logger) Store {
+	return &diskStore{data: data, disk: disk, verifyBytes: verifyBytes, logger: logger}
 }
 
 type diskStore struct {
-	data   *datadir.Dir
-	disk   *datadir.Disk
-	logger *slog.Logger
-	cache  *index.BlockCache // set by Open
+	data        *datadir.Dir
+	disk        *datadir.Disk
+	verifyBytes int64
+	logger      *slog.Logger
+	cache       *index.BlockCache // set by Open
 }
 
 func (s *diskStore) Open() ([]ids.Group, error) {
@@ -79,36 +76,36 @@ func (s *diskStore) Open() ([]ids.Group, error) {
 
 func (s *diskStore) Close() { s.cache.Close() }
 
-func (s *diskStore) Dir(g ids.Group) Dir { return &diskDir{GroupDir: s.data.GroupDir(g), store: s} }
+func (s *diskStore) Dir(g ids.Group) Dir {
+	dir := s.data.GroupDir(g)
+	return &diskDir{GroupDir: dir, FilesAt: FilesAt(dir.Path), store: s}
+}
 
 type diskDir struct {
 	*datadir.GroupDir
+	FilesAt
 	store   *diskStore
 	running *datadir.Dir     // set by Open
 	storage *datadir.Storage // set by Open
 }
 
 func (d *diskDir) Open(r *Replica, c *shards.Config) (err error) {
-	if d.running, err = d.Start(); err != nil {
-		return err
-	}
-	dir, s := d.running, r.Storage
-	r.Dir, d.storage = dir, s
-	if err := s.Open(dir, d.store.disk, datadir.StorageConfig{
+	sizes := datadir.StorageConfig{
 		MetadataCacheBytes: metadataCacheBytes,
 		Index:              index.Config{CacheBytes: valueCacheBytes},
 		Store: index.PebbleConfig{
 			SharedCache: d.store.cache, MemtableBytes: memtableBytes, BufferBytes: bufferBytes,
 		},
-	}); err != nil {
+		Unreplicated: r.sole, Damaged: r.tolerated != nil,
+	}
+	if d.running == nil {
+		sizes.VerifyBytes = d.store.verifyBytes
+	}
+	if d.running, err = d.Start(); err != nil {
 		return err
 	}
-	c.Self.Incarnation, c.Shards, c.RingBytes = dir.Incarnation, dir.Shards, ringBytes
-	c.Log, c.Index, c.LogLost, c.Disk = s.Log, s.Index, s.LogLost, s.Space.Disk
-	c.ViewState, c.SaveState, c.Floor, c.SaveFloor = s.ViewState, s.View.Save, s.SavedFloor, s.Floor.Save
-	c.NewTransferTarget = dir.BeginTransfer
-	c.Checkpoint = func() (func(ids.Version) error, error) { return datadir.WriteCheckpoint(dir.Path, s.KV) }
-	return nil
+	r.Dir, d.storage, c.RingBytes = d.running, r.Storage, ringBytes
+	return r.Storage.OpenFor(c, d.running, d.store.disk, sizes)
 }
 
 func (d *diskDir) Close() (err error) {
@@ -119,13 +116,5 @@ func (d *diskDir) Close() (err error) {
 	return err
 }
 
-func (d *diskDir) Discard() error         { return datadir.SetAside(d.Path) }
-func (d *diskDir) ClearLostMarker() error { return d.running.ClearLostMarker() }
-func (d *diskDir) TruncateLog(cut *shards.TruncateError) error {
-	return datadir.TruncateLog(d.Path, cut)
-}
-
-func (d *diskDir) InstallTransfer() error             { return datadir.InstallTransfer(d.Path) }
-func (d *diskDir) RemoveIndex(keep ids.Version) error { return datadir.RemoveIndex(d.Path, keep) }
-func (d *diskDir) DiscardIndex() error                { return datadir.DiscardIndex(d.Path, 0) }
-func (d *diskDir) WithDiskHint(err error) error       { return datadir.WithDiskHint(err, d.store.data.Path) }
+func (d *diskDir) ClearLostMarker() error       { return d.running.ClearLostMarker() }
+func (d *diskDir) WithDiskHint(err error) error { return datadir.WithDiskHint(err, d.store.data.Path) }

@@ -49,7 +49,7 @@ type supervisor struct {
 
 	backoff      time.Duration
 	damagedUntil time.Duration
-	rebuilds     int // of the index: first from the checkpoint, then without it
+	repairs      Repairs
 }
 
 func newSupervisor(h *Host, g ids.Group) *supervisor {
@@ -159,7 +159,7 @@ func (k *supervisor) tend(in arbiter.Input) {
 	}
 	k.host.setFailure(k.id, nil)
 	if in.Now-k.started > stableAfter {
-		k.backoff, k.rebuilds = 0, 0
+		k.backoff, k.repairs.rebuilds = 0, 0
 	}
 }
 
@@ -210,7 +210,7 @@ func (k *supervisor) execute(ctx context.Context, in arbiter.Input, a arbiter.Ac
 		})
 	case arbiter.Rebuild:
 		k.log.Warn("rebuilding the replica from its peers")
-		k.damagedUntil, k.rebuilds = 0, 0
+		k.damagedUntil, k.repairs = 0, Repairs{}
 		return k.dir.Discard()
 	case arbiter.Delete:
 		k.log.Info("deleting the replica")
@@ -246,8 +246,8 @@ func (k *supervisor) useRegistry(ctx context.Context, in arbiter.Input, a arbite
 
 func (k *supervisor) start(a arbiter.Action) error {
 	r := &Replica{Storage: &datadir.Storage{}, Logger: k.log, hidden: k.mustRewind(), changed: k.changed, dir: k.dir}
-	r.tasks.Scheduler = k.scheduler
-	err := r.open(k.host, k.id, a)
+	r.tasks.Scheduler, r.sole, r.tolerated = k.scheduler, k.sole(), k.repairs.Tolerated
+	err := r.open(k.host, k.id, k.state.Epoch, a)
 	if err == nil && r.hidden {
 		err = k.noteLastChange(r)
 	}
@@ -277,32 +277,21 @@ func (k *supervisor) repair(r *Replica, cause error) error {
 	}
 	closeErr := r.close()
 	k.state = nil
-	var cut *shards.TruncateError
-	var differs *shards.StateError
-	switch {
-	case errors.As(cause, &cut):
-		return k.dir.TruncateLog(cut)
-	case errors.As(cause, new(*shards.StateReceivedError)):
-		return k.dir.InstallTransfer()
-	case errors.As(cause, &differs) && differs.Replayed:
-		return k.dir.Discard() // a majority has another state, so this is not the last copy
-	case errors.As(cause, &differs):
-		return k.dir.DiscardIndex()
-	case r.Storage.IndexDamaged() && k.rebuilds < 2:
-		keep := datadir.AnyCheckpoint
-		if k.rebuilds++; k.rebuilds > 1 {
-			keep = 0
-		}
-		if err := k.dir.RemoveIndex(keep); !errors.Is(err, datadir.ErrIndexNeeded) {
-			k.log.Error("the index is damaged; rebuilding it from the log", "err", cause)
-			return err
-		}
-		k.damagedUntil = k.scheduler.Now() + k.backoff + damageTimeout
-		return errors.Join(cause, datadir.ErrIndexNeeded)
-	case cause == nil, errors.Is(cause, shards.ErrSalvaged):
+	if cause == nil || errors.Is(cause, shards.ErrSalvaged) {
 		return closeErr
-	case errors.Is(cause, errs.Corrupt):
+	}
+	failure := Failure{Cause: cause, IndexDamaged: r.Storage.IndexDamaged(), Sole: k.sole(), Served: r.served.Load()}
+	if r.tolerated != nil && failure.IndexDamaged && failure.Served {
+		k.host.cfg.OnUnreadable(cause)
+	}
+	err := k.repairs.Repair(k.dir, failure, k.log)
+	if errors.Is(err, errs.Corrupt) {
 		k.damagedUntil = k.scheduler.Now() + k.backoff + damageTimeout
 	}
-	return cause
+	return err
+}
+
+// sole reports whether no other node has a replica of the group.
+func (k *supervisor) sole() bool {
+	return k.host.cfg.Alone() || slices.Equal(k.registered.Record.Holders(), []ids.NodeID{k.core.Self})
 }

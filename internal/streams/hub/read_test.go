@@ -26,7 +26,7 @@ func everywhere(t *testing.T, test func(u *user, id streams.ID, owner ids.NodeID
 		t.Run(fmt.Sprintf("node %d, replica %d", c.node, c.owner), func(t *testing.T) {
 			w := newWorld(t, routertest.Config{})
 			if c.owner != 1 {
-				w.Move(ids.Group(c.owner-1), 1)
+				w.Move(ids.Group(c.owner), 1)
 			}
 			test(w.dial(c.node, nil), stream(1), c.owner)
 		})
@@ -58,7 +58,7 @@ func TestPersistentStream(t *testing.T) {
 			u.t.Fatalf("Local is %v, %v", local, err)
 		}
 		u.check(u.Sync(u.ctx, id, c))
-		if p := u.Replica(ids.Group(owner - 1)).Engine.Progress(); p.Durable != p.Version {
+		if p := u.Replica(ids.Group(owner)).Engine.Progress(); p.Durable != p.Version {
 			u.t.Fatalf("after Sync the progress is %+v", p)
 		}
 		lost := streams.Position{Version: a.Version, Time: a.Time + 1}
@@ -98,7 +98,7 @@ func TestSnapshotAndTrim(t *testing.T) {
 func TestVolatileStream(t *testing.T) {
 	everywhere(t, func(u *user, id streams.ID, owner ids.NodeID) {
 		u.create(id, true)
-		first, log := u.state(id).Start, u.logs[ids.Group(owner-1)]
+		first, log := u.state(id).Start, u.logs[ids.Group(owner)]
 		before, large := log.End(), strings.Repeat("x", streams.MaxData)
 		u.append(id, true, large)
 		u.append(id, true, "a")
@@ -119,14 +119,14 @@ func TestMove(t *testing.T) {
 		waiting := []func() ([]streams.Entry, error){
 			w.dial(1, nil).startRead(id, first, 1), u.startRead(id, first, 1),
 		}
-		w.Move(1, 1)
+		w.Move(2, 1)
 		u.append(id, volatile, "a")
 		for _, wait := range waiting {
 			if entries, err := wait(); err != nil || string(entries[0].Data) != "a" {
 				t.Fatalf("the waiting Read got %v, %v", entries, err)
 			}
 		}
-		w.Move(2, 1)
+		w.Move(3, 1)
 		u.append(id, volatile, "b")
 		for node := range ids.NodeID(testNodes) {
 			w.dial(node+1, nil).expect(id, first, "a", "b")
@@ -167,7 +167,7 @@ func TestFetchAgain(t *testing.T) {
 	writer, u := w.dial(1, nil), w.dial(2, nil)
 	first := writer.create(id, true)
 	writer.append(id, true, "a")
-	w.Move(1, 1)
+	w.Move(2, 1)
 	held := w.Hold(2, 1)
 	wait := start(func() ([]streams.Entry, error) { return u.Read(w.ctx, id, first, false) })
 	<-held
@@ -181,17 +181,17 @@ func TestFetchAgain(t *testing.T) {
 func TestLostTail(t *testing.T) {
 	for _, volatile := range []bool{false, true} {
 		w, id := newWorld(t, routertest.Config{}), stream(1)
-		w.Move(1, 1)
+		w.Move(2, 1)
 		writer, witness, other := w.dial(4, nil), w.dial(1, nil), w.dial(3, nil)
 		first := writer.create(id, volatile)
 		kept := writer.append(id, volatile, "kept")
 		waiting := witness.startRead(id, kept, 2)
-		w.calm(1)
+		w.calm(2)
 		writer.append(id, volatile, "lost")
 		_, err := waiting()
 		w.check(err)
 
-		w.PowerCycle(1)
+		w.PowerCycle(2)
 		other.append(id, volatile, "new")
 		other.expect(id, kept, "new")
 		other.expect(id, first, "kept", "new")
@@ -234,7 +234,7 @@ func TestManyReaders(t *testing.T) {
 // HB2: the list has the root streams of all groups that answer.
 func TestRoots(t *testing.T) {
 	w := newWorld(t, routertest.Config{})
-	w.Move(1, 1)
+	w.Move(2, 1)
 	u := w.dial(4, nil)
 	var all, inRoot []string
 	for i := range 100 { // more than a page

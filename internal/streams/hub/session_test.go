@@ -54,26 +54,26 @@ func TestCausality(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t, routertest.Config{Skew: map[ids.Group]time.Duration{1: 400 * time.Millisecond}})
-			w.Move(2, 2)
-			w.Move(1, 1)
+			w := newWorld(t, routertest.Config{Skew: map[ids.Group]time.Duration{2: 400 * time.Millisecond}})
+			w.Move(3, 2)
+			w.Move(2, 1)
 			writer := w.dial(1, nil)
 			writer.create(effect, false)
 			first := writer.create(cause, false)
 			for _, node := range []ids.NodeID{2, 4} { // opening a session syncs
 				w.dial(node, nil).state(cause)
 			}
-			w.calm(1)
+			w.calm(2)
 			at := writer.append(cause, false, "cause")
 			u := learn(w, func(u *user) { u.expect(cause, first, "cause") })
-			if got := u.append(effect, false, "effect"); got.Time <= at.Time || !w.durable(1) {
-				t.Errorf("the effect is at %v and its cause at %v, durable: %v", got.Time, at.Time, w.durable(1))
+			if got := u.append(effect, false, "effect"); got.Time <= at.Time || !w.durable(2) {
+				t.Errorf("the effect is at %v and its cause at %v, durable: %v", got.Time, at.Time, w.durable(2))
 			}
 
-			w.calm(1)
+			w.calm(2)
 			writer.append(cause, false, "more")
 			u.expect(cause, at, "more")
-			if w.writeFile(u.Self().Node, 2); w.durable(1) {
+			if w.writeFile(u.Self().Node, 2); w.durable(2) {
 				t.Error("the mount has waited for the group of a stream")
 			}
 		})
@@ -83,15 +83,15 @@ func TestCausality(t *testing.T) {
 // HB3: a node stops if a crash has lost what one of its callers had seen.
 func TestLostCause(t *testing.T) {
 	w, id := newWorld(t, routertest.Config{}), stream(1)
-	w.Move(1, 1)
+	w.Move(2, 1)
 	caller, u := w.dial(3, nil), w.dial(4, func(context.Context, []byte) ([]byte, error) { return nil, nil })
 	caller.create(id, false)
 	u.state(id)
-	w.calm(1)
+	w.calm(2)
 	caller.append(id, false, "lost")
 	_, err := caller.Call(w.ctx, u.Self(), nil)
 	w.check(err)
-	w.PowerCycle(1)
+	w.PowerCycle(2)
 	_, err = u.State(w.ctx, id)
 	w.want(errs.Unavailable, err)
 }
@@ -174,7 +174,7 @@ func (u *user) awaitMembers(id streams.ID, want ...*user) {
 // HB5: members leave when their session ends, and when their node leaves the view or restarts.
 func TestEviction(t *testing.T) {
 	w, id := newWorld(t, routertest.Config{}), stream(1)
-	w.Move(1, 1)
+	w.Move(2, 1)
 	u, closed, restarted, absent := w.dial(1, nil), w.dial(4, nil), w.dial(3, nil), w.dial(4, nil)
 	u.create(id, true)
 	for _, o := range []*user{closed, restarted, absent} {
@@ -301,7 +301,7 @@ func TestBadOperations(t *testing.T) {
 func TestMountsHearNothing(t *testing.T) {
 	for _, node := range []ids.NodeID{1, 4} {
 		w, id := newWorld(t, routertest.Config{}), stream(1)
-		u, engine := w.dial(node, nil), w.Replica(0).Engine
+		u, engine := w.dial(node, nil), w.Replica(1).Engine
 		u.create(id, false)
 		var heard atomic.Int32
 		w.Router(node).SetObserver(group.Observer{
@@ -332,7 +332,7 @@ func TestGarbageCollection(t *testing.T) {
 		u.append(id, false, batch)
 	}
 	collect := func() int64 {
-		gc := w.Replica(0).Engine.NewGC(func(int) error { return nil })
+		gc := w.Replica(1).Engine.NewGC(func(int) error { return nil })
 		for more, err := true, error(nil); more; w.check(err) {
 			more, err = gc.Next(w.ctx)
 		}
@@ -341,10 +341,10 @@ func TestGarbageCollection(t *testing.T) {
 	w.check(u.Sync(w.ctx, id, at))
 	collect()
 	u.expect(id, first, batch)
-	w.calm(0)
+	w.calm(1)
 	u.do(streams.Op{Code: streams.Trim, Stream: id, At: at}, nil)
-	if freed := collect(); freed != 0 || w.durable(0) {
-		t.Fatalf("%d bytes were freed; the Trim is durable: %v", freed, w.durable(0))
+	if freed := collect(); freed != 0 || w.durable(1) {
+		t.Fatalf("%d bytes were freed; the Trim is durable: %v", freed, w.durable(1))
 	}
 	w.check(u.Sync(w.ctx, id, at))
 	if freed := collect(); freed == 0 {

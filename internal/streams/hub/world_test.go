@@ -53,7 +53,7 @@ func newWorld(t testing.TB, cfg routertest.Config) *world {
 		if detach := w.detach[replica.ID]; detach != nil {
 			detach()
 		}
-		w.logs[replica.ID], w.detach[replica.ID] = log, w.hub(ids.NodeID(replica.ID+1), r).Attach(replica)
+		w.logs[replica.ID], w.detach[replica.ID] = log, w.hub(ids.NodeID(replica.ID), r).Attach(replica)
 	}
 	w.Cluster = routertest.New(t, cfg)
 	w.hub(testNodes, w.Router(testNodes))

@@ -38,7 +38,7 @@ func TestLostObject(t *testing.T) {
 			return created, err
 		}
 		sub := lost.Subgroup(dataShards)
-		c.Move(1, sub)
+		c.Move(2, sub)
 		first, err := ensure(other)
 		if err != nil {
 			t.Fatal(err)
@@ -46,7 +46,7 @@ func TestLostObject(t *testing.T) {
 		other.Close()
 		for _, owns := range []bool{false, true} { // the group forgets the shard, and starts it again
 			assigned := func(s ids.Subgroup) group.Assignment { return group.Assignment{Owns: owns && s == sub} }
-			if err := c.Replica(1).Rewind(ctx, nil, group.Unknown, assigned, func(context.Context) (uint64, error) { return 1, nil }); err != nil {
+			if err := c.Replica(2).Rewind(ctx, nil, group.Unknown, assigned, func(context.Context) (uint64, error) { return 1, nil }); err != nil {
 				t.Fatal(err)
 			}
 		}

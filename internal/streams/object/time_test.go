@@ -19,7 +19,7 @@ func TestTimeInDoubt(t *testing.T) {
 		CheckTime: func(hlc.Timestamp) error { return errs.Invalid },
 	})
 	defer h.Close()
-	h.Attach(c.Replica(0))
+	h.Attach(c.Replica(1))
 	n := New(Config{Dial: h.Dial})
 	defer n.Close()
 	typ, options := &Type{Name: "t"}, Options{}

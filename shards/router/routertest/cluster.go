@@ -26,7 +26,7 @@ import (
 type Config struct {
 	App    group.Application
 	Shards int
-	Groups int                         // group g is on node g+1
+	Groups int                         // they are numbered from group.First, and group g is on node g
 	Skew   map[ids.Group]time.Duration // added to the clock of a group
 	Router router.Config               // template for all routers
 	// RingBytes is the size of the rings; default 8 MiB, which is too small for shards.MaxData.
@@ -44,7 +44,7 @@ type Cluster struct {
 	mu       sync.Mutex
 	routers  map[ids.NodeID]*router.Router
 	links    map[[2]ids.NodeID]*link
-	replicas []*replica
+	replicas map[ids.Group]*replica
 	routes   router.Routes
 	lastMove uint64
 }
@@ -58,19 +58,21 @@ type replica struct {
 	stop        func()
 }
 
-// New starts a cluster whose root group owns everything.
+// New starts a cluster in which group.First owns everything.
 func New(t testing.TB, cfg Config) *Cluster {
 	c := &Cluster{t: t, cfg: cfg, routers: map[ids.NodeID]*router.Router{}, links: map[[2]ids.NodeID]*link{}}
 	if cfg.Router.Fences == nil {
 		c.cfg.Router.Fences = &c.fences
 	}
-	c.routes = router.Routes{Owner: make([]ids.Group, cfg.Shards+1), Nodes: map[ids.Group][]ids.NodeID{}}
-	for g := range ids.Group(cfg.Groups) {
-		c.routes.Nodes[g] = []ids.NodeID{ids.NodeID(g + 1)}
-		c.replicas = append(c.replicas, &replica{dir: nvmtest.NewCrashableDir(), kv: index.NewMem()})
+	c.replicas = map[ids.Group]*replica{}
+	c.routes = router.Routes{
+		Owner: slices.Repeat([]ids.Group{group.First}, cfg.Shards+1), Nodes: map[ids.Group][]ids.NodeID{},
 	}
-	for g := range ids.Group(cfg.Groups) {
-		c.Router(ids.NodeID(g + 1))
+	for g := group.First; int(g) <= cfg.Groups; g++ {
+		c.routes.Nodes[g] = []ids.NodeID{ids.NodeID(g)}
+		c.replicas[g] = &replica{dir: nvmtest.NewCrashableDir(), kv: index.NewMem()}
+	}
+	for g := group.First; int(g) <= cfg.Groups; g++ {
 		c.start(g)
 	}
 	t.Cleanup(func() {
@@ -110,7 +112,7 @@ func (c *Cluster) Replica(g ids.Group) *group.Replica { return c.replicas[g].Rep
 
 // start runs the replica of a group on its log.
 func (c *Cluster) start(g ids.Group) {
-	r, node := c.replicas[g], ids.NodeID(g+1)
+	r, node := c.replicas[g], ids.NodeID(g)
 	log, err := versionlog.Open(versionlog.Config{Dir: r.dir, SegmentSize: 4 << 20, Unreplicated: true})
 	if err != nil {
 		c.t.Fatal(err)
@@ -118,7 +120,7 @@ func (c *Cluster) start(g ids.Group) {
 	r.incarnation++
 	machine, x := group.NewMachine(c.cfg.App, g), index.New(r.kv, index.Config{})
 	engine, err := shards.New(shards.Config{
-		Machine: machine, Shards: c.cfg.Shards, Imports: g != group.Root, Log: log, Index: x,
+		Machine: machine, Shards: c.cfg.Shards, Imports: true, Log: log, Index: x,
 		RingBytes: cmp.Or(c.cfg.RingBytes, 8<<20),
 		Self:      views.Member{Node: node, Incarnation: r.incarnation}, Nodes: []views.Peer{{Node: node}},
 		ViewState: r.state, SaveState: func(s views.PersistentState) error { r.state = s; return nil },
@@ -145,7 +147,7 @@ func (c *Cluster) start(g ids.Group) {
 	}
 }
 
-// PowerCycle restarts a group other than the root without what it has not synced.
+// PowerCycle restarts a group without what it has not synced.
 func (c *Cluster) PowerCycle(g ids.Group) {
 	c.replicas[g].stop()
 	c.replicas[g].dir = c.replicas[g].dir.Crash(rand.New(nvmtest.DurableOnly{}))
@@ -153,7 +155,7 @@ func (c *Cluster) PowerCycle(g ids.Group) {
 	c.start(g)
 }
 
-// Restart restarts a group other than the root with its index, so that it does not replay its log.
+// Restart restarts a group with its index, so that it does not replay its log.
 func (c *Cluster) Restart(g ids.Group) {
 	c.replicas[g].stop()
 	if err := c.replicas[g].Index.Flush(); err != nil {
@@ -167,7 +169,7 @@ func (c *Cluster) Move(to ids.Group, subs ...ids.Subgroup) {
 	c.t.Helper()
 	c.lastMove++
 	ctx, m := c.t.Context(), router.Move{ID: c.lastMove, From: c.routes.Owner[subs[0]], To: to, Shards: subs}
-	r, source := c.Router(ids.NodeID(m.From+1)), c.Replica(m.From)
+	r, source := c.Router(ids.NodeID(m.From)), c.Replica(m.From)
 	if err := r.Move(ctx, source, m, func(int64) {}, func(context.Context) error { return nil }); err != nil {
 		c.t.Fatal(err)
 	}

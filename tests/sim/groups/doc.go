@@ -12,7 +12,7 @@
 //     historical reads of rows, directories and file contents, and syncs. In a third of the runs
 //     the nodes also defragment files.
 //   - Layout: groups of 1 to 3 replicas are created and deleted and change their replicas. Subgroups
-//     move out of the root group, onward and back, and some moves are canceled or reverted.
+//     move out of the first group, onward and back, and some moves are canceled or reverted.
 //   - Faults: clock skew, pauses, partitions, broken links, late routes, killed processes,
 //     and power failures of one node, of one group and of all nodes. They are aimed at operations in
 //     flight and at the hand-over of a move. Garbage collection runs between the rounds of a move.

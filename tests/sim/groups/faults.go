@@ -113,7 +113,7 @@ func (s *scenario) killOne() {
 // or crash replicas of one of its groups.
 func (s *scenario) disturbMove(executor *process, m placement.Move) {
 	s.reach(executor.id, pick(s.rng, m.From, m.To), m.Phase)
-	if s.loses && s.rng.IntN(3) == 0 && (m.From != group.Root || s.rng.IntN(4) == 0) {
+	if s.loses && s.rng.IntN(3) == 0 {
 		lose := pick(s.rng, s.loseSide, s.loseSide, s.strandReplica)
 		s.after(s.delay(pick[time.Duration](s.rng, 1, 2, 4, 8)*(s.roundTrip()+s.sync)), func() { lose(m) })
 	}

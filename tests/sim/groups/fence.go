@@ -31,11 +31,10 @@ type fenceCall struct {
 	skipped        bool // a group may lack the fence
 }
 
-// fence makes a node fence a mount, as it does before it revokes that mount's locks. Between nodes
-// that is done only once a subgroup has left the root group.
+// fence makes a node fence a mount, as it does before it revokes that mount's locks.
 func (s *scenario) fence() {
 	p, victim := s.node(pick(s.rng, s.nodes...)).process, s.running[pick(s.rng, s.machines...).id]
-	if p == nil || victim.dead || victim.id == p.id || !victim.id.IsClient() && p.router.Direct() {
+	if p == nil || victim.dead || victim.id == p.id {
 		return
 	}
 	id, incarnation := victim.id, victim.incarnation
@@ -111,7 +110,7 @@ func (k *checker) checkFence(f fenceCall) {
 		if e == nil || e.kind != errs.OK || e.executed < f.ended {
 			continue
 		}
-		if !f.skipped || e.group == group.Root {
+		if !f.skipped {
 			fail("GS8: %v took effect after its mount was fenced", e)
 		}
 		for _, m := range k.mounts {

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"dfs/internal/leaf/ids"
+	"dfs/shards/group"
 	"dfs/shards/placement"
 )
 
@@ -19,6 +20,14 @@ func (s *scenario) administer() {
 				s.cancelMove, s.changeReplicas, s.addGroup)(l)
 		}
 	})
+}
+
+// planFirstGroup is the planner of a run until a loss. It leaves everything else to administer.
+func (s *scenario) planFirstGroup(l placement.Layout, _ placement.Cluster) placement.Layout {
+	if !l.Planned() {
+		s.addGroup(&l)
+	}
+	return l
 }
 
 // change makes some node apply fn to the layout, unless it is time to leave that alone.
@@ -49,7 +58,7 @@ func (s *scenario) addGroup(l *placement.Layout) {
 		return
 	}
 	if l.LastGroup++; l.Owner == nil {
-		l.Owner = make([]ids.Group, dataShards+1)
+		l.Owner = slices.Repeat([]ids.Group{group.First}, dataShards+1)
 	}
 	nodes := s.randomNodes()
 	l.Groups = append(l.Groups, placement.Group{ID: l.LastGroup, Nodes: nodes, Founders: nodes})

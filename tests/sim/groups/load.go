@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/shards"
+	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/router"
 )
@@ -78,7 +79,7 @@ func (b *testbed) start() {
 
 // plan lets the planner work, and returns the shards in which each node then creates its files.
 func (b *testbed) plan() func(ids.NodeID) []ids.Subgroup {
-	settled := len(b.nodes) <= b.engine.Replicas
+	settled := false
 	b.planner = func(l placement.Layout, facts placement.Cluster) placement.Layout {
 		settled = facts.Settled(l)
 		return placement.Plan(l, facts)
@@ -95,17 +96,20 @@ func (b *testbed) plan() func(ids.NodeID) []ids.Subgroup {
 // arrange creates a group on each set of nodes, and moves shard i to group i, counting from 1.
 func (b *testbed) arrange(sets ...[]ids.NodeID) {
 	b.node(1).process.editLayout(func(l *placement.Layout) {
-		l.Owner = make([]ids.Group, b.engine.Shards+1)
+		l.Owner = slices.Repeat([]ids.Group{group.First}, b.engine.Shards+1)
 		for _, nodes := range sets {
-			l.LastGroup, l.LastMove = l.LastGroup+1, l.LastMove+1
+			l.LastGroup++
 			l.Groups = append(l.Groups, placement.Group{ID: l.LastGroup, Nodes: nodes, Founders: nodes})
-			l.Moves = append(l.Moves, placement.Move{
-				ID: l.LastMove, To: l.LastGroup, Shards: []ids.Subgroup{ids.Subgroup(l.LastGroup)},
-				Phase: placement.Copying,
-			})
+			if l.LastGroup != group.First {
+				l.LastMove++
+				l.Moves = append(l.Moves, placement.Move{
+					ID: l.LastMove, From: group.First, To: l.LastGroup, Shards: []ids.Subgroup{ids.Subgroup(l.LastGroup)},
+					Phase: placement.Copying,
+				})
+			}
 		}
 	})
-	b.runUntil("the moves", func() bool { return b.registry.layout.Split() && len(b.registry.layout.Moves) == 0 })
+	b.runUntil("the moves", func() bool { return b.registry.records[group.First].View > 0 && len(b.registry.layout.Moves) == 0 })
 }
 
 // A load is what the writers of each node do. Each overwrites the start of its own files, in turn.

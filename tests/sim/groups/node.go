@@ -2,7 +2,6 @@ package groups
 
 import (
 	"context"
-	"errors"
 	"slices"
 
 	"dfs/internal/fabric"
@@ -29,10 +28,9 @@ func (p *process) startNode() {
 		Message: r.OnMessage,
 	})
 	p.connect()
-	r.Attach(p.root.Replica)
 	p.registry = registry.New(watchedStore{registry.NewStore(p.root.Replica, scheduler), p}, scheduler)
 	p.root.Engine.OnApply(func(_ ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
-		if group.IsPut(op) {
+		if _, ok := group.PutKey(op); ok {
 			p.notifyRegistry()
 		}
 	})
@@ -135,15 +133,7 @@ func (p *process) openRoot() {
 
 // repairRoot prepares the next start, after the engine of the root group has stopped with cause.
 func (p *process) repairRoot(cause error) {
-	var cut *shards.TruncateError
-	d := dir{p, group.Root}
-	switch {
-	case errors.As(cause, &cut):
-		cause = d.TruncateLog(cut)
-	case errors.As(cause, new(*shards.StateReceivedError)):
-		cause = d.InstallTransfer()
-	}
-	if cause != nil {
+	if cause = new(replicas.Repairs).Repair(dir{p, group.Root}, replicas.Failure{Cause: cause}, p.logger()); cause != nil {
 		fail("GS20: the root group stopped on %s: %v", name(p.id), cause)
 	}
 }

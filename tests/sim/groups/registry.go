@@ -10,7 +10,6 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/rebalance"
 	"dfs/shards/arbiter"
-	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
 	"dfs/shards/router"
@@ -155,7 +154,7 @@ func (p *process) followRoutes(known *snapshot) {
 
 func (p *process) setRoutes(s *snapshot) {
 	routes := router.Routes{
-		Owner: s.layout.Owner, Nodes: map[ids.Group][]ids.NodeID{group.Root: p.c.nodes}, Born: s.layout.Born,
+		Owner: s.layout.Owner, Nodes: map[ids.Group][]ids.NodeID{}, Born: s.layout.Born,
 		Fenced: s.fenced(p.id), Undone: s.layout.Undone,
 	}
 	for _, g := range s.layout.Groups {

@@ -95,6 +95,7 @@ func newScenario(seed uint64) *scenario {
 	for _, m := range s.machines {
 		m.offset = s.randomOffset()
 	}
+	s.planner = s.planFirstGroup
 	s.chooseFaults()
 	return s
 }
