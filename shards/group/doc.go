@@ -30,8 +30,8 @@
 //
 // # Encoding
 //
-// The operations of this package begin with the byte 0xff. Its state is in
-// index subgroup 0xffff, unversioned except for the last row:
+// The operations of this package begin with the byte 0xff, which the application must not use. Its
+// state is in index subgroup 0xffff, unversioned except for the last row:
 //
 //	'e'                    epoch
 //	'f' node(4)            highest fenced mount incarnation

@@ -218,7 +218,7 @@ func TestLossPrecedesOwnership(t *testing.T) {
 		for _, op := range history[:c.steps] {
 			h.apply(t, op)
 		}
-		state := func() shard { return getShard(h.x.At(system, hlc.Latest), 1, 1) }
+		state := func() shard { return getShard(h.x.At(system, hlc.Latest), 2, 1) }
 		for _, s := range rewindSteps(state(), c.a, 7) {
 			if kind := h.apply(t, s.Encode()); kind != errs.OK {
 				t.Fatalf("%+v: %+v fails with %v", c, s, kind)

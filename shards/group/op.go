@@ -67,6 +67,9 @@ func decodeEnvelope(op []byte) (e Envelope, ok bool) {
 // Unwrap returns the application's operation in a logged operation, and its origin if that is not
 // the node that submitted it. ok is false if there is none.
 func Unwrap(op []byte) (inner []byte, origin ids.NodeID, ok bool) {
+	if len(op) == 0 || op[0] != marker { // a router asks for admission before it seals the envelope
+		return op, 0, true
+	}
 	e, ok := decodeEnvelope(op)
 	return e.Op, e.Origin, ok && e.Refusal == errs.OK
 }

@@ -63,16 +63,16 @@ func TestRewind(t *testing.T) {
 func TestRewindAfterAMissedEnd(t *testing.T) {
 	const later = 9 // a move that is under way
 	for _, c := range []struct {
-		group    ids.Group // 1 is the source, and 2 the destination
+		group    ids.Group // 2 is the source, and 3 the destination
 		assigned group.Assignment
 		want     group.ShardState
 		move     uint64
 	}{
-		{1, group.Assignment{}, group.Absent, 2},
-		{1, group.Assignment{Owns: true, Leaving: later}, group.Owned, 2},
-		{1, group.Assignment{Leaving: later}, group.Sealed, later},
 		{2, group.Assignment{}, group.Absent, 2},
-		{2, group.Assignment{Owns: true}, group.Owned, 2},
+		{2, group.Assignment{Owns: true, Leaving: later}, group.Owned, 2},
+		{2, group.Assignment{Leaving: later}, group.Sealed, later},
+		{3, group.Assignment{}, group.Absent, 2},
+		{3, group.Assignment{Owns: true}, group.Owned, 2},
 	} {
 		ctx, cluster := t.Context(), routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 1, Groups: 3})
 		cluster.Move(2, 1)

@@ -34,11 +34,11 @@ func TestCall(t *testing.T) {
 		},
 	})
 	caller, answer := c.Router(9), make(chan ids.Group)
-	_, err := where.Call(t.Context(), caller, 1, "fail")
+	_, err := where.Call(t.Context(), caller, 2, "fail")
 	if errs.KindOf(err) != errs.Unavailable || err.Error() != "not now" || hint.Of(err) != "try later" {
 		t.Errorf("error %q with hint %q", err, hint.Of(err))
 	}
-	if _, err := where.Call(t.Context(), caller, 1, "", ids.Namespace); errs.KindOf(err) != errs.Moved {
+	if _, err := where.Call(t.Context(), caller, 2, "", ids.Namespace); errs.KindOf(err) != errs.Moved {
 		t.Errorf("call to a group that lacks the subgroup: %v", err)
 	}
 	go func() {
@@ -48,7 +48,7 @@ func TestCall(t *testing.T) {
 	<-entered
 	c.Move(2, ids.Namespace)
 	close(moved)
-	if g := <-answer; g != 1 {
+	if g := <-answer; g != 2 {
 		t.Errorf("group %d answered after the move", g)
 	}
 }
