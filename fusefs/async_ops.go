@@ -11,6 +11,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -221,8 +222,8 @@ func (f *filesystem) beginRename(request []byte, reply replyFunc) bool {
 	}
 	oldEntry, newEntry := dentry{in.NodeId, names[0]}, dentry{in.Newdir, names[1]}
 	from, to := f.nodes.find(oldEntry.parent), f.nodes.find(newEntry.parent)
-	if from == nil || !from.live() || to == nil || !to.live() || isReserved(oldEntry.name) ||
-		isReserved(newEntry.name) || f.closes.count.Load() > 0 ||
+	if from == nil || !from.live() || to == nil || !to.live() || history.IsReserved(oldEntry.name) ||
+		history.IsReserved(newEntry.name) || f.closes.count.Load() > 0 ||
 		f.attrLeases.dentries.leased(entryKey{from.ino, oldEntry.name}) ||
 		f.attrLeases.dentries.leased(entryKey{to.ino, newEntry.name}) {
 		return false

@@ -92,7 +92,7 @@ func testRelatime(t *testing.T, m *testMount) {
 		}
 	}
 	if versions := m.sh(t, "ls @history/f | wc -l"); versions != "1" {
-		t.Errorf("U8: %s versions of a file that was written once", versions)
+		t.Errorf("HI1: %s versions of a file that was written once", versions)
 	}
 }
 

@@ -3,18 +3,15 @@ package fusefs
 import (
 	"context"
 	"fmt"
-	"io/fs"
 	"runtime/debug"
-	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
-	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/command"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -25,65 +22,30 @@ import (
 // A call is a command's request to the mount; see package mountcall. Its handler runs in a
 // goroutine of its own, and the ioctls only move pages to and from it.
 
-// call is what a handler knows about its caller. The kernel has checked only that the caller may
-// open dir, so the handler must check every other permission.
-type call struct {
-	// ctx ends when the client closes the directory or dies, and when the mount pauses or ends.
-	ctx      *vfs.Caller
-	dir      ids.Ino         // the live directory to which paths are relative
-	creds    vfs.Credentials // as of the last page of the request
-	owner    fuse.Owner      // the filesystem user and group IDs
-	readOnly error           // why the call may change nothing, or nil
-	auth     *authorizer     // checks creds against history; concurrent use only after auth.latest
-
-	changes, extra atomic.Int64 // see checkItems and hold
-	items          atomic.Int64 // their sum, as included in callTable.items
-
-	table  *callTable
-	frames chan []byte // encoded replies; closed when the handler has returned
+// send passes a reply that is not the last one; see command.Call.Send.
+func (s *callState) send(reply any) error {
+	return s.sendFrame(rpc.Frame(rpc.Part(reply)))
 }
 
-// isAdministrator reports whether the caller is root with CAP_SYS_ADMIN, which quotactl(2) takes too.
-// The root of a container that was given a directory is not.
-func (c *call) isAdministrator() bool { return c.owner.Uid == 0 && c.creds.Capable(unix.CAP_SYS_ADMIN) }
-
-const administratorHint = "run the command with sudo; root needs CAP_SYS_ADMIN, and the mount must see its process"
-
-// send passes a reply that is not the last one, of the call's reply type. It blocks until the
-// client has started to read the previous one.
-func (c *call) send(reply any) error {
-	return c.sendFrame(rpc.Frame(rpc.Part(reply)))
-}
-
-func (c *call) sendFrame(data []byte) error {
+func (s *callState) sendFrame(data []byte) error {
 	select {
-	case c.frames <- data:
+	case s.frames <- data:
 		return nil
-	case <-c.ctx.Done():
-		return errs.Wrap(errs.Interrupted, c.ctx.Err(), "send a reply")
+	case <-s.ctx.Done():
+		return errs.Wrap(errs.Interrupted, s.ctx.Err(), "send a reply")
 	}
 }
 
-// splitPath returns the components of a path in a request: none for ".". It fails with errs.Invalid
-// unless the path is clean, relative and free of "..".
-func splitPath(path string) ([]string, error) {
-	if !fs.ValidPath(strings.ToValidUTF8(path, "_")) || strings.ContainsRune(path, 0) {
-		return nil, errs.New(errs.Invalid, "%q is not a clean relative path", path)
-	}
-	if path == "." {
-		return nil, nil
-	}
-	return strings.Split(path, "/"), nil
-}
-
-type callHandler func(f *filesystem, c *call, request *rpc.Request) (any, error)
+type callHandler func(f *filesystem, c *command.Call, request *rpc.Request) (any, error)
 
 var callHandlers = map[string]callHandler{}
 
 // handleCall registers the handler of a call, from an init function. The handler returns the last
-// reply, and must return soon after c.ctx has ended.
-func handleCall[Req, Reply any](def mountcall.Call[Req, Reply], fn func(*filesystem, *call, Req) (Reply, error)) {
-	callHandlers[string(def.Method)] = func(f *filesystem, c *call, request *rpc.Request) (any, error) {
+// reply, and must return soon after c.Ctx has ended.
+func handleCall[Req, Reply any](
+	def mountcall.Call[Req, Reply], fn func(*filesystem, *command.Call, Req) (Reply, error),
+) {
+	callHandlers[string(def.Method)] = func(f *filesystem, c *command.Call, request *rpc.Request) (any, error) {
 		req, err := def.Method.Argument(*request)
 		if err != nil {
 			return nil, err
@@ -101,8 +63,6 @@ const (
 // callTable holds the calls in progress, by the handle of their directory. The zero value is ready
 // to use.
 type callTable struct {
-	items atomic.Int64 // the sum of call.items
-
 	mu     sync.Mutex
 	all    map[uint64]*callState
 	counts map[uint32]int // by user; includes canceled calls whose handlers are still running
@@ -222,18 +182,14 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 		return errno
 	}
 	s.frames, s.local = make(chan []byte), request.Method == string(mountcall.Overview.Method)
-	c := &call{
-		ctx: f.callers.New(s.ctx, s.ctx.Done(), vfs.Origin{UID: owner.Uid}),
-		dir: h.n.ino, owner: owner, table: &f.calls, frames: s.frames,
-	}
-	refusal := f.inspectMount(c, in.Pid, h.n)
-	c.auth = &authorizer{history: f.history, ctx: c.ctx, creds: &c.creds}
+	caller, refusal := f.inspectCaller(in.Pid, owner.Uid, h.n)
+	c := f.commands.NewCall(f.callers.New(s.ctx, s.ctx.Done(), vfs.Origin{UID: owner.Uid}), caller, s.send)
 	s.running.Add(1)
 	f.tasks.Start(func() {
 		defer s.running.Done()
-		defer close(c.frames)
-		defer c.ctx.End()
-		defer func() { f.calls.items.Add(-c.items.Load()) }()
+		defer close(s.frames)
+		defer c.Ctx.End()
+		defer c.End()
 		data, err := []byte(nil), refusal
 		if err == nil {
 			data, err = f.runCall(c, request)
@@ -241,15 +197,15 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 		if err != nil {
 			data = rpc.Frame(rpc.Reply(nil, err))
 		}
-		if c.ctx.Err() == nil {
-			_ = c.sendFrame(data) // fails only if the call is dropped
+		if c.Ctx.Err() == nil {
+			_ = s.sendFrame(data) // fails only if the call is dropped
 		}
 	})
 	return 0
 }
 
 // runCall runs a handler and returns its encoded reply.
-func (f *filesystem) runCall(c *call, request *rpc.Request) (data []byte, err error) {
+func (f *filesystem) runCall(c *command.Call, request *rpc.Request) (data []byte, err error) {
 	defer func() {
 		if v := recover(); v != nil {
 			f.cfg.Logger.Error("call handler panicked", "call", request.Method, "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
@@ -263,7 +219,7 @@ func (f *filesystem) runCall(c *call, request *rpc.Request) (data []byte, err er
 	}
 	// A handler that waits in a reader counts towards the limits until the group is back, so wait here.
 	if request.Method != string(mountcall.Overview.Method) && vfs.IsDown(f.store, ids.Namespace) {
-		if _, err := f.reads.Latest(c.ctx, ids.Namespace); err != nil {
+		if _, err := f.reads.Latest(c.Ctx, ids.Namespace); err != nil {
 			return nil, err
 		}
 	}

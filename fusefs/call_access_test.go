@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/command"
 	"dfs/internal/leaf/errs"
 )
 
@@ -17,11 +18,11 @@ var (
 )
 
 func init() {
-	handleCall(delayedRestore, func(f *filesystem, c *call, req restoreRequest) (done bool, _ error) {
+	handleCall(delayedRestore, func(f *filesystem, c *command.Call, req restoreRequest) (done bool, _ error) {
 		run, err := f.planRestore(c, req, new(mountcall.RestoreReply))
 		(<-whileDelayed)()
 		for err == nil && !done {
-			done, err = run.step(c.ctx)
+			done, err = run.step(c.Ctx)
 		}
 		return done, err
 	})

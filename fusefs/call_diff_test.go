@@ -237,7 +237,7 @@ func onThreadOf(t *testing.T, uid int, fn func()) {
 	<-done
 }
 
-// U20: neither command shows a name from a directory that was closed then, or is now.
+// HI2: neither command shows a name from a directory that was closed then, or is now.
 func TestLogAndDiffPermissions(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir open later; mkdir -m 700 earlier closed; mkdir -m 711 blind; touch earlier/secret closed/secret")

@@ -7,10 +7,11 @@ import (
 	"hash/fnv"
 	"path"
 	"slices"
-	"strings"
 	"sync"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/command"
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -24,11 +25,6 @@ func init() { handleCall(mountcall.Restore, (*filesystem).callRestore) }
 
 // restoreChangesPerReply bounds the size of a reply.
 const restoreChangesPerReply = 4096
-
-// stagingPrefix begins the name under which a restore builds a new file or tree.
-const stagingPrefix = ".dfs-restore-"
-
-func isStaging(name string) bool { return strings.HasPrefix(name, stagingPrefix) }
 
 // restoreTable holds the targets of the restores in progress, so that a repetition waits until the
 // interrupted restore has stopped. The zero value is ready to use.
@@ -54,8 +50,8 @@ func (t *restoreTable) acquire(ctx context.Context, target restoreTarget) (relea
 	}
 }
 
-func (f *filesystem) callRestore(c *call, req mountcall.RestoreRequest) (reply mountcall.RestoreReply, err error) {
-	release, err := f.restores.acquire(c.ctx, restoreTarget{c.creds.UID, c.dir, cmp.Or(req.To, req.Path)})
+func (f *filesystem) callRestore(c *command.Call, req mountcall.RestoreRequest) (reply mountcall.RestoreReply, err error) {
+	release, err := f.restores.acquire(c.Ctx, restoreTarget{c.Creds.UID, c.Dir, cmp.Or(req.To, req.Path)})
 	if err != nil {
 		return reply, err
 	}
@@ -68,12 +64,12 @@ func (f *filesystem) callRestore(c *call, req mountcall.RestoreRequest) (reply m
 	reply.At, reply.Bytes, reply.Reduced, reply.Purged = run.at, run.bytes, run.reduced, run.purged
 	reply.Lost, reply.LostNow = run.lost, run.lostNow
 	for expired := range slices.Chunk(run.expired, restoreChangesPerReply) {
-		if err := c.send(mountcall.RestoreReply{Expired: expired}); err != nil {
+		if err := c.Send(mountcall.RestoreReply{Expired: expired}); err != nil {
 			return reply, err
 		}
 	}
 	if !req.DryRun && len(changes) > 0 {
-		res, err := f.ops.do(c.ctx, ids.Namespace, namespace.NoOp()) // later than all that the plan has read
+		res, err := f.ops.do(c.Ctx, ids.Namespace, namespace.NoOp()) // later than all that the plan has read
 		if err != nil {
 			return reply, err
 		}
@@ -81,18 +77,18 @@ func (f *filesystem) callRestore(c *call, req mountcall.RestoreRequest) (reply m
 		_, reply.Total = run.progress()
 	}
 	for reply.Changes = range slices.Chunk(changes, restoreChangesPerReply) {
-		if err := c.send(reply); err != nil {
+		if err := c.Send(reply); err != nil {
 			return reply, err
 		}
 	}
 	reply.Changes = nil
 	for done := reply.Before == 0; !done; {
-		if done, err = run.step(c.ctx); f.notifier != nil {
+		if done, err = run.step(c.Ctx); f.notifier != nil {
 			f.notifier.flush()
 		}
 		reply.Done, _ = run.progress()
 		if reply.Copied = run.copied; err == nil && !done {
-			err = c.send(reply)
+			err = c.Send(reply)
 		}
 		if err != nil {
 			run.abandon()
@@ -105,7 +101,7 @@ func (f *filesystem) callRestore(c *call, req mountcall.RestoreRequest) (reply m
 // planRestore checks a request and plans its changes. It sets reply.Top, reply.New and
 // reply.Fuller.
 func (f *filesystem) planRestore(
-	c *call, req mountcall.RestoreRequest, reply *mountcall.RestoreReply,
+	c *command.Call, req mountcall.RestoreRequest, reply *mountcall.RestoreReply,
 ) (*restoreRun, error) {
 	p, err := f.newRestorePlanner(c, req)
 	if err != nil {
@@ -120,10 +116,10 @@ func (f *filesystem) planRestore(
 			return nil, err
 		}
 	}
-	if err := f.checkMoment(c, p.at); err != nil {
+	if err := c.History.CheckMoment(c.Ctx, p.at); err != nil {
 		return nil, err
 	}
-	if p.then, err = f.reads.NamespaceAt(c.ctx, p.at); err != nil {
+	if p.then, err = f.reads.NamespaceAt(c.Ctx, p.at); err != nil {
 		return nil, err
 	}
 	reply.Top, reply.New = top.path(), top.cur == nil
@@ -131,7 +127,7 @@ func (f *filesystem) planRestore(
 		top.source = cmp.Or(req.From, req.Path)
 	}
 	run := &restoreRun{f: f, user: p.user}
-	switch source, err := f.lookupAt(c, cmp.Or(req.From, req.Path), p.at); {
+	switch source, err := c.LookupAt(cmp.Or(req.From, req.Path), p.at); {
 	case vfs.KindOf(err) == errs.NotFound && req.Remove && req.To == "" && top.name != ".":
 		if top.cur != nil {
 			if err := p.remove(top); err != nil {
@@ -142,9 +138,9 @@ func (f *filesystem) planRestore(
 		return nil, hint.Add(err, "dfs log shows when it existed")
 	case err != nil:
 		return nil, err
-	case !f.reads.Intact(source.ino, p.at):
-		return nil, f.errDiscarded(req.Path, source.ino, p.at)
-	case req.From != "" && (source.typ == namespace.Directory || len(top.only) > 0):
+	case !f.reads.Intact(source.Ino, p.at):
+		return nil, f.history.ErrDiscarded(req.Path, source.Ino, p.at)
+	case req.From != "" && (source.Type == namespace.Directory || len(top.only) > 0):
 		return nil, errs.New(errs.NotFound, "%s did not exist at %v", req.Path, p.at)
 	default:
 		if err := p.planFrom(source, top, run); err != nil {
@@ -158,16 +154,16 @@ func (f *filesystem) planRestore(
 	return run, hint.Add(run.checkLimits(c), "free some space or raise the limit; see dfs quota")
 }
 
-func (f *filesystem) newRestorePlanner(c *call, req mountcall.RestoreRequest) (p *restorePlanner, err error) {
-	if err := c.admit(); err != nil {
+func (f *filesystem) newRestorePlanner(c *command.Call, req mountcall.RestoreRequest) (p *restorePlanner, err error) {
+	if err := c.Admit(); err != nil {
 		return nil, err
 	}
-	if !req.DryRun && c.readOnly != nil {
-		return nil, hint.Add(c.readOnly, "%s", cmp.Or(hint.Of(c.readOnly), "restore through a writable mount"))
+	if !req.DryRun && c.ReadOnly != nil {
+		return nil, hint.Add(c.ReadOnly, "%s", cmp.Or(hint.Of(c.ReadOnly), "restore through a writable mount"))
 	}
 	shards := f.store.DataShards() + 1
 	p = &restorePlanner{
-		restorePlan: restorePlan{needs: map[ids.Quota]*quotaNeed{}}, f: f, c: c, v: c.auth,
+		restorePlan: restorePlan{needs: map[ids.Quota]*quotaNeed{}}, f: f, c: c,
 		shardsAt: make([]index.Reader, shards), shardsNow: make([]index.Reader, shards),
 		linked: map[ids.Ino][]*restoreItem{}, unnamed: map[ids.Ino]bool{}, partial: req.Partial,
 	}
@@ -175,32 +171,32 @@ func (f *filesystem) newRestorePlanner(c *call, req mountcall.RestoreRequest) (p
 		return nil, err
 	}
 	if !req.DryRun { // the plan must see the writes that have returned
-		if _, err := f.ops.do(c.ctx, ids.Namespace, namespace.NoOp()); err != nil {
+		if _, err := f.ops.do(c.Ctx, ids.Namespace, namespace.NoOp()); err != nil {
 			return nil, err
 		}
 	}
 	// The state is not fixed at a timestamp, which garbage collection might discard during a long
 	// plan.
-	p.now, err = c.auth.latest()
+	p.now, err = c.Viewer.Latest()
 	return p, err
 }
 
 // findTarget returns the item of the path that a request changes or, if directories above that are
 // missing, of the highest of those.
-func (p *restorePlanner) findTarget(c *call, req mountcall.RestoreRequest) (*restoreItem, error) {
+func (p *restorePlanner) findTarget(c *command.Call, req mountcall.RestoreRequest) (*restoreItem, error) {
 	target := cmp.Or(req.To, req.Path)
-	names, err := splitPath(target)
+	names, err := command.SplitPath(target)
 	if err != nil {
 		return nil, err
 	}
 	for _, name := range names {
-		if err := checkNewName(name); err != nil {
+		if err := history.CheckNewName(name); err != nil {
 			return nil, err
 		} else if len(name) > namespace.MaxName {
 			return nil, errs.New(errs.NameTooLong, "%q: file name too long", target)
 		}
 	}
-	live, err := p.f.walkLive(c, p.now, names)
+	live, err := c.WalkLive(p.now, names)
 	if err != nil {
 		return nil, err
 	}
@@ -212,7 +208,7 @@ func (p *restorePlanner) findTarget(c *call, req mountcall.RestoreRequest) (*res
 	case exists && req.At == 0:
 		return nil, hint.Add(errs.New(errs.Exists, "%q already exists", target),
 			"to replace it by an earlier version, give the time with --at; dfs log lists the versions")
-	case live[depth].typ != namespace.Directory:
+	case live[depth].Type != namespace.Directory:
 		return nil, hint.Add(errs.New(errs.NotDirectory, "%q is not a directory", dirPath),
 			"restore elsewhere with --to")
 	case req.To != "" && depth < len(names)-1:
@@ -234,9 +230,9 @@ func (p *restorePlanner) findTarget(c *call, req mountcall.RestoreRequest) (*res
 
 // planFrom plans the restore of source. A top that is new is built under a name that depends only
 // on the target and the user, so that a repetition finds and removes what a crash has left.
-func (p *restorePlanner) planFrom(source pathEntry, top *restoreItem, run *restoreRun) (err error) {
+func (p *restorePlanner) planFrom(source command.Entry, top *restoreItem, run *restoreRun) (err error) {
 	for range top.only {
-		source = pathEntry{dir: p.f.history.parentOf(p.then, source.dir), ino: source.dir, typ: namespace.Directory}
+		source = command.Entry{Dir: p.f.history.ParentOf(p.then, source.Dir), Ino: source.Dir, Type: namespace.Directory}
 	}
 	if top.old, err = p.loadOne(source, true); err != nil {
 		return err
@@ -245,12 +241,12 @@ func (p *restorePlanner) planFrom(source pathEntry, top *restoreItem, run *resto
 		p.lost++
 		return nil
 	}
-	if err := p.planTree(top, source.dir, source.name); err != nil || top.kept() {
+	if err := p.planTree(top, source.Dir, source.Name); err != nil || top.kept() {
 		return err
 	}
 	hash := fnv.New64a()
 	fmt.Fprint(hash, p.user.UID, "/", top.name)
-	run.top, run.staging = top, fmt.Sprintf("%s%016x", stagingPrefix, hash.Sum64())
+	run.top, run.staging = top, fmt.Sprintf("%s%016x", command.StagingPrefix, hash.Sum64())
 	left, err := p.loadEntry(top.parent.ino, run.staging, false)
 	if left == nil {
 		return err
@@ -260,27 +256,26 @@ func (p *restorePlanner) planFrom(source pathEntry, top *restoreItem, run *resto
 
 // deletedAt returns the last retained moment at which a path existed. For a directory, it is the
 // moment before the burst of removals that emptied it; see mountcall.RestoreReply for fuller.
-func (f *filesystem) deletedAt(c *call, name string) (at, fuller hlc.Timestamp, _ error) {
-	names, err := splitPath(name)
+func (f *filesystem) deletedAt(c *command.Call, name string) (at, fuller hlc.Timestamp, _ error) {
+	names, err := command.SplitPath(name)
 	if err != nil {
 		return 0, 0, err
 	}
-	live, err := f.walkLive(c, f.store.Applied(ids.Namespace), names)
+	live, err := c.WalkLive(f.store.Applied(ids.Namespace), names)
 	if err != nil {
 		return 0, 0, err
 	}
 	depth := len(live) - 1
-	if live[depth].typ != namespace.Directory || depth == len(names) {
+	if live[depth].Type != namespace.Directory || depth == len(names) {
 		depth = max(depth-1, 0)
 	}
-	steps, err := c.auth.livePath(live[depth].ino)
+	retained := f.store.Retained()
+	found, err := c.Viewer.Lineage(retained, live[depth].Ino)
 	if err != nil {
 		return 0, 0, err
 	}
-	retained := f.store.Retained()
-	found := f.history.lineage(retained, steps)
 	for _, name := range names[depth:] {
-		found = f.history.bindingsIn(retained, found, name)
+		found = f.history.BindingsIn(retained, found, name)
 	}
 	missing := hint.Add(errs.New(errs.NotFound, "no deleted %q is retained", name),
 		"dfs log --deleted DIR lists what can be restored")
@@ -288,32 +283,23 @@ func (f *filesystem) deletedAt(c *call, name string) (at, fuller hlc.Timestamp, 
 		return 0, 0, missing
 	}
 	last := found[0]
-	at = last.until - 1
-	if last.until == hlc.Latest {
-		at, err = f.present(c)
+	at = last.Until - 1
+	if last.Until == hlc.Latest {
+		at, err = c.History.Present(c.Ctx)
 		return at, 0, err
 	}
-	if _, err := f.lookupAt(c, name, at); vfs.KindOf(err) == errs.AccessDenied {
+	if _, err := c.LookupAt(name, at); vfs.KindOf(err) == errs.AccessDenied {
 		return 0, 0, missing // the names in that directory were private
 	}
-	if last.typ == namespace.Directory {
-		changes, err := f.history.changesBelow(c.ctx, retained, last)
-		if err != nil {
-			return 0, 0, err
-		}
-		if full, ok := retained.Resolve(changes.beforeRemoval(last.until)); ok && full >= last.since {
-			at = full
-		}
-		if full, ok := retained.Resolve(changes.beforeSlowRemoval(at)); ok && full >= last.since && full < at {
-			fuller = full
-		}
+	if last.Type == namespace.Directory {
+		return f.history.BeforeRemoval(c.Ctx, retained, last)
 	}
-	return at, fuller, nil
+	return at, 0, nil
 }
 
 // checkRetained fails if garbage collection may have removed something that the plan has read.
-func (r *restoreRun) checkRetained(c *call) error {
-	if err := r.f.checkMoment(c, r.at); err != nil {
+func (r *restoreRun) checkRetained(c *command.Call) error {
+	if err := c.History.CheckMoment(c.Ctx, r.at); err != nil {
 		return err
 	}
 	for _, it := range slices.Concat(r.dirs, r.items) {
@@ -328,7 +314,7 @@ func (r *restoreRun) checkRetained(c *call) error {
 }
 
 // checkLimits fails with errs.OverQuota unless the whole restore fits in the quotas.
-func (r *restoreRun) checkLimits(c *call) error {
+func (r *restoreRun) checkLimits(c *command.Call) error {
 	for id, need := range r.needs {
 		q, _ := namespace.GetQuota(r.f.store.Applied(ids.Namespace), id)
 		if left := int64(q.Files - min(q.Files, q.Used)); q.Files > 0 && need.files > left {
@@ -336,7 +322,7 @@ func (r *restoreRun) checkLimits(c *call) error {
 				need.files, left)
 		}
 	}
-	return r.checkQuotas(c.ctx, r.items)
+	return r.checkQuotas(c.Ctx, r.items)
 }
 
 // changes lists the plan by path. A name that is removed and added again is modified.

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/command"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -289,7 +290,7 @@ func TestLogAcrossRestore(t *testing.T) {
 		}
 	}
 	for _, path := range []string{".", "d", "d/f"} {
-		if got := m.logText(t, mountcall.LogRequest{Path: path}); strings.Contains(got, stagingPrefix) {
+		if got := m.logText(t, mountcall.LogRequest{Path: path}); strings.Contains(got, command.StagingPrefix) {
 			t.Errorf("the log of %s shows temporary names: %s", path, got)
 		}
 	}

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/command"
+	"dfs/internal/fs/history"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -26,30 +28,30 @@ var (
 )
 
 type blockedCall struct {
-	*call
+	*command.Call
 	release chan struct{}
 }
 
 func init() {
-	handleCall(echoCall, func(_ *filesystem, c *call, parts []string) (string, error) {
+	handleCall(echoCall, func(_ *filesystem, c *command.Call, parts []string) (string, error) {
 		for _, part := range parts {
 			if part == "fail" {
 				return "", hint.Add(errs.New(errs.OverQuota, "full"), "delete files")
 			}
-			if err := c.send(part); err != nil {
+			if err := c.Send(part); err != nil {
 				return "", err
 			}
 		}
 		return "end", nil
 	})
-	handleCall(blockCall, func(_ *filesystem, c *call, _ bool) (bool, error) {
+	handleCall(blockCall, func(_ *filesystem, c *command.Call, _ bool) (bool, error) {
 		release := make(chan struct{})
 		blocked <- blockedCall{c, release}
 		select {
 		case <-release:
 			return true, nil
-		case <-c.ctx.Done():
-			return false, c.ctx.Err()
+		case <-c.Ctx.Done():
+			return false, c.Ctx.Err()
 		}
 	})
 }
@@ -93,11 +95,11 @@ func TestCallTransport(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	done, run := start(ctx, true), <-blocked
-	if !run.creds.Is(uint32(os.Geteuid())) {
-		t.Errorf("the credentials are %+v", run.creds)
+	if !run.Creds.Is(uint32(os.Geteuid())) {
+		t.Errorf("the credentials are %+v", run.Creds)
 	}
 	cancel()
-	<-run.ctx.Done()
+	<-run.Ctx.Done()
 	if err := <-done; !errors.Is(err, errs.Interrupted) {
 		t.Errorf("a canceled call: %v", err)
 	}
@@ -165,7 +167,7 @@ func TestMissedMoment(t *testing.T) {
 		t.Errorf("the log after the last known moment: %v", err)
 	}
 	for at, known := range map[hlc.Timestamp]bool{before: true, missed: false, after: true} {
-		text := formatVersion(at)
+		text := history.VersionName(at)
 		for _, path := range []string{"@t=" + text, "d/f@t=" + text, "d/@history/f/" + text, "@history/d/" + text} {
 			if _, err := os.Stat(filepath.Join(m.dir, path)); known && err != nil || !known && !errors.Is(err, syscall.EIO) {
 				t.Errorf("%s (known: %v): %v", path, known, err)

@@ -13,7 +13,7 @@ import (
 
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/api/mountcall"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/command"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -45,10 +45,10 @@ func TestHistoryThroughIdmappedMount(t *testing.T) {
 // A caller that /proc does not show may change nothing, and has no rights of its own.
 func TestCallerThatCannotBeSeen(t *testing.T) {
 	m := mount(t)
-	var c call
-	must(t, m.f.inspectMount(&c, 0, m.f.nodes.find(uint64(rootID))))
-	if c.readOnly != errUnknownMount || c.creds.Identified || hasCapSysAdmin(0) {
-		t.Errorf("read-only: %v; credentials %+v", c.readOnly, c.creds)
+	c, err := m.f.inspectCaller(0, 0, m.f.nodes.find(uint64(rootID)))
+	must(t, err)
+	if c.ReadOnly != command.ErrUnknownMount || c.Creds.Identified || hasCapSysAdmin(0) {
+		t.Errorf("read-only: %v; credentials %+v", c.ReadOnly, c.Creds)
 	}
 }
 
@@ -86,19 +86,18 @@ func TestKernelThreadIsNotRoot(t *testing.T) {
 func TestCallerThatSeesNoMount(t *testing.T) {
 	m := mount(t)
 	self := uint32(os.Getpid())
-	if proc.MayBeIdmapped(self, m.f.history.device) {
+	if proc.MayBeIdmapped(self, m.f.device) {
 		t.Error("a caller that sees only a plain mount counts as idmapped")
 	}
-	m.f.history.device = "0:0" // of no mount
+	m.f.device = "0:0" // of no mount
 	onThreadOf(t, 1000, func() {
 		thread := uint32(unix.Gettid())
-		if v := m.f.history.authorizer(m.f.callers.New(t.Context(), nil, vfs.Origin{Thread: thread})); v.credentials().Identified {
-			t.Errorf("the caller has the credentials %+v in history", *v.creds)
+		if creds := (historyKernel{m.f}).Credentials(thread); creds.Identified {
+			t.Errorf("the caller has the credentials %+v in history", creds)
 		}
-		var c call
-		if err := m.f.inspectMount(&c, thread, m.f.nodes.find(uint64(rootID))); err != nil ||
-			c.creds.Identified || c.readOnly != errUnknownMount {
-			t.Errorf("call: %v; read-only: %v; credentials %+v", err, c.readOnly, c.creds)
+		if c, err := m.f.inspectCaller(thread, 1000, m.f.nodes.find(uint64(rootID))); err != nil ||
+			c.Creds.Identified || c.ReadOnly != command.ErrUnknownMount {
+			t.Errorf("call: %v; read-only: %v; credentials %+v", err, c.ReadOnly, c.Creds)
 		}
 	})
 }

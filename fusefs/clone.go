@@ -156,7 +156,7 @@ func (f *filesystem) clone(ctx context.Context, src *node, dst *handle, in *fuse
 	var at hlc.Timestamp
 	if !src.live() {
 		at = src.at
-		f.history.pins.reading(src)
+		f.history.Pins.Reading(src.past())
 	}
 	from, err := f.cloner.source(ctx, src.ino, at, dst.n.ino, new(retentionCheck))
 	if err != nil {

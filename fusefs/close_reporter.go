@@ -42,7 +42,7 @@ func newCloseReporter(store vfs.Store, ops *submitter, nodes *nodeTable, log *sl
 }
 
 // closeRun ends h's write run if it has reached the state least. Each run is one version in
-// @history (U8).
+// @history (HI1).
 func (c *closeReporter) closeRun(h *handle, least runState) {
 	if h.endRun(least) {
 		c.add(h.n.ino)
@@ -59,7 +59,7 @@ func (c *closeReporter) add(ino ids.Ino) {
 }
 
 // onRemoteClose ends the local write runs of files that another node has closed, so that its result
-// becomes a version and the next local write starts a new run (U8). Local writes made before the
+// becomes a version and the next local write starts a new run (HI1). Local writes made before the
 // report arrives, within closeFlushDelay, belong to that version.
 func (c *closeReporter) onRemoteClose(inos []ids.Ino) {
 	for _, ino := range inos {

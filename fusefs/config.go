@@ -9,6 +9,8 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/command"
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -21,7 +23,7 @@ type Config struct {
 	MountPoint string
 	Store      vfs.Store
 	// Purger serves dfs purge. If it is nil, the mount refuses that.
-	Purger Purger
+	Purger command.Purger
 
 	// Source is shown as the mount's device. It should name the node's data directory. No other mount
 	// may have it, because the kernel reuses mount IDs. The default is derived from MountPoint.
@@ -49,7 +51,7 @@ type Config struct {
 	// NoAtime disables access time updates.
 	NoAtime bool
 	// History selects which users may use the names that lead into history.
-	History HistoryAccess
+	History history.Access
 	// Zone is the time zone of time travel names that specify none. If nil, the local zone is used.
 	Zone *time.Location
 	// Overview describes the cluster to any user of the mount. If nil, that call is not supported.

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/history"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -22,7 +23,7 @@ func TestSubdirectoryMount(t *testing.T) {
 	whole.sh(t, `mkdir @snapshots/early; mkdir -p top/in/d outside moved; echo secret >top/secret
 		echo old >top/in/d/f; echo private >moved/f; ln -s ../../secret top/in/d/up; ln -s ../d/f top/in/d/back
 		mkdir @snapshots/s`)
-	then := "@t=" + unixSpec(hlc.FromTime(time.Now()))
+	then := "@t=" + history.VersionName(hlc.FromTime(time.Now()))
 	whole.sh(t, "echo new >top/in/d/f; echo public >moved/f; mv moved top/in; chmod 0 top")
 	whole.unmount(t)
 	root := whole.store.InoAt(t, "top/in")

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
@@ -66,21 +67,22 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.End()
-	if err := f.history.authorizer(ctx).authorize(n.nodeKey, namespace.MayRead); err != nil {
+	if err := f.history.Viewer(ctx).Authorize(n.past(), namespace.MayRead); err != nil {
 		return f.toStatus("opendir", err)
 	}
 	f.nodes.open(n)
 	dots, err := f.dots(ctx, n)
 	if err != nil {
 		f.nodes.close(n)
-		return f.toStatus("opendir", f.history.checkRetained(ctx, n, staleIfMissing(n, err)))
+		return f.toStatus("opendir", f.history.CheckRetained(ctx, n.past(), staleIfMissing(n, err)))
 	}
-	if err := f.history.pins.opened(n, true); err != nil {
+	if err := f.history.Pins.Opened(n.past(), &n.visits, true); err != nil {
 		f.nodes.close(n)
 		return f.toStatus("opendir", err)
 	}
 	out.Fh = f.handles.add(&handle{n: n, flags: in.Flags, dir: f.newStream(n, in.Flags, dots)})
-	if n.kind == kindHistorical || n.live() && f.cfg.Cache > 0 { // the kernel drops the listing when the mtime changes
+	// The kernel drops the listing of a live directory when its mtime changes.
+	if n.kind == history.Historical || n.live() && f.cfg.Cache > 0 {
 		out.OpenFlags = fuse.FOPEN_CACHE_DIR | fuse.FOPEN_KEEP_CACHE
 	}
 	return fuse.OK
@@ -88,16 +90,10 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 
 func (f *filesystem) newStream(n *node, flags uint32, dots [2]uint64) *dirStream {
 	open := func(ctx *vfs.Caller, at hlc.Timestamp) (list lister, _ hlc.Timestamp, err error) {
-		switch n.kind {
-		case kindHistoryDir:
-			list, err = f.history.listHistory(f.history.authorizer(ctx), n)
-		case kindVersionDir:
-			list, err = f.history.listVersionDir(f.history.authorizer(ctx), n)
-		case kindSnapshotsDir:
-			list, err = f.history.listSnapshots(ctx, n)
-		default:
+		if !n.virtual() {
 			return f.lister(ctx, n, flags, at)
 		}
+		list, err = f.listVirtual(ctx, n)
 		return list, f.store.Physical(), err
 	}
 	return &dirStream{n: n, recent: &f.recentDirs, store: f.store, dots: dots, open: open}
@@ -132,8 +128,8 @@ func (f *filesystem) lister(
 		}
 		namespace.List(r, n.ino, after, func(name string, ino ids.Ino, t namespace.Type) bool {
 			key := nodeKey{ino: ino}
-			if n.kind == kindHistorical {
-				key = n.child(name, ino)
+			if n.kind == history.Historical {
+				key = keyOf(n.past().Child(name, ino))
 			}
 			return fn(dirEntry{name: name, key: key, mode: t.Mode()})
 		})
@@ -143,7 +139,7 @@ func (f *filesystem) lister(
 // dots returns the inode numbers of "." and "..", which applications only display. It fails if the
 // directory no longer exists.
 func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
-	self := f.history.inoOf(n.nodeKey)
+	self := f.history.InoOf(n.past())
 	if n.virtual() {
 		return [2]uint64{self, uint64(n.ino)}, nil
 	}
@@ -164,7 +160,7 @@ func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
 	if n.ino != f.cfg.Root {
 		key.ino = parent
 	}
-	return [2]uint64{self, f.history.inoOf(key)}, nil
+	return [2]uint64{self, f.history.InoOf(key.past())}, nil
 }
 
 // rewind restarts the stream on the directory's current state.
@@ -339,7 +335,7 @@ func (f *filesystem) fuseDirEntry(h *handle, e dirEntry, after uint64) fuse.DirE
 	case after == 2:
 		line.Ino = h.dir.dots[1]
 	default:
-		line.Ino = f.history.inoOf(e.key)
+		line.Ino = f.history.InoOf(e.key.past())
 	}
 	return line
 }
@@ -355,7 +351,7 @@ func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.
 	err := h.dir.read(ctx, in.Offset, func(e dirEntry, after uint64) bool {
 		return out.AddDirEntry(f.fuseDirEntry(h, e, after))
 	})
-	return f.toStatus("readdir", f.history.checkEntriesRetained(ctx, h.n, err))
+	return f.toStatus("readdir", f.history.CheckEntriesRetained(ctx, h.n.past(), err))
 }
 
 // ReadDirPlus is readdir(3) combined with a lookup of each entry. It omits the lookups, as the
@@ -377,7 +373,7 @@ func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *f
 		}
 		return true
 	})
-	return f.toStatus("readdir", f.history.checkEntriesRetained(ctx, h.n, err))
+	return f.toStatus("readdir", f.history.CheckEntriesRetained(ctx, h.n.past(), err))
 }
 
 // ReleaseDir is closedir(3).
@@ -385,7 +381,7 @@ func (f *filesystem) ReleaseDir(in *fuse.ReleaseIn) {
 	if h := f.handles.remove(in.Fh); h != nil {
 		h.dir.close()
 		f.calls.close(in.Fh)
-		f.history.pins.closed(h.n)
+		f.history.Pins.Closed(h.n.past(), &h.n.visits)
 		f.nodes.close(h.n)
 		f.reaper.onUnused(h.n.ino)
 	}

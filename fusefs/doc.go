@@ -65,43 +65,13 @@
 // Writes do not read the namespace. So if it is remote, another node's change to a file's
 // set-user-ID bit, flags or quota affects writes through existing handles only once it is reported.
 //
-// # Time travel
+// # History
 //
-// These names can be looked up in every live directory, but are never listed:
-//
-//	@t=SPEC, @v=VIEW.SEQ           the directory at that time or version
-//	@GMT-2026.11.22-10.42.05       the directory at that time, in UTC
-//	FILE@t=SPEC, FILE@v=VIEW.SEQ   one entry at that time, unless a real file has this name
-//	@history/                      every name that the directory has or had
-//	@history/NAME/                 the versions of NAME, including earlier files of that name
-//	@snapshots/NAME/               root only: a snapshot; mkdir creates and rmdir deletes one
-//
-// SPEC is a full or shortened RFC 3339 time (2026-11-22T10:42; the default zone is the node's, and
-// a space may replace the T), Unix seconds with a fraction, a span before now (-90s, -10m, -2h,
-// -3d, -1w, -1h30m), v=VIEW.SEQ, or a snapshot name. In spans, a day is 24 hours. For one process a
-// name keeps resolving to the same timestamp for a tenth of the span, and at least two seconds, so
-// that a tree walk sees a consistent state. A name that cannot be resolved yields ENOENT, and the
-// reason is logged. No entry may be named @history or @snapshots, or start with @t= or @v=.
-//
-// Only some timestamps are retained (package retention). A name resolves to the last retained
-// timestamp at or before its time. Data of a discarded timestamp that applications still use is
-// pinned on this node if the Store is Local (pins.go). After each historical read, the handler
-// checks that the timestamp is still retained or pinned. If not, it returns ESTALE, and the kernel,
-// which does not cache time travel names, repeats the lookup.
-//
-// The mount authorizes each access to history against both the historical and the latest
-// permissions (history_access.go, history_rules.go). Historical inode numbers are hashes with the
-// top bit set, identical on every node. docs/history.md describes the behavior for users.
-//
-// A version in @history is the end of a write run: the writes through one handle up to a close.
-// When one run of a file ends, so do its other runs on that node, and on other nodes once the close
-// is reported; the next write starts a new run. A remote shard reports no closes, so there every
-// write by another node ends the runs. The first operation of a run is tagged (contents.Begin), and
-// the history of the file's attributes records the tag. A truncation by path is a run by itself.
-// Setting only the times, as touch(1) does, creates no version. A renamed file's first version is
-// at the time of the rename. A directory has a version wherever its subtree stayed unchanged for a
-// second. Before the window of full retention, each state visible at a retained timestamp is a
-// version.
+// Every live directory has names such as @t=SPEC and @history, which package history resolves into
+// read-only nodes. After each historical read, the handler checks that the timestamp is still retained
+// or pinned. If not, it returns ESTALE, and the kernel, which does not cache those names, repeats the
+// lookup. The calls of commands such as dfs log arrive as ioctls (call.go), and are served by the
+// packages command, changes and restore.
 //
 // # Invariants
 //
@@ -121,7 +91,6 @@
 //	U7   A write that returned successfully is delivered, at the latest by close, or else a later
 //	     write, fsync or close returns its error. An error is reported once to a write or close of
 //	     the handle, and once to an fsync through any handle. A file's pending writes are bounded.
-//	U8   @history shows exactly one version for each write run.
 //	U9   An unlinked inode is released only when it is not open here, and is never opened
 //	     afterwards. Its contents are deleted, despite any crashes, once all nodes have released it,
 //	     except those absent for very long (vfs.Store.Members).
@@ -149,13 +118,6 @@
 //	     WRITEs.
 //	U18  A direct append survives a concurrent change to the same page through a local mapping.
 //	U19  In a live upgrade, applications observe only a pause.
-//	U20  History shows a caller only what the caller could reach at that time and has not been
-//	     denied since.
-//	U21  A relative symbolic link in history never resolves to the current state or to another
-//	     timestamp.
-//	U22  Before a directory was created, its history is that of the directory that had its path.
-//	U23  Inode numbers repeat in successive snapshots of one name, and otherwise differ between
-//	     timestamps.
 //	U24  Stores through a mapping are submitted before this mount releases any lock, and otherwise
 //	     within about writebackInterval. When a lock is granted, all mappings show what was
 //	     submitted before its release.

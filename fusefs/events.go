@@ -32,7 +32,7 @@ func (f *filesystem) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timesta
 
 func (f *filesystem) onNamespaceOp(op []byte, remote bool) {
 	f.reads.MarkAvailable()
-	f.history.rules.epoch.Add(1)
+	f.history.NamespaceChanged()
 	f.locks.onApply(op)
 	if namespace.IsPurge(op) {
 		vfs.Poke(f.purged)
@@ -83,7 +83,7 @@ func (f *filesystem) onMissedOps(sub ids.Subgroup) {
 	}
 	if sub == ids.Namespace {
 		f.walks.changes.Add(1)
-		f.history.rules.epoch.Add(1)
+		f.history.NamespaceChanged()
 		f.ruleChanges.Add(1)
 		f.quotas.reset()
 		f.locks.wakeWaiters()

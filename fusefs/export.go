@@ -2,6 +2,8 @@ package fusefs
 
 import (
 	"context"
+	"encoding/binary"
+	"hash/crc32"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
@@ -22,7 +24,7 @@ import (
 func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) error {
 	n := f.nodes.find(id)
 	if n != nil && !n.live() {
-		return f.historicalEntry(f.history.authorizer(ctx), n.nodeKey, out)
+		return f.historicalEntry(ctx, f.history.Viewer(ctx), n.nodeKey, out)
 	}
 	r, err := f.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
@@ -98,5 +100,5 @@ func (f *filesystem) generation() uint64 {
 	if s := f.cfg.StandIn; s != nil { // the kernel discards an inode whose generation changes
 		node, incarnation = s.Node, s.Incarnation
 	}
-	return uint64(uint32(mix(uint64(node)<<32 | uint64(incarnation))))
+	return uint64(crc32.ChecksumIEEE(binary.BigEndian.AppendUint64(nil, uint64(node)<<32|uint64(incarnation))))
 }

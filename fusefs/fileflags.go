@@ -193,3 +193,17 @@ func (f *filesystem) precheckRules(ctx context.Context, h *handle, changes uint6
 		h.ruleChanges.Store(changes)
 	}
 }
+
+// loadRefusals makes mayChange check each handle if a producer was refused before the mount began.
+// A remote namespace reports a refusal only after such a check.
+func (f *filesystem) loadRefusals() {
+	if !f.store.Local() {
+		f.ruleChanges.Add(1)
+		return
+	}
+	namespace.Producers(f.store.Applied(ids.Namespace), func(_ namespace.Producer, s namespace.ProducerState) {
+		if s.Refused {
+			f.ruleChanges.Add(1)
+		}
+	})
+}

@@ -9,6 +9,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/command"
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/lograte"
@@ -27,6 +29,7 @@ type filesystem struct {
 	log     *slog.Logger
 	tasks   *vfs.Tasks
 	callers *vfs.Callers
+	device  string // of the mount; see mountpoint.Mount
 
 	// What the kernel references.
 	nodes      *nodeTable
@@ -38,7 +41,8 @@ type filesystem struct {
 	reads     *stateReader
 	ops       *submitter
 	coalescer *writeCoalescer
-	history   *history
+	history   *history.History
+	commands  *command.Mount
 	cloner    *cloner
 	restores  restoreTable
 	walks     pathWalks
@@ -90,7 +94,11 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 	}
 	f.attrLeases = newAttrLeases(readLeaseOf(store))
 	f.reads = &stateReader{StateReader: vfs.NewStateReader(store, cfg.Root, cfg.rootTimeout), store: store}
-	f.history = newHistory(store, f.reads, f.nodes, cfg.History, cfg.Zone)
+	f.history = history.New(history.Config{
+		Store: store, Reads: f.reads.StateReader, Root: cfg.Root, Access: cfg.History, Zone: cfg.Zone,
+		Kernel: historyKernel{f}, Logger: f.log,
+	})
+	f.commands = &command.Mount{Store: store, Reads: f.reads.StateReader, History: f.history, Root: cfg.Root}
 	f.pages = newPageInvalidator(ctx, store, f.reads, f.nodes, f.log)
 	f.coalescer = newWriteCoalescer(store, f.pages.trackWrite, cfg.Logger)
 	f.ops = &submitter{
@@ -111,7 +119,8 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 	f.reaper.readOnly, f.reaper.groupTimeout = cfg.ReadOnly, cfg.groupTimeout
 	f.locks = newLockTable(lockDeps{
 		ctx: ctx, store: store, reads: f.reads, ops: f.ops, nodes: f.nodes, pages: f.pages, tasks: f.tasks, log: f.log,
-		flushMappings: f.writeback.flush, inoOf: f.history.lockNumber, onUnused: f.reaper.onUnused,
+		flushMappings: f.writeback.flush, inoOf: func(key nodeKey) uint64 { return f.history.LockNumber(key.past()) },
+		onUnused:   f.reaper.onUnused,
 		revalidate: f.revalidateAfterLock, standalone: cfg.Standalone, standIn: cfg.StandIn,
 	})
 	return f

@@ -101,7 +101,7 @@ func (h *handle) tagForRun(op []byte) []byte {
 }
 
 // tagForRunLocked also starts a new run if another run of the file has ended, whose result must
-// remain a version (U8).
+// remain a version (HI1).
 func (h *handle) tagForRunLocked(op []byte) []byte {
 	op = contents.WithAuthor(op, h.author)
 	if h.run != runNone && h.runEpoch != h.n.file().endedRuns.Load() {

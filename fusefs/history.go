@@ -2,83 +2,207 @@ package fusefs
 
 import (
 	"context"
-	"hash/fnv"
-	"iter"
-	"slices"
-	"sort"
+	"errors"
+	"fmt"
+	"os"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/contents"
+	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
-	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
 
-// history answers queries about earlier states: which timestamp a name denotes, which versions a
-// file has, and whether a caller may see them. It owns the pins and the caches that these need.
-type history struct {
-	device string // of the mount; see mountpoint.Mount
+// Package history resolves the names of the past and checks access to it. This file turns its answers
+// into nodes.
+//
+// The kernel checks only the permissions that it is shown, which are the historical ones below the
+// name that leads into history. history.Viewer checks the rest. So that it sees every access, the
+// kernel may cache neither the attributes of historical directories nor the names of historical files.
+// The names of directories stay cached, because a failed revalidation would detach the working
+// directories of other processes.
 
-	store  vfs.Store
-	reads  *stateReader
-	nodes  *nodeTable
-	access HistoryAccess  // Config.History
-	zone   *time.Location // Config.Zone
-
-	pins  *pinTable
-	rules *ruleTable
+// past returns the key as package history knows it.
+func (k *nodeKey) past() history.Node {
+	return history.Node{Kind: k.kind, Ino: k.ino, At: k.at, Tree: k.tree, Parent: k.parent, Name: k.name}
 }
 
-func newHistory(
-	store vfs.Store, reads *stateReader, nodes *nodeTable, access HistoryAccess, zone *time.Location,
-) *history {
-	h := &history{store: store, reads: reads, nodes: nodes, access: access, zone: zone}
-	h.pins = newPinTable(store.Retained, store.Physical, store.Before, store.Local)
-	h.rules = &ruleTable{store: store, root: nodes.root}
-	return h
-}
+// keyOf is the inverse of nodeKey.past.
+func keyOf(n history.Node) nodeKey { return nodeKey{n.Kind, n.Ino, n.At, n.Tree, n.Parent, n.Name} }
 
-// inoOf returns the st_ino of a node.
-func (h *history) inoOf(key nodeKey) uint64 {
-	switch key.kind {
-	case kindLive:
-		return uint64(key.ino)
-	case kindHistorical:
-		return h.historicalInoOf(key)
+// historyKernel implements history.Kernel.
+type historyKernel struct{ f *filesystem }
+
+func (k historyKernel) Credentials(thread uint32) vfs.Credentials {
+	c := proc.CredentialsOf(thread)
+	if c.Identified && !c.IsRoot() && proc.MayBeIdmapped(thread, k.f.device) {
+		return vfs.Credentials{}
 	}
-	return virtualIno(key)
+	return c
 }
 
-// lockNumber returns the number under which a node is locked. A gateway cannot tell to which file a
-// hash belongs, so mounts of a subdirectory keep to their own range.
-func (h *history) lockNumber(key nodeKey) uint64 {
-	if key.kind == kindLive || h.nodes.root == ids.RootIno {
-		return h.inoOf(key)
+func (historyKernel) Process(thread uint32) uint32 { return proc.ProcessOf(thread) }
+
+func (historyKernel) WorkingDir(thread uint32) string {
+	dir, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", thread))
+	return dir
+}
+
+func (historyKernel) EntersDirectory(thread uint32) bool {
+	return proc.SyscallOf(thread).EntersDirectory()
+}
+
+func (historyKernel) ReadsLink(thread uint32, name string) bool {
+	return proc.SyscallOf(thread).ReadsLink(name)
+}
+
+func (k historyKernel) Knows(n history.Node) bool { return k.f.nodes.has(keyOf(n)) }
+
+// lookupTimeTravel looks up a name that leads from a live directory into history. done is false for
+// other names. A name that cannot be resolved does not exist, and the reason is logged.
+func (f *filesystem) lookupTimeTravel(
+	ctx *vfs.Caller, parent *node, name string, out *fuse.EntryOut,
+) (done bool, err error) {
+	if !f.history.Recognizes(name) {
+		return false, nil
 	}
-	return uint64(namespace.ConfinedLock(h.nodes.root, ids.Ino(h.inoOf(key))))
+	v := f.history.Viewer(ctx)
+	n, err := v.Enter(parent.ino, name)
+	if err == nil {
+		err = f.historicalEntry(ctx, v, keyOf(n), out)
+		out.SetEntryTimeout(0) // the same name means another timestamp later
+	}
+	if err == history.ErrOrdinaryName || history.IsVirtual(name) {
+		return true, err
+	}
+	switch k := vfs.KindOf(err); k {
+	case errs.OK, errs.Interrupted, errs.AccessDenied, errs.ReadOnly:
+	default:
+		f.log.Warn("failed to resolve time travel name", "name", name, "directory", parent.ino, "reason", err)
+		if k != errs.IO && k != errs.Corrupt && k != errs.Unavailable {
+			err = errs.NotFound
+		}
+	}
+	return true, err
 }
 
-// virtualIno returns the st_ino of a virtual node.
-func virtualIno(key nodeKey) uint64 {
-	h := fnv.New64a()
-	h.Write([]byte{byte(key.kind)})
-	h.Write([]byte(key.name))
-	return mix(mix(uint64(key.ino))^h.Sum64()) | historicalBit
+// lookupHistorical looks up a name in a directory that is not live.
+func (f *filesystem) lookupHistorical(ctx *vfs.Caller, dir *node, name string, out *fuse.EntryOut) error {
+	v := f.history.Viewer(ctx)
+	n, err := v.Lookup(dir.past(), name)
+	if err != nil {
+		return err
+	}
+	err = f.historicalEntry(ctx, v, keyOf(n), out)
+	if dir.kind == history.SnapshotsDir {
+		out.SetEntryTimeout(0) // another node may delete the snapshot and reuse its name
+	}
+	return err
+}
+
+// listVirtual returns a lister for a virtual directory.
+func (f *filesystem) listVirtual(ctx *vfs.Caller, dir *node) (lister, error) {
+	list, err := f.history.Viewer(ctx).List(dir.past())
+	if err != nil {
+		return nil, err
+	}
+	return func(after string, fn func(dirEntry) bool) {
+		list(after, func(e history.Entry) bool { return fn(dirEntry{e.Name, keyOf(e.Node), e.Type.Mode()}) })
+	}, nil
+}
+
+// historicalEntry authorizes the lookup of a node that is not live, fills the reply, and counts the
+// kernel's reference.
+func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key nodeKey, out *fuse.EntryOut) error {
+	known := f.nodes.has(key)
+	n := f.nodes.ref(key)
+	ctx.Impatient = !f.store.Local() // as in lookedUpEntry
+	inode, err := f.attr(ctx, n, &out.Attr)
+	ctx.Impatient = false
+	partial := errors.Is(err, vfs.ErrGroupDown)
+	if partial {
+		f.partialAttr(n, &inode, &out.Attr)
+		err = nil
+	}
+	dir := out.IsDir()
+	// Refusing a directory that the kernel has would detach it for every process. The caller is
+	// refused by the GETATTR that follows.
+	if err == nil && !(known && dir) {
+		err = v.Authorize(key.past(), 0)
+	}
+	if err == nil && !dir && !out.IsSymlink() {
+		err = answerAccess(ctx, v, key, false)
+	}
+	if err != nil {
+		f.nodes.forget(uint64(n.id), 1)
+		return err
+	}
+	out.NodeId, out.Generation = uint64(n.id), f.generation()
+	if n.kind != history.Historical {
+		return nil
+	}
+	if t := key.tree.Value(); !known && t.Snapshot != "" && key.ino == t.Top {
+		f.renumberOpenFiles(t.Snapshot, key.at)
+	}
+	if dir {
+		out.SetEntryTimeout(historicalTTL)
+	} else if !partial {
+		out.SetAttrTimeout(historicalTTL)
+	}
+	return nil
+}
+
+// renumberOpenFiles makes the kernel fetch the st_ino of files that are still open in earlier
+// snapshots with this name; see history.History.InoOf.
+func (f *filesystem) renumberOpenFiles(snapshot string, at hlc.Timestamp) {
+	for _, n := range f.handles.nodes() {
+		if n.kind == history.Historical && n.at != at && n.tree.Value().Snapshot == snapshot {
+			f.attrLeases.invalidate(n.id)
+		}
+	}
+}
+
+// authorizeStat authorizes GETATTR and STATX of a node that is not live, and returns how long the
+// kernel may cache the reply. Files were authorized when they were looked up.
+func (f *filesystem) authorizeStat(ctx *vfs.Caller, n *node, attr *fuse.Attr) (valid time.Duration, err error) {
+	if !attr.IsDir() {
+		return historicalTTL, nil
+	}
+	v := f.history.Viewer(ctx)
+	// An open directory can outlive the history of its ancestors.
+	if err := v.Authorize(n.past(), 0); err != nil && vfs.KindOf(err) != errs.Stale {
+		return 0, err
+	}
+	return 0, answerAccess(ctx, v, n.nodeKey, true)
+}
+
+// answerAccess completes access(2) for a node that is not live. The kernel decides from the mode,
+// and the mode keeps its write bits so that restored copies have them.
+func answerAccess(ctx *vfs.Caller, v *history.Viewer, key nodeKey, dir bool) error {
+	in := proc.SyscallOf(ctx.Thread)
+	switch mode := in.AccessMode(); {
+	case key.kind == history.SnapshotsDir:
+	case mode&unix.W_OK != 0 && !(dir && in.Climbs()): // ".." may lead back to a live directory
+		return errs.ReadOnly
+	case mode&unix.R_OK != 0 && !dir:
+		return v.Authorize(key.past(), namespace.MayRead)
+	}
+	return nil
 }
 
 // virtualAttr fills the attributes of a virtual node from those of its live directory. Only
 // @snapshots keeps the write permissions.
-func (h *history) virtualAttr(ctx context.Context, n *node, out *fuse.Attr) error {
+func (f *filesystem) virtualAttr(ctx context.Context, n *node, out *fuse.Attr) error {
 	live := &node{nodeKey: nodeKey{ino: n.ino}}
-	if n.ino == h.nodes.root {
+	if n.ino == f.nodes.root {
 		live.id = rootID
 	}
-	r, err := h.reads.forTraversal(ctx, live)
+	r, err := f.reads.forTraversal(ctx, live)
 	if err != nil {
 		return err
 	}
@@ -86,231 +210,18 @@ func (h *history) virtualAttr(ctx context.Context, n *node, out *fuse.Attr) erro
 	if err != nil {
 		return staleIfMissing(n, err)
 	}
-	if n.kind != kindSnapshotsDir {
+	if n.kind != history.SnapshotsDir {
 		dir.Mode &^= 0o222
 	}
 	*out = fuse.Attr{
-		Ino: virtualIno(n.nodeKey), Mode: dir.Mode, Nlink: 2, Owner: fuse.Owner{Uid: dir.UID, Gid: dir.GID},
+		Ino: f.history.InoOf(n.past()), Mode: dir.Mode, Nlink: 2, Owner: fuse.Owner{Uid: dir.UID, Gid: dir.GID},
 		Size: directorySize, Blocks: directorySize / 512, Blksize: blockSize,
 	}
-	if n.kind == kindAnchor {
+	if n.kind == history.Anchor {
 		out.Mode, out.Nlink, out.Size = namespace.Symlink.Mode()|0o777, 1, uint64(len(n.name))
 	}
 	out.Atime, out.Atimensec = splitTime(dir.Atime)
 	out.Mtime, out.Mtimensec = splitTime(dir.Mtime)
 	out.Ctime, out.Ctimensec = splitTime(dir.Ctime)
 	return nil
-}
-
-// historyDirs returns the directories whose entries DIR/@history shows; see lineage.
-func (h *history) historyDirs(v *authorizer, retained retention.Retained, dir ids.Ino) ([]nameBinding, error) {
-	path, err := v.livePath(dir)
-	if err != nil {
-		return nil, err
-	}
-	return h.lineage(retained, path), nil
-}
-
-// findVisible fails with errs.NotFound unless o allows one of the bindings at some timestamp.
-func findVisible(o *accessFinder, bindings []nameBinding) error {
-	for _, t := range bindings {
-		if _, err := o.first(t, t.since, t.until); vfs.KindOf(err) != errs.AccessDenied {
-			return err
-		}
-	}
-	return errs.NotFound
-}
-
-// lookupVersionDir looks up @history/NAME.
-func (f *filesystem) lookupVersionDir(v *authorizer, dir *node, name string, out *fuse.EntryOut) error {
-	retained := f.store.Retained()
-	dirs, err := f.history.historyDirs(v, retained, dir.ino)
-	if err != nil {
-		return err
-	}
-	if err := findVisible(v.accessFinder(v.search), f.history.bindingsIn(retained, dirs, name)); err != nil {
-		return err
-	}
-	return f.historicalEntry(v, nodeKey{kind: kindVersionDir, ino: dir.ino, name: name}, out)
-}
-
-// lookupVersion looks up @history/NAME/TIME: NAME as it was at that time, whether or not that is a
-// listed version.
-func (f *filesystem) lookupVersion(v *authorizer, versionDir *node, name string, out *fuse.EntryOut) error {
-	requested, err := parseVersionName(name)
-	if err != nil {
-		return err
-	}
-	retained := f.store.Retained()
-	if _, err = f.reads.NamespaceAt(v.ctx, retained.First(requested)); err == nil {
-		err = f.history.checkNotMissed(requested)
-	}
-	if err != nil {
-		f.log.Warn("failed to resolve time travel name", "name", name, "directory", versionDir.ino, "reason", err)
-		return err
-	}
-	dirs, err := f.history.historyDirs(v, retained, versionDir.ino)
-	if err != nil {
-		return err
-	}
-	for _, t := range f.history.bindingsIn(retained, dirs, versionDir.name) {
-		if t.since > requested || requested >= t.until {
-			continue
-		}
-		at, err := v.accessFinder(v.search).first(t, requested, t.until)
-		if err == nil {
-			err = f.history.checkUnchanged(v.ctx, t, requested, at)
-		}
-		if vfs.KindOf(err) == errs.AccessDenied {
-			break
-		}
-		if err != nil {
-			return err
-		}
-		return f.historicalEntry(v, versionKey(versionDir, version{requested, t}, at), out)
-	}
-	return errs.NotFound
-}
-
-// checkUnchanged fails with errs.NotFound unless t has the same contents at two timestamps. A
-// version whose own timestamp has expired, or is closed to the caller, is read at a later one.
-func (h *history) checkUnchanged(ctx context.Context, t nameBinding, from, to hlc.Timestamp) error {
-	changed := false
-	switch {
-	case from == to:
-	case t.typ == namespace.Regular:
-		r, err := h.reads.AsOf(ctx, h.store.DataShard(t.ino), to)
-		if err != nil {
-			return err
-		}
-		a, _ := contents.Stat(r, t.ino)
-		changed = a.Written > int64(from)
-	case t.typ == namespace.Directory:
-		t.since, t.until = from, to+1
-		changes, err := h.changesBelow(ctx, h.store.Retained(), t)
-		if err != nil {
-			return err
-		}
-		changed = len(changes) > 1
-	}
-	if changed {
-		return errs.NotFound
-	}
-	return nil
-}
-
-// versionKey returns the key of a version that is read at a timestamp.
-func versionKey(versionDir *node, ver version, at hlc.Timestamp) nodeKey {
-	route := historyName + "/" + versionDir.name + "/" + formatVersion(ver.at)
-	return historicalTree{liveDir: versionDir.ino, route: route, top: ver.ino}.key(at, ver.dir, versionDir.name)
-}
-
-// allNames yields, in order, the names greater than after that the directories have or had.
-func (h *history) allNames(dirs []nameBinding, after string) iter.Seq[string] {
-	return func(yield func(string) bool) {
-		for {
-			var names []string // a page from each source
-			for _, dir := range dirs {
-				end := len(names) + batchSize
-				r := h.store.Applied(ids.Namespace)
-				namespace.List(r, dir.ino, after, func(name string, _ ids.Ino, _ namespace.Type) bool {
-					names = append(names, name)
-					return len(names) < end
-				})
-				end = len(names) + batchSize
-				from, to := append(namespace.DirentKey(dir.ino, after), 0), namespace.DirentKey(dir.ino+1, "")
-				h.store.HistoryKeys(ids.Namespace, from, to, func(key []byte) bool {
-					names = append(names, string(key[len(to):]))
-					return len(names) < end
-				})
-			}
-			slices.Sort(names)
-			names = slices.Compact(names)
-			for _, after = range names[:min(batchSize, len(names))] {
-				if !yield(after) {
-					return
-				}
-			}
-			if len(names) < batchSize {
-				return
-			}
-		}
-	}
-}
-
-// listHistory lists @history: the names that the caller could list at some retained timestamp.
-func (h *history) listHistory(v *authorizer, n *node) (lister, error) {
-	retained := h.store.Retained()
-	dirs, err := h.historyDirs(v, retained, n.ino)
-	if err != nil {
-		return nil, err
-	}
-	o := v.accessFinder(v.list)
-	var entries []dirEntry
-	for name := range h.allNames(dirs, "") {
-		switch err := findVisible(o, h.bindingsIn(retained, dirs, name)); vfs.KindOf(err) {
-		case errs.OK:
-			key := nodeKey{kind: kindVersionDir, ino: n.ino, name: name}
-			entries = append(entries, dirEntry{name, key, namespace.Directory.Mode()})
-		case errs.NotFound, errs.Stale:
-		default:
-			return nil, err
-		}
-	}
-	return listSorted(entries), nil
-}
-
-// listVersionDir lists the versions of a name that the caller could reach.
-func (h *history) listVersionDir(v *authorizer, n *node) (lister, error) {
-	retained := h.store.Retained()
-	dirs, err := h.historyDirs(v, retained, n.ino)
-	if err != nil {
-		return nil, err
-	}
-	versions, err := h.versions(v.ctx, retained, h.bindingsIn(retained, dirs, n.name))
-	if err != nil {
-		return nil, err
-	}
-	o := v.accessFinder(v.search)
-	var entries []dirEntry
-	until := hlc.Latest
-	for _, ver := range slices.Backward(versions) { // newest first, so only one timestamp is waited for
-		at, err := o.first(ver.nameBinding, ver.at, min(until, ver.until))
-		if err == nil && at != retained.First(ver.at) {
-			err = h.checkUnchanged(v.ctx, ver.nameBinding, ver.at, at)
-		}
-		switch vfs.KindOf(err) {
-		case errs.OK:
-			entries = append(entries, dirEntry{formatVersion(ver.at), versionKey(n, ver, at), ver.typ.Mode()})
-		case errs.AccessDenied, errs.NotFound, errs.Stale:
-		default:
-			return nil, err
-		}
-		until = ver.at
-	}
-	slices.Reverse(entries)
-	return listSorted(entries), nil
-}
-
-// listSorted returns a lister for entries that are sorted by name.
-func listSorted(entries []dirEntry) lister {
-	return func(after string, fn func(e dirEntry) bool) {
-		i := sort.Search(len(entries), func(i int) bool { return entries[i].name > after })
-		for i < len(entries) && fn(entries[i]) {
-			i++
-		}
-	}
-}
-
-// historicalIno derives a historical st_ino. It is the same on every node and across restarts, and
-// never that of a live inode. The mixing function is that of splitmix64.
-func historicalIno(ino ids.Ino, salt uint64) uint64 {
-	return mix(mix(uint64(ino))^salt) | historicalBit
-}
-
-func mix(x uint64) uint64 {
-	x += 0x9e3779b97f4a7c15
-	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
-	x = (x ^ x>>27) * 0x94d049bb133111eb
-	return x ^ x>>31
 }

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -40,7 +41,7 @@ func routesTo(dir string) string {
 		"D/a/b/@history/f/* D/a/@history/b/*/f D/@history/a/*/b/f", "D", dir)
 }
 
-// U20: every route into history checks both the historical and the current permissions, even after
+// HI2: every route into history checks both the historical and the current permissions, even after
 // root has filled the kernel's caches.
 func TestHistoryPermissions(t *testing.T) {
 	testenv.NeedPrograms(t, "setfacl")
@@ -84,7 +85,7 @@ func TestHistoryPermissions(t *testing.T) {
 	}
 }
 
-// U20: names, attributes and link targets are protected like contents.
+// HI2: names, attributes and link targets are protected like contents.
 func TestHistoryMetadataIsProtected(t *testing.T) {
 	testenv.NeedPrograms(t, "getfattr")
 	m := mount(t)
@@ -119,7 +120,7 @@ func TestHistoryInStickyDirectory(t *testing.T) {
 	m.expect(t, asAnn, "cat @t=s/f", "mine")
 }
 
-// U20: a file that was closed and then deleted stays closed after those events have expired.
+// HI2: a file that was closed and then deleted stays closed after those events have expired.
 func TestHistoryStaysClosedAfterGC(t *testing.T) {
 	testenv.NeedPrograms(t, "setfacl")
 	m := mount(t)
@@ -137,14 +138,14 @@ func TestHistorySetting(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "chmod 777 .; mkdir -p s/a/b; echo text >s/a/b/f; mkdir @snapshots/s")
 	count := "(cat " + routesTo("s") + "; ls @history; ls @snapshots) | wc -l"
-	for mode, want := range map[HistoryAccess][2]string{
-		HistoryOn: {"11", "11"}, HistoryRoot: {"11", "0"}, HistoryOff: {"0", "0"},
+	for mode, want := range map[history.Access][2]string{
+		history.On: {"11", "11"}, history.RootOnly: {"11", "0"}, history.Off: {"0", "0"},
 	} {
 		m.unmount(t)
 		m = remount(t, m.store, func(c *Config) { c.History = mode })
 		m.expect(t, "", count, want[0])
 		m.expect(t, asBob, count, want[1])
-		if mode != HistoryOn {
+		if mode != history.On {
 			m.expect(t, asBob, "mkdir @snapshots/new || rmdir @snapshots/s || echo refused", "refused")
 		}
 	}

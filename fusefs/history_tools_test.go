@@ -2,17 +2,13 @@ package fusefs
 
 import (
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
-
-	"dfs/internal/leaf/hlc"
-	"dfs/internal/leaf/retention"
 )
 
-// U21: a relative link resolves at the time of the name that it was reached through.
+// HI3: a relative link resolves at the time of the name that it was reached through.
 func TestHistoricalSymlinks(t *testing.T) {
 	m := mount(t)
 	m.sh(t, `mkdir -p release d/e; echo old >release/conf
@@ -45,7 +41,7 @@ func TestWorkingDirectoryAtRelativeTime(t *testing.T) {
 	m.expect(t, "", "cp -a d/@t=-0s copy; stat -c %F copy; find d/@t=-0s -type f", "directory\nd/@t=-0s/sub/f")
 }
 
-// U22: history continues through directories that were removed and created again.
+// HI4: history continues through directories that were removed and created again.
 func TestHistoryOfRemadeDirectory(t *testing.T) {
 	m := mount(t)
 	m.sh(t, `mkdir -p a/b; echo 1 >a/b/f; echo gone >a/b/g; mkdir @snapshots/s; echo 2 >a/b/f
@@ -58,7 +54,7 @@ func TestHistoryOfRemadeDirectory(t *testing.T) {
 	m.expect(t, "", "cat a/b/@history/f/*", "1\n4")
 }
 
-// U8: a removed tree has a version with all of its contents.
+// HI1: a removed tree has a version with all of its contents.
 func TestDirectoryVersionIsComplete(t *testing.T) {
 	m := mount(t)
 	m.sh(t, `mkdir -p src/a/b; for f in x a/y a/b/z; do seq 1000 >src/$f; done
@@ -70,29 +66,7 @@ func TestDirectoryVersionIsComplete(t *testing.T) {
 	m.expect(t, "", complete, "complete")
 }
 
-func TestDirectoryVersionTimes(t *testing.T) {
-	const s = dirVersionGap
-	type times = []hlc.Timestamp
-	for name, c := range map[string]struct {
-		changes treeChanges
-		kept    retention.Retained
-		until   hlc.Timestamp
-		want    times
-	}{
-		"two bursts": {treeChanges{s: 1, s + 1: 0, 3 * s: 1, 3*s + 1: 0}, retention.Retained{}, hlc.Latest,
-			times{3*s + 1, s + 1}},
-		"rm -r":   {treeChanges{s: 2, s + 1: 0, s + 2: -1, s + 3: -1}, retention.Retained{}, s + 4, times{s + 1}},
-		"renamed": {treeChanges{s: 1, s + 1: -1, s + 2: 1}, retention.Retained{}, s + 3, times{s + 2, s}},
-		"thinned": {treeChanges{1: 1, 2: 0, 4: 0, 5: 0}, retention.Retained{From: 9, Points: times{3}}, hlc.Latest,
-			times{5, 2}},
-	} {
-		if got := c.changes.versions(c.kept, c.until); !slices.Equal(got, c.want) {
-			t.Errorf("U8: %s: got %d, want %d", name, got, c.want)
-		}
-	}
-}
-
-// U23: inode numbers follow a snapshot's name, and two timestamps never share one at the same time.
+// HI5: inode numbers follow a snapshot's name, and two timestamps never share one at the same time.
 func TestSnapshotInodeNumbers(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir d; echo 1 >d/f; mkdir @snapshots/backup")
@@ -102,7 +76,7 @@ func TestSnapshotInodeNumbers(t *testing.T) {
 	m.expect(t, "", numbers, first)
 	for ino := range strings.FieldsSeq(m.sh(t, strings.ReplaceAll(numbers, "backup", "old"))) {
 		if strings.Contains(first, ino) {
-			t.Errorf("U23: inode %s is in two snapshots", ino)
+			t.Errorf("HI5: inode %s is in two snapshots", ino)
 		}
 	}
 	m.expect(t, "", `top=$PWD; cd @t=backup/d; exec 3<f
@@ -124,7 +98,7 @@ func TestSnapshotAttributes(t *testing.T) {
 	wantErrno(t, "rename to a time", unix.Rename(p("renamed"), p("2026-11-22")), unix.EINVAL)
 	m.expect(t, asAnn, "cd @snapshots; rmdir *; ls", "other")
 
-	// U20: owning a snapshot grants nothing on the root.
+	// HI2: owning a snapshot grants nothing on the root.
 	m.sh(t, "chmod 1733 .; "+asAnn+"mkdir @snapshots/blind")
 	m.expect(t, asAnn, "ls @snapshots/blind; cat @snapshots/blind/f", "text")
 }

@@ -29,7 +29,7 @@ func (f *filesystem) parseLockRequest(in *fuse.LkIn) (lockRequest, fuse.Status) 
 	if h == nil || h.dir != nil {
 		return lockRequest{}, fuse.EBADF
 	}
-	req := lockRequest{h: h, ino: ids.Ino(f.history.lockNumber(h.n.nodeKey)), typ: in.Lk.Typ, lock: namespace.Lock{
+	req := lockRequest{h: h, ino: ids.Ino(f.history.LockNumber(h.n.past())), typ: in.Lk.Typ, lock: namespace.Lock{
 		Owner: f.locks.lockOwner(in.Owner), Exclusive: in.Lk.Typ == syscall.F_WRLCK, Start: in.Lk.Start,
 		End: in.Lk.End, PID: in.Lk.Pid,
 	}}

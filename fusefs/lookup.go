@@ -11,6 +11,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -42,17 +43,10 @@ func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 	if err != nil {
 		return err
 	}
-	switch parent.kind {
-	case kindHistorical:
-		return f.lookupHistorical(f.history.authorizer(ctx), parent, name, out)
-	case kindHistoryDir:
-		return f.lookupVersionDir(f.history.authorizer(ctx), parent, name, out)
-	case kindVersionDir:
-		return f.lookupVersion(f.history.authorizer(ctx), parent, name, out)
-	case kindSnapshotsDir:
-		return f.lookupSnapshot(f.history.authorizer(ctx), parent, name, out)
+	if !parent.live() {
+		return f.lookupHistorical(ctx, parent, name, out)
 	}
-	if isReserved(name) {
+	if history.IsReserved(name) {
 		if done, err := f.lookupTimeTravel(ctx, parent, name, out); done {
 			return err
 		}
@@ -236,7 +230,7 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 		}
 	}
 	if !n.live() {
-		valid, err := f.history.authorizeStat(ctx, n, &out.Attr)
+		valid, err := f.authorizeStat(ctx, n, &out.Attr)
 		out.SetTimeout(valid)
 		return f.toStatus("getattr", err)
 	}
@@ -260,7 +254,7 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 // node.
 func (f *filesystem) attr(ctx context.Context, n *node, out *fuse.Attr) (inode namespace.Inode, err error) {
 	if n.virtual() {
-		return inode, f.history.virtualAttr(ctx, n, out)
+		return inode, f.virtualAttr(ctx, n, out)
 	}
 	changes := f.walks.changes.Load()
 	r, err := f.reads.forTraversal(ctx, n)
@@ -272,10 +266,10 @@ func (f *filesystem) attr(ctx context.Context, n *node, out *fuse.Attr) (inode n
 	}
 	inode, err = f.reads.Stat(ctx, r, n.ino)
 	if err != nil {
-		return inode, f.history.checkRetained(ctx, n, staleIfMissing(n, err))
+		return inode, f.history.CheckRetained(ctx, n.past(), staleIfMissing(n, err))
 	}
-	f.history.applySnapshotAttr(n, &inode)
-	return inode, f.history.checkRetained(ctx, n, f.fillAttr(ctx, n, &inode, out, true))
+	f.history.ApplySnapshotAttr(n.past(), &inode)
+	return inode, f.history.CheckRetained(ctx, n.past(), f.fillAttr(ctx, n, &inode, out, true))
 }
 
 // staleIfMissing converts errs.NotFound to errs.Stale, for an inode that the kernel still
@@ -340,8 +334,8 @@ func (f *filesystem) mergeAttr(n *node, inode *namespace.Inode, a contents.Attr,
 		Ino: uint64(n.ino), Mode: inode.Mode, Nlink: inode.Nlink, Owner: fuse.Owner{Uid: inode.UID, Gid: inode.GID},
 		Rdev: inode.Rdev, Blksize: blockSize,
 	}
-	if n.kind == kindHistorical {
-		out.Ino = f.history.historicalInoOf(n.nodeKey)
+	if n.kind == history.Historical {
+		out.Ino = f.history.InoOf(n.past())
 	}
 	switch inode.Type() {
 	case namespace.Regular:
@@ -385,7 +379,7 @@ func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte,
 	if err != nil {
 		return nil, f.toStatus("readlink", err)
 	}
-	if n.kind == kindAnchor {
+	if n.kind == history.Anchor {
 		return []byte(n.name), fuse.OK
 	}
 	ctx := f.caller(cancel, h)
@@ -395,14 +389,14 @@ func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte,
 		return nil, f.toStatus("readlink", err)
 	}
 	inode, err := f.reads.Stat(ctx, r, n.ino)
-	if err := f.history.checkRetained(ctx, n, staleIfMissing(n, err)); err != nil {
+	if err := f.history.CheckRetained(ctx, n.past(), staleIfMissing(n, err)); err != nil {
 		return nil, f.toStatus("readlink", err)
 	}
 	if inode.Type() != namespace.Symlink {
 		return nil, fuse.EINVAL
 	}
-	if n.kind == kindHistorical {
-		target, err := f.history.authorizer(ctx).linkTarget(n, r, inode.Target)
+	if n.kind == history.Historical {
+		target, err := f.history.Viewer(ctx).LinkTarget(n.past(), r, inode.Target)
 		return []byte(target), f.toStatus("readlink", err)
 	}
 	f.atimes.recordInodeRead(n, 0, &inode)

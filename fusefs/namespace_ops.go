@@ -5,6 +5,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -26,14 +27,6 @@ func (f *filesystem) mutableNode(id uint64) (*node, error) {
 	return n, err
 }
 
-// checkNewName rejects names that are reserved for time travel.
-func checkNewName(name string) error {
-	if isReserved(name) {
-		return errs.New(errs.Invalid, "the name %q is reserved for time travel", name)
-	}
-	return nil
-}
-
 // nameError adjusts the result of an operation on an existing name. The namespace does not know
 // time travel names, but the kernel has looked them up, so they are reported as read-only rather
 // than missing.
@@ -41,8 +34,7 @@ func (f *filesystem) nameError(name string, err error) error {
 	if k := vfs.KindOf(err); k != errs.NotFound && k != errs.OK {
 		return err
 	}
-	_, timeTravel, _ := parseTimeTravelName(name, f.cfg.Zone)
-	if name == historyName || name == snapshotsName || err != nil && timeTravel {
+	if history.IsVirtual(name) || err != nil && history.HasTime(name) {
 		return errs.New(errs.ReadOnly, "%q is historical and read-only", name)
 	}
 	return err
@@ -74,7 +66,7 @@ func (f *filesystem) fillCreate(h *fuse.InHeader, op *namespace.Create) error {
 	if op.Mode&syscall.S_IFMT == syscall.S_IFREG {
 		op.Shards = f.shardsFor(h.Pid)
 	}
-	return checkNewName(op.Name)
+	return history.CheckNewName(op.Name)
 }
 
 // preferredShards returns the data shards that are acceptable for a new regular file.
@@ -90,7 +82,7 @@ func (f *filesystem) Mknod(cancel <-chan struct{}, in *fuse.MknodIn, name string
 
 // Mkdir is mkdir(2).
 func (f *filesystem) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
-	if dir := f.nodes.find(in.NodeId); dir != nil && dir.kind == kindSnapshotsDir {
+	if dir := f.nodes.find(in.NodeId); dir != nil && dir.kind == history.SnapshotsDir {
 		return f.toStatus("mkdir", f.makeSnapshot(cancel, in, dir, name, out))
 	}
 	return f.toStatus("mkdir", f.createEntry(cancel, &in.InHeader, newDir(in, name), out))
@@ -125,7 +117,7 @@ func (f *filesystem) link(cancel <-chan struct{}, in *fuse.LinkIn, name string, 
 	if !n.live() {
 		return errs.New(errs.CrossDevice, "cannot link to a historical file; copy it instead")
 	}
-	if err := checkNewName(name); err != nil {
+	if err := history.CheckNewName(name); err != nil {
 		return err
 	}
 	ctx := f.caller(cancel, &in.InHeader)
@@ -150,7 +142,7 @@ func (f *filesystem) Unlink(cancel <-chan struct{}, h *fuse.InHeader, name strin
 
 // Rmdir is rmdir(2).
 func (f *filesystem) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	if dir := f.nodes.find(h.NodeId); dir != nil && dir.kind == kindSnapshotsDir {
+	if dir := f.nodes.find(h.NodeId); dir != nil && dir.kind == history.SnapshotsDir {
 		return f.toStatus("rmdir", f.removeSnapshot(cancel, h, name))
 	}
 	return f.toStatus("rmdir", f.remove(cancel, h, name, func(parent ids.Ino) []byte {
@@ -174,7 +166,7 @@ func (f *filesystem) remove(
 
 // Rename is renameat2(2).
 func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, newName string) fuse.Status {
-	if dir := f.nodes.find(in.NodeId); dir != nil && dir.kind == kindSnapshotsDir && in.Newdir == in.NodeId {
+	if dir := f.nodes.find(in.NodeId); dir != nil && dir.kind == history.SnapshotsDir && in.Newdir == in.NodeId {
 		return f.toStatus("rename", f.renameSnapshot(cancel, in, oldName, newName))
 	}
 	return f.toStatus("rename", f.rename(cancel, in, oldName, newName))
@@ -193,10 +185,10 @@ func (f *filesystem) rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, 
 	if flags&^(namespace.RenameNoReplace|namespace.RenameExchange|namespace.RenameWhiteout) != 0 {
 		return errs.New(errs.Invalid, "rename with flags %#x", in.Flags)
 	}
-	if isReserved(oldName) {
+	if history.IsReserved(oldName) {
 		return errs.New(errs.ReadOnly, "%q is historical and read-only", oldName)
 	}
-	if err := checkNewName(newName); err != nil {
+	if err := history.CheckNewName(newName); err != nil {
 		return err
 	}
 	ctx := f.caller(cancel, &in.InHeader)

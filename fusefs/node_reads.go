@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
@@ -16,7 +17,7 @@ type stateReader struct {
 
 // forNode returns a subgroup's state at n's timestamp, or the current state if n is not historical.
 func (sr *stateReader) forNode(ctx context.Context, n *node, sub ids.Subgroup) (index.Reader, error) {
-	if n.kind == kindHistorical {
+	if n.kind == history.Historical {
 		return sr.AsOf(ctx, sub, n.at)
 	}
 	return sr.Latest(ctx, sub)

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"unique"
 
+	"dfs/internal/fs/history"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
@@ -33,28 +34,15 @@ func (id nodeID) liveIno() ids.Ino {
 	return ids.Ino(id & (1<<inoBits - 1))
 }
 
-// nodeKind distinguishes live, historical and virtual nodes.
-type nodeKind uint8
-
-const (
-	kindLive         nodeKind = iota // an inode in the current state
-	kindHistorical                   // an inode at a timestamp
-	kindHistoryDir                   // DIR/@history
-	kindVersionDir                   // DIR/@history/NAME
-	kindSnapshotsDir                 // @snapshots in the root
-	kindAnchor                       // a symbolic link from a relative time to its anchorName
-)
-
-// nodeKey is a node's identity. Lookups that produce the same key return the same node.
+// nodeKey is a node's identity. Lookups that produce the same key return the same node. See
+// history.Node for the fields.
 type nodeKey struct {
-	kind   nodeKind
-	ino    ids.Ino                       // for a virtual node, its live directory
-	at     hlc.Timestamp                 // kindHistorical only
-	tree   unique.Handle[historicalTree] // kindHistorical only
-	parent ids.Ino                       // kindHistorical: its directory at that time; 0 for the root
-	// name is the name in parent for kindHistorical ("" for DIR/@t=T), NAME for kindVersionDir, and
-	// the link target for kindAnchor.
-	name string
+	kind   history.Kind
+	ino    ids.Ino
+	at     hlc.Timestamp
+	tree   unique.Handle[history.Tree]
+	parent ids.Ino
+	name   string
 }
 
 // node is a FUSE node: an inode that the kernel refers to by a nodeID.
@@ -72,7 +60,7 @@ type node struct {
 	lookupRate *lookupRate               // directories only; guarded by dentryLeases.mu
 	state      atomic.Pointer[fileState] // see file and mutableFile
 
-	visits uint32 // historical nodes: number of opens so far; guarded by pinTable.mu
+	visits history.Visits
 }
 
 // fileState is the state of a file that has been opened. It is allocated lazily, because the kernel
@@ -111,10 +99,10 @@ func (n *node) mutableFile() *fileState {
 }
 
 // virtual reports whether the node has no inode of its own, like @history.
-func (n *node) virtual() bool { return n.kind > kindHistorical }
+func (n *node) virtual() bool { return n.kind > history.Historical }
 
 // live reports whether the node belongs to the current state and so can be modified.
-func (n *node) live() bool { return n.kind == kindLive }
+func (n *node) live() bool { return n.kind == history.Live }
 
 // dentry is the parent and name under which the kernel has cached a directory.
 //
@@ -332,7 +320,7 @@ func (t *nodeTable) nodeIDs(inos []ids.Ino) (all []uint64) {
 }
 
 func (t *nodeTable) get(key nodeKey) *node {
-	if key.kind == kindLive {
+	if key.kind == history.Live {
 		return t.live[key.ino]
 	}
 	return t.byKey[key]
@@ -340,7 +328,7 @@ func (t *nodeTable) get(key nodeKey) *node {
 
 func (t *nodeTable) add(key nodeKey) *node {
 	n := &node{nodeKey: key}
-	if key.kind == kindLive {
+	if key.kind == history.Live {
 		t.live[key.ino] = n
 		n.id = nodeID(key.ino)
 		for t.other[n.id] != nil {

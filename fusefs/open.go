@@ -177,7 +177,7 @@ func (f *filesystem) openHistorical(ctx *vfs.Caller, n *node, in *fuse.OpenIn, o
 	if in.Flags&openForExec != 0 {
 		want = namespace.MayExecute
 	}
-	if err := f.history.authorizer(ctx).authorize(n.nodeKey, want); err != nil {
+	if err := f.history.Viewer(ctx).Authorize(n.past(), want); err != nil {
 		return err
 	}
 	if err := f.reads.checkPurged(n); err != nil {
@@ -186,7 +186,7 @@ func (f *filesystem) openHistorical(ctx *vfs.Caller, n *node, in *fuse.OpenIn, o
 	if err := f.reads.checkNotLost(ctx, n); err != nil {
 		return err
 	}
-	if err := f.history.pins.opened(n, false); err != nil {
+	if err := f.history.Pins.Opened(n.past(), &n.visits, false); err != nil {
 		return err
 	}
 	f.nodes.open(n)
@@ -355,7 +355,7 @@ func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	f.writeback.released(h)
 	f.locks.onRelease(h)
 	f.endExec(h, in.Fh)
-	f.history.pins.closed(h.n)
+	f.history.Pins.Closed(h.n.past(), &h.n.visits)
 	f.nodes.close(h.n)
 	f.reaper.onUnused(h.n.ino)
 }

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/history"
 	"dfs/internal/leaf/hlc"
 )
 
@@ -45,7 +46,7 @@ func TestPinScope(t *testing.T) {
 			if c.idle {
 				now = hlc.Latest
 			}
-			pins := m.f.history.pins.collect(now, c.urgent)
+			pins := m.f.history.Pins.Collect(now, c.urgent)
 			m.store.GC() // neither idle nor urgent: the pins must not grow back
 
 			buf := make([]byte, 10)
@@ -63,13 +64,12 @@ func TestPinScope(t *testing.T) {
 				}
 			}
 
-			var state upgradeState
-			m.f.history.pins.save(&state)
+			state := upgradeState{pins: m.f.history.Pins.Save()}
 			state, err := decodeUpgradeState(state.encode())
 			must(t, err)
-			next := newPinTable(m.store.Retained, m.store.Physical, m.store.Before, m.store.Local)
-			next.restore(&state)
-			if got := next.collect(m.store.Physical(), false); fmt.Sprint(got) != fmt.Sprint(pins) {
+			next := history.New(history.Config{Store: m.store}).Pins
+			next.Restore(state.pins)
+			if got := next.Collect(m.store.Physical(), false); fmt.Sprint(got) != fmt.Sprint(pins) {
 				t.Errorf("pins after a reload are %v, want %v", got, pins)
 			}
 		})

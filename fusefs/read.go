@@ -56,9 +56,9 @@ func (f *filesystem) serveRead(
 	if cached {
 		h.n.mutableFile().eof.onPageRead(h)
 	}
-	f.history.pins.reading(h.n)
+	f.history.Pins.Reading(h.n.past())
 	n, err := f.read(ctx, h, int64(in.Offset), buf)
-	err = f.history.checkRetained(ctx, h.n, err)
+	err = f.history.CheckRetained(ctx, h.n.past(), err)
 	if err == nil && n == 0 && h.n.live() {
 		err = f.checkExists(ctx, h.n)
 	}

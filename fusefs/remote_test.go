@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -277,7 +278,7 @@ func TestRemoteQuota(t *testing.T) {
 func TestRemoteHistoryIsNotPinned(t *testing.T) {
 	m, _ := mountRemote(t)
 	m.sh(t, "echo old >f")
-	at := unixSpec(hlc.FromTime(time.Now()))
+	at := history.VersionName(hlc.FromTime(time.Now()))
 	m.sh(t, "echo new >f")
 	fd, err := unix.Open(filepath.Join(m.dir, "f@t="+at), unix.O_RDONLY|unix.O_DIRECT, 0)
 	must(t, err)

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
@@ -329,18 +330,18 @@ func TestInlineDuringWrite(t *testing.T) {
 func TestHistoryWaitsForWrites(t *testing.T) {
 	w := newWire(t)
 	n := w.f.handles.get(w.openNew("f")).n
-	versionDir := w.f.nodes.ref(nodeKey{kind: kindVersionDir, ino: ids.RootIno, name: "f"})
+	versionDir := w.f.nodes.ref(nodeKey{kind: history.VersionDir, ino: ids.RootIno, name: "f"})
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
 	dead := &fuse.InHeader{Caller: fuse.Caller{Pid: 1 << 30}} // a dead caller fails instead of blocking
-	v := w.f.history.authorizer(w.f.caller(cancelled.Done(), dead))
-	if _, err := w.f.history.listVersionDir(v, versionDir); err != nil {
+	v := w.f.history.Viewer(w.f.caller(cancelled.Done(), dead))
+	if _, err := v.List(versionDir.past()); err != nil {
 		t.Fatal(err)
 	}
 	w.store.Hold(true)
 	defer w.store.Hold(false)
 	w.store.SubmitFrom(vfstest.Self+1, w.store.DataShard(n.ino), contents.Write{Ino: n.ino}.Encode(), []byte("new"))
-	if _, err := w.f.history.listVersionDir(v, versionDir); errs.KindOf(err) != errs.Interrupted {
+	if _, err := v.List(versionDir.past()); errs.KindOf(err) != errs.Interrupted {
 		t.Errorf("U2: listing did not wait for the remote write: %v", err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/command"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -38,8 +39,8 @@ type restoringUser struct {
 	privileged bool
 }
 
-func newRestoringUser(c *call) (restoringUser, error) {
-	u := restoringUser{Credentials: &c.creds}
+func newRestoringUser(c *command.Call) (restoringUser, error) {
+	u := restoringUser{Credentials: &c.Creds}
 	if !u.Identified {
 		return u, errs.New(errs.AccessDenied, "permission denied: the caller is outside the PID namespace of the mount")
 	}

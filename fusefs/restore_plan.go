@@ -7,7 +7,9 @@ import (
 	"path"
 	"slices"
 
+	"dfs/internal/fs/command"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -106,8 +108,7 @@ type restorePlan struct {
 type restorePlanner struct {
 	restorePlan
 	f         *filesystem
-	c         *call
-	v         *authorizer
+	c         *command.Call
 	user      restoringUser
 	partial   bool // see mountcall.RestoreRequest
 	then, now index.Reader
@@ -127,9 +128,9 @@ func (p *restorePlanner) dataShard(ino ids.Ino, historical bool) (r index.Reader
 	switch {
 	case cache[sub] != nil:
 	case historical:
-		cache[sub], err = p.f.reads.AsOf(p.v.ctx, sub, p.at)
+		cache[sub], err = p.f.reads.AsOf(p.c.Ctx, sub, p.at)
 	default:
-		cache[sub], err = p.f.reads.Latest(p.v.ctx, sub)
+		cache[sub], err = p.f.reads.Latest(p.c.Ctx, sub)
 	}
 	return cache[sub], err
 }
@@ -137,18 +138,18 @@ func (p *restorePlanner) dataShard(ino ids.Ino, historical bool) (r index.Reader
 // each calls read for each index below count, concurrently if it may have to wait for other nodes.
 func (p *restorePlanner) each(count int, read func(i int) error) (err error) {
 	if !p.f.store.Local() {
-		return cmp.Or(vfs.InParallel(count, read), p.v.ctx.Err())
+		return cmp.Or(vfs.InParallel(count, read), p.c.Ctx.Err())
 	}
 	for i := 0; i < count && err == nil; i++ {
 		err = read(i)
 	}
-	return cmp.Or(err, p.v.ctx.Err())
+	return cmp.Or(err, p.c.Ctx.Err())
 }
 
 // load reads the inodes of entries.
-func (p *restorePlanner) load(entries []pathEntry, historical bool) (map[string]*inodeState, error) {
-	p.c.hold(len(entries) * itemBytes)
-	if err := p.c.checkHeld(); err != nil {
+func (p *restorePlanner) load(entries []command.Entry, historical bool) (map[string]*inodeState, error) {
+	p.c.Hold(len(entries) * command.ItemBytes)
+	if err := p.c.CheckHeld(); err != nil {
 		return nil, err
 	}
 	names, states := p.now, make([]inodeState, len(entries))
@@ -156,37 +157,37 @@ func (p *restorePlanner) load(entries []pathEntry, historical bool) (map[string]
 		names = p.then
 	}
 	for i, e := range entries {
-		if states[i].ino = e.ino; e.typ == namespace.Regular {
+		if states[i].ino = e.Ino; e.Type == namespace.Regular {
 			var err error
-			if states[i].rows, err = p.dataShard(e.ino, historical); err != nil {
+			if states[i].rows, err = p.dataShard(e.Ino, historical); err != nil {
 				return nil, err
 			}
 		}
 	}
 	err := p.each(len(entries), func(i int) error {
 		if err := states[i].read(names); err != nil && historical {
-			return errs.New(errs.Stale, "%q is no longer retained", entries[i].name)
+			return errs.New(errs.Stale, "%q is no longer retained", entries[i].Name)
 		} else if err != nil {
-			return errs.New(errs.Busy, "%q was removed during the restore", entries[i].name)
+			return errs.New(errs.Busy, "%q was removed during the restore", entries[i].Name)
 		}
-		p.c.hold(int(states[i].XattrBytes) + len(states[i].Target))
-		return p.c.checkHeld()
+		p.c.Hold(int(states[i].XattrBytes) + len(states[i].Target))
+		return p.c.CheckHeld()
 	})
 	if err != nil {
 		return nil, err
 	}
 	byName := make(map[string]*inodeState, len(entries))
 	for i, e := range entries {
-		byName[e.name] = &states[i]
+		byName[e.Name] = &states[i]
 		p.lostNow = p.lostNow || !historical && states[i].contents.Lost
 	}
 	return byName, nil
 }
 
 // loadOne is load for one inode.
-func (p *restorePlanner) loadOne(e pathEntry, historical bool) (*inodeState, error) {
-	byName, err := p.load([]pathEntry{e}, historical)
-	return byName[e.name], err
+func (p *restorePlanner) loadOne(e command.Entry, historical bool) (*inodeState, error) {
+	byName, err := p.load([]command.Entry{e}, historical)
+	return byName[e.Name], err
 }
 
 // loadEntry returns the inode that has a name in a directory, or nil.
@@ -201,32 +202,32 @@ func (p *restorePlanner) loadEntry(dir ids.Ino, name string, historical bool) (*
 	} else if err != nil {
 		return nil, err
 	}
-	return p.loadOne(pathEntry{dir, name, ino, typ}, historical)
+	return p.loadOne(command.Entry{Dir: dir, Name: name, Ino: ino, Type: typ}, historical)
 }
 
 // loadLiveDir returns the inodes in a live directory by name.
 func (p *restorePlanner) loadLiveDir(dir ids.Ino) (map[string]*inodeState, error) {
-	return p.load(listEntries(p.now, dir), false)
+	return p.load(command.ListEntries(p.now, dir), false)
 }
 
 // loadOldDir returns the historical inodes in an item's directory by name, and the names that the
 // restore leaves as they are now.
 func (p *restorePlanner) loadOldDir(dir *restoreItem) (old map[string]*inodeState, left []string, err error) {
-	all := listEntries(p.then, dir.old.ino)
+	all := command.ListEntries(p.then, dir.old.ino)
 	if uint64(len(all)) != dir.old.Entries {
-		return nil, nil, oldPathError(dir, errNotRetained(p.at)) // a name that is missing here would be removed
+		return nil, nil, oldPathError(dir, history.ErrNotRetained(p.at)) // a name that is missing here would be removed
 	}
 	entries := all[:0]
 	for _, e := range all {
-		switch it := (restoreItem{parent: dir, name: e.name}); {
-		case p.f.reads.IsPurged(e.ino, p.at):
-			left, p.purged = append(left, e.name), p.purged+1
-		case p.f.reads.Intact(e.ino, p.at):
+		switch it := (restoreItem{parent: dir, name: e.Name}); {
+		case p.f.reads.IsPurged(e.Ino, p.at):
+			left, p.purged = append(left, e.Name), p.purged+1
+		case p.f.reads.Intact(e.Ino, p.at):
 			entries = append(entries, e)
-		case p.partial || p.hasRule(e.ino) || p.belowRule(dir):
-			left, p.expired = append(left, e.name), append(p.expired, it.oldPath())
+		case p.partial || p.hasRule(e.Ino) || p.belowRule(dir):
+			left, p.expired = append(left, e.Name), append(p.expired, it.oldPath())
 		default:
-			err := p.f.errDiscarded(it.oldPath(), e.ino, p.at)
+			err := p.f.history.ErrDiscarded(it.oldPath(), e.Ino, p.at)
 			return nil, nil, hint.Add(err, "%s; --partial restores all that is retained", hint.Of(err))
 		}
 	}
@@ -379,7 +380,7 @@ func (p *restorePlanner) planEntries(dir *restoreItem) (err error) {
 			it.only = dir.only[1:]
 		}
 		if it.old == nil {
-			return oldPathError(it, errNotRetained(p.at))
+			return oldPathError(it, history.ErrNotRetained(p.at))
 		}
 		items = append(items, it)
 	}
@@ -398,8 +399,8 @@ func (p *restorePlanner) holdPath(it *restoreItem) error {
 	for ; it != nil; it = it.parent {
 		size += len(it.name) + 1
 	}
-	p.c.hold(size)
-	return p.c.checkHeld()
+	p.c.Hold(size)
+	return p.c.CheckHeld()
 }
 
 // planName plans a name. The names of an inode with several are planned together, once all are
@@ -419,7 +420,7 @@ func (p *restorePlanner) planName(it *restoreItem) error {
 }
 
 // mayRead checks that the caller may read an item's historical inode, which was oldName in the
-// directory from (U20). A file that has not changed need not be readable.
+// directory from. A file that has not changed need not be readable.
 func (p *restorePlanner) mayRead(it *restoreItem, from ids.Ino, oldName string) error {
 	if err := p.f.reads.CheckThinned(it.old.ino, p.at, namespace.Intact); err != nil && len(it.only) == 0 {
 		return err
@@ -433,8 +434,8 @@ func (p *restorePlanner) mayRead(it *restoreItem, from ids.Ino, oldName string) 
 	if p.user.privileged {
 		return nil
 	}
-	use := inodeUse{ino: it.old.ino, name: oldName, want: namespace.MayRead}
-	err := p.v.check(searchKey{dir: from, at: p.at}, use)
+	use := history.Use{At: p.at, Dir: from, Name: oldName, Ino: it.old.ino, Want: namespace.MayRead}
+	err := p.c.Viewer.CheckUse(p.then, use)
 	switch old := it.old; {
 	case vfs.KindOf(err) != errs.AccessDenied:
 		return err
@@ -444,7 +445,7 @@ func (p *restorePlanner) mayRead(it *restoreItem, from ids.Ino, oldName string) 
 	case old.IsDir() || it.cur == nil || it.cur.ino != old.ino || it.cur.Ctime != old.Ctime || old.Nlink > 1:
 		return errs.New(errs.AccessDenied, "permission denied: the old version is not readable")
 	}
-	return p.v.search(from, p.at)
+	return p.c.Viewer.CheckSearch(from, p.at)
 }
 
 // planInode plans the names of one historical inode.
@@ -597,11 +598,11 @@ func (p *restorePlanner) sameContents(old, cur *inodeState) (bool, error) {
 	x, y := make([]byte, size), make([]byte, size)
 	for _, s := range []*inodeState{old, cur} { // where only one has data, the other must read as zeros
 		for _, r := range dataRanges(s) {
-			n, err := p.f.reads.ReadFile(p.v.ctx, old.rows, old.ino, r.Off, x[:r.Len])
+			n, err := p.f.reads.ReadFile(p.c.Ctx, old.rows, old.ino, r.Off, x[:r.Len])
 			if err != nil {
 				return false, err
 			}
-			m, err := p.f.reads.ReadFile(p.v.ctx, cur.rows, cur.ino, r.Off, y[:r.Len])
+			m, err := p.f.reads.ReadFile(p.c.Ctx, cur.rows, cur.ino, r.Off, y[:r.Len])
 			if err != nil || !bytes.Equal(x[:n], y[:m]) {
 				return false, nil // after an error, the file may just have been overwritten
 			}

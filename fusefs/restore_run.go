@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -410,7 +411,7 @@ func (r *restoreRun) share(p *pipeline, c *contentCopy, check *retentionCheck) {
 		switch vfs.KindOf(err) {
 		case errs.OK:
 			if length, err = contents.DecodeLength(res.Body); err == nil && length == 0 {
-				err = errNotRetained(r.at)
+				err = history.ErrNotRetained(r.at)
 			}
 			c.off, c.size, c.attempts = c.off+length, max(c.size, c.off+length), 0
 		case errs.CrossDevice:
@@ -436,9 +437,9 @@ func (r *restoreRun) share(p *pipeline, c *contentCopy, check *retentionCheck) {
 // be retained after reading it.
 func (r *restoreRun) copyBytes(p *pipeline, c *contentCopy) error {
 	const window = 32 // writes in flight
-	source := &node{nodeKey: nodeKey{kind: kindHistorical, ino: c.old.ino, at: r.at}}
+	source := &node{nodeKey: nodeKey{kind: history.Historical, ino: c.old.ino, at: r.at}}
 	retained := func(err error) error {
-		return cmp.Or(r.f.history.checkRetained(p.ctx, source, err), r.f.reads.checkPurged(source))
+		return cmp.Or(r.f.history.CheckRetained(p.ctx, source.past(), err), r.f.reads.checkPurged(source))
 	}
 	ranges, buf := dataRanges(c.old), make([]byte, restoreChunk)
 	if err := retained(nil); err != nil {

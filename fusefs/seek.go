@@ -80,7 +80,7 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 		}
 		return -1, nil
 	})
-	if err := f.history.checkRetained(ctx, h.n, err); err != nil {
+	if err := f.history.CheckRetained(ctx, h.n.past(), err); err != nil {
 		return f.toStatus("lseek", err)
 	}
 	if at < 0 {

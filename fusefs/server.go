@@ -109,7 +109,7 @@ func (s *Server) connect() (err error) {
 		f.log.Warn("the mount is not in /proc/self/mountinfo, so dfs cannot identify the users of history: "+
 			"check that /proc is mounted, and mount again", "path", s.cfg.MountPoint)
 	}
-	f.history.device = mounted.Device
+	f.device = mounted.Device
 
 	// Requests, from the loop to the filesystem.
 	l.onInit, l.onRequest, l.onWriteReceived = f.onInit, f.attrLeases.dentries.onRequest, f.onWriteReceived
@@ -145,7 +145,7 @@ func (s *Server) registerCallbacks() {
 	store := s.cfg.Store
 	store.OnAcknowledge(s.f.attrLeases.onAcknowledge) // must precede the first lease
 	store.OnApply(s.f.onApply)
-	store.SetPinSource(func(urgent bool) retention.Pins { return s.f.history.pins.collect(store.Physical(), urgent) })
+	store.SetPinSource(func(urgent bool) retention.Pins { return s.f.history.Pins.Collect(store.Physical(), urgent) })
 	s.f.loadRefusals()
 }
 

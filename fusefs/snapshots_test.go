@@ -1,24 +1,19 @@
 package fusefs
 
 import (
+	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
+	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/retention"
 	"dfs/namespace"
-	"dfs/tests/testenv"
 )
 
 // U3: a listing that outlasts the retention period still returns every name that existed
@@ -130,7 +125,7 @@ func TestExpiredTimestamp(t *testing.T) {
 	if got := m.sh(t, "cat @t="+then+"/f; ls @t="+then); got != "onef" {
 		t.Errorf("fallback to the previous retained timestamp read %q", got)
 	}
-	m.f.history.pins.collect(hlc.Latest, false) // expire cached resolutions
+	m.f.history.Pins.Collect(hlc.Latest, false) // expire cached resolutions
 	m.store.GC()
 	buf := make([]byte, 20)
 	if n, _ := f.ReadAt(buf, 4); string(buf[:n]) != " longer" {
@@ -146,7 +141,7 @@ func TestExpiredTimestamp(t *testing.T) {
 	must(t, f.Close())
 	must(t, d.Close())
 	eventually(t, "the timestamp is unpinned", func() bool {
-		return len(m.f.history.pins.collect(hlc.Latest, false)) == 0
+		return len(m.f.history.Pins.Collect(hlc.Latest, false)) == 0
 	})
 	m.store.GC()
 	if got := read(t, p("@t="+then+"/f")); got != "one" {
@@ -181,78 +176,23 @@ func TestExpiredVersion(t *testing.T) {
 	}
 }
 
-// collectedStore hides the history that garbage collection would delete.
-type collectedStore struct{ *vfstest.Store }
-
-func (s collectedStore) History(sub ids.Subgroup, key []byte,
-	fn func(since hlc.Timestamp, value []byte, deleted bool) bool) {
-	retained, until := s.Retained(), hlc.Latest
-	s.Store.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
-		seen := retained.Any(since, until)
-		until = since
-		return !seen || fn(since, value, deleted)
-	})
-}
-
-// U8: garbage collection does not change the list of versions, and each version refers to the inode
-// that had the name at its timestamp.
-func TestVersionsAfterGC(t *testing.T) {
-	for seed := range testenv.Seeds(t, 0, 40) {
-		rng := rand.New(rand.NewPCG(seed, 3))
-		s := vfstest.NewStore()
-		t.Cleanup(s.Close)
-		names := []string{"a", "b"}
-		for range 60 {
-			name, other := names[rng.IntN(2)], names[rng.IntN(2)]
-			r := s.Index.At(ids.Namespace, hlc.Latest)
-			ino, _, err := namespace.Lookup(r, ids.RootIno, name)
-			var op namespace.Op
-			switch n := rng.IntN(12); {
-			case err != nil:
-				op = namespace.Create{Parent: ids.RootIno, Name: name, Mode: unix.S_IFREG | 0o644}
-			case n == 0:
-				op = namespace.Unlink{Parent: ids.RootIno, Name: name}
-			case n == 1 && name != other:
-				op = namespace.Rename{OldParent: ids.RootIno, OldName: name, NewParent: ids.RootIno, NewName: other}
-			case n == 2:
-				op = namespace.Snapshot{Name: fmt.Sprint(s.Physical())}
-			case n == 3:
-				op = namespace.SetPolicy{Policy: retention.Policy{All: time.Duration(1 + rng.IntN(1e6))}}
-			case n == 4:
-				op = namespace.Thin{Now: hlc.Latest}
-			case n == 5:
-				s.Must(s.DataShard(ino), contents.Begin(contents.SetTimes{
-					Ino: ino, Mtime: contents.Time{Kind: contents.TimeNow},
-				}.Encode()))
-				continue
-			case n < 8:
-				s.Must(s.DataShard(ino), contents.SetTimes{Ino: ino, KeepCtime: true}.Encode())
-				continue
-			default:
-				write := contents.Write{Ino: ino}.Encode()
-				if rng.IntN(2) == 0 {
-					write = contents.Begin(write)
-				}
-				s.Must(s.DataShard(ino), write, fmt.Append(nil, rng.Uint32()))
-				continue
-			}
-			s.Must(ids.Namespace, op.Encode())
+// An existing snapshot whose name parses as a time stays reachable, but new ones are rejected.
+func TestSnapshotNamedLikeTime(t *testing.T) {
+	m := mount(t)
+	const name = "Sun Nov 22 10:42:07 UTC 2020"
+	file := filepath.Join(m.dir, "file")
+	must(t, os.WriteFile(file, []byte("old"), 0o600))
+	m.store.Must(ids.Namespace, namespace.Snapshot{Name: name}.Encode())
+	must(t, os.WriteFile(file, []byte("new"), 0o600))
+	for _, path := range []string{"file@t=" + name, "@t=" + name + "/file", "@snapshots/" + name + "/file"} {
+		if got, err := os.ReadFile(filepath.Join(m.dir, path)); string(got) != "old" {
+			t.Errorf("%s: got %q, %v", path, got, err)
 		}
-		all := newFilesystem(t.Context(), Config{Store: s}.withDefaults())
-		less := newFilesystem(t.Context(), Config{Store: collectedStore{s}}.withDefaults())
-		retained := s.Retained()
-		for _, name := range names {
-			a, b := versionsInRoot(t, all, name), versionsInRoot(t, less, name)
-			if !slices.Equal(a, b) {
-				t.Fatalf("U8: seed %d: versions of %s are %v, after GC %v; retained %v", seed, name, a, b, retained)
-			}
-			for _, v := range a {
-				ino, _, err := namespace.Lookup(s.Index.At(ids.Namespace, retained.First(v.at)), ids.RootIno, name)
-				if err != nil || ino != v.ino {
-					t.Errorf("U8: seed %d: version %v of %s is inode %d, %v; want %d; retained %v", seed, v.at, name,
-						ino, err, v.ino, retained)
-				}
-			}
+	}
+	must(t, syscall.Rmdir(filepath.Join(m.dir, "@snapshots", name)))
+	for _, name := range []string{name, "2026-11-22 10:42 CST"} {
+		if err := os.Mkdir(filepath.Join(m.dir, "@snapshots", name), 0o755); !errors.Is(err, syscall.EINVAL) {
+			t.Errorf("mkdir %q: got %v, want EINVAL", name, err)
 		}
 	}
 }

@@ -20,7 +20,7 @@ func (f *filesystem) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.S
 		return f.toStatus("statx", err)
 	}
 	if !n.live() {
-		valid, err := f.history.authorizeStat(ctx, n, &a)
+		valid, err := f.authorizeStat(ctx, n, &a)
 		if err != nil {
 			return f.toStatus("statx", err)
 		}

@@ -5,13 +5,15 @@ import (
 	"path/filepath"
 	"testing"
 
+	"dfs/internal/fs/history"
+
 	"golang.org/x/sys/unix"
 )
 
 func TestThinnedFile(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "echo 1 >f; mkdir @snapshots/s; echo 2 >f; echo old >quiet")
-	then := "@t=" + formatVersion(m.store.Mark())
+	then := "@t=" + history.VersionName(m.store.Mark())
 	m.sh(t, "echo 3 >f; echo 4 >f; echo new >quiet")
 	open, err := os.Open(filepath.Join(m.dir, then, "f"))
 	must(t, err)
@@ -33,7 +35,7 @@ func TestThinnedFile(t *testing.T) {
 func TestThinnedDirectory(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir d; echo old >d/quiet; echo 1 >d/replaced; touch d/removed")
-	then := filepath.Join(m.dir, "@t="+formatVersion(m.store.Mark()), "d")
+	then := filepath.Join(m.dir, "@t="+history.VersionName(m.store.Mark()), "d")
 	m.sh(t, "cd d; echo new >quiet; rm removed; echo 2 >next; mv next replaced")
 	m.store.Trim("d", m.store.Mark())
 
@@ -53,7 +55,7 @@ func TestThinnedDirectory(t *testing.T) {
 func TestThinnedDirectoryHasNoStandIn(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir a b; echo a >a/f; echo b >b/f")
-	then := "@t=" + formatVersion(m.store.Mark())
+	then := "@t=" + history.VersionName(m.store.Mark())
 	m.sh(t, "mv b c; mv a b; chmod 700 b")
 	m.store.Trim("b", m.store.Mark())
 	_, err := os.ReadFile(filepath.Join(m.dir, "b", then, "f"))

@@ -18,7 +18,6 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
 
@@ -114,9 +113,6 @@ func TestHistoricalInodeNumbers(t *testing.T) {
 	again := stat(t, filepath.Join(other.dir, "src/@t="+then, "one"))
 	if again.Ino != one.Ino {
 		t.Errorf("inode number on another mount = %#x, want %#x", again.Ino, one.Ino)
-	}
-	if got := historicalIno(7, 1763802000_000000001); got != 0xfefcba9a2031eb70 {
-		t.Errorf("the hash for historical inode numbers has changed: %#x", got)
 	}
 }
 
@@ -226,88 +222,6 @@ func TestTimeTravelByVersionAndZone(t *testing.T) {
 	}
 }
 
-// A relative time resolves to the same timestamp for one process, for a limited period.
-func TestRelativeTimes(t *testing.T) {
-	m := newPinTable(func() retention.Retained { return retention.Retained{} }, nil, nil, new(vfstest.Store).Local)
-	resolve := func(key resolutionKey, now hlc.Timestamp) hlc.Timestamp {
-		at, _ := m.resolve(key, now, now-hlc.Timestamp(10*time.Minute), true)
-		return at
-	}
-	key := resolutionKey{process: 1, dir: 1, name: "@t=-10m"}
-	const minute = hlc.Timestamp(time.Minute)
-	first := resolve(key, 100*minute)
-	if first != 90*minute {
-		t.Errorf("resolved to %v", first)
-	}
-	if again := resolve(key, 101*minute); again != first {
-		t.Errorf("timestamp drifted to %v", again)
-	}
-	if later := resolve(key, 101*minute+1); later != 91*minute+1 {
-		t.Errorf("timestamp after expiry = %v", later)
-	}
-	other := key
-	other.process = 2
-	if got := resolve(other, 101*minute); got != 91*minute {
-		t.Errorf("another process got %v", got)
-	}
-	key.process = 0
-	if got := resolve(key, 101*minute); got != 91*minute {
-		t.Errorf("an unknown process got %v", got)
-	}
-}
-
-// A relative time stays fixed as long as the process keeps opening new files under it, so that a
-// long copy is consistent.
-func TestLongWalk(t *testing.T) {
-	const minute = hlc.Timestamp(time.Minute)
-	now := 100 * minute
-	m := newPinTable(func() retention.Retained {
-		return retention.Retained{}
-	}, func() hlc.Timestamp { return now }, nil, new(vfstest.Store).Local)
-	resolve := func() hlc.Timestamp {
-		at, _ := m.resolve(resolutionKey{process: 1, dir: 1, name: "@t=-10m"}, now, now-10*minute, true)
-		return at
-	}
-	first := resolve()
-	file := func() *node { return &node{nodeKey: nodeKey{kind: kindHistorical, at: first}} }
-	read := func(n *node, takes hlc.Timestamp) {
-		must(t, m.opened(n, false))
-		now += takes
-		m.collect(now, false)
-		m.closed(n)
-	}
-	var n *node
-	for range 5 {
-		n = file()
-		read(n, 7*minute)
-		now += minute
-		if at := resolve(); at != first {
-			t.Fatalf("U3: after %v the timestamp drifted by %v", time.Duration(now-100*minute), time.Duration(at-first))
-		}
-	}
-	read(n, 1)
-	if at := resolve(); at != now-10*minute {
-		t.Errorf("rereading a file kept the timestamp at %v", at)
-	}
-}
-
-// A long copy keeps its timestamp across a live upgrade that happens while a file is open.
-func TestLongWalkAndReload(t *testing.T) {
-	f := mount(t).f
-	const then = 5
-	n, key := &node{nodeKey: nodeKey{kind: kindHistorical, at: then}},
-		resolutionKey{process: 1, dir: 1, name: "@t=-10m"}
-	f.history.pins.mu.Lock()
-	f.history.pins.resolved[key] = resolvedTime{requested: then, at: then, since: then, until: then}
-	f.history.pins.mu.Unlock()
-	f.restoreHandle(n, &savedHandle{})
-	f.history.pins.closed(n)
-	now := f.store.Physical()
-	if at, _ := f.history.pins.resolve(key, now, now, true); at != then {
-		t.Errorf("U3: timestamp changed to %v", at)
-	}
-}
-
 // U3: an open historical file or directory does not change, even if opened by a relative time.
 func TestOpenHistoricalFileIsStable(t *testing.T) {
 	m := mount(t)
@@ -375,9 +289,9 @@ func TestHistory(t *testing.T) {
 	must(t, os.Rename(p("tmp"), p("f")))
 	must(t, os.Truncate(p("f"), 5))
 	versions := func(name string) []string { return m.versions(t, "d", name) }
-	// U8: one version for each run of writes.
+	// HI1: one version for each run of writes.
 	if got := fmt.Sprintf("%q", versions("f")); got != `["abc" "second" "third, moved in" "third"]` {
-		t.Errorf("U8: versions of f: %s", got)
+		t.Errorf("HI1: versions of f: %s", got)
 	}
 	if got := fmt.Sprintf("%q", versions("tmp")); got != `["third, moved in"]` {
 		t.Errorf("versions of tmp: %s", got)
@@ -406,7 +320,7 @@ func TestHistory(t *testing.T) {
 	}
 }
 
-// U8: only content changes create versions. Setting times or a quota does not, even after the
+// HI1: only content changes create versions. Setting times or a quota does not, even after the
 // surrounding history has expired.
 func TestTouchMakesNoVersion(t *testing.T) {
 	m := mount(t)
@@ -421,21 +335,21 @@ func TestTouchMakesNoVersion(t *testing.T) {
 	} {
 		m.sh(t, how+fmt.Sprintf("; mkdir @snapshots/s%d", i))
 		if got := names(); got != was {
-			t.Errorf("U8: versions after %s = %q, want %q", how, got, was)
+			t.Errorf("HI1: versions after %s = %q, want %q", how, got, was)
 		}
 	}
 	ino := ids.Ino(stat(t, filepath.Join(m.dir, "f")).Ino)
 	m.store.Must(m.store.DataShard(ino), contents.Charge{Quota: 7, Inos: []ids.Ino{ino}}.Encode())
 	if got := names(); got != was {
-		t.Errorf("U8: versions after assigning a quota = %q, want %q", got, was)
+		t.Errorf("HI1: versions after assigning a quota = %q, want %q", got, was)
 	}
 	m.store.ExpireHistory()
 	if got := fmt.Sprintf("%q", m.versions(t, "", "f")); got != `["text"]` {
-		t.Errorf("U8: versions with only snapshots retained = %s", got)
+		t.Errorf("HI1: versions with only snapshots retained = %s", got)
 	}
 }
 
-// U8: a failed operation does not start a run. Otherwise the next write would join the previous
+// HI1: a failed operation does not start a run. Otherwise the next write would join the previous
 // run, whose version would be lost.
 func TestFailureBeginsNoRun(t *testing.T) {
 	m := mount(t)
@@ -463,12 +377,12 @@ func TestFailureBeginsNoRun(t *testing.T) {
 		must(t, err)
 		must(t, f.Close())
 		if got := fmt.Sprintf("%q", m.versions(t, "", what)); got != `["first" "second"]` {
-			t.Errorf("U8: versions after a %s that failed: %s", what, got)
+			t.Errorf("HI1: versions after a %s that failed: %s", what, got)
 		}
 	}
 }
 
-// U8: writing and closing a file creates a version even while another handle keeps writing.
+// HI1: writing and closing a file creates a version even while another handle keeps writing.
 func TestVersionBetweenWrites(t *testing.T) {
 	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDWR|os.O_APPEND)
@@ -483,11 +397,11 @@ func TestVersionBetweenWrites(t *testing.T) {
 	}
 	must(t, f.Close())
 	if got := fmt.Sprintf("%q", m.versions(t, "", "f")); got != `["12" "saved" "saved34"]` {
-		t.Errorf("U8: versions: %s", got)
+		t.Errorf("HI1: versions: %s", got)
 	}
 }
 
-// U8: a remote write and close creates a version even while a local handle keeps writing.
+// HI1: a remote write and close creates a version even while a local handle keeps writing.
 func TestVersionOfOtherNodeBetweenWrites(t *testing.T) {
 	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDWR|os.O_APPEND)
@@ -503,71 +417,20 @@ func TestVersionOfOtherNodeBetweenWrites(t *testing.T) {
 	}
 	must(t, f.Close())
 	if got := fmt.Sprintf("%q", m.versions(t, "", "f")); got != `["1" "12" "1234"]` {
-		t.Errorf("U8: versions: %s", got)
+		t.Errorf("HI1: versions: %s", got)
 	}
 }
 
-// U8: while the first operation of a run may still fail, a concurrent write also carries the start
+// HI1: while the first operation of a run may still fail, a concurrent write also carries the start
 // marker.
 func TestWriteWhileFirstMayFail(t *testing.T) {
 	h := &handle{n: &node{}}
 	fails := h.tagForRun(contents.Allocate{}.Encode())
 	if written := h.addToRun(contents.Write{}.Encode()); !contents.Begins(fails) || !contents.Begins(written) {
-		t.Error("U8: both operations must carry the start marker")
+		t.Error("HI1: both operations must carry the start marker")
 	}
 	if next := h.tagForRun(contents.Allocate{}.Encode()); contents.Begins(next) {
-		t.Error("U8: start marker repeated within a run")
-	}
-}
-
-func versionsInRoot(t testing.TB, f *filesystem, name string) []version {
-	t.Helper()
-	kept := f.store.Retained()
-	all, err := f.history.versions(t.Context(), kept, f.history.bindings(kept, ids.RootIno, name))
-	must(t, err)
-	return all
-}
-
-// The versions of a name include those of the file that a rename replaced.
-func TestVersionsOfRename(t *testing.T) {
-	s := vfstest.NewStore()
-	defer s.Close()
-	create := func(name string) ids.Ino {
-		res := s.Must(ids.Namespace, namespace.Create{
-			Parent: ids.RootIno, Name: name, Mode: unix.S_IFREG | 0o644,
-		}.Encode())
-		made, err := namespace.DecodeCreateResult(res.Body)
-		must(t, err)
-		return made.Ino
-	}
-	runEnded := map[ids.Ino]bool{} // whether the inode's run of writes has ended
-	put := func(ino ids.Ino, text string, last bool) hlc.Timestamp {
-		op := contents.Write{Ino: ino}.Encode()
-		if runEnded[ino] || text == "1" || text == "5" {
-			op = contents.Begin(op)
-		}
-		runEnded[ino] = last
-		return s.Must(s.DataShard(ino), op, []byte(text)).Timestamp
-	}
-	a := create("a")
-	want := []hlc.Timestamp{put(a, "1", true)}
-	put(a, "2", false)
-	want = append(want, put(a, "3", true), put(a, "4", false))
-	b := create("b")
-	put(b, "5", true)
-	moved := s.Must(ids.Namespace, namespace.Rename{
-		OldParent: ids.RootIno, OldName: "b", NewParent: ids.RootIno, NewName: "a",
-	}.Encode())
-	want = append(want, moved.Timestamp, put(b, "6", true), put(b, "7", true))
-	f := newFilesystem(t.Context(), Config{Store: s}.withDefaults())
-	got := versionsInRoot(t, f, "a")
-	if len(got) != len(want) {
-		t.Fatalf("U8: %d versions, want %d: %v", len(got), len(want), got)
-	}
-	for i, v := range got {
-		if v.at != want[i] {
-			t.Errorf("U8: version %d at %v, want %v", i, v.at, want[i])
-		}
+		t.Error("HI1: start marker repeated within a run")
 	}
 }
 

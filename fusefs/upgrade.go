@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/history"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -168,7 +169,7 @@ func (s *Server) Continue() {
 		close(s.f.locks.ready) // existing locks stay valid
 	}
 	if s.missedOps {
-		s.f.history.pins.dropExpired()
+		s.f.history.Pins.DropExpired()
 	}
 	if s.missedOps || !s.f.store.Local() { // the new Store does not know which keys the mount has read
 		for sub := range s.f.store.DataShards() + 1 {
@@ -197,7 +198,7 @@ func (f *filesystem) save() *upgradeState {
 	c := &upgradeState{tickets: f.locks.tickets.Load()}
 	handles := f.handles.save(c)
 	f.nodes.save(c, handles)
-	f.history.pins.save(c)
+	c.pins = f.history.Pins.Save()
 	f.pages.mu.Lock()
 	c.stale = slices.Collect(maps.Keys(f.pages.stale))
 	f.pages.mu.Unlock()
@@ -305,7 +306,7 @@ func (f *filesystem) restore(c *upgradeState) error {
 		lockers.all[l.owner] = h
 		lockers.count.Store(int32(len(lockers.all)))
 	}
-	f.history.pins.restore(c)
+	f.history.Pins.Restore(c.pins)
 	for _, ino := range c.stale {
 		f.pages.markStale(ino)
 	}
@@ -331,8 +332,8 @@ func (f *filesystem) restoreHandle(n *node, saved *savedHandle) *handle {
 	if saved.dir == nil && n.live() {
 		n.mutableFile().remote.lastTruncate.Store(1) // another node may have truncated it during the pause
 	}
-	if n.kind == kindHistorical {
-		f.history.pins.restoreHandle(n, saved.dir != nil)
+	if n.kind == history.Historical {
+		f.history.Pins.RestoreHandle(n.past(), &n.visits, saved.dir != nil)
 	}
 	if saved.run != runNone {
 		h.advanceRunLocked(saved.run)

@@ -4,6 +4,7 @@ import (
 	"math"
 	"unique"
 
+	"dfs/internal/fs/history"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -29,11 +30,10 @@ type upgradeState struct {
 	lockOwners []savedLockOwner
 	tickets    uint64
 
-	resolutions []savedResolution
-	pins        retention.Pins
-	stale       []ids.Ino // files that may have stale cached pages
-	changed     []ids.Ino // the notifier's pending attribute invalidations
-	names       []savedName
+	pins    history.SavedPins
+	stale   []ids.Ino // files that may have stale cached pages
+	changed []ids.Ino // the notifier's pending attribute invalidations
+	names   []savedName
 }
 
 type savedNode struct {
@@ -75,11 +75,6 @@ type savedLockOwner struct {
 	owner, handle uint64
 }
 
-type savedResolution struct {
-	resolutionKey
-	resolvedTime
-}
-
 type savedName struct {
 	entryKey
 	moved bool
@@ -113,10 +108,10 @@ func (c *upgradeState) encode() []byte {
 	b = appendAll(b, c.nodes, func(b []byte, n savedNode) []byte {
 		b = codec.AppendUvarints(b, uint64(n.kind), uint64(n.ino), uint64(n.at), uint64(n.parent))
 		b = codec.AppendBytes(b, n.name)
-		if n.kind == kindHistorical {
+		if n.kind == history.Historical {
 			t := n.tree.Value()
-			b = codec.AppendUvarints(b, uint64(t.liveDir), uint64(t.top))
-			b = codec.AppendBytes(codec.AppendBytes(b, t.route), t.snapshot)
+			b = codec.AppendUvarints(b, uint64(t.LiveDir), uint64(t.Top))
+			b = codec.AppendBytes(codec.AppendBytes(b, t.Route), t.Snapshot)
 		}
 		b = codec.AppendUvarints(b, uint64(n.id), n.lookups, n.dentry.parent)
 		b = codec.AppendBytes(b, n.dentry.name)
@@ -131,11 +126,11 @@ func (c *upgradeState) encode() []byte {
 		return codec.AppendUvarints(b, uint64(l.node), l.owner, l.handle)
 	})
 	b = codec.AppendUvarints(b, c.tickets)
-	b = appendAll(b, c.resolutions, func(b []byte, m savedResolution) []byte {
-		b = codec.AppendBytes(codec.AppendUvarints(b, uint64(m.process), uint64(m.dir)), m.name)
-		return codec.AppendUvarints(b, uint64(m.requested), uint64(m.at), uint64(m.since), uint64(m.until))
+	b = appendAll(b, c.pins.Resolutions, func(b []byte, m history.SavedResolution) []byte {
+		b = codec.AppendBytes(codec.AppendUvarints(b, uint64(m.Process), uint64(m.Dir)), m.Name)
+		return codec.AppendUvarints(b, uint64(m.Requested), uint64(m.At), uint64(m.Since), uint64(m.Until))
 	})
-	b = appendAll(b, c.pins, func(b []byte, p retention.Pin) []byte {
+	b = appendAll(b, c.pins.Pins, func(b []byte, p retention.Pin) []byte {
 		return codec.AppendList(codec.AppendBool(codec.AppendUvarints(b, uint64(p.At)), p.All), p.Inos)
 	})
 	b = codec.AppendList(codec.AppendList(b, c.stale), c.changed)
@@ -181,13 +176,13 @@ func decodeUpgradeState(b []byte) (c upgradeState, err error) {
 		return savedLockOwner{nodeID(d.Uvarint()), d.Uvarint(), d.Uvarint()}
 	})
 	c.tickets = d.Uvarint()
-	c.resolutions = codec.List(d.Count(maxSavedLen), func() savedResolution {
-		return savedResolution{
-			resolutionKey{d.Uint32(), nodeID(d.Uvarint()), d.name()},
-			resolvedTime{d.time(), d.time(), d.time(), d.time()},
+	c.pins.Resolutions = codec.List(d.Count(maxSavedLen), func() history.SavedResolution {
+		return history.SavedResolution{
+			Process: d.Uint32(), Dir: ids.Ino(d.Uvarint()), Name: d.name(),
+			Requested: d.time(), At: d.time(), Since: d.time(), Until: d.time(),
 		}
 	})
-	c.pins = codec.List(d.Count(maxSavedLen), func() retention.Pin {
+	c.pins.Pins = codec.List(d.Count(maxSavedLen), func() retention.Pin {
 		return retention.Pin{At: d.time(), All: d.Bool(), Inos: d.inos()}
 	})
 	c.stale, c.changed = d.inos(), d.inos()
@@ -209,13 +204,13 @@ func (d *upgradeDecoder) inos() []ids.Ino {
 
 func (d *upgradeDecoder) node() (n savedNode) {
 	kind := d.Byte()
-	d.Require(kind <= byte(kindAnchor))
+	d.Require(kind <= byte(history.Anchor))
 	n.nodeKey = nodeKey{
-		kind: nodeKind(kind), ino: ids.Ino(d.Uvarint()), at: d.time(), parent: ids.Ino(d.Uvarint()), name: d.name(),
+		kind: history.Kind(kind), ino: ids.Ino(d.Uvarint()), at: d.time(), parent: ids.Ino(d.Uvarint()), name: d.name(),
 	}
-	if n.kind == kindHistorical {
-		n.tree = unique.Make(historicalTree{
-			liveDir: ids.Ino(d.Uvarint()), top: ids.Ino(d.Uvarint()), route: d.name(), snapshot: d.name(),
+	if n.kind == history.Historical {
+		n.tree = unique.Make(history.Tree{
+			LiveDir: ids.Ino(d.Uvarint()), Top: ids.Ino(d.Uvarint()), Route: d.name(), Snapshot: d.name(),
 		})
 	}
 	n.id, n.lookups = nodeID(d.Uvarint()), d.Uvarint()

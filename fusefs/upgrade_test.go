@@ -15,9 +15,11 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"unique"
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -86,7 +88,10 @@ func TestLiveUpgrade(t *testing.T) {
 
 // sampleUpgradeState returns a state with every kind of entry.
 func sampleUpgradeState() upgradeState {
-	past := historicalTree{liveDir: 1, route: "x@t=s", top: 7, snapshot: "s"}.key(5, 2, "x")
+	past := nodeKey{
+		kind: history.Historical, ino: 7, at: 5, parent: 2, name: "x",
+		tree: unique.Make(history.Tree{LiveDir: 1, Route: "x@t=s", Top: 7, Snapshot: "s"}),
+	}
 	return upgradeState{
 		mount:     mountpoint.Mount{Path: "/m", Type: mountpoint.Type, Source: "s", ID: "9"},
 		handshake: initHandshake{[]byte{1}, []byte{2}},
@@ -109,9 +114,9 @@ func sampleUpgradeState() upgradeState {
 			{number: 4, node: historicalBit + 1},
 		},
 		lockOwners: []savedLockOwner{{9, 77, 1}}, tickets: 11,
-		resolutions: []savedResolution{
-			{resolutionKey{4, 1, "@t=-" + strings.Repeat("0", 4000) + "1s"}, resolvedTime{1, 2, 3, 4}},
-		},
+		pins: history.SavedPins{Resolutions: []history.SavedResolution{{
+			Process: 4, Dir: 1, Name: "@t=-" + strings.Repeat("0", 4000) + "1s", Requested: 1, At: 2, Since: 3, Until: 4,
+		}}},
 		stale: []ids.Ino{9}, changed: []ids.Ino{8}, names: []savedName{{entryKey{1, "is"}, true}},
 	}
 }

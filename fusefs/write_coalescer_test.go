@@ -177,7 +177,7 @@ func TestCloseAndFsyncFlushBatch(t *testing.T) {
 	}
 }
 
-// U8: a run of writes starts with the first write that is submitted successfully.
+// HI1: a run of writes starts with the first write that is submitted successfully.
 func TestRunStartsAtFirstSubmittedWrite(t *testing.T) {
 	for _, size := range []int{1, 2 * maxCoalescedWrite} {
 		w := newWire(t)
@@ -202,7 +202,7 @@ func TestRunStartsAtFirstSubmittedWrite(t *testing.T) {
 		}
 		w.store.Mu.Lock()
 		if !contents.Begins(w.store.Queue[0].Op) {
-			t.Errorf("U8: the first submitted write (%d bytes) does not start a run", size)
+			t.Errorf("HI1: the first submitted write (%d bytes) does not start a run", size)
 		}
 		w.store.Mu.Unlock()
 	}

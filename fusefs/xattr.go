@@ -70,13 +70,13 @@ func (f *filesystem) GetXAttr(
 	if !knownXattr(attr) {
 		return 0, f.toStatus("getxattr", errs.NotSupported)
 	}
-	if n.virtual() && attr != vfs.ACLAccess || n.isSnapshotDir() && attr == vfs.ACLAccess {
+	if n.virtual() && attr != vfs.ACLAccess || n.past().IsSnapshotDir() && attr == vfs.ACLAccess {
 		return 0, f.toStatus("getxattr", errs.NoAttribute)
 	}
 	ctx := f.caller(cancel, h)
 	defer ctx.End()
 	if strings.HasPrefix(attr, "user.") { // these take read permission, see xattr(7)
-		if err := f.history.authorizer(ctx).authorize(n.nodeKey, namespace.MayRead); err != nil {
+		if err := f.history.Viewer(ctx).Authorize(n.past(), namespace.MayRead); err != nil {
 			return 0, f.toStatus("getxattr", err)
 		}
 	}
@@ -85,7 +85,7 @@ func (f *filesystem) GetXAttr(
 		return 0, f.toStatus("getxattr", err)
 	}
 	value, err := f.readXattr(ctx, r, n, attr)
-	if err = f.history.checkRetained(ctx, n, staleIfMissing(n, err)); err != nil {
+	if err = f.history.CheckRetained(ctx, n.past(), staleIfMissing(n, err)); err != nil {
 		return 0, f.toStatus("getxattr", err)
 	}
 	return copyXattr(dest, string(value))
@@ -119,10 +119,10 @@ func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []
 		return 0, f.toStatus("listxattr", err)
 	}
 	names, err := vfs.FetchNames(ctx, f.store, func() ([]string, error) { return namespace.ListXattr(r, n.ino) })
-	if err = f.history.checkRetained(ctx, n, staleIfMissing(n, err)); err != nil {
+	if err = f.history.CheckRetained(ctx, n.past(), staleIfMissing(n, err)); err != nil {
 		return 0, f.toStatus("listxattr", err)
 	}
-	if n.isSnapshotDir() {
+	if n.past().IsSnapshotDir() {
 		names = slices.DeleteFunc(names, func(name string) bool { return name == vfs.ACLAccess })
 	}
 	isTrusted := func(name string) bool { return strings.HasPrefix(name, "trusted.") }

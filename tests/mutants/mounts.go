@@ -20,10 +20,10 @@ var mounts = []mutant{
 		"fusefs/lock_requests.go", "slices.Compact(subs)", "subs[:0]"),
 	one("a quota ignores late reports", "./fusefs TestRemoteQuota", "fusefs/quota.go",
 		"q.reads.CatchUp(ctx, remote)", "q.reads.CatchUp(ctx, nil)"),
-	one("a remote timestamp counts as pinned", "./fusefs TestRemoteHistoryIsNotPinned", "fusefs/pins.go",
+	one("a remote timestamp counts as pinned", "./fusefs TestRemoteHistoryIsNotPinned", "internal/fs/history/pins.go",
 		"u.pin.Covers(ino) && m.local()", "u.pin.Covers(ino)"),
 	one("a lookup reuses a state from before the mount's own change", "./fusefs TestLookupAfterOwnChange",
 		"fusefs/path_walks.go", "step.changes != w.changes.Load() || ", ""),
 	one("history shows a directory from before it entered the root", "./fusefs TestSubdirectoryMount",
-		"fusefs/history_rules.go", "return s, namespace.ErrOutsideRoot", "return s, nil"),
+		"internal/fs/history/rules.go", "return s, namespace.ErrOutsideRoot", "return s, nil"),
 }

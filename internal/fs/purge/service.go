@@ -37,15 +37,15 @@ type RunRequest struct {
 // replyBytes bounds the lists in a response, in which each element takes about itemBytes and its path.
 const replyBytes, itemBytes = 512 << 10, 128
 
-// A Client is the fusefs.Purger of a node's or a client's mount.
+// A Client is the command.Purger of a node's or a client's mount.
 type Client struct{ Router *router.Router }
 
-// Purge implements fusefs.Purger.
+// Purge implements command.Purger.
 func (c Client) Purge(ctx context.Context, q namespace.PurgeRequest, dryRun bool) (mountcall.PurgeReply, error) {
 	return RunMethod.CallNamespace(ctx, c.Router, RunRequest{q, dryRun})
 }
 
-// Purges implements fusefs.Purger.
+// Purges implements command.Purger.
 func (c Client) Purges(ctx context.Context, q mountcall.PurgesRequest) (mountcall.PurgesReply, error) {
 	return ListMethod.CallNamespace(ctx, c.Router, q)
 }

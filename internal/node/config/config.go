@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"dfs/fusefs"
 	"dfs/internal/fabric/verbs"
+	"dfs/internal/fs/history"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -50,8 +50,8 @@ const (
 )
 
 // historyModes maps the values of Config.History to those of the mount.
-var historyModes = map[string]fusefs.HistoryAccess{
-	"on": fusefs.HistoryOn, "root": fusefs.HistoryRoot, "off": fusefs.HistoryOff,
+var historyModes = map[string]history.Access{
+	"on": history.On, "root": history.RootOnly, "off": history.Off,
 }
 
 // The values of Config.Relay.
@@ -199,7 +199,7 @@ func (c Config) Level() slog.Level {
 }
 
 // HistoryAccess returns History as a mount option. The configuration must be valid.
-func (c Config) HistoryAccess() fusefs.HistoryAccess { return historyModes[c.History] }
+func (c Config) HistoryAccess() history.Access { return historyModes[c.History] }
 
 // ValidationErrors lists all problems of a configuration, each prefixed with its key or line.
 type ValidationErrors []string

@@ -1,0 +1,46 @@
+package command
+
+import (
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+)
+
+// The limits on the changes that calls hold in memory, at a few hundred bytes each.
+const (
+	maxUserItems   = 1 << 20 // of one call
+	maxSharedItems = 1 << 21 // of all calls together
+	MaxItems       = 1 << 24 // of one call by root, to which the others do not apply
+)
+
+// ItemBytes is the memory that counts as one change.
+const ItemBytes = 256
+
+// Hold counts a value of any size, such as a path, toward the limits of CheckItems until the call
+// ends. The paths of a deep tree take memory in proportion to the square of its depth.
+func (c *Call) Hold(bytes int) { c.extra.Add(int64(bytes / ItemBytes)) }
+
+// CheckItems records that the call holds n changes. It fails if those are too many, or if the call
+// is canceled.
+func (c *Call) CheckItems(n int) error {
+	c.changes.Store(int64(n))
+	return c.CheckHeld()
+}
+
+// CheckHeld is CheckItems for an unchanged number of changes.
+func (c *Call) CheckHeld() error {
+	n, root := c.changes.Load()+c.extra.Load(), c.Creds.Is(0)
+	if n > MaxItems || n > maxUserItems && !root {
+		return hint.Add(errs.New(errs.TooLarge, "there are too many changes, or their paths are too long"),
+			"name a subdirectory or a shorter interval")
+	}
+	if !root && c.Mount.items.Add(n-c.items.Swap(n)) > maxSharedItems && n > ReplyItems {
+		return hint.Add(errs.New(errs.Busy, "other commands are using the mount's memory"), "try again later")
+	}
+	return c.Ctx.Err()
+}
+
+// ReplyItems is the number of changes in each part of a long reply.
+const ReplyItems = 1024
+
+// End returns the call's share of the mount's memory. Call it when the handler has returned.
+func (c *Call) End() { c.Mount.items.Add(-c.items.Load()) }

@@ -1,0 +1,139 @@
+package command
+
+import (
+	"io/fs"
+	"strings"
+
+	"dfs/internal/fs/history"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// Entry is what a path refers to at one timestamp.
+type Entry struct {
+	Dir  ids.Ino // 0 for the root of the mount
+	Name string  // in Dir; "" if the entry is a directory that was not found by its name
+	Ino  ids.Ino
+	Type namespace.Type
+}
+
+// WalkLive follows names from c.Dir through the current namespace r for as long as they exist, and
+// returns c.Dir and the entry of each. It follows no symbolic links, and fails with
+// errs.AccessDenied at a directory that the caller cannot search.
+func (c *Call) WalkLive(r index.Reader, names []string) ([]Entry, error) {
+	found := []Entry{{Dir: c.History.ParentOf(r, c.Dir), Ino: c.Dir, Type: namespace.Directory}}
+	for i, name := range names {
+		dir := found[i].Ino
+		inode, err := namespace.Stat(r, dir)
+		if err != nil || !inode.IsDir() {
+			break
+		}
+		if !c.Creds.May(namespace.PermissionOf(r, dir, &inode), namespace.MayExecute) {
+			return nil, ErrDenied(strings.Join(names, "/"))
+		}
+		ino, typ, err := namespace.Lookup(r, dir, name)
+		if err != nil {
+			break
+		}
+		found = append(found, Entry{dir, name, ino, typ})
+	}
+	return found, nil
+}
+
+// ErrDenied returns the error for a path that the caller may not use.
+func ErrDenied(path string) error { return errs.New(errs.AccessDenied, "%s: permission denied", path) }
+
+// LookupAt returns what a request's path referred to at a retained timestamp. If nothing had that
+// path, it follows the renames of the directories that are on the path now, as DIR/@t=T does. It
+// fails with errs.NotFound, or with errs.AccessDenied unless the caller may reach the entry.
+func (c *Call) LookupAt(path string, at hlc.Timestamp) (Entry, error) {
+	names, err := SplitPath(path)
+	if err != nil {
+		return Entry{}, err
+	}
+	now, err := c.Viewer.Latest()
+	if err != nil {
+		return Entry{}, err
+	}
+	live, err := c.WalkLive(now, names)
+	if err != nil {
+		return Entry{}, err
+	}
+	then, err := c.Reads.NamespaceAt(c.Ctx, at)
+	if err != nil {
+		return Entry{}, err
+	}
+	for i, start := range live {
+		if start.Type != namespace.Directory {
+			break
+		}
+		switch e, err := c.walkHistory(then, at, start.Ino, names[i:]); vfs.KindOf(err) {
+		case errs.NotFound:
+		case errs.AccessDenied:
+			return e, ErrDenied(path)
+		default:
+			return e, err
+		}
+	}
+	return Entry{}, errs.New(errs.NotFound, "%s did not exist at %v", path, at)
+}
+
+// walkHistory follows names from the counterpart of a live directory in then, the namespace at a
+// timestamp.
+func (c *Call) walkHistory(
+	then index.Reader, at hlc.Timestamp, liveDir ids.Ino, names []string,
+) (Entry, error) {
+	dir, err := c.Viewer.HistoricalDir(then, liveDir)
+	if err != nil {
+		return Entry{}, err
+	}
+	e := Entry{Dir: c.History.ParentOf(then, dir), Ino: dir, Type: namespace.Directory}
+	for _, name := range names {
+		if e.Type != namespace.Directory {
+			return e, errs.NotFound
+		}
+		if err := c.Viewer.CheckSearch(e.Ino, at); err != nil {
+			return e, err
+		}
+		e.Dir, e.Name = e.Ino, name
+		if e.Ino, e.Type, err = namespace.Lookup(then, e.Dir, name); err != nil {
+			if thinned := c.Reads.CheckThinned(e.Dir, at, namespace.Intact); thinned != nil {
+				err = thinned
+			}
+			return e, err
+		}
+	}
+	return e, c.Viewer.CheckSearch(e.Dir, at)
+}
+
+// MayUse reports whether the caller has a right on an entry of then, the namespace at a timestamp.
+// It is false if the permissions are not retained.
+func (c *Call) MayUse(then index.Reader, at hlc.Timestamp, e Entry, want namespace.Right) bool {
+	return c.Creds.Override && !c.Creds.Nested ||
+		c.Viewer.CheckUse(then, history.Use{At: at, Dir: e.Dir, Name: e.Name, Ino: e.Ino, Want: want}) == nil
+}
+
+// ListEntries returns the entries of a directory, sorted by name.
+func ListEntries(r index.Reader, dir ids.Ino) (entries []Entry) {
+	namespace.List(r, dir, "", func(name string, ino ids.Ino, t namespace.Type) bool {
+		entries = append(entries, Entry{dir, name, ino, t})
+		return true
+	})
+	return entries
+}
+
+// SplitPath returns the components of a path in a request: none for ".". It fails with errs.Invalid
+// unless the path is clean, relative and free of "..".
+func SplitPath(path string) ([]string, error) {
+	if !fs.ValidPath(strings.ToValidUTF8(path, "_")) || strings.ContainsRune(path, 0) {
+		return nil, errs.New(errs.Invalid, "%q is not a clean relative path", path)
+	}
+	if path == "." {
+		return nil, nil
+	}
+	return strings.Split(path, "/"), nil
+}

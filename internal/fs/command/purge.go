@@ -1,0 +1,77 @@
+package command
+
+import (
+	"context"
+	"path"
+
+	"dfs/internal/api/mountcall"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// A Purger carries out the calls mountcall.Purge and mountcall.Purges for an authorized caller. Its
+// paths are relative to the root of the filesystem, and it leaves Dir in its replies empty.
+type Purger interface {
+	Purge(ctx context.Context, q namespace.PurgeRequest, dryRun bool) (mountcall.PurgeReply, error)
+	Purges(ctx context.Context, q mountcall.PurgesRequest) (mountcall.PurgesReply, error)
+}
+
+// Purge serves mountcall.Purge. p is nil if the mount cannot purge.
+func Purge(c *Call, p Purger, req mountcall.PurgeRequest) (reply mountcall.PurgeReply, _ error) {
+	dir, err := c.admitPurger(p)
+	if err != nil {
+		return reply, err
+	}
+	if c.ReadOnly == ErrUnknownMount {
+		return reply, c.ReadOnly
+	} else if c.ReadOnly != nil {
+		return reply, hint.Add(errs.New(errs.ReadOnly, "the mount is read-only"), "run dfs purge on a node")
+	}
+	if _, err := SplitPath(req.Path); err != nil {
+		return reply, err
+	}
+	q := namespace.PurgeRequest{ID: req.ID, Origin: c.Store.Self(), UID: c.UID, Path: path.Join(dir, req.Path)}
+	reply, err = p.Purge(c.Ctx, q, req.DryRun)
+	reply.Dir = dir
+	return reply, err
+}
+
+// Purges serves mountcall.Purges.
+func Purges(c *Call, p Purger, req mountcall.PurgesRequest) (reply mountcall.PurgesReply, _ error) {
+	dir, err := c.admitPurger(p)
+	if err != nil {
+		return reply, err
+	}
+	reply, err = p.Purges(c.Ctx, req)
+	reply.Dir = dir
+	return reply, err
+}
+
+// admitPurger checks that the caller may know about purges, and returns the path of c.Dir.
+func (c *Call) admitPurger(p Purger) (dir string, _ error) {
+	switch {
+	case !c.isAdministrator():
+		return "", hint.Add(errs.New(errs.AccessDenied, "only root may purge"), "%s", administratorHint)
+	case c.Root != ids.RootIno || p == nil:
+		return "", hint.Add(errs.New(errs.AccessDenied, "a mount that is confined to a directory may not purge"),
+			"run dfs purge on a node")
+	}
+	r, err := c.Reads.Latest(c.Ctx, ids.Namespace)
+	if err != nil {
+		return "", err
+	}
+	steps, err := namespace.Path(r, c.Root, c.Dir)
+	if err != nil {
+		return "", err
+	}
+	dir = "."
+	for _, step := range steps[1:] {
+		if step.Name == "" {
+			return "", errs.New(errs.NotFound, "the directory has been removed")
+		}
+		dir = path.Join(dir, step.Name)
+	}
+	return dir, nil
+}

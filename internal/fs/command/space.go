@@ -1,0 +1,158 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"os"
+
+	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/usage"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// findLiveDir returns the current namespace and the directory at a request's path. If the last
+// component is not a directory, it returns the one before, and that component.
+func (c *Call) findLiveDir(path string) (r index.Reader, dir ids.Ino, last string, err error) {
+	names, err := SplitPath(path)
+	if err == nil {
+		r, err = c.Reads.Latest(c.Ctx, ids.Namespace)
+	}
+	if err != nil {
+		return nil, 0, "", err
+	}
+	found, err := c.WalkLive(r, names)
+	switch depth := len(names); {
+	case err != nil:
+		return nil, 0, "", errs.New(errs.AccessDenied, "permission denied")
+	case len(found) > depth && found[depth].Type == namespace.Directory:
+		return r, found[depth].Ino, "", nil
+	case len(found) >= depth && found[depth-1].Type == namespace.Directory:
+		return r, found[depth-1].Ino, names[depth-1], nil
+	}
+	return nil, 0, "", errs.New(errs.NotFound, "no such directory")
+}
+
+// requireLiveDir is findLiveDir for a path that must be a directory.
+func (c *Call) requireLiveDir(path string) (index.Reader, ids.Ino, error) {
+	r, dir, last, err := c.findLiveDir(path)
+	if err != nil || last == "" {
+		return r, dir, err
+	}
+	if _, _, err := namespace.Lookup(r, dir, last); err != nil {
+		return nil, 0, errs.New(errs.NotFound, "no such directory")
+	}
+	return nil, 0, hint.Add(errs.New(errs.NotDirectory, "not a directory"), "name the directory that it is in")
+}
+
+// Usage serves mountcall.Usage.
+func Usage(c *Call, req mountcall.UsageRequest) (report usage.Report, err error) {
+	q, name := req.Query, ""
+	if q.Topic != usage.TopicQuotas {
+		err = c.Admit()
+	}
+	if err == nil && q.Topic == usage.TopicPreview {
+		err = c.ReadOnly
+	}
+	if err == nil && q.Topic == usage.TopicTree {
+		_, q.Dir, name, err = c.findLiveDir(req.Path)
+	} else if err == nil {
+		_, q.Dir, err = c.requireLiveDir(req.Path)
+	}
+	if err != nil {
+		return report, err
+	}
+	q.Root, q.Base, q.Name = c.Root, c.Dir, []byte(name)
+	q.Caller = usage.Caller{
+		Identified: c.Creds.Identified, UID: c.UID, Groups: c.Creds.Groups,
+		Override: c.Creds.Override && !c.Creds.Nested,
+	}
+	if q.Topic != usage.TopicQuotas && !c.Store.Local() { // the node that answers waits for all groups
+		var subs []ids.Subgroup
+		for _, group := range vfs.ByGroup(c.Store, vfs.DataShards(c.Store)) {
+			subs = append(subs, group[0])
+			vfs.NoteRead(c.Ctx, group[0])
+		}
+		if _, err := c.Reads.CatchUp(c.Ctx, subs); err != nil { // from now on, the Store notices their outages
+			return report, err
+		}
+	}
+	if report, err = c.Store.Usage(c.Ctx, q); q.Topic == usage.TopicPreview {
+		err = explainKeep(q.Op(), err)
+	}
+	return report, err
+}
+
+// A Writer submits the operations of a mount.
+type Writer interface {
+	// Do submits an operation and waits for it. It fails if the operation does.
+	Do(ctx context.Context, sub ids.Subgroup, op []byte) (vfs.Result, error)
+	// Sync waits until the operations on subs are durable.
+	Sync(ctx context.Context, subs ...ids.Subgroup) error
+}
+
+// configure applies an operation to the namespace and waits until it is durable.
+func configure(c *Call, w Writer, op namespace.Op) error {
+	if _, err := w.Do(c.Ctx, ids.Namespace, op.Encode()); err != nil {
+		return err
+	}
+	return w.Sync(c.Ctx, ids.Namespace)
+}
+
+// SetKeep serves mountcall.SetKeep.
+func SetKeep(c *Call, w Writer, req mountcall.SetKeepRequest) (none struct{}, _ error) {
+	_, dir, err := c.requireLiveDir(req.Path)
+	if err := cmp.Or(c.Admit(), c.ReadOnly, err); err != nil {
+		return none, err
+	}
+	op := namespace.SetKeep{Dir: dir, UID: c.UID, Keep: req.Keep, Remove: req.Remove}
+	return none, explainKeep(op, configure(c, w, op))
+}
+
+// explainKeep describes the refusal of an operation.
+func explainKeep(op namespace.SetKeep, err error) error {
+	switch kind := errs.KindOf(err); {
+	case kind == errs.NotPermitted:
+		return hint.Add(errs.New(kind, "only root or the owner may change the retention of a directory, "+
+			"and only root what root has set"), "see what is set: dfs retention")
+	case kind == errs.NotFound && op.Remove:
+		return hint.Add(errs.New(kind, "the directory has no retention of its own"), "see which have: dfs retention")
+	}
+	return err
+}
+
+// SetQuota serves mountcall.SetQuota.
+func SetQuota(c *Call, w Writer, req mountcall.SetQuotaRequest) (none struct{}, _ error) {
+	r, dir, err := c.requireLiveDir(req.Path)
+	if err := cmp.Or(c.ReadOnly, err); err != nil {
+		return none, err
+	}
+	// The files below a quota do not count for the one around it, so any quota can lift another.
+	if !c.isAdministrator() && (c.UID == 0 || int(c.UID) != os.Geteuid()) {
+		return none, hint.Add(errs.New(errs.NotPermitted, "only root may change quotas"), "%s", administratorHint)
+	}
+	if c.Root != ids.RootIno {
+		return none, hint.Add(errs.New(errs.NotPermitted, "a mount of a subdirectory cannot change quotas"),
+			"use a mount of the whole filesystem")
+	}
+	op := namespace.SetQuota{Dir: dir}
+	inode, _ := namespace.Stat(r, dir)
+	old, _ := namespace.GetQuota(r, inode.Quota)
+	if old.Dir != dir {
+		if req.Remove {
+			return none, hint.Add(errs.New(errs.NotFound, "the directory has no quota"), "see which have: dfs quota")
+		}
+		old = namespace.Quota{}
+	}
+	if !req.Remove {
+		op.Bytes, op.Files = *cmp.Or(req.Bytes, &old.Bytes), *cmp.Or(req.Files, &old.Files)
+		if op.History = *cmp.Or(req.History, &old.History); op.Limits == (namespace.Limits{}) {
+			return none, errs.New(errs.Invalid, "that is no limit")
+		}
+	}
+	return none, configure(c, w, op)
+}

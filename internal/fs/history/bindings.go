@@ -1,0 +1,100 @@
+package history
+
+import (
+	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+	"dfs/namespace"
+)
+
+// historicalDir returns the counterpart, in the historical state r, of the live directory at the
+// end of path: the same inode if it existed, otherwise the directory that had its name (HI4).
+func historicalDir(r index.Reader, path []namespace.PathStep) (ids.Ino, error) {
+	last := path[len(path)-1]
+	if _, err := namespace.Stat(r, last.Ino); err == nil || len(path) == 1 {
+		return last.Ino, err
+	}
+	if last.Born <= index.TimestampOf(r) {
+		return 0, errs.New(errs.Stale, "its history was thinned: see dfs retention")
+	}
+	parent, err := historicalDir(r, path[:len(path)-1])
+	if err != nil {
+		return 0, err
+	}
+	if ino, t, err := namespace.Lookup(r, parent, last.Name); err == nil && t == namespace.Directory {
+		return ino, nil
+	}
+	return 0, errs.NotFound
+}
+
+// Lineage returns the directory at the end of a live path, and those that had that path before it was
+// created (HI4). The intervals are disjoint, newest first.
+func (h *History) Lineage(retained retention.Retained, path []namespace.PathStep) []Binding {
+	last := path[len(path)-1]
+	all := []Binding{{Ino: last.Ino, Type: namespace.Directory, Since: last.Born, Until: hlc.Latest}}
+	if len(path) == 1 {
+		return all
+	}
+	for _, t := range h.BindingsIn(retained, h.Lineage(retained, path[:len(path)-1]), last.Name) {
+		if t, ok := t.within(retained, 0, last.Born); ok && t.Type == namespace.Directory {
+			all = append(all, t)
+		}
+	}
+	return all
+}
+
+// BindingsIn returns the bindings of a name in the directories of a lineage, newest first.
+func (h *History) BindingsIn(retained retention.Retained, dirs []Binding, name string) []Binding {
+	var all []Binding
+	for _, dir := range dirs {
+		for _, t := range h.Bindings(retained, dir.Ino, name) {
+			if t, ok := t.within(retained, dir.Since, dir.Until); ok {
+				all = append(all, t)
+			}
+		}
+	}
+	return all
+}
+
+// within clips t to [since, until) and reports whether a retained timestamp is left.
+func (t Binding) within(retained retention.Retained, since, until hlc.Timestamp) (Binding, bool) {
+	last, ok := retained.Resolve(min(t.Until, until) - 1)
+	t.Since, t.Until = max(t.Since, since), last+1
+	return t, ok && t.Since < t.Until
+}
+
+// Binding is an interval [Since, Until) in which a name in Dir referred to one inode.
+type Binding struct {
+	Dir, Ino     ids.Ino
+	Type         namespace.Type
+	Since, Until hlc.Timestamp
+}
+
+// Bindings returns the bindings of a name at retained timestamps, newest first. Each ends just
+// after its last retained timestamp.
+func (h *History) Bindings(retained retention.Retained, dir ids.Ino, name string) []Binding {
+	var all []Binding
+	until := hlc.Latest
+	key := namespace.DirentKey(dir, name)
+	h.store.History(ids.Namespace, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+		if !deleted && retained.Any(since, until) {
+			ino, typ, err := namespace.DecodeDirent(value)
+			t := Binding{Dir: dir, Ino: ino, Type: typ, Since: since, Until: until}
+			if t, ok := t.within(t.Readable(h.store, retained), since, until); ok && err == nil {
+				all = append(all, t)
+			}
+		}
+		until = since
+		return true
+	})
+	return all
+}
+
+// Readable narrows the retained timestamps to those at which history budgets have left a binding
+// readable.
+func (t Binding) Readable(store vfs.Replica, retained retention.Retained) retention.Retained {
+	return namespace.RetainedForEntry(store.Applied(ids.Namespace), retained, t.Dir, t.Ino, t.Until)
+}

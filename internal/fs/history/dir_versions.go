@@ -1,0 +1,160 @@
+package history
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+	"dfs/namespace"
+)
+
+// dirVersionGap separates the versions of a directory: changes in quicker succession count as one.
+const dirVersionGap = hlc.Timestamp(time.Second)
+
+// treeChanges holds the timestamps of the retained changes below a directory, each with a number
+// that is negative if the change only removed a name.
+type treeChanges map[hlc.Timestamp]int
+
+// changesBelow returns the changes to a directory and to everything below it during t. It takes
+// time proportional to the history of the subtree, and ends early if the caller is killed.
+func (h *History) changesBelow(
+	ctx context.Context, retained retention.Retained, t Binding,
+) (changes treeChanges, err error) {
+	err = vfs.WaitKillable(ctx, func(ctx context.Context) error {
+		changes = treeChanges{t.Since: 0}
+		return h.collectChanges(ctx, retained, t, changes)
+	})
+	return changes, err
+}
+
+func (h *History) collectChanges(
+	ctx context.Context, retained retention.Retained, t Binding, changes treeChanges,
+) error {
+	readable := t.Readable(h.store, retained)
+	// rows adds the rows of a key that a retained timestamp sees, except for updates of the atime.
+	rows := func(sub ids.Subgroup, key []byte, ctime func(value []byte) int64) {
+		until := t.Until
+		h.store.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+			if !deleted && readable.Any(since, until) {
+				changes[max(t.Since, min(since, hlc.Timestamp(ctime(value))))] += 0
+			}
+			until = min(until, since)
+			return since > t.Since
+		})
+	}
+	rows(ids.Namespace, namespace.InodeKey(t.Ino), func(value []byte) int64 {
+		inode, _ := namespace.DecodeInode(value)
+		return inode.Ctime
+	})
+	if t.Type == namespace.Regular {
+		if _, err := h.reads.Latest(ctx, h.store.DataShard(t.Ino)); err != nil {
+			return err
+		}
+		rows(h.store.DataShard(t.Ino), contents.AttrKey(t.Ino), func(value []byte) int64 {
+			a, _ := contents.DecodeAttr(value)
+			return a.Ctime
+		})
+	}
+	if t.Type != namespace.Directory {
+		return ctx.Err()
+	}
+	dirs := []Binding{t}
+	for name := range h.allNames(dirs, "") {
+		for _, child := range h.BindingsIn(retained, dirs, name) {
+			changes[child.Since] += 2 // a rename that replaces a file is no removal
+			if child.Until < t.Until && child.Until > retained.From {
+				changes[child.Until]--
+			}
+			if err := h.collectChanges(ctx, retained, child, changes); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// versions returns the timestamps of a directory's versions, newest first (HI1). A version is a
+// state that lasted for dirVersionGap, or the last state before a burst of removals. Where
+// retention has thinned history, it is each state visible at a retained timestamp. until is when
+// the directory lost its name.
+func (c treeChanges) versions(retained retention.Retained, until hlc.Timestamp) (found []hlc.Timestamp) {
+	times := slices.Sorted(maps.Keys(c))
+	var lastRemoval hlc.Timestamp
+	for i, at := range times {
+		next, removes := until, true
+		if i+1 < len(times) {
+			next, removes = times[i+1], c[times[i+1]] < 0
+		}
+		if c[at] < 0 {
+			lastRemoval = at
+		}
+		// The last state counts too, unless it is what rm -r left over.
+		final := next == until && c[at] >= 0
+		stable := next-at >= dirVersionGap
+		beforeRemovals := removes && next-lastRemoval >= dirVersionGap
+		if retained.Any(at, next) && (at <= retained.From || stable || beforeRemovals || final) {
+			found = append(found, at)
+		}
+	}
+	slices.Reverse(found)
+	return found
+}
+
+// beforeRemoval returns the last timestamp before the burst of removals, such as rm -r, with which
+// a directory lost its name at until. If the directory had been empty for a while, it is the burst
+// that emptied it.
+func (c treeChanges) beforeRemoval(until hlc.Timestamp) hlc.Timestamp {
+	first := until
+	for _, at := range slices.Backward(slices.Sorted(maps.Keys(c))) {
+		if at < first && (c[at] >= 0 || first-at >= dirVersionGap && first < until) {
+			break
+		}
+		first = min(first, at)
+	}
+	return first - 1
+}
+
+// slowRemovalGap is the longest pause between removals that may be one action, as during a failover
+// or with rm -i.
+const slowRemovalGap = hlc.Timestamp(time.Minute)
+
+// beforeSlowRemoval returns the last timestamp before the removals that led up to the timestamp
+// last, with no new name in between. It returns last if there are none.
+func (c treeChanges) beforeSlowRemoval(last hlc.Timestamp) hlc.Timestamp {
+	for _, at := range slices.Backward(slices.Sorted(maps.Keys(c))) {
+		switch {
+		case at > last:
+		case c[at] > 0 || last-at >= slowRemovalGap:
+			return last
+		case c[at] < 0:
+			last = at - 1
+		}
+	}
+	return last
+}
+
+// BeforeRemoval returns the last retained timestamp at which a removed directory was still full: that
+// before the burst of removals that emptied it. If slower removals led up to those, fuller is the
+// timestamp before them, and otherwise 0.
+func (h *History) BeforeRemoval(
+	ctx context.Context, retained retention.Retained, dir Binding,
+) (at, fuller hlc.Timestamp, _ error) {
+	changes, err := h.changesBelow(ctx, retained, dir)
+	if err != nil {
+		return 0, 0, err
+	}
+	at = dir.Until - 1
+	if full, ok := retained.Resolve(changes.beforeRemoval(dir.Until)); ok && full >= dir.Since {
+		at = full
+	}
+	if full, ok := retained.Resolve(changes.beforeSlowRemoval(at)); ok && full >= dir.Since && full < at {
+		fuller = full
+	}
+	return at, fuller, nil
+}

@@ -1,0 +1,82 @@
+package history
+
+import (
+	"context"
+
+	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// Present returns a timestamp that follows every completed operation on the namespace.
+func (h *History) Present(ctx context.Context) (hlc.Timestamp, error) {
+	r, err := h.reads.Latest(ctx, ids.Namespace)
+	if err != nil {
+		return 0, err
+	}
+	now := h.store.Physical()
+	if at := index.TimestampOf(r); at != hlc.Latest {
+		now = max(now, at)
+	}
+	return now, nil
+}
+
+// Earliest returns the first retained timestamp at which the root of the mount existed.
+func (h *History) Earliest() hlc.Timestamp {
+	root, _ := namespace.Stat(h.store.Applied(ids.Namespace), h.root)
+	return h.store.Retained().First(hlc.Timestamp(root.Btime))
+}
+
+// ParseTime returns the timestamp that follows "@t=" in a name, whether or not it is retained.
+func (h *History) ParseTime(ctx context.Context, text string, now hlc.Timestamp) (hlc.Timestamp, error) {
+	if at, err := h.snapshotTime(ctx, text); text != "" && vfs.KindOf(err) != errs.NotFound {
+		return at, err
+	}
+	if text == "" || text == "now" {
+		return now, nil
+	}
+	spec, err := parseSpec(text, h.zone)
+	if p, _, _ := parseTimeTravelName(timePrefix+text, h.zone); p.anchored {
+		return p.spec.At, nil
+	}
+	switch {
+	case err != nil:
+		return 0, hint.Add(errs.New(errs.Invalid, "%q is neither a snapshot nor a time: it %v", text, err), specForms)
+	case spec.Version != 0:
+		return h.store.TimeOf(spec.Version)
+	}
+	return h.timestampOf(spec, text)
+}
+
+// CheckMoment fails with errs.Future, errs.BeforeBeginning or errs.IO unless the mount can show a
+// timestamp. Call it again after reading, because garbage collection may have run meanwhile.
+func (h *History) CheckMoment(ctx context.Context, at hlc.Timestamp) error {
+	now, err := h.Present(ctx)
+	if err != nil {
+		return err
+	}
+	if at > now { // a node with a faster clock may have stamped it
+		if _, err := h.reads.AsOf(ctx, ids.Namespace, at); vfs.KindOf(err) == errs.Future {
+			return hint.Add(errs.New(errs.Future, "%v is in the future", at), "it is now %v", now)
+		}
+	}
+	retained, earliest := h.store.Retained(), h.Earliest()
+	if at < earliest {
+		return hint.Add(errs.New(errs.BeforeBeginning, "%v is not retained: history begins later", at),
+			"the nearest retained moment is %v", earliest)
+	}
+	if retained.Has(at) {
+		return h.CheckNotMissed(at)
+	}
+	nearest, _ := retained.Resolve(at)
+	other := retained.First(at)
+	if other-at < at-nearest {
+		nearest, other = other, nearest
+	}
+	return hint.Add(errs.New(errs.BeforeBeginning, "%v is no longer retained", at),
+		"the nearest retained moment is %v, and on the other side %v", nearest, other)
+}

@@ -1,0 +1,125 @@
+package history
+
+import (
+	"hash/fnv"
+	"strings"
+	"unique"
+
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// Kind distinguishes live, historical and virtual nodes.
+type Kind uint8
+
+// The kinds of nodes. Those after Historical are virtual: they have no inode of their own.
+const (
+	Live         Kind = iota // an inode in the current state
+	Historical               // an inode at a timestamp
+	HistoryDir               // DIR/@history
+	VersionDir               // DIR/@history/NAME
+	SnapshotsDir             // @snapshots in the root
+	Anchor                   // a symbolic link from a relative time to its anchorName
+)
+
+// A Node is what a path in a mount refers to. Lookups of the same thing return equal nodes.
+type Node struct {
+	Kind   Kind
+	Ino    ids.Ino             // for a virtual node, its live directory
+	At     hlc.Timestamp       // Historical only
+	Tree   unique.Handle[Tree] // Historical only
+	Parent ids.Ino             // Historical: its directory at that time; 0 for the root
+	// Name is the name in Parent for Historical ("" for DIR/@t=T), NAME for VersionDir, and
+	// the link target for Anchor.
+	Name string
+}
+
+// inoBit is set in the st_ino of every node that is not live.
+const inoBit = 1 << 63
+
+// Tree records how a historical tree was entered. Each route gets its own nodes: the
+// kernel allows one path per directory, and would otherwise move a working directory from route to
+// route.
+type Tree struct {
+	LiveDir ids.Ino // the live directory in which Route starts
+	// Route is the path from LiveDir to Top: "@t=T", "NAME@t=T", "@history/NAME/T" or
+	// "@snapshots/NAME".
+	Route    string
+	Top      ids.Ino
+	Snapshot string // the snapshot that Route names, if any
+}
+
+func (t Tree) inSnapshots() bool { return strings.HasPrefix(t.Route, snapshotsName+"/") }
+
+// node returns the tree's top, which was called name in the directory parent.
+func (t Tree) node(at hlc.Timestamp, parent ids.Ino, name string) Node {
+	return Node{Kind: Historical, Ino: t.Top, At: at, Tree: unique.Make(t), Parent: parent, Name: name}
+}
+
+// Child returns an entry of a historical directory.
+func (k Node) Child(name string, ino ids.Ino) Node {
+	k.Ino, k.Parent, k.Name = ino, k.Ino, name
+	return k
+}
+
+// IsSnapshotDir reports whether n is @snapshots/NAME itself.
+func (n Node) IsSnapshotDir() bool {
+	return n.Kind == Historical && n.Parent == 0 && n.Tree.Value().inSnapshots()
+}
+
+// InoOf returns the st_ino of a node.
+func (h *History) InoOf(key Node) uint64 {
+	switch key.Kind {
+	case Live:
+		return uint64(key.Ino)
+	case Historical:
+		return h.historicalInoOf(key)
+	}
+	return virtualIno(key)
+}
+
+// LockNumber returns the number under which a node is locked. A gateway cannot tell to which file a
+// hash belongs, so mounts of a subdirectory keep to their own range.
+func (h *History) LockNumber(key Node) uint64 {
+	if key.Kind == Live || h.root == ids.RootIno {
+		return h.InoOf(key)
+	}
+	return uint64(namespace.ConfinedLock(h.root, ids.Ino(h.InoOf(key))))
+}
+
+// virtualIno returns the st_ino of a virtual node.
+func virtualIno(key Node) uint64 {
+	h := fnv.New64a()
+	h.Write([]byte{byte(key.Kind)})
+	h.Write([]byte(key.Name))
+	return mix(mix(uint64(key.Ino))^h.Sum64()) | inoBit
+}
+
+// historicalInoOf returns the st_ino of a historical node (HI5). In a snapshot it derives from the
+// name, so that backup tools recognize files in tonight's "backup" from last night's. A tree that
+// is still in use when another snapshot takes its name reverts to numbers derived from its
+// timestamp.
+func (h *History) historicalInoOf(key Node) uint64 {
+	if name := key.Tree.Value().Snapshot; name != "" {
+		if at, err := namespace.FindSnapshot(h.store.Applied(ids.Namespace), name); err != nil || at == key.At {
+			hash := fnv.New64a()
+			hash.Write([]byte(name))
+			return historicalIno(key.Ino, hash.Sum64())
+		}
+	}
+	return historicalIno(key.Ino, uint64(key.At))
+}
+
+// historicalIno derives a historical st_ino. It is the same on every node and across restarts, and
+// never that of a live inode. The mixing function is that of splitmix64.
+func historicalIno(ino ids.Ino, salt uint64) uint64 {
+	return mix(mix(uint64(ino))^salt) | inoBit
+}
+
+func mix(x uint64) uint64 {
+	x += 0x9e3779b97f4a7c15
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return x ^ x>>31
+}

@@ -1,0 +1,101 @@
+package vfstest
+
+import (
+	"path"
+	"strconv"
+	"strings"
+	"testing"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// Run changes files as another mount would, and returns a timestamp that shows the result. The
+// commands of the script are separated by semicolons, and their paths start at the root:
+//
+//	mkdir PATH | write PATH TEXT | symlink PATH TARGET | ln FROM TO | mv FROM TO | rm PATH
+//	chmod PATH OCTAL | chown PATH UID
+//
+// write creates the file if necessary, and replaces its contents in one write run. New inodes belong to
+// root, and have the modes 0755 and 0644.
+func (s *Store) Run(t testing.TB, script string) hlc.Timestamp {
+	t.Helper()
+	for command := range strings.SplitSeq(script, ";") {
+		args := append(strings.Fields(command), "")
+		s.run(t, args[0], args[1], args[2])
+	}
+	return s.Mark()
+}
+
+func (s *Store) run(t testing.TB, verb, target, arg string) {
+	t.Helper()
+	do := func(op namespace.Op) vfs.Result { return s.Must(ids.Namespace, op.Encode()) }
+	number := func(base int) uint32 {
+		n, err := strconv.ParseUint(arg, base, 32)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return uint32(n)
+	}
+	dir, name := s.InoAt(t, path.Dir(target)), path.Base(target)
+	ino, typ, _ := namespace.Lookup(s.Index.At(ids.Namespace, hlc.Latest), dir, name)
+	switch verb {
+	case "mkdir":
+		do(namespace.Create{Parent: dir, Name: name, Mode: namespace.Directory.Mode() | 0o755})
+	case "symlink":
+		do(namespace.Create{Parent: dir, Name: name, Mode: namespace.Symlink.Mode(), Target: arg})
+	case "write":
+		if ino == 0 {
+			do(namespace.Create{Parent: dir, Name: name, Mode: namespace.Regular.Mode() | 0o644})
+			ino = s.InoAt(t, target)
+		}
+		s.Must(s.DataShard(ino), contents.Begin(contents.Write{Ino: ino}.Encode()), []byte(arg))
+		s.Must(s.DataShard(ino), contents.Truncate{Ino: ino, Size: int64(len(arg))}.Encode())
+	case "ln":
+		do(namespace.Link{Ino: ino, Parent: s.InoAt(t, path.Dir(arg)), Name: path.Base(arg)})
+	case "mv":
+		do(namespace.Rename{OldParent: dir, OldName: name, NewParent: s.InoAt(t, path.Dir(arg)), NewName: path.Base(arg)})
+	case "rm":
+		if typ == namespace.Directory {
+			do(namespace.Rmdir{Parent: dir, Name: name})
+		} else {
+			do(namespace.Unlink{Parent: dir, Name: name})
+		}
+	case "chmod":
+		do(namespace.SetAttr{Ino: ino, Valid: namespace.AttrMode, Mode: number(8)})
+	case "chown":
+		do(namespace.SetAttr{Ino: ino, Valid: namespace.AttrUID, UID: number(10)})
+	default:
+		t.Fatalf("unknown command %q", verb)
+	}
+}
+
+// Users is a vfs.Threads in which the number of a thread is its user ID, and no thread gets a signal.
+type Users struct{}
+
+// Killed implements vfs.Threads.
+func (Users) Killed(uint32) bool { return false }
+
+// AskedToStop implements vfs.Threads.
+func (Users) AskedToStop(uint32) bool { return false }
+
+// UID implements vfs.Threads.
+func (Users) UID(thread uint32) uint32 { return thread }
+
+// Credentials implements vfs.Threads. User 0 has all capabilities.
+func (Users) Credentials(thread uint32) vfs.Credentials {
+	c := vfs.Credentials{Identified: true, UID: thread, Groups: []uint32{thread}}
+	if thread == 0 {
+		c.Caps, c.Override = 1<<64-1, true
+	}
+	return c
+}
+
+// Caller returns the context of a request by a user.
+func (s *Store) Caller(t testing.TB, uid uint32) *vfs.Caller {
+	callers := &vfs.Callers{Store: s, Threads: Users{}}
+	return callers.New(t.Context(), t.Context().Done(), vfs.Origin{Thread: uid, UID: uid})
+}
