@@ -35,12 +35,13 @@ type dialer struct {
 	key       ed25519.PrivateKey
 	clock     *clock.Clock
 	hello     clientlink.Hello // the fields that all connections share
+	open      func(ctx context.Context, address string) (net.Conn, error)
 }
 
 func newDialer(s state, key ed25519.PrivateKey, mount string, clock *clock.Clock) dialer {
 	host, _ := os.Hostname()
 	name := strings.Join(strings.FieldsFunc(host+":"+mount, unicode.IsControl), "?")
-	return dialer{authority: s.Authority, key: key, clock: clock, hello: clientlink.Hello{
+	return dialer{authority: s.Authority, key: key, clock: clock, open: tcp.Dial, hello: clientlink.Hello{
 		Format: clientlink.Format, Cluster: s.Cluster, Key: key.Public().(ed25519.PublicKey), Client: s.Client,
 		Incarnation: s.Incarnation, Name: strings.ToValidUTF8(name[:min(len(name), clientlink.MaxName)], ""),
 	}}
@@ -94,7 +95,7 @@ func (d *dialer) dial(ctx context.Context, address string, action clientlink.Act
 func (d *dialer) connect(ctx context.Context, address string) (_ net.Conn, node ids.NodeID, err error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	nc, err := tcp.Dial(ctx, address)
+	nc, err := d.open(ctx, address)
 	if err != nil || d.authority == (identity.Fingerprint{}) {
 		return nc, 0, err
 	}

@@ -50,7 +50,9 @@ func (s *session) tryAttach() bool {
 	if home != 0 {
 		_, err := clientlink.Attach.Call(s.ctx, s.to(home), rpc.None{})
 		s.mu.Lock()
-		s.problem = err
+		if s.home == home { // otherwise it has been lost already, and keepHome will try again
+			s.problem = err
+		}
 		s.mu.Unlock()
 		if err == nil {
 			s.log.Info("attached to another home", "home", home)

@@ -79,7 +79,9 @@ func (c *Config) setValue(name, value string) (known bool, err error) {
 		_, _, err = net.SplitHostPort(value)
 		c.Addresses = append(c.Addresses, value)
 	case "timeout":
-		c.Timeout, err = time.ParseDuration(value)
+		if c.Timeout, err = time.ParseDuration(value); c.Timeout < 0 {
+			err = errs.New(errs.Invalid, "it must not be negative")
+		}
 	case "consistency":
 		c.Consistency = value
 	case "history":

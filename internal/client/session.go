@@ -159,13 +159,13 @@ func (s *session) addressesOf(node ids.NodeID) (all []string) {
 
 // connect tries once to connect to a node. A refusal of the mount ends the session (CM3).
 func (s *session) connect(node ids.NodeID) *greeting {
+	d := s.dialer
+	d.hello.To = node
 	for _, address := range s.addressesOf(node) {
-		g, err := s.dialer.dial(s.ctx, address, clientlink.Link)
+		g, err := d.dial(s.ctx, address, clientlink.Link)
 		switch {
 		case err != nil:
 			s.endIfRefused(err)
-		case g.Node != node:
-			err = errs.New(errs.Unavailable, "node %d answers at the address of node %d", g.Node, node)
 		case g.skew == nil:
 			return g
 		default:

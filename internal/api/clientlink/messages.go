@@ -51,6 +51,9 @@ type Hello struct {
 	Format  int
 	Action  Action
 	Cluster string
+	// To is the node that the client wants, or 0 for any. Another node must refuse, or the connection
+	// would replace the one that the client has to it.
+	To ids.NodeID
 	// Key identifies the client on a plain connection. With TLS, the handshake does.
 	Key    ed25519.PublicKey
 	Token  string

@@ -102,6 +102,8 @@ func (s *Server) admit(ctx context.Context, c *conn) (none clientlink.Welcome, e
 			s.cfg.Self, s.cfg.Cluster, h.Cluster)
 	case s.cfg.Backend.View().Recovering:
 		err = errs.New(errs.Unavailable, "node %d is finishing a recovery", s.cfg.Self)
+	case h.To != 0 && h.To != s.cfg.Self:
+		err = errs.New(errs.Unavailable, "node %d answers at the address of node %d", s.cfg.Self, h.To)
 	case h.Action == clientlink.Enroll:
 		if r, err = s.enroll(ctx, h); err == nil {
 			s.cfg.Logger.Info("admitted a client", "client", r.ID.ClientNumber(), "name", h.Name, "from", c.address)

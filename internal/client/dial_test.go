@@ -1,0 +1,121 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"dfs/internal/api/clientlink"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+)
+
+// mountAny starts an incarnation at any node within limit, and hangs up.
+func (w *world) mountAny(d dialer, limit time.Duration, preferred ...string) (*greeting, error) {
+	ctx, cancel := context.WithTimeout(w.Context(), limit)
+	defer cancel()
+	g, err := d.dialAny(ctx, preferred, w.addresses(), clientlink.Mount, func(error) {})
+	if err == nil {
+		g.nc.Close()
+	}
+	return g, err
+}
+
+func TestDialOrder(t *testing.T) {
+	simulate(t, 3, func(w *world) {
+		d := w.enroll(everything)
+		for _, n := range w.nodes {
+			if g, err := w.mountAny(d, time.Second, n.address); err != nil || g.Node != n.id {
+				w.Errorf("preferring node %d: %+v, %v", n.id, g, err)
+			}
+		}
+		homes := map[ids.NodeID]bool{}
+		for range 100 {
+			g, err := w.mountAny(d, time.Second)
+			w.must(err)
+			homes[g.Node] = true
+		}
+		if len(homes) != len(w.nodes) {
+			w.Errorf("without a preference, the mounts went only to %v", homes)
+		}
+		w.nodes[0].set(down)
+		w.nodes[1].set(silent)
+		if g, err := w.mountAny(d, time.Minute, w.addresses()[:2]...); err != nil || g.Node != 3 {
+			w.Errorf("with two nodes unreachable: %+v, %v", g, err)
+		}
+	})
+}
+
+// When the time is up, the error says why each node has failed, and not that the time is up.
+func TestDialWithoutNodes(t *testing.T) {
+	simulate(t, 2, func(w *world) {
+		d := w.enroll(everything)
+		d.hello.Cluster = "other" // a node of another cluster has taken over the address
+		w.nodes[0].set(down)
+		_, err := w.mountAny(d, time.Minute)
+		for _, want := range []string{"node1:1: connection refused", `node 2 belongs to cluster "test"`} {
+			if !errors.Is(err, errs.Unavailable) || !strings.Contains(err.Error(), want) || hint.Of(err) == "" {
+				w.Errorf("got %v, want %q", err, want)
+			}
+		}
+		ctx, cancel := context.WithCancel(w.Context())
+		if _, err = d.dialAny(ctx, nil, w.addresses(), clientlink.Mount, func(error) { cancel() }); err != ctx.Err() {
+			w.Errorf("after an interrupt: %v", err)
+		}
+	})
+}
+
+func TestRefusalIsFinal(t *testing.T) {
+	simulate(t, 2, func(w *world) {
+		d := w.enroll(everything)
+		d.hello.Client++
+		_, err := w.mountAny(d, time.Minute)
+		if dials := w.nodes[0].dials.Load() + w.nodes[1].dials.Load(); !errors.Is(err, errs.AccessDenied) || dials != 1 {
+			w.Errorf("an unknown client: %v after %d attempts", err, dials)
+		}
+	})
+}
+
+// A mount whose Welcome is lost does not take its own first attempt for another mount.
+func TestLostWelcome(t *testing.T) {
+	simulate(t, 2, func(w *world) {
+		d := w.enroll(everything)
+		w.nodes[0].set(deafened)
+		if g, err := w.mountAny(d, time.Minute, w.nodes[0].address); err != nil || g.Node != 2 || g.Incarnation != 1 {
+			w.Errorf("got %+v, %v", g, err)
+		}
+	})
+}
+
+// A copy of the credentials cannot end a live mount, but replaces a dead one.
+func TestCopyOfCredentials(t *testing.T) {
+	simulate(t, 1, func(w *world) {
+		d := w.enroll(everything)
+		m := w.mount(d)
+		d.hello.Directory, d.hello.Nonce = "a copy", "another mount"
+		if _, err := w.mountAny(d, time.Hour); !errors.Is(err, errs.Busy) || !errors.As(err, new(refusal)) {
+			w.Errorf("beside a live mount: %v", err)
+		}
+		w.expectHome(m, 1)
+		m.close()
+		if g, err := w.mountAny(d, time.Hour); err != nil || g.Incarnation != 2 {
+			w.Errorf("after its death: %+v, %v", g, err)
+		}
+	})
+}
+
+// The name is only for display, so no mount point keeps a client from mounting.
+func TestAnyMountPointHasAName(t *testing.T) {
+	simulate(t, 1, func(w *world) {
+		d := w.enroll(everything)
+		for _, path := range []string{"/a\nb", "/\xff", "/" + strings.Repeat("é", 300), "/x" + strings.Repeat("é", 300), "/\xc2\xff\x85"} {
+			d.hello.Name = newDialer(state{}, d.key, path, d.clock).hello.Name
+			if _, err := w.mountAny(d, time.Second); err != nil {
+				w.Errorf("%q: %v", path, err)
+			}
+		}
+	})
+}
