@@ -87,7 +87,14 @@ func TestConfinedClients(t *testing.T) {
 		kept = append(kept, open(fmt.Sprint("unlinked", i), os.O_CREATE), open(fmt.Sprint("renamed", i), os.O_CREATE),
 			open("", unix.O_TMPFILE))
 	}
+	kept = append(kept, open("relinked", os.O_CREATE))
 	evicted := open("evicted", os.O_CREATE)
+	run(t, c.path(1, "home"), "sh", "-ec", `mkdir a b; ln relinked a/link; rm relinked
+		echo x > ../outside/secret; ln ../outside/secret a/first; mv a/first b/second; mv ../outside/secret ../outside/hidden`)
+	log := run(t, home, binary, "log", "b/second")
+	if !strings.Contains(log, "a/first") || strings.Contains(log, "secret") || strings.Contains(log, "hidden") {
+		t.Errorf("the log of a file with a link outside:\n%s", log)
+	}
 	run(t, c.path(1, "home"), "sh", "-ec", "rm unlinked*; mkdir new; mv renamed* new; mv evicted ../outside")
 	st, err := control.GetStatus(t.Context(), data)
 	if err != nil {

@@ -135,7 +135,7 @@ var engine = []mutant{
 	one("retention trusts timestamps that ran ahead", "./namespace TestRandomPrograms", "namespace/retention.go",
 		"min(o.Now, hlc.Timestamp(c.now))", "hlc.Timestamp(c.now)"),
 	one("historical reads do not recheck retention", "./fusefs TestExpiredTimestamp", "internal/fs/history/retained.go",
-		"n.Kind == Historical && !h.Pins.has(n.At, n.Ino)", "false"),
+		"!h.Pins.has(n.At, n.Ino)", "false"),
 	one("garbage collection ignores pins", simulation, "shards/gc.go",
 		"return n.collector.pins()", "return nil"),
 	one("the kernel caches time travel names", "./fusefs TestExpiredTimestamp", "fusefs/history.go",

@@ -17,17 +17,19 @@
 // a space may replace the T), Unix seconds with a fraction, a span before now (-90s, -10m, -2h,
 // -3d, -1w, -1h30m), v=VIEW.SEQ, or a snapshot name. In spans, a day is 24 hours. For one process a
 // name keeps resolving to the same timestamp for a tenth of the span, and at least two seconds, so
-// that a tree walk sees a consistent state. A name that cannot be resolved yields ENOENT, and the
-// reason is logged. No entry may be named @history or @snapshots, or start with @t= or @v=.
+// that a tree walk sees a consistent state. No entry may be named @history or @snapshots, or start
+// with @t= or @v=.
 //
 // Only some timestamps are retained (package retention). A name resolves to the last retained
 // timestamp at or before its time. Data of a discarded timestamp that applications still use is
 // pinned on this node if the Store is Local (Pins). Garbage collection runs concurrently, so
 // a reader calls CheckRetained after it has read.
 //
-// A Viewer authorizes each access to history against both the historical and the latest
-// permissions (rules.go). Historical inode numbers are hashes with the
-// top bit set, identical on every node. docs/history.md describes the behavior for users.
+// A Viewer authorizes each access to history against both the historical and the latest permissions
+// (rules.go). Historical inode numbers are hashes with the top bit set, identical on every node.
+// docs/history.md describes the behavior for users.
+//
+// # Versions
 //
 // A version in @history is the end of a write run: the writes through one handle up to a close.
 // When one run of a file ends, so do its other runs on that node, and on other nodes once the close

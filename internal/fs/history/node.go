@@ -69,46 +69,46 @@ func (n Node) IsSnapshotDir() bool {
 }
 
 // InoOf returns the st_ino of a node.
-func (h *History) InoOf(key Node) uint64 {
-	switch key.Kind {
+func (h *History) InoOf(n Node) uint64 {
+	switch n.Kind {
 	case Live:
-		return uint64(key.Ino)
+		return uint64(n.Ino)
 	case Historical:
-		return h.historicalInoOf(key)
+		return h.historicalInoOf(n)
 	}
-	return virtualIno(key)
+	return virtualIno(n)
 }
 
 // LockNumber returns the number under which a node is locked. A gateway cannot tell to which file a
 // hash belongs, so mounts of a subdirectory keep to their own range.
-func (h *History) LockNumber(key Node) uint64 {
-	if key.Kind == Live || h.root == ids.RootIno {
-		return h.InoOf(key)
+func (h *History) LockNumber(n Node) uint64 {
+	if n.Kind == Live || h.root == ids.RootIno {
+		return h.InoOf(n)
 	}
-	return uint64(namespace.ConfinedLock(h.root, ids.Ino(h.InoOf(key))))
+	return uint64(namespace.ConfinedLock(h.root, ids.Ino(h.InoOf(n))))
 }
 
 // virtualIno returns the st_ino of a virtual node.
-func virtualIno(key Node) uint64 {
+func virtualIno(n Node) uint64 {
 	h := fnv.New64a()
-	h.Write([]byte{byte(key.Kind)})
-	h.Write([]byte(key.Name))
-	return mix(mix(uint64(key.Ino))^h.Sum64()) | inoBit
+	h.Write([]byte{byte(n.Kind)})
+	h.Write([]byte(n.Name))
+	return mix(mix(uint64(n.Ino))^h.Sum64()) | inoBit
 }
 
 // historicalInoOf returns the st_ino of a historical node (HI5). In a snapshot it derives from the
 // name, so that backup tools recognize files in tonight's "backup" from last night's. A tree that
 // is still in use when another snapshot takes its name reverts to numbers derived from its
 // timestamp.
-func (h *History) historicalInoOf(key Node) uint64 {
-	if name := key.Tree.Value().Snapshot; name != "" {
-		if at, err := namespace.FindSnapshot(h.store.Applied(ids.Namespace), name); err != nil || at == key.At {
+func (h *History) historicalInoOf(n Node) uint64 {
+	if name := n.Tree.Value().Snapshot; name != "" {
+		if at, err := namespace.FindSnapshot(h.store.Applied(ids.Namespace), name); err != nil || at == n.At {
 			hash := fnv.New64a()
 			hash.Write([]byte(name))
-			return historicalIno(key.Ino, hash.Sum64())
+			return historicalIno(n.Ino, hash.Sum64())
 		}
 	}
-	return historicalIno(key.Ino, uint64(key.At))
+	return historicalIno(n.Ino, uint64(n.At))
 }
 
 // historicalIno derives a historical st_ino. It is the same on every node and across restarts, and

@@ -15,18 +15,18 @@ import (
 // CheckRetained returns errs.Stale if n's timestamp is no longer readable, and otherwise err. Call
 // it after reading, because concurrent garbage collection can make the result inconsistent.
 func (h *History) CheckRetained(ctx context.Context, n Node, err error) error {
-	if n.Kind == Historical && !h.store.Local() { // the replica that was read may know a newer policy
+	if n.Kind != Historical {
+		return err
+	}
+	if !h.store.Local() { // the replica that was read may know a newer policy
 		if err := h.awaitNamespace(ctx); err != nil {
 			return err
 		}
 	}
-	if n.Kind == Historical && !h.Pins.has(n.At, n.Ino) {
+	if !h.Pins.has(n.At, n.Ino) {
 		return ErrNotRetained(n.At)
 	}
-	if n.Kind == Historical {
-		return cmp.Or(h.reads.CheckThinned(n.Ino, n.At, namespace.Traversable), err)
-	}
-	return err
+	return cmp.Or(h.reads.CheckThinned(n.Ino, n.At, namespace.Traversable), err)
 }
 
 // CheckEntriesRetained is CheckRetained for results that depend on all entries of a directory: a

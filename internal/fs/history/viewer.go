@@ -158,20 +158,20 @@ func (h *History) ParentOf(r index.Reader, dir ids.Ino) (parent ids.Ino) {
 }
 
 // Authorize checks that the caller may reach a node and has a right on it; want may be 0.
-func (v *Viewer) Authorize(key Node, want namespace.Right) error {
-	if key.Kind == Live {
+func (v *Viewer) Authorize(n Node, want namespace.Right) error {
+	if n.Kind == Live {
 		return nil
 	}
-	if key.Kind != Historical {
+	if n.Kind != Historical {
 		return v.Admit()
 	}
-	t := key.Tree.Value()
-	parent := searchKey{dir: key.Parent, at: key.At}
+	t := n.Tree.Value()
+	parent := searchKey{dir: n.Parent, at: n.At}
 	checked := !t.inSnapshots() // there, the kernel sees the snapshot's owner in place of the root's
-	if checked && key.Ino != t.Top {
+	if checked && n.Ino != t.Top {
 		parent.checkedFrom = t.Top
 	}
-	return v.check(parent, inodeUse{ino: key.Ino, name: key.Name, want: want, checked: checked})
+	return v.check(parent, inodeUse{ino: n.Ino, name: n.Name, want: want, checked: checked})
 }
 
 // Reachable removes the bindings that the caller could not look up at any retained timestamp.

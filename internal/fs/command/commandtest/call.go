@@ -1,0 +1,33 @@
+package commandtest
+
+import (
+	"testing"
+	"time"
+
+	"dfs/internal/fs/command"
+	"dfs/internal/fs/history"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/leaf/ids"
+)
+
+// NewStore returns a store that is closed when the test ends.
+func NewStore(t testing.TB) *vfstest.Store {
+	s := vfstest.NewStore()
+	t.Cleanup(s.Close)
+	return s
+}
+
+// Call returns a user's call in the root of a new mount. It discards all replies but the last, unless
+// the test replaces Send.
+func Call(t testing.TB, s *vfstest.Store, uid uint32) *command.Call {
+	reads := vfs.NewStateReader(s, ids.RootIno, time.Minute)
+	m := &command.Mount{
+		Store: s, Reads: reads, Root: ids.RootIno,
+		History: history.New(history.Config{Store: s, Reads: reads, Root: ids.RootIno, Zone: time.UTC}),
+	}
+	ctx := s.Caller(t, uid)
+	c := m.NewCall(ctx, command.Caller{Dir: ids.RootIno, UID: uid, Creds: ctx.Credentials()}, func(any) error { return nil })
+	t.Cleanup(c.End)
+	return c
+}
