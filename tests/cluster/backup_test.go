@@ -9,7 +9,7 @@ import (
 	"dfs/tests/testenv"
 )
 
-// U23: restic backs up a source tree incrementally from nightly snapshots, from any node, and the
+// HI5: restic backs up a source tree incrementally from nightly snapshots, from any node, and the
 // backup restores to the snapshot's contents.
 func TestIncrementalBackup(t *testing.T) {
 	testenv.NeedPrograms(t, "restic")

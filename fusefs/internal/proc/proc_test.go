@@ -18,7 +18,7 @@ func TestParseCredentials(t *testing.T) {
 	}
 	for what, status := range map[string]string{"a kernel thread": thread, "an invisible thread": ""} {
 		if c := parseCredentials(status); c.Is(0) || c.May(namespace.Permission{}, namespace.MayRead) {
-			t.Errorf("U20: %s has rights: %+v", what, c)
+			t.Errorf("%s has rights: %+v", what, c)
 		}
 	}
 }

@@ -214,6 +214,7 @@ func (w *world) randomOp(rng *rand.Rand) {
 		namespace.Create{Parent: dir, Name: name(), Mode: 0o100644},
 		namespace.Create{Parent: dir, Name: name(), Mode: 0o40755},
 		namespace.Unlink{Parent: dir, Name: name()},
+		namespace.Link{Ino: ino, Parent: pickDir(), Name: name()},
 		namespace.Rmdir{Parent: dir, Name: name()},
 		namespace.Rename{OldParent: dir, OldName: name(), NewParent: pickDir(), NewName: name()},
 		namespace.SetAttr{Ino: ino, Valid: namespace.AttrMode, Mode: 0o754 + rng.Uint32N(2)},
@@ -233,6 +234,7 @@ func (w *world) randomOp(rng *rand.Rand) {
 func (w *world) compare(ino ids.Ino, at hlc.Timestamp) namespace.Visibility {
 	v := namespace.VisibilityAt(w.names(), ino, at)
 	past, model := namespace.HistoricalReader(w.x, at), w.model.At(ids.Namespace, at)
+	w.compareLinks(ino, at, past, model)
 	if v == namespace.Invisible {
 		if _, err := namespace.Stat(past, ino); err == nil {
 			w.Fatalf("inode %d is invisible at %d, but can be read", ino, int64(at))
@@ -259,6 +261,48 @@ func (w *world) compare(ino ids.Ino, at hlc.Timestamp) namespace.Visibility {
 		}
 	}
 	return v
+}
+
+// compareLinks checks that an inode shows only links that it had, and all of those in intact directories.
+func (w *world) compareLinks(ino ids.Ino, at hlc.Timestamp, past, model index.Reader) {
+	shown := map[string]bool{}
+	namespace.Links(past, ino, func(dir ids.Ino, name string) bool {
+		shown[fmt.Sprint(dir, "/", name)] = true
+		return true
+	})
+	namespace.Links(model, ino, func(dir ids.Ino, name string) bool {
+		link := fmt.Sprint(dir, "/", name)
+		if !shown[link] && w.intact(dir, at) {
+			w.Fatalf("inode %d at %d lacks the link %s", ino, int64(at), link)
+		}
+		delete(shown, link)
+		return true
+	})
+	if len(shown) > 0 {
+		w.Fatalf("inode %d at %d has links that it did not have: %v", ino, int64(at), shown)
+	}
+}
+
+// The links of a thinned directory are collected with its entries, although their file keeps its history.
+func TestLinksAreCollected(t *testing.T) {
+	w := newWorld(t)
+	dir := w.create(ids.RootIno, "d", namespace.Directory, 0)
+	file := w.create(dir, "0", namespace.Regular, 0)
+	const renames = 100
+	for i := range renames {
+		w.must(namespace.Rename{OldParent: dir, OldName: fmt.Sprint(i), NewParent: dir, NewName: fmt.Sprint(i + 1)})
+	}
+	stored := func() (links int) {
+		w.sweep(1 << 20)
+		namespace.EntriesOf(w.x, file, func(namespace.Entry) { links++ })
+		return links
+	}
+	before := stored()
+	horizon := namespace.InodeHorizon{Ino: dir, Horizon: namespace.NextHorizon(w.x, dir, w.now)}
+	w.must(namespace.Trim{Cutoff: w.now, Inodes: []namespace.InodeHorizon{horizon}})
+	if after := stored(); before != renames+1 || after != 1 {
+		t.Errorf("%d links are stored before the trim and %d after it, want %d and 1", before, after, renames+1)
+	}
 }
 
 func TestThrottle(t *testing.T) {
