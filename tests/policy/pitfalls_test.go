@@ -35,8 +35,8 @@ func TestPitfallsHaveTests(t *testing.T) {
 	}
 	mutants := all("tests/mutants/*.go")
 	rows := pitfall.FindAllStringSubmatch(read(filepath.Join(root(t), "docs/pitfalls.md")), -1)
-	if len(rows) != 46 {
-		t.Errorf("P7: docs/pitfalls.md has %d rows, want 46", len(rows))
+	if len(rows) != 45 {
+		t.Errorf("P7: docs/pitfalls.md has %d rows, want 45", len(rows))
 	}
 	for i, m := range rows {
 		row, tests := m[0], testRef.FindAllStringSubmatch(m[0], -1)
