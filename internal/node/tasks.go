@@ -29,11 +29,13 @@ func (n *instance) openTasks() {
 		return layout
 	})
 	n.rootTasks = tasks.Attach(maintenance.Replica{
-		Replica: n.root, Storage: &n.storage.Storage, Dir: n.data.Path, Logger: n.log, IsLeader: n.members.IsLeader,
+		Replica: n.root, Log: n.storage.Log, KV: n.storage.KV, Disk: n.storage.Space.Disk,
+		Dir: n.data.Path, Logger: n.log, IsLeader: n.members.IsLeader,
 	})
 	n.host.OnStart(func(r *replicas.Replica) func(context.Context) {
 		run := tasks.Attach(maintenance.Replica{
-			Replica: r.Replica, Storage: r.Storage, Dir: r.Dir.Path, Logger: r.Logger, IsLeader: r.IsLeader,
+			Replica: r.Replica, Log: r.Storage.Log, KV: r.Storage.KV, Disk: r.Storage.Space.Disk,
+			Dir: r.Dir.Path, Logger: r.Logger, IsLeader: r.IsLeader,
 		})
 		detach := feed.Attach(r.Replica, r.Storage.Log)
 		return func(ctx context.Context) {

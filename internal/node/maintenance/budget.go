@@ -106,7 +106,9 @@ func (w *worker) enforce(ctx context.Context, gauges map[ids.Group]reading, last
 		}
 	}
 	began := time.Now()
-	census, err := w.takeCensus(ctx, w.Replica.Replica, cutoff, func(g ids.Group) bool { return gauges[g].Gauge != 0 })
+	measuring, include, cancel := w.answering(ctx, gauges)
+	defer cancel()
+	census, err := w.takeCensus(measuring, w.Replica.Replica, cutoff, include)
 	if err != nil {
 		return err
 	}

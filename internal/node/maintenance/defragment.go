@@ -222,14 +222,14 @@ func (d *defragmenter) hasSpace() bool {
 		}
 	}
 	throttled, _ := d.Throttled()
-	return !throttled && !d.disk().Low()
+	return !throttled && !d.Disk().Low()
 }
 
 // cloned reports whether the data of a run was written to another file, judging by one extent.
 // Rewriting every clone would store the data many times.
 func (d *defragmenter) cloned(run contents.Run) bool {
 	e := run[len(run)/2]
-	record, err := d.Storage.Log.Metadata(versionlog.LSN(e.LSN))
+	record, err := d.Log.Metadata(versionlog.LSN(e.LSN))
 	if err != nil {
 		return false
 	}

@@ -47,7 +47,7 @@ func (w *worker) runGauge(ctx context.Context) {
 	defer w.SetThrottled(false)
 	Every(ctx, budgetPeriod, func() {
 		current.Cutoff, current.Space = newest[tick], w.Engine.Capacity()
-		_, newest[tick] = w.Storage.Log.Last()
+		_, newest[tick] = w.Log.Last()
 		tick = (tick + 1) % graceTicks
 
 		var grown int64
@@ -135,4 +135,22 @@ func (w *worker) readGauges(ctx context.Context, known *readings) map[ids.Group]
 	}
 	known.groups = gauges
 	return all
+}
+
+// answering prepares a scan of the groups that have a reading, which include accepts. The context ends
+// if one of them fails. Waiting for it would suspend the task in all other groups, and then again for
+// the pause after a long scan.
+func (t *Tasks) answering(
+	ctx context.Context, gauges map[ids.Group]reading,
+) (_ context.Context, include func(ids.Group) bool, _ context.CancelFunc) {
+	include = func(g ids.Group) bool { return gauges[g].Gauge != 0 }
+	groups, subs := t.dataOwners()
+	var needed []ids.Subgroup
+	for _, g := range groups {
+		if include(g) {
+			needed = append(needed, subs[g][0])
+		}
+	}
+	ctx, cancel := t.whileUp(ctx, needed...)
+	return ctx, include, cancel
 }

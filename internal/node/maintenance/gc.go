@@ -114,7 +114,7 @@ func (w *worker) runGC(ctx context.Context) {
 	var deadRows int64 // bytes deleted from the index since it was compacted
 	for Sleep(ctx, gcPollPeriod) == nil {
 		current, copied := w.roots(ctx)
-		began, disk := time.Now(), w.disk()
+		began, disk := time.Now(), w.Disk()
 		if !w.scheduleErasure(ctx, copied, began.After(last.idleUntil)) && !last.due(began, current, disk) {
 			continue
 		}
@@ -140,29 +140,26 @@ func (w *worker) runGC(ctx context.Context) {
 		current.retained, current.pins, current.trims = s.Retained, s.Pins, s.Trims
 		last = lastRun{
 			gcRoots: current, began: began, idleUntil: time.Now().Add(idle),
-			free:       max(disk.Available, w.disk().Available),
+			free:       max(disk.Available, w.Disk().Available),
 			unfinished: s.Unfinished || err != nil || s.Durable < current.streamTrim,
 		}
 		last.thorough = s.Thorough && last.unfinished
 	}
 }
 
-func (w *worker) disk() shards.Disk { return w.Storage.Space.Disk() }
-
 // compactIndex reclaims the space of deleted rows if a shard was dropped, or if the disk is low
 // and they matter: by itself the index compacts only when it is written to. It returns how many of
 // the dead bytes remain.
 func (w *worker) compactIndex(ctx context.Context, dead int64, dropped bool) (int64, error) {
-	kv := w.Storage.KV
-	disk, size := w.disk(), kv.Size()
+	disk, size := w.Disk(), w.KV.Size()
 	worth := dropped || disk.Low() && min(dead, size) > max(disk.Available/8, size/16, 1<<20)
 	if !worth || datadir.NeedFree(w.Dir, datadir.IndexHeadroom) != nil {
 		return dead, nil
 	}
-	if err := kv.Flush(); err != nil || datadir.NeedFree(w.Dir, kv.Size()+datadir.IndexHeadroom/4) != nil {
+	if err := w.KV.Flush(); err != nil || datadir.NeedFree(w.Dir, w.KV.Size()+datadir.IndexHeadroom/4) != nil {
 		return dead, err
 	}
-	return 0, kv.Compact(ctx)
+	return 0, w.KV.Compact(ctx)
 }
 
 // collect performs one run and records its result.
@@ -194,7 +191,7 @@ func (w *worker) throttle(ctx context.Context) func(bytes int) error {
 		}
 		wait := time.Duration(ahead) * time.Second / gcRate
 		ahead = 0
-		if w.disk().Low() {
+		if w.Disk().Low() {
 			wait = 0
 		}
 		return Sleep(ctx, wait)

@@ -190,16 +190,10 @@ func (t *Tasks) addCharged(ctx context.Context, quotas []usage.Quota) error {
 
 // chargedIn calls chargedMethod in a group. It returns nil if the group has been down for a second.
 func (t *Tasks) chargedIn(ctx context.Context, g ids.Group, q chargedRequest) ([]uint64, error) {
-	down := func() bool { outage, _ := t.cfg.Router.Outage(q.Shards[0]); return outage >= time.Second }
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := t.whileUp(ctx, q.Shards[0])
 	defer cancel()
-	go func() {
-		defer cancel()
-		for !down() && Sleep(ctx, 100*time.Millisecond) == nil {
-		}
-	}()
 	bytes, err := chargedMethod.Call(ctx, t.cfg.Router, g, q, q.Shards...)
-	if err != nil && down() {
+	if err != nil && t.isDown(q.Shards[0]) {
 		return nil, nil
 	}
 	return bytes, err

@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/retention"
 )
@@ -27,4 +29,53 @@ func TestThinIsDue(t *testing.T) {
 			t.Errorf("%v later, running for %v: due = %v", c.later, c.uptime, got)
 		}
 	}
+}
+
+// Only the leader expires history, and every node reports how far it reaches.
+func TestHistoryExpires(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.nodes[near].follower.Store(true)
+		w.keepAll(10 * time.Second)
+		snapshot := control.Snapshot{Name: "s", At: w.snapshot("s")}
+		w.pass(30 * time.Second)
+		if r := w.nodes[near].Retention(w.Context()); r.From > snapshot.At {
+			w.Errorf("a follower has expired the history up to %v", r.From)
+		}
+		w.nodes[near].follower.Store(false)
+		w.pass(30 * time.Second)
+		for _, g := range bothGroups {
+			r := w.nodes[g].Retention(w.Context())
+			age := time.Since(r.From.Time())
+			if r.Policy.All != 10*time.Second || age < r.Policy.All || age > r.Policy.All+2*thinPeriod || len(r.Snapshots) != 1 ||
+				r.Snapshots[0] != snapshot {
+				w.Errorf("node %d reports %+v, which reaches back %v", g, r, age)
+			}
+		}
+	})
+}
+
+// dfs status does not hang, and does not forget the policy, while the namespace is unreachable.
+func TestRetentionWithoutNamespace(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.keepAll(time.Hour)
+		w.nodes[far].Retention(w.Context())
+		w.cutOff()
+		began := time.Now()
+		if r := w.nodes[far].Retention(w.Context()); r == nil || r.Policy.All != time.Hour || time.Since(began) > time.Second {
+			w.Errorf("got %+v after %v", r, time.Since(began))
+		}
+	})
+}
+
+// A setting that was acknowledged survives a power failure.
+func TestSettingsAreDurable(t *testing.T) {
+	simulate(t, func(w *world) {
+		if err := w.nodes[far].SetPolicy(w.Context(), control.Policy{All: -1}); hint.Of(err) == "" {
+			w.Errorf("an invalid policy: %v", err)
+		}
+		w.keepAll(time.Hour)
+		if p := w.Replica(near).Engine.Progress(); p.Durable != p.Version {
+			w.Errorf("version %v is durable, of %v", p.Durable, p.Version)
+		}
+	})
 }

@@ -3,6 +3,7 @@ package maintenance
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,12 +14,12 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
-	"dfs/internal/node/datadir"
 	"dfs/namespace"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/remote"
 	"dfs/shards/router"
+	"dfs/versionlog"
 )
 
 // Config configures Tasks. All fields except MountPoint are required.
@@ -70,10 +71,19 @@ func New(cfg Config) *Tasks {
 // A Replica is a local replica of a group.
 type Replica struct {
 	*group.Replica
-	Storage  *datadir.Storage
-	Dir      string // holds Storage
+	Log      *versionlog.Log
+	KV       Store              // below the index
+	Disk     func() shards.Disk // must not block
+	Dir      string             // holds Log and KV
 	Logger   *slog.Logger
 	IsLeader func() bool // reports whether this node is the first member of the group's view
+}
+
+// A Store is the part of index.Pebble with which garbage collection reclaims the space of deleted rows.
+type Store interface {
+	Size() int64
+	Flush() error
+	Compact(context.Context) error
 }
 
 // worker runs the tasks of one replica.
@@ -150,6 +160,23 @@ func (t *Tasks) dataOwners() (groups []ids.Group, subs map[ids.Group][]ids.Subgr
 		groups = groups[1:]
 	}
 	return groups, subs
+}
+
+// isDown reports whether the group that owns sub has been down for a second.
+func (t *Tasks) isDown(sub ids.Subgroup) bool {
+	outage, _ := t.cfg.Router.Outage(sub)
+	return outage >= time.Second
+}
+
+// whileUp returns a context that also ends when one of subs is down.
+func (t *Tasks) whileUp(ctx context.Context, subs ...ids.Subgroup) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		defer cancel()
+		for Sleep(ctx, 100*time.Millisecond) == nil && !slices.ContainsFunc(subs, t.isDown) {
+		}
+	}()
+	return ctx, cancel
 }
 
 // Every calls fn once per period until ctx ends.

@@ -158,8 +158,6 @@ const (
 	// maxExpiryIdle is how often the rules are enforced without changes. The expiry of a former name
 	// can bring a file under a rule.
 	maxExpiryIdle = time.Hour
-	// expiryTimeout limits a pass, which would wait for a group that has just failed.
-	expiryTimeout = 10 * time.Minute
 )
 
 // An expiry describes the last pass over the keep rules, to schedule the next.
@@ -217,15 +215,13 @@ func (w *worker) runExpiry(ctx context.Context) {
 
 // expire makes one pass over the groups that have a reading, and completes e.
 func (w *worker) expire(ctx context.Context, e *expiry) error {
-	ctx, cancel := context.WithTimeout(ctx, expiryTimeout)
+	ctx, include, cancel := w.answering(ctx, e.produced)
 	defer cancel()
 	began, now := time.Now(), w.cfg.Clock.Expiry()
 	if _, err := w.Engine.ReadAt(ctx, ids.Namespace, usage.Cutoff(now, 0)); err != nil {
 		return err
 	}
-	parts, err := w.surveyUsage(ctx, w.Replica.Replica, usage.Survey{}, func(g ids.Group) bool {
-		return e.produced[g].Gauge != 0
-	})
+	parts, err := w.surveyUsage(ctx, w.Replica.Replica, usage.Survey{}, include)
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,81 @@
+package maintenance
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+const fragments, fragmentSize = 1024, 64
+
+// fragment writes the file in small pieces, and returns its contents.
+func (f file) fragment() (data []byte) {
+	for i := range fragments {
+		piece := bytes.Repeat([]byte{byte(i), byte(i >> 8)}, fragmentSize/2)
+		f.writeAt(len(data), piece)
+		data = append(data, piece...)
+	}
+	return data
+}
+
+func (f file) pieces() (n int) {
+	contents.Map(f.at(hlc.Latest), f.ino, 0, versionSize, func(contents.Piece) bool { n++; return true })
+	return n
+}
+
+// Defragmentation changes neither the contents nor the attributes, and then comes to rest.
+func TestDefragment(t *testing.T) {
+	for _, g := range bothGroups {
+		simulate(t, func(w *world) {
+			f := w.file(ids.RootIno, g)
+			data := f.fragment()
+			before, _ := contents.Stat(f.at(hlc.Latest), f.ino)
+			w.pass(10 * defragmentPeriod)
+			after, _ := contents.Stat(f.at(hlc.Latest), f.ino)
+			if f.pieces() > 4 || !bytes.Equal(f.read(hlc.Latest), data) || after != before {
+				w.Errorf("group %d: %d pieces, other contents, or the attributes %+v", g, f.pieces(), after)
+			}
+			end := w.nodes[g].log.End()
+			if w.pass(10 * defragmentPeriod); w.nodes[g].log.End() != end {
+				w.Errorf("group %d still writes", g)
+			}
+		})
+	}
+}
+
+// MT4: defragmentation waits while it would do harm, and goes on afterwards.
+func TestDefragmentWaits(t *testing.T) {
+	const tight = fragments * fragmentSize // the copy alone would take half
+	for name, set := range map[string]func(w *world, dir ids.Ino, on bool){
+		"not the leader": func(w *world, _ ids.Ino, on bool) { w.nodes[far].follower.Store(on) },
+		"a low disk":     func(w *world, _ ids.Ino, on bool) { w.nodes[far].lowOnSpace.Store(on) },
+		"the cluster's budget": func(w *world, _ ids.Ino, on bool) {
+			w.must(w.nodes[far].SetBudget(w.Context(), map[bool]uint64{true: tight}[on]))
+		},
+		"a directory's budget": func(w *world, dir ids.Ino, on bool) {
+			history := map[bool]uint64{true: tight, false: 1 << 30}[on]
+			w.do(namespace.SetQuota{Dir: dir, Limits: namespace.Limits{History: history}})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(w *world) {
+				dir := w.create(ids.RootIno, namespace.Directory)
+				f := w.file(dir, far)
+				f.fragment()
+				set(w, dir, true)
+				if w.pass(10 * defragmentPeriod); f.pieces() != fragments {
+					w.Errorf("the file has %d pieces", f.pieces())
+				}
+				set(w, dir, false)
+				if w.pass(time.Minute); f.pieces() > 4 {
+					w.Errorf("afterwards the file has %d pieces", f.pieces())
+				}
+			})
+		})
+	}
+}

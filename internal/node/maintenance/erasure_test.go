@@ -1,0 +1,117 @@
+package maintenance
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// erased returns how many purges a replica claims to have erased.
+func (w *world) erased(g ids.Group) uint64 {
+	e, _ := w.nodes[g].erasers.Load(g)
+	if n := e.(*eraser).erased.Load(); n != nil {
+		return *n
+	}
+	return 0
+}
+
+// purge purges the history of a file.
+func (f file) purge() {
+	f.pass(time.Millisecond)
+	files := []namespace.PurgedFile{{Ino: f.ino, Before: hlc.FromTime(time.Now())}}
+	f.do(namespace.Purge{PurgeRequest: namespace.PurgeRequest{ID: uint64(f.ino), Path: "f", Total: 1}, Files: files})
+}
+
+// awaitErased waits until the file's group claims to have erased a purge.
+func (f file) awaitErased() {
+	f.Helper()
+	for began := time.Now(); f.erased(f.group) == 0; f.pass(erasureReportPeriod) {
+		if time.Since(began) > time.Minute {
+			f.Fatalf("group %d has not erased the purge", f.group)
+		}
+	}
+}
+
+// MT5: by the time a replica claims a purge, the data is gone, even from a snapshot.
+func TestPurgeIsErased(t *testing.T) {
+	for _, g := range bothGroups {
+		simulate(t, func(w *world) {
+			f, other := w.file(ids.RootIno, g), w.file(ids.RootIno, g)
+			f.write("secret")
+			other.write("old")
+			at := w.snapshot("s")
+			f.write("current")
+			other.write("current")
+			w.pass(5 * time.Second)
+			f.purge()
+			f.awaitErased()
+			f.expectStored(false, "secret")
+			f.expectVersion(hlc.Latest, "current")
+			other.expectVersion(at, "old")
+		})
+	}
+}
+
+// MT5: a shard that arrives may bring purged data along, so its new replica withdraws its claim.
+func TestMoveAfterPurge(t *testing.T) {
+	simulate(t, func(w *world) {
+		f := w.file(ids.RootIno, far)
+		f.write("secret")
+		f.write("current")
+		heal := w.cutOff()
+		f.purge()
+		file{w, 0, near}.awaitErased()
+		if w.erased(far) != 0 {
+			w.Error("a replica claims a purge that it does not know")
+		}
+		heal()
+		w.Move(near, f.shard())
+		f.group = near
+		w.pass(gcPollPeriod)
+		f.awaitErased()
+		f.expectStored(false, "secret")
+		f.expectVersion(hlc.Latest, "current")
+	})
+}
+
+// Data leaves the disk as soon as a shorter policy is in effect, however little of it there is.
+func TestShorterPolicyIsErased(t *testing.T) {
+	simulate(t, func(w *world) {
+		f := w.file(ids.RootIno, near)
+		f.write("old")
+		f.write("current")
+		w.pass(20 * time.Second)
+		f.expectStored(true, "old")
+		w.keepAll(10 * time.Second)
+		w.pass(5 * time.Second)
+		f.expectStored(false, "old")
+	})
+}
+
+// MT5: a node reports no more than the replica that is furthest behind, and nothing while one of those
+// in its data directory is stopped.
+func TestErasedHere(t *testing.T) {
+	w := &worker{Tasks: &Tasks{}, Replica: Replica{Dir: t.TempDir()}}
+	if err := os.MkdirAll(filepath.Join(w.Dir, "groups", "5"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	var root, five eraser
+	root.erased.Store(new(uint64(3)))
+	w.erasers.Store(ids.Group(0), &root)
+	if _, _, ok := w.erasedHere(); ok {
+		t.Error("a stopped replica is left out")
+	}
+	w.erasers.Store(ids.Group(5), &five)
+	if _, _, ok := w.erasedHere(); ok {
+		t.Error("a starting replica is left out")
+	}
+	five.erased.Store(new(uint64(2)))
+	if least, most, ok := w.erasedHere(); !ok || least != 2 || most != 3 {
+		t.Errorf("got %d, %d, %v", least, most, ok)
+	}
+}

@@ -1,0 +1,72 @@
+package maintenance
+
+import (
+	"testing"
+	"time"
+
+	"dfs/internal/fs/fsstore"
+	"dfs/internal/fs/usage"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// quotas returns the quotas in the order of their paths.
+func (w *world) quotas() []usage.Quota {
+	q := usage.Everything
+	q.Topic = usage.TopicQuotas
+	report, err := fsstore.UsageMethod.CallNamespace(w.Context(), w.Router(ids.NodeID(near)), q)
+	w.must(err)
+	return report.Quotas
+}
+
+func (w *world) limit(dir ids.Ino) {
+	w.do(namespace.SetQuota{Dir: dir, Limits: namespace.Limits{Bytes: 1 << 30}})
+}
+
+// fill writes a file in each group.
+func (w *world) fill(dir ids.Ino) {
+	for _, g := range bothGroups {
+		w.file(dir, g).write("data")
+	}
+}
+
+// A new quota covers the files below it in all groups, apart from those of a nested quota.
+func TestQuotaOfExistingFiles(t *testing.T) {
+	simulate(t, func(w *world) {
+		top := w.create(ids.RootIno, namespace.Directory)
+		below := w.create(top, namespace.Directory)
+		nested := w.create(below, namespace.Directory)
+		for _, dir := range []ids.Ino{ids.RootIno, top, below, nested} {
+			w.fill(dir)
+		}
+		w.limit(nested)
+		w.pass(2 * inheritPeriod)
+		w.limit(top)
+		w.pass(2 * inheritPeriod)
+		for i, files := range []uint64{4, 2} {
+			if q := w.quotas()[i]; q.Bytes != files*versionSize || q.Counting || q.Partial {
+				w.Errorf("got %+v, want the bytes of %d files", q, files)
+			}
+		}
+	})
+}
+
+// A quota is not complete before every group has been charged, and a report says what it lacks.
+func TestQuotaWhileGroupIsDown(t *testing.T) {
+	simulate(t, func(w *world) {
+		dir := w.create(ids.RootIno, namespace.Directory)
+		w.fill(dir)
+		w.pass(time.Second)
+		heal := w.cutOff()
+		w.limit(dir)
+		w.pass(10 * inheritPeriod)
+		if q := w.quotas()[0]; !q.Counting || !q.Partial {
+			w.Errorf("without a group: %+v", q)
+		}
+		heal()
+		w.pass(10 * inheritPeriod)
+		if q := w.quotas()[0]; q.Counting || q.Partial || q.Bytes != 2*versionSize {
+			w.Errorf("afterwards: %+v", q)
+		}
+	})
+}
