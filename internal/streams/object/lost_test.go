@@ -27,7 +27,7 @@ func TestLostObject(t *testing.T) {
 			h := hub.New(hub.Config{
 				Self: node, Incarnation: 1, Shards: dataShards, Router: c.Router(node), Logger: slog.New(slog.DiscardHandler),
 			})
-			h.Attach(c.Replica(ids.Group(node - 1)))
+			h.Attach(c.Replica(ids.Group(node)))
 			n := New(Config{Dial: h.Dial})
 			t.Cleanup(func() { n.Close(); h.Close() })
 			return n
