@@ -36,6 +36,7 @@ type Config struct {
 	// example from a flag: Start refuses it once Dir has a node. A program that always set it would
 	// found a second cluster after losing Dir, and every lock would have two owners. A node that has
 	// lost Dir needs a Token from another, like a new one.
+	// If Dir has a node that was created without Listen, the cluster continues its objects.
 	Create bool
 
 	// Cluster is the name of a new cluster; default "dfs". Replicas is the number of nodes on which a

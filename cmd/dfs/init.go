@@ -13,6 +13,9 @@ const initHelp = `Create a cluster, its certificate authority and its first node
 This starts nothing. Run the node with dfs node --data DIR, and add nodes with dfs token create and
 dfs join. The settings are written to DIR/node.toml; dfs node --help lists them all.
 
+If DIR holds a filesystem that dfs up has made, stop that first. The cluster then continues it, with
+all files and their history.
+
 Nodes communicate over mutual TLS 1.3. With --insecure only joining is encrypted, and any host on
 the network can read and change all data.`
 
@@ -35,6 +38,9 @@ func newInit(e *env) *cobra.Command {
 			}
 			e.say("created cluster %q, %s, with node 1 in %s", made.Config.Cluster, made.Authority.Short(),
 				made.Config.Data)
+			if made.KeptFiles {
+				e.say("it has the files and the history of the standalone filesystem that was there")
+			}
 			e.say("start it with: dfs node --data %s", hint.Quote(made.Config.Data))
 			return nil
 		},

@@ -16,6 +16,7 @@ import (
 	"dfs/internal/node"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/mount/fusemount"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -193,7 +194,7 @@ func (f *nodeFlags) apply(set *pflag.FlagSet, c *node.Config) error {
 // serve runs a node until ctx is cancelled, which is a normal exit.
 func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error {
 	if e.printFingerprint {
-		fingerprint, err := node.UpgradeFingerprint(c)
+		fingerprint, err := node.UpgradeFingerprint(c, mounter)
 		e.print("%s", fingerprint)
 		return err
 	}
@@ -204,6 +205,7 @@ func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error 
 	}
 	ready := false
 	options := node.Options{
+		Mounter: mounter,
 		Program: binaryVersion(), Reload: e.reload(ctx, c), UpgradeState: state, Watchdog: true,
 		Logger: func(level slog.Level) *slog.Logger {
 			return slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: level}))
@@ -229,3 +231,6 @@ func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error 
 	}
 	return err
 }
+
+// mounter makes the mounts of nodes.
+var mounter = fusemount.Mounter{Watchdog: true}

@@ -125,7 +125,7 @@ func (e *env) reload(ctx context.Context, c node.Config) *node.Reload {
 				why, _, _ := strings.Cut(strings.TrimPrefix(stderr.String(), devcluster.ErrorPrefix), "\n")
 				return errs.New(errs.NotSupported, "%s cannot take over: %v: %s", path, err, why)
 			}
-			return node.CheckUpgradeFingerprint(c, string(fingerprint))
+			return node.CheckUpgradeFingerprint(c, mounter, string(fingerprint))
 		},
 		Exec: func(state *node.UpgradeState) error {
 			path, err := executable()

@@ -1,31 +1,31 @@
 // Package node runs one dfs node. It validates the configuration, the data directory and the mount
 // point, assembles the lower layers, and shuts them down in order.
 //
-//	Config --> datadir.Open --> log, index --> fabric --> shards --> fusefs (mount)
-//	                 |                                     |
-//	            lock, identity,                     control socket: status, stop
+//	Config --> datadir.Open --> root group --> registry --> replicas --> router --> mount
+//	                 |                                                      |
+//	            lock, identity,                                     control socket: status, stop
 //	            incarnation
 //
 // Checks run before any persistent change, and each failure carries a hint for the operator
-// (package hint). After a fatal error, such as a failed sync, the node stops serving and exits; it
-// never retries and acknowledges. A corrupt index is not fatal: the node restarts and rebuilds it
-// from the log or from its peers, and meanwhile its mount waits or is served by a stand-in (repair.go,
-// parked_mount.go).
+// (package hint). After a fatal error, such as a failed sync, a replica stops; it never retries and
+// acknowledges. Package replicas repairs and restarts a replica of files while the mount uses the other
+// nodes. For the replica of the root group, the whole node restarts and keeps its mount (repair.go).
 //
 // # Components
 //
 // Run creates one instance per incarnation. The instance wires these components together, and none
 // of them refers back to it:
 //
-//	storage             the log, the index and disk space
-//	replicas.Host       the replicas of the groups other than the root
-//	membership.Manager  links to peers; joining, leaving and moving nodes
-//	changefeed.Feed     the change feed behind dfs watch
-//	maintenance.Tasks   retention, budgets, quotas and garbage collection
-//	lockReaper          releases the file locks of dead nodes
-//	mounter             the FUSE mount
-//	upgrader            prepares a live upgrade
-//	controlAPI          serves the control socket and reports status
+//	storage               the files of the root group's replica, and disk space
+//	replicas.Host         the replicas of the other groups
+//	rebalance.Controller  plans the groups, feeds the router and moves shards
+//	membership.Manager    links to peers; joining, leaving and moving nodes
+//	changefeed.Feed       the change feed behind dfs watch
+//	maintenance.Tasks     retention, budgets, quotas and garbage collection
+//	lockReaper            releases the file locks of dead nodes
+//	mountKeeper           the mount
+//	upgrader              prepares a live upgrade
+//	controlAPI            serves the control socket and reports status
 //
 // # Invariants
 //

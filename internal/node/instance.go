@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/api/mountcall"
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/mux"
 	"dfs/internal/fs/fsmachine"
@@ -21,6 +22,7 @@ import (
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
+	"dfs/internal/node/mount"
 	"dfs/internal/node/rebalance"
 	"dfs/internal/node/replicas"
 	"dfs/internal/streams/hub"
@@ -59,7 +61,7 @@ type instance struct {
 	members  *membership.Manager
 	clients  *clientBackend
 	locks    *lockReaper
-	mounter  *mounter
+	mount    *mountKeeper
 	upgrader *upgrader
 	api      *controlAPI
 
@@ -98,8 +100,8 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		n.log.Warn("the state of the clock is lost; believing the system clock", "err", lost)
 	}
 	n.clock = clock.New(clock.Machine(n.opts.Clock), stored)
-	n.mounter = &mounter{cfg: n.cfg, data: n.data, log: n.log, watchdog: n.opts.Watchdog, previous: n.opts.UpgradeState}
-	if err := n.mounter.cover(); err != nil {
+	n.mount = &mountKeeper{cfg: n.cfg, mounter: n.opts.Mounter, previous: n.opts.UpgradeState}
+	if err := n.mount.cover(); err != nil {
 		return err
 	}
 	if err := n.openMembership(); err != nil {
@@ -112,14 +114,13 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		data:    n.data, members: n.members, log: n.log, gate: newRequestGate(),
 		stop: stop, leaves: make(chan lifecycleRequest), reloads: make(chan lifecycleRequest),
 	}
-	n.mounter.overview, n.mounter.watch = n.api.overview, n.api.watch
 	server, err := control.Serve(n.data.Path, n.api.handler())
 	if err != nil {
 		return err
 	}
 	n.cleanup.push("control socket", server.Close)
 	if metrics != nil {
-		n.cleanup.push("metrics", serveMetrics(metrics, &collector{status: n.api.status, requests: n.mounter.requests}))
+		n.cleanup.push("metrics", serveMetrics(metrics, &collector{status: n.api.status, mount: n.mount.stats}))
 	}
 
 	lastView, err := n.openRoot()
@@ -265,7 +266,13 @@ func (n *instance) openStore() {
 		Router: n.router, Self: n.cfg.ID, Incarnation: incarnation, Shards: n.data.Shards,
 		Clock: n.clock, Cluster: c,
 	})
-	n.mounter.store, n.locks.store = n.store, n.store
+	n.locks.store = n.store
+	n.mount.services = mount.Services{
+		Store: n.store, Overview: n.api.overview, Logger: n.log,
+		Watch: func(ctx context.Context, req mountcall.WatchRequest) (mountcall.WatchReply, error) {
+			return n.api.watch(ctx, req, 0)
+		},
+	}
 	n.store.Watch(n.locks.fenceIfRevoked)
 }
 
@@ -296,13 +303,8 @@ func (n *instance) attachComponents(lastView views.View) {
 	n.api.storage, n.api.engine = n.storage, n.engine
 }
 
-// connect takes over an inherited mount and creates the fabric. Neither is started yet.
+// connect creates the fabric, without starting it.
 func (n *instance) connect(listener net.Listener) (err error) {
-	if !n.opts.UpgradeState.isHeld() {
-		if err := n.mounter.takeOver(); err != nil {
-			return err
-		}
-	}
 	if n.fab, err = n.members.Connect(listener, n.mux.Events()); err != nil {
 		return err
 	}

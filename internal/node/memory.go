@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"strings"
 
-	"dfs/fusefs"
 	"dfs/internal/api/control"
 	"dfs/internal/node/config"
 )
@@ -27,13 +26,8 @@ const (
 // adjustMemoryLimit raises the memory limit by the size of the mount's inode and handle tables. The
 // kernel pins their entries, so with millions of files the Go collector would otherwise use half of
 // the CPUs without freeing anything.
-func adjustMemoryLimit(base config.Size, server *fusefs.Server) {
-	if server != nil {
-		st := server.Stats()
-		pinned := (st.Nodes + st.Past + st.Handles) / inodesPerStep * inodesPerStep
-		base += config.Size(pinned * bytesPerInode)
-	}
-	limitMemory(base, os.Getenv)
+func adjustMemoryLimit(base config.Size, entries int) {
+	limitMemory(base+config.Size(entries/inodesPerStep*inodesPerStep*bytesPerInode), os.Getenv)
 }
 
 // memoryUsage returns the memory usage of this process.

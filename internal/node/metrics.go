@@ -13,9 +13,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"dfs/fusefs"
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/node/mount"
 )
 
 // metricsTimeout is the read and write timeout of a scrape.
@@ -40,8 +40,8 @@ func serveMetrics(l net.Listener, c *collector) (stop func() error) {
 
 // collector derives Prometheus metrics from the node's status.
 type collector struct {
-	status   func(context.Context) (*control.Status, error)
-	requests func() []fusefs.RequestCount
+	status func(context.Context) (*control.Status, error)
+	mount  func() mount.Stats
 }
 
 func metric(name, help string, labels ...string) *prometheus.Desc {
@@ -141,12 +141,8 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	c.collectReplication(st, gauge)
 	collectPlacement(st, gauge)
 	collectPrograms(st, gauge)
-	for _, r := range c.requests() {
-		upto := map[float64]uint64{}
-		for i, n := range r.Buckets {
-			upto[fusefs.LatencyBuckets[i].Seconds()] = n
-		}
-		out <- prometheus.MustNewConstHistogram(metricRequests, r.Count, r.Total.Seconds(), upto, r.Name)
+	for _, r := range c.mount().Requests {
+		out <- prometheus.MustNewConstHistogram(metricRequests, r.Count, r.Total.Seconds(), r.Buckets, r.Name)
 	}
 }
 

@@ -14,11 +14,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
-	"dfs/fusefs"
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/node/mount"
 )
 
 // The collector translates the status of a serving node to the expected metrics.
@@ -40,11 +40,10 @@ func TestMetrics(t *testing.T) {
 		Programs:  []control.Program{{Name: "cache", Kind: "service", Copies: []control.Copy{{Ready: true}, {}}}},
 		Retention: &control.Retention{From: hlc.Timestamp(5 * time.Second), Snapshots: make([]control.Snapshot, 1)},
 	}
-	request := fusefs.RequestCount{Name: "lookup", Count: 3, Total: 10 * time.Second}
-	request.Buckets[len(request.Buckets)-1] = 2
+	request := mount.Requests{Name: "lookup", Count: 3, Total: 10 * time.Second, Buckets: map[float64]uint64{1: 2}}
 	g := &collector{
-		status:   func(context.Context) (*control.Status, error) { return st, nil },
-		requests: func() []fusefs.RequestCount { return []fusefs.RequestCount{request} },
+		status: func(context.Context) (*control.Status, error) { return st, nil },
+		mount:  func() mount.Stats { return mount.Stats{Requests: []mount.Requests{request}} },
 	}
 	if problems, err := testutil.CollectAndLint(g); err != nil || len(problems) > 0 {
 		t.Errorf("%v %v", problems, err)

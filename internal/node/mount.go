@@ -2,194 +2,114 @@ package node
 
 import (
 	"context"
-	"errors"
-	"log/slog"
 	"net"
-	"os"
 	"sync/atomic"
-	"time"
 
-	"dfs/fusefs"
-	"dfs/internal/api/control"
-	"dfs/internal/api/mountcall"
 	"dfs/internal/fabric/tcp"
-	"dfs/internal/fs/fsstore"
-	"dfs/internal/fs/purge"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hint"
-	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
-	"dfs/internal/node/datadir"
+	"dfs/internal/node/mount"
 )
 
-// mounter owns the FUSE mount of one incarnation. Only requests may be called concurrently.
-type mounter struct {
+// mountKeeper owns the mount of one incarnation, if the node has one. Only stats may be called concurrently.
+type mountKeeper struct {
 	cfg      Config
-	data     *datadir.Dir
-	log      *slog.Logger
-	watchdog bool           // see Options.Watchdog
-	store    *fsstore.Store // set once the engine is open
-	overview func(context.Context) (*control.Overview, error)
-	watch    func(context.Context, mountcall.WatchRequest, ids.Ino) (mountcall.WatchReply, error)
+	mounter  mount.Mounter
+	services mount.Services // complete once the node is open
+	previous *UpgradeState  // from the previous incarnation, or nil
 
-	previous  *UpgradeState                 // from the previous incarnation, or nil
-	inherited *fusefs.Server                // taken over from previous and not yet resumed
-	mounted   atomic.Pointer[fusefs.Server] // the latest mount
-
-	paused bool // the mount waits for the next incarnation; see instance.pauseForRepair
+	current atomic.Pointer[mount.Mount] // nil while nothing is mounted
+	paused  bool                        // the mount waits for the next incarnation
 }
 
-// mount mounts the filesystem. It returns nil if no mount point is configured.
-func (m *mounter) mount() (*fusefs.Server, error) {
-	if m.cfg.Mount == "" {
-		return nil, nil
-	}
-	server, err := fusefs.Mount(m.mountConfig())
-	m.mounted.Store(server)
-	return server, err
-}
-
-// mountConfig returns the configuration of the mount. It lacks the Store until that is open.
-func (m *mounter) mountConfig() fusefs.Config {
-	c := fusefs.Config{
-		Watchdog:   m.watchdog,
-		Standalone: m.cfg.Listen == "",
-		MountPoint: m.cfg.Mount,
-		Source:     m.data.Path,
-		Strict:     m.cfg.Consistency == config.Strict,
-		Cache:      m.cacheTimeout(),
-		AllowOther: *m.cfg.AllowOther,
-		Suid:       m.cfg.Suid,
-		Dev:        m.cfg.Dev,
-		NoAtime:    m.cfg.Atime == config.NoAtime,
-		Logger:     m.log,
-		History:    m.cfg.HistoryAccess(),
-		Overview:   m.overview,
-		Watch: func(ctx context.Context, req mountcall.WatchRequest) (mountcall.WatchReply, error) {
-			return m.watch(ctx, req, 0)
-		},
-	}
-	if m.store != nil {
-		c.Store, c.StoreErr, c.Purger = m.store, m.store.Err, purge.Client{Router: m.store.Router}
-	}
-	return c
-}
-
-// cover puts a dead mount on the mount point, so that applications cannot write to the underlying
-// directory while the node waits for its peers. A standalone node starts too quickly to need it.
-func (m *mounter) cover() error {
-	if m.cfg.Mount == "" || m.cfg.Listen == "" || m.previous.hasMount() {
+// cover protects the mount point while the node waits for its peers. A standalone node starts too quickly
+// to need that.
+func (k *mountKeeper) cover() error {
+	if k.cfg.Mount == "" || k.cfg.Listen == "" || k.previous.hasMount() {
 		return nil
 	}
-	return fusefs.Cover(fusefs.Config{MountPoint: m.cfg.Mount, Source: m.data.Path, AllowOther: *m.cfg.AllowOther})
+	return k.mounter.Cover(k.cfg)
 }
 
-// cacheTimeout returns how long the kernel may cache dentries and attributes. A standalone node
-// uses the maximum, since there are no remote changes.
-func (m *mounter) cacheTimeout() time.Duration {
-	if m.cfg.Listen == "" {
-		return time.Duration(config.MaxCache)
+// resume serves the mount of the previous incarnation, and reports whether there was one and that succeeded.
+func (k *mountKeeper) resume() bool {
+	defer k.previous.close()
+	if !k.previous.hasMount() {
+		return false
 	}
-	return time.Duration(m.cfg.Cache)
+	m, err := k.previous.held.Resume(k.cfg, k.services)
+	if k.previous.held = nil; err != nil {
+		k.services.Logger.Error("aborting the mount; applications must reopen their files", "mount", k.cfg.Mount, "err", err)
+		return false
+	}
+	k.current.Store(&m)
+	return true
 }
 
-// unmount removes the mount. A busy mount is detached. After a failure it is aborted instead, because
-// the node cannot serve the requests that an unmount would wait for.
-func (m *mounter) unmount(server *fusefs.Server, failed bool) {
-	if server == nil {
-		return
+// mount mounts the filesystem, if a mount point is configured.
+func (k *mountKeeper) mount() error {
+	if k.cfg.Mount == "" {
+		return nil
 	}
-	var err error
-	if failed && os.Geteuid() == 0 {
-		m.log.Warn("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount)
-		err = server.Abort()
-	} else if err = server.Unmount(false); errors.Is(err, errs.Busy) {
-		m.log.Warn("the mount is in use; detaching it", "mount", m.cfg.Mount, "reason", err)
-		err = server.Unmount(true)
+	m, err := k.mounter.Mount(k.cfg, k.services)
+	if err == nil {
+		k.current.Store(&m)
 	}
-	if err != nil {
-		m.log.Error("unmount failed", "mount", m.cfg.Mount, "err", err)
-	}
+	return err
 }
 
-// unmountIfIdle unmounts, or fails with errs.Busy if the mount is in use. Use from other mount
-// namespaces, such as containers, does not count.
-func (m *mounter) unmountIfIdle(server *fusefs.Server) error {
-	err := server.Unmount(false)
-	if !errors.Is(err, errs.Busy) {
-		return err
-	}
-	if server.Mounted() {
-		return hint.Add(err, "list the processes that use it: fuser -vm %s", hint.Quote(m.cfg.Mount))
-	}
-	m.log.Warn("leaving though the mount is in use", "mount", m.cfg.Mount, "reason", err)
-	return nil
-}
-
-// requests returns the FUSE request statistics, or nil without a mount.
-func (m *mounter) requests() []fusefs.RequestCount {
-	if s := m.mounted.Load(); s != nil {
-		return s.Requests()
+// done returns a channel that is closed when the filesystem is unmounted, or nil without a mount.
+func (k *mountKeeper) done() <-chan struct{} {
+	if m := k.current.Load(); m != nil {
+		return (*m).Done()
 	}
 	return nil
 }
 
-// takeOver adopts the mount of the previous incarnation, if any. If that fails, the node later creates a
-// new one.
-func (m *mounter) takeOver() (err error) {
-	if !m.previous.hasMount() {
-		return nil
+func (k *mountKeeper) pause(ctx context.Context) (err error) {
+	if m := k.current.Load(); m != nil {
+		err = (*m).Pause(ctx)
 	}
-	h := *m.previous.mount
-	m.previous.mount = nil
-	if m.inherited, err = fusefs.TakeOver(m.mountConfig(), h); err == nil {
-		return nil
-	}
-	m.log.Error("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount, "err", err)
-	m.previous.close()
-	m.store.SetIncarnation(m.data.Incarnation)
-	return m.cover()
+	k.paused = err == nil
+	return err
 }
 
-// resumeInherited starts serving the inherited mount and returns it, or nil if there is none. As
-// usual, requests block until there is a view.
-func (m *mounter) resumeInherited() *fusefs.Server {
-	server := m.inherited
-	if server != nil {
-		m.inherited = nil
-		m.previous.close()
-		m.mounted.Store(server)
-		server.Continue()
-	}
-	return server
-}
-
-// abortInherited aborts an inherited mount that was never resumed.
-func (m *mounter) abortInherited() {
-	if m.inherited != nil {
-		m.log.Warn("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount)
-		m.inherited.Abandon()
-		m.inherited = nil
+func (k *mountKeeper) unmount(failed bool) {
+	if m := k.current.Swap(nil); m != nil {
+		(*m).Unmount(failed)
 	}
 }
 
-// exportState returns the state for the next incarnation. The engine must have stopped.
-func (m *mounter) exportState(listener net.Listener) (*UpgradeState, error) {
-	e := &UpgradeState{incarnation: m.store.Incarnation()}
-	if server := m.mounted.Load(); server != nil {
-		h, err := server.HandOver()
+func (k *mountKeeper) unmountIfIdle() (err error) {
+	if m := k.current.Load(); m != nil {
+		if err = (*m).UnmountIfIdle(); err == nil {
+			k.current.Store(nil)
+		}
+	}
+	return err
+}
+
+func (k *mountKeeper) stats() mount.Stats {
+	if m := k.current.Load(); m != nil {
+		return (*m).Stats()
+	}
+	return mount.Stats{}
+}
+
+// export returns the state for the next incarnation. The mount must be paused, and the engines stopped.
+func (k *mountKeeper) export(listener net.Listener) (_ *UpgradeState, err error) {
+	s := &UpgradeState{incarnation: k.services.Store.Incarnation()}
+	if m := k.current.Load(); m != nil {
+		h, err := (*m).HandOver()
 		if err != nil {
 			return nil, err
 		}
-		e.mount = &h
+		s.mount = &h
 	}
-	if listener == nil {
-		return e, nil
+	if listener != nil {
+		if s.port, err = tcp.DupListener(listener); err != nil {
+			s.close()
+			return nil, errs.Wrap(errs.IO, err, "duplicate the listening socket")
+		}
 	}
-	var err error
-	if e.port, err = tcp.DupListener(listener); err != nil {
-		e.close()
-		return nil, errs.Wrap(errs.IO, err, "duplicate the listening socket")
-	}
-	return e, nil
+	return s, nil
 }

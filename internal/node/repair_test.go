@@ -445,7 +445,9 @@ func TestMountSurvivesRemovedLog(t *testing.T) {
 	must(t, err)
 	defer f.Close()
 	for _, replica := range []string{c.Data, filesOf(c)} {
-		cluster.awaitSettled()
+		cluster.await(2, func(st *control.Status) bool {
+			return len(st.Groups) == 2 && len(st.Members) == 3 && len(st.Groups[1].Members) == 3
+		})
 		before := incarnationOf(t, replica)
 		must(t, errors.Join(f.Sync(), os.Rename(filepath.Join(replica, "segments"), filepath.Join(t.TempDir(), "away"))))
 		eventually(t, "the replica has restarted", func() bool {

@@ -17,6 +17,7 @@ import (
 	"dfs/internal/linux/watchdog"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/mount"
 	"dfs/internal/streams/session"
 	"dfs/shards"
 	"dfs/shards/router"
@@ -37,12 +38,13 @@ type Options struct {
 	Streams func(session.Dialer)
 	// Router, if set, is like Streams for the router. Benchmarks fill a filesystem through it.
 	Router func(*router.Router)
+	// Mounter is required if the configuration has a mount point.
+	Mounter mount.Mounter
 	// Reload enables live upgrades if it is not nil.
 	Reload *Reload
 	// UpgradeState is the state inherited from the previous binary, or nil.
 	UpgradeState *UpgradeState
-	// Watchdog enables the helper processes of package watchdog. The program must call
-	// watchdog.Main.
+	// Watchdog makes a helper process guard a live upgrade. The program must call watchdog.Main.
 	Watchdog bool
 	// Embedded leaves the memory limit and GOMAXPROCS to the program that calls Run.
 	Embedded bool
@@ -61,7 +63,7 @@ const (
 // shutdown. It starts a new incarnation after errors that it can repair, such as a corrupt index.
 // Unless it is embedded, it sets the memory limit of the whole process.
 //
-// A node that fails expects to be restarted, and leaves a dead mount in place; see mounter.cover.
+// A node that fails expects to be restarted, and leaves a dead mount in place; see mount.Mounter.Cover.
 func Run(ctx context.Context, c Config, o Options) (err error) {
 	c = c.WithDefaults()
 	defer func() {
@@ -91,7 +93,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 			repairs, restarts = rootRepairs{}, 0
 		}
 		var failure *rootFailure
-		if !errors.As(err, &failure) || !o.UpgradeState.isHeld() { // a held mount outlasts several repairs
+		if !errors.As(err, &failure) || !o.UpgradeState.hasMount() { // a held mount outlasts several repairs
 			o.UpgradeState.close()
 			o.UpgradeState = nil
 		}
@@ -146,6 +148,12 @@ func (o *Options) logger(c Config) *slog.Logger {
 
 // runIncarnation opens, serves and closes the node once. tolerated is as in replicas.Repairs.
 func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) error {
+	if c.Mount != "" && o.Mounter == nil {
+		return errs.New(errs.NotSupported, "this program cannot mount %s", c.Mount)
+	}
+	if err := o.UpgradeState.hold(o.Mounter, c); err != nil {
+		o.logger(c).Error("aborting the mount; applications must reopen their files", "mount", c.Mount, "err", err)
+	}
 	listener, metrics, err := preflight(c, o.UpgradeState)
 	if err != nil {
 		return err
@@ -158,7 +166,6 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 	n := &instance{cfg: c, opts: o, log: o.logger(c), tolerated: tolerated}
 	if err = n.open(listener, metrics, stop); err == nil {
 		err = n.serve(ctx)
-		n.mounter.abortInherited()
 	}
 	var paused *UpgradeState
 	failure := n.rootFailure(err)
@@ -166,11 +173,9 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 	case errors.Is(err, errUpgrading):
 		n.log.Info("starting live upgrade", "mount", c.Mount)
 		failure = nil
-		paused, err = n.mounter.exportState(listener)
-	case failure != nil && n.mounter.paused:
-		if failure.state, err = n.mounter.exportState(listener); err == nil {
-			err = failure.state.hold(time.Duration(c.Soft))
-		}
+		paused, err = n.mount.export(listener)
+	case failure != nil && n.mount.paused:
+		failure.state, err = n.mount.export(listener)
 		failure.Cause = errors.Join(failure.Cause, err)
 	case n.data != nil && errors.Is(err, errs.Corrupt):
 		err = cmp.Or(n.data.CheckInPlace(), n.withCorruptionHint(err, n.data)) // a sync may notice a move first

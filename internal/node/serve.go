@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"dfs/fusefs"
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -66,27 +65,15 @@ func (n *instance) serve(ctx context.Context) error {
 	if n.opts.Opened != nil {
 		n.opts.Opened()
 	}
-	server := n.mounter.resumeInherited()
-	err := n.awaitFirstView(ctx, ended)
-	if err == nil {
-		err = n.mounter.takeOver() // a mount that was held for a repair
-	}
-	if err != nil {
-		stopped := ctx.Err() != nil && errors.Is(err, errs.Interrupted)
-		n.mounter.unmount(server, !stopped)
-		switch {
-		case stopped:
+	if err := n.awaitFirstView(ctx, ended); err != nil {
+		if ctx.Err() != nil && errors.Is(err, errs.Interrupted) {
 			return nil
-		case server != nil:
-			err = errors.Join(err, n.mounter.cover())
 		}
 		return err
 	}
-	if server == nil {
-		server = n.mounter.resumeInherited()
-	}
-	if server == nil {
-		if server, err = n.mounter.mount(); err != nil {
+	if !n.mount.resume() {
+		n.store.SetIncarnation(n.data.Incarnation)
+		if err := n.mount.mount(); err != nil {
 			return err
 		}
 	}
@@ -103,21 +90,21 @@ func (n *instance) serve(ctx context.Context) error {
 		n.opts.Router(n.router)
 	}
 	n.opts.Ready(n.cfg)
-	left, err := n.supervise(ctx, &server, ended)
+	left, err := n.supervise(ctx, ended)
 	n.hub.Close() // before the final sync, and before a live upgrade
-	if errors.Is(err, errUpgrading) || err != nil && n.pauseForRepair(ctx, server, err, ended) {
+	if errors.Is(err, errUpgrading) || err != nil && n.pauseForRepair(ctx, err, ended) {
 		n.api.gate.setPhase(control.Stopping)
 		return err
 	}
 	if err != nil {
 		n.api.gate.setPhase(control.Failed)
-		n.mounter.unmount(server, true)
-		err = errors.Join(err, n.mounter.cover())
+		n.mount.unmount(true)
+		err = errors.Join(err, n.mount.cover())
 		return datadir.WithDiskHint(errs.Wrap(errs.KindOf(err), err, "this node cannot continue"), n.data.Path)
 	}
 	n.api.gate.setPhase(control.Stopping)
 	n.log.Info("stopping")
-	n.mounter.unmount(server, false)
+	n.mount.unmount(false)
 	if !left {
 		n.finalSync()
 	}
@@ -126,18 +113,14 @@ func (n *instance) serve(ctx context.Context) error {
 
 // supervise is the main loop of a serving node. It returns on shutdown, unmount, departure from the
 // cluster, live upgrade (errUpgrading), or a failure of the root group's replica.
-func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended <-chan error) (left bool, err error) {
+func (n *instance) supervise(ctx context.Context, ended <-chan error) (left bool, err error) {
 	ticker := time.NewTicker(healthCheckPeriod)
 	defer ticker.Stop()
 	for {
-		var unmounted <-chan struct{}
-		if *server != nil {
-			unmounted = (*server).Done()
-		}
 		select {
 		case <-ctx.Done():
 			return false, nil
-		case <-unmounted:
+		case <-n.mount.done():
 			n.log.Warn("the filesystem was unmounted; stopping")
 			return false, nil
 		case err := <-ended:
@@ -149,17 +132,17 @@ func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended 
 				return false, err // reads already fail, but the engine would notice only at its next commit
 			}
 			if !n.opts.Embedded {
-				adjustMemoryLimit(n.cfg.Memory+streamBuffers(n.hub), *server)
+				adjustMemoryLimit(n.cfg.Memory+streamBuffers(n.hub), n.mount.stats().Entries)
 			}
 		case r := <-n.api.reloads:
-			err := n.upgrader.pause(r.ctx, *server)
+			err := n.upgrader.pause(r.ctx, n.mount)
 			r.done <- err
 			if err == nil {
 				return false, errUpgrading
 			}
 			n.log.Warn("live upgrade rejected", "reason", err)
 		case f := <-n.api.leaves:
-			left, err := n.leave(f.ctx, server)
+			left, err := n.leave(f.ctx)
 			f.done <- err
 			if left {
 				return true, err
@@ -171,19 +154,18 @@ func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended 
 
 // pauseForRepair keeps the mount for the next incarnation if this one has failed because its replica of the
 // root group needs a repair, and reports whether it did.
-func (n *instance) pauseForRepair(ctx context.Context, server *fusefs.Server, cause error, ended <-chan error) bool {
-	if server == nil || n.rootFailure(cause) == nil || n.router.Err() != nil {
+func (n *instance) pauseForRepair(ctx context.Context, cause error, ended <-chan error) bool {
+	if n.rootFailure(cause) == nil || n.router.Err() != nil {
 		return false
 	}
 	n.engine.Abandon(cause)
 	<-ended
 	ctx, cancel := context.WithTimeout(ctx, repairPauseTimeout)
 	defer cancel()
-	if err := server.Pause(ctx); err != nil {
+	if err := n.mount.pause(ctx); err != nil {
 		n.log.Warn("cannot keep the mount during the repair", "reason", err)
 		return false
 	}
-	n.mounter.paused = true
 	return true
 }
 
@@ -238,7 +220,7 @@ func (n *instance) initialize(ctx context.Context) error {
 // A new node that every group needs waits until it has all data, however long that takes. Otherwise the
 // operator might take the third node of three for a copy, and stop one of the others.
 func (n *instance) awaitReplicas(ctx context.Context) error {
-	if err := n.placement.RefreshRoutes(ctx); err != nil {
+	if err := n.placement.RefreshRoutes(ctx); err != nil || n.opts.UpgradeState.hasMount() { // applications are waiting
 		return err
 	}
 	for began := time.Now(); ; {
@@ -275,23 +257,18 @@ func (n *instance) apply(ctx context.Context, what string, sub ids.Subgroup, op 
 // leave unmounts, waits until the peers have persisted this node's operations, and asks them to
 // remove it. The engine keeps running and takes part in the view change, so the peers need not wait
 // for its read lease to expire. Unless left is true, a failure leaves the node serving and mounted.
-func (n *instance) leave(ctx context.Context, server **fusefs.Server) (left bool, err error) {
+func (n *instance) leave(ctx context.Context) (left bool, err error) {
 	if err := n.members.CheckCanLeave(ctx); err != nil {
 		return false, err
 	}
-	if *server != nil {
-		if err := n.mounter.unmountIfIdle(*server); err != nil {
-			return false, err
-		}
-		*server = nil
+	if err := n.mount.unmountIfIdle(); err != nil {
+		return false, err
 	}
 	if err = n.router.Sync(ctx); err == nil {
 		err = n.members.RequestRemoval(ctx)
 	}
 	if err != nil {
-		again, mountErr := n.mounter.mount()
-		*server = again
-		return false, errors.Join(err, mountErr)
+		return false, errors.Join(err, n.mount.mount())
 	}
 	n.log.Info("this node has left the cluster")
 	return true, n.data.MarkLeft(n.clock.Time())

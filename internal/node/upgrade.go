@@ -8,13 +8,13 @@ import (
 	"strings"
 	"time"
 
-	"dfs/fusefs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/mount"
 	"dfs/internal/node/replicas"
 	"dfs/shards"
 )
@@ -52,7 +52,7 @@ const (
 // UpgradeFingerprint returns one line for each UpgradeState format that this binary accepts under
 // configuration c. A line also lists the settings that must not change in a live upgrade, because a
 // failed start would break a mount that is in use.
-func UpgradeFingerprint(c Config) (string, error) {
+func UpgradeFingerprint(c Config, mounter mount.Mounter) (string, error) {
 	c = c.WithDefaults()
 	if err := c.Validate(); err != nil {
 		return "", config.WithHint(err)
@@ -73,14 +73,14 @@ func UpgradeFingerprint(c Config) (string, error) {
 		c.Mount, *c.AllowOther, c.Suid, c.Dev, c.Atime, c.Cache > 0)
 	return fmt.Sprintf("estate=%d format=%d cluster=%q id=%d data=%q "+
 		"listen=%q metrics=%q fabric=%q rdma_device=%q %s\n",
-		fusefs.HandoverFormat, dataformat.Current, c.Cluster, c.ID, c.Data,
+		mounter.Format(), dataformat.Current, c.Cluster, c.ID, c.Data,
 		c.Listen, c.Metrics, c.Fabric, c.Device, mounted), nil
 }
 
 // CheckUpgradeFingerprint fails with errs.NotSupported unless theirs, the UpgradeFingerprint of a
 // new binary, includes that of this binary under configuration c.
-func CheckUpgradeFingerprint(c Config, theirs string) error {
-	ours, err := UpgradeFingerprint(c)
+func CheckUpgradeFingerprint(c Config, mounter mount.Mounter, theirs string) error {
+	ours, err := UpgradeFingerprint(c, mounter)
 	if err != nil || slices.Contains(slices.Collect(strings.Lines(theirs)), ours) {
 		return err
 	}
@@ -106,7 +106,7 @@ type upgrader struct {
 
 // pause checks that an upgrade is possible and pauses the mount, so that applications block until
 // the next incarnation. After an error the mount keeps serving.
-func (u *upgrader) pause(ctx context.Context, server *fusefs.Server) error {
+func (u *upgrader) pause(ctx context.Context, k *mountKeeper) error {
 	if u.reload == nil {
 		return errs.New(errs.NotSupported, "this node does not support live upgrade")
 	}
@@ -114,10 +114,10 @@ func (u *upgrader) pause(ctx context.Context, server *fusefs.Server) error {
 	if err == nil {
 		err = u.preflush(ctx)
 	}
-	if err == nil && server != nil {
+	if err == nil {
 		ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
 		defer cancel()
-		err = server.Pause(ctx)
+		err = k.pause(ctx)
 	}
 	if err != nil && hint.Of(err) == "" {
 		err = hint.Add(err,

@@ -5,21 +5,20 @@ import (
 	"io"
 	"net"
 	"os"
-	"time"
 
 	"golang.org/x/sys/unix"
 
-	"dfs/fusefs"
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/node/mount"
 )
 
 // UpgradeState is the state that one incarnation passes to the next in a live upgrade or a repair.
 type UpgradeState struct {
-	incarnation uint32           // incarnation that created the mount and owns its locks
-	mount       *fusefs.Handover // nil without a mount, or once it is taken over
-	held        bool             // see hold
-	port        *os.File         // listening socket for peers, or nil
+	incarnation uint32          // incarnation that created the mount and owns its locks
+	mount       *mount.Handover // nil without a mount, or once it is held
+	held        mount.Held      // the mount, from the start of an incarnation until one serves
+	port        *os.File        // listening socket for peers, or nil
 }
 
 // close closes the descriptors that were not taken over, which aborts the mount. s may be nil.
@@ -28,8 +27,12 @@ func (s *UpgradeState) close() {
 		return
 	}
 	if s.mount != nil {
-		s.mount.Close()
+		_ = unix.Close(s.mount.Connection)
 		s.mount = nil
+	}
+	if s.held != nil {
+		s.held.Abort()
+		s.held = nil
 	}
 	if s.port != nil {
 		_ = s.port.Close()
@@ -37,31 +40,23 @@ func (s *UpgradeState) close() {
 	}
 }
 
-func (s *UpgradeState) hasMount() bool { return s != nil && s.mount != nil }
+func (s *UpgradeState) hasMount() bool { return s != nil && (s.mount != nil || s.held != nil) }
 
-// hold makes the mount wait for the repair of the root group's replica. That may take several
-// incarnations, so only the first that enters a view takes the mount over. Until then calls wait, unless
-// their caller is killed or soft has passed.
-func (s *UpgradeState) hold(soft time.Duration) error {
-	if s.mount == nil {
-		return nil
+// hold makes the mount wait until an incarnation serves, which may not be the next one if that needs a
+// repair. If it fails, the mount is aborted. s may be nil.
+func (s *UpgradeState) hold(mounter mount.Mounter, c Config) (err error) {
+	if s != nil && s.mount != nil {
+		s.held, err = mounter.Hold(c, *s.mount)
+		s.mount = nil
 	}
-	s.held, s.mount.Suspended = true, true
-	return s.mount.Hold(soft)
+	return err
 }
 
-func (s *UpgradeState) isHeld() bool { return s.hasMount() && s.held }
-
-// listen returns the inherited listener if there is one, and otherwise listens on address.
+// listen returns the inherited listener if there is one, and otherwise listens on address. The inherited
+// port stays open until the node serves, because peers fence a node whose port is closed.
 func (s *UpgradeState) listen(address string) (net.Listener, error) {
 	if s == nil || s.port == nil {
 		return tcp.Listen(address)
-	}
-	if !s.isHeld() { // a repair may restart again, and peers fence a node whose port is closed
-		defer func() {
-			_ = s.port.Close()
-			s.port = nil
-		}()
 	}
 	return tcp.ListenFile(s.port)
 }
@@ -137,7 +132,7 @@ func Inherit(text string) (*UpgradeState, error) {
 		return s, nil
 	}
 	unix.CloseOnExec(p.Mount)
-	s.mount = &fusefs.Handover{Connection: p.Mount}
+	s.mount = &mount.Handover{Connection: p.Mount}
 	state := os.NewFile(uintptr(p.State), "state")
 	if state == nil {
 		s.close()

@@ -14,13 +14,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/fusefs"
 	"dfs/internal/api/control"
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/mount"
+	"dfs/internal/node/mount/fusemount"
 	"dfs/internal/rpc"
 	"dfs/tests/testenv"
 )
@@ -143,7 +144,7 @@ func TestCheckUpgradeFingerprint(t *testing.T) {
 		t.Helper()
 		c := c
 		change(&c)
-		text, err := UpgradeFingerprint(c)
+		text, err := UpgradeFingerprint(c, fusemount.Mounter{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -154,11 +155,11 @@ func TestCheckUpgradeFingerprint(t *testing.T) {
 			c.LogLevel = "debug"
 		}), "estate=99\n" + fingerprint(func(*Config) {}),
 	} {
-		if err := CheckUpgradeFingerprint(c, fits); err != nil {
+		if err := CheckUpgradeFingerprint(c, fusemount.Mounter{}, fits); err != nil {
 			t.Errorf("%s: %v", fits, err)
 		}
 	}
-	if err := CheckUpgradeFingerprint(c, fingerprint(func(c *Config) {
+	if err := CheckUpgradeFingerprint(c, fusemount.Mounter{}, fingerprint(func(c *Config) {
 		c.Mount = "/elsewhere"
 	})); errs.KindOf(err) != errs.NotSupported || !strings.Contains(err.Error(), "differs in mount") {
 		t.Error(err)
@@ -193,7 +194,7 @@ func TestUpgradeStateRoundTrip(t *testing.T) {
 		t.Fatal(err)
 	}
 	address := listener.Addr().String()
-	e := &UpgradeState{incarnation: 7, mount: &fusefs.Handover{State: []byte("state")}}
+	e := &UpgradeState{incarnation: 7, mount: &mount.Handover{State: []byte("state")}}
 	if e.port, err = tcp.DupListener(listener); err != nil {
 		t.Fatal(err)
 	}

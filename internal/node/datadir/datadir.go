@@ -179,6 +179,47 @@ func LockEmpty(dir string) (*control.Lock, error) {
 	return lock, nil
 }
 
+// LockForInit is LockEmpty for the first node of a cluster, but also accepts the directory of a standalone
+// node. It then returns that node's identity.
+func LockForInit(c config.Config) (_ *control.Lock, standalone *Identity, err error) {
+	if id, err := ReadIdentity(c.Data); err != nil || !id.Standalone() {
+		lock, err := LockEmpty(c.Data)
+		return lock, nil, err
+	}
+	lock, err := control.TakeLock(c.Data)
+	if err != nil {
+		return nil, nil, WithDiskHint(err, c.Data)
+	}
+	id, err := ReadIdentity(c.Data) // again, under the lock
+	switch {
+	case err != nil:
+	case !id.Standalone():
+		err = errs.New(errs.Exists, "%s has just become part of cluster %q", c.Data, id.Cluster)
+	case c.Shards != 0 && c.Shards != id.Shards:
+		err = hint.Add(errs.New(errs.Invalid, "the filesystem in %s has %d shards, which cannot change", c.Data, id.Shards),
+			"leave out --shards")
+	default:
+		return lock, &id, nil
+	}
+	return nil, nil, errors.Join(err, lock.Release())
+}
+
+// CommitStandalone makes the directory of a standalone node that of the first node of a cluster. It gives
+// the node its address in the view state, which a standalone node ignores, and then writes the identity.
+func CommitStandalone(dir string, id Identity) error {
+	file, state, err := (&Dir{Path: dir}).OpenView()
+	if err != nil {
+		return err
+	}
+	for i := range state.View.Nodes {
+		state.View.Nodes[i].Addr = id.Nodes()[0].Addr
+	}
+	if err := errors.Join(file.Save(state), file.Close()); err != nil {
+		return err
+	}
+	return writeIdentity(dir, id)
+}
+
 // Commit writes the initial view state and then the identity, which makes dir a data
 // directory (ND7).
 func Commit(dir string, id Identity) error {

@@ -49,6 +49,11 @@ func (id Identity) Nodes() []identity.Peer {
 	return nodes
 }
 
+// Standalone reports whether the directory is that of node 1 without peers or keys, as dfs up creates it.
+func (id Identity) Standalone() bool {
+	return id.Authority == "" && slices.Equal(id.Members, []ids.NodeID{1})
+}
+
 // Joins reports whether the node must not start a new cluster, even if all of its peers are empty.
 func (id Identity) Joins() bool { return id.Authority == "" && len(id.Members) > 1 && !id.Founder }
 
@@ -128,6 +133,10 @@ func otherFormat(dir string, format int) error {
 // Check fails if the configuration contradicts the identity (ND2).
 func (id Identity) Check(c config.Config) error {
 	switch {
+	case id.Authority != "" && c.Listen == "":
+		err := errs.New(errs.Invalid, "data directory %s belongs to node %d of cluster %q, which needs an address to listen on",
+			c.Data, id.Node, id.Cluster)
+		return hint.Add(err, "start it with: dfs node --data %s", hint.Quote(c.Data))
 	case id.Cluster != c.Cluster:
 		err := errs.New(errs.Invalid, "data directory %s belongs to cluster %q, the configuration says %q",
 			c.Data, id.Cluster, c.Cluster)

@@ -32,15 +32,17 @@ type Config struct {
 // prepare returns the node's configuration, after creating or joining a cluster if c.Dir has no node
 // yet (EM1). It reports whether the node then needs others that may not be running.
 func (c *Config) prepare(ctx context.Context) (_ config.Config, restart bool, err error) {
+	id, _ := datadir.ReadIdentity(c.Dir)                                 // load reports the error
+	exists := datadir.IsDataDir(c.Dir) && !(c.Create && id.Standalone()) // Init continues a standalone node
 	switch {
 	case c.Dir == "":
 		return config.Config{}, false, errs.New(errs.Invalid, "Config.Dir is empty: name a directory for the node's data")
 	case c.Create && (c.Token != "" || c.Listen == ""):
 		return config.Config{}, false, errs.New(errs.Invalid, "Config.Create needs Config.Listen, and excludes Config.Token")
-	case datadir.IsDataDir(c.Dir) && c.Create: // or the program would found another once the directory is lost
+	case exists && c.Create: // or the program would found another once the directory is lost
 		return config.Config{}, false, errs.New(errs.Invalid,
 			"%s has a node already: set Config.Create only for the first start of a cluster", c.Dir)
-	case datadir.IsDataDir(c.Dir):
+	case exists:
 		return c.load()
 	case c.Listen != "" && c.Token == "" && !c.Create:
 		return config.Config{}, false, errs.New(errs.Invalid, "there is no node in %s: if its disk is not mounted, "+
@@ -95,8 +97,8 @@ func (c *Config) load() (_ config.Config, restart bool, _ error) {
 // check fails if c asks for another cluster than the one that the directory belongs to.
 func (c *Config) check(id *datadir.Identity) error {
 	if id.Authority == "" && len(id.Members) == 1 && (c.Listen != "" || c.Token != "") {
-		return errs.New(errs.Invalid, "the node in %s was created without Config.Listen, and cannot become part of "+
-			"a cluster: choose a new directory", c.Dir)
+		return errs.New(errs.Invalid, "the node in %s was created without Config.Listen, and cannot join "+
+			"a cluster; to make it the first node of one, set Config.Create once", c.Dir)
 	}
 	if c.Token == "" && c.Cluster != "" && c.Cluster != id.Cluster {
 		return errs.New(errs.Invalid, "%s belongs to the cluster %q, and Config.Cluster is %q", c.Dir, id.Cluster, c.Cluster)

@@ -10,7 +10,6 @@ import (
 	"strconv"
 	"time"
 
-	"dfs/internal/api/control"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -33,13 +32,19 @@ type Created struct {
 	Config    config.Config
 	Authority identity.Fingerprint
 	Nodes     []identity.Peer
+	KeptFiles bool // the directory was that of a standalone node
 }
 
-// Init creates a cluster: a certificate authority, and the data directory of node 1. It fails with
-// errs.Exists if c.Data is already a data directory.
+// Init creates a cluster: a certificate authority, and the data directory of node 1. If c.Data belongs
+// to a standalone node that is not running, that becomes node 1 and keeps its files and their history.
+// Init fails with errs.Exists if c.Data is any other data directory.
 func Init(c config.Config) (*Created, error) {
 	c.ID = 1
-	c, lock, err := prepare(c)
+	c, err := checkNew(c)
+	if err != nil {
+		return nil, err
+	}
+	lock, standalone, err := datadir.LockForInit(c)
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +72,11 @@ func Init(c config.Config) (*Created, error) {
 	if err := datadir.SaveCertificate(c.Data, cert.Raw); err != nil {
 		return nil, datadir.WithDiskHint(err, c.Data)
 	}
-	err = n.finish(cmp.Or(c.Shards, config.DefaultShards), cmp.Or(c.Replicas, shards.DefaultReplicas))
+	id := n.identity(cmp.Or(c.Shards, config.DefaultShards), cmp.Or(c.Replicas, shards.DefaultReplicas))
+	if n.KeptFiles = standalone != nil; n.KeptFiles {
+		id.Shards, id.Created = standalone.Shards, standalone.Created
+	}
+	err = n.finish(id)
 	return n, datadir.WithDiskHint(err, c.Data)
 }
 
@@ -83,7 +92,10 @@ func Join(ctx context.Context, text string, c config.Config) (*Created, error) {
 		return nil, identity.ErrClientToken
 	}
 	c.Cluster, c.ID = token.Cluster, 1 // placeholder; the cluster assigns the ID
-	c, lock, err := prepare(c)
+	if c, err = checkNew(c); err != nil {
+		return nil, err
+	}
+	lock, err := datadir.LockEmpty(c.Data)
 	if err != nil {
 		return nil, err
 	}
@@ -106,40 +118,44 @@ func Join(ctx context.Context, text string, c config.Config) (*Created, error) {
 		return nil, datadir.WithDiskHint(err, c.Data)
 	}
 	n := &Created{Config: c, Authority: token.Authority, Nodes: resp.Nodes}
-	return n, datadir.WithDiskHint(n.finish(resp.Shards, resp.Replicas), c.Data)
+	return n, datadir.WithDiskHint(n.finish(n.identity(resp.Shards, resp.Replicas)), c.Data)
 }
 
-// prepare validates c, then creates and locks the data directory. The directory must be empty,
-// except for leftovers of an interrupted Init or Join.
-func prepare(c config.Config) (config.Config, *control.Lock, error) {
+// checkNew validates the configuration of a new node, and returns it with all defaults.
+func checkNew(c config.Config) (config.Config, error) {
 	c = c.WithDefaults()
 	if err := c.Validate(); err != nil {
-		return c, nil, config.WithHint(err)
+		return c, config.WithHint(err)
 	}
 	if err := config.CheckDialable(c.Advertised()); err != nil {
-		return c, nil, hint.Add(errs.Wrap(errs.Invalid, err, "listen"),
+		return c, hint.Add(errs.Wrap(errs.Invalid, err, "listen"),
 			"add the address at which other nodes reach this one: --advertise 10.0.0.1:7940")
 	}
 	if c.Mount != "" {
 		if err := mountpoint.Check(c.Mount, c.Data); err != nil {
-			return c, nil, err
+			return c, err
 		}
 	}
 	l, err := net.Listen("tcp", c.Listen) // fail now rather than at the first start
 	if err != nil {
-		return c, nil, config.WithListenHint(err, c.Listen)
+		return c, config.WithListenHint(err, c.Listen)
 	}
-	defer l.Close()
-	lock, err := datadir.LockEmpty(c.Data)
-	return c, lock, err
+	return c, l.Close()
 }
 
 // finish writes the configuration file and, last, the identity (ND7).
-func (n *Created) finish(dataShards, replicas int) error {
-	c := n.Config
-	if err := datadir.WriteConfig(c); err != nil {
+func (n *Created) finish(id datadir.Identity) error {
+	if err := datadir.WriteConfig(n.Config); err != nil {
 		return err
 	}
+	if n.KeptFiles {
+		return datadir.CommitStandalone(n.Config.Data, id)
+	}
+	return datadir.Commit(n.Config.Data, id)
+}
+
+func (n *Created) identity(dataShards, replicas int) datadir.Identity {
+	c := n.Config
 	id := datadir.Identity{
 		Format:    dataformat.Current,
 		Cluster:   c.Cluster,
@@ -155,7 +171,7 @@ func (n *Created) finish(dataShards, replicas int) error {
 		id.Members = append(id.Members, p.Node)
 		id.Addresses[strconv.Itoa(int(p.Node))] = p.Addr
 	}
-	return datadir.Commit(c.Data, id)
+	return id
 }
 
 // requestJoin tries the token's addresses in order until a node admits this one or rejects it

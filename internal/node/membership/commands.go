@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -20,7 +21,7 @@ const DefaultLifetime = time.Hour
 // CreateToken handles control.CreateToken.
 func (m *Manager) CreateToken(req control.TokenRequest) (string, error) {
 	if m.admission == nil {
-		return "", errStaticCluster(m.cfg.Cluster)
+		return "", m.errStatic()
 	}
 	if req.Replace != 0 {
 		if err := m.CheckReplacement(req.Replace); err != nil {
@@ -38,9 +39,19 @@ func (m *Manager) CreateToken(req control.TokenRequest) (string, error) {
 // CheckReplacement fails unless CreateToken would make a token that replaces node.
 func (m *Manager) CheckReplacement(node ids.NodeID) error {
 	if m.admission == nil {
-		return errStaticCluster(m.cfg.Cluster)
+		return m.errStatic()
 	}
 	return m.checkDown(node, "stop it, or wait until it is gone")
+}
+
+// errStatic is the error for a request that needs a certificate authority, on a node without one.
+func (m *Manager) errStatic() error {
+	if !m.data.Identity.Standalone() || m.cfg.Listen != "" {
+		return errStaticCluster(m.cfg.Cluster)
+	}
+	return hint.Add(errs.New(errs.NotSupported, "this node is standalone, and has no address for other nodes or clients"),
+		"stop it, and make it the first node of a cluster: dfs init --data %s --listen HOST:PORT --mount %s",
+		hint.Quote(m.cfg.Data), hint.Quote(cmp.Or(m.cfg.Mount, "DIR")))
 }
 
 // errStaticCluster is the error for a membership change in a static cluster.
@@ -74,7 +85,7 @@ func (m *Manager) CheckRemoval(node ids.NodeID, force bool, groups Groups) error
 // mayRemove makes the checks of a removal that need no view.
 func (m *Manager) mayRemove(node ids.NodeID, force bool, groups Groups) error {
 	if m.creds == nil {
-		return errStaticCluster(m.cfg.Cluster)
+		return m.errStatic()
 	}
 	if node == m.cfg.ID { // it would never learn the outcome
 		err := errs.New(errs.NotPermitted, "node %d cannot remove itself", node)
@@ -149,7 +160,7 @@ func (m *Manager) removeForced(ctx context.Context) {
 // CheckLeave fails if this node cannot leave at present, or should not unless force is set.
 func (m *Manager) CheckLeave(ctx context.Context, force bool, groups Groups) error {
 	if m.creds == nil {
-		return errStaticCluster(m.cfg.Cluster)
+		return m.errStatic()
 	}
 	if len(m.roster.All()) < 2 {
 		err := errs.New(errs.NotPermitted, "node %d is the last node of the cluster", m.cfg.ID)

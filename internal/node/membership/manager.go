@@ -80,11 +80,6 @@ func New(
 	if m.forced, err = data.Forced(); err != nil {
 		return nil, err
 	}
-	if cfg.Listen == "" {
-		err := errs.New(errs.Invalid, "configuration: listen: a node of cluster %q needs an address to listen on",
-			cfg.Cluster)
-		return nil, config.WithHint(err)
-	}
 	if err := datadir.SaveCertificate(data.Path, m.creds.Certificate().Raw); err != nil { // it may have been renewed
 		return nil, err
 	}

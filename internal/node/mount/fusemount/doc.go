@@ -1,0 +1,2 @@
+// Package fusemount implements package mount with package fusefs.
+package fusemount

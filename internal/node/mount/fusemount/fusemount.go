@@ -1,0 +1,140 @@
+package fusemount
+
+import (
+	"errors"
+	"log/slog"
+	"os"
+	"time"
+
+	"dfs/fusefs"
+	"dfs/internal/fs/purge"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/node/config"
+	"dfs/internal/node/mount"
+)
+
+// Mounter is a mount.Mounter.
+type Mounter struct {
+	// Watchdog enables the helper process of package watchdog. The program must call watchdog.Main.
+	Watchdog bool
+}
+
+func (m Mounter) config(c config.Config, s mount.Services) fusefs.Config {
+	standalone, cache := c.Listen == "", time.Duration(c.Cache)
+	if standalone { // there are no remote changes
+		cache = time.Duration(config.MaxCache)
+	}
+	return fusefs.Config{
+		Watchdog:   m.Watchdog,
+		Standalone: standalone,
+		MountPoint: c.Mount,
+		Source:     c.Data,
+		Strict:     c.Consistency == config.Strict,
+		Cache:      cache,
+		AllowOther: *c.AllowOther,
+		Suid:       c.Suid,
+		Dev:        c.Dev,
+		NoAtime:    c.Atime == config.NoAtime,
+		History:    c.HistoryAccess(),
+		Store:      s.Store,
+		StoreErr:   s.Store.Err,
+		Purger:     purge.Client{Router: s.Store.Router},
+		Overview:   s.Overview,
+		Watch:      s.Watch,
+		Logger:     s.Logger,
+	}
+}
+
+// Mount implements mount.Mounter.
+func (m Mounter) Mount(c config.Config, s mount.Services) (mount.Mount, error) {
+	server, err := fusefs.Mount(m.config(c, s))
+	if err != nil {
+		return nil, err
+	}
+	return &mounted{Server: server, path: c.Mount, log: s.Logger}, nil
+}
+
+// Cover implements mount.Mounter.
+func (Mounter) Cover(c config.Config) error {
+	return fusefs.Cover(fusefs.Config{MountPoint: c.Mount, Source: c.Data, AllowOther: *c.AllowOther})
+}
+
+// Hold implements mount.Mounter.
+func (m Mounter) Hold(c config.Config, from mount.Handover) (mount.Held, error) {
+	h := &held{mounter: m, handover: fusefs.Handover{Connection: from.Connection, State: from.State, Suspended: true}}
+	if err := h.handover.Hold(time.Duration(c.Soft)); err != nil {
+		h.Abort()
+		return nil, err
+	}
+	return h, nil
+}
+
+// Format implements mount.Mounter.
+func (Mounter) Format() int { return fusefs.HandoverFormat }
+
+type held struct {
+	mounter  Mounter
+	handover fusefs.Handover
+}
+
+func (h *held) Resume(c config.Config, s mount.Services) (mount.Mount, error) {
+	server, err := fusefs.TakeOver(h.mounter.config(c, s), h.handover)
+	if err != nil {
+		return nil, err
+	}
+	server.Continue()
+	return &mounted{Server: server, path: c.Mount, log: s.Logger}, nil
+}
+
+func (h *held) Abort() { h.handover.Close() }
+
+type mounted struct {
+	*fusefs.Server
+	path string
+	log  *slog.Logger
+}
+
+func (m *mounted) HandOver() (mount.Handover, error) {
+	h, err := m.Server.HandOver()
+	return mount.Handover{Connection: h.Connection, State: h.State}, err
+}
+
+func (m *mounted) Unmount(failed bool) {
+	var err error
+	if failed && os.Geteuid() == 0 { // the node cannot serve the requests that an unmount would wait for
+		m.log.Warn("aborting the mount; applications must reopen their files", "mount", m.path)
+		err = m.Abort()
+	} else if err = m.Server.Unmount(false); errors.Is(err, errs.Busy) {
+		m.log.Warn("the mount is in use; detaching it", "mount", m.path, "reason", err)
+		err = m.Server.Unmount(true)
+	}
+	if err != nil {
+		m.log.Error("unmount failed", "mount", m.path, "err", err)
+	}
+}
+
+func (m *mounted) UnmountIfIdle() error {
+	err := m.Server.Unmount(false)
+	if !errors.Is(err, errs.Busy) {
+		return err
+	}
+	if m.Mounted() {
+		return hint.Add(err, "list the processes that use it: fuser -vm %s", hint.Quote(m.path))
+	}
+	m.log.Warn("leaving though the mount is in use", "mount", m.path, "reason", err)
+	return nil
+}
+
+func (m *mounted) Stats() mount.Stats {
+	tables := m.Server.Stats()
+	stats := mount.Stats{Entries: tables.Nodes + tables.Past + tables.Handles}
+	for _, r := range m.Requests() {
+		buckets := map[float64]uint64{}
+		for i, n := range r.Buckets {
+			buckets[fusefs.LatencyBuckets[i].Seconds()] = n
+		}
+		stats.Requests = append(stats.Requests, mount.Requests{Name: r.Name, Count: r.Count, Total: r.Total, Buckets: buckets})
+	}
+	return stats
+}
