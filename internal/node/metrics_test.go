@@ -40,7 +40,7 @@ func TestMetrics(t *testing.T) {
 		Programs:  []control.Program{{Name: "cache", Kind: "service", Copies: []control.Copy{{Ready: true}, {}}}},
 		Retention: &control.Retention{From: hlc.Timestamp(5 * time.Second), Snapshots: make([]control.Snapshot, 1)},
 	}
-	request := mount.Requests{Name: "lookup", Count: 3, Total: 10 * time.Second, Buckets: map[float64]uint64{1: 2}}
+	request := mount.Requests{Name: "lookup", Count: 3, Total: 10 * time.Second, Buckets: map[float64]uint64{5: 2}}
 	g := &collector{
 		status: func(context.Context) (*control.Status, error) { return st, nil },
 		mount:  func() mount.Stats { return mount.Stats{Requests: []mount.Requests{request}} },

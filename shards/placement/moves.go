@@ -293,11 +293,10 @@ func (m *mover) balance() bool {
 			if len(from.shards) < 2 || len(to.shards) > 0 && from.load(-1) < to.load(1) {
 				break
 			}
-			if len(to.shards) > 0 && from.load(0) < imbalance*to.load(0) {
-				continue
-			}
+			slight := len(to.shards) > 0 && from.load(0) < imbalance*to.load(0) // not worth copying any data
 			i := slices.IndexFunc(from.shards, func(sub ids.Subgroup) bool {
-				return m.accepts(to.Group, sub) && m.used(to.Group, from.Nodes, m.c.Sizes[sub]) <= comfortable
+				return (!slight || m.c.Sizes[sub] == 0) && m.accepts(to.Group, sub) &&
+					m.used(to.Group, from.Nodes, m.c.Sizes[sub]) <= comfortable
 			})
 			if i >= 0 {
 				m.transfer(from.shards[i], from, to)

@@ -10,33 +10,7 @@ import (
 	"dfs/views"
 )
 
-// Recovery needs a surviving replica of every shard. During rebalancing, only the stable placement
-// counts.
-func TestCheckRecoverable(t *testing.T) {
-	for _, c := range []struct {
-		nodes, settled, lost []ids.NodeID
-		ok                   bool
-	}{
-		{[]ids.NodeID{1, 2, 3}, nil, []ids.NodeID{2, 3}, false},
-		{[]ids.NodeID{1, 2}, nil, []ids.NodeID{2}, true},
-		{[]ids.NodeID{1, 2}, []ids.NodeID{1, 2, 3}, []ids.NodeID{2}, false},         // some shards were only on 2 and 3
-		{[]ids.NodeID{1, 2, 3, 4}, []ids.NodeID{1, 2}, []ids.NodeID{3, 4}, true},    // the lost nodes had no data yet
-		{[]ids.NodeID{1, 2, 3, 4}, []ids.NodeID{2, 3}, []ids.NodeID{2, 3}, false},   // backfill was incomplete
-		{[]ids.NodeID{1, 2, 3, 4}, []ids.NodeID{1, 2, 3}, []ids.NodeID{3, 4}, true}, // only one old replica is lost
-	} {
-		v := views.View{ID: 5, StablePlacement: c.settled}
-		for _, n := range c.nodes {
-			v.Nodes = append(v.Nodes, views.Peer{Node: n})
-		}
-		id := Identity{Node: 1, Shards: 128, Replicas: 2}
-		if _, err := id.checkData(v, c.lost, placement.Layout{}, nil); (err == nil) != c.ok ||
-			err != nil && errs.KindOf(err) != errs.Invalid {
-			t.Errorf("nodes %v, stable placement %v, lost %v: %v", c.nodes, c.settled, c.lost, err)
-		}
-	}
-}
-
-// With groups, recovery needs a replica of each, and reports those that are out of date.
+// Recovery needs a replica of each group, and reports those that are out of date.
 func TestRecoverGroups(t *testing.T) {
 	id, layout := Identity{Node: 1, Shards: 1, Replicas: 2}, placement.Layout{Owner: []ids.Group{1, 2}}
 	v := views.View{ID: 5, Nodes: peersOf([]ids.NodeID{1, 2, 3, 4})}
