@@ -1,6 +1,7 @@
 package main
 
 import (
+	"dfs/internal/cli/describe"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -80,8 +81,8 @@ func (e *env) checkGroup(data string, g ids.Group, logOnly bool) (err error) {
 		return err
 	}
 	size, segments := i.Size()
-	e.print("log: %d records with %s of data, %s in %d segments: ok\n", records, bytesText(bytes), bytesText(size),
-		segments)
+	e.print("log: %d records with %s of data, %s in %d segments: ok\n", records,
+		describe.Bytes(bytes), describe.Bytes(size), segments)
 	if last.Version != "" {
 		e.print("log ends with version %s of %v\n", last.Version, last.Time)
 	}

@@ -2,14 +2,11 @@ package main
 
 import (
 	"encoding/json"
-	"fmt"
 	"io"
 	"strconv"
-	"strings"
-	"text/tabwriter"
-	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/cli/describe"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/rpc"
 
@@ -47,7 +44,7 @@ or expired: silent for ten seconds, so that others may take its locks. HOME is t
 			if asJSON {
 				return printList(e.stdout, clients)
 			}
-			return writeClients(e.stdout, clients)
+			return describe.WriteClients(e.stdout, clients)
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", nodeDataUsage)
@@ -85,67 +82,4 @@ func printList[T any](w io.Writer, list []T) error {
 	enc := json.NewEncoder(w)
 	enc.SetIndent("", "  ")
 	return enc.Encode(append([]T{}, list...))
-}
-
-func writeClients(out io.Writer, clients []control.Client) error {
-	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "CLIENT\tSTATE\tSINCE\tHOME\tADDRESS\tACCESS\tMOUNT")
-	for _, c := range clients {
-		home, address := "-", "-"
-		if c.Home != 0 {
-			home = fmt.Sprint(c.Home)
-		}
-		if c.Address != "" {
-			address = c.Address
-		}
-		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\t%s\n", c.Number, c.State, c.Since.Local().Format(time.RFC3339), home,
-			address, accessText(c.ReadOnly, c.Path), c.Name)
-	}
-	return w.Flush()
-}
-
-// accessText describes a grant, as in "read-only /projects".
-func accessText(readOnly bool, path string) string {
-	if path == "" {
-		path = "/"
-	}
-	if readOnly {
-		return "read-only " + path
-	}
-	return "read-write " + path
-}
-
-// clientStatusText formats the output of dfs status for a client mount.
-func clientStatusText(st *control.Status) string {
-	var b strings.Builder
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	line := func(format string, args ...any) { fmt.Fprintf(w, format+"\n", args...) }
-	phase := string(st.Phase)
-	if st.Reason != "" {
-		phase += ": " + st.Reason
-	}
-	line("client\t%d of cluster %s, %s", st.Client.Number, st.Cluster, phase)
-	if st.Clock.Problem != "" {
-		line("clock\t%s", st.Clock.Problem)
-	}
-	line("process\t%d, up %v, dfs %s", st.PID, st.Now.Sub(st.Started).Round(time.Second), st.Program)
-	line("mount\t%s", st.Mount)
-	line("data\t%s", st.Data)
-	line("links\t%s", linksText(st.Links))
-	if len(st.Nodes) > 0 {
-		line("access\t%s", accessText(st.Client.ReadOnly, st.Client.Path))
-		w.Flush()
-		line("\nNODE\tADDRESS\tSTATE")
-	}
-	for _, n := range st.Nodes {
-		state := "not connected"
-		if n.Node == st.Client.Home {
-			state = "connected, home"
-		} else if n.Connected {
-			state = "connected"
-		}
-		line("%d\t%s\t%s", n.Node, n.Address, state)
-	}
-	w.Flush()
-	return b.String()
 }

@@ -3,13 +3,10 @@ package main
 import (
 	"context"
 	"fmt"
-	"strings"
-	"text/tabwriter"
-	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/cli/describe"
 	"dfs/internal/leaf/hlc"
-	"dfs/internal/linux/clock"
 	"dfs/internal/rpc"
 
 	"github.com/spf13/cobra"
@@ -35,7 +32,7 @@ never go back. It keeps its own time until the clock is corrected, or until you 
 			}
 			st, err := e.askStatus(cmd.Context(), data)
 			if err == nil {
-				e.print("%s", clockText(st.Now, st.Clock))
+				e.print("%s", describe.Clock(st.Now, st.Clock))
 			}
 			return err
 		},
@@ -62,30 +59,12 @@ func (e *env) acceptClock(ctx context.Context, data string, flags discardFlags) 
 		return err
 	}
 	effect := fmt.Sprintf("would set the time to %s, and age history by %s\n",
-		timestampText(hlc.FromTime(st.Now.Add(st.Clock.Jump))), secondsText(st.Clock.Jump+st.Clock.Deferred))
+		describe.Timestamp(hlc.FromTime(st.Now.Add(st.Clock.Jump))), describe.Seconds(st.Clock.Jump+st.Clock.Deferred))
 	if ok, err := e.approve(ctx, flags, false, func() (string, error) { return effect, nil }); !ok {
 		return err
 	}
 	if st, err = askNode(ctx, e, data, control.AcceptClock, rpc.None{}); err == nil {
-		e.say("the time is %s", timestampText(hlc.FromTime(st.Now)))
+		e.say("the time is %s", describe.Timestamp(hlc.FromTime(st.Now)))
 	}
 	return err
-}
-
-func secondsText(d time.Duration) string { return hlc.FormatSpan(max(0, d).Round(time.Second)) }
-
-// clockText formats the output of dfs clock.
-func clockText(now time.Time, c clock.Status) string {
-	var b strings.Builder
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(w, "time\t%s\n", timestampText(hlc.FromTime(now)))
-	fmt.Fprintf(w, "problem\t%s\n", orNone(c.Problem))
-	if c.Deferred >= time.Minute {
-		fmt.Fprintf(w, "history\texpires %s late, because this machine was down\n", secondsText(c.Deferred))
-	}
-	for _, p := range c.Doubtful {
-		fmt.Fprintf(w, "in doubt\t%s to %s\n", timestampText(p.From), timestampText(p.Until))
-	}
-	w.Flush()
-	return b.String()
 }

@@ -6,6 +6,7 @@ import (
 	"text/tabwriter"
 
 	"dfs/internal/api/control"
+	"dfs/internal/cli/describe"
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/linux/mountpoint"
 
@@ -48,7 +49,7 @@ func devStatusRow(s devcluster.State) string {
 	if st := s.Status; st != nil && s.Node.Client {
 		state = string(st.Phase)
 	} else if st != nil {
-		state, size = string(st.Phase), bytesText(int64(st.Log.End))
+		state, size = string(st.Phase), describe.Bytes(int64(st.Log.End))
 		if st.View != 0 {
 			view = strconv.Itoa(int(st.View))
 		}
@@ -73,17 +74,4 @@ func frontiers(st *control.Status) (delivered, persisted string) {
 		return "-", "-"
 	}
 	return st.Subgroups[0].Delivered, st.Subgroups[0].Persisted
-}
-
-// bytesText formats a size with a binary unit, such as "1.5 MiB".
-func bytesText(n int64) string {
-	const unit = 1024
-	if n < unit {
-		return fmt.Sprintf("%d B", n)
-	}
-	value, names := float64(n)/unit, "KMGTPE"
-	for value >= unit && len(names) > 1 {
-		value, names = value/unit, names[1:]
-	}
-	return fmt.Sprintf("%.1f %ciB", value, names[0])
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/describe"
 	"dfs/internal/cli/history"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -91,10 +92,10 @@ func (e *env) diff(ctx context.Context, path string, flags diffFlags) error {
 		p.bases = map[hlc.Timestamp]string{from: result.FromPath, to: result.ToPath}
 	}
 	for _, path := range result.Skipped {
-		e.say("skipped %s: permission denied", quotePath(p.relative(path)))
+		e.say("skipped %s: permission denied", describe.Path(p.relative(path)))
 	}
 	for _, path := range result.Expired {
-		e.say("skipped %s: one of the moments is not retained for it", quotePath(p.relative(path)))
+		e.say("skipped %s: one of the moments is not retained for it", describe.Path(p.relative(path)))
 	}
 	if flags.asJSON {
 		return cmp.Or(e.printJSON(p.diffJSON(ctx, from, to, result, flags.patch)), checkCompared(result.Changes))

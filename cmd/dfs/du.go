@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/describe"
 	"dfs/internal/cli/history"
 
 	"github.com/spf13/cobra"
@@ -152,7 +153,7 @@ func measure(ctx context.Context, path string, opts history.DuOptions) ([]histor
 }
 
 func duText(lines []history.Space, exact bool) string {
-	text, width := bytesText, len("1023.9 MiB")
+	text, width := describe.Bytes, len("1023.9 MiB")
 	if exact {
 		text, width = func(n int64) string { return strconv.FormatInt(n, 10) }, 14
 	}
@@ -167,7 +168,7 @@ func duText(lines []history.Space, exact bool) string {
 
 func markDeleted(path string, deleted bool) string {
 	if deleted {
-		return quotePath(path) + " (deleted)"
+		return describe.Path(path) + " (deleted)"
 	}
-	return quotePath(path)
+	return describe.Path(path)
 }

@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/describe"
 	"dfs/internal/cli/history"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -69,9 +70,9 @@ func (p *historyPrinter) statePath(s *mountcall.State) string {
 // name returns the path of a state for a terminal. Directories end with a slash.
 func (p *historyPrinter) name(s *mountcall.State) string {
 	if isDirState(s) {
-		return quotePath(p.statePath(s) + "/")
+		return describe.Path(p.statePath(s) + "/")
 	}
-	return quotePath(p.statePath(s))
+	return describe.Path(p.statePath(s))
 }
 
 // subject returns the path that an action is about, or both paths of a rename.
@@ -88,7 +89,7 @@ func (p *historyPrinter) subject(action mountcall.Action, before, after *mountca
 // user returns the name of a user ID on this machine, or the number.
 func (p *historyPrinter) user(uid uint32) string {
 	if _, ok := p.users[uid]; !ok {
-		p.users[uid] = ownerName(uid)
+		p.users[uid] = describe.Owner(uid)
 	}
 	return p.users[uid]
 }
@@ -100,7 +101,7 @@ func (p *historyPrinter) patch(before, after *mountcall.State) string {
 		if s == nil {
 			return os.DevNull
 		}
-		return quotePath(prefix + p.statePath(s))
+		return describe.Path(prefix + p.statePath(s))
 	}
 	a, b := label("a/", before), label("b/", after)
 	oldText, err := history.ReadText(p.mount, before)

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/describe"
 	"dfs/internal/cli/history"
 	"dfs/internal/leaf/hint"
 
@@ -150,7 +151,7 @@ func (p *historyPrinter) printLog(ctx context.Context, events []mountcall.Event,
 		}
 		s, notes := cmp.Or(event.New, event.Old), p.attributeChanges(event)
 		if !isDirState(s) && !s.Lost {
-			size = bytesText(s.Size)
+			size = describe.Bytes(s.Size)
 		}
 		if s.Purged {
 			notes += "  (purged)"

@@ -11,6 +11,7 @@ import (
 
 	"dfs/fusefs"
 	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/describe"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 
@@ -73,7 +74,7 @@ func (e *env) lost(ctx context.Context, top string, null bool) (failure error) {
 		case lost && null:
 			e.print("%s\x00", path)
 		case lost:
-			e.print("%s\n", quotePath(path))
+			e.print("%s\n", describe.Path(path))
 		}
 		return ctx.Err()
 	})

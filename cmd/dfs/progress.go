@@ -9,6 +9,8 @@ import (
 
 	"github.com/schollz/progressbar/v3"
 	"golang.org/x/term"
+
+	"dfs/internal/cli/describe"
 )
 
 // A progress is a progress bar on stderr. A nil *progress shows nothing, so callers need not check.
@@ -62,9 +64,9 @@ func (p *progress) set(activity string, done, total int64) {
 	}
 	switch { // the library would add a rate, which is wrong for work that began before the bar
 	case p.bytes && total > 0:
-		activity += ": " + bytesText(done) + " of " + bytesText(total)
+		activity += ": " + describe.Bytes(done) + " of " + describe.Bytes(total)
 	case p.bytes:
-		activity += ": " + bytesText(done)
+		activity += ": " + describe.Bytes(done)
 	case total > 0:
 		activity += fmt.Sprintf(": %d of %d", done, total)
 	default:

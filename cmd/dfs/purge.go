@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/describe"
 	"dfs/internal/cli/history"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -139,7 +140,7 @@ func newAuditReport(m mountcall.Mount, dir string, r mountcall.PurgeRecord) audi
 func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) error {
 	plan, err := history.PlanPurge(ctx, t)
 	if err != nil {
-		return errs.Wrap(errs.KindOf(err), err, "purge %s", quotePath(t.Abs()))
+		return errs.Wrap(errs.KindOf(err), err, "purge %s", describe.Path(t.Abs()))
 	}
 	report := newPurgeReport(t, plan)
 	report.DryRun = flags.dryRun
@@ -194,7 +195,8 @@ func (e *env) runPurge(
 
 func (r purgeReport) planText() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s: all versions of %s; %d to delete\n", quotePath(r.Path), countText(r.Files, "file"), r.Deleted)
+	fmt.Fprintf(&b, "%s: all versions of %s; %d to delete\n",
+		describe.Path(r.Path), describe.Count(r.Files, "file"), r.Deleted)
 	if len(r.Shared) > 0 {
 		b.WriteString("other paths that share the data:\n")
 	}
@@ -206,7 +208,7 @@ func (r purgeReport) planText() string {
 		} else if s.Keeps {
 			effect = "keeps them in its history"
 		}
-		fmt.Fprintf(w, "  %s\t%s\t%s\n", quotePath(s.Path), s.Relation, effect)
+		fmt.Fprintf(w, "  %s\t%s\t%s\n", describe.Path(s.Path), s.Relation, effect)
 	}
 	w.Flush()
 	if r.Omitted > 0 {
@@ -222,7 +224,7 @@ func (r purgeReport) resultText() string {
 	}
 	if i := slices.IndexFunc(r.Shared, func(s sharedReport) bool { return s.Keeps }); i >= 0 {
 		text += fmt.Sprintf("the data that other paths keep is still on the disks; purge each, as in: dfs purge %s\n",
-			quotePath(hint.Quote(r.Shared[i].Path)))
+			describe.Path(hint.Quote(r.Shared[i].Path)))
 	}
 	return text
 }
@@ -254,7 +256,7 @@ func (e *env) listPurges(ctx context.Context, m mountcall.Mount, asJSON bool) er
 	fmt.Fprintln(w, "TIME\tUID\tFROM\tFILES\tPATH\tSTATE")
 	for _, r := range reports {
 		fmt.Fprintf(w, "%s\t%d\t%s\t%d\t%s\t%s\n", r.Time.Format(time.RFC3339), r.UID, r.Origin, r.Files,
-			quotePath(r.Path), r.progressText())
+			describe.Path(r.Path), r.progressText())
 	}
 	return w.Flush()
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/describe"
 	"dfs/internal/cli/history"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -119,7 +120,7 @@ func (e *env) quotaEffect(ctx context.Context, t mountcall.Target, change mountc
 		if err != nil {
 			return "", err
 		}
-		return budgetEffect(quotePath(t.Abs()), all[len(all)-1].History, int64(budget)), nil
+		return budgetEffect(describe.Path(t.Abs()), all[len(all)-1].History, int64(budget)), nil
 	})
 }
 
@@ -203,7 +204,7 @@ func newQuotaRemove(e *env, asJSON *bool) *cobra.Command {
 			if *asJSON {
 				return e.printJSON(map[string]string{"removed": t.Abs()})
 			}
-			e.say("removed the quota of %s", quotePath(args[0]))
+			e.say("removed the quota of %s", describe.Path(args[0]))
 			return nil
 		},
 	}
@@ -243,12 +244,12 @@ func quotasText(all []history.Quota) string {
 	for _, q := range all {
 		bytes, files := "-", "-"
 		if q.BytesLimit > 0 {
-			bytes = bytesText(int64(q.BytesLimit))
+			bytes = describe.Bytes(int64(q.BytesLimit))
 		}
 		if q.FilesLimit > 0 {
 			files = fmt.Sprint(q.FilesLimit)
 		}
-		path := quotePath(q.Path)
+		path := describe.Path(q.Path)
 		if q.Counting {
 			path += " (still being counted)"
 		}
@@ -256,10 +257,10 @@ func quotasText(all []history.Quota) string {
 			path += " (without the bytes in a group that is down)"
 		}
 		if q.Metadata > q.MetadataLimit/2 {
-			path += fmt.Sprintf(" (metadata: %s of %s)", bytesText(int64(q.Metadata)),
-				bytesText(int64(q.MetadataLimit)))
+			path += fmt.Sprintf(" (metadata: %s of %s)", describe.Bytes(int64(q.Metadata)),
+				describe.Bytes(int64(q.MetadataLimit)))
 		}
-		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\n", bytesText(int64(q.Bytes)), bytes, q.Files, files, path)
+		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\n", describe.Bytes(int64(q.Bytes)), bytes, q.Files, files, path)
 	}
 	w.Flush()
 	return b.String()

@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"dfs/internal/api/control"
+	"dfs/internal/cli/describe"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
@@ -48,7 +49,7 @@ A lower count deletes replicas, so the command asks first, unless it gets --yes.
 			}
 			req := control.ReplicasRequest{Count: count, Force: force}
 			if _, err = askNode(cmd.Context(), e, data, control.SetReplicas, req); err == nil {
-				e.say("the cluster will keep %s; dfs status shows the progress", countText(count, "replica"))
+				e.say("the cluster will keep %s; dfs status shows the progress", describe.Count(count, "replica"))
 			}
 			return err
 		},
@@ -78,7 +79,8 @@ func (e *env) replicasEffect(ctx context.Context, data string, count int) (strin
 		return "", err
 	}
 	return fmt.Sprintf("would keep %s of each file instead of %d, and delete the others\n"+
-		"the loss of %s could then destroy files\n", countText(count, "replica"), old, countText(count, "node")), nil
+		"the loss of %s could then destroy files\n",
+		describe.Count(count, "replica"), old, describe.Count(count, "node")), nil
 }
 
 // reportRebalancing prints the progress of rebalancing unless it equals last, and returns it.
@@ -87,7 +89,7 @@ func (e *env) reportRebalancing(ctx context.Context, data, last string) string {
 	if err != nil || st.Rebalancing == nil {
 		return last
 	}
-	text := rebalancingText(st.Rebalancing)
+	text := describe.Rebalancing(st.Rebalancing)
 	if text != last {
 		e.say("%s", text)
 	}

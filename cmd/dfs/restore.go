@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/describe"
 	"dfs/internal/cli/history"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -176,18 +177,18 @@ func newRestoreReport(m mountcall.Mount, r history.Restored, dryRun bool) restor
 }
 
 func (e *env) printRestore(r restoreReport) {
-	path, at := quotePath(r.Path), r.At
+	path, at := describe.Path(r.Path), r.At
 	for _, p := range r.Expired {
-		e.say("skipped %s: that moment is not retained for it", quotePath(p.Path))
+		e.say("skipped %s: that moment is not retained for it", describe.Path(p.Path))
 	}
 	if r.Fuller != "" {
 		e.say("more entries were removed shortly before; to restore those too, give --at %s", r.Fuller)
 	}
 	if r.Purged > 0 {
-		e.say("left out %s whose contents were purged", countText(r.Purged, "file"))
+		e.say("left out %s whose contents were purged", describe.Count(r.Purged, "file"))
 	}
 	if r.Lost > 0 {
-		e.say("left out %s whose contents are lost; see dfs lost", countText(r.Lost, "file"))
+		e.say("left out %s whose contents are lost; see dfs lost", describe.Count(r.Lost, "file"))
 	}
 	switch {
 	case len(r.Changes) > 0:
@@ -204,16 +205,16 @@ func (e *env) printRestore(r restoreReport) {
 			c.Path += "/"
 		}
 		if r.DryRun {
-			e.print("%-8s  %s\n", c.Action, quotePath(c.Path))
+			e.print("%-8s  %s\n", c.Action, describe.Path(c.Path))
 		}
 	}
 	summary := fmt.Sprintf("%s as of %s: %d added, %d modified, %d removed, %s", path, at, counts[mountcall.Added],
-		counts[mountcall.Modified]+counts[mountcall.Changed], counts[mountcall.Removed], bytesText(r.Bytes))
+		counts[mountcall.Modified]+counts[mountcall.Changed], counts[mountcall.Removed], describe.Bytes(r.Bytes))
 	switch {
 	case r.DryRun:
 		e.print("would restore %s\n", summary)
 	case r.Copied > 0:
-		e.print("restored %s, of which %s had to be copied\n", summary, bytesText(r.Copied))
+		e.print("restored %s, of which %s had to be copied\n", summary, describe.Bytes(r.Copied))
 	default:
 		e.print("restored %s\n", summary)
 	}

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/cli/describe"
 	"dfs/internal/cli/history"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -65,7 +65,7 @@ directory, or else the owner of the files. Users see themselves and the director
 			if *asJSON {
 				return e.printJSON(r)
 			}
-			e.print("%s", retentionText(r.Retention, r.History))
+			e.print("%s", describe.Retention(r.Retention, r.History))
 			return nil
 		},
 	}
@@ -180,12 +180,12 @@ because it could mean those.`,
 			}
 			if slices.ContainsFunc([]string{"all", "hourly", "daily"}, given) {
 				if _, err = askNode(cmd.Context(), e, data, control.SetPolicy, wanted); err == nil {
-					e.say("the cluster keeps %s", policyText(wanted))
+					e.say("the cluster keeps %s", describe.Policy(wanted))
 				}
 			}
 			if err == nil && given("budget") {
 				if _, err = askNode(cmd.Context(), e, data, control.SetBudget, uint64(budget)); err == nil {
-					e.say("the history budget of the cluster is %s", budgetText(int64(budget)))
+					e.say("the history budget of the cluster is %s", describe.Budget(int64(budget)))
 				}
 			}
 			if err != nil || !*asJSON {
@@ -226,8 +226,8 @@ func changedPolicy(p, flags control.Policy, given func(string) bool) (control.Po
 			continue
 		}
 		if *part.to = part.value; 0 < part.value && part.value < part.least {
-			return p, usageError("give at least "+formatRetention(part.least)+", or 0 to keep none",
-				"--%s %s is too short to keep one moment", part.flag, formatRetention(part.value))
+			return p, usageError("give at least "+describe.Age(part.least)+", or 0 to keep none",
+				"--%s %s is too short to keep one moment", part.flag, describe.Age(part.value))
 		}
 	}
 	if err := retention.Calendar(p.All, p.Hourly, p.Daily).Validate(); err != nil {
@@ -250,13 +250,13 @@ func policyEffect(st *control.Status, p control.Policy) string {
 	}
 	next := retention.Calendar(p.All, p.Hourly, p.Daily).Next(
 		retention.Retained{From: r.From, Points: r.Cuts}, snapshots, now)
-	text := fmt.Sprintf("would keep %s\nin place of %s\n", policyText(p), policyText(r.Policy))
+	text := fmt.Sprintf("would keep %s\nin place of %s\n", describe.Policy(p), describe.Policy(r.Policy))
 	if p.All < r.Policy.All && next.From > r.From {
-		text += fmt.Sprintf("would no longer keep every moment before %s\n", timestampText(next.From))
+		text += fmt.Sprintf("would no longer keep every moment before %s\n", describe.Timestamp(next.From))
 	}
 	if lost := slices.DeleteFunc(slices.Clone(r.Cuts), next.Has); len(lost) > 0 {
-		text += fmt.Sprintf("would discard %s from %s to %s\n", countText(len(lost), "hourly or daily moment"),
-			timestampText(lost[0]), timestampText(lost[len(lost)-1]))
+		text += fmt.Sprintf("would discard %s from %s to %s\n", describe.Count(len(lost), "hourly or daily moment"),
+			describe.Timestamp(lost[0]), describe.Timestamp(lost[len(lost)-1]))
 	}
 	return text
 }
@@ -268,15 +268,6 @@ func parseRetention(text string) (time.Duration, error) {
 		return 0, fmt.Errorf("could be minutes or months: write %smin, or a number of days", number)
 	}
 	return hlc.ParseSpan(strings.Replace(text, "min", "m", 1))
-}
-
-// formatRetention formats a span so that parseRetention accepts it.
-func formatRetention(span time.Duration) string {
-	text := hlc.FormatSpan(span)
-	if strings.HasSuffix(text, "m") {
-		text += "in"
-	}
-	return text
 }
 
 // getRetention returns the status of a node, and fails if that lacks the retention state.
@@ -321,49 +312,8 @@ func (s *durationFlag) String() string {
 	case retention.Forever:
 		return "forever"
 	}
-	return formatRetention(time.Duration(*s))
+	return describe.Age(time.Duration(*s))
 }
 
 // Type implements pflag.Value.
 func (s *durationFlag) Type() string { return "time" }
-
-// policyText describes a policy in one line.
-func policyText(p control.Policy) string {
-	if p.All == retention.Forever {
-		return "every moment forever"
-	}
-	text := "every moment for " + formatRetention(p.All)
-	if p.Hourly > p.All {
-		text += ", one an hour for " + formatRetention(p.Hourly)
-	}
-	if p.Daily > p.All {
-		text += ", one a day for " + formatRetention(p.Daily)
-	}
-	return text
-}
-
-// retainedText describes the retained timestamps in one line.
-func retainedText(r *control.Retention) string {
-	text := "every moment so far"
-	if r.From > 0 {
-		text = "every moment since " + timestampText(r.From)
-	}
-	if n := len(r.Cuts); n > 0 {
-		text += fmt.Sprintf(", and %d before, the first at %s", n, timestampText(r.Cuts[0]))
-	}
-	return text
-}
-
-// retentionText formats the output of dfs retention.
-func retentionText(r *control.Retention, h *control.History) string {
-	var b strings.Builder
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(w, "policy\t%s\n", policyText(r.Policy))
-	fmt.Fprintf(w, "kept\t%s\n", retainedText(r))
-	fmt.Fprintf(w, "history\t%s\n", historyText(h))
-	for _, s := range r.Snapshots {
-		fmt.Fprintf(w, "snapshot\t%s, at %s\n", quotePath(s.Name), timestampText(s.At))
-	}
-	w.Flush()
-	return b.String() + keepRulesText(h.Directories) + producersText(h.Producers)
-}

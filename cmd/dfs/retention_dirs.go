@@ -6,10 +6,9 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 
-	"dfs/internal/api/control"
+	"dfs/internal/cli/describe"
 	"dfs/internal/cli/history"
 	"dfs/internal/leaf/retention"
 
@@ -41,17 +40,6 @@ func (k *keepFlag) String() string { return "" }
 
 // Type implements pflag.Value.
 func (k *keepFlag) Type() string { return "time" }
-
-// keepText is the inverse of keepFlag.Set.
-func keepText(keep time.Duration) string {
-	switch keep {
-	case 0:
-		return "none"
-	case retention.Forever:
-		return "cluster"
-	}
-	return formatRetention(keep)
-}
 
 func newRetentionUnset(e *env, asJSON *bool) *cobra.Command {
 	var discard discardFlags
@@ -107,7 +95,7 @@ func (e *env) changeKeep(
 			Keep   string `json:"keep,omitempty"`
 			DryRun bool   `json:"dry_run"`
 			*history.KeepPreview
-		}{t.Abs(), keepText(change.Keep), dryRun, p}
+		}{t.Abs(), describe.Keep(change.Keep), dryRun, p}
 		if change.Remove {
 			out.Keep = ""
 		}
@@ -115,13 +103,13 @@ func (e *env) changeKeep(
 	case dryRun:
 		e.print("%s", previewText(p))
 	case change.Remove:
-		e.say("removed the retention of %s", quotePath(dir))
+		e.say("removed the retention of %s", describe.Path(dir))
 	case change.Keep == 0:
-		e.say("%s keeps no history, apart from snapshots", quotePath(dir))
+		e.say("%s keeps no history, apart from snapshots", describe.Path(dir))
 	case change.Keep == retention.Forever:
-		e.say("%s keeps history by the policy of the cluster", quotePath(dir))
+		e.say("%s keeps history by the policy of the cluster", describe.Path(dir))
 	default:
-		e.say("%s keeps history for at most %s, apart from snapshots", quotePath(dir), keepText(change.Keep))
+		e.say("%s keeps history for at most %s, apart from snapshots", describe.Path(dir), describe.Keep(change.Keep))
 	}
 	return nil
 }
@@ -136,39 +124,21 @@ func previewText(p *history.KeepPreview) string {
 		if i == 0 {
 			fmt.Fprintf(&b, "%10s  PATH\n", "FREES")
 		}
-		fmt.Fprintf(&b, "%10s  %s\n", bytesText(l.Frees), markDeleted(l.Path, l.Deleted))
+		fmt.Fprintf(&b, "%10s  %s\n", describe.Bytes(l.Frees), markDeleted(l.Path, l.Deleted))
 	}
 	if more := len(p.Losses) - maxLosses; more > 0 {
 		fmt.Fprintf(&b, "%10s  and %d more; --json lists all\n", "", more)
 	}
-	dirs := strings.Replace(countText(p.Dirs, "directory"), "ys", "ies", 1)
-	fmt.Fprintf(&b, "would discard versions of %s and %s, and free %s\n", countText(p.Files, "file"), dirs,
-		bytesText(p.Frees))
+	dirs := strings.Replace(describe.Count(p.Dirs, "directory"), "ys", "ies", 1)
+	fmt.Fprintf(&b, "would discard versions of %s and %s, and free %s\n", describe.Count(p.Files, "file"), dirs,
+		describe.Bytes(p.Frees))
 	if p.Held > 0 {
-		fmt.Fprintf(&b, "another %s would stay for snapshots or for other files that share it\n", bytesText(p.Held))
+		fmt.Fprintf(&b, "another %s would stay for snapshots or for other files that share it\n",
+			describe.Bytes(p.Held))
 	}
 	if p.Spared > 0 {
 		fmt.Fprintf(&b, "would spare the history of %s with another owner, another rule or a name elsewhere\n",
-			countText(p.Spared, "file"))
+			describe.Count(p.Spared, "file"))
 	}
-	return b.String()
-}
-
-// keepRulesText is the table of the directories that have their own retention.
-func keepRulesText(all []control.KeepRule) string {
-	if len(all) == 0 {
-		return ""
-	}
-	var b strings.Builder
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "\nKEEP\tFILES OF\tSET AT\tDIRECTORY")
-	for _, r := range all {
-		owner := "everyone"
-		if r.UID != 0 {
-			owner = ownerName(r.UID)
-		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", keepText(r.Keep), owner, timestampText(r.Since), quotePath(r.Path))
-	}
-	w.Flush()
 	return b.String()
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/describe"
 	"dfs/internal/cli/history"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -74,7 +75,7 @@ This needs the right to write to the root directory. A name must not contain @ o
 			if *asJSON {
 				return e.printJSON(s)
 			}
-			e.print("%s\n", quotePath(s.Name))
+			e.print("%s\n", describe.Path(s.Name))
 			return nil
 		},
 	}
@@ -122,8 +123,8 @@ func snapshotsText(all []history.Snapshot, now time.Time) string {
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tCREATED\tAGE\tOWNER\tEXCLUSIVE\tFREES NOW")
 	for _, s := range all {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", quotePath(s.Name), s.Time.Local().Format(time.RFC3339),
-			ageText(now.Sub(s.Time)), ownerName(s.UID), bytesText(s.Exclusive), bytesText(s.Frees))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", describe.Path(s.Name), s.Time.Local().Format(time.RFC3339),
+			ageText(now.Sub(s.Time)), describe.Owner(s.UID), describe.Bytes(s.Exclusive), describe.Bytes(s.Frees))
 	}
 	w.Flush()
 	return b.String()
@@ -148,11 +149,12 @@ func (e *env) snapshotEffect(ctx context.Context, m mountcall.Mount, name string
 	}
 	i := slices.IndexFunc(all, func(s history.Snapshot) bool { return s.Name == name })
 	if i < 0 {
-		return "", hint.Add(errs.New(errs.NotFound, "there is no snapshot %s", quotePath(name)), "dfs snapshot list")
+		return "", hint.Add(errs.New(errs.NotFound, "there is no snapshot %s", describe.Path(name)),
+			"dfs snapshot list")
 	}
 	return fmt.Sprintf("would delete snapshot %s of %s, and discard %s that no other snapshot shows, %s of it at once\n",
-		quotePath(name), all[i].Time.Local().Format(time.RFC3339), bytesText(all[i].Exclusive),
-		bytesText(all[i].Frees)), nil
+		describe.Path(name), all[i].Time.Local().Format(time.RFC3339), describe.Bytes(all[i].Exclusive),
+		describe.Bytes(all[i].Frees)), nil
 }
 
 func newSnapshotDelete(e *env, asJSON *bool) *cobra.Command {
@@ -199,7 +201,7 @@ The command asks first.`,
 			if *asJSON {
 				return e.printJSON(map[string]string{"deleted": name[0]})
 			}
-			e.say("deleted snapshot %s", quotePath(name[0]))
+			e.say("deleted snapshot %s", describe.Path(name[0]))
 			return nil
 		},
 	}

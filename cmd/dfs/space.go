@@ -2,10 +2,8 @@ package main
 
 import (
 	"context"
-	"os/user"
 	"path/filepath"
 	"slices"
-	"strconv"
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/client"
@@ -65,13 +63,4 @@ func completeOneDir(_ *cobra.Command, args []string, _ string) ([]string, cobra.
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
 	return nil, cobra.ShellCompDirectiveFilterDirs
-}
-
-// ownerName returns the name of a user on this machine, or else the number.
-func ownerName(uid uint32) string {
-	number := strconv.FormatUint(uint64(uid), 10)
-	if u, err := user.LookupId(number); err == nil {
-		return u.Username
-	}
-	return number
 }

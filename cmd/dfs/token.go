@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/cli/describe"
 	"dfs/internal/client"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -131,9 +132,9 @@ func newTokenList(e *env) *cobra.Command {
 func admitsText(t control.Token) string {
 	switch {
 	case t.UsedBy != 0:
-		return fmt.Sprintf("client %d, %s", t.UsedBy, accessText(t.ReadOnly, t.Path))
+		return fmt.Sprintf("client %d, %s", t.UsedBy, describe.Access(t.ReadOnly, t.Path))
 	case t.Client:
-		return "a client, " + accessText(t.ReadOnly, t.Path)
+		return "a client, " + describe.Access(t.ReadOnly, t.Path)
 	case t.Replace != 0:
 		return fmt.Sprintf("a replacement for node %d", t.Replace)
 	}
@@ -180,7 +181,8 @@ func (e *env) printToken(ctx context.Context, data string, expires time.Duration
 
 // requestToken sends a request for a token of either kind, and prints the token.
 func requestToken[Req any](
-	ctx context.Context, e *env, data string, expires time.Duration, create control.Command[Req, control.NewToken], req Req,
+	ctx context.Context, e *env, data string, expires time.Duration,
+	create control.Command[Req, control.NewToken], req Req,
 ) error {
 	if expires < time.Second {
 		return usageError("for example: --expires 15m", "--expires %v is less than a second", expires)

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 
+	"dfs/internal/cli/describe"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
@@ -32,7 +33,8 @@ first if you might need them.`,
 			var cut bool
 			err = datadir.CutTail(data, after, func(count int) (ok bool, err error) {
 				cut, err = e.approve(cmd.Context(), discard, false, func() (string, error) {
-					return fmt.Sprintf("would discard %s after version %v\n", countText(count, "operation"), after), nil
+					return fmt.Sprintf("would discard %s after version %v\n",
+						describe.Count(count, "operation"), after), nil
 				})
 				return cut, err
 			})

@@ -6,13 +6,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
 	"unicode/utf8"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/describe"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -190,9 +189,9 @@ func (w *watch) print(h *watchEvent) {
 		w.env.print("%s\n", line)
 		return
 	}
-	path := quotePath(h.Path)
+	path := describe.Path(h.Path)
 	if h.To != "" {
-		path += " -> " + quotePath(h.To)
+		path += " -> " + describe.Path(h.To)
 	}
 	origin := fmt.Sprintf("node %d", h.Node)
 	if h.Client != 0 {
@@ -207,12 +206,4 @@ func bytesIfNotUTF8(path string) []byte {
 		return nil
 	}
 	return []byte(path)
-}
-
-// quotePath quotes a path that would be ambiguous in a line of output.
-func quotePath(path string) string {
-	if q := strconv.Quote(path); len(q) != len(path)+2 || strings.Contains(path, " -> ") {
-		return q
-	}
-	return path
 }

@@ -73,7 +73,8 @@ func TestRefusalIsFinal(t *testing.T) {
 		d := w.enroll(everything)
 		d.hello.Client++
 		_, err := w.mountAny(d, time.Minute)
-		if dials := w.nodes[0].dials.Load() + w.nodes[1].dials.Load(); !errors.Is(err, errs.AccessDenied) || dials != 1 {
+		dials := w.nodes[0].dials.Load() + w.nodes[1].dials.Load()
+		if !errors.Is(err, errs.AccessDenied) || dials != 1 {
 			w.Errorf("an unknown client: %v after %d attempts", err, dials)
 		}
 	})
@@ -111,7 +112,8 @@ func TestCopyOfCredentials(t *testing.T) {
 func TestAnyMountPointHasAName(t *testing.T) {
 	simulate(t, 1, func(w *world) {
 		d := w.enroll(everything)
-		for _, path := range []string{"/a\nb", "/\xff", "/" + strings.Repeat("é", 300), "/x" + strings.Repeat("é", 300), "/\xc2\xff\x85"} {
+		long := strings.Repeat("é", 300)
+		for _, path := range []string{"/a\nb", "/\xff", "/" + long, "/x" + long, "/\xc2\xff\x85"} {
 			d.hello.Name = newDialer(state{}, d.key, path, d.clock).hello.Name
 			if _, err := w.mountAny(d, time.Second); err != nil {
 				w.Errorf("%q: %v", path, err)

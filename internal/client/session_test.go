@@ -146,7 +146,8 @@ func TestLockHolders(t *testing.T) {
 	simulate(t, 1, func(w *world) {
 		m, other := w.mount(w.enroll(everything)), w.mount(w.enroll(everything))
 		fence := func() error { return m.Fence(w.Context(), other.id, other.first.Incarnation) }
-		if got := m.Members(); !slices.Equal(got, []ids.NodeID{1, m.id, other.id}) || m.Silent(other.id) || m.Silent(1) {
+		got := m.Members()
+		if !slices.Equal(got, []ids.NodeID{1, m.id, other.id}) || m.Silent(other.id) || m.Silent(1) {
 			w.Errorf("the members are %v, or one of them is silent", got)
 		}
 		if m.Silent(other.id + 1) {
@@ -199,7 +200,8 @@ func TestWatches(t *testing.T) {
 		}
 		w.pass(0)
 		began := time.Now()
-		if o, err := m.overview(w.Context()); err != nil || o.Node != 1 || time.Since(began) > 0 || n.watches.Load() == 0 {
+		o, err := m.overview(w.Context())
+		if err != nil || o.Node != 1 || time.Since(began) > 0 || n.watches.Load() == 0 {
 			w.Errorf("beside %d watches: %+v, %v after %v", n.watches.Load(), o, err, time.Since(began))
 		}
 		cancel()

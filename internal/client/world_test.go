@@ -218,7 +218,8 @@ func (l lossy) Write(p []byte) (int, error) {
 func (n *node) View() clients.View {
 	v := clients.View{Serving: !n.noQuorum.Load()}
 	for _, other := range n.world.nodes {
-		v.Nodes, v.Members = append(v.Nodes, identity.Peer{Node: other.id, Addr: other.address}), append(v.Members, other.id)
+		v.Nodes = append(v.Nodes, identity.Peer{Node: other.id, Addr: other.address})
+		v.Members = append(v.Members, other.id)
 	}
 	v.InView = v.Members
 	return v

@@ -116,7 +116,9 @@ func (c *controlAPI) addClientCommands(mux rpc.Mux) {
 		token, err := c.members.CreateToken(req)
 		return control.NewToken{Token: token, Unlisted: err == nil && !c.clients.recordJoinToken(ctx, token)}, err
 	})
-	control.CreateClientToken.Handle(mux, func(ctx context.Context, r control.ClientTokenRequest) (control.NewToken, error) {
+	control.CreateClientToken.Handle(mux, func(
+		ctx context.Context, r control.ClientTokenRequest,
+	) (control.NewToken, error) {
 		token, err := c.clients.createClientToken(ctx, r)
 		return control.NewToken{Token: token}, c.members.WrapTimeout(ctx, err)
 	})

@@ -99,7 +99,8 @@ func (c *secure) join(replace ids.NodeID) *devcluster.Node {
 	var got control.NewToken
 	var err error
 	waitFor(c.t, fmt.Sprintf("the failure of node %d to be detected", replace), func() bool {
-		got, err = control.CreateToken.Call(ctx, c.Nodes[0].Config.Data, control.TokenRequest{Lifetime: time.Hour, Replace: replace})
+		got, err = control.CreateToken.Call(ctx, c.Nodes[0].Config.Data,
+			control.TokenRequest{Lifetime: time.Hour, Replace: replace})
 		return replace == 0 || errs.KindOf(err) != errs.Busy
 	})
 	if err != nil {

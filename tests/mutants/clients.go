@@ -6,6 +6,12 @@ const clientTests = "./internal/node/clients Test"
 var clientMounts = []mutant{
 	one("a client token admits a second key", clientTests, "internal/node/clients/tokens.go",
 		`case r.Key != "" && r.Key != key:`, `case r.Key != "" && r.Key != key && false:`),
+	one("a client displaces its own connection at a stale address", "./internal/client TestUnsuitableNodes",
+		"internal/node/clients/conn.go", "case h.To != 0 && h.To != s.cfg.Self:", "case false:"),
+	one("a client uses a node whose clock is off", "./internal/client TestUnsuitableNodes",
+		"internal/client/session.go", "case g.skew == nil:", "case true:"),
+	one("a client believes a former home", "./internal/client TestUpdateOfFormerHome", "internal/client/home.go",
+		"current := from == s.home", "current := true"),
 	one("a join token admits a client", clientTests, "internal/node/clients/tokens.go",
 		"case r == nil || !r.Client:", "case r == nil:"),
 	one("the key in a Hello is believed in a cluster with a CA", clientTests, "internal/node/clients/conn.go",

@@ -48,7 +48,8 @@ func (c Call[Req, Reply]) Stream(ctx context.Context, m Mount, req Req, fn func(
 	var none Reply
 	request := c.Method.Request(req)
 	if len(request) > MaxRequest {
-		return none, errs.New(errs.TooLarge, "the request of %q has %d bytes, over %d", c.Method, len(request), MaxRequest)
+		return none, errs.New(errs.TooLarge, "the request of %q has %d bytes, over %d",
+			c.Method, len(request), MaxRequest)
 	}
 	repeatable, began := c.Repeatable, time.Now()
 	for attempt := 1; ; {

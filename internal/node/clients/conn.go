@@ -192,7 +192,9 @@ func (s *Server) handler(c *conn, grant clientlink.Grant) rpc.Handler {
 	mountcall.Overview.Method.Handle(mux, func(ctx context.Context, _ rpc.None) (*control.Overview, error) {
 		return s.cfg.Backend.Overview(ctx)
 	})
-	mountcall.Watch.Method.Handle(mux, func(ctx context.Context, req mountcall.WatchRequest) (mountcall.WatchReply, error) {
+	mountcall.Watch.Method.Handle(mux, func(
+		ctx context.Context, req mountcall.WatchRequest,
+	) (mountcall.WatchReply, error) {
 		return s.cfg.Backend.Watch(ctx, req, grant.Root)
 	})
 	return func(ctx context.Context, req rpc.Request) (any, error) {

@@ -46,8 +46,8 @@ func TestHistoryExpires(t *testing.T) {
 		for _, g := range bothGroups {
 			r := w.nodes[g].Retention(w.Context())
 			age := time.Since(r.From.Time())
-			if r.Policy.All != 10*time.Second || age < r.Policy.All || age > r.Policy.All+2*thinPeriod || len(r.Snapshots) != 1 ||
-				r.Snapshots[0] != snapshot {
+			if r.Policy.All != 10*time.Second || age < r.Policy.All || age > r.Policy.All+2*thinPeriod ||
+				len(r.Snapshots) != 1 || r.Snapshots[0] != snapshot {
 				w.Errorf("node %d reports %+v, which reaches back %v", g, r, age)
 			}
 		}
@@ -61,7 +61,8 @@ func TestRetentionWithoutNamespace(t *testing.T) {
 		w.nodes[far].Retention(w.Context())
 		w.cutOff()
 		began := time.Now()
-		if r := w.nodes[far].Retention(w.Context()); r == nil || r.Policy.All != time.Hour || time.Since(began) > time.Second {
+		r := w.nodes[far].Retention(w.Context())
+		if r == nil || r.Policy.All != time.Hour || time.Since(began) > time.Second {
 			w.Errorf("got %+v after %v", r, time.Since(began))
 		}
 	})

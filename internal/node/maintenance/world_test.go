@@ -75,8 +75,8 @@ func simulate(t *testing.T, test func(*world)) {
 				Capacity: func() shards.Capacity { return shards.Capacity{Total: 1 << 40, Free: 1 << 40} },
 			})}
 			w.nodes[replica.ID], runs = n, append(runs, n.Attach(Replica{
-				Replica: replica, Log: log, KV: n, Disk: n.disk, Dir: t.TempDir(), Logger: slog.New(slog.DiscardHandler),
-				IsLeader: func() bool { return !n.follower.Load() },
+				Replica: replica, Log: log, KV: n, Disk: n.disk, Dir: t.TempDir(),
+				Logger: slog.New(slog.DiscardHandler), IsLeader: func() bool { return !n.follower.Load() },
 			}))
 		}
 		w.Cluster = routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 2, Groups: 2, OnStart: start})

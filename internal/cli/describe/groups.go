@@ -1,4 +1,4 @@
-package main
+package describe
 
 import (
 	"cmp"
@@ -18,7 +18,7 @@ func writeGroups(w *tabwriter.Writer, st *control.Status) {
 		for _, g := range st.Groups {
 			free, local := "-", "-\t-"
 			if serves(g) && !g.Unavailable {
-				free = bytesText(g.Free)
+				free = Bytes(g.Free)
 			}
 			if len(g.Rings) > 0 {
 				local = fmt.Sprintf("%d\t%s", g.Pending, ringsText(g.Rings))
@@ -30,8 +30,8 @@ func writeGroups(w *tabwriter.Writer, st *control.Status) {
 	if r := st.Rebalancing; r != nil && len(r.Moves) > 0 {
 		line("\nFROM\tTO\tSUBGROUPS\tCOPIED")
 		for _, m := range r.Moves {
-			line("%d\t%d\t%d\t%s of about %s", m.From, m.To, len(m.Subgroups), bytesText(m.Copied),
-				bytesText(max(m.Bytes, m.Copied)))
+			line("%d\t%d\t%d\t%s of about %s", m.From, m.To, len(m.Subgroups), Bytes(m.Copied),
+				Bytes(max(m.Bytes, m.Copied)))
 		}
 		w.Flush()
 	}
@@ -57,7 +57,7 @@ func servesText(g control.Group) string {
 		parts = append(parts, "namespace")
 	}
 	if g.Shards > 0 {
-		parts = append(parts, countText(g.Shards, "shard"))
+		parts = append(parts, Count(g.Shards, "shard"))
 	}
 	if len(parts) == 0 {
 		return "-"
@@ -86,7 +86,7 @@ func spaceText(n control.Node) string {
 	if n.Total == 0 {
 		return "-"
 	}
-	return bytesText(n.Free) + " of " + bytesText(n.Total)
+	return Bytes(n.Free) + " of " + Bytes(n.Total)
 }
 
 // layoutText names the groups whose files are unavailable, and summarizes the work that remains.
@@ -98,19 +98,19 @@ func layoutText(st *control.Status) string {
 		}
 	}
 	if st.Rebalancing != nil {
-		parts = append(parts, rebalancingText(st.Rebalancing))
+		parts = append(parts, Rebalancing(st.Rebalancing))
 	}
 	return cmp.Or(strings.Join(parts, "; "), "settled")
 }
 
-// rebalancingText summarizes the work that remains.
-func rebalancingText(r *control.Rebalancing) string {
+// Rebalancing summarizes the work that remains.
+func Rebalancing(r *control.Rebalancing) string {
 	var parts []string
 	if r.Subgroups > 0 {
-		parts = append(parts, fmt.Sprintf("%s (%s) to move", countText(r.Subgroups, "subgroup"), bytesText(r.Bytes)))
+		parts = append(parts, fmt.Sprintf("%s (%s) to move", Count(r.Subgroups, "subgroup"), Bytes(r.Bytes)))
 	}
 	if r.Groups > 0 {
-		parts = append(parts, countText(r.Groups, "group")+" changing replicas")
+		parts = append(parts, Count(r.Groups, "group")+" changing replicas")
 	}
 	switch {
 	case len(parts) == 0:
@@ -119,12 +119,4 @@ func rebalancingText(r *control.Rebalancing) string {
 		return "waiting for nodes that are down: " + strings.Join(parts, ", ")
 	}
 	return "rebalancing: " + strings.Join(parts, ", ")
-}
-
-// countText formats a number with a noun whose plural ends in s.
-func countText(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }

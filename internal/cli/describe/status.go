@@ -1,0 +1,274 @@
+package describe
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/ids"
+)
+
+// Status formats the output of dfs status.
+func Status(st *control.Status) string {
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
+	line := func(format string, args ...any) { fmt.Fprintf(w, format+"\n", args...) }
+	phase := string(st.Phase)
+	if st.Reason != "" {
+		phase += ": " + st.Reason
+	}
+	line("node\t%d of cluster %s, %s", st.Node, st.Cluster, phase)
+	if st.Clock.Problem != "" {
+		line("clock\t%s", st.Clock.Problem)
+	}
+	line("process\t%d, up %v, dfs %s", st.PID, st.Now.Sub(st.Started).Round(time.Second), st.Program)
+	line("mount\t%s", orNone(st.Mount))
+	line("data\t%s", st.Data)
+	line("log\t%s, %s of it not yet on disk; %s reserved in %d segments, %s free", Bytes(int64(st.Log.End)),
+		Bytes(int64(st.Log.End-st.Log.Durable)), Bytes(st.Log.Bytes), st.Log.Segments, Bytes(st.Log.Free))
+	if s := st.Log.GC; s != nil {
+		line("space\t%s reclaimed %v ago", Bytes(s.Freed), st.Now.Sub(s.Ended).Round(time.Second))
+	}
+	if st.Log.Storage != "" {
+		line("nvm\t%s", st.Log.Storage)
+	}
+	if st.Retention != nil {
+		line("history\t%s, %d snapshots", retainedText(st.Retention), len(st.Retention.Snapshots))
+	}
+	limit := "no soft limit" // as in most programs that embed a node
+	if st.Memory.Limit < math.MaxInt64 {
+		limit = "soft limit " + Bytes(st.Memory.Limit)
+	}
+	line("memory\t%s resident, %s heap, %s", Bytes(st.Memory.Resident), Bytes(st.Memory.Heap), limit)
+	if st.Certificate != nil {
+		line("links\t%s, certificate until %s", linksText(st.Links), st.Certificate.UTC().Format("2006-01-02"))
+	} else if st.Links != "" {
+		line("links\t%s", linksText(st.Links))
+	}
+	noRDMA := whyNoRDMA(st)
+	if noRDMA != "" {
+		line("rdma\tnot used: %s", noRDMA)
+	}
+	if st.View == 0 {
+		line("view\tnone yet")
+	} else {
+		line("view\t%d with members %s", st.View, membersText(st.Members))
+	}
+	if st.Replicas > 0 && len(st.Nodes) > 1 {
+		line("layout\t%s, %s", Count(st.Replicas, "replica"), layoutText(st))
+	}
+	for _, g := range st.Groups {
+		for _, m := range g.Mismatches {
+			line("replica\t%s", mismatchText(g.Group, m, st.Now))
+		}
+	}
+	w.Flush()
+
+	writeTables(w, st, noRDMA)
+	return b.String()
+}
+
+func mismatchText(g ids.Group, m control.Mismatch, now time.Time) string {
+	if m.Resolved {
+		return fmt.Sprintf("node %d differed from group %d %v ago, and has been rebuilt",
+			m.Node, g, max(0, now.Sub(m.At.Time())).Round(time.Second))
+	}
+	return fmt.Sprintf("node %d DIFFERS from group %d and has not been rebuilt yet; see dfs scrub", m.Node, g)
+}
+
+// writeTables writes the tables of nodes, subgroups and multicast groups.
+func writeTables(w *tabwriter.Writer, st *control.Status, noRDMA string) {
+	line := func(format string, args ...any) { fmt.Fprintf(w, format+"\n", args...) }
+	if len(st.Nodes) > 1 {
+		line("\nNODE\tADDRESS\tSTATE\tZONE\tFREE\tLINK")
+		for _, n := range st.Nodes {
+			line("%d\t%s\t%s\t%s\t%s\t%s", n.Node, n.Address, nodeText(n, st.Node), cmp.Or(n.Zone, "-"), spaceText(n),
+				linkText(n, noRDMA))
+		}
+		w.Flush()
+	}
+	if len(st.Subgroups) > 0 {
+		line("\nSUBGROUP\tREPLICAS\tGROUP\tDELIVERED\tPERSISTED\tREADABLE UP TO")
+		for _, l := range subgroupLines(st.Subgroups) {
+			line("%s", l)
+		}
+		w.Flush()
+	}
+	writeGroups(w, st)
+	writePrograms(w, st)
+}
+
+func linksText(links string) string {
+	if links == control.LinksTLS {
+		return "mutual TLS 1.3"
+	}
+	return "not encrypted"
+}
+
+// nodeText describes the state of node n as seen by self.
+func nodeText(n control.Node, self ids.NodeID) string {
+	text := "not connected"
+	switch {
+	case n.Node == self:
+		text = "this node"
+	case n.Connected:
+		text = "connected"
+	}
+	if n.Leaving {
+		text += ", leaving"
+	}
+	if n.Lost {
+		text += ", lost"
+	}
+	if n.MovePending {
+		text += ", move pending"
+	}
+	if n.Slow != "" {
+		text += ", slow " + n.Slow
+	}
+	if n.Lag > 0 {
+		text += fmt.Sprintf(", lag %.1fs", n.Lag)
+	}
+	switch {
+	case n.Demoted:
+		return text + ", a learner until it keeps up"
+	case n.Full:
+		return text + ", in the view, its disk is full"
+	case n.InView:
+		return text + ", in the view"
+	case n.Expected:
+		return text + ", admitted, not a member yet"
+	}
+	return text + ", not in the view"
+}
+
+func orNone(s string) string {
+	if s == "" {
+		return "none"
+	}
+	return s
+}
+
+// subgroupLines formats the subgroups, merging data shards with identical rows.
+func subgroupLines(subs []control.Subgroup) []string {
+	var texts []string
+	alike := map[string][]ids.Subgroup{}
+	for _, s := range subs {
+		text := fmt.Sprintf("\t%s\t%d\t%s\t%s\t%s", replicasText(s), s.Group, s.Delivered, s.Persisted,
+			Timestamp(s.Frontier))
+		if s.Subgroup == ids.Namespace {
+			text = s.Name + text
+		}
+		if !slices.Contains(texts, text) {
+			texts = append(texts, text)
+		}
+		alike[text] = append(alike[text], s.Subgroup)
+	}
+	for i, text := range texts {
+		if strings.HasPrefix(text, "\t") {
+			texts[i] = shardsText(alike[text]) + text
+		}
+	}
+	return texts
+}
+
+// shardsText lists data shards, or counts them if the list would be long.
+func shardsText(shards []ids.Subgroup) string {
+	text := "data " + rangesText(shards)
+	if len(text) > 20 {
+		text = fmt.Sprintf("%d data shards", len(shards))
+	}
+	return text
+}
+
+// rangesText prints ascending numbers as 1-4,7.
+func rangesText(numbers []ids.Subgroup) string {
+	var parts []string
+	for i := 0; i < len(numbers); {
+		last := i
+		for last+1 < len(numbers) && numbers[last+1] == numbers[last]+1 {
+			last++
+		}
+		if last == i {
+			parts = append(parts, fmt.Sprint(numbers[i]))
+		} else {
+			parts = append(parts, fmt.Sprintf("%d-%d", numbers[i], numbers[last]))
+		}
+		i = last + 1
+	}
+	return strings.Join(parts, ",")
+}
+
+// replicasText lists a subgroup's replicas and its backfill targets.
+func replicasText(s control.Subgroup) string {
+	if len(s.Gaining) == 0 {
+		return idsText(s.Replicas)
+	}
+	return idsText(s.Replicas) + " (adding " + idsText(s.Gaining) + ")"
+}
+
+func idsText(nodes []ids.NodeID) string {
+	parts := make([]string, len(nodes))
+	for i, n := range nodes {
+		parts[i] = fmt.Sprint(n)
+	}
+	return strings.Join(parts, ",")
+}
+
+// membersText lists the members and marks the disconnected ones.
+func membersText(members []control.Member) string {
+	parts := make([]string, len(members))
+	for i, m := range members {
+		parts[i] = fmt.Sprint(m.Node)
+		if !m.Connected {
+			parts[i] += " (not connected)"
+		}
+	}
+	return strings.Join(parts, ", ")
+}
+
+// ringsText shows how full each sender's ring is.
+func ringsText(rings []control.Ring) string {
+	parts := make([]string, len(rings))
+	for i, r := range rings {
+		percent := 0.0
+		if r.Size > 0 {
+			percent = 100 * float64(r.Used) / float64(r.Size)
+		}
+		parts[i] = fmt.Sprintf("%.0f%% of %s", percent, Bytes(r.Size))
+	}
+	return strings.Join(parts, ", ")
+}
+
+// whyNoRDMA returns the reason why no link is over RDMA; "" if some are, or if the reasons differ.
+func whyNoRDMA(st *control.Status) string {
+	why := ""
+	for _, n := range st.Nodes {
+		if n.Transport == "" {
+			continue
+		}
+		if n.Why == "" || why != "" && n.Why != why {
+			return ""
+		}
+		why = n.Why
+	}
+	return why
+}
+
+// linkText describes a node's transport and why it is not RDMA, unless that reason equals said.
+func linkText(n control.Node, said string) string {
+	switch {
+	case n.Transport == "" && n.Why == "":
+		return "-"
+	case n.Transport == "":
+		return n.Why
+	case n.Why == said:
+		return n.Transport
+	}
+	return n.Transport + ": " + n.Why
+}
