@@ -21,9 +21,9 @@
 //	joiner  sends JoinRequest{token, certificate request, address, nonce}
 //	member  connects to the address, where the joiner must reply with the nonce
 //	        claims the token through the replicated log; the first claim wins
-//	        sends Response{node ID, certificate, CA, configuration} or Response{failure}
+//	        sends JoinReply{node ID, certificate, CA, configuration}, or an error
 //
-// Each message is JSON, prefixed with its length as a little-endian uint32.
+// Package membership makes and serves that call.
 //
 // A client mount connects to the same port with ALPN "dfs-client/1". It verifies the node as a
 // joiner does, and presents a self-signed certificate, which only proves possession of its key. The

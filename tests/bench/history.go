@@ -209,12 +209,18 @@ func storedBytes(ctx context.Context, c *devcluster.Cluster) (int64, error) {
 		return 0, err
 	}
 	total := int64(st.Log.End)
-	files, err := os.ReadDir(filepath.Join(data, "index"))
-	for _, f := range files {
-		if info, err := f.Info(); err == nil { // compaction may have deleted it
-			total += info.Size()
+	err = filepath.WalkDir(data, func(path string, f os.DirEntry, err error) error {
+		if err == nil && filepath.Base(filepath.Dir(path)) == "index" {
+			var info os.FileInfo
+			if info, err = f.Info(); err == nil {
+				total += info.Size()
+			}
 		}
-	}
+		if errors.Is(err, os.ErrNotExist) { // compaction has deleted it
+			return nil
+		}
+		return err
+	})
 	return total, err
 }
 

@@ -74,9 +74,10 @@ func TestSettingsAreDurable(t *testing.T) {
 		if err := w.nodes[far].SetPolicy(w.Context(), control.Policy{All: -1}); hint.Of(err) == "" {
 			w.Errorf("an invalid policy: %v", err)
 		}
-		w.keepAll(time.Hour)
-		if p := w.Replica(near).Engine.Progress(); p.Durable != p.Version {
-			w.Errorf("version %v is durable, of %v", p.Durable, p.Version)
+		w.pass(gcPollPeriod * 5 / 4) // no task syncs at this moment
+		w.must(w.nodes[near].SetPolicy(w.Context(), control.Policy{All: time.Hour}))
+		if log := w.nodes[near].log; log.Durable() != log.End() {
+			w.Errorf("the log is durable up to %v, of %v", log.Durable(), log.End())
 		}
 	})
 }

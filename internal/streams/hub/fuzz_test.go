@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"testing"
 
-	"dfs/internal/leaf/codec"
 	"dfs/internal/streams"
 )
 
@@ -25,7 +24,6 @@ func FuzzMessages(f *testing.F) {
 	f.Add((&answer{entries: []streams.Entry{entry}, state: state, chunk: []byte("chunk")}).encode())
 	f.Add((&nodeRequest{fetch: true, stream: id, after: position(1)}).encode())
 	f.Add((&nodeRequest{to: streams.MemberID{Node: 1}, body: []byte("request")}).encode())
-	f.Add(streams.AppendState(codec.AppendBytes(nil, id.Name), &state))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		reencode(t, b, decodeQuery, (*query).encode)
 		reencode(t, b, decodeAnswer, (*answer).encode)
