@@ -79,3 +79,25 @@ func TestDefragmentWaits(t *testing.T) {
 		})
 	}
 }
+
+// A file that is overwritten all the time is not also rewritten all the time, and loses no write.
+func TestDefragmentBusyFile(t *testing.T) {
+	simulate(t, func(w *world) {
+		f, copies := w.file(ids.RootIno, far), 0
+		data := f.fragment()
+		for round := range 60 {
+			for off := 0; off < len(data); off += len(data) / 64 {
+				data[off] = byte(round)
+				f.writeAt(off, data[off:off+1])
+			}
+			before := f.pieces()
+			if w.pass(3 * defragmentPeriod); f.pieces() < before {
+				copies++
+			}
+		}
+		w.pass(5 * time.Minute)
+		if !bytes.Equal(f.read(hlc.Latest), data) || f.pieces() > 4 || copies > 20 {
+			w.Errorf("other contents, or %d pieces after %d copies", f.pieces(), copies)
+		}
+	})
+}

@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
 
@@ -113,5 +114,30 @@ func TestErasedHere(t *testing.T) {
 	five.erased.Store(new(uint64(2)))
 	if least, most, ok := w.erasedHere(); !ok || least != 2 || most != 3 {
 		t.Errorf("got %d, %d, %v", least, most, ok)
+	}
+}
+
+func TestErasureIsDue(t *testing.T) {
+	policy := retention.Default()
+	last := erasureScope{purges: 1, moves: 1, at: hlc.FromTime(time.Unix(1e9, 0)), reach: reachOf(policy)}
+	for _, c := range []struct {
+		what           string
+		later          time.Duration
+		purges, moves  uint64
+		copied, rested bool
+		want           bool
+	}{
+		{"no change", time.Hour, 1, 1, false, true, false},
+		{"no change for a day", maxErasurePeriod, 1, 1, false, true, true},
+		{"the same during the pause", maxErasurePeriod, 1, 1, false, false, false},
+		{"a purge during the pause", time.Second, 2, 1, false, false, true},
+		{"purged data was defragmented", time.Second, 1, 1, true, false, true},
+		{"a shard has arrived", time.Second, 1, 2, false, true, true},
+		{"a shard is arriving", time.Second, 1, importing, false, true, false},
+	} {
+		next := erasureScope{c.purges, c.moves, last.at + hlc.Timestamp(c.later), last.reach}
+		if got := (&eraser{copied: c.copied}).due(last, next, policy, retention.Retained{}, c.rested); got != c.want {
+			t.Errorf("%s: due = %v", c.what, got)
+		}
 	}
 }

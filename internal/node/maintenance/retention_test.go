@@ -7,6 +7,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 )
 
@@ -78,6 +79,25 @@ func TestSettingsAreDurable(t *testing.T) {
 		w.must(w.nodes[near].SetPolicy(w.Context(), control.Policy{All: time.Hour}))
 		if log := w.nodes[near].log; log.Durable() != log.End() {
 			w.Errorf("the log is durable up to %v, of %v", log.Durable(), log.End())
+		}
+	})
+}
+
+// MT2: the tasks follow the namespace to another group, and its former owner collects by a copy of the rules.
+func TestNamespaceMoves(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.keepAll(10 * time.Second)
+		f := w.file(ids.RootIno, near)
+		f.write("snapshot")
+		at := w.snapshot("s")
+		f.write("expired")
+		w.Move(far, ids.Namespace)
+		f.write("current")
+		w.pass(2 * minErasurePeriod)
+		f.expectStored(false, "expired")
+		f.expectVersion(at, "snapshot")
+		if r := w.nodes[near].Retention(w.Context()); time.Since(r.From.Time()) > time.Minute || len(r.Snapshots) != 1 {
+			w.Errorf("the former owner reports %+v", r)
 		}
 	})
 }
