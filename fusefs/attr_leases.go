@@ -321,7 +321,7 @@ func changedAttrs(sub ids.Subgroup, b []byte) changedInodes {
 	case namespace.SetLock, namespace.Unlock, namespace.TestLock, namespace.CancelLock, namespace.ReleaseNode,
 		namespace.Release, namespace.Dropped, namespace.SetQuota, namespace.Inherit,
 		namespace.Inherited, namespace.SetBudget, namespace.Trim, namespace.Refuse,
-		namespace.SetKeep, namespace.Expire, namespace.Purge, namespace.ReportErasure:
+		namespace.SetKeep, namespace.Expire, namespace.Purge, namespace.ReportErasure, namespace.SetPins:
 		return changedInodes{}
 	}
 	return changedInodes{all: true}

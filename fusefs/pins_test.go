@@ -8,7 +8,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/history"
 	"dfs/internal/leaf/hlc"
 )
 
@@ -46,8 +45,9 @@ func TestPinScope(t *testing.T) {
 			if c.idle {
 				now = hlc.Latest
 			}
-			pins := m.f.history.Pins.Collect(now, c.urgent)
-			m.store.GC() // neither idle nor urgent: the pins must not grow back
+			must(t, m.f.history.Pins.Update(t.Context(), now, c.urgent))
+			must(t, m.f.history.Pins.Update(t.Context(), m.store.Physical(), false)) // the pins must not grow back
+			m.store.GC()
 
 			buf := make([]byte, 10)
 			if n, err := file.Read(buf); string(buf[:n]) != "old" {
@@ -62,15 +62,6 @@ func TestPinScope(t *testing.T) {
 				} else if string(got) != "old" {
 					t.Errorf("%s holds %q, %v", name, got, err)
 				}
-			}
-
-			state := upgradeState{pins: m.f.history.Pins.Save()}
-			state, err := decodeUpgradeState(state.encode())
-			must(t, err)
-			next := history.New(history.Config{Store: m.store}).Pins
-			next.Restore(state.pins)
-			if got := next.Collect(m.store.Physical(), false); fmt.Sprint(got) != fmt.Sprint(pins) {
-				t.Errorf("pins after a reload are %v, want %v", got, pins)
 			}
 		})
 	}

@@ -275,7 +275,7 @@ func TestRemoteQuota(t *testing.T) {
 }
 
 // U3: without pins, an open historical file fails as soon as its timestamp is discarded.
-func TestRemoteHistoryIsNotPinned(t *testing.T) {
+func TestRemoteHistoryIsPinned(t *testing.T) {
 	m, _ := mountRemote(t)
 	m.sh(t, "echo old >f")
 	at := history.VersionName(hlc.FromTime(time.Now()))
@@ -288,8 +288,9 @@ func TestRemoteHistoryIsNotPinned(t *testing.T) {
 		t.Fatalf("read %d bytes, %v", n, err)
 	}
 	m.store.ExpireHistory()
-	if _, err := unix.Pread(fd, buf, 0); err != unix.ESTALE {
-		t.Errorf("read at a discarded timestamp: %v", err)
+	m.store.GC()
+	if n, err := unix.Pread(fd, buf, 0); err != nil || string(buf[:n]) != "old\n" {
+		t.Errorf("read %q at a discarded timestamp, %v", buf[:n], err)
 	}
 }
 

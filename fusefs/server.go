@@ -15,7 +15,6 @@ import (
 
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/retention"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
 )
@@ -145,7 +144,6 @@ func (s *Server) registerCallbacks() {
 	store := s.cfg.Store
 	store.OnAcknowledge(s.f.attrLeases.onAcknowledge) // must precede the first lease
 	store.OnApply(s.f.onApply)
-	store.SetPinSource(func(urgent bool) retention.Pins { return s.f.history.Pins.Collect(store.Physical(), urgent) })
 	s.f.loadRefusals()
 }
 
@@ -159,6 +157,7 @@ func (s *Server) startWorkers() {
 		s.f.reaper.run, s.f.pages.run, s.f.pages.revalidator.run, s.f.atimes.run, s.f.closes.run, s.f.coalescer.run,
 		s.f.writeback.run, s.f.follower.run, s.f.readNewFiles, s.f.watchPurges,
 	}
+	runs = append(runs, s.f.history.Pins.Run)
 	if s.f.notifier != nil {
 		runs = append(runs, s.f.notifier.run)
 	}

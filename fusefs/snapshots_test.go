@@ -125,7 +125,7 @@ func TestExpiredTimestamp(t *testing.T) {
 	if got := m.sh(t, "cat @t="+then+"/f; ls @t="+then); got != "onef" {
 		t.Errorf("fallback to the previous retained timestamp read %q", got)
 	}
-	m.f.history.Pins.Collect(hlc.Latest, false) // expire cached resolutions
+	must(t, m.f.history.Pins.Update(t.Context(), hlc.Latest, false)) // expire cached resolutions
 	m.store.GC()
 	buf := make([]byte, 20)
 	if n, _ := f.ReadAt(buf, 4); string(buf[:n]) != " longer" {
@@ -141,7 +141,8 @@ func TestExpiredTimestamp(t *testing.T) {
 	must(t, f.Close())
 	must(t, d.Close())
 	eventually(t, "the timestamp is unpinned", func() bool {
-		return len(m.f.history.Pins.Collect(hlc.Latest, false)) == 0
+		must(t, m.f.history.Pins.Update(t.Context(), hlc.Latest, false))
+		return len(namespace.ExpiredPins(m.store.Applied(ids.Namespace))) == 0
 	})
 	m.store.GC()
 	if got := read(t, p("@t="+then+"/f")); got != "one" {

@@ -168,9 +168,6 @@ func (s *Server) Continue() {
 	} else {
 		close(s.f.locks.ready) // existing locks stay valid
 	}
-	if s.missedOps {
-		s.f.history.Pins.DropExpired()
-	}
 	if s.missedOps || !s.f.store.Local() { // the new Store does not know which keys the mount has read
 		for sub := range s.f.store.DataShards() + 1 {
 			s.f.onMissedOps(ids.Subgroup(sub))

@@ -80,6 +80,8 @@ func (d *decoder) op() Op {
 		return Refuse{Producer: d.producer(), Refused: d.Bool()}
 	case codeSetQuota, codeInherit, codeInherited:
 		return d.quotaOp(c)
+	case codeSetPins:
+		return d.setPins()
 	case codeSetPolicy, codeThin, codeSnapshot, codeRenameSnapshot, codeRemoveSnapshot:
 		return d.retentionOp(c)
 	default:

@@ -27,6 +27,8 @@
 //	'l' inode parent link, the reverse of an entry: the name ends the key or, for a directory,
 //	                 is the value
 //	'm'              gaps in history (see Missed): the two bounds of each
+//	'n' node(4)      lease on pins: when it was renewed, number of pins
+//	'n' node(4) at   pin: all (0 or 1), then inodes of 8 bytes each, ascending
 //	'o' inode        orphan: Gone (0 or 1), list of nodes that released it, Dir
 //	'p' name         snapshot: timestamp, then optionally mode, uid and gid
 //	'q' quota        quota: Pending (0 or 1), directory, byte limit, file limit, history budget,

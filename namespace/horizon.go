@@ -202,6 +202,7 @@ func RetentionRows(r index.Reader, fn func(key, value []byte)) {
 			return true
 		})
 	}
+	expiredPinRows(r, fn)
 }
 
 // SnapshotTimes returns the timestamps of all snapshots in ascending order.

@@ -20,6 +20,7 @@ const (
 	tableRetention = 'k'
 	tableLink      = 'l'
 	tableMissed    = 'm'
+	tablePin       = 'n'
 	tableOrphan    = 'o'
 	tableSnapshot  = 'p'
 	tableCounter   = 's'

@@ -66,6 +66,8 @@ const (
 	codeReportErasure code = 51
 
 	codeMissed code = 52
+
+	codeSetPins code = 53
 )
 
 // Op is a namespace operation. Encode returns the input for Apply and Decode. Each operation's

@@ -16,7 +16,8 @@ import (
 // Invalid.
 type SetPolicy struct{ Policy retention.Policy }
 
-// Thin expires the timestamps that the policy no longer retains. Result: none.
+// Thin expires the timestamps that the policy no longer retains, and the pins whose lease has
+// ended. Result: none.
 //
 // Now is the proposer's wall clock. Age is measured from the earlier of Now and the operation's
 // timestamp. Otherwise a faulty clock that once pushed timestamps years ahead would expire all
@@ -53,7 +54,9 @@ func (o SetPolicy) apply(c *change) (errs.Kind, []byte) {
 }
 
 func (o Thin) apply(c *change) (errs.Kind, []byte) {
-	policy, _, next := PreviewThin(c.r, min(o.Now, hlc.Timestamp(c.now)))
+	now := min(o.Now, hlc.Timestamp(c.now))
+	policy, _, next := PreviewThin(c.r, now)
+	expirePins(c, now)
 	c.put(retentionKey(), encodeRetention(policy, next))
 	return errs.OK, nil
 }

@@ -30,8 +30,7 @@ type collector struct {
 	order     *order
 	copies    copyIndex
 	repairer  *repairer
-	transfers *atomic.Int32         // number of outgoing state transfers
-	pins      func() retention.Pins // may be nil
+	transfers *atomic.Int32 // number of outgoing state transfers
 
 	adopted atomic.Pointer[position] // see adoptDurable
 
@@ -77,7 +76,6 @@ func (c *collector) durableEverywhere() position {
 // If a crash loses some of the index deletions, the next run repeats them.
 type GC struct {
 	Retained retention.Retained // the timestamps that this run preserves
-	Pins     retention.Pins     // the pins that this run honors
 	Trims    uint64             // the number of history trims that this run takes into account
 	Durable  hlc.Timestamp      // the local state up to here was persisted by all members
 
@@ -130,24 +128,11 @@ func (n *Node) NewGCFrom(root index.Reader, pace func(bytes int) error) *GC {
 	if root == nil {
 		root = n.cfg.Index.At(ids.Namespace, at)
 	}
-	g := &GC{collector: c, pace: pace, root: root, Retained: machine.Retained(root), Pins: n.Pins(), Durable: at}
+	g := &GC{collector: c, pace: pace, root: root, Retained: machine.Retained(root), Durable: at}
 	g.Trims, g.cutoff = machine.Trims(root)
 	_, g.hasPrivate = machine.(statemachine.Dispatcher)
-	g.visible = machine.Visible(n.cfg.Index, root, g.Pins)
+	g.visible = machine.Visible(n.cfg.Index, root)
 	return g
-}
-
-// SetPinSource registers the source of this node's pins. Each GC calls fn after it has read the
-// retention state, so a reader that pins later has checked its timestamp against a state at least
-// as new. Call SetPinSource before Start.
-func (n *Node) SetPinSource(fn func() retention.Pins) { n.collector.pins = fn }
-
-// Pins returns the history that a GC started now would preserve beyond the retained timestamps.
-func (n *Node) Pins() retention.Pins {
-	if n.collector.pins == nil {
-		return nil
-	}
-	return n.collector.pins()
 }
 
 // Ready reports whether Next would proceed without waiting for the event loop.

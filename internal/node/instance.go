@@ -16,7 +16,6 @@ import (
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/retention"
 	"dfs/internal/linux/clock"
 	"dfs/internal/linux/sched"
 	"dfs/internal/node/config"
@@ -234,7 +233,6 @@ func (n *instance) openHost() {
 		OnUnreadable: func(err error) { n.engine.Abandon(&fencedError{err}) },
 	})
 	n.host.OnStart(func(r *replicas.Replica) func(context.Context) {
-		r.Engine.SetPinSource(func() retention.Pins { return n.store.Pins(r.Storage.Space.NearlyFull()) })
 		if r.Storage.LogLost {
 			n.onReplicaFailure(r.ID, r.Dir.LogLostError(n.cfg.ID))
 		}

@@ -9,7 +9,6 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/retention"
 	"dfs/shards/statemachine"
 )
 
@@ -213,8 +212,8 @@ func (m *Machine) Relocate(sub ids.Subgroup, key, value []byte, ref statemachine
 }
 
 // Visible protects the history of a subgroup while it is being imported.
-func (m *Machine) Visible(x *index.Index, root index.Reader, pins retention.Pins) statemachine.RowFilter {
-	visible, retained := m.Application.Visible(x, root, pins), m.Retained(root)
+func (m *Machine) Visible(x *index.Index, root index.Reader) statemachine.RowFilter {
+	visible, retained := m.Application.Visible(x, root), m.Retained(root)
 	return func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool {
 		if sub == system {
 			return retained.Has(since)

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
 )
 
@@ -53,11 +52,8 @@ func (r *Router) servePeerQuery(ctx context.Context, msg []byte) ([]byte, error)
 	}
 	started, p := startsReads(replica, q.sub), make([]byte, q.limit)
 	n, err := r.cfg.Query(rowsOf(replica, q.sub, q.at, q.flags), r.dataReader(ctx, replica), q.key, p)
-	switch {
-	case !started || !isReadable(replica, q.sub):
+	if !started || !isReadable(replica, q.sub) {
 		return nil, errs.Moved
-	case q.flags&flagHistorical != 0 && replica.State(ids.Namespace) == group.Owned && !replica.Engine.Retained().Has(q.at):
-		return nil, errs.Stale // the caller may rely on a pin, which protects only its own replica
 	}
 	return p[:n], err
 }

@@ -94,8 +94,8 @@ type History interface {
 	// space, and returns the time up to which that was last done, or 0.
 	Trims(root index.Reader) (count uint64, cutoff hlc.Timestamp)
 	// Visible returns the row filter for one garbage collection run. It must accept the rows that
-	// can be read at a retained timestamp or through one of pins.
-	Visible(x *index.Index, root index.Reader, pins retention.Pins) RowFilter
+	// can be read at a retained timestamp, and may accept more.
+	Visible(x *index.Index, root index.Reader) RowFilter
 }
 
 // A RowFilter reports whether the value that key had during [since, until) is still needed. It is
@@ -129,7 +129,7 @@ func (Defaults) Retained(index.Reader) retention.Retained { return retention.Ret
 func (Defaults) Trims(index.Reader) (uint64, hlc.Timestamp) { return 0, 0 }
 
 // Visible accepts every row.
-func (Defaults) Visible(*index.Index, index.Reader, retention.Pins) RowFilter {
+func (Defaults) Visible(*index.Index, index.Reader) RowFilter {
 	return func(ids.Subgroup, []byte, hlc.Timestamp, hlc.Timestamp) bool { return true }
 }
 

@@ -2,10 +2,8 @@ package sim
 
 import (
 	"context"
-	"slices"
 	"time"
 
-	"dfs/internal/leaf/retention"
 	"dfs/shards"
 )
 
@@ -65,14 +63,6 @@ func (w *world) gcAll() {
 	}) {
 		w.fail("W9: GC did not finish")
 	}
-}
-
-// pins returns the timestamps that the machine's clients are reading.
-func (m *machine) pins() (pins retention.Pins) {
-	for _, at := range slices.Sorted(slices.Values(m.pinned)) {
-		pins = append(pins, retention.Pin{At: at, All: true})
-	}
-	return pins
 }
 
 // space returns the disk usage reported to the node. In runs that discard history, every other

@@ -50,25 +50,25 @@ type machine struct {
 	rot    []flip // injected bit flips
 
 	// Process state and injected faults. node is nil while the process is down.
-	node        *shards.Node
-	log         *versionlog.Log
-	index       *index.Index
-	fab         fabric.Fabric
-	regions     map[fabric.RegionID]bool // regions registered for remote writes
-	clients     []*client
-	waiting     []*waiter
-	gc          *shards.GC
-	pinned      []hlc.Timestamp // timestamps protected from GC; see pin
-	counter     uint64          // last operation submitted in this incarnation
-	stepAt      time.Duration   // time of the next step
-	pausedUntil time.Duration   // the process does not run before this time
-	hungUntil   time.Duration   // no sync completes before this time
-	fullUntil   time.Duration   // see space
-	diskFaulty  bool            // a disk fault was injected, so errors are expected
-	badFiles    bool            // saving the view state or floor fails
-	writeFailed bool            // after a failed write, the disk may lack cached data
-	outages     int             // power failures so far
-	busy        int             // steps since busyFrom
+	node    *shards.Node
+	log     *versionlog.Log
+	index   *index.Index
+	fab     fabric.Fabric
+	regions map[fabric.RegionID]bool // regions registered for remote writes
+	clients []*client
+	waiting []*waiter
+	gc      *shards.GC
+
+	counter     uint64        // last operation submitted in this incarnation
+	stepAt      time.Duration // time of the next step
+	pausedUntil time.Duration // the process does not run before this time
+	hungUntil   time.Duration // no sync completes before this time
+	fullUntil   time.Duration // see space
+	diskFaulty  bool          // a disk fault was injected, so errors are expected
+	badFiles    bool          // saving the view state or floor fails
+	writeFailed bool          // after a failed write, the disk may lack cached data
+	outages     int           // power failures so far
+	busy        int           // steps since busyFrom
 	busyFrom    time.Duration
 
 	dying, dyingPower bool // crashing in this step (by power failure); output is discarded
@@ -209,8 +209,6 @@ func (m *machine) begin(node *shards.Node) {
 	node.OnApply(m.onApply)
 	m.cache = readCache{}
 	node.OnAcknowledge(m.cache.invalidate)
-	m.pinned = nil
-	node.SetPinSource(m.pins)
 	node.Start(&watchedFabric{m.fab, m})
 	if m.exited() { // a single node saves its view, and so may fail, during Start
 		return

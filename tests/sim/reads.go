@@ -88,7 +88,7 @@ func (r *reads) checkAt(m *machine, sub ids.Subgroup, reader index.Reader, t hlc
 		r.w.count.stale++
 		return // a real reader would get ESTALE
 	}
-	m.pin(t)
+	r.w.workload.lastRead = t
 	if pos := r.w.order.upTo(t); m.pos < pos {
 		r.w.fail("W8: node %d served a read at %d with %d operations, want %d", m.id, int64(t), m.pos, pos)
 	}
@@ -114,16 +114,12 @@ func (r *reads) checkAt(m *machine, sub ids.Subgroup, reader index.Reader, t hlc
 	}
 }
 
-// retains reports whether t is retained, or pinned on this node.
-func (m *machine) retains(t hlc.Timestamp) bool {
-	return m.node.Retained().Has(t) || slices.Contains(m.pinned, t)
-}
+// pinHolder is the mount in whose name the workload pins timestamps.
+const pinHolder = 1
 
-// pin protects one in four timestamps from GC on this node. Only the last eight stay pinned.
-func (m *machine) pin(t hlc.Timestamp) {
-	if t%4 == 0 && !slices.Contains(m.pinned, t) {
-		m.pinned = append(m.pinned[max(0, len(m.pinned)-7):], t)
-	}
+// retains reports whether t is retained or pinned.
+func (m *machine) retains(t hlc.Timestamp) bool {
+	return m.node.Retained().Has(t) || namespace.Pinned(m.node.Applied(ids.Namespace), pinHolder, t, 0)
 }
 
 // checkRejected checks that a historical read was rejected for a valid reason.

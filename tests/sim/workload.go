@@ -23,6 +23,9 @@ type workload struct {
 	thins   bool            // retention discards history
 	forgets bool            // history is discarded as early as possible
 	trims   bool            // single inodes are thinned too
+
+	lastRead hlc.Timestamp // of the latest historical read
+	pinned   hlc.Timestamp // of the latest pin
 }
 
 func newWorkload(ringBytes int) *workload {
@@ -153,7 +156,16 @@ func (p *workload) retentionOp(rng *rand.Rand) namespace.Op {
 		return pick[namespace.Op](rng, namespace.SetPolicy{Policy: retention.Policy{All: 20 * time.Millisecond}},
 			namespace.Thin{Now: hlc.Latest})
 	}
-	switch rng.IntN(8) {
+	switch rng.IntN(9) {
+	case 8:
+		pin := retention.Pin{At: p.lastRead, All: true}
+		if rng.IntN(3) == 0 {
+			pin = retention.Pin{At: p.pinned} // a release
+		}
+		if pin.At > 0 {
+			p.pinned = pin.At
+			return namespace.SetPins{Node: pinHolder, Pins: retention.Pins{pin}}
+		}
 	case 0:
 		return namespace.SetPolicy{Policy: retention.Policy{
 			All: pick(rng, 20*time.Millisecond, 300*time.Millisecond, 2*time.Second, retention.Forever),

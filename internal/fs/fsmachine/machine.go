@@ -135,8 +135,8 @@ func (Machine) Trims(names index.Reader) (count uint64, cutoff hlc.Timestamp) {
 // Visible accepts the rows that are retained or pinned, subject to the horizon of their inode. The
 // last permissions of a deleted inode guard all of its history, so they stay as long as any does.
 // A purged version keeps its attributes, and loses its extents.
-func (m Machine) Visible(x *index.Index, names index.Reader, pins retention.Pins) statemachine.RowFilter {
-	retained, horizons := m.Retained(names), budget.NewFilter(names)
+func (m Machine) Visible(x *index.Index, names index.Reader) statemachine.RowFilter {
+	retained, pins, horizons := m.Retained(names), namespace.ExpiredPins(names), budget.NewFilter(names)
 	purgedBefore := purgeFinder(names)
 	return func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool {
 		owner, from := contents.Owner, hlc.Timestamp(0) // nothing before from is needed

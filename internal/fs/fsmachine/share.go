@@ -20,7 +20,7 @@ func (Machine) Source(sub ids.Subgroup, op []byte) (statemachine.Source, bool) {
 }
 
 // Share executes such a copy. It fails with errs.Stale unless the source is current, or past and
-// retained. Pins do not count, because only one replica knows them.
+// retained. Pins do not count, because a copy would make expired data last for good.
 func (Machine) Share(w index.Writer, at hlc.Timestamp, op []byte, source, names index.Reader) (errs.Kind, []byte) {
 	clone, _ := contents.DecodeCloneFrom(op)
 	then := clone.From.At

@@ -48,7 +48,6 @@ type Store struct {
 	incarnation atomic.Uint32
 	applied     atomic.Pointer[func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)]
 	acked       atomic.Pointer[func(sub ids.Subgroup, op []byte)]
-	pins        atomic.Pointer[func(urgent bool) retention.Pins]
 	watchers    []func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)
 
 	files    atomic.Uint64 // the last known number of inodes
@@ -91,17 +90,6 @@ func (s *Store) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Time
 
 // OnAcknowledge sets the mount's callback for operations that are about to be acknowledged.
 func (s *Store) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) { s.acked.Store(&fn) }
-
-// SetPinSource sets the callback behind Pins.
-func (s *Store) SetPinSource(fn func(urgent bool) retention.Pins) { s.pins.Store(&fn) }
-
-// Pins returns the history that the mount still uses. urgent means that the disk is nearly full.
-func (s *Store) Pins(urgent bool) retention.Pins {
-	if fn := s.pins.Load(); fn != nil {
-		return (*fn)(urgent)
-	}
-	return nil
-}
 
 // Self returns the ID of this node or client.
 func (s *Store) Self() ids.NodeID { return s.cfg.Self }

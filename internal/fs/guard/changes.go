@@ -23,7 +23,8 @@ func (g *Guard) redactNamespace(c router.Change) []byte {
 	op, _ := namespace.Decode(c.Op)
 	tracked := func(ino ids.Ino) bool { return c.Tracked(namespace.InodeKey(ino)) }
 	switch op := op.(type) {
-	case namespace.SetLock, namespace.Unlock, namespace.CancelLock, namespace.ReleaseNode, namespace.Release:
+	case namespace.SetLock, namespace.Unlock, namespace.CancelLock, namespace.ReleaseNode, namespace.Release,
+		namespace.SetPins:
 		return namespace.NoOp() // it makes the waiters for locks look again
 	case namespace.SetFlags:
 		if tracked(op.Ino) {

@@ -31,6 +31,8 @@ func (c *check) namespaceOp(encoded []byte) ([]byte, error) {
 		return nil, c.requireOwner(op.Node, op.Incarnation)
 	case namespace.Release:
 		return c.release(op)
+	case namespace.SetPins:
+		return nil, c.requireOwner(op.Node, c.cfg.Incarnation)
 	}
 	if c.cfg.ReadOnly { // GD3
 		return nil, errReadOnly

@@ -2,6 +2,7 @@ package guard
 
 import (
 	"bytes"
+	"encoding/binary"
 	"fmt"
 	"testing"
 	"time"
@@ -171,7 +172,9 @@ func (w *world) readCases() (all []readCase) {
 	get("a guess at a link outside", 0, namespace.LinkKey(shared, w.inos["/secret"], "shared"), full)
 	scan("links from a guess", namespace.LinkKey(shared, w.inos["/secret"], "m"), end, full)
 	scan("links up to a guess", first, namespace.LinkKey(shared, w.inos["/secret"], "m"), full)
-	get("node counter", 0, []byte("n"), neither)
+	get("its own pins", 0, binary.BigEndian.AppendUint32([]byte("n"), uint32(client)), both)
+	get("the pins of another mount", 0, binary.BigEndian.AppendUint32([]byte("n"), uint32(liveNode)), full)
+	scan("all pins", []byte("n"), []byte("o"), full)
 	stream := []byte("t\x01a\x00\x00p")
 	get("the specification of a stream", 1, stream, neither)
 	for _, access := range []router.Access{router.AccessScan, router.AccessHistory, router.AccessHistoryKeys} {

@@ -25,13 +25,14 @@ const (
 	perLink         // those in reachable directories
 	perLock         // those of the files that it may lock
 	perQuota        // those of the quotas that apply to its tree
+	perHolder       // its own pins
 )
 
 // The tables by the first byte of their keys; see packages namespace and objects.
 var (
 	namespaceTables = [256]class{
 		'i': perInode, 'd': perInode, 'x': perInode, 'l': perLink, 'y': perLock, 'q': perQuota,
-		'u': pointwise, 'e': pointwise,
+		'n': perHolder, 'u': pointwise, 'e': pointwise,
 		'b': shared, 'g': shared, 'h': shared, 'k': shared, 'm': shared, 'o': shared, 'p': shared, 's': shared,
 	}
 	dataTables = [256]class{'a': perInode, 'e': perInode, 'q': perQuota, 'L': shared, 's': shared}
@@ -92,6 +93,10 @@ func (c *check) read(q router.Request) (rowFilter, error) {
 	case q.Access != router.AccessGet:
 	case class == pointwise:
 		return nil, nil
+	case class == perHolder:
+		if holder, _ := namespace.PinHolder(q.Key); holder == c.cfg.Client {
+			return nil, nil
+		}
 	case class == perLock:
 		return nil, c.requireLockable(ids.Ino(number))
 	case class == perQuota:

@@ -22,7 +22,7 @@
 //
 // Only some timestamps are retained (package retention). A name resolves to the last retained
 // timestamp at or before its time. Data of a discarded timestamp that applications still use is
-// pinned on this node if the Store is Local (Pins). Garbage collection runs concurrently, so
+// pinned (Pins). Garbage collection runs concurrently, so
 // a reader calls CheckRetained after it has read.
 //
 // A Viewer authorizes each access to history against both the historical and the latest permissions

@@ -53,11 +53,11 @@ type History struct {
 	rules  *ruleTable
 }
 
-// New returns the history of a mount. The caller must pass on changes with NamespaceChanged, and let
-// garbage collection call Pins.Collect.
+// New returns the history of a mount. The caller must pass on changes with NamespaceChanged, and call
+// Pins.Run.
 func New(c Config) *History {
 	return &History{
-		Pins:  newPins(c.Store.Retained, c.Store.Physical, c.Store.Before, c.Store.Local),
+		Pins:  newPins(c.Store),
 		store: c.Store, reads: c.Reads, root: c.Root, access: c.Access, zone: c.Zone, kernel: c.Kernel, log: c.Logger,
 		rules: &ruleTable{store: c.Store, root: c.Root},
 	}

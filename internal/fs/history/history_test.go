@@ -249,13 +249,14 @@ func TestPinnedFile(t *testing.T) {
 	must(t, err)
 	must(t, h.Pins.Opened(open, visits, false))
 	s.ExpireHistory()
-	h.Pins.Collect(hlc.Latest, false)
+	must(t, h.Pins.Update(t.Context(), hlc.Latest, false))
 	retained := func(n Node) bool { return h.CheckRetained(t.Context(), n, nil) == nil }
 	if !retained(open) || retained(other) {
 		t.Errorf("retained: the open file %t, the other %t", retained(open), retained(other))
 	}
 	h.Pins.Closed(open, visits)
-	if pins := h.Pins.Collect(hlc.Latest, false); len(pins) > 0 || retained(open) {
+	must(t, h.Pins.Update(t.Context(), hlc.Latest, false))
+	if pins := namespace.ExpiredPins(s.Applied(ids.Namespace)); len(pins) > 0 || retained(open) {
 		t.Errorf("after the close, the pins are %v", pins)
 	}
 }

@@ -1,12 +1,13 @@
 package history
 
 import (
-	"cmp"
+	"context"
 	"maps"
 	"slices"
 	"sync"
 	"time"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -26,22 +27,23 @@ import (
 //   - the trees below open directories, unless the disk is nearly full;
 //   - the whole state while a reader makes progress in it, unless the disk is nearly full.
 //
-// A pin only shrinks, because garbage collection may have deleted whatever it once left out.
-// Pins have no effect unless the Store is Local: other nodes do not know them.
+// The pins are stored in the namespace (namespace.SetPins), so that every replica of every group obeys
+// them. The first use of a timestamp pins all of it, and Run shrinks the pin once it has expired.
 type Pins struct {
-	retained func() retention.Retained
-	now      func() hlc.Timestamp
-	before   func(ids.Subgroup, hlc.Timestamp) index.Reader // see vfs.Store.Before
-	local    func() bool                                    // see vfs.Store.Local
+	store   vfs.Store
+	storing vfs.Mutex     // held by flush
+	renewed hlc.Timestamp // when flush last renewed the lease; guarded by storing
 
 	mu       sync.Mutex
 	resolved map[resolutionKey]resolvedTime
 	uses     map[hlc.Timestamp]*timestampUse
+	released []hlc.Timestamp // whose pins the namespace may still have
 }
 
 // timestampUse is the state of one timestamp that is in use.
 type timestampUse struct {
-	pin      retention.Pin // the inodes that are still intact
+	pin      retention.Pin // what the namespace should have
+	stored   bool          // the namespace has it
 	open     map[ids.Ino]openInode
 	idleAt   hlc.Timestamp // when the timestamp becomes idle, unless a reader makes progress
 	narrowed bool          // pin is no larger than the open inodes and their trees require
@@ -82,36 +84,25 @@ const (
 
 	// maxPinnedTree bounds the inodes listed for the open directories of one timestamp. With larger
 	// trees the pin stays as it is until the disk is nearly full.
-	maxPinnedTree = 1 << 16
+	maxPinnedTree = namespace.MaxPinned
+
+	// pinPatience is how long the first use of a timestamp waits for its pin. After that the pin follows in
+	// the background, so that history stays readable without a quorum.
+	pinPatience = 250 * time.Millisecond
+	// updatePeriod is how often Run looks for pins to shrink or to renew.
+	updatePeriod = time.Second
 )
 
-func newPins(
-	retained func() retention.Retained, now func() hlc.Timestamp, before func(ids.Subgroup, hlc.Timestamp) index.Reader,
-	local func() bool,
-) *Pins {
-	return &Pins{
-		retained: retained, now: now, before: before, local: local,
-		resolved: map[resolutionKey]resolvedTime{}, uses: map[hlc.Timestamp]*timestampUse{},
-	}
-}
-
-// lock locks the table and returns the retained timestamps. If pins have an effect, it reads them
-// under the lock, so that Collect cannot run before the caller adds its pin. Otherwise the read may
-// block.
-func (m *Pins) lock() retention.Retained {
-	if m.local() {
-		m.mu.Lock()
-		return m.retained()
-	}
-	retained := m.retained()
-	m.mu.Lock()
-	return retained
+func newPins(store vfs.Store) *Pins {
+	return &Pins{store: store, resolved: map[resolutionKey]resolvedTime{}, uses: map[hlc.Timestamp]*timestampUse{}}
 }
 
 // resolve returns the process's cached resolution of a name, or else the last retained timestamp at
 // or before requested. For a relative name, requested differs on every call.
 func (m *Pins) resolve(key resolutionKey, now, requested hlc.Timestamp, relative bool) (at hlc.Timestamp, ok bool) {
-	retained := m.lock()
+	retained := m.store.Retained()
+	defer func() { m.awaitPin(at) }()
+	m.mu.Lock()
 	defer m.mu.Unlock()
 	if prev := m.resolved[key]; now >= prev.since && now <= prev.until && (relative || requested == prev.requested) {
 		return prev.at, true
@@ -123,10 +114,23 @@ func (m *Pins) resolve(key resolutionKey, now, requested hlc.Timestamp, relative
 		clear(m.resolved) // best effort: evict everything
 	}
 	m.resolved[key] = resolvedTime{requested: requested, at: at, since: now}.extended(now)
-	if len(m.uses) < maxResolutions && m.local() {
+	if len(m.uses) < namespace.MaxPins/2 {
 		m.useLocked(at).progress(now)
 	}
 	return at, true
+}
+
+// awaitPin gives the pin of a timestamp that has just come into use a moment to be stored.
+func (m *Pins) awaitPin(at hlc.Timestamp) {
+	m.mu.Lock()
+	u := m.uses[at]
+	pending := u != nil && !u.stored && u.pin.All
+	m.mu.Unlock()
+	if outage, _ := m.store.Outage(ids.Namespace); pending && outage == 0 {
+		ctx, cancel := context.WithTimeout(context.Background(), pinPatience)
+		defer cancel()
+		_ = m.flush(ctx, m.store.Physical()) // Run tries again
+	}
 }
 
 // useLocked returns the state of a timestamp, which must be retained or already in use.
@@ -146,17 +150,7 @@ func (u *timestampUse) progress(now hlc.Timestamp) {
 // has reports whether an inode is retained or pinned at a timestamp. If not, the caller must
 // discard what it has read.
 func (m *Pins) has(at hlc.Timestamp, ino ids.Ino) bool {
-	if m.retained().Has(at) {
-		return true
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.pinnedLocked(at, ino)
-}
-
-func (m *Pins) pinnedLocked(at hlc.Timestamp, ino ids.Ino) bool {
-	u := m.uses[at]
-	return u != nil && u.pin.Covers(ino) && m.local()
+	return m.store.Retained().Has(at) || namespace.Pinned(m.store.Applied(ids.Namespace), m.store.Self(), at, ino)
 }
 
 // Opened counts a new handle. It fails with errs.Stale if n is historical and no longer intact.
@@ -164,13 +158,14 @@ func (m *Pins) Opened(n Node, visits *Visits, dir bool) error {
 	if n.Kind != Historical {
 		return nil
 	}
-	retained := m.lock()
-	defer m.mu.Unlock()
-	if !retained.Has(n.At) && !m.pinnedLocked(n.At, n.Ino) {
+	if !m.has(n.At, n.Ino) {
 		return ErrNotRetained(n.At)
 	}
+	m.mu.Lock()
 	m.countLocked(n, visits, dir)
 	m.recordProgressLocked(n, visits)
+	m.mu.Unlock()
+	m.awaitPin(n.At)
 	return nil
 }
 
@@ -185,7 +180,7 @@ func (m *Pins) recordProgressLocked(n Node, visits *Visits) {
 	if visits.count != 1 {
 		return
 	}
-	now := m.now()
+	now := m.store.Physical()
 	m.uses[n.At].progress(now)
 	for key, res := range m.resolved {
 		if res.at == n.At {
@@ -202,7 +197,7 @@ func (m *Pins) Reading(n Node) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if u := m.uses[n.At]; u != nil {
-		u.progress(m.now())
+		u.progress(m.store.Physical())
 	}
 }
 
@@ -223,47 +218,133 @@ func (m *Pins) Closed(n Node, visits *Visits) {
 	}
 	delete(u.open, n.Ino)
 	u.narrowed = false
-	if len(u.open) == 0 && !m.local() {
-		delete(m.uses, n.At)
+}
+
+// Run calls Update until ctx ends.
+func (m *Pins) Run(ctx context.Context) {
+	ticker := time.NewTicker(updatePeriod)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		m.mu.Lock()
+		used := len(m.uses) > 0
+		m.mu.Unlock()
+		if outage, _ := m.store.Outage(ids.Namespace); used && outage == 0 {
+			space := m.store.Space()
+			_ = m.Update(ctx, m.store.Physical(), space.FreeBytes < space.TotalBytes/32) // the next tick tries again
+		}
 	}
 }
 
-// Collect shrinks the pins to what is still needed and returns them. Everything else at discarded
-// timestamps may be deleted from now on. urgent means that the disk is nearly full.
-func (m *Pins) Collect(now hlc.Timestamp, urgent bool) retention.Pins {
-	if !m.local() {
-		return nil
+// Update shrinks the pins to what is still needed, and stores them. Everything else at discarded
+// timestamps may be deleted from then on. urgent means that the disks are nearly full.
+func (m *Pins) Update(ctx context.Context, now hlc.Timestamp, urgent bool) error {
+	retained, err := vfs.FetchNames(ctx, m.store, func() (retention.Retained, error) { return m.store.Retained(), nil })
+	if err != nil {
+		return err
 	}
+	for _, idle := range m.shrink(retained, now, urgent) {
+		at := idle.pin.At
+		pin, err := vfs.FetchNames(ctx, m.store, func() (retention.Pin, error) {
+			return idle.narrow(m.store.Before(ids.Namespace, at+1)), nil
+		})
+		if err != nil {
+			return err
+		}
+		m.mu.Lock()
+		if u := m.uses[at]; u != nil && u.idleAt == idle.idleAt && maps.Equal(u.open, idle.open) { // it is still idle
+			u.set(pin)
+			u.narrowed = true
+		}
+		m.mu.Unlock()
+	}
+	return m.flush(ctx, min(now, m.store.Physical()))
+}
+
+func (u *timestampUse) set(pin retention.Pin) {
+	u.stored = u.stored && pin.All == u.pin.All && slices.Equal(pin.Inos, u.pin.Inos)
+	u.pin = pin
+}
+
+// shrink does the part of Update that needs no reads. It returns copies of the uses that narrow can shrink.
+func (m *Pins) shrink(retained retention.Retained, now hlc.Timestamp, urgent bool) (idle []timestampUse) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	retained := m.retained()
-	var pins retention.Pins
 	for at, u := range m.uses {
-		idle := now > u.idleAt
-		switch {
-		case idle && len(u.open) == 0:
+		switch isIdle := now > u.idleAt; {
+		case isIdle && len(u.open) == 0:
 			delete(m.uses, at)
-			continue
+			m.released = append(m.released, at)
 		case retained.Has(at):
-			continue
 		case urgent:
-			u.pin = retention.Pin{At: at, Inos: slices.Sorted(maps.Keys(u.open))}
-		case idle && !u.narrowed:
-			u.narrow(m.before(ids.Namespace, at+1))
+			open := slices.Sorted(maps.Keys(u.open))
+			u.set(retention.Pin{At: at, Inos: open[:min(len(open), maxPinnedTree)]})
+		case isIdle && !u.narrowed:
+			idle = append(idle, timestampUse{pin: u.pin, open: maps.Clone(u.open), idleAt: u.idleAt})
 		}
-		pins = append(pins, u.pin)
 	}
 	maps.DeleteFunc(m.resolved, func(_ resolutionKey, res resolvedTime) bool {
 		return m.uses[res.at] == nil && (now > res.until || !retained.Has(res.at))
 	})
-	slices.SortFunc(pins, func(a, b retention.Pin) int { return cmp.Compare(a.At, b.At) })
-	return pins
+	return idle
 }
 
-// narrow shrinks the pin to the open inodes, the trees below open directories, and the directories
+// flush stores the pins that have changed, and renews the lease if that is due.
+func (m *Pins) flush(ctx context.Context, now hlc.Timestamp) error {
+	if err := m.storing.Lock(ctx); err != nil {
+		return err
+	}
+	defer m.storing.Unlock()
+	for {
+		op, released, held := m.changes()
+		if len(op.Pins) == 0 && (!held || time.Duration(now-m.renewed) < namespace.PinLease/5) {
+			return nil
+		}
+		call, err := m.store.Submit(vfs.AsBackground(ctx), ids.Namespace, op.Encode())
+		if err == nil {
+			_, err = call.Wait(ctx)
+		}
+		if err != nil {
+			return err
+		}
+		m.renewed = now
+		m.mu.Lock()
+		m.released = m.released[released:]
+		for _, pin := range op.Pins[released:] {
+			if u := m.uses[pin.At]; u != nil {
+				u.stored = pin.All == u.pin.All && slices.Equal(pin.Inos, u.pin.Inos)
+			}
+		}
+		m.mu.Unlock()
+	}
+}
+
+// changes returns the next operation, which begins with the removal of so many released pins. held
+// reports whether there is any pin.
+func (m *Pins) changes() (op namespace.SetPins, released int, held bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	op.Node, released = m.store.Self(), min(len(m.released), namespace.MaxPins)
+	for _, at := range m.released[:released] {
+		op.Pins = append(op.Pins, retention.Pin{At: at})
+	}
+	inos := 0
+	for _, u := range m.uses {
+		if !u.stored && released == len(m.released) && len(op.Pins) < namespace.MaxPins &&
+			inos+len(u.pin.Inos) <= namespace.MaxPinned {
+			op.Pins, inos = append(op.Pins, u.pin), inos+len(u.pin.Inos)
+		}
+	}
+	return op, released, len(m.uses) > 0
+}
+
+// narrow returns the pin, reduced to the open inodes, the trees below open directories, and the directories
 // above them, which path walks pass through. r is the namespace at the timestamp.
-func (u *timestampUse) narrow(r index.Reader) {
-	u.narrowed = true
+func (u *timestampUse) narrow(r index.Reader) retention.Pin {
 	need := map[ids.Ino]bool{}
 	add := func(ino ids.Ino) (added bool) {
 		added = !need[ino] && u.pin.Covers(ino)
@@ -287,7 +368,7 @@ func (u *timestampUse) narrow(r index.Reader) {
 			return len(need) <= maxPinnedTree
 		})
 		if len(need) > maxPinnedTree {
-			return
+			return u.pin
 		}
 	}
 	for _, dir := range roots {
@@ -299,7 +380,10 @@ func (u *timestampUse) narrow(r index.Reader) {
 			dir = parent
 		}
 	}
-	u.pin = retention.Pin{At: u.pin.At, Inos: slices.Sorted(maps.Keys(need))}
+	if len(need) > maxPinnedTree {
+		return u.pin
+	}
+	return retention.Pin{At: u.pin.At, Inos: slices.Sorted(maps.Keys(need))}
 }
 
 // SavedPins is the state of Pins in a live upgrade. Open inodes follow from the saved handles.
@@ -342,22 +426,7 @@ func (m *Pins) Restore(s SavedPins) {
 	for _, pin := range s.Pins {
 		u := m.useLocked(pin.At)
 		u.pin = pin
-		u.progress(m.now())
-	}
-}
-
-// DropExpired empties the pins of the timestamps that are not retained, after the mount has moved to a
-// replica that has not known of them.
-func (m *Pins) DropExpired() {
-	if !m.local() {
-		return
-	}
-	retained := m.lock()
-	defer m.mu.Unlock()
-	for at, u := range m.uses {
-		if !retained.Has(at) {
-			u.pin = retention.Pin{At: at}
-		}
+		u.progress(m.store.Physical())
 	}
 }
 

@@ -4,14 +4,13 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
-	"dfs/internal/leaf/retention"
 )
 
 // A relative time resolves to the same timestamp for one process, for a limited period.
 func TestRelativeTimes(t *testing.T) {
-	m := newPins(func() retention.Retained { return retention.Retained{} }, nil, nil, new(vfstest.Store).Local)
+	m := newPins(newStore(t))
 	resolve := func(key resolutionKey, now hlc.Timestamp) hlc.Timestamp {
 		at, _ := m.resolve(key, now, now-hlc.Timestamp(10*time.Minute), true)
 		return at
@@ -39,14 +38,20 @@ func TestRelativeTimes(t *testing.T) {
 	}
 }
 
+// steppedStore is a Store whose clock the test sets.
+type steppedStore struct {
+	vfs.Store
+	now *hlc.Timestamp
+}
+
+func (s steppedStore) Physical() hlc.Timestamp { return *s.now }
+
 // A relative time stays fixed as long as the process keeps opening new files under it, so that a
 // long copy is consistent.
 func TestLongWalk(t *testing.T) {
 	const minute = hlc.Timestamp(time.Minute)
 	now := 100 * minute
-	m := newPins(func() retention.Retained {
-		return retention.Retained{}
-	}, func() hlc.Timestamp { return now }, nil, new(vfstest.Store).Local)
+	m := newPins(steppedStore{newStore(t), &now})
 	resolve := func() hlc.Timestamp {
 		at, _ := m.resolve(resolutionKey{process: 1, dir: 1, name: "@t=-10m"}, now, now-10*minute, true)
 		return at
@@ -56,7 +61,7 @@ func TestLongWalk(t *testing.T) {
 	read := func(visits *Visits, takes hlc.Timestamp) {
 		must(t, m.Opened(file, visits, false))
 		now += takes
-		m.Collect(now, false)
+		must(t, m.Update(t.Context(), now, false))
 		m.Closed(file, visits)
 	}
 	var n *Visits

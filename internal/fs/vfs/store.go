@@ -142,9 +142,6 @@ type Events interface {
 	// have changed. A ReadLatest that starts after fn does includes the operation. fn may block for
 	// a few milliseconds, but must not read state. It is not called for remote subgroups.
 	OnAcknowledge(fn func(sub ids.Subgroup, op []byte))
-	// SetPinSource registers fn to supply this node's pins before garbage collection deletes
-	// history. urgent means that the local disk is nearly full.
-	SetPinSource(fn func(urgent bool) retention.Pins)
 	// DeliverEagerly disables delayed delivery until done is called. Otherwise a remote operation
 	// may be applied only after a few milliseconds or at the next ReadLatest.
 	DeliverEagerly() (done func())

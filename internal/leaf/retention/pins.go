@@ -8,8 +8,8 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// A Pin protects some or all inodes at an expired timestamp from garbage collection on one node,
-// while applications there still read them.
+// A Pin protects some or all inodes at an expired timestamp from garbage collection, while
+// applications still read them.
 type Pin struct {
 	At   hlc.Timestamp
 	All  bool      // every inode is pinned

@@ -124,12 +124,6 @@ func (s *DiskMonitor) Disk() shards.Disk {
 	return shards.Disk{Total: s.disk.total.Load(), Available: available - s.disk.growth.Load()}
 }
 
-// NearlyFull reports whether reclaiming space takes precedence over readers of discarded history.
-func (s *DiskMonitor) NearlyFull() bool {
-	d := s.Disk()
-	return d.Available < d.Total/32
-}
-
 // StatDisk returns the size and the free bytes of the disk of a directory. Blocks that only root
 // may use count for neither.
 func StatDisk(dir string) (total, free int64, err error) {

@@ -72,14 +72,14 @@ func (t *Tasks) LastGC() *control.GC { return t.lastGC.Load() }
 
 // roots returns what a run would have to preserve. copied is nil if the replica has the namespace.
 func (w *worker) roots(ctx context.Context) (current gcRoots, copied index.Reader) {
-	current = gcRoots{pins: w.Engine.Pins(), drops: w.drops.Load(), streamTrim: hlc.Timestamp(w.streamTrim.Load())}
+	current = gcRoots{drops: w.drops.Load(), streamTrim: hlc.Timestamp(w.streamTrim.Load())}
 	names := w.Engine.Applied(ids.Namespace)
 	if !w.State(ids.Namespace).Readable() {
 		rules := w.settledRules(ctx)
 		names, copied, current.stamp = rules, rules, rules.stamp
 	}
 	_, current.retained = namespace.Retained(names)
-	current.trims = namespace.GetBudget(names).Trims
+	current.pins, current.trims = namespace.ExpiredPins(names), namespace.GetBudget(names).Trims
 	return current, copied
 }
 
@@ -137,7 +137,10 @@ func (w *worker) runGC(ctx context.Context) {
 		} else if s.Unfinished && (s.Freed > 0 || !last.unfinished) {
 			idle = 0
 		}
-		current.retained, current.pins, current.trims = s.Retained, s.Pins, s.Trims
+		current.retained, current.trims = s.Retained, s.Trims
+		if copied == nil { // the run has used the durable state, which may be older
+			current.pins = namespace.ExpiredPins(w.Index.At(ids.Namespace, s.Durable))
+		}
 		last = lastRun{
 			gcRoots: current, began: began, idleUntil: time.Now().Add(idle),
 			free:       max(disk.Available, w.Disk().Available),

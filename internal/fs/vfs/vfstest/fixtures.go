@@ -85,7 +85,7 @@ func (s *Store) ExpireHistory() {
 
 // GC deletes the index rows that are neither retained nor pinned.
 func (s *Store) GC() {
-	visible := fsmachine.Machine{}.Visible(s.Index, s.Applied(ids.Namespace), s.inUse(false))
+	visible := fsmachine.Machine{}.Visible(s.Index, s.Applied(ids.Namespace))
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
 	tx := s.Index.Begin()

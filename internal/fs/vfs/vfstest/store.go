@@ -43,7 +43,6 @@ type Store struct {
 	applied   func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)
 	delivered func(c *Call) // if set, called for each operation that succeeds
 	acked     func(sub ids.Subgroup, op []byte)
-	inUse     func(urgent bool) retention.Pins
 	ReadLease time.Duration
 
 	pending      [16]atomic.Int64 // undelivered operations per subgroup
@@ -474,12 +473,6 @@ func (s *Store) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) {
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
 	s.acked = fn
-}
-
-func (s *Store) SetPinSource(fn func(urgent bool) retention.Pins) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	s.inUse = fn
 }
 
 func (s *Store) LeaseRemaining(ids.Subgroup) time.Duration {

@@ -1,0 +1,205 @@
+package namespace
+
+import (
+	"cmp"
+	"encoding/binary"
+	"slices"
+	"sort"
+	"time"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+)
+
+// SetPins changes the pins of one node or client, and renews its lease on all of them. Every replica
+// keeps what a pin covers, even once the pin's timestamp is no longer retained. Result: none.
+//
+// Each of Pins replaces the pin with the same timestamp, and one that covers nothing removes it. Once a
+// timestamp has expired, its pin can only shrink, because garbage collection may have deleted the rest. A
+// pin beyond MaxPins is ignored.
+type SetPins struct {
+	Node ids.NodeID
+	Pins retention.Pins
+}
+
+// The limits of pins.
+const (
+	// PinLease is how long pins last after the latest SetPins. A Thin removes them after that, so a mount
+	// that has died holds no history for long.
+	PinLease = 5 * time.Minute
+	// MaxPins is the most pins that one node or client has, and that one operation changes.
+	MaxPins = 1024
+	// MaxPinned is the most inodes that one operation lists, in all of its pins.
+	MaxPinned = 1 << 15
+)
+
+// Encode implements Op.
+func (o SetPins) Encode() []byte {
+	b := codec.AppendUvarints([]byte{byte(codeSetPins)}, uint64(o.Node), uint64(len(o.Pins)))
+	for _, p := range o.Pins {
+		b = binary.AppendUvarint(codec.AppendBool(binary.AppendUvarint(b, uint64(p.At)), p.All), uint64(len(p.Inos)))
+		last := ids.Ino(0)
+		for _, ino := range p.Inos {
+			b, last = binary.AppendUvarint(b, uint64(ino-last)), ino
+		}
+	}
+	return b
+}
+
+func (d *decoder) setPins() Op {
+	o, left := SetPins{Node: d.node()}, MaxPinned
+	o.Pins = codec.List(d.Count(MaxPins), func() retention.Pin {
+		p, last := retention.Pin{At: hlc.Timestamp(d.Uvarint()), All: d.Bool()}, ids.Ino(0)
+		p.Inos = codec.List(d.Count(left), func() ids.Ino {
+			next := last + ids.Ino(d.Uvarint())
+			d.Require(next > last)
+			last = next
+			return next
+		})
+		d.Require(p.At > 0 && !(p.All && len(p.Inos) > 0))
+		left -= len(p.Inos)
+		return p
+	})
+	return o
+}
+
+func (o SetPins) apply(c *change) (errs.Kind, []byte) {
+	_, retained := Retained(c.r)
+	_, count := pinLease(c.r, o.Node)
+	for _, p := range o.Pins {
+		key := pinKey(o.Node, p.At)
+		old, exists := c.r.Get(key)
+		if !retained.Has(p.At) {
+			p = shrinkPin(p, old)
+		}
+		switch empty := !p.All && len(p.Inos) == 0; {
+		case empty && exists:
+			c.delete(key)
+			count--
+		case empty:
+		case exists:
+			c.put(key, encodePin(p))
+		case count < MaxPins:
+			c.put(key, encodePin(p))
+			count++
+		}
+	}
+	if key := pinLeaseKey(o.Node); count > 0 {
+		c.put(key, codec.AppendUvarints(nil, uint64(c.now), count))
+	} else if _, exists := c.r.Get(key); exists {
+		c.delete(key)
+	}
+	return errs.OK, nil
+}
+
+// shrinkPin returns the part of p that the stored pin covers.
+func shrinkPin(p retention.Pin, stored []byte) retention.Pin {
+	if p.All {
+		return decodePin(p.At, stored)
+	}
+	p.Inos = slices.DeleteFunc(p.Inos, func(ino ids.Ino) bool { return !pinCovers(stored, ino) })
+	return p
+}
+
+// expirePins removes the pins whose lease has ended at now.
+func expirePins(c *change, now hlc.Timestamp) {
+	var keys [][]byte
+	expired := false
+	from, to := tableRange(tablePin)
+	c.r.Scan(from, to, func(key, value []byte) bool {
+		if len(key) == pinLeaseKeyLen { // it precedes the pins of its node
+			renewed, _ := binary.Uvarint(value)
+			expired = time.Duration(now-hlc.Timestamp(renewed)) > PinLease
+		}
+		if expired {
+			keys = append(keys, slices.Clone(key))
+		}
+		return true
+	})
+	for _, key := range keys {
+		c.delete(key)
+	}
+}
+
+// Pinned reports whether a pin of a node or client covers an inode at a timestamp. Records that belong
+// to no inode have ino 0.
+func Pinned(r index.Reader, node ids.NodeID, at hlc.Timestamp, ino ids.Ino) bool {
+	stored, _ := r.Get(pinKey(node, at))
+	return pinCovers(stored, ino)
+}
+
+// ExpiredPins returns the pins of all nodes and clients on the timestamps that are not retained.
+func ExpiredPins(r index.Reader) (pins retention.Pins) {
+	expiredPinRows(r, func(key, value []byte) { pins = append(pins, decodePin(pinTime(key), value)) })
+	slices.SortStableFunc(pins, func(a, b retention.Pin) int { return cmp.Compare(a.At, b.At) })
+	return pins
+}
+
+func expiredPinRows(r index.Reader, fn func(key, value []byte)) {
+	_, retained := Retained(r)
+	from, to := tableRange(tablePin)
+	r.Scan(from, to, func(key, value []byte) bool {
+		if len(key) > pinLeaseKeyLen && !retained.Has(pinTime(key)) {
+			fn(key, value)
+		}
+		return true
+	})
+}
+
+// PinHolder returns the node or client whose pins or lease a key stores. ok is false for other keys.
+func PinHolder(key []byte) (node ids.NodeID, ok bool) {
+	if len(key) < pinLeaseKeyLen || key[0] != tablePin {
+		return 0, false
+	}
+	return ids.NodeID(binary.BigEndian.Uint32(key[1:])), true
+}
+
+const pinLeaseKeyLen = 5
+
+func pinLeaseKey(node ids.NodeID) []byte {
+	return binary.BigEndian.AppendUint32([]byte{tablePin}, uint32(node))
+}
+
+func pinKey(node ids.NodeID, at hlc.Timestamp) []byte {
+	return binary.BigEndian.AppendUint64(pinLeaseKey(node), uint64(at))
+}
+
+func pinTime(key []byte) hlc.Timestamp {
+	return hlc.Timestamp(binary.BigEndian.Uint64(key[pinLeaseKeyLen:]))
+}
+
+// pinLease returns when a node's lease was last renewed, and how many pins the node has.
+func pinLease(r index.Reader, node ids.NodeID) (renewed hlc.Timestamp, count uint64) {
+	value, _ := r.Get(pinLeaseKey(node))
+	d := codec.NewDecoder(value)
+	return hlc.Timestamp(d.Uvarint()), d.Uvarint()
+}
+
+// encodePin returns the record of a pin. Its inodes have a fixed size, so that pinCovers, which follows
+// every read, need not decode them.
+func encodePin(p retention.Pin) []byte {
+	b := codec.AppendBool(make([]byte, 0, 1+8*len(p.Inos)), p.All)
+	for _, ino := range p.Inos {
+		b = binary.BigEndian.AppendUint64(b, uint64(ino))
+	}
+	return b
+}
+
+func pinnedIno(stored []byte, i int) ids.Ino { return ids.Ino(binary.BigEndian.Uint64(stored[1+8*i:])) }
+
+func decodePin(at hlc.Timestamp, stored []byte) retention.Pin {
+	p := retention.Pin{At: at, All: len(stored) > 0 && stored[0] != 0}
+	for i := range len(stored) / 8 {
+		p.Inos = append(p.Inos, pinnedIno(stored, i))
+	}
+	return p
+}
+
+func pinCovers(stored []byte, ino ids.Ino) bool {
+	_, found := sort.Find(len(stored)/8, func(i int) int { return cmp.Compare(ino, pinnedIno(stored, i)) })
+	return found || len(stored) > 0 && stored[0] != 0
+}

@@ -1,0 +1,64 @@
+package namespace
+
+import (
+	"fmt"
+	"testing"
+
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+)
+
+// A pin on an expired timestamp can only shrink, belongs to one mount, and lasts as long as its lease.
+func TestPins(t *testing.T) {
+	h := newHarness(t)
+	h.now += 1000
+	early, late := hlc.Timestamp(h.now), hlc.Timestamp(h.now+1)
+	expect := func(when string, want ...retention.Pin) {
+		t.Helper()
+		if got := ExpiredPins(h.r()); fmt.Sprint(got) != fmt.Sprint(want) {
+			t.Errorf("%s: the pins are %v, want %v", when, got, want)
+		}
+	}
+	all, some := retention.Pin{At: early, All: true}, retention.Pin{At: early, Inos: []ids.Ino{3, 5}}
+	h.must(SetPins{Node: 1, Pins: retention.Pins{all}})
+	expect("while the timestamp is retained")
+	h.now += 1000
+	h.must(SetPolicy{Policy: retention.Policy{All: 1}})
+	h.must(Thin{Now: hlc.Latest})
+	h.must(SetPins{Node: 1, Pins: retention.Pins{{At: late, All: true}}})
+	h.must(SetPins{Node: 2, Pins: retention.Pins{all}})
+	expect("after late attempts to pin", all)
+
+	h.must(SetPins{Node: 1, Pins: retention.Pins{some}})
+	h.must(SetPins{Node: 1, Pins: retention.Pins{all}})
+	expect("after an attempt to grow", some)
+	h.must(SetPins{Node: 1, Pins: retention.Pins{{At: early, Inos: []ids.Ino{4, 5}}}})
+	if !Pinned(h.r(), 1, early, 5) || Pinned(h.r(), 1, early, 4) || Pinned(h.r(), 1, early, 3) || Pinned(h.r(), 2, early, 5) {
+		t.Errorf("the pins are %v", ExpiredPins(h.r()))
+	}
+
+	for range 3 {
+		h.now += hlc.Timestamp(PinLease / 2)
+		h.must(SetPins{Node: 1})
+		h.must(Thin{Now: hlc.Latest})
+	}
+	expect("with a lease that is renewed", retention.Pin{At: early, Inos: []ids.Ino{5}})
+	h.now += hlc.Timestamp(PinLease)
+	h.must(Thin{Now: hlc.Latest})
+	expect("after the lease")
+	if _, count := pinLease(h.r(), 1); count != 0 {
+		t.Errorf("the lease still counts %d pins", count)
+	}
+}
+
+// A mount cannot fill the namespace with pins.
+func TestPinLimit(t *testing.T) {
+	h := newHarness(t)
+	for at := range hlc.Timestamp(MaxPins + 1) {
+		h.must(SetPins{Node: 1, Pins: retention.Pins{{At: at + 1, All: true}}})
+	}
+	if !Pinned(h.r(), 1, MaxPins, 0) || Pinned(h.r(), 1, MaxPins+1, 0) {
+		t.Error("the limit is not MaxPins")
+	}
+}
