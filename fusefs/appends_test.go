@@ -6,90 +6,14 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"unsafe"
 
-	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/contents"
-	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/fusefs/internal/conn"
 )
-
-// U18: an append that bypasses the page cache survives the writeback of a stale page, and so do the
-// stores to that page. GETATTR reports the new size only after the page has been invalidated.
-func TestAppendSurvivesStaleWriteback(t *testing.T) {
-	w := newWire(t)
-	made, err := namespace.DecodeCreateResult(w.store.Must(ids.Namespace,
-		namespace.Create{Parent: 1, Name: "f", Mode: 0o100644}.Encode()).Body)
-	must(t, err)
-	w.store.Must(w.store.DataShard(made.Ino), contents.Write{Ino: made.Ino}.Encode(), []byte("old "))
-	h := fuse.InHeader{NodeId: uint64(w.f.nodes.ref(nodeKey{ino: made.Ino}).id)}
-	open := func(flags uint32) uint64 {
-		var out fuse.OpenOut
-		if status := w.f.Open(nil, &fuse.OpenIn{InHeader: h, Flags: flags}, &out); !status.Ok() {
-			t.Fatal(status)
-		}
-		return out.Fh
-	}
-	write := func(fh uint64, in fuse.WriteIn, text string) {
-		in.InHeader, in.Fh, in.Size = h, fh, uint32(len(text))
-		if n, status := w.f.Write(nil, &in, []byte(text)); !status.Ok() || int(n) != len(text) {
-			t.Errorf("write %q: %d, %v", text, n, status)
-		}
-	}
-	size := func() uint64 {
-		var out fuse.AttrOut
-		if status := w.f.GetAttr(nil, &fuse.GetAttrIn{InHeader: h}, &out); !status.Ok() {
-			t.Error(status)
-		}
-		return out.Size
-	}
-	mapped, appender := open(syscall.O_RDWR), open(syscall.O_WRONLY|syscall.O_APPEND)
-	var order []string
-	asked := make(chan uint64, 1)
-	w.f.pages.extendSize = func(_ ids.Ino, size int64) error {
-		order = append(order, fmt.Sprint("length ", size))
-		return nil
-	}
-	w.f.pages.notifyInvalidate = func(_ ids.Ino, from int64) error {
-		order = append(order, fmt.Sprint("forget from ", from))
-		write(mapped, fuse.WriteIn{WriteFlags: fuse.WRITE_CACHE}, "OLD \x00\x00\x00")
-		w.f.pages.isDetached = func(uint64) bool { return false }
-		if got := size(); got != 4 {
-			t.Errorf("inline GETATTR: size = %d, want 4", got)
-		}
-		w.f.pages.isDetached = func(uint64) bool { return true }
-		go func() { asked <- size() }()
-		return nil
-	}
-	if _, status := w.f.Read(nil, &fuse.ReadIn{InHeader: h, Fh: mapped, Size: 4096}, make([]byte, 4096)); !status.Ok() {
-		t.Fatal(status)
-	}
-	write(appender, fuse.WriteIn{Offset: 4, Flags: syscall.O_APPEND}, "new")
-	if got := strings.Join(order, ", "); got != "length 7, forget from 4" {
-		t.Fatalf("U18: kernel notifications: %s", got)
-	}
-	if got := <-asked; got != 7 {
-		t.Errorf("concurrent GETATTR: size = %d, want 7", got)
-	}
-	write(mapped, fuse.WriteIn{WriteFlags: fuse.WRITE_CACHE}, "Old New")
-	buf := make([]byte, 100)
-	n, err := w.f.read(t.Context(), w.f.handles.get(mapped), 0, buf)
-	if err != nil || string(buf[:n]) != "Old New" {
-		t.Errorf("contents = %q, %v", buf[:n], err)
-	}
-	w.f.Release(nil, &fuse.ReleaseIn{InHeader: h, Fh: mapped})
-	order = nil
-	write(appender, fuse.WriteIn{Offset: 7, Flags: syscall.O_APPEND}, "er")
-	if len(order) > 0 {
-		t.Errorf("unexpected notifications for an unmapped file: %v", order)
-	}
-}
 
 // U18: no line is lost or torn when one thread appends while another modifies earlier lines through
 // a mapping.
@@ -156,7 +80,7 @@ func TestClientAppendInPieces(t *testing.T) {
 	if clientDir == "" {
 		t.Skip("runs in a child process")
 	}
-	const rounds, length = 10, 8*maxIO + 4096
+	const rounds, length = 10, 8*conn.MaxIO + 4096
 	path := filepath.Join(clientDir, "f")
 	fd, err := unix.Open(path, unix.O_CREAT|unix.O_WRONLY|unix.O_APPEND, 0o644)
 	must(t, err)

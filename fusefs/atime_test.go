@@ -82,12 +82,12 @@ func testRelatime(t *testing.T, m *testMount) {
 			t.Errorf("%s: the atime was replicated synchronously", c.name)
 		}
 		c.read()
-		m.f.atimes.flush(context.Background())
+		must(t, m.f.fs.Quiesce(t.Context()))
 		if again, replicated := m.atimes(t, c.name); again != local || replicated != local {
 			t.Errorf("%s: local atime %d, replicated %d, want %d from the first read", c.name, again, replicated, local)
 		}
 		c.read()
-		if m.f.atimes.count.Load() != 0 {
+		if again, _ := m.atimes(t, c.name); again != local {
 			t.Errorf("%s: rereading an unchanged inode queued an atime update", c.name)
 		}
 	}
@@ -106,7 +106,7 @@ func TestExplicitAtimeWins(t *testing.T) {
 		must(t, unix.Lsetxattr(path, "trusted.x", nil, 0))
 		read(t, path)
 		must(t, os.Chtimes(path, time.Unix(0, at), time.Unix(0, 1)))
-		m.f.atimes.flush(context.Background())
+		must(t, m.f.fs.Quiesce(t.Context()))
 		if local, replicated := m.atimes(t, "f"); local != at || replicated != at {
 			t.Fatalf("U14: local atime %d, replicated %d, want %d", local, replicated, at)
 		}
@@ -118,7 +118,7 @@ func TestExplicitAtimeWins(t *testing.T) {
 	if local, _ := m.atimes(t, "f"); local != 99 {
 		t.Errorf("U14: atime = %d, want 99 as set by another node", local)
 	}
-	m.f.atimes.flush(context.Background())
+	must(t, m.f.fs.Quiesce(t.Context()))
 	if _, replicated := m.atimes(t, "f"); replicated != 99 {
 		t.Errorf("U14: atime = %d, want 99 as set by another node", replicated)
 	}
@@ -136,7 +136,7 @@ func TestNoAtime(t *testing.T) {
 	_, err = f.Read(make([]byte, 10))
 	must(t, err)
 	must(t, f.Close())
-	if m.f.atimes.count.Load() != 0 {
+	if local, replicated := m.atimes(t, "f"); local != replicated {
 		t.Error("a historical or O_NOATIME read queued an atime update")
 	}
 	read(t, filepath.Join(m.dir, "f"))

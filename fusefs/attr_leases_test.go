@@ -1,15 +1,11 @@
 package fusefs
 
 import (
-	"context"
-	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"testing"
 	"time"
 
-	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
@@ -25,12 +21,7 @@ func (m *testMount) requests() uint64 {
 }
 
 // hasAttrLease reports whether the kernel may cache the attributes of ino.
-func (m *testMount) hasAttrLease(ino ids.Ino) bool {
-	m.f.attrLeases.mu.Lock()
-	defer m.f.attrLeases.mu.Unlock()
-	_, ok := m.f.attrLeases.granted[ino]
-	return ok
-}
+func (m *testMount) hasAttrLease(ino ids.Ino) bool { return m.f.cache.Probe().HasAttrLease(ino) }
 
 // With attribute leases, path resolution needs no GETATTR for each directory.
 func TestAttrLeaseSavesRequests(t *testing.T) {
@@ -109,81 +100,6 @@ func TestRemoteChmodIsEnforced(t *testing.T) {
 	}.Encode())
 	if out, err := m.run("setpriv --reuid 65534 --clear-groups cat d/f"); err == nil {
 		t.Errorf("U13: directory is still accessible after a remote chmod: %q", out)
-	}
-}
-
-// newTestAttrLeases returns a lease table whose fake kernel knows only inode 5. It records the
-// inodes that are invalidated, and those that the kernel reports as unknown.
-func newTestAttrLeases() (g *attrLeases, invalidated, unknown *[]ids.Ino) {
-	invalidated, unknown = new([]ids.Ino), new([]ids.Ino)
-	g = newAttrLeases(func(ids.Ino, bool) time.Duration { return time.Second })
-	g.invalidate = func(id nodeID) bool { *invalidated = append(*invalidated, ids.Ino(id)); return id == 5 }
-	g.onUnknown = func(ino ids.Ino) { *unknown = append(*unknown, ino) }
-	return g, invalidated, unknown
-}
-
-func dirNode(ino ids.Ino) *node { return &node{nodeKey: nodeKey{ino: ino}, id: nodeID(ino)} }
-
-// U13: no lease is granted on attributes read before the last acknowledged operation, and no lease
-// outlasts the node's read lease.
-func TestAttrLeaseRefused(t *testing.T) {
-	g, _, _ := newTestAttrLeases()
-	before := g.epoch()
-	g.onAcknowledge(ids.Namespace, namespace.Unlink{Parent: 7, Name: "x"}.Encode())
-	if d := g.grantDir(dirNode(5), entryKey{}, before); d != 0 {
-		t.Errorf("possibly stale attributes leased for %v", d)
-	}
-	if d := g.grantDir(dirNode(5), entryKey{}, g.epoch()); d != time.Second/2 {
-		t.Errorf("leased for %v, want half of the read lease", d)
-	}
-	g.readLease = func(ids.Ino, bool) time.Duration { return minAttrLease }
-	if d := g.grantDir(dirNode(6), entryKey{}, g.epoch()); d != 0 {
-		t.Errorf("leased for %v although the read lease is about to expire", d)
-	}
-	g.readLease = func(ids.Ino, bool) time.Duration { return time.Hour }
-	for ino := ids.Ino(10); ino < 10+2*maxDirLeases; ino++ {
-		g.grantDir(dirNode(ino), entryKey{}, g.epoch())
-	}
-	if len(g.granted) != maxDirLeases {
-		t.Errorf("%d leases, want the limit of %d", len(g.granted), maxDirLeases)
-	}
-	g.close()
-	if d := g.grantDir(dirNode(5), entryKey{}, g.epoch()); d != 0 {
-		t.Errorf("leased for %v after close", d)
-	}
-}
-
-// U13: a remotely moved directory has several node IDs, of which only one holds a lease at a time.
-func TestAttrLeaseOfMovedDirectory(t *testing.T) {
-	g, invalidated, _ := newTestAttrLeases()
-	moved := &node{nodeKey: nodeKey{ino: 5}, id: 5 + 1<<inoBits}
-	for _, n := range []*node{dirNode(5), moved, moved} {
-		if d := g.grantDir(n, entryKey{}, g.epoch()); d == 0 {
-			t.Errorf("no lease for node ID %#x", n.id)
-		}
-	}
-	g.onAcknowledge(ids.Namespace, namespace.SetAttr{Ino: 5}.Encode())
-	if !slices.Equal(*invalidated, []ids.Ino{5, 5 + 1<<inoBits}) {
-		t.Errorf("invalidated %#x", *invalidated)
-	}
-}
-
-// If the kernel does not know an invalidated inode, the reply that introduces it may still be in
-// flight, so the invalidation is retried.
-func TestRevokeUnknownInode(t *testing.T) {
-	g, invalidated, unknown := newTestAttrLeases()
-	for _, ino := range []ids.Ino{5, 6, 7} {
-		g.grantDir(dirNode(ino), entryKey{ids.RootIno, fmt.Sprint(ino)}, g.epoch())
-	}
-	g.onAcknowledge(ids.Namespace, namespace.Unlink{Parent: 5, Name: "x"}.Encode())
-	g.onAcknowledge(ids.Namespace, namespace.Unlink{Parent: 6, Name: "x"}.Encode())
-	g.onAcknowledge(ids.Namespace, namespace.Unlink{Parent: 6, Name: "x"}.Encode())
-	if !slices.Equal(*invalidated, []ids.Ino{5, 6}) || !slices.Equal(*unknown, []ids.Ino{6}) {
-		t.Errorf("invalidated %v, unknown %v; want [5 6], [6]", *invalidated, *unknown)
-	}
-	g.onAcknowledge(ids.Namespace, nil)
-	if len(g.granted) != 0 {
-		t.Errorf("leases left after revoking all: %v", g.granted)
 	}
 }
 
@@ -321,42 +237,6 @@ func TestOpenFileAttrLeaseIsRevoked(t *testing.T) {
 	}
 }
 
-// U2: no lease is granted while the page cache may be stale, so the kernel must revalidate first.
-func TestNoAttrLeaseWithStalePages(t *testing.T) {
-	m := mount(t)
-	f := m.createAndOpen(t, "f", "text")
-	m.wantContents(t, f, "text")
-	st := stat(t, f.Name())
-	n := m.f.nodes.findLive(ids.Ino(st.Ino))
-	inode, attr := &namespace.Inode{Mode: st.Mode, Nlink: 1, Flags: namespace.NoAtime}, &fuse.Attr{}
-	m.f.pages.mu.Lock()
-	m.f.pages.stale[n.ino] = staleMark{due: time.Now().Add(time.Hour)}
-	m.f.pages.count.Add(1)
-	m.f.pages.mu.Unlock()
-	if d := m.f.leaseOpenFileAttrs(n, inode, attr, m.f.attrLeases.epoch()); d != 0 {
-		t.Errorf("U2: file with stale pages leased for %v", d)
-	}
-	m.f.pages.clearMark(n.ino, 0)
-	eventually(t, "the file is leased", func() bool { // not while the report of its close arrives
-		return m.f.leaseOpenFileAttrs(n, inode, attr, m.f.attrLeases.epoch()) == minAttrLease
-	})
-}
-
-// Every unlink revokes all leases on files whose name is unknown, so their number is limited.
-func TestUnnamedLeasesAreBounded(t *testing.T) {
-	g, invalidated, _ := newTestAttrLeases()
-	for ino := ids.Ino(10); ino < 10+2*maxUnnamedLeases; ino++ {
-		g.grantFile(dirNode(ino), entryKey{}, g.epoch())
-	}
-	if g.grantFile(dirNode(5), entryKey{ids.RootIno, "f"}, g.epoch()) == 0 {
-		t.Error("no lease for a file with a known name")
-	}
-	g.onAcknowledge(ids.Namespace, namespace.Unlink{Parent: 7, Name: "x"}.Encode())
-	if len(*invalidated) != maxUnnamedLeases {
-		t.Errorf("revoked %d leases, want %d", len(*invalidated), maxUnnamedLeases)
-	}
-}
-
 // fstat shows a read's atime update immediately, even if an O_NOATIME read came first.
 func TestReadingShowsAtime(t *testing.T) {
 	m := mount(t)
@@ -395,91 +275,6 @@ func TestOpenRevokesAttrLease(t *testing.T) {
 	}
 	must(t, unix.Close(fd))
 	eventually(t, "an attribute lease is granted", func() bool { stat(t, path); return m.hasAttrLease(ino) })
-}
-
-// changedAttrs reports every inode whose attributes an operation changes, except for orphans.
-func TestChangedAttrs(t *testing.T) {
-	s := vfstest.NewStore()
-	defer s.Close()
-	inos := []ids.Ino{ids.RootIno}
-	made := func(parent ids.Ino, name string, mode uint32) ids.Ino {
-		res := s.Must(ids.Namespace, namespace.Create{Parent: parent, Name: name, Mode: mode, Exclusive: true}.Encode())
-		c, err := namespace.DecodeCreateResult(res.Body)
-		must(t, err)
-		inos = append(inos, c.Ino)
-		return c.Ino
-	}
-	a, b := made(ids.RootIno, "a", unix.S_IFDIR|0o755), made(ids.RootIno, "b", unix.S_IFDIR|0o755)
-	sub, empty := made(a, "sub", unix.S_IFDIR|0o755), made(b, "empty", unix.S_IFDIR|0o755)
-	f, over := made(a, "f", unix.S_IFREG|0o644), made(b, "over", unix.S_IFREG|0o644)
-	ctx, data := context.Background(), s.DataShard(f)
-	attrs := func() map[ids.Ino]string {
-		all := map[ids.Ino]string{}
-		for _, ino := range inos {
-			names, err := s.ReadLatest(ctx, ids.Namespace)
-			must(t, err)
-			state, err := s.ReadLatest(ctx, s.DataShard(ino))
-			must(t, err)
-			if inode, err := namespace.Stat(names, ino); err == nil {
-				attr, _ := contents.Stat(state, ino)
-				all[ino] = fmt.Sprintf("%x %+v", inode.Encode(), attr)
-			}
-		}
-		return all
-	}
-	now := contents.Time{Kind: contents.TimeNow}
-	for _, c := range []struct {
-		sub ids.Subgroup
-		op  interface{ Encode() []byte }
-	}{
-		{0, namespace.Create{Parent: a, Name: "new", Mode: unix.S_IFREG | 0o644}}, {0, namespace.Create{
-			Parent: a, Name: "dir", Mode: unix.S_IFDIR | 0o755,
-		}},
-		{0, namespace.Tmpfile{Parent: a, Mode: 0o600}}, {0, namespace.Link{Ino: f, Parent: b, Name: "g"}},
-		{0, namespace.Unlink{Parent: b, Name: "g"}},
-		{data, contents.Write{Ino: f}}, {data, contents.Append{Ino: f}}, {data, contents.Truncate{Ino: f, Size: 9}},
-		{data, contents.SetTimes{Ino: f, Atime: now, KeepCtime: true}}, {data, contents.Touch{
-			Files: []contents.Access{{Ino: f, At: 1 << 60}},
-		}}, {data, contents.PunchHole{Ino: f, Len: 1}}, {data, contents.ZeroRange{Ino: f, Len: 50}},
-		{data, contents.Allocate{Ino: f, Len: 99}}, {data, contents.Clone{Src: f, Dst: f, DstOff: 200, Len: 9}},
-		{data, contents.Purge{}},
-		{0, namespace.Rename{OldParent: a, OldName: "f", NewParent: b, NewName: "over"}},
-		{0, namespace.Rename{OldParent: b, OldName: "over", NewParent: a, NewName: "f"}},
-		{0, namespace.Rename{OldParent: a, OldName: "sub", NewParent: b, NewName: "sub"}},
-		{0, namespace.Rename{OldParent: b, OldName: "sub", NewParent: b, NewName: "empty"}},
-		{0, namespace.Rename{
-			OldParent: b, OldName: "empty", NewParent: a, NewName: "f", Flags: namespace.RenameExchange,
-		}},
-		{0, namespace.SetAttr{Ino: a, Valid: namespace.AttrMode, Mode: 0o711}},
-		{0, namespace.SetXattr{Ino: f, Name: "user.x", Value: []byte("y")}},
-		{0, namespace.RemoveXattr{Ino: f, Name: "user.x"}}, {0, namespace.SetFlags{Ino: f, Flags: namespace.NoAtime}},
-		{0, namespace.Touch{Inodes: []namespace.Access{{Ino: a, At: 1 << 60}, {Ino: f, At: 1 << 60}}}},
-		{0, namespace.Rmdir{Parent: a, Name: "f"}},
-		{0, namespace.SetLock{}}, {0, namespace.Unlock{}}, {0, namespace.TestLock{}}, {0, namespace.CancelLock{}},
-		{0, namespace.ReleaseNode{Node: vfstest.Other}},
-		{0, namespace.Release{Node: vfstest.Self, Members: []ids.NodeID{vfstest.Self}, Inos: []ids.Ino{sub, empty, over}}},
-		{0, namespace.Dropped{Inos: []ids.Ino{over}}}, {data, contents.Drop{Inos: []ids.Ino{over}}},
-		{0, namespace.Unlink{Parent: b, Name: "empty"}}, {0, namespace.Init{}},
-	} {
-		names, err := s.ReadLatest(ctx, ids.Namespace)
-		must(t, err)
-		changed := changedAttrs(c.sub, c.op.Encode())
-		invalidated := slices.Clone(changed.inos)
-		for _, at := range changed.removed {
-			if ino, _, err := namespace.Lookup(names, at.parent, at.name); err == nil {
-				invalidated = append(invalidated, ino)
-			}
-		}
-		before := attrs()
-		call := s.SubmitFrom(vfstest.Self, c.sub, c.op.Encode(), make([]byte, 10))
-		_, err = call.Wait(ctx)
-		must(t, err)
-		for ino, is := range attrs() {
-			if before[ino] != is && !changed.all && !slices.Contains(invalidated, ino) {
-				t.Errorf("%T changed inode %d, but changedAttrs reports %v", c.op, ino, invalidated)
-			}
-		}
-	}
 }
 
 // startupProbeStore detects whether the mount serves requests before it has registered its

@@ -12,29 +12,18 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 )
 
-// BenchmarkLoop compares our read loop with that of go-fuse. The callers are threads of another
-// process.
+// BenchmarkLoop measures common requests without a cluster. The callers are threads of another process.
 //
 //	go test ./fusefs -bench Loop -run '^$'
 func BenchmarkLoop(b *testing.B) {
-	for _, loop := range []string{"own", "go-fuse"} {
-		for _, call := range []string{
-			"fstat", "stat", "deep", "open", "read4k", "read1m", "write4k", "write128k", "create",
-		} {
-			for _, callers := range []int{1, 4} {
-				b.Run(fmt.Sprintf("loop=%s/call=%s/callers=%d", loop, call, callers), func(b *testing.B) {
-					m := mount(b, func(c *Config) {
-						if loop == "go-fuse" {
-							c.serve = serveGoFuse
-						}
-					})
-					benchmarkCall(b, m, call, callers)
-				})
-			}
+	for _, call := range []string{"fstat", "stat", "deep", "open", "read4k", "read1m", "write4k", "write128k", "create"} {
+		for _, callers := range []int{1, 4} {
+			b.Run(fmt.Sprintf("call=%s/callers=%d", call, callers), func(b *testing.B) {
+				benchmarkCall(b, mount(b), call, callers)
+			})
 		}
 	}
 }
@@ -66,21 +55,6 @@ func benchmarkCall(b *testing.B, m *testMount, call string, callers int) {
 	}[call]; size > 0 {
 		b.ReportMetric(float64(size)*float64(b.N)/nanos*1e3, "MB/s")
 	}
-}
-
-// serveGoFuse serves a mount with go-fuse's loop.
-func serveGoFuse(s *Server) error {
-	server, err := fuse.NewServer(s.f, fmt.Sprintf("/dev/fd/%d", s.fd), s.options())
-	if err != nil {
-		return err
-	}
-	go func() {
-		server.Serve()
-		s.cancel()
-		close(s.done)
-	}()
-	refusePoll(s.cfg.MountPoint)
-	return raiseReadAhead(s.cfg.MountPoint)
 }
 
 func TestClientCalls(t *testing.T) {

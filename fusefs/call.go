@@ -157,7 +157,7 @@ func (t *callTable) setPaused(paused bool) {
 }
 
 // sendCall serves mountcall.IoctlSend.
-func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
+func (f *filesystem) sendCall(ctx *vfs.Caller, in *fuse.IoctlIn, page []byte) syscall.Errno {
 	h := f.handles.get(in.Fh)
 	switch {
 	case h == nil || h.dir == nil:
@@ -165,8 +165,8 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 	case !h.n.live():
 		return syscall.EROFS
 	}
-	owner := fsOwner(&in.Caller)
-	s := f.calls.open(f.ctx, in.Fh, owner.Uid)
+	uid, _ := ctx.Owner()
+	s := f.calls.open(f.ctx, in.Fh, uid)
 	if s == nil {
 		return mountcall.ErrTooMany
 	}
@@ -174,7 +174,7 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 		return mountcall.ErrDropped
 	}
 	defer s.mu.Unlock()
-	if s.ctx.Err() != nil || s.frames != nil || s.uid != owner.Uid {
+	if s.ctx.Err() != nil || s.frames != nil || s.uid != uid {
 		return mountcall.ErrDropped
 	}
 	request, errno := s.request.Add(page)
@@ -182,10 +182,10 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 		return errno
 	}
 	s.frames, s.local = make(chan []byte), request.Method == string(mountcall.Overview.Method)
-	caller, refusal := f.inspectCaller(in.Pid, owner.Uid, h.n)
-	c := f.commands.NewCall(f.callers.New(s.ctx, s.ctx.Done(), vfs.Origin{UID: owner.Uid}), caller, s.send)
+	caller, refusal := f.inspectCaller(in.Pid, uid, h.n)
+	c := f.commands.NewCall(f.fs.Callers.New(s.ctx, s.ctx.Done(), vfs.Origin{UID: uid}), caller, s.send)
 	s.running.Add(1)
-	f.tasks.Start(func() {
+	f.fs.Tasks.Start(func() {
 		defer s.running.Done()
 		defer close(s.frames)
 		defer c.Ctx.End()

@@ -1,15 +1,11 @@
 package fusefs
 
 import (
-	"context"
-
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/changes"
 	"dfs/internal/fs/command"
-	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/ids"
 )
 
 func init() {
@@ -38,22 +34,11 @@ func (f *filesystem) callWatch(c *command.Call, req mountcall.WatchRequest) (mou
 }
 
 func (f *filesystem) callSetKeep(c *command.Call, req mountcall.SetKeepRequest) (struct{}, error) {
-	return command.SetKeep(c, opsWriter{f.ops}, req)
+	return command.SetKeep(c, f.fs, req)
 }
 
 func (f *filesystem) callSetQuota(c *command.Call, req mountcall.SetQuotaRequest) (struct{}, error) {
-	return command.SetQuota(c, opsWriter{f.ops}, req)
-}
-
-// opsWriter implements command.Writer.
-type opsWriter struct{ ops *submitter }
-
-func (w opsWriter) Do(ctx context.Context, sub ids.Subgroup, op []byte) (vfs.Result, error) {
-	return w.ops.do(ctx, sub, op)
-}
-
-func (w opsWriter) Sync(ctx context.Context, subs ...ids.Subgroup) error {
-	return w.ops.sync(ctx, subs...)
+	return command.SetQuota(c, f.fs, req)
 }
 
 func (f *filesystem) callPurge(c *command.Call, req mountcall.PurgeRequest) (mountcall.PurgeReply, error) {

@@ -69,7 +69,7 @@ func (f *filesystem) callRestore(c *command.Call, req mountcall.RestoreRequest) 
 		}
 	}
 	if !req.DryRun && len(changes) > 0 {
-		res, err := f.ops.do(c.Ctx, ids.Namespace, namespace.NoOp()) // later than all that the plan has read
+		res, err := f.fs.Do(c.Ctx, ids.Namespace, namespace.NoOp()) // later than all that the plan has read
 		if err != nil {
 			return reply, err
 		}
@@ -83,9 +83,8 @@ func (f *filesystem) callRestore(c *command.Call, req mountcall.RestoreRequest) 
 	}
 	reply.Changes = nil
 	for done := reply.Before == 0; !done; {
-		if done, err = run.step(c.Ctx); f.notifier != nil {
-			f.notifier.flush()
-		}
+		done, err = run.step(c.Ctx)
+		f.cache.FlushNames()
 		reply.Done, _ = run.progress()
 		if reply.Copied = run.copied; err == nil && !done {
 			err = c.Send(reply)
@@ -171,7 +170,7 @@ func (f *filesystem) newRestorePlanner(c *command.Call, req mountcall.RestoreReq
 		return nil, err
 	}
 	if !req.DryRun { // the plan must see the writes that have returned
-		if _, err := f.ops.do(c.Ctx, ids.Namespace, namespace.NoOp()); err != nil {
+		if _, err := f.fs.Do(c.Ctx, ids.Namespace, namespace.NoOp()); err != nil {
 			return nil, err
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"dfs/internal/fs/command"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/mountpoint"
 	"dfs/namespace"
 )
 
@@ -60,20 +61,25 @@ func TestKernelThreadIsNotRoot(t *testing.T) {
 	defer zombie.Wait()
 	must(t, unix.Waitid(unix.P_PID, zombie.Process.Pid, new(unix.Siginfo), unix.WEXITED|unix.WNOWAIT, nil))
 	m := mount(t)
-	m.sh(t, "mkdir @snapshots/s; touch f; chmod 4777 f")
+	m.sh(t, "mkdir @snapshots/s; touch f; chmod 6767 f")
 	m.openFile(t, "f", os.O_RDONLY)
 	n := m.f.nodes.findLive(m.store.InoAt(t, "f"))
+	fh := openNode(t, m.f, n, unix.O_WRONLY)
+	defer m.f.Release(nil, &fuse.ReleaseIn{Fh: fh})
 	for _, thread := range []int{os.Getpid(), zombie.Process.Pid} {
-		caller := fuse.Caller{Owner: fuse.Owner{Uid: ids.UnknownUID, Gid: ids.UnknownUID}, Pid: uint32(thread)}
-		must(t, m.f.killUnlessRoot(t.Context(), n, &caller))
+		h := fuse.InHeader{Caller: fuse.Caller{Owner: fuse.Owner{Uid: ids.UnknownUID, Gid: ids.UnknownUID}, Pid: uint32(thread)}}
+		if status := m.f.Fallocate(nil, &fuse.FallocateIn{InHeader: h, Fh: fh, Length: 1}); !status.Ok() {
+			t.Fatal(status)
+		}
 		inode, err := namespace.Stat(m.store.Applied(ids.Namespace), n.ino)
 		must(t, err)
+		ctx := m.f.caller(nil, &h)
 		for what, got := range map[string]bool{
-			"may remove a snapshot": m.f.checkSnapshotOwner(t.Context(), &caller, "s") == nil,
+			"may remove a snapshot": m.f.checkSnapshotOwner(ctx, "s") == nil,
 			"keeps setuid":          inode.Mode&namespace.ModeSetuid != 0,
-			"keeps setgid":          mayKeepSetgid(&caller, 0),
-			"has CAP_SYS_ADMIN":     hasCapSysAdmin(caller.Pid),
-			"is logged as root":     m.f.authorOf(&fuse.InHeader{Caller: caller}).UID == 0,
+			"keeps setgid":          inode.Mode&namespace.ModeSetgid != 0,
+			"has CAP_SYS_ADMIN":     hasCapSysAdmin(h.Pid),
+			"is logged as root":     ctx.Author().UID == 0,
 		} {
 			if root := thread == os.Getpid(); got != root {
 				t.Errorf("%s: %v, want %v", what, got, root)
@@ -107,11 +113,15 @@ func TestUnknownMountIsLogged(t *testing.T) {
 	var log strings.Builder
 	cfg := mount(t).f.cfg
 	cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
-	s := newServer(cfg, -1)
-	defer s.cancel()
-	must(t, s.connect())
-	defer unix.Munmap(s.unreadable)
+	s, err := newServer(cfg, -1, mountpoint.Mount{})
+	must(t, err)
+	defer s.close()
 	if !strings.Contains(log.String(), "cannot identify the users") {
 		t.Errorf("the log is %q", log.String())
 	}
+}
+
+func hasCapSysAdmin(thread uint32) bool {
+	c := proc.CredentialsOf(thread)
+	return c.Capable(unix.CAP_SYS_ADMIN)
 }

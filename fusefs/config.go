@@ -3,10 +3,15 @@ package fusefs
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"path/filepath"
+	"runtime/debug"
 	"time"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"dfs/fusefs/internal/conn"
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
@@ -66,33 +71,18 @@ type Config struct {
 	// Standalone means that there is no other node, so locks need not publish mapped pages.
 	Standalone bool
 	// StoreErr, if set, reports whether reads of the Store have failed. They cannot say so themselves,
-	// and find no rows. Once it returns an error, every request fails with EIO, or with
-	// errs.Corrupt waits for Server.Suspend, Abort or Unmount. It must not block.
+	// and find no rows. Once it returns an error, every request fails with EIO. It must not block.
 	StoreErr func() error
-	// StandIn is set if the Store is a client that serves a node's mount during a repair.
-	StandIn *StandIn
 	// Watchdog starts a helper process that aborts the mount if this process dies; see package
 	// watchdog.
 	Watchdog bool
 	// Device is the path of the FUSE device. The default is /dev/fuse.
 	Device string
 
-	// rootTimeout is how long to wait for a quorum before serving the root from local state; see
-	// stateReader.forTraversal.
-	rootTimeout time.Duration
-	// groupTimeout is how long the reaper waits for a group before it skips it for one round.
-	groupTimeout time.Duration
-	// serve replaces the request loop, for benchmarks that compare implementations.
-	serve func(*Server) error
+	rootTimeout, groupTimeout time.Duration // see vfs.Config
 }
 
-const (
-	defaultMaxPending = 256
-	// defaultRootTimeout exceeds the duration of a view change after a node failure.
-	defaultRootTimeout  = 5 * time.Second
-	defaultGroupTimeout = 2 * time.Second
-	maxMaxPending       = 1 << 16
-)
+const maxMaxPending = 1 << 16
 
 func (c Config) withDefaults() Config {
 	if c.Source == "" {
@@ -106,15 +96,6 @@ func (c Config) withDefaults() Config {
 	}
 	if c.Logger == nil {
 		c.Logger = slog.Default()
-	}
-	if c.MaxPending == 0 {
-		c.MaxPending = defaultMaxPending
-	}
-	if c.rootTimeout == 0 {
-		c.rootTimeout = defaultRootTimeout
-	}
-	if c.groupTimeout == 0 {
-		c.groupTimeout = defaultGroupTimeout
 	}
 	if c.Device == "" {
 		c.Device = "/dev/fuse"
@@ -139,4 +120,28 @@ func (c Config) Validate() error {
 		invalid("MaxPending is %d, not 1 to %d", c.MaxPending, maxMaxPending)
 	}
 	return errors.Join(all...)
+}
+
+func (c *Config) mountOptions() *conn.MountOptions {
+	return &conn.MountOptions{
+		MountPoint: c.MountPoint, Source: c.Source, Device: c.Device,
+		AllowOther: c.AllowOther, ReadOnly: c.ReadOnly, Suid: c.Suid, Dev: c.Dev, NoExec: c.NoExec, NoAtime: c.NoAtime,
+	}
+}
+
+// options returns the settings that go-fuse negotiates in INIT.
+func (c *Config) options() *fuse.MountOptions {
+	return &fuse.MountOptions{
+		MaxWrite: conn.MaxIO, MaxBackground: 128, EnableAcl: true, EnableLocks: true, IDMappedMount: true,
+		// go-fuse logs only malformed requests, which matter only for debugging.
+		Logger: slog.NewLogLogger(c.Logger.Handler(), slog.LevelDebug),
+		PanicHandler: func(v any) fuse.Status {
+			c.Logger.Error("request handler panicked; returning EIO", "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
+			return fuse.EIO
+		},
+		DisabledCapabilities: fuse.CAP_PASSTHROUGH | fuse.CAP_NO_OPEN_SUPPORT,
+		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC | fuse.CAP_HANDLE_KILLPRIV_V2 | fuse.CAP_DONT_MASK |
+			fuse.CAP_SETXATTR_EXT | fuse.CAP_READDIRPLUS_AUTO | fuse.CAP_ASYNC_DIO |
+			fuse.CAP_DIRECT_IO_ALLOW_MMAP | fuse.CAP_EXPORT_SUPPORT,
+	}
 }

@@ -55,7 +55,7 @@ func TestSubdirectoryMount(t *testing.T) {
 	must(t, err)
 	defer dir.Close()
 	handle := binary.NativeEndian.AppendUint32(make([]byte, 4), uint32(m.store.InoAt(t, "outside")))
-	fd, err := unix.OpenByHandleAt(int(dir.Fd()), unix.NewFileHandle(inoHandle, append(handle, 0, 0, 0, 0)), 0)
+	fd, err := unix.OpenByHandleAt(int(dir.Fd()), unix.NewFileHandle(0x81 /* FILEID_INO64_GEN */, append(handle, 0, 0, 0, 0)), 0)
 	if err == nil {
 		unix.Close(fd)
 		t.Error("a file handle opened a directory outside the root")
@@ -90,5 +90,5 @@ func TestReadOnlyMount(t *testing.T) {
 	if got := m.sh(t, "ls; flock f cat f"); got != "d\nf\ndata" {
 		t.Errorf("read %q", got)
 	}
-	m.f.atimes.flush(t.Context())
+	must(t, m.f.fs.Quiesce(t.Context()))
 }

@@ -70,17 +70,19 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 	if err := f.history.Viewer(ctx).Authorize(n.past(), namespace.MayRead); err != nil {
 		return f.toStatus("opendir", err)
 	}
-	f.nodes.open(n)
+	h := &handle{n: n, file: f.fs.NewHandle(n.file(), in.Flags)}
 	dots, err := f.dots(ctx, n)
 	if err != nil {
-		f.nodes.close(n)
-		return f.toStatus("opendir", f.history.CheckRetained(ctx, n.past(), staleIfMissing(n, err)))
+		err = f.history.CheckRetained(ctx, n.past(), n.file().StaleIfMissing(err))
+	} else {
+		err = f.history.Pins.Opened(n.past(), &n.visits, true)
 	}
-	if err := f.history.Pins.Opened(n.past(), &n.visits, true); err != nil {
-		f.nodes.close(n)
+	if err != nil {
+		f.fs.Release(h.file, func() {})
 		return f.toStatus("opendir", err)
 	}
-	out.Fh = f.handles.add(&handle{n: n, flags: in.Flags, dir: f.newStream(n, in.Flags, dots)})
+	h.dir = f.newStream(n, in.Flags, dots)
+	out.Fh = f.handles.add(h)
 	// The kernel drops the listing of a live directory when its mtime changes.
 	if n.kind == history.Historical || n.live() && f.cfg.Cache > 0 {
 		out.OpenFlags = fuse.FOPEN_CACHE_DIR | fuse.FOPEN_KEEP_CACHE
@@ -109,7 +111,7 @@ func (f *filesystem) lister(
 		began = at
 		r, err = f.reads.AsOf(ctx, ids.Namespace, at)
 	} else {
-		r, err = f.reads.namespace(ctx, n)
+		r, err = f.namespaceOf(ctx, n)
 	}
 	if err != nil {
 		return nil, 0, err
@@ -118,7 +120,7 @@ func (f *filesystem) lister(
 	if err != nil {
 		return nil, 0, err
 	}
-	f.atimes.recordInodeRead(n, flags, &inode)
+	f.fs.RecordRead(n.file(), flags, &inode)
 	return func(after string, fn func(e dirEntry) bool) {
 		r := r // several streams may share this lister
 		if n.live() && (f.store.Retained().From > began || !f.reads.Intact(n.ino, index.TimestampOf(r))) {
@@ -148,7 +150,7 @@ func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
 	if n.id == rootID {
 		return [2]uint64{self, self}, nil
 	}
-	r, err := f.reads.namespace(ctx, n)
+	r, err := f.namespaceOf(ctx, n)
 	if err != nil {
 		return [2]uint64{}, err
 	}
@@ -368,7 +370,7 @@ func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *f
 		if entry == nil {
 			return false
 		}
-		if after > dotEntries && h.n.live() && f.cfg.Cache > 0 && f.liveEntry(ctx, h.n, e.name, in.Pid, entry) != nil {
+		if after > dotEntries && h.n.live() && f.cfg.Cache > 0 && f.liveEntry(ctx, h.n, e.name, entry) != nil {
 			*entry = fuse.EntryOut{} // a later LOOKUP reports the error
 		}
 		return true
@@ -377,15 +379,7 @@ func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *f
 }
 
 // ReleaseDir is closedir(3).
-func (f *filesystem) ReleaseDir(in *fuse.ReleaseIn) {
-	if h := f.handles.remove(in.Fh); h != nil {
-		h.dir.close()
-		f.calls.close(in.Fh)
-		f.history.Pins.Closed(h.n.past(), &h.n.visits)
-		f.nodes.close(h.n)
-		f.reaper.onUnused(h.n.ino)
-	}
-}
+func (f *filesystem) ReleaseDir(in *fuse.ReleaseIn) { f.Release(nil, in) }
 
 // statfsTimeout is how long statfs(2) waits for remote quota usage.
 const statfsTimeout = 2 * time.Second
@@ -396,11 +390,12 @@ func (f *filesystem) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.
 	const block = 4096
 	ctx, stop := context.WithTimeout(f.ctx, statfsTimeout)
 	defer stop()
-	id, total := h.NodeId, f.store.Space()
-	space, err := vfs.FetchAny(ctx, f.store, func() vfs.Space { return f.quotas.capSpace(id, total) })
-	if err != nil {
-		space = total
+	f.conn.Detach(h.Unique)
+	var ino ids.Ino
+	if n := f.nodes.find(h.NodeId); n != nil && n.live() {
+		ino = n.ino
 	}
+	space := f.fs.Space(ctx, ino)
 	*out = fuse.StatfsOut{
 		Bsize: block, Frsize: block, NameLen: namespace.MaxName,
 		Blocks: space.TotalBytes / block, Bfree: space.FreeBytes / block, Bavail: space.FreeBytes / block,

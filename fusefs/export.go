@@ -48,11 +48,11 @@ func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) 
 			return err
 		}
 	}
-	return f.fillEntry(ctx, f.nodes.refID(id), &inode, out)
+	return f.readEntry(ctx, f.nodes.refID(id), &inode, out)
 }
 
 // lookupParent looks up ".." in a live directory. It may return any of the parent's node IDs.
-func (f *filesystem) lookupParent(ctx context.Context, id uint64, out *fuse.EntryOut) error {
+func (f *filesystem) lookupParent(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) error {
 	n, err := f.node(id)
 	if err != nil {
 		return err
@@ -77,7 +77,7 @@ func (f *filesystem) lookupParent(ctx context.Context, id uint64, out *fuse.Entr
 	if err != nil {
 		return err
 	}
-	return f.fillEntry(ctx, f.nodes.ref(nodeKey{ino: parent}), &inode, out)
+	return f.readEntry(ctx, f.nodes.ref(nodeKey{ino: parent}), &inode, out)
 }
 
 // checkInside fails with errs.Stale unless a directory is the mount's root or lies below it (U29).
@@ -97,8 +97,5 @@ func (f *filesystem) checkInside(ctx context.Context, r index.Reader, dir ids.In
 // nodes and mounts. File handles include it, so an old handle is stale rather than wrong.
 func (f *filesystem) generation() uint64 {
 	node, incarnation := f.store.Self(), f.store.Incarnation()
-	if s := f.cfg.StandIn; s != nil { // the kernel discards an inode whose generation changes
-		node, incarnation = s.Node, s.Incarnation
-	}
 	return uint64(crc32.ChecksumIEEE(binary.BigEndian.AppendUint64(nil, uint64(node)<<32|uint64(incarnation))))
 }

@@ -3,167 +3,149 @@ package fusefs
 import (
 	"context"
 	"log/slog"
-	"sync/atomic"
-	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/fusefs/internal/conn"
+	"dfs/fusefs/internal/kcache"
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
-	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/lograte"
 	"dfs/namespace"
 )
 
-// filesystem implements the FUSE request handlers, which the request loop calls concurrently. The
-// handlers distinguish live from historical nodes, wait where consistency requires it, and
-// translate between requests and the state machines. Long-lived state belongs to the components.
+// filesystem implements the FUSE request handlers, which the connection calls concurrently. They
+// translate between requests and calls of the layers below, and tell live from historical nodes.
 type filesystem struct {
 	fuse.RawFileSystem // returns ENOSYS for unimplemented requests
 
-	ctx     context.Context // ends with the mount
-	cfg     Config
-	store   vfs.Store
-	log     *slog.Logger
-	tasks   *vfs.Tasks
-	callers *vfs.Callers
-	device  string // of the mount; see mountpoint.Mount
+	ctx    context.Context // ends with the mount
+	cfg    Config
+	conn   connection
+	log    *slog.Logger
+	device string // of the mount; see mountpoint.Mount
 
-	// What the kernel references.
+	store    vfs.Store
+	reads    *vfs.StateReader
+	fs       *vfs.FS
+	cache    *kcache.Cache
+	history  *history.History
+	commands *command.Mount
+
 	nodes      *nodeTable
 	handles    *handleTable
 	recentDirs recentDirs
 	calls      callTable
-
-	// Access to the replicated state.
-	reads     *stateReader
-	ops       *submitter
-	coalescer *writeCoalescer
-	history   *history.History
-	commands  *command.Mount
-	cloner    *cloner
-	restores  restoreTable
-	walks     pathWalks
-	watched   watchedRequests
-
-	// Coherence of the kernel's caches.
-	pages      *pageInvalidator
-	attrLeases *attrLeases
-	notifier   *notifier // nil without Config.Cache
-	follower   *renameFollower
-	writeback  *writeback
-	twins      *twins
-	merger     *pageMerger
-	newFiles   newFiles
+	restores   restoreTable
+	walks      pathWalks
+	watched    watchedRequests
 	purged     chan struct{} // wakes watchPurges
-
-	// POSIX semantics across nodes.
-	locks  *lockTable
-	quotas *quotaEnforcer
-	atimes *atimeTracker
-	closes *closeReporter
-	reaper *reaper
-
-	readBarrier    func()             // see loop.readBarrier
-	willWait       func()             // see loop.detachAll
-	invalidateNode func(nodeID) error // drops all cached pages
-
-	directMmap  bool          // the kernel can map direct handles; set at INIT
-	ruleChanges atomic.Uint64 // applied operations that changed inode flags or quotas
-	interrupted atomic.Uint64 // requests that ended with EINTR
 }
 
-// newFilesystem assembles the components, each from those before it. Server.connect attaches them
-// to the kernel.
-func newFilesystem(ctx context.Context, cfg Config) *filesystem {
-	store := cfg.Store
+// connection is the part of *conn.Conn that the handlers use.
+type connection interface {
+	kcache.Kernel
+	Prune(nodes []uint64)
+	Detach(unique uint64)
+	ReadBarrier()
+	ReplyLater(in *fuse.InHeader, signal <-chan struct{}) bool
+	Reply(unique uint64, status fuse.Status, body ...byte) bool
+}
+
+// newFilesystem assembles the layers of a mount. openRoot is kcache.Config.OpenRoot.
+func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func() (int, error)) *filesystem {
 	f := &filesystem{
 		RawFileSystem: fuse.NewDefaultRawFileSystem(),
 
-		ctx: ctx, cfg: cfg, store: store, log: lograte.Limit(cfg.Logger), tasks: new(vfs.Tasks),
-		nodes: newNodeTable(cfg.Root), handles: newHandleTable(), twins: new(twins),
-		callers:     &vfs.Callers{Store: store, Threads: proc.Threads{}},
-		newFiles:    newFiles{wake: make(chan struct{}, 1)},
-		readBarrier: func() {}, willWait: func() {},
-		purged: make(chan struct{}, 1), invalidateNode: func(nodeID) error { return nil },
+		ctx: ctx, cfg: cfg, conn: c, store: cfg.Store, log: lograte.Limit(cfg.Logger),
+		nodes: newNodeTable(cfg.Root), handles: newHandleTable(), purged: make(chan struct{}, 1),
 	}
-	if cfg.Cache > 0 {
-		f.notifier = newNotifier(f.nodes, store.Self(), store.DataShard)
-	}
-	f.attrLeases = newAttrLeases(readLeaseOf(store))
-	f.reads = &stateReader{StateReader: vfs.NewStateReader(store, cfg.Root, cfg.rootTimeout), store: store}
+	k := &kernel{nodeTable: f.nodes, conn: c}
+	f.fs = vfs.New(ctx, vfs.Config{
+		Store: cfg.Store, Kernel: k, Threads: proc.Threads{}, WillWait: c.Detach, OnNamespace: f.onNamespace,
+		Root: cfg.Root, ReadOnly: cfg.ReadOnly, Strict: cfg.Strict, NoAtime: cfg.NoAtime, Standalone: cfg.Standalone,
+		MaxPending: cfg.MaxPending, RootTimeout: cfg.rootTimeout, GroupTimeout: cfg.groupTimeout, Logger: cfg.Logger,
+	})
+	f.reads = f.fs.Reads
+	f.cache = kcache.New(ctx, kcache.Config{
+		FS: f.fs, Kernel: c, Nodes: tables{f.nodes, f.handles}, OpenRoot: openRoot,
+		Root: cfg.Root, TTL: cfg.Cache, Standalone: cfg.Standalone, Logger: f.log,
+	})
+	k.Cache = f.cache
 	f.history = history.New(history.Config{
-		Store: store, Reads: f.reads.StateReader, Root: cfg.Root, Access: cfg.History, Zone: cfg.Zone,
+		Store: f.store, Reads: f.reads, Root: cfg.Root, Access: cfg.History, Zone: cfg.Zone,
 		Kernel: historyKernel{f}, Logger: f.log,
 	})
-	f.commands = &command.Mount{Store: store, Reads: f.reads.StateReader, History: f.history, Root: cfg.Root}
-	f.pages = newPageInvalidator(ctx, store, f.reads, f.nodes, f.log)
-	f.coalescer = newWriteCoalescer(store, f.pages.trackWrite, cfg.Logger)
-	f.ops = &submitter{
-		ctx: ctx, store: store, coalescer: f.coalescer, notifier: f.notifier, tasks: f.tasks,
-		walks: &f.walks,
-	}
-	f.cloner = &cloner{store: store, reads: f.reads}
-	f.follower = newRenameFollower(store, f.nodes, f.notifier)
-	f.writeback = newWriteback(store, f.twins, f.tasks, f.pages.dropAllPages, cfg.Logger)
-	f.merger = &pageMerger{
-		store: store, reads: f.reads, ops: f.ops, pages: f.pages, twins: f.twins,
-		markShared: f.writeback.markShared, standalone: cfg.Standalone,
-	}
-	f.quotas = newQuotaEnforcer(store, f.reads, f.ops, f.nodes)
-	f.atimes = newAtimeTracker(store, cfg.NoAtime || cfg.ReadOnly)
-	f.closes = newCloseReporter(store, f.ops, f.nodes, f.log)
-	f.reaper = newReaper(store, f.ops, f.nodes, f.log)
-	f.reaper.readOnly, f.reaper.groupTimeout = cfg.ReadOnly, cfg.groupTimeout
-	f.locks = newLockTable(lockDeps{
-		ctx: ctx, store: store, reads: f.reads, ops: f.ops, nodes: f.nodes, pages: f.pages, tasks: f.tasks, log: f.log,
-		flushMappings: f.writeback.flush, inoOf: func(key nodeKey) uint64 { return f.history.LockNumber(key.past()) },
-		onUnused:   f.reaper.onUnused,
-		revalidate: f.revalidateAfterLock, standalone: cfg.Standalone, standIn: cfg.StandIn,
-	})
+	f.commands = &command.Mount{Store: f.store, Reads: f.reads, History: f.history, Root: cfg.Root}
 	return f
 }
 
-// cacheTTL returns how long the kernel may cache attributes under Config.Cache. before is the epoch
-// from before they were read.
-func (f *filesystem) cacheTTL(n *node, inode *namespace.Inode, attr *fuse.Attr, before ackEpoch) time.Duration {
-	switch {
-	case f.reads.QuorumLost():
-		return 0
-	case f.attrLeases.epoch() != before: // an invalidation could overtake this reply
-		return 0
-	case inode.Type() == namespace.Regular && f.nodes.isOpen(n) && f.atimes.fileNeedsUpdate(inode, attr):
-		return 0 // reads of cached pages must update the atime
+// kernel implements vfs.Kernel.
+type kernel struct {
+	*kcache.Cache
+	*nodeTable
+	conn connection
+}
+
+// Evict asks the kernel to drop the nodes of inodes that it merely caches.
+func (k *kernel) Evict(inos []ids.Ino) {
+	var nodes []uint64
+	for _, ino := range inos {
+		nodes = append(nodes, k.IDs(ino)...)
 	}
-	return f.cfg.Cache
+	k.conn.Prune(nodes)
+}
+
+// tables implements kcache.Nodes.
+type tables struct {
+	*nodeTable
+	*handleTable
+}
+
+// subscribe registers for the Store's events.
+func (f *filesystem) subscribe() {
+	f.store.OnAcknowledge(func(sub ids.Subgroup, op []byte) { // must precede the first lease
+		f.fs.OnAcknowledge(sub)
+		f.cache.OnAcknowledge(sub, op)
+	})
+	f.store.OnApply(f.onApply)
+}
+
+// onApply passes an applied operation to the layers. It must not block or read state.
+func (f *filesystem) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
+	f.fs.OnApply(sub, origin, op)
+	f.cache.OnApply(sub, origin, at, op)
+}
+
+// onNamespace is vfs.Config.OnNamespace.
+func (f *filesystem) onNamespace(op []byte) {
+	f.history.NamespaceChanged()
+	if op == nil || namespace.IsPurge(op) {
+		vfs.Poke(f.purged)
+	}
 }
 
 // String returns the name of the filesystem.
 func (f *filesystem) String() string { return "dfs" }
 
-// toStatus converts the result of the request named what to a FUSE status. It logs unexpected
-// errors, because the application sees only EIO (U1).
-func (f *filesystem) toStatus(what string, err error) fuse.Status {
-	if err == nil {
-		return fuse.OK
-	}
-	k := vfs.KindOf(err)
-	switch k {
-	case errs.IO, errs.Corrupt, errs.Unavailable:
-		f.log.Warn("request failed", "request", what, "error", err)
-	case errs.Interrupted:
-		f.interrupted.Add(1)
-	}
-	return status(k)
+// OnInit records the capabilities that were negotiated.
+func (f *filesystem) OnInit(in *fuse.InitIn, out *fuse.InitOut) {
+	f.cache.SetProtocol(in.Minor, out.Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0)
 }
 
-// node returns the node with the given ID, or errs.Stale.
-func (f *filesystem) node(id uint64) (*node, error) {
-	n := f.nodes.find(id)
-	if n == nil {
-		return nil, errs.New(errs.Stale, "unknown node ID %d", id)
+// OnRequest implements conn.Handler.
+func (f *filesystem) OnRequest(h conn.Header) {
+	if !h.IsBackground() {
+		f.cache.OnRequest(h.Thread)
 	}
-	return n, nil
 }
+
+// Publish implements conn.Handler.
+func (f *filesystem) Publish() { f.store.Publish() }
+
+// HasOutage implements conn.Handler.
+func (f *filesystem) HasOutage() bool { return vfs.HasOutage(f.store) }

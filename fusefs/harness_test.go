@@ -33,3 +33,8 @@ func procFileOf(id uint32, name string) string {
 	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/%s", id, name))
 	return string(b)
 }
+
+var pageSize = os.Getpagesize()
+
+// largeWrite is the size of a write that is too large to be coalesced.
+const largeWrite = 64 << 10

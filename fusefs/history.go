@@ -121,12 +121,13 @@ func (f *filesystem) listVirtual(ctx *vfs.Caller, dir *node) (lister, error) {
 func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key nodeKey, out *fuse.EntryOut) error {
 	known := f.nodes.has(key)
 	n := f.nodes.ref(key)
-	ctx.Impatient = !f.store.Local() // as in lookedUpEntry
-	inode, err := f.attr(ctx, n, &out.Attr)
+	ctx.Impatient = !f.store.Local() // as in liveEntry
+	a, err := f.attr(ctx, n, &out.Attr)
 	ctx.Impatient = false
 	partial := errors.Is(err, vfs.ErrGroupDown)
 	if partial {
-		f.partialAttr(n, &inode, &out.Attr)
+		a = f.cache.PartialAttr(&n.cached, &a.Inode)
+		f.fillAttr(n, &a, &out.Attr)
 		err = nil
 	}
 	dir := out.IsDir()
@@ -162,7 +163,7 @@ func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key nod
 func (f *filesystem) renumberOpenFiles(snapshot string, at hlc.Timestamp) {
 	for _, n := range f.handles.nodes() {
 		if n.kind == history.Historical && n.at != at && n.tree.Value().Snapshot == snapshot {
-			f.attrLeases.invalidate(n.id)
+			f.conn.InvalidateAttr(uint64(n.id))
 		}
 	}
 }
@@ -198,17 +199,13 @@ func answerAccess(ctx *vfs.Caller, v *history.Viewer, key nodeKey, dir bool) err
 // virtualAttr fills the attributes of a virtual node from those of its live directory. Only
 // @snapshots keeps the write permissions.
 func (f *filesystem) virtualAttr(ctx context.Context, n *node, out *fuse.Attr) error {
-	live := &node{nodeKey: nodeKey{ino: n.ino}}
-	if n.ino == f.nodes.root {
-		live.id = rootID
-	}
-	r, err := f.reads.forTraversal(ctx, live)
+	r, err := f.forTraversal(ctx, n)
 	if err != nil {
 		return err
 	}
 	dir, err := namespace.Stat(r, n.ino)
 	if err != nil {
-		return staleIfMissing(n, err)
+		return n.file().StaleIfMissing(err)
 	}
 	if n.kind != history.SnapshotsDir {
 		dir.Mode &^= 0o222

@@ -2,7 +2,6 @@ package fusefs
 
 import (
 	"bufio"
-	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -11,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/vfs"
@@ -116,7 +114,7 @@ func TestSubmittedChangeIsNotInterrupted(t *testing.T) {
 	for _, path := range []string{"callback", "goroutine"} {
 		t.Run(path, func(t *testing.T) {
 			m := mount(t)
-			m.loop.slow.forced.Store(new(path == "goroutine"))
+			m.conn.AssumeSlowDisk(path == "goroutine")
 			interruptSyncAndTruncate(t, m)
 		})
 	}
@@ -146,43 +144,4 @@ func interruptSyncAndTruncate(t *testing.T, m *testMount) {
 	time.Sleep(vfs.DownAfter) // in which the truncation must not fail
 	m.store.Hold(false)
 	truncate.want(t, "truncate", "OK")
-}
-
-// A killed caller does not block on a mutex whose holder may be waiting for quorum.
-func TestKilledCallerAbandonsMutex(t *testing.T) {
-	w := newWire(t)
-	signal := make(chan struct{})
-	close(signal)
-	dead := fuse.InHeader{NodeId: 1, Caller: fuse.Caller{Pid: 1 << 30}} // a nonexistent thread
-	unlink := func() fuse.Status { return w.f.Unlink(signal, &dead, "f") }
-	w.f.closes.count.Store(1)
-	for name, c := range map[string]struct {
-		held *vfs.Mutex
-		call func() fuse.Status
-	}{
-		"write coalescer": {&w.f.coalescer.mu, unlink},
-		"close reporter":  {&w.f.closes.flushMu, unlink},
-		"atime tracker": {&w.f.atimes.flushMu, func() fuse.Status {
-			in := fuse.SetAttrIn{
-				SetAttrInCommon: fuse.SetAttrInCommon{InHeader: dead, Valid: fuse.FATTR_ATIME | fuse.FATTR_ATIME_NOW},
-			}
-			return w.f.SetAttr(signal, &in, &fuse.AttrOut{})
-		}},
-		"lock release": {&w.f.nodes.find(1).mutableFile().lockOwners.releaseMu, func() fuse.Status {
-			fh := w.f.handles.add(&handle{n: w.f.nodes.find(1)})
-			return w.f.SetLk(signal, &fuse.LkIn{InHeader: dead, Fh: fh, Lk: fuse.FileLock{Typ: unix.F_RDLCK, End: 9}})
-		}},
-	} {
-		if err := c.held.Lock(context.Background()); err != nil {
-			t.Fatal(err)
-		}
-		if c.held == &w.f.coalescer.mu {
-			w.f.coalescer.batch.Store(&writeBatch{}) // or no caller needs the mutex
-		}
-		done := make(chan fuse.Status, 1)
-		go func() { done <- c.call() }()
-		eventually(t, "the killed caller stops waiting for the "+name, func() bool { return len(done) > 0 })
-		w.f.coalescer.batch.Store(nil)
-		c.held.Unlock()
-	}
 }

@@ -279,7 +279,7 @@ func TestStatFS(t *testing.T) {
 	if !ok || mnt.Type != mountpoint.Type || mnt.Source != "dfs:"+m.dir {
 		t.Errorf("mount table entry = %+v", mnt)
 	}
-	if kb := m.sh(t, "cat /sys/class/bdi/0:$(stat -c %d . | awk '{print $1 % 256}')/read_ahead_kb"); kb != fmt.Sprint(readAheadKB) {
+	if kb := m.sh(t, "cat /sys/class/bdi/0:$(stat -c %d . | awk '{print $1 % 256}')/read_ahead_kb"); kb != fmt.Sprint(1024) {
 		t.Errorf("read-ahead is %s KiB", kb)
 	}
 }
@@ -450,7 +450,7 @@ func writeByte(fd int) error {
 // are replaced.
 func TestStalledReadersAreReplaced(t *testing.T) {
 	m := mount(t)
-	waits := make([]*exec.Cmd, len(m.loop.slots))
+	waits := make([]*exec.Cmd, m.Stats().Readers)
 	for i := range waits {
 		path := filepath.Join(m.dir, fmt.Sprint("f", i))
 		write(t, path, "")
@@ -464,9 +464,7 @@ func TestStalledReadersAreReplaced(t *testing.T) {
 		must(t, w.Start())
 	}
 	eventually(t, "all blocked requests are detached", func() bool {
-		m.loop.mu.Lock()
-		defer m.loop.mu.Unlock()
-		return len(m.loop.detachedReqs) == len(waits)
+		return m.Stats().Waiting == len(waits)
 	})
 	must(t, exec.Command("timeout", "5", "stat", "-f", m.dir).Run())
 	for _, w := range waits {
@@ -489,10 +487,9 @@ func TestSlowDiskReadIsDetached(t *testing.T) {
 		var reads, detached atomic.Int32
 		look := func() {
 			reads.Add(1)
-			m.loop.mu.Lock()
-			defer m.loop.mu.Unlock()
-			detached.Store(int32(len(m.loop.detachedReqs)))
-			if m.loop.reading == 0 {
+			stats := m.Stats()
+			detached.Store(int32(stats.Waiting))
+			if stats.Readers == 0 {
 				t.Error("U6: the mount has no reader during a read")
 			}
 		}
@@ -503,11 +500,9 @@ func TestSlowDiskReadIsDetached(t *testing.T) {
 		}
 		return detached.Load() > 0
 	}
-	eventually(t, "a fast read is served inline", func() bool { // a busy machine looks like a slow disk
-		m.loop.slow.excess.Store(0)
-		return !isReadDetached()
-	})
-	m.loop.slow.observe(maxExcess)
+	m.conn.AssumeSlowDisk(false)
+	eventually(t, "a fast read is served inline", func() bool { return !isReadDetached() }) // unless it stalls
+	m.conn.AssumeSlowDisk(true)
 	if !isReadDetached() {
 		t.Error("U6: a read from a slow disk keeps its reader from serving other requests")
 	}

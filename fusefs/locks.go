@@ -1,384 +1,85 @@
 package fusefs
 
 import (
-	"context"
-	"log/slog"
-	"sync"
-	"sync/atomic"
-	"time"
+	"syscall"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/vfs"
-	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
-// lockTable is this mount's client for cluster-wide file locks (U10). The locks themselves are in
-// the namespace; lockTable wakes local waiters and releases locks when files are closed.
-//
-// A classic fcntl(2) lock belongs to a process. The kernel names that owner in the FLUSH that it
-// sends for every close. flock(2) and open file description (OFD) locks belong to the handle and
-// end at RELEASE, without an unlock request. FUSE does not identify OFD locks, so RELEASE frees all
-// locks of the owners whose latest request used that handle.
-type lockTable struct {
-	lockDeps
-
-	tickets atomic.Uint64
-	waiting atomic.Int32
-	ready   chan struct{} // closed once the release of earlier mounts' locks is submitted
-
-	mu     sync.Mutex
-	wake   chan struct{} // closed and replaced when any lock changes
-	paused chan struct{} // closed while the mount is paused; waiters must be postponed
-}
-
-// lockDeps is what a lockTable needs from the rest of the mount.
-type lockDeps struct {
-	ctx   context.Context // ends with the mount
-	store vfs.Store
-	reads *stateReader
-	ops   *submitter
-	nodes *nodeTable
-	pages *pageInvalidator
-	tasks *vfs.Tasks
-	log   *slog.Logger
-
-	flushMappings func(context.Context) error  // writes back all dirty mapped pages
-	revalidate    func(context.Context, *node) // see filesystem.revalidateAfterLock
-	inoOf         func(nodeKey) uint64         // returns the number under which a node is locked
-	onUnused      func(ids.Ino)                // called after a background retry lets go of its file
-	standalone    bool                         // Config.Standalone
-	standIn       *StandIn                     // Config.StandIn
-}
-
-// holderCheckInterval is how often a waiter repeats its request, in case the holder's node has
-// become unreachable.
-const holderCheckInterval = 5 * time.Second
-
-func newLockTable(deps lockDeps) *lockTable {
-	return &lockTable{
-		lockDeps: deps,
-		ready:    make(chan struct{}), wake: make(chan struct{}), paused: make(chan struct{}),
+// lockRequest checks a request to lock or unlock, and converts it.
+func (f *filesystem) lockRequest(in *fuse.LkIn) (vfs.LockRequest, fuse.Status) {
+	h := f.handles.file(in.Fh)
+	if h == nil {
+		return vfs.LockRequest{}, fuse.EBADF
 	}
-}
-
-// lockRetryInterval is the interval between attempts to release locks, which fail if the Store is
-// configured to return errors without a quorum.
-const lockRetryInterval = time.Second
-
-// retry calls do until it succeeds or ctx ends.
-func retry(ctx context.Context, do func() error) {
-	tick := time.NewTicker(lockRetryInterval)
-	defer tick.Stop()
-	for do() != nil {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	l := namespace.Lock{
+		Owner: namespace.LockOwner{ID: in.Owner}, Exclusive: in.Lk.Typ == syscall.F_WRLCK,
+		Start: in.Lk.Start, End: in.Lk.End, PID: in.Lk.Pid,
 	}
-}
-
-// run releases the locks of this node's earlier incarnations and mounts. New lock requests wait
-// until that is submitted.
-func (t *lockTable) run(ctx context.Context) {
-	op := namespace.ReleaseNode{Node: t.store.Self(), Incarnation: t.store.Incarnation()}
-	retry(ctx, func() error {
-		_, err := t.store.Submit(ctx, ids.Namespace, op.Encode())
-		if err == nil {
-			close(t.ready)
-		}
-		return err
-	})
-}
-
-// onApply wakes the waiters if a namespace operation changed locks.
-func (t *lockTable) onApply(op []byte) {
-	if t.waiting.Load() > 0 && namespace.ChangesLocks(op) {
-		t.wakeWaiters()
+	if in.LkFlags&fuse.FUSE_LK_FLOCK != 0 {
+		l.Flock, l.Start, l.End = true, 0, namespace.MaxLockEnd
 	}
-}
-
-// wakeWaiters makes every waiter check whether it is still queued.
-func (t *lockTable) wakeWaiters() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	close(t.wake)
-	t.wake = make(chan struct{})
-}
-
-// changed returns a channel that is closed at the next change of locks.
-func (t *lockTable) changed() <-chan struct{} {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.wake
-}
-
-// setPaused starts or ends a pause, during which waiters leave the queue and their requests are
-// postponed.
-func (t *lockTable) setPaused(paused bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if paused {
-		close(t.paused)
-	} else {
-		t.paused = make(chan struct{})
+	if l.Start > l.End || l.End > namespace.MaxLockEnd || in.Lk.Typ > syscall.F_UNLCK {
+		return vfs.LockRequest{}, fuse.EINVAL
 	}
+	return vfs.LockRequest{Handle: h.file, Lock: l}, fuse.OK
 }
 
-// pauseChan returns a channel that is closed when the mount pauses.
-func (t *lockTable) pauseChan() <-chan struct{} {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.paused
+// GetLk is fcntl(2) with F_GETLK: it returns a conflicting lock, if any. A holder on another node
+// has PID 0.
+func (f *filesystem) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fuse.Status {
+	req, bad := f.lockRequest(in)
+	if bad != fuse.OK {
+		return bad
+	}
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.End()
+	holder, found, err := f.fs.TestLock(ctx, req)
+	if !found {
+		out.Lk = in.Lk
+		out.Lk.Typ = syscall.F_UNLCK
+		return f.toStatus("getlk", err)
+	}
+	out.Lk = fuse.FileLock{Start: holder.Start, End: holder.End, Typ: syscall.F_RDLCK}
+	if holder.Exclusive {
+		out.Lk.Typ = syscall.F_WRLCK
+	}
+	if holder.Owner.Node == f.store.Self() {
+		out.Lk.Pid = holder.PID
+	}
+	return fuse.OK
 }
 
-func (t *lockTable) lockOwner(id uint64) namespace.LockOwner {
-	return namespace.LockOwner{Node: t.store.Self(), Incarnation: t.store.Incarnation(), ID: id}
+// SetLk acquires a lock without waiting, or releases one.
+func (f *filesystem) SetLk(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
+	return f.setLock(cancel, in, false)
 }
 
-// beforeRelease submits what was written through mappings, of any file, before a lock can pass to
-// another node (U24).
-func (t *lockTable) beforeRelease(ctx context.Context) error {
-	if t.standalone {
-		return nil
-	}
-	return t.flushMappings(ctx)
+// SetLkw acquires a lock, waiting if necessary. After a signal, the kernel restarts the call if the
+// application asked for that.
+func (f *filesystem) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
+	return f.setLock(cancel, in, true)
 }
 
-// unlock releases a lock after the writes made under it.
-func (t *lockTable) unlock(ctx context.Context, req *lockRequest) error {
-	if err := req.h.n.file().writes.drain(ctx); err != nil {
-		return err
+func (f *filesystem) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) fuse.Status {
+	req, bad := f.lockRequest(in)
+	if bad != fuse.OK {
+		return bad
 	}
-	if err := t.beforeRelease(ctx); err != nil {
-		return err
-	}
-	op := namespace.Unlock{
-		Ino: req.ino, Owner: req.lock.Owner, Flock: req.lock.Flock, Start: req.lock.Start, End: req.lock.End,
-	}
-	_, err := t.ops.do(ctx, ids.Namespace, op.Encode())
-	return err
-}
-
-func (t *lockTable) lockResult(ctx context.Context, op []byte) (namespace.LockResult, error) {
-	res, err := t.ops.do(ctx, ids.Namespace, op)
-	if err != nil {
-		return namespace.LockResult{}, err
-	}
-	return namespace.DecodeLockResult(res.Body)
-}
-
-// tryLock acquires a lock unless it conflicts with another.
-func (t *lockTable) tryLock(ctx context.Context, req *lockRequest) (acquired bool, err error) {
-	if t.standIn != nil {
-		return false, t.awaitNode(ctx)
-	}
-	err = vfs.WaitKillable(ctx, func(ctx context.Context) error {
-		select {
-		case <-t.ready:
-			return nil
-		case <-ctx.Done():
-			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the node to be ready")
-		}
-	})
-	if err == nil && req.mayRelease() {
-		err = t.beforeRelease(ctx)
-	}
-	if err != nil {
-		return false, err
-	}
-	req.registerOwner(ctx) // first, so that a concurrent close releases the lock
-	res, err := t.requestLock(ctx, namespace.SetLock{Ino: req.ino, Lock: req.lock})
-	if res.Granted {
-		t.finishAcquire(ctx, req)
-	}
-	return res.Granted, err
-}
-
-// requestLock submits a lock request and returns its result. It revokes conflicting locks of nodes
-// that have long been unreachable. Their other locks stay, so their applications keep the
-// uncontended ones if the node returns.
-func (t *lockTable) requestLock(ctx context.Context, op namespace.SetLock) (namespace.LockResult, error) {
-	for {
-		res, err := t.lockResult(ctx, op.Encode())
-		l := &res.Holder
-		if err != nil || res.Granted || !t.store.Silent(l.Owner.Node) {
-			return res, err
-		}
-		t.log.Warn("lock holder is unreachable; revoking its lock", "holder", l.Owner.Node, "inode", op.Ino)
-		free := namespace.Unlock{Ino: op.Ino, Owner: l.Owner, Flock: l.Flock, Start: l.Start, End: l.End}
-		if _, err := t.ops.do(ctx, ids.Namespace, free.Encode()); err != nil {
-			return res, err
-		}
-	}
-}
-
-// finishAcquire is called after a lock is granted. It makes the writes of previous holders visible.
-func (t *lockTable) finishAcquire(ctx context.Context, req *lockRequest) {
-	req.registerOwner(ctx) // again: another thread may have closed the file meanwhile
-	t.pages.expireAttrs(req.h.n)
-	t.revalidate(ctx, req.h.n)
-}
-
-// waitLock queues for a lock until it is granted or signal is closed. detect enables deadlock
-// detection. It returns errPostponed if the mount pauses.
-func (t *lockTable) waitLock(ctx context.Context, signal <-chan struct{}, req *lockRequest, detect bool) error {
-	op := namespace.SetLock{Ino: req.ino, Lock: req.lock, Wait: true, Ticket: t.tickets.Add(1), Detect: detect}
-	recheck := time.NewTicker(holderCheckInterval)
-	defer recheck.Stop()
-	paused := t.pauseChan()
-	for {
-		res, err := t.requestLock(ctx, op)
-		if err != nil {
-			return t.abandonWait(req, &op, err)
-		}
-		if res.Granted {
-			t.finishAcquire(ctx, req)
-			return nil
-		}
-		for waits := true; waits; {
-			changed := t.changed()
-			r, err := t.reads.Newest(ctx)
-			if err != nil {
-				return t.abandonWait(req, &op, err)
-			}
-			// Read before waiting: a remote namespace reports changes only to records that were read.
-			ino, owner, ticket := req.ino, req.lock.Owner, op.Ticket
-			queued, err := vfs.FetchNames(ctx, t.reads.store, func() (bool, error) {
-				return namespace.IsWaiting(r, ino, owner, ticket), nil
-			})
-			if err != nil {
-				return t.abandonWait(req, &op, err)
-			}
-			if !queued {
-				break
-			}
-			select {
-			case <-changed:
-			case <-recheck.C:
-				waits = false
-			case <-signal:
-				return t.cancelWait(ctx, req, &op)
-			case <-paused:
-				err := t.cancelWait(ctx, req, &op)
-				if ctx.Err() == nil && errs.KindOf(err) == errs.Interrupted {
-					return errPostponed
-				}
-				return err
-			}
-		}
-	}
-}
-
-// cancelWait leaves the queue. It returns nil if the lock was granted first.
-func (t *lockTable) cancelWait(ctx context.Context, req *lockRequest, op *namespace.SetLock) error {
-	res, err := t.lockResult(ctx, namespace.CancelLock{Ino: op.Ino, Owner: op.Lock.Owner, Ticket: op.Ticket}.Encode())
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.End()
 	switch {
-	case err != nil:
-		return t.abandonWait(req, op, err)
-	case !res.Granted:
-		return errs.New(errs.Interrupted, "waiting for a lock")
+	case in.Lk.Typ == syscall.F_UNLCK:
+		return f.toStatus("unlock", f.fs.Unlock(ctx, req))
+	case !wait:
+		return f.toStatus("lock", f.fs.TryLock(ctx, req))
 	}
-	t.finishAcquire(ctx, req)
-	return nil
-}
-
-// abandonWait returns cause, and cancels in the background a request that may still be queued
-// because the caller was killed or the quorum was lost. Otherwise the lock could be granted without
-// a holder. If the file has been closed by then, it also releases any lock granted meanwhile.
-func (t *lockTable) abandonWait(req *lockRequest, op *namespace.SetLock, cause error) error {
-	n, owner := req.h.n, op.Lock.Owner
-	t.retryInBackground(n, func() error {
-		l := &n.mutableFile().lockOwners
-		if err := l.releaseMu.Lock(t.ctx); err != nil {
-			return err
-		}
-		defer l.releaseMu.Unlock()
-		cancel := namespace.CancelLock{Ino: op.Ino, Owner: owner, Ticket: op.Ticket}
-		_, err := t.ops.submit(t.ctx, ids.Namespace, cancel.Encode())
-		if err == nil && !l.has(owner.ID) {
-			_, err = t.unlockAll(t.ctx, n, owner.ID)
-		}
-		return err
-	})
-	return cause
-}
-
-// retryInBackground retries an operation on a file's locks until it succeeds or the mount ends.
-func (t *lockTable) retryInBackground(n *node, do func() error) {
-	t.nodes.open(n) // keeps the node, and thus its lockOwners, in the table
-	t.tasks.Start(func() {
-		retry(t.ctx, do)
-		t.nodes.close(n)
-		t.onUnused(n.ino)
-	})
-}
-
-// unlockAll submits the release of all of an owner's locks on a file, without waiting for delivery.
-func (t *lockTable) unlockAll(ctx context.Context, n *node, owner uint64) (last vfs.Call, err error) {
-	if err := t.beforeRelease(ctx); err != nil {
-		return nil, err
-	}
-	for _, whole := range []bool{false, true} {
-		op := namespace.Unlock{
-			Ino: ids.Ino(t.inoOf(n.nodeKey)), Owner: t.lockOwner(owner), Flock: whole, End: namespace.MaxLockEnd,
-		}
-		call, err := t.ops.submit(ctx, ids.Namespace, op.Encode())
-		if err != nil {
-			return nil, err
-		}
-		last = call
-	}
-	return last, nil
-}
-
-// onFlush releases the locks of a process that closes a descriptor of the file. The kernel does not
-// repeat FLUSH, so if the submission fails because the process is killed or there is no quorum, it
-// is retried in the background.
-func (t *lockTable) onFlush(ctx context.Context, h *handle, owner uint64) error {
-	l := &h.n.file().lockOwners
-	if !l.remove(owner) {
-		return nil
-	}
-	call, err := t.unlockAll(ctx, h.n, owner)
-	if err != nil {
-		released := &handle{n: h.n} // not h, through which the process may lock the file again
-		l.restore(owner, released)
-		t.retryInBackground(h.n, func() error { return t.releaseOwner(h.n, owner, released) })
-		return err
-	}
-	_, err = vfs.Await(ctx, call)
-	return err
-}
-
-// onRelease releases the locks that were requested through a handle, after its last close.
-func (t *lockTable) onRelease(h *handle) {
-	owners := h.takeLockOwners()
-	if h.n.file().lockOwners.count.Load() == 0 {
-		return // this case may run inline and must not block
-	}
-	for _, owner := range owners {
-		if t.releaseOwner(h.n, owner, h) != nil {
-			t.retryInBackground(h.n, func() error { return t.releaseOwner(h.n, owner, h) })
-		}
-	}
-}
-
-// releaseOwner releases an owner's locks if its latest request used the released handle.
-func (t *lockTable) releaseOwner(n *node, owner uint64, released *handle) error {
-	l := &n.mutableFile().lockOwners
-	if err := l.releaseMu.Lock(t.ctx); err != nil {
-		return err
-	}
-	defer l.releaseMu.Unlock()
-	if !l.removeLast(owner, released) {
-		return nil
-	}
-	_, err := t.unlockAll(t.ctx, n, owner)
-	if err != nil {
-		t.log.Warn("failed to release the locks of a closed file; retrying", "inode", n.ino, "error", err)
-		l.restore(owner, released)
-	}
-	return err
+	// OFD locks are exempt from deadlock detection, because another thread may release them. FUSE does
+	// not pass the command of fcntl(2).
+	detect := func() bool { return !req.Flock && !proc.SyscallOf(in.Pid).WaitsForOFDLock() }
+	return f.toStatus("lock", f.fs.Lock(ctx, req, detect))
 }

@@ -98,7 +98,8 @@ func remount(t testing.TB, store *vfstest.Store, change ...func(*Config)) *testM
 	eventually(t, "the mount is idle", func() bool { return store.LocksReset.Load() && store.CanReadLatest() })
 	// Closing a copy of a test's descriptor would send a FLUSH that the test does not expect.
 	eventually(t, "the size revalidator has closed its copies of the descriptors", func() bool {
-		return cfg.serve != nil || m.f.pages.revalidator.unusable.Load() || m.revalidatorThread(nil) != 0
+		thread, usable := m.f.cache.Probe().IdleRevalidator()
+		return !usable || thread != 0
 	})
 	return m
 }

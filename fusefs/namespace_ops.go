@@ -1,10 +1,12 @@
 package fusefs
 
 import (
+	"context"
 	"syscall"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
@@ -12,25 +14,10 @@ import (
 	"dfs/namespace"
 )
 
-var errReadOnlyMount = errs.New(errs.ReadOnly, "the mount is read-only")
-
-// mutableNode returns the node that a request is about to modify. It fails with errs.ReadOnly
-// unless the node is live (U4) and the mount is writable.
-func (f *filesystem) mutableNode(id uint64) (*node, error) {
-	if f.cfg.ReadOnly {
-		return nil, errReadOnlyMount
-	}
-	n, err := f.node(id)
-	if err == nil && !n.live() {
-		err = errs.New(errs.ReadOnly, "history is read-only")
-	}
-	return n, err
-}
-
 // nameError adjusts the result of an operation on an existing name. The namespace does not know
 // time travel names, but the kernel has looked them up, so they are reported as read-only rather
 // than missing.
-func (f *filesystem) nameError(name string, err error) error {
+func nameError(name string, err error) error {
 	if k := vfs.KindOf(err); k != errs.NotFound && k != errs.OK {
 		return err
 	}
@@ -40,56 +27,63 @@ func (f *filesystem) nameError(name string, err error) error {
 	return err
 }
 
-// createEntry creates a named inode and fills the reply.
-func (f *filesystem) createEntry(
-	cancel <-chan struct{}, h *fuse.InHeader, op namespace.Create, out *fuse.EntryOut,
-) error {
-	if err := f.fillCreate(h, &op); err != nil {
-		return err
+// startCreate starts to create a named inode. It takes the parent and the owner from the request's header.
+func (f *filesystem) startCreate(
+	ctx *vfs.Caller, h *fuse.InHeader, op namespace.Create,
+) vfs.Pending[namespace.CreateResult] {
+	parent, err := f.mutableNode(h.NodeId)
+	if err == nil {
+		err = history.CheckNewName(op.Name)
 	}
+	if err != nil {
+		return vfs.Failed[namespace.CreateResult](err)
+	}
+	op.Parent, op.UID, op.GID = parent.ino, h.Uid, h.Gid
+	return f.fs.Create(ctx, op)
+}
+
+// createEntry serves a request that creates a named inode without opening it.
+func (f *filesystem) createEntry(
+	what string, cancel <-chan struct{}, h *fuse.InHeader, op namespace.Create, out *fuse.EntryOut,
+) fuse.Status {
 	ctx := f.caller(cancel, h)
 	defer ctx.End()
-	res, err := f.ops.do(ctx, ids.Namespace, op.Encode())
-	if err != nil {
-		return err
-	}
-	return f.createdEntry(res, dentry{h.NodeId, op.Name}, out)
-}
-
-// fillCreate sets the parent and owner of op from the request header, and validates the name.
-func (f *filesystem) fillCreate(h *fuse.InHeader, op *namespace.Create) error {
-	parent, err := f.mutableNode(h.NodeId)
-	if err != nil {
-		return err
-	}
-	op.Parent, op.UID, op.GID, op.Exclusive = parent.ino, h.Uid, h.Gid, true
-	if op.Mode&syscall.S_IFMT == syscall.S_IFREG {
-		op.Shards = f.shardsFor(h.Pid)
-	}
-	return history.CheckNewName(op.Name)
-}
-
-// preferredShards returns the data shards that are acceptable for a new regular file.
-func (f *filesystem) preferredShards() namespace.ShardSet {
-	return namespace.NewShardSet(f.store.DataShards(), f.store.PreferredShards())
+	at := kcache.Dentry{Parent: h.NodeId, Name: op.Name}
+	return answer[namespace.CreateResult, fuse.EntryOut]{
+		what: what,
+		fill: func(_ context.Context, made namespace.CreateResult, err error, out *fuse.EntryOut) error {
+			if err == nil {
+				f.createdEntry(&made, at, out)
+			}
+			return err
+		},
+		undo: func(_ namespace.CreateResult, out *fuse.EntryOut) { f.Forget(out.NodeId, 1) },
+	}.send(f, ctx, h, f.startCreate(ctx, h, op), out)
 }
 
 // Mknod is mknod(2).
 func (f *filesystem) Mknod(cancel <-chan struct{}, in *fuse.MknodIn, name string, out *fuse.EntryOut) fuse.Status {
 	op := namespace.Create{Name: name, Mode: in.Mode, Umask: in.Umask, Rdev: in.Rdev}
-	return f.toStatus("mknod", f.createEntry(cancel, &in.InHeader, op, out))
+	return f.createEntry("mknod", cancel, &in.InHeader, op, out)
 }
 
 // Mkdir is mkdir(2).
 func (f *filesystem) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
-	if dir := f.nodes.find(in.NodeId); dir != nil && dir.kind == history.SnapshotsDir {
+	if dir := f.snapshotsDir(in.NodeId); dir != nil {
 		return f.toStatus("mkdir", f.makeSnapshot(cancel, in, dir, name, out))
 	}
-	return f.toStatus("mkdir", f.createEntry(cancel, &in.InHeader, newDir(in, name), out))
+	op := namespace.Create{Name: name, Mode: in.Mode&namespace.ModePerm | syscall.S_IFDIR, Umask: in.Umask}
+	return f.createEntry("mkdir", cancel, &in.InHeader, op, out)
 }
 
-func newDir(in *fuse.MkdirIn, name string) namespace.Create {
-	return namespace.Create{Name: name, Mode: in.Mode&namespace.ModePerm | syscall.S_IFDIR, Umask: in.Umask}
+// snapshotsDir returns the node with an ID if it is @snapshots, and otherwise nil.
+func (f *filesystem) snapshotsDir(id uint64) *node {
+	if id&historicalBit != 0 {
+		if n := f.nodes.find(id); n != nil && n.kind == history.SnapshotsDir {
+			return n
+		}
+	}
+	return nil
 }
 
 // Symlink is symlink(2).
@@ -97,7 +91,7 @@ func (f *filesystem) Symlink(
 	cancel <-chan struct{}, h *fuse.InHeader, target, name string, out *fuse.EntryOut,
 ) fuse.Status {
 	op := namespace.Create{Name: name, Mode: syscall.S_IFLNK | 0o777, Target: target}
-	return f.toStatus("symlink", f.createEntry(cancel, h, op, out))
+	return f.createEntry("symlink", cancel, h, op, out)
 }
 
 // Link is link(2).
@@ -122,109 +116,110 @@ func (f *filesystem) link(cancel <-chan struct{}, in *fuse.LinkIn, name string, 
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.End()
-	res, err := f.ops.do(ctx, ids.Namespace, namespace.Link{Ino: n.ino, Parent: parent.ino, Name: name}.Encode())
+	p := f.fs.Link(ctx, namespace.Link{Ino: n.ino, Parent: parent.ino, Name: name})
+	linked, err := p.Wait(ctx) // the reply needs the size, which may take another wait
 	if err != nil {
 		return err
 	}
-	linked, err := namespace.DecodeInodeResult(res.Body)
-	if err != nil {
-		return err
-	}
-	return f.fillEntry(ctx, f.nodes.refLive(linked.Ino, false, dentry{}), &linked.Inode, out)
+	return f.readEntry(ctx, f.nodes.ref(nodeKey{ino: linked.Ino}), &linked.Inode, out)
 }
 
 // Unlink is unlink(2).
 func (f *filesystem) Unlink(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	return f.toStatus("unlink", f.remove(cancel, h, name, func(parent ids.Ino) []byte {
-		return namespace.Unlink{Parent: parent, Name: name}.Encode()
-	}))
+	return f.remove("unlink", cancel, h, name, func(parent ids.Ino) namespace.Op {
+		return namespace.Unlink{Parent: parent, Name: name}
+	})
 }
 
 // Rmdir is rmdir(2).
 func (f *filesystem) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	if dir := f.nodes.find(h.NodeId); dir != nil && dir.kind == history.SnapshotsDir {
+	if f.snapshotsDir(h.NodeId) != nil {
 		return f.toStatus("rmdir", f.removeSnapshot(cancel, h, name))
 	}
-	return f.toStatus("rmdir", f.remove(cancel, h, name, func(parent ids.Ino) []byte {
-		return namespace.Rmdir{Parent: parent, Name: name}.Encode()
-	}))
+	return f.remove("rmdir", cancel, h, name, func(parent ids.Ino) namespace.Op {
+		return namespace.Rmdir{Parent: parent, Name: name}
+	})
 }
 
 func (f *filesystem) remove(
-	cancel <-chan struct{}, h *fuse.InHeader, name string, op func(parent ids.Ino) []byte,
-) error {
+	what string, cancel <-chan struct{}, h *fuse.InHeader, name string, op func(parent ids.Ino) namespace.Op,
+) fuse.Status {
 	parent, err := f.mutableNode(h.NodeId)
 	if err != nil {
-		return err
+		return f.toStatus(what, err)
 	}
 	ctx := f.caller(cancel, h)
 	defer ctx.End()
-	f.closes.flush(ctx)
-	_, err = f.ops.do(ctx, ids.Namespace, op(parent.ino))
-	return f.nameError(name, err)
+	f.cache.BeforeRemoval(ctx, kcache.Name{Dir: parent.ino, Name: name})
+	return answer[none, none]{
+		what: what,
+		fill: func(_ context.Context, _ none, err error, _ *none) error { return nameError(name, err) },
+	}.send(f, ctx, h, f.fs.Remove(ctx, op(parent.ino)), nil)
 }
 
 // Rename is renameat2(2).
 func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, newName string) fuse.Status {
-	if dir := f.nodes.find(in.NodeId); dir != nil && dir.kind == history.SnapshotsDir && in.Newdir == in.NodeId {
+	if in.Newdir == in.NodeId && f.snapshotsDir(in.NodeId) != nil {
 		return f.toStatus("rename", f.renameSnapshot(cancel, in, oldName, newName))
 	}
-	return f.toStatus("rename", f.rename(cancel, in, oldName, newName))
-}
-
-func (f *filesystem) rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, newName string) error {
-	from, err := f.mutableNode(in.NodeId)
+	op, err := f.renameOp(in, oldName, newName)
 	if err != nil {
-		return err
-	}
-	to, err := f.mutableNode(in.Newdir)
-	if err != nil {
-		return err
-	}
-	flags := namespace.RenameFlags(in.Flags)
-	if flags&^(namespace.RenameNoReplace|namespace.RenameExchange|namespace.RenameWhiteout) != 0 {
-		return errs.New(errs.Invalid, "rename with flags %#x", in.Flags)
-	}
-	if history.IsReserved(oldName) {
-		return errs.New(errs.ReadOnly, "%q is historical and read-only", oldName)
-	}
-	if err := history.CheckNewName(newName); err != nil {
-		return err
+		return f.toStatus("rename", err)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.End()
-	f.closes.flush(ctx)
-	op := namespace.Rename{OldParent: from.ino, OldName: oldName, NewParent: to.ino, NewName: newName,
-		Flags: flags, UID: in.Uid, GID: in.Gid}
-	res, err := f.ops.do(ctx, ids.Namespace, op.Encode())
-	return f.finishRename(res, err, dentry{in.NodeId, oldName}, dentry{in.Newdir, newName}, flags)
+	f.cache.BeforeRemoval(ctx, kcache.Name{Dir: op.OldParent, Name: oldName})
+	f.cache.BeforeRemoval(ctx, kcache.Name{Dir: op.NewParent, Name: newName})
+	from, to := kcache.Dentry{Parent: in.NodeId, Name: oldName}, kcache.Dentry{Parent: in.Newdir, Name: newName}
+	exchange := op.Flags&namespace.RenameExchange != 0
+	return answer[namespace.RenameResult, none]{
+		what: "rename",
+		fill: func(_ context.Context, renamed namespace.RenameResult, err error, _ *none) error {
+			if err != nil {
+				return nameError(oldName, err)
+			}
+			f.moveNodes(renamed, from, to, exchange)
+			return nil
+		},
+		undo: func(renamed namespace.RenameResult, _ *none) { f.moveNodes(renamed, to, from, exchange) },
+	}.send(f, ctx, &in.InHeader, f.fs.Rename(ctx, op), nil)
 }
 
-// finishRename updates the node table after a successful rename, or returns the error to report.
-func (f *filesystem) finishRename(res vfs.Result, err error, oldEntry, newEntry dentry, flags namespace.RenameFlags) error {
+// renameOp checks a RENAME request and converts it.
+func (f *filesystem) renameOp(in *fuse.RenameIn, oldName, newName string) (op namespace.Rename, _ error) {
+	from, err := f.mutableNode(in.NodeId)
 	if err != nil {
-		return f.nameError(oldEntry.name, err)
+		return op, err
 	}
-	moved, err := namespace.DecodeRenameResult(res.Body)
+	to, err := f.mutableNode(in.Newdir)
 	if err != nil {
-		return err
+		return op, err
 	}
-	f.nodes.moved(moved.Ino, oldEntry, newEntry)
-	if flags&namespace.RenameExchange != 0 {
-		f.nodes.moved(moved.Replaced, newEntry, oldEntry)
+	flags := namespace.RenameFlags(in.Flags)
+	if flags&^(namespace.RenameNoReplace|namespace.RenameExchange|namespace.RenameWhiteout) != 0 {
+		return op, errs.New(errs.Invalid, "rename with flags %#x", in.Flags)
 	}
-	return nil
+	if history.IsReserved(oldName) {
+		return op, errs.New(errs.ReadOnly, "%q is historical and read-only", oldName)
+	}
+	return namespace.Rename{
+		OldParent: from.ino, OldName: oldName, NewParent: to.ino, NewName: newName, Flags: flags, UID: in.Uid, GID: in.Gid,
+	}, history.CheckNewName(newName)
 }
 
-func (f *filesystem) changeInode(cancel <-chan struct{}, h *fuse.InHeader, op func(ino ids.Ino) []byte) error {
-	n, err := f.mutableNode(h.NodeId)
-	if err != nil {
-		return err
+// moveNodes records where the kernel has the inodes of a rename.
+func (f *filesystem) moveNodes(renamed namespace.RenameResult, from, to kcache.Dentry, exchange bool) {
+	f.nodes.Moved(renamed.Ino, from, to)
+	if exchange {
+		f.nodes.Moved(renamed.Replaced, to, from)
 	}
-	ctx := f.caller(cancel, h)
-	defer ctx.End()
-	encoded := op(n.ino)
-	_, err = f.ops.do(ctx, ids.Namespace, encoded)
-	f.onOwnInodeChange(encoded)
-	return staleIfMissing(n, err)
+}
+
+// changeInode starts an operation on the live inode with a node ID.
+func (f *filesystem) changeInode(ctx *vfs.Caller, id uint64, op func(ino ids.Ino) namespace.Op) vfs.Pending[none] {
+	n, err := f.mutableNode(id)
+	if err != nil {
+		return vfs.Failed[none](err)
+	}
+	return f.fs.ChangeInode(ctx, n.file(), op(n.ino))
 }

@@ -4,16 +4,17 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"unique"
 
+	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
 // nodeID is the kernel's identifier for a node. For a live inode it is the ids.Ino, plus a counter
-// in the higher bits for a directory that has moved (see dentry). Live IDs are thus valid across
+// in the higher bits for a directory that has moved (see refDir). Live IDs are thus valid across
 // restarts and cluster nodes, as file handles require (U12). All other IDs have the top bit set and
 // are allocated by nodeTable.
 type nodeID uint64
@@ -50,71 +51,31 @@ type node struct {
 	nodeKey
 	id nodeID
 
-	// Guarded by nodeTable.mu.
-	lookups uint64 // the kernel's reference count
-	opens   int    // open handles, including those of directories
-	dentry  dentry // live directories: position in the kernel's dentry cache
-
-	kernel     kernelCacheState          // regular files only
-	quota      atomic.Uint64             // regular files: the ids.Quota to charge
-	lookupRate *lookupRate               // directories only; guarded by dentryLeases.mu
-	state      atomic.Pointer[fileState] // see file and mutableFile
-
+	cached kcache.Inode
 	visits history.Visits
+
+	// Guarded by nodeTable.mu.
+	lookups uint64        // the kernel's reference count
+	dentry  kcache.Dentry // live directories: position in the kernel's dentry cache
 }
 
-// fileState is the state of a file that has been opened. It is allocated lazily, because the kernel
-// may know millions of files that never are.
-type fileState struct {
-	writes     pendingWrites
-	attrs      pipelinedAttrs
-	lastOpen   lastOpenAttr
-	lockOwners lockOwners
-	eof        eofState
-	openRuns   atomic.Int32 // local write runs in progress
-	endedRuns  atomic.Int64 // incremented when a write run ends, on any node
-	remote     remoteChanges
-	// unprivilegedAt is 1 + the namespace epoch at which the file was found to have no setuid bit,
-	// setgid bit or capabilities; 0 if never.
-	unprivilegedAt atomic.Uint64
-}
-
-// emptyFileState is shared by all files that have not been opened. It must not be modified.
-var emptyFileState fileState
-
-// file returns the file's state, for reading only.
-func (n *node) file() *fileState {
-	if u := n.state.Load(); u != nil {
-		return u
+func newNode(key nodeKey, id nodeID) *node {
+	n := &node{nodeKey: key, id: id}
+	n.cached.Ino, n.cached.Node = key.ino, uint64(id)
+	if key.kind == history.Historical {
+		n.cached.At = key.at
 	}
-	return &emptyFileState
+	return n
 }
 
-// mutableFile returns the file's state for modification, allocating it if necessary.
-func (n *node) mutableFile() *fileState {
-	if n.state.Load() == nil {
-		n.state.CompareAndSwap(nil, new(fileState))
-	}
-	return n.state.Load()
-}
+// file returns the node as package vfs knows it. A virtual node stands for its live directory.
+func (n *node) file() *vfs.File { return &n.cached.File }
 
 // virtual reports whether the node has no inode of its own, like @history.
 func (n *node) virtual() bool { return n.kind > history.Historical }
 
 // live reports whether the node belongs to the current state and so can be modified.
 func (n *node) live() bool { return n.kind == history.Live }
-
-// dentry is the parent and name under which the kernel has cached a directory.
-//
-// After a remote rename, the kernel still has the directory under its old name. On finding the same
-// node ID under the new name it tries to move the directory, but that fails with ESTALE during the
-// lookups of a local rename. So a directory found under another name gets a new node ID. The kernel
-// treats it as a separate directory with the same st_ino, and forgets the old one when it is
-// unused. renameFollower avoids this where it can.
-type dentry struct {
-	parent uint64 // node ID
-	name   string
-}
 
 // nodeTable holds the nodes that the kernel knows or that are open (U5).
 type nodeTable struct {
@@ -126,20 +87,16 @@ type nodeTable struct {
 	other map[nodeID]*node    // every node that cannot be found in live by its ID
 	byKey map[nodeKey]*node   // nodes that are not live
 	next  nodeID
-	// released holds the orphans that this cluster node has promised not to open again.
-	released   map[ids.Ino]struct{}
-	creates    map[uint64]struct{} // sequence numbers of the create-and-open requests in progress
-	lastCreate uint64
-	deferred   bool // a request in creates delayed the release of an orphan
 }
 
 func newNodeTable(root ids.Ino) *nodeTable {
 	t := &nodeTable{
 		root: root,
 		live: map[ids.Ino]*node{}, older: map[ids.Ino][]*node{}, other: map[nodeID]*node{}, byKey: map[nodeKey]*node{},
-		next: historicalBit, released: map[ids.Ino]struct{}{}, creates: map[uint64]struct{}{},
+		next: historicalBit,
 	}
-	n := &node{nodeKey: nodeKey{ino: root}, id: rootID, lookups: 1} // the kernel never looks it up
+	n := newNode(nodeKey{ino: root}, rootID)
+	n.lookups = 1 // the kernel never looks it up
 	t.live[root] = n
 	if root != ids.RootIno {
 		t.other[rootID] = n
@@ -192,7 +149,7 @@ func (t *nodeTable) has(key nodeKey) bool {
 }
 
 // refLive is ref for a live inode found at a dentry.
-func (t *nodeTable) refLive(ino ids.Ino, dir bool, at dentry) *node {
+func (t *nodeTable) refLive(ino ids.Ino, dir bool, at kcache.Dentry) *node {
 	if dir {
 		return t.refDir(ino, at)
 	}
@@ -200,13 +157,19 @@ func (t *nodeTable) refLive(ino ids.Ino, dir bool, at dentry) *node {
 }
 
 // refDir is ref for a live directory. It creates a new node if the dentry has changed.
-func (t *nodeTable) refDir(ino ids.Ino, at dentry) *node {
+//
+// After a remote rename, the kernel still has the directory under its old name. On finding the same
+// node ID under the new name it tries to move the directory, but that fails with ESTALE during the
+// lookups of a local rename. So a directory found under another name gets a new node ID. The kernel
+// treats it as a separate directory with the same st_ino, and forgets the old one when it is
+// unused. Package kcache avoids this where it can.
+func (t *nodeTable) refDir(ino ids.Ino, at kcache.Dentry) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	n := t.live[ino]
 	switch {
 	case ino == t.root:
-	case n != nil && n.dentry == dentry{}:
+	case n != nil && n.dentry == kcache.Dentry{}:
 		n.dentry = at
 	case n == nil || n.dentry != at:
 		t.retire(n)
@@ -217,15 +180,11 @@ func (t *nodeTable) refDir(ino ids.Ino, at dentry) *node {
 	return n
 }
 
-// previouslyKnown returns the node with an ID if the kernel referenced it before the current
-// lookup, and otherwise nil.
-func (t *nodeTable) previouslyKnown(id uint64) *node {
+// previouslyKnown reports whether the kernel referenced a node before the current lookup.
+func (t *nodeTable) previouslyKnown(n *node) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if n := t.byID(id); n != nil && n.lookups > 1 {
-		return n
-	}
-	return nil
+	return n.lookups > 1
 }
 
 // retire adds n to older, so that a new node can replace it in live.
@@ -247,7 +206,7 @@ func (t *nodeTable) refID(id uint64) *node {
 			return nil
 		}
 		t.retire(t.live[ino])
-		n = &node{nodeKey: nodeKey{ino: ino}, id: nodeID(id)}
+		n = newNode(nodeKey{ino: ino}, nodeID(id))
 		t.live[ino] = n
 		if uint64(ino) != id {
 			t.other[n.id] = n
@@ -266,38 +225,38 @@ func (t *nodeTable) nodesOf(ino ids.Ino) []*node {
 	return all
 }
 
-// liveInodes returns the numbers of the live inodes that the kernel knows.
-func (t *nodeTable) liveInodes() []ids.Ino {
+// All returns the numbers of the live inodes that the kernel knows.
+func (t *nodeTable) All() []ids.Ino {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.Collect(maps.Keys(t.live))
 }
 
-// directories returns the names under which the kernel has cached up to limit live directories.
-func (t *nodeTable) directories(limit int) map[ids.Ino]entryKey {
+// Directories returns the names under which the kernel has cached up to limit live directories.
+func (t *nodeTable) Directories(limit int) map[ids.Ino]kcache.Name {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	all := map[ids.Ino]entryKey{}
+	all := map[ids.Ino]kcache.Name{}
 	for ino, n := range t.live {
-		if parent := t.byID(n.dentry.parent); parent != nil && len(all) < limit {
-			all[ino] = entryKey{parent.ino, n.dentry.name}
+		if parent := t.byID(n.dentry.Parent); parent != nil && len(all) < limit {
+			all[ino] = kcache.Name{Dir: parent.ino, Name: n.dentry.Name}
 		}
 	}
 	return all
 }
 
-// dentryOf returns the dentry of a live directory's newest node, or the zero dentry.
-func (t *nodeTable) dentryOf(ino ids.Ino) dentry {
+// DentryOf returns the dentry of a live directory's newest node, or the zero dentry.
+func (t *nodeTable) DentryOf(ino ids.Ino) kcache.Dentry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if n := t.live[ino]; n != nil {
 		return n.dentry
 	}
-	return dentry{}
+	return kcache.Dentry{}
 }
 
-// moved records that the kernel has moved a directory.
-func (t *nodeTable) moved(ino ids.Ino, from, to dentry) {
+// Moved records that the kernel has moved a directory.
+func (t *nodeTable) Moved(ino ids.Ino, from, to kcache.Dentry) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, n := range t.nodesOf(ino) {
@@ -307,16 +266,22 @@ func (t *nodeTable) moved(ino ids.Ino, from, to dentry) {
 	}
 }
 
-// nodeIDs returns the IDs of all nodes of the given live inodes.
-func (t *nodeTable) nodeIDs(inos []ids.Ino) (all []uint64) {
+// IDs returns the IDs of all nodes of a live inode.
+func (t *nodeTable) IDs(ino ids.Ino) (all []uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, ino := range inos {
-		for _, n := range t.nodesOf(ino) {
-			all = append(all, uint64(n.id))
-		}
+	for _, n := range t.nodesOf(ino) {
+		all = append(all, uint64(n.id))
 	}
 	return all
+}
+
+// Inode is findLive for package kcache.
+func (t *nodeTable) Inode(ino ids.Ino) *kcache.Inode {
+	if n := t.findLive(ino); n != nil {
+		return &n.cached
+	}
+	return nil
 }
 
 func (t *nodeTable) get(key nodeKey) *node {
@@ -327,22 +292,21 @@ func (t *nodeTable) get(key nodeKey) *node {
 }
 
 func (t *nodeTable) add(key nodeKey) *node {
-	n := &node{nodeKey: key}
-	if key.kind == history.Live {
-		t.live[key.ino] = n
-		n.id = nodeID(key.ino)
-		for t.other[n.id] != nil {
-			n.id += 1 << inoBits
-		}
-		if n.id == nodeID(key.ino) {
-			return n
-		}
-	} else {
-		t.byKey[key] = n
-		n.id = t.next
+	if key.kind != history.Live {
+		n := newNode(key, t.next)
 		t.next++
+		t.byKey[key], t.other[n.id] = n, n
+		return n
 	}
-	t.other[n.id] = n
+	id := nodeID(key.ino)
+	for t.other[id] != nil {
+		id += 1 << inoBits
+	}
+	n := newNode(key, id)
+	t.live[key.ino] = n
+	if id != nodeID(key.ino) {
+		t.other[id] = n
+	}
 	return n
 }
 
@@ -359,40 +323,25 @@ func (t *nodeTable) forget(id, count uint64) (ino ids.Ino, gone bool) {
 	return n.ino, t.dropIfUnused(n)
 }
 
-// open counts a new handle of n.
-func (t *nodeTable) open(n *node) {
+// Closed removes the node of a file that is no longer open, unless the kernel references it.
+func (t *nodeTable) Closed(f *vfs.File) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	n.opens++
+	if n := t.byID(f.Node); n != nil && n.file() == f {
+		t.dropIfUnused(n)
+	}
 }
 
-// isOpen reports whether n has an open handle.
-func (t *nodeTable) isOpen(n *node) bool {
+// References reports whether the kernel references a live inode.
+func (t *nodeTable) References(ino ids.Ino) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return n.opens > 0
-}
-
-// isReleased reports whether an orphan has been released. If so, it must not be opened, because its
-// contents may be deleted at any time.
-func (t *nodeTable) isReleased(ino ids.Ino) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	_, released := t.released[ino]
-	return released
-}
-
-// close undoes open.
-func (t *nodeTable) close(n *node) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	n.opens--
-	t.dropIfUnused(n)
+	return slices.ContainsFunc(t.nodesOf(ino), func(n *node) bool { return n.lookups > 0 })
 }
 
 func (t *nodeTable) dropIfUnused(n *node) bool {
 	switch {
-	case n.lookups > 0 || n.opens > 0:
+	case n.lookups > 0 || n.file().IsOpen():
 		return false
 	case !n.live():
 		delete(t.byKey, n.nodeKey)
@@ -408,65 +357,6 @@ func (t *nodeTable) dropIfUnused(n *node) bool {
 		delete(t.other, n.id)
 	}
 	return true
-}
-
-// trackCreate registers a request that creates and opens a file. Until done is called, the file's
-// inode number is unknown here, yet it may already be an orphan, through O_TMPFILE or a concurrent
-// unlink. done reports whether the release of an orphan was deferred and should be retried.
-func (t *nodeTable) trackCreate() (done func() bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.lastCreate++
-	number := t.lastCreate
-	t.creates[number] = struct{}{}
-	return func() bool {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		delete(t.creates, number)
-		was := t.deferred
-		t.deferred = false
-		return was
-	}
-}
-
-// newestCreate returns the sequence number of the latest trackCreate. No later request can have
-// created an existing orphan.
-func (t *nodeTable) newestCreate() uint64 {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.lastCreate
-}
-
-// release marks an orphan as released, so that it can no longer be opened, and reports whether it
-// could. It fails if the orphan is open, if a create numbered up to createdBy is in progress or,
-// unless force is set, if the kernel still references it.
-func (t *nodeTable) release(ino ids.Ino, createdBy uint64, force bool) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, n := range t.nodesOf(ino) {
-		if n.opens > 0 || n.lookups > 0 && !force {
-			return false
-		}
-	}
-	for number := range t.creates {
-		if number <= createdBy {
-			t.deferred = true
-			return false
-		}
-	}
-	t.released[ino] = struct{}{}
-	return true
-}
-
-// prune forgets the released orphans for which keep returns false.
-func (t *nodeTable) prune(keep func(ino ids.Ino) bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for ino := range t.released {
-		if !keep(ino) {
-			delete(t.released, ino)
-		}
-	}
 }
 
 // counts returns the number of live inodes and of other nodes.

@@ -6,12 +6,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/hlc"
@@ -116,22 +118,14 @@ func TestRemoteChangesInvalidateCache(t *testing.T) {
 // U16: invalidations reach a remotely moved directory that the kernel knows only by its old node
 // ID, for example as a working directory.
 func TestMovedDirectoryIsInvalidated(t *testing.T) {
-	nodes := newNodeTable(ids.RootIno)
-	oldNode := nodes.refDir(9, dentry{1, "before"})
-	newNode := nodes.refDir(9, dentry{1, "after"})
-	nodes.forget(uint64(newNode.id), 1)
-	n := newNotifier(nodes, vfstest.Self, nil)
-	invalidated := make(chan uint64, 1)
-	n.invalidateEntry = func(parent uint64, _ string, _ bool) { invalidated <- parent }
-	go n.run(t.Context())
-	n.onApply(ids.Namespace, vfstest.Other, namespace.Create{Parent: 9, Name: "new", Mode: unix.S_IFREG | 0o644}.Encode())
-	select {
-	case id := <-invalidated:
-		if id != uint64(oldNode.id) {
-			t.Errorf("U16: invalidated node %d, want %d", id, oldNode.id)
-		}
-	case <-time.After(10 * time.Second):
-		t.Error("U16: timed out waiting for the invalidation")
+	w := newWire(t, cached)
+	before := w.f.nodes.refDir(9, kcache.Dentry{Parent: 1, Name: "before"})
+	w.f.Forget(uint64(w.f.nodes.refDir(9, kcache.Dentry{Parent: 1, Name: "after"}).id), 1)
+	var invalidated []uint64
+	w.conn.onInvalidateEntry = func(parent uint64) { invalidated = append(invalidated, parent) }
+	w.f.onApply(ids.Namespace, vfstest.Other, 1, namespace.Create{Parent: 9, Name: "new", Mode: unix.S_IFREG}.Encode())
+	if w.f.cache.FlushNames(); !slices.Equal(invalidated, []uint64{uint64(before.id)}) {
+		t.Errorf("U16: invalidated the nodes %d, want %d", invalidated, before.id)
 	}
 }
 
@@ -145,10 +139,8 @@ func TestOpenAndLockRevalidateCache(t *testing.T) {
 	defer f.Close()
 	ino := ids.Ino(cachedIno(t, f))
 	m.store.OnApply(func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
-		if sub == ids.Namespace {
-			m.f.onNamespaceOp(op, false)
-		} else if origin != vfstest.Self {
-			m.f.onRemoteDataOp(1, vfstest.Other, at, op)
+		if m.f.fs.OnApply(sub, origin, op); sub != ids.Namespace && origin != vfstest.Self {
+			m.f.cache.MarkStale(ino)
 		}
 	}) // simulate a lagging notifier
 	for i := range 300 {

@@ -32,7 +32,7 @@ func TestOutageSparesOtherFiles(t *testing.T) {
 	cachePage(t, cached, 0)                    // after the second open, which would drop it
 	other := m.openFile(t, "other", os.O_RDWR) // in the next shard
 	s.TakeDown(t, "down")
-	m.f.closes.add(m.store.InoAt(t, "down"))
+	m.f.fs.ReportClosed(m.store.InoAt(t, "down"))
 
 	must(t, unix.Flock(int(other.Fd()), unix.LOCK_EX))
 	if cachedPage(t, cached) {
@@ -51,7 +51,7 @@ func TestOutageLeavesDirectoryUnlocked(t *testing.T) {
 	m, s := mountRemote(t)
 	name := filepath.Join(m.dir, "down")
 	must(t, os.WriteFile(name, []byte("data"), 0o644))
-	eventually(t, "the file is released", func() bool { return len(m.f.handles.liveFiles()) == 0 })
+	eventually(t, "the file is released", func() bool { return len(m.f.handles.OpenFiles()) == 0 })
 	s.TakeDown(t, "down")
 	accesses := &s.Accesses[s.Down.Load()-1]
 	before, size := accesses.Load(), make(chan int64)
@@ -112,12 +112,7 @@ func TestLockDropsPagesAroundBlockedOne(t *testing.T) {
 			n := m.f.nodes.findLive(m.store.InoAt(t, "down"))
 			s.TakeDown(t, "down")
 			go block(int(f.Fd()))
-			eventually(t, "the first page waits", func() bool {
-				locked := &n.mutableFile().remote.locked
-				locked.mu.Lock()
-				defer locked.mu.Unlock()
-				return len(locked.requests) > 0
-			})
+			eventually(t, "the first page waits", func() bool { return m.f.cache.Probe().HasLockedPages(&n.cached) })
 			if !cachedPageAt(t, f, int64(pageSize)) {
 				t.Fatal("the second page is not cached")
 			}
@@ -184,7 +179,7 @@ func TestOutageEndsReadsOfHistory(t *testing.T) {
 			eventually(t, fmt.Sprintf("%s ends the wait for subgroup %d", name, sub), failed.Load)
 			s.Down.Store(0)
 			eventually(t, "the handlers return", func() bool {
-				return m.f.watched.count.Load() == 0 && m.f.handles.count() == 0 && m.f.tasks.Wait(t.Context()) == nil
+				return m.f.watched.count.Load() == 0 && m.f.handles.count() == 0 && m.f.fs.Tasks.Wait(t.Context()) == nil
 			})
 		}
 	}
@@ -222,9 +217,8 @@ func TestOutageAtEveryRead(t *testing.T) {
 	must(t, err)
 	defer d.Close()
 	n, dir := m.f.nodes.findLive(m.store.InoAt(t, "f")), m.f.nodes.findLive(m.store.InoAt(t, "d"))
-	h := &handle{n: n, flags: unix.O_RDWR}
-	fh, header := m.f.handles.add(h), fuse.InHeader{NodeId: uint64(n.id)}
-	defer m.f.handles.remove(fh)
+	fh, header := openNode(t, m.f, n, unix.O_RDWR), fuse.InHeader{NodeId: uint64(n.id)}
+	defer m.f.Release(nil, &fuse.ReleaseIn{Fh: fh})
 	defer s.Down.Store(0)
 	s.Soft.Store(true)
 	for name, request := range map[string]func(){
@@ -236,7 +230,7 @@ func TestOutageAtEveryRead(t *testing.T) {
 			m.f.SetAttr(nil, &fuse.SetAttrIn{SetAttrInCommon: in}, new(fuse.AttrOut))
 		},
 		"write": func() {
-			m.f.ruleChanges.Add(1)
+			m.f.fs.OnApply(ids.Namespace, 0, nil) // the handle checks its rules again
 			in := fuse.WriteIn{InHeader: header, Fh: fh, Size: 1, WriteFlags: fuse.WRITE_KILL_SUIDGID}
 			m.f.Write(nil, &in, []byte("x"))
 		},
@@ -304,10 +298,13 @@ func TestOutageEndsKilledCreate(t *testing.T) {
 	const gone = 1 << 30 // no such thread
 	in := fuse.CreateIn{InHeader: fuse.InHeader{NodeId: uint64(rootID), Caller: fuse.Caller{Pid: gone}}}
 	var out fuse.CreateOut
-	must(t, m.f.createEntry(nil, &in.InHeader, newFile(&in, "f"), &out.EntryOut))
+	c := &creation{f: m.f, in: in, name: "f"}
+	p := c.start(m.f.caller(nil, &in.InHeader))
+	made, err := p.Wait(t.Context())
+	must(t, err)
 	s.FailOver(func() { s.Down.Store(1) }) // no row is cached
 	defer s.Down.Store(0)
-	done := inBackground(func() { m.f.openCreated(m.f.caller(signal, &in.InHeader), &in, &out) })
+	done := inBackground(func() { _ = c.fill(m.f.caller(signal, &in.InHeader), made, nil, &out) })
 	eventually(t, "the request ends", func() bool { return isDone(done) })
 	s.Down.Store(0)
 	m.f.Release(nil, &fuse.ReleaseIn{Fh: out.Fh})
@@ -335,13 +332,13 @@ func TestReadOfDroppedFile(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(m.dir, "f"), []byte("data"), 0o644))
 	ino := m.store.InoAt(t, "f")
 	m.openFile(t, "f", os.O_RDONLY)
+	fh := openNode(t, m.f, m.f.nodes.findLive(ino), unix.O_RDONLY)
+	defer m.f.Release(nil, &fuse.ReleaseIn{Fh: fh})
 	others := []ids.NodeID{vfstest.Other}
 	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
 	m.store.MustFrom(vfstest.Other, ids.Namespace,
 		namespace.Release{Node: vfstest.Other, Members: others, Inos: []ids.Ino{ino}}.Encode())
 	m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), contents.Drop{Inos: []ids.Ino{ino}}.Encode())
-	fh := m.f.handles.add(&handle{n: m.f.nodes.findLive(ino)})
-	defer m.f.handles.remove(fh)
 	if _, status := m.f.Read(nil, &fuse.ReadIn{Fh: fh}, make([]byte, 4)); status != fuse.Status(unix.ESTALE) {
 		t.Errorf("read: %v, want ESTALE", status)
 	}
@@ -373,7 +370,7 @@ func TestReaperAwaitsDurableDrop(t *testing.T) {
 	eventually(t, "the reaper tries", func() bool { return s.refusals.Load() > 0 })
 	eventually(t, "the reaper tries again", func() bool { return s.refusals.Load() > 1 })
 	s.durable.Store(true)
-	eventually(t, "the file is forgotten", func() bool { return len(m.f.reaper.listOrphans()) == 0 })
+	eventually(t, "the file is forgotten", func() bool { return len(m.store.Orphans()) == 0 })
 }
 
 // A write that cannot clear the set-user-ID bit fails, although the group of its file is up.
@@ -381,10 +378,8 @@ func TestOutageKeepsPrivilegedFileUnwritten(t *testing.T) {
 	m, s := mountRemote(t)
 	m.sh(t, "echo old >f; chmod 4777 f")
 	m.openFile(t, "f", os.O_RDONLY)
-	h := &handle{n: m.f.nodes.findLive(m.store.InoAt(t, "f")), flags: unix.O_WRONLY}
-	fh := m.f.handles.add(h)
-	defer m.f.handles.remove(fh)
-	h.ruleChanges.Store(m.f.ruleChanges.Load()) // so nothing else needs the namespace
+	fh := openNode(t, m.f, m.f.nodes.findLive(m.store.InoAt(t, "f")), unix.O_WRONLY) // checks the rules, so nothing else needs the namespace
+	defer m.f.Release(nil, &fuse.ReleaseIn{Fh: fh})
 	s.Soft.Store(true)
 	s.Down.Store(1)
 	defer s.Down.Store(0)

@@ -1,12 +1,9 @@
 package fusefs
 
 import (
-	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
-	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 )
@@ -19,8 +16,6 @@ import (
 // exception is a change by this mount in between, for which the kernel may have made the LOOKUP
 // wait. The zero value is ready to use.
 type pathWalks struct {
-	changes atomic.Uint64 // counts this mount's completed namespace operations, and failovers
-
 	mu    sync.Mutex
 	steps [64]walkStep // by thread ID; a collision costs a read
 }
@@ -30,7 +25,7 @@ type walkStep struct {
 	thread  uint32
 	dir     *node
 	state   index.Reader
-	changes uint64 // pathWalks.changes before state was read
+	changes uint64 // vfs.FS.NameChanges before state was read
 	at      time.Time
 }
 
@@ -39,9 +34,8 @@ type walkStep struct {
 const maxWalkStep = 50 * time.Millisecond
 
 // record remembers the state that a GETATTR has read.
-func (w *pathWalks) record(ctx context.Context, dir *node, state index.Reader, changes uint64) {
-	c, ok := ctx.(*vfs.Caller)
-	if !ok || c.Thread == 0 {
+func (w *pathWalks) record(thread uint32, dir *node, state index.Reader, changes uint64) {
+	if thread == 0 {
 		return
 	}
 	if index.TimestampOf(state) == hlc.Latest { // not a linearizable read; see forTraversal
@@ -49,11 +43,12 @@ func (w *pathWalks) record(ctx context.Context, dir *node, state index.Reader, c
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.steps[int(c.Thread)%len(w.steps)] = walkStep{c.Thread, dir, state, changes, time.Now()}
+	w.steps[int(thread)%len(w.steps)] = walkStep{thread, dir, state, changes, time.Now()}
 }
 
-// take returns the state for a thread's LOOKUP in dir, or nil if it must be read.
-func (w *pathWalks) take(thread uint32, dir *node) index.Reader {
+// take returns the state for a thread's LOOKUP in dir, or nil if it must be read. changes is the
+// current vfs.FS.NameChanges.
+func (w *pathWalks) take(thread uint32, dir *node, changes uint64) index.Reader {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	slot := &w.steps[int(thread)%len(w.steps)]
@@ -62,7 +57,7 @@ func (w *pathWalks) take(thread uint32, dir *node) index.Reader {
 		return nil
 	}
 	*slot = walkStep{}
-	if step.dir != dir || step.changes != w.changes.Load() || time.Since(step.at) > maxWalkStep {
+	if step.dir != dir || step.changes != changes || time.Since(step.at) > maxWalkStep {
 		return nil
 	}
 	return step.state

@@ -6,7 +6,6 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/leaf/errs"
@@ -16,7 +15,6 @@ import (
 
 // newFileOf creates a file and writes to it once, which gets the kernel's one-time checks done.
 func newFileOf(t *testing.T, m *testMount, flags int) *os.File {
-	m.loop.slow.forced.Store(new(false)) // a detached request is not pipelined
 	t.Helper()
 	f, err := os.OpenFile(filepath.Join(m.dir, "new"), os.O_CREATE|os.O_EXCL|flags, 0o600)
 	must(t, err)
@@ -31,7 +29,7 @@ func newFileOf(t *testing.T, m *testMount, flags int) *os.File {
 
 // isPipelined reports whether a change to the attributes of f has been pipelined.
 func isPipelined(t *testing.T, m *testMount, f *os.File) bool {
-	return m.f.nodes.findLive(ids.Ino(stat(t, f.Name()).Ino)).file().attrs.used.Load()
+	return m.f.nodes.findLive(ids.Ino(stat(t, f.Name()).Ino)).file().AttrsPipelined()
 }
 
 // U32: the creator's changes return before they are delivered, and the next stat shows them.
@@ -60,8 +58,8 @@ func TestPipelinedAttrs(t *testing.T) {
 	inode, err := namespace.Stat(m.store.Applied(ids.Namespace), n.ino)
 	must(t, err)
 	must(t, f.Chmod(0o751))
-	var attr fuse.Attr
-	must(t, m.f.attrOf(t.Context(), n, &inode, &attr))
+	attr, err := m.f.fs.Attr(t.Context(), n.file(), &inode)
+	must(t, err)
 	if attr.Mode&0o777 != 0o751 {
 		t.Errorf("a concurrent request reports mode %o, want 751", attr.Mode&0o777)
 	}

@@ -50,7 +50,7 @@ func newSimCluster(t testing.TB) *simCluster {
 	t.Cleanup(func() { cancel(); m.store.Close() })
 	cfg := Config{MountPoint: "/none", Store: m.store, Logger: slog.New(slog.DiscardHandler)}.withDefaults()
 	for i := range m.mounts {
-		m.mounts[i] = &simMount{f: newFilesystem(ctx, cfg)}
+		m.mounts[i] = &simMount{f: newUnmounted(ctx, cfg)}
 	}
 	return m
 }
@@ -275,7 +275,7 @@ func (m *simCluster) relatime(d *simMount, s reference.Step) (string, syscall.Er
 		return "", errno
 	}
 	if s.Arg%2 == 0 { // cover both flushed and pending updates
-		d.f.atimes.flush(d.f.ctx)
+		_ = d.f.fs.Quiesce(d.f.ctx) // fails only if the context ends
 	}
 	e, errno = d.find(s.Path)
 	return reference.Relatime(joinTime(e.Atime, e.Atimensec), joinTime(e.Mtime, e.Mtimensec),

@@ -9,15 +9,12 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
-	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -40,7 +37,7 @@ func TestReaperResumes(t *testing.T) {
 	}.Encode())
 	m := remount(t, store)
 	eventually(t, "the first pass ends", func() bool { return len(store.Orphans()) <= 10 })
-	m.f.reaper.poke() // orphans abandoned by another reaper are dropped on the second pass
+	store.Mark() // orphans abandoned by another reaper are dropped on the second pass
 	m.awaitOrphans(t, 0)
 	for _, ino := range all {
 		if store.HasContents(ino) {
@@ -92,12 +89,7 @@ func TestReaperWaitsForHandles(t *testing.T) {
 	must(t, err)
 	ino := ids.Ino(cachedIno(t, f))
 	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
-	eventually(t, "the reaper finds the orphan", func() bool {
-		m.f.reaper.mu.Lock()
-		defer m.f.reaper.mu.Unlock()
-		_, held := m.f.reaper.held[ino]
-		return held
-	})
+	must(t, m.f.fs.Reap(t.Context()))
 	buf := make([]byte, 4)
 	if _, err := f.ReadAt(buf, 0); err != nil || string(buf) != "open" {
 		t.Errorf("U9: an open file holds %q, %v", buf, err)
@@ -105,12 +97,6 @@ func TestReaperWaitsForHandles(t *testing.T) {
 	again, err := os.Open(fmt.Sprintf("/proc/self/fd/%d", f.Fd()))
 	must(t, err) // it is not released yet
 	must(t, again.Close())
-	if !m.f.nodes.release(999, 0, false) || !m.f.nodes.isReleased(999) {
-		t.Error("U9: failed to release an unreferenced inode")
-	}
-	if m.f.nodes.release(ino, 0, true) {
-		t.Error("U9: an open inode was released")
-	}
 	must(t, f.Close())
 	m.awaitOrphans(t, 0)
 	if m.store.HasContents(ino) {
@@ -153,12 +139,10 @@ func TestReaperRacesWithCreate(t *testing.T) {
 	var stop atomic.Bool
 	var all sync.WaitGroup
 	all.Go(func() {
-		r := newReaper(m.f.store, m.f.ops, m.f.nodes, m.f.log)
-		r.prune = m.f.reaper.prune
 		for !stop.Load() {
 			_, _ = m.store.SubmitFrom(vfstest.Other, ids.Namespace,
 				namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode()).Wait(t.Context())
-			if err := r.reap(t.Context()); err != nil {
+			if err := m.f.fs.Reap(t.Context()); err != nil {
 				t.Error(err)
 			}
 		}
@@ -181,72 +165,5 @@ func TestReaperRacesWithCreate(t *testing.T) {
 			t.Errorf("U9: file %d: %d bytes, %v", i, st.Size, err)
 		}
 		unix.Close(fd)
-	}
-}
-
-// scanStore calls a hook before each scan of the applied state.
-type scanStore struct {
-	*vfstest.Store
-	before func()
-}
-
-func (s scanStore) Applied(sub ids.Subgroup) index.Reader {
-	return scanReader{s.Store.Applied(sub), s.before}
-}
-
-type scanReader struct {
-	index.Reader
-	before func()
-}
-
-func (r scanReader) Scan(from, to []byte, fn func(key, value []byte) bool) {
-	r.before()
-	r.Reader.Scan(from, to, fn)
-}
-
-// U9: the applied state advances during a scan, which may therefore find an orphan whose creation
-// started after the reaper's pass did.
-func TestCreateDuringReaperScan(t *testing.T) {
-	w := newWire(t)
-	var ino ids.Ino
-	w.proxy.Store = scanStore{w.store, sync.OnceFunc(func() {
-		w.f.reaper.trackCreate()
-		op := namespace.Tmpfile{Parent: ids.RootIno, Mode: 0o600}
-		made, err := namespace.DecodeCreateResult(w.store.Must(ids.Namespace, op.Encode()).Body)
-		must(t, err)
-		ino = made.Ino
-	})}
-	must(t, w.f.reaper.reap(t.Context()))
-	if ino == 0 || w.f.nodes.isReleased(ino) {
-		t.Errorf("U9: inode %d was released before it was opened", ino)
-	}
-}
-
-// The reaper waits for an idle period, up to a maximum delay.
-func TestReaperWaitsForIdle(t *testing.T) {
-	for _, c := range []struct{ busy, least, want time.Duration }{
-		{0, reapDelay, reapDelay},
-		{0, 4 * reapDelay, 4 * reapDelay},
-		{3*reapDelay + reapDelay/2, reapDelay, 5 * reapDelay},
-		{time.Minute, reapDelay, reapMaxDelay},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			r, began := &reaper{wake: make(chan struct{}, 1)}, time.Now()
-			stop := make(chan struct{})
-			go func() {
-				for time.Since(began) < c.busy {
-					r.poke()
-					select {
-					case <-stop:
-						return
-					case <-time.After(reapDelay / 4):
-					}
-				}
-			}()
-			if ok, took := r.awaitIdle(t.Context(), c.least), time.Since(began); !ok || took != c.want {
-				t.Errorf("busy for %v: cleaned up after %v (%v), want %v", c.busy, took, ok, c.want)
-			}
-			close(stop)
-		})
 	}
 }

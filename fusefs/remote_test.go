@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 	"unsafe"
@@ -65,7 +66,7 @@ func (m *testMount) settledFile(t testing.TB, name string) *os.File {
 	t.Helper()
 	f := m.openFile(t, name, os.O_RDWR)
 	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
-	eventually(t, "the mount has read the new file", func() bool { return !m.f.pages.isStale(n) })
+	eventually(t, "the mount has read the new file", func() bool { return !m.f.cache.Probe().IsStale(&n.cached) })
 	return f
 }
 
@@ -85,7 +86,7 @@ func (m *testMount) cacheFile(t testing.TB, name string) (f *os.File, overwrite 
 func (m *testMount) awaitInvalidation(t testing.TB, f *os.File) {
 	t.Helper()
 	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
-	eventually(t, "the mount has nothing to invalidate", func() bool { return !m.f.pages.isStale(n) })
+	eventually(t, "the mount has nothing to invalidate", func() bool { return !m.f.cache.Probe().IsStale(&n.cached) })
 	if cachedPage(t, f) {
 		t.Fatal("a stale page is cached")
 	}
@@ -153,7 +154,6 @@ func TestRemoteLockWaiter(t *testing.T) {
 			}
 			return false
 		})
-		changed := m.f.locks.changed()
 		unlock := func() {
 			op := namespace.Unlock{Ino: ino, Owner: other, Flock: true, End: namespace.MaxLockEnd}
 			m.store.MustFrom(vfstest.Other, ids.Namespace, op.Encode())
@@ -163,9 +163,6 @@ func TestRemoteLockWaiter(t *testing.T) {
 		} else {
 			unlock()
 			s.ReportAll()
-		}
-		if !isDone(changed) && !isDone(granted) {
-			t.Errorf("failover %v: the waiter was not woken", failover)
 		}
 		<-granted
 	}
@@ -178,21 +175,27 @@ func TestRemoteChangesToNewFile(t *testing.T) {
 	s := vfstest.NewRemoteStore(w.store)
 	w.proxy.Store = s
 	s.OnApply(w.f.onApply)
-	w.f.loadRefusals()
 	var out fuse.CreateOut
 	in := fuse.CreateIn{InHeader: fuse.InHeader{NodeId: uint64(rootID)}, Flags: unix.O_RDWR, Mode: 0o644}
 	if status := w.f.Create(nil, &in, "f", &out); !status.Ok() {
 		t.Fatal(status)
 	}
 	h := w.f.handles.get(out.Fh)
-	must(t, w.f.mayChange(t.Context(), h))
+	write := func() fuse.Status {
+		_, status := w.f.Write(nil, &fuse.WriteIn{Fh: out.Fh, Size: 1}, []byte("x"))
+		return status
+	}
+	if status := write(); !status.Ok() {
+		t.Fatal(status)
+	}
 	ino := h.n.ino
 	w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.SetFlags{Ino: ino, Flags: namespace.Immutable}.Encode())
 	w.store.MustFrom(vfstest.Other, s.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte("new"))
-	go w.f.readNewFiles(t.Context())
-	eventually(t, "writes are refused and the pages are stale", func() bool {
-		_, stale := w.f.pages.findMark(ino)
-		return stale && w.f.mayChange(t.Context(), h) != nil
+	var workers sync.WaitGroup
+	t.Cleanup(workers.Wait)
+	w.f.cache.Start(t.Context(), &workers)
+	eventually(t, "writes are refused and the pages are invalidated", func() bool {
+		return w.conn.pageInvalidations.Load() > 0 && write() == fuse.EPERM
 	})
 }
 

@@ -1,65 +1,131 @@
 package fusefs
 
 import (
-	"slices"
+	"context"
+	"errors"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
-	"golang.org/x/sys/unix"
 
-	"dfs/fusefs/internal/proc"
+	"dfs/fusefs/internal/conn"
 	"dfs/internal/fs/vfs"
-	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/errs"
 )
-
-// fsOwner returns the caller's filesystem user and group IDs. Kernels that support idmapped mounts
-// send them only with requests that create an inode. Otherwise they come from /proc, and both are
-// ids.UnknownUID for an unidentified caller.
-func fsOwner(caller *fuse.Caller) fuse.Owner {
-	if caller.Uid != ids.UnknownUID {
-		return caller.Owner
-	}
-	c := proc.CredentialsOf(caller.Pid)
-	if !c.Identified {
-		return fuse.Owner{Uid: ids.UnknownUID, Gid: ids.UnknownUID}
-	}
-	return fuse.Owner{Uid: c.UID, Gid: c.Groups[len(c.Groups)-1]}
-}
-
-// mayKeepSetgid reports whether the caller may modify a file of group gid without clearing a setgid
-// bit that confers no privilege.
-func mayKeepSetgid(caller *fuse.Caller, gid uint32) bool {
-	owner := fsOwner(caller)
-	return owner.Uid == 0 || owner.Gid == gid || slices.Contains(proc.CredentialsOf(caller.Pid).Groups, gid)
-}
-
-// hasCapSysAdmin reports whether a thread has CAP_SYS_ADMIN, which trusted.* attributes require.
-func hasCapSysAdmin(thread uint32) bool {
-	c := proc.CredentialsOf(thread)
-	return c.Capable(unix.CAP_SYS_ADMIN)
-}
-
-// isInterruptible reports whether a kind of request may fail with EINTR until it has submitted an operation.
-// A READ that fills the page cache must not, because a page fault would turn the error into SIGBUS. Changes
-// of names need not: they wait in the LOOKUP that precedes them.
-func isInterruptible(opcode uint32) bool {
-	switch opcode {
-	case opLookup, opGetattr, opStatx, opReadlink, opGetxattr, opListxattr, opOpendir, opReaddir, opReaddirplus,
-		opOpen, opLseek, opWrite, opSetattr, opFallocate, opCopyFileRange, opFlush, opFsync, opFsyncdir,
-		opGetlk, opSetlk, opSetlkw:
-		return true
-	}
-	return false
-}
 
 // caller returns the context of a request.
 func (f *filesystem) caller(signal <-chan struct{}, h *fuse.InHeader) *vfs.Caller {
 	mount := f.watched.contextOf(h.Unique, f.ctx)
-	c := f.callers.New(mount, signal, vfs.Origin{Request: h.Unique, Thread: h.Pid, UID: h.Uid})
-	c.SetInterruptible(isInterruptible(h.Opcode) && mount == f.ctx) // the loop answers a watched request
+	c := f.fs.Callers.New(mount, signal, vfs.Origin{Request: h.Unique, Thread: h.Pid, UID: h.Uid, GID: h.Gid})
+	c.SetInterruptible(conn.IsInterruptible(h.Opcode) && mount == f.ctx) // the connection answers a watched request
+	if h.NodeId&historicalBit != 0 {                                     // history is read without announcing each wait
+		vfs.WillWait(c)
+	}
 	return c
 }
 
-// authorOf returns the author of the changes that a request makes.
-func (f *filesystem) authorOf(h *fuse.InHeader) ids.Author {
-	return f.callers.New(f.ctx, nil, vfs.Origin{Thread: h.Pid, UID: h.Uid}).Author()
+// node returns the node with the given ID, or errs.Stale.
+func (f *filesystem) node(id uint64) (*node, error) {
+	n := f.nodes.find(id)
+	if n == nil {
+		return nil, errs.New(errs.Stale, "unknown node ID %d", id)
+	}
+	return n, nil
+}
+
+var errReadOnlyMount = errs.New(errs.ReadOnly, "the mount is read-only")
+
+// mutableNode returns the node that a request is about to modify. It fails with errs.ReadOnly
+// unless the node is live (U4) and the mount is writable.
+func (f *filesystem) mutableNode(id uint64) (*node, error) {
+	if f.cfg.ReadOnly {
+		return nil, errReadOnlyMount
+	}
+	n, err := f.node(id)
+	if err == nil && !n.live() {
+		err = errs.New(errs.ReadOnly, "history is read-only")
+	}
+	return n, err
+}
+
+// toStatus converts the result of the request named what to a FUSE status. It logs unexpected
+// errors, because the application sees only EIO (U1).
+func (f *filesystem) toStatus(what string, err error) fuse.Status {
+	if err == nil {
+		return fuse.OK
+	}
+	if err == vfs.ErrPostponed {
+		return conn.StatusPostponed
+	}
+	k := vfs.KindOf(err)
+	if k == errs.IO || k == errs.Corrupt || k == errs.Unavailable {
+		f.log.Warn("request failed", "request", what, "error", err)
+	}
+	return status(k)
+}
+
+// An answer turns the outcome of a change, of type T, into the body of a reply, of type Out. All functions
+// are optional.
+type answer[T, Out any] struct {
+	what string // the name of the request, for the log
+	// fill gets the outcome, and returns the error for the application. It must not block.
+	fill func(ctx context.Context, outcome T, err error, out *Out) error
+	// retry is called if fill returns errRetry, and may block.
+	retry func(ctx *vfs.Caller, out *Out) error
+	// undo is called if the request has succeeded but the kernel does not learn of that, because the
+	// caller was killed. It must not block.
+	undo func(outcome T, out *Out)
+}
+
+var errRetry = errors.New("the request needs more steps")
+
+// none is the outcome of a change that only succeeds or fails, and the body of its reply.
+type none = struct{}
+
+// send finishes the handler of a request that has started the change p. If the request still occupies a
+// reader, the reply is sent from a callback. Otherwise send waits, and fills out.
+func (a answer[T, Out]) send(f *filesystem, ctx *vfs.Caller, h *fuse.InHeader, p vfs.Pending[T], out *Out) fuse.Status {
+	if !p.Done() && f.conn.ReplyLater(h, ctx.Done()) {
+		a.sendLater(f, *h, p)
+		return conn.StatusLater
+	}
+	outcome, err := p.Wait(ctx)
+	if a.fill != nil {
+		err = a.fill(ctx, outcome, err, out)
+	}
+	if err == errRetry {
+		err = a.retry(ctx, out)
+	}
+	return f.toStatus(a.what, err)
+}
+
+func (a answer[T, Out]) sendLater(f *filesystem, h fuse.InHeader, p vfs.Pending[T]) {
+	p.Then(func(outcome T, err error) (reported bool) {
+		out := new(Out)
+		if a.fill != nil {
+			err = a.fill(f.ctx, outcome, err, out) // the connection answers a killed caller
+		}
+		if err != errRetry {
+			return a.reply(f, h.Unique, outcome, err, out)
+		}
+		f.fs.Tasks.Start(func() {
+			signal, h := make(chan struct{}), h
+			close(signal) // no INTERRUPT can reach the retry, so watch the caller from the start
+			ctx := f.caller(signal, &h)
+			defer ctx.End()
+			a.reply(f, h.Unique, outcome, a.retry(ctx, out), out)
+		})
+		return true
+	})
+}
+
+func (a answer[T, Out]) reply(f *filesystem, unique uint64, outcome T, err error, out *Out) (replied bool) {
+	replied = f.conn.Reply(unique, f.toStatus(a.what, err), conn.BytesOf(out)...)
+	if !replied && err == nil && a.undo != nil {
+		a.undo(outcome, out)
+	}
+	return replied
+}
+
+// sendStatus is answer.send for a reply without a body.
+func (f *filesystem) sendStatus(what string, ctx *vfs.Caller, h *fuse.InHeader, p vfs.Pending[none]) fuse.Status {
+	return answer[none, none]{what: what}.send(f, ctx, h, p, nil)
 }

@@ -7,11 +7,14 @@ import (
 	"log/slog"
 	"runtime/debug"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/conn"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
@@ -22,31 +25,89 @@ import (
 	"dfs/namespace"
 )
 
+// fakeConn is a connection without a kernel.
+type fakeConn struct {
+	detached atomic.Bool    // the latest request has called Detach
+	replies  chan fakeReply // those that were sent later
+	// onReply, if set, is called with the body of a later reply, and says whether the caller was still there.
+	onReply           func(body []byte) bool
+	onInvalidateEntry func(parent uint64)
+	pageInvalidations atomic.Int32
+}
+
+type fakeReply struct {
+	status fuse.Status
+	body   []byte
+}
+
+func (*fakeConn) InvalidateAttr(uint64) bool     { return true }
+func (*fakeConn) ExtendSize(uint64, int64) error { return nil }
+func (*fakeConn) Prune([]uint64)                 {}
+func (*fakeConn) DetachAll()                     {}
+func (*fakeConn) ReadBarrier()                   {}
+func (c *fakeConn) Detach(uint64)                { c.detached.Store(true) }
+
+func (c *fakeConn) InvalidatePages(uint64, int64, int64) error {
+	c.pageInvalidations.Add(1)
+	return nil
+}
+
+func (c *fakeConn) InvalidateEntry(parent uint64, _ string, _ bool) {
+	if c.onInvalidateEntry != nil {
+		c.onInvalidateEntry(parent)
+	}
+}
+
+// ReplyLater leaves the requests without an ID, which tests pass to handlers directly, to those.
+func (c *fakeConn) ReplyLater(in *fuse.InHeader, _ <-chan struct{}) bool {
+	return in.Unique != 0 && !c.detached.Load()
+}
+
+func (c *fakeConn) Reply(_ uint64, status fuse.Status, body ...byte) bool {
+	replied := c.onReply == nil || c.onReply(body)
+	if !status.Ok() {
+		body = nil
+	}
+	c.replies <- fakeReply{status, slices.Clone(body)}
+	return replied
+}
+
+// newUnmounted returns a filesystem that has no kernel and gets no events.
+func newUnmounted(ctx context.Context, cfg Config) *filesystem {
+	c := &fakeConn{replies: make(chan fakeReply, 1)}
+	return newFilesystem(ctx, cfg, c, func() (int, error) { return -1, unix.ENOENT })
+}
+
 // wire drives a filesystem with raw FUSE requests, without a kernel.
 type wire struct {
 	proxy    *struct{ vfs.Store } // lets a test replace the Store of all components
 	t        testing.TB
 	store    *vfstest.Store
 	f        *filesystem
+	conn     *fakeConn
 	protocol *fuse.ProtocolServer
 	unique   uint64
+	thread   uint32   // of the requests
 	nodes    []uint64 // node IDs for the fuzzer to choose from
 	handles  []uint64
 }
 
-func newWire(t testing.TB) *wire {
+func newWire(t testing.TB, change ...func(*Config)) *wire {
 	store := vfstest.NewStore()
 	ctx, cancel := context.WithCancel(context.Background())
 	t.Cleanup(func() { cancel(); store.Close() })
 	proxy := &struct{ vfs.Store }{store}
 	cfg := Config{MountPoint: "/none", Store: proxy, Logger: slog.New(slog.DiscardHandler)}.withDefaults()
+	for _, fn := range change {
+		fn(&cfg)
+	}
 	w := &wire{
-		t: t, store: store, f: newFilesystem(ctx, cfg), nodes: []uint64{1, 0, 2, historicalBit, 1 << 40},
+		proxy: proxy, t: t, store: store, f: newUnmounted(ctx, cfg), nodes: []uint64{1, 0, 2, historicalBit, 1 << 40},
 		handles: []uint64{0, 1, 2},
 	}
-	w.proxy = proxy
-	w.f.locks.run(ctx)
-	options := (&Server{cfg: cfg}).options()
+	w.conn = w.f.conn.(*fakeConn)
+	w.f.fs.Start(ctx)
+	options := cfg.options()
 	options.PanicHandler = func(v any) fuse.Status {
 		t.Errorf("a request made the filesystem panic: %v\n%s", v, string(debug.Stack()))
 		return fuse.EIO
@@ -57,54 +118,49 @@ func newWire(t testing.TB) *wire {
 	init = binary.NativeEndian.AppendUint32(init, 1<<20)
 	init = binary.NativeEndian.AppendUint32(init, 0xffffffff)
 	init = append(init, make([]byte, 48)...)
-	if status, _ := w.call(opInit, 0, init); status != 0 {
+	if status, _ := w.call(conn.OpInit, 0, init); status != 0 {
 		t.Fatalf("INIT: %d", status)
 	}
 	return w
 }
 
-// call sends one request and returns the reply's status (0 or a negative errno) and body.
-func (w *wire) call(op uint32, node uint64, body []byte) (status int32, reply []byte) {
+// begin passes a request from root to its handler, and returns the reply's status (0 or a negative errno) and
+// body. If later is set, those arrive on w.conn.replies instead.
+func (w *wire) begin(op uint32, node uint64, body []byte) (status int32, reply []byte, later bool) {
+	const outHeaderSize = 16
 	w.unique++
-	b := binary.NativeEndian.AppendUint32(nil, uint32(inHeaderSize+len(body)))
-	b = binary.NativeEndian.AppendUint32(b, op)
-	b = binary.NativeEndian.AppendUint64(b, w.unique)
-	b = binary.NativeEndian.AppendUint64(b, node)
-	b = append(b, make([]byte, 16)...) // root, no process, no extensions
-	b = append(b, body...)
-	h, ok := parseHeader(b)
-	if !ok {
-		w.t.Fatal("invalid request header")
+	h := fuse.InHeader{Length: uint32(conn.InHeaderSize + len(body)), Opcode: op, Unique: w.unique, NodeId: node}
+	h.Pid = w.thread
+	w.conn.detached.Store(false)
+	out := wireBuffers.Get().(*[]byte)
+	defer wireBuffers.Put(out)
+	n, _ := w.protocol.HandleRequest([][]byte{slices.Concat(conn.BytesOf(&h), body)}, [][]byte{*out})
+	if reply = slices.Clone((*out)[:n]); n == 0 {
+		return 0, nil, false
 	}
-	w.f.canServeInline(h, b)
-	answered := make(chan fuse.Status, 1)
-	if w.f.begin(h, b, func(status fuse.Status, body ...byte) bool {
-		reply = slices.Clone(body)
-		answered <- status
-		return true
-	}) {
-		if status = -int32(<-answered); status != 0 {
-			reply = nil
-		}
-	} else {
-		out := make([]byte, h.replySize(b))
-		n, _ := w.protocol.HandleRequest([][]byte{b}, [][]byte{out})
-		if n == 0 {
-			return 0, nil
-		}
-		if n < outHeaderSize || int(binary.NativeEndian.Uint32(out)) != n ||
-			binary.NativeEndian.Uint64(out[8:]) != w.unique {
-			w.t.Fatalf("opcode %d: reply has %d bytes, length field %d", op, n, binary.NativeEndian.Uint32(out))
-		}
-		status, reply = int32(binary.NativeEndian.Uint32(out[4:])), out[outHeaderSize:n]
+	if n < outHeaderSize || int(binary.NativeEndian.Uint32(reply)) != n || binary.NativeEndian.Uint64(reply[8:]) != w.unique {
+		w.t.Fatalf("opcode %d: reply has %d bytes, length field %d", op, n, binary.NativeEndian.Uint32(reply))
 	}
-	if status == 0 && (op == opLookup || op == opMkdir || op == opCreate) && len(w.nodes) < 64 {
+	status = int32(binary.NativeEndian.Uint32(reply[4:]))
+	return status, reply[outHeaderSize:], status == -int32(conn.StatusLater)
+}
+
+var wireBuffers = sync.Pool{New: func() any { return new(make([]byte, 2*conn.MaxIO)) }}
+
+// call is like begin, and waits for a later reply.
+func (w *wire) call(op uint32, node uint64, body []byte) (status int32, reply []byte) {
+	status, reply, later := w.begin(op, node, body)
+	if later {
+		r := <-w.conn.replies
+		status, reply = -int32(r.status), r.body
+	}
+	if status == 0 && len(reply) > 0 && (op == conn.OpLookup || op == conn.OpMkdir || op == conn.OpCreate) && len(w.nodes) < 64 {
 		w.nodes = append(w.nodes, binary.NativeEndian.Uint64(reply))
 	}
-	if status == 0 && op == opCreate {
+	if status == 0 && len(reply) > 0 && op == conn.OpCreate {
 		w.handles = append(w.handles, binary.NativeEndian.Uint64(reply[128:]))
 	}
-	if status == 0 && (op == opOpen || op == opOpendir) && len(w.handles) < 64 {
+	if status == 0 && len(reply) > 0 && (op == conn.OpOpen || op == conn.OpOpendir) && len(w.handles) < 64 {
 		w.handles = append(w.handles, binary.NativeEndian.Uint64(reply))
 	}
 	return status, reply
@@ -113,20 +169,20 @@ func (w *wire) call(op uint32, node uint64, body []byte) (status int32, reply []
 func TestWithoutKernel(t *testing.T) {
 	w := newWire(t)
 	mkdir := append(binary.NativeEndian.AppendUint32(nil, 0o755), 0, 0, 0, 0)
-	if status, reply := w.call(opMkdir, 1, append(mkdir, "d\x00"...)); status != 0 || len(reply) != 128 {
+	if status, reply := w.call(conn.OpMkdir, 1, append(mkdir, "d\x00"...)); status != 0 || len(reply) != 128 {
 		t.Fatalf("MKDIR: %d, %d bytes", status, len(reply))
 	}
-	if status, _ := w.call(opLookup, 1, []byte("d\x00")); status != 0 {
+	if status, _ := w.call(conn.OpLookup, 1, []byte("d\x00")); status != 0 {
 		t.Errorf("LOOKUP: %d", status)
 	}
-	if status, _ := w.call(opLookup, 1, []byte("e\x00")); status != -int32(unix.ENOENT) {
+	if status, _ := w.call(conn.OpLookup, 1, []byte("e\x00")); status != -int32(unix.ENOENT) {
 		t.Errorf("LOOKUP of a missing name: %d", status)
 	}
-	if status, _ := w.call(opGetattr, 12345, make([]byte, 16)); status != -int32(unix.ESTALE) {
+	if status, _ := w.call(conn.OpGetattr, 12345, make([]byte, 16)); status != -int32(unix.ESTALE) {
 		t.Errorf("GETATTR of an unknown node ID: %d", status)
 	}
 	for op := uint32(1); op < 64; op++ { // every opcode must tolerate an all-zero body
-		if op != opInit {
+		if op != conn.OpInit {
 			w.call(op, 1, make([]byte, 256))
 		}
 	}
@@ -136,16 +192,16 @@ func TestWithoutKernel(t *testing.T) {
 func TestNodesAreForgotten(t *testing.T) {
 	w := newWire(t)
 	mkdir := append(binary.NativeEndian.AppendUint32(nil, 0o755), 0, 0, 0, 0)
-	_, reply := w.call(opMkdir, 1, append(mkdir, "d\x00"...))
+	_, reply := w.call(conn.OpMkdir, 1, append(mkdir, "d\x00"...))
 	id := binary.NativeEndian.Uint64(reply)
-	w.call(opLookup, 1, []byte("d\x00"))
-	_, entryOut := w.call(opLookup, 1, []byte("@t=-0s\x00"))
+	w.call(conn.OpLookup, 1, []byte("d\x00"))
+	_, entryOut := w.call(conn.OpLookup, 1, []byte("@t=-0s\x00"))
 	past := binary.NativeEndian.Uint64(entryOut)
-	forget := func(id, count uint64) { w.call(opForget, id, binary.NativeEndian.AppendUint64(nil, count)) }
+	forget := func(id, count uint64) { w.call(conn.OpForget, id, binary.NativeEndian.AppendUint64(nil, count)) }
 	if live, old := w.f.nodes.counts(); live != 2 || old != 1 {
 		t.Errorf("U5: %d live and %d historical nodes", live, old)
 	}
-	_, opened := w.call(opOpendir, id, make([]byte, 8))
+	_, opened := w.call(conn.OpOpendir, id, make([]byte, 8))
 	forget(id, 1)
 	forget(past, 1)
 	if live, old := w.f.nodes.counts(); live != 2 || old != 0 {
@@ -155,7 +211,7 @@ func TestNodesAreForgotten(t *testing.T) {
 	if w.f.nodes.find(id) == nil {
 		t.Error("U5: an open directory was forgotten")
 	}
-	w.call(opReleasedir, id, append(slices.Clone(opened[:8]), make([]byte, 16)...))
+	w.call(conn.OpReleasedir, id, append(slices.Clone(opened[:8]), make([]byte, 16)...))
 	if w.f.nodes.find(id) != nil {
 		t.Error("U5: an unreferenced node leaked")
 	}
@@ -170,11 +226,11 @@ func TestNodesAreForgotten(t *testing.T) {
 func TestMovedDirectories(t *testing.T) {
 	w := newWire(t)
 	mkdir := append(binary.NativeEndian.AppendUint32(nil, 0o755), 0, 0, 0, 0)
-	_, reply := w.call(opMkdir, 1, append(mkdir, "d\x00"...))
+	_, reply := w.call(conn.OpMkdir, 1, append(mkdir, "d\x00"...))
 	first := binary.NativeEndian.Uint64(reply)
 	lookup := func(name string) uint64 {
 		t.Helper()
-		status, reply := w.call(opLookup, 1, append([]byte(name), 0))
+		status, reply := w.call(conn.OpLookup, 1, append([]byte(name), 0))
 		if status != 0 {
 			t.Fatalf("LOOKUP %s: %d", name, status)
 		}
@@ -196,10 +252,10 @@ func TestMovedDirectories(t *testing.T) {
 			t.Errorf("U5: node ID %d resolves to %v", id, n)
 		}
 	}
-	if w.f.nodes.release(ids.Ino(first), 0, false) || len(w.f.nodes.nodeIDs([]ids.Ino{ids.Ino(first)})) != 2 {
-		t.Error("U9: a directory with two referenced node IDs was released or lost one")
+	if !w.f.nodes.References(ids.Ino(first)) || len(w.f.nodes.IDs(ids.Ino(first))) != 2 {
+		t.Error("U9: a directory with two referenced node IDs counts as unused or has lost one")
 	}
-	forget := func(id, count uint64) { w.call(opForget, id, binary.NativeEndian.AppendUint64(nil, count)) }
+	forget := func(id, count uint64) { w.call(conn.OpForget, id, binary.NativeEndian.AppendUint64(nil, count)) }
 	forget(second, 10)
 	third := lookup("f")
 	if third == first || w.f.nodes.find(first) == nil {
@@ -254,15 +310,15 @@ func FuzzRequest(f *testing.F) {
 		return append([]byte{op, node, handle, byte(len(body)), byte(len(body) >> 8)}, body...)
 	}
 	zeros := func(n int) string { return string(make([]byte, n)) }
-	seed(req(opMkdir, 0, 0, "\xed\x01\x00\x00\x00\x00\x00\x00d\x00"), req(opLookup, 0, 0, "@t=-0s\x00"),
-		req(opLookup, 0, 0, "@history\x00"),
-		req(opOpendir, 5, 0, zeros(8)), req(opReaddirplus, 5, 3, zeros(16)+"\x00\x10\x00\x00"+zeros(20)))
-	seed(req(opCreate, 0, 0, "\x42\x80\x00\x00\xa4\x81\x00\x00"+zeros(8)+"f\x00"),
-		req(opWrite, 5, 1, zeros(16)+"\x05\x00\x00\x00"+zeros(20)+"hello"),
-		req(opRead, 5, 1, zeros(16)+"\x00\x10\x00\x00"+zeros(20)), req(opLookup, 0, 0, "f@v=1.2\x00"),
-		req(opFlush, 5, 1, zeros(24)), req(opRelease, 5, 1, zeros(24)))
+	seed(req(conn.OpMkdir, 0, 0, "\xed\x01\x00\x00\x00\x00\x00\x00d\x00"), req(conn.OpLookup, 0, 0, "@t=-0s\x00"),
+		req(conn.OpLookup, 0, 0, "@history\x00"),
+		req(conn.OpOpendir, 5, 0, zeros(8)), req(conn.OpReaddirplus, 5, 3, zeros(16)+"\x00\x10\x00\x00"+zeros(20)))
+	seed(req(conn.OpCreate, 0, 0, "\x42\x80\x00\x00\xa4\x81\x00\x00"+zeros(8)+"f\x00"),
+		req(conn.OpWrite, 5, 1, zeros(16)+"\x05\x00\x00\x00"+zeros(20)+"hello"),
+		req(conn.OpRead, 5, 1, zeros(16)+"\x00\x10\x00\x00"+zeros(20)), req(conn.OpLookup, 0, 0, "f@v=1.2\x00"),
+		req(conn.OpFlush, 5, 1, zeros(24)), req(conn.OpRelease, 5, 1, zeros(24)))
 	seed(req(12, 0, 0, "\x01"+zeros(7)+"d\x00e\x00"), req(21, 5, 0, "\x01\x00\x00\x00"+zeros(12)+"user.a\x00x"),
-		req(opGetxattr, 5, 0, "\x08"+zeros(7)+"user.a\x00"))
+		req(conn.OpGetxattr, 5, 0, "\x08"+zeros(7)+"user.a\x00"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		w := newWire(t)
 		for calls := 0; len(data) >= 5 && calls < 64; calls++ {
@@ -271,7 +327,7 @@ func FuzzRequest(f *testing.F) {
 			n := min(int(data[3])|int(data[4])<<8, len(data)-5)
 			body := slices.Clone(data[5 : 5+n])
 			data = data[5+n:]
-			if op == opInit || op == opDestroy || op == opSetlkw {
+			if op == conn.OpInit || op == conn.OpDestroy || op == conn.OpSetlkw {
 				continue // INIT and DESTROY occur once per mount, and SETLKW may block forever
 			}
 			if handle > 0 && len(body) >= 8 {
@@ -288,42 +344,6 @@ func FuzzRequest(f *testing.F) {
 			contents.Check(w.store.Index.At(ids.Subgroup(sub+1), hlc.Latest), report)
 		}
 	})
-}
-
-// A request is served inline unless it depends on a shard with an operation in flight.
-func TestInlineDuringWrite(t *testing.T) {
-	w := newWire(t)
-	fh := w.openNew("written")
-	files := map[bool]string{} // keyed by whether the file is in the written shard
-	for i := range 16 {
-		name := fmt.Sprint("f", i)
-		w.openNew(name)
-		_, reply := w.call(opLookup, 1, []byte(name+"\x00"))
-		ino := ids.Ino(binary.NativeEndian.Uint64(reply))
-		files[w.store.DataShard(ino) == w.store.DataShard(w.f.handles.get(fh).n.ino)] = name
-	}
-	w.store.Hold(true)
-	defer w.store.Hold(false)
-	w.writePages(fh)
-	lookup := func(name string) bool {
-		return w.f.canServeInline(header{opcode: opLookup, node: 1}, request(opLookup, 1, nil, name))
-	}
-	for name, want := range map[string]bool{
-		files[false]: true, files[true]: false, "written": false, "nothing": true, "f0@t=-1s": false,
-	} {
-		if got := lookup(name); got != want {
-			t.Errorf("LOOKUP %q: inline = %v, want %v", name, got, want)
-		}
-	}
-	if !w.f.canServeInline(header{opcode: opReaddir, node: 1}, request(opReaddir, 1, make([]byte, 40))) {
-		t.Error("listing a directory waits for a write")
-	}
-	w.f.begin(header{opcode: opMkdir}, request(opMkdir, 1, make([]byte, 8), "d"), func(fuse.Status, ...byte) bool {
-		return true
-	})
-	if lookup("nothing") {
-		t.Error("U2: LOOKUP served inline while a MKDIR is in flight")
-	}
 }
 
 // U2: listing versions waits for remote writes in flight.
@@ -343,5 +363,42 @@ func TestHistoryWaitsForWrites(t *testing.T) {
 	w.store.SubmitFrom(vfstest.Self+1, w.store.DataShard(n.ino), contents.Write{Ino: n.ino}.Encode(), []byte("new"))
 	if _, err := v.List(versionDir.past()); errs.KindOf(err) != errs.Interrupted {
 		t.Errorf("U2: listing did not wait for the remote write: %v", err)
+	}
+}
+
+// A request keeps its reader unless it depends on a shard with an operation in flight.
+func TestInlineDuringWrite(t *testing.T) {
+	w := newWire(t)
+	fh := w.openNew("written")
+	files := map[bool]string{} // keyed by whether the file is in the written shard
+	for i := range 16 {
+		name := fmt.Sprint("f", i)
+		files[w.store.DataShard(w.f.handles.get(w.openNew(name)).n.ino) == w.store.DataShard(w.f.handles.get(fh).n.ino)] = name
+	}
+	_, dir := w.call(conn.OpOpendir, 1, make([]byte, 8))
+	must(t, w.store.Drain(t.Context()))
+	w.store.Hold(true)
+	defer w.store.Hold(false)
+	w.writePages(fh)
+	signal := make(chan struct{})
+	close(signal)
+	dead := fuse.InHeader{NodeId: 1, Caller: fuse.Caller{Pid: 1 << 30}} // it fails instead of blocking
+	inline := func(name string) bool {
+		w.conn.detached.Store(false)
+		w.f.Lookup(signal, &dead, name, new(fuse.EntryOut))
+		return !w.conn.detached.Load()
+	}
+	for name, want := range map[string]bool{
+		files[false]: true, files[true]: false, "written": false, "nothing": true, "f0@t=-1s": false,
+	} {
+		if got := inline(name); got != want {
+			t.Errorf("LOOKUP %q: inline = %v, want %v", name, got, want)
+		}
+	}
+	if w.call(conn.OpReaddir, 1, slices.Concat(dir[:8], make([]byte, 8), []byte{0, 16}, make([]byte, 22))); w.conn.detached.Load() {
+		t.Error("listing a directory waits for a write")
+	}
+	if _, _, later := w.begin(conn.OpMkdir, 1, append(make([]byte, 8), "d\x00"...)); !later || inline("nothing") {
+		t.Error("U2: LOOKUP served inline while a MKDIR is in flight")
 	}
 }

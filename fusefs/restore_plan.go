@@ -509,7 +509,7 @@ func (p *restorePlanner) mayKeep(it *restoreItem, names []*restoreItem) bool {
 	case cur.ino == old.ino:
 		return true
 	}
-	if cur.contents.Size > 0 && p.f.cloner.groupOf(cur.ino) != p.f.cloner.groupOf(old.ino) &&
+	if cur.contents.Size > 0 && p.f.fs.GroupOf(cur.ino) != p.f.fs.GroupOf(old.ino) &&
 		p.user.owns(cur) && p.user.mayRemove(it.parent.cur, cur) == nil {
 		return false // only a new inode can share the data
 	}
@@ -529,8 +529,7 @@ func (p *restorePlanner) running(s *inodeState) bool {
 	if s.Mode&0o111 == 0 {
 		return false
 	}
-	n := p.f.nodes.findLive(s.ino)
-	return n != nil && p.f.nodes.isOpen(n) || len(namespace.Locks(p.now, s.ino|execLockBit)) > 0
+	return p.f.fs.IsOpen(s.ino) || len(namespace.Locks(p.now, s.ino|namespace.ExecLock)) > 0
 }
 
 // planAttributes plans an item's attributes and contents. kept is nil if its inode is new.

@@ -11,7 +11,6 @@ import (
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -59,7 +58,7 @@ func (p *pipeline) submit(sub ids.Subgroup, op []byte, then func(vfs.Result, err
 	if p.err != nil {
 		return
 	}
-	call, err := p.f.ops.submit(p.ctx, sub, op, data...)
+	call, err := p.f.fs.Submit(p.ctx, sub, op, data...)
 	if err != nil {
 		p.err = cmp.Or(then(vfs.Result{}, err), err)
 		return
@@ -76,15 +75,15 @@ func (p *pipeline) wait() error {
 	for _, o := range pending {
 		res, err := o.call.Wait(ctx)
 		if vfs.KindOf(err) == errs.Interrupted {
-			p.f.tasks.Start(func() {
+			p.f.fs.Tasks.Start(func() {
 				if res, err := o.call.Wait(p.f.ctx); err == nil {
-					p.f.bypassedKernel(o.sub, res.Timestamp, o.op)
+					p.f.fs.Bypassed(o.sub, res.Timestamp, o.op)
 				}
 			})
 		} else if err == nil && res.Kind != errs.OK {
 			err = res.Kind
 		} else if err == nil {
-			p.f.bypassedKernel(o.sub, res.Timestamp, o.op)
+			p.f.fs.Bypassed(o.sub, res.Timestamp, o.op)
 		}
 		p.err = cmp.Or(p.err, o.then(res, err))
 	}
@@ -97,19 +96,6 @@ func lingering(ctx, mount context.Context) (context.Context, context.CancelFunc)
 	longer, cancel := context.WithCancel(mount)
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(restoreLinger, cancel) })
 	return longer, func() { stop(); cancel() }
-}
-
-// bypassedKernel updates the kernel's caches after an operation of this mount that no request of
-// the kernel has caused, as it would for another node's.
-func (f *filesystem) bypassedKernel(sub ids.Subgroup, at hlc.Timestamp, op []byte) {
-	if f.ops.completed(sub); sub == ids.Namespace {
-		f.onOwnInodeChange(op)
-	} else {
-		f.onRemoteDataOp(sub, f.store.Self(), at, op)
-	}
-	if f.notifier != nil {
-		f.notifier.onApply(sub, 0, op)
-	}
 }
 
 // failure returns the callback for an operation whose result does not matter.
@@ -229,7 +215,7 @@ func (r *restoreRun) create(p *pipeline, it *restoreItem, has *restoredAttrs) {
 		op.Name = r.staging
 	}
 	if it.old.Type() == namespace.Regular {
-		op.Shards = r.f.cloner.shardsNear(it.old.ino)
+		op.Shards = r.f.fs.ShardsNear(it.old.ino)
 	}
 	parent := it.parent.want
 	otherGroup := parent.mode&namespace.ModeSetgid != 0 && parent.gid != op.GID
@@ -315,25 +301,9 @@ func (r *restoreRun) checkQuotas(ctx context.Context, items []*restoreItem) erro
 			bytes[it.want.quota] += it.old.contents.Bytes
 		}
 	}
-	q := r.f.quotas
 	for id, need := range bytes {
-		limits, _ := namespace.GetQuota(r.f.store.Applied(ids.Namespace), id)
-		if need -= r.needs[id].freedBytes; limits.Bytes == 0 || need <= 0 {
-			continue
-		}
-		if err := q.catchUp(ctx); err != nil {
+		if err := r.f.fs.CheckQuota(ctx, id, need-r.needs[id].freedBytes); err != nil {
 			return err
-		}
-		q.setShare(id, 0) // the share does not allow for the restore
-		fits := func() bool { return need <= q.available(ctx, id, limits.Bytes) }
-		if fits() {
-			continue
-		}
-		if freed, err := q.awaitReclaim(ctx, id, fits); err != nil {
-			return err
-		} else if !freed {
-			return errs.New(errs.OverQuota, "quota exceeded: %d more bytes are needed, and %d are left",
-				need, q.available(ctx, id, limits.Bytes))
 		}
 	}
 	return nil
@@ -369,10 +339,10 @@ func (r *restoreRun) restoreContents(p *pipeline, items []*restoreItem) error {
 			c.size = contents.MaxSize // a writer may have extended it since the plan
 		}
 	}
-	byGroup := func(a, b *contentCopy) int { return cmp.Compare(r.f.cloner.groupOf(a.ino), r.f.cloner.groupOf(b.ino)) }
+	byGroup := func(a, b *contentCopy) int { return cmp.Compare(r.f.fs.GroupOf(a.ino), r.f.fs.GroupOf(b.ino)) }
 	slices.SortStableFunc(left, byGroup)
 	for len(left) > 0 && p.err == nil {
-		var check retentionCheck
+		var check vfs.RetentionCheck
 		for _, c := range left {
 			switch size := c.old.contents.Size; {
 			case c.off == size:
@@ -387,7 +357,7 @@ func (r *restoreRun) restoreContents(p *pipeline, items []*restoreItem) error {
 		left = slices.DeleteFunc(left, (*contentCopy).done)
 	}
 	for _, it := range items {
-		r.f.closes.add(it.ino)
+		r.f.fs.ReportClosed(it.ino)
 	}
 	return p.err
 }
@@ -397,14 +367,13 @@ func (r *restoreRun) truncate(p *pipeline, c *contentCopy, size int64) {
 	p.submit(sub, c.tag(contents.Truncate{Ino: c.ino, Size: size}), func(res vfs.Result, err error) error {
 		if err == nil {
 			c.size, err = contents.DecodeOffset(res.Body)
-			r.f.reaper.schedulePurge(sub)
 		}
 		return pathError(c.restoreItem, err)
 	})
 }
 
 // share submits a Clone of the rest of a file.
-func (r *restoreRun) share(p *pipeline, c *contentCopy, check *retentionCheck) {
+func (r *restoreRun) share(p *pipeline, c *contentCopy, check *vfs.RetentionCheck) {
 	first := !c.begun
 	finish := func(res vfs.Result, err error) error {
 		var length int64
@@ -421,7 +390,7 @@ func (r *restoreRun) share(p *pipeline, c *contentCopy, check *retentionCheck) {
 		}
 		return pathError(c.restoreItem, err)
 	}
-	from, err := r.f.cloner.source(p.ctx, c.old.ino, r.at, c.ino, check)
+	from, err := r.f.fs.CloneSource(p.ctx, c.old.ino, r.at, c.ino, check)
 	if err != nil {
 		p.err = cmp.Or(p.err, finish(vfs.Result{}, err))
 		return
@@ -437,9 +406,9 @@ func (r *restoreRun) share(p *pipeline, c *contentCopy, check *retentionCheck) {
 // be retained after reading it.
 func (r *restoreRun) copyBytes(p *pipeline, c *contentCopy) error {
 	const window = 32 // writes in flight
-	source := &node{nodeKey: nodeKey{kind: history.Historical, ino: c.old.ino, at: r.at}}
+	source := newNode(nodeKey{kind: history.Historical, ino: c.old.ino, at: r.at}, 0)
 	retained := func(err error) error {
-		return cmp.Or(r.f.history.CheckRetained(p.ctx, source.past(), err), r.f.reads.checkPurged(source))
+		return cmp.Or(r.f.history.CheckRetained(p.ctx, source.past(), err), r.f.reads.CheckPurged(p.ctx, source.file()))
 	}
 	ranges, buf := dataRanges(c.old), make([]byte, restoreChunk)
 	if err := retained(nil); err != nil {
@@ -483,7 +452,7 @@ func (r *restoreRun) finish(ctx context.Context, p *pipeline) error {
 		if err := r.checkStaging(ctx); err != nil {
 			return err
 		}
-		r.f.closes.flush(ctx)
+		r.f.fs.FlushCloses(ctx)
 		op := namespace.Rename{
 			OldParent: top.parent.ino, OldName: r.staging, NewParent: top.parent.ino, NewName: top.name,
 			Flags: namespace.RenameNoReplace,
@@ -493,7 +462,7 @@ func (r *restoreRun) finish(ctx context.Context, p *pipeline) error {
 		}
 		r.top = nil
 	}
-	return r.f.ops.sync(ctx)
+	return r.f.fs.Sync(ctx)
 }
 
 // abandon removes a new tree that has not got its name. It gives up if the mount pauses or an

@@ -3,18 +3,15 @@ package fusefs
 import (
 	"context"
 	"errors"
-	"fmt"
-	"log/slog"
 	"os"
-	"runtime/debug"
 	"sync"
 	"time"
 
-	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/vfs"
+	"dfs/fusefs/internal/conn"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/lograte"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
 )
@@ -24,8 +21,7 @@ type Server struct {
 	cfg    Config
 	mount  mountpoint.Mount // identity and original path of the mount
 	f      *filesystem
-	loop   *loop
-	fd     int
+	conn   *conn.Conn
 	ctx    context.Context // canceled when this Server stops serving
 	cancel context.CancelFunc
 	done   chan struct{} // closed when the connection has ended and everything is cleaned up
@@ -35,16 +31,13 @@ type Server struct {
 	stopWorkers context.CancelFunc
 	pauseMu     sync.Mutex // serializes pausing and resuming with the start of cleanup
 
-	unreadable []byte // a PROT_NONE page; see extendSize
-	unwatch    func() // stops the watchdog
-
-	missedOps bool // see Handover.Suspended
-	newOwner  bool // the mount has come from a stand-in, or has gone to one
+	unwatch func() // stops the watchdog
 }
 
 const (
 	initTimeout       = 10 * time.Second // for the kernel's INIT request
 	disconnectTimeout = time.Second      // for the connection to end after an unmount
+	writeBackTimeout  = 2 * time.Second  // for dirty pages, before a lazy unmount
 	cleanupTimeout    = 5 * time.Second  // for goroutines that are blocked in remote reads
 )
 
@@ -56,143 +49,97 @@ func Mount(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	cfg = cfg.withDefaults()
-	fd, err := openMount(&cfg)
+	fd, err := conn.Mount(cfg.mountOptions())
 	if err != nil {
 		return nil, err
 	}
-	s := newServer(cfg, fd)
-	s.mount, _ = mountpoint.At(cfg.MountPoint)
-	if cfg.serve != nil {
-		return s, cfg.serve(s)
-	}
-	if err := s.connect(); err != nil {
+	mount, _ := mountpoint.At(cfg.MountPoint)
+	s, err := newServer(cfg, fd, mount)
+	if err != nil {
+		unix.Close(fd)
 		return nil, err
 	}
-	s.registerCallbacks()
-	s.loop.start()
-	s.workers.Go(func() { s.f.locks.run(s.ctx) })
+	s.f.subscribe()
+	s.conn.Start(s.f)
+	s.workers.Go(func() { s.f.fs.Start(s.ctx) })
 	s.startWorkers()
 	go s.finish()
 	if err := s.awaitInit(); err != nil {
 		_ = mountpoint.Detach(cfg.MountPoint)
 		return nil, err
 	}
-	refusePoll(cfg.MountPoint)
-	if err := raiseReadAhead(cfg.MountPoint); err != nil && !errors.Is(err, os.ErrPermission) {
+	conn.RefusePoll(cfg.MountPoint)
+	if err := conn.RaiseReadAhead(cfg.MountPoint); err != nil && !errors.Is(err, os.ErrPermission) {
 		cfg.Logger.Info("failed to raise read-ahead; sequential reads will be slower", "error", err)
 	}
 	return s, nil
 }
 
-// newServer returns a Server that owns the FUSE connection fd.
-func newServer(cfg Config, fd int) *Server {
-	s := &Server{cfg: cfg, fd: fd, done: make(chan struct{}), stopWorkers: func() {}, unwatch: func() {}}
-	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.f = newFilesystem(s.ctx, cfg)
-	return s
-}
-
-// connect creates the request loop and wires the filesystem's components to it and to the kernel.
-func (s *Server) connect() (err error) {
-	s.loop = newLoop(s.fd, fuse.NewProtocolServer(s.f, s.options()))
-	s.unreadable, err = unix.Mmap(-1, 0, os.Getpagesize(), unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
+// Cover puts a disconnected mount on the mount point, so that every access fails until Mount or
+// mountpoint.DetachStale replaces it. That keeps applications from writing files that the real
+// mount would hide. cfg.Store may be nil.
+func Cover(cfg Config) error {
+	cfg = cfg.withDefaults()
+	if mountpoint.HasStale(cfg.MountPoint, cfg.Source) {
+		return nil // a killed process has left a disconnected mount
+	}
+	fd, err := conn.Mount(cfg.mountOptions())
 	if err != nil {
-		return errs.Wrap(errs.IO, err, "reserve a page")
+		return err
 	}
-	f, l := s.f, s.loop
-	if s.cfg.StoreErr != nil {
-		l.storeErr = s.cfg.StoreErr
+	return unix.Close(fd)
+}
+
+// newServer returns a Server that owns the FUSE connection fd of a mount, unless it fails.
+func newServer(cfg Config, fd int, mount mountpoint.Mount) (*Server, error) {
+	c, err := conn.New(fd, conn.Config{Options: cfg.options(), StoreErr: cfg.StoreErr, Logger: lograte.Limit(cfg.Logger)})
+	if err != nil {
+		return nil, err
 	}
-	mounted, ok := s.mount.Find() // a live upgrade does not pass the device on
+	s := &Server{cfg: cfg, mount: mount, conn: c, done: make(chan struct{}), stopWorkers: func() {}, unwatch: func() {}}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.f = newFilesystem(s.ctx, cfg, c, mount.OpenRoot)
+	mounted, ok := mount.Find()
 	if !ok {
-		f.log.Warn("the mount is not in /proc/self/mountinfo, so dfs cannot identify the users of history: "+
-			"check that /proc is mounted, and mount again", "path", s.cfg.MountPoint)
+		s.f.log.Warn("the mount is not in /proc/self/mountinfo, so dfs cannot identify the users of history: "+
+			"check that /proc is mounted, and mount again", "path", cfg.MountPoint)
 	}
-	f.device = mounted.Device
-
-	// Requests, from the loop to the filesystem.
-	l.onInit, l.onRequest, l.onWriteReceived = f.onInit, f.attrLeases.dentries.onRequest, f.onWriteReceived
-	l.canServeInline, l.tryWrite, l.begin = f.canServeInline, f.tryWrite, f.begin
-	l.publish, l.watch, l.hasOutage = f.store.Publish, f.watch, func() bool { return vfs.HasOutage(f.store) }
-	l.onKilled, l.log = func() { f.interrupted.Add(1) }, f.log.Warn
-
-	// Scheduling, from the filesystem to the loop.
-	f.willWait, f.follower.willWait, f.attrLeases.dentries.beforeSleep = l.detachAll, l.detachAll, l.detachAll
-	f.readBarrier, f.pages.isDetached = l.readBarrier, l.isDetached
-
-	// Notifications and system calls, from the components to the kernel.
-	f.pages.notifyInvalidate, f.pages.dropRange, f.pages.extendSize = s.invalidatePages, s.invalidateRange, s.extendSize
-	f.pages.invalidateAttr = s.invalidateAttr
-	f.pages.revalidator.openRoot = func() (int, error) { return s.mount.OpenRoot() }
-	f.attrLeases.invalidate, f.attrLeases.onUnknown = s.invalidateAttr, f.pages.markStale
-	f.writeback.openRoot, f.follower.openRoot = s.openRoot, s.openRoot
-	f.reaper.prune = s.pruneNodes
-	f.invalidateNode = func(id nodeID) error { return s.invalidateNodePages(id, 0) }
-	if t := f.notifier; t != nil {
-		t.invalidateAttr, t.invalidateEntry, t.onUnknown = s.invalidateAttr, s.invalidateEntry, f.pages.markStale
-		f.pages.cache = true
+	s.f.device = mounted.Device
+	if cfg.Watchdog {
+		s.unwatch = watchdog.Watch(fd, mount, cfg.Logger)
 	}
-
-	if s.cfg.Watchdog {
-		s.unwatch = watchdog.Watch(s.fd, s.mount, s.cfg.Logger)
-	}
-	return nil
+	return s, nil
 }
 
-// registerCallbacks subscribes to the Store's events.
-func (s *Server) registerCallbacks() {
-	store := s.cfg.Store
-	store.OnAcknowledge(s.f.attrLeases.onAcknowledge) // must precede the first lease
-	store.OnApply(s.f.onApply)
-	s.f.loadRefusals()
+// close undoes newServer.
+func (s *Server) close() {
+	s.cancel()
+	s.f.cache.Close()
+	s.unwatch()
+	s.conn.Close()
 }
 
-// startWorkers starts the components' goroutines. They run until the mount ends or stopWorkers is
+// startWorkers starts the background work. It runs until the mount ends or stopWorkers is
 // called.
 func (s *Server) startWorkers() {
 	ctx, cancel := context.WithCancel(s.ctx)
 	s.stopWorkers = cancel
-	s.f.pages.revalidator.start()
-	runs := []func(ctx context.Context){
-		s.f.reaper.run, s.f.pages.run, s.f.pages.revalidator.run, s.f.atimes.run, s.f.closes.run, s.f.coalescer.run,
-		s.f.writeback.run, s.f.follower.run, s.f.readNewFiles, s.f.watchPurges,
-	}
-	runs = append(runs, s.f.history.Pins.Run)
-	if s.f.notifier != nil {
-		runs = append(runs, s.f.notifier.run)
-	}
-	for _, run := range runs {
-		s.workers.Go(func() { run(ctx) })
-	}
-}
-
-// options returns the settings that go-fuse negotiates in INIT.
-func (s *Server) options() *fuse.MountOptions {
-	return &fuse.MountOptions{
-		MaxWrite: maxIO, MaxBackground: 128, EnableAcl: true, EnableLocks: true, IDMappedMount: true,
-		// go-fuse logs only malformed requests, which matter only for debugging.
-		Logger: slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelDebug),
-		PanicHandler: func(v any) fuse.Status {
-			s.cfg.Logger.Error("request handler panicked; returning EIO", "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
-			return fuse.EIO
-		},
-		DisabledCapabilities: fuse.CAP_PASSTHROUGH | fuse.CAP_NO_OPEN_SUPPORT,
-		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC | fuse.CAP_HANDLE_KILLPRIV_V2 | fuse.CAP_DONT_MASK |
-			fuse.CAP_SETXATTR_EXT | fuse.CAP_READDIRPLUS_AUTO | fuse.CAP_ASYNC_DIO |
-			fuse.CAP_DIRECT_IO_ALLOW_MMAP | fuse.CAP_EXPORT_SUPPORT,
-	}
+	s.f.cache.Start(ctx, &s.workers)
+	s.workers.Go(func() { s.f.fs.Run(ctx) })
+	s.workers.Go(func() { s.f.watchPurges(ctx) })
+	s.workers.Go(func() { s.f.history.Pins.Run(ctx) })
 }
 
 // awaitInit waits for the INIT handshake.
 func (s *Server) awaitInit() error {
 	select {
-	case <-s.loop.ready:
+	case <-s.conn.Ready():
 	case <-time.After(initTimeout):
 		return errs.New(errs.Unavailable, "mount %s: timed out waiting for INIT", s.cfg.MountPoint)
 	}
 	select {
-	case <-s.loop.done:
-		return errs.Wrap(errs.Unavailable, s.loop.err, "mount %s: connection ended during INIT", s.cfg.MountPoint)
+	case <-s.conn.Done():
+		return errs.Wrap(errs.Unavailable, s.conn.Err(), "mount %s: connection ended during INIT", s.cfg.MountPoint)
 	default:
 		return nil
 	}
@@ -200,20 +147,17 @@ func (s *Server) awaitInit() error {
 
 // finish waits for the connection to end and cleans up.
 func (s *Server) finish() {
-	<-s.loop.done
+	<-s.conn.Done()
 	s.pauseMu.Lock()
 	s.cancel() // unblocks waiting requests, whose callers are gone
 	s.pauseMu.Unlock()
-	s.loop.drain()
-	s.f.coalescer.finalFlush()
+	s.conn.Drain()
+	s.f.fs.FinalFlush()
 	s.workers.Wait()
-	s.f.attrLeases.close()
-	if s.loop.err != nil {
-		s.err = errs.Wrap(errs.IO, s.loop.err, "the mount at %s ended", s.cfg.MountPoint)
+	if s.conn.Err() != nil {
+		s.err = errs.Wrap(errs.IO, s.conn.Err(), "the mount at %s ended", s.cfg.MountPoint)
 	}
-	s.unwatch()
-	unix.Close(s.fd)
-	_ = unix.Munmap(s.unreadable)
+	s.close()
 	close(s.done)
 }
 
@@ -231,10 +175,9 @@ func (s *Server) Done() <-chan struct{} { return s.done }
 // is set: then the mount is detached immediately and keeps serving its current users. A container's
 // copy of the mount survives either way.
 func (s *Server) Unmount(lazy bool) error {
-	s.loop.giveUpRepair()
 	if lazy {
-		s.f.writeback.finalFlush(s.ctx)
-		defer s.f.coalescer.finalFlush() // the process may exit while files are still open
+		s.writeBack()
+		defer s.f.fs.FinalFlush() // the process may exit while files are still open
 		return mountpoint.Detach(s.currentPath())
 	}
 	if !s.Mounted() {
@@ -244,6 +187,15 @@ func (s *Server) Unmount(lazy bool) error {
 		return err
 	}
 	return s.awaitDisconnect()
+}
+
+// writeBack writes back the remaining dirty pages before the mount is detached.
+func (s *Server) writeBack() {
+	ctx, cancel := context.WithTimeout(s.ctx, writeBackTimeout)
+	defer cancel()
+	if err := s.f.cache.WriteBack(ctx); err != nil {
+		s.cfg.Logger.Warn("mapped pages were not written back before the unmount", "error", err)
+	}
 }
 
 // Mounted reports whether the mount is in this process's mount table. It may be false even though
@@ -257,7 +209,7 @@ func (s *Server) Mounted() bool {
 // can stay open after umount -l, and a container can have its own copy of the mount.
 func (s *Server) awaitDisconnect() error {
 	select {
-	case <-s.loop.done:
+	case <-s.conn.Done():
 		return s.awaitCleanup()
 	case <-time.After(disconnectTimeout):
 		return errs.New(errs.Busy,
@@ -267,7 +219,6 @@ func (s *Server) awaitDisconnect() error {
 
 // Abort unmounts by force; calls on open files fail from then on. It requires root.
 func (s *Server) Abort() error {
-	s.loop.giveUpRepair()
 	if !s.Mounted() {
 		return s.awaitDisconnect()
 	}
@@ -300,18 +251,23 @@ func (s *Server) currentPath() string {
 
 // Stats holds the counters and gauges of a mount.
 type Stats struct {
-	Inline, Detached uint64 // requests served inline; requests served detached or asynchronously
-	Interrupted      uint64 // requests that ended with EINTR
-	Nodes, Past      int    // live and historical nodes that the kernel knows
-	Handles          int
+	conn.Stats
+	Nodes, Past int // live and historical nodes that the kernel knows
+	Handles     int
 }
 
 // Stats returns the current statistics.
 func (s *Server) Stats() Stats {
-	st := Stats{Interrupted: s.f.interrupted.Load(), Handles: s.f.handles.count()}
-	if s.loop != nil {
-		st.Inline, st.Detached = s.loop.inlineCount.Load(), s.loop.detachedCount.Load()
-	}
+	st := Stats{Stats: s.conn.Stats(), Handles: s.f.handles.count()}
 	st.Nodes, st.Past = s.f.nodes.counts()
 	return st
 }
+
+// RequestCount is the latency histogram of one type of request.
+type RequestCount = conn.RequestCount
+
+// LatencyBuckets are the inclusive upper bounds of RequestCount.Buckets.
+var LatencyBuckets = conn.LatencyBuckets
+
+// Requests returns a histogram for each type of request that has been served at least once.
+func (s *Server) Requests() []RequestCount { return s.conn.Requests() }

@@ -11,32 +11,20 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
-
-// revalidatorThread returns the ID of a thread that serves r, or is idle if r is nil, or 0.
-func (m *testMount) revalidatorThread(r *revalidation) uint32 {
-	for thread, current := range m.f.pages.revalidator.threads.Range {
-		if current == r {
-			return thread.(uint32)
-		}
-	}
-	return 0
-}
 
 // U2: SEEK_END sees a remote truncate immediately.
 func TestSeekEndAfterRemoteTruncate(t *testing.T) {
 	t.Run("root", func(t *testing.T) { seekAfterTruncations(t, mount(t)) })
 	t.Run("unprivileged", func(t *testing.T) {
 		m := mount(t)
-		m.f.pages.revalidator.byName.Store(true)
+		m.f.cache.Probe().RevalidateByName()
 		seekAfterTruncations(t, m)
 	})
 	t.Run("read-only", func(t *testing.T) {
@@ -93,32 +81,6 @@ func TestReadDuringRemoteRewrite(t *testing.T) {
 	}
 }
 
-// U2: a truncation that follows the revalidator's reply leaves the kernel's size stale, and a read gets
-// the state that has the larger of the sizes which the kernel may hold.
-func TestTruncateDuringRevalidation(t *testing.T) {
-	w := newWire(t)
-	p, n, sub := w.f.pages, w.f.nodes.ref(nodeKey{ino: 7}), w.store.DataShard(7)
-	p.revalidator.start()
-	emptied := w.store.MustFrom(vfstest.Other, sub, contents.Truncate{Ino: 7}.Encode()).Timestamp
-	written := w.store.MustFrom(vfstest.Other, sub, contents.Write{Ino: 7}.Encode(), []byte("written")).Timestamp
-	again := w.store.MustFrom(vfstest.Other, sub, contents.Truncate{Ino: 7}.Encode()).Timestamp
-	c := &n.mutableFile().remote
-	c.sizeKnownAt.Store(int64(emptied))
-	c.last.Store(int64(again))
-	c.lastTruncate.Store(int64(again))
-
-	reply, ctime := fuse.Attr{Size: 7}, written.Time()
-	reply.SetTimes(nil, nil, &ctime)
-	p.revalidator.threads.Store(uint32(1), &revalidation{n: n, locked: true})
-	p.beforeAttrReply(new(vfs.Callers).New(p.ctx, nil, vfs.Origin{Thread: 1}), n, &reply, true)
-	if got := c.revalidatedAt.Load(); got != int64(written) {
-		t.Errorf("U2: the kernel counts as having the size at %d, want %d", got, written)
-	}
-	if a, _ := contents.Stat(p.preTruncateState(n), 7); a.Size != 7 {
-		t.Errorf("U2: a read sees %d bytes, but the kernel may have the size 7", a.Size)
-	}
-}
-
 // U2: after a remote truncate, an append under a lock leaves the file offset at the new end.
 func TestAppendAfterRemoteTruncate(t *testing.T) {
 	m := mount(t)
@@ -142,7 +104,8 @@ func TestAppendAfterRemoteTruncate(t *testing.T) {
 // process could otherwise never exit.
 func TestRevalidatorHoldsNoConnection(t *testing.T) {
 	m := mount(t)
-	all := fmt.Sprintf("/proc/self/task/%d/fd", m.revalidatorThread(nil))
+	thread, _ := m.f.cache.Probe().IdleRevalidator()
+	all := fmt.Sprintf("/proc/self/task/%d/fd", thread)
 	fds, err := os.ReadDir(all)
 	must(t, err)
 	for _, fd := range fds {
@@ -150,17 +113,6 @@ func TestRevalidatorHoldsNoConnection(t *testing.T) {
 			!strings.HasPrefix(link, "anon_inode:[event") {
 			t.Errorf("the thread has %s open", link)
 		}
-	}
-}
-
-// U2, U19: while the revalidator is stopped, as during a pause, the cached size stays marked stale.
-func TestSizeStaysStaleWithoutRevalidator(t *testing.T) {
-	w := newWire(t)
-	n := w.f.nodes.ref(nodeKey{ino: 7})
-	n.mutableFile().remote.lastTruncate.Store(1)
-	w.f.pages.revalidateSize(t.Context(), n)
-	if !w.f.pages.isStale(n) {
-		t.Error("U19: size considered fresh without revalidation")
 	}
 }
 
@@ -209,16 +161,16 @@ func writeDuringTruncation(t *testing.T, stat bool) {
 
 	// Unlike a remote operation, this leaves the page in the cache.
 	m.store.Must(m.store.DataShard(n.ino), contents.Truncate{Ino: n.ino, Size: 100}.Encode())
-	n.mutableFile().remote.missed.Add(1)
+	m.f.cache.Probe().MissTruncation(&n.cached)
 	if fd, err := unix.Open(f.Name(), unix.O_PATH|unix.O_CLOEXEC, 0); err == nil { // sends only a LOOKUP
 		unix.Close(fd)
 	}
-	r, _ := m.f.pages.revalidator.join(n)
+	thread, done := m.f.cache.Probe().Revalidate(&n.cached)
 	eventually(t, "the revalidation waits for the inode's lock", func() bool {
-		call := strings.Fields(procFileOf(m.revalidatorThread(r), "syscall"))
-		return isDone(r.done) || len(call) > 0 && call[0] == strconv.Itoa(unix.SYS_FCHOWNAT)
+		call := strings.Fields(procFileOf(thread(), "syscall"))
+		return isDone(done) || len(call) > 0 && call[0] == strconv.Itoa(unix.SYS_FCHOWNAT)
 	})
-	if isDone(r.done) {
+	if isDone(done) {
 		t.Error("the kernel has learned the size during the write")
 	}
 	if stat {
@@ -254,24 +206,10 @@ func TestRevalidationChangesNothing(t *testing.T) {
 func TestRevalidationsAreIndependent(t *testing.T) {
 	m := mount(t)
 	stuck := m.f.nodes.findLive(ids.Ino(cachedIno(t, m.openFile(t, "stuck", os.O_RDONLY))))
-	must(t, stuck.kernel.invalidateMu.Lock(t.Context()))
-	defer stuck.kernel.invalidateMu.Unlock()
-	stuck.mutableFile().remote.missed.Add(1)
-	r, _ := m.f.pages.revalidator.join(stuck)
-	eventually(t, "a thread takes it", func() bool { return m.revalidatorThread(r) != 0 })
+	must(t, m.f.cache.Probe().InvalidateMu(&stuck.cached).Lock(t.Context()))
+	defer m.f.cache.Probe().InvalidateMu(&stuck.cached).Unlock()
+	m.f.cache.Probe().MissTruncation(&stuck.cached)
+	thread, _ := m.f.cache.Probe().Revalidate(&stuck.cached)
+	eventually(t, "a thread takes it", func() bool { return thread() != 0 })
 	seekAfterTruncations(t, m)
-}
-
-// A truncation between the lookup of a file and its open is not missed. A write needs no revalidation.
-func TestTruncateBeforeOpen(t *testing.T) {
-	for _, truncated := range []bool{false, true} {
-		w := newWire(t)
-		n := w.f.nodes.ref(nodeKey{ino: w.fileWith("text").Ino})
-		w.f.pages.recordRemoteChange(n, 1, truncated)
-		w.f.pages.markStale(n.ino)
-		must(t, w.f.open(t.Context(), n, &fuse.OpenIn{}, &fuse.OpenOut{}))
-		if got := n.file().remote.sizeMayBeStale(); got != truncated {
-			t.Errorf("the size counts as stale: %v, want %v", got, truncated)
-		}
-	}
 }

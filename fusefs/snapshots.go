@@ -2,11 +2,11 @@ package fusefs
 
 import (
 	"cmp"
-	"context"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -32,12 +32,12 @@ func (f *filesystem) makeSnapshot(
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.End()
-	if err := f.writeback.flush(ctx); err != nil {
+	if err := f.cache.WriteBack(ctx); err != nil {
 		return err
 	}
 	mode := namespace.Directory.Mode() | in.Mode&^in.Umask&namespace.ModePerm
 	op := namespace.Snapshot{Name: name, Attr: namespace.SnapshotAttr{Mode: mode, UID: in.Uid, GID: in.Gid}}
-	if _, err := f.ops.do(ctx, ids.Namespace, op.Encode()); err != nil {
+	if _, err := f.fs.Do(ctx, ids.Namespace, op.Encode()); err != nil {
 		return err
 	}
 	return f.lookupHistorical(ctx, dir, name, out)
@@ -53,10 +53,10 @@ func (f *filesystem) renameSnapshot(cancel <-chan struct{}, in *fuse.RenameIn, o
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.End()
-	if err := f.checkSnapshotOwner(ctx, &in.Caller, oldName); err != nil {
+	if err := f.checkSnapshotOwner(ctx, oldName); err != nil {
 		return err
 	}
-	_, err := f.ops.do(ctx, ids.Namespace, namespace.RenameSnapshot{OldName: oldName, NewName: newName}.Encode())
+	_, err := f.fs.Do(ctx, ids.Namespace, namespace.RenameSnapshot{OldName: oldName, NewName: newName}.Encode())
 	return err
 }
 
@@ -67,17 +67,17 @@ func (f *filesystem) removeSnapshot(cancel <-chan struct{}, h *fuse.InHeader, na
 	}
 	ctx := f.caller(cancel, h)
 	defer ctx.End()
-	if err := f.checkSnapshotOwner(ctx, &h.Caller, name); err != nil {
+	if err := f.checkSnapshotOwner(ctx, name); err != nil {
 		return err
 	}
-	_, err := f.ops.do(ctx, ids.Namespace, namespace.RemoveSnapshot{Name: name}.Encode())
+	_, err := f.fs.Do(ctx, ids.Namespace, namespace.RemoveSnapshot{Name: name}.Encode())
 	return err
 }
 
 // checkSnapshotOwner fails unless the caller may remove or rename a snapshot.
-func (f *filesystem) checkSnapshotOwner(ctx context.Context, caller *fuse.Caller, name string) error {
-	uid := fsOwner(caller).Uid
-	if uid != 0 && proc.MayBeIdmapped(caller.Pid, f.device) {
+func (f *filesystem) checkSnapshotOwner(ctx *vfs.Caller, name string) error {
+	uid, _ := ctx.Owner()
+	if uid != 0 && proc.MayBeIdmapped(ctx.Thread, f.device) {
 		uid = ids.UnknownUID
 	}
 	return f.history.CheckSnapshotOwner(ctx, uid, name)

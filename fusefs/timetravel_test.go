@@ -421,19 +421,6 @@ func TestVersionOfOtherNodeBetweenWrites(t *testing.T) {
 	}
 }
 
-// HI1: while the first operation of a run may still fail, a concurrent write also carries the start
-// marker.
-func TestWriteWhileFirstMayFail(t *testing.T) {
-	h := &handle{n: &node{}}
-	fails := h.tagForRun(contents.Allocate{}.Encode())
-	if written := h.addToRun(contents.Write{}.Encode()); !contents.Begins(fails) || !contents.Begins(written) {
-		t.Error("HI1: both operations must carry the start marker")
-	}
-	if next := h.tagForRun(contents.Allocate{}.Encode()); contents.Begins(next) {
-		t.Error("HI1: start marker repeated within a run")
-	}
-}
-
 // History stays readable without quorum, for root and for ordinary users.
 func TestHistoryWithoutQuorum(t *testing.T) {
 	m := mount(t, func(c *Config) { c.rootTimeout = 50 * time.Millisecond })

@@ -1,237 +1,256 @@
 package fusefs
 
 import (
+	"bytes"
 	"math"
 	"unique"
 
+	"github.com/fxamacker/cbor/v2"
+
+	"dfs/fusefs/internal/conn"
+	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
-	"dfs/internal/leaf/codec"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/retention"
 	"dfs/internal/linux/mountpoint"
 )
 
+// HandoverFormat is the version of Handover.State. Increment it on any change to upgradeState and the types
+// in it, to Config.options, or to what the kernel may cache. A Server takes over only from a Server with the
+// same version.
+const HandoverFormat = 3
+
 // upgradeState is the state that a Server passes to its successor in a live upgrade: the node IDs
 // and handles that the kernel holds, and the outstanding obligations to it. The successor reads
-// everything else from the Store.
+// everything else from the Store. It is encoded as one byte with HandoverFormat, followed by CBOR.
 type upgradeState struct {
-	mount     mountpoint.Mount
-	handshake initHandshake
-	requests  [][]byte // postponed, without a reply so far
+	Mount mountpoint.Mount
+	Conn  conn.Saved
+	FS    vfs.Saved
+	Cache kcache.Saved
+	Pins  history.SavedPins
 
-	nextNode nodeID
-	nodes    []savedNode // if an inode has several nodes, the newest is last
-	released []ids.Ino
-
-	nextHandle uint64
-	handles    []savedHandle
-	lockOwners []savedLockOwner
-	tickets    uint64
-
-	pins    history.SavedPins
-	stale   []ids.Ino // files that may have stale cached pages
-	changed []ids.Ino // the notifier's pending attribute invalidations
-	names   []savedName
+	NextNode   nodeID
+	Nodes      []savedNode // if an inode has several nodes, the newest is last
+	NextHandle uint64
+	Handles    []savedHandle
 }
 
 type savedNode struct {
-	nodeKey
-	id          nodeID
-	lookups     uint64
-	dentry      dentry
-	newest      bool // the node is in nodeTable.live
-	quota       uint64
-	size        int64 // kernelCacheState.minSize
-	wasLocked   bool  // lockOwners.used
-	writeErrors writeErrors
+	_ struct{} `cbor:",toarray"` // there may be millions
+
+	ID      nodeID
+	Ino     ids.Ino
+	Past    *savedKey // nil for a live node
+	Lookups uint64
+	Dentry  *kcache.Dentry
+	Newest  bool // the node is in nodeTable.live, or is not live
+	MinSize int64
+	File    *vfs.SavedFile
+}
+
+// savedKey holds the other fields of a nodeKey.
+type savedKey struct {
+	Kind   history.Kind
+	At     hlc.Timestamp
+	Tree   history.Tree
+	Parent ids.Ino
+	Name   string
 }
 
 type savedHandle struct {
-	number                   uint64
-	node                     nodeID
-	flags                    uint32
-	direct, appendOnly, maps bool
-	failed                   errs.Kind
-	synced                   uint64
-	run                      runState
-	locked                   []uint64
-	dir                      *savedStream
+	Number uint64
+	Node   nodeID
+	File   vfs.SavedHandle
+
+	Cached   *kcache.SavedHandle
+	Dir      *savedStream
+	Internal bool
 }
 
 type savedStream struct {
-	dots  [2]uint64
-	at    hlc.Timestamp
-	next  uint64
-	last  string
-	marks []string
+	Dots  [2]uint64
+	At    hlc.Timestamp
+	Next  uint64
+	Last  string
+	Marks []string
 }
 
-// savedLockOwner is an owner that may hold locks on a file, with the handle of its latest lock
-// request.
-type savedLockOwner struct {
-	node          nodeID
-	owner, handle uint64
-}
-
-type savedName struct {
-	entryKey
-	moved bool
-}
-
-// HandoverFormat is the version of Handover.State. Increment it on any change to that encoding, to
-// Server.options, or to what the kernel may cache. A Server takes over only from a Server with the
-// same version.
-const HandoverFormat = 2
-
-// maxSavedLen bounds lists and names. The kernel sets no limit, but the decoder also checks each
-// length against the size of its input.
-const maxSavedLen = math.MaxInt32
-
-func appendAll[T any](b []byte, list []T, one func(b []byte, v T) []byte) []byte {
-	b = codec.AppendUvarints(b, uint64(len(list)))
-	for _, v := range list {
-		b = one(b, v)
-	}
-	return b
-}
+// Names may be any bytes. The kernel sets no limit on the number of nodes, but the decoder checks each length
+// against the size of its input.
+var upgradeDecoding, _ = cbor.DecOptions{UTF8: cbor.UTF8DecodeInvalid, MaxArrayElements: math.MaxInt32}.DecMode()
 
 func (c *upgradeState) encode() []byte {
-	b := codec.AppendUvarints(make([]byte, 0, 4096+64*len(c.nodes)), HandoverFormat)
-	for _, text := range []string{c.mount.Path, c.mount.Type, c.mount.Source, c.mount.ID} {
-		b = codec.AppendBytes(b, text)
+	b := bytes.NewBuffer([]byte{HandoverFormat})
+	if err := cbor.MarshalToBuffer(c, b); err != nil {
+		panic(err) // all its types can be encoded
 	}
-	b = codec.AppendBytes(codec.AppendBytes(b, c.handshake.request), c.handshake.reply)
-	b = appendAll(b, c.requests, codec.AppendBytes[[]byte])
-	b = codec.AppendUvarints(b, uint64(c.nextNode))
-	b = appendAll(b, c.nodes, func(b []byte, n savedNode) []byte {
-		b = codec.AppendUvarints(b, uint64(n.kind), uint64(n.ino), uint64(n.at), uint64(n.parent))
-		b = codec.AppendBytes(b, n.name)
-		if n.kind == history.Historical {
-			t := n.tree.Value()
-			b = codec.AppendUvarints(b, uint64(t.LiveDir), uint64(t.Top))
-			b = codec.AppendBytes(codec.AppendBytes(b, t.Route), t.Snapshot)
-		}
-		b = codec.AppendUvarints(b, uint64(n.id), n.lookups, n.dentry.parent)
-		b = codec.AppendBytes(b, n.dentry.name)
-		b = codec.AppendUvarints(b, n.quota, uint64(n.size), n.writeErrors.failures, uint64(n.writeErrors.lastError),
-			n.writeErrors.reported)
-		return codec.AppendBool(codec.AppendBool(b, n.newest), n.wasLocked)
-	})
-	b = codec.AppendList(b, c.released)
-	b = codec.AppendUvarints(b, c.nextHandle)
-	b = appendAll(b, c.handles, appendHandle)
-	b = appendAll(b, c.lockOwners, func(b []byte, l savedLockOwner) []byte {
-		return codec.AppendUvarints(b, uint64(l.node), l.owner, l.handle)
-	})
-	b = codec.AppendUvarints(b, c.tickets)
-	b = appendAll(b, c.pins.Resolutions, func(b []byte, m history.SavedResolution) []byte {
-		b = codec.AppendBytes(codec.AppendUvarints(b, uint64(m.Process), uint64(m.Dir)), m.Name)
-		return codec.AppendUvarints(b, uint64(m.Requested), uint64(m.At), uint64(m.Since), uint64(m.Until))
-	})
-	b = appendAll(b, c.pins.Pins, func(b []byte, p retention.Pin) []byte {
-		return codec.AppendList(codec.AppendBool(codec.AppendUvarints(b, uint64(p.At)), p.All), p.Inos)
-	})
-	b = codec.AppendList(codec.AppendList(b, c.stale), c.changed)
-	return appendAll(b, c.names, func(b []byte, n savedName) []byte {
-		return codec.AppendBool(codec.AppendBytes(codec.AppendUvarints(b, uint64(n.parent)), n.name), n.moved)
-	})
+	return b.Bytes()
 }
-
-func appendHandle(b []byte, h savedHandle) []byte {
-	b = codec.AppendUvarints(b, h.number, uint64(h.node), uint64(h.flags))
-	for _, flag := range []bool{h.direct, h.appendOnly, h.maps} {
-		b = codec.AppendBool(b, flag)
-	}
-	b = codec.AppendUvarints(b, uint64(h.failed), h.synced, uint64(h.run))
-	b = codec.AppendBool(codec.AppendList(b, h.locked), h.dir != nil)
-	if d := h.dir; d != nil {
-		b = codec.AppendUvarints(b, d.dots[0], d.dots[1], uint64(d.at), d.next)
-		b = appendAll(codec.AppendBytes(b, d.last), d.marks, codec.AppendBytes[string])
-	}
-	return b
-}
-
-// upgradeDecoder decodes the output of upgradeState.encode.
-type upgradeDecoder struct{ codec.Decoder }
 
 func decodeUpgradeState(b []byte) (c upgradeState, err error) {
-	d := upgradeDecoder{codec.NewDecoder(b)}
-	if version := d.Uvarint(); version != HandoverFormat {
-		return c, errs.New(errs.NotSupported,
-			"decode mount state from another version of dfs: format is %d, want %d", version, HandoverFormat)
+	if len(b) == 0 || b[0] != HandoverFormat {
+		return c, errs.New(errs.NotSupported, "decode mount state from another version of dfs: want format %d", HandoverFormat)
 	}
-	for _, text := range []*string{&c.mount.Path, &c.mount.Type, &c.mount.Source, &c.mount.ID} {
-		*text = d.String(maxSavedLen)
-	}
-	c.handshake = initHandshake{request: d.Bytes(smallReply), reply: d.Bytes(smallReply)}
-	c.requests = codec.List(d.Count(maxSavedLen), func() []byte { return d.Bytes(maxIO + headRoom) })
-	c.nextNode = nodeID(d.Uvarint())
-	c.nodes = codec.List(d.Count(maxSavedLen), d.node)
-	c.released = d.inos()
-	c.nextHandle = d.Uvarint()
-	c.handles = codec.List(d.Count(maxSavedLen), d.handle)
-	c.lockOwners = codec.List(d.Count(maxSavedLen), func() savedLockOwner {
-		return savedLockOwner{nodeID(d.Uvarint()), d.Uvarint(), d.Uvarint()}
-	})
-	c.tickets = d.Uvarint()
-	c.pins.Resolutions = codec.List(d.Count(maxSavedLen), func() history.SavedResolution {
-		return history.SavedResolution{
-			Process: d.Uint32(), Dir: ids.Ino(d.Uvarint()), Name: d.name(),
-			Requested: d.time(), At: d.time(), Since: d.time(), Until: d.time(),
-		}
-	})
-	c.pins.Pins = codec.List(d.Count(maxSavedLen), func() retention.Pin {
-		return retention.Pin{At: d.time(), All: d.Bool(), Inos: d.inos()}
-	})
-	c.stale, c.changed = d.inos(), d.inos()
-	c.names = codec.List(d.Count(maxSavedLen), func() savedName {
-		return savedName{entryKey{ids.Ino(d.Uvarint()), d.name()}, d.Bool()}
-	})
-	if !d.Done() {
-		return upgradeState{}, errs.New(errs.Corrupt, "decode mount state: malformed data")
+	if err := upgradeDecoding.Unmarshal(b[1:], &c); err != nil {
+		return upgradeState{}, errs.Wrap(errs.Corrupt, err, "decode mount state")
 	}
 	return c, nil
 }
 
-func (d *upgradeDecoder) time() hlc.Timestamp { return hlc.Timestamp(d.Uvarint()) }
-func (d *upgradeDecoder) name() string        { return d.String(maxSavedLen) }
-
-func (d *upgradeDecoder) inos() []ids.Ino {
-	return codec.List(d.Count(maxSavedLen), func() ids.Ino { return ids.Ino(d.Uvarint()) })
+// save returns the state for the next Server, apart from that of the connection. The mount must be quiescent.
+func (f *filesystem) save() *upgradeState {
+	c := &upgradeState{FS: f.fs.Save(), Pins: f.history.Pins.Save()}
+	f.handles.save(c)
+	f.nodes.save(c)
+	c.Cache = f.cache.Save() // last: saving a handle collects the results of appends, which can make it stale
+	return c
 }
 
-func (d *upgradeDecoder) node() (n savedNode) {
-	kind := d.Byte()
-	d.Require(kind <= byte(history.Anchor))
-	n.nodeKey = nodeKey{
-		kind: history.Kind(kind), ino: ids.Ino(d.Uvarint()), at: d.time(), parent: ids.Ino(d.Uvarint()), name: d.name(),
+func (t *handleTable) save(c *upgradeState) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	c.NextHandle = t.next
+	for fh, h := range t.all {
+		saved := savedHandle{Number: fh, Node: h.n.id, File: h.file.Save(), Internal: h.internal}
+		if h.isLiveFile() {
+			saved.Cached = new(h.cached.Save())
+		}
+		if d := h.dir; d != nil {
+			d.mu.Lock()
+			saved.Dir = &savedStream{Dots: d.dots, At: d.at, Next: d.next, Last: d.last, Marks: d.marks}
+			d.mu.Unlock()
+		}
+		c.Handles = append(c.Handles, saved)
+	}
+}
+
+func (t *nodeTable) save(c *upgradeState) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	c.NextNode = t.next
+	add := func(n *node, newest bool) {
+		saved := savedNode{
+			ID: n.id, Ino: n.ino, Lookups: n.lookups, Newest: newest, MinSize: n.cached.MinSize(), File: n.file().Save(),
+		}
+		if n.dentry != (kcache.Dentry{}) {
+			saved.Dentry = new(n.dentry)
+		}
+		if !n.live() {
+			saved.Past = &savedKey{Kind: n.kind, At: n.at, Parent: n.parent, Name: n.name}
+		}
+		if n.kind == history.Historical {
+			saved.Past.Tree = n.tree.Value()
+		}
+		c.Nodes = append(c.Nodes, saved)
+	}
+	for _, older := range t.older {
+		for _, n := range older {
+			add(n, false)
+		}
+	}
+	for _, n := range t.live {
+		add(n, true)
+	}
+	for _, n := range t.byKey {
+		add(n, true)
+	}
+}
+
+// restore is the inverse of save. It must be called before any other use of f.
+func (f *filesystem) restore(c *upgradeState) error {
+	f.fs.Restore(c.FS)
+	if id, ok := f.nodes.restore(c); !ok {
+		return errs.New(errs.Corrupt, "restore mount state: inconsistent node %d", id)
+	}
+	f.handles.next = c.NextHandle
+	for i := range c.Handles {
+		if err := f.restoreHandle(&c.Handles[i]); err != nil {
+			return err
+		}
+	}
+	f.history.Pins.Restore(c.Pins)
+	f.cache.Restore(c.Cache)
+	return nil
+}
+
+func (f *filesystem) restoreHandle(saved *savedHandle) (err error) {
+	n := f.nodes.byID(uint64(saved.Node))
+	if n == nil || saved.Number >= f.handles.next || f.handles.all[saved.Number] != nil ||
+		saved.Dir == nil && n.virtual() || saved.Cached != nil && (saved.Dir != nil || !n.live()) {
+		return errs.New(errs.Corrupt, "restore mount state: inconsistent handle %d", saved.Number)
+	}
+	h := &handle{n: n, internal: saved.Internal}
+	if h.file, err = f.fs.RestoreHandle(n.file(), saved.File); err != nil {
+		return err
+	}
+	if saved.Cached != nil {
+		h.cached.Handle = h.file
+		f.cache.RestoreHandle(&h.cached, &n.cached, *saved.Cached)
 	}
 	if n.kind == history.Historical {
-		n.tree = unique.Make(history.Tree{
-			LiveDir: ids.Ino(d.Uvarint()), Top: ids.Ino(d.Uvarint()), Route: d.name(), Snapshot: d.name(),
-		})
+		f.history.Pins.RestoreHandle(n.past(), &n.visits, saved.Dir != nil)
 	}
-	n.id, n.lookups = nodeID(d.Uvarint()), d.Uvarint()
-	n.dentry = dentry{d.Uvarint(), d.name()}
-	n.quota, n.size = d.Uvarint(), int64(d.Uvarint())
-	n.writeErrors = writeErrors{d.Uvarint(), errs.Kind(d.Uint32()), d.Uvarint()}
-	n.newest, n.wasLocked = d.Bool(), d.Bool()
-	return n
+	if d := saved.Dir; d != nil {
+		h.dir = f.newStream(n, saved.File.Flags, d.Dots)
+		h.dir.at, h.dir.next, h.dir.last, h.dir.marks = d.At, d.Next, d.Last, d.Marks
+		if len(d.Marks) == 0 {
+			h.dir.at = 0 // the directory has not been read yet
+		}
+	}
+	f.handles.all[saved.Number] = h
+	return nil
 }
 
-func (d *upgradeDecoder) handle() (h savedHandle) {
-	h.number, h.node, h.flags = d.Uvarint(), nodeID(d.Uvarint()), d.Uint32()
-	h.direct, h.appendOnly, h.maps = d.Bool(), d.Bool(), d.Bool()
-	h.failed, h.synced = errs.Kind(d.Uint32()), d.Uvarint()
-	run := d.Byte()
-	d.Require(run <= byte(runWrote))
-	h.run = runState(run)
-	h.locked = codec.List(d.Count(maxSavedLen), d.Uvarint)
-	if d.Bool() {
-		h.dir = &savedStream{dots: [2]uint64{d.Uvarint(), d.Uvarint()}, at: d.time(), next: d.Uvarint(), last: d.name()}
-		h.dir.marks = codec.List(d.Count(maxSavedLen), d.name)
+// key returns the identity of a saved node. ok is false if it is inconsistent.
+func (s *savedNode) key() (key nodeKey, ok bool) {
+	p := s.Past
+	if p == nil {
+		return nodeKey{ino: s.Ino}, s.Ino != 0
 	}
-	return h
+	key = nodeKey{kind: p.Kind, ino: s.Ino, at: p.At, parent: p.Parent, name: p.Name}
+	if p.Kind == history.Historical {
+		key.tree = unique.Make(p.Tree)
+		return key, p.At != 0
+	}
+	return key, p.Kind != history.Live && p.Kind <= history.Anchor
+}
+
+// restore rebuilds the table. If the state is inconsistent, it returns the offending node ID and
+// false.
+func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
+	t.next = max(c.NextNode, historicalBit)
+	delete(t.live, t.root)
+	delete(t.other, rootID)
+	for i := range c.Nodes {
+		saved := &c.Nodes[i]
+		key, ok := saved.key()
+		n, ino := newNode(key, saved.ID), saved.ID.liveIno()
+		if saved.ID == rootID {
+			ino = t.root
+		}
+		if !ok || t.byID(uint64(n.id)) != nil || n.live() && n.ino != ino ||
+			!n.live() && (n.id&historicalBit == 0 || n.id >= t.next) || (saved.Newest || !n.live()) && t.get(key) != nil {
+			return saved.ID, false
+		}
+		if n.lookups = saved.Lookups; saved.Dentry != nil {
+			n.dentry = *saved.Dentry
+		}
+		n.cached.RestoreMinSize(saved.MinSize)
+		n.file().Restore(saved.File)
+		switch {
+		case !n.live():
+			t.byKey[key], t.other[n.id] = n, n
+		case !saved.Newest:
+			t.retire(n)
+		default:
+			t.live[n.ino] = n
+			if n.id != nodeID(n.ino) {
+				t.other[n.id] = n
+			}
+		}
+	}
+	return rootID, t.byID(uint64(rootID)) != nil
 }

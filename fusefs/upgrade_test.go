@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -15,11 +16,13 @@ import (
 	"strings"
 	"testing"
 	"time"
-	"unique"
 
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/conn"
+	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -88,36 +91,60 @@ func TestLiveUpgrade(t *testing.T) {
 
 // sampleUpgradeState returns a state with every kind of entry.
 func sampleUpgradeState() upgradeState {
-	past := nodeKey{
-		kind: history.Historical, ino: 7, at: 5, parent: 2, name: "x",
-		tree: unique.Make(history.Tree{LiveDir: 1, Route: "x@t=s", Top: 7, Snapshot: "s"}),
+	past := &savedKey{
+		Kind: history.Historical, At: 5, Parent: 2, Name: "not UTF-8: \xff",
+		Tree: history.Tree{LiveDir: 1, Route: "x@t=s", Top: 7, Snapshot: "s"},
 	}
 	return upgradeState{
-		mount:     mountpoint.Mount{Path: "/m", Type: mountpoint.Type, Source: "s", ID: "9"},
-		handshake: initHandshake{[]byte{1}, []byte{2}},
-		requests:  [][]byte{{3, 4}}, nextNode: historicalBit + 2,
-		nodes: []savedNode{
-			{nodeKey: nodeKey{ino: 1}, id: 1, lookups: 1, newest: true},
-			{nodeKey: nodeKey{ino: 8}, id: 8, lookups: 1, dentry: dentry{1, "was"}},
-			{nodeKey: nodeKey{ino: 8}, id: 8 + 1<<inoBits, lookups: 2, dentry: dentry{1, "is"}, newest: true},
-			{nodeKey: nodeKey{ino: 9}, id: 9, newest: true, size: 100, quota: 3, wasLocked: true,
-				writeErrors: writeErrors{3, errs.NoSpace, 2}},
-			{nodeKey: past, id: historicalBit + 1, lookups: 1, newest: true},
+		Mount: mountpoint.Mount{Path: "/m", Type: mountpoint.Type, Source: "s", ID: "9"},
+		Conn:  conn.Saved{Handshake: conn.Handshake{Request: []byte{1}, Reply: []byte{2}}, Requests: [][]byte{{3, 4}}},
+		FS:    vfs.Saved{Tickets: 11, Released: []ids.Ino{12}},
+		Cache: kcache.Saved{
+			Stale: []ids.Ino{9}, Changed: []ids.Ino{8}, Names: []kcache.SavedName{{Name: kcache.Name{Dir: 1, Name: "is"}, Moved: true}},
 		},
-		released: []ids.Ino{12}, nextHandle: 5,
-		handles: []savedHandle{
-			{number: 1, node: 9, flags: unix.O_RDWR, maps: true, failed: errs.NoSpace, synced: 2, run: runWrote,
-				locked: []uint64{77}},
-			{number: 2, node: 8, dir: &savedStream{
-				dots: [2]uint64{8, 1}, at: 6, next: 1, last: "a", marks: []string{""},
-			}},
-			{number: 4, node: historicalBit + 1},
-		},
-		lockOwners: []savedLockOwner{{9, 77, 1}}, tickets: 11,
-		pins: history.SavedPins{Resolutions: []history.SavedResolution{{
+		Pins: history.SavedPins{Resolutions: []history.SavedResolution{{
 			Process: 4, Dir: 1, Name: "@t=-" + strings.Repeat("0", 4000) + "1s", Requested: 1, At: 2, Since: 3, Until: 4,
 		}}},
-		stale: []ids.Ino{9}, changed: []ids.Ino{8}, names: []savedName{{entryKey{1, "is"}, true}},
+		NextNode: historicalBit + 2,
+		Nodes: []savedNode{
+			{ID: 1, Ino: 1, Lookups: 1, Newest: true},
+			{ID: 8, Ino: 8, Lookups: 1, Dentry: &kcache.Dentry{Parent: 1, Name: "was"}},
+			{ID: 8 + 1<<inoBits, Ino: 8, Lookups: 2, Dentry: &kcache.Dentry{Parent: 1, Name: "is"}, Newest: true},
+			{ID: 9, Ino: 9, Newest: true, MinSize: 100,
+				File: &vfs.SavedFile{Quota: 3, WasLocked: true, Failures: 3, Reported: 2, LastError: errs.NoSpace}},
+			{ID: historicalBit + 1, Ino: 7, Past: past, Lookups: 1, Newest: true},
+		},
+		NextHandle: 5,
+		Handles: []savedHandle{
+			{Number: 1, Node: 9, Cached: &kcache.SavedHandle{Maps: true}, File: vfs.SavedHandle{
+				Flags: unix.O_RDWR, LockIno: 9, Failed: errs.NoSpace, ErrorsSeen: 2, Run: 2,
+				LockOwners: []uint64{77}, Latest: []uint64{77},
+			}},
+			{Number: 2, Node: 8, Dir: &savedStream{Dots: [2]uint64{8, 1}, At: 6, Next: 1, Last: "a", Marks: []string{""}}},
+			{Number: 4, Node: historicalBit + 1},
+		},
+	}
+}
+
+// U19: nothing is lost when the state is encoded, restored and saved again.
+func TestUpgradeStateRoundTrip(t *testing.T) {
+	want := sampleUpgradeState()
+	c, err := decodeUpgradeState(want.encode())
+	if err != nil || !reflect.DeepEqual(c, want) {
+		t.Fatalf("decoded %+v, %v", c, err)
+	}
+	f := newWire(t, cached).f
+	next := newUnmounted(t.Context(), f.cfg)
+	must(t, next.restore(&c))
+	got := next.save()
+	got.Mount, got.Conn = want.Mount, want.Conn
+	got.Pins.Pins = nil // they follow from the handles
+	slices.SortFunc(got.Handles, func(a, b savedHandle) int { return cmp.Compare(a.Number, b.Number) })
+	for _, nodes := range [][]savedNode{got.Nodes, want.Nodes} {
+		slices.SortFunc(nodes, func(a, b savedNode) int { return cmp.Compare(a.ID, b.ID) })
+	}
+	if !reflect.DeepEqual(*got, want) {
+		t.Errorf("saved %+v\nwant %+v", *got, want)
 	}
 }
 
@@ -140,33 +167,16 @@ func FuzzUpgradeState(f *testing.F) {
 		if again, err := decodeUpgradeState(c.encode()); err != nil || !reflect.DeepEqual(again, c) {
 			t.Fatalf("%+v, decoded again %+v, %v", c, again, err)
 		}
-		next := newFilesystem(t.Context(), Config{Store: store}.withDefaults())
+		next := newUnmounted(t.Context(), Config{Store: store}.withDefaults())
 		if next.restore(&c) != nil {
 			return
 		}
 		saved := next.save()
-		if len(saved.nodes) != len(c.nodes) || len(saved.handles) != len(c.handles) {
-			t.Fatalf("U19: restored %d nodes and %d handles, saved %d and %d", len(c.nodes), len(c.handles),
-				len(saved.nodes), len(saved.handles))
+		if len(saved.Nodes) != len(c.Nodes) || len(saved.Handles) != len(c.Handles) {
+			t.Fatalf("U19: restored %d nodes and %d handles, saved %d and %d", len(c.Nodes), len(c.Handles),
+				len(saved.Nodes), len(saved.Handles))
 		}
 	})
-}
-
-// U7, U19: fsync reports a write error from before the upgrade.
-func TestWriteErrorsSurviveUpgrade(t *testing.T) {
-	store := vfstest.NewStore()
-	t.Cleanup(store.Close)
-	next := newFilesystem(t.Context(), Config{Store: store}.withDefaults())
-	c := sampleUpgradeState()
-	if err := next.restore(&c); err != nil {
-		t.Fatal(err)
-	}
-	h := next.handles.all[1]
-	for _, want := range []errs.Kind{errs.NoSpace, errs.OK} {
-		if got := h.n.file().writes.takeSyncError(h); got != want {
-			t.Errorf("fsync error = %v, want %v", got, want)
-		}
-	}
 }
 
 // A new Server inherits the INIT negotiation, so the reply must not change. If this test fails,
@@ -177,8 +187,8 @@ func TestHandoverFormat(t *testing.T) {
 	for _, v := range []uint32{45, 1 << 20, math.MaxUint32, math.MaxUint32} {
 		all = binary.NativeEndian.AppendUint32(all, v)
 	}
-	_, reply := w.call(opInit, 0, append(all, make([]byte, 44)...))
-	const agreed = "2: 070000001c000000000010007ff45470800060000000100000000000000100001001000001000000000000000000000000000000000000000000000000000000"
+	_, reply := w.call(conn.OpInit, 0, append(all, make([]byte, 44)...))
+	const agreed = "3: 070000001c000000000010007ff45470800060000000100000000000000100001001000001000000000000000000000000000000000000000000000000000000"
 	if got := fmt.Sprintf("%d: %x", HandoverFormat, reply); got != agreed {
 		t.Errorf("U19: INIT reply = %q, want %q", got, agreed)
 	}

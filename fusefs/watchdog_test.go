@@ -15,7 +15,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/vfs/vfstest"
-	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
 	"dfs/tests/testenv"
@@ -104,24 +103,28 @@ func TestClientBlockedServer(t *testing.T) {
 	store, how := vfstest.NewStore(), os.Getenv("DFS_TEST_HOW")
 	s, err := Mount(Config{MountPoint: clientDir, Store: store, Watchdog: !strings.HasPrefix(how, "no ")})
 	must(t, err)
+	fd := 0
+	for link := ""; link != s.cfg.Device; link, _ = os.Readlink(fmt.Sprint("/proc/self/fd/", fd)) {
+		fd++
+	}
 	if how == "no abort file" {
-		watchdog.Watch(s.fd, mountpoint.Mount{}, slog.Default())
+		watchdog.Watch(fd, mountpoint.Mount{}, slog.Default())
 	}
 	f, err := os.Create(filepath.Join(clientDir, "f"))
 	must(t, err)
 	defer f.Close()
 	must(t, f.Truncate(1<<20))
-	ino := ids.Ino(cachedIno(t, f))
+	node := cachedIno(t, f)
 	store.Hold(true)
 	_, err = f.WriteAt([]byte("READ waits for this write"), 1<<19)
 	must(t, err)
 	must(t, unix.Fadvise(int(f.Fd()), 0, 1, unix.FADV_WILLNEED))
-	go s.invalidatePages(ino, 0)
+	go s.conn.InvalidatePages(node, 0, 0)
 	eventually(t, "the notification blocks", func() bool {
 		threads, _ := filepath.Glob("/proc/self/task/*/syscall")
 		return slices.ContainsFunc(threads, func(path string) bool {
 			call, _ := os.ReadFile(path)
-			return strings.HasPrefix(string(call), fmt.Sprintf("%d %#x ", unix.SYS_WRITE, s.fd))
+			return strings.HasPrefix(string(call), fmt.Sprintf("%d %#x ", unix.SYS_WRITE, fd))
 		})
 	})
 	fmt.Println("blocked")

@@ -2,7 +2,6 @@ package fusefs
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -14,11 +13,10 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/conn"
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -55,15 +53,14 @@ func isDone(done <-chan struct{}) bool {
 // U7: a write returns before it is delivered, but fstat and close on the same mount wait for it.
 func TestWritesArePipelined(t *testing.T) {
 	m := mount(t)
-	f, large := m.openFile(t, "f", os.O_RDWR), make([]byte, 2*maxCoalescedWrite)
+	f, large := m.openFile(t, "f", os.O_RDWR), make([]byte, largeWrite)
 	m.store.Hold(true)
 	for i := range 10 {
 		if _, err := f.WriteAt(large, int64(i*len(large))); err != nil {
 			t.Fatalf("U7: write with delivery paused: %v", err)
 		}
 	}
-	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
-	if got := n.file().writes.count.Load(); got != 10 {
+	if got := m.store.Undelivered(m.store.DataShard(ids.Ino(cachedIno(t, f)))); got != 10 {
 		t.Errorf("U7: %d writes are pending, want 10", got)
 	}
 	var size int64
@@ -135,29 +132,11 @@ func TestFsyncReportsWriteErrors(t *testing.T) {
 	wantErrno(t, "U7: fsync on a handle opened after the report", m.openFile(t, "f", os.O_RDWR).Sync(), 0)
 }
 
-// Page writeback does not fail because of an earlier write's error.
-func TestPageAfterLostWrite(t *testing.T) {
-	w := newWire(t)
-	fh := w.openNew("f")
-	w.store.FailWrites(errs.NoSpace)
-	w.writePages(fh)
-	eventually(t, "the write fails", w.f.handles.get(fh).n.file().writes.idle)
-	w.store.FailWrites(errs.OK)
-	if _, status := w.f.Write(nil, &fuse.WriteIn{
-		Fh: fh, Size: 4, WriteFlags: fuse.WRITE_CACHE,
-	}, []byte("page")); !status.Ok() {
-		t.Errorf("page writeback: %v", status)
-	}
-	if status := <-w.beginAsync(opFlush, fh, true); status != fuse.Status(syscall.ENOSPC) {
-		t.Errorf("U7: close: %v", status)
-	}
-}
-
 // awaitWrites waits until f has no pending writes.
 func (m *testMount) awaitWrites(t testing.TB, f *os.File) {
 	t.Helper()
 	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
-	eventually(t, "the writes are delivered", n.file().writes.idle)
+	eventually(t, "the writes are delivered", n.file().Idle)
 }
 
 func dup(t testing.TB, f *os.File) int {
@@ -170,15 +149,15 @@ func dup(t testing.TB, f *os.File) int {
 // U7: Config.MaxPending bounds the undelivered writes of a file.
 func TestPendingIsBounded(t *testing.T) {
 	m := mount(t, func(c *Config) { c.MaxPending = 4 })
-	f, large := m.openFile(t, "f", os.O_RDWR), make([]byte, 2*maxCoalescedWrite)
-	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
+	f, large := m.openFile(t, "f", os.O_RDWR), make([]byte, largeWrite)
+	shard := m.store.DataShard(ids.Ino(cachedIno(t, f)))
 	m.store.Hold(true)
 	done := inBackground(func() {
 		for i := range int64(8) {
 			_, _ = f.WriteAt(large, i*int64(len(large)))
 		}
 	})
-	eventually(t, "four writes are pending", func() bool { return n.file().writes.count.Load() == 4 })
+	eventually(t, "four writes are pending", func() bool { return m.store.Undelivered(shard) == 4 })
 	if isDone(done) {
 		t.Error("U7: writes beyond MaxPending did not block")
 	}
@@ -253,7 +232,7 @@ func TestAppends(t *testing.T) {
 }
 
 // An append arrives as one WRITE even if it crosses pages, so remote appends cannot split it. The
-// limit is one page less than maxIO, because an unaligned buffer spans an extra page.
+// limit is one page less than conn.MaxIO, because an unaligned buffer spans an extra page.
 func TestAppendIsOneRequest(t *testing.T) {
 	m := mount(t)
 	writes := func() uint64 { // count only WRITEs, since the runtime's signals cause INTERRUPTs
@@ -266,7 +245,7 @@ func TestAppendIsOneRequest(t *testing.T) {
 	}
 	for _, how := range []int{os.O_WRONLY, os.O_RDWR} {
 		f := m.openFile(t, "f", how|os.O_APPEND)
-		for _, size := range []int{100, 4096, 100_000, maxIO - os.Getpagesize()} {
+		for _, size := range []int{100, 4096, 100_000, conn.MaxIO - os.Getpagesize()} {
 			before := writes()
 			_, err := f.Write(make([]byte, 1+size)[1:])
 			must(t, err)
@@ -359,36 +338,6 @@ func TestKilledCallerCloses(t *testing.T) {
 	eventually(t, "the write is visible", func() bool { return read(t, filepath.Join(m.dir, "f")) == "x\n" })
 }
 
-// An interrupted context stays cancelled, as derived contexts require, even though the wait resumes
-// after a non-fatal signal.
-func TestInterruptedContextStaysCancelled(t *testing.T) {
-	w := newWire(t)
-	signal := make(chan struct{})
-	c := w.f.caller(signal, &fuse.InHeader{})
-	defer c.End()
-	close(signal)
-	tries := 0
-	err := vfs.WaitKillable(c, func(ctx context.Context) error {
-		tries++
-		return errs.Wrap(errs.Interrupted, ctx.Err(), "try %d", tries)
-	})
-	if tries != 2 || vfs.KindOf(err) != errs.Interrupted {
-		t.Errorf("%d tries, then %v", tries, err)
-	}
-	select {
-	case <-c.Done():
-	default:
-		t.Error("Done is no longer closed")
-	}
-	if c.Err() == nil {
-		t.Error("Err returned nil after cancellation")
-	}
-	err = vfs.WaitKillable(c, func(ctx context.Context) error { tries++; return ctx.Err() })
-	if tries != 3 || err != nil {
-		t.Errorf("%d tries, then %v: a signal counts once", tries, err)
-	}
-}
-
 // chown and unprivileged modifications clear the setuid and setgid bits. Writes by root do not.
 func TestPrivilegesAreKilled(t *testing.T) {
 	m := mount(t)
@@ -417,29 +366,4 @@ func TestPrivilegesAreKilled(t *testing.T) {
 	if got := stat(t, p).Mode & 0o7777; got != 0o4755 {
 		t.Errorf("root's write: mode %o", got)
 	}
-}
-
-// busyStore always reports operations in flight.
-type busyStore struct{ *vfstest.Store }
-
-func (busyStore) CanReadLatest(...ids.Subgroup) bool { return false }
-
-// U7: only the first unprivileged write waits to check for privileges to clear. Later ones are
-// pipelined.
-func TestPrivilegesAreCheckedOnce(t *testing.T) {
-	w := newWire(t)
-	w.proxy.Store = busyStore{w.store}
-	fh, data := w.openNew("f"), make([]byte, 2*maxCoalescedWrite)
-	write := func() {
-		if _, status := w.f.Write(nil, &fuse.WriteIn{
-			Fh: fh, Size: uint32(len(data)), WriteFlags: fuse.WRITE_KILL_SUIDGID,
-		}, data); status != 0 {
-			t.Error(status)
-		}
-	}
-	write()
-	w.store.Hold(true)
-	w.writePages(fh)
-	next := inBackground(write)
-	eventually(t, "the write returns with an earlier one pending (U7)", func() bool { return isDone(next) })
 }

@@ -1,7 +1,6 @@
 package fusefs
 
 import (
-	"bytes"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -9,22 +8,19 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/contents"
-	"dfs/internal/leaf/ids"
+	"dfs/fusefs/internal/kcache"
 )
 
 // U24: each way of writing pages back works, and none keeps a handle or the mount in use.
 func TestWriteback(t *testing.T) {
-	for name, change := range map[string]func(*writeback){
-		"sync_file_range": func(*writeback) {},
-		"fdatasync":       func(w *writeback) { w.needsFsync = true },
-		"invalidation": func(w *writeback) {
-			w.openRoot = func() (int, bool, error) { return -1, false, unix.EACCES }
-		},
+	for name, change := range map[string]func(kcache.Probe){
+		"sync_file_range": func(kcache.Probe) {},
+		"fdatasync":       kcache.Probe.WriteBackByFsync,
+		"invalidation":    kcache.Probe.WriteBackByInvalidation,
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := mount(t)
-			m.f.writeback.exclusively(func() { change(m.f.writeback) })
+			change(m.f.cache.Probe())
 			m.client(t, "^TestClientWriteback$")
 			if syncs := m.store.Syncs.Load(); syncs != 0 {
 				t.Errorf("writeback waited for the disks %d times", syncs)
@@ -57,33 +53,7 @@ func TestClientWriteback(t *testing.T) {
 	}
 	pages[pageSize] = 1
 	eventually(t, "a dirty page is written back", func() bool { return stored(pageSize) })
-	if _, err := os.Stat(fmt.Sprint(clientDir, "/", nodePrefix, cachedIno(t, f))); !os.IsNotExist(err) {
+	if _, err := os.Stat(fmt.Sprint(clientDir, "/@v=node-", cachedIno(t, f))); !os.IsNotExist(err) {
 		t.Errorf("another process can use the server's name for the file: %v", err)
-	}
-}
-
-// U25: twins (clean copies of cached pages) track writes and truncation, in bounded memory.
-func TestTwins(t *testing.T) {
-	const ino = ids.Ino(7)
-	var tw twins
-	h, size, page := &handle{n: &node{nodeKey: nodeKey{ino: ino}}}, int64(pageSize), make([]byte, pageSize)
-	tw.track(ino)
-	tw.set(ino, 0, bytes.Repeat([]byte("a"), pageSize+2))
-	tw.applyWrite(fileWrite{h: h, off: size - 1, data: []byte("xy")}, 0)
-	if !tw.get(ino, 0, page) || !bytes.HasSuffix(page, []byte("ax")) ||
-		!tw.get(ino, size, page) || !bytes.HasPrefix(page, []byte("ya\x00")) {
-		t.Error("a write across two pages is not in their twins")
-	}
-	tw.onApply(1, contents.Truncate{Ino: ino, Size: size + 1}.Encode())
-	if !tw.get(ino, 0, page) || tw.get(ino, size, page) {
-		t.Error("truncation must drop exactly the twin of the second page")
-	}
-	tw.set(ino, size, make([]byte, maxTwinBytes))
-	if tw.get(ino, 0, page) || tw.lru.Len()*pageSize != maxTwinBytes {
-		t.Error("the oldest twin was not evicted")
-	}
-	tw.untrack(ino)
-	if tw.lru.Len() != 0 {
-		t.Error("twins outlive their file")
 	}
 }

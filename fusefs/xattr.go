@@ -2,11 +2,13 @@ package fusefs
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"strings"
 	"syscall"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
@@ -27,8 +29,10 @@ func (f *filesystem) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, attr 
 	if in.SetXAttrFlags&fuse.SETXATTR_ACL_KILL_SGID != 0 {
 		flags |= namespace.XattrKillSetgid
 	}
-	return f.toStatus("setxattr", f.changeInode(cancel, &in.InHeader, func(ino ids.Ino) []byte {
-		return namespace.SetXattr{Ino: ino, Name: attr, Value: data[:in.Size], Flags: flags}.Encode()
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.End()
+	return f.sendStatus("setxattr", ctx, &in.InHeader, f.changeInode(ctx, in.NodeId, func(ino ids.Ino) namespace.Op {
+		return namespace.SetXattr{Ino: ino, Name: attr, Value: data[:in.Size], Flags: flags}
 	}))
 }
 
@@ -47,16 +51,21 @@ func (f *filesystem) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr 
 	if !knownXattr(attr) {
 		return f.toStatus("removexattr", errs.NotSupported)
 	}
-	if f.pages.revalidator.of(h.Pid) != nil { // its chown(2) must not remove the file's capabilities
+	if f.cache.Revalidates(h.Pid) { // its chown(2) must not remove the file's capabilities
 		return fuse.OK
 	}
-	err := f.changeInode(cancel, h, func(ino ids.Ino) []byte {
-		return namespace.RemoveXattr{Ino: ino, Name: attr}.Encode()
-	})
-	if (attr == vfs.ACLAccess || attr == vfs.ACLDefault) && errs.KindOf(err) == errs.NoAttribute {
-		return fuse.OK // as on other filesystems, removing a missing ACL succeeds
-	}
-	return f.toStatus("removexattr", err)
+	ctx := f.caller(cancel, h)
+	defer ctx.End()
+	p := f.changeInode(ctx, h.NodeId, func(ino ids.Ino) namespace.Op { return namespace.RemoveXattr{Ino: ino, Name: attr} })
+	return answer[none, none]{
+		what: "removexattr",
+		fill: func(_ context.Context, _ none, err error, _ *none) error {
+			if (attr == vfs.ACLAccess || attr == vfs.ACLDefault) && errs.KindOf(err) == errs.NoAttribute {
+				return nil // as on other filesystems, removing a missing ACL succeeds
+			}
+			return err
+		},
+	}.send(f, ctx, h, p, nil)
 }
 
 // GetXAttr is getxattr(2).
@@ -70,6 +79,7 @@ func (f *filesystem) GetXAttr(
 	if !knownXattr(attr) {
 		return 0, f.toStatus("getxattr", errs.NotSupported)
 	}
+	// @history shows its directory's access ACL, because the mode bits alone would grant too much.
 	if n.virtual() && attr != vfs.ACLAccess || n.past().IsSnapshotDir() && attr == vfs.ACLAccess {
 		return 0, f.toStatus("getxattr", errs.NoAttribute)
 	}
@@ -80,12 +90,12 @@ func (f *filesystem) GetXAttr(
 			return 0, f.toStatus("getxattr", err)
 		}
 	}
-	r, err := f.reads.forTraversal(ctx, n)
+	r, err := f.forTraversal(ctx, n)
 	if err != nil {
 		return 0, f.toStatus("getxattr", err)
 	}
 	value, err := f.readXattr(ctx, r, n, attr)
-	if err = f.history.CheckRetained(ctx, n.past(), staleIfMissing(n, err)); err != nil {
+	if err = f.history.CheckRetained(ctx, n.past(), n.file().StaleIfMissing(err)); err != nil {
 		return 0, f.toStatus("getxattr", err)
 	}
 	return copyXattr(dest, string(value))
@@ -114,20 +124,22 @@ func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []
 	}
 	ctx := f.caller(cancel, h)
 	defer ctx.End()
-	r, err := f.reads.namespace(ctx, n)
+	r, err := f.namespaceOf(ctx, n)
 	if err != nil {
 		return 0, f.toStatus("listxattr", err)
 	}
 	names, err := vfs.FetchNames(ctx, f.store, func() ([]string, error) { return namespace.ListXattr(r, n.ino) })
-	if err = f.history.CheckRetained(ctx, n.past(), staleIfMissing(n, err)); err != nil {
+	if err = f.history.CheckRetained(ctx, n.past(), n.file().StaleIfMissing(err)); err != nil {
 		return 0, f.toStatus("listxattr", err)
 	}
 	if n.past().IsSnapshotDir() {
 		names = slices.DeleteFunc(names, func(name string) bool { return name == vfs.ACLAccess })
 	}
 	isTrusted := func(name string) bool { return strings.HasPrefix(name, "trusted.") }
-	if slices.ContainsFunc(names, isTrusted) && !hasCapSysAdmin(h.Pid) {
-		names = slices.DeleteFunc(names, isTrusted) // unreadable, so tools that copy attributes would fail
+	if slices.ContainsFunc(names, isTrusted) {
+		if creds := ctx.Credentials(); !creds.Capable(unix.CAP_SYS_ADMIN) {
+			names = slices.DeleteFunc(names, isTrusted) // unreadable, so tools that copy attributes would fail
+		}
 	}
 	var list strings.Builder
 	for _, name := range names {

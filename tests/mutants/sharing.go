@@ -16,6 +16,6 @@ var sharing = []mutant{
 		"internal/fs/guard/data_ops.go", "if from.Checked != 0 {", "if false {"),
 	one("a restore gives a user the privileges of another", "./fusefs TestRestoreAsUser", "fusefs/restore_access.go",
 		"!it.old.IsDir() && !untouched &&", "untouched &&"),
-	one("a restore leaves old pages in the kernel's cache", "./fusefs TestRestore$", "fusefs/restore_run.go",
-		"f.onRemoteDataOp(sub, f.store.Self(), at, op)", "_ = at"),
+	one("a restore leaves old pages in the kernel's cache", "./fusefs TestRestore$", "internal/fs/vfs/events.go",
+		"fs.kernel.Bypassed(sub, at, op)", "_ = at"),
 }

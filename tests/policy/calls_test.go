@@ -94,13 +94,13 @@ func TestOnlyCommandsExit(t *testing.T) {
 // restrictedImports maps each low-level package to the packages that may import it.
 var restrictedImports = map[string][]string{
 	"unsafe": {
-		"internal/fabric", "internal/fabric/tcp", "internal/fabric/verbs", "nvm", "sst", "fusefs", "internal/linux/sched",
-		"internal/linux/watchdog", "internal/api/mountcall",
+		"internal/fabric", "internal/fabric/tcp", "internal/fabric/verbs", "nvm", "sst", "fusefs/internal/conn",
+		"internal/linux/sched", "internal/linux/watchdog", "internal/api/mountcall",
 	},
 	"syscall": {
 		"internal/fabric/tcp", "internal/fabric/verbs", "nvm", "fusefs", "internal/node", "internal/cli/devcluster",
 		"internal/api/control", "cmd/dfs", "internal/linux/sched", "internal/linux/watchdog", "internal/api/clientlink",
-		"internal/node/membership", "internal/streams/socket",
+		"internal/node/membership", "internal/streams/socket", "fusefs/internal/conn",
 	},
 }
 

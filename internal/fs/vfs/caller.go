@@ -24,15 +24,19 @@ type Caller struct {
 	// Impatient is set while other callers would have to wait for this one; see fetch.
 	Impatient bool
 
-	interruptible atomic.Bool // see SetInterruptible
-	interrupted   atomic.Bool // a wait has been interrupted, so all later ones fail
+	waits         atomic.Bool   // WillWait has been called
+	author        atomic.Uint64 // 1 + the user ID that Author has found
+	interruptible atomic.Bool   // see SetInterruptible
+	interrupted   atomic.Bool   // a wait has been interrupted, so all later ones fail
 }
 
 // Origin says where a request comes from.
 type Origin struct {
 	Request uint64 // the kernel's request ID
 	Thread  uint32 // 0 if the mount cannot see the thread
-	UID     uint32 // ids.UnknownUID if the kernel has not sent it
+	// UID and GID are the filesystem IDs. Kernels that support idmapped mounts send them only with
+	// requests that create an inode. Otherwise they are ids.UnknownUID.
+	UID, GID uint32
 }
 
 // Threads describes the threads behind requests. Thread 0 stands for one that cannot be seen.
@@ -51,6 +55,9 @@ type Threads interface {
 type Callers struct {
 	Store   Store
 	Threads Threads
+	// WillWait, if set, is called before a request first waits for anything but the local disk. Until
+	// then, the goroutine that has read the request can serve it without delaying others.
+	WillWait func(request uint64)
 }
 
 // New returns the context of a request. signal must be closed on the first signal to the calling
@@ -63,9 +70,39 @@ func (cs *Callers) New(mount context.Context, signal <-chan struct{}, o Origin) 
 func (c *Caller) Author() ids.Author {
 	a := ids.Author{Node: c.from.Store.Self(), UID: c.UID}
 	if a.UID == ids.UnknownUID {
-		a.UID = c.from.Threads.UID(c.Thread)
+		if c.author.Load() == 0 {
+			c.author.Store(1 + uint64(c.from.Threads.UID(c.Thread)))
+		}
+		a.UID = uint32(c.author.Load() - 1)
 	}
 	return a
+}
+
+// Owner returns the caller's filesystem user and group IDs. Both are ids.UnknownUID if it cannot be
+// identified.
+func (c *Caller) Owner() (uid, gid uint32) {
+	if c.UID != ids.UnknownUID {
+		return c.UID, c.GID
+	}
+	creds := c.Credentials()
+	if !creds.Identified {
+		return ids.UnknownUID, ids.UnknownUID
+	}
+	return creds.UID, creds.Groups[len(creds.Groups)-1]
+}
+
+// WillWait announces that the request of ctx, if it is a Caller, is about to block; see Callers.WillWait.
+// WaitKillable does so by itself.
+func WillWait(ctx context.Context) {
+	if c, ok := ctx.(*Caller); ok && !c.waits.Swap(true) && c.from.WillWait != nil {
+		c.from.WillWait(c.Request)
+	}
+}
+
+// hasWaited reports whether WillWait would have no effect.
+func hasWaited(ctx context.Context) bool {
+	c, ok := ctx.(*Caller)
+	return !ok || c.waits.Load()
 }
 
 // Credentials reads the caller's credentials, which takes several system calls.
@@ -116,6 +153,12 @@ func (c *Caller) Value(key any) any {
 // call, it calls do again with a killContext. Waiting for the first signal is free, whereas a
 // killContext has to poll the caller's thread.
 func WaitKillable(ctx context.Context, do func(context.Context) error) error {
+	WillWait(ctx)
+	return killable(ctx, do)
+}
+
+// killable is WaitKillable for a call that is not expected to block.
+func killable(ctx context.Context, do func(context.Context) error) error {
 	c, ok := ctx.(*Caller)
 	if !ok {
 		return do(ctx)
@@ -157,7 +200,10 @@ func WatchCaller(ctx context.Context, givesUp func() bool, stop func()) {
 
 // Await is a killable call.Wait.
 func Await(ctx context.Context, call Call) (res Result, err error) {
-	err = WaitKillable(ctx, func(ctx context.Context) error { res, err = call.Wait(ctx); return err })
+	if !call.Ready() {
+		WillWait(ctx)
+	}
+	err = killable(ctx, func(ctx context.Context) error { res, err = call.Wait(ctx); return err })
 	return res, err
 }
 

@@ -36,7 +36,10 @@ func NewStateReader(store Store, root ids.Ino, rootTimeout time.Duration) *State
 // Latest returns a subgroup's current state (a linearizable read).
 func (sr *StateReader) Latest(ctx context.Context, sub ids.Subgroup) (r index.Reader, err error) {
 	NoteRead(ctx, sub)
-	err = WaitKillable(ctx, func(ctx context.Context) error { r, err = sr.store.ReadLatest(ctx, sub); return err })
+	if !hasWaited(ctx) && !sr.store.CanReadLatest(sub) {
+		WillWait(ctx)
+	}
+	err = killable(ctx, func(ctx context.Context) error { r, err = sr.store.ReadLatest(ctx, sub); return err })
 	if err == nil && sub == ids.Namespace {
 		sr.MarkAvailable()
 	}
@@ -217,7 +220,7 @@ func (sr *StateReader) MarkAvailable() {
 func (sr *StateReader) ReadFile(
 	ctx context.Context, r index.Reader, ino ids.Ino, off int64, buf []byte,
 ) (length int, err error) {
-	err = WaitKillable(ctx, func(ctx context.Context) error {
+	err = killable(ctx, func(ctx context.Context) error {
 		length, err = sr.store.ReadFile(ctx, r, ino, off, buf)
 		return err
 	})

@@ -62,7 +62,7 @@ func (Mounter) Cover(c config.Config) error {
 
 // Hold implements mount.Mounter.
 func (m Mounter) Hold(c config.Config, from mount.Handover) (mount.Held, error) {
-	h := &held{mounter: m, handover: fusefs.Handover{Connection: from.Connection, State: from.State, Suspended: true}}
+	h := &held{mounter: m, handover: fusefs.Handover{Connection: from.Connection, State: from.State}}
 	if err := h.handover.Hold(time.Duration(c.Soft)); err != nil {
 		h.Abort()
 		return nil, err

@@ -1,0 +1,230 @@
+package fusefs
+
+import (
+	"context"
+	"math"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/history"
+	"dfs/internal/fs/vfs"
+	"dfs/namespace"
+)
+
+// GetAttr is stat(2).
+func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
+	n, err := f.node(in.NodeId)
+	if err != nil {
+		return f.toStatus("getattr", err)
+	}
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.End()
+	ctx.Impatient = f.cache.WritesBack(in.Pid) || f.cache.Revalidates(in.Pid)
+	before := f.fs.Epochs.Current()
+	open := in.Flags()&fuse.FUSE_GETATTR_FH != 0 // sent before a read or a seek to the end
+	a, err := f.attr(ctx, n, &out.Attr)
+	// The kernel would take any read beyond LostSize for the end of a file that was open before its loss.
+	if err == nil && open && a.Lost {
+		err = contents.ErrLost
+	}
+	if err != nil {
+		return f.toStatus("getattr", err)
+	}
+	if !n.live() {
+		valid, err := f.authorizeStat(ctx, n, &out.Attr)
+		out.SetTimeout(valid)
+		return f.toStatus("getattr", err)
+	}
+	out.SetTimeout(f.cache.AttrTTL(&n.cached, &a, open, before))
+	if open {
+		if h := f.handles.get(in.Fh()); h != nil && f.fs.RecordFileRead(h.file, &a) {
+			out.SetTimeout(0)
+		}
+	}
+	return fuse.OK
+}
+
+// Statx is statx(2). The kernel sends it only if the caller wants the birth time, and GETATTR
+// otherwise.
+func (f *filesystem) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.StatxOut) fuse.Status {
+	n, err := f.node(in.NodeId)
+	if err != nil {
+		return f.toStatus("statx", err)
+	}
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.End()
+	var a fuse.Attr
+	inode, err := f.attr(ctx, n, &a)
+	if err != nil {
+		return f.toStatus("statx", err)
+	}
+	if !n.live() {
+		valid, err := f.authorizeStat(ctx, n, &a)
+		if err != nil {
+			return f.toStatus("statx", err)
+		}
+		out.SetTimeout(valid)
+	}
+	fillStatx(&a, &out.Statx)
+	if inode.Btime != 0 {
+		out.Mask |= unix.STATX_BTIME
+		out.Btime.Sec, out.Btime.Nsec = splitTime(inode.Btime)
+	}
+	return fuse.OK
+}
+
+// fillStatx converts attributes to the form of statx(2).
+func fillStatx(a *fuse.Attr, out *fuse.Statx) {
+	out.Mask = unix.STATX_BASIC_STATS
+	out.Ino, out.Size, out.Blocks, out.Blksize = a.Ino, a.Size, a.Blocks, a.Blksize
+	out.Mode, out.Nlink, out.Uid, out.Gid = uint16(a.Mode), a.Nlink, a.Uid, a.Gid
+	out.RdevMajor, out.RdevMinor = unix.Major(uint64(a.Rdev)), unix.Minor(uint64(a.Rdev))
+	out.Atime = fuse.SxTime{Sec: a.Atime, Nsec: a.Atimensec}
+	out.Mtime = fuse.SxTime{Sec: a.Mtime, Nsec: a.Mtimensec}
+	out.Ctime = fuse.SxTime{Sec: a.Ctime, Nsec: a.Ctimensec}
+}
+
+// attr reads the attributes of any kind of node, and fills out with them. Those of a virtual node are only
+// in out. After vfs.ErrGroupDown, the result has the inode.
+func (f *filesystem) attr(ctx *vfs.Caller, n *node, out *fuse.Attr) (a vfs.Attr, err error) {
+	if n.virtual() {
+		return a, f.virtualAttr(ctx, n, out)
+	}
+	changes := f.fs.NameChanges()
+	r, err := f.forTraversal(ctx, n)
+	if err != nil {
+		return a, err
+	}
+	if f.sharesWalkReads() {
+		f.walks.record(ctx.Thread, n, r, changes)
+	}
+	inode, err := f.reads.Stat(ctx, r, n.ino)
+	if err != nil {
+		return a, f.history.CheckRetained(ctx, n.past(), n.file().StaleIfMissing(err))
+	}
+	f.history.ApplySnapshotAttr(n.past(), &inode)
+	if a, err = f.cache.Attr(ctx, &n.cached, &inode, true); err != nil {
+		a.Inode = inode
+	} else {
+		f.fillAttr(n, &a, out)
+	}
+	return a, f.history.CheckRetained(ctx, n.past(), err)
+}
+
+// LostSize is the st_size of a file whose contents were lost with their last replica. Its st_blocks
+// is 0.
+const LostSize = contents.LostSize
+
+// fillAttr converts attributes to the form of a reply.
+func (f *filesystem) fillAttr(n *node, a *vfs.Attr, out *fuse.Attr) {
+	*out = fuse.Attr{
+		Ino: uint64(n.ino), Mode: a.Mode, Nlink: a.Nlink, Owner: fuse.Owner{Uid: a.UID, Gid: a.GID},
+		Rdev: a.Rdev, Blksize: blockSize,
+	}
+	if n.kind == history.Historical {
+		out.Ino = f.history.InoOf(n.past())
+	}
+	switch a.Type() {
+	case namespace.Regular:
+		out.Size, out.Blocks = uint64(a.Size), uint64(a.Bytes+511)/512
+	case namespace.Symlink:
+		out.Size = uint64(len(a.Target))
+	case namespace.Directory:
+		out.Size, out.Blocks = directorySize, directorySize/512
+	}
+	out.Atime, out.Atimensec = splitTime(a.Atime)
+	out.Mtime, out.Mtimensec = splitTime(a.Mtime)
+	out.Ctime, out.Ctimensec = splitTime(a.Ctime)
+}
+
+// blockSize is st_blksize, the preferred I/O size.
+const blockSize = 128 << 10
+
+// directorySize is the nominal st_size of directories.
+const directorySize = 4096
+
+// splitTime converts Unix nanoseconds, which may be negative, to seconds and nanoseconds.
+func splitTime(t int64) (sec uint64, nsec uint32) {
+	s, ns := t/1e9, t%1e9
+	if ns < 0 {
+		s, ns = s-1, ns+1e9
+	}
+	return uint64(s), uint32(ns)
+}
+
+// joinTime is the inverse of splitTime. It clamps times to the range of int64.
+func joinTime(sec uint64, nsec uint32) int64 {
+	const maxSec = math.MaxInt64/int64(1e9) - 1
+	return max(-maxSec, min(int64(sec), maxSec))*1e9 + int64(min(nsec, 1e9-1))
+}
+
+// SetAttr is chmod, chown, truncate and utimensat.
+func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.End()
+	if f.cache.Revalidates(in.Pid) {
+		return f.toStatus("setattr", f.revalidateSize(ctx, in.NodeId, &out.Attr))
+	}
+	n, err := f.mutableNode(in.NodeId)
+	if err != nil {
+		return f.toStatus("setattr", err)
+	}
+	change := f.attrChange(in)
+	p := f.fs.SetAttr(ctx, n.file(), change)
+	if change.SetSize {
+		n.cached.LowerSize(max(change.Size, 0))
+	}
+	return answer[vfs.Attr, fuse.AttrOut]{
+		what: "setattr",
+		fill: func(_ context.Context, a vfs.Attr, err error, out *fuse.AttrOut) error {
+			if err == nil {
+				n.cached.LowerSize(a.Size) // the kernel always accepts the size in this reply
+				f.fillAttr(n, &a, &out.Attr)
+			}
+			return err
+		},
+	}.send(f, ctx, &in.InHeader, p, out)
+}
+
+// attrChange converts a SETATTR request.
+func (f *filesystem) attrChange(in *fuse.SetAttrIn) vfs.AttrChange {
+	has := func(bit uint32) bool { return in.Valid&bit != 0 }
+	time := func(given, now uint32, sec uint64, nsec uint32) contents.Time {
+		switch {
+		case has(now):
+			return contents.Time{Kind: contents.TimeNow}
+		case has(given):
+			return contents.Time{Kind: contents.TimeAt, At: joinTime(sec, nsec)}
+		}
+		return contents.Time{}
+	}
+	c := vfs.AttrChange{
+		SetMode: has(fuse.FATTR_MODE), SetUID: has(fuse.FATTR_UID), SetGID: has(fuse.FATTR_GID), SetSize: has(fuse.FATTR_SIZE),
+		Mode: in.Mode, UID: in.Uid, GID: in.Gid, Size: int64(in.Size),
+		Atime: time(fuse.FATTR_ATIME, fuse.FATTR_ATIME_NOW, in.Atime, in.Atimensec),
+		Mtime: time(fuse.FATTR_MTIME, fuse.FATTR_MTIME_NOW, in.Mtime, in.Mtimensec),
+
+		KillPrivileges: has(fuse.FATTR_KILL_SUIDGID),
+	}
+	if fh, ok := in.GetFh(); ok {
+		if h := f.handles.file(fh); h != nil && uint64(h.n.id) == in.NodeId {
+			c.Handle = h.file
+		}
+	}
+	return c
+}
+
+// revalidateSize serves the SETATTR by which kcache tells the kernel a file's size. It changes nothing.
+func (f *filesystem) revalidateSize(ctx *vfs.Caller, id uint64, out *fuse.Attr) error {
+	n, err := f.node(id)
+	if err == nil {
+		err = f.cache.BeginRevalidation(ctx)
+	}
+	if err == nil {
+		ctx.Impatient = true // the kernel holds the inode's lock, which an unlink needs too
+		_, err = f.attr(ctx, n, out)
+	}
+	return err
+}

@@ -1,0 +1,139 @@
+package conn
+
+import (
+	"log/slog"
+	"os"
+	"slices"
+	"unsafe"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/linux/sched"
+)
+
+// A Handler serves the requests of a connection. The methods of fuse.RawFileSystem run on the goroutine
+// that has read the request, so they must call Conn.Detach before they wait for anything but the local
+// disk. They may return StatusPostponed, and StatusLater after Conn.ReplyLater. The other methods must not
+// block.
+type Handler interface {
+	fuse.RawFileSystem
+
+	// OnInit is called with what INIT has negotiated, before any other request.
+	OnInit(in *fuse.InitIn, out *fuse.InitOut)
+	// OnRequest is called before each request is served.
+	OnRequest(h Header)
+	// OnAppendReceived is called as soon as a WRITE has been read for which IsAppend holds; see ReadBarrier.
+	OnAppendReceived(fh, offset uint64)
+	// Watch returns nil unless the connection must be able to answer a request in place of its handler.
+	Watch(h Header, request []byte) *Watch
+	// Publish sends the operations that pending replies wait for.
+	Publish()
+	// HasOutage reports whether requests may be waiting for a group that is down.
+	HasOutage() bool
+}
+
+// A Watch looks after a request whose handler may wait without noticing that it should give up.
+type Watch struct {
+	// Overdue fails once the request should no longer wait.
+	Overdue func() fuse.Status
+	// End is called after the handler. discarded is the body of a successful reply that was not sent.
+	End func(discarded []byte)
+}
+
+// Config configures a Conn.
+type Config struct {
+	// Options are the settings that go-fuse negotiates in INIT.
+	Options *fuse.MountOptions
+	// StoreErr, if set, makes every request fail with EIO once it returns an error. It must not block.
+	StoreErr func() error
+	// Logger receives warnings.
+	Logger *slog.Logger
+}
+
+// Handshake is the raw INIT request and its reply.
+type Handshake struct{ Request, Reply []byte }
+
+// New returns a Conn that owns the descriptor fd, unless it fails. Call Start or Restore next.
+func New(fd int, cfg Config) (*Conn, error) {
+	unreadable, err := unix.Mmap(-1, 0, os.Getpagesize(), unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
+	if err != nil {
+		return nil, errs.Wrap(errs.IO, err, "reserve a page")
+	}
+	c := &Conn{
+		fd: fd, cfg: cfg, unreadable: unreadable, detachedReqs: map[uint64]bool{},
+		async: asyncReplies{pending: map[uint64]*asyncReply{}}, ready: make(chan struct{}),
+		done: make(chan struct{}), offer: make(chan *readerSlot, maxIdle), wakeMonitor: make(chan struct{}, 1),
+	}
+	c.large.New = func() any { b := make([]byte, MaxIO+headRoom); return &b }
+	c.small.New = func() any { b := make([]byte, maxInlineReply); return &b }
+	return c, nil
+}
+
+// Start starts serving a new connection. There is a single reader until INIT, which must be answered
+// first.
+func (c *Conn) Start(h Handler) {
+	c.attach(h)
+	c.prepare()
+	c.serving.Add(1)
+	go c.serve(c.acquireSlotLocked())
+}
+
+func (c *Conn) attach(h Handler) { c.handler, c.protocol = h, fuse.NewProtocolServer(h, c.cfg.Options) }
+
+// prepare creates the reader slots.
+func (c *Conn) prepare() {
+	c.releaseThreads = sched.Reserve(numReaders())
+	for range numReaders() {
+		c.slots = append(c.slots, &readerSlot{buf: c.large.Get().(*[]byte)})
+	}
+	c.vacant = slices.Clone(c.slots)
+	go c.monitorStalls()
+}
+
+// onInit records the handshake, and tells the handler of it.
+func (c *Conn) onInit(g Handshake) {
+	c.handshake = g
+	var in fuse.InitIn
+	var out fuse.InitOut
+	copy(BytesOf(&in), g.Request)
+	copy(BytesOf(&out), g.Reply[min(outHeaderSize, len(g.Reply)):])
+	c.handler.OnInit(&in, &out)
+}
+
+// Ready returns a channel that is closed after INIT, or if the connection ends first.
+func (c *Conn) Ready() <-chan struct{} { return c.ready }
+
+// Done returns a channel that is closed when the connection has ended or was handed over.
+func (c *Conn) Done() <-chan struct{} { return c.done }
+
+// Err returns why the connection has ended, after Done. It is nil after an unmount or a handover.
+func (c *Conn) Err() error { return c.err }
+
+// Close closes the descriptor. Call it after Drain, or if the Conn has never served.
+func (c *Conn) Close() {
+	unix.Close(c.fd)
+	_ = unix.Munmap(c.unreadable)
+}
+
+// IsAppend reports whether a write goes to the end of the file. Page writeback never does, even with
+// O_APPEND.
+func IsAppend(in *fuse.WriteIn) bool {
+	return in.Flags&unix.O_APPEND != 0 && in.WriteFlags&fuse.WRITE_CACHE == 0
+}
+
+// onReceived tells the handler of a request that has just been read, if it is an append.
+func (c *Conn) onReceived(request []byte) {
+	h, ok := parseHeader(request)
+	if !ok || h.Opcode != OpWrite {
+		return
+	}
+	var in fuse.WriteIn
+	if n := copy(BytesOf(&in), request); n == len(BytesOf(&in)) && IsAppend(&in) && len(request)-n >= int(in.Size) {
+		c.handler.OnAppendReceived(in.Fh, in.Offset)
+	}
+}
+
+// BytesOf returns the memory of *v. T must be a FUSE protocol struct without pointers.
+func BytesOf[T any](v *T) []byte { return unsafe.Slice((*byte)(unsafe.Pointer(v)), unsafe.Sizeof(*v)) }

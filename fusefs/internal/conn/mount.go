@@ -1,0 +1,242 @@
+package conn
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/mountpoint"
+)
+
+// MaxIO is the largest READ or WRITE in bytes. It equals the kernel's default limit of 256 pages.
+const MaxIO = 1 << 20
+
+// subtype is the part of the filesystem type after "fuse.".
+var subtype = strings.TrimPrefix(mountpoint.Type, "fuse.")
+
+// readAheadKB makes buffered sequential reads arrive in units of MaxIO. The kernel's default is
+// 128.
+const readAheadKB = 1024
+
+// MountOptions says where and how to mount. The fields are those of fusefs.Config.
+type MountOptions struct {
+	MountPoint, Source, Device                       string
+	AllowOther, ReadOnly, Suid, Dev, NoExec, NoAtime bool
+}
+
+// Mount mounts the filesystem and returns the descriptor of the FUSE connection.
+func Mount(cfg *MountOptions) (int, error) {
+	if err := mountpoint.CheckFUSE(cfg.Device); err != nil {
+		return -1, err
+	}
+	if err := mountpoint.Check(cfg.MountPoint, cfg.Source); err != nil {
+		return -1, err
+	}
+	if os.Geteuid() != 0 {
+		return fusermount(cfg)
+	}
+	return directMount(cfg)
+}
+
+// directMount mounts with system calls, which requires root.
+func directMount(cfg *MountOptions) (int, error) {
+	fd, err := unix.Open(cfg.Device, unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return -1, errs.Wrap(errs.Unavailable, err, "open %s", cfg.Device)
+	}
+	tree, err := newTree(cfg, fd)
+	if err == nil {
+		err = mountpoint.Attach(tree, cfg.MountPoint, cfg.Source)
+		unix.Close(tree)
+	}
+	if err != nil {
+		unix.Close(fd)
+		return -1, mountError(cfg, err)
+	}
+	return fd, nil
+}
+
+// newTree creates the filesystem for the connection fd and returns a detached mount of it; see
+// fsmount(2).
+func newTree(cfg *MountOptions, fd int) (int, error) {
+	fs, err := unix.Fsopen("fuse", unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return -1, err
+	}
+	defer unix.Close(fs)
+	for _, option := range [][2]string{
+		{"source", cfg.Source},
+		{"subtype", subtype},
+		{"fd", strconv.Itoa(fd)},
+		{"rootmode", strconv.FormatInt(unix.S_IFDIR, 8)},
+		{"user_id", strconv.Itoa(os.Geteuid())},
+		{"group_id", strconv.Itoa(os.Getegid())},
+		{"max_read", strconv.Itoa(MaxIO)},
+	} {
+		if err := unix.FsconfigSetString(fs, option[0], option[1]); err != nil {
+			return -1, err
+		}
+	}
+	flags := []string{"default_permissions"}
+	if cfg.AllowOther {
+		flags = append(flags, "allow_other")
+	}
+	if cfg.ReadOnly {
+		flags = append(flags, "ro")
+	}
+	for _, flag := range flags {
+		if err := unix.FsconfigSetFlag(fs, flag); err != nil {
+			return -1, err
+		}
+	}
+	if err := unix.FsconfigCreate(fs); err != nil {
+		return -1, err
+	}
+	attributes := unix.MOUNT_ATTR_NODEV | unix.MOUNT_ATTR_NOSUID
+	if cfg.Dev {
+		attributes &^= unix.MOUNT_ATTR_NODEV
+	}
+	if cfg.Suid {
+		attributes &^= unix.MOUNT_ATTR_NOSUID
+	}
+	if cfg.NoExec {
+		attributes |= unix.MOUNT_ATTR_NOEXEC
+	}
+	if cfg.NoAtime {
+		attributes |= unix.MOUNT_ATTR_NOATIME // informational; the kernel leaves atimes to the server
+	}
+	if cfg.ReadOnly {
+		attributes |= unix.MOUNT_ATTR_RDONLY
+	}
+	return unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, attributes)
+}
+
+func mountError(cfg *MountOptions, err error) error {
+	wrapped := errs.Wrap(errs.IO, err, "mount %s", cfg.MountPoint)
+	switch {
+	case errors.Is(err, unix.EPERM):
+		return hint.Add(wrapped, "run as root, and in a container with --cap-add SYS_ADMIN")
+	case errors.Is(err, unix.ENODEV):
+		return hint.Add(wrapped, "modprobe fuse")
+	}
+	return wrapped
+}
+
+// fusermount mounts as an unprivileged user through libfuse's setuid helper, which passes the
+// descriptor back over a socket.
+func fusermount(cfg *MountOptions) (int, error) {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return -1, errs.Wrap(errs.IO, err, "socketpair")
+	}
+	ours, theirs := os.NewFile(uintptr(pair[0]), "fusermount"), os.NewFile(uintptr(pair[1]), "fusermount")
+	defer ours.Close()
+	defer theirs.Close()
+	options := []string{"default_permissions", fmt.Sprintf("max_read=%d", MaxIO),
+		"fsname=" + escapeOption(cfg.Source), "subtype=" + subtype}
+	if cfg.AllowOther {
+		options = append(options, "allow_other")
+	}
+	if cfg.NoExec {
+		options = append(options, "noexec")
+	}
+	if cfg.NoAtime {
+		options = append(options, "noatime")
+	}
+	if cfg.ReadOnly {
+		options = append(options, "ro")
+	}
+	// fusermount3 rejects a stale mount point
+	if err := mountpoint.DetachStale(cfg.MountPoint, cfg.Source); err != nil {
+		return -1, err
+	}
+	cmd := exec.Command("fusermount3", "-o", strings.Join(options, ","), "--", cfg.MountPoint)
+	cmd.Env = append(os.Environ(), "_FUSE_COMMFD=3")
+	cmd.ExtraFiles = []*os.File{theirs}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		err := errs.Wrap(errs.IO, err, "mount %s: %s", cfg.MountPoint, strings.TrimSpace(string(out)))
+		if cfg.AllowOther {
+			err = hint.Add(err, "run as root, or add a line user_allow_other to /etc/fuse.conf")
+		}
+		return -1, err
+	}
+	fd, err := receiveFD(int(ours.Fd()))
+	if err != nil {
+		return -1, errs.Wrap(errs.IO, err, "fusermount3 %s passed no descriptor", cfg.MountPoint)
+	}
+	if err := unix.SetNonblock(fd, false); err != nil {
+		unix.Close(fd)
+		return -1, errs.Wrap(errs.IO, err, "set the connection blocking")
+	}
+	return fd, nil
+}
+
+// receiveFD receives one descriptor over a Unix socket.
+func receiveFD(socket int) (int, error) {
+	var data [4]byte
+	control := make([]byte, unix.CmsgSpace(4))
+	_, n, _, _, err := unix.Recvmsg(socket, data[:], control, unix.MSG_CMSG_CLOEXEC)
+	if err != nil {
+		return -1, err
+	}
+	messages, err := unix.ParseSocketControlMessage(control[:n])
+	if err != nil || len(messages) != 1 {
+		return -1, errors.Join(syscall.EBADMSG, err)
+	}
+	fds, err := unix.ParseUnixRights(&messages[0])
+	if err != nil || len(fds) != 1 {
+		return -1, errors.Join(syscall.EBADMSG, err)
+	}
+	return fds[0], nil
+}
+
+// escapeOption escapes commas and backslashes in the value of a mount option.
+func escapeOption(s string) string {
+	return strings.NewReplacer(`\`, `\\`, ",", `\,`).Replace(s)
+}
+
+// pollProbeTimeout bounds RefusePoll.
+const pollProbeTimeout = 2 * time.Second
+
+// RefusePoll triggers one POLL request, which go-fuse rejects, so that the kernel never sends
+// another. Otherwise the first one comes when a Go program opens a file. If that is the serving
+// process, as in tests, the runtime blocks without releasing its processor and can deadlock.
+// go-fuse itself serves the probe file.
+func RefusePoll(mountPoint string) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		fd, err := unix.Open(filepath.Join(mountPoint, ".go-fuse-epoll-hack"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+		if err != nil {
+			return
+		}
+		defer unix.Close(fd)
+		_, _ = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+	}()
+	select {
+	case <-done:
+	case <-time.After(pollProbeTimeout): // the root is not readable until there is a view
+	}
+}
+
+// RaiseReadAhead sets the mount's read-ahead to readAheadKB. It needs write access to /sys; failure
+// only costs throughput.
+func RaiseReadAhead(mountPoint string) error {
+	var st unix.Statx_t
+	// Use cached attributes, so that the call sends no request to this server.
+	if err := unix.Statx(unix.AT_FDCWD, mountPoint, unix.AT_STATX_DONT_SYNC, 0, &st); err != nil {
+		return err
+	}
+	path := fmt.Sprintf("/sys/class/bdi/%d:%d/read_ahead_kb", st.Dev_major, st.Dev_minor)
+	return os.WriteFile(path, fmt.Appendf(nil, "%d", readAheadKB), 0)
+}

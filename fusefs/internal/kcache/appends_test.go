@@ -1,0 +1,66 @@
+package kcache
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/vfs"
+	"dfs/namespace"
+)
+
+// U18: an append that bypasses the page cache survives the writeback of a stale page, and so do the
+// stores to that page. GETATTR reports the new size only after the page has been invalidated.
+func TestAppendSurvivesStaleWriteback(t *testing.T) {
+	k := newFakeKernel(t)
+	n := k.fileWith("old ")
+	mapped, appender := k.open(n, unix.O_RDWR), k.open(n, unix.O_WRONLY|unix.O_APPEND)
+	write := func(h *Handle, off int64, text string) {
+		w := vfs.Write{Off: off, Data: []byte(text), Append: h == appender, Writeback: h == mapped}
+		must(t, k.Write(k.store.Caller(t, 0), h, w, false))
+	}
+	var order []string
+	asked := make(chan int64, 1)
+	k.extendSize = func(size int64) { order = append(order, fmt.Sprint("length ", size)) }
+	k.invalidatePages = func(_ uint64, from int64) {
+		order = append(order, fmt.Sprint("forget from ", from))
+		write(mapped, 0, "OLD \x00\x00\x00")
+		eventually(t, "the writes are delivered", n.Idle)
+		waits := make(chan struct{})
+		callers := &vfs.Callers{Store: k.store, WillWait: func(uint64) { close(waits) }}
+		go func() {
+			a, _ := k.Attr(callers.New(t.Context(), nil, vfs.Origin{}), n, &namespace.Inode{Mode: unix.S_IFREG}, true)
+			asked <- a.Size
+		}()
+		select {
+		case <-waits:
+		case size := <-asked:
+			t.Fatalf("U18: GETATTR reports the size %d before the invalidation", size)
+		}
+	}
+	buf := make([]byte, 4096)
+	_, err := k.Read(t.Context(), mapped, 0, buf, true)
+	must(t, err)
+	write(appender, 4, "new")
+	if got := strings.Join(order, ", "); got != "length 7, forget from 4" {
+		t.Fatalf("U18: kernel notifications: %s", got)
+	}
+	if got := <-asked; got != 7 {
+		t.Errorf("concurrent GETATTR: size = %d, want 7", got)
+	}
+	if length, err := k.Read(t.Context(), mapped, 0, buf, true); err != nil || string(buf[:length]) != "OLD new" {
+		t.Errorf("U18: contents = %q, %v", buf[:length], err)
+	}
+	write(mapped, 0, "Old New")
+	if length, err := k.Read(t.Context(), mapped, 0, buf, true); err != nil || string(buf[:length]) != "Old New" {
+		t.Errorf("contents = %q, %v", buf[:length], err)
+	}
+	k.Release(mapped)
+	order = nil
+	write(appender, 7, "er")
+	if len(order) > 0 {
+		t.Errorf("unexpected notifications for an unmapped file: %v", order)
+	}
+}

@@ -1,0 +1,325 @@
+package kcache
+
+import (
+	"sync"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// attrLeases tracks the attributes that the kernel may cache (U13). Directories get leases because
+// their attributes rarely change and every path walk checks them. A file gets a short lease on
+// lookup, because a GETATTR usually follows.
+//
+// Once a member acknowledges an operation, other nodes may expose it. So before this node
+// acknowledges or publishes an operation, it invalidates the attributes that the operation may
+// change; later requests wait until it is applied. The kernel ignores replies to requests that
+// predate an invalidation. No lease outlasts the node's read lease.
+//
+// The kernel trusts cached pages while it has valid attributes, and invalidating pages can block on
+// a read. So an open file gets a lease only when it is read, after its stale pages were
+// invalidated. A change revokes the lease, and the next read's GETATTR waits for page cache
+// invalidation.
+type attrLeases struct {
+	dentries  *dentryLeases
+	readLease func(ino ids.Ino, file bool) time.Duration // see readLeaseOf
+	epochs    *vfs.Epochs
+	kernel    Kernel
+	onUnknown func(ino ids.Ino) // called if the kernel lacks an inode; it may be just adding it
+
+	mu         sync.Mutex // held during InvalidateAttr, which never blocks
+	granted    map[ids.Ino]attrLease
+	byName     map[Name]ids.Ino     // leased inodes whose name is known
+	unnamed    map[ids.Ino]struct{} // leased inodes whose name is unknown
+	files      int                  // number of leases on non-directories
+	lastExpiry time.Time            // time of the last scan for expired leases
+	closed     bool                 // the kernel connection is closed
+}
+
+// attrLease is the lease on one inode's attributes.
+type attrLease struct {
+	id    uint64
+	until time.Time
+	entry Name
+	file  bool
+}
+
+const (
+	// maxAttrLease bounds a lease. The usual limit is half of the remaining read lease; the other
+	// half covers the delay until the kernel starts counting.
+	maxAttrLease = time.Second
+	minAttrLease = 20 * time.Millisecond
+	// maxDirLeases and maxFileLeases bound the number of leases, and thus how long revoking all of
+	// them stalls the node.
+	maxDirLeases  = 1024
+	maxFileLeases = 8192
+	// maxUnnamedLeases bounds the leases on files with unknown names, which every removal of a name
+	// must revoke.
+	maxUnnamedLeases = 256
+)
+
+// readLeaseOf returns a function that gives the time left on the read leases that cover an inode's
+// attributes: the namespace's and, for a file, its data shard's.
+func readLeaseOf(store vfs.Store) func(ino ids.Ino, file bool) time.Duration {
+	return func(ino ids.Ino, file bool) time.Duration {
+		left := store.LeaseRemaining(ids.Namespace)
+		if file && left > 0 && !store.Local() {
+			left = min(left, store.LeaseRemaining(store.DataShard(ino)))
+		}
+		return left
+	}
+}
+
+func newAttrLeases(
+	epochs *vfs.Epochs, readLease func(ino ids.Ino, file bool) time.Duration, kernel Kernel, onUnknown func(ids.Ino),
+) *attrLeases {
+	return &attrLeases{
+		dentries: newDentryLeases(kernel.DetachAll), readLease: readLease, epochs: epochs, kernel: kernel, onUnknown: onUnknown,
+		granted: map[ids.Ino]attrLease{}, byName: map[Name]ids.Ino{}, unnamed: map[ids.Ino]struct{}{},
+	}
+}
+
+// grantDir leases a directory's attributes, which were read after epoch before, and returns the
+// term, or 0 for no lease. The kernel must already have the inode, because it ignores invalidations
+// of unknown ones. at may be zero.
+func (l *attrLeases) grantDir(n *Inode, at Name, before vfs.Epoch) time.Duration {
+	valid := min(l.readLease(n.Ino, false)/2, maxAttrLease)
+	if n.Ino == ids.RootIno {
+		at = Name{Dir: ids.RootIno} // matches no operation's name
+	}
+	if valid < minAttrLease || !l.record(n, attrLease{entry: at}, before) {
+		return 0
+	}
+	return valid
+}
+
+// grantFile is grantDir for non-directories. If at is nonzero, it must be the file's only link.
+func (l *attrLeases) grantFile(n *Inode, at Name, before vfs.Epoch) time.Duration {
+	if l.readLease(n.Ino, true)/2 < minAttrLease || !l.record(n, attrLease{entry: at, file: true}, before) {
+		return 0
+	}
+	return minAttrLease
+}
+
+// grantDentry leases the name of a directory that a thread looked up after epoch before. It returns
+// the term, or 0 for no lease.
+func (l *attrLeases) grantDentry(n *Inode, at Name, thread uint32, before vfs.Epoch) time.Duration {
+	if l.readLease(n.Ino, false) == 0 {
+		return 0
+	}
+	return l.dentries.grant(n, at, thread, func() bool { return l.epochs.Current().Names == before.Names })
+}
+
+// record registers a lease, and returns false if it must not be granted.
+func (l *attrLeases) record(n *Inode, lease attrLease, before vfs.Epoch) bool {
+	now := time.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	old, known := l.granted[n.Ino]
+	if l.closed || l.epochs.Current().Names != before.Names ||
+		lease.file && l.epochs.Current().Data != before.Data || !known && !l.hasCapacityLocked(now, lease) {
+		return false
+	}
+	if lease.entry == (Name{}) {
+		lease.entry = old.entry // still valid: a rename would have revoked the old lease
+	}
+	l.dropLocked(n.Ino)
+	if known && old.id != n.Node { // the directory moved, and the kernel has it under both IDs
+		l.kernel.InvalidateAttr(old.id)
+	}
+	lease.id, lease.until = n.Node, now.Add(2*maxAttrLease) // the kernel counts from when it consumes the reply
+	l.granted[n.Ino] = lease
+	switch {
+	case lease.entry == Name{}:
+		l.unnamed[n.Ino] = struct{}{}
+	default:
+		l.byName[lease.entry] = n.Ino
+	}
+	if lease.file {
+		l.files++
+	}
+	return true
+}
+
+func (l *attrLeases) dropLocked(ino ids.Ino) {
+	old, ok := l.granted[ino]
+	if !ok {
+		return
+	}
+	delete(l.granted, ino)
+	delete(l.unnamed, ino)
+	if l.byName[old.entry] == ino {
+		delete(l.byName, old.entry)
+	}
+	if old.file {
+		l.files--
+	}
+}
+
+func (l *attrLeases) hasCapacityLocked(now time.Time, lease attrLease) bool {
+	fits := func() bool {
+		if lease.file {
+			return l.files < maxFileLeases && (lease.entry != Name{} || len(l.unnamed) < maxUnnamedLeases)
+		}
+		return len(l.granted)-l.files < maxDirLeases
+	}
+	if !fits() && now.Sub(l.lastExpiry) > maxAttrLease/4 {
+		l.lastExpiry = now
+		for ino, lease := range l.granted {
+			if lease.until.Before(now) {
+				l.dropLocked(ino)
+			}
+		}
+	}
+	return fits()
+}
+
+// revokeOnOpen revokes the lease of a file that is being opened.
+func (l *attrLeases) revokeOnOpen(ino ids.Ino) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if lease, ok := l.granted[ino]; ok && !l.closed {
+		l.dropLocked(ino)
+		l.kernel.InvalidateAttr(lease.id)
+	}
+}
+
+// onAcknowledge revokes the attribute leases that conflict with op, and waits for conflicting
+// dentry leases to expire. The engine calls it before it acknowledges or publishes op. A nil op
+// means that anything may have changed. The epoch has advanced, so concurrent grants fail.
+func (l *attrLeases) onAcknowledge(sub ids.Subgroup, op []byte) {
+	unknown, c := l.revoke(sub, op)
+	for _, ino := range unknown {
+		l.onUnknown(ino)
+	}
+	if sub == ids.Namespace && (c.all || len(c.removed) > 0) {
+		l.dentries.awaitExpiry(c.removed, c.all)
+	}
+}
+
+// revoke invalidates the leased attributes that op may change. It returns the revoked inodes that
+// the kernel did not know, and the set that op affects.
+func (l *attrLeases) revoke(sub ids.Subgroup, op []byte) (unknown []ids.Ino, c changedInodes) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if sub != ids.Namespace && l.files == 0 || l.closed {
+		return nil, c
+	}
+	c = changedAttrs(sub, op)
+	revokeOne := func(ino ids.Ino) {
+		lease, ok := l.granted[ino]
+		if !ok {
+			return
+		}
+		l.dropLocked(ino)
+		if !l.kernel.InvalidateAttr(lease.id) {
+			unknown = append(unknown, ino)
+		}
+	}
+	for _, ino := range c.inos {
+		revokeOne(ino)
+	}
+	for _, at := range c.removed {
+		revokeOne(l.byName[at])
+		for ino := range l.unnamed {
+			revokeOne(ino)
+		}
+	}
+	if c.all {
+		for ino := range l.granted {
+			revokeOne(ino)
+		}
+	}
+	return unknown, c
+}
+
+// close stops all invalidations. Call it before closing the kernel connection.
+func (l *attrLeases) close() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.closed = true
+}
+
+// changedInodes is the set of inodes and names that an operation may change.
+type changedInodes struct {
+	inos    []ids.Ino
+	removed []Name // names removed, replaced or exchanged
+	created []Name
+	all     bool // the operation is unknown and may change anything
+}
+
+// changedAttrs returns what an operation may change. It omits orphans, which have no leases.
+func changedAttrs(sub ids.Subgroup, b []byte) changedInodes {
+	if sub != ids.Namespace {
+		return changedContents(b)
+	}
+	op, err := namespace.Decode(b)
+	if err != nil {
+		return changedInodes{all: true}
+	}
+	one := func(ino ids.Ino) changedInodes { return changedInodes{inos: []ids.Ino{ino}} }
+	removed := func(parent ids.Ino, name string) changedInodes {
+		return changedInodes{inos: []ids.Ino{parent}, removed: []Name{{parent, name}}}
+	}
+	switch op := op.(type) {
+	case namespace.Create:
+		return changedInodes{inos: []ids.Ino{op.Parent}, created: []Name{{op.Parent, op.Name}}}
+	case namespace.Tmpfile:
+		return one(op.Parent)
+	case namespace.Link:
+		return changedInodes{inos: []ids.Ino{op.Parent, op.Ino}, created: []Name{{op.Parent, op.Name}}}
+	case namespace.Unlink:
+		return removed(op.Parent, op.Name)
+	case namespace.Rmdir:
+		return removed(op.Parent, op.Name)
+	case namespace.Rename:
+		return changedInodes{
+			inos:    []ids.Ino{op.OldParent, op.NewParent},
+			removed: []Name{{op.OldParent, op.OldName}, {op.NewParent, op.NewName}},
+		}
+	case namespace.SetAttr:
+		return one(op.Ino)
+	case namespace.SetXattr:
+		return one(op.Ino)
+	case namespace.RemoveXattr:
+		return one(op.Ino)
+	case namespace.SetFlags:
+		return one(op.Ino)
+	case namespace.Touch:
+		c := changedInodes{}
+		for _, a := range op.Inodes {
+			c.inos = append(c.inos, a.Ino)
+		}
+		return c
+	case namespace.SetLock, namespace.Unlock, namespace.TestLock, namespace.CancelLock, namespace.ReleaseNode,
+		namespace.Release, namespace.Dropped, namespace.SetQuota, namespace.Inherit,
+		namespace.Inherited, namespace.SetBudget, namespace.Trim, namespace.Refuse,
+		namespace.SetKeep, namespace.Expire, namespace.Purge, namespace.ReportErasure, namespace.SetPins:
+		return changedInodes{}
+	}
+	return changedInodes{all: true}
+}
+
+func changedContents(b []byte) changedInodes {
+	op, err := contents.Decode(b)
+	if err != nil {
+		return changedInodes{all: true}
+	}
+	switch op := op.(type) {
+	case contents.SetTimes:
+		return changedInodes{inos: []ids.Ino{op.Ino}}
+	case contents.Touch:
+		c := changedInodes{}
+		for _, a := range op.Files {
+			c.inos = append(c.inos, a.Ino)
+		}
+		return c
+	case contents.Drop, contents.Purge, contents.Closed, contents.Charge, contents.Defragment:
+		return changedInodes{}
+	}
+	ino := contents.WrittenInode(op)
+	return changedInodes{inos: []ids.Ino{ino}, all: ino == 0}
+}

@@ -1,0 +1,213 @@
+package kcache
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// newTestAttrLeases returns a lease table whose fake kernel knows only inode 5. It records the
+// inodes that are invalidated, and those that the kernel reports as unknown.
+func newTestAttrLeases() (g *attrLeases, invalidated, unknown *[]ids.Ino) {
+	invalidated, unknown = new([]ids.Ino), new([]ids.Ino)
+	k := &fakeKernel{invalidateAttr: func(node uint64) bool {
+		*invalidated = append(*invalidated, ids.Ino(node))
+		return node == 5
+	}}
+	readLease := func(ids.Ino, bool) time.Duration { return time.Second }
+	return newAttrLeases(new(vfs.Epochs), readLease, k, func(ino ids.Ino) { *unknown = append(*unknown, ino) }), invalidated, unknown
+}
+
+// acknowledge does what the mount does when the Store acknowledges an operation.
+func (l *attrLeases) acknowledge(sub ids.Subgroup, op []byte) {
+	l.epochs.Advance(sub)
+	l.onAcknowledge(sub, op)
+}
+
+// U13: no lease is granted on attributes read before the last acknowledged operation, and no lease
+// outlasts the node's read lease.
+func TestAttrLeaseRefused(t *testing.T) {
+	g, _, _ := newTestAttrLeases()
+	before := g.epochs.Current()
+	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 7, Name: "x"}.Encode())
+	if d := g.grantDir(newInode(5), Name{}, before); d != 0 {
+		t.Errorf("possibly stale attributes leased for %v", d)
+	}
+	if d := g.grantDir(newInode(5), Name{}, g.epochs.Current()); d != time.Second/2 {
+		t.Errorf("leased for %v, want half of the read lease", d)
+	}
+	g.readLease = func(ids.Ino, bool) time.Duration { return minAttrLease }
+	if d := g.grantDir(newInode(6), Name{}, g.epochs.Current()); d != 0 {
+		t.Errorf("leased for %v although the read lease is about to expire", d)
+	}
+	g.readLease = func(ids.Ino, bool) time.Duration { return time.Hour }
+	for ino := ids.Ino(10); ino < 10+2*maxDirLeases; ino++ {
+		g.grantDir(newInode(ino), Name{}, g.epochs.Current())
+	}
+	if len(g.granted) != maxDirLeases {
+		t.Errorf("%d leases, want the limit of %d", len(g.granted), maxDirLeases)
+	}
+	g.close()
+	if d := g.grantDir(newInode(5), Name{}, g.epochs.Current()); d != 0 {
+		t.Errorf("leased for %v after close", d)
+	}
+}
+
+// U13: a remotely moved directory has several node IDs, of which only one holds a lease at a time.
+func TestAttrLeaseOfMovedDirectory(t *testing.T) {
+	g, invalidated, _ := newTestAttrLeases()
+	moved := &Inode{File: vfs.File{Ino: 5, Node: 5 + 1<<48}}
+	for _, n := range []*Inode{newInode(5), moved, moved} {
+		if d := g.grantDir(n, Name{}, g.epochs.Current()); d == 0 {
+			t.Errorf("no lease for node ID %#x", n.Node)
+		}
+	}
+	g.acknowledge(ids.Namespace, namespace.SetAttr{Ino: 5}.Encode())
+	if !slices.Equal(*invalidated, []ids.Ino{5, 5 + 1<<48}) {
+		t.Errorf("invalidated %#x", *invalidated)
+	}
+}
+
+// If the kernel does not know an invalidated inode, the reply that introduces it may still be in
+// flight, so the invalidation is retried.
+func TestRevokeUnknownInode(t *testing.T) {
+	g, invalidated, unknown := newTestAttrLeases()
+	for _, ino := range []ids.Ino{5, 6, 7} {
+		g.grantDir(newInode(ino), Name{ids.RootIno, fmt.Sprint(ino)}, g.epochs.Current())
+	}
+	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 5, Name: "x"}.Encode())
+	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 6, Name: "x"}.Encode())
+	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 6, Name: "x"}.Encode())
+	if !slices.Equal(*invalidated, []ids.Ino{5, 6}) || !slices.Equal(*unknown, []ids.Ino{6}) {
+		t.Errorf("invalidated %v, unknown %v; want [5 6], [6]", *invalidated, *unknown)
+	}
+	g.acknowledge(ids.Namespace, nil)
+	if len(g.granted) != 0 {
+		t.Errorf("leases left after revoking all: %v", g.granted)
+	}
+}
+
+// Every unlink revokes all leases on files whose name is unknown, so their number is limited.
+func TestUnnamedLeasesAreBounded(t *testing.T) {
+	g, invalidated, _ := newTestAttrLeases()
+	for ino := ids.Ino(10); ino < 10+2*maxUnnamedLeases; ino++ {
+		g.grantFile(newInode(ino), Name{}, g.epochs.Current())
+	}
+	if g.grantFile(newInode(5), Name{ids.RootIno, "f"}, g.epochs.Current()) == 0 {
+		t.Error("no lease for a file with a known name")
+	}
+	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 7, Name: "x"}.Encode())
+	if len(*invalidated) != maxUnnamedLeases {
+		t.Errorf("revoked %d leases, want %d", len(*invalidated), maxUnnamedLeases)
+	}
+}
+
+// changedAttrs reports every inode whose attributes an operation changes, except for orphans.
+func TestChangedAttrs(t *testing.T) {
+	s := vfstest.NewStore()
+	defer s.Close()
+	inos := []ids.Ino{ids.RootIno}
+	made := func(parent ids.Ino, name string, mode uint32) ids.Ino {
+		res := s.Must(ids.Namespace, namespace.Create{Parent: parent, Name: name, Mode: mode, Exclusive: true}.Encode())
+		c, err := namespace.DecodeCreateResult(res.Body)
+		must(t, err)
+		inos = append(inos, c.Ino)
+		return c.Ino
+	}
+	a, b := made(ids.RootIno, "a", unix.S_IFDIR|0o755), made(ids.RootIno, "b", unix.S_IFDIR|0o755)
+	sub, empty := made(a, "sub", unix.S_IFDIR|0o755), made(b, "empty", unix.S_IFDIR|0o755)
+	f, over := made(a, "f", unix.S_IFREG|0o644), made(b, "over", unix.S_IFREG|0o644)
+	ctx, data := context.Background(), s.DataShard(f)
+	attrs := func() map[ids.Ino]string {
+		all := map[ids.Ino]string{}
+		for _, ino := range inos {
+			names, err := s.ReadLatest(ctx, ids.Namespace)
+			must(t, err)
+			state, err := s.ReadLatest(ctx, s.DataShard(ino))
+			must(t, err)
+			if inode, err := namespace.Stat(names, ino); err == nil {
+				attr, _ := contents.Stat(state, ino)
+				all[ino] = fmt.Sprintf("%x %+v", inode.Encode(), attr)
+			}
+		}
+		return all
+	}
+	now := contents.Time{Kind: contents.TimeNow}
+	for _, c := range []struct {
+		sub ids.Subgroup
+		op  interface{ Encode() []byte }
+	}{
+		{0, namespace.Create{Parent: a, Name: "new", Mode: unix.S_IFREG | 0o644}}, {0, namespace.Create{
+			Parent: a, Name: "dir", Mode: unix.S_IFDIR | 0o755,
+		}},
+		{0, namespace.Tmpfile{Parent: a, Mode: 0o600}}, {0, namespace.Link{Ino: f, Parent: b, Name: "g"}},
+		{0, namespace.Unlink{Parent: b, Name: "g"}},
+		{data, contents.Write{Ino: f}}, {data, contents.Append{Ino: f}}, {data, contents.Truncate{Ino: f, Size: 9}},
+		{data, contents.SetTimes{Ino: f, Atime: now, KeepCtime: true}}, {data, contents.Touch{
+			Files: []contents.Access{{Ino: f, At: 1 << 60}},
+		}}, {data, contents.PunchHole{Ino: f, Len: 1}}, {data, contents.ZeroRange{Ino: f, Len: 50}},
+		{data, contents.Allocate{Ino: f, Len: 99}}, {data, contents.Clone{Src: f, Dst: f, DstOff: 200, Len: 9}},
+		{data, contents.Purge{}},
+		{0, namespace.Rename{OldParent: a, OldName: "f", NewParent: b, NewName: "over"}},
+		{0, namespace.Rename{OldParent: b, OldName: "over", NewParent: a, NewName: "f"}},
+		{0, namespace.Rename{OldParent: a, OldName: "sub", NewParent: b, NewName: "sub"}},
+		{0, namespace.Rename{OldParent: b, OldName: "sub", NewParent: b, NewName: "empty"}},
+		{0, namespace.Rename{
+			OldParent: b, OldName: "empty", NewParent: a, NewName: "f", Flags: namespace.RenameExchange,
+		}},
+		{0, namespace.SetAttr{Ino: a, Valid: namespace.AttrMode, Mode: 0o711}},
+		{0, namespace.SetXattr{Ino: f, Name: "user.x", Value: []byte("y")}},
+		{0, namespace.RemoveXattr{Ino: f, Name: "user.x"}}, {0, namespace.SetFlags{Ino: f, Flags: namespace.NoAtime}},
+		{0, namespace.Touch{Inodes: []namespace.Access{{Ino: a, At: 1 << 60}, {Ino: f, At: 1 << 60}}}},
+		{0, namespace.Rmdir{Parent: a, Name: "f"}},
+		{0, namespace.SetLock{}}, {0, namespace.Unlock{}}, {0, namespace.TestLock{}}, {0, namespace.CancelLock{}},
+		{0, namespace.ReleaseNode{Node: vfstest.Other}},
+		{0, namespace.Release{Node: vfstest.Self, Members: []ids.NodeID{vfstest.Self}, Inos: []ids.Ino{sub, empty, over}}},
+		{0, namespace.Dropped{Inos: []ids.Ino{over}}}, {data, contents.Drop{Inos: []ids.Ino{over}}},
+		{0, namespace.Unlink{Parent: b, Name: "empty"}}, {0, namespace.Init{}},
+	} {
+		names, err := s.ReadLatest(ctx, ids.Namespace)
+		must(t, err)
+		changed := changedAttrs(c.sub, c.op.Encode())
+		invalidated := slices.Clone(changed.inos)
+		for _, at := range changed.removed {
+			if ino, _, err := namespace.Lookup(names, at.Dir, at.Name); err == nil {
+				invalidated = append(invalidated, ino)
+			}
+		}
+		before := attrs()
+		call := s.SubmitFrom(vfstest.Self, c.sub, c.op.Encode(), make([]byte, 10))
+		_, err = call.Wait(ctx)
+		must(t, err)
+		for ino, is := range attrs() {
+			if before[ino] != is && !changed.all && !slices.Contains(invalidated, ino) {
+				t.Errorf("%T changed inode %d, but changedAttrs reports %v", c.op, ino, invalidated)
+			}
+		}
+	}
+}
+
+// U2: no lease is granted while the page cache may be stale, so the kernel must revalidate first.
+func TestNoAttrLeaseWithStalePages(t *testing.T) {
+	k := newFakeKernel(t)
+	n := k.fileWith("text")
+	a := &vfs.Attr{Inode: namespace.Inode{Mode: unix.S_IFREG, Nlink: 1, Flags: namespace.NoAtime}}
+	k.MarkStale(n.Ino)
+	if d := k.AttrTTL(n, a, true, k.fs.Epochs.Current()); d != 0 {
+		t.Errorf("U2: file with stale pages leased for %v", d)
+	}
+	k.pages.invalidateIfStale(t.Context(), n)
+	if d := k.AttrTTL(n, a, true, k.fs.Epochs.Current()); d != minAttrLease {
+		t.Errorf("leased for %v after the invalidation", d)
+	}
+}

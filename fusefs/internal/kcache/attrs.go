@@ -1,0 +1,157 @@
+package kcache
+
+import (
+	"context"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// Attr is vfs.FS.Attr for a reply to the kernel. reads means that the kernel may go on to read cached pages,
+// so that stale ones must be invalidated first.
+func (c *Cache) Attr(ctx *vfs.Caller, n *Inode, inode *namespace.Inode, reads bool) (vfs.Attr, error) {
+	if inode.Type() != namespace.Regular || !n.Live() {
+		return c.fs.Attr(ctx, &n.File, inode)
+	}
+	c.readNewContents(ctx, n)
+	a, err := c.fs.Attr(ctx, &n.File, inode)
+	if err != nil {
+		return a, err
+	}
+	c.pages.beforeAttrReply(ctx, n, &a, reads)
+	return a, vfs.Interruption(ctx) // stale pages may be left
+}
+
+// beforeAttrReply is called with the attributes that are about to be sent to the kernel.
+func (p *pageInvalidator) beforeAttrReply(ctx *vfs.Caller, n *Inode, a *vfs.Attr, reads bool) {
+	if r := p.revalidator.of(ctx.Thread); r != nil && r.n == n && r.isLocked() {
+		r.sending(a)
+		return
+	}
+	if n.file().eof.appending.Load() > 0 && n.invalidateMu.Lock(ctx) == nil { // see append
+		n.invalidateMu.Unlock()
+	}
+	n.LowerSize(a.Size)
+	if n.SizeMayBeStale() && !p.revalidator.unusable.Load() {
+		p.kernel.InvalidateAttr(n.Node) // makes the kernel ignore the size in this reply; see sizeRevalidator
+	}
+	if reads && p.isStale(n) { // otherwise a read will send its own GETATTR
+		p.refresh(ctx, n)
+	}
+}
+
+// PartialAttr returns a file's attributes without its size, for the reply to a LOOKUP. The kernel must not
+// cache them, so that the caller waits in the GETATTR that follows.
+//
+// If the kernel has the file already, the wrong size would make it drop even dirty pages. But it ignores
+// the attributes in a reply if they were invalidated after it sent the request.
+func (c *Cache) PartialAttr(n *Inode, inode *namespace.Inode) vfs.Attr {
+	n.LowerSize(0)
+	c.cfg.Kernel.InvalidateAttr(n.Node)
+	return c.fs.Merge(&n.File, inode, contents.Attr{})
+}
+
+// A Lookup describes the reply to a LOOKUP of a live inode.
+type Lookup struct {
+	Name   Name
+	Thread uint32
+	// Known means that the kernel has referenced the inode before. It ignores the invalidation of others,
+	// so they get no lease.
+	Known bool
+	// Before is the epoch from before the name was read.
+	Before vfs.Epoch
+}
+
+// EntryTTL returns how long the kernel may cache the name and the attributes in the reply to a LOOKUP.
+func (c *Cache) EntryTTL(n *Inode, a *vfs.Attr, l Lookup) (name, attrs time.Duration) {
+	switch {
+	case c.cfg.TTL > 0:
+		return c.cfg.TTL, c.unleasedTTL(n, a, l.Before)
+	case !l.Known:
+		return 0, 0
+	}
+	attrs = c.leaseAttrs(n, a, l.Name, l.Before)
+	if a.IsDir() && attrs > 0 {
+		if name = c.leases.grantDentry(n, l.Name, l.Thread, l.Before); name > 0 {
+			return name, 0 // no attribute lease, so that a GETATTR confirms the reply
+		}
+	}
+	return 0, attrs
+}
+
+// AttrTTL returns how long the kernel may cache the attributes in the reply to a GETATTR of a live inode.
+// open means that the request names a handle. before is the epoch from before they were read.
+func (c *Cache) AttrTTL(n *Inode, a *vfs.Attr, open bool, before vfs.Epoch) time.Duration {
+	switch {
+	case c.cfg.TTL > 0:
+		return c.unleasedTTL(n, a, before)
+	case a.IsDir() && a.Nlink > 0:
+		return c.leases.grantDir(n, Name{}, before)
+	case open:
+		return c.leaseOpenFileAttrs(n, a, before)
+	}
+	return 0
+}
+
+// unleasedTTL returns how long the kernel may cache attributes under Config.TTL.
+func (c *Cache) unleasedTTL(n *Inode, a *vfs.Attr, before vfs.Epoch) time.Duration {
+	switch {
+	case c.fs.Reads.QuorumLost():
+		return 0
+	case c.fs.Epochs.Current() != before: // an invalidation could overtake this reply
+		return 0
+	case a.Type() == namespace.Regular && n.IsOpen() && c.fs.ReadUpdatesAtime(a):
+		return 0 // reads of cached pages must update the atime
+	}
+	return c.cfg.TTL
+}
+
+// leaseAttrs returns how long the kernel may cache the attributes in a lookup reply.
+func (c *Cache) leaseAttrs(n *Inode, a *vfs.Attr, at Name, before vfs.Epoch) time.Duration {
+	switch {
+	case a.IsDir():
+		return c.leases.grantDir(n, at, before)
+	case a.Nlink != 1:
+		return 0
+	}
+	valid := c.leases.grantFile(n, at, before)
+	if valid != 0 && n.IsOpen() { // checked last: Open counts the handle, then revokes
+		c.leases.revokeOnOpen(n.Ino)
+		return 0
+	}
+	return valid
+}
+
+// leaseOpenFileAttrs returns how long the kernel may cache an open file's attributes, and thus read
+// its cached pages without a request.
+func (c *Cache) leaseOpenFileAttrs(n *Inode, a *vfs.Attr, before vfs.Epoch) time.Duration {
+	if a.Type() != namespace.Regular || a.Nlink == 0 || c.fs.ReadUpdatesAtime(a) {
+		return 0
+	}
+	// Checked after reading the attributes: any change that they reflect stays marked until the
+	// pages are invalidated.
+	if _, marked := c.pages.findMark(n.Ino); marked {
+		return 0
+	}
+	return c.leases.grantFile(n, Name{}, before)
+}
+
+// OnRequest must be called before a request is served that a thread waits for.
+func (c *Cache) OnRequest(thread uint32) { c.leases.dentries.onRequest(thread) }
+
+// BeforeRemoval must be called before a name is removed or replaced. The operation waits for the name's
+// lease, which expires sooner if requests are read meanwhile.
+func (c *Cache) BeforeRemoval(ctx context.Context, name Name) {
+	if c.leases.dentries.leased(name) {
+		vfs.WillWait(ctx)
+	}
+}
+
+// BeforeLookupReply must be called before a LOOKUP returns a directory. If the kernel has it elsewhere and
+// can move it, that is passed to Nodes.Moved.
+func (c *Cache) BeforeLookupReply(ctx *vfs.Caller, dir ids.Ino, at Dentry) {
+	c.follower.onLookup(ctx, dir, at)
+}

@@ -1,0 +1,186 @@
+package kcache
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+)
+
+// Kernel sends notifications to the kernel. *conn.Conn implements it, and documents the methods.
+type Kernel interface {
+	InvalidateAttr(node uint64) bool
+	InvalidatePages(node uint64, from, length int64) error
+	InvalidateEntry(parent uint64, name string, moved bool)
+	ExtendSize(node uint64, size int64) error
+	DetachAll()
+}
+
+// Nodes is the table of the live inodes that the kernel references. A directory may have several node IDs.
+type Nodes interface {
+	// Inode returns an inode, or nil.
+	Inode(ino ids.Ino) *Inode
+	// IDs returns the node IDs of an inode.
+	IDs(ino ids.Ino) []uint64
+	// All returns the numbers of all inodes.
+	All() []ids.Ino
+	// OpenFiles returns the regular files that are open.
+	OpenFiles() []*Inode
+	// Directories returns the names under which the kernel has cached up to limit directories.
+	Directories(limit int) map[ids.Ino]Name
+	// DentryOf returns the dentry of a directory's newest node, or the zero Dentry.
+	DentryOf(ino ids.Ino) Dentry
+	// Moved records that the kernel has moved a directory.
+	Moved(ino ids.Ino, from, to Dentry)
+}
+
+// A Name identifies a directory entry. The zero value means that the name is unknown.
+type Name struct {
+	Dir  ids.Ino
+	Name string
+}
+
+// A Dentry is the parent and name under which the kernel has cached a directory.
+type Dentry struct {
+	Parent uint64 // node ID
+	Name   string
+}
+
+// Config configures a Cache. All fields but TTL and Standalone are required.
+type Config struct {
+	FS     *vfs.FS
+	Kernel Kernel
+	Nodes  Nodes
+	// OpenRoot opens the root of the mount with O_PATH.
+	OpenRoot func() (fd int, err error)
+	// Root is the inode that the mount shows as its root.
+	Root ids.Ino
+	// TTL is how long the kernel may cache names and attributes without a lease; see fusefs.Config.Cache.
+	TTL time.Duration
+	// Standalone means that there is no other node.
+	Standalone bool
+	Logger     *slog.Logger
+}
+
+// Cache keeps the kernel's caches of one mount coherent. Its methods are safe for concurrent use.
+type Cache struct {
+	ctx   context.Context // ends with the mount
+	cfg   Config
+	fs    *vfs.FS
+	store vfs.Store
+	nodes Nodes
+
+	pages     *pageInvalidator
+	leases    *attrLeases
+	notifier  *notifier // nil without Config.TTL
+	follower  *renameFollower
+	writeback *writeback
+	twins     twins
+	newFiles  newFiles
+
+	directMmap bool // the kernel can map direct handles
+}
+
+// New returns a Cache that lives until ctx ends. Its user must pass the Store's events to OnAcknowledge and
+// OnApply.
+func New(ctx context.Context, cfg Config) *Cache {
+	fs, store := cfg.FS, cfg.FS.Store()
+	c := &Cache{ctx: ctx, cfg: cfg, fs: fs, store: store, nodes: cfg.Nodes}
+	c.newFiles.wake = make(chan struct{}, 1)
+	c.pages = newPageInvalidator(ctx, &c.cfg)
+	c.leases = newAttrLeases(fs.Epochs, readLeaseOf(store), cfg.Kernel, c.pages.markStale)
+	if cfg.TTL > 0 {
+		c.notifier = newNotifier(&c.cfg, c.pages.markStale)
+	}
+	c.follower = newRenameFollower(&c.cfg)
+	c.writeback = newWriteback(&c.cfg, &c.twins, c.pages.dropAllPages)
+	return c
+}
+
+// SetProtocol records what INIT has negotiated: the kernel's minor version of FUSE, and whether it can map
+// a handle that bypasses the page cache.
+func (c *Cache) SetProtocol(minor uint32, directMmap bool) {
+	c.writeback.needsFsync, c.directMmap = minor < directWritebackMinor, directMmap
+}
+
+// Start starts the background work in workers. It runs until ctx ends, and may then be started again. It
+// makes system calls on the mount, so requests must be served until it has stopped.
+func (c *Cache) Start(ctx context.Context, workers *sync.WaitGroup) {
+	c.pages.revalidator.start()
+	runs := []func(context.Context){c.pages.run, c.pages.revalidator.run, c.writeback.run, c.follower.run, c.readNewFiles}
+	if c.notifier != nil {
+		runs = append(runs, c.notifier.run)
+	}
+	for _, run := range runs {
+		workers.Go(func() { run(ctx) })
+	}
+}
+
+// Close stops the invalidations that the Store's events cause. Call it before closing the connection.
+func (c *Cache) Close() { c.leases.close() }
+
+// Saved is the state of a Cache: the invalidations that are still to be sent.
+type Saved struct {
+	Stale   []ids.Ino // files that may have stale cached pages
+	Changed []ids.Ino // inodes with stale attributes
+	Names   []SavedName
+}
+
+// A SavedName is a name that is stale. If Moved is set, so is everything below it.
+type SavedName struct {
+	Name  Name
+	Moved bool
+}
+
+// RevokeLeases returns once the kernel caches nothing under a lease.
+func (c *Cache) RevokeLeases(ctx context.Context) error {
+	revoked := make(chan struct{})
+	go func() { // may block on a page of an inode that the kernel is evicting
+		defer close(revoked)
+		c.leases.onAcknowledge(ids.Namespace, nil)
+	}()
+	select {
+	case <-revoked:
+		return nil
+	case <-ctx.Done():
+		return errs.Wrap(errs.Unavailable, ctx.Err(), "waiting for the kernel")
+	}
+}
+
+// Save returns the state of a Cache that has stopped.
+func (c *Cache) Save() (s Saved) {
+	c.pages.mu.Lock()
+	s.Stale = slices.Collect(maps.Keys(c.pages.stale))
+	c.pages.mu.Unlock()
+	if t := c.notifier; t != nil {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		s.Changed = slices.Collect(maps.Keys(t.inos))
+		for at, moved := range t.names {
+			s.Names = append(s.Names, SavedName{at, moved})
+		}
+	}
+	return s
+}
+
+// Restore is the inverse of Save. Call it once Nodes is restored, and before Start.
+func (c *Cache) Restore(s Saved) {
+	for _, ino := range s.Stale {
+		c.pages.markStale(ino)
+	}
+	if t := c.notifier; t != nil {
+		for _, ino := range s.Changed {
+			t.inos[ino] = struct{}{}
+		}
+		for _, n := range s.Names {
+			t.names[n.Name] = n.Moved
+		}
+		vfs.Poke(t.wake)
+	}
+}

@@ -1,0 +1,66 @@
+// Package kcache keeps the kernel's caches of one mount coherent with changes on other nodes. It decides
+// for how long the kernel may cache what a reply says, invalidates what has changed, and has the kernel
+// write back what applications have stored through mappings. Requests for a live file's attributes and
+// contents pass through it on their way to package vfs.
+//
+//	attrLeases, dentryLeases  let the kernel cache attributes and names coherently
+//	notifier                  invalidates names and attributes under Config.TTL
+//	renameFollower            moves directories that other nodes rename
+//	pageInvalidator           invalidates pages after remote writes, and around appends
+//	sizeRevalidator           tells the kernel that a file has shrunk
+//	writeback                 flushes pages that were dirtied through mappings
+//	twins                     merge concurrent changes to one mapped page
+//
+// By default the kernel does not cache the names of live files. It may cache the attributes of
+// directories, and briefly those of files, under leases that are revoked before a conflicting
+// operation is acknowledged. It may cache the names of frequently used directories for a few
+// milliseconds; an operation that removes such a name waits for the lease to expire. A remote subgroup
+// gives no leases.
+//
+// The kernel fetches a file's attributes before it reads cached pages (AUTO_INVAL_DATA). After a
+// remote change, the first such request waits until the pages are invalidated and, after a
+// truncation, until the kernel has the new size. Reads are therefore as fresh as the Store's. Mapped pages
+// are invalidated shortly after the change is delivered.
+//
+// With Config.TTL the kernel caches names, attributes and listings for longer, and they are invalidated just
+// after a remote change is applied here.
+//
+// FUSE lacks notifications for some of this, so the package also makes system calls on its own mount. The
+// handlers must recognize their requests: see NodeOfName, WritesBack and Revalidates.
+//
+// # Invariants
+//
+// The numbers are shared with package fusefs.
+//
+//	U2   A remote change is visible to every call that starts after the change was acknowledged. A
+//	     mapping shows it once an application fetches the file's attributes or locks the file, or
+//	     after the background invalidation a few milliseconds later. Without a quorum, a node serves
+//	     no current state except the root's attributes (vfs.StateReader.ForRoot).
+//	U13  The kernel never uses attributes older than those visible on any node. They are invalidated
+//	     before this node acknowledges or publishes a change to them, and are never cached beyond
+//	     the node's read lease. An open file's attributes are cached only while none of its cached
+//	     pages is older.
+//	U15  The kernel never uses a directory name that any node shows as removed: this node neither
+//	     acknowledges nor publishes the removal while the name is leased. The exception is a thread
+//	     that consumes its reply later than maxReplyDelay.
+//	U16  With Config.TTL, the kernel is notified of every remote change, except to the link count
+//	     of an open file. It may serve stale data until then. U2, U13 and U15 hold for the contents
+//	     of a file that has just been opened or locked.
+//	U18  A direct append survives a concurrent change to the same page through a local mapping.
+//	U24  Stores through a mapping are submitted before this mount releases any lock, and otherwise
+//	     within about writebackInterval. When a lock is granted, all mappings show what was
+//	     submitted before its release.
+//	U25  Writing back a page of a file that another node also writes changes only the bytes that
+//	     were modified here.
+//	U26  The kernel moves a directory that another node has renamed, with the working directories
+//	     and mounts below it.
+//
+// # Locking
+//
+// Ordinary mutexes are not held while waiting. writeback.mu may be held around twins.mu, and attrLeases.mu
+// is held during the invalidation of attributes, which never blocks.
+//
+// A vfs.Mutex may be held while waiting for the kernel, which may in turn wait for the reply to a READ or a
+// WRITE. So neither of those waits for Inode.invalidateMu, except for a direct append, for which the kernel
+// has locked no page.
+package kcache

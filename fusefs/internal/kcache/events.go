@@ -1,0 +1,135 @@
+package kcache
+
+import (
+	"context"
+	"slices"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+)
+
+// OnAcknowledge must be called from vfs.Events.OnAcknowledge, after vfs.FS.OnAcknowledge. It revokes the
+// leases that conflict with an operation, or waits until they expire.
+func (c *Cache) OnAcknowledge(sub ids.Subgroup, op []byte) { c.leases.onAcknowledge(sub, op) }
+
+// OnApply must be called from vfs.Events.OnApply, after vfs.FS.OnApply.
+func (c *Cache) OnApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
+	if op == nil {
+		c.onMissedOps(sub)
+		return
+	}
+	c.twins.onApply(sub, op)
+	if origin != c.store.Self() { // the kernel has updated its caches for its own requests
+		c.follower.onApply(sub, op)
+		c.Bypassed(sub, at, op)
+	}
+}
+
+// Bypassed schedules the invalidations for an operation that the kernel does not know of.
+func (c *Cache) Bypassed(sub ids.Subgroup, at hlc.Timestamp, op []byte) {
+	if sub != ids.Namespace {
+		c.onDataOp(at, op)
+	}
+	if c.notifier != nil {
+		c.notifier.onApply(sub, op)
+	}
+}
+
+func (c *Cache) onDataOp(at hlc.Timestamp, encoded []byte) {
+	op, err := contents.Decode(encoded)
+	if err != nil {
+		return
+	}
+	if n := c.nodes.Inode(contents.WrittenInode(op)); n != nil {
+		_, truncated := op.(contents.Truncate)
+		c.pages.recordRemoteChange(n, at, truncated)
+		c.writeback.markShared(n)
+		c.pages.markStaleAt(n.Ino, at)
+	}
+}
+
+// onMissedOps discards what the kernel has from a subgroup, in which anything may have changed (U28).
+func (c *Cache) onMissedOps(sub ids.Subgroup) {
+	if c.notifier != nil {
+		c.notifier.onMissedOps(sub)
+	}
+	if sub == ids.Namespace {
+		vfs.Poke(c.follower.missed)
+		return
+	}
+	for _, n := range c.nodes.OpenFiles() { // the next open revalidates the other files
+		if c.store.DataShard(n.Ino) == sub {
+			n.mutableFile().remote.missed.Add(1)
+			c.writeback.markShared(n)
+			c.pages.markStale(n.Ino)
+		}
+	}
+}
+
+// FlushNames sends the scheduled invalidations of names and attributes now. It may wait for any
+// operation in their directories.
+func (c *Cache) FlushNames() {
+	if c.notifier != nil {
+		c.notifier.flush()
+	}
+}
+
+// MarkStale schedules the invalidation of a live file's pages.
+func (c *Cache) MarkStale(ino ids.Ino) { c.pages.markStale(ino) }
+
+// ExpireAttrs makes the kernel fetch a file's attributes again before it reads cached pages. Without
+// Config.TTL, leases see to that.
+func (c *Cache) ExpireAttrs(f *vfs.File) {
+	if c.cfg.TTL > 0 {
+		c.cfg.Kernel.InvalidateAttr(f.Node)
+	}
+}
+
+// Revalidate returns once the mappings of the locked file, and of all others that the lock may guard, show
+// what was submitted before the lock was last released (U24).
+func (c *Cache) Revalidate(ctx context.Context, locked *vfs.File) {
+	vfs.WillWait(ctx)
+	if c.store.Local() { // one order: the earlier writes were applied before the grant
+		// A batch completes its calls before it reports its writes. This read waits for the reports.
+		if _, err := c.fs.Reads.Latest(ctx, ids.Namespace); err != nil {
+			return // the next read reports the error
+		}
+		if n := c.nodes.Inode(locked.Ino); n != nil && locked.Live() {
+			c.pages.revalidate(ctx, n)
+		}
+		c.pages.revalidateOpenFiles(ctx)
+		return
+	}
+	files := c.nodes.OpenFiles()
+	var subs []ids.Subgroup
+	for _, n := range files {
+		sub := c.store.DataShard(n.Ino)
+		subs = append(subs, sub)
+		if n.file().remote.unread.Load() {
+			c.unlessDown(ctx, n, c.readNewContents)
+		}
+	}
+	slices.Sort(subs)
+	down, err := c.fs.Reads.CatchUp(ctx, slices.Compact(subs))
+	if err != nil {
+		return // the next read reports the error
+	}
+	for _, n := range files {
+		_, stale := c.pages.findMark(n.Ino)
+		if slices.Contains(down, c.store.DataShard(n.Ino)) ||
+			(stale || &n.File == locked && c.pages.isStale(n)) && !c.unlessDown(ctx, n, c.pages.refresh) {
+			c.pages.dropUnverified(ctx, n)
+		}
+	}
+}
+
+// unlessDown calls do, and reports whether it returned before the file's group went down.
+func (c *Cache) unlessDown(ctx context.Context, n *Inode, do func(context.Context, *Inode)) bool {
+	_, err := vfs.FetchUnlessDown(ctx, c.store, c.store.DataShard(n.Ino), func(ctx context.Context) (struct{}, error) {
+		do(ctx, n)
+		return struct{}{}, nil
+	})
+	return err == nil
+}

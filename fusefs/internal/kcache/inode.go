@@ -1,0 +1,144 @@
+package kcache
+
+import (
+	"context"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// An Inode is a file, and what the kernel has cached of it.
+type Inode struct {
+	vfs.File
+
+	minSize atomic.Int64 // regular files: a lower bound on the kernel's cached size
+	// truncatedClosed is set if another node has truncated the file since it was last open here.
+	truncatedClosed atomic.Bool
+	// invalidateMu is held during page cache invalidation. The kernel may block the holder until
+	// page reads and writes have replies, so neither their handlers nor a reader of requests may
+	// wait for it.
+	invalidateMu vfs.Mutex
+
+	lookupRate *lookupRate // directories only; guarded by dentryLeases.mu
+	opened     atomic.Pointer[fileState]
+}
+
+// fileState is the state of a file that has been opened. It is allocated lazily, because the kernel
+// may know millions of files that never are.
+type fileState struct {
+	eof    eofState
+	remote remoteChanges
+}
+
+// emptyFileState is shared by all files that have not been opened. It must not be modified.
+var emptyFileState fileState
+
+// file returns the file's state, for reading only.
+func (n *Inode) file() *fileState {
+	if s := n.opened.Load(); s != nil {
+		return s
+	}
+	return &emptyFileState
+}
+
+// mutableFile returns the file's state for modification, allocating it if necessary.
+func (n *Inode) mutableFile() *fileState {
+	if n.opened.Load() == nil {
+		n.opened.CompareAndSwap(nil, new(fileState))
+	}
+	return n.opened.Load()
+}
+
+// LowerSize records that the kernel's cached file size may be as small as size. Call it with the size in a
+// reply that has not come from Cache.Attr.
+func (n *Inode) LowerSize(size int64) {
+	for old := n.minSize.Load(); size < old && !n.minSize.CompareAndSwap(old, size); old = n.minSize.Load() {
+	}
+}
+
+// MinSize returns a lower bound on the kernel's cached file size.
+func (n *Inode) MinSize() int64 { return n.minSize.Load() }
+
+// RestoreMinSize is the inverse of MinSize, for a live upgrade.
+func (n *Inode) RestoreMinSize(size int64) { n.minSize.Store(size) }
+
+// SizeMayBeStale reports whether the kernel's cached size may be too large. It must then not be given a
+// size in the reply to a CREATE; see sizeRevalidator.
+func (n *Inode) SizeMayBeStale() bool { return n.file().remote.sizeMayBeStale() }
+
+// A Handle is an open live file.
+type Handle struct {
+	*vfs.Handle
+	n *Inode
+
+	Direct bool        // I/O bypasses the page cache
+	maps   atomic.Bool // counted in eofState.mappers
+}
+
+// mayMap reports whether a writable shared mapping can be made through the handle.
+func (h *Handle) mayMap() bool { return h.Flags&unix.O_ACCMODE == unix.O_RDWR }
+
+// Open is vfs.FS.Open. It initializes h, and reports whether the kernel may keep the file's pages. That
+// matters for mappings; reads revalidate the attributes anyway.
+func (c *Cache) Open(ctx *vfs.Caller, h *Handle, n *Inode, flags uint32, killPrivileges bool) (keep bool, err error) {
+	h.Handle, h.n = c.fs.NewHandle(&n.File, flags), n // first; see leaseAttrs and recordRemoteChange
+	c.leases.revokeOnOpen(n.Ino)
+	c.ExpireAttrs(&n.File)
+	c.pages.onOpen(n)
+	keep, err = c.fs.Open(ctx, h.Handle, killPrivileges)
+	if flags&unix.O_TRUNC != 0 {
+		n.LowerSize(0)
+	}
+	if err == nil {
+		c.finishOpen(h)
+	}
+	return keep, err
+}
+
+// OpenCreated is vfs.FS.OpenCreated. It initializes h.
+func (c *Cache) OpenCreated(
+	ctx context.Context, h *Handle, n *Inode, flags uint32, author ids.Author, inode *namespace.Inode,
+) {
+	h.Handle, h.n = c.fs.NewHandle(&n.File, flags), n
+	c.leases.revokeOnOpen(n.Ino)
+	c.fs.OpenCreated(ctx, h.Handle, author, inode)
+	c.finishOpen(h)
+	c.onCreated(n)
+}
+
+// finishOpen decides whether a new handle bypasses the page cache.
+//
+// Appends do, because the cache would split them at page boundaries and let remote appends interleave.
+// O_RDWR handles are exempt on kernels before 6.6, which reject shared mappings of direct handles. For an
+// append-only file that is welcome, since a mapping could overwrite it.
+func (c *Cache) finishOpen(h *Handle) {
+	appends := h.Flags&unix.O_APPEND != 0 && vfs.IsWritable(h.Flags)
+	h.Direct = appends && (c.directMmap || !h.mayMap()) || h.AppendOnly()
+	c.writeback.opened(h)
+}
+
+// Release must be called when a handle, and so every mapping made through it, is gone.
+func (c *Cache) Release(h *Handle) {
+	h.n.file().eof.onRelease(h)
+	c.writeback.released(h)
+}
+
+// SavedHandle is the state of a Handle, apart from its vfs.Handle.
+type SavedHandle struct{ Direct, Maps bool }
+
+// Save returns the state of a handle.
+func (h *Handle) Save() SavedHandle { return SavedHandle{h.Direct, h.maps.Load()} }
+
+// RestoreHandle is the inverse of Handle.Save. h.Handle must be set.
+func (c *Cache) RestoreHandle(h *Handle, n *Inode, saved SavedHandle) {
+	h.n, h.Direct = n, saved.Direct
+	n.mutableFile().remote.lastTruncate.Store(1) // another node may have truncated it during the pause
+	c.writeback.opened(h)
+	if saved.Maps {
+		n.mutableFile().eof.onPageRead(h)
+	}
+}

@@ -1,0 +1,73 @@
+package kcache
+
+import (
+	"context"
+
+	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+)
+
+// Read is vfs.FS.Read for a live file. cached means that the bytes go to the page cache.
+func (c *Cache) Read(ctx context.Context, h *Handle, off int64, buf []byte, cached bool) (int, error) {
+	if !cached || c.store.Local() {
+		return c.read(ctx, h, off, buf, cached)
+	}
+	for locked := &h.n.mutableFile().remote.locked; ; { // the bytes must be newer than any lock granted meanwhile
+		pages := locked.add(off, off+int64(len(buf)), false)
+		length, err := c.read(ctx, h, off, buf, cached)
+		if !locked.remove(pages) || err != nil {
+			return length, err
+		}
+	}
+}
+
+func (c *Cache) read(ctx context.Context, h *Handle, off int64, buf []byte, cached bool) (int, error) {
+	n := h.n
+	if cached {
+		n.mutableFile().eof.onPageRead(h)
+	}
+	var earlier func() index.Reader
+	if !h.Direct { // direct reads do not depend on the kernel's file size
+		earlier = func() index.Reader { return c.pages.preTruncateState(n) }
+	}
+	length, err := c.fs.Read(ctx, h.Handle, off, buf, earlier)
+	if err != nil {
+		return 0, err
+	}
+	if cached {
+		c.twins.set(n.Ino, off, buf[:length])
+	}
+	if length < len(buf) {
+		n.LowerSize(off + int64(length)) // a short read sets the kernel's file size
+	}
+	return length, nil
+}
+
+// Write is vfs.FS.Write through h. direct means that the file has O_DIRECT set at present.
+func (c *Cache) Write(ctx *vfs.Caller, h *Handle, w vfs.Write, direct bool) (err error) {
+	n := h.n
+	w.Handle = h.Handle
+	if w.Writeback {
+		if w.Data = w.Data[:n.file().eof.clampWriteback(w.Off, len(w.Data))]; len(w.Data) == 0 {
+			return nil
+		}
+	} else {
+		c.twins.applyWrite(n.Ino, w.Off, w.Data, direct || h.Direct)
+	}
+	if end := w.Off + int64(len(w.Data)); !w.Writeback && !h.Direct && !c.store.Local() {
+		locked := &n.mutableFile().remote.locked
+		defer locked.remove(locked.add(end-1, end, true)) // the kernel unlocks all pages but the last
+	}
+	switch {
+	case w.Append && h.Direct:
+		err = c.fs.Write(ctx, w, func(submit func() error) error { return c.pages.append(ctx, n, &w, submit) })
+	case w.Writeback && c.mayBeShared(n):
+		err = c.fs.Write(ctx, w, func(submit func() error) error { return c.submitPages(ctx, n, &w, submit) })
+	default:
+		err = c.fs.Write(ctx, w, nil)
+	}
+	if err != nil {
+		c.twins.drop(n.Ino, w.Off)
+	}
+	return err
+}

@@ -1,0 +1,94 @@
+package kcache
+
+import (
+	"context"
+	"slices"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+)
+
+// Written-back pages of a file that other nodes also write are compared with their twins, so that
+// concurrent changes to different bytes all survive (U25).
+
+// mayBeShared reports whether written-back pages of a file must go through submitPages.
+func (c *Cache) mayBeShared(n *Inode) bool {
+	return !c.cfg.Standalone && n.WasLocked() || c.twins.tracks(n.Ino)
+}
+
+// submitPages submits pages that the kernel writes back: whole if no other node can be changing
+// them, and otherwise only the bytes that were changed here.
+func (c *Cache) submitPages(ctx context.Context, n *Inode, w *vfs.Write, whole func() error) error {
+	r, err := c.fs.Reads.Newest(ctx)
+	if err != nil {
+		return err
+	}
+	locks, err := c.fs.Reads.Locks(ctx, r, n.Ino)
+	if err != nil {
+		return err
+	}
+	exclusive := false
+	for _, l := range locks {
+		if l.Owner.Node != c.store.Self() {
+			c.writeback.markShared(n)
+		} else if l.Exclusive && l.Start <= uint64(w.Off) && l.End >= uint64(w.Off)+uint64(len(w.Data)-1) {
+			exclusive = true
+		}
+	}
+	// After a write has failed, a twin may hold bytes that the file does not.
+	if exclusive || !c.twins.tracks(n.Ino) || n.WriteFailed() {
+		err = whole()
+	} else {
+		err = c.submitDiff(ctx, n, w)
+	}
+	if err == nil {
+		c.twins.set(n.Ino, w.Off, w.Data)
+	}
+	return err
+}
+
+func (c *Cache) submitDiff(ctx context.Context, n *Inode, w *vfs.Write) error {
+	off, base := w.Off, make([]byte, len(w.Data))
+	for page := range slices.Chunk(base, pageSize) {
+		if !c.twins.get(n.Ino, off, page) {
+			if err := c.rebuildTwin(ctx, n, off, page); err != nil {
+				return err
+			}
+		}
+		off += int64(pageSize)
+	}
+	return c.fs.WriteParts(ctx, *w, diff(w.Off, base, w.Data))
+}
+
+// rebuildTwin fills page with the contents at off without the remote changes that the kernel has
+// yet to see. If their time is unknown it uses the current contents, which amounts to writing the
+// whole page.
+func (c *Cache) rebuildTwin(ctx context.Context, n *Inode, off int64, page []byte) error {
+	r, err := c.fs.Reads.Contents(ctx, &n.File)
+	if err != nil {
+		return err
+	}
+	sub := c.store.DataShard(n.Ino)
+	if _, err := c.fs.Reads.Latest(ctx, sub); err != nil { // after this, every change in r has its stale mark
+		return err
+	}
+	if s, _ := c.pages.findMark(n.Ino); s.since != 0 && c.store.Retained().Has(s.since-1) {
+		r = c.store.Before(sub, s.since)
+	}
+	_, err = c.fs.Reads.ReadFile(ctx, r, n.Ino, off, page)
+	return err
+}
+
+// diff returns the ranges in which data differs from base. Both start at file offset off.
+func diff(off int64, base, data []byte) (parts []contents.Part) {
+	for i := 0; i < len(data); i++ {
+		start := i
+		for i < len(data) && data[i] != base[i] {
+			i++
+		}
+		if i > start {
+			parts = append(parts, contents.Part{Off: off + int64(start), Len: int64(i - start)})
+		}
+	}
+	return parts
+}

@@ -1,0 +1,86 @@
+package kcache
+
+import (
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/ids"
+)
+
+// A Probe observes and steers a Cache, for tests that need a real kernel and so cannot be in this package.
+type Probe struct{ c *Cache }
+
+// Probe returns a Probe of the cache.
+func (c *Cache) Probe() Probe { return Probe{c} }
+
+// HasAttrLease reports whether the kernel may cache the attributes of an inode.
+func (p Probe) HasAttrLease(ino ids.Ino) bool {
+	p.c.leases.mu.Lock()
+	defer p.c.leases.mu.Unlock()
+	_, ok := p.c.leases.granted[ino]
+	return ok
+}
+
+// HasDentryLease reports whether the kernel may use a name without a LOOKUP.
+func (p Probe) HasDentryLease(name Name) bool { return p.c.leases.dentries.leased(name) }
+
+// EndBackoff lets names be leased again after an operation has waited for one.
+func (p Probe) EndBackoff() {
+	l := p.c.leases.dentries
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.backoffUntil = time.Time{}
+}
+
+// IsStale reports whether a file's cached pages or size may lack a remote change.
+func (p Probe) IsStale(n *Inode) bool { return p.c.pages.isStale(n) }
+
+// HasLockedPages reports whether a READ or WRITE is in progress for which the kernel may have locked pages.
+func (p Probe) HasLockedPages(n *Inode) bool {
+	locked := &n.mutableFile().remote.locked
+	locked.mu.Lock()
+	defer locked.mu.Unlock()
+	return len(locked.requests) > 0
+}
+
+// InvalidateMu returns the mutex that is held while a file's pages are invalidated.
+func (p Probe) InvalidateMu(n *Inode) *vfs.Mutex { return &n.invalidateMu }
+
+// IdleRevalidator returns the ID of a thread that waits for a size to revalidate, or 0. usable is false if
+// there will never be one.
+func (p Probe) IdleRevalidator() (thread uint32, usable bool) {
+	return p.threadOf(nil), !p.c.pages.revalidator.unusable.Load()
+}
+
+func (p Probe) threadOf(r *revalidation) uint32 {
+	for thread, current := range p.c.pages.revalidator.threads.Range {
+		if current == r {
+			return thread.(uint32)
+		}
+	}
+	return 0
+}
+
+// MissTruncation marks the kernel's size of a file as stale, but leaves its pages alone.
+func (p Probe) MissTruncation(n *Inode) { n.mutableFile().remote.missed.Add(1) }
+
+// Revalidate starts to tell the kernel a file's size. thread returns the ID of the thread that does so, or 0.
+func (p Probe) Revalidate(n *Inode) (thread func() uint32, done <-chan struct{}) {
+	r, _ := p.c.pages.revalidator.join(n)
+	return func() uint32 { return p.threadOf(r) }, r.done
+}
+
+// RevalidateByName makes revalidations open files as a process without privileges does.
+func (p Probe) RevalidateByName() { p.c.pages.revalidator.byName.Store(true) }
+
+// WriteBackByFsync makes WriteBack work as on kernels before 6.16.
+func (p Probe) WriteBackByFsync() {
+	p.c.writeback.exclusively(func() { p.c.writeback.needsFsync = true })
+}
+
+// WriteBackByInvalidation makes WriteBack work as if it could not open files.
+func (p Probe) WriteBackByInvalidation() {
+	p.c.writeback.exclusively(func() { p.c.writeback.openRoot = func() (int, error) { return -1, unix.EACCES } })
+}

@@ -1,0 +1,193 @@
+package kcache
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// renameFollower makes the kernel move the directories that other nodes rename, so that working
+// directories and mounts below them follow (U26).
+//
+// The kernel moves a directory when a lookup finds its node ID under another name (d_splice_alias
+// in Linux's fs/dcache.c). Within one parent that always works. Between parents it fails with
+// ESTALE if a lock is contended, so only the follower's own lookup tries it; an application that
+// gets there first is given a new node ID (see refDir in package fusefs).
+type renameFollower struct {
+	store  vfs.Store
+	nodes  Nodes
+	kernel Kernel
+	root   ids.Ino
+	cached bool // Config.TTL is set
+
+	openRoot func() (int, error) // Config.OpenRoot
+	thread   ownThread
+	renamed  chan Name            // queue of new names; overflow is dropped
+	missed   chan struct{}        // signals that renames may have gone unreported
+	moving   atomic.Pointer[move] // the move in progress, or nil
+}
+
+func newRenameFollower(cfg *Config) *renameFollower {
+	return &renameFollower{
+		store: cfg.FS.Store(), nodes: cfg.Nodes, kernel: cfg.Kernel, root: cfg.Root, cached: cfg.TTL > 0, openRoot: cfg.OpenRoot,
+		renamed: make(chan Name, maxRenamed), missed: make(chan struct{}, 1),
+	}
+}
+
+// move is an attempt to move a directory to another parent.
+type move struct {
+	ino      ids.Ino
+	from, to Dentry
+	once     sync.Once
+	done     chan struct{}
+}
+
+const (
+	maxRenamed = 1024
+	// moveTimeout is how long a lookup waits for a move, which may need a lock that its caller
+	// holds.
+	moveTimeout = 100 * time.Millisecond
+)
+
+// onApply queues remote renames. The engine calls it with each of their operations, so it must not block.
+func (w *renameFollower) onApply(sub ids.Subgroup, op []byte) {
+	if sub != ids.Namespace || !namespace.IsRename(op) {
+		return
+	}
+	enqueue := func(from ids.Ino, to Name) {
+		if w.nodes.Inode(from) != nil {
+			select {
+			case w.renamed <- to:
+			default:
+			}
+		}
+	}
+	decoded, _ := namespace.Decode(op)
+	if o, ok := decoded.(namespace.Rename); ok {
+		enqueue(o.OldParent, Name{o.NewParent, o.NewName})
+		if o.Flags&namespace.RenameExchange != 0 {
+			enqueue(o.NewParent, Name{o.OldParent, o.OldName})
+		}
+	}
+}
+
+// run follows renames until ctx ends.
+func (w *renameFollower) run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case to := <-w.renamed:
+			w.follow(ctx, to)
+		case <-w.missed:
+			w.followMissed(ctx)
+		}
+	}
+}
+
+// followMissed checks the names of up to maxRenamed directories that the kernel knows, and follows
+// those that have changed.
+func (w *renameFollower) followMissed(ctx context.Context) {
+	for ino, cached := range w.nodes.Directories(maxRenamed) {
+		to, err := vfs.FetchAny(ctx, w.store, func() Name {
+			r := w.store.Applied(ids.Namespace)
+			if found, _, _ := namespace.Lookup(r, cached.Dir, cached.Name); found == ino {
+				return Name{}
+			}
+			parent, _ := namespace.Parent(r, ino)
+			return Name{parent, namespace.DirName(r, parent, ino)}
+		})
+		if err != nil {
+			return
+		}
+		if to.Name != "" {
+			w.follow(ctx, to)
+		}
+	}
+}
+
+// pathTo returns the path to a new name, or nil unless it names a directory that the kernel knows.
+func (w *renameFollower) pathTo(to Name) []namespace.PathStep {
+	r := w.store.Applied(ids.Namespace)
+	ino, typ, err := namespace.Lookup(r, to.Dir, to.Name)
+	if err != nil || typ != namespace.Directory || w.nodes.Inode(ino) == nil {
+		return nil
+	}
+	path, err := namespace.Path(r, w.root, to.Dir)
+	if err != nil {
+		return nil
+	}
+	return append(path, namespace.PathStep{Ino: ino, Name: to.Name})
+}
+
+// follow looks up a new name through the mount, if it names a directory that the kernel knows.
+// After an error the directory stays where the kernel has it.
+func (w *renameFollower) follow(ctx context.Context, to Name) {
+	path, _ := vfs.FetchAny(ctx, w.store, func() []namespace.PathStep { return w.pathTo(to) })
+	if path == nil {
+		return
+	}
+	dir, _, err := cloneRoot(w.openRoot)
+	for i := 1; err == nil && i < len(path); i++ {
+		if w.cached { // the kernel may have cached the name's old target
+			for _, id := range w.nodes.IDs(path[i-1].Ino) {
+				w.kernel.InvalidateEntry(id, path[i].Name, false)
+			}
+		}
+		parent := dir
+		dir, err = w.thread.openat(parent, path[i].Name, unix.O_PATH|unix.O_DIRECTORY)
+		unix.Close(parent)
+		if m := w.moving.Load(); m != nil {
+			w.finish(m, err == nil)
+		}
+	}
+	if err == nil {
+		unix.Close(dir)
+	}
+}
+
+// onLookup is called before a thread's lookup returns a directory. If the kernel has the directory
+// elsewhere and can move it, onLookup records the move, so that it keeps its node ID.
+func (w *renameFollower) onLookup(ctx *vfs.Caller, ino ids.Ino, at Dentry) {
+	thread := ctx.Thread
+	own := w.thread.sent(thread)
+	if m := w.moving.Load(); m != nil && own {
+		w.finish(m, false) // the kernel is retrying
+	} else if m != nil && m.ino == ino {
+		vfs.WillWait(ctx)
+		select {
+		case <-m.done:
+		case <-time.After(moveTimeout):
+			w.finish(m, false)
+		}
+	}
+	switch from := w.nodes.DentryOf(ino); {
+	case from == at || from == Dentry{}:
+	case own:
+		w.moving.Store(&move{ino: ino, from: from, to: at, done: make(chan struct{})})
+		w.nodes.Moved(ino, from, at)
+	// If the source of a rename(2) moved onto its target, the call would succeed without a request,
+	// although another node won the race.
+	case from.Parent == at.Parent && thread != 0 && !proc.SyscallOf(thread).Renames():
+		w.nodes.Moved(ino, from, at)
+	}
+}
+
+// finish records the outcome of a move. Only the first call counts.
+func (w *renameFollower) finish(m *move, moved bool) {
+	m.once.Do(func() {
+		if !moved {
+			w.nodes.Moved(m.ino, m.to, m.from)
+		}
+		w.moving.CompareAndSwap(m, nil)
+		close(m.done)
+	})
+}

@@ -1,0 +1,61 @@
+package kcache
+
+import (
+	"runtime"
+	"strconv"
+	"strings"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+)
+
+// FUSE has no notification that writes pages back without dropping them, nor one that moves a
+// directory. The server gets both done by making system calls on its own mount.
+
+// cloneRoot opens the root directory of the mount. If the process may, it does so through a private
+// clone of the mount, so that what it holds open does not make umount(2) fail with EBUSY.
+func cloneRoot(openRoot func() (int, error)) (fd int, private bool, err error) {
+	root, err := openRoot()
+	if err != nil {
+		return -1, false, err
+	}
+	defer unix.Close(root)
+	clone, err := unix.OpenTree(root, "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH)
+	if err == nil {
+		defer unix.Close(clone)
+		root, private = clone, true
+	}
+	fd, err = unix.Openat(root, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	return fd, private, err
+}
+
+const nodePrefix = "@v=node-"
+
+// nodeName returns the name under which the server's own threads find a node in the root.
+func nodeName(id uint64) string { return nodePrefix + strconv.FormatUint(id, 10) }
+
+// ownThread identifies the requests that the server's own system calls cause.
+type ownThread struct{ id atomic.Uint32 }
+
+// openat is openat(2). Calls must not overlap.
+func (t *ownThread) openat(dir int, name string, flags int) (int, error) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	t.id.Store(uint32(unix.Gettid()))
+	defer t.id.Store(0)
+	return unix.Openat(dir, name, flags|unix.O_CLOEXEC|unix.O_NOFOLLOW, 0)
+}
+
+// sent reports whether a request with this thread ID comes from openat.
+func (t *ownThread) sent(thread uint32) bool { return thread != 0 && thread == t.id.Load() }
+
+// NodeOfName returns the node ID that a thread of this Cache means by a name that it looks up. own is false
+// for other threads and names. id is 0 if the name is malformed.
+func (c *Cache) NodeOfName(thread uint32, name string) (id uint64, own bool) {
+	digits, ok := strings.CutPrefix(name, nodePrefix)
+	if !c.WritesBack(thread) && !(ok && c.Revalidates(thread)) {
+		return 0, false
+	}
+	id, _ = strconv.ParseUint(digits, 10, 64)
+	return id, true
+}

@@ -1,0 +1,472 @@
+package kcache
+
+import (
+	"context"
+	"encoding/binary"
+	"os"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+)
+
+// sizeRevalidator tells the kernel that a file which is open here has shrunk on another node. The reply
+// to a GETATTR or LOOKUP cannot do that, for two reasons:
+//
+//   - The kernel ignores it if pages or attributes were invalidated, or a write completed, after it sent
+//     the request. SEEK_END would return the old size, and reads past the new end would return zeros.
+//   - If the kernel accepts it, it zeroes the cached page after the new end without the inode's lock. A
+//     write that has just filled that page then sends zeros in place of the application's bytes
+//     (fuse_change_attributes and fuse_fill_write_pages in Linux's fs/fuse).
+//
+// The reply to a SETATTR is always accepted, and under that lock. So a thread of this process calls
+// chown(2) on the file, with arguments that change nothing. Until then the kernel is made to ignore the
+// size in other replies (beforeAttrReply). If the caller that waits for the size holds the lock itself, the
+// thread calls statx(2) instead.
+//
+// Such a thread may be waiting for a reply when this process is killed. If it shared the descriptor
+// of the FUSE connection, the connection would never close and the thread would never exit. It
+// therefore has its own descriptor table.
+type sizeRevalidator struct {
+	openRoot  func() (int, error) // opens the mount's root with O_PATH
+	dropPages func(n *Inode, from int64)
+	requests  chan *revalidation
+	starved   chan struct{} // signals that all threads are busy
+	threads   sync.Map      // from the ID of each thread to its *revalidation, which is nil while it is idle
+	running   atomic.Bool   // revalidations are served; they are not during a pause
+	unusable  atomic.Bool   // no thread can have its own descriptors
+	byName    atomic.Bool   // this process may not open files by handle
+}
+
+// A revalidation is one attempt to give the kernel the size of a file.
+type revalidation struct {
+	n         *Inode
+	inodeHeld bool          // the caller that waits for it may hold the inode's lock
+	done      chan struct{} // closed when it has ended
+
+	mu     sync.Mutex
+	locked bool // it holds n.invalidateMu, so that nothing else changes the kernel's size
+	ended  bool
+	// The file's remoteChanges that the size will reflect.
+	truncated int64
+	missed    int32
+}
+
+const (
+	// starvedAfter is how long a revalidation waits for a thread before another one starts. A thread
+	// waits for the inode's lock, which a write to a group that is down can hold for ever.
+	starvedAfter = 50 * time.Millisecond
+	// revalidateTimeout bounds the wait for a revalidation, which blocks while there is no quorum.
+	revalidateTimeout = time.Second
+	revalidateTries   = 100 // each concurrent reply can make the kernel ignore one
+)
+
+func newSizeRevalidator(openRoot func() (int, error), dropPages func(*Inode, int64)) *sizeRevalidator {
+	return &sizeRevalidator{
+		openRoot: openRoot, dropPages: dropPages, requests: make(chan *revalidation), starved: make(chan struct{}, 1),
+	}
+}
+
+// start makes revalidations wait for run, which must follow.
+func (m *sizeRevalidator) start() { m.running.Store(!m.unusable.Load()) }
+
+// run serves revalidations until ctx ends. Once it returns, no call on the process's own mount is
+// in progress.
+func (m *sizeRevalidator) run(ctx context.Context) {
+	var threads sync.WaitGroup
+	defer threads.Wait()
+	defer m.running.Store(false)
+	for ctx.Err() == nil {
+		threads.Go(func() { m.serve(ctx) })
+		select {
+		case <-ctx.Done():
+		case <-time.After(starvedAfter): // many revalidations at once must not start as many threads
+		}
+		select {
+		case <-ctx.Done():
+		case <-m.starved:
+		}
+	}
+}
+
+// serve is one thread.
+func (m *sizeRevalidator) serve(ctx context.Context) {
+	runtime.LockOSThread()
+	if unix.Gettid() == unix.Getpid() { // avoid the main thread, whose descriptors /proc/PID/fd shows
+		defer runtime.UnlockOSThread()
+		var other sync.WaitGroup
+		other.Go(func() { m.serve(ctx) })
+		other.Wait()
+		return
+	}
+	// The thread stays locked, so it exits with the goroutine and the runtime never clones it.
+	if err := unshareDescriptors(); err != nil {
+		if err == unix.EPERM || err == unix.ENOSYS || err == unix.ENOENT { // a sandbox
+			m.unusable.Store(true)
+			m.running.Store(false)
+		}
+		return
+	}
+	thread := uint32(unix.Gettid())
+	defer m.threads.Delete(thread)
+	m.threads.Store(thread, (*revalidation)(nil))
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case r := <-m.requests:
+			m.threads.Store(thread, r)
+			err := m.revalidate(ctx, r)
+			m.threads.Store(thread, (*revalidation)(nil))
+			r.end(err == nil)
+		}
+	}
+}
+
+// of returns the revalidation that has caused a request from a thread, or nil.
+func (m *sizeRevalidator) of(thread uint32) *revalidation {
+	found, _ := m.threads.Load(thread)
+	r, _ := found.(*revalidation)
+	return r
+}
+
+// unshareDescriptors gives the calling thread a private descriptor table, and closes everything in
+// it but the standard streams and the Go runtime's poller.
+func unshareDescriptors() error {
+	if err := unix.Unshare(unix.CLONE_FILES); err != nil {
+		return err
+	}
+	const own = "/proc/thread-self/fd"
+	dir, err := unix.Open(own, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(dir)
+	var names []string
+	for buf := make([]byte, 4096); ; {
+		n, err := unix.ReadDirent(dir, buf)
+		if err != nil {
+			return err
+		}
+		if n == 0 {
+			break
+		}
+		_, _, names = unix.ParseDirent(buf[:n], -1, names)
+	}
+	for _, name := range names {
+		link := make([]byte, 64)
+		n, _ := unix.Readlink(own+"/"+name, link)
+		fd, _ := strconv.Atoi(name)
+		if fd > unix.Stderr && fd != dir && !strings.HasPrefix(string(link[:max(n, 0)]), "anon_inode:[event") {
+			unix.Close(fd)
+		}
+	}
+	return nil
+}
+
+// join returns the file's revalidation that takes the inode's lock, and starts one if there is none.
+func (m *sizeRevalidator) join(n *Inode) (_ *revalidation, started bool) {
+	current := &n.file().remote.revalidation
+	for {
+		if r := current.Load(); r != nil {
+			return r, false
+		}
+		if r := (&revalidation{n: n, done: make(chan struct{})}); current.CompareAndSwap(nil, r) {
+			go m.submit(r)
+			return r, true
+		}
+	}
+}
+
+// submit passes r to a thread, or ends it if there is none.
+func (m *sizeRevalidator) submit(r *revalidation) {
+	starved := time.NewTicker(starvedAfter)
+	defer starved.Stop()
+	for m.running.Load() {
+		select {
+		case m.requests <- r:
+			return
+		case <-starved.C:
+			vfs.Poke(m.starved)
+		}
+	}
+	r.end(false)
+}
+
+// revalidate makes the system calls for r. If it fails, the kernel's size stays marked as stale.
+func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error {
+	file, err := m.open(r.n.Ino)
+	if err == unix.EIO || err == unix.EINTR { // a group is down
+		return err
+	} else if err != nil { // as after umount -l; the kernel must then learn the size from other replies
+		return r.lock(ctx)
+	}
+	defer unix.Close(file)
+	if !r.inodeHeld {
+		if err := unix.Fchownat(file, "", -1, -1, unix.AT_EMPTY_PATH); r.isLocked() { // see BeginRevalidation
+			return err
+		}
+	}
+	// Another call holds the inode's lock, or the mount is read-only.
+	if err := r.lock(ctx); err != nil {
+		return err
+	}
+	// If that call is a write that has stalled, the kernel must no longer find its pages. This thread
+	// has no descriptor of the connection.
+	var other sync.WaitGroup
+	other.Go(func() { m.dropPages(r.n, 0) })
+	other.Wait()
+	for range revalidateTries {
+		var fresh, cached unix.Statx_t
+		if err := unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &fresh); err != nil {
+			return err
+		}
+		err = unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_SIZE, &cached)
+		if err != nil || fresh.Size == cached.Size {
+			return err
+		}
+	}
+	return unix.EAGAIN
+}
+
+// inoHandle is FILEID_INO64_GEN: the node ID's high and low words, then the generation.
+const inoHandle = 0x81
+
+// open opens a file with O_PATH. It prefers a handle, which only root may use, because a name
+// makes it wait for changes to the root directory.
+func (m *sizeRevalidator) open(ino ids.Ino) (int, error) {
+	path, err := m.openRoot()
+	if err != nil {
+		return -1, err
+	}
+	defer unix.Close(path)
+	root, err := unix.Openat(path, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return -1, err
+	}
+	defer unix.Close(root)
+	if !m.byName.Load() {
+		handle := binary.NativeEndian.AppendUint32(nil, uint32(ino>>32))
+		handle = binary.NativeEndian.AppendUint32(handle, uint32(ino))
+		handle = binary.NativeEndian.AppendUint32(handle, 0)
+		file, err := unix.OpenByHandleAt(root, unix.NewFileHandle(inoHandle, handle), unix.O_PATH|unix.O_CLOEXEC)
+		if err != unix.EPERM && err != unix.ENOSYS {
+			return file, err
+		}
+		m.byName.Store(true)
+	}
+	return unix.Openat(root, nodeName(uint64(ino)), unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+}
+
+// lock takes the file's invalidateMu until r ends. It must not be called while r still waits for the
+// inode's lock, because an append takes the two in the other order.
+func (r *revalidation) lock(ctx context.Context) error {
+	if r.isLocked() { // the kernel has repeated its request
+		return nil
+	}
+	if err := r.n.invalidateMu.Lock(ctx); err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.ended {
+		r.n.invalidateMu.Unlock()
+		return errs.Interrupted
+	}
+	c := &r.n.file().remote
+	r.locked, r.truncated, r.missed = true, c.lastTruncate.Load(), c.missed.Load()
+	return nil
+}
+
+func (r *revalidation) isLocked() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.locked
+}
+
+// sending notes the attributes that the kernel is about to get.
+func (r *revalidation) sending(a *vfs.Attr) {
+	r.n.LowerSize(a.Size)
+	r.n.file().remote.revalidatedAt.Store(a.Ctime)
+}
+
+// wait reports whether r ends within a time. It also returns true if the caller gives up.
+func (r *revalidation) wait(ctx context.Context, limit time.Duration) (over bool) {
+	timer := time.NewTimer(limit)
+	defer timer.Stop()
+	return vfs.WaitKillable(ctx, func(ctx context.Context) error {
+		select {
+		case <-r.done:
+			return nil
+		case <-timer.C:
+			return os.ErrDeadlineExceeded
+		case <-ctx.Done():
+			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the kernel to learn a file's size")
+		}
+	}) != os.ErrDeadlineExceeded
+}
+
+// end ends r. ok says that the kernel has the size.
+func (r *revalidation) end(ok bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	c := &r.n.file().remote
+	if ok {
+		c.sizeKnownAt.Store(max(r.truncated, c.revalidatedAt.Load()))
+		c.missed.Add(-r.missed)
+	}
+	c.revalidation.CompareAndSwap(r, nil)
+	if r.locked {
+		r.n.invalidateMu.Unlock()
+	}
+	r.locked, r.ended = false, true
+	close(r.done)
+}
+
+// Revalidates reports whether a thread is one that tells the kernel the size of a file. Its chown(2) must
+// change nothing. Serve the SETATTR by BeginRevalidation and Attr.
+func (c *Cache) Revalidates(thread uint32) bool { return c.pages.revalidator.of(thread) != nil }
+
+// BeginRevalidation must be called for a SETATTR from such a thread.
+func (c *Cache) BeginRevalidation(ctx *vfs.Caller) error {
+	r := c.pages.revalidator.of(ctx.Thread)
+	if r == nil {
+		return errs.Interrupted
+	}
+	return r.lock(ctx)
+}
+
+// remoteChanges tracks other nodes' changes to an open file. Times are hlc.Timestamps.
+type remoteChanges struct {
+	last         atomic.Int64 // latest remote change
+	lastTruncate atomic.Int64 // latest remote truncation
+	// sizeKnownAt is the latest time for which the kernel has the file's size; 0 if unknown.
+	sizeKnownAt   atomic.Int64
+	revalidatedAt atomic.Int64 // ctime in the latest reply to the revalidator
+	// missed counts the times that a truncation may have gone unreported since the kernel got the
+	// size.
+	missed atomic.Int32
+	unread atomic.Bool // the file is new, and its remote shard reports no changes to it yet
+	locked lockedPages
+
+	revalidation atomic.Pointer[revalidation] // see sizeRevalidator.join
+}
+
+// sizeMayBeStale reports whether the kernel's cached size may be too large.
+func (c *remoteChanges) sizeMayBeStale() bool {
+	return c.lastTruncate.Load() > c.sizeKnownAt.Load() || c.missed.Load() > 0
+}
+
+// onOpen notices a truncation that has come between the lookup of a file and its open. The file is then
+// still marked as stale.
+func (p *pageInvalidator) onOpen(n *Inode) {
+	if n.truncatedClosed.Swap(false) && !p.revalidator.unusable.Load() {
+		if _, marked := p.findMark(n.Ino); marked {
+			n.mutableFile().remote.missed.Add(1)
+		}
+	}
+}
+
+// recordRemoteChange records that another node changed a file. A file that is not open needs no
+// revalidation, because its next lookup refreshes the size.
+func (p *pageInvalidator) recordRemoteChange(n *Inode, at hlc.Timestamp, truncated bool) {
+	if !n.IsOpen() {
+		if truncated {
+			n.truncatedClosed.Store(true)
+		}
+		return
+	}
+	c := &n.mutableFile().remote
+	if int64(at) < c.last.Load() || int64(at) == c.lastTruncate.Load() { // out of order or repeated
+		if truncated {
+			c.missed.Add(1)
+		}
+		return
+	}
+	c.last.Store(int64(at))
+	if truncated {
+		if !c.sizeMayBeStale() && int64(at) > c.sizeKnownAt.Load() {
+			c.sizeKnownAt.Store(int64(at) - 1)
+		}
+		c.lastTruncate.Store(int64(at))
+	}
+}
+
+// revalidateSize returns once the kernel's cached size reflects all truncations applied before the
+// call. The size stays stale if the revalidator is stopped for a pause, or if ctx ends.
+func (p *pageInvalidator) revalidateSize(ctx context.Context, n *Inode) {
+	c := &n.file().remote
+	if !c.sizeMayBeStale() {
+		return
+	}
+	patience, mayHold := inodeLockUse(ctx)
+	// A revalidation that is in progress may have missed the last truncation, but the next one cannot.
+	for left := 2; patience > 0; left-- {
+		r, started := p.revalidator.join(n)
+		if !r.wait(ctx, patience) {
+			break
+		}
+		if started || left == 1 || !c.sizeMayBeStale() {
+			return
+		}
+	}
+	if mayHold {
+		r := &revalidation{n: n, inodeHeld: true, done: make(chan struct{})}
+		go p.revalidator.submit(r)
+		r.wait(ctx, revalidateTimeout)
+	}
+}
+
+// inodeLockUse returns how long a caller waits for the inode's lock, and whether it may be holding that
+// itself. Any application may, because not all ways into the kernel are known here.
+func inodeLockUse(ctx context.Context) (patience time.Duration, mayHold bool) {
+	c, ok := ctx.(*vfs.Caller)
+	if !ok {
+		return revalidateTimeout, false
+	}
+	switch call := proc.SyscallOf(c.Thread); {
+	case !call.Known(): // a process that is not root may not be allowed to look
+		return revalidateTimeout / 10, true
+	case call.HoldsInodeLock():
+		return 0, true
+	}
+	return revalidateTimeout, true
+}
+
+// preTruncateState returns the state that matches the kernel's cached file size if the file has
+// been truncated remotely since, and otherwise nil.
+//
+// A read that starts after the truncation is acknowledged waits for the new size (beforeAttrReply).
+// So a READ that arrives earlier is concurrent with the truncation and may be ordered before it.
+// Given the current contents, the kernel would instead cut or zero-pad them to the old size.
+func (p *pageInvalidator) preTruncateState(n *Inode) index.Reader {
+	u := n.file()
+	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())
+	if known == 0 || !u.remote.sizeMayBeStale() || n.InRun() || !p.revalidator.running.Load() ||
+		u.remote.missed.Load() > 0 || !p.store.Retained().Has(known) || !p.reads.Intact(n.Ino, known) {
+		return nil // in particular, a local writer must see its own writes
+	}
+	p.markStale(n.Ino) // this read puts stale pages in the cache
+	sub := p.store.DataShard(n.Ino)
+	state := p.store.Before(sub, known+1)
+	if next := hlc.Timestamp(u.remote.revalidatedAt.Load()); next > known { // the kernel has either size
+		later := p.store.Before(sub, next+1)
+		a, _ := contents.Stat(state, n.Ino)
+		if b, _ := contents.Stat(later, n.Ino); b.Size > a.Size {
+			return later
+		}
+	}
+	return state
+}

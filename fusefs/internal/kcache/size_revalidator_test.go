@@ -1,0 +1,62 @@
+package kcache
+
+import (
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
+	"dfs/namespace"
+)
+
+// U2: a truncation that follows the revalidator's reply leaves the kernel's size stale, and a read gets
+// the state that has the larger of the sizes which the kernel may hold.
+func TestTruncateDuringRevalidation(t *testing.T) {
+	k := newFakeKernel(t)
+	p, n, sub := k.pages, k.lookup(7), k.store.DataShard(7)
+	p.revalidator.start()
+	emptied := k.store.MustFrom(vfstest.Other, sub, contents.Truncate{Ino: 7}.Encode()).Timestamp
+	written := k.store.MustFrom(vfstest.Other, sub, contents.Write{Ino: 7}.Encode(), []byte("written")).Timestamp
+	again := k.store.MustFrom(vfstest.Other, sub, contents.Truncate{Ino: 7}.Encode()).Timestamp
+	c := &n.mutableFile().remote
+	c.sizeKnownAt.Store(int64(emptied))
+	c.last.Store(int64(again))
+	c.lastTruncate.Store(int64(again))
+
+	reply := vfs.Attr{Size: 7, Inode: namespace.Inode{Ctime: int64(written)}}
+	p.revalidator.threads.Store(uint32(1), &revalidation{n: n, locked: true})
+	p.beforeAttrReply(k.store.Caller(t, 1), n, &reply, true)
+	if got := c.revalidatedAt.Load(); got != int64(written) {
+		t.Errorf("U2: the kernel counts as having the size at %d, want %d", got, written)
+	}
+	if a, _ := contents.Stat(p.preTruncateState(n), 7); a.Size != 7 {
+		t.Errorf("U2: a read sees %d bytes, but the kernel may have the size 7", a.Size)
+	}
+}
+
+// U2, U19: while the revalidator is stopped, as during a pause, the cached size stays marked stale.
+func TestSizeStaysStaleWithoutRevalidator(t *testing.T) {
+	k := newFakeKernel(t)
+	n := k.lookup(7)
+	n.mutableFile().remote.lastTruncate.Store(1)
+	k.pages.revalidateSize(t.Context(), n)
+	if !k.pages.isStale(n) {
+		t.Error("U19: size considered fresh without revalidation")
+	}
+}
+
+// A truncation between the lookup of a file and its open is not missed. A write needs no revalidation.
+func TestTruncateBeforeOpen(t *testing.T) {
+	for _, truncated := range []bool{false, true} {
+		k := newFakeKernel(t)
+		n := k.fileWith("text")
+		k.pages.recordRemoteChange(n, 1, truncated)
+		k.pages.markStale(n.Ino)
+		k.open(n, unix.O_RDONLY)
+		if got := n.file().remote.sizeMayBeStale(); got != truncated {
+			t.Errorf("the size counts as stale: %v, want %v", got, truncated)
+		}
+	}
+}

@@ -1,0 +1,267 @@
+package kcache
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/errs"
+)
+
+// writeback makes the kernel send the pages that applications have dirtied through shared mappings:
+// before a lock is released, and once per writebackInterval (U24). Left alone, the kernel keeps
+// them for half a minute.
+//
+// FUSE reports neither mmap(2) nor write faults, so any file that is open with O_RDWR may have
+// dirty pages, and any lock may guard them. The periodic pass is one syncfs(2), which starts the
+// writes but need not wait for them. flush must wait, so it opens each file and calls
+// sync_file_range(2), which sends no request if the file is clean. A file that cannot be opened is
+// invalidated instead, which also writes it back but empties its cache.
+type writeback struct {
+	store     vfs.Replica
+	twins     *twins
+	tasks     *vfs.Tasks
+	dropPages func(*Inode) // invalidates a file's cached pages
+	log       *slog.Logger
+
+	openRoot func() (int, error) // Config.OpenRoot
+	thread   ownThread
+	wake     chan struct{} // signals that a descriptor may be unused
+	// needsFsync is set for kernels on which a page counts as written before WRITE is answered.
+	needsFsync bool
+
+	mu      sync.Mutex
+	handles map[*Inode]int // number of O_RDWR handles
+	holding bool           // root is open
+
+	busy    vfs.Mutex // guards the fields below; held while waiting for the kernel
+	running bool      // descriptors may be opened
+	root    int       // -1 if closed
+	private bool      // root does not keep the mount busy
+	files   map[*Inode]int
+}
+
+const (
+	writebackInterval = time.Second
+	// rootLinger is how long an unused root stays open; cloning a mount is slow.
+	rootLinger = 50 * time.Millisecond
+	// maxWritebackFiles bounds the descriptors kept between flushes.
+	maxWritebackFiles = 2048
+	// directWritebackMinor is the FUSE version of Linux 6.16, which stopped copying dirty pages.
+	directWritebackMinor = 44
+)
+
+func newWriteback(cfg *Config, twins *twins, dropPages func(*Inode)) *writeback {
+	return &writeback{
+		store: cfg.FS.Store(), twins: twins, tasks: cfg.FS.Tasks, dropPages: dropPages, log: cfg.Logger, openRoot: cfg.OpenRoot,
+		wake: make(chan struct{}, 1), handles: map[*Inode]int{}, root: -1, files: map[*Inode]int{},
+	}
+}
+
+// opened registers a new handle.
+func (w *writeback) opened(h *Handle) {
+	if h.mayMap() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.handles[h.n]++
+	}
+}
+
+// released unregisters a handle. The kernel has written back the mappings made through it.
+func (w *writeback) released(h *Handle) {
+	if !h.mayMap() {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.handles[h.n]--
+	if w.handles[h.n] > 0 {
+		return
+	}
+	delete(w.handles, h.n)
+	w.twins.untrack(h.n.Ino)
+	if w.holding {
+		vfs.Poke(w.wake)
+	}
+}
+
+// markShared records that another node also writes to a file.
+func (w *writeback) markShared(n *Inode) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.handles[n] > 0 {
+		w.twins.track(n.Ino)
+	}
+}
+
+// candidates returns the files that may have dirty pages.
+func (w *writeback) candidates() []*Inode {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Collect(maps.Keys(w.handles))
+}
+
+// flush returns when the WRITEs of all pages dirtied before the call are answered, so that they
+// precede whatever the caller submits next (U17). It fails only if ctx ends: the kernel reports a
+// failed WRITE to the next msync(2) or fsync(2).
+func (w *writeback) flush(ctx context.Context) error {
+	nodes := w.candidates()
+	if len(nodes) == 0 {
+		return nil
+	}
+	if err := w.busy.Lock(ctx); err != nil {
+		return err
+	}
+	done := make(chan struct{})
+	w.tasks.Start(func() { // the system calls cannot be interrupted
+		defer close(done)
+		defer w.busy.Unlock()
+		for _, n := range nodes {
+			w.flushFile(n)
+		}
+	})
+	return vfs.WaitKillable(ctx, func(ctx context.Context) error {
+		select {
+		case <-done:
+			return nil
+		case <-ctx.Done():
+			return errs.Wrap(errs.Interrupted, ctx.Err(), "writing back mapped pages")
+		}
+	})
+}
+
+// flushFile writes back one file. The caller holds w.busy.
+func (w *writeback) flushFile(n *Inode) {
+	fd, ok := w.files[n]
+	if !ok {
+		if w.empty(n) { // as most lock files are
+			return
+		}
+		if !vfs.IsDown(w.store, w.store.DataShard(n.Ino)) { // or the open would fail
+			fd, ok = w.open(n)
+		}
+		if !ok {
+			w.dropPages(n)
+			return
+		}
+		if len(w.files) < maxWritebackFiles {
+			w.files[n] = fd
+			vfs.Poke(w.wake) // its last handle may have been released meanwhile
+		} else {
+			defer unix.Close(fd)
+		}
+	}
+	if w.needsFsync {
+		_ = unix.Fdatasync(fd)
+	} else {
+		_ = unix.SyncFileRange(fd, 0, 0, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT)
+	}
+}
+
+func (w *writeback) empty(n *Inode) bool {
+	if !n.Idle() || vfs.IsRemote(w.store, w.store.DataShard(n.Ino)) {
+		return false // a cached size may be out of date
+	}
+	a, _ := contents.Stat(w.store.Applied(w.store.DataShard(n.Ino)), n.Ino)
+	return a.Size == 0
+}
+
+// open opens a file through the mount. The caller holds w.busy.
+func (w *writeback) open(n *Inode) (fd int, ok bool) {
+	if !w.holdRoot() {
+		return -1, false
+	}
+	fd, err := w.thread.openat(w.root, nodeName(n.Node), unix.O_RDONLY|unix.O_NONBLOCK) // do not wait for a lease
+	return fd, err == nil
+}
+
+// holdRoot opens w.root if necessary, and reports whether it is open. The caller holds w.busy.
+func (w *writeback) holdRoot() bool {
+	if w.root < 0 && w.running {
+		if fd, private, err := cloneRoot(w.openRoot); err == nil {
+			w.mu.Lock()
+			w.root, w.private, w.holding = fd, private, true
+			w.mu.Unlock()
+			vfs.Poke(w.wake)
+		}
+	}
+	return w.root >= 0
+}
+
+// run does the periodic pass and closes unused descriptors, until ctx ends.
+func (w *writeback) run(ctx context.Context) {
+	w.exclusively(func() { w.running = true })
+	tick := time.NewTicker(writebackInterval)
+	defer tick.Stop()
+	var linger <-chan time.Time
+	for {
+		select {
+		case <-tick.C:
+			w.exclusively(w.startAll)
+		case <-w.wake:
+			w.exclusively(func() { w.closeUnused(!w.private) })
+			linger = time.After(rootLinger)
+		case <-linger:
+			w.exclusively(func() { w.closeUnused(true) })
+		case <-ctx.Done():
+			w.exclusively(func() {
+				w.running = false
+				w.closeUnused(true)
+			})
+			return
+		}
+	}
+}
+
+func (w *writeback) exclusively(do func()) {
+	_ = w.busy.Lock(context.Background()) // fails only if the context ends
+	defer w.busy.Unlock()
+	do()
+}
+
+// startAll starts writeback of all dirty pages. The caller holds w.busy.
+func (w *writeback) startAll() {
+	nodes := w.candidates()
+	if len(nodes) > 0 && w.holdRoot() {
+		_ = unix.Syncfs(w.root) // see flush for errors
+		return
+	}
+	for _, n := range nodes {
+		w.flushFile(n)
+	}
+}
+
+// closeUnused closes the descriptors of files that are no longer candidates and, if there are no
+// candidates and root is set, that of the root. The caller holds w.busy.
+func (w *writeback) closeUnused(root bool) {
+	var unused []int
+	w.mu.Lock()
+	for n, fd := range w.files {
+		if w.handles[n] == 0 || !w.running {
+			unused = append(unused, fd)
+			delete(w.files, n)
+		}
+	}
+	if root && w.holding && (len(w.handles) == 0 || !w.running) {
+		unused = append(unused, w.root)
+		w.root, w.holding = -1, false
+	}
+	w.mu.Unlock()
+	for _, fd := range unused {
+		unix.Close(fd)
+	}
+}
+
+// WriteBack returns once all pages that were dirtied through mappings have been written; see flush.
+func (c *Cache) WriteBack(ctx context.Context) error { return c.writeback.flush(ctx) }
+
+// WritesBack reports whether a thread is the one that opens files for WriteBack. Its handles must not
+// disturb the page cache, and their FSYNC persists nothing.
+func (c *Cache) WritesBack(thread uint32) bool { return c.writeback.thread.sent(thread) }

@@ -1,0 +1,142 @@
+package fusefs
+
+import (
+	"syscall"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"dfs/fusefs/internal/conn"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/errs"
+)
+
+// inPlaceResult is a fuse.ReadResult for bytes that Read has already put in the reply buffer.
+type inPlaceResult int
+
+func (n inPlaceResult) Bytes(buf []byte) ([]byte, fuse.Status) { return buf[:n], fuse.OK }
+func (n inPlaceResult) Size() int                              { return int(n) }
+func (n inPlaceResult) Done()                                  {}
+func (n inPlaceResult) Readv(dst [][]byte) (int, fuse.Status)  { return int(n), fuse.OK }
+
+// Read serves a page cache miss or a direct read.
+func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
+	h := f.handles.file(in.Fh)
+	if h == nil {
+		return nil, fuse.EBADF
+	}
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.End()
+	length, err := f.read(ctx, h, in, buf)
+	if err != nil {
+		return nil, f.toStatus("read", err)
+	}
+	return inPlaceResult(length), fuse.OK
+}
+
+func (f *filesystem) read(ctx *vfs.Caller, h *handle, in *fuse.ReadIn, buf []byte) (int, error) {
+	if h.isLiveFile() {
+		direct := in.ReadFlags&fuse.READ_LOCKOWNER != 0 // only direct reads carry a lock owner
+		ctx.SetInterruptible(direct)
+		return f.cache.Read(ctx, &h.cached, int64(in.Offset), buf, !direct)
+	}
+	f.history.Pins.Reading(h.n.past())
+	length, err := f.fs.Read(ctx, h.file, int64(in.Offset), buf, nil)
+	if err = f.history.CheckRetained(ctx, h.n.past(), err); err != nil {
+		return 0, err
+	}
+	return length, f.reads.CheckPurged(ctx, h.n.file()) // again, now that the namespace is up to date
+}
+
+// OnAppendReceived implements conn.Handler.
+func (f *filesystem) OnAppendReceived(fh, offset uint64) {
+	if h := f.handles.writable(fh); h != nil { // otherwise Write will reject it
+		h.file.ExpectAppend(int64(offset))
+	}
+}
+
+// Write serves write(2) and the writeback of mapped pages.
+func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
+	h := f.handles.writable(in.Fh)
+	if h == nil {
+		return 0, fuse.EBADF
+	}
+	if len(data) < int(in.Size) {
+		return 0, fuse.EINVAL // truncated request
+	}
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.End()
+	w := vfs.Write{
+		Off: int64(in.Offset), Data: data[:in.Size], Append: conn.IsAppend(in),
+		Writeback:      in.WriteFlags&fuse.WRITE_CACHE != 0,
+		Sync:           in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0,
+		KillPrivileges: in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0,
+	}
+	if w.Append {
+		f.conn.ReadBarrier() // another reader may have just got an earlier part
+	}
+	if err := f.cache.Write(ctx, &h.cached, w, in.Flags&syscall.O_DIRECT != 0); err != nil {
+		return 0, f.toStatus("write", err)
+	}
+	return in.Size, fuse.OK
+}
+
+// Fallocate is fallocate(2).
+func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
+	h := f.handles.writable(in.Fh)
+	if h == nil {
+		return fuse.EBADF
+	}
+	if in.Offset > contents.MaxSize || in.Length > contents.MaxSize {
+		return status(errs.TooLarge)
+	}
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.End()
+	return f.toStatus("fallocate", f.fs.Fallocate(ctx, h.file, in.Mode, int64(in.Offset), int64(in.Length)))
+}
+
+// CopyFileRange is copy_file_range(2). Where the copy cannot share the stored data, EXDEV makes the kernel
+// copy the bytes through its cache.
+func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (uint32, fuse.Status) {
+	src, dst := f.handles.file(in.FhIn), f.handles.writable(in.FhOut)
+	if src == nil || dst == nil || in.Flags != 0 {
+		return 0, fuse.EBADF
+	}
+	if in.OffIn > contents.MaxSize || in.OffOut > contents.MaxSize {
+		return 0, status(errs.TooLarge)
+	}
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.End()
+	f.history.Pins.Reading(src.n.past())
+	const maxLen = 1<<32 - 4096 // the reply has 32 bits
+	copied, err := f.fs.Clone(ctx, src.n.file(), int64(in.OffIn), dst.file, int64(in.OffOut), int64(min(in.Len, maxLen)))
+	if vfs.KindOf(err) == errs.Stale && !src.n.live() { // a pin may still let this node read it
+		err = errs.CrossDevice
+	}
+	return uint32(copied), f.toStatus("copy_file_range", err)
+}
+
+// Lseek is lseek(2) with SEEK_DATA or SEEK_HOLE.
+func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut) fuse.Status {
+	h := f.handles.file(in.Fh)
+	switch {
+	case h == nil:
+		return fuse.EBADF
+	case in.Whence != unix.SEEK_DATA && in.Whence != unix.SEEK_HOLE:
+		return fuse.EINVAL
+	case in.Offset > contents.MaxSize:
+		return fuse.Status(syscall.ENXIO)
+	}
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.End()
+	at, err := f.fs.Seek(ctx, h.n.file(), int64(in.Offset), in.Whence == unix.SEEK_HOLE)
+	if err := f.history.CheckRetained(ctx, h.n.past(), err); err != nil {
+		return f.toStatus("lseek", err)
+	}
+	if at < 0 {
+		return fuse.Status(syscall.ENXIO) // a normal result, not a failure
+	}
+	out.Offset = uint64(at)
+	return fuse.OK
+}

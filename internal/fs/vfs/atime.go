@@ -1,0 +1,232 @@
+package vfs
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// atimeTracker maintains access times by the relatime rule: a read updates the atime if the inode
+// has changed since the last read, or if the atime is a day old. Reads never wait for the update.
+// Updates are submitted in batches once a second; until then they are visible only on this node,
+// and a crash loses them.
+//
+// An atime that is set explicitly in the meantime overrides the pending update (U14).
+type atimeTracker struct {
+	store    Store
+	disabled bool // Config.NoAtime
+
+	wake  chan struct{}
+	count atomic.Int32 // len(pending) + len(inFlight), for a lock-free fast path
+
+	// flushMu is held from taking a batch until it is submitted, so that an explicit change of the
+	// atime is ordered before or after the whole batch.
+	flushMu  Mutex
+	calls    []Call // of the batch in flight; guarded by flushMu
+	mu       sync.Mutex
+	pending  map[ids.Ino]namespace.Access
+	inFlight map[ids.Ino]namespace.Access // being submitted; changes also require flushMu
+}
+
+const (
+	atimeFlushDelay   = time.Second
+	atimeFinalTimeout = time.Second    // for the last flush, at unmount
+	relatimeMaxAge    = 24 * time.Hour // age at which an unchanged file's atime is updated
+)
+
+func newAtimeTracker(store Store, disabled bool) *atimeTracker {
+	return &atimeTracker{
+		store: store, disabled: disabled,
+		wake: make(chan struct{}, 1), pending: map[ids.Ino]namespace.Access{},
+	}
+}
+
+// localAtime returns an inode's atime including this node's pending updates, given its replicated
+// atime and ctime.
+func (a *atimeTracker) localAtime(ino ids.Ino, atime, ctime int64) int64 {
+	if a.count.Load() == 0 {
+		return atime
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, batch := range [...]map[ids.Ino]namespace.Access{a.inFlight, a.pending} {
+		if s, ok := batch[ino]; ok && s.Applies(atime, ctime) {
+			atime = s.At
+		}
+	}
+	return atime
+}
+
+// RecordRead records a read of a directory or symbolic link that was opened with these flags.
+func (fs *FS) RecordRead(f *File, flags uint32, inode *namespace.Inode) {
+	if a := fs.atimes; f.Live() && inode.Flags&namespace.NoAtime == 0 {
+		a.record(f.Ino, flags, a.localAtime(f.Ino, inode.Atime, inode.Ctime), inode.Mtime, inode.Ctime)
+	}
+}
+
+// RecordFileRead records that the kernel is about to read a live file through h, and reports whether
+// that changed the atime.
+func (fs *FS) RecordFileRead(h *Handle, a *Attr) (moved bool) {
+	h.accessed.Store(true)
+	if h.Flags&unix.O_ACCMODE == unix.O_WRONLY || a.Flags&namespace.NoAtime != 0 {
+		return false
+	}
+	return fs.atimes.record(h.File.Ino, h.Flags, a.Atime, a.Mtime, a.Ctime)
+}
+
+// record queues an atime update if the relatime rule and the open(2) flags call for one. The times
+// are those visible on this node.
+func (a *atimeTracker) record(ino ids.Ino, flags uint32, atime, mtime, ctime int64) (recorded bool) {
+	now := int64(a.store.Physical())
+	if !a.needsUpdate(now, atime, mtime, ctime) || flags&unix.O_NOATIME != 0 {
+		return false
+	}
+	next := namespace.Access{Ino: ino, OldAtime: atime, At: max(now, ctime+1)} // the writer's clock may be ahead
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if s, ok := a.pending[ino]; ok && s.At == atime {
+		next.OldAtime = s.OldAtime
+	}
+	a.pending[ino] = next
+	a.updateCountLocked()
+	Poke(a.wake)
+	return true
+}
+
+// needsUpdate reports whether a read would update the atime.
+func (a *atimeTracker) needsUpdate(now, atime, mtime, ctime int64) bool {
+	recent := atime > mtime && atime > ctime && now-atime < int64(relatimeMaxAge)
+	return !recent && !a.disabled
+}
+
+// ReadUpdatesAtime reports whether a read of a file with these attributes would update its atime.
+func (fs *FS) ReadUpdatesAtime(a *Attr) bool {
+	return a.Flags&namespace.NoAtime == 0 && fs.atimes.needsUpdate(int64(fs.store.Physical()), a.Atime, a.Mtime, a.Ctime)
+}
+
+func (a *atimeTracker) updateCountLocked() { a.count.Store(int32(len(a.pending) + len(a.inFlight))) }
+
+// discard drops an inode's pending updates. It is called before the atime is set explicitly.
+func (a *atimeTracker) discard(ctx context.Context, ino ids.Ino) error {
+	if a.count.Load() == 0 {
+		return nil
+	}
+	a.mu.Lock()
+	delete(a.pending, ino)
+	_, inFlight := a.inFlight[ino]
+	a.updateCountLocked()
+	a.mu.Unlock()
+	if !inFlight {
+		return nil
+	}
+	if err := a.flushMu.Lock(ctx); err != nil {
+		return err
+	}
+	defer a.flushMu.Unlock()
+	if !a.store.Local() { // the caller's operation could overtake background operations
+		for _, call := range a.calls {
+			if err := waitDelivered(ctx, call); err != nil {
+				return err
+			}
+		}
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	delete(a.pending, ino)
+	delete(a.inFlight, ino)
+	a.updateCountLocked()
+	return nil
+}
+
+// run flushes updates until ctx ends, and once more after that.
+func (a *atimeTracker) run(ctx context.Context) {
+	RunBatched(ctx, a.wake, atimeFlushDelay, atimeFinalTimeout, a.flush)
+}
+
+// flush submits the pending updates and waits for their delivery. Updates that fail are dropped.
+func (a *atimeTracker) flush(ctx context.Context) {
+	for _, call := range a.submit(AsBackground(ctx)) {
+		_, _ = call.Wait(ctx)
+	}
+	if a.flushMu.Lock(ctx) != nil {
+		return // unmounted
+	}
+	defer a.flushMu.Unlock()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.inFlight, a.calls = nil, nil
+	a.updateCountLocked()
+}
+
+// submit submits the pending updates, batched by subgroup.
+func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
+	if a.flushMu.Lock(ctx) != nil {
+		return nil
+	}
+	defer a.flushMu.Unlock()
+	a.mu.Lock()
+	a.inFlight, a.pending = a.pending, map[ids.Ino]namespace.Access{}
+	batch := slices.Collect(maps.Values(a.inFlight))
+	a.mu.Unlock()
+	if !a.store.Local() { // a group that goes down must not keep flushMu locked
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, defaultGroupTimeout)
+		defer cancel()
+	}
+	updates, _ := FetchAny(ctx, a.store, func() atimeUpdates { return a.partition(batch) })
+	submit := func(sub ids.Subgroup, op []byte) {
+		if call, err := a.store.Submit(ctx, sub, op); err == nil {
+			calls = append(calls, call)
+		}
+	}
+	for batch := range slices.Chunk(updates.inodes, namespace.MaxBatch) {
+		submit(ids.Namespace, namespace.Touch{Inodes: batch}.Encode())
+	}
+	for _, sub := range slices.Concat(ByGroup(a.store, slices.Collect(maps.Keys(updates.files)))...) {
+		for batch := range slices.Chunk(updates.files[sub], contents.MaxBatch) {
+			submit(sub, contents.Touch{Files: batch}.Encode())
+		}
+	}
+	a.calls = calls
+	return calls
+}
+
+// atimeUpdates holds updates by the subgroup that stores the atime. A file's atime is in the
+// namespace until it is first set explicitly, and in its data shard afterwards.
+type atimeUpdates struct {
+	inodes []namespace.Access
+	files  map[ids.Subgroup][]contents.Access
+}
+
+func (a *atimeTracker) partition(batch []namespace.Access) atimeUpdates {
+	u := atimeUpdates{files: map[ids.Subgroup][]contents.Access{}}
+	for _, s := range batch {
+		switch sub := a.store.DataShard(s.Ino); {
+		case IsDown(a.store, sub): // the update is dropped
+		case a.inDataShard(s.Ino, sub):
+			u.files[sub] = append(u.files[sub], contents.Access(s))
+		default:
+			u.inodes = append(u.inodes, s)
+		}
+	}
+	return u
+}
+
+func (a *atimeTracker) inDataShard(ino ids.Ino, sub ids.Subgroup) bool {
+	if IsRemote(a.store, sub) { // the inode is cached, but a directory's missing attributes are not
+		if inode, _ := namespace.Stat(a.store.Applied(ids.Namespace), ino); inode.Type() != namespace.Regular {
+			return false
+		}
+	}
+	file, _ := contents.Stat(a.store.Applied(sub), ino)
+	return file.Set&contents.AtimeSet != 0
+}

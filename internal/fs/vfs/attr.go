@@ -1,0 +1,245 @@
+package vfs
+
+import (
+	"context"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// Attr holds the attributes of an inode as this mount shows them.
+type Attr struct {
+	// The times include those in the data shard, and the reads that have not been submitted yet.
+	namespace.Inode
+
+	// These are set for regular files.
+	Size  int64
+	Bytes int64 // stored, without holes
+	Lost  bool  // see contents.Attr
+}
+
+// Attr returns the attributes of a file whose inode has been read from the namespace.
+func (fs *FS) Attr(ctx context.Context, f *File, inode *namespace.Inode) (Attr, error) {
+	if inode.Type() != namespace.Regular {
+		return fs.Merge(f, inode, contents.Attr{}), nil
+	}
+	data, err := fs.Reads.FileAttr(ctx, f)
+	if err != nil {
+		return Attr{}, err
+	}
+	if f.AttrsPipelined() { // inode may predate a change that FileAttr has waited for (U32)
+		_, changed, err := fs.Reads.currentInode(ctx, f)
+		if err == nil {
+			return fs.Merge(f, &changed, data), nil
+		} else if KindOf(err) != errs.Stale {
+			return Attr{}, err
+		}
+	}
+	return fs.Merge(f, inode, data), nil
+}
+
+// Merge combines the attributes from the namespace with those from the data shard. It does not block.
+func (fs *FS) Merge(f *File, inode *namespace.Inode, data contents.Attr) Attr {
+	a := Attr{Inode: *inode}
+	if inode.Type() == namespace.Regular {
+		a.Size, a.Bytes, a.Lost = data.Size, data.Bytes, data.Lost
+		a.Atime, a.Mtime, a.Ctime = data.Times(a.Atime, a.Mtime, a.Ctime)
+	}
+	if f.Live() {
+		a.Atime = fs.atimes.localAtime(f.Ino, a.Atime, a.Ctime)
+	}
+	return a
+}
+
+// An AttrChange is what chmod(2), chown(2), truncate(2) or utimensat(2) asks for.
+type AttrChange struct {
+	SetMode, SetUID, SetGID, SetSize bool
+	Mode, UID, GID                   uint32
+	Size                             int64
+	Atime, Mtime                     contents.Time
+
+	KillPrivileges bool    // the caller may not keep the set-user-ID bit and the like
+	Handle         *Handle // of ftruncate(2); otherwise nil
+}
+
+func (c *AttrChange) setsTimes() bool {
+	return c.Atime.Kind != contents.TimeOmit || c.Mtime.Kind != contents.TimeOmit
+}
+
+// SetAttr changes the attributes of a live file. Its outcome is all of them.
+//
+// The namespace stores the mode and the owner, and the data shard a regular file's size and times. So a
+// change takes up to three operations. Only the last one is left pending.
+func (fs *FS) SetAttr(ctx *Caller, f *File, c AttrChange) Pending[Attr] {
+	inode, names, err := fs.prepareAttrChange(ctx, f, &c)
+	if err != nil {
+		return Failed[Attr](err)
+	}
+	regular := inode.Type() == namespace.Regular
+	times := regular && c.setsTimes()
+	sub, op := ids.Namespace, []byte(nil)
+	if names.Valid != 0 {
+		op = names.Encode()
+	}
+	alone := !c.SetSize && (op == nil || !times)
+	if op != nil && !alone {
+		if inode, err = fs.changeAttrs(ctx, f, inode, sub, op); err != nil {
+			return Failed[Attr](err)
+		}
+		op = nil
+	}
+	if c.SetSize {
+		if err := fs.truncate(ctx, f, c.Handle, c.Size); err != nil {
+			return Failed[Attr](err)
+		}
+	}
+	if times {
+		sub, op = fs.store.DataShard(f.Ino), timesOp(f, &c)
+	}
+	// The outcome has the file's size, and an operation in another group says nothing about that.
+	if op != nil && (!regular || fs.store.Local() || f.Idle() && fs.store.CanReadLatest(fs.store.DataShard(f.Ino))) {
+		if alone {
+			if a, ok := fs.pipelineSetAttr(ctx, f, &c, sub, op); ok {
+				return finished(a, nil)
+			}
+		}
+		return fs.startAttrChange(ctx, f, inode, sub, op)
+	}
+	if op != nil {
+		if inode, err = fs.changeAttrs(ctx, f, inode, sub, op); err != nil {
+			return Failed[Attr](err)
+		}
+	}
+	return finished(fs.Attr(ctx, f, &inode))
+}
+
+// prepareAttrChange checks a change. It returns the inode, and the operation for the attributes that the
+// namespace stores.
+func (fs *FS) prepareAttrChange(
+	ctx *Caller, f *File, c *AttrChange,
+) (inode namespace.Inode, op namespace.SetAttr, err error) {
+	r, inode, err := fs.Reads.currentInode(ctx, f)
+	regular := inode.Type() == namespace.Regular
+	switch {
+	case err != nil:
+	case c.SetSize && !regular:
+		err = errs.New(errs.Invalid, "cannot truncate a non-regular file")
+	case c.SetSize && (c.Size < 0 || c.Size > contents.MaxSize):
+		err = errs.TooLarge
+	case regular:
+		err = maySet(&inode, c)
+	}
+	if err == nil && c.SetSize && c.Handle == nil {
+		err = fs.checkNotRunning(ctx, f)
+	}
+	if err == nil && c.Atime.Kind != contents.TimeOmit {
+		err = fs.atimes.discard(ctx, f.Ino)
+	}
+	op = c.namespaceOp(f.Ino, regular)
+	if err == nil && c.KillPrivileges {
+		var how namespace.AttrMask
+		how, err = fs.privilegesToKill(ctx, r, f.Ino, inode)
+		op.Valid |= how
+	}
+	return inode, op, err
+}
+
+// namespaceOp returns the operation for the attributes that the namespace stores.
+func (c *AttrChange) namespaceOp(ino ids.Ino, regular bool) namespace.SetAttr {
+	op := namespace.SetAttr{Ino: ino, Mode: c.Mode & namespace.ModePerm, UID: c.UID, GID: c.GID}
+	set := func(wanted bool, mask namespace.AttrMask) {
+		if wanted {
+			op.Valid |= mask
+		}
+	}
+	set(c.SetMode, namespace.AttrMode)
+	set(c.SetUID, namespace.AttrUID)
+	set(c.SetGID, namespace.AttrGID)
+	if !regular {
+		set(c.Atime.Kind == contents.TimeNow, namespace.AttrAtimeNow)
+		set(c.Atime.Kind == contents.TimeAt, namespace.AttrAtime)
+		set(c.Mtime.Kind == contents.TimeNow, namespace.AttrMtimeNow)
+		set(c.Mtime.Kind == contents.TimeAt, namespace.AttrMtime)
+		op.Atime, op.Mtime = c.Atime.At, c.Mtime.At
+	}
+	return op
+}
+
+// timesOp returns the operation that sets the times of a regular file.
+func timesOp(f *File, c *AttrChange) []byte {
+	op := contents.SetTimes{Ino: f.Ino, Atime: c.Atime, Mtime: c.Mtime}.Encode()
+	if !f.InRun() {
+		op = contents.Begin(op) // keep it out of the previous write run
+	}
+	return op
+}
+
+// changeAttrs applies one operation of SetAttr, and returns the inode after it.
+func (fs *FS) changeAttrs(
+	ctx context.Context, f *File, before namespace.Inode, sub ids.Subgroup, op []byte,
+) (namespace.Inode, error) {
+	res, err := fs.ops.do(ctx, sub, op)
+	return fs.inodeAfter(f, before, sub, op, res, err)
+}
+
+// startAttrChange submits the last operation of SetAttr. Once that is delivered, the applied state of the
+// file's data shard must be current.
+func (fs *FS) startAttrChange(
+	ctx context.Context, f *File, before namespace.Inode, sub ids.Subgroup, op []byte,
+) Pending[Attr] {
+	return start(ctx, fs, sub, op, func(res Result, err error) (Attr, error) {
+		inode, err := fs.inodeAfter(f, before, sub, op, res, err)
+		if err != nil {
+			return Attr{}, err
+		}
+		var data contents.Attr
+		if inode.Type() == namespace.Regular {
+			data, _ = contents.Stat(fs.store.Applied(fs.store.DataShard(f.Ino)), f.Ino)
+		}
+		return fs.Merge(f, &inode, data), nil
+	})
+}
+
+// inodeAfter returns a file's inode, given the outcome of an operation that changes its attributes.
+func (fs *FS) inodeAfter(
+	f *File, inode namespace.Inode, sub ids.Subgroup, op []byte, res Result, err error,
+) (namespace.Inode, error) {
+	if sub == ids.Namespace {
+		fs.onOwnInodeChange(op)
+	}
+	switch {
+	case err != nil:
+	case sub == ids.Namespace:
+		var changed namespace.InodeResult
+		changed, err = namespace.DecodeInodeResult(res.Body)
+		inode = changed.Inode
+	case f.AttrsPipelined(): // a pipelined change may have come in between
+		inode, err = namespace.Stat(fs.store.Applied(ids.Namespace), f.Ino)
+	}
+	return inode, f.StaleIfMissing(err)
+}
+
+// truncate sets the size of a file. ftruncate(2) joins its handle's write run; truncate(2), which has no
+// handle, is a run by itself.
+func (fs *FS) truncate(ctx context.Context, f *File, h *Handle, to int64) error {
+	if h == nil {
+		h = &Handle{File: f}
+		defer fs.closes.closeRun(h, runWrote)
+	}
+	sub, op := fs.store.DataShard(f.Ino), contents.Truncate{Ino: f.Ino, Size: to}
+	for size := int64(-1); size != to; { // a fragmented file takes several operations
+		res, err := fs.ops.do(ctx, sub, h.tagForRun(op.Encode()))
+		if err != nil {
+			return err
+		}
+		h.advanceRun(runWrote)
+		op.Limit = contents.StepLimit // the first step is larger, so that most files need no other
+		if size, err = contents.DecodeOffset(res.Body); err != nil {
+			return err
+		}
+	}
+	fs.reaper.schedulePurge(sub)
+	return nil
+}

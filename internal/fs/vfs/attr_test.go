@@ -1,0 +1,98 @@
+package vfs_test
+
+import (
+	"cmp"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// attr returns the attributes of a file.
+func (fs *testFS) attr(f *vfs.File) vfs.Attr {
+	fs.t.Helper()
+	r, err := fs.Reads.Latest(fs.caller(), ids.Namespace)
+	must(fs.t, err)
+	inode, err := namespace.Stat(r, f.Ino)
+	must(fs.t, err)
+	a, err := fs.Attr(fs.caller(), f, &inode)
+	must(fs.t, err)
+	return a
+}
+
+func at(nanos int64) contents.Time { return contents.Time{Kind: contents.TimeAt, At: nanos} }
+
+// One change may need an operation on the namespace, a truncation and an operation for the times. Its
+// outcome shows them all, on a replica and on a client.
+func TestSetAttr(t *testing.T) {
+	for _, remote := range []bool{false, true} {
+		fs := newFS(t, func(c *vfs.Config) {
+			if remote {
+				c.Store = vfstest.NewRemoteStore(c.Store.(*struct{ vfs.Store }).Store.(*vfstest.Store))
+			}
+		})
+		fs.store.Run(t, "write f contents")
+		f := &vfs.File{Ino: fs.store.InoAt(t, "f")}
+		want := fs.attr(f)
+		for i, c := range []vfs.AttrChange{
+			{},
+			{SetMode: true, Mode: 0o600},
+			{Mtime: at(7)},
+			{SetUID: true, UID: 5, Mtime: at(8)},
+			{SetSize: true, Size: 3, Mtime: at(9)},
+			{SetMode: true, Mode: 0o400, SetSize: true, Size: 100, Mtime: at(10)},
+		} {
+			if c.SetMode {
+				want.Mode = unix.S_IFREG | c.Mode
+			}
+			want.UID, want.Size, want.Mtime = cmp.Or(c.UID, want.UID), cmp.Or(c.Size, want.Size), cmp.Or(c.Mtime.At, want.Mtime)
+			got := wait(fs, fs.SetAttr(fs.caller(), f, c))
+			if got != fs.attr(f) || got.Mode != want.Mode || got.UID != want.UID || got.Size != want.Size || got.Mtime != want.Mtime {
+				t.Errorf("remote %v, change %d: got %+v\nthen read %+v", remote, i, got, fs.attr(f))
+			}
+		}
+	}
+}
+
+// U32: until its creator closes a file, a change of its attributes does not wait for delivery.
+func TestAttrsOfNewFileArePipelined(t *testing.T) {
+	fs := newFS(t)
+	h := fs.create("f", unix.O_RDWR)
+	fs.store.AlwaysReady.Store(true) // as while operations are corked
+	fs.store.Hold(true)
+	must(t, fs.write(h, 0, "text"))
+	fs.SetAttr(fs.caller(), h.File, vfs.AttrChange{SetUID: true, UID: 5})
+	p := fs.SetAttr(fs.caller(), h.File, vfs.AttrChange{SetMode: true, Mode: 0o600})
+	if !p.Done() {
+		t.Fatal("the change waits")
+	}
+	if a := wait(fs, p); a.Size != 4 || a.UID != 5 || a.Mode != unix.S_IFREG|0o600 {
+		t.Errorf("the outcome is %+v", a)
+	}
+	fs.store.Hold(false)
+	wait(fs, fs.Flush(fs.caller(), h, 0))
+	if p := fs.SetAttr(fs.caller(), h.File, vfs.AttrChange{SetMode: true}); p.Done() {
+		t.Error("a change after the close does not wait")
+	}
+}
+
+// U14: an atime that is set explicitly overrides the pending update of an earlier read, even if it restores
+// the time from before that read, as tar does.
+func TestExplicitAtimeOverridesRead(t *testing.T) {
+	fs := newFS(t)
+	fs.store.Run(t, "write f text")
+	h := fs.open(&vfs.File{Ino: fs.store.InoAt(t, "f")}, unix.O_RDONLY)
+	wait(fs, fs.SetAttr(fs.caller(), h.File, vfs.AttrChange{Atime: at(77)}))
+	if fs.contents(h); fs.attr(h.File).Atime == 77 {
+		t.Error("a read has not updated the atime")
+	}
+	wait(fs, fs.SetAttr(fs.caller(), h.File, vfs.AttrChange{Atime: at(77)}))
+	if fs.FlushAtimes(t.Context()); fs.attr(h.File).Atime != 77 {
+		t.Errorf("the atime is %d, want 77", fs.attr(h.File).Atime)
+	}
+}

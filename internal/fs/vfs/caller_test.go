@@ -1,0 +1,138 @@
+package vfs_test
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// An interrupted context stays cancelled, as derived contexts require, even though the wait resumes
+// after a non-fatal signal.
+func TestInterruptedContextStaysCancelled(t *testing.T) {
+	c := newFS(t).signaled(0)
+	tries := 0
+	err := vfs.WaitKillable(c, func(ctx context.Context) error {
+		tries++
+		return errs.Wrap(errs.Interrupted, ctx.Err(), "try %d", tries)
+	})
+	if tries != 2 || vfs.KindOf(err) != errs.Interrupted {
+		t.Errorf("%d tries, then %v", tries, err)
+	}
+	select {
+	case <-c.Done():
+	default:
+		t.Error("Done is no longer closed")
+	}
+	if c.Err() == nil {
+		t.Error("Err returned nil after cancellation")
+	}
+	err = vfs.WaitKillable(c, func(ctx context.Context) error { tries++; return ctx.Err() })
+	if tries != 3 || err != nil {
+		t.Errorf("%d tries, then %v: a signal counts once", tries, err)
+	}
+}
+
+// A killed caller does not block on a mutex whose holder may be waiting for quorum.
+func TestKilledCallerAbandonsMutex(t *testing.T) {
+	fs := newFS(t)
+	h := fs.create("f", unix.O_RDWR)
+	remove := func() { fs.Remove(fs.signaled(killedUser), namespace.Unlink{Parent: ids.RootIno, Name: "other"}) }
+	calls := map[string]func(){
+		"batch": remove, "closes": remove,
+		"atimes": func() {
+			fs.SetAttr(fs.signaled(killedUser), h.File, vfs.AttrChange{Atime: contents.Time{Kind: contents.TimeNow}})
+		},
+		"locks": func() { _ = fs.TryLock(fs.signaled(killedUser), lockOf(h, 5)) },
+	}
+	fs.store.AlwaysReady.Store(true)
+	fs.store.Hold(true)
+	fs.RecordFileRead(h, new(vfs.Attr))
+	go fs.FlushAtimes(t.Context())
+	eventually(t, "the atime is in flight", func() bool { return fs.store.Undelivered() > 0 })
+	for name, held := range fs.Mutexes(h.File) {
+		must(t, fs.write(h, 0, "x"))
+		must(t, fs.write(h, 1, "x")) // a batch
+		fs.ReportClosed(h.File.Ino)
+		must(t, held.Lock(t.Context()))
+		done := make(chan struct{}, 1)
+		go func() { calls[name](); done <- struct{}{} }()
+		eventually(t, "the killed caller stops waiting for the "+name, func() bool { return len(done) > 0 })
+		held.Unlock()
+	}
+}
+
+// While nothing is in flight, the requests that make a small file announce no wait. They can all be served by
+// the goroutine that reads them, and finished in callbacks.
+func TestCommonRequestsDoNotWait(t *testing.T) {
+	fs := newFS(t)
+	op := namespace.Create{Parent: ids.RootIno, Name: "f", Mode: unix.S_IFREG | 0o644}
+	must(t, <-then(fs.Create(fs.caller(), op), true))
+	must(t, fs.store.Drain(t.Context()))
+	h := fs.open(&vfs.File{Ino: fs.store.InoAt(t, "f")}, unix.O_RDWR)
+	must(t, fs.write(h, 0, "text"))
+	for _, step := range []func() <-chan error{
+		func() <-chan error { return then(fs.Fsync(fs.caller(), h), true) },
+		func() <-chan error { return then(fs.SetAttr(fs.caller(), h.File, vfs.AttrChange{SetMode: true}), true) },
+		func() <-chan error {
+			op := namespace.Rename{OldParent: ids.RootIno, OldName: "f", NewParent: ids.RootIno, NewName: "g"}
+			return then(fs.Rename(fs.caller(), op), true)
+		},
+		func() <-chan error { return then(fs.Flush(fs.caller(), h, 0), true) },
+	} {
+		must(t, <-step())
+		must(t, fs.store.Drain(t.Context()))
+	}
+	if got := fs.contents(h); got != "text" || fs.waits.Load() != 0 {
+		t.Errorf("the file has %q after %d waits", got, fs.waits.Load())
+	}
+}
+
+// The kernel assumes that the change of a killed caller has failed, so it must be told otherwise, whether
+// the caller waited or a callback was to answer it.
+func TestUnreportedChangeReachesTheKernel(t *testing.T) {
+	fs := newFS(t)
+	fs.store.Hold(true)
+	mkdir := func(name string) vfs.Pending[namespace.CreateResult] {
+		return fs.Create(fs.caller(), namespace.Create{Parent: ids.RootIno, Name: name, Mode: unix.S_IFDIR})
+	}
+	waited := mkdir("a")
+	if _, err := waited.Wait(fs.signaled(killedUser)); errs.KindOf(err) != errs.Interrupted {
+		t.Fatalf("a killed caller got %v", err)
+	}
+	then(mkdir("b"), false)
+	failed, reported := then(mkdir("b"), false), then(mkdir("c"), true)
+	fs.store.Hold(false)
+	if err := <-failed; errs.KindOf(err) != errs.Exists || <-reported != nil {
+		t.Errorf("creating a name twice: %v", err)
+	}
+	eventually(t, "the kernel learns of two changes", func() bool { return fs.kernel.Bypasses.Load() == 2 })
+}
+
+// U34: during an outage, a caller that is asked to stop is interrupted unless it has submitted a change.
+func TestInterruptionDuringOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fs := newFS(t)
+		fs.store.ReadLease = 0
+		fs.store.Hold(true)
+		writer, reader := fs.signaled(stoppedUser), fs.signaled(stoppedUser)
+		writer.SetInterruptible(true)
+		reader.SetInterruptible(true)
+		p := fs.Create(writer, namespace.Create{Parent: ids.RootIno, Name: "d", Mode: unix.S_IFDIR})
+		if _, err := fs.Reads.Latest(reader, ids.Namespace); vfs.KindOf(err) != errs.Interrupted {
+			t.Errorf("a read returned %v", err)
+		}
+		time.AfterFunc(time.Minute, func() { fs.store.Hold(false) })
+		if _, err := p.Wait(writer); err != nil {
+			t.Errorf("a submitted change returned %v", err)
+		}
+	})
+}

@@ -1,0 +1,166 @@
+package vfs
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// checkReuse is how long one check of retention serves further copies. It is a small part of the
+// time for which a group accepts the check.
+const checkReuse = 250 * time.Millisecond
+
+// cloner holds the state for copies that share stored data, which is possible within one group.
+type cloner struct {
+	checked atomic.Int64 // a timestamp that the namespace has reached
+	// unread has, by thread, the latest file that was opened for reading and not read yet.
+	unread [64]atomic.Pointer[unreadFile]
+}
+
+type unreadFile struct {
+	thread uint32
+	h      *Handle
+}
+
+// RetentionCheck is a state of the namespace that is no older than the timestamp at.
+type RetentionCheck struct {
+	names index.Reader
+	at    hlc.Timestamp
+}
+
+// GroupOf returns the group that stores a file's contents.
+func (fs *FS) GroupOf(ino ids.Ino) ids.Group {
+	g, _ := fs.store.Locate(fs.store.DataShard(ino))
+	return g
+}
+
+// CloneSource returns the Clone.From for a copy of src at a timestamp, which is 0 for the current state.
+// It fails with errs.CrossDevice if the bytes have to be copied. check caches the state of the
+// namespace between calls, and starts as the zero value.
+func (fs *FS) CloneSource(
+	ctx context.Context, src ids.Ino, at hlc.Timestamp, dst ids.Ino, check *RetentionCheck,
+) (from contents.Source, err error) {
+	shard, group := fs.store.DataShard(src), fs.GroupOf(src)
+	switch names, _ := fs.store.Locate(ids.Namespace); {
+	case group != fs.GroupOf(dst):
+		return from, errs.CrossDevice
+	case at == 0 && shard == fs.store.DataShard(dst):
+		return from, nil
+	case at == 0 || names == group: // the state machine checks retention
+		return contents.Source{Shard: shard, At: at}, nil
+	}
+	if now := fs.store.Physical(); time.Duration(now-check.at) > checkReuse {
+		if *check, err = fs.checkRetention(ctx, now); err != nil {
+			return from, err
+		}
+	}
+	names := check.names
+	retained, err := FetchNames(ctx, fs.store, func() (bool, error) {
+		return namespace.ContentsRetained(names, src, at), nil
+	})
+	if err != nil {
+		return from, err
+	}
+	if !retained {
+		return from, errs.CrossDevice
+	}
+	return contents.Source{Shard: shard, At: at, Checked: check.at}, nil
+}
+
+// checkRetention reads the namespace for a group that does not hold it.
+func (fs *FS) checkRetention(ctx context.Context, now hlc.Timestamp) (check RetentionCheck, err error) {
+	if check.at = hlc.Timestamp(fs.cloner.checked.Load()); time.Duration(now-check.at) > checkReuse {
+		if _, err := fs.Reads.AsOf(ctx, ids.Namespace, now); KindOf(err) == errs.Future {
+			return RetentionCheck{}, errs.CrossDevice // this clock is ahead
+		} else if err != nil {
+			return RetentionCheck{}, err
+		}
+		check.at = now
+		fs.cloner.checked.Store(int64(now))
+	}
+	check.names, err = fs.Reads.Latest(ctx, ids.Namespace)
+	return check, err
+}
+
+// ShardsNear returns the data shards in which a new file can share the data of src.
+func (fs *FS) ShardsNear(src ids.Ino) namespace.ShardSet {
+	if fs.store.Local() {
+		return namespace.ShardSet{}
+	}
+	var subs []ids.Subgroup
+	want := fs.GroupOf(src)
+	for _, sub := range DataShards(fs.store) {
+		if g, _ := fs.store.Locate(sub); g == want {
+			subs = append(subs, sub)
+		}
+	}
+	return namespace.NewShardSet(fs.store.DataShards(), subs)
+}
+
+// noteSource records that a thread has opened a file, if that may be the source of a copy.
+func (fs *FS) noteSource(thread uint32, h *Handle) {
+	if !fs.store.Local() && !IsWritable(h.Flags) && h.Flags&OpenForExec == 0 {
+		fs.cloner.unread[int(thread)%len(fs.cloner.unread)].Store(&unreadFile{thread, h})
+	}
+}
+
+// shardsFor returns the data shards that are acceptable for a regular file that a thread creates.
+// cp opens its source and then creates the copy, so a thread that has just opened a file and not
+// read it gets the shards of that file's group.
+func (fs *FS) shardsFor(thread uint32) namespace.ShardSet {
+	slot := &fs.cloner.unread[int(thread)%len(fs.cloner.unread)]
+	last := slot.Load()
+	if last != nil && last.thread == thread && slot.CompareAndSwap(last, nil) && !last.h.accessed.Load() {
+		return fs.ShardsNear(last.h.File.Ino)
+	}
+	return fs.preferredShards()
+}
+
+// preferredShards returns the data shards that are acceptable for any new regular file.
+func (fs *FS) preferredShards() namespace.ShardSet {
+	return namespace.NewShardSet(fs.store.DataShards(), fs.store.PreferredShards())
+}
+
+// Clone is copy_file_range(2). The copy shares the stored data, also that of a historical file. Where it
+// cannot, Clone fails with errs.CrossDevice. It returns the number of bytes.
+func (fs *FS) Clone(ctx *Caller, src *File, srcOff int64, dst *Handle, dstOff, length int64) (int64, error) {
+	if err := fs.Reads.CheckPurged(ctx, src); err != nil {
+		return 0, err
+	}
+	from, err := fs.CloneSource(ctx, src.Ino, src.At, dst.File.Ino, new(RetentionCheck))
+	if err == nil {
+		err = fs.mayChange(ctx, dst)
+	}
+	if err == nil {
+		err = fs.mayOverwrite(ctx, dst)
+	}
+	if err != nil {
+		return 0, err
+	}
+	op := contents.Clone{
+		Src: src.Ino, SrcOff: srcOff, Dst: dst.File.Ino, DstOff: dstOff, Len: length, Quota: dst.File.quota(), From: from,
+	}
+	var res Result
+	err = fs.quotas.checkCopyQuota(ctx, src, dst.File, &op, func() (err error) {
+		if err := fs.killUnlessRoot(ctx, dst.File); err != nil {
+			return err
+		}
+		res, err = fs.ops.do(ctx, fs.store.DataShard(op.Dst), dst.tagForRun(op.Encode()))
+		return err
+	})
+	if err != nil {
+		return 0, err
+	}
+	copied, err := contents.DecodeLength(res.Body)
+	if copied > 0 {
+		dst.advanceRun(runWrote)
+	}
+	return copied, err
+}

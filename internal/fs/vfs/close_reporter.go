@@ -1,0 +1,131 @@
+package vfs
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+)
+
+// closeReporter announces to other nodes and to the change feed that files were closed after being
+// written. Reports are batched and asynchronous, but precede this node's later renames and
+// removals. A crash loses pending reports.
+type closeReporter struct {
+	store Store
+	ops   *submitter
+	files *openFiles
+	log   *slog.Logger
+
+	wake  chan struct{}
+	count atomic.Int32 // len(inos), for a lock-free fast path
+
+	flushMu Mutex // held from taking a batch until it is submitted
+	mu      sync.Mutex
+	inos    []ids.Ino
+}
+
+const (
+	closeFlushDelay   = 100 * time.Millisecond
+	closeFinalTimeout = time.Second // for the last flush, at unmount
+)
+
+func newCloseReporter(store Store, ops *submitter, files *openFiles, log *slog.Logger) *closeReporter {
+	return &closeReporter{store: store, ops: ops, files: files, log: log, wake: make(chan struct{}, 1)}
+}
+
+// closeRun ends h's write run if it has reached the state least. Each run is one version in
+// @history (HI1).
+func (c *closeReporter) closeRun(h *Handle, least runState) {
+	if h.endRun(least) {
+		c.add(h.File.Ino)
+	}
+}
+
+// add queues the report that a file was closed.
+func (c *closeReporter) add(ino ids.Ino) {
+	c.mu.Lock()
+	c.inos = append(c.inos, ino)
+	c.count.Store(int32(len(c.inos)))
+	c.mu.Unlock()
+	Poke(c.wake)
+}
+
+// onRemoteClose ends the local write runs of files that another node has closed, so that its result
+// becomes a version and the next local write starts a new run (HI1). Local writes made before the
+// report arrives, within closeFlushDelay, belong to that version.
+func (c *closeReporter) onRemoteClose(inos []ids.Ino) {
+	for _, ino := range inos {
+		if f := c.files.find(ino); f != nil && f.InRun() {
+			f.mutableState().endedRuns.Add(1)
+		}
+	}
+}
+
+// flush submits the pending reports.
+func (c *closeReporter) flush(ctx context.Context) {
+	if c.count.Load() == 0 {
+		return
+	}
+	if c.flushMu.Lock(ctx) != nil {
+		return // the caller is being killed
+	}
+	defer c.flushMu.Unlock()
+	c.mu.Lock()
+	inos := c.inos
+	c.inos = nil
+	c.count.Store(0)
+	c.mu.Unlock()
+	groups := map[ids.Group][]ids.Ino{} // a report must reach the replicas of its file
+	for _, ino := range inos {
+		group, _ := c.store.Locate(c.store.DataShard(ino))
+		groups[group] = append(groups[group], ino)
+	}
+	for _, inos := range groups {
+		c.submit(ctx, inos)
+	}
+}
+
+// submit submits the reports for files of one group. If that is down, it keeps them for later,
+// because every rename and removal waits for flush.
+func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
+	for batch := range slices.Chunk(inos, contents.MaxBatch) {
+		sub := c.store.DataShard(batch[0])
+		call, err := FetchUnlessDown(ctx, c.store, sub, func(ctx context.Context) (Call, error) {
+			return c.ops.submit(ctx, sub, contents.Closed{Inos: batch}.Encode())
+		})
+		repeat := func() {
+			for _, ino := range batch {
+				c.add(ino)
+			}
+		}
+		if err == nil && !c.store.Local() {
+			call.Then(func() {
+				if _, err := call.Wait(context.Background()); KindOf(err) == errs.Unavailable {
+					repeat()
+				}
+			})
+		} else if errors.Is(err, ErrGroupDown) {
+			repeat()
+		} else if err != nil {
+			c.log.Warn("failed to report closed files; watchers will miss them", "files", len(batch), "error", err)
+		}
+	}
+}
+
+// run flushes reports until ctx ends, and once more after that.
+func (c *closeReporter) run(ctx context.Context) {
+	RunBatched(ctx, c.wake, closeFlushDelay, closeFinalTimeout, c.flush)
+}
+
+// ReportClosed ends the version of a file that was changed through Submit, and tells watchers of it.
+func (fs *FS) ReportClosed(ino ids.Ino) { fs.closes.add(ino) }
+
+// FlushCloses submits the reports of ReportClosed now, so that they precede what follows.
+func (fs *FS) FlushCloses(ctx context.Context) { fs.closes.flush(ctx) }

@@ -1,0 +1,133 @@
+package vfs
+
+import (
+	"sync/atomic"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// Epochs counts the operations that may have changed the state. A result that was read before an epoch
+// ended must not be cached. The zero value is ready to use.
+type Epochs struct{ names, data atomic.Uint64 }
+
+// An Epoch is the count for the namespace, and that for all data shards.
+type Epoch struct{ Names, Data uint64 }
+
+// Current returns the current epoch. Call it before reading what is to be cached.
+func (e *Epochs) Current() Epoch { return Epoch{e.names.Load(), e.data.Load()} }
+
+// Advance starts a new epoch for a change to a subgroup.
+func (e *Epochs) Advance(sub ids.Subgroup) {
+	if sub == ids.Namespace {
+		e.names.Add(1)
+	} else {
+		e.data.Add(1)
+	}
+}
+
+// NameChanges counts the namespace operations of this mount whose outcome is known, and the times that
+// the Store has missed operations.
+func (fs *FS) NameChanges() uint64 { return fs.ops.nameChanges.Load() }
+
+// OnAcknowledge must be called from Events.OnAcknowledge, before the kernel's leases are revoked.
+func (fs *FS) OnAcknowledge(sub ids.Subgroup) { fs.Epochs.Advance(sub) }
+
+// OnApply must be called from Events.OnApply, before the kernel's caches are invalidated.
+func (fs *FS) OnApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
+	if op == nil {
+		fs.onMissedOps(sub)
+		return
+	}
+	remote, own := IsRemote(fs.store, sub), origin == fs.store.Self()
+	if remote && !own {
+		fs.Epochs.Advance(sub) // there was no OnAcknowledge
+	}
+	if sub == ids.Namespace {
+		fs.onNamespaceOp(op, remote)
+	} else if !own {
+		fs.onRemoteDataOp(sub, origin, op)
+	}
+}
+
+func (fs *FS) onNamespaceOp(op []byte, remote bool) {
+	fs.Reads.MarkAvailable()
+	if fs.cfg.OnNamespace != nil {
+		fs.cfg.OnNamespace(op)
+	}
+	fs.locks.onApply(op)
+	if namespace.ChangesFlags(op) || namespace.ChangesQuotas(op) {
+		fs.ruleChanges.Add(1)
+		fs.quotas.reset()
+	}
+	if !remote { // otherwise the reaper polls
+		fs.reaper.poke() // op may have created an orphan; a scan is cheaper than decoding every op
+	}
+}
+
+// onRemoteDataOp handles another node's operation on a data shard.
+func (fs *FS) onRemoteDataOp(sub ids.Subgroup, origin ids.NodeID, encoded []byte) {
+	op, err := contents.Decode(encoded)
+	if err != nil {
+		return
+	}
+	// A remote shard reports no closes, so any write may be a run's last.
+	if ino := contents.WrittenInode(op); ino != 0 && IsRemote(fs.store, sub) {
+		fs.closes.onRemoteClose([]ids.Ino{ino})
+	}
+	switch op := op.(type) {
+	case contents.Closed:
+		fs.closes.onRemoteClose(op.Inos)
+	case contents.Truncate, contents.Drop:
+		// The reaper of another node deletes the garbage if it has a replica.
+		if origin == fs.store.Self() || origin.IsClient() || !fs.store.Local() {
+			fs.reaper.schedulePurge(sub)
+		}
+	}
+}
+
+// onMissedOps discards what the mount has derived from a subgroup, in which anything may have
+// changed (U28). The Store has also forgotten which keys the mount has read. The components read
+// them again as they recover.
+func (fs *FS) onMissedOps(sub ids.Subgroup) {
+	fs.Epochs.Advance(sub)
+	if sub != ids.Namespace {
+		for _, f := range fs.files.files() {
+			if fs.store.DataShard(f.Ino) == sub {
+				fs.closes.onRemoteClose([]ids.Ino{f.Ino})
+			}
+		}
+		return
+	}
+	fs.ops.nameChanges.Add(1)
+	if fs.cfg.OnNamespace != nil {
+		fs.cfg.OnNamespace(nil)
+	}
+	fs.ruleChanges.Add(1)
+	fs.quotas.reset()
+	fs.locks.wakeWaiters()
+	fs.reaper.poke()
+}
+
+// onOwnInodeChange makes this mount's next write respect an operation that it has submitted for an
+// inode. A remote namespace may report the operation too late for that.
+func (fs *FS) onOwnInodeChange(op []byte) {
+	if IsRemote(fs.store, ids.Namespace) {
+		fs.Epochs.Advance(ids.Namespace)
+		fs.onNamespaceOp(op, true)
+	}
+}
+
+// Bypassed brings the mount and the kernel's caches up to date with an operation of this mount that has
+// taken effect without the kernel's knowledge, as they would be for another node's. It does not block.
+func (fs *FS) Bypassed(sub ids.Subgroup, at hlc.Timestamp, op []byte) {
+	if sub == ids.Namespace {
+		fs.ops.nameChanges.Add(1)
+		fs.onOwnInodeChange(op)
+	} else {
+		fs.onRemoteDataOp(sub, fs.store.Self(), op)
+	}
+	fs.kernel.Bypassed(sub, at, op)
+}

@@ -1,0 +1,70 @@
+package vfs
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// The kernel refuses to write to a running program (ETXTBSY), but knows only those of its own
+// machine. To tell the others, a handle opened by execve(2) holds a shared lock in the namespace,
+// under a number that no file has (U27). Writers only look the lock up.
+
+const (
+	// OpenForExec is the kernel's __FMODE_EXEC in the flags of OPEN.
+	OpenForExec = 0x20
+	// exitGrace is how long a writer waits for such a lock to go. The kernel sends RELEASE in the
+	// background, so the lock outlasts the program.
+	exitGrace = 500 * time.Millisecond
+)
+
+// beginExec takes the lock if a handle was opened by execve(2). The program starts without waiting for
+// the lock, and without it if it cannot be submitted.
+func (fs *FS) beginExec(ctx context.Context, h *Handle) {
+	if h.Flags&OpenForExec == 0 || fs.cfg.Standalone {
+		return
+	}
+	h.execOwner = fs.locks.tickets.Add(1)
+	lock := namespace.Lock{Owner: fs.locks.lockOwner(h.execOwner), Flock: true, End: namespace.MaxLockEnd}
+	_, _ = fs.ops.submit(ctx, ids.Namespace, namespace.SetLock{Ino: h.File.Ino | namespace.ExecLock, Lock: lock}.Encode())
+}
+
+// endExec releases what beginExec took.
+func (fs *FS) endExec(h *Handle) {
+	if h.execOwner == 0 {
+		return
+	}
+	op := namespace.Unlock{
+		Ino: h.File.Ino | namespace.ExecLock, Owner: fs.locks.lockOwner(h.execOwner), Flock: true, End: namespace.MaxLockEnd,
+	}
+	fs.locks.retryInBackground(h.File, func() error {
+		_, err := fs.ops.submit(fs.ctx, ids.Namespace, op.Encode())
+		return err
+	})
+}
+
+// checkNotRunning returns errs.TextBusy if another node executes the file. The caller has just read
+// the current namespace.
+func (fs *FS) checkNotRunning(ctx context.Context, f *File) (err error) {
+	r := fs.store.Applied(ids.Namespace)
+	elsewhere := func(l namespace.Lock) bool { return l.Owner.Node != fs.store.Self() && !fs.store.Silent(l.Owner.Node) }
+	for waited := time.Duration(0); ; {
+		if locks, err := fs.Reads.Locks(ctx, r, f.Ino|namespace.ExecLock); err != nil || !slices.ContainsFunc(locks, elsewhere) {
+			return err
+		}
+		if waited >= exitGrace {
+			return errs.New(errs.TextBusy, "inode %d is being executed on another node", f.Ino)
+		}
+		WillWait(ctx)
+		pause := max(waited, closeGrace)
+		time.Sleep(pause)
+		waited += pause
+		if r, err = fs.Reads.Newest(ctx); err != nil {
+			return err
+		}
+	}
+}

@@ -1,0 +1,168 @@
+package vfs
+
+import (
+	"cmp"
+	"context"
+	"sync/atomic"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// A File is an inode of any type, in the current state or at a timestamp, that the kernel knows. The
+// user of the package allocates it and sets the exported fields. A live regular file must have a single
+// File for as long as it is open.
+type File struct {
+	Ino  ids.Ino
+	At   hlc.Timestamp // 0 for the current state
+	Node uint64        // the kernel's name for the file; only the Kernel interprets it
+
+	opens  atomic.Int32 // see openFiles
+	opened atomic.Pointer[fileState]
+}
+
+// fileState is the state of a file that has been opened. It is allocated lazily, because the kernel
+// may know millions of files that never are.
+type fileState struct {
+	quota      atomic.Uint64 // the ids.Quota to charge
+	writes     pendingWrites
+	appends    appendQueue
+	attrs      pipelinedAttrs
+	lastOpen   lastOpenAttr
+	lockOwners lockOwners
+	openRuns   atomic.Int32 // local write runs in progress
+	endedRuns  atomic.Int64 // incremented when a write run ends, on any node
+	// unprivilegedAt is 1 + the namespace epoch at which the file was found to have no setuid bit,
+	// setgid bit or capabilities; 0 if never.
+	unprivilegedAt atomic.Uint64
+}
+
+// emptyFileState is shared by all files that have not been opened. It must not be modified.
+var emptyFileState fileState
+
+// state returns the file's state, for reading only.
+func (f *File) state() *fileState {
+	if s := f.opened.Load(); s != nil {
+		return s
+	}
+	return &emptyFileState
+}
+
+// mutableState returns the file's state for modification, allocating it if necessary.
+func (f *File) mutableState() *fileState {
+	if f.opened.Load() == nil {
+		f.opened.CompareAndSwap(nil, new(fileState))
+	}
+	return f.opened.Load()
+}
+
+func (f *File) quota() ids.Quota { return ids.Quota(f.state().quota.Load()) }
+
+// Live reports whether the file belongs to the current state.
+func (f *File) Live() bool { return f.At == 0 }
+
+// IsOpen reports whether the file has a handle, or locks that are still being released.
+func (f *File) IsOpen() bool { return f.opens.Load() > 0 }
+
+// Idle reports whether every write that has returned is delivered.
+func (f *File) Idle() bool { return f.state().writes.idle() }
+
+// InRun reports whether the file has been changed through a handle that has not been closed since.
+func (f *File) InRun() bool { return f.state().openRuns.Load() > 0 }
+
+// WasLocked reports whether a lock on the file has ever been requested through this File.
+func (f *File) WasLocked() bool { return f.state().lockOwners.used.Load() }
+
+// WriteFailed reports whether any write through this File has failed after it returned.
+func (f *File) WriteFailed() bool { return f.state().writes.everFailed() }
+
+// StaleIfMissing converts errs.NotFound to errs.Stale, because the kernel still references the inode.
+func (f *File) StaleIfMissing(err error) error {
+	if errs.KindOf(err) == errs.NotFound {
+		return errs.New(errs.Stale, "inode %d no longer exists", f.Ino)
+	}
+	return err
+}
+
+// StateOf returns a subgroup's state at a file's timestamp, which is the current state if it is live.
+func (sr *StateReader) StateOf(ctx context.Context, f *File, sub ids.Subgroup) (index.Reader, error) {
+	if f.Live() {
+		return sr.Latest(ctx, sub)
+	}
+	return sr.AsOf(ctx, sub, f.At)
+}
+
+// Contents returns the state of a file's data shard at its timestamp. For a live file, it includes
+// every write that has returned on this node.
+func (sr *StateReader) Contents(ctx context.Context, f *File) (index.Reader, error) {
+	if err := f.state().writes.drain(ctx); err != nil {
+		return nil, err
+	}
+	return sr.StateOf(ctx, f, sr.store.DataShard(f.Ino))
+}
+
+// FileAttr returns the data shard's part of a regular file's attributes.
+func (sr *StateReader) FileAttr(ctx context.Context, f *File) (contents.Attr, error) {
+	if sr.store.Local() { // saves an allocation
+		return sr.readFileAttr(ctx, f)
+	}
+	return Fetch(ctx, sr.store, sr.store.DataShard(f.Ino), func(ctx context.Context) (contents.Attr, error) {
+		return sr.readFileAttr(ctx, f)
+	})
+}
+
+func (sr *StateReader) readFileAttr(ctx context.Context, f *File) (contents.Attr, error) {
+	r, err := sr.Contents(ctx, f)
+	if err != nil {
+		return contents.Attr{}, err
+	}
+	a, _ := contents.Stat(r, f.Ino)
+	return a, nil
+}
+
+// currentInode returns a live file's inode, and the state in which Newest has found it.
+func (sr *StateReader) currentInode(ctx context.Context, f *File) (r index.Reader, inode namespace.Inode, err error) {
+	if sr.store.CanReadLatest(ids.Namespace) {
+		r = sr.store.Applied(ids.Namespace)
+	} else if r, err = sr.Newest(ctx); err != nil {
+		return nil, inode, err
+	}
+	inode, err = sr.Stat(ctx, r, f.Ino)
+	return r, inode, f.StaleIfMissing(err)
+}
+
+// checkNotLost fails with contents.ErrLost if a regular file is lost at its timestamp.
+func (sr *StateReader) checkNotLost(ctx context.Context, f *File) error {
+	a, err := sr.FileAttr(ctx, f)
+	if err == nil && a.Lost {
+		return contents.ErrLost
+	}
+	return err
+}
+
+// CheckPurged fails with ErrPurged if IsPurged holds for a file.
+func (sr *StateReader) CheckPurged(ctx context.Context, f *File) error {
+	return sr.Check(ctx, func() error {
+		if sr.IsPurged(f.Ino, cmp.Or(f.At, hlc.Latest)) {
+			return ErrPurged
+		}
+		return nil
+	})
+}
+
+// Subscribe makes a remote shard report all later changes to a file. It reports whether the file
+// has ever been changed.
+func (sr *StateReader) Subscribe(ctx context.Context, ino ids.Ino) (written bool, err error) {
+	sub := sr.store.DataShard(ino)
+	return Fetch(ctx, sr.store, sub, func(context.Context) (bool, error) {
+		_, ok := contents.Stat(sr.store.Applied(sub), ino)
+		return ok, nil
+	})
+}
+
+// AttrsPipelined reports whether a change of the file's attributes has returned before it was delivered.
+func (f *File) AttrsPipelined() bool { return f.state().attrs.used.Load() }

@@ -1,0 +1,154 @@
+package vfs
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/lograte"
+)
+
+// Config configures an FS. Store, Kernel and Threads are required.
+type Config struct {
+	Store   Store
+	Kernel  Kernel
+	Threads Threads
+	// WillWait is Callers.WillWait.
+	WillWait func(request uint64)
+	// OnNamespace, if set, is called with each operation on the namespace that the mount learns of, or
+	// with nil if anything may have changed. It must not block or read state.
+	OnNamespace func(op []byte)
+
+	// Root is the directory that the mount shows as its root. 0 means the root of the filesystem.
+	Root ids.Ino
+	// ReadOnly keeps the background work from submitting anything but the operations that locks and the
+	// release of orphans need. The user of the package must refuse changes.
+	ReadOnly bool
+	// Strict makes each write wait until every member has received it.
+	Strict bool
+	// NoAtime disables access time updates.
+	NoAtime bool
+	// Standalone means that there is no other node, so locks need not publish mapped pages.
+	Standalone bool
+	// MaxPending bounds, per file, the writes that have returned but are not yet delivered. 0 means 256.
+	MaxPending int
+	// RootTimeout is how long to wait for a quorum before serving the root from local state; see
+	// StateReader.ForRoot. 0 means five seconds, which exceeds a view change after a node failure.
+	RootTimeout time.Duration
+	// GroupTimeout is how long the reaper waits for a group before it skips it for one round. 0 means two
+	// seconds.
+	GroupTimeout time.Duration
+	// Logger receives warnings. If nil, slog.Default is used.
+	Logger *slog.Logger
+}
+
+const (
+	defaultMaxPending   = 256
+	defaultRootTimeout  = 5 * time.Second
+	defaultGroupTimeout = 2 * time.Second
+)
+
+// Kernel is the layer above the filesystem, which caches what it has been told and references inodes.
+// Only WriteBack, Revalidate and Evict may block.
+type Kernel interface {
+	// Bypassed reports an operation of this mount that has taken effect without the kernel's knowledge.
+	Bypassed(sub ids.Subgroup, at hlc.Timestamp, op []byte)
+	// ExpireAttrs makes the kernel fetch a file's attributes again before it uses them.
+	ExpireAttrs(f *File)
+	// MarkStale reports that the cached pages of a live file are out of date.
+	MarkStale(ino ids.Ino)
+	// WriteBack returns once all that was stored through mappings has been written. It fails only if ctx
+	// ends.
+	WriteBack(ctx context.Context) error
+	// Revalidate returns once the mappings of a file that has just been locked, and of all others that the
+	// lock may guard, show what was submitted before the lock was last released.
+	Revalidate(ctx context.Context, locked *File)
+
+	// References reports whether the kernel references a live inode.
+	References(ino ids.Ino) bool
+	// Evict asks the kernel to drop its references to inodes that it merely caches.
+	Evict(inos []ids.Ino)
+	// Closed reports that File.IsOpen has become false.
+	Closed(f *File)
+}
+
+// FS is the filesystem of one mount. Its methods are safe for concurrent use.
+type FS struct {
+	Callers *Callers
+	Reads   *StateReader
+	Tasks   *Tasks
+	Epochs  *Epochs
+
+	ctx    context.Context // ends with the mount
+	cfg    Config
+	store  Store
+	kernel Kernel
+	log    *slog.Logger
+
+	files     *openFiles
+	ops       *submitter
+	coalescer *writeCoalescer
+	cloner    cloner
+	locks     *lockTable
+	quotas    *quotaEnforcer
+	atimes    *atimeTracker
+	closes    *closeReporter
+	reaper    *reaper
+	pause     pause
+
+	ruleChanges atomic.Uint64 // applied operations that changed inode flags or quotas
+}
+
+// New returns a filesystem that lives until ctx ends. Its user must pass the Store's events to
+// OnAcknowledge and OnApply, and then call Start and Run.
+func New(ctx context.Context, cfg Config) *FS {
+	cfg.Root, cfg.Logger = cmp.Or(cfg.Root, ids.RootIno), cmp.Or(cfg.Logger, slog.Default())
+	cfg.MaxPending = cmp.Or(cfg.MaxPending, defaultMaxPending)
+	cfg.RootTimeout = cmp.Or(cfg.RootTimeout, defaultRootTimeout)
+	cfg.GroupTimeout = cmp.Or(cfg.GroupTimeout, defaultGroupTimeout)
+	store, wakeReaper := cfg.Store, make(chan struct{}, 1)
+	fs := &FS{
+		Callers: &Callers{Store: store, Threads: cfg.Threads, WillWait: cfg.WillWait},
+		Reads:   NewStateReader(store, cfg.Root, cfg.RootTimeout), Tasks: new(Tasks), Epochs: new(Epochs),
+
+		ctx: ctx, cfg: cfg, store: store, kernel: cfg.Kernel, log: lograte.Limit(cfg.Logger),
+		files: newOpenFiles(cfg.Kernel, wakeReaper), pause: pause{begun: make(chan struct{})},
+	}
+	fs.coalescer = newWriteCoalescer(store, fs.trackWrite, cfg.Logger)
+	fs.ops = &submitter{ctx: ctx, store: store, coalescer: fs.coalescer, tasks: fs.Tasks, bypassed: fs.Bypassed}
+	fs.quotas = newQuotaEnforcer(store, fs.Reads, fs.ops, fs.files)
+	fs.atimes = newAtimeTracker(store, cfg.NoAtime || cfg.ReadOnly)
+	fs.closes = newCloseReporter(store, fs.ops, fs.files, fs.log)
+	fs.reaper = newReaper(&cfg, fs.ops, fs.files, wakeReaper, fs.log)
+	fs.locks = &lockTable{
+		ctx: ctx, store: store, kernel: cfg.Kernel, reads: fs.Reads, ops: fs.ops, files: fs.files, tasks: fs.Tasks,
+		log: fs.log, pause: &fs.pause, standalone: cfg.Standalone,
+		ready: make(chan struct{}), wake: make(chan struct{}),
+	}
+	fs.ruleChanges.Store(1) // a new handle has checked no rule
+	return fs
+}
+
+// Store returns Config.Store.
+func (fs *FS) Store() Store { return fs.store }
+
+// Start releases the locks of this node's earlier mounts. It returns once that is submitted, or ctx has
+// ended; lock requests wait until then. A filesystem that continues another calls Restore instead.
+func (fs *FS) Start(ctx context.Context) { fs.locks.run(ctx) }
+
+// Run does the background work until ctx ends. It may be called again afterwards.
+func (fs *FS) Run(ctx context.Context) {
+	var all sync.WaitGroup
+	for _, run := range []func(context.Context){fs.reaper.run, fs.atimes.run, fs.closes.run, fs.coalescer.run} {
+		all.Go(func() { run(ctx) })
+	}
+	all.Wait()
+}
+
+// FinalFlush submits the writes that have returned, before the mount ends. It gives up after a second.
+func (fs *FS) FinalFlush() { fs.coalescer.finalFlush() }

@@ -1,0 +1,179 @@
+package vfs
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+)
+
+// A filesystem can be paused, and its state passed to the one in another process:
+//
+//	old:  AwaitStart --> SetPaused --> requests end --> Quiesce --> Save, File.Save, Handle.Save
+//	new:  New --> Restore, File.Restore, RestoreHandle
+
+// ErrPostponed means that a request has changed nothing, and must be repeated after the pause.
+var ErrPostponed = errors.New("the mount is pausing")
+
+// pause tells the requests that wait for other applications to give up.
+type pause struct {
+	mu    sync.Mutex
+	begun chan struct{} // closed during a pause
+}
+
+// started returns a channel that is closed when the mount pauses.
+func (p *pause) started() <-chan struct{} {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.begun
+}
+
+// AwaitStart waits until Start has done its work.
+func (fs *FS) AwaitStart(ctx context.Context) error {
+	select {
+	case <-fs.locks.ready:
+		return nil
+	case <-ctx.Done():
+		return errs.Wrap(errs.Unavailable, ctx.Err(), "waiting for old locks to be released")
+	}
+}
+
+// SetPaused starts or ends a pause, during which waits for locks and for earlier appends fail with
+// ErrPostponed.
+func (fs *FS) SetPaused(paused bool) {
+	p := &fs.pause
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if paused {
+		close(p.begun)
+	} else {
+		p.begun = make(chan struct{})
+	}
+}
+
+// Quiesce makes all buffered work durable, and waits for the work that requests have left behind.
+func (fs *FS) Quiesce(ctx context.Context) error {
+	fs.atimes.flush(ctx)
+	fs.closes.flush(ctx)
+	if err := fs.coalescer.flush(ctx); err != nil {
+		return err
+	}
+	if err := fs.store.Sync(ctx); err != nil {
+		return err
+	}
+	if err := fs.Tasks.Wait(ctx); err != nil {
+		return err
+	}
+	return fs.store.Sync(ctx)
+}
+
+// Saved is the state of an FS, apart from its files and handles.
+type Saved struct {
+	Tickets  uint64
+	Released []ids.Ino // orphans that must not be opened
+}
+
+// SavedFile is the state of a File that has been opened.
+type SavedFile struct {
+	Quota              ids.Quota
+	WasLocked          bool
+	Failures, Reported uint64 // see writeErrors
+	LastError          errs.Kind
+}
+
+// SavedHandle is the state of a Handle.
+type SavedHandle struct {
+	Flags      uint32
+	LockIno    ids.Ino
+	ExecOwner  uint64
+	AppendOnly bool
+	Failed     errs.Kind
+	ErrorsSeen uint64
+	Run        int
+	LockOwners []uint64 // that have requested locks through the handle
+	Latest     []uint64 // those of them that may hold locks, and have used no other handle since
+}
+
+// Save returns the state of a quiescent filesystem.
+func (fs *FS) Save() Saved {
+	fs.files.mu.Lock()
+	defer fs.files.mu.Unlock()
+	return Saved{Tickets: fs.locks.tickets.Load(), Released: slices.Collect(maps.Keys(fs.files.released))}
+}
+
+// Restore is the inverse of Save. It takes the place of Start, so existing locks stay valid.
+func (fs *FS) Restore(s Saved) {
+	fs.locks.tickets.Store(s.Tickets)
+	for _, ino := range s.Released {
+		fs.files.released[ino] = struct{}{}
+	}
+	close(fs.locks.ready)
+}
+
+// Save returns the state of a file in a quiescent filesystem, or nil if it has none. Save its handles
+// first.
+func (f *File) Save() *SavedFile {
+	s := f.state()
+	saved := SavedFile{f.quota(), f.WasLocked(), s.writes.failures, s.writes.reported, s.writes.lastError}
+	if saved == (SavedFile{}) {
+		return nil
+	}
+	return &saved
+}
+
+// Restore is the inverse of Save.
+func (f *File) Restore(saved *SavedFile) {
+	if saved == nil {
+		return
+	}
+	s := f.mutableState()
+	s.quota.Store(uint64(saved.Quota))
+	s.lockOwners.used.Store(saved.WasLocked)
+	s.writes.writeErrors = writeErrors{failures: saved.Failures, lastError: saved.LastError, reported: saved.Reported}
+}
+
+// Save returns the state of a handle in a quiescent filesystem.
+func (h *Handle) Save() SavedHandle {
+	s := h.File.state()
+	s.writes.idle() // collects the results
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	saved := SavedHandle{
+		Flags: h.Flags, LockIno: h.lockIno, ExecOwner: h.execOwner, AppendOnly: h.appendOnly, Failed: h.failed,
+		ErrorsSeen: h.errorsSeen, LockOwners: h.lockOwners,
+	}
+	if h.runEpoch == s.endedRuns.Load() { // otherwise the run has ended
+		saved.Run = int(h.run)
+	}
+	s.lockOwners.mu.Lock()
+	defer s.lockOwners.mu.Unlock()
+	for owner, latest := range s.lockOwners.all {
+		if latest == h {
+			saved.Latest = append(saved.Latest, owner)
+		}
+	}
+	return saved
+}
+
+// RestoreHandle is the inverse of Handle.Save. It fails with errs.Corrupt if the state is inconsistent.
+func (fs *FS) RestoreHandle(f *File, saved SavedHandle) (*Handle, error) {
+	run := runState(saved.Run)
+	if run < runNone || run > runWrote || run != runNone && !f.Live() {
+		return nil, errs.New(errs.Corrupt, "restore a handle of inode %d: inconsistent write run", f.Ino)
+	}
+	h := fs.NewHandle(f, saved.Flags)
+	h.author = ids.Author{Node: fs.store.Self(), UID: ids.UnknownUID}
+	h.lockIno, h.execOwner, h.appendOnly = saved.LockIno, saved.ExecOwner, saved.AppendOnly
+	h.failed, h.errorsSeen, h.lockOwners = saved.Failed, saved.ErrorsSeen, saved.LockOwners
+	if run != runNone {
+		h.advanceRun(run)
+	}
+	for _, owner := range saved.Latest {
+		f.mutableState().lockOwners.add(fs.ctx, owner, h)
+	}
+	return h, nil
+}

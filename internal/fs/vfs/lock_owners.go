@@ -1,0 +1,79 @@
+package vfs
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+)
+
+// lockOwners is the set of owners that may hold locks on a file through this mount.
+type lockOwners struct {
+	count atomic.Int32 // len(all), for a lock-free fast path
+	used  atomic.Bool  // the file has been locked since the kernel looked it up
+
+	// releaseMu is held from when RELEASE removes an owner until the unlock is submitted. A
+	// concurrent request may have the same owner ID, because the kernel derives it from the open
+	// file's address, which is reused.
+	releaseMu Mutex
+
+	mu  sync.Mutex
+	all map[uint64]*Handle // the handle of each owner's latest request
+}
+
+func (l *lockOwners) add(ctx context.Context, owner uint64, h *Handle) {
+	l.used.Store(true)
+	if l.releaseMu.Lock(ctx) == nil { // fails only for a caller that will not get the lock
+		defer l.releaseMu.Unlock()
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.all == nil {
+		l.all = map[uint64]*Handle{}
+	}
+	l.all[owner] = h
+	l.count.Store(int32(len(l.all)))
+}
+
+// remove removes an owner and reports whether it was present.
+func (l *lockOwners) remove(owner uint64) bool {
+	return l.removeIf(owner, func(*Handle) bool { return true })
+}
+
+// restore puts back an owner whose unlock failed, unless it has made a new request since.
+func (l *lockOwners) restore(owner uint64, released *Handle) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if _, ok := l.all[owner]; !ok {
+		l.all[owner] = released
+		l.count.Store(int32(len(l.all)))
+	}
+}
+
+// has reports whether owner is in the set.
+func (l *lockOwners) has(owner uint64) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, ok := l.all[owner]
+	return ok
+}
+
+// removeLast removes an owner only if its latest request used the released handle. RELEASE arrives
+// after close(2) has returned, so the process may already have reopened and relocked the file.
+func (l *lockOwners) removeLast(owner uint64, released *Handle) bool {
+	return l.removeIf(owner, func(last *Handle) bool { return last == released })
+}
+
+func (l *lockOwners) removeIf(owner uint64, match func(last *Handle) bool) bool {
+	if l.count.Load() == 0 {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	last, ok := l.all[owner]
+	if !ok || !match(last) {
+		return false
+	}
+	delete(l.all, owner)
+	l.count.Store(int32(len(l.all)))
+	return true
+}

@@ -1,0 +1,99 @@
+package vfs
+
+import (
+	"context"
+	"time"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// A LockRequest is a request to lock or unlock a file. Only the ID of its Owner is set.
+type LockRequest struct {
+	Handle *Handle
+	namespace.Lock
+}
+
+// mayRelease reports whether the request can give up a lock that its owner holds: by a downgrade,
+// or by a conversion of flock(2), which is not atomic.
+func (req *LockRequest) mayRelease() bool {
+	return (!req.Exclusive || req.Flock) && req.Handle.File.state().lockOwners.has(req.Owner.ID)
+}
+
+// registerOwner arranges for the lock to be released when the file is closed.
+func (req *LockRequest) registerOwner(ctx context.Context) {
+	req.Handle.File.mutableState().lockOwners.add(ctx, req.Owner.ID, req.Handle)
+	req.Handle.addLockOwner(req.Owner.ID)
+}
+
+// closeGrace is how long a non-blocking lock request or query waits before it retries after a
+// conflict. RELEASE is asynchronous, so a lock can briefly outlast its holder's last close(2).
+const closeGrace = 2 * time.Millisecond
+
+// waitCloseGrace sleeps for closeGrace, or until ctx ends.
+func waitCloseGrace(ctx context.Context) {
+	WillWait(ctx)
+	pause := time.NewTimer(closeGrace)
+	defer pause.Stop()
+	select {
+	case <-pause.C:
+	case <-ctx.Done():
+	}
+}
+
+// TestLock returns a lock that conflicts with a request, if there is one.
+func (fs *FS) TestLock(ctx context.Context, req LockRequest) (holder namespace.Lock, found bool, err error) {
+	req.Owner = fs.locks.lockOwner(req.Owner.ID)
+	test := namespace.TestLock{Ino: req.Handle.lockIno, Lock: req.Lock}.Encode()
+	res, err := fs.locks.lockResult(ctx, test)
+	if err == nil && !res.Granted {
+		waitCloseGrace(ctx)
+		res, err = fs.locks.lockResult(ctx, test)
+	}
+	return res.Holder, err == nil && !res.Granted, err
+}
+
+// TryLock acquires a lock, or fails with errs.WouldBlock.
+func (fs *FS) TryLock(ctx context.Context, req LockRequest) error {
+	req.Owner = fs.locks.lockOwner(req.Owner.ID)
+	acquired, err := fs.locks.tryLock(ctx, &req)
+	if err == nil && !acquired {
+		waitCloseGrace(ctx)
+		acquired, err = fs.locks.tryLock(ctx, &req)
+	}
+	if err == nil && !acquired {
+		return errs.WouldBlock
+	}
+	return err
+}
+
+// Lock acquires a lock, waiting if necessary. Any signal interrupts the wait unless the lock has been
+// granted, and a pause ends it with ErrPostponed. Before it waits, Lock calls detect to learn whether to
+// fail with errs.Deadlock in case of a cycle.
+func (fs *FS) Lock(ctx context.Context, req LockRequest, detect func() bool) error {
+	req.Owner = fs.locks.lockOwner(req.Owner.ID)
+	acquired, err := fs.locks.tryLock(ctx, &req)
+	if err != nil || acquired {
+		return err
+	}
+	fs.locks.waiting.Add(1)
+	defer fs.locks.waiting.Add(-1)
+	defer fs.store.DeliverEagerly()()
+	return fs.locks.waitLock(ctx, &req, detect())
+}
+
+// Unlock releases a lock after the writes made under it.
+func (fs *FS) Unlock(ctx context.Context, req LockRequest) error {
+	if err := req.Handle.File.state().writes.drain(ctx); err != nil {
+		return err
+	}
+	if err := fs.locks.beforeRelease(ctx); err != nil {
+		return err
+	}
+	op := namespace.Unlock{
+		Ino: req.Handle.lockIno, Owner: fs.locks.lockOwner(req.Owner.ID), Flock: req.Flock, Start: req.Start, End: req.End,
+	}
+	_, err := fs.ops.do(ctx, ids.Namespace, op.Encode())
+	return err
+}

@@ -1,0 +1,267 @@
+package vfs
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// NewHandle returns a handle, which keeps a live file from being deleted until Release. flags are those
+// of open(2). Before it is used for I/O or locks, it must be passed to Open, OpenCreated or OpenHistorical.
+// If one of those fails, it releases the handle.
+func (fs *FS) NewHandle(f *File, flags uint32) *Handle {
+	fs.files.add(f)
+	return &Handle{File: f, Flags: flags, lockIno: f.Ino}
+}
+
+// Open is open(2) of a live regular file. killPrivileges applies to O_TRUNC; see AttrChange. Open
+// reports whether the contents are unchanged since the File was last opened, so that the kernel may keep
+// its pages.
+func (fs *FS) Open(ctx *Caller, h *Handle, killPrivileges bool) (unchanged bool, err error) {
+	f := h.File
+	defer func() {
+		if err != nil {
+			fs.closes.closeRun(h, runTruncated)
+			fs.files.remove(f)
+		}
+	}()
+	if err := fs.checkOpen(ctx, h); err != nil {
+		return false, err
+	}
+	sub := fs.store.DataShard(f.Ino)
+	if h.Flags&unix.O_TRUNC != 0 {
+		if killPrivileges {
+			err = fs.killPrivileges(ctx, f)
+		}
+		if err == nil {
+			_, err = fs.ops.do(ctx, sub, h.tagForRun(contents.Truncate{Ino: f.Ino}.Encode()))
+		}
+		if err != nil {
+			return false, err
+		}
+		h.advanceRun(runTruncated)
+		fs.reaper.schedulePurge(sub)
+	}
+	if IsRemote(fs.store, sub) {
+		_, _ = fs.Reads.Subscribe(ctx, f.Ino) // on failure, the next call fails too
+	}
+	a, err := fs.Reads.FileAttr(ctx, f)
+	unchanged = err == nil && f.mutableState().lastOpen.update(a) // the first read or write reports an error
+	if a.Lost && needsContents(h.Flags) {
+		return false, contents.ErrLost
+	}
+	if err := Interruption(ctx); err != nil {
+		return false, err
+	}
+	h.lost.Store(a.Lost)
+	f.state().writes.opened(h)
+	fs.beginExec(ctx, h)
+	fs.noteSource(ctx.Thread, h)
+	return unchanged, nil
+}
+
+// checkOpen fails for a deleted inode, a released orphan, and access that the inode flags or a remote
+// execution forbid.
+func (fs *FS) checkOpen(ctx *Caller, h *Handle) error {
+	f, changes := h.File, fs.ruleChanges.Load()
+	r, inode, err := fs.Reads.currentInode(ctx, f)
+	if err != nil {
+		return err
+	}
+	if inode.Nlink == 0 && fs.files.isReleased(f.Ino) {
+		return errs.New(errs.Stale, "inode %d was removed", f.Ino)
+	}
+	if err := mayOpen(&inode, h.Flags); err != nil || !IsWritable(h.Flags) && h.Flags&unix.O_TRUNC == 0 {
+		return err
+	}
+	if err := fs.checkNotRunning(ctx, f); err != nil || !IsWritable(h.Flags) {
+		return err
+	}
+	h.author, h.appendOnly = ctx.Author(), inode.Flags&namespace.AppendOnly != 0
+	_ = fs.checkRules(ctx, h, changes, r, &inode) // spares the first write a read, which may be a round trip
+	return nil
+}
+
+// OpenCreated opens a file that author has just created with this inode. It does not block unless the
+// namespace is remote.
+//
+// A remote subgroup reports changes only to keys that the mount has read (U28), and creating a file reads
+// none. Most new files are closed at once. For the others, call CheckCreated soon.
+func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, inode *namespace.Inode) {
+	s, names := h.File.mutableState(), fs.Epochs.names.Load()
+	h.author = author
+	changes, r := fs.ruleChanges.Load(), fs.store.Applied(ids.Namespace)
+	if !IsRemote(fs.store, ids.Namespace) {
+		if now, err := namespace.Stat(r, h.File.Ino); err == nil {
+			inode = &now // it includes the changes counted so far
+		}
+	} else if inode.Mode&(namespace.ModeSetuid|namespace.ModeSetgid) == 0 {
+		s.unprivilegedAt.Store(names + 1)
+	}
+	_ = fs.checkRules(ctx, h, changes, r, inode) // as in checkOpen
+	if fs.store.Local() && IsWritable(h.Flags) && !fs.cfg.Strict && h.Flags&(unix.O_SYNC|unix.O_DSYNC) == 0 {
+		s.attrs.creator.Store(h)
+	}
+}
+
+// CheckCreated reads a new file's inode, and makes its handles check it again if it has changed. It blocks
+// while the namespace is down.
+func (fs *FS) CheckCreated(f *File) {
+	inode, err := namespace.Stat(fs.store.Applied(ids.Namespace), f.Ino)
+	if err != nil || inode.Ctime != inode.Btime || inode.Quota != f.quota() {
+		f.mutableState().unprivilegedAt.Store(0)
+		fs.ruleChanges.Add(1)
+	}
+}
+
+// OpenHistorical opens a regular file in history for reading. Its locks are taken under the number lockIno.
+func (fs *FS) OpenHistorical(ctx *Caller, h *Handle, lockIno ids.Ino) error {
+	err := fs.Reads.CheckPurged(ctx, h.File)
+	if err == nil {
+		err = fs.Reads.checkNotLost(ctx, h.File)
+	}
+	if err != nil {
+		fs.files.remove(h.File)
+		return err
+	}
+	h.lockIno = lockIno
+	fs.noteSource(ctx.Thread, h)
+	return nil
+}
+
+// needsContents reports whether open(2) flags lead to more than replacing a file's contents. Such an
+// open of a lost file fails, so that cp(1) gives up before it has truncated its target. O_WRONLY
+// alone is allowed, because truncate(1) and dd(1) call ftruncate(2) afterwards.
+func needsContents(flags uint32) bool {
+	return flags&unix.O_TRUNC == 0 && flags&(unix.O_ACCMODE|unix.O_APPEND) != unix.O_WRONLY
+}
+
+// Flush is close(2) by a process that may hold locks as lockOwner. When it has succeeded, every member has
+// received what was written through the handle.
+func (fs *FS) Flush(ctx context.Context, h *Handle, lockOwner uint64) Pending[struct{}] {
+	s := h.File.state()
+	s.attrs.onClose(h)
+	fs.closes.closeRun(h, runWrote)
+	p := fs.awaitWrites(ctx, h, false)
+	if s.lockOwners.count.Load() == 0 {
+		return p
+	}
+	_, err := p.Wait(ctx)
+	return finished(struct{}{}, errors.Join(err, fs.locks.onFlush(ctx, h, lockOwner)))
+}
+
+// Fsync is fsync(2) of a live file. When it has succeeded, all earlier operations are durable on every
+// replica.
+func (fs *FS) Fsync(ctx context.Context, h *Handle) Pending[struct{}] {
+	return fs.awaitWrites(ctx, h, true)
+}
+
+// awaitWrites waits until the pending writes of a file are delivered or, if synced is set, durable. Its
+// outcome is h.writeError (U7).
+func (fs *FS) awaitWrites(ctx context.Context, h *Handle, synced bool) Pending[struct{}] {
+	writes := &h.File.state().writes
+	if !synced && writes.idle() {
+		return finished(struct{}{}, h.writeError(false))
+	}
+	if !fs.coalescer.tryFlush() {
+		if err := fs.coalescer.flush(ctx); err != nil {
+			return Failed[struct{}](err)
+		}
+	}
+	return Pending[struct{}]{
+		call: &writeBarrier{fs: fs, file: h.File, upTo: writes.lastSeq(), synced: synced}, handle: h,
+		finish: func(_ Result, err error) (none struct{}, _ error) {
+			if err != nil {
+				return none, err
+			}
+			return none, h.writeError(synced)
+		},
+	}
+}
+
+// A writeBarrier is a Call that completes after the pending writes of a file.
+type writeBarrier struct {
+	fs     *FS
+	file   *File
+	upTo   uint64 // the number of the last write
+	synced bool   // also wait until they are durable
+
+	done bool // Then has completed, with err
+	err  error
+}
+
+// Ready reports whether Then has completed.
+func (b *writeBarrier) Ready() bool { return b.done }
+
+// Wait waits for the writes, unless Then has done so.
+func (b *writeBarrier) Wait(ctx context.Context) (Result, error) {
+	if b.done {
+		return Result{}, b.err
+	}
+	err := b.file.state().writes.drain(ctx)
+	if err == nil && b.synced {
+		err = b.fs.store.Sync(ctx, b.fs.store.DataShard(b.file.Ino))
+	}
+	return Result{}, err
+}
+
+// Then calls fn after the writes.
+func (b *writeBarrier) Then(fn func()) {
+	fs, sub := b.fs, b.fs.store.DataShard(b.file.Ino)
+	afterSync := func(err error) {
+		if b.done, b.err = true, err; err != nil {
+			fn()
+		} else { // a sync can complete first during a view change
+			b.file.state().writes.afterDelivery(b.upTo, fn)
+		}
+	}
+	if !b.synced {
+		afterSync(nil)
+	} else if !fs.store.SyncThen(afterSync, sub) {
+		fs.Tasks.Start(func() { afterSync(fs.store.Sync(fs.ctx, sub)) })
+	}
+}
+
+// Release frees a handle after its last close. No application waits for that, so it waits for as long as
+// the mount lives. It calls willWait before it blocks.
+func (fs *FS) Release(h *Handle, willWait func()) {
+	f := h.File
+	h.accessed.Store(true) // see noteSource
+	f.state().attrs.onClose(h)
+	fs.closes.closeRun(h, runTruncated)
+	if !f.Idle() {
+		willWait()
+	}
+	if err := f.state().writes.drain(fs.ctx); err == nil {
+		if k := h.takeError(); k != errs.OK { // pages of a mapping that were written back after close
+			fs.log.Warn("a write failed after its file was closed", "inode", f.Ino, "error", k)
+		}
+	}
+	fs.locks.onRelease(h, willWait)
+	fs.endExec(h)
+	fs.files.remove(f)
+}
+
+// lastOpenAttr holds a file's attributes as of its last open.
+type lastOpenAttr struct {
+	mu    sync.Mutex
+	valid bool
+	attr  contents.Attr
+}
+
+// update stores a and reports whether it equals the previous value, ignoring the atime.
+func (s *lastOpenAttr) update(a contents.Attr) bool {
+	a.Atime, a.First = 0, false
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	same := s.valid && s.attr == a
+	s.valid, s.attr = true, a
+	return same
+}

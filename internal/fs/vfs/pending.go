@@ -1,0 +1,84 @@
+package vfs
+
+import (
+	"context"
+
+	"dfs/internal/leaf/ids"
+)
+
+// A change has three steps. The method that makes it checks the request and submits the operation,
+// usually without blocking. The cluster then delivers the operation. Finally the result is turned into
+// the outcome for the application, again without blocking. Whoever serves the request chooses between
+// waiting for the last step and running it in a callback, which saves two thread switches.
+
+// Pending is a change that has been started, with an outcome of type T. Call Wait or Then once.
+type Pending[T any] struct {
+	call   Call // nil if the outcome is known
+	finish func(Result, error) (T, error)
+
+	// An operation has these.
+	ops *submitter
+	sub ids.Subgroup
+	op  []byte
+	// A wait for a file's writes has this instead. It keeps an error that the application did not get.
+	handle *Handle
+
+	value T
+	err   error
+}
+
+// finished returns a Pending whose outcome is known.
+func finished[T any](value T, err error) Pending[T] { return Pending[T]{value: value, err: err} }
+
+// Failed returns a Pending that has failed with err.
+func Failed[T any](err error) Pending[T] { return Pending[T]{err: err} }
+
+// start submits an operation. finish gets its result, or why it failed, and must not block.
+func start[T any](
+	ctx context.Context, fs *FS, sub ids.Subgroup, op []byte, finish func(Result, error) (T, error),
+) Pending[T] {
+	call, err := fs.ops.submitCorked(ctx, sub, op)
+	if err != nil {
+		return finished(finish(Result{}, err))
+	}
+	return Pending[T]{call: call, finish: finish, ops: fs.ops, sub: sub, op: op}
+}
+
+// Done reports whether the outcome was known from the start, so that Wait returns at once.
+func (p *Pending[T]) Done() bool { return p.call == nil }
+
+// Wait returns the outcome. It waits killably; after errs.Interrupted, the change may still take effect.
+func (p *Pending[T]) Wait(ctx context.Context) (T, error) {
+	switch {
+	case p.call == nil:
+		return p.value, p.err
+	case p.op == nil:
+		return p.finish(Await(ctx, p.call))
+	}
+	return p.finish(p.ops.await(ctx, p.call, p.sub, p.op))
+}
+
+// Then calls fn with the outcome, as Call.Then does. fn must not block, and returns false if the
+// application has not learned the outcome, for example because it was killed. The operation may be corked:
+// call Writer.Publish soon.
+func (p *Pending[T]) Then(fn func(T, error) (reported bool)) {
+	call, finish, ops, sub, op, h := p.call, p.finish, p.ops, p.sub, p.op, p.handle
+	if call == nil {
+		fn(p.value, p.err)
+		return
+	}
+	call.Then(func() {
+		res, err := call.Wait(context.Background()) // already complete
+		if op != nil {
+			err = ops.completed(sub, res, err)
+		}
+		value, failure := finish(res, err)
+		switch {
+		case fn(value, failure) || err != nil:
+		case op != nil: // the kernel assumes that it failed
+			ops.bypassed(sub, res.Timestamp, op)
+		case failure != nil: // U7
+			h.fail(KindOf(failure))
+		}
+	})
+}

@@ -1,0 +1,234 @@
+package vfs
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"dfs/internal/leaf/errs"
+)
+
+// pendingWrite is a write that has returned to the application but may not be delivered yet.
+type pendingWrite struct {
+	call Call
+	seq  uint64
+	h    *Handle
+	end  int64        // offset after its last byte; 0 for a change of attributes
+	done func(Result) // called after successful delivery; may be nil
+}
+
+// pendingWrites is the queue of one inode's pending writes, oldest first (U7). Requests for the
+// inode's contents or attributes drain it first, so a node always reads its own writes.
+type pendingWrites struct {
+	count atomic.Int32 // len(queue), for a lock-free fast path
+
+	mu    sync.Mutex
+	queue []pendingWrite
+	seq   uint64
+	writeErrors
+}
+
+// writeErrors records a file's failed asynchronous writes.
+type writeErrors struct {
+	failures  uint64    // number of failed writes
+	lastError errs.Kind // error of the latest failure
+	reported  uint64    // number of failures that fsync has reported
+}
+
+// idle collects the results of delivered writes and reports whether none is pending.
+func (w *pendingWrites) idle() bool {
+	if w.count.Load() == 0 {
+		return true
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.reapLocked()
+	return len(w.queue) == 0
+}
+
+// add queues a submitted write.
+func (w *pendingWrites) add(p pendingWrite) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.seq++
+	p.seq = w.seq
+	w.queue = append(w.queue, p)
+	w.count.Store(int32(len(w.queue)))
+}
+
+// newest returns the newest write if it is still undelivered, and otherwise nil.
+func (w *pendingWrites) newest() Call {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if len(w.queue) == 0 || w.queue[len(w.queue)-1].call.Ready() {
+		return nil
+	}
+	return w.queue[len(w.queue)-1].call
+}
+
+// extend records that a queued call writes up to the offset end.
+func (w *pendingWrites) extend(call Call, end int64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for i := len(w.queue) - 1; i >= 0; i-- {
+		if p := &w.queue[i]; p.call == call {
+			p.end = max(p.end, end)
+			return
+		}
+	}
+}
+
+// end returns the offset after the last byte of any undelivered write, or 0.
+func (w *pendingWrites) end() (end int64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for i := range w.queue {
+		if p := &w.queue[i]; !p.call.Ready() {
+			end = max(end, p.end)
+		}
+	}
+	return end
+}
+
+// lastSeq returns the sequence number of the newest write.
+func (w *pendingWrites) lastSeq() uint64 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.seq
+}
+
+// afterDelivery is the non-blocking form of drain: it calls fn once the writes numbered up to upTo
+// are delivered. It checks them all, because concurrent writes may be queued out of delivery order.
+func (w *pendingWrites) afterDelivery(upTo uint64, fn func()) {
+	w.mu.Lock()
+	for i := len(w.queue) - 1; i >= 0; i-- {
+		if p := w.queue[i]; p.seq <= upTo && !p.call.Ready() {
+			w.mu.Unlock()
+			p.call.Then(func() { w.afterDelivery(upTo, fn) })
+			return
+		}
+	}
+	w.mu.Unlock()
+	fn()
+}
+
+// awaitCapacity waits until fewer than limit writes are pending.
+func (w *pendingWrites) awaitCapacity(ctx context.Context, limit int) error {
+	if int(w.count.Load()) < limit {
+		return nil
+	}
+	for {
+		w.mu.Lock()
+		if len(w.queue) >= limit {
+			w.reapLocked()
+		}
+		if len(w.queue) < limit {
+			w.mu.Unlock()
+			return nil
+		}
+		oldest := w.queue[0].call
+		w.mu.Unlock()
+		if err := waitDelivered(ctx, oldest); err != nil {
+			return err
+		}
+	}
+}
+
+// drain waits until the writes pending now are delivered. It fails only if ctx ends; write errors
+// are recorded in their handles.
+func (w *pendingWrites) drain(ctx context.Context) error {
+	if w.count.Load() == 0 {
+		return nil
+	}
+	w.mu.Lock()
+	upTo := w.seq
+	w.mu.Unlock()
+	for {
+		w.mu.Lock()
+		w.reapLocked()
+		if len(w.queue) == 0 || w.queue[0].seq > upTo {
+			w.mu.Unlock()
+			return nil
+		}
+		last := 0 // writes are delivered in order, so waiting for the last needs one wakeup
+		for i := range w.queue {
+			if w.queue[i].seq <= upTo {
+				last = i
+			}
+		}
+		call := w.queue[last].call
+		if call.Ready() {
+			call = w.queue[0].call
+		}
+		w.mu.Unlock()
+		if err := waitDelivered(ctx, call); err != nil {
+			return err
+		}
+	}
+}
+
+// waitDelivered waits for a call and ignores its result. It fails only if ctx ends.
+func waitDelivered(ctx context.Context, c Call) error {
+	if _, err := Await(ctx, c); err != nil && !c.Ready() {
+		return errs.Wrap(errs.Interrupted, err, "waiting for earlier writes")
+	}
+	return nil
+}
+
+// reapLocked removes delivered writes from the front of the queue and records their errors.
+func (w *pendingWrites) reapLocked() {
+	n := 0
+	for n < len(w.queue) && w.queue[n].call.Ready() {
+		if k := w.queue[n].finish(); k != errs.OK {
+			w.queue[n].h.fail(k)
+			w.failures, w.lastError = w.failures+1, k
+		}
+		n++
+	}
+	if n == 0 {
+		return
+	}
+	left := copy(w.queue, w.queue[n:])
+	clear(w.queue[left:])
+	w.queue = w.queue[:left]
+	w.count.Store(int32(left))
+}
+
+// finish returns a delivered write's result, and runs its callback on success.
+func (p *pendingWrite) finish() errs.Kind {
+	res, err := p.call.Wait(context.Background())
+	switch {
+	case err != nil:
+		return KindOf(err)
+	case res.Kind == errs.OK && p.done != nil:
+		p.done(res)
+	}
+	return res.Kind
+}
+
+// opened initializes a new handle, so that its first fsync returns only errors that no fsync has
+// reported.
+func (w *pendingWrites) opened(h *Handle) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	h.errorsSeen = w.reported
+}
+
+// everFailed reports whether any write to the file has failed after it returned.
+func (w *pendingWrites) everFailed() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.failures > 0
+}
+
+// takeSyncError returns the file's latest write error, from any handle, unless an fsync through h
+// has already seen it.
+func (w *pendingWrites) takeSyncError(h *Handle) errs.Kind {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if h.errorsSeen == w.failures {
+		return errs.OK
+	}
+	h.errorsSeen, w.reported = w.failures, w.failures
+	return w.lastError
+}

@@ -1,0 +1,439 @@
+package vfs
+
+import (
+	"context"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// The namespace enforces the file count of a quota. The mount enforces its byte limit, because
+// write(2) must not wait for other nodes and the data shards are independent. Each node
+// periodically computes the remaining space and takes a small share of it for its own writes. A
+// write that exceeds the share waits for earlier writes and is checked against the actual usage.
+// Concurrent writes on other nodes may overshoot the limit.
+
+const (
+	quotaShareTTL       = 100 * time.Millisecond // lifetime of a share
+	quotaShareDivisor   = 8                      // all nodes' shares total at most 1/8 of the remaining space
+	minQuotaShare       = 64 << 10               // bytes; below this, every write is checked
+	reclaimPollInterval = 20 * time.Millisecond  // how often to check whether removed files have freed space
+	reclaimTimeout      = 5 * time.Second        // how long a write waits for that space
+	reclaimBackoff      = 10 * time.Second       // no waiting for this long after a timeout: the files are still open
+)
+
+// quotaEnforcer admits writes against the byte limits of directory quotas.
+type quotaEnforcer struct {
+	store Store
+	reads *StateReader
+	ops   *submitter
+	files *openFiles
+
+	mu       sync.Mutex
+	shares   map[ids.Quota]share
+	timedOut map[ids.Quota]time.Time // when awaitReclaim last timed out
+	flows    map[ids.Quota]flow
+	charges  map[groupCharge]uint64 // the latest results, for groups that are down
+}
+
+// groupCharge identifies the bytes that one group charges to a quota.
+type groupCharge struct {
+	id    ids.Quota
+	group ids.Group
+}
+
+func newQuotaEnforcer(store Store, reads *StateReader, ops *submitter, files *openFiles) *quotaEnforcer {
+	q := &quotaEnforcer{
+		store: store, reads: reads, ops: ops, files: files, flows: map[ids.Quota]flow{},
+		charges: map[groupCharge]uint64{},
+	}
+	q.reset()
+	return q
+}
+
+// flow tracks the writes that this node has admitted and that the shards may not count yet. All
+// fields are running totals of bytes, with admitted >= submitted >= applied.
+type flow struct{ admitted, submitted, applied int64 }
+
+type share struct {
+	bytes int64
+	until time.Time
+}
+
+// take deducts bytes from the share and reports whether it sufficed. If so, the caller must call
+// submitted.
+func (q *quotaEnforcer) take(id ids.Quota, bytes int64) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	s := q.shares[id]
+	if s.bytes < bytes || time.Now().After(s.until) {
+		return false
+	}
+	s.bytes -= bytes
+	q.shares[id] = s
+	fl := q.flows[id]
+	fl.admitted += bytes
+	q.flows[id] = fl
+	return true
+}
+
+// update changes the flow of a quota atomically.
+func (q *quotaEnforcer) update(id ids.Quota, fn func(*flow)) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	fl := q.flows[id]
+	fn(&fl)
+	q.flows[id] = fl
+}
+
+// submitted records that admitted bytes were submitted, or never will be.
+func (q *quotaEnforcer) submitted(id ids.Quota, bytes int64) {
+	if id != 0 {
+		q.update(id, func(fl *flow) { fl.submitted += bytes })
+	}
+}
+
+func (q *quotaEnforcer) flow(id ids.Quota) flow {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.flows[id]
+}
+
+// setShare replaces the share of a quota.
+func (q *quotaEnforcer) setShare(id ids.Quota, bytes int64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.shares[id] = share{bytes, time.Now().Add(quotaShareTTL)}
+}
+
+// inBackoff reports whether awaitReclaim timed out recently.
+func (q *quotaEnforcer) inBackoff(id ids.Quota) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return time.Since(q.timedOut[id]) < reclaimBackoff
+}
+
+func (q *quotaEnforcer) startBackoff(id ids.Quota) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.timedOut[id] = time.Now()
+}
+
+// reset discards all shares and backoffs. It is called when limits change.
+func (q *quotaEnforcer) reset() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.shares, q.timedOut = map[ids.Quota]share{}, map[ids.Quota]time.Time{}
+}
+
+// charged returns the bytes charged to a quota across all shards. A group that is down counts with
+// what this mount last saw of it.
+func (q *quotaEnforcer) charged(id ids.Quota) (bytes uint64) {
+	of := func(sub ids.Subgroup) uint64 { return uint64(contents.Charged(q.store.Applied(sub), id)) }
+	if q.store.Local() {
+		for i := range q.store.DataShards() {
+			bytes += of(ids.Subgroup(i + 1))
+		}
+		return bytes
+	}
+	groups := ByGroup(q.store, DataShards(q.store))
+	_ = InParallel(len(groups), func(g int) error {
+		subs := groups[g]
+		charge, err := FetchUnlessDown(context.Background(), q.store, subs[0], func(context.Context) (uint64, error) {
+			var sum atomic.Uint64
+			err := InParallel(len(subs), func(i int) error { sum.Add(of(subs[i])); return nil })
+			return sum.Load(), err
+		})
+		group, _ := q.store.Locate(subs[0])
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		if err == nil {
+			q.charges[groupCharge{id, group}] = charge
+		}
+		bytes += q.charges[groupCharge{id, group}]
+		return nil
+	})
+	return bytes
+}
+
+// available returns how many bytes are left under a limit, or 0 if the caller has given up.
+func (q *quotaEnforcer) available(ctx context.Context, id ids.Quota, limit uint64) int64 {
+	left, _ := FetchAny(ctx, q.store, func() uint64 { return limit - min(limit, q.charged(id)) })
+	return int64(left)
+}
+
+// refresh is a cheaper catchUp that reads one shard of each remote group. The response brings the
+// changes to all shards that the replica has applied, so charged lags no more than on a replica.
+func (q *quotaEnforcer) refresh(ctx context.Context) error {
+	if q.store.Local() {
+		return nil
+	}
+	var remote []ids.Subgroup
+	for _, subs := range ByGroup(q.store, DataShards(q.store)) {
+		if IsRemote(q.store, subs[0]) {
+			remote = append(remote, subs[0])
+		}
+	}
+	_, err := q.reads.CatchUp(ctx, remote)
+	return err
+}
+
+// catchUp makes charged reflect all completed operations, which other groups may report late.
+func (q *quotaEnforcer) catchUp(ctx context.Context) error {
+	if q.store.Local() {
+		return nil
+	}
+	_, err := q.reads.CatchUp(ctx, DataShards(q.store))
+	return err
+}
+
+// checkQuota calls submit if the file's quota allows writing the given number of bytes within [off,
+// off+length), and otherwise returns errs.OverQuota. Overwritten bytes are free.
+func (q *quotaEnforcer) checkQuota(
+	ctx context.Context, f *File, bytes, off, length int64, submit func() error,
+) (err error) {
+	id := f.quota()
+	if id != 0 && !q.take(id, bytes) {
+		if bytes, err = q.admit(ctx, f, id, bytes, off, length); err != nil {
+			return err
+		}
+	}
+	defer q.submitted(id, bytes)
+	return submit()
+}
+
+// admit is the slow path of checkQuota. It returns how many bytes it added to the quota's flow.
+func (q *quotaEnforcer) admit(ctx context.Context, f *File, id ids.Quota, bytes, off, length int64) (int64, error) {
+	WillWait(ctx)
+	limits, err := FetchNames(ctx, q.store, func() (namespace.Quota, error) {
+		limits, _ := namespace.GetQuota(q.store.Applied(ids.Namespace), id)
+		return limits, nil
+	})
+	if err != nil {
+		return 0, err
+	}
+	if limits.Bytes == 0 {
+		q.setShare(id, math.MaxInt64)
+		return 0, nil
+	}
+	available := func() int64 { return q.available(ctx, id, limits.Bytes) }
+	fl := q.flow(id)
+	left, parts := available(), quotaShareDivisor*int64(len(q.store.Members())+1)
+	if left/parts >= max(minQuotaShare, bytes) {
+		if fl.admitted-fl.applied > left/2 {
+			if err := q.drain(ctx, id); err != nil {
+				return 0, err
+			}
+		} else {
+			q.setShare(id, left/parts)
+			if q.take(id, bytes) {
+				return bytes, nil
+			}
+		}
+	}
+	overwritten, err := q.measure(ctx, f, off, length)
+	if err != nil {
+		return 0, err
+	}
+	bytes -= overwritten.data
+	if bytes <= 0 {
+		return 0, nil
+	}
+	q.setShare(id, 0) // the share did not allow for this write
+	if err := q.refresh(ctx); err != nil {
+		return 0, err
+	}
+	for fits := func() bool { return bytes <= available() }; ; {
+		applied := q.flow(id).applied // read first, so that available reflects at least these
+		left, ok := available(), false
+		q.update(id, func(fl *flow) {
+			ok = bytes <= left-(fl.admitted-applied)
+			if ok {
+				fl.admitted += bytes
+			}
+		})
+		switch {
+		case ok:
+			return bytes, nil
+		case bytes <= left:
+			if err := q.drain(ctx, id); err != nil {
+				return 0, err
+			}
+		default:
+			if !q.inBackoff(id) {
+				if freed, err := q.awaitReclaim(ctx, id, fits); err != nil {
+					return 0, err
+				} else if freed {
+					continue
+				}
+			}
+			if err := Interruption(ctx); err != nil {
+				return 0, err
+			}
+			return 0, errs.New(errs.OverQuota, "quota of directory %d exceeded", limits.Dir)
+		}
+	}
+}
+
+// drain waits until the shards count all writes that this node has submitted for a quota.
+func (q *quotaEnforcer) drain(ctx context.Context, id ids.Quota) error {
+	submitted := q.flow(id).submitted
+	if _, err := q.ops.do(ctx, ids.Namespace, namespace.NoOp()); err != nil {
+		return err
+	}
+	if err := q.catchUp(ctx); err != nil {
+		return err
+	}
+	q.update(id, func(fl *flow) { fl.applied = max(fl.applied, submitted) })
+	return nil
+}
+
+// checkCopyQuota is checkQuota for a range copied from another file.
+func (q *quotaEnforcer) checkCopyQuota(
+	ctx context.Context, src, dst *File, op *contents.Clone, submit func() error,
+) error {
+	if op.Quota == 0 {
+		return submit()
+	}
+	copied, err := q.measure(ctx, src, op.SrcOff, op.Len)
+	if err != nil {
+		return err
+	}
+	return q.checkQuota(ctx, dst, copied.data, op.DstOff, copied.length, submit)
+}
+
+// rangeSize is the size of a range of a file, in bytes: up to the end of the file, and without holes.
+type rangeSize struct{ length, data int64 }
+
+func (q *quotaEnforcer) measure(ctx context.Context, f *File, off, length int64) (rangeSize, error) {
+	r, err := q.reads.Contents(ctx, f)
+	if err != nil {
+		return rangeSize{}, err
+	}
+	return Fetch(ctx, q.store, q.store.DataShard(f.Ino), func(context.Context) (size rangeSize, _ error) {
+		size.length = contents.Map(r, f.Ino, off, length, func(p contents.Piece) bool {
+			if !p.Hole {
+				size.data += p.Len
+			}
+			return true
+		})
+		return size, nil
+	})
+}
+
+// awaitReclaim waits for removed files to free enough of a quota, and reports whether they did.
+// Applications expect the space to be free as soon as unlink(2) returns.
+func (q *quotaEnforcer) awaitReclaim(ctx context.Context, id ids.Quota, fits func() bool) (available bool, _ error) {
+	tick := time.NewTicker(reclaimPollInterval)
+	defer tick.Stop()
+	began := time.Now()
+	err := WaitKillable(ctx, func(ctx context.Context) error {
+		for {
+			found, err := FetchNames(ctx, q.store, func() (bool, error) { return q.hasReclaimable(id), nil })
+			if err != nil {
+				return err
+			}
+			if !found {
+				break
+			}
+			if time.Since(began) > reclaimTimeout {
+				q.startBackoff(id)
+				return nil
+			}
+			select {
+			case <-ctx.Done():
+				return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for quota to be freed")
+			case <-tick.C:
+			}
+			available = fits()
+			if available {
+				return nil
+			}
+		}
+		if err := q.catchUp(ctx); err != nil {
+			return err
+		}
+		available = fits() // the last file may have just been reclaimed
+		return nil
+	})
+	return available, err
+}
+
+// hasReclaimable reports whether a quota is still charged for removed files that are not open here.
+func (q *quotaEnforcer) hasReclaimable(id ids.Quota) (found bool) {
+	names := q.store.Applied(ids.Namespace)
+	namespace.Orphans(names, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
+		sub := q.store.DataShard(ino)
+		a, _ := FetchUnlessDown(context.Background(), q.store, sub, func(context.Context) (contents.Attr, error) {
+			a, _ := contents.Stat(q.store.Applied(sub), ino)
+			return a, nil
+		})
+		found = a.Quota == id && a.Bytes > 0 && q.files.find(ino) == nil
+		return !found
+	})
+	return found
+}
+
+// Space returns the result of statfs(2), limited to the quota of an inode, or of none if ino is 0. It
+// ignores a quota that it cannot read before ctx ends.
+func (fs *FS) Space(ctx context.Context, ino ids.Ino) Space {
+	total := fs.store.Space()
+	space, err := FetchAny(ctx, fs.store, func() Space { return fs.quotas.capSpace(ino, total) })
+	if err != nil {
+		return total
+	}
+	return space
+}
+
+func (q *quotaEnforcer) capSpace(ino ids.Ino, space Space) Space {
+	if ino == 0 {
+		return space
+	}
+	names := q.store.Applied(ids.Namespace)
+	inode, err := namespace.Stat(names, ino)
+	if err != nil {
+		return space
+	}
+	limits, _ := namespace.GetQuota(names, inode.Quota)
+	if limits.Bytes > 0 {
+		space.TotalBytes, space.FreeBytes = capToLimit(limits.Bytes, q.charged(inode.Quota), space.FreeBytes)
+	}
+	if limits.Files > 0 {
+		space.Files, space.FreeFiles = capToLimit(limits.Files, limits.Used, space.FreeFiles)
+	}
+	return space
+}
+
+// capToLimit returns the total and free amounts to report under a limit.
+func capToLimit(limit, used, free uint64) (uint64, uint64) {
+	return limit, min(free, limit-min(limit, used))
+}
+
+// CheckQuota fails with errs.OverQuota unless a quota has room for more bytes, which the caller will
+// add through Submit. It waits for the space of files that have just been removed.
+func (fs *FS) CheckQuota(ctx context.Context, id ids.Quota, need int64) error {
+	q := fs.quotas
+	limits, _ := namespace.GetQuota(fs.store.Applied(ids.Namespace), id)
+	if limits.Bytes == 0 || need <= 0 {
+		return nil
+	}
+	if err := q.catchUp(ctx); err != nil {
+		return err
+	}
+	q.setShare(id, 0) // the share does not allow for these bytes
+	fits := func() bool { return need <= q.available(ctx, id, limits.Bytes) }
+	if fits() {
+		return nil
+	}
+	if freed, err := q.awaitReclaim(ctx, id, fits); freed || err != nil {
+		return err
+	}
+	return errs.New(errs.OverQuota, "quota exceeded: %d more bytes are needed, and %d are left",
+		need, q.available(ctx, id, limits.Bytes))
+}

@@ -1,0 +1,134 @@
+package vfs
+
+import (
+	"cmp"
+	"context"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// Read fills buf with a file's contents from offset off, and returns the number of bytes, which is less
+// than len(buf) only at the end of the file.
+//
+// If earlier is not nil, Read calls it after it has read the current state. It may return an earlier state of
+// the file's shard to read instead, or nil.
+func (fs *FS) Read(
+	ctx context.Context, h *Handle, off int64, buf []byte, earlier func() index.Reader,
+) (length int, err error) {
+	f := h.File
+	if !h.accessed.Load() && f.Live() && !fs.atimes.disabled {
+		fs.recordDirectRead(ctx, h)
+	} else {
+		h.accessed.Store(true)
+	}
+	// A live file's data may be overwritten and garbage-collected between the index lookup and the read.
+	for range 3 {
+		length, err = fs.readOnce(ctx, f, off, buf, earlier)
+		if !f.Live() || KindOf(err) != errs.Stale {
+			break
+		}
+	}
+	if err == nil && length == 0 && f.Live() {
+		// A file that was deleted while this mount was absent looks empty in its shard.
+		_, _, err = fs.Reads.currentInode(ctx, f)
+	}
+	if err == nil {
+		err = fs.Reads.CheckPurged(ctx, f)
+	}
+	return length, err
+}
+
+func (fs *FS) readOnce(ctx context.Context, f *File, off int64, buf []byte, earlier func() index.Reader) (int, error) {
+	r, err := fs.Reads.Contents(ctx, f)
+	if err != nil {
+		return 0, err
+	}
+	sub := fs.store.DataShard(f.Ino)
+	length, err := fs.Reads.ReadFile(ctx, r, f.Ino, off, buf)
+	if earlier != nil {
+		if length < len(buf) && !IsRemote(fs.store, sub) {
+			// A state is readable before OnApply has reported its last operations. This waits for that.
+			_, _ = fs.Reads.Latest(ctx, sub)
+		}
+		if old := earlier(); old != nil {
+			r = old
+			length, err = fs.Reads.ReadFile(ctx, r, f.Ino, off, buf)
+		}
+	}
+	at := index.TimestampOf(r)
+	thinned := fs.Reads.Check(ctx, func() error { return fs.Reads.CheckThinned(f.Ino, at, namespace.Intact) })
+	if KindOf(thinned) == errs.Stale && f.Live() && fs.Reads.IsCurrent(ctx, sub, at) {
+		thinned = nil // the newest state of an idle group can be older than the file's horizon
+	}
+	return length, cmp.Or(thinned, err)
+}
+
+// recordDirectRead updates the atime for a read that RecordFileRead has not preceded, as with mappings and
+// O_DIRECT.
+func (fs *FS) recordDirectRead(ctx context.Context, h *Handle) {
+	if _, inode, err := fs.Reads.currentInode(ctx, h.File); err == nil {
+		if a, err := fs.Attr(ctx, h.File, &inode); err == nil {
+			fs.RecordFileRead(h, &a)
+		}
+	}
+}
+
+// Seek is lseek(2) with SEEK_DATA, or with SEEK_HOLE if hole is set. It returns -1 if there is none from
+// offset off on.
+func (fs *FS) Seek(ctx context.Context, f *File, off int64, hole bool) (int64, error) {
+	r, err := fs.Reads.Contents(ctx, f)
+	if err != nil {
+		return 0, err
+	}
+	seek := seekData
+	if hole {
+		seek = seekHole
+	}
+	return Fetch(ctx, fs.store, fs.store.DataShard(f.Ino), func(context.Context) (int64, error) {
+		if a, _ := contents.Stat(r, f.Ino); a.Lost {
+			return 0, contents.ErrLost
+		}
+		if at, ok := seek(r, f.Ino, off); ok {
+			return at, nil
+		}
+		return -1, nil
+	})
+}
+
+// seekBlock is the granularity of SEEK_DATA and SEEK_HOLE. Extents are byte-granular, but
+// applications expect holes to be block-aligned.
+const seekBlock = 4096
+
+func blockOf(off int64) int64 { return off &^ (seekBlock - 1) }
+
+// seekData returns the first offset at or after off in a block with data. ok is false if there is
+// none.
+func seekData(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
+	if a, _ := contents.Stat(r, ino); off >= a.Size {
+		return 0, false
+	}
+	at, ok = contents.SeekData(r, ino, blockOf(off))
+	return max(off, blockOf(at)), ok
+}
+
+// seekHole returns the first offset at or after off in a block without data, or the file size. ok
+// is false if off is at or past the end of the file.
+func seekHole(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
+	a, _ := contents.Stat(r, ino)
+	for at = off; off <= at && at < a.Size; { // off <= at detects overflow in the last block
+		data, more := contents.SeekData(r, ino, blockOf(at))
+		if !more || blockOf(data) > blockOf(at) {
+			return at, true
+		}
+		hole, inside := contents.SeekHole(r, ino, max(data, at))
+		if !inside {
+			break
+		}
+		at = max(blockOf(hole+seekBlock-1), blockOf(at)+seekBlock)
+	}
+	return a.Size, off < a.Size
+}

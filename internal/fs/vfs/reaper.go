@@ -1,0 +1,409 @@
+package vfs
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// reaper deletes orphans: inodes that are unlinked but may still be open on some node (U9). Each
+// node's reaper releases the orphans that are not open locally. Once all nodes have done so, the
+// last one drops the contents. Work interrupted by a crash is found again in the list of orphans.
+// A mount that has long been absent is awaited only for the files that it unlinked itself.
+//
+// Unless the Store is Local, dropping is left to the first member, so clients never do it. A remote
+// namespace does not report new orphans, so the reaper polls it. The garbage of a remote shard is
+// left to its replicas.
+type reaper struct {
+	store        Store
+	readOnly     bool          // Config.ReadOnly
+	groupTimeout time.Duration // Config.GroupTimeout
+	ops          *submitter
+	files        *openFiles
+	log          *slog.Logger
+
+	wake chan struct{}
+
+	mu     sync.Mutex
+	shards map[ids.Subgroup]struct{} // shards that may have garbage to purge
+
+	round     sync.Mutex // held during a round, and guards the fields below
+	firstSeen map[ids.Ino]sighting
+	postponed bool // the round has skipped an unavailable group
+}
+
+// sighting records when the reaper first saw an orphan.
+type sighting struct {
+	at         time.Time
+	lastCreate uint64 // openFiles.newestCreate at that time
+}
+
+const (
+	reapDelay         = 250 * time.Millisecond // batches rm -r into a few operations per shard
+	reapMaxDelay      = 2 * time.Second        // longest wait for idleness; rm -r is 10% faster undisturbed
+	reapBackoffFactor = 40                     // ratio of the delay after a round to its duration
+	reapMaxBackoff    = 5 * time.Second        // upper bound on that delay
+	reapPeriod        = 30 * time.Second       // periodic round, for work that other nodes left
+	reapPollInterval  = time.Second            // between rounds, for a remote namespace or postponed work
+	// maxKernelHold is how long a kernel reference alone, such as a shell's working directory,
+	// delays the release of an orphan.
+	maxKernelHold = time.Minute
+	// reapBatch is the number of inodes in one operation, for which all other callers wait.
+	reapBatch = 256
+	// maxParallelDrops is the number of shards in which contents are dropped concurrently.
+	maxParallelDrops = 16
+	// evictBatch keeps the message to the kernel small.
+	evictBatch = 256
+)
+
+func newReaper(cfg *Config, ops *submitter, files *openFiles, wake chan struct{}, log *slog.Logger) *reaper {
+	return &reaper{
+		store: cfg.Store, readOnly: cfg.ReadOnly, groupTimeout: cfg.GroupTimeout, ops: ops, files: files, log: log,
+		wake: wake, shards: map[ids.Subgroup]struct{}{}, firstSeen: map[ids.Ino]sighting{},
+	}
+}
+
+// poke schedules a round. It never blocks.
+func (r *reaper) poke() {
+	Poke(r.wake)
+}
+
+// schedulePurge schedules the deletion of a shard's garbage, unless the shard is remote.
+func (r *reaper) schedulePurge(sub ids.Subgroup) {
+	if IsRemote(r.store, sub) {
+		return
+	}
+	r.mu.Lock()
+	r.shards[sub] = struct{}{}
+	r.mu.Unlock()
+	r.poke()
+}
+
+// run performs rounds until ctx ends.
+func (r *reaper) run(ctx context.Context) {
+	ctx = AsBackground(ctx)
+	r.purgeLocalShards()
+	r.poke()
+	tick := time.NewTicker(reapPeriod)
+	defer tick.Stop()
+	delay, postponed := reapDelay, false
+	for {
+		var poll <-chan time.Time
+		if postponed || IsRemote(r.store, ids.Namespace) {
+			poll = time.After(reapPollInterval - reapDelay)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.wake:
+		case <-poll:
+		case <-tick.C:
+			r.purgeLocalShards()
+		}
+		if !r.awaitIdle(ctx, delay) {
+			return
+		}
+		began := time.Now()
+		postponed = r.runRound(ctx)
+		delay = min(max(reapDelay, reapBackoffFactor*time.Since(began)), reapMaxBackoff)
+	}
+}
+
+// runRound does one round, and reports whether it has skipped an unavailable group.
+func (r *reaper) runRound(ctx context.Context) (postponed bool) {
+	r.round.Lock()
+	defer r.round.Unlock()
+	r.postponed = false
+	if err := r.reap(ctx); err != nil && ctx.Err() == nil {
+		r.log.Warn("failed to delete removed files; will retry", "error", err)
+	}
+	r.purgeGarbage(ctx)
+	return r.postponed
+}
+
+// purgeLocalShards schedules the deletion of garbage that a crashed mount has left in the shards of
+// which this node has a replica.
+func (r *reaper) purgeLocalShards() {
+	for _, sub := range DataShards(r.store) {
+		r.schedulePurge(sub)
+	}
+}
+
+// awaitIdle waits until the reaper has not been poked for reapDelay, or reapMaxDelay has passed,
+// but no less than least. It returns false if ctx ends first.
+func (r *reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
+	tick := time.NewTicker(reapDelay)
+	defer tick.Stop()
+	for waited := reapDelay; ; waited += reapDelay {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-tick.C:
+		}
+		busy := false
+		select {
+		case <-r.wake:
+			busy = true
+		default:
+		}
+		if waited >= least && (!busy || waited >= reapMaxDelay) {
+			return true
+		}
+	}
+}
+
+// reap releases the orphans that are not open here, and drops those that all nodes have released.
+func (r *reaper) reap(ctx context.Context) error {
+	orphans, err := FetchAny(ctx, r.store, r.listOrphans)
+	if err != nil {
+		return err
+	}
+	lastCreate := r.files.newestCreate() // after the scan, during which the state advances
+	self, members := r.store.Self(), r.store.Members()
+	absent := slices.DeleteFunc(slices.Clone(r.store.Absent()), func(n ids.NodeID) bool {
+		return slices.Contains(members, n)
+	})
+	awaited := func(inos ...ids.Ino) ([]ids.NodeID, error) {
+		if len(absent) == 0 {
+			return members, nil
+		}
+		return FetchAny(ctx, r.store, func() []ids.NodeID {
+			return namespace.WithKeepers(r.store.Applied(ids.Namespace), inos, members, absent)
+		})
+	}
+	first := len(members) > 0 && members[0] == self // the first member finishes abandoned work
+	seen := map[ids.Ino]sighting{}
+	var release, held []ids.Ino
+	var left []namespace.Gone
+	for _, o := range orphans {
+		ino := o.ino
+		since, known := r.firstSeen[ino]
+		if !known {
+			since = sighting{at: time.Now(), lastCreate: lastCreate}
+		}
+		seen[ino] = since
+		old := time.Since(since.at) > maxKernelHold
+		switch {
+		case o.Gone && first && known:
+			left = append(left, namespace.Gone{Ino: ino, Type: namespace.Regular})
+		case o.Gone:
+		case !slices.Contains(o.Released, self):
+			if r.files.release(ino, since.lastCreate, old) {
+				release = append(release, ino)
+			} else {
+				held = append(held, ino)
+			}
+		case first && containsAll(o.Released, members):
+			if all, err := awaited(ino); err == nil && containsAll(o.Released, all) {
+				release = append(release, ino) // a member that had it open has left the view
+			}
+		}
+	}
+	r.firstSeen = seen
+	release = append(release, r.hold(held)...)
+	r.files.prune(func(ino ids.Ino) bool { _, ok := seen[ino]; return ok })
+	for batch := range slices.Chunk(release, reapBatch) {
+		all, err := awaited(batch...)
+		if err != nil {
+			return err
+		}
+		op := namespace.Release{Node: self, Members: all, Inos: batch}
+		res, err := r.ops.do(ctx, ids.Namespace, op.Encode())
+		if err != nil {
+			return err
+		}
+		released, err := namespace.DecodeReleaseResult(res.Body)
+		if err != nil {
+			return err
+		}
+		left = append(left, released.Gone...)
+	}
+	if r.readOnly || !first && !r.store.Local() {
+		return nil
+	}
+	return r.drop(ctx, left)
+}
+
+// orphan is an entry in the list of orphans.
+type orphan struct {
+	ino ids.Ino
+	namespace.Orphan
+}
+
+// listOrphans returns the orphans in the applied state. The next round finds newer ones.
+func (r *reaper) listOrphans() (all []orphan) {
+	namespace.Orphans(r.store.Applied(ids.Namespace), 0, func(ino ids.Ino, o namespace.Orphan) bool {
+		all = append(all, orphan{ino, o})
+		return true
+	})
+	return all
+}
+
+// hold records the orphans that are in use here, and asks the kernel to evict those
+// that it merely caches. It returns the orphans that became unused before they were recorded.
+func (r *reaper) hold(inos []ids.Ino) (closed []ids.Ino) {
+	r.files.hold(inos)
+	var inUse []ids.Ino
+	for _, ino := range inos {
+		if r.files.release(ino, r.firstSeen[ino].lastCreate, false) {
+			closed = append(closed, ino)
+		} else {
+			inUse = append(inUse, ino)
+		}
+	}
+	for batch := range slices.Chunk(inUse, evictBatch) {
+		r.files.kernel.Evict(batch)
+	}
+	return closed
+}
+
+func containsAll(released, members []ids.NodeID) bool {
+	for _, m := range members {
+		if !slices.Contains(released, m) {
+			return false
+		}
+	}
+	return true
+}
+
+// drop deletes the contents of fully released files, in the groups that are available.
+func (r *reaper) drop(ctx context.Context, all []namespace.Gone) (err error) {
+	shards := map[ids.Subgroup][]ids.Ino{}
+	for _, g := range all {
+		if g.Type == namespace.Regular {
+			sub := r.store.DataShard(g.Ino)
+			shards[sub] = append(shards[sub], g.Ino)
+		}
+	}
+	var dropped []ids.Ino
+	for _, subs := range ByGroup(r.store, slices.Collect(maps.Keys(shards))) {
+		if failure := r.dropIn(ctx, subs, shards); failure != nil {
+			err, r.postponed = failure, r.postponed || !r.store.Local()
+			continue
+		}
+		for _, sub := range subs {
+			dropped = append(dropped, shards[sub]...)
+			r.schedulePurge(sub)
+		}
+	}
+	for batch := range slices.Chunk(dropped, reapBatch) {
+		if _, err := r.ops.do(ctx, ids.Namespace, namespace.Dropped{Inos: batch}.Encode()); err != nil {
+			return err
+		}
+	}
+	return err
+}
+
+// dropIn deletes the contents of files in some shards. That takes many small operations, so it runs
+// a bounded number concurrently: one at a time is slow, and all at once would delay other
+// operations.
+func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.Subgroup][]ids.Ino) error {
+	type drop struct {
+		sub     ids.Subgroup
+		call    Call
+		version ids.Version
+	}
+	var drops []drop
+	for subs := range slices.Chunk(subs, maxParallelDrops) {
+		first := len(drops)
+		for _, sub := range subs {
+			for batch := range slices.Chunk(files[sub], reapBatch) {
+				call, err := r.submit(ctx, sub, contents.Drop{Inos: batch}.Encode())
+				if err != nil {
+					return err
+				}
+				drops = append(drops, drop{sub: sub, call: call})
+			}
+		}
+		for i := first; i < len(drops); i++ {
+			res, err := Await(ctx, drops[i].call)
+			if err != nil {
+				return err
+			} else if res.Kind != errs.OK {
+				return res.Kind
+			}
+			drops[i].version = res.Version
+		}
+	}
+	if r.store.Local() {
+		return nil
+	}
+	// The namespace forgets the files next, and a crash of this group alone must not bring their contents back.
+	for _, d := range drops {
+		limited, cancel := context.WithTimeout(ctx, r.groupTimeout)
+		err := r.ops.store.SyncOwner(limited, d.sub, d.version)
+		if cancel(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// submit submits an operation to a data shard. If the shard's group is unavailable, it fails after
+// a timeout and schedules another round, so that the other groups get their turn.
+func (r *reaper) submit(ctx context.Context, sub ids.Subgroup, op []byte) (Call, error) {
+	if r.store.Local() {
+		return r.ops.submit(ctx, sub, op)
+	}
+	ctx, cancel := context.WithTimeout(ctx, r.groupTimeout)
+	defer cancel()
+	call, err := r.ops.submit(ctx, sub, op)
+	r.postponed = r.postponed || err != nil
+	return call, err
+}
+
+// purgeGarbage deletes the index rows left by large files that were truncated or dropped.
+func (r *reaper) purgeGarbage(ctx context.Context) {
+	r.mu.Lock()
+	shards := r.shards
+	r.shards = map[ids.Subgroup]struct{}{}
+	r.mu.Unlock()
+	if r.readOnly {
+		return
+	}
+	for _, subs := range ByGroup(r.store, slices.Collect(maps.Keys(shards))) {
+		for len(subs) > 0 && r.purge(ctx, subs[0]) {
+			subs = subs[1:]
+		}
+		r.mu.Lock()
+		for _, sub := range subs {
+			r.shards[sub] = struct{}{}
+		}
+		r.mu.Unlock()
+	}
+}
+
+// purge deletes the garbage of a local shard, and reports whether it could.
+func (r *reaper) purge(ctx context.Context, sub ids.Subgroup) bool {
+	if IsRemote(r.store, sub) {
+		return true
+	}
+	for more := contents.HasGarbage(r.store.Applied(sub)); more; {
+		call, err := r.submit(ctx, sub, contents.Purge{Limit: contents.StepLimit}.Encode())
+		if err != nil {
+			return false
+		}
+		res, err := Await(ctx, call)
+		if err != nil || res.Kind != errs.OK {
+			return false
+		}
+		more, _ = contents.DecodeMore(res.Body)
+	}
+	return true
+}
+
+// Reap does now what Run does shortly after files are removed: it releases the orphans that are not open
+// here, and deletes those that all nodes have released.
+func (fs *FS) Reap(ctx context.Context) error {
+	fs.reaper.round.Lock()
+	defer fs.reaper.round.Unlock()
+	return fs.reaper.reap(ctx)
+}

@@ -1,0 +1,172 @@
+package vfs
+
+import (
+	"context"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// The kernel checks permissions, but knows neither the flags of chattr(1) nor history budgets.
+
+var (
+	errImmutable  = errs.New(errs.NotPermitted, "the file is immutable")
+	errAppendOnly = errs.New(errs.NotPermitted, "the file is append-only")
+)
+
+// mayOpen fails if a file's inode flags forbid opening it with the open(2) flags how.
+func mayOpen(inode *namespace.Inode, how uint32) error {
+	truncates := how&unix.O_TRUNC != 0
+	switch {
+	case !IsWritable(how) && !truncates:
+	case inode.Flags&namespace.Immutable != 0:
+		return errImmutable
+	case inode.Flags&namespace.AppendOnly != 0 && (truncates || how&unix.O_APPEND == 0):
+		return errAppendOnly
+	}
+	return nil
+}
+
+// maySet fails if a file's inode flags forbid the requested change of size or times. The namespace
+// checks the other attributes itself.
+func maySet(inode *namespace.Inode, c *AttrChange) error {
+	given := c.Atime.Kind == contents.TimeAt || c.Mtime.Kind == contents.TimeAt
+	switch {
+	case inode.Flags&namespace.Immutable != 0 && (c.setsTimes() || c.SetSize):
+		return errImmutable
+	case inode.Flags&namespace.AppendOnly != 0 && (given || c.SetSize):
+		return errAppendOnly
+	}
+	return nil
+}
+
+// mayOverwrite fails if the file is append-only. The kernel does not know that flag, so it lets a
+// process that opened the file for appending clear O_APPEND or punch holes.
+func (fs *FS) mayOverwrite(ctx context.Context, h *Handle) error {
+	if h.Flags&unix.O_APPEND == 0 {
+		return nil // opened before the flag was set, if it is
+	}
+	_, inode, err := fs.Reads.currentInode(ctx, h.File)
+	if err == nil && inode.Flags&namespace.AppendOnly != 0 {
+		return errAppendOnly
+	}
+	return err
+}
+
+// mayChange fails if the file became immutable after it was opened, or if its producer has exceeded
+// a history budget. It also refreshes the file's quota ID. Success is cached until flags or quotas
+// change.
+func (fs *FS) mayChange(ctx context.Context, h *Handle) error {
+	changes := fs.ruleChanges.Load()
+	if h.ruleChanges.Load() == changes {
+		return nil
+	}
+	r, inode, err := fs.Reads.currentInode(ctx, h.File)
+	if err != nil {
+		return err
+	}
+	return fs.checkRules(ctx, h, changes, r, &inode)
+}
+
+// checkRules is mayChange for an inode that has been read from r. changes is the value of fs.ruleChanges
+// from before that.
+func (fs *FS) checkRules(ctx context.Context, h *Handle, changes uint64, r index.Reader, inode *namespace.Inode) error {
+	h.File.mutableState().quota.Store(uint64(inode.Quota))
+	if inode.Flags&namespace.Immutable != 0 {
+		return errImmutable
+	}
+	producer := namespace.Inode{UID: inode.UID, Quota: inode.Quota}
+	err := fs.Reads.Check(ctx, func() error {
+		if namespace.Refused(r, &producer) {
+			return errs.New(errs.OverQuota, "the history budget is exceeded")
+		}
+		return nil
+	})
+	if err == nil {
+		h.ruleChanges.Store(changes)
+	}
+	return err
+}
+
+// killPrivileges clears the setuid and setgid bits and the capabilities of a file that an
+// unprivileged caller modifies. If it fails, the file must not be modified.
+func (fs *FS) killPrivileges(ctx *Caller, f *File) error {
+	if fs.unprivileged(f) {
+		return nil // avoids waiting for the delivery of earlier writes
+	}
+	names := fs.Epochs.names.Load()
+	r, inode, err := fs.Reads.currentInode(ctx, f)
+	if err != nil {
+		return err
+	}
+	how, err := fs.privilegesToKill(ctx, r, f.Ino, inode)
+	if err != nil {
+		return err
+	}
+	if how == 0 {
+		if inode.Mode&namespace.ModeSetgid == 0 {
+			f.mutableState().unprivilegedAt.Store(names + 1) // otherwise each write would wait for the previous one
+		}
+		return nil
+	}
+	_, err = fs.ops.do(ctx, ids.Namespace, namespace.SetAttr{Ino: f.Ino, Valid: how}.Encode())
+	fs.kernel.ExpireAttrs(f)
+	return f.StaleIfMissing(err)
+}
+
+// unprivileged reports whether a file is known, without blocking, to have nothing that
+// killPrivileges would clear.
+func (fs *FS) unprivileged(f *File) bool {
+	names := fs.Epochs.names.Load()
+	if f.state().unprivilegedAt.Load() == names+1 {
+		return true
+	}
+	if !fs.store.CanReadLatest(ids.Namespace) {
+		return false
+	}
+	r := fs.store.Applied(ids.Namespace)
+	inode, err := namespace.Stat(r, f.Ino)
+	if err != nil || namespace.Privileged(r, f.Ino, inode, namespace.AttrKillPriv|namespace.AttrKillSetgid) {
+		return false
+	}
+	f.mutableState().unprivilegedAt.Store(names + 1)
+	return true
+}
+
+// privilegesToKill returns the mask that clears an inode's privileges when the caller modifies it,
+// or 0 if it has none. Root and members of the group preserve a setgid bit that confers no
+// privilege, as in setattr_should_drop_sgid in Linux's fs/attr.c.
+func (fs *FS) privilegesToKill(
+	ctx *Caller, r index.Reader, ino ids.Ino, inode namespace.Inode,
+) (namespace.AttrMask, error) {
+	how := namespace.AttrKillPriv
+	if inode.Mode&namespace.ModeSetgid != 0 {
+		if uid, gid := ctx.Owner(); uid != 0 && gid != inode.GID && !slices.Contains(ctx.Credentials().Groups, inode.GID) {
+			how |= namespace.AttrKillSetgid
+		}
+	}
+	return FetchNames(ctx, fs.store, func() (namespace.AttrMask, error) {
+		if !namespace.Privileged(r, ino, inode, how) {
+			return 0, nil
+		}
+		return how, nil
+	})
+}
+
+// killUnlessRoot is killPrivileges for requests that do not say whether the caller has CAP_FSETID.
+// It assumes that only root has.
+func (fs *FS) killUnlessRoot(ctx *Caller, f *File) error {
+	if fs.unprivileged(f) {
+		return nil
+	}
+	if uid, _ := ctx.Owner(); uid == 0 {
+		return nil
+	}
+	return fs.killPrivileges(ctx, f)
+}

@@ -1,0 +1,63 @@
+package vfstest
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"testing"
+
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+)
+
+// Kernel is a vfs.Kernel that caches and references nothing. It counts what it is told.
+type Kernel struct {
+	Bypasses   atomic.Int64 // calls of Bypassed
+	StaleMarks atomic.Int64 // calls of MarkStale
+	WriteBacks atomic.Int64
+}
+
+// Bypassed implements vfs.Kernel.
+func (k *Kernel) Bypassed(ids.Subgroup, hlc.Timestamp, []byte) { k.Bypasses.Add(1) }
+
+// ExpireAttrs implements vfs.Kernel.
+func (k *Kernel) ExpireAttrs(*vfs.File) {}
+
+// MarkStale implements vfs.Kernel.
+func (k *Kernel) MarkStale(ids.Ino) { k.StaleMarks.Add(1) }
+
+// WriteBack implements vfs.Kernel.
+func (k *Kernel) WriteBack(context.Context) error {
+	k.WriteBacks.Add(1)
+	return nil
+}
+
+// Revalidate implements vfs.Kernel.
+func (k *Kernel) Revalidate(context.Context, *vfs.File) {}
+
+// References implements vfs.Kernel.
+func (k *Kernel) References(ids.Ino) bool { return false }
+
+// Evict implements vfs.Kernel.
+func (k *Kernel) Evict([]ids.Ino) {}
+
+// Closed implements vfs.Kernel.
+func (k *Kernel) Closed(*vfs.File) {}
+
+// NewFS returns a filesystem that follows the events of cfg.Store and lives as long as the test. Its
+// background work is not running. cfg.Kernel and cfg.Threads default to a new Kernel and to Users.
+func NewFS(t testing.TB, cfg vfs.Config) *vfs.FS {
+	if cfg.Kernel == nil {
+		cfg.Kernel = new(Kernel)
+	}
+	if cfg.Threads == nil {
+		cfg.Threads = Users{}
+	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	fs := vfs.New(t.Context(), cfg)
+	cfg.Store.OnAcknowledge(func(sub ids.Subgroup, _ []byte) { fs.OnAcknowledge(sub) })
+	cfg.Store.OnApply(func(sub ids.Subgroup, origin ids.NodeID, _ hlc.Timestamp, op []byte) { fs.OnApply(sub, origin, op) })
+	return fs
+}

@@ -1,0 +1,237 @@
+package vfs
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+)
+
+// A Write is one write to a file.
+type Write struct {
+	Handle *Handle
+	Off    int64 // for an append, only the kernel's view of the end of file
+	Data   []byte
+
+	Append         bool // to the end of the file; Handle.ExpectAppend must have been called
+	Writeback      bool // pages that were dirtied through a mapping
+	Sync           bool // O_SYNC or O_DSYNC
+	KillPrivileges bool // see AttrChange
+
+	quota ids.Quota
+}
+
+// end returns the offset after the write's last byte.
+func (w *Write) end() int64 { return w.Off + int64(len(w.Data)) }
+
+// Write submits a write, or adds it to a batch. It does not wait for the delivery, unless the write is
+// synchronous; a later call reports a failure (U7). An append fails with ErrPostponed if the mount pauses.
+//
+// If around is not nil, Write calls it once the write has passed its checks and is next in order. around
+// must call submit, or else WriteParts.
+func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error) (err error) {
+	h, f := w.Handle, w.Handle.File
+	if w.Append {
+		defer func() {
+			if !errors.Is(err, ErrPostponed) {
+				f.mutableState().appends.remove(w.Off) // on success and on failure
+			}
+		}()
+	}
+	if err := fs.checkWrite(ctx, &w); err != nil {
+		return err
+	}
+	if w.Append {
+		if err := f.mutableState().appends.awaitTurn(ctx, w.Off, &fs.pause); err != nil {
+			return err
+		}
+	}
+	if around == nil {
+		err = fs.submitWrite(ctx, w)
+	} else {
+		w := w // only this copy escapes to the heap
+		err = around(func() error { return fs.submitWrite(ctx, w) })
+	}
+	if err != nil || !fs.cfg.Strict && !w.Sync {
+		return err
+	}
+	if err := f.state().writes.drain(ctx); err != nil {
+		return err
+	}
+	if k := h.takeError(); k != errs.OK {
+		return errs.New(k, "write")
+	}
+	if w.Sync {
+		return fs.Sync(ctx, fs.store.DataShard(f.Ino))
+	}
+	return nil
+}
+
+// checkWrite fails if a write must not be made, and waits until the file has room for another pending one.
+func (fs *FS) checkWrite(ctx *Caller, w *Write) error {
+	h, f := w.Handle, w.Handle.File
+	if !w.Writeback { // failing a writeback for another write's error would lose the page
+		if k := h.takeError(); k != errs.OK {
+			return errs.New(k, "an earlier write failed")
+		}
+	} else if h.appendOnly {
+		fs.kernel.MarkStale(f.Ino)
+		return errAppendOnly
+	}
+	// A mapped page was changed before the file became immutable, but it still needs space.
+	if err := fs.mayChange(ctx, h); err != nil && (!w.Writeback || KindOf(err) == errs.OverQuota) {
+		return err
+	}
+	if h.lost.Load() { // the shard would refuse the write only after it has returned
+		if err := fs.Reads.checkNotLost(ctx, f); err != nil {
+			return err
+		}
+		h.lost.Store(false)
+	}
+	if w.KillPrivileges {
+		if err := fs.killPrivileges(ctx, f); err != nil {
+			return err
+		}
+	}
+	if err := f.mutableState().writes.awaitCapacity(ctx, fs.cfg.MaxPending); err != nil || w.Append || w.Writeback {
+		return err
+	}
+	return fs.mayOverwrite(ctx, h)
+}
+
+// submitWrite submits a write, or hands it to the coalescer, if the file's quota allows it.
+func (fs *FS) submitWrite(ctx context.Context, w Write) error {
+	f := w.Handle.File
+	w.quota = f.quota()
+	overwritten := int64(len(w.Data)) // upper bound
+	if w.Append {
+		overwritten = 0
+	}
+	return fs.quotas.checkQuota(ctx, f, int64(len(w.Data)), w.Off, overwritten, func() (err error) {
+		if !fs.cfg.Strict && !w.Sync {
+			if taken, err := fs.coalescer.add(ctx, w); taken || err != nil {
+				return err
+			}
+		}
+		var op []byte
+		if w.Append {
+			op = contents.Append{Ino: f.Ino, Quota: w.quota}.Encode()
+		} else {
+			op = contents.Write{Ino: f.Ino, Off: w.Off, Quota: w.quota}.Encode()
+		}
+		return fs.submitInRun(ctx, w, op, w.Data)
+	})
+}
+
+// maxWriteParts bounds the parts of one operation.
+const maxWriteParts = 4096
+
+// WriteParts submits only some ranges of a write. It is for the function around of Write.
+func (fs *FS) WriteParts(ctx context.Context, w Write, parts []contents.Part) error {
+	f := w.Handle.File
+	for parts := range slices.Chunk(parts, maxWriteParts) {
+		var data []byte
+		for _, p := range parts {
+			data = append(data, w.Data[p.Off-w.Off:][:p.Len]...)
+		}
+		op := contents.WriteMany{Ino: f.Ino, Parts: parts, Quota: f.quota()}.Encode()
+		if err := fs.submitInRun(ctx, w, op, data); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// submitInRun submits an operation of w as part of its handle's write run. A small one may be corked, so
+// that it shares a round with those that follow.
+func (fs *FS) submitInRun(ctx context.Context, w Write, op, data []byte) (err error) {
+	var call Call
+	sub, op := fs.store.DataShard(w.Handle.File.Ino), w.Handle.addToRun(op)
+	if len(data) <= maxCoalescedWrite {
+		call, err = fs.ops.submitCorked(ctx, sub, op, data)
+	} else {
+		call, err = fs.ops.submit(ctx, sub, op, data)
+	}
+	if err != nil {
+		w.Handle.withdraw(op)
+		return err
+	}
+	fs.trackWrite(w, call)
+	return nil
+}
+
+// trackWrite adds a submitted write to its file's pending writes.
+func (fs *FS) trackWrite(w Write, call Call) {
+	p := pendingWrite{call: call, h: w.Handle, end: w.end()}
+	if ino, assumed := w.Handle.File.Ino, w.Off; w.Append {
+		// The kernel has cached the bytes at the offset that it assumed, so its pages are stale if
+		// another node had extended the file.
+		p.done = func(res Result) {
+			if at, err := contents.DecodeOffset(res.Body); err != nil || at != assumed {
+				fs.kernel.MarkStale(ino)
+			}
+		}
+	}
+	w.Handle.File.mutableState().writes.add(p)
+}
+
+// Fallocate is fallocate(2). It supports allocating, punching holes and zeroing ranges.
+func (fs *FS) Fallocate(ctx *Caller, h *Handle, mode uint32, off, length int64) error {
+	ino, keep := h.File.Ino, mode&unix.FALLOC_FL_KEEP_SIZE != 0
+	deletes := mode&unix.FALLOC_FL_PUNCH_HOLE != 0
+	if err := fs.mayChange(ctx, h); err != nil && !(deletes && KindOf(err) == errs.OverQuota) {
+		return err
+	}
+	if mode &^= unix.FALLOC_FL_KEEP_SIZE; mode != 0 {
+		if err := fs.mayOverwrite(ctx, h); err != nil {
+			return err
+		}
+	}
+	var op func() contents.Op
+	switch mode {
+	case 0:
+		if err := fs.checkSpace(ctx, h.File, off, length); err != nil {
+			return err
+		}
+		op = func() contents.Op { return contents.Allocate{Ino: ino, Off: off, Len: length, KeepSize: keep} }
+	case unix.FALLOC_FL_PUNCH_HOLE:
+		op = func() contents.Op { return contents.PunchHole{Ino: ino, Off: off, Len: length} }
+	case unix.FALLOC_FL_ZERO_RANGE:
+		op = func() contents.Op { return contents.ZeroRange{Ino: ino, Off: off, Len: length, KeepSize: keep} }
+	default:
+		return errs.NotSupported
+	}
+	if err := fs.killUnlessRoot(ctx, h.File); err != nil {
+		return err
+	}
+	for { // a fragmented range takes several operations
+		res, err := fs.ops.do(ctx, fs.store.DataShard(ino), h.tagForRun(op().Encode()))
+		if err != nil {
+			return err
+		}
+		h.advanceRun(runWrote)
+		done, err := contents.DecodeLength(res.Body)
+		off, length = off+done, length-done
+		if err != nil || length <= 0 {
+			return err
+		}
+	}
+}
+
+// checkSpace fails if a range would exceed the free space or the quota. It reserves nothing, but
+// keeps fallocate(2) from promising the impossible.
+func (fs *FS) checkSpace(ctx context.Context, f *File, off, length int64) error {
+	a, err := fs.Reads.FileAttr(ctx, f)
+	if err != nil {
+		return err
+	}
+	if length > a.Bytes && uint64(length-a.Bytes) > fs.store.Space().FileFreeBytes {
+		return errs.NoSpace
+	}
+	return fs.quotas.checkQuota(ctx, f, length, off, length, func() error { return nil })
+}

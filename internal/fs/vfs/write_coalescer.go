@@ -1,0 +1,288 @@
+package vfs
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+)
+
+// writeCoalescer merges small writes to a file into one operation, like Nagle's algorithm (RFC
+// 896): the first write is submitted immediately, and later ones are batched until it is delivered.
+// Otherwise every node would log and apply each line or page that an application writes.
+//
+// Batched writes have already returned, so they must be flushed before the mount submits anything
+// else (U17).
+type writeCoalescer struct {
+	store      Store
+	trackWrite func(Write, Call) // adds a batch to its file's pending writes
+	log        *slog.Logger
+
+	wake chan struct{}
+
+	mu    Mutex                      // guards the fields below; held while submitting
+	batch atomic.Pointer[writeBatch] // the unsubmitted batch, or nil; may be loaded without mu
+	data  []byte                     // payload of batch
+}
+
+func newWriteCoalescer(store Store, trackWrite func(Write, Call), log *slog.Logger) *writeCoalescer {
+	return &writeCoalescer{store: store, trackWrite: trackWrite, log: log, wake: make(chan struct{}, 1)}
+}
+
+// writeBatch is a group of coalesced writes. It implements Call, even before it is submitted.
+type writeBatch struct {
+	coalescer *writeCoalescer
+	h         *Handle
+	quota     ids.Quota
+	parts     []contents.Part
+	atEnd     bool // an append; its only part starts at the kernel's end of file
+	prev      Call // the previous write, whose delivery triggers submission
+
+	submitted chan struct{} // closed once call or err is set
+	call      Call
+	err       error
+}
+
+const (
+	maxCoalescedWrite = 32 << 10  // bytes; larger writes are submitted directly
+	maxBatchBytes     = 128 << 10 // payload of one batch
+	maxBatchParts     = 256       // disjoint ranges in one batch
+	// batchDelay is how long a batch collects writes unless it fills up or is waited for.
+	batchDelay = 4 * time.Millisecond
+)
+
+// add batches a write if it is small and an earlier write to the file is in flight. If taken is
+// false, the caller must submit the write.
+func (c *writeCoalescer) add(ctx context.Context, w Write) (taken bool, err error) {
+	if len(w.Data) > maxCoalescedWrite || !w.Handle.continuesRun() {
+		return false, nil
+	}
+	if err := c.mu.Lock(ctx); err != nil {
+		return false, err
+	}
+	defer c.mu.Unlock()
+	if c.addLocked(w) {
+		return true, nil
+	}
+	if !c.trySubmitLocked() {
+		if err := c.submitLocked(ctx); err != nil {
+			return false, err
+		}
+	}
+	return c.addLocked(w), nil
+}
+
+// addLocked adds a write to the batch, starting one if there is none, and reports whether it could.
+func (c *writeCoalescer) addLocked(w Write) bool {
+	if !c.store.HasDiskSpace(c.store.DataShard(w.Handle.File.Ino)) {
+		return false // the write must fail synchronously
+	}
+	part := contents.Part{Off: w.Off, Len: int64(len(w.Data))}
+	if b := c.batch.Load(); b != nil {
+		if b.h != w.Handle || b.quota != w.quota || b.atEnd != w.Append {
+			return false
+		}
+		if last := b.parts[len(b.parts)-1]; !b.atEnd && last.Off <= w.Off && w.end() <= last.Off+last.Len {
+			copy(c.data[int64(len(c.data))-last.Len+w.Off-last.Off:], w.Data) // it overwrites the last part
+			return true
+		}
+		if len(c.data)+len(w.Data) > maxBatchBytes || !b.addPart(part) {
+			return false
+		}
+		c.data = append(c.data, w.Data...)
+		w.Handle.File.state().writes.extend(b, w.end())
+		return true
+	}
+	prev := w.Handle.File.mutableState().writes.newest()
+	if prev == nil {
+		return false
+	}
+	if earlier, ok := prev.(*writeBatch); ok {
+		prev = earlier.call // avoid keeping a chain of batches alive
+	}
+	b := &writeBatch{
+		coalescer: c, h: w.Handle, quota: w.quota, parts: []contents.Part{part}, atEnd: w.Append, prev: prev,
+		submitted: make(chan struct{}),
+	}
+	c.data = append(slices.Grow(c.data[:0], maxBatchBytes), w.Data...)
+	c.batch.Store(b)
+	c.trackWrite(w, b)
+	Poke(c.wake)
+	return true
+}
+
+// addPart adds a range to the batch, and reports whether it fit.
+func (b *writeBatch) addPart(p contents.Part) bool {
+	last := &b.parts[len(b.parts)-1]
+	switch {
+	case last.Off+last.Len == p.Off:
+		last.Len += p.Len
+	case b.atEnd || len(b.parts) == maxBatchParts:
+		return false
+	default:
+		b.parts = append(b.parts, p)
+	}
+	return true
+}
+
+func (b *writeBatch) encode() []byte { return contents.WithAuthor(b.op().Encode(), b.h.author) }
+
+func (b *writeBatch) op() contents.Op {
+	ino := b.h.File.Ino
+	switch {
+	case b.atEnd:
+		return contents.Append{Ino: ino, Quota: b.quota}
+	case len(b.parts) == 1:
+		return contents.Write{Ino: ino, Off: b.parts[0].Off, Quota: b.quota}
+	}
+	return contents.WriteMany{Ino: ino, Parts: b.parts, Quota: b.quota}
+}
+
+// flush submits the batch, if any. It fails only if ctx ends.
+func (c *writeCoalescer) flush(ctx context.Context) error {
+	if c.batch.Load() == nil {
+		return nil
+	}
+	if err := c.mu.Lock(ctx); err != nil {
+		return err
+	}
+	defer c.mu.Unlock()
+	return c.submitLocked(ctx)
+}
+
+// tryFlush is the non-blocking form of flush. It returns false if a batch remains.
+func (c *writeCoalescer) tryFlush() bool {
+	if c.batch.Load() == nil {
+		return true
+	}
+	if !c.mu.TryLock() {
+		return false
+	}
+	defer c.mu.Unlock()
+	return c.trySubmitLocked()
+}
+
+// trySubmitLocked submits the batch without blocking. It returns false if a batch remains.
+func (c *writeCoalescer) trySubmitLocked() bool {
+	b := c.batch.Load()
+	if b == nil {
+		return true
+	}
+	call, ok := c.store.TrySubmit(c.store.DataShard(b.h.File.Ino), b.encode(), c.data)
+	if ok {
+		c.finishLocked(call, nil)
+	}
+	return ok
+}
+
+func (c *writeCoalescer) submitLocked(ctx context.Context) error {
+	b := c.batch.Load()
+	if b == nil {
+		return nil
+	}
+	var call Call
+	err := WaitKillable(ctx, func(ctx context.Context) (err error) {
+		call, err = c.store.SubmitAdmitted(ctx, c.store.DataShard(b.h.File.Ino), b.encode(), c.data)
+		return err
+	})
+	if KindOf(err) == errs.Interrupted {
+		return err
+	}
+	c.finishLocked(call, err)
+	return nil
+}
+
+// finishLocked records the outcome of submitting the batch.
+func (c *writeCoalescer) finishLocked(call Call, err error) {
+	b := c.batch.Load()
+	b.call, b.err = call, err
+	close(b.submitted)
+	c.batch.Store(nil)
+}
+
+// coalescerFinalTimeout bounds finalFlush.
+const coalescerFinalTimeout = time.Second
+
+// finalFlush submits the batch at unmount. Its writes have returned, so they must not be dropped.
+func (c *writeCoalescer) finalFlush() {
+	ctx, cancel := context.WithTimeout(context.Background(), coalescerFinalTimeout)
+	defer cancel()
+	if err := c.flush(ctx); err != nil {
+		c.log.Warn("failed to submit coalesced writes before unmount; they are lost", "error", err)
+	}
+}
+
+// run submits each batch after batchDelay, once its previous write is delivered, until ctx ends.
+func (c *writeCoalescer) run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.wake:
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(batchDelay):
+		}
+		b := c.batch.Load() // without the lock, for which a writer would have to wait
+		if b == nil || waitDelivered(ctx, b.prev) != nil || c.batch.Load() != b {
+			continue
+		}
+		if c.mu.Lock(ctx) != nil {
+			return
+		}
+		if c.batch.Load() == b {
+			_ = c.submitLocked(ctx) // fails only if ctx ends
+		}
+		c.mu.Unlock()
+	}
+}
+
+// Then calls fn once the batch is delivered or its submission has failed.
+func (b *writeBatch) Then(fn func()) {
+	select {
+	case <-b.submitted:
+	default:
+		go func() {
+			<-b.submitted
+			b.Then(fn)
+		}()
+		return
+	}
+	if b.err != nil {
+		fn()
+		return
+	}
+	b.call.Then(fn)
+}
+
+// Ready reports whether the batch is delivered or its submission has failed.
+func (b *writeBatch) Ready() bool {
+	select {
+	case <-b.submitted:
+		return b.err != nil || b.call.Ready()
+	default:
+		return false
+	}
+}
+
+// Wait submits the batch if necessary and waits for its result.
+func (b *writeBatch) Wait(ctx context.Context) (Result, error) {
+	select {
+	case <-b.submitted:
+	default:
+		if err := b.coalescer.flush(ctx); err != nil {
+			return Result{}, err
+		}
+	}
+	if b.err != nil {
+		return Result{}, b.err
+	}
+	return b.call.Wait(ctx)
+}

@@ -1,0 +1,273 @@
+package vfs_test
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+)
+
+// U17: small writes are coalesced while an earlier one is in flight, and later operations do not
+// overtake them.
+func TestSmallWritesAreCoalesced(t *testing.T) {
+	for op, flags := range map[string]uint32{"Write": unix.O_RDWR, "Append": unix.O_RDWR | unix.O_APPEND} {
+		fs := newFS(t)
+		h, other := fs.create("f", flags), fs.create("other", unix.O_RDWR)
+		var text string
+		write := func(s string) {
+			t.Helper()
+			must(t, fs.write(h, int64(len(text)), s))
+			text += s
+		}
+		fs.store.Hold(true)
+		fs.waits.Store(0)
+		for i := range 10 {
+			write(fmt.Sprintf("line %d\n", i))
+		}
+		if got := fs.store.QueuedWrites(); got != op+"(7)" {
+			t.Errorf("submitted after ten writes: %s, want only the first", got)
+		}
+		must(t, fs.write(other, 0, "later"))
+		want := op + "(7) " + op + "(63) Write(5)"
+		if got := fs.store.QueuedWrites(); got != want || fs.waits.Load() != 0 {
+			t.Errorf("U17: submitted with %d waits: %s\nwant %s", fs.waits.Load(), got, want)
+		}
+		write(large)
+		write("small")
+		write("er")
+		if got := fs.store.QueuedWrites(); len(got) <= len(want) || !fs.IsBatching() {
+			t.Errorf("want the large write submitted and the small ones buffered, got %s", got)
+		}
+		go fs.Run(t.Context())
+		fs.store.Hold(false)
+		eventually(t, "the batch is flushed in the background", func() bool { return !fs.IsBatching() })
+		if got := fs.contents(h); got != text {
+			t.Errorf("U7: the file has %d bytes, want %d", len(got), len(text))
+		}
+	}
+}
+
+// Writes at scattered offsets are coalesced into one WriteMany.
+func TestScatteredWritesAreCoalesced(t *testing.T) {
+	fs := newFS(t)
+	h, want := fs.create("f", unix.O_RDWR), make([]byte, 5000)
+	put := func(off int, s string) {
+		t.Helper()
+		copy(want[off:], s)
+		must(t, fs.write(h, int64(off), s))
+	}
+	put(4999, "e")
+	eventually(t, "the write is delivered", h.File.Idle)
+	fs.store.Hold(true)
+	put(0, "first")
+	for i := range vfs.MaxBatchParts + 1 {
+		put(i*7919%4999, "x")
+		put(i*7919%4999+1, "y")
+	}
+	if got := fs.store.QueuedWrites(); got != fmt.Sprintf("Write(5) WriteMany(%d)", 2*vfs.MaxBatchParts) {
+		t.Errorf("submitted: %s", got)
+	}
+	fs.store.Hold(false)
+	if fs.contents(h) != string(want) {
+		t.Error("wrong contents")
+	}
+}
+
+// A write within the batch's last range replaces those bytes instead of adding to the batch.
+func TestOverwritesAreCoalescedInPlace(t *testing.T) {
+	fs := newFS(t)
+	h := fs.create("f", unix.O_RDWR)
+	put := func(off int64, s string) { must(t, fs.write(h, off, s)) }
+	put(0, "....................")
+	eventually(t, "the write is delivered", h.File.Idle)
+	fs.store.Hold(true)
+	put(0, "a")
+	put(2, "bb")
+	put(10, "cccccc")
+	put(10, "dddddd")
+	put(12, "ee")
+	put(15, "ff") // reaches beyond the range
+	put(2, "g")   // within an earlier range
+	fs.FinalFlush()
+	if got, want := fs.store.QueuedWrites(), "Write(1) WriteMany(11)"; got != want {
+		t.Errorf("submitted %s, want %s", got, want)
+	}
+	fs.store.Hold(false)
+	if got, want := fs.contents(h), "a.gb......ddeedff..."; got != want {
+		t.Errorf("the file has %q, want %q", got, want)
+	}
+}
+
+// closeAndSync has the two calls that wait for a file's writes.
+var closeAndSync = map[string]func(*testFS, *vfs.Handle) vfs.Pending[struct{}]{
+	"close": func(fs *testFS, h *vfs.Handle) vfs.Pending[struct{}] { return fs.Flush(fs.caller(), h, 0) },
+	"fsync": func(fs *testFS, h *vfs.Handle) vfs.Pending[struct{}] { return fs.Fsync(fs.caller(), h) },
+}
+
+// U7: close and fsync flush buffered writes.
+func TestCloseAndFsyncFlushBatch(t *testing.T) {
+	for name, start := range closeAndSync {
+		fs := newFS(t)
+		h := fs.create("f", unix.O_RDWR)
+		fs.store.Hold(true)
+		for off := range int64(3) {
+			must(t, fs.write(h, off, "x"))
+		}
+		if !fs.IsBatching() {
+			t.Error("no write was buffered")
+		}
+		result := then(start(fs, h), true)
+		if got := fs.store.QueuedWrites(); got != "Write(1) Write(2)" || len(result) > 0 {
+			t.Errorf("%s: submitted %s, and %d replies", name, got, len(result))
+		}
+		fs.store.Hold(false)
+		must(t, <-result)
+	}
+}
+
+// reorderingStore delays the return of Submit, so that the mount tracks writes in a different order
+// than it submitted them.
+type reorderingStore struct {
+	*vfstest.Store
+	late atomic.Pointer[func()] // called before the next Submit returns
+}
+
+func (s *reorderingStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
+	c, err := s.Store.Submit(ctx, sub, op, data...)
+	if late := s.late.Swap(nil); late != nil {
+		(*late)()
+	}
+	return c, err
+}
+
+// SyncThen completes immediately, as it can during a view change.
+func (s *reorderingStore) SyncThen(fn func(error), _ ...ids.Subgroup) bool {
+	fn(nil)
+	return true
+}
+
+// U7: close and fsync wait until all writes are delivered, even if the writes were tracked out of
+// order or the log sync finishes first.
+func TestCallbackWaitsForWrites(t *testing.T) {
+	for name, start := range closeAndSync {
+		fs := newFS(t)
+		s := &reorderingStore{Store: fs.store}
+		fs.proxy.Store = s
+		h := fs.create("f", unix.O_RDWR)
+		second := func() {
+			must(t, fs.store.Drain(t.Context())) // the first write is delivered but not yet tracked
+			fs.store.Hold(true)
+			must(t, fs.write(h, 0, large))
+		}
+		s.late.Store(&second)
+		must(t, fs.write(h, 0, large))
+		result := then(start(fs, h), true)
+		if len(result) > 0 {
+			t.Fatalf("U7: %s returned %v before a write was delivered", name, <-result)
+		}
+		fs.store.Hold(false)
+		must(t, <-result)
+	}
+}
+
+// U7: a write error that could not be reported to a killed process goes to the next caller.
+func TestWriteErrorSurvivesKilledCaller(t *testing.T) {
+	fs := newFS(t)
+	h := fs.create("f", unix.O_RDWR)
+	fs.store.FailWrites(errs.NoSpace)
+	fs.store.Hold(true)
+	must(t, fs.write(h, 0, large))
+	lost := then(fs.Flush(fs.caller(), h, 0), false)
+	fs.store.Hold(false)
+	if err := <-lost; errs.KindOf(err) != errs.NoSpace {
+		t.Errorf("the first close returns %v", err)
+	}
+	eventually(t, "U7: the next close returns the error", func() bool { // it is saved after the callback
+		return errs.KindOf(<-then(fs.Flush(fs.caller(), h, 0), true)) == errs.NoSpace
+	})
+	wait(fs, fs.Flush(fs.caller(), h, 0))
+}
+
+// Page writeback does not fail because of an earlier write's error.
+func TestPageAfterLostWrite(t *testing.T) {
+	fs := newFS(t)
+	h := fs.create("f", unix.O_RDWR)
+	fs.store.FailWrites(errs.NoSpace)
+	must(t, fs.write(h, 0, large))
+	eventually(t, "the write fails", h.File.Idle)
+	fs.store.FailWrites(errs.OK)
+	must(t, fs.Write(fs.caller(), vfs.Write{Handle: h, Data: []byte("page"), Writeback: true}, nil))
+	if err := <-then(fs.Flush(fs.caller(), h, 0), true); errs.KindOf(err) != errs.NoSpace {
+		t.Errorf("U7: close: %v", err)
+	}
+}
+
+// HI1: a run of writes starts with the first write that is submitted successfully.
+func TestRunStartsAtFirstSubmittedWrite(t *testing.T) {
+	for _, text := range []string{"x", large} {
+		fs := newFS(t)
+		h := fs.create("f", unix.O_RDWR)
+		fs.store.NoQuorum.Store(true)
+		if fs.write(h, 0, text) == nil {
+			t.Error("write succeeded without quorum")
+		}
+		fs.store.NoQuorum.Store(false)
+		fs.store.Hold(true)
+		must(t, fs.write(h, 0, text))
+		fs.store.Mu.Lock()
+		if !contents.Begins(fs.store.Queue[0].Op) {
+			t.Errorf("HI1: the first submitted write (%d bytes) does not start a run", len(text))
+		}
+		fs.store.Mu.Unlock()
+	}
+}
+
+// U17: the parts of one append are submitted in order, whichever is served first. The kernel's pages are
+// stale if the append has not gone where it assumed.
+func TestAppendsKeepTheirOrder(t *testing.T) {
+	fs := newFS(t)
+	h := fs.create("f", unix.O_RDWR|unix.O_APPEND)
+	fs.store.Run(t, "write f theirs")
+	part := func(off int64, text string) error {
+		return fs.Write(fs.caller(), vfs.Write{Handle: h, Off: off, Data: []byte(text), Append: true}, nil)
+	}
+	h.ExpectAppend(0)
+	h.ExpectAppend(1)
+	fs.waits.Store(0)
+	second := make(chan error)
+	go func() { second <- part(1, "2") }()
+	eventually(t, "the second part waits", func() bool { return fs.waits.Load() > 0 })
+	must(t, part(0, "1"))
+	must(t, <-second)
+	if got := fs.contents(h); got != "theirs12" || fs.kernel.StaleMarks.Load() == 0 {
+		t.Errorf("the file has %q, and was marked stale %d times", got, fs.kernel.StaleMarks.Load())
+	}
+}
+
+// busyStore always reports operations in flight.
+type busyStore struct{ *vfstest.Store }
+
+func (busyStore) CanReadLatest(...ids.Subgroup) bool { return false }
+
+// U7: only the first unprivileged write waits to check for privileges to clear. Later ones are
+// pipelined.
+func TestPrivilegesAreCheckedOnce(t *testing.T) {
+	fs := newFS(t)
+	h := fs.create("f", unix.O_RDWR)
+	fs.proxy.Store = busyStore{fs.store}
+	for _, want := range []int32{1, 0} {
+		fs.waits.Store(0)
+		must(t, fs.Write(fs.caller(), vfs.Write{Handle: h, Data: []byte("x"), KillPrivileges: true}, nil))
+		if got := fs.waits.Load(); got != want {
+			t.Errorf("the write waited %d times, want %d", got, want)
+		}
+	}
+}
