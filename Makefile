@@ -78,7 +78,7 @@ long: build ## the long tests that no other target runs
 check: test long sim lint race demo mutants ## the checks before a commit; .ci/run adds posix, model, faults, fuzz, ui and lab
 
 # The pure cores have nothing that could race.
-CONCURRENT := ./examples/... ./tests/bench/... ./cmd/... ./internal/api/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/fs/vfs/... ./internal/client/... ./internal/fs/guard/... ./internal/fs/changes/... ./internal/fs/history/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
+CONCURRENT := ./examples/... ./tests/bench/... ./cmd/... ./internal/api/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/fs/vfs/... ./internal/client/... ./internal/fs/guard/... ./internal/fs/changes/... ./internal/fs/history/... ./internal/fs/restore/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
 
 race: prepare-race shim ## tests of the packages with goroutines under the race detector
 	@scripts/prepare fuse programs servers

@@ -7,50 +7,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/mountcall"
-	"dfs/internal/fs/command"
 	"dfs/internal/leaf/errs"
 )
 
 // delayedRestore plans a restore, calls whileDelayed, and then carries out the plan.
-var (
-	delayedRestore = mountcall.Call[restoreRequest, bool]{Method: "test-delayed-restore"}
-	whileDelayed   = make(chan func(), 1)
-)
-
-func init() {
-	handleCall(delayedRestore, func(f *filesystem, c *command.Call, req restoreRequest) (done bool, _ error) {
-		run, err := f.planRestore(c, req, new(mountcall.RestoreReply))
-		(<-whileDelayed)()
-		for err == nil && !done {
-			done, err = run.step(c.Ctx)
-		}
-		return done, err
-	})
-}
-
-// U33: a user gains nothing by delaying a restore until the permissions have changed.
-func TestRestoreRechecksPermissions(t *testing.T) {
-	m := mount(t)
-	m.sh(t, `mkdir -m 1777 tmp; mkdir -m 777 open; echo old >program; echo old >open/gone
-		chown 1001:0 program; chmod 4755 program`)
-	at := m.moment(t)
-	m.sh(t, "echo new >program; chmod 755 program; rm open/gone; touch tmp/f; chown 1001 tmp/f")
-	for _, c := range []struct{ path, meanwhile, check, want string }{
-		{"tmp/f", "rm tmp/f; echo theirs >tmp/f", "cat tmp/f", "theirs"},
-		{"program", "chown 0 program", "stat -c %a program; cat program", "755\nnew"},
-		{"open/gone", "chmod 755 open", "ls -A open | wc -l", "0"},
-	} {
-		whileDelayed <- func() { m.sh(t, c.meanwhile) }
-		onThreadOf(t, 1001, func() {
-			req := restoreRequest{Path: c.path, At: at, Remove: true}
-			if _, err := delayedRestore.Do(t.Context(), mountcall.Mount{Dir: m.dir}, req); errs.KindOf(err) != errs.Busy {
-				t.Errorf("restore of %s after %q: %v", c.path, c.meanwhile, err)
-			}
-		})
-		m.expect(t, "", c.check, c.want)
-	}
-}
-
 // The paths of a deep tree, which are far larger than the tree, count toward the memory of a call.
 func TestCallsBoundLongPaths(t *testing.T) {
 	m := mount(t)

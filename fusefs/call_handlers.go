@@ -15,6 +15,7 @@ func init() {
 	handleCall(mountcall.Moments, onMount(changes.Moments))
 	handleCall(mountcall.Diff, onMount(changes.Diff))
 	handleCall(mountcall.Watch, (*filesystem).callWatch)
+	handleCall(mountcall.Restore, (*filesystem).callRestore)
 	handleCall(mountcall.SetKeep, (*filesystem).callSetKeep)
 	handleCall(mountcall.SetQuota, (*filesystem).callSetQuota)
 	handleCall(mountcall.Purge, (*filesystem).callPurge)
@@ -31,6 +32,10 @@ func onMount[Req, Reply any](
 
 func (f *filesystem) callWatch(c *command.Call, req mountcall.WatchRequest) (mountcall.WatchReply, error) {
 	return changes.Watch(c, f.cfg.Watch, req)
+}
+
+func (f *filesystem) callRestore(c *command.Call, req mountcall.RestoreRequest) (mountcall.RestoreReply, error) {
+	return f.restorer.Restore(c, req)
 }
 
 func (f *filesystem) callSetKeep(c *command.Call, req mountcall.SetKeepRequest) (struct{}, error) {

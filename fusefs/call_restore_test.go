@@ -115,7 +115,7 @@ acl=0x0200000001000700ffffffff02000400ea03000004000500ffffffff10000500ffffffff20
 setfattr -n system.posix_acl_access -v $acl g; setfattr -n system.posix_acl_default -v $acl sub
 touch -h -d 2020-01-01 f symlink sub; chmod 555 sub/deep`
 
-// U33.
+// A restore brings back all that system calls can see, also where the kernel has cached something else.
 func TestRestore(t *testing.T) {
 	for name, cache := range map[string]time.Duration{"leases": 0, "cache": time.Hour} {
 		t.Run(name, func(t *testing.T) {
@@ -169,7 +169,7 @@ func TestRestore(t *testing.T) {
 	}
 }
 
-// U33: bad input changes nothing.
+// RS1: bad input changes nothing.
 func TestRestoreRefusals(t *testing.T) {
 	m := mount(t)
 	m.sh(t, `mkdir -m 777 open; mkdir -m 1777 tmp; mkdir closed q; mkdir -m 700 private; mkdir -p big/a/b
@@ -222,7 +222,7 @@ func TestRestoreRefusals(t *testing.T) {
 	m.wantTree(t, "after the refusals", "", before)
 }
 
-// U33: an ordinary user gains neither another's ownership nor a privileged program.
+// RS2: an ordinary user gains neither another's ownership nor a privileged program.
 func TestRestoreAsUser(t *testing.T) {
 	m := mount(t)
 	m.sh(t, `mkdir -m 777 open; cd open; echo old | tee suid theirs mine >/dev/null; setfattr -n trusted.a -v 1 suid
@@ -237,7 +237,7 @@ func TestRestoreAsUser(t *testing.T) {
 		"mine,1001,1001,6755\nsuid,1001,1001,755\ntheirs,0,0,777\nold\nold\nold")
 }
 
-// U33: an interrupted restore leaves no part of a new path, and can be repeated.
+// RS3: an interrupted restore leaves no part of a new path, and can be repeated.
 func TestRestoreIsRepeatable(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir -p d/a/b/c/d/e/f; echo x >d/a/b/c/d/e/f/x")

@@ -55,8 +55,6 @@
 //	U30  With Config.ReadOnly, the mount submits only lock operations and releases of orphans.
 //	U31  Two requests share a read of the namespace only within one system call, and only if this
 //	     mount has not changed the namespace in between.
-//	U33  A restore changes nothing until all of its permissions and quotas are checked, and does only
-//	     what its caller could do by system calls. A path that it adds appears complete or not at all.
 //
 // # Locking
 //

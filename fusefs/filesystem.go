@@ -11,6 +11,7 @@ import (
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/restore"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -40,7 +41,7 @@ type filesystem struct {
 	handles    *handleTable
 	recentDirs recentDirs
 	calls      callTable
-	restores   restoreTable
+	restorer   *restore.Restorer
 	walks      pathWalks
 	watched    watchedRequests
 	purged     chan struct{} // wakes watchPurges
@@ -81,6 +82,9 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 		Kernel: historyKernel{f}, Logger: f.log,
 	})
 	f.commands = &command.Mount{Store: f.store, Reads: f.reads, History: f.history, Root: cfg.Root}
+	f.restorer = restore.New(ctx, restore.Config{
+		FS: f.fs, History: f.history, FlushNames: f.cache.FlushNames, Paused: f.calls.isPaused,
+	})
 	return f
 }
 

@@ -90,7 +90,8 @@ func TestConfinedClients(t *testing.T) {
 	kept = append(kept, open("relinked", os.O_CREATE))
 	evicted := open("evicted", os.O_CREATE)
 	run(t, c.path(1, "home"), "sh", "-ec", `mkdir a b; ln relinked a/link; rm relinked
-		echo x > ../outside/secret; ln ../outside/secret a/first; mv a/first b/second; mv ../outside/secret ../outside/hidden`)
+		echo x > ../outside/secret; ln ../outside/secret a/first; mv a/first b/second
+		mv ../outside/secret ../outside/hidden`)
 	log := run(t, home, binary, "log", "b/second")
 	if !strings.Contains(log, "a/first") || strings.Contains(log, "secret") || strings.Contains(log, "hidden") {
 		t.Errorf("the log of a file with a link outside:\n%s", log)

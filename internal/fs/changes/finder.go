@@ -164,7 +164,8 @@ func (s *changeFinder) versions(
 // Where retention has thinned history, each retained state is a run of its own.
 func (s *changeFinder) writeRuns(n namedFile) (runs []writeRun) {
 	open := false
-	s.versions(n, s.c.Store.DataShard(n.Ino), contents.AttrKey(n.Ino), func(value []byte, since, at hlc.Timestamp) bool {
+	sub := s.c.Store.DataShard(n.Ino)
+	s.versions(n, sub, contents.AttrKey(n.Ino), func(value []byte, since, at hlc.Timestamp) bool {
 		a, err := contents.DecodeAttr(value)
 		changed := min(since, hlc.Timestamp(a.Ctime)) // earlier if the row changed only the atime
 		if err != nil || changed <= n.Since {

@@ -77,7 +77,8 @@ func beginWatch(c *command.Call, feed Feed, req mountcall.WatchRequest) (reply m
 		return reply, hint.Add(errs.New(errs.NotDirectory, "%s is not a directory", req.Path),
 			"name the directory that it is in")
 	case !c.Creds.May(namespace.PermissionOf(now, dir, &inode), namespace.MayRead|namespace.MayExecute):
-		return reply, hint.Add(command.ErrDenied(req.Path), "watching a directory needs the rights to read and search it")
+		return reply, hint.Add(command.ErrDenied(req.Path),
+			"watching a directory needs the rights to read and search it")
 	}
 	reply, err = feed(c.Ctx, req)
 	reply.Dir = dir

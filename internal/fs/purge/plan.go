@@ -98,7 +98,8 @@ func (p *plan) shared(copies map[ids.Ino]bool) []mountcall.SharedPath {
 	slices.Sort(inos)
 	for _, ino := range slices.Compact(inos) {
 		namespace.EntriesOf(p.x, ino, func(e namespace.Entry) {
-			if _, planned := p.files[ino]; copies[ino] || planned && p.inside[entryID{e.Dir, e.Name, e.Since}] < e.Until {
+			_, planned := p.files[ino]
+			if copies[ino] || planned && p.inside[entryID{e.Dir, e.Name, e.Since}] < e.Until {
 				entries = append(entries, e)
 			}
 		})

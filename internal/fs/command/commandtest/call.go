@@ -27,7 +27,8 @@ func Call(t testing.TB, s *vfstest.Store, uid uint32) *command.Call {
 		History: history.New(history.Config{Store: s, Reads: reads, Root: ids.RootIno, Zone: time.UTC}),
 	}
 	ctx := s.Caller(t, uid)
-	c := m.NewCall(ctx, command.Caller{Dir: ids.RootIno, UID: uid, Creds: ctx.Credentials()}, func(any) error { return nil })
+	caller := command.Caller{Dir: ids.RootIno, UID: uid, Creds: ctx.Credentials()}
+	c := m.NewCall(ctx, caller, func(any) error { return nil })
 	t.Cleanup(c.End)
 	return c
 }

@@ -1,4 +1,4 @@
-package fusefs
+package restore
 
 import (
 	"cmp"
@@ -21,26 +21,54 @@ import (
 	"dfs/namespace"
 )
 
-func init() { handleCall(mountcall.Restore, (*filesystem).callRestore) }
+// changesPerReply bounds the size of a reply.
+const changesPerReply = 4096
 
-// restoreChangesPerReply bounds the size of a reply.
-const restoreChangesPerReply = 4096
+// Config describes the mount that restores. All fields are required.
+type Config struct {
+	FS      *vfs.FS
+	History *history.History
+	// FlushNames returns once the kernel has dropped the names that FS.Bypassed has reported, so that
+	// the caller sees each step that a reply tells it of.
+	FlushNames func()
+	// Paused reports whether a live upgrade is waiting for the calls to end.
+	Paused func() bool
+}
 
-// restoreTable holds the targets of the restores in progress, so that a repetition waits until the
-// interrupted restore has stopped. The zero value is ready to use.
-type restoreTable struct{ running sync.Map } // from restoreTarget to a channel that is closed at the end
+// A Restorer serves the restores of one mount. It is safe for concurrent use.
+type Restorer struct {
+	ctx        context.Context // ends with the mount
+	fs         *vfs.FS
+	store      vfs.Store
+	reads      *vfs.StateReader
+	history    *history.History
+	flushNames func()
+	paused     func() bool
 
-type restoreTarget struct {
+	running sync.Map // from the target of each restore in progress to a channel that is closed at its end
+}
+
+// New returns the Restorer of a mount that lives until ctx ends.
+func New(ctx context.Context, c Config) *Restorer {
+	return &Restorer{
+		ctx: ctx, fs: c.FS, store: c.FS.Store(), reads: c.FS.Reads, history: c.History,
+		flushNames: c.FlushNames, paused: c.Paused,
+	}
+}
+
+// A target is where a user restores to.
+type target struct {
 	uid  uint32
 	dir  ids.Ino
 	path string
 }
 
-func (t *restoreTable) acquire(ctx context.Context, target restoreTarget) (release func(), err error) {
+// acquire makes a repetition wait until the interrupted restore has stopped.
+func (rs *Restorer) acquire(ctx context.Context, t target) (release func(), err error) {
 	for done := make(chan struct{}); ; {
-		other, busy := t.running.LoadOrStore(target, done)
+		other, busy := rs.running.LoadOrStore(t, done)
 		if !busy {
-			return func() { t.running.Delete(target); close(done) }, nil
+			return func() { rs.running.Delete(t); close(done) }, nil
 		}
 		select {
 		case <-other.(chan struct{}):
@@ -50,33 +78,34 @@ func (t *restoreTable) acquire(ctx context.Context, target restoreTarget) (relea
 	}
 }
 
-func (f *filesystem) callRestore(c *command.Call, req mountcall.RestoreRequest) (reply mountcall.RestoreReply, err error) {
-	release, err := f.restores.acquire(c.Ctx, restoreTarget{c.Creds.UID, c.Dir, cmp.Or(req.To, req.Path)})
+// Restore serves mountcall.Restore.
+func (rs *Restorer) Restore(c *command.Call, req mountcall.RestoreRequest) (reply mountcall.RestoreReply, err error) {
+	release, err := rs.acquire(c.Ctx, target{c.Creds.UID, c.Dir, cmp.Or(req.To, req.Path)})
 	if err != nil {
 		return reply, err
 	}
 	defer release()
-	run, err := f.planRestore(c, req, &reply)
+	run, err := rs.prepare(c, req, &reply)
 	if err != nil {
 		return reply, err
 	}
 	changes := run.changes()
 	reply.At, reply.Bytes, reply.Reduced, reply.Purged = run.at, run.bytes, run.reduced, run.purged
 	reply.Lost, reply.LostNow = run.lost, run.lostNow
-	for expired := range slices.Chunk(run.expired, restoreChangesPerReply) {
+	for expired := range slices.Chunk(run.expired, changesPerReply) {
 		if err := c.Send(mountcall.RestoreReply{Expired: expired}); err != nil {
 			return reply, err
 		}
 	}
 	if !req.DryRun && len(changes) > 0 {
-		res, err := f.fs.Do(c.Ctx, ids.Namespace, namespace.NoOp()) // later than all that the plan has read
+		res, err := rs.fs.Do(c.Ctx, ids.Namespace, namespace.NoOp()) // later than all that the plan has read
 		if err != nil {
 			return reply, err
 		}
 		reply.Before = res.Timestamp
 		_, reply.Total = run.progress()
 	}
-	for reply.Changes = range slices.Chunk(changes, restoreChangesPerReply) {
+	for reply.Changes = range slices.Chunk(changes, changesPerReply) {
 		if err := c.Send(reply); err != nil {
 			return reply, err
 		}
@@ -84,7 +113,7 @@ func (f *filesystem) callRestore(c *command.Call, req mountcall.RestoreRequest) 
 	reply.Changes = nil
 	for done := reply.Before == 0; !done; {
 		done, err = run.step(c.Ctx)
-		f.cache.FlushNames()
+		rs.flushNames()
 		reply.Done, _ = run.progress()
 		if reply.Copied = run.copied; err == nil && !done {
 			err = c.Send(reply)
@@ -97,12 +126,12 @@ func (f *filesystem) callRestore(c *command.Call, req mountcall.RestoreRequest) 
 	return reply, nil
 }
 
-// planRestore checks a request and plans its changes. It sets reply.Top, reply.New and
+// prepare checks a request and plans its changes. It sets reply.Top, reply.New and
 // reply.Fuller.
-func (f *filesystem) planRestore(
+func (rs *Restorer) prepare(
 	c *command.Call, req mountcall.RestoreRequest, reply *mountcall.RestoreReply,
-) (*restoreRun, error) {
-	p, err := f.newRestorePlanner(c, req)
+) (*runner, error) {
+	p, err := rs.newPlanner(c, req)
 	if err != nil {
 		return nil, err
 	}
@@ -111,21 +140,21 @@ func (f *filesystem) planRestore(
 		return nil, err
 	}
 	if p.at = req.At; req.At == 0 {
-		if p.at, reply.Fuller, err = f.deletedAt(c, req.Path); err != nil {
+		if p.at, reply.Fuller, err = rs.deletedAt(c, req.Path); err != nil {
 			return nil, err
 		}
 	}
-	if err := c.History.CheckMoment(c.Ctx, p.at); err != nil {
+	if err := rs.history.CheckMoment(c.Ctx, p.at); err != nil {
 		return nil, err
 	}
-	if p.then, err = f.reads.NamespaceAt(c.Ctx, p.at); err != nil {
+	if p.then, err = rs.reads.NamespaceAt(c.Ctx, p.at); err != nil {
 		return nil, err
 	}
 	reply.Top, reply.New = top.path(), top.cur == nil
 	if req.To != "" {
 		top.source = cmp.Or(req.From, req.Path)
 	}
-	run := &restoreRun{f: f, user: p.user}
+	run := &runner{rs: rs, user: p.user}
 	switch source, err := c.LookupAt(cmp.Or(req.From, req.Path), p.at); {
 	case vfs.KindOf(err) == errs.NotFound && req.Remove && req.To == "" && top.name != ".":
 		if top.cur != nil {
@@ -137,8 +166,8 @@ func (f *filesystem) planRestore(
 		return nil, hint.Add(err, "dfs log shows when it existed")
 	case err != nil:
 		return nil, err
-	case !f.reads.Intact(source.Ino, p.at):
-		return nil, f.history.ErrDiscarded(req.Path, source.Ino, p.at)
+	case !rs.reads.Intact(source.Ino, p.at):
+		return nil, rs.history.ErrDiscarded(req.Path, source.Ino, p.at)
 	case req.From != "" && (source.Type == namespace.Directory || len(top.only) > 0):
 		return nil, errs.New(errs.NotFound, "%s did not exist at %v", req.Path, p.at)
 	default:
@@ -146,31 +175,31 @@ func (f *filesystem) planRestore(
 			return nil, err
 		}
 	}
-	run.restorePlan = p.restorePlan
+	run.plan = p.plan
 	if err := run.checkRetained(c); err != nil {
 		return nil, err
 	}
 	return run, hint.Add(run.checkLimits(c), "free some space or raise the limit; see dfs quota")
 }
 
-func (f *filesystem) newRestorePlanner(c *command.Call, req mountcall.RestoreRequest) (p *restorePlanner, err error) {
+func (rs *Restorer) newPlanner(c *command.Call, req mountcall.RestoreRequest) (p *planner, err error) {
 	if err := c.Admit(); err != nil {
 		return nil, err
 	}
 	if !req.DryRun && c.ReadOnly != nil {
 		return nil, hint.Add(c.ReadOnly, "%s", cmp.Or(hint.Of(c.ReadOnly), "restore through a writable mount"))
 	}
-	shards := f.store.DataShards() + 1
-	p = &restorePlanner{
-		restorePlan: restorePlan{needs: map[ids.Quota]*quotaNeed{}}, f: f, c: c,
+	shards := rs.store.DataShards() + 1
+	p = &planner{
+		plan: plan{needs: map[ids.Quota]*quotaNeed{}}, rs: rs, c: c,
 		shardsAt: make([]index.Reader, shards), shardsNow: make([]index.Reader, shards),
-		linked: map[ids.Ino][]*restoreItem{}, unnamed: map[ids.Ino]bool{}, partial: req.Partial,
+		linked: map[ids.Ino][]*item{}, unnamed: map[ids.Ino]bool{}, partial: req.Partial,
 	}
-	if p.user, err = newRestoringUser(c); err != nil {
+	if p.user, err = newUser(c); err != nil {
 		return nil, err
 	}
 	if !req.DryRun { // the plan must see the writes that have returned
-		if _, err := f.fs.Do(c.Ctx, ids.Namespace, namespace.NoOp()); err != nil {
+		if _, err := rs.fs.Do(c.Ctx, ids.Namespace, namespace.NoOp()); err != nil {
 			return nil, err
 		}
 	}
@@ -182,7 +211,7 @@ func (f *filesystem) newRestorePlanner(c *command.Call, req mountcall.RestoreReq
 
 // findTarget returns the item of the path that a request changes or, if directories above that are
 // missing, of the highest of those.
-func (p *restorePlanner) findTarget(c *command.Call, req mountcall.RestoreRequest) (*restoreItem, error) {
+func (p *planner) findTarget(c *command.Call, req mountcall.RestoreRequest) (*item, error) {
 	target := cmp.Or(req.To, req.Path)
 	names, err := command.SplitPath(target)
 	if err != nil {
@@ -217,7 +246,7 @@ func (p *restorePlanner) findTarget(c *command.Call, req mountcall.RestoreReques
 	if err != nil {
 		return nil, err
 	}
-	top := &restoreItem{parent: &restoreItem{name: dirPath, cur: dir, ino: dir.ino, want: attributesOf(dir)}}
+	top := &item{parent: &item{name: dirPath, cur: dir, ino: dir.ino, want: attributesOf(dir)}}
 	if len(names) == 0 {
 		top.name, top.cur = ".", dir
 		return top, nil
@@ -229,9 +258,10 @@ func (p *restorePlanner) findTarget(c *command.Call, req mountcall.RestoreReques
 
 // planFrom plans the restore of source. A top that is new is built under a name that depends only
 // on the target and the user, so that a repetition finds and removes what a crash has left.
-func (p *restorePlanner) planFrom(source command.Entry, top *restoreItem, run *restoreRun) (err error) {
+func (p *planner) planFrom(source command.Entry, top *item, run *runner) (err error) {
 	for range top.only {
-		source = command.Entry{Dir: p.f.history.ParentOf(p.then, source.Dir), Ino: source.Dir, Type: namespace.Directory}
+		parent := p.rs.history.ParentOf(p.then, source.Dir)
+		source = command.Entry{Dir: parent, Ino: source.Dir, Type: namespace.Directory}
 	}
 	if top.old, err = p.loadOne(source, true); err != nil {
 		return err
@@ -250,17 +280,17 @@ func (p *restorePlanner) planFrom(source command.Entry, top *restoreItem, run *r
 	if left == nil {
 		return err
 	}
-	return p.remove(&restoreItem{parent: top.parent, name: run.staging, cur: left})
+	return p.remove(&item{parent: top.parent, name: run.staging, cur: left})
 }
 
 // deletedAt returns the last retained moment at which a path existed. For a directory, it is the
 // moment before the burst of removals that emptied it; see mountcall.RestoreReply for fuller.
-func (f *filesystem) deletedAt(c *command.Call, name string) (at, fuller hlc.Timestamp, _ error) {
+func (rs *Restorer) deletedAt(c *command.Call, name string) (at, fuller hlc.Timestamp, _ error) {
 	names, err := command.SplitPath(name)
 	if err != nil {
 		return 0, 0, err
 	}
-	live, err := c.WalkLive(f.store.Applied(ids.Namespace), names)
+	live, err := c.WalkLive(rs.store.Applied(ids.Namespace), names)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -268,13 +298,13 @@ func (f *filesystem) deletedAt(c *command.Call, name string) (at, fuller hlc.Tim
 	if live[depth].Type != namespace.Directory || depth == len(names) {
 		depth = max(depth-1, 0)
 	}
-	retained := f.store.Retained()
+	retained := rs.store.Retained()
 	found, err := c.Viewer.Lineage(retained, live[depth].Ino)
 	if err != nil {
 		return 0, 0, err
 	}
 	for _, name := range names[depth:] {
-		found = f.history.BindingsIn(retained, found, name)
+		found = rs.history.BindingsIn(retained, found, name)
 	}
 	missing := hint.Add(errs.New(errs.NotFound, "no deleted %q is retained", name),
 		"dfs log --deleted DIR lists what can be restored")
@@ -284,28 +314,28 @@ func (f *filesystem) deletedAt(c *command.Call, name string) (at, fuller hlc.Tim
 	last := found[0]
 	at = last.Until - 1
 	if last.Until == hlc.Latest {
-		at, err = c.History.Present(c.Ctx)
+		at, err = rs.history.Present(c.Ctx)
 		return at, 0, err
 	}
 	if _, err := c.LookupAt(name, at); vfs.KindOf(err) == errs.AccessDenied {
 		return 0, 0, missing // the names in that directory were private
 	}
 	if last.Type == namespace.Directory {
-		return f.history.BeforeRemoval(c.Ctx, retained, last)
+		return rs.history.BeforeRemoval(c.Ctx, retained, last)
 	}
 	return at, 0, nil
 }
 
 // checkRetained fails if garbage collection may have removed something that the plan has read.
-func (r *restoreRun) checkRetained(c *command.Call) error {
-	if err := c.History.CheckMoment(c.Ctx, r.at); err != nil {
+func (r *runner) checkRetained(c *command.Call) error {
+	if err := r.rs.history.CheckMoment(c.Ctx, r.at); err != nil {
 		return err
 	}
 	for _, it := range slices.Concat(r.dirs, r.items) {
-		if err := r.f.reads.CheckThinned(it.old.ino, r.at, namespace.Intact); err != nil && len(it.only) == 0 {
+		if err := r.rs.reads.CheckThinned(it.old.ino, r.at, namespace.Intact); err != nil && len(it.only) == 0 {
 			return oldPathError(it, err)
 		}
-		if r.f.reads.IsPurged(it.old.ino, r.at) {
+		if r.rs.reads.IsPurged(it.old.ino, r.at) {
 			return oldPathError(it, vfs.ErrPurged)
 		}
 	}
@@ -313,9 +343,9 @@ func (r *restoreRun) checkRetained(c *command.Call) error {
 }
 
 // checkLimits fails with errs.OverQuota unless the whole restore fits in the quotas.
-func (r *restoreRun) checkLimits(c *command.Call) error {
+func (r *runner) checkLimits(c *command.Call) error {
 	for id, need := range r.needs {
-		q, _ := namespace.GetQuota(r.f.store.Applied(ids.Namespace), id)
+		q, _ := namespace.GetQuota(r.rs.store.Applied(ids.Namespace), id)
 		if left := int64(q.Files - min(q.Files, q.Used)); q.Files > 0 && need.files > left {
 			return errs.New(errs.OverQuota, "quota exceeded: %d more files are needed, and %d are left",
 				need.files, left)
@@ -325,7 +355,7 @@ func (r *restoreRun) checkLimits(c *command.Call) error {
 }
 
 // changes lists the plan by path. A name that is removed and added again is modified.
-func (r *restoreRun) changes() (all []mountcall.RestoreChange) {
+func (r *runner) changes() (all []mountcall.RestoreChange) {
 	replaced := map[string]bool{}
 	for _, it := range slices.Concat(r.items, r.links) {
 		change := mountcall.RestoreChange{Action: mountcall.Modified, Path: it.path(), Dir: it.old.IsDir()}

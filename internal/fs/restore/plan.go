@@ -1,4 +1,4 @@
-package fusefs
+package restore
 
 import (
 	"bytes"
@@ -19,11 +19,6 @@ import (
 	"dfs/namespace"
 )
 
-// A restore makes a live path equal to a historical one (U33). It first compares the two trees and
-// checks all permissions, which gives a plan and changes nothing. Then it carries out the plan with
-// ordinary operations, many at a time (restore_run.go). What is already equal is left alone, so a
-// restore that was interrupted can be repeated.
-
 // inodeState is all that a restore knows of an inode in one state of the filesystem.
 type inodeState struct {
 	namespace.Inode // with the effective times
@@ -34,23 +29,23 @@ type inodeState struct {
 	rows            index.Reader // the data shard of a regular file
 }
 
-// A restoreItem is one name of the restored tree.
-type restoreItem struct {
-	parent *restoreItem // nil for the live directory that holds the tree
+// An item is one name of the restored tree.
+type item struct {
+	parent *item // nil for the live directory that holds the tree
 	name   string
 	old    *inodeState // the historical inode
 	cur    *inodeState // the live inode with this name, or nil
 	only   []string    // for a missing directory above the requested path: the rest of that path
 	source string      // for the top of a restore to another path: the historical path
 
-	ino    ids.Ino      // the inode that has the name afterwards; 0 until it is created
-	linkTo *restoreItem // the name becomes a hard link to this item's inode
-	want   restoredAttrs
+	ino    ids.Ino // the inode that has the name afterwards; 0 until it is created
+	linkTo *item   // the name becomes a hard link to this item's inode
+	want   attrs
 	write  bool // the contents must be copied
 	dirty  bool // entries are added to or removed from this directory
 }
 
-func (it *restoreItem) path() string {
+func (it *item) path() string {
 	var names []string
 	for ; it != nil; it = it.parent {
 		names = append(names, it.name)
@@ -60,7 +55,7 @@ func (it *restoreItem) path() string {
 }
 
 // oldPath returns the path that the item has in history.
-func (it *restoreItem) oldPath() string {
+func (it *item) oldPath() string {
 	var names []string
 	for ; it != nil; it = it.parent {
 		if names = append(names, cmp.Or(it.source, it.name)); it.source != "" {
@@ -72,7 +67,7 @@ func (it *restoreItem) oldPath() string {
 }
 
 // kept reports whether the live inode stays.
-func (it *restoreItem) kept() bool { return it.cur != nil && it.cur.ino == it.ino }
+func (it *item) kept() bool { return it.cur != nil && it.cur.ino == it.ino }
 
 // A removal is a live name that a restore removes.
 type removal struct {
@@ -87,13 +82,13 @@ type removal struct {
 // quotaNeed is what a restore adds to and takes from the usage of a quota.
 type quotaNeed struct{ bytes, freedBytes, files int64 }
 
-// A restorePlan lists the changes of a restore.
-type restorePlan struct {
+// A plan lists the changes of a restore.
+type plan struct {
 	at       hlc.Timestamp
-	removals []removal      // children before their directory
-	items    []*restoreItem // inodes to create or change, directories before their children
-	links    []*restoreItem
-	dirs     []*restoreItem // all directories of the tree
+	removals []removal // children before their directory
+	items    []*item   // inodes to create or change, directories before their children
+	links    []*item
+	dirs     []*item // all directories of the tree
 	needs    map[ids.Quota]*quotaNeed
 	bytes    int64 // of the contents to copy
 	reduced  int   // inodes that do not get all of their old attributes
@@ -104,40 +99,40 @@ type restorePlan struct {
 	expired []string
 }
 
-// restorePlanner makes a restorePlan.
-type restorePlanner struct {
-	restorePlan
-	f         *filesystem
+// planner makes a plan.
+type planner struct {
+	plan
+	rs        *Restorer
 	c         *command.Call
-	user      restoringUser
+	user      user
 	partial   bool // see mountcall.RestoreRequest
 	then, now index.Reader
 	shardsAt  []index.Reader // by data shard, at the plan's timestamp; see dataShard
 	shardsNow []index.Reader
-	linked    map[ids.Ino][]*restoreItem // the names of each historical inode that has several
-	order     []ids.Ino                  // the keys of linked, in the order found
-	unnamed   map[ids.Ino]bool           // the lost files that are left out, and no longer have their old name
+	linked    map[ids.Ino][]*item // the names of each historical inode that has several
+	order     []ids.Ino           // the keys of linked, in the order found
+	unnamed   map[ids.Ino]bool    // the lost files that are left out, and no longer have their old name
 }
 
 // dataShard returns the state of a file's shard, which it reads once for the whole plan.
-func (p *restorePlanner) dataShard(ino ids.Ino, historical bool) (r index.Reader, err error) {
-	sub, cache := p.f.store.DataShard(ino), p.shardsNow
+func (p *planner) dataShard(ino ids.Ino, historical bool) (r index.Reader, err error) {
+	sub, cache := p.rs.store.DataShard(ino), p.shardsNow
 	if historical {
 		cache = p.shardsAt
 	}
 	switch {
 	case cache[sub] != nil:
 	case historical:
-		cache[sub], err = p.f.reads.AsOf(p.c.Ctx, sub, p.at)
+		cache[sub], err = p.rs.reads.AsOf(p.c.Ctx, sub, p.at)
 	default:
-		cache[sub], err = p.f.reads.Latest(p.c.Ctx, sub)
+		cache[sub], err = p.rs.reads.Latest(p.c.Ctx, sub)
 	}
 	return cache[sub], err
 }
 
 // each calls read for each index below count, concurrently if it may have to wait for other nodes.
-func (p *restorePlanner) each(count int, read func(i int) error) (err error) {
-	if !p.f.store.Local() {
+func (p *planner) each(count int, read func(i int) error) (err error) {
+	if !p.rs.store.Local() {
 		return cmp.Or(vfs.InParallel(count, read), p.c.Ctx.Err())
 	}
 	for i := 0; i < count && err == nil; i++ {
@@ -147,7 +142,7 @@ func (p *restorePlanner) each(count int, read func(i int) error) (err error) {
 }
 
 // load reads the inodes of entries.
-func (p *restorePlanner) load(entries []command.Entry, historical bool) (map[string]*inodeState, error) {
+func (p *planner) load(entries []command.Entry, historical bool) (map[string]*inodeState, error) {
 	p.c.Hold(len(entries) * command.ItemBytes)
 	if err := p.c.CheckHeld(); err != nil {
 		return nil, err
@@ -185,13 +180,13 @@ func (p *restorePlanner) load(entries []command.Entry, historical bool) (map[str
 }
 
 // loadOne is load for one inode.
-func (p *restorePlanner) loadOne(e command.Entry, historical bool) (*inodeState, error) {
+func (p *planner) loadOne(e command.Entry, historical bool) (*inodeState, error) {
 	byName, err := p.load([]command.Entry{e}, historical)
 	return byName[e.Name], err
 }
 
 // loadEntry returns the inode that has a name in a directory, or nil.
-func (p *restorePlanner) loadEntry(dir ids.Ino, name string, historical bool) (*inodeState, error) {
+func (p *planner) loadEntry(dir ids.Ino, name string, historical bool) (*inodeState, error) {
 	names := p.now
 	if historical {
 		names = p.then
@@ -206,28 +201,28 @@ func (p *restorePlanner) loadEntry(dir ids.Ino, name string, historical bool) (*
 }
 
 // loadLiveDir returns the inodes in a live directory by name.
-func (p *restorePlanner) loadLiveDir(dir ids.Ino) (map[string]*inodeState, error) {
+func (p *planner) loadLiveDir(dir ids.Ino) (map[string]*inodeState, error) {
 	return p.load(command.ListEntries(p.now, dir), false)
 }
 
 // loadOldDir returns the historical inodes in an item's directory by name, and the names that the
 // restore leaves as they are now.
-func (p *restorePlanner) loadOldDir(dir *restoreItem) (old map[string]*inodeState, left []string, err error) {
+func (p *planner) loadOldDir(dir *item) (old map[string]*inodeState, left []string, err error) {
 	all := command.ListEntries(p.then, dir.old.ino)
 	if uint64(len(all)) != dir.old.Entries {
 		return nil, nil, oldPathError(dir, history.ErrNotRetained(p.at)) // a name that is missing here would be removed
 	}
 	entries := all[:0]
 	for _, e := range all {
-		switch it := (restoreItem{parent: dir, name: e.Name}); {
-		case p.f.reads.IsPurged(e.Ino, p.at):
+		switch it := (item{parent: dir, name: e.Name}); {
+		case p.rs.reads.IsPurged(e.Ino, p.at):
 			left, p.purged = append(left, e.Name), p.purged+1
-		case p.f.reads.Intact(e.Ino, p.at):
+		case p.rs.reads.Intact(e.Ino, p.at):
 			entries = append(entries, e)
 		case p.partial || p.hasRule(e.Ino) || p.belowRule(dir):
 			left, p.expired = append(left, e.Name), append(p.expired, it.oldPath())
 		default:
-			err := p.f.history.ErrDiscarded(it.oldPath(), e.Ino, p.at)
+			err := p.rs.history.ErrDiscarded(it.oldPath(), e.Ino, p.at)
 			return nil, nil, hint.Add(err, "%s; --partial restores all that is retained", hint.Of(err))
 		}
 	}
@@ -245,14 +240,14 @@ func (p *restorePlanner) loadOldDir(dir *restoreItem) (old map[string]*inodeStat
 }
 
 // hasRule reports whether an inode is a directory that is set to keep less history.
-func (p *restorePlanner) hasRule(ino ids.Ino) bool {
+func (p *planner) hasRule(ino ids.Ino) bool {
 	rule, ok := namespace.GetKeepRule(p.now, ino)
 	return ok && rule.Shortens()
 }
 
 // belowRule reports whether hasRule holds for a directory or one above it, other than the one that
 // the request names.
-func (p *restorePlanner) belowRule(dir *restoreItem) bool {
+func (p *planner) belowRule(dir *item) bool {
 	for ; dir.parent.old != nil && len(dir.parent.only) == 0; dir = dir.parent {
 		if p.hasRule(dir.old.ino) {
 			return true
@@ -283,7 +278,7 @@ func (s *inodeState) read(names index.Reader) (err error) {
 }
 
 // pathError adds an item's path to an error.
-func pathError(it *restoreItem, err error) error {
+func pathError(it *item, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -291,7 +286,7 @@ func pathError(it *restoreItem, err error) error {
 }
 
 // oldPathError is pathError for an error about the item's history.
-func oldPathError(it *restoreItem, err error) error {
+func oldPathError(it *item, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -299,7 +294,7 @@ func oldPathError(it *restoreItem, err error) error {
 }
 
 // planTree plans the tree below top, level by level. from is the historical directory of top.
-func (p *restorePlanner) planTree(top *restoreItem, from ids.Ino, oldName string) error {
+func (p *planner) planTree(top *item, from ids.Ino, oldName string) error {
 	if err := p.mayRead(top, from, oldName); err != nil {
 		return oldPathError(top, err)
 	}
@@ -321,7 +316,7 @@ func (p *restorePlanner) planTree(top *restoreItem, from ids.Ino, oldName string
 
 // spareLostFiles keeps the new names of the lost files that were renamed, and the directories above them.
 // The restore cannot bring back their old names, and nothing would tell the user that they are missing.
-func (p *restorePlanner) spareLostFiles() error {
+func (p *planner) spareLostFiles() error {
 	if len(p.unnamed) == 0 {
 		return nil
 	}
@@ -344,7 +339,7 @@ func (p *restorePlanner) spareLostFiles() error {
 }
 
 // planEntries compares the entries of a directory.
-func (p *restorePlanner) planEntries(dir *restoreItem) (err error) {
+func (p *planner) planEntries(dir *item) (err error) {
 	var old, cur map[string]*inodeState
 	var left []string
 	if len(dir.only) == 0 {
@@ -368,14 +363,14 @@ func (p *restorePlanner) planEntries(dir *restoreItem) (err error) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(cur)) {
 		if old[name] == nil {
-			if err := p.remove(&restoreItem{parent: dir, name: name, cur: cur[name]}); err != nil {
+			if err := p.remove(&item{parent: dir, name: name, cur: cur[name]}); err != nil {
 				return err
 			}
 		}
 	}
-	var items []*restoreItem
+	var items []*item
 	for _, name := range slices.Sorted(maps.Keys(old)) {
-		it := &restoreItem{parent: dir, name: name, old: old[name], cur: cur[name]}
+		it := &item{parent: dir, name: name, old: old[name], cur: cur[name]}
 		if len(dir.only) > 0 {
 			it.only = dir.only[1:]
 		}
@@ -394,7 +389,7 @@ func (p *restorePlanner) planEntries(dir *restoreItem) (err error) {
 }
 
 // holdPath counts the memory that an item's path takes in the list of changes.
-func (p *restorePlanner) holdPath(it *restoreItem) error {
+func (p *planner) holdPath(it *item) error {
 	size := 0
 	for ; it != nil; it = it.parent {
 		size += len(it.name) + 1
@@ -405,12 +400,12 @@ func (p *restorePlanner) holdPath(it *restoreItem) error {
 
 // planName plans a name. The names of an inode with several are planned together, once all are
 // known.
-func (p *restorePlanner) planName(it *restoreItem) error {
+func (p *planner) planName(it *item) error {
 	if err := p.holdPath(it); err != nil {
 		return err
 	}
 	if it.old.IsDir() || it.old.Nlink <= 1 {
-		return p.planInode([]*restoreItem{it})
+		return p.planInode([]*item{it})
 	}
 	if p.linked[it.old.ino] == nil {
 		p.order = append(p.order, it.old.ino)
@@ -421,11 +416,11 @@ func (p *restorePlanner) planName(it *restoreItem) error {
 
 // mayRead checks that the caller may read an item's historical inode, which was oldName in the
 // directory from. A file that has not changed need not be readable.
-func (p *restorePlanner) mayRead(it *restoreItem, from ids.Ino, oldName string) error {
-	if err := p.f.reads.CheckThinned(it.old.ino, p.at, namespace.Intact); err != nil && len(it.only) == 0 {
+func (p *planner) mayRead(it *item, from ids.Ino, oldName string) error {
+	if err := p.rs.reads.CheckThinned(it.old.ino, p.at, namespace.Intact); err != nil && len(it.only) == 0 {
 		return err
 	}
-	if p.f.reads.IsPurged(it.old.ino, p.at) {
+	if p.rs.reads.IsPurged(it.old.ino, p.at) {
 		return vfs.ErrPurged
 	}
 	if it.old.contents.Lost {
@@ -449,8 +444,8 @@ func (p *restorePlanner) mayRead(it *restoreItem, from ids.Ino, oldName string) 
 }
 
 // planInode plans the names of one historical inode.
-func (p *restorePlanner) planInode(names []*restoreItem) error {
-	it := names[max(0, slices.IndexFunc(names, func(it *restoreItem) bool { return p.mayKeep(it, names) }))]
+func (p *planner) planInode(names []*item) error {
+	it := names[max(0, slices.IndexFunc(names, func(it *item) bool { return p.mayKeep(it, names) }))]
 	var kept *inodeState
 	if p.mayKeep(it, names) {
 		kept, it.ino = it.cur, it.cur.ino
@@ -479,7 +474,7 @@ func (p *restorePlanner) planInode(names []*restoreItem) error {
 }
 
 // planNewName plans that a name is added, after the removal of what has it now.
-func (p *restorePlanner) planNewName(it *restoreItem) error {
+func (p *planner) planNewName(it *item) error {
 	if it.cur != nil {
 		if err := p.remove(it); err != nil {
 			return err
@@ -495,7 +490,7 @@ func (p *restorePlanner) planNewName(it *restoreItem) error {
 // mayKeep reports whether the live inode of a name can become the restored one. It is the
 // historical inode itself, or one that has no other names and the same permissions, so that its
 // open descriptors reveal nothing. names are all names of the historical inode.
-func (p *restorePlanner) mayKeep(it *restoreItem, names []*restoreItem) bool {
+func (p *planner) mayKeep(it *item, names []*item) bool {
 	old, cur := it.old, it.cur
 	switch {
 	case cur == nil || cur.Type() != old.Type() || cur.Target != old.Target || cur.Rdev != old.Rdev:
@@ -509,7 +504,7 @@ func (p *restorePlanner) mayKeep(it *restoreItem, names []*restoreItem) bool {
 	case cur.ino == old.ino:
 		return true
 	}
-	if cur.contents.Size > 0 && p.f.fs.GroupOf(cur.ino) != p.f.fs.GroupOf(old.ino) &&
+	if cur.contents.Size > 0 && p.rs.fs.GroupOf(cur.ino) != p.rs.fs.GroupOf(old.ino) &&
 		p.user.owns(cur) && p.user.mayRemove(it.parent.cur, cur) == nil {
 		return false // only a new inode can share the data
 	}
@@ -524,16 +519,16 @@ func (p *restorePlanner) mayKeep(it *restoreItem, names []*restoreItem) bool {
 	return links == cur.Nlink && (cur.perm == old.perm || overwrites)
 }
 
-// running reports whether a file may be a running program, which must not be overwritten (U27).
-func (p *restorePlanner) running(s *inodeState) bool {
+// running reports whether a file may be a running program, which must not be overwritten.
+func (p *planner) running(s *inodeState) bool {
 	if s.Mode&0o111 == 0 {
 		return false
 	}
-	return p.f.fs.IsOpen(s.ino) || len(namespace.Locks(p.now, s.ino|namespace.ExecLock)) > 0
+	return p.rs.fs.IsOpen(s.ino) || len(namespace.Locks(p.now, s.ino|namespace.ExecLock)) > 0
 }
 
 // planAttributes plans an item's attributes and contents. kept is nil if its inode is new.
-func (p *restorePlanner) planAttributes(it *restoreItem, kept *inodeState) (err error) {
+func (p *planner) planAttributes(it *item, kept *inodeState) (err error) {
 	old := it.old
 	if old.Type() == namespace.Regular {
 		if it.write = old.contents.Size > 0; kept != nil {
@@ -572,7 +567,7 @@ func (p *restorePlanner) planAttributes(it *restoreItem, kept *inodeState) (err 
 	return err
 }
 
-func (p *restorePlanner) need(id ids.Quota) *quotaNeed {
+func (p *planner) need(id ids.Quota) *quotaNeed {
 	if p.needs[id] == nil {
 		p.needs[id] = new(quotaNeed)
 	}
@@ -581,27 +576,27 @@ func (p *restorePlanner) need(id ids.Quota) *quotaNeed {
 
 // sameContents reports whether two files are known to have the same bytes. It reads them only if
 // their sizes and modification times are equal and they share no data.
-func (p *restorePlanner) sameContents(old, cur *inodeState) (bool, error) {
+func (p *planner) sameContents(old, cur *inodeState) (bool, error) {
 	a, b := &old.contents, &cur.contents
 	switch {
 	case a.Size != b.Size || a.Bytes != b.Bytes:
 		return false, nil
 	case a.Bytes == 0, old.ino == cur.ino && a.Ctime == b.Ctime:
 		return true, nil
-	case p.f.store.Local() && slices.Equal(piecesOf(old), piecesOf(cur)):
+	case p.rs.store.Local() && slices.Equal(piecesOf(old), piecesOf(cur)):
 		return true, nil
 	case old.Mtime != cur.Mtime || !p.user.may(cur, namespace.MayRead):
 		return false, nil
 	}
-	size := min(a.Size, restoreChunk)
+	size := min(a.Size, chunkSize)
 	x, y := make([]byte, size), make([]byte, size)
 	for _, s := range []*inodeState{old, cur} { // where only one has data, the other must read as zeros
 		for _, r := range dataRanges(s) {
-			n, err := p.f.reads.ReadFile(p.c.Ctx, old.rows, old.ino, r.Off, x[:r.Len])
+			n, err := p.rs.reads.ReadFile(p.c.Ctx, old.rows, old.ino, r.Off, x[:r.Len])
 			if err != nil {
 				return false, err
 			}
-			m, err := p.f.reads.ReadFile(p.c.Ctx, cur.rows, cur.ino, r.Off, y[:r.Len])
+			m, err := p.rs.reads.ReadFile(p.c.Ctx, cur.rows, cur.ino, r.Off, y[:r.Len])
 			if err != nil || !bytes.Equal(x[:n], y[:m]) {
 				return false, nil // after an error, the file may just have been overwritten
 			}
@@ -621,15 +616,15 @@ func piecesOf(s *inodeState) (all []contents.Piece) {
 	return all
 }
 
-// dataRanges returns the parts of a file that are not holes, none longer than restoreChunk.
+// dataRanges returns the parts of a file that are not holes, none longer than chunkSize.
 func dataRanges(s *inodeState) (all []contents.Part) {
 	for _, p := range piecesOf(s) {
 		for off, end := p.FileOff, p.FileOff+p.Len; off < end && !p.Hole; {
-			if n := len(all) - 1; n < 0 || all[n].Off+all[n].Len != off || all[n].Len == restoreChunk {
+			if n := len(all) - 1; n < 0 || all[n].Off+all[n].Len != off || all[n].Len == chunkSize {
 				all = append(all, contents.Part{Off: off})
 			}
 			last := &all[len(all)-1]
-			more := min(end-off, restoreChunk-last.Len)
+			more := min(end-off, chunkSize-last.Len)
 			last.Len, off = last.Len+more, off+more
 		}
 	}
@@ -637,7 +632,7 @@ func dataRanges(s *inodeState) (all []contents.Part) {
 }
 
 // remove plans the removal of an item's live name and of everything below it.
-func (p *restorePlanner) remove(it *restoreItem) error {
+func (p *planner) remove(it *item) error {
 	cur := it.cur
 	if err := p.holdPath(it); err != nil {
 		return err
@@ -646,7 +641,7 @@ func (p *restorePlanner) remove(it *restoreItem) error {
 		return pathError(it, err)
 	}
 	if cur.IsDir() && cur.Entries > 0 {
-		if cur.Btime <= int64(p.at) && !p.f.reads.Intact(cur.ino, p.at) && p.hasRule(cur.ino) {
+		if cur.Btime <= int64(p.at) && !p.rs.reads.Intact(cur.ino, p.at) && p.hasRule(cur.ino) {
 			return hint.Add(errs.New(errs.NotEmpty, "%q was moved and keeps too little history to be moved back",
 				it.path()), "move it back or out of the tree, or remove it")
 		}
@@ -657,9 +652,9 @@ func (p *restorePlanner) remove(it *restoreItem) error {
 		if err != nil {
 			return pathError(it, err)
 		}
-		dir := &restoreItem{parent: it.parent, name: it.name, cur: cur}
+		dir := &item{parent: it.parent, name: it.name, cur: cur}
 		for _, name := range slices.Sorted(maps.Keys(children)) {
-			if err := p.remove(&restoreItem{parent: dir, name: name, cur: children[name]}); err != nil {
+			if err := p.remove(&item{parent: dir, name: name, cur: children[name]}); err != nil {
 				return err
 			}
 		}
@@ -671,7 +666,7 @@ func (p *restorePlanner) remove(it *restoreItem) error {
 }
 
 // countRemoval credits the quota of a live inode with the removal of a name, or takes that back if sign is -1.
-func (p *restorePlanner) countRemoval(cur *inodeState, sign int64) {
+func (p *planner) countRemoval(cur *inodeState, sign int64) {
 	if cur.IsDir() || cur.Nlink == 1 {
 		need := p.need(cur.Quota)
 		need.files, need.freedBytes = need.files-sign, need.freedBytes+sign*cur.contents.Bytes

@@ -1,4 +1,4 @@
-package fusefs
+package restore
 
 import (
 	"cmp"
@@ -16,22 +16,22 @@ import (
 )
 
 const (
-	restoreBatch = 256       // names whose operations are in flight together
-	restoreBytes = 256 << 20 // contents after which a batch ends, in case they have to be copied
-	restoreChunk = 128 << 10 // bytes in one read or write of contents that cannot be shared
+	batchNames = 256       // names whose operations are in flight together
+	batchBytes = 256 << 20 // contents after which a batch ends, in case they have to be copied
+	chunkSize  = 128 << 10 // bytes in one read or write of contents that cannot be shared
 	// maxCloneAttempts bounds how often a copy is sent because its check of retention came too
 	// early.
 	maxCloneAttempts = 3
-	restoreLinger    = 2 * time.Second // how long an interrupted restore waits for its operations
+	linger           = 2 * time.Second // how long an interrupted restore waits for its operations
 )
 
-// A restoreRun carries out a plan, one batch at a time.
-type restoreRun struct {
-	restorePlan
-	f    *filesystem
-	user restoringUser
+// A runner carries out a plan, one batch at a time.
+type runner struct {
+	plan
+	rs   *Restorer
+	user user
 	// top is the top of the tree if that is new. It has the name staging until it is complete.
-	top     *restoreItem
+	top     *item
 	staging string
 
 	removed, changed, linked, dated int   // how much of the plan's lists is done
@@ -40,7 +40,7 @@ type restoreRun struct {
 
 // A pipeline submits operations without waiting for each.
 type pipeline struct {
-	f       *filesystem
+	rs      *Restorer
 	ctx     context.Context
 	pending []pendingOp
 	err     error // the first failure, after which nothing more is submitted
@@ -58,7 +58,7 @@ func (p *pipeline) submit(sub ids.Subgroup, op []byte, then func(vfs.Result, err
 	if p.err != nil {
 		return
 	}
-	call, err := p.f.fs.Submit(p.ctx, sub, op, data...)
+	call, err := p.rs.fs.Submit(p.ctx, sub, op, data...)
 	if err != nil {
 		p.err = cmp.Or(then(vfs.Result{}, err), err)
 		return
@@ -70,50 +70,50 @@ func (p *pipeline) submit(sub ids.Subgroup, op []byte, then func(vfs.Result, err
 func (p *pipeline) wait() error {
 	pending := p.pending
 	p.pending = nil
-	ctx, cancel := lingering(p.ctx, p.f.ctx)
+	ctx, cancel := lingering(p.ctx, p.rs.ctx)
 	defer cancel()
 	for _, o := range pending {
 		res, err := o.call.Wait(ctx)
 		if vfs.KindOf(err) == errs.Interrupted {
-			p.f.fs.Tasks.Start(func() {
-				if res, err := o.call.Wait(p.f.ctx); err == nil {
-					p.f.fs.Bypassed(o.sub, res.Timestamp, o.op)
+			p.rs.fs.Tasks.Start(func() {
+				if res, err := o.call.Wait(p.rs.ctx); err == nil {
+					p.rs.fs.Bypassed(o.sub, res.Timestamp, o.op)
 				}
 			})
 		} else if err == nil && res.Kind != errs.OK {
 			err = res.Kind
 		} else if err == nil {
-			p.f.fs.Bypassed(o.sub, res.Timestamp, o.op)
+			p.rs.fs.Bypassed(o.sub, res.Timestamp, o.op)
 		}
 		p.err = cmp.Or(p.err, o.then(res, err))
 	}
 	return p.err
 }
 
-// lingering returns a context that ends restoreLinger after ctx does, or with mount. An interrupted
+// lingering returns a context that ends linger after ctx does, or with mount. An interrupted
 // restore uses it to learn what it has created.
 func lingering(ctx, mount context.Context) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancel(mount)
-	stop := context.AfterFunc(ctx, func() { time.AfterFunc(restoreLinger, cancel) })
+	stop := context.AfterFunc(ctx, func() { time.AfterFunc(linger, cancel) })
 	return longer, func() { stop(); cancel() }
 }
 
 // failure returns the callback for an operation whose result does not matter.
-func (it *restoreItem) failure() func(vfs.Result, error) error {
+func (it *item) failure() func(vfs.Result, error) error {
 	return func(_ vfs.Result, err error) error { return pathError(it, err) }
 }
 
 // progress returns how many steps of the plan are done, and their total.
-func (r *restoreRun) progress() (done, total int) {
+func (r *runner) progress() (done, total int) {
 	return r.removed + r.changed + r.linked + r.dated, len(r.removals) + len(r.items) + len(r.links) + len(r.dirs)
 }
 
 // step does the next batch, and reports whether the restore is complete and durable.
-func (r *restoreRun) step(ctx context.Context) (done bool, err error) {
+func (r *runner) step(ctx context.Context) (done bool, err error) {
 	if err := r.recheck(ctx); err != nil {
 		return false, err
 	}
-	p := &pipeline{f: r.f, ctx: ctx}
+	p := &pipeline{rs: r.rs, ctx: ctx}
 	switch {
 	case r.removed < len(r.removals):
 		r.removeNames(p, nextBatch(r.removals, &r.removed))
@@ -138,12 +138,12 @@ func (r *restoreRun) step(ctx context.Context) (done bool, err error) {
 
 // nextBatch returns the batch of all that begins at *done, and advances that.
 func nextBatch[T any](all []T, done *int) []T {
-	batch := all[*done:min(*done+restoreBatch, len(all))]
+	batch := all[*done:min(*done+batchNames, len(all))]
 	*done += len(batch)
 	return batch
 }
 
-func (r *restoreRun) removeNames(p *pipeline, batch []removal) {
+func (r *runner) removeNames(p *pipeline, batch []removal) {
 	for _, e := range batch {
 		op := namespace.Unlink{Parent: e.parent, Name: e.name}.Encode()
 		if e.typ == namespace.Directory {
@@ -160,11 +160,11 @@ func (r *restoreRun) removeNames(p *pipeline, batch []removal) {
 
 // restoreInodes creates or changes the next inodes. A file has its owner and permissions before it
 // has contents, and is a privileged program only afterwards.
-func (r *restoreRun) restoreInodes(p *pipeline) error {
-	var batch, written []*restoreItem
+func (r *runner) restoreInodes(p *pipeline) error {
+	var batch, written []*item
 	var bytes int64
 	for _, it := range r.items[r.changed:] {
-		if len(batch) == restoreBatch || bytes > restoreBytes || it.parent.ino == 0 {
+		if len(batch) == batchNames || bytes > batchBytes || it.parent.ino == 0 {
 			break
 		}
 		if batch = append(batch, it); it.write {
@@ -174,7 +174,7 @@ func (r *restoreRun) restoreInodes(p *pipeline) error {
 	if err := r.checkQuotas(p.ctx, written); err != nil {
 		return err
 	}
-	has := make([]restoredAttrs, len(batch))
+	has := make([]attrs, len(batch))
 	for i, it := range batch {
 		if it.kept() {
 			has[i] = attributesOf(it.cur)
@@ -206,7 +206,7 @@ func (r *restoreRun) restoreInodes(p *pipeline) error {
 }
 
 // create submits the creation of an item's inode, which stores its attributes in has.
-func (r *restoreRun) create(p *pipeline, it *restoreItem, has *restoredAttrs) {
+func (r *runner) create(p *pipeline, it *item, has *attrs) {
 	op := namespace.Create{
 		Parent: it.parent.ino, Name: it.name, Mode: it.want.mode &^ setIDBits, UID: it.want.uid, GID: it.want.gid,
 		Rdev: it.old.Rdev, Target: it.old.Target, Exclusive: true,
@@ -215,7 +215,7 @@ func (r *restoreRun) create(p *pipeline, it *restoreItem, has *restoredAttrs) {
 		op.Name = r.staging
 	}
 	if it.old.Type() == namespace.Regular {
-		op.Shards = r.f.fs.ShardsNear(it.old.ino)
+		op.Shards = r.rs.fs.ShardsNear(it.old.ino)
 	}
 	parent := it.parent.want
 	otherGroup := parent.mode&namespace.ModeSetgid != 0 && parent.gid != op.GID
@@ -237,7 +237,7 @@ func (r *restoreRun) create(p *pipeline, it *restoreItem, has *restoredAttrs) {
 
 // setAttributes submits the operations that change an inode's attributes, apart from its times, and
 // updates has.
-func (r *restoreRun) setAttributes(p *pipeline, it *restoreItem, has *restoredAttrs, want restoredAttrs) {
+func (r *runner) setAttributes(p *pipeline, it *item, has *attrs, want attrs) {
 	if has.equalBesidesTimes(want) {
 		return
 	}
@@ -275,7 +275,7 @@ func (r *restoreRun) setAttributes(p *pipeline, it *restoreItem, has *restoredAt
 	*has = want
 }
 
-func (r *restoreRun) setTimes(p *pipeline, it *restoreItem) {
+func (r *runner) setTimes(p *pipeline, it *item) {
 	switch a := it.want; {
 	case a.keepTimes:
 	case it.old.Type() == namespace.Regular:
@@ -283,7 +283,7 @@ func (r *restoreRun) setTimes(p *pipeline, it *restoreItem) {
 			Ino: it.ino, Atime: contents.Time{Kind: contents.TimeAt, At: a.atime},
 			Mtime: contents.Time{Kind: contents.TimeAt, At: a.mtime},
 		}
-		p.submit(r.f.store.DataShard(it.ino), op.Encode(), it.failure())
+		p.submit(r.rs.store.DataShard(it.ino), op.Encode(), it.failure())
 	default:
 		op := namespace.SetAttr{
 			Ino: it.ino, Valid: namespace.AttrAtime | namespace.AttrMtime, Atime: a.atime, Mtime: a.mtime,
@@ -294,7 +294,7 @@ func (r *restoreRun) setTimes(p *pipeline, it *restoreItem) {
 
 // checkQuotas fails with errs.OverQuota unless the contents of items fit, given what the whole
 // restore frees. It waits for the space of files that have just been removed.
-func (r *restoreRun) checkQuotas(ctx context.Context, items []*restoreItem) error {
+func (r *runner) checkQuotas(ctx context.Context, items []*item) error {
 	bytes := map[ids.Quota]int64{}
 	for _, it := range items {
 		if it.write {
@@ -302,7 +302,7 @@ func (r *restoreRun) checkQuotas(ctx context.Context, items []*restoreItem) erro
 		}
 	}
 	for id, need := range bytes {
-		if err := r.f.fs.CheckQuota(ctx, id, need-r.needs[id].freedBytes); err != nil {
+		if err := r.rs.fs.CheckQuota(ctx, id, need-r.needs[id].freedBytes); err != nil {
 			return err
 		}
 	}
@@ -311,7 +311,7 @@ func (r *restoreRun) checkQuotas(ctx context.Context, items []*restoreItem) erro
 
 // A contentCopy is the progress of one file's contents.
 type contentCopy struct {
-	*restoreItem
+	*item
 	off      int64 // the contents are in place up to here
 	size     int64 // of the live file
 	attempts int   // consecutive copies that were refused
@@ -331,15 +331,15 @@ func (c *contentCopy) tag(op contents.Op) []byte {
 
 // restoreContents gives files their historical contents. Most need one operation, and the others go
 // on in further rounds.
-func (r *restoreRun) restoreContents(p *pipeline, items []*restoreItem) error {
+func (r *runner) restoreContents(p *pipeline, items []*item) error {
 	var left []*contentCopy
 	for _, it := range items {
-		c := &contentCopy{restoreItem: it}
+		c := &contentCopy{item: it}
 		if left = append(left, c); it.kept() {
 			c.size = contents.MaxSize // a writer may have extended it since the plan
 		}
 	}
-	byGroup := func(a, b *contentCopy) int { return cmp.Compare(r.f.fs.GroupOf(a.ino), r.f.fs.GroupOf(b.ino)) }
+	byGroup := func(a, b *contentCopy) int { return cmp.Compare(r.rs.fs.GroupOf(a.ino), r.rs.fs.GroupOf(b.ino)) }
 	slices.SortStableFunc(left, byGroup)
 	for len(left) > 0 && p.err == nil {
 		var check vfs.RetentionCheck
@@ -350,30 +350,30 @@ func (r *restoreRun) restoreContents(p *pipeline, items []*restoreItem) error {
 			case c.attempts < maxCloneAttempts:
 				r.share(p, c, &check)
 			default:
-				p.err = cmp.Or(p.wait(), pathError(c.restoreItem, r.copyBytes(p, c)))
+				p.err = cmp.Or(p.wait(), pathError(c.item, r.copyBytes(p, c)))
 			}
 		}
 		_ = p.wait()
 		left = slices.DeleteFunc(left, (*contentCopy).done)
 	}
 	for _, it := range items {
-		r.f.fs.ReportClosed(it.ino)
+		r.rs.fs.ReportClosed(it.ino)
 	}
 	return p.err
 }
 
-func (r *restoreRun) truncate(p *pipeline, c *contentCopy, size int64) {
-	sub := r.f.store.DataShard(c.ino)
+func (r *runner) truncate(p *pipeline, c *contentCopy, size int64) {
+	sub := r.rs.store.DataShard(c.ino)
 	p.submit(sub, c.tag(contents.Truncate{Ino: c.ino, Size: size}), func(res vfs.Result, err error) error {
 		if err == nil {
 			c.size, err = contents.DecodeOffset(res.Body)
 		}
-		return pathError(c.restoreItem, err)
+		return pathError(c.item, err)
 	})
 }
 
 // share submits a Clone of the rest of a file.
-func (r *restoreRun) share(p *pipeline, c *contentCopy, check *vfs.RetentionCheck) {
+func (r *runner) share(p *pipeline, c *contentCopy, check *vfs.RetentionCheck) {
 	first := !c.begun
 	finish := func(res vfs.Result, err error) error {
 		var length int64
@@ -388,9 +388,9 @@ func (r *restoreRun) share(p *pipeline, c *contentCopy, check *vfs.RetentionChec
 		case errs.Stale:
 			c.attempts, c.begun, err = c.attempts+1, !first, nil
 		}
-		return pathError(c.restoreItem, err)
+		return pathError(c.item, err)
 	}
-	from, err := r.f.fs.CloneSource(p.ctx, c.old.ino, r.at, c.ino, check)
+	from, err := r.rs.fs.CloneSource(p.ctx, c.old.ino, r.at, c.ino, check)
 	if err != nil {
 		p.err = cmp.Or(p.err, finish(vfs.Result{}, err))
 		return
@@ -399,18 +399,22 @@ func (r *restoreRun) share(p *pipeline, c *contentCopy, check *vfs.RetentionChec
 		Src: c.old.ino, SrcOff: c.off, Dst: c.ino, DstOff: c.off, Len: c.old.contents.Size - c.off,
 		Quota: c.want.quota, From: from,
 	}
-	p.submit(r.f.store.DataShard(c.ino), c.tag(op), finish)
+	p.submit(r.rs.store.DataShard(c.ino), c.tag(op), finish)
 }
 
 // copyBytes copies a file whose data cannot be shared. It writes nothing that it has not found to
 // be retained after reading it.
-func (r *restoreRun) copyBytes(p *pipeline, c *contentCopy) error {
+func (r *runner) copyBytes(p *pipeline, c *contentCopy) error {
 	const window = 32 // writes in flight
-	source := newNode(nodeKey{kind: history.Historical, ino: c.old.ino, at: r.at}, 0)
+	source := history.Node{Kind: history.Historical, Ino: c.old.ino, At: r.at}
 	retained := func(err error) error {
-		return cmp.Or(r.f.history.CheckRetained(p.ctx, source.past(), err), r.f.reads.CheckPurged(p.ctx, source.file()))
+		err = r.rs.history.CheckRetained(p.ctx, source, err)
+		if err == nil && r.rs.reads.IsPurged(source.Ino, source.At) {
+			return vfs.ErrPurged
+		}
+		return err
 	}
-	ranges, buf := dataRanges(c.old), make([]byte, restoreChunk)
+	ranges, buf := dataRanges(c.old), make([]byte, chunkSize)
 	if err := retained(nil); err != nil {
 		return err
 	}
@@ -419,13 +423,13 @@ func (r *restoreRun) copyBytes(p *pipeline, c *contentCopy) error {
 		_ = p.wait()
 	}
 	for i, part := range ranges {
-		n, err := r.f.reads.ReadFile(p.ctx, c.old.rows, c.old.ino, part.Off, buf[:part.Len])
+		n, err := r.rs.reads.ReadFile(p.ctx, c.old.rows, c.old.ino, part.Off, buf[:part.Len])
 		if err = retained(err); err != nil || p.err != nil {
 			_ = p.wait()
 			return err
 		}
 		op := contents.Write{Ino: c.ino, Off: part.Off, Quota: c.want.quota}
-		p.submit(r.f.store.DataShard(c.ino), c.tag(op), c.failure(), buf[:n])
+		p.submit(r.rs.store.DataShard(c.ino), c.tag(op), c.failure(), buf[:n])
 		if r.copied += int64(n); i%window == window-1 {
 			_ = p.wait()
 		}
@@ -435,8 +439,8 @@ func (r *restoreRun) copyBytes(p *pipeline, c *contentCopy) error {
 }
 
 // checkStaging fails if a restore on another mount has taken over the temporary name.
-func (r *restoreRun) checkStaging(ctx context.Context) error {
-	names, err := r.f.reads.Latest(ctx, ids.Namespace)
+func (r *runner) checkStaging(ctx context.Context) error {
+	names, err := r.rs.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
@@ -447,12 +451,12 @@ func (r *restoreRun) checkStaging(ctx context.Context) error {
 }
 
 // finish gives a new tree its name, and makes the restore durable.
-func (r *restoreRun) finish(ctx context.Context, p *pipeline) error {
+func (r *runner) finish(ctx context.Context, p *pipeline) error {
 	if top := r.top; top != nil {
 		if err := r.checkStaging(ctx); err != nil {
 			return err
 		}
-		r.f.fs.FlushCloses(ctx)
+		r.rs.fs.FlushCloses(ctx)
 		op := namespace.Rename{
 			OldParent: top.parent.ino, OldName: r.staging, NewParent: top.parent.ino, NewName: top.name,
 			Flags: namespace.RenameNoReplace,
@@ -462,12 +466,12 @@ func (r *restoreRun) finish(ctx context.Context, p *pipeline) error {
 		}
 		r.top = nil
 	}
-	return r.f.fs.Sync(ctx)
+	return r.rs.fs.Sync(ctx)
 }
 
 // abandon removes a new tree that has not got its name. It gives up if the mount pauses or an
 // operation is slow; the next restore to this target then removes the rest.
-func (r *restoreRun) abandon() {
+func (r *runner) abandon() {
 	if r.top == nil || r.top.ino == 0 {
 		return
 	}
@@ -478,18 +482,18 @@ func (r *restoreRun) abandon() {
 		}
 	}
 	remove := func(batch []removal) bool {
-		ctx, cancel := context.WithTimeout(r.f.ctx, restoreLinger)
+		ctx, cancel := context.WithTimeout(r.rs.ctx, linger)
 		defer cancel()
-		p := &pipeline{f: r.f, ctx: ctx}
+		p := &pipeline{rs: r.rs, ctx: ctx}
 		r.removeNames(p, batch)
-		return p.wait() == nil && !r.f.calls.isPaused()
+		return p.wait() == nil && !r.rs.paused()
 	}
-	for batch := range slices.Chunk(created, restoreBatch) {
+	for batch := range slices.Chunk(created, batchNames) {
 		if !remove(batch) {
 			return
 		}
 	}
-	ctx, cancel := context.WithTimeout(r.f.ctx, restoreLinger)
+	ctx, cancel := context.WithTimeout(r.rs.ctx, linger)
 	defer cancel()
 	if r.checkStaging(ctx) == nil {
 		remove([]removal{{parent: r.top.parent.ino, name: r.staging, typ: r.top.old.Type()}})

@@ -1,4 +1,4 @@
-package fusefs
+package restore
 
 import (
 	"cmp"
@@ -17,9 +17,6 @@ import (
 	"dfs/namespace"
 )
 
-// A restore bypasses the kernel, so the mount makes the kernel's checks of write access itself. A
-// caller can do nothing by a restore that it could not do with cp -a, rm and chmod (U33).
-
 const (
 	mayWrite namespace.Right = 2
 
@@ -32,15 +29,15 @@ var (
 	errProtected = errs.New(errs.NotPermitted, "it is immutable or append-only")
 )
 
-// restoringUser is the caller of a restore.
-type restoringUser struct {
+// user is the caller of a restore.
+type user struct {
 	*vfs.Credentials
 	// privileged means that the capabilities override all checks of ownership and modes.
 	privileged bool
 }
 
-func newRestoringUser(c *command.Call) (restoringUser, error) {
-	u := restoringUser{Credentials: &c.Creds}
+func newUser(c *command.Call) (user, error) {
+	u := user{Credentials: &c.Creds}
 	if !u.Identified {
 		return u, errs.New(errs.AccessDenied, "permission denied: the caller is outside the PID namespace of the mount")
 	}
@@ -49,21 +46,21 @@ func newRestoringUser(c *command.Call) (restoringUser, error) {
 	return u, nil
 }
 
-func (u restoringUser) owns(s *inodeState) bool { return u.privileged || s.UID == u.UID }
+func (u user) owns(s *inodeState) bool { return u.privileged || s.UID == u.UID }
 
 // may reports whether the caller has a right on a live inode, or could give it to itself.
-func (u restoringUser) may(s *inodeState, want namespace.Right) bool {
+func (u user) may(s *inodeState, want namespace.Right) bool {
 	return u.owns(s) || s.perm.Allows(u.UID, u.Groups, want)
 }
 
-func (u restoringUser) mayList(dir *inodeState) error {
+func (u user) mayList(dir *inodeState) error {
 	if !u.may(dir, namespace.MayRead|namespace.MayExecute) {
 		return errs.New(errs.AccessDenied, "permission denied: the directory is not readable")
 	}
 	return nil
 }
 
-func (u restoringUser) mayChangeEntries(dir *inodeState) error {
+func (u user) mayChangeEntries(dir *inodeState) error {
 	switch {
 	case dir.Flags&(namespace.Immutable|namespace.AppendOnly) != 0:
 		return errProtected
@@ -73,7 +70,7 @@ func (u restoringUser) mayChangeEntries(dir *inodeState) error {
 	return nil
 }
 
-func (u restoringUser) mayRemove(dir, s *inodeState) error {
+func (u user) mayRemove(dir, s *inodeState) error {
 	switch {
 	case dir.Mode&namespace.ModeSticky != 0 && !u.owns(dir) && !u.owns(s):
 		return errSticky
@@ -84,7 +81,7 @@ func (u restoringUser) mayRemove(dir, s *inodeState) error {
 }
 
 // mayChange checks a change of an inode's attributes, and of its contents if write is set.
-func (u restoringUser) mayChange(s *inodeState, write bool) error {
+func (u user) mayChange(s *inodeState, write bool) error {
 	switch {
 	case s.Flags&(namespace.Immutable|namespace.AppendOnly) != 0:
 		return errProtected
@@ -94,7 +91,7 @@ func (u restoringUser) mayChange(s *inodeState, write bool) error {
 	return nil
 }
 
-func (u restoringUser) mayCreate(old *inodeState) error {
+func (u user) mayCreate(old *inodeState) error {
 	whiteout := old.Type() == namespace.CharDev && old.Rdev == 0
 	if t := old.Type(); (t == namespace.CharDev || t == namespace.BlockDev) && !whiteout && !u.Capable(unix.CAP_MKNOD) {
 		return errs.New(errs.NotPermitted, "only root can restore a device")
@@ -104,7 +101,7 @@ func (u restoringUser) mayCreate(old *inodeState) error {
 
 // maySet reports whether the caller may set or remove an extended attribute of an inode that it
 // owns.
-func (u restoringUser) maySet(name string) bool {
+func (u user) maySet(name string) bool {
 	switch {
 	case name == vfs.ACLAccess || name == vfs.ACLDefault || strings.HasPrefix(name, "user."):
 		return true
@@ -114,8 +111,8 @@ func (u restoringUser) maySet(name string) bool {
 	return u.privileged && u.Capable(unix.CAP_SYS_ADMIN)
 }
 
-// restoredAttrs are the attributes that a restore sets.
-type restoredAttrs struct {
+// attrs are the attributes that a restore sets.
+type attrs struct {
 	mode, uid, gid uint32
 	xattrs         map[string]string
 	atime, mtime   int64
@@ -123,23 +120,23 @@ type restoredAttrs struct {
 	quota          ids.Quota
 }
 
-func attributesOf(s *inodeState) restoredAttrs {
-	return restoredAttrs{
+func attributesOf(s *inodeState) attrs {
+	return attrs{
 		mode: s.Mode, uid: s.UID, gid: s.GID, xattrs: s.xattrs, atime: s.Atime, mtime: s.Mtime, quota: s.Quota,
 	}
 }
 
 // equal ignores the access time, which any read may change.
-func (a restoredAttrs) equal(b restoredAttrs) bool {
+func (a attrs) equal(b attrs) bool {
 	return a.mtime == b.mtime && a.equalBesidesTimes(b)
 }
 
-func (a restoredAttrs) equalBesidesTimes(b restoredAttrs) bool {
+func (a attrs) equalBesidesTimes(b attrs) bool {
 	return a.mode == b.mode && a.uid == b.uid && a.gid == b.gid && maps.Equal(a.xattrs, b.xattrs)
 }
 
 // withoutPrivileges returns the attributes without those that would make a program privileged.
-func (a restoredAttrs) withoutPrivileges() restoredAttrs {
+func (a attrs) withoutPrivileges() attrs {
 	a.mode &^= setIDBits
 	if _, ok := a.xattrs[capabilityXattr]; ok {
 		a.xattrs = maps.Clone(a.xattrs)
@@ -150,7 +147,7 @@ func (a restoredAttrs) withoutPrivileges() restoredAttrs {
 
 // attributes returns as much of an item's historical attributes as the caller may set. kept is the
 // live inode that gets them, or nil for a new one.
-func (u restoringUser) attributes(it *restoreItem, kept *inodeState) restoredAttrs {
+func (u user) attributes(it *item, kept *inodeState) attrs {
 	if kept != nil && !u.owns(kept) {
 		a := attributesOf(kept)
 		if a.keepTimes = true; it.write {
@@ -196,12 +193,12 @@ func (u restoringUser) attributes(it *restoreItem, kept *inodeState) restoredAtt
 
 // recheck fails with errs.Busy if the plan's checks of permissions no longer hold for the next batch.
 // The caller can delay each batch for as long as it likes, by not reading the replies.
-func (r *restoreRun) recheck(ctx context.Context) error {
+func (r *runner) recheck(ctx context.Context) error {
 	if r.user.privileged {
 		return nil
 	}
 	var removals []removal
-	var items []*restoreItem
+	var items []*item
 	switch removed, changed, linked, dated := r.removed, r.changed, r.linked, r.dated; {
 	case removed < len(r.removals):
 		removals = nextBatch(r.removals, &removed)
@@ -212,9 +209,9 @@ func (r *restoreRun) recheck(ctx context.Context) error {
 	case dated < len(r.dirs):
 		items = nextBatch(r.dirs, &dated)
 	case r.top != nil:
-		items = []*restoreItem{r.top}
+		items = []*item{r.top}
 	}
-	names, err := r.f.reads.Latest(ctx, ids.Namespace)
+	names, err := r.rs.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
@@ -224,11 +221,11 @@ func (r *restoreRun) recheck(ctx context.Context) error {
 		return err == nil && (now.UID != planned.UID || now.Flags != planned.Flags ||
 			!r.user.owns(planned) && namespace.PermissionOf(names, planned.ino, &now) != planned.perm)
 	}
-	taken := func(it *restoreItem) bool { // an inode that the restore has created
+	taken := func(it *item) bool { // an inode that the restore has created
 		now, err := namespace.Stat(names, it.ino)
 		return err == nil && now.UID != r.user.UID
 	}
-	revoked := func(it *restoreItem) bool {
+	revoked := func(it *item) bool {
 		return it.kept() && differs(it.cur) || !it.kept() && it.ino != 0 && taken(it)
 	}
 	changed := func(path string) error {

@@ -1,0 +1,184 @@
+package restore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"strings"
+	"testing"
+
+	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/command"
+	"dfs/internal/fs/command/commandtest"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+const ann = 1000
+
+type request = mountcall.RestoreRequest
+
+// world is a filesystem without a mount.
+type world struct {
+	*vfstest.Store
+	t      *testing.T
+	fs     *vfs.FS
+	kernel vfstest.Kernel
+}
+
+func newWorld(t *testing.T) *world {
+	w := &world{Store: commandtest.NewStore(t), t: t}
+	w.fs = vfstest.NewFS(t, vfs.Config{Store: w.Store, Kernel: &w.kernel})
+	return w
+}
+
+func (w *world) run(script string) hlc.Timestamp { return w.Run(w.t, script) }
+
+// restore makes a call as a user. It passes each reply but the last to progress, unless that is nil.
+func (w *world) restore(uid uint32, req request, progress func(mountcall.RestoreReply) error) error {
+	c := commandtest.Call(w.t, w.Store, uid)
+	if progress != nil {
+		c.Send = func(reply any) error { return progress(reply.(mountcall.RestoreReply)) }
+	}
+	rs := New(w.t.Context(), Config{
+		FS: w.fs, History: c.History, FlushNames: func() {}, Paused: func() bool { return false },
+	})
+	_, err := rs.Restore(c, req)
+	return err
+}
+
+// tree describes all that is below a directory: the path, mode, owner and link count of each file, and
+// its contents.
+func (w *world) tree(top string) string {
+	var lines []string
+	var walk func(dir ids.Ino, prefix string)
+	names := w.Applied(ids.Namespace)
+	walk = func(dir ids.Ino, prefix string) {
+		for _, e := range command.ListEntries(names, dir) {
+			inode, _ := namespace.Stat(names, e.Ino)
+			buf := make([]byte, 100)
+			n, _ := w.ReadFile(context.Background(), w.Applied(w.DataShard(e.Ino)), e.Ino, 0, buf)
+			lines = append(lines, strings.TrimSpace(fmt.Sprintf("%s %o %d %d %s%s",
+				path.Join(prefix, e.Name), inode.Mode&namespace.ModePerm, inode.UID, inode.Nlink, inode.Target, buf[:n])))
+			walk(e.Ino, path.Join(prefix, e.Name))
+		}
+	}
+	walk(w.InoAt(w.t, top), "")
+	return strings.Join(lines, "; ")
+}
+
+const sample = "mkdir d; mkdir d/sub; write d/f one; ln d/f d/sub/link; write d/g two; chown d/g 1000; symlink d/l f"
+
+func TestRestoreInPlace(t *testing.T) {
+	for _, damage := range []string{
+		"write d/f changed",
+		"rm d/sub/link; write d/sub/link one",
+		"chmod d/g 600; chown d/g 0; chmod d/sub 700",
+		"rm d/l; mkdir d/l; write d/l/new x",
+		"mv d/sub d/moved; mv d/g d/f",
+		"rm d/sub/link; rm d/sub; rm d/f; rm d/g; rm d/l; rm d",
+	} {
+		w := newWorld(t)
+		at := w.run(sample)
+		want := w.tree("d")
+		w.run(damage)
+		if err := w.restore(0, request{Path: "d", At: at}, nil); err != nil || w.tree("d") != want {
+			t.Fatalf("after %s: %v\n got %s\nwant %s", damage, err, w.tree("d"), want)
+		}
+		reported := w.kernel.Bypasses.Load()
+		if err := w.restore(0, request{Path: "d", At: at}, nil); err != nil || reported == 0 ||
+			w.kernel.Bypasses.Load() != reported {
+			t.Errorf("after %s: %d operations, and %d after a repetition: %v", damage, reported, w.kernel.Bypasses.Load(), err)
+		}
+	}
+}
+
+// Without a time, a restore finds the moment before rm -r began.
+func TestRestoreOfRemovedTree(t *testing.T) {
+	w := newWorld(t)
+	w.run(sample)
+	want := w.tree("d")
+	w.run("rm d/sub/link; rm d/sub; rm d/f; rm d/g; rm d/l; rm d")
+	if err := w.restore(0, request{Path: "d"}, nil); err != nil || w.tree("d") != want {
+		t.Errorf("%v\n got %s\nwant %s", err, w.tree("d"), want)
+	}
+}
+
+// RS1: one refusal keeps the whole restore from starting.
+func TestRefusalChangesNothing(t *testing.T) {
+	w := newWorld(t)
+	at := w.run("mkdir d; chown d 1000; write d/a old; chown d/a 1000; mkdir d/z; write d/z/f old")
+	w.run("write d/a new; rm d/z/f")
+	before := w.tree(".")
+	if err := w.restore(ann, request{Path: "d", At: at}, nil); errs.KindOf(err) != errs.AccessDenied {
+		t.Errorf("restore into a directory of root: %v", err)
+	}
+	if err := w.restore(0, request{Path: "d", At: at, DryRun: true}, nil); err != nil || w.tree(".") != before {
+		t.Errorf("%v; the tree became %s", err, w.tree("."))
+	}
+}
+
+// RS2.
+func TestUserOwnsTheCopy(t *testing.T) {
+	w := newWorld(t)
+	at := w.run("mkdir home; chown home 1000; write program x; chmod program 4755; write secret y; chmod secret 600")
+	if err := w.restore(ann, request{Path: "secret", At: at, To: "home/s"}, nil); errs.KindOf(err) != errs.AccessDenied {
+		t.Errorf("copy a private file: %v", err)
+	}
+	if err := w.restore(ann, request{Path: "program", At: at, To: "home/p"}, nil); err != nil ||
+		w.tree("home") != "p 755 1000 1 x" {
+		t.Errorf("copy a program: %s, %v", w.tree("home"), err)
+	}
+}
+
+// RS2: a user gains nothing by delaying a restore until the permissions have changed.
+func TestRestoreRechecksPermissions(t *testing.T) {
+	for path, meanwhile := range map[string]string{
+		"tmp/f":     "rm tmp/f; write tmp/f theirs",
+		"program":   "chown program 0",
+		"open/gone": "chmod open 755",
+	} {
+		w := newWorld(t)
+		at := w.run("mkdir tmp; chmod tmp 1777; mkdir open; chmod open 777; write open/gone old;" +
+			"write program old; chown program 1000; chmod program 4755")
+		w.run("write program new; chmod program 755; rm open/gone; write tmp/f mine; chown tmp/f 1000")
+		var want string
+		err := w.restore(ann, request{Path: path, At: at, Remove: true}, func(mountcall.RestoreReply) error {
+			if want == "" { // the first reply has the plan
+				w.run(meanwhile)
+				want = w.tree(".")
+			}
+			return nil
+		})
+		if errs.KindOf(err) != errs.Busy || w.tree(".") != want {
+			t.Errorf("restore of %s after %q: %v\n got %s\nwant %s", path, meanwhile, err, w.tree("."), want)
+		}
+	}
+}
+
+// RS3: whichever reply is the last that the caller reads, no part of a new path is left.
+func TestInterruptedRestore(t *testing.T) {
+	w := newWorld(t)
+	at, gone := w.run(sample), errors.New("the caller is gone")
+	before := w.tree(".")
+	for replies := 0; ; replies++ {
+		left := replies
+		err := w.restore(0, request{Path: "d", At: at, To: "copy"}, func(mountcall.RestoreReply) error {
+			if left--; left < 0 {
+				return gone
+			}
+			return nil
+		})
+		if err == nil && replies > 2 && w.tree("copy") == w.tree("d") {
+			return
+		}
+		if err != gone || w.tree(".") != before {
+			t.Fatalf("after %d replies: %v; the tree is %s", replies, err, w.tree("."))
+		}
+	}
+}
