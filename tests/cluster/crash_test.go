@@ -303,7 +303,7 @@ func TestDamagedLog(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	data := filepath.Join(c.dir, "node2", "data")
+	data := c.replica(2, 1)
 	c.dfs("dev", "kill", c.dir, "all")
 	corruptLog(t, data, text[:100])
 	c.dfs("dev", "restart", c.dir, "all")

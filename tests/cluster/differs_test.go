@@ -36,7 +36,7 @@ func deleteName(t *testing.T, replica, name string) {
 }
 
 // dfs scrub finds a replica that has the right log but the wrong state. The status names it, and it is
-// rebuilt. With three nodes the files are in the root group, and with five in another.
+// rebuilt.
 func TestReplicaThatDiffers(t *testing.T) {
 	for _, nodes := range []int{3, 5} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
@@ -53,10 +53,7 @@ func TestReplicaThatDiffers(t *testing.T) {
 			c.poll("the layout to settle", whole)
 			c.write(1, "victim", "text")
 			good, bad := int(g.Members[0]), int(g.Members[2])
-			replica := c.data(bad)
-			if g.Group > 0 {
-				replica = filepath.Join(replica, "groups", fmt.Sprint(g.Group))
-			}
+			replica := c.replica(bad, g.Group)
 			c.read(bad, "victim")
 			c.dfs("dev", "stop", c.dir) // flushes the indexes
 			deleteName(t, replica, "victim")

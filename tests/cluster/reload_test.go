@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"dfs/internal/leaf/ids"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -169,6 +171,11 @@ func intrude(dir string) error {
 }
 
 func (c *cluster) data(n int) string { return filepath.Join(c.dir, fmt.Sprint("node", n), "data") }
+
+// replica returns the directory of a node's replica of a group. Group 1 has all files on up to three nodes.
+func (c *cluster) replica(n int, g ids.Group) string {
+	return filepath.Join(c.data(n), "groups", fmt.Sprint(g))
+}
 
 // Repeated reloads preserve applications' open files (linked or not), working directories, held and
 // pending locks, mappings and directory streams. No write is lost or duplicated.

@@ -18,9 +18,9 @@ func TestRepair(t *testing.T) {
 	if got := c.read(2, "fox"); got != text {
 		t.Fatal("node 2 does not have the file")
 	}
-	data := filepath.Join(c.dir, "node2", "data")
+	data := c.data(2)
 	corrupt := func() {
-		segments, err := filepath.Glob(filepath.Join(data, "segments", "segment-*"))
+		segments, err := filepath.Glob(filepath.Join(c.replica(2, 1), "segments", "segment-*"))
 		if err != nil || len(segments) == 0 {
 			t.Fatalf("no segments: %v", err)
 		}

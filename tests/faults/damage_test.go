@@ -150,6 +150,9 @@ func testDamage(t *testing.T, nodes int) {
 		}
 	})
 	replica := c.fillReplica()
+	if nodes == size {
+		replica = data
+	}
 	sums := func() string { // history is not in the page cache
 		return c.shell(`cd $0/@t=$(date +%s.%N); md5sum d/*`, c.path(1))
 	}
@@ -163,7 +166,9 @@ func testDamage(t *testing.T, nodes int) {
 	}
 	for _, d := range damages {
 		what, stillOpen := fmt.Sprintf("%s, %s, found by %s", d.file, d.what, d.by), func() bool { return true }
-		groupOnly, rootOnly := d.file == "epoch" || d.file == ".", d.file == "roster" || d.file == "clock"
+		// The log of the root group stays short, and no read of a file needs it.
+		groupOnly := slices.Contains([]string{"epoch", ".", compactedSegment, sealedSegment}, d.file) || d.by == byRead
+		rootOnly := d.file == "roster" || d.file == "clock"
 		if groupOnly && replica == data || rootOnly && replica != data {
 			continue
 		}
@@ -268,9 +273,6 @@ func (c *cluster) fillReplica() (replica string) {
 	data := c.Nodes[0].Config.Data
 	waitFor(c.t, "a compacted segment", func() bool {
 		all := findFiles(data, "groups/*")
-		if len(all) == 0 {
-			all = []string{data}
-		}
 		i := slices.IndexFunc(all, func(dir string) bool { return len(findFiles(dir, compactedSegment)) > 0 })
 		if i >= 0 {
 			replica = all[i]

@@ -169,3 +169,8 @@ func monotonic() int64 {
 	}
 	return ts.Nano()
 }
+
+// inFirstGroup returns a path in node n's replica of group 1, which has all files on up to three nodes.
+func (c *cluster) inFirstGroup(n int, elem ...string) string {
+	return filepath.Join(c.Nodes[n-1].Config.Data, "groups", "1", filepath.Join(elem...))
+}

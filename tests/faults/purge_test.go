@@ -2,7 +2,6 @@ package faults
 
 import (
 	"crypto/rand"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -80,7 +79,7 @@ func TestHistoryPurgeByStateTransfer(t *testing.T) {
 	for n := 1; n <= 2; n++ {
 		waitFor(t, "the first records to be dropped", func() bool {
 			time.Sleep(200 * time.Millisecond)
-			return len(residue.Find(t, filepath.Join(c.Nodes[n-1].Config.Data, "segments"), "missed-name")) == 0
+			return len(residue.Find(t, c.inFirstGroup(n, "segments"), "missed-name")) == 0
 		})
 	}
 	c.restart(3)

@@ -72,7 +72,7 @@ func TestStateTransfer(t *testing.T) {
 func (c *cluster) awaitCompaction(n int) {
 	c.t.Helper()
 	waitFor(c.t, fmt.Sprintf("node %d to compact its first log segment", n), func() bool {
-		all, err := filepath.Glob(filepath.Join(c.Nodes[n-1].Config.Data, "segments", "segment-*"))
+		all, err := filepath.Glob(c.inFirstGroup(n, "segments", "segment-*"))
 		if err != nil || len(all) == 0 {
 			return false
 		}

@@ -156,7 +156,7 @@ func must[T any](v T, err error) func(testing.TB) T {
 
 // logBytes returns the disk space that the log of a node takes.
 func (c *cluster) logBytes(n int) (bytes int64) {
-	dir := filepath.Join(c.Nodes[n-1].Config.Data, "segments")
+	dir := c.inFirstGroup(n, "segments")
 	_ = filepath.Walk(dir, func(_ string, info fs.FileInfo, err error) error {
 		if err == nil { // compaction replaces files
 			bytes += info.Sys().(*syscall.Stat_t).Blocks * 512

@@ -19,8 +19,10 @@ func TestLostViewState(t *testing.T) {
 		user.must(t, call{Op: "put", Path: c.path(at, name), Data: "old"})
 		c.kill(damaged...)
 		for _, n := range damaged {
-			if err := os.Truncate(filepath.Join(c.Nodes[n-1].Config.Data, "view"), 512); err != nil {
-				t.Fatal(err)
+			for _, path := range []string{filepath.Join(c.Nodes[n-1].Config.Data, "view"), c.inFirstGroup(n, "view")} {
+				if err := os.Truncate(path, 512); err != nil {
+					t.Fatal(err)
+				}
 			}
 		}
 		if len(damaged) == 1 {

@@ -144,7 +144,7 @@ func TestReadDuringDelivery(t *testing.T) {
 	applied, resume := make(chan struct{}), make(chan struct{})
 	w := newWorld(t, routertest.Config{OnStart: func(_ *router.Router, r *group.Replica, _ *versionlog.Log) {
 		r.Engine.OnDeliver(func(d shards.Delivery) {
-			if streams.IsVolatile(d.Op) {
+			if op, _, _ := group.Unwrap(d.Op); streams.IsVolatile(op) {
 				close(applied)
 				<-resume
 			}
@@ -216,7 +216,7 @@ func TestManyReaders(t *testing.T) {
 	w.eventually("the readers ask", func() bool {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		a := h.askers[0]
+		a := h.askers[1]
 		if a != nil && a.count > maxAskers {
 			t.Fatalf("%d queries are in flight", a.count)
 		}
