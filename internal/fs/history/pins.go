@@ -44,6 +44,7 @@ type Pins struct {
 type timestampUse struct {
 	pin      retention.Pin // what the namespace should have
 	stored   bool          // the namespace has it
+	patience time.Time     // until when readers wait for that
 	open     map[ids.Ino]openInode
 	idleAt   hlc.Timestamp // when the timestamp becomes idle, unless a reader makes progress
 	narrowed bool          // pin is no larger than the open inodes and their trees require
@@ -86,8 +87,8 @@ const (
 	// trees the pin stays as it is until the disk is nearly full.
 	maxPinnedTree = namespace.MaxPinned
 
-	// pinPatience is how long the first use of a timestamp waits for its pin. After that the pin follows in
-	// the background, so that history stays readable without a quorum.
+	// pinPatience is how long after the first use of a timestamp readers wait for its pin. Then the
+	// pin follows in the background, so that history stays readable without a quorum.
 	pinPatience = 250 * time.Millisecond
 	// updatePeriod is how often Run looks for pins to shrink or to renew.
 	updatePeriod = time.Second
@@ -124,10 +125,10 @@ func (m *Pins) resolve(key resolutionKey, now, requested hlc.Timestamp, relative
 func (m *Pins) awaitPin(at hlc.Timestamp) {
 	m.mu.Lock()
 	u := m.uses[at]
-	pending := u != nil && !u.stored && u.pin.All
+	pending := u != nil && !u.stored && u.pin.All && time.Now().Before(u.patience)
 	m.mu.Unlock()
 	if outage, _ := m.store.Outage(ids.Namespace); pending && outage == 0 {
-		ctx, cancel := context.WithTimeout(context.Background(), pinPatience)
+		ctx, cancel := context.WithDeadline(context.Background(), u.patience)
 		defer cancel()
 		_ = m.flush(ctx, m.store.Physical()) // Run tries again
 	}
@@ -137,7 +138,9 @@ func (m *Pins) awaitPin(at hlc.Timestamp) {
 func (m *Pins) useLocked(at hlc.Timestamp) *timestampUse {
 	u := m.uses[at]
 	if u == nil {
-		u = &timestampUse{pin: retention.Pin{At: at, All: true}, open: map[ids.Ino]openInode{}}
+		u = &timestampUse{
+			pin: retention.Pin{At: at, All: true}, patience: time.Now().Add(pinPatience), open: map[ids.Ino]openInode{},
+		}
 		m.uses[at] = u
 	}
 	return u
