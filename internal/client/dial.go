@@ -75,6 +75,8 @@ func (d *dialer) dial(ctx context.Context, address string, action clientlink.Act
 		if errs.KindOf(err) != errs.Unavailable {
 			err = refusal{err}
 		}
+	case errors.Is(err, rpc.ErrMalformed):
+		err = refusal{errs.Wrap(errs.NotSupported, err, "the node at %s uses another data format", address)}
 	case err != nil:
 		err = errs.Wrap(errs.Unavailable, err, "handshake with %s", address)
 	case node != 0 && node != g.Node:

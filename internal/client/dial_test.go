@@ -3,14 +3,17 @@ package client
 import (
 	"context"
 	"errors"
+	"net"
 	"strings"
 	"testing"
 	"time"
 
 	"dfs/internal/api/clientlink"
+	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/clock"
 )
 
 // mountAny starts an incarnation at any node within limit, and hangs up.
@@ -120,4 +123,26 @@ func TestAnyMountPointHasAName(t *testing.T) {
 			}
 		}
 	})
+}
+
+// A node whose answer cannot be decoded has another data format, so the client does not keep trying.
+func TestNodeOfAnotherFormat(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	go func() {
+		if nc, err := listener.Accept(); err == nil {
+			defer nc.Close()
+			_, _ = clientlink.ReadHello(nc)
+			_ = clientlink.Write(nc, clientlink.KindWelcome, []byte(`{"failure": {}}`))
+		}
+	}()
+	key, _ := identity.NewKey()
+	d := newDialer(state{Cluster: "old"}, key, "/mnt", clock.New(clock.Machine(time.Now), clock.State{}))
+	_, err = d.dial(t.Context(), listener.Addr().String(), clientlink.Enroll)
+	if !errors.As(err, new(refusal)) || errs.KindOf(err) != errs.NotSupported || !strings.Contains(hint.Of(err), "version") {
+		t.Errorf("%v, hint %q", err, hint.Of(err))
+	}
 }

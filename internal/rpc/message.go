@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"errors"
+	"fmt"
 
 	"github.com/fxamacker/cbor/v2"
 
@@ -46,11 +47,15 @@ func UnmarshalStrict[T any](b []byte) (v T, _ error) {
 	return v, malformed(err)
 }
 
+// ErrMalformed is the cause of the error for a message that cannot be decoded. If the peer is
+// authenticated, that means that it runs an incompatible version of dfs, so a retry does not help.
+var ErrMalformed = errors.New("malformed message")
+
 func malformed(err error) error {
 	if err == nil {
 		return nil
 	}
-	return hint.Add(errs.Wrap(errs.Invalid, err, "malformed message"), versionHint)
+	return hint.Add(errs.Wrap(errs.Invalid, fmt.Errorf("%w: %w", ErrMalformed, err), "decode"), versionHint)
 }
 
 // A Request is a call as the server receives it.

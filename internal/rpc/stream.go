@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 )
 
 // Frame returns a message as it is sent on a byte stream.
@@ -35,7 +36,8 @@ func Read(r io.Reader, limit int) ([]byte, error) {
 	}
 	size := int64(binary.LittleEndian.Uint32(head[:]))
 	if size > int64(limit) {
-		return nil, errs.New(errs.TooLarge, "message of %d bytes exceeds the limit of %d", size, limit)
+		err := errs.New(errs.TooLarge, "message of %d bytes exceeds the limit of %d", size, limit)
+		return nil, hint.Add(err, versionHint) // another one may frame its messages differently
 	}
 	var body bytes.Buffer // grows as data arrives, because a stranger may have sent the length
 	if _, err := io.CopyN(&body, r, size); err != nil {

@@ -200,6 +200,8 @@ func requestJoin(
 			return resp, nil
 		case rpc.Answered(err) && kind != errs.Unavailable && kind != errs.Busy: // no node would admit it
 			return resp, errs.Wrap(kind, err, "cluster %q rejected this node", token.Cluster)
+		case errors.Is(err, rpc.ErrMalformed):
+			return resp, errs.Wrap(errs.NotSupported, err, "the node at %s uses another data format", address)
 		}
 		all = append(all, errs.Wrap(errs.KindOf(err), err, "join through %s", address))
 		if ctx.Err() != nil {
