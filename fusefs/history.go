@@ -121,7 +121,7 @@ func (f *filesystem) listVirtual(ctx *vfs.Caller, dir *node) (lister, error) {
 func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key nodeKey, out *fuse.EntryOut) error {
 	known := f.nodes.has(key)
 	n := f.nodes.ref(key)
-	ctx.Impatient = !f.store.Local() // as in liveEntry
+	ctx.Impatient = true // as in liveEntry
 	a, err := f.attr(ctx, n, &out.Attr)
 	ctx.Impatient = false
 	partial := errors.Is(err, vfs.ErrGroupDown)

@@ -44,7 +44,7 @@ func (f *filesystem) Watch(h conn.Header, request []byte) *conn.Watch {
 		return nil
 	}
 	timeTravel := h.Opcode == conn.OpLookup && bytes.IndexByte(request[conn.InHeaderSize:], '@') >= 0
-	if h.Node&historicalBit == 0 && !timeTravel || f.store.Local() {
+	if h.Node&historicalBit == 0 && !timeTravel {
 		return nil
 	}
 	reads := new(vfs.ReadSet)

@@ -87,7 +87,7 @@ func (f *filesystem) liveEntry(ctx *vfs.Caller, parent *node, name string, out *
 	n := f.nodes.refLive(ino, inode.IsDir(), at)
 	// The kernel locks the directory meanwhile, so waiting for a file whose group is down would block every
 	// create and remove there.
-	ctx.Impatient = !f.store.Local()
+	ctx.Impatient = true
 	a, err := f.cache.Attr(ctx, &n.cached, &inode, false)
 	ctx.Impatient = false
 	if errors.Is(err, vfs.ErrGroupDown) {

@@ -23,7 +23,7 @@ func (f *filesystem) watchPurges(ctx context.Context) {
 // dropPurgedPages removes the open files that are purged from the kernel's page cache. The others
 // cannot be opened again.
 func (f *filesystem) dropPurgedPages(ctx context.Context) {
-	purged, _ := vfs.FetchAny(ctx, f.store, func() (purged []*node) {
+	purged, _ := vfs.FetchAny(ctx, func() (purged []*node) {
 		for _, n := range f.handles.files() {
 			if f.reads.IsPurged(n.ino, cmp.Or(n.file().At, hlc.Latest)) {
 				purged = append(purged, n)

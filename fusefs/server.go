@@ -230,9 +230,6 @@ func (s *Server) Abort() error {
 
 // awaitCleanup is Wait with a timeout, because a remote read may block until the Store is closed.
 func (s *Server) awaitCleanup() error {
-	if s.cfg.Store.Local() {
-		return s.Wait()
-	}
 	select {
 	case <-s.done:
 		return s.err

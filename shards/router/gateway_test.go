@@ -41,7 +41,7 @@ func FuzzGateway(f *testing.F) {
 			t.Fatal(err)
 		}
 		do(t, r, 2, appendOp, []byte("after"))
-		if contents.Digest(r.Applied(1)) != before || !r.AllLocal() || len(group.Entries(c.Replica(1).Index)) > 0 {
+		if contents.Digest(r.Applied(1)) != before || !r.Colocated(1) || len(group.Entries(c.Replica(1).Index)) > 0 {
 			t.Fatal("an unauthorized request changed the state")
 		}
 	})

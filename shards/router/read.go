@@ -84,13 +84,6 @@ func (r *Router) Colocated(sub ids.Subgroup) bool {
 		local.State(ids.Namespace) == group.Owned
 }
 
-// AllLocal reports whether Colocated holds for every subgroup.
-func (r *Router) AllLocal() bool {
-	t := r.table.Load()
-	local := t.conns[ids.Namespace].latest.Load()
-	return local != nil && len(t.owners) == 1 && local.OwnsAll()
-}
-
 // LeaseRemaining is shards.Node.LeaseRemaining for a subgroup. It is 0 for a remote one.
 func (r *Router) LeaseRemaining(sub ids.Subgroup) time.Duration {
 	if _, local := r.localOwner(sub); local != nil {

@@ -24,14 +24,6 @@ func (c *cluster) status(n int) (st control.Status) {
 	return st
 }
 
-// rootLogBytes returns the total size of the root group's logs.
-func (c *cluster) rootLogBytes(nodes int) (bytes int64) {
-	for n := 1; n <= nodes; n++ {
-		bytes += c.status(n).Groups[0].LogBytes
-	}
-	return bytes
-}
-
 // When a cluster splits into groups, dfs watch, quotas, snapshots, budgets and retention keep
 // working from every node, and the space of moved and of discarded data comes back.
 func TestMaintenanceAcrossGroups(t *testing.T) {
@@ -51,15 +43,18 @@ func TestMaintenanceAcrossGroups(t *testing.T) {
 	}
 	run(t, c.path(2), "mkdir", "@snapshots/s")
 
-	before := c.rootLogBytes(nodes)
+	before := c.status(1).Groups[1].LogBytes
 	c.dfs("replicas", "3", "--yes", "--data", c.data(1))
 	waitFor(t, "the split", func() bool {
 		create(1+len(want)%nodes, fmt.Sprint("new", len(want)), "x")
 		st := c.status(1)
-		return st.Rebalancing == nil && len(st.Groups) > 1 && st.Groups[0].Shards == 0
+		return st.Rebalancing == nil && len(st.Groups) > 2 && st.Groups[1].Shards < 8
 	})
 	small := len(want) - 1 - nodes
-	waitFor(t, "the space of the moved shards", func() bool { return c.rootLogBytes(nodes) < before-nodes*10*mib })
+	waitFor(t, "the space of the moved shards", func() bool {
+		member := int(c.status(1).Groups[1].Members[0])
+		return c.status(member).Groups[1].LogBytes < before-2*mib
+	})
 
 	// Each file is reported once by the namespace's group and once by its shard's.
 	c.write(3, "top/end", "")
@@ -77,7 +72,7 @@ func TestMaintenanceAcrossGroups(t *testing.T) {
 		!slices.Equal(modified, want[1:]) {
 		t.Errorf("dfs watch reports %q as created and %q as modified, want %q", created, modified, want)
 	}
-	for _, i := range []int{1, len(live) - 2} { // a version of the root group, and a time
+	for _, i := range []int{1, len(live) - 2} { // a version of the first group, and a time
 		events, _ = c.watch("--once", "--after", live[i].Version, c.path(4, "top"))
 		again := c.until(events, c.path(4, "top/end"))
 		if got, want := paths(again, "modify"), paths(live[i+1:], "modify"); !slices.Equal(got, want) {

@@ -66,7 +66,7 @@ const (
 func readLeaseOf(store vfs.Store) func(ino ids.Ino, file bool) time.Duration {
 	return func(ino ids.Ino, file bool) time.Duration {
 		left := store.LeaseRemaining(ids.Namespace)
-		if file && left > 0 && !store.Local() {
+		if file && left > 0 {
 			left = min(left, store.LeaseRemaining(store.DataShard(ino)))
 		}
 		return left

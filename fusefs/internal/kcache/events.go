@@ -91,22 +91,14 @@ func (c *Cache) ExpireAttrs(f *vfs.File) {
 // what was submitted before the lock was last released (U24).
 func (c *Cache) Revalidate(ctx context.Context, locked *vfs.File) {
 	vfs.WillWait(ctx)
-	if c.store.Local() { // one order: the earlier writes were applied before the grant
-		// A batch completes its calls before it reports its writes. This read waits for the reports.
-		if _, err := c.fs.Reads.Latest(ctx, ids.Namespace); err != nil {
-			return // the next read reports the error
-		}
-		if n := c.nodes.Inode(locked.Ino); n != nil && locked.Live() {
-			c.pages.revalidate(ctx, n)
-		}
-		c.pages.revalidateOpenFiles(ctx)
-		return
-	}
 	files := c.nodes.OpenFiles()
 	var subs []ids.Subgroup
 	for _, n := range files {
-		sub := c.store.DataShard(n.Ino)
-		subs = append(subs, sub)
+		if c.isColocated(n) { // the writes have been applied, and any read of the group waits for their reports
+			subs = append(subs, ids.Namespace)
+		} else {
+			subs = append(subs, c.store.DataShard(n.Ino))
+		}
 		if n.file().remote.unread.Load() {
 			c.unlessDown(ctx, n, c.readNewContents)
 		}

@@ -9,7 +9,7 @@ import (
 
 // Read is vfs.FS.Read for a live file. cached means that the bytes go to the page cache.
 func (c *Cache) Read(ctx context.Context, h *Handle, off int64, buf []byte, cached bool) (int, error) {
-	if !cached || c.store.Local() {
+	if !cached || c.isColocated(h.n) {
 		return c.read(ctx, h, off, buf, cached)
 	}
 	for locked := &h.n.mutableFile().remote.locked; ; { // the bytes must be newer than any lock granted meanwhile
@@ -20,6 +20,10 @@ func (c *Cache) Read(ctx context.Context, h *Handle, off int64, buf []byte, cach
 		}
 	}
 }
+
+// isColocated reports whether a file's contents have the same order as the locks. No lock is then granted
+// before the writes that it guards have been applied here.
+func (c *Cache) isColocated(n *Inode) bool { return c.store.Colocated(c.store.DataShard(n.Ino)) }
 
 func (c *Cache) read(ctx context.Context, h *Handle, off int64, buf []byte, cached bool) (int, error) {
 	n := h.n
@@ -54,7 +58,7 @@ func (c *Cache) Write(ctx *vfs.Caller, h *Handle, w vfs.Write, direct bool) (err
 	} else {
 		c.twins.applyWrite(n.Ino, w.Off, w.Data, direct || h.Direct)
 	}
-	if end := w.Off + int64(len(w.Data)); !w.Writeback && !h.Direct && !c.store.Local() {
+	if end := w.Off + int64(len(w.Data)); !w.Writeback && !h.Direct && !c.isColocated(n) {
 		locked := &n.mutableFile().remote.locked
 		defer locked.remove(locked.add(end-1, end, true)) // the kernel unlocks all pages but the last
 	}

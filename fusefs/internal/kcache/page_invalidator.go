@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"maps"
 	"math"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -110,7 +108,7 @@ func (p *pageInvalidator) run(ctx context.Context) {
 			switch n := p.nodes.Inode(ino); {
 			case n == nil:
 				p.clearMark(ino, math.MaxUint64)
-			case p.store.Local() && !n.file().remote.sizeMayBeStale():
+			case p.store.Colocated(p.store.DataShard(ino)) && !n.file().remote.sizeMayBeStale():
 				p.refresh(p.ctx, n) // the mount's context: finish even if a pause stops run
 			default: // an unavailable group, or the lock of an inode, must not delay other files
 				running.Go(func() { p.refresh(p.ctx, n) })
@@ -157,34 +155,6 @@ func (p *pageInvalidator) invalidateIfStale(ctx context.Context, n *Inode) {
 	if s, marked := p.findMark(n.Ino); marked {
 		p.invalidateNow(ctx, n)
 		p.clearMark(n.Ino, s.seq)
-	}
-}
-
-// revalidate returns once a file's mappings and cached size reflect every change acknowledged
-// before the call.
-func (p *pageInvalidator) revalidate(ctx context.Context, n *Inode) {
-	if _, err := p.reads.Contents(ctx, &n.File); err != nil {
-		return // the next read reports the error
-	}
-	if _, marked := p.findMark(n.Ino); marked {
-		p.invalidateIfStale(ctx, n)
-	}
-	p.revalidateSize(ctx, n)
-}
-
-// revalidateOpenFiles returns once the mappings of all files reflect the changes applied here so
-// far.
-func (p *pageInvalidator) revalidateOpenFiles(ctx context.Context) {
-	if p.count.Load() == 0 {
-		return
-	}
-	p.mu.Lock()
-	stale := slices.Collect(maps.Keys(p.stale))
-	p.mu.Unlock()
-	for _, ino := range stale {
-		if n := p.nodes.Inode(ino); n != nil && n.IsOpen() {
-			p.refresh(ctx, n)
-		}
 	}
 }
 

@@ -97,7 +97,7 @@ func (w *renameFollower) run(ctx context.Context) {
 // those that have changed.
 func (w *renameFollower) followMissed(ctx context.Context) {
 	for ino, cached := range w.nodes.Directories(maxRenamed) {
-		to, err := vfs.FetchAny(ctx, w.store, func() Name {
+		to, err := vfs.FetchAny(ctx, func() Name {
 			r := w.store.Applied(ids.Namespace)
 			if found, _, _ := namespace.Lookup(r, cached.Dir, cached.Name); found == ino {
 				return Name{}
@@ -131,7 +131,7 @@ func (w *renameFollower) pathTo(to Name) []namespace.PathStep {
 // follow looks up a new name through the mount, if it names a directory that the kernel knows.
 // After an error the directory stays where the kernel has it.
 func (w *renameFollower) follow(ctx context.Context, to Name) {
-	path, _ := vfs.FetchAny(ctx, w.store, func() []namespace.PathStep { return w.pathTo(to) })
+	path, _ := vfs.FetchAny(ctx, func() []namespace.PathStep { return w.pathTo(to) })
 	if path == nil {
 		return
 	}

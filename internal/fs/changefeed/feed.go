@@ -125,13 +125,9 @@ func (f *Feed) awaitOperation(ctx context.Context, after hlc.Timestamp, wait tim
 		if err != nil || at > after {
 			return at, err
 		}
-		var poll <-chan time.Time
-		if !f.router.AllLocal() || f.layout().LastGroup > group.First {
-			poll = time.After(pollPeriod)
-		}
 		select {
 		case <-applied:
-		case <-poll:
+		case <-time.After(pollPeriod):
 		case <-timeout.C:
 			return at, nil
 		case <-ctx.Done(): // the client can retry after a restart

@@ -71,7 +71,7 @@ func Usage(c *Call, req mountcall.UsageRequest) (report usage.Report, err error)
 		Identified: c.Creds.Identified, UID: c.UID, Groups: c.Creds.Groups,
 		Override: c.Creds.Override && !c.Creds.Nested,
 	}
-	if q.Topic != usage.TopicQuotas && !c.Store.Local() { // the node that answers waits for all groups
+	if q.Topic != usage.TopicQuotas { // the node that answers waits for all groups
 		var subs []ids.Subgroup
 		for _, group := range vfs.ByGroup(c.Store, vfs.DataShards(c.Store)) {
 			subs = append(subs, group[0])

@@ -114,9 +114,6 @@ func (s *Store) CheckTime(t hlc.Timestamp, relative bool) error {
 	return s.cfg.Clock.Check(t, relative)
 }
 
-// Local reports whether this node has all subgroups in one group.
-func (s *Store) Local() bool { return s.AllLocal() }
-
 // DataShard returns the subgroup that stores a file's contents.
 func (s *Store) DataShard(ino ids.Ino) ids.Subgroup { return ids.ShardOf(ino, s.cfg.Shards) }
 

@@ -18,7 +18,7 @@ func (h *History) CheckRetained(ctx context.Context, n Node, err error) error {
 	if n.Kind != Historical {
 		return err
 	}
-	if !h.store.Local() { // the replica that was read may know a newer policy
+	if !h.store.Colocated(h.store.DataShard(n.Ino)) { // the replica that was read may know a newer policy
 		if err := h.awaitNamespace(ctx); err != nil {
 			return err
 		}

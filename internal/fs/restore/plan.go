@@ -130,15 +130,9 @@ func (p *planner) dataShard(ino ids.Ino, historical bool) (r index.Reader, err e
 	return cache[sub], err
 }
 
-// each calls read for each index below count, concurrently if it may have to wait for other nodes.
-func (p *planner) each(count int, read func(i int) error) (err error) {
-	if !p.rs.store.Local() {
-		return cmp.Or(vfs.InParallel(count, read), p.c.Ctx.Err())
-	}
-	for i := 0; i < count && err == nil; i++ {
-		err = read(i)
-	}
-	return cmp.Or(err, p.c.Ctx.Err())
+// each calls read for each index below count. The calls are concurrent, because they may wait for other nodes.
+func (p *planner) each(count int, read func(i int) error) error {
+	return cmp.Or(vfs.InParallel(count, read), p.c.Ctx.Err())
 }
 
 // load reads the inodes of entries.
@@ -574,6 +568,12 @@ func (p *planner) need(id ids.Quota) *quotaNeed {
 	return p.needs[id]
 }
 
+// isColocated reports whether a file is read from the replica that also has the namespace. Positions in the
+// log can be compared only within one replica.
+func (p *planner) isColocated(s *inodeState) bool {
+	return p.rs.store.Colocated(p.rs.store.DataShard(s.ino))
+}
+
 // sameContents reports whether two files are known to have the same bytes. It reads them only if
 // their sizes and modification times are equal and they share no data.
 func (p *planner) sameContents(old, cur *inodeState) (bool, error) {
@@ -583,7 +583,7 @@ func (p *planner) sameContents(old, cur *inodeState) (bool, error) {
 		return false, nil
 	case a.Bytes == 0, old.ino == cur.ino && a.Ctime == b.Ctime:
 		return true, nil
-	case p.rs.store.Local() && slices.Equal(piecesOf(old), piecesOf(cur)):
+	case p.isColocated(old) && p.isColocated(cur) && slices.Equal(piecesOf(old), piecesOf(cur)):
 		return true, nil
 	case old.Mtime != cur.Mtime || !p.user.may(cur, namespace.MayRead):
 		return false, nil

@@ -132,11 +132,9 @@ func (a *atimeTracker) discard(ctx context.Context, ino ids.Ino) error {
 		return err
 	}
 	defer a.flushMu.Unlock()
-	if !a.store.Local() { // the caller's operation could overtake background operations
-		for _, call := range a.calls {
-			if err := waitDelivered(ctx, call); err != nil {
-				return err
-			}
+	for _, call := range a.calls { // the caller's operation could overtake background operations
+		if err := waitDelivered(ctx, call); err != nil {
+			return err
 		}
 	}
 	a.mu.Lock()
@@ -177,12 +175,9 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
 	a.inFlight, a.pending = a.pending, map[ids.Ino]namespace.Access{}
 	batch := slices.Collect(maps.Values(a.inFlight))
 	a.mu.Unlock()
-	if !a.store.Local() { // a group that goes down must not keep flushMu locked
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, defaultGroupTimeout)
-		defer cancel()
-	}
-	updates, _ := FetchAny(ctx, a.store, func() atimeUpdates { return a.partition(batch) })
+	ctx, cancel := context.WithTimeout(ctx, defaultGroupTimeout) // a group that goes down must not keep flushMu locked
+	defer cancel()
+	updates, _ := FetchAny(ctx, func() atimeUpdates { return a.partition(batch) })
 	submit := func(sub ids.Subgroup, op []byte) {
 		if call, err := a.store.Submit(ctx, sub, op); err == nil {
 			calls = append(calls, call)

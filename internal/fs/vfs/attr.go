@@ -99,7 +99,7 @@ func (fs *FS) SetAttr(ctx *Caller, f *File, c AttrChange) Pending[Attr] {
 		sub, op = fs.store.DataShard(f.Ino), timesOp(f, &c)
 	}
 	// The outcome has the file's size, and an operation in another group says nothing about that.
-	if op != nil && (!regular || fs.store.Local() || f.Idle() && fs.store.CanReadLatest(fs.store.DataShard(f.Ino))) {
+	if op != nil && (!regular || fs.isColocated(f) || f.Idle() && fs.store.CanReadLatest(fs.store.DataShard(f.Ino))) {
 		if alone {
 			if a, ok := fs.pipelineSetAttr(ctx, f, &c, sub, op); ok {
 				return finished(a, nil)

@@ -91,9 +91,6 @@ func (fs *FS) checkRetention(ctx context.Context, now hlc.Timestamp) (check Rete
 
 // ShardsNear returns the data shards in which a new file can share the data of src.
 func (fs *FS) ShardsNear(src ids.Ino) namespace.ShardSet {
-	if fs.store.Local() {
-		return namespace.ShardSet{}
-	}
 	var subs []ids.Subgroup
 	want := fs.GroupOf(src)
 	for _, sub := range DataShards(fs.store) {
@@ -106,7 +103,7 @@ func (fs *FS) ShardsNear(src ids.Ino) namespace.ShardSet {
 
 // noteSource records that a thread has opened a file, if that may be the source of a copy.
 func (fs *FS) noteSource(thread uint32, h *Handle) {
-	if !fs.store.Local() && !IsWritable(h.Flags) && h.Flags&OpenForExec == 0 {
+	if !IsWritable(h.Flags) && h.Flags&OpenForExec == 0 {
 		fs.cloner.unread[int(thread)%len(fs.cloner.unread)].Store(&unreadFile{thread, h})
 	}
 }

@@ -105,7 +105,7 @@ func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
 				c.add(ino)
 			}
 		}
-		if err == nil && !c.store.Local() {
+		if err == nil {
 			call.Then(func() {
 				if _, err := call.Wait(context.Background()); KindOf(err) == errs.Unavailable {
 					repeat()

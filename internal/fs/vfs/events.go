@@ -48,7 +48,7 @@ func (fs *FS) OnApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
 	if sub == ids.Namespace {
 		fs.onNamespaceOp(op, remote)
 	} else if !own {
-		fs.onRemoteDataOp(sub, origin, op)
+		fs.onRemoteDataOp(sub, op)
 	}
 }
 
@@ -68,7 +68,7 @@ func (fs *FS) onNamespaceOp(op []byte, remote bool) {
 }
 
 // onRemoteDataOp handles another node's operation on a data shard.
-func (fs *FS) onRemoteDataOp(sub ids.Subgroup, origin ids.NodeID, encoded []byte) {
+func (fs *FS) onRemoteDataOp(sub ids.Subgroup, encoded []byte) {
 	op, err := contents.Decode(encoded)
 	if err != nil {
 		return
@@ -81,10 +81,7 @@ func (fs *FS) onRemoteDataOp(sub ids.Subgroup, origin ids.NodeID, encoded []byte
 	case contents.Closed:
 		fs.closes.onRemoteClose(op.Inos)
 	case contents.Truncate, contents.Drop:
-		// The reaper of another node deletes the garbage if it has a replica.
-		if origin == fs.store.Self() || origin.IsClient() || !fs.store.Local() {
-			fs.reaper.schedulePurge(sub)
-		}
+		fs.reaper.schedulePurge(sub)
 	}
 }
 
@@ -127,7 +124,7 @@ func (fs *FS) Bypassed(sub ids.Subgroup, at hlc.Timestamp, op []byte) {
 		fs.ops.nameChanges.Add(1)
 		fs.onOwnInodeChange(op)
 	} else {
-		fs.onRemoteDataOp(sub, fs.store.Self(), op)
+		fs.onRemoteDataOp(sub, op)
 	}
 	fs.kernel.Bypassed(sub, at, op)
 }

@@ -107,10 +107,11 @@ func (sr *StateReader) Contents(ctx context.Context, f *File) (index.Reader, err
 
 // FileAttr returns the data shard's part of a regular file's attributes.
 func (sr *StateReader) FileAttr(ctx context.Context, f *File) (contents.Attr, error) {
-	if sr.store.Local() { // saves an allocation
+	sub := sr.store.DataShard(f.Ino)
+	if sr.store.Colocated(sub) { // saves an allocation
 		return sr.readFileAttr(ctx, f)
 	}
-	return Fetch(ctx, sr.store, sr.store.DataShard(f.Ino), func(ctx context.Context) (contents.Attr, error) {
+	return Fetch(ctx, sr.store, sub, func(ctx context.Context) (contents.Attr, error) {
 		return sr.readFileAttr(ctx, f)
 	})
 }

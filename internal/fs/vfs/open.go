@@ -106,7 +106,7 @@ func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, ino
 		s.unprivilegedAt.Store(names + 1)
 	}
 	_ = fs.checkRules(ctx, h, changes, r, inode) // as in checkOpen
-	if fs.store.Local() && IsWritable(h.Flags) && !fs.cfg.Strict && h.Flags&(unix.O_SYNC|unix.O_DSYNC) == 0 {
+	if fs.isColocated(h.File) && IsWritable(h.Flags) && !fs.cfg.Strict && h.Flags&(unix.O_SYNC|unix.O_DSYNC) == 0 {
 		s.attrs.creator.Store(h)
 	}
 }

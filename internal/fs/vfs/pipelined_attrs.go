@@ -38,7 +38,7 @@ func (fs *FS) pipelineSetAttr(ctx *Caller, f *File, c *AttrChange, sub ids.Subgr
 	file := f.state()
 	p := &file.attrs
 	h := p.creator.Load()
-	if h == nil || !fs.store.Local() || int(file.writes.count.Load()) >= fs.cfg.MaxPending {
+	if h == nil || !fs.isColocated(f) || int(file.writes.count.Load()) >= fs.cfg.MaxPending {
 		return Attr{}, false
 	}
 	p.mu.Lock()

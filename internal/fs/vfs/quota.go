@@ -136,12 +136,6 @@ func (q *quotaEnforcer) reset() {
 // what this mount last saw of it.
 func (q *quotaEnforcer) charged(id ids.Quota) (bytes uint64) {
 	of := func(sub ids.Subgroup) uint64 { return uint64(contents.Charged(q.store.Applied(sub), id)) }
-	if q.store.Local() {
-		for i := range q.store.DataShards() {
-			bytes += of(ids.Subgroup(i + 1))
-		}
-		return bytes
-	}
 	groups := ByGroup(q.store, DataShards(q.store))
 	_ = InParallel(len(groups), func(g int) error {
 		subs := groups[g]
@@ -164,16 +158,13 @@ func (q *quotaEnforcer) charged(id ids.Quota) (bytes uint64) {
 
 // available returns how many bytes are left under a limit, or 0 if the caller has given up.
 func (q *quotaEnforcer) available(ctx context.Context, id ids.Quota, limit uint64) int64 {
-	left, _ := FetchAny(ctx, q.store, func() uint64 { return limit - min(limit, q.charged(id)) })
+	left, _ := FetchAny(ctx, func() uint64 { return limit - min(limit, q.charged(id)) })
 	return int64(left)
 }
 
 // refresh is a cheaper catchUp that reads one shard of each remote group. The response brings the
 // changes to all shards that the replica has applied, so charged lags no more than on a replica.
 func (q *quotaEnforcer) refresh(ctx context.Context) error {
-	if q.store.Local() {
-		return nil
-	}
 	var remote []ids.Subgroup
 	for _, subs := range ByGroup(q.store, DataShards(q.store)) {
 		if IsRemote(q.store, subs[0]) {
@@ -186,9 +177,6 @@ func (q *quotaEnforcer) refresh(ctx context.Context) error {
 
 // catchUp makes charged reflect all completed operations, which other groups may report late.
 func (q *quotaEnforcer) catchUp(ctx context.Context) error {
-	if q.store.Local() {
-		return nil
-	}
 	_, err := q.reads.CatchUp(ctx, DataShards(q.store))
 	return err
 }
@@ -384,7 +372,7 @@ func (q *quotaEnforcer) hasReclaimable(id ids.Quota) (found bool) {
 // ignores a quota that it cannot read before ctx ends.
 func (fs *FS) Space(ctx context.Context, ino ids.Ino) Space {
 	total := fs.store.Space()
-	space, err := FetchAny(ctx, fs.store, func() Space { return fs.quotas.capSpace(ino, total) })
+	space, err := FetchAny(ctx, func() Space { return fs.quotas.capSpace(ino, total) })
 	if err != nil {
 		return total
 	}

@@ -162,7 +162,7 @@ func (r *reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
 
 // reap releases the orphans that are not open here, and drops those that all nodes have released.
 func (r *reaper) reap(ctx context.Context) error {
-	orphans, err := FetchAny(ctx, r.store, r.listOrphans)
+	orphans, err := FetchAny(ctx, r.listOrphans)
 	if err != nil {
 		return err
 	}
@@ -175,7 +175,7 @@ func (r *reaper) reap(ctx context.Context) error {
 		if len(absent) == 0 {
 			return members, nil
 		}
-		return FetchAny(ctx, r.store, func() []ids.NodeID {
+		return FetchAny(ctx, func() []ids.NodeID {
 			return namespace.WithKeepers(r.store.Applied(ids.Namespace), inos, members, absent)
 		})
 	}
@@ -226,7 +226,7 @@ func (r *reaper) reap(ctx context.Context) error {
 		}
 		left = append(left, released.Gone...)
 	}
-	if r.readOnly || !first && !r.store.Local() {
+	if r.readOnly || !first {
 		return nil
 	}
 	return r.drop(ctx, left)
@@ -286,7 +286,7 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) (err error) {
 	var dropped []ids.Ino
 	for _, subs := range ByGroup(r.store, slices.Collect(maps.Keys(shards))) {
 		if failure := r.dropIn(ctx, subs, shards); failure != nil {
-			err, r.postponed = failure, r.postponed || !r.store.Local()
+			err, r.postponed = failure, true
 			continue
 		}
 		for _, sub := range subs {
@@ -333,11 +333,11 @@ func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 			drops[i].version = res.Version
 		}
 	}
-	if r.store.Local() {
-		return nil
-	}
 	// The namespace forgets the files next, and a crash of this group alone must not bring their contents back.
 	for _, d := range drops {
+		if r.store.Colocated(d.sub) {
+			continue
+		}
 		limited, cancel := context.WithTimeout(ctx, r.groupTimeout)
 		err := r.ops.store.SyncOwner(limited, d.sub, d.version)
 		if cancel(); err != nil {
@@ -350,9 +350,6 @@ func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 // submit submits an operation to a data shard. If the shard's group is unavailable, it fails after
 // a timeout and schedules another round, so that the other groups get their turn.
 func (r *reaper) submit(ctx context.Context, sub ids.Subgroup, op []byte) (Call, error) {
-	if r.store.Local() {
-		return r.ops.submit(ctx, sub, op)
-	}
 	ctx, cancel := context.WithTimeout(ctx, r.groupTimeout)
 	defer cancel()
 	call, err := r.ops.submit(ctx, sub, op)

@@ -20,6 +20,8 @@ func IsRemote(store Replica, sub ids.Subgroup) bool {
 	return !local
 }
 
+func (fs *FS) isColocated(f *File) bool { return fs.store.Colocated(fs.store.DataShard(f.Ino)) }
+
 // ByGroup splits subgroups by their group. An operation waits until the mount's earlier operations
 // in other groups are durable, so background work finishes one group before it starts the next.
 func ByGroup(store Replica, subs []ids.Subgroup) [][]ids.Subgroup {
@@ -77,7 +79,7 @@ func Fetch[T any](
 func FetchUnlessDown[T any](
 	ctx context.Context, store Store, sub ids.Subgroup, read func(context.Context) (T, error),
 ) (result T, err error) {
-	if store.Local() || store.CanReadLatest(sub) {
+	if store.Colocated(sub) || store.CanReadLatest(sub) {
 		return read(ctx)
 	}
 	check := func() error {
@@ -98,10 +100,7 @@ func FetchNames[T any](ctx context.Context, store Store, read func() (T, error))
 }
 
 // FetchAny is like fetch for a read of any subgroups. It waits until ctx ends.
-func FetchAny[T any](ctx context.Context, store Replica, read func() T) (T, error) {
-	if store.Local() {
-		return read(), nil
-	}
+func FetchAny[T any](ctx context.Context, read func() T) (T, error) {
 	return awaitRead(ctx, func(context.Context) (T, error) { return read(), nil }, func() error { return nil })
 }
 
@@ -155,6 +154,9 @@ const MaxParallelReads = 16
 
 // InParallel calls do for each index below count, and returns one of the errors.
 func InParallel(count int, do func(i int) error) error {
+	if count == 1 {
+		return do(0)
+	}
 	var all sync.WaitGroup
 	failures := make([]error, min(count, MaxParallelReads))
 	panics := make(chan string, len(failures))

@@ -90,9 +90,10 @@ type Reader interface {
 
 // Replica gives access to this node's copy or cache of the state, without waiting for a quorum.
 type Replica interface {
-	// Local reports whether this node has a replica of every subgroup, all in one group. Only then
-	// do pins protect history, and are log positions comparable between readers.
-	Local() bool
+	// Colocated reports whether one replica on this node serves both sub and the namespace. Their
+	// operations then have one order, and they fail together. It only permits shortcuts: the result may
+	// change at any time, and is always false on a client.
+	Colocated(sub ids.Subgroup) bool
 	// Locate returns a subgroup's group, and whether this node has a replica of it.
 	Locate(sub ids.Subgroup) (group ids.Group, local bool)
 	// Outage returns for how long a subgroup's group has been unavailable, or 0. It fails with errs.IO

@@ -172,7 +172,7 @@ func (s *RemoteStore) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hl
 }
 
 func (s *RemoteStore) OnAcknowledge(func(ids.Subgroup, []byte))  {}
-func (s *RemoteStore) Local() bool                               { return false }
+func (s *RemoteStore) Colocated(ids.Subgroup) bool               { return false }
 func (s *RemoteStore) Locate(sub ids.Subgroup) (ids.Group, bool) { return ids.Group(sub + 1), false }
 func (s *RemoteStore) CanReadLatest(...ids.Subgroup) bool        { return false }
 func (s *RemoteStore) LeaseRemaining(ids.Subgroup) time.Duration { return 0 }

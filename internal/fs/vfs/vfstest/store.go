@@ -400,7 +400,7 @@ func (s *Store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off i
 	})
 }
 
-func (s *Store) Local() bool                                { return true }
+func (s *Store) Colocated(ids.Subgroup) bool                { return true }
 func (s *Store) Outage(ids.Subgroup) (time.Duration, error) { return 0, nil }
 
 func (s *Store) Locate(ids.Subgroup) (ids.Group, bool) { return 0, true }
