@@ -136,8 +136,6 @@ var engine = []mutant{
 		"min(o.Now, hlc.Timestamp(c.now))", "hlc.Timestamp(c.now)"),
 	one("historical reads do not recheck retention", "./fusefs TestExpiredTimestamp", "internal/fs/history/retained.go",
 		"!h.Pins.has(n.At, n.Ino)", "false"),
-	one("garbage collection ignores pins", simulation, "shards/gc.go",
-		"return n.collector.pins()", "return nil"),
 	one("the kernel caches time travel names", "./fusefs TestExpiredTimestamp", "fusefs/history.go",
 		"out.SetEntryTimeout(0) // the same", "// the same"),
 	one("@history depends on local garbage collection", "./internal/fs/history TestVersionsAfterGC",

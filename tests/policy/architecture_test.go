@@ -164,9 +164,15 @@ func TestDependenciesAreJustified(t *testing.T) {
 	}
 }
 
-// Every Go file that ARCHITECTURE.md mentions exists.
-func TestArchitectureNamesRealFiles(t *testing.T) {
-	text, err := os.ReadFile(filepath.Join(root(t), "ARCHITECTURE.md"))
+// Every Go file that the guides to the code mention exists.
+func TestGuidesNameRealFiles(t *testing.T) {
+	for _, guide := range []string{"ARCHITECTURE.md", "docs/internals.md"} {
+		checkNamedFiles(t, guide)
+	}
+}
+
+func checkNamedFiles(t *testing.T, guide string) {
+	text, err := os.ReadFile(filepath.Join(root(t), guide))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -175,7 +181,7 @@ func TestArchitectureNamesRealFiles(t *testing.T) {
 			continue
 		}
 		if _, err := os.Stat(filepath.Join(root(t), name)); err != nil {
-			t.Errorf("ARCHITECTURE.md names %s: %v", name, err)
+			t.Errorf("%s names %s: %v", guide, name, err)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-// Package datadir manages the data directory of a node: locking, format upgrades, the small state
+// Package datadir manages the data directory of a node: locking, the data format, the small state
 // files, and offline inspection and recovery. The directory contains:
 //
 //	identity      the cluster and node that it belongs to, and its format
@@ -12,7 +12,8 @@
 //	recovered     present after dfs node recover, until the namespace knows what it may have missed
 //	aside/        damaged files that only a peer can replace, until the replica is verified
 //
-// These belong to the root group. Each other replica has the same files, except identity, in:
+// The log and index above belong to the root group, which stores only the registry. The files of the
+// filesystem are in the other replicas. Each has the same files, except identity, in:
 //
 //	groups/ID/          the replica of group ID
 //	groups/ID/epoch     its epoch (package arbiter)
