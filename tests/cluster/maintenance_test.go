@@ -128,11 +128,12 @@ func TestMaintenanceAcrossGroups(t *testing.T) {
 	}
 
 	c.dfs("scrub", "--data", c.data(1))
+	member := int(c.status(1).Groups[1].Members[0])
 	c.dfs("dev", "stop", c.dir)
 	if out := c.dfs("check", "--data", c.data(1)); strings.Count(out, "index: ok") < 2 {
 		t.Errorf("dfs check:\n%s", out)
 	}
-	if out := c.dfs("dump", "log", "--data", c.data(1)); strings.Contains(out, "cannot decode") {
+	if out := c.dfs("dump", "log", "--data", c.data(member)); strings.Contains(out, "cannot decode") {
 		t.Errorf("dfs dump:\n%s", out)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
 	"dfs/shards"
+	"dfs/shards/group"
 )
 
 const (
@@ -46,7 +47,8 @@ func indexGrowth(indexBytes int64) int64 {
 }
 
 // Disk tracks the free space on the disk of the data directory, which all replicas of a node share.
-// The space for new data is the least that any of their logs can use.
+// The space for new data is the least that any of their logs can use. That of the root group does not
+// count, because it takes no data and cannot use the segments that the others have allocated ahead.
 type Disk struct {
 	dir string
 
@@ -64,7 +66,7 @@ type DiskMonitor struct {
 	disk    *Disk
 	storage *Storage
 	reserve int64
-	shared  atomic.Bool // there are other replicas
+	shared  atomic.Bool // another replica takes data
 }
 
 // segmentSize returns the segment size for a new log of a group other than the root.
@@ -76,8 +78,9 @@ func (d *Disk) segmentSize() int64 {
 }
 
 // add starts to account for a replica, and measures the disk.
-func (d *Disk) add(s *Storage, reserve int64) (*DiskMonitor, error) {
-	m := &DiskMonitor{disk: d, storage: s, reserve: reserve}
+func (d *Disk) add(s *Storage) (*DiskMonitor, error) {
+	from, to := s.Log.SegmentBounds(0)
+	m := &DiskMonitor{disk: d, storage: s, reserve: minReserve + 3*int64(to-from)}
 	d.mu.Lock()
 	d.monitors = append(d.monitors, m)
 	d.mu.Unlock()
@@ -99,27 +102,35 @@ func (d *Disk) Measure() error {
 	if err != nil {
 		return err
 	}
-	indexBytes, available := int64(0), int64(math.MaxInt64)
+	indexBytes, available, withData := int64(0), int64(math.MaxInt64), 0
 	for _, m := range d.monitors {
 		indexBytes += m.storage.KV.Size()
 		err = errors.Join(err, m.storage.Log.Measure())
-		available = min(available, m.storage.Log.Available()-m.reserve)
+		if m.takesData() {
+			available = min(available, m.storage.Log.Available()-m.reserve)
+			withData++
+		}
 	}
 	d.total.Store(total)
 	d.growth.Store(indexGrowth(indexBytes))
 	d.available.Store(available)
 	for _, m := range d.monitors {
-		m.shared.Store(len(d.monitors) > 1)
+		m.shared.Store(withData > 1 || withData == 1 && !m.takesData())
 	}
 	return err
 }
+
+func (s *DiskMonitor) takesData() bool { return s.storage.dir.Group != group.Root }
 
 // Disk returns the size of the disk and the space available for new data. What other replicas write
 // counts from the next measurement on.
 func (s *DiskMonitor) Disk() shards.Disk {
 	available := s.storage.Log.Available() - s.reserve
-	if s.shared.Load() {
+	switch shared := s.shared.Load(); {
+	case shared && s.takesData():
 		available = min(available, s.disk.available.Load())
+	case shared:
+		available = s.disk.available.Load()
 	}
 	return shards.Disk{Total: s.disk.total.Load(), Available: available - s.disk.growth.Load()}
 }

@@ -89,7 +89,7 @@ func (s *Storage) Open(d *Dir, disk *Disk, c StorageConfig) (err error) {
 	if s.Floor, s.SavedFloor, err = d.OpenFloor(); err != nil {
 		return err
 	}
-	if s.Space, err = disk.add(s, minReserve+3*log.SegmentSize); err != nil {
+	if s.Space, err = disk.add(s); err != nil {
 		return err
 	}
 	return d.kept.remember(d.Path, identityName, incarnationName, epochName, rosterName, AuthorityKeyPath,
