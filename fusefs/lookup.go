@@ -71,6 +71,7 @@ func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 
 // liveEntry looks up a name in a live directory, fills the reply, and counts the kernel's reference.
 func (f *filesystem) liveEntry(ctx *vfs.Caller, parent *node, name string, out *fuse.EntryOut) error {
+	f.cache.BeforeLookup(kcache.Name{Dir: parent.ino, Name: name})
 	before := f.fs.Epochs.Current()
 	var r index.Reader
 	if f.sharesWalkReads() {

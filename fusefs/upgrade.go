@@ -14,7 +14,7 @@ import (
 // In a live upgrade, the node's next incarnation, usually a new binary, takes over the mount (U19):
 //
 //	old:  Pause --> the Store stops --> HandOver
-//	new:                                Hold --> the Store catches up --> TakeOver --> Continue
+//	new:                                Hold --> the Store catches up --> TakeOver
 //
 // Applications see only a pause. Kernel cache leases are revoked or expire before the handover. The
 // new Server sends the invalidations that the old one had pending, and assumes that anything else may have
@@ -116,8 +116,8 @@ func (s *Server) HandOver() (h Handover, err error) {
 	return h, s.Wait()
 }
 
-// TakeOver returns a paused Server for a mount that was handed over. Call it once the Store is
-// current, and then Continue or Abandon. It takes ownership of h.Connection, so a failure ends the mount. The error is errs.NotSupported for an
+// TakeOver starts serving a mount that was handed over. The Store must be running. It takes
+// ownership of h.Connection, so a failure ends the mount. The error is errs.NotSupported for an
 // incompatible predecessor and errs.Corrupt for malformed state.
 func TakeOver(cfg Config, h Handover) (s *Server, err error) {
 	cfg = cfg.withDefaults()
@@ -139,22 +139,14 @@ func TakeOver(cfg Config, h Handover) (s *Server, err error) {
 		err = s.conn.Restore(s.f, c.Conn)
 	}
 	if err != nil {
-		s.Abandon()
+		s.close()
 		return nil, err
 	}
 	s.f.subscribe()
-	return s, nil
-}
-
-// Continue starts serving a mount after TakeOver. The Store must be running.
-func (s *Server) Continue() {
 	for sub := range s.f.store.DataShards() + 1 { // the new Store does not know which keys the mount has read
 		s.f.onApply(ids.Subgroup(sub), 0, 0, nil)
 	}
-	s.conn.Continue()
 	go s.finish()
 	s.Resume()
+	return s, nil
 }
-
-// Abandon closes the connection after TakeOver, instead of Continue.
-func (s *Server) Abandon() { s.close() }

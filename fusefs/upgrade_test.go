@@ -41,7 +41,6 @@ func (m *testMount) upgrade(t testing.TB) {
 	next, err := TakeOver(m.cfg, h)
 	must(t, err)
 	m.Server = next
-	next.Continue()
 }
 
 // abortUpgrade starts an upgrade and abandons it: either Pause times out, or the mount resumes.

@@ -27,7 +27,7 @@
 //
 //	a new mount:  Mount, New, Start ... Done, Drain, Close
 //	old process:  Quiesce, HandOver, Drain, Close
-//	new process:  New, Restore, Continue, Resume
+//	new process:  New, Restore, Resume
 //
 // # Invariants
 //

@@ -209,7 +209,8 @@ func (c *Conn) HandOver() (_ Saved, fd int, err error) {
 	return Saved{c.handshake, c.quiescing.postponed}, fd, nil
 }
 
-// Restore takes over a connection that another Conn has initialized. It stays quiescent until Continue.
+// Restore takes over a connection that another Conn has initialized. It stays quiescent until
+// Resume.
 func (c *Conn) Restore(h Handler, s Saved) error {
 	c.attach(h)
 	var buf [smallReply]byte
@@ -225,8 +226,6 @@ func (c *Conn) Restore(h Handler, s Saved) error {
 	c.quiescing.stopped.Store(true)
 	c.initialized = true
 	close(c.ready)
+	c.prepare()
 	return nil
 }
-
-// Continue makes a restored Conn ready for Resume.
-func (c *Conn) Continue() { c.prepare() }

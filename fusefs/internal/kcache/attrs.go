@@ -65,6 +65,13 @@ type Lookup struct {
 	Before vfs.Epoch
 }
 
+// BeforeLookup must be called before a name in a live directory is read for the kernel.
+func (c *Cache) BeforeLookup(at Name) {
+	if c.notifier != nil {
+		c.notifier.onLookup(at)
+	}
+}
+
 // EntryTTL returns how long the kernel may cache the name and the attributes in the reply to a LOOKUP.
 func (c *Cache) EntryTTL(n *Inode, a *vfs.Attr, l Lookup) (name, attrs time.Duration) {
 	switch {

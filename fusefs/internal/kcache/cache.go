@@ -162,6 +162,7 @@ func (c *Cache) Save() (s Saved) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		s.Changed = slices.Collect(maps.Keys(t.inos))
+		t.addAskedLocked(t.names) // the successor will not learn which of them have changed
 		for at, moved := range t.names {
 			s.Names = append(s.Names, SavedName{at, moved})
 		}

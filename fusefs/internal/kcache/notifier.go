@@ -3,6 +3,7 @@ package kcache
 import (
 	"context"
 	"sync"
+	"time"
 
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
@@ -21,22 +22,54 @@ type notifier struct {
 	store     vfs.Store
 	onUnknown func(ino ids.Ino) // called if the kernel lacks an inode; it may be just adding it
 	wake      chan struct{}
+	ttl       time.Duration
 
 	mu     sync.Mutex
 	inos   map[ids.Ino]struct{}
 	names  map[Name]bool
 	missed map[ids.Subgroup]bool // subgroups in which anything may have changed
+
+	// asked holds the names that the kernel has looked up since rotated, and in the period before.
+	asked   [2]map[Name]struct{}
+	rotated time.Time
 }
 
 // maxPendingNames bounds the queued name invalidations. Further names stay cached until they
 // expire.
 const maxPendingNames = 1 << 16
 
+// maxAskedNames bounds the names of one period that are invalidated after missed operations.
+const maxAskedNames = maxPendingNames / 2
+
 func newNotifier(cfg *Config, onUnknown func(ids.Ino)) *notifier {
 	return &notifier{
 		nodes: cfg.Nodes, kernel: cfg.Kernel, store: cfg.FS.Store(), onUnknown: onUnknown,
 		wake: make(chan struct{}, 1), inos: map[ids.Ino]struct{}{}, names: map[Name]bool{},
-		missed: map[ids.Subgroup]bool{},
+		missed: map[ids.Subgroup]bool{}, ttl: cfg.TTL,
+	}
+}
+
+// onLookup remembers a name that the kernel may cache from now on. A period lasts twice the TTL,
+// because the kernel may create the name, without another lookup, just before that answer expires.
+func (t *notifier) onLookup(at Name) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.asked[0] == nil || time.Since(t.rotated)/2 > t.ttl {
+		t.asked, t.rotated = [2]map[Name]struct{}{{}, t.asked[0]}, time.Now()
+	}
+	if len(t.asked[0]) < maxAskedNames {
+		t.asked[0][at] = struct{}{}
+	}
+}
+
+// addAskedLocked adds the names that the kernel may have cached to a set of invalidations.
+func (t *notifier) addAskedLocked(names map[Name]bool) {
+	for _, period := range t.asked {
+		for at := range period {
+			if _, ok := names[at]; !ok {
+				names[at] = false
+			}
+		}
 	}
 }
 
@@ -75,8 +108,7 @@ func (t *notifier) onApply(sub ids.Subgroup, op []byte) {
 	}
 }
 
-// onMissedOps queues the invalidation of all attributes that depend on a subgroup. The mount does
-// not know which names the kernel has cached, so those stay until they expire.
+// onMissedOps queues the invalidation of all attributes and names that depend on a subgroup.
 func (t *notifier) onMissedOps(sub ids.Subgroup) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -101,6 +133,9 @@ func (t *notifier) flush() {
 	t.mu.Lock()
 	inos, names, missed := t.inos, t.names, t.missed
 	t.inos, t.names, t.missed = map[ids.Ino]struct{}{}, map[Name]bool{}, map[ids.Subgroup]bool{}
+	if missed[ids.Namespace] {
+		t.addAskedLocked(names)
+	}
 	t.mu.Unlock()
 	if len(missed) > 0 {
 		for _, ino := range t.nodes.All() {

@@ -83,7 +83,6 @@ func (h *held) Resume(c config.Config, s mount.Services) (mount.Mount, error) {
 	if err != nil {
 		return nil, err
 	}
-	server.Continue()
 	return &mounted{Server: server, path: c.Mount, log: s.Logger}, nil
 }
 
