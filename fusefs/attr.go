@@ -201,8 +201,9 @@ func (f *filesystem) attrChange(in *fuse.SetAttrIn) vfs.AttrChange {
 		return contents.Time{}
 	}
 	c := vfs.AttrChange{
-		SetMode: has(fuse.FATTR_MODE), SetUID: has(fuse.FATTR_UID), SetGID: has(fuse.FATTR_GID), SetSize: has(fuse.FATTR_SIZE),
-		Mode: in.Mode, UID: in.Uid, GID: in.Gid, Size: int64(in.Size),
+		SetMode: has(fuse.FATTR_MODE), SetUID: has(fuse.FATTR_UID), SetGID: has(fuse.FATTR_GID),
+		SetSize: has(fuse.FATTR_SIZE),
+		Mode:    in.Mode, UID: in.Uid, GID: in.Gid, Size: int64(in.Size),
 		Atime: time(fuse.FATTR_ATIME, fuse.FATTR_ATIME_NOW, in.Atime, in.Atimensec),
 		Mtime: time(fuse.FATTR_MTIME, fuse.FATTR_MTIME_NOW, in.Mtime, in.Mtimensec),
 

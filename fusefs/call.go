@@ -208,7 +208,8 @@ func (f *filesystem) sendCall(ctx *vfs.Caller, in *fuse.IoctlIn, page []byte) sy
 func (f *filesystem) runCall(c *command.Call, request *rpc.Request) (data []byte, err error) {
 	defer func() {
 		if v := recover(); v != nil {
-			f.cfg.Logger.Error("call handler panicked", "call", request.Method, "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
+			f.cfg.Logger.Error("call handler panicked", "call", request.Method, "panic", fmt.Sprint(v),
+				"stack", string(debug.Stack()))
 			err = hint.Add(errs.New(errs.IO, "the mount failed to serve %q", request.Method), "see the node's log")
 		}
 	}()

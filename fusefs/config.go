@@ -136,7 +136,8 @@ func (c *Config) options() *fuse.MountOptions {
 		// go-fuse logs only malformed requests, which matter only for debugging.
 		Logger: slog.NewLogLogger(c.Logger.Handler(), slog.LevelDebug),
 		PanicHandler: func(v any) fuse.Status {
-			c.Logger.Error("request handler panicked; returning EIO", "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
+			c.Logger.Error("request handler panicked; returning EIO", "panic", fmt.Sprint(v),
+				"stack", string(debug.Stack()))
 			return fuse.EIO
 		},
 		DisabledCapabilities: fuse.CAP_PASSTHROUGH | fuse.CAP_NO_OPEN_SUPPORT,

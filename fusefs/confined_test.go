@@ -55,7 +55,8 @@ func TestSubdirectoryMount(t *testing.T) {
 	must(t, err)
 	defer dir.Close()
 	handle := binary.NativeEndian.AppendUint32(make([]byte, 4), uint32(m.store.InoAt(t, "outside")))
-	fd, err := unix.OpenByHandleAt(int(dir.Fd()), unix.NewFileHandle(0x81 /* FILEID_INO64_GEN */, append(handle, 0, 0, 0, 0)), 0)
+	const ino64Gen = 0x81 // FILEID_INO64_GEN
+	fd, err := unix.OpenByHandleAt(int(dir.Fd()), unix.NewFileHandle(ino64Gen, append(handle, 0, 0, 0, 0)), 0)
 	if err == nil {
 		unix.Close(fd)
 		t.Error("a file handle opened a directory outside the root")

@@ -18,7 +18,7 @@ import (
 // their place once the caller is killed or the Store has given up on a group that they use, and discards
 // their result: receiveCall does so for a call, and the connection for a request.
 
-// watchedRequests maps the IDs of the watched requests to contexts with their readSets.
+// watchedRequests maps the IDs of the watched requests to contexts with their vfs.ReadSet.
 type watchedRequests struct {
 	count    atomic.Int32
 	contexts sync.Map
@@ -38,8 +38,9 @@ func (w *watchedRequests) contextOf(unique uint64, mount context.Context) contex
 // exception is MKDIR in @snapshots, which reads history only after it has submitted its operation.
 func (f *filesystem) Watch(h conn.Header, request []byte) *conn.Watch {
 	switch h.Opcode {
-	case conn.OpLookup, conn.OpGetattr, conn.OpStatx, conn.OpReadlink, conn.OpOpen, conn.OpRead, conn.OpLseek, conn.OpGetxattr, conn.OpListxattr,
-		conn.OpOpendir, conn.OpReaddir, conn.OpReaddirplus, conn.OpIoctl, conn.OpMkdir:
+	case conn.OpLookup, conn.OpGetattr, conn.OpStatx, conn.OpReadlink, conn.OpOpen, conn.OpRead, conn.OpLseek,
+		conn.OpGetxattr, conn.OpListxattr, conn.OpOpendir, conn.OpReaddir, conn.OpReaddirplus, conn.OpIoctl,
+		conn.OpMkdir:
 	default:
 		return nil
 	}

@@ -110,7 +110,8 @@ func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRang
 	defer ctx.End()
 	f.history.Pins.Reading(src.n.past())
 	const maxLen = 1<<32 - 4096 // the reply has 32 bits
-	copied, err := f.fs.Clone(ctx, src.n.file(), int64(in.OffIn), dst.file, int64(in.OffOut), int64(min(in.Len, maxLen)))
+	copied, err := f.fs.Clone(ctx, src.n.file(), int64(in.OffIn), dst.file, int64(in.OffOut),
+		int64(min(in.Len, maxLen)))
 	if vfs.KindOf(err) == errs.Stale && !src.n.live() { // a pin may still let this node read it
 		err = errs.CrossDevice
 	}

@@ -101,7 +101,8 @@ func (f *filesystem) liveEntry(ctx *vfs.Caller, parent *node, name string, out *
 	}
 	f.fillEntry(n, &a, out)
 	entryTTL, attrTTL := f.cache.EntryTTL(&n.cached, &a, kcache.Lookup{
-		Name: kcache.Name{Dir: parent.ino, Name: name}, Thread: ctx.Thread, Known: f.nodes.previouslyKnown(n), Before: before,
+		Name: kcache.Name{Dir: parent.ino, Name: name}, Thread: ctx.Thread, Known: f.nodes.previouslyKnown(n),
+		Before: before,
 	})
 	out.SetEntryTimeout(entryTTL)
 	out.SetAttrTimeout(attrTTL)

@@ -42,7 +42,7 @@ func (l *logBuffer) String() string {
 	return l.b.String()
 }
 
-// testMount is a real FUSE mount backed by a fakeStore.
+// testMount is a real FUSE mount backed by a vfstest.Store.
 type testMount struct {
 	*Server
 	store *vfstest.Store
@@ -50,7 +50,7 @@ type testMount struct {
 	log   *logBuffer
 }
 
-// mount mounts a new fakeStore for the duration of the test.
+// mount mounts a new vfstest.Store for the duration of the test.
 func mount(t testing.TB, change ...func(*Config)) *testMount {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -189,7 +189,7 @@ func TestClientPosix(t *testing.T) {
 	}
 }
 
-// TestServe serves a fakeStore at $DFS_TEST_SERVE until it is unmounted, for manual testing:
+// TestServe serves a vfstest.Store at $DFS_TEST_SERVE until it is unmounted, for manual testing:
 //
 //	DFS_TEST_SERVE=/mnt go test ./fusefs -run TestServe -timeout 0
 func TestServe(t *testing.T) {

@@ -203,7 +203,8 @@ func (f *filesystem) renameOp(in *fuse.RenameIn, oldName, newName string) (op na
 		return op, errs.New(errs.ReadOnly, "%q is historical and read-only", oldName)
 	}
 	return namespace.Rename{
-		OldParent: from.ino, OldName: oldName, NewParent: to.ino, NewName: newName, Flags: flags, UID: in.Uid, GID: in.Gid,
+		OldParent: from.ino, OldName: oldName, NewParent: to.ino, NewName: newName, Flags: flags, UID: in.Uid,
+		GID: in.Gid,
 	}, history.CheckNewName(newName)
 }
 

@@ -330,7 +330,7 @@ func TestLookupAfterOwnChange(t *testing.T) {
 	}
 }
 
-// mountRemote mounts a new remoteStore for the duration of the test.
+// mountRemote mounts a new vfstest.RemoteStore for the duration of the test.
 func mountRemote(t testing.TB, change ...func(*Config)) (m *testMount, s *vfstest.RemoteStore) {
 	t.Helper()
 	m = mount(t, append([]func(*Config){func(cfg *Config) {

@@ -92,7 +92,9 @@ func Cover(cfg Config) error {
 
 // newServer returns a Server that owns the FUSE connection fd of a mount, unless it fails.
 func newServer(cfg Config, fd int, mount mountpoint.Mount) (*Server, error) {
-	c, err := conn.New(fd, conn.Config{Options: cfg.options(), StoreErr: cfg.StoreErr, Logger: lograte.Limit(cfg.Logger)})
+	c, err := conn.New(fd, conn.Config{
+		Options: cfg.options(), StoreErr: cfg.StoreErr, Logger: lograte.Limit(cfg.Logger),
+	})
 	if err != nil {
 		return nil, err
 	}

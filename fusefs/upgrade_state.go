@@ -92,7 +92,8 @@ func (c *upgradeState) encode() []byte {
 
 func decodeUpgradeState(b []byte) (c upgradeState, err error) {
 	if len(b) == 0 || b[0] != HandoverFormat {
-		return c, errs.New(errs.NotSupported, "decode mount state from another version of dfs: want format %d", HandoverFormat)
+		return c, errs.New(errs.NotSupported, "decode mount state from another version of dfs: want format %d",
+			HandoverFormat)
 	}
 	if err := upgradeDecoding.Unmarshal(b[1:], &c); err != nil {
 		return upgradeState{}, errs.Wrap(errs.Corrupt, err, "decode mount state")
@@ -133,7 +134,8 @@ func (t *nodeTable) save(c *upgradeState) {
 	c.NextNode = t.next
 	add := func(n *node, newest bool) {
 		saved := savedNode{
-			ID: n.id, Ino: n.ino, Lookups: n.lookups, Newest: newest, MinSize: n.cached.MinSize(), File: n.file().Save(),
+			ID: n.id, Ino: n.ino, Lookups: n.lookups, Newest: newest, MinSize: n.cached.MinSize(),
+			File: n.file().Save(),
 		}
 		if n.dentry != (kcache.Dentry{}) {
 			saved.Dentry = new(n.dentry)
@@ -232,7 +234,8 @@ func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
 			ino = t.root
 		}
 		if !ok || t.byID(uint64(n.id)) != nil || n.live() && n.ino != ino ||
-			!n.live() && (n.id&historicalBit == 0 || n.id >= t.next) || (saved.Newest || !n.live()) && t.get(key) != nil {
+			!n.live() && (n.id&historicalBit == 0 || n.id >= t.next) ||
+			(saved.Newest || !n.live()) && t.get(key) != nil {
 			return saved.ID, false
 		}
 		if n.lookups = saved.Lookups; saved.Dentry != nil {

@@ -56,7 +56,9 @@ func (f *filesystem) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr 
 	}
 	ctx := f.caller(cancel, h)
 	defer ctx.End()
-	p := f.changeInode(ctx, h.NodeId, func(ino ids.Ino) namespace.Op { return namespace.RemoveXattr{Ino: ino, Name: attr} })
+	p := f.changeInode(ctx, h.NodeId, func(ino ids.Ino) namespace.Op {
+		return namespace.RemoveXattr{Ino: ino, Name: attr}
+	})
 	return answer[none, none]{
 		what: "removexattr",
 		fill: func(_ context.Context, _ none, err error, _ *none) error {

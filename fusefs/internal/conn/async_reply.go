@@ -189,7 +189,8 @@ func (c *Conn) watchCaller(unique uint64) bool {
 		ctx, p.stopWatch = context.WithCancel(context.Background())
 		op, interrupted := p.h.Opcode, vfs.InterruptCheck(proc.Threads{}, p.h.Thread, c.handler.HasOutage)
 		interruptible := op == OpFsync || op == OpFlush || p.handled && IsInterruptible(op) // the rest have submitted
-		go vfs.WatchCaller(ctx, func() bool { return (proc.Threads{}).Killed(p.h.Thread) || interruptible && interrupted() }, func() {
+		gone := func() bool { return (proc.Threads{}).Killed(p.h.Thread) || interruptible && interrupted() }
+		go vfs.WatchCaller(ctx, gone, func() {
 			c.Reply(unique, fuse.Status(unix.EINTR))
 		})
 	}

@@ -92,7 +92,8 @@ func (w *WaitingRoom) admit(request []byte) {
 	case len(request) >= InHeaderSize+8:
 		target := binary.NativeEndian.Uint64(request[InHeaderSize:])
 		if i := slices.IndexFunc(w.requests, func(r waitingRequest) bool { return r.Unique == target }); i >= 0 {
-			w.requests[i].interrupted = vfs.InterruptCheck(proc.Threads{}, w.requests[i].Thread, func() bool { return true })
+			always := func() bool { return true }
+			w.requests[i].interrupted = vfs.InterruptCheck(proc.Threads{}, w.requests[i].Thread, always)
 		}
 	}
 }

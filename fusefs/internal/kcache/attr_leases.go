@@ -77,8 +77,9 @@ func newAttrLeases(
 	epochs *vfs.Epochs, readLease func(ino ids.Ino, file bool) time.Duration, kernel Kernel, onUnknown func(ids.Ino),
 ) *attrLeases {
 	return &attrLeases{
-		dentries: newDentryLeases(kernel.DetachAll), readLease: readLease, epochs: epochs, kernel: kernel, onUnknown: onUnknown,
-		granted: map[ids.Ino]attrLease{}, byName: map[Name]ids.Ino{}, unnamed: map[ids.Ino]struct{}{},
+		dentries: newDentryLeases(kernel.DetachAll), readLease: readLease, epochs: epochs, kernel: kernel,
+		onUnknown: onUnknown,
+		granted:   map[ids.Ino]attrLease{}, byName: map[Name]ids.Ino{}, unnamed: map[ids.Ino]struct{}{},
 	}
 }
 

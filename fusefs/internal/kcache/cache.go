@@ -113,7 +113,9 @@ func (c *Cache) SetProtocol(minor uint32, directMmap bool) {
 // makes system calls on the mount, so requests must be served until it has stopped.
 func (c *Cache) Start(ctx context.Context, workers *sync.WaitGroup) {
 	c.pages.revalidator.start()
-	runs := []func(context.Context){c.pages.run, c.pages.revalidator.run, c.writeback.run, c.follower.run, c.readNewFiles}
+	runs := []func(context.Context){
+		c.pages.run, c.pages.revalidator.run, c.writeback.run, c.follower.run, c.readNewFiles,
+	}
 	if c.notifier != nil {
 		runs = append(runs, c.notifier.run)
 	}

@@ -45,7 +45,8 @@
 //	     that consumes its reply later than maxReplyDelay.
 //	U16  With Config.TTL, the kernel is notified of every remote change, except to the link count
 //	     of an open file. It may serve stale data until then. U2, U13 and U15 hold for the contents
-//	     of a file that has just been opened or locked.
+//	     of a file that has just been opened or locked. After missed operations or a live upgrade,
+//	     the names that the kernel has looked up are invalidated, up to maxAskedNames.
 //	U18  A direct append survives a concurrent change to the same page through a local mapping.
 //	U24  Stores through a mapping are submitted before this mount releases any lock, and otherwise
 //	     within about writebackInterval. When a lock is granted, all mappings show what was

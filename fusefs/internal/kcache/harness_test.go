@@ -2,6 +2,8 @@ package kcache
 
 import (
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -113,4 +115,10 @@ func (k *fakeKernel) InvalidatePages(node uint64, from, _ int64) error {
 func (k *fakeKernel) ExtendSize(_ uint64, size int64) error {
 	k.extendSize(size)
 	return nil
+}
+
+func (k *fakeKernel) All() []ids.Ino {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return slices.Collect(maps.Keys(k.inodes))
 }

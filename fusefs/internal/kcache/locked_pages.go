@@ -34,7 +34,9 @@ type pageRequest struct {
 // add records a request for the bytes in [from, to).
 func (l *lockedPages) add(from, to int64, write bool) *pageRequest {
 	page := int64(os.Getpagesize())
-	r := &pageRequest{from: from &^ (page - 1), to: (min(to, math.MaxInt64-page) + page - 1) &^ (page - 1), write: write}
+	r := &pageRequest{
+		from: from &^ (page - 1), to: (min(to, math.MaxInt64-page) + page - 1) &^ (page - 1), write: write,
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.requests = append(l.requests, r)

@@ -37,3 +37,24 @@ func TestNotifications(t *testing.T) {
 		}
 	}
 }
+
+// U16: after missed operations, and in a successor, the kernel must look its names up again.
+func TestNamesAfterMissedOps(t *testing.T) {
+	var got []string
+	start := func() *fakeKernel {
+		k := newFakeKernel(t, func(c *Config) { c.TTL = time.Minute })
+		k.invalidateEntry = func(parent uint64, name string, moved bool) {
+			got = append(got, fmt.Sprint(parent, "/", name, " ", moved))
+		}
+		return k
+	}
+	k, next := start(), start()
+	k.BeforeLookup(Name{Dir: 5, Name: "f"})
+	k.OnApply(ids.Namespace, 0, 0, nil)
+	k.FlushNames()
+	next.Restore(k.Save())
+	next.FlushNames()
+	if want := "5/f false, 5/f false"; strings.Join(got, ", ") != want {
+		t.Errorf("%q, want %q", got, want)
+	}
+}

@@ -37,8 +37,9 @@ type renameFollower struct {
 
 func newRenameFollower(cfg *Config) *renameFollower {
 	return &renameFollower{
-		store: cfg.FS.Store(), nodes: cfg.Nodes, kernel: cfg.Kernel, root: cfg.Root, cached: cfg.TTL > 0, openRoot: cfg.OpenRoot,
-		renamed: make(chan Name, maxRenamed), missed: make(chan struct{}, 1),
+		store: cfg.FS.Store(), nodes: cfg.Nodes, kernel: cfg.Kernel, root: cfg.Root, cached: cfg.TTL > 0,
+		openRoot: cfg.OpenRoot,
+		renamed:  make(chan Name, maxRenamed), missed: make(chan struct{}, 1),
 	}
 }
 

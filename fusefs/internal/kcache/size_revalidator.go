@@ -230,7 +230,8 @@ func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error
 	other.Wait()
 	for range revalidateTries {
 		var fresh, cached unix.Statx_t
-		if err := unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &fresh); err != nil {
+		err := unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &fresh)
+		if err != nil {
 			return err
 		}
 		err = unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_SIZE, &cached)

@@ -60,8 +60,9 @@ const (
 
 func newWriteback(cfg *Config, twins *twins, dropPages func(*Inode)) *writeback {
 	return &writeback{
-		store: cfg.FS.Store(), twins: twins, tasks: cfg.FS.Tasks, dropPages: dropPages, log: cfg.Logger, openRoot: cfg.OpenRoot,
-		wake: make(chan struct{}, 1), handles: map[*Inode]int{}, root: -1, files: map[*Inode]int{},
+		store: cfg.FS.Store(), twins: twins, tasks: cfg.FS.Tasks, dropPages: dropPages, log: cfg.Logger,
+		openRoot: cfg.OpenRoot,
+		wake:     make(chan struct{}, 1), handles: map[*Inode]int{}, root: -1, files: map[*Inode]int{},
 	}
 }
 

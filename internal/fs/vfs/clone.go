@@ -142,7 +142,8 @@ func (fs *FS) Clone(ctx *Caller, src *File, srcOff int64, dst *Handle, dstOff, l
 		return 0, err
 	}
 	op := contents.Clone{
-		Src: src.Ino, SrcOff: srcOff, Dst: dst.File.Ino, DstOff: dstOff, Len: length, Quota: dst.File.quota(), From: from,
+		Src: src.Ino, SrcOff: srcOff, Dst: dst.File.Ino, DstOff: dstOff, Len: length, Quota: dst.File.quota(),
+		From: from,
 	}
 	var res Result
 	err = fs.quotas.checkCopyQuota(ctx, src, dst.File, &op, func() (err error) {

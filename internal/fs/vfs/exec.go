@@ -30,7 +30,8 @@ func (fs *FS) beginExec(ctx context.Context, h *Handle) {
 	}
 	h.execOwner = fs.locks.tickets.Add(1)
 	lock := namespace.Lock{Owner: fs.locks.lockOwner(h.execOwner), Flock: true, End: namespace.MaxLockEnd}
-	_, _ = fs.ops.submit(ctx, ids.Namespace, namespace.SetLock{Ino: h.File.Ino | namespace.ExecLock, Lock: lock}.Encode())
+	op := namespace.SetLock{Ino: h.File.Ino | namespace.ExecLock, Lock: lock}
+	_, _ = fs.ops.submit(ctx, ids.Namespace, op.Encode())
 }
 
 // endExec releases what beginExec took.
@@ -39,7 +40,8 @@ func (fs *FS) endExec(h *Handle) {
 		return
 	}
 	op := namespace.Unlock{
-		Ino: h.File.Ino | namespace.ExecLock, Owner: fs.locks.lockOwner(h.execOwner), Flock: true, End: namespace.MaxLockEnd,
+		Ino: h.File.Ino | namespace.ExecLock, Owner: fs.locks.lockOwner(h.execOwner), Flock: true,
+		End: namespace.MaxLockEnd,
 	}
 	fs.locks.retryInBackground(h.File, func() error {
 		_, err := fs.ops.submit(fs.ctx, ids.Namespace, op.Encode())
@@ -51,9 +53,12 @@ func (fs *FS) endExec(h *Handle) {
 // the current namespace.
 func (fs *FS) checkNotRunning(ctx context.Context, f *File) (err error) {
 	r := fs.store.Applied(ids.Namespace)
-	elsewhere := func(l namespace.Lock) bool { return l.Owner.Node != fs.store.Self() && !fs.store.Silent(l.Owner.Node) }
+	elsewhere := func(l namespace.Lock) bool {
+		return l.Owner.Node != fs.store.Self() && !fs.store.Silent(l.Owner.Node)
+	}
 	for waited := time.Duration(0); ; {
-		if locks, err := fs.Reads.Locks(ctx, r, f.Ino|namespace.ExecLock); err != nil || !slices.ContainsFunc(locks, elsewhere) {
+		if locks, err := fs.Reads.Locks(ctx, r, f.Ino|namespace.ExecLock); err != nil ||
+			!slices.ContainsFunc(locks, elsewhere) {
 			return err
 		}
 		if waited >= exitGrace {

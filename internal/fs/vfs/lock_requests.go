@@ -92,7 +92,8 @@ func (fs *FS) Unlock(ctx context.Context, req LockRequest) error {
 		return err
 	}
 	op := namespace.Unlock{
-		Ino: req.Handle.lockIno, Owner: fs.locks.lockOwner(req.Owner.ID), Flock: req.Flock, Start: req.Start, End: req.End,
+		Ino: req.Handle.lockIno, Owner: fs.locks.lockOwner(req.Owner.ID), Flock: req.Flock, Start: req.Start,
+		End: req.End,
 	}
 	_, err := fs.ops.do(ctx, ids.Namespace, op.Encode())
 	return err

@@ -168,7 +168,9 @@ func (t *lockTable) finishAcquire(ctx context.Context, req *LockRequest) {
 // waitLock queues for a lock until it is granted or the caller gets any signal. detect enables deadlock
 // detection. It returns ErrPostponed if the mount pauses.
 func (t *lockTable) waitLock(ctx context.Context, req *LockRequest, detect bool) error {
-	op := namespace.SetLock{Ino: req.Handle.lockIno, Lock: req.Lock, Wait: true, Ticket: t.tickets.Add(1), Detect: detect}
+	op := namespace.SetLock{
+		Ino: req.Handle.lockIno, Lock: req.Lock, Wait: true, Ticket: t.tickets.Add(1), Detect: detect,
+	}
 	recheck := time.NewTicker(holderCheckInterval)
 	defer recheck.Stop()
 	paused := t.pause.started()
@@ -286,7 +288,8 @@ func (t *lockTable) onFlush(ctx context.Context, h *Handle, owner uint64) error 
 	}
 	call, err := t.unlockAll(ctx, h, owner)
 	if err != nil {
-		released := &Handle{File: h.File, lockIno: h.lockIno} // not h, through which the process may lock the file again
+		// Not h, through which the process may lock the file again.
+		released := &Handle{File: h.File, lockIno: h.lockIno}
 		l.restore(owner, released)
 		t.retryInBackground(h.File, func() error { return t.releaseOwner(owner, released) })
 		return err

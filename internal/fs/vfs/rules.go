@@ -147,7 +147,8 @@ func (fs *FS) privilegesToKill(
 ) (namespace.AttrMask, error) {
 	how := namespace.AttrKillPriv
 	if inode.Mode&namespace.ModeSetgid != 0 {
-		if uid, gid := ctx.Owner(); uid != 0 && gid != inode.GID && !slices.Contains(ctx.Credentials().Groups, inode.GID) {
+		if uid, gid := ctx.Owner(); uid != 0 && gid != inode.GID &&
+			!slices.Contains(ctx.Credentials().Groups, inode.GID) {
 			how |= namespace.AttrKillSetgid
 		}
 	}

@@ -249,7 +249,7 @@ func (sr *StateReader) Intact(ino ids.Ino, at hlc.Timestamp) bool {
 var ErrPurged = errs.New(errs.Stale, "its contents were erased by dfs purge")
 
 // IsPurged reports whether the contents of a file at a timestamp are purged. Callers check after
-// reading, and after history.checkRetained, which brings the namespace up to date.
+// reading, and after history.CheckRetained, which brings the namespace up to date.
 func (sr *StateReader) IsPurged(ino ids.Ino, at hlc.Timestamp) bool {
 	return namespace.Purged(sr.store.Applied(ids.Namespace), ino, at)
 }

@@ -14,7 +14,7 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// RemoteStore makes a fakeStore look like a cluster in which each subgroup is remote and a group of
+// RemoteStore makes a Store look like a cluster in which each subgroup is remote and a group of
 // its own. It grants no leases, caches rows, and reports only the mount's own operations and those
 // that change keys that the mount has read. Reports wait for the subgroup's next ReadLatest or for
 // report. A callback that reads state deadlocks.
@@ -179,7 +179,7 @@ func (s *RemoteStore) LeaseRemaining(ids.Subgroup) time.Duration { return 0 }
 func (s *RemoteStore) Absent() []ids.NodeID                      { return s.AbsentIDs }
 func (s *RemoteStore) Members() []ids.NodeID                     { return s.MemberIDs }
 
-// remoteReader is a current reader of a remoteStore.
+// remoteReader is a current reader of a RemoteStore.
 type remoteReader struct {
 	index.Reader
 	s   *RemoteStore
