@@ -267,3 +267,18 @@ func TestBackgroundRequests(t *testing.T) {
 		}
 	}
 }
+
+// U6: a reader that exits only after reading has resumed is replaced.
+func TestResumeBeforeReaderExits(t *testing.T) {
+	c := newTestKernel(t, nil).Conn
+	late := &readerSlot{buf: c.large.Get().(*[]byte)}
+	c.mu.Lock()
+	c.reading++
+	c.mu.Unlock()
+	c.vacate(late)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.vacant) > 0 {
+		t.Errorf("%d slots have no reader", len(c.vacant))
+	}
+}

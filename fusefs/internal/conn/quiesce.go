@@ -113,10 +113,13 @@ func (c *Conn) inFlight() int {
 	return len(c.detachedReqs) + int(c.async.count.Load())
 }
 
+// vacate gives up the slot of a reader that has been stopped. If reading has resumed meanwhile,
+// startReading has found the slot occupied, so its reader is started here (U6).
 func (c *Conn) vacate(slot *readerSlot) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.vacateLocked(slot)
+	c.startReadersLocked()
 }
 
 // postpone saves a request for replay unless it must be served now, and reports whether it did.
