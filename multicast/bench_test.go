@@ -26,10 +26,10 @@ func newBenchCluster(tb testing.TB, n, ring, opLen, dataLen int) *benchCluster {
 		tb: tb, now: 1, op: make([]byte, opLen), data: make([]byte, dataLen),
 		perRound: max(1, min(256, ring/8/record.Size(opLen, dataLen))),
 	}
-	layout := sst.Layout{Members: n, Groups: 1}
+	layout := sst.Layout{Members: n}
 	for i := range n {
 		a := &testNode{
-			id: i, groupRank: i, rank: ids.Rank(i), clock: &hlc.Clock{},
+			id: i, index: i, rank: ids.Rank(i), clock: &hlc.Clock{},
 			mem: make([]uint64, layout.Words()), snap: sst.NewSnapshot(layout),
 		}
 		a.table = sst.New(layout, a.rank, a.mem)

@@ -37,16 +37,16 @@ func (g *Group) deliverStable(s *sst.Snapshot, now hlc.Timestamp, maxMessages in
 func (g *Group) deliver(known uint64, maxMessages, maxBytes int) {
 	n := uint64(len(g.members))
 	for i := range g.members {
-		g.members[i].findHead(n, uint64(i))
+		g.members[i].findHead(n)
 	}
 	for bytes := 0; ; {
-		groupRank, head := 0, uint64(none)
+		first, head := 0, uint64(none)
 		for i := range g.members {
 			if h := g.members[i].head; h < head {
-				groupRank, head = i, h
+				first, head = i, h
 			}
 		}
-		m := &g.members[groupRank]
+		m := &g.members[first]
 		// A correct peer acknowledges a message and skips its earlier slots in the same push, so
 		// stable should imply known. Check both rather than trust the peer.
 		if head == none || head >= g.maxPeerDelivered && (head >= known || head/n >= m.stable) {
@@ -59,17 +59,17 @@ func (g *Group) deliver(known uint64, maxMessages, maxBytes int) {
 			return
 		}
 		g.deliverOne(m, e)
-		m.findHead(n, uint64(groupRank))
+		m.findHead(n)
 	}
 }
 
 // findHead sets m.head to the position of m's first undelivered message, ignoring messages past the
 // trim.
-func (m *member) findHead(n, groupRank uint64) {
+func (m *member) findHead(n uint64) {
 	m.head = none
 	if m.q.next < m.q.complete {
 		if index := m.q.at(m.q.next).index; index < m.limit {
-			m.head = index*n + groupRank
+			m.head = index*n + uint64(m.rank)
 		}
 	}
 }

@@ -3,7 +3,7 @@
 // is, received by all. The protocol is the ring multicast of Derecho (Jha et al., TOCS 2019) with
 // the batching of Spindle (2021).
 //
-// A Group is one total order among some members of a view. Each member owns a ring buffer, which is
+// A Group is one total order among the members of a view. Each member owns a ring buffer, which is
 // mirrored at every peer. A message is a record (package record) that the sender builds in place in
 // its ring and copies verbatim to the mirrors, from which the peers deliver it. Members publish
 // their progress in the shared state table (package sst):
@@ -12,7 +12,7 @@
 //	slots            0  1  2  3
 //	order            (0,r0) (0,r1) (0,r2) (1,r0) (1,r1) (1,r2) (2,r0) ...   round robin
 //
-// A member's group rank is its index among the n members of the group. Slot k of group rank r has
+// A member's rank is its index among the n members of the view. Slot k of rank r has the
 // position k*n + r, and messages are delivered in position order. An idle member skips its slots by
 // advancing Sent without writing records. A skipped slot is a null. It needs no ring space and no
 // extra push, because it travels in the row that acknowledges the message that caused it.
@@ -71,9 +71,9 @@
 //
 // # Relaying large messages
 //
-// If a sender writes a large message to every replica, its link becomes the bottleneck. It can
-// instead split the data into one share per replica. It writes the record metadata to all peers and
-// each share to one replica, which forwards it to the same offset in the other replicas' mirrors of
+// If a sender writes a large message to every peer, its link becomes the bottleneck. It can
+// instead split the data into one share per peer. It writes the record metadata to all peers and
+// each share to one peer, which forwards it to the same offset in the other peers' mirrors of
 // the sender's ring (relay.go):
 //
 //	sender -- metadata, share 1 --> member 1 -- share 1 --> members 2 and 3
@@ -81,8 +81,7 @@
 //	       -- metadata, share 3 --> member 3 -- share 3 --> members 1 and 2
 //
 // The sender decides whether to relay (relay_selector.go) and records this in the header. Route
-// derives the shares from the view and the message. Members that are not replicas get only the
-// metadata; they neither forward nor wait for shares.
+// derives the shares from the view and the message.
 //
 // Writes are ordered only within a link, so a counter received on one link says nothing about bytes
 // sent on another. With RDMA, a write can become visible before an earlier one that took a

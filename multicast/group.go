@@ -13,7 +13,7 @@ import (
 	"dfs/versionlog/record"
 )
 
-// Slot is a position in the total order of a view. In a group of n members, slot k of group rank r
+// Slot is a position in the total order of a view. In a group of n members, slot k of rank r
 // has position k*n+r.
 type Slot uint64
 
@@ -59,12 +59,8 @@ func (e *MemberError) Unwrap() error { return e.Err }
 // Config configures a Group.
 type Config struct {
 	Table *sst.Table
-	Group ids.Group
 	View  ids.ViewID
-	// Members lists the view ranks of the group's members in ascending order, including this node.
-	// nil means all members of the view.
-	Members []ids.Rank
-	// Rings holds one ring per entry of Members: this node's own ring and its mirrors of the
+	// Rings holds one ring per member, by rank: this node's own ring and its mirrors of the
 	// others. A member's ring has the same size everywhere, a power of two from MinRing to 4 GiB.
 	// Rings need not be zeroed.
 	Rings [][]byte
@@ -74,9 +70,6 @@ type Config struct {
 	// Subgroups is the exclusive upper bound for the subgroup of a received message. Zero disables
 	// the check.
 	Subgroups int
-	// IsReplica reports whether a member stores the data of a subgroup. All members must agree on
-	// it. If it is nil, every member stores all data.
-	IsReplica func(ids.Rank, ids.Subgroup) bool
 	Relay     Relay // how large messages are sent; default RelayAuto
 	RelayFrom int   // minimum data bytes to relay; default 128 KiB
 
@@ -104,11 +97,6 @@ const (
 const MinRing = 1 << 12
 
 func (c Config) withDefaults() Config {
-	if c.Members == nil && c.Table != nil {
-		for r := range c.Table.Layout().Members {
-			c.Members = append(c.Members, ids.Rank(r))
-		}
-	}
 	if c.Relay == "" {
 		c.Relay = RelayAuto
 	}
@@ -163,21 +151,21 @@ func (m *member) record(e *entry) record.Record {
 	return m.ring[start : start+uint64(e.size) : start+uint64(e.size)]
 }
 
-// columns caches the group's SST columns. The slices are indexed by group rank.
+// columns caches the group's SST columns. The slices are indexed by rank.
 type columns struct {
 	tail, sent, delivered, persisted, frontier, wantPersisted, wantFrontier, wantDelivered sst.Column
 
 	received, forwarded []sst.Column
 }
 
-// Group is one member's state for one total order in one view. It is not safe for concurrent use.
+// Group is one member's state for the total order of one view. It is not safe for concurrent use.
 type Group struct {
 	cfg     Config
 	table   *sst.Table
 	clock   *hlc.Clock
 	col     columns
-	self    int      // this node's group rank
-	members []member // by group rank
+	self    int      // this node's rank
+	members []member // by rank
 	outbox  Outbox
 	effects Effects
 	err     error // first *MemberError; stops receiving, publishing and delivery
@@ -224,26 +212,24 @@ func New(cfg Config) (*Group, error) {
 	}
 	l := cfg.Table.Layout()
 	g := &Group{
-		cfg: cfg, table: cfg.Table, clock: cfg.Clock, members: make([]member, len(cfg.Members)),
+		cfg: cfg, table: cfg.Table, clock: cfg.Clock, members: make([]member, l.Members), self: int(cfg.Table.Self()),
 		timestamp: cfg.After, loggedTime: cfg.After, timeFrontier: cfg.After,
 		col: columns{
-			tail:          l.Tail(cfg.Group),
-			sent:          l.Sent(cfg.Group),
-			delivered:     l.Delivered(cfg.Group),
-			persisted:     l.Persisted(cfg.Group),
-			frontier:      l.Frontier(cfg.Group),
-			wantPersisted: l.WantPersisted(cfg.Group),
-			wantFrontier:  l.WantFrontier(cfg.Group),
-			wantDelivered: l.WantDelivered(cfg.Group),
+			tail:          l.Tail(),
+			sent:          l.Sent(),
+			delivered:     l.Delivered(),
+			persisted:     l.Persisted(),
+			frontier:      l.Frontier(),
+			wantPersisted: l.WantPersisted(),
+			wantFrontier:  l.WantFrontier(),
+			wantDelivered: l.WantDelivered(),
 		},
 	}
-	for i, rank := range cfg.Members {
+	for i := range g.members {
+		rank := ids.Rank(i)
 		g.members[i] = member{rank: rank, ring: cfg.Rings[i], stamp: cfg.After, frontier: cfg.After, limit: none}
-		g.col.received = append(g.col.received, l.Received(cfg.Group, rank))
-		g.col.forwarded = append(g.col.forwarded, l.Forwarded(cfg.Group, rank))
-		if rank == g.table.Self() {
-			g.self = i
-		}
+		g.col.received = append(g.col.received, l.Received(rank))
+		g.col.forwarded = append(g.col.forwarded, l.Forwarded(rank))
 	}
 	g.outbox = Outbox{ring: cfg.Rings[g.self], limit: uint64(cfg.MaxInFlight)}
 	g.clock.Observe(cfg.After)
@@ -257,21 +243,8 @@ func (c Config) validate() error {
 	if c.Table == nil || c.Clock == nil {
 		return errs.New(errs.Invalid, "multicast: Table and Clock are required")
 	}
-	if l := c.Table.Layout(); int(c.Group) >= l.Groups {
-		addProblem("Group is %d of %d", c.Group, l.Groups)
-	}
-	hasSelf := false
-	for i, r := range c.Members {
-		hasSelf = hasSelf || r == c.Table.Self()
-		if r < 0 || int(r) >= c.Table.Layout().Members || i > 0 && r <= c.Members[i-1] {
-			addProblem("Members[%d] is %d; ranks must ascend below %d", i, r, c.Table.Layout().Members)
-		}
-	}
-	if !hasSelf {
-		addProblem("Members lacks this node, %d", c.Table.Self())
-	}
-	if len(c.Rings) != len(c.Members) {
-		addProblem("there are %d Rings for %d Members", len(c.Rings), len(c.Members))
+	if members := c.Table.Layout().Members; len(c.Rings) != members {
+		addProblem("there are %d Rings for %d members", len(c.Rings), members)
 	}
 	for i, ring := range c.Rings {
 		if n := len(ring); n < MinRing || n > maxRing || n&(n-1) != 0 {
@@ -318,12 +291,12 @@ func (g *Group) Step(s *sst.Snapshot, now hlc.Timestamp) (*Effects, error) {
 		if i == g.self {
 			continue
 		}
-		err := g.checkRow(s, i, m, reference)
+		err := g.checkRow(s, m, reference)
 		if err == nil {
-			err = g.scanRing(s, i, m, reference)
+			err = g.scanRing(s, m, reference)
 		}
 		if err == nil {
-			err = g.receive(s, i, m)
+			err = g.receive(s, m)
 		}
 		if err != nil {
 			return &g.effects, g.fail(m.rank, err)

@@ -31,7 +31,7 @@ type pair struct {
 }
 
 func newPair(t testing.TB) *pair {
-	l := sst.Layout{Members: 2, Groups: 1}
+	l := sst.Layout{Members: 2}
 	mem := make([]uint64, l.Words())
 	p := &pair{t: t, table: sst.New(l, 0, mem), snap: sst.NewSnapshot(l), row: mem[l.RowWords():], l: l, now: 1000}
 	p.rings = [][]byte{make([]byte, 4096), make([]byte, 4096)}
@@ -60,11 +60,11 @@ func (p *pair) put(kind record.Kind, stamp hlc.Timestamp, position uint64, dataL
 		record.Build(b, h, nil, make([]byte, dataLen))
 	}
 	p.tail += uint64(n)
-	p.row[p.l.Tail(0)] = p.tail
+	p.row[p.l.Tail()] = p.tail
 	return b
 }
 
-func (p *pair) sent(slots uint64) { p.row[p.l.Sent(0)] = slots }
+func (p *pair) sent(slots uint64) { p.row[p.l.Sent()] = slots }
 
 func (p *pair) step() (*Effects, error) {
 	if err := p.table.Snapshot(p.snap); err != nil {
@@ -81,7 +81,7 @@ func TestFaultyPeer(t *testing.T) {
 		do   func(p *pair)
 		want string
 	}{
-		{"no record", func(p *pair) { p.row[p.l.Tail(0)] = 64; p.sent(2) }, "magic"},
+		{"no record", func(p *pair) { p.row[p.l.Tail()] = 64; p.sent(2) }, "magic"},
 		{"corrupt record", func(p *pair) { p.put(record.Op, 900, 3, 0)[20] ^= 1; p.sent(2) }, "checksum"},
 		{"another member's position", func(p *pair) { p.put(record.Op, 900, 2, 0); p.sent(2) }, "position 2"},
 		{"slot already counted", func(p *pair) { p.put(record.Op, 900, 1, 0); p.sent(2) }, "position 1"},
@@ -97,15 +97,15 @@ func TestFaultyPeer(t *testing.T) {
 		{"stamp before the view", func(p *pair) { p.put(record.Op, 100, 3, 0); p.sent(2) }, "M8"},
 		{"stamp ahead", func(p *pair) { p.put(record.Op, 1502, 3, 0); p.sent(2) }, "too far ahead"},
 		{"broken promise", func(p *pair) {
-			p.row[p.l.Frontier(0)] = 950
+			p.row[p.l.Frontier()] = 950
 			if _, err := p.step(); err != nil {
 				p.t.Fatal(err)
 			}
 			p.put(record.Op, 950, 3, 0)
 			p.sent(2)
 		}, "M8"},
-		{"promise ahead", func(p *pair) { p.row[p.l.Frontier(0)] = 1502 }, "too far ahead"},
-		{"requested frontier ahead", func(p *pair) { p.row[p.l.WantFrontier(0)] = 1502 }, "too far ahead"},
+		{"promise ahead", func(p *pair) { p.row[p.l.Frontier()] = 1502 }, "too far ahead"},
+		{"requested frontier ahead", func(p *pair) { p.row[p.l.WantFrontier()] = 1502 }, "too far ahead"},
 		{"log-only record kind", func(p *pair) { p.put(record.Mark, 900, 3, 0); p.sent(2) }, "kind 4"},
 		{"large record", func(p *pair) { p.put(record.Op, 900, 3, 1024); p.sent(2) }, "message of"},
 		{"unknown subgroup", func(p *pair) {
@@ -116,19 +116,19 @@ func TestFaultyPeer(t *testing.T) {
 		{"pad in the middle", func(p *pair) { p.put(record.Pad, 0, 0, 128); p.sent(2) }, "pad"},
 		{"pad beyond tail", func(p *pair) {
 			p.put(record.Pad, 0, 0, 4096)
-			p.row[p.l.Tail(0)] = 64
+			p.row[p.l.Tail()] = 64
 			p.sent(2)
 		}, "pad"},
-		{"odd tail", func(p *pair) { p.row[p.l.Tail(0)] = 63; p.sent(2) }, "M1"},
+		{"odd tail", func(p *pair) { p.row[p.l.Tail()] = 63; p.sent(2) }, "M1"},
 		{"overrun", func(p *pair) {
 			for i := range uint64(8) {
 				p.put(record.Op, hlc.Timestamp(900+i), 3+2*i, 64*6)
 			}
-			p.row[p.l.Tail(0)] += 64
+			p.row[p.l.Tail()] += 64
 			p.sent(12)
 		}, "M1"},
-		{"delivered past local slots", func(p *pair) { p.row[p.l.Delivered(0)] = 5 }, "this member"},
-		{"delivered past own slots", func(p *pair) { p.publish(9); p.row[p.l.Delivered(0)] = 5 }, "its own next"},
+		{"delivered past local slots", func(p *pair) { p.row[p.l.Delivered()] = 5 }, "this member"},
+		{"delivered past own slots", func(p *pair) { p.publish(9); p.row[p.l.Delivered()] = 5 }, "its own next"},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
@@ -144,7 +144,7 @@ func TestFaultyPeer(t *testing.T) {
 				!strings.Contains(err.Error(), c.want) {
 				t.Fatalf("M11: got %v, want an error with %q", err, c.want)
 			}
-			if got := p.table.Get(p.l.Received(0, 1)); got != 1 || len(e.Deliveries) != 0 {
+			if got := p.table.Get(p.l.Received(1)); got != 1 || len(e.Deliveries) != 0 {
 				t.Errorf("M11: received %d slots, %d deliveries", got, len(e.Deliveries))
 			}
 			if _, again := p.step(); again != err {
@@ -172,7 +172,7 @@ func (p *pair) publish(n int) {
 func TestWedgedGroupOnlyPersists(t *testing.T) {
 	p := newPair(t)
 	p.publish(1)
-	p.row[p.l.Received(0, 0)] = 1
+	p.row[p.l.Received(0)] = 1
 	p.sent(1)
 	e, err := p.step()
 	if err != nil || len(e.Deliveries) != 1 {
@@ -188,8 +188,8 @@ func TestWedgedGroupOnlyPersists(t *testing.T) {
 	}
 	p.put(record.Op, 900, 3, 0)
 	p.sent(2)
-	p.row[p.l.WantFrontier(0)] = 1400
-	p.row[p.l.WantPersisted(0)] = 1
+	p.row[p.l.WantFrontier()] = 1400
+	p.row[p.l.WantPersisted()] = 1
 	e, err = p.step()
 	p.g.PromiseFrontier(1200)
 	p.g.WantFrontier(1200)
@@ -209,7 +209,7 @@ func TestWedgedGroupOnlyPersists(t *testing.T) {
 		t.Error("the peer's persistence request was ignored")
 	}
 	p.g.SetPersisted(1)
-	if p.table.Get(p.l.Persisted(0)) != 1 || !p.table.Dirty() {
+	if p.table.Get(p.l.Persisted()) != 1 || !p.table.Dirty() {
 		t.Error("Persisted was not updated and marked for a push")
 	}
 }
@@ -270,13 +270,13 @@ func TestTailAheadOfSent(t *testing.T) {
 func TestStableIsNotEnough(t *testing.T) {
 	p := newPair(t)
 	p.publish(2)
-	p.row[p.l.Received(0, 0)] = 2
+	p.row[p.l.Received(0)] = 2
 	if e, err := p.step(); err != nil || len(e.Deliveries) != 1 || e.Deliveries[0].Record.Position() != 0 {
 		t.Fatalf("M3: %v, %+v", err, e)
 	}
 	p.put(record.Op, 900, 1, 0)
 	p.sent(1)
-	p.row[p.l.Received(0, 1)] = 1
+	p.row[p.l.Received(1)] = 1
 	e, err := p.step()
 	if err != nil || len(e.Deliveries) != 2 || e.Deliveries[0].Sender != 1 || e.Deliveries[1].Sender != 0 {
 		t.Fatalf("M2: %v, %+v", err, e)
@@ -287,13 +287,13 @@ func TestStableIsNotEnough(t *testing.T) {
 func TestOwnUnloggedBytesStay(t *testing.T) {
 	p := newPair(t)
 	p.publish(1)
-	p.row[p.l.Received(0, 0)] = 1
+	p.row[p.l.Received(0)] = 1
 	p.sent(1)
 	e, err := p.step()
 	if err != nil || len(e.Deliveries) != 1 {
 		t.Fatalf("%v, %+v", err, e)
 	}
-	p.row[p.l.Delivered(0)] = 1
+	p.row[p.l.Delivered()] = 1
 	if e, err = p.step(); err != nil || !e.More || p.g.Collect() {
 		t.Fatalf("M1: err %v, More %v; want nil, true and no space released", err, e.More)
 	}
@@ -336,7 +336,7 @@ func mustPanic(t *testing.T, number string, fn func()) {
 }
 
 func TestConfig(t *testing.T) {
-	l := sst.Layout{Members: 3, Groups: 1}
+	l := sst.Layout{Members: 3}
 	table := sst.New(l, 1, make([]uint64, l.Words()))
 	ring := func(n int) []byte { return make([]byte, n) }
 	cases := []struct {
@@ -345,14 +345,12 @@ func TestConfig(t *testing.T) {
 	}{
 		{Config{}, []string{"Table and Clock"}},
 		{Config{
-			Table: table, Clock: &hlc.Clock{}, Group: 1,
+			Table: table, Clock: &hlc.Clock{},
 			Rings: [][]byte{ring(4096), ring(2048), ring(5000)}, MaxInFlight: -1,
 		}, []string{
-			"Group is 1", "Rings[1] has 2048", "Rings[2] has 5000", "MaxInFlight -1",
+			"Rings[1] has 2048", "Rings[2] has 5000", "MaxInFlight -1",
 		}},
-		{Config{Table: table, Clock: &hlc.Clock{}, Members: []ids.Rank{2, 0, 3}, Rings: [][]byte{ring(4096)}}, []string{
-			"Members[1] is 0", "Members[2] is 3", "lacks this node, 1", "1 Rings for 3",
-		}},
+		{Config{Table: table, Clock: &hlc.Clock{}, Rings: [][]byte{ring(4096)}}, []string{"1 Rings for 3"}},
 	}
 	for i, c := range cases {
 		_, err := New(c.cfg)
@@ -366,7 +364,7 @@ func TestConfig(t *testing.T) {
 		}
 	}
 	g, err := New(Config{
-		Table: table, Clock: &hlc.Clock{}, Members: []ids.Rank{1, 2}, Rings: [][]byte{ring(4096), ring(4096)}, After: 7,
+		Table: table, Clock: &hlc.Clock{}, Rings: [][]byte{ring(4096), ring(4096), ring(4096)}, After: 7,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -443,18 +441,18 @@ func (p *pair) fuzzAction(what byte, arg uint64, slot *uint64, rng *rand.Rand) {
 		*slot += arg % 4
 		p.sent(*slot)
 	case 4:
-		p.row[l.Received(0, 0)] = p.table.Get(l.Sent(0))
+		p.row[l.Received(0)] = p.table.Get(l.Sent())
 	case 5:
-		p.row[l.Delivered(0)] = min(p.row[l.Delivered(0)]+arg%5, 2*p.table.Get(l.Sent(0)), 2**slot+1)
+		p.row[l.Delivered()] = min(p.row[l.Delivered()]+arg%5, 2*p.table.Get(l.Sent()), 2**slot+1)
 	case 6:
-		p.row[l.Frontier(0)] = uint64(p.now) - 5 + arg%8
+		p.row[l.Frontier()] = uint64(p.now) - 5 + arg%8
 	case 7:
 		p.row[rng.IntN(len(p.row))] += arg
 	case 8:
 		p.rings[1][rng.IntN(4096)] ^= byte(arg)
 	case 9:
-		p.row[l.WantFrontier(0)] = uint64(p.now) + arg
-		p.row[l.WantPersisted(0)] += arg
+		p.row[l.WantFrontier()] = uint64(p.now) + arg
+		p.row[l.WantPersisted()] += arg
 	}
 }
 

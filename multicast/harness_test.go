@@ -19,7 +19,7 @@ import (
 
 // packet is a write in flight: either ring bytes or a row.
 type packet struct {
-	owner int    // group rank of the ring's owner
+	owner int    // rank of the ring's owner
 	off   int    // byte offset in the ring, or word offset in the table
 	ring  []byte // aliases the sender's memory; nil for a row
 	row   []uint64
@@ -35,18 +35,18 @@ type openMessage struct {
 
 // testNode is one member of the group.
 type testNode struct {
-	id        int      // constant across views
-	rank      ids.Rank // rank in the current view
-	groupRank int      // index in cluster.nodes
-	clock     *hlc.Clock
-	skew      hlc.Timestamp
+	id    int      // constant across views
+	rank  ids.Rank // rank in the current view
+	index int      // index in cluster.nodes
+	clock *hlc.Clock
+	skew  hlc.Timestamp
 
 	table *sst.Table
 	snap  *sst.Snapshot
 	mem   []uint64
 	rings [][]byte
 	g     *Group
-	links []*link // outgoing links, by group rank
+	links []*link // outgoing links, by rank
 
 	open     []openMessage
 	sent     uint64          // messages reserved in all views
@@ -66,19 +66,17 @@ type event struct {
 
 // cluster is a simulated group that checks invariants as it runs.
 type cluster struct {
-	t        testing.TB
-	rng      *rand.Rand
-	view     ids.ViewID
-	now      hlc.Timestamp
-	nodes    []*testNode
-	order    []event        // deliveries of the current view
-	last     map[int]uint64 // last delivered counter of each origin, across views
-	latest   hlc.Timestamp  // timestamp of the last delivery, across views
-	limits   Config         // MaxInFlight, MaxBatch, MaxBatchBytes, Relay, RelayFrom
-	replicas int            // replicas per subgroup; 0 means all members
-	subs     int            // number of subgroups; 0 means 1
-	ring     int
-	spare    int // members of the view that are not in the group
+	t      testing.TB
+	rng    *rand.Rand
+	view   ids.ViewID
+	now    hlc.Timestamp
+	nodes  []*testNode
+	order  []event        // deliveries of the current view
+	last   map[int]uint64 // last delivered counter of each origin, across views
+	latest hlc.Timestamp  // timestamp of the last delivery, across views
+	limits Config         // MaxInFlight, MaxBatch, MaxBatchBytes, Relay, RelayFrom
+	subs   int            // number of subgroups; 0 means 1
+	ring   int
 }
 
 func newCluster(t testing.TB, rng *rand.Rand, n, ring int) *cluster {
@@ -95,22 +93,15 @@ func (w *cluster) install() {
 	w.view++
 	w.order = nil
 	after := w.latest
-	ranks := make([]ids.Rank, 0, n)
-	for r := range n + w.spare {
-		// The group consists of the last n members of the view.
-		if r >= w.spare {
-			ranks = append(ranks, ids.Rank(r))
-		}
-	}
 	for _, a := range w.nodes {
 		if a.g != nil {
-			after = max(after, hlc.Timestamp(a.table.Get(a.table.Layout().Frontier(1))))
+			after = max(after, hlc.Timestamp(a.table.Get(a.table.Layout().Frontier())))
 		}
 	}
-	layout := sst.Layout{Members: n + w.spare, Groups: 2}
+	layout := sst.Layout{Members: n}
 	for i, a := range w.nodes {
-		own := a.groupRank // in the previous view
-		a.rank, a.groupRank, a.seen, a.open, a.unlogged = ranks[i], i, 0, nil, nil
+		own := a.index // in the previous view
+		a.rank, a.index, a.seen, a.open, a.unlogged = ids.Rank(i), i, 0, nil, nil
 		a.arrived = map[uint64]bool{}
 		a.mem = make([]uint64, layout.Words())
 		a.table, a.snap = sst.New(layout, a.rank, a.mem), sst.NewSnapshot(layout)
@@ -118,16 +109,16 @@ func (w *cluster) install() {
 		a.rings, a.links = nil, nil
 		for r := range n {
 			a.links = append(a.links, &link{})
-			if r < len(used) && r != a.groupRank && r != own {
+			if r < len(used) && r != a.index && r != own {
 				a.rings = append(a.rings, used[r]) // reuse with stale contents
 			} else {
 				a.rings = append(a.rings, make([]byte, w.ring))
 			}
 		}
 		g, err := New(Config{
-			Table: a.table, Group: 1, View: w.view, Members: ranks, Rings: a.rings, Clock: a.clock, After: after,
+			Table: a.table, View: w.view, Rings: a.rings, Clock: a.clock, After: after,
 			MaxInFlight: w.limits.MaxInFlight, MaxBatch: w.limits.MaxBatch, MaxBatchBytes: w.limits.MaxBatchBytes,
-			Relay: w.limits.Relay, RelayFrom: w.limits.RelayFrom, IsReplica: w.isReplica(),
+			Relay: w.limits.Relay, RelayFrom: w.limits.RelayFrom,
 		})
 		if err != nil {
 			w.t.Fatal(err)
@@ -135,15 +126,6 @@ func (w *cluster) install() {
 		a.g = g
 	}
 	w.latest = max(w.latest, after)
-}
-
-// isReplica returns a Config.IsReplica that places each subgroup on consecutive members.
-func (w *cluster) isReplica() func(ids.Rank, ids.Subgroup) bool {
-	if w.replicas == 0 {
-		return nil
-	}
-	n := len(w.nodes)
-	return func(r ids.Rank, sub ids.Subgroup) bool { return (int(r)-w.spare+int(sub))%n < w.replicas }
 }
 
 // payload returns deterministic message contents: "id/counter ", padded to n bytes.
@@ -221,9 +203,9 @@ func (w *cluster) step(a *testNode, heartbeat bool) *Effects {
 func (w *cluster) write(a *testNode) {
 	for i, l := range a.links {
 		runs := 0
-		if i != a.groupRank {
+		if i != a.index {
 			a.g.WritesFor(w.nodes[i].rank, func(ring ids.Rank, r Range) {
-				owner := int(ring) - w.spare
+				owner := int(ring)
 				l.packets = append(l.packets, &packet{
 					owner: owner, off: r.Off, ring: a.rings[owner][r.Off : r.Off+r.Len],
 				})
@@ -233,7 +215,7 @@ func (w *cluster) write(a *testNode) {
 				runs++
 			})
 		}
-		if runs > 2 && w.replicas == 0 && w.limits.Relay == RelayOff {
+		if runs > 2 && w.limits.Relay == RelayOff {
 			w.t.Fatalf("node %d: %d ranges in one step", a.id, runs)
 		}
 	}
@@ -242,7 +224,7 @@ func (w *cluster) write(a *testNode) {
 // push queues a's row for the peers that need it, or for all peers on a heartbeat.
 func (w *cluster) push(a *testNode, heartbeat bool) {
 	for i, l := range a.links {
-		if i == a.groupRank {
+		if i == a.index {
 			continue
 		}
 		if a.table.DirtyFor(w.nodes[i].rank) || heartbeat {
@@ -287,7 +269,7 @@ func (w *cluster) checkIdle() {
 	}
 }
 
-// transmit transfers up to size bytes or words of the first packet from a to group rank to. It
+// transmit transfers up to size bytes or words of the first packet from a to rank to. It
 // returns false if the link is empty.
 func (w *cluster) transmit(a *testNode, to, size int) bool {
 	l := a.links[to]
@@ -337,10 +319,6 @@ func (w *cluster) checkContent(a *testNode, d Delivery) {
 	h := d.Record.Header()
 	want := payload(int(h.Origin), h.Counter, int(h.OpLen))
 	data := payload(int(h.Origin), h.Counter, int(h.DataLen))[:h.DataLen]
-	isReplica := w.isReplica()
-	if isReplica != nil && d.Sender != a.rank && !isReplica(a.rank, h.Subgroup) {
-		data = d.Record.Data()
-	}
 	if !bytes.Equal(d.Record.Op(), want) || !bytes.Equal(d.Record.Data(), data) {
 		w.t.Fatalf("M1: node %d: message %d/%d is corrupt: %q", a.id, h.Origin, h.Counter, d.Record.Op())
 	}
@@ -351,10 +329,10 @@ func (w *cluster) checkContent(a *testNode, d Delivery) {
 func (w *cluster) checkArrivals(a *testNode, before []uint64) {
 	after := a.g.ReceivedVector(nil)
 	a.g.Arrived(func(sender ids.Rank, r record.Record) {
-		groupRank := int(sender) - w.spare
-		if k := r.Position() / uint64(len(w.nodes)); k < before[groupRank] || k >= after[groupRank] {
+		from := int(sender)
+		if k := r.Position() / uint64(len(w.nodes)); k < before[from] || k >= after[from] {
 			w.t.Fatalf("node %d: slot %d of %d arrived while received went from %d to %d",
-				a.id, k, groupRank, before[groupRank], after[groupRank])
+				a.id, k, from, before[from], after[from])
 		}
 		a.arrived[r.Position()] = true
 	})
@@ -375,7 +353,7 @@ func (w *cluster) checkDelivery(a *testNode, d Delivery, trimmed bool) {
 	if !trimmed {
 		k := h.Position / uint64(len(w.nodes))
 		for _, b := range w.nodes {
-			got := b.table.Get(b.table.Layout().Received(1, d.Sender))
+			got := b.table.Get(b.table.Layout().Received(d.Sender))
 			if got <= k || uint64(b.g.Acknowledged()) <= h.Position {
 				w.t.Fatalf("M3: node %d delivers slot %d of member %d, node %d received %d",
 					a.id, k, d.Sender, b.id, got)

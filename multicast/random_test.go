@@ -27,13 +27,12 @@ func runSeed(t *testing.T, seed uint64) {
 	n := 1 + rng.IntN(7)
 	// The two largest ring sizes allow delayed delivery.
 	w := newCluster(t, rng, n, 1<<[]int{12, 13, 14, 15, 18, 20}[rng.IntN(6)])
-	w.spare = rng.IntN(2)
 	w.limits = Config{
 		MaxInFlight: []int{0, 1, 3, 20}[rng.IntN(4)], MaxBatch: []int{0, 1, 7}[rng.IntN(3)],
 		MaxBatchBytes: []int{0, 1, 5000}[rng.IntN(3)],
 		Relay:         []Relay{RelayOff, RelayOn, RelayAuto}[rng.IntN(3)], RelayFrom: 1 + rng.IntN(5000),
 	}
-	w.replicas, w.subs = []int{0, 1 + rng.IntN(n)}[rng.IntN(2)], 1+rng.IntN(3)
+	w.subs = 1 + rng.IntN(3)
 	unsent := map[int][]record.Record{}
 	for views := 1 + rng.IntN(3); ; views-- {
 		w.install()
@@ -77,7 +76,7 @@ func (w *cluster) run(actions int, unsent map[int][]record.Record) {
 		switch action := w.rng.IntN(20); {
 		case action < 4:
 			unsent[a.id] = w.resend(a, unsent[a.id])
-			if a.groupRank < busy && len(unsent[a.id]) == 0 {
+			if a.index < busy && len(unsent[a.id]) == 0 {
 				w.reserve(a, w.rng.IntN(200), []int{0, w.rng.IntN(300), w.rng.IntN(w.ring / 4)}[w.rng.IntN(1+large)])
 			}
 		case action < 8 && len(a.open) > 0:
@@ -109,7 +108,7 @@ func (w *cluster) timeAndPersistence(a *testNode) {
 		a.g.WantFrontier(w.now + a.skew)
 	case 2:
 		logged, _ := a.g.LastLogged()
-		if p := Seq(w.rng.IntN(int(logged) + 1)); uint64(p) > a.table.Get(a.table.Layout().Persisted(1)) {
+		if p := Seq(w.rng.IntN(int(logged) + 1)); uint64(p) > a.table.Get(a.table.Layout().Persisted()) {
 			a.g.SetPersisted(p)
 		}
 	case 3:
@@ -121,7 +120,7 @@ func (w *cluster) timeAndPersistence(a *testNode) {
 	w.checkFrontier(a)
 	all := a.g.PersistedByAll()
 	for _, b := range w.nodes {
-		if p := b.table.Get(b.table.Layout().Persisted(1)); uint64(all) > p {
+		if p := b.table.Get(b.table.Layout().Persisted()); uint64(all) > p {
 			w.t.Fatalf("node %d: PersistedByAll() = %d, but node %d persisted %d", a.id, all, b.id, p)
 		}
 	}
@@ -186,7 +185,7 @@ func (w *cluster) trim(survivors []*testNode, unsent map[int][]record.Record) {
 				w.t.Fatalf("node %d does not see node %d wedged", a.id, b.id)
 			}
 			for i := range trim {
-				trim[i] = min(trim[i], a.snap.Get(b.rank, l.Received(1, w.nodes[i].rank)))
+				trim[i] = min(trim[i], a.snap.Get(b.rank, l.Received(w.nodes[i].rank)))
 			}
 		}
 		if agreed == nil {

@@ -9,7 +9,7 @@ import (
 )
 
 // checkRow validates m's columns for this group, beyond the checks in package sst (M11).
-func (g *Group) checkRow(s *sst.Snapshot, groupRank int, m *member, now hlc.Timestamp) error {
+func (g *Group) checkRow(s *sst.Snapshot, m *member, now hlc.Timestamp) error {
 	n := uint64(len(g.members))
 	delivered := s.Get(m.rank, g.col.delivered)
 	// A member can deliver a position only after every member has used its earlier slots.
@@ -17,7 +17,7 @@ func (g *Group) checkRow(s *sst.Snapshot, groupRank int, m *member, now hlc.Time
 		return errs.New(errs.Corrupt, "delivered up to position %d, past this member's next position %d",
 			delivered, own)
 	}
-	if peer := s.Get(m.rank, g.col.sent)*n + uint64(groupRank); delivered > peer {
+	if peer := s.Get(m.rank, g.col.sent)*n + uint64(m.rank); delivered > peer {
 		return errs.New(errs.Corrupt, "delivered up to position %d, past its own next position %d", delivered, peer)
 	}
 	for _, c := range [...]sst.Column{g.col.frontier, g.col.wantFrontier} {
@@ -33,7 +33,7 @@ func (g *Group) checkRow(s *sst.Snapshot, groupRank int, m *member, now hlc.Time
 //
 // It stops at slot Sent even if Tail is fresher and covers more. A step thus receives exactly the
 // messages that its push acknowledges, which Arrived relies on.
-func (g *Group) scanRing(s *sst.Snapshot, groupRank int, m *member, now hlc.Timestamp) error {
+func (g *Group) scanRing(s *sst.Snapshot, m *member, now hlc.Timestamp) error {
 	sent, tail := s.Get(m.rank, g.col.sent), s.Get(m.rank, g.col.tail)
 	if sent == m.seen {
 		return nil
@@ -52,7 +52,7 @@ func (g *Group) scanRing(s *sst.Snapshot, groupRank int, m *member, now hlc.Time
 			m.parsed += uint64(r.Size())
 			continue
 		}
-		index, err := g.checkRecord(r, groupRank, m, next, now)
+		index, err := g.checkRecord(r, m, next, now)
 		if err != nil {
 			return err
 		}
@@ -61,7 +61,7 @@ func (g *Group) scanRing(s *sst.Snapshot, groupRank int, m *member, now hlc.Time
 		}
 		needsShares := false
 		if r.Relayed() {
-			if needsShares, err = g.forwardShare(groupRank, m, r, index); err != nil {
+			if needsShares, err = g.forwardShare(m, r, index); err != nil {
 				return err
 			}
 		}
@@ -75,7 +75,7 @@ func (g *Group) scanRing(s *sst.Snapshot, groupRank int, m *member, now hlc.Time
 }
 
 // receive acknowledges m's slots in the local row, up to the first incomplete message (M13).
-func (g *Group) receive(s *sst.Snapshot, groupRank int, m *member) error {
+func (g *Group) receive(s *sst.Snapshot, m *member) error {
 	received := m.seen
 	for ; m.q.complete < m.q.last; m.q.complete++ {
 		e := m.q.at(m.q.complete)
@@ -83,7 +83,7 @@ func (g *Group) receive(s *sst.Snapshot, groupRank int, m *member) error {
 			g.backlog.add(e)
 			continue
 		}
-		if complete, err := g.hasAllShares(s, groupRank, m, e); err != nil {
+		if complete, err := g.hasAllShares(s, m, e); err != nil {
 			return err
 		} else if !complete {
 			received = e.index
@@ -95,12 +95,12 @@ func (g *Group) receive(s *sst.Snapshot, groupRank int, m *member) error {
 		return nil
 	}
 	m.received = received
-	g.table.SetQuiet(g.col.received[groupRank], received)
+	g.table.SetQuiet(g.col.received[m.rank], received)
 	if m.arrived == m.q.complete {
 		return nil // only nulls, which need no acknowledgement (M6)
 	}
 	g.receipts += m.q.complete - m.arrived
-	m.used = m.q.at(m.q.complete-1).index*uint64(len(g.members)) + uint64(groupRank) + 1
+	m.used = m.q.at(m.q.complete-1).index*uint64(len(g.members)) + uint64(m.rank) + 1
 	g.acked = max(g.acked, Slot(m.used))
 	return nil
 }
@@ -129,15 +129,13 @@ func (g *Group) parse(m *member, tail uint64) (record.Record, error) {
 
 // checkRecord validates a record from m and returns its slot index, which must be at least next.
 // Its stamp must be later than m's previous stamp and frontier (M8).
-func (g *Group) checkRecord(
-	r record.Record, groupRank int, m *member, next uint64, now hlc.Timestamp,
-) (index uint64, err error) {
+func (g *Group) checkRecord(r record.Record, m *member, next uint64, now hlc.Timestamp) (index uint64, err error) {
 	n, pos, t := uint64(len(g.members)), r.Position(), r.Timestamp()
 	index = pos / n
 	switch {
-	case pos%n != uint64(groupRank) || index < next || index > sst.MaxSlots:
-		return 0, errs.New(errs.Corrupt, "ring at byte %d: position %d, want group rank %d of %d and slot >= %d",
-			m.parsed, pos, groupRank, n, next)
+	case pos%n != uint64(m.rank) || index < next || index > sst.MaxSlots:
+		return 0, errs.New(errs.Corrupt, "ring at byte %d: position %d, want rank %d of %d and slot >= %d",
+			m.parsed, pos, m.rank, n, next)
 	case t <= m.stamp || t <= m.frontier:
 		return 0, errs.New(errs.Corrupt, "ring at byte %d: stamp %v is not after stamp %v and frontier %v (M8)",
 			m.parsed, t, m.stamp, m.frontier)

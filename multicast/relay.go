@@ -7,18 +7,18 @@ import (
 	"dfs/versionlog/record"
 )
 
-// Relay selects how the data of large messages reaches the replicas.
+// Relay selects how the data of large messages reaches the members.
 type Relay string
 
 // Relay modes.
 const (
 	RelayAuto Relay = "auto" // use the mode that recently measured faster
-	RelayOn   Relay = "on"   // each replica gets one share and forwards it to the others
-	RelayOff  Relay = "off"  // the sender writes all data to every replica
+	RelayOn   Relay = "on"   // each member gets one share and forwards it to the others
+	RelayOff  Relay = "off"  // the sender writes all data to every member
 )
 
 // Share is the part of a relayed message's data that the sender writes to Member, and that Member
-// forwards to the other replicas.
+// forwards to the other members.
 type Share struct {
 	Member   ids.Rank
 	Off, End int // byte range of the data; block-aligned except at the end of the data
@@ -33,13 +33,13 @@ func (s Share) span(r record.Record) (off, end int) {
 	return r.DataOffset() + s.Off, r.DataOffset() + s.End
 }
 
-// Route splits dataLen bytes evenly among the replicas of sub other than sender, and appends the
-// shares to dst. If there are fewer blocks than replicas, some replicas get no share. The result is
-// the same on every member.
-func (g *Group) Route(dst []Share, sender ids.Rank, sub ids.Subgroup, dataLen int) []Share {
-	n, k, blocks := g.receivers(sender, sub), 0, (dataLen+record.BlockSize-1)/record.BlockSize
-	for i := range g.members {
-		if r := g.members[i].rank; r != sender && g.isReplica(r, sub) {
+// Route splits dataLen bytes evenly among the members other than sender, and appends the shares to
+// dst. If there are fewer blocks than receivers, some get no share. The result is the same on every
+// member.
+func (g *Group) Route(dst []Share, sender ids.Rank, dataLen int) []Share {
+	n, k, blocks := len(g.members)-1, 0, (dataLen+record.BlockSize-1)/record.BlockSize
+	for r := range ids.Rank(len(g.members)) {
+		if r != sender {
 			off, end := blocks*k/n*record.BlockSize, min(blocks*(k+1)/n*record.BlockSize, dataLen)
 			if off < end {
 				dst = append(dst, Share{Member: r, Off: off, End: end})
@@ -50,46 +50,28 @@ func (g *Group) Route(dst []Share, sender ids.Rank, sub ids.Subgroup, dataLen in
 	return dst
 }
 
-// receivers returns the number of replicas of sub other than sender.
-func (g *Group) receivers(sender ids.Rank, sub ids.Subgroup) (n int) {
-	for i := range g.members {
-		if r := g.members[i].rank; r != sender && g.isReplica(r, sub) {
-			n++
-		}
-	}
-	return n
-}
-
-func (g *Group) isReplica(r ids.Rank, sub ids.Subgroup) bool {
-	return g.cfg.IsReplica == nil || g.cfg.IsReplica(r, sub)
-}
-
 // shouldRelay reports whether to relay the local message r, which is being published in slot.
 func (g *Group) shouldRelay(r record.Record, slot uint64) bool {
 	own := &g.members[g.self]
-	if r.DataLen() < g.cfg.RelayFrom || g.cfg.Relay == RelayOff || g.receivers(own.rank, r.Subgroup()) < 2 {
+	if r.DataLen() < g.cfg.RelayFrom || g.cfg.Relay == RelayOff || len(g.members) < 3 {
 		return false
 	}
 	return g.cfg.Relay == RelayOn || g.selector.choose(own.stamp, slot, r.DataLen())
 }
 
-// forward is a share that this member must write to the other replicas' mirrors of the sender's
+// forward is a share that this member must write to the other members' mirrors of the sender's
 // ring.
 type forward struct {
-	sender   int    // group rank of the message's sender
+	sender   int    // rank of the message's sender
 	index    uint64 // slot index of the message
 	off, end int    // byte range in the ring
-	sub      ids.Subgroup
 }
 
 // forwardShare verifies this member's share of the relayed record r and queues it for forwarding.
 // It reports whether this member must wait for other shares.
-func (g *Group) forwardShare(groupRank int, m *member, r record.Record, index uint64) (needsShares bool, err error) {
-	self, sub := g.members[g.self].rank, r.Subgroup()
-	if !g.isReplica(self, sub) {
-		return false, nil
-	}
-	g.route = g.Route(g.route[:0], m.rank, sub, r.DataLen())
+func (g *Group) forwardShare(m *member, r record.Record, index uint64) (needsShares bool, err error) {
+	self := g.members[g.self].rank
+	g.route = g.Route(g.route[:0], m.rank, r.DataLen())
 	for _, s := range g.route {
 		if s.Member != self {
 			needsShares = true
@@ -101,9 +83,7 @@ func (g *Group) forwardShare(groupRank int, m *member, r record.Record, index ui
 		}
 		off, end := s.span(r)
 		at := int(m.parsed) & (len(m.ring) - 1)
-		g.forwards = append(g.forwards, forward{
-			sender: groupRank, index: index, off: at + off, end: at + end, sub: sub,
-		})
+		g.forwards = append(g.forwards, forward{sender: int(m.rank), index: index, off: at + off, end: at + end})
 	}
 	return needsShares, nil
 }
@@ -114,7 +94,7 @@ func (g *Group) announceForwards() {
 	for _, p := range g.forwards {
 		g.table.SetQuiet(g.col.forwarded[p.sender], p.index+1)
 		for i := range g.members {
-			if i != g.self && i != p.sender && g.isReplica(g.members[i].rank, p.sub) {
+			if i != g.self && i != p.sender {
 				g.table.TouchFor(g.members[i].rank)
 			}
 		}
@@ -124,11 +104,11 @@ func (g *Group) announceForwards() {
 // hasAllShares reports whether every share of a relayed message has arrived. Only a relay's own
 // Forwarded column confirms its share, because both use the same link. A share that fails the
 // sender's checksums yields a *MemberError for its relay (M13).
-func (g *Group) hasAllShares(s *sst.Snapshot, groupRank int, m *member, e *entry) (bool, error) {
+func (g *Group) hasAllShares(s *sst.Snapshot, m *member, e *entry) (bool, error) {
 	r, self := m.record(e), g.members[g.self].rank
-	g.route = g.Route(g.route[:0], m.rank, r.Subgroup(), r.DataLen())
+	g.route = g.Route(g.route[:0], m.rank, r.DataLen())
 	for _, sh := range g.route {
-		if sh.Member != self && s.Get(sh.Member, g.col.forwarded[groupRank]) <= e.index {
+		if sh.Member != self && s.Get(sh.Member, g.col.forwarded[m.rank]) <= e.index {
 			return false, nil
 		}
 	}

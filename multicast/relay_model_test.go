@@ -30,7 +30,7 @@ type transfer struct {
 func relayTime(g *Group, n int) float64 {
 	begin, todo := 0.0, make([][]transfer, n)
 	for range messages {
-		for _, s := range g.Route(nil, 0, 1, size) {
+		for _, s := range g.Route(nil, 0, size) {
 			arrival := -1.0
 			share := float64(s.End - s.Off)
 			todo[0] = append(todo[0], transfer{int(s.Member), share, &begin, &arrival})

@@ -20,28 +20,24 @@ func newRelayCluster(t *testing.T, n, ring int) *cluster {
 	return w
 }
 
-// For every sender, size and replica count, the shares are contiguous, cover the data, and are as
+// For every sender, size and number of members, the shares are contiguous, cover the data, and are as
 // equal as block alignment allows.
 func TestRoute(t *testing.T) {
 	for n := 2; n <= 16; n++ {
-		for replicas := 0; replicas <= n; replicas++ {
-			w := newCluster(t, nil, n, 1<<12)
-			w.replicas = replicas
-			w.install()
-			for sender := range w.nodes {
-				for _, size := range []int{1, 4095, 4096, 4097, 60_000, 1<<20 + 1} {
-					route := w.nodes[0].g.Route(nil, ids.Rank(sender), 1, size)
-					end, least, most := 0, size, 0
-					for i, s := range route {
-						if s.Off != end || s.Member == ids.Rank(sender) ||
-							i > 0 && s.Member <= route[i-1].Member || !w.nodes[0].g.isReplica(s.Member, 1) {
-							t.Fatalf("%d of %d members, sender %d, %d bytes: %v", replicas, n, sender, size, route)
-						}
-						end, least, most = s.End, min(least, s.End-s.Off), max(most, s.End-s.Off)
+		w := newCluster(t, nil, n, 1<<12)
+		w.install()
+		for sender := range w.nodes {
+			for _, size := range []int{1, 4095, 4096, 4097, 60_000, 1<<20 + 1} {
+				route := w.nodes[0].g.Route(nil, ids.Rank(sender), size)
+				end, least, most := 0, size, 0
+				for i, s := range route {
+					if s.Off != end || s.Member == ids.Rank(sender) || i > 0 && s.Member <= route[i-1].Member {
+						t.Fatalf("%d members, sender %d, %d bytes: %v", n, sender, size, route)
 					}
-					if len(route) > 0 && (end != size || most-least > 2*record.BlockSize) {
-						t.Fatalf("%d of %d members, sender %d, %d bytes: %v", replicas, n, sender, size, route)
-					}
+					end, least, most = s.End, min(least, s.End-s.Off), max(most, s.End-s.Off)
+				}
+				if len(route) > 0 && (end != size || most-least > 2*record.BlockSize) {
+					t.Fatalf("%d members, sender %d, %d bytes: %v", n, sender, size, route)
 				}
 			}
 		}
@@ -64,8 +60,8 @@ func TestRelayedOnce(t *testing.T) {
 					for _, b := range w.nodes {
 						a.g.WritesFor(b.rank, func(_ ids.Rank, r Range) {
 							if a != b {
-								sent[a.groupRank] += r.Len
-								got[b.groupRank] += r.Len
+								sent[a.index] += r.Len
+								got[b.index] += r.Len
 							}
 						})
 					}
@@ -159,7 +155,7 @@ func TestCorruptShare(t *testing.T) {
 		w.commit(sender, 0)
 		w.step(sender, false)
 		w.transmitAll()
-		shares := sender.g.Route(nil, 0, 1, 30_000)
+		shares := sender.g.Route(nil, 0, 30_000)
 		r := record.Record(sender.rings[0][:record.Size(10, 30_000)])
 		corrupt := func() { victim.rings[0][r.DataOffset()+shares[c.at].Off+5]++ }
 		if c.at == 0 {
@@ -180,42 +176,6 @@ func TestCorruptShare(t *testing.T) {
 			t.Errorf("%s share is corrupt: got %v", c.what, err)
 		}
 		victim.g.WritesFor(2, func(ids.Rank, Range) { t.Errorf("%s share is corrupt, but data was forwarded", c.what) })
-	}
-}
-
-// G9 of package shards: a member receives all metadata but only the data that it replicates, in as
-// few ranges as possible.
-func TestWritesFor(t *testing.T) {
-	w := newCluster(t, rand.New(rand.NewPCG(1, 1)), 3, 1<<16)
-	w.replicas, w.subs, w.limits = 1, 2, Config{Relay: RelayOff}
-	w.install()
-	a := w.nodes[0]
-	sizes := []int{0, 100, 5000, 0, 4096, 64}
-	for _, n := range sizes {
-		w.reserve(a, 20, n)
-		w.commit(a, 0)
-	}
-	w.step(a, false)
-	for _, b := range w.nodes[1:] {
-		ring, last := make([]byte, w.ring), -1
-		a.g.WritesFor(b.rank, func(_ ids.Rank, r Range) {
-			if r.Off <= last || r.Len <= 0 {
-				t.Fatalf("%v after byte %d", r, last)
-			}
-			last = r.Off + r.Len
-			copy(ring[r.Off:last], a.rings[0][r.Off:last])
-		})
-		at := 0
-		for _, n := range sizes {
-			r, err := record.Parse(ring[at:])
-			if err != nil {
-				t.Fatal(err)
-			}
-			if there := r.VerifyData() == nil; n > 0 && there != w.isReplica()(b.rank, r.Subgroup()) {
-				t.Errorf("data of subgroup %d sent to member %d = %v", r.Subgroup(), b.rank, there)
-			}
-			at += len(r)
-		}
 	}
 }
 

@@ -305,20 +305,20 @@ type namedColumn struct {
 }
 
 func (p *scriptRunner) columns(l sst.Layout) []namedColumn {
-	all := []namedColumn{{"tail", l.Tail(1)}, {"sent", l.Sent(1)}}
+	all := []namedColumn{{"tail", l.Tail()}, {"sent", l.Sent()}}
 	for i := range p.nodes {
-		all = append(all, namedColumn{"received " + name(i), l.Received(1, ids.Rank(i))})
+		all = append(all, namedColumn{"received " + name(i), l.Received(ids.Rank(i))})
 	}
 	for i := range p.nodes {
-		all = append(all, namedColumn{"forwarded " + name(i), l.Forwarded(1, ids.Rank(i))})
+		all = append(all, namedColumn{"forwarded " + name(i), l.Forwarded(ids.Rank(i))})
 	}
 	return append(all,
-		namedColumn{"delivered", l.Delivered(1)},
-		namedColumn{"persisted", l.Persisted(1)},
-		namedColumn{"frontier", l.Frontier(1)},
-		namedColumn{"wantPersisted", l.WantPersisted(1)},
-		namedColumn{"wantFrontier", l.WantFrontier(1)},
-		namedColumn{"wantDelivered", l.WantDelivered(1)},
+		namedColumn{"delivered", l.Delivered()},
+		namedColumn{"persisted", l.Persisted()},
+		namedColumn{"frontier", l.Frontier()},
+		namedColumn{"wantPersisted", l.WantPersisted()},
+		namedColumn{"wantFrontier", l.WantFrontier()},
+		namedColumn{"wantDelivered", l.WantDelivered()},
 		namedColumn{"wedged", l.Wedged()})
 }
 

@@ -20,7 +20,7 @@ func (g *Group) Wedge() {
 // Wedged reports whether the group is wedged.
 func (g *Group) Wedged() bool { return g.wedged }
 
-// ReceivedVector appends to dst the number of slots received from each member, by group rank.
+// ReceivedVector appends to dst the number of slots received from each member, by rank.
 func (g *Group) ReceivedVector(dst []uint64) []uint64 {
 	for i := range g.members {
 		dst = append(dst, g.members[i].received)
@@ -28,7 +28,7 @@ func (g *Group) ReceivedVector(dst []uint64) []uint64 {
 	return dst
 }
 
-// Trim delivers, in one batch, the remaining messages of a wedged group: those of group rank i in
+// Trim delivers, in one batch, the remaining messages of a wedged group: those of rank i in
 // slots below trim[i]. trim is the minimum of ReceivedVector over the survivors. Trim does not
 // check stability, so the caller must first have agreed on the trim and persisted it. The
 // deliveries are valid until the next Step or Trim.
@@ -72,7 +72,7 @@ func (g *Group) Trim(trim []uint64) ([]Delivery, error) {
 	return g.effects.Deliveries, nil
 }
 
-// PendingSlots returns, by group rank, the slots below trim that hold an undelivered message or that
+// PendingSlots returns, by rank, the slots below trim that hold an undelivered message or that
 // this member has not received, as ascending ranges [from, to). Every other slot below trim holds a
 // null, or a message that all members have received (M3).
 func (g *Group) PendingSlots(trim []uint64) [][][2]uint64 {

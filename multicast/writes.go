@@ -8,28 +8,25 @@ import (
 // ringWrite is a byte range of the local ring and its destination.
 type ringWrite struct {
 	off, end int
-	to       ids.Rank     // a member's rank, toAll or toReplicas
-	sub      ids.Subgroup // subgroup for toReplicas
+	to       ids.Rank // a member's rank, or toAll
 }
 
-const (
-	toAll      ids.Rank = -1 // all peers
-	toReplicas ids.Rank = -2 // the replicas of a subgroup
-)
+// toAll addresses a ringWrite to all peers.
+const toAll ids.Rank = -1
 
 // WritesFor calls write for each ring range that must reach member to before the next push of the
 // row. These are the ranges from the last Step: new bytes in the local ring, and forwarded shares
-// in peers' rings. ring is the view rank of the ring's owner.
+// in peers' rings. ring is the rank of the ring's owner.
 func (g *Group) WritesFor(to ids.Rank, write func(ring ids.Rank, w Range)) {
 	for _, p := range g.forwards {
-		if ring := g.members[p.sender].rank; to != ring && g.isReplica(to, p.sub) {
+		if ring := g.members[p.sender].rank; to != ring {
 			write(ring, Range{Off: p.off, Len: p.end - p.off})
 		}
 	}
 	own, off, end := g.members[g.self].rank, 0, 0
 	for i := range g.writes {
 		p := &g.writes[i]
-		if p.to != toAll && p.to != to && (p.to != toReplicas || !g.isReplica(to, p.sub)) {
+		if p.to != toAll && p.to != to {
 			continue
 		}
 		if p.off != end {
@@ -45,22 +42,17 @@ func (g *Group) WritesFor(to ids.Rank, write func(ring ids.Rank, w Range)) {
 	}
 }
 
-// writeMessage queues the writes for a local message. The metadata goes to all peers. The data goes
-// to the replicas, one share each if it is relayed. Other members never read the data range of
-// their mirror.
+// writeMessage queues the writes for a local message. All of it goes to all peers, unless it is
+// relayed: each peer then gets the metadata and one share of the data.
 func (g *Group) writeMessage(off int, r record.Record, relayed bool) {
 	end := off + len(r)
-	if r.DataLen() == 0 || !relayed && g.cfg.IsReplica == nil {
+	if r.DataLen() == 0 || !relayed {
 		g.write(ringWrite{off: off, end: end, to: toAll})
 		return
 	}
 	data := off + r.DataOffset()
 	g.write(ringWrite{off: off, end: data, to: toAll})
-	if !relayed {
-		g.write(ringWrite{off: data, end: end, to: toReplicas, sub: r.Subgroup()})
-		return
-	}
-	g.route = g.Route(g.route[:0], g.members[g.self].rank, r.Subgroup(), r.DataLen())
+	g.route = g.Route(g.route[:0], g.members[g.self].rank, r.DataLen())
 	for _, s := range g.route {
 		from, upto := s.span(r)
 		g.write(ringWrite{off: off + from, end: off + upto, to: s.Member})

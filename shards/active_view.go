@@ -9,7 +9,6 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/multicast"
-	"dfs/shards/placement"
 	"dfs/sst"
 	"dfs/views"
 )
@@ -21,10 +20,9 @@ const heartbeatWindow = 64
 // open, wedged and trimmed.
 type activeView struct {
 	views.View
-	rank      ids.Rank // this node's rank
-	table     *sst.Table
-	snap      *sst.Snapshot   // the table as of the current step
-	placement placement.Table // union of the stable and the target placement
+	rank  ids.Rank // this node's rank
+	table *sst.Table
+	snap  *sst.Snapshot // the table as of the current step
 
 	mustAwaitLeases bool // an excluded node may still hold a read lease
 	opening         bool // all members have installed the view; it opens when old leases expire
@@ -91,14 +89,6 @@ func (v *activeView) pushRow(fab fabric.Fabric) {
 	}
 	v.table.Pushed()
 	fab.Flush()
-}
-
-// isReplica returns multicast.Config.IsReplica, which is nil if all members receive all data.
-func (v *activeView) isReplica() func(ids.Rank, ids.Subgroup) bool {
-	if v.placement.Everywhere() {
-		return nil
-	}
-	return func(r ids.Rank, sub ids.Subgroup) bool { return v.placement.Stores(v.Members[r].Node, sub) }
 }
 
 // relayMode resolves the configured mode. A loopback address means that all nodes share one machine

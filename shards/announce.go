@@ -26,7 +26,7 @@ type Delivery struct {
 }
 
 // Data returns a verified copy of the operation's data. ok is false if this node lacks the data: it
-// is no replica, or has fetched a volatile operation from a log. Call it during the callback.
+// has fetched the operation from a log that had none for it. Call it during the callback.
 func (d *Delivery) Data() (data []byte, ok bool) {
 	if d.record.MetadataOnly() || d.record.VerifyData() != nil {
 		return nil, false
@@ -53,7 +53,8 @@ func (n *Node) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) { n.onAck = f
 func (n *Node) LeaseRemaining() time.Duration { return n.lease.remaining() }
 
 // announce reports the operations that the next push will acknowledge or publish (G10).
-func (n *Node) announce(o *order) {
+func (n *Node) announce() {
+	o := n.order
 	report := func(r record.Record) {
 		o.bulk.contended = o.bulk.contended || r.DataLen() < bulkBytes
 		n.acked[r.Subgroup()].Store(o.acked.Load())
@@ -79,18 +80,16 @@ func (n *Node) announceAll() {
 func (n *Node) endLease() {
 	n.lease.expiry.Store(0)
 	n.announceAll()
-	for _, o := range n.orders { // see Progress.Visible
-		if !o.hiding.Load() {
-			o.beforeTrim.Store(o.version.Load())
-			o.hiding.Store(true)
-		}
+	if o := n.order; !o.hiding.Load() { // see Progress.Visible
+		o.beforeTrim.Store(o.version.Load())
+		o.hiding.Store(true)
 	}
 }
 
-// setAcked makes current reads of every subgroup of o wait until pos is applied.
-func (n *Node) setAcked(o *order, pos uint64) {
-	o.acked.Store(pos)
-	for _, sub := range o.layout.Subgroups {
+// setAcked makes current reads of every subgroup wait until pos is applied.
+func (n *Node) setAcked(pos uint64) {
+	n.order.acked.Store(pos)
+	for sub := range n.acked {
 		n.acked[sub].Store(pos)
 	}
 }

@@ -20,15 +20,13 @@ const (
 	metaApplied = "applied" // next LSN u64, timestamp of the first operation u64
 	metaOrigins = "origins" // node u32, for each node that has a metaOrigin key
 	metaOrigin  = "origin." // + node u32: incarnation u64, counter u64
-	metaOrder   = "order."  // + group digit: last version u64, its timestamp u64, durable time u64
+	metaOrder   = "order"   // last version u64, its timestamp u64, durable time u64
 	metaHash    = "hash"    // running hash u64 of the log up to the last version
 	metaHashAt  = "hash."   // + version u64 that precedes a segment: running hash u64 up to it
-	metaMissing = "lacks"   // subgroup u16, LSN u64, version u64, for each missingRange
+	metaMissing = "lacks"   // LSN u64, version u64 at which the missingRange starts
 	metaErased  = "erased"  // label of the last Erasure
 	metaCopy    = "copy."   // + LSN u64 of a metadata-only record: LSN u64 of its copy
 )
-
-func orderKey(g ids.Group) string { return metaOrder + string(rune('0'+g)) }
 
 func originKey(node ids.NodeID) string {
 	return metaOrigin + string(binary.BigEndian.AppendUint32(nil, uint32(node)))
@@ -55,7 +53,7 @@ func getMeta(x *index.Index, key string, count int) (words []uint64) {
 
 // IndexedUpTo returns the version of the last operation applied to x, or 0.
 func IndexedUpTo(x *index.Index) ids.Version {
-	b, ok := x.Meta(orderKey(0))
+	b, ok := x.Meta(metaOrder)
 	if !ok || len(b) < 8 {
 		return 0
 	}
@@ -66,7 +64,7 @@ func IndexedUpTo(x *index.Index) ids.Version {
 type applier struct {
 	cfg     *Config
 	log     appendLog
-	orders  orders
+	order   *order
 	missing *missingData
 	hashes  logHashes
 	sharer  statemachine.Sharer // the machine, or nil
@@ -76,7 +74,6 @@ type applier struct {
 	origins      map[ids.NodeID]origin // deduplication table (G4)
 	savedOrigins int                   // number of nodes listed under metaOrigins
 	subgroups    []SubgroupStatus
-	lastWritten  []ids.Version // per subgroup: no later operation carries data
 
 	born         atomic.Int64 // timestamp of the cluster's first operation, or 0
 	appliedBytes atomic.Int64 // see Node.AppliedBytes
@@ -89,10 +86,10 @@ type origin struct {
 	counter     uint64
 }
 
-func newApplier(cfg *Config, log appendLog, all orders, missing *missingData) *applier {
+func newApplier(cfg *Config, log appendLog, o *order, missing *missingData) *applier {
 	sharer, _ := cfg.Machine.(statemachine.Sharer)
 	return &applier{
-		cfg: cfg, log: log, orders: all, missing: missing, hashes: logHashes{log, cfg.Index}, sharer: sharer,
+		cfg: cfg, log: log, order: o, missing: missing, hashes: logHashes{log, cfg.Index}, sharer: sharer,
 		origins: map[ids.NodeID]origin{}, subgroups: make([]SubgroupStatus, cfg.subgroups()),
 	}
 }
@@ -112,10 +109,10 @@ func (a *applier) append(recs []record.Record) ([]versionlog.LSN, error) {
 
 // apply runs the state machine on a batch of logged records that ends at next. It needs only their
 // metadata.
-func (a *applier) apply(o *order, lsns []versionlog.LSN, recs []record.Record, next versionlog.LSN) ([]Result, error) {
+func (a *applier) apply(lsns []versionlog.LSN, recs []record.Record, next versionlog.LSN) ([]Result, error) {
 	results := make([]Result, len(recs))
 	for done := 0; done < len(recs); {
-		count, err := a.applyTx(o, lsns[done:], recs[done:], next, results[done:])
+		count, err := a.applyTx(lsns[done:], recs[done:], next, results[done:])
 		if err != nil {
 			return nil, err
 		}
@@ -126,7 +123,7 @@ func (a *applier) apply(o *order, lsns []versionlog.LSN, recs []record.Record, n
 
 // applyTx applies as many of recs as one index transaction can take, and returns their number.
 func (a *applier) applyTx(
-	o *order, lsns []versionlog.LSN, recs []record.Record, next versionlog.LSN, results []Result,
+	lsns []versionlog.LSN, recs []record.Record, next versionlog.LSN, results []Result,
 ) (count int, err error) {
 	tx := a.cfg.Index.Begin()
 	defer func() {
@@ -137,7 +134,7 @@ func (a *applier) applyTx(
 		}
 	}()
 	var h record.Header
-	prefix := o.lastPrefix()
+	prefix := a.order.lastPrefix()
 	changedOrigins, missingChanged := map[ids.NodeID]bool{}, false
 	for i, r := range recs {
 		if a.readsUncommitted(tx, r) {
@@ -151,11 +148,8 @@ func (a *applier) applyTx(
 		if a.born.Load() == 0 {
 			a.born.Store(int64(h.Timestamp))
 		}
-		if r.DataLen() > 0 {
-			a.lastWritten[h.Subgroup] = h.Version
-		}
 		if r.MetadataOnly() && !r.Reclaimed() {
-			missingChanged = a.missing.add(h, lsns[i]) || missingChanged
+			missingChanged = a.missing.add(h.Version, lsns[i]) || missingChanged
 		}
 		if !a.markIfNew(h) {
 			continue
@@ -170,7 +164,7 @@ func (a *applier) applyTx(
 		results[i].Kind, results[i].Body = a.run(tx, &h, r.Op(), data)
 	}
 	a.setNext(tx, next)
-	setMeta(tx, orderKey(o.id), uint64(h.Version), uint64(h.Timestamp), uint64(o.durableTime.Load()))
+	setMeta(tx, metaOrder, uint64(h.Version), uint64(h.Timestamp), uint64(a.order.durableTime.Load()))
 	setMeta(tx, metaHash, prefix.hash)
 	a.saveOrigins(tx, changedOrigins)
 	if missingChanged {
@@ -179,7 +173,7 @@ func (a *applier) applyTx(
 	if err := commit(tx); err != nil {
 		return 0, err
 	}
-	a.advance(o, prefix)
+	a.advance(prefix)
 	return count, nil
 }
 
@@ -207,8 +201,9 @@ func (a *applier) run(tx *index.Tx, h *record.Header, op []byte, data statemachi
 	return a.cfg.Machine.Apply(tx.Writer(h.Subgroup, h.Timestamp), h.Subgroup, h.Timestamp, op, data)
 }
 
-// advance records the last applied operation of o.
-func (a *applier) advance(o *order, last logPrefix) {
+// advance records the last applied operation.
+func (a *applier) advance(last logPrefix) {
+	o := a.order
 	o.last, o.lastTime, o.hash = last.Version, last.Time, last.hash
 	a.clock.Observe(last.Time)
 	o.version.Store(uint64(last.Version))

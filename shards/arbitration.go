@@ -84,15 +84,10 @@ func (n *Node) Salvage(registered *views.Trim) {
 		if v := n.view; v != nil && n.Err() == nil {
 			trim := registered
 			if trim == nil || trim.View != v.ID {
-				trim = &views.Trim{View: v.ID}
-				for _, o := range n.orders {
-					trim.Upto = append(trim.Upto, o.mc.ReceivedVector(nil))
-				}
+				trim = &views.Trim{View: v.ID, Upto: n.order.mc.ReceivedVector(nil)}
 			}
-			if len(trim.Pending) == len(n.orders) && len(trim.Upto) == len(n.orders) {
-				for g, o := range n.orders {
-					o.mc.SkipNulls(trim.Upto[g], trim.Pending[g])
-				}
+			if trim.Pending != nil {
+				n.order.mc.SkipNulls(trim.Upto, trim.Pending)
 				v.trimmed = false // an earlier delivery may have stopped at one of those nulls
 			}
 			n.endLease()
@@ -107,16 +102,15 @@ func (n *Node) reportStanding() {
 	if !n.cfg.arbitrated() {
 		return
 	}
-	view, self := n.core.View(), n.cfg.Self.Node
+	view := n.core.View()
 	reachable := slices.DeleteFunc(n.connected(), func(p ids.NodeID) bool { return !view.Configured(p) })
 	s := arbiter.Standing{
 		View: view, Quorate: len(reachable) >= view.Quorum(), Survivor: n.view != nil,
 	}
 	if !n.cfg.LogLost {
-		s.Last = n.missing.completeUpTo(n.orders, []ids.NodeID{self})[0]
+		s.Last = n.missing.completeUpTo(n.order.last)
 	}
-	s.Filling = view.ID > 0 && !view.InStablePlacement(self) && s.Last < n.orders[0].last
-	s.Intact = view.ID > 0 && !n.cfg.LogLost && !n.eviction.evicted && !s.Filling
+	s.Intact = view.ID > 0 && !n.cfg.LogLost && !n.eviction.evicted
 	if v := n.view; v != nil && (v.open || v.opening) {
 		s.Phase = arbiter.Unconfirmed
 		if n.arbitration.confirmed == v.ID {
@@ -124,10 +118,8 @@ func (n *Node) reportStanding() {
 		}
 	}
 	if e := n.heldTrim(); e != nil {
-		s.Phase, s.Trim = arbiter.Ending, &views.Trim{View: e.Trim.View, Upto: e.Trim.Upto}
-		for g, o := range n.orders[:min(len(n.orders), len(e.Trim.Upto))] {
-			s.Trim.Pending = append(s.Trim.Pending, o.mc.PendingSlots(e.Trim.Upto[g]))
-		}
+		s.Phase = arbiter.Ending
+		s.Trim = &views.Trim{View: e.Trim.View, Upto: e.Trim.Upto, Pending: n.order.mc.PendingSlots(e.Trim.Upto)}
 	}
 	n.cfg.OnStanding(s)
 }

@@ -73,10 +73,7 @@ func TestArbitratedSalvage(t *testing.T) {
 		n, _ := newManualNode(t, &rowFabric{}, 3)
 		n.activate(viewOf(n, 2, 3), false)
 		n.open()
-		trim := &views.Trim{View: n.view.ID}
-		for _, o := range n.orders {
-			trim.Upto = append(trim.Upto, o.mc.ReceivedVector(nil))
-		}
+		trim := &views.Trim{View: n.view.ID, Upto: n.order.mc.ReceivedVector(nil)}
 		if call, _, err := n.TrySubmit(ids.Namespace, namespace.Init{}.Encode()); call == nil {
 			t.Fatal("submit failed:", err)
 		}
@@ -99,10 +96,10 @@ func TestTrimIsNotVisible(t *testing.T) {
 	n, _ := newManualNode(t, &silentFabric{}, 3)
 	n.activate(viewOf(n, 2, 3), false)
 	before, trimmed := ids.MakeVersion(1, 7), ids.MakeVersion(1, 9)
-	n.orders[0].version.Store(uint64(before))
+	n.order.version.Store(uint64(before))
 	for range 2 { // a ballot may be repeated
 		n.endLease()
-		n.orders[0].version.Store(uint64(trimmed))
+		n.order.version.Store(uint64(trimmed))
 		if p := n.Progress(); p.Visible != before {
 			t.Errorf("during the view change, version %v is visible, want %v", p.Visible, before)
 		}

@@ -1,12 +1,13 @@
 package shards
 
 import (
+	"maps"
+	"slices"
 	"time"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
-	"dfs/shards/placement"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
@@ -19,10 +20,10 @@ const (
 	backfillGiveUpAfter = 10 * time.Second
 )
 
-// backfiller obtains the data of metadata-only records in the shards that this node stores, after
-// an absence or a change of placement. It works through the log one batch at a time. It asks a
-// replica for each record, then the other sources in turn, verifies the data against the local
-// checksums and appends it as copies.
+// backfiller obtains the data of metadata-only records. A node logs those while it catches up, if
+// its disk is full or the source's data is corrupt. The backfiller works through the log one batch
+// at a time. It asks the peers in turn, verifies the data against the local checksums and appends
+// it as copies.
 //
 // Data that is corrupt or missing everywhere is skipped, so that it cannot block the cluster. Reads
 // of it fail, and it is requested again when a peer connects or a scrub starts.
@@ -32,7 +33,6 @@ type backfiller struct {
 	applier  *applier
 	syncer   *syncer
 	missing  *missingData
-	locator  *locator
 	gaps     *gapRepairer
 	eviction *selfEviction
 	fetching *fetchState
@@ -46,8 +46,7 @@ type backfiller struct {
 
 // A backfill is one pass over the log. Times are those of Config.Monotonic.
 type backfill struct {
-	want        []bool // per subgroup
-	unthrottled bool   // this node is in no open view that needs the bandwidth
+	unthrottled bool // this node is in no open view that needs the bandwidth
 	done        func()
 	budget      int // batches left until the next tick
 
@@ -55,29 +54,27 @@ type backfill struct {
 	batch    missingBatch
 	needed   map[ids.Version]record.Record // the records of batch whose data has not arrived
 
-	round        int                 // index into each record's sources; -1 to start over
-	waiting      map[ids.NodeID]bool // sources of this round that have not responded
+	round        int        // index of the source among the peers; -1 to start over
+	source       ids.NodeID // the peer whose response is awaited, or 0
 	askedAt      time.Duration
 	inconclusive bool          // since round 0, a source may have been missed or has not answered fully
 	stuckSince   time.Duration // when the batch first failed to make progress, or 0
 }
 
-// start backfills the data that t assigns to this node. It calls done when the data is in the log,
-// though not necessarily durable.
-func (b *backfiller) start(t placement.Table, unthrottled bool, done func()) {
-	b.active = &backfill{
-		want: b.missing.assigned(t), unthrottled: unthrottled, done: done, budget: backfillBatchesPerTick,
-	}
+// start backfills all missing data. It calls done when the data is in the log, though not
+// necessarily durable.
+func (b *backfiller) start(unthrottled bool, done func()) {
+	b.active = &backfill{unthrottled: unthrottled, done: done, budget: backfillBatchesPerTick}
 	b.nextBatch()
 }
 
-// startInView replaces any active backfill with a throttled one for v, if data is missing.
-func (b *backfiller) startInView(v *activeView) {
+// startInView replaces any active backfill with a throttled one, if data is missing.
+func (b *backfiller) startInView() {
 	b.active = nil
-	b.missing.backfilled = !b.missing.anyIn(v.placement)
+	b.missing.backfilled = !b.missing.wanted.nonEmpty
 	if !b.missing.backfilled {
-		b.logger.Info("backfill started", "view", v.ID)
-		b.start(v.placement, false, b.finishInView)
+		b.logger.Info("backfill started")
+		b.start(false, b.finishInView)
 	}
 }
 
@@ -88,7 +85,7 @@ func (b *backfiller) finishInView() {
 		b.syncer.request()
 		return
 	}
-	b.missing.backfilled = !b.missing.anyIn(b.locator.current)
+	b.missing.backfilled = !b.missing.wanted.nonEmpty
 	if b.missing.backfilled {
 		b.logger.Info("backfill finished")
 	}
@@ -107,9 +104,9 @@ func (b *backfiller) nextBatch() {
 	if f == nil || f.scanning || len(f.needed) > 0 {
 		return
 	}
-	from, ok := b.missing.earliest(f.want)
+	from := b.missing.wanted
 	limit := b.fetching.validUpTo() // no peer has the data of later versions
-	if !ok || from.version > limit {
+	if !from.nonEmpty || from.version > limit {
 		b.active = nil
 		f.done()
 		return
@@ -122,7 +119,7 @@ func (b *backfiller) nextBatch() {
 	}
 	f.scanning = true
 	b.cfg.Work(func() {
-		batch, err := b.missing.scan(from, f.want, limit)
+		batch, err := b.missing.scan(from, limit)
 		b.gaps.repairCause(err)
 		b.post(func() { b.onScanned(f, batch, err) })
 	})
@@ -148,35 +145,17 @@ func (b *backfiller) onScanned(f *backfill, batch missingBatch, err error) {
 	b.request()
 }
 
-// request asks this round's source for each record that is still needed.
+// request asks this round's source for the records that are still needed.
 func (b *backfiller) request() {
-	f := b.active
-	f.waiting, f.askedAt = map[ids.NodeID]bool{}, b.cfg.Monotonic()
+	f, peers := b.active, b.peers()
+	f.source, f.askedAt = 0, b.cfg.Monotonic()
 	b.lastID++
-	versions := map[ids.NodeID][]ids.Version{}
-	sources := make([][]ids.NodeID, b.cfg.subgroups())
-	for _, meta := range f.batch.records {
-		h := meta.Header()
-		if f.needed[h.Version] == nil {
-			continue
-		}
-		if sources[h.Subgroup] == nil {
-			sources[h.Subgroup] = b.locator.sources(h.Subgroup)
-		}
-		if s := sources[h.Subgroup]; f.round < len(s) {
-			versions[s[f.round]] = append(versions[s[f.round]], h.Version)
-		}
-	}
-	if len(versions) == 0 {
+	if f.round >= len(peers) {
 		b.onSourcesExhausted()
 		return
 	}
-	for _, p := range b.peers() {
-		if versions[p] != nil {
-			f.waiting[p] = true
-			b.send(p, wire.BackfillReq{ID: b.lastID, Versions: versions[p]})
-		}
-	}
+	f.source = peers[f.round]
+	b.send(f.source, wire.BackfillReq{ID: b.lastID, Versions: slices.Sorted(maps.Keys(f.needed))})
 }
 
 func (b *backfiller) nextRound() {
@@ -194,7 +173,7 @@ func (b *backfiller) onSourcesExhausted() {
 		b.skipBatch()
 	case confirmed && all && f.unthrottled && b.fetching.blocksViewChange():
 		// The other nodes are waiting for this one, and can continue without it.
-		b.eviction.request(errs.New(errs.IO, "data assigned to this node is corrupt or missing on all other nodes"))
+		b.eviction.request(errs.New(errs.IO, "data that this node lacks is corrupt or missing on all other nodes"))
 	default:
 		b.markStuck("no connected node has the data", nil)
 	}
@@ -230,7 +209,7 @@ func (b *backfiller) skipBatch() {
 func (b *backfiller) retrySkipped(v *activeView) {
 	restored := b.missing.restoreSkipped()
 	if restored && b.active == nil && v.isOpen() {
-		b.startInView(v)
+		b.startInView()
 	}
 }
 
@@ -250,7 +229,7 @@ func (b *backfiller) onPeerDown(p ids.NodeID) {
 
 func (b *backfiller) onResponse(from ids.NodeID, m wire.BackfillResp) error {
 	f := b.active
-	if f == nil || m.ID != b.lastID || !f.waiting[from] {
+	if f == nil || m.ID != b.lastID || from != f.source {
 		return nil
 	}
 	copies, parseErr := parseCopies(f.needed, m.Records)
@@ -278,15 +257,12 @@ func (b *backfiller) onResponse(from ids.NodeID, m wire.BackfillResp) error {
 // onSourceDone notes that p will send nothing more in this round.
 func (b *backfiller) onSourceDone(p ids.NodeID) {
 	f := b.active
-	if !f.waiting[p] {
+	if f.source != p {
 		return
 	}
-	delete(f.waiting, p)
-	switch {
-	case len(f.waiting) > 0:
-	case len(f.needed) == 0:
+	if f.source = 0; len(f.needed) == 0 {
 		b.finishBatch()
-	default:
+	} else {
 		b.nextRound()
 	}
 }
@@ -298,7 +274,7 @@ func (b *backfiller) finishBatch() {
 	if f.unthrottled {
 		b.syncer.request()
 	}
-	b.missing.advance(f.want, f.batch)
+	b.missing.advance(f.batch)
 	tx := b.cfg.Index.Begin()
 	b.missing.save(tx)
 	if err := commit(tx); err != nil {
@@ -317,7 +293,7 @@ func (b *backfiller) tick() {
 	switch timeout := max(backfillTimeout, b.timeout); {
 	case len(f.needed) == 0:
 		b.nextBatch()
-	case len(f.waiting) == 0:
+	case f.source == 0:
 		b.nextRound()
 	case b.cfg.Monotonic()-f.askedAt > timeout:
 		b.timeout = min(2*timeout, maxSourceTimeout)

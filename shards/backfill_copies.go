@@ -72,9 +72,9 @@ func (b *backfiller) appendCopies(copies []record.Record) error {
 func (b *backfiller) salvageFetched(ds []multicast.Delivery, last ids.Version) ([]multicast.Delivery, error) {
 	var copies []record.Record
 	for len(ds) > 0 && ds[0].Record.Header().Version <= last {
-		r := b.locator.localForm(b.locator.current, ds[0].Record)
+		r := ds[0].Record
 		ds = ds[1:]
-		if r.DataLen() == 0 || r.MetadataOnly() {
+		if r.DataLen() == 0 {
 			continue
 		}
 		lsn, err := b.log.Find(r.Header().Version)

@@ -1,6 +1,7 @@
 package shards
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -9,7 +10,6 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/internal/wire"
-	"dfs/shards/placement"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
@@ -33,7 +33,7 @@ func newBackfillingNode(t *testing.T, delay time.Duration) (n *Node, f *slowFabr
 			t.Fatal(err)
 		}
 	}
-	if err := n.ingest(n.orders[0], []record.Record{full.WithoutData()}); err != nil {
+	if err := n.ingest([]record.Record{full.WithoutData()}); err != nil {
 		t.Fatal(err)
 	}
 	connect(n, 2)
@@ -46,7 +46,7 @@ func newBackfillingNode(t *testing.T, delay time.Duration) (n *Node, f *slowFabr
 func TestBackfillOnSlowLinks(t *testing.T) {
 	n, f, asked := newBackfillingNode(t, 15*time.Second)
 	done := false
-	n.backfiller.start(placement.New([][]ids.NodeID{{1, 2, 3}}, 1, 3), false, func() { done = true })
+	n.backfiller.start(false, func() { done = true })
 	f.advance(n, 3*time.Minute)
 	if !done {
 		t.Errorf("backfill is incomplete after %d responses", *asked)
@@ -58,7 +58,7 @@ func TestBackfillWithFullLog(t *testing.T) {
 	n, f, asked := newBackfillingNode(t, time.Millisecond)
 	log := fillLog(n)
 	done := false
-	n.backfiller.start(placement.New([][]ids.NodeID{{1, 2, 3}}, 1, 3), false, func() { done = true })
+	n.backfiller.start(false, func() { done = true })
 	f.advance(n, 5*time.Minute)
 	if *asked > 10 || done {
 		t.Errorf("five minutes with a full log: fetched %d times, done = %v", *asked, done)
@@ -74,7 +74,7 @@ func TestBackfillWithFullLog(t *testing.T) {
 func TestUnthrottledBackfillWithFullLog(t *testing.T) {
 	n, f, _ := newBackfillingNode(t, time.Millisecond)
 	fillLog(n)
-	n.backfiller.start(placement.New([][]ids.NodeID{{1, 2, 3}}, 1, 3), true, func() {})
+	n.backfiller.start(true, func() {})
 	f.advance(n, time.Second)
 	if !n.eviction.evicted || n.backfiller.active != nil {
 		t.Errorf("evicted = %v, want eviction to cancel the backfill", n.eviction.evicted)
@@ -104,8 +104,7 @@ func TestMissingEverywhere(t *testing.T) {
 			n.Events().Down(3, errs.Unavailable)
 			n.Step()
 		}
-		n.locator.target = placement.New([][]ids.NodeID{{1, 2, 3}}, 1, 3)
-		fetching := &fetch{sources: []ids.NodeID{2}, catchUp: c.catchUp, group: len(n.orders)}
+		fetching := &fetch{sources: []ids.NodeID{2}, catchUp: c.catchUp, hasAll: true}
 		n.fetcher.active = fetching
 		n.fetcher.proceed(fetching)
 		f.advance(n, backfillGiveUpAfter)
@@ -113,7 +112,7 @@ func TestMissingEverywhere(t *testing.T) {
 			t.Errorf("%s: gave up early", c.what)
 		}
 		f.advance(n, 2*time.Second)
-		if !fetching.complete || n.eviction.evicted || n.missing.anyIn(n.locator.target) {
+		if !fetching.complete || n.eviction.evicted || n.missing.wanted.nonEmpty {
 			t.Errorf("%s: did not skip the lost data", c.what)
 		}
 		f.answer = has
@@ -123,13 +122,13 @@ func TestMissingEverywhere(t *testing.T) {
 			t.Fatal(err)
 		}
 		n.Step()
-		if !n.missing.anyIn(n.locator.target) {
+		if !n.missing.wanted.nonEmpty {
 			t.Errorf("%s: did not retry the skipped data", c.what)
 		}
 		done := false
-		n.backfiller.start(n.locator.target, true, func() { done = true })
+		n.backfiller.start(true, func() { done = true })
 		f.advance(n, time.Second)
-		if !done || n.missing.skipped[1].nonEmpty {
+		if !done || n.missing.skipped.nonEmpty {
 			t.Errorf("%s: did not obtain the data once it was available", c.what)
 		}
 	}
@@ -169,11 +168,11 @@ func FuzzDataMessages(f *testing.F) {
 	n, _ := newManualNode(f, &silentFabric{}, 2)
 	n.cfg.Work = func(func()) {}
 	f.Add(wire.BackfillReq{Versions: []ids.Version{1}}.Encode())
-	f.Add(wire.ReadReq{}.Encode())
+	f.Add(wire.RepairReq{}.Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m, err := wire.Decode(b)
 		switch m.(type) {
-		case wire.BackfillReq, wire.BackfillResp, wire.ReadReq, wire.ReadResp, wire.RepairReq, wire.RepairResp:
+		case wire.BackfillReq, wire.BackfillResp, wire.RepairReq, wire.RepairResp:
 			err = n.dispatch(2, m)
 		}
 		if err != nil && errs.KindOf(err) != errs.Corrupt {
@@ -182,14 +181,12 @@ func FuzzDataMessages(f *testing.F) {
 	})
 }
 
-// Lost data blocks only the node that should store it.
+// Data that one node lacks and that is corrupt on the others does not block the group.
 func TestContinuesWithoutLostData(t *testing.T) {
-	c := newReplicatedCluster(t, 3, 2)
+	c := newTestCluster(t, 3)
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
-	replicas := placement.ReplicasOf([]ids.NodeID{1, 2, 3}, 1, 2)
-	lacks, damaged := int(replicas[0])-1, int(replicas[1])-1
 	ino := ids.Ino(70)
-	for ShardOf(ino, 2) != 1 {
+	for ids.ShardOf(ino, 2) != 1 {
 		ino++
 	}
 	c.do(0, 1, contents.Write{Ino: ino}.Encode(), []byte("precious"))
@@ -199,20 +196,19 @@ func TestContinuesWithoutLostData(t *testing.T) {
 	for i := range c.members {
 		c.kill(i)
 	}
-	for i, r := range c.members[lacks].log.recs {
+	for i, r := range c.members[0].log.recs {
 		if r.DataLen() > 0 {
-			c.members[lacks].log.recs[i] = r.WithoutData()
+			c.members[0].log.recs[i] = r.WithoutData()
 		}
 	}
-	for i, r := range c.members[damaged].log.recs {
-		if r.DataLen() > 0 {
-			c.members[damaged].log.corrupt = map[versionlog.LSN]bool{c.members[damaged].log.lsns[i]: true}
-		}
+	for _, m := range c.members[1:] {
+		i := slices.IndexFunc(m.log.recs, func(r record.Record) bool { return r.DataLen() > 0 })
+		m.log.corrupt = map[versionlog.LSN]bool{m.log.lsns[i]: true}
 	}
 	for i := range c.members {
 		c.start(i)
 	}
-	c.do(damaged, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "after the loss", Mode: 0o100644}.Encode())
+	c.do(1, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "after the loss", Mode: 0o100644}.Encode())
 }
 
 // R5: if compaction has dropped a copy but not its original, the data is reported as reclaimed. A
@@ -261,5 +257,30 @@ func TestDroppedCopyIsReclaimed(t *testing.T) {
 	log.dropped, _ = n.missing.copies.find(lsns[0])
 	if !ask().Reclaimed() {
 		t.Error("R5: dropped copy was not reported as reclaimed")
+	}
+}
+
+// A response to a request of the previous incarnation does not count as the source's answer.
+func TestLateBackfillResponse(t *testing.T) {
+	ask := func(incarnation uint32) (*Node, uint64) {
+		f := &silentFabric{}
+		n, _ := newIncarnation(t, incarnation, f, 3)
+		h := record.Header{Origin: 2, Incarnation: 1, Counter: 1, Kind: record.Op, Subgroup: 1, Version: 7, Timestamp: 5}
+		meta := buildRecord(h, contents.Write{Ino: 7}.Encode(), []byte("precious")).WithoutData()
+		if err := n.ingest([]record.Record{meta}); err != nil {
+			t.Fatal(err)
+		}
+		connect(n, 2)
+		n.Step()
+		n.backfiller.start(true, func() {})
+		if n.Step(); !sentOne[wire.BackfillReq](f) {
+			t.Fatalf("sent %+v, want one BackfillReq", f.sent)
+		}
+		return n, f.sent[0].(wire.BackfillReq).ID
+	}
+	_, late := ask(1)
+	n, _ := ask(2)
+	if err := receive(n, 2, wire.BackfillResp{ID: late}); err != nil || n.backfiller.active.source != 2 {
+		t.Errorf("the late response was not ignored: %v", err)
 	}
 }

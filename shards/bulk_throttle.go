@@ -46,21 +46,15 @@ func (t *bulkThrottle) blocksLocked(cfg *Config, inFlight int) bool {
 	return inFlight > cfg.RingBytes/bulkRingDivisor && cfg.Monotonic() < t.until
 }
 
-// trackReader records whether a member's heartbeat reported reads, and marks the orders as
-// contended if it reads steadily.
-func (v *activeView) trackReader(r ids.Rank, reading bool, all orders) {
+// trackReader records whether a member's heartbeat reported reads, and marks t as contended
+// if it reads steadily.
+func (v *activeView) trackReader(r ids.Rank, reading bool, t *bulkThrottle) {
 	if !reading {
 		v.readStreak[r] = 0
 		return
 	}
 	v.readStreak[r]++
 	if v.readStreak[r] >= steadyReaderBeats {
-		all.markContended()
-	}
-}
-
-func (all orders) markContended() {
-	for _, o := range all {
-		o.bulk.contended = true
+		t.contended = true
 	}
 }

@@ -15,7 +15,7 @@ func TestBulkThrottle(t *testing.T) {
 	n, now := newManualNode(t, &rowFabric{}, 2) // the peer never acknowledges
 	n.activate(viewOf(n, 2, 2), false)
 	n.view.open = true
-	n.orders[0].outbox = n.orders[0].mc.Outbox()
+	n.order.outbox = n.order.mc.Outbox()
 	data := make([]byte, n.cfg.RingBytes/bulkRingDivisor)
 	write := func() (waits bool) {
 		t.Helper()
@@ -62,7 +62,7 @@ func TestBulkThrottle(t *testing.T) {
 		if wait := write(); wait != (beat == steadyReaderBeats) {
 			t.Errorf("after %d heartbeats with reads: throttled = %v", beat, wait)
 		}
-		n.view.trackReader(1, true, n.orders)
+		n.view.trackReader(1, true, &n.order.bulk)
 		n.stepView(n.view)
 	}
 }

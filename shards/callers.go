@@ -17,7 +17,7 @@ type callers struct {
 	observed atomic.Int64 // highest timestamp passed to Observe
 	serving  atomic.Bool  // a view is open
 
-	// mu guards the fields below and the submission state of each order.
+	// mu guards the fields below and the submission state of the order.
 	mu         sync.Mutex
 	closed     bool
 	quorumLost bool         // no view has been open for Config.QuorumTimeout

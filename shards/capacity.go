@@ -1,11 +1,9 @@
 package shards
 
 import (
-	"math"
 	"slices"
 
 	"dfs/internal/leaf/ids"
-	"dfs/shards/placement"
 )
 
 // Disk describes the disk of one node, in bytes.
@@ -37,10 +35,10 @@ const (
 
 // Capacity describes the space of the cluster, in bytes of file contents.
 type Capacity struct {
-	// Total and Free assume that data spreads evenly over the shards, as many files do. Both are
-	// limited by the member that fills up first, because one full disk stops all writes.
+	// Total and Free of a group are those of the member that fills up first, because one full disk
+	// stops all writes. Those of several groups assume that data spreads evenly over the shards.
 	Total, Free int64
-	// FileFree is what a single file can grow by, whichever nodes store it.
+	// FileFree is what a single file can grow by, whichever group stores it.
 	FileFree int64
 }
 
@@ -70,9 +68,9 @@ type diskSummary struct {
 	disks     map[ids.NodeID]Disk
 }
 
-func sumDisks(members []ids.NodeID, reports diskReports, table placement.Table, shards int) *diskSummary {
+func sumDisks(members []ids.NodeID, reports diskReports) *diskSummary {
 	sum := &diskSummary{
-		Capacity: Capacity{Total: unlimited.Total, Free: unlimited.Available, FileFree: unlimited.Available},
+		Capacity: Capacity{Total: unlimited.Total, Free: unlimited.Available},
 		disks:    make(map[ids.NodeID]Disk, len(members)),
 	}
 	for _, node := range members {
@@ -81,22 +79,10 @@ func sumDisks(members []ids.NodeID, reports diskReports, table placement.Table, 
 			continue
 		}
 		sum.disks[node] = Disk{Total: r.Total, Available: r.Available}
-		stored := 0
-		for s := range shards {
-			if table.Stores(node, ids.Subgroup(s+1)) {
-				stored++
-			}
-		}
-		// A node that stores no data still logs a checksum of 4 bytes for each block of 4 KiB.
-		share := max(float64(stored)/float64(shards), 1.0/1024)
-		scaled := func(bytes int64) int64 { return int64(min(float64(max(bytes, 0))/share, math.MaxInt64/2)) }
-		sum.Total, sum.Free = min(sum.Total, scaled(r.Total)), min(sum.Free, scaled(r.Available))
-		if stored > 0 {
-			sum.FileFree = min(sum.FileFree, max(r.Available, 0))
-		}
+		sum.Total, sum.Free = min(sum.Total, max(r.Total, 0)), min(sum.Free, max(r.Available, 0))
 		sum.exhausted = sum.exhausted || r.Exhausted
 	}
-	sum.FileFree = min(sum.FileFree, sum.Free)
+	sum.FileFree = sum.Free
 	sum.window = sum.FileFree / int64(2*len(members)) // half, because reports lag
 	return sum
 }

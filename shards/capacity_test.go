@@ -8,34 +8,18 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/internal/wire"
-	"dfs/shards/placement"
 	"dfs/views"
 )
 
-// Capacity.Free is what fits when files are written until the first disk is full.
+// The capacity of a group is that of the member with the least space.
 func TestCapacity(t *testing.T) {
-	const shards = 128
-	for _, free := range [][]int64{
-		{9000}, {9000, 3000, 9000}, {9000, 9000, 3000, 9000, 9000}, {3000, 3000, 3000, 3000, 3000, 3000},
-	} {
-		var nodes []ids.NodeID
-		reports := diskReports{99: {}} // full, but not a member
-		for i, room := range free {
-			nodes = append(nodes, ids.NodeID(i+1))
-			reports[nodes[i]] = wire.DiskReport{Total: 10_000, Available: room}
-		}
-		h := placement.New([][]ids.NodeID{nodes}, shards, DefaultReplicas)
-		got := sumDisks(nodes, reports, h, shards)
-		files := int64(0)
-		for full := false; !full; files++ {
-			for _, node := range placement.ReplicasOf(nodes, ShardOf(ids.Ino(files), shards), DefaultReplicas) {
-				free[node-1]--
-				full = full || free[node-1] == 0
-			}
-		}
-		if got.Free < files*98/100 || got.Free > files*102/100 {
-			t.Errorf("%d nodes: %d bytes are free, but %d fit", len(nodes), got.Free, files)
-		}
+	reports := diskReports{
+		1: {Total: 10_000, Available: 3000}, 2: {Total: 8000, Available: 7000},
+		99: {}, // full, but not a member
+	}
+	want := Capacity{Total: 8000, Free: 3000, FileFree: 3000}
+	if got := sumDisks([]ids.NodeID{1, 2, 3}, reports).Capacity; got != want {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
 

@@ -95,7 +95,7 @@ func (n *Node) updateCatchUpThrottle(v *activeView) {
 	defer n.callers.mu.Unlock()
 	progress, wake := n.callers.catchUp.update(&n.cfg, served, logEnd, len(v.Nodes)-len(v.Members))
 	if progress {
-		n.orders.markContended() // otherwise whole rings would be in flight when the credit runs out
+		n.order.bulk.contended = true // otherwise whole rings would be in flight when the credit runs out
 	}
 	if wake {
 		n.callers.wakeSubmittersLocked()

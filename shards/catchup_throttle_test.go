@@ -19,7 +19,7 @@ func member2of3(t *testing.T, f *rowFabric) (n *Node, write func(bytes int)) {
 	n, _ = newManualNode(t, f, 3)
 	n.activate(viewOf(n, 2, 2), false)
 	n.view.open = true
-	n.orders[0].outbox = n.orders[0].mc.Outbox()
+	n.order.outbox = n.order.mc.Outbox()
 	last := uint64(0)
 	return n, func(bytes int) {
 		t.Helper()
@@ -147,7 +147,7 @@ func TestServedBytesAreCounted(t *testing.T) {
 	write(100)
 	ask := func(peer ids.NodeID) uint64 {
 		t.Helper()
-		if err := receive(n, peer, wire.FetchReq{Data: wire.SubgroupSet{0}}); err != nil {
+		if err := receive(n, peer, wire.FetchReq{}); err != nil {
 			t.Fatal(err)
 		}
 		n.Step()

@@ -96,7 +96,7 @@ func TestRunawayClock(t *testing.T) {
 	n.activate(views.View{ID: 2, Members: members, Nodes: n.cfg.Nodes}, false)
 	n.view.open = true
 	l := n.view.table.Layout()
-	f.table[2*l.RowWords()+int(l.Frontier(0))] = uint64(n.cfg.Physical() + hlc.Timestamp(time.Hour))
+	f.table[2*l.RowWords()+int(l.Frontier())] = uint64(n.cfg.Physical() + hlc.Timestamp(time.Hour))
 	n.Step()
 	if !slices.Equal(f.disconnected, []ids.NodeID{3}) {
 		t.Errorf("disconnected nodes %v, want 3", f.disconnected)

@@ -15,11 +15,11 @@ import (
 func (c *simCluster) submit(id ids.NodeID, name string) {
 	c.t.Helper()
 	r := c.replicas[id]
-	before := r.orders[0].last
+	before := r.order.last
 	if _, retry, err := r.TrySubmit(ids.Namespace, create(name)); retry != nil || err != nil {
 		c.t.Fatal("submit failed:", err)
 	}
-	c.runUntil("an operation", func() bool { return r.orders[0].last > before })
+	c.runUntil("an operation", func() bool { return r.order.last > before })
 }
 
 func (c *simCluster) compare(id ids.NodeID) (result Comparison) {
@@ -33,7 +33,7 @@ func (c *simCluster) compare(id ids.NodeID) (result Comparison) {
 func (c *simCluster) corrupt(id ids.NodeID) {
 	r := c.replicas[id]
 	tx := r.cfg.Index.Begin()
-	tx.Writer(1, r.orders[0].lastTime).PutUnversioned([]byte("stray"), []byte{byte(id)})
+	tx.Writer(1, r.order.lastTime).PutUnversioned([]byte("stray"), []byte{byte(id)})
 	if err := tx.Commit(); err != nil {
 		c.t.Fatal(err)
 	}

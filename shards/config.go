@@ -6,11 +6,11 @@ import (
 	"time"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/shards/arbiter"
-	"dfs/shards/placement"
 	"dfs/shards/statemachine"
 	"dfs/views"
 )
@@ -21,9 +21,6 @@ type StateMachine = statemachine.Machine
 // Relay selects whether the receivers of a large message forward its data to each other.
 type Relay = multicast.Relay
 
-// DefaultReplicas is the default number of nodes that store a shard's data.
-const DefaultReplicas = 3
-
 // DefaultRingBytes is the default of Config.RingBytes.
 const DefaultRingBytes = 16 << 20
 
@@ -33,9 +30,8 @@ type Config struct {
 	Nodes []views.Peer // the configured nodes; a persisted view takes precedence
 
 	// These must be the same on all nodes for the lifetime of the cluster.
-	Machine  StateMachine
-	Shards   int // number of data shards, at least 1
-	Replicas int // nodes that store each shard's data; default DefaultReplicas
+	Machine StateMachine
+	Shards  int // number of data shards, at least 1
 
 	// Imports means that the machine imports history from elsewhere, so ReadAt accepts timestamps
 	// before the first operation.
@@ -118,7 +114,6 @@ type Config struct {
 }
 
 func (c Config) withDefaults() Config {
-	c.Replicas = cmp.Or(c.Replicas, DefaultReplicas)
 	c.RingBytes = cmp.Or(c.RingBytes, DefaultRingBytes)
 	c.Heartbeat = cmp.Or(c.Heartbeat, 250*time.Millisecond)
 	c.SyncAfter = cmp.Or(c.SyncAfter, 50*time.Millisecond)
@@ -153,12 +148,15 @@ func (c Config) withDefaults() Config {
 // subgroups returns the number of subgroups: the root and the data shards.
 func (c *Config) subgroups() int { return c.Shards + 1 }
 
-// place returns the union of the placements on nodeSets.
-func (c *Config) place(nodeSets ...[]ids.NodeID) placement.Table {
-	return placement.New(nodeSets, c.Shards, c.Replicas)
-}
-
 // softExpired reports whether a wait has exceeded both the QuorumTimeout timeout and a minimum.
 func (c *Config) softExpired(waited, minimum time.Duration) bool {
 	return c.QuorumTimeout > 0 && waited > max(c.QuorumTimeout, minimum)
+}
+
+// checkSubgroup fails with errs.Invalid unless sub exists.
+func (c *Config) checkSubgroup(sub ids.Subgroup) error {
+	if int(sub) >= c.subgroups() {
+		return errs.New(errs.Invalid, "no subgroup %d", sub)
+	}
+	return nil
 }

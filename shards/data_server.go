@@ -1,8 +1,6 @@
 package shards
 
 import (
-	"errors"
-
 	"dfs/internal/fabric"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -11,7 +9,7 @@ import (
 	"dfs/versionlog/record"
 )
 
-// dataServer answers the backfill, repair and read requests of peers. It reads the log in the
+// dataServer answers the backfill and repair requests of peers. It reads the log in the
 // background, regardless of the view.
 type dataServer struct {
 	*env
@@ -45,40 +43,6 @@ func (s *dataServer) onBackfill(from ids.NodeID, m wire.BackfillReq) error {
 func (s *dataServer) onRepair(from ids.NodeID, m wire.RepairReq) {
 	s.respond(from, func() []byte {
 		return wire.RepairResp{Version: m.Version, Record: s.recordWithData(m.Version)}.Encode()
-	})
-}
-
-func (s *dataServer) onRead(from ids.NodeID, m wire.ReadReq) error {
-	if m.Len > chunkBytes || m.Off > record.MaxData {
-		return errs.New(errs.Corrupt, "invalid read request for %d bytes at offset %d", m.Len, m.Off)
-	}
-	s.serveRead(from, m)
-	return nil
-}
-
-func (s *dataServer) serveRead(to ids.NodeID, m wire.ReadReq) {
-	s.respond(to, func() []byte {
-		lsn, err := s.log.Find(m.Version)
-		if c := corruption(err); c != nil {
-			s.gaps.repair(c.LSN, func(err error) {
-				if err == nil {
-					s.serveRead(to, m)
-				}
-			})
-			return nil
-		}
-		header := wire.ReadResp{ID: m.ID, Status: wire.ReadFound}.Encode()
-		msg := append(header, make([]byte, m.Len)...)
-		if err == nil {
-			_, err = s.copies.readLocal(s.log, lsn, int(m.Off), msg[len(header):])
-		}
-		switch {
-		case err == nil, errors.Is(err, versionlog.ErrErased): // the reader may need other blocks
-			return msg
-		case s.reclaimed(m.Version, err):
-			return wire.ReadResp{ID: m.ID, Status: wire.ReadReclaimed}.Encode()
-		}
-		return wire.ReadResp{ID: m.ID, Status: wire.ReadMissing}.Encode()
 	})
 }
 

@@ -22,7 +22,8 @@ const maxApplyBatch = 512
 // deliver logs and applies messages and then frees their ring space. If the log is full, they
 // stall, and the view with them; none is applied partially. If the stall lasts and a quorum has
 // space, this replica evicts itself.
-func (n *Node) deliver(o *order, ds []multicast.Delivery) {
+func (n *Node) deliver(ds []multicast.Delivery) {
+	o := n.order
 	wasFull := len(o.stalled) > 0
 	if wasFull {
 		ds = append(o.stalled, ds...)
@@ -37,9 +38,9 @@ func (n *Node) deliver(o *order, ds []multicast.Delivery) {
 		batch = batch[:n.comparer.beforeApplying(batch)]
 		recs := make([]record.Record, len(batch))
 		for i := range batch {
-			recs[i] = n.locator.localForm(n.view.placement, batch[i].Record)
+			recs[i] = batch[i].Record
 		}
-		if err := n.ingest(o, recs); err != nil {
+		if err := n.ingest(recs); err != nil {
 			if errs.KindOf(err) != errs.NoSpace {
 				n.fail(err)
 				return
@@ -68,14 +69,14 @@ func (n *Node) deliver(o *order, ds []multicast.Delivery) {
 }
 
 // ingestFetched is ingest for records from another node's log.
-func (n *Node) ingestFetched(o *order, recs []record.Record) error {
+func (n *Node) ingestFetched(recs []record.Record) error {
 	n.log.ExpectErased()
-	return n.ingest(o, recs)
+	return n.ingest(recs)
 }
 
 // ingest logs and applies delivered or fetched records, and notifies the callers (G5). After
 // errs.NoSpace nothing has changed, and the call may be repeated.
-func (n *Node) ingest(o *order, recs []record.Record) error {
+func (n *Node) ingest(recs []record.Record) error {
 	defer n.measureApply(n.cfg.Monotonic(), n.log.End())
 	logged := n.withoutVolatileData(recs)
 	lsns, err := n.applier.append(logged)
@@ -83,10 +84,11 @@ func (n *Node) ingest(o *order, recs []record.Record) error {
 		return errs.Wrap(errs.KindOf(err), err, "appending to the log")
 	}
 	n.eviction.backoff = 0
+	o := n.order
 	if o.unsynced.len() == 0 {
 		n.syncer.startDelay(o)
 	}
-	results, err := n.applier.apply(o, lsns, logged, n.log.End())
+	results, err := n.applier.apply(lsns, logged, n.log.End())
 	if err != nil {
 		return err
 	}
@@ -99,7 +101,7 @@ func (n *Node) ingest(o *order, recs []record.Record) error {
 			}
 		}
 	}
-	n.completeCalls(o, recs, results)
+	n.completeCalls(recs, results)
 	for _, fn := range n.onApply {
 		for i, r := range recs {
 			if results[i].Kind == errs.OK {
@@ -127,8 +129,8 @@ func (n *Node) withoutVolatileData(recs []record.Record) []record.Record {
 }
 
 // completeCalls passes results to the local submitters, or holds them if no view is open.
-func (n *Node) completeCalls(o *order, recs []record.Record, results []Result) {
-	c := &n.callers
+func (n *Node) completeCalls(recs []record.Record, results []Result) {
+	c, o := &n.callers, n.order
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i, r := range recs {

@@ -117,7 +117,7 @@ func (n *Node) lags(named []slow.Member) map[ids.NodeID]time.Duration {
 		}
 	}
 	if v := n.view; v.isOpen() {
-		column := v.table.Layout().Persisted(n.orders[0].id)
+		column := v.table.Layout().Persisted()
 		for r, m := range v.Members {
 			unsynced := v.lags.applied.Lag(v.snap.Get(ids.Rank(r), column), v.lags.now)
 			lags[m.Node] = max(n.echoLag(v, ids.Rank(r)), unsynced-n.cfg.SyncAfter-n.cfg.Heartbeat)
@@ -128,8 +128,8 @@ func (n *Node) lags(named []slow.Member) map[ids.NodeID]time.Duration {
 
 // tickDemotion feeds the detector, and demotes a slow member if the view can do without it.
 func (n *Node) tickDemotion(now, elapsed time.Duration) {
-	v, o := n.view, n.orders[0]
-	in := slow.Input{Now: now, Syncing: n.syncer.age(now), Backlog: n.backlog(o)}
+	v, o := n.view, n.order
+	in := slow.Input{Now: now, Syncing: n.syncer.age(now), Backlog: n.backlog()}
 	if v.isOpen() {
 		in.View = v.ID
 		v.lags.now += elapsed
@@ -160,7 +160,8 @@ func (n *Node) measureApply(began time.Duration, end versionlog.LSN) {
 }
 
 // backlog returns the bytes of this node's operations that it has yet to send, or to resend.
-func (n *Node) backlog(o *order) uint64 {
+func (n *Node) backlog() uint64 {
+	o := n.order
 	n.callers.mu.Lock()
 	defer n.callers.mu.Unlock()
 	if o.calls.len() == 0 {

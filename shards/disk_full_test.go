@@ -65,14 +65,14 @@ func TestFullLogEvicts(t *testing.T) {
 		}
 		op := create("file")
 		r := buildRecord(record.Header{Origin: 1, Incarnation: 1, Counter: 1, Kind: record.Op}, op)
-		n.deliver(n.orders[0], []multicast.Delivery{{Record: r}})
+		n.deliver([]multicast.Delivery{{Record: r}})
 		*now += n.cfg.SuspectAfter / 2
-		n.deliver(n.orders[0], nil)
+		n.deliver(nil)
 		if n.eviction.reason != nil {
 			t.Fatal("eviction requested early: ", n.eviction.reason)
 		}
 		*now += n.cfg.SuspectAfter
-		n.deliver(n.orders[0], nil)
+		n.deliver(nil)
 		if left := n.eviction.reason != nil; left != (full == 0) || n.Err() != nil {
 			t.Errorf("%d full peers: eviction requested = %v, err = %v", full, left, n.Err())
 		}

@@ -51,11 +51,11 @@ func (m *diskMonitor) onPeerDown(p ids.NodeID) {
 }
 
 func (m *diskMonitor) summarize() {
-	members, table := []ids.NodeID{m.cfg.Self.Node}, m.cfg.place()
+	members := []ids.NodeID{m.cfg.Self.Node}
 	if m.view != nil {
-		members, table = m.view.memberIDs(), m.view.placement
+		members = m.view.memberIDs()
 	}
-	sum := sumDisks(members, m.reports, table, m.cfg.Shards)
+	sum := sumDisks(members, m.reports)
 	for node, r := range m.reports { // in any order: the result is a set
 		if slices.Contains(members, node) {
 			m.clearStranded(node)

@@ -57,7 +57,7 @@ func (s tailSearch) next(hashes logHashes, applied logPrefix) (tailSearch, error
 // searchTail begins a search, after a source has found that it does not have the local log.
 func (l *logFetcher) searchTail(f *fetch, from ids.NodeID) {
 	_, horizon := l.log.CompactionHorizon() // all members have persisted what precedes it
-	f.search = &tailSearch{lo: horizon, hi: l.orders[f.group].last, common: horizon}
+	f.search = &tailSearch{lo: horizon, hi: l.order.last, common: horizon}
 	l.continueSearch(f, from)
 }
 
@@ -75,7 +75,7 @@ func (l *logFetcher) onProbe(f *fetch, from ids.NodeID, status wire.FetchStatus)
 }
 
 func (l *logFetcher) continueSearch(f *fetch, from ids.NodeID) {
-	s, applied := *f.search, l.orders[f.group].lastPrefix()
+	s, applied := *f.search, l.order.lastPrefix()
 	l.cfg.Work(func() {
 		s, err := s.next(l.hashes, applied)
 		l.post(func() {
@@ -99,7 +99,7 @@ func (l *logFetcher) continueSearch(f *fetch, from ids.NodeID) {
 // belongs to a history that a takeover has ended. Any other node cannot tell which side is right. If
 // compaction has left no tail to cut, the owner treats the log as corrupt.
 func (l *logFetcher) onDiverged(source ids.NodeID, common ids.Version) {
-	last := l.orders[l.active.group].last
+	last := l.order.last
 	if !l.cfg.arbitrated() || common >= last {
 		l.fail(&DivergenceError{Source: source, After: common})
 		return

@@ -29,14 +29,14 @@ func TestFetchDetectsDivergence(t *testing.T) {
 	for range 5 {
 		n.Step()
 	}
-	o := n.orders[0]
+	o := n.order
 	for _, hash := range []uint64{o.hash + 1, o.hash, o.hash + 1} { // the last one finds a cursor
 		want := wire.FetchDiverged
 		if hash == o.hash {
 			want = wire.FetchDone
 		}
 		f.sent = nil
-		err := receive(n, 2, wire.FetchReq{After: o.lastPosition(), Hash: hash, Data: wire.SubgroupSet{0xff}})
+		err := receive(n, 2, wire.FetchReq{After: o.lastPosition(), Hash: hash})
 		if n.Step(); err != nil || !sentOne[wire.FetchResp](f) || f.sent[0].(wire.FetchResp).Status != want {
 			t.Errorf("hash %x of %x: sent %+v, %v; want status %d", hash, o.hash, f.sent, err, want)
 		}
@@ -169,7 +169,7 @@ func TestHashOfPrefix(t *testing.T) {
 		if i+1 < len(want) {
 			upTo = want[i+1].Version - 1 // between two views, no operation has this version
 		}
-		if got, err := r.applier.hashes.upTo(upTo, r.orders[0].lastPrefix()); got != p || err != nil {
+		if got, err := r.applier.hashes.upTo(upTo, r.order.lastPrefix()); got != p || err != nil {
 			t.Fatalf("up to %v: got %+v, %v; want %+v", upTo, got, err, p)
 		}
 	}

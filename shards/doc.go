@@ -8,9 +8,8 @@
 //	links, syncs ---------+  publish, deliver      +--> views: wedge, agree, install
 //
 // All members of a view apply all operations in one total order, so a node's operations take effect
-// everywhere in submission order, across subgroups, without waiting for each other. Only data is
-// sharded. The replicas of a shard log whole records. The other members log metadata-only records,
-// which include the checksums, and read the data from a replica.
+// everywhere in submission order, across subgroups, without waiting for each other. Every member
+// stores all data; package router spreads data over several groups, each with engines of its own.
 //
 // A node acknowledges a message before it applies it, and no node applies a message until all have
 // acknowledged it. A read is therefore linearizable once the local node has applied everything that
@@ -28,8 +27,7 @@
 //	liveness     failureDetector, readLease, wallClock, selfEviction, demoter
 //	membership   reconfigurer
 //	catching up  logFetcher and logServer, stateReceiver and stateSender (state transfer)
-//	data         locator, missingData, backfiller, remoteReader, repairer, gapRepairer, dataServer,
-//	             rebuilder
+//	data         missingData, backfiller, repairer, gapRepairer, dataServer, rebuilder
 //	throttles    bulkThrottle, catchUpThrottle
 //
 // # Concurrency
@@ -56,12 +54,11 @@
 //	G6  A record counts as persisted only after a sync that began after its append has succeeded.
 //	    A failed sync stops the replica.
 //	G7  After a restart the log is replayed into the index before the node sends anything.
-//	G8  A shard's replica set is a function of the nodes, the shard and the replication factor.
-//	    Adding or removing a node moves only the data that it gains or loses (package placement).
-//	G9  A member logs the data of the shards that a placement of the view assigns to it, and only
-//	    the metadata of the others. Before it reports that it is caught up or backfilled, all
-//	    assigned data that is not reclaimed (R5 of record) is durable on it. Data from a peer is
-//	    verified against the local checksums. A read waits while an absent node may have its data.
+//	G8  A node logs a record without its data only when it fetches the record: because the data is
+//	    reclaimed or corrupt at the source, or because the local disk is full.
+//	G9  Before a node reports that it has caught up, all data that is not reclaimed (R5 of record)
+//	    is durable on it, unless no peer can supply it. Data from a peer is verified against the
+//	    local checksums. A read waits while an absent node may have its data.
 //	G10 The OnAcknowledge callback sees an operation before this node acknowledges or publishes it.
 //	    Caches that the callback invalidates are thus gone before the operation is visible anywhere.
 //	G11 Garbage collection deletes only data that is invisible at every retained timestamp. It uses
@@ -74,8 +71,8 @@
 //	    more than the operations from the first difference on.
 //	G14 An operation is delivered only in a view for which the state machine's Fence accepted it.
 //	    The filesystem uses this never to revoke a lock of a member.
-//	G15 A member that stays far slower than its peers leaves the view if a quorum and a replica of
-//	    every shard remain. It throttles no writer, and returns only when it keeps up or is needed.
+//	G15 A member that stays far slower than its peers leaves the view if a quorum remains. It
+//	    throttles no writer, and returns only when it keeps up or is needed.
 //	G16 The rings of a view take at most five times Config.RingBytes, except those that members have
 //	    asked to be larger. Every operation that fits a full ring can be sent in a view of any size.
 //	G17 The data of a volatile operation reaches OnDeliver on the replicas that receive it in a

@@ -43,7 +43,6 @@ func (n *Node) onPeerUp(p ids.NodeID) {
 	n.fetcher.onPeerUp(p)
 	n.applyEffects(n.core.PeerUp(p))
 	n.backfiller.onPeerUp(n.view)
-	n.remote.onPeerUp()
 	n.rebuilder.retryNow()
 }
 
@@ -54,7 +53,6 @@ func (n *Node) onLinkDown(p ids.NodeID, err error) {
 	n.detector.onLinkDown(p)
 	n.demoter.detector.OnPeerDown(p)
 	n.applyEffects(n.core.PeerDown(p))
-	n.remote.onPeerDown(p)
 	n.backfiller.onPeerDown(p)
 	n.fetcher.onPeerDown(p)
 	n.stateReceiver.onPeerDown(p)
@@ -111,7 +109,7 @@ func (n *Node) dispatch(from ids.NodeID, m wire.Message) error {
 	case wire.Demote:
 		n.onDemote(m)
 	case wire.FetchReq:
-		return n.logServer.onRequest(from, m)
+		n.logServer.onRequest(from, m)
 	case wire.FetchResp:
 		if m.Ballot == wire.ForGapRepair {
 			return n.gaps.onResponse(from, m)
@@ -125,10 +123,6 @@ func (n *Node) dispatch(from ids.NodeID, m wire.Message) error {
 		return n.dataServer.onBackfill(from, m)
 	case wire.BackfillResp:
 		return n.backfiller.onResponse(from, m)
-	case wire.ReadReq:
-		return n.dataServer.onRead(from, m)
-	case wire.ReadResp:
-		return n.remote.onResponse(from, m)
 	case wire.StateReq:
 		n.stateSender.onRequest(from, m)
 	case wire.StateResp:
@@ -167,11 +161,9 @@ func (n *Node) onSynced(lsn versionlog.LSN, err error) {
 		n.fail(errs.Wrap(errs.KindOf(err), err, "syncing the log"))
 		return
 	}
-	for _, o := range n.orders {
-		o.markSynced(lsn, n.view)
-		if o.unsynced.len() > 0 {
-			n.syncer.startDelay(o)
-		}
+	n.order.markSynced(lsn, n.view)
+	if n.order.unsynced.len() > 0 {
+		n.syncer.startDelay(n.order)
 	}
 	n.backfiller.onSynced()
 }
@@ -211,10 +203,9 @@ func (n *Node) tick() {
 	n.applyEffects(n.core.Tick(now))
 	n.failOnQuorumLoss(now)
 	n.logServer.servePending()
-	n.remote.tick(elapsed)
 	n.repairer.tick(elapsed)
 	n.gaps.tick()
-	n.remote.warnIfBlocked(now)
+	n.repairer.warnIfBlocked(now)
 	n.backfiller.tick()
 	n.fetcher.tick()
 	n.stateReceiver.tick()
@@ -222,7 +213,6 @@ func (n *Node) tick() {
 	n.tickRebuild()
 	n.rollOverView()
 	n.resizeRing()
-	n.finishRebalance()
 	n.pursueWanted()
 	n.reconfig.advance()
 }

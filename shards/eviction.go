@@ -70,7 +70,7 @@ func (n *Node) syncBlocksPeers() bool {
 	if !v.isOpen() {
 		return n.fetcher.blocksViewChange()
 	}
-	column := v.table.Layout().Persisted(n.orders[0].id)
+	column := v.table.Layout().Persisted()
 	ahead := v.countPeers(func(r ids.Rank) bool { return v.snap.Get(r, column) > v.table.Get(column) })
 	return ahead >= v.Quorum()
 }

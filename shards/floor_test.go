@@ -65,7 +65,7 @@ func (f *floorFixture) read(at hlc.Timestamp) *Pending {
 // G3: only a moment after the last operation and after the floor costs a sync.
 func TestFloorIsSavedForReaders(t *testing.T) {
 	f := newFloorFixture(t)
-	if !f.read(f.n.orders[0].appliedTime()).Ready() || len(f.saved) != 0 {
+	if !f.read(f.n.order.appliedTime()).Ready() || len(f.saved) != 0 {
 		t.Fatalf("a read of the last operation waits, or has saved the floors %v", f.saved)
 	}
 	at := f.n.cfg.Physical()

@@ -19,7 +19,6 @@ type gapRepairer struct {
 	*env
 	log       repairLog
 	copies    copyIndex
-	locator   *locator
 	rebuilder *rebuilder
 
 	pending []*gapRepair
@@ -83,8 +82,7 @@ func (r *gapRepairer) askNextPeer(g *gapRepair) {
 
 func (r *gapRepairer) request(g *gapRepair) {
 	g.askedAt = r.cfg.Monotonic()
-	local := r.locator.localShards(r.locator.current)
-	r.send(g.peer, wire.FetchReq{Ballot: wire.ForGapRepair, After: g.after, Data: local})
+	r.send(g.peer, wire.FetchReq{Ballot: wire.ForGapRepair, After: g.after})
 }
 
 // tick moves on from silent peers. It eventually gives up, unless no peer has had an answer and an

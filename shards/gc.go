@@ -3,7 +3,6 @@ package shards
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync/atomic"
 
 	"dfs/internal/index"
@@ -11,7 +10,6 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
-	"dfs/shards/placement"
 	"dfs/shards/statemachine"
 )
 
@@ -268,8 +266,6 @@ func (g *GC) endMarking() {
 
 // mark marks the data to which a subgroup refers.
 func (g *GC) mark(sub ids.Subgroup) error {
-	replicas := placement.ReplicasOf(g.configuredIDs(), sub, g.cfg.Replicas)
-	g.live.byBlock[sub] = slices.Contains(replicas, g.cfg.Self.Node)
 	count := 0
 	err := g.cfg.Machine.References(g.cfg.Index, g.root, sub, func(ref statemachine.DataRef) error {
 		g.live.add(ref)

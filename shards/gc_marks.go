@@ -3,7 +3,6 @@ package shards
 import (
 	"math/bits"
 
-	"dfs/internal/leaf/ids"
 	"dfs/shards/statemachine"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
@@ -61,18 +60,11 @@ func (m *marks) has(lsn versionlog.LSN) bool {
 type liveData struct {
 	end     versionlog.LSN // everything from here on counts as live
 	records marks
-	// blocks holds a record's position plus the offset of a block in its data. It is consulted only for
-	// the records of the shards in byBlock. The others are metadata-only, so their offsets merely keep
-	// blocks of the following records.
-	blocks  marks
-	byBlock map[ids.Subgroup]bool
+	blocks  marks // a record's position plus the offset of a block in its data
 }
 
 func newLiveData(end versionlog.LSN) liveData {
-	return liveData{
-		end: end, records: newMarks(end, record.Align), blocks: newMarks(end, record.BlockSize),
-		byBlock: map[ids.Subgroup]bool{},
-	}
+	return liveData{end: end, records: newMarks(end, record.Align), blocks: newMarks(end, record.BlockSize)}
 }
 
 // add marks data, which may be in a record of any shard.
@@ -86,8 +78,8 @@ func (l *liveData) add(ref statemachine.DataRef) {
 
 func (l *liveData) hasRecord(lsn versionlog.LSN) bool { return lsn >= l.end || l.records.has(lsn) }
 
-func (l *liveData) hasBlock(sub ids.Subgroup, lsn versionlog.LSN, off int) bool {
-	return lsn >= l.end || !l.byBlock[sub] || l.blocks.has(lsn+versionlog.LSN(off))
+func (l *liveData) hasBlock(lsn versionlog.LSN, off int) bool {
+	return lsn >= l.end || l.blocks.has(lsn+versionlog.LSN(off))
 }
 
 // count returns a number that falls whenever data between two positions dies.

@@ -12,9 +12,7 @@ import (
 // that no peer was waiting for. wantEcho asks the peers to echo at once, not with their next push.
 func (n *Node) sendHeartbeat(v *activeView, now hlc.Timestamp, wantEcho bool) {
 	v.lastHeartbeat = now
-	for _, o := range n.orders {
-		o.mc.PromiseFrontier(now)
-	}
+	n.order.mc.PromiseFrontier(now)
 	l := v.table.Layout()
 	beat := v.table.Get(l.Heartbeat()) + 1
 	v.sentAt[beat%heartbeatWindow] = n.cfg.Monotonic() // taken before any peer can see the heartbeat
@@ -43,7 +41,7 @@ func (n *Node) receiveHeartbeats(v *activeView) (received bool) {
 			if reading {
 				v.table.TouchFor(r)
 			}
-			v.trackReader(r, reading, n.orders)
+			v.trackReader(r, reading, &n.order.bulk)
 			received = true
 		}
 		peerFull = peerFull || v.diskFull(r)

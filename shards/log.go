@@ -42,7 +42,7 @@ type metadataLog interface {
 	Metadata(lsn versionlog.LSN) (record.Record, error)
 	ScanMetadata(from versionlog.LSN, fn func(versionlog.LSN, record.Record) error) error
 	Find(v ids.Version) (versionlog.LSN, error)
-	FindVersion(v ids.Version, of func(ids.Subgroup) bool) (hlc.Timestamp, bool, error)
+	FindVersion(v ids.Version) (hlc.Timestamp, bool, error)
 	Locate(v ids.Version) (versionlog.LSN, ids.Version)
 	CompactionHorizon() (from versionlog.LSN, after ids.Version)
 }

@@ -45,7 +45,7 @@ func (e *TruncateError) Error() string {
 type fetch struct {
 	ballot  uint64 // see wire.FetchReq
 	catchUp bool   // the view continues without this node; otherwise a view change is waiting
-	group   int    // the order being fetched; earlier ones are complete
+	hasAll  bool   // all records of this round have arrived, though perhaps not their data
 
 	sources []ids.NodeID  // requests go to the first
 	pieces  int           // pieces received since the sources last rotated
@@ -96,8 +96,8 @@ func (s *fetchState) admitsData(disk Disk) bool {
 }
 
 // logFetcher extends the local log with the records of peers, during a view change or to catch up
-// with a running view. It asks for the data of the local shards too, and afterwards backfills any
-// that the source did not have.
+// with a running view. Afterwards it backfills any data that the source did not have, or for
+// which there was no space.
 //
 // One request is outstanding at a time, so the fetcher's speed bounds the load on the sources. They
 // take turns, and one that times out is skipped. Its late response is still accepted and the
@@ -110,24 +110,22 @@ type logFetcher struct {
 	*fetchState
 	log        metadataLog
 	hashes     logHashes
-	orders     orders
-	locator    *locator
+	order      *order
 	syncer     *syncer
 	backfiller *backfiller
 	transfer   *stateReceiver
 	eviction   *selfEviction
 	demoter    *demoter
-	ingest     func(*order, []record.Record) error // logs and applies records
-	onDiskFull func(source ids.NodeID)             // called after catching up by a piece on a full disk
+	ingest     func([]record.Record) error // logs and applies records
+	onDiskFull func(source ids.NodeID)     // called after catching up by a piece on a full disk
 
 	lastSource    ids.NodeID // sender of the last piece
 	loggedCatchUp bool       // the start of catching up has been logged
 }
 
-// start begins a fetch for a view with the given placements. If this node is the first source, only
-// data is missing.
-func (l *logFetcher) start(sources []ids.NodeID, ballot uint64, catchUp bool, placements [][]ids.NodeID) {
-	l.locator.target, l.backfiller.active = l.cfg.place(placements...), nil
+// start begins a fetch. If this node is the first source, only data is missing.
+func (l *logFetcher) start(sources []ids.NodeID, ballot uint64, catchUp bool) {
+	l.backfiller.active = nil
 	f := &fetch{ballot: ballot, sources: slices.Clone(sources), catchUp: catchUp, roundStart: l.cfg.Monotonic()}
 	l.active = f
 	// Prefer the last source, which still has a cursor at the right position.
@@ -141,7 +139,7 @@ func (l *logFetcher) start(sources []ids.NodeID, ballot uint64, catchUp bool, pl
 	l.loggedCatchUp = catchUp
 	if f.sources[0] == l.cfg.Self.Node {
 		l.transfer.abort()
-		f.group = len(l.orders)
+		f.hasAll = true
 	}
 	l.proceed(f)
 }
@@ -151,15 +149,15 @@ func (l *logFetcher) onViewInstalled() {
 	l.transfer.abort()
 }
 
-func (l *logFetcher) needsRecords() bool { return l.active != nil && l.active.group < len(l.orders) }
+func (l *logFetcher) needsRecords() bool { return l.active != nil && !l.active.hasAll }
 
 // proceed requests the next piece or, after the last, starts the backfill.
 func (l *logFetcher) proceed(f *fetch) {
-	if f.group < len(l.orders) {
+	if !f.hasAll {
 		l.request()
 		return
 	}
-	l.backfiller.start(l.locator.target, true, func() {
+	l.backfiller.start(true, func() {
 		if l.active == f {
 			f.complete, f.end = true, l.log.End()
 			l.syncer.request()
@@ -173,17 +171,14 @@ func (l *logFetcher) asked() (p logPrefix, ok bool) {
 	if s := l.active.search; s != nil {
 		return s.probe, s.probe.Version != 0
 	}
-	return l.orders[l.active.group].lastPrefix(), true
+	return l.order.lastPrefix(), true
 }
 
 func (l *logFetcher) request() {
 	f := l.active
 	f.askedAt = l.cfg.Monotonic()
 	if after, ok := l.asked(); ok {
-		l.send(f.sources[0], wire.FetchReq{
-			Ballot: f.ballot, Group: uint16(f.group), After: after.position, Hash: after.hash,
-			Data: l.locator.localShards(l.locator.target),
-		})
+		l.send(f.sources[0], wire.FetchReq{Ballot: f.ballot, After: after.position, Hash: after.hash})
 	}
 }
 
@@ -239,7 +234,7 @@ func (l *logFetcher) onPeerDown(p ids.NodeID) {
 // node may have lost that end since it sent the request.
 func (l *logFetcher) expects(from ids.NodeID, m wire.FetchResp) bool {
 	f := l.active
-	if !l.needsRecords() || int(m.Group) != f.group {
+	if !l.needsRecords() {
 		return false
 	}
 	after, ok := l.asked()
@@ -250,7 +245,7 @@ func (l *logFetcher) onResponse(from ids.NodeID, m wire.FetchResp) error {
 	if !l.expects(from, m) || l.transfer.active != nil { // a state transfer supersedes the fetch
 		return nil
 	}
-	f, o := l.active, l.orders[m.Group]
+	f, o := l.active, l.order
 	if f.search != nil {
 		l.onProbe(f, from, m.Status)
 		return nil
@@ -266,7 +261,7 @@ func (l *logFetcher) onResponse(from ids.NodeID, m wire.FetchResp) error {
 		return nil
 	}
 	recs, err := parseFetched(m.Records, o.lastPosition(), l.cfg.subgroups())
-	if err != nil || !l.store(o, recs) {
+	if err != nil || !l.store(recs) {
 		return err
 	}
 	if f.catchUp && l.cfg.Disk().Full() {
@@ -284,7 +279,7 @@ func (l *logFetcher) onResponse(from ids.NodeID, m wire.FetchResp) error {
 		f.rotateSources()
 	}
 	if m.Status == wire.FetchDone {
-		f.group++
+		f.hasAll = true
 	}
 	l.proceed(f)
 	return nil
@@ -292,19 +287,16 @@ func (l *logFetcher) onResponse(from ids.NodeID, m wire.FetchResp) error {
 
 // store logs and applies fetched records, and reports whether it succeeded. On a full disk it drops
 // their data, so that the node can still reach the deletions that follow.
-func (l *logFetcher) store(o *order, recs []record.Record) bool {
+func (l *logFetcher) store(recs []record.Record) bool {
 	if len(recs) == 0 {
 		return true
 	}
-	withData := l.admitsData(l.cfg.Disk())
-	for i, r := range recs {
-		if withData {
-			recs[i] = l.locator.localForm(l.locator.target, r)
-		} else {
+	if !l.admitsData(l.cfg.Disk()) {
+		for i, r := range recs {
 			recs[i] = r.WithoutData()
 		}
 	}
-	err := l.ingest(o, recs)
+	err := l.ingest(recs)
 	if errs.KindOf(err) == errs.NoSpace {
 		l.eviction.request(err)
 	} else if err != nil {
@@ -318,7 +310,7 @@ func (l *logFetcher) store(o *order, recs []record.Record) bool {
 // may yet fail, and a node with the same suffix may return. This node then takes part as if its log
 // were truncated, and stops only when that view is decided.
 func (l *logFetcher) onTruncate(from ids.NodeID, m wire.FetchResp) error {
-	f, o := l.active, l.orders[m.Group]
+	f, o := l.active, l.order
 	if durable := ids.Version(o.durable.Load()); m.Common >= o.last || m.Common < durable {
 		return errs.New(errs.Corrupt, "cannot truncate after %v: the log ends at %v and is durable everywhere up to %v",
 			m.Common, o.last, durable)
@@ -339,7 +331,7 @@ func (l *logFetcher) onTruncate(from ids.NodeID, m wire.FetchResp) error {
 		return nil
 	}
 	l.truncation = &common
-	f.group++
+	f.hasAll = true
 	l.proceed(f)
 	return nil
 }
@@ -369,7 +361,7 @@ func (l *logFetcher) finishIfDurable() *fetch {
 }
 
 func (l *logFetcher) nextRound(f *fetch) {
-	f.rounds, f.roundStart, f.group, f.complete, f.resting = f.rounds+1, l.cfg.Monotonic(), 0, false, false
+	f.rounds, f.roundStart, f.hasAll, f.complete, f.resting = f.rounds+1, l.cfg.Monotonic(), false, false, false
 	l.request()
 }
 

@@ -1,7 +1,6 @@
 package shards
 
 import (
-	"bytes"
 	"errors"
 	"testing"
 	"time"
@@ -21,8 +20,8 @@ import (
 func requestLog(t *testing.T, n *Node, f *silentFabric, after ids.Version, at hlc.Timestamp) wire.FetchResp {
 	t.Helper()
 	f.sent = nil
-	own, _ := n.applier.hashes.upTo(after, n.orders[0].lastPrefix())
-	err := receive(n, 2, wire.FetchReq{After: position{Version: after, Time: at}, Hash: own.hash, Data: wire.SubgroupSet{0xff}})
+	own, _ := n.applier.hashes.upTo(after, n.order.lastPrefix())
+	err := receive(n, 2, wire.FetchReq{After: position{Version: after, Time: at}, Hash: own.hash})
 	n.Step()
 	if err != nil || !sentOne[wire.FetchResp](f) {
 		t.Fatalf("fetch after %v: err = %v, sent %+v", after, err, f.sent)
@@ -43,7 +42,7 @@ func TestTruncationResponseRepeats(t *testing.T) {
 	}
 }
 
-// A node with corrupt data still starts and serves its log, omitting that data.
+// G8: a node with corrupt data still starts and serves its log, omitting that data.
 func TestCorruptSource(t *testing.T) {
 	f := &silentFabric{}
 	n, now := newManualNode(t, f, 1)
@@ -83,7 +82,7 @@ func TestCorruptSource(t *testing.T) {
 	// Corrupt metadata may hide records. Skipping it would leave a hole in the peer's log.
 	log.torn, f.sent = log.lsns[1], nil
 	before := log.recs[0].Header()
-	q := wire.FetchReq{After: positionOf(before), Data: wire.SubgroupSet{0}}
+	q := wire.FetchReq{After: positionOf(before)}
 	if msg, _, err := again.logServer.readPiece(q, nil, again.fetcher.validUpTo()); err == nil {
 		t.Errorf("served the log past corrupt metadata: %+v", msg)
 	}
@@ -107,14 +106,14 @@ func newFetchingNode(t *testing.T) (n *Node, f *fetchFabric, now *time.Duration)
 	t.Helper()
 	f = &fetchFabric{}
 	n, now = newManualNode(t, f, 3)
-	n.fetcher.start([]ids.NodeID{2, 3}, 0, true, [][]ids.NodeID{{1, 2, 3}})
+	n.fetcher.start([]ids.NodeID{2, 3}, 0, true)
 	return n, f, now
 }
 
 // respondEmpty answers n's outstanding fetch request without records.
 func respondEmpty(t *testing.T, n *Node, from ids.NodeID, status wire.FetchStatus) {
 	t.Helper()
-	if err := receive(n, from, wire.FetchResp{After: n.orders[0].last, Status: status}); err != nil {
+	if err := receive(n, from, wire.FetchResp{After: n.order.last, Status: status}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -203,34 +202,6 @@ func TestSourcesTakeTurns(t *testing.T) {
 	}
 }
 
-// A source sends data for the requested shards, and only metadata for the others.
-func TestSourceSendsRequestedData(t *testing.T) {
-	n, _ := newManualNode(t, &fetchFabric{}, 3)
-	var recs []record.Record
-	for sub := range ids.Subgroup(2) {
-		h := record.Header{
-			Kind: record.Op, Subgroup: sub,
-			Version: ids.MakeVersion(1, uint64(sub)+1), Timestamp: 5 + hlc.Timestamp(sub),
-			Origin: 2, Incarnation: 1, Counter: uint64(sub) + 1,
-		}
-		recs = append(recs, buildRecord(h, []byte("op"), []byte("some data")))
-	}
-	if _, err := n.cfg.Log.Append(recs); err != nil {
-		t.Fatal(err)
-	}
-	msg, next, err := n.logServer.readPiece(wire.FetchReq{Data: wire.SubgroupSet{1}}, nil, n.fetcher.validUpTo())
-	if err != nil || next.after != ids.MakeVersion(1, 2) {
-		t.Fatalf("%+v, %v", next, err)
-	}
-	got, err := parseFetched(msg.Records, position{}, n.cfg.subgroups())
-	if err != nil || len(got) != 2 || !bytes.Equal(got[0].Data(), recs[0].Data()) || !got[1].MetadataOnly() {
-		t.Errorf("got %d records, %v", len(got), err)
-	}
-	if _, err := parseFetched(msg.Records, position{}, 1); errs.KindOf(err) != errs.Corrupt {
-		t.Errorf("a record for a subgroup that does not exist: %v", err)
-	}
-}
-
 // G9: a fetch finishes only when it is durable.
 func TestCaughtUpWhenDurable(t *testing.T) {
 	n, now := newManualNode(t, &silentFabric{}, 1)
@@ -252,7 +223,7 @@ func TestCaughtUpWhenDurable(t *testing.T) {
 // A peer that connects while the sole source is silent becomes a source.
 func TestNewSourceIsAsked(t *testing.T) {
 	n, f, now := newFetchingNode(t)
-	n.fetcher.start([]ids.NodeID{2}, 0, true, [][]ids.NodeID{{1, 2, 3}})
+	n.fetcher.start([]ids.NodeID{2}, 0, true)
 	connect(n, 3)
 	n.Step()
 	*now += fetchTimeout + 1
@@ -265,7 +236,7 @@ func TestNewSourceIsAsked(t *testing.T) {
 // The sole source is asked again if no valid response arrives.
 func TestOnlySourceIsAskedAgain(t *testing.T) {
 	n, f, now := newFetchingNode(t)
-	n.fetcher.start([]ids.NodeID{2}, 0, true, [][]ids.NodeID{{1, 2, 3}})
+	n.fetcher.start([]ids.NodeID{2}, 0, true)
 	asked := f.count
 	msg := wire.FetchResp{Status: wire.FetchDone, Records: []byte("corrupted in transit")}
 	if err := receive(n, 2, msg); errs.KindOf(err) != errs.Corrupt {
@@ -355,9 +326,9 @@ func TestFetchOnSlowLinks(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		n.fetcher.start(sources, 0, true, [][]ids.NodeID{{1, 2, 3, 4}})
+		n.fetcher.start(sources, 0, true)
 		f.advance(n, 2*pieces*f.delay)
-		if got := n.orders[0].last.Seq(); got != pieces || answers > pieces+pieces/2 {
+		if got := n.order.last.Seq(); got != pieces || answers > pieces+pieces/2 {
 			t.Errorf("sources %v: got %d of %d pieces in %d responses", sources, got, pieces, answers)
 		}
 	}
@@ -374,14 +345,14 @@ func TestTruncatesWhenViewIsDecided(t *testing.T) {
 			Origin: 2, Incarnation: 1, Counter: 2, Kind: record.Op,
 			Version: ids.MakeVersion(1, 2), Timestamp: 6,
 		}
-		if err := n.ingest(n.orders[0], []record.Record{buildRecord(h, op)}); err != nil {
+		if err := n.ingest([]record.Record{buildRecord(h, op)}); err != nil {
 			t.Fatal(err)
 		}
-		n.fetcher.start([]ids.NodeID{2}, 7, false, [][]ids.NodeID{{1, 2, 3}})
+		n.fetcher.start([]ids.NodeID{2}, 7, false)
 		if err := receive(n, 2, wire.FetchResp{Ballot: 7, After: h.Version, Status: wire.FetchSourceEnds}); err != nil {
 			t.Fatal(err)
 		}
-		if end := n.logStatus().End[0]; n.Err() != nil || end != 0 {
+		if end := n.logStatus().End; n.Err() != nil || end != 0 {
 			t.Fatalf("reported log end %v, err %v; want 0, nil", end, n.Err())
 		}
 		if !starts {
@@ -392,8 +363,48 @@ func TestTruncatesWhenViewIsDecided(t *testing.T) {
 		if errors.As(n.Err(), &cut) != starts {
 			t.Errorf("view decided = %v, err = %v", starts, n.Err())
 		}
-		if end := n.logStatus().End[0]; !starts && end != h.Version {
+		if end := n.logStatus().End; !starts && end != h.Version {
 			t.Errorf("the log ends at %v", end)
 		}
+	}
+}
+
+// A fetched record of a subgroup that does not exist is rejected.
+func TestFetchedSubgroupExists(t *testing.T) {
+	r := buildRecord(record.Header{Kind: record.Op, Subgroup: 1, Version: 1, Timestamp: 5}, []byte("op"))
+	if _, err := parseFetched(r, position{}, 2); err != nil {
+		t.Error(err)
+	}
+	if _, err := parseFetched(r, position{}, 1); errs.KindOf(err) != errs.Corrupt {
+		t.Errorf("got %v, want errs.Corrupt", err)
+	}
+}
+
+// A source whose last segment holds only copies still knows the operations before that segment, and
+// does not make a peer that has them truncate its log.
+func TestSourceEndsInCopies(t *testing.T) {
+	c := newSimCluster(t, 1)
+	c.start(1)
+	r := c.replicas[1]
+	h := record.Header{Kind: record.Op, Subgroup: 1, Version: ids.MakeVersion(1, 1), Timestamp: 5}
+	data := []byte("precious")
+	lsns, err := r.log.Append([]record.Record{buildRecord(h, []byte("op"), data).WithoutData()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	meta, err := r.log.Metadata(lsns[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	backfilled, err := versionlog.CopyOf(meta, data)
+	if err := errors.Join(err, r.log.Seal(r.log.Active())); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := r.log.Append([]record.Record{backfilled}); err != nil {
+		t.Fatal(err)
+	}
+	resp, _, err := r.logServer.readPiece(wire.FetchReq{After: positionOf(h)}, nil, r.fetcher.validUpTo())
+	if err != nil || resp.Status != wire.FetchDone || len(resp.Records) > 0 {
+		t.Errorf("got %+v, %v; want FetchDone without records", resp, err)
 	}
 }

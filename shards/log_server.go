@@ -4,7 +4,6 @@ import (
 	"errors"
 	"slices"
 
-	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog"
@@ -16,7 +15,7 @@ type logServer struct {
 	*env
 	log      readLog
 	hashes   logHashes
-	orders   orders
+	order    *order
 	gaps     *gapRepairer
 	fetching *fetchState
 	canServe func(wire.FetchReq) (now, later bool)
@@ -33,7 +32,6 @@ type fetchRequest struct {
 
 // fetchCursor is the end of a served piece. It saves the next request a seek.
 type fetchCursor struct {
-	group uint16
 	after ids.Version
 	hash  uint64         // of the peer's log, once it has appended the piece
 	lsn   versionlog.LSN // position of the next record
@@ -42,19 +40,15 @@ type fetchCursor struct {
 	served int
 }
 
-func (s *logServer) onRequest(from ids.NodeID, m wire.FetchReq) error {
-	if int(m.Group) >= len(s.orders) || len(m.Data) != len(wire.NewSubgroupSet(s.cfg.subgroups())) {
-		return errs.New(errs.Corrupt, "invalid fetch request: group %d, bitmap of %d bytes", m.Group, len(m.Data))
-	}
+func (s *logServer) onRequest(from ids.NodeID, m wire.FetchReq) {
 	q := fetchRequest{m, from}
 	if q.Ballot == wire.ForGapRepair {
 		s.serve(q)
-		return nil
+		return
 	}
 	s.dropPending(from) // a new request supersedes the old one
 	s.pending = append(s.pending, q)
 	s.servePending()
-	return nil
 }
 
 func (s *logServer) onPeerDown(p ids.NodeID) {
@@ -80,11 +74,10 @@ func (s *logServer) servePending() {
 }
 
 func (s *logServer) serve(q fetchRequest) {
-	limit, applied := s.fetching.validUpTo(), s.orders[q.Group].lastPrefix()
+	limit, applied := s.fetching.validUpTo(), s.order.lastPrefix()
 	var cursor *fetchCursor
 	c, ok := s.cursors[q.peer]
-	if ok && c.group == q.Group && c.after == q.After.Version && c.after <= limit &&
-		(c.hash == q.Hash || q.Ballot == wire.ForGapRepair) {
+	if ok && c.after == q.After.Version && c.after <= limit && (c.hash == q.Hash || q.Ballot == wire.ForGapRepair) {
 		cursor = &c
 	}
 	delete(s.cursors, q.peer) // restored only if the response continues the peer's log
@@ -154,8 +147,8 @@ func (s *logServer) readPiece(
 	q wire.FetchReq, cursor *fetchCursor, limit ids.Version,
 ) (wire.FetchResp, *fetchCursor, error) {
 	after := q.After.Version
-	resp := wire.FetchResp{Ballot: q.Ballot, Group: q.Group, After: after, Status: wire.FetchDone}
-	next := fetchCursor{group: q.Group, after: after, hash: q.Hash}
+	resp := wire.FetchResp{Ballot: q.Ballot, After: after, Status: wire.FetchDone}
+	next := fetchCursor{after: after, hash: q.Hash}
 	common := after // the last local version that does not exceed after
 	if cursor != nil {
 		next.lsn = cursor.lsn
@@ -167,7 +160,7 @@ func (s *logServer) readPiece(
 	err := s.scan(next.lsn, after, func(lsn, end versionlog.LSN, r record.Record) error {
 		h := r.Header()
 		switch {
-		case h.Kind != record.Op || !s.orders[q.Group].contains(h.Subgroup):
+		case h.Kind != record.Op:
 			return nil
 		case h.Version > limit:
 			return errStopScan
@@ -182,9 +175,6 @@ func (s *logServer) readPiece(
 		case len(records) > maxBytes:
 			resp.Status, next.lsn = wire.FetchMore, lsn
 			return errStopScan
-		}
-		if r.DataLen() > 0 && !r.MetadataOnly() && !q.Data.Has(h.Subgroup) {
-			r = r.WithoutData()
 		}
 		records = append(records, r...)
 		next.after, next.hash, next.lsn, next.served = h.Version, r.Chain(next.hash), end, next.served+len(r)

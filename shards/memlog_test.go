@@ -191,7 +191,7 @@ func (l *memLog) RepairGap(versionlog.Gap, []record.Record, map[versionlog.LSN]r
 
 func (l *memLog) Locate(ids.Version) (versionlog.LSN, ids.Version) { return 0, 0 }
 
-func (l *memLog) FindVersion(v ids.Version, _ func(ids.Subgroup) bool) (hlc.Timestamp, bool, error) {
+func (l *memLog) FindVersion(v ids.Version) (hlc.Timestamp, bool, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, r := range l.recs {

@@ -23,7 +23,7 @@ type Node struct {
 
 	core      *views.Core
 	view      *activeView // the last installed view; nil before the first
-	orders    orders
+	order     *order
 	acked     []atomic.Uint64 // per subgroup: order.acked when its last operation was acknowledged
 	timers    timers
 	onApply   []func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)
@@ -57,11 +57,9 @@ type Node struct {
 	stateReceiver *stateReceiver
 	stateSender   *stateSender
 
-	// Data that is on other nodes, missing or corrupt.
-	locator    *locator
+	// Data that is missing or corrupt.
 	missing    *missingData
 	backfiller *backfiller
-	remote     *remoteReader
 	repairer   *repairer
 	gaps       *gapRepairer
 	rebuilder  *rebuilder
@@ -72,29 +70,22 @@ type Node struct {
 // then call Start and Run. New fails with ErrLogCompacted if the index cannot be rebuilt, and with
 // errs.Corrupt if it is ahead of the log.
 func New(cfg Config) (*Node, error) {
-	n := &Node{env: newEnv(cfg), log: cfg.Log, acked: make([]atomic.Uint64, cfg.subgroups())}
+	n := &Node{env: newEnv(cfg), log: cfg.Log, order: &order{}, acked: make([]atomic.Uint64, cfg.subgroups())}
 	n.callers.init()
 	n.timers.lastTick = n.cfg.Monotonic()
 	n.timers.lastOpen = n.timers.lastTick
-	for g, layout := range NewLayout(cfg.Shards).Groups {
-		o := &order{id: ids.Group(g), layout: layout}
-		// The cluster may have advanced without this node, so reads wait for its first view (G2).
-		n.setAcked(o, 1)
-		n.orders = append(n.orders, o)
-	}
+	n.setAcked(1) // the cluster may have advanced without this node, so reads wait for its first view (G2)
 	n.assemble(cfg.Log)
 	n.applier.clock.Observe(max(cfg.Floor, cfg.ViewState.View.Floor))
 	indexed := IndexedUpTo(cfg.Index)
 	if err := n.applier.recover(); err != nil {
 		return nil, err
 	}
-	n.comparer.replayed = indexed == 0 && n.orders[0].last > 0
-	n.missing.backfilled = cfg.ViewState.View.ID > 0 && !n.missing.anyIn(n.locator.current)
+	n.comparer.replayed = indexed == 0 && n.order.last > 0
+	n.missing.backfilled = cfg.ViewState.View.ID > 0 && !n.missing.wanted.nonEmpty
 	n.core = views.New(views.Config{
 		Self: cfg.Self, Nodes: cfg.Nodes, State: cfg.ViewState, Grace: n.cfg.Grace,
-		Join: cfg.Join, LogStatus: n.logStatus, ReplicasOf: n.locator.replicaSets,
-		CompleteUpTo: func(nodes []ids.NodeID) []ids.Version { return n.missing.completeUpTo(n.orders, nodes) },
-		LastWritten:  func() []ids.Version { return n.applier.lastWritten[1:] },
+		Join: cfg.Join, LogStatus: n.logStatus,
 	})
 	n.connected = n.core.Connected
 	n.reconfig = &reconfigurer{logger: n.logger, core: n.core, applyEffects: n.applyEffects}
@@ -110,23 +101,21 @@ func (n *Node) assemble(log Log) {
 	n.detector, n.lease, n.wall = newFailureDetector(e), newReadLease(&e.cfg), newWallClock(e)
 	n.eviction, n.demoter = &selfEviction{env: e}, newDemoter(e)
 	n.syncer = &syncer{cfg: &e.cfg, log: log}
-	n.disks = newDiskMonitor(e, log, n.orders[0])
-	n.locator = &locator{env: e, current: n.cfg.place(n.cfg.ViewState.View.Placements()...)}
-	n.missing = &missingData{cfg: &e.cfg, log: log, copies: copies, locator: n.locator}
-	n.applier = newApplier(&e.cfg, log, n.orders, n.missing)
-	n.floor = &floorKeeper{env: e, clock: &n.applier.clock, order: n.orders[0]}
+	n.disks = newDiskMonitor(e, log, n.order)
+	n.missing = &missingData{cfg: &e.cfg, log: log, copies: copies}
+	n.applier = newApplier(&e.cfg, log, n.order, n.missing)
+	n.floor = &floorKeeper{env: e, clock: &n.applier.clock, order: n.order}
 
-	n.comparer = newComparer(e, n.orders[0])
+	n.comparer = newComparer(e, n.order)
 
-	n.rebuilder = &rebuilder{env: e, log: log, locator: n.locator}
-	n.gaps = &gapRepairer{env: e, log: log, copies: copies, locator: n.locator, rebuilder: n.rebuilder}
+	n.rebuilder = &rebuilder{env: e, log: log}
+	n.gaps = &gapRepairer{env: e, log: log, copies: copies, rebuilder: n.rebuilder}
 	n.repairer = &repairer{
-		env: e, log: log, locator: n.locator, gaps: n.gaps, rebuilder: n.rebuilder, pending: map[ids.Version]*repair{},
+		env: e, log: log, copies: copies, gaps: n.gaps, rebuilder: n.rebuilder, pending: map[ids.Version]*repair{},
 	}
-	n.remote = &remoteReader{env: e, log: log, copies: copies, locator: n.locator, repairer: n.repairer, lastID: baseID}
 	n.dataServer = &dataServer{env: e, log: log, copies: copies, gaps: n.gaps, onServed: n.countServed}
 	n.backfiller = &backfiller{
-		env: e, log: log, applier: n.applier, syncer: n.syncer, missing: n.missing, locator: n.locator,
+		env: e, log: log, applier: n.applier, syncer: n.syncer, missing: n.missing,
 		gaps: n.gaps, eviction: n.eviction, fetching: fetching, lastID: baseID,
 	}
 
@@ -140,15 +129,15 @@ func (n *Node) assemble(log Log) {
 		env: e, rebuilder: n.rebuilder, forRebuild: true, resumeFetch: func() {}, lastID: baseID + 1<<31,
 	}
 	n.collector = &collector{
-		env: e, log: log, order: n.orders[0], copies: copies, repairer: n.repairer,
+		env: e, log: log, order: n.order, copies: copies, repairer: n.repairer,
 		transfers: &n.stateSender.count, compacted: map[uint64]*compactedSegment{},
 	}
 	n.logServer = &logServer{
-		env: e, log: log, hashes: n.applier.hashes, orders: n.orders, gaps: n.gaps, fetching: fetching,
+		env: e, log: log, hashes: n.applier.hashes, order: n.order, gaps: n.gaps, fetching: fetching,
 		canServe: n.canServeFetch, onServed: n.countServed, cursors: map[ids.NodeID]fetchCursor{},
 	}
 	n.fetcher = &logFetcher{
-		env: e, fetchState: fetching, log: log, orders: n.orders, locator: n.locator, syncer: n.syncer,
+		env: e, fetchState: fetching, log: log, order: n.order, syncer: n.syncer,
 		backfiller: n.backfiller, transfer: n.stateReceiver, eviction: n.eviction, ingest: n.ingestFetched,
 		demoter: n.demoter, hashes: n.applier.hashes,
 		onDiskFull: func(source ids.NodeID) { n.collector.adoptDurable(n.disks.reports[source].Durable) },
@@ -159,10 +148,8 @@ func (n *Node) assemble(log Log) {
 // Start attaches the fabric and begins to form the first view. Call it once, before Run or Step.
 func (n *Node) Start(f fabric.Fabric) {
 	n.fab = f
-	for _, o := range n.orders {
-		// Allocating the rings triggers Go's garbage collector, which would delay the first view.
-		o.newRings(slices.Repeat([]int{n.cfg.baseRing(len(n.cfg.Nodes))}, len(n.cfg.Nodes)))
-	}
+	// Allocating the rings triggers Go's garbage collector, which would delay the first view.
+	n.order.newRings(slices.Repeat([]int{n.cfg.baseRing(len(n.cfg.Nodes))}, len(n.cfg.Nodes)))
 	n.applyEffects(n.core.Start(n.cfg.Monotonic()))
 	n.fab.Flush()
 	n.bell.Ring()
@@ -243,10 +230,8 @@ func (n *Node) Close() {
 	}
 	c.closed = true
 	stopped := n.stoppedError()
-	for _, o := range n.orders {
-		c.failCallsLocked(o, stopped)
-		o.calls = queue[*Call]{}
-	}
+	c.failCallsLocked(n.order, stopped)
+	n.order.calls = queue[*Call]{}
 	// The held operations did take effect. Reporting that is safe now: a reader on an excluded node
 	// can no longer compare its state with this node's. The node of an arbitrated engine lives on.
 	if n.cfg.arbitrated() {
@@ -281,3 +266,9 @@ func (n *Node) Members() []ids.NodeID { return n.configuredIDs() }
 
 // Physical returns the time of the wall clock.
 func (n *Node) Physical() hlc.Timestamp { return n.cfg.Physical() }
+
+// DataShard returns the subgroup that holds an object.
+func (n *Node) DataShard(ino ids.Ino) ids.Subgroup { return ids.ShardOf(ino, n.cfg.Shards) }
+
+// DataShards returns the number of data shards, whose subgroups are numbered from 1.
+func (n *Node) DataShards() int { return n.cfg.Shards }

@@ -48,7 +48,7 @@ func (m *member) dataRecords() (full, metadataOnly map[ids.Version]record.Record
 func (c *testCluster) readAll(i int, ino ids.Ino, size int) []byte {
 	c.t.Helper()
 	m := c.members[i]
-	r, err := m.node.ReadLatest(context.Background(), ShardOf(ino, 2))
+	r, err := m.node.ReadLatest(context.Background(), ids.ShardOf(ino, 2))
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -89,14 +89,11 @@ type testCluster struct {
 	members []*member
 	soft    time.Duration
 
-	replicas int
-	onApply  func(node *Node, sub ids.Subgroup, op []byte) // optional
+	onApply func(node *Node, sub ids.Subgroup, op []byte) // optional
 }
 
-func newTestCluster(t testing.TB, n int) *testCluster { return newReplicatedCluster(t, n, 0) }
-
-func newReplicatedCluster(t testing.TB, n, replicas int) *testCluster {
-	c := &testCluster{t: t, replicas: replicas}
+func newTestCluster(t testing.TB, n int) *testCluster {
+	c := &testCluster{t: t}
 	for range n {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
@@ -136,7 +133,7 @@ func (c *testCluster) start(i int) {
 		Log: m.log, Index: index.New(index.NewMem(), index.Config{}), ViewState: m.durable,
 		SaveState: func(d views.PersistentState) error { m.durable = d; return nil },
 		Physical:  m.physical,
-		Logger:    logger, RingBytes: 1 << 20, QuorumTimeout: c.soft, Replicas: c.replicas,
+		Logger:    logger, RingBytes: 1 << 20, QuorumTimeout: c.soft,
 		Relay: multicast.RelayOn, RelayFrom: 1,
 	})
 	if err != nil {

@@ -1,11 +1,9 @@
 package shards
 
 import (
-	"slices"
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/multicast"
@@ -14,11 +12,8 @@ import (
 	"dfs/versionlog/record"
 )
 
-// An order is this node's state of one group, that is, of one total order, across all views.
+// An order is this node's state of the group's total order, across all views.
 type order struct {
-	id     ids.Group
-	layout GroupLayout
-
 	// Owned by the event loop.
 	mc             *multicast.Group
 	rings          [][]byte             // indexed by rank
@@ -65,21 +60,6 @@ type position = wire.Position
 
 func positionOf(h record.Header) position { return position{Version: h.Version, Time: h.Timestamp} }
 
-// orders is indexed by group.
-type orders []*order
-
-// of returns the order that contains sub, or fails with errs.Invalid.
-func (all orders) of(sub ids.Subgroup) (*order, error) {
-	for _, o := range all {
-		if o.contains(sub) {
-			return o, nil
-		}
-	}
-	return nil, errs.New(errs.Invalid, "no subgroup %d", sub)
-}
-
-func (o *order) contains(sub ids.Subgroup) bool { return slices.Contains(o.layout.Subgroups, sub) }
-
 func (o *order) appliedTime() hlc.Timestamp { return hlc.Timestamp(o.now.Load()) }
 
 func (o *order) lastPosition() position { return position{Version: o.last, Time: o.lastTime} }
@@ -114,7 +94,7 @@ func (o *order) advanceFrontier(t hlc.Timestamp) { o.frontier.Store(max(o.fronti
 
 // publishProgress makes the multicast's progress visible to readers.
 func (o *order) publishProgress(v *activeView) {
-	o.applied.Store(uint64(ids.MakeVersion(v.ID, v.table.Get(v.table.Layout().Delivered(o.id)))))
+	o.applied.Store(uint64(ids.MakeVersion(v.ID, v.table.Get(v.table.Layout().Delivered()))))
 	o.advanceFrontier(o.mc.TimeFrontier())
 	if seq := o.mc.PersistedByAll(); seq > 0 {
 		o.setDurable(ids.MakeVersion(v.ID, uint64(seq)))

@@ -1,10 +1,7 @@
 package shards
 
 import (
-	"cmp"
 	"context"
-	"slices"
-	"sync/atomic"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -15,38 +12,35 @@ import (
 // Pending is the future of a read or a Sync. The methods that return one never block, so the
 // goroutine that calls Step may use them.
 type Pending struct {
-	n       *Node
-	waiters []*waiter // all must finish
-	order   *order    // the order to read; nil for a Sync
-	sub     ids.Subgroup
-	at      hlc.Timestamp // timestamp of a historical read; 0 for a current one
-	now     hlc.Timestamp // timestamp of a current read that did not have to wait
+	n      *Node
+	waiter *waiter // nil if there is nothing to wait for
+	isRead bool    // otherwise it is a Sync
+	sub    ids.Subgroup
+	at     hlc.Timestamp // timestamp of a historical read; 0 for a current one
+	now    hlc.Timestamp // timestamp of a current read that did not have to wait
 }
 
-// add registers a waiter with the event loop.
-func (p *Pending) add(w *waiter) error {
-	p.waiters = append(p.waiters, w)
+// await registers a waiter with the event loop.
+func (p *Pending) await(w *waiter) error {
+	p.waiter = w
 	return p.n.register(w)
 }
 
 // Ready reports whether Wait would return without blocking.
-func (p *Pending) Ready() bool {
-	return !slices.ContainsFunc(p.waiters, func(w *waiter) bool { return !w.latch.isDone() })
-}
+func (p *Pending) Ready() bool { return p.waiter == nil || p.waiter.latch.isDone() }
 
 // Wait returns the state to read, or nil for a Sync. It fails with errs.Interrupted if ctx ends
 // first, errs.Unavailable if the node is closed, and errs.IO after Config.QuorumTimeout without a
 // quorum.
 func (p *Pending) Wait(ctx context.Context) (index.Reader, error) {
-	for _, w := range p.waiters {
+	w := p.waiter
+	if w != nil {
 		select {
 		case <-w.latch.wait():
 		case <-ctx.Done():
 		}
 		if !w.latch.isDone() {
-			for _, w := range p.waiters {
-				p.n.callers.cancel(w)
-			}
+			p.n.callers.cancel(w)
 			return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the cluster")
 		}
 		if w.err != nil {
@@ -54,10 +48,10 @@ func (p *Pending) Wait(ctx context.Context) (index.Reader, error) {
 		}
 	}
 	switch {
-	case p.order == nil:
+	case !p.isRead:
 		return nil, nil
-	case p.at == 0 && len(p.waiters) > 0:
-		return p.n.cfg.Index.At(p.sub, p.waiters[0].now), nil
+	case p.at == 0 && w != nil:
+		return p.n.cfg.Index.At(p.sub, w.now), nil
 	case p.at == 0:
 		return p.n.cfg.Index.At(p.sub, p.now), nil
 	}
@@ -67,18 +61,6 @@ func (p *Pending) Wait(ctx context.Context) (index.Reader, error) {
 // Then calls fn with the outcome of a Sync: at once if it has finished, and otherwise on the event
 // loop. fn must not block.
 func (p *Pending) Then(fn func(error)) {
-	var remaining atomic.Int32
-	remaining.Store(int32(len(p.waiters)))
-	for _, w := range p.waiters {
-		w.latch.onDone(func() {
-			if remaining.Add(-1) > 0 {
-				return
-			}
-			var err error
-			for _, w := range p.waiters {
-				err = cmp.Or(err, w.err)
-			}
-			fn(err)
-		})
-	}
+	w := p.waiter
+	w.latch.onDone(func() { fn(w.err) })
 }

@@ -2,7 +2,6 @@ package shards
 
 import (
 	"context"
-	"slices"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -23,18 +22,18 @@ func (n *Node) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, 
 }
 
 // ReadLatestAsync is the non-blocking form of ReadLatest.
-func (n *Node) ReadLatestAsync(sub ids.Subgroup) (Pending, error) {
-	o, err := n.orders.of(sub)
-	if err != nil {
+func (n *Node) ReadLatestAsync(sub ids.Subgroup) (_ Pending, err error) {
+	if err = n.cfg.checkSubgroup(sub); err != nil {
 		return Pending{}, err
 	}
-	p := Pending{n: n, order: o, sub: sub}
+	o := n.order
+	p := Pending{n: n, isRead: true, sub: sub}
 	if !n.lease.valid() {
-		err = p.add(&waiter{order: o, sub: sub, kind: waitLease})
+		err = p.await(&waiter{sub: sub, kind: waitLease})
 		return p, err
 	}
 	if acked := n.acked[sub].Load(); o.applied.Load() < acked {
-		err = p.add(&waiter{order: o, sub: sub, kind: waitApplied, until: acked})
+		err = p.await(&waiter{sub: sub, kind: waitApplied, until: acked})
 		return p, err
 	}
 	p.now = o.appliedTime()
@@ -42,7 +41,7 @@ func (n *Node) ReadLatestAsync(sub ids.Subgroup) (Pending, error) {
 		n.lease.servedRead.Store(true)
 	}
 	if !n.lease.valid() { // p.now may include a trim that only the next view may show
-		err = p.add(&waiter{order: o, sub: sub, kind: waitLease})
+		err = p.await(&waiter{sub: sub, kind: waitLease})
 	}
 	return p, err
 }
@@ -54,10 +53,10 @@ func (n *Node) CanReadLatest(subs ...ids.Subgroup) bool {
 		return false
 	}
 	if len(subs) == 0 {
-		return !slices.ContainsFunc(n.orders, func(o *order) bool { return o.applied.Load() < o.acked.Load() })
+		return n.order.applied.Load() >= n.order.acked.Load()
 	}
 	for _, sub := range subs {
-		if o, err := n.orders.of(sub); err != nil || o.applied.Load() < n.acked[sub].Load() {
+		if int(sub) >= len(n.acked) || n.order.applied.Load() < n.acked[sub].Load() {
 			return false
 		}
 	}
@@ -76,20 +75,20 @@ func (n *Node) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (i
 }
 
 // ReadAtAsync is the non-blocking form of ReadAt.
-func (n *Node) ReadAtAsync(sub ids.Subgroup, t hlc.Timestamp) (Pending, error) {
-	o, err := n.orders.of(sub)
-	if err != nil {
+func (n *Node) ReadAtAsync(sub ids.Subgroup, t hlc.Timestamp) (_ Pending, err error) {
+	if err = n.cfg.checkSubgroup(sub); err != nil {
 		return Pending{}, err
 	}
+	o := n.order
 	if t > o.appliedTime() && t > n.cfg.Physical() && int64(t) > n.callers.observed.Load() {
 		return Pending{}, futureError(t, n.cfg.Physical())
 	}
 	if born := hlc.Timestamp(n.applier.born.Load()); !n.cfg.Imports && (born == 0 || t < born) {
 		return Pending{}, errs.New(errs.BeforeBeginning, "history begins at %v", born)
 	}
-	p := Pending{n: n, order: o, sub: sub, at: t}
+	p := Pending{n: n, isRead: true, sub: sub, at: t}
 	if !o.isFinal(t) {
-		err = p.add(&waiter{order: o, kind: waitFinal, until: uint64(t)})
+		err = p.await(&waiter{kind: waitFinal, until: uint64(t)})
 	}
 	return p, err
 }
@@ -125,14 +124,10 @@ func (n *Node) Retained() retention.Retained {
 	return n.cfg.Machine.Retained(n.Applied(ids.Namespace))
 }
 
-// TimeOf returns the timestamp of a version in the order of subgroup 0. It fails with errs.NotFound
-// if there is no such version, and with errs.Stale if its record was compacted away.
+// TimeOf returns the timestamp of a version. It fails with errs.NotFound if there is no such
+// version, and with errs.Stale if its record was compacted away.
 func (n *Node) TimeOf(v ids.Version) (hlc.Timestamp, error) {
-	o, err := n.orders.of(ids.Namespace)
-	if err != nil {
-		return 0, err
-	}
-	t, ok, err := n.log.FindVersion(v, o.contains)
+	t, ok, err := n.log.FindVersion(v)
 	if err != nil || ok {
 		n.gaps.repairCause(err) // so that a retry can succeed
 		return t, err

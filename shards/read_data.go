@@ -3,22 +3,21 @@ package shards
 import (
 	"cmp"
 	"context"
-	"slices"
 
 	"dfs/internal/leaf/errs"
 	"dfs/versionlog"
 )
 
-// ReadData fills p with verified data of the record at lsn, starting at off. It reads from a
-// replica if the data is not stored locally, and repairs local data that is corrupt. It blocks
-// while an absent replica may have the data. The errors are:
+// ReadData fills p with verified data of the record at lsn, starting at off. It repairs local
+// data that is corrupt, and asks the peers for data that backfill has not obtained. It blocks while
+// an absent replica may have the data. The errors are:
 //   - errs.Corrupt, with the file and offset, if the local data cannot be repaired in place, or is
 //     corrupt in a replica that is being rebuilt;
 //   - errs.IO if the data is lost on all of its replicas;
 //   - errs.Stale if it was garbage-collected;
 //   - errs.Interrupted if ctx ends first.
 func (n *Node) ReadData(ctx context.Context, lsn uint64, off int, p []byte) error {
-	if read := n.remote.read(versionlog.LSN(lsn), off, p); read != nil {
+	if read := n.repairer.read(versionlog.LSN(lsn), off, p); read != nil {
 		return read.Wait(ctx)
 	}
 	return nil
@@ -41,12 +40,12 @@ func (n *Node) ReadRanges(ctx context.Context, ranges []DataRange) error {
 // ReadNearby is the part of ReadRanges that never waits for other nodes. It returns the ranges that
 // remain for ReadData or ReadDataAsync.
 func (n *Node) ReadNearby(ranges []DataRange) (rest []DataRange) {
-	return n.remote.log.ReadMany(ranges)
+	return n.repairer.log.ReadMany(ranges)
 }
 
 // ReadDataAsync is like ReadData but does not wait for other nodes. p is valid after Wait.
 func (n *Node) ReadDataAsync(lsn uint64, off int, p []byte) *DataRead {
-	return cmp.Or(n.remote.read(versionlog.LSN(lsn), off, p), &DataRead{})
+	return cmp.Or(n.repairer.read(versionlog.LSN(lsn), off, p), &DataRead{})
 }
 
 // DataLen returns the bytes of data in a log record, or 0 if its metadata cannot be read.
@@ -60,78 +59,74 @@ func (n *Node) DataLen(lsn uint64) int64 {
 
 // A DataRead is the future of ReadDataAsync.
 type DataRead struct {
-	reader *remoteReader
-	lsn    versionlog.LSN
-	off    int
-	p      []byte
+	repairer *repairer
+	lsn      versionlog.LSN
+	off      int
+	p        []byte
 
 	err    error         // the local failure
-	repair *repairWaiter // set if the local data is corrupt
-	chunks []*chunkRead  // set if the data is on other nodes
+	repair *repairWaiter // set if the local data is corrupt or missing
 }
 
 // read tries the local log and returns nil if the record there has the data. Otherwise it tries a
-// local copy, and starts a repair or a remote read as needed. Any goroutine may call it.
-func (r *remoteReader) read(lsn versionlog.LSN, off int, p []byte) *DataRead {
+// local copy, and then asks the peers. Any goroutine may call it.
+func (r *repairer) read(lsn versionlog.LSN, off int, p []byte) *DataRead {
 	err := r.log.ReadData(lsn, off, p)
 	if err == nil {
 		return nil
 	}
-	d := &DataRead{reader: r, lsn: lsn, off: off, p: p, err: err}
+	d := &DataRead{repairer: r, lsn: lsn, off: off, p: p, err: err}
 	if isMetadataOnly(err) {
 		d.lsn, d.err = r.copies.readLocal(r.log, lsn, off, p)
 	}
 	switch {
 	case errs.KindOf(d.err) == errs.Corrupt:
 		// Once a repair has failed for good, the caller is better off asking another replica at once.
-		if repair := r.repairer.repairAsync(d.lsn); !r.repairer.rebuilder.damaged() {
+		if repair := r.repairAsync(d.lsn); !r.rebuilder.damaged() {
 			d.repair = repair
 		}
 	case isMetadataOnly(d.err):
-		d.chunks, d.err = r.readChunks(d.lsn, off, len(p))
+		d.repair = r.repairAsync(d.lsn)
 	}
 	return d
 }
 
 // Ready reports whether Wait would return without waiting for other nodes.
-func (d *DataRead) Ready() bool {
-	if d.repair != nil {
-		return d.repair.isDone()
-	}
-	return !slices.ContainsFunc(d.chunks, func(c *chunkRead) bool { return !c.isDone() })
-}
+func (d *DataRead) Ready() bool { return d.repair == nil || d.repair.isDone() }
 
 // Wait completes the read, and fails like ReadData.
 func (d *DataRead) Wait(ctx context.Context) error {
-	if d.repair != nil {
-		return d.waitForRepair(ctx)
+	r, w := d.repairer, d.repair
+	if w == nil {
+		return d.err
 	}
-	for i, c := range d.chunks {
-		if err := c.wait(ctx, d.reader.stopped); err != nil {
-			for _, c := range d.chunks[i:] {
-				c.abandoned.Store(true)
-			}
-			return err
-		}
-		at := max(d.off, c.off)
-		n := copy(d.p[at-d.off:], c.data[at-c.off:])
-		if erased := c.meta.Tombstone(); erased.In(c.data, at-c.off, at-c.off+n) {
-			return versionlog.ErrErased
-		}
-	}
-	return d.err
-}
-
-func (d *DataRead) waitForRepair(ctx context.Context) error {
-	r := d.reader
-	err := d.repair.wait(ctx, r.stopped)
-	if kind := errs.KindOf(err); kind == errs.Stale || kind == errs.Interrupted {
+	err := w.wait(ctx, r.stopped)
+	switch kind := errs.KindOf(err); {
+	case kind == errs.Stale, kind == errs.Interrupted:
 		return err
-	}
-	if err != nil {
+	case isMetadataOnly(d.err) && !w.rewrites():
+		return d.copyFromPeer(err)
+	case err != nil:
 		r.logger.Error("damaged data could not be repaired", "err", d.err, "reason", err)
 		return d.err
 	}
 	r.logger.Warn("damaged data was repaired from another node", "err", d.err)
 	return r.log.ReadData(d.lsn, d.off, d.p)
+}
+
+// copyFromPeer completes a read of missing data, whose request to the peers has ended with err.
+func (d *DataRead) copyFromPeer(err error) error {
+	w := d.repair
+	if err == errNoCopy {
+		d.repairer.logger.Error("no replica has supplied the data; failing the read", "version", w.version)
+		return errs.New(errs.IO, "read version %v: the data is lost on all replicas that have answered", w.version)
+	}
+	if err != nil {
+		return err
+	}
+	if erased := w.missing.Tombstone(); erased.In(w.data, d.off, d.off+len(d.p)) {
+		return versionlog.ErrErased
+	}
+	copy(d.p, w.data[d.off:])
+	return nil
 }

@@ -30,7 +30,6 @@ var errNoSource = errs.New(errs.Unavailable, "no other replica is connected")
 type rebuilder struct {
 	*env
 	log      exportLog
-	locator  *locator
 	transfer *stateReceiver
 	catchUp  *stateReceiver // has priority; both use the same TransferTarget
 
@@ -71,7 +70,7 @@ func (r *rebuilder) askNextSource() {
 		return
 	}
 	peers := r.peers()
-	i := slices.IndexFunc(peers, func(p ids.NodeID) bool { return p > r.source && r.storesAllOfOurs(p) })
+	i := slices.IndexFunc(peers, func(p ids.NodeID) bool { return p > r.source })
 	switch size, _ := r.log.Size(); {
 	case i < 0 || r.cfg.NewTransferTarget == nil:
 		r.endPass(cmp.Or(r.lastErr, error(errNoSource)))
@@ -96,17 +95,6 @@ func (r *rebuilder) onFailed(source ids.NodeID, err error) {
 	r.lastErr = errs.Wrap(errs.KindOf(err), err, "copy from node %d", source)
 }
 
-// storesAllOfOurs reports whether the placement gives a peer all data that it gives this node.
-func (r *rebuilder) storesAllOfOurs(peer ids.NodeID) bool {
-	t := r.locator.current
-	for sub := range ids.Subgroup(r.cfg.subgroups()) {
-		if t.Stores(r.cfg.Self.Node, sub) && !t.Stores(peer, sub) {
-			return false
-		}
-	}
-	return true
-}
-
 // tickRebuild advances the rebuild. Once the transfer is complete it stops the replica, provided
 // that no operation is lost with it: those after the transfer's snapshot must be on other nodes.
 func (n *Node) tickRebuild() {
@@ -122,10 +110,9 @@ func (n *Node) tickRebuild() {
 	}
 }
 
-// isIntact reports whether this replica knows of no damage, and has all data of its shards.
+// isIntact reports whether this replica knows of no damage, and has all data.
 func (n *Node) isIntact() bool {
-	return !n.rebuilder.damaged() && !n.missing.anyIn(n.locator.current) &&
-		!slices.ContainsFunc(n.missing.skipped, func(r missingRange) bool { return r.nonEmpty })
+	return !n.rebuilder.damaged() && !n.missing.wanted.nonEmpty && !n.missing.skipped.nonEmpty
 }
 
 // ReportDamage makes the replica rebuild itself from a peer, because its owner has found one of its

@@ -23,12 +23,10 @@ func (a *applier) recover() error {
 		return errs.New(errs.Corrupt,
 			"the index is ahead of the log (%d, the log ends at %d): durable records were lost", a.next, a.log.End())
 	}
-	if _, horizon := a.log.CompactionHorizon(); a.orders[0].last < horizon {
+	if _, horizon := a.log.CompactionHorizon(); a.order.last < horizon {
 		return ErrLogCompacted
 	}
 	a.missing.load()
-	// The index does not store lastWritten, so start from an upper bound.
-	a.lastWritten = slices.Repeat([]ids.Version{a.orders[0].last}, a.cfg.subgroups())
 	if err := a.replay(); err != nil {
 		return err
 	}
@@ -56,18 +54,15 @@ func (a *applier) loadProgress() {
 			a.origins[node] = origin{incarnation: uint32(w[0]), counter: w[1]}
 		}
 	}
-	for _, o := range a.orders {
-		if w := getMeta(x, orderKey(o.id), 3); w != nil {
-			a.advance(o, logPrefix{position{Version: ids.Version(w[0]), Time: hlc.Timestamp(w[1])}, a.hashes.stored(metaHash)})
-			o.durableTime.Store(int64(w[2]))
-		}
+	if w := getMeta(x, metaOrder, 3); w != nil {
+		a.advance(logPrefix{position{Version: ids.Version(w[0]), Time: hlc.Timestamp(w[1])}, a.hashes.stored(metaHash)})
+		a.order.durableTime.Store(int64(w[2]))
 	}
 }
 
 // replay applies the records that the index lacks, in batches. It reads only metadata, so corrupt
 // data does not prevent a start.
 func (a *applier) replay() error {
-	o := a.orders[0]
 	var lsns []versionlog.LSN
 	var recs []record.Record
 	var copies []copyLocation
@@ -79,7 +74,7 @@ func (a *applier) replay() error {
 		}
 		err := a.applyCopies(copies, appliedTo)
 		if err == nil && len(recs) > 0 {
-			_, err = a.apply(o, lsns, recs, next)
+			_, err = a.apply(lsns, recs, next)
 		}
 		lsns, recs, copies = lsns[:0], recs[:0], copies[:0]
 		return err
@@ -100,15 +95,13 @@ func (a *applier) replay() error {
 		if r.Kind() != record.Op {
 			return nil
 		}
-		owner, err := a.orders.of(r.Header().Subgroup)
-		if err != nil {
+		if err := a.cfg.checkSubgroup(r.Subgroup()); err != nil {
 			return errs.Wrap(errs.Corrupt, err, "log record at %d", lsn)
 		}
-		if owner != o || len(recs) == maxApplyBatch {
+		if len(recs) == maxApplyBatch {
 			if err := flush(); err != nil {
 				return err
 			}
-			o = owner
 		}
 		lsns, recs = append(lsns, lsn), append(recs, slices.Clone(r))
 		next = lsn + versionlog.LSN(size)

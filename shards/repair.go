@@ -16,25 +16,28 @@ import (
 const (
 	repairRetryInterval = time.Second
 	repairGiveUpAfter   = 5 * time.Second // minimum time before a repair fails
+
+	blockedWarningInterval = time.Minute
 )
 
 var errNoCopy = errs.New(errs.Unavailable, "no other node has sent a good copy")
 
 // repairer rewrites corrupt local data. It asks all connected peers for the record and uses the
-// first intact copy. Like a remote read, a repair waits while an absent replica may have one.
+// first intact copy. A repair waits while an absent replica may have one (G9). A metadata-only record
+// has no room for its data, so the copy then goes only to the reader; backfill stores it.
 type repairer struct {
 	*env
 	log       repairLog
-	locator   *locator
+	copies    copyIndex
 	gaps      *gapRepairer
 	rebuilder *rebuilder
 
-	pending map[ids.Version]*repair
+	pending  map[ids.Version]*repair
+	warnedAt time.Duration // last warning about blocked repairs, by Config.Monotonic
 }
 
 // repair is the state of one record's repair.
 type repair struct {
-	sub     ids.Subgroup
 	waited  time.Duration // total wait, excluding pauses of this node
 	askedAt time.Duration // last broadcast, by Config.Monotonic
 	denied  []ids.NodeID  // peers that have responded to it without ending the repair
@@ -46,7 +49,21 @@ type repairWaiter struct {
 	future
 	lsn     versionlog.LSN
 	version ids.Version
-	sub     ids.Subgroup
+
+	missing record.Record // the local record, if it is metadata-only
+	data    []byte        // the result for such a record
+}
+
+// rewrites reports whether w waits for local data to be rewritten, rather than for missing data.
+func (w *repairWaiter) rewrites() bool { return w.missing == nil }
+
+// take keeps the data of rec if w is missing that data, and reports whether it did.
+func (w *repairWaiter) take(rec record.Record) bool {
+	if w.rewrites() || rec.MetadataOnly() || !rec.SameData(w.missing) {
+		return false
+	}
+	w.data = rec.Data()
+	return true
 }
 
 // repairAsync starts repairing the record at lsn: first its metadata if necessary, then its data.
@@ -91,8 +108,9 @@ func (r *repairer) repairData(w *repairWaiter) {
 		w.finish(err)
 		return
 	}
-	h := meta.Header()
-	w.version, w.sub = h.Version, h.Subgroup
+	if w.version = meta.Header().Version; meta.MetadataOnly() {
+		w.missing = meta
+	}
 	r.post(func() { r.start(w) })
 }
 
@@ -103,7 +121,7 @@ func (r *repairer) start(w *repairWaiter) {
 	}
 	job := r.pending[w.version]
 	if job == nil {
-		job = &repair{sub: w.sub}
+		job = &repair{}
 		r.pending[w.version] = job
 	}
 	job.waiters = append(job.waiters, w)
@@ -126,7 +144,7 @@ func (r *repairer) tick(elapsed time.Duration) {
 		case len(job.waiters) == 0:
 			delete(r.pending, v)
 		case now-job.askedAt <= repairRetryInterval:
-		case job.waited > repairGiveUpAfter && r.locator.allDenied(job.sub, job.denied),
+		case job.waited > repairGiveUpAfter && r.allDenied(job),
 			r.cfg.softExpired(job.waited, repairGiveUpAfter):
 			r.finish(v, errNoCopy)
 		default:
@@ -149,13 +167,18 @@ func (r *repairer) onResponse(from ids.NodeID, m wire.RepairResp) error {
 		return err
 	}
 	if rec.Reclaimed() {
-		r.finish(m.Version, reclaimedError(m.Version))
+		r.finish(m.Version, errs.New(errs.Stale, "read version %v: data was garbage-collected", m.Version))
 		return nil
 	}
 	if err := rec.VerifyData(); err != nil {
 		return err
 	}
-	lsn := job.waiters[0].lsn
+	r.finishIf(m.Version, nil, func(w *repairWaiter) bool { return w.take(rec) })
+	i := slices.IndexFunc(job.waiters, (*repairWaiter).rewrites)
+	if i < 0 {
+		return nil
+	}
+	lsn := job.waiters[i].lsn
 	r.cfg.Work(func() { // the rewrite may have to wait for a compaction
 		err := r.log.Repair(lsn, rec)
 		r.post(func() { r.onRewritten(m.Version, err) })
@@ -169,13 +192,55 @@ func (r *repairer) onRewritten(v ids.Version, err error) {
 		r.logger.Warn("a peer's copy does not match the record; waiting for another", "version", v, "err", err)
 	case r.pending[v] != nil:
 		r.rebuilder.reportIfFinal(err, err)
-		r.finish(v, err)
+		r.finishIf(v, err, (*repairWaiter).rewrites)
 	}
 }
 
 func (r *repairer) finish(v ids.Version, err error) {
-	for _, w := range r.pending[v].waiters {
-		w.finish(err)
+	r.finishIf(v, err, func(*repairWaiter) bool { return true })
+}
+
+// finishIf finishes the waiters for v that match, and ends the repair if no others remain.
+func (r *repairer) finishIf(v ids.Version, err error, match func(*repairWaiter) bool) {
+	job := r.pending[v]
+	var remaining []*repairWaiter
+	for _, w := range job.waiters {
+		if match(w) {
+			w.finish(err)
+		} else {
+			remaining = append(remaining, w)
+		}
 	}
-	delete(r.pending, v)
+	if job.waiters = remaining; len(remaining) == 0 {
+		delete(r.pending, v)
+	}
+}
+
+// allDenied reports whether every other replica, connected or not, has answered without the data.
+func (r *repairer) allDenied(job *repair) bool {
+	return !slices.ContainsFunc(r.configuredIDs(), func(p ids.NodeID) bool {
+		return p != r.cfg.Self.Node && !slices.Contains(job.denied, p)
+	})
+}
+
+// awaited returns the disconnected replicas, if a repair has long been waiting for them.
+func (r *repairer) awaited() []ids.NodeID {
+	for _, job := range r.pending { // in any order: one match is enough
+		if job.waited > repairGiveUpAfter {
+			up := r.connected()
+			return slices.DeleteFunc(r.configuredIDs(), func(p ids.NodeID) bool { return slices.Contains(up, p) })
+		}
+	}
+	return nil
+}
+
+// warnIfBlocked periodically logs the absent nodes that reads are waiting for.
+func (r *repairer) warnIfBlocked(now time.Duration) {
+	if r.warnedAt > 0 && now-r.warnedAt < blockedWarningInterval {
+		return
+	}
+	if absent := r.awaited(); len(absent) > 0 {
+		r.warnedAt = now
+		r.logger.Warn("reads wait for data whose replicas are unreachable", "nodes", absent)
+	}
 }

@@ -1,7 +1,9 @@
 package shards
 
 import (
+	"bytes"
 	"context"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -12,6 +14,7 @@ import (
 	"dfs/namespace"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // A read of corrupt data repairs it from another replica.
@@ -19,7 +22,7 @@ func TestRepair(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
 	write := contents.Write{Ino: 77, Off: 0}.Encode()
-	call, err := c.members[0].node.Submit(context.Background(), ShardOf(77, 2), write, []byte("precious"))
+	call, err := c.members[0].node.Submit(context.Background(), ids.ShardOf(77, 2), write, []byte("precious"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,7 +75,7 @@ func TestScrubContinuesAfterFailure(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
 	for i := range int64(4) {
-		c.do(0, ShardOf(77, 2), contents.Write{Ino: 77, Off: 8 * i}.Encode(), []byte("precious"))
+		c.do(0, ids.ShardOf(77, 2), contents.Write{Ino: 77, Off: 8 * i}.Encode(), []byte("precious"))
 	}
 	for i := range c.members {
 		c.digests(i) // waits until the node has applied the writes
@@ -112,7 +115,7 @@ func TestScrubContinuesAfterFailure(t *testing.T) {
 func TestCorruptionOnSingleNode(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
-	c.do(0, ShardOf(77, 2), contents.Write{Ino: 77}.Encode(), []byte("precious"))
+	c.do(0, ids.ShardOf(77, 2), contents.Write{Ino: 77}.Encode(), []byte("precious"))
 	m := c.members[0]
 	m.log.mu.Lock()
 	lsn := m.log.lsns[len(m.log.lsns)-1]
@@ -123,5 +126,98 @@ func TestCorruptionOnSingleNode(t *testing.T) {
 	err := m.node.ReadData(ctx, uint64(lsn), 0, make([]byte, 8))
 	if errs.KindOf(err) == errs.Interrupted || err == nil {
 		t.Error(err)
+	}
+}
+
+// newNodeLackingData returns node 1 of 3, whose log has full without its data, and that record's LSN.
+func newNodeLackingData(t *testing.T, f *silentFabric, full record.Record) (*Node, *time.Duration, uint64) {
+	n, now := newManualNode(t, f, 3)
+	lsns, err := n.log.Append([]record.Record{full.WithoutData()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n, now, uint64(lsns[0])
+}
+
+// G9: a read of missing data takes it from a peer, unless it is wrong, erased (R6 of record) or
+// reclaimed there.
+func TestReadOfMissingData(t *testing.T) {
+	const block = record.BlockSize
+	full, other := writeRecord(bytes.Repeat([]byte("ab"), 3*block/2)), writeRecord(make([]byte, 3*block))
+	tombstone := full.Tombstone()
+	tombstone.Erase(full.Data()[block : 2*block])
+	for _, c := range []struct {
+		off  int
+		sent record.Record
+		want errs.Kind
+	}{
+		{block - 2, full, errs.OK}, {block - 1, full, errs.Stale}, {2*block - 1, full, errs.Stale},
+		{2 * block, full, errs.OK}, {0, full.AsReclaimed(), errs.Stale},
+	} {
+		n, _, lsn := newNodeLackingData(t, &silentFabric{}, full)
+		p := make([]byte, 2)
+		read := n.ReadDataAsync(lsn, c.off, p)
+		n.Step()
+		if err := receive(n, 2, wire.RepairResp{Version: 7, Record: other}); err != nil || read.Ready() {
+			t.Fatalf("after a response with other data: %v, read is done: %t", err, read.Ready())
+		}
+		if err := receive(n, 3, wire.RepairResp{Version: 7, Record: c.sent}); err != nil || !read.Ready() {
+			t.Fatalf("after a valid response: %v, read is done: %t", err, read.Ready())
+		}
+		if err := read.Wait(t.Context()); errs.KindOf(err) != c.want || err == nil && string(p) != "ab" {
+			t.Errorf("read at %d: %q, %v; want %v", c.off, p, err, c.want)
+		}
+	}
+}
+
+// G9: a read waits for every replica, and fails once all have denied having the data.
+func TestReadWaitsForReplicas(t *testing.T) {
+	f := &silentFabric{}
+	n, now, lsn := newNodeLackingData(t, f, writeRecord([]byte("precious")))
+	// deny runs for ten minutes, during which peers answer every request without data.
+	deny := func(peers ...ids.NodeID) {
+		t.Helper()
+		for range 10 * time.Minute / n.cfg.Heartbeat {
+			*now += n.cfg.Heartbeat
+			n.Step()
+			for _, msg := range f.sent {
+				for _, p := range peers {
+					if m, ok := msg.(wire.RepairReq); ok {
+						if err := receive(n, p, wire.RepairResp{Version: m.Version}); err != nil {
+							t.Fatal(err)
+						}
+					}
+				}
+			}
+			f.sent = nil
+		}
+	}
+	read := n.ReadDataAsync(lsn, 0, make([]byte, 8))
+	deny()
+	connect(n, 2)
+	deny(2)
+	if read.Ready() {
+		t.Fatalf("the read ended while node 3 was absent: %v", read.Wait(t.Context()))
+	}
+	if away := n.StatusNow().Awaited; !slices.Equal(away, []ids.NodeID{3}) {
+		t.Errorf("readers wait for nodes %v, want 3", away)
+	}
+	connect(n, 3)
+	deny(2, 3)
+	if !read.Ready() || errs.KindOf(read.Wait(t.Context())) != errs.IO {
+		t.Errorf("after all replicas denied: done %t, want errs.IO", read.Ready())
+	}
+
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := n.ReadData(canceled, lsn, 0, make([]byte, 8)); errs.KindOf(err) != errs.Interrupted {
+		t.Errorf("canceled read: %v, want errs.Interrupted", err)
+	}
+	if deny(); len(n.repairer.pending) > 0 {
+		t.Error("the request of a canceled read remains")
+	}
+	n.Close()
+	if err := n.ReadData(t.Context(), lsn, 0, make([]byte, 8)); errs.KindOf(err) != errs.Unavailable {
+		t.Errorf("read on a stopped node: %v, want errs.Unavailable", err)
 	}
 }

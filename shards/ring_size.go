@@ -30,12 +30,6 @@ func (c *Config) baseRing(members int) int {
 	return size
 }
 
-// DefaultRingMemory returns the bytes that the rings of a view take on each member, if
-// Config.RingBytes is the default and no member has asked for a larger ring. It is at most 80 MiB.
-func DefaultRingMemory(members int) int {
-	return members * (&Config{RingBytes: DefaultRingBytes}).baseRing(members)
-}
-
 // ringSizes returns the size of each member's ring, by rank.
 func (c *Config) ringSizes(v *views.View) []int {
 	sizes := make([]int, len(v.Members))
@@ -67,18 +61,15 @@ func (n *Node) ringNeededLocked() uint64 {
 	if n.cfg.Monotonic() < n.callers.ring.largeUntil {
 		return uint64(n.cfg.RingBytes)
 	}
-	needed := 0
-	for _, o := range n.orders {
-		if o.mc == nil {
-			continue
-		}
-		pending := o.mc.Outbox().Used()
-		for _, r := range o.unsent {
-			pending += len(r)
-		}
-		needed = max(needed, min(multicast.MaxShare*pending, o.mc.Outbox().Size()))
+	o := n.order
+	if o.mc == nil {
+		return 0
 	}
-	return uint64(needed)
+	pending := o.mc.Outbox().Used()
+	for _, r := range o.unsent {
+		pending += len(r)
+	}
+	return uint64(min(multicast.MaxShare*pending, o.mc.Outbox().Size()))
 }
 
 // fitsRing reports whether an operation fits into a ring of the full size.
@@ -89,7 +80,7 @@ func (c *Config) fitsRing(opLen, dataLen int) bool {
 // resizeRing ends the view if this node needs a larger ring, or if its ring is one of many that
 // are larger than needed.
 func (n *Node) resizeRing() {
-	v, rings := n.view, n.orders[0].rings
+	v, rings := n.view, n.order.rings
 	if !v.isOpen() || len(v.Members) <= ringBudget {
 		return
 	}

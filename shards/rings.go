@@ -12,8 +12,8 @@ import (
 
 func tableRegion(v ids.ViewID) fabric.RegionID { return fabric.RegionID(uint64(v)<<32 | 1<<31) }
 
-func ringRegion(v ids.ViewID, g ids.Group, owner ids.Rank) fabric.RegionID {
-	return fabric.RegionID(uint64(v)<<32 | uint64(g)<<12 | uint64(owner))
+func ringRegion(v ids.ViewID, owner ids.Rank) fabric.RegionID {
+	return fabric.RegionID(uint64(v)<<32 | uint64(owner))
 }
 
 // newRings provides rings of the given sizes in bytes, reusing those left by releaseRings.
@@ -35,7 +35,7 @@ func (o *order) newRings(sizes []int) {
 func (o *order) registerRings(v *activeView, fab fabric.Fabric, relay Relay) {
 	for r, ring := range o.rings {
 		if ids.Rank(r) != v.rank {
-			fab.Register(ringRegion(v.ID, o.id, ids.Rank(r)), ring)
+			fab.Register(ringRegion(v.ID, ids.Rank(r)), ring)
 		}
 		if ids.Rank(r) == v.rank || relay != multicast.RelayOff && len(v.Members) > 2 {
 			o.releaseSources = append(o.releaseSources, fab.Source(ring))
@@ -49,7 +49,7 @@ func (o *order) releaseRings(v *activeView, fab fabric.Fabric) {
 	var free [][]byte
 	for r, ring := range o.rings {
 		if ids.Rank(r) != v.rank {
-			fab.Deregister(ringRegion(v.ID, o.id, ids.Rank(r)))
+			fab.Deregister(ringRegion(v.ID, ids.Rank(r)))
 		}
 		if ids.Rank(r) != v.rank && !o.relayInFlight(v, ids.Rank(r)) {
 			free = append(free, ring)
@@ -65,17 +65,16 @@ func (o *order) releaseRings(v *activeView, fab fabric.Fabric) {
 func (o *order) relayInFlight(v *activeView, ring ids.Rank) bool {
 	l := v.table.Layout()
 	return v.countPeers(func(r ids.Rank) bool {
-		return r != ring && v.snap.Get(r, l.Received(o.id, ring)) < v.table.Get(l.Forwarded(o.id, ring))
+		return r != ring && v.snap.Get(r, l.Received(ring)) < v.table.Get(l.Forwarded(ring))
 	}) > 0
 }
 
-// writeRings sends each peer the new bytes of this node's ring, except data that the peer does not
-// store (G9), and the bytes that this node relays.
+// writeRings sends each peer the new bytes of this node's ring, and the bytes that it relays.
 func (o *order) writeRings(v *activeView, fab fabric.Fabric) {
 	for r, m := range v.Members {
 		if to := ids.Rank(r); to != v.rank {
 			o.mc.WritesFor(to, func(ring ids.Rank, w multicast.Range) {
-				fab.Write(m.Node, ringRegion(v.ID, o.id, ring), w.Off, o.rings[ring][w.Off:w.Off+w.Len])
+				fab.Write(m.Node, ringRegion(v.ID, ring), w.Off, o.rings[ring][w.Off:w.Off+w.Len])
 			})
 		}
 	}

@@ -35,8 +35,8 @@ func (n *Node) Scrub(from versionlog.LSN, budget int64) (ScrubResult, error) {
 	return n.repairer.scrub(from, budget)
 }
 
-// Verify scrubs the whole log. It fails unless the replica then has an intact copy of all data of
-// its shards, and if the replica stops.
+// Verify scrubs the whole log. It fails unless the replica then has an intact copy of all data,
+// and if the replica stops.
 func (n *Node) Verify() (err error) {
 	for s := (ScrubResult{}); !s.Done; {
 		if s, err = n.repairer.scrub(s.Next, verifyBatchBytes); err != nil {

@@ -36,15 +36,13 @@ type Status struct {
 	// beyond the delays of a healthy member. Its resolution is Config.Heartbeat.
 	Lag map[ids.NodeID]time.Duration
 
-	Born   hlc.Timestamp // timestamp of the cluster's first operation, or 0
-	Groups []GroupStatus
-	Subs   []SubgroupStatus // indexed by subgroup
+	Born  hlc.Timestamp // timestamp of the cluster's first operation, or 0
+	Order OrderStatus
+	Subs  []SubgroupStatus // indexed by subgroup
 }
 
-// GroupStatus describes one total order as this node sees it.
-type GroupStatus struct {
-	Group     ids.Group
-	Subgroups []ids.Subgroup
+// OrderStatus describes the total order as this node sees it.
+type OrderStatus struct {
 	Version   ids.Version   // last applied version
 	Time      hlc.Timestamp // timestamp of Version
 	Durable   ids.Version   // last version persisted by all members
@@ -57,10 +55,8 @@ type GroupStatus struct {
 
 // SubgroupStatus describes one subgroup.
 type SubgroupStatus struct {
-	Replicas []ids.NodeID // members that store the subgroup's data
-	Gaining  []ids.NodeID // members to which the data is being moved
-	Applied  uint64       // operations applied since the node started, including replay
-	Version  ids.Version  // version of the last operation counted in Applied, or 0
+	Applied uint64      // operations applied since the node started, including replay
+	Version ids.Version // version of the last operation counted in Applied, or 0
 }
 
 // Progress is how far a replica has come. Each field only grows.
@@ -78,7 +74,7 @@ type Progress struct {
 
 // Progress returns the replica's progress without blocking, even after it has stopped.
 func (n *Node) Progress() Progress {
-	o := n.orders[0]
+	o := n.order
 	p := Progress{
 		Time: o.appliedTime(), Version: ids.Version(o.version.Load()), Durable: ids.Version(o.durable.Load()),
 		DurableTime: hlc.Timestamp(o.durableTime.Load()),
@@ -122,20 +118,8 @@ func (n *Node) Status(ctx context.Context) (Status, error) {
 func (n *Node) StatusNow() Status {
 	s := Status{
 		View: n.core.View(), Open: n.view.isOpen(), Leased: n.lease.valid(), Connected: n.connected(),
-		Waiting: n.core.Waiting(), LostState: n.core.NodesWithLostState(), Awaited: n.remote.awaited(),
+		Waiting: n.core.Waiting(), LostState: n.core.NodesWithLostState(), Awaited: n.repairer.awaited(),
 		Born: hlc.Timestamp(n.applier.born.Load()), Subs: slices.Clone(n.applier.subgroups),
-	}
-	nodeSets := s.View.Placements()
-	stable, target := n.cfg.place(nodeSets[len(nodeSets)-1]), n.cfg.place(nodeSets[0])
-	for sub := range s.Subs {
-		for _, m := range s.View.Members {
-			switch {
-			case stable.Stores(m.Node, ids.Subgroup(sub)):
-				s.Subs[sub].Replicas = append(s.Subs[sub].Replicas, m.Node)
-			case target.Stores(m.Node, ids.Subgroup(sub)):
-				s.Subs[sub].Gaining = append(s.Subs[sub].Gaining, m.Node)
-			}
-		}
 	}
 	if s.Open {
 		for r, m := range n.view.Members {
@@ -158,16 +142,14 @@ func (n *Node) StatusNow() Status {
 	}
 	n.callers.mu.Lock()
 	defer n.callers.mu.Unlock()
-	for _, o := range n.orders {
-		g := GroupStatus{
-			Group: o.id, Subgroups: o.layout.Subgroups, Version: o.last, Time: o.appliedTime(),
-			Durable: ids.Version(o.durable.Load()), Frontier: hlc.Timestamp(o.frontier.Load()), Pending: o.calls.len(),
-			RingBytes: n.cfg.RingBytes, Stalled: len(o.stalled) > 0,
-		}
-		if o.outbox != nil {
-			g.RingBytes, g.RingUsed = o.outbox.Size(), o.outbox.Used()
-		}
-		s.Groups = append(s.Groups, g)
+	o := n.order
+	s.Order = OrderStatus{
+		Version: o.last, Time: o.appliedTime(), Durable: ids.Version(o.durable.Load()),
+		Frontier: hlc.Timestamp(o.frontier.Load()), Pending: o.calls.len(), RingBytes: n.cfg.RingBytes,
+		Stalled: len(o.stalled) > 0,
+	}
+	if o.outbox != nil {
+		s.Order.RingBytes, s.Order.RingUsed = o.outbox.Size(), o.outbox.Used()
 	}
 	return s
 }

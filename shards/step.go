@@ -35,7 +35,7 @@ func (n *Node) Step() (again bool) {
 	n.callers.runCallbacks()
 	if n.view.isOpen() {
 		n.view.pushRow(n.fab)
-		n.syncer.requestIfDue(n.orders)
+		n.syncer.requestIfDue(n.order)
 	}
 	n.fab.Flush()
 	return again
@@ -82,28 +82,25 @@ func (n *Node) stepView(v *activeView) (again bool) {
 	if now < v.lastHeartbeat || now-v.lastHeartbeat >= interval {
 		n.sendHeartbeat(v, now, n.lease.servedRead.Swap(false))
 	}
-	deferred := false
-	for _, o := range n.orders {
-		eff, err := o.mc.Step(v.snap, now)
-		if err != nil {
-			n.onCorruptMember(err)
-			return true
-		}
-		o.acked.Store(uint64(ids.MakeVersion(v.ID, o.received(len(v.Members)))))
-		n.announce(o)
-		o.writeRings(v, n.fab)
-		v.pushRow(n.fab)
-		n.deliver(o, eff.Deliveries)
-		n.disks.poll(false)
-		again = again || eff.More && len(o.stalled) == 0 // a full log is retried on the next tick
-		o.publishProgress(v)
-		o.floor.Store(max(o.floor.Load(), int64(n.floor.reachedByAll(v))))
-		n.callers.runCallbacks() // after publishing, so that the callers' next reads need not wait
-		again = n.callers.eager.Load() > 0 && o.expediteDelivery(v) || again
-		deferred = deferred || o.mc.HasDeferredWork()
+	o := n.order
+	eff, err := o.mc.Step(v.snap, now)
+	if err != nil {
+		n.onCorruptMember(err)
+		return true
 	}
+	o.acked.Store(uint64(ids.MakeVersion(v.ID, o.received(len(v.Members)))))
+	n.announce()
+	o.writeRings(v, n.fab)
+	v.pushRow(n.fab)
+	n.deliver(eff.Deliveries)
+	n.disks.poll(false)
+	again = eff.More && len(o.stalled) == 0 // a full log is retried on the next tick
+	o.publishProgress(v)
+	o.floor.Store(max(o.floor.Load(), int64(n.floor.reachedByAll(v))))
+	n.callers.runCallbacks() // after publishing, so that the callers' next reads need not wait
+	again = n.callers.eager.Load() > 0 && o.expediteDelivery(v) || again
 	n.floor.saveIfWanted()
-	n.timers.setDeliveryDeferred(deferred)
+	n.timers.setDeliveryDeferred(o.mc.HasDeferredWork())
 	return again
 }
 
@@ -114,13 +111,11 @@ func (n *Node) collectSubmissions(v *activeView) {
 	n.callers.mu.Lock()
 	defer n.callers.mu.Unlock()
 	n.callers.cork.count.Store(0)
-	freed := false
-	for _, o := range n.orders {
-		freed = o.mc.Collect() || freed
-		o.bulk.updateLocked(&n.cfg, o.outbox)
-		if calls := o.calls.len(); expectSync && calls > 0 { // the request travels with a message
-			o.mc.WillWantPersisted(o.seqIn(v) + multicast.Seq(calls))
-		}
+	o := n.order
+	freed := o.mc.Collect()
+	o.bulk.updateLocked(&n.cfg, o.outbox)
+	if calls := o.calls.len(); expectSync && calls > 0 { // the request travels with a message
+		o.mc.WillWantPersisted(o.seqIn(v) + multicast.Seq(calls))
 	}
 	n.applier.clock.Observe(hlc.Timestamp(n.callers.observed.Load()))
 	if freed {

@@ -97,12 +97,11 @@ func (n *Node) trySubmit(
 	if size > MaxData || len(op) > record.MaxOp || !n.cfg.fitsRing(len(op), size) {
 		return nil, nil, errs.New(errs.TooLarge, "operation of %d bytes with %d bytes of data", len(op), size)
 	}
-	o, err := n.orders.of(sub)
-	if err != nil {
+	if err := n.cfg.checkSubgroup(sub); err != nil {
 		return nil, nil, err
 	}
 
-	c := &n.callers
+	c, o := &n.callers, n.order
 	c.mu.Lock()
 	if err := n.usableLocked(); err != nil {
 		c.mu.Unlock()
@@ -200,9 +199,7 @@ func (n *Node) failOnQuorumLoss(now time.Duration) {
 	c.quorumLost = true
 	n.logger.Warn("quorum lost; failing calls", "for", now-n.timers.lastOpen)
 	err := n.usableLocked()
-	for _, o := range n.orders {
-		c.failCallsLocked(o, err)
-	}
+	c.failCallsLocked(n.order, err)
 	for _, h := range c.held {
 		c.finishCallLocked(h.call, Result{}, err)
 	}

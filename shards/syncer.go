@@ -55,15 +55,13 @@ func (s *syncer) age(now time.Duration) time.Duration {
 }
 
 // requestIfDue starts a sync if an unsynced record is awaited or older than Config.SyncAfter.
-func (s *syncer) requestIfDue(all orders) {
+func (s *syncer) requestIfDue(o *order) {
 	now := s.cfg.Monotonic()
-	for _, o := range all {
-		if o.mc.NeedsSync() {
-			s.eagerUntil = now + eagerSyncFor
-		}
-		if o.unsynced.len() > 0 && (now < s.eagerUntil || now-o.unsyncedSince >= s.cfg.SyncAfter) {
-			s.request()
-		}
+	if o.mc.NeedsSync() {
+		s.eagerUntil = now + eagerSyncFor
+	}
+	if o.unsynced.len() > 0 && (now < s.eagerUntil || now-o.unsyncedSince >= s.cfg.SyncAfter) {
+		s.request()
 	}
 }
 

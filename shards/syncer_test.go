@@ -25,7 +25,7 @@ func TestSyncCoversOthers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := status.Groups[0].Durable; got < done.Version {
+		if got := status.Order.Durable; got < done.Version {
 			t.Fatalf("G6: durable up to %v after Sync, want at least %v", got, done.Version)
 		}
 	}
@@ -63,7 +63,7 @@ func TestSyncRequestIsPushed(t *testing.T) {
 	v := n.view
 	v.open = true
 	n.syncer.expectCallUntil = *now + eagerSyncFor
-	n.orders[0].last = ids.MakeVersion(2, 5)
+	n.order.last = ids.MakeVersion(2, 5)
 	n.stepView(v)
 	v.pushRow(f)
 	f.pushes = 0
@@ -91,8 +91,8 @@ func TestPersistsWhenClockIsSetBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.Step()
-	if n.orders[0].unsynced.len() == 0 || synced > 0 {
-		t.Fatalf("%d unsynced batches, %d syncs; want a delayed sync", n.orders[0].unsynced.len(), synced)
+	if n.order.unsynced.len() == 0 || synced > 0 {
+		t.Fatalf("%d unsynced batches, %d syncs; want a delayed sync", n.order.unsynced.len(), synced)
 	}
 	back = time.Minute
 	*now += n.cfg.SyncAfter

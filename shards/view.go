@@ -36,10 +36,10 @@ func (n *Node) applyEffects(effects []views.Effect) {
 				n.logServer.servePending()
 			}
 		case views.Fetch:
-			n.fetcher.start(append([]ids.NodeID{e.To}, e.Others...), e.Number, false, e.Placements)
+			n.fetcher.start(append([]ids.NodeID{e.To}, e.Others...), e.Number, false)
 		case views.CatchUp:
 			n.fetcher.truncation = nil
-			n.fetcher.start(append([]ids.NodeID{e.To}, e.Others...), wire.ForCatchUp, true, e.Placements)
+			n.fetcher.start(append([]ids.NodeID{e.To}, e.Others...), wire.ForCatchUp, true)
 		case views.Truncate:
 			if n.fetcher.truncation != nil {
 				n.restart(&TruncateError{After: n.fetcher.truncation.Version})
@@ -55,16 +55,13 @@ func (n *Node) applyEffects(effects []views.Effect) {
 	n.reportStanding()
 }
 
-// logStatus describes the log for a view change: the last version of each order, and a floor that
-// the next view's timestamps must exceed.
+// logStatus describes the log for a view change: its end, and a floor that the next view's
+// timestamps must exceed.
 func (n *Node) logStatus() views.LogStatus {
+	v, valid := n.view, n.fetcher.validPrefix(n.order)
 	s := views.LogStatus{
-		End: make([]ids.Version, len(n.orders)), Floor: n.applier.clock.Last(),
-		Hash: n.fetcher.validPrefix(n.orders[0]).hash, Backfilled: n.missing.backfilled, Lost: n.cfg.LogLost,
-	}
-	v := n.view
-	for g, o := range n.orders {
-		s.End[g] = min(o.last, n.fetcher.validUpTo())
+		End: valid.Version, Hash: valid.hash, Complete: n.missing.completeUpTo(n.order.last),
+		Floor: n.applier.clock.Last(), Lost: n.cfg.LogLost,
 	}
 	// A member opens a view only after the leases that it granted earlier have expired.
 	s.OldLeasesExpired = v != nil && (!v.mustAwaitLeases || v.openEverywhere())
@@ -83,28 +80,23 @@ func (n *Node) canServeFetch(q wire.FetchReq) (now, later bool) {
 	// The requester may be ahead with operations from another member. They will arrive here
 	// shortly.
 	v, after := n.view, q.After.Version
-	return v.isOpen() && (after.View() < v.ID || after <= n.orders[q.Group].last), true
+	return v.isOpen() && (after.View() < v.ID || after <= n.order.last), true
 }
 
 // wedge stops publishing, receiving and acknowledging in the view (M4). It returns the receive
-// counts, indexed by group and sender.
-func (n *Node) wedge() [][]uint64 {
+// counts, indexed by sender.
+func (n *Node) wedge() []uint64 {
 	v, c := n.view, &n.callers
 	v.open, v.opening = false, false
 	n.lease.wedged.Store(true)
 	c.serving.Store(false)
 	c.mu.Lock()
-	for _, o := range n.orders {
-		o.outbox = nil
-	}
+	n.order.outbox = nil
 	for c.building > 0 {
 		c.built.Wait()
 	}
-	received := make([][]uint64, len(n.orders))
-	for g, o := range n.orders {
-		o.mc.Wedge()
-		received[g] = o.mc.ReceivedVector(nil)
-	}
+	n.order.mc.Wedge()
+	received := n.order.mc.ReceivedVector(nil)
 	c.mu.Unlock()
 	v.table.Set(v.table.Layout().Wedged(), 1)
 	v.pushRow(n.fab)
@@ -120,35 +112,34 @@ func (n *Node) deliverTrim(t *views.Trim) bool {
 	if v.trimmed {
 		return true
 	}
-	if t.View != v.ID || len(t.Upto) != len(n.orders) {
-		n.fail(errs.New(errs.Corrupt, "ending view %d: trim is for view %d with %d groups", v.ID, t.View, len(t.Upto)))
+	if t.View != v.ID {
+		n.fail(errs.New(errs.Corrupt, "ending view %d: trim is for view %d", v.ID, t.View))
 		return false
 	}
-	for g, o := range n.orders {
-		ds, err := o.mc.Trim(t.Upto[g])
-		if err != nil {
-			n.fail(errs.Wrap(errs.Corrupt, err, "ending view %d", v.ID))
-			return false
-		}
-		o.stalled = append(o.stalled, ds...)
-		ds, err = n.backfiller.salvageFetched(o.stalled, o.last)
-		switch {
-		case errs.KindOf(err) == errs.NoSpace, corruption(err) != nil:
-			n.cfg.Work(func() { n.gaps.repairCause(err) })
-			n.eviction.request(err)
-			return false
-		case err != nil:
-			n.fail(err)
-			return false
-		}
-		o.stalled = nil
-		n.deliver(o, ds)
-		if len(o.stalled) > 0 {
-			n.eviction.request(errs.New(errs.NoSpace, "the log is full at the end of view %d", v.ID))
-		}
-		if len(o.stalled) > 0 || n.Err() != nil {
-			return false
-		}
+	o := n.order
+	ds, err := o.mc.Trim(t.Upto)
+	if err != nil {
+		n.fail(errs.Wrap(errs.Corrupt, err, "ending view %d", v.ID))
+		return false
+	}
+	o.stalled = append(o.stalled, ds...)
+	ds, err = n.backfiller.salvageFetched(o.stalled, o.last)
+	switch {
+	case errs.KindOf(err) == errs.NoSpace, corruption(err) != nil:
+		n.cfg.Work(func() { n.gaps.repairCause(err) })
+		n.eviction.request(err)
+		return false
+	case err != nil:
+		n.fail(err)
+		return false
+	}
+	o.stalled = nil
+	n.deliver(ds)
+	if len(o.stalled) > 0 {
+		n.eviction.request(errs.New(errs.NoSpace, "the log is full at the end of view %d", v.ID))
+	}
+	if len(o.stalled) > 0 || n.Err() != nil {
+		return false
 	}
 	v.trimmed = true
 	return true
@@ -178,27 +169,21 @@ func (n *Node) activate(view views.View, mustAwaitLeases bool) {
 	n.callers.deferReads()
 
 	size, rank := len(view.Members), view.Rank(n.cfg.Self.Node)
-	layout := sst.Layout{Members: size, Groups: len(n.orders)}
+	layout := sst.Layout{Members: size}
 	mem := fabric.Alloc(layout.Words() * 8)
 	v := &activeView{
-		View: view, rank: rank, placement: n.cfg.place(view.Placements()...), mustAwaitLeases: mustAwaitLeases,
+		View: view, rank: rank, mustAwaitLeases: mustAwaitLeases,
 		table: sst.New(layout, rank, fabric.Words(mem)), snap: sst.NewSnapshot(layout),
 		heard: make([]uint64, size), readStreak: make([]int, size),
 	}
-	n.locator.current, n.locator.target = v.placement, v.placement
 	n.lease.renew(v)
 	n.announceAll()
 
-	after := view.Floor
-	for _, o := range n.orders {
-		after = max(after, o.appliedTime())
-	}
+	after := max(view.Floor, n.order.appliedTime())
 	n.applier.clock.Observe(after)
-	for _, o := range n.orders {
-		if err := n.startMulticast(v, o, after); err != nil {
-			n.fail(errs.Wrap(errs.Invalid, err, "creating group %d", o.id))
-			return
-		}
+	if err := n.startMulticast(v, after); err != nil {
+		n.fail(errs.Wrap(errs.Invalid, err, "starting the multicast of view %d", v.ID))
+		return
 	}
 	n.fab.Register(tableRegion(view.ID), mem)
 
@@ -210,17 +195,17 @@ func (n *Node) activate(view views.View, mustAwaitLeases bool) {
 	n.callers.mu.Unlock()
 	n.logger.Info("view installed", "view", view.ID, "members", view.Members)
 	n.configured.Store(&view.Nodes)
-	n.backfiller.startInView(v)
+	n.backfiller.startInView()
 	n.cfg.OnView(view)
 }
 
-// startMulticast creates the multicast group of o in v. Its timestamps will exceed after.
-func (n *Node) startMulticast(v *activeView, o *order, after hlc.Timestamp) error {
-	relay := v.relayMode(n.cfg.Relay)
+// startMulticast creates the multicast group of v. Its timestamps will exceed after.
+func (n *Node) startMulticast(v *activeView, after hlc.Timestamp) error {
+	o, relay := n.order, v.relayMode(n.cfg.Relay)
 	o.newRings(n.cfg.ringSizes(&v.View))
 	mc, err := multicast.New(multicast.Config{
-		Table: v.table, Group: o.id, View: v.ID, Rings: o.rings, Clock: &n.applier.clock, After: after,
-		Subgroups: n.cfg.subgroups(), IsReplica: v.isReplica(), Relay: relay, RelayFrom: n.cfg.RelayFrom,
+		Table: v.table, View: v.ID, Rings: o.rings, Clock: &n.applier.clock, After: after,
+		Subgroups: n.cfg.subgroups(), Relay: relay, RelayFrom: n.cfg.RelayFrom,
 		MaxQuiet: n.cfg.baseRing(len(v.Members)) / quietRingDivisor,
 	})
 	if err != nil {
@@ -229,7 +214,7 @@ func (n *Node) startMulticast(v *activeView, o *order, after hlc.Timestamp) erro
 	o.mc = mc
 	o.stalled = nil // these were fetched or will be resent
 	start := uint64(ids.MakeVersion(v.ID, 0))
-	n.setAcked(o, start)
+	n.setAcked(start)
 	o.applied.Store(start)
 	o.registerRings(v, n.fab, relay)
 	return nil
@@ -239,21 +224,18 @@ func (n *Node) startMulticast(v *activeView, o *order, after hlc.Timestamp) erro
 // delivered or logged here. Either they have been fetched since, or the peers have lost them.
 func (n *Node) retire(v *activeView) {
 	n.callers.mu.Lock()
-	for _, o := range n.orders {
-		for _, d := range o.stalled {
-			if d.Sender == v.rank {
-				o.unsent = append(o.unsent, slices.Clone(d.Record))
-			}
+	o := n.order
+	for _, d := range o.stalled {
+		if d.Sender == v.rank {
+			o.unsent = append(o.unsent, slices.Clone(d.Record))
 		}
-		for _, r := range o.mc.Unsent() {
-			o.unsent = append(o.unsent, slices.Clone(r))
-		}
+	}
+	for _, r := range o.mc.Unsent() {
+		o.unsent = append(o.unsent, slices.Clone(r))
 	}
 	n.callers.mu.Unlock()
 	n.fab.Deregister(tableRegion(v.ID))
-	for _, o := range n.orders {
-		o.releaseRings(v, n.fab)
-	}
+	o.releaseRings(v, n.fab)
 }
 
 // openWhenDue opens a view that all members have installed, once no excluded node holds a lease.
@@ -276,12 +258,11 @@ func (n *Node) open() {
 	defer c.mu.Unlock()
 	c.members, c.quorumLost = v.memberIDs(), false
 	c.ring.base = n.cfg.baseRing(len(v.Members))
-	for _, o := range n.orders {
-		o.hiding.Store(false)
-		o.setDurable(o.last) // every member synced its log before it installed the view
-		o.outbox = o.mc.Outbox()
-		n.resendLocked(o)
-	}
+	o := n.order
+	o.hiding.Store(false)
+	o.setDurable(o.last) // every member synced its log before it installed the view
+	o.outbox = o.mc.Outbox()
+	n.resendLocked(o)
 	v.opening, v.open = false, true
 	v.lastHeartbeat = 0 // send one at once: the peers need it before they serve reads
 	n.lease.wedged.Store(false)
@@ -317,27 +298,8 @@ func (n *Node) resendLocked(o *order) {
 // rollOverView makes rank 0 end a view well before its sequence numbers reach ids.MaxSeq.
 func (n *Node) rollOverView() {
 	v := n.view
-	if v.isOpen() && v.rank == 0 && slices.ContainsFunc(n.orders, func(o *order) bool { return o.mc.NeedsRollover() }) {
+	if v.isOpen() && v.rank == 0 && n.order.mc.NeedsRollover() {
 		n.logger.Info("half of the sequence numbers are used; starting a new view", "view", v.ID)
 		n.applyEffects(n.core.Break())
 	}
-}
-
-// finishRebalance publishes that this node is backfilled. When all nodes are, rank 0 starts the
-// view change that makes the target placement the stable one.
-func (n *Node) finishRebalance() {
-	v := n.view
-	if !v.isOpen() || len(v.Placements()) == 1 || !n.missing.backfilled {
-		return
-	}
-	column := v.table.Layout().Backfilled()
-	if v.table.Get(column) == 0 {
-		v.table.Set(column, 1)
-	}
-	unfinished := v.countPeers(func(r ids.Rank) bool { return v.snap.Get(r, column) == 0 })
-	if v.rank != 0 || len(v.Members) < len(v.Nodes) || unfinished > 0 {
-		return
-	}
-	n.logger.Info("rebalancing finished", "nodes", v.Placements()[0])
-	n.applyEffects(n.core.FinishRebalance())
 }

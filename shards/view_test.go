@@ -28,9 +28,9 @@ func TestBetweenViews(t *testing.T) {
 		t.Error("G2: the read lease is still valid after the trim")
 	}
 	next.ID++
-	n.orders[0].stalled = []multicast.Delivery{{}} // stalled on a full log, and fetched since
+	n.order.stalled = []multicast.Delivery{{}} // stalled on a full log, and fetched since
 	n.activate(next, false)
-	if len(n.orders[0].stalled) > 0 {
+	if len(n.order.stalled) > 0 {
 		t.Error("G4: stalled deliveries were carried into the next view")
 	}
 }
@@ -50,15 +50,15 @@ func TestTrimSkipsFetchedRecords(t *testing.T) {
 	for range 3 {
 		n.Step()
 	}
-	o := n.orders[0]
+	o := n.order
 	if len(o.stalled) != 2 {
 		t.Fatalf("%d operations are stalled", len(o.stalled))
 	}
 	log.full = false
-	if err := n.ingest(o, []record.Record{o.stalled[0].Record.WithoutData()}); err != nil { // as if fetched
+	if err := n.ingest([]record.Record{o.stalled[0].Record.WithoutData()}); err != nil { // as if fetched
 		t.Fatal(err)
 	}
-	if !n.missing.anyIn(n.locator.current) {
+	if !n.missing.wanted.nonEmpty {
 		t.Fatal("metadata-only record does not count as missing")
 	}
 	if !n.deliverTrim(&views.Trim{View: n.view.ID, Upto: n.wedge()}) {
@@ -68,8 +68,8 @@ func TestTrimSkipsFetchedRecords(t *testing.T) {
 	for _, r := range log.recs {
 		kinds = append(kinds, r.Kind())
 	}
-	if !slices.Equal(kinds, []record.Kind{record.Op, record.Copy, record.Op}) || n.missing.anyIn(n.locator.current) {
-		t.Errorf("G9: record kinds = %v, data missing = %v", kinds, n.missing.anyIn(n.locator.current))
+	if !slices.Equal(kinds, []record.Kind{record.Op, record.Copy, record.Op}) || n.missing.wanted.nonEmpty {
+		t.Errorf("G9: record kinds = %v, data missing = %v", kinds, n.missing.wanted.nonEmpty)
 	}
 	if at, ok := n.missing.copies.find(log.lsns[0]); !ok || at != log.lsns[1] {
 		t.Errorf("G9: copy of the first record: at %d, found = %v", at, ok)
@@ -94,8 +94,8 @@ func TestStalledOperationIsResent(t *testing.T) {
 	for range 3 {
 		n.Step()
 	}
-	if len(n.orders[0].stalled) != 1 {
-		t.Fatalf("%d operations are stalled", len(n.orders[0].stalled))
+	if len(n.order.stalled) != 1 {
+		t.Fatalf("%d operations are stalled", len(n.order.stalled))
 	}
 	submit("waits") // never published
 	next := n.view.View
@@ -119,7 +119,7 @@ func TestViewRollover(t *testing.T) {
 	n, now := newManualNode(t, &silentFabric{}, 1)
 	stepUntilServing(t, n, now)
 	v := n.view
-	v.table.Set(v.table.Layout().Delivered(n.orders[0].id), ids.MaxSeq/2+1)
+	v.table.Set(v.table.Layout().Delivered(), ids.MaxSeq/2+1)
 	*now += n.cfg.Heartbeat
 	n.Step()
 	stepUntilServing(t, n, now)
@@ -133,12 +133,12 @@ func TestRingReuse(t *testing.T) {
 	n, _ := newManualNode(t, &silentFabric{}, 3)
 	view := viewOf(n, 2, 3)
 	n.activate(view, false)
-	old := slices.Clone(n.orders[0].rings)
-	n.view.table.SetQuiet(n.view.table.Layout().Forwarded(0, 1), 1) // relayed but not acknowledged
-	n.orders[0].mc.Wedge()
+	old := slices.Clone(n.order.rings)
+	n.view.table.SetQuiet(n.view.table.Layout().Forwarded(1), 1) // relayed but not acknowledged
+	n.order.mc.Wedge()
 	view.ID, view.Members = 3, view.Members[:2]
 	n.activate(view, false)
-	rings := n.orders[0].rings
+	rings := n.order.rings
 	if !slices.ContainsFunc(rings, func(r []byte) bool { return &r[0] == &old[2][0] }) {
 		t.Error("idle ring was not reused")
 	}

@@ -10,7 +10,6 @@ import (
 
 // A waiter is a read or a Sync that waits for the event loop to reach a condition.
 type waiter struct {
-	order    *order
 	sub      ids.Subgroup // the subgroup of a current read
 	kind     waitKind
 	until    uint64 // a slot position, timestamp or version, depending on kind
@@ -45,12 +44,8 @@ func (n *Node) Sync(ctx context.Context) error {
 // SyncAsync is the non-blocking form of Sync.
 func (n *Node) SyncAsync() (Pending, error) {
 	p := Pending{n: n}
-	for _, o := range n.orders {
-		if err := p.add(&waiter{order: o, kind: waitSyncApplied}); err != nil {
-			return p, err
-		}
-	}
-	return p, nil
+	err := p.await(&waiter{kind: waitSyncApplied})
+	return p, err
 }
 
 // register hands w to the event loop.
@@ -63,7 +58,7 @@ func (n *Node) register(w *waiter) error {
 		return err
 	}
 	if w.kind == waitSyncApplied {
-		w.lastCall, w.until = w.order.counter, w.order.acked.Load()
+		w.lastCall, w.until = n.order.counter, n.order.acked.Load()
 	}
 	c.waiters = append(c.waiters, w)
 	c.mu.Unlock()
@@ -79,14 +74,14 @@ func (n *Node) serveWaiters() (again bool) {
 	defer c.mu.Unlock()
 	waiting := c.waiters[:0]
 	for _, w := range c.waiters {
-		if err := w.checkNotFuture(n.wall); err != nil {
+		if err := n.checkNotFuture(w); err != nil {
 			c.finishWaiterLocked(w, err)
 		} else if n.advanceLocked(w) {
-			w.now = w.order.appliedTime()
+			w.now = n.order.appliedTime()
 			c.finishWaiterLocked(w, nil)
 		} else {
 			needsDelivery := w.kind != waitLease && w.kind != waitPersisted
-			again = needsDelivery && w.order.expediteDelivery(n.view) || again
+			again = needsDelivery && n.order.expediteDelivery(n.view) || again
 			waiting = append(waiting, w)
 		}
 	}
@@ -97,9 +92,9 @@ func (n *Node) serveWaiters() (again bool) {
 
 // checkNotFuture fails a historical read that was accepted while the clock was far ahead. Serving
 // it would move the frontier of all members, and hence their timestamps, to that wrong time.
-func (w *waiter) checkNotFuture(clock *wallClock) error {
-	t, now := hlc.Timestamp(w.until), clock.now()
-	if w.kind != waitFinal || t <= w.order.appliedTime() || t-now <= hlc.Timestamp(maxClockJump) {
+func (n *Node) checkNotFuture(w *waiter) error {
+	t, now := hlc.Timestamp(w.until), n.wall.now()
+	if w.kind != waitFinal || t <= n.order.appliedTime() || t-now <= hlc.Timestamp(maxClockJump) {
 		return nil
 	}
 	return futureError(t, now)
@@ -107,7 +102,7 @@ func (w *waiter) checkNotFuture(clock *wallClock) error {
 
 // advanceLocked moves w through its stages and reports whether it is satisfied.
 func (n *Node) advanceLocked(w *waiter) bool {
-	o := w.order
+	o := n.order
 	switch w.kind {
 	case waitLease:
 		if !n.lease.valid() {
@@ -152,7 +147,7 @@ func (n *Node) requestFinal(o *order, t hlc.Timestamp) {
 // advanceSyncLocked asks the members to persist. Once all operations that the Sync covers are
 // applied here, their last version is known, and w goes on to wait for it.
 func (n *Node) advanceSyncLocked(w *waiter) {
-	o := w.order
+	o := n.order
 	var pending multicast.Seq
 	for c := range o.calls.all() {
 		if c.counter > w.lastCall {

@@ -5,20 +5,18 @@
 //
 // The row of member m in a view of n members, lowest address first:
 //
-//	for each group:
-//	  Tail           total bytes that m has published in its ring
-//	  Sent           slots that m has used, for messages or nulls
-//	  Received[n]    slots that m has received from each member
-//	  Forwarded[n]   slots of each member for which m has relayed its share of the data
-//	  Delivered      position up to which m has delivered and logged
-//	  Persisted      sequence number of the last message that is durable at m
-//	  Frontier       m's promise that its messages past Sent have later timestamps
-//	  WantPersisted  sequence number that m wants all members to persist
-//	  WantFrontier   timestamp that m wants every Frontier to reach
-//	  WantDelivered  position up to which m wants delivery without delay
+//	Tail             total bytes that m has published in its ring
+//	Sent             slots that m has used, for messages or nulls
+//	Received[n]      slots that m has received from each member
+//	Forwarded[n]     slots of each member for which m has relayed its share of the data
+//	Delivered        position up to which m has delivered and logged
+//	Persisted        sequence number of the last message that is durable at m
+//	Frontier         m's promise that its messages past Sent have later timestamps
+//	WantPersisted    sequence number that m wants all members to persist
+//	WantFrontier     timestamp that m wants every Frontier to reach
+//	WantDelivered    position up to which m wants delivery without delay
 //	Echo[n]          latest Heartbeat that m has seen from each member
 //	DiskFull         odd while m has no disk space for new data
-//	Backfilled       1 once m has all data that the target placement assigns to it
 //	CatchUpBytes     log bytes that m has served to nodes that are catching up
 //	Wedged           1 once m has stopped sending and receiving in this view
 //	WantEcho         Heartbeat that m wants echoed immediately

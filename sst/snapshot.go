@@ -91,59 +91,52 @@ func (l Layout) Validate(self, m ids.Rank, prev, cur, own []uint64) error {
 	if v, limit := cur[l.Echo(self)], own[l.Heartbeat()]; v > limit {
 		return errs.New(errs.Corrupt, "echoes heartbeat %d, but the latest sent is %d", v, limit)
 	}
-	for g := range l.Groups {
-		if err := l.validateGroup(ids.Group(g), self, m, cur, own); err != nil {
-			return err
-		}
-		if prev[wedged] == 0 {
-			continue
-		}
-		// Wedged guards these words, so their previous values were final.
-		for c := l.Tail(ids.Group(g)); c <= l.Frontier(ids.Group(g)); c++ {
-			if cur[c] != prev[c] && c != l.Delivered(ids.Group(g)) && c != l.Persisted(ids.Group(g)) {
-				return errs.New(errs.Corrupt, "word %d changed from %d to %d after the member wedged",
-					c, prev[c], cur[c])
-			}
+	if err := l.validateOrder(self, m, cur, own); err != nil || prev[wedged] == 0 {
+		return err
+	}
+	// Wedged guards these words, so their previous values were final.
+	for c := l.Tail(); c <= l.Frontier(); c++ {
+		if cur[c] != prev[c] && c != l.Delivered() && c != l.Persisted() {
+			return errs.New(errs.Corrupt, "word %d changed from %d to %d after the member wedged", c, prev[c], cur[c])
 		}
 	}
 	return nil
 }
 
-// validateGroup checks that the columns of group g are consistent with each other and with self's
-// row.
-func (l Layout) validateGroup(g ids.Group, self, m ids.Rank, cur, own []uint64) error {
-	sent := cur[l.Sent(g)]
+// validateOrder checks that the columns of the total order are consistent with each other and with
+// self's row.
+func (l Layout) validateOrder(self, m ids.Rank, cur, own []uint64) error {
+	sent := cur[l.Sent()]
 	if sent > MaxSlots {
-		return errs.New(errs.Corrupt, "group %d: sent count %d is out of range", g, sent)
+		return errs.New(errs.Corrupt, "sent count %d is out of range", sent)
 	}
 	for s := range l.Members {
-		if v := cur[l.Received(g, ids.Rank(s))]; v > MaxSlots {
-			return errs.New(errs.Corrupt, "group %d: received count %d for member %d is out of range", g, v, s)
+		if v := cur[l.Received(ids.Rank(s))]; v > MaxSlots {
+			return errs.New(errs.Corrupt, "received count %d for member %d is out of range", v, s)
 		}
-		if v := cur[l.Forwarded(g, ids.Rank(s))]; v > MaxSlots {
-			return errs.New(errs.Corrupt, "group %d: forwarded count %d for member %d is out of range", g, v, s)
+		if v := cur[l.Forwarded(ids.Rank(s))]; v > MaxSlots {
+			return errs.New(errs.Corrupt, "forwarded count %d for member %d is out of range", v, s)
 		}
 	}
-	if v, limit := cur[l.Received(g, self)], own[l.Sent(g)]; v > limit {
-		return errs.New(errs.Corrupt, "group %d: received %d slots, but this node sent only %d", g, v, limit)
+	if v, limit := cur[l.Received(self)], own[l.Sent()]; v > limit {
+		return errs.New(errs.Corrupt, "received %d slots, but this node sent only %d", v, limit)
 	}
-	if v, limit := cur[l.Forwarded(g, self)], own[l.Sent(g)]; v > limit {
-		return errs.New(errs.Corrupt, "group %d: forwarded %d slots, but this node sent only %d", g, v, limit)
+	if v, limit := cur[l.Forwarded(self)], own[l.Sent()]; v > limit {
+		return errs.New(errs.Corrupt, "forwarded %d slots, but this node sent only %d", v, limit)
 	}
 	// Sent is below Received, so it is at least as fresh (S3).
-	if v := cur[l.Received(g, m)]; v > sent {
-		return errs.New(errs.Corrupt, "group %d: received %d of its own slots, but sent only %d", g, v, sent)
+	if v := cur[l.Received(m)]; v > sent {
+		return errs.New(errs.Corrupt, "received %d of its own slots, but sent only %d", v, sent)
 	}
-	delivered := cur[l.Delivered(g)]
-	for _, c := range [...]Column{l.Persisted(g), l.WantPersisted(g)} {
+	delivered := cur[l.Delivered()]
+	for _, c := range [...]Column{l.Persisted(), l.WantPersisted()} {
 		if v := cur[c]; v > ids.MaxSeq {
-			return errs.New(errs.Corrupt, "group %d: word %d: sequence number %d is out of range", g, c, v)
+			return errs.New(errs.Corrupt, "word %d: sequence number %d is out of range", c, v)
 		}
 	}
 	// Every message takes a position, so there are at least as many positions as messages.
-	if v := cur[l.Persisted(g)]; v > delivered {
-		return errs.New(errs.Corrupt, "group %d: persisted %d messages, but delivered only %d positions",
-			g, v, delivered)
+	if v := cur[l.Persisted()]; v > delivered {
+		return errs.New(errs.Corrupt, "persisted %d messages, but delivered only %d positions", v, delivered)
 	}
 	return nil
 }

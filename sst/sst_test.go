@@ -22,26 +22,22 @@ func allColumns(l Layout) (names map[Column]string) {
 		}
 		names[c] = name
 	}
-	for g := range l.Groups {
-		g := ids.Group(g)
-		add(l.Tail(g), "tail %d", g)
-		add(l.Sent(g), "sent %d", g)
-		for m := range l.Members {
-			add(l.Received(g, ids.Rank(m)), "received %d %d", g, m)
-			add(l.Forwarded(g, ids.Rank(m)), "forwarded %d %d", g, m)
-		}
-		add(l.Delivered(g), "delivered %d", g)
-		add(l.Persisted(g), "persisted %d", g)
-		add(l.Frontier(g), "frontier %d", g)
-		add(l.WantPersisted(g), "wantPersisted %d", g)
-		add(l.WantFrontier(g), "wantFrontier %d", g)
-		add(l.WantDelivered(g), "wantDelivered %d", g)
+	add(l.Tail(), "tail")
+	add(l.Sent(), "sent")
+	for m := range l.Members {
+		add(l.Received(ids.Rank(m)), "received %d", m)
+		add(l.Forwarded(ids.Rank(m)), "forwarded %d", m)
 	}
+	add(l.Delivered(), "delivered")
+	add(l.Persisted(), "persisted")
+	add(l.Frontier(), "frontier")
+	add(l.WantPersisted(), "wantPersisted")
+	add(l.WantFrontier(), "wantFrontier")
+	add(l.WantDelivered(), "wantDelivered")
 	for m := range l.Members {
 		add(l.Echo(ids.Rank(m)), "echo %d", m)
 	}
 	add(l.DiskFull(), "diskFull")
-	add(l.Backfilled(), "backfilled")
 	add(l.CatchUpBytes(), "catchUpBytes")
 	add(l.Wedged(), "wedged")
 	add(l.WantEcho(), "wantEcho")
@@ -52,7 +48,7 @@ func allColumns(l Layout) (names map[Column]string) {
 // Columns do not overlap, rows fill whole cache lines, and guarded words are below their guards
 // (S3).
 func TestLayout(t *testing.T) {
-	for _, l := range []Layout{{1, 1}, {3, 1}, {3, 2}, {7, 5}, {64, 1}, {65, 3}, {200, 0}} {
+	for _, l := range []Layout{{1}, {3}, {7}, {64}, {65}, {200}} {
 		names := allColumns(l)
 		if l.RowWords()%8 != 0 || l.RowWords() < len(names) || l.RowWords() >= len(names)+8 {
 			t.Errorf("%+v: rows of %d words for %d columns", l, l.RowWords(), len(names))
@@ -63,24 +59,22 @@ func TestLayout(t *testing.T) {
 				t.Errorf("%+v: S3: %s is above heartbeat", l, name)
 			}
 		}
-		for g := range ids.Group(l.Groups) {
-			guards := []struct {
-				guarded, guard Column
-				what           string
-			}{
-				{l.Tail(g), l.Sent(g), "tail, sent"},
-				{l.Sent(g), l.Received(g, 0), "sent, received"},
-				{l.Sent(g), l.Frontier(g), "sent, frontier"},
-				{l.Delivered(g), l.Persisted(g), "delivered, persisted"},
-				{l.Received(g, ids.Rank(l.Members-1)), l.Wedged(), "received, wedged"},
-				{l.Forwarded(g, ids.Rank(l.Members-1)), l.Wedged(), "forwarded, wedged"},
-				{l.Frontier(g), l.Wedged(), "frontier, wedged"},
-				{l.Echo(ids.Rank(l.Members - 1)), l.Wedged(), "echo, wedged"},
-			}
-			for _, x := range guards {
-				if x.guarded >= x.guard {
-					t.Errorf("%+v: S3: %s in the wrong order", l, x.what)
-				}
+		guards := []struct {
+			guarded, guard Column
+			what           string
+		}{
+			{l.Tail(), l.Sent(), "tail, sent"},
+			{l.Sent(), l.Received(0), "sent, received"},
+			{l.Sent(), l.Frontier(), "sent, frontier"},
+			{l.Delivered(), l.Persisted(), "delivered, persisted"},
+			{l.Received(ids.Rank(l.Members - 1)), l.Wedged(), "received, wedged"},
+			{l.Forwarded(ids.Rank(l.Members - 1)), l.Wedged(), "forwarded, wedged"},
+			{l.Frontier(), l.Wedged(), "frontier, wedged"},
+			{l.Echo(ids.Rank(l.Members - 1)), l.Wedged(), "echo, wedged"},
+		}
+		for _, x := range guards {
+			if x.guarded >= x.guard {
+				t.Errorf("%+v: S3: %s in the wrong order", l, x.what)
 			}
 		}
 	}
@@ -89,7 +83,7 @@ func TestLayout(t *testing.T) {
 // S3: while another goroutine stores rows in ascending order, the lower of two words in a snapshot
 // is always at least as fresh as the higher.
 func TestSnapshotDuringPush(t *testing.T) {
-	l := Layout{Members: 2, Groups: 1}
+	l := Layout{Members: 2}
 	mem := make([]uint64, l.Words())
 	table, s := New(l, 0, mem), NewSnapshot(l)
 	row := mem[l.RowWords():]
@@ -98,8 +92,8 @@ func TestSnapshotDuringPush(t *testing.T) {
 	wg.Go(func() {
 		for v := uint64(1); !stop.Load(); v++ {
 			for i := range row {
-				if c := Column(i); c != l.Wedged() && c != l.Echo(0) && c != l.Received(0, 0) &&
-					c != l.Forwarded(0, 0) {
+				if c := Column(i); c != l.Wedged() && c != l.Echo(0) && c != l.Received(0) &&
+					c != l.Forwarded(0) {
 					atomic.StoreUint64(&row[i], v)
 				}
 			}
@@ -113,7 +107,7 @@ func TestSnapshotDuringPush(t *testing.T) {
 		prev := uint64(1<<63 - 1)
 		for i := range row {
 			c := Column(i)
-			if c == l.Wedged() || c == l.Echo(0) || c == l.Received(0, 0) || c == l.Forwarded(0, 0) {
+			if c == l.Wedged() || c == l.Echo(0) || c == l.Received(0) || c == l.Forwarded(0) {
 				continue
 			}
 			if v := s.Get(1, c); v > prev {
@@ -133,20 +127,20 @@ func TestSnapshotDuringPush(t *testing.T) {
 
 // S1, S2: local words cannot decrease, and only an increase marks the table dirty.
 func TestSetters(t *testing.T) {
-	l := Layout{Members: 70, Groups: 2}
+	l := Layout{Members: 70}
 	table := New(l, 66, make([]uint64, l.Words()))
 	if table.Dirty() || table.RowOffset() != 66*l.RowWords()*8 || table.Self() != 66 || table.Layout() != l {
 		t.Fatal("wrong initial state")
 	}
-	table.Set(l.Sent(1), 0)
+	table.Set(l.Sent(), 0)
 	if table.Dirty() {
 		t.Error("Set of an unchanged value marked the table dirty")
 	}
-	if !table.SetQuiet(l.Sent(1), 5) || table.SetQuiet(l.Sent(1), 5) || table.Dirty() {
+	if !table.SetQuiet(l.Sent(), 5) || table.SetQuiet(l.Sent(), 5) || table.Dirty() {
 		t.Error("SetQuiet returned the wrong result or marked the table dirty")
 	}
 	table.Touch()
-	if !table.Dirty() || table.Row()[l.Sent(1)] != 5 || table.Get(l.Sent(1)) != 5 {
+	if !table.Dirty() || table.Row()[l.Sent()] != 5 || table.Get(l.Sent()) != 5 {
 		t.Error("want a dirty table with the new value after Touch")
 	}
 	table.Pushed()
@@ -154,9 +148,8 @@ func TestSetters(t *testing.T) {
 	if err := table.Snapshot(s); err != nil || s.Changed() {
 		t.Errorf("%v, changed %v", err, s.Changed())
 	}
-	mustPanic(t, "S2", func() { table.Set(l.Sent(1), 4) })
-	mustPanic(t, "S1", func() { l.Tail(2) })
-	mustPanic(t, "S1", func() { l.Received(0, 70) })
+	mustPanic(t, "S2", func() { table.Set(l.Sent(), 4) })
+	mustPanic(t, "S1", func() { l.Received(70) })
 	mustPanic(t, "S1", func() { l.Echo(-1) })
 	mustPanic(t, "S5", func() { New(l, 66, table.mem) })
 	mustPanic(t, "S5", func() { New(l, 0, make([]uint64, 8)) })
@@ -175,31 +168,31 @@ func mustPanic(t *testing.T, number string, fn func()) {
 
 // S4, S6: an invalid row is rejected entirely and permanently. Other rows are still copied.
 func TestInvalidRow(t *testing.T) {
-	l := Layout{Members: 3, Groups: 1}
+	l := Layout{Members: 3}
 	cases := []struct {
 		name string
 		bad  func(row []uint64)
 	}{
-		{"decrease", func(row []uint64) { row[l.Sent(0)] = 4 }},
-		{"huge", func(row []uint64) { row[l.Frontier(0)] = 1 << 63 }},
+		{"decrease", func(row []uint64) { row[l.Sent()] = 4 }},
+		{"huge", func(row []uint64) { row[l.Frontier()] = 1 << 63 }},
 		{"echo of unsent heartbeat", func(row []uint64) { row[l.Echo(0)] = 1 }},
 		{"wedged", func(row []uint64) { row[l.Wedged()] = 2 }},
-		{"slots", func(row []uint64) { row[l.Sent(0)] = MaxSlots + 1 }},
-		{"received out of range", func(row []uint64) { row[l.Received(0, 2)] = MaxSlots + 1 }},
-		{"received more than sent", func(row []uint64) { row[l.Received(0, 0)] = 8 }},
-		{"forwarded out of range", func(row []uint64) { row[l.Forwarded(0, 2)] = MaxSlots + 1 }},
-		{"forwarded more than sent", func(row []uint64) { row[l.Forwarded(0, 0)] = 8 }},
-		{"received own unsent slots", func(row []uint64) { row[l.Received(0, 1)] = 7 }},
-		{"persisted", func(row []uint64) { row[l.Persisted(0)] = 10 }},
-		{"wants", func(row []uint64) { row[l.WantPersisted(0)] = ids.MaxSeq + 1 }},
+		{"slots", func(row []uint64) { row[l.Sent()] = MaxSlots + 1 }},
+		{"received out of range", func(row []uint64) { row[l.Received(2)] = MaxSlots + 1 }},
+		{"received more than sent", func(row []uint64) { row[l.Received(0)] = 8 }},
+		{"forwarded out of range", func(row []uint64) { row[l.Forwarded(2)] = MaxSlots + 1 }},
+		{"forwarded more than sent", func(row []uint64) { row[l.Forwarded(0)] = 8 }},
+		{"received own unsent slots", func(row []uint64) { row[l.Received(1)] = 7 }},
+		{"persisted", func(row []uint64) { row[l.Persisted()] = 10 }},
+		{"wants", func(row []uint64) { row[l.WantPersisted()] = ids.MaxSeq + 1 }},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			mem := make([]uint64, l.Words())
 			table, s := New(l, 0, mem), NewSnapshot(l)
-			table.Set(l.Sent(0), 7)
+			table.Set(l.Sent(), 7)
 			row := mem[l.RowWords() : 2*l.RowWords()]
-			row[l.Sent(0)], row[l.Delivered(0)] = 6, 9
+			row[l.Sent()], row[l.Delivered()] = 6, 9
 			if err := table.Snapshot(s); err != nil || !s.Changed() {
 				t.Fatalf("valid row rejected: %v", err)
 			}
@@ -230,20 +223,20 @@ func TestInvalidRow(t *testing.T) {
 // A wedged member's send and receive counters are final (S3), but it may still log and persist. Two
 // invalid rows are reported by successive calls (S6). A frozen row does not change.
 func TestWedgedAndFrozen(t *testing.T) {
-	l := Layout{Members: 3, Groups: 2}
-	for _, c := range []Column{l.Tail(1), l.Sent(1), l.Received(1, 2), l.Forwarded(1, 2), l.Frontier(1)} {
+	l := Layout{Members: 3}
+	for _, c := range []Column{l.Tail(), l.Sent(), l.Received(2), l.Forwarded(2), l.Frontier()} {
 		mem := make([]uint64, l.Words())
 		table, s := New(l, 2, mem), NewSnapshot(l)
-		table.Set(l.Sent(1), 5)
+		table.Set(l.Sent(), 5)
 		row0, row1 := mem[:l.RowWords()], mem[l.RowWords():2*l.RowWords()]
 		for _, row := range [][]uint64{row0, row1} {
-			row[l.Wedged()], row[l.Delivered(1)] = 1, 5
+			row[l.Wedged()], row[l.Delivered()] = 1, 5
 		}
 		if err := table.Snapshot(s); err != nil {
 			t.Fatal(err)
 		}
-		row1[l.Delivered(1)], row1[l.Persisted(1)] = 7, 6
-		if err := table.Snapshot(s); err != nil || s.Get(1, l.Persisted(1)) != 6 {
+		row1[l.Delivered()], row1[l.Persisted()] = 7, 6
+		if err := table.Snapshot(s); err != nil || s.Get(1, l.Persisted()) != 6 {
 			t.Fatalf("persisting in a wedged view: %v", err)
 		}
 		row0[c], row1[c] = 1, 2
@@ -265,7 +258,7 @@ func TestWedgedAndFrozen(t *testing.T) {
 
 // S6: for any row, Validate returns nil or errs.Corrupt, and never accepts a decrease.
 func FuzzValidate(f *testing.F) {
-	l := Layout{Members: 3, Groups: 2}
+	l := Layout{Members: 3}
 	f.Add(uint64(1), uint64(2), []byte{1, 2, 3})
 	f.Fuzz(func(t *testing.T, seed, seed2 uint64, b []byte) {
 		rng := rand.New(rand.NewPCG(seed, seed2))
@@ -292,7 +285,7 @@ func FuzzValidate(f *testing.F) {
 }
 
 func TestSnapshotAllocatesNothing(t *testing.T) {
-	l := Layout{Members: 5, Groups: 1}
+	l := Layout{Members: 5}
 	mem := make([]uint64, l.Words())
 	table, s := New(l, 0, mem), NewSnapshot(l)
 	if n := testing.AllocsPerRun(100, func() {
@@ -310,7 +303,7 @@ func TestSnapshotAllocatesNothing(t *testing.T) {
 func BenchmarkSnapshot(b *testing.B) {
 	for _, n := range []int{3, 5, 16} {
 		b.Run(fmt.Sprintf("n=%d", n), func(b *testing.B) {
-			l := Layout{Members: n, Groups: 1}
+			l := Layout{Members: n}
 			mem := make([]uint64, l.Words())
 			table, s := New(l, 0, mem), NewSnapshot(l)
 			for b.Loop() {

@@ -33,7 +33,7 @@ type CompactOptions struct {
 	Live func(LSN) bool
 	// LiveBlock reports whether the block at a byte offset in the data of a live record is needed.
 	// The others are erased (see record.Tombstone). If it is nil, all are needed.
-	LiveBlock func(sub ids.Subgroup, lsn LSN, off int) bool
+	LiveBlock func(lsn LSN, off int) bool
 	// LiveRanges, if it is set and reports that it knows them, returns the needed parts of a live
 	// record's data in ascending order. The rest is erased, also within blocks (record.MinErase).
 	LiveRanges func(LSN) (live []Range, known bool)
@@ -210,9 +210,8 @@ func (opts CompactOptions) deadBlocks(r record.Record, from, size int) (offsets 
 	if opts.LiveBlock == nil {
 		return nil
 	}
-	sub := r.Header().Subgroup
 	for at := from; at+record.BlockSize <= from+size; at += record.BlockSize {
-		if !isLive(r, func(lsn LSN) bool { return opts.LiveBlock(sub, lsn, at) }) {
+		if !isLive(r, func(lsn LSN) bool { return opts.LiveBlock(lsn, at) }) {
 			offsets = append(offsets, at)
 		}
 	}

@@ -67,7 +67,7 @@ func TestConcurrent(t *testing.T) {
 	})
 	spawn(func(rng *rand.Rand, n int) error {
 		i := 1 + rng.IntN(n)
-		if ts, ok, err := l.FindVersion(version(i), nil); err != nil || !ok || ts != stamp(i) {
+		if ts, ok, err := l.FindVersion(version(i)); err != nil || !ok || ts != stamp(i) {
 			return fmt.Errorf("version of record %d: %d, %v, %w", i, ts, ok, err)
 		}
 		k := i - 1

@@ -227,30 +227,23 @@ func TestReadDataArguments(t *testing.T) {
 
 func TestFindVersion(t *testing.T) {
 	l := open(t, nvmtest.NewCrashableDir())
-	// Odd subgroups form a second total order, whose versions lag.
-	odd := func(s ids.Subgroup) bool { return s%2 == 1 }
-	even := func(s ids.Subgroup) bool { return s%2 == 0 }
-	for i := 1; i <= 100; i++ {
-		for sub := range 2 {
-			r := record.Build(make([]byte, record.Size(0, 3000)),
-				record.Header{Subgroup: ids.Subgroup(sub), Kind: record.Op}, nil, pattern(i, 3000))
-			r.Deliver(ids.MakeVersion(ids.ViewID(1+i/50), uint64(10*i/(1+sub))), hlc.Timestamp(1000*i+sub))
-			l.mustAppend(t, r)
+	versionOf := func(i int) ids.Version { return ids.MakeVersion(ids.ViewID(1+i/100), uint64(10*i)) }
+	for i := 1; i <= 200; i++ {
+		r := record.Build(make([]byte, record.Size(0, 3000)), record.Header{Kind: record.Op}, nil, pattern(i, 3000))
+		r.Deliver(versionOf(i), hlc.Timestamp(1000*i))
+		l.mustAppend(t, r)
+	}
+	for i := 1; i <= 200; i++ {
+		v := versionOf(i)
+		if ts, ok, err := l.FindVersion(v); err != nil || !ok || ts != hlc.Timestamp(1000*i) {
+			t.Fatalf("version %v: %d, %v, %v", v, ts, ok, err)
+		}
+		if _, ok, err := l.FindVersion(v + 1); err != nil || ok {
+			t.Fatalf("version %v: found, or %v", v+1, err)
 		}
 	}
-	for i := 1; i <= 100; i++ {
-		for sub, of := range []func(ids.Subgroup) bool{even, odd} {
-			v := ids.MakeVersion(ids.ViewID(1+i/50), uint64(10*i/(1+sub)))
-			if ts, ok, err := l.FindVersion(v, of); err != nil || !ok || ts != hlc.Timestamp(1000*i+sub) {
-				t.Fatalf("subgroup %d, version %v: %d, %v, %v", sub, v, ts, ok, err)
-			}
-			if _, ok, err := l.FindVersion(v+1, of); err != nil || ok {
-				t.Fatalf("subgroup %d, version %v: found, or %v", sub, v+1, err)
-			}
-		}
-	}
-	for _, v := range []ids.Version{0, ids.MakeVersion(3, 2000), ids.MakeVersion(9, 1)} {
-		if _, ok, err := l.FindVersion(v, even); ok || err != nil {
+	for _, v := range []ids.Version{0, ids.MakeVersion(3, 3000), ids.MakeVersion(9, 1)} {
+		if _, ok, err := l.FindVersion(v); ok || err != nil {
 			t.Fatalf("version %v: %v, %v", v, ok, err)
 		}
 	}

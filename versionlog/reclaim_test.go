@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/ids"
 	"dfs/nvm/nvmtest"
 	"dfs/tests/testenv"
 	"dfs/versionlog/record"
@@ -118,7 +117,7 @@ func TestCompactErasesBlocks(t *testing.T) {
 	dead := map[int]bool{}
 	opts := allBut()
 	opts.Force = true
-	opts.LiveBlock = func(_ ids.Subgroup, _ LSN, off int) bool { return !dead[off/record.BlockSize] }
+	opts.LiveBlock = func(_ LSN, off int) bool { return !dead[off/record.BlockSize] }
 	for _, block := range []int{3, 0, 8, 11} {
 		dead[block] = true
 		before, _ := l.EstimateCompaction(0, opts)

@@ -130,16 +130,14 @@ func (l *Log) corruption(lsn, next LSN, meta bool, err error) *CorruptionError {
 	return &CorruptionError{LSN: lsn, Err: err, Next: next, InMetadata: meta}
 }
 
-// FindVersion returns the timestamp of the Op record with version v, and whether it exists. If the
-// log interleaves several total orders, inOrder selects the subgroups of v's order; nil selects
-// all.
-func (l *Log) FindVersion(v ids.Version, inOrder func(ids.Subgroup) bool) (hlc.Timestamp, bool, error) {
+// FindVersion returns the timestamp of the Op record with version v, and whether it exists.
+func (l *Log) FindVersion(v ids.Version) (hlc.Timestamp, bool, error) {
 	l.mu.Lock()
 	segs, end := l.segs, l.end
 	l.mu.Unlock()
-	// Versions increase within an order, so the search ends at the first version >= v.
+	// Versions increase, so the search ends at the first version >= v.
 	for i := firstHolding(segs, v); i < len(segs) && segs[i].maxVersion.View() <= v.View(); i++ {
-		t, found, passed, err := l.findIn(segs[i].number, end, v, inOrder)
+		t, found, passed, err := l.findIn(segs[i].number, end, v)
 		if err != nil || found || passed {
 			return t, found, err
 		}
@@ -208,9 +206,7 @@ func firstHolding(segs []segment, v ids.Version) int {
 }
 
 // findIn searches one segment for v. passed reports that no later segment can hold it.
-func (l *Log) findIn(
-	number uint64, end LSN, v ids.Version, inOrder func(ids.Subgroup) bool,
-) (t hlc.Timestamp, found, passed bool, err error) {
+func (l *Log) findIn(number uint64, end LSN, v ids.Version) (t hlc.Timestamp, found, passed bool, err error) {
 	f, err := l.reader.acquire(number)
 	if err != nil {
 		return 0, false, false, err
@@ -218,7 +214,7 @@ func (l *Log) findIn(
 	defer l.reader.release(f)
 	w := l.metadataWindow(f.File, number)
 	err = w.scanMetadata(headerSize, min(l.size, int64(end-w.start)), func(_ int64, r record.Record, _ int) bool {
-		if h := r.Header(); h.Kind == record.Op && h.Version >= v && (inOrder == nil || inOrder(h.Subgroup)) {
+		if h := r.Header(); h.Kind == record.Op && h.Version >= v {
 			t, found, passed = h.Timestamp, h.Version == v, true
 		}
 		return !passed

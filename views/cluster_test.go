@@ -31,9 +31,8 @@ type cluster struct {
 	safe  []entry              // V6: entries persisted by all members of a view
 	left  map[memberOf]int     // messages that a member had received when it wedged
 
-	replicas    int // replication factor; 0 means all nodes
-	faultOdds   int // each fault case has probability 1/faultOdds per step
-	rebalancing int // view activations during a rebalance
+	holes     bool // a node may fetch an entry without its data
+	faultOdds int  // each fault case has probability 1/faultOdds per step
 }
 
 // memberOf identifies an incarnation of a node in one view.
@@ -42,45 +41,22 @@ type memberOf struct {
 	Member
 }
 
-// shards is the number of shards. A message belongs to shard payload%shards.
-const shards = 4
-
-// replicasOf places each shard on c.replicas consecutive nodes.
-func (c *cluster) replicasOf(nodes []ids.NodeID) [][]ids.NodeID {
-	out := make([][]ids.NodeID, shards)
-	for s := range out {
-		for i := range min(c.replicas, len(nodes)) {
-			out[s] = append(out[s], nodes[(s+i)%len(nodes)])
-		}
-	}
-	return out
-}
-
-// isReplica reports whether any of the placements assigns a message's data to n.
-func (c *cluster) isReplica(n *node, payload int, placements ...[]ids.NodeID) bool {
-	return c.replicas == 0 || slices.ContainsFunc(placements, func(nodes []ids.NodeID) bool {
-		return slices.Contains(c.replicasOf(nodes)[payload%shards], n.id)
-	})
-}
-
-// backfilled reports whether n has all data that the placements assign to it.
-func (c *cluster) backfilled(n *node, placements ...[]ids.NodeID) bool {
-	return !slices.ContainsFunc(n.log, func(e entry) bool {
-		return !n.has[e.payload] && c.isReplica(n, e.payload, placements...)
-	})
+// backfilled reports whether n has the data of all of its entries.
+func (c *cluster) backfilled(n *node) bool {
+	return !slices.ContainsFunc(n.log, func(e entry) bool { return !n.has[e.payload] })
 }
 
 // backfill copies a random part of n's missing data from connected peers, and reports whether n now
 // has all of it.
-func (c *cluster) backfill(n *node, placements ...[]ids.NodeID) bool {
+func (c *cluster) backfill(n *node) bool {
 	for _, e := range n.log {
 		for _, o := range c.nodes {
-			if c.isReplica(n, e.payload, placements...) && o.has[e.payload] && c.up[c.key(n, o)] && c.rng.IntN(4) == 0 {
+			if !n.has[e.payload] && o.has[e.payload] && c.up[c.key(n, o)] && c.rng.IntN(4) == 0 {
 				n.has[e.payload] = true
 			}
 		}
 	}
-	return c.backfilled(n, placements...)
+	return c.backfilled(n)
 }
 
 type entry struct {
@@ -107,16 +83,16 @@ type node struct {
 	lost        bool         // the node lost its log but not its view state
 }
 
-func (n *node) end() []ids.Version {
+func (n *node) end() ids.Version {
 	if len(n.log) == 0 {
-		return []ids.Version{0}
+		return 0
 	}
-	return []ids.Version{n.log[len(n.log)-1].version}
+	return n.log[len(n.log)-1].version
 }
 
-func newCluster(t *testing.T, seed uint64, size, replicas int) *cluster {
+func newCluster(t *testing.T, seed uint64, size int, holes bool) *cluster {
 	c := &cluster{
-		replicas: replicas, faultOdds: 160 << (seed / 10 % 5),
+		holes: holes, faultOdds: 160 << (seed / 10 % 5),
 		t: t, rng: rand.New(rand.NewPCG(seed, 1)), links: map[[2]int][][]byte{}, up: map[[2]int]bool{},
 		trims: map[ids.ViewID]*Trim{}, views: map[ids.ViewID]View{}, sent: map[ids.ViewID]int{},
 		body: map[ids.Version]int{}, left: map[memberOf]int{},
@@ -132,10 +108,11 @@ func newCluster(t *testing.T, seed uint64, size, replicas int) *cluster {
 
 func (c *cluster) logStatus(n *node) func() LogStatus {
 	return func() LogStatus {
-		backfilled := c.backfilled(n, n.durable.View.NodeIDs())
-		return LogStatus{
-			End: n.end(), Floor: hlc.Timestamp(c.now), Backfilled: backfilled, Lost: n.lost,
+		s := LogStatus{End: n.end(), Complete: n.end(), Floor: hlc.Timestamp(c.now), Lost: n.lost}
+		if i := slices.IndexFunc(n.log, func(e entry) bool { return !n.has[e.payload] }); i >= 0 {
+			s.Complete = n.log[i].version - 1
 		}
+		return s
 	}
 }
 
@@ -154,17 +131,6 @@ func (c *cluster) start(n *node) {
 		Self: Member{Node: n.id, Incarnation: n.inc}, Nodes: c.peers(),
 		State: n.durable, Grace: 50 * time.Millisecond,
 		LogStatus: c.logStatus(n),
-	}
-	if c.replicas > 0 {
-		cfg.ReplicasOf = c.replicasOf
-		cfg.CompleteUpTo = func(nodes []ids.NodeID) []ids.Version {
-			for _, e := range n.log {
-				if !n.has[e.payload] && c.isReplica(n, e.payload, nodes) {
-					return []ids.Version{e.version - 1}
-				}
-			}
-			return n.end()
-		}
 	}
 	n.core = New(cfg)
 	c.apply(n, n.core.Start(c.now))
@@ -185,7 +151,7 @@ func (c *cluster) apply(n *node, effects []Effect) {
 			v := make([]uint64, len(n.view.Members))
 			v[0] = uint64(n.received)
 			c.left[memberOf{n.view.ID, Member{n.id, n.inc}}] = n.received
-			n.pending = append(n.pending, n.core.Wedged([][]uint64{v})...)
+			n.pending = append(n.pending, n.core.Wedged(v)...)
 		case Persist:
 			b := e.State.Encode()
 			d, err := DecodePersistentState(b)
@@ -215,7 +181,7 @@ func (c *cluster) deliverTrim(n *node, trim *Trim) {
 		c.t.Fatalf("V3: view %d ends at %v and at %v", trim.View, old, trim)
 	}
 	c.trims[trim.View] = trim
-	upto := int(trim.Upto[0][0])
+	upto := int(trim.Upto[0])
 	if trim.View != n.view.ID {
 		c.t.Fatalf("V3: node %d in view %d told to deliver %d of %d received messages for view %d",
 			n.id, n.view.ID, upto, n.received, trim.View)
@@ -238,7 +204,7 @@ func (c *cluster) deliverTrim(n *node, trim *Trim) {
 // deliver appends the messages of n's view to its log, up to sequence number upto.
 func (c *cluster) deliver(n *node, upto int) {
 	have := 0
-	if v := n.end()[0]; v.View() == n.view.ID {
+	if v := n.end(); v.View() == n.view.ID {
 		have = int(v.Seq())
 	}
 	if have > upto {
@@ -247,7 +213,7 @@ func (c *cluster) deliver(n *node, upto int) {
 	for i := have + 1; i <= upto; i++ {
 		v := ids.MakeVersion(n.view.ID, uint64(i))
 		n.log = append(n.log, entry{v, c.body[v]})
-		n.has[c.body[v]] = c.isReplica(n, c.body[v], n.view.Placements()...)
+		n.has[c.body[v]] = true
 	}
 }
 
@@ -262,9 +228,6 @@ func (c *cluster) activate(n *node, v View) {
 		c.t.Fatalf("V6: view %+v has no quorum", v)
 	}
 	c.views[v.ID] = v
-	if len(v.Placements()) > 1 {
-		c.rebalancing++
-	}
 	n.view, n.received, n.trimmed, n.synced = v, 0, false, len(n.log)
 	n.wiped, n.fetching = false, nil
 	for i, e := range c.safe {
@@ -272,11 +235,8 @@ func (c *cluster) activate(n *node, v View) {
 			c.t.Fatalf("V6: node %d is in view %d without %v, which was persisted everywhere", n.id, v.ID, e)
 		}
 	}
-	if !c.backfilled(n, v.stablePlacement()) {
-		c.t.Fatalf("V8: node %d is in view %d without data assigned by placement %v", n.id, v.ID, v.stablePlacement())
-	}
-	if !n.core.coversAllShards(v.stablePlacement(), func(m ids.NodeID) bool { return v.Rank(m) >= 0 }) {
-		c.t.Fatalf("V8: a shard has no replica in view %+v", v)
+	if !c.backfilled(n) {
+		c.t.Fatalf("V8: node %d is in view %d without all data", n.id, v.ID)
 	}
 }
 
@@ -395,7 +355,7 @@ func (c *cluster) fetch(n *node) {
 	for common < min(len(n.log), len(src.log)) && n.log[common] == src.log[common] {
 		common++
 	}
-	if common < len(n.log) && (f.Kind == Fetch || n.end()[0].View() < src.view.ID) {
+	if common < len(n.log) && (f.Kind == Fetch || n.end().View() < src.view.ID) {
 		n.truncations++
 		if i := slices.IndexFunc(n.log[common:], func(e entry) bool { return slices.Contains(c.safe, e) }); i >= 0 {
 			c.t.Fatalf("V6: node %d must truncate %v, which all members persisted", n.id, n.log[common+i])
@@ -406,10 +366,10 @@ func (c *cluster) fetch(n *node) {
 	}
 	for _, e := range src.log[min(len(n.log), len(src.log)):] {
 		n.log = append(n.log, e)
-		n.has[e.payload] = src.has[e.payload] && c.isReplica(n, e.payload, f.Placements...)
+		n.has[e.payload] = src.has[e.payload] && (!c.holes || c.rng.IntN(2) == 0)
 	}
 	n.synced = len(n.log)
-	if !c.backfill(n, f.Placements...) {
+	if !c.backfill(n) {
 		return // some data is still missing; retry later
 	}
 	n.fetching = nil
@@ -420,25 +380,13 @@ func (c *cluster) fetch(n *node) {
 	}
 }
 
-// work makes a member of an open view backfill, send and receive, deliver, or sync.
+// work makes a member of an open view send and receive, deliver, or sync.
 func (c *cluster) work(n *node) {
 	if !n.open {
 		return
 	}
 	v := n.view.ID
-	switch c.rng.IntN(4) {
-	case 3:
-		backfilled := true
-		for _, m := range n.view.Members {
-			o := c.nodes[m.Node-1]
-			backfilled = backfilled && o.inc == m.Incarnation && o.view.ID == v && c.backfilled(o, n.view.NodeIDs())
-		}
-		if nodes := n.view.NodeIDs(); !c.backfill(n, nodes) || !backfilled || len(n.view.Members) < len(nodes) {
-			return
-		}
-		if n.view.Rank(n.id) == 0 {
-			c.apply(n, n.core.FinishRebalance())
-		}
+	switch c.rng.IntN(3) {
 	case 0:
 		if n.view.Rank(n.id) == 0 {
 			c.sent[v]++
@@ -455,7 +403,7 @@ func (c *cluster) work(n *node) {
 				low = min(low, c.left[memberOf{v, m}]) // final count, or 0 if it never wedged
 			}
 		}
-		if have := n.end()[0]; low > 0 && (have.View() < v || int(have.Seq()) < low) {
+		if have := n.end(); low > 0 && (have.View() < v || int(have.Seq()) < low) {
 			c.deliver(n, low)
 		}
 	case 2:
@@ -487,7 +435,7 @@ func (c *cluster) heal() {
 	}
 }
 
-// converged reports whether all configured nodes are in one open view that is not rebalancing.
+// converged reports whether all configured nodes are in one open view.
 func (c *cluster) converged() bool {
 	var last View
 	for _, n := range c.nodes {
@@ -500,7 +448,7 @@ func (c *cluster) converged() bool {
 			return false
 		}
 	}
-	return len(last.Nodes) > 0 && len(last.Members) == len(last.Nodes) && len(last.Placements()) == 1
+	return len(last.Nodes) > 0 && len(last.Members) == len(last.Nodes)
 }
 
 func (c *cluster) converge() {
@@ -534,7 +482,7 @@ func (c *cluster) fault() {
 			c.breakLink(n, o)
 		}
 	case 13:
-		if c.replicas > 0 && !c.converged() {
+		if c.holes && !c.converged() {
 			return // n may hold the last copy of some data
 		}
 		if len(c.nodes) > 2 && !slices.ContainsFunc(c.nodes, func(o *node) bool {
@@ -575,10 +523,10 @@ func TestAgreement(t *testing.T) {
 	if replay {
 		seeds = []uint64{seed}
 	}
-	views, truncations, moving := 0, 0, 0
+	views, truncations := 0, 0
 	for _, seed := range seeds {
 		t.Run(fmt.Sprint("DFS_SEED=", seed), func(t *testing.T) {
-			c := newCluster(t, seed, 1+int(seed%5), int(seed/5%2)*2)
+			c := newCluster(t, seed, 1+int(seed%5), seed/5%2 == 1)
 			for range 20 * c.faultOdds {
 				c.fault()
 			}
@@ -588,11 +536,10 @@ func TestAgreement(t *testing.T) {
 				c.step()
 			}
 			views += len(c.views)
-			moving += c.rebalancing
 			for _, n := range c.nodes {
 				truncations += n.truncations
 			}
 		})
 	}
-	t.Logf("%d views, %d activations during a rebalance, %d log truncations", views, moving, truncations)
+	t.Logf("%d views, %d log truncations", views, truncations)
 }

@@ -11,7 +11,6 @@ import (
 
 const (
 	maxMembers = 1 << 10
-	maxGroups  = 1 << 12
 	maxAddr    = 1 << 10
 )
 
@@ -42,27 +41,13 @@ func (e *encoder) peers(peers []Peer) {
 
 func (e *encoder) nodes(nodes []ids.NodeID) { e.b = codec.AppendList(e.b, nodes) }
 
-func (e *encoder) versions(v []ids.Version) { e.b = codec.AppendList(e.b, v) }
-
-func (e *encoder) sets(sets [][]ids.NodeID) {
-	e.u64(uint64(len(sets)))
-	for _, nodes := range sets {
-		e.nodes(nodes)
-	}
-}
-
-func (e *encoder) vectors(v [][]uint64) {
-	e.u64(uint64(len(v)))
-	for _, row := range v {
-		e.b = codec.AppendList(e.b, row)
-	}
-}
+func (e *encoder) vector(byRank []uint64) { e.b = codec.AppendList(e.b, byRank) }
 
 func (e *encoder) trim(t *Trim) {
 	e.flag(t != nil)
 	if t != nil {
 		e.u64(uint64(t.View))
-		e.vectors(t.Upto)
+		e.vector(t.Upto)
 	}
 }
 
@@ -74,7 +59,7 @@ func (e *encoder) view(v *View) {
 		e.u64(uint64(v.ID))
 	} else {
 		e.u64(uint64(v.ID) | minRingsBit)
-		e.b = codec.AppendList(e.b, v.MinRings)
+		e.vector(v.MinRings)
 	}
 	e.u64(uint64(v.Floor))
 	e.u64(uint64(len(v.Members)))
@@ -82,7 +67,6 @@ func (e *encoder) view(v *View) {
 		e.member(m)
 	}
 	e.peers(v.Nodes)
-	e.nodes(v.StablePlacement)
 	e.trim(v.Ended)
 }
 
@@ -126,24 +110,15 @@ func (d *decoder) peers() []Peer {
 
 func (d *decoder) nodes() []ids.NodeID { return codec.List(d.Count(maxMembers), d.node) }
 
-// maxSets is the maximum number of placements in a view: target and stable.
-const maxSets = 2
+func (d *decoder) vector() []uint64 { return codec.List(d.Count(maxMembers), d.Uvarint) }
 
-func (d *decoder) sets() [][]ids.NodeID { return codec.List(d.Count(maxSets), d.nodes) }
-
-func (d *decoder) vectors() [][]uint64 {
-	return codec.List(d.Count(maxGroups), func() []uint64 { return codec.List(d.Count(maxMembers), d.Uvarint) })
-}
-
-func (d *decoder) versions() []ids.Version {
-	return codec.List(d.Count(maxGroups), func() ids.Version { return ids.Version(d.Uvarint()) })
-}
+func (d *decoder) version() ids.Version { return ids.Version(d.Uvarint()) }
 
 func (d *decoder) trim() *Trim {
 	if !d.Bool() {
 		return nil
 	}
-	return &Trim{View: ids.ViewID(d.Uint32()), Upto: d.vectors()}
+	return &Trim{View: ids.ViewID(d.Uint32()), Upto: d.vector()}
 }
 
 // view decodes a view, whose members must be sorted by node ID.
@@ -152,14 +127,14 @@ func (d *decoder) view() View {
 	v := View{ID: ids.ViewID(id % minRingsBit)}
 	d.Require(id < 2*minRingsBit && v.ID < ids.MaxView)
 	if id >= minRingsBit {
-		v.MinRings = codec.List(d.Count(maxMembers), d.Uvarint)
+		v.MinRings = d.vector()
 	}
 	v.Floor, v.Members = hlc.Timestamp(d.Uvarint()), codec.List(d.Count(maxMembers), d.member)
 	d.Require(v.MinRings == nil || len(v.MinRings) == len(v.Members))
 	for i := 1; i < len(v.Members); i++ {
 		d.Require(v.Members[i-1].Node < v.Members[i].Node)
 	}
-	v.Nodes, v.StablePlacement, v.Ended = d.peers(), d.nodes(), d.trim()
+	v.Nodes, v.Ended = d.peers(), d.trim()
 	d.Require(v.Ended == nil || v.Ended.View < v.ID)
 	return v
 }
@@ -180,7 +155,7 @@ func (d *decoder) done(what string) error {
 	return nil
 }
 
-const durableFormat = 4
+const durableFormat = 5
 
 // Encode serializes s for DecodePersistentState.
 func (s *PersistentState) Encode() []byte {

@@ -18,19 +18,9 @@ type Config struct {
 	Join bool
 	// LogStatus returns the current state of the local log and clock, for reports to the leader.
 	LogStatus func() LogStatus
-	// CompleteUpTo returns, for each group, a version up to which this node durably stores all data
-	// that the placement over nodes assigns to it. If no data is missing, the version is at or past
-	// the end of the log. A nil function means that data is never missing.
-	CompleteUpTo func(nodes []ids.NodeID) []ids.Version
-	// LastWritten returns, for each shard, an upper bound on the version of the last logged
-	// operation that carries data for the shard. If it is nil, the end of the log is assumed.
-	LastWritten func() []ids.Version
-	// ReplicasOf returns the replica set of each shard. The result must depend only on the set of
-	// nodes. If it is nil, there is one shard, stored on every node.
-	ReplicasOf func(nodes []ids.NodeID) [][]ids.NodeID
 	// Grace is how long a leader that has a quorum still waits for absent nodes: for any configured
-	// node in the first view change after startup, and for the only replicas of recently delivered
-	// data in every view change. Zero disables waiting.
+	// node in the first view change after startup, and for those that alone may have the data of
+	// recent records in every view change. Zero disables waiting.
 	Grace time.Duration
 }
 
@@ -85,8 +75,6 @@ type Effect struct {
 	// MustAwaitLeases is set on Activate if the participants cannot rule out that an excluded node
 	// still considers an earlier view active, and so may hold a read lease.
 	MustAwaitLeases bool
-	// Placements lists the placements whose data this node must obtain, where it is a replica.
-	Placements [][]ids.NodeID
 }
 
 // phase is this node's progress through a view change.
@@ -117,7 +105,7 @@ type Core struct {
 	ballot       Ballot     // ballot being followed; unused while seeking
 	opened       bool       // every member has activated the installed view
 	survivor     bool       // this node still holds the rings of durable.View
-	received     [][]uint64 // slots received in the wedged view, by group and rank
+	received     []uint64   // slots received in the wedged view, by rank
 	caughtUpView ids.ViewID // view that this node has caught up with as a non-member
 	change       []Peer     // configuration requested for the successor of durable.View
 	exclude      ids.NodeID // member to leave out of the successor of durable.View, or 0
@@ -285,9 +273,9 @@ func (c *Core) wedge() {
 	}
 }
 
-// Wedged completes a Wedge effect. received holds the final number of slots received, by group and
-// rank. Wedged panics if the node is in a view or follows a ballot.
-func (c *Core) Wedged(received [][]uint64) []Effect {
+// Wedged completes a Wedge effect. received holds the final number of slots received, by rank.
+// Wedged panics if the node is in a view or follows a ballot.
+func (c *Core) Wedged(received []uint64) []Effect {
 	if c.phase != seeking {
 		panic(fmt.Sprintf("views: V2: wedged in phase %d", c.phase))
 	}
@@ -309,16 +297,6 @@ func (c *Core) Break() []Effect {
 func (c *Core) Change(nodes []Peer) []Effect {
 	if c.phase == active {
 		c.change = sortPeers(nodes)
-		c.wedge()
-	}
-	return c.takeEffects()
-}
-
-// FinishRebalance ends the view so that its successor can make the target placement stable. Call it
-// once every member has finished backfill. It does nothing unless this node is in a view that is
-// rebalancing.
-func (c *Core) FinishRebalance() []Effect {
-	if c.phase == active && len(c.durable.View.Placements()) > 1 {
 		c.wedge()
 	}
 	return c.takeEffects()
@@ -358,14 +336,10 @@ func (c *Core) newAttempt() {
 
 // broadcastState sends this node's state to all connected nodes.
 func (c *Core) broadcastState() {
-	var placements [][]ids.NodeID
-	if c.phase == active {
-		placements = c.durable.View.Placements()
-	}
 	s := state{
 		member: c.cfg.Self, attempt: c.attempt, installed: c.durable.View.ID, active: c.phase == active,
 		survivor: c.survivor, caughtUpView: c.caughtUpView, round: c.durable.Promised.Round, links: c.Connected(),
-		placements: placements, nodes: c.durable.View.Nodes,
+		nodes: c.durable.View.Nodes,
 	}
 	if c.evicted {
 		s.links = nil

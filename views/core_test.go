@@ -12,11 +12,11 @@ import (
 func TestPersistentStateRoundTrip(t *testing.T) {
 	base := View{
 		ID: 7, Floor: 99, Members: []Member{{1, 2}, {3, 4}}, Nodes: []Peer{{1, "a:1", true}, {3, "b:2", false}},
-		Ended: &Trim{View: 5, Upto: [][]uint64{{8}}},
+		Ended: &Trim{View: 5, Upto: []uint64{8}},
 	}
 	next := View{ID: 8, Floor: 99, Members: []Member{{1, 2}}, Nodes: []Peer{{1, "a:1", false}}, MinRings: []uint64{6}}
 	want := PersistentState{View: base, Promised: Ballot{5, 3}, Accepted: &Proposal{
-		Ballot: Ballot{4, 1}, View: next, Base: base, Trim: &Trim{View: 7, Upto: [][]uint64{{1, 2}}},
+		Ballot: Ballot{4, 1}, View: next, Base: base, Trim: &Trim{View: 7, Upto: []uint64{1, 2}},
 	}}
 	got, err := DecodePersistentState(want.Encode())
 	if err != nil || !reflect.DeepEqual(got, want) {
@@ -31,13 +31,13 @@ func FuzzMessage(f *testing.F) {
 		{kind: prepareMsg, ballot: Ballot{7, 2}},
 		{
 			kind: promiseMsg, ballot: Ballot{1, 1},
-			report: report{member: Member{2, 1}, view: view, received: [][]uint64{{1, 2}}},
+			report: report{member: Member{2, 1}, view: view, received: []uint64{1, 2}},
 		},
 		{
 			kind:     proposeMsg,
 			proposal: &Proposal{Ballot: Ballot{7, 2}, View: View{ID: 2, Members: []Member{{1, 1}, {2, 1}}}, Base: view},
 		},
-		{kind: decidedMsg, ballot: Ballot{7, 2}, sources: []ids.NodeID{2}, end: []ids.Version{4}},
+		{kind: decidedMsg, ballot: Ballot{7, 2}, sources: []ids.NodeID{2}, end: 4},
 		{kind: installedMsg, view: 2, incarnation: 1},
 	} {
 		f.Add(m.encode())
@@ -51,7 +51,7 @@ func FuzzMessage(f *testing.F) {
 			for stage := range len(bootstrapMessages(3 - self)) {
 				core := New(Config{
 					Self: Member{self, 1}, Nodes: []Peer{{Node: 1}, {Node: 2}},
-					LogStatus: func() LogStatus { return LogStatus{End: []ids.Version{0}} },
+					LogStatus: func() LogStatus { return LogStatus{} },
 				})
 				core.Start(0)
 				core.PeerUp(3 - self)
@@ -76,13 +76,10 @@ func bootstrapMessages(from ids.NodeID) []message {
 		return append(all,
 			message{
 				kind: promiseMsg, ballot: ballot,
-				report: report{member: Member{2, 1}, attempt: 1, log: LogStatus{End: []ids.Version{0}}},
+				report: report{member: Member{2, 1}, attempt: 1, log: LogStatus{}},
 			},
 			message{kind: acceptedMsg, ballot: ballot},
-			message{
-				kind: readyMsg, ballot: ballot, end: []ids.Version{0},
-				nextData: []ids.Version{0}, baseData: []ids.Version{0},
-			})
+			message{kind: readyMsg, ballot: ballot})
 	}
 	nodes := []Peer{{Node: 1}, {Node: 2}}
 	return append(all, message{kind: prepareMsg, ballot: ballot},
@@ -101,7 +98,7 @@ func TestInstallsOwnViews(t *testing.T) {
 	for _, members := range [][]Member{{{1, 1}, {2, 1}}, {{1, 1}, {3, 1}}} {
 		core := New(Config{
 			Self: Member{2, 1}, Nodes: []Peer{{Node: 1}, {Node: 2}},
-			LogStatus: func() LogStatus { return LogStatus{End: []ids.Version{0}} },
+			LogStatus: func() LogStatus { return LogStatus{} },
 		})
 		core.Start(0)
 		core.PeerUp(1)
@@ -125,7 +122,7 @@ func TestInstallsOwnViews(t *testing.T) {
 
 // newActiveCluster returns a cluster whose three nodes are all in the first view.
 func newActiveCluster(t *testing.T) *cluster {
-	c := newCluster(t, 1, 3, 0)
+	c := newCluster(t, 1, 3, false)
 	c.heal()
 	c.converge()
 	return c
@@ -199,7 +196,7 @@ func TestTrim(t *testing.T) {
 	before := c.nodes[0].view.ID
 	c.apply(c.nodes[0], c.nodes[0].core.Break())
 	c.converge()
-	if trim := c.trims[before]; trim == nil || trim.Upto[0][0] != 2 {
+	if trim := c.trims[before]; trim == nil || trim.Upto[0] != 2 {
 		t.Errorf("V3: view %d ends at %+v, want 2", before, trim)
 	}
 }
@@ -207,7 +204,7 @@ func TestTrim(t *testing.T) {
 // V3: a survivor delivers its view's trim even if the ballot's base is a later view that was
 // installed without it. Its rings may hold the only copy of the data.
 func TestLateSurvivorDeliversTrim(t *testing.T) {
-	end := &Trim{View: 7, Upto: [][]uint64{{3, 4}}}
+	end := &Trim{View: 7, Upto: []uint64{3, 4}}
 	mine := View{ID: 7, Members: []Member{{1, 1}, {2, 1}}, Nodes: []Peer{{Node: 1}, {Node: 2}, {Node: 3}}}
 	theirs := View{ID: 8, Members: []Member{{2, 2}, {3, 2}}, Nodes: mine.Nodes, Ended: end}
 	c := New(Config{Self: Member{1, 1}, State: PersistentState{View: mine}, LogStatus: func() LogStatus {
@@ -271,7 +268,7 @@ func testLostDisk(t *testing.T, all bool) {
 // data.
 func TestBootstrapNeedsAllNodes(t *testing.T) {
 	for _, used := range []bool{false, true} {
-		c := newCluster(t, 1, 3, 0)
+		c := newCluster(t, 1, 3, false)
 		if used {
 			c = newActiveCluster(t)
 			for _, n := range c.nodes[:2] {
@@ -296,10 +293,9 @@ func TestBootstrapNeedsAllNodes(t *testing.T) {
 	}
 }
 
-// After two of four nodes are forcibly removed, the others continue. With three replicas, no data
-// is lost.
+// After two of four nodes are forcibly removed, the others continue. No data is lost.
 func TestForcedRemoval(t *testing.T) {
-	c := newCluster(t, 1, 4, 3)
+	c := newCluster(t, 1, 4, true)
 	c.heal()
 	c.converge()
 	a, b, lost := c.nodes[0], c.nodes[1], []ids.NodeID{3, 4}
@@ -314,9 +310,9 @@ func TestForcedRemoval(t *testing.T) {
 		c.restart(n)
 	}
 	c.makeLink(a, b)
-	for i := 0; !a.open || !b.open || !reflect.DeepEqual(a.view.stablePlacement(), []ids.NodeID{1, 2}); i++ {
+	for i := 0; !a.open || !b.open || !slices.Equal(a.view.NodeIDs(), []ids.NodeID{1, 2}); i++ {
 		if i > 100_000 {
-			t.Fatalf("remaining nodes did not form a stable view: %+v", a.view)
+			t.Fatalf("remaining nodes did not form a view: %+v", a.view)
 		}
 		c.step()
 	}
@@ -363,11 +359,11 @@ func TestCliqueIncludesNewNodes(t *testing.T) {
 // records.
 func TestSources(t *testing.T) {
 	c := New(Config{Self: Member{2, 1}})
-	end := []ids.Version{5}
+	end := ids.Version(5)
 	c.lead = leader{
 		reports: map[ids.NodeID]*report{1: {}, 2: {}, 3: {}},
 		ready: map[ids.NodeID]logEnd{
-			1: {end, end, end, nil, 0}, 2: {end, end, end, nil, 0}, 3: {end: []ids.Version{3}},
+			1: {end, end, 0}, 2: {end, end, 0}, 3: {end: 3},
 		},
 		participants: []state{{member: Member{1, 1}}, {member: Member{2, 1}}, {member: Member{3, 1}}},
 	}
@@ -624,7 +620,7 @@ func TestChooseEnd(t *testing.T) {
 	}
 	for _, c := range []struct {
 		what     string
-		catching ids.Version // log end of node 3, the only replica of the only shard
+		catching ids.Version // log end of node 3, which alone has the data
 		end      ids.Version
 		source   ids.NodeID
 	}{
@@ -640,61 +636,13 @@ func TestChooseEnd(t *testing.T) {
 			},
 		}
 		l.participants = []state{{member: Member{Node: 2}}, {member: Member{Node: 3}}}
-		ends := func(v, full ids.Version) logEnd {
-			return logEnd{end: []ids.Version{v}, nextData: []ids.Version{full}, baseData: []ids.Version{full}}
-		}
-		l.ready = map[ids.NodeID]logEnd{2: ends(ids.MakeVersion(9, 5), 0), 3: ends(c.catching, c.catching)}
-		core := &Core{cfg: Config{ReplicasOf: func([]ids.NodeID) [][]ids.NodeID {
-			return [][]ids.NodeID{{3}}
-		}}, lead: l}
-		end, sources := core.chooseEnd(&Proposal{Base: base, View: base})
+		l.ready = map[ids.NodeID]logEnd{2: {end: ids.MakeVersion(9, 5)}, 3: {end: c.catching, complete: c.catching}}
+		end, sources := (&Core{lead: l}).chooseEnd(&Proposal{Base: base, View: base})
 		if c.source == 0 && len(sources) == 0 {
 			continue
 		}
-		if len(sources) == 0 || end[0] != c.end || sources[0] != c.source {
+		if len(sources) == 0 || end != c.end || sources[0] != c.source {
 			t.Errorf("%s: end %v with sources %v, want %v with source %d", c.what, end, sources, c.end, c.source)
-		}
-	}
-}
-
-// V8: the target placement omits leaving nodes, unless all nodes are leaving. Removing a drained
-// node does not change the placement.
-func TestLeaving(t *testing.T) {
-	v := View{Nodes: []Peer{{Node: 1}, {Node: 2, Leaving: true}, {Node: 3}}, StablePlacement: []ids.NodeID{1, 2, 3}}
-	if l := v.Placements(); len(l) != 2 || !slices.Equal(l[0], []ids.NodeID{1, 3}) {
-		t.Errorf("node 2 leaving: placements = %v", l)
-	}
-	v.StablePlacement = []ids.NodeID{1, 3}
-	left := View{Nodes: []Peer{{Node: 1}, {Node: 3}}, StablePlacement: v.StablePlacement}
-	if l := left.Placements(); len(v.Placements()) != 1 || len(l) != 1 || !slices.Equal(l[0], v.Placements()[0]) {
-		t.Errorf("removing node 2 changed the placements from %v to %v", v.Placements(), l)
-	}
-	v.Nodes[0].Leaving, v.Nodes[2].Leaving = true, true
-	if l := v.Placements(); len(l[0]) != 3 {
-		t.Errorf("all nodes leaving: placements = %v", l)
-	}
-}
-
-// V8: the last delivered records are discarded only if their data is unavailable. A shard's only
-// remaining replica may lack records that carry no data for that shard.
-func TestKeepsSuffixWithoutShardData(t *testing.T) {
-	base := View{
-		ID: 9, Nodes: []Peer{{Node: 1}, {Node: 2}, {Node: 3}},
-		Members: []Member{{Node: 1, Incarnation: 1}, {Node: 2, Incarnation: 1}, {Node: 3, Incarnation: 1}},
-	}
-	long, short := []ids.Version{ids.MakeVersion(9, 5)}, []ids.Version{ids.MakeVersion(9, 4)}
-	replicasOf := func([]ids.NodeID) [][]ids.NodeID { return [][]ids.NodeID{{1}, {2, 3}} }
-	for _, c := range []struct{ written, end ids.Version }{{short[0], long[0]}, {long[0], short[0]}} {
-		core := &Core{cfg: Config{ReplicasOf: replicasOf}, lead: leader{
-			opened: 9, reports: map[ids.NodeID]*report{1: {view: base}, 2: {view: base}},
-			participants: []state{{member: base.Members[0]}, {member: base.Members[1]}},
-			ready: map[ids.NodeID]logEnd{
-				1: {long, long, long, []ids.Version{long[0], c.written}, 0},
-				2: {short, short, short, []ids.Version{short[0], short[0]}, 0},
-			},
-		}}
-		if end, _ := core.chooseEnd(&Proposal{Base: base, View: base}); len(end) == 0 || end[0] != c.end {
-			t.Errorf("shard last written at %v: end = %v, want %v", c.written, end, c.end)
 		}
 	}
 }
@@ -706,12 +654,12 @@ func TestProceedsWhenDataIsLost(t *testing.T) {
 		ID: 9, Nodes: []Peer{{Node: 1}, {Node: 2}, {Node: 3}},
 		Members: []Member{{Node: 1, Incarnation: 1}, {Node: 2, Incarnation: 1}, {Node: 3, Incarnation: 1}},
 	}
-	end, none := []ids.Version{ids.MakeVersion(9, 5)}, []ids.Version{0}
+	end := ids.MakeVersion(9, 5)
 	for present := 2; present <= 3; present++ {
 		l := leader{opened: 9, reports: map[ids.NodeID]*report{}, ready: map[ids.NodeID]logEnd{}}
 		for _, m := range base.Members[:present] {
 			l.participants = append(l.participants, state{member: m})
-			l.reports[m.Node], l.ready[m.Node] = &report{view: base}, logEnd{end, none, none, nil, 0}
+			l.reports[m.Node], l.ready[m.Node] = &report{view: base}, logEnd{end: end}
 		}
 		core := &Core{lead: l}
 		if _, sources := core.chooseEnd(&Proposal{Base: base, View: base}); len(sources) > 0 != (present == 3) {
@@ -720,52 +668,19 @@ func TestProceedsWhenDataIsLost(t *testing.T) {
 	}
 }
 
-// V8: a view adopted from an earlier leader commits only if a replica of every shard is present.
-func TestCommitNeedsReplicas(t *testing.T) {
-	base := View{
-		ID: 9, Nodes: []Peer{{Node: 1}, {Node: 2}},
-		Members: []Member{{Node: 1, Incarnation: 1}, {Node: 2, Incarnation: 1}},
-	}
-	next := View{
-		ID: 10, Nodes: []Peer{{Node: 1}, {Node: 2}, {Node: 3}},
-		Members: append(slices.Clone(base.Members), Member{Node: 3, Incarnation: 1}),
-	}
-	// The only replica is node 2 in base and node 3 in next.
-	replicasOf := func(nodes []ids.NodeID) [][]ids.NodeID { return [][]ids.NodeID{{nodes[len(nodes)-1]}} }
-	end := []ids.Version{ids.MakeVersion(9, 5)}
-	for _, present := range []ids.NodeID{2, 3} {
-		l := leader{
-			opened: 9, proposal: &Proposal{Base: base, View: next},
-			reports: map[ids.NodeID]*report{}, ready: map[ids.NodeID]logEnd{},
-		}
-		for n := ids.NodeID(1); n <= present; n++ {
-			l.participants = append(l.participants, state{member: Member{Node: n, Incarnation: 1}})
-			l.reports[n], l.ready[n] = &report{view: base, attempt: 1}, logEnd{end, end, end, nil, 0}
-		}
-		core := &Core{
-			cfg: Config{Self: Member{Node: 1, Incarnation: 1}, ReplicasOf: replicasOf},
-			up:  map[ids.NodeID]bool{2: true, 3: true}, lead: l,
-		}
-		core.compareEnds()
-		if commits := len(core.effects) > 0; commits != (present == 3) {
-			t.Errorf("V8: nodes 1 to %d present: committed = %v", present, commits)
-		}
-	}
-}
-
-// V8: the last delivered records are discarded only after their replicas have been absent for
-// Config.Grace.
+// V8: the last delivered records are discarded only after the nodes with their data have been absent
+// for Config.Grace.
 func TestWaitsForData(t *testing.T) {
 	base := View{
 		ID: 9, Nodes: []Peer{{Node: 1}, {Node: 2}, {Node: 3}},
 		Members: []Member{{Node: 1, Incarnation: 1}, {Node: 2, Incarnation: 1}},
 	}
-	long, short := []ids.Version{ids.MakeVersion(9, 5)}, []ids.Version{ids.MakeVersion(9, 4)}
+	long, short := ids.MakeVersion(9, 5), ids.MakeVersion(9, 4)
 	l := leader{
 		opened: 9, since: time.Second, proposal: &Proposal{Base: base, View: base},
 		reports:      map[ids.NodeID]*report{1: {view: base}, 2: {view: base}},
 		participants: []state{{member: base.Members[0]}, {member: base.Members[1]}},
-		ready:        map[ids.NodeID]logEnd{1: {long, short, short, nil, 0}, 2: {short, short, short, nil, 0}},
+		ready:        map[ids.NodeID]logEnd{1: {long, short, 0}, 2: {short, short, 0}},
 	}
 	core := &Core{cfg: Config{Self: base.Members[0], Grace: time.Second}, up: map[ids.NodeID]bool{2: true}, lead: l}
 	for _, now := range []time.Duration{time.Second, 2*time.Second - 1, 2 * time.Second} {

@@ -32,7 +32,7 @@
 // the leader of the remaining nodes starts a higher one.
 //
 // A survivor is a member that still holds the rings of the last view. The trim gives, for each
-// group and sender, the number of slots to deliver: the minimum that any survivor received. A
+// sender, the number of slots to deliver: the minimum that any survivor received. A
 // message that was delivered anywhere had been received by all members, so it is within the trim. A
 // restarted member has only its log and fetches the rest from its peers. If there is no survivor,
 // the longest log wins.
@@ -47,16 +47,12 @@
 // rejoins in the same way (SetEvicted). Any member can have a slow one left out of the next view
 // (Exclude).
 //
-// # Data placement
+// # Data
 //
-// A member need not store all data. Config.ReplicasOf maps a set of nodes to the replicas of each
-// shard, so this package represents a placement by that set of nodes. A configuration change yields
-// a new target placement, and data is rebalanced while views remain active. Until that finishes,
-// the previous placement remains the stable placement. A leaving node votes like any other but is
-// not part of the target placement, so removing it after the rebalance moves no data. A view can
-// end only at a version up to which the remaining nodes have the data.
-//
-// The package moves no data itself; the caller does the fetching.
+// Every member stores all data. A node that catches up may log a record before it has the record's
+// data, for example because its disk is full. A view can end only at a version up to which some
+// participant has the data, and a node becomes a member only once it has fetched all of it. The
+// package moves no data itself; the caller does the fetching.
 //
 // # Invariants
 //
@@ -73,9 +69,8 @@
 //	    successor therefore includes a member with every record that all members persisted.
 //	V7  At least one participant of a ballot knows the previous decision, even though new nodes and
 //	    nodes that lost their disks also vote.
-//	V8  Every member has all data that the stable placement assigns to it, and every shard has a
-//	    replica among the members. The target placement becomes stable only when all members have
-//	    the data that it assigns to them.
+//	V8  A member installs a view only when it has the data of every record in its log, unless no node
+//	    can supply that data.
 //	V9  The first view requires all configured nodes, because a quorum of nodes with empty disks may
 //	    have lost their state rather than be new.
 package views

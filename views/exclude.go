@@ -6,12 +6,11 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// CanExclude reports whether node is a member of the open view, and the other members include a
-// quorum and a replica of every shard.
+// CanExclude reports whether node is a member of the open view, and the other members are a quorum.
 func (c *Core) CanExclude(node ids.NodeID) bool {
 	v := &c.durable.View
 	remains := func(n ids.NodeID) bool { return n != node && v.Rank(n) >= 0 }
-	return c.Active() && v.Rank(node) >= 0 && v.isQuorum(remains) && c.coversAllShards(v.stablePlacement(), remains)
+	return c.Active() && v.Rank(node) >= 0 && v.isQuorum(remains)
 }
 
 // Exclude ends the installed view and asks that its successor leave out node, which may be this

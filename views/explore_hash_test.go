@@ -129,10 +129,10 @@ func (p *stateEncoder) report(r *report) {
 		p.attempt(r.member.Node, r.attempt)
 		p.view(&r.view)
 		p.flags(r.survivor, r.log.OldLeasesExpired)
-		p.vectors(r.received)
+		p.vector(r.received)
 		p.proposal(r.accepted)
 		p.u64(uint64(r.caughtUpView))
-		p.versions(r.log.End)
+		p.u64(uint64(r.log.End))
 	}
 }
 
@@ -151,7 +151,7 @@ func (p *stateEncoder) message(m *message, to *Core) {
 	default:
 		p.ballot(m.ballot)
 		p.nodes(m.sources)
-		p.versions(m.end)
+		p.u64(uint64(m.end))
 		if a := to.durable.Accepted; a != nil && a.Ballot == m.ballot { // otherwise it is ignored
 			p.joinAttempts(m.attempts, &a.View)
 		}
@@ -175,7 +175,7 @@ func (p *stateEncoder) node(n *node) {
 	p.flags(c.startedAt == p.now, c.caughtUpAt == p.now, c.opened, c.survivor)
 	p.attempt(n.id, c.attempt)
 	p.ballot(c.ballot)
-	p.vectors(c.received)
+	p.vector(c.received)
 	p.numbers(uint64(c.phase), uint64(c.caughtUpView), uint64(c.source), uint64(c.sourceView))
 	p.joinAttempts(c.joinAttempts, &c.durable.View)
 	for id := ids.NodeID(1); id <= 3; id++ {
@@ -201,7 +201,7 @@ func (p *stateEncoder) leader(l *leader) {
 	for id := ids.NodeID(1); id <= 3; id++ {
 		end, ready := l.ready[id]
 		p.flags(l.accepted[id], ready)
-		p.versions(end.end)
+		p.u64(uint64(end.end))
 		p.report(l.reports[id])
 	}
 }

@@ -103,20 +103,8 @@ func (c *Core) catchUp() {
 				others = append(others, n)
 			}
 		}
-		c.emit(Effect{Kind: CatchUp, To: source, Others: others, Placements: c.placementsAfterJoin(c.states[source])})
+		c.emit(Effect{Kind: CatchUp, To: source, Others: others})
 	}
-}
-
-// placementsAfterJoin returns the placements of the view described by s, with this node added to
-// the target placement if it is not yet configured.
-func (c *Core) placementsAfterJoin(s state) [][]ids.NodeID {
-	placements := s.placements
-	if len(placements) == 0 || slices.ContainsFunc(s.nodes, func(p Peer) bool { return p.Node == c.cfg.Self.Node }) {
-		return placements
-	}
-	joined := append(slices.Clone(placements[0]), c.cfg.Self.Node)
-	slices.Sort(joined)
-	return append([][]ids.NodeID{joined}, placements[1:]...)
 }
 
 // onPrepare promises ballot b if it is the highest so far and comes from the expected leader.
@@ -162,10 +150,10 @@ func (c *Core) onDecided(m message) {
 		return // this ballot has no accepted proposal to act on
 	}
 	p := c.durable.Accepted
-	number, placements := p.Ballot.Number(), [][]ids.NodeID{p.View.stablePlacement()}
+	number := p.Ballot.Number()
 	switch {
 	case c.phase == accepted && len(m.sources) == 0:
-		e := Effect{Kind: DeliverTrim, Number: number, Placements: placements}
+		e := Effect{Kind: DeliverTrim, Number: number}
 		// If the base view was installed without this node, its Ended trim applies to these rings.
 		for _, t := range []*Trim{p.Trim, p.Base.Ended} {
 			if c.survivor && t != nil && t.View == c.durable.View.ID {
@@ -179,7 +167,7 @@ func (c *Core) onDecided(m message) {
 		if slices.Contains(m.sources, c.cfg.Self.Node) {
 			m.sources = []ids.NodeID{c.cfg.Self.Node}
 		}
-		c.emit(Effect{Kind: Fetch, To: m.sources[0], Others: m.sources[1:], Number: number, Placements: placements})
+		c.emit(Effect{Kind: Fetch, To: m.sources[0], Others: m.sources[1:], Number: number})
 	}
 }
 
@@ -200,16 +188,7 @@ func (c *Core) Finishing(number uint64) bool {
 func (c *Core) sendReady() {
 	c.phase = ready
 	log := c.cfg.LogStatus()
-	m := message{kind: readyMsg, ballot: c.ballot, end: log.End, hash: log.Hash}
-	m.nextData, m.baseData = m.end, m.end
-	if c.cfg.CompleteUpTo != nil {
-		p := c.durable.Accepted
-		m.nextData, m.baseData = c.cfg.CompleteUpTo(p.View.stablePlacement()),
-			c.cfg.CompleteUpTo(p.Base.stablePlacement())
-	}
-	if c.cfg.LastWritten != nil {
-		m.written = c.cfg.LastWritten()
-	}
+	m := message{kind: readyMsg, ballot: c.ballot, end: log.End, complete: log.Complete, hash: log.Hash}
 	c.send(c.ballot.Node, m)
 }
 

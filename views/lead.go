@@ -23,14 +23,8 @@ type leader struct {
 
 // logEnd is the content of a participant's Ready message. See message for the fields.
 type logEnd struct {
-	end, nextData, baseData, written []ids.Version
-	hash                             uint64
-}
-
-// covered reports whether a replica whose data is complete up to has stores all of the shard's data
-// in this log.
-func (e *logEnd) covered(shard int, has []ids.Version) bool {
-	return slices.Compare(has, e.end) >= 0 || len(has) == 1 && shard < len(e.written) && has[0] >= e.written[shard]
+	end, complete ids.Version
+	hash          uint64
 }
 
 func (l *leader) reset() { *l = leader{} }
@@ -116,7 +110,7 @@ func (c *Core) onReply(from ids.NodeID, m message) {
 		}
 	case readyMsg:
 		if l.decided {
-			l.ready[from] = logEnd{m.end, m.nextData, m.baseData, m.written, m.hash}
+			l.ready[from] = logEnd{m.end, m.complete, m.hash}
 			c.compareEnds()
 		}
 	}
@@ -236,18 +230,12 @@ func (l *leader) leastReceived(base *View) (least *Trim) {
 }
 
 // minTrim lowers t to the element-wise minimum of t and received. It allocates t if it is nil.
-func minTrim(t *Trim, view ids.ViewID, received [][]uint64) *Trim {
+func minTrim(t *Trim, view ids.ViewID, received []uint64) *Trim {
 	if t == nil {
-		t = &Trim{View: view}
-		for _, row := range received {
-			t.Upto = append(t.Upto, slices.Clone(row))
-		}
-		return t
+		return &Trim{View: view, Upto: slices.Clone(received)}
 	}
-	for g := range min(len(t.Upto), len(received)) {
-		for r := range min(len(t.Upto[g]), len(received[g])) {
-			t.Upto[g][r] = min(t.Upto[g][r], received[g][r])
-		}
+	for r := range min(len(t.Upto), len(received)) {
+		t.Upto[r] = min(t.Upto[r], received[r])
 	}
 	return t
 }
@@ -257,7 +245,7 @@ func minTrim(t *Trim, view ids.ViewID, received [][]uint64) *Trim {
 func (c *Core) nextView(p *Proposal) bool {
 	l := &c.lead
 	v := &p.View
-	*v = View{ID: p.Base.ID + 1, Nodes: p.Base.Nodes, StablePlacement: p.Base.stablePlacement(), Ended: p.Base.Ended}
+	*v = View{ID: p.Base.ID + 1, Nodes: p.Base.Nodes, Ended: p.Base.Ended}
 	if p.Trim != nil {
 		v.Ended = p.Trim
 	}
@@ -274,15 +262,11 @@ func (c *Core) nextView(p *Proposal) bool {
 		ok = c.chooseMembers(v, p.Base.ID)
 	}
 	v.MinRings = l.minRings(v.Members)
-	if c.rebalanced(v, &p.Base) {
-		v.StablePlacement = v.targetPlacement()
-	}
 	return ok
 }
 
-// chooseMembers sets v.Members and reports whether they include a quorum and a replica of every
-// shard. It picks the participants that installed or caught up with base, and adds the lagging and
-// the excluded ones only if necessary.
+// chooseMembers sets v.Members and reports whether they are a quorum. It picks the participants that
+// installed or caught up with base, and adds the lagging and the excluded ones only if necessary.
 func (c *Core) chooseMembers(v *View, base ids.ViewID) bool {
 	isMember := func(n ids.NodeID) bool { return v.Rank(n) >= 0 }
 	for _, all := range []bool{false, true} {
@@ -296,7 +280,7 @@ func (c *Core) chooseMembers(v *View, base ids.ViewID) bool {
 				v.Members = append(v.Members, r.member)
 			}
 		}
-		if v.isQuorum(isMember) && c.coversAllShards(v.StablePlacement, isMember) {
+		if v.isQuorum(isMember) {
 			return true
 		}
 	}
@@ -322,14 +306,13 @@ func (c *Core) compareEnds() {
 	same, hash := true, l.ready[sources[0]].hash
 	for _, m := range l.proposal.View.Members {
 		r, ok := l.ready[m.Node]
-		if ok && (!slices.Equal(r.end, end) || r.hash != hash || slices.Compare(r.nextData, end) < 0) {
+		if ok && (r.end != end || r.hash != hash || r.complete < end) {
 			same = false
 			delete(l.ready, m.Node)
 			c.send(m.Node, message{kind: decidedMsg, ballot: l.ballot, sources: sources})
 		}
 	}
-	in := func(n ids.NodeID) bool { _, ok := l.ready[n]; return ok && l.proposal.View.Rank(n) >= 0 }
-	if same && c.coversAllShards(l.proposal.View.stablePlacement(), in) { // every shard needs a ready replica
+	if same {
 		c.commit()
 	}
 }
@@ -353,18 +336,18 @@ func (l *leader) largestAgreeing(nodes []ids.NodeID) (largest []ids.NodeID) {
 // caughtUpToMember reports whether a non-member's log that ends at end contains every record that
 // all members persisted: it ends in the last opened view and is at least as long as an up-to-date
 // log.
-func (l *leader) caughtUpToMember(end []ids.Version) bool {
-	return len(end) > 0 && end[0].View() == l.opened && slices.ContainsFunc(l.participants, func(s state) bool {
+func (l *leader) caughtUpToMember(end ids.Version) bool {
+	return end.View() == l.opened && slices.ContainsFunc(l.participants, func(s state) bool {
 		r, ok := l.ready[s.member.Node]
-		return ok && l.upToDate(s.member.Node) && slices.Compare(end, r.end) >= 0
+		return ok && l.upToDate(s.member.Node) && end >= r.end
 	})
 }
 
 // wouldDiscard reports whether an up-to-date participant has records past end.
-func (l *leader) wouldDiscard(end []ids.Version) bool {
+func (l *leader) wouldDiscard(end ids.Version) bool {
 	return slices.ContainsFunc(l.participants, func(s state) bool {
 		r, ok := l.ready[s.member.Node]
-		return ok && l.upToDate(s.member.Node) && slices.Compare(r.end, end) > 0
+		return ok && l.upToDate(s.member.Node) && r.end > end
 	})
 }
 
@@ -375,94 +358,46 @@ func (l *leader) wouldDiscard(end []ids.Version) bool {
 //
 // It returns no sources while absent nodes may hold the only copy of persisted data. If no node is
 // absent, the data is lost and no longer holds up the view.
-func (c *Core) chooseEnd(p *Proposal) (end []ids.Version, sources []ids.NodeID) {
-	end, sources = c.longestLog(p, c.dataAvailable)
+func (c *Core) chooseEnd(p *Proposal) (end ids.Version, sources []ids.NodeID) {
+	end, sources = c.longestLog(c.lead.dataAvailable)
 	if len(sources) == 0 && c.allReady(p) {
-		return c.longestLog(p, func(*Proposal, *logEnd) bool { return true })
+		return c.longestLog(func(ids.Version) bool { return true })
 	}
 	return end, sources
 }
 
 // allReady reports whether every node that may store data of the base view has sent Ready.
 func (c *Core) allReady(p *Proposal) bool {
-	return !slices.ContainsFunc(append(p.Base.NodeIDs(), p.Base.stablePlacement()...), func(n ids.NodeID) bool {
+	return !slices.ContainsFunc(p.Base.NodeIDs(), func(n ids.NodeID) bool {
 		_, ok := c.lead.ready[n]
 		return !ok
 	})
 }
 
 // longestLog is like chooseEnd, but considers the logs for which good returns true.
-func (c *Core) longestLog(p *Proposal, good func(*Proposal, *logEnd) bool) (end []ids.Version, sources []ids.NodeID) {
+func (c *Core) longestLog(good func(end ids.Version) bool) (end ids.Version, sources []ids.NodeID) {
 	l := &c.lead
 	for _, s := range l.participants {
 		n := s.member.Node
 		r, ok := l.ready[n]
-		if !ok || !l.upToDate(n) && !l.caughtUpToMember(r.end) || !good(p, &r) {
+		if !ok || !l.upToDate(n) && !l.caughtUpToMember(r.end) || !good(r.end) {
 			continue
 		}
-		if further := slices.Compare(r.end, end); len(sources) == 0 || further > 0 {
+		if len(sources) == 0 || r.end > end {
 			end, sources = r.end, []ids.NodeID{n}
-		} else if further == 0 {
+		} else if r.end == end {
 			sources = append(sources, n)
 		}
 	}
 	return end, sources
 }
 
-// dataAvailable reports whether, for every shard, some participant stores all of the shard's data
-// in log, as a replica in the base view or the next one (V8). The replica's own log may be shorter:
-// it can fetch the operations that carry no data for this shard.
-func (c *Core) dataAvailable(p *Proposal, log *logEnd) bool {
-	had, has := c.replicasOf(p.Base.stablePlacement()), c.replicasOf(p.View.stablePlacement())
-	for shard := range has {
-		if !slices.ContainsFunc(c.lead.participants, func(s state) bool {
-			n := s.member.Node
-			r, ok := c.lead.ready[n]
-			return ok &&
-				(slices.Contains(had[shard], n) && log.covered(shard, r.baseData) ||
-					slices.Contains(has[shard], n) && log.covered(shard, r.nextData))
-		}) {
-			return false
-		}
-	}
-	return true
-}
-
-// replicasOf returns the replica set of each shard in the placement over nodes.
-func (c *Core) replicasOf(nodes []ids.NodeID) [][]ids.NodeID {
-	if c.cfg.ReplicasOf == nil {
-		return [][]ids.NodeID{nodes}
-	}
-	return c.cfg.ReplicasOf(nodes)
-}
-
-// coversAllShards reports whether in is true for at least one replica of every shard in the
-// placement over nodes.
-func (c *Core) coversAllShards(nodes []ids.NodeID, in func(ids.NodeID) bool) bool {
-	return !slices.ContainsFunc(c.replicasOf(nodes), func(replicas []ids.NodeID) bool {
-		return !slices.ContainsFunc(replicas, in)
+// dataAvailable reports whether some participant has the data of all records up to end (V8).
+func (l *leader) dataAvailable(end ids.Version) bool {
+	return slices.ContainsFunc(l.participants, func(s state) bool {
+		r, ok := l.ready[s.member.Node]
+		return ok && r.complete >= end
 	})
-}
-
-// rebalanced reports whether the target placement of v, the successor of base, can become stable
-// (V8). Every replica must be a member that already stored its shard, has finished backfill, or is
-// joining and will fetch the data first.
-func (c *Core) rebalanced(v, base *View) bool {
-	had, has := c.replicasOf(base.stablePlacement()), c.replicasOf(base.targetPlacement())
-	target := c.replicasOf(v.targetPlacement())
-	for shard, replicas := range target {
-		for _, n := range replicas {
-			r := c.lead.reports[n]
-			if r == nil || v.Rank(n) < 0 {
-				return false
-			}
-			if r.view.ID == base.ID && base.ID > 0 && !slices.Contains(had[shard], n) &&
-				!(r.log.Backfilled && slices.Contains(has[shard], n)) {
-				return false
-			}
-		}
-	}
-	return true
 }
 
 // commit tells the members to install the view.

@@ -29,16 +29,14 @@ type message struct {
 	ballot      Ballot // all kinds except state, propose and installed
 	report      report // promise
 	proposal    *Proposal
-	sources     []ids.NodeID  // decided: nodes to fetch from; empty in the first round
-	end         []ids.Version // ready: last version in the log, by group
-	hash        uint64        // ready: running hash of the log up to end
-	nextData    []ids.Version // ready: Config.CompleteUpTo for the next stable placement
-	baseData    []ids.Version // ready: Config.CompleteUpTo for the base stable placement
-	written     []ids.Version // ready: Config.LastWritten
-	attempts    []uint64      // commit: attempt of each member's promise, by rank, or 0
-	awaitLeases bool          // commit: see Effect.MustAwaitLeases
-	view        ids.ViewID    // installed
-	incarnation uint32        // installed: the sender's incarnation
+	sources     []ids.NodeID // decided: nodes to fetch from; empty in the first round
+	end         ids.Version  // ready: last version in the log
+	hash        uint64       // ready: running hash of the log up to end
+	complete    ids.Version  // ready: see LogStatus.Complete
+	attempts    []uint64     // commit: attempt of each member's promise, by rank, or 0
+	awaitLeases bool         // commit: see Effect.MustAwaitLeases
+	view        ids.ViewID   // installed
+	incarnation uint32       // installed: the sender's incarnation
 }
 
 func (m *message) encode() []byte {
@@ -56,7 +54,6 @@ func (m *message) encode() []byte {
 		e.u64(s.round)
 		e.nodes(s.links)
 		e.peers(s.nodes)
-		e.sets(s.placements)
 	case promiseMsg:
 		e.ballot(m.ballot)
 		e.report(&m.report)
@@ -68,12 +65,10 @@ func (m *message) encode() []byte {
 	default:
 		e.ballot(m.ballot)
 		e.nodes(m.sources)
-		e.versions(m.end)
-		e.versions(m.nextData)
-		e.versions(m.baseData)
-		e.versions(m.written)
+		e.u64(uint64(m.end))
+		e.u64(uint64(m.complete))
 		e.u64(m.hash)
-		e.vectors([][]uint64{m.attempts})
+		e.vector(m.attempts)
 		e.flag(m.awaitLeases)
 	}
 	return e.b
@@ -84,14 +79,13 @@ func (e *encoder) report(r *report) {
 	e.u64(r.attempt)
 	e.view(&r.view)
 	e.flag(r.survivor)
-	e.vectors(r.received)
+	e.vector(r.received)
 	e.proposal(r.accepted)
 	e.u64(uint64(r.caughtUpView))
 	e.peers(r.change)
 	e.u64(uint64(r.exclude))
-	e.versions(r.log.End)
+	e.u64(uint64(r.log.End))
 	e.u64(uint64(r.log.Floor))
-	e.flag(r.log.Backfilled)
 	e.flag(r.log.OldLeasesExpired)
 	e.flag(r.log.Lost)
 	e.u64(r.log.MinRing)
@@ -106,7 +100,6 @@ func decodeMessage(b []byte) (message, error) {
 			member: d.member(), attempt: d.Uvarint(), installed: ids.ViewID(d.Uint32()),
 			active: d.Bool(), survivor: d.Bool(), caughtUpView: ids.ViewID(d.Uint32()),
 			round: d.round(), links: d.nodes(), nodes: d.peers(),
-			placements: d.sets(),
 		}
 	case promiseMsg:
 		m.ballot = d.ballot()
@@ -120,13 +113,7 @@ func decodeMessage(b []byte) (message, error) {
 	case prepareMsg, acceptedMsg, decidedMsg, readyMsg, commitMsg:
 		m.ballot = d.ballot()
 		m.sources = d.nodes()
-		m.end, m.nextData, m.baseData, m.written = d.versions(), d.versions(), d.versions(), d.versions()
-		m.hash = d.Uvarint()
-		if v := d.vectors(); len(v) == 1 {
-			m.attempts = v[0]
-		} else {
-			d.Require(false)
-		}
+		m.end, m.complete, m.hash, m.attempts = d.version(), d.version(), d.Uvarint(), d.vector()
 		m.awaitLeases = d.Bool()
 	default:
 		return m, errs.New(errs.Corrupt, "view message has unknown kind %d", m.kind)
@@ -136,11 +123,11 @@ func decodeMessage(b []byte) (message, error) {
 
 func (d *decoder) report() report {
 	return report{
-		member: d.member(), attempt: d.Uvarint(), view: d.view(), survivor: d.Bool(), received: d.vectors(),
+		member: d.member(), attempt: d.Uvarint(), view: d.view(), survivor: d.Bool(), received: d.vector(),
 		accepted: d.proposal(), caughtUpView: ids.ViewID(d.Uint32()), change: d.peers(), exclude: d.node(),
 		log: LogStatus{
-			End: d.versions(), Floor: hlc.Timestamp(d.Uvarint()),
-			Backfilled: d.Bool(), OldLeasesExpired: d.Bool(), Lost: d.Bool(), MinRing: d.Uvarint(),
+			End: d.version(), Floor: hlc.Timestamp(d.Uvarint()),
+			OldLeasesExpired: d.Bool(), Lost: d.Bool(), MinRing: d.Uvarint(),
 		},
 	}
 }

@@ -12,8 +12,8 @@ import (
 type Peer struct {
 	Node ids.NodeID
 	Addr string
-	// Leaving marks a node that is being decommissioned. It still votes, but its data moves to
-	// other nodes so that it can be removed.
+	// Leaving marks a node that is being decommissioned. This package only carries the flag:
+	// the node votes like any other.
 	Leaving bool
 }
 
@@ -30,10 +30,6 @@ type View struct {
 	// Nodes is the cluster configuration as of this view, sorted by node ID. A quorum of these
 	// nodes decides the next view, and the members include at least a quorum of them.
 	Nodes []Peer
-	// StablePlacement lists the nodes of the last placement whose rebalancing finished: every
-	// member has all data that it assigns to that member. Except during a rebalance, these are the
-	// configured nodes that are not leaving.
-	StablePlacement []ids.NodeID
 	// Floor is a lower bound for the timestamps of the view's messages. It keeps the results of
 	// historical reads served in earlier views valid.
 	Floor hlc.Timestamp
@@ -63,44 +59,6 @@ func (v *View) NodeIDs() []ids.NodeID {
 	return out
 }
 
-// targetPlacement returns the nodes that should store data: the configured nodes that are not
-// leaving, or all of them if all are leaving.
-func (v *View) targetPlacement() []ids.NodeID {
-	var out []ids.NodeID
-	for _, p := range v.Nodes {
-		if !p.Leaving {
-			out = append(out, p.Node)
-		}
-	}
-	if len(out) == 0 {
-		return v.NodeIDs()
-	}
-	return out
-}
-
-// Placements returns the node sets that determine where the view's data is stored. During a
-// rebalance these are the target placement followed by the stable placement. Otherwise the two are
-// equal and the result has one element.
-func (v *View) Placements() [][]ids.NodeID {
-	nodes := v.targetPlacement()
-	if v.StablePlacement == nil || slices.Equal(v.StablePlacement, nodes) {
-		return [][]ids.NodeID{nodes}
-	}
-	return [][]ids.NodeID{nodes, v.StablePlacement}
-}
-
-// stablePlacement returns the nodes of the placement that reads can rely on.
-func (v *View) stablePlacement() []ids.NodeID {
-	placements := v.Placements()
-	return placements[len(placements)-1]
-}
-
-// InStablePlacement reports whether a node has all the data that the view assigns to it. One that has
-// joined does not until a later view says so.
-func (v *View) InStablePlacement(node ids.NodeID) bool {
-	return slices.Contains(v.stablePlacement(), node)
-}
-
 // Quorum returns the size of a quorum: a majority of the configured nodes.
 func (v *View) Quorum() int { return len(v.Nodes)/2 + 1 }
 
@@ -115,15 +73,15 @@ func (v *View) isQuorum(in func(ids.NodeID) bool) bool {
 	return count >= v.Quorum()
 }
 
-// Trim defines the end of a view: in group g, the first Upto[g][r] slots of rank r are delivered
-// and the rest are discarded.
+// Trim defines the end of a view: the first Upto[r] slots of rank r are delivered and the rest are
+// discarded.
 type Trim struct {
 	View ids.ViewID
-	Upto [][]uint64
+	Upto []uint64
 
 	// Pending is set only in the registry, for a member that takes the group over and has missed
-	// slots. Pending[g] is the result of multicast.Group.PendingSlots. This package ignores it.
-	Pending [][][][2]uint64 `json:",omitempty"`
+	// slots. It is the result of multicast.Group.PendingSlots. This package ignores it.
+	Pending [][][2]uint64 `json:",omitempty"`
 }
 
 // Ballot is a Paxos ballot. It orders all leaders' attempts to get the next view accepted.
@@ -158,12 +116,10 @@ type PersistentState struct {
 
 // Without returns the state with the lost nodes forcibly removed, for recovery from permanent
 // quorum loss. It deliberately violates V1: the lost nodes do not know of the change and must be
-// rejected if they return. All remaining nodes must apply the same change. The stable placement is
-// preserved until later views rebalance the data.
+// rejected if they return. All remaining nodes must apply the same change.
 func (d PersistentState) Without(lost []ids.NodeID) PersistentState {
 	gone := func(n ids.NodeID) bool { return slices.Contains(lost, n) }
 	v := d.View
-	v.StablePlacement = v.stablePlacement()
 	v.Nodes = slices.DeleteFunc(slices.Clone(v.Nodes), func(p Peer) bool { return gone(p.Node) })
 	v.Members = slices.DeleteFunc(slices.Clone(v.Members), func(m Member) bool { return gone(m.Node) })
 	v.MinRings = nil
@@ -172,10 +128,10 @@ func (d PersistentState) Without(lost []ids.NodeID) PersistentState {
 
 // LogStatus describes a node's log and clock in its report to the leader.
 type LogStatus struct {
-	End              []ids.Version // last version in the log, by group
+	End              ids.Version   // last version in the log
+	Complete         ids.Version   // the log has the data of its records up to here; sent only with Ready
 	Hash             uint64        // running hash of the log up to End; sent only with Ready
 	Floor            hlc.Timestamp // the hybrid clock, which is past all that the node has promised
-	Backfilled       bool          // all data assigned by the target placement is durable
 	OldLeasesExpired bool          // no node can still be active in a view before the installed one
 	Lost             bool          // the log of the installed view was lost
 	MinRing          uint64        // bytes that the node needs for its ring in the next view
@@ -192,8 +148,6 @@ type state struct {
 	round        uint64       // round of the highest promised ballot
 	links        []ids.NodeID // connected nodes, including the node itself
 	nodes        []Peer       // configuration of the installed view
-
-	placements [][]ids.NodeID // placements of the installed view; set only while active
 }
 
 func (s *state) linked(node ids.NodeID) bool { return slices.Contains(s.links, node) }
@@ -202,9 +156,9 @@ func (s *state) linked(node ids.NodeID) bool { return slices.Contains(s.links, n
 type report struct {
 	member       Member
 	attempt      uint64
-	view         View       // last installed view
-	survivor     bool       // the node still holds the rings of view
-	received     [][]uint64 // slots received in view, by group and rank
+	view         View     // last installed view
+	survivor     bool     // the node still holds the rings of view
+	received     []uint64 // slots received in view, by rank
 	accepted     *Proposal
 	caughtUpView ids.ViewID
 	change       []Peer     // requested configuration, or nil

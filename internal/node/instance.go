@@ -18,7 +18,6 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
 	"dfs/internal/linux/sched"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
 	"dfs/internal/node/mount"
@@ -154,7 +153,7 @@ func (n *instance) openMembership() (err error) {
 // engineConfig returns the settings that the engines of all groups share.
 func (n *instance) engineConfig() shards.Config {
 	return shards.Config{
-		Self: views.Member{Node: n.cfg.ID}, Replicas: config.MaxNodes,
+		Self:  views.Member{Node: n.cfg.ID},
 		Relay: shards.Relay(n.cfg.Relay), KeepSlow: n.cfg.KeepSlow,
 		CatchUp: time.Duration(n.cfg.CatchUp), MaxSkew: time.Duration(n.cfg.MaxSkew),
 		Physical: n.clock.Now, OnAhead: n.clock.Reach, Monotonic: sched.SinceBoot, Logger: n.log,

@@ -113,7 +113,7 @@ func (c *controlAPI) engineReason(engine *shards.Status) string {
 			engine.FetchSource, config.Size(engine.TransferredBytes>>20<<20))
 	case demoted >= 0:
 		return fmt.Sprintf("this node's %v is slow: it is a learner until it keeps up", engine.Slow[demoted].Cause)
-	case engine.Groups[0].Stalled || errs.KindOf(engine.Evicted) == errs.NoSpace:
+	case engine.Order.Stalled || errs.KindOf(engine.Evicted) == errs.NoSpace:
 		return "the log is out of space: free space on the disk of " + c.data.Path
 	case engine.Evicted != nil:
 		return "this node has temporarily left the view: " + engine.Evicted.Error()
@@ -173,18 +173,20 @@ func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 			"If they are lost permanently: dfs node recover", ids.Names(engine.LostState))
 	}
 	c.members.AddView(st, engine)
-	for _, g := range engine.Groups {
-		st.Groups = append(st.Groups, control.Group{
-			Group: g.Group, Pending: g.Pending, Mismatches: membership.Mismatches(engine), Unavailable: !engine.Open,
-			Rings: []control.Ring{{Sender: c.cfg.ID, Used: int64(g.RingUsed), Size: int64(g.RingBytes)}},
+	o := engine.Order
+	st.Groups = append(st.Groups, control.Group{
+		Pending: o.Pending, Mismatches: membership.Mismatches(engine), Unavailable: !engine.Open,
+		Rings: []control.Ring{{Sender: c.cfg.ID, Used: int64(o.RingUsed), Size: int64(o.RingBytes)}},
+	})
+	var members []ids.NodeID
+	for _, m := range engine.View.Members {
+		members = append(members, m.Node)
+	}
+	for s := range ids.Subgroup(len(engine.Subs)) {
+		st.Subgroups = append(st.Subgroups, control.Subgroup{
+			Subgroup: s, Name: datadir.SubgroupName(s), Replicas: members,
+			Delivered: o.Version.String(), Persisted: o.Durable.String(), Frontier: o.Frontier,
 		})
-		for _, s := range g.Subgroups {
-			st.Subgroups = append(st.Subgroups, control.Subgroup{
-				Subgroup: s, Name: datadir.SubgroupName(s), Group: g.Group,
-				Replicas: engine.Subs[s].Replicas, Gaining: engine.Subs[s].Gaining,
-				Delivered: g.Version.String(), Persisted: g.Durable.String(), Frontier: g.Frontier,
-			})
-		}
 	}
 	st.Reason = cmp.Or(c.engineReason(engine), st.Reason)
 }

@@ -19,7 +19,7 @@ func peers(all nodes) (out []views.Peer) {
 }
 
 func view(id ids.ViewID, members, configured nodes) views.View {
-	v := views.View{ID: id, Nodes: peers(configured), StablePlacement: configured}
+	v := views.View{ID: id, Nodes: peers(configured)}
 	for _, n := range members {
 		v.Members = append(v.Members, views.Member{Node: n})
 	}
@@ -46,7 +46,7 @@ func TestDecisions(t *testing.T) {
 	installed := func(id ids.ViewID) func(*Input) {
 		return func(in *Input) { in.Standing.Phase, in.Standing.View = Unconfirmed, view(id, nodes{1, 2}, in.Wanted) }
 	}
-	trim := &views.Trim{View: 5, Upto: [][]uint64{{0, 1, 1}}}
+	trim := &views.Trim{View: 5, Upto: []uint64{0, 1, 1}}
 	ending := func(in *Input) { in.Standing.Phase, in.Standing.Trim = Ending, trim }
 	ended := func(in *Input) { in.Record.Trim = trim }
 	withTrim := func(r Record) Record { r.Trim = trim; return r }
@@ -78,18 +78,6 @@ func TestDecisions(t *testing.T) {
 		{"AR2: one member is declared lost", edits{excluded, func(in *Input) { in.Lost = nodes{2} }}, Action{}},
 		{"AR2: all members are declared lost", edits{excluded, func(in *Input) { in.Lost = nodes{2, 3} }},
 			Action{Kind: Put, Record: takeover}},
-		{"AR2: nobody waits for a member that is filling", edits{excluded, func(in *Input) {
-			in.Lost, in.Record.Filling, in.Standing.Last = nodes{2}, nodes{3}, 7
-		}}, Action{Kind: Put, Record: Record{
-			Epoch: 1, View: 5, Members: nodes{2, 3}, Nodes: nodes{1, 2, 3}, Filling: nodes{3},
-			Offers: map[ids.NodeID]ids.Version{1: 7},
-		}}},
-		{"AR2: which withdraws if it lacks data", edits{func(in *Input) {
-			in.Lost, in.Record.Filling = nodes{2, 3}, nodes{1}
-			in.Standing.Intact, in.Standing.Filling, in.Standing.Last = false, true, 7
-		}}, Action{Kind: Put, Record: Record{
-			Epoch: 1, View: 5, Members: nodes{1, 2, 3}, Nodes: nodes{2, 3}, Filling: nodes{1},
-		}}},
 		{"AR2: a former replica waits for the taker", edits{dropped}, Action{}},
 		{"AR2: unless that is lost", edits{orphaned},
 			Action{Kind: Put, Record: Record{Epoch: 3, View: 6, Stale: true, Members: nodes{1}, Nodes: nodes{1}, Former: nodes{2}}}},
@@ -208,20 +196,5 @@ func TestNextNodes(t *testing.T) {
 		if !slices.Equal(got, peers(c.want)) {
 			t.Errorf("%+v: got %v", c, got)
 		}
-	}
-}
-
-// A view lists the members that are outside its stable placement. One that takes over has all data, and
-// must not wait for the replicas of that placement.
-func TestFilling(t *testing.T) {
-	v := view(5, nodes{1, 2, 3}, nodes{1, 2, 3})
-	v.StablePlacement = nodes{2, 3}
-	if r := (Record{}).withView(&v); !slices.Equal(r.Filling, nodes{1}) || !slices.Equal(r.Current(), nodes{2, 3}) {
-		t.Errorf("the record is %+v", r)
-	}
-	taken := Record{Epoch: 2, View: 5, Members: nodes{1}, Nodes: nodes{1}}
-	s := taken.Adopt(1, views.PersistentState{View: v})
-	if got := s.View.Placements(); len(got) != 1 || !slices.Equal(got[0], nodes{1}) {
-		t.Errorf("the taker has the placements %v", got)
 	}
 }

@@ -28,7 +28,6 @@ type Standing struct {
 	Quorate  bool        // a quorum of the configured nodes is connected
 	Survivor bool        // the engine has been in a view since it started
 	Intact   bool        // the replica has all data of View, and is able to work
-	Filling  bool        // the replica has joined, and lacks data from before that
 	Last     ids.Version // the log has all data up to here; 0 if it is empty or was lost
 }
 
@@ -225,7 +224,7 @@ func (c *Core) supervise(in Input) Action {
 // restored reports whether all wanted nodes are members of the registered view, and have its data.
 func (in *Input) restored() bool {
 	v := &in.Standing.View
-	return v.ID == in.Record.View && len(v.Placements()) == 1 && len(without(in.Wanted, in.Record.Members...)) == 0
+	return v.ID == in.Record.View && len(without(in.Wanted, in.Record.Members...)) == 0
 }
 
 // takeOver starts an epoch that names this node alone.
@@ -250,7 +249,7 @@ func (c *Core) continueStale(in Input) Action {
 	switch last, offered := r.Offers[c.Self]; {
 	case !slices.Contains(r.Holders(), c.Self): // the planner may have given up the group
 		return Action{}
-	case !usable && (s.Last == 0 || s.Filling) && c.timedOut(s): // it withdraws, so that the planner gives up
+	case !usable && s.Last == 0 && c.timedOut(s): // it withdraws, so that the planner gives up
 		r.Nodes, r.Former = without(r.Nodes, c.Self), without(r.Former, c.Self)
 		return Action{Kind: Put, Record: r}
 	case !usable:
@@ -289,5 +288,5 @@ func (c *Core) mayTakeOver(in Input) bool {
 
 // membersLost reports whether the operator has given up all current members of the registered view.
 func (in *Input) membersLost() bool {
-	return len(without(in.Record.Current(), in.Lost...)) == 0
+	return len(without(in.Record.Members, in.Lost...)) == 0
 }

@@ -36,8 +36,7 @@
 //	AR1  A view opens only after it is registered, and only views of the record's epoch are
 //	     registered, in ascending order.
 //	AR2  Only a member of the registered view that still has its log and its view state takes over.
-//	     The exception is an operator's declaration that all of these members are lost, apart from
-//	     those that are still filling.
+//	     The exception is an operator's declaration that all of these members are lost.
 //	AR3  Only the node that took over carries its view state into the new epoch.
 //	AR4  A replica founds a group only while no view has ever been registered for it.
 //	AR5  A replica's data is discarded only according to a record that was read after its engine

@@ -19,8 +19,6 @@ type Record struct {
 	View    ids.ViewID   `json:"view,omitempty"`    // the registered view; 0 until the group has formed
 	Members []ids.NodeID `json:"members,omitempty"` // of View, ascending; they have all operations
 	Nodes   []ids.NodeID `json:"nodes"`             // the configuration, ascending
-	// Filling are the members that are still copying the data from before they joined, ascending.
-	Filling []ids.NodeID `json:"filling,omitempty"`
 	// Trim is the end of View, once the group's Paxos has decided it. It is nil before.
 	Trim *views.Trim `json:"trim,omitempty"`
 	// Stale says that the replica which has taken over was out of date, until it registers a view. It
@@ -38,14 +36,11 @@ type Record struct {
 func (r Record) Equal(o Record) bool {
 	return r.Epoch == o.Epoch && r.View == o.View && r.Stale == o.Stale && slices.Equal(r.Members, o.Members) &&
 		slices.Equal(r.Nodes, o.Nodes) && reflect.DeepEqual(r.Trim, o.Trim) && slices.Equal(r.Former, o.Former) &&
-		maps.Equal(r.Offers, o.Offers) && slices.Equal(r.Filling, o.Filling)
+		maps.Equal(r.Offers, o.Offers)
 }
 
-// Current returns the members that are known to have all of the group's data, ascending.
-func (r Record) Current() []ids.NodeID { return without(r.Members, r.Filling...) }
-
 // Holders returns the nodes from whose replicas the group can continue, ascending. Those that are
-// not among Current are out of date or incomplete.
+// not among Members are out of date.
 func (r Record) Holders() []ids.NodeID {
 	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.Nodes, r.Former))))
 }
@@ -75,20 +70,14 @@ func (r Record) Adopt(self ids.NodeID, s views.PersistentState) views.Persistent
 	if !r.heldBy(self) || s.View.ID < r.View {
 		return views.PersistentState{}
 	}
-	s = s.Without(without(s.View.NodeIDs(), self))
-	if !slices.Contains(s.View.StablePlacement, self) { // it has all data, or it would not have taken over
-		s.View.StablePlacement = nil
-	}
-	return s
+	return s.Without(without(s.View.NodeIDs(), self))
 }
 
 // withView returns the record that registers v in the epoch of r.
 func (r Record) withView(v *views.View) Record {
 	next := Record{Epoch: r.Epoch, View: v.ID, Nodes: v.NodeIDs(), Former: r.Former}
 	for _, m := range v.Members {
-		if next.Members = append(next.Members, m.Node); !v.InStablePlacement(m.Node) {
-			next.Filling = append(next.Filling, m.Node)
-		}
+		next.Members = append(next.Members, m.Node)
 	}
 	return next
 }
@@ -107,7 +96,7 @@ func NextNodes(v *views.View, wanted []views.Peer, ready func(ids.NodeID) bool) 
 		return !slices.ContainsFunc(wanted, func(w views.Peer) bool { return w.Node == p.Node })
 	}
 	i := slices.IndexFunc(v.Nodes, func(p views.Peer) bool { return surplus(p) && v.Rank(p.Node) < 0 })
-	if i < 0 && len(v.Placements()) == 1 { // otherwise a wanted node may still lack data
+	if i < 0 {
 		i = slices.IndexFunc(v.Nodes, surplus)
 	}
 	if i < 0 || !complete {

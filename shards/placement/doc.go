@@ -5,13 +5,8 @@
 // few replica sets (Cidon et al., Copysets, ATC 2013), so that a node is in a handful of groups
 // however large the cluster is. A Map is the result as a mount needs it: routes and free space.
 //
-// While the root group holds data on more nodes than it has replicas, a Table assigns that data by
-// rendezvous hashing (Thaler and Ravishankar, A Name-Based Mapping Scheme for Rendezvous, 1996).
-//
 // Invariants
 //
-//	PL1  A Table's replica set depends only on the nodes, the shard and the replication factor.
-//	PL2  Adding or removing a node moves only the replicas of a Table that this node gains or loses.
 //	PL3  A cluster with no more nodes than replicas has one group, on all nodes. It keeps that group
 //	     when it grows, so only the share of a new node moves.
 //	PL4  With unchanged inputs, planning reaches a layout that it no longer changes. There each

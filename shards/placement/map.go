@@ -150,7 +150,7 @@ func (m Map) Preferred(self ids.NodeID, previous []ids.Subgroup) []ids.Subgroup 
 	if len(groups) == 0 {
 		return nil
 	}
-	id := groups[weight(self, 0)%uint64(len(groups))]
+	id := groups[scatter(self)%uint64(len(groups))]
 	var shards []ids.Subgroup
 	for sub, owner := range m.Owner {
 		if sub > 0 && owner == id {
@@ -161,4 +161,13 @@ func (m Map) Preferred(self ids.NodeID, previous []ids.Subgroup) []ids.Subgroup 
 		return nil
 	}
 	return shards
+}
+
+// scatter hashes a node with the finalizer of SplitMix64 (Steele, Lea and Flood, Fast Splittable
+// Pseudorandom Number Generators, 2014).
+func scatter(node ids.NodeID) uint64 {
+	x := uint64(node)<<16 + 0x9e3779b97f4a7c15
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return x ^ x>>31
 }

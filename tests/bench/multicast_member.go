@@ -109,7 +109,7 @@ func newMember(load Load, rank ids.Rank, view ids.ViewID, fab fabric.Fabric) (*m
 		bell: fabric.NewDoorbell(), stop: make(chan struct{}), ownDelivery: make(chan struct{}, 1),
 	}
 	m.canSend.L = &m.mu
-	layout := sst.Layout{Members: load.Members, Groups: 1}
+	layout := sst.Layout{Members: load.Members}
 	mem := fabric.Alloc(8 * layout.Words())
 	m.table, m.snap = sst.New(layout, rank, fabric.Words(mem)), sst.NewSnapshot(layout)
 	for range load.Members {

@@ -20,8 +20,6 @@ var arbitration = []mutant{
 		"next = pending[i][j][0]", "next = pending[i][j][1]"),
 	one("an excluded replica takes over", decisions, "shards/arbiter/core.go",
 		"upToDate := slices.Contains(r.Members, c.Self) && ", "upToDate := "),
-	one("a member that lacks data counts as current", "./internal/node/rebalance TestFilling", "shards/arbiter/record.go",
-		"return without(r.Members, r.Filling...)", "return r.Members"),
 	one("a replica without its log takes over", decisions, "shards/arbiter/core.go", " && s.Intact", ""),
 	one("a takeover forgets the other replicas", decisions, "shards/arbiter/core.go",
 		", Former: without(r.Holders(), c.Self),", ","),

@@ -32,8 +32,8 @@ var sweeping = []mutant{
 		"at < ref.Off+ref.Len;", "at+record.BlockSize <= ref.Off+ref.Len;"),
 	one("an erased block is served", "./versionlog TestCompactErasesBlocks", "versionlog/read.go",
 		"h.erased.In(buf, off-from, off-from+len(p))", "h.erased.In(buf, 0, 0)"),
-	one("an erased block from another node is served", "./shards TestRemoteReadOfErasedBlock", "shards/read_data.go",
-		"at-c.off, at-c.off+n)", "n, 0)"),
+	one("an erased block from another node is served", "./shards TestReadOfMissingData", "shards/read_data.go",
+		"d.off, d.off+len(d.p))", "0, 0)"),
 	one("the log takes the space reserved for compaction", "./versionlog TestCompactOnFullDisk", "versionlog/space.go",
 		"< l.rewriteBytes()+l.cfg.KeepFree {", "< 0 {"),
 

@@ -13,9 +13,7 @@ var slowMembers = []mutant{
 	one("an excluded member stays out although it is needed", "./views TestExclude", "views/lead.go",
 		"if !all && c.lead.excludes(", "if c.lead.excludes("),
 	one("demote a member that the quorum needs", slowScenarios, "views/exclude.go",
-		"v.isQuorum(remains) && ", ""),
-	one("demote the only replica of a shard", slowScenarios, "views/exclude.go",
-		" && c.coversAllShards(v.stablePlacement(), remains)", ""),
+		" && v.isQuorum(remains)", " && remains != nil"),
 	one("a demotion waits for the slow link to drain", slowScenarios, "shards/demotion.go",
 		"m.Verdict.Cause == slow.Link &&", "false &&"),
 	one("a disconnected member is not told of its demotion", slowScenarios, "shards/demotion.go",
@@ -47,7 +45,7 @@ var slowMembers = []mutant{
 // ringSizes holds the bugs that would make rings too small or keep them too large.
 var ringSizes = []mutant{
 	one("resend into a ring of the base size", "./tests/sim TestResendIntoLargerView", "shards/ring_size.go",
-		"return uint64(needed)", "return uint64(0 * needed)"),
+		"multicast.MaxShare*pending", "0*pending"),
 	one("a large record waits forever for a large ring", "./tests/sim TestRingsResize", "shards/ring_size.go",
 		"if needed > own || ", "if "),
 	one("large rings never shrink", "./tests/sim TestRingsResize", "shards/ring_size.go",

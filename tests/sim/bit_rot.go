@@ -93,7 +93,7 @@ func (f *faults) bitRot() {
 			last = lsn
 		}
 		if lsn+versionlog.LSN(record.Size(int(h.OpLen), int(h.DataLen))) > durable || r.MetadataOnly() ||
-			r.DataLen() == 0 || !w.hasOtherReplica(m, view, h.Version, h.Subgroup) {
+			r.DataLen() == 0 || !w.hasOtherReplica(m, view, h.Version) {
 			return nil
 		}
 		f := flip{
@@ -145,15 +145,14 @@ func (m *machine) hasData(v ids.Version) bool {
 	return err == nil && !head.MetadataOnly()
 }
 
-// hasOtherReplica reports whether m replicates shard sub, and another member has an intact, durable
-// copy of version v.
-func (w *world) hasOtherReplica(m *machine, view views.View, v ids.Version, sub ids.Subgroup) bool {
+// hasOtherReplica reports whether a member other than m has an intact, durable copy of version v.
+func (w *world) hasOtherReplica(m *machine, view views.View, v ids.Version) bool {
 	pos := w.order.ofVersion(v)
-	return slices.ContainsFunc(w.replicasOf(view.Placements()[0], sub), func(n ids.NodeID) bool {
+	return slices.ContainsFunc(view.NodeIDs(), func(n ids.NodeID) bool {
 		o := w.machines[n-1]
 		return o != m && view.Rank(n) >= 0 && o.synced >= pos && o.hasData(v) &&
 			!slices.ContainsFunc(o.rot, func(f flip) bool { return f.version == v })
-	}) && slices.Contains(w.replicasOf(view.Placements()[0], sub), m.id)
+	}) && view.Configured(m.id)
 }
 
 // scrub triggers the repair of every corrupt record by reading it, and checks the result.

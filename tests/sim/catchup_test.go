@@ -16,7 +16,7 @@ func quietWorld(seed uint64) *world { return sizedWorld(seed, 3) }
 func sizedWorld(seed uint64, machines int) *world {
 	for ; ; seed++ {
 		w := newWorld(seed)
-		if len(w.machines) == machines && w.replicas == 0 && w.spares == 0 && !w.rots && !w.workload.thins {
+		if len(w.machines) == machines && w.spares == 0 && !w.rots && !w.workload.thins {
 			w.faults.kind, w.faults.provoked, w.faults.points.share = nil, 0, 0
 			w.clientsPerNode = 0
 			w.delays.stabilize()

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"dfs/internal/fs/contents"
@@ -54,7 +53,7 @@ func (w *world) checkConvergence() {
 		w.checkNoLeaks(m)
 		w.compareAll(m)
 		w.compareHorizons(m)
-		w.checkPlacement(m)
+		w.checkHasData(m)
 	}
 	w.repeatReads()
 	w.compareDigests()
@@ -177,9 +176,8 @@ func (w *world) compareAll(m *machine) {
 	}
 }
 
-// checkPlacement checks that a node has all data that is assigned to it and has not been reclaimed
-// (W11).
-func (w *world) checkPlacement(m *machine) {
+// checkHasData checks that a node has all data that has not been reclaimed (W11).
+func (w *world) checkHasData(m *machine) {
 	has, heads := map[ids.Version]bool{}, map[ids.Version]versionlog.LSN{}
 	err := m.withoutRot(m.log).Scan(0, func(lsn versionlog.LSN, r record.Record) error {
 		if r.Kind() == record.Op {
@@ -196,20 +194,14 @@ func (w *world) checkPlacement(m *machine) {
 	if err != nil {
 		w.fail("W4: the log of node %d cannot be read: %v", m.id, err)
 	}
-	view := w.views[m.ringView]
 	_, horizon := m.log.CompactionHorizon()
-	for _, nodes := range view.Placements() {
-		for _, e := range w.order.entries {
-			if _, ok := heads[e.version]; !ok && e.version <= horizon {
-				continue // compacted away; the read checks detect wrongly dropped records
-			}
-			if len(e.data) > 0 && slices.Contains(w.replicasOf(nodes, e.sub), m.id) {
-				w.count.placements++
-				if !has[e.version] && !w.knownReclaimed(m, heads[e.version]) {
-					w.fail("W11: node %d replicates shard %d among nodes %v, but lacks the data of %v, version %v",
-						m.id, e.sub, nodes, e.id, e.version)
-				}
-			}
+	for _, e := range w.order.entries {
+		if _, ok := heads[e.version]; !ok && e.version <= horizon || len(e.data) == 0 {
+			continue // the read checks detect records that compaction has wrongly dropped
+		}
+		w.count.dataChecks++
+		if !has[e.version] && !w.knownReclaimed(m, heads[e.version]) {
+			w.fail("W11: node %d lacks the data of %v, version %v", m.id, e.id, e.version)
 		}
 	}
 }
@@ -263,5 +255,5 @@ func (w *world) quiescent() bool {
 			return false
 		}
 	}
-	return v.ID > 0 && len(v.Placements()) == 1 && len(v.Members) == len(v.Nodes) && w.changes.replaced == nil
+	return v.ID > 0 && len(v.Members) == len(v.Nodes) && w.changes.replaced == nil
 }

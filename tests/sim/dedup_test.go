@@ -20,7 +20,7 @@ import (
 // its peers had delivered in its absence.
 func TestRepeatedOperationIsAppliedOnce(t *testing.T) {
 	const ino = 7
-	sub := shards.ShardOf(ino, dataShards)
+	sub := ids.ShardOf(ino, dataShards)
 	op, data := contents.Append{Ino: ino}.Encode(), []byte("once")
 	log, err := versionlog.Open(versionlog.Config{Dir: nvmtest.NewCrashableDir()})
 	if err != nil {

@@ -9,8 +9,8 @@
 //   - Faults: slow, stalled, broken and flapping links; one-way and two-way partitions, shorter and
 //     longer than the failure detection timeout; paused and killed processes; power failures of one
 //     or all nodes; slow, hung, failing and full disks; clock skew; demotions.
-//   - Membership changes: nodes join, leave and are replaced, and data is rebalanced, under all
-//     other faults. A disk is lost only while all data is fully replicated.
+//   - Membership changes: nodes join, leave and are replaced, under all other faults. A disk is
+//     lost only while all data is fully replicated.
 //   - Bit rot: bits flip in the data or metadata of records that have another replica.
 //   - Fault points (points.go): at each message, durable write and other stage of a view change,
 //     the node or its peer may crash in mid-step, pause or be isolated. The test prints their
@@ -42,11 +42,10 @@
 //	     earlier view (read leases). An active view delivers an operation only after every member
 //	     has acknowledged it.
 //	W4   Durability: an operation delivered in an open view is lost only if the view's witnesses are
-//	     not a quorum, or if, for some shard, no witness that is a data replica took part in the
-//	     last ballot on the view's end. A witness was a member in its current incarnation and has
-//	     received everything that any accepted trim of the view requires. Log truncation removes
-//	     only such operations. Operations that a completed Sync covers, or that precede a view that
-//	     delivered anything, are never lost.
+//	     not a quorum, or if no witness took part in the last ballot on the view's end. A witness
+//	     was a member in its current incarnation and has received everything that any accepted trim
+//	     of the view requires. Log truncation removes only such operations. Operations that a
+//	     completed Sync covers, or that precede a view that delivered anything, are never lost.
 //	W5   SST words never decrease, and Persisted never exceeds what is on the replica's disk.
 //	W6   Replica states and call results match a model that applies the total order.
 //	W7   A current read sees every operation that completed, or was seen by a read on any node,
@@ -56,9 +55,8 @@
 //	W9   Liveness: after healing, the cluster serves within seconds and every call on a running node
 //	     completes. An idle cluster responds without waiting for a timer.
 //	W10  The same seed gives the same run.
-//	W11  After healing, each node has all data of the shards that it replicates, and every node
-//	     reads all data as submitted. Corrupt data is never served, and is repaired if another node
-//	     has it. No read fails because nodes are down.
+//	W11  After healing, each node has all data and reads it as submitted. Corrupt data is never
+//	     served, and is repaired if another node has it. No read fails because nodes are down.
 //	W12  A cached read result whose lease has neither expired nor been invalidated is never older
 //	     than a state observed on any node.
 //	W13  A finished view leaves no registered memory, and each pair of nodes has one connection.

@@ -85,7 +85,7 @@ func (c *kvCluster) start(n *kvNode) {
 	n.self.Incarnation++
 	n.Node, err = shards.New(shards.Config{
 		Machine: kvMachine{}, Self: n.self, Nodes: []views.Peer{{Node: 1}, {Node: 2}, {Node: 3}},
-		Shards: 1, Replicas: 2, RingBytes: 64 << 10,
+		Shards: 1, RingBytes: 64 << 10,
 		Log: log, Index: index.New(index.NewMem(), index.Config{}), ViewState: n.state,
 		SaveState: func(s views.PersistentState) error { n.state = s; return nil },
 		Physical:  func() hlc.Timestamp { return hlc.Timestamp(time.Hour) + hlc.Timestamp(c.net.Now()) },

@@ -11,7 +11,6 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/nvm/nvmtest"
-	"dfs/shards"
 	"dfs/views"
 )
 
@@ -37,7 +36,7 @@ func largeWorld(members, ringBytes int) *world {
 // totalRingBytes returns the total size of the members' rings.
 func (w *world) totalRingBytes() (total int) {
 	for _, m := range w.machines {
-		total += m.node.StatusNow().Groups[0].RingBytes
+		total += m.node.StatusNow().Order.RingBytes
 	}
 	return total
 }
@@ -46,7 +45,7 @@ func (w *world) totalRingBytes() (total int) {
 func (w *world) sendLargest(m *machine) {
 	c := newClient(m, 1)
 	op := contents.Append{Ino: c.own}.Encode()
-	c.send(shards.ShardOf(c.own, dataShards), op, make([]byte, w.ringBytes/4-1024), nil, nil)
+	c.send(ids.ShardOf(c.own, dataShards), op, make([]byte, w.ringBytes/4-1024), nil, nil)
 }
 
 // G16, W14: a large view has small rings, is quiet when idle, and survives the loss of a member.
@@ -140,7 +139,7 @@ func TestResendIntoLargerView(t *testing.T) {
 		for range 3 {
 			w.sendLargest(writer)
 		}
-		if pending := writer.node.StatusNow().Groups[0].Pending; pending != 3 {
+		if pending := writer.node.StatusNow().Order.Pending; pending != 3 {
 			w.fail("%d operations are in the ring, want 3", pending)
 		}
 		w.finish("the operations to be resent")

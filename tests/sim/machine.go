@@ -163,7 +163,7 @@ func (m *machine) config() shards.Config {
 			return shards.TransferTarget{Log: versionlog.NewImport(m.incoming.disk), Index: m.incoming.kv}, nil
 		},
 		Disk: m.space, Physical: m.physical, Sync: m.startSync, Monotonic: m.monotonic,
-		Work: m.work, Replicas: m.w.replicas, Relay: m.w.relay, RelayFrom: m.w.relayFrom,
+		Work: m.work, Relay: m.w.relay, RelayFrom: m.w.relayFrom,
 		SuspectAfter: suspectAfter, Grace: heartbeat,
 		Logger: slog.New(&logHandler{m: m, incarnation: m.incarnation}), RingBytes: m.w.ringBytes,
 		Heartbeat: heartbeat, SyncAfter: syncAfter,

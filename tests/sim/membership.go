@@ -62,11 +62,10 @@ func (c *changes) pending() bool {
 	return len(c.requests) > 0
 }
 
-// stableView returns the newest view, and reports whether rebalancing is complete and no membership
-// change is in progress.
+// stableView returns the newest view, and reports whether no membership change is in progress.
 func (w *world) stableView() (views.View, bool) {
 	v := w.changes.newest
-	return v, v.ID > 0 && len(v.Placements()) == 1 && w.changes.replaced == nil && !w.changes.pending()
+	return v, v.ID > 0 && w.changes.replaced == nil && !w.changes.pending()
 }
 
 // follow reacts to an installed view by starting the machines that it adds and destroying those
@@ -242,7 +241,7 @@ func (f *faults) leave() {
 // replace simulates the loss of a disk: the node crashes, is removed, and rejoins empty.
 func (f *faults) replace() {
 	view, ok := f.w.fullyReplicated()
-	if !ok || len(view.Nodes) < 3 || f.w.replicas == 1 {
+	if !ok || len(view.Nodes) < 3 {
 		return
 	}
 	m := f.w.machines[pick(f.rng, view.Nodes...).Node-1]

@@ -14,7 +14,7 @@ func TestPartlyConnected(t *testing.T) {
 	defer fatalOnFailure(t)
 	for seed, runs := uint64(1), 0; runs < 40; seed++ {
 		w := newWorld(seed)
-		if len(w.machines) < 4 || w.spares > 0 || w.rots || w.workload.thins || w.replicas < 3 && w.replicas > 0 {
+		if len(w.machines) < 4 || w.spares > 0 || w.rots || w.workload.thins {
 			continue
 		}
 		w.faults.kind, w.faults.provoked, w.faults.points.share = nil, 0, 0

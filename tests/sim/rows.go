@@ -38,7 +38,7 @@ func (r *rows) view(v ids.ViewID) *viewRows {
 	if vr == nil {
 		view := r.w.views[v]
 		n := len(view.Members)
-		vr = &viewRows{view: view, layout: sst.Layout{Members: n, Groups: 1}, rows: make([][]uint64, n)}
+		vr = &viewRows{view: view, layout: sst.Layout{Members: n}, rows: make([][]uint64, n)}
 		for i := range vr.rows {
 			vr.rows[i] = make([]uint64, vr.layout.RowWords())
 		}
@@ -64,13 +64,13 @@ func (r *rows) pushed(m *machine, v ids.ViewID, off int, words []uint64) {
 	if row[l.Heartbeat()] == 0 && words[l.Heartbeat()] > 0 {
 		r.w.faults.reach(m, pointOpening, 0)
 	}
-	was := row[l.Persisted(0)]
+	was := row[l.Persisted()]
 	copy(row, words)
 	if v == m.ringView && row[l.Wedged()] == 1 && !m.wedged {
 		m.wedged = true
 		r.w.faults.provoke()
 	}
-	if seq := row[l.Persisted(0)]; seq > was {
+	if seq := row[l.Persisted()]; seq > was {
 		pos := r.w.order.ofVersion(ids.MakeVersion(v, seq))
 		if pos > m.synced {
 			r.w.fail("W5: node %d reports %d operations as persisted, but has synced %d", m.id, pos, m.synced)
@@ -92,7 +92,7 @@ func (r *rows) delivers(m *machine, rec record.Record) {
 	n := uint64(len(vr.rows))
 	slot, sender := rec.Position()/n, ids.Rank(rec.Position()%n)
 	for rank, peer := range vr.view.Members {
-		if got := vr.rows[rank][vr.layout.Received(0, sender)]; peer.Node != m.id && got <= slot {
+		if got := vr.rows[rank][vr.layout.Received(sender)]; peer.Node != m.id && got <= slot {
 			r.w.fail("W3: node %d delivers slot %d of member %d; node %d has received %d",
 				m.id, slot, sender, peer.Node, got)
 		}

@@ -12,7 +12,6 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/namespace"
-	"dfs/shards"
 	"dfs/shards/slow"
 )
 
@@ -32,11 +31,11 @@ type slowRun struct {
 }
 
 // runSlow runs a scenario for each seed on a new cluster, and then checks that it converges.
-func runSlow(t *testing.T, name string, nodes, replicas int, scenario func(r *slowRun)) {
+func runSlow(t *testing.T, name string, nodes int, scenario func(r *slowRun)) {
 	t.Run(name, func(t *testing.T) {
 		for seed := range uint64(*slowSeedsFlag) {
 			r := &slowRun{world: sizedWorld(1+1000*seed, nodes), writing: true, blocked: map[*machine]time.Duration{}}
-			r.ringBytes, r.segmentSize, r.replicas, r.quiet = slowRing, 1<<20, replicas, true
+			r.ringBytes, r.segmentSize, r.quiet = slowRing, 1<<20, true
 			r.relay = []multicast.Relay{multicast.RelayOff, multicast.RelayAuto, multicast.RelayOn}[seed%3]
 			r.relayFrom, r.delays.link = 1000, 50*time.Microsecond
 			r.net = sim.New(r.delays.network(r.rng))
@@ -81,7 +80,7 @@ func (r *slowRun) write(m *machine, size int, every time.Duration) {
 	next = func() {
 		if r.writing {
 			op, began := contents.Append{Ino: c.own}.Encode(), r.now()
-			c.send(shards.ShardOf(c.own, dataShards), op, data, nil, func() {
+			c.send(ids.ShardOf(c.own, dataShards), op, data, nil, func() {
 				r.blocked[m] += r.now() - began
 				r.after(every, next)
 			})
@@ -177,7 +176,7 @@ func TestSlowLink(t *testing.T) {
 		{"uplink of the writer", 3, 0, 0, 0, slowRate},
 		{"both directions", 5, 0, 3, slowRate, slowRate},
 	} {
-		runSlow(t, c.name, c.nodes, c.nodes, func(r *slowRun) {
+		runSlow(t, c.name, c.nodes, func(r *slowRun) {
 			bad := r.machines[c.bad]
 			r.net.SetRate(bad.id, c.in, c.out)
 			r.stream(r.machines[c.writer])
@@ -190,7 +189,7 @@ func TestSlowLink(t *testing.T) {
 
 // W16, SL1: if only the path between two nodes is slow, the one that is not writing leaves.
 func TestSlowPath(t *testing.T) {
-	runSlow(t, "one way", 3, 3, func(r *slowRun) {
+	runSlow(t, "one way", 3, func(r *slowRun) {
 		r.net.SetPathRate(3, 2, slowRate)
 		r.write(r.machines[2], 64<<10, 50*time.Millisecond)
 		r.runUntil(r.now()+3*suspectAfter, func() bool { return len(r.changes.newest.Members) < 3 })
@@ -211,7 +210,7 @@ func TestSlowMachine(t *testing.T) {
 		{slow.Disk, costs{sync: suspectAfter / 4}},
 		{slow.CPU, costs{record: 15 * time.Millisecond}},
 	} {
-		runSlow(t, c.cause.String(), 3, 3, func(r *slowRun) {
+		runSlow(t, c.cause.String(), 3, func(r *slowRun) {
 			bad := r.machines[1]
 			r.write(r.machines[0], 100, 20*time.Millisecond)
 			for relapses := range 2 {
@@ -227,8 +226,8 @@ func TestSlowMachine(t *testing.T) {
 // W16, SL2: no member of a uniformly slow cluster is named or demoted, even if only some of them
 // send or store the data.
 func TestUniformlySlow(t *testing.T) {
-	for _, c := range []struct{ nodes, replicas, writers int }{{3, 3, 1}, {3, 3, 3}, {5, 2, 1}} {
-		runSlow(t, fmt.Sprintf("links %v", c), c.nodes, c.replicas, func(r *slowRun) {
+	for _, c := range []struct{ nodes, writers int }{{3, 1}, {3, 3}, {5, 1}} {
+		runSlow(t, fmt.Sprintf("links %v", c), c.nodes, func(r *slowRun) {
 			for i, m := range r.machines {
 				r.net.SetRate(m.id, 2*slowRate, 2*slowRate)
 				if i < c.writers {
@@ -239,7 +238,7 @@ func TestUniformlySlow(t *testing.T) {
 			r.expectNamed(r.machines)
 		})
 	}
-	runSlow(t, "disks and CPUs", 3, 3, func(r *slowRun) {
+	runSlow(t, "disks and CPUs", 3, func(r *slowRun) {
 		for _, m := range r.machines {
 			m.costs = costs{sync: suspectAfter / 4, record: 15 * time.Millisecond}
 		}
@@ -251,7 +250,7 @@ func TestUniformlySlow(t *testing.T) {
 
 // W16, SL3: pauses and slow syncs that do not last demote no member.
 func TestTransientDelays(t *testing.T) {
-	runSlow(t, "pauses", 3, 3, func(r *slowRun) {
+	runSlow(t, "pauses", 3, func(r *slowRun) {
 		r.stream(r.machines[0])
 		for i := range 6 {
 			r.machines[i%3].pausedUntil = r.now() + suspectAfter*6/10
@@ -259,7 +258,7 @@ func TestTransientDelays(t *testing.T) {
 		}
 		r.expectNamed(r.machines)
 	})
-	runSlow(t, "syncs", 3, 3, func(r *slowRun) {
+	runSlow(t, "syncs", 3, func(r *slowRun) {
 		r.write(r.machines[0], 100, 20*time.Millisecond)
 		for range 2 {
 			r.machines[2].hungUntil = r.now() + 6*suspectAfter
@@ -276,7 +275,7 @@ func TestTransientDelays(t *testing.T) {
 // W16, G15: a slow member that the view needs is named but stays, and a learner returns as soon as
 // it is needed.
 func TestSlowMemberIsNeeded(t *testing.T) {
-	runSlow(t, "for a quorum", 3, 3, func(r *slowRun) {
+	runSlow(t, "for a quorum", 3, func(r *slowRun) {
 		bad, other := r.machines[2], r.machines[1]
 		r.write(r.machines[0], 100, 20*time.Millisecond)
 		bad.costs.sync = suspectAfter / 4
@@ -288,12 +287,5 @@ func TestSlowMemberIsNeeded(t *testing.T) {
 		r.expectView(10 * suspectAfter)
 		r.expectNamed([]*machine{r.machines[0], bad}, slow.Member{Node: bad.id, Cause: slow.Disk})
 		other.start()
-	})
-	runSlow(t, "for its data", 3, 1, func(r *slowRun) {
-		bad := r.machines[r.replicasOf([]ids.NodeID{1, 2, 3}, 1)[0]-1]
-		r.write(r.machines[0], 100, 20*time.Millisecond)
-		bad.costs.sync = suspectAfter / 4
-		r.expectView(10 * suspectAfter)
-		r.expectNamed(r.machines, slow.Member{Node: bad.id, Cause: slow.Disk})
 	})
 }

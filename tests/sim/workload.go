@@ -9,7 +9,6 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
-	"dfs/shards"
 )
 
 // workload generates random operations. So that enough of them succeed, it uses few names, and
@@ -91,7 +90,7 @@ func (p *workload) operation(rng *rand.Rand, own ids.Ino) (sub ids.Subgroup, op,
 	case contents.Write, contents.Append:
 		data = p.data(rng)
 	}
-	return shards.ShardOf(ino, dataShards), o.Encode(), data
+	return ids.ShardOf(ino, dataShards), o.Encode(), data
 }
 
 func (p *workload) data(rng *rand.Rand) []byte {
@@ -105,7 +104,7 @@ func (p *workload) data(rng *rand.Rand) []byte {
 
 // privateOp returns an append to or a drop of the caller's private file, or a purge.
 func (p *workload) privateOp(rng *rand.Rand, own ids.Ino) (sub ids.Subgroup, op, data []byte) {
-	sub = shards.ShardOf(own, dataShards)
+	sub = ids.ShardOf(own, dataShards)
 	switch rng.IntN(4) {
 	case 0:
 		return sub, contents.Purge{}.Encode(), nil
@@ -206,7 +205,7 @@ func (p *workload) dataOp(rng *rand.Rand, ino ids.Ino) contents.Op {
 	clone := contents.Clone{Src: ino, SrcOff: off / 2, Dst: ino, DstOff: 30000 + off, Len: length}
 	if off%3 > 0 && len(p.files) > 0 { // from any shard, and half of these from history
 		clone.Src = p.files[int(length)%min(len(p.files), 6)]
-		clone.From.Shard = shards.ShardOf(clone.Src, dataShards)
+		clone.From.Shard = ids.ShardOf(clone.Src, dataShards)
 		if off%3 > 1 {
 			clone.From.At = p.moments[max(0, len(p.moments)-1-int(length%8*length%64))]
 		}

@@ -12,7 +12,6 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/nvm/nvmtest"
-	"dfs/shards"
 	"dfs/versionlog"
 	"dfs/views"
 )
@@ -35,7 +34,6 @@ type world struct {
 	clientsPerNode int
 	ringBytes      int
 	segmentSize    int64
-	replicas       int
 	relay          multicast.Relay
 	relayFrom      int           // minimum size of a relayed write in bytes
 	spares         int           // initially unconfigured machines; if > 0, membership changes
@@ -58,7 +56,7 @@ type counters struct {
 	reads, historical, stale, failedReads    int
 	crashes, powerFailures, breaks           int
 	views, shortened, truncations, transfers int
-	changed, replaced, placements            int
+	changed, replaced, dataChecks            int
 	flipped, repaired                        int
 	gcRuns, rows, freed                      int
 	simulated                                time.Duration
@@ -72,7 +70,7 @@ func (c *counters) add(o counters) {
 	c.flipped += o.flipped
 	c.repaired += o.repaired
 	c.failedReads += o.failedReads
-	c.placements += o.placements
+	c.dataChecks += o.dataChecks
 	c.ops += o.ops
 	c.calls += o.calls
 	c.reads += o.reads
@@ -130,8 +128,8 @@ func (w *world) witnesses(v ids.ViewID) (nodes []ids.NodeID) {
 		}
 		reaches := true
 		for _, trim := range w.trims[v] {
-			for r, upto := range trim.Upto[0] {
-				reaches = reaches && rows.rows[rank][rows.layout.Received(0, ids.Rank(r))] >= upto
+			for r, upto := range trim.Upto {
+				reaches = reaches && rows.rows[rank][rows.layout.Received(ids.Rank(r))] >= upto
 			}
 		}
 		if reaches {
@@ -143,21 +141,11 @@ func (w *world) witnesses(v ids.ViewID) (nodes []ids.NodeID) {
 	return nodes
 }
 
-// replicasOf returns the data replicas of a shard when it is placed on nodes.
-func (w *world) replicasOf(nodes []ids.NodeID, sub ids.Subgroup) []ids.NodeID {
-	replicas := w.replicas
-	if replicas == 0 {
-		replicas = shards.DefaultReplicas
-	}
-	return shards.ReplicasOf(nodes, sub, replicas)
-}
-
-// dataUnavailable reports whether some shard has no available data replica among nodes, the
-// witnesses of view v. A node is available if it took part in the last ballot on the end of v, or
+// dataUnavailable reports whether none of nodes, the witnesses of view v, is available.
+// A node is available if it took part in the last ballot on the end of v, or
 // of a later view that never opened. If there was no such ballot, it must be connected to every
 // node that m is connected to.
 func (w *world) dataUnavailable(m *machine, v ids.ViewID, nodes []ids.NodeID) bool {
-	view := w.views[v]
 	linked := func(a, b ids.NodeID) bool { return a == b || w.net.Connected(a, b) }
 	last, asked := v, false
 	for of := range w.ballots {
@@ -167,20 +155,13 @@ func (w *world) dataUnavailable(m *machine, v ids.ViewID, nodes []ids.NodeID) bo
 	}
 	available := func(n ids.NodeID) bool {
 		if asked {
-			return slices.Contains(nodes, n) && slices.Contains(w.participants[w.ballots[last]], n)
+			return slices.Contains(w.participants[w.ballots[last]], n)
 		}
-		return slices.Contains(nodes, n) && !slices.ContainsFunc(w.machines, func(o *machine) bool {
+		return !slices.ContainsFunc(w.machines, func(o *machine) bool {
 			return o.node != nil && linked(o.id, m.id) && !linked(o.id, n)
 		})
 	}
-	for sub := range ids.Subgroup(dataShards + 1) {
-		layouts := view.Placements()
-		replicas := w.replicasOf(layouts[len(layouts)-1], sub)
-		if !slices.ContainsFunc(replicas, available) {
-			return true
-		}
-	}
-	return false
+	return !slices.ContainsFunc(nodes, available)
 }
 
 // accepted records the trim and ballot of a proposal that a node has accepted.
@@ -211,7 +192,7 @@ func newWorld(seed uint64) *world {
 	size := pick(w.rng, 1, 3, 3, 3, 3, 3, 3, 5)
 	// These choices use separate random streams, so that they do not change existing seeds.
 	if own := rand.New(rand.NewPCG(seed, 0x1a7)); own.IntN(3) == 0 {
-		size, w.replicas = pick(own, 3, 4, 4, 5, 5), pick(own, 1, 2, 2, 2, 3)
+		size = pick(own, 3, 4, 4, 5, 5)
 	}
 	if own := rand.New(rand.NewPCG(seed, 0x51e7)); own.IntN(16) == 0 {
 		size = pick(own, 2, 2, 6, 7)

@@ -26,8 +26,8 @@
 // Because each block has its own checksum, a 4 KiB read verifies one or two blocks, not the whole
 // record.
 //
-// The header, checksums and operation together are the record's metadata. A node that is not a
-// replica of the data logs a metadata-only record, which ends where the data would begin but
+// The header, checksums and operation together are the record's metadata. A node that lacks the
+// data or space for it logs a metadata-only record, which ends where the data would begin but
 // retains dataLen and the checksums. If the node obtains the data later, it appends a Copy. A
 // reclaimed record is a metadata-only Op or Copy whose data was garbage-collected; only its magic
 // differs.

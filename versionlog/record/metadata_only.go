@@ -5,11 +5,11 @@ import "encoding/binary"
 // Magics of records that are stored without their data. The metadata checksum does not cover the
 // magic.
 const (
-	metadataOnlyMagic = 0x48736664 // "dfsH": the data is stored elsewhere
+	metadataOnlyMagic = 0x48736664 // "dfsH": the data was not available
 	reclaimedMagic    = 0x47736664 // "dfsG": the data was garbage-collected
 )
 
-// MetadataOnly reports whether the record's data was omitted, because it is stored elsewhere or was
+// MetadataOnly reports whether the record's data was omitted, because it was not available or was
 // reclaimed.
 func (r Record) MetadataOnly() bool {
 	m := binary.LittleEndian.Uint32(r)

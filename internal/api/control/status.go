@@ -101,7 +101,7 @@ type Subgroup struct {
 	Name      string        `json:"name"` // "namespace" or "data 1" and so on
 	Group     ids.Group     `json:"group"`
 	Replicas  []ids.NodeID  `json:"replicas"`          // members of the view that have its data
-	Gaining   []ids.NodeID  `json:"gaining,omitempty"` // members that are backfilling its data
+	Gaining   []ids.NodeID  `json:"gaining,omitempty"` // nodes that are copying its data
 	Delivered string        `json:"delivered"`         // version of the last message delivered here, VIEW.NUMBER
 	Persisted string        `json:"persisted"`         // last version that is durable on every replica
 	Frontier  hlc.Timestamp `json:"frontier"`          // no earlier operation will be delivered; in Unix ns

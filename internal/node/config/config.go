@@ -22,10 +22,11 @@ import (
 
 // Limits and defaults of the configuration.
 const (
-	MaxNodes      = 128  // nodes per cluster, each with a row in the SST
-	MaxShards     = 1024 // data shards
-	MaxReplicas   = 16   // data replicas per shard
-	DefaultShards = 128
+	MaxNodes        = 128  // nodes per cluster, each with a row in the SST
+	MaxShards       = 1024 // data shards
+	MaxReplicas     = 16   // data replicas per shard
+	DefaultShards   = 128
+	DefaultReplicas = 3
 
 	DefaultSkew    = 500 * time.Millisecond
 	DefaultCatchUp = 7 * 24 * time.Hour

@@ -17,7 +17,6 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
 	"dfs/internal/node/config"
-	"dfs/shards"
 )
 
 // Names in the data directory.
@@ -146,7 +145,7 @@ func (d *Dir) create(c config.Config) (Identity, error) {
 		Node:     c.ID,
 		Members:  c.Members(),
 		Shards:   cmp.Or(c.Shards, config.DefaultShards),
-		Replicas: cmp.Or(c.Replicas, shards.DefaultReplicas),
+		Replicas: cmp.Or(c.Replicas, config.DefaultReplicas),
 		Created:  time.Now().UTC(),
 	}
 	return id, Commit(d.Path, id)

@@ -18,7 +18,6 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
 	"dfs/internal/streams"
 	"dfs/namespace"
 	"dfs/nvm"
@@ -208,7 +207,6 @@ func (i *Inspection) replay(x *index.Index) error {
 		Self:      views.Member{Node: i.id.Node},
 		Nodes:     peersOf(i.id.Members),
 		Shards:    i.id.Shards,
-		Replicas:  config.MaxNodes,
 		Log:       i.vlog,
 		Index:     x,
 		ViewState: durable,

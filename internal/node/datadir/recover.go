@@ -183,7 +183,7 @@ func (id Identity) checkData(
 			return nil, hint.Add(err, "start one of these if it is not lost after all; "+
 				"otherwise restore the files from a backup into a new cluster: dfs init --help")
 		}
-		if !slices.ContainsFunc(records[g].Current(), remains) && !slices.Contains(stale, g) {
+		if !slices.ContainsFunc(records[g].Members, remains) && !slices.Contains(stale, g) {
 			stale = append(stale, g)
 		}
 	}

@@ -18,7 +18,6 @@ import (
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/rpc"
-	"dfs/shards"
 )
 
 // joinTimeout limits a join attempt at one address.
@@ -72,7 +71,7 @@ func Init(c config.Config) (*Created, error) {
 	if err := datadir.SaveCertificate(c.Data, cert.Raw); err != nil {
 		return nil, datadir.WithDiskHint(err, c.Data)
 	}
-	id := n.identity(cmp.Or(c.Shards, config.DefaultShards), cmp.Or(c.Replicas, shards.DefaultReplicas))
+	id := n.identity(cmp.Or(c.Shards, config.DefaultShards), cmp.Or(c.Replicas, config.DefaultReplicas))
 	if n.KeptFiles = standalone != nil; n.KeptFiles {
 		id.Shards, id.Created = standalone.Shards, standalone.Created
 	}

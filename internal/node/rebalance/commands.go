@@ -29,7 +29,7 @@ func (s *State) CheckRemoval(node ids.NodeID, drains bool) error {
 func (s *State) onlyCurrentOn(node ids.NodeID) []ids.Group {
 	current := s.Cluster()
 	for id, r := range s.Groups {
-		current.Actual[id] = r.Current()
+		current.Actual[id] = r.Members
 	}
 	return current.OnlyOn(s.Layout, node)
 }
@@ -50,7 +50,7 @@ func (s *State) Losses(node ids.NodeID) (losses []string) {
 		if names {
 			name += ", which holds the namespace,"
 		}
-		switch current := s.staying(r.Current(), node); {
+		switch current := s.staying(r.Members, node); {
 		case len(current) == 0:
 			losses = append(losses, fmt.Sprintf("%s has no other current replica, and would %s",
 				name, s.lossWithout(node, g.ID)))
@@ -84,7 +84,7 @@ func (c *Controller) Losses(ctx context.Context, node ids.NodeID) ([]string, err
 func (s *State) lossWithout(node ids.NodeID, g ids.Group) string {
 	stale := slices.DeleteFunc(s.staying(s.Groups[g].Holders(), node), func(n ids.NodeID) bool {
 		last, reported := s.Nodes[n].Stale[g]
-		return reported && last == 0 || slices.Contains(s.Groups[g].Filling, n) // it has no data, or not all
+		return reported && last == 0 // it has no data
 	})
 	var freshest ids.NodeID
 	for _, n := range stale {

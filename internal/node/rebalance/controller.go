@@ -231,7 +231,7 @@ func (c *Controller) publish(ctx context.Context, s *State) error {
 		if l.ID != group.Root && s.Leads(l.ID) {
 			maps.Copy(now.Sizes, measure(l, s))
 		}
-		if current := s.Groups[l.ID].Current(); len(current) > 0 && !slices.ContainsFunc(current, s.running) {
+		if current := s.Groups[l.ID].Members; len(current) > 0 && !slices.ContainsFunc(current, s.running) {
 			now.Stale[l.ID] = l.Engine.Progress().Time
 		}
 	}

@@ -182,21 +182,6 @@ func TestLossesAreNotUnderstated(t *testing.T) {
 	expect("give up the whole filesystem")
 }
 
-// A member that is still copying the group's data is no substitute for the last complete replica.
-func TestFillingMemberIsNotCurrent(t *testing.T) {
-	type nodes = []ids.NodeID
-	s := newState(5, 3)
-	s.settle()
-	g := s.Layout.OwnerOf(1)
-	s.Groups[g] = arbiter.Record{Epoch: 1, View: 2, Members: nodes{1, 2}, Nodes: nodes{1, 2}, Filling: nodes{2}}
-	if err := s.CheckRemoval(1, false); errs.KindOf(err) != errs.NotPermitted {
-		t.Errorf("the removal of the complete replica: %v", err)
-	}
-	if got := strings.Join(s.Losses(1), "\n"); !strings.Contains(got, "would give up") {
-		t.Errorf("the losses are %q", got)
-	}
-}
-
 // Rebalancing is stalled if all of it needs nodes that are down.
 func TestStalledRebalancing(t *testing.T) {
 	type nodes = []ids.NodeID

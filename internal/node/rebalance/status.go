@@ -36,7 +36,7 @@ func (c *Controller) serveStatus(ctx context.Context, r *group.Replica, _ rpc.No
 	if err != nil {
 		return nil, err
 	}
-	g := st.Groups[0]
+	g := st.Order
 	return &groupReport{
 		Subgroup: control.Subgroup{Delivered: g.Version.String(), Persisted: g.Durable.String(), Frontier: g.Frontier},
 		Slow:     st.Slow, Lag: st.Lag, Mismatches: membership.Mismatches(&st),
@@ -70,7 +70,7 @@ func (c *Controller) AddStatus(ctx context.Context, st *control.Status) {
 			continue
 		}
 		if engine, err := l.Engine.Status(ctx); err == nil {
-			g := engine.Groups[0]
+			g := engine.Order
 			st.Groups[i].Pending = g.Pending
 			st.Groups[i].Rings = []control.Ring{{Sender: s.Self, Used: int64(g.RingUsed), Size: int64(g.RingBytes)}}
 		}

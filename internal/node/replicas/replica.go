@@ -10,7 +10,6 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/shards"
 	"dfs/shards/arbiter"
@@ -63,7 +62,7 @@ func (r *Replica) open(h *Host, g ids.Group, epoch uint32, start arbiter.Action)
 	r.standing.Store(&arbiter.Standing{})
 	c, machine := h.cfg.Engine, group.NewMachine(h.cfg.Application, g)
 	c.Self.Node, c.Nodes, c.Join = h.cfg.Self, h.peers(start.Record.Nodes), start.Join
-	c.Machine, c.Replicas, c.Imports, c.Logger = machine, config.MaxNodes, true, r.Logger
+	c.Machine, c.Imports, c.Logger = machine, true, r.Logger
 	c.FirstEpoch = epoch == 1
 	clearMarker := sync.OnceFunc(func() {
 		r.tasks.Go(func() {

@@ -151,7 +151,7 @@ func (k *supervisor) tend(in arbiter.Input) {
 		r.Engine.Want(k.host.peers(in.Wanted))
 	}
 	if s := in.Standing; s.Phase != arbiter.Confirmed {
-		if !s.Intact && s.Last == 0 && slices.Contains(in.Record.Current(), k.core.Self) && in.Now-k.started > emptyTimeout {
+		if !s.Intact && s.Last == 0 && slices.Contains(in.Record.Members, k.core.Self) && in.Now-k.started > emptyTimeout {
 			k.log.Warn("the group waits for a replica that has its data", "err", errEmpty)
 			k.host.setFailure(k.id, errEmpty)
 		}

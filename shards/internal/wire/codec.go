@@ -21,8 +21,6 @@ const (
 	msgRepairResp    = 7
 	msgBackfillReq   = 8
 	msgBackfillResp  = 9
-	msgReadReq       = 10
-	msgReadResp      = 11
 	msgStateReq      = 12
 	msgStateResp     = 13
 	msgSlowReport    = 14
@@ -71,13 +69,12 @@ func (m Digest) Encode() []byte {
 
 // Encode implements Message.
 func (m FetchReq) Encode() []byte {
-	e := encoder{msgFetchReq}.u64(m.Ballot).u16(m.Group)
-	return e.version(m.After.Version).u64(uint64(m.After.Time)).u64(m.Hash).rest(m.Data)
+	return encoder{msgFetchReq}.u64(m.Ballot).version(m.After.Version).u64(uint64(m.After.Time)).u64(m.Hash)
 }
 
 // Encode implements Message.
 func (m FetchResp) Encode() []byte {
-	e := encoder{msgFetchResp}.u64(m.Ballot).u16(m.Group).version(m.After).u8(byte(m.Status))
+	e := encoder{msgFetchResp}.u64(m.Ballot).version(m.After).u8(byte(m.Status))
 	if m.Status.Truncates() {
 		return e.version(m.Common).u64(m.Hash)
 	}
@@ -101,16 +98,6 @@ func (m BackfillReq) Encode() []byte {
 
 // Encode implements Message.
 func (m BackfillResp) Encode() []byte { return encoder{msgBackfillResp}.u64(m.ID).rest(m.Records) }
-
-// Encode implements Message.
-func (m ReadReq) Encode() []byte {
-	return encoder{msgReadReq}.u64(m.ID).version(m.Version).u32(m.Off).u32(m.Len)
-}
-
-// Encode implements Message.
-func (m ReadResp) Encode() []byte {
-	return encoder{msgReadResp}.u64(m.ID).u8(byte(m.Status)).rest(m.Data)
-}
 
 // Encode implements Message.
 func (m StateReq) Encode() []byte {
@@ -150,9 +137,9 @@ func (d *decoder) message(kind byte) Message {
 	case msgDigest:
 		return Digest{d.compare(), d.version(), d.u64(), d.u64()}
 	case msgFetchReq:
-		return FetchReq{d.u64(), d.u16(), Position{d.version(), hlc.Timestamp(d.u64())}, d.u64(), d.rest()}
+		return FetchReq{d.u64(), Position{d.version(), hlc.Timestamp(d.u64())}, d.u64()}
 	case msgFetchResp:
-		m := FetchResp{Ballot: d.u64(), Group: d.u16(), After: d.version(), Status: FetchStatus(d.Byte())}
+		m := FetchResp{Ballot: d.u64(), After: d.version(), Status: FetchStatus(d.Byte())}
 		if m.Status.Truncates() {
 			m.Common, m.Hash = d.version(), d.u64()
 		} else {
@@ -169,10 +156,6 @@ func (d *decoder) message(kind byte) Message {
 		return m
 	case msgBackfillResp:
 		return BackfillResp{d.u64(), d.rest()}
-	case msgReadReq:
-		return ReadReq{d.u64(), d.version(), d.u32(), d.u32()}
-	case msgReadResp:
-		return ReadResp{d.u64(), ReadStatus(d.Byte()), d.rest()}
 	case msgStateReq:
 		return StateReq{d.u64(), d.u64(), d.Bool()}
 	case msgStateResp:
@@ -210,7 +193,6 @@ func (d *decoder) diskReport() *DiskReport {
 type encoder []byte
 
 func (e encoder) u8(v byte) encoder             { return append(e, v) }
-func (e encoder) u16(v uint16) encoder          { return binary.LittleEndian.AppendUint16(e, v) }
 func (e encoder) u32(v uint32) encoder          { return binary.LittleEndian.AppendUint32(e, v) }
 func (e encoder) u64(v uint64) encoder          { return binary.LittleEndian.AppendUint64(e, v) }
 func (e encoder) version(v ids.Version) encoder { return e.u64(uint64(v)) }
@@ -219,7 +201,6 @@ func (e encoder) rest(b []byte) []byte          { return append(e, b...) }
 // decoder reads what encoder writes. After a failure all reads return zero.
 type decoder struct{ codec.Decoder }
 
-func (d *decoder) u16() uint16          { return uint16(d.fixed(2)) }
 func (d *decoder) u32() uint32          { return uint32(d.fixed(4)) }
 func (d *decoder) u64() uint64          { return d.fixed(8) }
 func (d *decoder) version() ids.Version { return ids.Version(d.u64()) }

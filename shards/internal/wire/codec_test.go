@@ -21,11 +21,11 @@ var golden = []struct {
 	hex     string
 }{
 	{Views{payload}, "01 aa"},
-	{FetchReq{1, 2, Position{3, 4}, 5, payload},
-		"02 0100000000000000 0200 0300000000000000 0400000000000000 0500000000000000 aa"},
-	{FetchResp{1, 2, 3, FetchDone, 0, 0, payload}, "03 0100000000000000 0200 0300000000000000 01 aa"},
-	{FetchResp{1, 2, 3, FetchTruncate, 5, 6, nil},
-		"03 0100000000000000 0200 0300000000000000 02 0500000000000000 0600000000000000"},
+	{FetchReq{1, Position{3, 4}, 5},
+		"02 0100000000000000 0300000000000000 0400000000000000 0500000000000000"},
+	{FetchResp{1, 3, FetchDone, 0, 0, payload}, "03 0100000000000000 0300000000000000 01 aa"},
+	{FetchResp{1, 3, FetchTruncate, 5, 6, nil},
+		"03 0100000000000000 0300000000000000 02 0500000000000000 0600000000000000"},
 	{Ping{}, "04"},
 	{Ping{&DiskReport{128, Position{2, 3}, -5, true, false}}, "04 8001 02 03 09 01 00"},
 	{Shutdown{}, "05"},
@@ -33,8 +33,6 @@ var golden = []struct {
 	{RepairResp{1, payload}, "07 0100000000000000 aa"},
 	{BackfillReq{1, []ids.Version{2, 3}}, "08 0100000000000000 0200000000000000 0300000000000000"},
 	{BackfillResp{1, payload}, "09 0100000000000000 aa"},
-	{ReadReq{1, 2, 3, 4}, "0a 0100000000000000 0200000000000000 03000000 04000000"},
-	{ReadResp{1, ReadFound, payload}, "0b 0100000000000000 01 aa"},
 	{StateReq{1, 2, true}, "0c 0100000000000000 0200000000000000 01"},
 	{StateResp{1, 2, payload}, "0d 0100000000000000 0200000000000000 aa"},
 	{SlowReport{slow.Report{

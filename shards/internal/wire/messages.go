@@ -67,10 +67,8 @@ type Digest struct {
 // FetchReq asks for the log records that follow an operation.
 type FetchReq struct {
 	Ballot uint64 // number of the view change's ballot, or ForCatchUp, or ForGapRepair
-	Group  uint16
 	After  Position
-	Hash   uint64      // running hash of the sender's log up to After; unused with ForGapRepair
-	Data   SubgroupSet // records of other subgroups are sent without their data
+	Hash   uint64 // running hash of the sender's log up to After; unused with ForGapRepair
 }
 
 // Values of FetchReq.Ballot outside of a view change.
@@ -79,22 +77,9 @@ const (
 	ForGapRepair = math.MaxUint64 // answered at once by any node
 )
 
-// SubgroupSet is a bitmap of subgroups.
-type SubgroupSet []byte
-
-// NewSubgroupSet returns an empty set for the subgroups below n.
-func NewSubgroupSet(n int) SubgroupSet { return make(SubgroupSet, n/8+1) }
-
-// Add adds sub, which must be within the set's range.
-func (s SubgroupSet) Add(sub ids.Subgroup) { s[sub/8] |= 1 << (sub % 8) }
-
-// Has reports whether the set contains sub, which must be within its range.
-func (s SubgroupSet) Has(sub ids.Subgroup) bool { return s[sub/8]&(1<<(sub%8)) != 0 }
-
-// FetchResp answers a FetchReq. Its first three fields repeat the request.
+// FetchResp answers a FetchReq. Its first two fields repeat the request.
 type FetchResp struct {
 	Ballot uint64
-	Group  uint16
 	After  ids.Version
 	Status FetchStatus
 	// These two are present only if Status.Truncates.
@@ -119,7 +104,7 @@ const (
 // Truncates reports whether the requester's log has a suffix that the source's lacks.
 func (s FetchStatus) Truncates() bool { return s == FetchTruncate || s == FetchSourceEnds }
 
-// RepairReq asks for a record whose data is corrupt at the sender.
+// RepairReq asks for a record whose data is corrupt or missing at the sender.
 type RepairReq struct{ Version ids.Version }
 
 // RepairResp answers a RepairReq.
@@ -139,30 +124,6 @@ type BackfillResp struct {
 	ID      uint64
 	Records []byte
 }
-
-// ReadReq asks for a byte range of a record's data.
-type ReadReq struct {
-	ID       uint64
-	Version  ids.Version
-	Off, Len uint32
-}
-
-// ReadResp answers a ReadReq.
-type ReadResp struct {
-	ID     uint64
-	Status ReadStatus
-	Data   []byte
-}
-
-// ReadStatus is the outcome of a ReadReq.
-type ReadStatus byte
-
-// The outcomes of a ReadReq.
-const (
-	ReadMissing   ReadStatus = 0 // the source has no intact copy
-	ReadFound     ReadStatus = 1
-	ReadReclaimed ReadStatus = 2 // the data was garbage-collected
-)
 
 // StateReq asks for piece number Seq, counted from 0, of state transfer ID.
 type StateReq struct {

@@ -26,6 +26,7 @@ const epoch = hlc.Timestamp(1_795_341_600_000_000_000)
 type parameters struct {
 	app          group.Application
 	engine       shards.Config // the timeouts and sizes of every engine
+	replicas     int           // wanted copies of data
 	rootRing     int           // overrides engine.RingBytes in the root group
 	segmentSize  int64
 	importBytes  int

@@ -42,9 +42,9 @@ type testbed struct {
 // newTestbed returns a cluster that has not started. replicas is that of the root group.
 func newTestbed(nodes, replicas int) *testbed {
 	p := parameters{
-		app: fsmachine.Machine{}, rebuildAfter: time.Hour,
+		app: fsmachine.Machine{}, rebuildAfter: time.Hour, replicas: replicas,
 		rootRing: 16 << 20, segmentSize: 16 << 20, lease: router.DefaultLease, steady: true,
-		engine: shards.Config{Shards: 128, Replicas: replicas, RingBytes: 8 << 20},
+		engine: shards.Config{Shards: 128, RingBytes: 8 << 20},
 		wakeup: wakeupDelay, sync: syncDelay, link: linkDelay, routes: time.Millisecond,
 	}
 	network := sim.Config{Seed: 1, MinDelay: int64(linkDelay * 4 / 5), MaxDelay: int64(linkDelay * 6 / 5)}

@@ -36,7 +36,7 @@ func (p *process) startNode() {
 	})
 	p.placement = rebalance.New(rebalance.Config{
 		Settings: rebalance.Settings{
-			Self: p.id, Shards: c.engine.Shards, Replicas: c.engine.Replicas, RebuildAfter: c.rebuildAfter,
+			Self: p.id, Shards: c.engine.Shards, Replicas: c.replicas, RebuildAfter: c.rebuildAfter,
 		},
 		Root: p.root.Engine, Registry: p.registry, Router: r, Locals: p.locals, Logger: logger,
 		Clock: p.clock.Time, Monotonic: c.now, Scheduler: scheduler,

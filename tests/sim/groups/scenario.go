@@ -68,9 +68,9 @@ func newScenario(seed uint64) *scenario {
 		app:      recorder{s: s},
 		rootRing: 64 << 10, segmentSize: versionlog.MinSegmentSize,
 		importBytes: pick(rng, 512, 2048, 8192), lowDisk: s.thins || rng.IntN(4) == 0,
-		lease: pick(rng, 10*ms, 40*ms), rebuildAfter: time.Hour,
+		lease: pick(rng, 10*ms, 40*ms), rebuildAfter: time.Hour, replicas: pick(rng, 3, 7),
 		engine: shards.Config{
-			Shards: dataShards, Replicas: pick(rng, 3, 7), RingBytes: 64 << 10, SyncAfter: pick(rng, 50*ms, 400*ms),
+			Shards: dataShards, RingBytes: 64 << 10, SyncAfter: pick(rng, 50*ms, 400*ms),
 			Heartbeat: 150 * ms, SuspectAfter: 600 * ms, Grace: 100 * ms, MaxSkew: 250 * ms,
 			CompareEvery: 700 * ms, // so that comparisons meet the faults
 		},
@@ -86,7 +86,7 @@ func newScenario(seed uint64) *scenario {
 	if s.stormy = rng.IntN(3) == 0; s.stormy {
 		nodes = pick(rng, 4, 5, 5, 5)
 	} else if s.loses = rng.IntN(4) == 0; s.loses { // every node has all data of the root group
-		nodes, p.engine.Replicas, p.rebuildAfter = 5, 7, pick(rng, time.Second, time.Hour)
+		nodes, p.replicas, p.rebuildAfter = 5, 7, pick(rng, time.Second, time.Hour)
 		s.duration *= 2 // until subgroups move between groups other than the root
 	}
 	s.cluster = newCluster(p, rng, network, nodes, pick(rng, 1, 1, 2))

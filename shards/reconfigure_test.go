@@ -11,7 +11,6 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
-	"dfs/shards/placement"
 	"dfs/views"
 )
 
@@ -34,8 +33,8 @@ func (c *testCluster) reconfigure(by int, nodes ...ids.NodeID) {
 	c.t.Fatalf("timed out reconfiguring to %v", nodes)
 }
 
-// awaitRebalance waits until rebalancing has finished, and checks that each node has its data.
-func (c *testCluster) awaitRebalance(by int, replicas int, nodes ...ids.NodeID) {
+// awaitFullView waits until the given nodes are the members, and checks that each has all data.
+func (c *testCluster) awaitFullView(by int, nodes ...ids.NodeID) {
 	c.t.Helper()
 	limit := time.Now().Add(30 * time.Second)
 	for {
@@ -43,30 +42,26 @@ func (c *testCluster) awaitRebalance(by int, replicas int, nodes ...ids.NodeID) 
 		if err != nil {
 			c.t.Fatal(err)
 		}
-		if s.Open && slices.Equal(s.View.NodeIDs(), nodes) && len(s.View.Placements()) == 1 &&
-			len(s.View.Members) == len(nodes) {
+		if s.Open && slices.Equal(s.View.NodeIDs(), nodes) && len(s.View.Members) == len(nodes) {
 			break
 		}
 		if time.Now().After(limit) {
-			c.t.Fatalf("rebalancing timed out: view %+v", s.View)
+			c.t.Fatalf("timed out: view %+v", s.View)
 		}
 		c.members[by].node.Sync(context.Background()) // paces the loop
 	}
 	for _, node := range nodes {
 		_, metadataOnly := c.members[node-1].dataRecords()
-		for v, r := range metadataOnly {
-			if slices.Contains(placement.ReplicasOf(nodes, r.Subgroup(), replicas), node) {
-				c.t.Fatalf("G9: node %d lacks version %v of shard %d", node, v, r.Subgroup())
-			}
+		if len(metadataOnly) > 0 {
+			c.t.Fatalf("G9: node %d lacks the data of %d records", node, len(metadataOnly))
 		}
 	}
 }
 
-// G9: the remaining nodes take over a removed node's shards while the view stays open, even across
-// a restart, and an added node obtains its share.
-func TestRebalance(t *testing.T) {
-	const size, replicas = 2_000_000, 2
-	c := newReplicatedCluster(t, 4, replicas)
+// G9: the group goes on without a removed node, and a node that is added obtains all data.
+func TestRemoveAndAddNode(t *testing.T) {
+	const size = 2_000_000
+	c := newTestCluster(t, 4)
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
 	rng := rand.New(rand.NewPCG(2, 1))
 	files := map[ids.Ino][]byte{}
@@ -76,27 +71,21 @@ func TestRebalance(t *testing.T) {
 			data[i] = byte(rng.Uint32())
 		}
 		for off := 0; off < size; off += 200_000 {
-			c.do(int(ino)%3, ShardOf(ino, 2), contents.Write{Ino: ino, Off: int64(off)}.Encode(), data[off:off+200_000])
+			c.do(int(ino)%3, ids.ShardOf(ino, 2), contents.Write{Ino: ino, Off: int64(off)}.Encode(), data[off:off+200_000])
 		}
 		files[ino] = data
 	}
 	for ino := range ids.Ino(4) {
 		write(20 + ino)
 	}
-	gone := placement.ReplicasOf([]ids.NodeID{1, 2, 3, 4}, 1, replicas)[0]
-	var left []ids.NodeID
-	for n := range ids.NodeID(4) {
-		if n+1 != gone {
-			left = append(left, n+1)
-		}
-	}
+	gone, left := 4, []ids.NodeID{1, 2, 3}
 	by := int(left[0]) - 1
 	c.reconfigure(by, left...)
 	c.kill(int(left[2]) - 1)
 	c.start(int(left[2]) - 1)
 	write(40)
-	c.awaitRebalance(by, replicas, left...)
-	c.kill(int(gone) - 1)
+	c.awaitFullView(by, left...)
+	c.kill(gone - 1)
 	check := func() {
 		t.Helper()
 		for ino, want := range files {
@@ -108,10 +97,10 @@ func TestRebalance(t *testing.T) {
 		}
 	}
 	check()
-	c.start(int(gone) - 1)
+	c.start(gone - 1)
 	c.reconfigure(by, 1, 2, 3, 4)
 	write(41)
-	c.awaitRebalance(by, replicas, 1, 2, 3, 4)
+	c.awaitFullView(by, 1, 2, 3, 4)
 	left = []ids.NodeID{1, 2, 3, 4}
 	check()
 }
