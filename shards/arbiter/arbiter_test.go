@@ -131,6 +131,33 @@ func TestDecisions(t *testing.T) {
 	}
 }
 
+// AR2: if all members have lost their view state, the one with the longest log takes over, and only once
+// it has heard from all.
+func TestLongestLogTakesOver(t *testing.T) {
+	const down = 99
+	for _, c := range []struct {
+		last [3]ids.Version // of each node; 0 if its log is lost too
+		want ids.NodeID
+	}{{[3]ids.Version{7, 9, 8}, 2}, {[3]ids.Version{0, 7, 7}, 2}, {[3]ids.Version{7, 8, down}, 0}, {[3]ids.Version{}, 0}} {
+		r := isolated().Record
+		cores := []Core{{Self: 1}, {Self: 2}, {Self: 3}}
+		for now := time.Duration(0); now < time.Minute; now += Poll {
+			for i := range cores {
+				in := Input{
+					Now: now, Known: true, Fresh: true, Record: r, Wanted: r.Nodes, Epoch: 1,
+					Standing: &Standing{Last: c.last[i], Quorate: true},
+				}
+				if a := cores[i].Step(in); a.Kind == Put && r.Epoch == 1 && c.last[i] != down {
+					r = a.Record
+				}
+			}
+		}
+		if c.want == 0 && r.Epoch > 1 || c.want > 0 && !r.heldBy(c.want) {
+			t.Errorf("%+v: the record is %+v", c, r)
+		}
+	}
+}
+
 // Of the out-of-date replicas that run, the one with the longest log takes over, even if it is last to
 // start. One that is down, or has stopped after its offer, only delays that.
 func TestFreshestTakesOver(t *testing.T) {

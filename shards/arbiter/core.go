@@ -1,7 +1,6 @@
 package arbiter
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -217,6 +216,8 @@ func (c *Core) supervise(in Input) Action {
 		return c.continueStale(in)
 	case c.timedOut(s) && c.mayTakeOver(in):
 		return c.takeOver(in)
+	case c.timedOut(s) && s.View.ID == 0 && slices.Contains(r.Members, c.Self):
+		return c.continueFromLogs(in)
 	}
 	return Action{}
 }
@@ -255,10 +256,7 @@ func (c *Core) continueStale(in Input) Action {
 	case !usable:
 		return Action{}
 	case len(rivals) > 0 && (!offered || last != s.Last):
-		r.Offers = map[ids.NodeID]ids.Version{}
-		maps.Copy(r.Offers, in.Record.Offers)
-		r.Offers[c.Self] = s.Last
-		return Action{Kind: Put, Record: r}
+		return Action{Kind: Put, Record: r.withOffer(c.Self, s.Last)}
 	}
 	var patience time.Duration
 	for _, n := range rivals {
@@ -272,6 +270,25 @@ func (c *Core) continueStale(in Input) Action {
 		return c.takeOver(in)
 	}
 	return Action{}
+}
+
+// continueFromLogs is for a member that has lost its view state. If all members have, none knows the
+// view, so they can form no other. Each then enters its last version into the record, and the one with
+// the longest log takes over. That log has everything that the group has persisted or any member has logged.
+func (c *Core) continueFromLogs(in Input) Action {
+	s, r := in.Standing, in.Record
+	if s.Last == 0 && len(r.Offers) == 0 { // it has lost its log too, and nobody waits for it to say so
+		return Action{}
+	}
+	if last, offered := r.Offers[c.Self]; !offered || last != s.Last {
+		return Action{Kind: Put, Record: r.withOffer(c.Self, s.Last)}
+	}
+	for _, n := range without(r.Members, in.Lost...) {
+		if last, offered := r.Offers[n]; !offered || s.Last == 0 || last > s.Last || last == s.Last && n < c.Self {
+			return Action{}
+		}
+	}
+	return c.takeOver(in)
 }
 
 func (c *Core) timedOut(s *Standing) bool {

@@ -36,7 +36,8 @@
 //	AR1  A view opens only after it is registered, and only views of the record's epoch are
 //	     registered, in ascending order.
 //	AR2  Only a member of the registered view that still has its log and its view state takes over.
-//	     The exception is an operator's declaration that all of these members are lost.
+//	     The exceptions are that all of these members have lost their view state, and an operator's
+//	     declaration that all of them are lost.
 //	AR3  Only the node that took over carries its view state into the new epoch.
 //	AR4  A replica founds a group only while no view has ever been registered for it.
 //	AR5  A replica's data is discarded only according to a record that was read after its engine

@@ -21,14 +21,15 @@ type Record struct {
 	Nodes   []ids.NodeID `json:"nodes"`             // the configuration, ascending
 	// Trim is the end of View, once the group's Paxos has decided it. It is nil before.
 	Trim *views.Trim `json:"trim,omitempty"`
-	// Stale says that the replica which has taken over was out of date, until it registers a view. It
+	// Stale says that the replica which has taken over did not know View, until it registers a view. It
 	// skips the numbers up to View, whose versions name other operations. For the same reason it does
 	// not salvage: its last view has ended, with a trim that it does not know.
 	Stale bool `json:"stale,omitempty"`
 	// Former are the nodes that takeovers have dropped from the configuration, ascending. They keep
 	// their logs until all wanted nodes are members, in case the taker is lost too.
 	Former []ids.NodeID `json:"former,omitempty"`
-	// Offers has the last version of each out-of-date replica that is ready to take over.
+	// Offers has the last version of each replica that is ready to take over, although it is out of
+	// date or has lost its view state.
 	Offers map[ids.NodeID]ids.Version `json:"offers,omitempty"`
 }
 
@@ -71,6 +72,14 @@ func (r Record) Adopt(self ids.NodeID, s views.PersistentState) views.Persistent
 		return views.PersistentState{}
 	}
 	return s.Without(without(s.View.NodeIDs(), self))
+}
+
+// withOffer returns r with an entry in Offers.
+func (r Record) withOffer(node ids.NodeID, last ids.Version) Record {
+	offers := map[ids.NodeID]ids.Version{}
+	maps.Copy(offers, r.Offers)
+	offers[node], r.Offers = last, offers
+	return r
 }
 
 // withView returns the record that registers v in the epoch of r.

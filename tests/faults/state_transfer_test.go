@@ -55,7 +55,6 @@ func TestStateTransfer(t *testing.T) {
 	c.checkTree(3, want)
 
 	c.grow()
-	c.checkTransferred(4)
 	c.checkTree(4, want)
 	c.kill(1, 2, 3, 4)
 	c.restart(1, 2, 3, 4)

@@ -21,6 +21,8 @@ var arbitration = []mutant{
 	one("an excluded replica takes over", decisions, "shards/arbiter/core.go",
 		"upToDate := slices.Contains(r.Members, c.Self) && ", "upToDate := "),
 	one("a replica without its log takes over", decisions, "shards/arbiter/core.go", " && s.Intact", ""),
+	one("a member without a view takes over with a shorter log", "./shards/arbiter TestLongestLogTakesOver",
+		"shards/arbiter/core.go", "s.Last == 0 || last > s.Last || ", "s.Last == 0 || "),
 	one("a takeover forgets the other replicas", decisions, "shards/arbiter/core.go",
 		", Former: without(r.Holders(), c.Self),", ","),
 	one("the first stale replica takes over", decisions, "shards/arbiter/core.go",

@@ -9,6 +9,7 @@ import (
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/placement"
+	"dfs/views"
 )
 
 // chooseFaults picks a subset of the kinds of faults, so that runs differ in character (Groce et al.,
@@ -210,6 +211,22 @@ func (s *scenario) cutGroupPower() {
 	s.crashAll(s.replicasOf(g), true)
 	if s.rng.IntN(2) == 0 {
 		s.afterRecovery(g, s.burst)
+	}
+}
+
+// loseViews crashes all members of a group, which lose their view state and keep their logs.
+func (s *scenario) loseViews() {
+	g := s.active
+	nodes := s.registry.records[g].Members
+	if s.synced[g] == 0 { // empty logs could not be told from lost ones
+		return
+	}
+	s.crashAll(nodes, false)
+	for _, id := range nodes {
+		if store := s.node(id).stores[g]; store != nil {
+			s.note(id, "loses its view state of group %d", g)
+			store.state = views.PersistentState{}
+		}
 	}
 }
 

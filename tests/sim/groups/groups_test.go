@@ -104,6 +104,18 @@ func TestObjects(t *testing.T) {
 		total, total.updates, total.panics, total.lostUpdates, total.queries, total.restores, total.epochs)
 }
 
+// AR2: a group goes on, without a loss, after all of its members have lost their view state.
+func TestLostViews(t *testing.T) {
+	total := runSeeds(t, func(seed uint64) *scenario {
+		s := newScenario(seed)
+		s.faults, s.loses = []func(){s.maintain, sync.OnceFunc(s.loseViews)}, false
+		return s
+	})
+	if t.Log(total); total.takeovers == 0 {
+		t.Error("no replica took over")
+	}
+}
+
 func runSeeds(t *testing.T, newScenario func(seed uint64) *scenario) totals {
 	next, end := *firstFlag, *firstFlag+uint64(*seedsFlag)
 	if seed, ok := testenv.Replay(t); ok {
