@@ -120,6 +120,40 @@ func TestRejectionIsFinal(t *testing.T) {
 	})
 }
 
+// GR4: a subgroup shares only a piece that another has imported in the same attempt.
+func TestSharedPiece(t *testing.T) {
+	h := newHarness(2)
+	for _, c := range []struct {
+		name    string
+		sub     ids.Subgroup
+		action  Action
+		attempt uint64
+		piece   Piece
+		want    errs.Kind
+	}{
+		{"begin", 1, Begin, 1, Piece{}, errs.OK},
+		{"begin another", 2, Begin, 1, Piece{}, errs.OK},
+		{"begin a later attempt", 3, Begin, 2, Piece{}, errs.OK},
+		{"share what a crash has lost", 2, Import, 1, Piece{LSN: 64, With: 1}, errs.Stale},
+		{"import", 1, Import, 1, Piece{LSN: 64, Len: 100}, errs.OK},
+		{"share across attempts", 3, Import, 2, Piece{LSN: 64, With: 1}, errs.Stale},
+		{"share", 2, Import, 1, Piece{LSN: 64, With: 1}, errs.OK},
+		{"discard the importer", 1, Discard, 0, Piece{}, errs.OK},
+	} {
+		h.at++
+		tx, s := h.x.Begin(), Step{Action: c.action, Move: 1, Attempt: c.attempt, Pieces: []Piece{c.piece}}
+		kind, _ := h.m.Dispatch(tx, c.sub, 1, h.at, s.Encode(), statemachine.DataRef{LSN: 4096, Len: c.piece.Len})
+		if err := tx.Commit(); err != nil || kind != c.want {
+			t.Fatalf("%s: %v, %v", c.name, kind, err)
+		}
+	}
+	var kept statemachine.DataRef
+	err := h.m.References(h.x, h.x.At(0, hlc.Latest), 2, func(ref statemachine.DataRef) error { kept = ref; return nil })
+	if err != nil || kept != (statemachine.DataRef{LSN: 4096, Len: 100}) {
+		t.Errorf("the sharer keeps %+v from garbage collection: %v", kept, err)
+	}
+}
+
 // GR4.
 func TestDestination(t *testing.T) {
 	source := newHarness(First)

@@ -96,15 +96,26 @@ func (m *Machine) receive(
 	case s.state != Incoming:
 		return errs.Stale
 	}
-	s.seq++
 	if step.Action == Complete {
-		s.state = Received
+		s.state, s.seq = Received, s.seq+1
 		return errs.OK
 	}
 	pieces, off := tx.Writer(system, at), 0
-	for _, p := range step.Pieces {
-		putNumbers(pieces, pieceKey(sub, p.LSN), data.LSN, uint64(off), uint64(p.Len))
-		off += p.Len
+	places := make([]statemachine.DataRef, len(step.Pieces))
+	for i, p := range step.Pieces {
+		places[i], off = statemachine.DataRef{LSN: data.LSN, Off: off, Len: p.Len}, off+p.Len
+		if p.With != 0 {
+			value, ok := pieces.Get(pieceKey(p.With, p.LSN))
+			// Another attempt may have read another replica, whose LSNs mean other records.
+			if other := getShard(pieces, m.id, p.With); !ok || other.move != s.move || other.attempt != s.attempt {
+				return errs.Stale
+			}
+			places[i] = decodePiece(value)
+		}
+	}
+	s.seq++
+	for i, p := range places {
+		putNumbers(pieces, pieceKey(sub, step.Pieces[i].LSN), p.LSN, uint64(p.Off), uint64(p.Len))
 	}
 	for _, row := range step.Rows {
 		m.importRow(tx.Backdated(sub, at, row.Since), pieces, sub, row)
@@ -175,7 +186,7 @@ func (m *Machine) own(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, s *shard
 func (m *Machine) drop(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) (errs.Kind, []byte) {
 	switch same := step.Move == s.move; {
 	case s.state == Owned:
-		return errs.OK, codec.AppendBool(nil, forgetPieces(tx.Writer(system, at), sub, dropRows))
+		return errs.OK, codec.AppendBool(nil, m.forgetPieces(tx.Writer(system, at), sub, dropRows))
 	case step.Action == Discard:
 		s.move, s.attempt = step.Move, math.MaxUint64
 	case same && s.state == Received, same && s.state == Incoming && step.Attempt <= s.attempt:
@@ -188,12 +199,14 @@ func (m *Machine) drop(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *S
 
 // clear deletes up to limit rows of each kind, and reports whether more may remain.
 func (m *Machine) clear(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, limit int) (more bool) {
-	m.clearings.Add(1)
-	more = forgetPieces(tx.Writer(system, at), sub, limit)
+	more = m.forgetPieces(tx.Writer(system, at), sub, limit)
 	return tx.Clear(sub, at, limit) || more
 }
 
-func forgetPieces(w index.Writer, sub ids.Subgroup, limit int) (more bool) {
+// forgetPieces counts as a clearing, because a subgroup that garbage collection has already marked
+// may have begun to share a piece since.
+func (m *Machine) forgetPieces(w index.Writer, sub ids.Subgroup, limit int) (more bool) {
+	m.clearings.Add(1)
 	scanPieces(w, sub, func(key, _ []byte) bool {
 		w.DeleteUnversioned(key)
 		limit--

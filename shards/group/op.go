@@ -214,6 +214,9 @@ type Step struct {
 type Piece struct {
 	LSN uint64
 	Len int
+	// With, unless it is 0, is another subgroup that has imported the piece in the same attempt. Then
+	// Len is 0, and the two share its data.
+	With ids.Subgroup
 }
 
 // A Row is one version of a key. Its value may refer to pieces of this or an earlier Import.
@@ -245,7 +248,7 @@ func ReadRows(d *codec.Decoder) []Row {
 func (s *Step) Encode() []byte {
 	b := codec.AppendUvarints([]byte{marker, codeStep, byte(s.Action)}, s.Move, s.Attempt, s.Seq, uint64(len(s.Pieces)))
 	for _, p := range s.Pieces {
-		b = codec.AppendUvarints(b, p.LSN, uint64(p.Len))
+		b = codec.AppendUvarints(b, p.LSN, uint64(p.Len), uint64(p.With))
 	}
 	if b = AppendRows(b, s.Rows); s.Action == Rewind {
 		b = binary.AppendUvarint(b, uint64(s.Since))
@@ -259,7 +262,9 @@ func decodeStep(op []byte, dataLen int) (s Step, ok bool) {
 	s = Step{Action: Action(d.Byte()), Move: d.Uvarint(), Attempt: d.Uvarint(), Seq: d.Uvarint()}
 	s.Pieces = codec.List(d.Count(record.MaxOp), func() Piece {
 		p := Piece{LSN: d.Uvarint(), Len: int(d.Uint32())}
-		dataLen -= p.Len
+		with := d.Uint32()
+		d.Require(with < uint32(system))
+		p.With, dataLen = ids.Subgroup(with), dataLen-p.Len
 		return p
 	})
 	if s.Rows = ReadRows(&d); s.Action == Rewind {

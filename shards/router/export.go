@@ -26,7 +26,7 @@ type export struct {
 	dirty *group.DirtySet
 
 	upTo        hlc.Timestamp   // the destination has all versions up to here; 0 before the first round
-	records     map[uint64]bool // the records whose data the destination has
+	records     map[uint64]bool // the records to which rows of this subgroup may refer in the destination
 	unversioned map[string]bool // keys that only the last round copies
 	seq         uint64          // imports so far
 
@@ -123,8 +123,13 @@ func (e *export) addRow(ctx context.Context, row group.Row) error {
 }
 
 // addRecord adds all data of a record, so that the rows which share it do so in the destination
-// too. It returns false if it fails, or if the record is gone because only garbage refers to it.
+// too, in whichever subgroups of the move they are. It returns false if it fails, or if the record is
+// gone because only garbage refers to it.
 func (e *export) addRecord(ctx context.Context, ref statemachine.DataRef) (exists bool, err error) {
+	if first, ok := e.importers[ref.LSN]; ok { // its Import was flushed at the end of its turn
+		e.addPiece(group.Piece{LSN: ref.LSN, With: first})
+		return true, nil
+	}
 	read := func(lsn uint64, off int, p []byte) error {
 		return e.router.dataReader(ctx, e.source)([]shards.DataRange{{LSN: lsn, Off: off, P: p}})
 	}
@@ -153,9 +158,13 @@ func (e *export) addRecord(ctx context.Context, ref statemachine.DataRef) (exist
 	}
 	// With this padding, a piece can be erased completely while its neighbours are in use.
 	buf = append(buf, make([]byte, (record.MinErase-size%record.MinErase)%record.MinErase)...)
-	e.pieces, e.data = append(e.pieces, group.Piece{LSN: ref.LSN, Len: len(buf)}), append(e.data, buf...)
-	e.records[ref.LSN], e.rowBytes = true, e.rowBytes+16
+	e.addPiece(group.Piece{LSN: ref.LSN, Len: len(buf)})
+	e.data, e.importers[ref.LSN] = append(e.data, buf...), e.sub
 	return true, nil
+}
+
+func (e *export) addPiece(p group.Piece) {
+	e.pieces, e.records[p.LSN], e.rowBytes = append(e.pieces, p), true, e.rowBytes+16
 }
 
 // unlessCollected returns nil if err means that the data was garbage-collected.

@@ -77,6 +77,8 @@ type mover struct {
 	exports []*export // the subgroups of which the destination has no complete copy
 	copied  int64
 	sealed  bool // the destination must take the rest even if it is full
+
+	importers map[uint64]ids.Subgroup // for each record that has been copied, the subgroup that did so
 }
 
 // open acquires the source, and lets Detach cancel the move. The move may be waiting for the source's
@@ -108,6 +110,7 @@ func (m *mover) begin(ctx context.Context) (err error) {
 	if m.attempt, err = m.router.newAttempt(ctx, m.From); err != nil {
 		return err
 	}
+	m.importers = map[uint64]ids.Subgroup{}
 	for _, sub := range m.Shards {
 		complete, err := m.router.begin(ctx, m.Move, sub, m.attempt)
 		if err == nil && complete {

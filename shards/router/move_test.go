@@ -1,0 +1,112 @@
+package router_test
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/shards/group"
+	"dfs/shards/router"
+)
+
+const imageBytes = 256 << 10
+
+func randomImage() string {
+	p := make([]byte, imageBytes)
+	rand.Read(p)
+	return string(p)
+}
+
+// In these tests, each shard has one file, with the number of the shard.
+func add(t *testing.T, r *router.Router, sub ids.Subgroup, text string) {
+	do(t, r, sub, contents.Append{Ino: ids.Ino(sub)}.Encode(), []byte(text))
+}
+
+func clone(t *testing.T, r *router.Router, to, from ids.Subgroup, off, length int64) hlc.Timestamp {
+	op := contents.Clone{Src: ids.Ino(from), SrcOff: off, Dst: ids.Ino(to), Len: length}
+	op.From.Shard = from
+	return do(t, r, to, op.Encode()).Timestamp
+}
+
+func fileOf(t *testing.T, r *router.Router, sub ids.Subgroup) string {
+	return contentsOf(t, r, must(r.ReadLatest(t.Context(), sub)), ids.Ino(sub))
+}
+
+// A move copies shared data once: for parts that overlap, in history, and for a clone between its rounds.
+func TestMoveCopiesSharedDataOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, image := newCluster(t, nil), randomImage()
+		r, m := c.Router(1), router.Move{ID: 1, From: 1, To: 2, Shards: []ids.Subgroup{1, 2, 3}}
+		add(t, r, 3, image)
+		past := clone(t, r, 2, 3, 100, imageBytes/2)
+		do(t, r, 2, contents.Truncate{Ino: 2}.Encode())
+		var copied int64
+		err := r.Move(t.Context(), c.Replica(1), m, func(n int64) { copied = n }, func(context.Context) error {
+			clone(t, r, 1, 3, 5000, imageBytes)
+			return nil
+		})
+		if err = errors.Join(err, r.Activate(t.Context(), m)); err != nil || copied > imageBytes+4096 {
+			t.Fatalf("copied %d bytes for an image of %d: %v", copied, imageBytes, err)
+		}
+		for _, sub := range m.Shards {
+			must(0, r.Discard(t.Context(), c.Replica(1), sub, m.ID))
+		}
+		r = c.Router(2)
+		r.SetRoutes(router.Routes{Owner: []ids.Group{1, 2, 2, 2}, Nodes: map[ids.Group][]ids.NodeID{1: {1}, 2: {2}}})
+		do(t, r, 3, contents.Write{Ino: 3, Off: 5000}.Encode(), []byte("changed"))
+		if fileOf(t, r, 1) != image[5000:] || fileOf(t, r, 3) != image[:5000]+"changed"+image[5007:] {
+			t.Error("the copies are not independent")
+		}
+		if contentsOf(t, r, must(r.ReadAt(t.Context(), 2, past)), 2) != image[100:][:imageBytes/2] {
+			t.Error("the history of a copy has changed")
+		}
+	})
+}
+
+// A copy that moves alone takes its data along, also in a second move and after a power failure.
+func TestMoveSeparatesCopies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, image := newCluster(t, nil), randomImage()
+		r := c.Router(outsider)
+		add(t, r, 1, image)
+		clone(t, r, 2, 1, 0, imageBytes)
+		clone(t, r, 3, 1, 0, imageBytes)
+		c.Move(2, 1, 2)
+		c.Move(3, 2)
+		c.PowerCycle(2)
+		for sub := ids.Subgroup(1); sub <= 3; sub++ {
+			if fileOf(t, r, sub) != image {
+				t.Errorf("the copy in shard %d has changed", sub)
+			}
+		}
+	})
+}
+
+// RT6: an attempt that ends before the seal leaves the source in service, and the next starts afresh.
+func TestAbandonedAttempt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, image := newCluster(t, nil), randomImage()
+		r, m := c.Router(1), router.Move{ID: 1, From: 1, To: 2, Shards: []ids.Subgroup{1, 2}}
+		add(t, r, 1, image)
+		clone(t, r, 2, 1, 0, imageBytes)
+		refusal := errors.New("not now")
+		err := r.Move(t.Context(), c.Replica(1), m, func(int64) {}, func(context.Context) error { return refusal })
+		if !errors.Is(err, refusal) || c.Replica(1).State(1) != group.Owned || c.Replica(2).State(1) != group.Incoming {
+			t.Fatalf("%v; the source is in state %d", err, c.Replica(1).State(1))
+		}
+		add(t, r, 2, "more")
+		c.Move(2, 1, 2)
+		if fileOf(t, r, 1) != image || strings.TrimPrefix(fileOf(t, r, 2), image) != "more" {
+			t.Error("the second attempt has changed a file")
+		}
+		if _, exists := contents.Stat(c.Replica(1).Index.At(1, hlc.Latest), 1); exists || c.Replica(2).Importing(1) {
+			t.Error("the move has left rows behind")
+		}
+	})
+}
