@@ -8,6 +8,8 @@ var purging = []mutant{
 		"before > PurgedBefore(c.r, f.Ino)", "before > 0"),
 	one("a purge follows a directory that has left its path", "./internal/fs/purge TestPlan",
 		"internal/fs/purge/plan.go", "until := min(e.Until, left);", "until := min(e.Until, left|hlc.Latest);"),
+	one("a purge misses the copy of a part", "./internal/fs/purge TestCopiesAfterMoves", "internal/fs/contents/change.go",
+		"e.Origin.Add(skip)", "e.Origin"),
 	one("an erased range is served", "./versionlog TestCompactErasesRanges", "versionlog/record/erase.go",
 		"return ok && from < to", "return ok && from > to"),
 	one("erasure skips the live records of a compacted segment", "./versionlog TestCompactErasesRanges",

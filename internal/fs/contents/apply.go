@@ -295,7 +295,7 @@ func (o Clone) apply(c *change) (errs.Kind, []byte) {
 		if left := o.SrcOff + copied - p.FileOff; !p.Hole && left > 0 {
 			f.put(Extent{
 				Ino: f.ino, Epoch: f.Epoch, FileOff: o.DstOff + p.FileOff - o.SrcOff, Len: min(p.Len, left),
-				LSN: p.LSN, Off: p.Off,
+				LSN: p.LSN, Off: p.Off, Origin: p.Origin,
 			})
 		}
 	}

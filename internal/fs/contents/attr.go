@@ -1,6 +1,7 @@
 package contents
 
 import (
+	"cmp"
 	"encoding/binary"
 	"math"
 
@@ -142,6 +143,26 @@ type Extent struct {
 	Len     int64
 	LSN     uint64 // log record that holds the data
 	Off     int64  // offset within the record's data
+	Origin  Origin // of the first byte
+}
+
+// An Origin identifies a byte in all its copies, whichever logs they are in. The following byte of the
+// same write has the next Number.
+type Origin struct {
+	Ino    ids.Ino // the file to which the byte was written
+	Number uint64  // pseudo-random
+}
+
+// Add returns the origin of the byte that is n bytes further on.
+func (o Origin) Add(n int64) Origin { return Origin{o.Ino, o.Number + uint64(n)} }
+
+// Compare orders origins by file and number.
+func (o Origin) Compare(p Origin) int {
+	return cmp.Or(cmp.Compare(o.Ino, p.Ino), cmp.Compare(o.Number, p.Number))
+}
+
+func (o Origin) append(b []byte) []byte {
+	return binary.BigEndian.AppendUint64(binary.AppendUvarint(b, uint64(o.Ino)), o.Number)
 }
 
 func (e *Extent) end() int64 { return e.FileOff + e.Len }
@@ -151,10 +172,10 @@ func (e *Extent) Key() []byte { return ExtentKey(e.Ino, e.Epoch, e.FileOff) }
 
 // Encode returns the extent's value.
 func (e *Extent) Encode() []byte {
-	b := make([]byte, 0, 16)
+	b := make([]byte, 0, 32)
 	b = binary.AppendUvarint(b, uint64(e.Len))
 	b = binary.AppendUvarint(b, e.LSN)
-	return binary.AppendUvarint(b, uint64(e.Off))
+	return e.Origin.append(binary.AppendUvarint(b, uint64(e.Off)))
 }
 
 // DecodeExtent parses an extent from its key and value. It fails with errs.Corrupt.
@@ -170,9 +191,12 @@ func DecodeExtent(key, value []byte) (Extent, error) {
 	return e, nil
 }
 
-// decodeValue sets Len, LSN and Off from an extent's value, and reports whether it was well-formed.
+// decodeValue sets the fields that are in an extent's value, and reports whether it was well-formed.
 func (e *Extent) decodeValue(value []byte) bool {
 	d := decoder{Decoder: codec.NewDecoder(value)}
-	e.Len, e.LSN, e.Off = d.size(), d.Uvarint(), d.size()
+	e.Len, e.LSN, e.Off, e.Origin.Ino = d.size(), d.Uvarint(), d.size(), ids.Ino(d.Uvarint())
+	if number := d.Take(8); len(number) == 8 {
+		e.Origin.Number = binary.BigEndian.Uint64(number)
+	}
 	return d.Done()
 }

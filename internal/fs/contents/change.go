@@ -34,6 +34,12 @@ func newChange(w index.Writer, now hlc.Timestamp, data DataRef) *change {
 	return &change{w: w, now: int64(now), data: data}
 }
 
+// origin returns the origin of the operation's data. Its number is a Fibonacci hash of the timestamp,
+// in 63 bits so that those of the following bytes do not overflow.
+func (c *change) origin(ino ids.Ino) Origin {
+	return Origin{ino, uint64(c.now) * 0x9e3779b97f4a7c15 >> 1}
+}
+
 func panicf(format string, args ...any) { panic("objects: " + fmt.Sprintf(format, args...)) }
 
 // A file is a file being modified. Its methods keep Attr consistent with the extents, and save
@@ -170,7 +176,7 @@ func (f *file) remove(e Extent) {
 // from returns the part of the extent that starts at file offset off.
 func (e Extent) from(off int64) Extent {
 	skip := off - e.FileOff
-	e.FileOff, e.Off, e.Len = off, e.Off+skip, e.Len-skip
+	e.FileOff, e.Off, e.Origin, e.Len = off, e.Off+skip, e.Origin.Add(skip), e.Len-skip
 	return e
 }
 
@@ -224,6 +230,7 @@ func (f *file) truncateStep(from int64, limit int) int64 {
 // write maps [off, off+length) to the given log data. The caller must have validated the range.
 func (f *file) write(off, length int64, lsn uint64, dataOff int64) {
 	e := Extent{Ino: f.ino, Epoch: f.Epoch, FileOff: off, Len: length, LSN: lsn, Off: dataOff}
+	e.Origin = f.c.origin(f.ino).Add(dataOff - int64(f.c.data.Off))
 	if old, ok := f.covering(off, e.end()); ok {
 		if old.end() > e.end() {
 			f.put(old.from(e.end()))

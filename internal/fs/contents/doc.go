@@ -18,7 +18,8 @@
 //	'a' inode               attributes: format (1), flags, size, bytes in extents, number of
 //	                        extents, epoch; ctime; mtime and atime relative to ctime; quota,
 //	                        if any; Written relative to ctime, unless it equals mtime
-//	'e' inode epoch offset  extent: length, LSN, offset within the log record's data
+//	'e' inode epoch offset  extent: length, LSN, offset within the log record's data;
+//	                        origin: inode number, number (8 bytes)
 //	'g' inode epoch         marks the epoch's extents as garbage; the offset that Purge has reached,
 //	                        or empty
 //	'q' quota               bytes charged to the quota
@@ -44,6 +45,9 @@
 // That file may be in any shard of the same group, since a group has one log. Nothing counts or lists
 // the sharers: to find all users of some log data, scan the extents of every shard of the group, with
 // their history (References). A log record's shard is only that of the file that first wrote it.
+//
+// When shards move to other groups, copies get log data of their own. They keep the Origin of their
+// extents, by which dfs purge finds them, and defragmentation knows to leave them alone.
 //
 // # Lost files
 //

@@ -31,6 +31,7 @@ type Piece struct {
 	Hole    bool
 	LSN     uint64 // log record that holds the data
 	Off     int64  // offset within the record's data
+	Origin  Origin
 }
 
 // Map calls fn for consecutive pieces of [off, off+length) until fn returns false or the file ends.
@@ -120,7 +121,7 @@ func (m *mapping) emitExtent(e Extent) bool {
 		return false
 	}
 	e = e.from(m.at)
-	m.emit(Piece{FileOff: e.FileOff, Len: min(e.Len, m.to-e.FileOff), LSN: e.LSN, Off: e.Off})
+	m.emit(Piece{FileOff: e.FileOff, Len: min(e.Len, m.to-e.FileOff), LSN: e.LSN, Off: e.Off, Origin: e.Origin})
 	return !m.stopped
 }
 
@@ -243,7 +244,7 @@ func Digest(r index.Reader) uint64 {
 	r.Scan([]byte{0}, []byte{0xff}, func(k, v []byte) bool {
 		if k[0] == tableExtent {
 			e := mustExtent(k, v)
-			v = binary.AppendUvarint(nil, uint64(e.Len))
+			v = e.Origin.append(binary.AppendUvarint(nil, uint64(e.Len)))
 		}
 		buf = binary.BigEndian.AppendUint32(buf[:0], uint32(len(k)))
 		buf = binary.BigEndian.AppendUint32(buf, uint32(len(v)))

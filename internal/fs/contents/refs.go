@@ -6,23 +6,23 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// References calls fn for the log data of every current or historical extent of a file, or of all
-// files in the subgroup if ino is 0, until fn returns an error.
+// References calls fn for every current or historical extent of a file, or of all files in the
+// subgroup if ino is 0, until fn returns an error. It leaves Epoch and FileOff unset.
 //
 // It visits every record that stays referenced throughout the call. A concurrent Clone cannot hide a
 // record, because the source extent is visited either as a current or as a historical version. It
 // fails with errs.Corrupt or fn's error.
-func References(x *index.Index, sub ids.Subgroup, ino ids.Ino, fn func(ids.Ino, DataRef) error) (err error) {
+func References(x *index.Index, sub ids.Subgroup, ino ids.Ino, fn func(Extent) error) (err error) {
 	from, to := tableRange(tableExtent)
 	if ino != 0 {
 		from, to = ExtentKey(ino, 0, 0), ExtentKey(ino+1, 0, 0)
 	}
 	x.Values(sub, from, to, func(key, value []byte) bool {
-		var e Extent
+		e := Extent{Ino: Owner(key)}
 		if !e.decodeValue(value) {
 			err = errs.New(errs.Corrupt, "malformed extent %x in subgroup %d", value, sub)
 		} else {
-			err = fn(Owner(key), DataRef{LSN: e.LSN, Off: int(e.Off), Len: int(e.Len)})
+			err = fn(e)
 		}
 		return err == nil
 	})
@@ -38,9 +38,11 @@ func Reference(key, value []byte) (ref DataRef, ok bool) {
 	return DataRef{LSN: e.LSN, Off: int(e.Off), Len: int(e.Len)}, true
 }
 
-// ExtentValue returns the value of an extent that consists of the given data.
-func ExtentValue(ref DataRef) []byte {
-	e := Extent{Len: int64(ref.Len), LSN: ref.LSN, Off: int64(ref.Off)}
+// Relocate returns the value of an extent for which Reference succeeds, changed to refer to ref.
+func Relocate(value []byte, ref DataRef) []byte {
+	var e Extent
+	e.decodeValue(value)
+	e.Len, e.LSN, e.Off = int64(ref.Len), ref.LSN, int64(ref.Off)
 	return e.Encode()
 }
 

@@ -41,11 +41,11 @@ func (Machine) References(
 		return err
 	}
 	purgedBefore := purgeFinder(names)
-	return contents.References(x, sub, 0, func(ino ids.Ino, ref contents.DataRef) error {
-		if purgedBefore(ino) == hlc.Latest {
+	return contents.References(x, sub, 0, func(e contents.Extent) error {
+		if purgedBefore(e.Ino) == hlc.Latest {
 			return nil
 		}
-		return fn(statemachine.DataRef(ref))
+		return fn(statemachine.DataRef{LSN: e.LSN, Off: int(e.Off), Len: int(e.Len)})
 	})
 }
 
@@ -184,7 +184,7 @@ func (Machine) Relocate(_ ids.Subgroup, key, value []byte, ref statemachine.Data
 	if streams.IsKey(key) {
 		return streams.Relocate(value, streams.DataRef(ref))
 	}
-	return contents.ExtentValue(contents.DataRef(ref))
+	return contents.Relocate(value, contents.DataRef(ref))
 }
 
 // Unversioned reports whether a key belongs to the lock table, or describes a stream.

@@ -1,7 +1,7 @@
 // Package purge carries out dfs purge for the mounts of nodes and clients. A replica of the namespace
 // finds the files that have been at a path (plan.go), asks a replica of each group which other files
-// share their data (sharing.go), and submits namespace.Purge. Each replica then erases the data on
-// its own; see package maintenance.
+// have copies of their data (sharing.go), and submits namespace.Purge. Each replica then erases the
+// data on its own; see package maintenance.
 //
 // # Invariants
 //

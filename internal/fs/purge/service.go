@@ -61,6 +61,7 @@ type Service struct {
 func (s Service) Register() {
 	RunMethod.Handle(s.Router, s.run)
 	ListMethod.Handle(s.Router, s.list)
+	originsMethod.Handle(s.Router, serveOrigins)
 	sharingMethod.Handle(s.Router, serveSharing)
 }
 
@@ -76,7 +77,7 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 		return reply, hint.Add(errs.New(errs.NotFound, "no regular file is or was at or below this path"),
 			"see dfs log --deleted DIR; contents whose history has expired are erased within a day")
 	}
-	copies, err := findSharing(ctx, s.Router, r.Engine.DataShards(), slices.Sorted(maps.Keys(p.files)))
+	copies, err := findSharing(ctx, s.Router, slices.Sorted(maps.Keys(p.files)))
 	if err != nil {
 		return reply, err
 	}

@@ -1,42 +1,66 @@
 package purge
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
+	"sort"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
 	"dfs/shards/remote"
 	"dfs/shards/router"
 )
 
-// sharingBatch is the most files in one request or response.
+// sharingBatch is the most files or spans in one request or response.
 const sharingBatch = 32 << 10
 
-const sharingMethod remote.Method[sharingRequest, []ids.Ino] = "purge.sharing"
+const (
+	originsMethod remote.Method[originsRequest, []span]    = "purge.origins"
+	sharingMethod remote.Method[sharingRequest, []ids.Ino] = "purge.sharing"
+)
 
-// A sharingRequest asks for the first sharingBatch files that share stored data with Files. Data is
-// shared only within a group.
+// A span is a range of origins, without To. Lists of spans are ascending and disjoint.
+type span struct{ From, To contents.Origin }
+
+// An originsRequest asks for the first sharingBatch spans that Files have or have had.
+type originsRequest struct {
+	Subs  []ids.Subgroup  // the group's data shards
+	Files []ids.Ino       // those in other shards are ignored
+	After contents.Origin // the To of the last span of the previous response
+}
+
+// A sharingRequest asks for the first sharingBatch files that have or have had data of Spans.
 type sharingRequest struct {
 	Subs  []ids.Subgroup // the group's data shards
-	Files []ids.Ino      // in Subs
+	Spans []span
 	After ids.Ino
 }
 
-// findSharing returns the files that share data with any of files, and may include those.
-func findSharing(ctx context.Context, r *router.Router, shards int, files []ids.Ino) (all map[ids.Ino]bool, err error) {
+// findSharing returns the files that have a copy of data of any of files, and may include those. It
+// needs every group, because a move may have taken a copy anywhere.
+func findSharing(ctx context.Context, r *router.Router, files []ids.Ino) (all map[ids.Ino]bool, err error) {
 	err = remote.Retry(ctx, func() error {
 		all = map[ids.Ino]bool{}
 		groups, subs := r.Owners()
-		found, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) ([]ids.Ino, error) {
-			owned := slices.DeleteFunc(slices.Clone(subs[g]), func(s ids.Subgroup) bool { return s == ids.Namespace })
-			here := slices.DeleteFunc(slices.Clone(files), func(ino ids.Ino) bool {
-				return !slices.Contains(owned, ids.ShardOf(ino, shards))
+		for g := range subs {
+			subs[g] = slices.DeleteFunc(slices.Clone(subs[g]), func(s ids.Subgroup) bool { return s == ids.Namespace })
+		}
+		origins, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) ([]span, error) {
+			return paged(files, func(batch []ids.Ino, last span) ([]span, error) {
+				return originsMethod.Call(ctx, r, g, originsRequest{subs[g], batch, last.To}, subs[g]...)
 			})
-			return askSharing(ctx, r, g, owned, here)
+		})
+		if err != nil {
+			return err
+		}
+		spans := merge(slices.Concat(origins...))
+		found, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) ([]ids.Ino, error) {
+			return paged(spans, func(batch []span, last ids.Ino) ([]ids.Ino, error) {
+				return sharingMethod.Call(ctx, r, g, sharingRequest{subs[g], batch, last}, subs[g]...)
+			})
 		})
 		for _, ino := range slices.Concat(found...) {
 			all[ino] = true
@@ -46,12 +70,12 @@ func findSharing(ctx context.Context, r *router.Router, shards int, files []ids.
 	return all, err
 }
 
-func askSharing(
-	ctx context.Context, r *router.Router, g ids.Group, subs []ids.Subgroup, files []ids.Ino,
-) (all []ids.Ino, _ error) {
-	for batch := range slices.Chunk(files, sharingBatch) {
-		for q := (sharingRequest{Subs: subs, Files: batch}); ; q.After = all[len(all)-1] {
-			page, err := sharingMethod.Call(ctx, r, g, q, subs...)
+// paged returns all pages of the answers to each batch of questions. ask returns the page that follows
+// an answer, or the first page for the zero value.
+func paged[Q, A any](questions []Q, ask func(batch []Q, last A) ([]A, error)) (all []A, _ error) {
+	for batch := range slices.Chunk(questions, sharingBatch) {
+		for last := *new(A); ; last = all[len(all)-1] {
+			page, err := ask(batch, last)
 			if err != nil {
 				return nil, err
 			}
@@ -63,40 +87,54 @@ func askSharing(
 	return all, nil
 }
 
-func serveSharing(ctx context.Context, r *group.Replica, q sharingRequest) ([]ids.Ino, error) {
-	for _, sub := range q.Subs {
-		if _, err := r.Engine.ReadLatest(ctx, sub); err != nil {
-			return nil, err
+// merge sorts spans, and joins those that touch.
+func merge(spans []span) (merged []span) {
+	slices.SortFunc(spans, func(a, b span) int { return a.From.Compare(b.From) })
+	for _, s := range spans {
+		if last := len(merged) - 1; last >= 0 && s.From.Compare(merged[last].To) <= 0 {
+			merged[last].To.Number = max(merged[last].To.Number, s.To.Number)
+		} else {
+			merged = append(merged, s)
 		}
 	}
-	return sharing(ctx, r.Index, r.Engine.DataShards(), q)
+	return merged
 }
 
-// sharing answers a request by a scan of all extents.
-func sharing(ctx context.Context, x *index.Index, shards int, q sharingRequest) ([]ids.Ino, error) {
-	asked, byRecord := map[ids.Ino]bool{}, map[uint64][]contents.DataRef{}
+// catchUp waits until a replica has applied the completed operations of subs.
+func catchUp(ctx context.Context, r *group.Replica, subs []ids.Subgroup) (err error) {
+	for i := 0; i < len(subs) && err == nil; i++ {
+		_, err = r.Engine.ReadLatest(ctx, subs[i])
+	}
+	return err
+}
+
+func serveOrigins(ctx context.Context, r *group.Replica, q originsRequest) (spans []span, _ error) {
+	err := catchUp(ctx, r, q.Subs)
 	for _, ino := range q.Files {
-		asked[ino] = true
-		err := contents.References(x, ids.ShardOf(ino, shards), ino, func(_ ids.Ino, ref contents.DataRef) error {
-			byRecord[ref.LSN] = append(byRecord[ref.LSN], ref)
-			return ctx.Err()
-		})
-		if err != nil {
-			return nil, err
+		if sub := ids.ShardOf(ino, r.Engine.DataShards()); err == nil && slices.Contains(q.Subs, sub) {
+			err = contents.References(r.Index, sub, ino, func(e contents.Extent) error {
+				if s := (span{e.Origin, e.Origin.Add(e.Len)}); s.To.Compare(q.After) > 0 {
+					spans = append(spans, s)
+				}
+				return ctx.Err()
+			})
 		}
 	}
-	found := map[ids.Ino]bool{}
-	for _, sub := range q.Subs {
-		err := contents.References(x, sub, 0, func(ino ids.Ino, ref contents.DataRef) error {
-			overlaps := func(o contents.DataRef) bool { return o.Off < ref.Off+ref.Len && ref.Off < o.Off+o.Len }
-			if ino > q.After && !asked[ino] && slices.ContainsFunc(byRecord[ref.LSN], overlaps) {
-				found[ino] = true
+	spans = merge(spans)
+	return spans[:min(len(spans), sharingBatch)], cmp.Or(err, r.Index.Err())
+}
+
+// serveSharing scans all extents.
+func serveSharing(ctx context.Context, r *group.Replica, q sharingRequest) ([]ids.Ino, error) {
+	found, err := map[ids.Ino]bool{}, catchUp(ctx, r, q.Subs)
+	for i := 0; i < len(q.Subs) && err == nil; i++ {
+		err = contents.References(r.Index, q.Subs[i], 0, func(e contents.Extent) error {
+			next := sort.Search(len(q.Spans), func(j int) bool { return q.Spans[j].To.Compare(e.Origin) > 0 })
+			if e.Ino > q.After && next < len(q.Spans) && q.Spans[next].From.Compare(e.Origin.Add(e.Len)) < 0 {
+				found[e.Ino] = true
 			}
 			return ctx.Err()
 		})
-		if err != nil {
-			return nil, err
-		}
 	}
-	return slices.Sorted(maps.Keys(found))[:min(len(found), sharingBatch)], x.Err()
+	return slices.Sorted(maps.Keys(found))[:min(len(found), sharingBatch)], cmp.Or(err, r.Index.Err())
 }

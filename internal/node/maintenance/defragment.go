@@ -12,7 +12,6 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
 	"dfs/shards/remote"
-	"dfs/versionlog"
 )
 
 const (
@@ -169,7 +168,7 @@ func (d *defragmenter) rewriteRuns(
 			d.searching += time.Since(began)
 			return true, nil
 		}
-		if d.cloned(run) {
+		if run[len(run)/2].Origin.Ino != op.Ino { // to rewrite every clone would store its data many times
 			d.searching += time.Since(began)
 			continue
 		}
@@ -223,18 +222,4 @@ func (d *defragmenter) hasSpace() bool {
 	}
 	throttled, _ := d.Throttled()
 	return !throttled && !d.Disk().Low()
-}
-
-// cloned reports whether the data of a run was written to another file, judging by one extent.
-// Rewriting every clone would store the data many times.
-func (d *defragmenter) cloned(run contents.Run) bool {
-	e := run[len(run)/2]
-	record, err := d.Log.Metadata(versionlog.LSN(e.LSN))
-	if err != nil {
-		return false
-	}
-	encoded, _, _ := group.Unwrap(record.Op())
-	op, _ := contents.Decode(encoded)
-	written := contents.WrittenInode(op)
-	return written != 0 && written != e.Ino
 }

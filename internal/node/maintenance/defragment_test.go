@@ -48,6 +48,28 @@ func TestDefragment(t *testing.T) {
 	}
 }
 
+// A clone stays as it is, also after a move.
+func TestDefragmentSkipsClones(t *testing.T) {
+	simulate(t, func(w *world) {
+		source, clone := w.file(ids.RootIno, near), w.file(ids.RootIno, near)
+		w.nodes[near].follower.Store(true)
+		length := int64(len(source.fragment()))
+		for off := int64(0); off < length; off += contents.MaxPieces * fragmentSize {
+			w.submit(1, contents.Clone{Src: source.ino, SrcOff: off, Dst: clone.ino, DstOff: off, Len: length}.Encode(), nil)
+		}
+		w.Move(far, 1)
+		w.pass(time.Minute)
+		pieces := func(f file) (n int) {
+			rows := w.Replica(far).Index.At(1, hlc.Latest)
+			contents.Map(rows, f.ino, 0, length, func(contents.Piece) bool { n++; return true })
+			return n
+		}
+		if pieces(source) > 4 || pieces(clone) != fragments {
+			w.Errorf("the source has %d pieces, and its clone %d", pieces(source), pieces(clone))
+		}
+	})
+}
+
 // MT4: defragmentation waits while it would do harm, and goes on afterwards.
 func TestDefragmentWaits(t *testing.T) {
 	const tight = fragments * fragmentSize // the copy alone would take half
