@@ -20,6 +20,9 @@ type Cluster struct {
 
 	// Sizes estimates each subgroup with its history. A missing subgroup is empty.
 	Sizes map[ids.Subgroup]int64
+	// Stored has the size of each group's log, if known. It is less than the sum of the group's Sizes if
+	// its files share much data.
+	Stored map[ids.Group]int64
 	// Actual lists the configured replicas of each group that has started.
 	Actual map[ids.Group][]ids.NodeID
 	// Former lists the nodes that a takeover has dropped from Actual, and that still have an
@@ -65,7 +68,7 @@ func (c Cluster) basis(replicas int) uint64 {
 // Settled reports whether no rebalancing is under way or outstanding in l.
 func (c Cluster) Settled(l Layout) bool {
 	for _, g := range l.Groups {
-		if !slices.Equal(g.Nodes, c.Actual[g.ID]) || g.Retired && slices.Contains(l.Owner, g.ID) ||
+		if !slices.Equal(g.Nodes, c.Actual[g.ID]) || g.Next != nil || g.Retired && slices.Contains(l.Owner, g.ID) ||
 			g.Dedicated && slices.Contains(l.Owner[1:], g.ID) {
 			return false
 		}
@@ -107,13 +110,11 @@ func (c Cluster) Without(node ids.NodeID) Cluster {
 // Usage returns how much data the cluster has, and how much it can hold once it is rebalanced.
 // Both count one copy.
 func (c Cluster) Usage(l Layout) (data, capacity int64) {
-	p := newPlanner(Plan(l, c), c)
-	for sub, size := range c.Sizes {
-		if sub != ids.Namespace {
-			data += size
-		}
+	p := newPlanner(Plan(l, c).eventual(), c)
+	for _, bytes := range newPlanner(Layout{Owner: l.Owner}, c).bytes {
+		data += bytes
 	}
-	return data, int64(p.current().usable())
+	return max(data-c.Sizes[ids.Namespace], 0), int64(p.current().usable())
 }
 
 // fill shares the space of nodes among replica sets by progressive filling (Bertsekas and Gallager,

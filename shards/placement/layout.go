@@ -51,6 +51,9 @@ type Group struct {
 	Nodes    []ids.NodeID `json:"nodes"`    // wanted replicas, ascending
 	Founders []ids.NodeID `json:"founders"` // Nodes when the group was created: its first configuration
 
+	// Next, if set, replaces Nodes when the shards that are leaving have left.
+	Next []ids.NodeID `json:"next,omitempty"`
+
 	Dedicated bool `json:"dedicated,omitempty"` // is for the namespace, and gives up any data shards
 	Retired   bool `json:"retired,omitempty"`   // gives up its subgroups, and is then deleted
 
@@ -143,6 +146,17 @@ func (l Layout) Owned(id ids.Group) []ids.Subgroup {
 // only ever replaced.
 func (l Layout) Clone() Layout {
 	l.Owner, l.Groups, l.Moves = slices.Clone(l.Owner), slices.Clone(l.Groups), slices.Clone(l.Moves)
+	return l
+}
+
+// eventual returns a copy of l in which no change of replicas is postponed.
+func (l Layout) eventual() Layout {
+	l = l.Clone()
+	for i, g := range l.Groups {
+		if g.Next != nil {
+			l.Groups[i].Nodes, l.Groups[i].Next = g.Next, nil
+		}
+	}
 	return l
 }
 

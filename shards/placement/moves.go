@@ -6,13 +6,16 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
 const (
 	// batchBytes limits the data in flight out of a group and into a group. One larger shard may
-	// move alone.
+	// move alone. Shards that share much data move together, because each move copies that data once.
 	batchBytes = 256 << 20
+	// smallBytes is an amount of data whose copying is not worth avoiding.
+	smallBytes = 16 << 20
 	// restFor is the time for garbage collection to free the space of data that has moved away, and
 	// the pause after a canceled move.
 	restFor = time.Minute
@@ -48,16 +51,18 @@ type mover struct {
 	targets  []*target
 	homeless []ids.Subgroup        // data shards in groups that give theirs up
 	busy     map[ids.Subgroup]bool // in an active or proposed move
+	giving   map[ids.Group]bool    // the owners of those
 	firstNew int                   // index in out.Moves of the first move of this plan
 }
 
 func newMover(p *planner, out *Layout) *mover {
 	m := &mover{planner: p, out: out, busy: map[ids.Subgroup]bool{}, firstNew: len(out.Moves)}
+	m.giving = map[ids.Group]bool{}
 	owner := slices.Clone(p.Owner)
 	for _, move := range p.Moves {
 		for _, sub := range move.Shards {
 			if move.Active() {
-				owner[sub], m.busy[sub] = move.To, true
+				owner[sub], m.busy[sub], m.giving[move.From] = move.To, true, true
 			}
 		}
 	}
@@ -83,6 +88,36 @@ func (m *mover) plan() {
 	m.relieve()
 	for !slices.ContainsFunc(m.homeless, m.reachable) && m.balance() { // those shards get the space first
 	}
+}
+
+// postponeReplicas keeps the replicas of a healthy group as they were in the layout old until its shards
+// have left and their space is free. Otherwise a new replica would first copy those as well.
+func (m *mover) postponeReplicas(old Layout) {
+	unhealthy := func(id ids.NodeID) bool { n, ok := m.nodes[id]; return !ok || n.Down || n.Leaving }
+	for i, g := range m.out.Groups {
+		was, _ := old.Group(g.ID)
+		healthy := slices.Equal(was.Nodes, m.c.Actual[g.ID]) && !slices.ContainsFunc(was.Nodes, unhealthy)
+		shrinking := (m.giving[g.ID] || m.within(g.Gave, restFor)) && (was.Next != nil || m.bytes[g.ID] > 4*smallBytes)
+		if healthy && shrinking && !g.Retired && len(g.Nodes) == len(was.Nodes) && !slices.Equal(g.Nodes, was.Nodes) {
+			m.out.Groups[i].Nodes, m.out.Groups[i].Next = was.Nodes, g.Nodes
+		}
+	}
+}
+
+// cost returns how much a subgroup adds to what this plan moves from its owner to a group. One move
+// never copies more than its source stores.
+func (m *mover) cost(sub ids.Subgroup, to ids.Group) int64 {
+	from := m.Owner[sub]
+	if !m.sharing[from] {
+		return m.c.Sizes[sub]
+	}
+	left := m.c.Stored[from]
+	for _, move := range m.out.Moves[m.firstNew:] {
+		if move.From == from && move.To == to {
+			left -= move.Bytes
+		}
+	}
+	return min(m.c.Sizes[sub], left)
 }
 
 // givenUp reports whether sub is a data shard and no replica of a group is in the cluster any more.
@@ -125,14 +160,19 @@ func (m *mover) accepts(to Group, sub ids.Subgroup) bool {
 		return !move.Active() && move.Actor() == to.ID && slices.Contains(move.Shards, sub)
 	}
 	running, all := m.running(to.ID)
-	return !m.busy[sub] && m.c.Sizes[sub] <= max(m.room(to), 0) && (all == 0 || running > all/2) &&
-		!m.within(to.Refused, restFor) && !slices.ContainsFunc(m.Moves, leftover)
+	return !m.busy[sub] && m.cost(sub, to.ID) <= max(m.room(to), 0) && (all == 0 || running > all/2) &&
+		!to.Resting(m.c.Now) && !slices.ContainsFunc(m.Moves, leftover)
+}
+
+// Resting reports whether a group takes no shards for now, because a move into it was canceled.
+func (g Group) Resting(now hlc.Timestamp) bool {
+	return g.Refused != 0 && time.Duration(now-g.Refused) < restFor
 }
 
 // propose moves a subgroup if both groups are ready for it. Otherwise a later plan does.
 func (m *mover) propose(sub ids.Subgroup, to Group) {
-	m.busy[sub] = true
-	from, size := m.Owner[sub], m.c.Sizes[sub]
+	from, size := m.Owner[sub], m.cost(sub, to.ID)
+	m.busy[sub], m.giving[from] = true, true
 	if !m.reachable(sub) || len(m.c.Actual[to.ID]) == 0 {
 		return
 	}
@@ -149,7 +189,7 @@ func (m *mover) propose(sub ids.Subgroup, to Group) {
 			batch = i
 		}
 	}
-	if inFlight := max(leaving, arriving); size > 0 && inFlight > 0 && inFlight+size > batchBytes {
+	if inFlight := max(leaving, arriving); size > 0 && inFlight > 0 && !m.sharing[from] && inFlight+size > batchBytes {
 		return
 	}
 	if batch < 0 {
@@ -294,15 +334,36 @@ func (m *mover) balance() bool {
 				break
 			}
 			slight := len(to.shards) > 0 && from.load(0) < imbalance*to.load(0) // not worth copying any data
-			i := slices.IndexFunc(from.shards, func(sub ids.Subgroup) bool {
-				return (!slight || m.c.Sizes[sub] == 0) && m.accepts(to.Group, sub) &&
-					m.used(to.Group, from.Nodes, m.c.Sizes[sub]) <= comfortable
+			shards := from.shards
+			if m.sharing[from.ID] { // to move a copy frees nothing, so empty shards go first
+				shards = m.largestFirst(shards)
+				slices.Reverse(shards)
+			}
+			i := slices.IndexFunc(shards, func(sub ids.Subgroup) bool {
+				return (!slight || m.cost(sub, to.ID) == 0) && m.accepts(to.Group, sub) && m.evens(sub, from, to)
 			})
 			if i >= 0 {
-				m.transfer(from.shards[i], from, to)
+				m.transfer(shards[i], from, to)
 				return true
 			}
 		}
 	}
 	return false
+}
+
+// evens reports whether the move of a shard leaves the data more even, and the disks with room to
+// spare. For example, a shard with the only large file stays where it is.
+func (m *mover) evens(sub ids.Subgroup, from, to *target) bool {
+	load := func(t *target, bytes int64) float64 {
+		for _, s := range t.shards {
+			bytes += m.c.Sizes[s]
+		}
+		return float64(bytes) / t.weight
+	}
+	size, cost, refunded := m.c.Sizes[sub], m.cost(sub, to.ID), from.Nodes
+	if m.sharing[from.ID] && cost > 0 {
+		refunded = nil // a node of both groups keeps both copies
+	}
+	return m.used(to.Group, refunded, cost) <= comfortable && 2*cost <= max(m.room(to.Group), 0) &&
+		(size <= smallBytes || load(to, size) <= imbalance*load(from, -size))
 }

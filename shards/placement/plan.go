@@ -24,7 +24,7 @@ const (
 // Plan returns the layout that follows l. The caller stores it, carries out its moves and replica
 // changes, and calls Plan again. Plan does not modify its arguments.
 func Plan(l Layout, c Cluster) Layout {
-	p := newPlanner(l.Clone(), c)
+	p := newPlanner(l.eventual(), c)
 	if p.replicas == 0 {
 		return l
 	}
@@ -39,7 +39,9 @@ func Plan(l Layout, c Cluster) Layout {
 	p.planNamespaceGroup()
 	p.resolveMoves()
 	p.tidy()
-	newMover(newPlanner(p.Layout, c), &p.Layout).plan()
+	m := newMover(newPlanner(p.Layout, c), &p.Layout)
+	m.plan()
+	m.postponeReplicas(l)
 	return p.Layout
 }
 
@@ -51,12 +53,19 @@ type planner struct {
 	eligible []Node              // the nodes that should have replicas
 	replicas int                 // size of a data group
 	bytes    map[ids.Group]int64 // with the data that is on its way to the group
+	sharing  map[ids.Group]bool  // its shards share so much data that their sizes do not add up
 }
 
 func newPlanner(l Layout, c Cluster) *planner {
 	p := &planner{Layout: l, c: c, nodes: map[ids.NodeID]Node{}, bytes: map[ids.Group]int64{}}
 	for sub, owner := range l.Owner {
 		p.bytes[owner] += c.Sizes[ids.Subgroup(sub)]
+	}
+	p.sharing = map[ids.Group]bool{}
+	for id, stored := range c.Stored {
+		if stored > 0 && p.bytes[id] > stored+stored/4 {
+			p.bytes[id], p.sharing[id] = stored, true
+		}
 	}
 	incoming := map[ids.Group]int64{}
 	for _, m := range l.Moves {

@@ -97,7 +97,7 @@ func (w *world) step() bool {
 	busy := !reflect.DeepEqual(before, next) || len(next.Moves) > 0
 	skip := func() bool { return w.rng != nil && w.rng.IntN(3) == 0 }
 	for _, g := range next.Groups {
-		busy = busy || g.EmptySince != 0 || !slices.Equal(g.Nodes, w.Actual[g.ID])
+		busy = busy || g.EmptySince != 0 || g.Next != nil || !slices.Equal(g.Nodes, w.Actual[g.ID])
 		if skip() {
 			continue
 		}
@@ -229,8 +229,59 @@ func TestGrowthKeepsTheFirstGroup(t *testing.T) {
 	w.write(32 * gib)
 	w.join(100*gib, "")
 	w.settle()
-	if kept := len(w.layout.Owned(first)); w.layout.Owner[0] != first || kept < 32 {
-		t.Errorf("the first group has kept %d subgroups of %+v", kept, w.layout)
+	if kept := len(w.layout.Owned(first)); w.layout.Owner[0] != first || kept < 32 || w.copied > 3*24*gib {
+		t.Errorf("copied %d GiB; the first group has kept %d subgroups of %+v", w.copied/gib, kept, w.layout)
+	}
+}
+
+// A group that loses shards and changes its replicas loses the shards first.
+func TestShardsLeaveBeforeReplicasChange(t *testing.T) {
+	w := newWorld(t, 3, 3, 128)
+	w.settle()
+	w.write(32 * gib)
+	w.join(300*gib, "")
+	w.settle()
+	w.checkSettled()
+	kept := w.bytes(first)
+	if !slices.Contains(w.Actual[first], 4) || w.copied > 3*(32*gib-kept)+kept {
+		t.Errorf("copied %d GiB, of which %d stay in the first of %+v", w.copied/gib, kept/gib, w.layout.Groups)
+	}
+}
+
+// A shard with the only large file stays, wherever it is and however full the disks are.
+func TestLargeShardStays(t *testing.T) {
+	for sub := ids.Subgroup(1); sub <= 16; sub++ {
+		w := newWorld(t, 3, 3, 16)
+		w.settle()
+		w.write(int64(sub)*4*gib, sub)
+		w.join(100*gib, "")
+		w.settle()
+		if w.checkSettled(); w.copied != 0 || len(w.layout.Owned(first)) > 6 {
+			t.Errorf("shard %d: copied %d GiB to reach %+v", sub, w.copied/gib, w.layout)
+		}
+	}
+}
+
+// Shards that share their data reach each group in one move, and only where another copy has room.
+func TestCopiesMoveTogether(t *testing.T) {
+	for image, moves := range map[int64]int{gib: 3, 45 * gib: 0} {
+		w := newWorld(t, 3, 3, 16)
+		w.settle()
+		w.join(100*gib, "")
+		w.write(16 * image)
+		w.Stored = map[ids.Group]int64{first: image}
+		for i := range w.Nodes {
+			w.Nodes[i].Free = w.Nodes[i].Capacity - image
+		}
+		l := Plan(w.layout, w.Cluster)
+		for _, g := range l.Groups {
+			w.Actual[g.ID] = g.Nodes
+		}
+		l = Plan(l, w.Cluster)
+		partial := func(m Move) bool { return len(m.Shards) < 3 || m.Bytes != image }
+		if data, _ := w.Usage(l); len(l.Moves) != moves || slices.ContainsFunc(l.Moves, partial) || data != image {
+			t.Errorf("an image of %d GiB counts as %d, and moves in %+v", image/gib, data/gib, l.Moves)
+		}
 	}
 }
 

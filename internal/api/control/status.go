@@ -143,6 +143,8 @@ type Rebalancing struct {
 	Bytes     int64  `json:"bytes"`     // their estimated size
 	Moves     []Move `json:"moves,omitempty"`
 	Stalled   bool   `json:"stalled,omitempty"` // all of it waits for nodes that are down
+
+	Waiting []string `json:"waiting,omitempty"` // why, for each part of it that is not making progress
 }
 
 // Move is a transfer of subgroups between groups that is in progress.

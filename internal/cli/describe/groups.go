@@ -103,7 +103,7 @@ func layoutText(st *control.Status) string {
 	return cmp.Or(strings.Join(parts, "; "), "settled")
 }
 
-// Rebalancing summarizes the work that remains.
+// Rebalancing summarizes the work that remains, and says why any of it waits.
 func Rebalancing(r *control.Rebalancing) string {
 	var parts []string
 	if r.Subgroups > 0 {
@@ -112,11 +112,12 @@ func Rebalancing(r *control.Rebalancing) string {
 	if r.Groups > 0 {
 		parts = append(parts, Count(r.Groups, "group")+" changing replicas")
 	}
-	switch {
-	case len(parts) == 0:
-		return "rebalancing"
-	case r.Stalled:
-		return "waiting for nodes that are down: " + strings.Join(parts, ", ")
+	text := "rebalancing"
+	if r.Stalled {
+		text = "waiting for nodes that are down"
 	}
-	return "rebalancing: " + strings.Join(parts, ", ")
+	if len(parts) > 0 {
+		text += ": " + strings.Join(parts, ", ")
+	}
+	return strings.Join(append([]string{text}, r.Waiting...), "; ")
 }

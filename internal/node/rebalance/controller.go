@@ -84,7 +84,10 @@ func New(cfg Config) *Controller {
 		cfg: cfg, viewed: make(chan struct{}, 1), replan: make(chan struct{}, 1),
 		state: State{Settings: cfg.Settings}, changed: make(chan struct{}),
 	}
-	c.mover = mover{c: c, running: tasks.Group{Scheduler: cfg.Scheduler}, jobs: map[uint64]*job{}}
+	c.mover = mover{
+		c: c, running: tasks.Group{Scheduler: cfg.Scheduler},
+		jobs: map[uint64]*job{}, failed: map[uint64]string{}, weighed: map[ids.Subgroup]weight{},
+	}
 	statusMethod.Handle(cfg.Router, c.serveStatus)
 	return c
 }
@@ -223,18 +226,20 @@ func (c *Controller) PreferredShards() []ids.Subgroup {
 // publish updates the node's record if it has changed significantly.
 func (c *Controller) publish(ctx context.Context, s *State) error {
 	now := NodeRecord{
-		Zone: s.Zone, Capacity: s.Disks[s.Self].Available, Sizes: map[ids.Subgroup]int64{}, Copied: c.mover.progress(),
-		Stale: map[ids.Group]hlc.Timestamp{},
+		Zone: s.Zone, Capacity: s.Disks[s.Self].Available, Sizes: map[ids.Subgroup]int64{},
+		Stored: map[ids.Group]int64{}, Stale: map[ids.Group]hlc.Timestamp{},
 	}
 	for _, l := range c.cfg.Locals() {
 		now.Capacity += l.used()
 		if l.ID != group.Root && s.Leads(l.ID) {
 			maps.Copy(now.Sizes, measure(l, s))
+			now.Stored[l.ID] = l.used()
 		}
 		if current := s.Groups[l.ID].Members; len(current) > 0 && !slices.ContainsFunc(current, s.running) {
 			now.Stale[l.ID] = l.Engine.Progress().Time
 		}
 	}
+	c.mover.report(s, &now)
 	old, exists := s.Nodes[s.Self]
 	now, changed := old.update(now)
 	if exists && !changed {

@@ -3,6 +3,7 @@ package rebalance
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -10,22 +11,34 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/router"
+	"dfs/shards/statemachine"
 )
 
-// retryDelay is the pause after a failed step of a move.
-const retryDelay = 200 * time.Millisecond
+const (
+	retryDelay = 200 * time.Millisecond // the pause after a failed step of a move
+	weighedFor = time.Hour              // how long the measured size of a shard overrides a lower estimate
+)
 
 // A mover runs this node's part of the moves.
 type mover struct {
 	c       *Controller
 	running tasks.Group
 
-	mu   sync.Mutex
-	jobs map[uint64]*job // by move ID
+	mu      sync.Mutex
+	jobs    map[uint64]*job   // by move ID
+	failed  map[uint64]string // the error of each move's last job, until another has succeeded
+	weighed map[ids.Subgroup]weight
+}
+
+// A weight is the size of a shard with its history, as measured at a monotonic time.
+type weight struct {
+	bytes int64
+	at    time.Duration
 }
 
 // A job is one attempt at the next step of a move.
@@ -55,6 +68,9 @@ func (m *mover) reconcile(ctx context.Context, wanted []placement.Move) {
 			j.cancel()
 		}
 	}
+	maps.DeleteFunc(m.failed, func(id uint64, _ string) bool {
+		return !slices.ContainsFunc(wanted, func(task placement.Move) bool { return task.ID == id })
+	})
 	for _, task := range wanted {
 		if m.jobs[task.ID] == nil {
 			m.start(ctx, task)
@@ -74,13 +90,18 @@ func (m *mover) start(ctx context.Context, task placement.Move) {
 	m.jobs[task.ID] = j
 	m.running.Go(func() {
 		defer cancel()
-		if err := m.perform(ctx, locals[i].Replica, j); err != nil && ctx.Err() == nil {
+		err := m.perform(ctx, locals[i].Replica, j)
+		failed := err != nil && ctx.Err() == nil
+		if failed {
 			m.c.cfg.Logger.Warn("a move failed; retrying", "move", task.ID, "phase", task.Phase, "err", err)
 			_ = m.c.cfg.Scheduler.Sleep(ctx, retryDelay) // a canceled job need not wait
 		}
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		delete(m.jobs, task.ID)
+		if delete(m.failed, task.ID); failed {
+			m.failed[task.ID] = err.Error()
+		}
 	})
 }
 
@@ -92,6 +113,8 @@ func (m *mover) perform(ctx context.Context, local *group.Replica, j *job) (err 
 	switch {
 	case task.Transferring() && task.Lost:
 		next, err = placement.Activating, m.recreate(ctx, local, task, move)
+	case task.Phase == placement.Copying && m.tooLarge(ctx, local, task):
+		return m.withdraw(ctx, task)
 	case task.Transferring():
 		next, err = placement.Activating, r.Move(ctx, local, move, j.copied.Store, func(ctx context.Context) error {
 			return m.advance(ctx, task, placement.Sealing)
@@ -124,6 +147,54 @@ func (m *mover) perform(ctx context.Context, local *group.Replica, j *job) (err 
 			"subgroups", len(task.Shards), "bytes", j.copied.Load())
 	}
 	return m.advance(ctx, task, next)
+}
+
+// tooLarge measures the shards of a move, and reports whether they are far larger than the planner has
+// estimated, and would crowd the destination. The estimates do not know which shards have the history.
+func (m *mover) tooLarge(ctx context.Context, source *group.Replica, task placement.Move) bool {
+	if !source.Acquire() {
+		return false
+	}
+	defer source.Release()
+	s, _ := m.c.current()
+	names, all := source.Index.At(ids.Namespace, hlc.Latest), recordSizes{}
+	var total int64
+	for _, sub := range task.Shards {
+		own, w := recordSizes{}, weight{at: s.Monotonic}
+		// After an error the result is too low, and the copy reports the error.
+		_ = source.Application().References(source.Index, names, sub, func(ref statemachine.DataRef) error {
+			w.bytes, total = w.bytes+own.add(ref), total+all.add(ref)
+			return ctx.Err()
+		})
+		m.mu.Lock()
+		m.weighed[sub] = w
+		m.mu.Unlock()
+	}
+	return total > 2*task.Bytes+16<<20 && total > s.Map().Free(task.To)/2
+}
+
+// recordSizes has the least size of log records, by LSN. A move copies records as a whole.
+type recordSizes map[uint64]int
+
+// add returns by how much a reference raises the sum of the sizes.
+func (r recordSizes) add(ref statemachine.DataRef) int64 {
+	more := max(ref.Off+ref.Len-r[ref.LSN], 0)
+	r[ref.LSN] += more
+	return int64(more)
+}
+
+// withdraw publishes the measured sizes and cancels a move, so that the planner chooses again at once.
+func (m *mover) withdraw(ctx context.Context, task placement.Move) error {
+	s, _ := m.c.current()
+	if err := m.c.publish(ctx, s); err != nil {
+		return err
+	}
+	return m.c.updateLayout(ctx, func(l *placement.Layout) error {
+		groups := slices.Clone(l.Groups) // the destination has refused nothing, and needs no rest
+		l.Advance(task.ID, placement.Canceled, s.Now)
+		l.Groups = groups
+		return nil
+	})
 }
 
 // revert gives the subgroups back to the source, unless the move has left the step that failed. For
@@ -175,15 +246,21 @@ func (m *mover) advance(ctx context.Context, task placement.Move, to placement.P
 	})
 }
 
-// progress returns the bytes that each running move has copied.
-func (m *mover) progress() map[uint64]int64 {
+// report adds the progress and the errors of the moves to the node's record, and the measured sizes.
+func (m *mover) report(s *State, r *NodeRecord) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	copied := map[uint64]int64{}
+	r.Copied, r.Failed = map[uint64]int64{}, maps.Clone(m.failed)
 	for id, j := range m.jobs {
 		if n := j.copied.Load(); n > 0 {
-			copied[id] = n
+			r.Copied[id] = n
 		}
 	}
-	return copied
+	for sub, w := range m.weighed {
+		if _, leads := r.Stored[s.Layout.OwnerOf(sub)]; !leads || s.Monotonic-w.at > weighedFor {
+			delete(m.weighed, sub)
+		} else if w.bytes > r.Sizes[sub]+1<<20 {
+			r.Sizes[sub] = w.bytes
+		}
+	}
 }

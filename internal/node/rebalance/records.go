@@ -30,6 +30,8 @@ type NodeRecord struct {
 	// These cover the groups of which the node is the first running member.
 	Sizes  map[ids.Subgroup]int64 `json:"sizes,omitempty"`  // of the subgroups that are not empty
 	Copied map[uint64]int64       `json:"copied,omitempty"` // progress of each move
+	Stored map[ids.Group]int64    `json:"stored,omitempty"` // size of each log
+	Failed map[uint64]string      `json:"failed,omitempty"` // error of each move whose last attempt has failed
 
 	// Stale has the time of the last change, or 0, of each replica that is out of date and cannot
 	// catch up, because the current ones are down.
@@ -73,7 +75,11 @@ func differs(a, b, least int64) bool { return max(a-b, b-a) > max(max(a, b)/4, l
 // update returns the record to publish in place of r, and whether it is worth publishing. Small
 // changes are not, and the capacity keeps its value so that they do not disturb the layout.
 func (r NodeRecord) update(now NodeRecord) (NodeRecord, bool) {
-	changed := r.Zone != now.Zone || !maps.Equal(r.Copied, now.Copied) || !maps.Equal(r.Stale, now.Stale)
+	changed := r.Zone != now.Zone || !maps.Equal(r.Copied, now.Copied) || !maps.Equal(r.Stale, now.Stale) ||
+		!maps.Equal(r.Failed, now.Failed)
+	for id, stored := range now.Stored {
+		changed = changed || differs(r.Stored[id], stored, 16<<20)
+	}
 	if differs(r.Capacity, now.Capacity, 16<<20) {
 		changed = true
 	} else {

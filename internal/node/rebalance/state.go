@@ -64,6 +64,7 @@ func (s *State) Cluster() placement.Cluster {
 	c := placement.Cluster{
 		Now: s.Now, Born: s.Born, Shards: s.Shards, Replicas: s.Replicas,
 		Sizes: map[ids.Subgroup]int64{}, Actual: map[ids.Group][]ids.NodeID{}, Former: map[ids.Group][]ids.NodeID{},
+		Stored: map[ids.Group]int64{},
 	}
 	for _, p := range s.view.Nodes {
 		since, down := s.downSince[p.Node]
@@ -72,6 +73,11 @@ func (s *State) Cluster() placement.Cluster {
 			ID: p.Node, Zone: r.Zone, Capacity: r.Capacity, Free: s.Disks[p.Node].Available,
 			Down: down, Lost: down && s.Monotonic-since >= s.RebuildAfter, Leaving: p.Leaving, // RB2
 		})
+		for id, stored := range r.Stored {
+			if !down || c.Stored[id] == 0 {
+				c.Stored[id] = stored
+			}
+		}
 		for sub, size := range r.Sizes {
 			if !down || c.Sizes[sub] == 0 {
 				c.Sizes[sub] = size

@@ -2,6 +2,7 @@ package rebalance
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -137,10 +138,10 @@ func (s *State) addGroup(st *control.Status, g placement.Group, report *groupRep
 
 // rebalancing describes the outstanding work, or returns nil if there is none.
 func (s *State) rebalancing(c placement.Cluster) *control.Rebalancing {
-	if c.Settled(s.Layout) {
+	r := &control.Rebalancing{Waiting: s.waits(c)}
+	if c.Settled(s.Layout) && r.Waiting == nil {
 		return nil
 	}
-	r := &control.Rebalancing{}
 	moving, possible := map[ids.Subgroup]bool{}, false // whether any of the work can be done now
 	for _, m := range s.Layout.Moves {
 		if !m.Active() {
@@ -165,13 +166,74 @@ func (s *State) rebalancing(c placement.Cluster) *control.Rebalancing {
 		}
 	}
 	for _, g := range s.Layout.Groups {
-		if !slices.Equal(g.Nodes, c.Actual[g.ID]) {
+		if !slices.Equal(g.Nodes, c.Actual[g.ID]) || g.Next != nil {
 			r.Groups++
 			possible = possible || s.canChange(g)
 		}
 	}
 	r.Stalled = r.Groups+r.Subgroups > 0 && !possible
 	return r
+}
+
+// waits returns a sentence for each move and each change of replicas that is not making progress.
+func (s *State) waits(c placement.Cluster) (waits []string) {
+	add := func(format string, args ...any) { waits = append(waits, fmt.Sprintf(format, args...)) }
+	giving := map[ids.Group]bool{}
+	for _, m := range s.Layout.Moves {
+		giving[m.From] = giving[m.From] || m.Active()
+		if why := s.moveWaits(m); why != "" {
+			add("the move from group %d to group %d %s", m.From, m.To, why)
+		}
+	}
+	for _, g := range s.Layout.Groups {
+		down := slices.DeleteFunc(slices.Clone(g.Nodes), s.running)
+		switch changing := !slices.Equal(g.Nodes, c.Actual[g.ID]); {
+		case changing && len(down) > 0 && !s.canChange(g):
+			add("the new replicas of group %d wait for %s (down)", g.ID, ids.Names(down))
+		case changing && !s.canChange(g):
+			add("the new replicas of group %d wait for a current one; all are down", g.ID)
+		case g.Next != nil:
+			add("group %d changes its replicas to %s after shards have left it and their space is free",
+				g.ID, ids.Names(g.Next))
+		case g.Resting(s.Now) && !g.Retired && s.canServe(g.ID):
+			add("group %d had no space for a move; shards move there again within a minute, if they fit", g.ID)
+		}
+		leaving := slices.DeleteFunc(s.Layout.Owned(g.ID), func(sub ids.Subgroup) bool {
+			return !g.Retired && (!g.Dedicated || sub == ids.Namespace) || s.moving(sub)
+		})
+		switch {
+		case len(leaving) == 0:
+		case !s.canServe(g.ID):
+			add("shards cannot leave group %d while it is down", g.ID)
+		case giving[g.ID]:
+			add("further shards of group %d are queued behind its current moves", g.ID)
+		default:
+			add("shards cannot leave group %d until another group is running and has space for them", g.ID)
+		}
+	}
+	return waits
+}
+
+func (s *State) moving(sub ids.Subgroup) bool {
+	return slices.ContainsFunc(s.Layout.Moves, func(m placement.Move) bool {
+		return m.Active() && slices.Contains(m.Shards, sub)
+	})
+}
+
+// moveWaits says why a move is not making progress, or returns "".
+func (s *State) moveWaits(m placement.Move) string {
+	switch {
+	case !s.canServe(m.Actor()):
+		return fmt.Sprintf("waits for group %d, which is down", m.Actor())
+	case m.Transferring() && !s.canServe(m.To):
+		return fmt.Sprintf("waits for group %d, which is down", m.To)
+	}
+	for _, member := range s.view.Members {
+		if err := s.Nodes[member.Node].Failed[m.ID]; err != "" {
+			return "is being retried after an error: " + err
+		}
+	}
+	return ""
 }
 
 // canServe reports whether a current replica of a group is running.
