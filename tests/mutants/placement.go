@@ -16,6 +16,8 @@ var rebalancing = []mutant{
 		"shards/placement/moves.go", " && !m.sharing[from] &&", " &&"),
 	one("a new replica copies the shards that are leaving", "./shards/placement TestShardsLeaveBeforeReplicasChange",
 		"shards/placement/plan.go", "\tm.postponeReplicas(l)\n", ""),
+	one("the planner never learns the size of a shard's history", "./internal/node/rebalance TestUnderestimated",
+		"internal/node/rebalance/mover.go", "r.Sizes[sub] = w.bytes", "_ = w"),
 	one("replicas share a zone", "./shards/placement TestRandomChanges",
 		"shards/placement/topology.go", "t.perZone = ranks[size-1]", "t.perZone = size"),
 	one("a replica goes to a node without room", "./shards/placement TestLeaveSplitsLargeGroup",

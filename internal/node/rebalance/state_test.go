@@ -210,15 +210,18 @@ func TestWaitingSaysWhy(t *testing.T) {
 	moving := func(s *State) { s.Layout.Moves = []placement.Move{move} }
 	failed := NodeRecord{Capacity: 10 * gib, Failed: map[uint64]string{move.ID: "bad checksum"}}
 	for want, change := range map[string]func(*State){
-		"":                                  moving,
-		"waits for group 1, which is down":  func(s *State) { moving(s); s.install(1, 2, 3) },
-		"waits for group 2, which is down":  func(s *State) { moving(s); s.install(4, 5, 6) },
-		"after an error: bad checksum":      func(s *State) { moving(s); s.Nodes[1] = failed },
-		"group 2 had no space":              func(s *State) { s.Layout.Groups[1].Refused = s.Now },
-		"queued behind":                     func(s *State) { moving(s); s.Layout.Groups[0].Retired = true },
-		"has space for them":                func(s *State) { s.Layout.Groups[0].Retired = true },
-		"after shards have left":            func(s *State) { s.Layout.Groups[0].Next = []ids.NodeID{1, 2, 4} },
-		"of group 1 wait for node 4 (down)": func(s *State) { s.Layout.Groups[0].Nodes = []ids.NodeID{1, 2, 4}; s.install(4) },
+		"":                                 moving,
+		"waits for group 1, which is down": func(s *State) { moving(s); s.install(1, 2, 3) },
+		"waits for group 2, which is down": func(s *State) { moving(s); s.install(4, 5, 6) },
+		"after an error: bad checksum":     func(s *State) { moving(s); s.Nodes[1] = failed },
+		"group 2 had no space":             func(s *State) { s.Layout.Groups[1].Refused = s.Now },
+		"queued behind":                    func(s *State) { moving(s); s.Layout.Groups[0].Retired = true },
+		"has space for them":               func(s *State) { s.Layout.Groups[0].Retired = true },
+		"after shards have left":           func(s *State) { s.Layout.Groups[0].Next = []ids.NodeID{1, 2, 4} },
+		"of group 1 wait for node 4 (down)": func(s *State) {
+			s.Layout.Groups[0].Nodes = []ids.NodeID{1, 2, 4}
+			s.install(4)
+		},
 	} {
 		s := newState(6, 3)
 		s.settle()
