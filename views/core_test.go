@@ -449,6 +449,31 @@ func TestPromise(t *testing.T) {
 	}
 }
 
+// V1: a node persists a proposal before it reports that it has accepted it.
+func TestAcceptIsPersisted(t *testing.T) {
+	core := New(Config{
+		Self: Member{2, 1}, Nodes: []Peer{{Node: 1}, {Node: 2}}, LogStatus: func() LogStatus { return LogStatus{} },
+	})
+	core.Start(0)
+	core.PeerUp(1)
+	var got []Effect
+	for _, m := range bootstrapMessages(1) {
+		effects, err := core.Message(1, m.encode())
+		if err != nil {
+			t.Fatal(err)
+		}
+		got = append(got, effects...)
+	}
+	persisted := slices.IndexFunc(got, func(e Effect) bool { return e.Kind == Persist && e.State.Accepted != nil })
+	reported := slices.IndexFunc(got, func(e Effect) bool {
+		m, err := decodeMessage(e.Message)
+		return e.Kind == Send && err == nil && m.kind == acceptedMsg
+	})
+	if persisted < 0 || reported < persisted {
+		t.Errorf("V1: Persist is effect %d and Accepted is effect %d, want Persist first", persisted, reported)
+	}
+}
+
 // A caught-up node is admitted once it is connected to all members and the view is open, in
 // whichever order these events are reported.
 func TestAdmitWhenFullyConnected(t *testing.T) {

@@ -8,7 +8,7 @@ var membership = []mutant{
 	// Paxos promises.
 	one("a promise is not persisted", "./views TestPromise", "views/follow.go",
 		"c.durable.Promised = b\n\tc.persist()", "c.durable.Promised = b"),
-	one("an accepted proposal is not persisted", agreement, "views/follow.go",
+	one("an accepted proposal is not persisted", "./views TestAcceptIsPersisted", "views/follow.go",
 		"c.durable.Accepted = p\n\tc.persist()", "c.durable.Accepted = p"),
 	one("a lower ballot gets a promise", "./views TestPromise", "views/follow.go",
 		"b.Compare(c.durable.Promised) <= 0 || ", ""),
