@@ -32,10 +32,14 @@ func List() ([]Mount, error) { return ListOf("self") }
 
 // ListOf is List for the process or thread with a name in /proc.
 func ListOf(process string) ([]Mount, error) {
-	f, err := os.Open("/proc/" + process + "/mountinfo")
+	// A thread with a descriptor table of its own may get here, so this must use no other descriptor.
+	// os.Open would add the file to the runtime's poller and, under go test, write to the test log.
+	path := "/proc/" + process + "/mountinfo"
+	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return nil, err
+		return nil, &os.PathError{Op: "open", Path: path, Err: err}
 	}
+	f := os.NewFile(uintptr(fd), path)
 	defer f.Close()
 	return parse(f)
 }

@@ -3,6 +3,7 @@ package mountpoint
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"reflect"
 	"runtime"
@@ -272,6 +273,39 @@ func TestOtherFilesystemsAreIgnored(t *testing.T) {
 		t.Errorf("MP2: state of /proc is %d, want Free", s)
 	}
 	if err := Unmount(t.TempDir()); err != nil {
+		t.Error(err)
+	}
+}
+
+// A thread that has closed its copies of the process's descriptors can list the mounts. The child process
+// keeps a test log, as under go test without -count, and fails if a write to that has failed.
+func TestListWithPrivateDescriptors(t *testing.T) {
+	if os.Getenv("DFS_TEST_CHILD") == "" {
+		child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.testlogfile="+t.TempDir()+"/log")
+		child.Env = append(os.Environ(), "DFS_TEST_CHILD=1")
+		if out, err := child.CombinedOutput(); err != nil {
+			t.Errorf("%v: %s", err, out)
+		}
+		return
+	}
+	listed := make(chan error)
+	go func() {
+		runtime.LockOSThread() // the thread ends with the goroutine
+		err := unix.Unshare(unix.CLONE_FILES)
+		for fd := unix.Stderr + 1; err == nil && fd < 100; fd++ {
+			var st unix.Stat_t
+			if unix.Fstat(fd, &st) == nil && st.Mode&unix.S_IFMT == unix.S_IFREG {
+				unix.Close(fd)
+			}
+		}
+		for i := 0; err == nil && i < 200; i++ { // enough to fill the buffer of the log
+			_, err = List()
+		}
+		listed <- err
+	}()
+	if err := <-listed; err == unix.EPERM {
+		t.Skip("a sandbox forbids unshare(2)")
+	} else if err != nil {
 		t.Error(err)
 	}
 }
