@@ -66,6 +66,7 @@ func New(fd int, cfg Config) (*Conn, error) {
 		async: asyncReplies{pending: map[uint64]*asyncReply{}}, ready: make(chan struct{}),
 		done: make(chan struct{}), offer: make(chan *readerSlot, maxIdle), wakeMonitor: make(chan struct{}, 1),
 	}
+	c.users.Store(1)
 	c.large.New = func() any { b := make([]byte, MaxIO+headRoom); return &b }
 	c.small.New = func() any { b := make([]byte, maxInlineReply); return &b }
 	return c, nil
@@ -111,10 +112,26 @@ func (c *Conn) Done() <-chan struct{} { return c.done }
 // Err returns why the connection has ended, after Done. It is nil after an unmount or a handover.
 func (c *Conn) Err() error { return c.err }
 
-// Close closes the descriptor. Call it after Drain, or if the Conn has never served.
-func (c *Conn) Close() {
-	unix.Close(c.fd)
-	_ = unix.Munmap(c.unreadable)
+// Close closes the descriptor, as soon as no notification uses it. Call it once: after Drain, or if the
+// Conn has never served.
+func (c *Conn) Close() { c.release() }
+
+// acquire keeps the descriptor open until release. It returns false if that is closed already, and its
+// number may belong to another file. Notifications need this, because Drain does not wait for them.
+func (c *Conn) acquire() bool {
+	for n := c.users.Load(); n > 0; n = c.users.Load() {
+		if c.users.CompareAndSwap(n, n+1) {
+			return true
+		}
+	}
+	return false
+}
+
+func (c *Conn) release() {
+	if c.users.Add(-1) == 0 {
+		unix.Close(c.fd)
+		_ = unix.Munmap(c.unreadable)
+	}
 }
 
 // IsAppend reports whether a write goes to the end of the file. Page writeback never does, even with

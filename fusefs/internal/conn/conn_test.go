@@ -282,3 +282,30 @@ func TestResumeBeforeReaderExits(t *testing.T) {
 		t.Errorf("%d slots have no reader", len(c.vacant))
 	}
 }
+
+// Background work can outlast the connection. Its notifications must not reach the next file that gets the
+// number of the descriptor.
+func TestNotificationAfterClose(t *testing.T) {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
+	must(t, err)
+	defer unix.Close(pair[0])
+	defer unix.Close(pair[1])
+	fd, err := unix.FcntlInt(uintptr(pair[0]), unix.F_DUPFD_CLOEXEC, 500)
+	must(t, err)
+	c, err := New(fd, Config{})
+	must(t, err)
+	c.Close()
+	reused, err := unix.FcntlInt(uintptr(pair[0]), unix.F_DUPFD_CLOEXEC, fd)
+	must(t, err)
+	defer unix.Close(reused)
+	if reused != fd {
+		t.Fatal("Close has left the descriptor open")
+	}
+	must(t, c.InvalidatePages(1, 0, 0))
+	c.InvalidateAttr(1)
+	c.InvalidateEntry(1, "name", false)
+	c.Prune([]uint64{1})
+	if err := c.ExtendSize(1, 1); err != unix.ENODEV || isReadable(pair[1]) {
+		t.Errorf("a notification was written to another file, or ExtendSize returned %v", err)
+	}
+}

@@ -24,6 +24,8 @@ type Conn struct {
 	handler    Handler
 	protocol   *fuse.ProtocolServer
 	unreadable []byte // a PROT_NONE page; see ExtendSize
+	// users counts the notifications in progress, and one more until Close. The last user closes fd.
+	users atomic.Int32
 
 	large sync.Pool // *[]byte of MaxIO+headRoom
 	small sync.Pool // *[]byte of maxInlineReply

@@ -6,6 +6,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// notify sends a notification, which may block. After Close it fails with ENODEV, as after an unmount.
+func (c *Conn) notify(parts ...[]byte) error {
+	if !c.acquire() {
+		return unix.ENODEV
+	}
+	defer c.release()
+	_, err := unix.Writev(c.fd, parts)
+	return err
+}
+
 // ExtendSize raises the kernel's cached size of a file to at least size.
 //
 // Only FUSE_NOTIFY_STORE can do that, but it also stores data in the page cache, which could
@@ -19,7 +29,7 @@ func (c *Conn) ExtendSize(node uint64, size int64) error {
 	binary.NativeEndian.PutUint64(msg[outHeaderSize:], node)
 	binary.NativeEndian.PutUint64(msg[outHeaderSize+8:], uint64(size-1))
 	binary.NativeEndian.PutUint32(msg[outHeaderSize+16:], 1)
-	_, err := unix.Writev(c.fd, [][]byte{msg[:], c.unreadable[:1]})
+	err := c.notify(msg[:], c.unreadable[:1])
 	if err == unix.EFAULT {
 		return nil
 	}
@@ -32,7 +42,7 @@ func (c *Conn) ExtendSize(node uint64, size int64) error {
 func (c *Conn) InvalidatePages(node uint64, from, length int64) error {
 	msg := invalidation(node, from)
 	binary.NativeEndian.PutUint64(msg[outHeaderSize+16:], uint64(length))
-	_, err := unix.Write(c.fd, msg[:])
+	err := c.notify(msg[:])
 	if err == unix.ENOENT || err == unix.ENODEV { // the inode is not cached, or the mount is gone
 		return nil
 	}
@@ -42,6 +52,10 @@ func (c *Conn) InvalidatePages(node uint64, from, length int64) error {
 // InvalidateAttr invalidates an inode's attributes and ACL without blocking. It reports whether the
 // kernel has the inode.
 func (c *Conn) InvalidateAttr(node uint64) bool {
+	if !c.acquire() {
+		return false
+	}
+	defer c.release()
 	msg := invalidation(node, -1)
 	return writeDevice(c.fd, msg[:]) != unix.ENOENT
 }
@@ -58,7 +72,7 @@ func (c *Conn) InvalidateEntry(parent uint64, name string, moved bool) {
 	if !moved {
 		binary.NativeEndian.PutUint32(msg[outHeaderSize+12:], expireOnly)
 	}
-	_, _ = unix.Write(c.fd, append(append(msg, name...), 0)) // ENOENT: the name is not cached
+	_ = c.notify(append(append(msg, name...), 0)) // ENOENT: the name is not cached
 }
 
 // invalidation encodes a FUSE_NOTIFY_INVAL_INODE message for an inode's attributes and, unless
@@ -81,5 +95,5 @@ func (c *Conn) Prune(nodes []uint64) {
 		msg = binary.NativeEndian.AppendUint64(msg, n)
 	}
 	binary.NativeEndian.PutUint32(msg[0:], uint32(len(msg)))
-	_, _ = unix.Write(c.fd, msg)
+	_ = c.notify(msg)
 }
