@@ -200,9 +200,11 @@ func (d *dirStream) continueRecent() bool {
 
 // close frees the buffered entries. It keeps the position for continueRecent.
 func (d *dirStream) close() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.ahead = nil
+	// The connection may have answered a READDIR whose handler still waits for a group, and holds d.mu.
+	if d.mu.TryLock() {
+		d.ahead = nil
+		d.mu.Unlock()
+	}
 }
 
 // recentDirs maps directories to the stream that read them last. The zero value is ready to use.
@@ -287,6 +289,9 @@ func (d *dirStream) fill(ctx context.Context) (more bool, err error) {
 func (d *dirStream) read(ctx *vfs.Caller, off uint64, add func(e dirEntry, after uint64) bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if off != 0 && d.list == nil { // this waits for another stream, or asks whether d.at is still retained
+		vfs.WillWait(ctx)
+	}
 	var err error
 	switch {
 	case off == 0 || d.list == nil && d.at == 0 && !d.continueRecent():

@@ -402,3 +402,39 @@ func TestInlineDuringWrite(t *testing.T) {
 		t.Error("U2: LOOKUP served inline while a MKDIR is in flight")
 	}
 }
+
+// U6: these requests may wait, although the state that they name is local and current.
+func TestRareWaitsGiveUpTheReader(t *testing.T) {
+	w := newWire(t)
+	fh := w.openNew("f")
+	w.f.cache.Probe().MissTruncation(&w.f.handles.get(fh).n.cached)
+	_, dir := w.call(conn.OpOpendir, 1, make([]byte, 8))
+	for name, c := range map[string]struct {
+		op uint32
+		in fuse.ReadIn
+	}{
+		"a READ after a remote truncation": {conn.OpRead, fuse.ReadIn{Fh: fh, Size: 4096}},
+		"a READDIR that continues another": {
+			conn.OpReaddir, fuse.ReadIn{Fh: binary.NativeEndian.Uint64(dir), Offset: 2, Size: 4096},
+		},
+	} {
+		must(t, w.store.Drain(t.Context()))
+		if status, _ := w.call(c.op, 1, conn.BytesOf(&c.in)[conn.InHeaderSize:]); status != 0 {
+			t.Errorf("%s: status %d", name, status)
+		} else if !w.conn.detached.Load() {
+			t.Errorf("%s kept its reader", name)
+		}
+	}
+}
+
+// U6: a directory can be closed while the handler of a READDIR, whose caller was killed, waits for a group.
+func TestReleaseDirDuringAbandonedRead(t *testing.T) {
+	w := newWire(t)
+	_, dir := w.call(conn.OpOpendir, 1, make([]byte, 8))
+	fh := binary.NativeEndian.Uint64(dir)
+	stream := w.f.handles.get(fh).dir
+	stream.mu.Lock()
+	defer stream.mu.Unlock()
+	released := inBackground(func() { w.f.ReleaseDir(&fuse.ReleaseIn{Fh: fh}) })
+	eventually(t, "the directory is released", func() bool { return isDone(released) })
+}

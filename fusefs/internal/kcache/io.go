@@ -32,7 +32,7 @@ func (c *Cache) read(ctx context.Context, h *Handle, off int64, buf []byte, cach
 	}
 	var earlier func() index.Reader
 	if !h.Direct { // direct reads do not depend on the kernel's file size
-		earlier = func() index.Reader { return c.pages.preTruncateState(n) }
+		earlier = func() index.Reader { return c.pages.preTruncateState(ctx, n) }
 	}
 	length, err := c.fs.Read(ctx, h.Handle, off, buf, earlier)
 	if err != nil {

@@ -452,10 +452,14 @@ func inodeLockUse(ctx context.Context) (patience time.Duration, mayHold bool) {
 // A read that starts after the truncation is acknowledged waits for the new size (beforeAttrReply).
 // So a READ that arrives earlier is concurrent with the truncation and may be ordered before it.
 // Given the current contents, the kernel would instead cut or zero-pad them to the old size.
-func (p *pageInvalidator) preTruncateState(n *Inode) index.Reader {
+func (p *pageInvalidator) preTruncateState(ctx context.Context, n *Inode) index.Reader {
 	u := n.file()
+	if !u.remote.sizeMayBeStale() {
+		return nil
+	}
+	vfs.WillWait(ctx) // the namespace, which says what is retained, may be remote
 	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())
-	if known == 0 || !u.remote.sizeMayBeStale() || n.InRun() || !p.revalidator.running.Load() ||
+	if known == 0 || n.InRun() || !p.revalidator.running.Load() ||
 		u.remote.missed.Load() > 0 || !p.store.Retained().Has(known) || !p.reads.Intact(n.Ino, known) {
 		return nil // in particular, a local writer must see its own writes
 	}
