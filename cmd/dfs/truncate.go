@@ -18,8 +18,8 @@ func newNodeTruncate(e *env) *cobra.Command {
 		Use:   "truncate --data DIR --after VERSION",
 		Short: "Give up the changes with which a node has diverged from the others",
 		Long: `A node stops if its history has diverged from that of its peers, and names the last version that
-they share. This command removes the later operations from the log of the stopped node. When it starts
-again, it fetches those of its peers instead.
+they share. This command removes the later operations from the stopped node's log of group 0. When the
+node starts again, it also drops the changes to files that its peers do not have, and fetches theirs.
 
 The removed operations may have been synced, and no other node has them. Copy the data directory
 first if you might need them.`,
@@ -33,7 +33,7 @@ first if you might need them.`,
 			var cut bool
 			err = datadir.CutTail(data, after, func(count int) (ok bool, err error) {
 				cut, err = e.approve(cmd.Context(), discard, false, func() (string, error) {
-					return fmt.Sprintf("would discard %s after version %v\n",
+					return fmt.Sprintf("would discard %s after version %v, and the changes to files that only this node has\n",
 						describe.Count(count, "operation"), after), nil
 				})
 				return cut, err

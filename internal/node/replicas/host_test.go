@@ -433,3 +433,25 @@ func TestEmptyMemberIsReported(t *testing.T) {
 	c.start(1, c.store.NewClient())
 	c.await("the explanation", func() bool { return errors.Is(c.nodes[1].host.Failures()[testGroup], errEmpty) })
 }
+
+// A replica gives up the end of its log only once its node has read the registry. Until then, the peer that
+// contradicts it may belong to another history of the cluster.
+func TestTailIsKeptWithoutRegistry(t *testing.T) {
+	c := newCluster(t, 1)
+	c.want(1)
+	c.write(1)
+	var first ids.Version
+	c.with(1, func(r *Replica) bool { first = r.Engine.Progress().Visible; return true })
+	c.write(1)
+	c.nodes[1].stop()
+	c.start(1, registry.New(unavailable{}, nil))
+	c.await("the replica to fail", func() bool {
+		return c.with(1, func(r *Replica) bool {
+			r.Engine.Abandon(&shards.TruncateError{After: first, Diverged: true})
+			return true
+		})
+	})
+	c.nodes[1].stop()
+	c.start(1, c.store.NewClient())
+	c.settle(1)
+}

@@ -42,8 +42,12 @@ type Failure struct {
 
 // Repairable reports whether Repairs.Repair may have a remedy.
 func (f Failure) Repairable() bool {
-	return f.IndexDamaged || errors.As(f.Cause, new(*shards.TruncateError)) ||
-		errors.As(f.Cause, new(*shards.StateReceivedError)) || errors.As(f.Cause, new(*shards.StateError))
+	return f.IndexDamaged || f.adoptsPeer() || errors.As(f.Cause, new(*shards.StateError))
+}
+
+// adoptsPeer reports whether the remedy gives up a part of the log in favor of a peer's.
+func (f Failure) adoptsPeer() bool {
+	return errors.As(f.Cause, new(*shards.TruncateError)) || errors.As(f.Cause, new(*shards.StateReceivedError))
 }
 
 // Repairs repairs the replica of any group between two runs of its engine, and remembers what it has

@@ -50,6 +50,7 @@ type supervisor struct {
 	backoff      time.Duration
 	damagedUntil time.Duration
 	repairs      Repairs
+	postponed    *Failure // its repair waits for the registry
 }
 
 func newSupervisor(h *Host, g ids.Group) *supervisor {
@@ -88,6 +89,15 @@ func (k *supervisor) backOff(ctx context.Context, err error) {
 func (k *supervisor) step(ctx context.Context) (gone bool, err error) {
 	if k.replica != nil && k.replica.Engine.Err() != nil { // its standing is void
 		return false, k.reap()
+	}
+	if k.postponed != nil {
+		if snapshot, changed := k.host.cfg.Registry.Snapshot(); snapshot == nil {
+			k.scheduler.Select(ctx, 0, changed, nil, nil)
+			return false, nil
+		}
+		failure := *k.postponed
+		k.postponed = nil
+		return false, k.repairs.Repair(k.dir, failure, k.log)
 	}
 	if k.state == nil {
 		state, err := k.dir.State()
@@ -283,6 +293,12 @@ func (k *supervisor) repair(r *Replica, cause error) error {
 	failure := Failure{Cause: cause, IndexDamaged: r.Storage.IndexDamaged(), Sole: k.sole(), Served: r.served.Load()}
 	if r.tolerated != nil && failure.IndexDamaged && failure.Served {
 		k.host.cfg.OnUnreadable(cause)
+	}
+	// The peers may belong to another history of the cluster, if some node was started on an old copy of its
+	// data. The root group then stops this node, and only the operator may give up what it has synced.
+	if failure.adoptsPeer() && !k.registered.Known {
+		k.postponed = &failure
+		return nil
 	}
 	err := k.repairs.Repair(k.dir, failure, k.log)
 	if errors.Is(err, errs.Corrupt) {
