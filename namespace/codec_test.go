@@ -42,7 +42,7 @@ var ops = []Op{
 	SetPolicy{retention.Policy{All: retention.Forever,
 		Thin: []retention.Tier{{Every: 1, For: 2}, {Every: 1 << 40, For: 1 << 50}}}},
 	Thin{Now: 1 << 60},
-	SetPins{Node: 3, Pins: retention.Pins{{At: 5, All: true}, {At: 6, Inos: []ids.Ino{2, 1 << 40}}, {At: 7}}},
+	SetPins{Node: 3, Pins: retention.Pins{{At: 5, All: true}, {At: 6, Inos: []ids.Ino{2, 1 << 40}}, {At: 7}}, Only: true},
 	Missed{Since: 1 << 60, Until: 1 << 61},
 	Snapshot{Name: "before"},
 	RemoveSnapshot{Name: "before"},

@@ -24,6 +24,9 @@ import (
 type SetPins struct {
 	Node ids.NodeID
 	Pins retention.Pins
+	// Only removes the pins that Pins does not list. A new mount sets it, or it would renew those of the
+	// node's previous mount for as long as it has any of its own.
+	Only bool
 }
 
 // The limits of pins.
@@ -47,7 +50,7 @@ func (o SetPins) Encode() []byte {
 			b, last = binary.AppendUvarint(b, uint64(ino-last)), ino
 		}
 	}
-	return b
+	return codec.AppendBool(b, o.Only)
 }
 
 func (d *decoder) setPins() Op {
@@ -64,12 +67,19 @@ func (d *decoder) setPins() Op {
 		left -= len(p.Inos)
 		return p
 	})
+	o.Only = d.Bool()
 	return o
 }
 
 func (o SetPins) apply(c *change) (errs.Kind, []byte) {
 	_, retained := Retained(c.r)
 	_, count := pinLease(c.r, o.Node)
+	if o.Only && count > 0 {
+		for _, key := range o.unlisted(c.r) {
+			c.delete(key)
+			count--
+		}
+	}
 	for _, p := range o.Pins {
 		key := pinKey(o.Node, p.At)
 		old, exists := c.r.Get(key)
@@ -94,6 +104,23 @@ func (o SetPins) apply(c *change) (errs.Kind, []byte) {
 		c.delete(key)
 	}
 	return errs.OK, nil
+}
+
+// unlisted returns the keys of the node's pins on timestamps that o does not list.
+func (o SetPins) unlisted(r index.Reader) (keys [][]byte) {
+	listed := map[hlc.Timestamp]bool{}
+	for _, p := range o.Pins {
+		listed[p.At] = true
+	}
+	_, end := tableRange(tablePin)
+	r.Scan(pinKey(o.Node, 0), end, func(key, _ []byte) bool {
+		node, _ := PinHolder(key)
+		if node == o.Node && !listed[pinTime(key)] {
+			keys = append(keys, slices.Clone(key))
+		}
+		return node == o.Node
+	})
+	return keys
 }
 
 // shrinkPin returns the part of p that the stored pin covers.

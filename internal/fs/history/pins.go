@@ -38,6 +38,7 @@ type Pins struct {
 	resolved map[resolutionKey]resolvedTime
 	uses     map[hlc.Timestamp]*timestampUse
 	released []hlc.Timestamp // whose pins the namespace may still have
+	known    bool            // the namespace has no pins of this node other than these
 }
 
 // timestampUse is the state of one timestamp that is in use.
@@ -302,6 +303,13 @@ func (m *Pins) flush(ctx context.Context, now hlc.Timestamp) error {
 		return err
 	}
 	defer m.storing.Unlock()
+	if time.Duration(now-m.renewed) > namespace.PinLease/2 { // the lease may end before its renewal arrives
+		m.mu.Lock()
+		for _, u := range m.uses {
+			u.stored = false
+		}
+		m.mu.Unlock()
+	}
 	for {
 		op, released, held := m.changes()
 		if len(op.Pins) == 0 && (!held || time.Duration(now-m.renewed) < namespace.PinLease/5) {
@@ -316,7 +324,7 @@ func (m *Pins) flush(ctx context.Context, now hlc.Timestamp) error {
 		}
 		m.renewed = now
 		m.mu.Lock()
-		m.released = m.released[released:]
+		m.released, m.known = m.released[released:], true
 		for _, pin := range op.Pins[released:] {
 			if u := m.uses[pin.At]; u != nil {
 				u.stored = pin.All == u.pin.All && slices.Equal(pin.Inos, u.pin.Inos)
@@ -331,7 +339,7 @@ func (m *Pins) flush(ctx context.Context, now hlc.Timestamp) error {
 func (m *Pins) changes() (op namespace.SetPins, released int, held bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	op.Node, released = m.store.Self(), min(len(m.released), namespace.MaxPins)
+	op.Node, op.Only, released = m.store.Self(), !m.known, min(len(m.released), namespace.MaxPins)
 	for _, at := range m.released[:released] {
 		op.Pins = append(op.Pins, retention.Pin{At: at})
 	}
@@ -393,6 +401,8 @@ func (u *timestampUse) narrow(r index.Reader) retention.Pin {
 type SavedPins struct {
 	Pins        retention.Pins
 	Resolutions []SavedResolution
+	Released    []hlc.Timestamp // whose pins the namespace may still have
+	Known       bool            // the namespace has no other pins of this node
 }
 
 // A SavedResolution says that from Since to Until, a name in a live directory means the timestamp At to
@@ -409,6 +419,7 @@ type SavedResolution struct {
 func (m *Pins) Save() (s SavedPins) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	s.Released, s.Known = slices.Clone(m.released), m.known
 	for key, res := range m.resolved {
 		s.Resolutions = append(s.Resolutions,
 			SavedResolution{key.process, key.dir, key.name, res.requested, res.at, res.since, res.until})
@@ -423,6 +434,7 @@ func (m *Pins) Save() (s SavedPins) {
 func (m *Pins) Restore(s SavedPins) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.released, m.known = s.Released, s.Known
 	for _, r := range s.Resolutions {
 		m.resolved[resolutionKey{r.Process, r.Dir, r.Name}] = resolvedTime{r.Requested, r.At, r.Since, r.Until}
 	}

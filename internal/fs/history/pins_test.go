@@ -6,6 +6,8 @@ import (
 
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
 )
 
 // A relative time resolves to the same timestamp for one process, for a limited period.
@@ -90,5 +92,41 @@ func TestLongWalkAndReload(t *testing.T) {
 	now := s.Physical()
 	if at, _ := pins.resolve(resolutionKey{process: 1, dir: 1, name: "@t=-10m"}, now, now, true); at != then {
 		t.Errorf("the timestamp changed to %v", at)
+	}
+}
+
+// pin opens a file at a timestamp, and waits until the pins are stored.
+func pin(t *testing.T, m *Pins, at hlc.Timestamp) {
+	t.Helper()
+	must(t, m.Opened(Node{Kind: Historical, At: at}, new(Visits), false))
+	must(t, m.flush(t.Context(), m.store.Physical()))
+}
+
+func isPinned(s vfs.Store, at hlc.Timestamp) bool {
+	return namespace.Pinned(s.Applied(ids.Namespace), s.Self(), at, 0)
+}
+
+// A mount keeps its pins across a live upgrade, but does not renew those of the node's previous mount.
+func TestPinsOfPreviousMount(t *testing.T) {
+	s := newStore(t)
+	at, first, upgraded := s.Physical(), newPins(s), newPins(s)
+	pin(t, first, at)
+	upgraded.Restore(first.Save())
+	if pin(t, upgraded, at+1); !isPinned(s, at) || !isPinned(s, at+1) {
+		t.Error("a pin is missing after the upgrade")
+	}
+	if pin(t, newPins(s), at+1); isPinned(s, at) || !isPinned(s, at+1) {
+		t.Error("the pins are not those of the new mount")
+	}
+}
+
+// A mount that could not renew its lease, as in a long outage, stores its pins again.
+func TestPinsAfterLease(t *testing.T) {
+	s := newStore(t)
+	at, m := s.Physical(), newPins(s)
+	pin(t, m, at)
+	pin(t, newPins(s), at+1) // removes the pin, like the end of its lease
+	if must(t, m.flush(t.Context(), s.Physical()+hlc.Timestamp(namespace.PinLease))); !isPinned(s, at) {
+		t.Error("the pin is missing")
 	}
 }
