@@ -229,7 +229,7 @@ func (n *instance) openHost() {
 		Mark:    n.placement.Mark, Revive: n.placement.Revive,
 		Application: fsmachine.Machine{}, Address: n.roster.Address, Attach: n.router.Attach, Detach: n.router.Detach,
 		Alone: n.alone, OnFailure: n.onReplicaFailure,
-		OnUnreadable: func(err error) { n.engine.Abandon(&fencedError{err}) },
+		OnUnreliable: func(err error) { n.engine.Abandon(&fencedError{err}) },
 	})
 	n.host.OnStart(func(r *replicas.Replica) func(context.Context) {
 		if r.Storage.LogLost {

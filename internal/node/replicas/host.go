@@ -37,9 +37,10 @@ type Config struct {
 	Alone func() bool
 	// OnFailure, if set, is called when a replica has failed and cannot start again at once.
 	OnFailure func(ids.Group, error)
-	// OnUnreadable, if set, is called when a read has met damage that no replica can get around. The
-	// router would repeat that read for ever, so the owner must stop its router.
-	OnUnreadable func(error)
+	// OnUnreliable, if set, is called when the owner must stop its router and give up its mount. Either a read
+	// has met damage that no replica can get around, and the router would repeat it for ever. Or a replica has
+	// differed from its group, and the kernel may have cached its wrong answers.
+	OnUnreliable func(error)
 	// Mark and Revive are the methods of rebalance.Controller. Only a rewind needs them.
 	Mark   func(context.Context, *group.Replica) (uint64, error)
 	Revive func(ctx context.Context, others []ids.Subgroup, mark uint64) error
@@ -77,8 +78,8 @@ func New(cfg Config) *Host {
 	if cfg.OnFailure == nil {
 		cfg.OnFailure = func(ids.Group, error) {}
 	}
-	if cfg.OnUnreadable == nil {
-		cfg.OnUnreadable = func(error) {}
+	if cfg.OnUnreliable == nil {
+		cfg.OnUnreliable = func(error) {}
 	}
 	if cfg.RunEngine == nil {
 		cfg.RunEngine = func(ctx context.Context, r *Replica) error { return r.Engine.Run(ctx) }

@@ -40,6 +40,7 @@ type cluster struct {
 	nodes    map[ids.NodeID]*node
 	writes   int
 	attached atomic.Int32
+	fenced   atomic.Int32  // calls of Config.OnUnreliable
 	removed  sync.Map      // set of ids.NodeID
 	marks    chan uint64   // the results of Config.Mark
 	asked    chan struct{} // has a token after a call of Config.Mark
@@ -98,7 +99,8 @@ func (c *cluster) start(id ids.NodeID, client *registry.Client) {
 			Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) }, Heartbeat: 50 * time.Millisecond,
 			LeaseFor: 100 * time.Millisecond, MaxSkew: 10 * time.Millisecond, Grace: 100 * time.Millisecond,
 		},
-		Removed: func(id ids.NodeID) bool { _, ok := c.removed.Load(id); return ok },
+		OnUnreliable: func(error) { c.fenced.Add(1) },
+		Removed:      func(id ids.NodeID) bool { _, ok := c.removed.Load(id); return ok },
 		Mark: func(ctx context.Context, _ *group.Replica) (uint64, error) {
 			select {
 			case c.asked <- struct{}{}:
@@ -453,5 +455,15 @@ func TestTailIsKeptWithoutRegistry(t *testing.T) {
 	})
 	c.nodes[1].stop()
 	c.start(1, c.store.NewClient())
+	c.settle(1)
+}
+
+// The owner learns that a replica has differed from its group, because its mount may hold wrong contents.
+func TestDifferenceIsReported(t *testing.T) {
+	c := newCluster(t, 1)
+	c.want(1)
+	c.write(1)
+	c.with(1, func(r *Replica) bool { r.Engine.Abandon(&shards.StateError{}); return true })
+	c.await("the report", func() bool { return c.fenced.Load() == 1 })
 	c.settle(1)
 }

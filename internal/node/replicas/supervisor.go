@@ -291,8 +291,8 @@ func (k *supervisor) repair(r *Replica, cause error) error {
 		return closeErr
 	}
 	failure := Failure{Cause: cause, IndexDamaged: r.Storage.IndexDamaged(), Sole: k.sole(), Served: r.served.Load()}
-	if r.tolerated != nil && failure.IndexDamaged && failure.Served {
-		k.host.cfg.OnUnreadable(cause)
+	if failure.Served && (r.tolerated != nil && failure.IndexDamaged || errors.As(cause, new(*shards.StateError))) {
+		k.host.cfg.OnUnreliable(cause)
 	}
 	// The peers may belong to another history of the cluster, if some node was started on an old copy of its
 	// data. The root group then stops this node, and only the operator may give up what it has synced.
