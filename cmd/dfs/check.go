@@ -18,7 +18,8 @@ func newCheck(e *env) *cobra.Command {
 		Short: "Verify the data directory of a stopped node",
 		Long: `Read the whole log of a stopped node and verify its checksums and the order of versions and
 timestamps. Then bring the index up to date and check names, link counts, sizes and extents.
-This is done for each group of which the node has a replica.
+This is done for each group of which the node has a replica. The check also fails if a replica
+that the node should have is missing, or is an old copy.
 
 A torn tail left by a crash is truncated, as it would be at the next start. Corruption before the
 tail is reported with file and offset and left in place; the exit code is then 5.`,

@@ -41,7 +41,7 @@ func newDumpLog(e *env) *cobra.Command {
 		Long: `Print the log, one record per line: LSN, version, timestamp, origin (node.incarnation.counter),
 subgroup, data size and operation. With --json, print one object per line.
 
-In a cluster with more nodes than replicas, each group has its own log. Choose one with --group.`,
+Each group has its own log. Group 1 holds all files until the cluster has more nodes than replicas.`,
 		Example: `  dfs dump log --data /var/lib/dfs
   dfs dump log --data /var/lib/dfs --json | jq -c 'select(.origin == 2)'`,
 		Args: needArgs(),

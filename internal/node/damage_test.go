@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"reflect"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
@@ -207,6 +209,94 @@ func TestLostLogAlone(t *testing.T) {
 		if errs.KindOf(err) != errs.Corrupt || !strings.Contains(err.Error(), "has lost its log") ||
 			hint.Of(err) == "" {
 			t.Errorf("%v, hint %q", err, hint.Of(err))
+		}
+	}
+}
+
+// checkState returns what dfs check finds in the root group.
+func checkState(t *testing.T, data string) error {
+	i, err := datadir.Inspect(data, true)
+	must(t, err)
+	defer i.Close()
+	return i.CheckState(func(problem string) { t.Error(problem) })
+}
+
+// refusal returns the error of a node that must not start.
+func refusal(t *testing.T, c Config) error {
+	ctx, cancel := context.WithTimeout(t.Context(), nodeTimeout)
+	defer cancel()
+	return Run(ctx, c, Options{Ready: func(Config) { cancel() }})
+}
+
+// A standalone node names a replica that is missing or an old copy, and changes nothing, so that the right
+// one can be put back.
+func TestWrongReplicaAlone(t *testing.T) {
+	t.Parallel()
+	c := Config{Data: filepath.Join(t.TempDir(), "data")}
+	files, old, away := filesOf(c), filepath.Join(t.TempDir(), "old"), filepath.Join(t.TempDir(), "away")
+	startNode(t, c).shutdown()
+	must(t, os.CopyFS(old, os.DirFS(files)))
+	startNode(t, c).shutdown()
+	expect := func(text string) {
+		t.Helper()
+		for _, err := range []error{refusal(t, c), refusal(t, c), checkState(t, c.Data)} {
+			if !errors.Is(err, errs.Corrupt) || !strings.Contains(err.Error(), text) {
+				t.Fatalf("got %v, want %q", err, text)
+			}
+		}
+	}
+	for _, path := range []string{files, filepath.Join(files, "segments")} {
+		must(t, os.Rename(path, away))
+		expect("has lost its log in " + files)
+		must(t, os.Rename(away, path))
+	}
+	startNode(t, c).shutdown()
+	must(t, errors.Join(checkState(t, c.Data), os.Rename(files, away), os.Rename(old, files)))
+	expect(files + " is an old copy")
+	must(t, os.Remove(filepath.Join(files, "view"))) // as the hint says
+	startNode(t, c).shutdown()
+}
+
+// A node that has lost all of the root group does not found a new cluster over its files. It continues with
+// an older copy of the root group.
+func TestLostRootAlone(t *testing.T) {
+	t.Parallel()
+	c := Config{Data: filepath.Join(t.TempDir(), "data")}
+	backup := Config{Data: filepath.Join(t.TempDir(), "backup")}
+	startNode(t, c).shutdown()
+	must(t, os.CopyFS(backup.Data, os.DirFS(c.Data)))
+	startNode(t, c).shutdown()
+	for _, name := range []string{"segments", "index", "checkpoints", "view"} {
+		must(t, os.RemoveAll(filepath.Join(c.Data, name)))
+	}
+	if err := refusal(t, c); !errors.Is(err, errs.Corrupt) || !strings.Contains(hint.Of(err), "holds the files") {
+		t.Fatalf("%v, hint %q", err, hint.Of(err))
+	}
+	must(t, errors.Join(os.RemoveAll(filesOf(backup)), os.Rename(filesOf(c), filesOf(backup))))
+	startNode(t, backup).shutdown()
+}
+
+// The last node does not give up the others while it lacks the files, and says how to get them back.
+func TestRecoverWithoutFiles(t *testing.T) {
+	c := newMovingCluster(t, 2)
+	c.stop(1, 2)
+	data := c.config[1].Data
+	try := func() error {
+		_, err := datadir.Recover(data, []ids.NodeID{2}, func(datadir.Recovered) (bool, error) { return false, nil })
+		return err
+	}
+	must(t, datadir.SetAside(filesOf(*c.config[1])))
+	err := try()
+	_, command, found := strings.Cut(hint.Of(err), "the damaged replica: ")
+	if !found {
+		t.Fatalf("%v, hint %q", err, hint.Of(err))
+	}
+	must(t, exec.Command("sh", "-ec", command).Run())
+	must(t, try())
+	for _, name := range []string{"view", ""} { // as in the middle of a rebuild, and then without anything
+		must(t, os.RemoveAll(filepath.Join(filesOf(*c.config[1]), name)))
+		if err := try(); !errors.Is(err, errs.Corrupt) {
+			t.Errorf("without groups/1/%s: %v", name, err)
 		}
 	}
 }

@@ -125,6 +125,12 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 	if err != nil {
 		return err
 	}
+	if n.alone() { // no peer can replace a replica
+		if err := n.data.CheckGroups(n.storage.Index); err != nil {
+			n.engine.Close()
+			return &groupError{err}
+		}
+	}
 	groups, _ := datadir.Groups(n.data.Path) // the host reports the error
 	n.isNew = len(groups) == 0
 	n.attachComponents(lastView)

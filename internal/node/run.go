@@ -20,6 +20,7 @@ import (
 	"dfs/internal/node/mount"
 	"dfs/internal/streams/session"
 	"dfs/shards"
+	"dfs/shards/group"
 	"dfs/shards/router"
 )
 
@@ -201,7 +202,11 @@ func (n *instance) withCorruptionHint(err error, replica *datadir.Dir) error {
 		return err
 	}
 	if n.alone() {
-		return hint.Add(err, "dfs check --data %s   (then restore it from a backup)", hint.Quote(n.cfg.Data))
+		restore := "restore it from a backup"
+		if replica.Group == group.Root {
+			restore += ", but keep groups/, which holds the files"
+		}
+		return hint.Add(err, "dfs check --data %s   (then %s)", hint.Quote(n.cfg.Data), restore)
 	}
 	if diverged := (*shards.DivergenceError)(nil); errors.As(err, &diverged) {
 		return hint.Add(err, "dfs node truncate --data %s --after %v   (gives up the changes that only this node has)",

@@ -144,9 +144,13 @@ func kindName(k record.Kind) string {
 
 // CheckState replays the log into the index, as a start would, and calls report for each
 // inconsistency in the subgroups that the replica has in full. It fails with errs.Corrupt if a file of
-// the index is damaged.
+// the index is damaged, and for the root group also like Dir.CheckGroups.
 func (i *Inspection) CheckState(report func(problem string)) error {
-	return i.withIndex(func(x *index.Index) {
+	var missing error
+	err := i.withIndex(func(x *index.Index) {
+		if i.dir.Group == group.Root {
+			missing = (&Dir{Path: i.dir.Path, Identity: i.id}).CheckGroups(x)
+		}
 		for sub := range ids.Subgroup(i.id.Shards + 1) {
 			switch {
 			case !group.StateOf(x, i.dir.Group, sub).Readable():
@@ -158,6 +162,7 @@ func (i *Inspection) CheckState(report func(problem string)) error {
 			}
 		}
 	})
+	return cmp.Or(err, missing)
 }
 
 // withIndex brings the index up to date and passes it to fn.

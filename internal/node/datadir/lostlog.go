@@ -40,15 +40,23 @@ func (d *Dir) HasLostLog() bool {
 // logMissing reports whether a node that has been in a view has no log. It must be called before
 // the log is opened, which creates one.
 func (d *Dir) logMissing() (bool, error) {
+	if found, err := d.hasSegments(); found || err != nil {
+		return false, err
+	}
+	// Other groups prove that the root group has had a view, even if its view state is lost too.
+	if groups, err := Groups(d.Path); len(groups) > 0 || err != nil {
+		return err == nil, err
+	}
+	v, _, err := d.loadView()
+	return err == nil && v.View.ID > 0, err
+}
+
+func (d *Dir) hasSegments() (bool, error) {
 	segments, err := os.ReadDir(d.Segments())
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return false, errs.Wrap(errs.IO, err, "list the log segments")
 	}
-	if len(segments) > 0 {
-		return false, nil
-	}
-	v, _, err := d.loadView()
-	return err == nil && v.View.ID > 0, err
+	return len(segments) > 0, nil
 }
 
 // markLogLost durably records that the log was replaced. It drops the checkpoints, which
@@ -86,8 +94,12 @@ func (d *Dir) LogLostError(node ids.NodeID) error {
 	aside := filepath.Join(d.Path, asideName)
 	kept, _ := fs.Glob(os.DirFS(aside), "*/"+segmentsName)
 	if len(kept) == 0 {
-		err := errs.New(errs.Corrupt, "node %d has lost its log: is its disk mounted?", node)
-		return hint.Add(err, "start it to fetch everything from its peers; if there are none, restore it from a backup")
+		err := errs.New(errs.Corrupt, "node %d has lost its log in %s: is its disk mounted?", node, d.Segments())
+		remedy := "start it to fetch everything from its peers; if there are none, restore it from a backup"
+		if exists(d.Path, groupsName) {
+			remedy += ", but keep " + hint.Quote(filepath.Join(d.Path, groupsName)) + ", which holds the files"
+		}
+		return hint.Add(err, "%s", remedy)
 	}
 	largest := slices.MaxFunc(kept, func(a, b string) int {
 		return cmp.Compare(sizeOfFiles(filepath.Join(aside, a)), sizeOfFiles(filepath.Join(aside, b)))

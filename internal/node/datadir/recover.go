@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"errors"
 	"path/filepath"
 	"slices"
@@ -13,9 +14,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
 	"dfs/shards/arbiter"
-	"dfs/shards/group"
 	"dfs/shards/placement"
-	"dfs/shards/registry"
 	"dfs/views"
 )
 
@@ -51,7 +50,8 @@ type RecoveredReplica struct {
 //
 // If the remaining nodes are a quorum, Recover leaves the removal to them: see Dir.Forced. Otherwise,
 // and in a static cluster, it changes the node's view state by force. It fails with errs.Invalid if
-// there is nothing to do, or if the cluster would continue without any replica of a shard.
+// there is nothing to do, or if the cluster would continue without any replica of a shard. It fails with
+// errs.Corrupt if this node has the last replica of a shard, and has lost its log.
 //
 // Recover first passes its result to approve, and changes nothing unless that returns true.
 func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, error)) (r Recovered, err error) {
@@ -73,8 +73,9 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	if err := i.id.checkRecoverable(v, lost); err != nil {
 		return r, err
 	}
-	layout, records, err := i.readLayout()
-	if err != nil {
+	var layout placement.Layout
+	var records map[ids.Group]arbiter.Record
+	if err := i.withIndex(func(x *index.Index) { layout, records = readLayout(x) }); err != nil {
 		return r, err
 	}
 	r = Recovered{Node: i.id.Node, Lost: lost, Static: i.id.Authority == ""}
@@ -87,6 +88,9 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	if r.Quorum && (err != nil || len(r.Stale)+len(r.Replicas) == 0) {
 		err := errs.New(errs.Invalid, "a quorum remains: %s", ids.Names(r.Remaining))
 		return r, hint.Add(err, "start them, and then: dfs node remove ID")
+	}
+	if err == nil {
+		err = i.checkLastReplicas(r, layout, records)
 	}
 	if err != nil {
 		return r, err
@@ -190,20 +194,31 @@ func (id Identity) checkData(
 	return stale, nil
 }
 
-// readLayout returns the layout and the records of its groups.
-func (i *Inspection) readLayout() (l placement.Layout, records map[ids.Group]arbiter.Record, err error) {
-	snapshot := registry.Snapshot{}
-	err = i.withIndex(func(x *index.Index) {
-		for key, e := range group.Entries(x) {
-			snapshot[key] = registry.Entry(e)
+// checkLastReplicas fails if some files would remain only on this node, and its replica of them has no
+// usable log.
+func (i *Inspection) checkLastReplicas(
+	r Recovered, layout placement.Layout, records map[ids.Group]arbiter.Record,
+) error {
+	isOther := func(n ids.NodeID) bool { return n != r.Node && slices.Contains(r.Remaining, n) }
+	for _, g := range layout.Groups {
+		if !slices.Contains(layout.Owner, g.ID) || slices.ContainsFunc(records[g.ID].Holders(), isOther) {
+			continue
 		}
-	})
-	l, _ = registry.Get[placement.Layout](snapshot, placement.LayoutKey)
-	records = map[ids.Group]arbiter.Record{}
-	for _, g := range l.Groups {
-		records[g.ID], _ = registry.Get[arbiter.Record](snapshot, arbiter.Key(g.ID))
+		replica := &Inspection{id: i.id, dir: Dir{Path: groupPath(i.dir.Path, g.ID), Group: g.ID}}
+		if found, err := replica.dir.hasSegments(); !found {
+			return cmp.Or(err, replica.dir.LogLostError(r.Node))
+		}
+		if err := replica.openLog(false); err != nil {
+			return err
+		}
+		last, _ := replica.vlog.Last()
+		state, _, _ := replica.dir.loadView()
+		rebuilding := state.View.ID == 0 && exists(replica.dir.Path, asideName) // in a new epoch, it has no marker
+		if err := replica.vlog.Close(); err != nil || last == 0 || rebuilding || replica.dir.HasLostLog() {
+			return cmp.Or(err, replica.dir.LogLostError(r.Node))
+		}
 	}
-	return l, records, err
+	return nil
 }
 
 // affectedReplicas returns the node's replicas of the groups that had one of the lost nodes.

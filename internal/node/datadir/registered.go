@@ -1,0 +1,65 @@
+package datadir
+
+import (
+	"path/filepath"
+	"slices"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/shards/arbiter"
+	"dfs/shards/group"
+	"dfs/shards/placement"
+	"dfs/shards/registry"
+)
+
+// readLayout returns the layout and the records of its groups from the index of the root group.
+func readLayout(root *index.Index) (placement.Layout, map[ids.Group]arbiter.Record) {
+	snapshot := registry.Snapshot{}
+	for key, e := range group.Entries(root) {
+		snapshot[key] = registry.Entry(e)
+	}
+	layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
+	records := map[ids.Group]arbiter.Record{}
+	for _, g := range layout.Groups {
+		records[g.ID], _ = registry.Get[arbiter.Record](snapshot, arbiter.Key(g.ID))
+	}
+	return layout, records
+}
+
+// CheckGroups fails with errs.Corrupt if the registry takes this node for a current replica of some files,
+// but that replica has no log or is an older copy. root is the index of the root group. CheckGroups changes
+// nothing, so the operator can still put the right files back.
+func (d *Dir) CheckGroups(root *index.Index) error {
+	if d.HasLostLog() { // the registry may be out of date
+		return nil
+	}
+	layout, records := readLayout(root)
+	for _, g := range layout.Groups {
+		if r := records[g.ID]; slices.Contains(layout.Owner, g.ID) && slices.Contains(r.Members, d.Identity.Node) {
+			if err := d.GroupDir(g.ID).checkCurrent(r); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// checkCurrent is CheckGroups for a member of the view in r.
+func (g *GroupDir) checkCurrent(r arbiter.Record) error {
+	switch found, err := g.hasSegments(); {
+	case err != nil:
+		return err
+	case !found && !exists(g.Path, receivedName):
+		return g.LogLostError(g.Identity.Node)
+	}
+	state, _, _ := g.loadView() // a replica can do without it
+	if v := state.View.ID; v > 0 && v < r.View && !r.Stale {
+		err := errs.New(errs.Corrupt, "%s is an old copy: it is in view %d, and its group has reached view %d",
+			g.Path, v, r.View)
+		return hint.Add(err, "put the current one back; or, to continue without the later changes: rm %s",
+			hint.Quote(filepath.Join(g.Path, viewName)))
+	}
+	return nil
+}
