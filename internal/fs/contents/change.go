@@ -40,7 +40,7 @@ func (c *change) origin(ino ids.Ino) Origin {
 	return Origin{ino, uint64(c.now) * 0x9e3779b97f4a7c15 >> 1}
 }
 
-func panicf(format string, args ...any) { panic("objects: " + fmt.Sprintf(format, args...)) }
+func panicf(format string, args ...any) { panic("contents: " + fmt.Sprintf(format, args...)) }
 
 // A file is a file being modified. Its methods keep Attr consistent with the extents, and save
 // writes Attr back.

@@ -1,5 +1,5 @@
 // Package fsmachine presents the filesystem to the replication engine as one state machine. It
-// routes subgroup 0 to package namespace and the data shards to packages objects and streams, and
+// routes subgroup 0 to package namespace and the data shards to packages contents and streams, and
 // applies history budgets to garbage collection.
 //
 // Invariants

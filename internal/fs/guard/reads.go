@@ -28,7 +28,7 @@ const (
 	perHolder       // its own pins
 )
 
-// The tables by the first byte of their keys; see packages namespace and objects.
+// The tables by the first byte of their keys; see packages namespace and contents.
 var (
 	namespaceTables = [256]class{
 		'i': perInode, 'd': perInode, 'x': perInode, 'l': perLink, 'y': perLock, 'q': perQuota,

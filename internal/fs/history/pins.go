@@ -325,7 +325,7 @@ func (m *Pins) flush(ctx context.Context, now hlc.Timestamp) error {
 		m.renewed = now
 		m.mu.Lock()
 		m.released, m.known = m.released[released:], true
-		for _, pin := range op.Pins[released:] {
+		for _, pin := range op.Pins { // a release too may concern a timestamp that is in use again
 			if u := m.uses[pin.At]; u != nil {
 				u.stored = pin.All == u.pin.All && slices.Equal(pin.Inos, u.pin.Inos)
 			}

@@ -130,3 +130,15 @@ func TestPinsAfterLease(t *testing.T) {
 		t.Error("the pin is missing")
 	}
 }
+
+// A timestamp may be released and come into use again while its first pin is in flight. That pin then counts
+// as stored, and the release follows it.
+func TestPinAfterLateRelease(t *testing.T) {
+	s := newStore(t)
+	at, m := s.Physical(), newPins(s)
+	pin(t, m, at)
+	m.released = append(m.released, at)
+	if must(t, m.flush(t.Context(), s.Physical())); !isPinned(s, at) {
+		t.Error("the pin is missing")
+	}
+}

@@ -38,7 +38,7 @@ type Writer interface {
 	// Submit copies an operation and its data into the multicast ring. It blocks only for ring
 	// space or while the subgroup's group is unavailable. Operations submitted in sequence are
 	// delivered in that order; see IsBackground for the exception. On error, nothing was submitted.
-	// Later operations do not wait for an contents.Closed whose group is down: its Call fails.
+	// Later operations do not wait for a contents.Closed whose group is down: its Call fails.
 	Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
 	// TrySubmit is the non-blocking form of Submit. If it returns false, nothing was submitted.
 	// The operation may be corked for a few milliseconds, so that it shares a round with later
