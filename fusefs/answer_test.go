@@ -10,6 +10,7 @@ import (
 
 	"dfs/fusefs/internal/conn"
 	"dfs/fusefs/internal/kcache"
+	"dfs/internal/fs/history"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -76,7 +77,7 @@ func (w *wire) openNew(name string) (fh uint64) {
 	op := namespace.Create{Parent: ids.RootIno, Name: name, Mode: syscall.S_IFREG | 0o644}
 	made, err := namespace.DecodeCreateResult(w.store.Must(ids.Namespace, op.Encode()).Body)
 	must(w.t, err)
-	return openNode(w.t, w.f, w.f.nodes.ref(nodeKey{ino: made.Ino}), syscall.O_RDWR)
+	return openNode(w.t, w.f, w.f.nodes.ref(history.Node{Ino: made.Ino}), syscall.O_RDWR)
 }
 
 // openNode returns a new handle of a file.
@@ -150,7 +151,7 @@ func TestRenameByKilledCaller(t *testing.T) {
 func TestKilledCreateWithPendingWrites(t *testing.T) {
 	w := newWire(t)
 	w.conn.onReply = func(body []byte) bool {
-		fh := openNode(t, w.f, w.f.nodes.ref(nodeKey{ino: ids.Ino(binary.NativeEndian.Uint64(body))}), syscall.O_RDWR)
+		fh := openNode(t, w.f, w.f.nodes.ref(history.Node{Ino: ids.Ino(binary.NativeEndian.Uint64(body))}), syscall.O_RDWR)
 		w.store.Hold(true)
 		w.writePages(fh)
 		return false

@@ -100,17 +100,17 @@ func (f *filesystem) attr(ctx *vfs.Caller, n *node, out *fuse.Attr) (a vfs.Attr,
 	if f.sharesWalkReads() {
 		f.walks.record(ctx.Thread, n, r, changes)
 	}
-	inode, err := f.reads.Stat(ctx, r, n.ino)
+	inode, err := f.reads.Stat(ctx, r, n.Ino)
 	if err != nil {
-		return a, f.history.CheckRetained(ctx, n.past(), n.file().StaleIfMissing(err))
+		return a, f.history.CheckRetained(ctx, n.Node, n.file().StaleIfMissing(err))
 	}
-	f.history.ApplySnapshotAttr(n.past(), &inode)
+	f.history.ApplySnapshotAttr(n.Node, &inode)
 	if a, err = f.cache.Attr(ctx, &n.cached, &inode, true); err != nil {
 		a.Inode = inode
 	} else {
 		f.fillAttr(n, &a, out)
 	}
-	return a, f.history.CheckRetained(ctx, n.past(), err)
+	return a, f.history.CheckRetained(ctx, n.Node, err)
 }
 
 // LostSize is the st_size of a file whose contents were lost with their last replica. Its st_blocks
@@ -120,11 +120,11 @@ const LostSize = contents.LostSize
 // fillAttr converts attributes to the form of a reply.
 func (f *filesystem) fillAttr(n *node, a *vfs.Attr, out *fuse.Attr) {
 	*out = fuse.Attr{
-		Ino: uint64(n.ino), Mode: a.Mode, Nlink: a.Nlink, Owner: fuse.Owner{Uid: a.UID, Gid: a.GID},
+		Ino: uint64(n.Ino), Mode: a.Mode, Nlink: a.Nlink, Owner: fuse.Owner{Uid: a.UID, Gid: a.GID},
 		Rdev: a.Rdev, Blksize: blockSize,
 	}
-	if n.kind == history.Historical {
-		out.Ino = f.history.InoOf(n.past())
+	if n.Kind == history.Historical {
+		out.Ino = f.history.InoOf(n.Node)
 	}
 	switch a.Type() {
 	case namespace.Regular:

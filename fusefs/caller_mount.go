@@ -17,8 +17,8 @@ var errIdmapped = hint.Add(errs.New(errs.NotPermitted, "the path leads through a
 // inspectCaller describes the thread that makes a call on a directory. It fails if the call must be
 // refused.
 func (f *filesystem) inspectCaller(thread, uid uint32, dir *node) (command.Caller, error) {
-	c := command.Caller{Dir: dir.ino, UID: uid}
-	open, err := proc.MountsOfOpenDir(thread, f.device, dir.ino)
+	c := command.Caller{Dir: dir.Ino, UID: uid}
+	open, err := proc.MountsOfOpenDir(thread, f.device, dir.Ino)
 	c.Creds = proc.CredentialsOf(thread)
 	switch {
 	case f.cfg.ReadOnly || slices.ContainsFunc(open, func(m mountpoint.Mount) bool { return m.ReadOnly }):

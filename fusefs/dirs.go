@@ -19,8 +19,8 @@ import (
 // dirEntry is one entry of a directory listing.
 type dirEntry struct {
 	name string
-	key  nodeKey // the node that the name refers to
-	mode uint32  // type bits
+	key  history.Node // the node that the name refers to
+	mode uint32       // type bits
 }
 
 // lister calls fn for the entries after a name, in order, until fn returns false.
@@ -67,15 +67,15 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.End()
-	if err := f.history.Viewer(ctx).Authorize(n.past(), namespace.MayRead); err != nil {
+	if err := f.history.Viewer(ctx).Authorize(n.Node, namespace.MayRead); err != nil {
 		return f.toStatus("opendir", err)
 	}
 	h := &handle{n: n, file: f.fs.NewHandle(n.file(), in.Flags)}
 	dots, err := f.dots(ctx, n)
 	if err != nil {
-		err = f.history.CheckRetained(ctx, n.past(), n.file().StaleIfMissing(err))
+		err = f.history.CheckRetained(ctx, n.Node, n.file().StaleIfMissing(err))
 	} else {
-		err = f.history.Pins.Opened(n.past(), &n.visits, true)
+		err = f.history.Pins.Opened(n.Node, &n.visits, true)
 	}
 	if err != nil {
 		f.fs.Release(h.file, func() {})
@@ -84,7 +84,7 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 	h.dir = f.newStream(n, in.Flags, dots)
 	out.Fh = f.handles.add(h)
 	// The kernel drops the listing of a live directory when its mtime changes.
-	if n.kind == history.Historical || n.live() && f.cfg.Cache > 0 {
+	if n.Kind == history.Historical || n.live() && f.cfg.Cache > 0 {
 		out.OpenFlags = fuse.FOPEN_CACHE_DIR | fuse.FOPEN_KEEP_CACHE
 	}
 	return fuse.OK
@@ -107,7 +107,7 @@ func (f *filesystem) lister(
 	ctx context.Context, n *node, flags uint32, at hlc.Timestamp,
 ) (list lister, _ hlc.Timestamp, err error) {
 	began, r := f.store.Physical(), index.Reader(nil)
-	if n.live() && at != 0 && at != hlc.Latest && f.store.Retained().From <= at && f.reads.Intact(n.ino, at) {
+	if n.live() && at != 0 && at != hlc.Latest && f.store.Retained().From <= at && f.reads.Intact(n.Ino, at) {
 		began = at
 		r, err = f.reads.AsOf(ctx, ids.Namespace, at)
 	} else {
@@ -116,22 +116,22 @@ func (f *filesystem) lister(
 	if err != nil {
 		return nil, 0, err
 	}
-	inode, err := f.reads.Stat(ctx, r, n.ino)
+	inode, err := f.reads.Stat(ctx, r, n.Ino)
 	if err != nil {
 		return nil, 0, err
 	}
 	f.fs.RecordRead(n.file(), flags, &inode)
 	return func(after string, fn func(e dirEntry) bool) {
 		r := r // several streams may share this lister
-		if n.live() && (f.store.Retained().From > began || !f.reads.Intact(n.ino, index.TimestampOf(r))) {
+		if n.live() && (f.store.Retained().From > began || !f.reads.Intact(n.Ino, index.TimestampOf(r))) {
 			// The old row of a name that was rebound may have been garbage-collected, and the name
 			// would be skipped.
 			r = f.store.Applied(ids.Namespace)
 		}
-		namespace.List(r, n.ino, after, func(name string, ino ids.Ino, t namespace.Type) bool {
-			key := nodeKey{ino: ino}
-			if n.kind == history.Historical {
-				key = keyOf(n.past().Child(name, ino))
+		namespace.List(r, n.Ino, after, func(name string, ino ids.Ino, t namespace.Type) bool {
+			key := history.Node{Ino: ino}
+			if n.Kind == history.Historical {
+				key = n.Child(name, ino)
 			}
 			return fn(dirEntry{name: name, key: key, mode: t.Mode()})
 		})
@@ -141,9 +141,9 @@ func (f *filesystem) lister(
 // dots returns the inode numbers of "." and "..", which applications only display. It fails if the
 // directory no longer exists.
 func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
-	self := f.history.InoOf(n.past())
+	self := f.history.InoOf(n.Node)
 	if n.virtual() {
-		return [2]uint64{self, uint64(n.ino)}, nil
+		return [2]uint64{self, uint64(n.Ino)}, nil
 	}
 	// The root always exists, so opening it need not wait. df opens it before it calls statfs(2),
 	// which works without a quorum.
@@ -154,15 +154,15 @@ func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
 	if err != nil {
 		return [2]uint64{}, err
 	}
-	parent, err := vfs.FetchNames(ctx, f.store, func() (ids.Ino, error) { return namespace.Parent(r, n.ino) })
+	parent, err := vfs.FetchNames(ctx, f.store, func() (ids.Ino, error) { return namespace.Parent(r, n.Ino) })
 	if err != nil {
 		return [2]uint64{}, err
 	}
-	key := n.nodeKey
-	if n.ino != f.cfg.Root {
-		key.ino = parent
+	key := n.Node
+	if n.Ino != f.cfg.Root {
+		key.Ino = parent
 	}
-	return [2]uint64{self, f.history.InoOf(key.past())}, nil
+	return [2]uint64{self, f.history.InoOf(key)}, nil
 }
 
 // rewind restarts the stream on the directory's current state.
@@ -342,7 +342,7 @@ func (f *filesystem) fuseDirEntry(h *handle, e dirEntry, after uint64) fuse.DirE
 	case after == 2:
 		line.Ino = h.dir.dots[1]
 	default:
-		line.Ino = f.history.InoOf(e.key.past())
+		line.Ino = f.history.InoOf(e.key)
 	}
 	return line
 }
@@ -358,7 +358,7 @@ func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.
 	err := h.dir.read(ctx, in.Offset, func(e dirEntry, after uint64) bool {
 		return out.AddDirEntry(f.fuseDirEntry(h, e, after))
 	})
-	return f.toStatus("readdir", f.history.CheckEntriesRetained(ctx, h.n.past(), err))
+	return f.toStatus("readdir", f.history.CheckEntriesRetained(ctx, h.n.Node, err))
 }
 
 // ReadDirPlus is readdir(3) combined with a lookup of each entry. It omits the lookups, as the
@@ -380,7 +380,7 @@ func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *f
 		}
 		return true
 	})
-	return f.toStatus("readdir", f.history.CheckEntriesRetained(ctx, h.n.past(), err))
+	return f.toStatus("readdir", f.history.CheckEntriesRetained(ctx, h.n.Node, err))
 }
 
 // ReleaseDir is closedir(3).
@@ -398,7 +398,7 @@ func (f *filesystem) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.
 	f.conn.Detach(h.Unique)
 	var ino ids.Ino
 	if n := f.nodes.find(h.NodeId); n != nil && n.live() {
-		ino = n.ino
+		ino = n.Ino
 	}
 	space := f.fs.Space(ctx, ino)
 	*out = fuse.StatfsOut{

@@ -7,6 +7,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -24,7 +25,7 @@ import (
 func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) error {
 	n := f.nodes.find(id)
 	if n != nil && !n.live() {
-		return f.historicalEntry(ctx, f.history.Viewer(ctx), n.nodeKey, out)
+		return f.historicalEntry(ctx, f.history.Viewer(ctx), n.Node, out)
 	}
 	r, err := f.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
@@ -32,7 +33,7 @@ func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) 
 	}
 	ino := nodeID(id).liveIno()
 	if n != nil {
-		ino = n.ino
+		ino = n.Ino
 	}
 	inode, err := f.reads.Stat(ctx, r, ino)
 	if err != nil {
@@ -64,12 +65,12 @@ func (f *filesystem) lookupParent(ctx *vfs.Caller, id uint64, out *fuse.EntryOut
 	if err != nil {
 		return err
 	}
-	parent, err := vfs.FetchNames(ctx, f.store, func() (ids.Ino, error) { return namespace.Parent(r, n.ino) })
+	parent, err := vfs.FetchNames(ctx, f.store, func() (ids.Ino, error) { return namespace.Parent(r, n.Ino) })
 	if err != nil {
 		return err
 	}
 	if n.id == rootID {
-		parent = n.ino
+		parent = n.Ino
 	} else if err := f.checkInside(ctx, r, parent); err != nil {
 		return err
 	}
@@ -77,7 +78,7 @@ func (f *filesystem) lookupParent(ctx *vfs.Caller, id uint64, out *fuse.EntryOut
 	if err != nil {
 		return err
 	}
-	return f.readEntry(ctx, f.nodes.ref(nodeKey{ino: parent}), &inode, out)
+	return f.readEntry(ctx, f.nodes.ref(history.Node{Ino: parent}), &inode, out)
 }
 
 // checkInside fails with errs.Stale unless a directory is the mount's root or lies below it (U29).

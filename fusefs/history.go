@@ -27,14 +27,6 @@ import (
 // The names of directories stay cached, because a failed revalidation would detach the working
 // directories of other processes.
 
-// past returns the key as package history knows it.
-func (k *nodeKey) past() history.Node {
-	return history.Node{Kind: k.kind, Ino: k.ino, At: k.at, Tree: k.tree, Parent: k.parent, Name: k.name}
-}
-
-// keyOf is the inverse of nodeKey.past.
-func keyOf(n history.Node) nodeKey { return nodeKey{n.Kind, n.Ino, n.At, n.Tree, n.Parent, n.Name} }
-
 // historyKernel implements history.Kernel.
 type historyKernel struct{ f *filesystem }
 
@@ -61,7 +53,7 @@ func (historyKernel) ReadsLink(thread uint32, name string) bool {
 	return proc.SyscallOf(thread).ReadsLink(name)
 }
 
-func (k historyKernel) Knows(n history.Node) bool { return k.f.nodes.has(keyOf(n)) }
+func (k historyKernel) Knows(n history.Node) bool { return k.f.nodes.has(n) }
 
 // lookupTimeTravel looks up a name that leads from a live directory into history. done is false for
 // other names. A name that cannot be resolved does not exist, and the reason is logged.
@@ -72,9 +64,9 @@ func (f *filesystem) lookupTimeTravel(
 		return false, nil
 	}
 	v := f.history.Viewer(ctx)
-	n, err := v.Enter(parent.ino, name)
+	n, err := v.Enter(parent.Ino, name)
 	if err == nil {
-		err = f.historicalEntry(ctx, v, keyOf(n), out)
+		err = f.historicalEntry(ctx, v, n, out)
 		out.SetEntryTimeout(0) // the same name means another timestamp later
 	}
 	if err == history.ErrOrdinaryName || history.IsVirtual(name) {
@@ -83,7 +75,7 @@ func (f *filesystem) lookupTimeTravel(
 	switch k := vfs.KindOf(err); k {
 	case errs.OK, errs.Interrupted, errs.AccessDenied, errs.ReadOnly:
 	default:
-		f.log.Warn("failed to resolve time travel name", "name", name, "directory", parent.ino, "reason", err)
+		f.log.Warn("failed to resolve time travel name", "name", name, "directory", parent.Ino, "reason", err)
 		if k != errs.IO && k != errs.Corrupt && k != errs.Unavailable {
 			err = errs.NotFound
 		}
@@ -94,12 +86,12 @@ func (f *filesystem) lookupTimeTravel(
 // lookupHistorical looks up a name in a directory that is not live.
 func (f *filesystem) lookupHistorical(ctx *vfs.Caller, dir *node, name string, out *fuse.EntryOut) error {
 	v := f.history.Viewer(ctx)
-	n, err := v.Lookup(dir.past(), name)
+	n, err := v.Lookup(dir.Node, name)
 	if err != nil {
 		return err
 	}
-	err = f.historicalEntry(ctx, v, keyOf(n), out)
-	if dir.kind == history.SnapshotsDir {
+	err = f.historicalEntry(ctx, v, n, out)
+	if dir.Kind == history.SnapshotsDir {
 		out.SetEntryTimeout(0) // another node may delete the snapshot and reuse its name
 	}
 	return err
@@ -107,18 +99,18 @@ func (f *filesystem) lookupHistorical(ctx *vfs.Caller, dir *node, name string, o
 
 // listVirtual returns a lister for a virtual directory.
 func (f *filesystem) listVirtual(ctx *vfs.Caller, dir *node) (lister, error) {
-	list, err := f.history.Viewer(ctx).List(dir.past())
+	list, err := f.history.Viewer(ctx).List(dir.Node)
 	if err != nil {
 		return nil, err
 	}
 	return func(after string, fn func(dirEntry) bool) {
-		list(after, func(e history.Entry) bool { return fn(dirEntry{e.Name, keyOf(e.Node), e.Type.Mode()}) })
+		list(after, func(e history.Entry) bool { return fn(dirEntry{e.Name, e.Node, e.Type.Mode()}) })
 	}, nil
 }
 
 // historicalEntry authorizes the lookup of a node that is not live, fills the reply, and counts the
 // kernel's reference.
-func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key nodeKey, out *fuse.EntryOut) error {
+func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key history.Node, out *fuse.EntryOut) error {
 	known := f.nodes.has(key)
 	n := f.nodes.ref(key)
 	ctx.Impatient = true // as in liveEntry
@@ -134,7 +126,7 @@ func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key nod
 	// Refusing a directory that the kernel has would detach it for every process. The caller is
 	// refused by the GETATTR that follows.
 	if err == nil && !(known && dir) {
-		err = v.Authorize(key.past(), 0)
+		err = v.Authorize(key, 0)
 	}
 	if err == nil && !dir && !out.IsSymlink() {
 		err = answerAccess(ctx, v, key, false)
@@ -144,11 +136,11 @@ func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key nod
 		return err
 	}
 	out.NodeId, out.Generation = uint64(n.id), f.generation()
-	if n.kind != history.Historical {
+	if n.Kind != history.Historical {
 		return nil
 	}
-	if t := key.tree.Value(); !known && t.Snapshot != "" && key.ino == t.Top {
-		f.renumberOpenFiles(t.Snapshot, key.at)
+	if t := key.Tree.Value(); !known && t.Snapshot != "" && key.Ino == t.Top {
+		f.renumberOpenFiles(t.Snapshot, key.At)
 	}
 	if dir {
 		out.SetEntryTimeout(historicalTTL)
@@ -162,7 +154,7 @@ func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key nod
 // snapshots with this name; see history.History.InoOf.
 func (f *filesystem) renumberOpenFiles(snapshot string, at hlc.Timestamp) {
 	for _, n := range f.handles.nodes() {
-		if n.kind == history.Historical && n.at != at && n.tree.Value().Snapshot == snapshot {
+		if n.Kind == history.Historical && n.At != at && n.Tree.Value().Snapshot == snapshot {
 			f.conn.InvalidateAttr(uint64(n.id))
 		}
 	}
@@ -176,22 +168,22 @@ func (f *filesystem) authorizeStat(ctx *vfs.Caller, n *node, attr *fuse.Attr) (v
 	}
 	v := f.history.Viewer(ctx)
 	// An open directory can outlive the history of its ancestors.
-	if err := v.Authorize(n.past(), 0); err != nil && vfs.KindOf(err) != errs.Stale {
+	if err := v.Authorize(n.Node, 0); err != nil && vfs.KindOf(err) != errs.Stale {
 		return 0, err
 	}
-	return 0, answerAccess(ctx, v, n.nodeKey, true)
+	return 0, answerAccess(ctx, v, n.Node, true)
 }
 
 // answerAccess completes access(2) for a node that is not live. The kernel decides from the mode,
 // and the mode keeps its write bits so that restored copies have them.
-func answerAccess(ctx *vfs.Caller, v *history.Viewer, key nodeKey, dir bool) error {
+func answerAccess(ctx *vfs.Caller, v *history.Viewer, key history.Node, dir bool) error {
 	in := proc.SyscallOf(ctx.Thread)
 	switch mode := in.AccessMode(); {
-	case key.kind == history.SnapshotsDir:
+	case key.Kind == history.SnapshotsDir:
 	case mode&unix.W_OK != 0 && !(dir && in.Climbs()): // ".." may lead back to a live directory
 		return errs.ReadOnly
 	case mode&unix.R_OK != 0 && !dir:
-		return v.Authorize(key.past(), namespace.MayRead)
+		return v.Authorize(key, namespace.MayRead)
 	}
 	return nil
 }
@@ -203,19 +195,19 @@ func (f *filesystem) virtualAttr(ctx context.Context, n *node, out *fuse.Attr) e
 	if err != nil {
 		return err
 	}
-	dir, err := namespace.Stat(r, n.ino)
+	dir, err := namespace.Stat(r, n.Ino)
 	if err != nil {
 		return n.file().StaleIfMissing(err)
 	}
-	if n.kind != history.SnapshotsDir {
+	if n.Kind != history.SnapshotsDir {
 		dir.Mode &^= 0o222
 	}
 	*out = fuse.Attr{
-		Ino: f.history.InoOf(n.past()), Mode: dir.Mode, Nlink: 2, Owner: fuse.Owner{Uid: dir.UID, Gid: dir.GID},
+		Ino: f.history.InoOf(n.Node), Mode: dir.Mode, Nlink: 2, Owner: fuse.Owner{Uid: dir.UID, Gid: dir.GID},
 		Size: directorySize, Blocks: directorySize / 512, Blksize: blockSize,
 	}
-	if n.kind == history.Anchor {
-		out.Mode, out.Nlink, out.Size = namespace.Symlink.Mode()|0o777, 1, uint64(len(n.name))
+	if n.Kind == history.Anchor {
+		out.Mode, out.Nlink, out.Size = namespace.Symlink.Mode()|0o777, 1, uint64(len(n.Name))
 	}
 	out.Atime, out.Atimensec = splitTime(dir.Atime)
 	out.Mtime, out.Mtimensec = splitTime(dir.Mtime)

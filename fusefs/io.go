@@ -41,9 +41,9 @@ func (f *filesystem) read(ctx *vfs.Caller, h *handle, in *fuse.ReadIn, buf []byt
 		ctx.SetInterruptible(direct)
 		return f.cache.Read(ctx, &h.cached, int64(in.Offset), buf, !direct)
 	}
-	f.history.Pins.Reading(h.n.past())
+	f.history.Pins.Reading(h.n.Node)
 	length, err := f.fs.Read(ctx, h.file, int64(in.Offset), buf, nil)
-	if err = f.history.CheckRetained(ctx, h.n.past(), err); err != nil {
+	if err = f.history.CheckRetained(ctx, h.n.Node, err); err != nil {
 		return 0, err
 	}
 	return length, f.reads.CheckPurged(ctx, h.n.file()) // again, now that the namespace is up to date
@@ -108,7 +108,7 @@ func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRang
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.End()
-	f.history.Pins.Reading(src.n.past())
+	f.history.Pins.Reading(src.n.Node)
 	const maxLen = 1<<32 - 4096 // the reply has 32 bits
 	copied, err := f.fs.Clone(ctx, src.n.file(), int64(in.OffIn), dst.file, int64(in.OffOut),
 		int64(min(in.Len, maxLen)))
@@ -132,7 +132,7 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.End()
 	at, err := f.fs.Seek(ctx, h.n.file(), int64(in.Offset), in.Whence == unix.SEEK_HOLE)
-	if err := f.history.CheckRetained(ctx, h.n.past(), err); err != nil {
+	if err := f.history.CheckRetained(ctx, h.n.Node, err); err != nil {
 		return f.toStatus("lseek", err)
 	}
 	if at < 0 {

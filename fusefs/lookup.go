@@ -71,13 +71,13 @@ func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 
 // liveEntry looks up a name in a live directory, fills the reply, and counts the kernel's reference.
 func (f *filesystem) liveEntry(ctx *vfs.Caller, parent *node, name string, out *fuse.EntryOut) error {
-	f.cache.BeforeLookup(kcache.Name{Dir: parent.ino, Name: name})
+	f.cache.BeforeLookup(kcache.Name{Dir: parent.Ino, Name: name})
 	before := f.fs.Epochs.Current()
 	var r index.Reader
 	if f.sharesWalkReads() {
 		r = f.walks.take(ctx.Thread, parent, f.fs.NameChanges())
 	}
-	ino, inode, err := f.reads.ResolveName(ctx, r, parent.ino, name)
+	ino, inode, err := f.reads.ResolveName(ctx, r, parent.Ino, name)
 	if err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (f *filesystem) liveEntry(ctx *vfs.Caller, parent *node, name string, out *
 	}
 	f.fillEntry(n, &a, out)
 	entryTTL, attrTTL := f.cache.EntryTTL(&n.cached, &a, kcache.Lookup{
-		Name: kcache.Name{Dir: parent.ino, Name: name}, Thread: ctx.Thread, Known: f.nodes.previouslyKnown(n),
+		Name: kcache.Name{Dir: parent.Ino, Name: name}, Thread: ctx.Thread, Known: f.nodes.previouslyKnown(n),
 		Before: before,
 	})
 	out.SetEntryTimeout(entryTTL)
@@ -145,7 +145,7 @@ func (f *filesystem) namespaceOf(ctx context.Context, n *node) (index.Reader, er
 // forTraversal is like namespaceOf, for the attributes that the kernel needs to walk a path through n.
 // Those of the root need no quorum.
 func (f *filesystem) forTraversal(ctx context.Context, n *node) (index.Reader, error) {
-	if n.ino == f.cfg.Root && n.file().Live() {
+	if n.Ino == f.cfg.Root && n.file().Live() {
 		return f.reads.ForRoot(ctx)
 	}
 	return f.namespaceOf(ctx, n)
@@ -173,8 +173,8 @@ func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte,
 	if err != nil {
 		return nil, f.toStatus("readlink", err)
 	}
-	if n.kind == history.Anchor {
-		return []byte(n.name), fuse.OK
+	if n.Kind == history.Anchor {
+		return []byte(n.Name), fuse.OK
 	}
 	ctx := f.caller(cancel, h)
 	defer ctx.End()
@@ -182,15 +182,15 @@ func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte,
 	if err != nil {
 		return nil, f.toStatus("readlink", err)
 	}
-	inode, err := f.reads.Stat(ctx, r, n.ino)
-	if err := f.history.CheckRetained(ctx, n.past(), n.file().StaleIfMissing(err)); err != nil {
+	inode, err := f.reads.Stat(ctx, r, n.Ino)
+	if err := f.history.CheckRetained(ctx, n.Node, n.file().StaleIfMissing(err)); err != nil {
 		return nil, f.toStatus("readlink", err)
 	}
 	if inode.Type() != namespace.Symlink {
 		return nil, fuse.EINVAL
 	}
-	if n.kind == history.Historical {
-		target, err := f.history.Viewer(ctx).LinkTarget(n.past(), r, inode.Target)
+	if n.Kind == history.Historical {
+		target, err := f.history.Viewer(ctx).LinkTarget(n.Node, r, inode.Target)
 		return []byte(target), f.toStatus("readlink", err)
 	}
 	f.fs.RecordRead(n.file(), 0, &inode)

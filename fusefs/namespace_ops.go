@@ -38,7 +38,7 @@ func (f *filesystem) startCreate(
 	if err != nil {
 		return vfs.Failed[namespace.CreateResult](err)
 	}
-	op.Parent, op.UID, op.GID = parent.ino, h.Uid, h.Gid
+	op.Parent, op.UID, op.GID = parent.Ino, h.Uid, h.Gid
 	return f.fs.Create(ctx, op)
 }
 
@@ -79,7 +79,7 @@ func (f *filesystem) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string
 // snapshotsDir returns the node with an ID if it is @snapshots, and otherwise nil.
 func (f *filesystem) snapshotsDir(id uint64) *node {
 	if id&historicalBit != 0 {
-		if n := f.nodes.find(id); n != nil && n.kind == history.SnapshotsDir {
+		if n := f.nodes.find(id); n != nil && n.Kind == history.SnapshotsDir {
 			return n
 		}
 	}
@@ -116,12 +116,12 @@ func (f *filesystem) link(cancel <-chan struct{}, in *fuse.LinkIn, name string, 
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.End()
-	p := f.fs.Link(ctx, namespace.Link{Ino: n.ino, Parent: parent.ino, Name: name})
+	p := f.fs.Link(ctx, namespace.Link{Ino: n.Ino, Parent: parent.Ino, Name: name})
 	linked, err := p.Wait(ctx) // the reply needs the size, which may take another wait
 	if err != nil {
 		return err
 	}
-	return f.readEntry(ctx, f.nodes.ref(nodeKey{ino: linked.Ino}), &linked.Inode, out)
+	return f.readEntry(ctx, f.nodes.ref(history.Node{Ino: linked.Ino}), &linked.Inode, out)
 }
 
 // Unlink is unlink(2).
@@ -150,11 +150,11 @@ func (f *filesystem) remove(
 	}
 	ctx := f.caller(cancel, h)
 	defer ctx.End()
-	f.cache.BeforeRemoval(ctx, kcache.Name{Dir: parent.ino, Name: name})
+	f.cache.BeforeRemoval(ctx, kcache.Name{Dir: parent.Ino, Name: name})
 	return answer[none, none]{
 		what: what,
 		fill: func(_ context.Context, _ none, err error, _ *none) error { return nameError(name, err) },
-	}.send(f, ctx, h, f.fs.Remove(ctx, op(parent.ino)), nil)
+	}.send(f, ctx, h, f.fs.Remove(ctx, op(parent.Ino)), nil)
 }
 
 // Rename is renameat2(2).
@@ -203,7 +203,7 @@ func (f *filesystem) renameOp(in *fuse.RenameIn, oldName, newName string) (op na
 		return op, errs.New(errs.ReadOnly, "%q is historical and read-only", oldName)
 	}
 	return namespace.Rename{
-		OldParent: from.ino, OldName: oldName, NewParent: to.ino, NewName: newName, Flags: flags, UID: in.Uid,
+		OldParent: from.Ino, OldName: oldName, NewParent: to.Ino, NewName: newName, Flags: flags, UID: in.Uid,
 		GID: in.Gid,
 	}, history.CheckNewName(newName)
 }
@@ -222,5 +222,5 @@ func (f *filesystem) changeInode(ctx *vfs.Caller, id uint64, op func(ino ids.Ino
 	if err != nil {
 		return vfs.Failed[none](err)
 	}
-	return f.fs.ChangeInode(ctx, n.file(), op(n.ino))
+	return f.fs.ChangeInode(ctx, n.file(), op(n.Ino))
 }

@@ -4,12 +4,10 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"unique"
 
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
@@ -35,20 +33,10 @@ func (id nodeID) liveIno() ids.Ino {
 	return ids.Ino(id & (1<<inoBits - 1))
 }
 
-// nodeKey is a node's identity. Lookups that produce the same key return the same node. See
-// history.Node for the fields.
-type nodeKey struct {
-	kind   history.Kind
-	ino    ids.Ino
-	at     hlc.Timestamp
-	tree   unique.Handle[history.Tree]
-	parent ids.Ino
-	name   string
-}
-
-// node is a FUSE node: an inode that the kernel refers to by a nodeID.
+// node is a FUSE node: an inode that the kernel refers to by a nodeID. Lookups that produce the same
+// history.Node, its key, return the same node.
 type node struct {
-	nodeKey
+	history.Node
 	id nodeID
 
 	cached kcache.Inode
@@ -59,11 +47,11 @@ type node struct {
 	dentry  kcache.Dentry // live directories: position in the kernel's dentry cache
 }
 
-func newNode(key nodeKey, id nodeID) *node {
-	n := &node{nodeKey: key, id: id}
-	n.cached.Ino, n.cached.Node = key.ino, uint64(id)
-	if key.kind == history.Historical {
-		n.cached.At = key.at
+func newNode(key history.Node, id nodeID) *node {
+	n := &node{Node: key, id: id}
+	n.cached.Ino, n.cached.Node = key.Ino, uint64(id)
+	if key.Kind == history.Historical {
+		n.cached.At = key.At
 	}
 	return n
 }
@@ -72,10 +60,10 @@ func newNode(key nodeKey, id nodeID) *node {
 func (n *node) file() *vfs.File { return &n.cached.File }
 
 // virtual reports whether the node has no inode of its own, like @history.
-func (n *node) virtual() bool { return n.kind > history.Historical }
+func (n *node) virtual() bool { return n.Kind > history.Historical }
 
 // live reports whether the node belongs to the current state and so can be modified.
-func (n *node) live() bool { return n.kind == history.Live }
+func (n *node) live() bool { return n.Kind == history.Live }
 
 // nodeTable holds the nodes that the kernel knows or that are open (U5).
 type nodeTable struct {
@@ -83,19 +71,19 @@ type nodeTable struct {
 
 	mu    sync.Mutex
 	live  map[ids.Ino]*node
-	older map[ids.Ino][]*node // earlier nodes of moved live directories
-	other map[nodeID]*node    // every node that cannot be found in live by its ID
-	byKey map[nodeKey]*node   // nodes that are not live
+	older map[ids.Ino][]*node    // earlier nodes of moved live directories
+	other map[nodeID]*node       // every node that cannot be found in live by its ID
+	byKey map[history.Node]*node // nodes that are not live
 	next  nodeID
 }
 
 func newNodeTable(root ids.Ino) *nodeTable {
 	t := &nodeTable{
 		root: root,
-		live: map[ids.Ino]*node{}, older: map[ids.Ino][]*node{}, other: map[nodeID]*node{}, byKey: map[nodeKey]*node{},
+		live: map[ids.Ino]*node{}, older: map[ids.Ino][]*node{}, other: map[nodeID]*node{}, byKey: map[history.Node]*node{},
 		next: historicalBit,
 	}
-	n := newNode(nodeKey{ino: root}, rootID)
+	n := newNode(history.Node{Ino: root}, rootID)
 	n.lookups = 1 // the kernel never looks it up
 	t.live[root] = n
 	if root != ids.RootIno {
@@ -130,7 +118,7 @@ func (t *nodeTable) findLive(ino ids.Ino) *node {
 }
 
 // ref returns the node for a key, creating it if necessary, and adds a kernel reference.
-func (t *nodeTable) ref(key nodeKey) *node {
+func (t *nodeTable) ref(key history.Node) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	n := t.get(key)
@@ -142,7 +130,7 @@ func (t *nodeTable) ref(key nodeKey) *node {
 }
 
 // has reports whether there is a node with this key.
-func (t *nodeTable) has(key nodeKey) bool {
+func (t *nodeTable) has(key history.Node) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.get(key) != nil
@@ -153,7 +141,7 @@ func (t *nodeTable) refLive(ino ids.Ino, dir bool, at kcache.Dentry) *node {
 	if dir {
 		return t.refDir(ino, at)
 	}
-	return t.ref(nodeKey{ino: ino})
+	return t.ref(history.Node{Ino: ino})
 }
 
 // refDir is ref for a live directory. It creates a new node if the dentry has changed.
@@ -173,7 +161,7 @@ func (t *nodeTable) refDir(ino ids.Ino, at kcache.Dentry) *node {
 		n.dentry = at
 	case n == nil || n.dentry != at:
 		t.retire(n)
-		n = t.add(nodeKey{ino: ino})
+		n = t.add(history.Node{Ino: ino})
 		n.dentry = at
 	}
 	n.lookups++
@@ -190,7 +178,7 @@ func (t *nodeTable) previouslyKnown(n *node) bool {
 // retire adds n to older, so that a new node can replace it in live.
 func (t *nodeTable) retire(n *node) {
 	if n != nil {
-		t.older[n.ino] = append(t.older[n.ino], n)
+		t.older[n.Ino] = append(t.older[n.Ino], n)
 		t.other[n.id] = n
 	}
 }
@@ -206,7 +194,7 @@ func (t *nodeTable) refID(id uint64) *node {
 			return nil
 		}
 		t.retire(t.live[ino])
-		n = newNode(nodeKey{ino: ino}, nodeID(id))
+		n = newNode(history.Node{Ino: ino}, nodeID(id))
 		t.live[ino] = n
 		if uint64(ino) != id {
 			t.other[n.id] = n
@@ -239,7 +227,7 @@ func (t *nodeTable) Directories(limit int) map[ids.Ino]kcache.Name {
 	all := map[ids.Ino]kcache.Name{}
 	for ino, n := range t.live {
 		if parent := t.byID(n.dentry.Parent); parent != nil && len(all) < limit {
-			all[ino] = kcache.Name{Dir: parent.ino, Name: n.dentry.Name}
+			all[ino] = kcache.Name{Dir: parent.Ino, Name: n.dentry.Name}
 		}
 	}
 	return all
@@ -284,27 +272,27 @@ func (t *nodeTable) Inode(ino ids.Ino) *kcache.Inode {
 	return nil
 }
 
-func (t *nodeTable) get(key nodeKey) *node {
-	if key.kind == history.Live {
-		return t.live[key.ino]
+func (t *nodeTable) get(key history.Node) *node {
+	if key.Kind == history.Live {
+		return t.live[key.Ino]
 	}
 	return t.byKey[key]
 }
 
-func (t *nodeTable) add(key nodeKey) *node {
-	if key.kind != history.Live {
+func (t *nodeTable) add(key history.Node) *node {
+	if key.Kind != history.Live {
 		n := newNode(key, t.next)
 		t.next++
 		t.byKey[key], t.other[n.id] = n, n
 		return n
 	}
-	id := nodeID(key.ino)
+	id := nodeID(key.Ino)
 	for t.other[id] != nil {
 		id += 1 << inoBits
 	}
 	n := newNode(key, id)
-	t.live[key.ino] = n
-	if id != nodeID(key.ino) {
+	t.live[key.Ino] = n
+	if id != nodeID(key.Ino) {
 		t.other[id] = n
 	}
 	return n
@@ -320,7 +308,7 @@ func (t *nodeTable) forget(id, count uint64) (ino ids.Ino, gone bool) {
 		return 0, false
 	}
 	n.lookups -= min(count, n.lookups)
-	return n.ino, t.dropIfUnused(n)
+	return n.Ino, t.dropIfUnused(n)
 }
 
 // Closed removes the node of a file that is no longer open, unless the kernel references it.
@@ -344,13 +332,13 @@ func (t *nodeTable) dropIfUnused(n *node) bool {
 	case n.lookups > 0 || n.file().IsOpen():
 		return false
 	case !n.live():
-		delete(t.byKey, n.nodeKey)
-	case t.live[n.ino] == n:
-		delete(t.live, n.ino)
+		delete(t.byKey, n.Node)
+	case t.live[n.Ino] == n:
+		delete(t.live, n.Ino)
 	default:
-		t.older[n.ino] = slices.DeleteFunc(t.older[n.ino], func(o *node) bool { return o == n })
-		if len(t.older[n.ino]) == 0 {
-			delete(t.older, n.ino)
+		t.older[n.Ino] = slices.DeleteFunc(t.older[n.Ino], func(o *node) bool { return o == n })
+		if len(t.older[n.Ino]) == 0 {
+			delete(t.older, n.Ino)
 		}
 	}
 	if t.other[n.id] == n {

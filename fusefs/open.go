@@ -7,6 +7,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/fusefs/internal/kcache"
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -31,7 +32,7 @@ func (f *filesystem) Tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fus
 	defer ctx.End()
 	c := &creation{f: f, in: *in, author: ctx.Author(), done: f.fs.TrackCreate()}
 	return c.answer("tmpfile").send(f, ctx, &in.InHeader, f.fs.Tmpfile(ctx, namespace.Tmpfile{
-		Parent: parent.ino, Mode: in.Mode & namespace.ModePerm, Umask: in.Umask, UID: in.Uid, GID: in.Gid,
+		Parent: parent.Ino, Mode: in.Mode & namespace.ModePerm, Umask: in.Umask, UID: in.Uid, GID: in.Gid,
 		Linkable: in.Flags&syscall.O_EXCL == 0,
 	}), out)
 }
@@ -99,7 +100,7 @@ func (f *filesystem) openExisting(ctx *vfs.Caller, in *fuse.CreateIn, name strin
 	if err != nil {
 		return err
 	}
-	ino, inode, err := f.reads.ResolveName(ctx, nil, parent.ino, name)
+	ino, inode, err := f.reads.ResolveName(ctx, nil, parent.Ino, name)
 	if err != nil {
 		return err
 	}
@@ -110,7 +111,7 @@ func (f *filesystem) openExisting(ctx *vfs.Caller, in *fuse.CreateIn, name strin
 	if n := f.nodes.findLive(ino); n != nil && n.cached.SizeMayBeStale() {
 		return errs.New(errs.Stale, "%q was truncated concurrently", name)
 	}
-	n := f.nodes.ref(nodeKey{ino: ino})
+	n := f.nodes.ref(history.Node{Ino: ino})
 	if err := f.readEntry(ctx, n, &inode, &out.EntryOut); err != nil {
 		return err
 	}
@@ -183,14 +184,14 @@ func (f *filesystem) openHistorical(ctx *vfs.Caller, n *node, flags uint32, out 
 	if flags&vfs.OpenForExec != 0 {
 		want = namespace.MayExecute
 	}
-	if err := f.history.Viewer(ctx).Authorize(n.past(), want); err != nil {
+	if err := f.history.Viewer(ctx).Authorize(n.Node, want); err != nil {
 		return err
 	}
 	h := &handle{n: n, file: f.fs.NewHandle(n.file(), flags)}
-	if err := f.fs.OpenHistorical(ctx, h.file, ids.Ino(f.history.LockNumber(n.past()))); err != nil {
+	if err := f.fs.OpenHistorical(ctx, h.file, ids.Ino(f.history.LockNumber(n.Node))); err != nil {
 		return err
 	}
-	if err := f.history.Pins.Opened(n.past(), &n.visits, false); err != nil {
+	if err := f.history.Pins.Opened(n.Node, &n.visits, false); err != nil {
 		f.fs.Release(h.file, func() {})
 		return err
 	}
@@ -243,6 +244,6 @@ func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	if h.isLiveFile() {
 		f.cache.Release(&h.cached)
 	}
-	f.history.Pins.Closed(h.n.past(), &h.n.visits)
+	f.history.Pins.Closed(h.n.Node, &h.n.visits)
 	f.fs.Release(h.file, func() { f.conn.Detach(in.Unique) })
 }

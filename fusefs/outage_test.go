@@ -197,7 +197,7 @@ func TestOutageEndsReads(t *testing.T) {
 	s.Soft.Store(true)
 	s.Down.Store(1)
 	defer s.Down.Store(0)
-	_, _, lookup := m.f.reads.ResolveName(ctx, r, root.ino, "name")
+	_, _, lookup := m.f.reads.ResolveName(ctx, r, root.Ino, "name")
 	_, stat := m.f.reads.Stat(ctx, r, 99)
 	_, readdir := list.fill(ctx)
 	for call, err := range map[string]error{"lookup": lookup, "stat": stat, "readdir": readdir} {
@@ -253,7 +253,7 @@ func TestOutageAtEveryRead(t *testing.T) {
 		"lookup ..":         func() { m.f.Lookup(nil, &fuse.InHeader{NodeId: uint64(dir.id)}, "..", new(fuse.EntryOut)) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			for _, sub := range []ids.Subgroup{ids.Namespace, s.DataShard(n.ino)} {
+			for _, sub := range []ids.Subgroup{ids.Namespace, s.DataShard(n.Ino)} {
 				for read, failed := int32(1), true; failed; read++ {
 					s.Down.Store(0)
 					s.FailIn[sub].Store(read)

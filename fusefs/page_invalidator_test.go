@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/history"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -53,7 +54,7 @@ func (w *wire) fileWith(text string) namespace.CreateResult {
 func TestSetAttrLowersCachedSize(t *testing.T) {
 	w := newWire(t)
 	made := w.fileWith("text")
-	n := w.f.nodes.ref(nodeKey{ino: made.Ino})
+	n := w.f.nodes.ref(history.Node{Ino: made.Ino})
 	n.cached.RestoreMinSize(10)
 	in := fuse.SetAttrIn{
 		SetAttrInCommon: fuse.SetAttrInCommon{

@@ -55,7 +55,7 @@ func TestPipelinedAttrs(t *testing.T) {
 
 	// A request reads the inode before it waits for the pending writes.
 	n := m.f.nodes.findLive(ids.Ino(cached.Ino))
-	inode, err := namespace.Stat(m.store.Applied(ids.Namespace), n.ino)
+	inode, err := namespace.Stat(m.store.Applied(ids.Namespace), n.Ino)
 	must(t, err)
 	must(t, f.Chmod(0o751))
 	attr, err := m.f.fs.Attr(t.Context(), n.file(), &inode)

@@ -25,7 +25,7 @@ func (f *filesystem) watchPurges(ctx context.Context) {
 func (f *filesystem) dropPurgedPages(ctx context.Context) {
 	purged, _ := vfs.FetchAny(ctx, func() (purged []*node) {
 		for _, n := range f.handles.files() {
-			if f.reads.IsPurged(n.ino, cmp.Or(n.file().At, hlc.Latest)) {
+			if f.reads.IsPurged(n.Ino, cmp.Or(n.file().At, hlc.Latest)) {
 				purged = append(purged, n)
 			}
 		}
@@ -33,7 +33,7 @@ func (f *filesystem) dropPurgedPages(ctx context.Context) {
 	})
 	for _, n := range purged {
 		if err := f.conn.InvalidatePages(uint64(n.id), 0, 0); err != nil && f.ctx.Err() == nil {
-			f.log.Warn("page cache invalidation failed", "inode", n.ino, "error", err)
+			f.log.Warn("page cache invalidation failed", "inode", n.Ino, "error", err)
 		}
 	}
 }

@@ -107,7 +107,7 @@ func TestFailoverInvalidatesPages(t *testing.T) {
 	f, overwrite := m.cacheFile(t, "f")
 	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
 	s.FailOver(func() {
-		m.store.MustFrom(vfstest.Other, m.store.DataShard(n.ino), contents.Truncate{Ino: n.ino, Size: 5}.Encode())
+		m.store.MustFrom(vfstest.Other, m.store.DataShard(n.Ino), contents.Truncate{Ino: n.Ino, Size: 5}.Encode())
 	})
 	m.awaitInvalidation(t, f)
 	if size, err := f.Seek(0, unix.SEEK_END); size != 5 {
@@ -188,7 +188,7 @@ func TestRemoteChangesToNewFile(t *testing.T) {
 	if status := write(); !status.Ok() {
 		t.Fatal(status)
 	}
-	ino := h.n.ino
+	ino := h.n.Ino
 	w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.SetFlags{Ino: ino, Flags: namespace.Immutable}.Encode())
 	w.store.MustFrom(vfstest.Other, s.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte("new"))
 	var workers sync.WaitGroup

@@ -248,7 +248,7 @@ func TestMovedDirectories(t *testing.T) {
 		t.Fatalf("U11: local rename: status %d, node ID %d", status, lookup("f"))
 	}
 	for _, id := range []uint64{first, second} {
-		if n := w.f.nodes.find(id); n == nil || uint64(n.ino) != first {
+		if n := w.f.nodes.find(id); n == nil || uint64(n.Ino) != first {
 			t.Errorf("U5: node ID %d resolves to %v", id, n)
 		}
 	}
@@ -350,18 +350,18 @@ func FuzzRequest(f *testing.F) {
 func TestHistoryWaitsForWrites(t *testing.T) {
 	w := newWire(t)
 	n := w.f.handles.get(w.openNew("f")).n
-	versionDir := w.f.nodes.ref(nodeKey{kind: history.VersionDir, ino: ids.RootIno, name: "f"})
+	versionDir := w.f.nodes.ref(history.Node{Kind: history.VersionDir, Ino: ids.RootIno, Name: "f"})
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
 	dead := &fuse.InHeader{Caller: fuse.Caller{Pid: 1 << 30}} // a dead caller fails instead of blocking
 	v := w.f.history.Viewer(w.f.caller(cancelled.Done(), dead))
-	if _, err := v.List(versionDir.past()); err != nil {
+	if _, err := v.List(versionDir.Node); err != nil {
 		t.Fatal(err)
 	}
 	w.store.Hold(true)
 	defer w.store.Hold(false)
-	w.store.SubmitFrom(vfstest.Self+1, w.store.DataShard(n.ino), contents.Write{Ino: n.ino}.Encode(), []byte("new"))
-	if _, err := v.List(versionDir.past()); errs.KindOf(err) != errs.Interrupted {
+	w.store.SubmitFrom(vfstest.Self+1, w.store.DataShard(n.Ino), contents.Write{Ino: n.Ino}.Encode(), []byte("new"))
+	if _, err := v.List(versionDir.Node); errs.KindOf(err) != errs.Interrupted {
 		t.Errorf("U2: listing did not wait for the remote write: %v", err)
 	}
 }
@@ -373,7 +373,7 @@ func TestInlineDuringWrite(t *testing.T) {
 	files := map[bool]string{} // keyed by whether the file is in the written shard
 	for i := range 16 {
 		name := fmt.Sprint("f", i)
-		files[w.store.DataShard(w.f.handles.get(w.openNew(name)).n.ino) == w.store.DataShard(w.f.handles.get(fh).n.ino)] = name
+		files[w.store.DataShard(w.f.handles.get(w.openNew(name)).n.Ino) == w.store.DataShard(w.f.handles.get(fh).n.Ino)] = name
 	}
 	_, dir := w.call(conn.OpOpendir, 1, make([]byte, 8))
 	must(t, w.store.Drain(t.Context()))

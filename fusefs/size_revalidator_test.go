@@ -160,7 +160,7 @@ func writeDuringTruncation(t *testing.T, stat bool) {
 	}
 
 	// Unlike a remote operation, this leaves the page in the cache.
-	m.store.Must(m.store.DataShard(n.ino), contents.Truncate{Ino: n.ino, Size: 100}.Encode())
+	m.store.Must(m.store.DataShard(n.Ino), contents.Truncate{Ino: n.Ino, Size: 100}.Encode())
 	m.f.cache.Probe().MissTruncation(&n.cached)
 	if fd, err := unix.Open(f.Name(), unix.O_PATH|unix.O_CLOEXEC, 0); err == nil { // sends only a LOOKUP
 		unix.Close(fd)

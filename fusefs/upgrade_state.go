@@ -51,7 +51,7 @@ type savedNode struct {
 	File    *vfs.SavedFile
 }
 
-// savedKey holds the other fields of a nodeKey.
+// savedKey holds the other fields of a history.Node, whose Tree cannot be encoded as it is.
 type savedKey struct {
 	Kind   history.Kind
 	At     hlc.Timestamp
@@ -134,17 +134,17 @@ func (t *nodeTable) save(c *upgradeState) {
 	c.NextNode = t.next
 	add := func(n *node, newest bool) {
 		saved := savedNode{
-			ID: n.id, Ino: n.ino, Lookups: n.lookups, Newest: newest, MinSize: n.cached.MinSize(),
+			ID: n.id, Ino: n.Ino, Lookups: n.lookups, Newest: newest, MinSize: n.cached.MinSize(),
 			File: n.file().Save(),
 		}
 		if n.dentry != (kcache.Dentry{}) {
 			saved.Dentry = new(n.dentry)
 		}
 		if !n.live() {
-			saved.Past = &savedKey{Kind: n.kind, At: n.at, Parent: n.parent, Name: n.name}
+			saved.Past = &savedKey{Kind: n.Kind, At: n.At, Parent: n.Parent, Name: n.Name}
 		}
-		if n.kind == history.Historical {
-			saved.Past.Tree = n.tree.Value()
+		if n.Kind == history.Historical {
+			saved.Past.Tree = n.Tree.Value()
 		}
 		c.Nodes = append(c.Nodes, saved)
 	}
@@ -192,8 +192,8 @@ func (f *filesystem) restoreHandle(saved *savedHandle) (err error) {
 		h.cached.Handle = h.file
 		f.cache.RestoreHandle(&h.cached, &n.cached, *saved.Cached)
 	}
-	if n.kind == history.Historical {
-		f.history.Pins.RestoreHandle(n.past(), &n.visits, saved.Dir != nil)
+	if n.Kind == history.Historical {
+		f.history.Pins.RestoreHandle(n.Node, &n.visits, saved.Dir != nil)
 	}
 	if d := saved.Dir; d != nil {
 		h.dir = f.newStream(n, saved.File.Flags, d.Dots)
@@ -207,14 +207,14 @@ func (f *filesystem) restoreHandle(saved *savedHandle) (err error) {
 }
 
 // key returns the identity of a saved node. ok is false if it is inconsistent.
-func (s *savedNode) key() (key nodeKey, ok bool) {
+func (s *savedNode) key() (key history.Node, ok bool) {
 	p := s.Past
 	if p == nil {
-		return nodeKey{ino: s.Ino}, s.Ino != 0
+		return history.Node{Ino: s.Ino}, s.Ino != 0
 	}
-	key = nodeKey{kind: p.Kind, ino: s.Ino, at: p.At, parent: p.Parent, name: p.Name}
+	key = history.Node{Kind: p.Kind, Ino: s.Ino, At: p.At, Parent: p.Parent, Name: p.Name}
 	if p.Kind == history.Historical {
-		key.tree = unique.Make(p.Tree)
+		key.Tree = unique.Make(p.Tree)
 		return key, p.At != 0
 	}
 	return key, p.Kind != history.Live && p.Kind <= history.Anchor
@@ -233,7 +233,7 @@ func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
 		if saved.ID == rootID {
 			ino = t.root
 		}
-		if !ok || t.byID(uint64(n.id)) != nil || n.live() && n.ino != ino ||
+		if !ok || t.byID(uint64(n.id)) != nil || n.live() && n.Ino != ino ||
 			!n.live() && (n.id&historicalBit == 0 || n.id >= t.next) ||
 			(saved.Newest || !n.live()) && t.get(key) != nil {
 			return saved.ID, false
@@ -249,8 +249,8 @@ func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
 		case !saved.Newest:
 			t.retire(n)
 		default:
-			t.live[n.ino] = n
-			if n.id != nodeID(n.ino) {
+			t.live[n.Ino] = n
+			if n.id != nodeID(n.Ino) {
 				t.other[n.id] = n
 			}
 		}

@@ -82,13 +82,13 @@ func (f *filesystem) GetXAttr(
 		return 0, f.toStatus("getxattr", errs.NotSupported)
 	}
 	// @history shows its directory's access ACL, because the mode bits alone would grant too much.
-	if n.virtual() && attr != vfs.ACLAccess || n.past().IsSnapshotDir() && attr == vfs.ACLAccess {
+	if n.virtual() && attr != vfs.ACLAccess || n.IsSnapshotDir() && attr == vfs.ACLAccess {
 		return 0, f.toStatus("getxattr", errs.NoAttribute)
 	}
 	ctx := f.caller(cancel, h)
 	defer ctx.End()
 	if strings.HasPrefix(attr, "user.") { // these take read permission, see xattr(7)
-		if err := f.history.Viewer(ctx).Authorize(n.past(), namespace.MayRead); err != nil {
+		if err := f.history.Viewer(ctx).Authorize(n.Node, namespace.MayRead); err != nil {
 			return 0, f.toStatus("getxattr", err)
 		}
 	}
@@ -97,7 +97,7 @@ func (f *filesystem) GetXAttr(
 		return 0, f.toStatus("getxattr", err)
 	}
 	value, err := f.readXattr(ctx, r, n, attr)
-	if err = f.history.CheckRetained(ctx, n.past(), n.file().StaleIfMissing(err)); err != nil {
+	if err = f.history.CheckRetained(ctx, n.Node, n.file().StaleIfMissing(err)); err != nil {
 		return 0, f.toStatus("getxattr", err)
 	}
 	return copyXattr(dest, string(value))
@@ -107,11 +107,11 @@ func (f *filesystem) GetXAttr(
 // attributes, so that the kernel's query for the ACL of the root needs no quorum; see forTraversal.
 func (f *filesystem) readXattr(ctx *vfs.Caller, r index.Reader, n *node, name string) ([]byte, error) {
 	return vfs.FetchNames(ctx, f.store, func() ([]byte, error) {
-		inode, err := namespace.Stat(r, n.ino)
+		inode, err := namespace.Stat(r, n.Ino)
 		if err != nil || inode.XattrBytes == 0 {
 			return nil, cmp.Or[error](err, errs.NoAttribute)
 		}
-		return namespace.GetXattr(r, n.ino, name)
+		return namespace.GetXattr(r, n.Ino, name)
 	})
 }
 
@@ -130,11 +130,11 @@ func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []
 	if err != nil {
 		return 0, f.toStatus("listxattr", err)
 	}
-	names, err := vfs.FetchNames(ctx, f.store, func() ([]string, error) { return namespace.ListXattr(r, n.ino) })
-	if err = f.history.CheckRetained(ctx, n.past(), n.file().StaleIfMissing(err)); err != nil {
+	names, err := vfs.FetchNames(ctx, f.store, func() ([]string, error) { return namespace.ListXattr(r, n.Ino) })
+	if err = f.history.CheckRetained(ctx, n.Node, n.file().StaleIfMissing(err)); err != nil {
 		return 0, f.toStatus("listxattr", err)
 	}
-	if n.past().IsSnapshotDir() {
+	if n.IsSnapshotDir() {
 		names = slices.DeleteFunc(names, func(name string) bool { return name == vfs.ACLAccess })
 	}
 	isTrusted := func(name string) bool { return strings.HasPrefix(name, "trusted.") }
