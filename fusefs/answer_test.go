@@ -84,7 +84,8 @@ func (w *wire) openNew(name string) (fh uint64) {
 func openNode(t testing.TB, f *filesystem, n *node, flags uint32) (fh uint64) {
 	t.Helper()
 	var out fuse.OpenOut
-	if status := f.Open(nil, &fuse.OpenIn{InHeader: fuse.InHeader{NodeId: uint64(n.id)}, Flags: flags}, &out); !status.Ok() {
+	in := fuse.OpenIn{InHeader: fuse.InHeader{NodeId: uint64(n.id)}, Flags: flags}
+	if status := f.Open(nil, &in, &out); !status.Ok() {
 		t.Errorf("open: %v", status)
 	}
 	return out.Fh
@@ -137,7 +138,8 @@ func TestRemovalOfLeasedNameIsDetached(t *testing.T) {
 func TestRenameByKilledCaller(t *testing.T) {
 	w := newWire(t)
 	_, reply := w.call(conn.OpMkdir, 1, append(binary.NativeEndian.AppendUint64(nil, 0o755), "a\x00"...))
-	if r := w.callLater(conn.OpRename, append(binary.NativeEndian.AppendUint64(nil, 1), "a\x00b\x00"...), false); r.status != 0 {
+	rename := append(binary.NativeEndian.AppendUint64(nil, 1), "a\x00b\x00"...)
+	if r := w.callLater(conn.OpRename, rename, false); r.status != 0 {
 		t.Fatal(r.status)
 	}
 	eventually(t, "the new name has a new node ID (U11)", func() bool {
@@ -151,7 +153,8 @@ func TestRenameByKilledCaller(t *testing.T) {
 func TestKilledCreateWithPendingWrites(t *testing.T) {
 	w := newWire(t)
 	w.conn.onReply = func(body []byte) bool {
-		fh := openNode(t, w.f, w.f.nodes.ref(history.Node{Ino: ids.Ino(binary.NativeEndian.Uint64(body))}), syscall.O_RDWR)
+		n := w.f.nodes.ref(history.Node{Ino: ids.Ino(binary.NativeEndian.Uint64(body))})
+		fh := openNode(t, w.f, n, syscall.O_RDWR)
 		w.store.Hold(true)
 		w.writePages(fh)
 		return false

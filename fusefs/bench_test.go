@@ -19,7 +19,9 @@ import (
 //
 //	go test ./fusefs -bench Loop -run '^$'
 func BenchmarkLoop(b *testing.B) {
-	for _, call := range []string{"fstat", "stat", "deep", "open", "read4k", "read1m", "write4k", "write128k", "create"} {
+	for _, call := range []string{
+		"fstat", "stat", "deep", "open", "read4k", "read1m", "write4k", "write128k", "create",
+	} {
 		for _, callers := range []int{1, 4} {
 			b.Run(fmt.Sprintf("call=%s/callers=%d", call, callers), func(b *testing.B) {
 				benchmarkCall(b, mount(b), call, callers)

@@ -12,6 +12,7 @@ import (
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
+	"dfs/internal/fs/restore"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -21,6 +22,18 @@ import (
 
 // A call is a command's request to the mount; see package mountcall. Its handler runs in a
 // goroutine of its own, and the ioctls only move pages to and from it.
+
+// callServer serves the calls of one mount.
+type callServer struct {
+	callTable
+
+	ctx      context.Context // ends with the mount
+	cfg      *Config
+	fs       *vfs.FS
+	commands *command.Mount
+	restorer *restore.Restorer
+	purges   *purgeWatcher
+}
 
 // send passes a reply that is not the last one; see command.Call.Send.
 func (s *callState) send(reply any) error {
@@ -36,21 +49,21 @@ func (s *callState) sendFrame(data []byte) error {
 	}
 }
 
-type callHandler func(f *filesystem, c *command.Call, request *rpc.Request) (any, error)
+type callHandler func(cs *callServer, c *command.Call, request *rpc.Request) (any, error)
 
 var callHandlers = map[string]callHandler{}
 
 // handleCall registers the handler of a call, from an init function. The handler returns the last
 // reply, and must return soon after c.Ctx has ended.
 func handleCall[Req, Reply any](
-	def mountcall.Call[Req, Reply], fn func(*filesystem, *command.Call, Req) (Reply, error),
+	def mountcall.Call[Req, Reply], fn func(*callServer, *command.Call, Req) (Reply, error),
 ) {
-	callHandlers[string(def.Method)] = func(f *filesystem, c *command.Call, request *rpc.Request) (any, error) {
+	callHandlers[string(def.Method)] = func(cs *callServer, c *command.Call, request *rpc.Request) (any, error) {
 		req, err := def.Method.Argument(*request)
 		if err != nil {
 			return nil, err
 		}
-		return fn(f, c, req)
+		return fn(cs, c, req)
 	}
 }
 
@@ -156,9 +169,8 @@ func (t *callTable) setPaused(paused bool) {
 	}
 }
 
-// sendCall serves mountcall.IoctlSend.
-func (f *filesystem) sendCall(ctx *vfs.Caller, in *fuse.IoctlIn, page []byte) syscall.Errno {
-	h := f.handles.get(in.Fh)
+// sendCall serves mountcall.IoctlSend on the handle h, which is nil if it is unknown.
+func (cs *callServer) sendCall(ctx *vfs.Caller, in *fuse.IoctlIn, h *handle, page []byte) syscall.Errno {
 	switch {
 	case h == nil || h.dir == nil:
 		return syscall.ENOTTY
@@ -166,7 +178,7 @@ func (f *filesystem) sendCall(ctx *vfs.Caller, in *fuse.IoctlIn, page []byte) sy
 		return syscall.EROFS
 	}
 	uid, _ := ctx.Owner()
-	s := f.calls.open(f.ctx, in.Fh, uid)
+	s := cs.open(cs.ctx, in.Fh, uid)
 	if s == nil {
 		return mountcall.ErrTooMany
 	}
@@ -182,17 +194,17 @@ func (f *filesystem) sendCall(ctx *vfs.Caller, in *fuse.IoctlIn, page []byte) sy
 		return errno
 	}
 	s.frames, s.local = make(chan []byte), request.Method == string(mountcall.Overview.Method)
-	caller, refusal := f.inspectCaller(in.Pid, uid, h.n)
-	c := f.commands.NewCall(f.fs.Callers.New(s.ctx, s.ctx.Done(), vfs.Origin{UID: uid}), caller, s.send)
+	caller, refusal := cs.inspectCaller(in.Pid, uid, h.n)
+	c := cs.commands.NewCall(cs.fs.Callers.New(s.ctx, s.ctx.Done(), vfs.Origin{UID: uid}), caller, s.send)
 	s.running.Add(1)
-	f.fs.Tasks.Start(func() {
+	cs.fs.Tasks.Start(func() {
 		defer s.running.Done()
 		defer close(s.frames)
 		defer c.Ctx.End()
 		defer c.End()
 		data, err := []byte(nil), refusal
 		if err == nil {
-			data, err = f.runCall(c, request)
+			data, err = cs.runCall(c, request)
 		}
 		if err != nil {
 			data = rpc.Frame(rpc.Reply(nil, err))
@@ -205,10 +217,10 @@ func (f *filesystem) sendCall(ctx *vfs.Caller, in *fuse.IoctlIn, page []byte) sy
 }
 
 // runCall runs a handler and returns its encoded reply.
-func (f *filesystem) runCall(c *command.Call, request *rpc.Request) (data []byte, err error) {
+func (cs *callServer) runCall(c *command.Call, request *rpc.Request) (data []byte, err error) {
 	defer func() {
 		if v := recover(); v != nil {
-			f.cfg.Logger.Error("call handler panicked", "call", request.Method, "panic", fmt.Sprint(v),
+			cs.cfg.Logger.Error("call handler panicked", "call", request.Method, "panic", fmt.Sprint(v),
 				"stack", string(debug.Stack()))
 			err = hint.Add(errs.New(errs.IO, "the mount failed to serve %q", request.Method), "see the node's log")
 		}
@@ -219,12 +231,12 @@ func (f *filesystem) runCall(c *command.Call, request *rpc.Request) (data []byte
 			"run the same version of dfs as the mount")
 	}
 	// A handler that waits in a reader counts towards the limits until the group is back, so wait here.
-	if request.Method != string(mountcall.Overview.Method) && vfs.IsDown(f.store, ids.Namespace) {
-		if _, err := f.reads.Latest(c.Ctx, ids.Namespace); err != nil {
+	if request.Method != string(mountcall.Overview.Method) && vfs.IsDown(cs.cfg.Store, ids.Namespace) {
+		if _, err := cs.fs.Reads.Latest(c.Ctx, ids.Namespace); err != nil {
 			return nil, err
 		}
 	}
-	reply, err := handler(f, c, request)
+	reply, err := handler(cs, c, request)
 	if err != nil {
 		return nil, err
 	}
@@ -232,8 +244,8 @@ func (f *filesystem) runCall(c *command.Call, request *rpc.Request) (data []byte
 }
 
 // receiveCall serves mountcall.IoctlReceive, and returns the number of bytes in page.
-func (f *filesystem) receiveCall(in *fuse.IoctlIn, page []byte) (n int, _ syscall.Errno) {
-	s := f.calls.find(in.Fh)
+func (cs *callServer) receiveCall(in *fuse.IoctlIn, page []byte) (n int, _ syscall.Errno) {
+	s := cs.find(in.Fh)
 	if s == nil || !s.mu.TryLock() {
 		return 0, mountcall.ErrDropped
 	}
@@ -249,7 +261,7 @@ func (f *filesystem) receiveCall(in *fuse.IoctlIn, page []byte) (n int, _ syscal
 		case <-s.ctx.Done():
 			return 0, mountcall.ErrDropped
 		case <-timer.C:
-			if err := s.reads.Overdue(f.store); err != nil && !s.local {
+			if err := s.reads.Overdue(cs.cfg.Store); err != nil && !s.local {
 				s.cancel()
 				s.unsent = rpc.Frame(rpc.Reply(nil, err))
 			}

@@ -14,53 +14,53 @@ func init() {
 	handleCall(mountcall.Log, onMount(changes.Log))
 	handleCall(mountcall.Moments, onMount(changes.Moments))
 	handleCall(mountcall.Diff, onMount(changes.Diff))
-	handleCall(mountcall.Watch, (*filesystem).callWatch)
-	handleCall(mountcall.Restore, (*filesystem).callRestore)
-	handleCall(mountcall.SetKeep, (*filesystem).callSetKeep)
-	handleCall(mountcall.SetQuota, (*filesystem).callSetQuota)
-	handleCall(mountcall.Purge, (*filesystem).callPurge)
-	handleCall(mountcall.Purges, (*filesystem).callPurges)
-	handleCall(mountcall.Overview, (*filesystem).callOverview)
+	handleCall(mountcall.Watch, (*callServer).callWatch)
+	handleCall(mountcall.Restore, (*callServer).callRestore)
+	handleCall(mountcall.SetKeep, (*callServer).callSetKeep)
+	handleCall(mountcall.SetQuota, (*callServer).callSetQuota)
+	handleCall(mountcall.Purge, (*callServer).callPurge)
+	handleCall(mountcall.Purges, (*callServer).callPurges)
+	handleCall(mountcall.Overview, (*callServer).callOverview)
 }
 
 // onMount adapts a handler that needs no more of the mount than its command.Call has.
 func onMount[Req, Reply any](
 	fn func(*command.Call, Req) (Reply, error),
-) func(*filesystem, *command.Call, Req) (Reply, error) {
-	return func(_ *filesystem, c *command.Call, req Req) (Reply, error) { return fn(c, req) }
+) func(*callServer, *command.Call, Req) (Reply, error) {
+	return func(_ *callServer, c *command.Call, req Req) (Reply, error) { return fn(c, req) }
 }
 
-func (f *filesystem) callWatch(c *command.Call, req mountcall.WatchRequest) (mountcall.WatchReply, error) {
-	return changes.Watch(c, f.cfg.Watch, req)
+func (cs *callServer) callWatch(c *command.Call, req mountcall.WatchRequest) (mountcall.WatchReply, error) {
+	return changes.Watch(c, cs.cfg.Watch, req)
 }
 
-func (f *filesystem) callRestore(c *command.Call, req mountcall.RestoreRequest) (mountcall.RestoreReply, error) {
-	return f.restorer.Restore(c, req)
+func (cs *callServer) callRestore(c *command.Call, req mountcall.RestoreRequest) (mountcall.RestoreReply, error) {
+	return cs.restorer.Restore(c, req)
 }
 
-func (f *filesystem) callSetKeep(c *command.Call, req mountcall.SetKeepRequest) (struct{}, error) {
-	return command.SetKeep(c, f.fs, req)
+func (cs *callServer) callSetKeep(c *command.Call, req mountcall.SetKeepRequest) (struct{}, error) {
+	return command.SetKeep(c, cs.fs, req)
 }
 
-func (f *filesystem) callSetQuota(c *command.Call, req mountcall.SetQuotaRequest) (struct{}, error) {
-	return command.SetQuota(c, f.fs, req)
+func (cs *callServer) callSetQuota(c *command.Call, req mountcall.SetQuotaRequest) (struct{}, error) {
+	return command.SetQuota(c, cs.fs, req)
 }
 
-func (f *filesystem) callPurge(c *command.Call, req mountcall.PurgeRequest) (mountcall.PurgeReply, error) {
-	reply, err := command.Purge(c, f.cfg.Purger, req)
+func (cs *callServer) callPurge(c *command.Call, req mountcall.PurgeRequest) (mountcall.PurgeReply, error) {
+	reply, err := command.Purge(c, cs.cfg.Purger, req)
 	if err == nil && !req.DryRun {
-		f.dropPurgedPages(c.Ctx) // other mounts do so when they hear of it
+		cs.purges.dropPages(c.Ctx) // other mounts do so when they hear of it
 	}
 	return reply, err
 }
 
-func (f *filesystem) callPurges(c *command.Call, req mountcall.PurgesRequest) (mountcall.PurgesReply, error) {
-	return command.Purges(c, f.cfg.Purger, req)
+func (cs *callServer) callPurges(c *command.Call, req mountcall.PurgesRequest) (mountcall.PurgesReply, error) {
+	return command.Purges(c, cs.cfg.Purger, req)
 }
 
-func (f *filesystem) callOverview(c *command.Call, _ struct{}) (*control.Overview, error) {
-	if f.cfg.Overview == nil {
+func (cs *callServer) callOverview(c *command.Call, _ struct{}) (*control.Overview, error) {
+	if cs.cfg.Overview == nil {
 		return nil, errs.New(errs.NotSupported, "this mount does not know its cluster")
 	}
-	return f.cfg.Overview(c.Ctx)
+	return cs.cfg.Overview(c.Ctx)
 }

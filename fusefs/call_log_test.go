@@ -48,7 +48,8 @@ func TestLog(t *testing.T) {
 		{"mkdir a; echo 1 >a/f; rm -r a", "a/f", false, "added a/f 2; removed a/f 2"},
 		{"ln -s a l; ln -sf bb l", "l", false, "added l 1; modified l 2"},
 		{"echo 1 >f; rm f; echo 22 >f", "f", false, "added f 2; removed f 2; added f 3"},
-		{"mkdir a; echo >a/f; mv a b; echo 1 >b/f", "b", false, "added a 0; added a/f 1; renamed a b 0; modified b/f 2"},
+		{"mkdir a; echo >a/f; mv a b; echo 1 >b/f", "b", false,
+			"added a 0; added a/f 1; renamed a b 0; modified b/f 2"},
 		{":", "f", false, "not found"},
 		{"mkdir -p a/b; echo 1 >a/b/f; mv a/b a/c; echo 22 >a/c/f; mv a/c/f a/g; rmdir a/c; mv a/g g", "a", false,
 			"added a 0; added a/b 0; added a/b/f 2; renamed a/b a/c 0; modified a/c/f 3; renamed a/c/f a/g 3; " +

@@ -33,7 +33,7 @@ type blockedCall struct {
 }
 
 func init() {
-	handleCall(echoCall, func(_ *filesystem, c *command.Call, parts []string) (string, error) {
+	handleCall(echoCall, func(_ *callServer, c *command.Call, parts []string) (string, error) {
 		for _, part := range parts {
 			if part == "fail" {
 				return "", hint.Add(errs.New(errs.OverQuota, "full"), "delete files")
@@ -44,7 +44,7 @@ func init() {
 		}
 		return "end", nil
 	})
-	handleCall(blockCall, func(_ *filesystem, c *command.Call, _ bool) (bool, error) {
+	handleCall(blockCall, func(_ *callServer, c *command.Call, _ bool) (bool, error) {
 		release := make(chan struct{})
 		blocked <- blockedCall{c, release}
 		select {
@@ -169,7 +169,8 @@ func TestMissedMoment(t *testing.T) {
 	for at, known := range map[hlc.Timestamp]bool{before: true, missed: false, after: true} {
 		text := history.VersionName(at)
 		for _, path := range []string{"@t=" + text, "d/f@t=" + text, "d/@history/f/" + text, "@history/d/" + text} {
-			if _, err := os.Stat(filepath.Join(m.dir, path)); known && err != nil || !known && !errors.Is(err, syscall.EIO) {
+			if _, err := os.Stat(filepath.Join(m.dir, path)); known && err != nil ||
+				!known && !errors.Is(err, syscall.EIO) {
 				t.Errorf("%s (known: %v): %v", path, known, err)
 			}
 		}

@@ -16,12 +16,12 @@ var errIdmapped = hint.Add(errs.New(errs.NotPermitted, "the path leads through a
 
 // inspectCaller describes the thread that makes a call on a directory. It fails if the call must be
 // refused.
-func (f *filesystem) inspectCaller(thread, uid uint32, dir *node) (command.Caller, error) {
+func (cs *callServer) inspectCaller(thread, uid uint32, dir *node) (command.Caller, error) {
 	c := command.Caller{Dir: dir.Ino, UID: uid}
-	open, err := proc.MountsOfOpenDir(thread, f.device, dir.Ino)
+	open, err := proc.MountsOfOpenDir(thread, cs.cfg.mountDevice, dir.Ino)
 	c.Creds = proc.CredentialsOf(thread)
 	switch {
-	case f.cfg.ReadOnly || slices.ContainsFunc(open, func(m mountpoint.Mount) bool { return m.ReadOnly }):
+	case cs.cfg.ReadOnly || slices.ContainsFunc(open, func(m mountpoint.Mount) bool { return m.ReadOnly }):
 		c.ReadOnly = errReadOnlyMount
 	case len(open) == 0:
 		c.ReadOnly = command.ErrUnknownMount
@@ -30,7 +30,7 @@ func (f *filesystem) inspectCaller(thread, uid uint32, dir *node) (command.Calle
 	case c.Creds.IsRoot():
 	case slices.ContainsFunc(open, func(m mountpoint.Mount) bool { return m.Idmapped }):
 		return c, errIdmapped
-	case len(open) == 0 && (err == nil || proc.MayBeIdmapped(thread, f.device)):
+	case len(open) == 0 && (err == nil || proc.MayBeIdmapped(thread, cs.cfg.mountDevice)):
 		c.Creds = vfs.Credentials{}
 	}
 	return c, nil

@@ -46,7 +46,7 @@ func TestHistoryThroughIdmappedMount(t *testing.T) {
 // A caller that /proc does not show may change nothing, and has no rights of its own.
 func TestCallerThatCannotBeSeen(t *testing.T) {
 	m := mount(t)
-	c, err := m.f.inspectCaller(0, 0, m.f.nodes.find(uint64(rootID)))
+	c, err := m.f.calls.inspectCaller(0, 0, m.f.nodes.find(uint64(rootID)))
 	must(t, err)
 	if c.ReadOnly != command.ErrUnknownMount || c.Creds.Identified || hasCapSysAdmin(0) {
 		t.Errorf("read-only: %v; credentials %+v", c.ReadOnly, c.Creds)
@@ -67,7 +67,9 @@ func TestKernelThreadIsNotRoot(t *testing.T) {
 	fh := openNode(t, m.f, n, unix.O_WRONLY)
 	defer m.f.Release(nil, &fuse.ReleaseIn{Fh: fh})
 	for _, thread := range []int{os.Getpid(), zombie.Process.Pid} {
-		h := fuse.InHeader{Caller: fuse.Caller{Owner: fuse.Owner{Uid: ids.UnknownUID, Gid: ids.UnknownUID}, Pid: uint32(thread)}}
+		h := fuse.InHeader{Caller: fuse.Caller{
+			Owner: fuse.Owner{Uid: ids.UnknownUID, Gid: ids.UnknownUID}, Pid: uint32(thread),
+		}}
 		if status := m.f.Fallocate(nil, &fuse.FallocateIn{InHeader: h, Fh: fh, Length: 1}); !status.Ok() {
 			t.Fatal(status)
 		}
@@ -75,7 +77,7 @@ func TestKernelThreadIsNotRoot(t *testing.T) {
 		must(t, err)
 		ctx := m.f.caller(nil, &h)
 		for what, got := range map[string]bool{
-			"may remove a snapshot": m.f.checkSnapshotOwner(ctx, "s") == nil,
+			"may remove a snapshot": m.f.snapshots.checkOwner(ctx, "s") == nil,
 			"keeps setuid":          inode.Mode&namespace.ModeSetuid != 0,
 			"keeps setgid":          inode.Mode&namespace.ModeSetgid != 0,
 			"has CAP_SYS_ADMIN":     hasCapSysAdmin(h.Pid),
@@ -92,16 +94,16 @@ func TestKernelThreadIsNotRoot(t *testing.T) {
 func TestCallerThatSeesNoMount(t *testing.T) {
 	m := mount(t)
 	self := uint32(os.Getpid())
-	if proc.MayBeIdmapped(self, m.f.device) {
+	if proc.MayBeIdmapped(self, m.f.cfg.mountDevice) {
 		t.Error("a caller that sees only a plain mount counts as idmapped")
 	}
-	m.f.device = "0:0" // of no mount
+	m.f.cfg.mountDevice = "0:0" // of no mount
 	onThreadOf(t, 1000, func() {
 		thread := uint32(unix.Gettid())
 		if creds := (historyKernel{m.f}).Credentials(thread); creds.Identified {
 			t.Errorf("the caller has the credentials %+v in history", creds)
 		}
-		if c, err := m.f.inspectCaller(thread, 1000, m.f.nodes.find(uint64(rootID))); err != nil ||
+		if c, err := m.f.calls.inspectCaller(thread, 1000, m.f.nodes.find(uint64(rootID))); err != nil ||
 			c.Creds.Identified || c.ReadOnly != command.ErrUnknownMount {
 			t.Errorf("call: %v; read-only: %v; credentials %+v", err, c.ReadOnly, c.Creds)
 		}

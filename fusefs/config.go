@@ -80,6 +80,7 @@ type Config struct {
 	Device string
 
 	rootTimeout, groupTimeout time.Duration // see vfs.Config
+	mountDevice               string        // mountpoint.Mount.Device, once the filesystem is mounted
 }
 
 const maxMaxPending = 1 << 16

@@ -325,14 +325,6 @@ func (d *dirStream) read(ctx *vfs.Caller, off uint64, add func(e dirEntry, after
 	return err
 }
 
-// dirHandle returns the directory handle numbered fh, or nil.
-func (f *filesystem) dirHandle(fh uint64) *handle {
-	if h := f.handles.get(fh); h != nil && h.dir != nil {
-		return h
-	}
-	return nil
-}
-
 // fuseDirEntry converts an entry to the form of getdents(2).
 func (f *filesystem) fuseDirEntry(h *handle, e dirEntry, after uint64) fuse.DirEntry {
 	line := fuse.DirEntry{Name: e.name, Mode: e.mode, Off: after}
@@ -349,7 +341,7 @@ func (f *filesystem) fuseDirEntry(h *handle, e dirEntry, after uint64) fuse.DirE
 
 // ReadDir is readdir(3).
 func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
-	h := f.dirHandle(in.Fh)
+	h := f.handles.dir(in.Fh)
 	if h == nil {
 		return fuse.EBADF
 	}
@@ -364,7 +356,7 @@ func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.
 // ReadDirPlus is readdir(3) combined with a lookup of each entry. It omits the lookups, as the
 // protocol allows, unless the kernel would cache the results.
 func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
-	h := f.dirHandle(in.Fh)
+	h := f.handles.dir(in.Fh)
 	if h == nil {
 		return fuse.EBADF
 	}

@@ -12,7 +12,8 @@
 //	history            the names of the past, and who may use them
 //
 // This package has what only FUSE needs: node IDs (nodes.go), handle numbers, directory offsets (dirs.go),
-// errno values, file handles for NFS (export.go), and the handover to a new process (upgrade.go).
+// errno values, file handles for NFS (export.go), the transport of calls (call.go), and the handover to a
+// new process (upgrade.go).
 //
 // # Requests
 //
@@ -37,7 +38,7 @@
 //
 // # Invariants
 //
-// The numbers are shared with conn, kcache and vfs, whose documentation has the others.
+// The numbers are shared with packages conn, kcache and vfs, whose documentation has the others.
 //
 //	U1   Every error passes through the table in errno.go exactly once. An unlisted kind becomes EIO
 //	     and is logged.
@@ -58,8 +59,8 @@
 //
 // # Locking
 //
-// Mutexes are neither nested nor held while waiting for the Store or the kernel, with two exceptions.
-// dirStream.mu is held across both, and around all mutexes but Server.pauseMu. That may be held around all
+// Mutexes are neither nested nor held while waiting for the Store or the kernel, with these exceptions:
+// dirStream.mu and callState.mu are held across a whole request, Server.pauseMu may be held around all
 // others, and HandOver nests several while nothing else runs.
 //
 // # Lifecycle

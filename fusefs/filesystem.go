@@ -24,27 +24,26 @@ import (
 type filesystem struct {
 	fuse.RawFileSystem // returns ENOSYS for unimplemented requests
 
-	ctx    context.Context // ends with the mount
-	cfg    Config
-	conn   connection
-	log    *slog.Logger
-	device string // of the mount; see mountpoint.Mount
+	ctx  context.Context // ends with the mount
+	cfg  Config
+	conn connection
+	log  *slog.Logger
 
-	store    vfs.Store
-	reads    *vfs.StateReader
-	fs       *vfs.FS
-	cache    *kcache.Cache
-	history  *history.History
-	commands *command.Mount
+	store   vfs.Store
+	reads   *vfs.StateReader
+	fs      *vfs.FS
+	cache   *kcache.Cache
+	history *history.History
+
+	calls     *callServer
+	snapshots snapshotEditor
+	purges    *purgeWatcher
 
 	nodes      *nodeTable
 	handles    *handleTable
 	recentDirs recentDirs
-	calls      callTable
-	restorer   *restore.Restorer
 	walks      pathWalks
 	watched    watchedRequests
-	purged     chan struct{} // wakes watchPurges
 }
 
 // connection is the part of *conn.Conn that the handlers use.
@@ -63,7 +62,7 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 		RawFileSystem: fuse.NewDefaultRawFileSystem(),
 
 		ctx: ctx, cfg: cfg, conn: c, store: cfg.Store, log: lograte.Limit(cfg.Logger),
-		nodes: newNodeTable(cfg.Root), handles: newHandleTable(), purged: make(chan struct{}, 1),
+		nodes: newNodeTable(cfg.Root), handles: newHandleTable(),
 	}
 	k := &kernel{nodeTable: f.nodes, conn: c}
 	f.fs = vfs.New(ctx, vfs.Config{
@@ -81,8 +80,15 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 		Store: f.store, Reads: f.reads, Root: cfg.Root, Access: cfg.History, Zone: cfg.Zone,
 		Kernel: historyKernel{f}, Logger: f.log,
 	})
-	f.commands = &command.Mount{Store: f.store, Reads: f.reads, History: f.history, Root: cfg.Root}
-	f.restorer = restore.New(ctx, restore.Config{
+	f.snapshots = snapshotEditor{cfg: &f.cfg, fs: f.fs, cache: f.cache, history: f.history}
+	f.purges = &purgeWatcher{
+		ctx: ctx, reads: f.reads, handles: f.handles, kernel: c, log: f.log, wake: make(chan struct{}, 1),
+	}
+	f.calls = &callServer{
+		ctx: ctx, cfg: &f.cfg, fs: f.fs, purges: f.purges,
+		commands: &command.Mount{Store: f.store, Reads: f.reads, History: f.history, Root: cfg.Root},
+	}
+	f.calls.restorer = restore.New(ctx, restore.Config{
 		FS: f.fs, History: f.history, FlushNames: f.cache.FlushNames, Paused: f.calls.isPaused,
 	})
 	return f
@@ -129,7 +135,7 @@ func (f *filesystem) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timesta
 func (f *filesystem) onNamespace(op []byte) {
 	f.history.NamespaceChanged()
 	if op == nil || namespace.IsPurge(op) {
-		vfs.Poke(f.purged)
+		vfs.Poke(f.purges.wake)
 	}
 }
 

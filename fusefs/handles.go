@@ -80,6 +80,14 @@ func (t *handleTable) file(fh uint64) *handle {
 	return nil
 }
 
+// dir returns the handle numbered fh if it is that of a directory, and otherwise nil.
+func (t *handleTable) dir(fh uint64) *handle {
+	if h := t.get(fh); h != nil && h.dir != nil {
+		return h
+	}
+	return nil
+}
+
 // writable returns the handle numbered fh if it may be written to, and otherwise nil.
 func (t *handleTable) writable(fh uint64) *handle {
 	if h := t.get(fh); h != nil && h.isLiveFile() && vfs.IsWritable(h.file.Flags) {

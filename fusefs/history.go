@@ -3,8 +3,6 @@ package fusefs
 import (
 	"context"
 	"errors"
-	"fmt"
-	"os"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -32,7 +30,7 @@ type historyKernel struct{ f *filesystem }
 
 func (k historyKernel) Credentials(thread uint32) vfs.Credentials {
 	c := proc.CredentialsOf(thread)
-	if c.Identified && !c.IsRoot() && proc.MayBeIdmapped(thread, k.f.device) {
+	if c.Identified && !c.IsRoot() && proc.MayBeIdmapped(thread, k.f.cfg.mountDevice) {
 		return vfs.Credentials{}
 	}
 	return c
@@ -40,10 +38,7 @@ func (k historyKernel) Credentials(thread uint32) vfs.Credentials {
 
 func (historyKernel) Process(thread uint32) uint32 { return proc.ProcessOf(thread) }
 
-func (historyKernel) WorkingDir(thread uint32) string {
-	dir, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", thread))
-	return dir
-}
+func (historyKernel) WorkingDir(thread uint32) string { return proc.WorkingDirOf(thread) }
 
 func (historyKernel) EntersDirectory(thread uint32) bool {
 	return proc.SyscallOf(thread).EntersDirectory()

@@ -14,7 +14,7 @@ import (
 )
 
 // History is read through many index.Readers and through Archive, which wait for as long as a group is
-// down. So the handlers do not end such a wait themselves, as with fetch. Instead the mount answers in
+// down. So the handlers do not end such a wait themselves, as with vfs.Fetch. Instead the mount answers in
 // their place once the caller is killed or the Store has given up on a group that they use, and discards
 // their result: receiveCall does so for a call, and the connection for a request.
 

@@ -72,7 +72,8 @@ func TestStopSignalsInterrupt(t *testing.T) {
 	}{
 		{call: `open F, "<f"`, signals: []syscall.Signal{unix.SIGINT}, interrupted: true},
 		{call: `stat "f"`, signals: []syscall.Signal{unix.SIGALRM, unix.SIGTERM}, interrupted: true},
-		{setup: `opendir D, '@history/f'`, call: `readdir D`, signals: []syscall.Signal{unix.SIGHUP}, interrupted: true},
+		{setup: `opendir D, '@history/f'`, call: `readdir D`, signals: []syscall.Signal{unix.SIGHUP},
+			interrupted: true},
 		{setup: open, call: `sysread F, $_, 1`, signals: []syscall.Signal{unix.SIGQUIT}, interrupted: true},
 		{setup: `open F, ">>f"`, call: `syswrite F, "x"`, signals: []syscall.Signal{unix.SIGINT}, interrupted: true},
 		{call: `stat "f"`, signals: []syscall.Signal{unix.SIGALRM, unix.SIGCHLD, unix.SIGURG, unix.SIGUSR1}},

@@ -35,9 +35,9 @@ func (f *filesystem) Ioctl(
 	vfs.WillWait(ctx) // a call reads /proc, and waits for its handler
 	switch {
 	case in.Cmd == mountcall.IoctlSend:
-		return fuse.Status(f.sendCall(ctx, in, arg))
+		return fuse.Status(f.calls.sendCall(ctx, in, f.handles.get(in.Fh), arg))
 	case in.Cmd == mountcall.IoctlReceive:
-		n, errno := f.receiveCall(in, reply)
+		n, errno := f.calls.receiveCall(in, reply)
 		*out = fuse.IoctlOut{Result: int32(n)}
 		return fuse.Status(errno)
 	case in.Cmd == iocGetFlags && len(reply) >= 4, in.Cmd == iocGetXFlags && len(reply) >= fsxattrSize:

@@ -192,7 +192,8 @@ func TestMmap(t *testing.T) {
 	}
 	expect("mapped")
 	ino := ids.Ino(stat(t, filepath.Join(m.dir, "f")).Ino)
-	m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), contents.Write{Ino: ino, Off: 5000}.Encode(), []byte("remote"))
+	m.store.MustFrom(vfstest.Other, m.store.DataShard(ino),
+		contents.Write{Ino: ino, Off: 5000}.Encode(), []byte("remote"))
 	say("look")
 	expect("seen")
 	must(t, cmd.Wait())
@@ -401,7 +402,9 @@ func TestUnmountWhileWaiting(t *testing.T) {
 		"mkdir":  {func(_ *testMount, path string, _ int) error { return unix.Mkdir(path+"d", 0o755) }, pending},
 		"unlink": {func(_ *testMount, path string, _ int) error { return unix.Unlink(path) }, pending},
 		"read":   {func(_ *testMount, path string, _ int) error { return readDirect(path) }, reading},
-		"close":  {func(_ *testMount, _ string, fd int) error { return errors.Join(writeByte(fd), unix.Close(fd)) }, pending},
+		"close": {func(_ *testMount, _ string, fd int) error {
+			return errors.Join(writeByte(fd), unix.Close(fd))
+		}, pending},
 		"fsync": {func(m *testMount, _ string, fd int) error {
 			// After a write of its own, fsync might wait for that instead of the sync.
 			m.store.SubmitFrom(vfstest.Other, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "g"}.Encode())

@@ -78,7 +78,8 @@ func TestLocksOfOtherNodes(t *testing.T) {
 		if signal {
 			close(cancel)
 		} else {
-			w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.ReleaseNode{Node: vfstest.Other, Incarnation: 3}.Encode())
+			w.store.MustFrom(vfstest.Other, ids.Namespace,
+				namespace.ReleaseNode{Node: vfstest.Other, Incarnation: 3}.Encode())
 		}
 		return <-done
 	}

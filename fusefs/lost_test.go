@@ -91,7 +91,9 @@ func TestLogAcrossGap(t *testing.T) {
 		if now(); names {
 			gap.Before = m.store.Must(ids.Namespace, namespace.Missed{Since: gap.After}.Encode()).Timestamp
 		} else {
-			gap.Before = m.store.Declare(t, func(w index.Writer, at hlc.Timestamp) { contents.DeclareLoss(w, gap.After, at, 0) })
+			gap.Before = m.store.Declare(t, func(w index.Writer, at hlc.Timestamp) {
+				contents.DeclareLoss(w, gap.After, at, 0)
+			})
 		}
 		m.sh(t, ": >d/g") // one event, however slow the machine is
 		for req, incomplete := range map[mountcall.LogRequest]bool{

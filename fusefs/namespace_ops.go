@@ -70,7 +70,13 @@ func (f *filesystem) Mknod(cancel <-chan struct{}, in *fuse.MknodIn, name string
 // Mkdir is mkdir(2).
 func (f *filesystem) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
 	if dir := f.snapshotsDir(in.NodeId); dir != nil {
-		return f.toStatus("mkdir", f.makeSnapshot(cancel, in, dir, name, out))
+		ctx := f.caller(cancel, &in.InHeader)
+		defer ctx.End()
+		err := f.snapshots.create(ctx, in, name)
+		if err == nil {
+			err = f.lookupHistorical(ctx, dir, name, out)
+		}
+		return f.toStatus("mkdir", err)
 	}
 	op := namespace.Create{Name: name, Mode: in.Mode&namespace.ModePerm | syscall.S_IFDIR, Umask: in.Umask}
 	return f.createEntry("mkdir", cancel, &in.InHeader, op, out)
@@ -134,7 +140,9 @@ func (f *filesystem) Unlink(cancel <-chan struct{}, h *fuse.InHeader, name strin
 // Rmdir is rmdir(2).
 func (f *filesystem) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
 	if f.snapshotsDir(h.NodeId) != nil {
-		return f.toStatus("rmdir", f.removeSnapshot(cancel, h, name))
+		ctx := f.caller(cancel, h)
+		defer ctx.End()
+		return f.toStatus("rmdir", f.snapshots.remove(ctx, name))
 	}
 	return f.remove("rmdir", cancel, h, name, func(parent ids.Ino) namespace.Op {
 		return namespace.Rmdir{Parent: parent, Name: name}
@@ -159,15 +167,15 @@ func (f *filesystem) remove(
 
 // Rename is renameat2(2).
 func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, newName string) fuse.Status {
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.End()
 	if in.Newdir == in.NodeId && f.snapshotsDir(in.NodeId) != nil {
-		return f.toStatus("rename", f.renameSnapshot(cancel, in, oldName, newName))
+		return f.toStatus("rename", f.snapshots.rename(ctx, in, oldName, newName))
 	}
 	op, err := f.renameOp(in, oldName, newName)
 	if err != nil {
 		return f.toStatus("rename", err)
 	}
-	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
 	f.cache.BeforeRemoval(ctx, kcache.Name{Dir: op.OldParent, Name: oldName})
 	f.cache.BeforeRemoval(ctx, kcache.Name{Dir: op.NewParent, Name: newName})
 	from, to := kcache.Dentry{Parent: in.NodeId, Name: oldName}, kcache.Dentry{Parent: in.Newdir, Name: newName}

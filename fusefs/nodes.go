@@ -80,8 +80,8 @@ type nodeTable struct {
 func newNodeTable(root ids.Ino) *nodeTable {
 	t := &nodeTable{
 		root: root,
-		live: map[ids.Ino]*node{}, older: map[ids.Ino][]*node{}, other: map[nodeID]*node{}, byKey: map[history.Node]*node{},
-		next: historicalBit,
+		live: map[ids.Ino]*node{}, older: map[ids.Ino][]*node{},
+		other: map[nodeID]*node{}, byKey: map[history.Node]*node{}, next: historicalBit,
 	}
 	n := newNode(history.Node{Ino: root}, rootID)
 	n.lookups = 1 // the kernel never looks it up

@@ -105,7 +105,7 @@ func (f *filesystem) openExisting(ctx *vfs.Caller, in *fuse.CreateIn, name strin
 		return err
 	}
 	if inode.Type() != namespace.Regular || inode.UID != in.Uid || inode.Mode&0o600 != 0o600 ||
-		vfs.IsDown(f.store, f.store.DataShard(ino)) { // the caller must not wait while it holds the lock of the directory
+		vfs.IsDown(f.store, f.store.DataShard(ino)) { // the caller must not wait with the directory locked
 		return errs.New(errs.Stale, "%q was created concurrently", name)
 	}
 	if n := f.nodes.findLive(ino); n != nil && n.cached.SizeMayBeStale() {

@@ -179,7 +179,8 @@ func TestOutageEndsReadsOfHistory(t *testing.T) {
 			eventually(t, fmt.Sprintf("%s ends the wait for subgroup %d", name, sub), failed.Load)
 			s.Down.Store(0)
 			eventually(t, "the handlers return", func() bool {
-				return m.f.watched.count.Load() == 0 && m.f.handles.count() == 0 && m.f.fs.Tasks.Wait(t.Context()) == nil
+				return m.f.watched.count.Load() == 0 && m.f.handles.count() == 0 &&
+					m.f.fs.Tasks.Wait(t.Context()) == nil
 			})
 		}
 	}
@@ -243,14 +244,20 @@ func TestOutageAtEveryRead(t *testing.T) {
 		"write beyond the quota": func() {
 			m.f.Write(nil, &fuse.WriteIn{InHeader: header, Fh: fh, Size: 9000}, make([]byte, 9000))
 		},
-		"copy":              func() { m.f.CopyFileRange(nil, &fuse.CopyFileRangeIn{FhIn: fh, FhOut: fh, OffOut: 1, Len: 1}) },
+		"copy": func() {
+			m.f.CopyFileRange(nil, &fuse.CopyFileRangeIn{FhIn: fh, FhOut: fh, OffOut: 1, Len: 1})
+		},
 		"fallocate":         func() { m.f.Fallocate(nil, &fuse.FallocateIn{InHeader: header, Fh: fh, Length: 1}) },
 		"getxattr":          func() { m.f.GetXAttr(nil, &header, "user.a", nil) },
-		"remove a snapshot": func() { _ = m.f.removeSnapshot(nil, &header, "none") },
-		"rename a snapshot": func() { _ = m.f.renameSnapshot(nil, new(fuse.RenameIn), "none", "other") },
-		"listxattr":         func() { m.f.ListXAttr(nil, &header, nil) },
-		"lookup .":          func() { m.f.Lookup(nil, &header, ".", new(fuse.EntryOut)) },
-		"lookup ..":         func() { m.f.Lookup(nil, &fuse.InHeader{NodeId: uint64(dir.id)}, "..", new(fuse.EntryOut)) },
+		"remove a snapshot": func() { _ = m.f.snapshots.remove(m.f.caller(nil, &header), "none") },
+		"rename a snapshot": func() {
+			_ = m.f.snapshots.rename(m.f.caller(nil, &header), new(fuse.RenameIn), "none", "other")
+		},
+		"listxattr": func() { m.f.ListXAttr(nil, &header, nil) },
+		"lookup .":  func() { m.f.Lookup(nil, &header, ".", new(fuse.EntryOut)) },
+		"lookup ..": func() {
+			m.f.Lookup(nil, &fuse.InHeader{NodeId: uint64(dir.id)}, "..", new(fuse.EntryOut))
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, sub := range []ids.Subgroup{ids.Namespace, s.DataShard(n.Ino)} {
@@ -267,7 +274,7 @@ func TestOutageAtEveryRead(t *testing.T) {
 	}
 }
 
-// The same holds for the requests that the loop answers in the place of their handlers.
+// The same holds for the requests that the connection answers in the place of their handlers.
 func TestOutageAtEveryReadOfHistory(t *testing.T) {
 	m, s := mountRemote(t)
 	m.sh(t, "touch f; mkdir @snapshots/s")
@@ -312,11 +319,14 @@ func TestOutageEndsKilledCreate(t *testing.T) {
 
 // An absent mount keeps the files that it has unlinked itself, and no others.
 func TestAbsentMountKeepsItsOrphans(t *testing.T) {
-	m, _ := mountRemote(t, func(cfg *Config) { cfg.Store.(*vfstest.RemoteStore).AbsentIDs = []ids.NodeID{vfstest.Other} })
+	m, _ := mountRemote(t, func(cfg *Config) {
+		cfg.Store.(*vfstest.RemoteStore).AbsentIDs = []ids.NodeID{vfstest.Other}
+	})
 	m.store.Must(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "own", Mode: 0o100644}.Encode())
 	own, unlink := m.store.InoAt(t, "own"), namespace.Unlink{Parent: ids.RootIno, Name: "own"}
 	m.store.MustFrom(vfstest.Other, m.store.DataShard(own), contents.Append{Ino: own}.Encode(), []byte("data"))
-	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.WithAuthor(unlink.Encode(), ids.Author{Node: vfstest.Other}))
+	m.store.MustFrom(vfstest.Other, ids.Namespace,
+		namespace.WithAuthor(unlink.Encode(), ids.Author{Node: vfstest.Other}))
 	for _, name := range []string{"a", "b"} { // two rounds of the reaper
 		other := m.store.Orphan(t, name)
 		eventually(t, "another orphan is dropped", func() bool { return !m.store.HasContents(other) })
@@ -378,7 +388,8 @@ func TestOutageKeepsPrivilegedFileUnwritten(t *testing.T) {
 	m, s := mountRemote(t)
 	m.sh(t, "echo old >f; chmod 4777 f")
 	m.openFile(t, "f", os.O_RDONLY)
-	fh := openNode(t, m.f, m.f.nodes.findLive(m.store.InoAt(t, "f")), unix.O_WRONLY) // checks the rules, so nothing else needs the namespace
+	// The open checks the rules, so nothing else needs the namespace.
+	fh := openNode(t, m.f, m.f.nodes.findLive(m.store.InoAt(t, "f")), unix.O_WRONLY)
 	defer m.f.Release(nil, &fuse.ReleaseIn{Fh: fh})
 	s.Soft.Store(true)
 	s.Down.Store(1)

@@ -3,37 +3,48 @@ package fusefs
 import (
 	"cmp"
 	"context"
+	"log/slog"
 
+	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
 )
 
-// watchPurges calls dropPurgedPages at its start and whenever purges may have been applied, until
-// ctx ends.
-func (f *filesystem) watchPurges(ctx context.Context) {
+// purgeWatcher keeps the kernel from serving contents that dfs purge has erased.
+type purgeWatcher struct {
+	ctx     context.Context // ends with the mount
+	reads   *vfs.StateReader
+	handles *handleTable
+	kernel  kcache.Kernel
+	log     *slog.Logger
+	wake    chan struct{} // signals that a purge may have been applied
+}
+
+// run calls dropPages at its start and whenever purges may have been applied, until ctx ends.
+func (w *purgeWatcher) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		f.dropPurgedPages(ctx)
+		w.dropPages(ctx)
 		select {
 		case <-ctx.Done():
-		case <-f.purged:
+		case <-w.wake:
 		}
 	}
 }
 
-// dropPurgedPages removes the open files that are purged from the kernel's page cache. The others
+// dropPages removes the open files that are purged from the kernel's page cache. The others
 // cannot be opened again.
-func (f *filesystem) dropPurgedPages(ctx context.Context) {
+func (w *purgeWatcher) dropPages(ctx context.Context) {
 	purged, _ := vfs.FetchAny(ctx, func() (purged []*node) {
-		for _, n := range f.handles.files() {
-			if f.reads.IsPurged(n.Ino, cmp.Or(n.file().At, hlc.Latest)) {
+		for _, n := range w.handles.files() {
+			if w.reads.IsPurged(n.Ino, cmp.Or(n.file().At, hlc.Latest)) {
 				purged = append(purged, n)
 			}
 		}
 		return purged
 	})
 	for _, n := range purged {
-		if err := f.conn.InvalidatePages(uint64(n.id), 0, 0); err != nil && f.ctx.Err() == nil {
-			f.log.Warn("page cache invalidation failed", "inode", n.Ino, "error", err)
+		if err := w.kernel.InvalidatePages(uint64(n.id), 0, 0); err != nil && w.ctx.Err() == nil {
+			w.log.Warn("page cache invalidation failed", "inode", n.Ino, "error", err)
 		}
 	}
 }

@@ -236,7 +236,9 @@ func TestRemoteReaper(t *testing.T) {
 // A mount that is not the first member releases orphans without touching a data shard. Its blocked
 // background reads do not delay unmounting (U28).
 func TestIdleClientUsesNoDataShard(t *testing.T) {
-	m, s := mountRemote(t, func(cfg *Config) { cfg.Store.(*vfstest.RemoteStore).MemberIDs = []ids.NodeID{0, vfstest.Self} })
+	m, s := mountRemote(t, func(cfg *Config) {
+		cfg.Store.(*vfstest.RemoteStore).MemberIDs = []ids.NodeID{0, vfstest.Self}
+	})
 	ino := m.store.Orphan(t, "f")
 	m.store.Must(ids.Namespace, namespace.Release{Members: s.MemberIDs, Inos: []ids.Ino{ino}}.Encode())
 	eventually(t, "the inode is deleted", func() bool {

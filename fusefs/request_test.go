@@ -138,7 +138,8 @@ func (w *wire) begin(op uint32, node uint64, body []byte) (status int32, reply [
 	if reply = slices.Clone((*out)[:n]); n == 0 {
 		return 0, nil, false
 	}
-	if n < outHeaderSize || int(binary.NativeEndian.Uint32(reply)) != n || binary.NativeEndian.Uint64(reply[8:]) != w.unique {
+	if n < outHeaderSize || int(binary.NativeEndian.Uint32(reply)) != n ||
+		binary.NativeEndian.Uint64(reply[8:]) != w.unique {
 		w.t.Fatalf("opcode %d: reply has %d bytes, length field %d", op, n, binary.NativeEndian.Uint32(reply))
 	}
 	status = int32(binary.NativeEndian.Uint32(reply[4:]))
@@ -154,7 +155,8 @@ func (w *wire) call(op uint32, node uint64, body []byte) (status int32, reply []
 		r := <-w.conn.replies
 		status, reply = -int32(r.status), r.body
 	}
-	if status == 0 && len(reply) > 0 && (op == conn.OpLookup || op == conn.OpMkdir || op == conn.OpCreate) && len(w.nodes) < 64 {
+	if status == 0 && len(reply) > 0 && (op == conn.OpLookup || op == conn.OpMkdir || op == conn.OpCreate) &&
+		len(w.nodes) < 64 {
 		w.nodes = append(w.nodes, binary.NativeEndian.Uint64(reply))
 	}
 	if status == 0 && len(reply) > 0 && op == conn.OpCreate {
@@ -277,7 +279,8 @@ func TestCreateFindsFile(t *testing.T) {
 	}.Encode())
 	made, err := namespace.DecodeCreateResult(res.Body)
 	must(t, err)
-	w.store.MustFrom(vfstest.Other, w.store.DataShard(made.Ino), contents.Write{Ino: made.Ino}.Encode(), []byte("theirs"))
+	w.store.MustFrom(vfstest.Other, w.store.DataShard(made.Ino),
+		contents.Write{Ino: made.Ino}.Encode(), []byte("theirs"))
 	for _, c := range []struct {
 		uid, flags uint32
 		want       unix.Errno
@@ -373,7 +376,8 @@ func TestInlineDuringWrite(t *testing.T) {
 	files := map[bool]string{} // keyed by whether the file is in the written shard
 	for i := range 16 {
 		name := fmt.Sprint("f", i)
-		files[w.store.DataShard(w.f.handles.get(w.openNew(name)).n.Ino) == w.store.DataShard(w.f.handles.get(fh).n.Ino)] = name
+		shard := w.store.DataShard(w.f.handles.get(w.openNew(name)).n.Ino)
+		files[shard == w.store.DataShard(w.f.handles.get(fh).n.Ino)] = name
 	}
 	_, dir := w.call(conn.OpOpendir, 1, make([]byte, 8))
 	must(t, w.store.Drain(t.Context()))
@@ -395,7 +399,8 @@ func TestInlineDuringWrite(t *testing.T) {
 			t.Errorf("LOOKUP %q: inline = %v, want %v", name, got, want)
 		}
 	}
-	if w.call(conn.OpReaddir, 1, slices.Concat(dir[:8], make([]byte, 8), []byte{0, 16}, make([]byte, 22))); w.conn.detached.Load() {
+	w.call(conn.OpReaddir, 1, slices.Concat(dir[:8], make([]byte, 8), []byte{0, 16}, make([]byte, 22)))
+	if w.conn.detached.Load() {
 		t.Error("listing a directory waits for a write")
 	}
 	if _, _, later := w.begin(conn.OpMkdir, 1, append(make([]byte, 8), "d\x00"...)); !later || inline("nothing") {

@@ -100,13 +100,13 @@ func newServer(cfg Config, fd int, mount mountpoint.Mount) (*Server, error) {
 	}
 	s := &Server{cfg: cfg, mount: mount, conn: c, done: make(chan struct{}), stopWorkers: func() {}, unwatch: func() {}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.f = newFilesystem(s.ctx, cfg, c, mount.OpenRoot)
 	mounted, ok := mount.Find()
+	cfg.mountDevice = mounted.Device
+	s.f = newFilesystem(s.ctx, cfg, c, mount.OpenRoot)
 	if !ok {
 		s.f.log.Warn("the mount is not in /proc/self/mountinfo, so dfs cannot identify the users of history: "+
 			"check that /proc is mounted, and mount again", "path", cfg.MountPoint)
 	}
-	s.f.device = mounted.Device
 	if cfg.Watchdog {
 		s.unwatch = watchdog.Watch(fd, mount, cfg.Logger)
 	}
@@ -128,7 +128,7 @@ func (s *Server) startWorkers() {
 	s.stopWorkers = cancel
 	s.f.cache.Start(ctx, &s.workers)
 	s.workers.Go(func() { s.f.fs.Run(ctx) })
-	s.workers.Go(func() { s.f.watchPurges(ctx) })
+	s.workers.Go(func() { s.f.purges.run(ctx) })
 	s.workers.Go(func() { s.f.history.Pins.Run(ctx) })
 }
 

@@ -5,80 +5,80 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/fusefs/internal/kcache"
 	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
-// mayChangeSnapshots fails unless the mount may change snapshots, which cover the whole filesystem.
-func (f *filesystem) mayChangeSnapshots() error {
+// snapshotEditor serves the requests that change the entries of @snapshots.
+type snapshotEditor struct {
+	cfg     *Config
+	fs      *vfs.FS
+	cache   *kcache.Cache
+	history *history.History
+}
+
+// mayChange fails unless the mount may change snapshots, which cover the whole filesystem.
+func (e *snapshotEditor) mayChange() error {
 	switch {
-	case f.cfg.ReadOnly:
+	case e.cfg.ReadOnly:
 		return errReadOnlyMount
-	case f.cfg.Root != ids.RootIno:
+	case e.cfg.Root != ids.RootIno:
 		return errs.New(errs.NotPermitted, "a mount of a subdirectory cannot change snapshots")
 	}
 	return nil
 }
 
-// makeSnapshot is mkdir(2) in @snapshots.
-func (f *filesystem) makeSnapshot(
-	cancel <-chan struct{}, in *fuse.MkdirIn, dir *node, name string, out *fuse.EntryOut,
-) error {
-	if err := cmp.Or(f.mayChangeSnapshots(), f.history.CheckSnapshotName(name)); err != nil {
+// create is mkdir(2) in @snapshots.
+func (e *snapshotEditor) create(ctx *vfs.Caller, in *fuse.MkdirIn, name string) error {
+	if err := cmp.Or(e.mayChange(), e.history.CheckSnapshotName(name)); err != nil {
 		return err
 	}
-	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
-	if err := f.cache.WriteBack(ctx); err != nil {
+	if err := e.cache.WriteBack(ctx); err != nil {
 		return err
 	}
 	mode := namespace.Directory.Mode() | in.Mode&^in.Umask&namespace.ModePerm
 	op := namespace.Snapshot{Name: name, Attr: namespace.SnapshotAttr{Mode: mode, UID: in.Uid, GID: in.Gid}}
-	if _, err := f.fs.Do(ctx, ids.Namespace, op.Encode()); err != nil {
-		return err
-	}
-	return f.lookupHistorical(ctx, dir, name, out)
+	_, err := e.fs.Do(ctx, ids.Namespace, op.Encode())
+	return err
 }
 
-// renameSnapshot is rename(2) within @snapshots. It never replaces a snapshot.
-func (f *filesystem) renameSnapshot(cancel <-chan struct{}, in *fuse.RenameIn, oldName, newName string) error {
+// rename is rename(2) within @snapshots. It never replaces a snapshot.
+func (e *snapshotEditor) rename(ctx *vfs.Caller, in *fuse.RenameIn, oldName, newName string) error {
 	if namespace.RenameFlags(in.Flags)&^namespace.RenameNoReplace != 0 {
 		return errs.New(errs.Invalid, "rename a snapshot with flags %#x", in.Flags)
 	}
-	if err := cmp.Or(f.mayChangeSnapshots(), f.history.CheckSnapshotName(newName)); err != nil {
+	if err := cmp.Or(e.mayChange(), e.history.CheckSnapshotName(newName)); err != nil {
 		return err
 	}
-	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
-	if err := f.checkSnapshotOwner(ctx, oldName); err != nil {
+	if err := e.checkOwner(ctx, oldName); err != nil {
 		return err
 	}
-	_, err := f.fs.Do(ctx, ids.Namespace, namespace.RenameSnapshot{OldName: oldName, NewName: newName}.Encode())
+	_, err := e.fs.Do(ctx, ids.Namespace, namespace.RenameSnapshot{OldName: oldName, NewName: newName}.Encode())
 	return err
 }
 
-// removeSnapshot is rmdir(2) in @snapshots.
-func (f *filesystem) removeSnapshot(cancel <-chan struct{}, h *fuse.InHeader, name string) error {
-	if err := f.mayChangeSnapshots(); err != nil {
+// remove is rmdir(2) in @snapshots.
+func (e *snapshotEditor) remove(ctx *vfs.Caller, name string) error {
+	if err := e.mayChange(); err != nil {
 		return err
 	}
-	ctx := f.caller(cancel, h)
-	defer ctx.End()
-	if err := f.checkSnapshotOwner(ctx, name); err != nil {
+	if err := e.checkOwner(ctx, name); err != nil {
 		return err
 	}
-	_, err := f.fs.Do(ctx, ids.Namespace, namespace.RemoveSnapshot{Name: name}.Encode())
+	_, err := e.fs.Do(ctx, ids.Namespace, namespace.RemoveSnapshot{Name: name}.Encode())
 	return err
 }
 
-// checkSnapshotOwner fails unless the caller may remove or rename a snapshot.
-func (f *filesystem) checkSnapshotOwner(ctx *vfs.Caller, name string) error {
+// checkOwner fails unless the caller may remove or rename a snapshot.
+func (e *snapshotEditor) checkOwner(ctx *vfs.Caller, name string) error {
 	uid, _ := ctx.Owner()
-	if uid != 0 && proc.MayBeIdmapped(ctx.Thread, f.device) {
+	if uid != 0 && proc.MayBeIdmapped(ctx.Thread, e.cfg.mountDevice) {
 		uid = ids.UnknownUID
 	}
-	return f.history.CheckSnapshotOwner(ctx, uid, name)
+	return e.history.CheckSnapshotOwner(ctx, uid, name)
 }

@@ -83,7 +83,8 @@ one
 		t.Errorf("historical xattr = %q, %v", value[:n], err)
 	}
 	// These tools compare inode numbers while they walk a tree.
-	m.sh(t, "mkdir out; cp -a "+past+" out/copy; diff -r "+past+" out/copy 2>&1 | grep -v 'is a fifo' || true; [ -z \"$(diff -r "+past+" out/copy 2>&1 | grep -v 'is a fifo')\" ]")
+	m.sh(t, "mkdir out; cp -a "+past+" out/copy; diff -r "+past+" out/copy 2>&1 | grep -v 'is a fifo' || true; "+
+		"[ -z \"$(diff -r "+past+" out/copy 2>&1 | grep -v 'is a fifo')\" ]")
 	walk := "cd " + past + "/a/b; /bin/pwd; cd -P ../..; ls; cd -P ..; /bin/pwd; cat one"
 	if got := m.sh(t, walk); got != m.dir+"/"+past+"/a/b\na\nc\none\npipe\n"+m.dir+"/src\nONE, longer" {
 		t.Errorf("cd .. from a historical directory:\n%s", got)

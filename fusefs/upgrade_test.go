@@ -99,10 +99,12 @@ func sampleUpgradeState() upgradeState {
 		Conn:  conn.Saved{Handshake: conn.Handshake{Request: []byte{1}, Reply: []byte{2}}, Requests: [][]byte{{3, 4}}},
 		FS:    vfs.Saved{Tickets: 11, Released: []ids.Ino{12}},
 		Cache: kcache.Saved{
-			Stale: []ids.Ino{9}, Changed: []ids.Ino{8}, Names: []kcache.SavedName{{Name: kcache.Name{Dir: 1, Name: "is"}, Moved: true}},
+			Stale: []ids.Ino{9}, Changed: []ids.Ino{8},
+			Names: []kcache.SavedName{{Name: kcache.Name{Dir: 1, Name: "is"}, Moved: true}},
 		},
 		Pins: history.SavedPins{Resolutions: []history.SavedResolution{{
-			Process: 4, Dir: 1, Name: "@t=-" + strings.Repeat("0", 4000) + "1s", Requested: 1, At: 2, Since: 3, Until: 4,
+			Process: 4, Dir: 1, Name: "@t=-" + strings.Repeat("0", 4000) + "1s",
+			Requested: 1, At: 2, Since: 3, Until: 4,
 		}}},
 		NextNode: historicalBit + 2,
 		Nodes: []savedNode{
@@ -119,7 +121,9 @@ func sampleUpgradeState() upgradeState {
 				Flags: unix.O_RDWR, LockIno: 9, Failed: errs.NoSpace, ErrorsSeen: 2, Run: 2,
 				LockOwners: []uint64{77}, Latest: []uint64{77},
 			}},
-			{Number: 2, Node: 8, Dir: &savedStream{Dots: [2]uint64{8, 1}, At: 6, Next: 1, Last: "a", Marks: []string{""}}},
+			{Number: 2, Node: 8, Dir: &savedStream{
+				Dots: [2]uint64{8, 1}, At: 6, Next: 1, Last: "a", Marks: []string{""},
+			}},
 			{Number: 4, Node: historicalBit + 1},
 		},
 	}
@@ -187,7 +191,8 @@ func TestHandoverFormat(t *testing.T) {
 		all = binary.NativeEndian.AppendUint32(all, v)
 	}
 	_, reply := w.call(conn.OpInit, 0, append(all, make([]byte, 44)...))
-	const agreed = "3: 070000001c000000000010007ff45470800060000000100000000000000100001001000001000000000000000000000000000000000000000000000000000000"
+	const agreed = "3: 070000001c000000000010007ff45470800060000000100000000000000100001001000001" +
+		"000000000000000000000000000000000000000000000000000000"
 	if got := fmt.Sprintf("%d: %x", HandoverFormat, reply); got != agreed {
 		t.Errorf("U19: INIT reply = %q, want %q", got, agreed)
 	}

@@ -66,12 +66,16 @@ type testKernel struct {
 const killed = 1 << 30
 
 // newTestKernel starts a Conn, which has one reader because it gets no INIT.
-func newTestKernel(t *testing.T, getattr func(c *Conn, signal <-chan struct{}, h *fuse.InHeader) fuse.Status) *testKernel {
+func newTestKernel(
+	t *testing.T, getattr func(c *Conn, signal <-chan struct{}, h *fuse.InHeader) fuse.Status,
+) *testKernel {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	must(t, err)
 	c, err := New(pair[0], Config{Options: &fuse.MountOptions{}, Logger: slog.New(slog.DiscardHandler)})
 	must(t, err)
-	k := &testKernel{Conn: c, t: t, socket: pair[1], handler: &testHandler{RawFileSystem: fuse.NewDefaultRawFileSystem()}}
+	k := &testKernel{
+		Conn: c, t: t, socket: pair[1], handler: &testHandler{RawFileSystem: fuse.NewDefaultRawFileSystem()},
+	}
 	k.handler.getattr = func(signal <-chan struct{}, h *fuse.InHeader) fuse.Status { return getattr(c, signal, h) }
 	c.AssumeSlowDisk(false)
 	c.Start(k.handler)
@@ -198,7 +202,9 @@ func TestReplyLater(t *testing.T) {
 	k := newTestKernel(t, replyLater)
 	k.send(OpGetattr, 4, 0, 0)
 	k.send(OpGetattr, 6, 0, 0)
-	eventually(t, "both are published", func() bool { return k.async.count.Load() == 2 && k.handler.published.Load() > 0 })
+	eventually(t, "both are published", func() bool {
+		return k.async.count.Load() == 2 && k.handler.published.Load() > 0
+	})
 	if !k.Reply(6, fuse.OK) || !k.Reply(4, fuse.ENOENT) || k.Reply(4, fuse.OK) {
 		t.Error("want exactly the first reply to each request to be sent")
 	}
@@ -211,7 +217,9 @@ func TestInterruptOfLaterReply(t *testing.T) {
 	for _, when := range []string{"before ReplyLater", "after the reader has looked for it", "afterwards"} {
 		t.Run(when, func(t *testing.T) {
 			interrupt := encodeRequest(OpInterrupt, 5, 0, 4)
-			deliver := func(c *Conn) { c.handle(Header{Opcode: OpInterrupt, Unique: 5}, interrupt, make([]byte, smallReply)) }
+			deliver := func(c *Conn) {
+				c.handle(Header{Opcode: OpInterrupt, Unique: 5}, interrupt, make([]byte, smallReply))
+			}
 			k := newTestKernel(t, func(c *Conn, signal <-chan struct{}, h *fuse.InHeader) fuse.Status {
 				if when == "before ReplyLater" {
 					deliver(c)
@@ -261,7 +269,9 @@ func TestPostponedRequestIsReplayed(t *testing.T) {
 
 // A thread may have moved on while the kernel sends these requests, so they confirm no earlier reply (U15).
 func TestBackgroundRequests(t *testing.T) {
-	for opcode, want := range map[uint32]bool{OpRead: true, OpWrite: true, OpRelease: true, OpReleasedir: true, OpLookup: false} {
+	for opcode, want := range map[uint32]bool{
+		OpRead: true, OpWrite: true, OpRelease: true, OpReleasedir: true, OpLookup: false,
+	} {
 		if got := (Header{Opcode: opcode}).IsBackground(); got != want {
 			t.Errorf("opcode %d: IsBackground = %v", opcode, got)
 		}

@@ -25,7 +25,8 @@ func newTestAttrLeases() (g *attrLeases, invalidated, unknown *[]ids.Ino) {
 		return node == 5
 	}}
 	readLease := func(ids.Ino, bool) time.Duration { return time.Second }
-	return newAttrLeases(new(vfs.Epochs), readLease, k, func(ino ids.Ino) { *unknown = append(*unknown, ino) }), invalidated, unknown
+	onUnknown := func(ino ids.Ino) { *unknown = append(*unknown, ino) }
+	return newAttrLeases(new(vfs.Epochs), readLease, k, onUnknown), invalidated, unknown
 }
 
 // acknowledge does what the mount does when the Store acknowledges an operation.
@@ -172,7 +173,9 @@ func TestChangedAttrs(t *testing.T) {
 		{0, namespace.Rmdir{Parent: a, Name: "f"}},
 		{0, namespace.SetLock{}}, {0, namespace.Unlock{}}, {0, namespace.TestLock{}}, {0, namespace.CancelLock{}},
 		{0, namespace.ReleaseNode{Node: vfstest.Other}},
-		{0, namespace.Release{Node: vfstest.Self, Members: []ids.NodeID{vfstest.Self}, Inos: []ids.Ino{sub, empty, over}}},
+		{0, namespace.Release{
+			Node: vfstest.Self, Members: []ids.NodeID{vfstest.Self}, Inos: []ids.Ino{sub, empty, over},
+		}},
 		{0, namespace.Dropped{Inos: []ids.Ino{over}}}, {data, contents.Drop{Inos: []ids.Ino{over}}},
 		{0, namespace.Unlink{Parent: b, Name: "empty"}}, {0, namespace.Init{}},
 	} {

@@ -55,7 +55,8 @@ type fakeKernel struct {
 func newFakeKernel(t *testing.T, change ...func(*Config)) *fakeKernel {
 	k := &fakeKernel{
 		t: t, store: vfstest.NewStore(), inodes: map[ids.Ino]*Inode{},
-		invalidateAttr: func(uint64) bool { return true }, invalidatePages: func(uint64, int64) {}, extendSize: func(int64) {},
+		invalidateAttr: func(uint64) bool { return true }, invalidatePages: func(uint64, int64) {},
+		extendSize: func(int64) {},
 	}
 	t.Cleanup(k.store.Close)
 	fs := vfstest.NewFS(t, vfs.Config{Store: k.store})

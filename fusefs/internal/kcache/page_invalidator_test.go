@@ -193,7 +193,8 @@ func TestInvalidationAnnouncesItsWait(t *testing.T) {
 		}
 	}
 	for want := range 2 {
-		if l.pages.beforeAttrReply(callers.New(t.Context(), nil, vfs.Origin{}), l.n, new(vfs.Attr), true); waits != want {
+		l.pages.beforeAttrReply(callers.New(t.Context(), nil, vfs.Origin{}), l.n, new(vfs.Attr), true)
+		if waits != want {
 			t.Errorf("%d waits, want %d", waits, want)
 		}
 		l.pages.markStale(9)

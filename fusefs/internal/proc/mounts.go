@@ -58,3 +58,9 @@ func MountsOfOpenDir(thread uint32, device string, dir ids.Ino) (open []mountpoi
 	}
 	return open, err
 }
+
+// WorkingDirOf returns the path of a thread's working directory, or "" if that cannot be read.
+func WorkingDirOf(thread uint32) string {
+	dir, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", thread))
+	return dir
+}

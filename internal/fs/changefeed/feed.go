@@ -110,7 +110,8 @@ func forgotten(after, from hlc.Timestamp) error {
 }
 
 func missed(g hlc.Gap) error {
-	err := errs.New(errs.Stale, "the changes between %v and %v are unknown, because replicas were lost", g.After, g.Before)
+	err := errs.New(errs.Stale, "the changes between %v and %v are unknown, because replicas were lost",
+		g.After, g.Before)
 	return hint.Add(err, "rescan the directory, and then continue with: dfs watch --after %v DIR", g.Before)
 }
 

@@ -81,7 +81,9 @@ func (f *Feed) scanAll(ctx context.Context, after, upTo hlc.Timestamp) (page sca
 func merge(scans []scan) scan {
 	out := scan{Through: hlc.Latest, Absent: slices.Clone(scans[0].Absent)}
 	for _, s := range scans {
-		out.Absent = slices.DeleteFunc(out.Absent, func(sub ids.Subgroup) bool { return !slices.Contains(s.Absent, sub) })
+		out.Absent = slices.DeleteFunc(out.Absent, func(sub ids.Subgroup) bool {
+			return !slices.Contains(s.Absent, sub)
+		})
 		out.Ops, out.Gaps = append(out.Ops, s.Ops...), append(out.Gaps, s.Gaps...)
 		out.Through, out.LastMove = min(out.Through, s.Through), max(out.LastMove, s.LastMove)
 		if s.First != 0 {

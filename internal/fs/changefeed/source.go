@@ -152,7 +152,9 @@ func (s *source) scan(ctx context.Context, q scanRequest) (scan, error) {
 			out.Absent = append(out.Absent, sub)
 		}
 	}
-	out.Gaps = slices.DeleteFunc(hlc.MergeGaps(out.Gaps), func(g hlc.Gap) bool { return !g.Overlaps(q.After, hlc.Latest) })
+	out.Gaps = slices.DeleteFunc(hlc.MergeGaps(out.Gaps), func(g hlc.Gap) bool {
+		return !g.Overlaps(q.After, hlc.Latest)
+	})
 	return out, cmp.Or(err, s.Index.Err())
 }
 

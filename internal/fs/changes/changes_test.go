@@ -51,7 +51,8 @@ func TestLog(t *testing.T) {
 		{"mkdir a; mkdir z; write z/f 1; ln z/f a/link; mv z/f z/g", "z/f", "added z/f; renamed z/f z/g"},
 		{"write f 1; ln f g; rm f", "f", "added f; removed f"},
 		{"write f 1; ln f g", "g", "added g"},
-		{"mkdir d; write d/f 1; write out 2; mv out d/in; mv d/f f", "d", "added d; added d/f; added d/in; removed d/f"},
+		{"mkdir d; write d/f 1; write out 2; mv out d/in; mv d/f f", "d",
+			"added d; added d/f; added d/in; removed d/f"},
 		{"write f 1", "g", errs.NotFound.Error()},
 	} {
 		s := commandtest.NewStore(t)

@@ -119,7 +119,8 @@ func TestSetQuota(t *testing.T) {
 	} {
 		_, err := command.SetQuota(commandtest.Call(t, s, c.uid), writer{s}, c.req)
 		dir, _ := namespace.Stat(s.Applied(ids.Namespace), s.InoAt(t, "d"))
-		if q, _ := namespace.GetQuota(s.Applied(ids.Namespace), dir.Quota); errs.KindOf(err) != c.kind || q.Limits != c.want {
+		q, _ := namespace.GetQuota(s.Applied(ids.Namespace), dir.Quota)
+		if errs.KindOf(err) != c.kind || q.Limits != c.want {
 			t.Errorf("%+v: %v and %+v, want %v and %+v", c.req, err, q.Limits, c.kind, c.want)
 		}
 	}

@@ -62,7 +62,9 @@ func (o Defragment) apply(c *change) (errs.Kind, []byte) {
 	for _, e := range old {
 		c.w.Delete(e.Key())
 	}
-	rest := Extent{Ino: o.Ino, Epoch: old[0].Epoch, FileOff: o.Off, Len: length, LSN: c.data.LSN, Off: int64(c.data.Off)}
+	rest := Extent{
+		Ino: o.Ino, Epoch: old[0].Epoch, FileOff: o.Off, Len: length, LSN: c.data.LSN, Off: int64(c.data.Off),
+	}
 	rest.Origin = c.origin(o.Ino)
 	for rest.Len > 0 {
 		e := rest

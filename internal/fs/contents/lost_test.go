@@ -26,7 +26,8 @@ func TestLostFile(t *testing.T) {
 	before := h.now
 	h.declareLoss(0, 10)
 	read := func(at hlc.Timestamp, ino ids.Ino) error {
-		_, err := Read(HistoricalReader(h.x, shard, at), ino, 0, make([]byte, 8), func([]DataRange) error { return nil })
+		_, err := Read(HistoricalReader(h.x, shard, at), ino, 0, make([]byte, 8),
+			func([]DataRange) error { return nil })
 		return err
 	}
 	if err := errors.Join(read(h.now, known), read(h.now, later)); err != nil {
@@ -38,7 +39,8 @@ func TestLostFile(t *testing.T) {
 			t.Errorf("file %d passes for empty: %+v", ino, a)
 		}
 		for _, op := range []Op{
-			Write{Ino: ino}, WriteMany{Ino: ino, Parts: []Part{{Len: 1}}}, Append{Ino: ino}, Truncate{Ino: ino, Size: 9},
+			Write{Ino: ino}, WriteMany{Ino: ino, Parts: []Part{{Len: 1}}}, Append{Ino: ino},
+			Truncate{Ino: ino, Size: 9},
 			PunchHole{Ino: ino, Len: 9}, ZeroRange{Ino: ino, Len: 9}, Allocate{Ino: ino, Len: 9},
 			Clone{Src: ino, Dst: later, Len: 9}, Clone{Src: known, Dst: ino, Len: 9},
 		} {
@@ -49,7 +51,8 @@ func TestLostFile(t *testing.T) {
 		stillLost := h.now
 		h.must(Truncate{Ino: ino}, nil)
 		h.must(Append{Ino: ino}, []byte("new"))
-		if got := h.read(h.r(), ino, 0, 9); string(got) != "new" || read(h.now, ino) != nil || read(stillLost, ino) != ErrLost {
+		if got := h.read(h.r(), ino, 0, 9); string(got) != "new" || read(h.now, ino) != nil ||
+			read(stillLost, ino) != ErrLost {
 			t.Errorf("after it was overwritten, file %d has %q", ino, got)
 		}
 	}

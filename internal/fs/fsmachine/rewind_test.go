@@ -68,7 +68,9 @@ func (w *world) rewind(since hlc.Timestamp) {
 // collect deletes the rows of the shard that are invisible under the rules in names.
 func (w *world) collect(names index.Reader) {
 	visible := w.Visible(w.x, names)
-	sweep := w.x.Sweep(shard, func(key []byte, since, until hlc.Timestamp) bool { return visible(shard, key, since, until) })
+	sweep := w.x.Sweep(shard, func(key []byte, since, until hlc.Timestamp) bool {
+		return visible(shard, key, since, until)
+	})
 	rows, _ := sweep.Next(1000)
 	w.do(func(tx *index.Tx) { tx.DeleteRows(rows) })
 }
@@ -126,7 +128,9 @@ func TestRevivedSnapshot(t *testing.T) {
 	w.expect("after the next collection", snapshot, lost, "same", "ab", lost)
 
 	w.do(func(tx *index.Tx) {
-		op := contents.Clone{Src: overwritten, Dst: mark + 1, Len: 5, From: contents.Source{Shard: shard, At: snapshot}}.Encode()
+		op := contents.Clone{
+			Src: overwritten, Dst: mark + 1, Len: 5, From: contents.Source{Shard: shard, At: snapshot},
+		}.Encode()
 		source, _ := w.Source(shard, op)
 		if kind, _ := w.Share(tx.Writer(shard, w.now), w.now, op, source.In(tx, w), nil); kind != errs.IO {
 			t.Errorf("a copy of a lost version: %v", kind)

@@ -154,7 +154,9 @@ func FuzzReads(f *testing.F) {
 	f.Fuzz(func(t *testing.T, grant, sub byte, key, end []byte, at int64) {
 		w.t = t
 		g := w.grant(int(grant))
-		q := router.Request{Sub: ids.Subgroup(sub % (testShards + 1)), At: hlc.Timestamp(max(at, 0)), Key: key, End: end}
+		q := router.Request{
+			Sub: ids.Subgroup(sub % (testShards + 1)), At: hlc.Timestamp(max(at, 0)), Key: key, End: end,
+		}
 		for q.Access = router.AccessGet; q.Access <= router.AccessQuery; q.Access++ {
 			for _, row := range w.read(g, q) {
 				if g.confined && w.isOutside(q.Sub, row.Key) {

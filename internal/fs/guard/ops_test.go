@@ -67,7 +67,8 @@ func (w *world) namespaceCases() (all []opCase) {
 		add("lock test in "+dir, namespace.TestLock{Ino: file}, want)
 		add("revocation in "+dir, unlockOf(lockOf(file, silentNode)), want)
 	}
-	add("rmdir of the root", namespace.Rmdir{Parent: ids.RootIno, Name: "home"}, outcomes{errs.NotEmpty, readOnly, stale})
+	add("rmdir of the root", namespace.Rmdir{Parent: ids.RootIno, Name: "home"},
+		outcomes{errs.NotEmpty, readOnly, stale})
 	add("rename of the root", w.renameOp("/home", "/n"), outside)
 	add("long name", namespace.Unlink{Parent: w.inos["/home"], Name: strings.Repeat("n", 5000)},
 		outcomes{errs.NameTooLong, readOnly, errs.NameTooLong})
@@ -147,7 +148,9 @@ func (w *world) dataCases() (all []opCase) {
 	for p, want := range map[string]outcomes{"/home/sub/f": inside, "/secret/f": outside} {
 		src, dst := w.inos[p], w.inos["/home/f"]
 		for _, at := range []hlc.Timestamp{0, w.now} {
-			clone := contents.Clone{Src: src, Dst: dst, Len: 5, From: contents.Source{Shard: shardOf(src), At: at, Checked: at}}
+			clone := contents.Clone{
+				Src: src, Dst: dst, Len: 5, From: contents.Source{Shard: shardOf(src), At: at, Checked: at},
+			}
 			add("clone with a source "+p, shardOf(dst), clone, 0, want)
 			clone.From.Shard = 3 - clone.From.Shard
 			add("clone from the wrong shard "+p, shardOf(dst), clone, 0, outcomes{invalid, readOnly, invalid})
@@ -253,7 +256,8 @@ func TestLockLimit(t *testing.T) {
 func TestClock(t *testing.T) {
 	w := newWorld(t)
 	for ahead, want := range map[time.Duration]errs.Kind{0: ok, time.Millisecond: ok, time.Hour: errs.Unavailable} {
-		if _, err := w.check(w.grant(1), router.Request{Clock: w.now + hlc.Timestamp(ahead)}); errs.KindOf(err) != want {
+		_, err := w.check(w.grant(1), router.Request{Clock: w.now + hlc.Timestamp(ahead)})
+		if errs.KindOf(err) != want {
 			t.Errorf("a clock that is %v ahead: %v", ahead, err)
 		}
 	}

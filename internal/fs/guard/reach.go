@@ -100,7 +100,8 @@ func (v *view) contains(dir ids.Ino) bool {
 func (v *view) parent(dir ids.Ino) ids.Ino {
 	inode, err := namespace.Stat(v.names, dir)
 	if err != nil && v.current {
-		v.cfg.State.History(ids.Namespace, namespace.InodeKey(dir), func(_ hlc.Timestamp, value []byte, deleted bool) bool {
+		inodeKey := namespace.InodeKey(dir)
+		v.cfg.State.History(ids.Namespace, inodeKey, func(_ hlc.Timestamp, value []byte, deleted bool) bool {
 			if !deleted {
 				inode, _ = namespace.DecodeInode(value)
 			}

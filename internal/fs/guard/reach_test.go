@@ -61,7 +61,8 @@ func TestOpenFiles(t *testing.T) {
 		tc.change(w)
 		for _, g := range []*Guard{old, w.grant(2)} {
 			kind := w.submit(g, router.Request{Sub: shardOf(ino), Op: contents.Append{Ino: ino}.Encode(), Size: 1})
-			if (kind == ok) != tc.want || w.mayRead(g, ino, w.now) != tc.want || w.mayRead(g, ino, hlc.Latest) != tc.want {
+			if (kind == ok) != tc.want || w.mayRead(g, ino, w.now) != tc.want ||
+				w.mayRead(g, ino, hlc.Latest) != tc.want {
 				t.Errorf("%s: write: %v, read: %t", name, kind, w.mayRead(g, ino, w.now))
 			}
 			if !w.mayRead(g, ino, before) {
@@ -108,7 +109,9 @@ func TestHistory(t *testing.T) {
 	w.unlink("/secret/d/late")
 
 	g := w.grant(2)
-	for _, row := range w.read(g, router.Request{Access: router.AccessHistory, Sub: shardOf(file), Key: contents.AttrKey(file)}) {
+	for _, row := range w.read(g, router.Request{
+		Access: router.AccessHistory, Sub: shardOf(file), Key: contents.AttrKey(file),
+	}) {
 		if insideAt -= row.Since; insideAt != 0 {
 			t.Errorf("saw the version from %v", row.Since)
 		}
@@ -265,7 +268,9 @@ func TestRedact(t *testing.T) {
 		{1, contents.Truncate{Ino: 9, Size: 99}, contents.Truncate{Ino: 9}},
 		{1, contents.Drop{Inos: []ids.Ino{9}}, contents.Closed{}},
 	} {
-		c := router.Change{Sub: tc.sub, Op: tc.op.Encode(), Rows: w.Applied(tc.sub), Tracked: func([]byte) bool { return true }}
+		c := router.Change{
+			Sub: tc.sub, Op: tc.op.Encode(), Rows: w.Applied(tc.sub), Tracked: func([]byte) bool { return true },
+		}
 		var want []byte
 		if tc.want != nil {
 			want = tc.want.Encode()

@@ -44,7 +44,9 @@ type world struct {
 // newWorld returns a filesystem in which everything below /secret is outside of /home, except for
 // the file that has a link in both.
 func newWorld(t testing.TB) *world {
-	w := &world{t: t, x: index.New(index.NewMem(), index.Config{}), now: 1000, inos: map[string]ids.Ino{"/": ids.RootIno}}
+	w := &world{
+		t: t, x: index.New(index.NewMem(), index.Config{}), now: 1000, inos: map[string]ids.Ino{"/": ids.RootIno},
+	}
 	w.do(0, namespace.Init{}, 0)
 	for _, dir := range []string{"/home", "/home/sub", "/secret", "/secret/sub"} {
 		w.create(dir, namespace.Directory)

@@ -41,7 +41,8 @@ func (h *History) CheckEntriesRetained(ctx context.Context, n Node, err error) e
 
 // ErrDiscarded is the error of a command for a path whose inode is not intact at a timestamp.
 func (h *History) ErrDiscarded(path string, ino ids.Ino, at hlc.Timestamp) error {
-	err := errs.New(errs.Stale, "%q is no longer retained at %v: a retention rule or a budget has discarded it", path, at)
+	err := errs.New(errs.Stale, "%q is no longer retained at %v: a retention rule or a budget has discarded it",
+		path, at)
 	retained := namespace.RetainedFor(h.store.Applied(ids.Namespace), h.store.Retained(), ino)
 	nearest := retained.First(at)
 	if before, ok := retained.Resolve(at); ok && at-before < nearest-at {

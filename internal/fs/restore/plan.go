@@ -430,7 +430,9 @@ func (p *planner) mayRead(it *item, from ids.Ino, oldName string) error {
 		return err
 	case len(it.only) > 0, !old.IsDir() && old.Type() != namespace.Regular:
 		old.xattrs = maps.Clone(old.xattrs) // the rest is what stat(2) shows
-		maps.DeleteFunc(old.xattrs, func(name, _ string) bool { return name != vfs.ACLAccess && name != vfs.ACLDefault })
+		maps.DeleteFunc(old.xattrs, func(name, _ string) bool {
+			return name != vfs.ACLAccess && name != vfs.ACLDefault
+		})
 	case old.IsDir() || it.cur == nil || it.cur.ino != old.ino || it.cur.Ctime != old.Ctime || old.Nlink > 1:
 		return errs.New(errs.AccessDenied, "permission denied: the old version is not readable")
 	}

@@ -64,7 +64,8 @@ func (w *world) tree(top string) string {
 			buf := make([]byte, 100)
 			n, _ := w.ReadFile(context.Background(), w.Applied(w.DataShard(e.Ino)), e.Ino, 0, buf)
 			lines = append(lines, strings.TrimSpace(fmt.Sprintf("%s %o %d %d %s%s",
-				path.Join(prefix, e.Name), inode.Mode&namespace.ModePerm, inode.UID, inode.Nlink, inode.Target, buf[:n])))
+				path.Join(prefix, e.Name), inode.Mode&namespace.ModePerm, inode.UID, inode.Nlink,
+				inode.Target, buf[:n])))
 			walk(e.Ino, path.Join(prefix, e.Name))
 		}
 	}
@@ -93,7 +94,8 @@ func TestRestoreInPlace(t *testing.T) {
 		reported := w.kernel.Bypasses.Load()
 		if err := w.restore(0, request{Path: "d", At: at}, nil); err != nil || reported == 0 ||
 			w.kernel.Bypasses.Load() != reported {
-			t.Errorf("after %s: %d operations, and %d after a repetition: %v", damage, reported, w.kernel.Bypasses.Load(), err)
+			t.Errorf("after %s: %d operations, and %d after a repetition: %v",
+				damage, reported, w.kernel.Bypasses.Load(), err)
 		}
 	}
 }
@@ -127,7 +129,8 @@ func TestRefusalChangesNothing(t *testing.T) {
 func TestUserOwnsTheCopy(t *testing.T) {
 	w := newWorld(t)
 	at := w.run("mkdir home; chown home 1000; write program x; chmod program 4755; write secret y; chmod secret 600")
-	if err := w.restore(ann, request{Path: "secret", At: at, To: "home/s"}, nil); errs.KindOf(err) != errs.AccessDenied {
+	intoHome := request{Path: "secret", At: at, To: "home/s"}
+	if err := w.restore(ann, intoHome, nil); errs.KindOf(err) != errs.AccessDenied {
 		t.Errorf("copy a private file: %v", err)
 	}
 	if err := w.restore(ann, request{Path: "program", At: at, To: "home/p"}, nil); err != nil ||

@@ -106,7 +106,8 @@ func (w *world) chmod(p string, mode uint32) {
 
 func (w *world) renameOp(from, to string) namespace.Rename {
 	return namespace.Rename{
-		OldParent: w.ino(path.Dir(from)), OldName: path.Base(from), NewParent: w.ino(path.Dir(to)), NewName: path.Base(to),
+		OldParent: w.ino(path.Dir(from)), OldName: path.Base(from),
+		NewParent: w.ino(path.Dir(to)), NewName: path.Base(to),
 	}
 }
 

@@ -110,7 +110,8 @@ func (a *atimeTracker) needsUpdate(now, atime, mtime, ctime int64) bool {
 
 // ReadUpdatesAtime reports whether a read of a file with these attributes would update its atime.
 func (fs *FS) ReadUpdatesAtime(a *Attr) bool {
-	return a.Flags&namespace.NoAtime == 0 && fs.atimes.needsUpdate(int64(fs.store.Physical()), a.Atime, a.Mtime, a.Ctime)
+	return a.Flags&namespace.NoAtime == 0 &&
+		fs.atimes.needsUpdate(int64(fs.store.Physical()), a.Atime, a.Mtime, a.Ctime)
 }
 
 func (a *atimeTracker) updateCountLocked() { a.count.Store(int32(len(a.pending) + len(a.inFlight))) }

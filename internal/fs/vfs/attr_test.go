@@ -50,9 +50,11 @@ func TestSetAttr(t *testing.T) {
 			if c.SetMode {
 				want.Mode = unix.S_IFREG | c.Mode
 			}
-			want.UID, want.Size, want.Mtime = cmp.Or(c.UID, want.UID), cmp.Or(c.Size, want.Size), cmp.Or(c.Mtime.At, want.Mtime)
+			want.UID, want.Size = cmp.Or(c.UID, want.UID), cmp.Or(c.Size, want.Size)
+			want.Mtime = cmp.Or(c.Mtime.At, want.Mtime)
 			got := wait(fs, fs.SetAttr(fs.caller(), f, c))
-			if got != fs.attr(f) || got.Mode != want.Mode || got.UID != want.UID || got.Size != want.Size || got.Mtime != want.Mtime {
+			if got != fs.attr(f) || got.Mode != want.Mode || got.UID != want.UID ||
+				got.Size != want.Size || got.Mtime != want.Mtime {
 				t.Errorf("remote %v, change %d: got %+v\nthen read %+v", remote, i, got, fs.attr(f))
 			}
 		}

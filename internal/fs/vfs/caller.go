@@ -21,7 +21,7 @@ type Caller struct {
 	Mount   context.Context             // ends with the mount
 	signal  <-chan struct{}             // closed on the first signal; the kernel reports no later ones
 	killCtx atomic.Pointer[killContext] // set after the first signal
-	// Impatient is set while other callers would have to wait for this one; see fetch.
+	// Impatient is set while other callers would have to wait for this one; see Fetch.
 	Impatient bool
 
 	waits         atomic.Bool   // WillWait has been called

@@ -32,8 +32,8 @@
 // # Waiting
 //
 // The context of a call is usually a Caller. A harmless signal does not end its waits, but the death of
-// its thread does (WaitKillable). Before a call first waits for anything but the local disk, it tells
-// Callers.WillWait. So a call that needs no other node can be served by the goroutine that has received it,
+// its thread does (WaitKillable). Before a call first waits for anything but the local disk, it calls
+// WillWait. So a call that needs no other node can be served by the goroutine that has received it,
 // and nothing has to predict which calls those are.
 //
 // # Remote subgroups
@@ -71,7 +71,7 @@
 //	     the Store reports that anything may have changed. U2, U10, U24 and U26 thus hold for remote
 //	     subgroups, and an unavailable group delays neither unmounting nor reaping in the others.
 //	U32  While the handle that created a file is open, a change of its mode, owner or times is a
-//	     pending write (U7), unless the Store is not Local or the change has side effects. Local
+//	     pending write (U7), if the file is Colocated and the change has no side effects. Local
 //	     requests see it at once.
 //	U34  A caller that survives a signal gets EINTR only while it waits for a lock, or during an outage
 //	     if the signal asks it to stop. Its request has then changed nothing, and can be repeated.

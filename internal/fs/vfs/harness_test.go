@@ -58,7 +58,9 @@ func newFS(t *testing.T, change ...func(*vfs.Config)) *testFS {
 	fs := &testFS{t: t, store: vfstest.NewStore(), kernel: new(vfstest.Kernel)}
 	t.Cleanup(fs.store.Close)
 	fs.proxy = &struct{ vfs.Store }{fs.store}
-	cfg := vfs.Config{Store: fs.proxy, Kernel: fs.kernel, Threads: testThreads{}, WillWait: func(uint64) { fs.waits.Add(1) }}
+	cfg := vfs.Config{
+		Store: fs.proxy, Kernel: fs.kernel, Threads: testThreads{}, WillWait: func(uint64) { fs.waits.Add(1) },
+	}
 	for _, fn := range change {
 		fn(&cfg)
 	}

@@ -16,7 +16,8 @@ import (
 // lockOf returns the request of an owner for an exclusive lock on a whole file.
 func lockOf(h *vfs.Handle, owner uint64) vfs.LockRequest {
 	return vfs.LockRequest{
-		Handle: h, Lock: namespace.Lock{Owner: namespace.LockOwner{ID: owner}, Exclusive: true, End: namespace.MaxLockEnd},
+		Handle: h,
+		Lock:   namespace.Lock{Owner: namespace.LockOwner{ID: owner}, Exclusive: true, End: namespace.MaxLockEnd},
 	}
 }
 
@@ -35,7 +36,8 @@ func (fs *testFS) lockRemotely(h *vfs.Handle) (unlock func()) {
 	l.Owner.Node, l.Owner.Incarnation = vfstest.Other, 3
 	fs.store.MustFrom(vfstest.Other, ids.Namespace, namespace.SetLock{Ino: h.File.Ino, Lock: l}.Encode())
 	return func() {
-		fs.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlock{Ino: h.File.Ino, Owner: l.Owner, End: l.End}.Encode())
+		fs.store.MustFrom(vfstest.Other, ids.Namespace,
+			namespace.Unlock{Ino: h.File.Ino, Owner: l.Owner, End: l.End}.Encode())
 	}
 }
 

@@ -61,6 +61,7 @@ func (t *Mutex) lockOrWaitChan() (free <-chan struct{}) {
 	return t.free
 }
 
+// Unlock releases the mutex. Any goroutine may call it.
 func (t *Mutex) Unlock() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -19,7 +19,8 @@ import (
 // bytes.
 func newQuotaFile(t *testing.T, limit, used int) (*testFS, *vfs.Handle) {
 	fs := newFS(t)
-	fs.store.Must(ids.Namespace, namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: uint64(limit)}}.Encode())
+	fs.store.Must(ids.Namespace,
+		namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: uint64(limit)}}.Encode())
 	h := fs.create("f", unix.O_RDWR)
 	inode, err := namespace.Stat(fs.store.Applied(ids.Namespace), h.File.Ino)
 	must(t, err)

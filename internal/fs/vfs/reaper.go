@@ -16,12 +16,11 @@ import (
 
 // reaper deletes orphans: inodes that are unlinked but may still be open on some node (U9). Each
 // node's reaper releases the orphans that are not open locally. Once all nodes have done so, the
-// last one drops the contents. Work interrupted by a crash is found again in the list of orphans.
+// first member drops the contents. Work interrupted by a crash is found again in the list of orphans.
 // A mount that has long been absent is awaited only for the files that it unlinked itself.
 //
-// Unless the Store is Local, dropping is left to the first member, so clients never do it. A remote
-// namespace does not report new orphans, so the reaper polls it. The garbage of a remote shard is
-// left to its replicas.
+// A client is never the first member. A remote namespace does not report new orphans, so the reaper
+// polls it. The garbage of a remote shard is left to its replicas.
 type reaper struct {
 	store        Store
 	readOnly     bool          // Config.ReadOnly

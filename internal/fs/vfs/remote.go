@@ -75,7 +75,7 @@ func Fetch[T any](
 	return awaitRead(ctx, read, func() error { _, err := store.Outage(sub); return err })
 }
 
-// FetchUnlessDown is like fetch, but fails with ErrGroupDown if the group is down or goes down.
+// FetchUnlessDown is like Fetch, but fails with ErrGroupDown if the group is down or goes down.
 func FetchUnlessDown[T any](
 	ctx context.Context, store Store, sub ids.Subgroup, read func(context.Context) (T, error),
 ) (result T, err error) {
@@ -94,12 +94,12 @@ func FetchUnlessDown[T any](
 	return awaitRead(ctx, read, check)
 }
 
-// FetchNames is fetch for a read of the namespace that needs no context.
+// FetchNames is Fetch for a read of the namespace that needs no context.
 func FetchNames[T any](ctx context.Context, store Store, read func() (T, error)) (T, error) {
 	return Fetch(ctx, store, ids.Namespace, func(context.Context) (T, error) { return read() })
 }
 
-// FetchAny is like fetch for a read of any subgroups. It waits until ctx ends.
+// FetchAny is like Fetch for a read of any subgroups. It waits until ctx ends.
 func FetchAny[T any](ctx context.Context, read func() T) (T, error) {
 	return awaitRead(ctx, func(context.Context) (T, error) { return read(), nil }, func() error { return nil })
 }

@@ -46,7 +46,7 @@ func (sr *StateReader) Latest(ctx context.Context, sub ids.Subgroup) (r index.Re
 	return r, err
 }
 
-// Newest is like latest for the namespace, but the reader is not fixed at a timestamp. Use it for
+// Newest is like Latest for the namespace, but the reader is not fixed at a timestamp. Use it for
 // lock records, which a reader does not see once they have changed, and for results that are kept
 // until OnApply reports a change.
 func (sr *StateReader) Newest(ctx context.Context) (index.Reader, error) {
@@ -101,7 +101,7 @@ func (sr *StateReader) ResolveName(
 	return e.ino, e.inode, err
 }
 
-// Stat is namespace.Stat with the waits of fetch.
+// Stat is namespace.Stat with the waits of Fetch.
 func (sr *StateReader) Stat(ctx context.Context, r index.Reader, ino ids.Ino) (namespace.Inode, error) {
 	if !IsRemote(sr.store, ids.Namespace) { // saves two allocations
 		return namespace.Stat(r, ino)
@@ -109,12 +109,12 @@ func (sr *StateReader) Stat(ctx context.Context, r index.Reader, ino ids.Ino) (n
 	return FetchNames(ctx, sr.store, func() (namespace.Inode, error) { return namespace.Stat(r, ino) })
 }
 
-// Locks is namespace.Locks with the waits of fetch.
+// Locks is namespace.Locks with the waits of Fetch.
 func (sr *StateReader) Locks(ctx context.Context, r index.Reader, ino ids.Ino) ([]namespace.Lock, error) {
 	return FetchNames(ctx, sr.store, func() ([]namespace.Lock, error) { return namespace.Locks(r, ino), nil })
 }
 
-// Check runs a check that reads the namespace, with the waits of fetch.
+// Check runs a check that reads the namespace, with the waits of Fetch.
 func (sr *StateReader) Check(ctx context.Context, check func() error) error {
 	_, err := FetchNames(ctx, sr.store, func() (struct{}, error) { return struct{}{}, check() })
 	return err

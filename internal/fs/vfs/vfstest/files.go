@@ -57,7 +57,9 @@ func (s *Store) run(t testing.TB, verb, target, arg string) {
 	case "ln":
 		do(namespace.Link{Ino: ino, Parent: s.InoAt(t, path.Dir(arg)), Name: path.Base(arg)})
 	case "mv":
-		do(namespace.Rename{OldParent: dir, OldName: name, NewParent: s.InoAt(t, path.Dir(arg)), NewName: path.Base(arg)})
+		do(namespace.Rename{
+			OldParent: dir, OldName: name, NewParent: s.InoAt(t, path.Dir(arg)), NewName: path.Base(arg),
+		})
 	case "rm":
 		if typ == namespace.Directory {
 			do(namespace.Rmdir{Parent: dir, Name: name})

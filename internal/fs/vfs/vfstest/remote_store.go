@@ -17,7 +17,7 @@ import (
 // RemoteStore makes a Store look like a cluster in which each subgroup is remote and a group of
 // its own. It grants no leases, caches rows, and reports only the mount's own operations and those
 // that change keys that the mount has read. Reports wait for the subgroup's next ReadLatest or for
-// report. A callback that reads state deadlocks.
+// ReportAll. A callback that reads state deadlocks.
 type RemoteStore struct {
 	*Store
 	MemberIDs []ids.NodeID
@@ -123,6 +123,7 @@ func (s *RemoteStore) Reach(ctx context.Context, sub ids.Subgroup) error {
 	return nil
 }
 
+// Outage reports an hour for the subgroup that is Down.
 func (s *RemoteStore) Outage(sub ids.Subgroup) (time.Duration, error) {
 	switch {
 	case s.Down.Load() != int32(sub)+1:
@@ -133,6 +134,7 @@ func (s *RemoteStore) Outage(sub ids.Subgroup) (time.Duration, error) {
 	return time.Hour, nil
 }
 
+// Submit waits while the subgroup is Down.
 func (s *RemoteStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
 	s.Submits[sub].Add(1)
 	if err := s.Reach(ctx, sub); err != nil {
@@ -141,6 +143,7 @@ func (s *RemoteStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, d
 	return s.Store.Submit(ctx, sub, op, data...)
 }
 
+// TrySubmit fails while the subgroup is Down.
 func (s *RemoteStore) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, bool) {
 	if s.Down.Load() == int32(sub)+1 {
 		return nil, false
@@ -148,6 +151,7 @@ func (s *RemoteStore) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (vf
 	return s.Store.TrySubmit(sub, op, data...)
 }
 
+// ReadLatest waits while the subgroup is Down, and then reports its queued operations.
 func (s *RemoteStore) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
 	s.Accesses[sub].Add(1)
 	if err := s.Reach(ctx, sub); err != nil {
@@ -161,23 +165,38 @@ func (s *RemoteStore) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.R
 	return remoteReader{r, s, sub}, nil
 }
 
+// Applied implements vfs.Replica.
 func (s *RemoteStore) Applied(sub ids.Subgroup) index.Reader {
 	return remoteReader{s.Store.Applied(sub), s, sub}
 }
 
+// OnApply implements vfs.Events.
 func (s *RemoteStore) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)) {
 	s.CacheMu.Lock()
 	defer s.CacheMu.Unlock()
 	s.callback = fn
 }
 
-func (s *RemoteStore) OnAcknowledge(func(ids.Subgroup, []byte))  {}
-func (s *RemoteStore) Colocated(ids.Subgroup) bool               { return false }
+// OnAcknowledge does nothing, as for any remote subgroup.
+func (s *RemoteStore) OnAcknowledge(func(ids.Subgroup, []byte)) {}
+
+// Colocated is always false.
+func (s *RemoteStore) Colocated(ids.Subgroup) bool { return false }
+
+// Locate puts each subgroup in a remote group of its own.
 func (s *RemoteStore) Locate(sub ids.Subgroup) (ids.Group, bool) { return ids.Group(sub + 1), false }
-func (s *RemoteStore) CanReadLatest(...ids.Subgroup) bool        { return false }
+
+// CanReadLatest is always false.
+func (s *RemoteStore) CanReadLatest(...ids.Subgroup) bool { return false }
+
+// LeaseRemaining is always 0.
 func (s *RemoteStore) LeaseRemaining(ids.Subgroup) time.Duration { return 0 }
-func (s *RemoteStore) Absent() []ids.NodeID                      { return s.AbsentIDs }
-func (s *RemoteStore) Members() []ids.NodeID                     { return s.MemberIDs }
+
+// Absent returns AbsentIDs.
+func (s *RemoteStore) Absent() []ids.NodeID { return s.AbsentIDs }
+
+// Members returns MemberIDs.
+func (s *RemoteStore) Members() []ids.NodeID { return s.MemberIDs }
 
 // remoteReader is a current reader of a RemoteStore.
 type remoteReader struct {

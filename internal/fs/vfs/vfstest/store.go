@@ -24,7 +24,7 @@ import (
 
 // Store is an in-memory, single-node Store. It runs the real state machines on the real index,
 // with a slice as the log. A separate goroutine delivers operations, so writes are truly pipelined;
-// hold pauses it.
+// Hold pauses it.
 type Store struct {
 	Index    *index.Index
 	Shards   int
@@ -60,6 +60,7 @@ type Store struct {
 	AlwaysReady  atomic.Bool            // claims that reads will not block even when they will
 }
 
+// Call is an operation that has been submitted to a Store. It implements vfs.Call.
 type Call struct {
 	sub     ids.Subgroup
 	Op      []byte
@@ -70,6 +71,7 @@ type Call struct {
 	changed []string // the keys that the operation wrote or deleted
 }
 
+// Ready implements vfs.Call.
 func (c *Call) Ready() bool {
 	select {
 	case <-c.done:
@@ -79,6 +81,7 @@ func (c *Call) Ready() bool {
 	}
 }
 
+// Then implements vfs.Call.
 func (c *Call) Then(fn func()) {
 	if c.Ready() {
 		fn()
@@ -90,6 +93,7 @@ func (c *Call) Then(fn func()) {
 	}()
 }
 
+// Wait implements vfs.Call.
 func (c *Call) Wait(ctx context.Context) (vfs.Result, error) {
 	select {
 	case <-c.done:
@@ -122,7 +126,7 @@ func (s *Store) Must(sub ids.Subgroup, op []byte, data ...[]byte) vfs.Result {
 	return s.MustFrom(Self, sub, op, data...)
 }
 
-// MustFrom is like must, for an operation from the node origin.
+// MustFrom is like Must, for an operation from the node origin.
 func (s *Store) MustFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]byte) vfs.Result {
 	c := s.SubmitFrom(origin, sub, op, data...)
 	res, err := c.Wait(context.Background())
@@ -132,6 +136,7 @@ func (s *Store) MustFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ..
 	return res
 }
 
+// SubmitFrom queues an operation from the node origin.
 func (s *Store) SubmitFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]byte) *Call {
 	c := &Call{
 		sub: sub, Op: slices.Clone(op), data: slices.Concat(data...), origin: origin, done: make(chan struct{}),
@@ -152,6 +157,7 @@ func (s *Store) SubmitFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data 
 	return c
 }
 
+// Submit implements vfs.Writer.
 func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
 	if ctx.Err() != nil {
 		return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "submit")
@@ -162,12 +168,15 @@ func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ..
 	return s.SubmitAdmitted(ctx, sub, op, data...)
 }
 
+// Usage fails with errs.NotSupported.
 func (s *Store) Usage(context.Context, usage.Query) (usage.Report, error) {
 	return usage.Report{}, errs.NotSupported
 }
 
+// HasDiskSpace implements vfs.Writer.
 func (s *Store) HasDiskSpace(ids.Subgroup) bool { return !s.DiskFull.Load() }
 
+// SubmitAdmitted implements vfs.Writer.
 func (s *Store) SubmitAdmitted(_ context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
 	if s.NoQuorum.Load() {
 		s.Refused.Add(1)
@@ -176,13 +185,16 @@ func (s *Store) SubmitAdmitted(_ context.Context, sub ids.Subgroup, op []byte, d
 	return s.SubmitFrom(Self, sub, op, data...), nil
 }
 
+// TrySubmit implements vfs.Writer.
 func (s *Store) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, bool) {
 	c, err := s.Submit(context.Background(), sub, op, data...)
 	return c, err == nil
 }
 
+// Publish does nothing, because the Store corks no operation.
 func (s *Store) Publish() {}
 
+// SyncThen implements vfs.Writer.
 func (s *Store) SyncThen(fn func(error), _ ...ids.Subgroup) bool {
 	go func() { fn(s.Sync(context.Background())) }()
 	return true
@@ -304,6 +316,7 @@ func (s *Store) Hold(held bool) {
 	s.changed.Broadcast()
 }
 
+// Close stops delivery.
 func (s *Store) Close() {
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
@@ -322,7 +335,7 @@ func (s *Store) Undelivered(subs ...ids.Subgroup) (count int64) {
 	return count
 }
 
-// Drain waits until undelivered(subs...) is zero.
+// Drain waits until Undelivered(subs...) is zero.
 func (s *Store) Drain(ctx context.Context, subs ...ids.Subgroup) error {
 	if s.Undelivered(subs...) == 0 {
 		return nil
@@ -344,15 +357,18 @@ func (s *Store) Drain(ctx context.Context, subs ...ids.Subgroup) error {
 	return nil
 }
 
+// SyncOwner implements vfs.Writer.
 func (s *Store) SyncOwner(ctx context.Context, sub ids.Subgroup, _ ids.Version) error {
 	return s.Sync(ctx, sub)
 }
 
+// Sync counts the call in Syncs, and waits until every operation is delivered.
 func (s *Store) Sync(ctx context.Context, _ ...ids.Subgroup) error {
 	s.Syncs.Add(1)
 	return s.Drain(ctx)
 }
 
+// ReadLatest implements vfs.Reader.
 func (s *Store) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
 	if err := s.Drain(ctx, sub); err != nil {
 		return nil, err
@@ -360,19 +376,23 @@ func (s *Store) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader,
 	return s.Index.At(sub, s.Index.Newest(sub)), nil
 }
 
+// Applied implements vfs.Replica.
 func (s *Store) Applied(sub ids.Subgroup) index.Reader { return s.Index.At(sub, hlc.Latest) }
 
 // DeliverEagerly is a no-op, because the fake never delays delivery.
 func (s *Store) DeliverEagerly() (done func()) { return func() {} }
 
+// CanReadLatest implements vfs.Reader.
 func (s *Store) CanReadLatest(subs ...ids.Subgroup) bool {
 	return s.Undelivered(subs...) == 0 || s.AlwaysReady.Load()
 }
 
+// Before implements vfs.Archive.
 func (s *Store) Before(sub ids.Subgroup, t hlc.Timestamp) index.Reader {
 	return s.Index.At(sub, t-1)
 }
 
+// ReadAt implements vfs.Reader.
 func (s *Store) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
@@ -389,6 +409,7 @@ func (s *Store) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (
 	return contents.HistoricalReader(s.Index, sub, t), nil
 }
 
+// ReadFile implements vfs.Reader.
 func (s *Store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
 	return contents.Read(r, ino, off, p, func(ranges []contents.DataRange) error {
 		for _, r := range ranges {
@@ -400,11 +421,17 @@ func (s *Store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off i
 	})
 }
 
-func (s *Store) Colocated(ids.Subgroup) bool                { return true }
+// Colocated is true, because there is one group.
+func (s *Store) Colocated(ids.Subgroup) bool { return true }
+
+// Outage reports none.
 func (s *Store) Outage(ids.Subgroup) (time.Duration, error) { return 0, nil }
 
+// Locate implements vfs.Replica.
 func (s *Store) Locate(ids.Subgroup) (ids.Group, bool) { return 0, true }
-func (s *Store) PreferredShards() []ids.Subgroup       { return nil }
+
+// PreferredShards implements vfs.Writer.
+func (s *Store) PreferredShards() []ids.Subgroup { return nil }
 
 func (s *Store) readData(ctx context.Context, lsn uint64, off int, p []byte) error {
 	if s.ReplicasDown.Load() {
@@ -419,15 +446,18 @@ func (s *Store) readData(ctx context.Context, lsn uint64, off int, p []byte) err
 	return nil
 }
 
+// History implements vfs.Archive.
 func (s *Store) History(sub ids.Subgroup, key []byte,
 	fn func(since hlc.Timestamp, value []byte, deleted bool) bool) {
 	s.Index.History(sub, key, fn)
 }
 
+// ChangedKeys implements vfs.Archive.
 func (s *Store) ChangedKeys(sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func([]byte) bool) {
 	s.Index.ChangedKeys(sub, from, to, after, until, fn)
 }
 
+// HistoryKeys implements vfs.Archive.
 func (s *Store) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
 	s.Mu.Lock()
 	keys := slices.Sorted(maps.Keys(s.known))
@@ -439,15 +469,18 @@ func (s *Store) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byt
 	}
 }
 
+// Retained implements vfs.Archive.
 func (s *Store) Retained() retention.Retained {
 	_, kept := namespace.Retained(s.Index.At(ids.Namespace, hlc.Latest))
 	return kept
 }
 
+// DataShard implements vfs.Replica.
 func (s *Store) DataShard(ino ids.Ino) ids.Subgroup {
 	return ids.Subgroup(1 + uint64(ino)%uint64(s.Shards))
 }
 
+// TimeOf implements vfs.Archive.
 func (s *Store) TimeOf(v ids.Version) (hlc.Timestamp, error) {
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
@@ -457,36 +490,55 @@ func (s *Store) TimeOf(v ids.Version) (hlc.Timestamp, error) {
 	return 0, errs.New(errs.NotFound, "no version %v", v)
 }
 
+// Time implements vfs.Clock.
 func (s *Store) Time() time.Time { return time.Now() }
 
+// CheckTime implements vfs.Clock.
 func (s *Store) CheckTime(hlc.Timestamp, bool) error { return nil }
 
+// Physical implements vfs.Clock.
 func (s *Store) Physical() hlc.Timestamp { return hlc.FromTime(time.Now()) }
 
+// OnApply implements vfs.Events.
 func (s *Store) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)) {
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
 	s.applied = fn
 }
 
+// OnAcknowledge implements vfs.Events.
 func (s *Store) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) {
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
 	s.acked = fn
 }
 
+// LeaseRemaining implements vfs.Reader.
 func (s *Store) LeaseRemaining(ids.Subgroup) time.Duration {
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
 	return s.ReadLease
 }
 
+// Silent implements vfs.Membership.
 func (s *Store) Silent(n ids.NodeID) bool { return n == Other && s.OtherSilent.Load() }
-func (s *Store) Self() ids.NodeID         { return Self }
-func (s *Store) Incarnation() uint32      { return 1 + s.Restarts }
-func (s *Store) Absent() []ids.NodeID     { return nil }
-func (s *Store) Members() []ids.NodeID    { return []ids.NodeID{Self} }
-func (s *Store) DataShards() int          { return s.Shards }
+
+// Self implements vfs.Membership.
+func (s *Store) Self() ids.NodeID { return Self }
+
+// Incarnation implements vfs.Membership.
+func (s *Store) Incarnation() uint32 { return 1 + s.Restarts }
+
+// Absent implements vfs.Membership.
+func (s *Store) Absent() []ids.NodeID { return nil }
+
+// Members implements vfs.Membership.
+func (s *Store) Members() []ids.NodeID { return []ids.NodeID{Self} }
+
+// DataShards implements vfs.Replica.
+func (s *Store) DataShards() int { return s.Shards }
+
+// Space implements vfs.Store.
 func (s *Store) Space() vfs.Space {
 	return vfs.Space{
 		TotalBytes: 1 << 40, FreeBytes: 1 << 39, FileFreeBytes: 1 << 39, Files: 1000 + 1<<30, FreeFiles: 1 << 30,
