@@ -7,12 +7,12 @@ import (
 )
 
 // notify sends a notification, which may block. After Close it fails with ENODEV, as after an unmount.
-func (c *Conn) notify(parts ...[]byte) error {
+func (c *Conn) notify(msg []byte) error {
 	if !c.acquire() {
 		return unix.ENODEV
 	}
 	defer c.release()
-	_, err := unix.Writev(c.fd, parts)
+	_, err := unix.Write(c.fd, msg)
 	return err
 }
 
@@ -23,13 +23,17 @@ func (c *Conn) notify(parts ...[]byte) error {
 // kernel updates the size first, then faults and leaves the page alone (fuse_notify_store in
 // Linux's fs/fuse/dev.c).
 func (c *Conn) ExtendSize(node uint64, size int64) error {
+	if !c.acquire() {
+		return unix.ENODEV
+	}
+	defer c.release()
 	var msg [outHeaderSize + 24]byte
 	binary.NativeEndian.PutUint32(msg[0:], uint32(len(msg)+1))
 	binary.NativeEndian.PutUint32(msg[4:], notifyStore)
 	binary.NativeEndian.PutUint64(msg[outHeaderSize:], node)
 	binary.NativeEndian.PutUint64(msg[outHeaderSize+8:], uint64(size-1))
 	binary.NativeEndian.PutUint32(msg[outHeaderSize+16:], 1)
-	err := c.notify(msg[:], c.unreadable[:1])
+	_, err := unix.Writev(c.fd, [][]byte{msg[:], c.unreadable[:1]})
 	if err == unix.EFAULT {
 		return nil
 	}
