@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -76,6 +77,9 @@ func (n *instance) serve(ctx context.Context) error {
 		if err := n.mount.mount(); err != nil {
 			return err
 		}
+	}
+	if n.cfg.Mount == "" {
+		n.background.Go(func() { vfs.RunUnmounted(engineCtx, n.store, n.log) })
 	}
 	n.api.gate.setPhase(control.Serving)
 	n.served = true

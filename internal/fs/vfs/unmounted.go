@@ -1,0 +1,30 @@
+package vfs
+
+import (
+	"context"
+	"log/slog"
+
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+)
+
+// RunUnmounted does the part of a mount's work that other mounts wait for, on a node that has no mount. A
+// removed file is deleted only when every node has said that it does not have the file open, so such a node
+// must say so too. RunUnmounted takes over the Store's events, and returns when ctx ends.
+func RunUnmounted(ctx context.Context, store Store, logger *slog.Logger) {
+	fs := New(ctx, Config{Store: store, Kernel: noKernel{}, Logger: logger})
+	store.OnApply(func(sub ids.Subgroup, origin ids.NodeID, _ hlc.Timestamp, op []byte) { fs.OnApply(sub, origin, op) })
+	fs.reaper.run(ctx)
+}
+
+// noKernel is a Kernel that caches nothing.
+type noKernel struct{}
+
+func (noKernel) Bypassed(ids.Subgroup, hlc.Timestamp, []byte) {}
+func (noKernel) ExpireAttrs(*File)                            {}
+func (noKernel) MarkStale(ids.Ino)                            {}
+func (noKernel) WriteBack(context.Context) error              { return nil }
+func (noKernel) Revalidate(context.Context, *File)            {}
+func (noKernel) References(ids.Ino) bool                      { return false }
+func (noKernel) Evict([]ids.Ino)                              {}
+func (noKernel) Closed(*File)                                 {}
