@@ -542,6 +542,29 @@ func TestRandomChanges(t *testing.T) {
 	}
 }
 
+// PL5: the shards of a slow move count for its destination, but a node that joins meanwhile does not get them.
+func TestJoinDuringMove(t *testing.T) {
+	w := newWorld(t, 1, 1, 16)
+	w.settle()
+	for range 2 {
+		w.join(100*gib, "")
+		for range 5 { // the groups start, and no move advances
+			w.measure()
+			before := w.layout.Clone()
+			w.layout = Plan(w.layout, w.Cluster)
+			w.checkSafety(before)
+			for _, g := range w.layout.Groups {
+				w.Actual[g.ID] = g.Nodes
+			}
+		}
+	}
+	if len(w.layout.Moves) < 2 {
+		t.Errorf("the moves are %+v", w.layout.Moves)
+	}
+	w.settle()
+	w.checkSettled()
+}
+
 // One writer can use about the space that was promised, even if no shard moves meanwhile.
 func TestOneWriterFillsTheCluster(t *testing.T) {
 	for nodes := 4; nodes <= 9; nodes++ {

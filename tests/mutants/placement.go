@@ -6,7 +6,7 @@ var rebalancing = []mutant{
 		"shards/placement/layout.go", "m.Phase == Copying && to == Canceled", "m.Active() && to == Canceled"),
 	one("a move finishes without an activation", "./shards/placement TestPhasesOfAMove",
 		"shards/placement/layout.go", "m.Phase == Activating && to == Done", "m.Active() && to == Done"),
-	one("a shard is in two moves", "./shards/placement TestRandomChanges",
+	one("a shard is in two moves", "./shards/placement TestJoinDuringMove",
 		"shards/placement/moves.go", "return !m.busy[sub] && ", "return "),
 	one("the namespace loses replicas with the data", "./shards/placement TestFewerReplicas",
 		"shards/placement/plan.go", "\tp.protectNamespace()\n", ""),
