@@ -14,8 +14,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/tests/bench"
 	"dfs/internal/cli/devcluster"
+	"dfs/tests/bench"
 )
 
 const (
