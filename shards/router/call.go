@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/shards"
 )
 
@@ -43,7 +44,7 @@ const (
 )
 
 // Ready reports whether Wait would return without blocking.
-func (c *Call) Ready() bool { return isClosed(c.done) }
+func (c *Call) Ready() bool { return tasks.Closed(c.done) }
 
 // Wait blocks until every replica has received the operation, and fails like shards.Call.Wait.
 func (c *Call) Wait(ctx context.Context) (shards.Result, error) {
@@ -93,7 +94,7 @@ func (r *Router) runCallback(fn func()) {
 	t := r.table.Load()
 	c := t.conns[ids.Namespace]
 	if local := c.local.Load(); local == nil || len(t.owners) > 1 || !local.OwnsAll() {
-		r.cfg.Go(fn)
+		r.cfg.Scheduler.Go(fn)
 		return
 	}
 	c.callbacks.Add(1)

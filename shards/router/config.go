@@ -9,6 +9,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/shards"
 	"dfs/shards/group"
 )
@@ -47,10 +48,9 @@ type Config struct {
 	ImportBytes int
 
 	// A simulator sets these.
-	Monotonic func() time.Duration    // default the Go runtime's clock
-	Go        func(fn func())         // runs fn, which may block; default a new goroutine
-	Sleep     func(time.Duration)     // delays an event loop; default time.Sleep
-	Await     func(ready func() bool) // is called before blocking, and may return once ready does
+	Monotonic func() time.Duration // default the Go runtime's clock
+	Sleep     func(time.Duration)  // delays an event loop; default time.Sleep
+	Scheduler *tasks.Scheduler     // starts goroutines and blocks them; nil for the Go runtime
 }
 
 // ReadData fills ranges from a replica's log; see shards.Node.ReadRanges.
@@ -73,9 +73,6 @@ func (c Config) withDefaults() Config {
 	}
 	if c.Sleep == nil {
 		c.Sleep = time.Sleep
-	}
-	if c.Go == nil {
-		c.Go = func(fn func()) { go fn() }
 	}
 	return c
 }

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/shards/group"
 )
 
@@ -96,7 +97,7 @@ func (c *conn) advanceLocked() (waiting bool) {
 	}
 	now := r.cfg.Monotonic()
 	if c.sessionID != 0 {
-		timedOut := !isClosed(c.opened) && now >= c.retryAt
+		timedOut := !tasks.Closed(c.opened) && now >= c.retryAt
 		if timedOut || c.session == nil && c.servingLocally() || c.session != nil && c.session.expired(now) {
 			c.endLocked()
 		}
@@ -104,7 +105,7 @@ func (c *conn) advanceLocked() (waiting bool) {
 	if c.sessionID == 0 && now >= c.retryAt {
 		c.openLocked()
 	}
-	if !isClosed(c.opened) {
+	if !tasks.Closed(c.opened) {
 		if err := c.timeoutLocked(); err != nil {
 			c.failLocked(err, func(p *pending) bool { return !p.patient })
 		}
@@ -135,7 +136,7 @@ func (c *conn) servingLocally() bool { return c.replica != nil && c.replica.Engi
 // timeoutLocked fails if the conn has had no session for Config.Timeout.
 func (c *conn) timeoutLocked() error {
 	cfg := &c.router.cfg
-	if cfg.Timeout == 0 || isClosed(c.opened) || cfg.Monotonic()-c.downSince < cfg.Timeout {
+	if cfg.Timeout == 0 || tasks.Closed(c.opened) || cfg.Monotonic()-c.downSince < cfg.Timeout {
 		return nil
 	}
 	return errs.New(errs.IO, "group %d has been unavailable for more than %v", c.group, cfg.Timeout)
@@ -150,7 +151,7 @@ func (r *Router) Outage(sub ids.Subgroup) (time.Duration, error) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !c.wanted || isClosed(c.opened) {
+	if !c.wanted || tasks.Closed(c.opened) {
 		return 0, nil
 	}
 	return r.cfg.Monotonic() - c.downSince, c.timeoutLocked()
@@ -220,7 +221,7 @@ func (c *conn) endLocked() {
 	c.observed.Store(nil)
 	c.cacheTag.Store(0)
 	c.sessionID, c.session, c.sent, c.outbox, c.lease = 0, nil, 0, nil, lease{}
-	if now := r.cfg.Monotonic(); isClosed(c.opened) {
+	if now := r.cfg.Monotonic(); tasks.Closed(c.opened) {
 		c.opened, c.downSince, c.retryAt = make(chan struct{}), now, now
 	} else {
 		c.retryAt = now + reopenDelay
@@ -323,7 +324,7 @@ func (c *conn) drain() {
 	r.mu.Lock()
 	defer r.unlock()
 	if c.draining = len(c.outbox) > 0; c.draining {
-		r.deferLocked(func() { r.cfg.Go(c.drain) })
+		r.deferLocked(func() { r.cfg.Scheduler.Go(c.drain) })
 	}
 }
 
@@ -359,7 +360,7 @@ func (r *Router) onResponse(p *response) {
 		return
 	}
 	c := r.conns[i]
-	if isClosed(c.opened) { // until then, the group may have lost a lower version (RT5)
+	if tasks.Closed(c.opened) { // until then, the group may have lost a lower version (RT5)
 		c.durable = max(c.durable, p.durable)
 	}
 	c.full.Store(p.full)
@@ -385,7 +386,7 @@ func (c *conn) onOpenLocked(p *response) {
 		r.fenceLocked(p.err())
 		return
 	}
-	if p.kind != errs.OK || isClosed(c.opened) || c.skipped < r.skipped {
+	if p.kind != errs.OK || tasks.Closed(c.opened) || c.skipped < r.skipped {
 		c.endLocked()
 		return
 	}

@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/shards/group"
 )
 
@@ -63,7 +64,7 @@ func (r *Router) succeedsInTime(
 	defer cancel()
 	var succeeded atomic.Int32
 	for _, g := range groups {
-		r.cfg.Go(func() {
+		r.cfg.Scheduler.Go(func() {
 			if do(ctx, g) == nil {
 				succeeded.Add(1)
 			}
@@ -84,7 +85,7 @@ func (r *Router) expectFencesLocked(skipped uint32) {
 	}
 	r.skipped = skipped
 	for _, c := range r.conns {
-		if c.skipped < skipped && c.sessionID != 0 && isClosed(c.opened) {
+		if c.skipped < skipped && c.sessionID != 0 && tasks.Closed(c.opened) {
 			c.endLocked()
 			r.poke()
 		}

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/fs/guard"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -55,7 +56,10 @@ func FuzzGuardedGateway(f *testing.F) {
 	f.Fuzz(func(t *testing.T, msg []byte) {
 		var running atomic.Int32
 		c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 3, Groups: 1, Router: router.Config{
-			Query: fsstore.Query, Go: func(fn func()) { running.Add(1); go func() { fn(); running.Add(-1) }() },
+			Query: fsstore.Query, Scheduler: &tasks.Scheduler{
+				Spawn: func(fn func()) { running.Add(1); go func() { fn(); running.Add(-1) }() },
+				Await: func(func() bool) {}, // the router then blocks by itself
+			},
 		}})
 		r := c.Router(1)
 		do(t, r, 0, namespace.Init{}.Encode())

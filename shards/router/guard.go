@@ -105,7 +105,7 @@ func (s *session) enqueue(q *request) {
 	}
 	s.mu.Unlock()
 	if idle {
-		s.router.cfg.Go(s.checkAll)
+		s.router.cfg.Scheduler.Go(s.checkAll)
 	}
 }
 
@@ -113,7 +113,7 @@ func (s *session) enqueue(q *request) {
 func (s *session) checkAll() {
 	ctx, slots := s.context(), s.peer.slots
 	for q := s.nextUnchecked(); q != nil; q = s.nextUnchecked() {
-		s.router.await(ctx, func() bool { return len(slots) < cap(slots) })
+		s.router.cfg.Scheduler.Expect(ctx, func() bool { return len(slots) < cap(slots) })
 		select {
 		case slots <- struct{}{}:
 		case <-ctx.Done():
@@ -124,7 +124,7 @@ func (s *session) checkAll() {
 		case !s.check(ctx, q):
 			<-slots
 		case q.verb > verbGet: // these may take long, and need no order
-			s.router.cfg.Go(serve)
+			s.router.cfg.Scheduler.Go(serve)
 		default:
 			serve()
 		}

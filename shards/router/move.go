@@ -169,7 +169,7 @@ func (r *Router) begin(ctx context.Context, m Move, sub ids.Subgroup, attempt ui
 func (m *mover) syncSource(ctx context.Context) error {
 	p, err := m.source.Engine.SyncAsync()
 	if err == nil {
-		m.router.await(ctx, p.Ready)
+		m.router.cfg.Scheduler.Expect(ctx, p.Ready)
 		_, err = p.Wait(ctx)
 	}
 	return err

@@ -115,7 +115,7 @@ func (r *Router) onNodeMessage(from ids.NodeID, m *nodeMessage) {
 			handler = r.servePeerQuery
 		}
 		calls.incoming[id] = cancel
-		r.deferLocked(func() { r.cfg.Go(func() { r.serveNode(ctx, handler, id, m.body) }) })
+		r.deferLocked(func() { r.cfg.Scheduler.Go(func() { r.serveNode(ctx, handler, id, m.body) }) })
 	case m.verb == verbNodeReply && calls.outgoing[id] != nil:
 		r.adoptLocked(m)
 		calls.outgoing[id].reply = m

@@ -44,7 +44,7 @@ func (r *Router) servePeerQuery(ctx context.Context, msg []byte) ([]byte, error)
 	// After this barrier, the replica has applied all that the caller's has.
 	barrier, err := replica.Engine.ReadLatestAsync(q.sub)
 	if err == nil {
-		r.await(ctx, barrier.Ready)
+		r.cfg.Scheduler.Expect(ctx, barrier.Ready)
 		_, err = barrier.Wait(ctx)
 	}
 	if err != nil {

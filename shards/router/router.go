@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/shards/group"
 )
 
@@ -365,8 +366,8 @@ func (r *Router) pause(ctx context.Context) error {
 // wait blocks until done is closed. It fails with errs.Interrupted if ctx ends first, and with the
 // reason if the router stops.
 func (r *Router) wait(ctx context.Context, done <-chan struct{}) error {
-	r.await(ctx, func() bool { return isClosed(done) || r.ctx.Err() != nil })
-	if isClosed(done) {
+	r.cfg.Scheduler.Expect(ctx, func() bool { return tasks.Closed(done) || r.ctx.Err() != nil })
+	if tasks.Closed(done) {
 		return nil
 	}
 	select {
@@ -376,22 +377,6 @@ func (r *Router) wait(ctx context.Context, done <-chan struct{}) error {
 		return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for a group")
 	case <-r.ctx.Done():
 		return r.Err()
-	}
-}
-
-// await must precede every blocking call; see Config.Await.
-func (r *Router) await(ctx context.Context, ready func() bool) {
-	if r.cfg.Await != nil {
-		r.cfg.Await(func() bool { return ready() || ctx.Err() != nil })
-	}
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
 	}
 }
 

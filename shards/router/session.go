@@ -193,7 +193,7 @@ func (s *session) handle(q *request) {
 	case q.verb == verbControl:
 		s.control(q)
 	case s.mayLackFences(q):
-		s.router.cfg.Go(func() { s.syncFenced(q) })
+		s.router.cfg.Scheduler.Go(func() { s.syncFenced(q) })
 	case q.verb == verbSync:
 		s.sync(q)
 	case q.verb == verbReadLatest:
@@ -207,7 +207,7 @@ func (s *session) handle(q *request) {
 	case q.verb == verbGet || s.guard() != nil: // a client's other reads have their own goroutine
 		s.serve(q)
 	default:
-		s.router.cfg.Go(func() { s.serve(q) })
+		s.router.cfg.Scheduler.Go(func() { s.serve(q) })
 	}
 }
 
@@ -271,7 +271,7 @@ func (s *session) drain(b *backlog) {
 		}
 		call, retry, err := submit(q.sub, next.op, q.data)
 		if retry != nil {
-			s.router.cfg.Go(func() {
+			s.router.cfg.Scheduler.Go(func() {
 				if s.router.wait(s.context(), retry) == nil {
 					s.drain(b)
 				}
@@ -349,7 +349,7 @@ func (s *session) sync(q *request) {
 		case q.limit > 0 && (!owned || s.replica.State(q.sub) != group.Owned):
 			s.respond(q, &response{kind: errs.Moved})
 		case q.version != 0:
-			s.router.cfg.Go(func() { s.serve(q) })
+			s.router.cfg.Scheduler.Go(func() { s.serve(q) })
 		default:
 			s.respond(q, &response{})
 		}

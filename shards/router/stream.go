@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/shards"
 	"dfs/shards/group"
 )
@@ -170,7 +171,7 @@ func (s *Stream) enqueue(c *conn, call *Call) (_ *Call, retry <-chan struct{}, e
 	if err := s.timeoutLocked(); err != nil {
 		return nil, nil, err
 	}
-	if c.wantLocked(); !isClosed(c.opened) {
+	if c.wantLocked(); !tasks.Closed(c.opened) {
 		if r.cfg.Timeout > 0 {
 			return nil, nil, c.timeoutLocked()
 		}

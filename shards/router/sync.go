@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // Sync blocks until everything that the foreground stream was given or the router has read is
@@ -36,7 +37,7 @@ func (r *Router) trySync(subs []ids.Subgroup, done func(complete bool)) bool {
 		conns, q.sub, q.limit = append(conns, r.table.Load().conns[subs[0]]), subs[0], 1
 	}
 	if conns = slices.Compact(conns); len(conns) != 1 || len(subs) > 1 || s.sent < len(s.queue) ||
-		!isClosed(conns[0].opened) || last != nil && last.optional {
+		!tasks.Closed(conns[0].opened) || last != nil && last.optional {
 		return false
 	}
 	conns[0].enqueueLocked(&pending{request: q, done: func(p *response) {
@@ -82,7 +83,7 @@ func (r *Router) SyncThen(fn func(error), subs ...ids.Subgroup) bool {
 		if complete {
 			r.runCallback(func() { fn(nil) })
 		} else {
-			r.cfg.Go(func() { fn(r.syncInTurn(context.Background(), subs)) })
+			r.cfg.Scheduler.Go(func() { fn(r.syncInTurn(context.Background(), subs)) })
 		}
 	}
 	if !r.trySync(subs, finish) {

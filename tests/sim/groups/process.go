@@ -102,7 +102,7 @@ func (m *machine) start() {
 		Self: m.id, Incarnation: m.incarnation, Shards: c.engine.Shards, Send: p.send, Dial: p.dial,
 		OnFenced: func(err error) { p.fenced = err; p.wake() }, Query: fsstore.Query, Fences: fenceRegistry{p},
 		Logger: p.logger(), ImportBytes: c.importBytes, Lease: c.lease,
-		Monotonic: c.now, Go: p.spawn, Sleep: p.sleep, Await: p.await,
+		Monotonic: c.now, Sleep: p.sleep, Scheduler: p.scheduler(),
 	})
 	if m.id.IsClient() {
 		known := c.registry
