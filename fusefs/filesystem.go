@@ -16,6 +16,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/lograte"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -135,7 +136,7 @@ func (f *filesystem) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timesta
 func (f *filesystem) onNamespace(op []byte) {
 	f.history.NamespaceChanged()
 	if op == nil || namespace.IsPurge(op) {
-		vfs.Poke(f.purges.wake)
+		tasks.Poke(f.purges.wake)
 	}
 }
 

@@ -15,11 +15,11 @@ import (
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -135,7 +135,7 @@ type failingStore struct {
 func (s *failingStore) History(sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool) {
 	if s.fails.CompareAndSwap(int32(sub)+1, 0) {
 		s.Down.Store(int32(sub) + 1)
-		vfs.Poke(s.failed)
+		tasks.Poke(s.failed)
 	}
 	_ = s.Reach(context.Background(), sub)
 	s.RemoteStore.History(sub, key, fn)

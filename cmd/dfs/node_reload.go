@@ -11,15 +11,16 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
 	"dfs/internal/api/control"
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/node"
 	"dfs/internal/rpc"
-
-	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 )
 
 func newNodeReload(e *env) *cobra.Command {
@@ -72,8 +73,6 @@ const (
 // awaitReload returns the status of the node's next incarnation once it is serving, or once it has
 // waited reloadQuorumTimeout for a quorum.
 func (e *env) awaitReload(ctx context.Context, data string, before *control.Status) (*control.Status, error) {
-	ticker := time.NewTicker(reloadPollInterval)
-	defer ticker.Stop()
 	for began := time.Now(); ; {
 		now, err := control.GetStatus(ctx, data)
 		if err == nil && now.Incarnation != before.Incarnation {
@@ -86,9 +85,7 @@ func (e *env) awaitReload(ctx context.Context, data string, before *control.Stat
 			err := errs.New(errs.Unavailable, "the new binary exited, and the mount is gone")
 			return nil, hint.Add(err, "its log says why: journalctl -u dfs")
 		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
+		if !tasks.Sleep(ctx, reloadPollInterval) {
 			return nil, ctx.Err()
 		}
 	}

@@ -7,12 +7,13 @@ import (
 	"slices"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-
-	"github.com/spf13/cobra"
+	"dfs/internal/leaf/tasks"
 )
 
 func newScrub(e *env) *cobra.Command {
@@ -151,10 +152,8 @@ func (s *scrubber) ask(ctx context.Context, req control.ScrubRequest) (*control.
 func (s *scrubber) awaitRebuild(ctx context.Context, g ids.Group, last *control.Rebuild) (*control.Rebuild, error) {
 	s.bar.set(fmt.Sprintf("rebuilding group %d", g), 0, 0)
 	for advanced := time.Now(); last != nil && !last.Stuck && time.Since(advanced) < rebuildTimeout; {
-		select {
-		case <-ctx.Done():
+		if !tasks.Sleep(ctx, rebuildPoll) {
 			return nil, ctx.Err()
-		case <-time.After(rebuildPoll):
 		}
 		r, err := s.ask(ctx, control.ScrubRequest{Group: g, Again: true})
 		if err != nil {

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/rpc"
 )
 
@@ -47,14 +48,7 @@ func abandon[T any](ctx context.Context, fn func() (T, error)) (T, error) {
 
 // explain polls the node until ctx ends and prints, once per command, why it is not serving.
 func (e *env) explain(ctx context.Context, data string) {
-	ticker := time.NewTicker(longWait)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	for tasks.Sleep(ctx, longWait) {
 		why, next := whyWaiting(ctx, data)
 		if ctx.Err() != nil {
 			return

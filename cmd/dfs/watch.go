@@ -10,13 +10,14 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/spf13/cobra"
+
 	"dfs/internal/api/mountcall"
 	"dfs/internal/cli/describe"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-
-	"github.com/spf13/cobra"
+	"dfs/internal/leaf/tasks"
 )
 
 func newWatch(e *env) *cobra.Command {
@@ -174,10 +175,8 @@ func (w *watch) ask(ctx context.Context, req mountcall.WatchRequest) (mountcall.
 		default:
 			return reply, err
 		}
-		select {
-		case <-ctx.Done():
+		if !tasks.Sleep(ctx, retryInterval) {
 			return reply, ctx.Err()
-		case <-time.After(retryInterval):
 		}
 	}
 }

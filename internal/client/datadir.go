@@ -22,6 +22,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/datadir"
 )
@@ -141,7 +142,7 @@ func lockData(ctx context.Context, path string) (*control.Lock, error) {
 			err := errs.New(errs.Busy, "the client in %s is already mounted at %s", path, mounts[i].Path)
 			return nil, hint.Add(err, "use mount --bind, or give each mount its own token: dfs token create --client")
 		}
-		if time.Now().After(deadline) || !sleep(ctx, minBackoff) {
+		if time.Now().After(deadline) || !tasks.Sleep(ctx, minBackoff) {
 			err := errs.New(errs.Busy, "another process is using the client in %s", path)
 			return nil, hint.Add(err, "dfs status --data %s", hint.Quote(path))
 		}

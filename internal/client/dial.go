@@ -18,6 +18,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/clock"
 	"dfs/internal/rpc"
 )
@@ -146,7 +147,7 @@ func (d *dialer) dialAny(
 		if last == nil || ctx.Err() == nil {
 			last = err
 		}
-		if waiting(last); !sleep(ctx, backoff) {
+		if waiting(last); !tasks.Sleep(ctx, backoff) {
 			if errors.Is(ctx.Err(), context.Canceled) {
 				return nil, ctx.Err()
 			}
@@ -169,16 +170,6 @@ func (d *dialer) dialEach(ctx context.Context, addresses []string, action client
 	err := errs.New(errs.Unavailable, "no node of cluster %q is available: %s", d.hello.Cluster,
 		strings.Join(failures[:min(len(failures), maxShown)], "; "))
 	return nil, hint.Add(err, "check that the nodes run and are reachable; if they have moved: -o addr=HOST:PORT")
-}
-
-// sleep waits for d, and returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }
 
 // withTimeout is like context.WithTimeout, but 0 means no limit.

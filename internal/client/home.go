@@ -12,6 +12,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/rpc"
 )
 
@@ -27,7 +28,7 @@ func (s *session) keepHome() {
 		case <-s.homeless:
 		}
 		for backoff := minBackoff; !s.tryAttach(); backoff = min(2*backoff, maxHomeBackoff) {
-			if !sleep(s.ctx, backoff) {
+			if !tasks.Sleep(s.ctx, backoff) {
 				return
 			}
 		}
@@ -74,7 +75,7 @@ func (s *session) loseHome(node ids.NodeID, reason error) {
 	defer s.mu.Unlock()
 	if node == s.home {
 		s.home, s.problem = 0, reason
-		signal(s.homeless)
+		tasks.Poke(s.homeless)
 	}
 }
 
@@ -113,7 +114,7 @@ func (s *session) learn(from ids.NodeID, kind clientlink.Kind, body []byte) erro
 	c, err := rpc.Unmarshal[clientlink.Cluster](body)
 	if err == nil {
 		s.cluster.Store(&c)
-		signal(s.clusterChanged)
+		tasks.Poke(s.clusterChanged)
 	}
 	return err
 }
@@ -135,7 +136,7 @@ func ask[Req any](ctx context.Context, s *session, method rpc.Method[Req, rpc.No
 		if !errors.Is(err, errs.Unavailable) {
 			return err
 		}
-		if !sleep(ctx, backoff) {
+		if !tasks.Sleep(ctx, backoff) {
 			return errs.New(errs.Interrupted, "waiting for a node: %v", err)
 		}
 	}
@@ -173,12 +174,4 @@ func (s *session) Silent(holder ids.NodeID) bool {
 // silent.
 func (s *session) Fence(ctx context.Context, holder ids.NodeID, incarnation uint32) error {
 	return ask(ctx, s, clientlink.Fence, clientlink.Holder{ID: holder, Incarnation: incarnation})
-}
-
-// signal puts a token into a channel of capacity 1, unless there is one.
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

@@ -17,6 +17,7 @@ import (
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/lograte"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/clock"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/config"
@@ -96,7 +97,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 		case errors.Is(err, errs.Fenced) && ctx.Err() == nil:
 			p.log.Warn("this client was fenced; mounting again", "reason", err)
 			if !mounted {
-				sleep(ctx, maxBackoff)
+				tasks.Sleep(ctx, maxBackoff)
 			}
 			continue
 		case err != nil && mounted:

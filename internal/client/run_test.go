@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/config"
 	"dfs/internal/rpc"
 )
@@ -176,7 +177,7 @@ func awaitStatus(t *testing.T, c Config, is func(*control.Status) bool) *control
 		if err == nil && is(st) {
 			return st
 		}
-		if !sleep(ctx, time.Millisecond) {
+		if !tasks.Sleep(ctx, time.Millisecond) {
 			t.Fatalf("the status is %+v, %v", st, err)
 		}
 	}

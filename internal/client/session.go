@@ -13,6 +13,7 @@ import (
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/rpc"
 )
 
@@ -128,7 +129,7 @@ func (s *session) maintain(node ids.NodeID, g *greeting) {
 				backoff = minBackoff
 			}
 		}
-		if !sleep(s.ctx, backoff) || !s.stillWanted(node) {
+		if !tasks.Sleep(s.ctx, backoff) || !s.stillWanted(node) {
 			return
 		}
 	}
@@ -229,14 +230,7 @@ func (s *session) handle(node ids.NodeID, kind clientlink.Kind, body []byte) err
 
 // watchLinks sends heartbeats and closes the connections that are silent or unused.
 func (s *session) watchLinks() {
-	ticker := time.NewTicker(clientlink.Interval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-s.ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	tasks.Every(s.ctx, clientlink.Interval, func() {
 		s.mu.Lock()
 		for node, l := range s.links {
 			switch l.age += clientlink.Interval; {
@@ -247,7 +241,7 @@ func (s *session) watchLinks() {
 			}
 		}
 		s.mu.Unlock()
-	}
+	})
 }
 
 // to returns the transport for requests to a node. It fails with errs.Unavailable if there is no reply.

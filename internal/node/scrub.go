@@ -12,8 +12,8 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/datadir"
-	"dfs/internal/node/maintenance"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/versionlog"
@@ -69,7 +69,7 @@ var errNotRunning = errors.New("this node's replica does not run")
 
 // watchFiles looks for files that have been removed or replaced, until ctx ends.
 func (c *controlAPI) watchFiles(ctx context.Context) {
-	maintenance.Every(ctx, healthCheckPeriod, func() {
+	tasks.Every(ctx, healthCheckPeriod, func() {
 		for _, g := range c.groups() {
 			if c.checkInPlace() != nil {
 				return

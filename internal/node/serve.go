@@ -13,8 +13,8 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/datadir"
-	"dfs/internal/node/maintenance"
 	"dfs/namespace"
 )
 
@@ -239,8 +239,8 @@ func (n *instance) awaitReplicas(ctx context.Context) error {
 		if serving == len(groups) && (serving > 0 || !needed) || !copying && time.Since(began) > replicaPatience {
 			return nil
 		}
-		if err := maintenance.Sleep(ctx, replicaPollPeriod); err != nil {
-			return err
+		if !tasks.Sleep(ctx, replicaPollPeriod) {
+			return errs.New(errs.Interrupted, "this node is stopping")
 		}
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/datadir"
-	"dfs/internal/node/maintenance"
 	"dfs/shards"
 )
 
@@ -56,7 +56,7 @@ func (s *storage) failure() error { return cmp.Or(s.Log.Detached(), s.Index.Err(
 
 // watchDisk measures the disk until ctx ends.
 func (s *storage) watchDisk(ctx context.Context) {
-	maintenance.Every(ctx, spacePeriod, func() { _ = s.disk.Measure() }) // the log reports a failing disk
+	tasks.Every(ctx, spacePeriod, func() { _ = s.disk.Measure() }) // the log reports a failing disk
 }
 
 // onView ends the recovery from a lost log, since a member of a view has caught up. It works in the

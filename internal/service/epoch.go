@@ -13,6 +13,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/service/interpose"
 	"dfs/internal/service/order"
 	"dfs/internal/streams"
@@ -122,7 +123,7 @@ func (t *term) save() (int64, error) {
 // heartbeat keeps the other copies from aborting the pause. It calls lost if the cluster does not
 // take one within Config.Timeout.
 func (t *term) heartbeat(ctx context.Context, lost func()) {
-	for s := newSender(t.session, t.id); sleep(ctx, order.Heartbeat); {
+	for s := newSender(t.session, t.id); tasks.Sleep(ctx, order.Heartbeat); {
 		limited, cancel := context.WithTimeout(ctx, t.cfg.Timeout)
 		_, err := s.send(limited, order.Message{Kind: order.Tick})
 		if cancel(); err != nil {
@@ -198,7 +199,7 @@ func startFailure(err error) error {
 // trim discards what precedes a snapshot from which this copy has started. If it fails, another
 // copy or the next epoch makes up for that.
 func (t *term) trim(at streams.Position) {
-	if !sleep(t.ctx, trimDelay) {
+	if !tasks.Sleep(t.ctx, trimDelay) {
 		return
 	}
 	t.trimming.Lock()

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/service/interpose"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
@@ -130,19 +131,9 @@ func (c *copier) limitStop(alive context.Context, end func()) {
 	case <-alive.Done():
 		return
 	}
-	for sleep(alive, stopTime) && c.saving.Load() {
+	for tasks.Sleep(alive, stopTime) && c.saving.Load() {
 	}
 	end()
-}
-
-// sleep reports whether d has passed before ctx has ended.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
 
 func (c *copier) serverConfig() interpose.Config {
@@ -207,7 +198,7 @@ func (c *copier) recover(ctx context.Context, err error) error {
 	default:
 		return c.withLossHint(err)
 	}
-	sleep(ctx, delay)
+	tasks.Sleep(ctx, delay)
 	return nil
 }
 

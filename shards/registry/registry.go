@@ -74,12 +74,7 @@ func New(store Store, scheduler *tasks.Scheduler) *Client {
 }
 
 // Notify tells Run that the store may have changed. It does not block.
-func (c *Client) Notify() {
-	select {
-	case c.dirty <- struct{}{}:
-	default:
-	}
-}
+func (c *Client) Notify() { tasks.Poke(c.dirty) }
 
 // Run loads the registry at once and after each Notify, until ctx ends.
 func (c *Client) Run(ctx context.Context) {

@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/rpc"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -118,10 +119,8 @@ func Retry(ctx context.Context, fn func() error) error {
 		if err := fn(); errs.KindOf(err) != errs.Moved {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !tasks.Sleep(ctx, retryDelay) {
 			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for a shard to move")
-		case <-time.After(retryDelay):
 		}
 	}
 }

@@ -287,10 +287,7 @@ func (r *Router) OnMessage(from ids.NodeID, msg []byte) {
 // poke makes Run tick within TickInterval.
 func (r *Router) poke() {
 	if !r.ticking.Load() {
-		select {
-		case r.wake <- struct{}{}:
-		default:
-		}
+		tasks.Poke(r.wake)
 	}
 }
 

@@ -15,7 +15,7 @@ var mounts = []mutant{
 	one("a failover wakes no lock waiter", "./internal/fs/vfs TestMissedOperationsWakeWaiters",
 		"internal/fs/vfs/events.go", "fs.locks.wakeWaiters()", ""),
 	one("a failover loses renames", "./fusefs TestFailoverFollowsRenames", "fusefs/internal/kcache/events.go",
-		"vfs.Poke(c.follower.missed)", ""),
+		"tasks.Poke(c.follower.missed)", ""),
 	one("a lock is granted before other groups report their writes", "./fusefs TestLockRevalidatesRemoteFiles",
 		"fusefs/internal/kcache/events.go", "slices.Compact(subs)", "subs[:0]"),
 	one("a quota ignores late reports", "./fusefs TestRemoteQuota", "internal/fs/vfs/quota.go",

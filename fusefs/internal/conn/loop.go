@@ -13,7 +13,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/sched"
 )
 
@@ -250,7 +250,7 @@ func (c *Conn) dispatch(slot *readerSlot, h Header, n int) *readerSlot {
 	c.requests.Add(1)
 	slot.busy.Store(h.Unique) // cleared if the request is detached
 	if c.monitorParked.Load() {
-		vfs.Poke(c.wakeMonitor)
+		tasks.Poke(c.wakeMonitor)
 	}
 	watch := c.handler.Watch(h, request)
 	small := watch == nil && to == &c.small

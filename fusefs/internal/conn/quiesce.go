@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
 )
 
 // A Conn is quiescent when it is neither reading nor serving requests; applications see a pause.
@@ -60,12 +61,7 @@ func (c *Conn) Quiesce(ctx context.Context) error {
 		if err := c.startReading(); err != nil {
 			return err
 		}
-		pause := time.NewTimer(quiesceAttempt)
-		select {
-		case <-pause.C:
-		case <-ctx.Done():
-		}
-		pause.Stop()
+		tasks.Sleep(ctx, quiesceAttempt)
 	}
 }
 

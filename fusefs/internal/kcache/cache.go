@@ -11,6 +11,7 @@ import (
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // Kernel sends notifications to the kernel. *conn.Conn implements it, and documents the methods.
@@ -184,6 +185,6 @@ func (c *Cache) Restore(s Saved) {
 		for _, n := range s.Names {
 			t.names[n.Name] = n.Moved
 		}
-		vfs.Poke(t.wake)
+		tasks.Poke(t.wake)
 	}
 }

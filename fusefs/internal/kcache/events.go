@@ -8,6 +8,7 @@ import (
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // OnAcknowledge must be called from vfs.Events.OnAcknowledge, after vfs.FS.OnAcknowledge. It revokes the
@@ -56,7 +57,7 @@ func (c *Cache) onMissedOps(sub ids.Subgroup) {
 		c.notifier.onMissedOps(sub)
 	}
 	if sub == ids.Namespace {
-		vfs.Poke(c.follower.missed)
+		tasks.Poke(c.follower.missed)
 		return
 	}
 	for _, n := range c.nodes.OpenFiles() { // the next open revalidates the other files

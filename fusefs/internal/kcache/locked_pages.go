@@ -11,6 +11,7 @@ import (
 
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
 )
 
 // When a lock is granted while the group of an open file is down, the mount drops the file's pages, so
@@ -86,7 +87,7 @@ func (p *pageInvalidator) dropUnverified(ctx context.Context, n *Inode) {
 			from = max(from, r.to)
 		}
 		p.dropPages(n, from)
-		vfs.Poke(done)
+		tasks.Poke(done)
 	}
 	isNew := func(r pageRequest) bool { return !r.skipped }
 	_ = vfs.WaitKillable(ctx, func(ctx context.Context) error {

@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // A remote subgroup reports changes only to keys that the mount has read (U28). Opening a file
@@ -31,7 +32,7 @@ func (c *Cache) onCreated(n *Inode) {
 	c.newFiles.mu.Lock()
 	c.newFiles.nodes = append(c.newFiles.nodes, n)
 	c.newFiles.mu.Unlock()
-	vfs.Poke(c.newFiles.wake)
+	tasks.Poke(c.newFiles.wake)
 }
 
 // readNewFiles reads the keys of new files that stay open, until ctx ends.

@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -104,7 +105,7 @@ func (t *notifier) onApply(sub ids.Subgroup, op []byte) {
 		}
 	}
 	if queued {
-		vfs.Poke(t.wake)
+		tasks.Poke(t.wake)
 	}
 }
 
@@ -113,7 +114,7 @@ func (t *notifier) onMissedOps(sub ids.Subgroup) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.missed[sub] = true
-	vfs.Poke(t.wake)
+	tasks.Poke(t.wake)
 }
 
 // run sends the queued invalidations until ctx ends.

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // pageInvalidator performs page cache invalidation for files that other nodes change (U2).
@@ -86,7 +87,7 @@ func (p *pageInvalidator) markStaleAt(ino ids.Ino, at hlc.Timestamp) {
 	p.stale[ino] = s
 	p.mu.Unlock()
 	if !known {
-		vfs.Poke(p.wake)
+		tasks.Poke(p.wake)
 	}
 }
 
@@ -228,5 +229,5 @@ func (p *pageInvalidator) clearMark(ino ids.Ino, seq uint64) {
 	}
 	s.due, s.since, s.taken = time.Now().Add(invalidateDelay), 0, false
 	p.stale[ino] = s
-	vfs.Poke(p.wake)
+	tasks.Poke(p.wake)
 }

@@ -20,6 +20,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // sizeRevalidator tells the kernel that a file which is open here has shrunk on another node. The reply
@@ -199,7 +200,7 @@ func (m *sizeRevalidator) submit(r *revalidation) {
 		case m.requests <- r:
 			return
 		case <-starved.C:
-			vfs.Poke(m.starved)
+			tasks.Poke(m.starved)
 		}
 	}
 	r.end(false)

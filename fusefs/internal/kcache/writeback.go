@@ -13,6 +13,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
 )
 
 // writeback makes the kernel send the pages that applications have dirtied through shared mappings:
@@ -89,7 +90,7 @@ func (w *writeback) released(h *Handle) {
 	delete(w.handles, h.n)
 	w.twins.untrack(h.n.Ino)
 	if w.holding {
-		vfs.Poke(w.wake)
+		tasks.Poke(w.wake)
 	}
 }
 
@@ -154,7 +155,7 @@ func (w *writeback) flushFile(n *Inode) {
 		}
 		if len(w.files) < maxWritebackFiles {
 			w.files[n] = fd
-			vfs.Poke(w.wake) // its last handle may have been released meanwhile
+			tasks.Poke(w.wake) // its last handle may have been released meanwhile
 		} else {
 			defer unix.Close(fd)
 		}
@@ -190,7 +191,7 @@ func (w *writeback) holdRoot() bool {
 			w.mu.Lock()
 			w.root, w.private, w.holding = fd, private, true
 			w.mu.Unlock()
-			vfs.Poke(w.wake)
+			tasks.Poke(w.wake)
 		}
 	}
 	return w.root >= 0

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
 )
 
 // Interval is the period at which the owner of a Conn must call Tick.
@@ -131,10 +132,7 @@ func (c *Conn) send(kind Kind, body []byte) {
 		c.queue = append(c.queue, appendFrame(make([]byte, 0, size), kind, body))
 	}
 	c.queued += size
-	select {
-	case c.wake <- struct{}{}:
-	default:
-	}
+	tasks.Poke(c.wake)
 }
 
 // tryWrite writes as much of b as the socket accepts at once. It leaves errors to the writer.

@@ -12,10 +12,11 @@ import (
 	"strconv"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
-
-	"golang.org/x/sys/unix"
+	"dfs/internal/leaf/tasks"
 )
 
 // Deploy creates and starts a cluster in the existing, empty directory dir in the way that users do:
@@ -136,9 +137,6 @@ func (n *Node) Pause(ctx context.Context, d time.Duration) error {
 	if err := p.signal(unix.SIGSTOP); err != nil {
 		return err
 	}
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
+	tasks.Sleep(ctx, d)
 	return p.signal(unix.SIGCONT)
 }

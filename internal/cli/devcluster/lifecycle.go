@@ -12,12 +12,13 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/mountpoint"
-
-	"golang.org/x/sys/unix"
 )
 
 // pollInterval is the initial interval between status queries to a starting node.
@@ -99,9 +100,7 @@ func (c *Cluster) AwaitSettled(ctx context.Context) error {
 			if st := n.State(ctx).Status; st != nil && st.Replicas > 0 && st.Rebalancing == nil {
 				break
 			}
-			select {
-			case <-time.After(5 * pollInterval):
-			case <-ctx.Done():
+			if !tasks.Sleep(ctx, 5*pollInterval) {
 				err := errs.New(errs.Unavailable, "the nodes are running, but their groups have not formed")
 				return hint.Add(err, "dfs status --data %s", hint.Quote(n.Config.Data))
 			}

@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/fabric"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // Net is a full mesh of nodes under test.
@@ -125,12 +126,7 @@ func (h *harness) record(nd *node) fabric.Events {
 }
 
 // notify makes wait recheck its condition.
-func (h *harness) notify() {
-	select {
-	case h.changed <- struct{}{}:
-	default:
-	}
-}
+func (h *harness) notify() { tasks.Poke(h.changed) }
 
 // wait runs the network until done returns true. what describes the condition in failure messages.
 func (h *harness) wait(what string, done func() bool) {

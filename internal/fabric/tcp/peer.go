@@ -12,6 +12,7 @@ import (
 
 	"dfs/internal/fabric"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // peer is the state for another node, connected or not. It outlives RemovePeer so that its fence is
@@ -90,14 +91,7 @@ func (p *peer) backoff(ctx context.Context, attempt int) bool {
 		d *= 2
 	}
 	d = min(d, cfg.RetryMax)
-	t := time.NewTimer(d/2 + time.Duration(cfg.Jitter()*float64(d/2)))
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
+	return tasks.Sleep(ctx, d/2+time.Duration(cfg.Jitter()*float64(d/2)))
 }
 
 // run serves a connection until it ends.

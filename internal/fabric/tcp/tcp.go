@@ -13,6 +13,7 @@ import (
 	"dfs/internal/fabric"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // Fabric implements fabric.Fabric over TCP and Unix sockets.
@@ -170,10 +171,7 @@ func (f *Fabric) acceptLoop() {
 			if attempt == 0 {
 				f.cfg.Logger.Error("cannot accept connections", "reason", err)
 			}
-			select {
-			case <-time.After(f.cfg.RetryMax):
-			case <-f.ctx.Done():
-			}
+			tasks.Sleep(f.ctx, f.cfg.RetryMax)
 			continue
 		}
 		attempt = -1

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/shards/router"
 )
@@ -113,12 +114,10 @@ func (g *Guard) awaitClock(ctx context.Context, clock hlc.Timestamp) error {
 	if ahead > maxClockWait {
 		return errs.New(errs.Unavailable, "the client's clock is %v too far ahead", ahead)
 	}
-	select {
-	case <-time.After(ahead):
-		return nil
-	case <-ctx.Done():
+	if !tasks.Sleep(ctx, ahead) {
 		return unavailable(ctx.Err())
 	}
+	return nil
 }
 
 // A check is the authorization of one request.

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -226,14 +227,7 @@ func (m *Pins) Closed(n Node, visits *Visits) {
 
 // Run calls Update until ctx ends.
 func (m *Pins) Run(ctx context.Context) {
-	ticker := time.NewTicker(updatePeriod)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	tasks.Every(ctx, updatePeriod, func() {
 		m.mu.Lock()
 		used := len(m.uses) > 0
 		m.mu.Unlock()
@@ -241,7 +235,7 @@ func (m *Pins) Run(ctx context.Context) {
 			space := m.store.Space()
 			_ = m.Update(ctx, m.store.Physical(), space.FreeBytes < space.TotalBytes/32) // the next tick tries again
 		}
-	}
+	})
 }
 
 // Update shrinks the pins to what is still needed, and stores them. Everything else at discarded

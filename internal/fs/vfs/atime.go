@@ -12,6 +12,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -98,7 +99,7 @@ func (a *atimeTracker) record(ino ids.Ino, flags uint32, atime, mtime, ctime int
 	}
 	a.pending[ino] = next
 	a.updateCountLocked()
-	Poke(a.wake)
+	tasks.Poke(a.wake)
 	return true
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
 )
 
 // Tasks counts the goroutines that finish work after a request has returned. A live
@@ -34,14 +35,6 @@ func AsBackground(ctx context.Context) context.Context {
 // goes down.
 func IsBackground(ctx context.Context) bool { return ctx.Value(backgroundKey{}) != nil }
 
-// Poke wakes the goroutine that receives from a channel of capacity 1.
-func Poke(wake chan<- struct{}) {
-	select {
-	case wake <- struct{}{}:
-	default:
-	}
-}
-
 // RunBatched calls flush one delay after each poke of wake, until ctx ends. It then calls flush a
 // last time, limited to finalTimeout.
 func RunBatched(
@@ -67,12 +60,8 @@ func RunBatched(
 
 // Wait waits until no task is running.
 func (b *Tasks) Wait(ctx context.Context) error {
-	poll := time.NewTicker(time.Millisecond)
-	defer poll.Stop()
 	for b.running.Load() > 0 {
-		select {
-		case <-poll.C:
-		case <-ctx.Done():
+		if !tasks.Sleep(ctx, time.Millisecond) {
 			return errs.Wrap(errs.Unavailable, ctx.Err(), "waiting until files are closed")
 		}
 	}

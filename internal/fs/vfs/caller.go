@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // Caller is the context of one request. It is canceled by the first signal to the calling thread,
@@ -186,13 +187,9 @@ const KillPollInterval = 50 * time.Millisecond
 
 // WatchCaller calls stop once givesUp returns true, unless ctx ends first.
 func WatchCaller(ctx context.Context, givesUp func() bool, stop func()) {
-	tick := time.NewTicker(KillPollInterval)
-	defer tick.Stop()
 	for !givesUp() {
-		select {
-		case <-ctx.Done():
+		if !tasks.Sleep(ctx, KillPollInterval) {
 			return
-		case <-tick.C:
 		}
 	}
 	stop()

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // closeReporter announces to other nodes and to the change feed that files were closed after being
@@ -54,7 +55,7 @@ func (c *closeReporter) add(ino ids.Ino) {
 	c.inos = append(c.inos, ino)
 	c.count.Store(int32(len(c.inos)))
 	c.mu.Unlock()
-	Poke(c.wake)
+	tasks.Poke(c.wake)
 }
 
 // onRemoteClose ends the local write runs of files that another node has closed, so that its result

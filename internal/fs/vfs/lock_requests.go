@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -34,12 +35,7 @@ const closeGrace = 2 * time.Millisecond
 // waitCloseGrace sleeps for closeGrace, or until ctx ends.
 func waitCloseGrace(ctx context.Context) {
 	WillWait(ctx)
-	pause := time.NewTimer(closeGrace)
-	defer pause.Stop()
-	select {
-	case <-pause.C:
-	case <-ctx.Done():
-	}
+	tasks.Sleep(ctx, closeGrace)
 }
 
 // TestLock returns a lock that conflicts with a request, if there is one.

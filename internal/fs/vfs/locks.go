@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -49,13 +50,9 @@ const lockRetryInterval = time.Second
 
 // retry calls do until it succeeds or ctx ends.
 func retry(ctx context.Context, do func() error) {
-	tick := time.NewTicker(lockRetryInterval)
-	defer tick.Stop()
 	for do() != nil {
-		select {
-		case <-ctx.Done():
+		if !tasks.Sleep(ctx, lockRetryInterval) {
 			return
-		case <-tick.C:
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"sync"
 
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // openFiles counts the users of each live inode on this mount, and decides when an orphan can no longer
@@ -60,7 +61,7 @@ func (t *openFiles) remove(f *File) {
 		t.kernel.Closed(f)
 	}
 	if held {
-		Poke(t.wake)
+		tasks.Poke(t.wake)
 	}
 }
 
@@ -90,7 +91,7 @@ func (fs *FS) Forgotten(ino ids.Ino) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if _, held := t.held[ino]; held {
-		Poke(t.wake)
+		tasks.Poke(t.wake)
 	}
 }
 
@@ -110,7 +111,7 @@ func (fs *FS) TrackCreate() (done func()) {
 		delete(t.creates, number)
 		if t.deferred {
 			t.deferred = false
-			Poke(t.wake)
+			tasks.Poke(t.wake)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -318,8 +319,6 @@ func (q *quotaEnforcer) measure(ctx context.Context, f *File, off, length int64)
 // awaitReclaim waits for removed files to free enough of a quota, and reports whether they did.
 // Applications expect the space to be free as soon as unlink(2) returns.
 func (q *quotaEnforcer) awaitReclaim(ctx context.Context, id ids.Quota, fits func() bool) (available bool, _ error) {
-	tick := time.NewTicker(reclaimPollInterval)
-	defer tick.Stop()
 	began := time.Now()
 	err := WaitKillable(ctx, func(ctx context.Context) error {
 		for {
@@ -334,10 +333,8 @@ func (q *quotaEnforcer) awaitReclaim(ctx context.Context, id ids.Quota, fits fun
 				q.startBackoff(id)
 				return nil
 			}
-			select {
-			case <-ctx.Done():
+			if !tasks.Sleep(ctx, reclaimPollInterval) {
 				return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for quota to be freed")
-			case <-tick.C:
 			}
 			available = fits()
 			if available {

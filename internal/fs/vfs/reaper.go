@@ -11,6 +11,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -72,7 +73,7 @@ func newReaper(cfg *Config, ops *submitter, files *openFiles, wake chan struct{}
 
 // poke schedules a round. It never blocks.
 func (r *reaper) poke() {
-	Poke(r.wake)
+	tasks.Poke(r.wake)
 }
 
 // schedulePurge schedules the deletion of a shard's garbage, unless the shard is remote.

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // writeCoalescer merges small writes to a file into one operation, like Nagle's algorithm (RFC
@@ -112,7 +113,7 @@ func (c *writeCoalescer) addLocked(w Write) bool {
 	c.data = append(slices.Grow(c.data[:0], maxBatchBytes), w.Data...)
 	c.batch.Store(b)
 	c.trackWrite(w, b)
-	Poke(c.wake)
+	tasks.Poke(c.wake)
 	return true
 }
 
@@ -225,10 +226,8 @@ func (c *writeCoalescer) run(ctx context.Context) {
 			return
 		case <-c.wake:
 		}
-		select {
-		case <-ctx.Done():
+		if !tasks.Sleep(ctx, batchDelay) {
 			return
-		case <-time.After(batchDelay):
 		}
 		b := c.batch.Load() // without the lock, for which a writer would have to wait
 		if b == nil || waitDelivered(ctx, b.prev) != nil || c.batch.Load() != b {
@@ -264,12 +263,7 @@ func (b *writeBatch) Then(fn func()) {
 
 // Ready reports whether the batch is delivered or its submission has failed.
 func (b *writeBatch) Ready() bool {
-	select {
-	case <-b.submitted:
-		return b.err != nil || b.call.Ready()
-	default:
-		return false
-	}
+	return tasks.Closed(b.submitted) && (b.err != nil || b.call.Ready())
 }
 
 // Wait submits the batch if necessary and waits for its result.

@@ -156,6 +156,15 @@ func Closed(c <-chan struct{}) bool {
 	}
 }
 
+// Poke puts a token into a channel, unless it is full. With a capacity of 1, any number of calls wake
+// the receiver once.
+func Poke(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
 // A Signal is a condition variable for Scheduler.Wait. The zero value is ready for use. A mutex of
 // its owner must guard it, together with the condition.
 type Signal struct{ c chan struct{} }

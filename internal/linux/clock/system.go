@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/sched"
 )
 
@@ -23,8 +24,6 @@ func Machine(system func() time.Time) Config {
 // Watch calls Poll once a second until ctx ends, and then polled. It logs when a
 // problem begins and ends.
 func (c *Clock) Watch(ctx context.Context, log *slog.Logger, polled func()) {
-	ticker := time.NewTicker(time.Second)
-	defer ticker.Stop()
 	var was [2]bool
 	for {
 		c.Poll()
@@ -37,10 +36,8 @@ func (c *Clock) Watch(ctx context.Context, log *slog.Logger, polled func()) {
 			log.Info("the time agrees with the system clock again")
 		}
 		was = is
-		select {
-		case <-ctx.Done():
+		if !tasks.Sleep(ctx, time.Second) {
 			return
-		case <-ticker.C:
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/rpc"
 )
 
@@ -170,12 +171,7 @@ func (s *Server) remove(c *conn) {
 	}
 }
 
-func (s *Server) poke() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-}
+func (s *Server) poke() { tasks.Poke(s.wake) }
 
 // handler returns the handler for the requests of a connection.
 func (s *Server) handler(c *conn, grant clientlink.Grant) rpc.Handler {

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/fs/usage"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/config"
 	"dfs/namespace"
 	"dfs/shards"
@@ -76,7 +77,7 @@ func (w *worker) runBudgets(ctx context.Context) {
 	var known readings
 	last, names := tally{headroom: -1}, w.Engine.Applied(ids.Namespace)
 	limit := func(history int64) int64 { return w.clusterLimit(names, history).Bytes }
-	Every(ctx, budgetPeriod, func() {
+	tasks.Every(ctx, budgetPeriod, func() {
 		if !w.leads() {
 			last.headroom = -1
 			return

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/shards/group"
 	"dfs/shards/remote"
 )
@@ -64,7 +65,7 @@ type watchedFile struct {
 // runDefragmenter defragments files until ctx ends.
 func (w *worker) runDefragmenter(ctx context.Context) {
 	d := defragmenter{worker: w, shards: map[ids.Subgroup]*watchedShard{}}
-	for Sleep(ctx, max(defragmentPeriod, searchIdleFactor*d.searching)) == nil {
+	for tasks.Sleep(ctx, max(defragmentPeriod, searchIdleFactor*d.searching)) {
 		d.synced, d.searching = false, 0
 		if err := d.pass(ctx); err != nil && ctx.Err() == nil {
 			w.Logger.Debug("defragmentation will continue later", "reason", err)
@@ -196,7 +197,7 @@ func (d *defragmenter) rewriteRuns(
 		} else if result.Kind != errs.Stale {
 			return false, nil
 		}
-		_ = Sleep(ctx, min(rewriteIdleFactor*time.Since(began), defragmentPeriod))
+		tasks.Sleep(ctx, min(rewriteIdleFactor*time.Since(began), defragmentPeriod))
 	}
 	return false, ctx.Err()
 }

@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/datadir"
 	"dfs/namespace"
 	"dfs/shards"
@@ -166,7 +167,7 @@ func (w *worker) reportErasures(ctx context.Context) {
 	}
 	var reported uint64 // if known
 	known := false
-	Every(ctx, erasureReportPeriod, func() {
+	tasks.Every(ctx, erasureReportPeriod, func() {
 		least, most, ok := w.erasedHere()
 		if !ok || known && least == reported || !known && most == 0 {
 			return

@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/remote"
@@ -45,7 +46,7 @@ func (w *worker) runGauge(ctx context.Context) {
 	applied, tick, current := w.Engine.AppliedBytes(), 0, reading{Gauge: rand.Uint64()}
 	live, owned := w.liveBytes()
 	defer w.SetThrottled(false)
-	Every(ctx, budgetPeriod, func() {
+	tasks.Every(ctx, budgetPeriod, func() {
 		current.Cutoff, current.Space = newest[tick], w.Engine.Capacity()
 		_, newest[tick] = w.Log.Last()
 		tick = (tick + 1) % graceTicks

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/streams"
@@ -112,7 +113,7 @@ func (w *worker) hasDropped() bool {
 func (w *worker) runGC(ctx context.Context) {
 	last := lastRun{thorough: w.hasDropped()}
 	var deadRows int64 // bytes deleted from the index since it was compacted
-	for Sleep(ctx, gcPollPeriod) == nil {
+	for tasks.Sleep(ctx, gcPollPeriod) {
 		current, copied := w.roots(ctx)
 		began, disk := time.Now(), w.Disk()
 		if !w.scheduleErasure(ctx, copied, began.After(last.idleUntil)) && !last.due(began, current, disk) {
@@ -197,6 +198,9 @@ func (w *worker) throttle(ctx context.Context) func(bytes int) error {
 		if w.Disk().Low() {
 			wait = 0
 		}
-		return Sleep(ctx, wait)
+		if !tasks.Sleep(ctx, wait) {
+			return tasks.Interrupted(ctx)
+		}
+		return nil
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/remote"
@@ -21,7 +22,7 @@ const inheritPeriod = time.Second
 
 // runQuotas charges existing files to newly created quotas, until ctx ends.
 func (w *worker) runQuotas(ctx context.Context) {
-	Every(ctx, inheritPeriod, func() {
+	tasks.Every(ctx, inheritPeriod, func() {
 		if !w.leads() {
 			return
 		}

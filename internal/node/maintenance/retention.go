@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/remote"
@@ -33,7 +34,7 @@ func thinDue(policy retention.Policy, kept, next retention.Retained, uptime time
 
 // runRetention expires history according to the policy, until ctx ends.
 func (w *worker) runRetention(ctx context.Context) {
-	Every(ctx, thinPeriod, func() {
+	tasks.Every(ctx, thinPeriod, func() {
 		if err := w.thin(ctx); err != nil && ctx.Err() == nil {
 			w.Logger.Debug("failed to expire history; will retry", "reason", err)
 		}

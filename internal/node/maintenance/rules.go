@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/remote"
@@ -213,9 +214,7 @@ func (w *worker) settledRules(ctx context.Context) *rules {
 		ctx, cancel := context.WithTimeout(ctx, 2*statemachine.ShareWindow)
 		defer cancel()
 		end := recent.upTo + hlc.Timestamp(statemachine.ShareWindow)
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Duration(end - w.now())):
+		if tasks.Sleep(ctx, time.Duration(end-w.now())) {
 			if _, err := w.Engine.ReadAt(ctx, 1, end); err == nil {
 				w.settled = *recent
 			}

@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/clock"
 	"dfs/namespace"
 	"dfs/shards"
@@ -173,32 +174,8 @@ func (t *Tasks) whileUp(ctx context.Context, subs ...ids.Subgroup) (context.Cont
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		defer cancel()
-		for Sleep(ctx, 100*time.Millisecond) == nil && !slices.ContainsFunc(subs, t.isDown) {
+		for tasks.Sleep(ctx, 100*time.Millisecond) && !slices.ContainsFunc(subs, t.isDown) {
 		}
 	}()
 	return ctx, cancel
-}
-
-// Every calls fn once per period until ctx ends.
-func Every(ctx context.Context, period time.Duration, fn func()) {
-	tick := time.NewTicker(period)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			fn()
-		}
-	}
-}
-
-// Sleep waits for d. It fails with errs.Interrupted if ctx ends first.
-func Sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return errs.New(errs.Interrupted, "this node is stopping")
-	case <-time.After(d):
-		return nil
-	}
 }

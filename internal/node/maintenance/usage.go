@@ -11,6 +11,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/remote"
@@ -189,7 +190,7 @@ func (e *expiry) due(now time.Time, current expiry) bool {
 func (w *worker) runExpiry(ctx context.Context) {
 	var last expiry
 	var known readings
-	Every(ctx, minExpiryPause/2, func() {
+	tasks.Every(ctx, minExpiryPause/2, func() {
 		if !w.leads() {
 			last = expiry{}
 			return

@@ -12,7 +12,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/maintenance"
+	"dfs/internal/leaf/tasks"
 )
 
 // DefaultLifetime is the default validity period of a join token.
@@ -148,7 +148,7 @@ func (m *Manager) removeForced(ctx context.Context) {
 				m.log.Warn("failed to remove a lost node; retrying", "peer", left[0], "reason", err)
 			}
 		}
-		if maintenance.Sleep(ctx, promoteRetryDelay) != nil {
+		if !tasks.Sleep(ctx, promoteRetryDelay) {
 			return
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // A node drains its data before it leaves. It marks itself as leaving
@@ -37,15 +38,11 @@ func (m *Manager) drain(ctx context.Context, groups Groups) (done bool, err erro
 			return false, err
 		}
 	}
-	ticker := time.NewTicker(drainPollPeriod)
-	defer ticker.Stop()
 	for began, first := time.Now(), true; time.Since(began) < drainWait; first = false {
 		if m.engine.Serving() && !groups.Holds() {
 			return first, nil
 		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
+		if !tasks.Sleep(ctx, drainPollPeriod) {
 			return false, errs.New(errs.Unavailable, "the node has not finished draining its data")
 		}
 	}

@@ -11,9 +11,9 @@ import (
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
-	"dfs/internal/node/maintenance"
 )
 
 // diagnosePeriod is how often a node asks its disconnected peers why there is no link.
@@ -30,12 +30,7 @@ const maxDiagnosePeriod = 5 * time.Minute
 // only silence. If checkRemoved confirms a removal, the loop reports it on m.removed and returns.
 func (m *Manager) diagnoseLoop(ctx context.Context) {
 	period := diagnosePeriod
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(period):
-		}
+	for tasks.Sleep(ctx, period) {
 		removed, changed := m.diagnoseLinks(ctx)
 		if err := checkRemoved(m.cfg.ID, m.roster.All(), removed); err != nil {
 			m.removed <- err
@@ -66,7 +61,7 @@ func (m *Manager) diagnoseLinks(ctx context.Context) (removed []ids.NodeID, chan
 			continue // this node dials, so the handshake gives the reason
 		case err == nil:
 			announce(ctx, m.creds, m.roster, identity.Peer{Node: id, Addr: others[id]}) // it may have missed a move
-			if maintenance.Sleep(ctx, dialBackWait) != nil || m.links.heardRecently(id) {
+			if !tasks.Sleep(ctx, dialBackWait) || m.links.heardRecently(id) {
 				continue // the peer just restarted, or its handshake gave the reason
 			}
 			reason = m.unreachableReason()

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/fabric"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // links tracks the state of the connection to each peer, for status reports and diagnostics.
@@ -172,9 +173,7 @@ func (m *Manager) AwaitProcessExit(ctx context.Context, node ids.NodeID, timeout
 		if err == nil {
 			_ = nc.Close()
 		}
-		select {
-		case <-time.After(backoff):
-		case <-ctx.Done():
+		if !tasks.Sleep(ctx, backoff) {
 			return false
 		}
 	}

@@ -15,10 +15,10 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/clock"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
-	"dfs/internal/node/maintenance"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/registry"
@@ -116,7 +116,7 @@ func (m *Manager) Start(ctx context.Context) {
 	m.background.Go(func() { m.diagnoseLoop(ctx) })
 	m.background.Go(func() { m.removeForced(ctx) })
 	m.background.Go(func() { m.mover.run(ctx) })
-	m.background.Go(func() { maintenance.Every(ctx, drainAbandonedAfter, func() { m.cancelAbandonedDrain(ctx) }) })
+	m.background.Go(func() { tasks.Every(ctx, drainAbandonedAfter, func() { m.cancelAbandonedDrain(ctx) }) })
 }
 
 // IsLeader reports whether this node is the first member of the last installed view.
@@ -177,12 +177,7 @@ func (m *Manager) onApply(_ ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []by
 }
 
 // wakePromoter makes promoteLoop check for learners. It does not block.
-func (m *Manager) wakePromoter() {
-	select {
-	case m.promoteWake <- struct{}{}:
-	default:
-	}
-}
+func (m *Manager) wakePromoter() { tasks.Poke(m.promoteWake) }
 
 // OnConfigChanged adopts a configuration that is newer than the last installed view, such as one
 // decided while this node was down. A learner is not listed yet, and adds itself. It runs on the

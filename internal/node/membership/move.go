@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 )
@@ -134,10 +135,7 @@ func (m *mover) addPending(to identity.Peer) error {
 	}
 	m.log.Info("address change is pending", "moved", to.Node, "address", to.Addr)
 	m.redial()
-	select {
-	case m.added <- struct{}{}:
-	default:
-	}
+	tasks.Poke(m.added)
 	return nil
 }
 

@@ -99,10 +99,7 @@ func (c *Controller) OnView(v views.View) {
 	c.state.SetView(v)
 	c.mu.Unlock()
 	for _, wake := range []chan struct{}{c.viewed, c.replan} {
-		select {
-		case wake <- struct{}{}:
-		default:
-		}
+		tasks.Poke(wake)
 	}
 }
 

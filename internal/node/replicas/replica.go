@@ -50,10 +50,7 @@ func (r *Replica) IsLeader() bool {
 
 func (r *Replica) onStanding(s arbiter.Standing) {
 	if old := r.standing.Swap(&s); old.Phase != s.Phase || old.View.ID != s.View.ID {
-		select {
-		case r.changed <- struct{}{}:
-		default:
-		}
+		tasks.Poke(r.changed)
 	}
 }
 

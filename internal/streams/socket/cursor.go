@@ -163,7 +163,7 @@ func (c *client) onEntries(f frame) error {
 	if c.cursors.buffered += len(f.body); c.cursors.buffered > maxBuffered && !cur.reading {
 		c.dropLocked(cur)
 	}
-	notify(cur.arrived)
+	tasks.Poke(cur.arrived)
 	return nil
 }
 
@@ -178,13 +178,5 @@ func (c *client) onCursorEnd(cur *cursor, err error) {
 	if !cur.reading {
 		c.dropLocked(cur)
 	}
-	notify(cur.arrived)
-}
-
-// notify wakes the receiver of a channel with a capacity of one.
-func notify(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
+	tasks.Poke(cur.arrived)
 }

@@ -19,6 +19,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -72,14 +73,7 @@ type Call struct {
 }
 
 // Ready implements vfs.Call.
-func (c *Call) Ready() bool {
-	select {
-	case <-c.done:
-		return true
-	default:
-		return false
-	}
-}
+func (c *Call) Ready() bool { return tasks.Closed(c.done) }
 
 // Then implements vfs.Call.
 func (c *Call) Then(fn func()) {
