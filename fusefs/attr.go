@@ -22,7 +22,7 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.End()
 	ctx.Impatient = f.cache.WritesBack(in.Pid) || f.cache.Revalidates(in.Pid)
-	before := f.fs.Epochs.Current()
+	before := f.fs.Changes.Current()
 	open := in.Flags()&fuse.FUSE_GETATTR_FH != 0 // sent before a read or a seek to the end
 	a, err := f.attr(ctx, n, &out.Attr)
 	// The kernel would take any read beyond LostSize for the end of a file that was open before its loss.

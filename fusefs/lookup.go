@@ -72,7 +72,7 @@ func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 // liveEntry looks up a name in a live directory, fills the reply, and counts the kernel's reference.
 func (f *filesystem) liveEntry(ctx *vfs.Caller, parent *node, name string, out *fuse.EntryOut) error {
 	f.cache.BeforeLookup(kcache.Name{Dir: parent.Ino, Name: name})
-	before := f.fs.Epochs.Current()
+	before := f.fs.Changes.Current()
 	var r index.Reader
 	if f.sharesWalkReads() {
 		r = f.walks.take(ctx.Thread, parent, f.fs.NameChanges())

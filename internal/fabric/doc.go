@@ -19,12 +19,12 @@
 //	F2  WriteWords stores each word atomically, in ascending address order.
 //	F3  Down reports a broken connection exactly once, and nothing sent on that connection takes
 //	    effect after Down is called. Up reports the next connection.
-//	F4  A write to an unregistered region, or out of a region's bounds, belongs to an epoch that has
+//	F4  A write to an unregistered region, or out of a region's bounds, belongs to a view that has
 //	    ended. It is counted and discarded.
 //	F5  A region receives a prefix of the writes that a node sends to it. Writes to a region use
 //	    only the connection that carried the first of them, and are dropped if that connection has
 //	    broken or there was none. So a counter never arrives on a new connection without bytes lost
-//	    on an old one, however late the owner handles Down. The next epoch uses new regions and is
+//	    on an old one, however late the owner handles Down. The next view uses new regions and is
 //	    unaffected.
 //
 // F5 constrains only the sender: a peer that registers a region late misses the earlier writes

@@ -35,7 +35,7 @@ type cacheShard struct {
 	chunks    [][]byte            // oldest first
 	first     uint32              // sequence number of chunks[0]
 	chunkSize int                 // capacity of a chunk in bytes
-	epoch     atomic.Uint64       // incremented under mu by each publish
+	seq       atomic.Uint64       // incremented under mu by each publish
 }
 
 // location addresses an entry: chunk sequence number in the high 32 bits, offset in the low 32.
@@ -106,16 +106,16 @@ func (c *cache) publish(live []byte, r row, since hlc.Timestamp) {
 	s, hash := c.shardFor(live)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.epoch.Add(1)
+	s.seq.Add(1)
 	s.put(hash, live, r, since)
 }
 
-// fill caches a row read from the store, unless a commit has touched the shard since epoch. The
-// caller must load epoch before reading the store (X6).
-func (s *cacheShard) fill(epoch, hash uint64, live []byte, r row, since hlc.Timestamp) {
+// fill caches a row read from the store, unless a commit has touched the shard since seq. The
+// caller must load seq before reading the store (X6).
+func (s *cacheShard) fill(seq, hash uint64, live []byte, r row, since hlc.Timestamp) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.epoch.Load() == epoch {
+	if s.seq.Load() == seq {
 		s.put(hash, live, r, since)
 	}
 }

@@ -17,9 +17,9 @@ const maxGaps = 1 << 16
 // that starts before its offset. Files have far fewer extents than offsets, so most lookups hit a
 // known gap and avoid the store.
 type gaps struct {
-	mu    sync.RWMutex
-	ends  btree.Tree[[]byte] // live key -> end; no live key is strictly between them
-	epoch uint64             // seqlock counter; odd during a commit
+	mu   sync.RWMutex
+	ends btree.Tree[[]byte] // live key -> end; no live key is strictly between them
+	seq  uint64             // seqlock counter; odd during a commit
 }
 
 // gapReach is how far Last looks beyond a key that ends with a 64-bit number, such as a file offset,
@@ -36,12 +36,12 @@ func gapLimit(sub ids.Subgroup, hi []byte) []byte {
 	return tableEnd(tableLive, sub)
 }
 
-// loadEpoch returns the epoch. Reads between two calls that return the same even value see one
+// loadSeq returns the counter. Reads between two calls that return the same even value see one
 // state.
-func (g *gaps) loadEpoch() uint64 {
+func (g *gaps) loadSeq() uint64 {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	return g.epoch
+	return g.seq
 }
 
 // before returns the last live key before key, if that is known.
@@ -61,11 +61,11 @@ func (g *gaps) has(key []byte) bool {
 }
 
 // learn records the gap from a live key to end, which the caller read from the store after loading
-// epoch. It does nothing if a commit intervened. It retains both slices.
-func (g *gaps) learn(epoch uint64, key, end []byte) {
+// seq. It does nothing if a commit intervened. It retains both slices.
+func (g *gaps) learn(seq uint64, key, end []byte) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if epoch%2 == 0 && epoch == g.epoch {
+	if seq%2 == 0 && seq == g.seq {
 		g.set(key, end)
 	}
 }
@@ -81,7 +81,7 @@ func (g *gaps) set(key, end []byte) {
 func (g *gaps) beginCommit(overlay *btree.Tree[*pending]) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.epoch++
+	g.seq++
 	if g.ends.Len() == 0 {
 		return
 	}
@@ -100,7 +100,7 @@ func (g *gaps) beginCommit(overlay *btree.Tree[*pending]) {
 func (g *gaps) endCommit(overlay *btree.Tree[*pending]) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.epoch++
+	g.seq++
 	if g.ends.Len() == 0 {
 		return
 	}

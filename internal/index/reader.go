@@ -50,7 +50,7 @@ func (v *reader) newest(key []byte) (r row, since hlc.Timestamp, ok bool) {
 		return nil, hlc.Timestamp(v.sub.intent.Load()), false
 	}
 	shard, hash := v.x.cache.shardFor(live)
-	epoch := shard.epoch.Load()
+	seq := shard.seq.Load()
 	r, ok, err := v.x.kv.Get(live)
 	if err != nil {
 		v.x.fail(err)
@@ -63,7 +63,7 @@ func (v *reader) newest(key []byte) (r row, since hlc.Timestamp, ok bool) {
 		// same holds for the shortcuts above.
 		r, since = nil, hlc.Timestamp(v.sub.intent.Load())
 	}
-	shard.fill(epoch, hash, live, r, since)
+	shard.fill(seq, hash, live, r, since)
 	return r, since, ok
 }
 
@@ -127,13 +127,13 @@ func (v *reader) Last(from, to []byte) (key, value []byte, ok bool) {
 	if live, r, known := v.lastKnown(lo, hi); known {
 		return unprefixed(live, r)
 	}
-	epoch, end := v.x.gaps.loadEpoch(), gapLimit(v.sub.id, hi)
+	seq, end := v.x.gaps.loadSeq(), gapLimit(v.sub.id, hi)
 	live := v.x.iter(lo, end)
 	defer live.close()
 	if !v.isCurrent() {
 		return v.mergeLast(live, hi, from, to)
 	}
-	return unprefixed(live.last(hi, end, epoch))
+	return unprefixed(live.last(hi, end, seq))
 }
 
 // unprefixed decodes a live key and its row. ok is false if r is nil.
@@ -147,20 +147,20 @@ func unprefixed(live []byte, r row) (key, value []byte, ok bool) {
 // lastKnown tries to answer Last for [lo, hi) from the gaps. If known is true, r is the last row,
 // or nil if the range is empty.
 func (v *reader) lastKnown(lo, hi []byte) (live []byte, r row, known bool) {
-	epoch := v.x.gaps.loadEpoch()
+	seq := v.x.gaps.loadSeq()
 	live, known = v.x.gaps.before(hi)
-	if !known || epoch%2 != 0 {
+	if !known || seq%2 != 0 {
 		return nil, nil, false
 	}
 	if bytes.Compare(live, lo) >= 0 {
 		r, _, known = v.newest(live[prefixLen:])
 	}
-	return live, r, known && v.isCurrent() && v.x.gaps.loadEpoch() == epoch
+	return live, r, known && v.isCurrent() && v.x.gaps.loadSeq() == seq
 }
 
 // last moves to the last row before hi and records the gap that follows it. The cursor must have
-// been created after epoch was loaded, with upper bound end.
-func (c cursor) last(hi, end []byte, epoch uint64) (live []byte, r row) {
+// been created after seq was loaded, with upper bound end.
+func (c cursor) last(hi, end []byte, seq uint64) (live []byte, r row) {
 	if c.SeekGE(hi) {
 		end = bytes.Clone(c.Key())
 	}
@@ -168,6 +168,6 @@ func (c cursor) last(hi, end []byte, epoch uint64) (live []byte, r row) {
 		return nil, nil
 	}
 	live, r = bytes.Clone(c.Key()), bytes.Clone(c.Value())
-	c.x.gaps.learn(epoch, live, end)
+	c.x.gaps.learn(seq, live, end)
 	return live, r
 }

@@ -167,10 +167,10 @@ func (w *writer) Last(from, to []byte) (key, value []byte, ok bool) {
 		}
 		k, p, inOverlay = w.t.overlay.Lower(hi)
 	}
-	epoch, end := w.committed.x.gaps.loadEpoch(), gapLimit(w.committed.sub.id, hi)
+	seq, end := w.committed.x.gaps.loadSeq(), gapLimit(w.committed.sub.id, hi)
 	it := w.committed.x.iter(lo, end)
 	defer it.close()
-	it.last(hi, end, epoch)
+	it.last(hi, end, seq)
 	for {
 		inOverlay = inOverlay && bytes.Compare(k, lo) >= 0
 		if !inOverlay && !it.Valid() {

@@ -24,8 +24,8 @@ func Describe(op []byte, dataLen int, application func(op []byte) string) string
 			if e.Refusal == errs.OK {
 				text = application(e.Op)
 			}
-			return fmt.Sprintf("%s [for %d.%d.%d stream=%d epoch=%d]",
-				text, e.Origin, e.Incarnation, e.Counter, e.Stream, e.Epoch)
+			return fmt.Sprintf("%s [for %d.%d.%d lane=%d seals=%d]",
+				text, e.Origin, e.Incarnation, e.Counter, e.Lane, e.Seals)
 		}
 	case isCode(op, codePut):
 		key, revision := d.Bytes(maxRegistryKey), d.Uvarint()

@@ -13,11 +13,11 @@
 // destination has served nothing, so the caller may revert the move instead, without asking the
 // destination: Unseal makes the source the owner again, and Discard clears the destination.
 //
-// Every Seal raises the group's epoch. An operation names the epoch that its sender knows, and
-// fails with errs.Moved in any other. So once one of a sender's pipelined operations is rejected,
+// A group counts its seals. An operation names the count that its sender knows, and
+// fails with errs.Moved at any other. So once one of a sender's pipelined operations is rejected,
 // all that follow are too, and the sender can resend them in order.
 //
-// # Sessions
+// # Duplicates
 //
 // An operation of the application may reach the group through several members, so it travels in an
 // Envelope. The group remembers each sender's latest counter and unacknowledged results, as in the
@@ -33,10 +33,10 @@
 // The operations of this package begin with the byte 0xff, which the application must not use. Its
 // state is in index subgroup 0xffff, unversioned except for the last row:
 //
-//	'e'                    epoch
+//	'e'                    number of seals
 //	'f' node(4)            highest fenced mount incarnation
 //	'n'                    identifies the loss of the last Rewind of subgroup 0
-//	'o' node(4) stream(1)  session: incarnation, counter, list of results
+//	'o' node(4) lane(1)    incarnation, counter, list of results
 //	'p' sub(2) LSN(8)      during a move: where the data of a record of the source is here
 //	'r' key                registry entry: revision, value
 //	's' sub(2)             state, move ID, attempt, number of the next Import
@@ -46,7 +46,7 @@
 // # Invariants
 //
 //	GR1  An operation in an envelope takes effect at most once, and a repetition yields its result.
-//	GR2  An operation takes effect only if the group owns its subgroup and has the epoch it names.
+//	GR2  An operation takes effect only if the group owns its subgroup and has the seal count it names.
 //	GR3  After Fence, no operation of that mount incarnation or an earlier one takes effect.
 //	GR4  A subgroup is activated only with all imports of one attempt, each applied once, in order.
 //	GR5  A malformed operation fails and changes nothing.

@@ -42,8 +42,8 @@ func (h *harness) size() int64 {
 
 func resize(size int64) []byte { return contents.Truncate{Ino: 7, Size: size}.Encode() }
 
-func envelope(incarnation uint32, counter, epoch uint64, size int64) []byte {
-	e := Envelope{Origin: 5, Incarnation: incarnation, Mount: incarnation, Counter: counter, Epoch: epoch, Op: resize(size)}
+func envelope(incarnation uint32, counter, seals uint64, size int64) []byte {
+	e := Envelope{Origin: 5, Incarnation: incarnation, Mount: incarnation, Counter: counter, Seals: seals, Op: resize(size)}
 	return e.Encode()
 }
 
@@ -83,7 +83,7 @@ func TestSource(t *testing.T) {
 		{"first again", envelope(1, 1, 0, 2), errs.Duplicate, 3},
 		{"refused", refused.Encode(), errs.NoSpace, 3},
 		{"refused one through another member", envelope(1, 3, 0, 4), errs.Duplicate, 3},
-		{"other epoch", envelope(1, 4, 1, 4), errs.Moved, 3},
+		{"other seal count", envelope(1, 4, 1, 4), errs.Moved, 3},
 		{"next incarnation", envelope(2, 1, 0, 5), errs.OK, 5},
 		{"earlier incarnation", envelope(1, 9, 0, 6), errs.Fenced, 5},
 		{"fence", Fence{Origin: 5, Mount: 2}.Encode(), errs.OK, 5},

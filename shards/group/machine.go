@@ -26,7 +26,7 @@ type Machine struct {
 
 	// These are owned by the event loop. They mirror the index, including uncommitted changes.
 	loaded bool
-	epoch  uint64
+	seals  uint64
 
 	// states is nil until NewReplica. It loses Owned and Readable before the index does, and gains
 	// them after.
@@ -51,7 +51,7 @@ func (m *Machine) Dispatch(
 	tx *index.Tx, sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
 	if !m.loaded {
-		m.loaded, m.epoch = true, getNumber(tx.Writer(system, at), []byte{tableEpoch})
+		m.loaded, m.seals = true, getNumber(tx.Writer(system, at), []byte{tableSeals})
 	}
 	switch {
 	case isEnvelope(op):
@@ -107,8 +107,8 @@ func (m *Machine) noteChange(sub ids.Subgroup, at hlc.Timestamp) {
 func (m *Machine) applyEnvelope(
 	tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, e *Envelope, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
-	w, key := tx.Writer(system, at), sessionKey(e)
-	s := getSession(w, key)
+	w, key := tx.Writer(system, at), laneKey(e)
+	s := getLane(w, key)
 	if e.Incarnation < s.incarnation || uint64(e.Mount) <= getNumber(w, nodeKey(tableFence, e.Origin)) { // GR3
 		return skip(w, errs.Fenced, nil)
 	}
@@ -120,7 +120,7 @@ func (m *Machine) applyEnvelope(
 		}
 		return skip(w, errs.Moved, m.ownership(w)) // it was rejected, or its origin has the result
 	}
-	if e.Epoch != m.epoch || getShard(w, m.id, sub).state != Owned { // GR2
+	if e.Seals != m.seals || getShard(w, m.id, sub).state != Owned { // GR2
 		// The origin sends the operation again with a new counter. A copy of this envelope may still come
 		// through another gateway, and must be rejected too, even if the subgroup has arrived by then.
 		s.advance(e)
@@ -138,7 +138,7 @@ func (m *Machine) applyEnvelope(
 
 // ownership returns the body of errs.Moved. During replay no caller receives it.
 func (m *Machine) ownership(r index.Reader) []byte {
-	o := Ownership{Epoch: m.epoch}
+	o := Ownership{Seals: m.seals}
 	for sub := range ids.Subgroup(len(m.states)) {
 		if getShard(r, m.id, sub).state == Owned {
 			o.Owned = append(o.Owned, sub)

@@ -149,8 +149,8 @@ func (m *Machine) seal(w index.Writer, step *Step, s *shard) errs.Kind {
 		return errs.Stale
 	}
 	*s = shard{state: Sealed, move: step.Move}
-	m.epoch++
-	putNumbers(w, []byte{tableEpoch}, m.epoch)
+	m.seals++
+	putNumbers(w, []byte{tableSeals}, m.seals)
 	return errs.OK
 }
 

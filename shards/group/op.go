@@ -27,12 +27,12 @@ func isCode(op []byte, code byte) bool { return len(op) >= 2 && op[0] == marker 
 // An Envelope carries an operation of the application, and identifies it for deduplication.
 type Envelope struct {
 	Origin      ids.NodeID
-	Stream      byte   // each stream of an origin is a session of its own
+	Lane        byte   // each lane of an origin is deduplicated separately
 	Incarnation uint32 // of the origin's process
 	Mount       uint32 // incarnation of the origin's mount, for Fence
-	Counter     uint64 // increases within an incarnation and stream
+	Counter     uint64 // increases within an incarnation and lane
 	Oldest      uint64 // lowest counter whose result the origin has not received
-	Epoch       uint64
+	Seals       uint64 // how many seals of the group the origin knows of
 	// Refusal, unless it is errs.OK, replaces the operation and becomes its result. Refusals are
 	// replicated because another member may accept a repetition of the same operation.
 	Refusal errs.Kind
@@ -44,9 +44,9 @@ const EnvelopeOverhead = 64
 
 // Encode returns the operation to submit.
 func (e *Envelope) Encode() []byte {
-	b := append(make([]byte, 0, EnvelopeOverhead+len(e.Op)), marker, codeEnvelope, e.Stream)
+	b := append(make([]byte, 0, EnvelopeOverhead+len(e.Op)), marker, codeEnvelope, e.Lane)
 	b = codec.AppendUvarints(b, uint64(e.Origin), uint64(e.Incarnation), uint64(e.Incarnation-e.Mount),
-		e.Counter, e.Counter-e.Oldest, e.Epoch, uint64(e.Refusal))
+		e.Counter, e.Counter-e.Oldest, e.Seals, uint64(e.Refusal))
 	return append(b, e.Op...)
 }
 
@@ -57,9 +57,9 @@ func decodeEnvelope(op []byte) (e Envelope, ok bool) {
 		return e, false
 	}
 	d := codec.NewDecoder(op[2:])
-	e.Stream, e.Origin, e.Incarnation = d.Byte(), ids.NodeID(d.Uint32()), d.Uint32()
+	e.Lane, e.Origin, e.Incarnation = d.Byte(), ids.NodeID(d.Uint32()), d.Uint32()
 	e.Mount, e.Counter = e.Incarnation-d.Uint32(), d.Uvarint()
-	e.Oldest, e.Epoch, e.Refusal = e.Counter-d.Uvarint(), d.Uvarint(), errs.Kind(d.Uint32())
+	e.Oldest, e.Seals, e.Refusal = e.Counter-d.Uvarint(), d.Uvarint(), errs.Kind(d.Uint32())
 	e.Op = d.Take(d.Len())
 	return e, d.Done()
 }
@@ -99,15 +99,15 @@ func DecodeOutcome(b []byte) (Outcome, error) {
 	return o, nil
 }
 
-// Ownership is the body of errs.Moved: the group's epoch, and the subgroups that it owns. It owns
-// them for as long as the epoch lasts.
+// Ownership is the body of errs.Moved: the group's seal count, and the subgroups that it owns. It owns
+// them until its next Seal.
 type Ownership struct {
-	Epoch uint64
+	Seals uint64
 	Owned []ids.Subgroup
 }
 
 func (o *Ownership) encode() []byte {
-	b := codec.AppendUvarints(nil, o.Epoch, uint64(len(o.Owned)))
+	b := codec.AppendUvarints(nil, o.Seals, uint64(len(o.Owned)))
 	for _, sub := range o.Owned {
 		b = binary.AppendUvarint(b, uint64(sub))
 	}
@@ -117,7 +117,7 @@ func (o *Ownership) encode() []byte {
 // DecodeOwnership parses the body of errs.Moved. It fails with errs.Corrupt.
 func DecodeOwnership(b []byte) (Ownership, error) {
 	d := codec.NewDecoder(b)
-	o := Ownership{Epoch: d.Uvarint()}
+	o := Ownership{Seals: d.Uvarint()}
 	o.Owned = codec.List(d.Count(math.MaxUint16), func() ids.Subgroup { return ids.Subgroup(d.Uint32()) })
 	if !d.Done() {
 		return Ownership{}, errs.New(errs.Corrupt, "malformed list of owned subgroups")

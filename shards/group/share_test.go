@@ -18,7 +18,7 @@ func TestSharing(t *testing.T) {
 	apply := func(sub ids.Subgroup, op []byte, want errs.Kind) hlc.Timestamp {
 		t.Helper()
 		if h.at, counter = h.at+1, counter+1; op[0] != marker {
-			e := Envelope{Origin: 5, Incarnation: 1, Mount: 1, Counter: counter, Epoch: h.m.epoch, Op: op}
+			e := Envelope{Origin: 5, Incarnation: 1, Mount: 1, Counter: counter, Seals: h.m.seals, Op: op}
 			op = e.Encode()
 		}
 		tx := h.x.Begin()

@@ -24,10 +24,10 @@ const system = statemachine.Private
 
 // The first byte of a key selects its table.
 const (
-	tableEpoch    = 'e'
+	tableSeals    = 'e'
 	tableFence    = 'f'
 	tableLoss     = 'n'
-	tableSession  = 'o'
+	tableLane     = 'o'
 	tablePiece    = 'p'
 	tableRegistry = 'r'
 	tableShard    = 's'
@@ -137,11 +137,11 @@ func Entries(x *index.Index) map[string]Entry {
 	return all
 }
 
-// MaxInFlight is the most operations of one stream whose results a group remembers.
+// MaxInFlight is the most operations of one lane whose results a group remembers.
 const MaxInFlight = 64
 
-// session is the deduplication state of one stream (GR1).
-type session struct {
+// laneState is the deduplication state of one lane (GR1).
+type laneState struct {
 	incarnation uint32
 	counter     uint64
 	results     []numberedOutcome // ascending
@@ -152,12 +152,12 @@ type numberedOutcome struct {
 	Outcome
 }
 
-func sessionKey(e *Envelope) []byte { return append(nodeKey(tableSession, e.Origin), e.Stream) }
+func laneKey(e *Envelope) []byte { return append(nodeKey(tableLane, e.Origin), e.Lane) }
 
-func getSession(r index.Reader, key []byte) session {
+func getLane(r index.Reader, key []byte) laneState {
 	value, _ := r.Get(key)
 	d := codec.NewDecoder(value)
-	s := session{incarnation: d.Uint32(), counter: d.Uvarint()}
+	s := laneState{incarnation: d.Uint32(), counter: d.Uvarint()}
 	s.results = codec.List(d.Count(MaxInFlight), func() numberedOutcome {
 		return numberedOutcome{s.counter - d.Uvarint(), readOutcome(&d)}
 	})
@@ -165,7 +165,7 @@ func getSession(r index.Reader, key []byte) session {
 }
 
 // advance uses up the counter of e.
-func (s *session) advance(e *Envelope) {
+func (s *laneState) advance(e *Envelope) {
 	if e.Incarnation != s.incarnation {
 		s.results = nil
 	}
@@ -173,7 +173,7 @@ func (s *session) advance(e *Envelope) {
 }
 
 // add records the result of e, and forgets those that its origin has received.
-func (s *session) add(e *Envelope, o Outcome) {
+func (s *laneState) add(e *Envelope, o Outcome) {
 	s.advance(e)
 	for len(s.results) > 0 && (s.results[0].counter < e.Oldest || len(s.results) >= MaxInFlight) {
 		s.results = s.results[1:]
@@ -181,7 +181,7 @@ func (s *session) add(e *Envelope, o Outcome) {
 	s.results = append(s.results, numberedOutcome{e.Counter, o})
 }
 
-func (s *session) encode() []byte {
+func (s *laneState) encode() []byte {
 	b := codec.AppendUvarints(make([]byte, 0, 64), uint64(s.incarnation), s.counter, uint64(len(s.results)))
 	for i := range s.results {
 		b = s.results[i].append(binary.AppendUvarint(b, s.counter-s.results[i].counter))

@@ -26,7 +26,7 @@ type Call struct {
 	optional bool // see SubmitOptional
 	state    callState
 	counter  uint64
-	cleared  bool // the stream has collected the dependencies since the call was submitted
+	cleared  bool // the lane has collected the dependencies since the call was submitted
 
 	// The latest response, guarded by Router.mu. It may arrive after the call has failed.
 	answer     shards.Result
@@ -102,7 +102,7 @@ func (r *Router) runCallback(fn func()) {
 	fn()
 }
 
-// Publish sends the operations that Stream.TrySubmit has corked.
+// Publish sends the operations that Lane.TrySubmit has corked.
 func (r *Router) Publish() {
 	for _, c := range r.table.Load().owners {
 		if local := c.local.Load(); local != nil {

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// maxRequests limits the unanswered requests of a session, including those of the streams.
+	// maxRequests limits the unanswered requests of a session, including those of the lanes.
 	maxRequests = 512
 	// reopenDelay is the pause after a replica has refused a session.
 	reopenDelay = 20 * time.Millisecond
@@ -335,7 +335,7 @@ func (c *conn) noteRead() {
 	}
 }
 
-// noteReadsLocked turns reads of the local replica into a dependency of the foreground stream, and
+// noteReadsLocked turns reads of the local replica into a dependency of the foreground lane, and
 // updates what is known to be durable. The replica's current position bounds what was read.
 func (c *conn) noteReadsLocked() {
 	replica := c.local.Load()

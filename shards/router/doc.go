@@ -2,7 +2,7 @@
 // group that owns a subgroup, retries exactly once across failures and moves, and keeps the
 // caller's operations in causal order across groups.
 //
-//	Submit, Sync --> stream --+                   +-- local replica
+//	Submit, Sync --> lane --+                   +-- local replica
 //	                          +--> conn --> session
 //	ReadLatest, ReadAt -------+   (per group)     +-- replica of a gateway, over the network
 //
@@ -13,13 +13,13 @@
 //
 // # Order
 //
-// A stream sends its operations to one group at a time. Before it switches, it waits until what it
+// A lane sends its operations to one group at a time. Before it switches, it waits until what it
 // has written or read in other groups is durable there. A crash can therefore lose the tail of any
 // set of groups, and what remains is still closed under causality. Every request carries the
 // router's hybrid logical clock (Kulkarni et al., Logical Physical Clocks, 2014), so an effect has a
 // later timestamp than its cause, and reading all groups at one timestamp gives a consistent cut.
 //
-// The price is that a stream stalls if a group goes down before it has confirmed those. Two rules make
+// The price is that a lane stalls if a group goes down before it has confirmed those. Two rules make
 // that rare: a read of a data shard whose changes are all durable does not count, nor does an operation
 // from SubmitOptional.
 //
@@ -43,9 +43,9 @@
 //
 // # Programs
 //
-// Programs that share the node with a mount have a stream of their own, so that the mount never
+// Programs that share the node with a mount have a lane of their own, so that the mount never
 // waits behind their operations or for their groups. They read through handlers (Visit, Ask), and
-// call each other directly (CallNode). A call carries the clock and the dependencies of that stream
+// call each other directly (CallNode). A call carries the clock and the dependencies of that lane
 // both ways.
 //
 // # Moving subgroups
@@ -65,8 +65,8 @@
 //
 // An optional operation takes effect at most once, and does not count as written.
 //
-//	RT1  An operation takes effect exactly once, and those of one stream in submission order.
-//	RT2  An operation is sent only when all that its stream has written or read in other groups is
+//	RT1  An operation takes effect exactly once, and those of one lane in submission order.
+//	RT2  An operation is sent only when all that its lane has written or read in other groups is
 //	     durable, and gets a later timestamp.
 //	RT3  ReadLatest is linearizable, across failovers and moves.
 //	RT4  Before ReadLatest returns, the observer has heard of every change that it shows to a key

@@ -95,7 +95,7 @@ func (q *request) encode() []byte {
 		b = codec.AppendUvarints(b, uint64(q.after))
 	}
 	if e := &q.envelope; q.verb == verbSubmit {
-		b = codec.AppendUvarints(append(b, e.Stream), uint64(e.Mount), e.Counter, e.Oldest, e.Epoch)
+		b = codec.AppendUvarints(append(b, e.Lane), uint64(e.Mount), e.Counter, e.Oldest, e.Seals)
 		b = codec.AppendBytes(b, e.Op)
 	}
 	return codec.AppendBytes(b, q.data)
@@ -140,10 +140,10 @@ func decodeRequest(b []byte, maxSub int) (*request, error) {
 	}
 	if q.verb == verbSubmit {
 		q.envelope = group.Envelope{
-			Stream: d.Byte(), Incarnation: q.envelope.Incarnation, Mount: d.Uint32(),
-			Counter: d.Uvarint(), Oldest: d.Uvarint(), Epoch: d.Uvarint(), Op: d.Bytes(maxOp),
+			Lane: d.Byte(), Incarnation: q.envelope.Incarnation, Mount: d.Uint32(),
+			Counter: d.Uvarint(), Oldest: d.Uvarint(), Seals: d.Uvarint(), Op: d.Bytes(maxOp),
 		}
-		d.Require(q.envelope.Stream < numStreams && len(q.envelope.Op) > 0)
+		d.Require(q.envelope.Lane < numLanes && len(q.envelope.Op) > 0)
 	}
 	q.data = d.optional(shards.MaxData)
 	d.Require(q.verb > verbResponse && q.verb < numVerbs)

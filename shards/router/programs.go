@@ -7,9 +7,9 @@ import (
 	"dfs/shards/group"
 )
 
-// Programs returns a third stream, for the programs that use the node. Its operations also follow
+// Programs returns a third lane, for the programs that use the node. Its operations also follow
 // what Visit and Ask have read, and what the other end of a CallNode had written or read.
-func (r *Router) Programs() *Stream { return &r.streams[programs] }
+func (r *Router) Programs() *Lane { return &r.lanes[programs] }
 
 // Visit runs fn on the local replica of the group that owns sub, which stays open meanwhile. fn
 // must return soon after ended is closed. Visit returns false if the router uses no such replica,

@@ -41,7 +41,7 @@ type Router struct {
 	mu        sync.Mutex
 	conns     []*conn
 	up        map[ids.NodeID]bool
-	streams   [numStreams]Stream
+	lanes     [numLanes]Lane
 	nodeCalls nodeCalls
 	skipped   uint32 // highest value of group.SkipCounter seen
 	lastID    uint64 // of sessions and requests
@@ -68,8 +68,8 @@ func New(cfg Config) *Router {
 		Applied:      func(ids.Subgroup, ids.NodeID, hlc.Timestamp, []byte) {},
 		Acknowledged: func(ids.Subgroup, []byte) {},
 	})
-	for i := range r.streams {
-		r.streams[i].init(r, byte(i))
+	for i := range r.lanes {
+		r.lanes[i].init(r, byte(i))
 	}
 	r.SetRoutes(Routes{})
 	return r
@@ -166,14 +166,14 @@ func (r *Router) reportUnknown(subs []ids.Subgroup) {
 	}
 }
 
-// advanceLocked lets all conns and streams react to a change.
+// advanceLocked lets all conns and lanes react to a change.
 func (r *Router) advanceLocked() (busy bool) {
 	for _, c := range r.conns {
 		busy = c.advanceLocked() || busy
 	}
-	for i := range r.streams {
-		r.streams[i].advanceLocked()
-		busy = busy || r.streams[i].stalledLocked()
+	for i := range r.lanes {
+		r.lanes[i].advanceLocked()
+		busy = busy || r.lanes[i].stalledLocked()
 	}
 	return busy
 }
@@ -420,8 +420,8 @@ func (r *Router) stop(reason error) {
 	r.gateway.endSessions(func(*session) bool { return true })
 	r.mu.Lock()
 	defer r.unlock()
-	for i := range r.streams {
-		r.streams[i].failLocked(r.Err())
+	for i := range r.lanes {
+		r.lanes[i].failLocked(r.Err())
 	}
 	for _, c := range r.conns {
 		c.failLocked(r.Err(), func(*pending) bool { return true })

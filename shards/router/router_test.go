@@ -430,9 +430,9 @@ func TestOldReadIsNotCachedAfterRestart(t *testing.T) {
 	}
 }
 
-// A group that goes down does not hold up a stream that has only read a durable shard there, or
+// A group that goes down does not hold up a lane that has only read a durable shard there, or
 // submitted optional operations, whether or not those were answered.
-func TestOutageSparesStream(t *testing.T) {
+func TestOutageSparesLane(t *testing.T) {
 	c := newCluster(t, nil)
 	c.Move(2, 1, 3)
 	c.Move(3, 2)

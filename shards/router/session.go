@@ -19,11 +19,11 @@ const (
 	sessionBytes = 64 << 20
 	// admittedBytes is how much a client may submit without the check for disk space after a group
 	// has become full. It covers the writes that the client accepted before it knew.
-	admittedBytes = 2 * streamBytes
+	admittedBytes = 2 * laneBytes
 )
 
 // A session serves the requests of one conn from one replica. It submits the operations of a
-// stream in the order of their arrival, and none after it has ended, so that the next session can
+// lane in the order of their arrival, and none after it has ended, so that the next session can
 // continue the sequence.
 type session struct {
 	router  *Router
@@ -36,7 +36,7 @@ type session struct {
 	mu         sync.Mutex
 	closed     bool
 	tracker    *tracker // nil for the local conn
-	backlogs   [numStreams]backlog
+	backlogs   [numLanes]backlog
 	unchecked  []*request // of a client, in order
 	checking   bool       // a goroutine is emptying unchecked
 	requests   int        // unanswered requests of peer
@@ -47,7 +47,7 @@ type session struct {
 	cancel     context.CancelFunc
 }
 
-// A backlog holds the operations of one stream that wait for the ring, so that they delay no other.
+// A backlog holds the operations of one lane that wait for the ring, so that they delay no other.
 type backlog struct {
 	queue      []submission
 	submitting bool // a goroutine is emptying queue
@@ -97,7 +97,7 @@ func (s *session) context() context.Context {
 func (s *session) close() {
 	s.mu.Lock()
 	wasClosed := s.closed
-	s.closed, s.backlogs, s.unchecked = true, [numStreams]backlog{}, nil
+	s.closed, s.backlogs, s.unchecked = true, [numLanes]backlog{}, nil
 	if s.cancel != nil {
 		s.cancel()
 	}
@@ -246,7 +246,7 @@ func (s *session) control(q *request) {
 }
 
 func (s *session) submit(q *request, op []byte) {
-	b := &s.backlogs[q.envelope.Stream]
+	b := &s.backlogs[q.envelope.Lane]
 	s.mu.Lock()
 	b.queue = append(b.queue, submission{q, op})
 	idle := !b.submitting

@@ -9,9 +9,9 @@ import (
 	"dfs/internal/leaf/tasks"
 )
 
-// Sync blocks until everything that the foreground stream was given or the router has read is
+// Sync blocks until everything that the foreground lane was given or the router has read is
 // durable on all of its replicas, and so is every operation on subs that has completed anywhere
-// (RT5). It fails like Stream.Submit.
+// (RT5). It fails like Lane.Submit.
 func (r *Router) Sync(ctx context.Context, subs ...ids.Subgroup) error {
 	var complete bool
 	if done := make(chan struct{}); r.trySync(subs, func(ok bool) { complete = ok; close(done) }) {
@@ -92,7 +92,7 @@ func (r *Router) SyncThen(fn func(error), subs ...ids.Subgroup) bool {
 	return true
 }
 
-// awaitSubmitted waits for the calls that the foreground stream has now.
+// awaitSubmitted waits for the calls that the foreground lane has now.
 func (r *Router) awaitSubmitted(ctx context.Context) error {
 	s, last := r.Foreground(), (*Call)(nil)
 	r.mu.Lock()
@@ -108,7 +108,7 @@ func (r *Router) awaitSubmitted(ctx context.Context) error {
 	return err
 }
 
-// syncGroups syncs the owners of subs and the groups on which the foreground stream depends, all at
+// syncGroups syncs the owners of subs and the groups on which the foreground lane depends, all at
 // once. It fails with errs.Moved if the routes of subs are out of date.
 func (r *Router) syncGroups(ctx context.Context, subs []ids.Subgroup) error {
 	var replies []*reply

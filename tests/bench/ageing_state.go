@@ -31,7 +31,7 @@ type aged struct {
 	*devcluster.Cluster // of one node
 	binary              string
 	size                int
-	stream              *router.Stream // while it is built
+	lane                *router.Lane // while it is built
 
 	// The timestamps of the operations that wrote "versioned", "fragmented" and "spool".
 	versionTimes, extentTimes, spoolTimes []hlc.Timestamp
@@ -57,10 +57,10 @@ func (a *aged) build(ctx context.Context, progress func(string)) error {
 	case err := <-ended:
 		return errors.Join(err, ctx.Err())
 	case r := <-serving:
-		a.stream = r.Foreground()
+		a.lane = r.Foreground()
 	}
 	err := a.fill(ctx, progress)
-	a.stream = nil
+	a.lane = nil
 	stop()
 	return errors.Join(err, <-ended)
 }
@@ -69,7 +69,7 @@ func (a *aged) shardOf(ino ids.Ino) ids.Subgroup { return ids.ShardOf(ino, a.Nod
 
 // call submits an operation and waits for its success.
 func (a *aged) call(ctx context.Context, sub ids.Subgroup, op []byte) (shards.Result, error) {
-	call, err := a.stream.Submit(ctx, sub, op)
+	call, err := a.lane.Submit(ctx, sub, op)
 	if err != nil {
 		return shards.Result{}, err
 	}
@@ -100,7 +100,7 @@ func (a *aged) pipeline(ctx context.Context, sub ids.Subgroup, n int, next func(
 		if i < n {
 			op, data := next(i)
 			var err error
-			if *slot, err = a.stream.Submit(ctx, sub, op, data); err != nil {
+			if *slot, err = a.lane.Submit(ctx, sub, op, data); err != nil {
 				return nil, err
 			}
 		}

@@ -33,8 +33,8 @@ var hubs = []mutant{
 	one("a call carries no clock", hubTest("TestCausality"), "shards/router/node_call.go", "r.observe(m.clock)", ""),
 	one("the loss of what a caller has seen goes unnoticed", hubTest("TestLostCause"), "shards/router/conn.go",
 		"case max(c.seen, c.adopted) > c.durable:", "case c.seen > c.durable:"),
-	one("programs share the stream of the mount", hubTest("TestCausality"), "shards/router/programs.go",
-		"&r.streams[programs]", "&r.streams[foreground]"),
+	one("programs share the lane of the mount", hubTest("TestCausality"), "shards/router/programs.go",
+		"&r.lanes[programs]", "&r.lanes[foreground]"),
 
 	// Reading (HB1, HB2, HB4).
 	one("the head comes from a replica that lags", objects, hubDir+"visit.go",

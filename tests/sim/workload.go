@@ -107,7 +107,7 @@ func (p *workload) privateOp(rng *rand.Rand, own ids.Ino) (sub ids.Subgroup, op,
 	sub = ids.ShardOf(own, dataShards)
 	switch rng.IntN(4) {
 	case 0:
-		return sub, contents.Purge{}.Encode(), nil
+		return sub, contents.Prune{}.Encode(), nil
 	case 1:
 		return sub, contents.Drop{Inos: []ids.Ino{own}}.Encode(), nil
 	}

@@ -40,6 +40,6 @@ func PadHeader(size int, h Header) Record {
 	h.Kind, h.OpLen, h.DataLen = Pad, 0, uint32(size-HeaderSize)
 	r := Record(make([]byte, HeaderSize))
 	putHeader(r, &h)
-	r.seal()
+	r.setChecksum()
 	return r
 }

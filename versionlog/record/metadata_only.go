@@ -47,7 +47,7 @@ func (r Record) ReclaimedCopy(op []byte) Record {
 	putHeader(c, &h)
 	copy(c[HeaderSize:opAt], r[HeaderSize:])
 	copy(c[opAt:], op)
-	c.seal()
+	c.setChecksum()
 	binary.LittleEndian.PutUint32(c, reclaimedMagic)
 	return c
 }

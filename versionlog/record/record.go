@@ -104,7 +104,7 @@ func Build(dst []byte, h Header, op []byte, data ...[]byte) Record {
 	copyAndChecksum(dst[dataAt:dataAt+n], dst[HeaderSize:], data)
 	clear(dst[dataAt+n:])
 	r := Record(dst)
-	r.seal()
+	r.setChecksum()
 	return r
 }
 
@@ -134,7 +134,7 @@ func BuildPad(dst []byte, h Header) Record {
 	h.Kind, h.OpLen, h.DataLen = Pad, 0, uint32(len(dst)-HeaderSize)
 	putHeader(dst, &h)
 	r := Record(dst)
-	r.seal()
+	r.setChecksum()
 	return r
 }
 
@@ -142,7 +142,7 @@ func (r Record) metadataEnd() int {
 	return HeaderSize + checksumsLen(r.Kind(), r.DataLen()) + int(binary.LittleEndian.Uint32(r[48:]))
 }
 
-func (r Record) seal() {
+func (r Record) setChecksum() {
 	binary.LittleEndian.PutUint32(r[4:], crc32.Checksum(r[8:r.metadataEnd()], castagnoli))
 }
 
@@ -295,7 +295,7 @@ func (r Record) Stamp(t hlc.Timestamp, slot uint64, relayed bool) {
 		flag = 1
 	}
 	binary.LittleEndian.PutUint32(r[60:], flag)
-	r.seal()
+	r.setChecksum()
 }
 
 // Relayed reports whether the sender of a record in a ring splits its data among the receivers,
@@ -314,5 +314,5 @@ func (r Record) Deliver(v ids.Version, t hlc.Timestamp) {
 func (r Record) Finish(lsn uint64, durable uint32) {
 	binary.LittleEndian.PutUint64(r[24:], lsn)
 	binary.LittleEndian.PutUint32(r[60:], durable)
-	r.seal()
+	r.setChecksum()
 }

@@ -26,7 +26,7 @@ import (
 type attrLeases struct {
 	dentries  *dentryLeases
 	readLease func(ino ids.Ino, file bool) time.Duration // see readLeaseOf
-	epochs    *vfs.Epochs
+	counter   *vfs.ChangeCounter
 	kernel    Kernel
 	onUnknown func(ino ids.Ino) // called if the kernel lacks an inode; it may be just adding it
 
@@ -74,19 +74,19 @@ func readLeaseOf(store vfs.Store) func(ino ids.Ino, file bool) time.Duration {
 }
 
 func newAttrLeases(
-	epochs *vfs.Epochs, readLease func(ino ids.Ino, file bool) time.Duration, kernel Kernel, onUnknown func(ids.Ino),
+	counter *vfs.ChangeCounter, readLease func(ino ids.Ino, file bool) time.Duration, kernel Kernel, onUnknown func(ids.Ino),
 ) *attrLeases {
 	return &attrLeases{
-		dentries: newDentryLeases(kernel.DetachAll), readLease: readLease, epochs: epochs, kernel: kernel,
+		dentries: newDentryLeases(kernel.DetachAll), readLease: readLease, counter: counter, kernel: kernel,
 		onUnknown: onUnknown,
 		granted:   map[ids.Ino]attrLease{}, byName: map[Name]ids.Ino{}, unnamed: map[ids.Ino]struct{}{},
 	}
 }
 
-// grantDir leases a directory's attributes, which were read after epoch before, and returns the
+// grantDir leases a directory's attributes, which were read at the count before, and returns the
 // term, or 0 for no lease. The kernel must already have the inode, because it ignores invalidations
 // of unknown ones. at may be zero.
-func (l *attrLeases) grantDir(n *Inode, at Name, before vfs.Epoch) time.Duration {
+func (l *attrLeases) grantDir(n *Inode, at Name, before vfs.ChangeCount) time.Duration {
 	valid := min(l.readLease(n.Ino, false)/2, maxAttrLease)
 	if n.Ino == ids.RootIno {
 		at = Name{Dir: ids.RootIno} // matches no operation's name
@@ -98,30 +98,30 @@ func (l *attrLeases) grantDir(n *Inode, at Name, before vfs.Epoch) time.Duration
 }
 
 // grantFile is grantDir for non-directories. If at is nonzero, it must be the file's only link.
-func (l *attrLeases) grantFile(n *Inode, at Name, before vfs.Epoch) time.Duration {
+func (l *attrLeases) grantFile(n *Inode, at Name, before vfs.ChangeCount) time.Duration {
 	if l.readLease(n.Ino, true)/2 < minAttrLease || !l.record(n, attrLease{entry: at, file: true}, before) {
 		return 0
 	}
 	return minAttrLease
 }
 
-// grantDentry leases the name of a directory that a thread looked up after epoch before. It returns
+// grantDentry leases the name of a directory that a thread looked up at the count before. It returns
 // the term, or 0 for no lease.
-func (l *attrLeases) grantDentry(n *Inode, at Name, thread uint32, before vfs.Epoch) time.Duration {
+func (l *attrLeases) grantDentry(n *Inode, at Name, thread uint32, before vfs.ChangeCount) time.Duration {
 	if l.readLease(n.Ino, false) == 0 {
 		return 0
 	}
-	return l.dentries.grant(n, at, thread, func() bool { return l.epochs.Current().Names == before.Names })
+	return l.dentries.grant(n, at, thread, func() bool { return l.counter.Current().Names == before.Names })
 }
 
 // record registers a lease, and returns false if it must not be granted.
-func (l *attrLeases) record(n *Inode, lease attrLease, before vfs.Epoch) bool {
+func (l *attrLeases) record(n *Inode, lease attrLease, before vfs.ChangeCount) bool {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	old, known := l.granted[n.Ino]
-	if l.closed || l.epochs.Current().Names != before.Names ||
-		lease.file && l.epochs.Current().Data != before.Data || !known && !l.hasCapacityLocked(now, lease) {
+	if l.closed || l.counter.Current().Names != before.Names ||
+		lease.file && l.counter.Current().Data != before.Data || !known && !l.hasCapacityLocked(now, lease) {
 		return false
 	}
 	if lease.entry == (Name{}) {
@@ -190,7 +190,7 @@ func (l *attrLeases) revokeOnOpen(ino ids.Ino) {
 
 // onAcknowledge revokes the attribute leases that conflict with op, and waits for conflicting
 // dentry leases to expire. The engine calls it before it acknowledges or publishes op. A nil op
-// means that anything may have changed. The epoch has advanced, so concurrent grants fail.
+// means that anything may have changed. The change count has advanced, so concurrent grants fail.
 func (l *attrLeases) onAcknowledge(sub ids.Subgroup, op []byte) {
 	unknown, c := l.revoke(sub, op)
 	for _, ino := range unknown {
@@ -318,7 +318,7 @@ func changedContents(b []byte) changedInodes {
 			c.inos = append(c.inos, a.Ino)
 		}
 		return c
-	case contents.Drop, contents.Purge, contents.Closed, contents.Charge, contents.Defragment:
+	case contents.Drop, contents.Prune, contents.Closed, contents.Charge, contents.Defragment:
 		return changedInodes{}
 	}
 	ino := contents.WrittenInode(op)

@@ -26,12 +26,12 @@ func newTestAttrLeases() (g *attrLeases, invalidated, unknown *[]ids.Ino) {
 	}}
 	readLease := func(ids.Ino, bool) time.Duration { return time.Second }
 	onUnknown := func(ino ids.Ino) { *unknown = append(*unknown, ino) }
-	return newAttrLeases(new(vfs.Epochs), readLease, k, onUnknown), invalidated, unknown
+	return newAttrLeases(new(vfs.ChangeCounter), readLease, k, onUnknown), invalidated, unknown
 }
 
 // acknowledge does what the mount does when the Store acknowledges an operation.
 func (l *attrLeases) acknowledge(sub ids.Subgroup, op []byte) {
-	l.epochs.Advance(sub)
+	l.counter.Advance(sub)
 	l.onAcknowledge(sub, op)
 }
 
@@ -39,27 +39,27 @@ func (l *attrLeases) acknowledge(sub ids.Subgroup, op []byte) {
 // outlasts the node's read lease.
 func TestAttrLeaseRefused(t *testing.T) {
 	g, _, _ := newTestAttrLeases()
-	before := g.epochs.Current()
+	before := g.counter.Current()
 	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 7, Name: "x"}.Encode())
 	if d := g.grantDir(newInode(5), Name{}, before); d != 0 {
 		t.Errorf("possibly stale attributes leased for %v", d)
 	}
-	if d := g.grantDir(newInode(5), Name{}, g.epochs.Current()); d != time.Second/2 {
+	if d := g.grantDir(newInode(5), Name{}, g.counter.Current()); d != time.Second/2 {
 		t.Errorf("leased for %v, want half of the read lease", d)
 	}
 	g.readLease = func(ids.Ino, bool) time.Duration { return minAttrLease }
-	if d := g.grantDir(newInode(6), Name{}, g.epochs.Current()); d != 0 {
+	if d := g.grantDir(newInode(6), Name{}, g.counter.Current()); d != 0 {
 		t.Errorf("leased for %v although the read lease is about to expire", d)
 	}
 	g.readLease = func(ids.Ino, bool) time.Duration { return time.Hour }
 	for ino := ids.Ino(10); ino < 10+2*maxDirLeases; ino++ {
-		g.grantDir(newInode(ino), Name{}, g.epochs.Current())
+		g.grantDir(newInode(ino), Name{}, g.counter.Current())
 	}
 	if len(g.granted) != maxDirLeases {
 		t.Errorf("%d leases, want the limit of %d", len(g.granted), maxDirLeases)
 	}
 	g.close()
-	if d := g.grantDir(newInode(5), Name{}, g.epochs.Current()); d != 0 {
+	if d := g.grantDir(newInode(5), Name{}, g.counter.Current()); d != 0 {
 		t.Errorf("leased for %v after close", d)
 	}
 }
@@ -69,7 +69,7 @@ func TestAttrLeaseOfMovedDirectory(t *testing.T) {
 	g, invalidated, _ := newTestAttrLeases()
 	moved := &Inode{File: vfs.File{Ino: 5, Node: 5 + 1<<48}}
 	for _, n := range []*Inode{newInode(5), moved, moved} {
-		if d := g.grantDir(n, Name{}, g.epochs.Current()); d == 0 {
+		if d := g.grantDir(n, Name{}, g.counter.Current()); d == 0 {
 			t.Errorf("no lease for node ID %#x", n.Node)
 		}
 	}
@@ -84,7 +84,7 @@ func TestAttrLeaseOfMovedDirectory(t *testing.T) {
 func TestRevokeUnknownInode(t *testing.T) {
 	g, invalidated, unknown := newTestAttrLeases()
 	for _, ino := range []ids.Ino{5, 6, 7} {
-		g.grantDir(newInode(ino), Name{ids.RootIno, fmt.Sprint(ino)}, g.epochs.Current())
+		g.grantDir(newInode(ino), Name{ids.RootIno, fmt.Sprint(ino)}, g.counter.Current())
 	}
 	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 5, Name: "x"}.Encode())
 	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 6, Name: "x"}.Encode())
@@ -102,9 +102,9 @@ func TestRevokeUnknownInode(t *testing.T) {
 func TestUnnamedLeasesAreBounded(t *testing.T) {
 	g, invalidated, _ := newTestAttrLeases()
 	for ino := ids.Ino(10); ino < 10+2*maxUnnamedLeases; ino++ {
-		g.grantFile(newInode(ino), Name{}, g.epochs.Current())
+		g.grantFile(newInode(ino), Name{}, g.counter.Current())
 	}
-	if g.grantFile(newInode(5), Name{ids.RootIno, "f"}, g.epochs.Current()) == 0 {
+	if g.grantFile(newInode(5), Name{ids.RootIno, "f"}, g.counter.Current()) == 0 {
 		t.Error("no lease for a file with a known name")
 	}
 	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 7, Name: "x"}.Encode())
@@ -158,7 +158,7 @@ func TestChangedAttrs(t *testing.T) {
 			Files: []contents.Access{{Ino: f, At: 1 << 60}},
 		}}, {data, contents.PunchHole{Ino: f, Len: 1}}, {data, contents.ZeroRange{Ino: f, Len: 50}},
 		{data, contents.Allocate{Ino: f, Len: 99}}, {data, contents.Clone{Src: f, Dst: f, DstOff: 200, Len: 9}},
-		{data, contents.Purge{}},
+		{data, contents.Prune{}},
 		{0, namespace.Rename{OldParent: a, OldName: "f", NewParent: b, NewName: "over"}},
 		{0, namespace.Rename{OldParent: b, OldName: "over", NewParent: a, NewName: "f"}},
 		{0, namespace.Rename{OldParent: a, OldName: "sub", NewParent: b, NewName: "sub"}},
@@ -206,11 +206,11 @@ func TestNoAttrLeaseWithStalePages(t *testing.T) {
 	n := k.fileWith("text")
 	a := &vfs.Attr{Inode: namespace.Inode{Mode: unix.S_IFREG, Nlink: 1, Flags: namespace.NoAtime}}
 	k.MarkStale(n.Ino)
-	if d := k.AttrTTL(n, a, true, k.fs.Epochs.Current()); d != 0 {
+	if d := k.AttrTTL(n, a, true, k.fs.Changes.Current()); d != 0 {
 		t.Errorf("U2: file with stale pages leased for %v", d)
 	}
 	k.pages.invalidateIfStale(t.Context(), n)
-	if d := k.AttrTTL(n, a, true, k.fs.Epochs.Current()); d != minAttrLease {
+	if d := k.AttrTTL(n, a, true, k.fs.Changes.Current()); d != minAttrLease {
 		t.Errorf("leased for %v after the invalidation", d)
 	}
 }

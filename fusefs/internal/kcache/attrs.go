@@ -61,8 +61,8 @@ type Lookup struct {
 	// Known means that the kernel has referenced the inode before. It ignores the invalidation of others,
 	// so they get no lease.
 	Known bool
-	// Before is the epoch from before the name was read.
-	Before vfs.Epoch
+	// Before is the change count from before the name was read.
+	Before vfs.ChangeCount
 }
 
 // BeforeLookup must be called before a name in a live directory is read for the kernel.
@@ -90,8 +90,8 @@ func (c *Cache) EntryTTL(n *Inode, a *vfs.Attr, l Lookup) (name, attrs time.Dura
 }
 
 // AttrTTL returns how long the kernel may cache the attributes in the reply to a GETATTR of a live inode.
-// open means that the request names a handle. before is the epoch from before they were read.
-func (c *Cache) AttrTTL(n *Inode, a *vfs.Attr, open bool, before vfs.Epoch) time.Duration {
+// open means that the request names a handle. before is the change count from before they were read.
+func (c *Cache) AttrTTL(n *Inode, a *vfs.Attr, open bool, before vfs.ChangeCount) time.Duration {
 	switch {
 	case c.cfg.TTL > 0:
 		return c.unleasedTTL(n, a, before)
@@ -104,11 +104,11 @@ func (c *Cache) AttrTTL(n *Inode, a *vfs.Attr, open bool, before vfs.Epoch) time
 }
 
 // unleasedTTL returns how long the kernel may cache attributes under Config.TTL.
-func (c *Cache) unleasedTTL(n *Inode, a *vfs.Attr, before vfs.Epoch) time.Duration {
+func (c *Cache) unleasedTTL(n *Inode, a *vfs.Attr, before vfs.ChangeCount) time.Duration {
 	switch {
 	case c.fs.Reads.QuorumLost():
 		return 0
-	case c.fs.Epochs.Current() != before: // an invalidation could overtake this reply
+	case c.fs.Changes.Current() != before: // an invalidation could overtake this reply
 		return 0
 	case a.Type() == namespace.Regular && n.IsOpen() && c.fs.ReadUpdatesAtime(a):
 		return 0 // reads of cached pages must update the atime
@@ -117,7 +117,7 @@ func (c *Cache) unleasedTTL(n *Inode, a *vfs.Attr, before vfs.Epoch) time.Durati
 }
 
 // leaseAttrs returns how long the kernel may cache the attributes in a lookup reply.
-func (c *Cache) leaseAttrs(n *Inode, a *vfs.Attr, at Name, before vfs.Epoch) time.Duration {
+func (c *Cache) leaseAttrs(n *Inode, a *vfs.Attr, at Name, before vfs.ChangeCount) time.Duration {
 	switch {
 	case a.IsDir():
 		return c.leases.grantDir(n, at, before)
@@ -134,7 +134,7 @@ func (c *Cache) leaseAttrs(n *Inode, a *vfs.Attr, at Name, before vfs.Epoch) tim
 
 // leaseOpenFileAttrs returns how long the kernel may cache an open file's attributes, and thus read
 // its cached pages without a request.
-func (c *Cache) leaseOpenFileAttrs(n *Inode, a *vfs.Attr, before vfs.Epoch) time.Duration {
+func (c *Cache) leaseOpenFileAttrs(n *Inode, a *vfs.Attr, before vfs.ChangeCount) time.Duration {
 	if a.Type() != namespace.Regular || a.Nlink == 0 || c.fs.ReadUpdatesAtime(a) {
 		return 0
 	}

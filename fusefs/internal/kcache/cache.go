@@ -95,7 +95,7 @@ func New(ctx context.Context, cfg Config) *Cache {
 	c := &Cache{ctx: ctx, cfg: cfg, fs: fs, store: store, nodes: cfg.Nodes}
 	c.newFiles.wake = make(chan struct{}, 1)
 	c.pages = newPageInvalidator(ctx, &c.cfg)
-	c.leases = newAttrLeases(fs.Epochs, readLeaseOf(store), cfg.Kernel, c.pages.markStale)
+	c.leases = newAttrLeases(fs.Changes, readLeaseOf(store), cfg.Kernel, c.pages.markStale)
 	if cfg.TTL > 0 {
 		c.notifier = newNotifier(&c.cfg, c.pages.markStale)
 	}

@@ -163,12 +163,12 @@ func testNothingAfterDown(t *testing.T, o Open) {
 	}
 }
 
-// F5: after a reconnect, a region holds a prefix of its writes, and the next epoch's region is
+// F5: after a reconnect, a region holds a prefix of its writes, and the next view's region is
 // writable.
 func testPrefixOverReconnect(t *testing.T, o Open) {
 	h := newHarness(t, o, 2, nil)
-	const epochs, size = 8, 1 << 16
-	mems := make([][]byte, epochs)
+	const views, size = 8, 1 << 16
+	mems := make([][]byte, views)
 	for i := range mems {
 		mems[i] = fabric.Alloc(64 + size)
 		h.nodes[2].Register(fabric.RegionID(i), mems[i])
@@ -176,27 +176,27 @@ func testPrefixOverReconnect(t *testing.T, o Open) {
 	h.awaitReceiverReady()
 	rng := rand.New(rand.NewPCG(10, 10))
 	src := randomBytes(rng, size)
-	stream := func(epoch, from, to int) {
+	stream := func(view, from, to int) {
 		for at := from; at < to; {
 			n := min(1+rng.IntN(2000), to-at)
-			h.nodes[1].Write(2, fabric.RegionID(epoch), 64+at, src[at:at+n])
+			h.nodes[1].Write(2, fabric.RegionID(view), 64+at, src[at:at+n])
 			at += n
-			h.nodes[1].WriteWords(2, fabric.RegionID(epoch), 0, []uint64{uint64(at)})
+			h.nodes[1].WriteWords(2, fabric.RegionID(view), 0, []uint64{uint64(at)})
 			h.nodes[1].Flush()
 		}
 	}
-	for epoch := range epochs {
-		stream(epoch, 0, size/2)
+	for view := range views {
+		stream(view, 0, size/2)
 		h.reconnect(1, 2)
 		dropped := h.nodes[1].Stats().Dropped
-		stream(epoch, size/2, size)
+		stream(view, size/2, size)
 		h.barrier(1, 2)
-		counter := int(fabric.Words(mems[epoch])[0])
+		counter := int(fabric.Words(mems[view])[0])
 		if counter > size/2 {
-			t.Fatalf("F5: epoch %d continued on a new connection: counter %d", epoch, counter)
+			t.Fatalf("F5: view %d continued on a new connection: counter %d", view, counter)
 		}
-		if !bytes.Equal(mems[epoch][64:64+counter], src[:counter]) {
-			t.Fatalf("F1: epoch %d: the counter is ahead of the bytes", epoch)
+		if !bytes.Equal(mems[view][64:64+counter], src[:counter]) {
+			t.Fatalf("F1: view %d: the counter is ahead of the bytes", view)
 		}
 		if h.nodes[1].Stats().Dropped == dropped {
 			t.Error("F5: dropped writes were not counted")

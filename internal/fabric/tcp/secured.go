@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	// sealBytes is how much of a batch is encrypted for one system call. Flush itself sends a batch up to
+	// encryptBytes is how much of a batch is encrypted for one system call. Flush itself sends a batch up to
 	// this size. A larger one is worth waking the writer goroutine, which encrypts in parallel.
-	sealBytes = 64 << 10
+	encryptBytes = 64 << 10
 	// readBudget is how much a poller reads from one secured connection before it turns to the others.
 	readBudget = 256 << 10
 )
@@ -30,8 +30,8 @@ type wire struct {
 	budget  int  // bytes that Read may still take from the socket
 	drained bool // the last read has emptied the socket
 
-	mu     sync.Mutex // TLS also writes while it reads, to answer a key update
-	sealed *batch     // records that were written
+	mu        sync.Mutex // TLS also writes while it reads, to answer a key update
+	encrypted *batch     // records that were written
 }
 
 // SyscallConn lets Config.Secure look at the socket.
@@ -57,7 +57,7 @@ func (w *wire) Write(p []byte) (int, error) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return copy(w.sealed.extend(len(p)), p), nil
+	return copy(w.encrypted.extend(len(p)), p), nil
 }
 
 // secured is a socket with TLS on top of it. It reads and writes like a socket.
@@ -72,13 +72,13 @@ type secured struct {
 
 // newSecured switches w over to s.
 func newSecured(tls net.Conn, w *wire, s *socket) *secured {
-	w.sock, w.sealed = s, &batch{}
+	w.sock, w.encrypted = s, &batch{}
 	return &secured{wire: w, tls: tls, merge: bufio.NewWriterSize(tls, maxTLSRecord), sending: &batch{}}
 }
 
 // write is like socket.write. It reports whether all of b has reached the socket.
 func (s *secured) write(b *batch, wait bool) (done bool, err error) {
-	if !wait && b.size > sealBytes {
+	if !wait && b.size > encryptBytes {
 		return false, nil
 	}
 	for {
@@ -88,15 +88,15 @@ func (s *secured) write(b *batch, wait bool) (done bool, err error) {
 		if b.done() {
 			return true, nil
 		}
-		if err := s.seal(b); err != nil {
+		if err := s.encrypt(b); err != nil {
 			return false, err
 		}
 	}
 }
 
-// seal encrypts the next part of b into sending.
-func (s *secured) seal(b *batch) error {
-	for left := sealBytes; left > 0 && !b.done(); {
+// encrypt encrypts the next part of b into sending.
+func (s *secured) encrypt(b *batch) error {
+	for left := encryptBytes; left > 0 && !b.done(); {
 		p := b.unsent(0)
 		n, err := s.merge.Write(p[:min(len(p), left)])
 		if err != nil {
@@ -111,7 +111,7 @@ func (s *secured) seal(b *batch) error {
 	s.sending.reset()
 	s.wire.mu.Lock()
 	defer s.wire.mu.Unlock()
-	s.sending, s.wire.sealed = s.wire.sealed, s.sending
+	s.sending, s.wire.encrypted = s.wire.encrypted, s.sending
 	return nil
 }
 

@@ -97,8 +97,8 @@ func (o Truncate) apply(c *change) (errs.Kind, []byte) {
 	}
 	f.Lost = false
 	if o.Size == 0 && f.Extents > maxInlineDelete {
-		c.discard(f.ino, f.Epoch)
-		f.Epoch++
+		c.discard(f.ino, f.Generation)
+		f.Generation++
 		f.Extents, f.Bytes = 0, 0
 	}
 	size := o.Size
@@ -163,14 +163,14 @@ func (o Charge) apply(c *change) (errs.Kind, []byte) {
 }
 
 func (o Drop) apply(c *change) (errs.Kind, []byte) {
-	left := MaxPurge
+	left := MaxPrune
 	for _, ino := range o.Inos {
 		a, ok := Stat(c.w, ino)
 		if !ok {
 			continue
 		}
 		if a.Extents > maxInlineDelete || left < maxInlineDelete {
-			c.discard(ino, a.Epoch)
+			c.discard(ino, a.Generation)
 		} else {
 			left -= c.deleteInline(ino, &a)
 		}
@@ -187,20 +187,20 @@ func (c *change) deleteInline(ino ids.Ino, a *Attr) int {
 	case a.Extents == 0:
 		return 0
 	case a.Extents == 1:
-		if e, ok := extentAt(c.w, ino, a.Epoch, 0); ok {
+		if e, ok := extentAt(c.w, ino, a.Generation, 0); ok {
 			c.w.Delete(e.Key())
 			return 1
 		}
 	}
-	n, _ := c.deleteExtents(ino, a.Epoch, 0, maxInlineDelete)
+	n, _ := c.deleteExtents(ino, a.Generation, 0, maxInlineDelete)
 	return n
 }
 
-// deleteExtents deletes up to limit extents of an epoch, beginning at file offset from. It returns
+// deleteExtents deletes up to limit extents of a generation, beginning at file offset from. It returns
 // their number and the end of the last one.
-func (c *change) deleteExtents(ino ids.Ino, epoch Epoch, from int64, limit int) (n int, end int64) {
+func (c *change) deleteExtents(ino ids.Ino, generation Generation, from int64, limit int) (n int, end int64) {
 	var keys [][]byte
-	scanExtents(c.w, ino, epoch, from, MaxSize, func(e Extent) bool {
+	scanExtents(c.w, ino, generation, from, MaxSize, func(e Extent) bool {
 		keys, end = append(keys, e.Key()), e.end()
 		return len(keys) < limit
 	})
@@ -294,7 +294,7 @@ func (o Clone) apply(c *change) (errs.Kind, []byte) {
 	for _, p := range pieces {
 		if left := o.SrcOff + copied - p.FileOff; !p.Hole && left > 0 {
 			f.put(Extent{
-				Ino: f.ino, Epoch: f.Epoch, FileOff: o.DstOff + p.FileOff - o.SrcOff, Len: min(p.Len, left),
+				Ino: f.ino, Generation: f.Generation, FileOff: o.DstOff + p.FileOff - o.SrcOff, Len: min(p.Len, left),
 				LSN: p.LSN, Off: p.Off, Origin: p.Origin,
 			})
 		}
@@ -305,21 +305,21 @@ func (o Clone) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, encodeSize(copied)
 }
 
-func (o Purge) apply(c *change) (errs.Kind, []byte) {
+func (o Prune) apply(c *change) (errs.Kind, []byte) {
 	counts := loadCounters(c.w)
-	left := cmp.Or(o.Limit, MaxPurge)
+	left := cmp.Or(o.Limit, MaxPrune)
 	for left > 0 && counts.garbage > 0 {
-		ino, epoch, from, ok := firstGarbage(c.w)
+		ino, generation, from, ok := firstGarbage(c.w)
 		if !ok {
 			panicf("O6: garbage counter is %d, but there are no garbage records", counts.garbage)
 		}
-		n, end := c.deleteExtents(ino, epoch, from, left)
-		if n < left { // the epoch has no extents left
-			c.w.Delete(garbageKey(ino, epoch))
+		n, end := c.deleteExtents(ino, generation, from, left)
+		if n < left { // the generation has no extents left
+			c.w.Delete(garbageKey(ino, generation))
 			counts.garbage--
 			c.w.Put(counterKey(), counts.encode())
 		} else {
-			c.w.Put(garbageKey(ino, epoch), encodeSize(end))
+			c.w.Put(garbageKey(ino, generation), encodeSize(end))
 		}
 		left -= n
 	}

@@ -16,20 +16,20 @@ const MaxSize = math.MaxInt64
 // MaxExtent is the maximum extent length in bytes. Longer writes are split.
 const MaxExtent = 1 << 20
 
-// Epoch is the generation number of a file's extents. Truncating a file with many extents to zero
-// starts a new epoch, and Purge deletes the old one incrementally.
-type Epoch uint32
+// Generation numbers the successive sets of a file's extents. Truncating a file with many extents to zero
+// starts a new generation, and Prune deletes the old one incrementally.
+type Generation uint32
 
 // Attr holds a file's attributes. Times are nanoseconds since the Unix epoch; Set tells which of
 // Atime, Mtime and Ctime are valid.
 type Attr struct {
 	Size                int64
-	Bytes               int64  // total length of the extents: Size minus holes
-	Extents             uint64 // number of extents, without the savings of Defragment
-	Epoch               Epoch  // generation of the live extents
+	Bytes               int64      // total length of the extents: Size minus holes
+	Extents             uint64     // number of extents, without the savings of Defragment
+	Generation          Generation // generation of the live extents
 	Set                 TimeMask
 	Quota               ids.Quota // quota that Bytes is charged to
-	First               bool      // this version starts a write session; see Begin
+	First               bool      // this version starts a run of writes; see Begin
 	Lost                bool      // the contents are unknown; see DeclareLoss
 	Atime, Mtime, Ctime int64
 	Written             int64      // last change of the contents; equals Mtime unless that was set later
@@ -90,7 +90,7 @@ func (a *Attr) Encode() []byte {
 		set |= authorBit
 	}
 	b := append(make([]byte, 0, 48), attrFormat, set)
-	for _, v := range [...]uint64{uint64(a.Size), uint64(a.Bytes), a.Extents, uint64(a.Epoch)} {
+	for _, v := range [...]uint64{uint64(a.Size), uint64(a.Bytes), a.Extents, uint64(a.Generation)} {
 		b = binary.AppendUvarint(b, v)
 	}
 	b = binary.AppendVarint(b, a.Ctime)
@@ -115,7 +115,7 @@ func DecodeAttr(b []byte) (Attr, error) {
 	a := Attr{
 		Set:   TimeMask(set &^ (firstBit | quotaBit | writtenBit | authorBit | lostBit)),
 		First: set&firstBit != 0, Lost: set&lostBit != 0,
-		Size: d.size(), Bytes: d.size(), Extents: d.Uvarint(), Epoch: Epoch(d.Uint32()),
+		Size: d.size(), Bytes: d.size(), Extents: d.Uvarint(), Generation: Generation(d.Uint32()),
 	}
 	a.Ctime = d.Varint()
 	a.Mtime, a.Atime = a.Ctime+d.Varint(), a.Ctime+d.Varint()
@@ -137,13 +137,13 @@ func DecodeAttr(b []byte) (Attr, error) {
 
 // An Extent maps a byte range of a file to contiguous data in one log record.
 type Extent struct {
-	Ino     ids.Ino
-	Epoch   Epoch
-	FileOff int64
-	Len     int64
-	LSN     uint64 // log record that holds the data
-	Off     int64  // offset within the record's data
-	Origin  Origin // of the first byte
+	Ino        ids.Ino
+	Generation Generation
+	FileOff    int64
+	Len        int64
+	LSN        uint64 // log record that holds the data
+	Off        int64  // offset within the record's data
+	Origin     Origin // of the first byte
 }
 
 // An Origin identifies a byte in all its copies, whichever logs they are in. The following byte of the
@@ -168,7 +168,7 @@ func (o Origin) append(b []byte) []byte {
 func (e *Extent) end() int64 { return e.FileOff + e.Len }
 
 // Key returns the extent's key.
-func (e *Extent) Key() []byte { return ExtentKey(e.Ino, e.Epoch, e.FileOff) }
+func (e *Extent) Key() []byte { return ExtentKey(e.Ino, e.Generation, e.FileOff) }
 
 // Encode returns the extent's value.
 func (e *Extent) Encode() []byte {
@@ -184,7 +184,7 @@ func DecodeExtent(key, value []byte) (Extent, error) {
 		return Extent{}, errs.New(errs.Corrupt, "malformed extent key %x", key)
 	}
 	be := binary.BigEndian
-	e := Extent{Ino: ids.Ino(be.Uint64(key[1:])), Epoch: Epoch(be.Uint32(key[9:])), FileOff: int64(be.Uint64(key[13:]))}
+	e := Extent{Ino: ids.Ino(be.Uint64(key[1:])), Generation: Generation(be.Uint32(key[9:])), FileOff: int64(be.Uint64(key[13:]))}
 	if !e.decodeValue(value) || e.FileOff < 0 || e.Len == 0 || e.Len > MaxExtent || e.FileOff > MaxSize-e.Len {
 		return Extent{}, errs.New(errs.Corrupt, "malformed extent %x of %x", value, key)
 	}

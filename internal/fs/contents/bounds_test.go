@@ -8,12 +8,12 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// A Drop of many files deletes a bounded number of extents and leaves the rest to Purge. The files
+// A Drop of many files deletes a bounded number of extents and leaves the rest to Prune. The files
 // and their usage disappear immediately (O3).
 func TestDropIsBounded(t *testing.T) {
 	h := newHarness(t)
 	var inos []ids.Ino
-	for ino := ids.Ino(1); ino <= MaxPurge/maxInlineDelete+3; ino++ {
+	for ino := ids.Ino(1); ino <= MaxPrune/maxInlineDelete+3; ino++ {
 		inos = append(inos, ino)
 		for i := range int64(maxInlineDelete) {
 			h.must(Write{Ino: ino, Off: 2 * i}, []byte("x"))
@@ -27,14 +27,14 @@ func TestDropIsBounded(t *testing.T) {
 	if left != 3*maxInlineDelete || !HasGarbage(h.r()) || Usage(h.r()) != 0 {
 		t.Errorf("%d extents left, garbage %v, usage %d", left, HasGarbage(h.r()), Usage(h.r()))
 	}
-	if more, err := DecodeMore(h.must(Purge{}, nil)); more || err != nil {
+	if more, err := DecodeMore(h.must(Prune{}, nil)); more || err != nil {
 		t.Errorf("more %v, %v", more, err)
 	}
 	h.check()
 }
 
-// A file that is written after its Drop does not expose extents that await Purge (O6).
-func TestWriteAfterDropStartsNewEpoch(t *testing.T) {
+// A file that is written after its Drop does not expose extents that await Prune (O6).
+func TestWriteAfterDropStartsNewGeneration(t *testing.T) {
 	h := newHarness(t)
 	for i := range int64(maxInlineDelete + 1) {
 		h.must(Write{Ino: 5, Off: 2 * i}, []byte("x"))
@@ -45,10 +45,10 @@ func TestWriteAfterDropStartsNewEpoch(t *testing.T) {
 	if got := h.read(h.r(), 5, 0, 100); string(got) != "\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00late" {
 		t.Errorf("reads %q", got)
 	}
-	h.must(Purge{}, nil)
+	h.must(Prune{}, nil)
 	h.check()
 	if got := h.read(h.r(), 5, 10, 100); string(got) != "late" {
-		t.Errorf("reads %q after the purge", got)
+		t.Errorf("reads %q after the prune", got)
 	}
 }
 
@@ -136,7 +136,7 @@ func TestUnmapIsBounded(t *testing.T) {
 	}
 }
 
-// Truncate and Purge delete no more extents than their Limit.
+// Truncate and Prune delete no more extents than their Limit.
 func TestLimitOfStep(t *testing.T) {
 	h := newHarness(t)
 	const extents, limit = 100, 7
@@ -145,7 +145,7 @@ func TestLimitOfStep(t *testing.T) {
 	}
 	for i, ops := range [][]Op{
 		{Truncate{Ino: 5, Size: 1, Limit: limit}},
-		{Drop{[]ids.Ino{5}}, Purge{Limit: limit}},
+		{Drop{[]ids.Ino{5}}, Prune{Limit: limit}},
 	} {
 		for _, op := range ops {
 			h.must(op, nil)

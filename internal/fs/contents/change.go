@@ -55,7 +55,7 @@ type file struct {
 func (c *change) file(ino ids.Ino) *file {
 	a, ok := Stat(c.w, ino)
 	if !ok {
-		a.Epoch = freshEpoch(c.w, ino)
+		a.Generation = freshGeneration(c.w, ino)
 	}
 	return &file{Attr: a, c: c, ino: ino, oldBytes: a.Bytes, quota: a.Quota}
 }
@@ -114,10 +114,10 @@ func (c *change) charge(q ids.Quota, delta int64) {
 	}
 }
 
-// discard marks an epoch's extents as garbage for Purge. The caller must subtract their bytes from
+// discard marks a generation's extents as garbage for Prune. The caller must subtract their bytes from
 // the usage.
-func (c *change) discard(ino ids.Ino, epoch Epoch) {
-	c.w.Put(garbageKey(ino, epoch), nil)
+func (c *change) discard(ino ids.Ino, generation Generation) {
+	c.w.Put(garbageKey(ino, generation), nil)
 	n := loadCounters(c.w)
 	n.garbage++
 	c.w.Put(counterKey(), n.encode())
@@ -126,7 +126,7 @@ func (c *change) discard(ino ids.Ino, epoch Epoch) {
 // counters is the record of shard-wide totals.
 type counters struct {
 	bytes   int64  // total length of all live extents
-	garbage uint64 // number of epochs that await Purge
+	garbage uint64 // number of generations that await Prune
 }
 
 func (n *counters) encode() []byte {
@@ -186,7 +186,7 @@ func (f *file) unmap(from, to int64, limit int) int64 {
 	if from >= f.Size || from >= to || f.Extents == 0 {
 		return to // no extent reaches beyond the size (O2)
 	}
-	if e, ok := extentAcross(f.c.w, f.ino, f.Epoch, from); ok {
+	if e, ok := extentAcross(f.c.w, f.ino, f.Generation, from); ok {
 		f.shorten(e, from-e.FileOff)
 		if e.end() > to {
 			f.put(e.from(to))
@@ -196,7 +196,7 @@ func (f *file) unmap(from, to int64, limit int) int64 {
 		}
 	}
 	var inside []Extent
-	scanExtents(f.c.w, f.ino, f.Epoch, from, to, func(e Extent) bool {
+	scanExtents(f.c.w, f.ino, f.Generation, from, to, func(e Extent) bool {
 		if len(inside) == limit {
 			to = e.FileOff
 			return false
@@ -218,7 +218,7 @@ func (f *file) unmap(from, to int64, limit int) int64 {
 func (f *file) truncateStep(from int64, limit int) int64 {
 	at := f.Size
 	for range limit {
-		e, ok := lastBefore(f.c.w, f.ino, f.Epoch, at)
+		e, ok := lastBefore(f.c.w, f.ino, f.Generation, at)
 		if !ok || e.FileOff <= from {
 			return from
 		}
@@ -229,7 +229,7 @@ func (f *file) truncateStep(from int64, limit int) int64 {
 
 // write maps [off, off+length) to the given log data. The caller must have validated the range.
 func (f *file) write(off, length int64, lsn uint64, dataOff int64) {
-	e := Extent{Ino: f.ino, Epoch: f.Epoch, FileOff: off, Len: length, LSN: lsn, Off: dataOff}
+	e := Extent{Ino: f.ino, Generation: f.Generation, FileOff: off, Len: length, LSN: lsn, Off: dataOff}
 	e.Origin = f.c.origin(f.ino).Add(dataOff - int64(f.c.data.Off))
 	if old, ok := f.covering(off, e.end()); ok {
 		if old.end() > e.end() {
@@ -254,6 +254,6 @@ func (f *file) covering(from, to int64) (Extent, bool) {
 	if from >= f.Size {
 		return Extent{}, false
 	}
-	e, ok := extentAt(f.c.w, f.ino, f.Epoch, from)
+	e, ok := extentAt(f.c.w, f.ino, f.Generation, from)
 	return e, ok && e.end() >= to
 }

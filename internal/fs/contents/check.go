@@ -14,14 +14,14 @@ import (
 // Check scans all records and calls report for each violation of O2, O3 and O6.
 func Check(r index.Reader, report func(problem string)) {
 	c := checker{
-		r: r, totals: map[fileEpoch]*extentTotals{}, isGarbage: map[fileEpoch]bool{}, charged: map[ids.Quota]int64{},
+		r: r, totals: map[fileGeneration]*extentTotals{}, isGarbage: map[fileGeneration]bool{}, charged: map[ids.Quota]int64{},
 	}
 	c.report = func(format string, args ...any) { report(fmt.Sprintf(format, args...)) }
 	c.checkExtents()
 	c.loadGarbage()
 	c.checkAttrs()
-	for _, b := range slices.SortedFunc(maps.Keys(c.totals), fileEpoch.compare) {
-		c.report("O6: extents of file %d, epoch %d are neither live nor garbage", b.ino, b.epoch)
+	for _, b := range slices.SortedFunc(maps.Keys(c.totals), fileGeneration.compare) {
+		c.report("O6: extents of file %d, generation %d are neither live nor garbage", b.ino, b.generation)
 	}
 	c.checkQuotas()
 	if n := loadCounters(r); n.bytes != c.bytes || n.garbage != c.garbageCount {
@@ -30,14 +30,14 @@ func Check(r index.Reader, report func(problem string)) {
 	}
 }
 
-// fileEpoch identifies one generation of a file's extents.
-type fileEpoch struct {
-	ino   ids.Ino
-	epoch Epoch
+// fileGeneration identifies one generation of a file's extents.
+type fileGeneration struct {
+	ino        ids.Ino
+	generation Generation
 }
 
-func (b fileEpoch) compare(other fileEpoch) int {
-	return cmp.Or(cmp.Compare(b.ino, other.ino), cmp.Compare(b.epoch, other.epoch))
+func (b fileGeneration) compare(other fileGeneration) int {
+	return cmp.Or(cmp.Compare(b.ino, other.ino), cmp.Compare(b.generation, other.generation))
 }
 
 type extentTotals struct {
@@ -48,11 +48,11 @@ type extentTotals struct {
 type checker struct {
 	r            index.Reader
 	report       func(format string, args ...any)
-	totals       map[fileEpoch]*extentTotals // epochs not yet matched to a file or garbage record
+	totals       map[fileGeneration]*extentTotals // generations not yet matched to a file or garbage record
 	bytes        int64
-	garbageCount uint64              // number of garbage records
-	isGarbage    map[fileEpoch]bool  // epochs that have a garbage record
-	charged      map[ids.Quota]int64 // bytes by quota
+	garbageCount uint64                  // number of garbage records
+	isGarbage    map[fileGeneration]bool // generations that have a garbage record
+	charged      map[ids.Quota]int64     // bytes by quota
 }
 
 func (c *checker) scan(table byte, fn func(k, v []byte)) {
@@ -67,7 +67,7 @@ func (c *checker) checkExtents() {
 			c.report("O6: %v", err)
 			return
 		}
-		b := fileEpoch{e.Ino, e.Epoch}
+		b := fileGeneration{e.Ino, e.Generation}
 		s := c.totals[b]
 		if s == nil {
 			s = &extentTotals{}
@@ -84,10 +84,10 @@ func (c *checker) checkExtents() {
 
 func (c *checker) loadGarbage() {
 	c.scan(tableGarbage, func(k, _ []byte) {
-		ino, epoch := parseGarbageKey(k)
+		ino, generation := parseGarbageKey(k)
 		c.garbageCount++
-		c.isGarbage[fileEpoch{ino, epoch}] = true
-		delete(c.totals, fileEpoch{ino, epoch})
+		c.isGarbage[fileGeneration{ino, generation}] = true
+		delete(c.totals, fileGeneration{ino, generation})
 	})
 }
 
@@ -99,7 +99,7 @@ func (c *checker) checkAttrs() {
 			c.report("O6: file %d: %v", ino, err)
 			return
 		}
-		b := fileEpoch{ino, a.Epoch}
+		b := fileGeneration{ino, a.Generation}
 		s := c.totals[b]
 		if s == nil {
 			s = &extentTotals{}
@@ -113,7 +113,7 @@ func (c *checker) checkAttrs() {
 			c.report("O2: file %d has size %d, but an extent ends at %d", ino, a.Size, s.end)
 		}
 		if c.isGarbage[b] {
-			c.report("O6: the extents of file %d at epoch %d are garbage", ino, a.Epoch)
+			c.report("O6: the extents of file %d at generation %d are garbage", ino, a.Generation)
 		}
 		c.bytes += s.bytes
 		if a.Quota != 0 && s.bytes > 0 {

@@ -22,8 +22,8 @@ var ops = []Op{
 	Allocate{Ino: 2, Off: 3, Len: 4, KeepSize: true},
 	Clone{Src: 2, SrcOff: 3, Dst: 4, DstOff: 5, Len: 6, Quota: 7},
 	Clone{Src: 2, Dst: 4, Len: 6, Quota: 7, From: Source{Shard: 8, At: 9, Checked: 10}},
-	Purge{},
-	Purge{Limit: StepLimit},
+	Prune{},
+	Prune{Limit: StepLimit},
 	Truncate{Ino: 2, Size: 3, Limit: StepLimit},
 	Touch{Files: []Access{{Ino: 2, OldAtime: math.MinInt64, At: math.MaxInt64}, {Ino: 3, OldAtime: 5, At: 4}}},
 	Closed{Inos: []ids.Ino{2, 3}},
@@ -62,7 +62,7 @@ func TestOpsRoundTrip(t *testing.T) {
 // Decode rejects out-of-range offsets, lengths and counts.
 func TestDecodeRejectsOutOfRange(t *testing.T) {
 	for _, op := range []Op{
-		Write{Ino: 1, Off: -1}, Truncate{Ino: 1, Size: -1}, Purge{Limit: MaxPurge + 1},
+		Write{Ino: 1, Off: -1}, Truncate{Ino: 1, Size: -1}, Prune{Limit: MaxPrune + 1},
 		Truncate{Ino: 1, Limit: MaxUnmap + 1}, PunchHole{Ino: 1, Off: math.MinInt64, Len: 1},
 		SetTimes{Ino: 1, Atime: Time{Kind: 3}}, Clone{Len: -5}, Drop{Inos: make([]ids.Ino, MaxBatch+1)},
 		Defragment{Extents: MaxUnmap + 1}, Defragment{AsOf: -1},
@@ -81,7 +81,7 @@ func TestDecodeRejectsOutOfRange(t *testing.T) {
 func TestRecordsRoundTrip(t *testing.T) {
 	for _, a := range []Attr{
 		{},
-		{Size: MaxSize, Bytes: MaxSize, Extents: math.MaxUint64, Epoch: math.MaxUint32, Set: allSet},
+		{Size: MaxSize, Bytes: MaxSize, Extents: math.MaxUint64, Generation: math.MaxUint32, Set: allSet},
 		{First: true, Set: AtimeSet, Quota: math.MaxUint64},
 		{Set: MtimeSet | CtimeSet, Quota: 5, Mtime: 1, Ctime: 9, Written: 8},
 		{Set: MtimeSet | CtimeSet, Atime: math.MinInt64, Mtime: math.MaxInt64, Ctime: -1},
@@ -96,7 +96,7 @@ func TestRecordsRoundTrip(t *testing.T) {
 			}
 		}
 	}
-	e := Extent{Ino: 7, Epoch: 8, FileOff: MaxSize - 5, Len: 5, LSN: math.MaxUint64, Off: 9}
+	e := Extent{Ino: 7, Generation: 8, FileOff: MaxSize - 5, Len: 5, LSN: math.MaxUint64, Off: 9}
 	if got, err := DecodeExtent(e.Key(), e.Encode()); err != nil || got != e {
 		t.Errorf("got %+v, %v; want %+v", got, err, e)
 	}
@@ -218,10 +218,10 @@ func TestCheckDetectsCorruption(t *testing.T) {
 		"O3: no usage record for quota 8": func(h *harness) {
 			put(h, AttrKey(2), (&Attr{Size: 5, Bytes: 5, Extents: 1, Quota: 8}).Encode())
 		},
-		"O6: extents of file 9":               extent(Extent{Ino: 9, FileOff: 9, Len: 1}),
-		"O6: the extents of file 2 at epoch ": func(h *harness) { put(h, garbageKey(2, 0), nil) },
-		"O6: file 2: ":                        func(h *harness) { put(h, AttrKey(2), nil) },
-		"O6: malformed extent":                func(h *harness) { put(h, ExtentKey(2, 0, 0), nil) },
+		"O6: extents of file 9":                    extent(Extent{Ino: 9, FileOff: 9, Len: 1}),
+		"O6: the extents of file 2 at generation ": func(h *harness) { put(h, garbageKey(2, 0), nil) },
+		"O6: file 2: ":                             func(h *harness) { put(h, AttrKey(2), nil) },
+		"O6: malformed extent":                     func(h *harness) { put(h, ExtentKey(2, 0, 0), nil) },
 	} {
 		h := newHarness(t)
 		h.must(Write{Ino: 2}, []byte("hello"))

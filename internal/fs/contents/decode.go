@@ -67,10 +67,10 @@ func (d *decoder) op() Op {
 		return Clone{Src: d.ino(), SrcOff: d.size(), Dst: d.ino(), DstOff: d.size(), Len: d.size(), Quota: d.quota()}
 	case codeCloneFrom:
 		return d.cloneFrom()
-	case codePurge:
-		return Purge{}
-	case codePurgeStep:
-		return Purge{Limit: d.limit(MaxPurge)}
+	case codePrune:
+		return Prune{}
+	case codePruneStep:
+		return Prune{Limit: d.limit(MaxPrune)}
 	case codeTouch:
 		return Touch{Files: codec.List(d.Count(MaxBatch), d.access)}
 	case codeClosed:
@@ -150,7 +150,7 @@ func decodeSize(b []byte) (int64, error) {
 
 func encodeSize(n int64) []byte { return binary.AppendUvarint(nil, uint64(n)) }
 
-// DecodeMore parses the result of Purge: whether there is more garbage. It fails with errs.Corrupt.
+// DecodeMore parses the result of Prune: whether there is more garbage. It fails with errs.Corrupt.
 func DecodeMore(b []byte) (bool, error) {
 	d := decoder{Decoder: codec.NewDecoder(b)}
 	more := d.Bool()

@@ -63,7 +63,7 @@ func (o Defragment) apply(c *change) (errs.Kind, []byte) {
 		c.w.Delete(e.Key())
 	}
 	rest := Extent{
-		Ino: o.Ino, Epoch: old[0].Epoch, FileOff: o.Off, Len: length, LSN: c.data.LSN, Off: int64(c.data.Off),
+		Ino: o.Ino, Generation: old[0].Generation, FileOff: o.Off, Len: length, LSN: c.data.LSN, Off: int64(c.data.Off),
 	}
 	rest.Origin = c.origin(o.Ino)
 	for rest.Len > 0 {
@@ -83,7 +83,7 @@ func (o Defragment) replaced(w index.Writer, end int64) (old []Extent, ok bool) 
 		return nil, false
 	}
 	at := o.Off
-	scanExtents(w, o.Ino, a.Epoch, o.Off, end, func(e Extent) bool {
+	scanExtents(w, o.Ino, a.Generation, o.Off, end, func(e Extent) bool {
 		if e.FileOff != at {
 			return false
 		}
@@ -170,7 +170,7 @@ type Finder struct {
 func (f *Finder) Next() (Defragment, Run) {
 	a, _ := Stat(f.Index.At(f.Sub, hlc.Latest), f.Ino)
 	var run Run
-	from, to := ExtentKey(f.Ino, a.Epoch, f.From), ExtentKey(f.Ino, a.Epoch, a.Size)
+	from, to := ExtentKey(f.Ino, a.Generation, f.From), ExtentKey(f.Ino, a.Generation, a.Size)
 	f.Index.Live(f.Sub, from, to, func(k, v []byte, since hlc.Timestamp) bool {
 		e := mustExtent(k, v)
 		settled := since <= f.AsOf

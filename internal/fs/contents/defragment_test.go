@@ -28,7 +28,7 @@ func (h *harness) readData(ranges []DataRange) error {
 func (h *harness) readRun(ino ids.Ino, from int64, limit int) (rewrite, bool) {
 	a, _ := Stat(h.r(), ino)
 	var run Run
-	scanExtents(h.r(), ino, a.Epoch, from, MaxSize, func(e Extent) bool {
+	scanExtents(h.r(), ino, a.Generation, from, MaxSize, func(e Extent) bool {
 		if len(run) > 0 && e.FileOff != run[len(run)-1].end() {
 			return false
 		}
@@ -57,7 +57,7 @@ func (h *harness) defragment(ino ids.Ino) (rewritten int64) {
 
 func (h *harness) extents(ino ids.Ino) (n int) {
 	a, _ := Stat(h.r(), ino)
-	scanExtents(h.r(), ino, a.Epoch, 0, MaxSize, func(Extent) bool { n++; return true })
+	scanExtents(h.r(), ino, a.Generation, 0, MaxSize, func(Extent) bool { n++; return true })
 	return n
 }
 

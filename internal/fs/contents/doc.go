@@ -10,17 +10,17 @@
 //
 // # Encoding
 //
-// The first byte of a key selects the table. Inode numbers, epochs and offsets in keys are
+// The first byte of a key selects the table. Inode numbers, generations and offsets in keys are
 // big-endian and 8, 4 and 8 bytes long, so a file's extents are adjacent and sorted by offset.
 //
 //	'L'                     losses: inode number, timestamp; timestamp and inode number of the last
 //	                        revival; list of gaps, each two timestamps
 //	'a' inode               attributes: format (1), flags, size, bytes in extents, number of
-//	                        extents, epoch; ctime; mtime and atime relative to ctime; quota,
+//	                        extents, generation; ctime; mtime and atime relative to ctime; quota,
 //	                        if any; Written relative to ctime, unless it equals mtime
-//	'e' inode epoch offset  extent: length, LSN, offset within the log record's data;
+//	'e' inode generation offset  extent: length, LSN, offset within the log record's data;
 //	                        origin: inode number, number (8 bytes)
-//	'g' inode epoch         marks the epoch's extents as garbage; the offset that Purge has reached,
+//	'g' inode generation         marks the generation's extents as garbage; the offset that Prune has reached,
 //	                        or empty
 //	'q' quota               bytes charged to the quota
 //	's'                     bytes in all live extents, number of 'g' records
@@ -34,10 +34,10 @@
 // # Bounded work
 //
 // An operation takes time proportional to the number of extents it touches, so emptying or dropping
-// a file with many extents would stall all other operations. Instead, the file's epoch is marked as
-// garbage, and a file that still exists starts the next epoch. While HasGarbage is true, the caller
-// submits Purge operations, each of which deletes a bounded number of extents. The index
-// steps over deleted rows until it compacts them, so each Purge resumes where the last one stopped.
+// a file with many extents would stall all other operations. Instead, the file's generation is marked as
+// garbage, and a file that still exists starts the next generation. While HasGarbage is true, the caller
+// submits Prune operations, each of which deletes a bounded number of extents. The index
+// steps over deleted rows until it compacts them, so each Prune resumes where the last one stopped.
 //
 // # Sharing
 //
@@ -76,8 +76,8 @@
 //	O4  Later operations never change the result of a read at a timestamp, except that
 //	    DeclareLoss and DeclareRevival can make it fail.
 //	O5  A failed operation changes nothing.
-//	O6  Every record decodes. Every extent belongs either to its file's current epoch or to a
-//	    garbage epoch, never both. The count of garbage records is exact.
+//	O6  Every record decodes. Every extent belongs either to its file's current generation or to a
+//	    garbage generation, never both. The count of garbage records is exact.
 //	O7  Defragment changes neither the bytes nor the holes of any file, whatever was applied since
 //	    its data was read, and no record other than the extents of its range.
 //

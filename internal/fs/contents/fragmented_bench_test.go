@@ -30,7 +30,7 @@ func BenchmarkRemoveMillionExtents(b *testing.B) {
 		if i == 0 {
 			return Drop{[]ids.Ino{5}}
 		}
-		return Purge{}
+		return Prune{}
 	}
 	for name, step := range map[string]func(i int64) Op{
 		"drop":              drop,

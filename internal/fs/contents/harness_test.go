@@ -92,7 +92,7 @@ func (h *harness) read(r index.Reader, ino ids.Ino, off, length int64) []byte {
 
 // describe prints a file's attributes, without the times that were never set.
 func describe(a Attr) string {
-	s := fmt.Sprintf("size=%d bytes=%d extents=%d epoch=%d", a.Size, a.Bytes, a.Extents, a.Epoch)
+	s := fmt.Sprintf("size=%d bytes=%d extents=%d generation=%d", a.Size, a.Bytes, a.Extents, a.Generation)
 	for _, f := range []struct {
 		name string
 		bit  TimeMask

@@ -26,23 +26,23 @@ func AttrKey(ino ids.Ino) []byte {
 
 // ExtentKey returns the key of the extent that begins at an offset; DecodeExtent parses key and
 // value.
-func ExtentKey(ino ids.Ino, epoch Epoch, off int64) []byte {
+func ExtentKey(ino ids.Ino, generation Generation, off int64) []byte {
 	k := append(make([]byte, 0, extentKeySize), tableExtent)
 	k = binary.BigEndian.AppendUint64(k, uint64(ino))
-	k = binary.BigEndian.AppendUint32(k, uint32(epoch))
+	k = binary.BigEndian.AppendUint32(k, uint32(generation))
 	return binary.BigEndian.AppendUint64(k, uint64(off))
 }
 
 // IsExtentKey reports whether a key was made by ExtentKey.
 func IsExtentKey(key []byte) bool { return key[0] == tableExtent }
 
-func garbageKey(ino ids.Ino, epoch Epoch) []byte {
+func garbageKey(ino ids.Ino, generation Generation) []byte {
 	k := binary.BigEndian.AppendUint64(append(make([]byte, 0, 13), tableGarbage), uint64(ino))
-	return binary.BigEndian.AppendUint32(k, uint32(epoch))
+	return binary.BigEndian.AppendUint32(k, uint32(generation))
 }
 
-func parseGarbageKey(k []byte) (ids.Ino, Epoch) {
-	return ids.Ino(binary.BigEndian.Uint64(k[1:])), Epoch(binary.BigEndian.Uint32(k[9:]))
+func parseGarbageKey(k []byte) (ids.Ino, Generation) {
+	return ids.Ino(binary.BigEndian.Uint64(k[1:])), Generation(binary.BigEndian.Uint32(k[9:]))
 }
 
 func counterKey() []byte { return []byte{tableCounter} }

@@ -94,7 +94,7 @@ func (o MarkLost) apply(c *change) (errs.Kind, []byte) {
 	for _, ino := range o.Inos {
 		if a, ok := Stat(c.w, ino); !ok && !a.Lost {
 			a = losses{at: hlc.Timestamp(c.now)}.attr()
-			a.Epoch = freshEpoch(c.w, ino)
+			a.Generation = freshGeneration(c.w, ino)
 			c.w.Put(AttrKey(ino), a.Encode())
 		}
 	}

@@ -12,13 +12,13 @@ import (
 const (
 	MaxBatch  = 4096 // inodes in one Drop, Touch, Closed, Charge or MarkLost, parts of a WriteMany
 	MaxPieces = 4096 // extents created by one Clone
-	MaxPurge  = 1024 // extents deleted by one Purge or Drop
+	MaxPrune  = 1024 // extents deleted by one Prune or Drop
 	MaxUnmap  = 1024 // extents deleted by one Truncate, PunchHole, ZeroRange, Clone or Defragment
-	// StepLimit is the Limit for a Truncate or Purge that is repeated until it is done. Other callers
+	// StepLimit is the Limit for a Truncate or Prune that is repeated until it is done. Other callers
 	// wait for one step in each of their rounds, which takes about 2 ms.
 	StepLimit = 128
 	// maxInlineDelete is the largest number of a file's extents that Drop or a Truncate to zero
-	// deletes immediately. Files with more are left to Purge.
+	// deletes immediately. Files with more are left to Prune.
 	maxInlineDelete = 64
 )
 
@@ -36,7 +36,7 @@ const (
 	codeZeroRange  code = 7
 	codeAllocate   code = 8
 	codeClone      code = 9
-	codePurge      code = 10
+	codePrune      code = 10
 	codeTouch      code = 11
 	codeClosed     code = 12
 	codeCharge     code = 13
@@ -46,14 +46,14 @@ const (
 	codeMarkLost   code = 17
 
 	codeTruncateStep code = 24 // Truncate with a Limit
-	codePurgeStep    code = 25 // Purge with a Limit
+	codePruneStep    code = 25 // Prune with a Limit
 
 	flagBegin  code = 0x80 // set by Begin
 	flagQuota  code = 0x40 // the operation ends with a quota
 	flagAuthor code = 0x20 // an author follows everything else
 )
 
-// Begin marks an encoded operation, in place, as the first of a write session: a series of changes
+// Begin marks an encoded operation, in place, as the first of a run of writes: a series of changes
 // by one writer that the file's history lists as one version (see Attr.First). It returns op.
 func Begin(op []byte) []byte {
 	op[0] |= byte(flagBegin)
@@ -187,7 +187,7 @@ func (a Access) applies(atime, ctime int64) bool {
 	return atime == a.OldAtime || atime < a.At && ctime < a.At
 }
 
-// Closed marks the end of write sessions for readers of the log. It changes no state, so the files
+// Closed marks the end of runs of writes for readers of the log. It changes no state, so the files
 // may belong to any shard. Result: none.
 type Closed struct{ Inos []ids.Ino }
 
@@ -240,10 +240,10 @@ type Charge struct {
 	Inos  []ids.Ino
 }
 
-// Purge deletes extents that Truncate and Drop left as garbage. Result: whether garbage remains; see
+// Prune deletes extents that Truncate and Drop left as garbage. Result: whether garbage remains; see
 // DecodeMore.
-type Purge struct {
-	Limit int // extents to delete, at most MaxPurge; 0 for MaxPurge
+type Prune struct {
+	Limit int // extents to delete, at most MaxPrune; 0 for MaxPrune
 }
 
 // Encode implements Op.
@@ -338,11 +338,11 @@ func (o Clone) Encode() []byte {
 }
 
 // Encode implements Op.
-func (o Purge) Encode() []byte {
+func (o Prune) Encode() []byte {
 	if o.Limit != 0 {
-		return codec.AppendUvarints([]byte{byte(codePurgeStep)}, uint64(o.Limit))
+		return codec.AppendUvarints([]byte{byte(codePruneStep)}, uint64(o.Limit))
 	}
-	return []byte{byte(codePurge)}
+	return []byte{byte(codePrune)}
 }
 
 // Encode implements Op.

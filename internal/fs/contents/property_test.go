@@ -210,7 +210,7 @@ func (h *harness) dump(r index.Reader) string {
 			}
 			return true
 		})
-		a.Extents, a.Epoch = 0, 0
+		a.Extents, a.Generation = 0, 0
 		fmt.Fprintf(&b, "%d: %s\n%s\n", ino, describe(a), text)
 	}
 	return b.String()
@@ -265,7 +265,7 @@ func (p generator) op() (Op, []byte) {
 	case 16:
 		return Charge{quota, []ids.Ino{ino, p.ino()}}, nil
 	default:
-		return Purge{}, nil
+		return Prune{}, nil
 	}
 }
 
@@ -321,7 +321,7 @@ func (r *run) run() {
 		op, data := r.p.op()
 		r.applyAndCompare(op, data)
 		r.defragmentSometimes()
-		if r.p.rng.IntN(40) == 0 { // enough extents for a new epoch
+		if r.p.rng.IntN(40) == 0 { // enough extents for a new generation
 			for i := range int64(maxInlineDelete) {
 				r.applyAndCompare(Write{Ino: 1, Off: 10 * i}, []byte("burst"))
 			}
@@ -370,7 +370,7 @@ func (r *run) applyAndCompare(op Op, data []byte) {
 	kind, body := r.do(op, data)
 	want, wantBody := r.w.apply(op, data, int64(r.now))
 	switch op.(type) {
-	case Purge, Defragment: // the oracle has no extents
+	case Prune, Defragment: // the oracle has no extents
 		want, wantBody = kind, body
 	}
 	if kind != want || !bytes.Equal(body, wantBody) {

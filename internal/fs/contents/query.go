@@ -128,29 +128,29 @@ func (m *mapping) emitExtent(e Extent) bool {
 // emitExtents emits all extents in the range. A read that starts at an extent boundary and stays
 // within that extent needs only a point lookup, which the index caches.
 func (m *mapping) emitExtents(r index.Reader, ino ids.Ino, a *Attr) {
-	if a.Fragmented() && m.followStrides(r, ino, a.Epoch) {
+	if a.Fragmented() && m.followStrides(r, ino, a.Generation) {
 		return
 	}
-	e, ok := extentAt(r, ino, a.Epoch, m.at)
+	e, ok := extentAt(r, ino, a.Generation, m.at)
 	if !ok {
-		e, ok = extentAcross(r, ino, a.Epoch, m.at)
+		e, ok = extentAcross(r, ino, a.Generation, m.at)
 	}
 	if ok && !m.emitExtent(e) || m.at >= m.to {
 		return
 	}
-	scanExtents(r, ino, a.Epoch, m.at, m.to, m.emitExtent)
+	scanExtents(r, ino, a.Generation, m.at, m.to, m.emitExtent)
 }
 
 // followStrides emits the extents that Defragment has made, and reports whether the mapping is
 // complete. It goes from each to the next by a point lookup, because a scan would step over all
 // that they replaced. It gives up where the extents are small.
-func (m *mapping) followStrides(r index.Reader, ino ids.Ino, epoch Epoch) (done bool) {
-	if e, ok := extentAt(r, ino, epoch, m.at); ok && e.end() >= m.to {
+func (m *mapping) followStrides(r index.Reader, ino ids.Ino, generation Generation) (done bool) {
+	if e, ok := extentAt(r, ino, generation, m.at); ok && e.end() >= m.to {
 		m.emitExtent(e)
 		return true
 	}
 	for at, small := m.at-m.at%stride, 0; small < 3; {
-		e, ok := extentAt(r, ino, epoch, at)
+		e, ok := extentAt(r, ino, generation, at)
 		if !ok {
 			break
 		}
@@ -207,24 +207,24 @@ func Charged(r index.Reader, q ids.Quota) int64 {
 	return n
 }
 
-// HasGarbage reports whether any extents await Purge.
+// HasGarbage reports whether any extents await Prune.
 func HasGarbage(r index.Reader) bool { return loadCounters(r).garbage > 0 }
 
-// firstGarbage returns the first epoch that awaits Purge, and the offset that Purge has reached.
-func firstGarbage(r index.Reader) (ino ids.Ino, epoch Epoch, reached int64, ok bool) {
+// firstGarbage returns the first generation that awaits Prune, and the offset that Prune has reached.
+func firstGarbage(r index.Reader) (ino ids.Ino, generation Generation, reached int64, ok bool) {
 	from, to := tableRange(tableGarbage)
 	r.Scan(from, to, func(k, v []byte) bool {
-		ino, epoch = parseGarbageKey(k)
+		ino, generation = parseGarbageKey(k)
 		reached, _ = decodeSize(v) // 0 for an empty value
 		ok = true
 		return false
 	})
-	return ino, epoch, reached, ok
+	return ino, generation, reached, ok
 }
 
-// freshEpoch returns the initial epoch for a file without attributes. It skips epochs that still
+// freshGeneration returns the initial generation for a file without attributes. It skips generations that still
 // have extents from an earlier Drop of the same inode.
-func freshEpoch(r index.Reader, ino ids.Ino) Epoch {
+func freshGeneration(r index.Reader, ino ids.Ino) Generation {
 	if !HasGarbage(r) {
 		return 0
 	}
@@ -232,8 +232,8 @@ func freshEpoch(r index.Reader, ino ids.Ino) Epoch {
 	if !ok {
 		return 0
 	}
-	_, epoch := parseGarbageKey(k)
-	return epoch + 1
+	_, generation := parseGarbageKey(k)
+	return generation + 1
 }
 
 // Digest hashes all records, for comparing replicas. It ignores log positions, which differ between
@@ -263,8 +263,8 @@ func mustExtent(key, value []byte) Extent {
 }
 
 // extentAt returns the extent that begins at off.
-func extentAt(r index.Reader, ino ids.Ino, epoch Epoch, off int64) (Extent, bool) {
-	k := ExtentKey(ino, epoch, off)
+func extentAt(r index.Reader, ino ids.Ino, generation Generation, off int64) (Extent, bool) {
+	k := ExtentKey(ino, generation, off)
 	v, ok := r.Get(k)
 	if !ok {
 		return Extent{}, false
@@ -273,8 +273,8 @@ func extentAt(r index.Reader, ino ids.Ino, epoch Epoch, off int64) (Extent, bool
 }
 
 // lastBefore returns the last extent that begins before off.
-func lastBefore(r index.Reader, ino ids.Ino, epoch Epoch, off int64) (Extent, bool) {
-	k, v, ok := r.Last(ExtentKey(ino, epoch, 0), ExtentKey(ino, epoch, off))
+func lastBefore(r index.Reader, ino ids.Ino, generation Generation, off int64) (Extent, bool) {
+	k, v, ok := r.Last(ExtentKey(ino, generation, 0), ExtentKey(ino, generation, off))
 	if !ok {
 		return Extent{}, false
 	}
@@ -283,8 +283,8 @@ func lastBefore(r index.Reader, ino ids.Ino, epoch Epoch, off int64) (Extent, bo
 
 // extentAcross returns the extent that begins before off and ends after it. It looks back no
 // further than an extent can reach (O2), because deleted rows cost time too.
-func extentAcross(r index.Reader, ino ids.Ino, epoch Epoch, off int64) (Extent, bool) {
-	k, v, ok := r.Last(ExtentKey(ino, epoch, max(0, off-MaxExtent)), ExtentKey(ino, epoch, off))
+func extentAcross(r index.Reader, ino ids.Ino, generation Generation, off int64) (Extent, bool) {
+	k, v, ok := r.Last(ExtentKey(ino, generation, max(0, off-MaxExtent)), ExtentKey(ino, generation, off))
 	if !ok {
 		return Extent{}, false
 	}
@@ -293,8 +293,8 @@ func extentAcross(r index.Reader, ino ids.Ino, epoch Epoch, off int64) (Extent, 
 }
 
 // scanExtents calls fn for the extents that begin in [from, to).
-func scanExtents(r index.Reader, ino ids.Ino, epoch Epoch, from, to int64, fn func(Extent) bool) {
-	r.Scan(ExtentKey(ino, epoch, from), ExtentKey(ino, epoch, to), func(k, v []byte) bool {
+func scanExtents(r index.Reader, ino ids.Ino, generation Generation, from, to int64, fn func(Extent) bool) {
+	r.Scan(ExtentKey(ino, generation, from), ExtentKey(ino, generation, to), func(k, v []byte) bool {
 		return fn(mustExtent(k, v))
 	})
 }

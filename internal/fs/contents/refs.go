@@ -7,7 +7,7 @@ import (
 )
 
 // References calls fn for every current or historical extent of a file, or of all files in the
-// subgroup if ino is 0, until fn returns an error. It leaves Epoch and FileOff unset.
+// subgroup if ino is 0, until fn returns an error. It leaves Generation and FileOff unset.
 //
 // It visits every record that stays referenced throughout the call. A concurrent Clone cannot hide a
 // record, because the source extent is visited either as a current or as a historical version. It
@@ -47,7 +47,7 @@ func Relocate(value []byte, ref DataRef) []byte {
 }
 
 // Extents calls fn for all extents in a state of a shard, by file, until fn returns false. current
-// is false for an extent that awaits Purge.
+// is false for an extent that awaits Prune.
 func Extents(r index.Reader, fn func(e Extent, current bool) bool) {
 	var ino ids.Ino
 	var attr Attr
@@ -59,6 +59,6 @@ func Extents(r index.Reader, fn func(e Extent, current bool) bool) {
 			ino = e.Ino
 			attr, exists = Stat(r, ino)
 		}
-		return fn(e, exists && attr.Epoch == e.Epoch)
+		return fn(e, exists && attr.Generation == e.Generation)
 	})
 }

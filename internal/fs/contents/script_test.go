@@ -98,7 +98,7 @@ func (h *harness) runLine(words []string) string {
 	case Clone:
 		n, err := DecodeLength(body)
 		return fmt.Sprint(int64(h.now), " copied ", n, orErr(err))
-	case Purge:
+	case Prune:
 		more, err := DecodeMore(body)
 		return fmt.Sprint(int64(h.now), " more ", more, orErr(err))
 	}
@@ -153,8 +153,8 @@ func (h *harness) op(verb string, f args) (Op, string) {
 		return Allocate{f.ino(0), f.num(1), f.num(2), keep}, ""
 	case "clone":
 		return Clone{Src: f.ino(0), SrcOff: f.num(1), Dst: f.ino(2), DstOff: f.num(3), Len: f.num(4)}, ""
-	case "purge":
-		return Purge{}, ""
+	case "prune":
+		return Prune{}, ""
 	case "touch":
 		return Touch{[]Access{{f.ino(0), f.num(1), f.num(2)}}}, ""
 	}

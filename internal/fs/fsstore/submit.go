@@ -38,13 +38,13 @@ func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ..
 		}
 	}
 	s.throttle(sub, op, data)
-	stream := s.Foreground()
+	lane := s.Foreground()
 	if vfs.IsBackground(ctx) {
-		stream = s.Background()
+		lane = s.Background()
 	}
-	submit := stream.Submit
+	submit := lane.Submit
 	if sub != ids.Namespace && (vfs.IsBackground(ctx) || contents.IsClosed(op)) {
-		submit = stream.SubmitOptional
+		submit = lane.SubmitOptional
 	}
 	c, err := submit(ctx, sub, op, data...)
 	if err == nil && sub == ids.Namespace && s.spansGroups(op) {

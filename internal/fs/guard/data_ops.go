@@ -28,7 +28,7 @@ func (c *check) dataOp(q router.Request) ([]byte, error) {
 		return nil, errStrayData
 	}
 	switch op := op.(type) {
-	case contents.Purge:
+	case contents.Prune:
 		return nil, nil
 	case contents.Touch: // it skips the files of other shards
 		op.Files, err = keepReachable(c, op.Files, func(a contents.Access) ids.Ino { return a.Ino })

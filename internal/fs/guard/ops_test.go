@@ -161,9 +161,9 @@ func (w *world) dataCases() (all []opCase) {
 		op := &streams.Op{Code: code, Stream: streams.ID{Name: "a"}, Sender: 1, Counter: 1, Count: 1}
 		add(code.String()+" a stream", 1, op, 0, outcomes{invalid, invalid, invalid})
 	}
-	add("purge", 1, contents.Purge{}, 0, inside)
+	add("prune", 1, contents.Prune{}, 0, inside)
 	add("defragment with data", 1, contents.Defragment{Extents: 2}, 5, outcomes{invalid, readOnly, invalid})
-	add("stray data", 1, contents.Purge{}, 5, outcomes{invalid, readOnly, invalid})
+	add("stray data", 1, contents.Prune{}, 5, outcomes{invalid, readOnly, invalid})
 	return all
 }
 

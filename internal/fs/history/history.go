@@ -64,4 +64,4 @@ func New(c Config) *History {
 }
 
 // NamespaceChanged drops the cached permissions. It does not block.
-func (h *History) NamespaceChanged() { h.rules.epoch.Add(1) }
+func (h *History) NamespaceChanged() { h.rules.changes.Add(1) }

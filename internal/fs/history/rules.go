@@ -35,9 +35,9 @@ func (rs rules) with(r rule) rules {
 // timestamp and the latest permissions, of the inode and of all its ancestors. Rules do not depend
 // on the caller, and are cached until the namespace changes.
 type ruleTable struct {
-	store vfs.Store
-	root  ids.Ino       // Config.Root
-	epoch atomic.Uint64 // counts applied namespace operations
+	store   vfs.Store
+	root    ids.Ino       // Config.Root
+	changes atomic.Uint64 // counts applied namespace operations
 
 	mu    sync.Mutex
 	cache map[searchKey]searchRules
@@ -56,7 +56,7 @@ type searchRules struct {
 	dir       ids.Ino
 	successor ids.Ino // dir or, if that was deleted, the last directory at its path
 	sticky    bool
-	epoch     uint64
+	changes   uint64
 }
 
 const (
@@ -67,11 +67,11 @@ const (
 
 // search returns the rules for a directory. then is the namespace at key.at.
 func (t *ruleTable) search(then index.Reader, key searchKey, depth int) (searchRules, error) {
-	epoch := t.epoch.Load()
+	changes := t.changes.Load()
 	t.mu.Lock()
 	s, ok := t.cache[key]
 	t.mu.Unlock()
-	if ok && s.epoch == epoch {
+	if ok && s.changes == changes {
 		return s, nil
 	}
 	inode, err := namespace.Stat(then, key.dir)
@@ -91,7 +91,7 @@ func (t *ruleTable) search(then index.Reader, key searchKey, depth int) (searchR
 			return s, err
 		}
 	}
-	s = searchRules{dir: key.dir, sticky: inode.Mode&namespace.ModeSticky != 0, epoch: epoch}
+	s = searchRules{dir: key.dir, sticky: inode.Mode&namespace.ModeSticky != 0, changes: changes}
 	s.rules, s.successor, err = t.use(then, parent, inodeUse{
 		ino: key.dir, want: namespace.MayExecute, checked: key.checkedFrom != 0,
 	})

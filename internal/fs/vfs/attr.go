@@ -240,6 +240,6 @@ func (fs *FS) truncate(ctx context.Context, f *File, h *Handle, to int64) error 
 			return err
 		}
 	}
-	fs.reaper.schedulePurge(sub)
+	fs.reaper.schedulePrune(sub)
 	return nil
 }

@@ -9,22 +9,22 @@ import (
 	"dfs/namespace"
 )
 
-// Epochs counts the operations that may have changed the state. A result that was read before an epoch
-// ended must not be cached. The zero value is ready to use.
-type Epochs struct{ names, data atomic.Uint64 }
+// A ChangeCounter counts the operations that may have changed the state. A result must not be cached
+// if the count has advanced since it was read. The zero value is ready to use.
+type ChangeCounter struct{ names, data atomic.Uint64 }
 
-// An Epoch is the count for the namespace, and that for all data shards.
-type Epoch struct{ Names, Data uint64 }
+// A ChangeCount is the count for the namespace, and that for all data shards.
+type ChangeCount struct{ Names, Data uint64 }
 
-// Current returns the current epoch. Call it before reading what is to be cached.
-func (e *Epochs) Current() Epoch { return Epoch{e.names.Load(), e.data.Load()} }
+// Current returns the current count. Call it before reading what is to be cached.
+func (c *ChangeCounter) Current() ChangeCount { return ChangeCount{c.names.Load(), c.data.Load()} }
 
-// Advance starts a new epoch for a change to a subgroup.
-func (e *Epochs) Advance(sub ids.Subgroup) {
+// Advance counts a change to a subgroup.
+func (c *ChangeCounter) Advance(sub ids.Subgroup) {
 	if sub == ids.Namespace {
-		e.names.Add(1)
+		c.names.Add(1)
 	} else {
-		e.data.Add(1)
+		c.data.Add(1)
 	}
 }
 
@@ -33,7 +33,7 @@ func (e *Epochs) Advance(sub ids.Subgroup) {
 func (fs *FS) NameChanges() uint64 { return fs.ops.nameChanges.Load() }
 
 // OnAcknowledge must be called from Events.OnAcknowledge, before the kernel's leases are revoked.
-func (fs *FS) OnAcknowledge(sub ids.Subgroup) { fs.Epochs.Advance(sub) }
+func (fs *FS) OnAcknowledge(sub ids.Subgroup) { fs.Changes.Advance(sub) }
 
 // OnApply must be called from Events.OnApply, before the kernel's caches are invalidated.
 func (fs *FS) OnApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
@@ -43,7 +43,7 @@ func (fs *FS) OnApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
 	}
 	remote, own := IsRemote(fs.store, sub), origin == fs.store.Self()
 	if remote && !own {
-		fs.Epochs.Advance(sub) // there was no OnAcknowledge
+		fs.Changes.Advance(sub) // there was no OnAcknowledge
 	}
 	if sub == ids.Namespace {
 		fs.onNamespaceOp(op, remote)
@@ -81,7 +81,7 @@ func (fs *FS) onRemoteDataOp(sub ids.Subgroup, encoded []byte) {
 	case contents.Closed:
 		fs.closes.onRemoteClose(op.Inos)
 	case contents.Truncate, contents.Drop:
-		fs.reaper.schedulePurge(sub)
+		fs.reaper.schedulePrune(sub)
 	}
 }
 
@@ -89,7 +89,7 @@ func (fs *FS) onRemoteDataOp(sub ids.Subgroup, encoded []byte) {
 // changed (U28). The Store has also forgotten which keys the mount has read. The components read
 // them again as they recover.
 func (fs *FS) onMissedOps(sub ids.Subgroup) {
-	fs.Epochs.Advance(sub)
+	fs.Changes.Advance(sub)
 	if sub != ids.Namespace {
 		for _, f := range fs.files.files() {
 			if fs.store.DataShard(f.Ino) == sub {
@@ -112,7 +112,7 @@ func (fs *FS) onMissedOps(sub ids.Subgroup) {
 // inode. A remote namespace may report the operation too late for that.
 func (fs *FS) onOwnInodeChange(op []byte) {
 	if IsRemote(fs.store, ids.Namespace) {
-		fs.Epochs.Advance(ids.Namespace)
+		fs.Changes.Advance(ids.Namespace)
 		fs.onNamespaceOp(op, true)
 	}
 }

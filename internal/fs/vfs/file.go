@@ -36,7 +36,7 @@ type fileState struct {
 	lockOwners lockOwners
 	openRuns   atomic.Int32 // local write runs in progress
 	endedRuns  atomic.Int64 // incremented when a write run ends, on any node
-	// unprivilegedAt is 1 + the namespace epoch at which the file was found to have no setuid bit,
+	// unprivilegedAt is 1 + the namespace's change count at which the file was found to have no setuid bit,
 	// setgid bit or capabilities; 0 if never.
 	unprivilegedAt atomic.Uint64
 }

@@ -82,7 +82,7 @@ type FS struct {
 	Callers *Callers
 	Reads   *StateReader
 	Tasks   *Tasks
-	Epochs  *Epochs
+	Changes *ChangeCounter
 
 	ctx    context.Context // ends with the mount
 	cfg    Config
@@ -114,7 +114,7 @@ func New(ctx context.Context, cfg Config) *FS {
 	store, wakeReaper := cfg.Store, make(chan struct{}, 1)
 	fs := &FS{
 		Callers: &Callers{Store: store, Threads: cfg.Threads, WillWait: cfg.WillWait},
-		Reads:   NewStateReader(store, cfg.Root, cfg.RootTimeout), Tasks: new(Tasks), Epochs: new(Epochs),
+		Reads:   NewStateReader(store, cfg.Root, cfg.RootTimeout), Tasks: new(Tasks), Changes: new(ChangeCounter),
 
 		ctx: ctx, cfg: cfg, store: store, kernel: cfg.Kernel, log: lograte.Limit(cfg.Logger),
 		files: newOpenFiles(cfg.Kernel, wakeReaper), pause: pause{begun: make(chan struct{})},

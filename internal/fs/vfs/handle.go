@@ -32,7 +32,7 @@ type Handle struct {
 	mu         sync.Mutex
 	failed     errs.Kind // first unreported write error (U7)
 	run        runState  // state of the current write run
-	runEpoch   int64     // fileState.endedRuns when the run started
+	runsBefore int64     // fileState.endedRuns when the run started
 	lockOwners []uint64  // owners that requested locks through this handle
 
 	errorsSeen uint64 // writeErrors.failures already seen; guarded by pendingWrites.mu
@@ -120,7 +120,7 @@ func (h *Handle) tagForRun(op []byte) []byte {
 // remain a version (HI1).
 func (h *Handle) tagForRunLocked(op []byte) []byte {
 	op = contents.WithAuthor(op, h.author)
-	if h.run != runNone && h.runEpoch != h.File.state().endedRuns.Load() {
+	if h.run != runNone && h.runsBefore != h.File.state().endedRuns.Load() {
 		h.resetRunLocked()
 	}
 	if h.run == runNone {
@@ -146,7 +146,7 @@ func (h *Handle) advanceRun(to runState) {
 func (h *Handle) advanceRunLocked(to runState) {
 	if u := h.File.mutableState(); h.run == runNone {
 		u.openRuns.Add(1)
-		h.runEpoch = u.endedRuns.Load()
+		h.runsBefore = u.endedRuns.Load()
 	}
 	h.run = max(h.run, to)
 }
@@ -155,7 +155,7 @@ func (h *Handle) advanceRunLocked(to runState) {
 func (h *Handle) continuesRun() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.run == runWrote && h.runEpoch == h.File.state().endedRuns.Load()
+	return h.run == runWrote && h.runsBefore == h.File.state().endedRuns.Load()
 }
 
 // endRun ends the write run if it has reached the state least, and reports whether it did.

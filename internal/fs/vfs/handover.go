@@ -146,7 +146,7 @@ func (h *Handle) Save() SavedHandle {
 		Flags: h.Flags, LockIno: h.lockIno, ExecOwner: h.execOwner, AppendOnly: h.appendOnly, Failed: h.failed,
 		ErrorsSeen: h.errorsSeen, LockOwners: h.lockOwners,
 	}
-	if h.runEpoch == s.endedRuns.Load() { // otherwise the run has ended
+	if h.runsBefore == s.endedRuns.Load() { // otherwise the run has ended
 		saved.Run = int(h.run)
 	}
 	s.lockOwners.mu.Lock()

@@ -47,7 +47,7 @@ func (fs *FS) Open(ctx *Caller, h *Handle, killPrivileges bool) (unchanged bool,
 			return false, err
 		}
 		h.advanceRun(runTruncated)
-		fs.reaper.schedulePurge(sub)
+		fs.reaper.schedulePrune(sub)
 	}
 	if IsRemote(fs.store, sub) {
 		_, _ = fs.Reads.Subscribe(ctx, f.Ino) // on failure, the next call fails too
@@ -95,7 +95,7 @@ func (fs *FS) checkOpen(ctx *Caller, h *Handle) error {
 // A remote subgroup reports changes only to keys that the mount has read (U28), and creating a file reads
 // none. Most new files are closed at once. For the others, call CheckCreated soon.
 func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, inode *namespace.Inode) {
-	s, names := h.File.mutableState(), fs.Epochs.names.Load()
+	s, names := h.File.mutableState(), fs.Changes.names.Load()
 	h.author = author
 	changes, r := fs.ruleChanges.Load(), fs.store.Applied(ids.Namespace)
 	if !IsRemote(fs.store, ids.Namespace) {

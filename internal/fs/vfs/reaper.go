@@ -33,7 +33,7 @@ type reaper struct {
 	wake chan struct{}
 
 	mu     sync.Mutex
-	shards map[ids.Subgroup]struct{} // shards that may have garbage to purge
+	shards map[ids.Subgroup]struct{} // shards that may have garbage to prune
 
 	round     sync.Mutex // held during a round, and guards the fields below
 	firstSeen map[ids.Ino]sighting
@@ -76,8 +76,8 @@ func (r *reaper) poke() {
 	tasks.Poke(r.wake)
 }
 
-// schedulePurge schedules the deletion of a shard's garbage, unless the shard is remote.
-func (r *reaper) schedulePurge(sub ids.Subgroup) {
+// schedulePrune schedules the deletion of a shard's garbage, unless the shard is remote.
+func (r *reaper) schedulePrune(sub ids.Subgroup) {
 	if IsRemote(r.store, sub) {
 		return
 	}
@@ -90,7 +90,7 @@ func (r *reaper) schedulePurge(sub ids.Subgroup) {
 // run performs rounds until ctx ends.
 func (r *reaper) run(ctx context.Context) {
 	ctx = AsBackground(ctx)
-	r.purgeLocalShards()
+	r.pruneLocalShards()
 	r.poke()
 	tick := time.NewTicker(reapPeriod)
 	defer tick.Stop()
@@ -106,7 +106,7 @@ func (r *reaper) run(ctx context.Context) {
 		case <-r.wake:
 		case <-poll:
 		case <-tick.C:
-			r.purgeLocalShards()
+			r.pruneLocalShards()
 		}
 		if !r.awaitIdle(ctx, delay) {
 			return
@@ -125,15 +125,15 @@ func (r *reaper) runRound(ctx context.Context) (postponed bool) {
 	if err := r.reap(ctx); err != nil && ctx.Err() == nil {
 		r.log.Warn("failed to delete removed files; will retry", "error", err)
 	}
-	r.purgeGarbage(ctx)
+	r.pruneGarbage(ctx)
 	return r.postponed
 }
 
-// purgeLocalShards schedules the deletion of garbage that a crashed mount has left in the shards of
+// pruneLocalShards schedules the deletion of garbage that a crashed mount has left in the shards of
 // which this node has a replica.
-func (r *reaper) purgeLocalShards() {
+func (r *reaper) pruneLocalShards() {
 	for _, sub := range DataShards(r.store) {
-		r.schedulePurge(sub)
+		r.schedulePrune(sub)
 	}
 }
 
@@ -291,7 +291,7 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) (err error) {
 		}
 		for _, sub := range subs {
 			dropped = append(dropped, shards[sub]...)
-			r.schedulePurge(sub)
+			r.schedulePrune(sub)
 		}
 	}
 	for batch := range slices.Chunk(dropped, reapBatch) {
@@ -357,8 +357,8 @@ func (r *reaper) submit(ctx context.Context, sub ids.Subgroup, op []byte) (Call,
 	return call, err
 }
 
-// purgeGarbage deletes the index rows left by large files that were truncated or dropped.
-func (r *reaper) purgeGarbage(ctx context.Context) {
+// pruneGarbage deletes the index rows left by large files that were truncated or dropped.
+func (r *reaper) pruneGarbage(ctx context.Context) {
 	r.mu.Lock()
 	shards := r.shards
 	r.shards = map[ids.Subgroup]struct{}{}
@@ -367,7 +367,7 @@ func (r *reaper) purgeGarbage(ctx context.Context) {
 		return
 	}
 	for _, subs := range ByGroup(r.store, slices.Collect(maps.Keys(shards))) {
-		for len(subs) > 0 && r.purge(ctx, subs[0]) {
+		for len(subs) > 0 && r.prune(ctx, subs[0]) {
 			subs = subs[1:]
 		}
 		r.mu.Lock()
@@ -378,13 +378,13 @@ func (r *reaper) purgeGarbage(ctx context.Context) {
 	}
 }
 
-// purge deletes the garbage of a local shard, and reports whether it could.
-func (r *reaper) purge(ctx context.Context, sub ids.Subgroup) bool {
+// prune deletes the garbage of a local shard, and reports whether it could.
+func (r *reaper) prune(ctx context.Context, sub ids.Subgroup) bool {
 	if IsRemote(r.store, sub) {
 		return true
 	}
 	for more := contents.HasGarbage(r.store.Applied(sub)); more; {
-		call, err := r.submit(ctx, sub, contents.Purge{Limit: contents.StepLimit}.Encode())
+		call, err := r.submit(ctx, sub, contents.Prune{Limit: contents.StepLimit}.Encode())
 		if err != nil {
 			return false
 		}

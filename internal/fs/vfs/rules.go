@@ -100,7 +100,7 @@ func (fs *FS) killPrivileges(ctx *Caller, f *File) error {
 	if fs.unprivileged(f) {
 		return nil // avoids waiting for the delivery of earlier writes
 	}
-	names := fs.Epochs.names.Load()
+	names := fs.Changes.names.Load()
 	r, inode, err := fs.Reads.currentInode(ctx, f)
 	if err != nil {
 		return err
@@ -123,7 +123,7 @@ func (fs *FS) killPrivileges(ctx *Caller, f *File) error {
 // unprivileged reports whether a file is known, without blocking, to have nothing that
 // killPrivileges would clear.
 func (fs *FS) unprivileged(f *File) bool {
-	names := fs.Epochs.names.Load()
+	names := fs.Changes.names.Load()
 	if f.state().unprivilegedAt.Load() == names+1 {
 		return true
 	}

@@ -53,7 +53,7 @@ type Sender struct {
 	space    tasks.Signal // wakes Send
 	err      error        // set by Close
 	open     *Batch       // is being filled; may be nil
-	unknown  []*Batch     // sealed and not known to be in the stream
+	unknown  []*Batch     // ended and not known to be in the stream
 	ordered  []*Batch     // in the stream and waiting for Finish
 	spare    [][]byte     // buffers of earlier batches
 	lent     *Batch       // Session.Submit is reading its buffer
@@ -153,7 +153,7 @@ func (s *Sender) Send(ctx context.Context, parts ...[]byte) (*Batch, int, error)
 		b.data = append(b.data, part...)
 	}
 	b.count++
-	if s.sealableLocked() {
+	if s.mayEndBatchLocked() {
 		s.work.Broadcast()
 	}
 	return b, b.count - 1, nil
@@ -161,7 +161,7 @@ func (s *Sender) Send(ctx context.Context, parts ...[]byte) (*Batch, int, error)
 
 func (s *Sender) fullLocked() bool { return s.open != nil && len(s.open.data) >= s.cfg.BatchBytes }
 
-func (s *Sender) sealableLocked() bool {
+func (s *Sender) mayEndBatchLocked() bool {
 	outstanding := len(s.unknown) + len(s.ordered)
 	return s.open != nil && (outstanding+s.syncing == 0 || s.fullLocked() && outstanding < streams.Window)
 }
@@ -194,7 +194,7 @@ func (s *Sender) round(session session.Session) {
 	}
 	for s.sched.Until(s.ctx, &s.mu, &s.work, s.hasWorkLocked) == nil && s.failure == nil {
 		if s.sent == len(s.unknown) {
-			s.sealLocked()
+			s.endBatchLocked()
 		}
 		s.submitLocked(session, s.unknown[s.sent])
 	}
@@ -203,9 +203,9 @@ func (s *Sender) round(session session.Session) {
 	}
 }
 
-// sealLocked ends the open batch. Callers that shared a batch wake up together, so it first lets those
+// endBatchLocked ends the open batch. Callers that shared a batch wake up together, so it first lets those
 // run that are about to send again. Otherwise the first would have a batch of its own.
-func (s *Sender) sealLocked() {
+func (s *Sender) endBatchLocked() {
 	if s.shared && !s.fullLocked() {
 		tasks.Unlocked(&s.mu, s.sched.Yield)
 	}
@@ -215,7 +215,7 @@ func (s *Sender) sealLocked() {
 }
 
 func (s *Sender) hasWorkLocked() bool {
-	return s.failure != nil || s.sent < len(s.unknown) || s.sealableLocked()
+	return s.failure != nil || s.sent < len(s.unknown) || s.mayEndBatchLocked()
 }
 
 // submitLocked submits the next batch of the round. It releases the mutex meanwhile.
@@ -323,7 +323,7 @@ func (s *Sender) finish() {
 			b.outcomeErr = ErrClosed
 		}
 		close(b.finished)
-		if s.ordered = slices.Delete(s.ordered, 0, 1); s.sealableLocked() {
+		if s.ordered = slices.Delete(s.ordered, 0, 1); s.mayEndBatchLocked() {
 			s.work.Broadcast()
 		}
 	}
@@ -383,7 +383,7 @@ func (b *Batch) Sync(ctx context.Context) error {
 func (s *Sender) endSync(b *Batch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.syncing--; s.sealableLocked() {
+	if s.syncing--; s.mayEndBatchLocked() {
 		s.work.Broadcast()
 	}
 	close(b.synced)

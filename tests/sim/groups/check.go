@@ -167,7 +167,7 @@ func (k *checker) markVisible() {
 			e.visible = m
 		}
 	}
-	cause := map[*effect]*effect{} // the previous successful effect of the same stream
+	cause := map[*effect]*effect{} // the previous successful effect of the same lane
 	for _, m := range k.mounts {
 		last := map[bool]*effect{}
 		for _, o := range m.operations {

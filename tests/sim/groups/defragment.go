@@ -72,7 +72,7 @@ func (w *worker) defragment() {
 // anyRun returns up to limit adjacent extents that begin at from or later.
 func anyRun(x *index.Index, sub ids.Subgroup, ino ids.Ino, from int64, limit int) (run contents.Run) {
 	a, _ := contents.Stat(x.At(sub, hlc.Latest), ino)
-	lo, hi := contents.ExtentKey(ino, a.Epoch, from), contents.ExtentKey(ino, a.Epoch, a.Size)
+	lo, hi := contents.ExtentKey(ino, a.Generation, from), contents.ExtentKey(ino, a.Generation, a.Size)
 	x.Live(sub, lo, hi, func(key, value []byte, _ hlc.Timestamp) bool {
 		e, _ := contents.DecodeExtent(key, value)
 		if len(run) > 0 && e.FileOff != run[0].FileOff+run.Len() {

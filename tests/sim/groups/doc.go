@@ -8,7 +8,7 @@
 //
 // A seed determines a run of 3 to 5 nodes and 1 or 2 clients:
 //
-//   - Mounts: pipelined operations on the namespace and on files in both streams, current and
+//   - Mounts: pipelined operations on the namespace and on files in both lanes, current and
 //     historical reads of rows, directories and file contents, and syncs. In a third of the runs
 //     the nodes also defragment files.
 //   - Layout: groups of 1 to 3 replicas are created and deleted and change their replicas. Subgroups
@@ -62,8 +62,8 @@
 // Invariants
 //
 //	GS1  An operation takes effect at most once, and its caller gets the result of that execution.
-//	GS2  An operation survives only with the earlier ones of its stream and, in the foreground
-//	     stream, with all that its mount had read. It has a later timestamp than all of these.
+//	GS2  An operation survives only with the earlier ones of its lane and, in the foreground
+//	     lane, with all that its mount had read. It has a later timestamp than all of these.
 //	GS3  A current read shows a state of the subgroup's order. That includes every operation which
 //	     had completed or had been read anywhere before the read began, and its causes in all groups.
 //	GS4  A read at a timestamp shows the final state at that timestamp. With GS2, the reads of all

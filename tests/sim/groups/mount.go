@@ -203,12 +203,12 @@ func (w *worker) randomOperation(sub ids.Subgroup) (op, data []byte) {
 }
 
 func (w *worker) submit(sub ids.Subgroup, op, data []byte, background bool) pendingCall {
-	h, stream := w.s.history, w.router.Foreground()
+	h, lane := w.s.history, w.router.Foreground()
 	o := &operation{id: len(h.operations), mount: w.mount, background: background, sub: sub, op: op, data: data}
 	if h.operations = append(h.operations, o); background {
-		stream = w.router.Background()
+		lane = w.router.Background()
 	}
-	call, err := stream.Submit(context.Background(), sub, slices.Concat(op, tag(o.id)), data)
+	call, err := lane.Submit(context.Background(), sub, slices.Concat(op, tag(o.id)), data)
 	w.check(err, "Submit")
 	w.c.note(w.id, "submits operation %d to subgroup %d (background: %v)", o.id, sub, background)
 	o.submitted, w.operations = h.tick(), append(w.operations, o)

@@ -17,14 +17,14 @@ const (
 	foreground = iota
 	background
 	programs
-	numStreams
+	numLanes
 )
 
-// streamBytes bounds the data that a stream holds for operations in flight.
-const streamBytes = 8 << 20
+// laneBytes bounds the data that a lane holds for operations in flight.
+const laneBytes = 8 << 20
 
-// A Stream submits operations that take effect in order (RT1), even across a crash (RT2).
-type Stream struct {
+// A Lane submits operations that take effect in order (RT1), even across a crash (RT2).
+type Lane struct {
 	router *Router
 	id     byte
 
@@ -36,41 +36,41 @@ type Stream struct {
 	conn    *conn
 	counter uint64
 	syncing int           // dependencies that queue[sent] is waiting for
-	probing bool          // the call in flight may be rejected within its epoch
+	probing bool          // the call in flight may be rejected even without a new seal
 	retryAt time.Duration // when to send rejected calls again
-	groups  []*streamGroup
+	groups  []*laneGroup
 }
 
-// streamGroup is what a stream knows about a group.
-type streamGroup struct {
+// laneGroup is what a lane knows about a group.
+type laneGroup struct {
 	conn    *conn
-	depends ids.Version // highest version written or read
-	epoch   uint64
-	owned   []ids.Subgroup // owned by the group throughout epoch
+	depends ids.Version    // highest version written or read
+	seals   uint64         // see group.Ownership
+	owned   []ids.Subgroup // owned by the group until its next seal
 }
 
-func (s *Stream) init(r *Router, id byte) { *s = Stream{router: r, id: id, freed: make(chan struct{})} }
+func (s *Lane) init(r *Router, id byte) { *s = Lane{router: r, id: id, freed: make(chan struct{})} }
 
-// Foreground returns the stream whose operations also follow everything that the router has read.
-func (r *Router) Foreground() *Stream { return &r.streams[foreground] }
+// Foreground returns the lane whose operations also follow everything that the router has read.
+func (r *Router) Foreground() *Lane { return &r.lanes[foreground] }
 
-// Background returns a second stream, for housekeeping that must not delay the first. Its
+// Background returns a second lane, for housekeeping that must not delay the first. Its
 // operations follow each other and the completed operations of subgroup 0.
-func (r *Router) Background() *Stream { return &r.streams[background] }
+func (r *Router) Background() *Lane { return &r.lanes[background] }
 
-func (s *Stream) groupLocked(c *conn) *streamGroup {
+func (s *Lane) groupLocked(c *conn) *laneGroup {
 	for _, g := range s.groups {
 		if g.conn == c {
 			return g
 		}
 	}
-	s.groups = slices.DeleteFunc(s.groups, func(g *streamGroup) bool { return g.conn.retired })
-	s.groups = append(s.groups, &streamGroup{conn: c})
+	s.groups = slices.DeleteFunc(s.groups, func(g *laneGroup) bool { return g.conn.retired })
+	s.groups = append(s.groups, &laneGroup{conn: c})
 	return s.groups[len(s.groups)-1]
 }
 
 // dependLocked makes later operations follow a version of a group.
-func (s *Stream) dependLocked(c *conn, v ids.Version) {
+func (s *Lane) dependLocked(c *conn, v ids.Version) {
 	g := s.groupLocked(c)
 	g.depends, c.seen = max(g.depends, v), max(c.seen, v)
 }
@@ -78,25 +78,25 @@ func (s *Stream) dependLocked(c *conn, v ids.Version) {
 // Submit copies an operation and its data, and sends them to the group that owns sub. It blocks
 // while that group is unavailable or too much is in flight. It fails like shards.Node.Submit, and
 // with errs.Fenced. A remote group may also report errs.NoSpace as the operation's result.
-func (s *Stream) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
+func (s *Lane) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
 	return s.submit(ctx, sub, op, data, submitPlain)
 }
 
 // SubmitOptional is like Submit, for an operation that later ones need not follow, such as a report or
 // a cleanup. They do not wait until it is durable, and its loss does not fence the router. If its group goes
 // down, the call fails with errs.Unavailable after a second and lets them pass; it may still take effect.
-func (s *Stream) SubmitOptional(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
+func (s *Lane) SubmitOptional(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
 	return s.submit(ctx, sub, op, data, submitOptional)
 }
 
 // SubmitAdmitted is like Submit, for data that was accepted while HasDiskSpace was true.
-func (s *Stream) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
+func (s *Lane) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
 	return s.submit(ctx, sub, op, data, submitAdmitted)
 }
 
 // TrySubmit is the non-blocking form of Submit. If it returns nil, nothing was submitted. A local
 // replica corks the operation: see shards.Node.TrySubmitCorked and Router.Publish.
-func (s *Stream) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) *Call {
+func (s *Lane) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) *Call {
 	call, _, _ := s.try(sub, op, data, submitCorked)
 	return call
 }
@@ -111,7 +111,7 @@ const (
 	submitCorked
 )
 
-func (s *Stream) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [][]byte, mode submitMode) (*Call, error) {
+func (s *Lane) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [][]byte, mode submitMode) (*Call, error) {
 	for {
 		call, retry, err := s.try(sub, op, data, mode)
 		switch {
@@ -130,7 +130,7 @@ func (s *Stream) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [
 
 // try submits without blocking. If it returns neither a call nor an error, the caller should try
 // again: when retry is closed or, if that is nil, after a pause.
-func (s *Stream) try(
+func (s *Lane) try(
 	sub ids.Subgroup, op []byte, data [][]byte, mode submitMode,
 ) (_ *Call, retry <-chan struct{}, err error) {
 	r, admitted := s.router, mode == submitAdmitted
@@ -161,7 +161,7 @@ func (s *Stream) try(
 
 // enqueue adds a call to the queue, and returns like try. A call for an unavailable group stays
 // out, because all later ones would have to wait for it.
-func (s *Stream) enqueue(c *conn, call *Call) (_ *Call, retry <-chan struct{}, err error) {
+func (s *Lane) enqueue(c *conn, call *Call) (_ *Call, retry <-chan struct{}, err error) {
 	r := s.router
 	r.mu.Lock()
 	defer r.unlock()
@@ -177,7 +177,7 @@ func (s *Stream) enqueue(c *conn, call *Call) (_ *Call, retry <-chan struct{}, e
 		}
 		return nil, c.opened, nil
 	}
-	if s.bytes >= streamBytes || len(s.queue) >= 4*group.MaxInFlight {
+	if s.bytes >= laneBytes || len(s.queue) >= 4*group.MaxInFlight {
 		return nil, s.freed, nil
 	}
 	s.queue, s.bytes = append(s.queue, call), s.bytes+len(call.op)+len(call.data)
@@ -185,8 +185,8 @@ func (s *Stream) enqueue(c *conn, call *Call) (_ *Call, retry <-chan struct{}, e
 	return call, nil, nil
 }
 
-// timeoutLocked fails if the stream is waiting for a group that has exceeded Config.Timeout.
-func (s *Stream) timeoutLocked() error {
+// timeoutLocked fails if the lane is waiting for a group that has exceeded Config.Timeout.
+func (s *Lane) timeoutLocked() error {
 	if len(s.queue) == 0 || s.router.cfg.Timeout == 0 {
 		return nil
 	}
@@ -200,27 +200,27 @@ func (s *Stream) timeoutLocked() error {
 }
 
 // failLocked fails the unfinished calls. They stay in the queue, and may still take effect.
-func (s *Stream) failLocked(err error) {
+func (s *Lane) failLocked(err error) {
 	for _, c := range s.queue {
 		c.finishLocked(shards.Result{}, err)
 	}
 	s.wakeLocked()
 }
 
-func (s *Stream) wakeLocked() {
+func (s *Lane) wakeLocked() {
 	close(s.freed)
 	s.freed = make(chan struct{})
 }
 
-// stalledLocked reports whether only Tick can make the stream proceed.
-func (s *Stream) stalledLocked() bool { return len(s.queue) > 0 && s.sent == 0 && s.syncing == 0 }
+// stalledLocked reports whether only Tick can make the lane proceed.
+func (s *Lane) stalledLocked() bool { return len(s.queue) > 0 && s.sent == 0 && s.syncing == 0 }
 
 // advanceLocked finishes the answered calls and sends those that may follow.
-func (s *Stream) advanceLocked() { s.advanceWithLocked(nil) }
+func (s *Lane) advanceLocked() { s.advanceWithLocked(nil) }
 
 // advanceWithLocked is advanceLocked for a call that has just been queued. Only such a call is corked,
 // because the Publish that was meant for an older one may have passed.
-func (s *Stream) advanceWithLocked(fresh *Call) {
+func (s *Lane) advanceWithLocked(fresh *Call) {
 	r := s.router
 	if err := r.Err(); err != nil {
 		s.failLocked(err)
@@ -242,7 +242,7 @@ func (s *Stream) advanceWithLocked(fresh *Call) {
 
 // finishLocked removes the answered calls from the front of the queue. Once only rejected calls are
 // left in flight, it queues them again.
-func (s *Stream) finishLocked() {
+func (s *Lane) finishLocked() {
 	answered := 0
 	for ; answered < s.sent && s.queue[answered].state == callAnswered; answered++ {
 		c := s.queue[answered]
@@ -263,10 +263,10 @@ func (s *Stream) finishLocked() {
 
 // requeueLocked adopts the ownership that came with a rejection, and queues the rejected calls for
 // another attempt. That waits for new routes if the group no longer owns the first one's subgroup.
-func (s *Stream) requeueLocked() {
+func (s *Lane) requeueLocked() {
 	g, first := s.groupLocked(s.conn), s.queue[0]
-	if o, err := group.DecodeOwnership(first.answer.Body); err == nil && o.Epoch >= g.epoch {
-		g.epoch, g.owned = o.Epoch, o.Owned
+	if o, err := group.DecodeOwnership(first.answer.Body); err == nil && o.Seals >= g.seals {
+		g.seals, g.owned = o.Seals, o.Owned
 	}
 	if !slices.Contains(g.owned, first.sub) {
 		s.retryAt = s.router.cfg.Monotonic() + TickInterval/2
@@ -281,7 +281,7 @@ func (s *Stream) requeueLocked() {
 
 // maySendLocked reports whether the next call can be sent now. If it has to wait for dependencies,
 // maySendLocked starts making them durable (RT2).
-func (s *Stream) maySendLocked(call *Call) bool {
+func (s *Lane) maySendLocked(call *Call) bool {
 	c := s.router.table.Load().conns[call.sub]
 	if s.sent > 0 && (c != s.conn || s.probing || !slices.Contains(s.groupLocked(c).owned, call.sub)) {
 		return false
@@ -300,9 +300,9 @@ func (s *Stream) maySendLocked(call *Call) bool {
 	return s.syncing == 0
 }
 
-// syncDependenciesLocked syncs the other groups in which the stream depends on operations that may
+// syncDependenciesLocked syncs the other groups in which the lane depends on operations that may
 // not be durable.
-func (s *Stream) syncDependenciesLocked() {
+func (s *Lane) syncDependenciesLocked() {
 	r := s.router
 	for _, c := range s.undurableLocked() {
 		if c == s.conn {
@@ -322,9 +322,9 @@ func (s *Stream) syncDependenciesLocked() {
 	}
 }
 
-// undurableLocked returns the groups in which the stream depends on operations that may not be
+// undurableLocked returns the groups in which the lane depends on operations that may not be
 // durable.
-func (s *Stream) undurableLocked() (conns []*conn) {
+func (s *Lane) undurableLocked() (conns []*conn) {
 	r := s.router
 	for _, c := range r.conns {
 		c.noteReadsLocked()
@@ -340,7 +340,7 @@ func (s *Stream) undurableLocked() (conns []*conn) {
 	return conns
 }
 
-func (s *Stream) sendLocked(call *Call, fresh bool) {
+func (s *Lane) sendLocked(call *Call, fresh bool) {
 	s.sent++
 	if call.state == callAnswered { // it failed behind a rejected call
 		return
@@ -350,8 +350,8 @@ func (s *Stream) sendLocked(call *Call, fresh bool) {
 	s.probing = !slices.Contains(g.owned, call.sub)
 	call.state, call.counter = callSent, s.counter
 	q := request{verb: verbSubmit, sub: call.sub, data: call.data, corked: call.corked && fresh, envelope: group.Envelope{
-		Stream: s.id, Mount: r.mount.Load(),
-		Counter: call.counter, Oldest: min(s.queue[0].counter, call.counter), Epoch: g.epoch, Op: call.op,
+		Lane: s.id, Mount: r.mount.Load(),
+		Counter: call.counter, Oldest: min(s.queue[0].counter, call.counter), Seals: g.seals, Op: call.op,
 	}}
 	if call.admitted {
 		q.flags = flagAdmitted
@@ -361,7 +361,7 @@ func (s *Stream) sendLocked(call *Call, fresh bool) {
 	})
 }
 
-func (s *Stream) onResult(c *conn, call *Call, p *response) {
+func (s *Lane) onResult(c *conn, call *Call, p *response) {
 	r := s.router
 	if p.kind == errs.Fenced {
 		r.fence(errRevoked)
