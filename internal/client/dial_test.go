@@ -3,6 +3,8 @@ package client
 import (
 	"context"
 	"errors"
+	"fmt"
+	"log/slog"
 	"net"
 	"strings"
 	"testing"
@@ -144,5 +146,28 @@ func TestNodeOfAnotherFormat(t *testing.T) {
 	_, err = d.dial(t.Context(), listener.Addr().String(), clientlink.Enroll)
 	if !errors.As(err, new(refusal)) || errs.KindOf(err) != errs.NotSupported || !strings.Contains(hint.Of(err), "version") {
 		t.Errorf("%v, hint %q", err, hint.Of(err))
+	}
+}
+
+// An older and a newer client both report the two formats: a new mount by failing at once, and a
+// running one in its log.
+func TestClientOfAnotherFormat(t *testing.T) {
+	for _, format := range []int{clientlink.Format - 1, clientlink.Format + 1} {
+		simulate(t, 1, func(w *world) {
+			d := w.enroll(everything)
+			d.hello.Format = format
+			want := fmt.Sprintf("the client uses data format %d, the cluster uses %d", format, clientlink.Format)
+			_, err := w.mountAny(d, time.Minute)
+			if !errors.As(err, new(refusal)) || !strings.Contains(err.Error(), want) || hint.Of(err) == "" {
+				w.Errorf("got %v, want %q", err, want)
+			}
+			var log strings.Builder
+			first := &greeting{Welcome: clientlink.Welcome{Node: 1}, address: w.nodes[0].address}
+			s := newSession(d, first, slog.New(slog.NewTextHandler(&log, nil)))
+			defer s.close()
+			if s.connect(1) != nil || !strings.Contains(log.String(), want) {
+				w.Errorf("the log is %q, want %q", log.String(), want)
+			}
+		})
 	}
 }

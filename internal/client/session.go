@@ -165,6 +165,9 @@ func (s *session) connect(node ids.NodeID) *greeting {
 	for _, address := range s.addressesOf(node) {
 		g, err := d.dial(s.ctx, address, clientlink.Link)
 		switch {
+		case errs.KindOf(err) == errs.NotSupported:
+			// A cluster never changes its format, so this is another one, and the mount's own may return.
+			s.log.Warn("a node runs another version of dfs", "address", address, "reason", err)
 		case err != nil:
 			s.endIfRefused(err)
 		case g.skew == nil:
@@ -256,8 +259,8 @@ func (s *session) to(node ids.NodeID) rpc.Transport {
 		ctx, cancel := context.WithTimeout(ctx, replyTimeout)
 		defer cancel()
 		switch reply, err := l.Call(ctx, request); {
-		case err == nil:
-			return reply, nil
+		case err == nil, errs.KindOf(err) == errs.TooLarge:
+			return reply, err
 		case ctx.Err() != nil:
 			return nil, errs.New(errs.Unavailable, "node %d does not answer", node)
 		default: // the reason may be of a kind that the caller would take for the node's answer

@@ -7,13 +7,12 @@ import (
 
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 )
 
 // JoinRequest asks a member to admit a new node that listens at Address (host:port).
 type JoinRequest struct {
-	Format  int // the joiner's dataformat.Current
+	Format  int // the joiner's dataformat.Current; see rpc.CheckFormat
 	Token   string
 	CSR     []byte // PKCS #10: the public key and proof of possession
 	Address string
@@ -51,14 +50,9 @@ func NewJoinRequest(t Token, key ed25519.PrivateKey, address string) (JoinReques
 }
 
 // Check parses the request and returns its token and the joiner's public key. It returns
-// errs.NotSupported for another format and errs.Invalid for a malformed request. The caller must
-// still verify the token with Authority.CheckToken.
+// errs.Invalid for a malformed request. The caller must still verify the token with
+// Authority.CheckToken.
 func (r *JoinRequest) Check() (t Token, key ed25519.PublicKey, err error) {
-	if r.Format != dataformat.Current {
-		err := errs.New(errs.NotSupported, "the joining node uses format %d, this node uses %d",
-			r.Format, dataformat.Current)
-		return t, nil, hint.Add(err, "use the same version of dfs on both nodes; see: dfs version")
-	}
 	if t, err = ParseToken(r.Token); err != nil {
 		return t, nil, err
 	}

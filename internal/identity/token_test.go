@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hint"
 )
 
 func sampleToken(t testing.TB, a *Authority) Token {
@@ -136,11 +135,6 @@ func TestJoin(t *testing.T) {
 	reply.Node = 5
 	if _, err := reply.Check(a.Fingerprint(), priv); errs.KindOf(err) != errs.Corrupt {
 		t.Errorf("certificate for another node ID: %v", err)
-	}
-	other := req
-	other.Format++
-	if _, _, err := other.Check(); errs.KindOf(err) != errs.NotSupported || hint.Of(err) == "" {
-		t.Errorf("request in another format: %v", err)
 	}
 	req.CSR[len(req.CSR)-1] ^= 1
 	if _, _, err := req.Check(); errs.KindOf(err) != errs.Invalid {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 )
@@ -58,6 +59,35 @@ func malformed(err error) error {
 	return hint.Add(errs.Wrap(errs.Invalid, fmt.Errorf("%w: %w", ErrMalformed, err), "decode"), versionHint)
 }
 
+// CheckFormat fails with errs.NotSupported unless the field Format of a message is dataformat.Current.
+// It ignores the other fields, whose types may differ in another format. sender describes the peer in the
+// error, as in "the client".
+func CheckFormat(message []byte, sender string) error {
+	m, err := Unmarshal[struct{ Format int }](message)
+	switch {
+	case err != nil:
+		err = errs.New(errs.NotSupported, "%s uses an unknown data format, the cluster uses %d",
+			sender, dataformat.Current)
+	case m.Format != dataformat.Current:
+		err = errs.New(errs.NotSupported, "%s uses data format %d, the cluster uses %d",
+			sender, m.Format, dataformat.Current)
+	}
+	return hint.Add(err, versionHint)
+}
+
+// CheckSize fails with errs.TooLarge if a message has more than limit bytes. A sender checks first,
+// because the receiver of such a message can only hang up.
+func CheckSize(message []byte, limit int) error {
+	if len(message) > limit {
+		return errTooLarge(int64(len(message)), limit)
+	}
+	return nil
+}
+
+func errTooLarge(size int64, limit int) error {
+	return errs.New(errs.TooLarge, "message of %d bytes exceeds the limit of %d", size, limit)
+}
+
 // A Request is a call as the server receives it.
 type Request struct {
 	Method string
@@ -79,6 +109,14 @@ func Reply(body any, err error) []byte {
 		return Marshal(reply[any]{Error: newError(err)})
 	}
 	return Marshal(reply[any]{Body: body})
+}
+
+// Limit returns reply, or a Reply with the error of CheckSize.
+func Limit(reply []byte, limit int) []byte {
+	if err := CheckSize(reply, limit); err != nil {
+		return Reply(nil, err)
+	}
+	return reply
 }
 
 // Part returns a reply after which the call goes on.

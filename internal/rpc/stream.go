@@ -36,8 +36,7 @@ func Read(r io.Reader, limit int) ([]byte, error) {
 	}
 	size := int64(binary.LittleEndian.Uint32(head[:]))
 	if size > int64(limit) {
-		err := errs.New(errs.TooLarge, "message of %d bytes exceeds the limit of %d", size, limit)
-		return nil, hint.Add(err, versionHint) // another one may frame its messages differently
+		return nil, hint.Add(errTooLarge(size, limit), versionHint) // another one may frame its messages differently
 	}
 	var body bytes.Buffer // grows as data arrives, because a stranger may have sent the length
 	if _, err := io.CopyN(&body, r, size); err != nil {

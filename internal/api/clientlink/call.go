@@ -28,8 +28,12 @@ func cutID(body []byte) (id uint64, message []byte, _ error) {
 }
 
 // Call is the rpc.Transport of a client. Another goroutine must call Receive meanwhile. If ctx ends,
-// Call cancels the handler and fails with errs.Interrupted. If the connection ends, it returns why.
+// Call cancels the handler and fails with errs.Interrupted. If the connection ends, it returns why. It
+// fails with errs.TooLarge, and keeps the connection, if the node would not accept a request of this size.
 func (c *Conn) Call(ctx context.Context, request []byte) ([]byte, error) {
+	if err := rpc.CheckSize(request, bodyLimits[KindRequest]-idSize); err != nil {
+		return nil, err
+	}
 	done := make(chan []byte, 1)
 	c.mu.Lock()
 	c.lastID++
@@ -121,10 +125,7 @@ func (s *server) onRequest(ctx context.Context, body []byte) error {
 	ctx, cancel := context.WithCancel(ctx)
 	s.cancels.Store(id, cancel)
 	s.running.Go(func() {
-		reply := withID(id, rpc.Reply(s.handle(ctx, req)))
-		if len(reply) > bodyLimits[KindReply] { // the client would hang up
-			reply = withID(id, rpc.Reply(nil, errs.New(errs.TooLarge, "the reply has %d bytes", len(reply))))
-		}
+		reply := withID(id, rpc.Limit(rpc.Reply(s.handle(ctx, req)), bodyLimits[KindReply]-idSize))
 		s.cancels.Delete(id)
 		cancel()
 		s.conn.Send(KindReply, reply)

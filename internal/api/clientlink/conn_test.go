@@ -6,9 +6,11 @@ import (
 	"errors"
 	"io"
 	"net"
+	"strings"
 	"testing"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/rpc"
 )
 
@@ -88,7 +90,7 @@ func TestSilence(t *testing.T) {
 
 // CL3.
 func FuzzRead(f *testing.F) {
-	f.Add(appendFrame(nil, KindHello, rpc.Marshal(Hello{Action: Enroll, Token: "dfsc_"})))
+	f.Add(appendFrame(nil, KindHello, rpc.Marshal(Hello{Format: Format, Action: Enroll, Token: "dfsc_"})))
 	f.Add(appendFrame(nil, KindWelcome, rpc.Reply(Welcome{Node: 1}, nil)))
 	f.Add([]byte{byte(KindHello), 255, 255, 255, 255})
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -134,6 +136,9 @@ func TestCalls(t *testing.T) {
 	if _, err := zeros.Call(t.Context(), client.Call, bodyLimits[KindReply]); errs.KindOf(err) != errs.TooLarge {
 		t.Errorf("a reply beyond the limit: %v", err)
 	}
+	if _, err := client.Call(t.Context(), make([]byte, bodyLimits[KindRequest])); errs.KindOf(err) != errs.TooLarge {
+		t.Errorf("a request beyond the limit: %v", err)
+	}
 	for n := range 2 * MaxRequests {
 		if b, err := zeros.Call(t.Context(), client.Call, n); err != nil || len(b) != n {
 			t.Fatalf("got %d bytes, %v; want %d", len(b), err, n)
@@ -143,5 +148,19 @@ func TestCalls(t *testing.T) {
 	<-canceled
 	if err := <-cutOff; errs.KindOf(err) != errs.Unavailable {
 		t.Errorf("a call whose connection has ended: %v", err)
+	}
+}
+
+// Every version of dfs must understand these bytes, so they do not change with the data format.
+func TestRefusalOfAnotherFormatIsStable(t *testing.T) {
+	const hello = "C\x11\x00\x00\x00\xa2\x66Format\x01\x66Action\x07" // the Action has another type
+	_, err := ReadHello(strings.NewReader(hello))
+	if errs.KindOf(err) != errs.NotSupported || !strings.Contains(err.Error(), "the client uses data format 1,") {
+		t.Errorf("the node: %v", err)
+	}
+	const refusal = "W\x1c\x00\x00\x00\xa1\x65Error\xa3\x64Kind\x11\x64Text\x61t\x64Hint\x61h"
+	err = hint.Add(&rpc.Error{Kind: errs.NotSupported, Text: "t"}, "h")
+	if got := appendFrame(nil, KindWelcome, rpc.Reply(nil, err)); string(got) != refusal {
+		t.Errorf("the refusal is %q, want %q", got, refusal)
 	}
 }

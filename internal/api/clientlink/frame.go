@@ -95,9 +95,12 @@ func Greet(nc io.ReadWriter, h Hello) (Welcome, error) {
 	return rpc.ParseReply[Welcome](reply)
 }
 
-// ReadHello reads what Greet sends. It fails like Read.
+// ReadHello reads what Greet sends. It fails like Read and rpc.CheckFormat.
 func ReadHello(r io.Reader) (Hello, error) {
 	body, err := Read(r, KindHello)
+	if err == nil {
+		err = rpc.CheckFormat(body, "the client")
+	}
 	if err != nil {
 		return Hello{}, err
 	}

@@ -9,7 +9,6 @@ import (
 	"dfs/internal/identity"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
@@ -70,12 +69,9 @@ type Hello struct {
 // MaxName is the maximum length of Hello.Name, Directory and Nonce in bytes.
 const MaxName = 256
 
-// Check returns errs.NotSupported for another format, and errs.Invalid for invalid fields.
+// Check returns errs.Invalid for invalid fields.
 func (h *Hello) Check() error {
 	switch {
-	case h.Format != Format:
-		err := errs.New(errs.NotSupported, "the client uses data format %d, the node uses %d", h.Format, Format)
-		return hint.Add(err, "use the same version of dfs on both; see: dfs version")
 	case h.Action != Enroll && h.Action != Mount && h.Action != Link,
 		h.Action != Enroll && !h.Client.IsClient(),
 		len(h.Key) != ed25519.PublicKeySize,
@@ -92,6 +88,7 @@ func (h *Hello) Check() error {
 //	errs.AccessDenied  the token or key is not valid, or no longer
 //	errs.Fenced        the incarnation has ended
 //	errs.Busy          another mount uses the same credentials
+//	errs.NotSupported  the node has another data format
 //	errs.Unavailable   this node cannot tell; try again or try another
 type Welcome struct {
 	Node        ids.NodeID

@@ -15,8 +15,11 @@ import (
 var ErrNotRunning = errs.New(errs.Unavailable, "no node is running")
 
 // Call sends the command to the node of a data directory. It fails with ErrNotRunning if there is no
-// node, errs.Unavailable on a timeout, or the error that the node sent.
+// node, errs.Unavailable on a timeout, errs.TooLarge beyond MaxRequest, or the error that the node sent.
 func (c Command[Req, Reply]) Call(ctx context.Context, data string, req Req) (reply Reply, _ error) {
+	if err := rpc.CheckSize(c.method.Request(req), MaxRequest); err != nil {
+		return reply, err
+	}
 	limited, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	conn, err := Dial(limited, data, SocketName)

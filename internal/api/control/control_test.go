@@ -212,6 +212,21 @@ func TestBadRequests(t *testing.T) {
 	}
 }
 
+// A request or a reply that is too large fails as such, and is not blamed on the peer's version.
+func TestSizeLimits(t *testing.T) {
+	dir := t.TempDir()
+	s, err := Serve(dir, func(context.Context, rpc.Request) (any, error) { return make([]byte, MaxResponse), nil })
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	for _, token := range []string{"", strings.Repeat("x", MaxRequest)} {
+		if _, err := RevokeToken.Call(t.Context(), dir, token); errs.KindOf(err) != errs.TooLarge || hint.Of(err) != "" {
+			t.Errorf("a token of %d bytes: %v, hint %q", len(token), err, hint.Of(err))
+		}
+	}
+}
+
 // C3: a silent client blocks neither other clients nor Close.
 func TestSilentClient(t *testing.T) {
 	dir := t.TempDir()

@@ -101,5 +101,5 @@ func (s *Server) exchange(conn *net.UnixConn) {
 		reply, err = s.handle(s.ctx, req)
 	}
 	conn.SetWriteDeadline(time.Now().Add(Timeout))
-	rpc.Write(conn, rpc.Reply(reply, err))
+	rpc.Write(conn, rpc.Limit(rpc.Reply(reply, err), MaxResponse))
 }

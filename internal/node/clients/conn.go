@@ -44,6 +44,8 @@ func (s *Server) Greet(nc net.Conn) (serve func(context.Context)) {
 	}
 	if err == nil {
 		err = h.Check()
+	} else if errs.KindOf(err) == errs.NotSupported {
+		s.cfg.Logger.Warn("refused a client that runs another version of dfs", "from", remoteHost(nc), "reason", err)
 	}
 	return func(ctx context.Context) {
 		if !s.enter() {

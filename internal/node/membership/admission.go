@@ -94,6 +94,9 @@ func (a *admission) readJoin(nc net.Conn) (serve func(context.Context)) {
 	var req identity.JoinRequest
 	message, err := rpc.ReadRequest(nc, maxJoinRequest)
 	if err == nil {
+		err = rpc.CheckFormat(message.Body, "the joining node")
+	}
+	if err == nil {
 		req, err = joinMethod.Argument(message)
 	}
 	return func(ctx context.Context) {

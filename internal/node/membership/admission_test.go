@@ -19,11 +19,13 @@ import (
 	"time"
 
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/rpc"
 	"dfs/shards/registry"
 	"dfs/tests/testenv"
 )
@@ -746,5 +748,20 @@ func TestTokenNeedsAuthorityKey(t *testing.T) {
 	a := &admission{creds: creds, clock: time.Now, roster: &datadir.Roster{}}
 	if _, err := a.newToken(time.Hour, 0); errs.KindOf(err) != errs.NotPermitted {
 		t.Errorf("a token without the key: %v", err)
+	}
+}
+
+// A node of another format learns both numbers, whatever else its request holds.
+func TestJoinWithAnotherFormat(t *testing.T) {
+	d := newJoinServer(t, "photos")
+	const join rpc.Method[map[string]int, rpc.None] = "join"
+	for _, format := range []int{dataformat.Current - 1, dataformat.Current + 1} {
+		near, far := net.Pipe()
+		go func() { d.readJoin(far)(t.Context()) }()
+		_, err := join.Call(t.Context(), rpc.Over(near, maxMessage), map[string]int{"Format": format, "New": 1})
+		want := fmt.Sprintf("the joining node uses data format %d, the cluster uses %d", format, dataformat.Current)
+		if errs.KindOf(err) != errs.NotSupported || !strings.Contains(err.Error(), want) || hint.Of(err) == "" {
+			t.Errorf("got %v, want %q", err, want)
+		}
 	}
 }
