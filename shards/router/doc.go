@@ -2,7 +2,7 @@
 // group that owns a subgroup, retries exactly once across failures and moves, and keeps the
 // caller's operations in causal order across groups.
 //
-//	Submit, Sync --> lane --+                   +-- local replica
+//	Submit, Sync --> lane ----+                   +-- local replica
 //	                          +--> conn --> session
 //	ReadLatest, ReadAt -------+   (per group)     +-- replica of a gateway, over the network
 //

@@ -184,7 +184,10 @@ func DecodeExtent(key, value []byte) (Extent, error) {
 		return Extent{}, errs.New(errs.Corrupt, "malformed extent key %x", key)
 	}
 	be := binary.BigEndian
-	e := Extent{Ino: ids.Ino(be.Uint64(key[1:])), Generation: Generation(be.Uint32(key[9:])), FileOff: int64(be.Uint64(key[13:]))}
+	e := Extent{
+		Ino: ids.Ino(be.Uint64(key[1:])), Generation: Generation(be.Uint32(key[9:])),
+		FileOff: int64(be.Uint64(key[13:])),
+	}
 	if !e.decodeValue(value) || e.FileOff < 0 || e.Len == 0 || e.Len > MaxExtent || e.FileOff > MaxSize-e.Len {
 		return Extent{}, errs.New(errs.Corrupt, "malformed extent %x of %x", value, key)
 	}

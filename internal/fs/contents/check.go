@@ -14,7 +14,8 @@ import (
 // Check scans all records and calls report for each violation of O2, O3 and O6.
 func Check(r index.Reader, report func(problem string)) {
 	c := checker{
-		r: r, totals: map[fileGeneration]*extentTotals{}, isGarbage: map[fileGeneration]bool{}, charged: map[ids.Quota]int64{},
+		r: r, totals: map[fileGeneration]*extentTotals{}, isGarbage: map[fileGeneration]bool{},
+		charged: map[ids.Quota]int64{},
 	}
 	c.report = func(format string, args ...any) { report(fmt.Sprintf(format, args...)) }
 	c.checkExtents()

@@ -20,7 +20,7 @@
 //	                        if any; Written relative to ctime, unless it equals mtime
 //	'e' inode generation offset  extent: length, LSN, offset within the log record's data;
 //	                        origin: inode number, number (8 bytes)
-//	'g' inode generation         marks the generation's extents as garbage; the offset that Prune has reached,
+//	'g' inode generation    marks the generation's extents as garbage; the offset that Prune has reached,
 //	                        or empty
 //	'q' quota               bytes charged to the quota
 //	's'                     bytes in all live extents, number of 'g' records
