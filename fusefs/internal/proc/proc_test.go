@@ -3,11 +3,14 @@ package proc
 import (
 	"fmt"
 	"os"
+	"os/exec"
+	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
 	"dfs/namespace"
+	"dfs/tests/testenv"
 )
 
 func TestParseCredentials(t *testing.T) {
@@ -31,7 +34,7 @@ func TestSigkillPending(t *testing.T) {
 		"SigPnd:\t0000000000400000\nShdPnd:\t0000000000000000\n":           false, // SIGURG
 		"": false, "SigPnd:\n": false, "SigPnd: x\n": false,
 	} {
-		if isPending([]byte(status), unix.SIGKILL) != want {
+		if isPending("Name:\tx\n"+status, unix.SIGKILL) != want {
 			t.Errorf("%q: %v", status, !want)
 		}
 	}
@@ -46,5 +49,31 @@ func TestSigkillPending(t *testing.T) {
 func TestWaitsForOFDLock(t *testing.T) {
 	if SyscallOf(0).WaitsForOFDLock() || SyscallOf(1<<31).WaitsForOFDLock() {
 		t.Error("a nonexistent thread is reported as waiting for an OFD lock")
+	}
+}
+
+// The signals follow the list of groups, which can be longer than a page.
+func TestAskedToStopWithManyGroups(t *testing.T) {
+	testenv.NeedRoot(t)
+	groups := make([]uint32, 1000)
+	for i := range groups {
+		groups[i] = uint32(10000 + i)
+	}
+	cmd := exec.Command("sleep", "60")
+	cmd.SysProcAttr = &unix.SysProcAttr{Credential: &syscall.Credential{Groups: groups}}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer cmd.Wait()
+	defer cmd.Process.Kill()
+	pid := cmd.Process.Pid
+	_ = unix.Kill(pid, unix.SIGSTOP) // so that the next signal stays pending
+	if _, err := unix.Wait4(pid, nil, unix.WUNTRACED, nil); err != nil {
+		t.Fatal(err)
+	}
+	before := Threads{}.AskedToStop(uint32(pid))
+	_ = unix.Kill(pid, unix.SIGTERM)
+	if after := (Threads{}).AskedToStop(uint32(pid)); before || !after {
+		t.Errorf("before SIGTERM: %v, after it: %v", before, after)
 	}
 }

@@ -22,8 +22,8 @@ type Syscall struct {
 	args   [3]uint64
 }
 
-// intentTimeout bounds the wait for a caller that was preempted after it queued its request.
-const intentTimeout = 2 * time.Second
+// syscallTimeout bounds the wait for a caller that was preempted after it queued its request.
+const syscallTimeout = 2 * time.Second
 
 // SyscallOf returns the system call in which a thread waits for a reply.
 func SyscallOf(thread uint32) Syscall {
@@ -32,8 +32,8 @@ func SyscallOf(thread uint32) Syscall {
 		text := procFile(thread, "syscall")
 		waited := time.Since(start)
 		switch {
-		case text != "running\n" || waited > intentTimeout:
-			return parseIntent(thread, text)
+		case text != "running\n" || waited > syscallTimeout:
+			return parseSyscall(thread, text)
 		case waited < time.Millisecond:
 			_, _, _ = unix.RawSyscall(unix.SYS_SCHED_YIELD, 0, 0, 0)
 		default:
@@ -48,7 +48,7 @@ var amd64PathCalls = map[int64]int64{
 	2: unix.SYS_OPENAT, 21: unix.SYS_FACCESSAT, 82: unix.SYS_RENAMEAT, 89: unix.SYS_READLINKAT,
 }
 
-func parseIntent(thread uint32, text string) Syscall {
+func parseSyscall(thread uint32, text string) Syscall {
 	in := Syscall{thread: thread, number: -1}
 	words := strings.Fields(text)
 	if len(words) <= len(in.args) {

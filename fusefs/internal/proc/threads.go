@@ -24,7 +24,7 @@ func (Threads) Killed(thread uint32) bool {
 	if err != nil {
 		return os.IsNotExist(err)
 	}
-	return isPending(status, unix.SIGKILL) || exitingOnSignal(thread)
+	return isPending(string(status), unix.SIGKILL) || exitingOnSignal(thread)
 }
 
 // exitingOnSignal reports whether a killed thread is already closing its files, by which time
@@ -37,19 +37,13 @@ func exitingOnSignal(thread uint32) bool {
 
 // isPending reports whether one of some signals is pending for a thread that does not block it. status
 // is the thread's proc_pid_status(5).
-func isPending(status []byte, signals ...unix.Signal) bool {
-	var pending, blocked uint64
-	for line := range bytes.Lines(status) {
-		key, value, _ := bytes.Cut(line, []byte(":"))
-		set, _ := strconv.ParseUint(string(bytes.TrimSpace(value)), 16, 64)
-		switch string(key) {
-		case "SigPnd", "ShdPnd":
-			pending |= set
-		case "SigBlk":
-			blocked = set
-		}
+func isPending(status string, signals ...unix.Signal) bool {
+	set := func(name string) uint64 {
+		bits, _ := strconv.ParseUint(statusField(status, name), 16, 64)
+		return bits
 	}
-	return slices.ContainsFunc(signals, func(s unix.Signal) bool { return pending&^blocked&(1<<(s-1)) != 0 })
+	pending := (set("SigPnd") | set("ShdPnd")) &^ set("SigBlk")
+	return slices.ContainsFunc(signals, func(s unix.Signal) bool { return pending&(1<<(s-1)) != 0 })
 }
 
 // ProcessOf returns the process ID of a thread, or 0 if it is unknown.
@@ -90,7 +84,7 @@ type Threads struct{}
 
 // AskedToStop reports whether SIGHUP, SIGINT, SIGQUIT or SIGTERM is pending for a thread.
 func (Threads) AskedToStop(thread uint32) bool {
-	return isPending([]byte(procFile(thread, "status")), stopSignals...)
+	return isPending(procStatus(thread), stopSignals...)
 }
 
 // Credentials returns the credentials of a thread.
