@@ -169,7 +169,7 @@ func TestRestore(t *testing.T) {
 	}
 }
 
-// RS1: bad input changes nothing.
+// Bad input changes nothing.
 func TestRestoreRefusals(t *testing.T) {
 	m := mount(t)
 	m.sh(t, `mkdir -m 777 open; mkdir -m 1777 tmp; mkdir closed q; mkdir -m 700 private; mkdir -p big/a/b
@@ -222,7 +222,7 @@ func TestRestoreRefusals(t *testing.T) {
 	m.wantTree(t, "after the refusals", "", before)
 }
 
-// RS2: an ordinary user gains neither another's ownership nor a privileged program.
+// An ordinary user gains neither another's ownership nor a privileged program.
 func TestRestoreAsUser(t *testing.T) {
 	m := mount(t)
 	m.sh(t, `mkdir -m 777 open; cd open; echo old | tee suid theirs mine >/dev/null; setfattr -n trusted.a -v 1 suid
@@ -237,7 +237,7 @@ func TestRestoreAsUser(t *testing.T) {
 		"mine,1001,1001,6755\nsuid,1001,1001,755\ntheirs,0,0,777\nold\nold\nold")
 }
 
-// RS3: an interrupted restore leaves no part of a new path, and can be repeated.
+// An interrupted restore leaves no part of a new path, and can be repeated.
 func TestRestoreIsRepeatable(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir -p d/a/b/c/d/e/f; echo x >d/a/b/c/d/e/f/x")

@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// WD1: a server that dies while it waits for the kernel exits, and its mount fails with ENOTCONN.
+// A server that dies while it waits for the kernel exits, and its mount fails with ENOTCONN.
 func TestBlockedServerExits(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.Unavailable(t, "needs root to mount")
@@ -61,12 +61,12 @@ func TestBlockedServerExits(t *testing.T) {
 			if how == "no watchdog" {
 				watchdog.Rescue(cmd.Process.Pid, dir, "dfs:"+dir)
 			}
-			eventually(t, "WD1: the server exits", func() bool {
+			eventually(t, "the server exits", func() bool {
 				var info unix.Siginfo
 				must(t, unix.Waitid(unix.P_PID, cmd.Process.Pid, &info, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil))
 				return info.Signo != 0
 			})
-			eventually(t, "WD1: the mount fails", func() bool {
+			eventually(t, "the mount fails", func() bool {
 				return unix.Statfs(dir, new(unix.Statfs_t)) == unix.ENOTCONN
 			})
 		})

@@ -13,7 +13,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// The options make a round trip exact (RP1), and lift the limits that are meant for untrusted input.
+// The options make a round trip exact, and lift the limits that are meant for untrusted input.
 var (
 	encoder = must(cbor.EncOptions{
 		Time: cbor.TimeRFC3339Nano, NaNConvert: cbor.NaNConvertNone, InfConvert: cbor.InfConvertNone,
@@ -34,7 +34,7 @@ func must[V any](v V, err error) V {
 // A codec converts the arguments or replies of one Go type.
 type codec[V any] struct {
 	encode func(v V) ([]byte, error) // may share memory with v
-	decode func(b []byte) (V, error) // copies what it keeps (RP2)
+	decode func(b []byte) (V, error) // copies what it keeps
 }
 
 // newCodec returns the codec of V. Bytes, empty structs and types that encode themselves bypass CBOR.
@@ -84,7 +84,7 @@ type cborValue interface {
 	cbor.Unmarshaler
 }
 
-// checkEncodable fails if CBOR would reject a value of type t or lose a part of it (RP1). path names
+// checkEncodable fails if CBOR would reject a value of type t or lose a part of it. path names
 // the value in the error.
 func checkEncodable(t reflect.Type, path string, seen map[reflect.Type]bool) error {
 	if seen[t] {

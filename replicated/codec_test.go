@@ -35,13 +35,12 @@ func roundTrip[V any](t *testing.T, v V) {
 	c := newCodec[V]()
 	encoded := must(c.append(nil, v))
 	got := must(c.decode(encoded))
-	clear(encoded) // RP2
+	clear(encoded)
 	if !reflect.DeepEqual(got, v) {
 		t.Errorf("%T: got %.300v, want %.300v", v, got, v)
 	}
 }
 
-// RP1
 func TestValuesSurviveEncoding(t *testing.T) {
 	roundTrip(t, awkward{
 		Text: "\xff is no UTF-8", Empty: map[string]int{}, ByPair: map[[2]int]string{{1, 2}: "x"},
@@ -57,7 +56,6 @@ func TestValuesSurviveEncoding(t *testing.T) {
 	roundTrip(t, (*awkward)(nil))
 }
 
-// RP1
 func TestLossyTypesAreRejected(t *testing.T) {
 	type private struct{ n int }
 	_ = private{}.n

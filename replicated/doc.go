@@ -41,8 +41,8 @@
 // [ErrClosed] may still be executed. An update that was delivered survives the failure of any
 // minority of the nodes. Once [Future.Durable] has returned, it also survives a power failure of all.
 //
-// # Invariants
+// # Guarantees
 //
-//	RP1  A value that Open accepts survives encoding unchanged.
-//	RP2  No value that a caller, a method or a trigger receives shares memory with another.
+//   - A value that Open accepts survives encoding unchanged.
+//   - No value that a caller, a method or a trigger receives shares memory with another.
 package replicated

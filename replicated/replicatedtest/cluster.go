@@ -49,7 +49,7 @@ func Start(t TB, n int) *Cluster {
 	return c
 }
 
-// New creates a cluster of n nodes with their data below dir, which must not have one yet (LC1). The
+// New creates a cluster of n nodes with their data below dir, which must not have one yet. The
 // caller must close it.
 func New(ctx context.Context, dir string, n int) (*Cluster, error) {
 	if n < 1 {
@@ -117,7 +117,7 @@ func (c *Cluster) Stop(i int) error {
 	return m.node.Close()
 }
 
-// Restart starts a node again (LC2), after stopping it if it runs. The caller must open its objects
+// Restart starts a node again, after stopping it if it runs. The caller must open its objects
 // again, on the new Node. Like replicated.Start, Restart does not wait for a quorum.
 func (c *Cluster) Restart(ctx context.Context, i int) (err error) {
 	if err = c.Stop(i); err == nil {

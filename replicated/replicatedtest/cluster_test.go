@@ -15,7 +15,6 @@ var (
 	})
 )
 
-// LC1, LC2
 func TestStopAndRestart(t *testing.T) {
 	c, ctx := replicatedtest.Start(t, 3), t.Context()
 	must := func(err error) {

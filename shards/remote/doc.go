@@ -2,9 +2,9 @@
 // on top of router.Router.Call. A long reply travels in pages. A client may make only the calls that
 // package guard admits.
 //
-// # Invariants
+// # Guarantees
 //
-//	RM1  A caller gets the handler's error with its kind and hint.
-//	RM2  A response that depends on a subgroup comes from a replica that owned the subgroup before
-//	     and after the handler ran.
+//   - A caller gets the handler's error with its kind and hint.
+//   - A response that depends on a subgroup comes from a replica that owned the subgroup before and
+//     after the handler ran.
 package remote

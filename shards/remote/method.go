@@ -42,7 +42,7 @@ func (m Method[Req, Reply]) Handle(r *router.Router, fn Handler[Req, Reply]) {
 		if q.Next != nil {
 			return rpc.Marshal(long.next(*q.Next)), nil
 		}
-		if !Owns(replica, q.Subs...) { // RM2
+		if !Owns(replica, q.Subs...) {
 			return nil, errs.Moved
 		}
 		body, err := fn(ctx, replica, q.Body)
@@ -92,7 +92,7 @@ func (m Method[Req, Reply]) Call(
 		case p.Data == nil && q.Next != nil: // another replica has taken over
 			q.Next, reply = nil, nil
 		case p.Token == "":
-			return rpc.ParseReply[Reply](append(reply, p.Data...)) // RM1
+			return rpc.ParseReply[Reply](append(reply, p.Data...))
 		default:
 			reply = append(reply, p.Data...)
 			q.Next = &cursor{p.Token, len(reply)}

@@ -14,7 +14,6 @@ import (
 	"dfs/versionlog"
 )
 
-// RM1, RM2.
 func TestCall(t *testing.T) {
 	const where Method[string, ids.Group] = "where"
 	entered, moved := make(chan struct{}), make(chan struct{})

@@ -76,7 +76,7 @@ func readAll(t *testing.T, r *router.Router, sub ids.Subgroup) string {
 	return contentsOf(t, r, must(r.ReadLatest(t.Context(), sub)), file)
 }
 
-// RT1, GR1, RTT1: an operation whose response was lost is not applied again, and has its first result.
+// RT1, GR1: an operation whose response was lost is not applied again, and has its first result.
 func TestLostResponse(t *testing.T) {
 	c := newSplitCluster(t, nil)
 	r := c.Router(outsider)

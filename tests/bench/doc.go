@@ -16,11 +16,11 @@
 // baseline in the same run: plain TCP between the same processes, multicast, a FUSE loopback mount,
 // or a cluster of three nodes.
 //
-// # Invariants
+// # Guarantees
 //
-//	B1  A reported rate is that of the slowest member, measured by its own clock.
-//	B2  Each round runs every case and its baseline. The reported rate is the median of the rounds.
-//	B3  Measurement starts after all members are running and ends before any of them stops.
-//	B4  A Histogram drops no samples, and its quantiles have an error below two percent.
-//	B5  A filesystem benchmark leaves no files in the directories that it was given.
+//   - A reported rate is that of the slowest member, measured by its own clock.
+//   - Each round runs every case and its baseline. The reported rate is the median of the rounds.
+//   - Measurement starts after all members are running and ends before any of them stops.
+//   - A Histogram drops no samples, and its quantiles have an error below two percent.
+//   - A filesystem benchmark leaves no files in the directories that it was given.
 package bench

@@ -241,7 +241,7 @@ func (p *target) setUp() error {
 	return nil
 }
 
-// cleanUp removes the working directory (B5).
+// cleanUp removes the working directory.
 func (p *target) cleanUp() error {
 	if p.created == "" {
 		return nil

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// B2, B5: every workload runs once per round and leaves no files behind.
+// Every workload runs once per round and leaves no files behind.
 func TestWorkloads(t *testing.T) {
 	dir := t.TempDir()
 	c := FS{Dirs: []string{dir, dir, dir}, Rounds: 2, Scale: 0.01, Progress: func(text string) { t.Log(text) }}
@@ -23,18 +23,18 @@ func TestWorkloads(t *testing.T) {
 	}
 	for _, r := range rows {
 		if r.Rate <= 0 || len(r.Rates) != 2 || r.Latency.P50 > r.Latency.P999 {
-			t.Errorf("B2: %+v", r)
+			t.Errorf("%+v", r)
 		}
 		if r.Stale > 0 {
 			t.Errorf("%s: stale reads within a single local directory", r.Name)
 		}
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-		t.Errorf("B5: files left behind: %v, %v", left, err)
+		t.Errorf("files left behind: %v, %v", left, err)
 	}
 }
 
-// B2: a second filesystem takes the place of the loopback mount.
+// A second filesystem takes the place of the loopback mount.
 func TestAgainst(t *testing.T) {
 	c := FS{
 		Dirs: []string{t.TempDir()}, Against: []string{t.TempDir()}, Only: []string{"mkdir"}, Rounds: 2, Scale: 0.01,
@@ -46,7 +46,7 @@ func TestAgainst(t *testing.T) {
 	}
 }
 
-// B5: Run rejects directories that do not show the same files, and still cleans up.
+// Run rejects directories that do not show the same files, and still cleans up.
 func TestNotOneFilesystem(t *testing.T) {
 	one, two := t.TempDir(), t.TempDir()
 	c := FS{Dirs: []string{one, two}, Scale: 0.01, Progress: func(string) {}}
@@ -55,12 +55,12 @@ func TestNotOneFilesystem(t *testing.T) {
 	}
 	for _, dir := range []string{one, two} {
 		if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-			t.Errorf("B5: files left behind: %v, %v", left, err)
+			t.Errorf("files left behind: %v, %v", left, err)
 		}
 	}
 }
 
-// B5: Run reports an unclean exit of the baseline process, and still cleans up.
+// Run reports an unclean exit of the baseline process, and still cleans up.
 func TestBaselineProcessFailure(t *testing.T) {
 	dir := t.TempDir()
 	c := FS{Dirs: []string{dir}, Only: []string{"mkdir"}, Scale: 0.01, DiskDir: dir, Progress: func(string) {}}
@@ -71,7 +71,7 @@ func TestBaselineProcessFailure(t *testing.T) {
 		t.Errorf("got %v", rows)
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-		t.Errorf("B5: files left behind: %v, %v", left, err)
+		t.Errorf("files left behind: %v, %v", left, err)
 	}
 }
 
@@ -133,7 +133,7 @@ func TestAwaitCounter(t *testing.T) {
 	}
 }
 
-// B2: a workload that fails on one filesystem does not keep Compare from measuring the others.
+// A workload that fails on one filesystem does not keep Compare from measuring the others.
 func TestCompare(t *testing.T) {
 	good, bad := t.TempDir(), t.TempDir()
 	c := FS{Only: []string{"mkdir", SequentialWrite}, Rounds: 2, Scale: 0.01, FileSize: 1}

@@ -11,7 +11,7 @@ import (
 // significantDigits is the precision of a Histogram. Two digits bound the error at one percent.
 const significantDigits = 2
 
-// Histogram is an HDR histogram of durations (B4). The zero value is empty and ready to use. Copies
+// Histogram is an HDR histogram of durations. The zero value is empty and ready to use. Copies
 // of a non-empty Histogram share its samples. It is not safe for concurrent use.
 type Histogram struct {
 	hdr *hdrhistogram.Histogram // in nanoseconds; allocated by samples

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// B4: every quantile lies within two percent of the true one.
+// Every quantile lies within two percent of the true one.
 func TestQuantiles(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	var h Histogram
@@ -23,29 +23,29 @@ func TestQuantiles(t *testing.T) {
 	for _, q := range []float64{0, 0.001, 0.5, 0.99, 0.999, 1} {
 		want := all[max(int(q*float64(len(all))+0.999999)-1, 0)]
 		if got := h.Quantile(q); got < want-want/50 || got > want+want/50 {
-			t.Errorf("B4: quantile %v is %v, want %v", q, got, want)
+			t.Errorf("quantile %v is %v, want %v", q, got, want)
 		}
 	}
 }
 
-// B4: small values are exact, and extreme values are not dropped.
+// Small values are exact, and extreme values are not dropped.
 func TestHistogramRange(t *testing.T) {
 	for d := range time.Duration(128) {
 		var h Histogram
 		h.Add(d)
 		if got := h.Quantile(0.5); got != d {
-			t.Errorf("B4: %d became %d", d, got)
+			t.Errorf("%d became %d", d, got)
 		}
 	}
 	var h Histogram
 	h.Add(-1)
 	h.Add(1<<63 - 1)
 	if h.Quantile(0.5) != 0 || h.Quantile(1) < 1<<62 {
-		t.Errorf("B4: %v, %v", h.Quantile(0.5), h.Quantile(1))
+		t.Errorf("%v, %v", h.Quantile(0.5), h.Quantile(1))
 	}
 }
 
-// B4: neither a JSON round trip nor a merge loses samples.
+// Neither a JSON round trip nor a merge loses samples.
 func TestHistogramJSON(t *testing.T) {
 	var a, b Histogram
 	for i := range 1000 {
@@ -56,14 +56,14 @@ func TestHistogramJSON(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := json.Unmarshal(text, &b); err != nil || !b.hdr.Equals(a.hdr) {
-		t.Fatalf("B4: histogram changed in the round trip; error %v", err)
+		t.Fatalf("histogram changed in the round trip; error %v", err)
 	}
 	b.Merge(&a)
 	if b.Count() != 2000 || b.Mean() != a.Mean() || b.Quantile(0.9) != a.Quantile(0.9) {
-		t.Errorf("B4: %+v", b.Percentiles())
+		t.Errorf("%+v", b.Percentiles())
 	}
 	if (&Histogram{}).Percentiles() != (Percentiles{}) {
-		t.Error("B4: empty histogram has nonzero percentiles")
+		t.Error("empty histogram has nonzero percentiles")
 	}
 }
 

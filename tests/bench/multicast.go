@@ -41,7 +41,7 @@ type MulticastResult struct {
 	Senders   int    `json:"senders"`
 	Size      int    `json:"size"`
 	Window    int    `json:"window"`
-	// PerSecond is the rate at which the slowest member delivers the messages of all senders (B1).
+	// PerSecond is the rate at which the slowest member delivers the messages of all senders.
 	PerSecond float64 `json:"messages_per_second"`
 	BytesRate float64 `json:"bytes_per_second"`
 	// Limit is the payload throughput of plain TCP between the same processes in the same run, in

@@ -45,15 +45,15 @@ func check(t *testing.T, c Multicast, rows []MulticastResult) {
 	for _, r := range rows {
 		if r.PerSecond <= 0 || r.BytesRate != r.PerSecond*float64(r.Size) ||
 			r.Closed == nil || r.Closed.N == 0 || r.Closed.P50 > r.Closed.P999 {
-			t.Errorf("B1, B3: %+v, %+v", r, r.Closed)
+			t.Errorf("%+v, %+v", r, r.Closed)
 		}
 		if !c.InProcess && (r.Limit <= 0 || r.Ratio <= 0) {
-			t.Errorf("B2: no baseline in %+v", r)
+			t.Errorf("no baseline in %+v", r)
 		}
 	}
 }
 
-// B1, B2, B3: every case has a result, including its baseline.
+// Every case has a result, including its baseline.
 func TestMulticastProcesses(t *testing.T) {
 	c := shortConfig(t)
 	rows, err := c.Run(context.Background())
@@ -110,17 +110,17 @@ func TestInterrupted(t *testing.T) {
 	}
 }
 
-// B1: the reported rate is that of the slowest member.
+// The reported rate is that of the slowest member.
 func TestRateOfSlowestMember(t *testing.T) {
 	r := Multicast{}.summarize(Load{Members: 2, Senders: 1, Size: 10}, []Measurement{
 		{Delivered: 1000, Elapsed: time.Second, Steps: 10}, {Delivered: 1000, Elapsed: 2 * time.Second, Steps: 10},
 	})
 	if r.PerSecond != 500 || r.BytesRate != 5000 || r.Batch != 100 {
-		t.Errorf("B1: %+v", r)
+		t.Errorf("%+v", r)
 	}
 }
 
-// B2: the median is always a measured value, even for an even number of rounds.
+// The median is always a measured value, even for an even number of rounds.
 func TestMedian(t *testing.T) {
 	id := func(f float64) float64 { return f }
 	for _, c := range []struct {
@@ -128,7 +128,7 @@ func TestMedian(t *testing.T) {
 		of   []float64
 	}{{3, []float64{3}}, {2, []float64{9, 2}}, {5, []float64{9, 5, 1}}, {2, []float64{9, 2, 5, 1}}} {
 		if got := medianBy(c.of, id); got != c.want {
-			t.Errorf("B2: median of %v is %v", c.of, got)
+			t.Errorf("median of %v is %v", c.of, got)
 		}
 	}
 }

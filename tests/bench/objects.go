@@ -41,7 +41,7 @@ type ObjectsResult struct {
 	Case      string `json:"case"` // "multicast", "volatile" or "persistent"
 	Transport string `json:"transport"`
 	Size      int    `json:"size"`
-	// PerSecond is the rate at which the slowest member executes the messages of all senders (B1).
+	// PerSecond is the rate at which the slowest member executes the messages of all senders.
 	PerSecond float64 `json:"messages_per_second"`
 	// CPU is the number of cores that all members keep busy, and Cost their CPU time per message.
 	CPU  float64       `json:"cpu"`
@@ -52,7 +52,7 @@ type ObjectsResult struct {
 	RatioToFirst float64 `json:"ratio_to_first"`
 }
 
-// Run measures all cases, and returns one result for each, ordered by transport (B2).
+// Run measures all cases, and returns one result for each, ordered by transport.
 func (c Objects) Run(ctx context.Context) ([]ObjectsResult, error) {
 	cases := []string{caseMulticast, caseVolatile, casePersistent}
 	rounds := make([][]ObjectsResult, len(c.Transports)*len(cases))

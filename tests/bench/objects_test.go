@@ -6,7 +6,6 @@ import (
 	"time"
 )
 
-// B2
 func TestObjects(t *testing.T) {
 	c := Objects{
 		Transports: []string{"tls"}, Size: 256, Window: 100, Dir: t.TempDir(), Time: 100 * time.Millisecond,

@@ -59,7 +59,7 @@ type redisCase struct {
 	load    func(ctx context.Context, address string) (perSecond float64, err error)
 }
 
-// Run measures all cases in alternating rounds (B2), and removes what it has started (B5). The
+// Run measures all cases in alternating rounds, and removes what it has started. The
 // first result is that of bare Redis. Run fails with errs.Invalid if a field is out of range.
 func (r *Replicate) Run(ctx context.Context) (_ []ReplicateResult, err error) {
 	if min(r.Clients, r.Pipeline, r.Rounds) < 1 || r.Requests/r.Pipeline < r.Clients {

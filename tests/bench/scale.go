@@ -68,7 +68,7 @@ type ScaleClients struct {
 	Resident  int64   `json:"resident_bytes"` // of the largest client, including shared pages
 }
 
-// Run measures the clusters one after the other, and removes them (B5). It fails with errs.Invalid
+// Run measures the clusters one after the other, and removes them. It fails with errs.Invalid
 // if a field is out of range.
 func (s *Scale) Run(ctx context.Context) (*ScaleResult, error) {
 	switch {
@@ -166,7 +166,7 @@ func (c *scaleCluster) hasNamespace(n *devcluster.Node) bool {
 	return slices.Contains(c.replicasOf(ids.Namespace), n.Config.ID)
 }
 
-// measureSmall alternates between rounds without and with clients (B2).
+// measureSmall alternates between rounds without and with clients.
 func (s *Scale) measureSmall(ctx context.Context, c *scaleCluster, res *ScaleResult) error {
 	if err := c.AddClients(s.Clients); err != nil {
 		return err

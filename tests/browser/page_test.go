@@ -99,7 +99,6 @@ func TestPage(t *testing.T) {
 		c.shell(t, "grep -q 'do not lose this' c/mnt2/site/notes.txt")
 	})
 
-	// UI3, UI4
 	t.Run("odd files", func(t *testing.T) {
 		p := openTab(t, browser, root+"#path=odd")
 		for _, f := range []struct{ name, shows string }{
@@ -125,7 +124,6 @@ func TestPage(t *testing.T) {
 		p.expect(names, "023", "123", "223", "230")
 	})
 
-	// UI2
 	t.Run("renamed subdirectory", func(t *testing.T) {
 		c.shell(t, "ln -s ../home c/mnt1/site/out; mv c/mnt1/site c/mnt1/www")
 		defer c.shell(t, "mv c/mnt1/www c/mnt1/site")

@@ -1,7 +1,7 @@
 // Package ci tests the scripts of continuous integration, with stubs for the commands they run.
 //
-// Invariants
+// # Guarantees
 //
-//	CI1  .ci/run exits 0 only if every requested step ran and passed. No step runs twice.
-//	CI2  scripts/prepare fails if it cannot install what CI needs.
+//   - .ci/run exits 0 only if every requested step ran and passed. No step runs twice.
+//   - scripts/prepare fails if it cannot install what CI needs.
 package ci

@@ -25,7 +25,6 @@ func writeStub(t *testing.T, path, script string) {
 	must(t, os.WriteFile(path, []byte("#!/bin/sh\n"+script+"\n"), 0o755))
 }
 
-// CI1.
 func TestRun(t *testing.T) {
 	type testCase struct {
 		name string
@@ -80,7 +79,7 @@ func TestRun(t *testing.T) {
 	}
 }
 
-// CI2, on a machine that has none of the programs and no way to install them.
+// The same on a machine that has none of the programs and no way to install them.
 func TestPrepareFails(t *testing.T) {
 	dir := t.TempDir()
 	writeStub(t, filepath.Join(dir, "dirname"), `echo "${1%/*}"`)

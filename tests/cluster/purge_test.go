@@ -109,7 +109,7 @@ func TestPurge(t *testing.T) {
 		t.Errorf("data remains after all of its paths were purged: %+v", out)
 	}
 
-	if c.nodesWith(first) != 3 || c.nodesWith(second) != 3 { // RE1: their segment is compacted by now
+	if c.nodesWith(first) != 3 || c.nodesWith(second) != 3 { // their segment is compacted by now
 		t.Fatal("data that is not purged was not found")
 	}
 	out := c.purge("--yes", filepath.Join(client, "dir", "key"))

@@ -43,7 +43,7 @@ func exited(pid int) bool {
 	return err != nil || strings.Contains(string(stat), ") Z ")
 }
 
-// WD1, WD2: a node has exactly one watchdog, also after a reload and after the watchdog is killed.
+// A node has exactly one watchdog, also after a reload and after the watchdog is killed.
 func TestNodeKeepsWatchdog(t *testing.T) {
 	c := start(t)
 	c.dfs("node", "reload", "--data", c.data(1))
@@ -65,7 +65,7 @@ func TestNodeKeepsWatchdog(t *testing.T) {
 	waitFor(t, "the watchdog to exit", func() bool { return exited(second[0]) })
 }
 
-// WD3: a stop signal unmounts even before the new binary can handle it. A crash does not.
+// A stop signal unmounts even before the new binary can handle it. A crash does not.
 func TestSignalDuringReload(t *testing.T) {
 	own, _, install := installed(t)
 	c := startProgram(t, own)

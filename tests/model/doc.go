@@ -19,8 +19,8 @@
 //
 // The second line prints a counterexample. Run it in a copy of this directory, since Spin leaves files.
 //
-// Invariants
+// # Guarantees
 //
-//	MO1  A complete search of each model finds no error.
-//	MO2  Every mutant, and REACH, violates an assertion.
+//   - A complete search of each model finds no error.
+//   - Every mutant, and REACH, violates an assertion.
 package model

@@ -28,7 +28,7 @@ func TestModels(t *testing.T) {
 			out := search(t, model, "CORRECT")
 			if !strings.Contains(out, "errors: 0") || strings.Contains(out, "too small") ||
 				strings.Contains(out, "not completed") {
-				t.Fatalf("MO1:\n%s", out)
+				t.Fatalf("the model check failed:\n%s", out)
 			}
 			t.Log(regexp.MustCompile(`\d+ states, stored`).FindString(out))
 			text, err := os.ReadFile(model)
@@ -39,7 +39,7 @@ func TestModels(t *testing.T) {
 			for _, mutant := range append(symbol.FindAllString(listed, -1), "REACH") {
 				violation := regexp.MustCompile(`assertion violated.*`).FindString(search(t, model, mutant))
 				if t.Logf("%s: %s", mutant, violation); violation == "" {
-					t.Errorf("MO2: %s violates no assertion", mutant)
+					t.Errorf("%s violates no assertion", mutant)
 				}
 			}
 		})

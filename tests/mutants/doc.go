@@ -26,10 +26,9 @@
 // Rewrite the mutant for the new code. If it is no longer a bug, explain why in the commit that
 // removes it.
 //
-// Invariants
+// # Guarantees
 //
-//	MU1  Every old text occurs exactly once in its file, and the mutant compiles.
-//	MU2  Every mutant causes a test failure. Timeouts, build failures and killed processes do not
-//	     count.
-//	MU3  The same tests pass with no mutant active.
+//   - Every old text occurs exactly once in its file, and the mutant compiles.
+//   - Every mutant causes a test failure. Timeouts, build failures and killed processes do not count.
+//   - The same tests pass with no mutant active.
 package mutants

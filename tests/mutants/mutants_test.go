@@ -57,7 +57,7 @@ func weave(t *testing.T, mutants []mutant) map[string]string {
 	for path, s := range sources {
 		text, err := s.weave()
 		if err != nil {
-			t.Errorf("MU1: %s with its mutants: %v", path, err)
+			t.Errorf("%s with its mutants: %v", path, err)
 		}
 		out[path] = text
 	}
@@ -97,7 +97,7 @@ func build(t *testing.T) string {
 		cmd := exec.Command("go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-overlay", overlay, "-o", name, pkg)
 		cmd.Dir = root(t)
 		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("MU1: instrumented %s does not compile (mutantN is table entry N): %v\n%s", pkg, err, out)
+			t.Fatalf("instrumented %s does not compile (mutantN is table entry N): %v\n%s", pkg, err, out)
 		}
 	}
 	return dir
@@ -147,19 +147,19 @@ func run(t *testing.T, dir, by string, number int, seeds string) (string, time.D
 	return string(out), time.Since(began).Round(time.Second / 10), err
 }
 
-// MU1: every mutant has a unique name and applies to the current source.
+// Every mutant has a unique name and applies to the current source.
 func TestTableFitsTheCode(t *testing.T) {
 	names := map[string]bool{}
 	for _, m := range table {
 		if names[m.name] {
-			t.Errorf("MU1: two mutants are called %q", m.name)
+			t.Errorf("two mutants are called %q", m.name)
 		}
 		names[m.name] = true
 	}
 	weave(t, table)
 }
 
-// MU1: weaving handles generic receivers and unnamed, blank and variadic parameters.
+// Weaving handles generic receivers and unnamed, blank and variadic parameters.
 func TestWeave(t *testing.T) {
 	const text = "package p\n\nfunc (*T[K]) f(a, _ int, more ...string) (n int) {\n\treturn a\n}\n\n" +
 		"func g(T) {\n\tpanic(1)\n}\n"
@@ -174,7 +174,7 @@ func TestWeave(t *testing.T) {
 		}
 	}
 	if s.add(4, edit{"p.go", "package p", "package q"}) == nil || s.add(5, edit{"p.go", "func", ""}) == nil {
-		t.Error("MU1: accepted an edit that is ambiguous or outside a function")
+		t.Error("accepted an edit that is ambiguous or outside a function")
 	}
 	const want = `package p; import alive_ "dfs/tests/mutants/alive"
 
@@ -213,9 +213,9 @@ var (
 func verdict(text string, err error) (by, problem string) {
 	switch {
 	case strings.Contains(text, "panic: test timed out"):
-		return "", "MU2: no test failed in time"
+		return "", "no test failed in time"
 	case err == nil:
-		return "", "MU2: mutant survived"
+		return "", "mutant survived"
 	}
 	if f := seedThatFailed.FindStringSubmatch(text); f != nil {
 		return "seed " + f[1] + ": " + f[2], ""
@@ -227,10 +227,10 @@ func verdict(text string, err error) (by, problem string) {
 		line, _, _ := strings.Cut(after, "\n")
 		return "panic: " + line, ""
 	}
-	return "", "MU2: the tests did not run:\n" + text
+	return "", "the tests did not run:\n" + text
 }
 
-// MU2: only a test failure or panic counts, not a usage error, a timeout or a killed process.
+// Only a test failure or panic counts, not a usage error, a timeout or a killed process.
 func TestVerdict(t *testing.T) {
 	failed := exec.ErrNotFound
 	for text, caught := range map[string]bool{
@@ -256,7 +256,7 @@ type line struct {
 	took             time.Duration
 }
 
-// MU2: each mutant is caught by its designated tests. MU3: those tests pass without a mutant;
+// Each mutant is caught by its designated tests. Those tests pass without a mutant;
 // otherwise every mutant would count as caught.
 func TestMutantsAreCaught(t *testing.T) {
 	if !*allFlag {
@@ -284,7 +284,7 @@ func TestMutantsAreCaught(t *testing.T) {
 			t.Run("baseline "+m.by, func(t *testing.T) {
 				t.Parallel()
 				if out, _, err := run(t, dir, m.by, 0, "50"); err != nil {
-					t.Errorf("MU3: tests fail without a mutant: %v\n%s", err, out)
+					t.Errorf("tests fail without a mutant: %v\n%s", err, out)
 				}
 			})
 		}

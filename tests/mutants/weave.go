@@ -67,7 +67,7 @@ func (s *source) offset(p token.Pos) int { return s.fset.Position(p).Offset }
 // add records an edit of mutant n. The edit must lie within one function body.
 func (s *source) add(n int, e edit) error {
 	if count := strings.Count(s.text, e.old); count != 1 {
-		return fmt.Errorf("MU1: %s contains the old text %d times, want once: %q", e.file, count, e.old)
+		return fmt.Errorf("%s contains the old text %d times, want once: %q", e.file, count, e.old)
 	}
 	p := patch{text: e.new}
 	p.from = strings.Index(s.text, e.old)
@@ -83,7 +83,7 @@ func (s *source) add(n int, e edit) error {
 		s.mutants[f][n] = append(s.mutants[f][n], p)
 		return nil
 	}
-	return fmt.Errorf("MU1: %s: the old text is not inside one function body: %q", e.file, e.old)
+	return fmt.Errorf("%s: the old text is not inside one function body: %q", e.file, e.old)
 }
 
 // weave returns the instrumented file, in which each function that has mutants starts by

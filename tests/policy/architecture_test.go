@@ -68,7 +68,7 @@ func within(path, dir string) bool { return path == dir || strings.HasPrefix(pat
 // everywhere lists the directories that every package outside them may import.
 var everywhere = []string{"internal/leaf", "internal/linux"}
 
-// P1: a package imports only from its own directory and from those that its row names.
+// A package imports only from its own directory and from those that its row names.
 func TestImportsFollowTheTree(t *testing.T) {
 	allowed := map[string][]string{}
 	for _, cells := range table(t, "directory", "contents", "may import") {
@@ -78,7 +78,7 @@ func TestImportsFollowTheTree(t *testing.T) {
 				allowed[dir] = append(allowed[dir], everywhere...)
 			}
 			if _, err := os.Stat(filepath.Join(root(t), dir)); err != nil {
-				t.Errorf("P1: ARCHITECTURE.md has a row for %s: %v", dir, err)
+				t.Errorf("ARCHITECTURE.md has a row for %s: %v", dir, err)
 			}
 		}
 	}
@@ -91,19 +91,19 @@ func TestImportsFollowTheTree(t *testing.T) {
 			row = path.Dir(row)
 		}
 		if row == "." {
-			t.Errorf("P1: ARCHITECTURE.md has no row for the directory of %s", p.short())
+			t.Errorf("ARCHITECTURE.md has no row for the directory of %s", p.short())
 			continue
 		}
 		for _, imp := range p.Imports {
 			name, ours := strings.CutPrefix(imp, module)
 			if ours && !slices.ContainsFunc(allowed[row], func(dir string) bool { return within(name, dir) }) {
-				t.Errorf("P1: %s imports %s, which the row of %s in ARCHITECTURE.md does not allow", p.short(), name, row)
+				t.Errorf("%s imports %s, which the row of %s in ARCHITECTURE.md does not allow", p.short(), name, row)
 			}
 		}
 	}
 }
 
-// P1: no chain of imports follows a forbidden edge.
+// No chain of imports follows a forbidden edge.
 func TestForbiddenEdges(t *testing.T) {
 	for _, cells := range table(t, "nothing in", "depends on", "so that") {
 		for _, p := range packages(t) {
@@ -112,25 +112,25 @@ func TestForbiddenEdges(t *testing.T) {
 			}
 			for _, to := range names(cells[1]) {
 				if slices.ContainsFunc(p.Deps, func(dep string) bool { return within(strings.TrimPrefix(dep, module), to) }) {
-					t.Errorf("P1: %s depends on %s; ARCHITECTURE.md forbids that so that %s", p.short(), to, cells[2])
+					t.Errorf("%s depends on %s; ARCHITECTURE.md forbids that so that %s", p.short(), to, cells[2])
 				}
 			}
 		}
 	}
 }
 
-// P1: production code imports nothing under tests/.
+// Production code imports nothing under tests/.
 func TestNothingImportsTests(t *testing.T) {
 	for _, p := range packages(t) {
 		for _, imp := range p.Imports {
 			if strings.HasPrefix(imp, module+"tests/") && !strings.HasPrefix(p.short(), "tests/") {
-				t.Errorf("P1: %s imports %s", p.short(), imp)
+				t.Errorf("%s imports %s", p.short(), imp)
 			}
 		}
 	}
 }
 
-// P2: the table in docs/dependencies.md lists exactly the modules that are imported, and justifies each.
+// The table in docs/dependencies.md lists exactly the modules that are imported, and justifies each.
 func TestDependenciesAreJustified(t *testing.T) {
 	listed := map[string]bool{}
 	for _, cells := range tableOf(t, "docs/dependencies.md", "module", "why") {
@@ -138,7 +138,7 @@ func TestDependenciesAreJustified(t *testing.T) {
 			listed[name] = false
 		}
 		if len(cells[1]) < 20 {
-			t.Errorf("P2: %s needs a justification", cells[0])
+			t.Errorf("%s needs a justification", cells[0])
 		}
 	}
 	for _, p := range packages(t) {
@@ -153,13 +153,13 @@ func TestDependenciesAreJustified(t *testing.T) {
 				}
 			}
 			if !found {
-				t.Errorf("P2: %s imports %s, which has no row in docs/dependencies.md", p.short(), imp)
+				t.Errorf("%s imports %s, which has no row in docs/dependencies.md", p.short(), imp)
 			}
 		}
 	}
 	for name, used := range listed {
 		if !used {
-			t.Errorf("P2: docs/dependencies.md lists %s, but no package imports it", name)
+			t.Errorf("docs/dependencies.md lists %s, but no package imports it", name)
 		}
 	}
 }

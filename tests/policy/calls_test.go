@@ -19,7 +19,7 @@ func eachSource(t *testing.T, fn func(s *source)) {
 	}
 }
 
-// P5: code branches on an error's kind, never on its text.
+// Code branches on an error's kind, never on its text.
 func TestNoBranchingOnErrorText(t *testing.T) {
 	eachSource(t, func(s *source) {
 		if s.test {
@@ -32,7 +32,7 @@ func TestNoBranchingOnErrorText(t *testing.T) {
 			switch n := n.(type) {
 			case *ast.BinaryExpr:
 				if (n.Op == token.EQL || n.Op == token.NEQ) && (isErrorText(n.X) || isErrorText(n.Y)) {
-					t.Errorf("P5: %s compares the text of an error", s.at(n))
+					t.Errorf("%s compares the text of an error", s.at(n))
 				}
 			case *ast.CallExpr:
 				sel, ok := n.Fun.(*ast.SelectorExpr)
@@ -41,11 +41,11 @@ func TestNoBranchingOnErrorText(t *testing.T) {
 				}
 				id, ok := sel.X.(*ast.Ident)
 				if ok && (id.Name == "strings" || id.Name == "regexp") && slices.ContainsFunc(n.Args, isErrorText) {
-					t.Errorf("P5: %s searches the text of an error", s.at(n))
+					t.Errorf("%s searches the text of an error", s.at(n))
 				}
 			case *ast.SwitchStmt:
 				if n.Tag != nil && isErrorText(n.Tag) {
-					t.Errorf("P5: %s switches on the text of an error", s.at(n))
+					t.Errorf("%s switches on the text of an error", s.at(n))
 				}
 			}
 			return true
@@ -63,14 +63,14 @@ func isErrorText(e ast.Expr) bool {
 	return ok && sel.Sel.Name == "Error"
 }
 
-// P5: libraries return errors. Only commands and examples exit the process or print to stdout.
+// Libraries return errors. Only commands and examples exit the process or print to stdout.
 func TestOnlyCommandsExit(t *testing.T) {
 	eachSource(t, func(s *source) {
 		if s.pkg.Name == "main" || strings.HasPrefix(path.Base(s.path), "example_") {
 			return
 		}
 		s.uses("log", func(sel *ast.SelectorExpr) {
-			t.Errorf("P5: %s uses package log (%s): log through the slog.Logger you were given",
+			t.Errorf("%s uses package log (%s): log through the slog.Logger you were given",
 				s.at(sel), sel.Sel.Name)
 		})
 		if s.test {
@@ -78,13 +78,13 @@ func TestOnlyCommandsExit(t *testing.T) {
 		}
 		s.uses("os", func(sel *ast.SelectorExpr) {
 			if sel.Sel.Name == "Exit" {
-				t.Errorf("P5: %s calls os.Exit", s.at(sel))
+				t.Errorf("%s calls os.Exit", s.at(sel))
 			}
 		})
 		for _, name := range []string{"Print", "Println", "Printf"} {
 			s.uses("fmt", func(sel *ast.SelectorExpr) {
 				if sel.Sel.Name == name {
-					t.Errorf("P5: %s prints to the standard output", s.at(sel))
+					t.Errorf("%s prints to the standard output", s.at(sel))
 				}
 			})
 		}
@@ -104,13 +104,13 @@ var restrictedImports = map[string][]string{
 	},
 }
 
-// P5: only the listed packages import unsafe and syscall.
+// Only the listed packages import unsafe and syscall.
 func TestRestrictedImports(t *testing.T) {
 	eachSource(t, func(s *source) {
 		for path, places := range restrictedImports {
 			if !s.test && !strings.HasPrefix(s.path, "tests/") && s.imported(path) != "" &&
 				!slices.Contains(places, s.pkg.short()) {
-				t.Errorf("P5: %s imports %s", s.path, path)
+				t.Errorf("%s imports %s", s.path, path)
 			}
 		}
 	})

@@ -16,7 +16,7 @@ var invariant = regexp.MustCompile(`(?m)^\s*([A-Z]{1,2}[0-9]{1,2})  `)
 // heading matches the heading of the list of invariants.
 var heading = regexp.MustCompile(`(?m)^// (# )?Invariants`)
 
-// P4: every package documents its purpose.
+// Every package documents its purpose.
 func TestEveryPackageHasADoc(t *testing.T) {
 	for _, p := range packages(t) {
 		if p.Name == "main" {
@@ -26,7 +26,7 @@ func TestEveryPackageHasADoc(t *testing.T) {
 			continue // a conformance suite tests the invariants of another package
 		}
 		if _, err := os.Stat(filepath.Join(p.Dir, "doc.go")); err != nil {
-			t.Errorf("P4: %s has no doc.go", p.short())
+			t.Errorf("%s has no doc.go", p.short())
 		}
 	}
 }
@@ -45,7 +45,7 @@ func invariants(doc string) []string {
 	return numbers
 }
 
-// P4: every invariant is cited by a test in its package, in a subpackage or under tests/.
+// Every invariant is cited by a test in its package, in a subpackage or under tests/.
 func TestEveryInvariantIsCitedByATest(t *testing.T) {
 	all := packages(t)
 	cited := func(p *pkg, number string) bool {
@@ -82,7 +82,7 @@ func TestEveryInvariantIsCitedByATest(t *testing.T) {
 		}
 		for _, number := range invariants(string(text)) {
 			if !cited(p, number) {
-				t.Errorf("P4: invariant %s of %s is cited by no test", number, p.short())
+				t.Errorf("invariant %s of %s is cited by no test", number, p.short())
 			}
 		}
 	}

@@ -48,7 +48,7 @@ var clock = []string{
 	"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker", "Local", "LoadLocation",
 }
 
-// P3: cores do no I/O, read no clock, and have neither goroutines nor locks nor channels.
+// Cores do no I/O, read no clock, and have neither goroutines nor locks nor channels.
 func TestCoresArePure(t *testing.T) {
 	found := 0
 	for _, p := range packages(t) {
@@ -63,24 +63,24 @@ func TestCoresArePure(t *testing.T) {
 			for _, imp := range s.file.Imports {
 				path := strings.Trim(imp.Path.Value, `"`)
 				if why := impure[path]; why != "" && exemptions[s.path] != path || strings.HasPrefix(path, "net/") {
-					t.Errorf("P3: %s imports %s: %s", s.at(imp), path, why)
+					t.Errorf("%s imports %s: %s", s.at(imp), path, why)
 				}
 			}
 			s.uses("time", func(sel *ast.SelectorExpr) {
 				if slices.Contains(clock, sel.Sel.Name) {
-					t.Errorf("P3: %s uses time.%s: time is an argument", s.at(sel), sel.Sel.Name)
+					t.Errorf("%s uses time.%s: time is an argument", s.at(sel), sel.Sel.Name)
 				}
 			})
 			ast.Inspect(s.file, func(n ast.Node) bool {
 				if what := concurrent(n); what != "" {
-					t.Errorf("P3: %s has %s: one goroutine owns a core", s.at(n), what)
+					t.Errorf("%s has %s: one goroutine owns a core", s.at(n), what)
 				}
 				return true
 			})
 		}
 	}
 	if found != len(pure) {
-		t.Errorf("P3: found only %d of the %d pure packages", found, len(pure))
+		t.Errorf("found only %d of the %d pure packages", found, len(pure))
 	}
 }
 
@@ -103,7 +103,7 @@ func concurrent(n ast.Node) string {
 	return ""
 }
 
-// P3: a replicated state machine must not depend on map iteration order. The check recognizes only
+// A replicated state machine must not depend on map iteration order. The check recognizes only
 // maps declared in the same file. To allow a loop, explain it in a comment that contains "any
 // order", on the same or the preceding line.
 func TestStateMachinesDoNotRangeOverMaps(t *testing.T) {
@@ -126,7 +126,7 @@ func TestStateMachinesDoNotRangeOverMaps(t *testing.T) {
 			ast.Inspect(s.file, func(n ast.Node) bool {
 				loop, ok := n.(*ast.RangeStmt)
 				if ok && maps[lastName(loop.X)] && !harmless[s.fset.Position(loop.Pos()).Line] {
-					t.Errorf("P3: %s ranges over a map: sort the keys, or say why it may happen in any order",
+					t.Errorf("%s ranges over a map: sort the keys, or say why it may happen in any order",
 						s.at(loop))
 				}
 				return true

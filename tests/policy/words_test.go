@@ -21,7 +21,7 @@ var forbidden = []struct{ word, why string }{
 	{"FIX" + "ME", "finish the work or remove the note"},
 }
 
-// P6: no file contains local paths, registry hosts or markers of unfinished work.
+// No file contains local paths, registry hosts or markers of unfinished work.
 func TestNoForbiddenStrings(t *testing.T) {
 	for _, name := range tracked(t) {
 		if strings.HasSuffix(name, "go.sum") {
@@ -34,7 +34,7 @@ func TestNoForbiddenStrings(t *testing.T) {
 		for i, line := range bytes.Split(text, []byte("\n")) {
 			for _, f := range forbidden {
 				if bytes.Contains(line, []byte(f.word)) {
-					t.Errorf("P6: %s:%d has %q: %s", name, i+1, f.word, f.why)
+					t.Errorf("%s:%d has %q: %s", name, i+1, f.word, f.why)
 				}
 			}
 		}

@@ -21,9 +21,9 @@
 // exclusions.txt lists each deviation from the man pages with its reason. A test keeps the list
 // from growing.
 //
-// Invariants (of the tests)
+// # Guarantees (of the tests)
 //
-//	PX1  A test leaves no process or mount behind, however it exits.
-//	PX2  A fuzzer program is determined by its seed, and is minimized before a failure is reported.
-//	PX3  Every exclusion has a reason, and the list does not grow.
+//   - A test leaves no process or mount behind, however it exits.
+//   - A fuzzer program is determined by its seed, and is minimized before a failure is reported.
+//   - Every exclusion has a reason, and the list does not grow.
 package posix

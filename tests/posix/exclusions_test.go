@@ -9,7 +9,7 @@ import (
 // exclusions is the number of entries in exclusions.txt. Never raise it.
 const exclusions = 18
 
-// PX3: every exclusion has a reason, and the list does not grow.
+// Every exclusion has a reason, and the list does not grow.
 func TestExclusionsOnlyShrink(t *testing.T) {
 	text, err := os.ReadFile("exclusions.txt")
 	if err != nil {
@@ -23,12 +23,12 @@ func TestExclusionsOnlyShrink(t *testing.T) {
 		}
 		what, reason, ok := strings.Cut(line, ": ")
 		if !ok || len(reason) < 10 || seen[what] {
-			t.Errorf("PX3: %q needs a unique name, a colon and a reason", line)
+			t.Errorf("%q needs a unique name, a colon and a reason", line)
 		}
 		seen[what] = true
 		count++
 	}
 	if count != exclusions {
-		t.Errorf("PX3: %d exclusions, want %d (the constant may only be lowered)", count, exclusions)
+		t.Errorf("%d exclusions, want %d (the constant may only be lowered)", count, exclusions)
 	}
 }

@@ -129,7 +129,7 @@ func (r *runner) run(p model.Program) error {
 	return nil
 }
 
-// check runs p and, on failure, reports a minimized program (PX2).
+// check runs p and, on failure, reports a minimized program.
 func (r *runner) check(p model.Program, what string) {
 	r.t.Helper()
 	err := r.run(p)
@@ -141,7 +141,7 @@ func (r *runner) check(p model.Program, what string) {
 	if shortErr := r.run(short); shortErr != nil {
 		err = shortErr
 	}
-	r.t.Fatalf("PX2: %s: %v\nMinimized program (save it and replay with -program FILE):\n%s", what, err, short)
+	r.t.Fatalf("%s: %v\nMinimized program (save it and replay with -program FILE):\n%s", what, err, short)
 }
 
 // Random programs spread over three mounts produce the same results as the model.

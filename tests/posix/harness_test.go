@@ -160,7 +160,7 @@ func (c *testCluster) startNodes(name string) error {
 // guardVariable is the environment variable that makes the test binary run guard on a directory.
 const guardVariable = "DFS_TEST_GUARD"
 
-// startGuard starts a process that stops the nodes when the test process exits or crashes (PX1).
+// startGuard starts a process that stops the nodes when the test process exits or crashes.
 func (c *testCluster) startGuard() error {
 	c.guard = exec.Command(os.Args[0])
 	c.guard.Env = append(os.Environ(), guardVariable+"="+c.dir, "DFS_BINARY="+c.binary)
@@ -201,7 +201,7 @@ func (c *testCluster) dfs(args ...string) error {
 	return nil
 }
 
-// stop stops the nodes and removes their files (PX1).
+// stop stops the nodes and removes their files.
 func (c *testCluster) stop() error {
 	if c.guard == nil { // no node was started
 		return os.RemoveAll(c.dir)

@@ -56,7 +56,7 @@ func reportSuite(t *testing.T, suite string, all []outcome) {
 }
 
 // command runs a program in dir and returns its output and exit status. On timeout its process
-// group gets SIGTERM, then SIGKILL (PX1).
+// group gets SIGTERM, then SIGKILL.
 func command(dir string, limit time.Duration, env []string, name string, args ...string) (string, int, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()

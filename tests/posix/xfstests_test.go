@@ -27,7 +27,7 @@ var xfstestsExcluded = map[string]string{
 	"generic/568": "fallocate",
 }
 
-// PX3: every excluded third-party test refers to an entry in exclusions.txt.
+// Every excluded third-party test refers to an entry in exclusions.txt.
 func TestSuiteExclusionsHaveReasons(t *testing.T) {
 	text, err := os.ReadFile("exclusions.txt")
 	if err != nil {
@@ -36,7 +36,7 @@ func TestSuiteExclusionsHaveReasons(t *testing.T) {
 	for _, table := range []map[string]string{xfstestsExcluded, ltpExcluded} {
 		for name, reason := range table {
 			if !strings.Contains(string(text), "\n"+reason+": ") {
-				t.Errorf("PX3: %s is excluded because of %q, which is not in exclusions.txt", name, reason)
+				t.Errorf("%s is excluded because of %q, which is not in exclusions.txt", name, reason)
 			}
 		}
 	}

@@ -1,7 +1,7 @@
 // Package program provides the dfs binary for end-to-end tests.
 //
-// Invariants
+// # Guarantees
 //
-//	TP1  The binary is built from the tree under test, unless the environment variable DFS_BINARY
-//	     names one.
+//   - The binary is built from the tree under test, unless the environment variable DFS_BINARY names
+//     one.
 package program

@@ -8,7 +8,7 @@ import (
 )
 
 // Path returns $DFS_BINARY if it is set. Otherwise it builds dfs in dir and returns the binary's
-// path (TP1). A build error includes the compiler's output.
+// path. A build error includes the compiler's output.
 func Path(dir string) (string, error) {
 	if path := os.Getenv("DFS_BINARY"); path != "" {
 		return path, nil

@@ -8,8 +8,8 @@
 // faults and operations, but not their timing. A test whose only seed is a constant does not need
 // this package: every run is a replay.
 //
-// Invariants
+// # Guarantees
 //
-//	TE1  a failing test prints its seed, and makes the same choices when DFS_SEED has that value.
-//	TE2  with DFS_NO_SKIP, no test is skipped for lack of a program, privilege or kernel feature.
+//   - a failing test prints its seed, and makes the same choices when DFS_SEED has that value.
+//   - with DFS_NO_SKIP, no test is skipped for lack of a program, privilege or kernel feature.
 package testenv

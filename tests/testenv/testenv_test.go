@@ -27,7 +27,7 @@ func wantOutput(t *testing.T, out, want string) {
 	}
 }
 
-// TE1, even if the process dies without flushing the test's log.
+// The seed is printed even if the process dies without flushing the test's log.
 func TestRand(t *testing.T) {
 	if inChild() {
 		fmt.Println(Rand(t).Uint64())
@@ -41,7 +41,7 @@ func TestRand(t *testing.T) {
 	wantOutput(t, runChild(t, "DFS_SEED=seven"), "want the decimal number")
 }
 
-// TE1, for each way in which a test can fail.
+// The seed is printed for each way in which a test can fail.
 func TestSeeds(t *testing.T) {
 	if inChild() {
 		for seed := range Seeds(t, 3, 5) {
@@ -63,7 +63,6 @@ func TestSeeds(t *testing.T) {
 	wantOutput(t, runChild(t, "DFS_SEED=0"), "0 PASS")
 }
 
-// TE2.
 func TestMissingProgram(t *testing.T) {
 	if inChild() {
 		NeedPrograms(t, "no-such-program")

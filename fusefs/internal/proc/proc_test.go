@@ -54,7 +54,9 @@ func TestWaitsForOFDLock(t *testing.T) {
 
 // The signals follow the list of groups, which can be longer than a page.
 func TestAskedToStopWithManyGroups(t *testing.T) {
-	testenv.NeedRoot(t)
+	if os.Geteuid() != 0 {
+		testenv.Unavailable(t, "setting groups needs root")
+	}
 	groups := make([]uint32, 1000)
 	for i := range groups {
 		groups[i] = uint32(10000 + i)

@@ -10,7 +10,7 @@ import (
 // A Command is a request on the control socket.
 type Command[Req, Reply any] struct {
 	method  rpc.Method[Req, Reply]
-	timeout time.Duration // Timeout, or LongTimeout if it needs a quorum (C3)
+	timeout time.Duration // Timeout, or LongTimeout if it needs a quorum
 
 	// Lasting means that the command changes the cluster, and may do so after its caller has given up.
 	Lasting bool

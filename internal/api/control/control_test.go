@@ -60,7 +60,7 @@ func TestExchange(t *testing.T) {
 	}
 }
 
-// C3: the handler times out before the client, so the client learns the cause.
+// The handler times out before the client, so the client learns the cause.
 func TestHandlerTimesOutFirst(t *testing.T) {
 	dir := t.TempDir()
 	left := make(chan time.Duration, 1)
@@ -79,7 +79,7 @@ func TestHandlerTimesOutFirst(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := <-left; got <= 0 || got > Stop.timeout*9/10 {
-		t.Errorf("C3: the handler may take %v, the client waits for %v", got, Stop.timeout)
+		t.Errorf("the handler may take %v, the client waits for %v", got, Stop.timeout)
 	}
 }
 
@@ -164,13 +164,13 @@ func TestClosedDirectory(t *testing.T) {
 	}
 }
 
-// C4: only the owner may connect.
+// Only the owner may connect.
 func TestSocketMode(t *testing.T) {
 	dir := t.TempDir()
 	serve(t, dir)
 	info, err := os.Stat(filepath.Join(dir, SocketName))
 	if err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("C4: mode %v, %v", info.Mode(), err)
+		t.Errorf("mode %v, %v", info.Mode(), err)
 	}
 }
 
@@ -191,7 +191,7 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 	}
 }
 
-// C1, C2: the node answers an oversized or malformed request with an error.
+// The node answers an oversized or malformed request with an error.
 func TestBadRequests(t *testing.T) {
 	dir := t.TempDir()
 	serve(t, dir)
@@ -227,7 +227,7 @@ func TestSizeLimits(t *testing.T) {
 	}
 }
 
-// C3: a silent client blocks neither other clients nor Close.
+// A silent client blocks neither other clients nor Close.
 func TestSilentClient(t *testing.T) {
 	dir := t.TempDir()
 	s, err := Serve(dir, answer)
@@ -242,12 +242,12 @@ func TestSilentClient(t *testing.T) {
 		defer silent.Close()
 	}
 	if _, err := GetStatus(t.Context(), dir); err != nil {
-		t.Errorf("C3: %v", err)
+		t.Errorf("%v", err)
 	}
 	began := time.Now()
 	s.Close()
 	if took := time.Since(began); took > Timeout/2 {
-		t.Errorf("C3: Close took %v", took)
+		t.Errorf("Close took %v", took)
 	}
 }
 

@@ -3,10 +3,10 @@
 // modes and the peer's user ID are the only authentication. The package also manages the lock file of
 // the data directory (Lock, Holder).
 //
-// Invariants
+// # Guarantees
 //
-//	C1  A message longer than MaxRequest or MaxResponse is rejected without being read.
-//	C2  Invalid input only yields an error.
-//	C3  A client that stalls is dropped after Timeout and blocks no other client.
-//	C4  Only the owner of the data directory and root can connect.
+//   - A message longer than MaxRequest or MaxResponse is rejected without being read.
+//   - Invalid input only yields an error.
+//   - A client that stalls is dropped after Timeout and blocks no other client.
+//   - Only the owner of the data directory and root can connect.
 package control

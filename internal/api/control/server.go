@@ -12,16 +12,16 @@ import (
 // SocketName is the socket's name in the data directory.
 const SocketName = "control.sock"
 
-// Timeout bounds a local request, and LongTimeout a request that needs a quorum (C3).
+// Timeout bounds a local request, and LongTimeout a request that needs a quorum.
 const (
 	Timeout     = 5 * time.Second
 	LongTimeout = time.Minute
 )
 
-// maxClients bounds concurrent requests (C3).
+// maxClients bounds concurrent requests.
 const maxClients = 32
 
-// Maximum message sizes in bytes (C1).
+// Maximum message sizes in bytes.
 const (
 	MaxRequest  = 8 << 10
 	MaxResponse = 4 << 20

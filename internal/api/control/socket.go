@@ -20,7 +20,7 @@ const acceptPause = 20 * time.Millisecond
 
 const hintOwner = "run as the user that started the node, or as root"
 
-// A Listener is a Unix socket in a data directory, to which only its owner and root can connect (C4).
+// A Listener is a Unix socket in a data directory, to which only its owner and root can connect.
 type Listener struct {
 	path   string
 	socket *net.UnixListener
@@ -95,7 +95,7 @@ func Dial(ctx context.Context, data, name string) (*net.UnixConn, error) {
 	return conn.(*net.UnixConn), nil
 }
 
-// allowed checks the peer's user ID, in case the file modes were loosened (C4).
+// allowed checks the peer's user ID, in case the file modes were loosened.
 func allowed(conn *net.UnixConn) bool {
 	raw, err := conn.SyscallConn()
 	if err != nil {

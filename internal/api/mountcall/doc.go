@@ -14,7 +14,7 @@
 // No ioctl waits long for a handler, so a call delays neither a signal nor a live upgrade. An
 // upgrade drops the calls in progress, and the client repeats those that are Repeatable.
 //
-// # Invariants
+// # Guarantees
 //
-//	MC1  A request arrives whole or not at all. Its strings keep their bytes, UTF-8 or not.
+//   - A request arrives whole or not at all. Its strings keep their bytes, UTF-8 or not.
 package mountcall

@@ -7,7 +7,7 @@ import (
 	"dfs/internal/rpc"
 )
 
-// FuzzAssembler checks that any request survives paging (MC1), and that Add accepts any page.
+// FuzzAssembler checks that any request survives paging, and that Add accepts any page.
 func FuzzAssembler(f *testing.F) {
 	f.Add("log", []byte("path"), uint8(0))
 	f.Add("\xff", []byte{0, 0, 0, 0, 2, 0, 0, 0, 0xa1, 0xff}, uint8(40))

@@ -54,7 +54,7 @@ func (n *Node) tempConfigPath() string { return n.ConfigPath() + ".new" }
 // LogPath returns the path of the file that receives the node's standard output and error.
 func (n *Node) LogPath() string { return filepath.Join(n.Dir, "log") }
 
-// Cluster is an open cluster directory. It holds an exclusive lock until Close (DC4).
+// Cluster is an open cluster directory. It holds an exclusive lock until Close.
 type Cluster struct {
 	Dir     string
 	Nodes   []*Node
@@ -84,7 +84,7 @@ func Open(dir string) (*Cluster, error) {
 	for n := 1; n <= MaxNodes; n++ {
 		node, err := c.read(n)
 		if errors.Is(err, fs.ErrNotExist) && n > 1 && n <= len(c.Nodes[0].Config.Peers) {
-			// Create was killed before it wrote this node's configuration (DC5).
+			// Create was killed before it wrote this node's configuration.
 			node, err = c.node(n, c.Nodes[0].Config), nil
 		}
 		if errors.Is(err, fs.ErrNotExist) {
@@ -272,7 +272,7 @@ func freePorts(host net.IP, n int) ([]int, error) {
 	return nil, errs.New(errs.Unavailable, "cannot find %d free ports on %v between %d and %d", n, host, low, high)
 }
 
-// takeLock locks the cluster directory against other commands (DC4).
+// takeLock locks the cluster directory against other commands.
 func (c *Cluster) takeLock() error {
 	f, err := os.Open(c.Dir)
 	if err != nil {

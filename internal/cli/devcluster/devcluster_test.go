@@ -133,16 +133,16 @@ func TestLifecycle(t *testing.T) {
 	if s := c.Nodes[1].State(t.Context()); s.PID == first[2] || s.Status.Incarnation <= incarnation[2] {
 		t.Fatalf("state after restart: %+v", s)
 	}
-	// DC3: even a suspended process shuts down cleanly.
+	// Even a suspended process shuts down cleanly.
 	if err := unix.Kill(first[1], unix.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	if forced, err := c.Stop(c.Nodes); err != nil || len(forced) != 0 {
-		t.Fatalf("DC3: forced %v, %v", forced, err)
+		t.Fatalf("forced %v, %v", forced, err)
 	}
 	for _, n := range c.Nodes {
 		if s := n.State(t.Context()); s.PID != 0 {
-			t.Errorf("DC3: node %d still runs: %+v", n.N, s)
+			t.Errorf("node %d still runs: %+v", n.N, s)
 		}
 	}
 	if _, err := c.Stop(c.Nodes); err != nil {
@@ -160,7 +160,7 @@ func TestStartRestartsDyingNode(t *testing.T) {
 	mustStart(t, c, 1)
 }
 
-// DC2: if one node fails to start, Start stops the others and returns that node's error.
+// If one node fails to start, Start stops the others and returns that node's error.
 func TestFailedStart(t *testing.T) {
 	c := create(t, 3)
 	if err := os.Mkdir(c.Nodes[1].Dir+"/fail", 0o700); err != nil {
@@ -171,7 +171,7 @@ func TestFailedStart(t *testing.T) {
 		t.Errorf("got %v, hint %q", err, hint.Of(err))
 	}
 	if running, err := runningOf(t.Context(), c.Nodes); err != nil || len(running) != 0 {
-		t.Errorf("DC2: nodes %v are still running; error %v", running, err)
+		t.Errorf("nodes %v are still running; error %v", running, err)
 	}
 	if err := os.Remove(c.Nodes[1].Dir + "/fail"); err != nil {
 		t.Fatal(err)
@@ -201,11 +201,11 @@ func TestStartCancelled(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	if running, err := runningOf(t.Context(), c.Nodes); err != nil || len(running) != 0 {
-		t.Errorf("DC2: nodes %v are still running; error %v", running, err)
+		t.Errorf("nodes %v are still running; error %v", running, err)
 	}
 }
 
-// DC5: a start can be repeated after a kill while the configuration files were being written, both
+// A start can be repeated after a kill while the configuration files were being written, both
 // for a new cluster and during a change of ports.
 func TestKilledWhileWriting(t *testing.T) {
 	remove := func(nodes []*Node) (err error) {
@@ -244,7 +244,7 @@ func TestKilledWhileWriting(t *testing.T) {
 			mustStart(t, again, 3)
 			for _, n := range again.Nodes {
 				if len(n.Config.Peers) != 3 || !maps.Equal(n.Config.Peers, again.Nodes[0].Config.Peers) {
-					t.Errorf("DC5: node %d has peers %v, node 1 has %v",
+					t.Errorf("node %d has peers %v, node 1 has %v",
 						n.N, n.Config.Peers, again.Nodes[0].Config.Peers)
 				}
 			}
@@ -252,7 +252,7 @@ func TestKilledWhileWriting(t *testing.T) {
 	}
 }
 
-// DC5: if a start is killed before its node has taken the lock, the next start launches a second
+// If a start is killed before its node has taken the lock, the next start launches a second
 // process for the same node. It must succeed whichever process wins.
 func TestStartedTwice(t *testing.T) {
 	c := create(t, 1)
@@ -298,7 +298,7 @@ func TestStartWithPeerDown(t *testing.T) {
 	}
 }
 
-// DC1: a PID in a lock file is not signalled unless that process holds the lock.
+// A PID in a lock file is not signalled unless that process holds the lock.
 func TestStalePIDIsNotSignalled(t *testing.T) {
 	c := create(t, 1)
 	data := c.Nodes[0].Config.Data
@@ -308,16 +308,16 @@ func TestStalePIDIsNotSignalled(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(data, control.LockName), fmt.Appendln(nil, os.Getpid()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.Kill(c.Nodes); err != nil { // a violation of DC1 would kill the test process
+	if err := c.Kill(c.Nodes); err != nil { // trusting the PID would kill the test process
 		t.Error(err)
 	}
 }
 
-// DC4: only one command at a time can open a cluster.
+// Only one command at a time can open a cluster.
 func TestClusterLock(t *testing.T) {
 	c := create(t, 1)
 	if _, err := Open(c.Dir); errs.KindOf(err) != errs.Busy || hint.Of(err) == "" {
-		t.Errorf("DC4: got %v", err)
+		t.Errorf("got %v", err)
 	}
 	c.Close()
 	again, err := Open(c.Dir)

@@ -12,12 +12,12 @@
 // and outlives the command that started it. The package finds running nodes through the locks on
 // their data directories, and gets their status from their control sockets.
 //
-// # Invariants
+// # Guarantees
 //
-//	DC1  A signal is sent only to the current holder of a node's data directory lock, or to a
-//	     process that the same command started.
-//	DC2  A failed Start stops the processes that it launched and reports the failed node's error.
-//	DC3  After Stop, no process or mount of the cluster remains, whatever state it was in.
-//	DC4  Only one command at a time modifies a cluster.
-//	DC5  A start command that was killed at any point can be repeated.
+//   - A signal is sent only to the current holder of a node's data directory lock, or to a process
+//     that the same command started.
+//   - A failed Start stops the processes that it launched and reports the failed node's error.
+//   - After Stop, no process or mount of the cluster remains, whatever state it was in.
+//   - Only one command at a time modifies a cluster.
+//   - A start command that was killed at any point can be repeated.
 package devcluster

@@ -35,8 +35,7 @@ type startup struct {
 }
 
 // Start launches the dfs binary for each of nodes that is not running, and waits until they are all
-// serving or ctx is done. It returns the nodes that it launched. On failure it stops them again
-// (DC2).
+// serving or ctx is done. It returns the nodes that it launched. On failure it stops them again.
 //
 // A node that is waiting for peers counts as started in two cases: immediately if too few nodes are
 // running for a quorum, and at the deadline of ctx if any peer is down, since it may need that
@@ -268,7 +267,7 @@ func lastError(path string, from int64) (text, suggestion string) {
 	return text, suggestion
 }
 
-// Stop shuts the nodes down gracefully and detaches their mounts (DC3). forced lists the nodes that
+// Stop shuts the nodes down gracefully and detaches their mounts. forced lists the nodes that
 // it had to kill because they did not exit in time. Clients stop first, while there is a quorum.
 func (c *Cluster) Stop(nodes []*Node) (forced []*Node, err error) {
 	nodes, clients := splitClients(nodes)

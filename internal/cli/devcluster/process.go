@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// process refers to a node's process by pidfd, so that PID reuse cannot misdirect a signal (DC1).
+// process refers to a node's process by pidfd, so that PID reuse cannot misdirect a signal.
 type process struct {
 	pid int
 	fd  int
@@ -76,7 +76,7 @@ const (
 )
 
 // stop terminates the node's process. If graceful is set, it tries SIGTERM before SIGKILL and then
-// detaches the mount (DC3). clean is false if a graceful stop had to resort to SIGKILL.
+// detaches the mount. clean is false if a graceful stop had to resort to SIGKILL.
 func (n *Node) stop(graceful bool) (clean bool, err error) {
 	p, err := n.findProcess()
 	if err != nil {

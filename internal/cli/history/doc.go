@@ -7,7 +7,7 @@
 //
 // A result names nothing that the caller could not find through the mount's historical names.
 //
-// # Invariants
+// # Guarantees
 //
-//	HI1  A comparison by lines takes only text, and reads at most MaxText bytes of each file.
+//   - A comparison by lines takes only text, and reads at most MaxText bytes of each file.
 package history

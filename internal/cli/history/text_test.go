@@ -23,7 +23,7 @@ func TestHunks(t *testing.T) {
 	}
 }
 
-// HI1: binary and large files are refused.
+// Binary and large files are refused.
 func TestReadText(t *testing.T) {
 	m := mountcall.Mount{Dir: t.TempDir()}
 	file := mountcall.Target{Mount: m, Path: "f"}.AbsAt(1)

@@ -14,7 +14,7 @@ import (
 
 const (
 	contextLines = 8    // unchanged lines around a change
-	maxRows      = 5000 // of a comparison (UI4)
+	maxRows      = 5000 // of a comparison
 	maxLineBytes = 2000 // that a row shows of a line
 )
 

@@ -7,14 +7,14 @@
 // In requests and replies, a path is relative to the top directory and percent-encoded, because a
 // name may hold any bytes. A time is a string that @t= accepts, and an empty one means now.
 //
-// # Invariants
+// # Guarantees
 //
-//	UI1  The server answers only requests that carry its token and name a loopback host, and none
-//	     that a page of another origin has sent. Only POST changes anything.
-//	UI2  No request reaches a file outside the top directory. Paths have no "..", and the server
-//	     follows no symbolic link and enters no other mount.
-//	UI3  Names and contents never become markup. The page inserts them as text, its content security
-//	     policy forbids parsing strings as HTML, and a download is an opaque attachment.
-//	UI4  The server reads only regular files, so a FIFO cannot block it. Except for a download, which
-//	     is streamed, a reply has a bounded size however large the file or directory is.
+//   - The server answers only requests that carry its token and name a loopback host, and none that a
+//     page of another origin has sent. Only POST changes anything.
+//   - No request reaches a file outside the top directory. Paths have no "..", and the server follows
+//     no symbolic link and enters no other mount.
+//   - Names and contents never become markup. The page inserts them as text, its content security
+//     policy forbids parsing strings as HTML, and a download is an opaque attachment.
+//   - The server reads only regular files, so a FIFO cannot block it. Except for a download, which is
+//     streamed, a reply has a bounded size however large the file or directory is.
 package ui

@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// pageSize is the most items that a reply lists (UI4).
+// pageSize is the most items that a reply lists.
 const pageSize = 200
 
 // A listing is one page of the items whose names match a filter.
@@ -128,7 +128,7 @@ func (names userNames) of(uid uint32) string {
 	return names[uid]
 }
 
-// download sends the file path as of the time at, in a form that no browser displays (UI3).
+// download sends the file path as of the time at, in a form that no browser displays.
 func (s *Server) download(w http.ResponseWriter, r *http.Request) {
 	p, err := parsePlace(r.FormValue("path"), r.FormValue("at"))
 	if err != nil {

@@ -20,7 +20,7 @@ import (
 
 const (
 	bars        = 160 // of the plot of activity
-	maxVersions = 500 // that a reply lists (UI4)
+	maxVersions = 500 // that a reply lists
 )
 
 // info describes the server.

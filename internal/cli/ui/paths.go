@@ -69,7 +69,7 @@ func (p place) name() string {
 	return path.Join("@t="+p.at, p.path)
 }
 
-// open opens p with the flags of open(2). The kernel enforces UI2, so a concurrent rename cannot
+// open opens p with the flags of open(2). The kernel confines the path, so a concurrent rename cannot
 // defeat it.
 func (s *Server) open(p place, flags uint64) (*os.File, error) {
 	top, err := openat2(unix.AT_FDCWD, s.top.Dir, unix.O_PATH|unix.O_DIRECTORY, 0)
@@ -122,7 +122,7 @@ func readlinkAt(dir *os.File, name string) (string, error) {
 	return string(target[:max(n, 0)]), err
 }
 
-// openRegular opens a regular file for reading. Others fail with errs.NotSupported (UI4).
+// openRegular opens a regular file for reading. Others fail with errs.NotSupported.
 func (s *Server) openRegular(p place) (*os.File, fs.FileInfo, error) {
 	regular := func(info fs.FileInfo, err error) (fs.FileInfo, error) {
 		if err == nil && !info.Mode().IsRegular() {

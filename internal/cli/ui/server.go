@@ -34,7 +34,7 @@ const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; 
 // A Server serves the page for one directory of a mount. It keeps no file open between requests, so
 // it does not prevent an unmount.
 type Server struct {
-	top      mountcall.Mount // calls through a directory name nothing outside it (UI2)
+	top      mountcall.Mount // calls through a directory name nothing outside it
 	mount    mountcall.Mount // usually the mount point, which unlike top opens without a quorum
 	readOnly bool
 	token    string
@@ -121,7 +121,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// admit enforces UI1. The check of Host defeats DNS rebinding. It accepts any port, because an SSH
+// admit refuses strangers. The check of Host defeats DNS rebinding. It accepts any port, because an SSH
 // tunnel may forward another.
 func (s *Server) admit(r *http.Request) error {
 	if host := (&url.URL{Host: r.Host}).Hostname(); host != "127.0.0.1" && host != "::1" && host != "localhost" {

@@ -59,7 +59,6 @@ func decode[T any](t *testing.T, w *httptest.ResponseRecorder) (reply T) {
 	return reply
 }
 
-// UI1
 func TestAdmission(t *testing.T) {
 	s := serve(t, nil)
 	for _, c := range []struct {
@@ -91,7 +90,6 @@ func TestAdmission(t *testing.T) {
 	}
 }
 
-// UI2
 func TestConfinement(t *testing.T) {
 	s := serve(t, map[string]string{"d/f": "", "@t=1/f": ""})
 	outside := filepath.Dir(s.top.Dir)
@@ -114,7 +112,6 @@ func TestConfinement(t *testing.T) {
 	}
 }
 
-// UI3, UI4
 func TestDownload(t *testing.T) {
 	const name, html = "\"a\"\r\n\xff%.html", "<script>alert(1)</script>"
 	s := serve(t, map[string]string{"@t=1/" + name: html})
@@ -132,7 +129,7 @@ func TestDownload(t *testing.T) {
 	}
 }
 
-// UI3: the page names no other host, and has no call that parses HTML.
+// The page names no other host, and has no call that parses HTML.
 func TestPageIsSelfContained(t *testing.T) {
 	banned := regexp.MustCompile(`https?://|innerHTML|outerHTML|insertAdjacentHTML|document\.write|eval\(`)
 	names, err := fs.Glob(page, "page/*.[hjc]*")
@@ -145,7 +142,6 @@ func TestPageIsSelfContained(t *testing.T) {
 	}
 }
 
-// UI4
 func TestRepliesAreBounded(t *testing.T) {
 	files := map[string]string{
 		"z/binary": "a\x00", "z/lines": strings.Repeat("x\n", 2*maxRows), "z/wide": strings.Repeat("x", 1<<20),
@@ -207,7 +203,7 @@ func TestSideBySide(t *testing.T) {
 	}
 }
 
-// UI2: no accepted path has a component that leads upwards, and encoding loses nothing.
+// No accepted path has a component that leads upwards, and encoding loses nothing.
 func FuzzParsePlace(f *testing.F) {
 	f.Add("a/%ff%2F..", "-1m")
 	f.Add("a/b%20c", "")

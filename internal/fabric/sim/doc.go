@@ -25,11 +25,11 @@
 // Config.Tear, packets arrive in pieces: a Write in several parts, words one at a time. With
 // Config.Early, writes overtake earlier traffic in every order that F1 allows.
 //
-// Invariants
+// # Guarantees
 //
-//	Y1  A run is determined by the configuration and the calls made, as the trace hash verifies.
-//	Y2  Time never decreases, and simultaneous events run in the order they were scheduled.
-//	Y3  Callbacks run only inside Step.
-//	Y4  A fault never reorders, duplicates or corrupts the traffic from one node to another. It
-//	    either delays the traffic or loses a suffix, in which case both ends get Down (F1, F3).
+//   - A run is determined by the configuration and the calls made, as the trace hash verifies.
+//   - Time never decreases, and simultaneous events run in the order they were scheduled.
+//   - Callbacks run only inside Step.
+//   - A fault never reorders, duplicates or corrupts the traffic from one node to another. It either
+//     delays the traffic or loses a suffix, in which case both ends get Down (F1, F3).
 package sim

@@ -246,7 +246,7 @@ func (tr *trial) run() {
 	last := Nanos(0)
 	for tr.net.Step() {
 		if tr.net.Now() < last {
-			tr.t.Fatalf("Y2: time went back from %d to %d", last, tr.net.Now())
+			tr.t.Fatalf("time went back from %d to %d", last, tr.net.Now())
 		}
 		last = tr.net.Now()
 	}
@@ -263,7 +263,7 @@ func (tr *trial) run() {
 	}
 }
 
-// F1 to F5, Y2, Y4: under any faults, each region holds a prefix of its stream, a connection's
+// F1 to F5: under any faults, each region holds a prefix of its stream, a connection's
 // messages arrive without gaps, and Up and Down alternate.
 func TestFaults(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, *seeds) {
@@ -271,7 +271,7 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// Y1: equal seeds give equal traces, and different seeds give different ones.
+// Equal seeds give equal traces, and different seeds give different ones.
 func TestSameSeedSameTrace(t *testing.T) {
 	hashes := map[uint64]uint64{}
 	for seed := range uint64(10) {
@@ -282,7 +282,7 @@ func TestSameSeedSameTrace(t *testing.T) {
 			if again == 0 {
 				first = tr.net.Hash()
 			} else if h := tr.net.Hash(); h != first {
-				t.Errorf("Y1: seed %d: trace %x, then %x", seed, first, h)
+				t.Errorf("seed %d: trace %x, then %x", seed, first, h)
 			}
 		}
 		if other, ok := hashes[first]; ok {

@@ -198,7 +198,7 @@ func (n *Network) deliver(e *linkEnd) {
 	n.mix(it.conn.number)
 	switch {
 	case it.data != nil && (e.clogged || e.link.partitioned):
-		e.dropInFlight(it.conn, 0) // not held, so the connection is broken: lose the whole suffix (Y4)
+		e.dropInFlight(it.conn, 0) // not held, so the connection is broken: lose the whole suffix
 	case it.data != nil:
 		e.received += uint64(it.data.bytes - it.moved)
 		ep.receive(e.peer, it.data)

@@ -107,7 +107,7 @@ func (n *Network) Step() bool {
 // At schedules fn to run at the given time, or at the current time if that is later.
 func (n *Network) At(at Nanos, fn func()) { n.schedule(event{at: max(at, n.now), fn: fn}) }
 
-// Hash returns the trace hash, which covers all events so far. Equal runs have equal hashes (Y1).
+// Hash returns the trace hash, which covers all events so far. Equal runs have equal hashes.
 func (n *Network) Hash() uint64 { return n.hash }
 
 // Note mixes v into the trace hash, so that the determinism check also covers the simulator's
@@ -144,8 +144,7 @@ func (n *Network) Endpoint(id ids.NodeID, events fabric.Events) *Endpoint {
 	return ep
 }
 
-// runningNodes returns the IDs of the running nodes, sorted so that map order cannot affect a run
-// (Y1).
+// runningNodes returns the IDs of the running nodes, sorted so that map order cannot affect a run.
 func (n *Network) runningNodes() []ids.NodeID { return slices.Sorted(maps.Keys(n.nodes)) }
 
 func (n *Network) link(a, b ids.NodeID) *link { return n.links[pair{min(a, b), max(a, b)}] }

@@ -203,7 +203,7 @@ func TestFlushAfterCrash(t *testing.T) {
 	nodes[1].expect(t, "a 2")
 }
 
-// Y4: a broken connection delivers a prefix, even if it is clogged and unclogged while draining.
+// A broken connection delivers a prefix, even if it is clogged and unclogged while draining.
 func TestClogAfterBreak(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 200) {
 		n, nodes := newCluster(t, 2, Config{Seed: seed})
@@ -216,7 +216,7 @@ func TestClogAfterBreak(t *testing.T) {
 		runUntilIdle(n)
 		for i, what := range nodes[2].log[:len(nodes[2].log)-2] {
 			if what != fmt.Sprint(i, " ", 1) {
-				t.Fatalf("Y4: seed %d: %q", seed, nodes[2].log)
+				t.Fatalf("seed %d: %q", seed, nodes[2].log)
 			}
 		}
 	}
@@ -251,7 +251,7 @@ func TestTear(t *testing.T) {
 	}
 }
 
-// Y2, Y3: simultaneous events run in the order scheduled, overdue events run at the current time,
+// Simultaneous events run in the order scheduled, overdue events run at the current time,
 // and Next returns the earliest time.
 func TestAt(t *testing.T) {
 	n := New(Config{Seed: 6})
@@ -288,7 +288,7 @@ func TestEventQueue(t *testing.T) {
 	for len(q.heap) > 0 {
 		e := q.pop()
 		if !last.before(&e) {
-			t.Fatalf("Y2: (%d, %d) after (%d, %d)", e.at, e.seq, last.at, last.seq)
+			t.Fatalf("(%d, %d) after (%d, %d)", e.at, e.seq, last.at, last.seq)
 		}
 		last = e
 	}

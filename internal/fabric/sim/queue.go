@@ -3,7 +3,7 @@ package sim
 // event is a scheduled function call (fn), inbox delivery (in) or connection attempt (link).
 type event struct {
 	at   Nanos
-	seq  uint64 // scheduling order; breaks ties between equal times (Y2)
+	seq  uint64 // scheduling order; breaks ties between equal times
 	fn   func()
 	in   *linkEnd
 	link *link

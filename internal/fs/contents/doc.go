@@ -18,10 +18,11 @@
 //	'a' inode               attributes: format (1), flags, size, bytes in extents, number of
 //	                        extents, generation; ctime; mtime and atime relative to ctime; quota,
 //	                        if any; Written relative to ctime, unless it equals mtime
-//	'e' inode generation offset  extent: length, LSN, offset within the log record's data;
+//	'e' inode generation offset
+//	                        extent: length, LSN, offset within the log record's data;
 //	                        origin: inode number, number (8 bytes)
-//	'g' inode generation    marks the generation's extents as garbage; the offset that Prune has reached,
-//	                        or empty
+//	'g' inode generation    marks the generation's extents as garbage; the offset that Prune has
+//	                        reached, or empty
 //	'q' quota               bytes charged to the quota
 //	's'                     bytes in all live extents, number of 'g' records
 //

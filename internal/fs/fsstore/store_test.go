@@ -69,7 +69,7 @@ func do(t *testing.T, s *Store, sub ids.Subgroup, op []byte, data ...[]byte) vfs
 	return res
 }
 
-// FS1: both ways of taking a lock fence its holder in a group that knows nothing of locks. A mount
+// Both ways of taking a lock fence its holder in a group that knows nothing of locks. A mount
 // without locks is left alone.
 func TestRevocationFences(t *testing.T) {
 	owner := namespace.LockOwner{Node: 8, Incarnation: 2, ID: 1}
@@ -92,7 +92,7 @@ func TestRevocationFences(t *testing.T) {
 	}
 }
 
-// FS2: a snapshot agrees with real time, whichever way the clocks differ, even for a writer that
+// A snapshot agrees with real time, whichever way the clocks differ, even for a writer that
 // never reads the namespace.
 func TestSnapshotSpansGroups(t *testing.T) {
 	for _, skew := range []time.Duration{-time.Second, time.Second} {

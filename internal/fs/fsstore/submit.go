@@ -116,7 +116,7 @@ func (s *Store) prepare(ctx context.Context, op []byte) error {
 	return nil
 }
 
-// mustFence reports whether op takes the locks of other mounts that may still write (FS1).
+// mustFence reports whether op takes the locks of other mounts that may still write.
 func (s *Store) mustFence(op []byte) (holder ids.NodeID, incarnation uint32, ok bool) {
 	holder, incarnation, ok = namespace.RevokesLocks(op, 0)
 	if !ok {
@@ -143,7 +143,7 @@ func (s *Store) fenceHolder(ctx context.Context, holder ids.NodeID, incarnation 
 // snapshotTimeout is how long a snapshot waits for the other groups, before and after.
 const snapshotTimeout = 5 * time.Second
 
-// spansGroups reports whether op is a snapshot whose timestamp other groups must agree with (FS2).
+// spansGroups reports whether op is a snapshot whose timestamp other groups must agree with.
 // Their clocks may differ from that of the namespace.
 func (s *Store) spansGroups(op []byte) bool {
 	if !namespace.IsSnapshot(op) {

@@ -40,7 +40,7 @@ type Config struct {
 	Members func() []ids.NodeID
 	// Absent returns the mounts that may return with open files; see vfs.Membership.
 	Absent func() []ids.NodeID
-	// Fence stops the later operations of a lock holder (FS1). It fails with
+	// Fence stops the later operations of a lock holder. It fails with
 	// errs.NotPermitted unless the holder is silent.
 	Fence func(ctx context.Context, holder ids.NodeID, incarnation uint32) error
 	// Now returns the wall clock, and MaxSkew by how much that of another node may be ahead.

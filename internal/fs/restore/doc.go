@@ -8,9 +8,9 @@
 // The operations bypass the kernel. So the package makes the kernel's checks of write access itself
 // (access.go), and reports each operation to package vfs, which invalidates the kernel's caches.
 //
-// # Invariants
+// # Guarantees
 //
-//	RS1  A restore changes nothing until all of its permissions and quotas are checked.
-//	RS2  It does only what its caller could do with cp -a, rm and chmod.
-//	RS3  A path that it adds appears complete or not at all.
+//   - A restore changes nothing until all of its permissions and quotas are checked.
+//   - It does only what its caller could do with cp -a, rm and chmod.
+//   - A path that it adds appears complete or not at all.
 package restore

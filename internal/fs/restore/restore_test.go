@@ -111,7 +111,7 @@ func TestRestoreOfRemovedTree(t *testing.T) {
 	}
 }
 
-// RS1: one refusal keeps the whole restore from starting.
+// One refusal keeps the whole restore from starting.
 func TestRefusalChangesNothing(t *testing.T) {
 	w := newWorld(t)
 	at := w.run("mkdir d; chown d 1000; write d/a old; chown d/a 1000; mkdir d/z; write d/z/f old")
@@ -125,7 +125,6 @@ func TestRefusalChangesNothing(t *testing.T) {
 	}
 }
 
-// RS2.
 func TestUserOwnsTheCopy(t *testing.T) {
 	w := newWorld(t)
 	at := w.run("mkdir home; chown home 1000; write program x; chmod program 4755; write secret y; chmod secret 600")
@@ -139,7 +138,7 @@ func TestUserOwnsTheCopy(t *testing.T) {
 	}
 }
 
-// RS2: a user gains nothing by delaying a restore until the permissions have changed.
+// A user gains nothing by delaying a restore until the permissions have changed.
 func TestRestoreRechecksPermissions(t *testing.T) {
 	for path, meanwhile := range map[string]string{
 		"tmp/f":     "rm tmp/f; write tmp/f theirs",
@@ -164,7 +163,7 @@ func TestRestoreRechecksPermissions(t *testing.T) {
 	}
 }
 
-// RS3: whichever reply is the last that the caller reads, no part of a new path is left.
+// Whichever reply is the last that the caller reads, no part of a new path is left.
 func TestInterruptedRestore(t *testing.T) {
 	w := newWorld(t)
 	at, gone := w.run(sample), errors.New("the caller is gone")

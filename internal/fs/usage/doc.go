@@ -19,12 +19,12 @@
 //
 // No path leads to a file that has no name in any retained moment, so its history is discarded too.
 //
-// # Invariants
+// # Guarantees
 //
-//	US1  A stored byte counts once. It is live if any current file holds it, and otherwise history.
-//	US2  A report names only what the caller may list, and nothing outside of Query.Root.
-//	US3  A rule discards no version that was current within its duration, and none that a snapshot
-//	     shows.
-//	US4  A rule that a user has set leaves every version of another user's files readable, under
-//	     every name that they had. So does moving them below any rule.
+//   - A stored byte counts once. It is live if any current file holds it, and otherwise history.
+//   - A report names only what the caller may list, and nothing outside of Query.Root.
+//   - A rule discards no version that was current within its duration, and none that a snapshot
+//     shows.
+//   - A rule that a user has set leaves every version of another user's files readable, under every
+//     name that they had. So does moving them below any rule.
 package usage

@@ -39,7 +39,7 @@ type ownedBy struct {
 }
 
 func (r *ruling) rule(n *node, owner uint32) namespace.KeepRule {
-	if rule, ok := r.rules[n.ino]; ok && (rule.UID == 0 || rule.UID == owner) { // US4
+	if rule, ok := r.rules[n.ino]; ok && (rule.UID == 0 || rule.UID == owner) {
 		return rule
 	}
 	key := ownedBy{r.load(n.ino), owner}
@@ -53,7 +53,7 @@ func (r *ruling) rule(n *node, owner uint32) namespace.KeepRule {
 	r.found[key] = unlimited // ends a cycle
 	rule := r.rule(home.dir, owner)
 	for _, l := range slices.Concat(n.links, n.former) {
-		if rule.Shortens() && l.dir != home.dir && l.until > rule.Since && !l.onlySnapshot { // US4
+		if rule.Shortens() && l.dir != home.dir && l.until > rule.Since && !l.onlySnapshot {
 			rule.Keep = max(rule.Keep, r.rule(l.dir, owner).Keep)
 		}
 	}
@@ -85,7 +85,7 @@ func (g *Graph) keeps(ctx context.Context, rules map[ids.Ino]namespace.KeepRule)
 		}
 	}
 	var raise func(*node)
-	raise = func(n *node) { // US4
+	raise = func(n *node) {
 		for _, l := range slices.Concat(n.links, n.former) {
 			if !l.onlySnapshot && keeps[l.dir] < keeps[n] {
 				keeps[l.dir] = keeps[n]
@@ -99,7 +99,7 @@ func (g *Graph) keeps(ctx context.Context, rules map[ids.Ino]namespace.KeepRule)
 	return keeps
 }
 
-// horizon returns the horizon that discards the versions of n that ended by cutoff (US3), if there
+// horizon returns the horizon that discards the versions of n that ended by cutoff, if there
 // are any.
 func (g *Graph) horizon(n *node, cutoff hlc.Timestamp) (h namespace.Horizon, ok bool) {
 	if n.Oldest == 0 || n.Oldest > cutoff {

@@ -23,7 +23,6 @@ func (w *world) keep(uid uint32, dir string, keep time.Duration) {
 	w.must(namespace.SetKeep{Dir: w.ino(dir), UID: uid, Keep: keep})
 }
 
-// US3.
 func TestExpiry(t *testing.T) {
 	w := newWorld(t)
 	w.mkdir(ann, "/s", "/s/hour", "/s/gone", "/other")
@@ -203,7 +202,7 @@ func (w *world) list(dir string) (all, dirs []string) {
 	return all, dirs
 }
 
-// US4: whatever users do, a file stays readable at each moment at which no rule covered its path.
+// Whatever users do, a file stays readable at each moment at which no rule covered its path.
 func TestUncoveredHistoryStays(t *testing.T) {
 	discarded := 0
 	for seed := range testenv.Seeds(t, 1, 40) {

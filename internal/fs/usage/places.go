@@ -61,8 +61,7 @@ func (f *Finder) rights(dir ids.Ino) (rights namespace.Right, owned bool) {
 	return f.q.Caller.rights(namespace.PermissionOf(f.names, dir, &inode)), f.q.Caller.is(inode.UID)
 }
 
-// Find returns the place of a directory that is above Query.Dir, or below it and open to the caller
-// (US2).
+// Find returns the place of a directory that is above Query.Dir, or below it and open to the caller.
 func (f *Finder) Find(dir ids.Ino) (_ Place, ok bool) {
 	chain := f.ancestors(dir)
 	if !slices.Contains(chain, f.q.Dir) && !slices.Contains(f.above, dir) {

@@ -7,7 +7,6 @@ import (
 	"dfs/namespace"
 )
 
-// US2.
 func TestQuotas(t *testing.T) {
 	w := newWorld(t)
 	w.mkdir(0, "/home", "/open")

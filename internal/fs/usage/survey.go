@@ -61,7 +61,7 @@ func (s Span) union(t Span) Span {
 	return Span{min(cmp.Or(s.Oldest, t.Oldest), cmp.Or(t.Oldest, s.Oldest)), max(s.Newest, t.Newest)}
 }
 
-// A Share is an amount of stored bytes that the same inodes hold for the same reasons (US1).
+// A Share is an amount of stored bytes that the same inodes hold for the same reasons.
 type Share struct {
 	Bytes    int64         `json:"b"`
 	Holders  []holder      `json:"h"`           // by inode; if any is live, all are

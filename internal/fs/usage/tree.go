@@ -104,7 +104,7 @@ func (b *treeBuilder) child(key entryName) int {
 }
 
 // couldList reports whether the caller could see a former link at its last retained timestamp, and
-// has not been shut out of those directories since (US2).
+// has not been shut out of those directories since.
 func (b *treeBuilder) couldList(l link) bool {
 	if b.caller.Override && b.q.Root == ids.RootIno {
 		return true

@@ -54,7 +54,6 @@ func TestTree(t *testing.T) {
 	}
 }
 
-// US2.
 func TestTreeHides(t *testing.T) {
 	w := newWorld(t)
 	w.mkdir(ann, "/closed", "/opened", "/opened/secret", "/public", "/public/gone", "/public/in")
@@ -86,7 +85,7 @@ func TestTreeHides(t *testing.T) {
 	}
 }
 
-// US1: the shares of random writes and clones add up to the bytes that were written.
+// The shares of random writes and clones add up to the bytes that were written.
 func TestBytesCountOnce(t *testing.T) {
 	for seed := range testenv.Seeds(t, 1, 5) {
 		testBytesCountOnce(t, rand.New(rand.NewPCG(seed, 0)))

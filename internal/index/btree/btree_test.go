@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// BT1, BT2: the tree matches a map while it grows to several levels and shrinks again, and
+// The tree matches a map while it grows to several levels and shrinks again, and
 // snapshots do not change.
 func TestTree(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))

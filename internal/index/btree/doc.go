@@ -7,8 +7,8 @@
 // Replacing it with github.com/tidwall/btree made index commits 10 to 20% slower. That library
 // breaks even only if keys are converted to strings with package unsafe.
 //
-// Invariants
+// # Guarantees
 //
-//	BT1  A tree modifies in place only the nodes that it created since its last Share or Snapshot.
-//	BT2  No node is empty.
+//   - A tree modifies in place only the nodes that it created since its last Share or Snapshot.
+//   - No node is empty.
 package btree

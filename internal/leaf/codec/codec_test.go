@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// The encoding matches the on-disk format, and every proper prefix fails to decode (D2).
+// The encoding matches the on-disk format, and every proper prefix fails to decode.
 func TestRoundTrip(t *testing.T) {
 	b := AppendBool(AppendBool(nil, true), false)
 	b = AppendBytes(AppendBytes(b, "né"), []byte{})
@@ -30,7 +30,7 @@ func TestRoundTrip(t *testing.T) {
 		correct = slices.Equal(List(d.Count(2), d.Uint32), []uint32{1, math.MaxUint32}) && correct
 		correct = d.Varint() == -1 && correct
 		if whole := n == len(b); d.Done() != whole || correct != whole {
-			t.Errorf("D2: %d of %d bytes: done %v, values correct %v", n, len(b), d.Done(), correct)
+			t.Errorf("%d of %d bytes: done %v, values correct %v", n, len(b), d.Done(), correct)
 		}
 	}
 }
@@ -43,7 +43,7 @@ func TestRejectsInvalidInput(t *testing.T) {
 		"take":    func(d *Decoder) { d.Take(-1) },
 		"uint32":  func(d *Decoder) { d.Take(3); d.Uint32() }, // 1<<32 does not fit
 		"require": func(d *Decoder) { d.Require(d.Byte() == 1) },
-		"count":   func(d *Decoder) { d.Take(3); d.Count(math.MaxInt) }, // D3: exceeds the input
+		"count":   func(d *Decoder) { d.Take(3); d.Count(math.MaxInt) }, // exceeds the input
 		"uvarint": func(d *Decoder) { d.Take(8); d.Uvarint() },          // overflows 64 bits
 		"varint":  func(d *Decoder) { d.Take(8); d.Varint() },           // overflows 64 bits
 		"nothing": func(d *Decoder) { *d = NewDecoder(nil) },
@@ -53,12 +53,12 @@ func TestRejectsInvalidInput(t *testing.T) {
 			"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"))
 		read(&d)
 		if d.Done() || d.Len() != 0 || d.Byte() != 0 || d.Uvarint() != 0 {
-			t.Errorf("D2: %s: decoder did not fail", name)
+			t.Errorf("%s: decoder did not fail", name)
 		}
 	}
 }
 
-// FuzzDecoder checks D1, D2 and D3 for arbitrary sequences of reads on arbitrary input.
+// FuzzDecoder runs arbitrary sequences of reads on arbitrary input.
 func FuzzDecoder(f *testing.F) {
 	f.Add([]byte{0, 1, 2, 3, 4, 5, 6, 7}, []byte("\x01\x01\x02ab\x05\x01c\x01\x02"))
 	f.Fuzz(func(t *testing.T, kinds, b []byte) {
@@ -84,11 +84,11 @@ func FuzzDecoder(f *testing.F) {
 				list := List(d.Count(int(kind)), d.Byte)
 				zero = list == nil
 				if len(list) > min(left, int(kind)) {
-					t.Fatalf("D3: %d items in %d bytes", len(list), left)
+					t.Fatalf("%d items in %d bytes", len(list), left)
 				}
 			}
 			if left == 0 && (!zero || d.Done()) || !bytes.HasSuffix(b, d.rest) {
-				t.Fatalf("D2: field of kind %d with %d bytes left: zero %v, done %v", kind%8, left, zero, d.Done())
+				t.Fatalf("field of kind %d with %d bytes left: zero %v, done %v", kind%8, left, zero, d.Done())
 			}
 		}
 	})

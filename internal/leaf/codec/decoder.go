@@ -8,7 +8,7 @@ import (
 // Decoder reads consecutive fields from a byte slice. Failure is sticky: after one read fails, all
 // reads return zero values, so the caller checks Done only once, at the end.
 type Decoder struct {
-	rest []byte // unread input; nil after a failure (D2)
+	rest []byte // unread input; nil after a failure
 }
 
 // NewDecoder returns a Decoder that reads b. The results of Take and Bytes alias b. If b is nil,
@@ -90,7 +90,7 @@ func (d *Decoder) Uint32() uint32 {
 }
 
 // Count reads the length of a list whose items take at least one byte each. It fails if the length
-// exceeds limit or the remaining input (D3).
+// exceeds limit or the remaining input.
 func (d *Decoder) Count(limit int) int {
 	n := d.Uvarint()
 	if n > uint64(limit) || n > uint64(len(d.rest)) {

@@ -7,9 +7,9 @@
 //
 // The encoding is stored on disk and exchanged between versions of dfs, so it must not change.
 //
-// # Invariants
+// # Guarantees
 //
-//	D1  A Decoder never panics on any input.
-//	D2  After a missing or invalid field, all reads return zero values and Done returns false.
-//	D3  A decoded length exceeds neither its limit nor the remaining input, which bounds allocation.
+//   - A Decoder never panics on any input.
+//   - After a missing or invalid field, all reads return zero values and Done returns false.
+//   - A decoded length exceeds neither its limit nor the remaining input, which bounds allocation.
 package codec

@@ -6,8 +6,8 @@
 //
 // Create errors with New or Wrap. Inspect them with KindOf or errors.Is, never by their text.
 //
-// # Invariants
+// # Guarantees
 //
-//	E1  A Kind's number is never changed or reused, because logs on disk contain it.
-//	E2  Every error that a dfs package returns has a Kind. An error without one counts as IO.
+//   - A Kind's number is never changed or reused, because logs on disk contain it.
+//   - Every error that a dfs package returns has a Kind. An error without one counts as IO.
 package errs

@@ -9,7 +9,7 @@ import (
 // on wrapped errors.
 type Kind uint16
 
-// Error kinds. The numbers are part of the log and wire formats, so this list is append-only (E1).
+// Error kinds. The numbers are part of the log and wire formats, so this list is append-only.
 const (
 	OK              Kind = 0  // no error
 	IO              Kind = 1  // disk or peer failure, or unknown cause
@@ -109,7 +109,7 @@ func Wrap(kind Kind, cause error, format string, args ...any) error {
 }
 
 // KindOf returns the outermost Kind in err's chain. It returns OK for nil, and IO if the chain has
-// no Kind (E2).
+// no Kind.
 func KindOf(err error) Kind {
 	if err == nil {
 		return OK

@@ -16,11 +16,11 @@ func TestKindOf(t *testing.T) {
 		t.Fatalf("Error() = %q", got)
 	}
 	if KindOf(nil) != OK || KindOf(io.EOF) != IO {
-		t.Fatal("E2: want OK for nil and IO for an error without a kind")
+		t.Fatal("want OK for nil and IO for an error without a kind")
 	}
 }
 
-// E1: the numbers are stored on disk. The list is duplicated here to catch accidental renumbering.
+// The numbers are stored on disk. The list is duplicated here to catch accidental renumbering.
 func TestNumbersAreFixed(t *testing.T) {
 	fixed := []Kind{
 		OK, IO, NotFound, Exists, NotDirectory, IsDirectory, NotEmpty, Invalid, ReadOnly, NameTooLong, // 0-9

@@ -7,8 +7,8 @@
 // The error describes the problem in terms of the user's input. Add a hint only if the next step is
 // obvious: a misleading hint is worse than none.
 //
-// # Invariants
+// # Guarantees
 //
-//	A1  The outermost hint wins, because outer callers know more about the user's intent.
-//	A2  A hint does not change an error's text, kind or chain.
+//   - The outermost hint wins, because outer callers know more about the user's intent.
+//   - A hint does not change an error's text, kind or chain.
 package hint

@@ -16,7 +16,7 @@ type hinted struct {
 
 func (h *hinted) Unwrap() error { return h.error }
 
-// Add attaches a formatted hint to err (A2). It returns nil if err is nil.
+// Add attaches a formatted hint to err. It returns nil if err is nil.
 func Add(err error, format string, args ...any) error {
 	if err == nil {
 		return nil
@@ -24,7 +24,7 @@ func Add(err error, format string, args ...any) error {
 	return &hinted{err, fmt.Sprintf(format, args...)}
 }
 
-// Of returns the outermost hint in err's chain (A1), or "" if there is none.
+// Of returns the outermost hint in err's chain, or "" if there is none.
 func Of(err error) string {
 	var h *hinted
 	if errors.As(err, &h) {

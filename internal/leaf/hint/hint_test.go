@@ -8,7 +8,7 @@ import (
 	"dfs/internal/leaf/errs"
 )
 
-// A1, A2: Of finds the outermost hint through wrapping, and hints preserve the text and kind.
+// Of finds the outermost hint through wrapping, and hints preserve the text and kind.
 func TestHints(t *testing.T) {
 	inner := Add(errs.Wrap(errs.NoSpace, io.ErrShortWrite, "append"), "df -h %s", "/data")
 	outer := fmt.Errorf("start: %w", inner)
@@ -17,7 +17,7 @@ func TestHints(t *testing.T) {
 		t.Errorf("got %q, hint %q, kind %v", outer, Of(outer), errs.KindOf(outer))
 	}
 	if again := Add(outer, "dfs status"); Of(again) != "dfs status" {
-		t.Errorf("A1: hint %q", Of(again))
+		t.Errorf("hint %q", Of(again))
 	}
 	if Of(io.EOF) != "" || Of(nil) != "" || Add(nil, "x") != nil {
 		t.Error("found a hint although none was added")

@@ -6,10 +6,10 @@
 // replicated state machine, a Subgroup. Subgroups with the same replicas share a Group, which is
 // one total order of messages. A Version identifies a message in that order.
 //
-// # Invariants
+// # Guarantees
 //
-//	I1  Zero is not a valid node, view, inode or version; it means "none".
-//	I2  The versions of a group compare in delivery order, across all views.
-//	I3  A Version consists of a view and a sequence number that are both in range; MakeVersion
-//	    panics otherwise. Ring slots, LSNs and timestamps are separate types.
+//   - Zero is not a valid node, view, inode or version; it means "none".
+//   - The versions of a group compare in delivery order, across all views.
+//   - A Version consists of a view and a sequence number that are both in range; MakeVersion panics
+//     otherwise. Ring slots, LSNs and timestamps are separate types.
 package ids

@@ -84,7 +84,7 @@ const (
 type Version uint64
 
 // MakeVersion combines a view and a sequence number. It panics if view exceeds MaxView or seq
-// exceeds MaxSeq (I3).
+// exceeds MaxSeq.
 func MakeVersion(view ViewID, seq uint64) Version {
 	if seq > MaxSeq || view > MaxView {
 		panic(fmt.Sprintf("ids: version %d.%d is out of range (%d.%d)", view, seq, MaxView, uint64(MaxSeq)))

@@ -2,7 +2,7 @@ package ids
 
 import "testing"
 
-// I2: versions compare in delivery order, across views.
+// Versions compare in delivery order, across views.
 func TestVersionOrder(t *testing.T) {
 	ordered := []Version{
 		0, MakeVersion(1, 0), MakeVersion(1, 1), MakeVersion(1, MaxSeq),
@@ -38,14 +38,14 @@ func TestNames(t *testing.T) {
 	}
 }
 
-// I1: the zero value means none.
+// The zero value means none.
 func TestNone(t *testing.T) {
 	if v := MakeVersion(0, 0); v != 0 || RootIno == 0 {
 		t.Fatalf("version 0.0 is %d, the root inode is %d", uint64(v), RootIno)
 	}
 }
 
-// I3: MakeVersion panics instead of truncating a number that is out of range.
+// MakeVersion panics instead of truncating a number that is out of range.
 func TestMakeVersionRange(t *testing.T) {
 	for _, make := range []func(){
 		func() { MakeVersion(1, MaxSeq+1) },
@@ -54,7 +54,7 @@ func TestMakeVersionRange(t *testing.T) {
 		func() {
 			defer func() {
 				if recover() == nil {
-					t.Error("I3: MakeVersion did not panic")
+					t.Error("MakeVersion did not panic")
 				}
 			}()
 			make()

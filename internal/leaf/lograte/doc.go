@@ -2,8 +2,8 @@
 // application that repeats a failing call cannot fill the disk. Nodes, clients, replicated servers
 // and replicated objects pass their logger through Limit once; other code just logs.
 //
-// # Invariants
+// # Guarantees
 //
-//	LR1  A warning or error appears at most burst times, and then once a second.
-//	LR2  A repeated message does not suppress a different one.
+//   - A warning or error appears at most burst times, and then once a second.
+//   - A repeated message does not suppress a different one.
 package lograte

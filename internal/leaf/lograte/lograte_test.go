@@ -8,7 +8,6 @@ import (
 	"time"
 )
 
-// LR1, LR2.
 func TestLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder

@@ -124,7 +124,7 @@ func (s *Scheduler) Expect(ctx context.Context, ready func() bool) {
 func (s *Scheduler) Sleep(ctx context.Context, d time.Duration) error {
 	limited, cancel := s.WithTimeout(ctx, d)
 	defer cancel()
-	if _ = s.Wait(context.Background(), limited.Done()); ctx.Err() != nil { // TK2
+	if _ = s.Wait(context.Background(), limited.Done()); ctx.Err() != nil {
 		return Interrupted(ctx)
 	}
 	return nil
@@ -169,7 +169,7 @@ func Poke(c chan<- struct{}) {
 // its owner must guard it, together with the condition.
 type Signal struct{ c chan struct{} }
 
-// Next returns a channel that the next Broadcast closes (TK1).
+// Next returns a channel that the next Broadcast closes.
 func (s *Signal) Next() <-chan struct{} {
 	if s.c == nil {
 		s.c = make(chan struct{})
@@ -195,7 +195,7 @@ func (s *Scheduler) Until(ctx context.Context, mu sync.Locker, changed *Signal, 
 	return err
 }
 
-// Unlocked releases mu while it calls fn, which may block (TK3).
+// Unlocked releases mu while it calls fn, which may block.
 func Unlocked(mu sync.Locker, fn func()) {
 	mu.Unlock()
 	defer mu.Lock()

@@ -51,48 +51,48 @@ func canceled() context.Context {
 func wantInterrupted(t *testing.T, what string, err error) {
 	t.Helper()
 	if errs.KindOf(err) != errs.Interrupted || !errors.Is(err, context.Canceled) {
-		t.Errorf("TK2: %s with a canceled context returned %v", what, err)
+		t.Errorf("%s with a canceled context returned %v", what, err)
 	}
 }
 
-// TK1: a Broadcast closes the channels obtained before it, and no later one.
+// A Broadcast closes the channels obtained before it, and no later one.
 func TestSignal(t *testing.T) {
 	var s Signal
 	s.Broadcast()
 	a, b := s.Next(), s.Next()
 	if Closed(a) {
-		t.Fatal("TK1: an earlier Broadcast closed the channel")
+		t.Fatal("an earlier Broadcast closed the channel")
 	}
 	s.Broadcast()
 	if later := s.Next(); !Closed(a) || !Closed(b) || Closed(later) {
-		t.Errorf("TK1: closed are %v, %v and %v, want the first two", Closed(a), Closed(b), Closed(later))
+		t.Errorf("closed are %v, %v and %v, want the first two", Closed(a), Closed(b), Closed(later))
 	}
 }
 
-// TK2: an event that has happened wins over the context, and otherwise the context ends a wait.
+// An event that has happened wins over the context, and otherwise the context ends a wait.
 func TestWait(t *testing.T) {
 	withEachScheduler(t, func(t *testing.T, s *Scheduler) {
 		done := make(chan struct{})
 		wantInterrupted(t, "Wait", s.Wait(canceled(), done))
 		s.Go(func() { close(done) })
 		if err := errors.Join(s.WaitEither(t.Context(), nil, done), s.Wait(canceled(), done)); err != nil {
-			t.Errorf("TK2: %v", err)
+			t.Errorf("%v", err)
 		}
 	})
 }
 
-// TK2: Sleep succeeds only after its time, so a loop around it ends with its context.
+// Sleep succeeds only after its time, so a loop around it ends with its context.
 func TestSleep(t *testing.T) {
 	withEachScheduler(t, func(t *testing.T, s *Scheduler) {
 		began := s.Now()
 		if err := s.Sleep(t.Context(), time.Millisecond); err != nil || s.Now()-began < time.Millisecond {
-			t.Errorf("TK2: Sleep returned %v after %v", err, s.Now()-began)
+			t.Errorf("Sleep returned %v after %v", err, s.Now()-began)
 		}
 		wantInterrupted(t, "Sleep", s.Sleep(canceled(), time.Hour))
 	})
 }
 
-// TK1 TK3: Until misses no change, and Wait of a Group returns after its last goroutine.
+// Until misses no change, and Wait of a Group returns after its last goroutine.
 func TestUntil(t *testing.T) {
 	withEachScheduler(t, func(t *testing.T, s *Scheduler) {
 		const goroutines = 8
@@ -119,12 +119,12 @@ func TestUntil(t *testing.T) {
 	})
 }
 
-// TK3: the deferred Unlock of the caller finds the mutex locked when its goroutine is unwound.
+// The deferred Unlock of the caller finds the mutex locked when its goroutine is unwound.
 func TestUntilIsUnwound(t *testing.T) {
 	var mu sync.Mutex
 	defer func() {
 		if recover() == nil || mu.TryLock() {
-			t.Error("TK3: the mutex is not held after a panic in Await")
+			t.Error("the mutex is not held after a panic in Await")
 		}
 	}()
 	s := &Scheduler{Await: func(func() bool) { panic("killed") }}

@@ -5,9 +5,9 @@
 // shifts a wall-clock time that a daylight saving transition skipped, and picks either instant for
 // one that was repeated. A wrong guess here would show the wrong version of a file.
 //
-// # Invariants
+// # Guarantees
 //
-//	TF1  a time that one of the tools prints with a UTC offset, or with an abbreviation of the
-//	     local zone, parses to the instant printed, in every zone and at every hour of the year.
-//	TF2  a time of day that denotes no instant, or more than one, is an error.
+//   - a time that one of the tools prints with a UTC offset, or with an abbreviation of the local
+//     zone, parses to the instant printed, in every zone and at every hour of the year.
+//   - a time of day that denotes no instant, or more than one, is an error.
 package timefmt

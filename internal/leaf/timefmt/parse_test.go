@@ -41,7 +41,7 @@ var parseTests = []struct{ local, text, want string }{ // want is a UTC time or 
 	{"UTC", "Fri Jan 1 15:25", "2027-01-01T15:25:00Z"},
 	{"UTC", "Feb 29 10:00", "no valid date"},
 
-	// TF2: transitions and abbreviations.
+	// Transitions and abbreviations.
 	{"Europe/Berlin", "2026-03-29 02:30", "skipped"},
 	{"Europe/Berlin", "2026-10-25 02:30", "write 2026-10-25T02:30:00+02:00 or 2026-10-25T02:30:00+01:00"},
 	{"Europe/Berlin", "2026-10-25 03:00", "2026-10-25T02:00:00Z"},

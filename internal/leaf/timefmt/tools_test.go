@@ -126,7 +126,7 @@ func repeated(at time.Time) bool {
 	return false
 }
 
-// TF1, TF2: every format, in zones with unusual offsets, abbreviations and transitions.
+// Every format, in zones with unusual offsets, abbreviations and transitions.
 func TestTools(t *testing.T) {
 	for _, tz := range []string{
 		"UTC", "Europe/Dublin", "America/Havana", "America/St_Johns", "America/Santiago", "Asia/Kathmandu",
@@ -172,7 +172,7 @@ func TestGitRecent(t *testing.T) {
 	}
 }
 
-// TF1, TF2: the output of date in every zone, read in that zone and in UTC.
+// The output of date in every zone, read in that zone and in UTC.
 func TestEveryZone(t *testing.T) {
 	table, err := os.ReadFile("/usr/share/zoneinfo/zone1970.tab")
 	zones := regexp.MustCompile(`(?m)^[A-Z,]+\t\S+\t(\S+)`).FindAllStringSubmatch(string(table), -1)

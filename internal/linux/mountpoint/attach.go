@@ -11,7 +11,7 @@ const moveMountBeneath = 0x200
 // path must have passed Check. Attach requires root.
 //
 // If path has a stale mount of source, Attach inserts the new mount beneath it before detaching it,
-// so that no application can write to the underlying directory in between (MP4).
+// so that no application can write to the underlying directory in between.
 func Attach(tree int, path, source string) error { return attach(tree, path, source, moveMountBeneath) }
 
 func attach(tree int, path, source string, beneath int) error {

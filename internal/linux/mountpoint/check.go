@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// probeTimeout bounds the wait for a filesystem to respond (MP2).
+// probeTimeout bounds the wait for a filesystem to respond.
 const probeTimeout = 2 * time.Second
 
 // State is the state of a mount point.
@@ -53,7 +53,7 @@ func probe(path string) error {
 	})
 }
 
-// withTimeout runs a filesystem call and returns errs.Unavailable after probeTimeout (MP2). The
+// withTimeout runs a filesystem call and returns errs.Unavailable after probeTimeout. The
 // call cannot be cancelled, so its goroutine remains until the filesystem responds or is aborted.
 func withTimeout(call func() error) error {
 	result := make(chan error, 1)
@@ -74,9 +74,9 @@ func HasStale(path, source string) bool {
 
 func (m Mount) isStaleMountOf(source string) bool { return m.Source == source && m.state() == Stale }
 
-// Check returns an error with a hint if source cannot be mounted on path (MP1). path must be
+// Check returns an error with a hint if source cannot be mounted on path. path must be
 // absolute. It must be an empty, writable directory with nothing mounted on it, or have a stale
-// mount of the same source (MP4).
+// mount of the same source.
 func Check(path, source string) error {
 	quoted := hint.Quote(path)
 	m, mounted := At(path)

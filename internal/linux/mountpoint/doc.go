@@ -10,11 +10,11 @@
 // A call to a live mount can block for as long as its cluster is unavailable, so every access has a
 // timeout. The package uses system calls when running as root, and fusermount3 otherwise.
 //
-// # Invariants
+// # Guarantees
 //
-//	MP1  Check has no side effects, and every error that it returns has a hint.
-//	MP2  No call blocks beyond its timeout on an unresponsive filesystem.
-//	MP3  Only mounts of type fuse.dfs are ever unmounted.
-//	MP4  The mount of a killed process stays until a new mount of the same source replaces it. In
-//	     between, writes fail instead of creating files in the underlying directory.
+//   - Check has no side effects, and every error that it returns has a hint.
+//   - No call blocks beyond its timeout on an unresponsive filesystem.
+//   - Only mounts of type fuse.dfs are ever unmounted.
+//   - The mount of a killed process stays until a new mount of the same source replaces it. In
+//     between, writes fail instead of creating files in the underlying directory.
 package mountpoint

@@ -38,7 +38,7 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// MP1: every error from Check has the right kind and a hint.
+// Every error from Check has the right kind and a hint.
 func TestCheck(t *testing.T) {
 	dir := t.TempDir()
 	file, full, free := filepath.Join(dir, "file"), filepath.Join(dir, "full"), filepath.Join(dir, "free")
@@ -65,7 +65,7 @@ func TestCheck(t *testing.T) {
 		}
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 3 {
-		t.Errorf("MP1: Check left %d entries, want 3", len(left))
+		t.Errorf("Check left %d entries, want 3", len(left))
 	}
 }
 
@@ -185,7 +185,7 @@ func newDetachedMount(t *testing.T) int {
 	return tree
 }
 
-// MP4: while mounts replace each other, a concurrent writer never reaches the underlying directory.
+// While mounts replace each other, a concurrent writer never reaches the underlying directory.
 func TestAttach(t *testing.T) {
 	const unknown = 1 << 20 // an invalid flag, as moveMountBeneath is before Linux 6.5
 	for _, flags := range []int{moveMountBeneath, unknown} {
@@ -205,7 +205,7 @@ func TestAttach(t *testing.T) {
 		}()
 		for range 20 {
 			if err := Check(dir, "test"); err != nil {
-				t.Fatalf("MP4: Check rejected a stale mount of the same source: %v", err)
+				t.Fatalf("Check rejected a stale mount of the same source: %v", err)
 			}
 			tree := newDetachedMount(t)
 			if err := attach(tree, dir, "test", flags); err != nil {
@@ -222,12 +222,12 @@ func TestAttach(t *testing.T) {
 			t.Fatal(err)
 		}
 		if found, err := os.ReadDir(dir); err != nil || len(found) != 0 {
-			t.Errorf("MP4: a write reached the underlying directory: %v, %v", found, err)
+			t.Errorf("a write reached the underlying directory: %v, %v", found, err)
 		}
 	}
 }
 
-// MP2: Check times out on a directory in an unresponsive filesystem.
+// Check times out on a directory in an unresponsive filesystem.
 func TestCheckTimesOut(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "hung")
 	device := mountUnresponsive(t, dir)
@@ -239,7 +239,7 @@ func TestCheckTimesOut(t *testing.T) {
 			t.Errorf("%v, hint %q", err, hint.Of(err))
 		}
 	case <-time.After(3 * probeTimeout):
-		t.Error("MP2: Check did not time out")
+		t.Error("Check did not time out")
 	}
 	unix.Close(device) // unblocks the pending calls
 }
@@ -261,16 +261,16 @@ func TestDetachHiddenMount(t *testing.T) {
 	}
 }
 
-// MP3: other filesystems are not unmounted. MP2: their state is determined without probing them.
+// Other filesystems are not unmounted. Their state is determined without probing them.
 func TestOtherFilesystemsAreIgnored(t *testing.T) {
 	if err := Detach("/proc"); err != nil {
 		t.Error(err)
 	}
 	if _, still := At("/proc"); !still {
-		t.Fatal("MP3: /proc was unmounted")
+		t.Fatal("/proc was unmounted")
 	}
 	if s := StateOf("/proc"); s != Free {
-		t.Errorf("MP2: state of /proc is %d, want Free", s)
+		t.Errorf("state of /proc is %d, want Free", s)
 	}
 	if err := Unmount(t.TempDir()); err != nil {
 		t.Error(err)

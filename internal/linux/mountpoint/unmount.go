@@ -16,7 +16,7 @@ func Unmount(path string) error { return unmount(path, 0) }
 
 // Detach lazily unmounts dfs from path (MNT_DETACH, see umount(2)): the mount disappears at once,
 // but existing references remain valid. Use it for stale mounts. It does nothing if dfs is not
-// mounted on path (MP3).
+// mounted on path.
 func Detach(path string) error { return unmount(path, unix.MNT_DETACH) }
 
 // DetachStale is like Detach, but only if path has a stale mount of source.

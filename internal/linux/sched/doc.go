@@ -6,8 +6,8 @@
 // Rescheduler avoid needless thread wakeups. SinceBoot is a clock for leases that needs no system
 // call.
 //
-// # Invariants
+// # Guarantees
 //
-//	T1  GOMAXPROCS returns to its original value once all reservations are released. A value set in
-//	    the environment is never changed.
+//   - GOMAXPROCS returns to its original value once all reservations are released. A value set in the
+//     environment is never changed.
 package sched

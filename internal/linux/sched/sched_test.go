@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// T1: concurrent reservations raise GOMAXPROCS, and releasing them restores it.
+// Concurrent reservations raise GOMAXPROCS, and releasing them restores it.
 func TestReserve(t *testing.T) {
 	before, more := runtime.GOMAXPROCS(0), 2
 	if fixed {
@@ -17,7 +17,7 @@ func TestReserve(t *testing.T) {
 		all.Go(func() {
 			done := Reserve(2)
 			if now := runtime.GOMAXPROCS(0); now < before+more {
-				t.Errorf("T1: GOMAXPROCS = %d with 2 reserved, was %d", now, before)
+				t.Errorf("GOMAXPROCS = %d with 2 reserved, was %d", now, before)
 			}
 			done()
 			done()
@@ -25,7 +25,7 @@ func TestReserve(t *testing.T) {
 	}
 	all.Wait()
 	if now := runtime.GOMAXPROCS(0); now != before {
-		t.Errorf("T1: GOMAXPROCS = %d after release, want %d", now, before)
+		t.Errorf("GOMAXPROCS = %d after release, want %d", now, before)
 	}
 }
 

@@ -12,9 +12,9 @@
 //
 // Helpers are the running executable started under [Name]; its main function must call [Main].
 //
-// # Invariants
+// # Guarantees
 //
-//	WD1  once a watched server starts to exit, all its requests fail and the process ends.
-//	WD2  a helper does nothing while its server is alive, even if stopped, and exits after it.
-//	WD3  SIGTERM or SIGINT during a guarded exec stops the server and leaves no mount.
+//   - once a watched server starts to exit, all its requests fail and the process ends.
+//   - a helper does nothing while its server is alive, even if stopped, and exits after it.
+//   - SIGTERM or SIGINT during a guarded exec stops the server and leaves no mount.
 package watchdog

@@ -20,7 +20,7 @@ const guardVariable = "DFS_EXEC_GUARD"
 
 // GuardExec calls exec, which replaces this binary and passes on its environment. If SIGTERM or
 // SIGINT kills the process before the new binary calls [ReleaseGuard], a helper detaches the
-// mount of source at path (WD3). After any other death the mount stays, as it does after a crash.
+// mount of source at path. After any other death the mount stays, as it does after a crash.
 //
 // The caller's handler for the two signals must cancel ctx. If one has arrived already, GuardExec
 // returns errs.Interrupted and does not call exec.

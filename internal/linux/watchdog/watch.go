@@ -23,7 +23,7 @@ const deathSignal = unix.Signal(50)
 const respawnInterval = time.Second
 
 // Watch keeps a helper running that ends the FUSE connection conn of mount m if this process dies
-// (WD1). It returns after the first attempt to start the helper; failures are logged and retried.
+// . It returns after the first attempt to start the helper; failures are logged and retried.
 // The caller must call stop before it closes conn, and before execve(2), which looks like death.
 func Watch(conn int, m mountpoint.Mount, log *slog.Logger) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())

@@ -30,7 +30,7 @@ type Config struct {
 }
 
 // prepare returns the node's configuration, after creating or joining a cluster if c.Dir has no node
-// yet (EM1). It reports whether the node then needs others that may not be running.
+// yet. It reports whether the node then needs others that may not be running.
 func (c *Config) prepare(ctx context.Context) (_ config.Config, restart bool, err error) {
 	id, _ := datadir.ReadIdentity(c.Dir)                                 // load reports the error
 	exists := datadir.IsDataDir(c.Dir) && !(c.Create && id.Standalone()) // Init continues a standalone node

@@ -1,10 +1,10 @@
 // Package embedded runs a node within another program, for package replicated. It is an ordinary node
 // without a mount, so it has the same data directory and control socket, and joins the same clusters.
 //
-// # Invariants
+// # Guarantees
 //
-//	EM1  A Config that restarts a node never founds a cluster that can have peers, whatever has
-//	     become of its directory. One that contradicts the directory is rejected, and changes nothing.
-//	EM2  A restart does not wait for other nodes.
-//	EM3  A node changes no setting of the process, and several can run in one.
+//   - A Config that restarts a node never founds a cluster that can have peers, whatever has become
+//     of its directory. One that contradicts the directory is rejected, and changes nothing.
+//   - A restart does not wait for other nodes.
+//   - A node changes no setting of the process, and several can run in one.
 package embedded

@@ -42,7 +42,6 @@ func connect(t *testing.T, dial session.Dialer) *client.Client {
 
 var create = streams.Op{Code: streams.Create, Stream: streams.ID{Name: "kept"}}
 
-// EM1, EM2, EM3
 func TestCluster(t *testing.T) {
 	ctx, procs, limit := t.Context(), runtime.GOMAXPROCS(0), debug.SetMemoryLimit(-1)
 	var configs []Config
@@ -90,7 +89,6 @@ func TestCluster(t *testing.T) {
 	}
 }
 
-// EM1
 func TestAnyPort(t *testing.T) {
 	c := Config{Dir: t.TempDir(), Listen: "127.0.0.1:0", Create: true}
 	first := start(t, c)
@@ -104,7 +102,6 @@ func TestAnyPort(t *testing.T) {
 	}
 }
 
-// EM1
 func TestBadConfig(t *testing.T) {
 	alone := start(t, Config{Dir: t.TempDir()})
 	member := start(t, Config{Dir: t.TempDir(), Listen: testenv.FreeAddress(t), Create: true})

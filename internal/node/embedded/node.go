@@ -32,7 +32,7 @@ type Node struct {
 }
 
 // Start starts a node, which runs until Stop, whatever becomes of ctx. It waits until a new or
-// standalone node serves, but only until another has recovered its storage (EM2).
+// standalone node serves, but only until another has recovered its storage.
 func Start(ctx context.Context, c Config) (*Node, error) {
 	if ctx.Err() != nil {
 		return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "start a node")

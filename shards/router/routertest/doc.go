@@ -2,7 +2,7 @@
 // with an in-memory log and index, and the links between routers can be held and broken. Groups with
 // several replicas are the business of the simulator.
 //
-// # Invariants
+// # Guarantees
 //
-//	RTT1  A link delivers messages in order, and breaking it loses those that it was holding.
+//   - A link delivers messages in order, and breaking it loses those that it was holding.
 package routertest

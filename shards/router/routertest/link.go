@@ -70,7 +70,7 @@ func (c *Cluster) Hold(from, to ids.NodeID) <-chan struct{} {
 	return l.arrived
 }
 
-// Reconnect breaks the link between two nodes and establishes a new one (RTT1).
+// Reconnect breaks the link between two nodes and establishes a new one.
 func (c *Cluster) Reconnect(a, b ids.NodeID) {
 	both := []*link{c.link(a, b), c.link(b, a)}
 	for _, l := range both {

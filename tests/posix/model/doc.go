@@ -8,9 +8,9 @@
 //
 // Symbolic links always dangle, so the model never has to follow one.
 //
-// Invariants
+// # Guarantees
 //
-//	PM1  A program is determined by its seed and length.
-//	PM2  Parse is the inverse of Program.String.
-//	PM3  The result of Minimize fails, and passes if any one step is removed.
+//   - A program is determined by its seed and length.
+//   - Parse is the inverse of Program.String.
+//   - The result of Minimize fails, and passes if any one step is removed.
 package model

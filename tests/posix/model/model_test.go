@@ -6,26 +6,26 @@ import (
 	"testing"
 )
 
-// PM1, PM2: programs are deterministic and survive a round trip through text.
+// Programs are deterministic and survive a round trip through text.
 func TestPrograms(t *testing.T) {
 	for seed := range uint64(20) {
 		p := Random(seed, 50)
 		if !reflect.DeepEqual(p, Random(seed, 50)) {
-			t.Fatal("PM1: the same seed produced different programs")
+			t.Fatal("the same seed produced different programs")
 		}
 		q, err := Parse("# a comment\n\n" + p.String())
 		if err != nil || !reflect.DeepEqual(p, q) {
-			t.Fatalf("PM2: %v\n%s%s", err, p, q)
+			t.Fatalf("%v\n%s%s", err, p, q)
 		}
 	}
 	for _, bad := range []string{"1 stat a", "9 stat a b 0 0 0 0", "1 stat a b 7 0 0 0", "x"} {
 		if _, err := Parse(bad); err == nil {
-			t.Errorf("PM2: Parse(%q) succeeded, want an error", bad)
+			t.Errorf("Parse(%q) succeeded, want an error", bad)
 		}
 	}
 }
 
-// PM3: Minimize keeps only the steps that cause the failure.
+// Minimize keeps only the steps that cause the failure.
 func TestMinimize(t *testing.T) {
 	p := Random(1, 200)
 	p[20].Op, p[150].Op = "first", "then"
@@ -40,7 +40,7 @@ func TestMinimize(t *testing.T) {
 		return false
 	})
 	if len(got) != 2 || got[0].Op != "first" || got[1].Op != "then" {
-		t.Fatalf("PM3: minimized to\n%s", got)
+		t.Fatalf("minimized to\n%s", got)
 	}
 }
 

@@ -37,7 +37,7 @@ var pathOps = []string{
 
 var slotOps = []string{"open", "open", "close", "swrite", "swrite", "sread", "sstat", "struncate"}
 
-// Random generates a program with the given number of steps (PM1).
+// Random generates a program with the given number of steps.
 func Random(seed uint64, steps int) Program {
 	rng := rand.New(rand.NewPCG(seed, 8))
 	p := make(Program, steps)
@@ -108,7 +108,7 @@ func Parse(text string) (Program, error) {
 	return p, nil
 }
 
-// Minimize removes steps from a failing program as long as it still fails (PM3). It tries long runs
+// Minimize removes steps from a failing program as long as it still fails. It tries long runs
 // of steps first, and single steps last.
 func Minimize(p Program, fails func(Program) bool) Program {
 	for size := len(p) / 2; size > 0; {

@@ -97,7 +97,7 @@ func (t totals) String() string {
 // GS1 GS2 GS3 GS4 GS5 GS6 GS7 GS8 GS9 GS18 GS19 GS20 GS21 RT10: TestSim runs the seeds, one worker per processor.
 func TestSim(t *testing.T) { t.Log(runSeeds(t, newScenario)) }
 
-// GS12 GS13 GS14 GS15 GS16 GS17 OB1 OB3 OB4 OB5 OB7 SS1: TestObjects is TestSim with objects.
+// GS12 GS13 GS14 GS15 GS16 GS17 OB1 OB3 OB4 OB5 OB7: TestObjects is TestSim with objects.
 func TestObjects(t *testing.T) {
 	total := runSeeds(t, newObjectScenario)
 	t.Logf("%v; %d updates (%d panicked, %d lost after their delivery), %d queries, %d restores, %d new epochs",

@@ -5,7 +5,7 @@
 
 export const $ = id => document.getElementById(id);
 
-// el creates an element. Strings among the children become text nodes, never markup (UI3).
+// el creates an element. Strings among the children become text nodes, never markup.
 export function el(tag, attributes = {}, ...children) {
   const e = document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) {
