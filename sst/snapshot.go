@@ -28,9 +28,6 @@ func NewSnapshot(l Layout) *Snapshot {
 	return &Snapshot{layout: l, row: l.RowWords(), words: make([]uint64, l.Words())}
 }
 
-// Layout returns the snapshot's column layout.
-func (s *Snapshot) Layout() Layout { return s.layout }
-
 // Get returns a word of member m's row.
 func (s *Snapshot) Get(m ids.Rank, c Column) uint64 { return s.words[int(m)*s.row+int(c)] }
 

@@ -249,7 +249,7 @@ func TestWedgedAndFrozen(t *testing.T) {
 	}
 	mem := make([]uint64, l.Words())
 	table, s := New(l, 2, mem), NewSnapshot(l)
-	table.Freeze(0)
+	table.frozen[0] = true
 	mem[0], mem[l.RowWords()] = 64, 128
 	if err := table.Snapshot(s); err != nil || s.Get(0, 0) != 0 || s.Get(1, 0) != 128 {
 		t.Errorf("frozen: %v, %d, %d", err, s.Get(0, 0), s.Get(1, 0))

@@ -71,9 +71,6 @@ func (t *Table) SetQuiet(c Column, v uint64) bool {
 	return true
 }
 
-// Freeze makes snapshots ignore all further updates to member m's row.
-func (t *Table) Freeze(m ids.Rank) { t.frozen[m] = true }
-
 // Touch marks the table dirty, which flushes earlier SetQuiet updates to all peers.
 func (t *Table) Touch() { t.dirty = true }
 

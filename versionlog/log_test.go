@@ -249,28 +249,6 @@ func TestFindVersion(t *testing.T) {
 	}
 }
 
-func TestVersionAt(t *testing.T) {
-	l := open(t, nvmtest.NewCrashableDir())
-	const n = 100 // spans several segments
-	for i := 1; i <= n; i++ {
-		r := rec(i, 3000)
-		r.Deliver(version(i), hlc.Timestamp(10*i))
-		l.mustAppend(t, r)
-	}
-	if _, segments := l.Size(); segments < 3 {
-		t.Fatalf("%d segments", segments)
-	}
-	for at := range hlc.Timestamp(10*n + 20) {
-		want := version(min(int(at/10), n))
-		if at < 10 {
-			want = 0
-		}
-		if v, err := l.VersionAt(at); err != nil || v != want {
-			t.Fatalf("at %d: version %v, %v; want %v", at, v, err, want)
-		}
-	}
-}
-
 // A log keeps its segment size whatever the configuration says later.
 func TestSegmentSizeStays(t *testing.T) {
 	d := nvmtest.NewCrashableDir()

@@ -1,7 +1,6 @@
 package versionlog
 
 import (
-	"errors"
 	"slices"
 	"sort"
 
@@ -143,33 +142,6 @@ func (l *Log) FindVersion(v ids.Version) (hlc.Timestamp, bool, error) {
 		}
 	}
 	return 0, false, nil
-}
-
-// VersionAt returns the last version that was delivered at or before t, 0 if there is none.
-func (l *Log) VersionAt(t hlc.Timestamp) (last ids.Version, err error) {
-	l.mu.Lock()
-	segs := l.segs
-	l.mu.Unlock()
-	i := sort.Search(len(segs), func(i int) bool { return segs[i].lastTimestamp > t }) - 1
-	if i < 0 {
-		return 0, nil
-	}
-	last = segs[i].maxVersion
-	passed := errors.New("passed")
-	err = l.ScanMetadata(l.start(segs[i].number)+headerSize, func(_ LSN, r record.Record) error {
-		switch h := r.Header(); {
-		case h.Kind != record.Op:
-		case h.Timestamp > t:
-			return passed
-		default:
-			last = h.Version
-		}
-		return nil
-	})
-	if errors.Is(err, passed) {
-		err = nil
-	}
-	return last, err
 }
 
 // LocateTime returns the first record LSN of the first segment that may hold an operation later

@@ -47,8 +47,6 @@ type PebbleConfig struct {
 
 	// FS is the file system, the operating system's if nil.
 	FS vfs.FS
-	// Logf, if set, receives Pebble's log messages.
-	Logf func(format string, args ...any)
 }
 
 func (c *PebbleConfig) withDefaults() {
@@ -188,7 +186,7 @@ func (c PebbleConfig) options(fs *stoppableFS) *pebble.Options {
 		LBaseMaxBytes:              64 << 20,
 		MaxOpenFiles:               c.MaxOpenFiles,
 		CompactionConcurrencyRange: func() (int, int) { return 1, 2 },
-		Logger:                     storeLog{c.Logf},
+		Logger:                     storeLog{},
 		EventListener: &pebble.EventListener{
 			BackgroundError: func(err error) { fs.stop(wrapPebbleError(err, "index flush or compaction")) },
 			DataCorruption: func(info pebble.DataCorruptionInfo) {
@@ -209,22 +207,15 @@ func (c PebbleConfig) options(fs *stoppableFS) *pebble.Options {
 	return o
 }
 
-// storeLog adapts PebbleConfig.Logf to pebble.Logger.
-type storeLog struct {
-	logf func(format string, args ...any)
-}
+// storeLog is a pebble.Logger that discards messages.
+type storeLog struct{}
 
-func (l storeLog) Infof(format string, args ...any) {
-	if l.logf != nil {
-		l.logf(format, args...)
-	}
-}
-
-func (l storeLog) Errorf(format string, args ...any) { l.Infof(format, args...) }
+func (storeLog) Infof(string, ...any)  {}
+func (storeLog) Errorf(string, ...any) {}
 
 // Fatalf is called when one of Pebble's invariants is violated. stoppableFS keeps disk failures
 // from reaching it.
-func (l storeLog) Fatalf(format string, args ...any) { panic("index: " + fmt.Sprintf(format, args...)) }
+func (storeLog) Fatalf(format string, args ...any) { panic("index: " + fmt.Sprintf(format, args...)) }
 
 // wrapPebbleError wraps err with the matching errs.Kind and the name of the operation.
 func wrapPebbleError(err error, what string) error {

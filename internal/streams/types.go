@@ -1,7 +1,6 @@
 package streams
 
 import (
-	"cmp"
 	"fmt"
 	"hash/fnv"
 	"slices"
@@ -75,11 +74,6 @@ type MemberID struct {
 
 // String formats m as NODE.INCARNATION.SESSION.
 func (m MemberID) String() string { return fmt.Sprintf("%d.%d.%d", m.Node, m.Incarnation, m.Session) }
-
-// Compare orders members by node, incarnation and session.
-func (m MemberID) Compare(o MemberID) int {
-	return cmp.Or(cmp.Compare(m.Node, o.Node), cmp.Compare(m.Incarnation, o.Incarnation), cmp.Compare(m.Session, o.Session))
-}
 
 // A Member is a session that has joined a stream.
 type Member struct {

@@ -2,7 +2,6 @@ package kcache
 
 import (
 	"context"
-	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -30,7 +29,6 @@ type writeback struct {
 	twins     *twins
 	tasks     *vfs.Tasks
 	dropPages func(*Inode) // invalidates a file's cached pages
-	log       *slog.Logger
 
 	openRoot func() (int, error) // Config.OpenRoot
 	thread   ownThread
@@ -61,7 +59,7 @@ const (
 
 func newWriteback(cfg *Config, twins *twins, dropPages func(*Inode)) *writeback {
 	return &writeback{
-		store: cfg.FS.Store(), twins: twins, tasks: cfg.FS.Tasks, dropPages: dropPages, log: cfg.Logger,
+		store: cfg.FS.Store(), twins: twins, tasks: cfg.FS.Tasks, dropPages: dropPages,
 		openRoot: cfg.OpenRoot,
 		wake:     make(chan struct{}, 1), handles: map[*Inode]int{}, root: -1, files: map[*Inode]int{},
 	}

@@ -155,7 +155,6 @@ type State struct {
 	PID    int              // 0 if the node is not running
 	Mount  mountpoint.State // state of the node's mount point
 	Status *control.Status  // nil if the node is not running or does not respond
-	Err    error            // error from looking up PID or Status
 }
 
 // Serving reports whether the node is serving and its mount, if it has one, is live.
@@ -169,9 +168,9 @@ func (s *State) waiting() bool { return s.Status != nil && s.Status.Phase == con
 // State queries the current state of the node.
 func (n *Node) State(ctx context.Context) State {
 	s := State{Node: n, Mount: mountpoint.StateOf(n.Config.Mount)}
-	s.PID, s.Err = control.Holder(n.Config.Data)
+	s.PID, _ = control.Holder(n.Config.Data)
 	if s.PID != 0 {
-		s.Status, s.Err = n.Status(ctx)
+		s.Status, _ = n.Status(ctx)
 	}
 	return s
 }
