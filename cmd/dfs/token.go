@@ -5,22 +5,22 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
-	"strings"
 	"text/tabwriter"
 	"time"
 
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+
 	"dfs/internal/api/control"
+	"dfs/internal/api/mountcall"
 	"dfs/internal/cli/describe"
 	"dfs/internal/client"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/membership"
 	"dfs/internal/rpc"
-
-	"github.com/spf13/cobra"
 )
 
 func newToken(e *env) *cobra.Command {
@@ -83,20 +83,24 @@ func (e *env) filesystemPath(ctx context.Context, dir, data string) (inside, nod
 	if guessNode(dir) == "" {
 		return dir, data, nil
 	}
-	found, err := e.findDir(ctx, dir)
-	if err != nil {
+	var top unix.Stat_t
+	found, err := await(ctx, e, guessNode(dir), func() (mountcall.Target, error) {
+		t, err := mountcall.ResolveDir(dir)
+		if err == nil {
+			err = unix.Stat(t.Mount.Dir, &top)
+		}
+		return t, err
+	})
+	switch {
+	case err != nil:
 		return "", "", err
+	case found.Time != "":
+		return "", "", usageError("name a directory in the present", "%s is in history", dir)
+	case ids.Ino(top.Ino) != ids.RootIno || client.IsEnrolled(found.Mount.Source):
+		return "", "", usageError("name it below the mount point of a node",
+			"%s is in a bind mount or a client mount", dir)
 	}
-	for top := found.path; ; top = filepath.Dir(top) {
-		if _, mounted := mountpoint.At(top); !mounted {
-			continue
-		}
-		if root, err := findDir(top); err != nil || root.ino != ids.RootIno || client.IsEnrolled(found.data) {
-			return "", "", usageError("name it below the mount point of a node",
-				"%s is in a bind mount or a client mount", dir)
-		}
-		return "/" + strings.TrimPrefix(found.path, top), cmp.Or(data, found.data), nil
-	}
+	return filepath.Join("/", found.Path), cmp.Or(data, found.Mount.Source), nil
 }
 
 func newTokenList(e *env) *cobra.Command {
