@@ -191,6 +191,24 @@ func (s *Server) Unmount(lazy bool) error {
 	return s.awaitDisconnect()
 }
 
+// Shutdown removes the mount, or detaches it if it is in use, and logs any error. If the store has failed,
+// it cannot serve the requests that an unmount would wait for, so Shutdown aborts the mount instead. Only
+// root may do that.
+func (s *Server) Shutdown(storeFailed bool) {
+	log := s.cfg.Logger.With("mount", s.cfg.MountPoint)
+	var err error
+	if storeFailed && os.Geteuid() == 0 {
+		log.Warn("aborting the mount; applications must reopen their files")
+		err = s.Abort()
+	} else if err = s.Unmount(false); errors.Is(err, errs.Busy) {
+		log.Warn("the mount is in use; detaching it", "reason", err)
+		err = s.Unmount(true)
+	}
+	if err != nil {
+		log.Error("unmount failed", "err", err)
+	}
+}
+
 // writeBack writes back the remaining dirty pages before the mount is detached.
 func (s *Server) writeBack() {
 	ctx, cancel := context.WithTimeout(s.ctx, writeBackTimeout)

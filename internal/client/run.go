@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"log/slog"
-	"os"
 	"slices"
 	"sync"
 	"time"
@@ -141,7 +140,7 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) (mo
 	p.opts.Ready()
 	if err := p.supervise(ctx, s, server); err != nil {
 		r.close() // fails the calls in flight
-		p.abort(server)
+		server.Shutdown(true)
 		return true, errors.Join(err, fusefs.Cover(p.mountConfig(nil, g.Grant)))
 	}
 	p.setPhase(control.Stopping)
@@ -215,32 +214,11 @@ func (p *process) supervise(ctx context.Context, s *session, server *fusefs.Serv
 
 // unmount removes the mount, even if it is in use, and briefly waits until its writes are durable.
 func (p *process) unmount(server *fusefs.Server, store vfs.Store) {
-	err := server.Unmount(false)
-	if errors.Is(err, errs.Busy) {
-		p.log.Warn("the mount is in use; detaching it", "mount", p.cfg.Mount, "reason", err)
-		err = server.Unmount(true)
-	}
-	if err != nil {
-		p.log.Error("unmount failed", "mount", p.cfg.Mount, "err", err)
-	}
+	server.Shutdown(false)
 	ctx, cancel := context.WithTimeout(context.Background(), finalTimeout)
 	defer cancel()
 	if err := store.Sync(ctx); err != nil {
 		p.log.Warn("stopped before all writes were durable", "err", err)
-	}
-}
-
-// abort removes a mount whose store is closed. Calls on its open files fail.
-func (p *process) abort(server *fusefs.Server) {
-	p.log.Warn("aborting the mount; applications must reopen their files", "mount", p.cfg.Mount)
-	var err error
-	if os.Geteuid() == 0 {
-		err = server.Abort()
-	} else {
-		err = server.Unmount(true)
-	}
-	if err != nil {
-		p.log.Error("unmount failed", "mount", p.cfg.Mount, "err", err)
 	}
 }
 

@@ -3,7 +3,6 @@ package fusemount
 import (
 	"errors"
 	"log/slog"
-	"os"
 	"time"
 
 	"dfs/fusefs"
@@ -99,19 +98,7 @@ func (m *mounted) HandOver() (mount.Handover, error) {
 	return mount.Handover{Connection: h.Connection, State: h.State}, err
 }
 
-func (m *mounted) Unmount(failed bool) {
-	var err error
-	if failed && os.Geteuid() == 0 { // the node cannot serve the requests that an unmount would wait for
-		m.log.Warn("aborting the mount; applications must reopen their files", "mount", m.path)
-		err = m.Abort()
-	} else if err = m.Server.Unmount(false); errors.Is(err, errs.Busy) {
-		m.log.Warn("the mount is in use; detaching it", "mount", m.path, "reason", err)
-		err = m.Server.Unmount(true)
-	}
-	if err != nil {
-		m.log.Error("unmount failed", "mount", m.path, "err", err)
-	}
-}
+func (m *mounted) Unmount(failed bool) { m.Shutdown(failed) }
 
 func (m *mounted) UnmountIfIdle() error {
 	err := m.Server.Unmount(false)
