@@ -3,8 +3,9 @@ package remote
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -128,23 +129,13 @@ func Retry(ctx context.Context, fn func() error) error {
 // Each calls fn concurrently for each group, and returns the results in the same order. The first
 // error cancels the other calls.
 func Each[T any](ctx context.Context, groups []ids.Group, fn func(context.Context, ids.Group) (T, error)) ([]T, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	var (
-		calls   sync.WaitGroup
-		once    sync.Once
-		first   error
-		results = make([]T, len(groups))
-	)
+	calls, ctx := errgroup.WithContext(ctx)
+	results := make([]T, len(groups))
 	for i, g := range groups {
-		calls.Go(func() {
-			var err error
-			if results[i], err = fn(ctx, g); err != nil {
-				once.Do(func() { first = err })
-				cancel()
-			}
+		calls.Go(func() (err error) {
+			results[i], err = fn(ctx, g)
+			return err
 		})
 	}
-	calls.Wait()
-	return results, first
+	return results, calls.Wait()
 }
