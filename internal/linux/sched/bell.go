@@ -37,6 +37,10 @@ func NewBell() (*Bell, error) {
 func (b *Bell) Ring() {
 	one := uint64(1)
 	_, _, _ = syscall.RawSyscall(syscall.SYS_WRITE, uintptr(b.fd), uintptr(unsafe.Pointer(&one)), 8)
+	b.unpark()
+}
+
+func (b *Bell) unpark() {
 	if b.parked.Swap(false) {
 		b.woken <- struct{}{}
 	}
@@ -45,7 +49,8 @@ func (b *Bell) Ring() {
 // Wait blocks until Ring has been called since the last Wait. Only one goroutine may wait at a
 // time.
 func (b *Bell) Wait() {
-	if !b.poll(b.block) {
+	// A Ring that is preempted after its write may unpark the next Wait, which then finds nothing to read.
+	for !b.poll(b.block) {
 		b.parked.Store(true)
 		if !b.poll(0) || !b.parked.Swap(false) {
 			<-b.woken
