@@ -70,7 +70,11 @@ func (v *activeView) diskFull(r ids.Rank) bool {
 	return v.snap.Get(r, v.table.Layout().DiskFull())%2 == 1
 }
 
+// setDiskFull updates this node's flag if v is open. v may be nil.
 func (v *activeView) setDiskFull(full bool) {
+	if !v.isOpen() {
+		return
+	}
 	column := v.table.Layout().DiskFull()
 	if count := v.table.Get(column); (count%2 == 1) != full {
 		v.table.Set(column, count+1)

@@ -57,7 +57,7 @@ func (n *Node) announce() {
 	o := n.order
 	report := func(r record.Record) {
 		o.bulk.contended = o.bulk.contended || r.DataLen() < bulkBytes
-		n.acked[r.Subgroup()].Store(o.acked.Load())
+		o.ackedIn[r.Subgroup()].Store(o.acked.Load())
 		if n.onAck != nil {
 			n.onAck(r.Subgroup(), r.Op())
 		}
@@ -83,13 +83,5 @@ func (n *Node) endLease() {
 	if o := n.order; !o.hiding.Load() { // see Progress.Visible
 		o.beforeTrim.Store(o.version.Load())
 		o.hiding.Store(true)
-	}
-}
-
-// setAcked makes current reads of every subgroup wait until pos is applied.
-func (n *Node) setAcked(pos uint64) {
-	n.order.acked.Store(pos)
-	for sub := range n.acked {
-		n.acked[sub].Store(pos)
 	}
 }

@@ -9,70 +9,25 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/internal/logmeta"
 	"dfs/shards/statemachine"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
 
-// The engine's progress is stored under these index meta keys, atomically with the state that it
-// describes. Integers are little-endian in values and big-endian in keys.
-const (
-	metaApplied = "applied" // next LSN u64, timestamp of the first operation u64
-	metaOrigins = "origins" // node u32, for each node that has a metaOrigin key
-	metaOrigin  = "origin." // + node u32: incarnation u64, counter u64
-	metaOrder   = "order"   // last version u64, its timestamp u64, durable time u64
-	metaHash    = "hash"    // running hash u64 of the log up to the last version
-	metaHashAt  = "hash."   // + version u64 that precedes a segment: running hash u64 up to it
-	metaMissing = "lacks"   // LSN u64, version u64 at which the missingRange starts
-	metaErased  = "erased"  // label of the last Erasure
-	metaCopy    = "copy."   // + LSN u64 of a metadata-only record: LSN u64 of its copy
-)
-
-func originKey(node ids.NodeID) string {
-	return metaOrigin + string(binary.BigEndian.AppendUint32(nil, uint32(node)))
-}
-
-// setMeta stores words under a meta key.
-func setMeta(tx *index.Tx, key string, words ...uint64) {
-	b := make([]byte, 0, 8*len(words))
-	for _, w := range words {
-		b = binary.LittleEndian.AppendUint64(b, w)
-	}
-	tx.SetMeta(key, b)
-}
-
-// getMeta returns the words under a meta key, or nil unless there are exactly count of them.
-func getMeta(x *index.Index, key string, count int) (words []uint64) {
-	if b, _ := x.Meta(key); len(b) == 8*count {
-		for word := range slices.Chunk(b, 8) {
-			words = append(words, binary.LittleEndian.Uint64(word))
-		}
-	}
-	return words
-}
-
-// IndexedUpTo returns the version of the last operation applied to x, or 0.
-func IndexedUpTo(x *index.Index) ids.Version {
-	b, ok := x.Meta(metaOrder)
-	if !ok || len(b) < 8 {
-		return 0
-	}
-	return ids.Version(binary.LittleEndian.Uint64(b))
-}
-
 // applier appends records to the log and runs the state machine on them, exactly once each.
 type applier struct {
-	cfg     *Config
+	*env
 	log     appendLog
 	order   *order
 	missing *missingData
-	hashes  logHashes
+	hashes  logmeta.Hashes
 	sharer  statemachine.Sharer // the machine, or nil
 
 	clock        hlc.Clock             // has observed every applied timestamp
 	next         versionlog.LSN        // first record that is not applied
 	origins      map[ids.NodeID]origin // deduplication table (G4)
-	savedOrigins int                   // number of nodes listed under metaOrigins
+	savedOrigins int                   // number of nodes listed under logmeta.KeyOrigins
 	subgroups    []SubgroupStatus
 
 	born         atomic.Int64 // timestamp of the cluster's first operation, or 0
@@ -86,11 +41,11 @@ type origin struct {
 	counter     uint64
 }
 
-func newApplier(cfg *Config, log appendLog, o *order, missing *missingData) *applier {
-	sharer, _ := cfg.Machine.(statemachine.Sharer)
+func newApplier(e *env, log appendLog, o *order, missing *missingData) *applier {
+	sharer, _ := e.cfg.Machine.(statemachine.Sharer)
 	return &applier{
-		cfg: cfg, log: log, order: o, missing: missing, hashes: logHashes{log, cfg.Index}, sharer: sharer,
-		origins: map[ids.NodeID]origin{}, subgroups: make([]SubgroupStatus, cfg.subgroups()),
+		env: e, log: log, order: o, missing: missing, hashes: logmeta.NewHashes(log, e.cfg.Index), sharer: sharer,
+		origins: map[ids.NodeID]origin{}, subgroups: make([]SubgroupStatus, e.cfg.subgroups()),
 	}
 }
 
@@ -99,7 +54,7 @@ func newApplier(cfg *Config, log appendLog, o *order, missing *missingData) *app
 func (a *applier) append(recs []record.Record) ([]versionlog.LSN, error) {
 	lsns, err := a.log.Append(recs)
 	if !a.log.Reserved() && a.reserving.CompareAndSwap(false, true) {
-		a.cfg.Work(func() {
+		a.loop.Work(func() {
 			_ = a.log.Reserve() // a later Append reports the same error
 			a.reserving.Store(false)
 		})
@@ -143,7 +98,7 @@ func (a *applier) applyTx(
 		}
 		count++
 		h = r.Header()
-		prefix = a.hashes.extend(tx, prefix, r)
+		prefix = a.hashes.Extend(tx, prefix, r)
 		results[i] = Result{Timestamp: h.Timestamp, Version: h.Version}
 		if a.born.Load() == 0 {
 			a.born.Store(int64(h.Timestamp))
@@ -164,13 +119,13 @@ func (a *applier) applyTx(
 		results[i].Kind, results[i].Body = a.run(tx, &h, r.Op(), data)
 	}
 	a.setNext(tx, next)
-	setMeta(tx, metaOrder, uint64(h.Version), uint64(h.Timestamp), uint64(a.order.durableTime.Load()))
-	setMeta(tx, metaHash, prefix.hash)
+	logmeta.Set(tx, logmeta.KeyOrder, uint64(h.Version), uint64(h.Timestamp), uint64(a.order.durableTime.Load()))
+	logmeta.Set(tx, logmeta.KeyHash, prefix.Hash)
 	a.saveOrigins(tx, changedOrigins)
 	if missingChanged {
 		a.missing.save(tx)
 	}
-	if err := commit(tx); err != nil {
+	if err := logmeta.Commit(tx); err != nil {
 		return 0, err
 	}
 	a.advance(prefix)
@@ -202,9 +157,9 @@ func (a *applier) run(tx *index.Tx, h *record.Header, op []byte, data statemachi
 }
 
 // advance records the last applied operation.
-func (a *applier) advance(last logPrefix) {
+func (a *applier) advance(last logmeta.Prefix) {
 	o := a.order
-	o.last, o.lastTime, o.hash = last.Version, last.Time, last.hash
+	o.last, o.lastTime, o.hash = last.Version, last.Time, last.Hash
 	a.clock.Observe(last.Time)
 	o.version.Store(uint64(last.Version))
 	o.now.Store(int64(last.Time))
@@ -212,17 +167,17 @@ func (a *applier) advance(last logPrefix) {
 }
 
 // applyCopies indexes copies that are in the log, which is then applied up to next.
-func (a *applier) applyCopies(copies []copyLocation, next versionlog.LSN) error {
+func (a *applier) applyCopies(copies []logmeta.Copy, next versionlog.LSN) error {
 	if len(copies) == 0 {
 		return nil
 	}
 	tx := a.cfg.Index.Begin()
 	for _, c := range copies {
-		setMeta(tx, copyKey(c.of), uint64(c.at))
+		c.Save(tx)
 	}
 	a.setNext(tx, next)
 	a.missing.save(tx)
-	return commit(tx)
+	return logmeta.Commit(tx)
 }
 
 // markIfNew adds an operation to the deduplication table, or returns false for a duplicate (G4).
@@ -237,7 +192,7 @@ func (a *applier) markIfNew(h record.Header) bool {
 
 func (a *applier) setNext(tx *index.Tx, next versionlog.LSN) {
 	a.next = next
-	setMeta(tx, metaApplied, uint64(next), uint64(a.born.Load()))
+	logmeta.Set(tx, logmeta.KeyApplied, uint64(next), uint64(a.born.Load()))
 }
 
 func (a *applier) saveOrigins(tx *index.Tx, changed map[ids.NodeID]bool) {
@@ -247,23 +202,27 @@ func (a *applier) saveOrigins(tx *index.Tx, changed map[ids.NodeID]bool) {
 		for node := range a.origins {
 			b = binary.LittleEndian.AppendUint32(b, uint32(node))
 		}
-		tx.SetMeta(metaOrigins, b)
+		tx.SetMeta(logmeta.KeyOrigins, b)
 	}
 	for node := range changed {
-		setMeta(tx, originKey(node), uint64(a.origins[node].incarnation), a.origins[node].counter)
+		logmeta.Set(tx, logmeta.OriginKey(node), uint64(a.origins[node].incarnation), a.origins[node].counter)
 	}
 }
 
-// commit commits tx. It reports a full disk as errs.IO so that callers do not retry: the records
-// are already in the log, and the index accepts no more writes until a restart.
-func commit(tx *index.Tx) error {
-	err := tx.Commit()
-	if err == nil {
-		return nil
+// IndexedUpTo returns the version of the last operation applied to x, or 0.
+func IndexedUpTo(x *index.Index) ids.Version { return logmeta.LastVersion(x) }
+
+// withoutVolatileData returns recs as the log stores them (G17). It does not modify recs.
+func (a *applier) withoutVolatileData(recs []record.Record) []record.Record {
+	m, ok := a.cfg.Machine.(statemachine.Messenger)
+	logged := recs
+	for i, r := range recs {
+		if ok && r.DataLen() > 0 && m.IsVolatile(r.Subgroup(), r.Op()) {
+			if &logged[0] == &recs[0] {
+				logged = slices.Clone(recs)
+			}
+			logged[i] = r.AsReclaimed()
+		}
 	}
-	kind := errs.KindOf(err)
-	if kind == errs.NoSpace {
-		kind = errs.IO
-	}
-	return errs.Wrap(kind, err, "committing to the index")
+	return logged
 }

@@ -21,7 +21,7 @@ func TestArbitratedViewWaits(t *testing.T) {
 		for ; !n.view.isOpen() && *now < time.Minute; n.Step() {
 			*now += 50 * time.Millisecond
 			if standing.Phase == arbiter.Unconfirmed && *now >= confirmAt {
-				n.Confirm(standing.View.ID)
+				n.arbitration.Confirm(standing.View.ID)
 			}
 		}
 		if want := max(confirmAt, n.lease.grantDuration()); *now != want {
@@ -38,7 +38,7 @@ func TestArbitratedLeaseNeedsAllMembers(t *testing.T) {
 	v, l := n.view, n.view.table.Layout()
 	mem := make([]uint64, l.Words())
 	v.table = sst.New(l, 0, mem)
-	n.sendHeartbeat(v, n.wall.now(), false)
+	n.heartbeats.send(v, n.wall.now(), false)
 	row := func(r ids.Rank) []uint64 { return mem[int(r)*len(v.table.Row()):] }
 	row(1)[l.Heartbeat()], row(2)[l.Heartbeat()] = 1, 1
 	for r := ids.Rank(1); r <= 2; r++ {
@@ -46,7 +46,7 @@ func TestArbitratedLeaseNeedsAllMembers(t *testing.T) {
 		if err := v.table.Snapshot(v.snap); err != nil {
 			t.Fatal(err)
 		}
-		n.receiveHeartbeats(v)
+		n.heartbeats.receive(v)
 		if got, want := n.lease.valid(), r == 2; got != want {
 			t.Errorf("with %d echoes, the lease is valid: %v", r, got)
 		}
@@ -58,10 +58,10 @@ func TestArbitratedLeaseNeedsAllMembers(t *testing.T) {
 func TestArbitratedTrimAfterLateConfirm(t *testing.T) {
 	n, _ := newManualNode(t, &silentFabric{}, 3)
 	n.cfg.OnStanding = func(arbiter.Standing) {}
-	n.Confirm(5)
-	n.Confirm(4)
+	n.arbitration.Confirm(5)
+	n.arbitration.Confirm(4)
 	n.Step()
-	if !n.holdTrim(views.Effect{Kind: views.DeliverTrim, Trim: &views.Trim{View: 5}}) {
+	if !n.arbitration.holdTrim(views.Effect{Kind: views.DeliverTrim, Trim: &views.Trim{View: 5}}) {
 		t.Error("the trim is not held")
 	}
 }

@@ -7,7 +7,9 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/internal/logmeta"
 	"dfs/shards/internal/wire"
+	"dfs/shards/repair"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
@@ -33,7 +35,7 @@ type backfiller struct {
 	applier  *applier
 	syncer   *syncer
 	missing  *missingData
-	gaps     *gapRepairer
+	gaps     *repair.GapRepairer
 	eviction *selfEviction
 	fetching *fetchState
 
@@ -118,10 +120,10 @@ func (b *backfiller) nextBatch() {
 		f.budget--
 	}
 	f.scanning = true
-	b.cfg.Work(func() {
+	b.loop.Work(func() {
 		batch, err := b.missing.scan(from, limit)
-		b.gaps.repairCause(err)
-		b.post(func() { b.onScanned(f, batch, err) })
+		b.gaps.RepairCause(err)
+		b.loop.Post(func() { b.onScanned(f, batch, err) })
 	})
 }
 
@@ -147,7 +149,7 @@ func (b *backfiller) onScanned(f *backfill, batch missingBatch, err error) {
 
 // request asks this round's source for the records that are still needed.
 func (b *backfiller) request() {
-	f, peers := b.active, b.peers()
+	f, peers := b.active, b.loop.Peers()
 	f.source, f.askedAt = 0, b.cfg.Monotonic()
 	b.lastID++
 	if f.round >= len(peers) {
@@ -155,7 +157,7 @@ func (b *backfiller) request() {
 		return
 	}
 	f.source = peers[f.round]
-	b.send(f.source, wire.BackfillReq{ID: b.lastID, Versions: slices.Sorted(maps.Keys(f.needed))})
+	b.loop.Send(f.source, wire.BackfillReq{ID: b.lastID, Versions: slices.Sorted(maps.Keys(f.needed))})
 }
 
 func (b *backfiller) nextRound() {
@@ -166,7 +168,7 @@ func (b *backfiller) nextRound() {
 // onSourcesExhausted decides what to do when every peer was asked for the rest of the batch.
 func (b *backfiller) onSourcesExhausted() {
 	f := b.active
-	confirmed, all := f.stuckSince > 0 && !f.inconclusive, b.allConnected()
+	confirmed, all := f.stuckSince > 0 && !f.inconclusive, b.loop.AllConnected()
 	f.round, f.inconclusive = -1, false
 	switch {
 	case confirmed && b.cfg.Monotonic()-f.stuckSince > backfillGiveUpAfter && (all || f.unthrottled):
@@ -183,7 +185,7 @@ func (b *backfiller) onSourcesExhausted() {
 func (b *backfiller) markStuck(why string, err error) {
 	if f := b.active; f.stuckSince == 0 {
 		f.stuckSince = b.cfg.Monotonic()
-		b.logger.Warn("backfill stalled: "+why, "err", err, "links", b.connected())
+		b.logger.Warn("backfill stalled: "+why, "err", err, "links", b.loop.Connected())
 	}
 }
 
@@ -198,7 +200,7 @@ func (b *backfiller) skipBatch() {
 		}
 	}
 	b.logger.Error("data is corrupt or missing on all replicas; reads of it will fail",
-		"versions", lost, "links", b.connected())
+		"versions", lost, "links", b.loop.Connected())
 	stuckSince := f.stuckSince
 	clear(f.needed)
 	b.finishBatch()
@@ -236,7 +238,7 @@ func (b *backfiller) onResponse(from ids.NodeID, m wire.BackfillResp) error {
 	if err := b.appendCopies(copies); err != nil {
 		switch {
 		case errs.KindOf(err) != errs.NoSpace:
-			b.fail(err)
+			b.loop.Fail(err)
 		case f.unthrottled:
 			b.eviction.request(err) // other nodes may be waiting for this one
 		default:
@@ -277,8 +279,8 @@ func (b *backfiller) finishBatch() {
 	b.missing.advance(f.batch)
 	tx := b.cfg.Index.Begin()
 	b.missing.save(tx)
-	if err := commit(tx); err != nil {
-		b.fail(err)
+	if err := logmeta.Commit(tx); err != nil {
+		b.loop.Fail(err)
 		return
 	}
 	b.nextBatch()

@@ -6,6 +6,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/multicast"
+	"dfs/shards/internal/logmeta"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
@@ -54,13 +55,13 @@ func (b *backfiller) appendCopies(copies []record.Record) error {
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "appending data to the log")
 	}
-	locations := make([]copyLocation, len(copies))
+	locations := make([]logmeta.Copy, len(copies))
 	for i, r := range copies {
 		of, err := versionlog.CopiedFrom(r)
 		if err != nil {
 			return err
 		}
-		locations[i] = copyLocation{of, lsns[i]}
+		locations[i] = logmeta.Copy{Of: of, At: lsns[i]}
 	}
 	b.copiesEnd = b.log.End()
 	return b.applier.applyCopies(locations, b.copiesEnd)

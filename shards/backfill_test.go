@@ -166,7 +166,7 @@ func TestReclaimedDataIsNotMissing(t *testing.T) {
 // Invalid data requests and responses are rejected with errs.Corrupt.
 func FuzzDataMessages(f *testing.F) {
 	n, _ := newManualNode(f, &silentFabric{}, 2)
-	n.cfg.Work = func(func()) {}
+	n.loop.Work = func(func()) {}
 	f.Add(wire.BackfillReq{Versions: []ids.Version{1}}.Encode())
 	f.Add(wire.RepairReq{}.Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -254,7 +254,7 @@ func TestDroppedCopyIsReclaimed(t *testing.T) {
 	if ask().Reclaimed() {
 		t.Error("data in a copy was reported as reclaimed")
 	}
-	log.dropped, _ = n.missing.copies.find(lsns[0])
+	log.dropped, _ = n.missing.copies.Find(lsns[0])
 	if !ask().Reclaimed() {
 		t.Error("R5: dropped copy was not reported as reclaimed")
 	}

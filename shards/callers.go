@@ -5,12 +5,15 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
 
 // callers is the state that the event loop shares with goroutines that submit or wait. Methods in
 // this package whose names end in Locked require its mutex.
 type callers struct {
+	*env
+
 	woken atomic.Bool  // a blocked goroutine was woken since the last yieldToWoken
 	eager atomic.Int32 // number of active DeliverEagerly calls
 
@@ -30,7 +33,6 @@ type callers struct {
 	catchUp       catchUpThrottle
 	ring          ringDemand
 
-	waiters   []*waiter
 	held      []heldResult
 	callbacks []func() // completion callbacks, to be run without mu
 }
@@ -43,7 +45,8 @@ type heldResult struct {
 	result Result
 }
 
-func (c *callers) init() {
+func (c *callers) init(e *env) {
+	c.env = e
 	c.built.L = &c.mu
 	c.ringAvailable = make(chan struct{})
 }
@@ -63,22 +66,10 @@ func (c *callers) finishCallLocked(call *Call, r Result, err error) {
 	}
 }
 
-func (c *callers) finishWaiterLocked(w *waiter, err error) {
-	w.err = err
-	c.completeLocked(&w.latch)
-}
-
 func (c *callers) failCallsLocked(o *order, err error) {
 	for call := range o.calls.all() {
 		c.finishCallLocked(call, Result{}, err)
 	}
-}
-
-func (c *callers) failWaitersLocked(err error) {
-	for _, w := range c.waiters {
-		c.finishWaiterLocked(w, err)
-	}
-	c.waiters = nil
 }
 
 func (c *callers) releaseHeldLocked() {
@@ -97,25 +88,6 @@ func (c *callers) releaseHeld(v *activeView) {
 	defer c.mu.Unlock()
 	c.releaseHeldLocked()
 	c.held = nil
-}
-
-// cancel removes a waiter whose caller has given up.
-func (c *callers) cancel(w *waiter) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.waiters = remove(c.waiters, w)
-}
-
-// deferReads makes pending current reads wait for a lease in the next view. The state that they
-// would see now must stay hidden until that view opens.
-func (c *callers) deferReads() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, w := range c.waiters {
-		if w.kind == waitApplied {
-			w.kind = waitLease
-		}
-	}
 }
 
 // completeLocked completes l and queues its callbacks for runCallbacks.
@@ -145,4 +117,34 @@ func (c *callers) yieldToWoken() {
 	if c.woken.Load() && c.woken.Swap(false) {
 		runtime.Gosched()
 	}
+}
+
+// backlog returns the bytes of this node's operations that it has yet to send, or to resend.
+func (c *callers) backlog(o *order) uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if o.calls.len() == 0 {
+		return 0
+	}
+	return uint64(o.mc.Outbox().Used())
+}
+
+// fenceLocked returns the operation to send instead of op if the state machine forbids op in the
+// open view (G14), or nil.
+func (c *callers) fenceLocked(sub ids.Subgroup, op []byte) []byte {
+	return c.cfg.Machine.Fence(sub, op, c.cfg.Self.Node, c.members)
+}
+
+// usableLocked returns the error with which new calls must fail, or nil.
+func (c *callers) usableLocked() error {
+	if c.closed {
+		return c.loop.StoppedError()
+	}
+	if err := c.loop.Err(); err != nil {
+		return errs.Wrap(errs.IO, err, "this replica has stopped")
+	}
+	if c.quorumLost {
+		return errs.New(errs.IO, "no quorum for more than %v", c.cfg.QuorumTimeout)
+	}
+	return nil
 }

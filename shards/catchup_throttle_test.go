@@ -64,11 +64,11 @@ func TestCatchUpThrottleCredit(t *testing.T) {
 	if waits(bulkBytes) {
 		t.Fatal("throttled although no node is catching up")
 	}
-	serveBytes(pieceBytes)
+	serveBytes(wire.PieceBytes)
 	if waits(bulkBytes) {
 		t.Error("throttled although the log has not grown")
 	}
-	write(ring + 4*pieceBytes)
+	write(ring + 4*wire.PieceBytes)
 	if !waits(bulkBytes) {
 		t.Error("not throttled after the credit ran out")
 	}
@@ -76,7 +76,7 @@ func TestCatchUpThrottleCredit(t *testing.T) {
 	if waits(1) {
 		t.Error("small operation throttled like bulk data")
 	}
-	serveBytes(7 * pieceBytes)
+	serveBytes(7 * wire.PieceBytes)
 	if !waits(bulkBytes) {
 		t.Error("not throttled after writing more than half of the bytes served")
 	}
@@ -85,7 +85,7 @@ func TestCatchUpThrottleCredit(t *testing.T) {
 	default:
 		t.Error("submitter not woken by new credit")
 	}
-	serveBytes(2 * pieceBytes)
+	serveBytes(2 * wire.PieceBytes)
 	if waits(bulkBytes) {
 		t.Error("throttled after writing less than half of the bytes served")
 	}
@@ -126,16 +126,16 @@ func TestCatchUpThrottleOnSlowLink(t *testing.T) {
 	const turn = 3 * minCatchUpIdle
 	for range 3 {
 		now += turn
-		f.table[l.RowWords()+int(l.CatchUpBytes())] += pieceBytes
+		f.table[l.RowWords()+int(l.CatchUpBytes())] += wire.PieceBytes
 		n.stepView(n.view)
-		write(n.cfg.RingBytes + pieceBytes)
+		write(n.cfg.RingBytes + wire.PieceBytes)
 	}
 	now += turn
 	if !waits() {
 		t.Error("not throttled for a node that fetches a piece every three seconds")
 	}
 	n.Events().Down(3, errs.New(errs.Unavailable, "disconnected"))
-	n.runEvents()
+	n.loop.RunEvents()
 	if waits() {
 		t.Error("throttled for a disconnected node")
 	}

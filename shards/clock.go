@@ -45,12 +45,12 @@ func (c *wallClock) disconnectOnJump(monotonic time.Duration) bool {
 		return false
 	}
 	c.offset = offset
-	peers := c.peers()
+	peers := c.loop.Peers()
 	if len(peers) == 0 {
 		return false
 	}
 	for _, p := range peers {
-		c.fab.Disconnect(p, errs.New(errs.Invalid, "the clock of this node was set forward by %v", jump))
+		c.loop.Fabric.Disconnect(p, errs.New(errs.Invalid, "the clock of this node was set forward by %v", jump))
 	}
 	c.logger.Warn("the clock was set forward; reconnecting to compare clocks", "by", jump)
 	return true

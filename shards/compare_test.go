@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/compare"
 	"dfs/shards/internal/wire"
 )
 
@@ -22,9 +23,9 @@ func (c *simCluster) submit(id ids.NodeID, name string) {
 	c.runUntil("an operation", func() bool { return r.order.last > before })
 }
 
-func (c *simCluster) compare(id ids.NodeID) (result Comparison) {
+func (c *simCluster) compare(id ids.NodeID) (result compare.Result) {
 	c.t.Helper()
-	c.replicas[id].CompareAsync(func(got Comparison) { result = got })
+	c.replicas[id].Comparer().CompareAsync(func(got compare.Result) { result = got })
 	c.runUntil("a comparison", func() bool { return result.Members != nil })
 	return result
 }
@@ -44,7 +45,7 @@ func (c *simCluster) awaitStateError(id ids.NodeID) {
 	c.t.Helper()
 	r := c.replicas[id]
 	c.runUntil("the replica to stop", func() bool { return r.Err() != nil })
-	if !errors.As(r.Err(), new(*StateError)) || r.cfg.Index.Err() == nil || r.Serving() {
+	if !errors.As(r.Err(), new(*compare.StateError)) || r.cfg.Index.Err() == nil || r.Serving() {
 		c.t.Fatalf("node %d stopped with %v, and its index reports %v", id, r.Err(), r.cfg.Index.Err())
 	}
 	r.cfg.Index = index.New(index.NewMem(), index.Config{})
@@ -81,9 +82,9 @@ func TestCompareUnderLoad(t *testing.T) {
 	c := newSimCluster(t, 3)
 	c.start(1, 2, 3)
 	c.awaitView(1, 2, 3)
-	var results []Comparison
+	var results []compare.Result
 	for id := range ids.NodeID(3) {
-		c.replicas[id+1].CompareAsync(func(got Comparison) { results = append(results, got) })
+		c.replicas[id+1].Comparer().CompareAsync(func(got compare.Result) { results = append(results, got) })
 	}
 	files := 0
 	c.runUntil("the comparisons", func() bool {
@@ -121,7 +122,7 @@ func TestCompareWithoutMajority(t *testing.T) {
 		t.Fatalf("got %+v", got)
 	}
 	c.awaitView(1, 2)
-	if err := receive(c.replicas[1].Node, 2, wire.StateReq{ID: 1}); err != nil || len(c.replicas[1].stateSender.active) > 0 {
+	if err := receive(c.replicas[1].Node, 2, wire.StateReq{ID: 1}); err != nil || c.replicas[1].stateSender.Sending() {
 		t.Errorf("a replica that is in doubt sends its state: %v", err)
 	}
 }
@@ -135,7 +136,7 @@ func TestCompareAfterReplay(t *testing.T) {
 	for _, replayed := range []bool{false, true} {
 		c.corrupt(3)
 		c.awaitStateError(3)
-		if got := c.replicas[3].Err().(*StateError).Replayed; got != replayed {
+		if got := c.replicas[3].Err().(*compare.StateError).Replayed; got != replayed {
 			t.Errorf("Replayed = %v, want %v", got, replayed)
 		}
 		c.start(3)

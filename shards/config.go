@@ -11,7 +11,10 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/shards/arbiter"
+	"dfs/shards/capacity"
 	"dfs/shards/statemachine"
+	"dfs/shards/transfer"
+	"dfs/versionlog"
 	"dfs/views"
 )
 
@@ -20,6 +23,15 @@ type StateMachine = statemachine.Machine
 
 // Relay selects whether the receivers of a large message forward its data to each other.
 type Relay = multicast.Relay
+
+// Disk describes the disk of one node.
+type Disk = capacity.Disk
+
+// Capacity describes the space of a group or a cluster.
+type Capacity = capacity.Space
+
+// A DataRange asks for len(P) bytes at offset Off in the data of the record at LSN.
+type DataRange = versionlog.DataRange
 
 // DefaultRingBytes is the default of Config.RingBytes.
 const DefaultRingBytes = 16 << 20
@@ -59,9 +71,9 @@ type Config struct {
 	// OnNodes is like OnView, but reports the configured nodes of a view that excludes this node.
 	OnNodes func([]views.Peer)
 	// OnStanding, if set, makes the engine arbitrated (package arbiter): a view opens only after
-	// Confirm, its trim is logged only after ConfirmTrim, and a read lease needs all members. It is
-	// called like OnView, after every change and also in between. All replicas of a group must agree
-	// on whether it is set.
+	// Arbitration.Confirm, its trim is logged only after ConfirmTrim, and a read lease needs all
+	// members. It is called like OnView, after every change and also in between. All replicas of a
+	// group must agree on whether it is set.
 	OnStanding func(arbiter.Standing)
 	// FirstEpoch promises that no replica has ever taken this arbitrated group over. A view with one member
 	// then need not wait for the leases of an earlier epoch.
@@ -105,7 +117,7 @@ type Config struct {
 	// that returns later needs a state transfer.
 	CatchUp time.Duration
 	// NewTransferTarget creates empty storage for a state transfer. It runs in the background.
-	NewTransferTarget func() (TransferTarget, error)
+	NewTransferTarget func() (transfer.Target, error)
 	// Checkpoint makes a durable copy of the index, which can no longer be rebuilt from the log
 	// alone once compaction drops records. install makes that copy, which has no operation after
 	// upTo, replace the previous one. install is nil if no copy can be made now. Both run in the
@@ -137,7 +149,7 @@ func (c Config) withDefaults() Config {
 		c.SaveFloor = func(hlc.Timestamp) error { return nil }
 	}
 	if c.Disk == nil {
-		c.Disk = func() Disk { return unlimited }
+		c.Disk = func() Disk { return capacity.Unlimited }
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
@@ -147,11 +159,6 @@ func (c Config) withDefaults() Config {
 
 // subgroups returns the number of subgroups: the root and the data shards.
 func (c *Config) subgroups() int { return c.Shards + 1 }
-
-// softExpired reports whether a wait has exceeded both the QuorumTimeout timeout and a minimum.
-func (c *Config) softExpired(waited, minimum time.Duration) bool {
-	return c.QuorumTimeout > 0 && waited > max(c.QuorumTimeout, minimum)
-}
 
 // checkSubgroup fails with errs.Invalid unless sub exists.
 func (c *Config) checkSubgroup(sub ids.Subgroup) error {

@@ -60,8 +60,7 @@ func (c *cork) holdLocked(o *order, call *Call, size int) bool {
 }
 
 // startCorkTimer enables TrySubmitCorked to delay operations, until stop is called.
-func (n *Node) startCorkTimer() (stop func() bool) {
-	c := &n.callers
+func (c *callers) startCorkTimer() (stop func() bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.cork.timer = time.AfterFunc(MaxCorkDelay, func() {
@@ -69,7 +68,7 @@ func (n *Node) startCorkTimer() (stop func() bool) {
 		c.mu.Lock() // waits for a submitter that has found the timer armed
 		defer c.mu.Unlock()
 		if c.cork.count.Load() > 0 {
-			n.bell.Ring()
+			c.loop.Bell.Ring()
 		}
 	})
 	return c.cork.timer.Stop

@@ -7,7 +7,6 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/multicast"
-	"dfs/shards/statemachine"
 	"dfs/versionlog/record"
 )
 
@@ -35,14 +34,14 @@ func (n *Node) deliver(ds []multicast.Delivery) {
 	}
 	for len(ds) > 0 {
 		batch := ds[:min(len(ds), maxApplyBatch)]
-		batch = batch[:n.comparer.beforeApplying(batch)]
+		batch = batch[:n.comparer.BeforeApplying(batch)]
 		recs := make([]record.Record, len(batch))
 		for i := range batch {
 			recs[i] = batch[i].Record
 		}
 		if err := n.ingest(recs); err != nil {
 			if errs.KindOf(err) != errs.NoSpace {
-				n.fail(err)
+				n.loop.Fail(err)
 				return
 			}
 			if !wasFull {
@@ -63,7 +62,7 @@ func (n *Node) deliver(ds []multicast.Delivery) {
 		ds = ds[len(batch):]
 		if len(ds) > 0 {
 			n.ping()
-			n.fab.Flush()
+			n.loop.Fabric.Flush()
 		}
 	}
 }
@@ -77,8 +76,9 @@ func (n *Node) ingestFetched(recs []record.Record) error {
 // ingest logs and applies delivered or fetched records, and notifies the callers (G5). After
 // errs.NoSpace nothing has changed, and the call may be repeated.
 func (n *Node) ingest(recs []record.Record) error {
-	defer n.measureApply(n.cfg.Monotonic(), n.log.End())
-	logged := n.withoutVolatileData(recs)
+	began, end := n.cfg.Monotonic(), n.log.End()
+	defer func() { n.demoter.onApplied(n.cfg.Monotonic()-began, uint64(n.log.End()-end)) }()
+	logged := n.applier.withoutVolatileData(recs)
 	lsns, err := n.applier.append(logged)
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "appending to the log")
@@ -113,21 +113,6 @@ func (n *Node) ingest(recs []record.Record) error {
 	return nil
 }
 
-// withoutVolatileData returns recs as the log stores them (G17). It does not modify recs.
-func (n *Node) withoutVolatileData(recs []record.Record) []record.Record {
-	m, ok := n.cfg.Machine.(statemachine.Messenger)
-	logged := recs
-	for i, r := range recs {
-		if ok && r.DataLen() > 0 && m.IsVolatile(r.Subgroup(), r.Op()) {
-			if &logged[0] == &recs[0] {
-				logged = slices.Clone(recs)
-			}
-			logged[i] = r.AsReclaimed()
-		}
-	}
-	return logged
-}
-
 // completeCalls passes results to the local submitters, or holds them if no view is open.
 func (n *Node) completeCalls(recs []record.Record, results []Result) {
 	c, o := &n.callers, n.order
@@ -147,6 +132,6 @@ func (n *Node) completeCalls(recs []record.Record, results []Result) {
 		}
 	}
 	if c.cork.count.Load() > 0 {
-		n.bell.Ring() // operations were corked behind these during this step (G18)
+		n.loop.Bell.Ring() // operations were corked behind these during this step (G18)
 	}
 }

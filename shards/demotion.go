@@ -9,7 +9,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
 	"dfs/shards/slow"
-	"dfs/versionlog"
+	"dfs/views"
 )
 
 // A probe of a link is 1/probeRingDivisor of Config.RingBytes.
@@ -21,7 +21,12 @@ const probeRingDivisor = 64
 // up, but the writers are not throttled for it, and it asks for admission only after its probation.
 type demoter struct {
 	*env
-	detector *slow.Detector
+	detector     *slow.Detector
+	order        *order
+	core         *views.Core
+	applyEffects func([]views.Effect)
+
+	applying time.Duration // time spent logging and applying since the last tick
 
 	// last is the latest demotion that this node knows of. Its subject may be disconnected when it
 	// is announced, so it is repeated over each new link to that node until the node confirms it.
@@ -29,11 +34,13 @@ type demoter struct {
 	confirmed bool
 }
 
-func newDemoter(e *env) *demoter {
+func newDemoter(e *env, o *order, core *views.Core, applyEffects func([]views.Effect)) *demoter {
 	cfg := slow.Config{
 		Self: e.cfg.Self.Node, Timeout: e.cfg.SuspectAfter, ProbeBytes: e.cfg.RingBytes / probeRingDivisor,
 	}
-	return &demoter{env: e, detector: slow.New(cfg, e.cfg.Monotonic())}
+	return &demoter{
+		env: e, detector: slow.New(cfg, e.cfg.Monotonic()), order: o, core: core, applyEffects: applyEffects,
+	}
 }
 
 // onProbation reports whether this node is a learner that may not return yet.
@@ -47,7 +54,7 @@ func (d *demoter) unconfirmed(p ids.NodeID) bool { return d.last.Verdict.Node ==
 // onLinkUp must run before this node's view state is sent, which makes the peer catch up.
 func (d *demoter) onLinkUp(p ids.NodeID) {
 	if d.unconfirmed(p) {
-		d.send(p, d.last)
+		d.loop.Send(p, d.last)
 	}
 }
 
@@ -71,24 +78,24 @@ func (d *demoter) onProbe(from ids.NodeID, m wire.Probe, v *activeView) {
 		d.detector.OnProbe(d.cfg.Monotonic())
 	}
 	m.Reply = true
-	d.send(from, m)
+	d.loop.Send(from, m)
 }
 
-// tick runs the detector, sends its messages and returns its verdicts.
-func (d *demoter) tick(in slow.Input) []slow.Verdict {
+// detect runs the detector, sends its messages and returns its verdicts.
+func (d *demoter) detect(in slow.Input) []slow.Verdict {
 	wasDemoted := d.onProbation()
 	out := d.detector.Tick(in)
 	if wasDemoted && !d.onProbation() {
 		d.logger.Info("probation ended; rejoining the view")
 	}
-	for _, p := range d.peers() {
+	for _, p := range d.loop.Peers() {
 		if d.detector.WantsReport(p, in.Now) {
-			out.Report.Received = d.fab.ReceivedFrom(p)
-			d.send(p, wire.SlowReport{Report: out.Report})
+			out.Report.Received = d.loop.Fabric.ReceivedFrom(p)
+			d.loop.Send(p, wire.SlowReport{Report: out.Report})
 		}
 	}
 	for _, p := range out.Probe {
-		d.send(p, wire.Probe{SentAt: in.Now, Padding: make([]byte, d.cfg.RingBytes/probeRingDivisor)})
+		d.loop.Send(p, wire.Probe{SentAt: in.Now, Padding: make([]byte, d.cfg.RingBytes/probeRingDivisor)})
 	}
 	return out.Verdicts
 }
@@ -100,96 +107,89 @@ type lagHistory struct {
 }
 
 // echoLag returns how long a member's echo is overdue. An echo may wait for the next heartbeat.
-func (n *Node) echoLag(v *activeView, r ids.Rank) time.Duration {
+func (d *demoter) echoLag(v *activeView, r ids.Rank) time.Duration {
 	if r == v.rank {
 		return 0
 	}
 	echo := v.snap.Get(r, v.table.Layout().Echo(v.rank))
-	return max(0, v.lags.heartbeats.Lag(echo, v.lags.now)-n.cfg.Heartbeat)
+	return max(0, v.lags.heartbeats.Lag(echo, v.lags.now)-d.cfg.Heartbeat)
 }
 
 // lags returns Status.Lag.
-func (n *Node) lags(named []slow.Member) map[ids.NodeID]time.Duration {
+func (d *demoter) lags(v *activeView, named []slow.Member) map[ids.NodeID]time.Duration {
 	lags := map[ids.NodeID]time.Duration{}
 	for _, m := range named {
 		if m.Demoted {
-			lags[m.Node] = n.demoter.detector.LearnerLag(m.Node, n.cfg.Monotonic())
+			lags[m.Node] = d.detector.LearnerLag(m.Node, d.cfg.Monotonic())
 		}
 	}
-	if v := n.view; v.isOpen() {
+	if v.isOpen() {
 		column := v.table.Layout().Persisted()
 		for r, m := range v.Members {
 			unsynced := v.lags.applied.Lag(v.snap.Get(ids.Rank(r), column), v.lags.now)
-			lags[m.Node] = max(n.echoLag(v, ids.Rank(r)), unsynced-n.cfg.SyncAfter-n.cfg.Heartbeat)
+			lags[m.Node] = max(d.echoLag(v, ids.Rank(r)), unsynced-d.cfg.SyncAfter-d.cfg.Heartbeat)
 		}
 	}
 	return lags
 }
 
-// tickDemotion feeds the detector, and demotes a slow member if the view can do without it.
-func (n *Node) tickDemotion(now, elapsed time.Duration) {
-	v, o := n.view, n.order
-	in := slow.Input{Now: now, Syncing: n.syncer.age(now), Backlog: n.backlog()}
+// tick feeds the detector, and demotes a slow member if the view can do without it. It adds the
+// view and the peers to in. v may be nil.
+func (d *demoter) tick(v *activeView, in slow.Input, elapsed time.Duration) {
 	if v.isOpen() {
 		in.View = v.ID
 		v.lags.now += elapsed
 		v.lags.heartbeats.Add(v.table.Get(v.table.Layout().Heartbeat()), v.lags.now)
-		v.lags.applied.Add(uint64(o.seqIn(v)), v.lags.now)
+		v.lags.applied.Add(uint64(d.order.seqIn(v)), v.lags.now)
 	}
-	for _, p := range n.peers() {
-		peer := slow.Peer{Node: p, Received: n.fab.ReceivedFrom(p)}
+	for _, p := range d.loop.Peers() {
+		peer := slow.Peer{Node: p, Received: d.loop.Fabric.ReceivedFrom(p)}
 		if v.isOpenWith(p) {
-			peer.EchoLag = n.echoLag(v, v.Rank(p))
+			peer.EchoLag = d.echoLag(v, v.Rank(p))
 		} else if v.isOpen() {
 			continue
 		}
 		in.Peers = append(in.Peers, peer)
 	}
-	for _, verdict := range n.demoter.tick(in) {
-		if !n.cfg.KeepSlow && n.core.CanExclude(verdict.Node) {
-			n.onDemote(wire.Demote{View: v.ID, Verdict: verdict})
+	for _, verdict := range d.detect(in) {
+		if !d.cfg.KeepSlow && d.core.CanExclude(verdict.Node) {
+			d.onDemote(wire.Demote{View: v.ID, Verdict: verdict}, v)
 		}
 	}
 }
 
-// measureApply records the cost of a batch, given the time and the end of the log before it.
-func (n *Node) measureApply(began time.Duration, end versionlog.LSN) {
-	took := n.cfg.Monotonic() - began
-	n.timers.applying += took
-	n.demoter.detector.OnBusy(took, uint64(n.log.End()-end))
+// onApplied records the cost of logging and applying a batch.
+func (d *demoter) onApplied(took time.Duration, bytes uint64) {
+	d.applying += took
+	d.detector.OnBusy(took, bytes)
 }
 
-// backlog returns the bytes of this node's operations that it has yet to send, or to resend.
-func (n *Node) backlog() uint64 {
-	o := n.order
-	n.callers.mu.Lock()
-	defer n.callers.mu.Unlock()
-	if o.calls.len() == 0 {
-		return 0
-	}
-	return uint64(o.mc.Outbox().Used())
+// measureTick counts the delay of a tick as busy time, except what onApplied has counted already.
+func (d *demoter) measureTick(elapsed time.Duration) {
+	d.detector.OnBusy(max(0, elapsed-d.cfg.Heartbeat-d.applying), 0)
+	d.applying = 0
 }
 
 // onDemote carries out a demotion, unless its view has been succeeded or has had one already. Each
 // node passes the message on, so that it precedes any news of the view change on every link.
-func (n *Node) onDemote(m wire.Demote) {
-	d, v, node := n.demoter, n.view, m.Verdict.Node
+func (d *demoter) onDemote(m wire.Demote, v *activeView) {
+	node := m.Verdict.Node
 	if v == nil || m.View != v.ID || v.Rank(node) < 0 {
 		return
 	}
 	// Two members may announce different demotions at once, and the next view excludes both.
-	if node == n.cfg.Self.Node {
-		d.detector.Demote(m.Verdict, n.cfg.Monotonic())
+	if node == d.cfg.Self.Node {
+		d.detector.Demote(m.Verdict, d.cfg.Monotonic())
 	}
 	if d.last.View == m.View {
 		return
 	}
 	d.last, d.confirmed = m, false
-	n.logger.Warn("demoting a slow member until it keeps up", "member", node, "cause", m.Verdict.Cause, "view", v.ID)
-	n.broadcast(m)
-	n.applyEffects(n.core.Exclude(node))
-	if m.Verdict.Cause == slow.Link && slices.Contains(n.peers(), node) {
+	d.logger.Warn("demoting a slow member until it keeps up", "member", node, "cause", m.Verdict.Cause, "view", v.ID)
+	d.loop.Broadcast(m)
+	d.applyEffects(d.core.Exclude(node))
+	if m.Verdict.Cause == slow.Link && slices.Contains(d.loop.Peers(), node) {
 		// The view change must not wait for messages that are queued behind a ring of data.
-		n.fab.Disconnect(node, errs.Wrap(errs.Unavailable, fabric.ErrCongested, "node %d is slow", node))
+		d.loop.Fabric.Disconnect(node, errs.Wrap(errs.Unavailable, fabric.ErrCongested, "node %d is slow", node))
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/multicast"
 	"dfs/namespace"
+	"dfs/shards/capacity"
 	"dfs/shards/internal/wire"
 	"dfs/sst"
 	"dfs/versionlog/record"
@@ -92,8 +93,8 @@ func TestFullLogDuringTrim(t *testing.T) {
 	for range 3 {
 		n.Step()
 	}
-	disk := Disk{Total: 1 << 30, Available: -rejoinOverdraft}
-	n.cfg.Disk = func() Disk { return disk }
+	disk := Disk{Total: 1 << 30, Available: -capacity.RejoinOverdraft}
+	setDisk(n, disk)
 	n.applyEffects(n.core.Break()) // starts a view change on the single node
 	advance := func(d time.Duration) {
 		for end := *now + d; *now < end; n.Step() {
@@ -110,6 +111,7 @@ func TestFullLogDuringTrim(t *testing.T) {
 		t.Error("rejoined with too little space")
 	}
 	disk.Available = 1 << 20
+	setDisk(n, disk)
 	advance(2 * n.cfg.SuspectAfter)
 	if n.eviction.evicted || !n.view.open || !call.Ready() {
 		t.Errorf("after space was freed: open = %v, call done = %v", n.view.open, call.Ready())
@@ -182,7 +184,7 @@ func TestFullLogDuringCatchUp(t *testing.T) {
 func TestFullDiskRefuses(t *testing.T) {
 	n, now := newManualNode(t, &silentFabric{}, 1)
 	stepUntilServing(t, n, now)
-	n.cfg.Disk = func() Disk { return Disk{Total: 1 << 30} }
+	setDisk(n, Disk{Total: 1 << 30})
 	for _, c := range []struct {
 		op  namespace.Op
 		new bool
@@ -202,10 +204,11 @@ func TestFullDiskRefuses(t *testing.T) {
 		}
 	}
 	write := contents.Write{Ino: 2}.Encode()
-	if _, err := n.Submit(t.Context(), 1, write, []byte("new")); errs.KindOf(err) != errs.NoSpace || n.HasDiskSpace() {
+	_, err := n.Submit(t.Context(), 1, write, []byte("new"))
+	if errs.KindOf(err) != errs.NoSpace || n.Disks().HasSpace() {
 		t.Errorf("new data on a full disk: %v", err)
 	}
-	if _, err := n.SubmitAdmitted(t.Context(), 1, write, []byte("owed")); err != nil {
+	if call, _, err := n.TrySubmitAdmitted(1, write, []byte("owed")); call == nil {
 		t.Errorf("data admitted before the disk was full: %v", err)
 	}
 }
@@ -214,9 +217,9 @@ func TestFullDiskRefuses(t *testing.T) {
 func TestWritesInFlightFit(t *testing.T) {
 	n, now := newManualNode(t, &silentFabric{}, 1)
 	const room = 5 << 20
-	n.cfg.Disk = func() Disk { return Disk{Total: 1 << 30, Available: room} }
+	setDisk(n, Disk{Total: 1 << 30, Available: room})
 	stepUntilServing(t, n, now)
-	n.disks.poll(true)
+	n.disks.Poll(true)
 	op, data := contents.Append{Ino: 7}.Encode(), make([]byte, 1<<20)
 	for sent := 0; sent <= room; sent += len(data) {
 		if _, wait, err := n.TrySubmit(1, op, data); err != nil {
@@ -226,4 +229,26 @@ func TestWritesInFlightFit(t *testing.T) {
 		}
 	}
 	t.Error("submitted more data than the disk can hold")
+}
+
+// Removed files are kept for a node again as soon as it may have opened some.
+func TestStrandedEnds(t *testing.T) {
+	for name, end := range map[string]func(n *Node){
+		"the link breaks": func(n *Node) { n.Events().Down(2, nil); n.Step() },
+		"it joins a view": func(n *Node) {
+			for _, other := range []ids.NodeID{2, 3} {
+				n.disks.OnViewInstalled([]ids.NodeID{1, other})
+			}
+		},
+	} {
+		n, _ := newManualNode(t, &silentFabric{}, 3)
+		n.onMessage(2, wire.Ping{Disk: &wire.DiskReport{Stranded: true}}.Encode())
+		if !n.Disks().Stranded(2) {
+			t.Fatal("the report has no effect")
+		}
+		end(n)
+		if n.Disks().Stranded(2) {
+			t.Errorf("node 2 is stranded after %s", name)
+		}
+	}
 }

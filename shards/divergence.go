@@ -5,6 +5,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/internal/logmeta"
 	"dfs/shards/internal/wire"
 )
 
@@ -35,14 +36,14 @@ type tailSearch struct {
 	common ids.Version // the last local version up to lo
 
 	mid   ids.Version
-	probe logPrefix // the local log up to mid; zero while it is being computed
+	probe logmeta.Prefix // the local log up to mid; zero while it is being computed
 }
 
 // next chooses the next probe, which stays zero if the search is over. It reads the log.
-func (s tailSearch) next(hashes logHashes, applied logPrefix) (tailSearch, error) {
+func (s tailSearch) next(hashes logmeta.Hashes, applied logmeta.Prefix) (tailSearch, error) {
 	for ; s.hi > s.lo+1; s.lo = s.mid {
 		s.mid = s.lo + (s.hi-s.lo)/2
-		p, err := hashes.upTo(s.mid, applied)
+		p, err := hashes.UpTo(s.mid, applied)
 		if err != nil && errs.KindOf(err) != errs.Stale {
 			return s, err
 		}
@@ -70,19 +71,19 @@ func (l *logFetcher) onProbe(f *fetch, from ids.NodeID, status wire.FetchStatus)
 	} else {
 		s.lo, s.common = s.mid, s.probe.Version
 	}
-	s.probe = logPrefix{}
+	s.probe = logmeta.Prefix{}
 	l.continueSearch(f, from)
 }
 
 func (l *logFetcher) continueSearch(f *fetch, from ids.NodeID) {
 	s, applied := *f.search, l.order.lastPrefix()
-	l.cfg.Work(func() {
+	l.loop.Work(func() {
 		s, err := s.next(l.hashes, applied)
-		l.post(func() {
+		l.loop.Post(func() {
 			switch {
 			case l.active != f:
 			case err != nil:
-				l.fail(errs.Wrap(errs.KindOf(err), err, "comparing the log with that of node %d", from))
+				l.loop.Fail(errs.Wrap(errs.KindOf(err), err, "comparing the log with that of node %d", from))
 			case s.probe.Version == 0:
 				l.onDiverged(from, s.common)
 			default:
@@ -101,10 +102,10 @@ func (l *logFetcher) continueSearch(f *fetch, from ids.NodeID) {
 func (l *logFetcher) onDiverged(source ids.NodeID, common ids.Version) {
 	last := l.order.last
 	if !l.cfg.arbitrated() || common >= last {
-		l.fail(&DivergenceError{Source: source, After: common})
+		l.loop.Fail(&DivergenceError{Source: source, After: common})
 		return
 	}
 	l.logger.Error("the end of the log has diverged from the group's; dropping it",
 		"source", source, "after", common, "last", last)
-	l.restart(&TruncateError{After: common, Diverged: true})
+	l.loop.Restart(&TruncateError{After: common, Diverged: true})
 }

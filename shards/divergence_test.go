@@ -10,6 +10,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/internal/logmeta"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
@@ -154,10 +155,11 @@ func TestHashOfPrefix(t *testing.T) {
 	c.start(1)
 	c.start(1)
 	r := c.replicas[1]
-	want := []logPrefix{{}}
+	want := []logmeta.Prefix{{}}
 	err := r.log.Scan(0, func(_ versionlog.LSN, rec record.Record) error {
 		if rec.Kind() == record.Op {
-			want = append(want, logPrefix{positionOf(rec.Header()), rec.Chain(want[len(want)-1].hash)})
+			hash := rec.Chain(want[len(want)-1].Hash)
+			want = append(want, logmeta.Prefix{Position: wire.PositionOf(rec.Header()), Hash: hash})
 		}
 		return nil
 	})
@@ -169,7 +171,7 @@ func TestHashOfPrefix(t *testing.T) {
 		if i+1 < len(want) {
 			upTo = want[i+1].Version - 1 // between two views, no operation has this version
 		}
-		if got, err := r.applier.hashes.upTo(upTo, r.order.lastPrefix()); got != p || err != nil {
+		if got, err := r.applier.hashes.UpTo(upTo, r.order.lastPrefix()); got != p || err != nil {
 			t.Fatalf("up to %v: got %+v, %v; want %+v", upTo, got, err, p)
 		}
 	}

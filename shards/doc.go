@@ -18,17 +18,25 @@
 //
 // # Structure
 //
-// Node holds the ordering path: submit.go, step.go, deliver.go, read.go, wait.go and view.go. The
-// rest is in components that own their state and know only the dependencies in their fields.
-// node.go connects them, and events.go routes messages and ticks to them.
+// Node holds the ordering path: submit.go, step.go, deliver.go, read.go and view.go. The rest is in
+// components that own their state. components.go connects them, and events.go routes messages and
+// ticks to them. Those that keep a view running are in this package:
 //
-//	storage      applier, syncer, floorKeeper, diskMonitor, collector (garbage collection, log compaction)
-//	agreement    logHashes, tailSearch, comparer
-//	liveness     failureDetector, readLease, wallClock, selfEviction, demoter
-//	membership   reconfigurer
-//	catching up  logFetcher and logServer, stateReceiver and stateSender (state transfer)
-//	data         missingData, backfiller, repairer, gapRepairer, dataServer, rebuilder
-//	throttles    bulkThrottle, catchUpThrottle
+//	callers      callers, waitList, cork, bulkThrottle, catchUpThrottle
+//	storage      applier, syncer, floorKeeper
+//	liveness     heartbeats, failureDetector, readLease, wallClock, selfEviction, demoter
+//	membership   reconfigurer, Arbitration
+//	catching up  logFetcher, logServer, tailSearch, missingData, backfiller
+//
+// Those that look after the stored state have packages of their own. They cannot reach a Node: each
+// gets the event loop (internal/loop), and a Config that lists all else that it needs.
+//
+//	capacity  the free space of the members; admission control
+//	compare   finds a replica whose state differs
+//	gc        garbage collection, log compaction and erasure
+//	repair    reads and scrubs data, and rewrites corrupt records
+//	rebuild   replaces a replica that cannot be repaired
+//	transfer  copies the whole state to another node
 //
 // # Concurrency
 //

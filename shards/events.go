@@ -7,35 +7,26 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
+	"dfs/shards/slow"
 	"dfs/versionlog"
 )
 
 // Events returns the callbacks for this node's fabric.
 func (n *Node) Events() fabric.Events {
 	return fabric.Events{
-		Up:      func(p ids.NodeID) { n.post(func() { n.onLinkUp(p) }) },
-		Down:    func(p ids.NodeID, err error) { n.post(func() { n.onLinkDown(p, err) }) },
-		Message: func(p ids.NodeID, msg []byte) { n.post(func() { n.onMessage(p, msg) }) },
-		Wake:    n.bell.Ring,
+		Up:      func(p ids.NodeID) { n.loop.Post(func() { n.onLinkUp(p) }) },
+		Down:    func(p ids.NodeID, err error) { n.loop.Post(func() { n.onLinkDown(p, err) }) },
+		Message: func(p ids.NodeID, msg []byte) { n.loop.Post(func() { n.onMessage(p, msg) }) },
+		Wake:    n.loop.Bell.Ring,
 		Drained: n.tryStep,
 	}
-}
-
-func (n *Node) runEvents() {
-	events := n.inbox.take()
-	for _, e := range events {
-		if n.Err() == nil || e.evenIfFailed {
-			e.run()
-		}
-	}
-	clear(events)
 }
 
 func (n *Node) onLinkUp(p ids.NodeID) {
 	n.logger.Info("link is up", "peer", p)
 	n.detector.onLinkUp(p)
 	n.demoter.onLinkUp(p)
-	n.send(p, n.disks.ping())
+	n.loop.Send(p, n.disks.Ping())
 }
 
 // onPeerUp is called for the first message over a link.
@@ -43,21 +34,20 @@ func (n *Node) onPeerUp(p ids.NodeID) {
 	n.fetcher.onPeerUp(p)
 	n.applyEffects(n.core.PeerUp(p))
 	n.backfiller.onPeerUp(n.view)
-	n.rebuilder.retryNow()
+	n.rebuilder.OnPeerUp()
 }
 
 func (n *Node) onLinkDown(p ids.NodeID, err error) {
 	n.logger.Warn("link broke", "peer", p, "err", err)
 	n.logServer.onPeerDown(p)
-	n.stateSender.end(p)
+	n.stateSender.End(p)
 	n.detector.onLinkDown(p)
 	n.demoter.detector.OnPeerDown(p)
 	n.applyEffects(n.core.PeerDown(p))
 	n.backfiller.onPeerDown(p)
 	n.fetcher.onPeerDown(p)
-	n.stateReceiver.onPeerDown(p)
-	n.rebuilder.transfer.onPeerDown(p)
-	n.disks.onPeerDown(p)
+	n.stateReceiver.OnPeerDown(p)
+	n.disks.OnPeerDown(p)
 	if !n.view.isOpenWith(p) {
 		n.callers.mu.Lock()
 		n.callers.catchUp.release()
@@ -85,49 +75,48 @@ func (n *Node) dispatch(from ids.NodeID, m wire.Message) error {
 		effects, err := n.core.Message(from, m.Body)
 		n.applyEffects(effects)
 		n.reconfig.advance() // a joining node may have caught up
-		n.pursueWanted()
+		n.arbitration.pursueWanted(n.view)
 		return err
 	case wire.Ping:
 		if m.Disk != nil {
-			n.disks.record(from, *m.Disk)
+			n.disks.OnReport(from, *m.Disk)
 		}
 	case wire.Shutdown: // the peer's last message, so there is no need to wait for the link to close
 		n.lease.onShutdown(from, n.view)
 		n.applyEffects(n.core.PeerDown(from))
 	case wire.TrimConfirmed:
-		n.onTrimConfirmed(m.View)
+		n.arbitration.onTrimConfirmed(m.View)
 	case wire.Floor:
 		n.floor.onMessage(from, m)
 	case wire.Compare:
-		n.comparer.join(m, n.view)
+		n.comparer.Join(m)
 	case wire.Digest:
-		n.comparer.onDigest(from, m, n.view)
+		n.comparer.OnDigest(from, m)
 	case wire.SlowReport:
 		n.demoter.onReport(from, m)
 	case wire.Probe:
 		n.demoter.onProbe(from, m, n.view)
 	case wire.Demote:
-		n.onDemote(m)
+		n.demoter.onDemote(m, n.view)
 	case wire.FetchReq:
 		n.logServer.onRequest(from, m)
 	case wire.FetchResp:
 		if m.Ballot == wire.ForGapRepair {
-			return n.gaps.onResponse(from, m)
+			return n.gaps.OnResponse(from, m)
 		}
 		return n.fetcher.onResponse(from, m)
 	case wire.RepairReq:
-		n.dataServer.onRepair(from, m)
+		n.dataServer.OnRepair(from, m)
 	case wire.RepairResp:
-		return n.repairer.onResponse(from, m)
+		return n.repairer.OnResponse(from, m)
 	case wire.BackfillReq:
-		return n.dataServer.onBackfill(from, m)
+		return n.dataServer.OnBackfill(from, m)
 	case wire.BackfillResp:
 		return n.backfiller.onResponse(from, m)
 	case wire.StateReq:
-		n.stateSender.onRequest(from, m)
+		n.stateSender.OnRequest(from, m)
 	case wire.StateResp:
-		n.stateReceiver.onResponse(from, m)
-		n.rebuilder.transfer.onResponse(from, m)
+		n.stateReceiver.OnResponse(from, m)
 	}
 	return nil
 }
@@ -135,7 +124,7 @@ func (n *Node) dispatch(from ids.NodeID, m wire.Message) error {
 // Synced reports the result of a sync that Config.Sync requested: the log is durable below lsn,
 // unless err is set.
 func (n *Node) Synced(lsn versionlog.LSN, err error) {
-	n.post(func() { n.onBackgroundSync(lsn, err) })
+	n.loop.Post(func() { n.onBackgroundSync(lsn, err) })
 }
 
 func (n *Node) onBackgroundSync(lsn versionlog.LSN, err error) {
@@ -158,7 +147,7 @@ func (n *Node) onBackgroundSync(lsn versionlog.LSN, err error) {
 func (n *Node) onSynced(lsn versionlog.LSN, err error) {
 	n.syncer.onSynced(lsn)
 	if err != nil {
-		n.fail(errs.Wrap(errs.KindOf(err), err, "syncing the log"))
+		n.loop.Fail(errs.Wrap(errs.KindOf(err), err, "syncing the log"))
 		return
 	}
 	n.order.markSynced(lsn, n.view)
@@ -185,34 +174,33 @@ func (n *Node) tick() {
 	}
 	n.timers.lastTick = now
 	resetTimer(n.timers.tick, n.tickInterval())
-	// A timer is late by at most the time that was not counted as busy already.
-	n.demoter.detector.OnBusy(max(0, elapsed-n.cfg.Heartbeat-n.timers.applying), 0)
-	n.timers.applying = 0
+	n.demoter.measureTick(elapsed)
 	// Time during which this node was paused must not count against its peers.
 	elapsed = min(elapsed, n.cfg.Heartbeat)
 
 	if n.wall.disconnectOnJump(now) {
 		n.applyEffects(n.core.Break())
 	}
-	n.disks.poll(true)
+	n.disks.Poll(true)
+	n.view.setDiskFull(n.disks.Full())
 	n.ping()
 	n.tickEviction(elapsed)
 	n.detector.tick(elapsed)
-	n.tickDemotion(now, elapsed)
+	local := slow.Input{Now: now, Syncing: n.syncer.age(now), Backlog: n.callers.backlog(n.order)}
+	n.demoter.tick(n.view, local, elapsed)
 	n.lease.expireGrants(now)
 	n.applyEffects(n.core.Tick(now))
 	n.failOnQuorumLoss(now)
 	n.logServer.servePending()
-	n.repairer.tick(elapsed)
-	n.gaps.tick()
-	n.repairer.warnIfBlocked(now)
+	n.repairer.Tick(elapsed)
+	n.gaps.Tick()
 	n.backfiller.tick()
 	n.fetcher.tick()
-	n.stateReceiver.tick()
-	n.comparer.tick(n.view)
-	n.tickRebuild()
+	n.stateReceiver.Tick()
+	n.comparer.Tick()
+	n.rebuilder.Tick()
 	n.rollOverView()
 	n.resizeRing()
-	n.pursueWanted()
+	n.arbitration.pursueWanted(n.view)
 	n.reconfig.advance()
 }

@@ -36,7 +36,7 @@ func (e *selfEviction) tick(diskHung bool) (changed bool) {
 		e.backoff = min(max(2*e.backoff, e.cfg.SuspectAfter), maxEvictionBackoff*e.cfg.SuspectAfter)
 		e.evicted, e.until = true, now+e.backoff
 		return true
-	case e.evicted && now >= e.until && !diskHung && e.cfg.Disk().Available > -rejoinOverdraft:
+	case e.evicted && now >= e.until && !diskHung && e.cfg.Disk().AdmitsMissedOps():
 		e.logger.Info("self-eviction ended; catching up")
 		e.reason, e.evicted = nil, false
 		return true

@@ -46,9 +46,9 @@ func (d *failureDetector) onMessage(p ids.NodeID) (first bool) {
 func (d *failureDetector) reset(p ids.NodeID) { d.silence[p] = 0 }
 
 func (d *failureDetector) tick(elapsed time.Duration) {
-	for _, p := range d.peers() {
+	for _, p := range d.loop.Peers() {
 		// Any traffic counts: on a slow network a heartbeat can queue behind a full ring.
-		if received := fabric.Liveness(d.fab, p); received != d.received[p] {
+		if received := fabric.Liveness(d.loop.Fabric, p); received != d.received[p] {
 			d.received[p] = received
 			d.reset(p)
 			continue
@@ -57,7 +57,8 @@ func (d *failureDetector) tick(elapsed time.Duration) {
 		if d.silence[p] >= d.cfg.SuspectAfter {
 			d.logger.Warn("heartbeat timeout; disconnecting", "peer", p, "after", d.silence[p])
 			d.reset(p)
-			d.fab.Disconnect(p, errs.New(errs.Unavailable, "no heartbeat from node %d for %v", p, d.cfg.SuspectAfter))
+			err := errs.New(errs.Unavailable, "no heartbeat from node %d for %v", p, d.cfg.SuspectAfter)
+			d.loop.Fabric.Disconnect(p, err)
 		}
 	}
 }

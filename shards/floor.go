@@ -42,7 +42,7 @@ func (k *floorKeeper) onViewInstalled() { k.floors, k.asked = nil, 0 }
 // announce tells the peers about the floor, if there is anything to tell.
 func (k *floorKeeper) announce() {
 	if k.own > 0 || k.asked > 0 {
-		k.broadcast(wire.Floor{Saved: k.own, Wanted: k.asked})
+		k.loop.Broadcast(wire.Floor{Saved: k.own, Wanted: k.asked})
 	}
 }
 
@@ -105,14 +105,14 @@ func (k *floorKeeper) save(t hlc.Timestamp) {
 	}
 	t = max(t, hlc.Timestamp(k.order.frontier.Load()))
 	k.saving, k.elapsed = true, 0
-	k.cfg.Work(func() {
+	k.loop.Work(func() {
 		err := k.cfg.SaveFloor(t)
-		k.post(func() {
+		k.loop.Post(func() {
 			switch k.saving = false; {
 			case errs.KindOf(err) == errs.NoSpace: // the replica must stay, so that users can delete files
 				k.full = true
 			case err != nil:
-				k.fail(errs.Wrap(errs.KindOf(err), err, "saving the timestamp floor"))
+				k.loop.Fail(errs.Wrap(errs.KindOf(err), err, "saving the timestamp floor"))
 			default:
 				k.own = t
 				k.announce()

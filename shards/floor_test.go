@@ -162,7 +162,7 @@ func TestFloorInNewView(t *testing.T) {
 // A member that cannot save its floor leaves the view, but only if that helps a reader.
 func TestFloorOnHungDisk(t *testing.T) {
 	n, _ := newManualNode(t, &silentFabric{}, 3)
-	n.cfg.Work = func(func()) {}
+	n.loop.Work = func(func()) {}
 	n.activate(viewOf(n, 2, 3), false)
 	n.view.open = true
 	at := n.cfg.Physical()

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/shards/capacity"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog/record"
 	"dfs/views"
@@ -103,9 +104,11 @@ func newManualNode(t testing.TB, f fabric.Fabric, nodes int) (n *Node, now *time
 func newIncarnation(t testing.TB, incarnation uint32, f fabric.Fabric, nodes int) (n *Node, now *time.Duration) {
 	t.Helper()
 	now = new(time.Duration)
+	log := &memLog{disk: capacity.Unlimited}
 	cfg := Config{
 		Machine: fsmachine.Machine{},
-		Self:    views.Member{Node: 1, Incarnation: incarnation}, Shards: 1, Log: &memLog{},
+		Self:    views.Member{Node: 1, Incarnation: incarnation}, Shards: 1, Log: log,
+		Disk:      func() Disk { return log.disk },
 		Index:     index.New(index.NewMem(), index.Config{}),
 		SaveState: func(views.PersistentState) error { return nil }, Sync: func() {}, Work: func(fn func()) { fn() },
 		Physical:  func() hlc.Timestamp { return hlc.Timestamp(time.Hour + *now) },

@@ -1,6 +1,10 @@
 package shards
 
-import "sync/atomic"
+import (
+	"sync/atomic"
+
+	"dfs/shards/internal/loop"
+)
 
 // A latch signals a completion once, to blocked goroutines and to callbacks. See
 // callers.completeLocked.
@@ -26,7 +30,7 @@ func (l *latch) wait() <-chan struct{} {
 	return l.done
 }
 
-func (l *latch) isDone() bool { return isClosed(l.done) }
+func (l *latch) isDone() bool { return loop.IsClosed(l.done) }
 
 // onDone registers fn to run on completion, or runs it now if the latch has completed.
 func (l *latch) onDone(fn func()) {
@@ -39,14 +43,5 @@ func (l *latch) onDone(fn func()) {
 		if l.callbacks.CompareAndSwap(first, &callback{fn, first}) {
 			return
 		}
-	}
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
 	}
 }

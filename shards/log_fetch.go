@@ -8,14 +8,15 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/internal/logmeta"
 	"dfs/shards/internal/wire"
+	"dfs/shards/transfer"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
 
 const (
-	pieceBytes      = 1 << 20 // approximate size of a fetch or state transfer response
-	piecesPerSource = 32      // pieces before sources rotate; each new source must seek in its log
+	piecesPerSource = 32 // pieces before sources rotate; each new source must seek in its log
 	piecesPerSync   = 16
 
 	fetchTimeout      = 2 * time.Second   // until the next source is tried; grows if pieces are slow
@@ -64,8 +65,8 @@ func (f *fetch) rotateSources() { f.sources, f.pieces = append(f.sources[1:], f.
 
 // fetchState is the part of logFetcher that backfill and the log server consult.
 type fetchState struct {
-	active     *fetch     // nil if there is no fetch
-	truncation *logPrefix // what must remain of the log if the proposed view is installed, or nil
+	active     *fetch          // nil if there is no fetch
+	truncation *logmeta.Prefix // what must remain of the log if the proposed view is installed, or nil
 }
 
 // validUpTo returns the last version that survives the pending truncation, if any.
@@ -77,12 +78,14 @@ func (s *fetchState) validUpTo() ids.Version {
 }
 
 // validPrefix returns the part of the log that survives the pending truncation, if any.
-func (s *fetchState) validPrefix(o *order) logPrefix {
+func (s *fetchState) validPrefix(o *order) logmeta.Prefix {
 	if s.truncation != nil {
 		return *s.truncation
 	}
 	return o.lastPrefix()
 }
+
+func (s *fetchState) catchingUp() bool { return s.active != nil && s.active.catchUp }
 
 func (s *fetchState) blocksViewChange() bool { return s.active != nil && !s.active.catchUp }
 
@@ -92,7 +95,7 @@ func (s *fetchState) admitsData(disk Disk) bool {
 	if s.active == nil {
 		return !disk.Full()
 	}
-	return s.blocksViewChange() || disk.Available > -catchUpOverdraft
+	return s.blocksViewChange() || disk.AdmitsMissedData()
 }
 
 // logFetcher extends the local log with the records of peers, during a view change or to catch up
@@ -109,11 +112,11 @@ type logFetcher struct {
 	*env
 	*fetchState
 	log        metadataLog
-	hashes     logHashes
+	hashes     logmeta.Hashes
 	order      *order
 	syncer     *syncer
 	backfiller *backfiller
-	transfer   *stateReceiver
+	transfer   *transfer.Receiver
 	eviction   *selfEviction
 	demoter    *demoter
 	ingest     func([]record.Record) error // logs and applies records
@@ -138,7 +141,7 @@ func (l *logFetcher) start(sources []ids.NodeID, ballot uint64, catchUp bool) {
 	}
 	l.loggedCatchUp = catchUp
 	if f.sources[0] == l.cfg.Self.Node {
-		l.transfer.abort()
+		l.transfer.AbortCatchUp()
 		f.hasAll = true
 	}
 	l.proceed(f)
@@ -146,7 +149,7 @@ func (l *logFetcher) start(sources []ids.NodeID, ballot uint64, catchUp bool) {
 
 func (l *logFetcher) onViewInstalled() {
 	l.active, l.loggedCatchUp = nil, false
-	l.transfer.abort()
+	l.transfer.AbortCatchUp()
 }
 
 func (l *logFetcher) needsRecords() bool { return l.active != nil && !l.active.hasAll }
@@ -167,7 +170,7 @@ func (l *logFetcher) proceed(f *fetch) {
 
 // asked returns the prefix of the local log whose continuation the active fetch asks for. ok is false
 // while a search is choosing it.
-func (l *logFetcher) asked() (p logPrefix, ok bool) {
+func (l *logFetcher) asked() (p logmeta.Prefix, ok bool) {
 	if s := l.active.search; s != nil {
 		return s.probe, s.probe.Version != 0
 	}
@@ -178,7 +181,7 @@ func (l *logFetcher) request() {
 	f := l.active
 	f.askedAt = l.cfg.Monotonic()
 	if after, ok := l.asked(); ok {
-		l.send(f.sources[0], wire.FetchReq{Ballot: f.ballot, After: after.position, Hash: after.hash})
+		l.loop.Send(f.sources[0], wire.FetchReq{Ballot: f.ballot, After: after.Position, Hash: after.Hash})
 	}
 }
 
@@ -195,7 +198,7 @@ func (l *logFetcher) tick() {
 	if f := l.active; f != nil && f.resting {
 		l.nextRound(f)
 	}
-	if !l.needsRecords() || l.transfer.active != nil {
+	if !l.needsRecords() || l.transfer.CatchingUp() {
 		return
 	}
 	f := l.active
@@ -242,7 +245,7 @@ func (l *logFetcher) expects(from ids.NodeID, m wire.FetchResp) bool {
 }
 
 func (l *logFetcher) onResponse(from ids.NodeID, m wire.FetchResp) error {
-	if !l.expects(from, m) || l.transfer.active != nil { // a state transfer supersedes the fetch
+	if !l.expects(from, m) || l.transfer.CatchingUp() { // a state transfer supersedes the fetch
 		return nil
 	}
 	f, o := l.active, l.order
@@ -254,13 +257,13 @@ func (l *logFetcher) onResponse(from ids.NodeID, m wire.FetchResp) error {
 	case wire.FetchTruncate, wire.FetchSourceEnds:
 		return l.onTruncate(from, m)
 	case wire.FetchCompacted:
-		l.transfer.start(from)
+		l.transfer.StartCatchUp(from)
 		return nil
 	case wire.FetchDiverged:
 		l.searchTail(f, from)
 		return nil
 	}
-	recs, err := parseFetched(m.Records, o.lastPosition(), l.cfg.subgroups())
+	recs, err := wire.ParseFetched(m.Records, o.lastPosition(), l.cfg.subgroups())
 	if err != nil || !l.store(recs) {
 		return err
 	}
@@ -300,7 +303,7 @@ func (l *logFetcher) store(recs []record.Record) bool {
 	if errs.KindOf(err) == errs.NoSpace {
 		l.eviction.request(err)
 	} else if err != nil {
-		l.fail(err)
+		l.loop.Fail(err)
 	}
 	return err == nil
 }
@@ -315,19 +318,19 @@ func (l *logFetcher) onTruncate(from ids.NodeID, m wire.FetchResp) error {
 		return errs.New(errs.Corrupt, "cannot truncate after %v: the log ends at %v and is durable everywhere up to %v",
 			m.Common, o.last, durable)
 	}
-	common, err := l.hashes.upTo(m.Common, o.lastPrefix())
+	common, err := l.hashes.UpTo(m.Common, o.lastPrefix())
 	switch {
 	case err != nil: // the fetch after the truncation compares the logs
-		l.restart(&TruncateError{After: m.Common})
+		l.loop.Restart(&TruncateError{After: m.Common})
 		return nil
-	case common.Version != m.Common || m.Hash != 0 && m.Hash != common.hash:
+	case common.Version != m.Common || m.Hash != 0 && m.Hash != common.Hash:
 		l.searchTail(f, from)
 		return nil
 	case common.Time < o.durablePosition().Time: // the suffix was persisted by all members of a view
 		l.onDiverged(from, m.Common)
 		return nil
 	case f.catchUp || m.Status != wire.FetchSourceEnds:
-		l.restart(&TruncateError{After: m.Common})
+		l.loop.Restart(&TruncateError{After: m.Common})
 		return nil
 	}
 	l.truncation = &common
@@ -363,29 +366,4 @@ func (l *logFetcher) finishIfDurable() *fetch {
 func (l *logFetcher) nextRound(f *fetch) {
 	f.rounds, f.roundStart, f.hasAll, f.complete, f.resting = f.rounds+1, l.cfg.Monotonic(), false, false, false
 	l.request()
-}
-
-// parseFetched splits b into operations. It verifies their checksums and subgroups, and that
-// versions and timestamps increase strictly from after.
-func parseFetched(b []byte, after position, subgroups int) ([]record.Record, error) {
-	var recs []record.Record
-	for len(b) > 0 {
-		r, err := record.Parse(b)
-		if err != nil {
-			return nil, err
-		}
-		if err := r.VerifyData(); err != nil {
-			return nil, err
-		}
-		h := r.Header()
-		if h.Kind != record.Op || h.Version <= after.Version || h.Timestamp <= after.Time {
-			return nil, errs.New(errs.Corrupt, "fetched record %v is not an operation after %v", positionOf(h), after)
-		}
-		if int(h.Subgroup) >= subgroups {
-			return nil, errs.New(errs.Corrupt, "fetched version %v has unknown subgroup %d", h.Version, h.Subgroup)
-		}
-		after = positionOf(h)
-		recs, b = append(recs, r), b[len(r):]
-	}
-	return recs, nil
 }

@@ -20,8 +20,8 @@ import (
 func requestLog(t *testing.T, n *Node, f *silentFabric, after ids.Version, at hlc.Timestamp) wire.FetchResp {
 	t.Helper()
 	f.sent = nil
-	own, _ := n.applier.hashes.upTo(after, n.order.lastPrefix())
-	err := receive(n, 2, wire.FetchReq{After: position{Version: after, Time: at}, Hash: own.hash})
+	own, _ := n.applier.hashes.UpTo(after, n.order.lastPrefix())
+	err := receive(n, 2, wire.FetchReq{After: position{Version: after, Time: at}, Hash: own.Hash})
 	n.Step()
 	if err != nil || !sentOne[wire.FetchResp](f) {
 		t.Fatalf("fetch after %v: err = %v, sent %+v", after, err, f.sent)
@@ -63,7 +63,7 @@ func TestCorruptSource(t *testing.T) {
 		if kind := requestLog(t, n, f, 0, 0).Status; kind != wire.FetchDone {
 			t.Fatalf("status = %d, want FetchDone", kind)
 		}
-		recs, err := parseFetched(f.sent[0].(wire.FetchResp).Records, position{}, n.cfg.subgroups())
+		recs, err := wire.ParseFetched(f.sent[0].(wire.FetchResp).Records, position{}, n.cfg.subgroups())
 		if err != nil || len(recs) != 3 || recs[0].MetadataOnly() || !recs[1].MetadataOnly() || recs[2].MetadataOnly() {
 			t.Fatalf("got %d records, %v; want 3, the second without data", len(recs), err)
 		}
@@ -82,7 +82,7 @@ func TestCorruptSource(t *testing.T) {
 	// Corrupt metadata may hide records. Skipping it would leave a hole in the peer's log.
 	log.torn, f.sent = log.lsns[1], nil
 	before := log.recs[0].Header()
-	q := wire.FetchReq{After: positionOf(before)}
+	q := wire.FetchReq{After: wire.PositionOf(before)}
 	if msg, _, err := again.logServer.readPiece(q, nil, again.fetcher.validUpTo()); err == nil {
 		t.Errorf("served the log past corrupt metadata: %+v", msg)
 	}
@@ -372,10 +372,10 @@ func TestTruncatesWhenViewIsDecided(t *testing.T) {
 // A fetched record of a subgroup that does not exist is rejected.
 func TestFetchedSubgroupExists(t *testing.T) {
 	r := buildRecord(record.Header{Kind: record.Op, Subgroup: 1, Version: 1, Timestamp: 5}, []byte("op"))
-	if _, err := parseFetched(r, position{}, 2); err != nil {
+	if _, err := wire.ParseFetched(r, position{}, 2); err != nil {
 		t.Error(err)
 	}
-	if _, err := parseFetched(r, position{}, 1); errs.KindOf(err) != errs.Corrupt {
+	if _, err := wire.ParseFetched(r, position{}, 1); errs.KindOf(err) != errs.Corrupt {
 		t.Errorf("got %v, want errs.Corrupt", err)
 	}
 }
@@ -403,7 +403,7 @@ func TestSourceEndsInCopies(t *testing.T) {
 	if _, err := r.log.Append([]record.Record{backfilled}); err != nil {
 		t.Fatal(err)
 	}
-	resp, _, err := r.logServer.readPiece(wire.FetchReq{After: positionOf(h)}, nil, r.fetcher.validUpTo())
+	resp, _, err := r.logServer.readPiece(wire.FetchReq{After: wire.PositionOf(h)}, nil, r.fetcher.validUpTo())
 	if err != nil || resp.Status != wire.FetchDone || len(resp.Records) > 0 {
 		t.Errorf("got %+v, %v; want FetchDone without records", resp, err)
 	}

@@ -5,7 +5,9 @@ import (
 	"slices"
 
 	"dfs/internal/leaf/ids"
+	"dfs/shards/internal/logmeta"
 	"dfs/shards/internal/wire"
+	"dfs/shards/repair"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
@@ -14,9 +16,9 @@ import (
 type logServer struct {
 	*env
 	log      readLog
-	hashes   logHashes
+	hashes   logmeta.Hashes
 	order    *order
-	gaps     *gapRepairer
+	gaps     *repair.GapRepairer
 	fetching *fetchState
 	canServe func(wire.FetchReq) (now, later bool)
 	onServed func(to ids.NodeID, bytes int)
@@ -81,7 +83,7 @@ func (s *logServer) serve(q fetchRequest) {
 		cursor = &c
 	}
 	delete(s.cursors, q.peer) // restored only if the response continues the peer's log
-	s.cfg.Work(func() {
+	s.loop.Work(func() {
 		resp, next, err := s.readPiece(q.FetchReq, cursor, limit)
 		if err != nil {
 			s.repairAndRetry(q, err)
@@ -91,12 +93,12 @@ func (s *logServer) serve(q fetchRequest) {
 			next = nil
 		}
 		msg := resp.Encode()
-		s.post(func() {
+		s.loop.Post(func() {
 			served := 0
 			if next != nil {
 				s.cursors[q.peer], served = *next, next.served
 			}
-			s.fab.Send(q.peer, msg)
+			s.loop.Fabric.Send(q.peer, msg)
 			s.onServed(q.peer, served)
 		})
 	})
@@ -105,14 +107,14 @@ func (s *logServer) serve(q fetchRequest) {
 // compare checks the requester's hash against the local log, and amends the response. It reports
 // false if the logs differ. If corruption keeps it from computing the hash, it lets the fetch proceed:
 // the view change that admits the requester compares the hashes of the whole logs.
-func (s *logServer) compare(q wire.FetchReq, resp *wire.FetchResp, applied logPrefix) (same bool) {
+func (s *logServer) compare(q wire.FetchReq, resp *wire.FetchResp, applied logmeta.Prefix) (same bool) {
 	switch {
 	case resp.Status.Truncates():
-		common, _ := s.hashes.upTo(resp.Common, applied)
-		resp.Hash = common.hash
+		common, _ := s.hashes.UpTo(resp.Common, applied)
+		resp.Hash = common.Hash
 	case resp.Status == wire.FetchMore, resp.Status == wire.FetchDone:
-		local, err := s.hashes.upTo(q.After.Version, applied)
-		if err == nil && local.Version == q.After.Version && local.hash != q.Hash {
+		local, err := s.hashes.UpTo(q.After.Version, applied)
+		if err == nil && local.Version == q.After.Version && local.Hash != q.Hash {
 			resp.Status, resp.Records = wire.FetchDiverged, nil
 			return false
 		}
@@ -132,8 +134,8 @@ func (s *logServer) repairAndRetry(q fetchRequest, readErr error) {
 			s.servePending()
 		}
 	}
-	if c := corruption(readErr); c != nil && c.InMetadata {
-		s.gaps.repair(c.LSN, done)
+	if c := versionlog.CorruptionOf(readErr); c != nil && c.InMetadata {
+		s.gaps.Repair(c.LSN, done)
 	} else {
 		done(readErr)
 	}
@@ -156,7 +158,7 @@ func (s *logServer) readPiece(
 		next.lsn, common = s.log.Locate(min(after, limit))
 	}
 	var records []byte
-	maxBytes, mismatch := pieceBytes-len(resp.Encode()), wire.FetchSourceEnds
+	maxBytes, mismatch := wire.PieceBytes-len(resp.Encode()), wire.FetchSourceEnds
 	err := s.scan(next.lsn, after, func(lsn, end versionlog.LSN, r record.Record) error {
 		h := r.Header()
 		switch {
@@ -183,7 +185,7 @@ func (s *logServer) readPiece(
 		}
 		return nil
 	})
-	if len(records) > 0 && corruption(err) != nil {
+	if len(records) > 0 && versionlog.CorruptionOf(err) != nil {
 		resp.Status, err = wire.FetchMore, nil // the next request deals with the corruption
 	}
 	// Read the horizon after the scan: compaction may have dropped records meanwhile.
@@ -213,7 +215,7 @@ func (s *logServer) scan(
 		err := s.log.Scan(from, func(lsn versionlog.LSN, r record.Record) error {
 			return fn(lsn, lsn+versionlog.LSN(r.Size()), r)
 		})
-		corrupt := corruption(err)
+		corrupt := versionlog.CorruptionOf(err)
 		if corrupt == nil {
 			return err
 		}

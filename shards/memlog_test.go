@@ -26,9 +26,13 @@ type memLog struct {
 	torn       versionlog.LSN // a record whose metadata is corrupt too
 	dropped    versionlog.LSN // a record that compaction has dropped
 
+	disk  Disk // what Config.Disk returns
 	full  bool // writes fail with errs.NoSpace
 	dirty bool // the remains of a failed append have not been discarded
 }
+
+// setDisk changes the space that n sees.
+func setDisk(n *Node, d Disk) { n.cfg.Log.(*memLog).disk = d }
 
 // fillLog makes the log of n run out of space, and returns it.
 func fillLog(n *Node) *memLog {

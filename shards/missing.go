@@ -6,6 +6,8 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/internal/logmeta"
+	"dfs/shards/internal/wire"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
@@ -37,7 +39,7 @@ func (r *missingRange) extend(o missingRange) {
 type missingData struct {
 	cfg    *Config
 	log    metadataLog
-	copies copyIndex
+	copies logmeta.Copies
 
 	wanted     missingRange // what backfill has yet to obtain
 	skipped    missingRange // data left out of wanted because no peer had it
@@ -85,15 +87,15 @@ func (m *missingData) restoreSkipped() (restored bool) {
 func (m *missingData) save(tx *index.Tx) {
 	r := m.wanted
 	if r.extend(m.skipped); r.nonEmpty {
-		setMeta(tx, metaMissing, uint64(r.first), uint64(r.version))
+		logmeta.Set(tx, logmeta.KeyMissing, uint64(r.first), uint64(r.version))
 	} else {
-		setMeta(tx, metaMissing)
+		logmeta.Set(tx, logmeta.KeyMissing)
 	}
 }
 
 // load reads the saved range, and assumes that it extends to the end of the log.
 func (m *missingData) load() {
-	if w := getMeta(m.cfg.Index, metaMissing, 2); w != nil {
+	if w := logmeta.Get(m.cfg.Index, logmeta.KeyMissing, 2); w != nil {
 		m.wanted = rangeOf(versionlog.LSN(w[0]), ids.Version(w[1]))
 		m.wanted.last = m.log.End() - 1
 	}
@@ -105,7 +107,7 @@ func (m *missingData) tighten(limit ids.Version) error {
 	for r := &m.wanted; r.nonEmpty && r.version <= limit; {
 		batch, err := m.scan(*r, limit)
 		switch {
-		case corruption(err) != nil:
+		case versionlog.CorruptionOf(err) != nil:
 			return nil // keep the wider range; backfill will find and repair the corruption
 		case err != nil:
 			return errs.Wrap(errs.KindOf(err), err, "scanning for missing data")
@@ -124,8 +126,7 @@ func (m *missingData) tighten(limit ids.Version) error {
 
 // Limits of a missingBatch.
 const (
-	batchBytes     = 1 << 20 // missing data; the last record may exceed this
-	batchRecords   = 512
+	batchBytes     = 1 << 20  // missing data; the last record may exceed this
 	batchScanBytes = 64 << 20 // log scanned
 )
 
@@ -151,7 +152,7 @@ func (m *missingData) scan(from missingRange, limit ids.Version) (missingBatch, 
 		}
 		h := meta.Header()
 		b.next, b.version = lsn, h.Version
-		full := size >= batchBytes || len(b.records) >= batchRecords || lsn-from.first >= batchScanBytes
+		full := size >= batchBytes || len(b.records) >= wire.MaxBackfill || lsn-from.first >= batchScanBytes
 		if full || h.Version > limit {
 			b.more = true
 			return errStopScan
@@ -177,6 +178,6 @@ func (m *missingData) needsCopy(lsn versionlog.LSN, meta record.Record) bool {
 	if !meta.MetadataOnly() || meta.Reclaimed() {
 		return false
 	}
-	_, ok := m.copies.find(lsn)
+	_, ok := m.copies.Find(lsn)
 	return !ok
 }

@@ -56,7 +56,7 @@ func (c *testCluster) readAll(i int, ino ids.Ino, size int) []byte {
 	contents.Map(r, ino, 0, int64(size), func(p contents.Piece) bool {
 		buf := make([]byte, p.Len)
 		if !p.Hole {
-			if err := m.node.ReadData(context.Background(), p.LSN, int(p.Off), buf); err != nil {
+			if err := m.node.Data().ReadData(context.Background(), p.LSN, int(p.Off), buf); err != nil {
 				c.t.Fatalf("node %d: %v", i+1, err)
 			}
 		}

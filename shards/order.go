@@ -7,6 +7,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/multicast"
+	"dfs/shards/internal/logmeta"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
@@ -37,16 +38,17 @@ type order struct {
 	calls   queue[*Call]      // submitted but not delivered, in order
 
 	// Read by any goroutine. Like versions, slot positions carry the view in their high bits.
-	acked       atomic.Uint64 // slot position after the last acknowledged message
-	applied     atomic.Uint64 // slot position before which all messages are applied
-	version     atomic.Uint64 // version of the last applied operation
-	hiding      atomic.Bool   // a view has ended here, and the next one has not opened
-	beforeTrim  atomic.Uint64 // version when hiding was set
-	now         atomic.Int64  // timestamp of the last applied operation
-	frontier    atomic.Int64  // no operation at or before this timestamp will be delivered
-	floor       atomic.Int64  // all members would continue after this timestamp if they crashed
-	durable     atomic.Uint64 // last version persisted by all members
-	durableTime atomic.Int64  // all members have persisted the operations up to this timestamp
+	acked       atomic.Uint64   // slot position after the last acknowledged message
+	ackedIn     []atomic.Uint64 // per subgroup: acked when its last operation was acknowledged
+	applied     atomic.Uint64   // slot position before which all messages are applied
+	version     atomic.Uint64   // version of the last applied operation
+	hiding      atomic.Bool     // a view has ended here, and the next one has not opened
+	beforeTrim  atomic.Uint64   // version when hiding was set
+	now         atomic.Int64    // timestamp of the last applied operation
+	frontier    atomic.Int64    // no operation at or before this timestamp will be delivered
+	floor       atomic.Int64    // all members would continue after this timestamp if they crashed
+	durable     atomic.Uint64   // last version persisted by all members
+	durableTime atomic.Int64    // all members have persisted the operations up to this timestamp
 }
 
 // batchEnd is the end of an appended batch, as a log position and as a version.
@@ -58,13 +60,13 @@ type batchEnd struct {
 // position is the version and the timestamp of an operation.
 type position = wire.Position
 
-func positionOf(h record.Header) position { return position{Version: h.Version, Time: h.Timestamp} }
-
 func (o *order) appliedTime() hlc.Timestamp { return hlc.Timestamp(o.now.Load()) }
 
 func (o *order) lastPosition() position { return position{Version: o.last, Time: o.lastTime} }
 
-func (o *order) lastPrefix() logPrefix { return logPrefix{o.lastPosition(), o.hash} }
+func (o *order) lastPrefix() logmeta.Prefix {
+	return logmeta.Prefix{Position: o.lastPosition(), Hash: o.hash}
+}
 
 func (o *order) durablePosition() position {
 	return position{Version: ids.Version(o.durable.Load()), Time: hlc.Timestamp(o.durableTime.Load())}
@@ -136,4 +138,12 @@ func (o *order) isFinal(t hlc.Timestamp) bool {
 // whether another step can make progress now.
 func (o *order) expediteDelivery(v *activeView) bool {
 	return v.isOpen() && o.applied.Load() < o.acked.Load() && o.mc.WantDelivered(o.mc.Acknowledged())
+}
+
+// setAcked makes current reads of every subgroup wait until pos is applied.
+func (o *order) setAcked(pos uint64) {
+	o.acked.Store(pos)
+	for sub := range o.ackedIn {
+		o.ackedIn[sub].Store(pos)
+	}
 }

@@ -23,7 +23,11 @@ type Pending struct {
 // await registers a waiter with the event loop.
 func (p *Pending) await(w *waiter) error {
 	p.waiter = w
-	return p.n.register(w)
+	if err := p.n.waiting.add(w); err != nil {
+		return err
+	}
+	p.n.tryStep()
+	return nil
 }
 
 // Ready reports whether Wait would return without blocking.
@@ -40,7 +44,7 @@ func (p *Pending) Wait(ctx context.Context) (index.Reader, error) {
 		case <-ctx.Done():
 		}
 		if !w.latch.isDone() {
-			p.n.callers.cancel(w)
+			p.n.waiting.cancel(w)
 			return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the cluster")
 		}
 		if w.err != nil {
@@ -63,4 +67,22 @@ func (p *Pending) Wait(ctx context.Context) (index.Reader, error) {
 func (p *Pending) Then(fn func(error)) {
 	w := p.waiter
 	w.latch.onDone(func() { fn(w.err) })
+}
+
+// Sync blocks until all members have persisted every operation that was submitted on this node, or
+// completed on any node, before the call. It fails like Pending.Wait.
+func (n *Node) Sync(ctx context.Context) error {
+	p, err := n.SyncAsync()
+	if err != nil {
+		return err
+	}
+	_, err = p.Wait(ctx)
+	return err
+}
+
+// SyncAsync is the non-blocking form of Sync.
+func (n *Node) SyncAsync() (Pending, error) {
+	p := Pending{n: n}
+	err := p.await(&waiter{kind: waitSyncApplied})
+	return p, err
 }

@@ -32,7 +32,7 @@ func (n *Node) ReadLatestAsync(sub ids.Subgroup) (_ Pending, err error) {
 		err = p.await(&waiter{sub: sub, kind: waitLease})
 		return p, err
 	}
-	if acked := n.acked[sub].Load(); o.applied.Load() < acked {
+	if acked := n.order.ackedIn[sub].Load(); o.applied.Load() < acked {
 		err = p.await(&waiter{sub: sub, kind: waitApplied, until: acked})
 		return p, err
 	}
@@ -56,7 +56,7 @@ func (n *Node) CanReadLatest(subs ...ids.Subgroup) bool {
 		return n.order.applied.Load() >= n.order.acked.Load()
 	}
 	for _, sub := range subs {
-		if int(sub) >= len(n.acked) || n.order.applied.Load() < n.acked[sub].Load() {
+		if int(sub) >= len(n.order.ackedIn) || n.order.applied.Load() < n.order.ackedIn[sub].Load() {
 			return false
 		}
 	}
@@ -108,16 +108,6 @@ func (n *Node) DeliverEagerly() (done func()) {
 	return func() { n.callers.eager.Add(-1) }
 }
 
-// History calls fn with every stored version of a key, newest first, until fn returns false.
-func (n *Node) History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool) {
-	n.cfg.Index.History(sub, key, fn)
-}
-
-// HistoryKeys calls fn for the keys in [from, to) that have older versions, until fn returns false.
-func (n *Node) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
-	n.cfg.Index.HistoryKeys(sub, from, to, fn)
-}
-
 // Retained returns the retained timestamps according to the local state. A historical read is valid
 // only if its timestamp is still retained afterwards, since garbage collection runs concurrently.
 func (n *Node) Retained() retention.Retained {
@@ -129,7 +119,7 @@ func (n *Node) Retained() retention.Retained {
 func (n *Node) TimeOf(v ids.Version) (hlc.Timestamp, error) {
 	t, ok, err := n.log.FindVersion(v)
 	if err != nil || ok {
-		n.gaps.repairCause(err) // so that a retry can succeed
+		n.gaps.RepairCause(err) // so that a retry can succeed
 		return t, err
 	}
 	if _, horizon := n.log.CompactionHorizon(); v <= horizon {

@@ -109,3 +109,12 @@ func (l *readLease) earliestOpen(v *activeView, incarnation func(ids.NodeID) uin
 	}
 	return at
 }
+
+// takeoverEnd returns when v may open if it can be the result of a takeover, and otherwise 0 (G2).
+// An earlier incarnation may have granted leases.
+func (l *readLease) takeoverEnd(v *activeView) time.Duration {
+	if !l.cfg.arbitrated() || l.cfg.FirstEpoch || len(v.Members) > 1 {
+		return 0
+	}
+	return l.started + l.grantDuration()
+}

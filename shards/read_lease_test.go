@@ -37,7 +37,7 @@ func TestShutdownReleasesLease(t *testing.T) {
 		if err := v.table.Snapshot(v.snap); err != nil {
 			t.Fatal(err)
 		}
-		n.receiveHeartbeats(v)
+		n.heartbeats.receive(v)
 	}
 	*now = time.Hour
 	next := &activeView{View: viewOf(n, 3, 1), mustAwaitLeases: true}

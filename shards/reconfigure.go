@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/internal/loop"
 	"dfs/views"
 )
 
@@ -31,10 +32,10 @@ func (n *Node) ReconfigureAsync(fn func([]views.Peer) []views.Peer) (*Change, er
 func (n *Node) requestChange(fn func([]views.Peer) []views.Peer, canceled <-chan struct{}) (*Change, error) {
 	c := &Change{fn: fn, done: make(chan struct{}), canceled: canceled}
 	n.callers.mu.Lock()
-	err := n.usableLocked()
+	err := n.callers.usableLocked()
 	n.callers.mu.Unlock()
 	if err == nil {
-		n.post(func() { n.reconfig.add(c) })
+		n.loop.Post(func() { n.reconfig.add(c) })
 	}
 	return c, err
 }
@@ -55,7 +56,7 @@ func (c *Change) finish(err error) {
 }
 
 // Ready reports whether Wait would return without blocking.
-func (c *Change) Ready() bool { return isClosed(c.done) }
+func (c *Change) Ready() bool { return loop.IsClosed(c.done) }
 
 // Wait blocks until the change has finished, and fails like Reconfigure.
 func (c *Change) Wait(ctx context.Context) error {
@@ -91,7 +92,7 @@ func (r *reconfigurer) advance() {
 	remaining := r.pending[:0]
 	for _, c := range r.pending {
 		switch {
-		case c.proposedIn == 0 && isClosed(c.canceled):
+		case c.proposedIn == 0 && loop.IsClosed(c.canceled):
 		case c.proposedIn == 0 && !proposed:
 			c.want = c.fn(slices.Clone(view.Nodes))
 			if slices.Equal(c.want, view.Nodes) {

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/internal/logmeta"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
@@ -43,19 +44,20 @@ func (a *applier) recover() error {
 // loadProgress reads the meta keys that apply writes.
 func (a *applier) loadProgress() {
 	x := a.cfg.Index
-	if w := getMeta(x, metaApplied, 2); w != nil {
+	if w := logmeta.Get(x, logmeta.KeyApplied, 2); w != nil {
 		a.next = versionlog.LSN(w[0])
 		a.born.Store(int64(w[1]))
 	}
-	for b, _ := x.Meta(metaOrigins); len(b) >= 4; b = b[4:] {
+	for b, _ := x.Meta(logmeta.KeyOrigins); len(b) >= 4; b = b[4:] {
 		a.savedOrigins++
 		node := ids.NodeID(binary.LittleEndian.Uint32(b))
-		if w := getMeta(x, originKey(node), 2); w != nil {
+		if w := logmeta.Get(x, logmeta.OriginKey(node), 2); w != nil {
 			a.origins[node] = origin{incarnation: uint32(w[0]), counter: w[1]}
 		}
 	}
-	if w := getMeta(x, metaOrder, 3); w != nil {
-		a.advance(logPrefix{position{Version: ids.Version(w[0]), Time: hlc.Timestamp(w[1])}, a.hashes.stored(metaHash)})
+	if w := logmeta.Get(x, logmeta.KeyOrder, 3); w != nil {
+		last := position{Version: ids.Version(w[0]), Time: hlc.Timestamp(w[1])}
+		a.advance(logmeta.Prefix{Position: last, Hash: a.hashes.Last()})
 		a.order.durableTime.Store(int64(w[2]))
 	}
 }
@@ -65,7 +67,7 @@ func (a *applier) loadProgress() {
 func (a *applier) replay() error {
 	var lsns []versionlog.LSN
 	var recs []record.Record
-	var copies []copyLocation
+	var copies []logmeta.Copy
 	var next versionlog.LSN
 	flush := func() error {
 		appliedTo := next
@@ -89,7 +91,7 @@ func (a *applier) replay() error {
 			if err == nil && len(copies) == maxApplyBatch {
 				err = flush()
 			}
-			copies, next = append(copies, copyLocation{of, lsn}), lsn+versionlog.LSN(size)
+			copies, next = append(copies, logmeta.Copy{Of: of, At: lsn}), lsn+versionlog.LSN(size)
 			return err
 		}
 		if r.Kind() != record.Op {

@@ -1,9 +1,7 @@
 package shards
 
 import (
-	"bytes"
 	"context"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -12,9 +10,8 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
-	"dfs/shards/internal/wire"
+	"dfs/shards/repair"
 	"dfs/versionlog"
-	"dfs/versionlog/record"
 )
 
 // A read of corrupt data repairs it from another replica.
@@ -36,37 +33,13 @@ func TestRepair(t *testing.T) {
 	m.log.corrupt = map[versionlog.LSN]bool{lsn: true}
 	m.log.mu.Unlock()
 	p := make([]byte, 8)
-	if err := m.node.ReadData(t.Context(), uint64(lsn), 0, p); err != nil || string(p) != "precious" {
+	if err := m.node.Data().ReadData(t.Context(), uint64(lsn), 0, p); err != nil || string(p) != "precious" {
 		t.Fatalf("%q, %v", p, err)
 	}
 	m.log.mu.Lock() // the second peer's copy may still be arriving
 	defer m.log.mu.Unlock()
 	if len(m.log.corrupt) != 0 {
 		t.Error("the data was not repaired")
-	}
-}
-
-// A repair also asks peers that connect later, and a local pause does not count towards its
-// timeout.
-func TestRepairAsksAgain(t *testing.T) {
-	f := &silentFabric{}
-	n, now := newManualNode(t, f, 2)
-	r := &repairWaiter{future: newFuture(), version: 7}
-	n.repairer.start(r)
-	connect(n, 2)
-	*now += repairRetryInterval + n.cfg.Heartbeat
-	n.Step()
-	if !sentOne[wire.RepairReq](f) {
-		t.Errorf("sent %+v, want one RepairReq", f.sent)
-	}
-	for range 3 {
-		*now += time.Hour
-		n.Step()
-	}
-	select {
-	case <-r.done:
-		t.Errorf("repair ended after three steps: %v", r.err)
-	default:
 	}
 }
 
@@ -95,7 +68,7 @@ func TestScrubContinuesAfterFailure(t *testing.T) {
 		}
 	}
 	m.log.mu.Unlock()
-	var sum ScrubResult
+	var sum repair.ScrubResult
 	for !sum.Done {
 		s, err := m.node.Scrub(sum.Next, 1<<20)
 		if err != nil || !s.Done && s.Next <= sum.Next {
@@ -121,103 +94,10 @@ func TestCorruptionOnSingleNode(t *testing.T) {
 	lsn := m.log.lsns[len(m.log.lsns)-1]
 	m.log.corrupt = map[versionlog.LSN]bool{lsn: true}
 	m.log.mu.Unlock()
-	ctx, cancel := context.WithTimeout(t.Context(), repairGiveUpAfter/2)
+	ctx, cancel := context.WithTimeout(t.Context(), 2500*time.Millisecond) // half of what a repair waits
 	defer cancel()
-	err := m.node.ReadData(ctx, uint64(lsn), 0, make([]byte, 8))
+	err := m.node.Data().ReadData(ctx, uint64(lsn), 0, make([]byte, 8))
 	if errs.KindOf(err) == errs.Interrupted || err == nil {
 		t.Error(err)
-	}
-}
-
-// newNodeLackingData returns node 1 of 3, whose log has full without its data, and that record's LSN.
-func newNodeLackingData(t *testing.T, f *silentFabric, full record.Record) (*Node, *time.Duration, uint64) {
-	n, now := newManualNode(t, f, 3)
-	lsns, err := n.log.Append([]record.Record{full.WithoutData()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return n, now, uint64(lsns[0])
-}
-
-// G9: a read of missing data takes it from a peer, unless it is wrong, erased (R6 of record) or
-// reclaimed there.
-func TestReadOfMissingData(t *testing.T) {
-	const block = record.BlockSize
-	full, other := writeRecord(bytes.Repeat([]byte("ab"), 3*block/2)), writeRecord(make([]byte, 3*block))
-	tombstone := full.Tombstone()
-	tombstone.Erase(full.Data()[block : 2*block])
-	for _, c := range []struct {
-		off  int
-		sent record.Record
-		want errs.Kind
-	}{
-		{block - 2, full, errs.OK}, {block - 1, full, errs.Stale}, {2*block - 1, full, errs.Stale},
-		{2 * block, full, errs.OK}, {0, full.AsReclaimed(), errs.Stale},
-	} {
-		n, _, lsn := newNodeLackingData(t, &silentFabric{}, full)
-		p := make([]byte, 2)
-		read := n.ReadDataAsync(lsn, c.off, p)
-		n.Step()
-		if err := receive(n, 2, wire.RepairResp{Version: 7, Record: other}); err != nil || read.Ready() {
-			t.Fatalf("after a response with other data: %v, read is done: %t", err, read.Ready())
-		}
-		if err := receive(n, 3, wire.RepairResp{Version: 7, Record: c.sent}); err != nil || !read.Ready() {
-			t.Fatalf("after a valid response: %v, read is done: %t", err, read.Ready())
-		}
-		if err := read.Wait(t.Context()); errs.KindOf(err) != c.want || err == nil && string(p) != "ab" {
-			t.Errorf("read at %d: %q, %v; want %v", c.off, p, err, c.want)
-		}
-	}
-}
-
-// G9: a read waits for every replica, and fails once all have denied having the data.
-func TestReadWaitsForReplicas(t *testing.T) {
-	f := &silentFabric{}
-	n, now, lsn := newNodeLackingData(t, f, writeRecord([]byte("precious")))
-	// deny runs for ten minutes, during which peers answer every request without data.
-	deny := func(peers ...ids.NodeID) {
-		t.Helper()
-		for range 10 * time.Minute / n.cfg.Heartbeat {
-			*now += n.cfg.Heartbeat
-			n.Step()
-			for _, msg := range f.sent {
-				for _, p := range peers {
-					if m, ok := msg.(wire.RepairReq); ok {
-						if err := receive(n, p, wire.RepairResp{Version: m.Version}); err != nil {
-							t.Fatal(err)
-						}
-					}
-				}
-			}
-			f.sent = nil
-		}
-	}
-	read := n.ReadDataAsync(lsn, 0, make([]byte, 8))
-	deny()
-	connect(n, 2)
-	deny(2)
-	if read.Ready() {
-		t.Fatalf("the read ended while node 3 was absent: %v", read.Wait(t.Context()))
-	}
-	if away := n.StatusNow().Awaited; !slices.Equal(away, []ids.NodeID{3}) {
-		t.Errorf("readers wait for nodes %v, want 3", away)
-	}
-	connect(n, 3)
-	deny(2, 3)
-	if !read.Ready() || errs.KindOf(read.Wait(t.Context())) != errs.IO {
-		t.Errorf("after all replicas denied: done %t, want errs.IO", read.Ready())
-	}
-
-	canceled, cancel := context.WithCancel(t.Context())
-	cancel()
-	if err := n.ReadData(canceled, lsn, 0, make([]byte, 8)); errs.KindOf(err) != errs.Interrupted {
-		t.Errorf("canceled read: %v, want errs.Interrupted", err)
-	}
-	if deny(); len(n.repairer.pending) > 0 {
-		t.Error("the request of a canceled read remains")
-	}
-	n.Close()
-	if err := n.ReadData(t.Context(), lsn, 0, make([]byte, 8)); errs.KindOf(err) != errs.Unavailable {
-		t.Errorf("read on a stopped node: %v, want errs.Unavailable", err)
 	}
 }

@@ -55,13 +55,12 @@ func (d *ringDemand) note(cfg *Config, size int) {
 	}
 }
 
-// ringNeededLocked returns views.LogStatus.MinRing. A ring of that size holds all operations that
+// needed returns views.LogStatus.MinRing. A ring of that size holds all operations that
 // this node may have to resend, even if they are one record (G4).
-func (n *Node) ringNeededLocked() uint64 {
-	if n.cfg.Monotonic() < n.callers.ring.largeUntil {
-		return uint64(n.cfg.RingBytes)
+func (d *ringDemand) needed(cfg *Config, o *order) uint64 {
+	if cfg.Monotonic() < d.largeUntil {
+		return uint64(cfg.RingBytes)
 	}
-	o := n.order
 	if o.mc == nil {
 		return 0
 	}
@@ -85,7 +84,7 @@ func (n *Node) resizeRing() {
 		return
 	}
 	n.callers.mu.Lock()
-	needed, base := int(n.ringNeededLocked()), n.callers.ring.base
+	needed, base := int(n.callers.ring.needed(&n.cfg, n.order)), n.callers.ring.base
 	n.callers.mu.Unlock()
 	own, total := len(rings[v.rank]), 0
 	for r := range rings {

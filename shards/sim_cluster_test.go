@@ -79,9 +79,9 @@ func (c *simCluster) start(nodes ...ids.NodeID) {
 			r.cfg.OnStanding = func(s arbiter.Standing) {
 				switch s.Phase {
 				case arbiter.Unconfirmed:
-					r.Confirm(s.View.ID)
+					r.arbitration.Confirm(s.View.ID)
 				case arbiter.Ending:
-					r.ConfirmTrim(s.View.ID)
+					r.arbitration.ConfirmTrim(s.View.ID)
 				}
 			}
 		}

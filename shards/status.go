@@ -1,7 +1,6 @@
 package shards
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -9,6 +8,8 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/compare"
+	"dfs/shards/internal/loop"
 	"dfs/shards/slow"
 	"dfs/views"
 )
@@ -28,7 +29,7 @@ type Status struct {
 	Evicted          error        // why this node has evicted itself, or nil
 
 	// Mismatches lists the replicas whose state has differed since this one started, by node ID.
-	Mismatches []Mismatch
+	Mismatches []compare.Mismatch
 
 	// Slow lists the nodes that are far slower than their peers, in ascending order.
 	Slow []slow.Member
@@ -87,7 +88,7 @@ func (n *Node) Progress() Progress {
 
 // Serving reports, without blocking, whether this node is a member of an open view.
 func (n *Node) Serving() bool {
-	return n.callers.serving.Load() && n.Err() == nil && !isClosed(n.stopped)
+	return n.callers.serving.Load() && n.Err() == nil && !loop.IsClosed(n.loop.Closed())
 }
 
 // Born returns the timestamp of the group's first operation, or 0. It does not block.
@@ -99,12 +100,11 @@ func (n *Node) AppliedBytes() int64 { return n.applier.appliedBytes.Load() }
 // Status asks the event loop for the node's state. It fails with errs.Interrupted if ctx ends
 // first, and with errs.Unavailable if the node is closed.
 func (n *Node) Status(ctx context.Context) (Status, error) {
-	if isClosed(n.stopped) {
-		return Status{}, n.stoppedError()
+	if loop.IsClosed(n.loop.Closed()) {
+		return Status{}, n.loop.StoppedError()
 	}
 	out := make(chan Status, 1)
-	n.inbox.add(event{run: func() { out <- n.StatusNow() }, evenIfFailed: true})
-	n.bell.Ring()
+	n.loop.Inspect(func() { out <- n.StatusNow() })
 	select {
 	case s := <-out:
 		return s, nil
@@ -117,28 +117,28 @@ func (n *Node) Status(ctx context.Context) (Status, error) {
 // Step.
 func (n *Node) StatusNow() Status {
 	s := Status{
-		View: n.core.View(), Open: n.view.isOpen(), Leased: n.lease.valid(), Connected: n.connected(),
-		Waiting: n.core.Waiting(), LostState: n.core.NodesWithLostState(), Awaited: n.repairer.awaited(),
+		View: n.core.View(), Open: n.view.isOpen(), Leased: n.lease.valid(), Connected: n.loop.Connected(),
+		Waiting: n.core.Waiting(), LostState: n.core.NodesWithLostState(), Awaited: n.repairer.Awaited(),
 		Born: hlc.Timestamp(n.applier.born.Load()), Subs: slices.Clone(n.applier.subgroups),
 	}
 	if s.Open {
 		for r, m := range n.view.Members {
-			if ids.Rank(r) == n.view.rank && n.disks.full || n.view.diskFull(ids.Rank(r)) {
+			if ids.Rank(r) == n.view.rank && n.disks.Full() || n.view.diskFull(ids.Rank(r)) {
 				s.Full = append(s.Full, m.Node)
 			}
 		}
 	}
 	s.Slow = n.demoter.detector.Slow(n.cfg.Monotonic())
-	s.Mismatches = n.comparer.status()
-	s.Lag = n.lags(s.Slow)
+	s.Mismatches = n.comparer.Mismatches()
+	s.Lag = n.demoter.lags(n.view, s.Slow)
 	if n.eviction.evicted {
 		s.Evicted = n.eviction.reason
 	}
 	if f := n.fetcher.active; f != nil {
 		s.FetchSource = f.sources[0]
 	}
-	if t := cmp.Or(n.stateReceiver.active, n.rebuilder.transfer.active); t != nil {
-		s.FetchSource, s.TransferredBytes = t.from, t.bytes
+	if source, bytes := n.stateReceiver.Progress(); source != 0 {
+		s.FetchSource, s.TransferredBytes = source, bytes
 	}
 	n.callers.mu.Lock()
 	defer n.callers.mu.Unlock()

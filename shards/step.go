@@ -20,7 +20,7 @@ func (n *Node) Step() (again bool) {
 	if n.Err() != nil {
 		return false
 	}
-	n.runEvents()
+	n.loop.RunEvents()
 	if n.Err() == nil {
 		n.tick()
 		n.openWhenDue()
@@ -31,19 +31,19 @@ func (n *Node) Step() (again bool) {
 	if n.Err() != nil {
 		return false // a failed replica answers neither callers nor peers
 	}
-	again = n.serveWaiters() || again
+	again = n.waiting.serve(n.view) || again
 	n.callers.runCallbacks()
 	if n.view.isOpen() {
-		n.view.pushRow(n.fab)
+		n.view.pushRow(n.loop.Fabric)
 		n.syncer.requestIfDue(n.order)
 	}
-	n.fab.Flush()
+	n.loop.Fabric.Flush()
 	return again
 }
 
 // Woken reports whether Step has got work since the last call. It is for owners that call Step
 // themselves instead of Run.
-func (n *Node) Woken() bool { return n.bell.Rung() }
+func (n *Node) Woken() bool { return n.loop.Bell.Rung() }
 
 // Due returns the time after which an owner that calls Step itself must do so even if the node is
 // not woken. It must not run concurrently with Step.
@@ -60,7 +60,7 @@ const maxInlineSteps = 2
 // tryStep runs the event loop on the calling goroutine if it is idle. It is for goroutines that
 // would only wait for the loop: waking another goroutine costs more than a step.
 func (n *Node) tryStep() {
-	n.bell.RingAndRun(n.Step, maxInlineSteps)
+	n.loop.Bell.RingAndRun(n.Step, maxInlineSteps)
 	n.callers.yieldToWoken()
 }
 
@@ -74,13 +74,13 @@ func (n *Node) stepView(v *activeView) (again bool) {
 		return true
 	}
 	interval := hlc.Timestamp(n.cfg.Heartbeat) * 7 / 8 // the tick may fire slightly early
-	if v.snap.Changed() && n.receiveHeartbeats(v) {
+	if v.snap.Changed() && n.heartbeats.receive(v) {
 		interval = hlc.Timestamp(n.cfg.Heartbeat) / 2 // aligning with the peers saves wakeups
 	}
 	n.updateCatchUpThrottle(v)
 	n.callers.releaseHeld(v)
 	if now < v.lastHeartbeat || now-v.lastHeartbeat >= interval {
-		n.sendHeartbeat(v, now, n.lease.servedRead.Swap(false))
+		n.heartbeats.send(v, now, n.lease.servedRead.Swap(false))
 	}
 	o := n.order
 	eff, err := o.mc.Step(v.snap, now)
@@ -90,10 +90,11 @@ func (n *Node) stepView(v *activeView) (again bool) {
 	}
 	o.acked.Store(uint64(ids.MakeVersion(v.ID, o.received(len(v.Members)))))
 	n.announce()
-	o.writeRings(v, n.fab)
-	v.pushRow(n.fab)
+	o.writeRings(v, n.loop.Fabric)
+	v.pushRow(n.loop.Fabric)
 	n.deliver(eff.Deliveries)
-	n.disks.poll(false)
+	n.disks.Poll(false)
+	n.view.setDiskFull(n.disks.Full())
 	again = eff.More && len(o.stalled) == 0 // a full log is retried on the next tick
 	o.publishProgress(v)
 	o.floor.Store(max(o.floor.Load(), int64(n.floor.reachedByAll(v))))
@@ -137,6 +138,6 @@ func (n *Node) onCorruptMember(err error) {
 	}
 	peer := n.view.Members[rank].Node
 	n.logger.Error(what, "peer", peer, "err", err)
-	n.fab.Disconnect(peer, err)
+	n.loop.Fabric.Disconnect(peer, err)
 	n.applyEffects(n.core.Break())
 }

@@ -20,19 +20,9 @@ const MaxData = 2 << 20
 // blocks only for ring space, a throttle or an open view. On error nothing was submitted; the kind
 // is errs.Interrupted, errs.NoSpace, errs.TooLarge, errs.Unavailable, errs.Invalid or errs.IO.
 func (n *Node) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
-	return n.submit(ctx, sub, op, data, false)
-}
-
-// SubmitAdmitted is like Submit but never fails with errs.NoSpace. It is for buffered data that the
-// caller accepted while HasDiskSpace was true, and that could equally have been in flight.
-func (n *Node) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
-	return n.submit(ctx, sub, op, data, true)
-}
-
-func (n *Node) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [][]byte, admitted bool) (*Call, error) {
 	for {
 		// Check on every attempt: a disk may fill up during the wait.
-		if err := n.disks.admit(sub, op, data); err != nil && !admitted {
+		if err := n.disks.Admit(sub, op, data...); err != nil {
 			return nil, err
 		}
 		call, retry, err := n.trySubmit(sub, op, data, false)
@@ -50,20 +40,17 @@ func (n *Node) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [][
 // TrySubmit is the non-blocking form of Submit. If retry is not nil, nothing was submitted, and the
 // caller should try again when it is closed.
 func (n *Node) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (call *Call, retry <-chan struct{}, err error) {
-	if err := n.disks.admit(sub, op, data); err != nil {
+	if err := n.disks.Admit(sub, op, data...); err != nil {
 		return nil, nil, err
 	}
 	return n.trySubmit(sub, op, data, false)
 }
 
-// TrySubmitAdmitted is the non-blocking form of SubmitAdmitted; see TrySubmit.
+// TrySubmitAdmitted is like TrySubmit but never fails with errs.NoSpace. It is for an operation
+// that Disks has admitted already, or for buffered data that the caller accepted while there was
+// space.
 func (n *Node) TrySubmitAdmitted(sub ids.Subgroup, op []byte, data ...[]byte) (*Call, <-chan struct{}, error) {
 	return n.trySubmit(sub, op, data, false)
-}
-
-// Admit fails with errs.NoSpace if Submit would refuse the operation for lack of disk space.
-func (n *Node) Admit(sub ids.Subgroup, op []byte, data ...[]byte) error {
-	return n.disks.admit(sub, op, data)
 }
 
 // Observe makes the timestamps of operations that are submitted here afterwards exceed t, a
@@ -103,11 +90,11 @@ func (n *Node) trySubmit(
 
 	c, o := &n.callers, n.order
 	c.mu.Lock()
-	if err := n.usableLocked(); err != nil {
+	if err := c.usableLocked(); err != nil {
 		c.mu.Unlock()
 		return nil, nil, err
 	}
-	if substitute := n.fenceLocked(sub, op); substitute != nil {
+	if substitute := c.fenceLocked(sub, op); substitute != nil {
 		op = substitute
 	}
 	var slot multicast.Reservation
@@ -156,30 +143,10 @@ func (n *Node) trySubmit(
 // throttledLocked reports whether an operation with size bytes of data must wait.
 func (n *Node) throttledLocked(o *order, size int) bool {
 	inFlight := o.outbox.Used()
-	if size > 0 && (o.bulk.blocksLocked(&n.cfg, inFlight) || n.disks.mayOverfill(inFlight)) {
+	if size > 0 && (o.bulk.blocksLocked(&n.cfg, inFlight) || n.disks.MayOverfill(inFlight)) {
 		return true
 	}
 	return n.callers.catchUp.blocks(&n.cfg, size)
-}
-
-// fenceLocked returns the operation to send instead of op if the state machine forbids op in the
-// open view (G14), or nil.
-func (n *Node) fenceLocked(sub ids.Subgroup, op []byte) []byte {
-	return n.cfg.Machine.Fence(sub, op, n.cfg.Self.Node, n.callers.members)
-}
-
-// usableLocked returns the error with which new calls must fail, or nil.
-func (n *Node) usableLocked() error {
-	if n.callers.closed {
-		return n.stoppedError()
-	}
-	if err := n.Err(); err != nil {
-		return errs.Wrap(errs.IO, err, "this replica has stopped")
-	}
-	if n.callers.quorumLost {
-		return errs.New(errs.IO, "no quorum for more than %v", n.cfg.QuorumTimeout)
-	}
-	return nil
 }
 
 // failOnQuorumLoss fails all pending calls once no view has been open for Config.QuorumTimeout.
@@ -198,12 +165,12 @@ func (n *Node) failOnQuorumLoss(now time.Duration) {
 	}
 	c.quorumLost = true
 	n.logger.Warn("quorum lost; failing calls", "for", now-n.timers.lastOpen)
-	err := n.usableLocked()
+	err := c.usableLocked()
 	c.failCallsLocked(n.order, err)
 	for _, h := range c.held {
 		c.finishCallLocked(h.call, Result{}, err)
 	}
 	c.held = nil
-	c.failWaitersLocked(err)
+	n.waiting.failLocked(err)
 	c.wakeSubmittersLocked()
 }

@@ -70,7 +70,7 @@ func TestSyncRequestIsPushed(t *testing.T) {
 	if _, err := n.SyncAsync(); err != nil {
 		t.Fatal(err)
 	}
-	n.serveWaiters()
+	n.waiting.serve(n.view)
 	v.pushRow(f)
 	if f.pushes != 1 {
 		t.Errorf("the row is pushed %d times, want once", f.pushes)

@@ -10,7 +10,6 @@ import (
 // timers schedules the steps that no event triggers. Times are those of Config.Monotonic.
 type timers struct {
 	lastTick         time.Duration
-	applying         time.Duration // time spent logging and applying since lastTick
 	lastOpen         time.Duration // the last tick that found the view open, or no view yet
 	deliveryDeferred bool          // the multicast is delaying deliveries that no caller waits for
 	deliveryArmed    atomic.Bool   // the delivery timer is running

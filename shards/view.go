@@ -10,6 +10,7 @@ import (
 	"dfs/multicast"
 	"dfs/shards/internal/wire"
 	"dfs/sst"
+	"dfs/versionlog"
 	"dfs/versionlog/record"
 	"dfs/views"
 )
@@ -20,18 +21,18 @@ func (n *Node) applyEffects(effects []views.Effect) {
 		e := &effects[i]
 		switch e.Kind {
 		case views.Send:
-			n.send(e.To, wire.Views{Body: e.Message})
+			n.loop.Send(e.To, wire.Views{Body: e.Message})
 		case views.Wedge:
 			effects = append(effects, n.core.Wedged(n.wedge())...)
 		case views.Persist:
 			if err := n.cfg.SaveState(e.State); err != nil {
-				n.fail(errs.Wrap(errs.KindOf(err), err, "persisting the view"))
+				n.loop.Fail(errs.Wrap(errs.KindOf(err), err, "persisting the view"))
 				return
 			}
 		case views.DeliverTrim:
 			n.fetcher.truncation = nil
 			n.endLease() // the trim must stay invisible until the next view opens
-			if !n.holdTrim(*e) && (e.Trim == nil || n.deliverTrim(e.Trim)) && n.syncNow() {
+			if !n.arbitration.holdTrim(*e) && (e.Trim == nil || n.deliverTrim(e.Trim)) && n.syncNow() {
 				effects = append(effects, n.core.Finished(e.Number)...)
 				n.logServer.servePending()
 			}
@@ -42,7 +43,7 @@ func (n *Node) applyEffects(effects []views.Effect) {
 			n.fetcher.start(append([]ids.NodeID{e.To}, e.Others...), wire.ForCatchUp, true)
 		case views.Truncate:
 			if n.fetcher.truncation != nil {
-				n.restart(&TruncateError{After: n.fetcher.truncation.Version})
+				n.loop.Restart(&TruncateError{After: n.fetcher.truncation.Version})
 			}
 		case views.Activate:
 			n.activate(e.View, e.MustAwaitLeases)
@@ -60,14 +61,14 @@ func (n *Node) applyEffects(effects []views.Effect) {
 func (n *Node) logStatus() views.LogStatus {
 	v, valid := n.view, n.fetcher.validPrefix(n.order)
 	s := views.LogStatus{
-		End: valid.Version, Hash: valid.hash, Complete: n.missing.completeUpTo(n.order.last),
+		End: valid.Version, Hash: valid.Hash, Complete: n.missing.completeUpTo(n.order.last),
 		Floor: n.applier.clock.Last(), Lost: n.cfg.LogLost,
 	}
 	// A member opens a view only after the leases that it granted earlier have expired.
 	s.OldLeasesExpired = v != nil && (!v.mustAwaitLeases || v.openEverywhere())
 	n.callers.mu.Lock()
 	defer n.callers.mu.Unlock()
-	s.MinRing = n.ringNeededLocked()
+	s.MinRing = n.callers.ring.needed(&n.cfg, n.order)
 	return s
 }
 
@@ -99,7 +100,7 @@ func (n *Node) wedge() []uint64 {
 	received := n.order.mc.ReceivedVector(nil)
 	c.mu.Unlock()
 	v.table.Set(v.table.Layout().Wedged(), 1)
-	v.pushRow(n.fab)
+	v.pushRow(n.loop.Fabric)
 	n.syncer.request() // overlaps with the agreement on the trim
 	n.logger.Info("wedged", "view", v.ID)
 	return received
@@ -113,24 +114,24 @@ func (n *Node) deliverTrim(t *views.Trim) bool {
 		return true
 	}
 	if t.View != v.ID {
-		n.fail(errs.New(errs.Corrupt, "ending view %d: trim is for view %d", v.ID, t.View))
+		n.loop.Fail(errs.New(errs.Corrupt, "ending view %d: trim is for view %d", v.ID, t.View))
 		return false
 	}
 	o := n.order
 	ds, err := o.mc.Trim(t.Upto)
 	if err != nil {
-		n.fail(errs.Wrap(errs.Corrupt, err, "ending view %d", v.ID))
+		n.loop.Fail(errs.Wrap(errs.Corrupt, err, "ending view %d", v.ID))
 		return false
 	}
 	o.stalled = append(o.stalled, ds...)
 	ds, err = n.backfiller.salvageFetched(o.stalled, o.last)
 	switch {
-	case errs.KindOf(err) == errs.NoSpace, corruption(err) != nil:
-		n.cfg.Work(func() { n.gaps.repairCause(err) })
+	case errs.KindOf(err) == errs.NoSpace, versionlog.CorruptionOf(err) != nil:
+		n.loop.Work(func() { n.gaps.RepairCause(err) })
 		n.eviction.request(err)
 		return false
 	case err != nil:
-		n.fail(err)
+		n.loop.Fail(err)
 		return false
 	}
 	o.stalled = nil
@@ -163,10 +164,9 @@ func (n *Node) activate(view views.View, mustAwaitLeases bool) {
 		n.retire(n.view)
 	}
 	n.fetcher.onViewInstalled()
-	n.comparer.onViewInstalled()
 	n.floor.onViewInstalled()
 	n.cfg.LogLost = false
-	n.callers.deferReads()
+	n.waiting.deferReads()
 
 	size, rank := len(view.Members), view.Rank(n.cfg.Self.Node)
 	layout := sst.Layout{Members: size}
@@ -182,19 +182,20 @@ func (n *Node) activate(view views.View, mustAwaitLeases bool) {
 	after := max(view.Floor, n.order.appliedTime())
 	n.applier.clock.Observe(after)
 	if err := n.startMulticast(v, after); err != nil {
-		n.fail(errs.Wrap(errs.Invalid, err, "starting the multicast of view %d", v.ID))
+		n.loop.Fail(errs.Wrap(errs.Invalid, err, "starting the multicast of view %d", v.ID))
 		return
 	}
-	n.fab.Register(tableRegion(view.ID), mem)
+	n.loop.Fabric.Register(tableRegion(view.ID), mem)
 
 	n.view = v
-	n.disks.setView(v)
+	n.disks.OnViewInstalled(v.memberIDs())
+	n.comparer.OnViewInstalled(v.ID, v.memberIDs())
 	n.demoter.onViewInstalled(v)
 	n.callers.mu.Lock()
 	n.callers.catchUp = catchUpThrottle{}
 	n.callers.mu.Unlock()
 	n.logger.Info("view installed", "view", view.ID, "members", view.Members)
-	n.configured.Store(&view.Nodes)
+	n.loop.SetNodes(view.Nodes)
 	n.backfiller.startInView()
 	n.cfg.OnView(view)
 }
@@ -214,9 +215,9 @@ func (n *Node) startMulticast(v *activeView, after hlc.Timestamp) error {
 	o.mc = mc
 	o.stalled = nil // these were fetched or will be resent
 	start := uint64(ids.MakeVersion(v.ID, 0))
-	n.setAcked(start)
+	n.order.setAcked(start)
 	o.applied.Store(start)
-	o.registerRings(v, n.fab, relay)
+	o.registerRings(v, n.loop.Fabric, relay)
 	return nil
 }
 
@@ -234,13 +235,13 @@ func (n *Node) retire(v *activeView) {
 		o.unsent = append(o.unsent, slices.Clone(r))
 	}
 	n.callers.mu.Unlock()
-	n.fab.Deregister(tableRegion(v.ID))
-	o.releaseRings(v, n.fab)
+	n.loop.Fabric.Deregister(tableRegion(v.ID))
+	o.releaseRings(v, n.loop.Fabric)
 }
 
 // openWhenDue opens a view that all members have installed, once no excluded node holds a lease.
 func (n *Node) openWhenDue() {
-	if n.view == nil || !n.view.opening || !n.isConfirmed(n.view) {
+	if n.view == nil || !n.view.opening || !n.arbitration.isConfirmed(n.view) {
 		return
 	}
 	due := max(n.lease.earliestOpen(n.view, n.core.Incarnation), n.lease.takeoverEnd(n.view))
@@ -269,7 +270,7 @@ func (n *Node) open() {
 	c.serving.Store(true)
 	c.wakeSubmittersLocked()
 	n.floor.announce()
-	n.bell.Ring()
+	n.loop.Bell.Ring()
 	n.logger.Info("view open", "view", v.ID)
 }
 
@@ -281,7 +282,7 @@ func (n *Node) resendLocked(o *order) {
 		if own.incarnation == h.Incarnation && h.Counter <= own.counter {
 			continue
 		}
-		if op := n.fenceLocked(h.Subgroup, r.Op()); op != nil {
+		if op := n.callers.fenceLocked(h.Subgroup, r.Op()); op != nil {
 			r = record.Build(make([]byte, record.Size(len(op), 0)), h, op)
 			h = r.Header()
 		}

@@ -71,7 +71,7 @@ func TestTrimSkipsFetchedRecords(t *testing.T) {
 	if !slices.Equal(kinds, []record.Kind{record.Op, record.Copy, record.Op}) || n.missing.wanted.nonEmpty {
 		t.Errorf("G9: record kinds = %v, data missing = %v", kinds, n.missing.wanted.nonEmpty)
 	}
-	if at, ok := n.missing.copies.find(log.lsns[0]); !ok || at != log.lsns[1] {
+	if at, ok := n.missing.copies.Find(log.lsns[0]); !ok || at != log.lsns[1] {
 		t.Errorf("G9: copy of the first record: at %d, found = %v", at, ok)
 	}
 }

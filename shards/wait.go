@@ -1,8 +1,6 @@
 package shards
 
 import (
-	"context"
-
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/multicast"
@@ -30,104 +28,128 @@ const (
 	waitPersisted                   // for all members to persist version until
 )
 
-// Sync blocks until all members have persisted every operation that was submitted on this node, or
-// completed on any node, before the call. It fails like Pending.Wait.
-func (n *Node) Sync(ctx context.Context) error {
-	p, err := n.SyncAsync()
-	if err != nil {
-		return err
-	}
-	_, err = p.Wait(ctx)
-	return err
+// waitList holds the waiters, and asks the peers for what each of them needs: a lease, a delivery, a
+// time frontier or a sync.
+type waitList struct {
+	callers    *callers
+	order      *order
+	lease      *readLease
+	heartbeats *heartbeats
+	wall       *wallClock
+	floor      *floorKeeper
+	syncer     *syncer
+
+	waiters []*waiter // guarded by callers.mu
 }
 
-// SyncAsync is the non-blocking form of Sync.
-func (n *Node) SyncAsync() (Pending, error) {
-	p := Pending{n: n}
-	err := p.await(&waiter{kind: waitSyncApplied})
-	return p, err
-}
-
-// register hands w to the event loop.
-func (n *Node) register(w *waiter) error {
+// add queues w for the next step. Any goroutine may call it.
+func (l *waitList) add(w *waiter) error {
 	w.latch = newLatch()
-	c := &n.callers
-	c.mu.Lock()
-	if err := n.usableLocked(); err != nil {
-		c.mu.Unlock()
+	l.callers.mu.Lock()
+	defer l.callers.mu.Unlock()
+	if err := l.callers.usableLocked(); err != nil {
 		return err
 	}
 	if w.kind == waitSyncApplied {
-		w.lastCall, w.until = n.order.counter, n.order.acked.Load()
+		w.lastCall, w.until = l.order.counter, l.order.acked.Load()
 	}
-	c.waiters = append(c.waiters, w)
-	c.mu.Unlock()
-	n.tryStep()
+	l.waiters = append(l.waiters, w)
 	return nil
 }
 
-// serveWaiters finishes the satisfied waiters and asks the peers for what the others need. It
+// cancel removes a waiter whose caller has given up.
+func (l *waitList) cancel(w *waiter) {
+	l.callers.mu.Lock()
+	defer l.callers.mu.Unlock()
+	l.waiters = remove(l.waiters, w)
+}
+
+// deferReads makes pending current reads wait for a lease in the next view. The state that they
+// would see now must stay hidden until that view opens.
+func (l *waitList) deferReads() {
+	l.callers.mu.Lock()
+	defer l.callers.mu.Unlock()
+	for _, w := range l.waiters {
+		if w.kind == waitApplied {
+			w.kind = waitLease
+		}
+	}
+}
+
+func (l *waitList) finishLocked(w *waiter, err error) {
+	w.err = err
+	l.callers.completeLocked(&w.latch)
+}
+
+func (l *waitList) failLocked(err error) {
+	for _, w := range l.waiters {
+		l.finishLocked(w, err)
+	}
+	l.waiters = nil
+}
+
+// serve finishes the satisfied waiters and asks the peers for what the others need. It
 // reports whether another step can make progress now.
-func (n *Node) serveWaiters() (again bool) {
-	c := &n.callers
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	waiting := c.waiters[:0]
-	for _, w := range c.waiters {
-		if err := n.checkNotFuture(w); err != nil {
-			c.finishWaiterLocked(w, err)
-		} else if n.advanceLocked(w) {
-			w.now = n.order.appliedTime()
-			c.finishWaiterLocked(w, nil)
+func (l *waitList) serve(v *activeView) (again bool) {
+	l.callers.mu.Lock()
+	defer l.callers.mu.Unlock()
+	waiting := l.waiters[:0]
+	for _, w := range l.waiters {
+		if err := l.checkNotFuture(w); err != nil {
+			l.finishLocked(w, err)
+		} else if l.advanceLocked(w, v) {
+			w.now = l.order.appliedTime()
+			l.finishLocked(w, nil)
 		} else {
 			needsDelivery := w.kind != waitLease && w.kind != waitPersisted
-			again = needsDelivery && n.order.expediteDelivery(n.view) || again
+			again = needsDelivery && l.order.expediteDelivery(v) || again
 			waiting = append(waiting, w)
 		}
 	}
-	clear(c.waiters[len(waiting):])
-	c.waiters = waiting
+	clear(l.waiters[len(waiting):])
+	l.waiters = waiting
 	return again
 }
 
 // checkNotFuture fails a historical read that was accepted while the clock was far ahead. Serving
 // it would move the frontier of all members, and hence their timestamps, to that wrong time.
-func (n *Node) checkNotFuture(w *waiter) error {
-	t, now := hlc.Timestamp(w.until), n.wall.now()
-	if w.kind != waitFinal || t <= n.order.appliedTime() || t-now <= hlc.Timestamp(maxClockJump) {
+func (l *waitList) checkNotFuture(w *waiter) error {
+	t, now := hlc.Timestamp(w.until), l.wall.now()
+	if w.kind != waitFinal || t <= l.order.appliedTime() || t-now <= hlc.Timestamp(maxClockJump) {
 		return nil
 	}
 	return futureError(t, now)
 }
 
 // advanceLocked moves w through its stages and reports whether it is satisfied.
-func (n *Node) advanceLocked(w *waiter) bool {
-	o := n.order
+func (l *waitList) advanceLocked(w *waiter, v *activeView) bool {
+	o := l.order
 	switch w.kind {
 	case waitLease:
-		if !n.lease.valid() {
-			n.requestLease()
+		if !l.lease.valid() {
+			l.heartbeats.requestLease(v, l.wall.now())
 			return false
 		}
-		w.kind, w.until = waitApplied, n.acked[w.sub].Load()
+		w.kind, w.until = waitApplied, l.order.ackedIn[w.sub].Load()
 		fallthrough
 	case waitApplied:
 		return o.applied.Load() >= w.until
 	case waitFinal:
 		t := hlc.Timestamp(w.until)
-		if !o.isFinal(t) && n.view.isOpen() {
-			n.requestFinal(o, t)
+		if !o.isFinal(t) && v.isOpen() {
+			l.requestFinal(t, v)
 		}
 		return o.isFinal(t)
 	case waitSyncApplied:
-		n.advanceSyncLocked(w)
+		l.advanceSyncLocked(w, v)
 	}
 	return w.kind == waitPersisted && o.durable.Load() >= w.until
 }
 
 // requestFinal asks the members to advance the time frontier to t, and then to persist their logs
 // and, if those end before t, their floors.
-func (n *Node) requestFinal(o *order, t hlc.Timestamp) {
+func (l *waitList) requestFinal(t hlc.Timestamp, v *activeView) {
+	o := l.order
 	if o.frontier.Load() < int64(t) {
 		o.mc.WantFrontier(t)
 		// The peers' earlier promises may suffice, in which case no reply will wake this node.
@@ -136,18 +158,18 @@ func (n *Node) requestFinal(o *order, t hlc.Timestamp) {
 	if o.frontier.Load() < int64(t) {
 		return
 	}
-	if seq := o.seqIn(n.view); seq > 0 {
+	if seq := o.seqIn(v); seq > 0 {
 		o.mc.WantPersisted(seq)
 	}
 	if t > o.appliedTime() {
-		n.floor.ask(t)
+		l.floor.ask(t)
 	}
 }
 
 // advanceSyncLocked asks the members to persist. Once all operations that the Sync covers are
 // applied here, their last version is known, and w goes on to wait for it.
-func (n *Node) advanceSyncLocked(w *waiter) {
-	o := n.order
+func (l *waitList) advanceSyncLocked(w *waiter, v *activeView) {
+	o := l.order
 	var pending multicast.Seq
 	for c := range o.calls.all() {
 		if c.counter > w.lastCall {
@@ -158,12 +180,12 @@ func (n *Node) advanceSyncLocked(w *waiter) {
 	if pending == 0 && o.applied.Load() >= w.until {
 		w.kind, w.until = waitPersisted, uint64(o.last)
 	}
-	if !n.view.isOpen() {
+	if !v.isOpen() {
 		return
 	}
 	// Estimating the last operation's sequence number now saves a round trip.
-	if seq := o.seqIn(n.view) + pending; seq > 0 {
+	if seq := o.seqIn(v) + pending; seq > 0 {
 		o.mc.WantPersisted(seq)
-		n.syncer.onSyncCall()
+		l.syncer.onSyncCall()
 	}
 }

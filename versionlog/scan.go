@@ -1,6 +1,7 @@
 package versionlog
 
 import (
+	"errors"
 	"slices"
 	"sort"
 
@@ -31,6 +32,12 @@ func (d *CorruptionError) Error() string { return d.Err.Error() }
 
 // Unwrap returns Err.
 func (d *CorruptionError) Unwrap() error { return d.Err }
+
+// CorruptionOf returns the report of a corrupt record in err's chain, or nil.
+func CorruptionOf(err error) (report *CorruptionError) {
+	errors.As(err, &report)
+	return report
+}
 
 // Scan calls fn for each record from LSN from to the end of the log as of the call, skipping
 // padding. from is 0 or a current or former record boundary. Each record is verified, including its

@@ -45,7 +45,7 @@ func (c *controlAPI) compare(ctx context.Context, req control.CompareRequest) ([
 }
 
 func compareGroup(ctx context.Context, g ids.Group, engine *shards.Node) control.Comparison {
-	c, err := engine.Compare(ctx)
+	c, err := engine.Comparer().Compare(ctx)
 	switch {
 	case errs.KindOf(err) == errs.Interrupted && engine.Serving():
 		return control.Comparison{Group: g, Running: true}

@@ -189,7 +189,7 @@ func (n *instance) openRoot() (_ views.View, err error) {
 		return last, err
 	}
 	if n.tolerated != nil {
-		n.engine.ReportDamage(n.tolerated)
+		n.engine.Rebuilder().Report(n.tolerated)
 	}
 	n.root = group.NewReplica(machine, n.engine, c.Index)
 	n.cleanup.push("root group", func() error {

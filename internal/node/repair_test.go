@@ -28,7 +28,7 @@ import (
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/replicas"
 	"dfs/nvm"
-	"dfs/shards"
+	"dfs/shards/compare"
 	"dfs/tests/testenv"
 	"dfs/versionlog"
 )
@@ -292,7 +292,7 @@ func TestRepairDeletesNothing(t *testing.T) {
 	l.release()
 
 	want = inodesIn(t, c.Data)
-	if must(t, repair(replicas.Failure{Cause: &shards.StateError{}})); len(tablesOf(c)) > 0 {
+	if must(t, repair(replicas.Failure{Cause: &compare.StateError{}})); len(tablesOf(c)) > 0 {
 		t.Error("an index that differs from those of the peers is still in use")
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"dfs/internal/node/datadir"
 	"dfs/shards"
 	"dfs/shards/group"
+	"dfs/shards/repair"
 	"dfs/versionlog"
 )
 
@@ -107,12 +108,12 @@ func (r localReplica) checkFiles(verify bool) (rewritten []string, err error) {
 	if found.Detached && !alone {
 		err = errors.Join(err, r.dir.DistrustLog())
 	}
-	switch known, _ := r.engine.Damage(); {
+	switch known, _ := r.engine.Rebuilder().Damage(); {
 	case found.Detached && alone:
 		r.engine.Abandon(found.Log)
 	case known != nil:
 	case found.Log != nil:
-		r.engine.ReportDamage(found.Log)
+		r.engine.Rebuilder().Report(found.Log)
 	case found.Index != nil:
 		r.replaceIndex(found.Index)
 	}
@@ -122,7 +123,7 @@ func (r localReplica) checkFiles(verify bool) (rewritten []string, err error) {
 // checkCheckpoint keeps garbage collection from relying on a checkpoint that is gone.
 func (r localReplica) checkCheckpoint() {
 	if !datadir.HasCheckpoint(r.dir.Path) {
-		r.engine.ForgetCheckpoint()
+		r.engine.GC().ForgetCheckpoint()
 	}
 }
 
@@ -151,14 +152,14 @@ func (r localReplica) scrub(ctx context.Context, req control.ScrubRequest, out *
 		if out.Rewritten, err = r.checkFiles(true); err != nil {
 			out.Damaged, err = []string{err.Error()}, nil // the rest must be verified all the same
 		}
-		r.engine.RetryRebuild()
+		r.engine.Rebuilder().Retry()
 	}
 	if out.Rebuild = r.rebuild(ctx); out.Rebuild != nil {
 		return nil
 	}
 	switch req.Part {
 	case scrubLog:
-		var s shards.ScrubResult
+		var s repair.ScrubResult
 		s, err = r.engine.Scrub(versionlog.LSN(req.From), scrubBatchBytes)
 		out.Records, out.Bytes, out.Repaired, out.Damaged = s.Records, s.Bytes, s.Repaired, append(out.Damaged, s.Damaged...)
 		out.Next, out.End, out.Done = uint64(s.Next), uint64(s.End), s.Done
@@ -186,7 +187,7 @@ func (r localReplica) scrub(ctx context.Context, req control.ScrubRequest, out *
 // meanwhile. Any other stops and replays its log, or only reports the damage if that log is not enough.
 func (r localReplica) replaceIndex(damage error) {
 	if len(r.engine.Members()) > 1 || datadir.CheckReplay(r.dir.Path, r.storage.Log, datadir.AnyCheckpoint) != nil {
-		r.engine.ReportDamage(damage)
+		r.engine.Rebuilder().Report(damage)
 		return
 	}
 	r.storage.Index.Condemn(damage)
@@ -196,7 +197,7 @@ func (r localReplica) replaceIndex(damage error) {
 // rebuild describes a replica that is damaged or not complete yet, and returns nil for any other.
 func (r localReplica) rebuild(ctx context.Context) *control.Rebuild {
 	out := &control.Rebuild{Hint: keepHint(r.dir)}
-	switch damage, stuck := r.engine.Damage(); {
+	switch damage, stuck := r.engine.Rebuilder().Damage(); {
 	case r.engine.Err() != nil:
 		out.Reason = r.engine.Err().Error()
 	case stuck != nil:

@@ -140,7 +140,7 @@ func (c *controlAPI) overview(ctx context.Context) (*control.Overview, error) {
 func (c *controlAPI) addFailures(st *control.Status) {
 	engines := c.engines()
 	for _, g := range slices.Sorted(maps.Keys(engines)) {
-		damage, stuck := engines[g].Damage()
+		damage, stuck := engines[g].Rebuilder().Damage()
 		if damage == nil {
 			continue
 		}

@@ -41,7 +41,7 @@ func (c *cluster) Absent() []ids.NodeID { return append(c.root.Members(), c.clie
 // longer than the orphan grace period.
 func (c *cluster) nodes() []ids.NodeID {
 	return slices.DeleteFunc(c.root.Members(), func(node ids.NodeID) bool {
-		return c.missingFor(node, c.orphanGrace) || c.root.Stranded(node)
+		return c.missingFor(node, c.orphanGrace) || c.root.Disks().Stranded(node)
 	})
 }
 

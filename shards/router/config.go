@@ -53,7 +53,7 @@ type Config struct {
 	Scheduler *tasks.Scheduler     // starts goroutines and blocks them; nil for the Go runtime
 }
 
-// ReadData fills ranges from a replica's log; see shards.Node.ReadRanges.
+// ReadData fills ranges from a replica's log; see repair.Repairer.ReadRanges.
 type ReadData = func([]shards.DataRange) error
 
 func (c Config) withDefaults() Config {

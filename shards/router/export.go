@@ -133,12 +133,12 @@ func (e *export) addRecord(ctx context.Context, ref statemachine.DataRef) (exist
 	read := func(lsn uint64, off int, p []byte) error {
 		return e.router.dataReader(ctx, e.source)([]shards.DataRange{{LSN: lsn, Off: off, P: p}})
 	}
-	size := int(e.source.Engine.DataLen(ref.LSN))
+	size := int(e.source.Engine.Data().DataLen(ref.LSN))
 	if size == 0 { // reading repairs corrupt metadata
 		if err := read(ref.LSN, ref.Off, make([]byte, 1)); err != nil {
 			return false, unlessCollected(err)
 		}
-		size = int(e.source.Engine.DataLen(ref.LSN))
+		size = int(e.source.Engine.Data().DataLen(ref.LSN))
 	}
 	if len(e.data)+size > e.router.cfg.ImportBytes {
 		if err := e.flush(ctx); err != nil {

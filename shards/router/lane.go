@@ -146,7 +146,7 @@ func (s *Lane) try(
 	}
 	c := r.table.Load().conns[sub]
 	if local := c.local.Load(); local != nil && !admitted {
-		err, admitted = local.Engine.Admit(sub, op, data...), true
+		err, admitted = local.Engine.Disks().Admit(sub, op, data...), true
 	} else if size > 0 && !admitted && !r.HasDiskSpace(sub) {
 		err = errs.New(errs.NoSpace, "a disk of group %d is nearly full: dfs status says which", c.group)
 	}
@@ -391,7 +391,7 @@ func (r *Router) HasDiskSpace(sub ids.Subgroup) bool {
 	t := r.table.Load()
 	c := t.conns[sub]
 	if local := c.local.Load(); local != nil {
-		return local.Engine.HasDiskSpace()
+		return local.Engine.Disks().HasSpace()
 	}
 	return !t.Full[c.group] && !c.full.Load()
 }

@@ -378,11 +378,11 @@ func (v *reader) query(body []byte, limit int) request {
 
 func (r *Router) dataReader(ctx context.Context, replica *group.Replica) ReadData {
 	if r.cfg.Scheduler == nil {
-		return func(ranges []shards.DataRange) error { return replica.Engine.ReadRanges(ctx, ranges) }
+		return func(ranges []shards.DataRange) error { return replica.Engine.Data().ReadRanges(ctx, ranges) }
 	}
 	return func(ranges []shards.DataRange) error {
-		for _, rest := range replica.Engine.ReadNearby(ranges) {
-			read := replica.Engine.ReadDataAsync(rest.LSN, rest.Off, rest.P)
+		for _, rest := range replica.Engine.Data().ReadNearby(ranges) {
+			read := replica.Engine.Data().ReadDataAsync(rest.LSN, rest.Off, rest.P)
 			r.cfg.Scheduler.Expect(ctx, read.Ready)
 			if err := read.Wait(ctx); err != nil {
 				return err

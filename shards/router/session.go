@@ -139,7 +139,7 @@ func (s *session) respond(q *request, p *response) {
 
 func (s *session) fill(q *request, p *response) {
 	engine := s.replica.Engine
-	p.group, p.session, p.durable, p.full = s.replica.ID, s.id, engine.Progress().Durable, !engine.HasDiskSpace()
+	p.group, p.session, p.durable, p.full = s.replica.ID, s.id, engine.Progress().Durable, !engine.Disks().HasSpace()
 	p.skipped = s.replica.SkippedFences()
 	p.slowed, _ = s.replica.Throttled()
 	if q != nil {
@@ -227,7 +227,7 @@ func (s *session) seal(q *request) []byte {
 
 // admit checks that the group has space for an operation.
 func (s *session) admit(q *request, op []byte) error {
-	err := s.replica.Engine.Admit(q.sub, op, q.data)
+	err := s.replica.Engine.Disks().Admit(q.sub, op, q.data)
 	switch admitted := err != nil && q.flags&flagAdmitted != 0; {
 	case admitted && (s.guard() == nil || s.router.gateway.overdraw(s, q.size())):
 		return nil

@@ -141,7 +141,7 @@ func (t *tracker) due(now time.Duration) bool {
 	t.collect()
 	engine := t.replica.Engine
 	changed := t.reset || len(t.changes) > 0
-	if changed && (t.eager || t.bytes > maxChangeBytes/4) || t.full == engine.HasDiskSpace() {
+	if changed && (t.eager || t.bytes > maxChangeBytes/4) || t.full == engine.Disks().HasSpace() {
 		return true
 	}
 	if slowed, _ := t.replica.Throttled(); t.slowed && !slowed {

@@ -7,14 +7,15 @@ const (
 
 // arbitration holds the mutants of takeover, hosting and the multiplexer.
 var arbitration = []mutant{
-	one("a view opens before it is registered", arbitrated, "shards/view.go", " || !n.isConfirmed(n.view)", ""),
+	one("a view opens before it is registered", arbitrated, "shards/view.go",
+		" || !n.arbitration.isConfirmed(n.view)", ""),
 	one("a trim is logged before the registry has accepted it", groups, "shards/arbitration.go",
 		"a.held = &e", "a.held = nil"),
 	one("a takeover ignores the registered trim", arbitrated, "shards/arbitration.go",
 		"if trim == nil || trim.View != v.ID {", "if trim == nil || trim.View != 0 {"),
 	one("an arbitrated lease needs only a quorum", arbitrated, "shards/read_lease.go",
 		"need = len(v.Members) - 1", "need += 0"),
-	one("a takeover ignores old leases", arbitrated, "shards/arbitration.go",
+	one("a takeover ignores old leases", arbitrated, "shards/read_lease.go",
 		"return l.started + l.grantDuration()", "return 0"),
 	one("a takeover skips a message that it has missed", "./multicast TestTrimSkipsMissedNulls", "multicast/wedge.go",
 		"next = pending[i][j][0]", "next = pending[i][j][1]"),

@@ -8,9 +8,9 @@ const hubDir = "internal/streams/hub/"
 // hubs holds the mutants of package hub, and of what the engine and the router do for streams.
 var hubs = []mutant{
 	// The engine and the filesystem's machine (G11, G17, FM2).
-	one("volatile data is logged", hubTest("TestVolatileStream"), "shards/deliver.go",
+	one("volatile data is logged", hubTest("TestVolatileStream"), "shards/apply.go",
 		"logged[i] = r.AsReclaimed()", "logged[i] = r"),
-	one("data is collected before its Trim is durable", hubTest("TestGarbageCollection"), "shards/gc.go",
+	one("data is collected before its Trim is durable", hubTest("TestGarbageCollection"), "shards/gc/run.go",
 		"until > g.Durable || ", ""),
 	one("trimmed entries count as history", hubTest("TestGarbageCollection"), "internal/fs/fsmachine/machine.go",
 		"} else if streams.IsKey(key) {", "} else if false {"),

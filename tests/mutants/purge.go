@@ -14,6 +14,6 @@ var purging = []mutant{
 		"return ok && from < to", "return ok && from > to"),
 	one("erasure skips the live records of a compacted segment", "./versionlog TestCompactErasesRanges",
 		"versionlog/compact.go", "len(p.opts.deadRanges(meta)) == 0", "len(p.opts.deadRanges(meta)) >= 0"),
-	one("erasure forgets the references that did not fit", "./shards TestExactRefs", "shards/gc_erasure.go",
+	one("erasure forgets the references that did not fit", "./shards/gc TestExactRefs", "shards/gc/erasure.go",
 		"x.refs = x.refs[:x.search(x.to)]", "x.refs = x.refs[:x.search(x.to-1)]"),
 }

@@ -160,7 +160,7 @@ func (w *world) scrub() {
 	for _, m := range w.present() {
 		for i := range m.rot {
 			f := &m.rot[i]
-			d := m.node.ReadDataAsync(uint64(f.lsn), 0, make([]byte, f.size))
+			d := m.node.Data().ReadDataAsync(uint64(f.lsn), 0, make([]byte, f.size))
 			m.wake()
 			m.await("repair", d.Ready, func() {
 				err := d.Wait(context.Background())

@@ -123,7 +123,7 @@ func (c *client) send(sub ids.Subgroup, op, data []byte, done, sent func()) {
 	call, room, err := m.node.TrySubmit(sub, op, parts...)
 	switch {
 	case errs.KindOf(err) == errs.NoSpace && m.space().Full():
-		m.await("space", m.node.HasDiskSpace, func() { c.send(sub, op, data, done, sent) })
+		m.await("space", m.node.Disks().HasSpace, func() { c.send(sub, op, data, done, sent) })
 		return
 	case err != nil:
 		m.w.fail("node %d rejected an operation: %v", m.id, err)

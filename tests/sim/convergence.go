@@ -8,7 +8,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
-	"dfs/shards"
+	"dfs/shards/compare"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
@@ -62,9 +62,9 @@ func (w *world) checkConvergence() {
 // compareDigests has the nodes compare themselves. The other checks have found them equal, so a
 // difference would be a false alarm.
 func (w *world) compareDigests() {
-	var result shards.Comparison
+	var result compare.Result
 	m := w.present()[0]
-	m.node.CompareAsync(func(c shards.Comparison) { result = c })
+	m.node.Comparer().CompareAsync(func(c compare.Result) { result = c })
 	m.wake()
 	if !w.runUntil(w.now()+livenessTimeout, func() bool { return result.Members != nil }) || result.Differing != nil {
 		w.fail("G19: the comparison of the replicas yields %+v", result)
@@ -209,7 +209,7 @@ func (w *world) checkHasData(m *machine) {
 // knownReclaimed reports whether a node knows, without asking a peer, that a record's data was
 // reclaimed.
 func (w *world) knownReclaimed(m *machine, lsn versionlog.LSN) bool {
-	d := m.node.ReadDataAsync(uint64(lsn), 0, make([]byte, 1))
+	d := m.node.Data().ReadDataAsync(uint64(lsn), 0, make([]byte, 1))
 	return d.Ready() && errs.KindOf(d.Wait(context.Background())) == errs.Stale
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"dfs/shards"
+	"dfs/shards/gc"
 )
 
 // startGC starts a garbage collection that is interleaved with the node's steps. The read checks
@@ -13,17 +14,17 @@ func (m *machine) startGC() {
 	if m.node == nil || m.dying || m.gc != nil {
 		return
 	}
-	m.gc = m.node.NewGC(func(int) error { return nil })
+	m.gc = m.node.GC().Begin(nil, func(int) error { return nil })
 	if m.gc == nil {
 		return
 	}
 	if m.w.workload.thins && m.w.count.gcRuns%4 == 3 {
-		m.gc.Erasure = m.node.NewErasure([]byte("label"))
+		m.gc.Erasure = m.node.GC().NewErasure([]byte("label"))
 	}
 	m.continueGC(m.gc)
 }
 
-func (m *machine) continueGC(s *shards.GC) {
+func (m *machine) continueGC(s *gc.Run) {
 	m.w.after(m.w.delays.schedule(m.w.rng), func() {
 		if m.gc != s || m.dying {
 			return

@@ -178,7 +178,7 @@ func (c *kvCluster) expect(n kvNode, r index.Reader, p kvPut) {
 		c.Fatalf("node %d: key %s has revision %d, want %d", n.self.Node, p.key, revision, p.revision)
 	}
 	value := make([]byte, kvValueSize)
-	read := n.ReadDataAsync(lsn, 0, value)
+	read := n.Data().ReadDataAsync(lsn, 0, value)
 	c.runUntil(read.Ready)
 	c.check(read.Wait(c.Context()))
 	if string(value) != string(p.value()) {
@@ -187,7 +187,7 @@ func (c *kvCluster) expect(n kvNode, r index.Reader, p kvPut) {
 }
 
 func (c *kvCluster) collectGarbage(n kvNode) {
-	gc := n.NewGC(func(int) error { return nil })
+	gc := n.GC().Begin(nil, func(int) error { return nil })
 	for more := true; more; {
 		c.runUntil(gc.Ready)
 		var err error

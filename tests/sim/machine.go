@@ -17,6 +17,8 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/nvm/nvmtest"
 	"dfs/shards"
+	"dfs/shards/gc"
+	"dfs/shards/transfer"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 	"dfs/views"
@@ -57,7 +59,7 @@ type machine struct {
 	regions map[fabric.RegionID]bool // regions registered for remote writes
 	clients []*client
 	waiting []*waiter
-	gc      *shards.GC
+	gc      *gc.Run
 
 	counter     uint64        // last operation submitted in this incarnation
 	stepAt      time.Duration // time of the next step
@@ -155,12 +157,12 @@ func (m *machine) config() shards.Config {
 			kv := m.kv.Crash()
 			return func(upTo ids.Version) error { m.checkpoint, m.checkpointUpTo = kv, upTo; return nil }, err
 		},
-		NewTransferTarget: func() (shards.TransferTarget, error) {
+		NewTransferTarget: func() (transfer.Target, error) {
 			m.incoming.disk, m.incoming.kv = nvmtest.NewCrashableDir(), index.NewMem()
 			for _, o := range m.w.present() { // race GC on the sender with the transfer
 				o.startGC()
 			}
-			return shards.TransferTarget{Log: versionlog.NewImport(m.incoming.disk), Index: m.incoming.kv}, nil
+			return transfer.Target{Log: versionlog.NewImport(m.incoming.disk), Index: m.incoming.kv}, nil
 		},
 		Disk: m.space, Physical: m.physical, Sync: m.startSync, Monotonic: m.monotonic,
 		Work: m.work, Relay: m.w.relay, RelayFrom: m.w.relayFrom,
@@ -388,7 +390,7 @@ func (m *machine) failed(err error) {
 		m.truncateLog(cut.After)
 		return
 	}
-	var copied *shards.StateReceivedError
+	var copied *transfer.ReceivedError
 	if errors.As(err, &copied) {
 		m.w.count.transfers++
 		m.replace(m.incoming.disk.Crash(m.w.rng), m.incoming.kv.Crash())

@@ -15,7 +15,7 @@ import (
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 	"dfs/nvm/nvmtest"
-	"dfs/shards"
+	"dfs/shards/repair"
 )
 
 // reads checks W7, W8 and the guarantee of Sync (W4).
@@ -179,9 +179,9 @@ func (r *reads) compare(
 	if !m.intact(ino, at) {
 		return
 	}
-	var asked []*shards.DataRead
+	var asked []*repair.DataRead
 	a := readPieces(got, ino, func(p contents.Piece, buf []byte) {
-		asked = append(asked, m.node.ReadDataAsync(p.LSN, int(p.Off), buf))
+		asked = append(asked, m.node.Data().ReadDataAsync(p.LSN, int(p.Off), buf))
 	})
 	b := bytes.Join(readPieces(want, ino, func(p contents.Piece, buf []byte) {
 		copy(buf, r.w.order.entries[p.LSN-1].data[p.Off:])
@@ -189,7 +189,7 @@ func (r *reads) compare(
 	m.wake()
 	faulty := m.diskFaulty || r.w.faults.on
 	m.await("data", func() bool {
-		return !slices.ContainsFunc(asked, func(d *shards.DataRead) bool { return !d.Ready() })
+		return !slices.ContainsFunc(asked, func(d *repair.DataRead) bool { return !d.Ready() })
 	}, func() {
 		if !m.retains(at) || !m.intact(ino, at) {
 			r.w.count.stale++
@@ -230,7 +230,7 @@ func (r *reads) history(m *machine, sub ids.Subgroup, rng *rand.Rand) {
 		past = past[:len(past)-1]
 	}
 	var known []value
-	m.node.History(sub, []byte(key), func(since hlc.Timestamp, val []byte, deleted bool) bool {
+	m.index.History(sub, []byte(key), func(since hlc.Timestamp, val []byte, deleted bool) bool {
 		known = append(known, value{since, bytes.Clone(val), deleted})
 		return true
 	})

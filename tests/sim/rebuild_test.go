@@ -29,14 +29,14 @@ func TestRebuild(t *testing.T) {
 		m.disk.FlipBits("segment-0000000000", 20, 1)
 		m.diskFaulty = true
 	}
-	first.node.ReportDamage(first.log.VerifyFiles())
+	first.node.Rebuilder().Report(first.log.VerifyFiles())
 	write(first)
 	w.runUntil(w.now()+time.Minute, nil)
 	for _, m := range []*machine{first, second} {
 		if w.count.transfers > 0 {
 			t.Fatal("a replica was replaced by a damaged one")
 		}
-		if damage, stuck := m.node.Damage(); damage == nil || stuck == nil || !m.node.Serving() {
+		if damage, stuck := m.node.Rebuilder().Damage(); damage == nil || stuck == nil || !m.node.Serving() {
 			t.Fatalf("node %d: damage %v, stuck %v, serving %v", m.id, damage, stuck, m.node.Serving())
 		}
 	}

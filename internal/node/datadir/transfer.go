@@ -10,7 +10,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/nvm"
-	"dfs/shards"
+	"dfs/shards/transfer"
 	"dfs/versionlog"
 )
 
@@ -22,8 +22,8 @@ const (
 )
 
 // BeginTransfer creates an empty staging directory for a state transfer.
-func (d *Dir) BeginTransfer() (shards.TransferTarget, error) {
-	var c shards.TransferTarget
+func (d *Dir) BeginTransfer() (transfer.Target, error) {
+	var c transfer.Target
 	staging := Dir{Path: filepath.Join(d.Path, receivingName)}
 	if err := os.RemoveAll(staging.Path); err != nil {
 		return c, errs.Wrap(errs.IO, err, "create the state transfer directory")

@@ -68,7 +68,7 @@ func (a *allowance) refresh(ctx context.Context, w *worker) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*surveyTimeout)
 	defer cancel()
 	var err error
-	*a, err = allowanceMethod.CallNamespace(ctx, w.cfg.Router, allowanceRequest{w.ID, w.Engine.Capacity()})
+	*a, err = allowanceMethod.CallNamespace(ctx, w.cfg.Router, allowanceRequest{w.ID, w.Engine.Disks().Capacity()})
 	a.expires = time.Now().Add(max(defragmentPeriod, min(searchIdleFactor*time.Since(began), maxRevisitDelay)))
 	return err
 }

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/remote"
 )
@@ -36,12 +37,18 @@ type surveyRequest struct {
 	Names hlc.Timestamp // of the namespace when the census began
 }
 
+// logStore is the budget.Store of a replica.
+type logStore struct{ engine *shards.Node }
+
+func (s logStore) DataShard(ino ids.Ino) ids.Subgroup { return s.engine.DataShard(ino) }
+func (s logStore) DataLen(lsn uint64) int64           { return s.engine.Data().DataLen(lsn) }
+
 func (t *Tasks) serveSurvey(ctx context.Context, r *group.Replica, q surveyRequest) (budget.Part, error) {
 	names, err := t.rules.since(ctx, q.Names)
 	if err != nil {
 		return budget.Part{}, err
 	}
-	return q.Measure(ctx, r.Index, names, r.Engine)
+	return q.Measure(ctx, r.Index, names, logStore{r.Engine})
 }
 
 // takeCensus measures the history in the namespace, which r must own, and in the data shards of the
@@ -82,7 +89,7 @@ func (t *Tasks) survey(ctx context.Context, r *group.Replica, g ids.Group, q sur
 		defer cancel()
 		return surveyMethod.Call(ctx, t.cfg.Router, g, q, q.Shards...)
 	}
-	part, err := q.Measure(ctx, r.Index, r.Index.At(ids.Namespace, r.Index.Newest(ids.Namespace)), r.Engine)
+	part, err := q.Measure(ctx, r.Index, r.Index.At(ids.Namespace, r.Index.Newest(ids.Namespace)), logStore{r.Engine})
 	if !remote.Owns(r, q.Shards...) {
 		err = errs.Moved
 	}

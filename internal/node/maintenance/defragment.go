@@ -180,7 +180,9 @@ func (d *defragmenter) rewriteRuns(
 			return false, nil
 		}
 		began = time.Now()
-		data, err := run.Read(func(ranges []contents.DataRange) error { return d.Engine.ReadRanges(ctx, ranges) })
+		data, err := run.Read(func(ranges []contents.DataRange) error {
+			return d.Engine.Data().ReadRanges(ctx, ranges)
+		})
 		if err != nil || !d.owns(s) { // the rows of a shard that is moving may be incomplete
 			return false, nil
 		}
@@ -216,7 +218,7 @@ func (d *defragmenter) prepare(ctx context.Context) error {
 
 // hasSpace reports whether the group can afford a second copy of some data (MT4).
 func (d *defragmenter) hasSpace() bool {
-	for _, disk := range d.Engine.Disks() {
+	for _, disk := range d.Engine.Disks().Reports() {
 		if disk.Low() {
 			return false
 		}

@@ -16,7 +16,7 @@ import (
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/datadir"
 	"dfs/namespace"
-	"dfs/shards"
+	"dfs/shards/gc"
 	"dfs/shards/group"
 )
 
@@ -32,7 +32,7 @@ const (
 	importing = math.MaxUint64
 )
 
-// An erasureScope says what an erasure covers. It is the label of a shards.Erasure.
+// An erasureScope says what an erasure covers. It is the label of a gc.Erasure.
 type erasureScope struct {
 	purges uint64        // namespace.Purges
 	moves  uint64        // changes with each move of a shard, which may bring purged data along
@@ -52,11 +52,11 @@ func reachOf(p retention.Policy) time.Duration {
 
 // eraser schedules the erasures of one replica (MT5). It is owned by runGC, except where noted.
 type eraser struct {
-	active    *shards.Erasure // nil if none is in progress
-	scope     erasureScope    // of active
-	runs      int             // of active
-	shortened hlc.Timestamp   // when a policy was first seen to be shorter than at the last erasure
-	copied    bool            // purged data was defragmented since the last erasure began
+	active    *gc.Erasure   // nil if none is in progress
+	scope     erasureScope  // of active
+	runs      int           // of active
+	shortened hlc.Timestamp // when a policy was first seen to be shorter than at the last erasure
+	copied    bool          // purged data was defragmented since the last erasure began
 
 	defragmented sync.Map               // set of ids.Ino, filled by the event loop
 	erased       atomic.Pointer[uint64] // the number of purges that are erased; nil until it is known
@@ -73,7 +73,7 @@ func (w *worker) noteDefragment(sub ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp,
 
 // lastErasure returns the scope of the replica's last complete erasure.
 func (w *worker) lastErasure() erasureScope {
-	d := codec.NewDecoder(w.Engine.LastErasure())
+	d := codec.NewDecoder(w.Engine.GC().LastErasure())
 	s := erasureScope{d.Uvarint(), d.Uvarint(), hlc.Timestamp(d.Uvarint()), time.Duration(d.Uvarint())}
 	if !d.Done() {
 		return erasureScope{at: w.Engine.Born(), reach: reachOf(retention.Default())}

@@ -47,7 +47,7 @@ func (w *worker) runGauge(ctx context.Context) {
 	live, owned := w.liveBytes()
 	defer w.SetThrottled(false)
 	tasks.Every(ctx, budgetPeriod, func() {
-		current.Cutoff, current.Space = newest[tick], w.Engine.Capacity()
+		current.Cutoff, current.Space = newest[tick], w.Engine.Disks().Capacity()
 		_, newest[tick] = w.Log.Last()
 		tick = (tick + 1) % graceTicks
 

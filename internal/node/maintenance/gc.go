@@ -16,6 +16,7 @@ import (
 	"dfs/internal/streams"
 	"dfs/namespace"
 	"dfs/shards"
+	"dfs/shards/gc"
 	"dfs/shards/group"
 )
 
@@ -85,8 +86,8 @@ func (w *worker) roots(ctx context.Context) (current gcRoots, copied index.Reade
 }
 
 // newGC begins a run, or returns nil if it is too early for one.
-func (w *worker) newGC(ctx context.Context, copied index.Reader) *shards.GC {
-	s := w.Engine.NewGCFrom(copied, w.throttle(ctx))
+func (w *worker) newGC(ctx context.Context, copied index.Reader) *gc.Run {
+	s := w.Engine.GC().Begin(copied, w.throttle(ctx))
 	if s == nil || copied != nil {
 		return s
 	}
@@ -167,7 +168,7 @@ func (w *worker) compactIndex(ctx context.Context, dead int64, dropped bool) (in
 }
 
 // collect performs one run and records its result.
-func (w *worker) collect(ctx context.Context, s *shards.GC) error {
+func (w *worker) collect(ctx context.Context, s *gc.Run) error {
 	began := w.cfg.Clock.Time()
 	for more := true; more; {
 		var err error

@@ -190,7 +190,7 @@ func (f file) read(t hlc.Timestamp) []byte {
 	f.Helper()
 	data := make([]byte, versionSize)
 	n, err := contents.Read(f.at(t), f.ino, 0, data, func(ranges []contents.DataRange) error {
-		return f.Replica(f.group).Engine.ReadRanges(f.Context(), ranges)
+		return f.Replica(f.group).Engine.Data().ReadRanges(f.Context(), ranges)
 	})
 	f.must(err)
 	return data[:n]

@@ -115,7 +115,8 @@ func (c *Controller) current() (s *State, ok bool) {
 		c.state.Records, c.decoded = state.Records, changed
 		c.mu.Unlock()
 	}
-	state.Now, state.Monotonic, state.Disks = hlc.FromTime(c.cfg.Clock()), c.cfg.Monotonic(), c.cfg.Root.Disks()
+	state.Now, state.Monotonic = hlc.FromTime(c.cfg.Clock()), c.cfg.Monotonic()
+	state.Disks = c.cfg.Root.Disks().Reports()
 	state.Born = c.cfg.Root.Born()
 	return &state, snapshot != nil && state.view.ID != 0
 }

@@ -25,6 +25,7 @@ import (
 	"dfs/internal/node/datadir"
 	"dfs/shards"
 	"dfs/shards/arbiter"
+	"dfs/shards/compare"
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
@@ -463,7 +464,7 @@ func TestDifferenceIsReported(t *testing.T) {
 	c := newCluster(t, 1)
 	c.want(1)
 	c.write(1)
-	c.with(1, func(r *Replica) bool { r.Engine.Abandon(&shards.StateError{}); return true })
+	c.with(1, func(r *Replica) bool { r.Engine.Abandon(&compare.StateError{}); return true })
 	c.await("the report", func() bool { return c.fenced.Load() == 1 })
 	c.settle(1)
 }

@@ -9,6 +9,8 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
 	"dfs/shards"
+	"dfs/shards/compare"
+	"dfs/shards/transfer"
 )
 
 // Files are the files of a replica whose engine has stopped. The methods without a comment are the
@@ -42,12 +44,12 @@ type Failure struct {
 
 // Repairable reports whether Repairs.Repair may have a remedy.
 func (f Failure) Repairable() bool {
-	return f.IndexDamaged || f.adoptsPeer() || errors.As(f.Cause, new(*shards.StateError))
+	return f.IndexDamaged || f.adoptsPeer() || errors.As(f.Cause, new(*compare.StateError))
 }
 
 // adoptsPeer reports whether the remedy gives up a part of the log in favor of a peer's.
 func (f Failure) adoptsPeer() bool {
-	return errors.As(f.Cause, new(*shards.TruncateError)) || errors.As(f.Cause, new(*shards.StateReceivedError))
+	return errors.As(f.Cause, new(*shards.TruncateError)) || errors.As(f.Cause, new(*transfer.ReceivedError))
 }
 
 // Repairs repairs the replica of any group between two runs of its engine, and remembers what it has
@@ -63,14 +65,14 @@ type Repairs struct {
 // remedy it returns the cause. Should that be errs.Corrupt, only the peers can help.
 func (r *Repairs) Repair(files Files, f Failure, log *slog.Logger) error {
 	var cut *shards.TruncateError
-	var differs *shards.StateError
+	var differs *compare.StateError
 	switch {
 	case errors.As(f.Cause, &cut):
 		if err := files.TruncateLog(cut); err != nil {
 			return errs.Wrap(errs.KindOf(err), err, "truncate the log after version %v", cut.After)
 		}
 		return nil
-	case errors.As(f.Cause, new(*shards.StateReceivedError)):
+	case errors.As(f.Cause, new(*transfer.ReceivedError)):
 		r.Tolerated = nil
 		return files.InstallTransfer()
 	case errors.As(f.Cause, &differs) && differs.Replayed:

@@ -84,7 +84,7 @@ func (r *Replica) open(h *Host, g ids.Group, epoch uint32, start arbiter.Action)
 	}
 	r.Replica = group.NewReplica(machine, engine, c.Index)
 	if r.tolerated != nil {
-		engine.ReportDamage(r.tolerated)
+		engine.Rebuilder().Report(r.tolerated)
 	}
 	return nil
 }

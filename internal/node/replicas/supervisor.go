@@ -13,6 +13,7 @@ import (
 	"dfs/internal/node/datadir"
 	"dfs/shards"
 	"dfs/shards/arbiter"
+	"dfs/shards/compare"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
 	"dfs/views"
@@ -158,7 +159,7 @@ func (k *supervisor) tend(in arbiter.Input) {
 	}
 	if !slices.Equal(in.Wanted, k.wanted) && !r.hidden {
 		k.wanted = in.Wanted
-		r.Engine.Want(k.host.peers(in.Wanted))
+		r.Engine.Arbitration().Want(k.host.peers(in.Wanted))
 	}
 	if s := in.Standing; s.Phase != arbiter.Confirmed {
 		if !s.Intact && s.Last == 0 && slices.Contains(in.Record.Members, k.core.Self) && in.Now-k.started > emptyTimeout {
@@ -199,10 +200,10 @@ func (k *supervisor) execute(ctx context.Context, in arbiter.Input, a arbiter.Ac
 	case arbiter.Refresh, arbiter.Put:
 		return k.useRegistry(ctx, in, a)
 	case arbiter.Confirm:
-		k.replica.Engine.Confirm(a.Record.View)
+		k.replica.Engine.Arbitration().Confirm(a.Record.View)
 		return k.wait(ctx, in, nil)
 	case arbiter.ConfirmTrim:
-		k.replica.Engine.ConfirmTrim(in.Standing.View.ID)
+		k.replica.Engine.Arbitration().ConfirmTrim(in.Standing.View.ID)
 		return k.wait(ctx, in, nil)
 	case arbiter.Start:
 		return k.start(a)
@@ -291,7 +292,7 @@ func (k *supervisor) repair(r *Replica, cause error) error {
 		return closeErr
 	}
 	failure := Failure{Cause: cause, IndexDamaged: r.Storage.IndexDamaged(), Sole: k.sole(), Served: r.served.Load()}
-	if failure.Served && (r.tolerated != nil && failure.IndexDamaged || errors.As(cause, new(*shards.StateError))) {
+	if failure.Served && (r.tolerated != nil && failure.IndexDamaged || errors.As(cause, new(*compare.StateError))) {
 		k.host.cfg.OnUnreliable(cause)
 	}
 	// The peers may belong to another history of the cluster, if some node was started on an old copy of its

@@ -332,7 +332,7 @@ func TestGarbageCollection(t *testing.T) {
 		u.append(id, false, batch)
 	}
 	collect := func() int64 {
-		gc := w.Replica(1).Engine.NewGC(func(int) error { return nil })
+		gc := w.Replica(1).Engine.GC().Begin(nil, func(int) error { return nil })
 		for more, err := true, error(nil); more; w.check(err) {
 			more, err = gc.Next(w.ctx)
 		}

@@ -89,7 +89,7 @@ func (v *visit) data(ref streams.DataRef) ([]byte, error) {
 		return nil, nil
 	}
 	engine, p := v.replica.Engine, make([]byte, ref.Len)
-	read := engine.ReadDataAsync(ref.LSN, ref.Off, p)
+	read := engine.Data().ReadDataAsync(ref.LSN, ref.Off, p)
 	for !read.Ready() {
 		if err := v.sched.Sleep(v.ctx, dataPoll); err != nil {
 			return nil, err

@@ -43,8 +43,8 @@ func (w *worker) defragment() {
 	}
 	run := anyRun(r.Index, sub, ino, pick(w.rng, 0, 1000*w.rng.Int64N(6)), 2+w.rng.IntN(4))
 	data, err := run.Read(func(ranges []contents.DataRange) error {
-		for _, rest := range r.Engine.ReadNearby(ranges) {
-			read := r.Engine.ReadDataAsync(rest.LSN, rest.Off, rest.P)
+		for _, rest := range r.Engine.Data().ReadNearby(ranges) {
+			read := r.Engine.Data().ReadDataAsync(rest.LSN, rest.Off, rest.P)
 			if !read.Ready() || read.Wait(context.Background()) != nil {
 				return errs.Unavailable
 			}

@@ -12,6 +12,7 @@ import (
 	"dfs/shards"
 	"dfs/shards/arbiter"
 	"dfs/shards/group"
+	"dfs/shards/transfer"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 	"dfs/views"
@@ -159,9 +160,9 @@ func (r *replica) checkpoint() (install func(ids.Version) error, err error) {
 	return func(upTo ids.Version) error { r.store.checkpoint, r.store.checkpointUpTo = kv, upTo; return nil }, nil
 }
 
-func (r *replica) newTransferTarget() (shards.TransferTarget, error) {
+func (r *replica) newTransferTarget() (transfer.Target, error) {
 	r.incomingDisk, r.incomingKV = nvmtest.NewCrashableDir(), index.NewMem()
-	return shards.TransferTarget{Log: versionlog.NewImport(r.incomingDisk), Index: r.incomingKV}, nil
+	return transfer.Target{Log: versionlog.NewImport(r.incomingDisk), Index: r.incomingKV}, nil
 }
 
 // flush makes the log durable, and then the index.
@@ -174,7 +175,7 @@ func (r *replica) flush() {
 
 // sweep runs a garbage collection. It blocks.
 func (r *replica) sweep() {
-	gc := r.Engine.NewGC(func(int) error { return nil })
+	gc := r.Engine.GC().Begin(nil, func(int) error { return nil })
 	if gc == nil || r.sweeping {
 		return
 	}

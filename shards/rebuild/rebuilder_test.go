@@ -1,0 +1,104 @@
+package rebuild
+
+import (
+	"errors"
+	"slices"
+	"testing"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/nvm/nvmtest"
+	"dfs/shards/capacity"
+	"dfs/shards/internal/loop/looptest"
+	"dfs/shards/internal/wire"
+	"dfs/shards/transfer"
+	"dfs/versionlog"
+)
+
+// A replica is a damaged node 1 of 3, which has asked node 2 for its state.
+type replica struct {
+	*looptest.Host
+	*Rebuilder
+	members    []ids.NodeID // of the open view
+	catchingUp bool
+}
+
+func newReplica() *replica {
+	r := &replica{Host: looptest.New(3)}
+	r.Peers = []ids.NodeID{2, 3}
+	receiver := transfer.NewReceiver(r.Loop, transfer.ReceiverConfig{NewTarget: func() (transfer.Target, error) {
+		return transfer.Target{Log: versionlog.NewImport(nvmtest.NewCrashableDir()), Index: index.NewMem()}, nil
+	}})
+	r.Rebuilder = New(r.Loop, Config{
+		Receiver: receiver, LogSize: func() (int64, int) { return 1, 1 },
+		Disk:       func() capacity.Disk { return capacity.Unlimited },
+		OpenWith:   func(n ids.NodeID) bool { return slices.Contains(r.members, n) },
+		CatchingUp: func() bool { return r.catchingUp },
+	})
+	r.Report(errs.Corrupt)
+	r.Tick()
+	return r
+}
+
+// answer responds to the last request, which must have asked node from for a verified state.
+func (r *replica) answer(t *testing.T, from ids.NodeID, piece wire.Piece) {
+	t.Helper()
+	last := r.Sent[len(r.Sent)-1]
+	q := last.Body.(wire.StateReq)
+	if last.To != from || !q.Intact || q.Seq == wire.AbortTransfer {
+		t.Fatalf("sent %+v, want a request to node %d", last, from)
+	}
+	r.cfg.Receiver.OnResponse(from, wire.StateResp{ID: q.ID, Seq: q.Seq, Piece: wire.EncodePiece(piece)})
+	r.Loop.RunEvents()
+	r.Loop.RunEvents() // a failed transfer is discarded
+	r.Tick()
+}
+
+// The peers are asked in turn, with growing pauses, and the third failed pass counts as stuck.
+func TestSourcesFail(t *testing.T) {
+	r := newReplica()
+	for pause := minBackoff; pause <= stuckBackoff; pause *= 2 {
+		r.answer(t, 2, wire.Piece{Kind: wire.PieceFailed})
+		r.answer(t, 3, wire.Piece{Kind: wire.PieceFailed})
+		r.Now += pause - 1
+		r.Tick()
+		if _, stuck := r.Damage(); (stuck != nil) != (pause == stuckBackoff) || r.cfg.Receiver.Busy() {
+			t.Fatalf("in the pause of %v: stuck with %v, transferring: %t", pause, stuck, r.cfg.Receiver.Busy())
+		}
+		r.Now++
+		r.Tick()
+	}
+}
+
+// G20: the copy replaces the replica only if other nodes have the operations that followed it.
+func TestReplacesOnlyWhenSafe(t *testing.T) {
+	for _, c := range []struct {
+		members                     []ids.NodeID
+		catchingUp, replaces, keeps bool
+	}{
+		{members: []ids.NodeID{1, 2}, replaces: true, keeps: true},
+		{catchingUp: true, replaces: true, keeps: true},
+		{keeps: true}, // between two views
+		{members: []ids.NodeID{1, 3}},
+	} {
+		r := newReplica()
+		r.members, r.catchingUp = c.members, c.catchingUp
+		dir := nvmtest.NewCrashableDir()
+		log, err := versionlog.Open(versionlog.Config{Dir: dir, SegmentSize: versionlog.MinSegmentSize})
+		if err != nil {
+			t.Fatal(err)
+		}
+		files, err := log.Export()
+		if err != nil {
+			t.Fatal(err)
+		}
+		for segment, err := files.Next(wire.PieceBytes); err == nil; segment, err = files.Next(wire.PieceBytes) {
+			r.answer(t, 2, wire.Piece{Kind: wire.PieceSegment, Segment: segment})
+		}
+		r.answer(t, 2, wire.Piece{Kind: wire.PieceEnd, End: files.End()})
+		if errors.As(r.Loop.Err(), new(*transfer.ReceivedError)) != c.replaces || r.cfg.Receiver.Complete() != c.keeps {
+			t.Errorf("%+v: stopped with %v, has a copy: %t", c, r.Loop.Err(), r.cfg.Receiver.Complete())
+		}
+	}
+}
