@@ -113,11 +113,11 @@
 //
 //  1. Call Collect with the outbox lock held. If it returns true, wake senders that wait for ring
 //     space.
-//  2. Call Table.Snapshot, then Step on each group. On a *MemberError or *sst.RowError, suspect
+//  2. Call Table.Snapshot, then Step. On a *MemberError or *sst.RowError, suspect
 //     that member.
 //  3. Use Arrived and Published for work that must precede the acknowledgement or announcement of a
 //     message.
-//  4. For each peer, write the ranges from each group's WritesFor once, to the same offset of the
+//  4. For each peer, write the ranges from WritesFor once, to the same offset of the
 //     same ring. Then push the row on the same link if the table is DirtyFor that peer.
 //  5. Log and apply Effects.Deliveries in order, then call Logged. The records point into the rings
 //     and are valid until then.

@@ -18,7 +18,6 @@ import (
 type Status struct {
 	View             views.View
 	Open             bool         // the view accepts operations
-	Leased           bool         // the node holds a read lease
 	Full             []ids.NodeID // members that have no disk space for new data
 	Waiting          []ids.NodeID // nodes that are needed to form a view
 	LostState        []ids.NodeID // nodes that block progress because they have lost their state
@@ -117,7 +116,7 @@ func (n *Node) Status(ctx context.Context) (Status, error) {
 // Step.
 func (n *Node) StatusNow() Status {
 	s := Status{
-		View: n.core.View(), Open: n.view.isOpen(), Leased: n.lease.valid(), Connected: n.loop.Connected(),
+		View: n.core.View(), Open: n.view.isOpen(), Connected: n.loop.Connected(),
 		Waiting: n.core.Waiting(), LostState: n.core.NodesWithLostState(), Awaited: n.repairer.Awaited(),
 		Born: hlc.Timestamp(n.applier.born.Load()), Subs: slices.Clone(n.applier.subgroups),
 	}

@@ -38,8 +38,7 @@ type finder struct {
 	uses   uint64
 }
 
-// Find returns the LSN of the Op record with version v, or errs.NotFound. It requires that versions
-// increase through the log.
+// Find returns the LSN of the Op record with version v, or errs.NotFound.
 func (l *Log) Find(v ids.Version) (LSN, error) {
 	l.finder.mu.Lock()
 	defer l.finder.mu.Unlock()

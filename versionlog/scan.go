@@ -136,19 +136,23 @@ func (l *Log) corruption(lsn, next LSN, meta bool, err error) *CorruptionError {
 	return &CorruptionError{LSN: lsn, Err: err, Next: next, InMetadata: meta}
 }
 
-// FindVersion returns the timestamp of the Op record with version v, and whether it exists.
-func (l *Log) FindVersion(v ids.Version) (hlc.Timestamp, bool, error) {
-	l.mu.Lock()
-	segs, end := l.segs, l.end
-	l.mu.Unlock()
-	// Versions increase, so the search ends at the first version >= v.
-	for i := firstHolding(segs, v); i < len(segs) && segs[i].maxVersion.View() <= v.View(); i++ {
-		t, found, passed, err := l.findIn(segs[i].number, end, v)
-		if err != nil || found || passed {
-			return t, found, err
+// FindVersion returns the timestamp of the Op record with version v, and whether it exists. Unlike
+// Find, it reads nothing after that record, so later corruption does not make it fail.
+func (l *Log) FindVersion(v ids.Version) (t hlc.Timestamp, found bool, err error) {
+	from, _ := l.Locate(v)
+	passed := errors.New("passed")
+	err = l.ScanMetadata(from, func(_ LSN, r record.Record) error {
+		h := r.Header()
+		if h.Kind != record.Op || h.Version < v {
+			return nil
 		}
+		t, found = h.Timestamp, h.Version == v
+		return passed
+	})
+	if errors.Is(err, passed) {
+		err = nil
 	}
-	return 0, false, nil
+	return t, found, err
 }
 
 // LocateTime returns the first record LSN of the first segment that may hold an operation later
@@ -182,21 +186,4 @@ func (l *Log) Locate(v ids.Version) (LSN, ids.Version) {
 func firstHolding(segs []segment, v ids.Version) int {
 	i := sort.Search(len(segs), func(i int) bool { return segs[i].maxVersion >= v })
 	return max(i-1, 0)
-}
-
-// findIn searches one segment for v. passed reports that no later segment can hold it.
-func (l *Log) findIn(number uint64, end LSN, v ids.Version) (t hlc.Timestamp, found, passed bool, err error) {
-	f, err := l.reader.acquire(number)
-	if err != nil {
-		return 0, false, false, err
-	}
-	defer l.reader.release(f)
-	w := l.metadataWindow(f.File, number)
-	err = w.scanMetadata(headerSize, min(l.size, int64(end-w.start)), func(_ int64, r record.Record, _ int) bool {
-		if h := r.Header(); h.Kind == record.Op && h.Version >= v {
-			t, found, passed = h.Timestamp, h.Version == v, true
-		}
-		return !passed
-	})
-	return t, found, passed, err
 }
