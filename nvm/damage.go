@@ -3,7 +3,7 @@ package nvm
 import (
 	"errors"
 	"io/fs"
-	"os"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 
@@ -43,10 +43,15 @@ func CheckName(f File) error {
 // CheckPath is CheckName for any file or directory that has stayed open since it was described by opened.
 // If it cannot tell, it returns nil.
 func CheckPath(path string, opened fs.FileInfo) error {
-	switch now, err := os.Stat(path); {
+	// The log checks after every sync, so this must not ask for the file's times. Since Linux 6.13, the write
+	// after such a query gets a fine-grained timestamp, which costs an update of the inode
+	// (Documentation/filesystems/multigrain-ts.rst).
+	var now unix.Statx_t
+	then := opened.Sys().(*syscall.Stat_t)
+	switch err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO, &now); {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, unix.ENOTDIR):
 		return errs.New(errs.Corrupt, "%s is missing", path)
-	case err == nil && !os.SameFile(opened, now):
+	case err == nil && (now.Ino != then.Ino || unix.Mkdev(now.Dev_major, now.Dev_minor) != then.Dev):
 		return errs.New(errs.Corrupt, "%s has been replaced", path)
 	}
 	return nil
