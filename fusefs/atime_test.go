@@ -12,6 +12,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -21,9 +22,9 @@ func (m *testMount) atimes(t *testing.T, name string) (local, replicated int64) 
 	t.Helper()
 	st := stat(t, filepath.Join(m.dir, name))
 	ino := ids.Ino(st.Ino)
-	names, err := m.store.ReadLatest(context.Background(), ids.Namespace)
+	names, err := m.store.ReadLatest(index.NewScope(context.Background()), ids.Namespace)
 	must(t, err)
-	files, err := m.store.ReadLatest(context.Background(), m.store.DataShard(ino))
+	files, err := m.store.ReadLatest(index.NewScope(context.Background()), m.store.DataShard(ino))
 	must(t, err)
 	inode, err := namespace.Stat(names, ino)
 	must(t, err)

@@ -8,19 +8,18 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/namespace"
 )
 
 // GetAttr is stat(2).
-func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
+func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) (code fuse.Status) {
 	n, err := f.node(in.NodeId)
 	if err != nil {
 		return f.toStatus("getattr", err)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	ctx.Impatient = f.cache.WritesBack(in.Pid) || f.cache.Revalidates(in.Pid)
 	before := f.fs.Changes.Current()
 	open := in.Flags()&fuse.FUSE_GETATTR_FH != 0 // sent before a read or a seek to the end
@@ -48,13 +47,13 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 
 // Statx is statx(2). The kernel sends it only if the caller wants the birth time, and GETATTR
 // otherwise.
-func (f *filesystem) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.StatxOut) fuse.Status {
+func (f *filesystem) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.StatxOut) (code fuse.Status) {
 	n, err := f.node(in.NodeId)
 	if err != nil {
 		return f.toStatus("statx", err)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	var a fuse.Attr
 	inode, err := f.attr(ctx, n, &a)
 	if err != nil {
@@ -100,15 +99,16 @@ func (f *filesystem) attr(ctx *vfs.Caller, n *node, out *fuse.Attr) (a vfs.Attr,
 	if f.sharesWalkReads() {
 		f.walks.record(ctx.Thread, n, r, changes)
 	}
-	inode, err := f.reads.Stat(ctx, r, n.Ino)
+	inode, err := namespace.Stat(r, n.Ino)
 	if err != nil {
 		return a, f.history.CheckRetained(ctx, n.Node, n.file().StaleIfMissing(err))
 	}
-	f.history.ApplySnapshotAttr(n.Node, &inode)
+	f.history.ApplySnapshotAttr(ctx, n.Node, &inode)
 	if a, err = f.cache.Attr(ctx, &n.cached, &inode, true); err != nil {
 		a.Inode = inode
 	} else {
 		f.fillAttr(n, &a, out)
+		out.Ino = f.history.InoOf(ctx, n.Node)
 	}
 	return a, f.history.CheckRetained(ctx, n.Node, err)
 }
@@ -117,14 +117,11 @@ func (f *filesystem) attr(ctx *vfs.Caller, n *node, out *fuse.Attr) (a vfs.Attr,
 // is 0.
 const LostSize = contents.LostSize
 
-// fillAttr converts attributes to the form of a reply.
+// fillAttr converts attributes to the form of a reply. The inode number is that of a live node.
 func (f *filesystem) fillAttr(n *node, a *vfs.Attr, out *fuse.Attr) {
 	*out = fuse.Attr{
 		Ino: uint64(n.Ino), Mode: a.Mode, Nlink: a.Nlink, Owner: fuse.Owner{Uid: a.UID, Gid: a.GID},
 		Rdev: a.Rdev, Blksize: blockSize,
-	}
-	if n.Kind == history.Historical {
-		out.Ino = f.history.InoOf(n.Node)
 	}
 	switch a.Type() {
 	case namespace.Regular:
@@ -161,9 +158,9 @@ func joinTime(sec uint64, nsec uint32) int64 {
 }
 
 // SetAttr is chmod, chown, truncate and utimensat.
-func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
+func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) (code fuse.Status) {
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	if f.cache.Revalidates(in.Pid) {
 		return f.toStatus("setattr", f.revalidateSize(ctx, in.NodeId, &out.Attr))
 	}

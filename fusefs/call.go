@@ -14,6 +14,7 @@ import (
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/restore"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -89,7 +90,6 @@ type callState struct {
 	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup // the handler
-	reads   vfs.ReadSet    // of ctx
 
 	mu      sync.Mutex // serializes the ioctls of the call
 	request mountcall.Assembler
@@ -118,7 +118,7 @@ func (t *callTable) open(mount context.Context, fh uint64, uid uint32) *callStat
 		t.all, t.counts = map[uint64]*callState{}, map[uint32]int{}
 	}
 	s := &callState{uid: uid}
-	s.ctx, s.cancel = context.WithCancel(s.reads.Track(mount))
+	s.ctx, s.cancel = context.WithCancel(mount)
 	t.all[fh] = s
 	t.countLocked(uid, 1)
 	context.AfterFunc(s.ctx, func() {
@@ -230,14 +230,8 @@ func (cs *callServer) runCall(c *command.Call, request *rpc.Request) (data []byt
 		return nil, hint.Add(errs.New(errs.NotSupported, "the mount does not support %q", request.Method),
 			"run the same version of dfs as the mount")
 	}
-	// A handler that waits in a reader counts towards the limits until the group is back, so wait here.
-	if request.Method != string(mountcall.Overview.Method) && vfs.IsDown(cs.cfg.Store, ids.Namespace) {
-		if _, err := cs.fs.Reads.Latest(c.Ctx, ids.Namespace); err != nil {
-			return nil, err
-		}
-	}
 	reply, err := handler(cs, c, request)
-	if err != nil {
+	if err := index.Outcome(c.Ctx, err); err != nil {
 		return nil, err
 	}
 	return rpc.Frame(rpc.Reply(reply, nil)), nil
@@ -261,7 +255,8 @@ func (cs *callServer) receiveCall(in *fuse.IoctlIn, page []byte) (n int, _ sysca
 		case <-s.ctx.Done():
 			return 0, mountcall.ErrDropped
 		case <-timer.C:
-			if err := s.reads.Overdue(cs.cfg.Store); err != nil && !s.local {
+			// The handler may be waiting for another node or another call, which have no timeout.
+			if _, err := cs.cfg.Store.Outage(ids.Namespace); err != nil && !s.local {
 				s.cancel()
 				s.unsent = rpc.Frame(rpc.Reply(nil, err))
 			}

@@ -73,7 +73,7 @@ func TestKernelThreadIsNotRoot(t *testing.T) {
 		if status := m.f.Fallocate(nil, &fuse.FallocateIn{InHeader: h, Fh: fh, Length: 1}); !status.Ok() {
 			t.Fatal(status)
 		}
-		inode, err := namespace.Stat(m.store.Applied(ids.Namespace), n.Ino)
+		inode, err := namespace.Stat(m.store.Rows(ids.Namespace), n.Ino)
 		must(t, err)
 		ctx := m.f.caller(nil, &h)
 		for what, got := range map[string]bool{

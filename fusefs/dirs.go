@@ -23,8 +23,9 @@ type dirEntry struct {
 	mode uint32       // type bits
 }
 
-// lister calls fn for the entries after a name, in order, until fn returns false.
-type lister func(after string, fn func(e dirEntry) bool)
+// lister calls fn for the entries after a name, in order, until fn returns false. It serves many
+// requests, and may be shared by several streams.
+type lister func(ctx index.Scope, after string, fn func(e dirEntry) bool)
 
 // dirStream is an open directory. It lists a snapshot taken at the first read or rewind (U3), so
 // concurrent changes never cause an entry to be skipped or repeated. If that timestamp stops being
@@ -41,7 +42,6 @@ type dirStream struct {
 	open   func(ctx *vfs.Caller, at hlc.Timestamp) (lister, hlc.Timestamp, error)
 	n      *node
 	recent *recentDirs
-	store  vfs.Store
 
 	mu    sync.Mutex
 	list  lister        // nil until the first read
@@ -60,13 +60,13 @@ const (
 )
 
 // OpenDir is opendir(3).
-func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) (code fuse.Status) {
 	n, err := f.node(in.NodeId)
 	if err != nil {
 		return f.toStatus("opendir", err)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	if err := f.history.Viewer(ctx).Authorize(n.Node, namespace.MayRead); err != nil {
 		return f.toStatus("opendir", err)
 	}
@@ -75,7 +75,7 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 	if err != nil {
 		err = f.history.CheckRetained(ctx, n.Node, n.file().StaleIfMissing(err))
 	} else {
-		err = f.history.Pins.Opened(n.Node, &n.visits, true)
+		err = f.history.Pins.Opened(ctx, n.Node, &n.visits, true)
 	}
 	if err != nil {
 		f.fs.Release(h.file, func() {})
@@ -98,16 +98,16 @@ func (f *filesystem) newStream(n *node, flags uint32, dots [2]uint64) *dirStream
 		list, err = f.listVirtual(ctx, n)
 		return list, f.store.Physical(), err
 	}
-	return &dirStream{n: n, recent: &f.recentDirs, store: f.store, dots: dots, open: open}
+	return &dirStream{n: n, recent: &f.recentDirs, dots: dots, open: open}
 }
 
 // lister returns a lister for a live or historical directory, and the timestamp that it reads. A
 // live directory is listed as of at, if that is nonzero and still retained.
 func (f *filesystem) lister(
-	ctx context.Context, n *node, flags uint32, at hlc.Timestamp,
+	ctx index.Scope, n *node, flags uint32, at hlc.Timestamp,
 ) (list lister, _ hlc.Timestamp, err error) {
 	began, r := f.store.Physical(), index.Reader(nil)
-	if n.live() && at != 0 && at != hlc.Latest && f.store.Retained().From <= at && f.reads.Intact(n.Ino, at) {
+	if n.live() && at != 0 && at != hlc.Latest && f.store.Retained(ctx).From <= at && f.reads.Intact(ctx, n.Ino, at) {
 		began = at
 		r, err = f.reads.AsOf(ctx, ids.Namespace, at)
 	} else {
@@ -116,17 +116,17 @@ func (f *filesystem) lister(
 	if err != nil {
 		return nil, 0, err
 	}
-	inode, err := f.reads.Stat(ctx, r, n.Ino)
+	inode, err := namespace.Stat(r, n.Ino)
 	if err != nil {
 		return nil, 0, err
 	}
 	f.fs.RecordRead(n.file(), flags, &inode)
-	return func(after string, fn func(e dirEntry) bool) {
-		r := r // several streams may share this lister
-		if n.live() && (f.store.Retained().From > began || !f.reads.Intact(n.Ino, index.TimestampOf(r))) {
+	return func(ctx index.Scope, after string, fn func(e dirEntry) bool) {
+		r := index.Bind(ctx, r)
+		if n.live() && (f.store.Retained(ctx).From > began || !f.reads.Intact(ctx, n.Ino, index.TimestampOf(r))) {
 			// The old row of a name that was rebound may have been garbage-collected, and the name
 			// would be skipped.
-			r = f.store.Applied(ids.Namespace)
+			r = f.store.Applied(ctx, ids.Namespace)
 		}
 		namespace.List(r, n.Ino, after, func(name string, ino ids.Ino, t namespace.Type) bool {
 			key := history.Node{Ino: ino}
@@ -140,8 +140,8 @@ func (f *filesystem) lister(
 
 // dots returns the inode numbers of "." and "..", which applications only display. It fails if the
 // directory no longer exists.
-func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
-	self := f.history.InoOf(n.Node)
+func (f *filesystem) dots(ctx index.Scope, n *node) ([2]uint64, error) {
+	self := f.history.InoOf(ctx, n.Node)
 	if n.virtual() {
 		return [2]uint64{self, uint64(n.Ino)}, nil
 	}
@@ -154,7 +154,7 @@ func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
 	if err != nil {
 		return [2]uint64{}, err
 	}
-	parent, err := vfs.FetchNames(ctx, f.store, func() (ids.Ino, error) { return namespace.Parent(r, n.Ino) })
+	parent, err := namespace.Parent(r, n.Ino)
 	if err != nil {
 		return [2]uint64{}, err
 	}
@@ -162,13 +162,13 @@ func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
 	if n.Ino != f.cfg.Root {
 		key.Ino = parent
 	}
-	return [2]uint64{self, f.history.InoOf(key)}, nil
+	return [2]uint64{self, f.history.InoOf(ctx, key)}, nil
 }
 
 // rewind restarts the stream on the directory's current state.
 func (d *dirStream) rewind(ctx *vfs.Caller) error {
 	list, at, err := d.open(ctx, 0)
-	if err != nil {
+	if err := index.Outcome(ctx, err); err != nil {
 		return err
 	}
 	d.list, d.at, d.ahead, d.next, d.last, d.marks = list, at, nil, 0, "", []string{""}
@@ -178,7 +178,7 @@ func (d *dirStream) rewind(ctx *vfs.Caller) error {
 // resume continues a stream that was opened before a live upgrade.
 func (d *dirStream) resume(ctx *vfs.Caller) error {
 	list, at, err := d.open(ctx, d.at)
-	if err != nil {
+	if err := index.Outcome(ctx, err); err != nil {
 		return err
 	}
 	d.list, d.at = list, at
@@ -200,11 +200,9 @@ func (d *dirStream) continueRecent() bool {
 
 // close frees the buffered entries. It keeps the position for continueRecent.
 func (d *dirStream) close() {
-	// The connection may have answered a READDIR whose handler still waits for a group, and holds d.mu.
-	if d.mu.TryLock() {
-		d.ahead = nil
-		d.mu.Unlock()
-	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.ahead = nil
 }
 
 // recentDirs maps directories to the stream that read them last. The zero value is ready to use.
@@ -234,7 +232,7 @@ func (r *recentDirs) add(d *dirStream) {
 }
 
 // seek moves the stream to an offset, which excludes "." and "..".
-func (d *dirStream) seek(ctx context.Context, off uint64) error {
+func (d *dirStream) seek(ctx index.Scope, off uint64) error {
 	switch {
 	case off == d.next:
 		return nil
@@ -268,19 +266,18 @@ func (d *dirStream) skip(k int) {
 }
 
 // fill fetches more entries if the buffer is empty. It returns false at the end of the directory.
-func (d *dirStream) fill(ctx context.Context) (more bool, err error) {
+func (d *dirStream) fill(ctx index.Scope) (more bool, err error) {
 	if len(d.ahead) > 0 {
 		return true, nil
 	}
-	list, last := d.list, d.last
-	d.ahead, err = vfs.FetchNames(ctx, d.store, func() ([]dirEntry, error) {
-		batch := make([]dirEntry, 0, batchSize)
-		list(last, func(e dirEntry) bool {
-			batch = append(batch, e)
-			return len(batch) < batchSize
-		})
-		return batch, nil
+	batch := make([]dirEntry, 0, batchSize)
+	d.list(ctx, d.last, func(e dirEntry) bool {
+		batch = append(batch, e)
+		return len(batch) < batchSize
 	})
+	if err = ctx.ReadErr(); err == nil {
+		d.ahead = batch
+	}
 	return len(d.ahead) > 0, err
 }
 
@@ -326,7 +323,7 @@ func (d *dirStream) read(ctx *vfs.Caller, off uint64, add func(e dirEntry, after
 }
 
 // fuseDirEntry converts an entry to the form of getdents(2).
-func (f *filesystem) fuseDirEntry(h *handle, e dirEntry, after uint64) fuse.DirEntry {
+func (f *filesystem) fuseDirEntry(ctx index.Scope, h *handle, e dirEntry, after uint64) fuse.DirEntry {
 	line := fuse.DirEntry{Name: e.name, Mode: e.mode, Off: after}
 	switch {
 	case after == 1:
@@ -334,44 +331,53 @@ func (f *filesystem) fuseDirEntry(h *handle, e dirEntry, after uint64) fuse.DirE
 	case after == 2:
 		line.Ino = h.dir.dots[1]
 	default:
-		line.Ino = f.history.InoOf(e.key)
+		line.Ino = f.history.InoOf(ctx, e.key)
 	}
 	return line
 }
 
 // ReadDir is readdir(3).
-func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
+func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) (code fuse.Status) {
 	h := f.handles.dir(in.Fh)
 	if h == nil {
 		return fuse.EBADF
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	err := h.dir.read(ctx, in.Offset, func(e dirEntry, after uint64) bool {
-		return out.AddDirEntry(f.fuseDirEntry(h, e, after))
+		return out.AddDirEntry(f.fuseDirEntry(ctx, h, e, after))
 	})
 	return f.toStatus("readdir", f.history.CheckEntriesRetained(ctx, h.n.Node, err))
 }
 
 // ReadDirPlus is readdir(3) combined with a lookup of each entry. It omits the lookups, as the
 // protocol allows, unless the kernel would cache the results.
-func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
+func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) (code fuse.Status) {
 	h := f.handles.dir(in.Fh)
 	if h == nil {
 		return fuse.EBADF
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
+	var found []uint64
 	err := h.dir.read(ctx, in.Offset, func(e dirEntry, after uint64) bool {
-		entry := out.AddDirLookupEntry(f.fuseDirEntry(h, e, after))
+		entry := out.AddDirLookupEntry(f.fuseDirEntry(ctx, h, e, after))
 		if entry == nil {
 			return false
 		}
 		if after > dotEntries && h.n.live() && f.cfg.Cache > 0 && f.liveEntry(ctx, h.n, e.name, entry) != nil {
 			*entry = fuse.EntryOut{} // a later LOOKUP reports the error
 		}
+		if entry.NodeId != 0 {
+			found = append(found, entry.NodeId)
+		}
 		return true
 	})
+	if index.Outcome(ctx, err) != nil { // the kernel will not learn of these references
+		for _, id := range found {
+			f.Forget(id, 1)
+		}
+	}
 	return f.toStatus("readdir", f.history.CheckEntriesRetained(ctx, h.n.Node, err))
 }
 

@@ -1,7 +1,6 @@
 package fusefs
 
 import (
-	"context"
 	"encoding/binary"
 	"hash/crc32"
 
@@ -35,7 +34,7 @@ func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) 
 	if n != nil {
 		ino = n.Ino
 	}
-	inode, err := f.reads.Stat(ctx, r, ino)
+	inode, err := namespace.Stat(r, ino)
 	if err != nil {
 		return err
 	}
@@ -45,7 +44,7 @@ func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) 
 		return errs.New(errs.Stale, "stale file handle for node %d", id)
 	}
 	if n == nil && inode.IsDir() {
-		if err := f.checkInside(ctx, r, ino); err != nil {
+		if err := f.checkInside(r, ino); err != nil {
 			return err
 		}
 	}
@@ -65,16 +64,16 @@ func (f *filesystem) lookupParent(ctx *vfs.Caller, id uint64, out *fuse.EntryOut
 	if err != nil {
 		return err
 	}
-	parent, err := vfs.FetchNames(ctx, f.store, func() (ids.Ino, error) { return namespace.Parent(r, n.Ino) })
+	parent, err := namespace.Parent(r, n.Ino)
 	if err != nil {
 		return err
 	}
 	if n.id == rootID {
 		parent = n.Ino
-	} else if err := f.checkInside(ctx, r, parent); err != nil {
+	} else if err := f.checkInside(r, parent); err != nil {
 		return err
 	}
-	inode, err := f.reads.Stat(ctx, r, parent)
+	inode, err := namespace.Stat(r, parent)
 	if err != nil {
 		return err
 	}
@@ -82,16 +81,14 @@ func (f *filesystem) lookupParent(ctx *vfs.Caller, id uint64, out *fuse.EntryOut
 }
 
 // checkInside fails with errs.Stale unless a directory is the mount's root or lies below it (U29).
-func (f *filesystem) checkInside(ctx context.Context, r index.Reader, dir ids.Ino) error {
+func (f *filesystem) checkInside(r index.Reader, dir ids.Ino) error {
 	if f.cfg.Root == ids.RootIno {
 		return nil
 	}
-	return f.reads.Check(ctx, func() error {
-		if _, err := namespace.Path(r, f.nodes.root, dir); err != nil {
-			return errs.New(errs.Stale, "directory %d is outside the mount", dir)
-		}
-		return nil
-	})
+	if _, err := namespace.Path(r, f.nodes.root, dir); err != nil {
+		return errs.New(errs.Stale, "directory %d is outside the mount", dir)
+	}
+	return r.Err()
 }
 
 // generation returns the generation number of historical node IDs, whose meaning differs between

@@ -44,7 +44,6 @@ type filesystem struct {
 	handles    *handleTable
 	recentDirs recentDirs
 	walks      pathWalks
-	watched    watchedRequests
 }
 
 // connection is the part of *conn.Conn that the handlers use.

@@ -1,7 +1,6 @@
 package fusefs
 
 import (
-	"context"
 	"errors"
 	"time"
 
@@ -11,6 +10,7 @@ import (
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/namespace"
@@ -64,7 +64,7 @@ func (f *filesystem) lookupTimeTravel(
 		err = f.historicalEntry(ctx, v, n, out)
 		out.SetEntryTimeout(0) // the same name means another timestamp later
 	}
-	if err == history.ErrOrdinaryName || history.IsVirtual(name) {
+	if err = index.Outcome(ctx, err); err == history.ErrOrdinaryName || history.IsVirtual(name) {
 		return true, err
 	}
 	switch k := vfs.KindOf(err); k {
@@ -98,8 +98,8 @@ func (f *filesystem) listVirtual(ctx *vfs.Caller, dir *node) (lister, error) {
 	if err != nil {
 		return nil, err
 	}
-	return func(after string, fn func(dirEntry) bool) {
-		list(after, func(e history.Entry) bool { return fn(dirEntry{e.Name, e.Node, e.Type.Mode()}) })
+	return func(ctx index.Scope, after string, fn func(dirEntry) bool) {
+		list(ctx, after, func(e history.Entry) bool { return fn(dirEntry{e.Name, e.Node, e.Type.Mode()}) })
 	}, nil
 }
 
@@ -115,7 +115,7 @@ func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key his
 	if partial {
 		a = f.cache.PartialAttr(&n.cached, &a.Inode)
 		f.fillAttr(n, &a, &out.Attr)
-		err = nil
+		out.Ino, err = f.history.InoOf(ctx, key), nil
 	}
 	dir := out.IsDir()
 	// Refusing a directory that the kernel has would detach it for every process. The caller is
@@ -126,7 +126,7 @@ func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key his
 	if err == nil && !dir && !out.IsSymlink() {
 		err = answerAccess(ctx, v, key, false)
 	}
-	if err != nil {
+	if err = index.Outcome(ctx, err); err != nil {
 		f.nodes.forget(uint64(n.id), 1)
 		return err
 	}
@@ -185,7 +185,7 @@ func answerAccess(ctx *vfs.Caller, v *history.Viewer, key history.Node, dir bool
 
 // virtualAttr fills the attributes of a virtual node from those of its live directory. Only
 // @snapshots keeps the write permissions.
-func (f *filesystem) virtualAttr(ctx context.Context, n *node, out *fuse.Attr) error {
+func (f *filesystem) virtualAttr(ctx index.Scope, n *node, out *fuse.Attr) error {
 	r, err := f.forTraversal(ctx, n)
 	if err != nil {
 		return err
@@ -198,7 +198,7 @@ func (f *filesystem) virtualAttr(ctx context.Context, n *node, out *fuse.Attr) e
 		dir.Mode &^= 0o222
 	}
 	*out = fuse.Attr{
-		Ino: f.history.InoOf(n.Node), Mode: dir.Mode, Nlink: 2, Owner: fuse.Owner{Uid: dir.UID, Gid: dir.GID},
+		Ino: f.history.InoOf(ctx, n.Node), Mode: dir.Mode, Nlink: 2, Owner: fuse.Owner{Uid: dir.UID, Gid: dir.GID},
 		Size: directorySize, Blocks: directorySize / 512, Blksize: blockSize,
 	}
 	if n.Kind == history.Anchor {

@@ -21,13 +21,13 @@ func (n inPlaceResult) Done()                                  {}
 func (n inPlaceResult) Readv(dst [][]byte) (int, fuse.Status)  { return int(n), fuse.OK }
 
 // Read serves a page cache miss or a direct read.
-func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
+func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (_ fuse.ReadResult, code fuse.Status) {
 	h := f.handles.file(in.Fh)
 	if h == nil {
 		return nil, fuse.EBADF
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	length, err := f.read(ctx, h, in, buf)
 	if err != nil {
 		return nil, f.toStatus("read", err)
@@ -57,7 +57,7 @@ func (f *filesystem) OnAppendReceived(fh, offset uint64) {
 }
 
 // Write serves write(2) and the writeback of mapped pages.
-func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
+func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (_ uint32, code fuse.Status) {
 	h := f.handles.writable(in.Fh)
 	if h == nil {
 		return 0, fuse.EBADF
@@ -66,7 +66,7 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 		return 0, fuse.EINVAL // truncated request
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	w := vfs.Write{
 		Off: int64(in.Offset), Data: data[:in.Size], Append: conn.IsAppend(in),
 		Writeback:      in.WriteFlags&fuse.WRITE_CACHE != 0,
@@ -83,7 +83,7 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 }
 
 // Fallocate is fallocate(2).
-func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
+func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) (code fuse.Status) {
 	h := f.handles.writable(in.Fh)
 	if h == nil {
 		return fuse.EBADF
@@ -92,13 +92,13 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fus
 		return status(errs.TooLarge)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	return f.toStatus("fallocate", f.fs.Fallocate(ctx, h.file, in.Mode, int64(in.Offset), int64(in.Length)))
 }
 
 // CopyFileRange is copy_file_range(2). Where the copy cannot share the stored data, EXDEV makes the kernel
 // copy the bytes through its cache.
-func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (uint32, fuse.Status) {
+func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (_ uint32, code fuse.Status) {
 	src, dst := f.handles.file(in.FhIn), f.handles.writable(in.FhOut)
 	if src == nil || dst == nil || in.Flags != 0 {
 		return 0, fuse.EBADF
@@ -107,7 +107,7 @@ func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRang
 		return 0, status(errs.TooLarge)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	f.history.Pins.Reading(src.n.Node)
 	const maxLen = 1<<32 - 4096 // the reply has 32 bits
 	copied, err := f.fs.Clone(ctx, src.n.file(), int64(in.OffIn), dst.file, int64(in.OffOut),
@@ -119,7 +119,7 @@ func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRang
 }
 
 // Lseek is lseek(2) with SEEK_DATA or SEEK_HOLE.
-func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut) fuse.Status {
+func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut) (code fuse.Status) {
 	h := f.handles.file(in.Fh)
 	switch {
 	case h == nil:
@@ -130,7 +130,7 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 		return fuse.Status(syscall.ENXIO)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	at, err := f.fs.Seek(ctx, h.n.file(), int64(in.Offset), in.Whence == unix.SEEK_HOLE)
 	if err := f.history.CheckRetained(ctx, h.n.Node, err); err != nil {
 		return f.toStatus("lseek", err)

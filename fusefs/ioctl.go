@@ -29,9 +29,9 @@ const (
 // kernel has already checked the caller's permission.
 func (f *filesystem) Ioctl(
 	cancel <-chan struct{}, in *fuse.IoctlIn, arg []byte, out *fuse.IoctlOut, reply []byte,
-) fuse.Status {
+) (code fuse.Status) {
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	vfs.WillWait(ctx) // a call reads /proc, and waits for its handler
 	switch {
 	case in.Cmd == mountcall.IoctlSend:

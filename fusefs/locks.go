@@ -31,13 +31,13 @@ func (f *filesystem) lockRequest(in *fuse.LkIn) (vfs.LockRequest, fuse.Status) {
 
 // GetLk is fcntl(2) with F_GETLK: it returns a conflicting lock, if any. A holder on another node
 // has PID 0.
-func (f *filesystem) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fuse.Status {
+func (f *filesystem) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) (code fuse.Status) {
 	req, bad := f.lockRequest(in)
 	if bad != fuse.OK {
 		return bad
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	holder, found, err := f.fs.TestLock(ctx, req)
 	if !found {
 		out.Lk = in.Lk
@@ -65,13 +65,13 @@ func (f *filesystem) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 	return f.setLock(cancel, in, true)
 }
 
-func (f *filesystem) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) fuse.Status {
+func (f *filesystem) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) (code fuse.Status) {
 	req, bad := f.lockRequest(in)
 	if bad != fuse.OK {
 		return bad
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	switch {
 	case in.Lk.Typ == syscall.F_UNLCK:
 		return f.toStatus("unlock", f.fs.Unlock(ctx, req))

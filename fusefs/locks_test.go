@@ -73,7 +73,7 @@ func TestLocksOfOtherNodes(t *testing.T) {
 		go func() { done <- w.f.SetLkw(cancel, &in) }()
 		eventually(t, "the request is queued", func() bool {
 			owner := namespace.LockOwner{Node: vfstest.Self, Incarnation: 1, ID: 5}
-			return namespace.IsWaiting(w.store.Applied(ids.Namespace), ids.Ino(node), owner, ticket)
+			return namespace.IsWaiting(w.store.Rows(ids.Namespace), ids.Ino(node), owner, ticket)
 		})
 		if signal {
 			close(cancel)

@@ -1,7 +1,6 @@
 package fusefs
 
 import (
-	"context"
 	"errors"
 	"strings"
 	"time"
@@ -22,13 +21,15 @@ import (
 const historicalTTL = 24 * time.Hour
 
 // Lookup resolves a name in a directory.
-func (f *filesystem) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	return f.toStatus("lookup", f.lookup(cancel, h, name, out))
+func (f *filesystem) Lookup(
+	cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut,
+) (code fuse.Status) {
+	ctx := f.caller(cancel, h)
+	defer f.end(ctx, &code)
+	return f.toStatus("lookup", f.lookup(ctx, h, name, out))
 }
 
-func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) error {
-	ctx := f.caller(cancel, h)
-	defer ctx.End()
+func (f *filesystem) lookup(ctx *vfs.Caller, h *fuse.InHeader, name string, out *fuse.EntryOut) error {
 	if strings.Contains(name, "@") { // it may lead into history
 		vfs.WillWait(ctx)
 	}
@@ -75,7 +76,7 @@ func (f *filesystem) liveEntry(ctx *vfs.Caller, parent *node, name string, out *
 	before := f.fs.Changes.Current()
 	var r index.Reader
 	if f.sharesWalkReads() {
-		r = f.walks.take(ctx.Thread, parent, f.fs.NameChanges())
+		r = index.Bind(ctx, f.walks.take(ctx.Thread, parent, f.fs.NameChanges()))
 	}
 	ino, inode, err := f.reads.ResolveName(ctx, r, parent.Ino, name)
 	if err != nil {
@@ -91,7 +92,7 @@ func (f *filesystem) liveEntry(ctx *vfs.Caller, parent *node, name string, out *
 	ctx.Impatient = true
 	a, err := f.cache.Attr(ctx, &n.cached, &inode, false)
 	ctx.Impatient = false
-	if errors.Is(err, vfs.ErrGroupDown) {
+	if err = index.Outcome(ctx, err); errors.Is(err, vfs.ErrGroupDown) {
 		a = f.cache.PartialAttr(&n.cached, &inode)
 		f.fillEntry(n, &a, out)
 		return nil
@@ -138,13 +139,13 @@ func (f *filesystem) fillEntry(n *node, a *vfs.Attr, out *fuse.EntryOut) {
 }
 
 // namespaceOf returns the namespace at a node's timestamp, or the current one if it is not historical.
-func (f *filesystem) namespaceOf(ctx context.Context, n *node) (index.Reader, error) {
+func (f *filesystem) namespaceOf(ctx index.Scope, n *node) (index.Reader, error) {
 	return f.reads.StateOf(ctx, n.file(), ids.Namespace)
 }
 
 // forTraversal is like namespaceOf, for the attributes that the kernel needs to walk a path through n.
 // Those of the root need no quorum.
-func (f *filesystem) forTraversal(ctx context.Context, n *node) (index.Reader, error) {
+func (f *filesystem) forTraversal(ctx index.Scope, n *node) (index.Reader, error) {
 	if n.Ino == f.cfg.Root && n.file().Live() {
 		return f.reads.ForRoot(ctx)
 	}
@@ -168,7 +169,7 @@ func (f *filesystem) Forget(id, count uint64) {
 func (f *filesystem) Access(<-chan struct{}, *fuse.AccessIn) fuse.Status { return fuse.ENOSYS }
 
 // Readlink returns the target of a symbolic link.
-func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte, fuse.Status) {
+func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) (_ []byte, code fuse.Status) {
 	n, err := f.node(h.NodeId)
 	if err != nil {
 		return nil, f.toStatus("readlink", err)
@@ -177,12 +178,12 @@ func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte,
 		return []byte(n.Name), fuse.OK
 	}
 	ctx := f.caller(cancel, h)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	r, err := f.namespaceOf(ctx, n)
 	if err != nil {
 		return nil, f.toStatus("readlink", err)
 	}
-	inode, err := f.reads.Stat(ctx, r, n.Ino)
+	inode, err := namespace.Stat(r, n.Ino)
 	if err := f.history.CheckRetained(ctx, n.Node, n.file().StaleIfMissing(err)); err != nil {
 		return nil, f.toStatus("readlink", err)
 	}

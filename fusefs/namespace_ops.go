@@ -45,9 +45,9 @@ func (f *filesystem) startCreate(
 // createEntry serves a request that creates a named inode without opening it.
 func (f *filesystem) createEntry(
 	what string, cancel <-chan struct{}, h *fuse.InHeader, op namespace.Create, out *fuse.EntryOut,
-) fuse.Status {
+) (code fuse.Status) {
 	ctx := f.caller(cancel, h)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	at := kcache.Dentry{Parent: h.NodeId, Name: op.Name}
 	return answer[namespace.CreateResult, fuse.EntryOut]{
 		what: what,
@@ -68,10 +68,12 @@ func (f *filesystem) Mknod(cancel <-chan struct{}, in *fuse.MknodIn, name string
 }
 
 // Mkdir is mkdir(2).
-func (f *filesystem) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
+func (f *filesystem) Mkdir(
+	cancel <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut,
+) (code fuse.Status) {
 	if dir := f.snapshotsDir(in.NodeId); dir != nil {
 		ctx := f.caller(cancel, &in.InHeader)
-		defer ctx.End()
+		defer f.end(ctx, &code)
 		err := f.snapshots.create(ctx, in, name)
 		if err == nil {
 			err = f.lookupHistorical(ctx, dir, name, out)
@@ -101,11 +103,13 @@ func (f *filesystem) Symlink(
 }
 
 // Link is link(2).
-func (f *filesystem) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) fuse.Status {
-	return f.toStatus("link", f.link(cancel, in, name, out))
+func (f *filesystem) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) (code fuse.Status) {
+	ctx := f.caller(cancel, &in.InHeader)
+	defer f.end(ctx, &code)
+	return f.toStatus("link", f.link(ctx, in, name, out))
 }
 
-func (f *filesystem) link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) error {
+func (f *filesystem) link(ctx *vfs.Caller, in *fuse.LinkIn, name string, out *fuse.EntryOut) error {
 	parent, err := f.mutableNode(in.NodeId)
 	if err != nil {
 		return err
@@ -120,8 +124,6 @@ func (f *filesystem) link(cancel <-chan struct{}, in *fuse.LinkIn, name string, 
 	if err := history.CheckNewName(name); err != nil {
 		return err
 	}
-	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
 	p := f.fs.Link(ctx, namespace.Link{Ino: n.Ino, Parent: parent.Ino, Name: name})
 	linked, err := p.Wait(ctx) // the reply needs the size, which may take another wait
 	if err != nil {
@@ -138,10 +140,10 @@ func (f *filesystem) Unlink(cancel <-chan struct{}, h *fuse.InHeader, name strin
 }
 
 // Rmdir is rmdir(2).
-func (f *filesystem) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
+func (f *filesystem) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) (code fuse.Status) {
 	if f.snapshotsDir(h.NodeId) != nil {
 		ctx := f.caller(cancel, h)
-		defer ctx.End()
+		defer f.end(ctx, &code)
 		return f.toStatus("rmdir", f.snapshots.remove(ctx, name))
 	}
 	return f.remove("rmdir", cancel, h, name, func(parent ids.Ino) namespace.Op {
@@ -151,13 +153,13 @@ func (f *filesystem) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string
 
 func (f *filesystem) remove(
 	what string, cancel <-chan struct{}, h *fuse.InHeader, name string, op func(parent ids.Ino) namespace.Op,
-) fuse.Status {
+) (code fuse.Status) {
 	parent, err := f.mutableNode(h.NodeId)
 	if err != nil {
 		return f.toStatus(what, err)
 	}
 	ctx := f.caller(cancel, h)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	f.cache.BeforeRemoval(ctx, kcache.Name{Dir: parent.Ino, Name: name})
 	return answer[none, none]{
 		what: what,
@@ -166,9 +168,9 @@ func (f *filesystem) remove(
 }
 
 // Rename is renameat2(2).
-func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, newName string) fuse.Status {
+func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, newName string) (code fuse.Status) {
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	if in.Newdir == in.NodeId && f.snapshotsDir(in.NodeId) != nil {
 		return f.toStatus("rename", f.snapshots.rename(ctx, in, oldName, newName))
 	}

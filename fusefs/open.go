@@ -15,21 +15,23 @@ import (
 )
 
 // Create is open(2) with O_CREAT of a name that the kernel did not find.
-func (f *filesystem) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
+func (f *filesystem) Create(
+	cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut,
+) (code fuse.Status) {
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	c := &creation{f: f, in: *in, name: name, author: ctx.Author()}
 	return c.answer("create").send(f, ctx, &in.InHeader, c.start(ctx), out)
 }
 
 // Tmpfile is open(2) with O_TMPFILE: a file without a name.
-func (f *filesystem) Tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
+func (f *filesystem) Tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateOut) (code fuse.Status) {
 	parent, err := f.mutableNode(in.NodeId)
 	if err != nil {
 		return f.toStatus("tmpfile", err)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	c := &creation{f: f, in: *in, author: ctx.Author(), done: f.fs.TrackCreate()}
 	return c.answer("tmpfile").send(f, ctx, &in.InHeader, f.fs.Tmpfile(ctx, namespace.Tmpfile{
 		Parent: parent.Ino, Mode: in.Mode & namespace.ModePerm, Umask: in.Umask, UID: in.Uid, GID: in.Gid,
@@ -142,7 +144,7 @@ func (f *filesystem) addFile(h *handle, keep bool, out *fuse.OpenOut) {
 }
 
 // Open is open(2) of a file that exists.
-func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) (code fuse.Status) {
 	n, err := f.node(in.NodeId)
 	if err != nil {
 		return f.toStatus("open", err)
@@ -152,7 +154,7 @@ func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 		return fuse.OK
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	if !n.live() {
 		return f.toStatus("open", f.openHistorical(ctx, n, in.Flags, out))
 	}
@@ -188,10 +190,10 @@ func (f *filesystem) openHistorical(ctx *vfs.Caller, n *node, flags uint32, out 
 		return err
 	}
 	h := &handle{n: n, file: f.fs.NewHandle(n.file(), flags)}
-	if err := f.fs.OpenHistorical(ctx, h.file, ids.Ino(f.history.LockNumber(n.Node))); err != nil {
+	if err := f.fs.OpenHistorical(ctx, h.file, ids.Ino(f.history.LockNumber(ctx, n.Node))); err != nil {
 		return err
 	}
-	if err := f.history.Pins.Opened(n.Node, &n.visits, false); err != nil {
+	if err := f.history.Pins.Opened(ctx, n.Node, &n.visits, false); err != nil {
 		f.fs.Release(h.file, func() {})
 		return err
 	}
@@ -200,18 +202,18 @@ func (f *filesystem) openHistorical(ctx *vfs.Caller, n *node, flags uint32, out 
 }
 
 // Flush is close(2).
-func (f *filesystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) fuse.Status {
+func (f *filesystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) (code fuse.Status) {
 	h := f.handles.get(in.Fh)
 	if h == nil {
 		return fuse.EBADF
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	return f.sendStatus("close", ctx, &in.InHeader, f.fs.Flush(ctx, h.file, in.LockOwner))
 }
 
 // Fsync is fsync(2).
-func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) (code fuse.Status) {
 	h := f.handles.get(in.Fh)
 	if h == nil {
 		return fuse.EBADF
@@ -220,14 +222,14 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status
 		return fuse.OK
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	return f.sendStatus("fsync", ctx, &in.InHeader, f.fs.Fsync(ctx, h.file))
 }
 
 // FsyncDir is fsync(2) of a directory.
-func (f *filesystem) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+func (f *filesystem) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) (code fuse.Status) {
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	return f.toStatus("fsync", f.fs.Sync(ctx, ids.Namespace))
 }
 

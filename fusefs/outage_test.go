@@ -16,6 +16,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -132,13 +133,18 @@ type failingStore struct {
 	failed chan struct{} // is poked when that happens
 }
 
-func (s *failingStore) History(sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool) {
+func (s *failingStore) History(
+	ctx index.Scope, sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool,
+) {
 	if s.fails.CompareAndSwap(int32(sub)+1, 0) {
 		s.Down.Store(int32(sub) + 1)
 		tasks.Poke(s.failed)
 	}
-	_ = s.Reach(context.Background(), sub)
-	s.RemoteStore.History(sub, key, fn)
+	if err := ctx.Wait(func(ctx context.Context) error { return s.Reach(ctx, sub) }); err != nil {
+		ctx.Fail(err)
+		return
+	}
+	s.RemoteStore.History(ctx, sub, key, fn)
 }
 
 // Requests and calls that are reading history when a group fails obey the Store's timeout, and end when
@@ -179,8 +185,7 @@ func TestOutageEndsReadsOfHistory(t *testing.T) {
 			eventually(t, fmt.Sprintf("%s ends the wait for subgroup %d", name, sub), failed.Load)
 			s.Down.Store(0)
 			eventually(t, "the handlers return", func() bool {
-				return m.f.watched.count.Load() == 0 && m.f.handles.count() == 0 &&
-					m.f.fs.Tasks.Wait(t.Context()) == nil
+				return m.f.handles.count() == 0 && m.f.fs.Tasks.Wait(t.Context()) == nil
 			})
 		}
 	}
@@ -199,7 +204,7 @@ func TestOutageEndsReads(t *testing.T) {
 	s.Down.Store(1)
 	defer s.Down.Store(0)
 	_, _, lookup := m.f.reads.ResolveName(ctx, r, root.Ino, "name")
-	_, stat := m.f.reads.Stat(ctx, r, 99)
+	_, stat := namespace.Stat(r, 99)
 	_, readdir := list.fill(ctx)
 	for call, err := range map[string]error{"lookup": lookup, "stat": stat, "readdir": readdir} {
 		if m.f.toStatus(call, err) != fuse.EIO {
@@ -274,7 +279,7 @@ func TestOutageAtEveryRead(t *testing.T) {
 	}
 }
 
-// The same holds for the requests that the connection answers in the place of their handlers.
+// The same holds for requests in history.
 func TestOutageAtEveryReadOfHistory(t *testing.T) {
 	m, s := mountRemote(t)
 	m.sh(t, "touch f; mkdir @snapshots/s")
@@ -292,7 +297,7 @@ func TestOutageAtEveryReadOfHistory(t *testing.T) {
 			done := inBackground(func() { request(read) })
 			eventually(t, fmt.Sprintf("%s ends when read %d fails", name, read), func() bool { return isDone(done) })
 			failed = s.FailIn[ids.Namespace].Swap(0) <= 0
-			eventually(t, "the handler returns", func() bool { s.Down.Store(0); return m.f.watched.count.Load() == 0 })
+			s.Down.Store(0)
 		}
 	}
 }
@@ -403,4 +408,30 @@ func TestOutageKeepsPrivilegedFileUnwritten(t *testing.T) {
 	if status := m.f.Fallocate(nil, &punch); status != fuse.EIO {
 		t.Errorf("fallocate: %v, want EIO", status)
 	}
+}
+
+// Whichever read fails, an application gets the right answer or EIO, and the next one gets the right answer.
+func TestFailedReadIsNeverAnAnswer(t *testing.T) {
+	m, _ := mountRemote(t)
+	m.sh(t, "mkdir d; echo text >d/f; touch d/g; mkdir @snapshots/s; rm d/g")
+	list := func(path string) (any, error) { return os.ReadDir(path) }
+	cat := func(path string) (any, error) { return os.ReadFile(path) }
+	for path, call := range map[string]func(string) (any, error){
+		"d": list, "@snapshots": list, "@snapshots/s/d": list, "d/@history": list, "d/f": cat, "d/f@t=s": cat,
+"d/@history/g": list,
+	} {
+		want, err := call(m.dir + "/" + path)
+		must(t, err)
+		for n, trial := range vfstest.EachRead(t) {
+			var got any
+			failed := trial(&m.store.Faults, func() { got, err = call(m.dir + "/" + path) })
+			if failed && errors.Is(err, unix.EIO) {
+				got, err = call(m.dir + "/" + path)
+			}
+			if err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
+				t.Errorf("%s, read %d: %v, %v; want %v", path, n, got, err, want)
+			}
+		}
+	}
+	eventually(t, "all handles are released", func() bool { return m.f.handles.count() == 0 })
 }

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -55,10 +56,10 @@ func TestPipelinedAttrs(t *testing.T) {
 
 	// A request reads the inode before it waits for the pending writes.
 	n := m.f.nodes.findLive(ids.Ino(cached.Ino))
-	inode, err := namespace.Stat(m.store.Applied(ids.Namespace), n.Ino)
+	inode, err := namespace.Stat(m.store.Rows(ids.Namespace), n.Ino)
 	must(t, err)
 	must(t, f.Chmod(0o751))
-	attr, err := m.f.fs.Attr(t.Context(), n.file(), &inode)
+	attr, err := m.f.fs.Attr(index.NewScope(t.Context()), n.file(), &inode)
 	must(t, err)
 	if attr.Mode&0o777 != 0o751 {
 		t.Errorf("a concurrent request reports mode %o, want 751", attr.Mode&0o777)

@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"time"
 
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/tasks"
 )
 
 // purgeWatcher keeps the kernel from serving contents that dfs purge has erased.
@@ -34,14 +37,17 @@ func (w *purgeWatcher) run(ctx context.Context) {
 // dropPages removes the open files that are purged from the kernel's page cache. The others
 // cannot be opened again.
 func (w *purgeWatcher) dropPages(ctx context.Context) {
-	purged, _ := vfs.FetchAny(ctx, func() (purged []*node) {
+	purged, err := index.ReadValue(ctx, func(ctx index.Scope) (purged []*node) {
 		for _, n := range w.handles.files() {
-			if w.reads.IsPurged(n.Ino, cmp.Or(n.file().At, hlc.Latest)) {
+			if w.reads.IsPurged(ctx, n.Ino, cmp.Or(n.file().At, hlc.Latest)) {
 				purged = append(purged, n)
 			}
 		}
 		return purged
 	})
+	if err != nil && ctx.Err() == nil {
+		time.AfterFunc(vfs.DownAfter, func() { tasks.Poke(w.wake) })
+	}
 	for _, n := range purged {
 		if err := w.kernel.InvalidatePages(uint64(n.id), 0, 0); err != nil && w.ctx.Err() == nil {
 			w.log.Warn("page cache invalidation failed", "inode", n.Ino, "error", err)

@@ -130,7 +130,7 @@ func TestGarbageOfClientIsPurged(t *testing.T) {
 	m.store.Orphan(t, "f")
 	m.awaitOrphans(t, 0) // the first round, which checks all shards, is over
 	m.store.MustFrom(client, sub, contents.Truncate{Ino: ino}.Encode())
-	eventually(t, "the garbage is purged", func() bool { return !contents.HasGarbage(m.store.Applied(sub)) })
+	eventually(t, "the garbage is purged", func() bool { return !contents.HasGarbage(m.store.Rows(sub)) })
 }
 
 // U9: an orphan is not released between its creation and its first open.

@@ -242,7 +242,7 @@ func TestIdleClientUsesNoDataShard(t *testing.T) {
 	ino := m.store.Orphan(t, "f")
 	m.store.Must(ids.Namespace, namespace.Release{Members: s.MemberIDs, Inos: []ids.Ino{ino}}.Encode())
 	eventually(t, "the inode is deleted", func() bool {
-		_, err := namespace.Stat(m.store.Applied(ids.Namespace), ino)
+		_, err := namespace.Stat(m.store.Rows(ids.Namespace), ino)
 		return err != nil
 	})
 	s.Down.Store(1) // the namespace
@@ -269,7 +269,7 @@ func TestRemoteQuota(t *testing.T) {
 	must(t, write("a", 100))
 	must(t, write("b", 10))
 	ino := m.store.InoAt(t, "a")
-	inode, err := namespace.Stat(m.store.Applied(ids.Namespace), ino)
+	inode, err := namespace.Stat(m.store.Rows(ids.Namespace), ino)
 	must(t, err)
 	op := contents.Append{Ino: ino, Quota: inode.Quota}
 	m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), op.Encode(), make([]byte, 200))

@@ -8,18 +8,28 @@ import (
 
 	"dfs/fusefs/internal/conn"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 )
 
-// caller returns the context of a request.
+// caller returns the context of a request. The handler must defer end.
 func (f *filesystem) caller(signal <-chan struct{}, h *fuse.InHeader) *vfs.Caller {
-	mount := f.watched.contextOf(h.Unique, f.ctx)
-	c := f.fs.Callers.New(mount, signal, vfs.Origin{Request: h.Unique, Thread: h.Pid, UID: h.Uid, GID: h.Gid})
-	c.SetInterruptible(conn.IsInterruptible(h.Opcode) && mount == f.ctx) // the connection answers a watched request
-	if h.NodeId&historicalBit != 0 {                                     // history is read without announcing each wait
+	c := f.fs.Callers.New(f.ctx, signal, vfs.Origin{Request: h.Unique, Thread: h.Pid, UID: h.Uid, GID: h.Gid})
+	c.SetInterruptible(conn.IsInterruptible(h.Opcode))
+	if h.NodeId&historicalBit != 0 { // old rows are rarely cached
 		vfs.WillWait(c)
 	}
 	return c
+}
+
+// end finishes a request that is about to be answered with a status. If one of its reads has failed, the
+// handler may have taken a row for absent, so end replaces the status with that error. A handler that hands
+// out a node or a handle must check ctx.ReadErr before it does so.
+func (f *filesystem) end(ctx *vfs.Caller, code *fuse.Status) {
+	if err := ctx.ReadErr(); err != nil && *code != conn.StatusLater && *code != status(vfs.KindOf(err)) {
+		*code = f.toStatus("read", err)
+	}
+	ctx.End()
 }
 
 // node returns the node with the given ID, or errs.Stale.
@@ -111,7 +121,7 @@ func (a answer[T, Out]) sendLater(f *filesystem, h fuse.InHeader, p vfs.Pending[
 			close(signal) // no INTERRUPT can reach the retry, so watch the caller from the start
 			ctx := f.caller(signal, &h)
 			defer ctx.End()
-			a.reply(f, h.Unique, outcome, a.retry(ctx, out), out)
+			a.reply(f, h.Unique, outcome, index.Outcome(ctx, a.retry(ctx, out)), out)
 		})
 		return true
 	})

@@ -431,15 +431,3 @@ func TestRareWaitsGiveUpTheReader(t *testing.T) {
 		}
 	}
 }
-
-// U6: a directory can be closed while the handler of a READDIR, whose caller was killed, waits for a group.
-func TestReleaseDirDuringAbandonedRead(t *testing.T) {
-	w := newWire(t)
-	_, dir := w.call(conn.OpOpendir, 1, make([]byte, 8))
-	fh := binary.NativeEndian.Uint64(dir)
-	stream := w.f.handles.get(fh).dir
-	stream.mu.Lock()
-	defer stream.mu.Unlock()
-	released := inBackground(func() { w.f.ReleaseDir(&fuse.ReleaseIn{Fh: fh}) })
-	eventually(t, "the directory is released", func() bool { return isDone(released) })
-}

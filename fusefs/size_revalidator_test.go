@@ -194,10 +194,10 @@ func TestRevalidationChangesNothing(t *testing.T) {
 	must(t, unix.Fchmod(int(f.Fd()), 0o6755))
 	capability := append([]byte{0, 0, 0, 2, 1}, make([]byte, 15)...) // revision 2, with CAP_CHOWN
 	must(t, unix.Fsetxattr(int(f.Fd()), "security.capability", capability, 0))
-	before := namespace.Digest(m.store.Applied(ids.Namespace))
+	before := namespace.Digest(m.store.Rows(ids.Namespace))
 	m.store.TruncateRemotely(ino, 5)
 	m.awaitInvalidation(t, f)
-	if namespace.Digest(m.store.Applied(ids.Namespace)) != before {
+	if namespace.Digest(m.store.Rows(ids.Namespace)) != before {
 		t.Error("the inode has changed")
 	}
 }

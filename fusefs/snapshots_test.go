@@ -142,7 +142,7 @@ func TestExpiredTimestamp(t *testing.T) {
 	must(t, d.Close())
 	eventually(t, "the timestamp is unpinned", func() bool {
 		must(t, m.f.history.Pins.Update(t.Context(), hlc.Latest, false))
-		return len(namespace.ExpiredPins(m.store.Applied(ids.Namespace))) == 0
+		return len(namespace.ExpiredPins(m.store.Rows(ids.Namespace))) == 0
 	})
 	m.store.GC()
 	if got := read(t, p("@t="+then+"/f")); got != "one" {

@@ -18,7 +18,9 @@ import (
 )
 
 // SetXAttr is setxattr(2).
-func (f *filesystem) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, attr string, data []byte) fuse.Status {
+func (f *filesystem) SetXAttr(
+	cancel <-chan struct{}, in *fuse.SetXAttrIn, attr string, data []byte,
+) (code fuse.Status) {
 	if uint32(len(data)) < in.Size {
 		return fuse.EINVAL // truncated request
 	}
@@ -30,7 +32,7 @@ func (f *filesystem) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, attr 
 		flags |= namespace.XattrKillSetgid
 	}
 	ctx := f.caller(cancel, &in.InHeader)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	return f.sendStatus("setxattr", ctx, &in.InHeader, f.changeInode(ctx, in.NodeId, func(ino ids.Ino) namespace.Op {
 		return namespace.SetXattr{Ino: ino, Name: attr, Value: data[:in.Size], Flags: flags}
 	}))
@@ -47,7 +49,7 @@ func knownXattr(name string) bool {
 }
 
 // RemoveXAttr is removexattr(2).
-func (f *filesystem) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr string) fuse.Status {
+func (f *filesystem) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr string) (code fuse.Status) {
 	if !knownXattr(attr) {
 		return f.toStatus("removexattr", errs.NotSupported)
 	}
@@ -55,7 +57,7 @@ func (f *filesystem) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr 
 		return fuse.OK
 	}
 	ctx := f.caller(cancel, h)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	p := f.changeInode(ctx, h.NodeId, func(ino ids.Ino) namespace.Op {
 		return namespace.RemoveXattr{Ino: ino, Name: attr}
 	})
@@ -73,7 +75,7 @@ func (f *filesystem) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr 
 // GetXAttr is getxattr(2).
 func (f *filesystem) GetXAttr(
 	cancel <-chan struct{}, h *fuse.InHeader, attr string, dest []byte,
-) (uint32, fuse.Status) {
+) (_ uint32, code fuse.Status) {
 	n, err := f.node(h.NodeId)
 	if err != nil {
 		return 0, f.toStatus("getxattr", err)
@@ -86,7 +88,7 @@ func (f *filesystem) GetXAttr(
 		return 0, f.toStatus("getxattr", errs.NoAttribute)
 	}
 	ctx := f.caller(cancel, h)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	if strings.HasPrefix(attr, "user.") { // these take read permission, see xattr(7)
 		if err := f.history.Viewer(ctx).Authorize(n.Node, namespace.MayRead); err != nil {
 			return 0, f.toStatus("getxattr", err)
@@ -96,27 +98,25 @@ func (f *filesystem) GetXAttr(
 	if err != nil {
 		return 0, f.toStatus("getxattr", err)
 	}
-	value, err := f.readXattr(ctx, r, n, attr)
+	value, err := readXattr(r, n, attr)
 	if err = f.history.CheckRetained(ctx, n.Node, n.file().StaleIfMissing(err)); err != nil {
 		return 0, f.toStatus("getxattr", err)
 	}
 	return copyXattr(dest, string(value))
 }
 
-// readXattr is namespace.GetXattr with a killable wait. It reads only the inode if that has no
+// readXattr is like namespace.GetXattr, but reads only the inode if that has no
 // attributes, so that the kernel's query for the ACL of the root needs no quorum; see forTraversal.
-func (f *filesystem) readXattr(ctx *vfs.Caller, r index.Reader, n *node, name string) ([]byte, error) {
-	return vfs.FetchNames(ctx, f.store, func() ([]byte, error) {
-		inode, err := namespace.Stat(r, n.Ino)
-		if err != nil || inode.XattrBytes == 0 {
-			return nil, cmp.Or[error](err, errs.NoAttribute)
-		}
-		return namespace.GetXattr(r, n.Ino, name)
-	})
+func readXattr(r index.Reader, n *node, name string) ([]byte, error) {
+	inode, err := namespace.Stat(r, n.Ino)
+	if err != nil || inode.XattrBytes == 0 {
+		return nil, cmp.Or[error](err, errs.NoAttribute)
+	}
+	return namespace.GetXattr(r, n.Ino, name)
 }
 
 // ListXAttr is listxattr(2).
-func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []byte) (uint32, fuse.Status) {
+func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []byte) (_ uint32, code fuse.Status) {
 	n, err := f.node(h.NodeId)
 	if err != nil {
 		return 0, f.toStatus("listxattr", err)
@@ -125,12 +125,12 @@ func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []
 		return 0, fuse.OK
 	}
 	ctx := f.caller(cancel, h)
-	defer ctx.End()
+	defer f.end(ctx, &code)
 	r, err := f.namespaceOf(ctx, n)
 	if err != nil {
 		return 0, f.toStatus("listxattr", err)
 	}
-	names, err := vfs.FetchNames(ctx, f.store, func() ([]string, error) { return namespace.ListXattr(r, n.Ino) })
+	names, err := namespace.ListXattr(r, n.Ino)
 	if err = f.history.CheckRetained(ctx, n.Node, n.file().StaleIfMissing(err)); err != nil {
 		return 0, f.toStatus("listxattr", err)
 	}

@@ -1,6 +1,7 @@
 package namespace
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -12,11 +13,14 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
+// absent returns the error for a row that r has not found: kind, unless a read has failed.
+func absent(r index.Reader, kind error) error { return cmp.Or(r.Err(), kind) }
+
 // Stat returns an inode, which may be an orphan. It fails with errs.NotFound.
 func Stat(r index.Reader, ino ids.Ino) (Inode, error) {
 	v, ok := r.Get(InodeKey(ino))
 	if !ok {
-		return Inode{}, errs.NotFound
+		return Inode{}, absent(r, errs.NotFound)
 	}
 	return mustInode(ino, v), nil
 }
@@ -42,7 +46,7 @@ func Lookup(r index.Reader, parent ids.Ino, name string) (ids.Ino, Type, error) 
 	if kind := checkName(name); kind != errs.OK {
 		return 0, 0, kind
 	}
-	return 0, 0, errs.NotFound
+	return 0, 0, absent(r, errs.NotFound)
 }
 
 // Parent returns a directory's parent. The root is its own parent, and a removed directory keeps
@@ -81,7 +85,7 @@ func GetXattr(r index.Reader, ino ids.Ino, name string) ([]byte, error) {
 	if _, err := Stat(r, ino); err != nil {
 		return nil, err
 	}
-	return nil, errs.NoAttribute
+	return nil, absent(r, errs.NoAttribute)
 }
 
 // Privileged reports whether a SetAttr with the given mask would clear setuid, setgid or
@@ -112,7 +116,7 @@ func ListXattr(r index.Reader, ino ids.Ino) ([]string, error) {
 		names = append(names, keyName(k))
 		return true
 	})
-	return names, nil
+	return names, r.Err()
 }
 
 // Orphan tracks the deletion of an inode that has no links.

@@ -24,6 +24,9 @@ type Reader interface {
 	// Last returns the greatest key in [from, to) and its value. The caller may retain them but
 	// must not modify them.
 	Last(from, to []byte) (key, value []byte, ok bool)
+	// Err returns the first error of the Reader's Scope or, if it reads an Index directly, of that Index. A
+	// read that fails misses rows, so results are valid only if Err is nil afterwards.
+	Err() error
 }
 
 // Writer reads and modifies the newest state of one subgroup, including its Tx's uncommitted

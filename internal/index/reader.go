@@ -27,6 +27,9 @@ func TimestampOf(r Reader) hlc.Timestamp {
 // Timestamp returns the timestamp at which v reads.
 func (v *reader) Timestamp() hlc.Timestamp { return v.at }
 
+// Err implements Reader.
+func (v *reader) Err() error { return v.x.Err() }
+
 // cached looks up the newest row of key in the cache (see cacheShard.get). It is separate from
 // newest so that the encoded key stays on the stack.
 func (v *reader) cached(key []byte) (r row, since hlc.Timestamp, ok bool) {

@@ -14,6 +14,9 @@ type writer struct {
 	keyBuf    [keyBufSize]byte
 }
 
+// Err implements Reader.
+func (w *writer) Err() error { return w.committed.Err() }
+
 // pending returns the overlay's entry of key.
 func (w *writer) pending(key []byte) (*pending, bool) {
 	if w.t.overlay.Len() == 0 {

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/identity"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -165,10 +166,10 @@ func (b *clientBackend) resolveGrant(ctx context.Context, dir string) (clientlin
 	if dir == "/" {
 		return clientlink.Grant{}, nil
 	}
-	if _, err := b.router.ReadLatest(ctx, ids.Namespace); err != nil {
+	if err := b.router.AwaitLatest(ctx, ids.Namespace); err != nil {
 		return clientlink.Grant{}, err
 	}
-	names, ino := b.router.At(ids.Namespace, hlc.Latest), ids.RootIno
+	names, ino := b.router.At(index.NewScope(ctx), ids.Namespace, hlc.Latest), ids.RootIno // Lookup reports failures
 	for name := range strings.SplitSeq(dir[1:], "/") {
 		next, kind, err := namespace.Lookup(names, ino, name)
 		if err == nil && kind != namespace.Directory {

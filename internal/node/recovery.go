@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -47,12 +48,19 @@ func (n *instance) finishRecovery(ctx context.Context, gap hlc.Gap) error {
 // have dropped out of their group earlier than another one did out of the namespace's. The registry of that
 // time is lost, so the replica counts as current and its takeover declares no loss.
 func (n *instance) markUnwrittenFiles(ctx context.Context, gap hlc.Gap) error {
-	names, err := n.router.ReadLatest(ctx, ids.Namespace)
+	var created []ids.Ino
+	err := index.Read(ctx, func(ctx index.Scope) error {
+		names, err := n.router.ReadLatest(ctx, ids.Namespace)
+		if err == nil {
+			created = namespace.FilesCreatedIn(names, gap)
+		}
+		return err
+	})
 	if err != nil {
 		return err
 	}
 	files := map[ids.Subgroup][]ids.Ino{}
-	for _, ino := range namespace.FilesCreatedIn(names, gap) {
+	for _, ino := range created {
 		sub := ids.ShardOf(ino, n.data.Shards)
 		files[sub] = append(files[sub], ino)
 	}

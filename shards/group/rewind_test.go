@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -47,10 +48,10 @@ func TestRewind(t *testing.T) {
 	if lost(1, file) || !lost(1, file+1) || lost(1, file+2) || !lost(2, file) {
 		t.Error("the wrong files are lost")
 	}
-	if _, err := c.Router(outsider).ReadLatest(t.Context(), 1); !errors.Is(err, errs.Fenced) {
+	if _, err := c.Router(outsider).ReadLatest(index.NewScope(t.Context()), 1); !errors.Is(err, errs.Fenced) {
 		t.Errorf("a router from before the rewind: %v", err)
 	}
-	state, err := c.Router(outsider+1).ReadLatest(t.Context(), 1)
+	state, err := c.Router(outsider+1).ReadLatest(index.NewScope(t.Context()), 1)
 	if err != nil {
 		t.Fatal(err)
 	}

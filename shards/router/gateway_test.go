@@ -10,6 +10,7 @@ import (
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/guard"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -32,7 +33,7 @@ func FuzzGateway(f *testing.F) {
 		c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 3, Groups: 1})
 		r := c.Router(1)
 		do(t, r, 1, appendOp, []byte("data"))
-		before := contents.Digest(r.Applied(1))
+		before := contents.Digest(r.Applied(index.NewScope(t.Context()), 1))
 		peer := r.Accept(outsider, denyAll, func([]byte) {})
 		defer peer.Close()
 		if err := peer.Handle(router.Seeds()[0]); err != nil {
@@ -42,7 +43,8 @@ func FuzzGateway(f *testing.F) {
 			t.Fatal(err)
 		}
 		do(t, r, 2, appendOp, []byte("after"))
-		if contents.Digest(r.Applied(1)) != before || !r.Colocated(1) || len(group.Entries(c.Replica(1).Index)) > 0 {
+		if contents.Digest(r.Applied(index.NewScope(t.Context()), 1)) != before || !r.Colocated(1) ||
+			len(group.Entries(c.Replica(1).Index)) > 0 {
 			t.Fatal("an unauthorized request changed the state")
 		}
 	})
@@ -75,9 +77,9 @@ func FuzzGuardedGateway(f *testing.F) {
 			time.Sleep(100 * time.Microsecond)
 		}
 		do(t, r, 0, namespace.NoOp())
-		namespace.Check(r.Applied(0), func(problem string) { t.Error(problem) })
+		namespace.Check(r.Applied(index.NewScope(t.Context()), 0), func(problem string) { t.Error(problem) })
 		for sub := range ids.Subgroup(3) {
-			contents.Check(r.Applied(sub+1), func(problem string) { t.Error(problem) })
+			contents.Check(r.Applied(index.NewScope(t.Context()), sub+1), func(problem string) { t.Error(problem) })
 		}
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -80,7 +81,7 @@ func TestGuardedOperations(t *testing.T) {
 		t.Errorf("a refused operation: %v", res.Kind)
 	}
 	node := c.Router(1)
-	if got := contentsOf(t, node, node.Applied(1), file+1); got != "data" {
+	if got := contentsOf(t, node, node.Applied(index.NewScope(t.Context()), 1), file+1); got != "data" {
 		t.Errorf("the replacement wrote %q", got)
 	}
 	node.Handle("method", func(context.Context, *group.Replica, []byte) ([]byte, error) { return nil, nil })
@@ -111,9 +112,9 @@ func TestGuardedHistory(t *testing.T) {
 			return must(contents.DecodeAttr(row.Value)).Size%150 == 1, nil
 		}}, nil
 	}))
-	must(r.ReadLatest(t.Context(), 1))
+	must(r.ReadLatest(index.NewScope(t.Context()), 1))
 	var sizes []int64
-	r.History(1, contents.AttrKey(file), func(_ hlc.Timestamp, value []byte, _ bool) bool {
+	r.History(index.NewScope(t.Context()), 1, contents.AttrKey(file), func(_ hlc.Timestamp, value []byte, _ bool) bool {
 		sizes = append(sizes, must(contents.DecodeAttr(value)).Size)
 		return true
 	})

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
@@ -35,7 +36,7 @@ func clone(t *testing.T, r *router.Router, to, from ids.Subgroup, off, length in
 }
 
 func fileOf(t *testing.T, r *router.Router, sub ids.Subgroup) string {
-	return contentsOf(t, r, must(r.ReadLatest(t.Context(), sub)), ids.Ino(sub))
+	return contentsOf(t, r, must(r.ReadLatest(index.NewScope(t.Context()), sub)), ids.Ino(sub))
 }
 
 // A move copies shared data once: for parts that overlap, in history, and for a clone between its rounds.
@@ -63,7 +64,7 @@ func TestMoveCopiesSharedDataOnce(t *testing.T) {
 		if fileOf(t, r, 1) != image[5000:] || fileOf(t, r, 3) != image[:5000]+"changed"+image[5007:] {
 			t.Error("the copies are not independent")
 		}
-		if contentsOf(t, r, must(r.ReadAt(t.Context(), 2, past)), 2) != image[100:][:imageBytes/2] {
+		if contentsOf(t, r, must(r.ReadAt(index.NewScope(t.Context()), 2, past)), 2) != image[100:][:imageBytes/2] {
 			t.Error("the history of a copy has changed")
 		}
 	})

@@ -24,28 +24,48 @@ func (r *Router) localOwner(sub ids.Subgroup) (*conn, *group.Replica) {
 
 // ReadLatest returns a linearizable snapshot of a subgroup (RT3). It fails like shards.Node.ReadLatest.
 //
-// The readers of a Router may wait for the network. They cannot report errors, so they wait for as
-// long as their group is unavailable, until Close.
-func (r *Router) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
+// The readers of a Router may wait for the network. They fail their Scope if that gives up, if their group
+// is unavailable for Config.Timeout, or if the router stops. Rows that a Guard withholds are absent.
+func (r *Router) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
 	if c, local := r.localOwner(sub); local != nil {
 		p, err := local.Engine.ReadLatestAsync(sub)
 		if err == nil && p.Ready() {
 			if state, err := p.Wait(ctx); err == nil && local.State(sub) == group.Owned {
 				if c.noteRead(); c.local.Load() == local {
 					at := index.TimestampOf(state)
-					return &reader{router: r, sub: sub, at: at, flags: flagTracked, replica: local, rows: state}, nil
+					return &reader{
+						scope: ctx, router: r, sub: sub, at: at, flags: flagTracked, replica: local, rows: state,
+					}, nil
 				}
 			}
 		}
 	}
 	if at, ok := r.leased(sub); ok {
-		return r.newReader(sub, at, flagTracked), nil
+		return r.newReader(ctx, sub, at, flagTracked), nil
 	}
-	p, err := r.ask(ctx, request{verb: verbReadLatest, sub: sub}, false)
+	p, err := r.askIn(ctx, request{verb: verbReadLatest, sub: sub})
 	if err != nil {
 		return nil, err
 	}
-	return r.newReader(sub, p.at, flagTracked), nil
+	return r.newReader(ctx, sub, p.at, flagTracked), nil
+}
+
+// askIn is ask with the waits of a Scope.
+func (r *Router) askIn(s index.Scope, q request) (p *response, err error) {
+	err = s.Wait(func(ctx context.Context) error { p, err = r.ask(ctx, q, false); return err })
+	return p, err
+}
+
+// AwaitLatest waits like ReadLatest, for a caller that reads no rows.
+func (r *Router) AwaitLatest(ctx context.Context, sub ids.Subgroup) error {
+	_, err := r.ReadLatest(index.NewScope(ctx), sub)
+	return err
+}
+
+// AwaitAt waits like ReadAt, for a caller that reads no rows.
+func (r *Router) AwaitAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) error {
+	_, err := r.ReadAt(index.NewScope(ctx), sub, t)
+	return err
 }
 
 // CanReadLatest reports whether Applied is linearizable at this moment for each of subs or, if none
@@ -94,7 +114,7 @@ func (r *Router) LeaseRemaining(sub ids.Subgroup) time.Duration {
 
 // ReadAt returns the final state of a subgroup at t, and fails like shards.Node.ReadAt. The states
 // of all subgroups at one timestamp are a consistent cut (RT2).
-func (r *Router) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
+func (r *Router) ReadAt(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
 	if born := r.table.Load().Born; t < born || t <= 0 {
 		return nil, errs.New(errs.BeforeBeginning, "history begins at %v", born)
 	}
@@ -103,14 +123,16 @@ func (r *Router) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) 
 		if p, err := local.Engine.ReadAtAsync(sub, t); err == nil && p.Ready() {
 			if state, err := p.Wait(ctx); err == nil && local.State(sub) == group.Owned {
 				r.observe(t)
-				return &reader{router: r, sub: sub, at: t, flags: flagHistorical, replica: local, rows: state}, nil
+				return &reader{
+					scope: ctx, router: r, sub: sub, at: t, flags: flagHistorical, replica: local, rows: state,
+				}, nil
 			}
 		}
 	}
-	if err := r.awaitFinal(ctx, sub, t); err != nil {
+	if err := ctx.Wait(func(ctx context.Context) error { return r.awaitFinal(ctx, sub, t) }); err != nil {
 		return nil, err
 	}
-	return r.newReader(sub, t, flagHistorical), nil
+	return r.newReader(ctx, sub, t, flagHistorical), nil
 }
 
 // maxSkew is how far the clock of a replica may be behind that of the caller.
@@ -132,14 +154,14 @@ func (r *Router) awaitFinal(ctx context.Context, sub ids.Subgroup, t hlc.Timesta
 
 // Applied returns the newest state of a subgroup that the router knows. It includes the results of
 // finished calls and of earlier reads, but may lack other changes.
-func (r *Router) Applied(sub ids.Subgroup) index.Reader {
-	return r.newReader(sub, hlc.Latest, flagTracked)
+func (r *Router) Applied(ctx index.Scope, sub ids.Subgroup) index.Reader {
+	return r.newReader(ctx, sub, hlc.Latest, flagTracked)
 }
 
 // At returns the rows of a subgroup at t, without the filter of the machine's ReadAt. The router
 // must already have seen that subgroup at t or later.
-func (r *Router) At(sub ids.Subgroup, t hlc.Timestamp) index.Reader {
-	return r.newReader(sub, max(t, 0), 0)
+func (r *Router) At(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
+	return r.newReader(ctx, sub, max(t, 0), 0)
 }
 
 // DeliverEagerly makes changes reach the observer with less delay, until done is called.
@@ -158,16 +180,17 @@ func (r *Router) DeliverEagerly() (done func()) {
 // reader reads one subgroup at one timestamp: from the local replica for as long as that has the
 // rows, and otherwise by requests.
 type reader struct {
+	scope   index.Scope
 	router  *Router
-	sub     ids.Subgroup
 	at      hlc.Timestamp
+	sub     ids.Subgroup
 	flags   flags
 	replica *group.Replica // may be nil
 	rows    index.Reader   // of replica
 }
 
-func (r *Router) newReader(sub ids.Subgroup, at hlc.Timestamp, f flags) *reader {
-	v := &reader{router: r, sub: sub, at: at, flags: f, replica: r.table.Load().conns[sub].latest.Load()}
+func (r *Router) newReader(ctx index.Scope, sub ids.Subgroup, at hlc.Timestamp, f flags) *reader {
+	v := &reader{scope: ctx, router: r, sub: sub, at: at, flags: f, replica: r.table.Load().conns[sub].latest.Load()}
 	if v.replica != nil && startsReads(v.replica, sub) {
 		v.rows = rowsOf(v.replica, sub, at, f)
 	} else {
@@ -185,6 +208,16 @@ func rowsOf(replica *group.Replica, sub ids.Subgroup, at hlc.Timestamp, f flags)
 
 // Timestamp implements the method that index.TimestampOf uses.
 func (v *reader) Timestamp() hlc.Timestamp { return v.at }
+
+// Bind implements the method that index.Bind uses.
+func (v *reader) Bind(s index.Scope) index.Reader {
+	bound := *v
+	bound.scope = s
+	return &bound
+}
+
+// Err implements index.Reader.
+func (v *reader) Err() error { return v.scope.ReadErr() }
 
 // acquire reports whether the local replica can be read. If so, the caller must call release.
 func (v *reader) acquire() bool { return v.replica != nil && v.valid() && v.replica.Acquire() }
@@ -226,10 +259,25 @@ func (v *reader) Get(key []byte) ([]byte, bool) {
 	return value, ok
 }
 
+// fetch asks a replica for rows. If that fails, the response has none.
+func (v *reader) fetch(q request) *response {
+	if v.Err() != nil { // the outcome of the work will be discarded
+		return &response{}
+	}
+	switch p, err := v.router.askIn(v.scope, q); errs.KindOf(err) {
+	case errs.OK:
+		return p
+	case errs.Stale, errs.AccessDenied: // the Guard's answers: for this client, there are no such rows
+	default:
+		v.scope.Fail(err)
+	}
+	return &response{}
+}
+
 // first returns the row in the response to q.
 func (v *reader) first(q request) (key, value []byte, ok bool) {
-	p, err := v.router.ask(context.Background(), q, true)
-	if err != nil || len(p.rows) == 0 {
+	p := v.fetch(q)
+	if len(p.rows) == 0 {
 		return nil, nil, false
 	}
 	return p.rows[0].Key, p.rows[0].Value, true
@@ -251,21 +299,25 @@ func (v *reader) Scan(from, to []byte, fn func(key, value []byte) bool) {
 }
 
 // History calls fn with every stored version of a key, newest first, until fn returns false.
-func (r *Router) History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool) {
-	v := r.newReader(sub, hlc.Latest, 0)
+func (r *Router) History(
+	ctx index.Scope, sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool,
+) {
+	v := r.newReader(ctx, sub, hlc.Latest, 0)
 	v.scan(v.request(verbHistory, key, nil), func(row group.Row) bool { return fn(row.Since, row.Value, row.Deleted) })
 }
 
 // HistoryKeys calls fn for the keys in [from, to) that have older versions, until fn returns false.
-func (r *Router) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
-	v := r.newReader(sub, hlc.Latest, 0)
+func (r *Router) HistoryKeys(ctx index.Scope, sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
+	v := r.newReader(ctx, sub, hlc.Latest, 0)
 	v.scan(v.request(verbHistoryKeys, from, to), func(row group.Row) bool { return fn(row.Key) })
 }
 
 // ChangedKeys calls fn for the keys in [from, to) that were set or deleted in (after, until], until
 // fn returns false. The router must already have seen the subgroup at until or later.
-func (r *Router) ChangedKeys(sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func(key []byte) bool) {
-	v := r.newReader(sub, until, 0)
+func (r *Router) ChangedKeys(
+	ctx index.Scope, sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func(key []byte) bool,
+) {
+	v := r.newReader(ctx, sub, until, 0)
 	q := v.request(verbChangedKeys, from, to)
 	q.after = max(after, 0)
 	v.scan(q, func(row group.Row) bool { return fn(row.Key) })
@@ -278,10 +330,7 @@ const firstLocalPageRows, firstPageRows, maxPageRows = 8, 128, 8192
 // local replica, because fn may wait for a group, which may be waiting for that replica to restart.
 func (v *reader) scan(q request, fn func(group.Row) bool) {
 	for q.limit = firstLocalPageRows; ; q.limit = min(4*q.limit, maxPageRows) {
-		p, err := v.page(&q)
-		if err != nil {
-			return
-		}
+		p := v.page(&q)
 		for _, row := range p.rows {
 			if !fn(row) {
 				return
@@ -295,16 +344,16 @@ func (v *reader) scan(q request, fn func(group.Row) bool) {
 }
 
 // page returns the first rows that q selects.
-func (v *reader) page(q *request) (*response, error) {
+func (v *reader) page(q *request) *response {
 	if v.acquire() {
 		p, size := &response{}, 0
 		eachRow(v.replica, v.rows, q, func(row group.Row) bool { return p.addRow(row, q.limit, &size) })
 		if v.release() {
-			return p, nil
+			return p
 		}
 	}
 	q.limit = max(q.limit, firstPageRows)
-	return v.router.ask(context.Background(), *q, true)
+	return v.fetch(*q)
 }
 
 // continueAfter makes a scan skip the rows up to and including row.
@@ -394,8 +443,8 @@ func (r *Router) dataReader(ctx context.Context, replica *group.Replica) ReadDat
 
 // TimeOf returns the timestamp of a version of the group that owns subgroup 0, and fails like
 // shards.Node.TimeOf.
-func (r *Router) TimeOf(ctx context.Context, v ids.Version) (hlc.Timestamp, error) {
-	p, err := r.ask(ctx, request{verb: verbTimeOf, version: v}, false)
+func (r *Router) TimeOf(ctx index.Scope, v ids.Version) (hlc.Timestamp, error) {
+	p, err := r.askIn(ctx, request{verb: verbTimeOf, version: v})
 	if err != nil {
 		return 0, err
 	}

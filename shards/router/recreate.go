@@ -83,7 +83,7 @@ func (r *Router) Revive(ctx context.Context, subs []ids.Subgroup, mark uint64) e
 }
 
 // ReadDurable is like ReadLatest, for a state that no crash can take back.
-func (r *Router) ReadDurable(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
+func (r *Router) ReadDurable(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
 	state, err := r.ReadLatest(ctx, sub)
 	if err != nil {
 		return nil, err

@@ -412,7 +412,7 @@ func (r *Router) fenceLocked(reason error) {
 }
 
 // Close fails all pending and future calls with errs.Unavailable, and ends the sessions of other
-// routers. Readers of remote subgroups find no rows from then on. Close is idempotent.
+// routers. Reads of remote rows fail from then on. Close is idempotent.
 func (r *Router) Close() { r.stop(errClosed) }
 
 func (r *Router) stop(reason error) {

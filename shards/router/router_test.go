@@ -73,7 +73,7 @@ func contentsOf(t *testing.T, r *router.Router, state index.Reader, ino ids.Ino)
 }
 
 func readAll(t *testing.T, r *router.Router, sub ids.Subgroup) string {
-	return contentsOf(t, r, must(r.ReadLatest(t.Context(), sub)), file)
+	return contentsOf(t, r, must(r.ReadLatest(index.NewScope(t.Context()), sub)), file)
 }
 
 // RT1, GR1: an operation whose response was lost is not applied again, and has its first result.
@@ -171,14 +171,14 @@ func TestCacheCoherence(t *testing.T) {
 		}
 	}})
 	for size := range int64(20) {
-		a, _ := contents.Stat(must(r.ReadLatest(t.Context(), 1)), file)
+		a, _ := contents.Stat(must(r.ReadLatest(index.NewScope(t.Context()), 1)), file)
 		if a.Size != size || int64(heard.Load()) != size {
 			t.Fatalf("after %d appends the size is %d and the observer has heard of %d", size, a.Size, heard.Load())
 		}
 		do(t, c.Router(2), 1, appendOp, []byte("x"))
 		do(t, c.Router(2), 1, contents.Append{Ino: file + 1}.Encode(), []byte("y"))
 	}
-	state := must(r.ReadLatest(t.Context(), 1))
+	state := must(r.ReadLatest(index.NewScope(t.Context()), 1))
 	contents.Stat(state, file)
 	c.Hold(outsider, 2)
 	if a, _ := contents.Stat(state, file); a.Size != 20 { // blocks unless it is cached
@@ -247,7 +247,7 @@ func TestMoveKeepsHistory(t *testing.T) {
 	clone := readAll(t, r, 1)
 	write(contents.Truncate{Ino: file, Size: 10}.Encode())
 	write(contents.Drop{Inos: []ids.Ino{file}}.Encode())
-	opened := must(r.ReadLatest(t.Context(), 1))
+	opened := must(r.ReadLatest(index.NewScope(t.Context()), 1))
 
 	for i, to := range []ids.Group{2, 3, 2} {
 		c.Move(to, 1)
@@ -256,7 +256,7 @@ func TestMoveKeepsHistory(t *testing.T) {
 		}
 		write(appendOp, []byte("later"))
 		for at, want := range past {
-			if got := contentsOf(t, r, must(r.ReadAt(t.Context(), 1, at)), file); got != want {
+			if got := contentsOf(t, r, must(r.ReadAt(index.NewScope(t.Context()), 1, at)), file); got != want {
 				t.Fatalf("in group %d the file differs at %v: %d bytes, want %d", to, at, len(got), len(want))
 			}
 		}
@@ -285,7 +285,7 @@ func TestMoveNamespace(t *testing.T) {
 	do(t, r, 0, namespace.SetLock{Ino: 2, Lock: lock}.Encode())
 	c.Move(2, 0)
 
-	names := must(c.Router(outsider).ReadLatest(t.Context(), 0))
+	names := must(c.Router(outsider).ReadLatest(index.NewScope(t.Context()), 0))
 	var got []string
 	namespace.List(names, ids.RootIno, "", func(name string, _ ids.Ino, _ namespace.Type) bool {
 		got = append(got, name)
@@ -324,7 +324,7 @@ func TestLease(t *testing.T) {
 		do(t, r, 0, namespace.Create{Parent: ids.RootIno, Name: name, Mode: 0o100644}.Encode())
 	}
 	exists := func(name string) bool {
-		_, _, err := namespace.Lookup(must(holder.ReadLatest(t.Context(), 0)), ids.RootIno, name)
+		_, _, err := namespace.Lookup(must(holder.ReadLatest(index.NewScope(t.Context()), 0)), ids.RootIno, name)
 		return err == nil
 	}
 	do(t, c.Router(1), 0, namespace.Init{}.Encode())
@@ -339,7 +339,7 @@ func TestLease(t *testing.T) {
 	for { // a lease may expire before it is used, however long it is
 		exists("other")
 		c.Hold(outsider, 1)
-		_, err := holder.ReadLatest(canceled, 0)
+		_, err := holder.ReadLatest(index.NewScope(canceled), 0)
 		if c.Reconnect(outsider, 1); err == nil {
 			break
 		}
@@ -411,7 +411,7 @@ func TestOldReadIsNotCachedAfterRestart(t *testing.T) {
 	c.Move(2, 1)
 	r := c.Router(outsider)
 	do(t, r, 1, appendOp, []byte("once"))
-	old, err := r.ReadLatest(t.Context(), 1)
+	old, err := r.ReadLatest(index.NewScope(t.Context()), 1)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -421,7 +421,7 @@ func TestOldReadIsNotCachedAfterRestart(t *testing.T) {
 	}
 	c.Restart(2)
 	contents.Stat(old, file)
-	latest, err := r.ReadLatest(t.Context(), 1)
+	latest, err := r.ReadLatest(index.NewScope(t.Context()), 1)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,7 +11,7 @@ var nonMembers = []mutant{
 	one("a lock is taken without a fence", storeTests, "internal/fs/fsstore/submit.go",
 		"return s.Cluster.Fence(ctx, holder, incarnation)", "return nil"),
 	one("a snapshot ignores groups whose clocks are ahead", storeTests, "internal/fs/fsstore/submit.go",
-		"_, _ = s.ReadLatest(ctx, sub)", "_ = sub"),
+		"_ = s.AwaitLatest(ctx, sub)", "_ = sub"),
 	one("a snapshot ignores groups whose clocks are behind", storeTests, "internal/fs/fsstore/submit.go",
 		"s.settleSnapshot(ctx, c)", "_ = c"),
 }

@@ -136,7 +136,7 @@ var engine = []mutant{
 	one("retention trusts timestamps that ran ahead", "./namespace TestRandomPrograms", "namespace/retention.go",
 		"min(o.Now, hlc.Timestamp(c.now))", "hlc.Timestamp(c.now)"),
 	one("historical reads do not recheck retention", "./fusefs TestExpiredTimestamp", "internal/fs/history/retained.go",
-		"!h.Pins.has(n.At, n.Ino)", "false"),
+		"!h.Pins.has(ctx, n.At, n.Ino)", "false"),
 	one("the kernel caches time travel names", "./fusefs TestExpiredTimestamp", "fusefs/history.go",
 		"out.SetEntryTimeout(0) // the same", "// the same"),
 	one("@history depends on local garbage collection", "./internal/fs/history TestVersionsAfterGC",

@@ -97,6 +97,8 @@ func (m snapshot) Scan(from, to []byte, fn func(key, value []byte) bool) {
 	}
 }
 
+func (snapshot) Err() error { return nil }
+
 func (m snapshot) Last(from, to []byte) (key, val []byte, ok bool) {
 	at := len(m.t.keys)
 	if to != nil {

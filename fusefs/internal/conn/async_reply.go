@@ -35,7 +35,6 @@ type asyncReply struct {
 	h         Header
 	began     time.Time
 	stopWatch context.CancelFunc // stops vfs.WatchCaller; nil until the caller gets a signal
-	handled   bool               // a handler is running too; see handleWatched
 }
 
 // StatusLater is returned by a handler after ReplyLater. It is not a valid errno and never reaches the
@@ -65,37 +64,6 @@ func (c *Conn) addAsync(p *asyncReply) {
 	c.async.mu.Lock()
 	defer c.async.mu.Unlock()
 	c.async.pending[p.h.Unique] = p
-}
-
-// handleWatched is like handle, but replies without waiting for the handler if the caller is killed or
-// the request is overdue.
-func (c *Conn) handleWatched(h Header, request, reply []byte, w *Watch) {
-	began := time.Now()
-	c.addAsync(&asyncReply{h: h, began: began, handled: true})
-	var returned atomic.Bool
-	var poll func()
-	poll = func() {
-		if returned.Load() {
-			return
-		}
-		if status := w.Overdue(); status.Ok() {
-			time.AfterFunc(vfs.OutagePollInterval, poll)
-		} else {
-			c.Reply(h.Unique, status)
-		}
-	}
-	first := time.AfterFunc(vfs.OutagePollInterval, poll)
-	n, _ := c.protocol.HandleRequest([][]byte{request}, [][]byte{reply})
-	returned.Store(true)
-	first.Stop()
-	if c.takeAsync(h.Unique) == nil {
-		w.End(reply[min(outHeaderSize, n):n]) // an error has no body
-		return
-	}
-	defer c.asyncDone()
-	w.End(nil)
-	c.metrics.count(h.Opcode, time.Since(began))
-	c.send(h, reply[:n])
 }
 
 // maxCorkedRequests bounds the requests that are served while an operation waits to be published.
@@ -168,7 +136,7 @@ func (c *Conn) reply(h Header, status fuse.Status, body ...byte) {
 }
 
 // interruptAsync handles an INTERRUPT if its target awaits an asynchronous reply, and reports
-// whether no handler needs it. The target ends early only if its caller is being killed, or as U34 allows.
+// whether it does. The target ends early only if its caller is being killed, or as U34 allows.
 func (c *Conn) interruptAsync(request []byte) bool {
 	if len(request) < InHeaderSize+8 {
 		return false
@@ -188,13 +156,13 @@ func (c *Conn) watchCaller(unique uint64) bool {
 		var ctx context.Context
 		ctx, p.stopWatch = context.WithCancel(context.Background())
 		op, interrupted := p.h.Opcode, vfs.InterruptCheck(proc.Threads{}, p.h.Thread, c.handler.HasOutage)
-		interruptible := op == OpFsync || op == OpFlush || p.handled && IsInterruptible(op) // the rest have submitted
+		interruptible := op == OpFsync || op == OpFlush // the rest have submitted
 		gone := func() bool { return (proc.Threads{}).Killed(p.h.Thread) || interruptible && interrupted() }
 		go vfs.WatchCaller(ctx, gone, func() {
 			c.Reply(unique, fuse.Status(unix.EINTR))
 		})
 	}
-	return !p.handled
+	return true
 }
 
 // cancelAsyncReplies fails all pending requests with EINTR, after the connection has ended.

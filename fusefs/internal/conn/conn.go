@@ -26,20 +26,10 @@ type Handler interface {
 	OnRequest(h Header)
 	// OnAppendReceived is called as soon as a WRITE has been read for which IsAppend holds; see ReadBarrier.
 	OnAppendReceived(fh, offset uint64)
-	// Watch returns nil unless the connection must be able to answer a request in place of its handler.
-	Watch(h Header, request []byte) *Watch
 	// Publish sends the operations that pending replies wait for.
 	Publish()
 	// HasOutage reports whether requests may be waiting for a group that is down.
 	HasOutage() bool
-}
-
-// A Watch looks after a request whose handler may wait without noticing that it should give up.
-type Watch struct {
-	// Overdue fails once the request should no longer wait.
-	Overdue func() fuse.Status
-	// End is called after the handler. discarded is the body of a successful reply that was not sent.
-	End func(discarded []byte)
 }
 
 // Config configures a Conn.

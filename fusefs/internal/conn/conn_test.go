@@ -50,9 +50,9 @@ func (h *testHandler) GetAttr(signal <-chan struct{}, in *fuse.GetAttrIn, _ *fus
 func (*testHandler) OnInit(*fuse.InitIn, *fuse.InitOut) {}
 func (*testHandler) OnRequest(Header)                   {}
 func (*testHandler) OnAppendReceived(_, _ uint64)       {}
-func (*testHandler) Watch(Header, []byte) *Watch        { return nil }
-func (h *testHandler) Publish()                         { h.published.Add(1) }
-func (*testHandler) HasOutage() bool                    { return false }
+
+func (h *testHandler) Publish()      { h.published.Add(1) }
+func (*testHandler) HasOutage() bool { return false }
 
 // testKernel is the other end of a Conn. A socket stands in for /dev/fuse.
 type testKernel struct {

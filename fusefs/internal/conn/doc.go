@@ -8,8 +8,8 @@
 //
 //   - It stays inline, and keeps the slot, if its handler never has to wait.
 //   - It is answered later, from a callback, if it waits only for other nodes (ReplyLater).
-//   - It is detached, and gives up the slot, when its handler is about to wait (Detach). Large replies and
-//     watched requests are detached from the start, and so is everything but a write while the disk is slow.
+//   - It is detached, and gives up the slot, when its handler is about to wait (Detach). Requests with large
+//     replies are detached from the start, and so is everything but a write while the disk is slow.
 //
 // When the last reader detaches, another goroutine takes its slot. A reader that blocks without saying so
 // is detached by monitorStalls.
@@ -19,9 +19,9 @@
 //
 // # Interrupts
 //
-// go-fuse tells a running handler of a signal. For a request that is answered later, or that the Handler
-// has asked to watch, the Conn itself replies with EINTR once the caller is being killed, or has been asked
-// to stop during an outage (U34 in package vfs).
+// go-fuse tells a running handler of a signal. For a request that is answered later, the Conn itself
+// replies with EINTR once the caller is being killed, or has been asked to stop during an outage (U34 in
+// package vfs).
 //
 // # Lifecycle
 //

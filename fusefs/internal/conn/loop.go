@@ -252,20 +252,14 @@ func (c *Conn) dispatch(slot *readerSlot, h Header, n int) *readerSlot {
 	if c.monitorParked.Load() {
 		tasks.Poke(c.wakeMonitor)
 	}
-	watch := c.handler.Watch(h, request)
-	small := watch == nil && to == &c.small
+	small := to == &c.small
 	readsIndex := small && h.Opcode != OpWrite // a write only fills a buffer
 	if !small || readsIndex && c.slow.isSlow() {
 		c.mu.Lock()
 		c.detachBusyLocked(slot, h.Unique)
 		c.mu.Unlock()
 	}
-	took, replied := time.Duration(0), true
-	if watch != nil {
-		c.handleWatched(h, request, *reply, watch)
-	} else {
-		took, replied = c.handle(h, request, *reply)
-	}
+	took, replied := c.handle(h, request, *reply)
 	from.Put(buf)
 	to.Put(reply)
 
@@ -378,7 +372,7 @@ func (c *Conn) handle(h Header, request, reply []byte) (took time.Duration, repl
 	began := time.Now()
 	n, _ := c.protocol.HandleRequest([][]byte{request}, [][]byte{reply})
 	if h.Opcode == OpInterrupt {
-		// Its target may have called ReplyLater or entered handleWatched since serve looked. go-fuse has
+		// Its target may have called ReplyLater since serve looked. go-fuse has
 		// then consumed the INTERRUPT, and the kernel will not send another.
 		c.interruptAsync(request)
 	}

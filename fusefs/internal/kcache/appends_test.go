@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/namespace"
 )
 
@@ -41,7 +42,7 @@ func TestAppendSurvivesStaleWriteback(t *testing.T) {
 		}
 	}
 	buf := make([]byte, 4096)
-	_, err := k.Read(t.Context(), mapped, 0, buf, true)
+	_, err := k.Read(index.NewScope(t.Context()), mapped, 0, buf, true)
 	must(t, err)
 	write(appender, 4, "new")
 	if got := strings.Join(order, ", "); got != "length 7, forget from 4" {
@@ -50,11 +51,13 @@ func TestAppendSurvivesStaleWriteback(t *testing.T) {
 	if got := <-asked; got != 7 {
 		t.Errorf("concurrent GETATTR: size = %d, want 7", got)
 	}
-	if length, err := k.Read(t.Context(), mapped, 0, buf, true); err != nil || string(buf[:length]) != "OLD new" {
+	if length, err := k.Read(index.NewScope(t.Context()), mapped, 0, buf, true); err != nil ||
+		string(buf[:length]) != "OLD new" {
 		t.Errorf("U18: contents = %q, %v", buf[:length], err)
 	}
 	write(mapped, 0, "Old New")
-	if length, err := k.Read(t.Context(), mapped, 0, buf, true); err != nil || string(buf[:length]) != "Old New" {
+	if length, err := k.Read(index.NewScope(t.Context()), mapped, 0, buf, true); err != nil ||
+		string(buf[:length]) != "Old New" {
 		t.Errorf("contents = %q, %v", buf[:length], err)
 	}
 	k.Release(mapped)

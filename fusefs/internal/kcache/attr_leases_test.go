@@ -12,6 +12,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -132,9 +133,9 @@ func TestChangedAttrs(t *testing.T) {
 	attrs := func() map[ids.Ino]string {
 		all := map[ids.Ino]string{}
 		for _, ino := range inos {
-			names, err := s.ReadLatest(ctx, ids.Namespace)
+			names, err := s.ReadLatest(index.NewScope(ctx), ids.Namespace)
 			must(t, err)
-			state, err := s.ReadLatest(ctx, s.DataShard(ino))
+			state, err := s.ReadLatest(index.NewScope(ctx), s.DataShard(ino))
 			must(t, err)
 			if inode, err := namespace.Stat(names, ino); err == nil {
 				attr, _ := contents.Stat(state, ino)
@@ -179,7 +180,7 @@ func TestChangedAttrs(t *testing.T) {
 		{0, namespace.Dropped{Inos: []ids.Ino{over}}}, {data, contents.Drop{Inos: []ids.Ino{over}}},
 		{0, namespace.Unlink{Parent: b, Name: "empty"}}, {0, namespace.Init{}},
 	} {
-		names, err := s.ReadLatest(ctx, ids.Namespace)
+		names, err := s.ReadLatest(index.NewScope(ctx), ids.Namespace)
 		must(t, err)
 		changed := changedAttrs(c.sub, c.op.Encode())
 		invalidated := slices.Clone(changed.inos)

@@ -22,7 +22,7 @@ func (c *Cache) Attr(ctx *vfs.Caller, n *Inode, inode *namespace.Inode, reads bo
 		return a, err
 	}
 	c.pages.beforeAttrReply(ctx, n, &a, reads)
-	return a, vfs.Interruption(ctx) // stale pages may be left
+	return a, ctx.ReadErr() // after an interrupted wait, stale pages may be left
 }
 
 // beforeAttrReply is called with the attributes that are about to be sent to the kernel.

@@ -6,6 +6,8 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -118,11 +120,34 @@ func (c *Cache) Revalidate(ctx context.Context, locked *vfs.File) {
 	}
 }
 
-// unlessDown calls do, and reports whether it returned before the file's group went down.
+// unlessDown calls do, and reports whether it returned before the file's group went down. do may wait in the
+// kernel, for a page whose READ waits for that group.
 func (c *Cache) unlessDown(ctx context.Context, n *Inode, do func(context.Context, *Inode)) bool {
-	_, err := vfs.FetchUnlessDown(ctx, c.store, c.store.DataShard(n.Ino), func(ctx context.Context) (struct{}, error) {
-		do(ctx, n)
-		return struct{}{}, nil
+	sub := c.store.DataShard(n.Ino)
+	return vfs.UnlessDown(ctx, c.store, sub, func(s index.Scope) error {
+		if c.store.Colocated(sub) || c.store.CanReadLatest(sub) {
+			do(s, n)
+			return nil
+		}
+		running, abandon := context.WithCancel(c.ctx)
+		defer abandon()
+		return awaitKernel(s, func() { do(running, n) })
+	}) == nil
+}
+
+// awaitKernel makes a call that the kernel may block, and waits killably. If it fails, the call continues.
+func awaitKernel(ctx context.Context, call func()) error {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		call()
+	}()
+	return vfs.WaitKillable(ctx, func(ctx context.Context) error {
+		select {
+		case <-done:
+			return nil
+		case <-ctx.Done():
+			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the kernel")
+		}
 	})
-	return err == nil
 }

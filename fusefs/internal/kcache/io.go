@@ -1,14 +1,12 @@
 package kcache
 
 import (
-	"context"
-
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 )
 
 // Read is vfs.FS.Read for a live file. cached means that the bytes go to the page cache.
-func (c *Cache) Read(ctx context.Context, h *Handle, off int64, buf []byte, cached bool) (int, error) {
+func (c *Cache) Read(ctx index.Scope, h *Handle, off int64, buf []byte, cached bool) (int, error) {
 	if !cached || c.isColocated(h.n) {
 		return c.read(ctx, h, off, buf, cached)
 	}
@@ -25,7 +23,7 @@ func (c *Cache) Read(ctx context.Context, h *Handle, off int64, buf []byte, cach
 // before the writes that it guards have been applied here.
 func (c *Cache) isColocated(n *Inode) bool { return c.store.Colocated(c.store.DataShard(n.Ino)) }
 
-func (c *Cache) read(ctx context.Context, h *Handle, off int64, buf []byte, cached bool) (int, error) {
+func (c *Cache) read(ctx index.Scope, h *Handle, off int64, buf []byte, cached bool) (int, error) {
 	n := h.n
 	if cached {
 		n.mutableFile().eof.onPageRead(h)

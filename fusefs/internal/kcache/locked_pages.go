@@ -116,8 +116,5 @@ func (p *pageInvalidator) dropUnverified(ctx context.Context, n *Inode) {
 func (p *pageInvalidator) dropUnlessLocked(n *Inode, r pageRequest) {
 	limited, cancel := context.WithTimeout(p.ctx, vfs.DownAfter)
 	defer cancel()
-	_, _ = vfs.FetchAny(limited, func() (none struct{}) {
-		_ = p.kernel.InvalidatePages(n.Node, r.from, r.to-r.from)
-		return none
-	})
+	_ = awaitKernel(limited, func() { _ = p.kernel.InvalidatePages(n.Node, r.from, r.to-r.from) })
 }

@@ -1,11 +1,12 @@
 package kcache
 
 import (
-	"context"
 	"slices"
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+	"dfs/namespace"
 )
 
 // Written-back pages of a file that other nodes also write are compared with their twins, so that
@@ -18,13 +19,13 @@ func (c *Cache) mayBeShared(n *Inode) bool {
 
 // submitPages submits pages that the kernel writes back: whole if no other node can be changing
 // them, and otherwise only the bytes that were changed here.
-func (c *Cache) submitPages(ctx context.Context, n *Inode, w *vfs.Write, whole func() error) error {
+func (c *Cache) submitPages(ctx index.Scope, n *Inode, w *vfs.Write, whole func() error) error {
 	r, err := c.fs.Reads.Newest(ctx)
 	if err != nil {
 		return err
 	}
-	locks, err := c.fs.Reads.Locks(ctx, r, n.Ino)
-	if err != nil {
+	locks := namespace.Locks(r, n.Ino)
+	if err := r.Err(); err != nil {
 		return err
 	}
 	exclusive := false
@@ -47,7 +48,7 @@ func (c *Cache) submitPages(ctx context.Context, n *Inode, w *vfs.Write, whole f
 	return err
 }
 
-func (c *Cache) submitDiff(ctx context.Context, n *Inode, w *vfs.Write) error {
+func (c *Cache) submitDiff(ctx index.Scope, n *Inode, w *vfs.Write) error {
 	off, base := w.Off, make([]byte, len(w.Data))
 	for page := range slices.Chunk(base, pageSize) {
 		if !c.twins.get(n.Ino, off, page) {
@@ -63,7 +64,7 @@ func (c *Cache) submitDiff(ctx context.Context, n *Inode, w *vfs.Write) error {
 // rebuildTwin fills page with the contents at off without the remote changes that the kernel has
 // yet to see. If their time is unknown it uses the current contents, which amounts to writing the
 // whole page.
-func (c *Cache) rebuildTwin(ctx context.Context, n *Inode, off int64, page []byte) error {
+func (c *Cache) rebuildTwin(ctx index.Scope, n *Inode, off int64, page []byte) error {
 	r, err := c.fs.Reads.Contents(ctx, &n.File)
 	if err != nil {
 		return err
@@ -72,8 +73,8 @@ func (c *Cache) rebuildTwin(ctx context.Context, n *Inode, off int64, page []byt
 	if _, err := c.fs.Reads.Latest(ctx, sub); err != nil { // after this, every change in r has its stale mark
 		return err
 	}
-	if s, _ := c.pages.findMark(n.Ino); s.since != 0 && c.store.Retained().Has(s.since-1) {
-		r = c.store.Before(sub, s.since)
+	if s, _ := c.pages.findMark(n.Ino); s.since != 0 && c.store.Retained(ctx).Has(s.since-1) {
+		r = c.store.Before(ctx, sub, s.since)
 	}
 	_, err = c.fs.Reads.ReadFile(ctx, r, n.Ino, off, page)
 	return err

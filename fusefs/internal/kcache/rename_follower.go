@@ -10,6 +10,7 @@ import (
 
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -98,8 +99,8 @@ func (w *renameFollower) run(ctx context.Context) {
 // those that have changed.
 func (w *renameFollower) followMissed(ctx context.Context) {
 	for ino, cached := range w.nodes.Directories(maxRenamed) {
-		to, err := vfs.FetchAny(ctx, func() Name {
-			r := w.store.Applied(ids.Namespace)
+		to, err := index.ReadValue(ctx, func(ctx index.Scope) Name {
+			r := w.store.Applied(ctx, ids.Namespace)
 			if found, _, _ := namespace.Lookup(r, cached.Dir, cached.Name); found == ino {
 				return Name{}
 			}
@@ -116,8 +117,8 @@ func (w *renameFollower) followMissed(ctx context.Context) {
 }
 
 // pathTo returns the path to a new name, or nil unless it names a directory that the kernel knows.
-func (w *renameFollower) pathTo(to Name) []namespace.PathStep {
-	r := w.store.Applied(ids.Namespace)
+func (w *renameFollower) pathTo(ctx index.Scope, to Name) []namespace.PathStep {
+	r := w.store.Applied(ctx, ids.Namespace)
 	ino, typ, err := namespace.Lookup(r, to.Dir, to.Name)
 	if err != nil || typ != namespace.Directory || w.nodes.Inode(ino) == nil {
 		return nil
@@ -132,7 +133,7 @@ func (w *renameFollower) pathTo(to Name) []namespace.PathStep {
 // follow looks up a new name through the mount, if it names a directory that the kernel knows.
 // After an error the directory stays where the kernel has it.
 func (w *renameFollower) follow(ctx context.Context, to Name) {
-	path, _ := vfs.FetchAny(ctx, func() []namespace.PathStep { return w.pathTo(to) })
+	path, _ := index.ReadValue(ctx, func(ctx index.Scope) []namespace.PathStep { return w.pathTo(ctx, to) })
 	if path == nil {
 		return
 	}

@@ -453,7 +453,7 @@ func inodeLockUse(ctx context.Context) (patience time.Duration, mayHold bool) {
 // A read that starts after the truncation is acknowledged waits for the new size (beforeAttrReply).
 // So a READ that arrives earlier is concurrent with the truncation and may be ordered before it.
 // Given the current contents, the kernel would instead cut or zero-pad them to the old size.
-func (p *pageInvalidator) preTruncateState(ctx context.Context, n *Inode) index.Reader {
+func (p *pageInvalidator) preTruncateState(ctx index.Scope, n *Inode) index.Reader {
 	u := n.file()
 	if !u.remote.sizeMayBeStale() {
 		return nil
@@ -461,14 +461,14 @@ func (p *pageInvalidator) preTruncateState(ctx context.Context, n *Inode) index.
 	vfs.WillWait(ctx) // the namespace, which says what is retained, may be remote
 	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())
 	if known == 0 || n.InRun() || !p.revalidator.running.Load() ||
-		u.remote.missed.Load() > 0 || !p.store.Retained().Has(known) || !p.reads.Intact(n.Ino, known) {
+		u.remote.missed.Load() > 0 || !p.store.Retained(ctx).Has(known) || !p.reads.Intact(ctx, n.Ino, known) {
 		return nil // in particular, a local writer must see its own writes
 	}
 	p.markStale(n.Ino) // this read puts stale pages in the cache
 	sub := p.store.DataShard(n.Ino)
-	state := p.store.Before(sub, known+1)
+	state := p.store.Before(ctx, sub, known+1)
 	if next := hlc.Timestamp(u.remote.revalidatedAt.Load()); next > known { // the kernel has either size
-		later := p.store.Before(sub, next+1)
+		later := p.store.Before(ctx, sub, next+1)
 		a, _ := contents.Stat(state, n.Ino)
 		if b, _ := contents.Stat(later, n.Ino); b.Size > a.Size {
 			return later

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/index"
 	"dfs/namespace"
 )
 
@@ -31,7 +32,7 @@ func TestTruncateDuringRevalidation(t *testing.T) {
 	if got := c.revalidatedAt.Load(); got != int64(written) {
 		t.Errorf("U2: the kernel counts as having the size at %d, want %d", got, written)
 	}
-	if a, _ := contents.Stat(p.preTruncateState(t.Context(), n), 7); a.Size != 7 {
+	if a, _ := contents.Stat(p.preTruncateState(index.NewScope(t.Context()), n), 7); a.Size != 7 {
 		t.Errorf("U2: a read sees %d bytes, but the kernel may have the size 7", a.Size)
 	}
 }

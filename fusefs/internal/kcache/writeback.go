@@ -11,6 +11,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/tasks"
 )
@@ -169,8 +170,9 @@ func (w *writeback) empty(n *Inode) bool {
 	if !n.Idle() || vfs.IsRemote(w.store, w.store.DataShard(n.Ino)) {
 		return false // a cached size may be out of date
 	}
-	a, _ := contents.Stat(w.store.Applied(w.store.DataShard(n.Ino)), n.Ino)
-	return a.Size == 0
+	r := w.store.Applied(index.NewScope(context.Background()), w.store.DataShard(n.Ino))
+	a, _ := contents.Stat(r, n.Ino)
+	return a.Size == 0 && r.Err() == nil
 }
 
 // open opens a file through the mount. The caller holds w.busy.

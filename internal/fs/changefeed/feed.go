@@ -55,7 +55,7 @@ func (f *Feed) begin(ctx context.Context, req mountcall.WatchRequest) (reply mou
 	if req.Version != 0 {
 		at, err = f.timeOf(ctx, req.Version)
 	} else if req.After != 0 { // rejects the future, and times before the beginning
-		_, err = f.router.ReadAt(ctx, ids.Namespace, at)
+		err = f.router.AwaitAt(ctx, ids.Namespace, at)
 	}
 	if err == nil {
 		_, err = describeMethod.CallNamespace(ctx, f.router, describeRequest{From: at})

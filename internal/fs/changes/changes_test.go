@@ -10,6 +10,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/command/commandtest"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -155,5 +156,21 @@ func TestWatch(t *testing.T) {
 	_, err := Watch(commandtest.Call(t, s, ann), feed, mountcall.WatchRequest{Path: "private"})
 	if errs.KindOf(err) != errs.AccessDenied {
 		t.Errorf("watch a directory that cannot be listed: %v", err)
+	}
+}
+
+// A failed read does not turn a rename into a removal, or leave out an event.
+func TestEveryReadOfLogMayFail(t *testing.T) {
+	s := commandtest.NewStore(t)
+	s.Run(t, "mkdir a; mkdir b; write a/f 1; mv a/f b/g; write b/g 22")
+	for _, req := range []mountcall.LogRequest{{Path: "b/g"}, {Path: "b"}} {
+		want := logText(commandtest.Call(t, s, 0), req)
+		for n, trial := range vfstest.EachRead(t) {
+			c, got := commandtest.Call(t, s, 0), ""
+			trial(&s.Faults, func() { got = logText(c, req) })
+			if got != want && c.Ctx.ReadErr() == nil {
+				t.Errorf("log %s, read %d: %s, want %s", req.Path, n, got, want)
+			}
+		}
 	}
 }

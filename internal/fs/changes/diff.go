@@ -131,8 +131,8 @@ func (d *treeDiff) top(s *diffSide, path string) (_ *diffEntry, err error) {
 	if !ok {
 		return nil, command.ErrDenied(path)
 	}
-	if !d.c.Reads.Intact(e.Ino, s.at) {
-		return nil, d.c.History.ErrDiscarded(path, e.Ino, s.at)
+	if !d.c.Reads.Intact(d.c.Ctx, e.Ino, s.at) {
+		return nil, d.c.History.ErrDiscarded(d.c.Ctx, path, e.Ino, s.at)
 	}
 	s.top = then
 	return &diffEntry{Entry: e, path: then}, nil
@@ -141,7 +141,7 @@ func (d *treeDiff) top(s *diffSide, path string) (_ *diffEntry, err error) {
 // readable reports whether the entries of a directory can be compared, and records why not.
 func (d *treeDiff) readable(s *diffSide, dir *diffEntry) bool {
 	switch {
-	case !d.c.Reads.Intact(dir.Ino, s.at):
+	case !d.c.Reads.Intact(d.c.Ctx, dir.Ino, s.at):
 		d.result.Expired = append(d.result.Expired, dir.path)
 	case !d.c.MayUse(s.names, s.at, dir.Entry, namespace.MayRead),
 		!d.c.MayUse(s.names, s.at, dir.Entry, namespace.MayExecute):
@@ -169,7 +169,7 @@ func (d *treeDiff) walk(a, b *diffEntry) error {
 	if a.Ino != b.Ino || a.parent == nil || d.changed.has(a.Ino) {
 		after = command.ListEntries(d.to.names, b.Ino)
 	}
-	if !d.c.Reads.Intact(a.Ino, d.from.at) || !d.c.Reads.Intact(b.Ino, d.to.at) {
+	if !d.c.Reads.Intact(d.c.Ctx, a.Ino, d.from.at) || !d.c.Reads.Intact(d.c.Ctx, b.Ino, d.to.at) {
 		return history.ErrNotRetained(min(d.from.at, d.to.at))
 	}
 	same, gone, come := splitEntries(before, after)
@@ -228,7 +228,7 @@ func (d *treeDiff) expand(s *diffSide, e *diffEntry) error {
 			return err
 		}
 	}
-	return d.c.Reads.CheckThinned(e.Ino, s.at, namespace.Intact)
+	return d.c.Reads.CheckThinned(d.c.Ctx, e.Ino, s.at, namespace.Intact)
 }
 
 // diffSlot is a name in a directory of the first side.

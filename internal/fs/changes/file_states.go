@@ -47,9 +47,9 @@ func readFileAt(c *command.Call, then index.Reader, ino ids.Ino, at hlc.Timestam
 			return nil, err
 		}
 		file.attr, _ = contents.Stat(r, ino)
-		file.purged = c.Reads.IsPurged(ino, at)
+		file.purged = c.Reads.IsPurged(c.Ctx, ino, at)
 	}
-	return file, c.Reads.CheckThinned(ino, at, namespace.Traversable)
+	return file, c.Reads.CheckThinned(c.Ctx, ino, at, namespace.Traversable)
 }
 
 func (s *fileAt) mtime() int64 {

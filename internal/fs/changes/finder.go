@@ -67,7 +67,7 @@ type shardLosses struct {
 
 // first returns a file at the first retained timestamp of its binding.
 func (s *changeFinder) first(n namedFile) entryAt {
-	return entryAt{n.entry(), n.Readable(s.c.Store, s.retained).First(n.Since)}
+	return entryAt{n.entry(), n.Readable(s.c.Ctx, s.c.Store, s.retained).First(n.Since)}
 }
 
 // last returns a file at the last retained timestamp of its binding, up to s.until.
@@ -107,7 +107,7 @@ func (s *changeFinder) addFileGaps(n namedFile) error {
 		if _, err := s.c.Reads.AsOf(s.c.Ctx, sub, s.until); err != nil {
 			return err
 		}
-		gaps, revived := contents.Gaps(s.c.Store.Applied(sub))
+		gaps, revived := contents.Gaps(s.c.Store.Applied(s.c.Ctx, sub))
 		known = shardLosses{gaps, revived}
 		s.final.Store(sub, known)
 	}
@@ -151,8 +151,8 @@ type writeRun struct {
 func (s *changeFinder) versions(
 	n namedFile, sub ids.Subgroup, key []byte, fn func(value []byte, since, at hlc.Timestamp) bool,
 ) {
-	readable, until := n.Readable(s.c.Store, s.retained), min(n.Until, s.until+1)
-	s.c.Store.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+	readable, until := n.Readable(s.c.Ctx, s.c.Store, s.retained), min(n.Until, s.until+1)
+	s.c.Store.History(s.c.Ctx, sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 		at := readable.First(max(since, n.Since))
 		more := deleted || at >= until || fn(value, since, at)
 		until = min(until, since)
@@ -248,7 +248,7 @@ func (s *changeFinder) fills(n namedFile, run writeRun) bool {
 	if run.at == first {
 		return true // no retained timestamp shows the file before the run
 	}
-	inode, _ := namespace.Stat(s.c.Store.Before(ids.Namespace, first+1), n.Ino)
+	inode, _ := namespace.Stat(s.c.Store.Before(s.c.Ctx, ids.Namespace, first+1), n.Ino)
 	return inode.Btime == int64(n.Since) && run.first-n.Since < sameSave && !run.reopened && run.last > s.after
 }
 
@@ -275,7 +275,7 @@ func (s *changeFinder) below(dir history.Binding, depth int) error {
 		if err := s.check(); err != nil {
 			return err
 		}
-		for _, t := range s.c.History.Bindings(s.retained, dir.Ino, names[i]) {
+		for _, t := range s.c.History.Bindings(s.c.Ctx, s.retained, dir.Ino, names[i]) {
 			if t.Since > end || t.Until <= after {
 				continue
 			}
@@ -308,7 +308,7 @@ func (s *changeFinder) changedNames(
 		return nil, nil, err
 	}
 	from, to := namespace.DirentKey(dir.Ino, ""), namespace.DirentKey(dir.Ino+1, "")
-	s.c.Store.ChangedKeys(ids.Namespace, from, to, after, end, func(key []byte) bool {
+	s.c.Store.ChangedKeys(s.c.Ctx, ids.Namespace, from, to, after, end, func(key []byte) bool {
 		names = append(names, string(key[len(from):]))
 		err = s.c.CheckItems(len(s.changes) + len(names))
 		return err == nil

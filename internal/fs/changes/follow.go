@@ -90,7 +90,8 @@ func (s *changeFinder) previous(n namedFile) (namedFile, bool) {
 			break
 		}
 	}
-	for _, t := range s.c.History.BindingsIn(s.retained, s.c.History.Lineage(s.retained, path), n.name) {
+	dirs := s.c.History.Lineage(s.c.Ctx, s.retained, path)
+	for _, t := range s.c.History.BindingsIn(s.c.Ctx, s.retained, dirs, n.name) {
 		if t.Until <= n.Since {
 			return namedFile{t, n.name}, t.Type != namespace.Directory
 		}
@@ -105,7 +106,7 @@ func (s *changeFinder) renamedFrom(n namedFile) (namedFile, bool) {
 		return namedFile{}, false
 	}
 	if source, ok := s.otherName(n.entry(), s.first(n).at, before); ok && !command.IsStaging(source.Name) {
-		for _, t := range s.c.History.Bindings(s.retained, source.Dir, source.Name) {
+		for _, t := range s.c.History.Bindings(s.c.Ctx, s.retained, source.Dir, source.Name) {
 			if t.Since <= before {
 				t.Until = min(t.Until, before+1)
 				return namedFile{t, source.Name}, true

@@ -1,13 +1,13 @@
 package changes
 
 import (
-	"context"
 	"slices"
 	"sync"
 
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -59,7 +59,7 @@ func (s *inodeFilter) load(entries []command.Entry) error {
 	}
 	found := make([][]ids.Ino, len(blocks))
 	err := vfs.InParallel(len(blocks), func(i int) (err error) {
-		found[i], err = s.scan(s.c.Ctx.Mount, blocks[i])
+		found[i], err = s.scan(s.c.Ctx, blocks[i])
 		return err
 	})
 	for _, inos := range found {
@@ -75,7 +75,7 @@ func (s *inodeFilter) load(entries []command.Entry) error {
 	return err
 }
 
-func (s *inodeFilter) scan(ctx context.Context, b inodeBlock) (inos []ids.Ino, _ error) {
+func (s *inodeFilter) scan(ctx index.Scope, b inodeBlock) (inos []ids.Ino, _ error) {
 	if _, err := s.c.Reads.AsOf(ctx, b.sub, s.until); err != nil {
 		return nil, err
 	}
@@ -85,7 +85,7 @@ func (s *inodeFilter) scan(ctx context.Context, b inodeBlock) (inos []ids.Ino, _
 	} else if s.touchesLoss(b.sub) {
 		s.lossy.Store(b.sub, true)
 	}
-	s.c.Store.ChangedKeys(b.sub, keyOf(b.first), keyOf(b.end), s.after, s.until, func(key []byte) bool {
+	s.c.Store.ChangedKeys(ctx, b.sub, keyOf(b.first), keyOf(b.end), s.after, s.until, func(key []byte) bool {
 		inos = append(inos, owner(key))
 		return true
 	})
@@ -94,7 +94,7 @@ func (s *inodeFilter) scan(ctx context.Context, b inodeBlock) (inos []ids.Ino, _
 
 // touchesLoss reports whether a data shard has lost files during the interval, or cannot vouch for a part of it.
 func (s *inodeFilter) touchesLoss(sub ids.Subgroup) bool {
-	gaps, revived := contents.Gaps(s.c.Store.Applied(sub))
+	gaps, revived := contents.Gaps(s.c.Store.Applied(s.c.Ctx, sub))
 	return s.after < revived ||
 		slices.ContainsFunc(gaps, func(g hlc.Gap) bool { return g.After < s.until && s.after < g.Before })
 }

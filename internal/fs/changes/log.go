@@ -38,10 +38,10 @@ func newLogQuery(c *command.Call, path string, after, until hlc.Timestamp) (*log
 		return nil, err
 	}
 	q := &logQuery{changeFinder: changeFinder{
-		c: c, paths: newPathFinder(c, path), retained: c.Store.Retained(), after: max(after, 0),
+		c: c, paths: newPathFinder(c, path), retained: c.Store.Retained(c.Ctx), after: max(after, 0),
 	}}
 	q.until, _ = q.retained.Resolve(min(cmp.Or(until, now), now))
-	if q.until < c.History.Earliest() {
+	if q.until < c.History.Earliest(c.Ctx) {
 		q.after, q.until = now, now
 	}
 	if err := q.resolve(names); err != nil {
@@ -82,7 +82,7 @@ func (q *logQuery) resolve(names []string) error {
 	name := ""
 	for _, name = range names[len(live)-1:] {
 		dirs := slices.DeleteFunc(found, func(t history.Binding) bool { return t.Type != namespace.Directory })
-		found = q.c.Viewer.Reachable(q.c.History.BindingsIn(q.retained, dirs, name))
+		found = q.c.Viewer.Reachable(q.c.History.BindingsIn(q.c.Ctx, q.retained, dirs, name))
 	}
 	for _, t := range found {
 		if name == "" { // a directory is found by its inode, whatever its name was
@@ -96,7 +96,8 @@ func (q *logQuery) resolve(names []string) error {
 // find sets q.changes, newest first, and q.gaps.
 func (q *logQuery) find(follow bool) error {
 	q.changes, q.gaps, q.changed = nil, nil, newInodeFilter(q.c, q.after, q.until)
-	q.addGaps(namespace.Gaps(q.c.Store.Applied(ids.Namespace)), max(q.after, q.c.History.Earliest()), q.until)
+	gaps := namespace.Gaps(q.c.Store.Applied(q.c.Ctx, ids.Namespace))
+	q.addGaps(gaps, max(q.after, q.c.History.Earliest(q.c.Ctx)), q.until)
 	if follow && !q.isTree() {
 		if err := q.follow(q.bindings[0]); err != nil {
 			return err
@@ -136,7 +137,8 @@ func Log(c *command.Call, req mountcall.LogRequest) (reply mountcall.LogReply, e
 		return reply, err
 	}
 	// The changes after the last moment before a gap can be listed, although the first of them is in the gap.
-	if err := c.History.CheckNotMissed(req.Since); err != nil && c.History.CheckNotMissed(req.Since-1) != nil {
+	if err := c.History.CheckNotMissed(c.Ctx, req.Since); err != nil &&
+		c.History.CheckNotMissed(c.Ctx, req.Since-1) != nil {
 		return reply, err
 	}
 	if req.Deleted && !q.isTree() && q.bindings[0].Until == hlc.Latest {
@@ -152,7 +154,7 @@ func Log(c *command.Call, req mountcall.LogRequest) (reply mountcall.LogReply, e
 		return err
 	}
 	// A few of the newest changes in a tree are far cheaper to find in a short interval.
-	since, earliest := q.after, c.History.Earliest()
+	since, earliest := q.after, c.History.Earliest(c.Ctx)
 	for span := firstSpan; q.isTree() && req.Limit > 0 && req.Limit <= command.ReplyItems; span *= spanGrowth {
 		if q.after = q.until - span; q.after <= max(since, earliest) {
 			break
@@ -232,7 +234,7 @@ func (s stagedPaths) fold(e *mountcall.Event) bool {
 
 // existsNow reports whether the name of a removed entry, or its path, is in use again.
 func (q *logQuery) existsNow(e command.Entry, path string) bool {
-	now := q.c.Store.Applied(ids.Namespace)
+	now := q.c.Store.Applied(q.c.Ctx, ids.Namespace)
 	if _, _, err := namespace.Lookup(now, e.Dir, e.Name); err == nil {
 		return true
 	}
@@ -256,7 +258,7 @@ func (q *logQuery) state(e entryAt) (*fileAt, *mountcall.State, error) {
 		file, err = readFileAt(q.c, then, e.Ino, e.at)
 	}
 	switch k := vfs.KindOf(err); {
-	case k == errs.Stale || k == errs.BeforeBeginning || k == errs.OK && !q.c.Store.Retained().Has(e.at):
+	case k == errs.Stale || k == errs.BeforeBeginning || k == errs.OK && !q.c.Store.Retained(q.c.Ctx).Has(e.at):
 		return nil, nil, nil
 	case err != nil:
 		return nil, nil, err
@@ -315,7 +317,7 @@ func (q *logQuery) authorOf(l logChange) ids.Author {
 	if l.author.Node != 0 {
 		return l.author
 	}
-	r, e := q.c.Store.Before(ids.Namespace, l.time+1), cmp.Or(l.new, l.old)
+	r, e := q.c.Store.Before(q.c.Ctx, ids.Namespace, l.time+1), cmp.Or(l.new, l.old)
 	inos := []ids.Ino{e.Ino, e.Dir}
 	for i := 0; i < len(inos) && i < history.MaxDepth; i++ {
 		inode, err := namespace.Stat(r, inos[i])

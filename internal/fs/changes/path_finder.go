@@ -56,10 +56,10 @@ func newPathFinder(c *command.Call, requested string) *pathFinder {
 func (p *pathFinder) period(dir ids.Ino, at hlc.Timestamp) (_ dirPeriod, ok bool) {
 	all, known := p.periods[dir]
 	if !known {
-		from := p.c.Store.Retained().From
+		from := p.c.Store.Retained(p.c.Ctx).From
 		var oldest dirPeriod
 		key := namespace.InodeKey(dir)
-		p.c.Store.History(ids.Namespace, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+		p.c.Store.History(p.c.Ctx, ids.Namespace, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 			if inode, err := namespace.DecodeInode(value); err == nil && !deleted {
 				// A change of the entries sets the mtime. Rows before from may be missing.
 				if oldest = (dirPeriod{since, inode.Parent}); since <= from || inode.Mtime != int64(since) {
@@ -99,7 +99,7 @@ func (p *pathFinder) view(dir ids.Ino, at hlc.Timestamp, depth int) *dirView {
 	} else if key.parent != nil && key.parent.path != "" {
 		v.path = p.join(key.parent, namespace.DirName(then, e.Dir, dir))
 	}
-	if v.search && v.path != "" || p.c.Reads.Intact(dir, at) && p.c.Reads.Intact(e.Dir, at) {
+	if v.search && v.path != "" || p.c.Reads.Intact(p.c.Ctx, dir, at) && p.c.Reads.Intact(p.c.Ctx, e.Dir, at) {
 		p.views[key] = v // otherwise a later timestamp of the period may show more
 	}
 	return v

@@ -44,16 +44,22 @@ type Call struct {
 	Ctx    *vfs.Caller
 	Viewer *history.Viewer
 	// Send passes a reply that is not the last one, of the call's reply type. It blocks until the
-	// command has started to read the previous one.
+	// command has started to read the previous one, and fails once a read of Ctx has failed.
 	Send func(reply any) error
 
 	changes, extra atomic.Int64 // see CheckItems and Hold
 	items          atomic.Int64 // their sum, as included in Mount.items
 }
 
-// NewCall begins a call. The caller must call End.
+// NewCall begins a call. The caller must call End, and pass the result through index.Outcome.
 func (m *Mount) NewCall(ctx *vfs.Caller, caller Caller, send func(reply any) error) *Call {
-	c := &Call{Mount: m, Caller: caller, Ctx: ctx, Send: send}
+	c := &Call{Mount: m, Caller: caller, Ctx: ctx}
+	c.Send = func(reply any) error {
+		if err := ctx.ReadErr(); err != nil {
+			return err
+		}
+		return send(reply)
+	}
 	c.Viewer = m.History.ViewerAs(ctx, &c.Creds)
 	return c
 }

@@ -118,8 +118,8 @@ func TestSetQuota(t *testing.T) {
 		{0, mountcall.SetQuotaRequest{Path: "d", Remove: true}, errs.OK, namespace.Limits{}},
 	} {
 		_, err := command.SetQuota(commandtest.Call(t, s, c.uid), writer{s}, c.req)
-		dir, _ := namespace.Stat(s.Applied(ids.Namespace), s.InoAt(t, "d"))
-		q, _ := namespace.GetQuota(s.Applied(ids.Namespace), dir.Quota)
+		dir, _ := namespace.Stat(s.Rows(ids.Namespace), s.InoAt(t, "d"))
+		q, _ := namespace.GetQuota(s.Rows(ids.Namespace), dir.Quota)
 		if errs.KindOf(err) != c.kind || q.Limits != c.want {
 			t.Errorf("%+v: %v and %+v, want %v and %+v", c.req, err, q.Limits, c.kind, c.want)
 		}

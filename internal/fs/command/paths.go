@@ -101,7 +101,7 @@ func (c *Call) walkHistory(
 		}
 		e.Dir, e.Name = e.Ino, name
 		if e.Ino, e.Type, err = namespace.Lookup(then, e.Dir, name); err != nil {
-			if thinned := c.Reads.CheckThinned(e.Dir, at, namespace.Intact); thinned != nil {
+			if thinned := c.Reads.CheckThinned(c.Ctx, e.Dir, at, namespace.Intact); thinned != nil {
 				err = thinned
 			}
 			return e, err

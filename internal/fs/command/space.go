@@ -71,17 +71,27 @@ func Usage(c *Call, req mountcall.UsageRequest) (report usage.Report, err error)
 		Identified: c.Creds.Identified, UID: c.UID, Groups: c.Creds.Groups,
 		Override: c.Creds.Override && !c.Creds.Nested,
 	}
+	var subs []ids.Subgroup
 	if q.Topic != usage.TopicQuotas { // the node that answers waits for all groups
-		var subs []ids.Subgroup
 		for _, group := range vfs.ByGroup(c.Store, vfs.DataShards(c.Store)) {
 			subs = append(subs, group[0])
-			vfs.NoteRead(c.Ctx, group[0])
 		}
 		if _, err := c.Reads.CatchUp(c.Ctx, subs); err != nil { // from now on, the Store notices their outages
 			return report, err
 		}
 	}
-	if report, err = c.Store.Usage(c.Ctx, q); q.Topic == usage.TopicPreview {
+	overdue := func() error {
+		for _, sub := range subs {
+			if _, err := c.Store.Outage(sub); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	err = vfs.Until(c.Ctx, overdue, func(s index.Scope) error {
+		return s.Wait(func(ctx context.Context) (err error) { report, err = c.Store.Usage(ctx, q); return err })
+	})
+	if q.Topic == usage.TopicPreview {
 		err = explainKeep(q.Op(), err)
 	}
 	return report, err

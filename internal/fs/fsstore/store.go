@@ -50,8 +50,7 @@ type Store struct {
 	acked       atomic.Pointer[func(sub ids.Subgroup, op []byte)]
 	watchers    []func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)
 
-	files    atomic.Uint64 // the last known number of inodes
-	counting atomic.Bool   // files is being refreshed
+	files atomic.Uint64 // the last known number of inodes
 }
 
 var _ vfs.Store = (*Store)(nil)
@@ -121,16 +120,13 @@ func (s *Store) DataShard(ino ids.Ino) ids.Subgroup { return ids.ShardOf(ino, s.
 func (s *Store) DataShards() int { return s.cfg.Shards }
 
 // Before returns a subgroup's state just before t.
-func (s *Store) Before(sub ids.Subgroup, t hlc.Timestamp) index.Reader { return s.At(sub, t-1) }
-
-// TimeOf returns the timestamp of a version in the group that holds the namespace.
-func (s *Store) TimeOf(v ids.Version) (hlc.Timestamp, error) {
-	return s.Router.TimeOf(context.Background(), v)
+func (s *Store) Before(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
+	return s.At(ctx, sub, t-1)
 }
 
 // Retained returns the retained timestamps in the applied state.
-func (s *Store) Retained() retention.Retained {
-	_, retained := namespace.Retained(s.Applied(ids.Namespace))
+func (s *Store) Retained(ctx index.Scope) retention.Retained {
+	_, retained := namespace.Retained(s.Applied(ctx, ids.Namespace))
 	return retained
 }
 
@@ -148,25 +144,20 @@ func (s *Store) Space() vfs.Space {
 }
 
 // countTimeout is how long Space waits for a remote namespace before it uses an earlier count.
-const countTimeout = 100 * time.Millisecond
+const countTimeout = 500 * time.Millisecond
 
 // countFiles returns the number of inodes. It reads with At, or the mount would hear of every later
 // create.
 func (s *Store) countFiles() uint64 {
-	if _, local := s.Locate(ids.Namespace); local {
-		return namespace.Count(s.At(ids.Namespace, hlc.Latest))
+	timeout := countTimeout
+	if outage, _ := s.Outage(ids.Namespace); outage > 0 {
+		timeout = 0
 	}
-	if s.counting.CompareAndSwap(false, true) {
-		done := make(chan struct{})
-		go func() {
-			s.files.Store(namespace.Count(s.At(ids.Namespace, hlc.Latest)))
-			s.counting.Store(false)
-			close(done)
-		}()
-		select {
-		case <-done:
-		case <-time.After(countTimeout):
-		}
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	count := func(ctx index.Scope) uint64 { return namespace.Count(s.At(ctx, ids.Namespace, hlc.Latest)) }
+	if files, err := index.ReadValue(ctx, count); err == nil {
+		s.files.Store(files)
 	}
 	return s.files.Load()
 }

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
@@ -102,7 +103,7 @@ func TestSnapshotSpansGroups(t *testing.T) {
 		do(t, writer, 1, write, []byte("before"))
 		at := do(t, taker, 0, namespace.Snapshot{Name: "s"}.Encode()).Timestamp
 		do(t, writer, 1, write, []byte(" and after"))
-		r, err := taker.ReadAt(t.Context(), 1, at)
+		r, err := taker.ReadAt(index.NewScope(t.Context()), 1, at)
 		if err != nil {
 			t.Fatal(err)
 		}

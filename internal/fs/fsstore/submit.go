@@ -8,6 +8,7 @@ import (
 	"dfs/internal/fs/budget"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -106,12 +107,12 @@ func (s *Store) prepare(ctx context.Context, op []byte) error {
 	if s.spansGroups(op) { // the snapshot is stamped later than all that these reads see
 		s.eachGroup(ctx, func(ctx context.Context, sub ids.Subgroup) {
 			if s.Sync(ctx, sub) == nil {
-				_, _ = s.ReadLatest(ctx, sub)
+				_ = s.AwaitLatest(ctx, sub)
 			}
 		})
 	}
 	if namespace.Bulky(op) {
-		return s.admitBulky(ctx, op)
+		return index.Read(ctx, func(ctx index.Scope) error { return s.admitBulky(ctx, op) })
 	}
 	return nil
 }
@@ -131,11 +132,14 @@ func (s *Store) mustFence(op []byte) (holder ids.NodeID, incarnation uint32, ok 
 
 // fenceHolder fences a mount unless it has no lock, in which case no group has to be available.
 func (s *Store) fenceHolder(ctx context.Context, holder ids.NodeID, incarnation uint32) error {
-	if _, err := s.ReadLatest(ctx, ids.Namespace); err != nil {
+	if err := s.AwaitLatest(ctx, ids.Namespace); err != nil {
 		return err
 	}
-	if !namespace.HoldsLocks(s.Applied(ids.Namespace), holder, incarnation) {
-		return s.Err()
+	holds, err := index.ReadValue(ctx, func(ctx index.Scope) bool {
+		return namespace.HoldsLocks(s.Applied(ctx, ids.Namespace), holder, incarnation)
+	})
+	if !holds {
+		return err
 	}
 	return s.Cluster.Fence(ctx, holder, incarnation)
 }
@@ -156,7 +160,7 @@ func (s *Store) spansGroups(op []byte) bool {
 // settleSnapshot makes all groups stamp their later operations after a snapshot.
 func (s *Store) settleSnapshot(ctx context.Context, c *router.Call) {
 	if res, err := c.Wait(ctx); err == nil && res.Kind == errs.OK {
-		s.eachGroup(ctx, func(ctx context.Context, sub ids.Subgroup) { _, _ = s.ReadAt(ctx, sub, res.Timestamp) })
+		s.eachGroup(ctx, func(ctx context.Context, sub ids.Subgroup) { _ = s.AwaitAt(ctx, sub, res.Timestamp) })
 	}
 }
 
@@ -177,7 +181,7 @@ func (s *Store) eachGroup(ctx context.Context, fn func(context.Context, ids.Subg
 
 // admitBulky keeps a namespace.Bulky operation out of the log if it would fail. It also refuses
 // very large ones before the disks are full, because their space is slow to come back.
-func (s *Store) admitBulky(ctx context.Context, op []byte) error {
+func (s *Store) admitBulky(ctx index.Scope, op []byte) error {
 	if len(op) > 2*namespace.MaxTarget && s.Capacity().FileFree < budget.ScarceBytes {
 		return errs.New(errs.NoSpace, "too little space is left for large extended attributes")
 	}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/router"
@@ -30,7 +31,7 @@ func TestAuthors(t *testing.T) {
 			t.Errorf("an operation in the name of the client: %v", kind)
 		}
 	}
-	attr, _ := contents.Stat(w.Applied(shardOf(file)), file)
+	attr, _ := contents.Stat(w.Applied(index.NewScope(t.Context()), shardOf(file)), file)
 	if attr.Author != own || w.stat(home).Author != own || w.stat(file).Author != own {
 		t.Errorf("the authors are %v, %v and %v", attr.Author, w.stat(home).Author, w.stat(file).Author)
 	}

@@ -1,9 +1,8 @@
 package guard
 
 import (
-	"time"
-
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -167,7 +166,7 @@ func (c *check) checkQuota(q router.Request, op contents.Op, inode *namespace.In
 	if c.credit.update(inode.Quota, func(left int64) int64 { return max(left-size, -1) }) >= 0 {
 		return nil
 	}
-	rows, err := c.shard(q.Sub)
+	rows, err := c.shard(c.ctx, q.Sub)
 	if err != nil {
 		return err
 	}
@@ -182,46 +181,29 @@ func (c *check) checkQuota(q router.Request, op contents.Op, inode *namespace.In
 			return errs.OverQuota
 		}
 	}
-	c.credit.put(inode.Quota, min(left-size, maxCredit))
+	if c.ctx.ReadErr() == nil {
+		c.credit.put(inode.Quota, min(left-size, maxCredit))
+	}
 	return nil
 }
 
-// maxOutage is how long a write waits for the group of another shard.
-const maxOutage = time.Second
-
 // charged returns the bytes that a shard charges to a quota, or 0 if its group is down.
-func (c *check) charged(sub ids.Subgroup, id ids.Quota) int64 {
-	down := func() bool {
-		outage, _ := c.cfg.State.Outage(sub)
-		return outage >= maxOutage || c.ctx.Err() != nil
-	}
-	if down() {
-		return 0
-	}
-	bytes, reader := make(chan int64, 1), check{Guard: c.Guard, ctx: c.ctx, fresh: c.fresh}
-	go func() { // a reader cannot be interrupted
-		defer close(bytes)
-		if r, err := reader.shard(sub); err == nil {
-			bytes <- contents.Charged(r, id)
+func (c *check) charged(sub ids.Subgroup, id ids.Quota) (bytes int64) {
+	_ = vfs.Until(c.ctx, func() error { return vfs.CheckUp(c.cfg.State, sub) }, func(ctx index.Scope) error {
+		r, err := c.shard(ctx, sub)
+		if err == nil {
+			bytes = contents.Charged(r, id)
 		}
-	}()
-	for poll := time.Tick(maxOutage / 10); ; {
-		select {
-		case n := <-bytes:
-			return n
-		case <-poll:
-			if down() {
-				return 0
-			}
-		}
-	}
+		return err
+	})
+	return bytes
 }
 
-func (c *check) shard(sub ids.Subgroup) (index.Reader, error) {
+func (c *check) shard(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
 	if !c.fresh {
-		return c.cfg.State.Applied(sub), nil
+		return c.cfg.State.Applied(ctx, sub), nil
 	}
-	r, err := c.cfg.State.ReadLatest(c.ctx, sub)
+	r, err := c.cfg.State.ReadLatest(ctx, sub)
 	if err != nil {
 		return nil, unavailable(err)
 	}
@@ -264,7 +246,7 @@ func (c *check) sourceRows(own index.Reader, from contents.Source) (index.Reader
 	case from.At != 0:
 		return c.cfg.State.ReadAt(c.ctx, from.Shard, from.At)
 	case from.Shard != 0:
-		return c.shard(from.Shard)
+		return c.shard(c.ctx, from.Shard)
 	}
 	return own, nil
 }

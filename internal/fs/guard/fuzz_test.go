@@ -58,7 +58,7 @@ func (w *world) watch(g *Guard) (check func()) {
 			if w.stat(w.inos[dir+"/orphan"]).Mode == 0 {
 				w.t.Errorf("%s/orphan was deleted before node %d released it", dir, liveNode)
 			}
-			locks := namespace.Locks(w.Applied(0), w.inos[dir+"/sub/f"])
+			locks := namespace.Locks(w.x.At(0, w.now), w.inos[dir+"/sub/f"])
 			if !slices.Contains(locks, w.lock("/", liveNode).Lock) {
 				w.t.Errorf("node %d lost its lock in %s", liveNode, dir)
 			}
@@ -72,7 +72,7 @@ func (w *world) checkContents() {
 	w.rows(func(sub ids.Subgroup, key []byte) bool {
 		if sub != ids.Namespace && key[0] == 'a' {
 			ino := contents.Owner(key)
-			a, _ := contents.Stat(w.Applied(sub), ino)
+			a, _ := contents.Stat(w.x.At(sub, w.now), ino)
 			inode := w.stat(ino)
 			if inode.Type() != namespace.Regular || sub != shardOf(ino) || a.Bytes > 0 && a.Quota != inode.Quota {
 				w.t.Errorf("shard %d has %+v for inode %d, which is %+v", sub, a, ino, inode)

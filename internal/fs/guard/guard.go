@@ -12,19 +12,18 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
+	"dfs/shards/group"
 	"dfs/shards/router"
 )
 
 // State is the node's access to all subgroups, in production its router.Router.
 type State interface {
-	Applied(sub ids.Subgroup) index.Reader
-	ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error)
-	ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error)
-	History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool)
+	Applied(ctx index.Scope, sub ids.Subgroup) index.Reader
+	ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error)
+	ReadAt(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error)
+	History(ctx index.Scope, sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool)
 	// Outage returns for how long the group of a subgroup has been unavailable.
 	Outage(sub ids.Subgroup) (time.Duration, error)
-	// Err is not nil once readers have stopped finding rows.
-	Err() error
 }
 
 // Config describes a client's grant and the node that enforces it.
@@ -82,18 +81,29 @@ func (g *Guard) Check(ctx context.Context, q router.Request) (router.Permit, err
 	if err := g.awaitClock(ctx, q.Clock); err != nil || q.Access == router.AccessBarrier {
 		return router.Permit{}, err
 	}
-	c := &check{Guard: g, ctx: ctx, steps: maxSteps}
-	c.now = c.newView(g.cfg.State.Applied(ids.Namespace), true)
+	c := &check{Guard: g, ctx: index.NewScope(ctx), steps: maxSteps}
+	c.now = c.newView(g.cfg.State.Applied(c.ctx, ids.Namespace), true)
 	permit, err := c.decide(q)
 	if kind := errs.KindOf(err); kind == errs.Stale || kind == errs.OverQuota {
 		if err = c.refresh(); err == nil {
 			permit, err = c.decide(q)
 		}
 	}
-	if stopped := g.cfg.State.Err(); stopped != nil {
-		return router.Permit{}, unavailable(stopped)
+	if filter := permit.Filter; filter != nil {
+		permit.Filter = func(row group.Row) (bool, error) {
+			shown, err := filter(row)
+			return shown, c.outcome(err)
+		}
 	}
-	return permit, err
+	return permit, c.outcome(err)
+}
+
+// outcome returns the error of a decision. One that rests on a failed read neither admits nor refuses.
+func (c *check) outcome(err error) error {
+	if failed := c.ctx.ReadErr(); failed != nil {
+		return unavailable(failed)
+	}
+	return err
 }
 
 // unavailable turns an error of the node into one that makes the client try again.
@@ -123,7 +133,7 @@ func (g *Guard) awaitClock(ctx context.Context, clock hlc.Timestamp) error {
 // A check is the authorization of one request.
 type check struct {
 	*Guard
-	ctx   context.Context
+	ctx   index.Scope
 	now   *view // the newest namespace
 	fresh bool  // now comes from a linearizable read
 	steps int   // rows that the check may still examine (GD7)

@@ -62,7 +62,7 @@ func (c *check) takeLockCredit() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.lockCredit == 0 {
-		if namespace.LockedFiles(c.now.names, c.cfg.Client) >= maxLockedFiles {
+		if namespace.LockedFiles(c.now.names, c.cfg.Client) >= maxLockedFiles || c.ctx.ReadErr() != nil {
 			return false
 		}
 		c.lockCredit = lockCountInterval

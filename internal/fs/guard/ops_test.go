@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -219,7 +220,7 @@ func TestQuota(t *testing.T) {
 	written := 0
 	for ; write(contents.Begin(contents.Append{Ino: ino}.Encode())) == ok && written < 100; written++ {
 	}
-	a, _ := contents.Stat(w.Applied(shardOf(ino)), ino)
+	a, _ := contents.Stat(w.Applied(index.NewScope(t.Context()), shardOf(ino)), ino)
 	if written != 1+quotaSlack>>20 || a.Quota != w.stat(ino).Quota || !a.First {
 		t.Errorf("wrote %d MiB under a limit of 1; the file has %+v", written, a)
 	}
@@ -277,7 +278,7 @@ func TestReleaseAwaitsAbsentMount(t *testing.T) {
 		if kind := w.submit(w.guard(false, "/"), router.Request{Op: release.Encode()}); kind != errs.OK {
 			t.Fatal(kind)
 		}
-		if _, err := namespace.Stat(w.Applied(0), inos[0]); (err == nil) != kept {
+		if _, err := namespace.Stat(w.Applied(index.NewScope(t.Context()), 0), inos[0]); (err == nil) != kept {
 			t.Errorf("unlinked by node %d: %v", author, err)
 		}
 	}

@@ -101,7 +101,7 @@ func (v *view) parent(dir ids.Ino) ids.Ino {
 	inode, err := namespace.Stat(v.names, dir)
 	if err != nil && v.current {
 		inodeKey := namespace.InodeKey(dir)
-		v.cfg.State.History(ids.Namespace, inodeKey, func(_ hlc.Timestamp, value []byte, deleted bool) bool {
+		v.cfg.State.History(v.ctx, ids.Namespace, inodeKey, func(_ hlc.Timestamp, value []byte, deleted bool) bool {
 			if !deleted {
 				inode, _ = namespace.DecodeInode(value)
 			}
@@ -142,7 +142,8 @@ func (c *check) requirePast(ino ids.Ino, t hlc.Timestamp) error {
 		return errUnreachable
 	}
 	// A read at a discarded timestamp mixes rows of different times.
-	if _, retained := namespace.Retained(c.cfg.State.Applied(ids.Namespace)); !retained.Has(t) {
+	_, retained := namespace.Retained(c.cfg.State.Applied(c.ctx, ids.Namespace))
+	if !retained.Has(t) || c.ctx.ReadErr() != nil {
 		return errUnreachable
 	}
 	c.until.update(ino, func(old hlc.Timestamp) hlc.Timestamp { return max(old, t) })

@@ -8,11 +8,14 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/shards/group"
 	"dfs/shards/router"
 )
 
@@ -128,7 +131,7 @@ func TestHistory(t *testing.T) {
 	w.do(0, namespace.SetPolicy{Policy: retention.Policy{All: time.Minute}}, 0)
 	w.now += hlc.Timestamp(time.Hour)
 	w.do(0, namespace.Thin{Now: w.now}, 0)
-	snapshot, _ := namespace.FindSnapshot(w.Applied(0), "first")
+	snapshot, _ := namespace.FindSnapshot(w.Applied(index.NewScope(t.Context()), 0), "first")
 	if g = w.grant(2); w.mayRead(g, ino, then) || !w.mayRead(g, ino, snapshot) {
 		t.Error("access does not follow retention")
 	}
@@ -269,7 +272,7 @@ func TestRedact(t *testing.T) {
 		{1, contents.Drop{Inos: []ids.Ino{9}}, contents.Closed{}},
 	} {
 		c := router.Change{
-			Sub: tc.sub, Op: tc.op.Encode(), Rows: w.Applied(tc.sub), Tracked: func([]byte) bool { return true },
+			Sub: tc.sub, Op: tc.op.Encode(), Rows: w.x.At(tc.sub, w.now), Tracked: func([]byte) bool { return true },
 		}
 		var want []byte
 		if tc.want != nil {
@@ -277,6 +280,33 @@ func TestRedact(t *testing.T) {
 		}
 		if got := w.grant(2).Redact(c); !bytes.Equal(got, want) || !bytes.Equal(w.grant(1).Redact(c), c.Op) {
 			t.Errorf("case %d: %x, want %x", i, got, want)
+		}
+	}
+}
+
+// A decision that rests on a failed read makes the client try again. A refusal would hide a row from it.
+func TestFailedReadDecidesNothing(t *testing.T) {
+	w := newWorld(t)
+	w.absent = []ids.NodeID{silentNode}
+	shared := w.inos["/home/shared"]
+	from, to := namespace.LinkRange(shared)
+	release := namespace.Release{Node: client, Inos: []ids.Ino{w.inos["/secret/orphan"]}}
+	for name, q := range map[string]router.Request{
+		"stat":    {Access: router.AccessGet, At: hlc.Latest, Key: namespace.InodeKey(w.inos["/home/sub/f"])},
+		"links":   {Access: router.AccessScan, At: hlc.Latest, Key: from, End: to},
+		"release": {Access: router.AccessSubmit, Op: release.Encode()},
+	} {
+		for n, trial := range vfstest.EachRead(t) {
+			var err error
+			failed := trial(&w.faults, func() {
+				var permit router.Permit
+				if permit, err = w.check(w.guard(false, "/home"), q); err == nil && permit.Filter != nil {
+					_, err = permit.Filter(group.Row{Key: namespace.LinkKey(shared, w.inos["/home"], "shared")})
+				}
+			})
+			if failed && errs.KindOf(err) != errs.Unavailable || !failed && err != nil {
+				t.Errorf("%s, read %d (failed: %v): %v", name, n, failed, err)
+			}
 		}
 	}
 }

@@ -178,7 +178,7 @@ func (c *check) isLastPermission(q router.Request, ino ids.Ino) bool {
 // firstVersion returns the timestamp of the oldest version of a key, or hlc.Latest.
 func (c *check) firstVersion(sub ids.Subgroup, key []byte) hlc.Timestamp {
 	first := hlc.Latest
-	c.cfg.State.History(sub, key, func(since hlc.Timestamp, _ []byte, _ bool) bool {
+	c.cfg.State.History(c.ctx, sub, key, func(since hlc.Timestamp, _ []byte, _ bool) bool {
 		first = since
 		return c.step()
 	})

@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
@@ -39,6 +40,7 @@ type world struct {
 	lagsAt hlc.Timestamp // if not 0, Applied shows this timestamp
 	inos   map[string]ids.Ino
 	fenced []ids.NodeID
+	faults vfstest.Faults
 }
 
 // newWorld returns a filesystem in which everything below /secret is outside of /home, except for
@@ -69,26 +71,26 @@ func newWorld(t testing.TB) *world {
 
 func (w *world) Outage(ids.Subgroup) (time.Duration, error) { return 0, nil }
 
-func (w *world) Applied(sub ids.Subgroup) index.Reader {
+func (w *world) Applied(s index.Scope, sub ids.Subgroup) index.Reader {
 	if w.lagsAt != 0 {
-		return w.x.At(sub, w.lagsAt)
+		return w.faults.Reader(s, w.x.At(sub, w.lagsAt))
 	}
-	return w.x.At(sub, hlc.Latest)
+	return w.faults.Reader(s, w.x.At(sub, hlc.Latest))
 }
 
-func (w *world) ReadLatest(_ context.Context, sub ids.Subgroup) (index.Reader, error) {
-	return w.x.At(sub, w.now), nil
+func (w *world) ReadLatest(s index.Scope, sub ids.Subgroup) (index.Reader, error) {
+	return w.faults.Reader(s, w.x.At(sub, w.now)), nil
 }
 
-func (w *world) ReadAt(_ context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
-	return fsmachine.Machine{}.ReadAt(w.x, sub, t), nil
+func (w *world) ReadAt(s index.Scope, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
+	return w.faults.Reader(s, fsmachine.Machine{}.ReadAt(w.x, sub, t)), nil
 }
 
-func (w *world) History(sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool) {
-	w.x.History(sub, key, fn)
+func (w *world) History(s index.Scope, sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool) {
+	if w.faults.Allow(s) {
+		w.x.History(sub, key, fn)
+	}
 }
-
-func (w *world) Err() error { return nil }
 
 // guard returns a new guard, as after a failover.
 func (w *world) guard(readOnly bool, root string) *Guard {

@@ -32,13 +32,13 @@ func historicalDir(r index.Reader, path []namespace.PathStep) (ids.Ino, error) {
 
 // Lineage returns the directory at the end of a live path, and those that had that path before it was
 // created (HI4). The intervals are disjoint, newest first.
-func (h *History) Lineage(retained retention.Retained, path []namespace.PathStep) []Binding {
+func (h *History) Lineage(ctx index.Scope, retained retention.Retained, path []namespace.PathStep) []Binding {
 	last := path[len(path)-1]
 	all := []Binding{{Ino: last.Ino, Type: namespace.Directory, Since: last.Born, Until: hlc.Latest}}
 	if len(path) == 1 {
 		return all
 	}
-	for _, t := range h.BindingsIn(retained, h.Lineage(retained, path[:len(path)-1]), last.Name) {
+	for _, t := range h.BindingsIn(ctx, retained, h.Lineage(ctx, retained, path[:len(path)-1]), last.Name) {
 		if t, ok := t.within(retained, 0, last.Born); ok && t.Type == namespace.Directory {
 			all = append(all, t)
 		}
@@ -47,10 +47,10 @@ func (h *History) Lineage(retained retention.Retained, path []namespace.PathStep
 }
 
 // BindingsIn returns the bindings of a name in the directories of a lineage, newest first.
-func (h *History) BindingsIn(retained retention.Retained, dirs []Binding, name string) []Binding {
+func (h *History) BindingsIn(ctx index.Scope, retained retention.Retained, dirs []Binding, name string) []Binding {
 	var all []Binding
 	for _, dir := range dirs {
-		for _, t := range h.Bindings(retained, dir.Ino, name) {
+		for _, t := range h.Bindings(ctx, retained, dir.Ino, name) {
 			if t, ok := t.within(retained, dir.Since, dir.Until); ok {
 				all = append(all, t)
 			}
@@ -75,15 +75,15 @@ type Binding struct {
 
 // Bindings returns the bindings of a name at retained timestamps, newest first. Each ends just
 // after its last retained timestamp.
-func (h *History) Bindings(retained retention.Retained, dir ids.Ino, name string) []Binding {
+func (h *History) Bindings(ctx index.Scope, retained retention.Retained, dir ids.Ino, name string) []Binding {
 	var all []Binding
 	until := hlc.Latest
 	key := namespace.DirentKey(dir, name)
-	h.store.History(ids.Namespace, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+	h.store.History(ctx, ids.Namespace, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 		if !deleted && retained.Any(since, until) {
 			ino, typ, err := namespace.DecodeDirent(value)
 			t := Binding{Dir: dir, Ino: ino, Type: typ, Since: since, Until: until}
-			if t, ok := t.within(t.Readable(h.store, retained), since, until); ok && err == nil {
+			if t, ok := t.within(t.Readable(ctx, h.store, retained), since, until); ok && err == nil {
 				all = append(all, t)
 			}
 		}
@@ -95,6 +95,6 @@ func (h *History) Bindings(retained retention.Retained, dir ids.Ino, name string
 
 // Readable narrows the retained timestamps to those at which history budgets have left a binding
 // readable.
-func (t Binding) Readable(store vfs.Replica, retained retention.Retained) retention.Retained {
-	return namespace.RetainedForEntry(store.Applied(ids.Namespace), retained, t.Dir, t.Ino, t.Until)
+func (t Binding) Readable(ctx index.Scope, store vfs.Replica, retained retention.Retained) retention.Retained {
+	return namespace.RetainedForEntry(store.Applied(ctx, ids.Namespace), retained, t.Dir, t.Ino, t.Until)
 }

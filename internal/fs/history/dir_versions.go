@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
@@ -28,19 +29,19 @@ func (h *History) changesBelow(
 ) (changes treeChanges, err error) {
 	err = vfs.WaitKillable(ctx, func(ctx context.Context) error {
 		changes = treeChanges{t.Since: 0}
-		return h.collectChanges(ctx, retained, t, changes)
+		return index.Read(ctx, func(ctx index.Scope) error { return h.collectChanges(ctx, retained, t, changes) })
 	})
 	return changes, err
 }
 
 func (h *History) collectChanges(
-	ctx context.Context, retained retention.Retained, t Binding, changes treeChanges,
+	ctx index.Scope, retained retention.Retained, t Binding, changes treeChanges,
 ) error {
-	readable := t.Readable(h.store, retained)
+	readable := t.Readable(ctx, h.store, retained)
 	// rows adds the rows of a key that a retained timestamp sees, except for updates of the atime.
 	rows := func(sub ids.Subgroup, key []byte, ctime func(value []byte) int64) {
 		until := t.Until
-		h.store.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+		h.store.History(ctx, sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 			if !deleted && readable.Any(since, until) {
 				changes[max(t.Since, min(since, hlc.Timestamp(ctime(value))))] += 0
 			}
@@ -65,8 +66,8 @@ func (h *History) collectChanges(
 		return ctx.Err()
 	}
 	dirs := []Binding{t}
-	for name := range h.allNames(dirs, "") {
-		for _, child := range h.BindingsIn(retained, dirs, name) {
+	for name := range h.allNames(ctx, dirs, "") {
+		for _, child := range h.BindingsIn(ctx, retained, dirs, name) {
 			changes[child.Since] += 2 // a rename that replaces a file is no removal
 			if child.Until < t.Until && child.Until > retained.From {
 				changes[child.Until]--

@@ -35,7 +35,7 @@ func (v *Viewer) Enter(dir ids.Ino, name string) (Node, error) {
 	}
 	tree := Tree{LiveDir: dir, Route: name}
 	p, _, err := parseTimeTravelName(name, h.zone)
-	if err != nil || h.hasSnapshot(p.text) {
+	if err != nil || h.hasSnapshot(v.ctx, p.text) {
 		if at, unknown := h.snapshotTime(v.ctx, p.text); vfs.KindOf(unknown) != errs.NotFound {
 			p.spec, p.anchored, tree.Snapshot, err = Spec{At: at}, false, p.text, unknown
 		}
@@ -60,7 +60,7 @@ func (v *Viewer) Enter(dir ids.Ino, name string) (Node, error) {
 func (h *History) treeTop(v *Viewer, tree Tree, base string, at hlc.Timestamp) (Node, error) {
 	r, err := h.reads.NamespaceAt(v.ctx, at)
 	if err == nil {
-		err = h.CheckNotMissed(at)
+		err = h.CheckNotMissed(v.ctx, at)
 	}
 	if err != nil {
 		return Node{}, err
@@ -102,10 +102,10 @@ func (h *History) resolveTime(v *Viewer, tree Tree, p timeTravelName) (at hlc.Ti
 	now, requested := h.store.Physical(), p.spec.At
 	switch {
 	case p.spec.Version != 0:
-		if requested, err = h.store.TimeOf(p.spec.Version); err != nil {
+		if requested, err = h.store.TimeOf(v.ctx, p.spec.Version); err != nil {
 			return 0, err
 		}
-	case p.anchored && !h.store.Retained().Has(requested):
+	case p.anchored && !h.store.Retained(v.ctx).Has(requested):
 		return requested, nil // never an earlier timestamp; the lookup fails unless this one is pinned
 	case p.spec.Relative():
 		if at, ok := h.cwdTimestamp(v, tree, p.base); ok {
@@ -118,7 +118,7 @@ func (h *History) resolveTime(v *Viewer, tree Tree, p timeTravelName) (at hlc.Ti
 		}
 	}
 	key := resolutionKey{process: h.kernel.Process(v.ctx.Thread), dir: tree.LiveDir, name: tree.Route}
-	at, ok := h.Pins.resolve(key, now, requested, p.spec.Relative())
+	at, ok := h.Pins.resolve(v.ctx, key, now, requested, p.spec.Relative())
 	if !ok {
 		return 0, errs.New(errs.BeforeBeginning, "no history that old is retained: see dfs retention")
 	}
@@ -139,5 +139,5 @@ func (h *History) cwdTimestamp(v *Viewer, tree Tree, base string) (hlc.Timestamp
 	}
 	tree.Route = anchorName(tree.Route, s.At)
 	key, err := h.treeTop(v, tree, base, s.At)
-	return s.At, err == nil && h.kernel.Knows(key) && h.Pins.has(key.At, key.Ino)
+	return s.At, err == nil && h.kernel.Knows(key) && h.Pins.has(v.ctx, key.At, key.Ino)
 }

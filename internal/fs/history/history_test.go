@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -58,7 +59,7 @@ func walk(v *Viewer, path string) (n Node, err error) {
 		case v.history.Recognizes(name):
 			n, err = v.Enter(n.Ino, name)
 		default:
-			n.Ino, _, err = namespace.Lookup(v.history.store.Applied(ids.Namespace), n.Ino, name)
+			n.Ino, _, err = namespace.Lookup(v.history.store.Applied(v.ctx, ids.Namespace), n.Ino, name)
 		}
 		if err == nil {
 			err = v.Authorize(n, 0)
@@ -80,7 +81,10 @@ func read(v *Viewer, path string) string {
 		return errs.KindOf(err).Error()
 	}
 	h, buf := v.history, make([]byte, 100)
-	r, _ := h.reads.AsOf(v.ctx, h.store.DataShard(n.Ino), n.At)
+	r, err := h.reads.AsOf(v.ctx, h.store.DataShard(n.Ino), n.At)
+	if err != nil {
+		return errs.KindOf(err).Error()
+	}
 	length, err := h.reads.ReadFile(v.ctx, r, n.Ino, 0, buf)
 	if err = h.CheckRetained(v.ctx, n, err); err != nil {
 		return errs.KindOf(err).Error()
@@ -95,7 +99,7 @@ func list(t *testing.T, v *Viewer, path string) (names []string) {
 	must(t, err)
 	listing, err := v.List(dir)
 	must(t, err)
-	listing("", func(e Entry) bool {
+	listing(v.ctx, "", func(e Entry) bool {
 		names = append(names, e.Name)
 		return true
 	})
@@ -219,7 +223,7 @@ func TestLinkTarget(t *testing.T) {
 	s := newStore(t)
 	then := s.Run(t, "mkdir a; mkdir b; symlink a/near f; symlink a/far ../b/f; symlink a/abs /etc")
 	v, spec := newHistory(s).Viewer(s.Caller(t, ann)), "@t="+unixSpec(then)
-	names, err := s.ReadAt(t.Context(), ids.Namespace, then)
+	names, err := s.ReadAt(index.NewScope(t.Context()), ids.Namespace, then)
 	must(t, err)
 	for path, want := range map[string]string{
 		"a/" + spec + "/near": "f",
@@ -247,16 +251,16 @@ func TestPinnedFile(t *testing.T) {
 	must(t, err)
 	other, err := walk(v, "other"+then)
 	must(t, err)
-	must(t, h.Pins.Opened(open, visits, false))
+	must(t, h.Pins.Opened(index.NewScope(t.Context()), open, visits, false))
 	s.ExpireHistory()
 	must(t, h.Pins.Update(t.Context(), hlc.Latest, false))
-	retained := func(n Node) bool { return h.CheckRetained(t.Context(), n, nil) == nil }
+	retained := func(n Node) bool { return h.CheckRetained(index.NewScope(t.Context()), n, nil) == nil }
 	if !retained(open) || retained(other) {
 		t.Errorf("retained: the open file %t, the other %t", retained(open), retained(other))
 	}
 	h.Pins.Closed(open, visits)
 	must(t, h.Pins.Update(t.Context(), hlc.Latest, false))
-	if pins := namespace.ExpiredPins(s.Applied(ids.Namespace)); len(pins) > 0 || retained(open) {
+	if pins := namespace.ExpiredPins(s.Rows(ids.Namespace)); len(pins) > 0 || retained(open) {
 		t.Errorf("after the close, the pins are %v", pins)
 	}
 }
@@ -265,5 +269,29 @@ func TestPinnedFile(t *testing.T) {
 func TestInodeHash(t *testing.T) {
 	if got := historicalIno(7, 1763802000_000000001); got != 0xfefcba9a2031eb70 {
 		t.Errorf("the hash for historical inode numbers has changed: %#x", got)
+	}
+}
+
+// Whichever read fails, the request fails, and it leaves nothing in the caches that misleads the next one.
+func TestEveryReadMayFail(t *testing.T) {
+	s := newStore(t)
+	then := s.Run(t, "mkdir d; write d/f old; mkdir closed; write closed/f secret")
+	s.Must(ids.Namespace, namespace.Snapshot{Name: "monday"}.Encode())
+	s.Run(t, "rm d/f; rm d; mkdir d; write d/f new; chmod closed 700; rm closed/f; rm closed")
+	for path, want := range map[string]string{
+		"d/f" + at(then):                    "old",
+		"@snapshots/monday/d/f":             "old",
+		"d/@history/f/" + VersionName(then): "old",
+		at(then) + "/closed/f":              denied,
+	} {
+		for n, trial := range vfstest.EachRead(t) {
+			h, ctx := newHistory(s), s.Caller(t, ann)
+			if trial(&s.Faults, func() { read(h.Viewer(ctx), path) }) != (ctx.ReadErr() != nil) {
+				t.Errorf("%s, read %d: the request has the error %v", path, n, ctx.ReadErr())
+			}
+			if got := read(h.Viewer(s.Caller(t, ann)), path); got != want {
+				t.Errorf("%s after a failure of read %d: %s, want %s", path, n, got, want)
+			}
+		}
 	}
 }

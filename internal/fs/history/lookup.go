@@ -3,6 +3,7 @@ package history
 import (
 	"sort"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -46,8 +47,9 @@ type Entry struct {
 	Type namespace.Type
 }
 
-// A Listing calls fn for the entries after a name, in order, until fn returns false.
-type Listing func(after string, fn func(Entry) bool)
+// A Listing calls fn for the entries after a name, in order, until fn returns false. It may outlast
+// the request that has made it.
+type Listing func(ctx index.Scope, after string, fn func(Entry) bool)
 
 // List returns the entries of a virtual directory that the caller may see.
 func (v *Viewer) List(dir Node) (Listing, error) {
@@ -64,7 +66,7 @@ func (v *Viewer) List(dir Node) (Listing, error) {
 
 // listSorted returns a Listing for entries that are sorted by name.
 func listSorted(entries []Entry) Listing {
-	return func(after string, fn func(e Entry) bool) {
+	return func(_ index.Scope, after string, fn func(e Entry) bool) {
 		i := sort.Search(len(entries), func(i int) bool { return entries[i].Name > after })
 		for i < len(entries) && fn(entries[i]) {
 			i++

@@ -1,8 +1,6 @@
 package history
 
 import (
-	"context"
-
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -13,7 +11,7 @@ import (
 )
 
 // Present returns a timestamp that follows every completed operation on the namespace.
-func (h *History) Present(ctx context.Context) (hlc.Timestamp, error) {
+func (h *History) Present(ctx index.Scope) (hlc.Timestamp, error) {
 	r, err := h.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
 		return 0, err
@@ -26,13 +24,13 @@ func (h *History) Present(ctx context.Context) (hlc.Timestamp, error) {
 }
 
 // Earliest returns the first retained timestamp at which the root of the mount existed.
-func (h *History) Earliest() hlc.Timestamp {
-	root, _ := namespace.Stat(h.store.Applied(ids.Namespace), h.root)
-	return h.store.Retained().First(hlc.Timestamp(root.Btime))
+func (h *History) Earliest(ctx index.Scope) hlc.Timestamp {
+	root, _ := namespace.Stat(h.store.Applied(ctx, ids.Namespace), h.root)
+	return h.store.Retained(ctx).First(hlc.Timestamp(root.Btime))
 }
 
 // ParseTime returns the timestamp that follows "@t=" in a name, whether or not it is retained.
-func (h *History) ParseTime(ctx context.Context, text string, now hlc.Timestamp) (hlc.Timestamp, error) {
+func (h *History) ParseTime(ctx index.Scope, text string, now hlc.Timestamp) (hlc.Timestamp, error) {
 	if at, err := h.snapshotTime(ctx, text); text != "" && vfs.KindOf(err) != errs.NotFound {
 		return at, err
 	}
@@ -47,14 +45,14 @@ func (h *History) ParseTime(ctx context.Context, text string, now hlc.Timestamp)
 	case err != nil:
 		return 0, hint.Add(errs.New(errs.Invalid, "%q is neither a snapshot nor a time: it %v", text, err), specForms)
 	case spec.Version != 0:
-		return h.store.TimeOf(spec.Version)
+		return h.store.TimeOf(ctx, spec.Version)
 	}
 	return h.timestampOf(spec, text)
 }
 
 // CheckMoment fails with errs.Future, errs.BeforeBeginning or errs.IO unless the mount can show a
 // timestamp. Call it again after reading, because garbage collection may have run meanwhile.
-func (h *History) CheckMoment(ctx context.Context, at hlc.Timestamp) error {
+func (h *History) CheckMoment(ctx index.Scope, at hlc.Timestamp) error {
 	now, err := h.Present(ctx)
 	if err != nil {
 		return err
@@ -64,13 +62,13 @@ func (h *History) CheckMoment(ctx context.Context, at hlc.Timestamp) error {
 			return hint.Add(errs.New(errs.Future, "%v is in the future", at), "it is now %v", now)
 		}
 	}
-	retained, earliest := h.store.Retained(), h.Earliest()
+	retained, earliest := h.store.Retained(ctx), h.Earliest(ctx)
 	if at < earliest {
 		return hint.Add(errs.New(errs.BeforeBeginning, "%v is not retained: history begins later", at),
 			"the nearest retained moment is %v", earliest)
 	}
 	if retained.Has(at) {
-		return h.CheckNotMissed(at)
+		return h.CheckNotMissed(ctx, at)
 	}
 	nearest, _ := retained.Resolve(at)
 	other := retained.First(at)

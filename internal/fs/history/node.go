@@ -5,6 +5,7 @@ import (
 	"strings"
 	"unique"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -69,23 +70,23 @@ func (n Node) IsSnapshotDir() bool {
 }
 
 // InoOf returns the st_ino of a node.
-func (h *History) InoOf(n Node) uint64 {
+func (h *History) InoOf(ctx index.Scope, n Node) uint64 {
 	switch n.Kind {
 	case Live:
 		return uint64(n.Ino)
 	case Historical:
-		return h.historicalInoOf(n)
+		return h.historicalInoOf(ctx, n)
 	}
 	return virtualIno(n)
 }
 
 // LockNumber returns the number under which a node is locked. A gateway cannot tell to which file a
 // hash belongs, so mounts of a subdirectory keep to their own range.
-func (h *History) LockNumber(n Node) uint64 {
+func (h *History) LockNumber(ctx index.Scope, n Node) uint64 {
 	if n.Kind == Live || h.root == ids.RootIno {
-		return h.InoOf(n)
+		return h.InoOf(ctx, n)
 	}
-	return uint64(namespace.ConfinedLock(h.root, ids.Ino(h.InoOf(n))))
+	return uint64(namespace.ConfinedLock(h.root, ids.Ino(h.InoOf(ctx, n))))
 }
 
 // virtualIno returns the st_ino of a virtual node.
@@ -100,9 +101,9 @@ func virtualIno(n Node) uint64 {
 // name, so that backup tools recognize files in tonight's "backup" from last night's. A tree that
 // is still in use when another snapshot takes its name reverts to numbers derived from its
 // timestamp.
-func (h *History) historicalInoOf(n Node) uint64 {
+func (h *History) historicalInoOf(ctx index.Scope, n Node) uint64 {
 	if name := n.Tree.Value().Snapshot; name != "" {
-		if at, err := namespace.FindSnapshot(h.store.Applied(ids.Namespace), name); err != nil || at == n.At {
+		if at, err := namespace.FindSnapshot(h.store.Applied(ctx, ids.Namespace), name); err != nil || at == n.At {
 			hash := fnv.New64a()
 			hash.Write([]byte(name))
 			return historicalIno(n.Ino, hash.Sum64())

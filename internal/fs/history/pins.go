@@ -102,15 +102,17 @@ func newPins(store vfs.Store) *Pins {
 
 // resolve returns the process's cached resolution of a name, or else the last retained timestamp at
 // or before requested. For a relative name, requested differs on every call.
-func (m *Pins) resolve(key resolutionKey, now, requested hlc.Timestamp, relative bool) (at hlc.Timestamp, ok bool) {
-	retained := m.store.Retained()
+func (m *Pins) resolve(
+	ctx index.Scope, key resolutionKey, now, requested hlc.Timestamp, relative bool,
+) (at hlc.Timestamp, ok bool) {
+	retained := m.store.Retained(ctx)
 	defer func() { m.awaitPin(at) }()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if prev := m.resolved[key]; now >= prev.since && now <= prev.until && (relative || requested == prev.requested) {
 		return prev.at, true
 	}
-	if at, ok = retained.Resolve(requested); !ok || key.process == 0 {
+	if at, ok = retained.Resolve(requested); !ok || key.process == 0 || ctx.ReadErr() != nil {
 		return at, ok
 	}
 	if len(m.resolved) >= maxResolutions {
@@ -154,17 +156,19 @@ func (u *timestampUse) progress(now hlc.Timestamp) {
 
 // has reports whether an inode is retained or pinned at a timestamp. If not, the caller must
 // discard what it has read.
-func (m *Pins) has(at hlc.Timestamp, ino ids.Ino) bool {
-	return m.store.Retained().Has(at) || namespace.Pinned(m.store.Applied(ids.Namespace), m.store.Self(), at, ino)
+func (m *Pins) has(ctx index.Scope, at hlc.Timestamp, ino ids.Ino) bool {
+	return m.store.Retained(ctx).Has(at) ||
+		namespace.Pinned(m.store.Applied(ctx, ids.Namespace), m.store.Self(), at, ino)
 }
 
-// Opened counts a new handle. It fails with errs.Stale if n is historical and no longer intact.
-func (m *Pins) Opened(n Node, visits *Visits, dir bool) error {
+// Opened counts a new handle. It fails with errs.Stale if n is historical and no longer intact, and
+// with the error of any read of ctx.
+func (m *Pins) Opened(ctx index.Scope, n Node, visits *Visits, dir bool) error {
 	if n.Kind != Historical {
-		return nil
+		return ctx.ReadErr()
 	}
-	if !m.has(n.At, n.Ino) {
-		return ErrNotRetained(n.At)
+	if !m.has(ctx, n.At, n.Ino) || ctx.ReadErr() != nil {
+		return index.Outcome(ctx, ErrNotRetained(n.At))
 	}
 	m.mu.Lock()
 	m.countLocked(n, visits, dir)
@@ -241,14 +245,14 @@ func (m *Pins) Run(ctx context.Context) {
 // Update shrinks the pins to what is still needed, and stores them. Everything else at discarded
 // timestamps may be deleted from then on. urgent means that the disks are nearly full.
 func (m *Pins) Update(ctx context.Context, now hlc.Timestamp, urgent bool) error {
-	retained, err := vfs.FetchNames(ctx, m.store, func() (retention.Retained, error) { return m.store.Retained(), nil })
+	retained, err := index.ReadValue(ctx, m.store.Retained)
 	if err != nil {
 		return err
 	}
 	for _, idle := range m.shrink(retained, now, urgent) {
 		at := idle.pin.At
-		pin, err := vfs.FetchNames(ctx, m.store, func() (retention.Pin, error) {
-			return idle.narrow(m.store.Before(ids.Namespace, at+1)), nil
+		pin, err := index.ReadValue(ctx, func(ctx index.Scope) retention.Pin {
+			return idle.narrow(m.store.Before(ctx, ids.Namespace, at+1))
 		})
 		if err != nil {
 			return err

@@ -1,10 +1,12 @@
 package history
 
 import (
+	"context"
 	"testing"
 	"time"
 
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -14,7 +16,7 @@ import (
 func TestRelativeTimes(t *testing.T) {
 	m := newPins(newStore(t))
 	resolve := func(key resolutionKey, now hlc.Timestamp) hlc.Timestamp {
-		at, _ := m.resolve(key, now, now-hlc.Timestamp(10*time.Minute), true)
+		at, _ := m.resolve(index.NewScope(t.Context()), key, now, now-hlc.Timestamp(10*time.Minute), true)
 		return at
 	}
 	key := resolutionKey{process: 1, dir: 1, name: "@t=-10m"}
@@ -55,13 +57,14 @@ func TestLongWalk(t *testing.T) {
 	now := 100 * minute
 	m := newPins(steppedStore{newStore(t), &now})
 	resolve := func() hlc.Timestamp {
-		at, _ := m.resolve(resolutionKey{process: 1, dir: 1, name: "@t=-10m"}, now, now-10*minute, true)
+		key := resolutionKey{process: 1, dir: 1, name: "@t=-10m"}
+		at, _ := m.resolve(index.NewScope(t.Context()), key, now, now-10*minute, true)
 		return at
 	}
 	first := resolve()
 	file := Node{Kind: Historical, At: first}
 	read := func(visits *Visits, takes hlc.Timestamp) {
-		must(t, m.Opened(file, visits, false))
+		must(t, m.Opened(index.NewScope(t.Context()), file, visits, false))
 		now += takes
 		must(t, m.Update(t.Context(), now, false))
 		m.Closed(file, visits)
@@ -90,7 +93,8 @@ func TestLongWalkAndReload(t *testing.T) {
 	pins.RestoreHandle(file, visits, false)
 	pins.Closed(file, visits)
 	now := s.Physical()
-	if at, _ := pins.resolve(resolutionKey{process: 1, dir: 1, name: "@t=-10m"}, now, now, true); at != then {
+	key := resolutionKey{process: 1, dir: 1, name: "@t=-10m"}
+	if at, _ := pins.resolve(index.NewScope(t.Context()), key, now, now, true); at != then {
 		t.Errorf("the timestamp changed to %v", at)
 	}
 }
@@ -98,12 +102,12 @@ func TestLongWalkAndReload(t *testing.T) {
 // pin opens a file at a timestamp, and waits until the pins are stored.
 func pin(t *testing.T, m *Pins, at hlc.Timestamp) {
 	t.Helper()
-	must(t, m.Opened(Node{Kind: Historical, At: at}, new(Visits), false))
+	must(t, m.Opened(index.NewScope(t.Context()), Node{Kind: Historical, At: at}, new(Visits), false))
 	must(t, m.flush(t.Context(), m.store.Physical()))
 }
 
 func isPinned(s vfs.Store, at hlc.Timestamp) bool {
-	return namespace.Pinned(s.Applied(ids.Namespace), s.Self(), at, 0)
+	return namespace.Pinned(s.Applied(index.NewScope(context.Background()), ids.Namespace), s.Self(), at, 0)
 }
 
 // A mount keeps its pins across a live upgrade, but does not renew those of the node's previous mount.

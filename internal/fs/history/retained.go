@@ -2,9 +2,9 @@ package history
 
 import (
 	"cmp"
-	"context"
 
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -14,7 +14,7 @@ import (
 
 // CheckRetained returns errs.Stale if n's timestamp is no longer readable, and otherwise err. Call
 // it after reading, because concurrent garbage collection can make the result inconsistent.
-func (h *History) CheckRetained(ctx context.Context, n Node, err error) error {
+func (h *History) CheckRetained(ctx index.Scope, n Node, err error) error {
 	if n.Kind != Historical {
 		return err
 	}
@@ -23,27 +23,27 @@ func (h *History) CheckRetained(ctx context.Context, n Node, err error) error {
 			return err
 		}
 	}
-	if !h.Pins.has(n.At, n.Ino) {
+	if !h.Pins.has(ctx, n.At, n.Ino) {
 		return ErrNotRetained(n.At)
 	}
-	return cmp.Or(h.reads.CheckThinned(n.Ino, n.At, namespace.Traversable), err)
+	return cmp.Or(h.reads.CheckThinned(ctx, n.Ino, n.At, namespace.Traversable), err)
 }
 
 // CheckEntriesRetained is CheckRetained for results that depend on all entries of a directory: a
 // listing, or that a name did not exist.
-func (h *History) CheckEntriesRetained(ctx context.Context, n Node, err error) error {
+func (h *History) CheckEntriesRetained(ctx index.Scope, n Node, err error) error {
 	err = h.CheckRetained(ctx, n, err)
 	if n.Kind == Historical && (err == nil || vfs.KindOf(err) == errs.NotFound) {
-		err = cmp.Or(h.reads.CheckThinned(n.Ino, n.At, namespace.Intact), err)
+		err = cmp.Or(h.reads.CheckThinned(ctx, n.Ino, n.At, namespace.Intact), err)
 	}
 	return err
 }
 
 // ErrDiscarded is the error of a command for a path whose inode is not intact at a timestamp.
-func (h *History) ErrDiscarded(path string, ino ids.Ino, at hlc.Timestamp) error {
+func (h *History) ErrDiscarded(ctx index.Scope, path string, ino ids.Ino, at hlc.Timestamp) error {
 	err := errs.New(errs.Stale, "%q is no longer retained at %v: a retention rule or a budget has discarded it",
 		path, at)
-	retained := namespace.RetainedFor(h.store.Applied(ids.Namespace), h.store.Retained(), ino)
+	retained := namespace.RetainedFor(h.store.Applied(ctx, ids.Namespace), h.store.Retained(ctx), ino)
 	nearest := retained.First(at)
 	if before, ok := retained.Resolve(at); ok && at-before < nearest-at {
 		nearest = before
@@ -57,8 +57,8 @@ func (h *History) ErrDiscarded(path string, ino ids.Ino, at hlc.Timestamp) error
 // CheckNotMissed fails with errs.IO if the namespace may lack changes that applications had seen at a
 // timestamp. It must precede the use of any moment that a user has chosen, and follow a read of the
 // namespace at that moment or later.
-func (h *History) CheckNotMissed(at hlc.Timestamp) error {
-	gap, missed := namespace.GapAt(h.store.Applied(ids.Namespace), at)
+func (h *History) CheckNotMissed(ctx index.Scope, at hlc.Timestamp) error {
+	gap, missed := namespace.GapAt(h.store.Applied(ctx, ids.Namespace), at)
 	if !missed {
 		return nil
 	}

@@ -66,7 +66,7 @@ const (
 )
 
 // search returns the rules for a directory. then is the namespace at key.at.
-func (t *ruleTable) search(then index.Reader, key searchKey, depth int) (searchRules, error) {
+func (t *ruleTable) search(ctx index.Scope, then index.Reader, key searchKey, depth int) (searchRules, error) {
 	changes := t.changes.Load()
 	t.mu.Lock()
 	s, ok := t.cache[key]
@@ -87,15 +87,15 @@ func (t *ruleTable) search(then index.Reader, key searchKey, depth int) (searchR
 		if key.dir == key.checkedFrom {
 			up.checkedFrom = 0
 		}
-		if parent, err = t.search(then, up, depth+1); err != nil {
+		if parent, err = t.search(ctx, then, up, depth+1); err != nil {
 			return s, err
 		}
 	}
 	s = searchRules{dir: key.dir, sticky: inode.Mode&namespace.ModeSticky != 0, changes: changes}
-	s.rules, s.successor, err = t.use(then, parent, inodeUse{
+	s.rules, s.successor, err = t.use(ctx, then, parent, inodeUse{
 		ino: key.dir, want: namespace.MayExecute, checked: key.checkedFrom != 0,
 	})
-	if err != nil {
+	if err := index.Outcome(ctx, err); err != nil { // after a failed read, rules may be missing
 		return s, err
 	}
 	t.mu.Lock()
@@ -116,7 +116,9 @@ type inodeUse struct {
 }
 
 // use returns the rules for u, including those of its parent, and the last inode at its path.
-func (t *ruleTable) use(then index.Reader, parent searchRules, u inodeUse) (_ rules, successor ids.Ino, _ error) {
+func (t *ruleTable) use(
+	ctx index.Scope, then index.Reader, parent searchRules, u inodeUse,
+) (_ rules, successor ids.Ino, _ error) {
 	old, err := namespace.Stat(then, u.ino)
 	if err != nil {
 		return nil, 0, errs.Stale
@@ -130,13 +132,13 @@ func (t *ruleTable) use(then index.Reader, parent searchRules, u inodeUse) (_ ru
 			rs = rs.with(cur.rule(u.want))
 		}
 	}
-	cur := t.latest(u.ino)
+	cur := t.latest(ctx, u.ino)
 	require(cur)
 	if u.ino == t.root {
 		return rs, u.ino, nil
 	}
 	if cur.Parent != old.Parent {
-		rs = t.withAncestors(rs, cur.Parent)
+		rs = t.withAncestors(ctx, rs, cur.Parent)
 	}
 	if old.IsDir() {
 		if !cur.deleted {
@@ -147,15 +149,15 @@ func (t *ruleTable) use(then index.Reader, parent searchRules, u inodeUse) (_ ru
 	// Editors and git replace inodes, so the permissions of the replacement count too.
 	successor = u.ino
 	for _, dir := range slices.Compact([]ids.Ino{parent.dir, parent.successor}) {
-		for _, ino := range slices.Backward(t.replacements(dir, u.name, u.ino)) {
-			next := t.latest(ino)
+		for _, ino := range slices.Backward(t.replacements(ctx, dir, u.name, u.ino)) {
+			next := t.latest(ctx, ino)
 			if parent.sticky && next.UID != old.UID && next.UID != 0 {
 				continue // another user's file, which merely reuses the name
 			}
 			successor = ino
 			require(next)
 			if next.Parent != dir {
-				rs = t.withAncestors(rs, next.Parent)
+				rs = t.withAncestors(ctx, rs, next.Parent)
 			}
 		}
 	}
@@ -163,9 +165,9 @@ func (t *ruleTable) use(then index.Reader, parent searchRules, u inodeUse) (_ ru
 }
 
 // withAncestors adds the latest search permission of dir and of the directories above it.
-func (t *ruleTable) withAncestors(rs rules, dir ids.Ino) rules {
+func (t *ruleTable) withAncestors(ctx index.Scope, rs rules, dir ids.Ino) rules {
 	for range MaxDepth {
-		cur := t.latest(dir)
+		cur := t.latest(ctx, dir)
 		if !cur.found || dir == t.root || dir == ids.RootIno { // every set has the root's rules already
 			break
 		}
@@ -183,15 +185,15 @@ type latestInode struct {
 
 func (cur *latestInode) rule(want namespace.Right) rule { return rule{cur.perm, want, cur.deleted} }
 
-func (t *ruleTable) latest(ino ids.Ino) latestInode {
-	r := t.store.Applied(ids.Namespace)
+func (t *ruleTable) latest(ctx index.Scope, ino ids.Ino) latestInode {
+	r := t.store.Applied(ctx, ids.Namespace)
 	inode, err := namespace.Stat(r, ino)
 	deleted := err != nil || inode.Nlink == 0
 	if err != nil {
 		key := namespace.InodeKey(ino)
-		t.store.History(ids.Namespace, key, func(since hlc.Timestamp, value []byte, tombstone bool) bool {
+		t.store.History(ctx, ids.Namespace, key, func(since hlc.Timestamp, value []byte, tombstone bool) bool {
 			if !tombstone {
-				r = t.store.Before(ids.Namespace, since+1)
+				r = t.store.Before(ctx, ids.Namespace, since+1)
 				inode, err = namespace.DecodeInode(value)
 			}
 			return tombstone
@@ -202,13 +204,13 @@ func (t *ruleTable) latest(ino ids.Ino) latestInode {
 
 // replacements returns, newest first, the inodes that had a name after old and were not replaced in
 // turn: the last one, and those that still exist under another name.
-func (t *ruleTable) replacements(dir ids.Ino, name string, old ids.Ino) (all []ids.Ino) {
-	now := t.store.Applied(ids.Namespace)
+func (t *ruleTable) replacements(ctx index.Scope, dir ids.Ino, name string, old ids.Ino) (all []ids.Ino) {
+	now := t.store.Applied(ctx, ids.Namespace)
 	if ino, _, _ := namespace.Lookup(now, dir, name); ino == old {
 		return nil
 	}
 	key := namespace.DirentKey(dir, name)
-	t.store.History(ids.Namespace, key, func(_ hlc.Timestamp, value []byte, tombstone bool) bool {
+	t.store.History(ctx, ids.Namespace, key, func(_ hlc.Timestamp, value []byte, tombstone bool) bool {
 		ino, _, _ := namespace.DecodeDirent(value)
 		if !tombstone && ino != old {
 			if inode, _ := namespace.Stat(now, ino); len(all) == 0 || inode.Nlink > 0 {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -90,7 +91,7 @@ func (h *History) isSpec(name string) bool {
 // hasSnapshot reports whether this replica knows a snapshot with the name. A snapshot takes
 // precedence over a time: a later dfs may read its name as one. hasSnapshot does not
 // wait, so times still resolve without a quorum.
-func (h *History) hasSnapshot(name string) bool {
-	_, err := namespace.FindSnapshot(h.store.Applied(ids.Namespace), name)
+func (h *History) hasSnapshot(ctx index.Scope, name string) bool {
+	_, err := namespace.FindSnapshot(h.store.Applied(ctx, ids.Namespace), name)
 	return err == nil
 }

@@ -62,10 +62,10 @@ func (v *Viewer) LinkTarget(n Node, then index.Reader, target string) (string, e
 func (v *Viewer) reenter(n Node, w *linkWalk) (string, error) {
 	t := n.Tree.Value()
 	spec := t.Snapshot
-	if at, _ := namespace.FindSnapshot(v.history.store.Applied(ids.Namespace), spec); at != n.At {
+	if at, _ := namespace.FindSnapshot(v.history.store.Applied(v.ctx, ids.Namespace), spec); at != n.At {
 		spec = unixSpec(n.At)
 	}
-	if !v.history.store.Retained().Has(n.At) { // spec would lead to an earlier timestamp
+	if !v.history.store.Retained(v.ctx).Has(n.At) { // spec would lead to an earlier timestamp
 		return "", ErrNotRetained(n.At)
 	}
 	live, err := v.livePath(t.LiveDir)

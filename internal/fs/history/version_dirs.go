@@ -1,12 +1,12 @@
 package history
 
 import (
-	"context"
 	"iter"
 	"slices"
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -20,7 +20,7 @@ func (v *Viewer) Lineage(retained retention.Retained, dir ids.Ino) ([]Binding, e
 	if err != nil {
 		return nil, err
 	}
-	return v.history.Lineage(retained, path), nil
+	return v.history.Lineage(v.ctx, retained, path), nil
 }
 
 // findVisible fails with errs.NotFound unless o allows one of the bindings at some timestamp.
@@ -36,12 +36,12 @@ func findVisible(o *accessFinder, bindings []Binding) error {
 // lookupVersionDir looks up @history/NAME.
 func (v *Viewer) lookupVersionDir(dir Node, name string) (Node, error) {
 	h := v.history
-	retained := h.store.Retained()
+	retained := h.store.Retained(v.ctx)
 	dirs, err := v.Lineage(retained, dir.Ino)
 	if err != nil {
 		return Node{}, err
 	}
-	if err := findVisible(v.accessFinder(v.CheckSearch), h.BindingsIn(retained, dirs, name)); err != nil {
+	if err := findVisible(v.accessFinder(v.CheckSearch), h.BindingsIn(v.ctx, retained, dirs, name)); err != nil {
 		return Node{}, err
 	}
 	return Node{Kind: VersionDir, Ino: dir.Ino, Name: name}, nil
@@ -55,9 +55,9 @@ func (v *Viewer) lookupVersion(versionDir Node, name string) (Node, error) {
 	if err != nil {
 		return Node{}, err
 	}
-	retained := h.store.Retained()
+	retained := h.store.Retained(v.ctx)
 	if _, err = h.reads.NamespaceAt(v.ctx, retained.First(requested)); err == nil {
-		err = h.CheckNotMissed(requested)
+		err = h.CheckNotMissed(v.ctx, requested)
 	}
 	if err != nil {
 		h.log.Warn("failed to resolve time travel name", "name", name, "directory", versionDir.Ino, "reason", err)
@@ -67,7 +67,7 @@ func (v *Viewer) lookupVersion(versionDir Node, name string) (Node, error) {
 	if err != nil {
 		return Node{}, err
 	}
-	for _, t := range h.BindingsIn(retained, dirs, versionDir.Name) {
+	for _, t := range h.BindingsIn(v.ctx, retained, dirs, versionDir.Name) {
 		if t.Since > requested || requested >= t.Until {
 			continue
 		}
@@ -88,7 +88,7 @@ func (v *Viewer) lookupVersion(versionDir Node, name string) (Node, error) {
 
 // checkUnchanged fails with errs.NotFound unless t has the same contents at two timestamps. A
 // version whose own timestamp has expired, or is closed to the caller, is read at a later one.
-func (h *History) checkUnchanged(ctx context.Context, t Binding, from, to hlc.Timestamp) error {
+func (h *History) checkUnchanged(ctx index.Scope, t Binding, from, to hlc.Timestamp) error {
 	changed := false
 	switch {
 	case from == to:
@@ -101,7 +101,7 @@ func (h *History) checkUnchanged(ctx context.Context, t Binding, from, to hlc.Ti
 		changed = a.Written > int64(from)
 	case t.Type == namespace.Directory:
 		t.Since, t.Until = from, to+1
-		changes, err := h.changesBelow(ctx, h.store.Retained(), t)
+		changes, err := h.changesBelow(ctx, h.store.Retained(ctx), t)
 		if err != nil {
 			return err
 		}
@@ -123,20 +123,20 @@ func versionNode(versionDir Node, ver version, at hlc.Timestamp) Node {
 const namePage = 512
 
 // allNames yields, in order, the names greater than after that the directories have or had.
-func (h *History) allNames(dirs []Binding, after string) iter.Seq[string] {
+func (h *History) allNames(ctx index.Scope, dirs []Binding, after string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for {
 			var names []string // a page from each source
 			for _, dir := range dirs {
 				end := len(names) + namePage
-				r := h.store.Applied(ids.Namespace)
+				r := h.store.Applied(ctx, ids.Namespace)
 				namespace.List(r, dir.Ino, after, func(name string, _ ids.Ino, _ namespace.Type) bool {
 					names = append(names, name)
 					return len(names) < end
 				})
 				end = len(names) + namePage
 				from, to := append(namespace.DirentKey(dir.Ino, after), 0), namespace.DirentKey(dir.Ino+1, "")
-				h.store.HistoryKeys(ids.Namespace, from, to, func(key []byte) bool {
+				h.store.HistoryKeys(ctx, ids.Namespace, from, to, func(key []byte) bool {
 					names = append(names, string(key[len(to):]))
 					return len(names) < end
 				})
@@ -157,15 +157,15 @@ func (h *History) allNames(dirs []Binding, after string) iter.Seq[string] {
 
 // listHistory lists @history: the names that the caller could list at some retained timestamp.
 func (h *History) listHistory(v *Viewer, n Node) (Listing, error) {
-	retained := h.store.Retained()
+	retained := h.store.Retained(v.ctx)
 	dirs, err := v.Lineage(retained, n.Ino)
 	if err != nil {
 		return nil, err
 	}
 	o := v.accessFinder(v.CheckList)
 	var entries []Entry
-	for name := range h.allNames(dirs, "") {
-		switch err := findVisible(o, h.BindingsIn(retained, dirs, name)); vfs.KindOf(err) {
+	for name := range h.allNames(v.ctx, dirs, "") {
+		switch err := findVisible(o, h.BindingsIn(v.ctx, retained, dirs, name)); vfs.KindOf(err) {
 		case errs.OK:
 			key := Node{Kind: VersionDir, Ino: n.Ino, Name: name}
 			entries = append(entries, Entry{name, key, namespace.Directory})
@@ -179,12 +179,12 @@ func (h *History) listHistory(v *Viewer, n Node) (Listing, error) {
 
 // listVersionDir lists the versions of a name that the caller could reach.
 func (h *History) listVersionDir(v *Viewer, n Node) (Listing, error) {
-	retained := h.store.Retained()
+	retained := h.store.Retained(v.ctx)
 	dirs, err := v.Lineage(retained, n.Ino)
 	if err != nil {
 		return nil, err
 	}
-	versions, err := h.versions(v.ctx, retained, h.BindingsIn(retained, dirs, n.Name))
+	versions, err := h.versions(v.ctx, retained, h.BindingsIn(v.ctx, retained, dirs, n.Name))
 	if err != nil {
 		return nil, err
 	}

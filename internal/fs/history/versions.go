@@ -2,10 +2,10 @@ package history
 
 import (
 	"bytes"
-	"context"
 	"slices"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
@@ -19,7 +19,7 @@ type version struct {
 
 // versions returns the versions of a name, oldest first. Only retained timestamps count, so every
 // node lists the same versions however far its garbage collection has come.
-func (h *History) versions(ctx context.Context, retained retention.Retained, bindings []Binding) ([]version,
+func (h *History) versions(ctx index.Scope, retained retention.Retained, bindings []Binding) ([]version,
 	error) {
 	var all []version
 	for _, t := range bindings {
@@ -29,13 +29,13 @@ func (h *History) versions(ctx context.Context, retained retention.Retained, bin
 			if _, err := h.reads.Latest(ctx, h.store.DataShard(t.Ino)); err != nil {
 				return nil, err
 			}
-			found = h.fileVersions(t.Readable(h.store, retained), t)
+			found = h.fileVersions(ctx, t.Readable(ctx, h.store, retained), t)
 		case namespace.Directory:
 			changes, err := h.changesBelow(ctx, retained, t)
 			if err != nil {
 				return nil, err
 			}
-			found = changes.versions(t.Readable(h.store, retained), t.Until)
+			found = changes.versions(t.Readable(ctx, h.store, retained), t.Until)
 		}
 		if len(found) == 0 {
 			found = []hlc.Timestamp{t.Since}
@@ -52,11 +52,11 @@ func (h *History) versions(ctx context.Context, retained retention.Retained, bin
 // attribute history has a record for each write, truncation or change of times, flagged if it
 // starts a run. Before the window of full retention, each record visible at a retained timestamp is
 // a version.
-func (h *History) fileVersions(retained retention.Retained, t Binding) []hlc.Timestamp {
+func (h *History) fileVersions(ctx index.Scope, retained retention.Retained, t Binding) []hlc.Timestamp {
 	var run runFinder
 	until := t.Until
 	key := contents.AttrKey(t.Ino)
-	h.store.History(h.store.DataShard(t.Ino), key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+	h.store.History(ctx, h.store.DataShard(t.Ino), key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 		begins, ends := max(since, t.Since), until
 		until = min(until, since)
 		switch {

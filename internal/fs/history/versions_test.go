@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
@@ -19,8 +20,9 @@ import (
 
 func versionsInRoot(t testing.TB, h *History, name string) []version {
 	t.Helper()
-	kept := h.store.Retained()
-	all, err := h.versions(t.Context(), kept, h.Bindings(kept, ids.RootIno, name))
+	kept := h.store.Retained(index.NewScope(t.Context()))
+	ctx := index.NewScope(t.Context())
+	all, err := h.versions(ctx, kept, h.Bindings(ctx, kept, ids.RootIno, name))
 	must(t, err)
 	return all
 }
@@ -71,10 +73,10 @@ func TestVersionsOfRename(t *testing.T) {
 // collectedStore hides the history that garbage collection would delete.
 type collectedStore struct{ *vfstest.Store }
 
-func (s collectedStore) History(sub ids.Subgroup, key []byte,
+func (s collectedStore) History(ctx index.Scope, sub ids.Subgroup, key []byte,
 	fn func(since hlc.Timestamp, value []byte, deleted bool) bool) {
-	retained, until := s.Retained(), hlc.Latest
-	s.Store.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+	retained, until := s.Retained(ctx), hlc.Latest
+	s.Store.History(ctx, sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 		seen := retained.Any(since, until)
 		until = since
 		return !seen || fn(since, value, deleted)
@@ -127,7 +129,7 @@ func TestVersionsAfterGC(t *testing.T) {
 		}
 		all := newHistory(s)
 		less := newHistory(collectedStore{s})
-		retained := s.Retained()
+		retained := s.Retained(index.NewScope(t.Context()))
 		for _, name := range names {
 			a, b := versionsInRoot(t, all, name), versionsInRoot(t, less, name)
 			if !slices.Equal(a, b) {

@@ -1,7 +1,6 @@
 package history
 
 import (
-	"context"
 	"slices"
 
 	"dfs/internal/fs/vfs"
@@ -63,11 +62,11 @@ func (v *Viewer) Latest() (index.Reader, error) {
 		}
 		v.current = true
 	}
-	return v.history.store.Applied(ids.Namespace), nil
+	return v.history.store.Applied(v.ctx, ids.Namespace), nil
 }
 
 // awaitNamespace waits until Applied shows the current namespace, unless there is no quorum.
-func (h *History) awaitNamespace(ctx context.Context) (err error) {
+func (h *History) awaitNamespace(ctx index.Scope) (err error) {
 	if !h.reads.QuorumLost() || h.store.CanReadLatest(ids.Namespace) || vfs.IsRemote(h.store, ids.Namespace) {
 		_, err = h.reads.ForRoot(ctx)
 	}
@@ -103,10 +102,10 @@ func (v *Viewer) check(key searchKey, u inodeUse) error {
 func (v *Viewer) checkIn(then index.Reader, key searchKey, u inodeUse) (err error) {
 	var s searchRules
 	if key.dir != 0 {
-		s, err = v.history.rules.search(then, key, 0)
+		s, err = v.history.rules.search(v.ctx, then, key, 0)
 	}
 	if err == nil && u.want != 0 {
-		s.rules, _, err = v.history.rules.use(then, s, u)
+		s.rules, _, err = v.history.rules.use(v.ctx, then, s, u)
 	}
 	if err == nil && slices.ContainsFunc(s.rules, v.fails) {
 		return errs.AccessDenied
@@ -188,6 +187,7 @@ func (v *Viewer) FirstReachable(t Binding) (hlc.Timestamp, error) {
 
 // accessFinder finds the timestamps at which a caller could use a directory.
 type accessFinder struct {
+	ctx     index.Scope
 	store   vfs.Store
 	root    ids.Ino
 	check   func(dir ids.Ino, at hlc.Timestamp) error // Viewer.CheckSearch or Viewer.CheckList
@@ -195,20 +195,20 @@ type accessFinder struct {
 }
 
 func (v *Viewer) accessFinder(check func(ids.Ino, hlc.Timestamp) error) *accessFinder {
-	return &accessFinder{v.history.store, v.history.root, check, map[ids.Ino][]hlc.Timestamp{}}
+	return &accessFinder{v.ctx, v.history.store, v.history.root, check, map[ids.Ino][]hlc.Timestamp{}}
 }
 
 // first returns the first retained timestamp in [since, until) at which the check passes. It is
 // later than since when, for example, cp -a filled a private directory and then opened it.
 func (o *accessFinder) first(t Binding, since, until hlc.Timestamp) (hlc.Timestamp, error) {
-	dir, retained := t.Dir, t.Readable(o.store, o.store.Retained())
+	dir, retained := t.Dir, t.Readable(o.ctx, o.store, o.store.Retained(o.ctx))
 	for at := retained.First(since); at < until; {
 		// Stale means that an ancestor was thinned, which a later timestamp may not be.
 		if err := o.check(dir, at); vfs.KindOf(err) != errs.AccessDenied && vfs.KindOf(err) != errs.Stale {
 			return at, err
 		}
 		if o.changes[dir] == nil {
-			o.changes[dir] = append(permissionChanges(o.store, o.root, dir), hlc.Latest)
+			o.changes[dir] = append(permissionChanges(o.ctx, o.store, o.root, dir), hlc.Latest)
 		}
 		next, _ := slices.BinarySearch(o.changes[dir], at+1)
 		at = retained.First(o.changes[dir][next])
@@ -218,11 +218,11 @@ func (o *accessFinder) first(t Binding, since, until hlc.Timestamp) (hlc.Timesta
 
 // permissionChanges returns, in ascending order, the timestamps at which dir or any directory that
 // was ever above it, up to root, may have moved or got other permissions.
-func permissionChanges(store vfs.Store, root, dir ids.Ino) (all []hlc.Timestamp) {
-	from := store.Retained().From
+func permissionChanges(ctx index.Scope, store vfs.Store, root, dir ids.Ino) (all []hlc.Timestamp) {
+	from := store.Retained(ctx).From
 	for dirs, i := []ids.Ino{dir}, 0; i < len(dirs); i++ {
 		key := namespace.InodeKey(dirs[i])
-		store.History(ids.Namespace, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+		store.History(ctx, ids.Namespace, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 			if inode, err := namespace.DecodeInode(value); err == nil && !deleted {
 				if since <= from || inode.Mtime != int64(since) { // otherwise only the entries changed
 					all = append(all, since)

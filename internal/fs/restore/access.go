@@ -2,7 +2,6 @@ package restore
 
 import (
 	"cmp"
-	"context"
 	"maps"
 	"slices"
 	"strings"
@@ -11,6 +10,7 @@ import (
 
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -193,7 +193,7 @@ func (u user) attributes(it *item, kept *inodeState) attrs {
 
 // recheck fails with errs.Busy if the plan's checks of permissions no longer hold for the next batch.
 // The caller can delay each batch for as long as it likes, by not reading the replies.
-func (r *runner) recheck(ctx context.Context) error {
+func (r *runner) recheck(ctx index.Scope) error {
 	if r.user.privileged {
 		return nil
 	}

@@ -209,14 +209,14 @@ func (p *planner) loadOldDir(dir *item) (old map[string]*inodeState, left []stri
 	entries := all[:0]
 	for _, e := range all {
 		switch it := (item{parent: dir, name: e.Name}); {
-		case p.rs.reads.IsPurged(e.Ino, p.at):
+		case p.rs.reads.IsPurged(p.c.Ctx, e.Ino, p.at):
 			left, p.purged = append(left, e.Name), p.purged+1
-		case p.rs.reads.Intact(e.Ino, p.at):
+		case p.rs.reads.Intact(p.c.Ctx, e.Ino, p.at):
 			entries = append(entries, e)
 		case p.partial || p.hasRule(e.Ino) || p.belowRule(dir):
 			left, p.expired = append(left, e.Name), append(p.expired, it.oldPath())
 		default:
-			err := p.rs.history.ErrDiscarded(it.oldPath(), e.Ino, p.at)
+			err := p.rs.history.ErrDiscarded(p.c.Ctx, it.oldPath(), e.Ino, p.at)
 			return nil, nil, hint.Add(err, "%s; --partial restores all that is retained", hint.Of(err))
 		}
 	}
@@ -411,10 +411,10 @@ func (p *planner) planName(it *item) error {
 // mayRead checks that the caller may read an item's historical inode, which was oldName in the
 // directory from. A file that has not changed need not be readable.
 func (p *planner) mayRead(it *item, from ids.Ino, oldName string) error {
-	if err := p.rs.reads.CheckThinned(it.old.ino, p.at, namespace.Intact); err != nil && len(it.only) == 0 {
+	if err := p.rs.reads.CheckThinned(p.c.Ctx, it.old.ino, p.at, namespace.Intact); err != nil && len(it.only) == 0 {
 		return err
 	}
-	if p.rs.reads.IsPurged(it.old.ino, p.at) {
+	if p.rs.reads.IsPurged(p.c.Ctx, it.old.ino, p.at) {
 		return vfs.ErrPurged
 	}
 	if it.old.contents.Lost {
@@ -643,7 +643,7 @@ func (p *planner) remove(it *item) error {
 		return pathError(it, err)
 	}
 	if cur.IsDir() && cur.Entries > 0 {
-		if cur.Btime <= int64(p.at) && !p.rs.reads.Intact(cur.ino, p.at) && p.hasRule(cur.ino) {
+		if cur.Btime <= int64(p.at) && !p.rs.reads.Intact(p.c.Ctx, cur.ino, p.at) && p.hasRule(cur.ino) {
 			return hint.Add(errs.New(errs.NotEmpty, "%q was moved and keeps too little history to be moved back",
 				it.path()), "move it back or out of the tree, or remove it")
 		}

@@ -166,8 +166,8 @@ func (rs *Restorer) prepare(
 		return nil, hint.Add(err, "dfs log shows when it existed")
 	case err != nil:
 		return nil, err
-	case !rs.reads.Intact(source.Ino, p.at):
-		return nil, rs.history.ErrDiscarded(req.Path, source.Ino, p.at)
+	case !rs.reads.Intact(c.Ctx, source.Ino, p.at):
+		return nil, rs.history.ErrDiscarded(c.Ctx, req.Path, source.Ino, p.at)
 	case req.From != "" && (source.Type == namespace.Directory || len(top.only) > 0):
 		return nil, errs.New(errs.NotFound, "%s did not exist at %v", req.Path, p.at)
 	default:
@@ -290,7 +290,7 @@ func (rs *Restorer) deletedAt(c *command.Call, name string) (at, fuller hlc.Time
 	if err != nil {
 		return 0, 0, err
 	}
-	live, err := c.WalkLive(rs.store.Applied(ids.Namespace), names)
+	live, err := c.WalkLive(rs.store.Applied(c.Ctx, ids.Namespace), names)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -298,13 +298,13 @@ func (rs *Restorer) deletedAt(c *command.Call, name string) (at, fuller hlc.Time
 	if live[depth].Type != namespace.Directory || depth == len(names) {
 		depth = max(depth-1, 0)
 	}
-	retained := rs.store.Retained()
+	retained := rs.store.Retained(c.Ctx)
 	found, err := c.Viewer.Lineage(retained, live[depth].Ino)
 	if err != nil {
 		return 0, 0, err
 	}
 	for _, name := range names[depth:] {
-		found = rs.history.BindingsIn(retained, found, name)
+		found = rs.history.BindingsIn(c.Ctx, retained, found, name)
 	}
 	missing := hint.Add(errs.New(errs.NotFound, "no deleted %q is retained", name),
 		"dfs log --deleted DIR lists what can be restored")
@@ -332,10 +332,10 @@ func (r *runner) checkRetained(c *command.Call) error {
 		return err
 	}
 	for _, it := range slices.Concat(r.dirs, r.items) {
-		if err := r.rs.reads.CheckThinned(it.old.ino, r.at, namespace.Intact); err != nil && len(it.only) == 0 {
+		if err := r.rs.reads.CheckThinned(c.Ctx, it.old.ino, r.at, namespace.Intact); err != nil && len(it.only) == 0 {
 			return oldPathError(it, err)
 		}
-		if r.rs.reads.IsPurged(it.old.ino, r.at) {
+		if r.rs.reads.IsPurged(c.Ctx, it.old.ino, r.at) {
 			return oldPathError(it, vfs.ErrPurged)
 		}
 	}
@@ -345,7 +345,7 @@ func (r *runner) checkRetained(c *command.Call) error {
 // checkLimits fails with errs.OverQuota unless the whole restore fits in the quotas.
 func (r *runner) checkLimits(c *command.Call) error {
 	for id, need := range r.needs {
-		q, _ := namespace.GetQuota(r.rs.store.Applied(ids.Namespace), id)
+		q, _ := namespace.GetQuota(r.rs.store.Applied(c.Ctx, ids.Namespace), id)
 		if left := int64(q.Files - min(q.Files, q.Used)); q.Files > 0 && need.files > left {
 			return errs.New(errs.OverQuota, "quota exceeded: %d more files are needed, and %d are left",
 				need.files, left)

@@ -13,6 +13,7 @@ import (
 	"dfs/internal/fs/command/commandtest"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -49,7 +50,7 @@ func (w *world) restore(uid uint32, req request, progress func(mountcall.Restore
 		FS: w.fs, History: c.History, FlushNames: func() {}, Paused: func() bool { return false },
 	})
 	_, err := rs.Restore(c, req)
-	return err
+	return index.Outcome(c.Ctx, err)
 }
 
 // tree describes all that is below a directory: the path, mode, owner and link count of each file, and
@@ -57,12 +58,12 @@ func (w *world) restore(uid uint32, req request, progress func(mountcall.Restore
 func (w *world) tree(top string) string {
 	var lines []string
 	var walk func(dir ids.Ino, prefix string)
-	names := w.Applied(ids.Namespace)
+	names := w.Rows(ids.Namespace)
 	walk = func(dir ids.Ino, prefix string) {
 		for _, e := range command.ListEntries(names, dir) {
 			inode, _ := namespace.Stat(names, e.Ino)
 			buf := make([]byte, 100)
-			n, _ := w.ReadFile(context.Background(), w.Applied(w.DataShard(e.Ino)), e.Ino, 0, buf)
+			n, _ := w.ReadFile(context.Background(), w.Rows(w.DataShard(e.Ino)), e.Ino, 0, buf)
 			lines = append(lines, strings.TrimSpace(fmt.Sprintf("%s %o %d %d %s%s",
 				path.Join(prefix, e.Name), inode.Mode&namespace.ModePerm, inode.UID, inode.Nlink,
 				inode.Target, buf[:n])))
@@ -181,6 +182,24 @@ func TestInterruptedRestore(t *testing.T) {
 		}
 		if err != gone || w.tree(".") != before {
 			t.Fatalf("after %d replies: %v; the tree is %s", replies, err, w.tree("."))
+		}
+	}
+}
+
+// Whichever read fails, a restore reports that, and harms no file that it had no reason to change.
+func TestEveryReadMayFail(t *testing.T) {
+	for n, trial := range vfstest.EachRead(t) {
+		w := newWorld(t)
+		req := request{Path: "d", At: w.run("mkdir d; mkdir d/same; write d/same/f kept; write d/f one; write d/g two")}
+		want, same := w.tree("d"), w.tree("d/same")
+		w.run("write d/f changed; rm d/g")
+		var err error
+		failed := trial(&w.Faults, func() { err = w.restore(0, req, func(mountcall.RestoreReply) error { return nil }) })
+		if failed != errors.Is(err, vfstest.ErrInjected) || w.tree("d/same") != same {
+			t.Fatalf("read %d (failed: %v): %v, and the tree is %s", n, failed, err, w.tree("d"))
+		}
+		if err := w.restore(0, req, nil); err != nil || w.tree("d") != want {
+			t.Fatalf("after a failure of read %d: %v\n got %s\nwant %s", n, err, w.tree("d"), want)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -41,7 +42,7 @@ type runner struct {
 // A pipeline submits operations without waiting for each.
 type pipeline struct {
 	rs      *Restorer
-	ctx     context.Context
+	ctx     index.Scope
 	pending []pendingOp
 	err     error // the first failure, after which nothing more is submitted
 }
@@ -109,7 +110,7 @@ func (r *runner) progress() (done, total int) {
 }
 
 // step does the next batch, and reports whether the restore is complete and durable.
-func (r *runner) step(ctx context.Context) (done bool, err error) {
+func (r *runner) step(ctx index.Scope) (done bool, err error) {
 	if err := r.recheck(ctx); err != nil {
 		return false, err
 	}
@@ -294,7 +295,7 @@ func (r *runner) setTimes(p *pipeline, it *item) {
 
 // checkQuotas fails with errs.OverQuota unless the contents of items fit, given what the whole
 // restore frees. It waits for the space of files that have just been removed.
-func (r *runner) checkQuotas(ctx context.Context, items []*item) error {
+func (r *runner) checkQuotas(ctx index.Scope, items []*item) error {
 	bytes := map[ids.Quota]int64{}
 	for _, it := range items {
 		if it.write {
@@ -409,7 +410,7 @@ func (r *runner) copyBytes(p *pipeline, c *contentCopy) error {
 	source := history.Node{Kind: history.Historical, Ino: c.old.ino, At: r.at}
 	retained := func(err error) error {
 		err = r.rs.history.CheckRetained(p.ctx, source, err)
-		if err == nil && r.rs.reads.IsPurged(source.Ino, source.At) {
+		if err == nil && r.rs.reads.IsPurged(p.ctx, source.Ino, source.At) {
 			return vfs.ErrPurged
 		}
 		return err
@@ -439,7 +440,7 @@ func (r *runner) copyBytes(p *pipeline, c *contentCopy) error {
 }
 
 // checkStaging fails if a restore on another mount has taken over the temporary name.
-func (r *runner) checkStaging(ctx context.Context) error {
+func (r *runner) checkStaging(ctx index.Scope) error {
 	names, err := r.rs.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
@@ -451,7 +452,7 @@ func (r *runner) checkStaging(ctx context.Context) error {
 }
 
 // finish gives a new tree its name, and makes the restore durable.
-func (r *runner) finish(ctx context.Context, p *pipeline) error {
+func (r *runner) finish(ctx index.Scope, p *pipeline) error {
 	if top := r.top; top != nil {
 		if err := r.checkStaging(ctx); err != nil {
 			return err
@@ -484,7 +485,7 @@ func (r *runner) abandon() {
 	remove := func(batch []removal) bool {
 		ctx, cancel := context.WithTimeout(r.rs.ctx, linger)
 		defer cancel()
-		p := &pipeline{rs: r.rs, ctx: ctx}
+		p := &pipeline{rs: r.rs, ctx: index.NewScope(ctx)}
 		r.removeNames(p, batch)
 		return p.wait() == nil && !r.rs.paused()
 	}
@@ -495,7 +496,7 @@ func (r *runner) abandon() {
 	}
 	ctx, cancel := context.WithTimeout(r.rs.ctx, linger)
 	defer cancel()
-	if r.checkStaging(ctx) == nil {
+	if index.Read(ctx, r.checkStaging) == nil {
 		remove([]removal{{parent: r.top.parent.ino, name: r.staging, typ: r.top.old.Type()}})
 	}
 }

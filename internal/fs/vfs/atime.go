@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
@@ -179,7 +180,7 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
 	a.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, defaultGroupTimeout) // a group that goes down must not keep flushMu locked
 	defer cancel()
-	updates, _ := FetchAny(ctx, func() atimeUpdates { return a.partition(batch) })
+	updates, _ := index.ReadValue(ctx, func(ctx index.Scope) atimeUpdates { return a.partition(ctx, batch) })
 	submit := func(sub ids.Subgroup, op []byte) {
 		if call, err := a.store.Submit(ctx, sub, op); err == nil {
 			calls = append(calls, call)
@@ -204,12 +205,12 @@ type atimeUpdates struct {
 	files  map[ids.Subgroup][]contents.Access
 }
 
-func (a *atimeTracker) partition(batch []namespace.Access) atimeUpdates {
+func (a *atimeTracker) partition(ctx index.Scope, batch []namespace.Access) atimeUpdates {
 	u := atimeUpdates{files: map[ids.Subgroup][]contents.Access{}}
 	for _, s := range batch {
 		switch sub := a.store.DataShard(s.Ino); {
 		case IsDown(a.store, sub): // the update is dropped
-		case a.inDataShard(s.Ino, sub):
+		case a.inDataShard(ctx, s.Ino, sub):
 			u.files[sub] = append(u.files[sub], contents.Access(s))
 		default:
 			u.inodes = append(u.inodes, s)
@@ -218,12 +219,12 @@ func (a *atimeTracker) partition(batch []namespace.Access) atimeUpdates {
 	return u
 }
 
-func (a *atimeTracker) inDataShard(ino ids.Ino, sub ids.Subgroup) bool {
+func (a *atimeTracker) inDataShard(ctx index.Scope, ino ids.Ino, sub ids.Subgroup) bool {
 	if IsRemote(a.store, sub) { // the inode is cached, but a directory's missing attributes are not
-		if inode, _ := namespace.Stat(a.store.Applied(ids.Namespace), ino); inode.Type() != namespace.Regular {
+		if inode, _ := namespace.Stat(a.store.Applied(ctx, ids.Namespace), ino); inode.Type() != namespace.Regular {
 			return false
 		}
 	}
-	file, _ := contents.Stat(a.store.Applied(sub), ino)
+	file, _ := contents.Stat(a.store.Applied(ctx, sub), ino)
 	return file.Set&contents.AtimeSet != 0
 }

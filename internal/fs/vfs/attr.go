@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -21,7 +22,7 @@ type Attr struct {
 }
 
 // Attr returns the attributes of a file whose inode has been read from the namespace.
-func (fs *FS) Attr(ctx context.Context, f *File, inode *namespace.Inode) (Attr, error) {
+func (fs *FS) Attr(ctx index.Scope, f *File, inode *namespace.Inode) (Attr, error) {
 	if inode.Type() != namespace.Regular {
 		return fs.Merge(f, inode, contents.Attr{}), nil
 	}
@@ -178,10 +179,10 @@ func timesOp(f *File, c *AttrChange) []byte {
 
 // changeAttrs applies one operation of SetAttr, and returns the inode after it.
 func (fs *FS) changeAttrs(
-	ctx context.Context, f *File, before namespace.Inode, sub ids.Subgroup, op []byte,
+	ctx index.Scope, f *File, before namespace.Inode, sub ids.Subgroup, op []byte,
 ) (namespace.Inode, error) {
 	res, err := fs.ops.do(ctx, sub, op)
-	return fs.inodeAfter(f, before, sub, op, res, err)
+	return fs.inodeAfter(ctx, f, before, sub, op, res, err)
 }
 
 // startAttrChange submits the last operation of SetAttr. Once that is delivered, the applied state of the
@@ -190,21 +191,22 @@ func (fs *FS) startAttrChange(
 	ctx context.Context, f *File, before namespace.Inode, sub ids.Subgroup, op []byte,
 ) Pending[Attr] {
 	return start(ctx, fs, sub, op, func(res Result, err error) (Attr, error) {
-		inode, err := fs.inodeAfter(f, before, sub, op, res, err)
+		ctx := index.NewScope(fs.ctx) // the handler of the request may have returned
+		inode, err := fs.inodeAfter(ctx, f, before, sub, op, res, err)
 		if err != nil {
 			return Attr{}, err
 		}
 		var data contents.Attr
 		if inode.Type() == namespace.Regular {
-			data, _ = contents.Stat(fs.store.Applied(fs.store.DataShard(f.Ino)), f.Ino)
+			data, _ = contents.Stat(fs.store.Applied(ctx, fs.store.DataShard(f.Ino)), f.Ino)
 		}
-		return fs.Merge(f, &inode, data), nil
+		return fs.Merge(f, &inode, data), ctx.ReadErr()
 	})
 }
 
 // inodeAfter returns a file's inode, given the outcome of an operation that changes its attributes.
 func (fs *FS) inodeAfter(
-	f *File, inode namespace.Inode, sub ids.Subgroup, op []byte, res Result, err error,
+	ctx index.Scope, f *File, inode namespace.Inode, sub ids.Subgroup, op []byte, res Result, err error,
 ) (namespace.Inode, error) {
 	if sub == ids.Namespace {
 		fs.onOwnInodeChange(op)
@@ -216,7 +218,7 @@ func (fs *FS) inodeAfter(
 		changed, err = namespace.DecodeInodeResult(res.Body)
 		inode = changed.Inode
 	case f.AttrsPipelined(): // a pipelined change may have come in between
-		inode, err = namespace.Stat(fs.store.Applied(ids.Namespace), f.Ino)
+		inode, err = namespace.Stat(fs.store.Applied(ctx, ids.Namespace), f.Ino)
 	}
 	return inode, f.StaleIfMissing(err)
 }

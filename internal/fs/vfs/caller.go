@@ -3,9 +3,11 @@ package vfs
 import (
 	"context"
 	"errors"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -16,19 +18,23 @@ import (
 // SIGCHLD. A request therefore ends early only if the mount goes away, if the caller is being killed,
 // or if it is interrupted during an outage (interrupts.go). A killed caller never sees the reply, so it
 // may stop waiting even if the operation still takes effect.
+//
+// A Caller is the index.Scope of its request. Once a read has failed or a wait has been interrupted, FS
+// submits nothing more for it, and whoever replies must report index.Outcome.
 type Caller struct {
+	index.Failure
 	Origin
-	from    *Callers
-	Mount   context.Context             // ends with the mount
-	signal  <-chan struct{}             // closed on the first signal; the kernel reports no later ones
-	killCtx atomic.Pointer[killContext] // set after the first signal
-	// Impatient is set while other callers would have to wait for this one; see Fetch.
+	from     *Callers
+	mount    context.Context             // ends with the mount
+	signal   <-chan struct{}             // closed on the first signal; the kernel reports no later ones
+	killCtx  atomic.Pointer[killContext] // set after the first signal
+	watching sync.Once                   // sets killCtx
+	// Impatient is set while other callers would have to wait for this one; see FileAttr.
 	Impatient bool
 
 	waits         atomic.Bool   // WillWait has been called
 	author        atomic.Uint64 // 1 + the user ID that Author has found
 	interruptible atomic.Bool   // see SetInterruptible
-	interrupted   atomic.Bool   // a wait has been interrupted, so all later ones fail
 }
 
 // Origin says where a request comes from.
@@ -64,7 +70,7 @@ type Callers struct {
 // New returns the context of a request. signal must be closed on the first signal to the calling
 // thread, and mount must end with the mount. Call End when the request is over.
 func (cs *Callers) New(mount context.Context, signal <-chan struct{}, o Origin) *Caller {
-	return &Caller{Origin: o, from: cs, Mount: mount, signal: signal}
+	return &Caller{Origin: o, from: cs, mount: mount, signal: signal}
 }
 
 // Author returns the author of the changes that the caller makes, which dfs log shows.
@@ -95,15 +101,14 @@ func (c *Caller) Owner() (uid, gid uint32) {
 // WillWait announces that the request of ctx, if it is a Caller, is about to block; see Callers.WillWait.
 // WaitKillable does so by itself.
 func WillWait(ctx context.Context) {
-	if c, ok := ctx.(*Caller); ok && !c.waits.Swap(true) && c.from.WillWait != nil {
-		c.from.WillWait(c.Request)
+	switch c := ctx.(type) {
+	case *Caller:
+		if !c.waits.Swap(true) && c.from.WillWait != nil {
+			c.from.WillWait(c.Request)
+		}
+	case index.Scope: // it may be within a request
+		_ = c.Wait(func(context.Context) error { return nil })
 	}
-}
-
-// hasWaited reports whether WillWait would have no effect.
-func hasWaited(ctx context.Context) bool {
-	c, ok := ctx.(*Caller)
-	return !ok || c.waits.Load()
 }
 
 // Credentials reads the caller's credentials, which takes several system calls.
@@ -142,23 +147,34 @@ func (c *Caller) Err() error {
 	}
 }
 
-// Value returns the caller's ReadSet, if it has one, and nil for any other key.
-func (c *Caller) Value(key any) any {
-	if key != (readSetKey{}) || c.Mount == nil {
-		return nil
+// Value implements context.Context. A request has no values.
+func (c *Caller) Value(any) any { return nil }
+
+// Wait implements index.Scope with WaitKillable.
+func (c *Caller) Wait(step func(context.Context) error) error { return WaitKillable(c, step) }
+
+// readErr returns the ReadErr of ctx if it is an index.Scope, and otherwise nil.
+func readErr(ctx context.Context) error {
+	if s, ok := ctx.(index.Scope); ok {
+		return s.ReadErr()
 	}
-	return c.Mount.Value(key)
+	return nil
 }
 
 // WaitKillable calls do so that harmless signals do not end it. If any signal interrupts the first
 // call, it calls do again with a killContext. Waiting for the first signal is free, whereas a
 // killContext has to poll the caller's thread.
 func WaitKillable(ctx context.Context, do func(context.Context) error) error {
+	if s, ok := ctx.(index.Scope); ok && !isCaller(ctx) {
+		return s.Wait(do)
+	}
 	WillWait(ctx)
 	return killable(ctx, do)
 }
 
-// killable is WaitKillable for a call that is not expected to block.
+func isCaller(ctx context.Context) bool { _, ok := ctx.(*Caller); return ok }
+
+// killable is WaitKillable for a call that is not expected to block. ctx must not be a Scope within a request.
 func killable(ctx context.Context, do func(context.Context) error) error {
 	c, ok := ctx.(*Caller)
 	if !ok {
@@ -169,13 +185,13 @@ func killable(ctx context.Context, do func(context.Context) error) error {
 			return err
 		}
 	}
-	p := c.killCtx.Load() // a wait within do may have set it
-	if p == nil {
-		p = &killContext{}
-		p.Context, p.stop = context.WithCancel(c.Mount)
+	c.watching.Do(func() {
+		p := &killContext{}
+		p.Context, p.stop = context.WithCancel(c.mount)
 		c.killCtx.Store(p)
 		go WatchCaller(p, func() bool { return c.from.Threads.Killed(c.Thread) }, p.stop)
-	}
+	})
+	p := c.killCtx.Load()
 	if c.interruptible.Load() {
 		return c.waitInterruptible(p, do)
 	}
@@ -196,11 +212,16 @@ func WatchCaller(ctx context.Context, givesUp func() bool, stop func()) {
 }
 
 // Await is a killable call.Wait.
-func Await(ctx context.Context, call Call) (res Result, err error) {
-	if !call.Ready() {
-		WillWait(ctx)
+func Await(ctx context.Context, call Call) (Result, error) {
+	if call.Ready() {
+		return call.Wait(context.Background())
 	}
-	err = killable(ctx, func(ctx context.Context) error { res, err = call.Wait(ctx); return err })
+	return awaitLater(ctx, call)
+}
+
+// awaitLater is separate because its results escape to the heap.
+func awaitLater(ctx context.Context, call Call) (res Result, err error) {
+	err = WaitKillable(ctx, func(ctx context.Context) error { res, err = call.Wait(ctx); return err })
 	return res, err
 }
 

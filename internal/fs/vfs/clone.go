@@ -1,7 +1,6 @@
 package vfs
 
 import (
-	"context"
 	"sync/atomic"
 	"time"
 
@@ -43,9 +42,9 @@ func (fs *FS) GroupOf(ino ids.Ino) ids.Group {
 
 // CloneSource returns the Clone.From for a copy of src at a timestamp, which is 0 for the current state.
 // It fails with errs.CrossDevice if the bytes have to be copied. check caches the state of the
-// namespace between calls, and starts as the zero value.
+// namespace between calls in one Scope, and starts as the zero value.
 func (fs *FS) CloneSource(
-	ctx context.Context, src ids.Ino, at hlc.Timestamp, dst ids.Ino, check *RetentionCheck,
+	ctx index.Scope, src ids.Ino, at hlc.Timestamp, dst ids.Ino, check *RetentionCheck,
 ) (from contents.Source, err error) {
 	shard, group := fs.store.DataShard(src), fs.GroupOf(src)
 	switch names, _ := fs.store.Locate(ids.Namespace); {
@@ -61,21 +60,14 @@ func (fs *FS) CloneSource(
 			return from, err
 		}
 	}
-	names := check.names
-	retained, err := FetchNames(ctx, fs.store, func() (bool, error) {
-		return namespace.ContentsRetained(names, src, at), nil
-	})
-	if err != nil {
-		return from, err
-	}
-	if !retained {
+	if !namespace.ContentsRetained(check.names, src, at) {
 		return from, errs.CrossDevice
 	}
-	return contents.Source{Shard: shard, At: at, Checked: check.at}, nil
+	return contents.Source{Shard: shard, At: at, Checked: check.at}, check.names.Err()
 }
 
 // checkRetention reads the namespace for a group that does not hold it.
-func (fs *FS) checkRetention(ctx context.Context, now hlc.Timestamp) (check RetentionCheck, err error) {
+func (fs *FS) checkRetention(ctx index.Scope, now hlc.Timestamp) (check RetentionCheck, err error) {
 	if check.at = hlc.Timestamp(fs.cloner.checked.Load()); time.Duration(now-check.at) > checkReuse {
 		if _, err := fs.Reads.AsOf(ctx, ids.Namespace, now); KindOf(err) == errs.Future {
 			return RetentionCheck{}, errs.CrossDevice // this clock is ahead

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -98,8 +99,10 @@ func (c *closeReporter) flush(ctx context.Context) {
 func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
 	for batch := range slices.Chunk(inos, contents.MaxBatch) {
 		sub := c.store.DataShard(batch[0])
-		call, err := FetchUnlessDown(ctx, c.store, sub, func(ctx context.Context) (Call, error) {
-			return c.ops.submit(ctx, sub, contents.Closed{Inos: batch}.Encode())
+		var call Call
+		err := UnlessDown(ctx, c.store, sub, func(ctx index.Scope) (err error) {
+			call, err = c.ops.submit(ctx, sub, contents.Closed{Inos: batch}.Encode())
+			return err
 		})
 		repeat := func() {
 			for _, ino := range batch {

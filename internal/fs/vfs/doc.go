@@ -45,6 +45,9 @@
 // waits for one ends if its caller is killed or asked to stop, or if the Store gives up (remote.go,
 // interrupts.go).
 //
+// A read that ends in this way finds no rows, and fails the index.Scope of its reader. For a request that is
+// the Caller: nothing more is submitted for it, and its reply is the error.
+//
 // Writes do not read the namespace. So if it is remote, another node's change to a file's set-user-ID bit,
 // flags or quota affects writes through existing handles only once it is reported.
 //

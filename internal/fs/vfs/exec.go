@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -51,15 +52,14 @@ func (fs *FS) endExec(h *Handle) {
 
 // checkNotRunning returns errs.TextBusy if another node executes the file. The caller has just read
 // the current namespace.
-func (fs *FS) checkNotRunning(ctx context.Context, f *File) (err error) {
-	r := fs.store.Applied(ids.Namespace)
+func (fs *FS) checkNotRunning(ctx index.Scope, f *File) (err error) {
+	r := fs.store.Applied(ctx, ids.Namespace)
 	elsewhere := func(l namespace.Lock) bool {
 		return l.Owner.Node != fs.store.Self() && !fs.store.Silent(l.Owner.Node)
 	}
 	for waited := time.Duration(0); ; {
-		if locks, err := fs.Reads.Locks(ctx, r, f.Ino|namespace.ExecLock); err != nil ||
-			!slices.ContainsFunc(locks, elsewhere) {
-			return err
+		if !slices.ContainsFunc(namespace.Locks(r, f.Ino|namespace.ExecLock), elsewhere) {
+			return r.Err()
 		}
 		if waited >= exitGrace {
 			return errs.New(errs.TextBusy, "inode %d is being executed on another node", f.Ino)

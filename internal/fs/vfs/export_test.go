@@ -3,6 +3,7 @@ package vfs
 import (
 	"context"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 )
 
@@ -30,12 +31,12 @@ func (f *File) Opens() int32 { return f.opens.Load() }
 
 // AdmitWrite calls submit if a file's quota has room for more bytes.
 func (fs *FS) AdmitWrite(ctx context.Context, f *File, bytes int64, submit func() error) error {
-	return fs.quotas.checkQuota(ctx, f, bytes, 0, 0, submit)
+	return fs.quotas.checkQuota(index.NewScope(ctx), f, bytes, 0, 0, submit)
 }
 
 // AwaitReclaim waits until fits returns true, or no removed file is charged to the quota of f.
 func (fs *FS) AwaitReclaim(ctx context.Context, f *File, fits func() bool) (bool, error) {
-	return fs.quotas.awaitReclaim(ctx, f.quota(), fits)
+	return fs.quotas.awaitReclaim(index.NewScope(ctx), f.quota(), fits)
 }
 
 // Mutexes returns the mutexes that are held while waiting for the Store, by what they guard.

@@ -89,7 +89,7 @@ func (f *File) StaleIfMissing(err error) error {
 }
 
 // StateOf returns a subgroup's state at a file's timestamp, which is the current state if it is live.
-func (sr *StateReader) StateOf(ctx context.Context, f *File, sub ids.Subgroup) (index.Reader, error) {
+func (sr *StateReader) StateOf(ctx index.Scope, f *File, sub ids.Subgroup) (index.Reader, error) {
 	if f.Live() {
 		return sr.Latest(ctx, sub)
 	}
@@ -98,41 +98,45 @@ func (sr *StateReader) StateOf(ctx context.Context, f *File, sub ids.Subgroup) (
 
 // Contents returns the state of a file's data shard at its timestamp. For a live file, it includes
 // every write that has returned on this node.
-func (sr *StateReader) Contents(ctx context.Context, f *File) (index.Reader, error) {
+func (sr *StateReader) Contents(ctx index.Scope, f *File) (index.Reader, error) {
 	if err := f.state().writes.drain(ctx); err != nil {
 		return nil, err
 	}
 	return sr.StateOf(ctx, f, sr.store.DataShard(f.Ino))
 }
 
-// FileAttr returns the data shard's part of a regular file's attributes.
-func (sr *StateReader) FileAttr(ctx context.Context, f *File) (contents.Attr, error) {
-	sub := sr.store.DataShard(f.Ino)
-	if sr.store.Colocated(sub) { // saves an allocation
-		return sr.readFileAttr(ctx, f)
-	}
-	return Fetch(ctx, sr.store, sub, func(ctx context.Context) (contents.Attr, error) {
-		return sr.readFileAttr(ctx, f)
+// FileAttr returns the data shard's part of a regular file's attributes. An Impatient caller gets ErrGroupDown
+// instead of waiting for that shard.
+func (sr *StateReader) FileAttr(ctx context.Context, f *File) (a contents.Attr, err error) {
+	err = sr.readShard(ctx, sr.store.DataShard(f.Ino), func(ctx index.Scope) error {
+		r, err := sr.Contents(ctx, f)
+		if err == nil {
+			a, _ = contents.Stat(r, f.Ino)
+		}
+		return err
 	})
+	return a, err
 }
 
-func (sr *StateReader) readFileAttr(ctx context.Context, f *File) (contents.Attr, error) {
-	r, err := sr.Contents(ctx, f)
-	if err != nil {
-		return contents.Attr{}, err
+// readShard is index.Read for a data shard, without which a request may be able to go on.
+func (sr *StateReader) readShard(ctx context.Context, sub ids.Subgroup, work func(index.Scope) error) error {
+	switch c, ok := ctx.(*Caller); {
+	case ok && sr.store.Colocated(sub): // it fails with the namespace, so a Scope would be a wasted allocation
+		return index.Outcome(c, work(c))
+	case ok && c.Impatient:
+		return UnlessDown(ctx, sr.store, sub, work)
 	}
-	a, _ := contents.Stat(r, f.Ino)
-	return a, nil
+	return index.Read(ctx, work)
 }
 
 // currentInode returns a live file's inode, and the state in which Newest has found it.
-func (sr *StateReader) currentInode(ctx context.Context, f *File) (r index.Reader, inode namespace.Inode, err error) {
+func (sr *StateReader) currentInode(ctx index.Scope, f *File) (r index.Reader, inode namespace.Inode, err error) {
 	if sr.store.CanReadLatest(ids.Namespace) {
-		r = sr.store.Applied(ids.Namespace)
+		r = sr.store.Applied(ctx, ids.Namespace)
 	} else if r, err = sr.Newest(ctx); err != nil {
 		return nil, inode, err
 	}
-	inode, err = sr.Stat(ctx, r, f.Ino)
+	inode, err = namespace.Stat(r, f.Ino)
 	return r, inode, f.StaleIfMissing(err)
 }
 
@@ -146,23 +150,22 @@ func (sr *StateReader) checkNotLost(ctx context.Context, f *File) error {
 }
 
 // CheckPurged fails with ErrPurged if IsPurged holds for a file.
-func (sr *StateReader) CheckPurged(ctx context.Context, f *File) error {
-	return sr.Check(ctx, func() error {
-		if sr.IsPurged(f.Ino, cmp.Or(f.At, hlc.Latest)) {
-			return ErrPurged
-		}
-		return nil
-	})
+func (sr *StateReader) CheckPurged(ctx index.Scope, f *File) error {
+	if sr.IsPurged(ctx, f.Ino, cmp.Or(f.At, hlc.Latest)) {
+		return ErrPurged
+	}
+	return ctx.ReadErr()
 }
 
 // Subscribe makes a remote shard report all later changes to a file. It reports whether the file
 // has ever been changed.
 func (sr *StateReader) Subscribe(ctx context.Context, ino ids.Ino) (written bool, err error) {
 	sub := sr.store.DataShard(ino)
-	return Fetch(ctx, sr.store, sub, func(context.Context) (bool, error) {
-		_, ok := contents.Stat(sr.store.Applied(sub), ino)
-		return ok, nil
+	err = sr.readShard(ctx, sub, func(ctx index.Scope) error {
+		_, written = contents.Stat(sr.store.Applied(ctx, sub), ino)
+		return nil
 	})
+	return written, err
 }
 
 // AttrsPipelined reports whether a change of the file's attributes has returned before it was delivered.

@@ -21,7 +21,7 @@ var errInterrupted = errs.New(errs.Interrupted, "interrupted during an outage")
 // waitInterruptible calls do with a context that also ends if the caller is interrupted. If do succeeds all
 // the same, the request continues.
 func (c *Caller) waitInterruptible(ctx context.Context, do func(context.Context) error) error {
-	if c.interrupted.Load() {
+	if c.ReadErr() == errInterrupted {
 		return errInterrupted
 	}
 	ctx, stop := context.WithCancel(ctx)
@@ -29,7 +29,7 @@ func (c *Caller) waitInterruptible(ctx context.Context, do func(context.Context)
 	go WatchCaller(ctx, InterruptCheck(c.from.Threads, c.Thread, func() bool { return HasOutage(c.from.Store) }), stop)
 	err := do(ctx)
 	if err != nil && ctx.Err() != nil {
-		c.interrupted.Store(true)
+		c.Fail(errInterrupted) // even if the error is ignored: the caller is alive, and will act on the reply
 	}
 	return err
 }
@@ -55,13 +55,4 @@ func HasOutage(store Store) bool {
 		}
 		return store.LeaseRemaining(sub) <= 0
 	})
-}
-
-// Interruption fails if a wait of the request has been interrupted. Code that ignores the failure of a
-// wait must check this before it replies, because the caller is alive and will act on the reply.
-func Interruption(ctx context.Context) error {
-	if c, ok := ctx.(*Caller); ok && c.interrupted.Load() {
-		return errInterrupted
-	}
-	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -67,7 +68,7 @@ func (fs *FS) TryLock(ctx context.Context, req LockRequest) error {
 // Lock acquires a lock, waiting if necessary. Any signal interrupts the wait unless the lock has been
 // granted, and a pause ends it with ErrPostponed. Before it waits, Lock calls detect to learn whether to
 // fail with errs.Deadlock in case of a cycle.
-func (fs *FS) Lock(ctx context.Context, req LockRequest, detect func() bool) error {
+func (fs *FS) Lock(ctx index.Scope, req LockRequest, detect func() bool) error {
 	req.Owner = fs.locks.lockOwner(req.Owner.ID)
 	acquired, err := fs.locks.tryLock(ctx, &req)
 	if err != nil || acquired {

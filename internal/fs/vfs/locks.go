@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -164,7 +165,7 @@ func (t *lockTable) finishAcquire(ctx context.Context, req *LockRequest) {
 
 // waitLock queues for a lock until it is granted or the caller gets any signal. detect enables deadlock
 // detection. It returns ErrPostponed if the mount pauses.
-func (t *lockTable) waitLock(ctx context.Context, req *LockRequest, detect bool) error {
+func (t *lockTable) waitLock(ctx index.Scope, req *LockRequest, detect bool) error {
 	op := namespace.SetLock{
 		Ino: req.Handle.lockIno, Lock: req.Lock, Wait: true, Ticket: t.tickets.Add(1), Detect: detect,
 	}
@@ -187,11 +188,8 @@ func (t *lockTable) waitLock(ctx context.Context, req *LockRequest, detect bool)
 				return t.abandonWait(req, &op, err)
 			}
 			// Read before waiting: a remote namespace reports changes only to records that were read.
-			ino, owner, ticket := req.Handle.lockIno, req.Lock.Owner, op.Ticket
-			queued, err := FetchNames(ctx, t.store, func() (bool, error) {
-				return namespace.IsWaiting(r, ino, owner, ticket), nil
-			})
-			if err != nil {
+			queued := namespace.IsWaiting(r, req.Handle.lockIno, req.Lock.Owner, op.Ticket)
+			if err := r.Err(); err != nil {
 				return t.abandonWait(req, &op, err)
 			}
 			if !queued {

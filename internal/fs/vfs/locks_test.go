@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -24,7 +25,7 @@ func lockOf(h *vfs.Handle, owner uint64) vfs.LockRequest {
 // holders returns the owners of the locks on a file.
 func (fs *testFS) holders(h *vfs.Handle) (all []namespace.LockOwner) {
 	must(fs.t, fs.store.Drain(fs.t.Context()))
-	for _, l := range namespace.Locks(fs.store.Applied(ids.Namespace), h.File.Ino) {
+	for _, l := range namespace.Locks(fs.store.Rows(ids.Namespace), h.File.Ino) {
 		all = append(all, l.Owner)
 	}
 	return all
@@ -44,9 +45,9 @@ func (fs *testFS) lockRemotely(h *vfs.Handle) (unlock func()) {
 // queue starts to wait for a lock as owner 5, and returns once the request is queued.
 func (fs *testFS) queue(ctx context.Context, h *vfs.Handle) (result <-chan error, isQueued func() bool) {
 	done, ticket := make(chan error, 1), fs.LastTicket()+1
-	go func() { done <- fs.Lock(ctx, lockOf(h, 5), func() bool { return true }) }()
+	go func() { done <- fs.Lock(index.NewScope(ctx), lockOf(h, 5), func() bool { return true }) }()
 	owner := namespace.LockOwner{Node: vfstest.Self, Incarnation: 1, ID: 5}
-	isQueued = func() bool { return namespace.IsWaiting(fs.store.Applied(ids.Namespace), h.File.Ino, owner, ticket) }
+	isQueued = func() bool { return namespace.IsWaiting(fs.store.Rows(ids.Namespace), h.File.Ino, owner, ticket) }
 	eventually(fs.t, "the request is queued", isQueued)
 	return done, isQueued
 }

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -57,7 +58,7 @@ func (fs *FS) Open(ctx *Caller, h *Handle, killPrivileges bool) (unchanged bool,
 	if a.Lost && needsContents(h.Flags) {
 		return false, contents.ErrLost
 	}
-	if err := Interruption(ctx); err != nil {
+	if err := ctx.ReadErr(); err != nil {
 		return false, err
 	}
 	h.lost.Store(a.Lost)
@@ -85,7 +86,7 @@ func (fs *FS) checkOpen(ctx *Caller, h *Handle) error {
 		return err
 	}
 	h.author, h.appendOnly = ctx.Author(), inode.Flags&namespace.AppendOnly != 0
-	_ = fs.checkRules(ctx, h, changes, r, &inode) // spares the first write a read, which may be a round trip
+	_ = fs.checkRules(h, changes, r, &inode) // spares the first write a read, which may be a round trip
 	return nil
 }
 
@@ -97,7 +98,7 @@ func (fs *FS) checkOpen(ctx *Caller, h *Handle) error {
 func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, inode *namespace.Inode) {
 	s, names := h.File.mutableState(), fs.Changes.names.Load()
 	h.author = author
-	changes, r := fs.ruleChanges.Load(), fs.store.Applied(ids.Namespace)
+	changes, r := fs.ruleChanges.Load(), fs.store.Applied(index.NewScope(ctx), ids.Namespace)
 	if !IsRemote(fs.store, ids.Namespace) {
 		if now, err := namespace.Stat(r, h.File.Ino); err == nil {
 			inode = &now // it includes the changes counted so far
@@ -105,7 +106,7 @@ func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, ino
 	} else if inode.Mode&(namespace.ModeSetuid|namespace.ModeSetgid) == 0 {
 		s.unprivilegedAt.Store(names + 1)
 	}
-	_ = fs.checkRules(ctx, h, changes, r, inode) // as in checkOpen
+	_ = fs.checkRules(h, changes, r, inode) // on failure, the first write checks again
 	if fs.isColocated(h.File) && IsWritable(h.Flags) && !fs.cfg.Strict && h.Flags&(unix.O_SYNC|unix.O_DSYNC) == 0 {
 		s.attrs.creator.Store(h)
 	}
@@ -114,7 +115,7 @@ func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, ino
 // CheckCreated reads a new file's inode, and makes its handles check it again if it has changed. It blocks
 // while the namespace is down.
 func (fs *FS) CheckCreated(f *File) {
-	inode, err := namespace.Stat(fs.store.Applied(ids.Namespace), f.Ino)
+	inode, err := namespace.Stat(fs.store.Applied(index.NewScope(fs.ctx), ids.Namespace), f.Ino)
 	if err != nil || inode.Ctime != inode.Btime || inode.Quota != f.quota() {
 		f.mutableState().unprivilegedAt.Store(0)
 		fs.ruleChanges.Add(1)

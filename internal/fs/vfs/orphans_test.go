@@ -19,8 +19,8 @@ type scanStore struct {
 	before func()
 }
 
-func (s scanStore) Applied(sub ids.Subgroup) index.Reader {
-	return scanReader{s.Store.Applied(sub), s.before}
+func (s scanStore) Applied(_ index.Scope, sub ids.Subgroup) index.Reader {
+	return scanReader{s.Store.Rows(sub), s.before}
 }
 
 type scanReader struct {

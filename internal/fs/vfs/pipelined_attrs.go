@@ -45,7 +45,7 @@ func (fs *FS) pipelineSetAttr(ctx *Caller, f *File, c *AttrChange, sub ids.Subgr
 	defer p.mu.Unlock()
 	// Look at what is pending first: whatever completes meanwhile is in the applied state.
 	pending, end := p.last != nil && !p.last.Ready(), file.writes.end()
-	inode, err := namespace.Stat(fs.store.Applied(ids.Namespace), f.Ino)
+	inode, err := namespace.Stat(fs.store.Applied(ctx, ids.Namespace), f.Ino)
 	if err != nil || p.creator.Load() != h {
 		return Attr{}, false
 	}
@@ -65,7 +65,7 @@ func (fs *FS) pipelineSetAttr(ctx *Caller, f *File, c *AttrChange, sub ids.Subgr
 		p.last, p.mode, p.uid, p.gid = call, inode.Mode, inode.UID, inode.GID
 	}
 	// The kernel keeps the size, mode and owner from this reply, and refetches the rest before use.
-	a, _ := contents.Stat(fs.store.Applied(fs.store.DataShard(f.Ino)), f.Ino)
+	a, _ := contents.Stat(fs.store.Applied(ctx, fs.store.DataShard(f.Ino)), f.Ino)
 	a.Size = max(a.Size, end)
 	return fs.Merge(f, &inode, a), true
 }

@@ -2,12 +2,14 @@ package vfs
 
 import (
 	"context"
+	"errors"
 	"math"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -135,21 +137,25 @@ func (q *quotaEnforcer) reset() {
 
 // charged returns the bytes charged to a quota across all shards. A group that is down counts with
 // what this mount last saw of it.
-func (q *quotaEnforcer) charged(id ids.Quota) (bytes uint64) {
-	of := func(sub ids.Subgroup) uint64 { return uint64(contents.Charged(q.store.Applied(sub), id)) }
+func (q *quotaEnforcer) charged(ctx index.Scope, id ids.Quota) (bytes uint64) {
 	groups := ByGroup(q.store, DataShards(q.store))
 	_ = InParallel(len(groups), func(g int) error {
 		subs := groups[g]
-		charge, err := FetchUnlessDown(context.Background(), q.store, subs[0], func(context.Context) (uint64, error) {
-			var sum atomic.Uint64
-			err := InParallel(len(subs), func(i int) error { sum.Add(of(subs[i])); return nil })
-			return sum.Load(), err
+		var charge atomic.Int64
+		err := UnlessDown(ctx, q.store, subs[0], func(ctx index.Scope) error {
+			return InParallel(len(subs), func(i int) error {
+				charge.Add(contents.Charged(q.store.Applied(ctx, subs[i]), id))
+				return nil
+			})
 		})
+		if err != nil && !errors.Is(err, ErrGroupDown) && !IsDown(q.store, subs[0]) {
+			ctx.Fail(err)
+		}
 		group, _ := q.store.Locate(subs[0])
 		q.mu.Lock()
 		defer q.mu.Unlock()
 		if err == nil {
-			q.charges[groupCharge{id, group}] = charge
+			q.charges[groupCharge{id, group}] = uint64(charge.Load())
 		}
 		bytes += q.charges[groupCharge{id, group}]
 		return nil
@@ -157,10 +163,13 @@ func (q *quotaEnforcer) charged(id ids.Quota) (bytes uint64) {
 	return bytes
 }
 
-// available returns how many bytes are left under a limit, or 0 if the caller has given up.
-func (q *quotaEnforcer) available(ctx context.Context, id ids.Quota, limit uint64) int64 {
-	left, _ := FetchAny(ctx, func() uint64 { return limit - min(limit, q.charged(id)) })
-	return int64(left)
+// available returns how many bytes are left under a limit, or 0 if a read has failed.
+func (q *quotaEnforcer) available(ctx index.Scope, id ids.Quota, limit uint64) int64 {
+	charged := q.charged(ctx, id)
+	if ctx.ReadErr() != nil {
+		return 0
+	}
+	return int64(limit - min(limit, charged))
 }
 
 // refresh is a cheaper catchUp that reads one shard of each remote group. The response brings the
@@ -185,7 +194,7 @@ func (q *quotaEnforcer) catchUp(ctx context.Context) error {
 // checkQuota calls submit if the file's quota allows writing the given number of bytes within [off,
 // off+length), and otherwise returns errs.OverQuota. Overwritten bytes are free.
 func (q *quotaEnforcer) checkQuota(
-	ctx context.Context, f *File, bytes, off, length int64, submit func() error,
+	ctx index.Scope, f *File, bytes, off, length int64, submit func() error,
 ) (err error) {
 	id := f.quota()
 	if id != 0 && !q.take(id, bytes) {
@@ -198,13 +207,10 @@ func (q *quotaEnforcer) checkQuota(
 }
 
 // admit is the slow path of checkQuota. It returns how many bytes it added to the quota's flow.
-func (q *quotaEnforcer) admit(ctx context.Context, f *File, id ids.Quota, bytes, off, length int64) (int64, error) {
+func (q *quotaEnforcer) admit(ctx index.Scope, f *File, id ids.Quota, bytes, off, length int64) (int64, error) {
 	WillWait(ctx)
-	limits, err := FetchNames(ctx, q.store, func() (namespace.Quota, error) {
-		limits, _ := namespace.GetQuota(q.store.Applied(ids.Namespace), id)
-		return limits, nil
-	})
-	if err != nil {
+	limits, _ := namespace.GetQuota(q.store.Applied(ctx, ids.Namespace), id)
+	if err := ctx.ReadErr(); err != nil {
 		return 0, err
 	}
 	if limits.Bytes == 0 {
@@ -262,9 +268,6 @@ func (q *quotaEnforcer) admit(ctx context.Context, f *File, id ids.Quota, bytes,
 					continue
 				}
 			}
-			if err := Interruption(ctx); err != nil {
-				return 0, err
-			}
 			return 0, errs.New(errs.OverQuota, "quota of directory %d exceeded", limits.Dir)
 		}
 	}
@@ -285,7 +288,7 @@ func (q *quotaEnforcer) drain(ctx context.Context, id ids.Quota) error {
 
 // checkCopyQuota is checkQuota for a range copied from another file.
 func (q *quotaEnforcer) checkCopyQuota(
-	ctx context.Context, src, dst *File, op *contents.Clone, submit func() error,
+	ctx index.Scope, src, dst *File, op *contents.Clone, submit func() error,
 ) error {
 	if op.Quota == 0 {
 		return submit()
@@ -300,66 +303,58 @@ func (q *quotaEnforcer) checkCopyQuota(
 // rangeSize is the size of a range of a file, in bytes: up to the end of the file, and without holes.
 type rangeSize struct{ length, data int64 }
 
-func (q *quotaEnforcer) measure(ctx context.Context, f *File, off, length int64) (rangeSize, error) {
+func (q *quotaEnforcer) measure(ctx index.Scope, f *File, off, length int64) (rangeSize, error) {
 	r, err := q.reads.Contents(ctx, f)
 	if err != nil {
 		return rangeSize{}, err
 	}
-	return Fetch(ctx, q.store, q.store.DataShard(f.Ino), func(context.Context) (size rangeSize, _ error) {
-		size.length = contents.Map(r, f.Ino, off, length, func(p contents.Piece) bool {
-			if !p.Hole {
-				size.data += p.Len
-			}
-			return true
-		})
-		return size, nil
+	var size rangeSize
+	size.length = contents.Map(r, f.Ino, off, length, func(p contents.Piece) bool {
+		if !p.Hole {
+			size.data += p.Len
+		}
+		return true
 	})
+	return size, r.Err()
 }
 
 // awaitReclaim waits for removed files to free enough of a quota, and reports whether they did.
 // Applications expect the space to be free as soon as unlink(2) returns.
-func (q *quotaEnforcer) awaitReclaim(ctx context.Context, id ids.Quota, fits func() bool) (available bool, _ error) {
-	began := time.Now()
-	err := WaitKillable(ctx, func(ctx context.Context) error {
-		for {
-			found, err := FetchNames(ctx, q.store, func() (bool, error) { return q.hasReclaimable(id), nil })
-			if err != nil {
-				return err
-			}
-			if !found {
-				break
-			}
-			if time.Since(began) > reclaimTimeout {
-				q.startBackoff(id)
-				return nil
-			}
-			if !tasks.Sleep(ctx, reclaimPollInterval) {
-				return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for quota to be freed")
-			}
-			available = fits()
-			if available {
-				return nil
-			}
+func (q *quotaEnforcer) awaitReclaim(ctx index.Scope, id ids.Quota, fits func() bool) (available bool, _ error) {
+	pause := func(ctx context.Context) error {
+		if !tasks.Sleep(ctx, reclaimPollInterval) {
+			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for quota to be freed")
 		}
-		if err := q.catchUp(ctx); err != nil {
-			return err
-		}
-		available = fits() // the last file may have just been reclaimed
 		return nil
-	})
-	return available, err
+	}
+	for began := time.Now(); q.hasReclaimable(ctx, id); {
+		if time.Since(began) > reclaimTimeout {
+			q.startBackoff(id)
+			return false, nil
+		}
+		if err := index.Outcome(ctx, ctx.Wait(pause)); err != nil {
+			return false, err
+		}
+		if fits() {
+			return true, nil
+		}
+	}
+	if err := q.catchUp(ctx); err != nil {
+		return false, err
+	}
+	return fits(), ctx.ReadErr() // the last file may have just been reclaimed
 }
 
 // hasReclaimable reports whether a quota is still charged for removed files that are not open here.
-func (q *quotaEnforcer) hasReclaimable(id ids.Quota) (found bool) {
-	names := q.store.Applied(ids.Namespace)
+func (q *quotaEnforcer) hasReclaimable(ctx index.Scope, id ids.Quota) (found bool) {
+	names := q.store.Applied(ctx, ids.Namespace)
 	namespace.Orphans(names, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
 		sub := q.store.DataShard(ino)
-		a, _ := FetchUnlessDown(context.Background(), q.store, sub, func(context.Context) (contents.Attr, error) {
-			a, _ := contents.Stat(q.store.Applied(sub), ino)
-			return a, nil
+		_ = UnlessDown(ctx, q.store, sub, func(ctx index.Scope) error { // such a group frees nothing
+			a, _ := contents.Stat(q.store.Applied(ctx, sub), ino)
+			found = a.Quota == id && a.Bytes > 0 && q.files.find(ino) == nil
+			return nil
 		})
-		found = a.Quota == id && a.Bytes > 0 && q.files.find(ino) == nil
 		return !found
 	})
 	return found
@@ -369,25 +364,25 @@ func (q *quotaEnforcer) hasReclaimable(id ids.Quota) (found bool) {
 // ignores a quota that it cannot read before ctx ends.
 func (fs *FS) Space(ctx context.Context, ino ids.Ino) Space {
 	total := fs.store.Space()
-	space, err := FetchAny(ctx, func() Space { return fs.quotas.capSpace(ino, total) })
+	space, err := index.ReadValue(ctx, func(ctx index.Scope) Space { return fs.quotas.capSpace(ctx, ino, total) })
 	if err != nil {
 		return total
 	}
 	return space
 }
 
-func (q *quotaEnforcer) capSpace(ino ids.Ino, space Space) Space {
+func (q *quotaEnforcer) capSpace(ctx index.Scope, ino ids.Ino, space Space) Space {
 	if ino == 0 {
 		return space
 	}
-	names := q.store.Applied(ids.Namespace)
+	names := q.store.Applied(ctx, ids.Namespace)
 	inode, err := namespace.Stat(names, ino)
 	if err != nil {
 		return space
 	}
 	limits, _ := namespace.GetQuota(names, inode.Quota)
 	if limits.Bytes > 0 {
-		space.TotalBytes, space.FreeBytes = capToLimit(limits.Bytes, q.charged(inode.Quota), space.FreeBytes)
+		space.TotalBytes, space.FreeBytes = capToLimit(limits.Bytes, q.charged(ctx, inode.Quota), space.FreeBytes)
 	}
 	if limits.Files > 0 {
 		space.Files, space.FreeFiles = capToLimit(limits.Files, limits.Used, space.FreeFiles)
@@ -402,9 +397,9 @@ func capToLimit(limit, used, free uint64) (uint64, uint64) {
 
 // CheckQuota fails with errs.OverQuota unless a quota has room for more bytes, which the caller will
 // add through Submit. It waits for the space of files that have just been removed.
-func (fs *FS) CheckQuota(ctx context.Context, id ids.Quota, need int64) error {
+func (fs *FS) CheckQuota(ctx index.Scope, id ids.Quota, need int64) error {
 	q := fs.quotas
-	limits, _ := namespace.GetQuota(fs.store.Applied(ids.Namespace), id)
+	limits, _ := namespace.GetQuota(fs.store.Applied(ctx, ids.Namespace), id)
 	if limits.Bytes == 0 || need <= 0 {
 		return nil
 	}

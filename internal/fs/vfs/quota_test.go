@@ -22,7 +22,7 @@ func newQuotaFile(t *testing.T, limit, used int) (*testFS, *vfs.Handle) {
 	fs.store.Must(ids.Namespace,
 		namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: uint64(limit)}}.Encode())
 	h := fs.create("f", unix.O_RDWR)
-	inode, err := namespace.Stat(fs.store.Applied(ids.Namespace), h.File.Ino)
+	inode, err := namespace.Stat(fs.store.Rows(ids.Namespace), h.File.Ino)
 	must(t, err)
 	op := contents.Write{Ino: h.File.Ino, Quota: inode.Quota}
 	fs.store.Must(fs.store.DataShard(op.Ino), op.Encode(), make([]byte, used))

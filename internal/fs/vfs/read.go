@@ -2,7 +2,6 @@ package vfs
 
 import (
 	"cmp"
-	"context"
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
@@ -17,7 +16,7 @@ import (
 // If earlier is not nil, Read calls it after it has read the current state. It may return an earlier state of
 // the file's shard to read instead, or nil.
 func (fs *FS) Read(
-	ctx context.Context, h *Handle, off int64, buf []byte, earlier func() index.Reader,
+	ctx index.Scope, h *Handle, off int64, buf []byte, earlier func() index.Reader,
 ) (length int, err error) {
 	f := h.File
 	if !h.accessed.Load() && f.Live() && !fs.atimes.disabled {
@@ -42,7 +41,7 @@ func (fs *FS) Read(
 	return length, err
 }
 
-func (fs *FS) readOnce(ctx context.Context, f *File, off int64, buf []byte, earlier func() index.Reader) (int, error) {
+func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier func() index.Reader) (int, error) {
 	r, err := fs.Reads.Contents(ctx, f)
 	if err != nil {
 		return 0, err
@@ -60,7 +59,7 @@ func (fs *FS) readOnce(ctx context.Context, f *File, off int64, buf []byte, earl
 		}
 	}
 	at := index.TimestampOf(r)
-	thinned := fs.Reads.Check(ctx, func() error { return fs.Reads.CheckThinned(f.Ino, at, namespace.Intact) })
+	thinned := fs.Reads.CheckThinned(ctx, f.Ino, at, namespace.Intact)
 	if KindOf(thinned) == errs.Stale && f.Live() && fs.Reads.IsCurrent(ctx, sub, at) {
 		thinned = nil // the newest state of an idle group can be older than the file's horizon
 	}
@@ -69,7 +68,7 @@ func (fs *FS) readOnce(ctx context.Context, f *File, off int64, buf []byte, earl
 
 // recordDirectRead updates the atime for a read that RecordFileRead has not preceded, as with mappings and
 // O_DIRECT.
-func (fs *FS) recordDirectRead(ctx context.Context, h *Handle) {
+func (fs *FS) recordDirectRead(ctx index.Scope, h *Handle) {
 	if _, inode, err := fs.Reads.currentInode(ctx, h.File); err == nil {
 		if a, err := fs.Attr(ctx, h.File, &inode); err == nil {
 			fs.RecordFileRead(h, &a)
@@ -79,7 +78,7 @@ func (fs *FS) recordDirectRead(ctx context.Context, h *Handle) {
 
 // Seek is lseek(2) with SEEK_DATA, or with SEEK_HOLE if hole is set. It returns -1 if there is none from
 // offset off on.
-func (fs *FS) Seek(ctx context.Context, f *File, off int64, hole bool) (int64, error) {
+func (fs *FS) Seek(ctx index.Scope, f *File, off int64, hole bool) (int64, error) {
 	r, err := fs.Reads.Contents(ctx, f)
 	if err != nil {
 		return 0, err
@@ -88,15 +87,13 @@ func (fs *FS) Seek(ctx context.Context, f *File, off int64, hole bool) (int64, e
 	if hole {
 		seek = seekHole
 	}
-	return Fetch(ctx, fs.store, fs.store.DataShard(f.Ino), func(context.Context) (int64, error) {
-		if a, _ := contents.Stat(r, f.Ino); a.Lost {
-			return 0, contents.ErrLost
-		}
-		if at, ok := seek(r, f.Ino, off); ok {
-			return at, nil
-		}
-		return -1, nil
-	})
+	if a, _ := contents.Stat(r, f.Ino); a.Lost {
+		return 0, contents.ErrLost
+	}
+	if at, ok := seek(r, f.Ino, off); ok {
+		return at, r.Err()
+	}
+	return -1, r.Err()
 }
 
 // seekBlock is the granularity of SEEK_DATA and SEEK_HOLE. Extents are byte-granular, but

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -162,7 +163,7 @@ func (r *reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
 
 // reap releases the orphans that are not open here, and drops those that all nodes have released.
 func (r *reaper) reap(ctx context.Context) error {
-	orphans, err := FetchAny(ctx, r.listOrphans)
+	orphans, err := index.ReadValue(ctx, r.listOrphans)
 	if err != nil {
 		return err
 	}
@@ -175,8 +176,8 @@ func (r *reaper) reap(ctx context.Context) error {
 		if len(absent) == 0 {
 			return members, nil
 		}
-		return FetchAny(ctx, func() []ids.NodeID {
-			return namespace.WithKeepers(r.store.Applied(ids.Namespace), inos, members, absent)
+		return index.ReadValue(ctx, func(ctx index.Scope) []ids.NodeID {
+			return namespace.WithKeepers(r.store.Applied(ctx, ids.Namespace), inos, members, absent)
 		})
 	}
 	first := len(members) > 0 && members[0] == self // the first member finishes abandoned work
@@ -239,8 +240,8 @@ type orphan struct {
 }
 
 // listOrphans returns the orphans in the applied state. The next round finds newer ones.
-func (r *reaper) listOrphans() (all []orphan) {
-	namespace.Orphans(r.store.Applied(ids.Namespace), 0, func(ino ids.Ino, o namespace.Orphan) bool {
+func (r *reaper) listOrphans(ctx index.Scope) (all []orphan) {
+	namespace.Orphans(r.store.Applied(ctx, ids.Namespace), 0, func(ino ids.Ino, o namespace.Orphan) bool {
 		all = append(all, orphan{ino, o})
 		return true
 	})
@@ -383,7 +384,10 @@ func (r *reaper) prune(ctx context.Context, sub ids.Subgroup) bool {
 	if IsRemote(r.store, sub) {
 		return true
 	}
-	for more := contents.HasGarbage(r.store.Applied(sub)); more; {
+	more, err := index.ReadValue(ctx, func(ctx index.Scope) bool {
+		return contents.HasGarbage(r.store.Applied(ctx, sub))
+	})
+	for more {
 		call, err := r.submit(ctx, sub, contents.Prune{Limit: contents.StepLimit}.Encode())
 		if err != nil {
 			return false
@@ -394,7 +398,7 @@ func (r *reaper) prune(ctx context.Context, sub ids.Subgroup) bool {
 		}
 		more, _ = contents.DecodeMore(res.Body)
 	}
-	return true
+	return err == nil
 }
 
 // Reap does now what Run does shortly after files are removed: it releases the orphans that are not open

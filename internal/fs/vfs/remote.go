@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -53,100 +54,64 @@ const (
 // ErrGroupDown is the error of a read that does not wait for a group that is down.
 var ErrGroupDown = errs.New(errs.IO, "the group is down")
 
+// Outages is the part of a Store that knows which groups are unavailable; see Replica.
+type Outages interface {
+	Outage(sub ids.Subgroup) (time.Duration, error)
+}
+
 // IsDown reports whether the group of a subgroup is down.
-func IsDown(store Replica, sub ids.Subgroup) bool {
+func IsDown(store Outages, sub ids.Subgroup) bool {
 	outage, err := store.Outage(sub)
 	return outage >= DownAfter || err != nil
 }
 
-// Fetch returns the result of read, which uses index.Readers of sub. Those take no context and wait
-// for as long as their group is down. So if the caller is killed or the Store gives up on the group,
-// read continues in the background and its result is discarded. An impatient caller gets
-// ErrGroupDown instead of waiting for a data shard.
-func Fetch[T any](
-	ctx context.Context, store Store, sub ids.Subgroup, read func(context.Context) (T, error),
-) (T, error) {
-	if c, ok := ctx.(*Caller); ok && c.Impatient && sub != ids.Namespace {
-		return FetchUnlessDown(ctx, store, sub, read)
+// CheckUp fails with ErrGroupDown if IsDown holds.
+func CheckUp(store Outages, sub ids.Subgroup) error {
+	if IsDown(store, sub) {
+		return ErrGroupDown
 	}
-	if !IsRemote(store, sub) {
-		return read(ctx)
-	}
-	return awaitRead(ctx, read, func() error { _, err := store.Outage(sub); return err })
+	return nil
 }
 
-// FetchUnlessDown is like Fetch, but fails with ErrGroupDown if the group is down or goes down.
-func FetchUnlessDown[T any](
-	ctx context.Context, store Store, sub ids.Subgroup, read func(context.Context) (T, error),
-) (result T, err error) {
-	if store.Colocated(sub) || store.CanReadLatest(sub) {
-		return read(ctx)
+// UnlessDown is like index.Read, but fails with ErrGroupDown if the group of sub is down or goes down. It
+// waits for a Colocated subgroup, without which the mount can do nothing else either.
+func UnlessDown(ctx context.Context, store Replica, sub ids.Subgroup, work func(index.Scope) error) error {
+	if store.Colocated(sub) {
+		return index.Read(ctx, work)
 	}
-	check := func() error {
-		if IsDown(store, sub) {
-			return ErrGroupDown
-		}
-		return nil
-	}
+	return Until(ctx, func() error { return CheckUp(store, sub) }, work)
+}
+
+// Until is like index.Read, but calls check at the start and periodically during waits. If that fails, so
+// does the wait, with the same error.
+func Until(ctx context.Context, check func() error, work func(index.Scope) error) error {
 	if err := check(); err != nil {
-		return result, err
+		return err
 	}
-	return awaitRead(ctx, read, check)
+	s := &checkedScope{Context: ctx, check: check}
+	return index.Outcome(s, work(s))
 }
 
-// FetchNames is Fetch for a read of the namespace that needs no context.
-func FetchNames[T any](ctx context.Context, store Store, read func() (T, error)) (T, error) {
-	return Fetch(ctx, store, ids.Namespace, func(context.Context) (T, error) { return read() })
+type checkedScope struct {
+	context.Context
+	index.Failure
+	check func() error
 }
 
-// FetchAny is like Fetch for a read of any subgroups. It waits until ctx ends.
-func FetchAny[T any](ctx context.Context, read func() T) (T, error) {
-	return awaitRead(ctx, func(context.Context) (T, error) { return read(), nil }, func() error { return nil })
-}
-
-// awaitRead runs read in a goroutine, and waits killably until it returns or check fails.
-func awaitRead[T any](
-	ctx context.Context, read func(context.Context) (T, error), check func() error,
-) (result T, err error) {
-	type outcome struct {
-		value T
-		err   error
-		panic string
-	}
-	reading, abandon := context.WithCancel(context.WithoutCancel(ctx))
-	defer abandon()
-	done := make(chan outcome, 1)
-	go func() {
-		var o outcome
-		defer func() {
-			if v := recover(); v != nil {
-				o.panic = fmt.Sprint(v, "\n", string(debug.Stack()))
-			}
-			done <- o
-		}()
-		o.value, o.err = read(reading)
-	}()
-	poll := time.NewTicker(OutagePollInterval)
-	defer poll.Stop()
-	var o outcome
-	err = WaitKillable(ctx, func(ctx context.Context) error {
-		for {
-			select {
-			case o = <-done:
-				return nil
-			case <-ctx.Done():
-				return errs.Wrap(errs.Interrupted, ctx.Err(), "reading remote state")
-			case <-poll.C:
-				if err := check(); err != nil {
-					return err
-				}
-			}
+func (s *checkedScope) Wait(step func(context.Context) error) error {
+	return WaitKillable(s.Context, func(ctx context.Context) error {
+		limited, stop := context.WithCancelCause(ctx)
+		defer stop(nil)
+		defer time.AfterFunc(OutagePollInterval, func() { // most waits end sooner
+			var err error
+			WatchCaller(limited, func() bool { err = s.check(); return err != nil }, func() { stop(err) })
+		}).Stop()
+		err := step(limited)
+		if err != nil && limited.Err() != nil && ctx.Err() == nil {
+			return context.Cause(limited)
 		}
+		return err
 	})
-	if o.panic != "" {
-		panic(o.panic) // the handler of the request recovers
-	}
-	return o.value, cmp.Or(err, o.err)
 }
 
 // MaxParallelReads bounds the concurrent reads of InParallel.

@@ -1,7 +1,6 @@
 package vfs
 
 import (
-	"context"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -48,7 +47,7 @@ func maySet(inode *namespace.Inode, c *AttrChange) error {
 
 // mayOverwrite fails if the file is append-only. The kernel does not know that flag, so it lets a
 // process that opened the file for appending clear O_APPEND or punch holes.
-func (fs *FS) mayOverwrite(ctx context.Context, h *Handle) error {
+func (fs *FS) mayOverwrite(ctx index.Scope, h *Handle) error {
 	if h.Flags&unix.O_APPEND == 0 {
 		return nil // opened before the flag was set, if it is
 	}
@@ -62,7 +61,7 @@ func (fs *FS) mayOverwrite(ctx context.Context, h *Handle) error {
 // mayChange fails if the file became immutable after it was opened, or if its producer has exceeded
 // a history budget. It also refreshes the file's quota ID. Success is cached until flags or quotas
 // change.
-func (fs *FS) mayChange(ctx context.Context, h *Handle) error {
+func (fs *FS) mayChange(ctx index.Scope, h *Handle) error {
 	changes := fs.ruleChanges.Load()
 	if h.ruleChanges.Load() == changes {
 		return nil
@@ -71,33 +70,29 @@ func (fs *FS) mayChange(ctx context.Context, h *Handle) error {
 	if err != nil {
 		return err
 	}
-	return fs.checkRules(ctx, h, changes, r, &inode)
+	return fs.checkRules(h, changes, r, &inode)
 }
 
 // checkRules is mayChange for an inode that has been read from r. changes is the value of fs.ruleChanges
 // from before that.
-func (fs *FS) checkRules(ctx context.Context, h *Handle, changes uint64, r index.Reader, inode *namespace.Inode) error {
+func (fs *FS) checkRules(h *Handle, changes uint64, r index.Reader, inode *namespace.Inode) error {
 	h.File.mutableState().quota.Store(uint64(inode.Quota))
 	if inode.Flags&namespace.Immutable != 0 {
 		return errImmutable
 	}
-	producer := namespace.Inode{UID: inode.UID, Quota: inode.Quota}
-	err := fs.Reads.Check(ctx, func() error {
-		if namespace.Refused(r, &producer) {
-			return errs.New(errs.OverQuota, "the history budget is exceeded")
-		}
-		return nil
-	})
-	if err == nil {
+	if namespace.Refused(r, inode) {
+		return errs.New(errs.OverQuota, "the history budget is exceeded")
+	}
+	if r.Err() == nil {
 		h.ruleChanges.Store(changes)
 	}
-	return err
+	return r.Err()
 }
 
 // killPrivileges clears the setuid and setgid bits and the capabilities of a file that an
 // unprivileged caller modifies. If it fails, the file must not be modified.
 func (fs *FS) killPrivileges(ctx *Caller, f *File) error {
-	if fs.unprivileged(f) {
+	if fs.unprivileged(ctx, f) {
 		return nil // avoids waiting for the delivery of earlier writes
 	}
 	names := fs.Changes.names.Load()
@@ -122,7 +117,7 @@ func (fs *FS) killPrivileges(ctx *Caller, f *File) error {
 
 // unprivileged reports whether a file is known, without blocking, to have nothing that
 // killPrivileges would clear.
-func (fs *FS) unprivileged(f *File) bool {
+func (fs *FS) unprivileged(ctx index.Scope, f *File) bool {
 	names := fs.Changes.names.Load()
 	if f.state().unprivilegedAt.Load() == names+1 {
 		return true
@@ -130,9 +125,10 @@ func (fs *FS) unprivileged(f *File) bool {
 	if !fs.store.CanReadLatest(ids.Namespace) {
 		return false
 	}
-	r := fs.store.Applied(ids.Namespace)
+	r := fs.store.Applied(ctx, ids.Namespace)
 	inode, err := namespace.Stat(r, f.Ino)
-	if err != nil || namespace.Privileged(r, f.Ino, inode, namespace.AttrKillPriv|namespace.AttrKillSetgid) {
+	if err != nil || namespace.Privileged(r, f.Ino, inode, namespace.AttrKillPriv|namespace.AttrKillSetgid) ||
+		r.Err() != nil {
 		return false
 	}
 	f.mutableState().unprivilegedAt.Store(names + 1)
@@ -152,18 +148,16 @@ func (fs *FS) privilegesToKill(
 			how |= namespace.AttrKillSetgid
 		}
 	}
-	return FetchNames(ctx, fs.store, func() (namespace.AttrMask, error) {
-		if !namespace.Privileged(r, ino, inode, how) {
-			return 0, nil
-		}
-		return how, nil
-	})
+	if !namespace.Privileged(r, ino, inode, how) {
+		return 0, r.Err()
+	}
+	return how, nil
 }
 
 // killUnlessRoot is killPrivileges for requests that do not say whether the caller has CAP_FSETID.
 // It assumes that only root has.
 func (fs *FS) killUnlessRoot(ctx *Caller, f *File) error {
-	if fs.unprivileged(f) {
+	if fs.unprivileged(ctx, f) {
 		return nil
 	}
 	if uid, _ := ctx.Owner(); uid == 0 {

@@ -15,7 +15,7 @@ import (
 	"dfs/namespace"
 )
 
-// StateReader reads the replicated state on behalf of requests. It waits with WaitKillable.
+// StateReader reads the replicated state on behalf of requests.
 type StateReader struct {
 	store       Store
 	root        ids.Ino
@@ -34,12 +34,8 @@ func NewStateReader(store Store, root ids.Ino, rootTimeout time.Duration) *State
 }
 
 // Latest returns a subgroup's current state (a linearizable read).
-func (sr *StateReader) Latest(ctx context.Context, sub ids.Subgroup) (r index.Reader, err error) {
-	NoteRead(ctx, sub)
-	if !hasWaited(ctx) && !sr.store.CanReadLatest(sub) {
-		WillWait(ctx)
-	}
-	err = killable(ctx, func(ctx context.Context) error { r, err = sr.store.ReadLatest(ctx, sub); return err })
+func (sr *StateReader) Latest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
+	r, err := sr.store.ReadLatest(ctx, sub)
 	if err == nil && sub == ids.Namespace {
 		sr.MarkAvailable()
 	}
@@ -49,28 +45,34 @@ func (sr *StateReader) Latest(ctx context.Context, sub ids.Subgroup) (r index.Re
 // Newest is like Latest for the namespace, but the reader is not fixed at a timestamp. Use it for
 // lock records, which a reader does not see once they have changed, and for results that are kept
 // until OnApply reports a change.
-func (sr *StateReader) Newest(ctx context.Context) (index.Reader, error) {
+func (sr *StateReader) Newest(ctx index.Scope) (index.Reader, error) {
 	if _, err := sr.Latest(ctx, ids.Namespace); err != nil {
 		return nil, err
 	}
-	return sr.store.Applied(ids.Namespace), nil
+	return sr.store.Applied(ctx, ids.Namespace), nil
 }
 
 // IsCurrent reports whether a subgroup's current state is still the one at a timestamp.
-func (sr *StateReader) IsCurrent(ctx context.Context, sub ids.Subgroup, at hlc.Timestamp) bool {
+func (sr *StateReader) IsCurrent(ctx index.Scope, sub ids.Subgroup, at hlc.Timestamp) bool {
 	r, err := sr.Latest(ctx, sub)
 	return err == nil && index.TimestampOf(r) == at
 }
 
-// AsOf returns a subgroup's state at a timestamp.
-func (sr *StateReader) AsOf(ctx context.Context, sub ids.Subgroup, at hlc.Timestamp) (r index.Reader, err error) {
-	NoteRead(ctx, sub)
-	err = WaitKillable(ctx, func(ctx context.Context) error { r, err = sr.store.ReadAt(ctx, sub, at); return err })
+// AsOf returns a subgroup's state at a timestamp. Searches of history skip the timestamps that they cannot
+// read, so an error that is not about the timestamp also fails ctx.
+func (sr *StateReader) AsOf(ctx index.Scope, sub ids.Subgroup, at hlc.Timestamp) (index.Reader, error) {
+	WillWait(ctx) // old rows are rarely cached
+	r, err := sr.store.ReadAt(ctx, sub, at)
+	switch KindOf(err) {
+	case errs.OK, errs.Future, errs.BeforeBeginning, errs.Stale:
+	default:
+		ctx.Fail(err)
+	}
 	return r, err
 }
 
 // NamespaceAt returns the namespace at a retained timestamp. Errors mention the timestamp.
-func (sr *StateReader) NamespaceAt(ctx context.Context, t hlc.Timestamp) (index.Reader, error) {
+func (sr *StateReader) NamespaceAt(ctx index.Scope, t hlc.Timestamp) (index.Reader, error) {
 	r, err := sr.AsOf(ctx, ids.Namespace, t)
 	if err != nil {
 		return nil, errs.Wrap(KindOf(err), err, "as of %v", t)
@@ -81,63 +83,43 @@ func (sr *StateReader) NamespaceAt(ctx context.Context, t hlc.Timestamp) (index.
 // ResolveName returns the inode with a name in a live directory. r is the current namespace, or nil
 // if the caller has not read it.
 func (sr *StateReader) ResolveName(
-	ctx context.Context, r index.Reader, parent ids.Ino, name string,
+	ctx index.Scope, r index.Reader, parent ids.Ino, name string,
 ) (ino ids.Ino, inode namespace.Inode, err error) {
 	if r == nil {
 		if r, err = sr.Latest(ctx, ids.Namespace); err != nil {
 			return 0, inode, err
 		}
 	}
-	type entry struct {
-		ino   ids.Ino
-		inode namespace.Inode
+	if ino, _, err = namespace.Lookup(r, parent, name); err == nil {
+		inode, err = namespace.Stat(r, ino)
 	}
-	e, err := FetchNames(ctx, sr.store, func() (e entry, err error) {
-		if e.ino, _, err = namespace.Lookup(r, parent, name); err == nil {
-			e.inode, err = namespace.Stat(r, e.ino)
-		}
-		return e, err
-	})
-	return e.ino, e.inode, err
-}
-
-// Stat is namespace.Stat with the waits of Fetch.
-func (sr *StateReader) Stat(ctx context.Context, r index.Reader, ino ids.Ino) (namespace.Inode, error) {
-	if !IsRemote(sr.store, ids.Namespace) { // saves two allocations
-		return namespace.Stat(r, ino)
-	}
-	return FetchNames(ctx, sr.store, func() (namespace.Inode, error) { return namespace.Stat(r, ino) })
-}
-
-// Locks is namespace.Locks with the waits of Fetch.
-func (sr *StateReader) Locks(ctx context.Context, r index.Reader, ino ids.Ino) ([]namespace.Lock, error) {
-	return FetchNames(ctx, sr.store, func() ([]namespace.Lock, error) { return namespace.Locks(r, ino), nil })
-}
-
-// Check runs a check that reads the namespace, with the waits of Fetch.
-func (sr *StateReader) Check(ctx context.Context, check func() error) error {
-	_, err := FetchNames(ctx, sr.store, func() (struct{}, error) { return struct{}{}, check() })
-	return err
+	return ino, inode, err
 }
 
 // ForRoot is like Latest for the namespace, for the attributes that the kernel needs to walk a path
 // through the root. History stays readable without a quorum, but every path to it starts at the root. So
 // after rootTimeout the root is served from local state. The timeout is shared: later callers wait only
 // for what remains of it.
-func (sr *StateReader) ForRoot(ctx context.Context) (r index.Reader, err error) {
+func (sr *StateReader) ForRoot(ctx index.Scope) (index.Reader, error) {
 	if sr.store.CanReadLatest(ids.Namespace) {
 		sr.MarkAvailable()
-		return sr.rememberRoot(sr.store.Applied(ids.Namespace), sr.root), nil
+		return sr.rememberRoot(sr.store.Applied(ctx, ids.Namespace))
 	}
-	err = WaitKillable(ctx, func(ctx context.Context) error { r, err = sr.awaitRoot(ctx, sr.root); return err })
-	return r, err
+	var current index.Reader
+	err := ctx.Wait(func(ctx context.Context) (err error) { current, err = sr.awaitRoot(ctx); return err })
+	switch last := sr.lastRoot.Load(); {
+	case err != nil:
+		return nil, err
+	case current != nil:
+		return index.Bind(ctx, current), nil
+	case last != nil && IsRemote(sr.store, ids.Namespace):
+		return withRows{sr.store.Applied(ctx, ids.Namespace), *last}, nil
+	}
+	return sr.rememberRoot(sr.store.Applied(ctx, ids.Namespace))
 }
 
-// awaitRoot is the part of ForRoot that waits.
-func (sr *StateReader) awaitRoot(ctx context.Context, root ids.Ino) (index.Reader, error) {
-	remember := func(ctx context.Context, r index.Reader) (index.Reader, error) {
-		return FetchNames(ctx, sr.store, func() (index.Reader, error) { return sr.rememberRoot(r, root), nil })
-	}
+// awaitRoot is the part of ForRoot that waits. It returns no reader if the namespace is unavailable.
+func (sr *StateReader) awaitRoot(ctx context.Context) (index.Reader, error) {
 	now := time.Now()
 	sr.unavailableSince.CompareAndSwap(nil, &now)
 	timeout := sr.rootTimeout
@@ -146,39 +128,37 @@ func (sr *StateReader) awaitRoot(ctx context.Context, root ids.Ino) (index.Reade
 	}
 	limited, stop := context.WithTimeout(ctx, timeout)
 	defer stop()
-	r, err := sr.store.ReadLatest(limited, ids.Namespace)
+	r, err := sr.store.ReadLatest(index.NewScope(limited), ids.Namespace)
 	if err == nil {
-		r, err = remember(limited, r)
+		r, err = sr.rememberRoot(r)
 	}
-	switch last := sr.lastRoot.Load(); {
+	switch {
 	case err == nil:
 		sr.MarkAvailable()
 		return r, nil
 	case ctx.Err() != nil:
 		return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "reading the root")
-	case last != nil && IsRemote(sr.store, ids.Namespace):
-		return withRows{sr.store.Applied(ids.Namespace), *last}, nil
 	}
-	return remember(ctx, sr.store.Applied(ids.Namespace))
+	return nil, nil
 }
 
 // rememberRoot reads the rows by which the kernel checks access to the root, and returns a reader
 // that has them even if the namespace fails next.
-func (sr *StateReader) rememberRoot(r index.Reader, root ids.Ino) index.Reader {
+func (sr *StateReader) rememberRoot(r index.Reader) (index.Reader, error) {
 	read := func(key []byte) knownRow {
 		value, exists := r.Get(key)
 		return knownRow{key, bytes.Clone(value), exists}
 	}
-	rows := []knownRow{read(namespace.InodeKey(root))}
+	rows := []knownRow{read(namespace.InodeKey(sr.root))}
 	inode, err := namespace.DecodeInode(rows[0].value)
-	if err != nil {
-		return r
+	if err == nil && inode.XattrBytes != 0 {
+		rows = append(rows, read(namespace.XattrKey(sr.root, ACLAccess)))
 	}
-	if inode.XattrBytes != 0 {
-		rows = append(rows, read(namespace.XattrKey(root, ACLAccess)))
+	if err != nil || r.Err() != nil {
+		return r, r.Err()
 	}
 	sr.lastRoot.Store(&rows)
-	return withRows{r, rows}
+	return withRows{r, rows}, nil
 }
 
 type knownRow struct {
@@ -193,6 +173,8 @@ type withRows struct {
 }
 
 func (r withRows) Timestamp() hlc.Timestamp { return index.TimestampOf(r.Reader) }
+
+func (r withRows) Bind(s index.Scope) index.Reader { return withRows{index.Bind(s, r.Reader), r.rows} }
 
 func (r withRows) Get(key []byte) ([]byte, bool) {
 	for _, row := range r.rows {
@@ -233,16 +215,16 @@ func (sr *StateReader) ReadFile(
 // CheckThinned fails with errs.Stale if a history budget has left less than need of an inode at a
 // timestamp. Callers check after reading. Pins do not protect against thinning, because a user
 // could otherwise exceed any budget by keeping old versions open.
-func (sr *StateReader) CheckThinned(ino ids.Ino, at hlc.Timestamp, need namespace.Visibility) error {
-	if namespace.VisibilityAt(sr.store.Applied(ids.Namespace), ino, at) <= need {
-		return nil
+func (sr *StateReader) CheckThinned(ctx index.Scope, ino ids.Ino, at hlc.Timestamp, need namespace.Visibility) error {
+	if namespace.VisibilityAt(sr.store.Applied(ctx, ids.Namespace), ino, at) <= need {
+		return ctx.ReadErr()
 	}
 	return errs.New(errs.Stale, "inode %d at %v was discarded by a budget or a rule: see dfs retention", ino, at)
 }
 
 // Intact reports whether no history budget has affected an inode at a timestamp.
-func (sr *StateReader) Intact(ino ids.Ino, at hlc.Timestamp) bool {
-	return sr.CheckThinned(ino, at, namespace.Intact) == nil
+func (sr *StateReader) Intact(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) bool {
+	return sr.CheckThinned(ctx, ino, at, namespace.Intact) == nil
 }
 
 // ErrPurged is the error for contents that IsPurged reports.
@@ -250,8 +232,8 @@ var ErrPurged = errs.New(errs.Stale, "its contents were erased by dfs purge")
 
 // IsPurged reports whether the contents of a file at a timestamp are purged. Callers check after
 // reading, and after history.CheckRetained, which brings the namespace up to date.
-func (sr *StateReader) IsPurged(ino ids.Ino, at hlc.Timestamp) bool {
-	return namespace.Purged(sr.store.Applied(ids.Namespace), ino, at)
+func (sr *StateReader) IsPurged(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) bool {
+	return namespace.Purged(sr.store.Applied(ctx, ids.Namespace), ino, at)
 }
 
 // CatchUp returns once OnApply and Applied reflect every operation on subs that was acknowledged
@@ -261,8 +243,9 @@ func (sr *StateReader) CatchUp(ctx context.Context, subs []ids.Subgroup) (down [
 	err = WaitKillable(ctx, func(ctx context.Context) error {
 		down = nil
 		return InParallel(len(subs), func(i int) error {
-			_, err := FetchUnlessDown(ctx, sr.store, subs[i], func(ctx context.Context) (index.Reader, error) {
-				return sr.store.ReadLatest(ctx, subs[i])
+			err := UnlessDown(ctx, sr.store, subs[i], func(ctx index.Scope) error {
+				_, err := sr.store.ReadLatest(ctx, subs[i])
+				return err
 			})
 			if errors.Is(err, ErrGroupDown) || err != nil && IsDown(sr.store, subs[i]) {
 				mu.Lock()

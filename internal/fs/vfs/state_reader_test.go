@@ -26,19 +26,19 @@ func (s *unreachableStore) Locate(ids.Subgroup) (ids.Group, bool) { return 1, s.
 
 func (s *unreachableStore) Outage(ids.Subgroup) (time.Duration, error) { return 0, nil }
 
-func (s *unreachableStore) Applied(ids.Subgroup) index.Reader {
+func (s *unreachableStore) Applied(index.Scope, ids.Subgroup) index.Reader {
 	if s.down {
 		return index.New(index.NewMem(), index.Config{}).At(ids.Namespace, hlc.Latest)
 	}
 	return s.names.At(ids.Namespace, hlc.Latest)
 }
 
-func (s *unreachableStore) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
+func (s *unreachableStore) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
 	if s.down {
 		<-ctx.Done()
 		return nil, errs.Interrupted
 	}
-	return s.Applied(sub), nil
+	return s.Applied(ctx, sub), nil
 }
 
 // U2: a mount still has the root's attributes and ACL when the namespace is down, also if it has
@@ -62,7 +62,7 @@ func TestRootOutlivesNamespace(t *testing.T) {
 	}{{"client", false, nil}, {"replica", true, nil}, {"signal", false, signal}} {
 		store := &unreachableStore{names: names, replica: c.replica}
 		reads := NewStateReader(store, ids.RootIno, time.Minute)
-		_, err := reads.ForRoot(t.Context())
+		_, err := reads.ForRoot(index.NewScope(t.Context()))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -16,8 +16,8 @@ import (
 // All methods must be safe for concurrent use.
 //
 // A subgroup is remote if this node has no replica of it. Any index.Reader of a remote subgroup,
-// and the methods of Archive, may block on the network. Get is cached; Scan and Last are not. Once
-// the Store is closed, such reads return empty results.
+// and the methods of Archive, may block on the network. Get is cached; Scan and Last are not. Such
+// reads wait through their index.Scope, and fail it if they or the Store give up.
 type Store interface {
 	Writer
 	Reader
@@ -69,14 +69,14 @@ type Writer interface {
 type Reader interface {
 	// ReadLatest is a linearizable read: the state includes every operation of the subgroup that
 	// was acknowledged on any node before the call.
-	ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error)
+	ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error)
 	// CanReadLatest reports whether ReadLatest would return immediately for the given subgroups, or
 	// for all subgroups if none is given. It is false for remote subgroups, and without
 	// arguments if the cluster has several groups.
 	CanReadLatest(subs ...ids.Subgroup) bool
 	// ReadAt returns a subgroup's state at t. It fails with errs.Future or errs.BeforeBeginning if
 	// t is out of range.
-	ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error)
+	ReadAt(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error)
 	// ReadFile fills p with a file's contents from offset off, as r shows them, and returns the
 	// number of bytes, which is less than len(p) only at the end of the file. r must be a reader of
 	// the file's shard from this Store. ReadFile blocks while the replicas that may have the data
@@ -100,7 +100,7 @@ type Replica interface {
 	// if calls should no longer wait for that group.
 	Outage(sub ids.Subgroup) (time.Duration, error)
 	// Applied returns the newest local state of a subgroup, which may lag behind other nodes.
-	Applied(sub ids.Subgroup) index.Reader
+	Applied(ctx index.Scope, sub ids.Subgroup) index.Reader
 	// DataShard returns the subgroup that stores a file's contents.
 	DataShard(ino ids.Ino) ids.Subgroup
 	// DataShards returns the number of data shards. They are numbered from 1.
@@ -110,21 +110,21 @@ type Replica interface {
 // Archive gives access to this node's copy of the history.
 type Archive interface {
 	// Before returns a subgroup's state just before timestamp t.
-	Before(sub ids.Subgroup, t hlc.Timestamp) index.Reader
+	Before(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) index.Reader
 	// History calls fn with each stored value of a key, newest first, until fn returns false.
-	History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool)
+	History(ctx index.Scope, sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool)
 	// HistoryKeys calls fn with each key in [from, to) that was overwritten or deleted, in order,
 	// until fn returns false.
-	HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool)
+	HistoryKeys(ctx index.Scope, sub ids.Subgroup, from, to []byte, fn func(key []byte) bool)
 	// ChangedKeys calls fn with each key in [from, to) that was set or deleted in (after, until], in
 	// order, until fn returns false. Call ReadAt for until first. On the mount of a subdirectory, the
 	// keys must belong to one inode, which was below the root at until.
-	ChangedKeys(sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func(key []byte) bool)
+	ChangedKeys(ctx index.Scope, sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func(key []byte) bool)
 	// Retained returns the timestamps that retention preserves. A read at a timestamp that has been
 	// discarded may return anything. Like Applied, it may lag behind other nodes.
-	Retained() retention.Retained
+	Retained(ctx index.Scope) retention.Retained
 	// TimeOf returns the timestamp at which a version was delivered.
-	TimeOf(v ids.Version) (hlc.Timestamp, error)
+	TimeOf(ctx index.Scope, v ids.Version) (hlc.Timestamp, error)
 }
 
 // Events lets the mount observe the engine.

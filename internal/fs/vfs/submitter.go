@@ -25,6 +25,9 @@ type submitter struct {
 
 // submit submits an operation without waiting for its delivery.
 func (s *submitter) submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (call Call, err error) {
+	if err := readErr(ctx); err != nil { // op may rest on rows that seemed absent
+		return nil, err
+	}
 	if !IsBackground(ctx) {
 		if err := s.coalescer.flush(ctx); err != nil {
 			return nil, err
@@ -43,7 +46,7 @@ func (s *submitter) submit(ctx context.Context, sub ids.Subgroup, op []byte, dat
 
 // trySubmit is the non-blocking form of submit. The operation may be corked; see Writer.TrySubmit.
 func (s *submitter) trySubmit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (call Call, ok bool) {
-	if !s.coalescer.tryFlush() {
+	if readErr(ctx) != nil || !s.coalescer.tryFlush() {
 		return nil, false
 	}
 	if call, ok = s.store.TrySubmit(sub, withAuthor(ctx, sub, op), data...); ok {

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -83,8 +84,13 @@ func (fs *FS) checkWrite(ctx *Caller, w *Write) error {
 		fs.kernel.MarkStale(f.Ino)
 		return errAppendOnly
 	}
-	// A mapped page was changed before the file became immutable, but it still needs space.
-	if err := fs.mayChange(ctx, h); err != nil && (!w.Writeback || KindOf(err) == errs.OverQuota) {
+	// A mapped page was changed before the file became immutable, but it still needs space. It is written even
+	// if the rules cannot be read.
+	rules := index.Scope(ctx)
+	if w.Writeback {
+		rules = index.NewScope(ctx)
+	}
+	if err := fs.mayChange(rules, h); err != nil && (!w.Writeback || KindOf(err) == errs.OverQuota) {
 		return err
 	}
 	if h.lost.Load() { // the shard would refuse the write only after it has returned
@@ -105,7 +111,7 @@ func (fs *FS) checkWrite(ctx *Caller, w *Write) error {
 }
 
 // submitWrite submits a write, or hands it to the coalescer, if the file's quota allows it.
-func (fs *FS) submitWrite(ctx context.Context, w Write) error {
+func (fs *FS) submitWrite(ctx index.Scope, w Write) error {
 	f := w.Handle.File
 	w.quota = f.quota()
 	overwritten := int64(len(w.Data)) // upper bound
@@ -113,7 +119,7 @@ func (fs *FS) submitWrite(ctx context.Context, w Write) error {
 		overwritten = 0
 	}
 	return fs.quotas.checkQuota(ctx, f, int64(len(w.Data)), w.Off, overwritten, func() (err error) {
-		if !fs.cfg.Strict && !w.Sync {
+		if !fs.cfg.Strict && !w.Sync && ctx.ReadErr() == nil {
 			if taken, err := fs.coalescer.add(ctx, w); taken || err != nil {
 				return err
 			}
@@ -225,7 +231,7 @@ func (fs *FS) Fallocate(ctx *Caller, h *Handle, mode uint32, off, length int64) 
 
 // checkSpace fails if a range would exceed the free space or the quota. It reserves nothing, but
 // keeps fallocate(2) from promising the impossible.
-func (fs *FS) checkSpace(ctx context.Context, f *File, off, length int64) error {
+func (fs *FS) checkSpace(ctx index.Scope, f *File, off, length int64) error {
 	a, err := fs.Reads.FileAttr(ctx, f)
 	if err != nil {
 		return err

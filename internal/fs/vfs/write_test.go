@@ -11,6 +11,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -256,6 +257,13 @@ func TestAppendsKeepTheirOrder(t *testing.T) {
 type busyStore struct{ *vfstest.Store }
 
 func (busyStore) CanReadLatest(...ids.Subgroup) bool { return false }
+
+func (s busyStore) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
+	if err := ctx.Wait(func(ctx context.Context) error { return s.Drain(ctx, sub) }); err != nil {
+		return nil, err
+	}
+	return s.Store.ReadLatest(ctx, sub)
+}
 
 // U7: only the first unprivileged write waits to check for privileges to clear. Later ones are
 // pipelined.

@@ -1,13 +1,17 @@
 package maintenance
 
 import (
+	"context"
+	"errors"
 	"testing"
 	"time"
 
+	"dfs/internal/fs/fsmachine"
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/usage"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/shards/router/routertest"
 )
 
 // quotas returns the quotas in the order of their paths.
@@ -69,4 +73,18 @@ func TestQuotaWhileGroupIsDown(t *testing.T) {
 			w.Errorf("afterwards: %+v", q)
 		}
 	})
+}
+
+// A walk that could not read the index has found no files, and must not report that it has charged them all.
+func TestInheritWithFailedIndex(t *testing.T) {
+	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 2, Groups: 1})
+	w := &worker{Tasks: New(Config{Router: c.Router(1), Shards: 2})}
+	w.Replica = Replica{Replica: c.Replica(1), IsLeader: func() bool { return true }}
+	failure := errors.New("unreadable")
+	w.Index.Condemn(failure)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel() // a submission would fail with another error
+	if err := w.inherit(ctx, 5, ids.RootIno); err != failure {
+		t.Errorf("inherit: %v, want %v", err, failure)
+	}
 }

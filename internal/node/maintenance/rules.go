@@ -77,6 +77,9 @@ func (r *rules) Last(from, to []byte) (key, value []byte, ok bool) {
 	return nil, nil, false
 }
 
+// Err implements index.Reader.
+func (r *rules) Err() error { return nil }
+
 const rulesMethod remote.Method[rulesRequest, rulesPage] = "maintenance.rules"
 
 type rulesRequest struct {

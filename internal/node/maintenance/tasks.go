@@ -140,6 +140,15 @@ func (t *Tasks) submit(ctx context.Context, sub ids.Subgroup, op []byte) (shards
 	return call.Wait(ctx)
 }
 
+// submit is Tasks.submit for an operation that was derived from the replica's index. It refuses once a read
+// of that has failed, since rows may then have seemed absent.
+func (w *worker) submit(ctx context.Context, sub ids.Subgroup, op []byte) (shards.Result, error) {
+	if err := w.Index.Err(); err != nil {
+		return shards.Result{}, err
+	}
+	return w.Tasks.submit(ctx, sub, op)
+}
+
 // configure replicates a namespace operation and waits until it is durable on all replicas. what
 // names the setting in the error for a failed operation.
 func (t *Tasks) configure(ctx context.Context, what string, op namespace.Op) error {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -31,14 +32,17 @@ func (c *Controller) Mark(ctx context.Context, local *group.Replica) (uint64, er
 			return mark, err
 		}
 		limited, cancel := c.cfg.Scheduler.WithTimeout(ctx, markPatience)
-		names, err := c.cfg.Router.ReadDurable(limited, ids.Namespace)
+		var mark uint64
+		err = index.Read(limited, func(ctx index.Scope) error {
+			names, err := c.cfg.Router.ReadDurable(ctx, ids.Namespace)
+			if err == nil {
+				mark = local.Mark(names)
+			}
+			return err
+		})
 		timedOut := limited.Err() != nil && ctx.Err() == nil
-		if cancel(); err == nil {
-			mark := local.Mark(names)
-			return mark, c.cfg.Router.Err() // the readers of a closed router find no rows
-		}
-		if !timedOut {
-			return 0, err
+		if cancel(); err == nil || !timedOut {
+			return mark, err
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -103,7 +104,7 @@ func TestReviveOutlastsTheTimeout(t *testing.T) {
 	cluster.Move(2, 1)
 	r, done := cluster.Router(outsider), make(chan error, 1)
 	cluster.Hold(outsider, 2)
-	if _, err := r.ReadLatest(t.Context(), 1); errs.KindOf(err) != errs.IO {
+	if _, err := r.ReadLatest(index.NewScope(t.Context()), 1); errs.KindOf(err) != errs.IO {
 		t.Fatalf("a read of a group that is down: %v", err)
 	}
 	controller := New(Config{Router: r, Registry: new(registry.Memory).NewClient()})

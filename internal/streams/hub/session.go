@@ -118,8 +118,7 @@ func (s *localSession) Head(ctx context.Context, id streams.ID, settled hlc.Time
 	if h := s.hub; settled != 0 {
 		err := s.run(ctx, func(ctx context.Context) error {
 			return h.patiently(ctx, func() error {
-				_, err := h.router.ReadAt(ctx, h.subgroup(id), settled)
-				return err
+				return h.router.AwaitAt(ctx, h.subgroup(id), settled)
 			})
 		})
 		if err != nil {

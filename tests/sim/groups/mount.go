@@ -242,7 +242,7 @@ func (w *worker) sync(subs ...ids.Subgroup) {
 
 func (w *worker) readLatest(sub ids.Subgroup, withHead bool) {
 	r := &read{sub: sub, began: w.s.tick()}
-	state, err := w.router.ReadLatest(context.Background(), sub)
+	state, err := w.router.ReadLatest(index.NewScope(context.Background()), sub)
 	w.check(err, "ReadLatest")
 	r.at = index.TimestampOf(state)
 	w.examine(r, state, withHead)
@@ -250,7 +250,7 @@ func (w *worker) readLatest(sub ids.Subgroup, withHead bool) {
 
 func (w *worker) readAt(sub ids.Subgroup, at hlc.Timestamp) {
 	r := &read{sub: sub, at: at, historical: true, began: w.s.tick()}
-	state, err := w.router.ReadAt(context.Background(), sub, at)
+	state, err := w.router.ReadAt(index.NewScope(context.Background()), sub, at)
 	if w.refused(err) {
 		return
 	}
@@ -269,7 +269,7 @@ func (w *worker) examine(r *read, state index.Reader, withHead bool) {
 	w.c.note(w.id, "reads subgroup %d at %v (historical: %v)", r.sub, time.Duration(r.at-epoch), r.historical)
 	if withHead {
 		head := w.s.head(state, r.sub)
-		w.check(nil, "Get")
+		w.check(state.Err(), "Get")
 		r.head, r.headSeen = head, w.s.tick()
 		if !r.historical {
 			w.depth[r.sub] = max(w.depth[r.sub], head.depth)
@@ -293,15 +293,16 @@ func (w *worker) take(p probe, r *read, state index.Reader) {
 		}
 		return n, err
 	})
-	w.check(nil, "a read")
+	w.check(state.Err(), "a read")
 	r.samples = append(r.samples, sample{p, found, w.s.tick()})
 }
 
 // readApplied checks that Applied includes the finished calls and the earlier reads.
 func (w *worker) readApplied(sub ids.Subgroup) {
 	want := w.depth[sub]
-	got := w.s.head(w.router.Applied(sub), sub).depth
-	if w.check(nil, "Get"); got < want && w.s.loss.gone == nil {
+	state := w.router.Applied(index.NewScope(context.Background()), sub)
+	got := w.s.head(state, sub).depth
+	if w.check(state.Err(), "Get"); got < want && w.s.loss.gone == nil {
 		fail("GS3: Applied on %s shows %d operations of subgroup %d, after it has seen %d", name(w.id), got, sub, want)
 	}
 }
@@ -312,7 +313,7 @@ func (w *worker) verify() {
 		w.readLatest(sub, true)
 		if e := pick(w.rng, w.s.effects...); sub != ids.Namespace && e.at > 0 {
 			r := &read{sub: sub, at: min(e.at, w.physical()), historical: true, began: w.s.tick()}
-			state, err := w.router.ReadAt(context.Background(), sub, r.at)
+			state, err := w.router.ReadAt(index.NewScope(context.Background()), sub, r.at)
 			if !w.refused(err) {
 				w.check(err, "ReadAt")
 				w.examine(r, state, true)

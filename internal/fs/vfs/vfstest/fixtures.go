@@ -85,7 +85,7 @@ func (s *Store) ExpireHistory() {
 
 // GC deletes the index rows that are neither retained nor pinned.
 func (s *Store) GC() {
-	visible := fsmachine.Machine{}.Visible(s.Index, s.Applied(ids.Namespace))
+	visible := fsmachine.Machine{}.Visible(s.Index, s.Rows(ids.Namespace))
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
 	tx := s.Index.Begin()
@@ -105,7 +105,7 @@ func (s *Store) Mark() hlc.Timestamp { return s.Must(ids.Namespace, namespace.No
 
 // Trim discards the history before a timestamp, for one name in the root.
 func (s *Store) Trim(name string, before hlc.Timestamp) {
-	ino, _, _ := namespace.Lookup(s.Applied(ids.Namespace), ids.RootIno, name)
+	ino, _, _ := namespace.Lookup(s.Rows(ids.Namespace), ids.RootIno, name)
 	h := namespace.InodeHorizon{Ino: ino, Horizon: namespace.NextHorizon(s.Index, ino, before)}
 	s.Must(ids.Namespace, namespace.Trim{Cutoff: before, Inodes: []namespace.InodeHorizon{h}}.Encode())
 }
@@ -139,7 +139,7 @@ func (s *Store) FailWrites(k errs.Kind) {
 // Orphans returns the unlinked inodes that have not been reaped yet.
 func (s *Store) Orphans() []ids.Ino {
 	var all []ids.Ino
-	r, err := s.ReadLatest(context.Background(), ids.Namespace)
+	r, err := s.ReadLatest(index.NewScope(context.Background()), ids.Namespace)
 	if err != nil {
 		panic(err)
 	}

@@ -109,7 +109,7 @@ func (s *RemoteStore) FailOver(meanwhile func()) {
 // Reach blocks while a subgroup is unavailable.
 func (s *RemoteStore) Reach(ctx context.Context, sub ids.Subgroup) error {
 	for s.Down.Load() == int32(sub)+1 {
-		if s.Soft.Load() && ctx != context.Background() { // an index.Reader cannot fail
+		if s.Soft.Load() {
 			return errs.IO
 		}
 		select {
@@ -121,6 +121,10 @@ func (s *RemoteStore) Reach(ctx context.Context, sub ids.Subgroup) error {
 		}
 	}
 	return nil
+}
+
+func (s *RemoteStore) reachIn(ctx index.Scope, sub ids.Subgroup) error {
+	return ctx.Wait(func(ctx context.Context) error { return s.Reach(ctx, sub) })
 }
 
 // Outage reports an hour for the subgroup that is Down.
@@ -152,9 +156,9 @@ func (s *RemoteStore) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (vf
 }
 
 // ReadLatest waits while the subgroup is Down, and then reports its queued operations.
-func (s *RemoteStore) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
+func (s *RemoteStore) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
 	s.Accesses[sub].Add(1)
-	if err := s.Reach(ctx, sub); err != nil {
+	if err := s.reachIn(ctx, sub); err != nil {
 		return nil, err
 	}
 	r, err := s.Store.ReadLatest(ctx, sub)
@@ -162,12 +166,12 @@ func (s *RemoteStore) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.R
 		return nil, err
 	}
 	s.report(sub)
-	return remoteReader{r, s, sub}, nil
+	return remoteReader{r, s, sub, ctx}, nil
 }
 
 // Applied implements vfs.Replica.
-func (s *RemoteStore) Applied(sub ids.Subgroup) index.Reader {
-	return remoteReader{s.Store.Applied(sub), s, sub}
+func (s *RemoteStore) Applied(ctx index.Scope, sub ids.Subgroup) index.Reader {
+	return remoteReader{s.Store.Applied(ctx, sub), s, sub, ctx}
 }
 
 // OnApply implements vfs.Events.
@@ -203,22 +207,39 @@ type remoteReader struct {
 	index.Reader
 	s   *RemoteStore
 	sub ids.Subgroup
+	ctx index.Scope
+}
+
+func (r remoteReader) Bind(ctx index.Scope) index.Reader {
+	return remoteReader{index.Bind(ctx, r.Reader), r.s, r.sub, ctx}
 }
 
 func (r remoteReader) Timestamp() hlc.Timestamp { return index.TimestampOf(r.Reader) }
 
-// count records a read of rows. If the subgroup fails at this one, the rows are not cached.
-func (r remoteReader) count() {
+// count records a read of rows, and reports whether it may go on. If the subgroup fails at this one, the
+// rows are not cached.
+func (r remoteReader) count() bool {
 	r.s.Accesses[r.sub].Add(1)
-	if r.s.FailIn[r.sub].Add(-1) == 0 {
-		r.s.Down.Store(int32(r.sub) + 1)
-		_ = r.s.Reach(context.Background(), r.sub)
+	if r.s.FailIn[r.sub].Add(-1) != 0 {
+		return true
 	}
+	r.s.Down.Store(int32(r.sub) + 1)
+	return r.reach()
+}
+
+func (r remoteReader) reach() bool {
+	err := r.s.reachIn(r.ctx, r.sub)
+	if err != nil {
+		r.ctx.Fail(err)
+	}
+	return err == nil
 }
 
 func (r remoteReader) Get(key []byte) ([]byte, bool) {
 	s, k := r.s, subKey{r.sub, string(key)}
-	r.count()
+	if !r.count() {
+		return nil, false
+	}
 	s.CacheMu.Lock()
 	value, cached := s.Cache[k]
 	s.CacheMu.Unlock()
@@ -226,7 +247,7 @@ func (r remoteReader) Get(key []byte) ([]byte, bool) {
 	if cached && newest {
 		return value, value != nil
 	}
-	if !cached && s.Reach(context.Background(), r.sub) != nil {
+	if !cached && !r.reach() {
 		return nil, false
 	}
 	s.CacheMu.Lock()
@@ -242,8 +263,7 @@ func (r remoteReader) Get(key []byte) ([]byte, bool) {
 }
 
 func (r remoteReader) Scan(from, to []byte, fn func(key, value []byte) bool) {
-	r.count()
-	if r.s.Reach(context.Background(), r.sub) == nil {
+	if r.count() && r.reach() {
 		r.Reader.Scan(from, to, fn)
 	}
 }

@@ -27,6 +27,8 @@ import (
 // with a slice as the log. A separate goroutine delivers operations, so writes are truly pipelined;
 // Hold pauses it.
 type Store struct {
+	Faults Faults
+
 	Index    *index.Index
 	Shards   int
 	Restarts uint32 // number of earlier incarnations
@@ -363,15 +365,22 @@ func (s *Store) Sync(ctx context.Context, _ ...ids.Subgroup) error {
 }
 
 // ReadLatest implements vfs.Reader.
-func (s *Store) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
-	if err := s.Drain(ctx, sub); err != nil {
-		return nil, err
+func (s *Store) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
+	if s.Undelivered(sub) > 0 {
+		if err := ctx.Wait(func(ctx context.Context) error { return s.Drain(ctx, sub) }); err != nil {
+			return nil, err
+		}
 	}
-	return s.Index.At(sub, s.Index.Newest(sub)), nil
+	return s.Faults.Reader(ctx, s.Index.At(sub, s.Index.Newest(sub))), nil
 }
 
 // Applied implements vfs.Replica.
-func (s *Store) Applied(sub ids.Subgroup) index.Reader { return s.Index.At(sub, hlc.Latest) }
+func (s *Store) Applied(ctx index.Scope, sub ids.Subgroup) index.Reader {
+	return s.Faults.Reader(ctx, s.Rows(sub))
+}
+
+// Rows returns the newest state of a subgroup, for a test to inspect.
+func (s *Store) Rows(sub ids.Subgroup) index.Reader { return s.Index.At(sub, hlc.Latest) }
 
 // DeliverEagerly is a no-op, because the fake never delays delivery.
 func (s *Store) DeliverEagerly() (done func()) { return func() {} }
@@ -382,15 +391,17 @@ func (s *Store) CanReadLatest(subs ...ids.Subgroup) bool {
 }
 
 // Before implements vfs.Archive.
-func (s *Store) Before(sub ids.Subgroup, t hlc.Timestamp) index.Reader {
-	return s.Index.At(sub, t-1)
+func (s *Store) Before(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
+	return s.Faults.Reader(ctx, s.Index.At(sub, t-1))
 }
 
 // ReadAt implements vfs.Reader.
-func (s *Store) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
+func (s *Store) ReadAt(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
 	switch {
+	case s.Faults.due():
+		return nil, ErrInjected
 	case t > s.Physical() && t > s.newest:
 		return nil, errs.New(errs.Future, "%v has not come yet", t)
 	case t < s.createdAt:
@@ -398,9 +409,9 @@ func (s *Store) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (
 	}
 	s.Clock.Observe(t)
 	if sub == ids.Namespace {
-		return namespace.HistoricalReader(s.Index, t), nil
+		return s.Faults.Reader(ctx, namespace.HistoricalReader(s.Index, t)), nil
 	}
-	return contents.HistoricalReader(s.Index, sub, t), nil
+	return s.Faults.Reader(ctx, contents.HistoricalReader(s.Index, sub, t)), nil
 }
 
 // ReadFile implements vfs.Reader.
@@ -441,31 +452,37 @@ func (s *Store) readData(ctx context.Context, lsn uint64, off int, p []byte) err
 }
 
 // History implements vfs.Archive.
-func (s *Store) History(sub ids.Subgroup, key []byte,
+func (s *Store) History(ctx index.Scope, sub ids.Subgroup, key []byte,
 	fn func(since hlc.Timestamp, value []byte, deleted bool) bool) {
-	s.Index.History(sub, key, fn)
+	if s.Faults.Allow(ctx) {
+		s.Index.History(sub, key, fn)
+	}
 }
 
 // ChangedKeys implements vfs.Archive.
-func (s *Store) ChangedKeys(sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func([]byte) bool) {
-	s.Index.ChangedKeys(sub, from, to, after, until, fn)
+func (s *Store) ChangedKeys(
+	ctx index.Scope, sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func([]byte) bool,
+) {
+	if s.Faults.Allow(ctx) {
+		s.Index.ChangedKeys(sub, from, to, after, until, fn)
+	}
 }
 
 // HistoryKeys implements vfs.Archive.
-func (s *Store) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
+func (s *Store) HistoryKeys(ctx index.Scope, sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
 	s.Mu.Lock()
 	keys := slices.Sorted(maps.Keys(s.known))
 	s.Mu.Unlock()
 	for _, k := range keys {
-		if strings.Compare(k, string(from)) >= 0 && k < string(to) && !fn([]byte(k)) {
+		if strings.Compare(k, string(from)) >= 0 && k < string(to) && (!s.Faults.Allow(ctx) || !fn([]byte(k))) {
 			return
 		}
 	}
 }
 
 // Retained implements vfs.Archive.
-func (s *Store) Retained() retention.Retained {
-	_, kept := namespace.Retained(s.Index.At(ids.Namespace, hlc.Latest))
+func (s *Store) Retained(ctx index.Scope) retention.Retained {
+	_, kept := namespace.Retained(s.Applied(ctx, ids.Namespace))
 	return kept
 }
 
@@ -475,7 +492,7 @@ func (s *Store) DataShard(ino ids.Ino) ids.Subgroup {
 }
 
 // TimeOf implements vfs.Archive.
-func (s *Store) TimeOf(v ids.Version) (hlc.Timestamp, error) {
+func (s *Store) TimeOf(_ index.Scope, v ids.Version) (hlc.Timestamp, error) {
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
 	if at, ok := s.versions[v]; ok {

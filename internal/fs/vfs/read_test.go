@@ -1,0 +1,64 @@
+package vfs_test
+
+import (
+	"errors"
+	"syscall"
+	"testing"
+
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// Whichever read fails, a call returns the right answer or that failure: not a missing name, an empty file, a
+// hole or an unlimited quota. The next call is not misled either.
+func TestEveryReadMayFail(t *testing.T) {
+	for name, c := range map[string]struct {
+		call func(*testFS, *vfs.Caller, *vfs.Handle) (any, error)
+		want any
+	}{
+		"lookup": {func(fs *testFS, ctx *vfs.Caller, _ *vfs.Handle) (any, error) {
+			_, inode, err := fs.Reads.ResolveName(ctx, nil, ids.RootIno, "f")
+			return inode.Nlink, err
+		}, uint32(1)},
+		"size": {func(fs *testFS, ctx *vfs.Caller, h *vfs.Handle) (any, error) {
+			a, err := fs.Reads.FileAttr(ctx, h.File)
+			return a.Size, err
+		}, int64(4)},
+		"read": {func(fs *testFS, ctx *vfs.Caller, h *vfs.Handle) (any, error) {
+			buf := make([]byte, 10)
+			n, err := fs.Read(ctx, h, 1, buf, nil)
+			return string(buf[:n]), err
+		}, "ext"},
+		"seek": {func(fs *testFS, ctx *vfs.Caller, h *vfs.Handle) (any, error) {
+			return fs.Seek(ctx, h.File, 1, false)
+		}, int64(1)},
+		"write beyond the quota": {func(fs *testFS, ctx *vfs.Caller, h *vfs.Handle) (any, error) {
+			_, err := fs.Open(ctx, h, false)
+			if err == nil {
+				err = fs.Write(ctx, vfs.Write{Handle: h, Data: make([]byte, 9000)}, nil)
+			}
+			return errs.KindOf(err), index.Outcome(ctx, nil)
+		}, errs.OverQuota},
+	} {
+		for n, trial := range vfstest.EachRead(t) {
+			fs := newFS(t)
+			quota := namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: 8000}}
+			fs.store.Must(ids.Namespace, quota.Encode())
+			fs.store.Run(t, "write f text")
+			f := &vfs.File{Ino: fs.store.InoAt(t, "f")}
+			var got any
+			var err error
+			call := func() { got, err = c.call(fs, fs.caller(), fs.NewHandle(f, syscall.O_RDWR)) }
+			if trial(&fs.store.Faults, call); !errors.Is(err, vfstest.ErrInjected) && (err != nil || got != c.want) {
+				t.Errorf("%s, read %d: %v, %v", name, n, got, err)
+			}
+			if call(); err != nil || got != c.want {
+				t.Errorf("%s after a failure of read %d: %v, %v", name, n, got, err)
+			}
+		}
+	}
+}

@@ -1,0 +1,72 @@
+package router_test
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+	"dfs/shards/router"
+	"dfs/shards/router/routertest"
+)
+
+// A read of remote rows that is canceled or outlives the router fails its Scope, and no other.
+func TestFailedReads(t *testing.T) {
+	key, end := contents.AttrKey(file), contents.AttrKey(file+1)
+	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 1, Groups: 1})
+	do(t, c.Router(1), 1, appendOp, []byte("a"))
+	r := c.Router(outsider)
+	state := must(r.ReadLatest(index.NewScope(t.Context()), 1))
+	reads := map[string]func(index.Scope) bool{
+		"Get":  func(s index.Scope) bool { _, ok := r.At(s, 1, hlc.Latest).Get(key); return ok },
+		"Last": func(s index.Scope) bool { _, _, ok := index.Bind(s, state).Last(key, end); return ok },
+		"Scan": func(s index.Scope) (ok bool) {
+			r.Applied(s, 1).Scan(key, end, func(_, _ []byte) bool { ok = true; return true })
+			return ok
+		},
+		"History": func(s index.Scope) (ok bool) {
+			r.History(s, 1, key, func(hlc.Timestamp, []byte, bool) bool { ok = true; return true })
+			return ok
+		},
+	}
+	expect := func(patience time.Duration, want errs.Kind) {
+		t.Helper()
+		for name, read := range reads {
+			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			found, err := index.ReadValue(ctx, read)
+			if cancel(); errs.KindOf(err) != want || found != (want == errs.OK) || state.Err() != nil {
+				t.Errorf("%s: %v, %v, want %v; another reader has %v", name, found, err, want, state.Err())
+			}
+		}
+	}
+	c.Hold(outsider, 1)
+	expect(5*time.Millisecond, errs.Interrupted)
+	c.Reconnect(1, outsider)
+	expect(time.Hour, errs.OK)
+	r.Close()
+	expect(time.Hour, errs.Unavailable)
+}
+
+// Config.Timeout ends a read of rows, which is then not mistaken for a missing inode.
+func TestReadTimesOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := routertest.New(t, routertest.Config{
+			App: fsmachine.Machine{}, Shards: 1, Groups: 1, Router: router.Config{Timeout: time.Second},
+		})
+		r := c.Router(outsider)
+		names := must(r.ReadLatest(index.NewScope(t.Context()), ids.Namespace))
+		c.Hold(1, outsider)
+		synctest.Wait()
+		r.OnDown(1)
+		if _, err := namespace.Stat(names, ids.RootIno); errs.KindOf(err) != errs.IO || names.Err() != err {
+			t.Errorf("Stat: %v, and the reader has %v", err, names.Err())
+		}
+	})
+}
