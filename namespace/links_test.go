@@ -82,3 +82,26 @@ func TestLinksFollowHorizons(t *testing.T) {
 		t.Errorf("the renamed directory has the name %q and the links %q", name, all)
 	}
 }
+
+// A directory that is renamed again during a sweep keeps its previous name in history.
+func TestRenameDuringSweep(t *testing.T) {
+	h := newWithRoot(t)
+	dir := h.create(Create{Parent: 1, Name: "a", Mode: 0o40755})
+	h.must(Rename{OldParent: 1, OldName: "a", NewParent: 1, NewName: "b"})
+	retainedFrom := h.now + 1
+	sweep := h.x.Sweep(ids.Namespace, func(key []byte, _, until hlc.Timestamp) bool {
+		if IsLinkKey(key) && h.now < retainedFrom {
+			h.must(Rename{OldParent: 1, OldName: "b", NewParent: 1, NewName: "c"})
+		}
+		return until > retainedFrom
+	})
+	garbage, _ := sweep.Next(1000)
+	tx := h.x.Begin()
+	tx.DeleteRows(garbage)
+	if err := tx.Commit(); err != nil {
+		t.Fatal(err)
+	}
+	if then, now := DirName(h.at(retainedFrom), 1, dir), DirName(h.r(), 1, dir); then != "b" || now != "c" {
+		t.Errorf("the directory was named %q, and is named %q", then, now)
+	}
+}

@@ -123,11 +123,21 @@ func (s *Sweep) live() hlc.Timestamp { return s.x.liveSince(s.sub, s.key) }
 // finish completes the current key. Tombstones with no retained value under them are garbage.
 func (s *Sweep) finish(rows [][]byte) [][]byte {
 	rows = append(rows, s.older...)
-	if s.deleted != nil && s.live() > rowTime(s.deleted) {
+	if s.deleted != nil && s.live() > rowTime(s.deleted) && s.isTombstone(s.deleted) {
 		rows = append(rows, s.deleted)
 	}
 	s.deleted, s.older, s.group = nil, nil, nil
 	return rows
+}
+
+// isTombstone reads a history row again. A key that was deleted and set at one timestamp has a tombstone
+// there until its next change, which stores the value in that place. The scan may have seen the row before.
+func (s *Sweep) isTombstone(k []byte) bool {
+	r, ok, err := s.x.kv.Get(k)
+	if err != nil {
+		s.x.fail(err)
+	}
+	return ok && err == nil && row(r).deleted()
 }
 
 // MetaRows returns the store keys of the SetMeta keys in [from, to), for DeleteRows. Each has its
