@@ -570,10 +570,10 @@ func (p *planner) need(id ids.Quota) *quotaNeed {
 	return p.needs[id]
 }
 
-// isColocated reports whether a file is read from the replica that also has the namespace. Positions in the
-// log can be compared only within one replica.
-func (p *planner) isColocated(s *inodeState) bool {
-	return p.rs.store.Colocated(p.rs.store.DataShard(s.ino))
+// samePiece reports whether two pieces are copies of the same bytes. It ignores their positions in the log,
+// which differ between replicas.
+func samePiece(a, b contents.Piece) bool {
+	return a.Len == b.Len && a.Hole == b.Hole && a.Origin == b.Origin
 }
 
 // sameContents reports whether two files are known to have the same bytes. It reads them only if
@@ -585,7 +585,7 @@ func (p *planner) sameContents(old, cur *inodeState) (bool, error) {
 		return false, nil
 	case a.Bytes == 0, old.ino == cur.ino && a.Ctime == b.Ctime:
 		return true, nil
-	case p.isColocated(old) && p.isColocated(cur) && slices.Equal(piecesOf(old), piecesOf(cur)):
+	case slices.EqualFunc(piecesOf(old), piecesOf(cur), samePiece):
 		return true, nil
 	case old.Mtime != cur.Mtime || !p.user.may(cur, namespace.MayRead):
 		return false, nil

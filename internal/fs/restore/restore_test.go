@@ -11,6 +11,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/command/commandtest"
+	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
@@ -201,5 +202,24 @@ func TestEveryReadMayFail(t *testing.T) {
 		if err := w.restore(0, req, nil); err != nil || w.tree("d") != want {
 			t.Fatalf("after a failure of read %d: %v\n got %s\nwant %s", n, err, w.tree("d"), want)
 		}
+	}
+}
+
+// elsewhere is a Store whose data is in another group than its namespace.
+type elsewhere struct{ *vfstest.Store }
+
+func (elsewhere) Colocated(ids.Subgroup) bool { return false }
+
+// A file of which only the times have changed is not written again, wherever its data is.
+func TestTouchedFileIsNotRewritten(t *testing.T) {
+	w := newWorld(t)
+	w.fs = vfstest.NewFS(t, vfs.Config{Store: elsewhere{w.Store}, Kernel: &w.kernel})
+	at := w.run("write f text")
+	ino := w.InoAt(t, "f")
+	w.Must(w.DataShard(ino), contents.SetTimes{Ino: ino, Mtime: contents.Time{Kind: contents.TimeNow}}.Encode())
+	err := w.restore(0, request{Path: "f", At: at}, nil)
+	ino = w.InoAt(t, "f")
+	if a, _ := contents.Stat(w.Rows(w.DataShard(ino)), ino); err != nil || a.Written > int64(at) {
+		t.Errorf("%v; the file was written at %d, after %d", err, a.Written, at)
 	}
 }
