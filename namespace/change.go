@@ -33,7 +33,7 @@ type loadedInode struct {
 	Inode
 	ino    ids.Ino
 	dirty  bool
-	stored footprint // footprint before the operation; zero for a new inode
+	stored charge // charge before the operation; zero for a new inode
 }
 
 // A write is a buffered put or delete.
@@ -70,7 +70,7 @@ func (c *change) inode(ino ids.Ino) *loadedInode {
 		return nil
 	}
 	n := &loadedInode{Inode: mustInode(ino, v), ino: ino}
-	n.stored = n.footprint()
+	n.stored = n.charge()
 	c.inodes = append(c.inodes, n)
 	return n
 }

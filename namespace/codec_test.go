@@ -78,7 +78,7 @@ func TestOpsRoundTrip(t *testing.T) {
 			t.Errorf("%T with a trailing byte: %v", op, err)
 		}
 	}
-	for c := codeInit; c <= codeMissed; c++ {
+	for c := codeInit; c < math.MaxUint8; c++ {
 		if d := (decoder{codec.NewDecoder([]byte{byte(c)})}); d.op() != nil && !seen[c] {
 			t.Errorf("opcode %d has no test case", c)
 		}

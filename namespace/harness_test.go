@@ -38,7 +38,7 @@ func newWithRoot(t testing.TB) *harness {
 func (h *harness) apply(op []byte) (errs.Kind, []byte) {
 	h.now += 10
 	tx := h.x.Begin()
-	kind, body := Apply(tx.Writer(ids.Namespace, h.now), h.now, op)
+	kind, body := Apply(h.withinFootprint(tx.Writer(ids.Namespace, h.now), op), h.now, op)
 	if err := tx.Commit(); err != nil {
 		h.t.Fatal(err)
 	}

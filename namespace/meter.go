@@ -61,18 +61,18 @@ func (q *Quota) Logged(now hlc.Timestamp) uint64 {
 	return q.logged - min(q.logged, leaked)
 }
 
-// footprint is an inode's metadata size, excluding xattrs, and the quota it is charged to.
-type footprint struct {
+// charge is an inode's metadata size, excluding xattrs, and the quota it is charged to.
+type charge struct {
 	quota ids.Quota
 	bytes int64
 }
 
-func (n *Inode) footprint() footprint {
+func (n *Inode) charge() charge {
 	names := int64(1)
 	if !n.IsDir() {
 		names = max(1, int64(n.Nlink))
 	}
-	return footprint{n.Quota, names*nameCost + int64(len(n.Target))}
+	return charge{n.Quota, names*nameCost + int64(len(n.Target))}
 }
 
 func xattrSize(key, value []byte) int64 { return int64(xattrCost + len(keyName(key)) + len(value)) }
@@ -127,7 +127,7 @@ func (c *change) meter(op []byte) errs.Kind {
 			moved = xattrsSize(c.r, n.ino)
 		}
 		c.account(n.stored.quota).grow(-n.stored.bytes - moved)
-		c.account(n.Quota).grow(n.footprint().bytes + moved + c.xattrGrowth(n.ino))
+		c.account(n.Quota).grow(n.charge().bytes + moved + c.xattrGrowth(n.ino))
 	}
 	if last != nil && Grows(op) && Refused(c.r, &last.Inode) {
 		return errs.OverQuota

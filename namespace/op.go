@@ -5,6 +5,7 @@ import (
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/ids"
 )
 
@@ -74,6 +75,8 @@ const (
 // comment names its result type and any notable error kinds from package errs.
 type Op interface {
 	Encode() []byte
+	// Footprint returns what the operation may read and change.
+	Footprint() footprint.Set
 	apply(c *change) (errs.Kind, []byte)
 }
 

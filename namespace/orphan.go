@@ -89,7 +89,7 @@ func (c *change) reap(ino ids.Ino, inode *Inode, dir ids.Ino) {
 	c.delete(InodeKey(ino))
 	c.counters().inodes--
 	quota := c.account(inode.Quota)
-	quota.grow(-inode.footprint().bytes)
+	quota.grow(-inode.charge().bytes)
 	if inode.XattrBytes > 0 {
 		from, to := inoRange(tableXattr, ino)
 		c.r.Scan(from, to, func(k, v []byte) bool {

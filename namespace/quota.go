@@ -297,7 +297,7 @@ func (c *checker) checkQuotas() {
 	metadata := map[ids.Quota]int64{}
 	for ino, n := range c.inodes {
 		if n.Quota != 0 {
-			metadata[n.Quota] += n.footprint().bytes + xattrsSize(c.r, ino)
+			metadata[n.Quota] += n.charge().bytes + xattrsSize(c.r, ino)
 		}
 		if n.Nlink > 0 {
 			files[n.Quota]++

@@ -28,7 +28,7 @@ func one(name, by, file, old, new string) mutant {
 
 // table holds all mutants.
 var table = slices.Concat(
-	arbitration, authorization, engine, membership, sweeping,
+	arbitration, authorization, reading, engine, membership, sweeping,
 	purging, slowMembers, ringSizes, budgets, clientMounts, nonMembers,
 	mounts, routing, rebalancing, programs, hubs, extents, sharing, historyCommands,
 )
@@ -304,7 +304,7 @@ var engine = []mutant{
 	one("a file with two links gets an attribute lease", "./fusefs TestFileAttrLeaseIsRevoked",
 		"fusefs/internal/kcache/attrs.go", "case a.Nlink != 1:", "case a.Nlink == 0:"),
 	one("a name is removed before its dentry lease expires", "./fusefs TestRenameOfLeasedDentry",
-		"fusefs/internal/kcache/attr_leases.go", "l.dentries.awaitExpiry(c.removed, c.all)", ""),
+		"fusefs/internal/kcache/attr_leases.go", "l.dentries.awaitExpiry(removed, all)", ""),
 	one("a dentry lease starts when its reply is sent", "./fusefs/internal/kcache TestAwaitLeaseExpiry",
 		"fusefs/internal/kcache/dentry_leases.go", "left = max(left, u.sent.Add(maxReplyDelay+l.lifetime()).Sub(now))",
 		"left = max(left, u.sent.Add(l.lifetime()).Sub(now))"),

@@ -11,6 +11,7 @@ import (
 // pure lists the deterministic core packages. Do not remove entries.
 var pure = []string{
 	"internal/leaf/ids", "internal/leaf/errs", "internal/leaf/hlc", "internal/leaf/codec", "versionlog/record", "internal/leaf/retention",
+	"internal/leaf/footprint",
 	"sst", "multicast", "views", "shards/arbiter", "namespace", "internal/fs/contents", "internal/streams",
 	"internal/service/order",
 }

@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -192,24 +193,24 @@ func (l *attrLeases) revokeOnOpen(ino ids.Ino) {
 // dentry leases to expire. The engine calls it before it acknowledges or publishes op. A nil op
 // means that anything may have changed. The change count has advanced, so concurrent grants fail.
 func (l *attrLeases) onAcknowledge(sub ids.Subgroup, op []byte) {
-	unknown, c := l.revoke(sub, op)
+	unknown, removed, all := l.revoke(sub, op)
 	for _, ino := range unknown {
 		l.onUnknown(ino)
 	}
-	if sub == ids.Namespace && (c.all || len(c.removed) > 0) {
-		l.dentries.awaitExpiry(c.removed, c.all)
+	if sub == ids.Namespace && (all || len(removed) > 0) {
+		l.dentries.awaitExpiry(removed, all)
 	}
 }
 
 // revoke invalidates the leased attributes that op may change. It returns the revoked inodes that
-// the kernel did not know, and the set that op affects.
-func (l *attrLeases) revoke(sub ids.Subgroup, op []byte) (unknown []ids.Ino, c changedInodes) {
+// the kernel did not know, and the names that op may remove, which may be all.
+func (l *attrLeases) revoke(sub ids.Subgroup, op []byte) (unknown []ids.Ino, removed []Name, all bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if sub != ids.Namespace && l.files == 0 || l.closed {
-		return nil, c
+		return nil, nil, false
 	}
-	c = changedAttrs(sub, op)
+	c, known := footprintOf(sub, op)
 	revokeOne := func(ino ids.Ino) {
 		lease, ok := l.granted[ino]
 		if !ok {
@@ -220,21 +221,21 @@ func (l *attrLeases) revoke(sub ids.Subgroup, op []byte) (unknown []ids.Ino, c c
 			unknown = append(unknown, ino)
 		}
 	}
-	for _, ino := range c.inos {
+	for ino := range c.Changed() {
 		revokeOne(ino)
 	}
-	for _, at := range c.removed {
+	for _, at := range c.Removed {
 		revokeOne(l.byName[at])
 		for ino := range l.unnamed {
 			revokeOne(ino)
 		}
 	}
-	if c.all {
+	if !known {
 		for ino := range l.granted {
 			revokeOne(ino)
 		}
 	}
-	return unknown, c
+	return unknown, c.Removed, !known
 }
 
 // close stops all invalidations. Call it before closing the kernel connection.
@@ -244,83 +245,14 @@ func (l *attrLeases) close() {
 	l.closed = true
 }
 
-// changedInodes is the set of inodes and names that an operation may change.
-type changedInodes struct {
-	inos    []ids.Ino
-	removed []Name // names removed, replaced or exchanged
-	created []Name
-	all     bool // the operation is unknown and may change anything
-}
-
-// changedAttrs returns what an operation may change. It omits orphans, which have no leases.
-func changedAttrs(sub ids.Subgroup, b []byte) changedInodes {
-	if sub != ids.Namespace {
-		return changedContents(b)
-	}
-	op, err := namespace.Decode(b)
-	if err != nil {
-		return changedInodes{all: true}
-	}
-	one := func(ino ids.Ino) changedInodes { return changedInodes{inos: []ids.Ino{ino}} }
-	removed := func(parent ids.Ino, name string) changedInodes {
-		return changedInodes{inos: []ids.Ino{parent}, removed: []Name{{parent, name}}}
-	}
-	switch op := op.(type) {
-	case namespace.Create:
-		return changedInodes{inos: []ids.Ino{op.Parent}, created: []Name{{op.Parent, op.Name}}}
-	case namespace.Tmpfile:
-		return one(op.Parent)
-	case namespace.Link:
-		return changedInodes{inos: []ids.Ino{op.Parent, op.Ino}, created: []Name{{op.Parent, op.Name}}}
-	case namespace.Unlink:
-		return removed(op.Parent, op.Name)
-	case namespace.Rmdir:
-		return removed(op.Parent, op.Name)
-	case namespace.Rename:
-		return changedInodes{
-			inos:    []ids.Ino{op.OldParent, op.NewParent},
-			removed: []Name{{op.OldParent, op.OldName}, {op.NewParent, op.NewName}},
+// footprintOf returns the footprint of an encoded operation. If known is false, anything may change.
+func footprintOf(sub ids.Subgroup, encoded []byte) (_ footprint.Set, known bool) {
+	if sub == ids.Namespace {
+		if op, err := namespace.Decode(encoded); err == nil {
+			return op.Footprint(), true
 		}
-	case namespace.SetAttr:
-		return one(op.Ino)
-	case namespace.SetXattr:
-		return one(op.Ino)
-	case namespace.RemoveXattr:
-		return one(op.Ino)
-	case namespace.SetFlags:
-		return one(op.Ino)
-	case namespace.Touch:
-		c := changedInodes{}
-		for _, a := range op.Inodes {
-			c.inos = append(c.inos, a.Ino)
-		}
-		return c
-	case namespace.SetLock, namespace.Unlock, namespace.TestLock, namespace.CancelLock, namespace.ReleaseNode,
-		namespace.Release, namespace.Dropped, namespace.SetQuota, namespace.Inherit,
-		namespace.Inherited, namespace.SetBudget, namespace.Trim, namespace.Refuse,
-		namespace.SetKeep, namespace.Expire, namespace.Purge, namespace.ReportErasure, namespace.SetPins:
-		return changedInodes{}
+	} else if op, err := contents.Decode(encoded); err == nil {
+		return op.Footprint(), true
 	}
-	return changedInodes{all: true}
-}
-
-func changedContents(b []byte) changedInodes {
-	op, err := contents.Decode(b)
-	if err != nil {
-		return changedInodes{all: true}
-	}
-	switch op := op.(type) {
-	case contents.SetTimes:
-		return changedInodes{inos: []ids.Ino{op.Ino}}
-	case contents.Touch:
-		c := changedInodes{}
-		for _, a := range op.Files {
-			c.inos = append(c.inos, a.Ino)
-		}
-		return c
-	case contents.Drop, contents.Prune, contents.Closed, contents.Charge, contents.Defragment:
-		return changedInodes{}
-	}
-	ino := contents.WrittenInode(op)
-	return changedInodes{inos: []ids.Ino{ino}, all: ino == 0}
+	return footprint.Set{}, false
 }

@@ -85,7 +85,7 @@ func TestAttrLeaseOfMovedDirectory(t *testing.T) {
 func TestRevokeUnknownInode(t *testing.T) {
 	g, invalidated, unknown := newTestAttrLeases()
 	for _, ino := range []ids.Ino{5, 6, 7} {
-		g.grantDir(newInode(ino), Name{ids.RootIno, fmt.Sprint(ino)}, g.counter.Current())
+		g.grantDir(newInode(ino), Name{Dir: ids.RootIno, Name: fmt.Sprint(ino)}, g.counter.Current())
 	}
 	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 5, Name: "x"}.Encode())
 	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 6, Name: "x"}.Encode())
@@ -105,7 +105,7 @@ func TestUnnamedLeasesAreBounded(t *testing.T) {
 	for ino := ids.Ino(10); ino < 10+2*maxUnnamedLeases; ino++ {
 		g.grantFile(newInode(ino), Name{}, g.counter.Current())
 	}
-	if g.grantFile(newInode(5), Name{ids.RootIno, "f"}, g.counter.Current()) == 0 {
+	if g.grantFile(newInode(5), Name{Dir: ids.RootIno, Name: "f"}, g.counter.Current()) == 0 {
 		t.Error("no lease for a file with a known name")
 	}
 	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 7, Name: "x"}.Encode())
@@ -114,7 +114,7 @@ func TestUnnamedLeasesAreBounded(t *testing.T) {
 	}
 }
 
-// changedAttrs reports every inode whose attributes an operation changes, except for orphans.
+// footprintOf reports every inode whose attributes an operation changes, except for orphans.
 func TestChangedAttrs(t *testing.T) {
 	s := vfstest.NewStore()
 	defer s.Close()
@@ -182,9 +182,9 @@ func TestChangedAttrs(t *testing.T) {
 	} {
 		names, err := s.ReadLatest(index.NewScope(ctx), ids.Namespace)
 		must(t, err)
-		changed := changedAttrs(c.sub, c.op.Encode())
-		invalidated := slices.Clone(changed.inos)
-		for _, at := range changed.removed {
+		changed, _ := footprintOf(c.sub, c.op.Encode())
+		invalidated := slices.Collect(changed.Changed())
+		for _, at := range changed.Removed {
 			if ino, _, err := namespace.Lookup(names, at.Dir, at.Name); err == nil {
 				invalidated = append(invalidated, ino)
 			}
@@ -194,8 +194,8 @@ func TestChangedAttrs(t *testing.T) {
 		_, err = call.Wait(ctx)
 		must(t, err)
 		for ino, is := range attrs() {
-			if before[ino] != is && !changed.all && !slices.Contains(invalidated, ino) {
-				t.Errorf("%T changed inode %d, but changedAttrs reports %v", c.op, ino, invalidated)
+			if before[ino] != is && !slices.Contains(invalidated, ino) {
+				t.Errorf("%T changed inode %d, but footprintOf reports %v", c.op, ino, invalidated)
 			}
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 )
@@ -42,10 +43,7 @@ type Nodes interface {
 }
 
 // A Name identifies a directory entry. The zero value means that the name is unknown.
-type Name struct {
-	Dir  ids.Ino
-	Name string
-}
+type Name = footprint.Name
 
 // A Dentry is the parent and name under which the kernel has cached a directory.
 type Dentry struct {

@@ -10,7 +10,7 @@ import (
 // U15: an operation that removes a name waits for the name's last lease to expire. A lease runs
 // from the thread's next request, which confirms that it received the reply, or from a timeout.
 func TestAwaitLeaseExpiry(t *testing.T) {
-	at, other := Name{1, "d"}, Name{1, "e"}
+	at, other := Name{Dir: 1, Name: "d"}, Name{Dir: 1, Name: "e"}
 	current := func() bool { return true }
 	const thread = 7
 	cases := []struct {
@@ -86,15 +86,15 @@ func TestDentryLeaseRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, n := newDentryLeases(func() {}), newInode(5)
 		for range 2 * hotLookups {
-			if d := l.grant(n, Name{1, "d"}, 7, func() bool { return false }); d != 0 {
+			if d := l.grant(n, Name{Dir: 1, Name: "d"}, 7, func() bool { return false }); d != 0 {
 				t.Fatalf("possibly stale entry leased for %v", d)
 			}
-			if d := l.grant(n, Name{1, "d"}, 0, func() bool { return true }); d != 0 {
+			if d := l.grant(n, Name{Dir: 1, Name: "d"}, 0, func() bool { return true }); d != 0 {
 				t.Fatalf("leased to an unknown thread for %v", d)
 			}
 		}
 		for i := range uint32(2 * maxDentryLeases) {
-			l.grant(n, Name{1, fmt.Sprint(i)}, 1+i, func() bool { return true })
+			l.grant(n, Name{Dir: 1, Name: fmt.Sprint(i)}, 1+i, func() bool { return true })
 		}
 		if len(l.unconfirmed) != maxDentryLeases {
 			t.Errorf("%d leases, want no more than %d", len(l.unconfirmed), maxDentryLeases)

@@ -45,7 +45,7 @@ func (c *Cache) onDataOp(at hlc.Timestamp, encoded []byte) {
 	if err != nil {
 		return
 	}
-	if n := c.nodes.Inode(contents.WrittenInode(op)); n != nil {
+	if n := c.nodes.Inode(op.Footprint().Written); n != nil {
 		_, truncated := op.(contents.Truncate)
 		c.pages.recordRemoteChange(n, at, truncated)
 		c.writeback.markShared(n)

@@ -77,16 +77,16 @@ func (t *notifier) addAskedLocked(names map[Name]bool) {
 // onApply queues the invalidations for an operation. The engine calls it in delivery order, so it
 // must not block.
 func (t *notifier) onApply(sub ids.Subgroup, op []byte) {
-	c := changedAttrs(sub, op)
-	names := make(map[Name]bool, len(c.removed)+len(c.created))
-	for _, at := range c.created {
+	c, _ := footprintOf(sub, op)
+	names := make(map[Name]bool, len(c.Removed)+len(c.Added))
+	for _, at := range c.Added {
 		names[at] = false
 	}
-	for _, at := range c.removed {
+	for _, at := range c.Removed {
 		names[at] = !namespace.IsRename(op) // keep renamed dentries for renameFollower
 	}
 	queued := false
-	for _, ino := range c.inos {
+	for ino := range c.Changed() {
 		if t.nodes.Inode(ino) != nil {
 			t.mu.Lock()
 			t.inos[ino] = struct{}{}

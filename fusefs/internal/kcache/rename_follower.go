@@ -74,9 +74,9 @@ func (w *renameFollower) onApply(sub ids.Subgroup, op []byte) {
 	}
 	decoded, _ := namespace.Decode(op)
 	if o, ok := decoded.(namespace.Rename); ok {
-		enqueue(o.OldParent, Name{o.NewParent, o.NewName})
+		enqueue(o.OldParent, Name{Dir: o.NewParent, Name: o.NewName})
 		if o.Flags&namespace.RenameExchange != 0 {
-			enqueue(o.NewParent, Name{o.OldParent, o.OldName})
+			enqueue(o.NewParent, Name{Dir: o.OldParent, Name: o.OldName})
 		}
 	}
 }
@@ -105,7 +105,7 @@ func (w *renameFollower) followMissed(ctx context.Context) {
 				return Name{}
 			}
 			parent, _ := namespace.Parent(r, ino)
-			return Name{parent, namespace.DirName(r, parent, ino)}
+			return Name{Dir: parent, Name: namespace.DirName(r, parent, ino)}
 		})
 		if err != nil {
 			return

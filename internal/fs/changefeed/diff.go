@@ -17,8 +17,11 @@ func mayChange(sub ids.Subgroup, b []byte) bool {
 		return changesOf(nil, operation{Sub: sub, Op: b}) != nil
 	}
 	op, err := namespace.Decode(b)
-	what, _ := subjects(op)
-	return err == nil && what != ""
+	if err != nil {
+		return false
+	}
+	_, inos := subjects(op)
+	return len(inos) > 0
 }
 
 // changesOf returns the visible changes made by an operation. For one on the namespace, x must be
@@ -62,27 +65,11 @@ func unlessThinned(x *index.Index, base change, op namespace.Op, found []change)
 // subjects returns the inodes whose records show the effect of an operation, and what to report
 // without those records.
 func subjects(op namespace.Op) (what string, inos []ids.Ino) {
-	switch op := op.(type) {
-	case namespace.Create:
-		return mountcall.WatchThinned, []ids.Ino{op.Parent}
-	case namespace.Link:
-		return mountcall.WatchThinned, []ids.Ino{op.Parent}
-	case namespace.Unlink:
-		return mountcall.WatchThinned, []ids.Ino{op.Parent}
-	case namespace.Rmdir:
-		return mountcall.WatchThinned, []ids.Ino{op.Parent}
-	case namespace.Rename:
-		return mountcall.WatchThinned, []ids.Ino{op.OldParent, op.NewParent}
-	case namespace.SetAttr:
-		return mountcall.WatchAttrib, []ids.Ino{op.Ino}
-	case namespace.SetXattr:
-		return mountcall.WatchAttrib, []ids.Ino{op.Ino}
-	case namespace.RemoveXattr:
-		return mountcall.WatchAttrib, []ids.Ino{op.Ino}
-	case namespace.SetFlags:
-		return mountcall.WatchAttrib, []ids.Ino{op.Ino}
+	f := op.Footprint()
+	if dirs := f.Dirs(); dirs != nil {
+		return mountcall.WatchThinned, dirs
 	}
-	return "", nil
+	return mountcall.WatchAttrib, f.Attrs
 }
 
 // contentChanges returns the changes made by an operation on file contents. A run of writes is
@@ -109,7 +96,7 @@ func contentChanges(base change, op contents.Op, begins bool) []change {
 	case contents.Truncate:
 		return []change{one(mountcall.WatchTruncate, op.Ino)}
 	}
-	if ino := contents.WrittenInode(op); begins && ino != 0 {
+	if ino := op.Footprint().Written; begins && ino != 0 {
 		return []change{one(mountcall.WatchModify, ino)}
 	}
 	return nil
@@ -138,16 +125,12 @@ func (d *namespaceDiff) changes(op namespace.Op) []change {
 			out = append(out, d.moved(op.NewParent, op.NewName, op.OldParent, op.OldName)...)
 		}
 		return out
-	case namespace.SetAttr:
-		return d.altered(op.Ino)
-	case namespace.SetXattr:
-		return d.altered(op.Ino)
-	case namespace.RemoveXattr:
-		return d.altered(op.Ino)
-	case namespace.SetFlags:
-		return d.altered(op.Ino)
 	}
-	return nil
+	var out []change
+	for _, ino := range op.Footprint().Attrs {
+		out = append(out, d.altered(ino)...)
+	}
+	return out
 }
 
 func lookup(r index.Reader, parent ids.Ino, name string) (ino ids.Ino, dir bool) {

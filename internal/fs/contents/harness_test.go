@@ -40,7 +40,7 @@ func (h *harness) appendToLog(data []byte) DataRef {
 func (h *harness) apply(op, data []byte) (errs.Kind, []byte) {
 	h.now += 10
 	tx := h.x.Begin()
-	kind, body := Apply(tx.Writer(shard, h.now), h.now, op, h.appendToLog(data))
+	kind, body := Apply(h.withinFootprint(tx.Writer(shard, h.now), op), h.now, op, h.appendToLog(data))
 	if err := tx.Commit(); err != nil {
 		h.t.Fatal(err)
 	}

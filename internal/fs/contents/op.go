@@ -5,6 +5,7 @@ import (
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/ids"
 )
 
@@ -76,29 +77,6 @@ func Optional(encoded []byte) bool {
 	return false
 }
 
-// WrittenInode returns the file whose contents an operation changes, or 0.
-func WrittenInode(op Op) ids.Ino {
-	switch op := op.(type) {
-	case Write:
-		return op.Ino
-	case WriteMany:
-		return op.Ino
-	case Allocate:
-		return op.Ino
-	case Append:
-		return op.Ino
-	case Truncate:
-		return op.Ino
-	case PunchHole:
-		return op.Ino
-	case ZeroRange:
-		return op.Ino
-	case Clone:
-		return op.Dst
-	}
-	return 0
-}
-
 // appendQuota adds the optional quota field to an encoded operation, unless q is 0.
 func appendQuota(op []byte, q ids.Quota) []byte {
 	if q == 0 {
@@ -112,6 +90,8 @@ func appendQuota(op []byte, q ids.Quota) []byte {
 // lengths are in bytes.
 type Op interface {
 	Encode() []byte
+	// Footprint returns what the operation may read and change.
+	Footprint() footprint.Set
 	apply(c *change) (errs.Kind, []byte)
 }
 

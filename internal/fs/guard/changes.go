@@ -1,7 +1,10 @@
 package guard
 
 import (
+	"slices"
+
 	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/router"
@@ -21,33 +24,34 @@ func (g *Guard) Redact(c router.Change) []byte {
 
 func (g *Guard) redactNamespace(c router.Change) []byte {
 	op, _ := namespace.Decode(c.Op)
-	tracked := func(ino ids.Ino) bool { return c.Tracked(namespace.InodeKey(ino)) }
-	switch op := op.(type) {
+	switch op.(type) {
+	case nil:
+		return nil
 	case namespace.SetLock, namespace.Unlock, namespace.CancelLock, namespace.ReleaseNode, namespace.Release,
-		namespace.SetPins:
+		namespace.SetPins, namespace.Tmpfile:
 		return namespace.NoOp() // it makes the waiters for locks look again
-	case namespace.SetFlags:
-		if tracked(op.Ino) {
-			return namespace.SetFlags{Ino: op.Ino}.Encode()
+	}
+	tracked := func(ino ids.Ino) bool { return c.Tracked(namespace.InodeKey(ino)) }
+	f := op.Footprint()
+	switch dirs := f.Dirs(); {
+	case len(dirs) > 0:
+		v := (&check{Guard: g, steps: maxRedactSteps}).newView(c.Rows, false)
+		if len(slices.DeleteFunc(dirs, v.contains)) == 0 {
+			return c.Op
 		}
-	case namespace.SetAttr, namespace.SetXattr, namespace.RemoveXattr:
-		if ino := operands(op)[0]; tracked(ino) {
-			return namespace.SetAttr{Ino: ino}.Encode()
-		}
-	case namespace.Touch:
+	case len(f.Accessed) > 0:
 		var shown namespace.Touch
-		for _, a := range op.Inodes {
-			if tracked(a.Ino) {
-				shown.Inodes = append(shown.Inodes, namespace.Access{Ino: a.Ino})
+		for _, ino := range f.Accessed {
+			if tracked(ino) {
+				shown.Inodes = append(shown.Inodes, namespace.Access{Ino: ino})
 			}
 		}
 		return shown.Encode()
-	case namespace.Create, namespace.Tmpfile, namespace.Link, namespace.Unlink, namespace.Rmdir, namespace.Rename:
-		v, dirs := (&check{Guard: g, steps: maxRedactSteps}).newView(c.Rows, false), operands(op)
-		_, isRename := op.(namespace.Rename)
-		if v.contains(dirs[0]) && (!isRename || v.contains(dirs[1])) {
-			return c.Op
+	case len(f.Attrs) == 1 && tracked(f.Attrs[0]):
+		if namespace.ChangesFlags(c.Op) {
+			return namespace.SetFlags{Ino: f.Attrs[0]}.Encode()
 		}
+		return namespace.SetAttr{Ino: f.Attrs[0]}.Encode()
 	}
 	return nil
 }
@@ -56,25 +60,24 @@ func (g *Guard) redactNamespace(c router.Change) []byte {
 const maxRedactSteps = 256
 
 func redactData(c router.Change) []byte {
-	op, _ := contents.Decode(c.Op)
-	ino := contents.WrittenInode(op)
-	shown := contents.Op(contents.Write{Ino: ino})
-	switch op := op.(type) {
-	case contents.Touch:
-		var touch contents.Touch
-		for _, a := range op.Files {
-			if c.Tracked(contents.AttrKey(a.Ino)) {
-				touch.Files = append(touch.Files, contents.Access{Ino: a.Ino})
-			}
+	var f footprint.Set
+	op, err := contents.Decode(c.Op)
+	if err == nil {
+		f = op.Footprint()
+	}
+	var touch contents.Touch // it tells no more than that attributes have changed
+	for ino := range f.Changed() {
+		if c.Tracked(contents.AttrKey(ino)) {
+			touch.Files = append(touch.Files, contents.Access{Ino: ino})
 		}
-		return touch.Encode()
-	case contents.Truncate:
-		shown = contents.Truncate{Ino: ino}
-	case contents.SetTimes:
-		ino, shown = op.Ino, contents.SetTimes{Ino: op.Ino}
 	}
-	if ino == 0 || !c.Tracked(contents.AttrKey(ino)) {
-		shown = contents.Closed{} // changes nothing
+	switch _, truncates := op.(contents.Truncate); {
+	case touch.Files == nil:
+		return contents.Closed{}.Encode() // changes nothing
+	case truncates:
+		return contents.Truncate{Ino: f.Written}.Encode()
+	case f.Written != 0:
+		return contents.Write{Ino: f.Written}.Encode()
 	}
-	return shown.Encode()
+	return touch.Encode()
 }

@@ -97,7 +97,7 @@ func (c *check) file(sub ids.Subgroup, ino ids.Ino) (namespace.Inode, error) {
 
 // write checks an operation that changes the contents of a file, and corrects its quota.
 func (c *check) write(q router.Request, op contents.Op) ([]byte, error) {
-	ino := contents.WrittenInode(op)
+	ino := op.Footprint().Written
 	if ino == 0 {
 		return nil, errForbidden
 	}
@@ -234,7 +234,7 @@ func (c *check) growth(r index.Reader, op contents.Op, size int64) int64 {
 		}
 	}
 	for _, p := range parts {
-		old, _ := stored(r, contents.WrittenInode(op), p.Off, p.Len)
+		old, _ := stored(r, op.Footprint().Written, p.Off, p.Len)
 		size -= old
 	}
 	return max(size, 0)

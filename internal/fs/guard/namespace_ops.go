@@ -46,11 +46,10 @@ func (c *check) namespaceOp(encoded []byte) ([]byte, error) {
 
 // change checks an operation that changes the tree, the snapshots or the settings of a directory.
 func (c *check) change(op namespace.Op, encoded []byte) error {
-	inos := operands(op)
-	if inos == nil && (c.confined || !changesWhole(op)) { // GD1
+	if !c.maySubmit(op) { // GD1
 		return errForbidden
 	}
-	if err := c.require(inos...); err != nil { // GD4
+	if err := c.require(op.Footprint().Inodes()...); err != nil { // GD4
 		return err
 	}
 	return c.checkSize(encoded)
@@ -77,42 +76,14 @@ func (c *check) checkSize(op []byte) error {
 	return nil
 }
 
-// operands returns the inodes that an operation on the tree names, and nil for other operations. All
-// else that it changes is an entry of one of them.
-func operands(op namespace.Op) []ids.Ino {
-	switch op := op.(type) {
-	case namespace.Create:
-		return []ids.Ino{op.Parent}
-	case namespace.Tmpfile:
-		return []ids.Ino{op.Parent}
-	case namespace.Link:
-		return []ids.Ino{op.Parent, op.Ino}
-	case namespace.Unlink:
-		return []ids.Ino{op.Parent}
-	case namespace.Rmdir:
-		return []ids.Ino{op.Parent}
-	case namespace.Rename:
-		return []ids.Ino{op.OldParent, op.NewParent}
-	case namespace.SetAttr:
-		return []ids.Ino{op.Ino}
-	case namespace.SetXattr:
-		return []ids.Ino{op.Ino}
-	case namespace.RemoveXattr:
-		return []ids.Ino{op.Ino}
-	case namespace.SetKeep:
-		return []ids.Ino{op.Dir}
-	case namespace.SetFlags:
-		return []ids.Ino{op.Ino}
-	}
-	return nil
-}
-
-// changesWhole reports whether an operation takes a mount of the whole filesystem. A quota can lift
-// the one around it.
-func changesWhole(op namespace.Op) bool {
+// maySubmit reports whether the client may make a kind of change. A new kind is refused until it is listed.
+func (c *check) maySubmit(op namespace.Op) bool {
 	switch op.(type) {
-	case namespace.Snapshot, namespace.RenameSnapshot, namespace.RemoveSnapshot, namespace.SetQuota:
+	case namespace.Create, namespace.Tmpfile, namespace.Link, namespace.Unlink, namespace.Rmdir, namespace.Rename,
+		namespace.SetAttr, namespace.SetXattr, namespace.RemoveXattr, namespace.SetKeep, namespace.SetFlags:
 		return true
+	case namespace.Snapshot, namespace.RenameSnapshot, namespace.RemoveSnapshot, namespace.SetQuota:
+		return !c.confined // they concern the whole filesystem: a quota can lift the one around it
 	}
 	return false
 }

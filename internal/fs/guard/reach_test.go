@@ -269,6 +269,7 @@ func TestRedact(t *testing.T) {
 		{0, namespace.SetQuota{Dir: secret}, nil},
 		{1, contents.Write{Ino: 9, Off: 99, Quota: 5}, contents.Write{Ino: 9}},
 		{1, contents.Truncate{Ino: 9, Size: 99}, contents.Truncate{Ino: 9}},
+		{1, contents.MarkLost{Inos: []ids.Ino{9}}, contents.Touch{Files: []contents.Access{{Ino: 9}}}},
 		{1, contents.Drop{Inos: []ids.Ino{9}}, contents.Closed{}},
 	} {
 		c := router.Change{

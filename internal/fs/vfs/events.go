@@ -74,7 +74,7 @@ func (fs *FS) onRemoteDataOp(sub ids.Subgroup, encoded []byte) {
 		return
 	}
 	// A remote shard reports no closes, so any write may be a run's last.
-	if ino := contents.WrittenInode(op); ino != 0 && IsRemote(fs.store, sub) {
+	if ino := op.Footprint().Written; ino != 0 && IsRemote(fs.store, sub) {
 		fs.closes.onRemoteClose([]ids.Ino{ino})
 	}
 	switch op := op.(type) {
