@@ -50,24 +50,6 @@ func (s *callState) sendFrame(data []byte) error {
 	}
 }
 
-type callHandler func(cs *callServer, c *command.Call, request *rpc.Request) (any, error)
-
-var callHandlers = map[string]callHandler{}
-
-// handleCall registers the handler of a call, from an init function. The handler returns the last
-// reply, and must return soon after c.Ctx has ended.
-func handleCall[Req, Reply any](
-	def mountcall.Call[Req, Reply], fn func(*callServer, *command.Call, Req) (Reply, error),
-) {
-	callHandlers[string(def.Method)] = func(cs *callServer, c *command.Call, request *rpc.Request) (any, error) {
-		req, err := def.Method.Argument(*request)
-		if err != nil {
-			return nil, err
-		}
-		return fn(cs, c, req)
-	}
-}
-
 const (
 	maxCallsPerUser = 32
 	maxCalls        = 256                    // root is limited by this alone, and counts separately
@@ -225,12 +207,7 @@ func (cs *callServer) runCall(c *command.Call, request *rpc.Request) (data []byt
 			err = hint.Add(errs.New(errs.IO, "the mount failed to serve %q", request.Method), "see the node's log")
 		}
 	}()
-	handler := callHandlers[request.Method]
-	if handler == nil {
-		return nil, hint.Add(errs.New(errs.NotSupported, "the mount does not support %q", request.Method),
-			"run the same version of dfs as the mount")
-	}
-	reply, err := handler(cs, c, request)
+	reply, err := cs.handlers(c).Serve(c.Ctx, *request)
 	if err := index.Outcome(c.Ctx, err); err != nil {
 		return nil, err
 	}

@@ -1,41 +1,46 @@
 package fusefs
 
 import (
+	"context"
+
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/changes"
 	"dfs/internal/fs/command"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/rpc"
 )
 
-func init() {
-	handleCall(mountcall.Time, onMount(command.Time))
-	handleCall(mountcall.Usage, onMount(command.Usage))
-	handleCall(mountcall.Log, onMount(changes.Log))
-	handleCall(mountcall.Moments, onMount(changes.Moments))
-	handleCall(mountcall.Diff, onMount(changes.Diff))
-	handleCall(mountcall.Watch, (*callServer).callWatch)
-	handleCall(mountcall.Restore, (*callServer).callRestore)
-	handleCall(mountcall.SetKeep, (*callServer).callSetKeep)
-	handleCall(mountcall.SetQuota, (*callServer).callSetQuota)
-	handleCall(mountcall.Purge, (*callServer).callPurge)
-	handleCall(mountcall.Purges, (*callServer).callPurges)
-	handleCall(mountcall.Overview, (*callServer).callOverview)
+// handlers returns the handlers of all methods, which act for the caller of c. A handler returns the last
+// reply, and must return soon after c.Ctx has ended.
+func (cs *callServer) handlers(c *command.Call) rpc.Mux {
+	mux := rpc.Mux{}
+	handleCall(mux, c, mountcall.Time, command.Time)
+	handleCall(mux, c, mountcall.Usage, command.Usage)
+	handleCall(mux, c, mountcall.Log, changes.Log)
+	handleCall(mux, c, mountcall.Moments, changes.Moments)
+	handleCall(mux, c, mountcall.Diff, changes.Diff)
+	handleCall(mux, c, mountcall.Restore, cs.restorer.Restore)
+	handleCall(mux, c, mountcall.Watch, cs.callWatch)
+	handleCall(mux, c, mountcall.SetKeep, cs.callSetKeep)
+	handleCall(mux, c, mountcall.SetQuota, cs.callSetQuota)
+	handleCall(mux, c, mountcall.Purge, cs.callPurge)
+	handleCall(mux, c, mountcall.Purges, cs.callPurges)
+	handleCall(mux, c, mountcall.Overview, cs.callOverview)
+	if cs.cfg.moreCalls != nil {
+		cs.cfg.moreCalls(mux, c)
+	}
+	return mux
 }
 
-// onMount adapts a handler that needs no more of the mount than its command.Call has.
-func onMount[Req, Reply any](
-	fn func(*command.Call, Req) (Reply, error),
-) func(*callServer, *command.Call, Req) (Reply, error) {
-	return func(_ *callServer, c *command.Call, req Req) (Reply, error) { return fn(c, req) }
+func handleCall[Req, Reply any](
+	mux rpc.Mux, c *command.Call, def mountcall.Call[Req, Reply], fn func(*command.Call, Req) (Reply, error),
+) {
+	def.Method.Handle(mux, func(_ context.Context, req Req) (Reply, error) { return fn(c, req) })
 }
 
 func (cs *callServer) callWatch(c *command.Call, req mountcall.WatchRequest) (mountcall.WatchReply, error) {
 	return changes.Watch(c, cs.cfg.Watch, req)
-}
-
-func (cs *callServer) callRestore(c *command.Call, req mountcall.RestoreRequest) (mountcall.RestoreReply, error) {
-	return cs.restorer.Restore(c, req)
 }
 
 func (cs *callServer) callSetKeep(c *command.Call, req mountcall.SetKeepRequest) (struct{}, error) {

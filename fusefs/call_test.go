@@ -17,6 +17,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
 	"dfs/namespace"
 )
 
@@ -32,8 +33,8 @@ type blockedCall struct {
 	release chan struct{}
 }
 
-func init() {
-	handleCall(echoCall, func(_ *callServer, c *command.Call, parts []string) (string, error) {
+func addTestCalls(mux rpc.Mux, c *command.Call) {
+	handleCall(mux, c, echoCall, func(c *command.Call, parts []string) (string, error) {
 		for _, part := range parts {
 			if part == "fail" {
 				return "", hint.Add(errs.New(errs.OverQuota, "full"), "delete files")
@@ -44,7 +45,7 @@ func init() {
 		}
 		return "end", nil
 	})
-	handleCall(blockCall, func(_ *callServer, c *command.Call, _ bool) (bool, error) {
+	handleCall(mux, c, blockCall, func(c *command.Call, _ bool) (bool, error) {
 		release := make(chan struct{})
 		blocked <- blockedCall{c, release}
 		select {
@@ -66,7 +67,7 @@ func (m *testMount) target(t testing.TB, path string) mountcall.Target {
 
 // A call keeps its bytes and errors, can be canceled, and does not delay an upgrade.
 func TestCallTransport(t *testing.T) {
-	m := mount(t)
+	m := mount(t, func(c *Config) { c.moreCalls = addTestCalls })
 	at := m.target(t, "").Mount
 	long := strings.Repeat("\xff\x00name", mountcall.PageSize)
 	var got []string

@@ -20,6 +20,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/timefmt"
+	"dfs/internal/rpc"
 )
 
 // Config configures a mount. MountPoint, an absolute path, and Store are required; the other fields
@@ -81,6 +82,8 @@ type Config struct {
 
 	rootTimeout, groupTimeout time.Duration // see vfs.Config
 	mountDevice               string        // mountpoint.Mount.Device, once the filesystem is mounted
+
+	moreCalls func(rpc.Mux, *command.Call) // adds the handlers of a test
 }
 
 const maxMaxPending = 1 << 16
