@@ -418,7 +418,7 @@ func TestFailedReadIsNeverAnAnswer(t *testing.T) {
 	cat := func(path string) (any, error) { return os.ReadFile(path) }
 	for path, call := range map[string]func(string) (any, error){
 		"d": list, "@snapshots": list, "@snapshots/s/d": list, "d/@history": list, "d/f": cat, "d/f@t=s": cat,
-"d/@history/g": list,
+		"d/@history/g": list,
 	} {
 		want, err := call(m.dir + "/" + path)
 		must(t, err)

@@ -6,7 +6,7 @@ var authorization = []mutant{
 		"internal/fs/guard/namespace_ops.go", "slices.Concat(members, op.Members)", "op.Members"),
 	one("a hard link may come from outside the root", "./internal/fs/guard TestOperations",
 		"internal/fs/guard/namespace_ops.go",
-"op.Footprint().Inodes()", "op.Footprint().Inodes()[:min(1, len(op.Footprint().Inodes()))]"),
+		"op.Footprint().Inodes()", "op.Footprint().Inodes()[:min(1, len(op.Footprint().Inodes()))]"),
 	one("a clone may come from outside the root", "./internal/fs/guard TestOperations",
 		"internal/fs/guard/data_ops.go", "err != nil && c.confined", "err != nil && false"),
 	one("a client chooses its quota", "./internal/fs/guard TestQuota",
