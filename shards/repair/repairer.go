@@ -130,9 +130,9 @@ func (r *Repairer) start(w *waiter) {
 	if job == nil {
 		job = &repair{}
 		r.pending[w.version] = job
+		r.request(w.version, job) // only once: each request restarts the count of denials
 	}
 	job.waiters = append(job.waiters, w)
-	r.request(w.version, job)
 }
 
 func (r *Repairer) request(v ids.Version, job *repair) {

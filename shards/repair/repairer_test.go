@@ -146,3 +146,24 @@ func TestReadWaitsForReplicas(t *testing.T) {
 		t.Errorf("read on a stopped node: %v, want errs.Unavailable", err)
 	}
 }
+
+// Readers that keep arriving share one request, and do not postpone the failure of the first.
+func TestReadersShareRequest(t *testing.T) {
+	r, h, lsn := newLackingData(t, writeRecord([]byte("precious")))
+	h.Peers = []ids.NodeID{2, 3}
+	first, requests := r.ReadDataAsync(lsn, 0, make([]byte, 8)), 0
+	for ; !first.Ready() && h.Now < 2*giveUpAfter; h.Now += tick {
+		r.ReadDataAsync(lsn, 0, make([]byte, 8))
+		h.Loop.RunEvents()
+		r.Tick(tick)
+		for _, m := range h.Take() {
+			requests++
+			if err := r.OnResponse(m.To, wire.RepairResp{Version: 7}); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	if !first.Ready() || requests > len(h.Peers)*int(1+h.Now/retryInterval) {
+		t.Errorf("after %v and %d requests, the first read has ended: %t", h.Now, requests, first.Ready())
+	}
+}
