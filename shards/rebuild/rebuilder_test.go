@@ -22,13 +22,17 @@ type replica struct {
 	*Rebuilder
 	members    []ids.NodeID // of the open view
 	catchingUp bool
+	discarded  bool // a copy was deleted
 }
 
 func newReplica() *replica {
 	r := &replica{Host: looptest.New(3)}
 	r.Peers = []ids.NodeID{2, 3}
 	receiver := transfer.NewReceiver(r.Loop, transfer.ReceiverConfig{NewTarget: func() (transfer.Target, error) {
-		return transfer.Target{Log: versionlog.NewImport(nvmtest.NewCrashableDir()), Index: index.NewMem()}, nil
+		return transfer.Target{
+			Log: versionlog.NewImport(nvmtest.NewCrashableDir()), Index: index.NewMem(),
+			Discard: func() { r.discarded = true },
+		}, nil
 	}})
 	r.Rebuilder = New(r.Loop, Config{
 		Receiver: receiver, LogSize: func() (int64, int) { return 1, 1 },
@@ -99,6 +103,13 @@ func TestReplacesOnlyWhenSafe(t *testing.T) {
 		r.answer(t, 2, wire.Piece{Kind: wire.PieceEnd, End: files.End()})
 		if errors.As(r.Loop.Err(), new(*transfer.ReceivedError)) != c.replaces || r.cfg.Receiver.Complete() != c.keeps {
 			t.Errorf("%+v: stopped with %v, has a copy: %t", c, r.Loop.Err(), r.cfg.Receiver.Complete())
+		}
+		if c.replaces {
+			r.cfg.Receiver.OnPeerDown(2)
+		}
+		// A copy that was given up would take the space of the next one.
+		if r.cfg.Receiver.Close(); r.discarded == c.keeps {
+			t.Errorf("%+v: the copy was deleted: %t", c, r.discarded)
 		}
 	}
 }

@@ -147,9 +147,10 @@ func (r *Receiver) onStored(t *incoming, err error) {
 	}
 }
 
-// Abort ends the active transfer, if there is one.
+// Abort ends the active transfer, if there is one, and deletes what it has received. It does nothing
+// once the replica has stopped, because the owner may be about to install that.
 func (r *Receiver) Abort() {
-	if r.active == nil {
+	if r.active == nil || r.loop.Err() != nil {
 		return
 	}
 	r.request(wire.AbortTransfer) // or the source would hold its snapshots until the link breaks
@@ -194,12 +195,13 @@ func (r *Receiver) Tick() {
 	}
 }
 
-// Close discards an incomplete transfer. Background work must have stopped.
+// Close discards an incomplete or aborted transfer. Background work must have stopped.
 func (r *Receiver) Close() {
-	for _, t := range []*incoming{r.active, r.aborted} {
-		if t != nil {
-			t.discard()
-		}
+	if t := r.active; t != nil && !t.complete {
+		t.discard()
+	}
+	if r.aborted != nil {
+		r.aborted.discard()
 	}
 }
 
@@ -215,6 +217,7 @@ type incoming struct {
 	storing bool   // store is running in the background and owns the fields below
 
 	target   *Target // created for the first piece; nil again once closed
+	remove   func()  // its Discard, until that is called
 	complete bool
 }
 
@@ -225,7 +228,7 @@ func (t *incoming) store(b []byte, newTarget func() (Target, error)) error {
 		if err != nil {
 			return err
 		}
-		t.target = &target
+		t.target, t.remove = &target, target.Discard
 	}
 	piece, err := wire.DecodePiece(b)
 	if err != nil {
@@ -249,12 +252,13 @@ func (t *incoming) closeTarget() error {
 	return errors.Join(target.Log.Close(), target.Index.Close())
 }
 
-// discard closes and deletes an incomplete target.
+// discard closes and deletes the target, if there is one.
 func (t *incoming) discard() {
-	if target := t.target; target != nil {
+	if t.target != nil {
 		_ = t.closeTarget() // the next attempt starts from scratch
-		if target.Discard != nil {
-			target.Discard()
-		}
+	}
+	if t.remove != nil {
+		t.remove()
+		t.remove = nil
 	}
 }

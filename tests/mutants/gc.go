@@ -40,6 +40,8 @@ var sweeping = []mutant{
 	// Log compaction and state transfer.
 	one("a replica is rebuilt from a source that has not verified itself", "./tests/sim TestRebuild",
 		"shards/transfer/sender.go", "verifying: m.Intact}", "verifying: false}"),
+	one("a rebuild installs the copy of a node that has left", "./shards/rebuild TestReplacesOnlyWhenSafe",
+		"shards/rebuild/rebuilder.go", "r.cfg.OpenWith(source),", "r.cfg.OpenWith(min(source, r.loop.Self)),"),
 	one("compaction drops records without a checkpoint", "./shards/gc TestDropsOnlyCheckpointedRecords",
 		"shards/gc/compact.go",
 		" && g.checkpointed(segment)", ""),
