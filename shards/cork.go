@@ -37,13 +37,16 @@ func (n *Node) Publish() {
 // cork tracks the corked operations.
 type cork struct {
 	count atomic.Int32 // operations corked since the last step; changed under callers.mu
-	armed atomic.Bool  // the timer is running
+	armed bool         // the timer is running for the corked operations; guarded by callers.mu
 	timer *time.Timer  // nil unless Run drives the node; guarded by callers.mu
 }
 
 // holdLocked decides whether one of o's calls, with size bytes of data, is corked.
 func (c *cork) holdLocked(o *order, call *Call, size int) bool {
 	inFlight := o.calls.len() - 1 - int(c.count.Load())
+	// Each batch restarts the timer. Under load it then never fires, which would wake up a thread and cut a
+	// later batch short.
+	c.armed = c.armed && c.count.Load() > 0
 	switch {
 	case size >= bulkBytes:
 		return false
@@ -52,7 +55,8 @@ func (c *cork) holdLocked(o *order, call *Call, size int) bool {
 	case inFlight >= busyInFlight:
 	case call.corkedBy == nil || c.timer == nil:
 		return false
-	case c.armed.CompareAndSwap(false, true):
+	case !c.armed:
+		c.armed = true
 		c.timer.Reset(MaxCorkDelay)
 	}
 	c.count.Add(1)
@@ -64,10 +68,9 @@ func (c *callers) startCorkTimer() (stop func() bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.cork.timer = time.AfterFunc(MaxCorkDelay, func() {
-		c.cork.armed.Store(false)
-		c.mu.Lock() // waits for a submitter that has found the timer armed
+		c.mu.Lock()
 		defer c.mu.Unlock()
-		if c.cork.count.Load() > 0 {
+		if c.cork.armed = false; c.cork.count.Load() > 0 {
 			c.loop.Bell.Ring()
 		}
 	})
