@@ -162,9 +162,6 @@ func (e *eraser) endRun() {
 // reportErasures keeps the namespace informed of how many purges all replicas on this node have
 // erased, until ctx ends. It runs with the root group, of which every node has a replica.
 func (w *worker) reportErasures(ctx context.Context) {
-	if w.ID != group.Root {
-		return
-	}
 	var reported uint64 // if known
 	known := false
 	tasks.Every(ctx, erasureReportPeriod, func() {

@@ -113,10 +113,13 @@ func (t *Tasks) Attach(r Replica) (run func(ctx context.Context)) {
 	return func(ctx context.Context) {
 		defer t.gauges.Delete(r.Replica)
 		defer t.erasers.CompareAndDelete(r.ID, &w.eraser)
-		for _, task := range []func(context.Context){
-			w.runRetention, w.runGauge, w.runBudgets, w.runExpiry, w.runQuotas, w.runGC, w.runDefragmenter,
-			w.reportErasures,
-		} {
+		all := []func(context.Context){
+			w.runGC, w.runRetention, w.runGauge, w.runBudgets, w.runExpiry, w.runQuotas, w.runDefragmenter,
+		}
+		if r.ID == group.Root { // it has no files, and there is one on each node
+			all = []func(context.Context){w.runGC, w.reportErasures}
+		}
+		for _, task := range all {
 			w.background.Go(func() { task(ctx) })
 		}
 		w.logEnforcements(ctx, enforcements)
