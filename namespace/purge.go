@@ -105,7 +105,7 @@ func (o Purge) apply(c *change) (errs.Kind, []byte) {
 			before = min(f.Before, hlc.Timestamp(c.now))
 		}
 		if before > PurgedBefore(c.r, f.Ino) {
-			c.put(inoKey(tablePurged, f.Ino, 0), binary.AppendUvarint(nil, uint64(before)))
+			c.put(PurgedKey(f.Ino), binary.AppendUvarint(nil, uint64(before)))
 		}
 	}
 	number := Purges(c.r) + 1
@@ -149,8 +149,11 @@ func PurgedBefore(r index.Reader, ino ids.Ino) hlc.Timestamp {
 	if Purges(r) == 0 { // one cached row serves all files
 		return 0
 	}
-	return hlc.Timestamp(numberAt(r, inoKey(tablePurged, ino, 0)))
+	return hlc.Timestamp(numberAt(r, PurgedKey(ino)))
 }
+
+// PurgedKey returns the key of the row that exists if any version of a file has been purged.
+func PurgedKey(ino ids.Ino) []byte { return inoKey(tablePurged, ino, 0) }
 
 // Purged reports whether a file's contents at a timestamp, or the current ones for hlc.Latest, are
 // purged according to the newest state r. A read is valid only if this is false afterwards (T14).

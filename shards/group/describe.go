@@ -9,8 +9,7 @@ import (
 
 var actionNames = map[Action]string{
 	Begin: "begin", Import: "import", Seal: "seal", Activate: "activate", Drop: "drop", Rewind: "rewind",
-	Revive:   "revive",
-	Complete: "complete", Unseal: "unseal", Discard: "discard",
+	Revive: "revive", Borrow: "borrow", Complete: "complete", Unseal: "unseal", Discard: "discard",
 }
 
 // Describe formats a logged operation with dataLen bytes of data on one line. application formats

@@ -32,6 +32,12 @@ func (m *Machine) applyStep(
 		kind = m.begin(tx, sub, at, step, &s)
 	case Import, Complete:
 		kind = m.receive(tx, sub, at, step, &s, data)
+	case Borrow:
+		kind = m.receive(tx, sub, at, step, &s, data)
+		for _, p := range step.Pieces { // from the table, so that a repetition gets the same reply
+			_, exists := w.Get(pieceKey(sub, p.LSN))
+			body = codec.AppendBool(body, exists)
+		}
 	case Seal:
 		kind = m.seal(w, step, &s)
 	case Activate:
@@ -82,7 +88,7 @@ func (m *Machine) begin(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *
 	return errs.OK
 }
 
-// receive executes Import and Complete (GR4).
+// receive executes Import, Borrow and Complete (GR4).
 func (m *Machine) receive(
 	tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard, data statemachine.DataRef,
 ) errs.Kind {
@@ -96,10 +102,42 @@ func (m *Machine) receive(
 	case s.state != Incoming:
 		return errs.Stale
 	}
-	if step.Action == Complete {
-		s.state, s.seq = Received, s.seq+1
-		return errs.OK
+	switch step.Action {
+	case Complete:
+		s.state = Received
+	case Borrow:
+		m.borrow(tx, sub, at, step)
+	case Import:
+		if !m.importRows(tx, sub, at, step, data) {
+			return errs.Stale
+		}
 	}
+	s.seq++
+	return errs.OK
+}
+
+// borrow reads only current rows, because the replicas may have collected different parts of history.
+func (m *Machine) borrow(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step) {
+	lender, lends := m.Application.(statemachine.Lender)
+	own := tx.Writer(system, at)
+	for i, row := range step.Rows {
+		p := step.Pieces[i]
+		if !lends || getShard(own, m.id, p.With).state != Owned {
+			continue
+		}
+		value, _ := tx.Reader(p.With).Get(row.Key)
+		wanted, _ := lender.Identify(p.With, row.Key, row.Value)
+		if found, ok := lender.Identify(p.With, row.Key, value); ok && found == wanted {
+			ref, _ := m.Reference(p.With, row.Key, value)
+			putPiece(own, sub, p.LSN, ref)
+		}
+	}
+}
+
+// importRows executes an Import. It changes nothing and returns false if the step shares a piece that is gone.
+func (m *Machine) importRows(
+	tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, data statemachine.DataRef,
+) bool {
 	pieces, off := tx.Writer(system, at), 0
 	places := make([]statemachine.DataRef, len(step.Pieces))
 	for i, p := range step.Pieces {
@@ -107,20 +145,20 @@ func (m *Machine) receive(
 		if p.With != 0 {
 			value, ok := pieces.Get(pieceKey(p.With, p.LSN))
 			// Another attempt may have read another replica, whose LSNs mean other records.
-			if other := getShard(pieces, m.id, p.With); !ok || other.move != s.move || other.attempt != s.attempt {
-				return errs.Stale
+			other := getShard(pieces, m.id, p.With)
+			if !ok || other.move != step.Move || other.attempt != step.Attempt {
+				return false
 			}
 			places[i] = decodePiece(value)
 		}
 	}
-	s.seq++
-	for i, p := range places {
-		putNumbers(pieces, pieceKey(sub, step.Pieces[i].LSN), p.LSN, uint64(p.Off), uint64(p.Len))
+	for i, place := range places {
+		putPiece(pieces, sub, step.Pieces[i].LSN, place)
 	}
 	for _, row := range step.Rows {
 		m.importRow(tx.Backdated(sub, at, row.Since), pieces, sub, row)
 	}
-	return errs.OK
+	return true
 }
 
 func (m *Machine) importRow(w index.Writer, pieces index.Reader, sub ids.Subgroup, row Row) {

@@ -193,6 +193,10 @@ const (
 	// Revive tells the application that subgroup 0 has been rewound. It fails with errs.Moved unless the
 	// group owns the subgroup, or Move has given it a complete copy.
 	Revive
+	// Borrow is an Import of data that the destination stores already. Pieces[i] becomes the data of Rows[i],
+	// which the caller has read in the subgroup Pieces[i].With. A piece is left out unless the group owns that
+	// subgroup and the row still has the same data. The reply has a byte for each piece: 1 if it exists.
+	Borrow
 )
 
 // A Step is one operation of a move. Submit it to the subgroup that moves.
@@ -200,7 +204,7 @@ type Step struct {
 	Action  Action
 	Move    uint64 // increases with each move of a subgroup
 	Attempt uint64 // increases with each attempt of a move
-	Seq     uint64 // Import, Complete: the number of earlier imports in this attempt; Rewind, Revive: the mark
+	Seq     uint64 // Import, Borrow, Complete: the earlier imports of this attempt; Rewind, Revive: the mark
 
 	// Since is, for Rewind, the timestamp up to which the replica had all changes when it took over. It
 	// is 0 if the group is current, and only the subgroup has been elsewhere.
@@ -214,8 +218,8 @@ type Step struct {
 type Piece struct {
 	LSN uint64
 	Len int
-	// With, unless it is 0, is another subgroup that has imported the piece in the same attempt. Then
-	// Len is 0, and the two share its data.
+	// With, unless it is 0, is a subgroup that has imported or borrowed the piece in the same attempt.
+	// Then Len is 0, and the two share its data.
 	With ids.Subgroup
 }
 
@@ -271,6 +275,7 @@ func decodeStep(op []byte, dataLen int) (s Step, ok bool) {
 		s.Since = hlc.Timestamp(d.Uvarint())
 		d.Require(s.Since >= 0)
 	}
+	d.Require(s.Action != Borrow || len(s.Pieces) == len(s.Rows))
 	for _, r := range s.Rows {
 		d.Require(len(r.Key) > 0)
 	}

@@ -70,6 +70,10 @@ func scanPieces(r index.Reader, sub ids.Subgroup, fn func(key, value []byte) boo
 	r.Scan(subKey(tablePiece, sub), subKey(tablePiece, sub+1), fn)
 }
 
+func putPiece(w index.Writer, sub ids.Subgroup, lsn uint64, place statemachine.DataRef) {
+	putNumbers(w, pieceKey(sub, lsn), place.LSN, uint64(place.Off), uint64(place.Len))
+}
+
 func decodePiece(value []byte) statemachine.DataRef {
 	d := codec.NewDecoder(value)
 	return statemachine.DataRef{LSN: d.Uvarint(), Off: int(d.Uint32()), Len: int(d.Uint32())}

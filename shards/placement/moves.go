@@ -192,6 +192,9 @@ func (m *mover) propose(sub ids.Subgroup, to Group) {
 	if inFlight := max(leaving, arriving); size > 0 && inFlight > 0 && !m.sharing[from] && inFlight+size > batchBytes {
 		return
 	}
+	if m.sharing[from] && size > 0 && arriving > 0 && (batch < 0 || arriving > m.out.Moves[batch].Bytes) {
+		return // another move may be bringing the same data, which this one can then borrow
+	}
 	if batch < 0 {
 		m.out.LastMove++
 		batch = len(m.out.Moves)

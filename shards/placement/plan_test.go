@@ -285,6 +285,25 @@ func TestCopiesMoveTogether(t *testing.T) {
 	}
 }
 
+// Shared data reaches a group from one source at a time, so that the later moves can borrow it.
+func TestCopiesArriveInTurn(t *testing.T) {
+	w := newWorld(t, 6, 3, 24)
+	w.settle()
+	for range 3 {
+		w.join(100*gib, "")
+	}
+	w.write(24 * gib)
+	w.Stored = map[ids.Group]int64{first: gib, first + 1: gib}
+	w.measure()
+	l := Plan(w.layout, w.Cluster)
+	for _, g := range l.Groups {
+		w.Actual[g.ID] = g.Nodes
+	}
+	if l = Plan(Plan(l, w.Cluster), w.Cluster); len(l.Groups) != 3 || len(l.Moves) != 1 || len(l.Moves[0].Shards) < 3 {
+		t.Errorf("%d groups have the moves %+v", len(l.Groups), l.Moves)
+	}
+}
+
 // PL4: a new cluster uses all its nodes and most of their space, in few groups.
 func TestNewCluster(t *testing.T) {
 	for _, c := range []struct{ nodes, groups int }{{4, 4}, {5, 3}, {6, 2}, {7, 3}, {12, 4}, {48, 16}, {128, 43}} {

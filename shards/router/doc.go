@@ -53,6 +53,7 @@
 // Move copies a subgroup with its history to another group while it is in use, repeats that for the
 // keys that changed meanwhile, and seals the source only for the last round. The caller then
 // decides the outcome: Activate passes the subgroup to the destination, and Unseal gives it back.
+// Data that several subgroups share is copied once, and not at all if the destination has it (borrow.go).
 //
 // # Concurrency
 //

@@ -109,7 +109,11 @@ func (e *export) copyUnversioned(ctx context.Context) error {
 
 // addRow adds a row to the next Import, after the data that it refers to.
 func (e *export) addRow(ctx context.Context, row group.Row) error {
-	ref, ok := e.source.Application().Reference(e.sub, row.Key, row.Value)
+	app := e.source.Application()
+	if borrowed, ok := e.loans.find(e.sub, row); ok {
+		row.Value = app.Relocate(e.sub, row.Key, row.Value, borrowed)
+	}
+	ref, ok := app.Reference(e.sub, row.Key, row.Value)
 	if ok && ref.Len > 0 && !row.Deleted && !e.records[ref.LSN] {
 		if exists, err := e.addRecord(ctx, ref); !exists {
 			return err

@@ -50,6 +50,9 @@ func (r *Router) Move(
 	if err := mv.begin(ctx); err != nil {
 		return err
 	}
+	if err := mv.borrow(ctx); err != nil {
+		return errs.Wrap(errs.KindOf(err), err, "find the data that group %d stores already", m.To)
+	}
 	for round := 0; round < maxRounds; round++ {
 		before := mv.copied
 		if err := mv.copyRound(ctx, false); err != nil {
@@ -79,6 +82,7 @@ type mover struct {
 	sealed  bool // the destination must take the rest even if it is full
 
 	importers map[uint64]ids.Subgroup // for each record that has been copied, the subgroup that did so
+	loans     loans
 }
 
 // open acquires the source, and lets Detach cancel the move. The move may be waiting for the source's

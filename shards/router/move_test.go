@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -12,6 +13,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/router"
 )
@@ -68,6 +70,50 @@ func TestMoveCopiesSharedDataOnce(t *testing.T) {
 			t.Error("the history of a copy has changed")
 		}
 	})
+}
+
+// A move leaves out the data that an earlier one has brought, unless the destination may have erased it.
+func TestMoveBorrows(t *testing.T) {
+	const lender, parts = 2, 16
+	for name, tc := range map[string]struct {
+		change func(*testing.T, *router.Router)
+		copied int64
+	}{
+		"unchanged": {func(*testing.T, *router.Router) {}, 0},
+		"partly overwritten": {func(t *testing.T, r *router.Router) {
+			do(t, r, lender, contents.Write{Ino: lender, Off: imageBytes - 100}.Encode(), []byte("changed"))
+		}, imageBytes / parts},
+		"purged while open": {func(t *testing.T, r *router.Router) {
+			do(t, r, ids.Namespace, namespace.Init{}.Encode())
+			do(t, r, ids.Namespace, namespace.Tmpfile{Parent: ids.RootIno, Mode: 0o100644}.Encode())
+			do(t, r, ids.Namespace, namespace.Purge{Files: []namespace.PurgedFile{{Ino: lender}}}.Encode())
+		}, imageBytes},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, image := newCluster(t, nil), randomImage()
+				r, m := c.Router(1), router.Move{ID: 2, From: 1, To: 2, Shards: []ids.Subgroup{1, 3}}
+				for part := range slices.Chunk([]byte(image), imageBytes/parts) {
+					add(t, r, 1, string(part))
+				}
+				clone(t, r, lender, 1, 0, imageBytes)
+				clone(t, r, 3, 1, 5000, imageBytes)
+				c.Move(2, lender)
+				tc.change(t, r)
+				var copied int64
+				must(0, r.Move(t.Context(), c.Replica(1), m, func(n int64) { copied = n }, context.Context.Err))
+				must(0, r.Activate(t.Context(), m))
+				if rows := copied - tc.copied; rows < 0 || rows > 8<<10 {
+					t.Errorf("copied %d bytes, want %d and the rows", copied, tc.copied)
+				}
+				c.PowerCycle(2)
+				r.SetRoutes(router.Routes{Owner: []ids.Group{1, 2, 2, 2}, Nodes: map[ids.Group][]ids.NodeID{1: {1}, 2: {2}}})
+				if fileOf(t, r, 1) != image || fileOf(t, r, 3) != image[5000:] {
+					t.Error("a file has changed")
+				}
+			})
+		})
+	}
 }
 
 // A copy that moves alone takes its data along, also in a second move and after a power failure.

@@ -42,3 +42,28 @@ func (s Source) In(tx *index.Tx, m Machine) index.Reader {
 	}
 	return m.ReadAt(tx.Committed(), s.Sub, s.At)
 }
+
+// A Lender is a Movable that recognizes copies of the same data in different groups. A subgroup that
+// moves then borrows what its destination stores already, instead of bringing it along.
+type Lender interface {
+	// Identify names the data that a row refers to. ok is false if the row has no data that can be shared.
+	Identify(sub ids.Subgroup, key, value []byte) (id DataID, ok bool)
+	// ErasureKey returns a key of subgroup 0, for a row that Identify accepts. Unless that key exists,
+	// Machine.References reports the row's data.
+	ErasureKey(sub ids.Subgroup, key []byte) []byte
+}
+
+// A DataID names a range of the data of one operation. Unlike a DataRef, it is the same in every log.
+type DataID struct {
+	Write    WriteID
+	Off, Len int
+	Copied   bool // the row has the data from a copy, so other subgroups may have it too
+}
+
+// A WriteID distinguishes an operation with data from all others of the cluster.
+type WriteID [2]uint64
+
+// Contains reports whether all bytes of other are among those of id.
+func (id DataID) Contains(other DataID) bool {
+	return id.Write == other.Write && id.Off <= other.Off && other.Off+other.Len <= id.Off+id.Len
+}

@@ -146,23 +146,24 @@ type Extent struct {
 	Origin     Origin // of the first byte
 }
 
-// An Origin identifies a byte in all its copies, whichever logs they are in. The following byte of the
-// same write has the next Number.
+// An Origin identifies a byte in all its copies, whichever logs they are in. Bytes with the same origin
+// are equal, because no two operations on a file have the same timestamp.
 type Origin struct {
-	Ino    ids.Ino // the file to which the byte was written
-	Number uint64  // pseudo-random
+	Ino ids.Ino // the file to which the byte was written
+	At  int64   // the timestamp of that operation
+	Off int64   // the offset within its data
 }
 
 // Add returns the origin of the byte that is n bytes further on.
-func (o Origin) Add(n int64) Origin { return Origin{o.Ino, o.Number + uint64(n)} }
+func (o Origin) Add(n int64) Origin { return Origin{o.Ino, o.At, o.Off + n} }
 
-// Compare orders origins by file and number.
+// Compare orders origins by file, timestamp and offset.
 func (o Origin) Compare(p Origin) int {
-	return cmp.Or(cmp.Compare(o.Ino, p.Ino), cmp.Compare(o.Number, p.Number))
+	return cmp.Or(cmp.Compare(o.Ino, p.Ino), cmp.Compare(o.At, p.At), cmp.Compare(o.Off, p.Off))
 }
 
 func (o Origin) append(b []byte) []byte {
-	return binary.BigEndian.AppendUint64(binary.AppendUvarint(b, uint64(o.Ino)), o.Number)
+	return codec.AppendUvarints(b, uint64(o.Ino), uint64(o.At), uint64(o.Off))
 }
 
 func (e *Extent) end() int64 { return e.FileOff + e.Len }
@@ -197,9 +198,7 @@ func DecodeExtent(key, value []byte) (Extent, error) {
 // decodeValue sets the fields that are in an extent's value, and reports whether it was well-formed.
 func (e *Extent) decodeValue(value []byte) bool {
 	d := decoder{Decoder: codec.NewDecoder(value)}
-	e.Len, e.LSN, e.Off, e.Origin.Ino = d.size(), d.Uvarint(), d.size(), ids.Ino(d.Uvarint())
-	if number := d.Take(8); len(number) == 8 {
-		e.Origin.Number = binary.BigEndian.Uint64(number)
-	}
+	e.Len, e.LSN, e.Off = d.size(), d.Uvarint(), d.size()
+	e.Origin = Origin{Ino: ids.Ino(d.Uvarint()), At: int64(d.Uvarint()), Off: d.size()}
 	return d.Done()
 }

@@ -34,11 +34,8 @@ func newChange(w index.Writer, now hlc.Timestamp, data DataRef) *change {
 	return &change{w: w, now: int64(now), data: data}
 }
 
-// origin returns the origin of the operation's data. Its number is a Fibonacci hash of the timestamp,
-// in 63 bits so that those of the following bytes do not overflow.
-func (c *change) origin(ino ids.Ino) Origin {
-	return Origin{ino, uint64(c.now) * 0x9e3779b97f4a7c15 >> 1}
-}
+// origin returns the origin of the operation's data.
+func (c *change) origin(ino ids.Ino) Origin { return Origin{Ino: ino, At: c.now} }
 
 func panicf(format string, args ...any) { panic("contents: " + fmt.Sprintf(format, args...)) }
 

@@ -20,7 +20,7 @@
 //	                        if any; Written relative to ctime, unless it equals mtime
 //	'e' inode generation offset
 //	                        extent: length, LSN, offset within the log record's data;
-//	                        origin: inode number, number (8 bytes)
+//	                        origin: inode number, timestamp, offset
 //	'g' inode generation    marks the generation's extents as garbage; the offset that Prune has
 //	                        reached, or empty
 //	'q' quota               bytes charged to the quota
@@ -47,8 +47,9 @@
 // the sharers: to find all users of some log data, scan the extents of every shard of the group, with
 // their history (References). A log record's shard is only that of the file that first wrote it.
 //
-// When shards move to other groups, copies get log data of their own. They keep the Origin of their
-// extents, by which dfs purge finds them, and defragmentation knows to leave them alone.
+// When shards move to other groups, each group stores the shared data in its own log. Extents keep their
+// Origin, by which a later move finds the data that is there already, dfs purge finds the copies, and
+// defragmentation knows to leave them alone.
 //
 // # Lost files
 //

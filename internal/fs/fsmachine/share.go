@@ -29,3 +29,20 @@ func (Machine) Share(w index.Writer, at hlc.Timestamp, op []byte, source, names 
 	}
 	return contents.ApplyFrom(w, at, op, source)
 }
+
+// Identify returns the origin of the data of an extent.
+func (Machine) Identify(sub ids.Subgroup, key, value []byte) (statemachine.DataID, bool) {
+	if sub == ids.Namespace || !contents.IsExtentKey(key) {
+		return statemachine.DataID{}, false
+	}
+	e, err := contents.DecodeExtent(key, value)
+	return statemachine.DataID{
+		Write: statemachine.WriteID{uint64(e.Origin.Ino), uint64(e.Origin.At)},
+		Off:   int(e.Origin.Off), Len: int(e.Len), Copied: e.Origin.Ino != e.Ino,
+	}, err == nil
+}
+
+// ErasureKey returns the key that marks the file of an extent as purged.
+func (Machine) ErasureKey(_ ids.Subgroup, key []byte) []byte {
+	return namespace.PurgedKey(contents.Owner(key))
+}

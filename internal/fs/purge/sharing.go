@@ -22,7 +22,7 @@ const (
 	sharingMethod remote.Method[sharingRequest, []ids.Ino] = "purge.sharing"
 )
 
-// A span is a range of origins, without To. Lists of spans are ascending and disjoint.
+// A span is a range of origins within one write, without To. Lists of spans are ascending and disjoint.
 type span struct{ From, To contents.Origin }
 
 // An originsRequest asks for the first sharingBatch spans that Files have or have had.
@@ -92,7 +92,7 @@ func merge(spans []span) (merged []span) {
 	slices.SortFunc(spans, func(a, b span) int { return a.From.Compare(b.From) })
 	for _, s := range spans {
 		if last := len(merged) - 1; last >= 0 && s.From.Compare(merged[last].To) <= 0 {
-			merged[last].To.Number = max(merged[last].To.Number, s.To.Number)
+			merged[last].To.Off = max(merged[last].To.Off, s.To.Off)
 		} else {
 			merged = append(merged, s)
 		}

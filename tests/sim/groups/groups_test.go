@@ -31,6 +31,8 @@ func report(s *scenario, failed failure) string {
 	test := "TestSim"
 	if s.world != nil {
 		test = "TestObjects"
+	} else if s.copies {
+		test = "TestCopies"
 	}
 	return fmt.Sprintf("seed %d, after %v of virtual time, with %d nodes:\n%s\n\nthe last events:\n%s\n"+
 		"replay: DFS_SEED=%d go test ./tests/sim/groups -run %s -args -trace\n",
@@ -43,7 +45,7 @@ type totals struct {
 	moves, crashes, takeovers, truncations, fencings        int
 	updates, lostUpdates, panics, queries, restores, epochs int
 	reverts, losses, emptied, rewinds, beyondRepair         int
-	defragmented, outrun, fences, skips                     int
+	defragmented, outrun, fences, skips, loans              int
 	simulated                                               time.Duration
 }
 
@@ -52,7 +54,7 @@ func (t *totals) add(s *scenario) {
 	t.moves, t.crashes, t.takeovers = t.moves+s.moves, t.crashes+len(s.crashes), t.takeovers+s.takeovers
 	t.defragmented, t.outrun = t.defragmented+s.defragmented, t.outrun+s.outrun
 	t.truncations, t.fencings = t.truncations+s.truncations, t.fencings+s.fencings
-	t.rewinds += count(s.rewound)
+	t.rewinds, t.loans = t.rewinds+count(s.rewound), t.loans+s.loans
 	t.reverts, t.losses = t.reverts+s.reverts, t.losses+count(s.loss.happened)
 	t.emptied, t.beyondRepair = t.emptied+count(s.loss.emptied[:]...), t.beyondRepair+count(s.beyondRepair())
 	for _, o := range s.operations {
@@ -113,6 +115,18 @@ func TestLostViews(t *testing.T) {
 	})
 	if t.Log(total); total.takeovers == 0 {
 		t.Error("no replica took over")
+	}
+}
+
+// RT6: copies keep their contents when moves borrow data from their destinations.
+func TestCopies(t *testing.T) {
+	total := runSeeds(t, func(seed uint64) *scenario {
+		s := newScenario(seed)
+		s.copies, s.think = true, s.duration/32
+		return s
+	})
+	if t.Logf("%v, %d loans", total, total.loans); total.seeds > 1 && total.loans == 0 {
+		t.Error("no move borrowed any data")
 	}
 }
 

@@ -128,6 +128,12 @@ func (r recorder) Share(w index.Writer, at hlc.Timestamp, op []byte, source, roo
 	return r.record(w, at, op, func(op []byte) (errs.Kind, []byte) { return r.Machine.Share(w, at, op, source, root) })
 }
 
+// ErasureKey implements statemachine.Lender. A move calls it once for each loan.
+func (r recorder) ErasureKey(sub ids.Subgroup, key []byte) []byte {
+	r.s.loans++
+	return r.Machine.ErasureKey(sub, key)
+}
+
 // record applies a tagged operation, and tags its result.
 func (r recorder) record(
 	w index.Writer, at hlc.Timestamp, op []byte, apply func([]byte) (errs.Kind, []byte),

@@ -196,6 +196,9 @@ func (w *worker) randomOperation(sub ids.Subgroup) (op, data []byte) {
 		checked = 0 // only the group of the namespace can tell, and the others must refuse
 	}
 	op, data = randomOperation(w.rng, sub, w.past, checked)
+	if w.s.copies && sub != ids.Namespace && w.rng.IntN(2) == 0 {
+		op, data = largeCopy(w.rng, sub).Encode(), nil
+	}
 	if source, ok := (fsmachine.Machine{}).Source(sub, op); ok && source.Sub != sub && w.s.loses {
 		return w.randomOperation(sub)
 	}

@@ -52,6 +52,9 @@ type scenario struct {
 
 	defragments          bool // the nodes defragment files
 	defragmented, outrun int  // calls of Defragment that succeeded, and that met a change
+
+	copies bool // half of the operations on files copy from another shard
+	loans  int  // rows that moves have tried to borrow
 }
 
 func newScenario(seed uint64) *scenario {

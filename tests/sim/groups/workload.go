@@ -65,6 +65,15 @@ func randomOperation(rng *rand.Rand, sub ids.Subgroup, past, checked hlc.Timesta
 	return contents.Write{Ino: ino, Off: off}.Encode(), randomData(rng)
 }
 
+// largeCopy returns a copy of most of a file in another shard.
+func largeCopy(rng *rand.Rand, sub ids.Subgroup) contents.Clone {
+	from := 1 + (sub+ids.Subgroup(rng.IntN(dataShards-1)))%dataShards
+	return contents.Clone{
+		Src: fileIn(rng, from), SrcOff: 1000*rng.Int64N(2) + rng.Int64N(8), Dst: fileIn(rng, sub), Len: fileBytes / 2,
+		From: contents.Source{Shard: from},
+	}
+}
+
 func randomData(rng *rand.Rand) []byte {
 	b := make([]byte, 8*(1+rng.IntN(pick(rng, 10, 10, 10, 100, 100, 700))))
 	for i, x := 0, rng.Uint64(); i < len(b); i += 8 {

@@ -1,0 +1,175 @@
+package router
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"slices"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/shards/group"
+	"dfs/shards/statemachine"
+)
+
+// Suppose that thirty files share one disk image, and that their shards reach a group in five moves. If
+// each move brought the image along, the group would store it five times, and a cluster that keeps growing
+// would end up with thirty. So before a move copies anything, it looks for the shared data in the
+// destination, and borrows what it finds. Its rows then refer to that data as if it had been imported.
+
+const (
+	// maxLoans bounds the memory of a move, to some tens of MiB. It copies the rest.
+	maxLoans = 1 << 17
+	// firstLoan numbers the first borrowed piece. The numbers of imported pieces are LSNs, which are lower.
+	firstLoan = 1 << 62
+	// loanBytes is about the size of a loan in a group.Borrow.
+	loanBytes = 64
+)
+
+// A loan is data that a current row of the destination refers to.
+type loan struct {
+	statemachine.DataID
+	sub   ids.Subgroup
+	row   group.Row
+	piece uint64 // 0 unless the destination keeps the data for the move
+}
+
+// loans has the loans of a move. The zero value has none.
+type loans struct {
+	lender  statemachine.Lender
+	byWrite map[statemachine.WriteID][]*loan // has a key for each write from which the move has a copy
+}
+
+// find returns the place of a row's data in a borrowed piece, if there is one.
+func (ls *loans) find(sub ids.Subgroup, row group.Row) (statemachine.DataRef, bool) {
+	if len(ls.byWrite) == 0 || row.Deleted {
+		return statemachine.DataRef{}, false
+	}
+	if id, ok := ls.lender.Identify(sub, row.Key, row.Value); ok {
+		for _, l := range ls.byWrite[id.Write] {
+			if l.piece != 0 && l.Contains(id) {
+				return statemachine.DataRef{LSN: l.piece, Off: id.Off - l.Off, Len: id.Len}, true
+			}
+		}
+	}
+	return statemachine.DataRef{}, false
+}
+
+// offer returns a new loan if a row of the destination has data that the move wants, and otherwise nil.
+func (ls *loans) offer(sub ids.Subgroup, row group.Row) *loan {
+	id, ok := ls.lender.Identify(sub, row.Key, row.Value)
+	known, wanted := ls.byWrite[id.Write]
+	if !ok || !wanted || slices.ContainsFunc(known, func(l *loan) bool { return l.Contains(id) }) {
+		return nil
+	}
+	l := &loan{DataID: id, sub: sub, row: group.Row{Key: bytes.Clone(row.Key), Value: bytes.Clone(row.Value)}}
+	ls.byWrite[id.Write] = append(known, l)
+	return l
+}
+
+// borrow fills m.loans. It sends no request unless the subgroups have copies.
+func (m *mover) borrow(ctx context.Context) error {
+	lender, ok := m.source.Application().(statemachine.Lender)
+	if !ok || m.sealed { // callers are waiting for a sealed subgroup, so its move must not wait for a third group
+		return nil
+	}
+	m.loans = loans{lender: lender, byWrite: map[statemachine.WriteID][]*loan{}}
+	var borrower *export // holds the pieces for all subgroups of the move
+	for _, e := range m.exports {
+		m.source.Index.Values(e.sub, nil, nil, func(key, value []byte) bool {
+			if id, ok := lender.Identify(e.sub, key, value); ok && id.Copied {
+				m.loans.byWrite[id.Write], borrower = nil, e
+			}
+			return len(m.loans.byWrite) < maxLoans && ctx.Err() == nil
+		})
+	}
+	if borrower == nil {
+		return nil
+	}
+	offered, err := m.scanDestination(ctx)
+	if err != nil || len(offered) == 0 {
+		return err
+	}
+	for batch := range slices.Chunk(offered, 1+m.router.cfg.ImportBytes/8/loanBytes) {
+		if err := borrower.take(ctx, batch); err != nil {
+			return err
+		}
+	}
+	if err = m.dropErased(ctx, offered); errs.KindOf(err) == errs.Moved {
+		m.loans, err = loans{}, nil // subgroup 0 is moving too, and its move may have to wait for this one
+	}
+	return err
+}
+
+// scanDestination offers the current rows of the destination's shards to m.loans.
+func (m *mover) scanDestination(ctx context.Context) (offered []*loan, _ error) {
+	for sub := ids.Subgroup(1); int(sub) <= m.router.cfg.Shards; sub++ {
+		for q := (request{verb: verbScan, sub: sub, at: hlc.Latest, limit: exportPageKeys}); len(offered) < maxLoans; {
+			p, err := m.router.roundTrip(ctx, m.To, q)
+			if errs.KindOf(err) == errs.Moved {
+				break // another group has this shard
+			} else if err != nil {
+				return nil, err
+			}
+			for _, row := range p.rows {
+				if l := m.loans.offer(sub, row); l != nil {
+					offered = append(offered, l)
+				}
+			}
+			if !p.more || len(p.rows) == 0 {
+				break
+			}
+			q.key = append(bytes.Clone(p.rows[len(p.rows)-1].Key), 0)
+		}
+	}
+	return offered, nil
+}
+
+// take makes the destination keep the data of those loans whose rows have not changed since the scan.
+func (e *export) take(ctx context.Context, batch []*loan) error {
+	step := e.step(group.Borrow)
+	for i, l := range batch {
+		step.Pieces = append(step.Pieces, group.Piece{LSN: firstLoan + e.seq*2*maxLoans + uint64(i), With: l.sub})
+		step.Rows = append(step.Rows, l.row)
+	}
+	p, err := e.router.control(ctx, e.To, e.sub, step.Encode(), nil, false)
+	if err != nil || len(p.body) != len(batch) {
+		return cmp.Or(err, errs.New(errs.Corrupt, "malformed list of borrowed pieces"))
+	}
+	e.seq++
+	for i, l := range batch {
+		if p.body[i] == 1 {
+			l.piece = step.Pieces[i].LSN
+			e.importers[l.piece] = e.sub
+		}
+	}
+	// After a crash, a delayed repetition could take effect only after dropErased has looked.
+	_, err = e.router.roundTrip(ctx, e.To, request{verb: verbSync, version: p.version})
+	return err
+}
+
+// dropErased gives up the loans whose data a replica may have erased although their rows exist, as after a
+// purge of an open file. An erasure that is decided later finds the borrowed pieces, and spares them.
+func (m *mover) dropErased(ctx context.Context, taken []*loan) error {
+	root, _ := m.router.Locate(ids.Namespace)
+	latest, err := m.router.roundTrip(ctx, root, request{verb: verbReadLatest, sub: ids.Namespace})
+	if err != nil {
+		return err
+	}
+	erased := map[string]bool{}
+	for _, l := range taken {
+		key := m.loans.lender.ErasureKey(l.sub, l.row.Key)
+		if _, known := erased[string(key)]; !known {
+			p, err := m.router.roundTrip(ctx, root, request{verb: verbGet, sub: ids.Namespace, at: latest.at, key: key})
+			if err != nil {
+				return err
+			}
+			erased[string(key)] = len(p.rows) > 0
+		}
+		if erased[string(key)] {
+			l.piece = 0
+		}
+	}
+	return nil
+}
