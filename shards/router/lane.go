@@ -190,8 +190,12 @@ func (s *Lane) timeoutLocked() error {
 	if len(s.queue) == 0 || s.router.cfg.Timeout == 0 {
 		return nil
 	}
+	target := s.conn
+	if s.sent == 0 { // the group that the lane has used last may be down without delaying the next call
+		target = s.router.table.Load().conns[s.queue[0].sub]
+	}
 	for _, g := range s.groups {
-		waiting := g.conn == s.conn || s.syncing > 0 && g.depends > g.conn.durable
+		waiting := g.conn == target || s.syncing > 0 && g.depends > g.conn.durable
 		if err := g.conn.timeoutLocked(); waiting && err != nil {
 			return err
 		}
