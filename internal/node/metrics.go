@@ -54,8 +54,8 @@ var (
 	metricServing = metric("serving",
 		"1 while the node serves requests, 0 while they block, for example without a quorum.")
 	metricDamaged   = metric("replicas_damaged", "Replicas on this node that are damaged and await a rebuild.")
-	metricView      = metric("view", "ID of the current view. It increases with every membership change.")
-	metricMembers   = metric("members", "Members of the view.")
+	metricView      = metric("view", "ID of the root group's view. It increases when a node comes or goes.")
+	metricMembers   = metric("members", "Members of the root group's view: the nodes that are up.")
 	metricNodes     = metric("nodes", "Nodes that belong to the cluster.")
 	metricConnected = metric("peer_connected", "1 if there is a connection to the node.", "peer")
 	metricSlow      = metric("peer_slow",
@@ -107,7 +107,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 		out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
 	gauge(metricInfo, 1, nodeLabel(st.Node), st.Cluster, st.Program)
-	gauge(metricServing, boolValue(st.Phase == control.Serving))
+	gauge(metricServing, boolValue(st.Phase == control.Serving && !slices.ContainsFunc(st.Groups, blocksAll)))
 	gauge(metricClockJump, st.Clock.Jump.Seconds())
 	gauge(metricClockLead, st.Clock.Lead.Seconds())
 	gauge(metricDamaged, float64(len(st.Damaged)))
@@ -168,6 +168,9 @@ func (c *collector) collectReplication(st *control.Status, gauge func(*prometheu
 	gauge(metricReadable, time.Duration(readable).Seconds())
 	gauge(metricMoving, float64(moving))
 }
+
+// blocksAll reports whether all calls on files wait for a group, even if the cluster has a quorum.
+func blocksAll(g control.Group) bool { return g.Namespace && g.Unavailable }
 
 func nodeLabel(id ids.NodeID) string { return strconv.Itoa(int(id)) }
 

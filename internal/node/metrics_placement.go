@@ -16,6 +16,7 @@ var (
 	metricPeerFree     = metric("peer_free_bytes", "Disk space that a member has left for new data.", "peer", "zone")
 	metricGroupWanted  = metric("group_replicas", "Replicas that the group should have.", "group")
 	metricGroupMembers = metric("group_members", "Replicas of the group that are running and up to date.", "group")
+	metricGroupView    = metric("group_view", "ID of the group's view. It increases when its members change.", "group")
 	metricGroupUp      = metric("group_available", "1 if a replica of the group answers this node.", "group")
 	metricGroupShards  = metric("group_shards", "Data shards that the group serves.", "group")
 	metricGroupFree    = metric("group_free_bytes", "Space for new data on the group's fullest replica.", "group")
@@ -26,7 +27,7 @@ var (
 
 	placementMetrics = []*prometheus.Desc{
 		metricReplicas, metricRebalancing, metricToMove, metricPeerFree, metricGroupWanted, metricGroupMembers,
-		metricGroupUp, metricGroupShards, metricGroupFree, metricDiffers, metricDiffered,
+		metricGroupUp, metricGroupShards, metricGroupFree, metricDiffers, metricDiffered, metricGroupView,
 	}
 )
 
@@ -51,6 +52,7 @@ func collectPlacement(st *control.Status, gauge func(*prometheus.Desc, float64, 
 		label := strconv.Itoa(int(g.Group))
 		gauge(metricGroupWanted, float64(len(g.Wanted)), label)
 		gauge(metricGroupMembers, float64(len(g.Members)), label)
+		gauge(metricGroupView, float64(g.View), label)
 		gauge(metricGroupUp, boolValue(!g.Unavailable), label)
 		gauge(metricGroupShards, float64(g.Shards), label)
 		gauge(metricGroupFree, float64(g.Free), label)

@@ -88,6 +88,10 @@ func TestMetrics(t *testing.T) {
 	if !strings.Contains(scrape(t, g), "\ndfs_replica_differs{group=\"0\",peer=\"3\"} 1\n") {
 		t.Error("the replica that differs is not named")
 	}
+	st.Groups = append(st.Groups, control.Group{Group: 1, Namespace: true, Unavailable: true})
+	if !strings.Contains(scrape(t, g), "\ndfs_serving 0\n") {
+		t.Error("the node counts as serving while the group of the namespace is down")
+	}
 	checkPackagedQueries(t, scrape(t, g))
 	if t.Failed() {
 		t.Log(got)

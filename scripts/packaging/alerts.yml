@@ -6,12 +6,17 @@ groups:
         expr: dfs_serving == 0
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }}: not serving; there is no quorum or the node is starting"
+          summary: "{{ $labels.instance }}: not serving; there is no quorum, the namespace is down, or the node is starting"
       - alert: DfsNodeMissing
         expr: dfs_members < dfs_nodes
         for: 5m
         annotations:
           summary: "{{ $labels.instance }} is missing a peer; the next loss may stop the cluster"
+      - alert: DfsReplicaMissing
+        expr: dfs_group_members{group!="0"} < dfs_group_replicas
+        for: 5m
+        annotations:
+          summary: "group {{ $labels.group }} has fewer current replicas than it should; see dfs status"
       - alert: DfsDiskFull
         expr: dfs_disk_free_bytes < 10e9
         annotations:
@@ -27,9 +32,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the clock is or was wrong; see dfs clock"
       - alert: DfsViewsChange
-        expr: changes(dfs_view[1h]) > 10
+        expr: changes(dfs_group_view[1h]) > 10
         annotations:
-          summary: "{{ $labels.instance }}: membership is flapping; check the network and the log"
+          summary: "{{ $labels.instance }}: the members of group {{ $labels.group }} keep changing; check the network and the log"
       - alert: DfsRingFull
         expr: dfs_ring_used_ratio > 0.9
         for: 5m
