@@ -433,5 +433,16 @@ func TestFailedReadIsNeverAnAnswer(t *testing.T) {
 			}
 		}
 	}
+	// The kernel repeats the lookup of a cached name after ENOENT, which would hide a wrong answer.
+	var dir fuse.EntryOut
+	m.f.Lookup(nil, &fuse.InHeader{NodeId: uint64(rootID)}, "@history", &dir)
+	for n, trial := range vfstest.EachRead(t) {
+		trial(&m.store.Faults, func() {
+			got := m.f.Lookup(nil, &fuse.InHeader{NodeId: dir.NodeId}, "d", new(fuse.EntryOut))
+			if got != fuse.OK && got != fuse.EIO {
+				t.Errorf("lookup in @history, read %d: %v", n, got)
+			}
+		})
+	}
 	eventually(t, "all handles are released", func() bool { return m.f.handles.count() == 0 })
 }

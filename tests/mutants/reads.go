@@ -4,7 +4,7 @@ package mutants
 var reading = []mutant{
 	one("a failed read of remote rows goes unnoticed", "./shards/router TestFailedReads",
 		"shards/router/read.go", "v.scope.Fail(err)", ""),
-	one("a failed read does not stop submissions", "./internal/fs/restore TestEveryReadMayFail",
+	one("a failed read does not stop submissions", "./internal/fs/vfs TestFailedReadStopsSubmissions",
 		"internal/fs/vfs/submitter.go", "err := readErr(ctx); err != nil", "err := readErr(ctx); false"),
 	one("a failed read leaves permissions in the cache", "./internal/fs/history TestEveryReadMayFail",
 		"internal/fs/history/rules.go", "err := index.Outcome(ctx, err); err != nil", "err != nil"),

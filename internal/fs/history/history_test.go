@@ -277,7 +277,7 @@ func TestEveryReadMayFail(t *testing.T) {
 	s := newStore(t)
 	then := s.Run(t, "mkdir d; write d/f old; mkdir closed; write closed/f secret")
 	s.Must(ids.Namespace, namespace.Snapshot{Name: "monday"}.Encode())
-	s.Run(t, "rm d/f; rm d; mkdir d; write d/f new; chmod closed 700; rm closed/f; rm closed")
+	s.Run(t, "rm d/f; rm d; mkdir d; write d/f new; rm closed/f; rm closed; mkdir closed; chmod closed 700")
 	for path, want := range map[string]string{
 		"d/f" + at(then):                    "old",
 		"@snapshots/monday/d/f":             "old",

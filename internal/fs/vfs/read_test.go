@@ -62,3 +62,15 @@ func TestEveryReadMayFail(t *testing.T) {
 		}
 	}
 }
+
+// A request whose read has failed changes nothing, even if nobody has looked at the error.
+func TestFailedReadStopsSubmissions(t *testing.T) {
+	fs := newFS(t)
+	h, ctx := fs.create("f", syscall.O_RDWR), fs.caller()
+	ctx.Fail(vfstest.ErrInjected)
+	_, unlink := fs.Do(ctx, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
+	write := fs.Write(ctx, vfs.Write{Handle: h, Data: []byte("x")}, nil)
+	if unlink != vfstest.ErrInjected || write != vfstest.ErrInjected || fs.contents(h) != "" {
+		t.Errorf("unlink: %v; write: %v; the file has %q", unlink, write, fs.contents(h))
+	}
+}
