@@ -52,10 +52,10 @@ func (c *cluster) join() {
 // is, and dfs purge still knows the copies.
 func TestGrowth(t *testing.T) {
 	const mib = 1 << 20
-	c := deploy(t, devcluster.Options{Nodes: 3, Replicas: 3, Shards: 16})
+	c := deploy(t, devcluster.Options{Nodes: 3, Replicas: 3})
 	run(t, c.path(1), "sh", "-ec", `head -c 48M /dev/urandom >large; head -c 2M /dev/urandom >image
-		for i in $(seq 30); do cp image vm$i; done; sync large image`)
-	for range 3 {
+		for i in $(seq 100); do cp image vm$i; done; sync large image`)
+	for range 2 {
 		c.join()
 	}
 
@@ -67,9 +67,9 @@ func TestGrowth(t *testing.T) {
 	if stored := int(du[0].Live+du[0].History) / mib; groups < 2 || stored > 48+2*groups {
 		t.Errorf("%d groups store %d MiB", groups, stored)
 	}
-	if copies := c.purge("--dry-run", c.path(2, "vm7")).Shared; len(copies) != 30 {
-		t.Errorf("dfs purge knows %d of 30 copies", len(copies))
+	if copies := c.purge("--dry-run", c.path(2, "vm7")).Shared; len(copies) != 100 {
+		t.Errorf("dfs purge knows %d of 100 copies", len(copies))
 	}
 	run(t, c.path(3), "sh", "-ec", `echo changed | dd of=vm1 conv=notrunc,fsync status=none; echo more >>large
-		for i in $(seq 2 30); do cmp image vm$i; done; ! cmp -s image vm1`)
+		for i in $(seq 2 100); do cmp image vm$i; done; ! cmp -s image vm1`)
 }
