@@ -53,17 +53,18 @@ func (fs *FS) Open(ctx *Caller, h *Handle, killPrivileges bool) (unchanged bool,
 	if IsRemote(fs.store, sub) {
 		_, _ = fs.Reads.Subscribe(ctx, f.Ino) // on failure, the next call fails too
 	}
-	a, err := fs.Reads.FileAttr(ctx, f)
-	unchanged = err == nil && f.mutableState().lastOpen.update(a) // the first read or write reports an error
+	a, err := fs.Reads.FileAttr(ctx, f) // the first read or write reports an error
 	if a.Lost && needsContents(h.Flags) {
 		return false, contents.ErrLost
 	}
+	fs.beginExec(ctx, h) // it takes no lock if ctx fails
 	if err := ctx.ReadErr(); err != nil {
 		return false, err
 	}
+	// Nothing may fail from here on: the kernel drops its pages only if the open succeeds.
+	unchanged = err == nil && f.mutableState().lastOpen.update(a)
 	h.lost.Store(a.Lost)
 	f.state().writes.opened(h)
-	fs.beginExec(ctx, h)
 	fs.noteSource(ctx.Thread, h)
 	return unchanged, nil
 }

@@ -74,3 +74,24 @@ func TestFailedReadStopsSubmissions(t *testing.T) {
 		t.Errorf("unlink: %v; write: %v; the file has %q", unlink, write, fs.contents(h))
 	}
 }
+
+// The kernel drops no pages for an open that fails, so the next one must still report the change.
+func TestFailedOpenKeepsChange(t *testing.T) {
+	for n, trial := range vfstest.EachRead(t) {
+		fs := newFS(t, func(c *vfs.Config) {
+			c.Store = vfstest.NewRemoteStore(c.Store.(*struct{ vfs.Store }).Store.(*vfstest.Store))
+		})
+		fs.store.Run(t, "write f old")
+		f := &vfs.File{Ino: fs.store.InoAt(t, "f")}
+		unchanged, err := fs.Open(fs.caller(), fs.NewHandle(f, syscall.O_RDONLY), false)
+		must(t, err)
+		fs.store.Run(t, "write f new")
+		open := func() { unchanged, err = fs.Open(fs.caller(), fs.NewHandle(f, syscall.O_RDWR), false) }
+		if trial(&fs.store.Faults, open); err != nil {
+			open()
+		}
+		if unchanged || err != nil {
+			t.Errorf("read %d: unchanged %v, %v", n, unchanged, err)
+		}
+	}
+}
