@@ -73,7 +73,7 @@ func (n *Node) assembleRecovery(replayed bool) {
 	})
 
 	repairs := repair.Config{
-		Log: log, Copies: logmeta.Copies{Index: cfg.Index}, Subgroups: cfg.subgroups(), Timeout: cfg.QuorumTimeout,
+		Log: log, Copies: logmeta.Copies{Index: cfg.Index}, Subgroups: cfg.subgroups(), Timeout: cfg.RepairTimeout,
 		Rebuild: n.rebuilder.Report, Rebuilding: n.rebuilder.Damaged,
 	}
 	n.gaps = repair.NewGapRepairer(n.loop, repairs)

@@ -102,6 +102,7 @@ type Config struct {
 	// echoed. The default is a quarter of SuspectAfter, and at least two heartbeats.
 	LeaseFor      time.Duration
 	QuorumTimeout time.Duration // calls fail after this long without an open view; 0 means that they wait
+	RepairTimeout time.Duration // limits the wait for a good copy on an absent replica; 0 means no limit
 	Grace         time.Duration // how long a start waits for nodes beyond a quorum; default 1 s
 	MaxSkew       time.Duration // largest difference between two nodes' clocks; default 500 ms
 

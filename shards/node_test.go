@@ -88,6 +88,7 @@ type testCluster struct {
 	t       testing.TB
 	members []*member
 	soft    time.Duration
+	repair  time.Duration // Config.RepairTimeout
 
 	onApply func(node *Node, sub ids.Subgroup, op []byte) // optional
 }
@@ -133,7 +134,7 @@ func (c *testCluster) start(i int) {
 		Log: m.log, Index: index.New(index.NewMem(), index.Config{}), ViewState: m.durable,
 		SaveState: func(d views.PersistentState) error { m.durable = d; return nil },
 		Physical:  m.physical,
-		Logger:    logger, RingBytes: 1 << 20, QuorumTimeout: c.soft,
+		Logger:    logger, RingBytes: 1 << 20, QuorumTimeout: c.soft, RepairTimeout: c.repair,
 		Relay: multicast.RelayOn, RelayFrom: 1,
 	})
 	if err != nil {

@@ -2,6 +2,7 @@ package shards
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"dfs/namespace"
 	"dfs/shards/repair"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // A read of corrupt data repairs it from another replica.
@@ -40,6 +42,26 @@ func TestRepair(t *testing.T) {
 	defer m.log.mu.Unlock()
 	if len(m.log.corrupt) != 0 {
 		t.Error("the data was not repaired")
+	}
+}
+
+// With RepairTimeout set, a read does not wait for ever for the replica that has a good copy.
+func TestRepairTimeout(t *testing.T) {
+	c := newTestCluster(t, 2)
+	c.repair = time.Second
+	c.kill(0)
+	c.start(0)
+	c.do(0, ids.ShardOf(77, 2), contents.Write{Ino: 77}.Encode(), []byte("precious"))
+	c.kill(1)
+	m := c.members[0]
+	m.log.mu.Lock()
+	lsn := m.log.lsns[slices.IndexFunc(m.log.recs, func(r record.Record) bool { return r.DataLen() > 0 })]
+	m.log.corrupt = map[versionlog.LSN]bool{lsn: true}
+	m.log.mu.Unlock()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if err := m.node.Data().ReadData(ctx, uint64(lsn), 0, make([]byte, 8)); errs.KindOf(err) != errs.Corrupt {
+		t.Errorf("read: %v", err)
 	}
 }
 

@@ -163,6 +163,7 @@ func (n *instance) engineConfig() shards.Config {
 		Relay: shards.Relay(n.cfg.Relay), KeepSlow: n.cfg.KeepSlow,
 		CatchUp: time.Duration(n.cfg.CatchUp), MaxSkew: time.Duration(n.cfg.MaxSkew),
 		Physical: n.clock.Now, OnAhead: n.clock.Reach, Monotonic: sched.SinceBoot, Logger: n.log,
+		RepairTimeout: time.Duration(n.cfg.Soft), // the router's timeout does not cover a group that serves
 	}
 }
 

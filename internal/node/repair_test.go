@@ -381,6 +381,15 @@ func TestCallsDuringIndexRebuild(t *testing.T) {
 	}
 }
 
+// The soft timeout limits repairs in the groups that hold files, not only in the root group.
+func TestSoftLimitsRepairs(t *testing.T) {
+	var n instance
+	n.cfg.Soft = config.Duration(time.Minute)
+	if c := n.engineConfig(); c.RepairTimeout != time.Minute || c.QuorumTimeout != 0 {
+		t.Errorf("repairs wait for %v, and calls for %v", c.RepairTimeout, c.QuorumTimeout)
+	}
+}
+
 // awaitCall waits until a process is in a call to a mount. The name of the wait varies with the kernel.
 func awaitCall(t *testing.T, pid int) {
 	t.Helper()
