@@ -120,7 +120,9 @@ func (e *env) reload(ctx context.Context, c node.Config) *node.Reload {
 			fingerprint, err := cmd.Output()
 			if err != nil {
 				why, _, _ := strings.Cut(strings.TrimPrefix(stderr.String(), devcluster.ErrorPrefix), "\n")
-				return errs.New(errs.NotSupported, "%s cannot take over: %v: %s", path, err, why)
+				return hint.Add(errs.New(errs.NotSupported, "%s cannot take over: %v: %s", path, err, why),
+					"the node keeps running, but a restart would fail in the same way: "+
+						"correct the configuration, or install the running version again")
 			}
 			return node.CheckUpgradeFingerprint(c, mounter, string(fingerprint))
 		},
