@@ -21,7 +21,9 @@ func newUp(e *env) *cobra.Command {
 		Long: `Run a standalone node, mount it on MOUNT, and serve until ^C, which unmounts it.
 
 Without --data, each mount point gets its own data directory below $XDG_DATA_HOME/dfs,
-~/.local/share/dfs or, if there is no home directory, /var/lib/dfs.`,
+~/.local/share/dfs or, if there is no home directory, /var/lib/dfs.
+
+To add nodes or clients later, stop it and give its data directory to dfs init.`,
 		Example: `  dfs up /mnt/dfs
   dfs up ~/files --data /big/disk/dfs`,
 		Args: needArgs("a mount point"),
