@@ -39,12 +39,17 @@ var ErrMustRevert = errors.New("the move must be reverted")
 // having ensured that Activate is never called, call Unseal.
 func (r *Router) Move(
 	ctx context.Context, source *group.Replica, m Move, progress func(bytes int64), sealing func(context.Context) error,
-) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	mv := &mover{router: r, source: source, Move: m, progress: progress, cancel: cancel}
+) (err error) {
+	stopped := errs.New(errs.Unavailable, "the replica of group %d has stopped", source.ID)
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer func() {
+		if cancel(nil); errors.Is(err, context.Canceled) && context.Cause(ctx) == stopped {
+			err = stopped // dfs status shows this error, and "context canceled" would explain nothing
+		}
+	}()
+	mv := &mover{router: r, source: source, Move: m, progress: progress, cancel: func() { cancel(stopped) }}
 	if !mv.open() {
-		return errs.New(errs.Unavailable, "the replica of group %d has stopped", source.ID)
+		return stopped
 	}
 	defer mv.close()
 	if err := mv.begin(ctx); err != nil {
