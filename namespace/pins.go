@@ -159,6 +159,12 @@ func Pinned(r index.Reader, node ids.NodeID, at hlc.Timestamp, ino ids.Ino) bool
 	return pinCovers(stored, ino)
 }
 
+// PinLists is like Pinned, but does not count a pin on all inodes.
+func PinLists(r index.Reader, node ids.NodeID, at hlc.Timestamp, ino ids.Ino) bool {
+	stored, _ := r.Get(pinKey(node, at))
+	return pinCovers(stored, ino) && !pinCovers(stored, 0)
+}
+
 // ExpiredPins returns the pins of all nodes and clients on the timestamps that are not retained.
 func ExpiredPins(r index.Reader) (pins retention.Pins) {
 	expiredPinRows(r, func(key, value []byte) { pins = append(pins, decodePin(pinTime(key), value)) })

@@ -32,7 +32,7 @@ func (c *check) namespaceOp(encoded []byte) ([]byte, error) {
 	case namespace.Release:
 		return c.release(op)
 	case namespace.SetPins:
-		return nil, c.requireOwner(op.Node, c.cfg.Incarnation)
+		return c.setPins(op)
 	}
 	if c.cfg.ReadOnly { // GD3
 		return nil, errReadOnly

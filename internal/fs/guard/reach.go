@@ -116,7 +116,7 @@ func (v *view) parent(dir ids.Ino) ids.Ino {
 
 // requireAt fails with errUnreachable unless the client may read an inode at t.
 func (c *check) requireAt(ino ids.Ino, t hlc.Timestamp) error {
-	if until := c.until.get(ino); until > 0 && t <= until || c.now.reaches(ino) {
+	if until := c.until.get(ino); until > 0 && t <= until || c.now.reaches(ino) || c.pinLists(ino, t) {
 		return nil
 	}
 	if !c.fresh {
@@ -138,12 +138,7 @@ func (c *check) requirePast(ino ids.Ino, t hlc.Timestamp) error {
 	if err != nil && errs.KindOf(err) != errs.BeforeBeginning {
 		return unavailable(err)
 	}
-	if err != nil || !c.newView(then, false).reaches(ino) {
-		return errUnreachable
-	}
-	// A read at a discarded timestamp mixes rows of different times.
-	_, retained := namespace.Retained(c.cfg.State.Applied(c.ctx, ids.Namespace))
-	if !retained.Has(t) || c.ctx.ReadErr() != nil {
+	if err != nil || !c.newView(then, false).reaches(ino) || !c.intact(t) {
 		return errUnreachable
 	}
 	c.until.update(ino, func(old hlc.Timestamp) hlc.Timestamp { return max(old, t) })
