@@ -103,6 +103,9 @@ func (c *check) outcome(err error) error {
 	if failed := c.ctx.ReadErr(); failed != nil {
 		return unavailable(failed)
 	}
+	if c.steps <= 0 && errs.KindOf(err) == errs.Stale { // the client would take that for the end of the rows
+		return errs.New(errs.TooLarge, "the request takes more than %d steps to authorize", maxSteps)
+	}
 	return err
 }
 

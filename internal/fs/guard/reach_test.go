@@ -311,3 +311,13 @@ func TestFailedReadDecidesNothing(t *testing.T) {
 		}
 	}
 }
+
+// GD7: a check that runs out of steps does not tell the client that there are no such rows.
+func TestExhaustedCheck(t *testing.T) {
+	w := newWorld(t)
+	c := &check{Guard: w.grant(2), ctx: index.NewScope(t.Context())}
+	c.now = c.newView(w.Applied(c.ctx, ids.Namespace), true)
+	if err := c.outcome(c.require(w.inos["/home/sub"])); errs.KindOf(err) != errs.TooLarge {
+		t.Errorf("got %v", err)
+	}
+}
