@@ -157,18 +157,17 @@ func TestSharedPiece(t *testing.T) {
 // A move borrows only from a row that still has the data that the mover saw, in a shard that the group owns.
 func TestBorrow(t *testing.T) {
 	h, key := newHarness(First), contents.ExtentKey(7, 0, 0)
-	dispatch := func(sub ids.Subgroup, op []byte, dataLen int) []byte {
+	dispatch := func(sub ids.Subgroup, op []byte, dataLen int) {
 		t.Helper()
 		h.at++
 		tx := h.x.Begin()
-		kind, body := h.m.Dispatch(tx, sub, 1, h.at, op, statemachine.DataRef{LSN: uint64(h.at) << 12, Len: dataLen})
+		kind, _ := h.m.Dispatch(tx, sub, 1, h.at, op, statemachine.DataRef{LSN: uint64(h.at) << 12, Len: dataLen})
 		if err := tx.Commit(); err != nil || kind != errs.OK {
 			t.Fatal(kind, err)
 		}
-		return body
 	}
 	write := func(sub ids.Subgroup) Row {
-		e := Envelope{Origin: 5, Incarnation: 1, Mount: 1, Counter: uint64(h.at) + 1, Epoch: h.m.epoch}
+		e := Envelope{Origin: 5, Incarnation: 1, Mount: 1, Counter: uint64(h.at) + 1, Seals: h.m.seals}
 		e.Op = contents.Write{Ino: 7}.Encode()
 		dispatch(sub, e.Encode(), 100)
 		value, _ := h.x.At(sub, hlc.Latest).Get(key)
@@ -183,12 +182,9 @@ func TestBorrow(t *testing.T) {
 		Action: Borrow, Move: 2, Attempt: 1, Rows: []Row{overwritten, current, sealed},
 		Pieces: []Piece{{LSN: 1, With: 2}, {LSN: 2, With: 2}, {LSN: 3, With: 3}},
 	}
-	for _, name := range []string{"first time", "repetition"} {
-		if got := dispatch(1, borrow.Encode(), 0); string(got) != "\x00\x01\x00" {
-			t.Errorf("%s: the reply is %v", name, got)
-		}
-		write(2)
-	}
+	dispatch(1, borrow.Encode(), 0)
+	write(2)
+	dispatch(1, borrow.Encode(), 0) // a repetition
 	var kept []statemachine.DataRef
 	err := h.m.References(h.x, h.x.At(0, hlc.Latest), 1, func(ref statemachine.DataRef) error {
 		kept = append(kept, ref)

@@ -30,14 +30,8 @@ func (m *Machine) applyStep(
 	switch step.Action {
 	case Begin:
 		kind = m.begin(tx, sub, at, step, &s)
-	case Import, Complete:
+	case Import, Borrow, Complete:
 		kind = m.receive(tx, sub, at, step, &s, data)
-	case Borrow:
-		kind = m.receive(tx, sub, at, step, &s, data)
-		for _, p := range step.Pieces { // from the table, so that a repetition gets the same reply
-			_, exists := w.Get(pieceKey(sub, p.LSN))
-			body = codec.AppendBool(body, exists)
-		}
 	case Seal:
 		kind = m.seal(w, step, &s)
 	case Activate:

@@ -195,7 +195,7 @@ const (
 	Revive
 	// Borrow is an Import of data that the destination stores already. Pieces[i] becomes the data of Rows[i],
 	// which the caller has read in the subgroup Pieces[i].With. A piece is left out unless the group owns that
-	// subgroup and the row still has the same data. The reply has a byte for each piece: 1 if it exists.
+	// subgroup and the row still has the same data; see Replica.Piece.
 	Borrow
 )
 

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards"
+	"dfs/shards/statemachine"
 )
 
 // A Replica is a node's copy of one group, for one run of its engine. It is safe for concurrent
@@ -188,6 +189,12 @@ func (r *Replica) Importing(sub ids.Subgroup) bool {
 	_, _, pieces := r.Index.At(system, hlc.Latest).Last(subKey(tablePiece, sub), subKey(tablePiece, sub+1))
 	state := r.State(sub)
 	return pieces || state == Incoming || state == Received
+}
+
+// Piece returns where the data of a piece is that a subgroup has imported or borrowed in its current move.
+func (r *Replica) Piece(sub ids.Subgroup, lsn uint64) (statemachine.DataRef, bool) {
+	value, ok := r.Index.At(system, hlc.Latest).Get(pieceKey(sub, lsn))
+	return decodePiece(value), ok
 }
 
 // LastMove returns the ID of the latest move of a subgroup from or to this group, or 0.

@@ -2,13 +2,14 @@ package router
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"slices"
 
+	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/statemachine"
 )
@@ -126,7 +127,8 @@ func (m *mover) scanDestination(ctx context.Context) (offered []*loan, _ error) 
 	return offered, nil
 }
 
-// take makes the destination keep the data of those loans whose rows have not changed since the scan.
+// take makes the destination keep the data of those loans whose rows have not changed since the scan, and
+// accepts the ones that it can read.
 func (e *export) take(ctx context.Context, batch []*loan) error {
 	step := e.step(group.Borrow)
 	for i, l := range batch {
@@ -134,19 +136,43 @@ func (e *export) take(ctx context.Context, batch []*loan) error {
 		step.Rows = append(step.Rows, l.row)
 	}
 	p, err := e.router.control(ctx, e.To, e.sub, step.Encode(), nil, false)
-	if err != nil || len(p.body) != len(batch) {
-		return cmp.Or(err, errs.New(errs.Corrupt, "malformed list of borrowed pieces"))
+	if err != nil {
+		return err
 	}
 	e.seq++
+	// After a crash, a delayed repetition could take effect only after dropErased has looked.
+	if _, err := e.router.roundTrip(ctx, e.To, request{verb: verbSync, version: p.version}); err != nil {
+		return err
+	}
+	pieces := codec.AppendUvarints(nil, uint64(e.sub), step.Pieces[0].LSN, uint64(len(batch)))
+	readable, err := e.router.Call(ctx, e.To, checkLoansMethod, pieces)
 	for i, l := range batch {
-		if p.body[i] == 1 {
+		if i < len(readable) && readable[i] == 1 {
 			l.piece = step.Pieces[i].LSN
 			e.importers[l.piece] = e.sub
 		}
 	}
-	// After a crash, a delayed repetition could take effect only after dropErased has looked.
-	_, err = e.router.roundTrip(ctx, e.To, request{verb: verbSync, version: p.version})
 	return err
+}
+
+const checkLoansMethod = "router.checkLoans"
+
+// checkLoans is the Handler that reads borrowed pieces in the destination. Otherwise a move could give up a
+// good copy for one that has decayed unnoticed. The request has a subgroup, its first piece and a count. The
+// reply has a byte for each piece, which is 1 if the piece exists and is intact.
+func (r *Router) checkLoans(ctx context.Context, replica *group.Replica, request []byte) (reply []byte, _ error) {
+	d := codec.NewDecoder(request)
+	sub, first, count := ids.Subgroup(d.Uint32()), d.Uvarint(), d.Uvarint()
+	if !d.Done() || count > maxLoans {
+		return nil, errs.New(errs.Invalid, "malformed list of borrowed pieces")
+	}
+	read, buf := r.dataReader(ctx, replica), []byte(nil)
+	for i := uint64(0); i < count && ctx.Err() == nil; i++ {
+		ref, exists := replica.Piece(sub, first+i)
+		buf = slices.Grow(buf[:0], ref.Len)[:ref.Len]
+		reply = codec.AppendBool(reply, exists && read([]shards.DataRange{{LSN: ref.LSN, Off: ref.Off, P: buf}}) == nil)
+	}
+	return reply, nil
 }
 
 // dropErased gives up the loans whose data a replica may have erased although their rows exist, as after a

@@ -116,6 +116,30 @@ func TestMoveBorrows(t *testing.T) {
 	}
 }
 
+// A move does not give up its own copy for one that is corrupt.
+func TestMoveBorrowsNoCorruptData(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, image := newCluster(t, nil), randomImage()
+		r := c.Router(outsider)
+		add(t, r, 1, image)
+		clone(t, r, 2, 1, 0, imageBytes)
+		c.Move(2, 1)
+		for _, f := range must(c.Dir(2).List()) {
+			if c.Dir(2).Size(f.Name) > imageBytes { // a segment
+				c.Dir(2).FlipBits(f.Name, imageBytes/2, 1)
+			}
+		}
+		c.Move(2, 2)
+		if fileOf(t, r, 2) != image {
+			t.Error("the copy has changed")
+		}
+		state := must(r.ReadLatest(index.NewScope(t.Context()), 1))
+		if _, err := r.Query(t.Context(), state, []byte{1}, make([]byte, imageBytes)); err == nil {
+			t.Error("the test has not damaged the original")
+		}
+	})
+}
+
 // A copy that moves alone takes its data along, also in a second move and after a power failure.
 func TestMoveSeparatesCopies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

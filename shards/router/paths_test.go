@@ -177,6 +177,8 @@ func TestDeletedGroup(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			c := newSplitCluster(t, nil)
 			r := c.Router(outsider)
+			readAll(t, r, 1)
+			time.Sleep(time.Second) // a new session syncs, and so makes the replica sync eagerly for a while
 			if do(t, r, 1, appendOp, []byte("a")); synced {
 				must(0, r.Sync(t.Context()))
 			}

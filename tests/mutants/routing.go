@@ -74,6 +74,8 @@ var routing = []mutant{
 		"ok && found == wanted {", "ok && found.Len == wanted.Len {"),
 	one("a move borrows from a purged file", "./shards/router TestMoveBorrows", "shards/router/borrow.go",
 		"erased[string(key)] = len(p.rows) > 0", "erased[string(key)] = len(p.rows) > 1"),
+	one("a move borrows corrupt data", "./shards/router TestMoveBorrowsNoCorruptData", "shards/router/borrow.go",
+		" && readable[i] == 1", ""),
 	one("a move misplaces borrowed data", "./tests/sim/groups TestCopies", "shards/router/borrow.go",
 		"Off: id.Off - l.Off,", "Off: 0,"),
 	one("a move misplaces data", groups, "shards/group/move.go", "piece.Off+ref.Off", "ref.Off"),

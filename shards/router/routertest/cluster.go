@@ -147,6 +147,9 @@ func (c *Cluster) start(g ids.Group) {
 	}
 }
 
+// Dir returns the directory of a group's log.
+func (c *Cluster) Dir(g ids.Group) *nvmtest.CrashableDir { return c.replicas[g].dir }
+
 // PowerCycle restarts a group without what it has not synced.
 func (c *Cluster) PowerCycle(g ids.Group) {
 	c.replicas[g].stop()
