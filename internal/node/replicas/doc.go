@@ -5,8 +5,8 @@
 // Replica is one run of a group's engine, with its own incarnation, channel, log and index. Replicas
 // that exist on disk start without waiting for the registry.
 //
-// All replicas share the node's disk (datadir.Disk) and a cache of index blocks. Six fit into the
-// default memory limit.
+// All replicas share the node's disk (datadir.Disk). All but that of the first group also share a cache
+// of index blocks.
 //
 // The package blocks only through a tasks.Scheduler, and reaches the disk only through a Store, so
 // that tests/sim/groups can run it.

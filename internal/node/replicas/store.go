@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
 	"dfs/shards"
+	"dfs/shards/group"
 	"dfs/views"
 )
 
@@ -38,7 +39,9 @@ type Dir interface {
 	WithDiskHint(err error) error
 }
 
-// The memory of the replicas: about 40 MiB for each with three members, and one block cache.
+// The memory of the replicas: about 40 MiB for each with three members, and one block cache. The first
+// group keeps the larger defaults of package index instead, because it normally has the namespace, where most
+// rows change. With memtables this small it would spend more than twice the time on compactions.
 const (
 	ringBytes          = 8 << 20 // must be the same on all nodes; a record takes at most a quarter
 	valueCacheBytes    = 8 << 20
@@ -90,13 +93,12 @@ type diskDir struct {
 }
 
 func (d *diskDir) Open(r *Replica, c *shards.Config) (err error) {
-	sizes := datadir.StorageConfig{
-		MetadataCacheBytes: metadataCacheBytes,
-		Index:              index.Config{CacheBytes: valueCacheBytes},
-		Store: index.PebbleConfig{
+	sizes := datadir.StorageConfig{Unreplicated: r.sole, Damaged: r.tolerated != nil}
+	if d.Group != group.First {
+		sizes.MetadataCacheBytes, sizes.Index.CacheBytes = metadataCacheBytes, valueCacheBytes
+		sizes.Store = index.PebbleConfig{
 			SharedCache: d.store.cache, MemtableBytes: memtableBytes, BufferBytes: bufferBytes,
-		},
-		Unreplicated: r.sole, Damaged: r.tolerated != nil,
+		}
 	}
 	if d.running == nil {
 		sizes.VerifyBytes = d.store.verifyBytes
