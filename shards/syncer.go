@@ -42,7 +42,9 @@ func (s *syncer) request() {
 	if !s.inFlight {
 		s.inFlight, s.elapsed, s.bytes = true, 0, int64(s.log.End()-s.durable)
 		s.began = s.cfg.Monotonic()
-		s.cfg.Sync()
+		if s.cfg.Sync != nil { // Start can end a view, before Run has called startThread
+			s.cfg.Sync()
+		}
 	}
 }
 
@@ -96,7 +98,9 @@ func (s *syncer) startThread(done func(versionlog.LSN, error)) (stop func(), err
 	if err != nil {
 		return nil, err
 	}
-	s.cfg.Sync = bell.Ring
+	if s.cfg.Sync = bell.Ring; s.inFlight {
+		bell.Ring()
+	}
 	var stopping atomic.Bool
 	var thread sync.WaitGroup
 	thread.Go(func() {

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/versionlog"
 )
 
 // G6: Sync covers operations that completed on another node, even if they are not yet applied here.
@@ -100,4 +101,22 @@ func TestPersistsWhenClockIsSetBack(t *testing.T) {
 	if synced != 1 {
 		t.Errorf("%v after an operation: %d syncs, want 1", n.cfg.SyncAfter, synced)
 	}
+}
+
+type emptyLog struct{}
+
+func (emptyLog) End() versionlog.LSN           { return 0 }
+func (emptyLog) Sync() (versionlog.LSN, error) { return 0, nil }
+
+// A sync that Start requests takes place once Run has begun.
+func TestSyncBeforeRun(t *testing.T) {
+	s := syncer{cfg: &Config{Monotonic: func() time.Duration { return 0 }}, log: emptyLog{}}
+	s.request()
+	synced := make(chan struct{})
+	stop, err := s.startThread(func(versionlog.LSN, error) { close(synced) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stop()
+	<-synced
 }
