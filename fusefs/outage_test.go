@@ -152,7 +152,7 @@ func (s *failingStore) History(
 func TestOutageEndsReadsOfHistory(t *testing.T) {
 	var s *failingStore
 	m, _ := mountRemote(t, func(cfg *Config) {
-		s = &failingStore{RemoteStore: cfg.Store.(*vfstest.RemoteStore)}
+		s = &failingStore{RemoteStore: cfg.Store.(*vfstest.RemoteStore), failed: make(chan struct{}, 1)}
 		cfg.Store = s
 	})
 	m.sh(t, "echo text >f")
@@ -178,7 +178,10 @@ func TestOutageEndsReadsOfHistory(t *testing.T) {
 			},
 		} {
 			s.Soft.Store(true)
-			s.failed = make(chan struct{}, 1)
+			select {
+			case <-s.failed: // from the previous case
+			default:
+			}
 			s.fails.Store(int32(sub) + 1)
 			var failed atomic.Bool
 			go func() { failed.Store(run()) }()

@@ -208,3 +208,19 @@ func TestRecreateDeclaresTheLoss(t *testing.T) {
 		}
 	})
 }
+
+// RT2: what a router has read is durable before it writes to another group.
+func TestWriteFollowsRead(t *testing.T) {
+	onEveryPath(t, func(t *testing.T, c *routertest.Cluster, r *router.Router, g ids.Group) {
+		c.Move(3, 2)
+		writer := c.Router(outsider + 1)
+		readAll(t, r, 1)
+		readAll(t, writer, 1)
+		time.Sleep(time.Second) // as in TestDeletedGroup
+		cause := do(t, writer, 1, appendOp, []byte("cause"))
+		do(t, r, 2, appendOp, []byte(readAll(t, r, 1)))
+		if durable := c.Replica(g).Engine.Progress().Durable; durable < cause.Version {
+			t.Errorf("the cause has version %v, but only %v is durable", cause.Version, durable)
+		}
+	})
+}

@@ -17,7 +17,7 @@ var routing = []mutant{
 	// Causality (RT2).
 	one("a lane switches groups without a sync", groups, "shards/router/lane.go",
 		"\t\ts.syncDependenciesLocked()\n", ""),
-	one("a remote read is no dependency", groups, "shards/router/conn.go",
+	one("a remote read is no dependency", "./shards/router TestWriteFollowsRead", "shards/router/conn.go",
 		"r.Foreground().dependLocked(c, p.version)", ""),
 	one("a read of a shard that is not durable is no dependency", "./shards/router TestOutageSparesLane",
 		"shards/router/serve.go", "s.replica.Changed(q.sub) <= progress.DurableTime", "true"),
