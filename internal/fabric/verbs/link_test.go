@@ -524,10 +524,15 @@ func TestSourceReleased(t *testing.T) {
 	if !bytes.Equal(src, mem) {
 		t.Error("Q1: data written before the release is missing")
 	}
-	w[1].wait(t, "the source to be deregistered", func() bool {
-		time.AfterFunc(time.Millisecond, w[1].changed.Broadcast)
-		return deviceOf(all[1]).registrations.Load() == before-1
-	})
+	// A link collects its send completions only while it has traffic, which in a cluster is always.
+	for sent := 2; deviceOf(all[1]).registrations.Load() != before-1; sent++ {
+		if sent > 10_000 {
+			t.Fatal("Q5: the source stays registered")
+		}
+		all[1].Send(2, []byte("heartbeat"))
+		all[1].Flush()
+		w[2].wait(t, "a heartbeat", func() bool { return len(w[2].messages) == sent })
+	}
 	if n := w[1].downs[2]; n > 0 {
 		t.Error("the link broke:", w[1].downErr)
 	}
