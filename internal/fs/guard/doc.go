@@ -30,7 +30,7 @@
 //	     holder was fenced, and cannot release an orphan for another.
 //	GD2  A client changes the contents only of existing regular files, in their own shard, and is
 //	     charged to their quota. The gateway refuses growth far beyond a quota's limit.
-//	GD3  A read-only client changes only its locks and its releases of orphans.
+//	GD3  A read-only client changes only its locks, its pins and its releases of orphans.
 //	GD4  A confined client neither changes nor locks an inode that it cannot reach.
 //	GD5  A confined client reads no attribute, name or content of an inode that it cannot reach, and
 //	     no client reads streams. Change notifications reveal no more than reads.

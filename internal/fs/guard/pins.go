@@ -36,6 +36,9 @@ func (c *check) setPins(op namespace.SetPins) ([]byte, error) {
 		op.Pins[i].Inos = slices.DeleteFunc(p.Inos, func(ino ids.Ino) bool {
 			return !(c.pinLists(ino, p.At) || past && c.now.reaches(ino) || then.reaches(ino) && c.intact(p.At))
 		})
+		if c.steps <= 0 { // the list may lack open files; this keeps what is pinned, and grants no access
+			op.Pins[i].All, op.Pins[i].Inos = true, nil
+		}
 	}
 	return op.Encode(), nil
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
@@ -45,5 +46,17 @@ func TestPins(t *testing.T) {
 		expect("pinned again", true)
 		pin(retention.Pin{At: then})
 		expect("released", false)
+	}
+}
+
+// A pin that takes too many steps to check loses no file.
+func TestPinBeyondSteps(t *testing.T) {
+	w := newWorld(t)
+	c := &check{Guard: w.grant(2), ctx: index.NewScope(t.Context()), fresh: true}
+	c.now = c.newView(w.Applied(c.ctx, ids.Namespace), true)
+	pins := retention.Pins{{At: w.now, Inos: []ids.Ino{w.inos["/home/sub"]}}}
+	encoded, err := c.setPins(namespace.SetPins{Node: client, Pins: pins})
+	if op, _ := namespace.Decode(encoded); err != nil || !op.(namespace.SetPins).Pins[0].All {
+		t.Errorf("got %+v, %v", op, err)
 	}
 }
