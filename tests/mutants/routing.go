@@ -17,11 +17,11 @@ var routing = []mutant{
 	// Causality (RT2).
 	one("a lane switches groups without a sync", groups, "shards/router/lane.go",
 		"\t\ts.syncDependenciesLocked()\n", ""),
-	one("a remote read is no dependency", "./shards/router TestWriteFollowsRead", "shards/router/conn.go",
+	one("a remote read is no dependency", groups, "shards/router/conn.go",
 		"r.Foreground().dependLocked(c, p.version)", ""),
 	one("a read of a shard that is not durable is no dependency", "./shards/router TestOutageSparesLane",
 		"shards/router/serve.go", "s.replica.Changed(q.sub) <= progress.DurableTime", "true"),
-	one("a local read is no dependency", groups, "shards/router/conn.go",
+	one("a local read is no dependency", "./shards/router TestWriteFollowsRead", "shards/router/conn.go",
 		"c.router.Foreground().dependLocked(c, p.Visible)", ""),
 	one("a gateway ignores the clock of a router", groups, "shards/router/session.go",
 		"engine.Observe(q.clock)", "engine.Observe(0)"),
@@ -51,8 +51,8 @@ var routing = []mutant{
 	// Fences (GR3, RT10).
 	one("a router keeps its session with a group that a fence has skipped", "./shards/router TestFenceSkipsGroup",
 		"shards/router/fence.go", "if c.skipped < skipped && c.sessionID != 0", "if false && c.sessionID != 0"),
-	one("a group gets the count of skipped fences without the fences", groups, "shards/registry/fences.go",
-		"ok && err == nil", "ok && err == nil && origin == 0"),
+	one("a group gets the count of skipped fences without the fences", "./shards/registry TestListFences",
+		"shards/registry/fences.go", "ok && err == nil", "ok && err == nil && origin == 0"),
 	one("a fenced mount goes on writing", groups, "shards/group/machine.go",
 		" || uint64(e.Mount) <= getNumber(w, nodeKey(tableFence, e.Origin))", ""),
 
