@@ -225,7 +225,8 @@ export GIT_CONFIG_KEY_2=init.defaultBranch GIT_CONFIG_VALUE_2=main
 	var all sync.WaitGroup
 	for n := range mounts {
 		all.Go(func() {
-			script := git + fmt.Sprintf("git clone -q all.git clone%d; cd clone%[1]d\n", n)
+			// A local clone copies files, and so races with a push on any filesystem; see git-clone(1).
+			script := git + fmt.Sprintf("git clone -q --no-local all.git clone%d; cd clone%[1]d\n", n)
 			for i := range each {
 				script += fmt.Sprintf(`echo %d > file-%d-%[1]d; git add .; git commit -qm "%[2]d %[1]d"
 until git push -q origin HEAD 2>/dev/null; do git fetch -q; git rebase -q origin/main; done
