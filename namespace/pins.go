@@ -20,7 +20,7 @@ import (
 //
 // Each of Pins replaces the pin with the same timestamp, and one that covers nothing removes it. Once a
 // timestamp has expired, its pin can only shrink, because garbage collection may have deleted the rest. A
-// pin beyond MaxPins is ignored.
+// pin beyond MaxPins is ignored. If several have one timestamp, only the last counts.
 type SetPins struct {
 	Node ids.NodeID
 	Pins retention.Pins
@@ -74,13 +74,20 @@ func (d *decoder) setPins() Op {
 func (o SetPins) apply(c *change) (errs.Kind, []byte) {
 	_, retained := Retained(c.r)
 	_, count := pinLease(c.r, o.Node)
+	last := map[hlc.Timestamp]int{}
+	for i, p := range o.Pins {
+		last[p.At] = i
+	}
 	if o.Only && count > 0 {
-		for _, key := range o.unlisted(c.r) {
+		for _, key := range o.unlisted(c.r, last) {
 			c.delete(key)
 			count--
 		}
 	}
-	for _, p := range o.Pins {
+	for i, p := range o.Pins {
+		if i != last[p.At] { // c.r does not show this operation's writes, so count would be wrong
+			continue
+		}
 		key := pinKey(o.Node, p.At)
 		old, exists := c.r.Get(key)
 		if !retained.Has(p.At) {
@@ -106,19 +113,17 @@ func (o SetPins) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, nil
 }
 
-// unlisted returns the keys of the node's pins on timestamps that o does not list.
-func (o SetPins) unlisted(r index.Reader) (keys [][]byte) {
-	listed := map[hlc.Timestamp]bool{}
-	for _, p := range o.Pins {
-		listed[p.At] = true
-	}
+// unlisted returns the keys of the node's pins on timestamps that are not in listed.
+func (o SetPins) unlisted(r index.Reader, listed map[hlc.Timestamp]int) (keys [][]byte) {
 	_, end := tableRange(tablePin)
 	r.Scan(pinKey(o.Node, 0), end, func(key, _ []byte) bool {
-		node, _ := PinHolder(key)
-		if node == o.Node && !listed[pinTime(key)] {
+		if node, _ := PinHolder(key); node != o.Node {
+			return false
+		}
+		if _, ok := listed[pinTime(key)]; !ok {
 			keys = append(keys, slices.Clone(key))
 		}
-		return node == o.Node
+		return true
 	})
 	return keys
 }

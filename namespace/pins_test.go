@@ -62,3 +62,25 @@ func TestPinLimit(t *testing.T) {
 		t.Error("the limit is not MaxPins")
 	}
 }
+
+// The lease counts a pin once, however often an operation names its timestamp. With a wrong count, pins would
+// outlive the lease, or new ones would be ignored.
+func TestRepeatedPin(t *testing.T) {
+	other, hold, release := retention.Pin{At: 1, All: true}, retention.Pin{At: 2, All: true}, retention.Pin{At: 2}
+	for _, before := range []retention.Pin{hold, release} {
+		for _, pins := range []retention.Pins{{hold, hold}, {hold, release}, {release, hold}, {release, release}} {
+			h := newHarness(t)
+			h.must(SetPins{Node: 1, Pins: retention.Pins{other, before}})
+			h.must(SetPins{Node: 1, Pins: pins})
+			want := uint64(1)
+			if pins[1].All {
+				want++
+			}
+			_, count := pinLease(h.r(), 1)
+			if pinned := Pinned(h.r(), 1, hold.At, 0); pinned != pins[1].All || count != want {
+				t.Errorf("%v after %v: pinned is %v with a count of %d, want %v and %d",
+					pins, before, pinned, count, pins[1].All, want)
+			}
+		}
+	}
+}
