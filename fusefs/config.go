@@ -38,7 +38,7 @@ type Config struct {
 	// it. 0 means the root of the filesystem.
 	Root ids.Ino
 	// ReadOnly mounts the filesystem read-only. The mount then submits only the operations that
-	// locks and the release of unlinked files need.
+	// locks, pins of history and the release of unlinked files need.
 	ReadOnly bool
 	// Strict makes each write wait until every member has received it.
 	Strict bool

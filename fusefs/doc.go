@@ -53,7 +53,7 @@
 //	     node and across restarts, and never to another inode.
 //	U19  In a live upgrade, applications observe only a pause.
 //	U29  No path, in the current state or in history, leads out of Config.Root.
-//	U30  With Config.ReadOnly, the mount submits only lock operations and releases of orphans.
+//	U30  With Config.ReadOnly, the mount submits only lock operations, pins and releases of orphans.
 //	U31  Two requests share a read of the namespace only within one system call, and only if this
 //	     mount has not changed the namespace in between.
 //
