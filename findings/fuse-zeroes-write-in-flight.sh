@@ -4,7 +4,7 @@
 # another machine has truncated the file, the kernel zeroes that page after the new end. The server reads
 # the WRITE with zeros in place of the application's bytes, and write(2) reports them all as written.
 # Seen: "write returned 4096; the server got 100 bytes of data and 3996 zeros".
-# fusefs/size_revalidator.go works around it.
+# fusefs/internal/kcache/size_revalidator.go works around it.
 #
 # The subject is the running kernel, so nothing is installed. It needs root, python3 and unshare.
 set -eu

@@ -169,9 +169,17 @@ func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 		return f.toStatus("setattr", err)
 	}
 	change := f.attrChange(in)
+	hasPages := f.cache.ExpectSizeReply(&n.cached)
 	p := f.fs.SetAttr(ctx, n.file(), change)
 	if change.SetSize {
 		n.cached.LowerSize(max(change.Size, 0))
+	} else if hasPages {
+		a, err := p.Wait(ctx)
+		if err == nil {
+			a.Size = f.cache.SizeForReply(ctx, &n.cached, a.Size)
+			f.fillAttr(n, &a, &out.Attr)
+		}
+		return f.toStatus("setattr", err)
 	}
 	return answer[vfs.Attr, fuse.AttrOut]{
 		what: "setattr",

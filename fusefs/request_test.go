@@ -412,7 +412,8 @@ func TestInlineDuringWrite(t *testing.T) {
 func TestRareWaitsGiveUpTheReader(t *testing.T) {
 	w := newWire(t)
 	fh := w.openNew("f")
-	w.f.cache.Probe().MissTruncation(&w.f.handles.get(fh).n.cached)
+	ino := w.f.handles.get(fh).n.Ino
+	w.f.cache.Bypassed(w.store.DataShard(ino), 1, contents.Truncate{Ino: ino}.Encode())
 	_, dir := w.call(conn.OpOpendir, 1, make([]byte, 8))
 	for name, c := range map[string]struct {
 		op uint32

@@ -18,12 +18,19 @@ import (
 type eofState struct {
 	appending atomic.Int64 // 1 + the kernel's file size during pageInvalidator.append, else 0
 	mappers   atomic.Int32 // number of handles that may back a writable mapping
+
+	// These keep the padding of the last page from being read; see padding.go.
+	everRead        atomic.Bool  // a READ has gone to the page cache
+	readSinceAppend atomic.Bool  // one has since the last direct append
+	reportedSize    atomic.Int64 // the last size for which awaitReports has waited
 }
 
 // onPageRead is called before a READ through h fills the page cache. If h is O_RDWR, the file may
 // have a writable mapping from now on. An application that has only touched pages read through
 // other handles is safe: it fetched the size first, which invalidated the older pages.
 func (e *eofState) onPageRead(h *Handle) {
+	e.everRead.Store(true)
+	e.readSinceAppend.Store(true)
 	if h.mayMap() && !h.maps.Load() {
 		e.mappers.Add(1) // first, so that a concurrent READ does not go on before it is counted
 		if h.maps.Swap(true) {
@@ -50,9 +57,9 @@ func (e *eofState) clampWriteback(off int64, length int) int {
 
 // append submits a direct append and returns once no cached page predates it.
 //
-// It first extends the kernel's file size, because writeback zeroes the part of a page past the end
-// of file, which may have been reread by then. It then invalidates the pages, which writes back the
-// dirty ones; eofState.clampWriteback discards their bytes past the old end. Later reads include
+// If the file may be mapped, it extends the kernel's file size, because writeback zeroes the part of a page
+// past the end of file, which may have been reread by then. It then invalidates the pages, which writes
+// back the dirty ones; eofState.clampWriteback discards their bytes past the old end. Later reads include
 // the append. A concurrent request for the size, whose caller might then store to the new range,
 // waits in beforeAttrReply.
 func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, submit func() error) error {
@@ -63,8 +70,15 @@ func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, su
 	e := &n.mutableFile().eof
 	e.appending.Store(w.Off + 1)
 	defer e.appending.Store(0)
-	if err := submit(); err != nil || e.mappers.Load() == 0 {
+	if err := submit(); err != nil {
 		return err
+	}
+	if e.readSinceAppend.Swap(false) { // a reader must not find the old last page once the size has grown
+		vfs.WillWait(ctx)
+		p.dropPages(n, w.Off)
+	}
+	if e.mappers.Load() == 0 {
+		return nil
 	}
 	vfs.WillWait(ctx)
 	if err := p.kernel.ExtendSize(n.Node, w.Off+int64(len(w.Data))); err != nil && p.ctx.Err() == nil {

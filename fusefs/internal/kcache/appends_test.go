@@ -27,6 +27,9 @@ func TestAppendSurvivesStaleWriteback(t *testing.T) {
 	k.extendSize = func(size int64) { order = append(order, fmt.Sprint("length ", size)) }
 	k.invalidatePages = func(_ uint64, from int64) {
 		order = append(order, fmt.Sprint("forget from ", from))
+		if len(order) == 1 { // the application reads the page again
+			return
+		}
 		write(mapped, 0, "OLD \x00\x00\x00")
 		eventually(t, "the writes are delivered", n.Idle)
 		waits := make(chan struct{})
@@ -45,7 +48,7 @@ func TestAppendSurvivesStaleWriteback(t *testing.T) {
 	_, err := k.Read(index.NewScope(t.Context()), mapped, 0, buf, true)
 	must(t, err)
 	write(appender, 4, "new")
-	if got := strings.Join(order, ", "); got != "length 7, forget from 4" {
+	if got := strings.Join(order, ", "); got != "forget from 4, length 7, forget from 4" {
 		t.Fatalf("U18: kernel notifications: %s", got)
 	}
 	if got := <-asked; got != 7 {
@@ -61,9 +64,10 @@ func TestAppendSurvivesStaleWriteback(t *testing.T) {
 		t.Errorf("contents = %q, %v", buf[:length], err)
 	}
 	k.Release(mapped)
+	write(appender, 7, "e")
 	order = nil
-	write(appender, 7, "er")
+	write(appender, 8, "r")
 	if len(order) > 0 {
-		t.Errorf("unexpected notifications for an unmapped file: %v", order)
+		t.Errorf("unexpected notifications for a file that is neither mapped nor read: %v", order)
 	}
 }

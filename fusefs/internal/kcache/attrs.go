@@ -17,26 +17,43 @@ func (c *Cache) Attr(ctx *vfs.Caller, n *Inode, inode *namespace.Inode, reads bo
 		return c.fs.Attr(ctx, &n.File, inode)
 	}
 	c.readNewContents(ctx, n)
+	if r := c.pages.revalidator.of(ctx.Thread); r != nil && r.n == n && r.isLocked() {
+		return c.revalidatedAttr(ctx, r, inode)
+	}
 	a, err := c.fs.Attr(ctx, &n.File, inode)
 	if err != nil {
 		return a, err
 	}
+	if n.mayShowPadding() {
+		c.pages.awaitReports(ctx, n, a.Size)
+	}
+	c.pages.noteInode(n, inode)
 	c.pages.beforeAttrReply(ctx, n, &a, reads)
 	return a, ctx.ReadErr() // after an interrupted wait, stale pages may be left
 }
 
-// beforeAttrReply is called with the attributes that are about to be sent to the kernel.
-func (p *pageInvalidator) beforeAttrReply(ctx *vfs.Caller, n *Inode, a *vfs.Attr, reads bool) {
-	if r := p.revalidator.of(ctx.Thread); r != nil && r.n == n && r.isLocked() {
-		r.sending(a)
+// noteInode asks for a revalidation if an open file's inode has changed together with its contents. The kernel
+// ignores other replies for as long as the writes go on, and would check access against the old mode.
+func (p *pageInvalidator) noteInode(n *Inode, inode *namespace.Inode) {
+	if !n.IsOpen() {
 		return
 	}
+	c := &n.mutableFile().remote
+	if c.inodeCtime.Load() != inode.Ctime && n.mayShowPadding() && p.isStale(n) {
+		p.askForRevalidation(n)
+	}
+	c.inodeCtime.Store(inode.Ctime)
+}
+
+// beforeAttrReply is called with the attributes that are about to be sent to the kernel.
+func (p *pageInvalidator) beforeAttrReply(ctx *vfs.Caller, n *Inode, a *vfs.Attr, reads bool) {
 	if n.file().eof.appending.Load() > 0 && n.invalidateMu.Lock(ctx) == nil { // see append
 		n.invalidateMu.Unlock()
 	}
 	n.LowerSize(a.Size)
-	if n.SizeMayBeStale() && !p.revalidator.unusable.Load() {
-		p.kernel.InvalidateAttr(n.Node) // makes the kernel ignore the size in this reply; see sizeRevalidator
+	// The size may neither shrink (see sizeRevalidator) nor grow over a padded page.
+	if (n.SizeMayBeStale() || !reads && n.mayShowPadding() && p.isStale(n)) && !p.revalidator.unusable.Load() {
+		p.kernel.InvalidateAttr(n.Node) // makes the kernel ignore this reply
 	}
 	if reads && p.isStale(n) { // otherwise a read will send its own GETATTR
 		p.refresh(ctx, n)

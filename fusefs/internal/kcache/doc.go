@@ -22,6 +22,9 @@
 // truncation, until the kernel has the new size. Reads are therefore as fresh as the Store's. Mapped pages
 // are invalidated shortly after the change is delivered.
 //
+// The kernel pads a file's last page with zeros, which a reader would see if the size grew first. padding.go
+// lists the ways in which it can grow.
+//
 // With Config.TTL the kernel caches names, attributes and listings for longer, and they are invalidated just
 // after a remote change is applied here.
 //

@@ -27,6 +27,8 @@ func (c *Cache) OnApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, o
 	if origin != c.store.Self() { // the kernel has updated its caches for its own requests
 		c.follower.onApply(sub, op)
 		c.Bypassed(sub, at, op)
+	} else if sub != ids.Namespace {
+		c.pages.recordOwnChange(at, op)
 	}
 }
 

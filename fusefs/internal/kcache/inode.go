@@ -66,7 +66,7 @@ func (n *Inode) MinSize() int64 { return n.minSize.Load() }
 // RestoreMinSize is the inverse of MinSize, for a live upgrade.
 func (n *Inode) RestoreMinSize(size int64) { n.minSize.Store(size) }
 
-// SizeMayBeStale reports whether the kernel's cached size may be too large. It must then not be given a
+// SizeMayBeStale reports whether the kernel's cached size may be wrong. It must then not be given a
 // size in the reply to a CREATE; see sizeRevalidator.
 func (n *Inode) SizeMayBeStale() bool { return n.file().remote.sizeMayBeStale() }
 
@@ -137,6 +137,7 @@ func (h *Handle) Save() SavedHandle { return SavedHandle{h.Direct, h.maps.Load()
 func (c *Cache) RestoreHandle(h *Handle, n *Inode, saved SavedHandle) {
 	h.n, h.Direct = n, saved.Direct
 	n.mutableFile().remote.lastTruncate.Store(1) // another node may have truncated it during the pause
+	n.mutableFile().eof.everRead.Store(true)
 	c.writeback.opened(h)
 	if saved.Maps {
 		n.mutableFile().eof.onPageRead(h)

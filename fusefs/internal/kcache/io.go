@@ -33,6 +33,9 @@ func (c *Cache) read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 		earlier = func() index.Reader { return c.pages.preTruncateState(ctx, n) }
 	}
 	length, err := c.fs.Read(ctx, h.Handle, off, buf, earlier)
+	if err == nil && cached && length < len(buf) {
+		err = c.pages.checkShortRead(ctx, n)
+	}
 	if err != nil {
 		return 0, err
 	}

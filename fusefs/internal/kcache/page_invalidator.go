@@ -37,6 +37,7 @@ type pageInvalidator struct {
 	revalidator *sizeRevalidator
 	wake        chan struct{}
 	count       atomic.Int32 // len(stale)
+	sawTruncate atomic.Bool  // another node has ever truncated a file that was open here
 
 	mu    sync.Mutex
 	seq   uint64 // sequence number of the latest mark
@@ -60,7 +61,7 @@ func newPageInvalidator(ctx context.Context, cfg *Config) *pageInvalidator {
 		ctx: ctx, store: cfg.FS.Store(), reads: cfg.FS.Reads, nodes: cfg.Nodes, log: cfg.Logger, kernel: cfg.Kernel,
 		wake: make(chan struct{}, 1), stale: map[ids.Ino]staleMark{},
 	}
-	p.revalidator = newSizeRevalidator(cfg.OpenRoot, p.dropPages)
+	p.revalidator = newSizeRevalidator(cfg.OpenRoot)
 	return p
 }
 
@@ -144,7 +145,10 @@ func (p *pageInvalidator) due(now time.Time) (due []ids.Ino, next time.Duration)
 func (p *pageInvalidator) refresh(ctx context.Context, n *Inode) {
 	vfs.WillWait(ctx)
 	p.invalidateIfStale(ctx, n)
-	p.revalidateSize(ctx, n)
+	if n.SizeMayBeStale() {
+		p.revalidateSize(ctx, n)
+		p.invalidateIfStale(ctx, n) // READs have returned an earlier state meanwhile
+	}
 }
 
 // invalidateIfStale invalidates a file's pages if it is marked stale. It waits for the kernel.
@@ -178,6 +182,9 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *Inode) {
 	p.dropPages(n, 0)
 	if err != nil || before.Size <= n.minSize.Load() {
 		return // the next read reports any error
+	}
+	if n.file().remote.sizeInReply.Load() && n.IsOpen() {
+		p.askForRevalidation(n)
 	}
 	old := n.minSize.Swap(before.Size)           // first, so that a concurrent LowerSize prevails
 	after, err := p.reads.FileAttr(ctx, &n.File) // a local truncation may have come in between

@@ -21,6 +21,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
+	"dfs/namespace"
 )
 
 // sizeRevalidator tells the kernel that a file which is open here has shrunk on another node. The reply
@@ -41,14 +42,13 @@ import (
 // of the FUSE connection, the connection would never close and the thread would never exit. It
 // therefore has its own descriptor table.
 type sizeRevalidator struct {
-	openRoot  func() (int, error) // opens the mount's root with O_PATH
-	dropPages func(n *Inode, from int64)
-	requests  chan *revalidation
-	starved   chan struct{} // signals that all threads are busy
-	threads   sync.Map      // from the ID of each thread to its *revalidation, which is nil while it is idle
-	running   atomic.Bool   // revalidations are served; they are not during a pause
-	unusable  atomic.Bool   // no thread can have its own descriptors
-	byName    atomic.Bool   // this process may not open files by handle
+	openRoot func() (int, error) // opens the mount's root with O_PATH
+	requests chan *revalidation
+	starved  chan struct{} // signals that all threads are busy
+	threads  sync.Map      // from the ID of each thread to its *revalidation, which is nil while it is idle
+	running  atomic.Bool   // revalidations are served; they are not during a pause
+	unusable atomic.Bool   // no thread can have its own descriptors
+	byName   atomic.Bool   // this process may not open files by handle
 }
 
 // A revalidation is one attempt to give the kernel the size of a file.
@@ -63,6 +63,9 @@ type revalidation struct {
 	// The file's remoteChanges that the size will reflect.
 	truncated int64
 	missed    int32
+	asked     int32
+	// sent is the state in the latest reply, if there has been one.
+	sent *contents.Attr
 }
 
 const (
@@ -74,9 +77,9 @@ const (
 	revalidateTries   = 100 // each concurrent reply can make the kernel ignore one
 )
 
-func newSizeRevalidator(openRoot func() (int, error), dropPages func(*Inode, int64)) *sizeRevalidator {
+func newSizeRevalidator(openRoot func() (int, error)) *sizeRevalidator {
 	return &sizeRevalidator{
-		openRoot: openRoot, dropPages: dropPages, requests: make(chan *revalidation), starved: make(chan struct{}, 1),
+		openRoot: openRoot, requests: make(chan *revalidation), starved: make(chan struct{}, 1),
 	}
 }
 
@@ -224,11 +227,6 @@ func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error
 	if err := r.lock(ctx); err != nil {
 		return err
 	}
-	// If that call is a write that has stalled, the kernel must no longer find its pages. This thread
-	// has no descriptor of the connection.
-	var other sync.WaitGroup
-	other.Go(func() { m.dropPages(r.n, 0) })
-	other.Wait()
 	for range revalidateTries {
 		var fresh, cached unix.Statx_t
 		err := unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &fresh)
@@ -288,7 +286,8 @@ func (r *revalidation) lock(ctx context.Context) error {
 		return errs.Interrupted
 	}
 	c := &r.n.file().remote
-	r.locked, r.truncated, r.missed = true, c.lastTruncate.Load(), c.missed.Load()
+	r.locked, r.truncated, r.missed, r.asked = true, c.lastTruncate.Load(), c.missed.Load(), c.asked.Load()
+	c.sizeInReply.Store(false) // any such request has released the inode's lock
 	return nil
 }
 
@@ -298,10 +297,24 @@ func (r *revalidation) isLocked() bool {
 	return r.locked
 }
 
-// sending notes the attributes that the kernel is about to get.
-func (r *revalidation) sending(a *vfs.Attr) {
+// revalidatedAttr is Attr for a request that r has caused.
+func (c *Cache) revalidatedAttr(ctx *vfs.Caller, r *revalidation, inode *namespace.Inode) (vfs.Attr, error) {
+	a, err := c.fs.Attr(ctx, &r.n.File, inode)
+	if err != nil {
+		return a, err
+	}
+	data := contents.Attr{Size: a.Size, Ctime: int64(a.ContentsChanged)}
+	r.mu.Lock()
+	previous := r.sent
+	r.sent = &data
+	r.mu.Unlock()
+	// This also takes the pages of a stalled write out of the kernel's reach. It voids the reply to a
+	// statx(2), so it is left out when that call is repeated to make the size shrink.
+	if previous == nil || a.Size > previous.Size {
+		c.pages.giveSize(ctx, r.n, data)
+	}
 	r.n.LowerSize(a.Size)
-	r.n.file().remote.revalidatedAt.Store(a.Ctime)
+	return a, ctx.ReadErr()
 }
 
 // wait reports whether r ends within a time. It also returns true if the caller gives up.
@@ -326,8 +339,13 @@ func (r *revalidation) end(ok bool) {
 	defer r.mu.Unlock()
 	c := &r.n.file().remote
 	if ok {
-		c.sizeKnownAt.Store(max(r.truncated, c.revalidatedAt.Load()))
+		known := max(r.truncated, c.sizeKnownAt.Load())
+		if r.sent != nil {
+			known = max(known, r.sent.Ctime)
+		}
+		c.sizeKnownAt.Store(known)
 		c.missed.Add(-r.missed)
+		c.asked.Add(-r.asked)
 	}
 	c.revalidation.CompareAndSwap(r, nil)
 	if r.locked {
@@ -354,21 +372,40 @@ func (c *Cache) BeginRevalidation(ctx *vfs.Caller) error {
 type remoteChanges struct {
 	last         atomic.Int64 // latest remote change
 	lastTruncate atomic.Int64 // latest remote truncation
+	lastOwn      atomic.Int64 // latest change by this node; see recordOwnChange
 	// sizeKnownAt is the latest time for which the kernel has the file's size; 0 if unknown.
-	sizeKnownAt   atomic.Int64
-	revalidatedAt atomic.Int64 // ctime in the latest reply to the revalidator
+	sizeKnownAt atomic.Int64
+	// largestGiven is the largest size that giveSize has passed to the kernel since then, and largestGivenAt
+	// a time at which the file had it. Both change under Inode.invalidateMu.
+	largestGiven   int64
+	largestGivenAt atomic.Int64
 	// missed counts the times that a truncation may have gone unreported since the kernel got the
 	// size.
 	missed atomic.Int32
+	// asked counts the calls of askForRevalidation that no revalidation has followed yet.
+	asked       atomic.Int32
+	sizeInReply atomic.Bool  // see ExpectSizeReply
+	inodeCtime  atomic.Int64 // see noteInode
+
 	unread atomic.Bool // the file is new, and its remote shard reports no changes to it yet
 	locked lockedPages
 
 	revalidation atomic.Pointer[revalidation] // see sizeRevalidator.join
 }
 
-// sizeMayBeStale reports whether the kernel's cached size may be too large.
+// isTruncated reports whether the kernel's cached size predates a truncation.
+func (c *remoteChanges) isTruncated() bool { return c.lastTruncate.Load() > c.sizeKnownAt.Load() }
+
+// sizeMayBeStale reports whether the kernel's cached size awaits a revalidation.
 func (c *remoteChanges) sizeMayBeStale() bool {
-	return c.lastTruncate.Load() > c.sizeKnownAt.Load() || c.missed.Load() > 0
+	return c.isTruncated() || c.missed.Load() > 0 || c.asked.Load() > 0
+}
+
+// askForRevalidation makes the next refresh of a file revalidate its size, although it has not shrunk.
+func (p *pageInvalidator) askForRevalidation(n *Inode) {
+	if p.revalidator.running.Load() {
+		n.mutableFile().remote.asked.Add(1)
+	}
 }
 
 // onOpen notices a truncation that has come between the lookup of a file and its open. The file is then
@@ -399,11 +436,33 @@ func (p *pageInvalidator) recordRemoteChange(n *Inode, at hlc.Timestamp, truncat
 	}
 	c.last.Store(int64(at))
 	if truncated {
-		if !c.sizeMayBeStale() && int64(at) > c.sizeKnownAt.Load() {
+		if !c.isTruncated() && int64(at) > c.sizeKnownAt.Load() {
 			c.sizeKnownAt.Store(int64(at) - 1)
 		}
 		c.lastTruncate.Store(int64(at))
+		p.sawTruncate.Store(true)
 	}
+}
+
+// recordOwnChange records an operation of this node in a data shard. That matters only after a remote
+// truncation, so most mounts never decode it.
+func (p *pageInvalidator) recordOwnChange(at hlc.Timestamp, encoded []byte) {
+	if !p.sawTruncate.Load() {
+		return
+	}
+	if op, err := contents.Decode(encoded); err == nil {
+		if n := p.nodes.Inode(op.Footprint().Written); n != nil && n.IsOpen() {
+			c := &n.mutableFile().remote
+			c.lastOwn.Store(max(int64(at), c.lastOwn.Load()))
+		}
+	}
+}
+
+// writtenAfterTruncate reports whether an application here has changed a file after a remote truncation of
+// which the kernel does not know yet.
+func (n *Inode) writtenAfterTruncate() bool {
+	c := &n.file().remote
+	return c.isTruncated() && n.InRun() && c.lastOwn.Load() > c.sizeKnownAt.Load()
 }
 
 // revalidateSize returns once the kernel's cached size reflects all truncations applied before the
@@ -455,19 +514,22 @@ func inodeLockUse(ctx context.Context) (patience time.Duration, mayHold bool) {
 // Given the current contents, the kernel would instead cut or zero-pad them to the old size.
 func (p *pageInvalidator) preTruncateState(ctx index.Scope, n *Inode) index.Reader {
 	u := n.file()
-	if !u.remote.sizeMayBeStale() {
+	if !u.remote.isTruncated() {
 		return nil
 	}
 	vfs.WillWait(ctx) // the namespace, which says what is retained, may be remote
+	// A revalidation may end at any point. In this order, the refresh that waits for it finds the mark, or else
+	// known is the new time; and one of the two times always has the kernel's size.
+	p.markStale(n.Ino) // this read puts stale pages in the cache
+	next := hlc.Timestamp(u.remote.largestGivenAt.Load())
 	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())
-	if known == 0 || n.InRun() || !p.revalidator.running.Load() ||
+	if known == 0 || n.writtenAfterTruncate() || !p.revalidator.running.Load() ||
 		u.remote.missed.Load() > 0 || !p.store.Retained(ctx).Has(known) || !p.reads.Intact(ctx, n.Ino, known) {
 		return nil // in particular, a local writer must see its own writes
 	}
-	p.markStale(n.Ino) // this read puts stale pages in the cache
 	sub := p.store.DataShard(n.Ino)
 	state := p.store.Before(ctx, sub, known+1)
-	if next := hlc.Timestamp(u.remote.revalidatedAt.Load()); next > known { // the kernel has either size
+	if next > known { // the kernel has either size
 		later := p.store.Before(ctx, sub, next+1)
 		a, _ := contents.Stat(state, n.Ino)
 		if b, _ := contents.Stat(later, n.Ino); b.Size > a.Size {

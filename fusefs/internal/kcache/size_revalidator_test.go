@@ -6,10 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
-	"dfs/namespace"
 )
 
 // U2: a truncation that follows the revalidator's reply leaves the kernel's size stale, and a read gets
@@ -26,12 +24,8 @@ func TestTruncateDuringRevalidation(t *testing.T) {
 	c.last.Store(int64(again))
 	c.lastTruncate.Store(int64(again))
 
-	reply := vfs.Attr{Size: 7, Inode: namespace.Inode{Ctime: int64(written)}}
-	p.revalidator.threads.Store(uint32(1), &revalidation{n: n, locked: true})
-	p.beforeAttrReply(k.store.Caller(t, 1), n, &reply, true)
-	if got := c.revalidatedAt.Load(); got != int64(written) {
-		t.Errorf("U2: the kernel counts as having the size at %d, want %d", got, written)
-	}
+	p.giveSize(t.Context(), n, contents.Attr{Size: 7, Ctime: int64(written)})
+	p.giveSize(t.Context(), n, contents.Attr{Ctime: int64(again)}) // the kernel may not have taken this reply yet
 	if a, _ := contents.Stat(p.preTruncateState(index.NewScope(t.Context()), n), 7); a.Size != 7 {
 		t.Errorf("U2: a read sees %d bytes, but the kernel may have the size 7", a.Size)
 	}

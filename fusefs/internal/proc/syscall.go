@@ -141,3 +141,12 @@ func (in Syscall) HoldsInodeLock() bool {
 	}
 	return false
 }
+
+// Reads reports whether the call is read(2) or one of its variants.
+func (in Syscall) Reads() bool {
+	switch in.number {
+	case unix.SYS_READ, unix.SYS_PREAD64, unix.SYS_READV, unix.SYS_PREADV, unix.SYS_PREADV2:
+		return true
+	}
+	return false
+}

@@ -6,6 +6,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -19,6 +20,9 @@ type Attr struct {
 	Size  int64
 	Bytes int64 // stored, without holes
 	Lost  bool  // see contents.Attr
+	// ContentsChanged is the time of the last change in the data shard. Ctime may be from the clock of
+	// another group.
+	ContentsChanged hlc.Timestamp
 }
 
 // Attr returns the attributes of a file whose inode has been read from the namespace.
@@ -46,6 +50,7 @@ func (fs *FS) Merge(f *File, inode *namespace.Inode, data contents.Attr) Attr {
 	a := Attr{Inode: *inode}
 	if inode.Type() == namespace.Regular {
 		a.Size, a.Bytes, a.Lost = data.Size, data.Bytes, data.Lost
+		a.ContentsChanged = hlc.Timestamp(data.Ctime)
 		a.Atime, a.Mtime, a.Ctime = data.Times(a.Atime, a.Mtime, a.Ctime)
 	}
 	if f.Live() {

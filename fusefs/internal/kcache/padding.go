@@ -1,0 +1,99 @@
+package kcache
+
+import (
+	"context"
+
+	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/errs"
+)
+
+// After a short READ the kernel pads the page with zeros. read(2) takes no lock: it copies from that page up
+// to the size that the kernel has at that moment. And when a reply brings a larger size, the kernel sets
+// the size first and drops the pages afterwards (fuse_change_attributes and fuse_do_setattr in Linux's
+// fs/fuse). A program that follows a growing log would thus get the padding in place of a line.
+//
+// So the mount drops the padded page before the kernel's size grows, whichever way the size gets there:
+//
+//	GETATTR, LOOKUP  the kernel is made to ignore the reply, and invalidateNow extends the size
+//	SETATTR, LINK    the kernel never ignores these, so giveSize extends the size before the reply
+//	a direct append  pageInvalidator.append drops the page before the reply
+//
+// When a file shrinks, READs return an earlier state until the kernel knows; see preTruncateState.
+
+// mayShowPadding reports whether an application may be reading a padded page of the file.
+func (n *Inode) mayShowPadding() bool { return n.file().eof.everRead.Load() && n.IsOpen() }
+
+// awaitReports returns once the changes that have given a file its size have marked it as stale. A local
+// state is readable shortly before OnApply reports its last operations.
+func (p *pageInvalidator) awaitReports(ctx *vfs.Caller, n *Inode, size int64) {
+	e, sub := &n.mutableFile().eof, p.store.DataShard(n.Ino)
+	if e.reportedSize.Load() != size && !p.store.CanReadLatest(sub) && !vfs.IsRemote(p.store, sub) {
+		_, _ = p.reads.FileAttr(ctx, &n.File) // the next read reports any error
+	}
+	e.reportedSize.Store(size)
+}
+
+// ExpectSizeReply must be called before a SETATTR or LINK of a live inode is served. It reports whether the
+// size in the reply must come from SizeForReply.
+//
+// The caller's thread sets that size whenever it next runs, even if the kernel has got a newer one by then.
+// It holds the inode's lock until it has, so the next growth is left to a revalidation, which takes that lock.
+func (c *Cache) ExpectSizeReply(n *Inode) bool {
+	everRead := n.file().eof.everRead.Load()
+	if everRead || n.IsOpen() {
+		n.mutableFile().remote.sizeInReply.Store(true)
+	}
+	return everRead
+}
+
+// SizeForReply returns the size for the reply to a SETATTR or LINK, given the one that the handler has read.
+// It may wait for the kernel to write pages back, so it must not be called for a truncation, during which
+// the kernel holds those writes.
+func (c *Cache) SizeForReply(ctx *vfs.Caller, n *Inode, size int64) int64 {
+	ctx.Impatient = true // the change has been made, so neither wait for a group that is down, nor fail
+	if n.mayShowPadding() {
+		c.pages.awaitReports(ctx, n, size)
+		if c.pages.isStale(n) && n.invalidateMu.Lock(ctx) == nil {
+			defer n.invalidateMu.Unlock()
+			if a, err := c.fs.Reads.FileAttr(ctx, &n.File); err == nil {
+				c.pages.giveSize(ctx, n, a)
+				size = a.Size
+			}
+		}
+	}
+	n.LowerSize(size)
+	return size
+}
+
+// giveSize prepares the kernel for a reply with the size in a. It drops the file's pages, which waits for the
+// READs in progress, and then extends the kernel's size. The caller holds n.invalidateMu.
+//
+// Dropping the pages is not enough: if the reply to a SETATTR makes a file grow, Linux 7.3 zeroes the new
+// range in any page that has been read meanwhile (findings/fuse-setattr-zeroes-read-page.sh).
+func (p *pageInvalidator) giveSize(ctx context.Context, n *Inode, a contents.Attr) {
+	c := &n.mutableFile().remote
+	if c.largestGivenAt.Load() <= c.sizeKnownAt.Load() || a.Size >= c.largestGiven {
+		c.largestGiven = a.Size
+		c.largestGivenAt.Store(a.Ctime)
+	}
+	vfs.WillWait(ctx)
+	p.dropPages(n, 0)
+	if a.Size > 0 {
+		_ = p.kernel.ExtendSize(n.Node, a.Size) // the reply brings the size in any case
+	}
+}
+
+// checkShortRead is called if a READ for the page cache has found the end of the file. If both a remote
+// truncation and a local write have come since the reader asked for the size, the kernel's size may be that
+// of no state at all, and read(2) could return the padding. It fails with EINTR instead; when it is repeated,
+// it waits for the right size. A page fault goes on, because a mapping shows zeros after the end anyway.
+func (p *pageInvalidator) checkShortRead(ctx context.Context, n *Inode) error {
+	caller, ok := ctx.(*vfs.Caller)
+	if !ok || !n.writtenAfterTruncate() || !p.revalidator.running.Load() || !proc.SyscallOf(caller.Thread).Reads() {
+		return nil
+	}
+	p.kernel.InvalidateAttr(n.Node) // for Config.TTL
+	return errs.New(errs.Interrupted, "another node has truncated the file during the read")
+}

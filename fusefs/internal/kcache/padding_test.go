@@ -1,0 +1,99 @@
+package kcache
+
+import (
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/index"
+	"dfs/namespace"
+)
+
+// followedFile returns a file with three bytes that an application has open and has read.
+func followedFile(t *testing.T) (*fakeKernel, *Inode) {
+	k := newFakeKernel(t)
+	k.pages.revalidator.start()
+	n := k.fileWith("old")
+	_, err := k.Read(index.NewScope(t.Context()), k.open(n, unix.O_RDONLY), 0, make([]byte, 4096), true)
+	must(t, err)
+	return k, n
+}
+
+func (k *fakeKernel) appendRemotely(n *Inode) {
+	k.store.MustFrom(vfstest.Other, k.store.DataShard(n.Ino), contents.Append{Ino: n.Ino}.Encode(), []byte("+new"))
+	k.pages.markStale(n.Ino)
+}
+
+// A thread that has not taken the reply to its chmod(2) yet would set the old size again.
+func TestGrowthAfterSizeReplyIsRevalidated(t *testing.T) {
+	k, n := followedFile(t)
+	k.ExpectSizeReply(n)
+	k.appendRemotely(n)
+	k.extendSize = func(int64) { t.Error("the size grows without the inode's lock") }
+	k.pages.invalidateIfStale(t.Context(), n)
+	if !n.SizeMayBeStale() {
+		t.Fatal("no revalidation is due")
+	}
+
+	r := &revalidation{n: n, done: make(chan struct{})}
+	must(t, r.lock(t.Context()))
+	r.end(true)
+	k.appendRemotely(n)
+	var size int64
+	k.extendSize = func(to int64) { size = to }
+	if k.pages.invalidateIfStale(t.Context(), n); size != 11 || n.SizeMayBeStale() {
+		t.Errorf("after one revalidation the size grows to %d; another is due: %v", size, n.SizeMayBeStale())
+	}
+}
+
+// While remote writes make the kernel ignore replies, a revalidation brings it a new mode.
+func TestChangedInodeIsRevalidated(t *testing.T) {
+	k, n := followedFile(t)
+	revalidates := func(ctime int64) bool {
+		_, err := k.Attr(k.store.Caller(t, 0), n, &namespace.Inode{Mode: unix.S_IFREG, Ctime: ctime}, false)
+		must(t, err)
+		return n.SizeMayBeStale()
+	}
+	revalidates(1)
+	k.appendRemotely(n)
+	if revalidates(1) {
+		t.Error("a write alone causes a revalidation")
+	}
+	if !revalidates(2) {
+		t.Error("the kernel does not get the changed inode")
+	}
+}
+
+// An append drops the last page if, and only if, the kernel has read pages since the previous one.
+func TestAppendDropsPaddedPage(t *testing.T) {
+	k, n := followedFile(t)
+	h, drops := k.open(n, unix.O_WRONLY|unix.O_APPEND), 0
+	k.invalidatePages = func(uint64, int64) { drops++ }
+	for i := range int64(3) {
+		must(t, k.Write(k.store.Caller(t, 0), h, vfs.Write{Off: 3 + i, Data: []byte("x"), Append: true}, false))
+		if drops != 1 {
+			t.Fatalf("%d invalidations after %d appends, want 1", drops, i+1)
+		}
+	}
+}
+
+// A read that has waited for a revalidation does not find the pages that others have read meanwhile.
+func TestRefreshDropsEarlierState(t *testing.T) {
+	k, n := followedFile(t)
+	at := k.store.MustFrom(vfstest.Other, k.store.DataShard(n.Ino), contents.Truncate{Ino: n.Ino}.Encode()).Timestamp
+	k.pages.recordRemoteChange(n, at, true)
+	go func() {
+		r := <-k.pages.revalidator.requests
+		k.pages.preTruncateState(index.NewScope(t.Context()), n)
+		r.end(r.lock(t.Context()) == nil)
+	}()
+	for n.SizeMayBeStale() { // refresh gives up after revalidateTimeout
+		k.pages.refresh(t.Context(), n)
+	}
+	if k.pages.isStale(n) {
+		t.Error("pages from before the truncation are left")
+	}
+}

@@ -1,0 +1,111 @@
+package fusefs
+
+import (
+	"os"
+	"sync"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/leaf/ids"
+)
+
+// heldRead is a read(2) of a file that contains "old". Its READ has chosen a state, but has no reply yet.
+type heldRead struct {
+	*testMount
+	file *os.File
+	n    *node
+	// finish lets the read end, and returns its result.
+	finish func() (string, error)
+}
+
+func holdRead(t *testing.T) *heldRead {
+	m := mount(t)
+	f := m.openFile(t, "f", os.O_RDWR)
+	_, err := f.WriteString("old")
+	must(t, err)
+	must(t, f.Sync())
+	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
+	must(t, m.conn.InvalidatePages(uint64(n.id), 0, 0))
+
+	waiting, release := make(chan struct{}), make(chan struct{})
+	hold := sync.OnceFunc(func() { close(waiting); <-release })
+	m.store.OnRead.Store(&hold)
+	buf, length := make([]byte, 100), 0
+	done := inBackground(func() { length, err = unix.Pread(int(f.Fd()), buf, 0) })
+	<-waiting
+	finish := sync.OnceValues(func() (string, error) {
+		close(release)
+		<-done
+		return string(buf[:max(length, 0)]), err
+	})
+	t.Cleanup(func() { finish() })
+	return &heldRead{m, f, n, finish}
+}
+
+func (r *heldRead) appendFrom(origin ids.NodeID) {
+	r.store.MustFrom(origin, r.store.DataShard(r.n.Ino), contents.Append{Ino: r.n.Ino}.Encode(), []byte("+new"))
+}
+
+// No reply makes the kernel's size grow while it may still get a page that ends at the old size.
+func TestSizeWaitsForPaddedPage(t *testing.T) {
+	for name, call := range map[string]func(*heldRead) error{
+		"chmod": func(r *heldRead) error { return r.file.Chmod(0o600) },
+		"touch": func(r *heldRead) error { return os.Chtimes(r.file.Name(), time.Unix(1, 0), time.Unix(1, 0)) },
+		"link":  func(r *heldRead) error { return os.Link(r.file.Name(), r.file.Name()+"2") },
+		"stat":  func(r *heldRead) error { _, err := os.Stat(r.file.Name()); return err },
+		"revalidation": func(r *heldRead) error {
+			_, done := r.f.cache.Probe().Revalidate(&r.n.cached)
+			<-done
+			return nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := holdRead(t)
+			if name == "revalidation" {
+				r.appendFrom(vfstest.Self) // so that no invalidation comes first
+			} else {
+				r.appendFrom(vfstest.Other)
+			}
+			var err error
+			called := inBackground(func() { err = call(r) })
+			time.Sleep(300 * time.Millisecond) // the call waits for the page in any case, and nothing signals that
+			var st unix.Statx_t
+			must(t, unix.Statx(int(r.file.Fd()), "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_SIZE, &st))
+			if st.Size != 3 {
+				t.Errorf("the kernel has the size %d, and is about to get a page with 3 bytes", st.Size)
+			}
+			r.finish()
+			<-called
+			must(t, err)
+			r.wantContents(t, r.file, "old+new")
+		})
+	}
+}
+
+// A read that overlaps a remote truncation gets the earlier contents, even of a file that is being written here.
+// If a local write has followed the truncation, it is interrupted.
+func TestReadOverlapsTruncation(t *testing.T) {
+	for _, tt := range []struct {
+		written    bool
+		got, later string
+		err        error
+	}{{false, "old", "", nil}, {true, "", "+new", unix.EINTR}} {
+		r := holdRead(t)
+		revalidation := r.f.cache.Probe().InvalidateMu(&r.n.cached)
+		must(t, revalidation.Lock(t.Context()))
+		r.store.TruncateRemotely(r.n.Ino, 0)
+		if tt.written {
+			r.appendFrom(vfstest.Self)
+		}
+		if got, err := r.finish(); got != tt.got || err != tt.err {
+			t.Errorf("written %v: read %q, %v; want %q, %v", tt.written, got, err, tt.got, tt.err)
+		}
+		revalidation.Unlock()
+		r.awaitInvalidation(t, r.file)
+		r.wantContents(t, r.file, tt.later)
+	}
+}
