@@ -64,7 +64,8 @@ func TestAppendSurvivesStaleWriteback(t *testing.T) {
 		t.Errorf("contents = %q, %v", buf[:length], err)
 	}
 	k.Release(mapped)
-	write(appender, 7, "e")
+	order = nil
+	write(appender, 7, "e") // drops the page that was read last
 	order = nil
 	write(appender, 8, "r")
 	if len(order) > 0 {

@@ -66,7 +66,7 @@ func (c *Cache) onMissedOps(sub ids.Subgroup) {
 	}
 	for _, n := range c.nodes.OpenFiles() { // the next open revalidates the other files
 		if c.store.DataShard(n.Ino) == sub {
-			n.mutableFile().remote.missed.Add(1)
+			c.pages.recordMissedChanges(n)
 			c.writeback.markShared(n)
 			c.pages.markStale(n.Ino)
 		}

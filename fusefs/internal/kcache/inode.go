@@ -16,7 +16,7 @@ type Inode struct {
 	vfs.File
 
 	minSize atomic.Int64 // regular files: a lower bound on the kernel's cached size
-	// truncatedClosed is set if another node has truncated the file since it was last open here.
+	// truncatedClosed is set if another node has truncated the file while it was closed here.
 	truncatedClosed atomic.Bool
 	// invalidateMu is held during page cache invalidation. The kernel may block the holder until
 	// page reads and writes have replies, so neither their handlers nor a reader of requests may
@@ -88,7 +88,7 @@ func (c *Cache) Open(ctx *vfs.Caller, h *Handle, n *Inode, flags uint32, killPri
 	h.Handle, h.n = c.fs.NewHandle(&n.File, flags), n // first; see leaseAttrs and recordRemoteChange
 	c.leases.revokeOnOpen(n.Ino)
 	c.ExpireAttrs(&n.File)
-	c.pages.onOpen(n)
+	c.pages.noticeEarlierTruncate(n)
 	keep, err = c.fs.Open(ctx, h.Handle, killPrivileges)
 	if flags&unix.O_TRUNC != 0 {
 		n.LowerSize(0)

@@ -110,8 +110,11 @@ func (p *pageInvalidator) run(ctx context.Context) {
 			switch n := p.nodes.Inode(ino); {
 			case n == nil:
 				p.clearMark(ino, math.MaxUint64)
-			case p.store.Colocated(p.store.DataShard(ino)) && !n.file().remote.sizeMayBeStale():
-				p.refresh(p.ctx, n) // the mount's context: finish even if a pause stops run
+			case p.store.Colocated(p.store.DataShard(ino)) && !n.SizeMayBeStale():
+				p.invalidateIfStale(p.ctx, n) // the mount's context: finish even if a pause stops run
+				if n.SizeMayBeStale() {
+					running.Go(func() { p.refresh(p.ctx, n) })
+				}
 			default: // an unavailable group, or the lock of an inode, must not delay other files
 				running.Go(func() { p.refresh(p.ctx, n) })
 			}
@@ -158,6 +161,7 @@ func (p *pageInvalidator) invalidateIfStale(ctx context.Context, n *Inode) {
 	}
 	defer n.invalidateMu.Unlock()
 	if s, marked := p.findMark(n.Ino); marked {
+		p.noticeEarlierTruncate(n)
 		p.invalidateNow(ctx, n)
 		p.clearMark(n.Ino, s.seq)
 	}

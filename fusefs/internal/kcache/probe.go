@@ -64,7 +64,7 @@ func (p Probe) threadOf(r *revalidation) uint32 {
 }
 
 // MissTruncation marks the kernel's size of a file as stale, but leaves its pages alone.
-func (p Probe) MissTruncation(n *Inode) { n.mutableFile().remote.missed.Add(1) }
+func (p Probe) MissTruncation(n *Inode) { p.c.pages.askForRevalidation(n) }
 
 // Revalidate starts to tell the kernel a file's size. thread returns the ID of the thread that does so, or 0.
 func (p Probe) Revalidate(n *Inode) (thread func() uint32, done <-chan struct{}) {

@@ -62,7 +62,6 @@ type revalidation struct {
 	ended  bool
 	// The file's remoteChanges that the size will reflect.
 	truncated int64
-	missed    int32
 	asked     int32
 	// sent is the state in the latest reply, if there has been one.
 	sent *contents.Attr
@@ -286,7 +285,7 @@ func (r *revalidation) lock(ctx context.Context) error {
 		return errs.Interrupted
 	}
 	c := &r.n.file().remote
-	r.locked, r.truncated, r.missed, r.asked = true, c.lastTruncate.Load(), c.missed.Load(), c.asked.Load()
+	r.locked, r.truncated, r.asked = true, c.lastTruncate.Load(), c.asked.Load()
 	c.sizeInReply.Store(false) // any such request has released the inode's lock
 	return nil
 }
@@ -344,7 +343,6 @@ func (r *revalidation) end(ok bool) {
 			known = max(known, r.sent.Ctime)
 		}
 		c.sizeKnownAt.Store(known)
-		c.missed.Add(-r.missed)
 		c.asked.Add(-r.asked)
 	}
 	c.revalidation.CompareAndSwap(r, nil)
@@ -379,9 +377,6 @@ type remoteChanges struct {
 	// a time at which the file had it. Both change under Inode.invalidateMu.
 	largestGiven   int64
 	largestGivenAt atomic.Int64
-	// missed counts the times that a truncation may have gone unreported since the kernel got the
-	// size.
-	missed atomic.Int32
 	// asked counts the calls of askForRevalidation that no revalidation has followed yet.
 	asked       atomic.Int32
 	sizeInReply atomic.Bool  // see ExpectSizeReply
@@ -398,23 +393,26 @@ func (c *remoteChanges) isTruncated() bool { return c.lastTruncate.Load() > c.si
 
 // sizeMayBeStale reports whether the kernel's cached size awaits a revalidation.
 func (c *remoteChanges) sizeMayBeStale() bool {
-	return c.isTruncated() || c.missed.Load() > 0 || c.asked.Load() > 0
+	return c.isTruncated() || c.asked.Load() > 0
 }
 
-// askForRevalidation makes the next refresh of a file revalidate its size, although it has not shrunk.
+// askForRevalidation makes the next refresh of a file revalidate its size. It is for reasons other than a
+// truncation at a known time, such as one that may have gone unreported.
 func (p *pageInvalidator) askForRevalidation(n *Inode) {
-	if p.revalidator.running.Load() {
+	if !p.revalidator.unusable.Load() {
 		n.mutableFile().remote.asked.Add(1)
 	}
 }
 
-// onOpen notices a truncation that has come between the lookup of a file and its open. The file is then
-// still marked as stale.
-func (p *pageInvalidator) onOpen(n *Inode) {
-	if n.truncatedClosed.Swap(false) && !p.revalidator.unusable.Load() {
-		if _, marked := p.findMark(n.Ino); marked {
-			n.mutableFile().remote.missed.Add(1)
-		}
+// noticeEarlierTruncate asks for a revalidation if an open file was truncated while it was closed, and is
+// stale. The truncation may have followed the lookup, and the invalidation will void the next reply.
+func (p *pageInvalidator) noticeEarlierTruncate(n *Inode) {
+	if !n.truncatedClosed.Load() || !n.IsOpen() {
+		return
+	}
+	if _, marked := p.findMark(n.Ino); marked {
+		p.askForRevalidation(n)
+		n.truncatedClosed.Store(false)
 	}
 }
 
@@ -430,7 +428,7 @@ func (p *pageInvalidator) recordRemoteChange(n *Inode, at hlc.Timestamp, truncat
 	c := &n.mutableFile().remote
 	if int64(at) < c.last.Load() || int64(at) == c.lastTruncate.Load() { // out of order or repeated
 		if truncated {
-			c.missed.Add(1)
+			p.askForRevalidation(n)
 		}
 		return
 	}
@@ -456,6 +454,13 @@ func (p *pageInvalidator) recordOwnChange(at hlc.Timestamp, encoded []byte) {
 			c.lastOwn.Store(max(int64(at), c.lastOwn.Load()))
 		}
 	}
+}
+
+// recordMissedChanges records that any node, this one included, may have changed an open file.
+func (p *pageInvalidator) recordMissedChanges(n *Inode) {
+	c := &n.mutableFile().remote
+	c.lastOwn.Store(max(c.lastTruncate.Load(), c.lastOwn.Load()))
+	p.askForRevalidation(n)
 }
 
 // writtenAfterTruncate reports whether an application here has changed a file after a remote truncation of
@@ -524,7 +529,7 @@ func (p *pageInvalidator) preTruncateState(ctx index.Scope, n *Inode) index.Read
 	next := hlc.Timestamp(u.remote.largestGivenAt.Load())
 	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())
 	if known == 0 || n.writtenAfterTruncate() || !p.revalidator.running.Load() ||
-		u.remote.missed.Load() > 0 || !p.store.Retained(ctx).Has(known) || !p.reads.Intact(ctx, n.Ino, known) {
+		!p.store.Retained(ctx).Has(known) || !p.reads.Intact(ctx, n.Ino, known) {
 		return nil // in particular, a local writer must see its own writes
 	}
 	sub := p.store.DataShard(n.Ino)

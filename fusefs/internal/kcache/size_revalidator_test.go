@@ -55,3 +55,28 @@ func TestTruncateBeforeOpen(t *testing.T) {
 		}
 	}
 }
+
+// A gateway repeats its reports when a client reads a file that keeps changing. READs still get the state that
+// has the kernel's size.
+func TestRepeatedTruncation(t *testing.T) {
+	k, n := followedFile(t)
+	at := k.store.MustFrom(vfstest.Other, k.store.DataShard(n.Ino), contents.Truncate{Ino: n.Ino}.Encode()).Timestamp
+	k.pages.recordRemoteChange(n, at, true)
+	k.pages.recordRemoteChange(n, at, true)
+	length, err := k.Read(index.NewScope(t.Context()), k.open(n, unix.O_RDONLY), 0, make([]byte, 4096), true)
+	if length != 3 {
+		t.Errorf("a READ gets %d bytes, but the kernel has the size 3: %v", length, err)
+	}
+}
+
+// The truncation of a closed file is not missed if the open comes before the file is marked as stale.
+func TestTruncateDuringOpen(t *testing.T) {
+	k := newFakeKernel(t)
+	n := k.fileWith("text")
+	k.pages.recordRemoteChange(n, 1, true)
+	k.open(n, unix.O_RDONLY)
+	k.pages.markStale(n.Ino)
+	if k.pages.invalidateIfStale(t.Context(), n); !n.SizeMayBeStale() {
+		t.Error("no revalidation is due")
+	}
+}

@@ -136,7 +136,7 @@ type Events interface {
 	//
 	// For a remote subgroup, fn gets only this mount's operations and those that changed a key that
 	// the mount has read with Get from a ReadLatest or Applied reader. They may be late, and are
-	// rarely repeated or out of order.
+	// repeated or out of order if the key changes during such a read.
 	OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte))
 	// OnAcknowledge registers fn to be called with each operation before this node acknowledges or
 	// publishes it, and thus before it is visible on any node. A nil op means that anything may
