@@ -167,10 +167,16 @@ func (m *Pins) Opened(ctx index.Scope, n Node, visits *Visits, dir bool) error {
 	if n.Kind != Historical {
 		return ctx.ReadErr()
 	}
-	if !m.has(ctx, n.At, n.Ino) || ctx.ReadErr() != nil {
+	expired := !m.store.Retained(ctx).Has(n.At)
+	if expired && !m.has(ctx, n.At, n.Ino) || ctx.ReadErr() != nil {
 		return index.Outcome(ctx, ErrNotRetained(n.At))
 	}
 	m.mu.Lock()
+	// The stored pin is not enough: its release or reduction may be on its way, and cannot be undone.
+	if u := m.uses[n.At]; expired && (u == nil || !u.pin.Covers(n.Ino)) {
+		m.mu.Unlock()
+		return ErrNotRetained(n.At)
+	}
 	m.countLocked(n, visits, dir)
 	m.recordProgressLocked(n, visits)
 	m.mu.Unlock()
@@ -233,7 +239,7 @@ func (m *Pins) Closed(n Node, visits *Visits) {
 func (m *Pins) Run(ctx context.Context) {
 	tasks.Every(ctx, updatePeriod, func() {
 		m.mu.Lock()
-		used := len(m.uses) > 0
+		used := len(m.uses) > 0 || len(m.released) > 0
 		m.mu.Unlock()
 		if outage, _ := m.store.Outage(ids.Namespace); used && outage == 0 {
 			space := m.store.Space()
@@ -337,6 +343,8 @@ func (m *Pins) flush(ctx context.Context, now hlc.Timestamp) error {
 func (m *Pins) changes() (op namespace.SetPins, released int, held bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	// A timestamp that is in use again keeps its pin. If it has expired meanwhile, it could not get another.
+	m.released = slices.DeleteFunc(m.released, func(at hlc.Timestamp) bool { return m.uses[at] != nil })
 	op.Node, op.Only, released = m.store.Self(), !m.known, min(len(m.released), namespace.MaxPins)
 	for _, at := range m.released[:released] {
 		op.Pins = append(op.Pins, retention.Pin{At: at})

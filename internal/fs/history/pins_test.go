@@ -3,10 +3,13 @@ package history
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -102,7 +105,7 @@ func TestLongWalkAndReload(t *testing.T) {
 // pin opens a file at a timestamp, and waits until the pins are stored.
 func pin(t *testing.T, m *Pins, at hlc.Timestamp) {
 	t.Helper()
-	must(t, m.Opened(index.NewScope(t.Context()), Node{Kind: Historical, At: at}, new(Visits), false))
+	must(t, m.Opened(index.NewScope(t.Context()), Node{Kind: Historical, At: at, Ino: ids.RootIno}, new(Visits), false))
 	must(t, m.flush(t.Context(), m.store.Physical()))
 }
 
@@ -136,13 +139,73 @@ func TestPinsAfterLease(t *testing.T) {
 }
 
 // A timestamp may be released and come into use again while its first pin is in flight. That pin then counts
-// as stored, and the release follows it.
+// as stored, and the release is still queued.
 func TestPinAfterLateRelease(t *testing.T) {
 	s := newStore(t)
 	at, m := s.Physical(), newPins(s)
 	pin(t, m, at)
 	m.released = append(m.released, at)
+	s.ExpireHistory()
 	if must(t, m.flush(t.Context(), s.Physical())); !isPinned(s, at) {
 		t.Error("the pin is missing")
 	}
+}
+
+// A file must not open on the strength of a pin whose release or reduction is on its way.
+func TestOpenWhilePinShrinks(t *testing.T) {
+	for name, otherOpen := range map[string]bool{"released": false, "reduced to another file": true} {
+		t.Run(name, func(t *testing.T) {
+			s := &interceptedStore{Store: newStore(t)}
+			ctx, m, at := index.NewScope(t.Context()), newPins(s), s.Physical()
+			if pin(t, m, at); !otherOpen {
+				m.Closed(Node{Kind: Historical, At: at, Ino: ids.RootIno}, new(Visits))
+			}
+			s.ExpireHistory()
+			file := Node{Kind: Historical, At: at, Ino: 7}
+			var err error
+			s.beforeNext = func() error {
+				err = m.Opened(ctx, file, new(Visits), false)
+				return nil
+			}
+			must(t, m.Update(ctx, at+hlc.Timestamp(time.Hour), true))
+			if readable := m.has(ctx, at, file.Ino); readable || errs.KindOf(err) != errs.Stale {
+				t.Errorf("Opened = %v, and readable = %v", err, readable)
+			}
+		})
+	}
+}
+
+// Run repeats a release that has failed, even if it was that of the last pin.
+func TestReleaseIsRepeated(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &interceptedStore{Store: newStore(t)}
+		m, at := newPins(s), s.Physical()
+		pin(t, m, at)
+		m.Closed(Node{Kind: Historical, At: at, Ino: ids.RootIno}, new(Visits))
+		s.beforeNext = func() error { return errs.Unavailable }
+		if m.Update(t.Context(), at+hlc.Timestamp(time.Hour), false) == nil {
+			t.Fatal("the pin was not released")
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 3*updatePeriod)
+		defer cancel()
+		if m.Run(ctx); isPinned(s, at) {
+			t.Error("the pin remains")
+		}
+	})
+}
+
+// interceptedStore is a Store that lets a test act before the next operation, or refuse it.
+type interceptedStore struct {
+	*vfstest.Store
+	beforeNext func() error
+}
+
+func (s *interceptedStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
+	if before := s.beforeNext; before != nil {
+		s.beforeNext = nil
+		if err := before(); err != nil {
+			return nil, err
+		}
+	}
+	return s.Store.Submit(ctx, sub, op, data...)
 }
