@@ -9,7 +9,6 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/statemachine"
 )
@@ -160,17 +159,20 @@ const checkLoansMethod = "router.checkLoans"
 // checkLoans is the Handler that reads borrowed pieces in the destination. Otherwise a move could give up a
 // good copy for one that has decayed unnoticed. The request has a subgroup, its first piece and a count. The
 // reply has a byte for each piece, which is 1 if the piece exists and is intact.
-func (r *Router) checkLoans(ctx context.Context, replica *group.Replica, request []byte) (reply []byte, _ error) {
+func checkLoans(ctx context.Context, replica *group.Replica, request []byte) (reply []byte, _ error) {
 	d := codec.NewDecoder(request)
 	sub, first, count := ids.Subgroup(d.Uint32()), d.Uvarint(), d.Uvarint()
 	if !d.Done() || count > maxLoans {
 		return nil, errs.New(errs.Invalid, "malformed list of borrowed pieces")
 	}
-	read, buf := r.dataReader(ctx, replica), []byte(nil)
+	// A repair may wait for an absent replica without limit, and the move has a copy of its own.
+	noWait, cancel := context.WithCancel(ctx)
+	cancel()
+	var buf []byte
 	for i := uint64(0); i < count && ctx.Err() == nil; i++ {
 		ref, exists := replica.Piece(sub, first+i)
 		buf = slices.Grow(buf[:0], ref.Len)[:ref.Len]
-		reply = codec.AppendBool(reply, exists && read([]shards.DataRange{{LSN: ref.LSN, Off: ref.Off, P: buf}}) == nil)
+		reply = codec.AppendBool(reply, exists && replica.Engine.Data().ReadData(noWait, ref.LSN, ref.Off, buf) == nil)
 	}
 	return reply, nil
 }

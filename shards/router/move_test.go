@@ -8,14 +8,21 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/router"
+	"dfs/shards/router/routertest"
+	"dfs/versionlog"
+	"dfs/views"
 )
 
 const imageBytes = 256 << 10
@@ -124,11 +131,7 @@ func TestMoveBorrowsNoCorruptData(t *testing.T) {
 		add(t, r, 1, image)
 		clone(t, r, 2, 1, 0, imageBytes)
 		c.Move(2, 1)
-		for _, f := range must(c.Dir(2).List()) {
-			if c.Dir(2).Size(f.Name) > imageBytes { // a segment
-				c.Dir(2).FlipBits(f.Name, imageBytes/2, 1)
-			}
-		}
+		corruptImage(c, 2)
 		c.Move(2, 2)
 		if fileOf(t, r, 2) != image {
 			t.Error("the copy has changed")
@@ -137,6 +140,53 @@ func TestMoveBorrowsNoCorruptData(t *testing.T) {
 		if _, err := r.Query(t.Context(), state, []byte{1}, make([]byte, imageBytes)); err == nil {
 			t.Error("the test has not damaged the original")
 		}
+	})
+}
+
+// corruptImage damages the first image in the log of a group.
+func corruptImage(c *routertest.Cluster, g ids.Group) {
+	for _, f := range must(c.Dir(g).List()) {
+		if c.Dir(g).Size(f.Name) > imageBytes { // a segment
+			c.Dir(g).FlipBits(f.Name, imageBytes/2, 1)
+		}
+	}
+}
+
+// A move has its own copy, so it does not wait for an absent replica to repair what it has borrowed.
+func TestLoanAwaitsNoRepair(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		logs := map[ids.Group]*versionlog.Log{}
+		c := routertest.New(t, routertest.Config{
+			App: fsmachine.Machine{}, Shards: 3, Groups: 2,
+			OnStart: func(_ *router.Router, r *group.Replica, log *versionlog.Log) { logs[r.ID] = log },
+		})
+		r, m := c.Router(1), router.Move{ID: 2, From: 1, To: 2, Shards: []ids.Subgroup{2}}
+		add(t, r, 1, randomImage())
+		clone(t, r, 2, 1, 0, imageBytes)
+		c.Move(2, 1)
+		must(0, r.Move(t.Context(), c.Replica(1), m, func(int64) {}, context.Context.Err))
+		synctest.Wait()
+
+		// This replica has the destination's files, and a peer from which it never hears.
+		machine := group.NewMachine(fsmachine.Machine{}, 2)
+		engine := must(shards.New(shards.Config{
+			Machine: machine, Shards: 3, Imports: true, Log: logs[2], Index: index.New(index.NewMem(), index.Config{}),
+			Self: views.Member{Node: 2, Incarnation: 2}, Nodes: []views.Peer{{Node: 2}, {Node: 3}},
+			Physical: func() hlc.Timestamp { return 0 },
+		}))
+		defer engine.Close()
+		replica := group.NewReplica(machine, engine, c.Replica(2).Index)
+		check := func(want byte) {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			got := must(router.CheckLoans(ctx, replica, codec.AppendUvarints(nil, 2, router.FirstLoan, 1)))
+			if !slices.Equal(got, []byte{want}) || ctx.Err() != nil {
+				t.Errorf("got %v, want %d; context: %v", got, want, ctx.Err())
+			}
+		}
+		check(1)
+		corruptImage(c, 2)
+		check(0)
 	})
 }
 

@@ -71,7 +71,7 @@ func New(cfg Config) *Router {
 	for i := range r.lanes {
 		r.lanes[i].init(r, byte(i))
 	}
-	r.Handle(checkLoansMethod, r.checkLoans)
+	r.Handle(checkLoansMethod, checkLoans)
 	r.SetRoutes(Routes{})
 	return r
 }

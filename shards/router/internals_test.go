@@ -1,0 +1,6 @@
+package router
+
+// For the tests that need package routertest, which imports this one.
+const FirstLoan = firstLoan
+
+var CheckLoans = checkLoans
