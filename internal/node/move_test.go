@@ -68,24 +68,27 @@ func (c *movingCluster) join() ids.NodeID {
 
 // start runs nodes and waits until they accept commands.
 func (c *movingCluster) start(nodes ...ids.NodeID) {
-	log := slog.New(slog.NewTextHandler(c.t.Output(), nil))
 	for _, id := range nodes {
-		ctx, cancel := context.WithCancel(c.t.Context())
-		cfg := *c.config[id]
-		var wg sync.WaitGroup
-		wg.Go(func() {
-			o := Options{
-				Logger: func(slog.Level) *slog.Logger { return log },
-				Clock:  func() time.Time { return time.Now().Add(time.Duration(c.ahead.Load())) },
-			}
-			if err := Run(ctx, cfg, o); err != nil {
-				c.t.Errorf("node %d: %v", id, err)
-			}
-		})
-		c.stops[id] = func() { cancel(); wg.Wait() }
-		c.t.Cleanup(c.stops[id])
-		c.await(id, func(st *control.Status) bool { return st.Phase != control.Starting })
+		c.startWith(id, Options{}, nil)
 	}
+}
+
+// startWith is start for one node. logging may be nil.
+func (c *movingCluster) startWith(id ids.NodeID, o Options, logging *slog.HandlerOptions) {
+	log := slog.New(slog.NewTextHandler(c.t.Output(), logging))
+	o.Logger = func(slog.Level) *slog.Logger { return log }
+	o.Clock = func() time.Time { return time.Now().Add(time.Duration(c.ahead.Load())) }
+	ctx, cancel := context.WithCancel(c.t.Context())
+	cfg := *c.config[id]
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		if err := Run(ctx, cfg, o); err != nil {
+			c.t.Errorf("node %d: %v", id, err)
+		}
+	})
+	c.stops[id] = func() { cancel(); wg.Wait() }
+	c.t.Cleanup(c.stops[id])
+	c.await(id, func(st *control.Status) bool { return st.Phase != control.Starting })
 }
 
 func (c *movingCluster) stop(nodes ...ids.NodeID) {

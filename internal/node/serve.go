@@ -222,11 +222,17 @@ func (n *instance) initialize(ctx context.Context) error {
 // that the mount starts on them.
 //
 // A new node that every group needs waits until it has all data, however long that takes. Otherwise the
-// operator might take the third node of three for a copy, and stop one of the others.
+// operator might take the third node of three for a copy, and stop one of the others. Meanwhile it acts as a
+// node without a mount, or the cluster could not delete removed files, whose space the copy may need.
 func (n *instance) awaitReplicas(ctx context.Context) error {
 	if err := n.placement.RefreshRoutes(ctx); err != nil || n.opts.UpgradeState.hasMount() { // applications are waiting
 		return err
 	}
+	var unmounted sync.WaitGroup
+	defer unmounted.Wait() // it would release the files that the mount has open
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	releaseFiles := sync.OnceFunc(func() { unmounted.Go(func() { vfs.RunUnmounted(ctx, n.store, n.log) }) })
 	for began := time.Now(); ; {
 		groups, needed := n.host.Groups(), n.placement.NeededEverywhere()
 		serving := 0
@@ -236,8 +242,12 @@ func (n *instance) awaitReplicas(ctx context.Context) error {
 			}
 		}
 		copying := n.isNew && needed && serving < len(groups) && len(n.host.Failures()) == 0
-		if serving == len(groups) && (serving > 0 || !needed) || !copying && time.Since(began) > replicaPatience {
+		late := time.Since(began) > replicaPatience
+		if serving == len(groups) && (serving > 0 || !needed) || !copying && late {
 			return nil
+		}
+		if late {
+			releaseFiles()
 		}
 		if !tasks.Sleep(ctx, replicaPollPeriod) {
 			return errs.New(errs.Interrupted, "this node is stopping")

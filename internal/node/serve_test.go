@@ -1,0 +1,51 @@
+package node
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"testing"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
+	"dfs/namespace"
+	"dfs/shards/router"
+)
+
+// A new node may copy for hours. It has no open files meanwhile, so removed files must not wait for it.
+func TestDeletionWhileNewNodeCopies(t *testing.T) {
+	c := newSerialCluster(t, 1)
+	c.stop(1)
+	routers, copying, resume := make(chan *router.Router, 1), make(chan struct{}, 1), make(chan struct{})
+	c.startWith(1, Options{Router: func(r *router.Router) { routers <- r }}, nil)
+	r := await(t, "the first node", routers)
+
+	finishCopy := sync.OnceFunc(func() { close(resume) })
+	defer finishCopy()
+	c.startWith(c.join(), Options{}, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		if a.Key == slog.MessageKey && a.Value.String() == "entering an epoch" { // the replica is about to start
+			tasks.Poke(copying)
+			<-resume
+		}
+		return a
+	}})
+	await(t, "the new replica", copying)
+
+	ctx, cancel := context.WithTimeout(t.Context(), 2*nodeTimeout)
+	defer cancel()
+	call, err := r.Foreground().Submit(ctx, ids.Namespace, namespace.Tmpfile{Parent: ids.RootIno, Mode: 0o100644}.Encode())
+	must(t, err)
+	if result, err := call.Wait(ctx); err != nil || result.Kind != errs.OK {
+		t.Fatalf("create a file without a name: %v, %v", result.Kind, err)
+	}
+	eventually(t, "the file is deleted", func() bool {
+		names, found := r.Applied(index.NewScope(ctx), ids.Namespace), false
+		namespace.Orphans(names, 0, func(ids.Ino, namespace.Orphan) bool { found = true; return false })
+		must(t, names.Err())
+		return !found
+	})
+	finishCopy()
+	c.awaitSettled()
+}
