@@ -91,6 +91,7 @@ type SavedHandle struct {
 	LockIno    ids.Ino
 	ExecOwner  uint64
 	AppendOnly bool
+	Lost       bool
 	Failed     errs.Kind
 	ErrorsSeen uint64
 	Run        int
@@ -144,7 +145,7 @@ func (h *Handle) Save() SavedHandle {
 	defer h.mu.Unlock()
 	saved := SavedHandle{
 		Flags: h.Flags, LockIno: h.lockIno, ExecOwner: h.execOwner, AppendOnly: h.appendOnly, Failed: h.failed,
-		ErrorsSeen: h.errorsSeen, LockOwners: h.lockOwners,
+		ErrorsSeen: h.errorsSeen, LockOwners: h.lockOwners, Lost: h.lost.Load(),
 	}
 	if h.runsBefore == s.endedRuns.Load() { // otherwise the run has ended
 		saved.Run = int(h.run)
@@ -169,6 +170,7 @@ func (fs *FS) RestoreHandle(f *File, saved SavedHandle) (*Handle, error) {
 	h.author = ids.Author{Node: fs.store.Self(), UID: ids.UnknownUID}
 	h.lockIno, h.execOwner, h.appendOnly = saved.LockIno, saved.ExecOwner, saved.AppendOnly
 	h.failed, h.errorsSeen, h.lockOwners = saved.Failed, saved.ErrorsSeen, saved.LockOwners
+	h.lost.Store(saved.Lost)
 	if run != runNone {
 		h.advanceRun(run)
 	}
