@@ -124,14 +124,14 @@ func (f *filesystem) link(ctx *vfs.Caller, in *fuse.LinkIn, name string, out *fu
 	if err := history.CheckNewName(name); err != nil {
 		return err
 	}
-	hasPages := f.cache.ExpectSizeReply(&n.cached)
+	f.cache.ExpectSizeReply(&n.cached)
 	p := f.fs.Link(ctx, namespace.Link{Ino: n.Ino, Parent: parent.Ino, Name: name})
 	linked, err := p.Wait(ctx) // the reply needs the size, which may take another wait
 	if err != nil {
 		return err
 	}
 	err = f.readEntry(ctx, f.nodes.ref(history.Node{Ino: linked.Ino}), &linked.Inode, out)
-	if err == nil && hasPages {
+	if err == nil {
 		out.Size = uint64(f.cache.SizeForReply(ctx, &n.cached, int64(out.Size)))
 	}
 	return err

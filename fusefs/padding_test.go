@@ -11,6 +11,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace"
 )
 
 // heldRead is a read(2) of a file that contains "old". Its READ has chosen a state, but has no reply yet.
@@ -24,6 +25,9 @@ type heldRead struct {
 
 func holdRead(t *testing.T) *heldRead {
 	m := mount(t)
+	m.store.Mu.Lock()
+	m.store.ReadLease = 0 // or the mount takes back the lease of each LOOKUP, which also voids its size
+	m.store.Mu.Unlock()
 	f := m.openFile(t, "f", os.O_RDWR)
 	_, err := f.WriteString("old")
 	must(t, err)
@@ -107,5 +111,40 @@ func TestReadOverlapsTruncation(t *testing.T) {
 		revalidation.Unlock()
 		r.awaitInvalidation(t, r.file)
 		r.wantContents(t, r.file, tt.later)
+	}
+}
+
+// A file that has had a chmod(2) still grows if the revalidator cannot open it.
+func TestGrowthAfterLazyUnmount(t *testing.T) {
+	r := holdRead(t)
+	r.finish()
+	must(t, r.file.Chmod(0o600))
+	must(t, unix.Unmount(r.dir, unix.MNT_DETACH))
+	r.appendFrom(vfstest.Other)
+	buf := make([]byte, 100)
+	if length, err := unix.Pread(int(r.file.Fd()), buf, 0); length != len("old+new") {
+		t.Errorf("read %d bytes, %v", length, err)
+	}
+}
+
+// The kernel gets a new mode although a remote write makes it ignore replies.
+func TestModeArrivesWithRemoteWrite(t *testing.T) {
+	for _, flags := range []uintptr{0, unix.MS_RDONLY} {
+		m := mount(t)
+		m.sh(t, "printf old >f")
+		must(t, unix.Mount("", m.dir, "", unix.MS_REMOUNT|unix.MS_BIND|flags, ""))
+		f := m.openFile(t, "f", os.O_RDONLY)
+		m.wantContents(t, f, "old")
+		ino := ids.Ino(cachedIno(t, f))
+		m.store.MustFrom(vfstest.Other, ids.Namespace,
+			namespace.SetAttr{Ino: ino, Valid: namespace.AttrMode, Mode: 0o400}.Encode())
+		m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), contents.Append{Ino: ino}.Encode(), []byte("+new"))
+		_, err := f.Stat()
+		must(t, err)
+		var st unix.Statx_t
+		must(t, unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_MODE, &st))
+		if st.Mode&0o777 != 0o400 {
+			t.Errorf("mount flags %#x: the kernel checks access against the mode %#o", flags, st.Mode)
+		}
 	}
 }

@@ -26,23 +26,19 @@ func (c *Cache) Attr(ctx *vfs.Caller, n *Inode, inode *namespace.Inode, reads bo
 	}
 	if n.mayShowPadding() {
 		c.pages.awaitReports(ctx, n, a.Size)
+		c.pages.noteInode(n, inode)
 	}
-	c.pages.noteInode(n, inode)
 	c.pages.beforeAttrReply(ctx, n, &a, reads)
 	return a, ctx.ReadErr() // after an interrupted wait, stale pages may be left
 }
 
-// noteInode asks for a revalidation if an open file's inode has changed together with its contents. The kernel
+// noteInode asks for a revalidation if a file is stale, and its inode has changed since the last one. The kernel
 // ignores other replies for as long as the writes go on, and would check access against the old mode.
 func (p *pageInvalidator) noteInode(n *Inode, inode *namespace.Inode) {
-	if !n.IsOpen() {
-		return
-	}
-	c := &n.mutableFile().remote
-	if c.inodeCtime.Load() != inode.Ctime && n.mayShowPadding() && p.isStale(n) {
+	if c := &n.mutableFile().remote; c.inodeCtime.Load() != inode.Ctime && p.isStale(n) {
 		p.askForRevalidation(n)
+		c.inodeCtime.Store(inode.Ctime)
 	}
-	c.inodeCtime.Store(inode.Ctime)
 }
 
 // beforeAttrReply is called with the attributes that are about to be sent to the kernel.

@@ -115,6 +115,7 @@ func (c *Cache) Revalidate(ctx context.Context, locked *vfs.File) {
 	}
 	for _, n := range files {
 		_, stale := c.pages.findMark(n.Ino)
+		stale = stale || n.SizeMayBeStale()
 		if slices.Contains(down, c.store.DataShard(n.Ino)) ||
 			(stale || &n.File == locked && c.pages.isStale(n)) && !c.unlessDown(ctx, n, c.pages.refresh) {
 			c.pages.dropUnverified(ctx, n)

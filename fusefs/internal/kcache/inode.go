@@ -136,7 +136,7 @@ func (h *Handle) Save() SavedHandle { return SavedHandle{h.Direct, h.maps.Load()
 // RestoreHandle is the inverse of Handle.Save. h.Handle must be set.
 func (c *Cache) RestoreHandle(h *Handle, n *Inode, saved SavedHandle) {
 	h.n, h.Direct = n, saved.Direct
-	n.mutableFile().remote.lastTruncate.Store(1) // another node may have truncated it during the pause
+	c.pages.askForRevalidation(n) // another node may have truncated it during the pause
 	n.mutableFile().eof.everRead.Store(true)
 	c.writeback.opened(h)
 	if saved.Maps {

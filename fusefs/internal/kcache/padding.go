@@ -2,6 +2,7 @@ package kcache
 
 import (
 	"context"
+	"sync/atomic"
 
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/contents"
@@ -14,12 +15,13 @@ import (
 // the size first and drops the pages afterwards (fuse_change_attributes and fuse_do_setattr in Linux's
 // fs/fuse). A program that follows a growing log would thus get the padding in place of a line.
 //
-// So the mount drops the padded page before the kernel's size grows, whichever way the size gets there:
+// So the mount drops the padded page before the kernel's size grows:
 //
 //	GETATTR, LOOKUP  the kernel is made to ignore the reply, and invalidateNow extends the size
 //	SETATTR, LINK    the kernel never ignores these, so giveSize extends the size before the reply
 //	a direct append  pageInvalidator.append drops the page before the reply
 //
+// A local write or truncation beyond the end needs nothing: a concurrent read may see the hole that it leaves.
 // When a file shrinks, READs return an earlier state until the kernel knows; see preTruncateState.
 
 // mayShowPadding reports whether an application may be reading a padded page of the file.
@@ -27,7 +29,7 @@ func (n *Inode) mayShowPadding() bool { return n.file().eof.everRead.Load() && n
 
 // awaitReports returns once the changes that have given a file its size have marked it as stale. A local
 // state is readable shortly before OnApply reports its last operations.
-func (p *pageInvalidator) awaitReports(ctx *vfs.Caller, n *Inode, size int64) {
+func (p *pageInvalidator) awaitReports(ctx context.Context, n *Inode, size int64) {
 	e, sub := &n.mutableFile().eof, p.store.DataShard(n.Ino)
 	if e.reportedSize.Load() != size && !p.store.CanReadLatest(sub) && !vfs.IsRemote(p.store, sub) {
 		_, _ = p.reads.FileAttr(ctx, &n.File) // the next read reports any error
@@ -52,19 +54,29 @@ func (c *Cache) ExpectSizeReply(n *Inode) bool {
 // It may wait for the kernel to write pages back, so it must not be called for a truncation, during which
 // the kernel holds those writes.
 func (c *Cache) SizeForReply(ctx *vfs.Caller, n *Inode, size int64) int64 {
-	ctx.Impatient = true // the change has been made, so neither wait for a group that is down, nor fail
 	if n.mayShowPadding() {
-		c.pages.awaitReports(ctx, n, size)
-		if c.pages.isStale(n) && n.invalidateMu.Lock(ctx) == nil {
-			defer n.invalidateMu.Unlock()
-			if a, err := c.fs.Reads.FileAttr(ctx, &n.File); err == nil {
-				c.pages.giveSize(ctx, n, a)
-				size = a.Size
-			}
-		}
+		var given atomic.Int64
+		given.Store(size)
+		// The change has been made, so the request must neither fail nor wait for a group that is down.
+		c.unlessDown(ctx, n, func(ctx context.Context, n *Inode) { given.Store(c.pages.currentSize(ctx, n, given.Load())) })
+		size = given.Load()
 	}
 	n.LowerSize(size)
 	return size
+}
+
+// currentSize returns size, unless the file is stale. It then gives the kernel the current size, and returns that.
+func (p *pageInvalidator) currentSize(ctx context.Context, n *Inode, size int64) int64 {
+	if p.awaitReports(ctx, n, size); !p.isStale(n) || n.invalidateMu.Lock(ctx) != nil {
+		return size
+	}
+	defer n.invalidateMu.Unlock()
+	a, err := p.reads.FileAttr(ctx, &n.File)
+	if err != nil {
+		return size
+	}
+	p.giveSize(ctx, n, a)
+	return a.Size
 }
 
 // giveSize prepares the kernel for a reply with the size in a. It drops the file's pages, which waits for the

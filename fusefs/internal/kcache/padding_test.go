@@ -39,7 +39,8 @@ func TestGrowthAfterSizeReplyIsRevalidated(t *testing.T) {
 	}
 
 	r := &revalidation{n: n, done: make(chan struct{})}
-	must(t, r.lock(t.Context()))
+	k.pages.revalidator.threads.Store(uint32(1), r)
+	must(t, k.BeginRevalidation(k.store.Caller(t, 1)))
 	r.end(true)
 	k.appendRemotely(n)
 	var size int64
@@ -53,12 +54,13 @@ func TestGrowthAfterSizeReplyIsRevalidated(t *testing.T) {
 func TestChangedInodeIsRevalidated(t *testing.T) {
 	k, n := followedFile(t)
 	revalidates := func(ctime int64) bool {
+		n.file().remote.asked.Store(0)
 		_, err := k.Attr(k.store.Caller(t, 0), n, &namespace.Inode{Mode: unix.S_IFREG, Ctime: ctime}, false)
 		must(t, err)
 		return n.SizeMayBeStale()
 	}
-	revalidates(1)
 	k.appendRemotely(n)
+	revalidates(1)
 	if revalidates(1) {
 		t.Error("a write alone causes a revalidation")
 	}
@@ -95,5 +97,15 @@ func TestRefreshDropsEarlierState(t *testing.T) {
 	}
 	if k.pages.isStale(n) {
 		t.Error("pages from before the truncation are left")
+	}
+}
+
+// A live upgrade revalidates the sizes of open files, but does not count as a truncation, which could
+// interrupt a read.
+func TestUpgradeIsNoTruncation(t *testing.T) {
+	k, n := followedFile(t)
+	k.RestoreHandle(k.open(n, unix.O_RDONLY), n, SavedHandle{})
+	if c := &n.file().remote; c.isTruncated() || !c.sizeMayBeStale() {
+		t.Errorf("truncated: %v, stale: %v", c.isTruncated(), c.sizeMayBeStale())
 	}
 }

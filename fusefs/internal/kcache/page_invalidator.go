@@ -61,7 +61,7 @@ func newPageInvalidator(ctx context.Context, cfg *Config) *pageInvalidator {
 		ctx: ctx, store: cfg.FS.Store(), reads: cfg.FS.Reads, nodes: cfg.Nodes, log: cfg.Logger, kernel: cfg.Kernel,
 		wake: make(chan struct{}, 1), stale: map[ids.Ino]staleMark{},
 	}
-	p.revalidator = newSizeRevalidator(cfg.OpenRoot)
+	p.revalidator = newSizeRevalidator(cfg.OpenRoot, p.markStale)
 	return p
 }
 

@@ -42,13 +42,14 @@ import (
 // of the FUSE connection, the connection would never close and the thread would never exit. It
 // therefore has its own descriptor table.
 type sizeRevalidator struct {
-	openRoot func() (int, error) // opens the mount's root with O_PATH
-	requests chan *revalidation
-	starved  chan struct{} // signals that all threads are busy
-	threads  sync.Map      // from the ID of each thread to its *revalidation, which is nil while it is idle
-	running  atomic.Bool   // revalidations are served; they are not during a pause
-	unusable atomic.Bool   // no thread can have its own descriptors
-	byName   atomic.Bool   // this process may not open files by handle
+	openRoot  func() (int, error) // opens the mount's root with O_PATH
+	markStale func(ids.Ino)
+	requests  chan *revalidation
+	starved   chan struct{} // signals that all threads are busy
+	threads   sync.Map      // from the ID of each thread to its *revalidation, which is nil while it is idle
+	running   atomic.Bool   // revalidations are served; they are not during a pause
+	unusable  atomic.Bool   // no thread can have its own descriptors
+	byName    atomic.Bool   // this process may not open files by handle
 }
 
 // A revalidation is one attempt to give the kernel the size of a file.
@@ -56,6 +57,8 @@ type revalidation struct {
 	n         *Inode
 	inodeHeld bool          // the caller that waits for it may hold the inode's lock
 	done      chan struct{} // closed when it has ended
+	// kernelSize is the size that the kernel had after it last ignored the reply to a statx(2).
+	kernelSize atomic.Int64
 
 	mu     sync.Mutex
 	locked bool // it holds n.invalidateMu, so that nothing else changes the kernel's size
@@ -76,9 +79,9 @@ const (
 	revalidateTries   = 100 // each concurrent reply can make the kernel ignore one
 )
 
-func newSizeRevalidator(openRoot func() (int, error)) *sizeRevalidator {
+func newSizeRevalidator(openRoot func() (int, error), markStale func(ids.Ino)) *sizeRevalidator {
 	return &sizeRevalidator{
-		openRoot: openRoot, requests: make(chan *revalidation), starved: make(chan struct{}, 1),
+		openRoot: openRoot, markStale: markStale, requests: make(chan *revalidation), starved: make(chan struct{}, 1),
 	}
 }
 
@@ -214,7 +217,10 @@ func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error
 	if err == unix.EIO || err == unix.EINTR { // a group is down
 		return err
 	} else if err != nil { // as after umount -l; the kernel must then learn the size from other replies
-		return r.lock(ctx)
+		err = r.lock(ctx)
+		r.n.file().remote.sizeInReply.Store(false)
+		m.markStale(r.n.Ino) // so that invalidateNow makes up for any growth that it has left to r
+		return err
 	}
 	defer unix.Close(file)
 	if !r.inodeHeld {
@@ -228,14 +234,16 @@ func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error
 	}
 	for range revalidateTries {
 		var fresh, cached unix.Statx_t
-		err := unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &fresh)
+		err := unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_BASIC_STATS, &fresh)
 		if err != nil {
 			return err
 		}
-		err = unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_SIZE, &cached)
-		if err != nil || fresh.Size == cached.Size {
+		err = unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_BASIC_STATS, &cached)
+		if err != nil || fresh.Size == cached.Size && fresh.Mode == cached.Mode && fresh.Uid == cached.Uid &&
+			fresh.Gid == cached.Gid {
 			return err
 		}
+		r.kernelSize.Store(int64(cached.Size))
 	}
 	return unix.EAGAIN
 }
@@ -286,7 +294,6 @@ func (r *revalidation) lock(ctx context.Context) error {
 	}
 	c := &r.n.file().remote
 	r.locked, r.truncated, r.asked = true, c.lastTruncate.Load(), c.asked.Load()
-	c.sizeInReply.Store(false) // any such request has released the inode's lock
 	return nil
 }
 
@@ -304,12 +311,12 @@ func (c *Cache) revalidatedAttr(ctx *vfs.Caller, r *revalidation, inode *namespa
 	}
 	data := contents.Attr{Size: a.Size, Ctime: int64(a.ContentsChanged)}
 	r.mu.Lock()
-	previous := r.sent
+	first := r.sent == nil
 	r.sent = &data
 	r.mu.Unlock()
 	// This also takes the pages of a stalled write out of the kernel's reach. It voids the reply to a
-	// statx(2), so it is left out when that call is repeated to make the size shrink.
-	if previous == nil || a.Size > previous.Size {
+	// statx(2), so it is left out when that call is repeated, unless the size must grow.
+	if first || a.Size > r.kernelSize.Load() {
 		c.pages.giveSize(ctx, r.n, data)
 	}
 	r.n.LowerSize(a.Size)
@@ -363,6 +370,7 @@ func (c *Cache) BeginRevalidation(ctx *vfs.Caller) error {
 	if r == nil {
 		return errs.Interrupted
 	}
+	r.n.file().remote.sizeInReply.Store(false) // that request has released the inode's lock
 	return r.lock(ctx)
 }
 
@@ -373,8 +381,8 @@ type remoteChanges struct {
 	lastOwn      atomic.Int64 // latest change by this node; see recordOwnChange
 	// sizeKnownAt is the latest time for which the kernel has the file's size; 0 if unknown.
 	sizeKnownAt atomic.Int64
-	// largestGiven is the largest size that giveSize has passed to the kernel since then, and largestGivenAt
-	// a time at which the file had it. Both change under Inode.invalidateMu.
+	// largestGiven is the largest size that giveSize has passed to the kernel since sizeKnownAt, and
+	// largestGivenAt a time at which the file had it. Both change under Inode.invalidateMu.
 	largestGiven   int64
 	largestGivenAt atomic.Int64
 	// asked counts the calls of askForRevalidation that no revalidation has followed yet.
@@ -524,7 +532,7 @@ func (p *pageInvalidator) preTruncateState(ctx index.Scope, n *Inode) index.Read
 	}
 	vfs.WillWait(ctx) // the namespace, which says what is retained, may be remote
 	// A revalidation may end at any point. In this order, the refresh that waits for it finds the mark, or else
-	// known is the new time; and one of the two times always has the kernel's size.
+	// known is the new time; and the state at next or at known is at least as large as the kernel's size.
 	p.markStale(n.Ino) // this read puts stale pages in the cache
 	next := hlc.Timestamp(u.remote.largestGivenAt.Load())
 	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())

@@ -142,10 +142,11 @@ func (in Syscall) HoldsInodeLock() bool {
 	return false
 }
 
-// Reads reports whether the call is read(2) or one of its variants.
+// Reads reports whether the call is read(2), one of its variants, or a copy within the kernel.
 func (in Syscall) Reads() bool {
 	switch in.number {
-	case unix.SYS_READ, unix.SYS_PREAD64, unix.SYS_READV, unix.SYS_PREADV, unix.SYS_PREADV2:
+	case unix.SYS_READ, unix.SYS_PREAD64, unix.SYS_READV, unix.SYS_PREADV, unix.SYS_PREADV2,
+		unix.SYS_SENDFILE, unix.SYS_SPLICE, unix.SYS_COPY_FILE_RANGE:
 		return true
 	}
 	return false
