@@ -23,6 +23,7 @@ type eofState struct {
 	everRead        atomic.Bool  // a READ has gone to the page cache
 	readSinceAppend atomic.Bool  // one has since the last direct append
 	reportedSize    atomic.Int64 // the last size for which awaitReports has waited
+	readers         recentReaders
 }
 
 // onPageRead is called before a READ through h fills the page cache. If h is O_RDWR, the file may
@@ -75,7 +76,7 @@ func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, su
 	}
 	if e.readSinceAppend.Swap(false) { // a reader must not find the old last page once the size has grown
 		vfs.WillWait(ctx)
-		p.dropPages(n, w.Off)
+		p.dropPadding(ctx, n, w.Off)
 	}
 	if e.mappers.Load() == 0 {
 		return nil

@@ -29,6 +29,9 @@ func (c *Cache) Attr(ctx *vfs.Caller, n *Inode, inode *namespace.Inode, reads bo
 		c.pages.noteInode(n, inode)
 	}
 	c.pages.beforeAttrReply(ctx, n, &a, reads)
+	if reads && n.mayShowPadding() {
+		n.mutableFile().eof.readers.add(ctx.Thread)
+	}
 	return a, ctx.ReadErr() // after an interrupted wait, stale pages may be left
 }
 

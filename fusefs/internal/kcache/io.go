@@ -34,7 +34,7 @@ func (c *Cache) read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 	}
 	length, err := c.fs.Read(ctx, h.Handle, off, buf, earlier)
 	if err == nil && cached && length < len(buf) {
-		err = c.pages.checkShortRead(ctx, n)
+		err = c.pages.onShortRead(ctx, n)
 	}
 	if err != nil {
 		return 0, err

@@ -2,7 +2,10 @@ package kcache
 
 import (
 	"context"
+	"slices"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/contents"
@@ -91,20 +94,76 @@ func (p *pageInvalidator) giveSize(ctx context.Context, n *Inode, a contents.Att
 		c.largestGivenAt.Store(a.Ctime)
 	}
 	vfs.WillWait(ctx)
-	p.dropPages(n, 0)
+	p.dropPadding(ctx, n, 0)
 	if a.Size > 0 {
 		_ = p.kernel.ExtendSize(n.Node, a.Size) // the reply brings the size in any case
 	}
 }
 
-// checkShortRead is called if a READ for the page cache has found the end of the file. If both a remote
+// recentReaders lists the threads that may be about to copy from the last page of a file: those that have
+// lately asked for its size or read that page.
+type recentReaders struct {
+	mu      sync.Mutex
+	threads []uint32 // oldest first
+}
+
+const (
+	maxRecentReaders = 32
+	// maxPreemption bounds the wait for the readers to get a processor.
+	maxPreemption = 250 * time.Millisecond
+)
+
+func (s *recentReaders) add(thread uint32) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !slices.Contains(s.threads, thread) {
+		s.threads = append(s.threads[max(len(s.threads)+1-maxRecentReaders, 0):], thread)
+	}
+}
+
+func (s *recentReaders) take() (threads []uint32) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	threads, s.threads = s.threads, nil
+	return threads
+}
+
+// dropPadding is dropPages before the size grows. The caller holds n.invalidateMu.
+//
+// A reader finds a page, and only then looks at the size (filemap_read in Linux's mm/filemap.c). It can lose
+// its processor in between, most likely to dropPages, which wakes up when the same page is unlocked. So
+// dropPadding lets the readers run first.
+func (p *pageInvalidator) dropPadding(ctx context.Context, n *Inode, from int64) {
+	earlier := n.file().eof.readers.take()
+	p.dropPages(n, from)
+	concurrent := n.file().eof.readers.take()
+	for _, thread := range concurrent { // its page may have outlived this drop
+		n.mutableFile().eof.readers.add(thread)
+	}
+	caller, _ := ctx.(*vfs.Caller)
+	deadline := time.Now().Add(maxPreemption)
+	for _, thread := range append(earlier, concurrent...) {
+		if caller == nil || thread != caller.Thread {
+			p.awaitProgress(thread, deadline)
+		}
+	}
+}
+
+// onShortRead is called if a READ for the page cache has found the end of the file. If both a remote
 // truncation and a local write have come since the reader asked for the size, the kernel's size may be that
 // of no state at all, and read(2) could return the padding. It fails with EINTR instead; when it is repeated,
-// it waits for the right size. A page fault goes on, because a mapping shows zeros after the end anyway.
-func (p *pageInvalidator) checkShortRead(ctx context.Context, n *Inode) error {
+// it waits for the right size.
+func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode) error {
 	caller, ok := ctx.(*vfs.Caller)
-	if !ok || !n.writtenAfterTruncate() || !p.revalidator.running.Load() || !proc.SyscallOf(caller.Thread).Reads() {
+	if !ok {
 		return nil
+	}
+	n.mutableFile().eof.readers.add(caller.Thread)
+	if !n.writtenAfterTruncate() || !p.revalidator.running.Load() {
+		return nil
+	}
+	if !proc.SyscallOf(caller.Thread).Reads() {
+		return nil // a page fault would kill the program, and a mapping shows zeros after the end anyway
 	}
 	p.kernel.InvalidateAttr(n.Node) // for Config.TTL
 	return errs.New(errs.Interrupted, "another node has truncated the file during the read")

@@ -1,7 +1,9 @@
 package kcache
 
 import (
+	"fmt"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -107,5 +109,29 @@ func TestUpgradeIsNoTruncation(t *testing.T) {
 	k.RestoreHandle(k.open(n, unix.O_RDONLY), n, SavedHandle{})
 	if c := &n.file().remote; c.isTruncated() || !c.sizeMayBeStale() {
 		t.Errorf("truncated: %v, stale: %v", c.isTruncated(), c.sizeMayBeStale())
+	}
+}
+
+// The size grows only once the threads that may have found the padded page have had a processor.
+func TestGrowthWaitsForReaders(t *testing.T) {
+	k, n := followedFile(t)
+	h := k.open(n, unix.O_RDONLY)
+	read := func(thread uint32) {
+		_, err := k.Read(k.store.Caller(t, thread), h, 0, make([]byte, 4096), true)
+		must(t, err)
+	}
+	var order []any
+	k.pages.awaitProgress = func(thread uint32, _ time.Time) { order = append(order, thread) }
+	k.extendSize = func(int64) { order = append(order, "grow") }
+	_, err := k.Attr(k.store.Caller(t, 1), n, &namespace.Inode{Mode: unix.S_IFREG}, true)
+	must(t, err)
+	k.invalidatePages = func(uint64, int64) { read(2) }
+	for range 3 {
+		k.appendRemotely(n)
+		k.pages.invalidateIfStale(t.Context(), n)
+		k.invalidatePages = func(uint64, int64) {}
+	}
+	if got, want := fmt.Sprint(order), "[1 2 grow 2 grow grow]"; got != want {
+		t.Errorf("got %s, want %s", got, want)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -33,6 +34,8 @@ type pageInvalidator struct {
 	nodes  Nodes
 	log    *slog.Logger
 	kernel Kernel
+	// awaitProgress is proc.AwaitProgress, except in tests.
+	awaitProgress func(thread uint32, deadline time.Time)
 
 	revalidator *sizeRevalidator
 	wake        chan struct{}
@@ -59,7 +62,7 @@ const invalidateDelay = 10 * time.Millisecond
 func newPageInvalidator(ctx context.Context, cfg *Config) *pageInvalidator {
 	p := &pageInvalidator{
 		ctx: ctx, store: cfg.FS.Store(), reads: cfg.FS.Reads, nodes: cfg.Nodes, log: cfg.Logger, kernel: cfg.Kernel,
-		wake: make(chan struct{}, 1), stale: map[ids.Ino]staleMark{},
+		wake: make(chan struct{}, 1), stale: map[ids.Ino]staleMark{}, awaitProgress: proc.AwaitProgress,
 	}
 	p.revalidator = newSizeRevalidator(cfg.OpenRoot, p.markStale)
 	return p
@@ -183,7 +186,7 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *Inode) {
 		_, _ = p.reads.Subscribe(ctx, n.Ino) // before the kernel reads new pages; see onMissedOps
 	}
 	before, err := p.reads.FileAttr(ctx, &n.File)
-	p.dropPages(n, 0)
+	p.dropPadding(ctx, n, 0)
 	if err != nil || before.Size <= n.minSize.Load() {
 		return // the next read reports any error
 	}

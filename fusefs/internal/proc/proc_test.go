@@ -1,11 +1,13 @@
 package proc
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -78,4 +80,39 @@ func TestAskedToStopWithManyGroups(t *testing.T) {
 	if after := (Threads{}).AskedToStop(uint32(pid)); before || !after {
 		t.Errorf("before SIGTERM: %v, after it: %v", before, after)
 	}
+}
+
+func TestAwaitProgress(t *testing.T) {
+	if _, err := os.Stat("/proc/self/schedstat"); err != nil {
+		t.Skip("the kernel was built without CONFIG_SCHED_INFO")
+	}
+	busy := exec.Command("sh", "-c", "i=0; while :; do [ $((i += 1)) = 2 ] && echo; done")
+	out, err := busy.StdoutPipe()
+	if err = errors.Join(err, busy.Start()); err != nil {
+		t.Fatal(err)
+	}
+	defer busy.Wait()
+	defer busy.Process.Kill()
+	if _, err := out.Read(make([]byte, 1)); err != nil { // from now on it does not block
+		t.Fatal(err)
+	}
+	thread, deadline := uint32(busy.Process.Pid), time.Now().Add(time.Hour)
+	for checked := 0; checked < 5; {
+		if before, ok := runTime(thread); ok {
+			AwaitProgress(thread, deadline)
+			if after, _ := runTime(thread); after == before {
+				t.Fatal("the thread has not run")
+			}
+			checked++
+		}
+	}
+	// Neither a stopped thread nor an unknown one will ever run.
+	if err := busy.Process.Signal(unix.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := unix.Wait4(int(thread), nil, unix.WUNTRACED, nil); err != nil {
+		t.Fatal(err)
+	}
+	AwaitProgress(thread, deadline)
+	AwaitProgress(0, deadline)
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -50,6 +51,36 @@ func isPending(status string, signals ...unix.Signal) bool {
 func ProcessOf(thread uint32) uint32 {
 	n, _ := strconv.ParseUint(statusField(procFile(thread, "status"), "Tgid"), 10, 32)
 	return uint32(n)
+}
+
+// AwaitProgress waits until a thread that may have been preempted has run for a moment or has blocked, or
+// until the deadline. It does not wait for a thread that it cannot see.
+func AwaitProgress(thread uint32, deadline time.Time) {
+	const moment = 50 * time.Microsecond
+	var before time.Duration
+	for first := true; isRunnable(thread); first = false {
+		ran, ok := runTime(thread)
+		if first {
+			before = ran
+		}
+		if !ok || ran-before >= moment || time.Now().After(deadline) {
+			return
+		}
+		time.Sleep(moment)
+	}
+}
+
+// isRunnable reports whether a thread has the state R in proc_pid_stat(5).
+func isRunnable(thread uint32) bool {
+	stat := procFile(thread, "stat")
+	return strings.HasPrefix(stat[strings.LastIndexByte(stat, ')')+1:], " R")
+}
+
+// runTime returns the time that a thread has spent on processors (Linux's sched-stats.rst).
+func runTime(thread uint32) (_ time.Duration, ok bool) {
+	field, _, _ := strings.Cut(procFile(thread, "schedstat"), " ")
+	ns, _ := strconv.ParseInt(field, 10, 64)
+	return time.Duration(ns), ns > 0
 }
 
 // procFile returns the first page of a file in /proc/THREAD, or "" if it cannot be read.
