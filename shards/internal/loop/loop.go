@@ -66,8 +66,12 @@ func (l *Loop) Nodes() (nodes []ids.NodeID) {
 // GroupSize returns the number of configured nodes.
 func (l *Loop) GroupSize() int { return len(*l.configured.Load()) }
 
-// AllConnected reports whether every configured node is connected.
-func (l *Loop) AllConnected() bool { return len(l.Connected()) == l.GroupSize() }
+// AllConnected reports whether every configured node is connected. A node that is joining does not stand in
+// for an absent one, which may have the only good copy of some data.
+func (l *Loop) AllConnected() bool {
+	connected := l.Connected()
+	return !slices.ContainsFunc(l.Nodes(), func(n ids.NodeID) bool { return !slices.Contains(connected, n) })
+}
 
 // Send queues a control message.
 func (l *Loop) Send(to ids.NodeID, m wire.Message) { l.Fabric.Send(to, m.Encode()) }
