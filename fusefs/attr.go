@@ -169,26 +169,28 @@ func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 		return f.toStatus("setattr", err)
 	}
 	change := f.attrChange(in)
-	hasPages := f.cache.ExpectSizeReply(&n.cached)
+	f.cache.ExpectSizeReply(&n.cached)
 	p := f.fs.SetAttr(ctx, n.file(), change)
 	if change.SetSize {
 		n.cached.LowerSize(max(change.Size, 0))
-	} else if hasPages {
-		a, err := p.Wait(ctx)
-		if err == nil {
-			a.Size = f.cache.SizeForReply(ctx, &n.cached, a.Size)
-			f.fillAttr(n, &a, &out.Attr)
-		}
-		return f.toStatus("setattr", err)
 	}
+	truncates := change.SetSize
 	return answer[vfs.Attr, fuse.AttrOut]{
 		what: "setattr",
 		fill: func(_ context.Context, a vfs.Attr, err error, out *fuse.AttrOut) error {
-			if err == nil {
-				n.cached.LowerSize(a.Size) // the kernel always accepts the size in this reply
-				f.fillAttr(n, &a, &out.Attr)
+			if err != nil {
+				return err
 			}
-			return err
+			f.fillAttr(n, &a, &out.Attr)
+			if !truncates && n.cached.SizeReplyMayWait() {
+				return errRetry
+			}
+			n.cached.LowerSize(a.Size) // the kernel always accepts the size in this reply
+			return nil
+		},
+		retry: func(ctx *vfs.Caller, out *fuse.AttrOut) error {
+			out.Size = uint64(f.cache.SizeForReply(ctx, &n.cached, int64(out.Size)))
+			return nil
 		},
 	}.send(f, ctx, &in.InHeader, p, out)
 }

@@ -40,24 +40,27 @@ func (p *pageInvalidator) awaitReports(ctx context.Context, n *Inode, size int64
 	e.reportedSize.Store(size)
 }
 
-// ExpectSizeReply must be called before a SETATTR or LINK of a live inode is served. It reports whether the
-// size in the reply must come from SizeForReply.
+// ExpectSizeReply must be called before a SETATTR or LINK of a live inode is served. The size in the reply
+// must come from SizeForReply.
 //
 // The caller's thread sets that size whenever it next runs, even if the kernel has got a newer one by then.
 // It holds the inode's lock until it has, so the next growth is left to a revalidation, which takes that lock.
-func (c *Cache) ExpectSizeReply(n *Inode) bool {
-	everRead := n.file().eof.everRead.Load()
-	if everRead || n.IsOpen() {
+func (c *Cache) ExpectSizeReply(n *Inode) {
+	if n.file().eof.everRead.Load() || n.IsOpen() {
 		n.mutableFile().remote.sizeInReply.Store(true)
 	}
-	return everRead
+}
+
+// SizeReplyMayWait reports whether SizeForReply may block. Otherwise LowerSize does as well.
+func (n *Inode) SizeReplyMayWait() bool {
+	return n.mayShowPadding() || n.IsOpen() && n.file().remote.last.Load() != 0 // the first READ may be on its way
 }
 
 // SizeForReply returns the size for the reply to a SETATTR or LINK, given the one that the handler has read.
 // It may wait for the kernel to write pages back, so it must not be called for a truncation, during which
 // the kernel holds those writes.
 func (c *Cache) SizeForReply(ctx *vfs.Caller, n *Inode, size int64) int64 {
-	if n.mayShowPadding() {
+	if n.SizeReplyMayWait() {
 		var given atomic.Int64
 		given.Store(size)
 		// The change has been made, so the request must neither fail nor wait for a group that is down.

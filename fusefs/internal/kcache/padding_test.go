@@ -135,3 +135,22 @@ func TestGrowthWaitsForReaders(t *testing.T) {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
+
+// The kernel has dropped the pages and has the size before it gets a reply that it cannot ignore. That holds
+// even before the first READ, which may be in its queue.
+func TestSizeForReply(t *testing.T) {
+	k := newFakeKernel(t)
+	n := k.fileWith("old")
+	k.open(n, unix.O_RDONLY)
+	if n.SizeReplyMayWait() {
+		t.Error("the reply waits for a file that nobody has read or changed")
+	}
+	var order []any
+	k.invalidatePages = func(uint64, int64) { order = append(order, "drop") }
+	k.extendSize = func(size int64) { order = append(order, size) }
+	k.pages.recordRemoteChange(n, 1, false)
+	k.appendRemotely(n)
+	if size := k.SizeForReply(k.store.Caller(t, 0), n, 3); size != 7 || fmt.Sprint(order) != "[drop 7]" {
+		t.Errorf("the reply has the size %d, after %v", size, order)
+	}
+}
