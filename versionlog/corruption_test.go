@@ -257,6 +257,22 @@ func TestDurableFieldRevealsCorruption(t *testing.T) {
 	}
 }
 
+// Recovery skips zeros by the sector, yet finds a single byte after the end of the log.
+func TestStrayByteIsErased(t *testing.T) {
+	m, _, used := smallLog(t)
+	name := segmentName(1)
+	for off := testSize - sector; off > used[name]; off -= sector {
+		for _, at := range []int{off - 1, off, off + unit, off + sector - 1} {
+			m[name][at] = 1
+			d := m.dir(t)
+			m[name][at] = 0
+			if open(t, d); imageOf(t, d)[name][at] != 0 {
+				t.Fatalf("the byte at offset %d is still there", at)
+			}
+		}
+	}
+}
+
 // L1: a valid record at the wrong LSN, as a misdirected write leaves it, is ignored.
 func TestMisplacedRecord(t *testing.T) {
 	m, sizes, used := smallLog(t)

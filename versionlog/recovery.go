@@ -272,7 +272,7 @@ func (r *recovery) search(number uint64, from int64) (dirty bool, durable LSN, e
 			return false, 0, err
 		}
 		if isZero(b) {
-			off += unit
+			off = w.skipZeroSectors(off + unit)
 			continue
 		}
 		dirty = true

@@ -115,17 +115,7 @@ func decodeSegment(b []byte) (s segment, size int64, err error) {
 	return s, size, nil
 }
 
-func isZero(b []byte) bool {
-	const chunk = 64
-	var zeros [chunk]byte
-	for len(b) > chunk {
-		if !bytes.Equal(b[:chunk], zeros[:]) {
-			return false
-		}
-		b = b[chunk:]
-	}
-	return bytes.Equal(b, zeros[:len(b)])
-}
+func isZero(b []byte) bool { return bytes.Count(b, []byte{0}) == len(b) }
 
 // window reads a segment file through a read-ahead buffer. If a crash left the file short, the
 // missing bytes read as zeros.
@@ -164,6 +154,16 @@ func (w *window) view(off int64, n int) ([]byte, error) {
 	}
 	clear(w.buf[got:])
 	return w.buf[:n], nil
+}
+
+// skipZeroSectors returns the end of the whole sectors of zeros that begin at off and have been
+// read ahead, or off if there are none. off must not precede the latest view.
+func (w *window) skipZeroSectors(off int64) int64 {
+	end := w.off + int64(len(w.buf))
+	for off%sector == 0 && off+sector <= end && isZero(w.buf[off-w.off:][:sector]) {
+		off += sector
+	}
+	return off
 }
 
 // corrupt wraps cause as errs.Corrupt with the file name and offset.
