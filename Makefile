@@ -80,9 +80,17 @@ check: test long sim lint race demo mutants ## the checks before a commit; .ci/r
 # The pure cores have nothing that could race.
 CONCURRENT := ./examples/... ./tests/bench/... ./cmd/... ./internal/api/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/fs/vfs/... ./internal/client/... ./internal/fs/guard/... ./internal/fs/changes/... ./internal/fs/history/... ./internal/fs/restore/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
 
-race: prepare-race shim ## tests of the packages with goroutines under the race detector
+# Nor have these tests, which take minutes under the race detector: each makes one call at a time,
+# on thousands of inputs or a huge one. The targets test and long run them.
+SEQUENTIAL := CallsBoundLongPaths CrashAtEveryOperation CrashDuringCompaction CrashDuringRecovery FailEveryOperation \
+	FlippedBits.* ManyLinks MovementIsSmall RepairGap TornAtEveryWord TruncateAndCrash TruncateKeepsCopies
+sequential_tests = ^Test($(shell tr ' ' '|' <<<'$(SEQUENTIAL)'))$$
+
+# By default the race detector delays every exit by a second, and the scripts run hundreds of commands.
+race: prepare-race build ## tests of the packages with goroutines under the race detector
 	@scripts/prepare fuse programs servers
-	CGO_ENABLED=1 $(gotest) -race -short -timeout 15m $(CONCURRENT)
+	DFS_BINARY=$(CURDIR)/bin/dfs GORACE="atexit_sleep_ms=0 $$GORACE" CGO_ENABLED=1 \
+		$(gotest) -race -short -timeout 15m -skip '$(sequential_tests)' $(CONCURRENT)
 
 faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 checked for linearizability, groups
 	@scripts/prepare fuse git net programs
@@ -109,9 +117,11 @@ ui: build ## the page of dfs ui, in Chromium; SCREENSHOTS=dir saves its views
 	@scripts/prepare fuse browser
 	DFS_BINARY=$(CURDIR)/bin/dfs go -C tests/browser test -count=1 -timeout 10m . -args -screenshots=$(abspath $(SCREENSHOTS))
 
+# The targets test and long run the simulators' other tests, which do not depend on SEEDS.
 sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with SEED=7
-	$(gotest) -v -timeout 60m ./tests/sim $(if $(SEED),-run '^TestSim$$',-args -seeds=$(SEEDS))
-	$(gotest) -v -timeout 60m ./tests/sim/groups $(if $(SEED),-run '^Test(Sim|Objects)$$',-args -seeds=$$(($(SEEDS) / 2)))
+	$(gotest) -v -timeout 60m ./tests/sim -run '^TestSim$$' $(if $(SEED),,-args -seeds=$(SEEDS))
+	$(gotest) -v -timeout 60m ./tests/sim/groups \
+		$(if $(SEED),-run '^Test(Sim|Objects)$$',-run '^Test(Sim|Objects|LostViews|Copies)$$' -args -seeds=$$(($(SEEDS) / 2)))
 
 SOAK ?= groups objects engine clusters
 soak_sim = $(gotest) -v -timeout 0 $(1) -run '^$(2)$$' -args -first=$(FIRST) -seeds=$(SOAK_SEEDS)

@@ -27,12 +27,18 @@ import (
 	"dfs/tests/testenv"
 )
 
-// U3: listing a directory of 100,000 entries returns each exactly once despite concurrent changes,
+func bigDirectoryEntries() int {
+	if testing.Short() {
+		return 10_000
+	}
+	return 100_000
+}
+
+// U3: listing a big directory returns each entry exactly once despite concurrent changes,
 // and seeking to an earlier offset works.
 func TestBigDirectory(t *testing.T) {
 	m := mount(t)
-	const entries = 100_000
-	for i := range entries {
+	for i := range bigDirectoryEntries() {
 		op := namespace.Create{Parent: ids.RootIno, Name: fmt.Sprintf("file-%06d", i), Mode: unix.S_IFREG | 0o644}
 		m.store.SubmitFrom(vfstest.Self, ids.Namespace, op.Encode())
 	}
@@ -110,7 +116,7 @@ func TestClientBigDirectory(t *testing.T) {
 	if clientDir == "" {
 		t.Skip("runs in a child process")
 	}
-	const entries = 100_000
+	entries := bigDirectoryEntries()
 	fd, err := unix.Open(clientDir, unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	must(t, err)
 	defer unix.Close(fd)

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -118,7 +119,8 @@ func (m *testMount) unmount(t testing.TB) {
 // client runs the tests that match pattern in a child process, with clientDir set to the mount.
 func (m *testMount) client(t *testing.T, pattern string) {
 	t.Helper()
-	cmd := exec.Command(os.Args[0], "-test.run", pattern, "-test.v", "-test.timeout", "60s")
+	cmd := exec.Command(os.Args[0], "-test.run", pattern, "-test.v", "-test.timeout", "60s",
+		"-test.short="+strconv.FormatBool(testing.Short()))
 	cmd.Env = append(os.Environ(), "DFS_TEST_MOUNT="+m.dir)
 	out, err := cmd.CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "--- PASS") {
