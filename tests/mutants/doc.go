@@ -11,6 +11,12 @@
 //	make mutants
 //	go test ./tests/mutants -run 'TestMutantsAreCaught/trim' -v -args -all
 //
+// The simulator first tries the seed in testdata/seeds.json that last caught the mutant, and then
+// searches from seed 1. A change to a protocol changes what each seed does, which costs only time.
+// To record the seeds again:
+//
+//	go test ./tests/mutants -timeout 60m -args -all -update
+//
 // To add a mutant, pick a line that a guarantee depends on and a plausible mistake in it:
 //
 //	one("what the bug does", simulation, "path/file.go", "old text", "new text")

@@ -64,9 +64,16 @@ func weave(t *testing.T, mutants []mutant) map[string]string {
 	return out
 }
 
-// build compiles an instrumented test binary for each package that the table names, and returns the
-// directory of the binaries.
-func build(t *testing.T) string {
+// binaries holds the instrumented test binaries, each of which is compiled on first use.
+type binaries struct {
+	dir, overlay string
+
+	mu        sync.Mutex // concurrent builds would each compile the packages that they share
+	compiling time.Duration
+}
+
+// newBinaries writes the instrumented sources.
+func newBinaries(t *testing.T) *binaries {
 	t.Helper()
 	dir, replace := t.TempDir(), map[string]string{}
 	put := func(path, text string) {
@@ -88,19 +95,26 @@ func build(t *testing.T) string {
 	if err := os.WriteFile(overlay, b, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for _, m := range table {
-		pkg, _ := tests(m.by)
-		name := binary(dir, pkg)
-		if _, err := os.Stat(name); err == nil {
-			continue
-		}
-		cmd := exec.Command("go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-overlay", overlay, "-o", name, pkg)
-		cmd.Dir = root(t)
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("instrumented %s does not compile (mutantN is table entry N): %v\n%s", pkg, err, out)
-		}
+	return &binaries{dir: dir, overlay: overlay}
+}
+
+// build returns the path of a package's test binary.
+func (b *binaries) build(t *testing.T, pkg string) string {
+	t.Helper()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	name := filepath.Join(b.dir, strings.ReplaceAll(path.Clean(pkg), "/", "_")+".test")
+	if _, err := os.Stat(name); err == nil {
+		return name
 	}
-	return dir
+	began := time.Now()
+	cmd := exec.Command("go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-overlay", b.overlay, "-o", name, pkg)
+	cmd.Dir = root(t)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("instrumented %s does not compile (mutantN is table entry N): %v\n%s", pkg, err, out)
+	}
+	b.compiling += time.Since(began)
+	return name
 }
 
 // tests converts a mutant's by field to a package and a -run pattern.
@@ -118,15 +132,10 @@ func tests(by string) (pkg, pattern string) {
 	return pkg, pattern
 }
 
-// binary returns the path of a package's test binary.
-func binary(dir, pkg string) string {
-	return filepath.Join(dir, strings.ReplaceAll(path.Clean(pkg), "/", "_")+".test")
-}
-
 // run runs the tests named by by with the given mutant active (0 for none), and returns their
 // output and duration. It sets GOMAXPROCS=1 because mutants already run in parallel, and so that
-// the simulator tries its seeds in order.
-func run(t *testing.T, dir, by string, number int, seeds string) (string, time.Duration, error) {
+// the simulator tries its seeds in order. If replay is not empty, it runs only that seed.
+func (b *binaries) run(t *testing.T, by string, number int, seeds, replay string) (string, time.Duration, error) {
 	pkg, pattern := tests(by)
 	args := []string{"-test.run", pattern, "-test.timeout=15m", "-test.failfast"}
 	switch by {
@@ -139,9 +148,9 @@ func run(t *testing.T, dir, by string, number int, seeds string) (string, time.D
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies
 	}
-	cmd := exec.Command(binary(dir, pkg), args...)
+	cmd := exec.Command(b.build(t, pkg), args...)
 	cmd.Dir = filepath.Join(root(t), pkg)
-	cmd.Env = append(os.Environ(), "GOMAXPROCS=1", "DFS_SEED=", "DFS_MUTANT="+strconv.Itoa(number))
+	cmd.Env = append(os.Environ(), "GOMAXPROCS=1", "DFS_SEED="+replay, "DFS_MUTANT="+strconv.Itoa(number))
 	began := time.Now()
 	out, err := cmd.CombinedOutput()
 	return string(out), time.Since(began).Round(time.Second / 10), err
@@ -253,7 +262,30 @@ func TestVerdict(t *testing.T) {
 // line is one row of the final report.
 type line struct {
 	name, by, caught string
+	seed             string // that caught the mutant, if any
 	took             time.Duration
+}
+
+// catch runs the tests against a mutant, first with the recorded seed if there is one. It returns a
+// problem if they do not catch it.
+func (b *binaries) catch(t *testing.T, number int, recorded string) (l line, problem string) {
+	m := table[number-1]
+	l = line{name: m.name, by: m.by}
+	try := func(replay string) {
+		text, took, err := b.run(t, m.by, number, *seedsFlag, replay)
+		l.took += took
+		l.caught, problem = verdict(text, err)
+		if f := seedThatFailed.FindStringSubmatch(text); f != nil {
+			l.seed = f[1]
+		}
+	}
+	if recorded != "" {
+		try(recorded)
+	}
+	if l.caught == "" {
+		try("")
+	}
+	return l, problem
 }
 
 // Each mutant is caught by its designated tests. Those tests pass without a mutant;
@@ -263,18 +295,20 @@ func TestMutantsAreCaught(t *testing.T) {
 		t.Skip("this takes minutes: make mutants")
 	}
 	began := time.Now()
-	dir := build(t)
-	compiled := time.Since(began).Round(time.Second)
+	bins, recorded := newBinaries(t), readSeeds(t)
 	var mu sync.Mutex
 	var lines []line
 	var escaped []string
 	t.Cleanup(func() {
+		if *updateFlag {
+			updateSeeds(t, lines)
+		}
 		slices.SortFunc(lines, func(a, b line) int { return cmp.Compare(a.name, b.name) })
 		for _, l := range lines {
 			fmt.Printf("%-66s %-18s %6.1fs  %s\n", l.name, l.by, l.took.Seconds(), l.caught)
 		}
 		fmt.Printf("%d of %d mutants caught in %v, %v of it to compile\n",
-			len(lines), len(table), time.Since(began).Round(time.Second), compiled)
+			len(lines), len(table), time.Since(began).Round(time.Second), bins.compiling.Round(time.Second))
 		fmt.Print(strings.Join(escaped, "")) // last, where a reader of a long log looks
 	})
 	done := map[string]bool{}
@@ -283,23 +317,22 @@ func TestMutantsAreCaught(t *testing.T) {
 			done[m.by] = true
 			t.Run("baseline "+m.by, func(t *testing.T) {
 				t.Parallel()
-				if out, _, err := run(t, dir, m.by, 0, "50"); err != nil {
+				if out, _, err := bins.run(t, m.by, 0, "50", ""); err != nil {
 					t.Errorf("tests fail without a mutant: %v\n%s", err, out)
 				}
 			})
 		}
 		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
-			text, took, err := run(t, dir, m.by, i+1, *seedsFlag)
-			caught, problem := verdict(text, err)
+			l, problem := bins.catch(t, i+1, recorded[m.name])
 			mu.Lock()
 			defer mu.Unlock()
 			if problem != "" {
-				escaped = append(escaped, fmt.Sprintf("%q: %s (mutant %d, %s, %v)\n", m.name, problem, i+1, m.by, took))
+				escaped = append(escaped, fmt.Sprintf("%q: %s (mutant %d, %s, %v)\n", m.name, problem, i+1, m.by, l.took))
 				t.Fail()
 				return
 			}
-			lines = append(lines, line{m.name, m.by, caught, took})
+			lines = append(lines, l)
 		})
 	}
 }
