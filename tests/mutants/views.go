@@ -1,7 +1,7 @@
 package mutants
 
-// agreement selects the randomized tests and the state search of package views.
-const agreement = "./views ."
+// agreement selects the randomized test of package views, and two tests of cases that it misses.
+const agreement = "./views TestAgreement|TestOldBallot|TestChooseEnd"
 
 // membership holds the bugs in view changes.
 var membership = []mutant{
