@@ -64,7 +64,9 @@ func (c *Cache) SizeForReply(ctx *vfs.Caller, n *Inode, size int64) int64 {
 		var given atomic.Int64
 		given.Store(size)
 		// The change has been made, so the request must neither fail nor wait for a group that is down.
-		c.unlessDown(ctx, n, func(ctx context.Context, n *Inode) { given.Store(c.pages.currentSize(ctx, n, given.Load())) })
+		c.unlessDown(ctx, n, func(ctx context.Context, n *Inode) {
+			given.Store(c.pages.currentSize(ctx, n, given.Load()))
+		})
 		size = given.Load()
 	}
 	n.LowerSize(size)
