@@ -51,7 +51,7 @@ func (c *Cache) ExpectSizeReply(n *Inode) {
 	}
 }
 
-// SizeReplyMayWait reports whether SizeForReply may block. Otherwise LowerSize does as well.
+// SizeReplyMayWait reports whether SizeForReply may block. If not, it is enough to call LowerSize.
 func (n *Inode) SizeReplyMayWait() bool {
 	return n.mayShowPadding() || n.IsOpen() && n.file().remote.last.Load() != 0 // the first READ may be on its way
 }
@@ -126,7 +126,12 @@ func (s *recentReaders) add(thread uint32) {
 	}
 }
 
-func (s *recentReaders) take() (threads []uint32) {
+// takeReaders returns the file's recent readers, and forgets them.
+func (n *Inode) takeReaders() (threads []uint32) {
+	if !n.file().eof.everRead.Load() {
+		return nil
+	}
+	s := &n.mutableFile().eof.readers
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	threads, s.threads = s.threads, nil
@@ -139,9 +144,9 @@ func (s *recentReaders) take() (threads []uint32) {
 // its processor in between, most likely to dropPages, which wakes up when the same page is unlocked. So
 // dropPadding lets the readers run first.
 func (p *pageInvalidator) dropPadding(ctx context.Context, n *Inode, from int64) {
-	earlier := n.file().eof.readers.take()
+	earlier := n.takeReaders()
 	p.dropPages(n, from)
-	concurrent := n.file().eof.readers.take()
+	concurrent := n.takeReaders()
 	for _, thread := range concurrent { // its page may have outlived this drop
 		n.mutableFile().eof.readers.add(thread)
 	}

@@ -379,6 +379,7 @@ type remoteChanges struct {
 	last         atomic.Int64 // latest remote change
 	lastTruncate atomic.Int64 // latest remote truncation
 	lastOwn      atomic.Int64 // latest change by this node; see recordOwnChange
+	lastOwnWrite atomic.Int64 // latest of those that has written bytes
 	// sizeKnownAt is the latest time for which the kernel has the file's size; 0 if unknown.
 	sizeKnownAt atomic.Int64
 	// largestGiven is the largest size that giveSize has passed to the kernel since sizeKnownAt, and
@@ -460,6 +461,10 @@ func (p *pageInvalidator) recordOwnChange(at hlc.Timestamp, encoded []byte) {
 		if n := p.nodes.Inode(op.Footprint().Written); n != nil && n.IsOpen() {
 			c := &n.mutableFile().remote
 			c.lastOwn.Store(max(int64(at), c.lastOwn.Load()))
+			switch op.(type) {
+			case contents.Write, contents.WriteMany, contents.Append:
+				c.lastOwnWrite.Store(max(int64(at), c.lastOwnWrite.Load()))
+			}
 		}
 	}
 }
@@ -472,10 +477,12 @@ func (p *pageInvalidator) recordMissedChanges(n *Inode) {
 }
 
 // writtenAfterTruncate reports whether an application here has changed a file after a remote truncation of
-// which the kernel does not know yet.
+// which the kernel does not know yet. A write counts even once its file is closed, because it may have raised
+// the kernel's size.
 func (n *Inode) writtenAfterTruncate() bool {
 	c := &n.file().remote
-	return c.isTruncated() && n.InRun() && c.lastOwn.Load() > c.sizeKnownAt.Load()
+	known := c.sizeKnownAt.Load()
+	return c.isTruncated() && (c.lastOwnWrite.Load() > known || n.InRun() && c.lastOwn.Load() > known)
 }
 
 // revalidateSize returns once the kernel's cached size reflects all truncations applied before the

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
+	"dfs/internal/leaf/ids"
 )
 
 // U2: a truncation that follows the revalidator's reply leaves the kernel's size stale, and a read gets
@@ -78,5 +79,23 @@ func TestTruncateDuringOpen(t *testing.T) {
 	k.pages.markStale(n.Ino)
 	if k.pages.invalidateIfStale(t.Context(), n); !n.SizeMayBeStale() {
 		t.Error("no revalidation is due")
+	}
+}
+
+// After `echo line >>log` the kernel's size exceeds that of the state before the truncation, although no
+// writer has the file open any longer.
+func TestAppendAndCloseAfterTruncation(t *testing.T) {
+	k, n := followedFile(t)
+	apply := func(origin ids.NodeID, op contents.Op, data string) {
+		sub := k.store.DataShard(n.Ino)
+		k.OnApply(sub, origin, k.store.MustFrom(origin, sub, op.Encode(), []byte(data)).Timestamp, op.Encode())
+	}
+	apply(vfstest.Other, contents.Truncate{Ino: n.Ino}, "")
+	if n.writtenAfterTruncate() {
+		t.Error("the truncation alone interrupts reads")
+	}
+	apply(vfstest.Self, contents.Append{Ino: n.Ino}, "line")
+	if !n.writtenAfterTruncate() {
+		t.Error("a READ would get the earlier state, and the kernel would pad it")
 	}
 }
