@@ -17,6 +17,12 @@ type RestoreRequest struct {
 	Partial bool
 	// Remove removes Path if it did not exist at At. Without it, that is an error.
 	Remove bool
+	// Since, with an At of 0, selects all removals from that moment on, instead of the last deletion.
+	Since hlc.Timestamp
+	// Force changes files on which a program holds a lock. Without it, those are an error of kind errs.Busy.
+	Force bool
+	// Touch gives the present time to each file whose path gets other contents, so that make(1) rebuilds.
+	Touch  bool
 	DryRun bool
 }
 
@@ -46,7 +52,8 @@ type RestoreReply struct {
 
 // RestoreChange is what a Restore does to one path.
 type RestoreChange struct {
-	Action Action // Added, Removed, Modified or Changed
+	Action Action // Added, Removed, Modified, Renamed or Changed
 	Path   string
+	From   string `cbor:",omitempty"` // the path before a rename
 	Dir    bool
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -26,6 +27,10 @@ type RestoreOptions struct {
 	// Partial leaves alone the paths whose history has been discarded, instead of failing. That is
 	// always done in a directory below the target that has a retention rule.
 	Partial bool
+	// Since, with an At of 0, undeletes all that was removed from that moment on.
+	Since hlc.Timestamp
+	Force bool // change files on which a program holds a lock, instead of failing with errs.Busy
+	Touch bool // give the present time to each file whose path gets other contents
 	// Progress, if not nil, is called with the steps done and their total.
 	Progress func(done, total int)
 }
@@ -35,6 +40,9 @@ type Restored struct {
 	mountcall.RestoreReply // with all changes
 	// Undo is the shell command that undoes the changes, or "" if there were none.
 	Undo string
+	// UndoTarget and UndoOptions are the arguments with which Restore does the same as Undo.
+	UndoTarget  mountcall.Target
+	UndoOptions RestoreOptions
 }
 
 // Restore makes a file or tree what it was at a retained moment, sharing the stored data. When it
@@ -61,6 +69,7 @@ func Restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restore
 	}
 	req := mountcall.RestoreRequest{
 		Path: t.Path, At: o.At, To: o.To, Remove: o.Remove, DryRun: o.DryRun, Partial: o.Partial,
+		Since: o.Since, Force: o.Force, Touch: o.Touch,
 	}
 	last, err := mountcall.Restore.Stream(ctx, t.Mount, req, add)
 	if errors.Is(err, errs.NotFound) && o.At != 0 && result.At == 0 {
@@ -72,15 +81,32 @@ func Restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restore
 		err = add(last)
 	}
 	if result.Before != 0 && (err == nil || !result.New) { // a new tree gets its name last
-		result.Undo = "dfs restore --at " + mountcall.FormatTime(result.Before)
-		if result.New {
-			result.Undo += " --remove"
-		} else if result.LostNow {
-			result.Undo += " --partial"
+		result.UndoTarget = mountcall.Target{Mount: t.Mount, Path: result.Top}
+		result.UndoOptions = RestoreOptions{
+			At: result.Before, Remove: result.New, Partial: result.LostNow && !result.New, Touch: o.Touch,
 		}
-		result.Undo += " " + hint.Quote(mountcall.Target{Mount: t.Mount, Path: result.Top}.Abs())
+		result.Undo = result.UndoOptions.Command(result.UndoTarget)
 	}
 	return result, err
+}
+
+// Command returns the shell command that restores a target with these options.
+func (o RestoreOptions) Command(t mountcall.Target) string {
+	words := []string{"dfs", "restore"}
+	add := func(given bool, flag ...string) {
+		if given {
+			words = append(words, flag...)
+		}
+	}
+	add(o.At != 0, "--at", mountcall.FormatTime(o.At))
+	add(o.Since != 0, "--since", mountcall.FormatTime(o.Since))
+	add(o.Remove, "--remove")
+	add(o.Partial, "--partial")
+	add(o.Force, "--force")
+	add(o.Touch, "--touch")
+	words = append(words, hint.Quote(t.Abs()))
+	add(o.To != "", "--to", hint.Quote(mountcall.Target{Mount: t.Mount, Path: o.To}.Abs()))
+	return strings.Join(words, " ")
 }
 
 // formerPath returns the path that a present file had at a moment. It returns "" for a directory,
