@@ -13,6 +13,7 @@ var Time = Call[TimeRequest, TimeReply]{Method: "time", Repeatable: true}
 // TimeRequest is the request of Time.
 type TimeRequest struct {
 	Text string // anything that @t= takes; "" and "now" are the present
+	Zone string // the IANA name of the zone of a Text that has none; "" for the zone of the mount
 	// Bound accepts a time that is not retained or is in the future, as the end of a range.
 	Bound bool
 	// Round replaces a time that is not retained with the latest moment before it that is, or with

@@ -56,6 +56,11 @@ func TestTime(t *testing.T) {
 		{mountcall.TimeRequest{Text: history.VersionName(expired)}, 0, errs.BeforeBeginning},
 		{mountcall.TimeRequest{Text: "2200-01-01"}, 0, errs.Future},
 		{mountcall.TimeRequest{Text: "tuesday"}, 0, errs.Invalid},
+		{mountcall.TimeRequest{Text: "1970-01-01 05:30:07", Zone: "Asia/Calcutta", Bound: true}, 7e9, errs.OK},
+		{mountcall.TimeRequest{Text: "1970-01-01 00:00:07Z", Zone: "Asia/Calcutta", Bound: true}, 7e9, errs.OK},
+		{mountcall.TimeRequest{Text: "2026-10-25 02:30", Zone: "Europe/Berlin", Bound: true}, 0, errs.Invalid},
+		{mountcall.TimeRequest{Text: "2026-03-29 02:30", Zone: "Europe/Berlin", Bound: true}, 0, errs.Invalid},
+		{mountcall.TimeRequest{Zone: "../../../etc/localtime"}, 0, errs.Invalid},
 	} {
 		reply, err := command.Time(commandtest.Call(t, s, ann), c.req)
 		if errs.KindOf(err) != c.kind || err == nil && reply.At != c.at {

@@ -113,7 +113,7 @@ func (h *History) resolveTime(v *Viewer, tree Tree, p timeTravelName) (at hlc.Ti
 		}
 	}
 	if p.spec.Version == 0 && !p.anchored && tree.Snapshot == "" {
-		if requested, err = h.timestampOf(p.spec, p.text); err != nil {
+		if requested, err = h.timestampOf(p.spec, p.text, h.zone); err != nil {
 			return 0, err
 		}
 	}

@@ -1,6 +1,9 @@
 package history
 
 import (
+	"cmp"
+	"time"
+
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -29,16 +32,20 @@ func (h *History) Earliest(ctx index.Scope) hlc.Timestamp {
 	return h.store.Retained(ctx).First(hlc.Timestamp(root.Btime))
 }
 
-// ParseTime returns the timestamp that follows "@t=" in a name, whether or not it is retained.
-func (h *History) ParseTime(ctx index.Scope, text string, now hlc.Timestamp) (hlc.Timestamp, error) {
+// ParseTime returns the timestamp that follows "@t=" in a name, whether or not it is retained. A time
+// without a zone is in the given one, or in that of the mount if zone is nil.
+func (h *History) ParseTime(
+	ctx index.Scope, text string, zone *time.Location, now hlc.Timestamp,
+) (hlc.Timestamp, error) {
 	if at, err := h.snapshotTime(ctx, text); text != "" && vfs.KindOf(err) != errs.NotFound {
 		return at, err
 	}
 	if text == "" || text == "now" {
 		return now, nil
 	}
-	spec, err := parseSpec(text, h.zone)
-	if p, _, _ := parseTimeTravelName(timePrefix+text, h.zone); p.anchored {
+	zone = cmp.Or(zone, h.zone)
+	spec, err := parseSpec(text, zone)
+	if p, _, _ := parseTimeTravelName(timePrefix+text, zone); p.anchored {
 		return p.spec.At, nil
 	}
 	switch {
@@ -47,7 +54,7 @@ func (h *History) ParseTime(ctx index.Scope, text string, now hlc.Timestamp) (hl
 	case spec.Version != 0:
 		return h.store.TimeOf(ctx, spec.Version)
 	}
-	return h.timestampOf(spec, text)
+	return h.timestampOf(spec, text, zone)
 }
 
 // CheckMoment fails with errs.Future, errs.BeforeBeginning or errs.IO unless the mount can show a

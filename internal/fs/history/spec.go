@@ -65,13 +65,13 @@ func parseSpec(text string, zone *time.Location) (Spec, error) {
 
 // timestampOf returns the timestamp that a user means by a time or a span, which was parsed from text.
 // It fails with errs.Invalid if a wrong clock makes that uncertain.
-func (h *History) timestampOf(s Spec, text string) (hlc.Timestamp, error) {
+func (h *History) timestampOf(s Spec, text string, zone *time.Location) (hlc.Timestamp, error) {
 	now := h.store.Time()
 	if s.Relative() {
 		s.At = hlc.FromTime(now) - hlc.Timestamp(s.Back)
 	} else if time.Since(now).Abs() > time.Second {
 		// parseSpec completes a time such as "Sun 10:42" by the system clock. Either clock may be right.
-		if own, err := timefmt.Parse(text, now.In(h.zone)); text != "" && (err != nil || hlc.FromTime(own) != s.At) {
+		if own, err := timefmt.Parse(text, now.In(zone)); text != "" && (err != nil || hlc.FromTime(own) != s.At) {
 			return 0, hint.Add(errs.New(errs.Invalid, "a clock has jumped, so the date of %q is uncertain", text),
 				"write the whole date, and see dfs clock")
 		}
