@@ -1,6 +1,10 @@
 package namespace
 
-import "dfs/internal/leaf/ids"
+import (
+	"encoding/binary"
+
+	"dfs/internal/leaf/ids"
+)
 
 // authorMark precedes the author at the end of an operation.
 const authorMark = 0xa5
@@ -12,7 +16,11 @@ func WithAuthor(op []byte, a ids.Author) []byte {
 	if a.Node == 0 || !TakesAuthor(op) {
 		return op
 	}
-	return a.Append(append(op[:len(op):len(op)], authorMark))
+	return appendAuthor(append(op[:len(op):len(op)], authorMark), a)
+}
+
+func appendAuthor(b []byte, a ids.Author) []byte {
+	return binary.AppendUvarint(a.Append(b), uint64(a.Process))
 }
 
 // TakesAuthor reports whether an encoded operation is of a type that may have an author.
@@ -41,7 +49,7 @@ func (d *decoder) atAuthor() bool {
 }
 
 func (d *decoder) author() ids.Author {
-	a := ids.Author{Node: d.node(), UID: d.Uint32()}
+	a := ids.Author{Node: d.node(), UID: d.Uint32(), Process: d.Uint32()}
 	d.Require(a.Node != 0)
 	return a
 }

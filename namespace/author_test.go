@@ -9,7 +9,7 @@ import (
 
 // An author changes nothing else about an operation, and a truncated one is rejected.
 func TestWithAuthor(t *testing.T) {
-	author := ids.Author{Node: ids.ClientID(3), UID: 1000}
+	author := ids.Author{Node: ids.ClientID(3), UID: 1000, Process: 4711}
 	for _, op := range ops {
 		want := author
 		if !TakesAuthor(op.Encode()) {

@@ -21,7 +21,7 @@
 //	                 FileFlags); quota, if any; mode, uid, gid, nlink, length of xattr names;
 //	                 btime; atime, mtime and ctime relative to btime; then parent and entry count
 //	                 (directory), rdev (device) or target (symlink); parent, if moved;
-//	                 node and user ID of the author, if any
+//	                 node, user ID and process ID of the author, if any
 //	'k'              retention: Policy.All, list of tiers (period, duration), From,
 //	                 list of delta-encoded retention points
 //	'l' inode parent link, the reverse of an entry: the name ends the key or, for a directory,

@@ -124,7 +124,7 @@ func (n *Inode) Encode() []byte {
 		b = binary.AppendUvarint(b, uint64(n.Parent))
 	}
 	if n.Author.Node != 0 {
-		b = n.Author.Append(b)
+		b = appendAuthor(b, n.Author)
 	}
 	return b
 }

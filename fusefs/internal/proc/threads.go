@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -51,6 +52,20 @@ func isPending(status string, signals ...unix.Signal) bool {
 func ProcessOf(thread uint32) uint32 {
 	n, _ := strconv.ParseUint(statusField(procFile(thread, "status"), "Tgid"), 10, 32)
 	return uint32(n)
+}
+
+// recentThreads caches ProcessOf. A slot has a thread in its upper half and the process in the lower.
+var recentThreads [256]atomic.Uint64
+
+// Process is ProcessOf with a cache, so that a thread's second request reads nothing.
+func (Threads) Process(thread uint32) uint32 {
+	slot := &recentThreads[int(thread)%len(recentThreads)]
+	known := slot.Load()
+	if uint32(known>>32) != thread {
+		known = uint64(thread)<<32 | uint64(ProcessOf(thread))
+		slot.Store(known)
+	}
+	return uint32(known)
 }
 
 // AwaitProgress waits until a thread that may have been preempted has run for a moment or has blocked, or

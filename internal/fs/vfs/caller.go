@@ -54,6 +54,9 @@ type Threads interface {
 	AskedToStop(thread uint32) bool
 	// UID returns a thread's effective user ID, or ids.UnknownUID. It is cheaper than Credentials.
 	UID(thread uint32) uint32
+	// Process returns the ID of a thread's process, or 0. It is cheap, and may be out of date if the
+	// thread's ID has been reused, so it must not decide permissions.
+	Process(thread uint32) uint32
 	// Credentials returns a thread's credentials, which are zero if it cannot be identified.
 	Credentials(thread uint32) Credentials
 }
@@ -75,7 +78,7 @@ func (cs *Callers) New(mount context.Context, signal <-chan struct{}, o Origin) 
 
 // Author returns the author of the changes that the caller makes, which dfs log shows.
 func (c *Caller) Author() ids.Author {
-	a := ids.Author{Node: c.from.Store.Self(), UID: c.UID}
+	a := ids.Author{Node: c.from.Store.Self(), UID: c.UID, Process: c.from.Threads.Process(c.Thread)}
 	if a.UID == ids.UnknownUID {
 		if c.author.Load() == 0 {
 			c.author.Store(1 + uint64(c.from.Threads.UID(c.Thread)))

@@ -9,6 +9,9 @@ import (
 type Author struct {
 	Node NodeID // the node or client whose mount made the change
 	UID  uint32 // the effective user ID on that machine, or UnknownUID
+	// Process is the process ID as the mount sees it, or 0 if it is unknown. Only the namespace records it,
+	// so that an undelete can tell which removals one program made.
+	Process uint32
 }
 
 // UnknownUID stands for a caller that the mount could not identify.

@@ -84,6 +84,9 @@ func (Users) Killed(uint32) bool { return false }
 // AskedToStop implements vfs.Threads.
 func (Users) AskedToStop(uint32) bool { return false }
 
+// Process implements vfs.Threads.
+func (Users) Process(uint32) uint32 { return 0 }
+
 // UID implements vfs.Threads.
 func (Users) UID(thread uint32) uint32 { return thread }
 
