@@ -17,8 +17,9 @@ func newUI(e *env) *cobra.Command {
 		Use:   "ui MOUNT",
 		Short: "Browse history and the cluster in a web browser",
 		Long: `Serve a web page for a mount, or for a directory in one, and print its address. The page shows the
-files at any retained moment, deleted files, the versions of a file side by side, and the state of
-the cluster. It downloads and restores files. The command runs until it is interrupted.
+files at any retained moment, who changed them, deleted files, snapshots, the versions of a text or
+an image side by side, and the state of the cluster. It searches by name, downloads and restores
+files, and undoes restores. The command runs until it is interrupted.
 
 The page has the rights of the user who starts the command. It is served only on the loopback
 interface, and only to requests with the token in the address, so keep the address private.`,

@@ -25,6 +25,9 @@ var screenshots = flag.String("screenshots", "", "save screenshots in this direc
 // pageTimeout bounds each wait for the page.
 const pageTimeout = time.Minute
 
+// zone is that of the browser. It has daylight saving time, and an offset that is not whole hours.
+const zone = "Australia/Adelaide"
+
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
@@ -43,7 +46,7 @@ func startCluster(t *testing.T) cluster {
 	binary, err := program.Path(t.TempDir())
 	must(t, err)
 	t.Cleanup(func() { c.shell(t, "./dfs dev stop c") })
-	c.shell(t, `chmod 755 . ..; install "$1" dfs; ./dfs dev start c --nodes 4 --clients 1; chmod a+rx c`, binary)
+	c.shell(t, `chmod 755 . ..; install "$1" dfs; TZ=UTC ./dfs dev start c --nodes 4 --clients 1; chmod a+rx c`, binary)
 	return c
 }
 
@@ -57,6 +60,13 @@ func (c cluster) shell(t *testing.T, script string, args ...string) string {
 		t.Fatalf("%s: %v\n%s", script, err, out)
 	}
 	return strings.TrimSuffix(string(out), "\n")
+}
+
+// userShell is shell for an ordinary user, in a directory below c.dir.
+func (c cluster) userShell(t *testing.T, dir, script string, args ...string) string {
+	t.Helper()
+	const wrapper = `cd "$1"; setpriv --reuid 65534 --regid 65534 --clear-groups bash -euc "$2" bash "${@:3}"`
+	return c.shell(t, wrapper, append([]string{dir, script}, args...)...)
 }
 
 // serve starts dfs ui as a user, and returns the address that it prints.
@@ -80,7 +90,7 @@ func startBrowser(t *testing.T) context.Context {
 	testenv.NeedPrograms(t, "chromium")
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath("chromium"), chromedp.DisableGPU,
 		chromedp.Flag("disable-component-update", true), chromedp.Flag("disable-quic", true),
-		chromedp.Flag("no-sandbox", os.Geteuid() == 0), chromedp.StartTimeout(pageTimeout))
+		chromedp.Flag("no-sandbox", os.Geteuid() == 0), chromedp.StartTimeout(pageTimeout), chromedp.Env("TZ="+zone))
 	ctx, stop := chromedp.NewExecAllocator(context.Background(), options...)
 	t.Cleanup(stop)
 	ctx, cancel := chromedp.NewContext(ctx)
@@ -177,8 +187,20 @@ func (p tab) keys(keys string) {
 // jump types a time into the timeline.
 func (p tab) jump(at string) {
 	p.t.Helper()
-	p.await(`(e => (e.select(), e.focus(), e))(document.getElementById('time'))`)
-	p.keys(at + "\r")
+	p.enter("time", at)
+}
+
+// enter replaces the text of the field with an id, and presses Enter.
+func (p tab) enter(id, text string) {
+	p.t.Helper()
+	p.await(`(e => (e.select(), e.focus(), e))(document.getElementById(%q))`, id)
+	p.keys(text + "\r")
+}
+
+// expectMoment waits until the address has the given moment.
+func (p tab) expectMoment(at string) {
+	p.t.Helper()
+	p.await(`(new URLSearchParams(location.hash.slice(1)).get('at') ?? '') === %q`, at)
 }
 
 func (p tab) screenshot(name string) {

@@ -6,6 +6,9 @@ import (
 	"github.com/chromedp/chromedp/kb"
 )
 
+// Selectors of the names in a list, and of the lines of a text.
+const names, lines = "td.name a", ".text td:not(.line)"
+
 // markup runs if it is ever parsed as HTML.
 const markup = `<img src=x onerror="document.title='owned'">`
 
@@ -34,7 +37,6 @@ func TestPage(t *testing.T) {
 	browser, c := startBrowser(t), startCluster(t)
 	before := c.shell(t, history, markup)
 	root, user := c.serve(t, "c/mnt1", 0), c.serve(t, "c/client1", 65534)
-	const names = "td.name a"
 
 	t.Run("time", func(t *testing.T) {
 		p := openTab(t, browser, root)
@@ -66,6 +68,8 @@ func TestPage(t *testing.T) {
 	t.Run("versions", func(t *testing.T) {
 		p := openTab(t, browser, root+"#path=site")
 		p.press(names, "app.toml")
+		p.expect(lines, "port = 80", "workers = 64", `log = "info"`)
+		p.press(".tabs a", "Changes")
 		p.expect(".diff td.removed:not(.line), .diff td.added:not(.line)", "workers = 4", "workers = 64")
 		p.contains(".versions a[aria-current]", "node 2")
 		p.screenshot("versions")
@@ -106,7 +110,7 @@ func TestPage(t *testing.T) {
 			{"huge", "too large"},
 		} {
 			p.press(names, f.name)
-			p.contains(".diff td, .empty", f.shows)
+			p.contains(".text td, .empty", f.shows)
 			p.expect("#crumbs a:last-child", f.name)
 			p.expect("main img")
 			p.keys("u")
@@ -132,7 +136,7 @@ func TestPage(t *testing.T) {
 		p.contains("#restore-result li", "removed index.html")
 		p.press("#restore-close", "")
 		p.press(names, "app.toml")
-		p.contains(".diff td", "workers = 4")
+		p.contains(lines, "workers = 4")
 		p.press("button.restore", "app.toml")
 		p.keys("out/app.toml")
 		p.contains("#restore-result .error", "not a directory")
@@ -156,6 +160,8 @@ func TestPage(t *testing.T) {
 		p.press("button.restore", "app.toml")
 		p.contains("#restore-result .error", "permission denied")
 	})
+
+	t.Run("project", func(t *testing.T) { testProject(t, browser, c, user) })
 
 	t.Run("cluster", func(t *testing.T) {
 		p, subdirectory := openTab(t, browser, user), c.serve(t, "c/mnt1/site", 0)

@@ -14,7 +14,8 @@
 //   - No request reaches a file outside the top directory. Paths have no "..", and the server follows
 //     no symbolic link and enters no other mount.
 //   - Names and contents never become markup. The page inserts them as text, its content security
-//     policy forbids parsing strings as HTML, and a download is an opaque attachment.
-//   - The server reads only regular files, so a FIFO cannot block it. Except for a download, which is
-//     streamed, a reply has a bounded size however large the file or directory is.
+//     policy forbids parsing strings as HTML, and a download is an opaque attachment. An image
+//     appears only in an img element, where not even SVG can run a script or load anything.
+//   - The server reads only regular files, so a FIFO cannot block it. Except for downloads and images,
+//     which are streamed, a reply has a bounded size however large the file or directory is.
 package ui

@@ -5,8 +5,6 @@ import (
 	"context"
 	"io"
 	"io/fs"
-	"mime"
-	"net/http"
 	"net/url"
 	"os"
 	"os/user"
@@ -62,25 +60,33 @@ func (s *Server) files(ctx context.Context, q url.Values) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	dir, err := s.open(p, unix.O_RDONLY|unix.O_DIRECTORY)
+	dir, all, err := s.readDir(ctx, p)
 	if err != nil {
 		return nil, err
 	}
 	defer dir.Close()
-	var all []fs.DirEntry
+	users := userNames{}
+	return paginate(q, all, fs.DirEntry.Name, func(d fs.DirEntry) entry { return entryOf(dir, d, users) }), nil
+}
+
+// readDir opens and lists a directory, subdirectories first. The caller closes it.
+func (s *Server) readDir(ctx context.Context, p place) (dir *os.File, all []fs.DirEntry, err error) {
+	if dir, err = s.open(p, unix.O_RDONLY|unix.O_DIRECTORY); err != nil {
+		return nil, nil, err
+	}
 	for err == nil {
 		var batch []fs.DirEntry
 		batch, err = dir.ReadDir(4096)
-		all, err = append(all, batch...), cmp.Or(err, ctx.Err())
+		all, err = append(all, batch...), cmp.Or(ctx.Err(), err)
 	}
 	if err != io.EOF {
-		return nil, describe(err, p.path)
+		dir.Close()
+		return nil, nil, describe(err, p.path)
 	}
 	slices.SortFunc(all, func(a, b fs.DirEntry) int {
 		return cmp.Or(cmp.Compare(b.Type()&fs.ModeDir, a.Type()&fs.ModeDir), strings.Compare(a.Name(), b.Name()))
 	})
-	users := userNames{}
-	return paginate(q, all, fs.DirEntry.Name, func(d fs.DirEntry) entry { return entryOf(dir, d, users) }), nil
+	return dir, all, nil
 }
 
 func entryOf(dir *os.File, d fs.DirEntry, users userNames) entry {
@@ -126,29 +132,4 @@ func (names userNames) of(uid uint32) string {
 		}
 	}
 	return names[uid]
-}
-
-// download sends the file path as of the time at, in a form that no browser displays.
-func (s *Server) download(w http.ResponseWriter, r *http.Request) {
-	p, err := parsePlace(r.FormValue("path"), r.FormValue("at"))
-	if err != nil {
-		writeError(w, err)
-		return
-	}
-	f, info, err := s.openRegular(p)
-	if err != nil {
-		writeError(w, err)
-		return
-	}
-	defer f.Close()
-	// A purged or thinned version must fail while the status can still say so.
-	if _, err := f.ReadAt(make([]byte, 1), 0); err != nil && err != io.EOF {
-		writeError(w, describe(err, p.path))
-		return
-	}
-	name := map[string]string{"filename": strings.ToValidUTF8(path.Base(p.path), "_")}
-	w.Header().Set("Content-Disposition", mime.FormatMediaType("attachment", name))
-	w.Header().Set("Content-Type", "application/octet-stream")
-	w.Header().Set("Content-Security-Policy", "default-src 'none'; sandbox allow-downloads")
-	http.ServeContent(w, r, "", info.ModTime(), f)
 }

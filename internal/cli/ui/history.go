@@ -7,7 +7,6 @@ import (
 	"net/url"
 	"os"
 	"slices"
-	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -18,58 +17,24 @@ import (
 	"dfs/internal/leaf/hlc"
 )
 
-const (
-	bars        = 160 // of the plot of activity
-	maxVersions = 500 // that a reply lists
-)
+const maxVersions = 500 // that a reply lists
 
-// info describes the server.
-func (s *Server) info(context.Context, url.Values) (any, error) {
+// info describes the server, and says whether it knows the IANA time zone zone.
+func (s *Server) info(_ context.Context, q url.Values) (any, error) {
+	_, unknown := time.LoadLocation(q.Get("zone"))
 	return map[string]any{
 		"top": escape(s.top.Dir), "user": userNames{}.of(uint32(os.Geteuid())), "read_only": s.readOnly,
-	}, nil
-}
-
-// resolveTime returns the retained moment that the text at names. With round, a time that is not
-// retained yields the moment that @t= shows for it, instead of an error.
-func (s *Server) resolveTime(ctx context.Context, q url.Values) (any, error) {
-	reply, err := mountcall.Time.Do(ctx, s.top, mountcall.TimeRequest{Text: q.Get("at"), Round: q.Has("round")})
-	return map[string]string{"at": mountcall.FormatTime(reply.At)}, err
-}
-
-// activity counts the changes at or below path in equal intervals of the last span seconds, or of
-// all retained history.
-func (s *Server) activity(ctx context.Context, q url.Values) (any, error) {
-	t, err := s.target(q.Get("path"))
-	if err != nil {
-		return nil, err
-	}
-	clock, err := mountcall.Time.Do(ctx, t.Mount, mountcall.TimeRequest{})
-	if err != nil {
-		return nil, err
-	}
-	from, to := clock.Earliest, clock.At
-	if span, _ := strconv.ParseUint(q.Get("span"), 10, 31); span > 0 {
-		from = max(from, to-hlc.Timestamp(time.Duration(span)*time.Second))
-	}
-	found, err := history.Moments(ctx, t, from, to)
-	if err != nil {
-		return nil, err
-	}
-	counts := make([]int, bars)
-	for _, at := range found.Moments {
-		counts[min(bars-1, int(bars*float64(at-from)/float64(to-from)))]++
-	}
-	return map[string]any{
-		"from": mountcall.FormatTime(from), "to": mountcall.FormatTime(to), "counts": counts, "gaps": len(found.Gaps) > 0,
+		"knows_zone": unknown == nil,
 	}, nil
 }
 
 // A version is a file as an event left it. If the event removed it, it is the file before that.
 type version struct {
 	Path   string `json:"path"`
-	At     string `json:"at"`   // a moment at which Path shows the file
-	Time   string `json:"time"` // of the event
+	At     string `json:"at"`             // what to restore: Seen, or whenDeleted
+	Seen   string `json:"seen"`           // a moment at which Path shows the file
+	From   string `json:"from,omitempty"` // the path before a rename
+	Time   string `json:"time"`           // of the event
 	Action string `json:"action"`
 	Type   string `json:"type"`
 	Size   int64  `json:"size"`
@@ -81,10 +46,22 @@ func subject(e mountcall.Event) *mountcall.State { return cmp.Or(e.New, e.Old) }
 
 func versionOf(e mountcall.Event, users userNames) version {
 	f := subject(e)
-	return version{
-		Path: escape(f.Path), At: mountcall.FormatTime(f.At), Time: mountcall.FormatTime(e.Time),
+	v := version{
+		Path: escape(f.Path), Seen: mountcall.FormatTime(f.At), Time: mountcall.FormatTime(e.Time),
 		Action: string(e.Action), Type: typeName(f.Mode), Size: f.Size, Author: authorText(e.Author, users),
 	}
+	v.At = v.Seen
+	if e.Action == mountcall.Renamed && e.Old != nil {
+		v.From = escape(e.Old.Path)
+	}
+	return v
+}
+
+// deletedVersion is versionOf for the last removal of a path that does not exist now.
+func deletedVersion(e mountcall.Event, users userNames) version {
+	v := versionOf(e, users)
+	v.At = whenDeleted
+	return v
 }
 
 func authorText(a mountcall.Author, users userNames) string {
@@ -118,11 +95,34 @@ func (s *Server) versions(ctx context.Context, q url.Values) (any, error) {
 	if partial && at < log.Events[maxVersions-1].Time {
 		log, err = history.Log(ctx, t, history.LogOptions{Until: at, Limit: maxVersions})
 	}
-	list, users := []version{}, userNames{}
-	for _, e := range described(log.Events) {
+	events, list, users := described(log.Events), []version{}, userNames{}
+	if q.Get("at") != "" {
+		events = s.withInterim(events, t.Path, at)
+	}
+	for _, e := range events {
 		list = append(list, versionOf(e, users))
 	}
 	return map[string]any{"versions": list, "partial": partial, "gaps": len(log.Gaps) > 0}, err
+}
+
+// interim is the action of a version that no event describes.
+const interim mountcall.Action = "interim"
+
+// withInterim adds the file name as it was at a moment to its events, unless one of them left it so. A
+// program may have been writing it then, or the name may have belonged to another file.
+func (s *Server) withInterim(events []mountcall.Event, name string, at hlc.Timestamp) []mountcall.Event {
+	info, err := s.stat(place{name, mountcall.FormatTimestamp(at)})
+	if err != nil || !info.Mode().IsRegular() {
+		return events
+	}
+	i := slices.IndexFunc(events, func(e mountcall.Event) bool { return max(e.Time, subject(e).At) <= at })
+	if i < 0 {
+		i = len(events)
+	} else if f := events[i].New; f != nil && f.Size == info.Size() && f.Mtime == info.ModTime().UnixNano() {
+		return events
+	}
+	state := &mountcall.State{Path: name, At: at, Mode: unix.S_IFREG, Size: info.Size()}
+	return slices.Insert(events, i, mountcall.Event{Time: at, Action: interim, New: state})
 }
 
 // deleted lists what was removed below the directory path, newest first.
@@ -133,8 +133,7 @@ func (s *Server) deleted(ctx context.Context, q url.Values) (any, error) {
 	}
 	log, err := history.Deleted(ctx, t, history.LogOptions{})
 	users := userNames{}
-	list := paginate(q, described(log.Events), func(e mountcall.Event) string { return subject(e).Path },
-		func(e mountcall.Event) version { return versionOf(e, users) })
+	list := paginate(q, described(log.Events), pathOf, func(e mountcall.Event) version { return deletedVersion(e, users) })
 	list.Gaps = len(log.Gaps) > 0
 	return list, err
 }
@@ -144,7 +143,8 @@ type change struct {
 	Path   string           `json:"path"`
 	Action mountcall.Action `json:"action"`
 	Type   string           `json:"type,omitempty"`
-	From   string           `json:"from,omitempty"` // the path before a rename
+	From   string           `json:"from,omitempty"`  // the path before a rename
+	Later  bool             `json:"later,omitempty"` // see restoration
 }
 
 // changes lists how the directory path differs now from the time at.

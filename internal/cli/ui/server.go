@@ -14,6 +14,7 @@ import (
 	"net/url"
 	"os"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -39,6 +40,8 @@ type Server struct {
 	readOnly bool
 	token    string
 	routes   http.Handler
+
+	reversals sync.Map // the reversal of each restore, by its UndoID
 }
 
 // New returns a server with a new token. It fails with errs.Invalid unless top is a directory of
@@ -64,14 +67,21 @@ func New(top mountcall.Target) (*Server, error) {
 	mux.Handle("GET /api/info", endpoint(s.info))
 	mux.Handle("GET /api/time", endpoint(s.resolveTime))
 	mux.Handle("GET /api/activity", endpoint(s.activity))
+	mux.Handle("GET /api/snapshots", endpoint(s.snapshots))
 	mux.Handle("GET /api/files", endpoint(s.files))
 	mux.Handle("GET /api/deleted", endpoint(s.deleted))
 	mux.Handle("GET /api/changes", endpoint(s.changes))
+	mux.Handle("GET /api/log", endpoint(s.log))
+	mux.Handle("GET /api/search", endpoint(s.search))
+	mux.Handle("GET /api/search-deleted", endpoint(s.searchDeleted))
+	mux.Handle("GET /api/contents", endpoint(s.contents))
 	mux.Handle("GET /api/versions", endpoint(s.versions))
 	mux.Handle("GET /api/compare", endpoint(s.compare))
 	mux.Handle("GET /api/cluster", endpoint(s.cluster))
 	mux.Handle("POST /api/restore", endpoint(s.restore))
-	mux.HandleFunc("GET /api/download", s.download)
+	mux.Handle("POST /api/undo", endpoint(s.undo))
+	mux.Handle("GET /api/download", s.attachment(opaqueType))
+	mux.Handle("GET /api/image", s.attachment(imageType))
 	s.routes = http.StripPrefix("/"+s.token, mux)
 	return s, nil
 }
@@ -165,6 +175,8 @@ func writeError(w http.ResponseWriter, err error) {
 		status = http.StatusNotFound
 	case errs.Exists:
 		status = http.StatusConflict
+	case errs.Busy:
+		status = http.StatusLocked
 	case errs.IO, errs.Corrupt, errs.Unavailable:
 		status = http.StatusInternalServerError
 	}

@@ -1,6 +1,7 @@
 package ui
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -101,6 +102,8 @@ func TestConfinement(t *testing.T) {
 	} {
 		for _, endpoint := range []string{
 			"download?" + url.Values{"path": {p.path}, "at": {p.at}}.Encode(),
+			"contents?" + url.Values{"path": {p.path}, "at": {p.at}}.Encode(),
+			"search?" + url.Values{"name": {"secret"}, "at": {p.at}}.Encode(),
 			"compare?" + url.Values{"new": {p.path}, "new_at": {p.at}}.Encode(),
 			"files?" + url.Values{"path": {path.Dir(p.path)}, "at": {p.at}}.Encode(),
 		} {
@@ -126,6 +129,24 @@ func TestDownload(t *testing.T) {
 	must(t, unix.Mkfifo(s.top.Dir+"/fifo", 0o644))
 	if w := s.get("download?path=fifo"); w.Code != http.StatusBadRequest {
 		t.Errorf("FIFO: status %d", w.Code)
+	}
+}
+
+// The contents decide whether a file is an image, and even then it is a sandboxed attachment.
+func TestImage(t *testing.T) {
+	for text, want := range map[string]string{
+		"\x89PNG\r\n\x1a\n\x00":                                       "image/png",
+		"GIF89a\x00<script></script>":                                 "image/gif",
+		`<?xml version="1.0" encoding="iso-8859-1"?><!-- c --><svg/>`: "image/svg+xml",
+		"<html><svg/></html>":                                         "", "BMW": "", "%PDF-\x00": "", "": "", "Write <svg> to draw.": "",
+	} {
+		w := serve(t, map[string]string{"f.png": text}).get("image?path=f.png")
+		h := w.Header()
+		served := h.Get("Content-Type") == want && h.Get("Content-Security-Policy") == filePolicy &&
+			strings.HasPrefix(h.Get("Content-Disposition"), "attachment") && w.Body.String() == text
+		if refused := w.Code == http.StatusBadRequest; want == "" && !refused || want != "" && !served {
+			t.Errorf("%q: status %d, headers %v", text, w.Code, h)
+		}
 	}
 }
 
@@ -165,6 +186,20 @@ func TestRepliesAreBounded(t *testing.T) {
 		if c := decode[comparison](t, w); !strings.Contains(c.Note, want) || w.Body.Len() > 100*maxRows {
 			t.Errorf("%s: note %q, %d bytes", name, c.Note, w.Body.Len())
 		}
+		if v := decode[preview](t, s.get("contents?path=z/"+name)); !strings.Contains(v.Note, want) || len(v.Lines) > maxRows {
+			t.Errorf("%s: note %q, %d lines", name, v.Note, len(v.Lines))
+		}
+	}
+	for name, want := range map[string]int{"f": pageSize, "F20": 10, "*i?e": 1, "z/": 4, "[": 0} {
+		m := decode[matches[entry]](t, s.get("search?name="+url.QueryEscape(name)))
+		if len(m.Items) != want || m.Partial != (want == pageSize) {
+			t.Errorf("search for %q: %d matches, partial %v; want %d", name, len(m.Items), m.Partial, want)
+		}
+	}
+	expired, cancel := context.WithTimeout(t.Context(), 0)
+	defer cancel()
+	if m, err := s.search(expired, url.Values{"name": {"none"}}); err != nil || !m.(matches[entry]).Partial {
+		t.Errorf("search without time: %+v, %v", m, err)
 	}
 }
 

@@ -1,46 +1,45 @@
 // The views of a directory: its entries, what was deleted below it, and what has changed.
 import {
-  actionBadge, adjust, bytes, card, cell, clock, count, el, empty, errorBox, href, label, table, url,
+  actionBadge, adjust, below, bytes, card, cell, count, el, empty, errorBox, href, label, notice, table, tabs, url,
 } from './lib.js';
-import {restoreButton} from './restore.js';
+import {restoreButton, whenDeleted} from './restore.js';
+import {clock, stamp} from './time.js';
 
 export const downloadLink = (path, at) => el('a', {class: 'button', href: url('download', {path, at}), download: true,
   'aria-label': `Download ${label(path)}`}, 'Download');
 
-// nameCell links to an entry at a time, and shows its path below the directory dir.
-function nameCell({path, type}, at, dir, note) {
-  const link = el('a', {href: href({view: type !== 'directory' && 'file', path, at}), class: type},
-    label(below(path, dir)));
-  return cell('name', link, note && el('span', {class: 'dim'}, note));
+// nameCell links to an entry below the directory in view. The link keeps the moment, and adds the state more.
+export function nameCell(s, {path, type, from, target}, more = {}) {
+  const to = {view: type !== 'directory' && 'file', path, at: s.at, ...more};
+  const note = from && ` ← ${label(below(from, s.path))}` || target && ` → ${label(target)}`;
+  return cell('name', el('a', {href: href(to), class: type}, label(below(path, s.path)) || '.'),
+    note && el('span', {class: 'dim'}, note));
 }
 
-const below = (path, dir) => dir && path.startsWith(`${dir}/`) ? path.slice(dir.length + 1) : path;
-
-const actionsCell = ({path, type}, at, info) =>
-  cell('actions', type === 'file' && downloadLink(path, at), restoreButton(path, at, info));
+// actionsCell offers to download an entry as it was at the time seen, and to restore it to at.
+const actionsCell = ({path, type}, info, seen, at = seen) =>
+  cell('actions', type === 'file' && downloadLink(path, seen), restoreButton({path, at}, info));
 
 // frame puts the tabs around the result of body, or around its error.
-async function frame({view, path, at}, tools, body) {
-  const tab = (name, text) =>
-    el('a', {id: `tab-${name}`, href: href({view: name, path, at}), 'aria-current': name === view && 'page'}, text);
-  const tabs = el('nav', {class: 'tabs', 'aria-label': 'Views'},
-    tab('', 'Files'), tab('deleted', 'Deleted'), tab('changes', 'Changed since'));
-  return card([tabs, ...tools], await body().catch(errorBox));
+export async function frame({view, path, at}, tools, body) {
+  const views = Object.entries({'': 'Files', log: 'Log', deleted: 'Deleted', changes: 'Changed since'});
+  return card([tabs(views.map(([name, text]) => [text, {view: name, path, at}, name === view])), ...tools],
+    await body().catch(errorBox));
 }
 
-const notice = text => el('p', {class: 'notice'}, text);
+// omissions returns a notice if a list is incomplete.
+export const omissions = ({gaps, omitted}) =>
+  gaps && notice('This list may be incomplete: replicas were lost, and the filesystem may lack changes.') ||
+  omitted && notice(`This list leaves out ${count(omitted, 'path')} that you may not read or whose history is gone.`);
 
-// page shows one page of a long list, and says if the list is incomplete.
-function page(s, {items, total, size, gaps, omitted}, headings, row, nothing) {
-  const offset = Number(s.offset) || 0;
-  const incomplete =
-    gaps && notice('This list may be incomplete: replicas were lost, and the filesystem may lack changes.') ||
-    omitted && notice(`This list leaves out ${count(omitted, 'path')} that you may not read or whose history is gone.`);
+// page shows one page of a long list. tabulate makes the table of its items.
+function page(s, list, tabulate, nothing) {
+  const {items, total, size} = list, offset = Number(s.offset) || 0, incomplete = omissions(list);
   if (!items.length && !offset) return incomplete || empty(s.filter ? 'No name matches the filter.' : nothing);
   const turn = (text, to, possible) =>
     el('button', {id: `page-${text}`, disabled: !possible, click: () => adjust({offset: to})}, text);
   const paged = total > size || offset > 0;
-  return [incomplete, table(headings, items.map(row)), paged && el('div', {class: 'bar'},
+  return [incomplete, tabulate(items), paged && el('div', {class: 'bar'},
     el('span', {class: 'dim'}, `${offset + 1} to ${offset + items.length} of ${count(total, 'entry', 'entries')}`),
     turn('Previous', Math.max(0, offset - size), offset > 0), turn('Next', offset + size, offset + size < total))];
 }
@@ -48,25 +47,38 @@ function page(s, {items, total, size, gaps, omitted}, headings, row, nothing) {
 const filter = s => el('input', {id: 'filter', type: 'search', placeholder: 'Filter', 'aria-label': 'Filter by name',
   value: s.filter, input: event => adjust({filter: event.target.value, offset: ''})});
 
-export const files = (s, get, info) =>
-  frame(s, [filter(s), restoreButton(s.path, s.at, info, 'Restore this directory')], async () =>
-    page(s, await get('files', s), ['Name', 'Size', 'Modified', 'Owner', 'Mode', ''], e => [
-      nameCell(e, s.at, s.path, e.target && ` → ${label(e.target)}`),
-      e.mode && e.type === 'file' ? bytes(e.size) : '',
-      e.mode && clock(e.modified), e.owner, el('code', {class: 'dim'}, e.mode), actionsCell(e, s.at, info),
-    ], 'This directory is empty.'));
+export const filesTable = (s, info) => items => table(['Name', 'Size', 'Modified', 'Owner', 'Mode', ''],
+  items.map(e => [
+    nameCell(s, e), e.mode && e.type === 'file' && bytes(e.size), e.mode && clock(e.modified),
+    e.owner, el('code', {class: 'dim'}, e.mode), actionsCell(e, info, s.at),
+  ]));
 
-export const deleted = (s, get, info) => frame(s, [filter(s)], async () =>
-  page(s, await get('deleted', s), ['Name', 'Size', 'Deleted', 'By', ''], e => [
-    nameCell(e, e.at, s.path), e.type === 'file' ? bytes(e.size) : '', clock(e.time), e.author,
-    actionsCell(e, e.at, info),
-  ], 'Nothing below this directory was deleted in the retained history.'));
+export const deletedTable = (s, info) => items => table(['Name', 'Size', 'Deleted', 'By', ''],
+  items.map(e => [
+    nameCell(s, e, e.type === 'directory' && {view: 'deleted'}), e.type === 'file' && bytes(e.size),
+    stamp(e.time), e.author, actionsCell(e, info, e.seen, e.at),
+  ]));
+
+const changesTable = (s, info) => items => table(['Name', 'Change', ''],
+  items.map(e => [
+    nameCell(s, e, e.type === 'directory' ? {view: 'changes'} : {base: 'latest'}), actionBadge(e.action),
+    e.action !== 'added' && actionsCell({...e, path: e.from || e.path}, info, s.at),
+  ]));
+
+export function files(s, get, info) {
+  const restore = restoreButton({path: s.path, at: s.at}, info, 'Restore this directory');
+  return frame(s, [filter(s), restore], async () =>
+    page(s, await get('files', s), filesTable(s, info), 'This directory is empty.'));
+}
+
+export function deleted(s, get, info) {
+  const restore = restoreButton({path: s.path, at: whenDeleted, since: s.at}, info,
+    s.at ? 'Restore all deleted since' : 'Restore the last deletion');
+  return frame(s, [filter(s), restore], async () => page(s, await get('deleted', s), deletedTable(s, info),
+    'Nothing below this directory was deleted in the retained history.'));
+}
 
 export const changes = (s, get, info) => frame(s, [filter(s)], async () => {
   if (!s.at) return empty('Move the slider to see what has changed since that moment.');
-  return page(s, await get('changes', s), ['Name', 'Change', ''], e => [
-    nameCell(e, e.action === 'removed' ? s.at : '', s.path, e.from && ` ← ${label(below(e.from, s.path))}`),
-    actionBadge(e.action),
-    e.action === 'added' ? '' : actionsCell({...e, path: e.from || e.path}, s.at, info),
-  ], `Nothing has changed since ${clock(s.at)}.`);
+  return page(s, await get('changes', s), changesTable(s, info), `Nothing has changed since ${clock(s.at)}.`);
 });

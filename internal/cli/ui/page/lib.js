@@ -1,7 +1,6 @@
 // What the views share: elements, requests, the address and formatting.
 //
 // A path is relative to the top directory and percent-encoded, because a name may hold any bytes.
-// A time is a string of Unix seconds with nine decimals, which a number cannot hold; '' is now.
 
 export const $ = id => document.getElementById(id);
 
@@ -17,8 +16,10 @@ export function el(tag, attributes = {}, ...children) {
 }
 
 export const badge = (text, tone = '') => el('span', {class: `badge ${tone}`}, text);
-export const actionBadge = action => badge(action, {added: 'good', removed: 'bad', modified: 'warn'}[action]);
+export const actionBadge = (action, text = action) =>
+  badge(text, {added: 'good', removed: 'bad', modified: 'warn', written: 'warn'}[action]);
 export const empty = text => el('p', {class: 'empty'}, text);
+export const notice = (...text) => el('p', {class: 'notice'}, ...text);
 export const card = (bar, ...body) => el('section', {class: 'card'}, el('div', {class: 'bar'}, bar), ...body);
 export const cell = (kind, ...children) => el('td', {class: kind}, ...children);
 
@@ -29,13 +30,17 @@ export function table(headings, rows) {
     el('thead', {}, el('tr', {}, headings.map(h => el('th', {scope: 'col'}, h)))), el('tbody', {}, rows.map(row)));
 }
 
+// tabs takes the text of each tab, the state that it leads to, and whether it is the current one.
+export const tabs = list => el('nav', {class: 'tabs', 'aria-label': 'Views'}, list.map(([text, to, current], i) =>
+  el('a', {id: `tab-${i}`, href: href(to), 'aria-current': current && 'page'}, text)));
+
 export const errorBox = error =>
   el('div', {class: 'error', role: 'alert'}, error.message, error.hint && el('div', {}, `Hint: ${error.hint}`));
 
 const query = values => new URLSearchParams(Object.entries(values).filter(([, value]) => value)).toString();
 export const url = (name, values) => `api/${name}?${query(values)}`;
 
-// call sends a request to the server. It throws an Error, which may have a hint.
+// call sends a request to the server. It throws an Error, which may have a hint and a status.
 export async function call(name, values = {}, options = {}) {
   let response;
   try {
@@ -44,17 +49,26 @@ export async function call(name, values = {}, options = {}) {
     throw Object.assign(new Error('dfs ui does not answer'), {hint: 'start it again, and open the new address'});
   }
   const body = await response.json();
-  if (!response.ok) throw Object.assign(new Error(body.error), {hint: body.hint});
+  if (!response.ok) throw Object.assign(new Error(body.error), {hint: body.hint, status: response.status});
   return body;
 }
 
 // The fragment of the address holds the state, so that Back, Reload and new tabs work.
 export function state() {
-  const defaults = {view: '', path: '', at: '', base: '', filter: '', offset: ''};
+  const defaults = {
+    view: '', path: '',
+    at: '', // the chosen moment, which every link keeps unless its purpose is to choose another
+    filter: '', offset: '', // of a list
+    until: '', // the time at which the log begins, if not the moment
+    name: '', // what to search for
+    version: '', // a time that selects the version of a file, if not the moment
+    base: '', // what to compare that version with: 'previous', 'latest' or a time
+  };
   return {...defaults, ...Object.fromEntries(new URLSearchParams(location.hash.slice(1)))};
 }
 export const href = values => `#${query(values)}`;
 export const adjust = values => location.replace(href({...state(), ...values}));
+export const choose = at => adjust({at, offset: '', until: '', version: ''});
 export const refresh = () => dispatchEvent(new Event('refresh'));
 
 // label makes a path readable. Control characters and names that are not UTF-8 stay encoded.
@@ -68,18 +82,7 @@ export function label(path) {
   }).join('/');
 }
 
-export function nanos(time) {
-  const [seconds, fraction = ''] = time.split('.');
-  return BigInt(seconds + fraction.padEnd(9, '0'));
-}
-export const timeOf = ns => `${ns / 1000000000n}.${String(ns % 1000000000n).padStart(9, '0')}`;
-
-// clock formats a time in the browser's zone, as 2026-11-22 10:42:07.
-export function clock(time) {
-  const date = new Date(Math.floor(Number(time)) * 1000);
-  if (isNaN(date)) return time;
-  return new Date(date - date.getTimezoneOffset() * 60000).toISOString().slice(0, 19).replace('T', ' ');
-}
+export const below = (path, dir) => dir && path.startsWith(`${dir}/`) ? path.slice(dir.length + 1) : path;
 
 export function bytes(n) {
   const power = Math.min(6, Math.floor(Math.log2(Math.max(n, 1)) / 10));

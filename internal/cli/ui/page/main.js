@@ -2,21 +2,25 @@
 import {$, call, el, errorBox, href, label, state} from './lib.js';
 import {changes, deleted, files} from './directory.js';
 import {file} from './file.js';
+import {log} from './log.js';
+import {search, showSearch} from './search.js';
+import {useUTC, zone} from './time.js';
 import {cluster} from './cluster.js';
 import {showTimeline} from './timeline.js';
 
-const views = new Map(Object.entries({'': files, deleted, changes, file, cluster}));
+const views = new Map(Object.entries({'': files, log, deleted, changes, search, file, cluster}));
 const slowAfter = 4000, pollEvery = 2000; // milliseconds
-const info = await call('info');
+const info = await call('info', {zone});
+if (!info.knows_zone) useUTC();
 let rendering, poll;
 
 function showFrame({view, path, at}) {
   const inCluster = view === 'cluster', names = path.split('/').filter(Boolean);
-  $('timeline').hidden = $('crumbs').hidden = inCluster;
+  $('timeline').hidden = $('place').hidden = inCluster;
   $('to-files').ariaCurrent = inCluster ? null : 'page';
   $('to-cluster').ariaCurrent = inCluster ? 'page' : null;
   $('crumbs').replaceChildren(el('a', {href: href({at})}, label(info.top)), ...names.map((name, i) => {
-    const to = {view: i === names.length - 1 && view, path: names.slice(0, i + 1).join('/'), at};
+    const to = {view: i === names.length - 1 && view !== 'search' && view, path: names.slice(0, i + 1).join('/'), at};
     return el('a', {href: href(to)}, label(name));
   }));
   document.title = `${inCluster ? 'Cluster' : label(names.at(-1) ?? info.top)} · dfs`;
@@ -30,9 +34,10 @@ async function render(event) {
   const slow = setTimeout(() => $('slow').hidden = signal.aborted, slowAfter);
   view.ariaBusy = 'true';
   showFrame(s);
+  showSearch(s);
   let content;
   try {
-    if (s.at) s.at = (await call('time', {at: s.at, round: true}, {signal})).at;
+    if (s.at) s.at = (await call('time', {at: s.at, path: s.path, zone, round: true}, {signal})).at;
     if (s.view !== 'cluster') showTimeline(s, event?.type === 'refresh');
     content = await (views.get(s.view) ?? files)(s, (name, values) => call(name, values, {signal}), info);
   } catch (error) {
@@ -69,7 +74,8 @@ function replace(view, content) {
 
 // step moves the focus to the next or previous row. It also selects a version.
 function step(by) {
-  const rows = [...document.querySelectorAll('td.name a, .versions a')];
+  const rows = [...document.querySelectorAll('td.name a, .versions a, .log summary')]
+    .filter(row => row.checkVisibility());
   let i = rows.indexOf(document.activeElement);
   if (i < 0) i = rows.findIndex(row => row.ariaCurrent);
   const next = rows[i < 0 ? 0 : i + by];
@@ -82,6 +88,9 @@ const keys = new Map(Object.entries({
   'k': () => step(-1),
   'u': () => $('crumbs').lastChild.previousSibling?.click(),
   '/': () => $('filter')?.focus(),
+  's': () => $('search').focus(),
+  '+': () => $('zoom-in').click(),
+  '-': () => $('zoom-out').click(),
   't': () => $('slider').focus(),
   '[': () => $('earlier').click(),
   ']': () => $('later').click(),
@@ -97,5 +106,5 @@ addEventListener('keydown', event => {
 });
 addEventListener('hashchange', render);
 addEventListener('refresh', render);
-$('identity').textContent = `as ${info.user}${info.read_only ? ', read-only' : ''}`;
+$('identity').textContent = `as ${info.user}${info.read_only ? ', read-only' : ''} · ${zone}`;
 render();

@@ -1,39 +1,87 @@
-// The dialog that restores a file or a tree. It shows the result of a dry run before it asks.
-import {$, actionBadge, call, clock, count, el, errorBox, label, refresh} from './lib.js';
+// The dialog that restores a file or a tree, or undoes that. It shows the result of a dry run before it
+// asks, and afterwards what it has done.
+import {$, actionBadge, badge, call, count, el, errorBox, label, notice, refresh} from './lib.js';
+import {clock} from './time.js';
 
+// whenDeleted takes the place of a time, and asks for each deleted path as it last was.
+export const whenDeleted = '@deleted';
+
+const statusLocked = 423;
+const verbs = { // for a plan, and for a result
+  added: ['bring back', 'brought back'],
+  modified: ['overwrite', 'overwrote'],
+  renamed: ['rename', 'renamed'],
+  changed: ['reset the attributes of', 'reset the attributes of'],
+  removed: ['remove', 'removed'],
+};
 const dialog = $('restore'), result = $('restore-result'), confirm = $('restore-confirm');
-let source, planning, running = false;
+let job; // {name, source} for a restore, {name, id} for an undo
+let planning, running = false;
+
+// The restores of this tab that can be undone, as {name, id}, oldest first. They outlast a reload.
+const storageKey = `restores ${location.pathname}`;
+let undoable = JSON.parse(sessionStorage.getItem(storageKey)) ?? [];
 
 // restoreButton returns a button that opens the dialog, or nothing if there is nothing to restore.
-export function restoreButton(path, at, info, text = 'Restore') {
-  if (!at || info.read_only) return null;
-  return el('button', {class: 'restore', 'aria-label': `${text} ${label(path)}`, click() {
-    source = {path, at};
-    $('restore-title').textContent = `Restore ${label(path || info.top)}`;
-    $('restore-from').textContent = `As it was at ${clock(at)}. A restore is new history, and can be undone.`;
-    $('restore-to').value = '';
-    $('restore-close').textContent = 'Cancel';
-    $('restore-target').hidden = confirm.hidden = false;
-    dialog.showModal();
-    plan();
-  }}, text);
+// source has the parameters path, at and since of the request.
+export function restoreButton(source, info, text = 'Restore') {
+  if (!source.at || info.read_only) return null;
+  const name = label(source.path || info.top);
+  const click = () => open({name, source}, `Restore ${name}`, `${origin(source)} A restore can be undone.`);
+  return el('button', {class: 'restore', 'aria-label': `${text} ${label(source.path)}`, click}, text);
+}
+
+function origin({at, since}) {
+  if (at !== whenDeleted) return `As it was at ${clock(at)}.`;
+  return `What ${since ? `was deleted since ${clock(since)}` : 'the last deletion removed'}, each path as it last was.`;
+}
+
+function openUndo() {
+  const last = undoable.at(-1);
+  open(last, `Undo the restore of ${last.name}`, 'Back to how it was just before the restore.');
+}
+
+function open(next, title, explanation) {
+  job = next;
+  $('restore-form').reset();
+  $('restore-title').textContent = title;
+  $('restore-from').textContent = explanation;
+  $('restore-close').textContent = 'Cancel';
+  $('restore-options').hidden = !job.source;
+  $('restore-locked').hidden = $('restore-undo').hidden = true;
+  confirm.textContent = job.source ? 'Restore' : 'Undo';
+  confirm.hidden = false;
+  dialog.showModal();
+  plan();
 }
 
 // request reads the target as a path beside the source, or below the top if it starts with a slash.
 function request(values, signal) {
-  const typed = $('restore-to').value, beside = source.path.replace(/[^/]*$/, '');
+  const force = $('restore-force').checked, options = {method: 'POST', signal};
+  if (!job.source) return call('undo', {id: job.id, force, ...values}, options);
+  const typed = $('restore-to').value, beside = job.source.path.replace(/[^/]*$/, '');
   const names = typed.split('/').filter(Boolean).map(encodeURIComponent).join('/');
   const to = names && (typed.startsWith('/') ? names : beside + names);
-  return call('restore', {...source, to, ...values}, {method: 'POST', signal});
+  return call('restore', {...job.source, to, force, touch: $('restore-touch').checked, ...values}, options);
 }
 
-function preview({counts, changes, reduced, skipped}) {
-  const verbs = {added: 'add', modified: 'overwrite', changed: 'reset the attributes of', removed: 'remove'};
-  const parts = Object.keys(verbs).filter(a => counts[a]).map(a => `${verbs[a]} ${count(counts[a], 'path')}`);
-  return el('div', {}, el('p', {}, `This would ${parts.join(', ') || 'change nothing'}.`),
-    el('ul', {}, changes.map(c => el('li', {}, actionBadge(c.action), ' ', label(c.path) || '.'))),
-    skipped > 0 && el('p', {class: 'notice'}, `It leaves out ${count(skipped, 'path')} whose history is gone.`),
-    reduced > 0 && el('p', {class: 'notice'}, `You may not give ${count(reduced, 'file')} the old owner or mode.`));
+const summary = ({counts}, done) => Object.keys(verbs).filter(action => counts[action])
+  .map(action => `${verbs[action][Number(done)]} ${count(counts[action], 'path')}`).join(', ');
+
+function details({counts, changes, reduced, skipped, later}) {
+  const unlisted = Object.values(counts).reduce((a, b) => a + b, 0) - changes.length;
+  const item = c => el('li', {}, actionBadge(c.action), ' ', c.from && `${label(c.from)} → `, label(c.path) || '.',
+    c.later && [' ', badge('later work', 'warn')]);
+  return el('div', {},
+    later && notice(`This discards later work: ${count(later, 'path')} changed after the restore.`),
+    el('ul', {}, changes.map(item), unlisted && el('li', {class: 'dim'}, `and ${count(unlisted, 'other')}`)),
+    skipped && notice(`It leaves out ${count(skipped, 'path')} whose history is gone.`),
+    reduced && notice(`You may not give ${count(reduced, 'file')} the old owner or mode.`));
+}
+
+function showError(error) {
+  result.replaceChildren(errorBox(error));
+  if (error.status === statusLocked) $('restore-locked').hidden = false;
 }
 
 async function plan() {
@@ -43,29 +91,53 @@ async function plan() {
   result.replaceChildren('Checking…');
   try {
     const planned = await request({dry_run: true}, signal);
-    result.replaceChildren(preview(planned));
+    result.replaceChildren(el('p', {}, `This would ${summary(planned, false) || 'change nothing'}.`), details(planned));
     confirm.disabled = !planned.changes.length;
   } catch (error) {
-    if (!signal.aborted) result.replaceChildren(errorBox(error));
+    if (!signal.aborted) showError(error);
   }
+}
+
+function showDone(done) {
+  const text = `${job.source ? 'Restored' : 'Undone'}. This ${summary(done, true) || 'changed nothing'}.`;
+  result.replaceChildren(el('div', {}, el('p', {id: 'restored'}, text), details(done),
+    done.undo && el('div', {class: 'dim'}, 'To reverse this from a shell:', el('pre', {}, done.undo))));
+  $('restore-options').hidden = $('restore-locked').hidden = confirm.hidden = true;
+  $('restore-close').textContent = 'Close';
+  if (!job.source) {
+    setUndoable(undoable.slice(0, -1));
+  } else if (done.undo_id) {
+    setUndoable([...undoable, {name: job.name, id: done.undo_id}]);
+    $('restore-undo').hidden = false;
+  }
+}
+
+// setUndoable also shows the bar that offers to undo the last restore once the dialog is closed.
+function setUndoable(restores) {
+  undoable = restores;
+  sessionStorage.setItem(storageKey, JSON.stringify(restores));
+  $('last-restore').hidden = !restores.length;
+  if (!restores.length) return;
+  $('last-restore').replaceChildren(el('span', {}, `Restored ${restores.at(-1).name}.`),
+    el('button', {click: openUndo}, 'Undo'), el('button', {click: () => setUndoable([])}, 'Dismiss'));
+}
+
+function setRunning(value) {
+  running = value;
+  for (const control of $('restore-form').elements) control.disabled = value;
 }
 
 $('restore-form').addEventListener('submit', async event => {
   event.preventDefault();
-  running = confirm.disabled = $('restore-close').disabled = $('restore-to').disabled = true;
+  setRunning(true);
   result.replaceChildren(el('progress'), 'Restoring…');
-  try {
-    const {undo} = await request({});
-    result.replaceChildren(el('p', {id: 'restored'}, 'Restored.', undo && [' To undo it, run:', el('pre', {}, undo)]));
-    $('restore-target').hidden = confirm.hidden = true;
-    $('restore-close').textContent = 'Close';
-  } catch (error) {
-    result.replaceChildren(errorBox(error));
-  }
-  running = confirm.disabled = $('restore-close').disabled = $('restore-to').disabled = false;
+  await request({}).then(showDone, showError);
+  setRunning(false);
   $('restore-close').focus();
   refresh();
 });
-$('restore-to').addEventListener('input', plan);
+$('restore-form').addEventListener('input', plan);
+$('restore-undo').addEventListener('click', openUndo);
 $('restore-close').addEventListener('click', () => dialog.close());
 dialog.addEventListener('cancel', event => running && event.preventDefault());
+setUndoable(undoable);

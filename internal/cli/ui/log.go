@@ -1,0 +1,171 @@
+package ui
+
+import (
+	"context"
+	"maps"
+	"net/url"
+	"slices"
+	"strings"
+
+	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/history"
+	"dfs/internal/leaf/hlc"
+)
+
+// A page of the log reads minEvents events, and ten times as many while they fill less than minLogRows.
+const (
+	minEvents, maxEvents   = 1000, 100_000
+	minLogRows, maxLogRows = 5, 50
+)
+
+// A logPage is a part of the log of a directory, newest first.
+type logPage struct {
+	Rows  []logRow `json:"rows"`
+	Older string   `json:"older,omitempty"` // the time at which the next page begins
+	Gaps  bool     `json:"gaps,omitempty"`  // as in listing
+}
+
+// A logRow describes a changeset.
+type logRow struct {
+	Path   string                   `json:"path"` // the deepest that all changes are at or below
+	Author string                   `json:"author"`
+	First  string                   `json:"first"`  // the time of the first event
+	Before string                   `json:"before"` // a moment that shows none of the events
+	After  string                   `json:"after"`  // the first moment that shows them all
+	Events int                      `json:"events"`
+	Counts map[mountcall.Action]int `json:"counts"` // of paths
+	Items  []version                `json:"items"`  // the first pageSize paths
+}
+
+// log lists the changesets below the directory path, up to the time until.
+func (s *Server) log(ctx context.Context, q url.Values) (any, error) {
+	t, err := s.target(q.Get("path"))
+	if err != nil {
+		return nil, err
+	}
+	until, err := mountcall.ResolveBound(ctx, t.Mount, q.Get("until"))
+	if err != nil {
+		return nil, err
+	}
+	for limit := minEvents; ; limit *= 10 {
+		log, err := history.Log(ctx, t, history.LogOptions{Until: until, Limit: limit})
+		if err != nil {
+			return nil, err
+		}
+		more := len(log.Events) == limit
+		if p := logPageOf(log.Events, more); !more || len(p.Rows) >= minLogRows || limit == maxEvents {
+			p.Gaps = len(log.Gaps) > 0
+			return p, nil
+		}
+	}
+}
+
+// logPageOf makes a page of the newest events, which come first. more says that older ones exist.
+func logPageOf(events changeset, more bool) logPage {
+	events = described(events)
+	slices.Reverse(events)
+	p, users, sets := logPage{Rows: []logRow{}}, userNames{}, changesets(events)
+	var end hlc.Timestamp // events up to this time are left to the next page
+	if len(sets) > maxLogRows {
+		end = pageEnd(sets, sets[maxLogRows].last())
+	}
+	if more && len(sets) > 0 { // a changeset that begins near the oldest event may have begun before it
+		end = max(end, pageEnd(sets, events[0].Time+pause))
+	}
+	for _, set := range sets {
+		if set = set.between(end+1, hlc.Latest); len(set) > 0 {
+			p.Rows = append(p.Rows, logRowOf(set, events, users))
+		}
+	}
+	if end != 0 {
+		p.Older = mountcall.FormatTime(end)
+	}
+	return p
+}
+
+// pageEnd returns the time at which to end a page: at, or a later one so as not to split a changeset.
+// It does split one that is still going on at the top of the page, which would otherwise be empty.
+func pageEnd(sets []changeset, at hlc.Timestamp) hlc.Timestamp {
+	top := sets[0].last()
+	for _, set := range slices.Backward(sets) {
+		if set.first() <= at && at < set.last() && set.last() < top && !set.all(isOverwrite) {
+			at = set.last()
+		}
+	}
+	return min(at, top-1)
+}
+
+// logRowOf describes a changeset of the log all.
+func logRowOf(set, all changeset, users userNames) logRow {
+	r := logRow{
+		Author: authorText(set[0].Author, users), First: mountcall.FormatTime(set.first()),
+		Events: len(set), Counts: map[mountcall.Action]int{},
+	}
+	// The time of a new file is that of its last write, so just before it the file already exists.
+	before, after := set.first()-pause, set.last()
+	if earlier := all.between(before, set.first()-1); len(earlier) > 0 {
+		before = earlier.last()
+	}
+	for _, e := range set {
+		if e.Old != nil {
+			before = min(before, e.Old.At)
+		}
+		after = max(after, subject(e).At)
+	}
+	r.Before, r.After = mountcall.FormatTime(before), mountcall.FormatTime(after)
+	net := netEffect(set)
+	r.Path = escape(net.root())
+	for _, e := range net {
+		if r.Counts[e.Action]++; len(r.Items) < pageSize {
+			r.Items = append(r.Items, versionOf(e, users))
+		}
+	}
+	return r
+}
+
+// written is the action of a file that was made under another name and then renamed, as by sed -i or
+// rsync. The events do not say whether it has replaced one.
+const written mountcall.Action = "written"
+
+// netEffect returns one event for each path that a changeset has changed, in the order of the paths, with
+// hidden ones such as .git last. It leaves out temporary files, unless there is nothing else.
+func netEffect(set changeset) (net changeset) {
+	effects := map[string]mountcall.Event{}
+	for _, e := range set {
+		name := pathOf(e)
+		if e.Action == mountcall.Renamed {
+			if source := effects[e.Old.Path].Action; source == mountcall.Added || source == written {
+				e.Action = written
+			}
+			delete(effects, e.Old.Path)
+		}
+		switch earlier := effects[name]; {
+		case earlier.Action == "":
+		case isRemoval(e) && earlier.Action == mountcall.Added:
+			delete(effects, name)
+			continue
+		case isRemoval(e) && earlier.Action == mountcall.Renamed: // an editor moves the old file aside
+			delete(effects, name)
+			name, e.Old = earlier.Old.Path, earlier.Old
+			if successor, replaced := effects[name]; replaced {
+				e = successor
+				e.Action = mountcall.Modified
+			}
+		case isRemoval(earlier):
+			e.Action = mountcall.Modified
+		case !isRemoval(e) && earlier.Action != mountcall.Changed:
+			e.Action, e.Old = earlier.Action, earlier.Old
+		}
+		effects[name] = e
+	}
+	net = slices.Collect(maps.Values(effects))
+	if len(net) == 0 {
+		return set
+	}
+	slices.SortFunc(net, func(a, b mountcall.Event) int { return strings.Compare(pathOf(a), pathOf(b)) })
+	root := net.root()
+	hidden, visible := net.partition(func(e mountcall.Event) bool {
+		return strings.Contains("/"+strings.TrimPrefix(pathOf(e), root+"/"), "/.")
+	})
+	return append(visible, hidden...)
+}
