@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"dfs/internal/api/mountcall"
@@ -23,6 +22,7 @@ import (
 
 const bisectHelp = `Find the change below DIR that made COMMAND fail, by binary search over every retained change
 between two times. Print when it was made, by which user on which node, and to which paths.
+In a file that was kept open, such as a log or a database, the result is the single write.
 
 COMMAND runs in DIR as it was at each moment that is tested, which is read-only. With --copy it runs in
 a new copy below $TMPDIR instead, and may write there. $DFS_BISECT_TIME names the moment. The output
@@ -139,8 +139,8 @@ func (b *bisection) test(ctx context.Context, t history.Trial) (verdict history.
 		}
 	}
 	b.trials = append(b.trials, bisectTrial{t.At.String(), verdict})
-	b.env.say("test %d of about %d: %v: %s (%s)", len(b.trials), max(len(b.trials)-1, 2)+bits.Len(uint(t.Left-1)), t.At,
-		verdict, why)
+	expected := max(len(b.trials), 3) + bits.Len(uint(t.Left-1))
+	b.env.say("test %d of about %d: %v: %s (%s)", len(b.trials), expected, t.At, verdict, why)
 	return verdict, nil
 }
 
@@ -234,11 +234,10 @@ func (b *bisection) report(ctx context.Context, c history.Culprit, asJSON bool) 
 		return hint.Add(errs.New(errs.Invalid, "the command succeeds at %v and fails at %v, but nothing that you can "+
 			"see changed in between", c.LastGood, c.FirstBad), "it may be flaky, or depend on something outside of DIR")
 	}
-	several := slices.ContainsFunc(c.Events, func(e mountcall.Event) bool { return e.Time != c.Events[0].Time })
 	p := &historyPrinter{env: b.env, mount: b.target.Mount, base: b.target.Path, users: map[uint32]string{}}
 	if asJSON {
 		return b.env.printJSON(bisectJSON{
-			LastGood: c.LastGood.String(), FirstBad: c.FirstBad.String(), Exact: !several && c.Skipped == 0 && !c.Thinned,
+			LastGood: c.LastGood.String(), FirstBad: c.FirstBad.String(), Exact: c.Exact(),
 			Skipped: c.Skipped, Thinned: c.Thinned, Events: p.logJSON(ctx, c.Events, false).Events, Tests: b.trials,
 		})
 	}
@@ -248,7 +247,7 @@ func (b *bisection) report(ctx context.Context, c history.Culprit, asJSON bool) 
 		b.env.print("The moments in between are no longer retained. The change is part of these:\n")
 	case c.Skipped > 0:
 		b.env.print("The moments in between cannot be tested. The change is one of these:\n")
-	case several:
+	case !c.Exact():
 		b.env.print("These files were written at the same time. The change is one of them:\n")
 	default:
 		b.env.print("The change that broke it:\n")

@@ -15,6 +15,8 @@ type LogRequest struct {
 	Limit        int           // the most events to return; 0 is no limit
 	// Deleted selects the last removal of each path below a directory that does not exist now.
 	Deleted bool
+	// Writes makes each stored write to a file an event, instead of each version.
+	Writes bool `cbor:",omitempty"`
 }
 
 // LogReply is a part of the result of Log.
@@ -75,7 +77,13 @@ var Moments = Call[MomentsRequest, MomentsReply]{Method: "moments", Repeatable: 
 type MomentsRequest struct {
 	Path         string
 	After, Until hlc.Timestamp // an Until of 0 is the present
+	// Writes selects the moments of stored writes, instead of those of versions. Of a file with more than
+	// MaxWrites of them, the reply has an evenly spaced sample: ask again for a shorter interval.
+	Writes bool `cbor:",omitempty"`
 }
+
+// MaxWrites bounds the writes to one file in a MomentsReply.
+const MaxWrites = 1024
 
 // MomentsReply is the reply of Moments.
 type MomentsReply struct {

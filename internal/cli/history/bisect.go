@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -39,10 +40,26 @@ type Trial struct {
 type Culprit struct {
 	LastGood, FirstBad hlc.Timestamp
 	// Events has the changes after LastGood up to FirstBad, oldest first. There are several if one
-	// operation made them, if files were being written at the same time, or for the reasons below.
+	// operation made them, if two groups gave theirs the same timestamp, or for the reasons below. There
+	// are none if the cause is not among the changes that the caller can see.
 	Events  []mountcall.Event
 	Skipped int  // moments between the two that could not be tested
 	Thinned bool // moments between the two are no longer retained
+}
+
+// Exact reports whether Events is a single change, before which the test passed and after which it failed.
+func (c Culprit) Exact() bool {
+	if len(c.Events) == 0 || c.Skipped > 0 || c.Thinned {
+		return false
+	}
+	// One write shows under each link of its file, but never concerns another file.
+	first := c.Events[0]
+	written := slices.ContainsFunc(c.Events, func(e mountcall.Event) bool {
+		return e.Action == mountcall.Modified && e.Old != nil && e.Old.Ino == e.New.Ino
+	})
+	return !slices.ContainsFunc(c.Events, func(e mountcall.Event) bool {
+		return e.Time != first.Time || written && cmp.Or(e.New, e.Old).Ino != cmp.Or(first.New, first.Old).Ino
+	})
 }
 
 // Bisect finds the change below a directory after which test turned from Good to Bad, by binary
@@ -67,49 +84,159 @@ func Bisect(ctx context.Context, t mountcall.Target, good, bad hlc.Timestamp, te
 		return c, hint.Add(errs.New(errs.Invalid, "nothing changed in %s between %v and %v", t.Abs(), good, bad),
 			"choose an earlier good time, or a directory further up")
 	}
-	// The bad end may differ from the last moment by writes to files that were still open.
-	points := slices.Compact(slices.Concat([]hlc.Timestamp{good}, moments, []hlc.Timestamp{bad}))
-	try := func(i, left int) (Verdict, error) {
-		dir, err := readableDir(t, points[i])
-		if err != nil {
-			return "", err
-		}
-		return test(Trial{points[i], dir, left})
-	}
+	b := &bisector{ctx: ctx, target: t, test: test, verdicts: map[hlc.Timestamp]Verdict{}}
+	b.LastGood, b.FirstBad = good, bad
 	for _, end := range []struct {
-		i    int
+		at   hlc.Timestamp
 		want Verdict
-	}{{0, Good}, {len(points) - 1, Bad}} {
-		if got, err := try(end.i, len(points)-1); err != nil {
+	}{{good, Good}, {bad, Bad}} {
+		if got, err := b.try(end.at, len(moments)+1); err != nil {
 			return c, err
 		} else if got != end.want {
-			return c, errWrongEnd(points[end.i], got, end.want)
+			return c, errWrongEnd(end.at, got, end.want)
 		}
 	}
-	lo, hi, err := search(len(points), try)
-	if err != nil {
+	// Versions come first, because a test may well fail in the middle of a harmless save.
+	if err := b.narrow(moments); err != nil {
 		return c, err
 	}
-	c = Culprit{LastGood: points[lo], FirstBad: points[hi], Skipped: hi - lo - 1}
-	log, err := Log(ctx, t, LogOptions{Since: c.LastGood + 1, Until: c.FirstBad})
-	if err != nil {
-		return c, err
+	began, err := b.findWrite()
+	if err == nil {
+		err = b.confirm(began)
 	}
-	c.Events = log.Events
-	slices.Reverse(c.Events)
-	// Thinning merges the changes before a retained moment, so the nanosecond before must be retained.
-	_, err = mountcall.ResolveTime(ctx, t.Mount, mountcall.FormatTimestamp(c.FirstBad-1))
-	if c.Thinned = errors.Is(err, errs.BeforeBeginning); c.Thinned {
-		return c, nil
-	} else if err != nil {
-		return c, err
+	return b.Culprit, err
+}
+
+// A bisector narrows the interval of its Culprit.
+type bisector struct {
+	Culprit
+	ctx      context.Context
+	target   mountcall.Target
+	test     func(Trial) (Verdict, error)
+	verdicts map[hlc.Timestamp]Verdict
+}
+
+// try tests a moment, unless it has done so before.
+func (b *bisector) try(at hlc.Timestamp, left int) (Verdict, error) {
+	if verdict, ok := b.verdicts[at]; ok {
+		return verdict, nil
+	}
+	dir, err := readableDir(b.target, at)
+	if err == nil {
+		b.verdicts[at], err = b.test(Trial{at, dir, left})
+	}
+	return b.verdicts[at], err
+}
+
+// narrow searches ascending moments within the interval.
+func (b *bisector) narrow(moments []hlc.Timestamp) error {
+	points := slices.Compact(slices.Concat([]hlc.Timestamp{b.LastGood}, moments, []hlc.Timestamp{b.FirstBad}))
+	lo, hi, err := search(len(points), func(i, left int) (Verdict, error) { return b.try(points[i], left) })
+	b.LastGood, b.FirstBad, b.Skipped = points[lo], points[hi], hi-lo-1
+	return err
+}
+
+// writes returns the moments of the writes and other changes in the interval, or a sample of them.
+func (b *bisector) writes() ([]hlc.Timestamp, error) {
+	req := mountcall.MomentsRequest{Path: b.target.Path, After: b.LastGood, Until: b.FirstBad, Writes: true}
+	reply, err := mountcall.Moments.Do(b.ctx, b.target.Mount, req)
+	return reply.Moments, err
+}
+
+// events returns the versions or the writes in the interval, oldest first.
+func (b *bisector) events(writes bool) ([]mountcall.Event, error) {
+	log, err := Log(b.ctx, b.target, LogOptions{Since: b.LastGood + 1, Until: b.FirstBad, Writes: writes})
+	slices.Reverse(log.Events)
+	return log.Events, err
+}
+
+// findWrite narrows an interval between versions to a single write or save, and sets Events. It returns
+// when that change began.
+func (b *bisector) findWrite() (began hlc.Timestamp, err error) {
+	if b.Skipped > 0 { // every write next to a version that cannot be tested might be skipped too
+		b.Events, err = b.events(false)
+		return b.FirstBad, err
+	}
+	moments, err := b.writes()
+	if err != nil {
+		return 0, err
+	}
+	if whole, err := b.blameSave(moments); err != nil {
+		return 0, err
+	} else if whole {
+		return moments[0], nil
+	}
+	for span := hlc.Latest; b.FirstBad-b.LastGood < span && b.Skipped == 0; {
+		span = b.FirstBad - b.LastGood
+		if moments, err = b.writes(); err == nil {
+			err = b.narrow(moments)
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+	b.Events, err = b.events(true)
+	return b.FirstBad, err
+}
+
+// maxSave is the longest time in which several writes can count as one save.
+const maxSave = hlc.Timestamp(time.Second)
+
+// blameSave reports whether the interval is one save, which creates or empties a file and fills it, and the
+// test passes for no part of the new contents. The truncation would then be the first bad moment, but what
+// the user wants to see is the new version, so blameSave sets Events to that.
+func (b *bisector) blameSave(moments []hlc.Timestamp) (bool, error) {
+	if len(moments) < 2 || len(moments) > 2 && b.FirstBad-moments[0] > maxSave {
+		return false, nil
+	}
+	versions, err := b.events(false)
+	if err != nil || len(versions) != 1 || versions[0].New == nil {
+		return false, err
+	}
+	steps, err := b.events(true)
+	elsewhere := func(e mountcall.Event) bool { return e.New == nil || e.New.Ino != versions[0].New.Ino }
+	if err != nil || len(steps) == 0 || slices.ContainsFunc(steps, elsewhere) || steps[0].New.Size != 0 {
+		return false, err
+	}
+	save := b.Culprit
+	if err := b.narrow(moments[1:]); err != nil || b.LastGood != save.LastGood {
+		return false, err
+	}
+	if len(moments) > 2 {
+		if empty, err := b.try(moments[0], 1); err != nil || empty == Good {
+			return false, err
+		}
+	}
+	b.Culprit = save
+	b.Events = versions
+	return true, nil
+}
+
+// confirm tests the nanosecond before the change began. The search knows only the changes that the caller
+// can see below the directory, but the test may depend on others, for example through a symbolic link.
+func (b *bisector) confirm(began hlc.Timestamp) error {
+	before, mount := began-1, b.target.Mount
+	// Thinning merges the changes before a retained moment.
+	_, err := mountcall.ResolveTime(b.ctx, mount, mountcall.FormatTimestamp(before))
+	if b.Thinned = errors.Is(err, errs.BeforeBeginning); err != nil && !b.Thinned {
+		return err
 	}
 	// The directory, or a file in it, may keep less history than the filesystem.
-	for _, e := range c.Events {
-		_, err := os.Lstat(mountcall.Target{Mount: t.Mount, Path: cmp.Or(e.Old, e.New).Path}.AbsAt(c.FirstBad - 1))
-		c.Thinned = c.Thinned || errors.Is(err, unix.ESTALE)
+	b.Thinned = b.Thinned || slices.ContainsFunc(b.Events, func(e mountcall.Event) bool {
+		_, err := os.Lstat(mountcall.Target{Mount: mount, Path: cmp.Or(e.Old, e.New).Path}.AbsAt(before))
+		return errors.Is(err, unix.ESTALE)
+	})
+	if !b.Exact() {
+		return nil
 	}
-	return c, nil
+	verdict, err := b.try(before, 1)
+	switch verdict {
+	case Bad:
+		b.FirstBad, b.Events = before, nil
+	case Skip:
+		b.Skipped++
+	}
+	return err
 }
 
 func errWrongEnd(at hlc.Timestamp, got, want Verdict) error {

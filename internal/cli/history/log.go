@@ -14,6 +14,7 @@ import (
 type LogOptions struct {
 	Since, Until hlc.Timestamp // inclusive; 0 is no bound
 	Limit        int           // the most events to return; 0 is no limit
+	Writes       bool          // see mountcall.LogRequest
 }
 
 // Log returns the changes to a file, following its renames, or to everything below a directory,
@@ -32,7 +33,9 @@ func Deleted(ctx context.Context, t mountcall.Target, o LogOptions) (mountcall.L
 
 func events(ctx context.Context, t mountcall.Target, o LogOptions, deleted bool) (mountcall.LogReply, error) {
 	var all []mountcall.Event
-	req := mountcall.LogRequest{Path: t.Path, Since: o.Since, Until: o.Until, Limit: o.Limit, Deleted: deleted}
+	req := mountcall.LogRequest{
+		Path: t.Path, Since: o.Since, Until: o.Until, Limit: o.Limit, Deleted: deleted, Writes: o.Writes,
+	}
 	last, err := mountcall.Log.Stream(ctx, t.Mount, req, func(part mountcall.LogReply) error {
 		all = append(all, part.Events...)
 		return nil

@@ -51,6 +51,7 @@ type changeFinder struct {
 	retained     retention.Retained
 	after, until hlc.Timestamp
 	namesOnly    bool // skip changes of contents and attributes
+	maxWrites    int  // if not 0, each write is a change, and a file with more than this many is sampled
 	changed      *inodeFilter
 
 	mu      sync.Mutex // the files of a directory are examined in parallel, since the reads may be remote
@@ -186,6 +187,39 @@ func (s *changeFinder) writeRuns(n namedFile) (runs []writeRun) {
 	return runs
 }
 
+// writes is like writeRuns, but makes each write after s.after a run of its own. Whenever it has more than
+// s.maxWrites, it drops every other one.
+func (s *changeFinder) writes(n namedFile) (runs []writeRun) {
+	count, stride, previous := 0, 1, hlc.Latest
+	sub := s.c.Store.DataShard(n.Ino)
+	s.versions(n, sub, contents.AttrKey(n.Ino), func(value []byte, since, at hlc.Timestamp) bool {
+		a, err := contents.DecodeAttr(value)
+		changed := min(since, hlc.Timestamp(a.Ctime))
+		if err != nil || changed <= max(n.Since, s.after) {
+			return false
+		}
+		if changed == previous { // the newer row changed only the atime
+			if run := &runs[len(runs)-1]; run.last == changed {
+				run.at = at
+			}
+			return true
+		}
+		if count%stride == 0 {
+			runs = append(runs, writeRun{first: changed, last: changed, at: at, author: a.Author})
+		}
+		count, previous = count+1, changed
+		if len(runs) > s.maxWrites {
+			half := (len(runs) + 1) / 2
+			for i := range half {
+				runs[i] = runs[2*i]
+			}
+			runs, stride = runs[:half], 2*stride
+		}
+		return true
+	})
+	return runs
+}
+
 // attributeChanges returns the changes of an inode's record during a binding, newest first, except
 // those that only reflect links or directory entries.
 func (s *changeFinder) attributeChanges(n namedFile) (found []writeRun) {
@@ -219,7 +253,11 @@ func (s *changeFinder) addVersions(n namedFile) (filled writeRun, _ error) {
 		if err := s.addFileGaps(n); err != nil {
 			return filled, err
 		}
-		runs = s.writeRuns(n)
+		if s.maxWrites != 0 {
+			runs = s.writes(n)
+		} else {
+			runs = s.writeRuns(n)
+		}
 	}
 	if last := len(runs) - 1; last >= 0 && s.fills(n, runs[last]) {
 		runs[last].first, filled = n.Since, runs[last]
@@ -247,6 +285,9 @@ func (s *changeFinder) fills(n namedFile, run writeRun) bool {
 	first := s.first(n).at
 	if run.at == first {
 		return true // no retained timestamp shows the file before the run
+	}
+	if s.maxWrites != 0 {
+		return false
 	}
 	inode, _ := namespace.Stat(s.c.Store.Before(s.c.Ctx, ids.Namespace, first+1), n.Ino)
 	return inode.Btime == int64(n.Since) && run.first-n.Since < sameSave && !run.reopened && run.last > s.after

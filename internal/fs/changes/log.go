@@ -146,6 +146,9 @@ func Log(c *command.Call, req mountcall.LogRequest) (reply mountcall.LogReply, e
 			"name the directory below which files were removed")
 	}
 	q.namesOnly = req.Deleted
+	if req.Writes {
+		q.maxWrites = command.MaxItems
+	}
 	collect := func(e mountcall.Event) (err error) {
 		if len(reply.Events) == command.ReplyItems {
 			err, reply.Events = c.Send(reply), nil
@@ -334,10 +337,13 @@ func (q *logQuery) authorOf(l logChange) ids.Author {
 // Moments serves mountcall.Moments.
 func Moments(c *command.Call, req mountcall.MomentsRequest) (reply mountcall.MomentsReply, err error) {
 	q, err := newLogQuery(c, req.Path, req.After, req.Until)
-	if err == nil {
-		err = q.find(false)
-	}
 	if err != nil {
+		return reply, err
+	}
+	if req.Writes {
+		q.maxWrites = mountcall.MaxWrites
+	}
+	if err := q.find(false); err != nil {
 		return reply, err
 	}
 	shown := func(e entryAt) (ok bool) {
