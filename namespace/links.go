@@ -108,6 +108,17 @@ func Entries(x *index.Index, dir ids.Ino, name string, fn func(Entry, Type)) {
 	})
 }
 
+// EntriesNamed is like Entries for all directories, and the names that match accepts. It reads every entry
+// of the filesystem.
+func EntriesNamed(x *index.Index, match func(name string) bool, fn func(Entry, Type)) {
+	allVersions(x, []byte{tableDirent}, []byte{tableDirent + 1}, func(v index.Version) {
+		if dir, name := keyIno(v.Key), keyName(v.Key); match(name) {
+			ino, t := mustDirent(dir, name, v.Value)
+			fn(Entry{dir, name, ino, v.Since, v.Until}, t)
+		}
+	})
+}
+
 // EntriesOf is like Entries for the entries that refer or referred to an inode.
 func EntriesOf(x *index.Index, ino ids.Ino, fn func(Entry)) {
 	from, to := LinkRange(ino)

@@ -22,19 +22,22 @@ import (
 
 const purgeHelp = `Erase the contents of every regular file that is or ever was at or below PATH: from all history and
 snapshots, and from the disks of all nodes. Files that exist there now are deleted. This cannot be
-undone. Only root may run it, and it asks first.
+undone. Only root and the user that runs the node may run it, and it asks first.
 
 It lists other paths that share the data: hard links, earlier and later names, and copies made by cp
 or dfs restore. What exists outside PATH is not changed, so its data stays on the disks until you purge
 that path too. Names, sizes, times and extended attributes stay in history.
+
+It also lists likely siblings, deleted ones too: files whose names suggest that a program has copied the
+contents there, such as an editor's swap, backup and undo files. --siblings purges those as well.
 
 Reading a purged version fails at once. The command then waits until the nodes have erased the data.
 A node that is down does so when it returns. --list shows the audit records, and which nodes are done.`
 
 type purgeFlags struct {
 	discardFlags
-	list, asJSON bool
-	wait         time.Duration
+	list, siblings, asJSON bool
+	wait                   time.Duration
 }
 
 // purgePollPeriod is how often dfs purge asks which nodes have erased the data.
@@ -47,6 +50,7 @@ func newPurge(e *env) *cobra.Command {
 		Short: "Erase a path's contents from history, snapshots and disks",
 		Long:  purgeHelp,
 		Example: `  dfs purge /mnt/dfs/src/id_rsa
+  dfs purge --siblings /mnt/dfs/app/.env           # with swap and backup files
   dfs purge --dry-run /mnt/dfs/customers/acme      # what would be erased
   dfs purge --list /mnt/dfs                        # the purges of this filesystem`,
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -56,7 +60,7 @@ func newPurge(e *env) *cobra.Command {
 			return needArgs("a path")(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if flags.wait < 0 || flags.list && (flags.yes || flags.dryRun) {
+			if flags.wait < 0 || flags.list && (flags.yes || flags.dryRun || flags.siblings) {
 				return usageError("dfs purge --help", "--wait must not be negative, and --list takes only --json")
 			}
 			t, err := e.findTarget(cmd.Context(), append(args, ".")[0], mountcall.Resolve)
@@ -71,6 +75,7 @@ func newPurge(e *env) *cobra.Command {
 	}
 	flags.addTo(cmd)
 	cmd.Flags().BoolVar(&flags.list, "list", false, "list the purges of the filesystem that PATH is in (default: .)")
+	cmd.Flags().BoolVar(&flags.siblings, "siblings", false, "also purge the likely siblings that the plan lists")
 	cmd.Flags().DurationVar(&flags.wait, "wait", 5*time.Minute, "how long to wait for the nodes to erase the data")
 	cmd.Flags().BoolVar(&flags.asJSON, "json", false, "print JSON")
 	return cmd
@@ -78,13 +83,14 @@ func newPurge(e *env) *cobra.Command {
 
 // purgeReport is the output of dfs purge --json.
 type purgeReport struct {
-	Path    string         `json:"path"`
-	DryRun  bool           `json:"dry_run"`
-	Files   int            `json:"files"`   // that are or were at or below the path
-	Deleted int            `json:"deleted"` // names that existed there
-	Shared  []sharedReport `json:"shared"`
-	Omitted int            `json:"shared_omitted,omitempty"`
-	Record  *auditReport   `json:"record,omitempty"`
+	Path     string          `json:"path"`
+	DryRun   bool            `json:"dry_run"`
+	Files    int             `json:"files"`   // that are or were at or below the path
+	Deleted  int             `json:"deleted"` // names that existed there
+	Shared   []sharedReport  `json:"shared"`
+	Siblings []siblingReport `json:"siblings"`
+	Omitted  int             `json:"shared_omitted,omitempty"`
+	Record   *auditReport    `json:"record,omitempty"`
 }
 
 type sharedReport struct {
@@ -92,6 +98,13 @@ type sharedReport struct {
 	Relation mountcall.Relation `json:"relation"`
 	Exists   bool               `json:"exists"`
 	Keeps    bool               `json:"keeps_data"`
+}
+
+type siblingReport struct {
+	Path     string `json:"path"`
+	Kind     string `json:"kind"`
+	Exists   bool   `json:"exists"`
+	Included bool   `json:"included"` // in the purge
 }
 
 // auditReport is an element of the output of dfs purge --list --json.
@@ -115,11 +128,21 @@ func mountedPath(m mountcall.Mount, dir, path string) string {
 	return "dfs:/" + path
 }
 
-func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply) purgeReport {
+func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply, siblings bool) purgeReport {
 	report := purgeReport{
-		Path: t.Abs(), Files: r.Files, Deleted: r.Current, Shared: []sharedReport{}, Omitted: r.Omitted,
+		Path: t.Abs(), Files: r.Files, Deleted: r.Current, Omitted: r.Omitted,
+		Shared: []sharedReport{}, Siblings: []siblingReport{},
+	}
+	included := map[string]bool{}
+	for _, s := range r.Siblings {
+		path := mountedPath(t.Mount, r.Dir, s.Path)
+		included[s.Path] = siblings && filepath.IsAbs(path) && !strings.HasPrefix(s.Path, "?/") // the mount shows it
+		report.Siblings = append(report.Siblings, siblingReport{path, s.Kind, s.Exists, included[s.Path]})
 	}
 	for _, s := range r.Shared {
+		if included[s.Path] {
+			continue
+		}
 		path := mountedPath(t.Mount, r.Dir, s.Path)
 		report.Shared = append(report.Shared, sharedReport{path, s.Relation, s.Exists, s.Keeps})
 	}
@@ -142,7 +165,7 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "purge %s", describe.Path(t.Abs()))
 	}
-	report := newPurgeReport(t, plan)
+	report := newPurgeReport(t, plan, flags.siblings)
 	report.DryRun = flags.dryRun
 	if !flags.asJSON {
 		e.print("%s", report.planText())
@@ -153,7 +176,7 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 		if err := e.confirm(ctx, flags.yes, ""); err != nil {
 			return err
 		}
-		if report.Record, err = e.runPurge(ctx, t, plan, flags); err != nil {
+		if report.Record, err = e.runPurge(ctx, t, report, flags); err != nil {
 			return err
 		}
 	}
@@ -166,15 +189,28 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 	return nil
 }
 
-// runPurge purges a path, and waits until only absent nodes have yet to erase the data.
+// runPurge carries out a plan, and waits until only absent nodes have yet to erase the data.
 func (e *env) runPurge(
-	ctx context.Context, t mountcall.Target, plan mountcall.PurgeReply, flags purgeFlags,
+	ctx context.Context, t mountcall.Target, plan purgeReport, flags purgeFlags,
 ) (*auditReport, error) {
 	bar, deleted := e.newProgress(inItems, flags.asJSON), int64(0)
 	defer bar.clear()
+	// Nodes erase in the order of the purges, so the record of the last one speaks for all.
+	for _, s := range plan.Siblings {
+		if !s.Included {
+			continue
+		}
+		path, err := filepath.Rel(t.Mount.Dir, s.Path)
+		if err == nil {
+			_, err = history.Purge(ctx, mountcall.Target{Mount: t.Mount, Path: path}, func() {})
+		}
+		if err != nil {
+			return nil, errs.Wrap(errs.KindOf(err), err, "the purge is incomplete, and can be repeated")
+		}
+	}
 	id, err := history.Purge(ctx, t, func() {
 		deleted++
-		bar.set("deleting files", deleted, int64(plan.Current))
+		bar.set("deleting files", deleted, int64(plan.Deleted))
 	})
 	if err != nil {
 		return nil, errs.Wrap(errs.KindOf(err), err, "the purge is incomplete, and can be repeated")
@@ -211,10 +247,29 @@ func (r purgeReport) planText() string {
 		fmt.Fprintf(w, "  %s\t%s\t%s\n", describe.Path(s.Path), s.Relation, effect)
 	}
 	w.Flush()
+	if len(r.Siblings) > 0 {
+		b.WriteString("likely siblings, which --siblings purges too:\n")
+	}
+	for _, s := range r.Siblings {
+		fmt.Fprintf(w, "  %s\t%s\t%s\n", describe.Path(s.Path), s.Kind, s.effect())
+	}
+	w.Flush()
 	if r.Omitted > 0 {
 		fmt.Fprintf(&b, "  and %d more\n", r.Omitted)
 	}
 	return b.String()
+}
+
+func (s siblingReport) effect() string {
+	switch {
+	case s.Included && s.Exists:
+		return "is deleted and erased"
+	case s.Included:
+		return "its history is erased"
+	case s.Exists:
+		return "keeps its contents"
+	}
+	return "deleted; keeps its history"
 }
 
 func (r purgeReport) resultText() string {
@@ -225,6 +280,10 @@ func (r purgeReport) resultText() string {
 	if i := slices.IndexFunc(r.Shared, func(s sharedReport) bool { return s.Keeps }); i >= 0 {
 		text += fmt.Sprintf("the data that other paths keep is still on the disks; purge each, as in: dfs purge %s\n",
 			describe.Path(hint.Quote(r.Shared[i].Path)))
+	}
+	if slices.ContainsFunc(r.Siblings, func(s siblingReport) bool { return !s.Included }) {
+		text += fmt.Sprintf("likely siblings are still on the disks; to erase them: dfs purge --siblings %s\n",
+			describe.Path(hint.Quote(r.Path)))
 	}
 	return text
 }

@@ -58,6 +58,7 @@ func TestPurge(t *testing.T) {
 	first, second, linked, shredded := rand.Text(), rand.Text(), rand.Text(), rand.Text()
 	run(t, c.path(1), "sh", "-ec", `mkdir old; for i in $(seq 200); do echo $0; done >old/key; mv old dir
 		mkdir @snapshots/first; echo $1 >dir/.new; mv dir/.new dir/key; mkdir @snapshots/second
+		echo $1 | tee dir/key~ >dir/.key.swp; rm dir/.key.swp
 		echo $2 >shared; ln shared link; cp shared copy; echo kept >dir/other; sync dir/other`, first, second, linked)
 
 	t.Run("refusals", func(t *testing.T) {
@@ -112,7 +113,7 @@ func TestPurge(t *testing.T) {
 	if c.nodesWith(first) != 3 || c.nodesWith(second) != 3 { // their segment is compacted by now
 		t.Fatal("data that is not purged was not found")
 	}
-	out := c.purge("--yes", filepath.Join(client, "dir", "key"))
+	out := c.purge("--yes", "--siblings", filepath.Join(client, "dir", "key"))
 	done := slices.Equal(out.Record.Erased, []int{1, 2, 3})
 	if out.Files != 2 || !done || c.nodesWith(first)+c.nodesWith(second) > 0 {
 		t.Errorf("MT5: data remains after %+v", out)

@@ -7,8 +7,8 @@ import (
 
 // Purge makes the contents of all regular files that have ever been at or below a path unreadable,
 // and has the nodes erase them. A file that still has a name keeps what it has had since it left
-// the path, so the caller first deletes the files there. Only root may call it, on a writable mount
-// of the whole filesystem. A dry run fails with errs.NotFound if there is no such file in history.
+// the path, so the caller first deletes the files there. Only an administrator may call it, on a writable
+// mount of the whole filesystem. A dry run fails with errs.NotFound if there is no such file in history.
 var Purge = Call[PurgeRequest, PurgeReply]{Method: "purge", Repeatable: true}
 
 // PurgeRequest is the request of Purge.
@@ -21,11 +21,20 @@ type PurgeRequest struct {
 // PurgeReply is the reply of Purge. Unlike in other calls, its paths are relative to the root of the
 // filesystem, because they may be anywhere.
 type PurgeReply struct {
-	Dir     string       // the directory of the call
-	Files   int          // regular files that are or have been at or below the path
-	Current int          // how many of their names exist there now
-	Shared  []SharedPath // those that keep data come first
-	Omitted int          // further elements of Shared, which did not fit
+	Dir      string       // the directory of the call
+	Files    int          // regular files that are or have been at or below the path
+	Current  int          // how many of their names exist there now
+	Shared   []SharedPath // those that keep data come first
+	Siblings []Sibling    // sorted by path; only in a dry run
+	Omitted  int          // further elements of Shared and Siblings, which did not fit
+}
+
+// A Sibling is a path outside a purged one whose name suggests that a program has put a copy of a purged
+// file there. The purge leaves some of its contents readable, now or in history.
+type Sibling struct {
+	Path   string
+	Kind   string // for people, such as "vim swap file"
+	Exists bool
 }
 
 // A SharedPath is a path outside a purged one that has or had some of the same data.
@@ -46,8 +55,8 @@ const (
 	Copy      Relation = "copy"      // another file, which shares stored data
 )
 
-// Purges returns the audit records of purges, oldest first. Only root may call it, on a mount of the
-// whole filesystem.
+// Purges returns the audit records of purges, oldest first. Only an administrator may call it, on a
+// mount of the whole filesystem.
 var Purges = Call[PurgesRequest, PurgesReply]{Method: "purges", Repeatable: true}
 
 // PurgesRequest is the request of Purges.

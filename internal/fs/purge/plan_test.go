@@ -2,6 +2,7 @@ package purge
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"dfs/internal/index"
@@ -61,5 +62,45 @@ func TestPlan(t *testing.T) {
 	}
 	if tree, all := newPlan(x, "dir"), newPlan(x, "."); len(tree.files) != 4 || len(all.files) != 5 {
 		t.Errorf("the tree has %d files, and the root %d", len(tree.files), len(all.files))
+	}
+
+	create(first, "key.orig", namespace.Regular)
+	create(second, ".key.swp", namespace.Regular)
+	do(namespace.Unlink{Parent: second, Name: ".key.swp"})
+	move(second, "key", second, "key~")
+	create(second, "key.tmp", namespace.Regular) // becomes the file itself
+	move(second, "key.tmp", second, "key")
+	create(second, "key.old", namespace.Directory)
+	for _, name := range []string{"%mnt%dir%key.swp", "#!mnt!dir!key#", "%mnt%dir%keys.swp", "key.bak"} {
+		create(root, name, namespace.Regular)
+	}
+	const siblings = "[{#!mnt!dir!key# editor's copy true} {%mnt%dir%key.swp editor's copy true} " +
+		"{backup/key.orig backup true} {dir/.key.swp vim swap file false} {dir/key~ backup true}]"
+	if got := fmt.Sprint(newPlan(x, "dir/key").siblings("dir/key")); got != siblings {
+		t.Errorf("siblings: %s", got)
+	}
+	create(root, "key", namespace.Regular)
+	if got := fmt.Sprint(newPlan(x, "key").siblings("key")); got != "[{key.bak backup true}]" {
+		t.Errorf("siblings of another file of that name: %s", got)
+	}
+}
+
+func TestSiblingNames(t *testing.T) {
+	for _, c := range []struct {
+		original, names string
+		deleted, want   bool
+	}{
+		{"a.txt", ".a.txt.swp .a.txt.swo .a.txt.un~ a.txt~ #a.txt# a.txt.~2~ a.txt.bak a.txt.orig a.txt.save.1 " +
+			"a.txt.tmp a.txt.tmp.4711 a.txt.9f3c.tmp .a.txt.Xk2a9B a.txt___jb_old___ a.txt.bak-2026-11-22", false, true},
+		{".env", ".env.swp ..env.un~ .env~", false, true},
+		{"key", "key.Xk2a9B key.2837465 key.new", true, true},
+		{"key", "key.Xk2a9B key.sha256 key.new", false, false},
+		{"key", "key keys key.pub key.svg key.config key.template key.tmpl monkey~ .keys.swp", true, false},
+	} {
+		for name := range strings.FieldsSeq(c.names) {
+			if kind := (originals{c.original: true}).kindOf(name, c.deleted); (kind != "") != c.want {
+				t.Errorf("%s beside %s (deleted: %v) has the kind %q", name, c.original, c.deleted, kind)
+			}
+		}
 	}
 }

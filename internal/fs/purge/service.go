@@ -88,6 +88,15 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	})
 	reply.Files, reply.Current = len(p.files), p.current()
 	size := 0
+	if q.DryRun {
+		for _, sibling := range p.siblings(q.Path) {
+			if size += itemBytes + len(sibling.Path); size <= replyBytes {
+				reply.Siblings = append(reply.Siblings, sibling)
+			} else {
+				reply.Omitted++
+			}
+		}
+	}
 	for _, shared := range p.shared(copies) {
 		if size += itemBytes + len(shared.Path); size <= replyBytes {
 			reply.Shared = append(reply.Shared, shared)
