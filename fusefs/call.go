@@ -34,6 +34,7 @@ type callServer struct {
 	commands *command.Mount
 	restorer *restore.Restorer
 	purges   *purgeWatcher
+	proofs   proofTable
 }
 
 // send passes a reply that is not the last one; see command.Call.Send.
@@ -77,7 +78,8 @@ type callState struct {
 	request mountcall.Assembler
 	frames  chan []byte // nil until the handler starts
 	unsent  []byte
-	local   bool // the call needs no group
+	proof   *proof // nil unless the caller was challenged
+	local   bool   // the call needs no group
 }
 
 func (t *callTable) find(fh uint64) *callState {
@@ -151,33 +153,63 @@ func (t *callTable) setPaused(paused bool) {
 	}
 }
 
-// sendCall serves mountcall.IoctlSend on the handle h, which is nil if it is unknown.
-func (cs *callServer) sendCall(ctx *vfs.Caller, in *fuse.IoctlIn, h *handle, page []byte) syscall.Errno {
+// lockNew returns the call on the handle h, which is nil if it is unknown, if its handler has not started.
+// The caller must unlock it.
+func (cs *callServer) lockNew(ctx *vfs.Caller, in *fuse.IoctlIn, h *handle) (*callState, syscall.Errno) {
 	switch {
 	case h == nil || h.dir == nil:
-		return syscall.ENOTTY
+		return nil, syscall.ENOTTY
 	case !h.n.live():
-		return syscall.EROFS
+		return nil, syscall.EROFS
 	}
 	uid, _ := ctx.Owner()
 	s := cs.open(cs.ctx, in.Fh, uid)
 	if s == nil {
-		return mountcall.ErrTooMany
+		return nil, mountcall.ErrTooMany
 	}
 	if !s.mu.TryLock() {
-		return mountcall.ErrDropped
+		return nil, mountcall.ErrDropped
+	}
+	if s.ctx.Err() != nil || s.frames != nil || s.uid != uid {
+		s.mu.Unlock()
+		return nil, mountcall.ErrDropped
+	}
+	return s, 0
+}
+
+// challenge serves mountcall.IoctlChallenge, and returns the number of bytes in page.
+func (cs *callServer) challenge(ctx *vfs.Caller, in *fuse.IoctlIn, h *handle, page []byte) (int, syscall.Errno) {
+	s, errno := cs.lockNew(ctx, in, h)
+	if s == nil {
+		return 0, errno
 	}
 	defer s.mu.Unlock()
-	if s.ctx.Err() != nil || s.frames != nil || s.uid != uid {
-		return mountcall.ErrDropped
+	clear(page)
+	c, _ := cs.inspectCaller(in.Pid, s.uid, h.n)
+	if s.proof != nil || c.Creds.Identified && c.ReadOnly != command.ErrUnknownMount {
+		return 0, 0
 	}
+	s.proof = cs.proofs.begin(s.ctx, ctx, h.n.id)
+	return copy(page, s.proof.token), 0
+}
+
+// sendCall serves mountcall.IoctlSend.
+func (cs *callServer) sendCall(ctx *vfs.Caller, in *fuse.IoctlIn, h *handle, page []byte) syscall.Errno {
+	s, errno := cs.lockNew(ctx, in, h)
+	if s == nil {
+		return errno
+	}
+	defer s.mu.Unlock()
 	request, errno := s.request.Add(page)
 	if request == nil {
 		return errno
 	}
 	s.frames, s.local = make(chan []byte), request.Method == string(mountcall.Overview.Method)
-	caller, refusal := cs.inspectCaller(in.Pid, uid, h.n)
-	c := cs.commands.NewCall(cs.fs.Callers.New(s.ctx, s.ctx.Done(), vfs.Origin{UID: uid}), caller, s.send)
+	caller, refusal := cs.inspectCaller(in.Pid, s.uid, h.n)
+	if s.proof != nil {
+		s.proof.complete(&caller)
+	}
+	c := cs.commands.NewCall(cs.fs.Callers.New(s.ctx, s.ctx.Done(), vfs.Origin{UID: caller.UID}), caller, s.send)
 	s.running.Add(1)
 	cs.fs.Tasks.Start(func() {
 		defer s.running.Done()

@@ -1,6 +1,8 @@
 package fusefs
 
 import (
+	"errors"
+	"io"
 	"log/slog"
 	"os"
 	"os/exec"
@@ -31,8 +33,8 @@ func TestHistoryThroughIdmappedMount(t *testing.T) {
 	defer unix.Unmount(view.Dir, unix.MNT_DETACH)
 	onThreadOf(t, user, func() {
 		_, err := mountcall.Log.Do(t.Context(), view, mountcall.LogRequest{Path: "private"})
-		if errs.KindOf(err) != errs.NotPermitted {
-			t.Errorf("log: %v, want %v", err, errs.NotPermitted)
+		if errs.KindOf(err) != errs.AccessDenied {
+			t.Errorf("log: %v, want %v", err, errs.AccessDenied)
 		}
 		if _, err := os.ReadFile(view.Dir + "/@snapshots/s/private/f"); !os.IsPermission(err) {
 			t.Errorf("read in a directory that has been closed since: %v", err)
@@ -40,6 +42,49 @@ func TestHistoryThroughIdmappedMount(t *testing.T) {
 	})
 	if _, err := mountcall.Log.Do(t.Context(), view, mountcall.LogRequest{Path: "private"}); err != nil {
 		t.Errorf("log as root: %v", err)
+	}
+}
+
+// Through an idmapped mount, a user has the rights of the stored user that the mount maps it to.
+func TestRestoreThroughIdmappedMount(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir -m 700 own; mkdir -m 777 unmapped; echo old | tee own/f >unmapped/f; chown -R 7:8 own; "+
+		"chown 200000 unmapped")
+	then := m.moment(t)
+	m.sh(t, "rm own/f unmapped/f")
+	view := mountcall.Mount{Dir: filepath.Join(filepath.Dir(m.dir), "view")}
+	must(t, os.Mkdir(view.Dir, 0o755))
+	must(t, unix.MoveMount(idmappedTree(t, m), "", unix.AT_FDCWD, view.Dir, unix.MOVE_MOUNT_F_EMPTY_PATH))
+	defer unix.Unmount(view.Dir, unix.MNT_DETACH)
+	onThreadOf(t, 0, func() {
+		defer unix.Setfsgid(0)
+		defer unix.Setfsuid(0)
+		_, _ = unix.Setfsgid(idShift+8), unix.Setfsuid(idShift+7)
+		for path, want := range map[string]errs.Kind{"own": errs.OK, "unmapped": errs.AccessDenied} {
+			_, err := mountcall.Restore.Do(t.Context(), view, mountcall.RestoreRequest{Path: path, At: then})
+			if errs.KindOf(err) != want {
+				t.Errorf("restore %s: %v, want %v", path, err, want)
+			}
+		}
+	})
+	if st := stat(t, m.dir+"/own/f"); st.Uid != 7 || st.Gid != 8 {
+		t.Errorf("the restored file belongs to %d:%d, want 7:8", st.Uid, st.Gid)
+	}
+}
+
+// After a chroot into the filesystem, the caller's mount table does not show it.
+func TestCallerInChroot(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir jail")
+	cmd := exec.Command("perl", "-e", `chroot $ARGV[0] or die; $> = 7; close STDOUT; <STDIN>`, m.dir+"/jail")
+	in, err1 := cmd.StdinPipe()
+	out, err2 := cmd.StdoutPipe()
+	must(t, errors.Join(err1, err2, cmd.Start()))
+	defer cmd.Wait()
+	defer in.Close()
+	_, _ = io.ReadAll(out)
+	if c := m.f.cfg.credentialsOf(uint32(cmd.Process.Pid)); !c.Is(7) {
+		t.Errorf("the credentials are %+v", c)
 	}
 }
 
@@ -94,7 +139,7 @@ func TestKernelThreadIsNotRoot(t *testing.T) {
 func TestCallerThatSeesNoMount(t *testing.T) {
 	m := mount(t)
 	self := uint32(os.Getpid())
-	if proc.MayBeIdmapped(self, m.f.cfg.mountDevice) {
+	if seen, err := proc.MountsOf(self, m.f.cfg.mountDevice); err != nil || len(seen) != 1 || seen[0].Idmapped {
 		t.Error("a caller that sees only a plain mount counts as idmapped")
 	}
 	m.f.cfg.mountDevice = "0:0" // of no mount

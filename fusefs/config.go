@@ -12,6 +12,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/fusefs/internal/conn"
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
@@ -136,7 +137,9 @@ func (c *Config) mountOptions() *conn.MountOptions {
 // options returns the settings that go-fuse negotiates in INIT.
 func (c *Config) options() *fuse.MountOptions {
 	return &fuse.MountOptions{
-		MaxWrite: conn.MaxIO, MaxBackground: 128, EnableAcl: true, EnableLocks: true, IDMappedMount: true,
+		MaxWrite: conn.MaxIO, MaxBackground: 128, EnableAcl: true, EnableLocks: true,
+		// With this, most requests lack the caller's user, and /proc is the only other source.
+		IDMappedMount: proc.SeesAllThreads(),
 		// go-fuse logs only malformed requests, which matter only for debugging.
 		Logger: slog.NewLogLogger(c.Logger.Handler(), slog.LevelDebug),
 		PanicHandler: func(v any) fuse.Status {

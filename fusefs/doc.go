@@ -12,8 +12,8 @@
 //	history            the names of the past, and who may use them
 //
 // This package has what only FUSE needs: node IDs (nodes.go), handle numbers, directory offsets (dirs.go),
-// errno values, file handles for NFS (export.go), the transport of calls (call.go), and the handover to a
-// new process (upgrade.go).
+// errno values, file handles for NFS (export.go), the transport of calls (call.go, probes.go), and the
+// handover to a new process (upgrade.go).
 //
 // # Requests
 //

@@ -29,11 +29,7 @@ import (
 type historyKernel struct{ f *filesystem }
 
 func (k historyKernel) Credentials(thread uint32) vfs.Credentials {
-	c := proc.CredentialsOf(thread)
-	if c.Identified && !c.IsRoot() && proc.MayBeIdmapped(thread, k.f.cfg.mountDevice) {
-		return vfs.Credentials{}
-	}
-	return c
+	return k.f.cfg.credentialsOf(thread)
 }
 
 func (historyKernel) Process(thread uint32) uint32 { return proc.ProcessOf(thread) }

@@ -34,6 +34,10 @@ func (f *filesystem) Ioctl(
 	defer f.end(ctx, &code)
 	vfs.WillWait(ctx) // a call reads /proc, and waits for its handler
 	switch {
+	case in.Cmd == mountcall.IoctlChallenge:
+		n, errno := f.calls.challenge(ctx, in, f.handles.get(in.Fh), reply)
+		*out = fuse.IoctlOut{Result: int32(n)}
+		return fuse.Status(errno)
 	case in.Cmd == mountcall.IoctlSend:
 		return fuse.Status(f.calls.sendCall(ctx, in, f.handles.get(in.Fh), arg))
 	case in.Cmd == mountcall.IoctlReceive:

@@ -19,7 +19,8 @@ type nodeID uint64
 
 const (
 	historicalBit = 1 << 63
-	inoBits       = 48 // width of the inode number in a live ID
+	probeTag      = 0b101 << 61 // the top bits of the ID of a probe, which is not in the table; see probes.go
+	inoBits       = 48          // width of the inode number in a live ID
 
 	// rootID is the ID of the mount's root, whatever its inode number (Config.Root).
 	rootID nodeID = 1

@@ -60,7 +60,7 @@ func Mount(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s.f.subscribe()
-	s.conn.Start(s.f)
+	s.conn.Start(withProbes{s.f})
 	s.workers.Go(func() { s.f.fs.Start(s.ctx) })
 	s.startWorkers()
 	go s.finish()

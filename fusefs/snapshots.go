@@ -6,7 +6,6 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/fusefs/internal/kcache"
-	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
@@ -76,9 +75,9 @@ func (e *snapshotEditor) remove(ctx *vfs.Caller, name string) error {
 
 // checkOwner fails unless the caller may remove or rename a snapshot.
 func (e *snapshotEditor) checkOwner(ctx *vfs.Caller, name string) error {
-	uid, _ := ctx.Owner()
-	if uid != 0 && proc.MayBeIdmapped(ctx.Thread, e.cfg.mountDevice) {
-		uid = ids.UnknownUID
+	uid := ctx.UID
+	if creds := e.cfg.credentialsOf(ctx.Thread); creds.Identified {
+		uid = creds.UID
 	}
 	return e.history.CheckSnapshotOwner(ctx, uid, name)
 }

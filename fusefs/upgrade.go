@@ -136,7 +136,7 @@ func TakeOver(cfg Config, h Handover) (s *Server, err error) {
 		c.Conn.Requests = h.waiting.Leave()
 	}
 	if err = s.f.restore(&c); err == nil {
-		err = s.conn.Restore(s.f, c.Conn)
+		err = s.conn.Restore(withProbes{s.f}, c.Conn)
 	}
 	if err != nil {
 		s.close()

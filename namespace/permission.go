@@ -51,6 +51,10 @@ func (p Permission) AllowsAll(want Right) bool {
 	return !slices.ContainsFunc(p.entries(), func(e aclEntry) bool { return !e.grants(want) })
 }
 
+// UnknownGroups, among the groups of a user, means that there may be more. The user then has a right only
+// if no further group would take it away.
+const UnknownGroups = ids.UnknownUID
+
 // Allows reports whether an unprivileged user in the given groups has the right, by the access
 // check algorithm of acl(5).
 func (p Permission) Allows(uid uint32, groups []uint32, want Right) bool {
@@ -69,6 +73,8 @@ func (p Permission) Allows(uid uint32, groups []uint32, want Right) bool {
 				return mask.grants(want)
 			}
 			inGroup = true
+		case (e.tag == tagGroupObj || e.tag == tagGroup) && slices.Contains(groups, UnknownGroups):
+			inGroup = inGroup || !e.grants(want) || !mask.grants(want)
 		}
 	}
 	return !inGroup && other.grants(want)

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/ids"
 )
 
 var ownUIDMap = sync.OnceValue(func() string { return procFile(uint32(os.Getpid()), "uid_map") })
@@ -19,8 +20,8 @@ func CredentialsOf(thread uint32) vfs.Credentials {
 	c := parseCredentials(procStatus(thread))
 	if c.Caps != 0 {
 		if uidMap := procFile(thread, "uid_map"); uidMap != ownUIDMap() {
-			c.Nested, c.Caps = true, 0
-			c.UIDMap, c.GIDMap = readIDMap(uidMap), readIDMap(procFile(thread, "gid_map"))
+			groups := ids.ParseIDMap(procFile(thread, "gid_map"))
+			c.Reach.Namespace = &ids.Mapping{Users: ids.ParseIDMap(uidMap), Groups: groups}
 		}
 	}
 	return c
@@ -51,14 +52,4 @@ func parseIDs(text string) (all []uint32) {
 		}
 	}
 	return all
-}
-
-// readIDMap returns the IDs of the node's user namespace that the text of a uid_map or gid_map covers.
-func readIDMap(text string) (m vfs.IDMap) {
-	for line := range strings.Lines(text) {
-		if r := parseIDs(line); len(r) == 3 {
-			m = append(m, vfs.IDRange{First: r[1], Count: r[2]})
-		}
-	}
-	return m
 }

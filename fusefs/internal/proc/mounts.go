@@ -4,41 +4,63 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/mountpoint"
 )
 
 // FUSE does not say through which mount a request came. That matters where the server checks
 // permissions itself: the kernel lets an ioctl pass a read-only bind mount, and through an idmapped
-// mount the IDs in /proc are not those that are stored. So the server looks at the caller's mounts,
-// and refuses if it cannot.
+// mount the IDs in /proc are not those that are stored. So the server looks at the caller's mounts.
 
-// mountsOf returns the mounts of a device that a thread sees. It fails if they cannot be read.
-func mountsOf(thread uint32, device string) ([]mountpoint.Mount, error) {
-	all, err := mountpoint.ListOf(strconv.FormatUint(uint64(thread), 10))
-	return slices.DeleteFunc(all, func(m mountpoint.Mount) bool { return m.Device != device }), err
+// MountsOf returns the mounts of a device that a thread sees. It fails if they cannot be read. If there is
+// none, the thread has used one that is detached or outside its root, which may be any.
+func MountsOf(thread uint32, device string) ([]mountpoint.Mount, error) {
+	name := nameOf(thread)
+	mounts, err := mountpoint.ListOf(name)
+	if err != nil {
+		return nil, err
+	}
+	if !slices.ContainsFunc(mounts, func(m mountpoint.Mount) bool { return m.Path == "/" }) {
+		if root, err := mountpoint.RootOf(name); err == nil {
+			mounts = append(mounts, root)
+		}
+	}
+	return slices.DeleteFunc(mounts, func(m mountpoint.Mount) bool { return m.Device != device }), nil
 }
 
-// MayBeIdmapped reports whether a request of a thread may have come through an idmapped mount. A thread
-// that sees no mount of the device has used one that is detached or outside its root, which may be any.
-func MayBeIdmapped(thread uint32, device string) bool {
-	mounts, err := mountsOf(thread, device)
-	return err != nil || len(mounts) == 0 ||
-		slices.ContainsFunc(mounts, func(m mountpoint.Mount) bool { return m.Idmapped })
+// CredentialsOn returns the credentials of a thread whose request has come through one of some mounts. They
+// are zero unless all of those are known to map IDs in the same way. The exception is root with CAP_SYS_ADMIN,
+// which could make any mount.
+func CredentialsOn(thread uint32, mounts func() []mountpoint.Mount) vfs.Credentials {
+	c := CredentialsOf(thread)
+	if !c.Identified || c.IsRoot() && c.Capable(unix.CAP_SYS_ADMIN) {
+		return c
+	}
+	all := mounts()
+	if len(all) > 0 && !slices.ContainsFunc(all, func(m mountpoint.Mount) bool { return m.Idmapped }) {
+		return c
+	}
+	mapping, err := mountpoint.CommonMapping(nameOf(thread), all)
+	if err != nil {
+		return vfs.Credentials{}
+	}
+	return c.Through(mapping)
 }
 
 // MountsOfOpenDir returns the mounts through which a thread has a directory open. That need not
 // include the one of its request, since another thread may have closed that descriptor; but the
 // caller could have used any of them. It fails if the descriptors cannot be read.
 func MountsOfOpenDir(thread uint32, device string, dir ids.Ino) (open []mountpoint.Mount, _ error) {
-	mounts, err := mountsOf(thread, device)
+	mounts, err := MountsOf(thread, device)
 	if err != nil {
 		return nil, err
 	}
-	fds, err := os.ReadDir(fmt.Sprintf("/proc/%d/fdinfo", thread))
+	fds, err := os.ReadDir(dirOf(thread) + "/fdinfo")
 	readable := false
 	for _, fd := range fds {
 		info := procFile(thread, "fdinfo/"+fd.Name()) // see proc_pid_fdinfo(5)
@@ -61,6 +83,6 @@ func MountsOfOpenDir(thread uint32, device string, dir ids.Ino) (open []mountpoi
 
 // WorkingDirOf returns the path of a thread's working directory, or "" if that cannot be read.
 func WorkingDirOf(thread uint32) string {
-	dir, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", thread))
+	dir, _ := os.Readlink(dirOf(thread) + "/cwd")
 	return dir
 }

@@ -2,7 +2,6 @@ package proc
 
 import (
 	"bytes"
-	"fmt"
 	"os"
 	"slices"
 	"strconv"
@@ -22,9 +21,9 @@ func (Threads) Killed(thread uint32) bool {
 	if thread == 0 {
 		return false
 	}
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", thread))
+	status, err := os.ReadFile(dirOf(thread) + "/status")
 	if err != nil {
-		return os.IsNotExist(err)
+		return unix.Kill(int(thread), 0) == unix.ESRCH
 	}
 	return isPending(string(status), unix.SIGKILL) || exitingOnSignal(thread)
 }
@@ -32,7 +31,7 @@ func (Threads) Killed(thread uint32) bool {
 // exitingOnSignal reports whether a killed thread is already closing its files, by which time
 // SIGKILL is no longer pending. The wait(2) status is the last field of proc_pid_stat(5).
 func exitingOnSignal(thread uint32) bool {
-	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", thread))
+	stat, _ := os.ReadFile(dirOf(thread) + "/stat")
 	code, err := strconv.Atoi(string(bytes.TrimSpace(stat[bytes.LastIndexByte(stat, ' ')+1:])))
 	return err == nil && unix.WaitStatus(code).Signaled()
 }
@@ -99,8 +98,10 @@ func runTime(thread uint32) (_ time.Duration, ok bool) {
 }
 
 // procFile returns the first page of a file in /proc/THREAD, or "" if it cannot be read.
-func procFile(thread uint32, name string) string {
-	fd, err := unix.Open(fmt.Sprintf("/proc/%d/%s", thread, name), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+func procFile(thread uint32, name string) string { return firstPage(dirOf(thread) + "/" + name) }
+
+func firstPage(path string) string {
+	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return ""
 	}
@@ -112,7 +113,7 @@ func procFile(thread uint32, name string) string {
 
 // procStatus returns a thread's proc_pid_status(5), or "". Its list of groups can exceed a page.
 func procStatus(thread uint32) string {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", thread))
+	status, _ := os.ReadFile(dirOf(thread) + "/status")
 	return string(status)
 }
 
@@ -141,7 +142,7 @@ func (Threads) Credentials(thread uint32) vfs.Credentials { return CredentialsOf
 // user it acts for, so it stays unknown. It has no memory.
 func (Threads) UID(thread uint32) uint32 {
 	var st unix.Stat_t
-	if thread != 0 && unix.Stat("/proc/"+strconv.Itoa(int(thread)), &st) == nil &&
+	if thread != 0 && unix.Stat(dirOf(thread), &st) == nil &&
 		(st.Uid != 0 || !strings.HasPrefix(procFile(thread, "statm"), "0 ")) {
 		return st.Uid
 	}

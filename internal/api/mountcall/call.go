@@ -84,6 +84,9 @@ func (c Call[Req, Reply]) exchange(
 	}
 	defer unix.Close(fd)
 	dir := &conn{ctx: ctx, fd: fd, page: make([]byte, PageSize)}
+	if err := dir.prove(); err != nil {
+		return last, err
+	}
 	for offset := 0; offset < len(request); {
 		offset = fillPage(dir.page, request, offset)
 		if _, err := dir.ioctl(IoctlSend); err != nil {

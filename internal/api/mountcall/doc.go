@@ -5,7 +5,7 @@
 // A call is a request and one or more replies of package rpc. It travels in pages, by ioctls
 // on a directory that the client opens for that call alone:
 //
-//	open --> send ... send --> receive ... receive --> close
+//	open --> challenge --> send ... send --> receive ... receive --> close
 //
 // The handler starts with the last page of the request and runs outside the FUSE request loop.
 // Closing the directory cancels it, and so does the death of the client. Each call has a file in
@@ -13,6 +13,14 @@
 //
 // No ioctl waits long for a handler, so a call delays neither a signal nor a live upgrade. An
 // upgrade drops the calls in progress, and the client repeats those that are Repeatable.
+//
+// # Proofs
+//
+// The mount reads the caller's groups, capabilities and mounts from /proc. Where it cannot, as for a caller
+// outside of its PID namespace, it lets the kernel vouch for them. It shows the client probes: files in the
+// call's directory that are never listed and last as long as the call. The client makes system calls on
+// them that the kernel passes on only for a member of a group, with a capability, or on a writable mount
+// (proof.go). A client that proves less gains nothing by that.
 //
 // # Guarantees
 //

@@ -2,6 +2,7 @@ package mountcall
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"io/fs"
 	"os"
@@ -66,6 +67,9 @@ func Resolve(path string) (Target, error) {
 	if err != nil {
 		return Target{}, err
 	}
+	if !slices.ContainsFunc(mounts, func(m mountpoint.Mount) bool { return m.Path == "/" }) && isDFS("/") {
+		mounts = append(mounts, mountpoint.Mount{Path: "/", Type: mountpoint.Type}) // after chroot(2), it is not listed
+	}
 	w := walker{mounts: mounts, at: "/", rest: strings.Split(full, "/")}
 	for len(w.rest) > 0 {
 		if err := w.step(); err != nil {
@@ -77,6 +81,16 @@ func Resolve(path string) (Target, error) {
 		return Target{}, hint.Add(errs.New(errs.Invalid, "%s is not in a dfs", path), hintMounted)
 	}
 	return openable(m, w.at, w.time)
+}
+
+// isDFS reports whether a directory is in a mount that takes calls.
+func isDFS(dir string) bool {
+	var st unix.Statfs_t
+	if unix.Statfs(dir, &st) != nil || st.Type != unix.FUSE_SUPER_MAGIC {
+		return false
+	}
+	_, err := ResolveTime(context.Background(), Mount{Dir: dir}, "")
+	return errs.KindOf(err) != errs.NotSupported
 }
 
 // ResolveDir is Resolve for a path that should be a directory, so it follows every symbolic link.

@@ -24,6 +24,9 @@ const (
 	// IoctlReceive fetches the next bytes of the replies, each an rpc.Frame. Its result is their
 	// number, which is 0 if the handler has sent nothing for a while.
 	IoctlReceive = 2<<30 | PageSize<<16 | 0xdf<<8 | 2
+	// IoctlChallenge may precede the request. It fetches the start of the names of the call's probes. Its
+	// result is the length of that, or 0 if the mount needs no proof.
+	IoctlChallenge = 2<<30 | PageSize<<16 | 0xdf<<8 | 3
 )
 
 // The errors of the ioctls that a client can recover from.

@@ -24,7 +24,7 @@ func Watch(c *command.Call, feed Feed, req mountcall.WatchRequest) (reply mountc
 		return reply, errs.New(errs.NotSupported, "this mount has no change feed")
 	}
 	// Such a caller passes every check, also on a mount that hides history.
-	privileged := c.Creds.Override && !c.Creds.Nested
+	privileged := c.Creds.ReadsAll()
 	if !privileged {
 		if err := c.Admit(); err != nil {
 			return reply, err

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"os"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
@@ -25,15 +26,14 @@ type Mount struct {
 // A Caller describes who makes a call, and from where.
 type Caller struct {
 	Dir      ids.Ino         // the live directory to which paths are relative
-	UID      uint32          // the filesystem user ID
+	UID      uint32          // the filesystem user ID, as it is stored
 	Creds    vfs.Credentials // as of the end of the request
 	ReadOnly error           // why the call may change nothing, or nil
 }
 
 // ErrUnknownMount is the Caller.ReadOnly of a caller that may have come through a read-only mount.
 var ErrUnknownMount = hint.Add(errs.New(errs.NotPermitted, "dfs cannot tell whether this mount is read-only"),
-	"dfs must see the command's open files and mounts in /proc: run both as one user in one PID namespace, "+
-		"or give dfs CAP_SYS_PTRACE")
+	"run the command on a writable mount that is attached to the caller's mount namespace")
 
 // A Call is one request of a command. The kernel has checked only that the caller may open Dir, so the
 // handler must check every other permission.
@@ -73,8 +73,14 @@ func (c *Call) Admit() error {
 	return nil
 }
 
-// isAdministrator reports whether the caller is root with CAP_SYS_ADMIN, which quotactl(2) takes too.
-// The root of a container that was given a directory is not.
-func (c *Call) isAdministrator() bool { return c.UID == 0 && c.Creds.Capable(unix.CAP_SYS_ADMIN) }
+// isAdministrator reports whether the caller may purge and set quotas. Root needs CAP_SYS_ADMIN, as for
+// quotactl(2), so the root of a container that was given a directory may not. An ordinary user may if it runs
+// the mount, because it then owns the keys of the node or client.
+func (c *Call) isAdministrator() bool {
+	if c.UID == 0 {
+		return c.Creds.Capable(unix.CAP_SYS_ADMIN)
+	}
+	return c.Creds.Is(uint32(os.Geteuid())) && c.Creds.Reach.Mount == nil
+}
 
-const administratorHint = "run the command with sudo; root needs CAP_SYS_ADMIN, and the mount must see its process"
+const administratorHint = "run the command as the user that runs dfs, or with sudo; root needs CAP_SYS_ADMIN"

@@ -113,7 +113,7 @@ func (c *Call) walkHistory(
 // MayUse reports whether the caller has a right on an entry of then, the namespace at a timestamp.
 // It is false if the permissions are not retained.
 func (c *Call) MayUse(then index.Reader, at hlc.Timestamp, e Entry, want namespace.Right) bool {
-	return c.Creds.Override && !c.Creds.Nested ||
+	return c.Creds.ReadsAll() ||
 		c.Viewer.CheckUse(then, history.Use{At: at, Dir: e.Dir, Name: e.Name, Ino: e.Ino, Want: want}) == nil
 }
 

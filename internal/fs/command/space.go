@@ -3,7 +3,8 @@ package command
 import (
 	"cmp"
 	"context"
-	"os"
+
+	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/usage"
@@ -69,7 +70,15 @@ func Usage(c *Call, req mountcall.UsageRequest) (report usage.Report, err error)
 	q.Root, q.Base, q.Name = c.Root, c.Dir, []byte(name)
 	q.Caller = usage.Caller{
 		Identified: c.Creds.Identified, UID: c.UID, Groups: c.Creds.Groups,
-		Override: c.Creds.Override && !c.Creds.Nested,
+		Override: c.Creds.ReadsAll(),
+	}
+	if c.Creds.Override {
+		q.Caller.OverrideIn = &c.Creds.Reach
+	}
+	if q.Topic == usage.TopicPreview {
+		if q.Caller.UID, err = c.ruleMaker(q.Dir); err != nil {
+			return report, err
+		}
 	}
 	var subs []ids.Subgroup
 	if q.Topic != usage.TopicQuotas { // the node that answers waits for all groups
@@ -119,8 +128,28 @@ func SetKeep(c *Call, w Writer, req mountcall.SetKeepRequest) (none struct{}, _ 
 	if err := cmp.Or(c.Admit(), c.ReadOnly, err); err != nil {
 		return none, err
 	}
-	op := namespace.SetKeep{Dir: dir, UID: c.UID, Keep: req.Keep, Remove: req.Remove}
+	uid, err := c.ruleMaker(dir)
+	if err != nil {
+		return none, err
+	}
+	op := namespace.SetKeep{Dir: dir, UID: uid, Keep: req.Keep, Remove: req.Remove}
 	return none, explainKeep(op, configure(c, w, op))
+}
+
+// ruleMaker returns the user in whose name the caller sets the retention of a directory. A rule of user 0
+// covers everybody's files, so it takes CAP_FOWNER. With that capability, others act for the owner, as in chmod(2).
+func (c *Call) ruleMaker(dir ids.Ino) (uint32, error) {
+	inode, err := namespace.Stat(c.Store.Applied(c.Ctx, ids.Namespace), dir)
+	switch capable := c.Creds.CapableOver(unix.CAP_FOWNER, inode.UID, inode.GID); {
+	case err != nil:
+		return 0, err
+	case !c.Creds.Identified, c.UID == 0 && !capable:
+		return 0, hint.Add(errs.New(errs.NotPermitted, "only root or the owner may change the retention of a directory"),
+			"root needs CAP_FOWNER")
+	case capable && c.UID != 0:
+		return inode.UID, nil
+	}
+	return c.UID, nil
 }
 
 // explainKeep describes the refusal of an operation.
@@ -142,7 +171,7 @@ func SetQuota(c *Call, w Writer, req mountcall.SetQuotaRequest) (none struct{}, 
 		return none, err
 	}
 	// The files below a quota do not count for the one around it, so any quota can lift another.
-	if !c.isAdministrator() && (c.UID == 0 || int(c.UID) != os.Geteuid()) {
+	if !c.isAdministrator() {
 		return none, hint.Add(errs.New(errs.NotPermitted, "only root may change quotas"), "%s", administratorHint)
 	}
 	if c.Root != ids.RootIno {

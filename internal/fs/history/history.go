@@ -22,7 +22,7 @@ type Config struct {
 // Kernel answers what a request does not say about the thread that made it, and what the kernel has
 // cached. Thread 0 stands for one that cannot be seen.
 type Kernel interface {
-	// Credentials returns a thread's credentials, which are zero if its IDs may be mapped.
+	// Credentials returns a thread's credentials, which are zero if they or the mapping of its IDs are unknown.
 	Credentials(thread uint32) vfs.Credentials
 	// Process returns the process of a thread, or 0.
 	Process(thread uint32) uint32

@@ -41,6 +41,9 @@ func (h *History) ViewerAs(ctx *vfs.Caller, creds *vfs.Credentials) *Viewer {
 func (v *Viewer) credentials() *vfs.Credentials {
 	if v.creds == nil {
 		c := v.history.kernel.Credentials(v.ctx.Thread)
+		if !c.Identified {
+			c = v.ctx.Sender()
+		}
 		v.creds = &c
 	}
 	return v.creds

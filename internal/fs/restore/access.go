@@ -39,18 +39,29 @@ type user struct {
 func newUser(c *command.Call) (user, error) {
 	u := user{Credentials: &c.Creds}
 	if !u.Identified {
-		return u, errs.New(errs.AccessDenied, "permission denied: the caller is outside the PID namespace of the mount")
+		return u, errs.New(errs.AccessDenied, "permission denied: the mount cannot identify the caller")
 	}
 	u.privileged = u.Capable(unix.CAP_CHOWN) && u.Capable(unix.CAP_DAC_OVERRIDE) && u.Capable(unix.CAP_FOWNER) &&
 		u.Capable(unix.CAP_FSETID)
 	return u, nil
 }
 
-func (u user) owns(s *inodeState) bool { return u.privileged || s.UID == u.UID }
+// owns reports whether the caller may set the mode and times of an inode.
+func (u user) owns(s *inodeState) bool {
+	return s.UID == u.UID && u.mapped(s) || u.CapableOver(unix.CAP_FOWNER, s.UID, s.GID)
+}
+
+// mapped reports whether the caller's mount shows an inode's owner and group. The kernel lets nobody change
+// other inodes.
+func (u user) mapped(s *inodeState) bool { return ids.Reach{Mount: u.Reach.Mount}.Has(s.UID, s.GID) }
 
 // may reports whether the caller has a right on a live inode, or could give it to itself.
 func (u user) may(s *inodeState, want namespace.Right) bool {
-	return u.owns(s) || s.perm.Allows(u.UID, u.Groups, want)
+	if want&mayWrite == 0 {
+		return u.owns(s) || u.May(s.perm, want)
+	}
+	return u.mapped(s) &&
+		(u.owns(s) || u.CapableOver(unix.CAP_DAC_OVERRIDE, s.UID, s.GID) || s.perm.Allows(u.UID, u.Groups, want))
 }
 
 func (u user) mayList(dir *inodeState) error {
@@ -74,6 +85,8 @@ func (u user) mayRemove(dir, s *inodeState) error {
 	switch {
 	case dir.Mode&namespace.ModeSticky != 0 && !u.owns(dir) && !u.owns(s):
 		return errSticky
+	case !u.mapped(s):
+		return errs.New(errs.AccessDenied, "permission denied: the mount does not map its owner or group")
 	case s.Flags&(namespace.Immutable|namespace.AppendOnly) != 0:
 		return errProtected
 	}
@@ -174,8 +187,12 @@ func (u user) attributes(it *item, kept *inodeState) attrs {
 	if u.privileged {
 		return a
 	}
+	owner := u.UID
+	if kept != nil {
+		owner = kept.UID
+	}
 	switch parent := it.parent.want; {
-	case slices.Contains(u.Groups, a.gid):
+	case slices.Contains(u.Groups, a.gid) && owner == u.UID:
 	case kept != nil:
 		a.gid = kept.GID
 	case parent.mode&namespace.ModeSetgid != 0:
@@ -184,10 +201,10 @@ func (u user) attributes(it *item, kept *inodeState) attrs {
 		a.gid = u.Groups[len(u.Groups)-1] // the filesystem group ID
 	}
 	untouched := kept != nil && !it.write && kept.Mode == a.mode && kept.GID == a.gid
-	if !it.old.IsDir() && !untouched && (a.uid != u.UID || a.gid != it.old.GID || !slices.Contains(u.Groups, a.gid)) {
+	if !it.old.IsDir() && !untouched && (a.uid != owner || a.gid != it.old.GID || !slices.Contains(u.Groups, a.gid)) {
 		a.mode &^= setIDBits
 	}
-	a.uid = u.UID
+	a.uid = owner
 	return a
 }
 

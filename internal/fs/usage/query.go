@@ -44,7 +44,8 @@ type Caller struct {
 	Identified bool // otherwise the caller has only the rights that every user has
 	UID        uint32
 	Groups     []uint32
-	Override   bool // may read and search everything
+	Override   bool       // may read and search everything
+	OverrideIn *ids.Reach // if set, may read and search these inodes
 }
 
 // Root is a caller that sees everything.
@@ -54,6 +55,9 @@ func (c *Caller) is(uid uint32) bool { return c.Identified && c.UID == uid }
 
 // rights returns which of namespace.MayRead and namespace.MayExecute the caller has.
 func (c *Caller) rights(p namespace.Permission) (has namespace.Right) {
+	if c.OverrideIn != nil && c.OverrideIn.Has(p.UID, p.GID) {
+		return mayList
+	}
 	for _, want := range []namespace.Right{namespace.MayRead, namespace.MayExecute} {
 		if c.Override || c.Identified && p.Allows(c.UID, c.Groups, want) || !c.Identified && p.AllowsAll(want) {
 			has |= want
