@@ -215,7 +215,7 @@ func TestDiffOfRandomHistories(t *testing.T) {
 
 func (m *testMount) resolveTime(t *testing.T, text string) hlc.Timestamp {
 	t.Helper()
-	at, err := mountcall.ResolveTime(t.Context(), mountcall.Mount{Dir: m.dir}, text)
+	at, err := mountcall.ResolveTime(t.Context(), mountcall.Target{Mount: mountcall.Mount{Dir: m.dir}}, text)
 	must(t, err)
 	return at
 }

@@ -61,7 +61,7 @@ func (m *testMount) restore(t *testing.T, req restoreRequest) mountcall.RestoreR
 // moment returns a timestamp after all completed operations.
 func (m *testMount) moment(t *testing.T) hlc.Timestamp {
 	t.Helper()
-	at, err := mountcall.ResolveTime(context.Background(), mountcall.Mount{Dir: m.dir}, "")
+	at, err := mountcall.ResolveTime(context.Background(), mountcall.Target{Mount: mountcall.Mount{Dir: m.dir}}, "")
 	must(t, err)
 	return at
 }

@@ -150,7 +150,7 @@ func TestCallPathsAndTimes(t *testing.T) {
 		"": errs.OK, "s": errs.OK, "-0s": errs.OK, "soon": errs.Invalid, "2001-01-01": errs.BeforeBeginning,
 		time.Now().Add(time.Hour).Format(time.RFC3339): errs.Future,
 	} {
-		_, err := mountcall.ResolveTime(t.Context(), m.target(t, "").Mount, text)
+		_, err := mountcall.ResolveTime(t.Context(), m.target(t, ""), text)
 		if errs.KindOf(err) != want || err != nil && hint.Of(err) == "" {
 			t.Errorf("ResolveTime(%q): %v, hint %q; want %v", text, err, hint.Of(err), want)
 		}
@@ -178,7 +178,7 @@ func TestMissedMoment(t *testing.T) {
 		if _, err := m.events(t, mountcall.LogRequest{Path: "d", Since: at}); known != (err == nil) {
 			t.Errorf("the log since %s (known: %v): %v", text, known, err)
 		}
-		_, err := mountcall.ResolveTime(t.Context(), m.target(t, "").Mount, text)
+		_, err := mountcall.ResolveTime(t.Context(), m.target(t, ""), text)
 		if known && err != nil || !known && (errs.KindOf(err) != errs.IO || hint.Of(err) == "") {
 			t.Errorf("ResolveTime(%s) (known: %v): %v", text, known, err)
 		}

@@ -122,7 +122,7 @@ func TestKernelThreadIsNotRoot(t *testing.T) {
 		must(t, err)
 		ctx := m.f.caller(nil, &h)
 		for what, got := range map[string]bool{
-			"may remove a snapshot": m.f.snapshots.checkOwner(ctx, "s") == nil,
+			"may remove a snapshot": m.f.snapshots.checkOwner(ctx, ids.RootIno, "s") == nil,
 			"keeps setuid":          inode.Mode&namespace.ModeSetuid != 0,
 			"keeps setgid":          inode.Mode&namespace.ModeSetgid != 0,
 			"has CAP_SYS_ADMIN":     hasCapSysAdmin(h.Pid),

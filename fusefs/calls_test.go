@@ -107,9 +107,11 @@ func TestErrorNumbers(t *testing.T) {
 		{"setxattr missing", unix.Setxattr(p("f"), "user.b", nil, unix.XATTR_REPLACE), unix.ENODATA},
 		{"removexattr missing", unix.Removexattr(p("f"), "user.b"), unix.ENODATA},
 		{"reserved name", open("@t=whenever", unix.O_CREAT|unix.O_WRONLY), unix.EINVAL},
-		{"reserved directory", unix.Mkdir(p("d/@snapshots"), 0o755), unix.EINVAL},
+		{"reserved directory", unix.Mkdir(p("d/@snapshots"), 0o755), unix.EEXIST},
+		{"directory named like a time", unix.Mkdir(p("d/@t=x"), 0o755), unix.EINVAL},
+		{"link named like a time", unix.Link(p("f"), p("d/@t=x")), unix.EINVAL},
 		{"rename to reserved name", unix.Rename(p("f"), p("@v=x")), unix.EINVAL},
-		{"link to reserved name", unix.Link(p("f"), p("d/@snapshots")), unix.EINVAL},
+		{"link to reserved name", unix.Link(p("f"), p("d/@snapshots")), unix.EEXIST},
 		{"symlink of reserved name", unix.Symlink("x", p("@t=")), unix.EINVAL},
 	} {
 		wantErrno(t, c.what, c.err, c.want)

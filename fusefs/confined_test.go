@@ -45,7 +45,7 @@ func TestSubdirectoryMount(t *testing.T) {
 	for _, script := range []string{
 		"cat d/" + then + "/up", "cat " + then + "/d/up", "cat @snapshots/s/d/up", "cat @snapshots/s/top/secret",
 		"cat moved/" + then + "/f", "cat moved/f" + then, "ls @snapshots/early", "ls .." + then,
-		"mkdir @snapshots/t", "rmdir @snapshots/s", "mv @snapshots/s @snapshots/t",
+		"rmdir @snapshots/s", "mv @snapshots/s @snapshots/t",
 	} {
 		if out, err := m.run(script); err == nil {
 			t.Errorf("%s succeeded: %s", script, out)

@@ -180,7 +180,8 @@ func answerAccess(ctx *vfs.Caller, v *history.Viewer, key history.Node, dir bool
 }
 
 // virtualAttr fills the attributes of a virtual node from those of its live directory. Only
-// @snapshots keeps the write permissions.
+// @snapshots keeps the write permissions, and has times of its own, by which NFS and SMB clients notice
+// new entries.
 func (f *filesystem) virtualAttr(ctx index.Scope, n *node, out *fuse.Attr) error {
 	r, err := f.forTraversal(ctx, n)
 	if err != nil {
@@ -190,7 +191,11 @@ func (f *filesystem) virtualAttr(ctx index.Scope, n *node, out *fuse.Attr) error
 	if err != nil {
 		return n.file().StaleIfMissing(err)
 	}
-	if n.Kind != history.SnapshotsDir {
+	if n.Kind == history.SnapshotsDir {
+		dir.Mode |= 0o200 // the owner may take a snapshot of a read-only directory
+		dir.Mtime = max(dir.Btime, int64(f.history.SnapshotsChanged(r, n.Ino)))
+		dir.Ctime = max(dir.Ctime, dir.Mtime)
+	} else {
 		dir.Mode &^= 0o222
 	}
 	*out = fuse.Attr{

@@ -74,7 +74,7 @@ func (f *filesystem) Mkdir(
 	if dir := f.snapshotsDir(in.NodeId); dir != nil {
 		ctx := f.caller(cancel, &in.InHeader)
 		defer f.end(ctx, &code)
-		err := f.snapshots.create(ctx, in, name)
+		err := f.snapshots.create(ctx, dir.Ino, in, name)
 		if err == nil {
 			err = f.lookupHistorical(ctx, dir, name, out)
 		}
@@ -146,10 +146,10 @@ func (f *filesystem) Unlink(cancel <-chan struct{}, h *fuse.InHeader, name strin
 
 // Rmdir is rmdir(2).
 func (f *filesystem) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) (code fuse.Status) {
-	if f.snapshotsDir(h.NodeId) != nil {
+	if dir := f.snapshotsDir(h.NodeId); dir != nil {
 		ctx := f.caller(cancel, h)
 		defer f.end(ctx, &code)
-		return f.toStatus("rmdir", f.snapshots.remove(ctx, name))
+		return f.toStatus("rmdir", f.snapshots.remove(ctx, dir.Ino, name))
 	}
 	return f.remove("rmdir", cancel, h, name, func(parent ids.Ino) namespace.Op {
 		return namespace.Rmdir{Parent: parent, Name: name}
@@ -176,8 +176,8 @@ func (f *filesystem) remove(
 func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, newName string) (code fuse.Status) {
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
-	if in.Newdir == in.NodeId && f.snapshotsDir(in.NodeId) != nil {
-		return f.toStatus("rename", f.snapshots.rename(ctx, in, oldName, newName))
+	if dir := f.snapshotsDir(in.NodeId); dir != nil && in.Newdir == in.NodeId {
+		return f.toStatus("rename", f.snapshots.rename(ctx, dir.Ino, in, oldName, newName))
 	}
 	op, err := f.renameOp(in, oldName, newName)
 	if err != nil {

@@ -257,9 +257,9 @@ func TestOutageAtEveryRead(t *testing.T) {
 		},
 		"fallocate":         func() { m.f.Fallocate(nil, &fuse.FallocateIn{InHeader: header, Fh: fh, Length: 1}) },
 		"getxattr":          func() { m.f.GetXAttr(nil, &header, "user.a", nil) },
-		"remove a snapshot": func() { _ = m.f.snapshots.remove(m.f.caller(nil, &header), "none") },
+		"remove a snapshot": func() { _ = m.f.snapshots.remove(m.f.caller(nil, &header), ids.RootIno, "none") },
 		"rename a snapshot": func() {
-			_ = m.f.snapshots.rename(m.f.caller(nil, &header), new(fuse.RenameIn), "none", "other")
+			_ = m.f.snapshots.rename(m.f.caller(nil, &header), ids.RootIno, new(fuse.RenameIn), "none", "other")
 		},
 		"listxattr": func() { m.f.ListXAttr(nil, &header, nil) },
 		"lookup .":  func() { m.f.Lookup(nil, &header, ".", new(fuse.EntryOut)) },

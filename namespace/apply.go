@@ -194,6 +194,7 @@ func (c *change) dropLink(dir, n *loadedInode) (orphan bool) {
 	if n.IsDir() {
 		n.Nlink = 0
 		dir.Nlink--
+		c.forgetSnapshots(n.ino)
 	} else {
 		n.Nlink--
 	}
@@ -287,7 +288,7 @@ func (o Rmdir) apply(c *change) (errs.Kind, []byte) {
 		return kind, nil
 	case !n.IsDir():
 		return errs.NotDirectory, nil
-	case n.Entries > 0:
+	case n.Entries > 0 || HasSnapshots(c.r, n.ino):
 		return errs.NotEmpty, nil
 	}
 	orphan := c.unlink(dir, o.Name, n)

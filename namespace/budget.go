@@ -3,6 +3,7 @@ package namespace
 import (
 	"encoding/binary"
 	"math"
+	"slices"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
@@ -56,7 +57,8 @@ func (o Refuse) Encode() []byte {
 // ChangesBudgets reports whether an encoded operation may change a history budget, or what counts
 // against one, other than by changing files.
 func ChangesBudgets(op []byte) bool {
-	return ChangesQuotas(op) || len(op) > 0 && (code(op[0]) == codeSetBudget || code(op[0]) == codeRemoveSnapshot)
+	return ChangesQuotas(op) ||
+		len(op) > 0 && slices.Contains([]code{codeSetBudget, codeRemoveSnapshot, codeSetScope}, code(op[0]))
 }
 
 // DecodeEnforcement returns the Trim or Refuse that op encodes, or nil for any other operation.

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"dfs/internal/index"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
@@ -222,17 +221,26 @@ func (c *checker) checkLocks() {
 
 // checkRetention verifies that the retention record decodes and covers every snapshot.
 func (c *checker) checkRetention() {
-	if v, ok := c.r.Get(retentionKey()); ok {
+	if v, ok := c.r.Get(retentionKey); ok {
 		if _, _, err := decodeRetention(v); err != nil {
 			c.report("T6: %v", err)
 			return
 		}
 	}
 	_, retained := Retained(c.r)
-	Snapshots(c.r, "", func(name string, at hlc.Timestamp) bool {
-		if !retained.Has(at) {
-			c.report("T9: timestamp %d of snapshot %q is not retained", at, name)
+	counts := map[ids.Ino]int{}
+	for _, s := range AllSnapshots(c.r) {
+		counts[s.Dir]++
+		if SnapshotAt(c.r, s.At) != s.Dir || s.Dir == ids.RootIno && !retained.Has(s.At) {
+			c.report("T9: timestamp %d of snapshot %q is not retained", s.At, s.Name)
 		}
-		return true
-	})
+		if dir, _ := Stat(c.r, s.Dir); dir.Nlink == 0 && s.Dir != ids.RootIno {
+			c.report("T9: directory %d of snapshot %q does not exist", s.Dir, s.Name)
+		}
+	}
+	for _, h := range Holds(c.r) {
+		if count, _ := SnapshotSummary(c.r, h.Dir); !h.Removed && (count == 0 || count != counts[h.Dir]) {
+			c.report("T6: directory %d has a hold and %d snapshots, but counts %d", h.Dir, counts[h.Dir], count)
+		}
+	}
 }

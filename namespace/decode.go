@@ -82,7 +82,7 @@ func (d *decoder) op() Op {
 		return d.quotaOp(c)
 	case codeSetPins:
 		return d.setPins()
-	case codeSetPolicy, codeThin, codeSnapshot, codeRenameSnapshot, codeRemoveSnapshot:
+	case codeSetPolicy, codeThin, codeSnapshot, codeRenameSnapshot, codeRemoveSnapshot, codeSetScope, codeDropScope:
 		return d.retentionOp(c)
 	default:
 		return d.lockOp(c)

@@ -14,6 +14,8 @@
 //	'c' node(4)      number of purges that the node has erased
 //	'd' parent name  directory entry: inode number, type
 //	'e' inode        keep rule: duration, user ID, timestamp
+//	'f' at part n(8) scope of a snapshot: part 0 marks it complete, 1 is a ScopeBlock of the tree,
+//	                 and 2 one of the directories above
 //	'g'              number of purges
 //	'g' inode        timestamp before which the file's contents are purged
 //	'h' inode        horizon: last inode covered, Before, Stable
@@ -30,10 +32,13 @@
 //	'n' node(4)      lease on pins: when it was renewed, number of pins
 //	'n' node(4) at   pin: all (0 or 1), then inodes of 8 bytes each, ascending
 //	'o' inode        orphan: Gone (0 or 1), list of nodes that released it, Dir
-//	'p' name         snapshot: timestamp, then optionally mode, uid and gid
+//	'p' dir          number of the directory's snapshots, time of their last change
+//	'p' dir name     snapshot: timestamp, then optionally mode, uid and gid
 //	'q' quota        quota: Pending (0 or 1), directory, byte limit, file limit, history budget,
 //	                 files used, metadata bytes, bytes logged and when
 //	's'              next inode number (also used for quota IDs), number of inodes
+//	't'              time of the last change of a hold
+//	't' at           hold: directory, Removed (0 or 1)
 //	'u' quota uid    producer (key in varints): bytes thinned, time of last Trim, Refused
 //	'x' inode name   xattr value
 //	'y' inode        locks: list of held locks, each with flags (1 exclusive, 2 flock,
@@ -84,6 +89,17 @@
 // Trim discards further history of individual inodes by giving them a Horizon. Package budget
 // chooses the inodes. Expire does the same for the KeepRules of directories; see package usage.
 //
+// # Snapshots
+//
+// A snapshot belongs to a directory. Taking one only records its timestamp, as a Hold, which at first
+// retains every inode. The leader then lists the tree at that timestamp and stores its inode numbers, the
+// scope (SetScope). From then on the snapshot retains only those inodes and the directories above them,
+// whose permissions guard the tree. Numbers, unlike paths, stay valid when files are renamed, and mean
+// something to the groups that have only contents.
+//
+// A snapshot of the root needs no scope, and Thin makes it a retention point. Other snapshots are not
+// among the Retained timestamps, so that no time outside of their trees is rounded to them.
+//
 // # Orphans
 //
 // An inode that loses its last link becomes an orphan, because it may still be open. Each node
@@ -107,7 +123,8 @@
 //	T6   Every record decodes, the counters are exact, and inode numbers are never reused.
 //	T7   No two owners hold conflicting locks, every waiter conflicts with a held lock, and
 //	     ReleaseNode releases all of a node's locks.
-//	T9   Every snapshot's timestamp is retained. An expired timestamp is never retained again.
+//	T9   Every snapshot's directory exists, and its tree is Intact at its timestamp. An expired
+//	     timestamp is never retained again.
 //	T10  No caller can change the links or attributes of an immutable or append-only inode, or
 //	     remove entries from such a directory.
 //	T11  A quota's file count is the number of linked inodes charged to it, which include its own

@@ -115,13 +115,13 @@ func (SetPolicy) Footprint() footprint.Set { return footprint.Set{} }
 func (Thin) Footprint() footprint.Set { return footprint.Set{Read: []ids.Ino{ids.RootIno}} }
 
 // Footprint implements Op.
-func (Snapshot) Footprint() footprint.Set { return footprint.Set{} }
+func (o Snapshot) Footprint() footprint.Set { return footprint.Set{Read: []ids.Ino{o.Dir}} }
 
 // Footprint implements Op.
-func (RenameSnapshot) Footprint() footprint.Set { return footprint.Set{} }
+func (o RenameSnapshot) Footprint() footprint.Set { return footprint.Set{Read: []ids.Ino{o.Dir}} }
 
 // Footprint implements Op.
-func (RemoveSnapshot) Footprint() footprint.Set { return footprint.Set{} }
+func (o RemoveSnapshot) Footprint() footprint.Set { return footprint.Set{Read: []ids.Ino{o.Dir}} }
 
 // Footprint implements Op.
 func (SetBudget) Footprint() footprint.Set { return footprint.Set{} }
@@ -137,3 +137,9 @@ func (Missed) Footprint() footprint.Set { return footprint.Set{} }
 
 // Footprint implements Op.
 func (SetPins) Footprint() footprint.Set { return footprint.Set{} }
+
+// Footprint implements Op.
+func (SetScope) Footprint() footprint.Set { return footprint.Set{} }
+
+// Footprint implements Op.
+func (DropScope) Footprint() footprint.Set { return footprint.Set{} }

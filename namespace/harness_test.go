@@ -124,10 +124,9 @@ func dump(r index.Reader) string {
 	})
 	policy, retained := Retained(r)
 	snapshots := map[string]hlc.Timestamp{}
-	Snapshots(r, "", func(name string, at hlc.Timestamp) bool {
-		snapshots[name] = at
-		return true
-	})
+	for _, s := range Snapshots(r, ids.RootIno) {
+		snapshots[s.Name] = s.At
+	}
 	return b.String() + describeRetention(policy, retained, snapshots)
 }
 

@@ -182,10 +182,10 @@ func Trimmed(r index.Reader, fn func(ids.Ino)) {
 // HorizonOf returns the horizon of an inode.
 func HorizonOf(r index.Reader, ino ids.Ino) Horizon { return spanOf(r, ino).Horizon }
 
-// HorizonRows calls fn for the records of purged files and the horizon records with keys above after,
-// until fn returns false. The number of Purges comes first.
+// HorizonRows calls fn for the records of scopes, purged files and horizons with keys above after,
+// until fn returns false. The number of Purges precedes the purged files.
 func HorizonRows(r index.Reader, after []byte, fn func(key, value []byte) bool) {
-	from, to := []byte{tablePurged}, []byte{tableHorizon + 1}
+	from, to := []byte{tableScope}, []byte{tableHorizon + 1}
 	if len(after) > 0 {
 		from = append(slices.Clip(after), 0)
 	}
@@ -193,9 +193,9 @@ func HorizonRows(r index.Reader, after []byte, fn func(key, value []byte) bool) 
 }
 
 // RetentionRows calls fn for the records that, with HorizonRows, determine which history is kept.
-// One of them changes whenever a horizon does.
+// One of them changes whenever a horizon does, or a scope becomes complete.
 func RetentionRows(r index.Reader, fn func(key, value []byte)) {
-	for _, table := range []byte{tableBudget, tableRetention, tableSnapshot} {
+	for _, table := range []byte{tableBudget, tableRetention, tableHold} {
 		from, to := tableRange(table)
 		r.Scan(from, to, func(key, value []byte) bool {
 			fn(key, value)
@@ -205,19 +205,9 @@ func RetentionRows(r index.Reader, fn func(key, value []byte)) {
 	expiredPinRows(r, fn)
 }
 
-// SnapshotTimes returns the timestamps of all snapshots in ascending order.
-func SnapshotTimes(r index.Reader) (times []hlc.Timestamp) {
-	Snapshots(r, "", func(_ string, at hlc.Timestamp) bool {
-		times = append(times, at)
-		return true
-	})
-	slices.Sort(times)
-	return times
-}
-
 // RetainedFor narrows the cluster's retained timestamps to those at which an inode is Intact.
 func RetainedFor(r index.Reader, retained retention.Retained, ino ids.Ino) retention.Retained {
-	return retainedFrom(r, retained, HorizonOf(r, ino).Before)
+	return retainedFrom(r, retained, ino, HorizonOf(r, ino).Before)
 }
 
 // RetainedForEntry is like RetainedFor, for an inode reached through an entry of dir that was
@@ -229,26 +219,32 @@ func RetainedForEntry(r index.Reader, retained retention.Retained, dir, ino ids.
 	if until > h.Before {
 		reachable = h.Stable
 	}
-	return retainedFrom(r, retained, max(reachable, HorizonOf(r, ino).Before))
+	return retainedFrom(r, retained, ino, max(reachable, HorizonOf(r, ino).Before))
 }
 
-// retainedFrom drops the timestamps before a horizon, except for snapshots.
-func retainedFrom(r index.Reader, retained retention.Retained, before hlc.Timestamp) retention.Retained {
+// retainedFrom drops the timestamps before a horizon, except for the snapshots that show ino.
+func retainedFrom(r index.Reader, retained retention.Retained, ino ids.Ino, before hlc.Timestamp) retention.Retained {
 	if before == 0 {
 		return retained
 	}
-	points := slices.DeleteFunc(SnapshotTimes(r), func(t hlc.Timestamp) bool { return t >= before || !retained.Has(t) })
+	var points []hlc.Timestamp
+	for _, h := range Holds(r) {
+		if h.At < before && !h.Removed && retained.Has(h.At) && h.Visibility(r, ino) == Intact {
+			points = append(points, h.At)
+		}
+	}
 	first, _ := slices.BinarySearch(retained.Points, before)
 	return retention.Retained{From: max(retained.From, before), Points: append(points, retained.Points[first:]...)}
 }
 
-// Visibility describes how much of an inode its horizon leaves readable at a timestamp.
+// Visibility describes how much of an inode is readable at a timestamp, given its horizon and the scope
+// of a snapshot.
 type Visibility int
 
 // The degrees of visibility.
 const (
 	Intact      Visibility = iota // fully readable
-	Traversable                   // a directory's permissions, and the entries that lasted until its horizon
+	Traversable                   // a directory's permissions, and the entries that are still known
 	Invisible                     // not readable
 )
 
@@ -261,17 +257,31 @@ func VisibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) Visibility {
 
 // visibilityAt also returns the timestamp at which to read the inode's records.
 func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (Visibility, hlc.Timestamp) {
-	if at >= GetBudget(r).Cutoff {
+	trimmed := at < GetBudget(r).Cutoff
+	if !trimmed && at >= windowStart(r) {
 		return Intact, at
 	}
-	h := HorizonOf(r, ino)
-	if at >= h.Before || slices.Contains(SnapshotTimes(r), at) {
+	inSnapshot := Invisible
+	if hold, ok := HoldAt(r, at); ok {
+		inScope := hold.Visibility(r, ino)
+		if !hold.Removed {
+			inSnapshot = inScope
+		}
+		// Pins may keep the scope of a removed snapshot, but only the policy keeps anything beyond a scope.
+		if inSnapshot == Intact || inSnapshot == inScope && !isRetained(r, at) {
+			return inSnapshot, at
+		}
+	}
+	if !trimmed {
 		return Intact, at
 	}
-	if _, retained := Retained(r); at >= h.Stable && retained.Has(at) {
+	switch h := HorizonOf(r, ino); {
+	case at >= h.Before:
+		return Intact, at
+	case inSnapshot == Invisible && at >= h.Stable && isRetained(r, at):
 		return Traversable, h.Before
 	}
-	return Invisible, at
+	return inSnapshot, at
 }
 
 // HistoricalReader returns a reader of the namespace at a timestamp. Its Get respects horizons,
@@ -337,14 +347,14 @@ func (p *historicalReader) Scan(from, to []byte, fn func(key, value []byte) bool
 // keepsLink reports whether a link that was just read is safe from garbage collection.
 func (p *historicalReader) keepsLink(key []byte) bool {
 	dir := linkDir(key)
-	if VisibilityAt(p.newest, dir, p.at) == Intact {
+	if v, at := visibilityAt(p.newest, dir, p.at); v != Invisible && at == p.at {
 		return true
 	}
 	for {
 		h := HorizonOf(p.newest, dir)
 		since, ok := p.x.Since(ids.Namespace, key, h.Before)
 		if h == HorizonOf(p.newest, dir) { // otherwise the row at the old horizon may be gone
-			return ok && since <= p.at
+			return ok && since <= p.at && p.at < h.Before
 		}
 	}
 }

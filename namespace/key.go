@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
@@ -11,6 +12,7 @@ import (
 const (
 	tableAudit     = 'a'
 	tableErasure   = 'c'
+	tableScope     = 'f' // directly before tablePurged
 	tablePurged    = 'g' // directly before tableHorizon; see HorizonRows
 	tableBudget    = 'b'
 	tableHorizon   = 'h'
@@ -23,6 +25,7 @@ const (
 	tablePin       = 'n'
 	tableOrphan    = 'o'
 	tableSnapshot  = 'p'
+	tableHold      = 't'
 	tableCounter   = 's'
 	tableQuota     = 'q'
 	tableKeep      = 'e'
@@ -50,6 +53,10 @@ func inoRange(table byte, ino ids.Ino) (from, to []byte) {
 func tableRange(table byte) (from, to []byte) { return []byte{table}, []byte{table + 1} }
 
 func keyIno(key []byte) ids.Ino { return ids.Ino(binary.BigEndian.Uint64(key[1:])) }
+
+func timeKey(table byte, at hlc.Timestamp) []byte { return inoKey(table, ids.Ino(at), 9) }
+
+func keyTime(key []byte) hlc.Timestamp { return hlc.Timestamp(keyIno(key)) }
 
 // keyName returns the name in the key of a directory entry or xattr.
 func keyName(key []byte) string { return string(key[9:]) }

@@ -69,6 +69,9 @@ const (
 	codeMissed code = 52
 
 	codeSetPins code = 53
+
+	codeSetScope  code = 54
+	codeDropScope code = 55
 )
 
 // Op is a namespace operation. Encode returns the input for Apply and Decode. Each operation's

@@ -90,7 +90,7 @@ func (o SetPins) apply(c *change) (errs.Kind, []byte) {
 		}
 		key := pinKey(o.Node, p.At)
 		old, exists := c.r.Get(key)
-		if !retained.Has(p.At) {
+		if !retained.Has(p.At) && SnapshotAt(c.r, p.At) == 0 {
 			p = shrinkPin(p, old)
 		}
 		switch empty := !p.All && len(p.Inos) == 0; {
@@ -170,7 +170,8 @@ func PinLists(r index.Reader, node ids.NodeID, at hlc.Timestamp, ino ids.Ino) bo
 	return pinCovers(stored, ino) && !pinCovers(stored, 0)
 }
 
-// ExpiredPins returns the pins of all nodes and clients on the timestamps that are not retained.
+// ExpiredPins returns the pins of all nodes and clients on the timestamps that are not Preserved. So a
+// mount that reads the snapshot of a directory holds nothing outside of it.
 func ExpiredPins(r index.Reader) (pins retention.Pins) {
 	expiredPinRows(r, func(key, value []byte) { pins = append(pins, decodePin(pinTime(key), value)) })
 	slices.SortStableFunc(pins, func(a, b retention.Pin) int { return cmp.Compare(a.At, b.At) })
@@ -181,11 +182,24 @@ func expiredPinRows(r index.Reader, fn func(key, value []byte)) {
 	_, retained := Retained(r)
 	from, to := tableRange(tablePin)
 	r.Scan(from, to, func(key, value []byte) bool {
-		if len(key) > pinLeaseKeyLen && !retained.Has(pinTime(key)) {
+		if len(key) > pinLeaseKeyLen && !retained.Has(pinTime(key)) && SnapshotAt(r, pinTime(key)) == 0 {
 			fn(key, value)
 		}
 		return true
 	})
+}
+
+// PinnedTimes returns the timestamps on which any node or client has a pin.
+func PinnedTimes(r index.Reader) map[hlc.Timestamp]bool {
+	times := map[hlc.Timestamp]bool{}
+	from, to := tableRange(tablePin)
+	r.Scan(from, to, func(key, _ []byte) bool {
+		if len(key) > pinLeaseKeyLen {
+			times[pinTime(key)] = true
+		}
+		return true
+	})
+	return times
 }
 
 // PinHolder returns the node or client whose pins or lease a key stores. ok is false for other keys.

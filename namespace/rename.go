@@ -137,7 +137,7 @@ func (m *move) replace() (errs.Kind, []byte) {
 		return errs.NotDirectory, nil
 	case !from.IsDir() && to.IsDir():
 		return errs.IsDirectory, nil
-	case to.Entries > 0:
+	case to.Entries > 0 || to.IsDir() && HasSnapshots(c.r, to.ino):
 		return errs.NotEmpty, nil
 	}
 	res := RenameResult{Ino: from.ino}

@@ -31,9 +31,9 @@ func (o SetPolicy) Encode() []byte { return appendPolicy([]byte{byte(codeSetPoli
 func (o Thin) Encode() []byte { return binary.AppendVarint([]byte{byte(codeThin)}, int64(o.Now)) }
 
 // Retained returns the retention policy and the retained timestamps. All timestamps are retained
-// until the first Thin.
+// until the first Thin. They omit those that only the snapshot of a subdirectory retains; see Preserved.
 func Retained(r index.Reader) (retention.Policy, retention.Retained) {
-	v, ok := r.Get(retentionKey())
+	v, ok := r.Get(retentionKey)
 	if !ok {
 		return retention.Default(), retention.Retained{}
 	}
@@ -49,7 +49,7 @@ func (o SetPolicy) apply(c *change) (errs.Kind, []byte) {
 		return errs.Invalid, nil
 	}
 	_, retained := Retained(c.r)
-	c.put(retentionKey(), encodeRetention(o.Policy, retained))
+	c.put(retentionKey, encodeRetention(o.Policy, retained))
 	return errs.OK, nil
 }
 
@@ -57,7 +57,7 @@ func (o Thin) apply(c *change) (errs.Kind, []byte) {
 	now := min(o.Now, hlc.Timestamp(c.now))
 	policy, _, next := PreviewThin(c.r, now)
 	expirePins(c, now)
-	c.put(retentionKey(), encodeRetention(policy, next))
+	c.put(retentionKey, encodeRetention(policy, next))
 	return errs.OK, nil
 }
 
@@ -78,11 +78,15 @@ func (d *decoder) retentionOp(c code) Op {
 	case codeThin:
 		return Thin{hlc.Timestamp(d.Varint())}
 	case codeSnapshot:
-		return Snapshot{d.name(), d.snapshotAttr()}
+		return Snapshot{d.snapshotDir(), d.name(), d.snapshotAttr()}
 	case codeRenameSnapshot:
-		return RenameSnapshot{d.name(), d.name()}
+		return RenameSnapshot{d.snapshotDir(), d.name(), d.name()}
 	case codeRemoveSnapshot:
-		return RemoveSnapshot{d.name()}
+		return RemoveSnapshot{d.snapshotDir(), d.name()}
+	case codeSetScope:
+		return SetScope{d.timestamp(), codec.List(d.Count(maxScopeBlocks), d.scopeBlock), d.Uvarint()}
+	case codeDropScope:
+		return DropScope{d.timestamp()}
 	}
 	return nil
 }
@@ -129,11 +133,32 @@ func decodeRetention(v []byte) (p retention.Policy, k retention.Retained, err er
 	return p, k, err
 }
 
-func retentionKey() []byte { return []byte{tableRetention} }
+var retentionKey = []byte{tableRetention}
+
+// windowStart returns Retained.From. It follows every historical read, so it decodes nothing else.
+func windowStart(r index.Reader) hlc.Timestamp {
+	v, _ := r.Get(retentionKey)
+	d := codec.NewDecoder(v)
+	d.Uvarint() // Policy.All
+	for range 2 * d.Count(retention.MaxTiers) {
+		d.Uvarint()
+	}
+	return hlc.Timestamp(d.Uvarint())
+}
+
+// Preserved reports whether a timestamp is retained for the whole filesystem, or by a snapshot for one
+// directory. VisibilityAt tells which inodes can be read there.
+func Preserved(r index.Reader, at hlc.Timestamp) bool {
+	return at >= windowStart(r) || SnapshotAt(r, at) != 0 || isRetained(r, at)
+}
+
+func isRetained(r index.Reader, at hlc.Timestamp) bool {
+	_, retained := Retained(r)
+	return retained.Has(at)
+}
 
 // ContentsRetained reports whether garbage collection preserves a file's contents at a timestamp on
 // every replica. Once it is false, it stays so. Replicated operations rely on it to read history.
 func ContentsRetained(r index.Reader, ino ids.Ino, at hlc.Timestamp) bool {
-	_, retained := Retained(r)
-	return retained.Has(at) && VisibilityAt(r, ino, at) == Intact && !Purged(r, ino, at)
+	return Preserved(r, at) && VisibilityAt(r, ino, at) == Intact && !Purged(r, ino, at)
 }

@@ -6,15 +6,15 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 )
 
 func snapshots(h *harness) map[string]hlc.Timestamp {
 	all := map[string]hlc.Timestamp{}
-	Snapshots(h.r(), "", func(name string, at hlc.Timestamp) bool {
-		all[name] = at
-		return true
-	})
+	for _, s := range Snapshots(h.r(), ids.RootIno) {
+		all[s.Name] = s.At
+	}
 	return all
 }
 
@@ -31,15 +31,15 @@ func TestSnapshotOutlivesPolicy(t *testing.T) {
 	if _, retained := Retained(h.r()); !retained.Has(at) || retained.Has(at+10) || retained.From != h.now-50 {
 		t.Fatalf("T9: want snapshot %d and the last 50 ns retained, got %+v", at, retained)
 	}
-	if found, err := FindSnapshot(h.r(), "before"); found != at || err != nil {
-		t.Errorf("FindSnapshot = %d, %v", found, err)
+	if found, err := FindSnapshot(h.r(), ids.RootIno, "before"); found.At != at || err != nil {
+		t.Errorf("FindSnapshot = %+v, %v", found, err)
 	}
-	h.must(RemoveSnapshot{"before"})
+	h.must(RemoveSnapshot{Name: "before"})
 	h.must(Thin{Now: hlc.Latest})
 	if _, retained := Retained(h.r()); retained.Has(at) || len(retained.Points) > 0 {
 		t.Errorf("removed snapshot is still retained: %+v", retained)
 	}
-	if _, err := FindSnapshot(h.r(), "before"); errs.KindOf(err) != errs.NotFound {
+	if _, err := FindSnapshot(h.r(), ids.RootIno, "before"); errs.KindOf(err) != errs.NotFound {
 		t.Errorf("FindSnapshot after removal: got %v, want NotFound", err)
 	}
 }
@@ -67,7 +67,7 @@ func TestSnapshotNames(t *testing.T) {
 			t.Errorf("%.20q: %v, want %v", name, kind, want)
 		}
 	}
-	if kind, _ := h.do(RemoveSnapshot{"b"}); kind != errs.NotFound {
+	if kind, _ := h.do(RemoveSnapshot{Name: "b"}); kind != errs.NotFound {
 		t.Errorf("removing a missing snapshot: got %v, want NotFound", kind)
 	}
 	for i := 1; i < MaxSnapshots; i++ {

@@ -1,127 +1,233 @@
 package namespace
 
 import (
+	"cmp"
+	"slices"
 	"strings"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
-// MaxSnapshots is the maximum number of snapshots.
-const MaxSnapshots = 1024
+// Limits on the number of snapshots. Those of the root count only for the first, so the snapshots of
+// other directories cannot keep an administrator from taking one.
+const (
+	MaxSnapshots     = 1024 // of one directory
+	MaxUserSnapshots = 256  // owned by one user other than root
+	MaxAllSnapshots  = 8192 // of all directories together
+)
 
-// Snapshot retains the timestamp of the operation, under a name, until RemoveSnapshot.
-// Result: none. Errors: Exists, Invalid, NameTooLong, TooManyLinks.
+// Snapshot retains the tree of a directory at the timestamp of the operation, under a name, until
+// RemoveSnapshot. In this and the next two operations, a Dir of 0 is encoded as the root. Result: none.
+// Errors: Exists, Invalid, NameTooLong, NotDirectory, NotFound, OverQuota, TooManyLinks.
 type Snapshot struct {
+	Dir  ids.Ino
 	Name string
 	Attr SnapshotAttr
 }
 
-// RenameSnapshot gives a snapshot an unused name. Result: none. Errors: Exists, Invalid,
-// NameTooLong, NotFound.
-type RenameSnapshot struct{ OldName, NewName string }
+// RenameSnapshot gives a snapshot a name that is unused in its directory. Result: none. Errors: Exists,
+// Invalid, NameTooLong, NotFound.
+type RenameSnapshot struct {
+	Dir              ids.Ino
+	OldName, NewName string
+}
 
-// RemoveSnapshot deletes a snapshot. The next Thin may expire its timestamp. Result: none.
-// Errors: NotFound.
-type RemoveSnapshot struct{ Name string }
+// RemoveSnapshot deletes a snapshot. Result: none. Errors: NotFound.
+type RemoveSnapshot struct {
+	Dir  ids.Ino
+	Name string
+}
 
-// SnapshotAttr is the st_mode, including the type bits, and the owner of a snapshot's directory.
-// If it is zero, the directory has the attributes of the root.
+// SnapshotAttr is the st_mode, including the type bits, and the owner of @snapshots/NAME. If it is zero,
+// they are those of the snapshot's directory.
 type SnapshotAttr struct{ Mode, UID, GID uint32 }
 
-// Encode implements Op.
-func (o Snapshot) Encode() []byte {
-	return o.Attr.append(codec.AppendBytes([]byte{byte(codeSnapshot)}, o.Name))
+// SnapshotInfo describes a snapshot.
+type SnapshotInfo struct {
+	Dir  ids.Ino
+	Name string
+	At   hlc.Timestamp
+	Attr SnapshotAttr
 }
+
+// Encode implements Op.
+func (o Snapshot) Encode() []byte { return o.Attr.append(snapshotOp(codeSnapshot, o.Dir, o.Name)) }
 
 // Encode implements Op.
 func (o RenameSnapshot) Encode() []byte {
-	return codec.AppendBytes(codec.AppendBytes([]byte{byte(codeRenameSnapshot)}, o.OldName), o.NewName)
+	return codec.AppendBytes(snapshotOp(codeRenameSnapshot, o.Dir, o.OldName), o.NewName)
 }
 
 // Encode implements Op.
-func (o RemoveSnapshot) Encode() []byte {
-	return codec.AppendBytes([]byte{byte(codeRemoveSnapshot)}, o.Name)
+func (o RemoveSnapshot) Encode() []byte { return snapshotOp(codeRemoveSnapshot, o.Dir, o.Name) }
+
+func snapshotOp(c code, dir ids.Ino, name string) []byte {
+	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(c)}, uint64(cmp.Or(dir, ids.RootIno))), name)
 }
 
-// Snapshots calls fn for the snapshots whose names are greater than after, in byte order, until fn
-// returns false.
-func Snapshots(r index.Reader, after string, fn func(name string, at hlc.Timestamp) bool) {
+func (d *decoder) snapshotDir() ids.Ino {
+	dir := d.ino()
+	d.Require(dir != 0)
+	return dir
+}
+
+// Snapshots returns the snapshots of a directory, in the byte order of their names.
+func Snapshots(r index.Reader, dir ids.Ino) []SnapshotInfo {
+	if !HasSnapshots(r, dir) { // unlike the scan, this is cached on clients
+		return nil
+	}
+	from, to := inoRange(tableSnapshot, dir)
+	return scanSnapshots(r, from, to)
+}
+
+// ListedSnapshots returns the entries of dir/@snapshots in a mount of the directory root, by name. The root
+// of a mount also lists the snapshots of the whole filesystem that contain it, unless its own hide them.
+func ListedSnapshots(r index.Reader, root, dir ids.Ino) []SnapshotInfo {
+	all := Snapshots(r, dir)
+	if dir != root || root == ids.RootIno {
+		return all
+	}
+	inode, err := Stat(r, root)
+	for _, s := range Snapshots(r, ids.RootIno) {
+		if err == nil && inode.Btime <= int64(s.At) {
+			all = append(all, s)
+		}
+	}
+	slices.SortStableFunc(all, func(a, b SnapshotInfo) int { return strings.Compare(a.Name, b.Name) })
+	return slices.CompactFunc(all, func(a, b SnapshotInfo) bool { return a.Name == b.Name })
+}
+
+// AllSnapshots returns the snapshots of all directories, by directory and name.
+func AllSnapshots(r index.Reader) []SnapshotInfo {
 	from, to := tableRange(tableSnapshot)
-	if after != "" {
-		from = append(snapshotKey(after), 0)
-	}
+	return scanSnapshots(r, from, to)
+}
+
+func scanSnapshots(r index.Reader, from, to []byte) (all []SnapshotInfo) {
 	r.Scan(from, to, func(k, v []byte) bool {
-		at, _ := mustSnapshot(k, v)
-		return fn(string(k[1:]), at)
+		if keyName(k) != "" {
+			all = append(all, mustSnapshot(k, v))
+		}
+		return true
 	})
+	return all
 }
 
-// FindSnapshot returns the timestamp of a snapshot. It fails with errs.NotFound.
-func FindSnapshot(r index.Reader, name string) (hlc.Timestamp, error) {
-	at, _, err := StatSnapshot(r, name)
-	return at, err
-}
-
-// StatSnapshot returns the timestamp and the attributes of a snapshot. It fails with errs.NotFound.
-func StatSnapshot(r index.Reader, name string) (hlc.Timestamp, SnapshotAttr, error) {
-	k := snapshotKey(name)
-	v, ok := r.Get(k)
-	if !ok {
-		return 0, SnapshotAttr{}, errs.New(errs.NotFound, "there is no snapshot %q", name)
+// FindSnapshot returns a snapshot of a directory. It fails with errs.NotFound.
+func FindSnapshot(r index.Reader, dir ids.Ino, name string) (SnapshotInfo, error) {
+	if name != "" {
+		k := snapshotKey(dir, name)
+		if v, ok := r.Get(k); ok {
+			return mustSnapshot(k, v), nil
+		}
 	}
-	at, attr := mustSnapshot(k, v)
-	return at, attr, nil
+	return SnapshotInfo{}, absent(r, errs.New(errs.NotFound, "there is no snapshot %q", name))
+}
+
+// HasSnapshots reports whether a directory has snapshots. It can then be neither removed nor replaced.
+func HasSnapshots(r index.Reader, dir ids.Ino) bool {
+	count, _ := SnapshotSummary(r, dir)
+	return count > 0
+}
+
+// SnapshotSummary returns the number of a directory's snapshots, and when one was last made, renamed or
+// removed, or 0.
+func SnapshotSummary(r index.Reader, dir ids.Ino) (count int, changed hlc.Timestamp) {
+	v, _ := r.Get(snapshotKey(dir, ""))
+	d := codec.NewDecoder(v)
+	return int(d.Uvarint()), hlc.Timestamp(d.Uvarint())
+}
+
+// touchSnapshots updates the SnapshotSummary of a directory.
+func (c *change) touchSnapshots(dir ids.Ino, added int) {
+	count, _ := SnapshotSummary(c.r, dir)
+	c.put(snapshotKey(dir, ""), codec.AppendUvarints(nil, uint64(count+added), uint64(c.now)))
+}
+
+// forgetSnapshots deletes the SnapshotSummary of a directory that is being removed.
+func (c *change) forgetSnapshots(dir ids.Ino) {
+	if _, changed := SnapshotSummary(c.r, dir); changed != 0 {
+		c.delete(snapshotKey(dir, ""))
+	}
 }
 
 func (o Snapshot) apply(c *change) (errs.Kind, []byte) {
-	if kind := c.checkNewSnapshotName(o.Name); kind != errs.OK {
+	if kind := c.checkNewSnapshotName(o.Dir, o.Name); kind != errs.OK {
 		return kind, nil
 	}
-	count := 0
-	Snapshots(c.r, "", func(string, hlc.Timestamp) bool {
-		count++
-		return true
-	})
-	if count >= MaxSnapshots {
+	if count, _ := SnapshotSummary(c.r, o.Dir); count >= MaxSnapshots {
 		return errs.TooManyLinks, nil
 	}
-	c.put(snapshotKey(o.Name), o.Attr.append(codec.AppendUvarints(nil, uint64(c.now))))
+	if o.Dir != ids.RootIno {
+		if kind := o.admit(c); kind != errs.OK {
+			return kind, nil
+		}
+	}
+	c.put(snapshotKey(o.Dir, o.Name), o.Attr.append(codec.AppendUvarints(nil, uint64(c.now))))
+	c.putHold(Hold{At: hlc.Timestamp(c.now), Dir: o.Dir})
+	c.touchSnapshots(o.Dir, 1)
 	return errs.OK, nil
 }
 
+// admit checks a snapshot of a directory other than the root.
+func (o Snapshot) admit(c *change) errs.Kind {
+	switch dir := c.inode(o.Dir); {
+	case dir == nil || dir.Nlink == 0:
+		return errs.NotFound
+	case !dir.IsDir():
+		return errs.NotDirectory
+	case Refused(c.r, &dir.Inode):
+		return errs.OverQuota
+	}
+	all, owned := scanSnapshots(c.r, snapshotKey(ids.RootIno+1, ""), []byte{tableSnapshot + 1}), 0
+	for _, s := range all {
+		if s.Attr.UID == o.Attr.UID {
+			owned++
+		}
+	}
+	if len(all) >= MaxAllSnapshots || o.Attr.UID != 0 && owned >= MaxUserSnapshots {
+		return errs.TooManyLinks
+	}
+	return errs.OK
+}
+
 func (o RenameSnapshot) apply(c *change) (errs.Kind, []byte) {
-	v, ok := c.r.Get(snapshotKey(o.OldName))
-	if !ok {
+	s, err := FindSnapshot(c.r, o.Dir, o.OldName)
+	if err != nil {
 		return errs.NotFound, nil
 	}
-	if kind := c.checkNewSnapshotName(o.NewName); kind != errs.OK {
+	if kind := c.checkNewSnapshotName(o.Dir, o.NewName); kind != errs.OK {
 		return kind, nil
 	}
-	c.delete(snapshotKey(o.OldName))
-	c.put(snapshotKey(o.NewName), v)
+	c.delete(snapshotKey(o.Dir, o.OldName))
+	c.put(snapshotKey(o.Dir, o.NewName), s.Attr.append(codec.AppendUvarints(nil, uint64(s.At))))
+	c.touchSnapshots(o.Dir, 0)
 	return errs.OK, nil
 }
 
 func (o RemoveSnapshot) apply(c *change) (errs.Kind, []byte) {
-	key := snapshotKey(o.Name)
-	if _, ok := c.r.Get(key); !ok {
+	s, err := FindSnapshot(c.r, o.Dir, o.Name)
+	if err != nil {
 		return errs.NotFound, nil
 	}
-	c.delete(key)
+	c.delete(snapshotKey(o.Dir, o.Name))
+	c.putHold(Hold{At: s.At, Dir: o.Dir, Removed: true})
+	c.touchSnapshots(o.Dir, -1)
 	return errs.OK, nil
 }
 
-func (c *change) checkNewSnapshotName(name string) errs.Kind {
+func (c *change) checkNewSnapshotName(dir ids.Ino, name string) errs.Kind {
 	if kind := checkName(name); kind != errs.OK {
 		return kind
 	}
 	if strings.Contains(name, "@") { // FILE@t=NAME must be unambiguous
 		return errs.Invalid
 	}
-	if _, taken := c.r.Get(snapshotKey(name)); taken {
+	if _, taken := c.r.Get(snapshotKey(dir, name)); taken {
 		return errs.Exists
 	}
 	return errs.OK
@@ -144,16 +250,18 @@ func (d *decoder) snapshotAttr() SnapshotAttr {
 	return a
 }
 
-func mustSnapshot(k, v []byte) (hlc.Timestamp, SnapshotAttr) {
+func mustSnapshot(k, v []byte) SnapshotInfo {
 	d := decoder{codec.NewDecoder(v)}
-	at, attr := hlc.Timestamp(d.Uvarint()), d.snapshotAttr()
+	s := SnapshotInfo{Dir: keyIno(k), Name: keyName(k), At: hlc.Timestamp(d.Uvarint()), Attr: d.snapshotAttr()}
 	if !d.Done() {
-		panicf("T6: snapshot %q has malformed record %x", k[1:], v)
+		panicf("T6: snapshot %q has malformed record %x", s.Name, v)
 	}
-	return at, attr
+	return s
 }
 
-func snapshotKey(name string) []byte { return append([]byte{tableSnapshot}, name...) }
+func snapshotKey(dir ids.Ino, name string) []byte {
+	return append(inoKey(tableSnapshot, dir, len(name)), name...)
+}
 
 // IsSnapshot reports whether an encoded operation is a Snapshot.
 func IsSnapshot(op []byte) bool { return len(op) > 0 && code(op[0]) == codeSnapshot }

@@ -123,10 +123,10 @@ func (b *bisection) resolve(ctx context.Context, good, bad string) (ends [2]hlc.
 		return ends, hint.Add(errs.New(errs.NotDirectory, "%s is not a directory", b.dir),
 			"name the directory that it is in")
 	}
-	if ends[0], err = mountcall.ResolveTime(ctx, b.target.Mount, good); err != nil {
+	if ends[0], err = mountcall.ResolveTime(ctx, b.target, good); err != nil {
 		return ends, timeFlagError("good", err)
 	}
-	ends[1], err = mountcall.ResolveTime(ctx, b.target.Mount, bad)
+	ends[1], err = mountcall.ResolveTime(ctx, b.target, bad)
 	return ends, timeFlagError("bad", err)
 }
 

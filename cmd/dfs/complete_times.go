@@ -22,7 +22,7 @@ func completeTimes(cmd *cobra.Command, flags ...string) {
 		ctx, cancel := context.WithTimeout(cmd.Context(), completionTimeout)
 		defer cancel()
 		found := make(chan []string, 1)
-		go func() { found <- snapshotsNear(args) }()
+		go func() { found <- snapshotsNear(ctx, args) }()
 		var times []string
 		select {
 		case times = <-found:
@@ -37,9 +37,9 @@ func completeTimes(cmd *cobra.Command, flags ...string) {
 	}
 }
 
-// snapshotsNear lists the snapshots in the mount of the first of paths that is in one, or else of
-// the working directory, or else in the first dfs mount of the machine.
-func snapshotsNear(paths []string) []string {
+// snapshotsNear lists the snapshots that contain the first of paths that is in a mount, or else
+// the working directory, or else the first dfs mount of the machine.
+func snapshotsNear(ctx context.Context, paths []string) []string {
 	paths = append(slices.Clone(paths), ".")
 	mounts, _ := mountpoint.List()
 	for _, m := range mounts {
@@ -49,7 +49,7 @@ func snapshotsNear(paths []string) []string {
 	}
 	for _, path := range paths {
 		if target, err := mountcall.Resolve(path); err == nil {
-			return history.SnapshotNames(target.Mount)
+			return history.SnapshotNames(ctx, target, history.SnapshotOptions{Above: true})
 		}
 	}
 	return nil

@@ -69,11 +69,11 @@ func (e *env) diff(ctx context.Context, path string, flags diffFlags) error {
 	case flags.to == "":
 		flags.to = target.Time
 	}
-	from, err := mountcall.ResolveTime(ctx, target.Mount, flags.from)
+	from, err := mountcall.ResolveTime(ctx, target, flags.from)
 	if err != nil {
 		return timeFlagError("from", err)
 	}
-	to, err := mountcall.ResolveTime(ctx, target.Mount, flags.to)
+	to, err := mountcall.ResolveTime(ctx, target, flags.to)
 	if err != nil {
 		return timeFlagError("to", err)
 	}

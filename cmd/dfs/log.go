@@ -80,12 +80,12 @@ func (e *env) log(ctx context.Context, path string, flags logFlags) error {
 	}
 	o := history.LogOptions{Limit: flags.limit}
 	if flags.since != "" {
-		if o.Since, err = mountcall.ResolveBound(ctx, target.Mount, flags.since); err != nil {
+		if o.Since, err = mountcall.ResolveBound(ctx, target, flags.since); err != nil {
 			return timeFlagError("since", err)
 		}
 	}
 	if until := cmp.Or(flags.until, target.Time); until != "" {
-		if o.Until, err = mountcall.ResolveBound(ctx, target.Mount, until); err != nil {
+		if o.Until, err = mountcall.ResolveBound(ctx, target, until); err != nil {
 			return timeFlagError("until", err)
 		}
 		if o.Until = max(o.Until, 1); o.Until < o.Since {

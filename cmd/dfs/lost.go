@@ -50,7 +50,7 @@ The exit code is 1 if a directory or a file could not be checked.`,
 func checkKnown(ctx context.Context, path string) error {
 	t, err := mountcall.Resolve(path)
 	if err == nil && t.Time != "" {
-		if _, err := mountcall.ResolveTime(ctx, t.Mount, t.Time); errs.KindOf(err) == errs.IO {
+		if _, err := mountcall.ResolveTime(ctx, t, t.Time); errs.KindOf(err) == errs.IO {
 			return err
 		}
 	}

@@ -92,7 +92,7 @@ func (e *env) resolveRestore(
 		return target, o, usageError("dfs restore --help", "--remove needs --at, and excludes --to")
 	}
 	if when := target.Time + flags.at; when != "" {
-		if o.At, err = mountcall.ResolveTime(ctx, target.Mount, when); err != nil && flags.at != "" {
+		if o.At, err = mountcall.ResolveTime(ctx, target, when); err != nil && flags.at != "" {
 			return target, o, timeFlagError("at", err)
 		} else if err != nil {
 			return target, o, err

@@ -22,12 +22,15 @@ func newSnapshot(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "snapshot",
 		Short: "Create, list and delete snapshots",
-		Long: `A snapshot is a named moment of the whole filesystem that is retained until it is deleted. Read it
-as DIR/@t=NAME, or pass NAME to any command that takes a time.
+		Long: `A snapshot is a named moment of a directory and everything below it, retained until it is deleted.
+Read it as DIR/@snapshots/NAME, or as @t=NAME anywhere in that tree, or pass NAME to any command that
+takes a time. What it holds counts against the history budget of the directory's quota. A directory
+cannot be removed while it has snapshots.
 
-PATH is any path in the mount. It can be left out inside a mount, or if the machine has only one.`,
+Without DIR, the commands mean the root of the mount, whatever the working directory.`,
 		Example: `  dfs snapshot create before-upgrade /mnt/dfs
-  dfs snapshot list /mnt/dfs
+  dfs snapshot create draft .
+  dfs snapshot list --recursive /mnt/dfs
   dfs snapshot delete before-upgrade /mnt/dfs`,
 		Args: cobra.ArbitraryArgs,
 		RunE: runGroup,
@@ -51,10 +54,11 @@ func splitSnapshotArgs(args []string) (name, path []string) {
 
 func newSnapshotCreate(e *env, asJSON *bool) *cobra.Command {
 	return &cobra.Command{
-		Use:   "create [NAME] [PATH]",
+		Use:   "create [NAME] [DIR]",
 		Short: "Take a snapshot",
-		Long: `Take a snapshot of the whole filesystem, and print its name. The default name has the date and time.
-This needs the right to write to the root directory. A name must not contain @ or look like a time.`,
+		Long: `Take a snapshot of a directory, and print its name. The default name has the date and time.
+You must own the directory. Without DIR it is the root of the mount; for the root of the filesystem,
+the right to write is enough. A name must not contain @ or look like a time.`,
 		Example: `  dfs snapshot create before-upgrade /mnt/dfs
   name=$(dfs snapshot create /mnt/dfs)`,
 		Args:              optionalArgs("a name", "a path"),
@@ -67,7 +71,7 @@ This needs the right to write to the root directory. A name must not contain @ o
 				return err
 			}
 			s, err := await(cmd.Context(), e, t.Mount.Source, func() (history.Snapshot, error) {
-				return history.CreateSnapshot(t.Mount, name[0])
+				return history.CreateSnapshot(t, name[0])
 			})
 			if err != nil {
 				return err
@@ -82,17 +86,19 @@ This needs the right to write to the root directory. A name must not contain @ o
 }
 
 func newSnapshotList(e *env, asJSON *bool) *cobra.Command {
-	return &cobra.Command{
-		Use:     "list [PATH]",
+	var opts history.SnapshotOptions
+	cmd := &cobra.Command{
+		Use:     "list [DIR]",
 		Aliases: []string{"ls"},
-		Short:   "List the snapshots, and the space that deleting each would free",
-		Long: `List the snapshots, oldest first. Sizes are bytes of one replica, before compression.
+		Short:   "List the snapshots of a directory",
+		Long: `List the snapshots of a directory, oldest first. --sizes takes as long as dfs du, and adds these
+columns, in bytes of one replica before compression:
 
   EXCLUSIVE  history that no other snapshot holds: deleting the snapshot frees it
   FREES NOW  the part of that which is freed at once; the retention policy keeps the rest a while
 
 What several snapshots hold is in neither column until only one of them is left. dfs du shows it.`,
-		Example:           "  dfs snapshot list /mnt/dfs",
+		Example:           "  dfs snapshot list .\n  dfs snapshot list --recursive --sizes /mnt/dfs",
 		Args:              optionalArgs("a path"),
 		ValidArgsFunction: completeOneDir,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -101,7 +107,7 @@ What several snapshots hold is in neither column until only one of them is left.
 				return err
 			}
 			all, err := await(cmd.Context(), e, t.Mount.Source, func() ([]history.Snapshot, error) {
-				return history.Snapshots(cmd.Context(), t.Mount)
+				return history.Snapshots(cmd.Context(), t, opts)
 			})
 			switch {
 			case err != nil:
@@ -109,23 +115,39 @@ What several snapshots hold is in neither column until only one of them is left.
 			case *asJSON:
 				return e.printJSON(all)
 			case len(all) == 0:
-				e.say("there are no snapshots; see: dfs snapshot create --help")
+				e.say("there are no snapshots of %s; see: dfs snapshot --help", describe.Path(t.Abs()))
 			default:
-				e.print("%s", snapshotsText(all, time.Now()))
+				e.print("%s", snapshotsText(all, opts, time.Now()))
 			}
 			return nil
 		},
 	}
+	cmd.Flags().BoolVarP(&opts.Below, "recursive", "r", false, "also list the snapshots of the directories below")
+	cmd.Flags().BoolVarP(&opts.Sizes, "sizes", "s", false, "measure the space that deleting each would free")
+	return cmd
 }
 
-func snapshotsText(all []history.Snapshot, now time.Time) string {
+func snapshotsText(all []history.Snapshot, opts history.SnapshotOptions, now time.Time) string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "NAME\tCREATED\tAGE\tOWNER\tEXCLUSIVE\tFREES NOW")
-	for _, s := range all {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", describe.Path(s.Name), s.Time.Local().Format(time.RFC3339),
-			ageText(now.Sub(s.Time)), describe.Owner(s.UID), describe.Bytes(s.Exclusive), describe.Bytes(s.Frees))
+	fmt.Fprint(w, "NAME\tCREATED\tAGE\tOWNER")
+	if opts.Sizes {
+		fmt.Fprint(w, "\tEXCLUSIVE\tFREES NOW")
 	}
+	if opts.Below {
+		fmt.Fprint(w, "\tDIRECTORY")
+	}
+	for _, s := range all {
+		fmt.Fprintf(w, "\n%s\t%s\t%s\t%s", describe.Path(s.Name), s.Time.Local().Format(time.RFC3339),
+			ageText(now.Sub(s.Time)), describe.Owner(s.UID))
+		if opts.Sizes {
+			fmt.Fprintf(w, "\t%s\t%s", describe.Bytes(s.Exclusive), describe.Bytes(s.Frees))
+		}
+		if opts.Below {
+			fmt.Fprintf(w, "\t%s", describe.Path(s.Dir))
+		}
+	}
+	fmt.Fprintln(w)
 	w.Flush()
 	return b.String()
 }
@@ -142,15 +164,17 @@ func ageText(age time.Duration) string {
 }
 
 // snapshotEffect describes the deletion of a snapshot.
-func (e *env) snapshotEffect(ctx context.Context, m mountcall.Mount, name string) (string, error) {
-	all, err := await(ctx, e, m.Source, func() ([]history.Snapshot, error) { return history.Snapshots(ctx, m) })
+func (e *env) snapshotEffect(ctx context.Context, t mountcall.Target, name string) (string, error) {
+	all, err := await(ctx, e, t.Mount.Source, func() ([]history.Snapshot, error) {
+		return history.Snapshots(ctx, t, history.SnapshotOptions{Sizes: true})
+	})
 	if err != nil {
 		return "", err
 	}
 	i := slices.IndexFunc(all, func(s history.Snapshot) bool { return s.Name == name })
 	if i < 0 {
 		return "", hint.Add(errs.New(errs.NotFound, "there is no snapshot %s", describe.Path(name)),
-			"dfs snapshot list")
+			"dfs snapshot list %s", hint.Quote(t.Abs()))
 	}
 	return fmt.Sprintf("would delete snapshot %s of %s, and discard %s that no other snapshot shows, %s of it at once\n",
 		describe.Path(name), all[i].Time.Local().Format(time.RFC3339), describe.Bytes(all[i].Exclusive),
@@ -160,10 +184,10 @@ func (e *env) snapshotEffect(ctx context.Context, m mountcall.Mount, name string
 func newSnapshotDelete(e *env, asJSON *bool) *cobra.Command {
 	var discard discardFlags
 	cmd := &cobra.Command{
-		Use:     "delete NAME [PATH]",
+		Use:     "delete NAME [DIR]",
 		Aliases: []string{"rm"},
 		Short:   "Delete a snapshot",
-		Long: `Delete a snapshot. Users can delete only their own; root and the owner of the root directory can
+		Long: `Delete a snapshot. Users can delete only their own; root and the owner of the directory can
 delete any. Its moment stays readable by its time for as long as the retention policy keeps it.
 The command asks first.`,
 		Example: "  dfs snapshot delete before-upgrade /mnt/dfs",
@@ -177,7 +201,7 @@ The command asks first.`,
 			if err != nil {
 				return nil, cobra.ShellCompDirectiveFilterDirs
 			}
-			return history.SnapshotNames(t.Mount), cobra.ShellCompDirectiveNoFileComp
+			return history.SnapshotNames(cmd.Context(), t, history.SnapshotOptions{}), cobra.ShellCompDirectiveNoFileComp
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, path := splitSnapshotArgs(args)
@@ -188,12 +212,12 @@ The command asks first.`,
 			if err != nil {
 				return err
 			}
-			effect := func() (string, error) { return e.snapshotEffect(cmd.Context(), t.Mount, name[0]) }
+			effect := func() (string, error) { return e.snapshotEffect(cmd.Context(), t, name[0]) }
 			if ok, err := e.approve(cmd.Context(), discard, *asJSON, effect); !ok {
 				return err
 			}
 			_, err = await(cmd.Context(), e, t.Mount.Source, func() (none struct{}, _ error) {
-				return none, history.DeleteSnapshot(t.Mount, name[0])
+				return none, history.DeleteSnapshot(t, name[0])
 			})
 			if err != nil {
 				return err

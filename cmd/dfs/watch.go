@@ -143,7 +143,7 @@ func (w *watch) begin(ctx context.Context, after string) (none mountcall.WatchRe
 	w.mount = t.Mount
 	req := mountcall.WatchRequest{Path: t.Path}
 	if req.Version, err = ids.ParseVersion(after); err != nil && after != "" {
-		if req.After, err = mountcall.ResolveTime(ctx, t.Mount, after); err != nil {
+		if req.After, err = mountcall.ResolveTime(ctx, t, after); err != nil {
 			return none, err
 		}
 	}

@@ -46,7 +46,8 @@ flock -s @snapshots/early/old true
 test "$(cat @history/old/*)" = "$(printf 'first\nsecond')"
 test "$(cat "$(ls -d @history/gone/* | tail -1)/f")" = lost
 test "$(ls -A)" = old
-! mkdir @snapshots/late 2> /dev/null
+mkdir @snapshots/late; test "$(cat old@t=late)" = second; rmdir @snapshots/late
+! rmdir @snapshots/early 2> /dev/null
 `
 
 // restoreWorkload follows confinedWorkload, and leaves the same state. $0 is dfs.

@@ -78,12 +78,12 @@ func TestSpaceCommands(t *testing.T) {
 	refused(ann, "permission denied", "du", home+"/bob")
 
 	var snapshots []history.Snapshot
-	ask(ann, &snapshots, "snapshot", "list", viewer)
+	ask(ann, &snapshots, "snapshot", "list", "--sizes", viewer)
 	if s := snapshots[0]; s.Name != "early" || s.UID != bob || s.Exclusive/mib != 7 || s.Frees != 0 {
 		t.Errorf("snapshot %+v", s)
 	}
 	refused(ann, "only their own", "snapshot", "delete", "-y", "early", c.path(3))
-	refused(0, "permission denied", "snapshot", "create", "late", home)
+	refused(ann, "permission denied", "snapshot", "create", "late", home)
 	ask(bob, &ignored, "snapshot", "delete", "-y", "early", c.path(3))
 
 	var preview history.KeepPreview

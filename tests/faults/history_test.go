@@ -188,7 +188,7 @@ func TestHistoryDiffAndRestore(t *testing.T) {
 		name := filepath.Join(dir, fmt.Sprint(len(copies)))
 		output(t, "cp", "-a", changer.local, name)
 		output(t, "sync", c.path(n))
-		now, err := mountcall.ResolveTime(context.Background(), target(n, ".").Mount, "")
+		now, err := mountcall.ResolveTime(context.Background(), target(n, "."), "")
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -26,7 +26,7 @@ var (
 		"echo x >>down/open", "cat down/open", "flock down/a true", "cp down/a up/copy",
 		"cat down/a@t=s", "cat @t=s/down/a", "ls -l @t=s/down", "ls down/@history/a", "ls @history/down",
 		"dfs log down", "dfs diff --from s down", "dfs restore --at s down/restored", "dfs du down",
-		"dfs snapshot list .",
+		"dfs snapshot list --sizes ..",
 	}
 	// These catch SIGTERM.
 	callsThatCatch = []string{
@@ -38,7 +38,7 @@ var (
 		"ls down", "df .", "ls -l up", "cat up/a", "echo x >>up/a; sync up/a; sync .", "flock up/a true",
 		"echo x >down/new; sync down/new", "mkdir down/dir; rmdir down/dir", "mv up/a up/b; mv up/b up/a",
 		"unlink down/removed", "perl -e 'rename qw(down/renamed down/r) or die'",
-		"dfs snapshot create t$$ .; ls ../@snapshots; dfs snapshot delete -y t$$ .",
+		"dfs snapshot create t$$ .; ls @snapshots; dfs snapshot list .; dfs snapshot delete -y t$$ .",
 		"dfs quota set -y up --size 1GiB; echo x >>up/a; dfs quota up",
 		"cat up/a@t=s @t=s/up/a", "ls up/@history/a @t=s/down", "dfs log up", "dfs diff --from s up",
 		"dfs restore --at s up/a",

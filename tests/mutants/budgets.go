@@ -3,7 +3,7 @@ package mutants
 // budgets holds the bugs that would thin the wrong history, or serve what was thinned.
 var budgets = []mutant{
 	one("snapshots are thinned", "./internal/fs/budget TestThinnedIsNeverWrong", "internal/fs/budget/filter.go",
-		"f.cutoff == 0 || f.snapshots.Any(since, until)", "f.cutoff == 0"),
+		" || f.snapshots.Any(ino, since, until)", ""),
 	one("a thinned directory loses the version that paths lead through", "./internal/fs/budget TestThinnedIsNeverWrong",
 		"internal/fs/budget/filter.go", "(wanted || traversed)", "(wanted || traversed && false)"),
 	one("a thinned directory shows later entries", "./internal/fs/budget TestThinnedIsNeverWrong", "namespace/horizon.go",

@@ -20,7 +20,7 @@ var authorization = []mutant{
 	one("an unlinked file forgets its directory", "./internal/fs/guard TestOpenFiles",
 		"namespace/change.go", "Orphan{Dir: dir}.encode(), isNew", "Orphan{}.encode(), isNew"),
 	one("a discarded timestamp proves reachability", "./internal/fs/guard TestHistory",
-		"internal/fs/guard/pins.go", "retained.Has(t) || pinsAll", "retained.Has(t) || pinsAll || true"),
+		"internal/fs/guard/pins.go", "|| pinsAll", "|| pinsAll || true"),
 	one("a confined client pins its way out", "./internal/fs/guard TestPins",
 		"internal/fs/guard/pins.go", "return op.Encode(), nil", "return nil, nil"),
 	one("a lagging gateway refuses for good", "./internal/fs/guard TestLaggingGateway",

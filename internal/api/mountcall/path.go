@@ -26,6 +26,8 @@ type Target struct {
 	// Time is the time that the user's path named, as in DIR/@t=T/FILE, in a form that ResolveTime
 	// takes. It is "" for a path in the present.
 	Time string
+
+	timePath string // the part of Path that came before Time
 }
 
 // Abs returns the absolute path in the present.
@@ -80,7 +82,14 @@ func Resolve(path string) (Target, error) {
 	if m.Type != mountpoint.Type {
 		return Target{}, hint.Add(errs.New(errs.Invalid, "%s is not in a dfs", path), hintMounted)
 	}
-	return openable(m, w.at, w.time)
+	t, err := openable(m, w.at, w.time)
+	if err == nil && t.Time != "" {
+		t.timePath = "."
+		if within(w.timeDir, t.Mount.Dir) {
+			t.timePath, err = filepath.Rel(t.Mount.Dir, w.timeDir)
+		}
+	}
+	return t, err
 }
 
 // isDFS reports whether a directory is in a mount that takes calls.
@@ -89,7 +98,7 @@ func isDFS(dir string) bool {
 	if unix.Statfs(dir, &st) != nil || st.Type != unix.FUSE_SUPER_MAGIC {
 		return false
 	}
-	_, err := ResolveTime(context.Background(), Mount{Dir: dir}, "")
+	_, err := ResolveTime(context.Background(), Target{Mount: Mount{Dir: dir}}, "")
 	return errs.KindOf(err) != errs.NotSupported
 }
 
@@ -111,7 +120,7 @@ func openable(m mountpoint.Mount, path, time string) (Target, error) {
 			err = unix.Faccessat(unix.AT_FDCWD, dir, unix.R_OK, unix.AT_EACCESS)
 		}
 		if err == nil {
-			return Target{Mount{dir, m.Source}, rel, time}, nil
+			return Target{Mount: Mount{dir, m.Source}, Path: rel, Time: time}, nil
 		}
 		if rel == "." || !errors.Is(err, fs.ErrPermission) {
 			return Target{}, explain(dir, err)

@@ -102,6 +102,7 @@ func producersText(all []control.Producer) string {
 		case p.Refused:
 			state = "refused"
 			fmt.Fprintf(&notes, "\n%s cannot write: snapshots hold more of its history than the budget allows.\n"+
+				"See them with dfs snapshot list --recursive --sizes.\n"+
 				"Remove snapshots, or raise the budget: %s\n", name, raise)
 		case p.LogFull:
 			fmt.Fprintf(&notes, "\n%s is refused long extended attributes and names: it wrote %s of them this week.\n"+

@@ -217,7 +217,7 @@ func (b *bisector) blameSave(moments []hlc.Timestamp) (bool, error) {
 func (b *bisector) confirm(began hlc.Timestamp) error {
 	before, mount := began-1, b.target.Mount
 	// Thinning merges the changes before a retained moment.
-	_, err := mountcall.ResolveTime(b.ctx, mount, mountcall.FormatTimestamp(before))
+	_, err := mountcall.ResolveTime(b.ctx, mountcall.Target{Mount: mount}, mountcall.FormatTimestamp(before))
 	if b.Thinned = errors.Is(err, errs.BeforeBeginning); err != nil && !b.Thinned {
 		return err
 	}

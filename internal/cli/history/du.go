@@ -49,14 +49,22 @@ func askUsage(ctx context.Context, t mountcall.Target, q usage.Query) (usage.Rep
 func callAtPresent[Req, Reply any](
 	ctx context.Context, call mountcall.Call[Req, Reply], t mountcall.Target, req Req,
 ) (reply Reply, err error) {
-	if t.Time != "" {
-		return reply, hint.Add(errs.New(errs.ReadOnly, "%s at %s is a read-only historical path", t.Abs(), t.Time),
-			"name it as it is now: %s", hint.Quote(t.Abs()))
+	if err := requirePresent(t); err != nil {
+		return reply, err
 	}
 	if reply, err = call.Do(ctx, t.Mount, req); err != nil {
 		err = errs.Wrap(errs.KindOf(err), err, "%s", t.Abs())
 	}
 	return reply, err
+}
+
+// requirePresent fails if a target names a time.
+func requirePresent(t mountcall.Target) error {
+	if t.Time == "" {
+		return nil
+	}
+	return hint.Add(errs.New(errs.ReadOnly, "%s at %s is a read-only historical path", t.Abs(), t.Time),
+		"name it as it is now: %s", hint.Quote(t.Abs()))
 }
 
 // flattenTree returns the entries of a tree whose top has a path, each after its children.

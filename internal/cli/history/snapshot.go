@@ -3,6 +3,7 @@ package history
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -15,54 +16,65 @@ import (
 	"dfs/internal/fs/usage"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/linux/mountpoint"
 )
 
-// Snapshot describes a snapshot. Sizes are bytes of one replica before compression, and include the
-// files of all users.
+// Snapshot describes a snapshot.
 type Snapshot struct {
-	Name string    `json:"name"`
-	Time time.Time `json:"time"`
-	UID  uint32    `json:"uid"`
+	Name           string    `json:"name"`
+	Dir            string    `json:"directory"` // absolute; ".." if it is above the mount's directory
+	Time           time.Time `json:"time"`
+	UID            uint32    `json:"uid"`
+	*SnapshotSizes           // nil unless asked for
+}
+
+// SnapshotSizes are bytes of one replica before compression, and include the files of all users.
+type SnapshotSizes struct {
 	// Exclusive is the history that no other snapshot shows. Deleting the snapshot frees it, as soon
 	// as the retention policy allows.
 	Exclusive int64 `json:"exclusive_bytes"`
 	Frees     int64 `json:"frees_now_bytes"` // the part of Exclusive that the policy no longer retains
 }
 
-// Snapshots lists the snapshots of a mount, oldest first.
-func Snapshots(ctx context.Context, m mountcall.Mount) ([]Snapshot, error) {
-	report, err := askUsage(ctx, mountcall.Target{Mount: m, Path: "."}, usage.Query{Topic: usage.TopicSnapshots})
-	all := []Snapshot{}
-	for _, s := range report.Snapshots {
-		all = append(all, Snapshot{string(s.Name), s.At.Time(), s.UID, s.Exclusive, s.Frees})
+// SnapshotOptions selects what Snapshots returns.
+type SnapshotOptions struct {
+	Above bool // also those of the directories above the target, which may then be a file or be deleted
+	Below bool // also those of the directories below it
+	Sizes bool // this takes as long as Du
+}
+
+// Snapshots lists the snapshots of a directory, oldest first. It omits those of directories that the
+// caller may not list.
+func Snapshots(ctx context.Context, t mountcall.Target, o SnapshotOptions) ([]Snapshot, error) {
+	q := usage.Query{Topic: usage.TopicSnapshots, Above: o.Above, Below: o.Below, Sizes: o.Sizes}
+	report, err := askUsage(ctx, t, q)
+	all := make([]Snapshot, len(report.Snapshots))
+	for i, s := range report.Snapshots {
+		all[i] = Snapshot{Name: string(s.Name), Dir: s.Place.String(), Time: s.At.Time(), UID: s.UID}
+		if !s.Outside {
+			all[i].Dir = filepath.Join(t.Mount.Dir, all[i].Dir)
+		}
+		if o.Sizes {
+			all[i].SnapshotSizes = &SnapshotSizes{s.Exclusive, s.Frees}
+		}
 	}
 	return all, err
 }
 
-// SnapshotNames returns the names of the snapshots of a mount, as far as they can be read. Unlike
-// Snapshots, it measures nothing.
-func SnapshotNames(m mountcall.Mount) (names []string) {
-	entries, _ := os.ReadDir(snapshotsDir(m))
-	for _, e := range entries {
-		names = append(names, e.Name())
+// SnapshotNames returns the sorted names of Snapshots, as far as they can be read.
+func SnapshotNames(ctx context.Context, t mountcall.Target, o SnapshotOptions) (names []string) {
+	t.Time = ""
+	all, _ := Snapshots(ctx, t, o)
+	for _, s := range all {
+		names = append(names, s.Name)
 	}
-	return names
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
-// snapshotsDir returns the path of @snapshots.
-func snapshotsDir(m mountcall.Mount) string {
-	for dir := m.Dir; ; dir = filepath.Dir(dir) {
-		if _, mounted := mountpoint.At(dir); mounted || dir == "/" {
-			return filepath.Join(dir, "@snapshots")
-		}
-	}
-}
-
-// CreateSnapshot takes a snapshot of the whole filesystem, which takes the right to write to its
-// root, and returns once that is durable. It blocks while the mount has no quorum.
-func CreateSnapshot(m mountcall.Mount, name string) (Snapshot, error) {
-	path, err := changeSnapshot(m, name, "create", func(path string) error { return unix.Mkdir(path, 0o777) })
+// CreateSnapshot takes a snapshot of a directory, which is for its owner and root to do, and returns once
+// that is durable. It blocks while the mount has no quorum.
+func CreateSnapshot(t mountcall.Target, name string) (Snapshot, error) {
+	path, err := changeSnapshot(t, name, "create", func(path string) error { return unix.Mkdir(path, 0o777) })
 	if err != nil {
 		return Snapshot{}, err
 	}
@@ -70,25 +82,28 @@ func CreateSnapshot(m mountcall.Mount, name string) (Snapshot, error) {
 	if err := unix.Stat(path, &st); err != nil {
 		return Snapshot{}, errs.Wrap(errs.IO, err, "read the new snapshot")
 	}
-	return Snapshot{Name: name, Time: time.Unix(st.Mtim.Unix()), UID: st.Uid}, nil
+	return Snapshot{Name: name, Dir: t.Abs(), Time: time.Unix(st.Mtim.Unix()), UID: st.Uid}, nil
 }
 
-// DeleteSnapshot deletes a snapshot, which is for its owner, root and the owner of the root directory
+// DeleteSnapshot deletes a snapshot, which is for its owner, root and the owner of its directory
 // to do. It blocks while the mount has no quorum.
-func DeleteSnapshot(m mountcall.Mount, name string) error {
-	_, err := changeSnapshot(m, name, "delete", unix.Rmdir)
+func DeleteSnapshot(t mountcall.Target, name string) error {
+	_, err := changeSnapshot(t, name, "delete", unix.Rmdir)
 	return err
 }
 
-func changeSnapshot(m mountcall.Mount, name, verb string, change func(path string) error) (string, error) {
-	dir := snapshotsDir(m)
+func changeSnapshot(t mountcall.Target, name, verb string, change func(path string) error) (string, error) {
+	if err := requirePresent(t); err != nil {
+		return "", err
+	}
+	dir, quoted := filepath.Join(t.Abs(), "@snapshots"), hint.Quote(t.Abs())
 	path := dir + "/" + name
 	var err error = unix.EINVAL
 	if !slices.Contains([]string{"", ".", ".."}, name) && !strings.Contains(name, "/") {
 		err = change(path)
 	}
 	if err == nil {
-		if root, err := os.Open(m.Dir); err == nil {
+		if root, err := os.Open(t.Mount.Dir); err == nil {
 			defer root.Close()
 			if err := root.Sync(); err != nil {
 				return "", errs.Wrap(errs.IO, err, "make the change durable")
@@ -98,24 +113,31 @@ func changeSnapshot(m mountcall.Mount, name, verb string, change func(path strin
 	}
 	kind, text, next := errs.IO, err.Error(), "dfs status"
 	_, unreachable := os.Stat(dir + "/.")
+	_, missing := os.Stat(t.Abs() + "/")
 	switch {
 	case errors.Is(err, unix.EINVAL), errors.Is(err, unix.ENAMETOOLONG):
 		kind, text = errs.Invalid, "the name is not valid"
 		next = "use up to 255 bytes without @ or /, which do not look like a time"
+	case errors.Is(missing, unix.ENOENT), errors.Is(missing, unix.ENOTDIR):
+		kind, text, next = errs.NotFound, quoted+" is not a directory", "name the directory that the snapshot is of"
 	case unreachable != nil:
 		kind, text = errs.AccessDenied, "the mount does not show snapshots to this user"
-		next = "use a mount of the whole filesystem, with history turned on"
+		next = "check the permissions of the directory, and that the mount has history turned on"
 	case errors.Is(err, unix.EEXIST):
-		kind, text, next = errs.Exists, "it exists", "choose another name, or: dfs snapshot delete "+hint.Quote(name)
+		kind, text = errs.Exists, "it exists"
+		next = fmt.Sprintf("choose another name, or: dfs snapshot delete %s %s", hint.Quote(name), quoted)
 	case errors.Is(err, unix.ENOENT):
-		kind, text, next = errs.NotFound, "there is no such snapshot", "dfs snapshot list "+hint.Quote(m.Dir)
+		kind, text, next = errs.NotFound, "there is no such snapshot", "dfs snapshot list "+quoted
 	case errors.Is(err, unix.EMLINK):
-		kind, text, next = errs.TooManyLinks, "there are too many snapshots", "delete some: dfs snapshot list"
+		kind, text = errs.TooManyLinks, "there are too many snapshots"
+		next = "delete some: dfs snapshot list --recursive " + hint.Quote(t.Mount.Dir)
+	case errors.Is(err, unix.EDQUOT):
+		kind, text, next = errs.OverQuota, "the history budget is used up", "dfs retention"
 	case errors.Is(err, unix.EROFS):
-		kind, text, next = errs.ReadOnly, "the mount is read-only", "use a writable mount of the whole filesystem"
+		kind, text, next = errs.ReadOnly, "the mount is read-only", "use a writable mount"
 	case errors.Is(err, os.ErrPermission):
 		kind, text = errs.NotPermitted, "permission denied"
-		next = "snapshots take the right to write to the root of the whole filesystem, and users delete only their own"
+		next = "name a directory that you own; users delete only their own snapshots and those of their directories"
 	}
 	return "", hint.Add(errs.New(kind, "%s snapshot %q: %s", verb, name, text), "%s", next)
 }

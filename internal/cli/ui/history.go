@@ -153,7 +153,7 @@ func (s *Server) changes(ctx context.Context, q url.Values) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	now, err := mountcall.ResolveTime(ctx, t.Mount, "")
+	now, err := mountcall.ResolveTime(ctx, t, "")
 	if err != nil {
 		return nil, err
 	}

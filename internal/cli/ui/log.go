@@ -43,7 +43,7 @@ func (s *Server) log(ctx context.Context, q url.Values) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	until, err := mountcall.ResolveBound(ctx, t.Mount, q.Get("until"))
+	until, err := mountcall.ResolveBound(ctx, t, q.Get("until"))
 	if err != nil {
 		return nil, err
 	}

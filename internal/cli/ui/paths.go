@@ -57,7 +57,7 @@ func (s *Server) targetAt(ctx context.Context, q url.Values) (mountcall.Target, 
 	if err != nil {
 		return t, 0, err
 	}
-	at, err := mountcall.ResolveTime(ctx, t.Mount, q.Get("at"))
+	at, err := mountcall.ResolveTime(ctx, t, q.Get("at"))
 	return t, at, err
 }
 

@@ -50,9 +50,9 @@ func (s *Server) restore(ctx context.Context, q url.Values) (any, error) {
 	case at == "":
 		err = errs.New(errs.Invalid, "a restore needs a time")
 	case at != whenDeleted:
-		o.At, err = mountcall.ResolveTime(ctx, t.Mount, at)
+		o.At, err = mountcall.ResolveTime(ctx, t, at)
 	case q.Has("since"):
-		o.Since, err = mountcall.ResolveBound(ctx, t.Mount, q.Get("since"))
+		o.Since, err = mountcall.ResolveBound(ctx, t, q.Get("since"))
 	}
 	if err != nil {
 		return nil, err
@@ -116,7 +116,7 @@ func (s *Server) runRestore(
 	r.Later, r.Changes = len(marked), append(marked, others...)[:min(len(done.Changes), pageSize)]
 	if done.Undo != "" {
 		// Without the present time, an undo warns of the restore's own changes too.
-		now, _ := mountcall.ResolveTime(ctx, t.Mount, "")
+		now, _ := mountcall.ResolveTime(ctx, t, "")
 		r.UndoID = rand.Text()
 		s.reversals.Store(r.UndoID, reversal{done.UndoTarget, done.UndoOptions, cmp.Or(now, done.Before)})
 	}

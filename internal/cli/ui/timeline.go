@@ -17,7 +17,11 @@ const bars = 160 // of the plot of activity
 // zone. With round, a time that is not retained yields the moment that @t= shows for it, instead of an
 // error.
 func (s *Server) resolveTime(ctx context.Context, q url.Values) (any, error) {
-	req := mountcall.TimeRequest{Text: q.Get("at"), Zone: q.Get("zone"), Round: q.Has("round")}
+	t, err := s.target(q.Get("path"))
+	if err != nil {
+		return nil, err
+	}
+	req := mountcall.TimeRequest{Text: q.Get("at"), Path: t.Path, Zone: q.Get("zone"), Round: q.Has("round")}
 	reply, err := mountcall.Time.Do(ctx, s.top, req)
 	return map[string]string{"at": mountcall.FormatTime(reply.At)}, err
 }
@@ -39,7 +43,7 @@ func (s *Server) activity(ctx context.Context, q url.Values) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	clock, err := mountcall.Time.Do(ctx, t.Mount, mountcall.TimeRequest{})
+	clock, err := mountcall.Time.Do(ctx, t.Mount, mountcall.TimeRequest{Path: t.Path})
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +81,7 @@ func (s *Server) snapshots(ctx context.Context, q url.Values) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	all, err := history.Snapshots(ctx, t.Mount)
+	all, err := history.Snapshots(ctx, t, history.SnapshotOptions{Above: true})
 	list := []snapshot{}
 	for _, found := range all {
 		list = append(list, snapshot{escape(found.Name), mountcall.FormatTime(hlc.FromTime(found.Time))})

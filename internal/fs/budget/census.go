@@ -281,10 +281,10 @@ func (c *scanner) count(n *inodeHistory, v index.Version) (retained, inSnapshot 
 	n.changed = max(n.changed, v.Until)
 	bytes := RowCost(v)
 	switch {
-	case c.filter.snapshots.Any(v.Since, v.Until):
+	case c.filter.snapshots.Any(n.ino, v.Since, v.Until):
 		n.Snapshots += bytes
 		return true, true
-	case c.filter.Keeps(n.ino, v.Since, v.Until, c.filter.retained.Any(v.Since, v.Until)):
+	case c.filter.withinHorizon(n.ino, v.Since, v.Until, c.filter.retained.Any(v.Since, v.Until)):
 		c.addThinnable(n, step{v.Until, bytes})
 		return true, false
 	}

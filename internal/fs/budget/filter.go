@@ -8,11 +8,11 @@ import (
 	"dfs/namespace"
 )
 
-// A Filter applies horizons to rows of history. It is not safe for concurrent use.
+// A Filter applies snapshots and horizons to rows of history. It is not safe for concurrent use.
 type Filter struct {
 	names     index.Reader
 	retained  retention.Retained
-	snapshots retention.Retained
+	snapshots *namespace.Coverage
 	cutoff    hlc.Timestamp
 
 	ino     ids.Ino // inode whose horizon is cached; the rows of an inode are adjacent
@@ -24,15 +24,19 @@ func NewFilter(names index.Reader) *Filter {
 	_, retained := namespace.Retained(names)
 	return &Filter{
 		names: names, retained: retained, cutoff: namespace.GetBudget(names).Cutoff,
-		snapshots: retention.Retained{From: hlc.Latest, Points: namespace.SnapshotTimes(names)},
+		snapshots: namespace.NewCoverage(names),
 	}
 }
 
 // Keeps reports whether a row of an inode that was current during [since, until) is needed (BU2).
-// wanted is the answer if there were no budgets. ino is 0 for bookkeeping such as counters, which
-// changes with every operation and which historical reads do not use.
+// wanted is the answer if there were neither snapshots nor budgets. ino is 0 for bookkeeping such as
+// counters, which changes with every operation and which historical reads do not use.
 func (f *Filter) Keeps(ino ids.Ino, since, until hlc.Timestamp, wanted bool) bool {
-	if f.cutoff == 0 || f.snapshots.Any(since, until) {
+	return f.withinHorizon(ino, since, until, wanted) || f.snapshots.Any(ino, since, until)
+}
+
+func (f *Filter) withinHorizon(ino ids.Ino, since, until hlc.Timestamp, wanted bool) bool {
+	if f.cutoff == 0 {
 		return wanted
 	}
 	if ino == 0 {

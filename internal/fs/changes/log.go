@@ -37,11 +37,15 @@ func newLogQuery(c *command.Call, path string, after, until hlc.Timestamp) (*log
 	if err != nil {
 		return nil, err
 	}
+	dir, err := c.NearestLiveDir(path)
+	if err != nil {
+		return nil, err
+	}
 	q := &logQuery{changeFinder: changeFinder{
-		c: c, paths: newPathFinder(c, path), retained: c.Store.Retained(c.Ctx), after: max(after, 0),
+		c: c, paths: newPathFinder(c, path), retained: c.Viewer.Focus(dir), after: max(after, 0),
 	}}
 	q.until, _ = q.retained.Resolve(min(cmp.Or(until, now), now))
-	if q.until < c.History.Earliest(c.Ctx) {
+	if q.until < c.History.Earliest(c.Ctx, q.retained) {
 		q.after, q.until = now, now
 	}
 	if err := q.resolve(names); err != nil {
@@ -97,7 +101,7 @@ func (q *logQuery) resolve(names []string) error {
 func (q *logQuery) find(follow bool) error {
 	q.changes, q.gaps, q.changed = nil, nil, newInodeFilter(q.c, q.after, q.until)
 	gaps := namespace.Gaps(q.c.Store.Applied(q.c.Ctx, ids.Namespace))
-	q.addGaps(gaps, max(q.after, q.c.History.Earliest(q.c.Ctx)), q.until)
+	q.addGaps(gaps, max(q.after, q.c.History.Earliest(q.c.Ctx, q.retained)), q.until)
 	if follow && !q.isTree() {
 		if err := q.follow(q.bindings[0]); err != nil {
 			return err
@@ -157,7 +161,7 @@ func Log(c *command.Call, req mountcall.LogRequest) (reply mountcall.LogReply, e
 		return err
 	}
 	// A few of the newest changes in a tree are far cheaper to find in a short interval.
-	since, earliest := q.after, c.History.Earliest(c.Ctx)
+	since, earliest := q.after, c.History.Earliest(c.Ctx, q.retained)
 	for span := firstSpan; q.isTree() && req.Limit > 0 && req.Limit <= command.ReplyItems; span *= spanGrowth {
 		if q.after = q.until - span; q.after <= max(since, earliest) {
 			break
@@ -260,8 +264,9 @@ func (q *logQuery) state(e entryAt) (*fileAt, *mountcall.State, error) {
 	if err == nil {
 		file, err = readFileAt(q.c, then, e.Ino, e.at)
 	}
+	names := q.c.Store.Applied(q.c.Ctx, ids.Namespace)
 	switch k := vfs.KindOf(err); {
-	case k == errs.Stale || k == errs.BeforeBeginning || k == errs.OK && !q.c.Store.Retained(q.c.Ctx).Has(e.at):
+	case k == errs.Stale || k == errs.BeforeBeginning || k == errs.OK && !namespace.Preserved(names, e.at):
 		return nil, nil, nil
 	case err != nil:
 		return nil, nil, err

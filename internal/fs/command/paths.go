@@ -2,12 +2,14 @@ package command
 
 import (
 	"io/fs"
+	"slices"
 	"strings"
 
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -44,6 +46,27 @@ func (c *Call) WalkLive(r index.Reader, names []string) ([]Entry, error) {
 	return found, nil
 }
 
+// NearestLiveDir returns the last directory on a request's path that exists now. It fails like WalkLive.
+func (c *Call) NearestLiveDir(path string) (ids.Ino, error) {
+	names, err := SplitPath(path)
+	if err != nil || len(names) == 0 {
+		return c.Dir, err
+	}
+	now, err := c.Viewer.Latest()
+	if err != nil {
+		return 0, err
+	}
+	live, err := c.WalkLive(now, names)
+	if err != nil {
+		return 0, err
+	}
+	last := live[len(live)-1]
+	if last.Type != namespace.Directory {
+		return last.Dir, nil
+	}
+	return last.Ino, nil
+}
+
 // ErrDenied returns the error for a path that the caller may not use.
 func ErrDenied(path string) error { return errs.New(errs.AccessDenied, "%s: permission denied", path) }
 
@@ -67,11 +90,17 @@ func (c *Call) LookupAt(path string, at hlc.Timestamp) (Entry, error) {
 	if err != nil {
 		return Entry{}, err
 	}
-	for i, start := range live {
-		if start.Type != namespace.Directory {
-			break
+	// A snapshot follows its directory, whatever had that path at the time.
+	snapshotOf := namespace.SnapshotAt(now, at)
+	first := max(0, slices.IndexFunc(live, func(e Entry) bool { return e.Ino == snapshotOf }))
+	partial := snapshotOf != 0 && !c.Store.Retained(c.Ctx).Has(at)
+	for i := first; i < len(live) && live[i].Type == namespace.Directory; i++ {
+		e, err := c.walkHistory(then, at, live[i].Ino, names[i:])
+		if partial && (vfs.KindOf(err) == errs.Stale || err == nil && !c.Reads.Intact(c.Ctx, e.Ino, at)) {
+			return e, hint.Add(errs.New(errs.Stale, "%s is not retained at %v", path, at),
+				"a snapshot retains that moment for one directory only: see dfs snapshot list --recursive")
 		}
-		switch e, err := c.walkHistory(then, at, start.Ino, names[i:]); vfs.KindOf(err) {
+		switch vfs.KindOf(err) {
 		case errs.NotFound:
 		case errs.AccessDenied:
 			return e, ErrDenied(path)

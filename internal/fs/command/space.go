@@ -61,6 +61,8 @@ func Usage(c *Call, req mountcall.UsageRequest) (report usage.Report, err error)
 	}
 	if err == nil && q.Topic == usage.TopicTree {
 		_, q.Dir, name, err = c.findLiveDir(req.Path)
+	} else if err == nil && q.Topic == usage.TopicSnapshots && q.Above {
+		q.Dir, err = c.NearestLiveDir(req.Path)
 	} else if err == nil {
 		_, q.Dir, err = c.requireLiveDir(req.Path)
 	}
@@ -81,7 +83,7 @@ func Usage(c *Call, req mountcall.UsageRequest) (report usage.Report, err error)
 		}
 	}
 	var subs []ids.Subgroup
-	if q.Topic != usage.TopicQuotas { // the node that answers waits for all groups
+	if q.Measures() { // the node that answers waits for all groups
 		for _, group := range vfs.ByGroup(c.Store, vfs.DataShards(c.Store)) {
 			subs = append(subs, group[0])
 		}

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"time"
 	_ "time/tzdata" // browsers use names such as Asia/Calcutta, which Debian does not install
 
@@ -22,12 +23,17 @@ func Time(c *Call, req mountcall.TimeRequest) (reply mountcall.TimeReply, err er
 	if reply.Now, err = c.History.Present(c.Ctx); err != nil {
 		return reply, err
 	}
-	reply.Earliest = c.History.Earliest(c.Ctx)
-	if reply.At, err = c.History.ParseTime(c.Ctx, req.Text, zone, reply.Now); err != nil || req.Bound {
+	dir, err := c.NearestLiveDir(cmp.Or(req.Path, "."))
+	if err != nil {
+		return reply, err
+	}
+	retained := c.Viewer.Focus(dir)
+	reply.Earliest = c.History.Earliest(c.Ctx, retained)
+	if reply.At, err = c.History.ParseTime(c.Ctx, dir, req.Text, zone, reply.Now); err != nil || req.Bound {
 		return reply, err
 	}
 	if req.Round {
-		before, _ := c.Store.Retained(c.Ctx).Resolve(reply.At)
+		before, _ := retained.Resolve(reply.At)
 		reply.At = max(before, reply.Earliest)
 	}
 	return reply, c.History.CheckMoment(c.Ctx, reply.At)

@@ -46,14 +46,13 @@ func Relocate(value []byte, ref DataRef) []byte {
 	return e.Encode()
 }
 
-// Extents calls fn for all extents in a state of a shard, by file, until fn returns false. current
-// is false for an extent that awaits Prune.
-func Extents(r index.Reader, fn func(e Extent, current bool) bool) {
+// Extents calls fn for the extents of the files in [first, end) in a state of a shard, by file, until fn
+// returns false. current is false for an extent that awaits Prune.
+func Extents(r index.Reader, first, end ids.Ino, fn func(e Extent, current bool) bool) {
 	var ino ids.Ino
 	var attr Attr
 	var exists bool
-	from, to := tableRange(tableExtent)
-	r.Scan(from, to, func(k, v []byte) bool {
+	r.Scan(ExtentKey(first, 0, 0), ExtentKey(end, 0, 0), func(k, v []byte) bool {
 		e := mustExtent(k, v)
 		if e.Ino != ino {
 			ino = e.Ino

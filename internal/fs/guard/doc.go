@@ -25,13 +25,13 @@
 //
 // # Invariants
 //
-//	GD1  A client submits only the operations of a mount, in its own name. Those include keep rules
-//	     and, unless it is confined, quotas. It releases the lock of another holder only after that
-//	     holder was fenced, and cannot release an orphan for another.
+//	GD1  A client submits only the operations of a mount, in its own name. Those include keep rules,
+//	     snapshots and, unless it is confined, quotas. It releases the lock of another holder only
+//	     after that holder was fenced, and cannot release an orphan for another.
 //	GD2  A client changes the contents only of existing regular files, in their own shard, and is
 //	     charged to their quota. The gateway refuses growth far beyond a quota's limit.
 //	GD3  A read-only client changes only its locks, its pins and its releases of orphans.
-//	GD4  A confined client neither changes nor locks an inode that it cannot reach.
+//	GD4  A confined client neither changes nor locks an inode that it cannot reach, nor its snapshots.
 //	GD5  A confined client reads no attribute, name or content of an inode that it cannot reach, and
 //	     no client reads streams. Change notifications reveal no more than reads.
 //	GD6  Any gateway admits the requests of an honest mount, also for files that were renamed or

@@ -19,12 +19,12 @@ import (
 func (w *world) isOutside(sub ids.Subgroup, key []byte) bool {
 	tables, ino := "aeg", ids.Ino(keyNumber(key))
 	if sub == ids.Namespace {
-		tables = "idxyl"
+		tables = "idxylp"
 		if namespace.IsLinkKey(key) {
 			ino = namespace.Owner(key)
 		}
 	}
-	if !strings.Contains(tables, string(key[:1])) || ino == w.inos["/home/shared"] {
+	if !strings.Contains(tables, string(key[:1])) || ino == w.inos["/home/shared"] || isRootSnapshot(sub, key) {
 		return false
 	}
 	for p, known := range w.inos {
@@ -35,18 +35,23 @@ func (w *world) isOutside(sub ids.Subgroup, key []byte) bool {
 	return false
 }
 
+// isRootSnapshot reports whether a key is about the snapshots of the whole filesystem, which all may read.
+func isRootSnapshot(sub ids.Subgroup, key []byte) bool {
+	return sub == ids.Namespace && key[0] == 'p' && ids.Ino(keyNumber(key)) == ids.RootIno
+}
+
 // watch returns a function that checks that the client of g has harmed nothing since.
 func (w *world) watch(g *Guard) (check func()) {
 	protected := func(sub ids.Subgroup, key []byte) bool {
 		switch {
-		case g.confined && (w.isOutside(sub, key) || sub == ids.Namespace && key[0] == 'p'):
+		case g.confined && (w.isOutside(sub, key) || isRootSnapshot(sub, key)):
 			return true
 		case sub != ids.Namespace:
 			return g.cfg.ReadOnly
 		case g.cfg.ReadOnly:
 			return !strings.Contains("oyz", string(key[:1]))
 		}
-		return strings.Contains("bhkntu", string(key[:1]))
+		return strings.Contains("bfhknu", string(key[:1]))
 	}
 	before := w.rows(protected)
 	return func() {

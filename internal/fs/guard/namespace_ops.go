@@ -52,7 +52,18 @@ func (c *check) change(op namespace.Op, encoded []byte) error {
 	if err := c.require(op.Footprint().Inodes()...); err != nil { // GD4
 		return err
 	}
+	// A client chooses its user IDs, so the limit per user would not keep it from using up the cluster's.
+	if _, ok := op.(namespace.Snapshot); ok && c.confined && len(c.ownSnapshots()) >= namespace.MaxSnapshots {
+		return errs.TooManyLinks
+	}
 	return c.checkSize(encoded)
+}
+
+// ownSnapshots returns the snapshots of the directories that a confined client reaches.
+func (c *check) ownSnapshots() []namespace.Hold {
+	return slices.DeleteFunc(namespace.Holds(c.now.names), func(h namespace.Hold) bool {
+		return h.Removed || !c.now.contains(h.Dir)
+	})
 }
 
 // maxPlainOp exceeds the length of any valid change that is not namespace.Bulky.
@@ -80,10 +91,11 @@ func (c *check) checkSize(op []byte) error {
 func (c *check) maySubmit(op namespace.Op) bool {
 	switch op.(type) {
 	case namespace.Create, namespace.Tmpfile, namespace.Link, namespace.Unlink, namespace.Rmdir, namespace.Rename,
-		namespace.SetAttr, namespace.SetXattr, namespace.RemoveXattr, namespace.SetKeep, namespace.SetFlags:
+		namespace.SetAttr, namespace.SetXattr, namespace.RemoveXattr, namespace.SetKeep, namespace.SetFlags,
+		namespace.Snapshot, namespace.RenameSnapshot, namespace.RemoveSnapshot:
 		return true
-	case namespace.Snapshot, namespace.RenameSnapshot, namespace.RemoveSnapshot, namespace.SetQuota:
-		return !c.confined // they concern the whole filesystem: a quota can lift the one around it
+	case namespace.SetQuota:
+		return !c.confined // a quota can lift the one around it
 	}
 	return false
 }

@@ -73,13 +73,13 @@ func (w *world) namespaceCases() (all []opCase) {
 	add("rename of the root", w.renameOp("/home", "/n"), outside)
 	add("long name", namespace.Unlink{Parent: w.inos["/home"], Name: strings.Repeat("n", 5000)},
 		outcomes{errs.NameTooLong, readOnly, errs.NameTooLong})
-	for _, op := range []encoder{
-		namespace.Snapshot{Name: "n"}, namespace.RemoveSnapshot{Name: "first"},
-		namespace.RenameSnapshot{OldName: "first", NewName: "n"},
-		namespace.SetQuota{Dir: w.inos["/home/sub"], Limits: namespace.Limits{Files: 9}},
-	} {
-		add("snapshots and quotas", op, outcomes{ok, readOnly, denied})
+	for dir, want := range map[string]outcomes{"/": outside, "/home": inside, "/secret": outside} {
+		add("snapshot of "+dir, namespace.Snapshot{Dir: w.inos[dir], Name: "n"}, want)
+		add("removal of a snapshot of "+dir, namespace.RemoveSnapshot{Dir: w.inos[dir], Name: "first"}, want)
+		add("rename of a snapshot of "+dir, namespace.RenameSnapshot{Dir: w.inos[dir], OldName: "first", NewName: "n"}, want)
 	}
+	add("quota", namespace.SetQuota{Dir: w.inos["/home/sub"], Limits: namespace.Limits{Files: 9}},
+		outcomes{ok, readOnly, denied})
 	add("retention", namespace.SetKeep{Dir: w.inos["/home"]}, inside)
 	add("retention above", namespace.SetKeep{Dir: ids.RootIno}, outcomes{ok, readOnly, stale})
 	for _, op := range []encoder{
@@ -87,7 +87,7 @@ func (w *world) namespaceCases() (all []opCase) {
 		namespace.Missed{},
 		namespace.SetBudget{}, namespace.Refuse{}, namespace.Expire{}, namespace.SetPolicy{},
 		namespace.Inherit{Dir: w.inos["/home"]}, namespace.Inherited{Quota: 1},
-		namespace.Dropped{},
+		namespace.Dropped{}, namespace.SetScope{}, namespace.DropScope{},
 	} {
 		add("administration", op, nodesOnly)
 	}

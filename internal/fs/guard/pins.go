@@ -52,7 +52,6 @@ func (c *check) pinLists(ino ids.Ino, t hlc.Timestamp) bool {
 // different times.
 func (c *check) intact(t hlc.Timestamp) bool {
 	names := c.cfg.State.Applied(c.ctx, ids.Namespace)
-	_, retained := namespace.Retained(names)
 	pinsAll := namespace.Pinned(names, c.cfg.Client, t, 0)
-	return (retained.Has(t) || pinsAll) && c.ctx.ReadErr() == nil
+	return (namespace.Preserved(names, t) || pinsAll) && c.ctx.ReadErr() == nil
 }

@@ -131,7 +131,7 @@ func TestHistory(t *testing.T) {
 	w.do(0, namespace.SetPolicy{Policy: retention.Policy{All: time.Minute}}, 0)
 	w.now += hlc.Timestamp(time.Hour)
 	w.do(0, namespace.Thin{Now: w.now}, 0)
-	snapshot, _ := namespace.FindSnapshot(w.Applied(index.NewScope(t.Context()), 0), "first")
+	snapshot := namespace.SnapshotTimes(w.Applied(index.NewScope(t.Context()), 0))[0]
 	if g = w.grant(2); w.mayRead(g, ino, then) || !w.mayRead(g, ino, snapshot) {
 		t.Error("access does not follow retention")
 	}
@@ -165,6 +165,7 @@ func (w *world) readCases() (all []readCase) {
 		get("link in "+dir, 0, namespace.LinkKey(file, parent, "f"), want)
 		get("name in "+dir, 0, namespace.LinkKey(w.inos[dir+"/sub"], parent, ""), want)
 		from, to := namespace.LinkRange(file)
+		scan("snapshots of "+dir, numbered('p', parent), numbered('p', parent+1), want)
 		scan("links in "+dir, from, to, want)
 		scan("listing of "+dir, namespace.DirentKey(parent, ""), namespace.DirentKey(parent+1, ""), want)
 	}
@@ -194,11 +195,13 @@ func (w *world) readCases() (all []readCase) {
 	scan("all entries", home, []byte("e"), full)
 	scan("no end", home, nil, neither)
 	scan("no beginning", nil, home, neither)
-	scan("claims", []byte("t"), []byte("u"), neither)
-	scan("into the claims", []byte("s"), []byte("u"), neither)
+	scan("the audit of purges", []byte("a"), []byte("b"), neither)
+	scan("into the next table", []byte("s"), []byte("u"), neither)
 	scan("all locks", []byte("y"), []byte("z"), full)
 	scan("orphans", []byte("o"), []byte("p"), both)
-	scan("snapshots", []byte("p"), []byte("q"), both)
+	scan("all snapshots", []byte("p"), []byte("q"), full)
+	scan("snapshots of the filesystem", numbered('p', ids.RootIno), numbered('p', ids.RootIno+1), both)
+	scan("all scopes", []byte("f"), []byte("g"), full)
 	return all
 }
 

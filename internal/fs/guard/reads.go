@@ -18,22 +18,23 @@ import (
 type class byte
 
 const (
-	private   class = iota
-	shared          // all rows
-	pointwise       // rows whose keys it knows
-	perInode        // those of reachable inodes
-	perLink         // those in reachable directories
-	perLock         // those of the files that it may lock
-	perQuota        // those of the quotas that apply to its tree
-	perHolder       // its own pins
+	private     class = iota
+	shared            // all rows
+	pointwise         // rows whose keys it knows
+	perInode          // those of reachable inodes
+	perSnapshot       // those of reachable directories, and of the whole filesystem
+	perLink           // those in reachable directories
+	perLock           // those of the files that it may lock
+	perQuota          // those of the quotas that apply to its tree
+	perHolder         // its own pins
 )
 
 // The tables by the first byte of their keys; see packages namespace and contents.
 var (
 	namespaceTables = [256]class{
 		'i': perInode, 'd': perInode, 'x': perInode, 'l': perLink, 'y': perLock, 'q': perQuota,
-		'n': perHolder, 'u': pointwise, 'e': pointwise,
-		'b': shared, 'g': shared, 'h': shared, 'k': shared, 'm': shared, 'o': shared, 'p': shared, 's': shared,
+		'n': perHolder, 'u': pointwise, 'e': pointwise, 'f': pointwise, 'p': perSnapshot,
+		'b': shared, 'g': shared, 'h': shared, 'k': shared, 'm': shared, 'o': shared, 's': shared, 't': shared,
 	}
 	dataTables = [256]class{'a': perInode, 'e': perInode, 'q': perQuota, 'L': shared, 's': shared}
 )
@@ -88,6 +89,11 @@ func (c *check) read(q router.Request) (rowFilter, error) {
 		return nil, nil
 	case class == perInode && staysWithin(q, numberedPrefix):
 		return c.readInode(q, ids.Ino(number))
+	case class == perSnapshot && staysWithin(q, numberedPrefix):
+		if ids.Ino(number) == ids.RootIno {
+			return nil, nil
+		}
+		return nil, c.require(ids.Ino(number))
 	case class == perLink:
 		return c.readLinks(q, ids.Ino(number))
 	case q.Access != router.AccessGet:
@@ -117,6 +123,13 @@ func (c *check) readInode(q router.Request, ino ids.Ino) (rowFilter, error) {
 		return nil, err
 	}
 	_, retained := namespace.Retained(c.now.names)
+	var snapshots []hlc.Timestamp
+	for _, h := range c.ownSnapshots() {
+		if h.At < retained.From && h.Visibility(c.now.names, ino) == namespace.Intact {
+			snapshots = append(snapshots, h.At)
+		}
+	}
+	retained = retained.With(snapshots...)
 	return func(row group.Row) (bool, error) {
 		if q.Access == router.AccessHistoryKeys {
 			row.Since = c.firstVersion(q.Sub, row.Key)

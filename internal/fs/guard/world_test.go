@@ -66,6 +66,9 @@ func newWorld(t testing.TB) *world {
 	w.inos["/home/shared"] = w.create("/secret/shared", namespace.Regular)
 	w.do(0, namespace.Link{Ino: w.inos["/home/shared"], Parent: w.inos["/home"], Name: "shared"}, 0)
 	w.do(0, namespace.Snapshot{Name: "first"}, 0)
+	for _, dir := range []string{"/home", "/secret"} {
+		w.do(0, namespace.Snapshot{Dir: w.inos[dir], Name: "first"}, 0)
+	}
 	return w
 }
 

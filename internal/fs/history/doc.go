@@ -11,7 +11,7 @@
 //	FILE@t=SPEC, FILE@v=VIEW.SEQ   one entry at that time, unless a real file has this name
 //	@history/                      every name that the directory has or had
 //	@history/NAME/                 the versions of NAME, including earlier files of that name
-//	@snapshots/NAME/               root only: a snapshot; mkdir creates and rmdir deletes one
+//	@snapshots/NAME/               a snapshot of the directory; mkdir creates and rmdir deletes one
 //
 // SPEC is a full or shortened RFC 3339 time (2026-11-22T10:42; the default zone is the node's, and
 // a space may replace the T), Unix seconds with a fraction, a span before now (-90s, -10m, -2h,

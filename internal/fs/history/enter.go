@@ -16,7 +16,7 @@ func (h *History) Recognizes(name string) bool {
 	return h.access != Off && (IsVirtual(name) || HasTime(name))
 }
 
-// ErrOrdinaryName reports that a name does not lead into history for this caller or in this directory.
+// ErrOrdinaryName reports that a name does not lead into history for this caller.
 var ErrOrdinaryName = errs.New(errs.NotFound, "no such file or directory")
 
 // Enter resolves a name in a live directory, if Recognizes accepts it. The caller must Authorize the
@@ -28,16 +28,14 @@ func (v *Viewer) Enter(dir ids.Ino, name string) (Node, error) {
 		return Node{}, ErrOrdinaryName
 	case name == historyName:
 		return Node{Kind: HistoryDir, Ino: dir}, nil
-	case name == snapshotsName && dir == h.root:
-		return Node{Kind: SnapshotsDir, Ino: dir}, nil
 	case name == snapshotsName:
-		return Node{}, ErrOrdinaryName
+		return Node{Kind: SnapshotsDir, Ino: dir}, nil
 	}
 	tree := Tree{LiveDir: dir, Route: name}
 	p, _, err := parseTimeTravelName(name, h.zone)
 	if err != nil || h.hasSnapshot(v.ctx, p.text) {
-		if at, unknown := h.snapshotTime(v.ctx, p.text); vfs.KindOf(unknown) != errs.NotFound {
-			p.spec, p.anchored, tree.Snapshot, err = Spec{At: at}, false, p.text, unknown
+		if s, unknown := h.findSnapshot(v.ctx, dir, p.base, p.text); vfs.KindOf(unknown) != errs.NotFound {
+			p.spec, p.anchored, tree.Snapshot, tree.SnapshotOf, err = Spec{At: s.At}, false, s.Name, s.Dir, unknown
 		}
 	}
 	if err != nil {
@@ -118,7 +116,13 @@ func (h *History) resolveTime(v *Viewer, tree Tree, p timeTravelName) (at hlc.Ti
 		}
 	}
 	key := resolutionKey{process: h.kernel.Process(v.ctx.Thread), dir: tree.LiveDir, name: tree.Route}
-	at, ok := h.Pins.resolve(v.ctx, key, now, requested, p.spec.Relative())
+	retained := h.store.Retained(v.ctx)
+	if tree.Snapshot != "" || namespace.Preserved(h.store.Applied(v.ctx, ids.Namespace), requested) {
+		retained = retained.With(requested) // outside of a snapshot's tree, reads fail rather than show another moment
+	} else {
+		retained = retained.With(h.snapshotsOver(v.ctx, tree.LiveDir, p.base)...)
+	}
+	at, ok := h.Pins.resolve(v.ctx, retained, key, now, requested, p.spec.Relative())
 	if !ok {
 		return 0, errs.New(errs.BeforeBeginning, "no history that old is retained: see dfs retention")
 	}

@@ -127,7 +127,7 @@ func TestNames(t *testing.T) {
 		"d/f@t=-0s":                         "new",
 		"d/late" + at(then):                 notFound,
 		"d/.." + at(then):                   notFound,
-		"d/@snapshots":                      notFound,
+		"d/@snapshots/monday":               notFound,
 		"@t=never":                          errs.Invalid.Error(),
 	} {
 		if got := read(v, path); got != want {

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
 
@@ -26,19 +27,19 @@ func (h *History) Present(ctx index.Scope) (hlc.Timestamp, error) {
 	return now, nil
 }
 
-// Earliest returns the first retained timestamp at which the root of the mount existed.
-func (h *History) Earliest(ctx index.Scope) hlc.Timestamp {
+// Earliest returns the first of the retained timestamps at which the root of the mount existed.
+func (h *History) Earliest(ctx index.Scope, retained retention.Retained) hlc.Timestamp {
 	root, _ := namespace.Stat(h.store.Applied(ctx, ids.Namespace), h.root)
-	return h.store.Retained(ctx).First(hlc.Timestamp(root.Btime))
+	return retained.First(hlc.Timestamp(root.Btime))
 }
 
-// ParseTime returns the timestamp that follows "@t=" in a name, whether or not it is retained. A time
-// without a zone is in the given one, or in that of the mount if zone is nil.
+// ParseTime returns the timestamp that follows "@t=" in a live directory, whether or not it is retained.
+// A time without a zone is in the given one, or in that of the mount if zone is nil.
 func (h *History) ParseTime(
-	ctx index.Scope, text string, zone *time.Location, now hlc.Timestamp,
+	ctx index.Scope, dir ids.Ino, text string, zone *time.Location, now hlc.Timestamp,
 ) (hlc.Timestamp, error) {
-	if at, err := h.snapshotTime(ctx, text); text != "" && vfs.KindOf(err) != errs.NotFound {
-		return at, err
+	if s, err := h.findSnapshot(ctx, dir, "", text); text != "" && vfs.KindOf(err) != errs.NotFound {
+		return s.At, err
 	}
 	if text == "" || text == "now" {
 		return now, nil
@@ -58,7 +59,8 @@ func (h *History) ParseTime(
 }
 
 // CheckMoment fails with errs.Future, errs.BeforeBeginning or errs.IO unless the mount can show a
-// timestamp. Call it again after reading, because garbage collection may have run meanwhile.
+// timestamp. Call it again after reading, because garbage collection may have run meanwhile. The
+// caller must also check each inode (vfs.StateReader.CheckThinned): a snapshot may retain just one tree.
 func (h *History) CheckMoment(ctx index.Scope, at hlc.Timestamp) error {
 	now, err := h.Present(ctx)
 	if err != nil {
@@ -69,7 +71,11 @@ func (h *History) CheckMoment(ctx index.Scope, at hlc.Timestamp) error {
 			return hint.Add(errs.New(errs.Future, "%v is in the future", at), "it is now %v", now)
 		}
 	}
-	retained, earliest := h.store.Retained(ctx), h.Earliest(ctx)
+	retained := h.store.Retained(ctx)
+	if namespace.Preserved(h.store.Applied(ctx, ids.Namespace), at) {
+		retained = retained.With(at)
+	}
+	earliest := h.Earliest(ctx, retained)
 	if at < earliest {
 		return hint.Add(errs.New(errs.BeforeBeginning, "%v is not retained: history begins later", at),
 			"the nearest retained moment is %v", earliest)

@@ -20,7 +20,7 @@ const (
 	Historical               // an inode at a timestamp
 	HistoryDir               // DIR/@history
 	VersionDir               // DIR/@history/NAME
-	SnapshotsDir             // @snapshots in the root
+	SnapshotsDir             // DIR/@snapshots
 	Anchor                   // a symbolic link from a relative time to its anchorName
 )
 
@@ -46,9 +46,10 @@ type Tree struct {
 	LiveDir ids.Ino // the live directory in which Route starts
 	// Route is the path from LiveDir to Top: "@t=T", "NAME@t=T", "@history/NAME/T" or
 	// "@snapshots/NAME".
-	Route    string
-	Top      ids.Ino
-	Snapshot string // the snapshot that Route names, if any
+	Route      string
+	Top        ids.Ino
+	Snapshot   string  // the snapshot that Route names, if any
+	SnapshotOf ids.Ino // the directory that has it
 }
 
 func (t Tree) inSnapshots() bool { return strings.HasPrefix(t.Route, snapshotsName+"/") }
@@ -66,7 +67,7 @@ func (k Node) Child(name string, ino ids.Ino) Node {
 
 // IsSnapshotDir reports whether n is @snapshots/NAME itself.
 func (n Node) IsSnapshotDir() bool {
-	return n.Kind == Historical && n.Parent == 0 && n.Tree.Value().inSnapshots()
+	return n.Kind == Historical && n.Ino == n.Tree.Value().Top && n.Tree.Value().inSnapshots()
 }
 
 // InoOf returns the st_ino of a node.
@@ -102,11 +103,11 @@ func virtualIno(n Node) uint64 {
 // is still in use when another snapshot takes its name reverts to numbers derived from its
 // timestamp.
 func (h *History) historicalInoOf(ctx index.Scope, n Node) uint64 {
-	if name := n.Tree.Value().Snapshot; name != "" {
-		if at, err := namespace.FindSnapshot(h.store.Applied(ctx, ids.Namespace), name); err != nil || at == n.At {
+	if t := n.Tree.Value(); t.Snapshot != "" {
+		if s, err := h.snapshotOf(ctx, n); err != nil || s.At == n.At {
 			hash := fnv.New64a()
-			hash.Write([]byte(name))
-			return historicalIno(n.Ino, hash.Sum64())
+			hash.Write([]byte(t.Snapshot))
+			return historicalIno(n.Ino, hash.Sum64()^mix(uint64(t.SnapshotOf)))
 		}
 	}
 	return historicalIno(n.Ino, uint64(n.At))

@@ -103,9 +103,8 @@ func newPins(store vfs.Store) *Pins {
 // resolve returns the process's cached resolution of a name, or else the last retained timestamp at
 // or before requested. For a relative name, requested differs on every call.
 func (m *Pins) resolve(
-	ctx index.Scope, key resolutionKey, now, requested hlc.Timestamp, relative bool,
+	ctx index.Scope, retained retention.Retained, key resolutionKey, now, requested hlc.Timestamp, relative bool,
 ) (at hlc.Timestamp, ok bool) {
-	retained := m.store.Retained(ctx)
 	defer func() { m.awaitPin(at) }()
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -157,8 +156,8 @@ func (u *timestampUse) progress(now hlc.Timestamp) {
 // has reports whether an inode is retained or pinned at a timestamp. If not, the caller must
 // discard what it has read.
 func (m *Pins) has(ctx index.Scope, at hlc.Timestamp, ino ids.Ino) bool {
-	return m.store.Retained(ctx).Has(at) ||
-		namespace.Pinned(m.store.Applied(ctx, ids.Namespace), m.store.Self(), at, ino)
+	names := m.store.Applied(ctx, ids.Namespace)
+	return namespace.Preserved(names, at) || namespace.Pinned(names, m.store.Self(), at, ino)
 }
 
 // Opened counts a new handle. It fails with errs.Stale if n is historical and no longer intact, and
@@ -167,7 +166,7 @@ func (m *Pins) Opened(ctx index.Scope, n Node, visits *Visits, dir bool) error {
 	if n.Kind != Historical {
 		return ctx.ReadErr()
 	}
-	expired := !m.store.Retained(ctx).Has(n.At)
+	expired := !namespace.Preserved(m.store.Applied(ctx, ids.Namespace), n.At)
 	if expired && !m.has(ctx, n.At, n.Ino) || ctx.ReadErr() != nil {
 		return index.Outcome(ctx, ErrNotRetained(n.At))
 	}
@@ -251,7 +250,7 @@ func (m *Pins) Run(ctx context.Context) {
 // Update shrinks the pins to what is still needed, and stores them. Everything else at discarded
 // timestamps may be deleted from then on. urgent means that the disks are nearly full.
 func (m *Pins) Update(ctx context.Context, now hlc.Timestamp, urgent bool) error {
-	retained, err := index.ReadValue(ctx, m.store.Retained)
+	retained, err := index.ReadValue(ctx, m.preserved)
 	if err != nil {
 		return err
 	}
@@ -271,6 +270,16 @@ func (m *Pins) Update(ctx context.Context, now hlc.Timestamp, urgent bool) error
 		m.mu.Unlock()
 	}
 	return m.flush(ctx, min(now, m.store.Physical()))
+}
+
+// preserved returns the retained timestamps, and those in use that a snapshot of a directory retains.
+func (m *Pins) preserved(ctx index.Scope) retention.Retained {
+	m.mu.Lock()
+	used := slices.Collect(maps.Keys(m.uses))
+	m.mu.Unlock()
+	names := m.store.Applied(ctx, ids.Namespace)
+	used = slices.DeleteFunc(used, func(at hlc.Timestamp) bool { return !namespace.Preserved(names, at) })
+	return m.store.Retained(ctx).With(used...)
 }
 
 func (u *timestampUse) set(pin retention.Pin) {

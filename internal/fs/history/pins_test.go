@@ -19,7 +19,8 @@ import (
 func TestRelativeTimes(t *testing.T) {
 	m := newPins(newStore(t))
 	resolve := func(key resolutionKey, now hlc.Timestamp) hlc.Timestamp {
-		at, _ := m.resolve(index.NewScope(t.Context()), key, now, now-hlc.Timestamp(10*time.Minute), true)
+		ctx := index.NewScope(t.Context())
+		at, _ := m.resolve(ctx, m.store.Retained(ctx), key, now, now-hlc.Timestamp(10*time.Minute), true)
 		return at
 	}
 	key := resolutionKey{process: 1, dir: 1, name: "@t=-10m"}
@@ -61,7 +62,8 @@ func TestLongWalk(t *testing.T) {
 	m := newPins(steppedStore{newStore(t), &now})
 	resolve := func() hlc.Timestamp {
 		key := resolutionKey{process: 1, dir: 1, name: "@t=-10m"}
-		at, _ := m.resolve(index.NewScope(t.Context()), key, now, now-10*minute, true)
+		ctx := index.NewScope(t.Context())
+		at, _ := m.resolve(ctx, m.store.Retained(ctx), key, now, now-10*minute, true)
 		return at
 	}
 	first := resolve()
@@ -97,7 +99,8 @@ func TestLongWalkAndReload(t *testing.T) {
 	pins.Closed(file, visits)
 	now := s.Physical()
 	key := resolutionKey{process: 1, dir: 1, name: "@t=-10m"}
-	if at, _ := pins.resolve(index.NewScope(t.Context()), key, now, now, true); at != then {
+	ctx := index.NewScope(t.Context())
+	if at, _ := pins.resolve(ctx, pins.store.Retained(ctx), key, now, now, true); at != then {
 		t.Errorf("the timestamp changed to %v", at)
 	}
 }

@@ -1,46 +1,123 @@
 package history
 
 import (
+	"slices"
+
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
 
-// snapshotTime returns the timestamp of a named snapshot.
-func (h *History) snapshotTime(ctx index.Scope, name string) (hlc.Timestamp, error) {
+// findSnapshot returns the snapshot that a name means in a live directory: that of the nearest directory at
+// or above it that has one with the name. entry, unless empty, is a subdirectory to try first.
+func (h *History) findSnapshot(ctx index.Scope, dir ids.Ino, entry, name string) (namespace.SnapshotInfo, error) {
 	r, err := h.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
-		return 0, err
+		return namespace.SnapshotInfo{}, err
 	}
-	return namespace.FindSnapshot(r, name)
+	if name != "" && h.CheckSnapshotName(name) == nil { // a client could otherwise change what a time means
+		path, _ := namespace.Path(r, h.root, subdirOr(r, dir, entry))
+		for _, step := range slices.Backward(path) {
+			if s, err := namespace.FindSnapshot(r, step.Ino, name); vfs.KindOf(err) != errs.NotFound {
+				return s, err
+			}
+		}
+	}
+	return namespace.FindSnapshot(r, ids.RootIno, name)
 }
 
-// rootExisted reports whether the mount's root existed at the timestamp of a snapshot.
-func (h *History) rootExisted(ctx index.Scope, at hlc.Timestamp) bool {
-	if h.root == ids.RootIno {
-		return true
+// subdirOr returns the subdirectory of dir with a name, or dir if there is none.
+func subdirOr(r index.Reader, dir ids.Ino, name string) ids.Ino {
+	if name != "" && name != ".." {
+		if ino, t, _ := namespace.Lookup(r, dir, name); t == namespace.Directory {
+			return ino
+		}
 	}
-	root, err := namespace.Stat(h.store.Applied(ctx, ids.Namespace), h.root)
-	return err == nil && root.Btime <= int64(at)
+	return dir
 }
 
-func snapshotNode(dir Node, name string, at hlc.Timestamp) Node {
-	tree := Tree{LiveDir: dir.Ino, Route: snapshotsName + "/" + name, Top: dir.Ino, Snapshot: name}
-	return tree.node(at, 0, "")
+// snapshotsOver returns the timestamps, before the window of full retention, at which the snapshots of
+// subdirectories retain a live directory, or the one that had its path. entry is as for findSnapshot.
+func (h *History) snapshotsOver(ctx index.Scope, dir ids.Ino, entry string) (times []hlc.Timestamp) {
+	r, from := h.store.Applied(ctx, ids.Namespace), h.store.Retained(ctx).From
+	if from == 0 || namespace.HoldsChanged(r) == 0 {
+		return nil
+	}
+	path, _ := namespace.Path(r, h.root, subdirOr(r, dir, entry))
+	for _, step := range path {
+		if step.Ino == ids.RootIno {
+			continue
+		}
+		for _, s := range namespace.Snapshots(r, step.Ino) {
+			last := len(path) - 1
+			for path[last].Born > s.At {
+				last--
+			}
+			// A directory that has moved into the tree since is not part of the snapshot.
+			if s.At < from && namespace.VisibilityAt(r, path[last].Ino, s.At) == namespace.Intact {
+				times = append(times, s.At)
+			}
+		}
+	}
+	return times
+}
+
+// Focus returns the timestamps that are retained for the tree of a live directory: those of the whole
+// filesystem, and those of the snapshots that contain it. From then on, Retained returns them too. Focus
+// must not be called concurrently with other methods.
+func (v *Viewer) Focus(dir ids.Ino) retention.Retained {
+	v.snapshots = v.history.snapshotsOver(v.ctx, dir, "")
+	return v.Retained()
+}
+
+// Retained returns the timestamps that the Viewer searches; see Focus.
+func (v *Viewer) Retained() retention.Retained {
+	return v.history.store.Retained(v.ctx).With(v.snapshots...)
+}
+
+// SnapshotsChanged returns when the entries of dir/@snapshots last changed, or 0.
+func (h *History) SnapshotsChanged(r index.Reader, dir ids.Ino) hlc.Timestamp {
+	_, changed := namespace.SnapshotSummary(r, dir)
+	if dir == h.root {
+		_, whole := namespace.SnapshotSummary(r, ids.RootIno)
+		changed = max(changed, whole)
+	}
+	return changed
+}
+
+// snapshotNode returns the entry of dir/@snapshots for a snapshot.
+func (h *History) snapshotNode(ctx index.Scope, dir ids.Ino, s namespace.SnapshotInfo) (Node, error) {
+	tree := Tree{LiveDir: dir, Route: snapshotsName + "/" + s.Name, Top: dir, Snapshot: s.Name, SnapshotOf: s.Dir}
+	if dir == h.root {
+		return tree.node(s.At, 0, ""), nil
+	}
+	then, err := h.reads.NamespaceAt(ctx, s.At)
+	if err != nil {
+		return Node{}, err
+	}
+	parent, err := namespace.Parent(then, dir)
+	return tree.node(s.At, parent, ""), err
+}
+
+// snapshotOf returns the snapshot that now has the name by which a historical node was reached.
+func (h *History) snapshotOf(ctx index.Scope, n Node) (namespace.SnapshotInfo, error) {
+	t := n.Tree.Value()
+	return namespace.FindSnapshot(h.store.Applied(ctx, ids.Namespace), t.SnapshotOf, t.Snapshot)
 }
 
 // ApplySnapshotAttr makes @snapshots/NAME look like the directory that mkdir(2) asked for: it has
-// that owner and mode, the time of the call, and no ACL. The root's own permissions still apply to
+// that owner and mode, the time of the call, and no ACL. The directory's own permissions still apply to
 // the contents (Viewer.Authorize).
 func (h *History) ApplySnapshotAttr(ctx index.Scope, n Node, root *namespace.Inode) {
 	if !n.IsSnapshotDir() {
 		return
 	}
-	at, attr, err := namespace.StatSnapshot(h.store.Applied(ctx, ids.Namespace), n.Tree.Value().Snapshot)
-	if err == nil && at == n.At && attr.Mode != 0 {
-		root.Mode, root.UID, root.GID = attr.Mode, attr.UID, attr.GID
+	if s, err := h.snapshotOf(ctx, n); err == nil && s.At == n.At && s.Attr.Mode != 0 {
+		root.Mode, root.UID, root.GID = s.Attr.Mode, s.Attr.UID, s.Attr.GID
 	}
 	root.Atime, root.Mtime, root.Ctime, root.Btime = int64(n.At), int64(n.At), int64(n.At), int64(n.At)
 }
@@ -53,16 +130,30 @@ func (h *History) CheckSnapshotName(name string) error {
 	return nil
 }
 
-// lookupSnapshot looks up @snapshots/NAME, the root at the snapshot's timestamp.
+// listedSnapshot returns the snapshot of an entry of dir/@snapshots; see namespace.ListedSnapshots.
+func (h *History) listedSnapshot(ctx index.Scope, dir ids.Ino, name string) (namespace.SnapshotInfo, error) {
+	r, err := h.reads.Latest(ctx, ids.Namespace)
+	if err != nil {
+		return namespace.SnapshotInfo{}, err
+	}
+	s, err := namespace.FindSnapshot(r, dir, name)
+	if err == nil || dir != h.root {
+		return s, err
+	}
+	s, err = namespace.FindSnapshot(r, ids.RootIno, name)
+	if root, _ := namespace.Stat(r, dir); err == nil && root.Btime > int64(s.At) {
+		err = errs.NotFound
+	}
+	return s, err
+}
+
+// lookupSnapshot looks up DIR/@snapshots/NAME, which is DIR at the snapshot's timestamp.
 func (v *Viewer) lookupSnapshot(dir Node, name string) (Node, error) {
-	at, err := v.history.snapshotTime(v.ctx, name)
+	s, err := v.history.listedSnapshot(v.ctx, dir.Ino, name)
 	if err != nil {
 		return Node{}, err
 	}
-	if !v.history.rootExisted(v.ctx, at) {
-		return Node{}, errs.NotFound
-	}
-	return snapshotNode(dir, name, at), nil
+	return v.history.snapshotNode(v.ctx, dir.Ino, s)
 }
 
 // listSnapshots lists the names in @snapshots.
@@ -71,27 +162,51 @@ func (h *History) listSnapshots(ctx index.Scope, dir Node) (Listing, error) {
 	if err != nil {
 		return nil, err
 	}
-	return func(ctx index.Scope, after string, fn func(Entry) bool) {
-		namespace.Snapshots(index.Bind(ctx, r), after, func(name string, at hlc.Timestamp) bool {
-			return !h.rootExisted(ctx, at) || fn(Entry{name, snapshotNode(dir, name, at), namespace.Directory})
-		})
-	}, nil
+	var entries []Entry
+	for _, s := range namespace.ListedSnapshots(r, h.root, dir.Ino) {
+		switch n, err := h.snapshotNode(ctx, dir.Ino, s); vfs.KindOf(err) {
+		case errs.OK:
+			entries = append(entries, Entry{s.Name, n, namespace.Directory})
+		case errs.NotFound: // it has just been removed
+		default:
+			return nil, err
+		}
+	}
+	return listSorted(entries), r.Err()
 }
 
-// CheckSnapshotOwner applies the rule of a sticky directory, whatever the mode of the root: a
-// snapshot is for root, its owner and the owner of the root to remove or rename. ids.UnknownUID is
-// none of them.
-func (h *History) CheckSnapshotOwner(ctx index.Scope, uid uint32, name string) error {
-	r, err := h.reads.Latest(ctx, ids.Namespace)
-	if err != nil {
-		return err
+// CheckSnapshotTaker fails with errs.NotPermitted unless a user may take a snapshot of a directory. That is
+// for root and its owner to do: in a directory like /tmp, one user could otherwise fill the history budgets
+// of all others. The root of the filesystem goes by its write permission, which the kernel has checked.
+func (h *History) CheckSnapshotTaker(ctx index.Scope, uid uint32, dir ids.Ino) error {
+	if dir == ids.RootIno {
+		return nil
 	}
-	_, attr, err := namespace.StatSnapshot(r, name)
+	return h.checkOwner(ctx, uid, dir)
+}
+
+// CheckSnapshotOwner applies the rule of a sticky directory, whatever the mode of dir: a snapshot is for
+// root, its owner and the owner of dir to remove or rename. ids.UnknownUID is none of them.
+func (h *History) CheckSnapshotOwner(ctx index.Scope, uid uint32, dir ids.Ino, name string) error {
+	switch s, err := h.listedSnapshot(ctx, dir, name); {
+	case err != nil:
+		return err
+	case s.Dir != dir:
+		return errs.New(errs.NotPermitted, "a mount of a subdirectory cannot change a snapshot of the whole filesystem")
+	case uid == s.Attr.UID && uid != ids.UnknownUID:
+		return nil
+	}
+	return h.checkOwner(ctx, uid, dir)
+}
+
+// checkOwner fails with errs.NotPermitted unless a user is root or owns a directory.
+func (h *History) checkOwner(ctx index.Scope, uid uint32, dir ids.Ino) error {
+	r, err := h.reads.Latest(ctx, ids.Namespace)
 	if err != nil || uid == 0 {
 		return err
 	}
-	root, err := namespace.Stat(r, ids.RootIno)
-	if err == nil && (uid == ids.UnknownUID || uid != attr.UID && uid != root.UID) {
+	inode, err := namespace.Stat(r, dir)
+	if err == nil && (uid == ids.UnknownUID || uid != inode.UID) {
 		return errs.NotPermitted
 	}
 	return err

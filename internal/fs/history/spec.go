@@ -88,10 +88,10 @@ func (h *History) isSpec(name string) bool {
 	})
 }
 
-// hasSnapshot reports whether this replica knows a snapshot with the name. A snapshot takes
+// hasSnapshot reports whether this replica knows a snapshot of the root with the name. That takes
 // precedence over a time: a later dfs may read its name as one. hasSnapshot does not
 // wait, so times still resolve without a quorum.
 func (h *History) hasSnapshot(ctx index.Scope, name string) bool {
-	_, err := namespace.FindSnapshot(h.store.Applied(ctx, ids.Namespace), name)
+	_, err := namespace.FindSnapshot(h.store.Applied(ctx, ids.Namespace), ids.RootIno, name)
 	return err == nil
 }

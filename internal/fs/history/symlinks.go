@@ -61,11 +61,7 @@ func (v *Viewer) LinkTarget(n Node, then index.Reader, target string) (string, e
 // history at the nearest live ancestor that contained the destination.
 func (v *Viewer) reenter(n Node, w *linkWalk) (string, error) {
 	t := n.Tree.Value()
-	spec := t.Snapshot
-	if at, _ := namespace.FindSnapshot(v.history.store.Applied(v.ctx, ids.Namespace), spec); at != n.At {
-		spec = unixSpec(n.At)
-	}
-	if !v.history.store.Retained(v.ctx).Has(n.At) { // spec would lead to an earlier timestamp
+	if !namespace.Preserved(v.history.store.Applied(v.ctx, ids.Namespace), n.At) {
 		return "", ErrNotRetained(n.At)
 	}
 	live, err := v.livePath(t.LiveDir)
@@ -76,7 +72,7 @@ func (v *Viewer) reenter(n Node, w *linkWalk) (string, error) {
 	for ; len(live) > 0; live = live[:len(live)-1] {
 		dir, _ := historicalDir(w.r, live)
 		if i := slices.IndexFunc(w.path, func(s namespace.PathStep) bool { return s.Ino == dir }); i >= 0 {
-			words = append(words, timePrefix+spec)
+			words = append(words, v.nameOfMoment(n, live[len(live)-1].Ino))
 			for _, s := range w.path[i+1:] {
 				if s.Name == "" {
 					return "", ErrNotRetained(n.At)
@@ -88,6 +84,16 @@ func (v *Viewer) reenter(n Node, w *linkWalk) (string, error) {
 		words = append(words, "..")
 	}
 	return "", ErrNotRetained(n.At)
+}
+
+// nameOfMoment returns a name that leads from a live directory to exactly the timestamp of n.
+func (v *Viewer) nameOfMoment(n Node, dir ids.Ino) string {
+	if name := n.Tree.Value().Snapshot; name != "" {
+		if s, _ := v.history.findSnapshot(v.ctx, dir, "", name); s.At == n.At {
+			return timePrefix + name
+		}
+	}
+	return timePrefix + unixSpec(n.At)
 }
 
 // linkWalk resolves a link's text in one state of the namespace, up to its last "..".

@@ -36,7 +36,7 @@ func findVisible(o *accessFinder, bindings []Binding) error {
 // lookupVersionDir looks up @history/NAME.
 func (v *Viewer) lookupVersionDir(dir Node, name string) (Node, error) {
 	h := v.history
-	retained := h.store.Retained(v.ctx)
+	retained := v.Focus(dir.Ino)
 	dirs, err := v.Lineage(retained, dir.Ino)
 	if err != nil {
 		return Node{}, err
@@ -55,7 +55,7 @@ func (v *Viewer) lookupVersion(versionDir Node, name string) (Node, error) {
 	if err != nil {
 		return Node{}, err
 	}
-	retained := h.store.Retained(v.ctx)
+	retained := v.Focus(versionDir.Ino)
 	if _, err = h.reads.NamespaceAt(v.ctx, retained.First(requested)); err == nil {
 		err = h.CheckNotMissed(v.ctx, requested)
 	}
@@ -101,7 +101,7 @@ func (h *History) checkUnchanged(ctx index.Scope, t Binding, from, to hlc.Timest
 		changed = a.Written > int64(from)
 	case t.Type == namespace.Directory:
 		t.Since, t.Until = from, to+1
-		changes, err := h.changesBelow(ctx, h.store.Retained(ctx), t)
+		changes, err := h.changesBelow(ctx, h.store.Retained(ctx).With(to), t)
 		if err != nil {
 			return err
 		}
@@ -157,7 +157,7 @@ func (h *History) allNames(ctx index.Scope, dirs []Binding, after string) iter.S
 
 // listHistory lists @history: the names that the caller could list at some retained timestamp.
 func (h *History) listHistory(v *Viewer, n Node) (Listing, error) {
-	retained := h.store.Retained(v.ctx)
+	retained := v.Focus(n.Ino)
 	dirs, err := v.Lineage(retained, n.Ino)
 	if err != nil {
 		return nil, err
@@ -179,7 +179,7 @@ func (h *History) listHistory(v *Viewer, n Node) (Listing, error) {
 
 // listVersionDir lists the versions of a name that the caller could reach.
 func (h *History) listVersionDir(v *Viewer, n Node) (Listing, error) {
-	retained := h.store.Retained(v.ctx)
+	retained := v.Focus(n.Ino)
 	dirs, err := v.Lineage(retained, n.Ino)
 	if err != nil {
 		return nil, err

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
 
@@ -24,10 +25,11 @@ const (
 // A Viewer shows history to the caller of one request, and checks its permissions (HI2). It is safe
 // for concurrent use once it has its credentials and Latest has returned.
 type Viewer struct {
-	history *History
-	ctx     *vfs.Caller
-	creds   *vfs.Credentials // nil until needed
-	current bool             // Latest has already waited for the current namespace
+	history   *History
+	ctx       *vfs.Caller
+	creds     *vfs.Credentials // nil until needed
+	current   bool             // Latest has already waited for the current namespace
+	snapshots []hlc.Timestamp  // see Focus
 }
 
 // Viewer returns the Viewer for a request. It reads the caller's credentials only if a rule needs them.
@@ -169,7 +171,7 @@ func (v *Viewer) Authorize(n Node, want namespace.Right) error {
 	}
 	t := n.Tree.Value()
 	parent := searchKey{dir: n.Parent, at: n.At}
-	checked := !t.inSnapshots() // there, the kernel sees the snapshot's owner in place of the root's
+	checked := !t.inSnapshots() // there, the kernel sees the snapshot's owner in place of the directory's
 	if checked && n.Ino != t.Top {
 		parent.checkedFrom = t.Top
 	}
@@ -190,21 +192,22 @@ func (v *Viewer) FirstReachable(t Binding) (hlc.Timestamp, error) {
 
 // accessFinder finds the timestamps at which a caller could use a directory.
 type accessFinder struct {
-	ctx     index.Scope
-	store   vfs.Store
-	root    ids.Ino
-	check   func(dir ids.Ino, at hlc.Timestamp) error // Viewer.CheckSearch or Viewer.CheckList
-	changes map[ids.Ino][]hlc.Timestamp               // caches permissionChanges
+	ctx      index.Scope
+	store    vfs.Store
+	root     ids.Ino
+	retained func() retention.Retained
+	check    func(dir ids.Ino, at hlc.Timestamp) error // Viewer.CheckSearch or Viewer.CheckList
+	changes  map[ids.Ino][]hlc.Timestamp               // caches permissionChanges
 }
 
 func (v *Viewer) accessFinder(check func(ids.Ino, hlc.Timestamp) error) *accessFinder {
-	return &accessFinder{v.ctx, v.history.store, v.history.root, check, map[ids.Ino][]hlc.Timestamp{}}
+	return &accessFinder{v.ctx, v.history.store, v.history.root, v.Retained, check, map[ids.Ino][]hlc.Timestamp{}}
 }
 
 // first returns the first retained timestamp in [since, until) at which the check passes. It is
 // later than since when, for example, cp -a filled a private directory and then opened it.
 func (o *accessFinder) first(t Binding, since, until hlc.Timestamp) (hlc.Timestamp, error) {
-	dir, retained := t.Dir, t.Readable(o.ctx, o.store, o.store.Retained(o.ctx))
+	dir, retained := t.Dir, t.Readable(o.ctx, o.store, o.retained())
 	for at := retained.First(since); at < until; {
 		// Stale means that an ancestor was thinned, which a later timestamp may not be.
 		if err := o.check(dir, at); vfs.KindOf(err) != errs.AccessDenied && vfs.KindOf(err) != errs.Stale {

@@ -4,7 +4,7 @@
 // Each group measures its data shards (Survey). Files share data by pointing at the same bytes of a
 // log, so the result is a list of Shares: amounts of bytes, each with the files that hold it. A
 // replica of the namespace adds these to a Graph of the current and the former names, and answers
-// questions from that.
+// questions from that. A question about one directory reads only the rows of its Subtree.
 //
 // # Keep rules
 //
@@ -22,6 +22,7 @@
 // # Guarantees
 //
 //   - A stored byte counts once. It is live if any current file holds it, and otherwise history.
+//     Of the files outside of a Subtree, only the one that first had the byte is considered.
 //   - A report names only what the caller may list, and nothing outside of Query.Root.
 //   - A rule discards no version that was current within its duration, and none that a snapshot
 //     shows.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"math"
 
-	"dfs/internal/fs/budget"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -20,6 +19,7 @@ type Graph struct {
 	names    index.Reader // the state that counts as current
 	retained retention.Retained
 	caller   Caller
+	meter    *meter
 
 	nodes  map[ids.Ino]*node
 	shares []Share
@@ -64,17 +64,22 @@ func NewGraph(ctx context.Context, x *index.Index, caller Caller, s Survey, part
 	g := &Graph{x: x, names: x.At(ids.Namespace, x.Newest(ids.Namespace)), caller: caller, nodes: map[ids.Ino]*node{}}
 	_, g.retained = namespace.Retained(g.names)
 	m := newMeter(s, g.names)
-	x.Superseded(ids.Namespace, nil, nil, func(v index.Version) bool {
-		if ino := budget.PayerOf(v.Key); ino != 0 {
+	g.meter = m
+	for _, table := range []func(ids.Ino) []byte{
+		func(ino ids.Ino) []byte { return namespace.DirentKey(ino, "") },
+		namespace.InodeKey,
+		func(ino ids.Ino) []byte { return namespace.XattrKey(ino, "") },
+	} {
+		s.Only.superseded(ctx, x, ids.Namespace, table, func(v index.Version) {
+			ino := namespace.Owner(v.Key)
 			c, retained := m.countRow(ino, v)
 			if namespace.IsInodeKey(v.Key) {
 				g.addAttributes(g.node(ino), v)
 			} else if namespace.IsDirentKey(v.Key) && retained {
 				g.addName(g.node(ino), v, c)
 			}
-		}
-		return ctx.Err() == nil
-	})
+		})
+	}
 	for _, part := range append(parts, m.part()) {
 		for ino, span := range part.Spans {
 			n := g.node(ino)
@@ -146,7 +151,45 @@ func (g *Graph) load(ino ids.Ino) *node {
 	} else if g.caller.Override {
 		n.rights = mayList
 	}
+	if g.meter.Only != nil && (n.dir || n.nlink == 0) {
+		g.loadOutside(n)
+	}
 	return n
+}
+
+// loadOutside adds what NewGraph has skipped of a node because it is outside of the Subtree: former names
+// in other directories, and the last attributes of such a directory.
+func (g *Graph) loadOutside(n *node) {
+	if !n.exists && !n.known {
+		g.x.Superseded(ids.Namespace, namespace.InodeKey(n.ino), namespace.InodeKey(n.ino+1), func(v index.Version) bool {
+			g.addAttributes(n, v)
+			return false
+		})
+	}
+	namespace.EntriesOf(g.x, n.ino, func(e namespace.Entry) {
+		if e.Until == hlc.Latest || g.meter.Only.has(e.Dir) {
+			return
+		}
+		if c, retained := g.meter.classify(e.Dir, index.Version{Since: e.Since, Until: e.Until}); retained {
+			n.former = append(n.former, link{g.node(e.Dir), e.Name, e.Since, e.Until, c.reason() == inSnapshot})
+		}
+	})
+}
+
+// rightsAt returns the rights that the caller had on a directory at a timestamp, as far as its history tells.
+func (g *Graph) rightsAt(dir *node, at hlc.Timestamp) namespace.Right {
+	if !g.meter.Only.has(dir.ino) { // it may have far more versions than the subtree has files
+		then := g.x.At(ids.Namespace, at)
+		if inode, err := namespace.Stat(then, dir.ino); err == nil {
+			return g.rightsOn(then, dir.ino, &inode)
+		}
+	}
+	for _, c := range dir.closed {
+		if c.since <= at && at < c.until {
+			return c.rights
+		}
+	}
+	return mayList
 }
 
 // walk adds the current links below a directory, and calls visit, if not nil, for each node. It

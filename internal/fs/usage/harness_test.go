@@ -134,8 +134,12 @@ func (w *world) reap() {
 
 // graph measures with so little memory that it takes several passes.
 func (w *world) graph(caller Caller, before hlc.Timestamp) *Graph {
+	return w.graphOf(nil, caller, before)
+}
+
+func (w *world) graphOf(only *Subtree, caller Caller, before hlc.Timestamp) *Graph {
 	s := NewSurvey(w.x, before)
-	s.Shards = []ids.Subgroup{shard}
+	s.Shards, s.Only = []ids.Subgroup{shard}, only
 	part := check(s.measure(w.Context(), w.x, w.names(), 8))
 	return check(NewGraph(w.Context(), w.x, caller, s, []Part{part}))
 }
@@ -167,7 +171,14 @@ func sizes(tree *Tree) map[string]size {
 }
 
 func (w *world) du(q Query) map[string]size {
-	return sizes(check(w.graph(q.Caller, 0).Tree(w.Context(), q)))
+	return sizes(check(w.graphOf(FindSubtree(w.Context(), w.x, q, 1), q.Caller, 0).Tree(w.Context(), q)))
+}
+
+func (w *world) snapshots(q Query) []Snapshot {
+	q.Topic = TopicSnapshots
+	all := check(NewFinder(w.names(), q)).Snapshots()
+	check(0, w.graphOf(FindSubtree(w.Context(), w.x, q, 1), Root, 0).MeasureSnapshots(w.Context(), q, all))
+	return all
 }
 
 // expire lets some time pass, and enforces the rules.

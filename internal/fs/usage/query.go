@@ -12,7 +12,7 @@ import (
 // A Topic selects the part of a Report that a Query asks for.
 type Topic byte
 
-// The topics. All but TopicQuotas read the whole index.
+// The topics. TopicRetention and TopicPreview read the whole index.
 const (
 	TopicTree      Topic = iota + 1 // Report.Tree
 	TopicSnapshots                  // Report.Snapshots
@@ -34,9 +34,18 @@ type Query struct {
 	Depth int    // levels of entries below the top; negative for all
 	Files bool   // list files as well as directories
 
+	// For TopicSnapshots, which lists those of Dir.
+	Above, Below bool // also those of the directories above it, or below it
+	Sizes        bool // measure what they hold at and below Dir
+
 	// For TopicPreview: the rule to set on Dir, or its removal.
 	Keep   time.Duration
 	Remove bool
+}
+
+// Measures reports whether the answer takes a survey of all groups.
+func (q *Query) Measures() bool {
+	return q.Topic != TopicQuotas && (q.Topic != TopicSnapshots || q.Sizes)
 }
 
 // Caller is the user behind a Query.
@@ -98,6 +107,7 @@ type Entry struct {
 
 // Snapshot describes a snapshot.
 type Snapshot struct {
+	Place
 	Name      []byte
 	At        hlc.Timestamp
 	UID       uint32
@@ -105,7 +115,7 @@ type Snapshot struct {
 	Frees     int64 // the part of Exclusive that the retention policy no longer keeps
 }
 
-// A Place is the directory of a quota or a rule.
+// A Place is the directory of a quota, a rule or a snapshot.
 type Place struct {
 	Path    []byte // relative to Query.Base, which is "."
 	Outside bool   // the directory is above Query.Base, and has no Path

@@ -20,6 +20,7 @@ import (
 // A Survey asks a replica for the contents of its data shards.
 type Survey struct {
 	Shards []ids.Subgroup // all those of one group, because they share a log
+	Only   *Subtree       // nil for all files
 	Bytes  bool           // measure Part.Shares, which reads the current extents too
 	Before hlc.Timestamp  // versions that ended by then are old
 	// Unlinked has the time at which files lost their last link, if their contents still exist. Those
@@ -102,7 +103,7 @@ type meter struct {
 	Survey
 	names     index.Reader
 	policy    retention.Retained // without the snapshots
-	snapshots []hlc.Timestamp
+	snapshots *namespace.Coverage
 
 	ino     ids.Ino // inode whose horizon is cached; the rows of an inode are adjacent
 	horizon namespace.Horizon
@@ -114,12 +115,13 @@ type meter struct {
 
 func newMeter(s Survey, names index.Reader) *meter {
 	m := &meter{
-		Survey: s, names: names, snapshots: namespace.SnapshotTimes(names),
+		Survey: s, names: names, snapshots: namespace.NewCoverage(names),
 		spans: map[ids.Ino]Span{}, shares: map[string]*Share{},
 	}
 	_, m.policy = namespace.Retained(names)
+	points := namespace.SnapshotTimes(names)
 	m.policy.Points = slices.DeleteFunc(m.policy.Points, func(t hlc.Timestamp) bool {
-		_, found := slices.BinarySearch(m.snapshots, t)
+		_, found := slices.BinarySearch(points, t)
 		return found
 	})
 	return m
@@ -132,11 +134,12 @@ func (m *meter) classify(ino ids.Ino, v index.Version) (claim, bool) {
 		m.ino, m.horizon = ino, namespace.HorizonOf(m.names, ino)
 	}
 	var snapshot hlc.Timestamp
-	first, _ := slices.BinarySearch(m.snapshots, v.Since)
-	if end, _ := slices.BinarySearch(m.snapshots, v.Until); end > first+1 {
-		snapshot = several
-	} else if end > first {
-		snapshot = m.snapshots[first]
+	for at := range m.snapshots.Times(ino, v.Since, v.Until) {
+		if snapshot != 0 {
+			snapshot = several
+			break
+		}
+		snapshot = at
 	}
 	h := m.horizon
 	traversed := v.Since <= h.Before && m.policy.Any(h.Stable, h.Before)
@@ -196,13 +199,20 @@ func (s Survey) Measure(ctx context.Context, x *index.Index, names index.Reader)
 
 func (s Survey) measure(ctx context.Context, x *index.Index, names index.Reader, limit int) (Part, error) {
 	m := newMeter(s, names)
+	var sources []ids.Ino
 	for _, sub := range s.Shards {
-		x.Superseded(sub, nil, nil, func(v index.Version) bool {
-			if ino := contents.Owner(v.Key); ino != 0 {
-				m.countRow(ino, v)
+		s.Only.superseded(ctx, x, sub, contents.AttrKey, func(v index.Version) { m.countRow(contents.Owner(v.Key), v) })
+		s.Only.superseded(ctx, x, sub, firstExtentKey, func(v index.Version) {
+			m.countRow(contents.Owner(v.Key), v)
+			if e, _ := contents.DecodeExtent(v.Key, v.Value); !s.Only.has(e.Origin.Ino) {
+				sources = append(sources, e.Origin.Ino)
 			}
-			return ctx.Err() == nil
 		})
+	}
+	if len(sources) > 0 { // a deleted copy is no history while its source has the data
+		sources = append(sources, s.Only.Inodes...)
+		slices.Sort(sources)
+		m.Only = &Subtree{slices.Compact(sources), s.Only.Shards}
 	}
 	for w := (window{}); s.Bytes && w.end != math.MaxUint64 && ctx.Err() == nil; {
 		w = window{first: w.end, end: math.MaxUint64, limit: limit}
@@ -221,6 +231,8 @@ func (s Survey) measure(ctx context.Context, x *index.Index, names index.Reader,
 	}
 	return m.part(), cmp.Or(ctx.Err(), x.Err())
 }
+
+func firstExtentKey(ino ids.Ino) []byte { return contents.ExtentKey(ino, 0, 0) }
 
 // A reference is the claim of an extent on a range of a log record's data.
 type reference struct {
@@ -255,7 +267,7 @@ func (w *window) add(e contents.Extent, c claim) {
 
 // collect adds the current and the retained extents of a shard to w.
 func (m *meter) collect(ctx context.Context, x *index.Index, sub ids.Subgroup, w *window) {
-	contents.Extents(x.At(sub, x.Newest(sub)), func(e contents.Extent, current bool) bool {
+	add := func(e contents.Extent, current bool) bool {
 		c := newClaim(e.Ino, live, 0)
 		until, ended := m.Unlinked[e.Ino]
 		if !ended && !current { // its row outlives a truncation, until a purge deletes it
@@ -267,15 +279,15 @@ func (m *meter) collect(ctx context.Context, x *index.Index, sub ids.Subgroup, w
 		}
 		w.add(e, c)
 		return ctx.Err() == nil
-	})
-	x.Superseded(sub, nil, nil, func(v index.Version) bool {
-		if contents.IsExtentKey(v.Key) {
-			e, _ := contents.DecodeExtent(v.Key, v.Value) // a corrupt extent counts as empty
-			if c, retained := m.classify(e.Ino, v); retained {
-				w.add(e, c)
-			}
+	}
+	for _, r := range m.Only.ranges(sub) {
+		contents.Extents(x.At(sub, x.Newest(sub)), r.first, r.end, add)
+	}
+	m.Only.superseded(ctx, x, sub, firstExtentKey, func(v index.Version) {
+		e, _ := contents.DecodeExtent(v.Key, v.Value) // a corrupt extent counts as empty
+		if c, retained := m.classify(e.Ino, v); retained {
+			w.add(e, c)
 		}
-		return ctx.Err() == nil
 	})
 }
 

@@ -110,12 +110,13 @@ func (b *treeBuilder) couldList(l link) bool {
 		return true
 	}
 	at, _ := b.retained.Resolve(l.until - 1)
+	for t := range b.meter.snapshots.Times(l.dir.ino, at+1, l.until) {
+		at = t
+	}
 	want := mayList
 	for range maxDepth {
 		dir := b.load(l.dir.ino)
-		if dir.rights&want != want || slices.ContainsFunc(dir.closed, func(c closure) bool {
-			return c.since <= at && at < c.until && c.rights&want != want
-		}) {
+		if dir.rights&b.rightsAt(dir, at)&want != want {
 			return false
 		}
 		if dir.ino == b.q.Root {
@@ -182,42 +183,4 @@ func (g *Graph) Tree(ctx context.Context, q Query) (*Tree, error) {
 		return nil, errs.New(errs.NotFound, "it does not exist, and has no history")
 	}
 	return b.sum(), cmp.Or(ctx.Err(), g.x.Err())
-}
-
-// Snapshots answers TopicSnapshots for the mount whose root is q.Root. Like the figures of df, the
-// sizes include the files of all users, so the graph must be that of Root.
-func (g *Graph) Snapshots(ctx context.Context, q Query) ([]Snapshot, error) {
-	root, err := namespace.Stat(g.names, q.Root)
-	if err != nil {
-		return nil, err
-	}
-	var all []Snapshot
-	namespace.Snapshots(g.names, "", func(name string, at hlc.Timestamp) bool {
-		_, attr, _ := namespace.StatSnapshot(g.names, name)
-		if attr.Mode == 0 {
-			attr.UID = root.UID
-		}
-		if int64(at) >= root.Btime {
-			all = append(all, Snapshot{Name: []byte(name), At: at, UID: attr.UID})
-		}
-		return true
-	})
-	slices.SortFunc(all, func(a, b Snapshot) int { return cmp.Compare(a.At, b.At) })
-	counts := func(Share) bool { return true }
-	if q.Root != ids.RootIno {
-		b := g.newTree(ctx, Query{Root: q.Root, Dir: q.Root}, false)
-		counts = func(s Share) bool { return b.placeShare(s) != nowhere }
-	}
-	for _, s := range g.shares {
-		i, ok := slices.BinarySearchFunc(all, s.Snapshot, func(a Snapshot, at hlc.Timestamp) int {
-			return cmp.Compare(a.At, at)
-		})
-		if ok && counts(s) {
-			all[i].Exclusive += s.Bytes
-			if !slices.ContainsFunc(s.Holders, func(h holder) bool { return h.reason() != inSnapshot }) {
-				all[i].Frees += s.Bytes
-			}
-		}
-	}
-	return all, cmp.Or(ctx.Err(), g.x.Err())
 }

@@ -148,7 +148,7 @@ func TestSnapshots(t *testing.T) {
 	w.must(namespace.Unlink{Parent: ids.RootIno, Name: "both"}) // it may still be open
 	want := func(what string, want ...size) {
 		t.Helper()
-		all := check(w.graph(Root, 0).Snapshots(t.Context(), Everything))
+		all := w.snapshots(Everything)
 		if len(all) != len(want) || string(all[0].Name) != "z" || all[0].UID != bob {
 			t.Fatalf("%s: %+v", what, all)
 		}

@@ -219,7 +219,8 @@ func (sr *StateReader) CheckThinned(ctx index.Scope, ino ids.Ino, at hlc.Timesta
 	if namespace.VisibilityAt(sr.store.Applied(ctx, ids.Namespace), ino, at) <= need {
 		return ctx.ReadErr()
 	}
-	return errs.New(errs.Stale, "inode %d at %v was discarded by a budget or a rule: see dfs retention", ino, at)
+	return errs.New(errs.Stale,
+		"inode %d at %v was discarded by a budget or a rule, or is outside of a snapshot: see dfs retention", ino, at)
 }
 
 // Intact reports whether no history budget has affected an inode at a timestamp.

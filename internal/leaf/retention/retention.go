@@ -47,3 +47,13 @@ func (k Retained) First(t hlc.Timestamp) hlc.Timestamp {
 
 // Any reports whether [since, until) contains a retained timestamp (R5).
 func (k Retained) Any(since, until hlc.Timestamp) bool { return k.First(since) < until }
+
+// With returns the set that also has some timestamps, which may be in any order.
+func (k Retained) With(times ...hlc.Timestamp) Retained {
+	if len(times) == 0 {
+		return k
+	}
+	points := slices.DeleteFunc(slices.Concat(k.Points, times), func(t hlc.Timestamp) bool { return t >= k.From })
+	slices.Sort(points)
+	return Retained{k.From, slices.Compact(points)}
+}

@@ -32,8 +32,9 @@ type gcRoots struct {
 	retained retention.Retained
 	pins     retention.Pins
 	trims    uint64
-	stamp    uint64 // of the node's copy of the rules, if the run uses it
-	drops    uint64 // see worker.drops
+	holds    hlc.Timestamp // see namespace.HoldsChanged
+	stamp    uint64        // of the node's copy of the rules, if the run uses it
+	drops    uint64        // see worker.drops
 
 	streamTrim hlc.Timestamp // see worker.streamTrim
 }
@@ -82,6 +83,7 @@ func (w *worker) roots(ctx context.Context) (current gcRoots, copied index.Reade
 	}
 	_, current.retained = namespace.Retained(names)
 	current.pins, current.trims = namespace.ExpiredPins(names), namespace.GetBudget(names).Trims
+	current.holds = namespace.HoldsChanged(names)
 	return current, copied
 }
 
@@ -141,7 +143,8 @@ func (w *worker) runGC(ctx context.Context) {
 		}
 		current.retained, current.trims = s.Retained, s.Trims
 		if copied == nil { // the run has used the durable state, which may be older
-			current.pins = namespace.ExpiredPins(w.Index.At(ids.Namespace, s.Durable))
+			durable := w.Index.At(ids.Namespace, s.Durable)
+			current.pins, current.holds = namespace.ExpiredPins(durable), namespace.HoldsChanged(durable)
 		}
 		last = lastRun{
 			gcRoots: current, began: began, idleUntil: time.Now().Add(idle),

@@ -109,9 +109,8 @@ func describeRetention(names index.Reader) *control.Retention {
 	out := &control.Retention{
 		Policy: control.Policy{All: all, Hourly: hourly, Daily: daily}, From: kept.From, Cuts: kept.Points,
 	}
-	namespace.Snapshots(names, "", func(name string, at hlc.Timestamp) bool {
-		out.Snapshots = append(out.Snapshots, control.Snapshot{Name: name, At: at})
-		return true
-	})
+	for _, s := range namespace.Snapshots(names, ids.RootIno) {
+		out.Snapshots = append(out.Snapshots, control.Snapshot{Name: s.Name, At: s.At})
+	}
 	return out
 }

@@ -25,7 +25,8 @@ const (
 	rulesMaxAge      = gcPollPeriod / 2 // a younger copy is not refreshed
 	rulesIdleFactor  = 4                // pause after a refresh, as a multiple of its duration
 	rulesPageTimeout = 2 * time.Second
-	rulesPageRows    = 10_000 // horizons, of less than 100 bytes each
+	rulesPageRows    = 10_000
+	rulesRowBytes    = 64 // a longer value counts as several rows
 )
 
 // rules is an immutable copy of the namespace's records that determine which history is kept. The
@@ -123,7 +124,7 @@ func intact(r *group.Replica, t hlc.Timestamp) bool {
 	return t >= retained.From && t >= namespace.GetBudget(names).Cutoff
 }
 
-// readRules returns a page with at most limit horizons.
+// readRules returns a page with at most limit of the namespace.HorizonRows.
 func readRules(names index.Reader, q rulesRequest, limit int) (page rulesPage) {
 	var others []row
 	hash := fnv.New64a()
@@ -137,7 +138,8 @@ func readRules(names index.Reader, q rulesRequest, limit int) (page rulesPage) {
 		return page
 	}
 	namespace.HorizonRows(names, q.After, func(key, value []byte) bool {
-		if page.More = len(page.Rows) == limit; !page.More {
+		if page.More = limit <= 0; !page.More {
+			limit -= 1 + len(value)/rulesRowBytes
 			page.Rows = append(page.Rows, row{bytes.Clone(key), bytes.Clone(value)})
 		}
 		return !page.More

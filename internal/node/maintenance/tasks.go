@@ -114,7 +114,7 @@ func (t *Tasks) Attach(r Replica) (run func(ctx context.Context)) {
 		defer t.gauges.Delete(r.Replica)
 		defer t.erasers.CompareAndDelete(r.ID, &w.eraser)
 		all := []func(context.Context){
-			w.runGC, w.runRetention, w.runGauge, w.runBudgets, w.runExpiry, w.runQuotas, w.runDefragmenter,
+			w.runGC, w.runRetention, w.runScopes, w.runGauge, w.runBudgets, w.runExpiry, w.runQuotas, w.runDefragmenter,
 		}
 		if r.ID == group.Root { // it has no files, and there is one on each node
 			all = []func(context.Context){w.runGC, w.reportErasures}

@@ -17,13 +17,13 @@ import (
 	"dfs/shards/remote"
 )
 
-// maxScans limits the queries that read the whole index or wait to. Any user can make them, so a
+// maxScans limits the queries that may read the whole index or wait to. Any user can make them, so a
 // node runs one at a time.
 const maxScans = 16
 
 // serveUsage answers a query of a mount.
 func (t *Tasks) serveUsage(ctx context.Context, r *group.Replica, q usage.Query) (out usage.Report, err error) {
-	if q.Topic != usage.TopicQuotas {
+	if q.Measures() {
 		done, err := t.awaitTurn(ctx)
 		if err != nil {
 			return out, err
@@ -41,12 +41,15 @@ func (t *Tasks) serveUsage(ctx context.Context, r *group.Replica, q usage.Query)
 	var graph *usage.Graph
 	switch q.Topic {
 	case usage.TopicTree:
-		if graph, err = t.measure(ctx, r, q.Caller); err == nil {
+		if graph, err = t.measure(ctx, r, q, q.Caller); err == nil {
 			out.Tree, err = graph.Tree(ctx, q)
 		}
 	case usage.TopicSnapshots:
-		if graph, err = t.measure(ctx, r, usage.Root); err == nil {
-			out.Snapshots, err = graph.Snapshots(ctx, q)
+		if out.Snapshots = finder.Snapshots(); !q.Sizes || len(out.Snapshots) == 0 {
+			return out, names.Err()
+		}
+		if graph, err = t.measure(ctx, r, q, usage.Root); err == nil {
+			err = graph.MeasureSnapshots(ctx, q, out.Snapshots)
 		}
 	case usage.TopicQuotas:
 		out.Quotas = finder.Quotas()
@@ -81,9 +84,12 @@ func (t *Tasks) awaitTurn(ctx context.Context) (done func(), err error) {
 	return nil, err
 }
 
-// measure returns the graph of all bytes for a caller.
-func (t *Tasks) measure(ctx context.Context, r *group.Replica, caller usage.Caller) (*usage.Graph, error) {
+// measure returns the graph of the bytes that q is about, for a caller.
+func (t *Tasks) measure(
+	ctx context.Context, r *group.Replica, q usage.Query, caller usage.Caller,
+) (*usage.Graph, error) {
 	s := usage.NewSurvey(r.Index, 0)
+	s.Only = usage.FindSubtree(ctx, r.Index, q, t.cfg.Shards)
 	parts, err := t.surveyUsage(ctx, r, s, everyGroup)
 	if err != nil {
 		return nil, err
