@@ -34,7 +34,7 @@ type History struct {
 }
 
 // HistoryCases lists the values for History.Only.
-var HistoryCases = []string{"diff", "large", "small"}
+var HistoryCases = []string{"diff", "large", "small", "du"}
 
 // HistoryResult is the result of one case.
 type HistoryResult struct {
@@ -70,18 +70,21 @@ func (h History) Run(ctx context.Context) (rows []HistoryResult, err error) {
 			switch name {
 			case "diff":
 				r, err = h.diff(ctx, c, fileSet{scaled(100_000, diffChanges), 256})
+			case "du":
+				both, err := h.space(ctx, c, fileSet{scaled(500_000, duFiles), 256})
+				rows = append(rows, both...)
+				return err
 			case "large":
 				r, err = h.restore(ctx, c, fileSet{8, scaled(128, 1) * mib})
 			case "small":
 				r, err = h.restore(ctx, c, fileSet{scaled(10_000, 10), page})
 			}
+			rows = append(rows, r)
 			return err
 		})
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
-		r.Ratio = float64(r.BaseTime) / float64(r.Time)
-		rows = append(rows, r)
 	}
 	return rows, nil
 }
@@ -241,6 +244,7 @@ func (h History) alternate(r *HistoryResult, command, baseline func(round int) (
 	}
 	t, base := medianBy(ours, timing.seconds), medianBy(theirs, timing.seconds)
 	r.Time, r.BaseTime, r.Stopped = t.elapsed, base.elapsed, base.stopped
+	r.Ratio = float64(r.BaseTime) / float64(r.Time)
 	if r.Bytes > 0 {
 		added := func(t timing) float64 { return float64(t.added) }
 		r.Added, r.BaseAdded = medianBy(ours, added).added, medianBy(theirs, added).added

@@ -4,6 +4,12 @@ package mutants
 var budgets = []mutant{
 	one("snapshots are thinned", "./internal/fs/budget TestThinnedIsNeverWrong", "internal/fs/budget/filter.go",
 		" || f.snapshots.Any(ino, since, until)", ""),
+	one("a snapshot shows what was collected outside of its tree", "./internal/fs/budget TestSnapshotsOfDirectories",
+		"namespace/horizon.go", " || inSnapshot == inScope && !isRetained(r, at)", ""),
+	one("a snapshot loses the directories above it", "./internal/fs/budget TestSnapshotsOfDirectories",
+		"namespace/hold.go", "!= Invisible", "== Intact"),
+	one("a snapshot retains nothing until it has a scope", "./internal/fs/budget TestSnapshotsOfDirectories",
+		"namespace/hold.go", "return h.Removed }", "return h.Removed || h.NeedsScope(r) }"),
 	one("a thinned directory loses the version that paths lead through", "./internal/fs/budget TestThinnedIsNeverWrong",
 		"internal/fs/budget/filter.go", "(wanted || traversed)", "(wanted || traversed && false)"),
 	one("a thinned directory shows later entries", "./internal/fs/budget TestThinnedIsNeverWrong", "namespace/horizon.go",

@@ -1,6 +1,7 @@
 package guard
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -280,6 +281,20 @@ func TestReleaseAwaitsAbsentMount(t *testing.T) {
 		}
 		if _, err := namespace.Stat(w.Applied(index.NewScope(t.Context()), 0), inos[0]); (err == nil) != kept {
 			t.Errorf("unlinked by node %d: %v", author, err)
+		}
+	}
+}
+
+// A confined client cannot use up the cluster's snapshots, in however many directories.
+func TestSnapshotLimit(t *testing.T) {
+	w := newWorld(t)
+	for i := range namespace.MaxSnapshots - 2 { // /home has one
+		w.do(0, namespace.Snapshot{Dir: w.inos["/home/sub"], Name: fmt.Sprint("n", i)}, 0)
+	}
+	for i, want := range []errs.Kind{ok, errs.TooManyLinks} {
+		op := namespace.Snapshot{Dir: w.inos["/home"], Name: fmt.Sprint("n", i)}
+		if got := w.submit(w.guard(false, "/home"), router.Request{Op: op.Encode()}); got != want {
+			t.Errorf("snapshot %d: %v, want %v", i, got, want)
 		}
 	}
 }

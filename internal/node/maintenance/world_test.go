@@ -221,8 +221,10 @@ func (f file) expectVersion(t hlc.Timestamp, name string) {
 }
 
 // snapshot takes a snapshot after all earlier writes, in whichever group.
-func (w *world) snapshot(name string) hlc.Timestamp {
+func (w *world) snapshot(name string) hlc.Timestamp { return w.snapshotOf(ids.RootIno, name) }
+
+func (w *world) snapshotOf(dir ids.Ino, name string) hlc.Timestamp {
 	w.pass(time.Millisecond)
 	defer w.pass(time.Millisecond)
-	return w.do(namespace.Snapshot{Name: name}).Timestamp
+	return w.do(namespace.Snapshot{Dir: dir, Name: name}).Timestamp
 }

@@ -14,6 +14,8 @@ import (
 const historyHelp = `Measure dfs diff and dfs restore on a temporary cluster of three nodes with TCP and TLS. The cases:
 
   diff    100 changes in 100,000 files, against diff -rq on the same two moments
+  du      dfs du of 1,000 files among 500,000, and dfs snapshot list, against the same commands
+          of --against, or else against those that measure everything
   large   restore 1 GiB in 8 files, against cp -a from history
   small   restore 10,000 files of 4 KiB, against cp -a from history
 
@@ -65,9 +67,9 @@ func newHistory(e *env) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&c.Against, "against", "", "run cp -a on a cluster of this dfs `binary`")
+	f.StringVar(&c.Against, "against", "", "run the baselines on a cluster of this dfs `binary`")
 	f.StringVar(&c.Dir, "dir", os.TempDir(), "directory for the temporary data")
-	f.StringSliceVar(&c.Only, "only", nil, "run only these cases: diff, large, small")
+	f.StringSliceVar(&c.Only, "only", nil, "run only these cases: diff, du, large, small")
 	f.Float64Var(&c.Scale, "scale", 1, "factor for the number of files and bytes")
 	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
 	f.DurationVar(&c.Limit, "limit", 2*time.Minute, "stop a baseline after this long; 0 is no limit")

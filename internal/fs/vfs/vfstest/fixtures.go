@@ -83,6 +83,22 @@ func (s *Store) ExpireHistory() {
 	s.Must(ids.Namespace, namespace.Thin{Now: hlc.Latest}.Encode())
 }
 
+// SetScopes narrows the snapshots of directories to their trees, as the leader would.
+func (s *Store) SetScopes(t testing.TB) {
+	for _, h := range namespace.Holds(s.Rows(ids.Namespace)) {
+		if !h.NeedsScope(s.Rows(ids.Namespace)) {
+			continue
+		}
+		ops, err := namespace.PlanScope(s.Index.At(ids.Namespace, h.At), h, t.Context().Err)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, op := range ops {
+			s.Must(ids.Namespace, op.Encode())
+		}
+	}
+}
+
 // GC deletes the index rows that are neither retained nor pinned.
 func (s *Store) GC() {
 	visible := fsmachine.Machine{}.Visible(s.Index, s.Rows(ids.Namespace))
