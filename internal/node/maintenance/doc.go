@@ -19,7 +19,7 @@
 //	MT1  More than an hour of history expires at once only after the wall clock has been steady for
 //	     five minutes.
 //	MT2  Garbage collection acts only on durable retention records, and knows every snapshot that
-//	     is as old as one of their horizons.
+//	     is as old as one of their horizons. It uses the scope of a snapshot only if it has all of it.
 //	MT3  Under the automatic budget, the history in each group is also limited by that group's own
 //	     free space.
 //	MT4  Defragmentation runs only while every disk of the group has a tenth free, and fills no
