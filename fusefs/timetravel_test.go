@@ -466,7 +466,7 @@ func (doubtfulStore) CheckTime(hlc.Timestamp, bool) error { return errs.Invalid 
 func TestTimesInDoubt(t *testing.T) {
 	m := mount(t, func(c *Config) { c.Store = doubtfulStore{c.Store} })
 	m.sh(t, "echo old >f; mkdir @snapshots/s")
-	at, err := mountcall.ResolveTime(t.Context(), mountcall.Target{Mount: mountcall.Mount{Dir: m.dir}}, "s")
+	at, err := mountcall.ResolveTime(t.Context(), m.target(t, ""), "s")
 	must(t, err)
 	for name, ok := range map[string]bool{
 		"@t=" + mountcall.FormatTime(at): false, "@t=-0s": false, "@t=s": true, mountcall.TimestampName(at): true,
@@ -475,7 +475,7 @@ func TestTimesInDoubt(t *testing.T) {
 			t.Errorf("read in %s: %v", name, err)
 		}
 		text := strings.TrimPrefix(name, "@t=")
-		if _, err := mountcall.ResolveTime(t.Context(), mountcall.Target{Mount: mountcall.Mount{Dir: m.dir}}, text); (err == nil) != ok {
+		if _, err := mountcall.ResolveTime(t.Context(), m.target(t, ""), text); (err == nil) != ok {
 			t.Errorf("resolve %s: %v", text, err)
 		}
 	}
@@ -497,7 +497,7 @@ func TestSpanWhileTimestampsAreAhead(t *testing.T) {
 	if _, err := os.Stat(m.dir + "/@t=-1h/f"); !os.IsNotExist(err) {
 		t.Errorf("a new file, an hour ago: %v", err)
 	}
-	at, err := mountcall.ResolveBound(t.Context(), mountcall.Target{Mount: mountcall.Mount{Dir: m.dir}}, "-1h")
+	at, err := mountcall.ResolveBound(t.Context(), m.target(t, ""), "-1h")
 	if err != nil || time.Since(at.Time()) < time.Hour {
 		t.Errorf("an hour ago is %v, %v", at, err)
 	}
@@ -507,7 +507,7 @@ func TestSpanWhileTimestampsAreAhead(t *testing.T) {
 func TestPartialDateAfterJump(t *testing.T) {
 	m := mount(t, func(c *Config) { c.Store = &skewedStore{Store: c.Store, jump: 14 * 24 * time.Hour} })
 	for text, want := range map[string]errs.Kind{"Sun 10:42": errs.Invalid, "2020-11-22 10:42": errs.OK} {
-		if _, err := mountcall.ResolveBound(t.Context(), mountcall.Target{Mount: mountcall.Mount{Dir: m.dir}}, text); errs.KindOf(err) != want {
+		if _, err := mountcall.ResolveBound(t.Context(), m.target(t, ""), text); errs.KindOf(err) != want {
 			t.Errorf("resolve %s: %v, want %v", text, err, want)
 		}
 	}

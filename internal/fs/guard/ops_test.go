@@ -77,7 +77,8 @@ func (w *world) namespaceCases() (all []opCase) {
 	for dir, want := range map[string]outcomes{"/": outside, "/home": inside, "/secret": outside} {
 		add("snapshot of "+dir, namespace.Snapshot{Dir: w.inos[dir], Name: "n"}, want)
 		add("removal of a snapshot of "+dir, namespace.RemoveSnapshot{Dir: w.inos[dir], Name: "first"}, want)
-		add("rename of a snapshot of "+dir, namespace.RenameSnapshot{Dir: w.inos[dir], OldName: "first", NewName: "n"}, want)
+		add("rename of a snapshot of "+dir,
+			namespace.RenameSnapshot{Dir: w.inos[dir], OldName: "first", NewName: "n"}, want)
 	}
 	add("quota", namespace.SetQuota{Dir: w.inos["/home/sub"], Limits: namespace.Limits{Files: 9}},
 		outcomes{ok, readOnly, denied})

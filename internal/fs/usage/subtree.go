@@ -4,7 +4,9 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sync"
 
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -16,6 +18,9 @@ import (
 type Subtree struct {
 	Inodes []ids.Ino // ascending
 	Shards int       // the number of data shards in the filesystem
+
+	split   sync.Once
+	byShard map[ids.Subgroup][]ids.Ino
 }
 
 // maxSubtree keeps a Survey within the size of a request. A larger tree is measured by a scan of
@@ -55,7 +60,7 @@ func FindSubtree(ctx context.Context, x *index.Index, q Query, shards int) *Subt
 	if len(found) > maxSubtree {
 		return nil
 	}
-	return &Subtree{slices.Sorted(maps.Keys(found)), shards}
+	return &Subtree{Inodes: slices.Sorted(maps.Keys(found)), Shards: shards}
 }
 
 func (t *Subtree) has(ino ids.Ino) bool {
@@ -66,26 +71,37 @@ func (t *Subtree) has(ino ids.Ino) bool {
 	return found
 }
 
-// An inoRange is the inode numbers in [first, end).
-type inoRange struct{ first, end ids.Ino }
+// in returns the inodes of t that have rows in a subgroup, ascending.
+func (t *Subtree) in(sub ids.Subgroup) []ids.Ino {
+	if sub == ids.Namespace {
+		return t.Inodes
+	}
+	t.split.Do(func() {
+		t.byShard = map[ids.Subgroup][]ids.Ino{}
+		for _, ino := range t.Inodes {
+			shard := ids.ShardOf(ino, t.Shards)
+			t.byShard[shard] = append(t.byShard[shard], ino)
+		}
+	})
+	return t.byShard[sub]
+}
 
-// ranges returns ranges in which a subgroup has the inodes of t and no others. Files that were created
-// together have adjacent numbers, and then take one seek.
-func (t *Subtree) ranges(sub ids.Subgroup) (all []inoRange) {
+// skipScan reads the rows of t's inodes in one table. scan must pass the inode of each row in [first, end) to
+// wanted, and stop when that returns false. It is then called again from the next inode of t. So neither
+// adjacent inodes nor those without rows take a seek of their own.
+func (t *Subtree) skipScan(sub ids.Subgroup, scan func(first, end ids.Ino, wanted func(ids.Ino) bool)) {
 	if t == nil {
-		return []inoRange{{0, ^ids.Ino(0)}}
+		scan(0, ^ids.Ino(0), t.has)
+		return
 	}
-	for rest := t.Inodes; len(rest) > 0; {
-		n, stored := 0, sub == ids.Namespace
-		for ; n < len(rest) && rest[n] == rest[0]+ids.Ino(n); n++ {
-			stored = stored || ids.ShardOf(rest[n], t.Shards) == sub
-		}
-		if stored {
-			all = append(all, inoRange{rest[0], rest[n-1] + 1})
-		}
-		rest = rest[n:]
+	for rest, stopped := t.in(sub), true; stopped && len(rest) > 0; {
+		stopped = false
+		scan(rest[0], rest[len(rest)-1]+1, func(ino ids.Ino) bool {
+			next, found := slices.BinarySearch(rest, ino)
+			rest, stopped = rest[next:], !found
+			return found
+		})
 	}
-	return all
 }
 
 // superseded calls fn for the replaced and deleted rows of t's inodes in one table, until ctx ends. key
@@ -93,10 +109,17 @@ func (t *Subtree) ranges(sub ids.Subgroup) (all []inoRange) {
 func (t *Subtree) superseded(
 	ctx context.Context, x *index.Index, sub ids.Subgroup, key func(ids.Ino) []byte, fn func(index.Version),
 ) {
-	for _, r := range t.ranges(sub) {
-		x.Superseded(sub, key(r.first), key(r.end), func(v index.Version) bool {
-			fn(v)
-			return ctx.Err() == nil
-		})
+	owner := contents.Owner
+	if sub == ids.Namespace {
+		owner = namespace.Owner
 	}
+	t.skipScan(sub, func(first, end ids.Ino, wanted func(ids.Ino) bool) {
+		x.Superseded(sub, key(first), key(end), func(v index.Version) bool {
+			if ctx.Err() != nil || !wanted(owner(v.Key)) {
+				return false
+			}
+			fn(v)
+			return true
+		})
+	})
 }

@@ -66,7 +66,7 @@ func TestCostFollowsSubtree(t *testing.T) {
 		return rows
 	}
 	if few, many := cost(1), cost(50); few != many || few[0] == 0 || few[0] > 30*files || few[2] > 10 {
-		t.Errorf("du of a directory, du of a file and a list of snapshots read %v rows, and %v among more files", few, many)
+		t.Errorf("the three questions read %v rows, and %v among more files", few, many)
 	}
 }
 

@@ -212,7 +212,7 @@ func (s Survey) measure(ctx context.Context, x *index.Index, names index.Reader,
 	if len(sources) > 0 { // a deleted copy is no history while its source has the data
 		sources = append(sources, s.Only.Inodes...)
 		slices.Sort(sources)
-		m.Only = &Subtree{slices.Compact(sources), s.Only.Shards}
+		m.Only = &Subtree{Inodes: slices.Compact(sources), Shards: s.Only.Shards}
 	}
 	for w := (window{}); s.Bytes && w.end != math.MaxUint64 && ctx.Err() == nil; {
 		w = window{first: w.end, end: math.MaxUint64, limit: limit}
@@ -280,9 +280,11 @@ func (m *meter) collect(ctx context.Context, x *index.Index, sub ids.Subgroup, w
 		w.add(e, c)
 		return ctx.Err() == nil
 	}
-	for _, r := range m.Only.ranges(sub) {
-		contents.Extents(x.At(sub, x.Newest(sub)), r.first, r.end, add)
-	}
+	m.Only.skipScan(sub, func(first, end ids.Ino, wanted func(ids.Ino) bool) {
+		contents.Extents(x.At(sub, x.Newest(sub)), first, end, func(e contents.Extent, current bool) bool {
+			return wanted(e.Ino) && add(e, current)
+		})
+	})
 	m.Only.superseded(ctx, x, sub, firstExtentKey, func(v index.Version) {
 		e, _ := contents.DecodeExtent(v.Key, v.Value) // a corrupt extent counts as empty
 		if c, retained := m.classify(e.Ino, v); retained {
