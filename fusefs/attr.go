@@ -91,17 +91,9 @@ func (f *filesystem) attr(ctx *vfs.Caller, n *node, out *fuse.Attr) (a vfs.Attr,
 	if n.virtual() {
 		return a, f.virtualAttr(ctx, n, out)
 	}
-	changes := f.fs.NameChanges()
-	r, err := f.forTraversal(ctx, n)
+	inode, err := f.inodeOf(ctx, n)
 	if err != nil {
 		return a, err
-	}
-	if f.sharesWalkReads() {
-		f.walks.record(ctx.Thread, n, r, changes)
-	}
-	inode, err := namespace.Stat(r, n.Ino)
-	if err != nil {
-		return a, f.history.CheckRetained(ctx, n.Node, n.file().StaleIfMissing(err))
 	}
 	f.history.ApplySnapshotAttr(ctx, n.Node, &inode)
 	if a, err = f.cache.Attr(ctx, &n.cached, &inode, true); err != nil {
@@ -111,6 +103,28 @@ func (f *filesystem) attr(ctx *vfs.Caller, n *node, out *fuse.Attr) (a vfs.Attr,
 		out.Ino = f.history.InoOf(ctx, n.Node)
 	}
 	return a, f.history.CheckRetained(ctx, n.Node, err)
+}
+
+// inodeOf returns the inode of a live or historical node.
+func (f *filesystem) inodeOf(ctx *vfs.Caller, n *node) (inode namespace.Inode, _ error) {
+	if known := n.inode.Load(); known != nil {
+		return *known, nil
+	}
+	changes := f.fs.NameChanges()
+	r, err := f.forTraversal(ctx, n)
+	if err != nil {
+		return inode, err
+	}
+	if f.sharesWalkReads() {
+		f.walks.record(ctx.Thread, n, r, changes)
+	}
+	if inode, err = namespace.Stat(r, n.Ino); err != nil {
+		return inode, f.history.CheckRetained(ctx, n.Node, n.file().StaleIfMissing(err))
+	}
+	if !n.live() { // if it was read too late, CheckRetained fails from now on
+		n.inode.Store(new(inode))
+	}
+	return inode, nil
 }
 
 // LostSize is the st_size of a file whose contents were lost with their last replica. Its st_blocks

@@ -19,9 +19,8 @@ var errUnmapped = errs.New(errs.NotPermitted, "this idmapped mount does not map 
 
 // credentialsOf returns the credentials of a thread that may have used any of the mounts that it sees.
 func (c *Config) credentialsOf(thread uint32) vfs.Credentials {
-	return proc.CredentialsOn(thread, func() []mountpoint.Mount {
-		seen, _ := proc.MountsOf(thread, c.mountDevice)
-		return seen
+	return proc.CredentialsOn(thread, func(uid uint32) []mountpoint.Mount {
+		return c.recentMounts.Of(thread, uid, c.mountDevice)
 	})
 }
 
@@ -33,7 +32,7 @@ func (cs *callServer) inspectCaller(thread, uid uint32, dir *node) (command.Call
 	if err != nil {
 		c.Creds = cs.cfg.credentialsOf(thread)
 	} else {
-		c.Creds = proc.CredentialsOn(thread, func() []mountpoint.Mount { return open })
+		c.Creds = proc.CredentialsOn(thread, func(uint32) []mountpoint.Mount { return open })
 	}
 	if c.Creds.Identified {
 		c.UID = c.Creds.UID

@@ -82,7 +82,8 @@ type Config struct {
 	Device string
 
 	rootTimeout, groupTimeout time.Duration // see vfs.Config
-	mountDevice               string        // mountpoint.Mount.Device, once the filesystem is mounted
+	recentMounts              *proc.RecentMounts
+	mountDevice               string // mountpoint.Mount.Device, once the filesystem is mounted
 
 	moreCalls func(rpc.Mux, *command.Call) // adds the handlers of a test
 }

@@ -58,6 +58,7 @@ type connection interface {
 
 // newFilesystem assembles the layers of a mount. openRoot is kcache.Config.OpenRoot.
 func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func() (int, error)) *filesystem {
+	cfg.recentMounts = new(proc.RecentMounts)
 	f := &filesystem{
 		RawFileSystem: fuse.NewDefaultRawFileSystem(),
 

@@ -76,6 +76,9 @@ func (f *filesystem) lookupTimeTravel(
 
 // lookupHistorical looks up a name in a directory that is not live.
 func (f *filesystem) lookupHistorical(ctx *vfs.Caller, dir *node, name string, out *fuse.EntryOut) error {
+	if dir.virtual() { // the search of versions can take long
+		vfs.WillWait(ctx)
+	}
 	v := f.history.Viewer(ctx)
 	n, err := v.Lookup(dir.Node, name)
 	if err != nil {
@@ -90,6 +93,7 @@ func (f *filesystem) lookupHistorical(ctx *vfs.Caller, dir *node, name string, o
 
 // listVirtual returns a lister for a virtual directory.
 func (f *filesystem) listVirtual(ctx *vfs.Caller, dir *node) (lister, error) {
+	vfs.WillWait(ctx)
 	list, err := f.history.Viewer(ctx).List(dir.Node)
 	if err != nil {
 		return nil, err

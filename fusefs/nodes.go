@@ -4,11 +4,13 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace"
 )
 
 // nodeID is the kernel's identifier for a node. For a live inode it is the ids.Ino, plus a counter
@@ -42,6 +44,7 @@ type node struct {
 
 	cached kcache.Inode
 	visits history.Visits
+	inode  atomic.Pointer[namespace.Inode] // of a historical node, once it has been read; it never changes
 
 	// Guarded by nodeTable.mu.
 	lookups uint64        // the kernel's reference count

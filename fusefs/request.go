@@ -16,9 +16,6 @@ import (
 func (f *filesystem) caller(signal <-chan struct{}, h *fuse.InHeader) *vfs.Caller {
 	c := f.fs.Callers.New(f.ctx, signal, vfs.Origin{Request: h.Unique, Thread: h.Pid, UID: h.Uid, GID: h.Gid})
 	c.SetInterruptible(conn.IsInterruptible(h.Opcode))
-	if h.NodeId&historicalBit != 0 { // old rows are rarely cached
-		vfs.WillWait(c)
-	}
 	return c
 }
 

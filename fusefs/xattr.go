@@ -83,6 +83,10 @@ func (f *filesystem) GetXAttr(
 	if !knownXattr(attr) {
 		return 0, f.toStatus("getxattr", errs.NotSupported)
 	}
+	// The kernel asks for the ACL of a historical directory whenever somebody other than its owner uses it.
+	if inode := n.inode.Load(); inode != nil && inode.XattrBytes == 0 && attr == vfs.ACLAccess {
+		return 0, status(errs.NoAttribute)
+	}
 	// @history shows its directory's access ACL, because the mode bits alone would grant too much.
 	if n.virtual() && attr != vfs.ACLAccess || n.IsSnapshotDir() && attr == vfs.ACLAccess {
 		return 0, f.toStatus("getxattr", errs.NoAttribute)

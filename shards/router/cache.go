@@ -12,7 +12,8 @@ import (
 // cacheBytes bounds the memory of the cache, which is emptied when it is full.
 const cacheBytes = 12 << 20
 
-// cache holds the results of Get for remote subgroups. It is safe for concurrent use.
+// cache holds the results of Get for remote subgroups, and which of their states ReadAt has found final.
+// It is safe for concurrent use.
 type cache struct {
 	mu    sync.Mutex
 	rows  map[cacheKey]cachedRow
@@ -22,6 +23,7 @@ type cache struct {
 type cacheKey struct {
 	hash uint64        // group.Hash
 	at   hlc.Timestamp // of a historical read; 0 for the current row
+	verb verb          // verbGet or verbReadAt
 }
 
 type cachedRow struct {
@@ -35,8 +37,8 @@ type cachedRow struct {
 func (r *cachedRow) size() int { return 160 + len(r.key) + len(r.value) }
 
 func cacheKeyOf(q *request) cacheKey {
-	k := cacheKey{hash: group.Hash(q.sub, q.key)}
-	if q.flags&flagHistorical != 0 {
+	k := cacheKey{hash: group.Hash(q.sub, q.key), verb: q.verb}
+	if q.flags&flagHistorical != 0 || q.verb == verbReadAt {
 		k.at = q.at
 	}
 	return k
@@ -68,7 +70,7 @@ func (c *cache) invalidate(hashes []uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, hash := range hashes {
-		c.deleteLocked(cacheKey{hash: hash})
+		c.deleteLocked(cacheKey{hash: hash, verb: verbGet})
 	}
 }
 

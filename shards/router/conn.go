@@ -443,8 +443,13 @@ func (c *conn) completeLocked(p *response) {
 	q, r := c.pending[i], c.router
 	c.pending, c.sent = slices.Delete(c.pending, i, i+1), c.sent-1
 	switch q.verb {
-	case verbSubmit, verbControl, verbReadAt:
+	case verbSubmit, verbControl:
 		r.observe(p.at)
+	case verbReadAt:
+		r.observe(p.at)
+		if tag := c.cacheTag.Load(); p.kind == errs.OK && c.session == nil && tag != 0 {
+			r.cache.put(tag, &q.request, p)
+		}
 	case verbReadLatest:
 		r.observe(p.at)
 		r.Foreground().dependLocked(c, p.version)

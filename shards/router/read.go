@@ -129,6 +129,11 @@ func (r *Router) ReadAt(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) (ind
 			}
 		}
 	}
+	// A state stays final, so the gateway need not be asked again.
+	q := request{verb: verbReadAt, sub: sub, at: t}
+	if _, final := r.cache.get(r.table.Load().conns[sub].cacheTag.Load(), &q); final && r.Err() == nil {
+		return &reader{scope: ctx, router: r, sub: sub, at: t, flags: flagHistorical}, nil
+	}
 	if err := ctx.Wait(func(ctx context.Context) error { return r.awaitFinal(ctx, sub, t) }); err != nil {
 		return nil, err
 	}

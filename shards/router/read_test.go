@@ -54,6 +54,27 @@ func TestFailedReads(t *testing.T) {
 	expect(time.Hour, errs.Unavailable)
 }
 
+// A second read of a remote state in the past takes no round trip, but that of another state does.
+func TestFinalStateIsRemembered(t *testing.T) {
+	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 1, Groups: 1})
+	do(t, c.Router(1), 1, appendOp, []byte("a"))
+	r := c.Router(outsider)
+	at := index.TimestampOf(must(r.ReadLatest(index.NewScope(t.Context()), 1)))
+	must(r.ReadAt(index.NewScope(t.Context()), 1, at))
+	future := at + hlc.Timestamp(time.Hour)
+	if err := r.AwaitAt(t.Context(), 1, future); errs.KindOf(err) != errs.Future {
+		t.Fatal(err)
+	}
+	c.Hold(outsider, 1)
+	for when, want := range map[hlc.Timestamp]errs.Kind{at: errs.OK, at + 1: errs.Interrupted, future: errs.Interrupted} {
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Millisecond)
+		err := r.AwaitAt(ctx, 1, when)
+		if cancel(); errs.KindOf(err) != want {
+			t.Errorf("read at %v: %v, want %v", when, err, want)
+		}
+	}
+}
+
 // Config.Timeout ends a read of rows, which is then not mistaken for a missing inode.
 func TestReadTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -21,7 +21,7 @@ type FS struct {
 	// Dirs is the same directory in one or more mounts of a filesystem. Workloads that need several
 	// mounts use the entries round-robin.
 	Dirs    []string
-	Only    []string // workloads to run; empty means all
+	Only    []string // workloads to run; empty means all that any filesystem can run
 	Rounds  int      // repetitions; the median is reported
 	Scale   float64  // multiplier for the amount of work, normally 1
 	DiskDir string   // directory on the same disk, for local files; empty means os.TempDir
@@ -193,7 +193,9 @@ func (c FS) selectWorkloads() ([]*workload, error) {
 			return nil, fmt.Errorf("unknown workload %q; available: %s", name, strings.Join(WorkloadNames(), ", "))
 		}
 	}
-	wanted := func(name string) bool { return len(c.Only) == 0 || slices.Contains(c.Only, name) }
+	wanted := func(name string) bool {
+		return len(c.Only) == 0 && !strings.HasSuffix(name, ofSnapshot) || slices.Contains(c.Only, name)
+	}
 	var chosen []*workload
 	for i := range workloads {
 		w := &workloads[i]

@@ -18,8 +18,8 @@ func TestWorkloads(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(rows) != len(WorkloadNames()) {
-		t.Fatalf("got %d rows, want %d", len(rows), len(WorkloadNames()))
+	if want := len(WorkloadNames()) - 2; len(rows) != want { // a local directory has no snapshots
+		t.Fatalf("got %d rows, want %d", len(rows), want)
 	}
 	for _, r := range rows {
 		if r.Rate <= 0 || len(r.Rates) != 2 || r.Latency.P50 > r.Latency.P999 {

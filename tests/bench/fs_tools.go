@@ -74,6 +74,34 @@ func untar(r *run) error {
 	return r.timeTool("tar", "-xf", source+".tar")
 }
 
+// tarLive and tarSnapshot archive the untarred tree through the last mount, which has not written it.
+func tarLive(cold bool) func(*run) error {
+	return func(r *run) error { return r.timeTar(r.dir(len(r.mounts)-1), cold) }
+}
+
+func tarSnapshot(cold bool) func(*run) error {
+	return func(r *run) error {
+		snapshot := filepath.Join(r.mounts[len(r.mounts)-1], "@snapshots", r.workDir)
+		if err := os.Mkdir(snapshot, 0o755); err != nil {
+			return fmt.Errorf("%w; this workload needs dfs, so use --alone or --against", err)
+		}
+		return errors.Join(r.timeTar(filepath.Join(snapshot, r.workDir), cold), os.Remove(snapshot))
+	}
+}
+
+func (r *run) timeTar(dir string, cold bool) (err error) {
+	args := []string{"-cf", "/dev/zero", "-C", dir, "source"} // for /dev/null, tar would read no file
+	if cold {
+		err = r.dropCache(dir)
+	} else {
+		err = tool(r.scratch, "tar", args...)
+	}
+	if err != nil {
+		return err
+	}
+	return r.timeTool("tar", args...)
+}
+
 func gitClone(r *run) error {
 	source, err := r.source()
 	if err != nil {

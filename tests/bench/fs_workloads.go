@@ -19,6 +19,9 @@ const (
 	ParallelDD      = "three parallel dd conv=fsync on the disk"
 )
 
+// ofSnapshot ends the names of the workloads that only dfs can run. They run only if they are asked for.
+const ofSnapshot = " of a snapshot"
+
 // workloads lists all workloads in execution order. Later ones use the files of earlier ones.
 var workloads = []workload{
 	{SequentialWrite, mebibytes, nil, seqWrite},
@@ -47,6 +50,10 @@ var workloads = []workload{
 	{"read a tree", perSecond, []string{"write a tree"}, readTree},
 	{"remove a tree", perSecond, []string{"write a tree"}, removeTree},
 	{"untar", perSecond, nil, untar},
+	{"cold tar", perSecond, []string{"untar"}, tarLive(true)},
+	{"warm tar", perSecond, []string{"untar"}, tarLive(false)},
+	{"cold tar" + ofSnapshot, perSecond, []string{"untar"}, tarSnapshot(true)},
+	{"warm tar" + ofSnapshot, perSecond, []string{"untar"}, tarSnapshot(false)},
 	{"git clone", perSecond, nil, gitClone},
 	{"rm -rf", perSecond, []string{"untar"}, removeUntarred},
 	{"open + write 4 KiB + close of one file", perSecond, nil, rewrite},

@@ -17,7 +17,7 @@ var ownUIDMap = sync.OnceValue(func() string { return procFile(uint32(os.Getpid(
 // CredentialsOf returns the credentials of a thread, from proc_pid_status(5). They are zero if the
 // thread cannot be identified.
 func CredentialsOf(thread uint32) vfs.Credentials {
-	c := parseCredentials(procStatus(thread))
+	c := parseCredentials(statusFile.read(thread))
 	if c.Caps != 0 {
 		if uidMap := procFile(thread, "uid_map"); uidMap != ownUIDMap() {
 			groups := ids.ParseIDMap(procFile(thread, "gid_map"))

@@ -5,6 +5,8 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -33,16 +35,44 @@ func MountsOf(thread uint32, device string) ([]mountpoint.Mount, error) {
 	return slices.DeleteFunc(mounts, func(m mountpoint.Mount) bool { return m.Device != device }), nil
 }
 
+// RecentMounts caches the mounts of threads. The zero value is ready to use.
+type RecentMounts struct{ byKey sync.Map }
+
+type mountsKey struct {
+	thread, uid uint32
+	device      string
+}
+
+// Of is MountsOf for request after request, and returns none instead of an error. The result may be
+// as old as keepFor: the thread, as the same user, could just have opened a file through those mounts.
+func (r *RecentMounts) Of(thread, uid uint32, device string) []mountpoint.Mount {
+	key := mountsKey{thread, uid, device}
+	if mounts, ok := r.byKey.Load(key); ok {
+		return mounts.([]mountpoint.Mount)
+	}
+	mounts, _ := MountsOf(thread, device)
+	if isPlain(mounts) {
+		r.byKey.Store(key, mounts)
+		time.AfterFunc(keepFor, func() { r.byKey.Delete(key) })
+	}
+	return mounts
+}
+
+// isPlain reports whether there are mounts, and none is idmapped.
+func isPlain(mounts []mountpoint.Mount) bool {
+	return len(mounts) > 0 && !slices.ContainsFunc(mounts, func(m mountpoint.Mount) bool { return m.Idmapped })
+}
+
 // CredentialsOn returns the credentials of a thread whose request has come through one of some mounts. They
 // are zero unless all of those are known to map IDs in the same way. The exception is root with CAP_SYS_ADMIN,
 // which could make any mount.
-func CredentialsOn(thread uint32, mounts func() []mountpoint.Mount) vfs.Credentials {
+func CredentialsOn(thread uint32, mounts func(uid uint32) []mountpoint.Mount) vfs.Credentials {
 	c := CredentialsOf(thread)
 	if !c.Identified || c.IsRoot() && c.Capable(unix.CAP_SYS_ADMIN) {
 		return c
 	}
-	all := mounts()
-	if len(all) > 0 && !slices.ContainsFunc(all, func(m mountpoint.Mount) bool { return m.Idmapped }) {
+	all := mounts(c.UID)
+	if isPlain(all) {
 		return c
 	}
 	mapping, err := mountpoint.CommonMapping(nameOf(thread), all)

@@ -29,7 +29,7 @@ const syscallTimeout = 2 * time.Second
 func SyscallOf(thread uint32) Syscall {
 	start := time.Now()
 	for {
-		text := procFile(thread, "syscall")
+		text := syscallFile.read(thread)
 		waited := time.Since(start)
 		switch {
 		case text != "running\n" || waited > syscallTimeout:

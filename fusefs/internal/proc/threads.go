@@ -111,12 +111,6 @@ func firstPage(path string) string {
 	return string(buf[:max(n, 0)])
 }
 
-// procStatus returns a thread's proc_pid_status(5), or "". Its list of groups can exceed a page.
-func procStatus(thread uint32) string {
-	status, _ := os.ReadFile(dirOf(thread) + "/status")
-	return string(status)
-}
-
 // statusField returns the value of a field of proc_pid_status(5) other than the first, or "".
 func statusField(status, name string) string {
 	_, rest, _ := strings.Cut(status, "\n"+name+":")
@@ -131,7 +125,7 @@ type Threads struct{}
 
 // AskedToStop reports whether SIGHUP, SIGINT, SIGQUIT or SIGTERM is pending for a thread.
 func (Threads) AskedToStop(thread uint32) bool {
-	return isPending(procStatus(thread), stopSignals...)
+	return isPending(statusFile.read(thread), stopSignals...)
 }
 
 // Credentials returns the credentials of a thread.

@@ -55,6 +55,20 @@ func Deploy(ctx context.Context, binary, dir string, o Options) (*Cluster, error
 	return c, nil
 }
 
+// DeployClient mounts one more client of a cluster from Deploy, with the same binary.
+func (c *Cluster) DeployClient(ctx context.Context) error {
+	if err := c.AddClients(len(c.Clients) + 1); err != nil {
+		return err
+	}
+	first, cfg := c.Nodes[0], c.Clients[len(c.Clients)-1].Config
+	token, err := output(ctx, first.deployed, "token", "create", "--client", "--data", first.Config.Data)
+	if err = errors.Join(err, os.MkdirAll(cfg.Mount, 0o755)); err != nil {
+		return err
+	}
+	_, err = output(ctx, first.deployed, "mount", "--data", cfg.Data, string(bytes.TrimSpace(token)), cfg.Mount)
+	return err
+}
+
 // deploy creates the data directory of a node, starts the node and waits until it serves.
 func (c *Cluster) deploy(ctx context.Context, binary string, n *Node) error {
 	err := errors.Join(os.MkdirAll(n.Dir, 0o700), os.MkdirAll(n.Config.Mount, 0o755))

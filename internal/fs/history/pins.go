@@ -105,7 +105,7 @@ func newPins(store vfs.Store) *Pins {
 func (m *Pins) resolve(
 	ctx index.Scope, retained retention.Retained, key resolutionKey, now, requested hlc.Timestamp, relative bool,
 ) (at hlc.Timestamp, ok bool) {
-	defer func() { m.awaitPin(at) }()
+	defer func() { m.awaitPin(ctx, at) }()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if prev := m.resolved[key]; now >= prev.since && now <= prev.until && (relative || requested == prev.requested) {
@@ -125,12 +125,13 @@ func (m *Pins) resolve(
 }
 
 // awaitPin gives the pin of a timestamp that has just come into use a moment to be stored.
-func (m *Pins) awaitPin(at hlc.Timestamp) {
+func (m *Pins) awaitPin(request context.Context, at hlc.Timestamp) {
 	m.mu.Lock()
 	u := m.uses[at]
 	pending := u != nil && !u.stored && u.pin.All && time.Now().Before(u.patience)
 	m.mu.Unlock()
 	if outage, _ := m.store.Outage(ids.Namespace); pending && outage == 0 {
+		vfs.WillWait(request)
 		ctx, cancel := context.WithDeadline(context.Background(), u.patience)
 		defer cancel()
 		_ = m.flush(ctx, m.store.Physical()) // Run tries again
@@ -179,7 +180,7 @@ func (m *Pins) Opened(ctx index.Scope, n Node, visits *Visits, dir bool) error {
 	m.countLocked(n, visits, dir)
 	m.recordProgressLocked(n, visits)
 	m.mu.Unlock()
-	m.awaitPin(n.At)
+	m.awaitPin(ctx, n.At)
 	return nil
 }
 

@@ -43,11 +43,13 @@ type ruleTable struct {
 	cache map[searchKey]searchRules
 }
 
-// searchKey is a directory at a timestamp. The kernel checks the historical permissions from the
-// directory checkedFrom downward; that is 0 if it checks none.
+// searchKey is a directory at a timestamp.
 type searchKey struct {
-	dir, checkedFrom ids.Ino
-	at               hlc.Timestamp
+	dir ids.Ino
+	at  hlc.Timestamp
+	// checked and checkedAbove mean that the walk of the caller's path has checked the historical permissions
+	// of the directory, and those of its ancestors.
+	checked, checkedAbove bool
 }
 
 // searchRules are the rules for looking up names in a directory.
@@ -83,17 +85,14 @@ func (t *ruleTable) search(ctx index.Scope, then index.Reader, key searchKey, de
 		if key.dir == ids.RootIno {
 			return s, namespace.ErrOutsideRoot
 		}
-		up := searchKey{inode.Parent, key.checkedFrom, key.at}
-		if key.dir == key.checkedFrom {
-			up.checkedFrom = 0
-		}
+		up := searchKey{inode.Parent, key.at, key.checkedAbove, key.checkedAbove}
 		if parent, err = t.search(ctx, then, up, depth+1); err != nil {
 			return s, err
 		}
 	}
 	s = searchRules{dir: key.dir, sticky: inode.Mode&namespace.ModeSticky != 0, changes: changes}
 	s.rules, s.successor, err = t.use(ctx, then, parent, inodeUse{
-		ino: key.dir, want: namespace.MayExecute, checked: key.checkedFrom != 0,
+		ino: key.dir, want: namespace.MayExecute, checked: key.checked,
 	})
 	if err := index.Outcome(ctx, err); err != nil { // after a failed read, rules may be missing
 		return s, err

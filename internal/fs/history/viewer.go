@@ -28,7 +28,6 @@ type Viewer struct {
 	history   *History
 	ctx       *vfs.Caller
 	creds     *vfs.Credentials // nil until needed
-	current   bool             // Latest has already waited for the current namespace
 	snapshots []hlc.Timestamp  // see Focus
 }
 
@@ -61,19 +60,23 @@ func (v *Viewer) Admit() error {
 
 // Latest returns the current namespace or, without a quorum, the newest one that this node has.
 func (v *Viewer) Latest() (index.Reader, error) {
-	if !v.current {
+	if !v.ctx.SawNamespace.Load() {
 		if err := v.history.awaitNamespace(v.ctx); err != nil {
 			return nil, err
 		}
-		v.current = true
 	}
 	return v.history.store.Applied(v.ctx, ids.Namespace), nil
 }
 
 // awaitNamespace waits until Applied shows the current namespace, unless there is no quorum.
 func (h *History) awaitNamespace(ctx index.Scope) (err error) {
-	if !h.reads.QuorumLost() || h.store.CanReadLatest(ids.Namespace) || vfs.IsRemote(h.store, ids.Namespace) {
+	if h.store.CanReadLatest(ids.Namespace) {
+		h.reads.MarkAvailable()
+	} else if !h.reads.QuorumLost() || vfs.IsRemote(h.store, ids.Namespace) {
 		_, err = h.reads.ForRoot(ctx)
+	}
+	if c, ok := ctx.(*vfs.Caller); ok && err == nil {
+		c.SawNamespace.Store(true)
 	}
 	return err
 }
@@ -171,11 +174,12 @@ func (v *Viewer) Authorize(n Node, want namespace.Right) error {
 	}
 	t := n.Tree.Value()
 	parent := searchKey{dir: n.Parent, at: n.At}
-	checked := !t.inSnapshots() // there, the kernel sees the snapshot's owner in place of the directory's
-	if checked && n.Ino != t.Top {
-		parent.checkedFrom = t.Top
+	// A path leads through the top, which is authorized each time, and from there the kernel checks the
+	// historical permissions. But for @snapshots/NAME it sees the snapshot's owner and mode instead.
+	if n.Ino != t.Top {
+		parent.checked, parent.checkedAbove = n.Parent != t.Top || !t.inSnapshots(), true
 	}
-	return v.check(parent, inodeUse{ino: n.Ino, name: n.Name, want: want, checked: checked})
+	return v.check(parent, inodeUse{ino: n.Ino, name: n.Name, want: want, checked: !n.IsSnapshotDir()})
 }
 
 // Reachable removes the bindings that the caller could not look up at any retained timestamp.

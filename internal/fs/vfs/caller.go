@@ -31,6 +31,8 @@ type Caller struct {
 	watching sync.Once                   // sets killCtx
 	// Impatient is set while other callers would have to wait for this one; see FileAttr.
 	Impatient bool
+	// SawNamespace is set once Store.Applied shows every change of the namespace that preceded the request.
+	SawNamespace atomic.Bool
 
 	waits         atomic.Bool   // WillWait has been called
 	author        atomic.Uint64 // 1 + the user ID that Author has found

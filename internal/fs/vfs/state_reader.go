@@ -61,7 +61,6 @@ func (sr *StateReader) IsCurrent(ctx index.Scope, sub ids.Subgroup, at hlc.Times
 // AsOf returns a subgroup's state at a timestamp. Searches of history skip the timestamps that they cannot
 // read, so an error that is not about the timestamp also fails ctx.
 func (sr *StateReader) AsOf(ctx index.Scope, sub ids.Subgroup, at hlc.Timestamp) (index.Reader, error) {
-	WillWait(ctx) // old rows are rarely cached
 	r, err := sr.store.ReadAt(ctx, sub, at)
 	switch KindOf(err) {
 	case errs.OK, errs.Future, errs.BeforeBeginning, errs.Stale:
@@ -202,6 +201,9 @@ func (sr *StateReader) MarkAvailable() {
 func (sr *StateReader) ReadFile(
 	ctx context.Context, r index.Reader, ino ids.Ino, off int64, buf []byte,
 ) (length int, err error) {
+	if IsRemote(sr.store, sr.store.DataShard(ino)) {
+		WillWait(ctx)
+	}
 	err = killable(ctx, func(ctx context.Context) error {
 		length, err = sr.store.ReadFile(ctx, r, ino, off, buf)
 		return err

@@ -23,7 +23,7 @@ import (
 func newFS(e *env) *cobra.Command {
 	var c bench.FS
 	var o devcluster.Options
-	var cluster, plain bool
+	var cluster, client, plain bool
 	var against string
 	var timeout time.Duration
 	cmd := &cobra.Command{
@@ -36,7 +36,7 @@ shows the cost of FUSE alone. RATIO is the throughput relative to that baseline.
 The nodes of --cluster are set up with dfs init and dfs join, and use TCP with TLS. With --against,
 the baseline is a second such cluster that runs another dfs binary. The rates of untar, git clone
 and rm -rf are in entries of the tree. The dd workload bypasses the filesystem, and shows the most
-that three replicas on this disk could write.
+that three replicas on this disk could write. The workloads of a snapshot run only if --only names them.
 
 Workloads:
   ` + strings.Join(bench.WorkloadNames(), "\n  "),
@@ -58,7 +58,7 @@ Workloads:
 					return err
 				}
 				var stop func() error
-				if c.Against, c.AgainstPids, stop, err = deploy(cmd.Context(), against, c.DiskDir, o); err != nil {
+				if c.Against, c.AgainstPids, stop, err = deploy(cmd.Context(), against, c.DiskDir, o, client); err != nil {
 					return err
 				}
 				defer func() { err = errors.Join(err, stop()) }()
@@ -69,7 +69,7 @@ Workloads:
 					return err
 				}
 				var stop func() error
-				if c.Dirs, c.Pids, stop, err = deploy(cmd.Context(), binary, c.DiskDir, o); err != nil {
+				if c.Dirs, c.Pids, stop, err = deploy(cmd.Context(), binary, c.DiskDir, o, client); err != nil {
 					return err
 				}
 				defer func() { err = errors.Join(err, stop()) }()
@@ -96,6 +96,7 @@ Workloads:
 	f := cmd.Flags()
 	f.BoolVar(&cluster, "cluster", false, "run on a temporary local cluster, with TCP and TLS")
 	f.StringVar(&against, "against", "", "for --cluster: use a cluster of this dfs `binary` as the baseline")
+	f.BoolVar(&client, "client", false, "for --cluster: add a client as the last mount, where tar runs")
 	f.IntVar(&o.Nodes, "nodes", 3, "number of nodes for --cluster")
 	f.StringVar(&o.Consistency, "consistency", "", "consistency mode for --cluster: causal or strict")
 	f.StringVar(&c.DiskDir, "disk", os.TempDir(), "directory on the disk that the filesystem stores its data on")
@@ -111,7 +112,7 @@ Workloads:
 // deploy starts a cluster of binary in a temporary directory below disk, and returns its mounts and
 // processes. stop shuts it down and removes it.
 func deploy(
-	ctx context.Context, binary, disk string, o devcluster.Options,
+	ctx context.Context, binary, disk string, o devcluster.Options, client bool,
 ) (mounts []string, pids []int, stop func() error, err error) {
 	if err := mountpoint.CheckFUSE("/dev/fuse"); err != nil {
 		return nil, nil, nil, err
@@ -126,13 +127,19 @@ func deploy(
 	if err != nil {
 		return nil, nil, nil, errors.Join(err, os.RemoveAll(top))
 	}
-	for _, n := range c.Nodes {
+	stop = func() error {
+		_, err := c.Stop(c.All())
+		return errors.Join(err, c.Close(), os.RemoveAll(top))
+	}
+	if client {
+		if err := c.DeployClient(ctx); err != nil {
+			return nil, nil, nil, errors.Join(err, stop())
+		}
+	}
+	for _, n := range c.All() {
 		mounts = append(mounts, n.Config.Mount)
 	}
-	return mounts, serverPIDs(mounts), func() error {
-		_, err := c.Stop(c.Nodes)
-		return errors.Join(err, c.Close(), os.RemoveAll(top))
-	}, nil
+	return mounts, serverPIDs(mounts), stop, nil
 }
 
 // serverPIDs returns the process IDs of the local nodes that serve dirs.
