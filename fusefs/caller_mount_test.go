@@ -72,6 +72,18 @@ func TestRestoreThroughIdmappedMount(t *testing.T) {
 	}
 }
 
+// Capabilities decide who may take and remove the snapshots of another user, not the user ID 0.
+func TestSnapshotsGoByCapabilities(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir -m 777 d; chown 7 d; setpriv --reuid 7 mkdir d/@snapshots/s")
+	for _, command := range []string{"mkdir d/@snapshots/t", "rmdir d/@snapshots/s"} {
+		if _, err := m.run("setpriv --bounding-set -fowner " + command); err == nil {
+			t.Errorf("root without CAP_FOWNER could %s", command)
+		}
+		m.sh(t, "setpriv --reuid 8 --inh-caps +fowner --ambient-caps +fowner "+command)
+	}
+}
+
 // After a chroot into the filesystem, the caller's mount table does not show it.
 func TestCallerInChroot(t *testing.T) {
 	m := mount(t)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
 
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
@@ -34,7 +35,7 @@ func (e *snapshotEditor) create(ctx *vfs.Caller, dir ids.Ino, in *fuse.MkdirIn, 
 	if err := cmp.Or(e.mayChange(), e.history.CheckSnapshotName(name)); err != nil {
 		return err
 	}
-	if err := e.history.CheckSnapshotTaker(ctx, in.Uid, dir); err != nil {
+	if err := e.history.CheckSnapshotTaker(ctx, e.credentials(ctx), dir); err != nil {
 		return err
 	}
 	if err := e.cache.WriteBack(ctx); err != nil {
@@ -76,9 +77,17 @@ func (e *snapshotEditor) remove(ctx *vfs.Caller, dir ids.Ino, name string) error
 
 // checkOwner fails unless the caller may remove or rename a snapshot.
 func (e *snapshotEditor) checkOwner(ctx *vfs.Caller, dir ids.Ino, name string) error {
-	uid := ctx.UID
-	if creds := e.cfg.credentialsOf(ctx.Thread); creds.Identified {
-		uid = creds.UID
+	return e.history.CheckSnapshotOwner(ctx, e.credentials(ctx), dir, name)
+}
+
+// credentials returns the caller's. If only its user is known, root is taken to have CAP_FOWNER: the kernel has
+// let it write to the directory.
+func (e *snapshotEditor) credentials(ctx *vfs.Caller) *vfs.Credentials {
+	c := e.cfg.credentialsOf(ctx.Thread)
+	if !c.Identified {
+		if c = ctx.Sender(); c.Is(0) {
+			c.Caps = 1 << unix.CAP_FOWNER
+		}
 	}
-	return e.history.CheckSnapshotOwner(ctx, uid, dir, name)
+	return &c
 }

@@ -3,6 +3,8 @@ package history
 import (
 	"slices"
 
+	"golang.org/x/sys/unix"
+
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -178,35 +180,35 @@ func (h *History) listSnapshots(ctx index.Scope, dir Node) (Listing, error) {
 // CheckSnapshotTaker fails with errs.NotPermitted unless a user may take a snapshot of a directory. That is
 // for root and its owner to do: in a directory like /tmp, one user could otherwise fill the history budgets
 // of all others. The root of the filesystem goes by its write permission, which the kernel has checked.
-func (h *History) CheckSnapshotTaker(ctx index.Scope, uid uint32, dir ids.Ino) error {
+func (h *History) CheckSnapshotTaker(ctx index.Scope, c *vfs.Credentials, dir ids.Ino) error {
 	if dir == ids.RootIno {
 		return nil
 	}
-	return h.checkOwner(ctx, uid, dir)
+	return h.checkOwner(ctx, c, dir)
 }
 
 // CheckSnapshotOwner applies the rule of a sticky directory, whatever the mode of dir: a snapshot is for
-// root, its owner and the owner of dir to remove or rename. ids.UnknownUID is none of them.
-func (h *History) CheckSnapshotOwner(ctx index.Scope, uid uint32, dir ids.Ino, name string) error {
+// root, its owner and the owner of dir to remove or rename.
+func (h *History) CheckSnapshotOwner(ctx index.Scope, c *vfs.Credentials, dir ids.Ino, name string) error {
 	switch s, err := h.listedSnapshot(ctx, dir, name); {
 	case err != nil:
 		return err
 	case s.Dir != dir:
 		return errs.New(errs.NotPermitted, "a mount of a subdirectory cannot change a snapshot of the whole filesystem")
-	case uid == s.Attr.UID && uid != ids.UnknownUID:
+	case c.Is(s.Attr.UID):
 		return nil
 	}
-	return h.checkOwner(ctx, uid, dir)
+	return h.checkOwner(ctx, c, dir)
 }
 
-// checkOwner fails with errs.NotPermitted unless a user is root or owns a directory.
-func (h *History) checkOwner(ctx index.Scope, uid uint32, dir ids.Ino) error {
+// checkOwner fails with errs.NotPermitted unless a user owns a directory or has CAP_FOWNER for it.
+func (h *History) checkOwner(ctx index.Scope, c *vfs.Credentials, dir ids.Ino) error {
 	r, err := h.reads.Latest(ctx, ids.Namespace)
-	if err != nil || uid == 0 {
+	if err != nil {
 		return err
 	}
 	inode, err := namespace.Stat(r, dir)
-	if err == nil && (uid == ids.UnknownUID || uid != inode.UID) {
+	if err == nil && !c.Is(inode.UID) && !c.CapableOver(unix.CAP_FOWNER, inode.UID, inode.GID) {
 		return errs.NotPermitted
 	}
 	return err
