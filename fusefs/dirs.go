@@ -84,13 +84,22 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 	h.dir = f.newStream(n, in.Flags, dots)
 	out.Fh = f.handles.add(h)
 	// The kernel drops the listing of a live directory when its mtime changes.
-	if n.Kind == history.Historical || n.live() && f.cfg.Cache > 0 {
+	if n.Kind == history.Historical || n.live() && f.cfg.Cache > 0 && !isNameSearch(in.Flags) {
 		out.OpenFlags = fuse.FOPEN_CACHE_DIR | fuse.FOPEN_KEEP_CACHE
 	}
 	return fuse.OK
 }
 
 func (f *filesystem) newStream(n *node, flags uint32, dots [2]uint64) *dirStream {
+	if n.live() && isNameSearch(flags) {
+		if unlisted := f.nodes.unlistedIn(n.Ino); len(unlisted) > 0 {
+			open := func(ctx *vfs.Caller, at hlc.Timestamp) (lister, hlc.Timestamp, error) {
+				list, at, err := f.lister(ctx, n, flags, at)
+				return withUnlisted(unlisted, list), at, err
+			}
+			return &dirStream{n: n, recent: new(recentDirs), dots: dots, open: open} // no other stream may continue it
+		}
+	}
 	open := func(ctx *vfs.Caller, at hlc.Timestamp) (list lister, _ hlc.Timestamp, err error) {
 		if !n.virtual() {
 			return f.lister(ctx, n, flags, at)

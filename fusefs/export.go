@@ -6,6 +6,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
@@ -17,14 +18,24 @@ import (
 // This file implements FUSE_EXPORT_SUPPORT, for name_to_handle_at(2) and NFS. A file handle
 // contains a node ID. If the kernel has evicted the node, it looks up "." in it; to reconnect a
 // directory, it looks up ".." and lists the parent. The IDs of live inodes are the same on every
-// node and across restarts, and are never reused. Historical IDs are valid only on this mount and
-// while the kernel references them.
+// node and across restarts, and are never reused. The same holds in snapshots. Other historical IDs
+// are valid only on this mount and while the kernel references them.
 
-// lookupSelf looks up ".". The ID must belong to a known node or to a linked live inode.
+// lookupSelf looks up ".". The ID must belong to a known node, a node in a snapshot or a linked live inode.
 func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) error {
 	n := f.nodes.find(id)
 	if n != nil && !n.live() {
-		return f.historicalEntry(ctx, f.history.Viewer(ctx), n.Node, out)
+		return f.historicalEntry(ctx, f.history.Viewer(ctx), n.Node, n.id, out)
+	}
+	if id := nodeID(id); id.isLasting() {
+		vfs.WillWait(ctx)
+		ino, mask := id.splitLasting()
+		v := f.history.Viewer(ctx)
+		key, err := v.Recall(ino, uint64(id), mask)
+		if err != nil {
+			return err
+		}
+		return f.historicalEntry(ctx, v, key, id, out)
 	}
 	r, err := f.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
@@ -51,14 +62,14 @@ func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) 
 	return f.readEntry(ctx, f.nodes.refID(id), &inode, out)
 }
 
-// lookupParent looks up ".." in a live directory. It may return any of the parent's node IDs.
+// lookupParent looks up "..". It may return any of the parent's node IDs.
 func (f *filesystem) lookupParent(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) error {
 	n, err := f.node(id)
 	if err != nil {
 		return err
 	}
 	if !n.live() {
-		return errs.New(errs.Stale, "stale file handle for a historical directory")
+		return f.lookupHistoricalParent(ctx, n, out)
 	}
 	r, err := f.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
@@ -70,7 +81,13 @@ func (f *filesystem) lookupParent(ctx *vfs.Caller, id uint64, out *fuse.EntryOut
 	}
 	if n.id == rootID {
 		parent = n.Ino
-	} else if err := f.checkInside(r, parent); err != nil {
+	}
+	return f.parentEntry(ctx, r, parent, out)
+}
+
+// parentEntry fills the reply for a live directory that the kernel has reached from below.
+func (f *filesystem) parentEntry(ctx *vfs.Caller, r index.Reader, parent ids.Ino, out *fuse.EntryOut) error {
+	if err := f.checkInside(r, parent); err != nil {
 		return err
 	}
 	inode, err := namespace.Stat(r, parent)
@@ -78,6 +95,52 @@ func (f *filesystem) lookupParent(ctx *vfs.Caller, id uint64, out *fuse.EntryOut
 		return err
 	}
 	return f.readEntry(ctx, f.nodes.ref(history.Node{Ino: parent}), &inode, out)
+}
+
+// lookupHistoricalParent is lookupParent for a directory that is not live.
+func (f *filesystem) lookupHistoricalParent(ctx *vfs.Caller, n *node, out *fuse.EntryOut) error {
+	if !n.id.isLasting() {
+		return errs.New(errs.Stale, "stale file handle for a historical directory")
+	}
+	parent, name, err := f.history.Above(ctx, n.Node)
+	if err != nil {
+		return err
+	}
+	v := f.history.Viewer(ctx)
+	if parent.Kind != history.Live {
+		return f.historicalEntry(ctx, v, parent, 0, out)
+	}
+	r, err := f.reads.Latest(ctx, ids.Namespace)
+	if err != nil {
+		return err
+	}
+	f.nodes.noteUnlisted(n, kcache.Name{Dir: parent.Ino, Name: name})
+	return f.parentEntry(ctx, r, parent.Ino, out)
+}
+
+// isNameSearch reports whether a directory is opened by the kernel, to find the name of a subdirectory that it
+// reconnects. Applications and the NFS server's own listings have O_DIRECTORY or O_LARGEFILE.
+func isNameSearch(flags uint32) bool { return flags == 0 }
+
+// withUnlisted puts names such as @snapshots before a listing for which isNameSearch holds.
+func withUnlisted(unlisted []dirEntry, list lister) lister {
+	return func(ctx index.Scope, after string, fn func(dirEntry) bool) {
+		rest := unlisted
+		for i, e := range unlisted {
+			if e.name == after { // the last match counts: a removed snapshot can have the name of its successor
+				rest = unlisted[i+1:]
+			}
+		}
+		if after == "" || len(rest) < len(unlisted) {
+			for _, e := range rest {
+				if !fn(e) {
+					return
+				}
+			}
+			after = ""
+		}
+		list(ctx, after, fn)
+	}
 }
 
 // checkInside fails with errs.Stale unless a directory is the mount's root or lies below it (U29).
@@ -91,9 +154,14 @@ func (f *filesystem) checkInside(r index.Reader, dir ids.Ino) error {
 	return r.Err()
 }
 
-// generation returns the generation number of historical node IDs, whose meaning differs between
-// nodes and mounts. File handles include it, so an old handle is stale rather than wrong.
-func (f *filesystem) generation() uint64 {
+// generation returns the generation number of a node that is not live. File handles include it, so an old
+// handle is stale rather than wrong. For a lasting ID, it has more of the fingerprint. The meaning of other IDs
+// differs between nodes and mounts.
+func (f *filesystem) generation(n *node) uint64 {
+	if n.id.isLasting() {
+		hash, _ := n.Fingerprint()
+		return hash >> 32
+	}
 	node, incarnation := f.store.Self(), f.store.Incarnation()
 	return uint64(crc32.ChecksumIEEE(binary.BigEndian.AppendUint64(nil, uint64(node)<<32|uint64(incarnation))))
 }

@@ -3,12 +3,14 @@ package fusefs
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -109,6 +111,75 @@ func TestFileHandlesOfMovedDirectories(t *testing.T) {
 			t.Errorf("U12: path of the %s handle = %q, %v", what, path, err)
 		} else if got := read(t, filepath.Join(path, "f")); got != "text\n" {
 			t.Errorf("U12: file in the moved directory contains %q", got)
+		}
+	}
+}
+
+// U12: handles in snapshots outlast the mount, whichever name has led there, and keep their timestamp.
+func TestFileHandlesInSnapshots(t *testing.T) {
+	m := mount(t)
+	m.sh(t, `mkdir -p a/b/c; echo old >a/b/c/f; ln a/b/c/f a/link; mkdir @snapshots/s a/@snapshots/own
+		rm -r a/b a/link; mkdir a/b`)
+	dirs, files := map[string]unix.FileHandle{}, map[string]unix.FileHandle{}
+	for _, dir := range []string{
+		"@snapshots/s/a/b/c", "@t=s/a/b/c", "a@t=s/b/c", "a/b/@t=s/c", "a/b/c@t=own", "a/@snapshots/own/b/c",
+	} {
+		dirs[dir], files[dir+"/f"] = m.handleOf(t, dir), m.handleOf(t, dir+"/f")
+	}
+	for _, dir := range []string{"@snapshots", "@snapshots/s", "a/@snapshots/own"} {
+		dirs[dir] = m.handleOf(t, dir)
+	}
+	for _, file := range []string{"a/link@t=s", "@t=s/a/link"} {
+		files[file] = m.handleOf(t, file)
+	}
+	restart := func() {
+		m.unmount(t)
+		m.store.Restarts++
+		m = remount(t, m.store)
+	}
+	check := func(when string, handles map[string]unix.FileHandle, want error) {
+		for name, h := range handles {
+			f, path, err := m.openByHandle(t, h, unix.O_RDONLY)
+			if err != want {
+				t.Errorf("%s, open %s: %v, want %v", when, name, err, want)
+			}
+			if err != nil {
+				continue
+			}
+			text, _ := io.ReadAll(f)
+			if _, dir := dirs[name]; dir && path != filepath.Join(m.dir, name) || !dir && string(text) != "old\n" {
+				t.Errorf("%s, %s is at %s and has %q", when, name, path, text)
+			}
+			must(t, f.Close())
+		}
+	}
+	restart()
+	check("after a restart", files, nil)
+	check("after a restart", dirs, nil)
+	if got := m.sh(t, "ls -A . a | xargs"); got != ".: a a: b" {
+		t.Errorf("listings after the directories were reconnected: %s", got)
+	}
+
+	m.sh(t, "mv @snapshots/s @snapshots/t; mkdir a/b/c; echo new >a/b/c/f; mkdir @snapshots/s")
+	files["renamed"] = m.handleOf(t, "@snapshots/t/a/b/c/f")
+	restart()
+	check("after a rename", files, nil)
+	m.upgrade(t)
+	check("after an upgrade", files, nil)
+
+	files["same inode"] = m.handleOf(t, "@snapshots/s/a/b/c/f")
+	m.sh(t, "rmdir @snapshots/? a/@snapshots/own; mkdir @snapshots/s @snapshots/t a/@snapshots/own")
+	restart()
+	check("after the names were reused", files, unix.ESTALE)
+}
+
+func TestLastingIDsHoldAnyInode(t *testing.T) {
+	for width := range inoBits {
+		key := history.Node{Kind: history.SnapshotsDir, Ino: 2<<width - 1}
+		id, _ := lastingID(key)
+		hash, _ := key.Fingerprint()
+		if ino, mask := (id + 7<<aliasShift).splitLasting(); ino != key.Ino || mask < 0xff || (hash^uint64(id))&mask != 0 {
+			t.Errorf("the ID %#x of inode %d has the inode %d and the mask %#x", id, key.Ino, ino, mask)
 		}
 	}
 }

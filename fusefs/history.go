@@ -57,7 +57,7 @@ func (f *filesystem) lookupTimeTravel(
 	v := f.history.Viewer(ctx)
 	n, err := v.Enter(parent.Ino, name)
 	if err == nil {
-		err = f.historicalEntry(ctx, v, n, out)
+		err = f.historicalEntry(ctx, v, n, 0, out)
 		out.SetEntryTimeout(0) // the same name means another timestamp later
 	}
 	if err = index.Outcome(ctx, err); err == history.ErrOrdinaryName || history.IsVirtual(name) {
@@ -84,7 +84,7 @@ func (f *filesystem) lookupHistorical(ctx *vfs.Caller, dir *node, name string, o
 	if err != nil {
 		return err
 	}
-	err = f.historicalEntry(ctx, v, n, out)
+	err = f.historicalEntry(ctx, v, n, 0, out)
 	if dir.Kind == history.SnapshotsDir {
 		out.SetEntryTimeout(0) // another node may delete the snapshot and reuse its name
 	}
@@ -104,10 +104,11 @@ func (f *filesystem) listVirtual(ctx *vfs.Caller, dir *node) (lister, error) {
 }
 
 // historicalEntry authorizes the lookup of a node that is not live, fills the reply, and counts the
-// kernel's reference.
-func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key history.Node, out *fuse.EntryOut) error {
-	known := f.nodes.has(key)
-	n := f.nodes.ref(key)
+// kernel's reference. id is that of a file handle, or 0.
+func (f *filesystem) historicalEntry(
+	ctx *vfs.Caller, v *history.Viewer, key history.Node, id nodeID, out *fuse.EntryOut,
+) error {
+	n, known := f.nodes.refHistorical(key, id)
 	ctx.Impatient = true // as in liveEntry
 	a, err := f.attr(ctx, n, &out.Attr)
 	ctx.Impatient = false
@@ -130,7 +131,7 @@ func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key his
 		f.nodes.forget(uint64(n.id), 1)
 		return err
 	}
-	out.NodeId, out.Generation = uint64(n.id), f.generation()
+	out.NodeId, out.Generation = uint64(n.id), f.generation(n)
 	if n.Kind != history.Historical {
 		return nil
 	}

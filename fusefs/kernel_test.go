@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
@@ -372,12 +373,15 @@ const idShift = 100000
 
 // idmappedTree returns a detached mount that adds idShift to the stored IDs.
 func idmappedTree(t *testing.T, m *testMount) int {
+	if !proc.SeesAllThreads() {
+		testenv.Unavailable(t, "idmapped mounts need the initial PID namespace")
+	}
 	var kernel unix.Utsname
 	must(t, unix.Uname(&kernel))
 	var major, minor int
 	if _, err := fmt.Sscanf(unix.ByteSliceToString(kernel.Release[:]), "%d.%d", &major, &minor); err != nil ||
-		major < 6 || major == 6 && minor < 12 {
-		testenv.Unavailable(t, "kernels before 6.12 have no idmapped mounts of FUSE")
+		major < 6 || major == 6 && minor < 15 {
+		testenv.Unavailable(t, "kernels before 6.15 do not show the mappings of mounts")
 	}
 	users := exec.Command("cat")
 	numbers := []syscall.SysProcIDMap{{HostID: idShift, Size: idShift}}

@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"maps"
+	"math/bits"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -15,8 +16,8 @@ import (
 
 // nodeID is the kernel's identifier for a node. For a live inode it is the ids.Ino, plus a counter
 // in the higher bits for a directory that has moved (see refDir). Live IDs are thus valid across
-// restarts and cluster nodes, as file handles require (U12). All other IDs have the top bit set and
-// are allocated by nodeTable.
+// restarts and cluster nodes, as file handles require (U12). All other IDs have the top bit set. Those
+// in snapshots are valid in the same way (see lastingID), and nodeTable counts up for the rest.
 type nodeID uint64
 
 const (
@@ -34,6 +35,36 @@ func (id nodeID) liveIno() ids.Ino {
 		return 0
 	}
 	return ids.Ino(id & (1<<inoBits - 1))
+}
+
+// The fields of a lasting ID, from the top:
+//
+//	2 bits   lastingTag
+//	3 bits   a counter, for when the kernel still has the node under the snapshot's previous name
+//	3 bits   the width of the inode number: minInoBits and 4 for each
+//	56 bits  the inode number, and in the remaining bits the end of history.Node.Fingerprint
+const (
+	lastingTag = 0b11 << 62
+	aliasShift = 59
+	widthShift = 56
+	maxAliases = 8
+	minInoBits = 20
+)
+
+// lastingID returns the first ID for a node that can be found again by its ID alone.
+func lastingID(key history.Node) (_ nodeID, ok bool) {
+	hash, ok := key.Fingerprint()
+	width := (max(bits.Len64(uint64(key.Ino)), minInoBits) - minInoBits + 3) / 4
+	hashBits := widthShift - minInoBits - 4*width
+	return nodeID(lastingTag | uint64(width)<<widthShift | uint64(key.Ino)<<hashBits | hash&(1<<hashBits-1)), ok
+}
+
+func (id nodeID) isLasting() bool { return id&lastingTag == lastingTag }
+
+// splitLasting returns the inode number in a lasting ID, and which of its bits are those of the fingerprint.
+func (id nodeID) splitLasting() (_ ids.Ino, mask uint64) {
+	hashBits := widthShift - minInoBits - 4*(id>>widthShift&7)
+	return ids.Ino(id & (1<<widthShift - 1) >> hashBits), 1<<hashBits - 1
 }
 
 // node is a FUSE node: an inode that the kernel refers to by a nodeID. Lookups that produce the same
@@ -77,8 +108,10 @@ type nodeTable struct {
 	live  map[ids.Ino]*node
 	older map[ids.Ino][]*node    // earlier nodes of moved live directories
 	other map[nodeID]*node       // every node that cannot be found in live by its ID
-	byKey map[history.Node]*node // nodes that are not live
-	next  nodeID
+	byKey map[history.Node]*node // nodes that are not live; of several with one key, the newest
+	// unlisted has the names of nodes in live directories that the kernel is about to search for; see export.go.
+	unlisted map[*node]kcache.Name
+	next     nodeID
 }
 
 func newNodeTable(root ids.Ino) *nodeTable {
@@ -86,6 +119,7 @@ func newNodeTable(root ids.Ino) *nodeTable {
 		root: root,
 		live: map[ids.Ino]*node{}, older: map[ids.Ino][]*node{},
 		other: map[nodeID]*node{}, byKey: map[history.Node]*node{}, next: historicalBit,
+		unlisted: map[*node]kcache.Name{},
 	}
 	n := newNode(history.Node{Ino: root}, rootID)
 	n.lookups = 1 // the kernel never looks it up
@@ -285,10 +319,7 @@ func (t *nodeTable) get(key history.Node) *node {
 
 func (t *nodeTable) add(key history.Node) *node {
 	if key.Kind != history.Live {
-		n := newNode(key, t.next)
-		t.next++
-		t.byKey[key], t.other[n.id] = n, n
-		return n
+		return t.put(key, t.historicalID(key))
 	}
 	id := nodeID(key.Ino)
 	for t.other[id] != nil {
@@ -300,6 +331,65 @@ func (t *nodeTable) add(key history.Node) *node {
 		t.other[id] = n
 	}
 	return n
+}
+
+// historicalID chooses the ID for a node that is not live.
+func (t *nodeTable) historicalID(key history.Node) nodeID {
+	if id, ok := lastingID(key); ok {
+		for range maxAliases {
+			if n := t.other[id]; n == nil || n.Node == key {
+				return id
+			}
+			id += 1 << aliasShift
+		}
+	}
+	t.next++
+	return t.next - 1
+}
+
+// put returns the node with an ID that is not live, and creates it with a key if there is none. Lookups
+// find that node from then on.
+func (t *nodeTable) put(key history.Node, id nodeID) *node {
+	n := t.other[id]
+	if n == nil {
+		n = newNode(key, id)
+	}
+	t.byKey[n.Node], t.other[id] = n, n
+	return n
+}
+
+// refHistorical is ref for a node that is not live, with the given ID unless that is 0. known reports whether
+// the node was in the table.
+func (t *nodeTable) refHistorical(key history.Node, id nodeID) (n *node, known bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if n = t.byKey[key]; n == nil || id != 0 && id != n.id {
+		if id == 0 {
+			id = t.historicalID(key)
+		}
+		n = t.put(key, id)
+	}
+	n.lookups++
+	return n, n.lookups > 1 || n.file().IsOpen()
+}
+
+// noteUnlisted records the name of a node in a live directory.
+func (t *nodeTable) noteUnlisted(n *node, at kcache.Name) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.unlisted[n] = at
+}
+
+// unlistedIn returns the entries that noteUnlisted has recorded for a directory.
+func (t *nodeTable) unlistedIn(dir ids.Ino) (all []dirEntry) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for n, at := range t.unlisted {
+		if at.Dir == dir {
+			all = append(all, dirEntry{at.Name, n.Node, namespace.Directory.Mode()})
+		}
+	}
+	return all
 }
 
 // forget drops count kernel references. It returns the inode number and whether the node left the
@@ -336,7 +426,10 @@ func (t *nodeTable) dropIfUnused(n *node) bool {
 	case n.lookups > 0 || n.file().IsOpen():
 		return false
 	case !n.live():
-		delete(t.byKey, n.Node)
+		delete(t.unlisted, n)
+		if t.byKey[n.Node] == n {
+			delete(t.byKey, n.Node)
+		}
 	case t.live[n.Ino] == n:
 		delete(t.live, n.Ino)
 	default:

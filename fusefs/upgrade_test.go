@@ -21,6 +21,7 @@ import (
 
 	"dfs/fusefs/internal/conn"
 	"dfs/fusefs/internal/kcache"
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
@@ -185,13 +186,16 @@ func FuzzUpgradeState(f *testing.F) {
 // A new Server inherits the INIT negotiation, so the reply must not change. If this test fails,
 // increment HandoverFormat.
 func TestHandoverFormat(t *testing.T) {
+	if !proc.SeesAllThreads() {
+		testenv.Unavailable(t, "the reply differs outside of the initial PID namespace")
+	}
 	w := newWire(t)
 	all := binary.NativeEndian.AppendUint32(nil, 7)
 	for _, v := range []uint32{45, 1 << 20, math.MaxUint32, math.MaxUint32} {
 		all = binary.NativeEndian.AppendUint32(all, v)
 	}
 	_, reply := w.call(conn.OpInit, 0, append(all, make([]byte, 44)...))
-	const agreed = "3: 070000001c000000000010007ff45470800060000000100000000000000100001001000001" +
+	const agreed = "4: 070000001c000000000010007ff45470800060000000100000000000000100001001000001" +
 		"000000000000000000000000000000000000000000000000000000"
 	if got := fmt.Sprintf("%d: %x", HandoverFormat, reply); got != agreed {
 		t.Errorf("U19: INIT reply = %q, want %q", got, agreed)
