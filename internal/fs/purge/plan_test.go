@@ -92,7 +92,7 @@ func TestSiblingNames(t *testing.T) {
 	}{
 		{"a.txt", ".a.txt.swp .a.txt.swo .a.txt.un~ a.txt~ #a.txt# a.txt.~2~ a.txt.bak a.txt.orig a.txt.save.1 " +
 			"a.txt.tmp a.txt.tmp.4711 a.txt.9f3c.tmp .a.txt.Xk2a9B a.txt___jb_old___ a.txt.bak-2026-11-22", false, true},
-		{".env", ".env.swp ..env.un~ .env~", false, true},
+		{".env", ".env.swp ..env.un~ .env~ .enz~", false, true},
 		{"key", "key.Xk2a9B key.2837465 key.new", true, true},
 		{"key", "key.Xk2a9B key.sha256 key.new", false, false},
 		{"key", "key keys key.pub key.svg key.config key.template key.tmpl monkey~ .keys.swp", true, false},

@@ -38,6 +38,9 @@ var abandoned = convention(`NAME\.(new|lock)|\.?NAME(\.|[._-]?te?mp[._-]?)([[:al
 // ordinary matches those of the abandoned names that end in a word, like main.config.
 var ordinary = convention(`NAME\.[a-z]{6,}`)
 
+// spareBackup matches vim's choice when NAME~ is taken: it replaces the last character of NAME, from z downward.
+var spareBackup = regexp.MustCompile(`^(.+)[w-z]~$`)
+
 // convention compiles a pattern for names in which a slash has replaced the name of the original.
 func convention(pattern string) *regexp.Regexp {
 	return regexp.MustCompile("^(?:" + strings.ReplaceAll(pattern, "NAME", "/") + ")$")
@@ -51,6 +54,13 @@ const maxPrefix = len(".temp-")
 
 // kindOf says what kind of copy of an original a name suggests, or returns "".
 func (o originals) kindOf(name string, deleted bool) string {
+	if m := spareBackup.FindStringSubmatch(name); m != nil {
+		for last := range 256 {
+			if o[m[1]+string([]byte{byte(last)})] {
+				return "backup"
+			}
+		}
+	}
 	for from := range maxPrefix + 1 {
 		for to := len(name); to > from; to-- {
 			if !o[name[from:to]] {
