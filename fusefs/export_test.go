@@ -173,6 +173,21 @@ func TestFileHandlesInSnapshots(t *testing.T) {
 	check("after the names were reused", files, unix.ESTALE)
 }
 
+// U12: a mount of a subdirectory finds the snapshot of a deleted file too.
+func TestFileHandleInSnapshotOfConfinedMount(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir -p top/a/b; touch top/a/b/f; mkdir top/a/@snapshots/s; mv top/a/b/f top; rm -r top/f top/a/b")
+	restart := func() {
+		m.unmount(t)
+		m = remount(t, m.store, func(cfg *Config) { cfg.Root = m.store.InoAt(t, "top") })
+	}
+	restart()
+	h := m.handleOf(t, "a/@snapshots/s/b/f")
+	restart()
+	_, _, err := m.openByHandle(t, h, unix.O_RDONLY)
+	must(t, err)
+}
+
 func TestLastingIDsHoldAnyInode(t *testing.T) {
 	for width := range inoBits {
 		key := history.Node{Kind: history.SnapshotsDir, Ino: 2<<width - 1}

@@ -29,7 +29,7 @@ func newQuota(e *env) *cobra.Command {
 		Short: "Show or change directory quotas",
 		Long: `Show the limits and usage of the quotas at, below and directly above DIR. The default is the mount
 that contains the working directory, or else the only one on this machine. Users see the quotas of
-the directories that are open to them. Only root changes quotas.
+the directories that are open to them. Only root and the user that runs the node change quotas.
 
 A file is charged to the nearest ancestor with a quota. Bytes are current file sizes without holes;
 history has its own budget, which dfs retention shows. Names, symlinks and extended attributes may

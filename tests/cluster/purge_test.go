@@ -142,7 +142,7 @@ func TestPurge(t *testing.T) {
 		t.Errorf("dfs log does not mark the purged versions:\n%s", log)
 	}
 	list := c.dfs("purge", "--list", c.path(3))
-	if strings.Count(list, "\n") != 5 || !strings.Contains(list, "client 1  2      "+c.path(3, "dir/key")) {
+	if strings.Count(list, "\n") != 7 || !strings.Contains(list, "client 1  2      "+c.path(3, "dir/key")) {
 		t.Errorf("audit records:\n%s", list)
 	}
 

@@ -199,7 +199,9 @@ func (w *world) readCases() (all []readCase) {
 	scan("into the next table", []byte("s"), []byte("u"), neither)
 	scan("all locks", []byte("y"), []byte("z"), full)
 	scan("orphans", []byte("o"), []byte("p"), both)
-	scan("all snapshots", []byte("p"), []byte("q"), full)
+	scan("all snapshots", []byte("p"), []byte("q"), both) // see TestScanOfSnapshots
+	scan("snapshots from a guess", append(numbered('p', w.inos["/secret"]), 'm'), []byte("q"), full)
+	scan("snapshots up to a guess", []byte("p"), append(numbered('p', w.inos["/secret"]), 'm'), full)
 	scan("snapshots of the filesystem", numbered('p', ids.RootIno), numbered('p', ids.RootIno+1), both)
 	scan("all scopes", []byte("f"), []byte("g"), full)
 	return all
@@ -222,6 +224,22 @@ func TestReads(t *testing.T) {
 		if _, err := w.check(w.grant(0), q); errs.KindOf(err) != invalid {
 			t.Errorf("reading a file from subgroup %d: %v", sub, err)
 		}
+	}
+}
+
+// GD5: a scan of all snapshots shows a confined client none of a directory outside.
+func TestScanOfSnapshots(t *testing.T) {
+	w := newWorld(t)
+	for _, dir := range []string{"/home", "/secret"} {
+		w.do(0, namespace.Snapshot{Dir: w.inos[dir], Name: "scanned"}, 0)
+	}
+	seen := map[ids.Ino]bool{}
+	q := router.Request{Access: router.AccessScan, Key: []byte("p"), End: []byte("q"), At: w.now}
+	for _, row := range w.read(w.grant(2), q) {
+		seen[ids.Ino(keyNumber(row.Key))] = true
+	}
+	if !seen[w.inos["/home"]] || seen[w.inos["/secret"]] {
+		t.Errorf("saw snapshots of the directories %v", seen)
 	}
 }
 

@@ -89,11 +89,8 @@ func (c *check) read(q router.Request) (rowFilter, error) {
 		return nil, nil
 	case class == perInode && staysWithin(q, numberedPrefix):
 		return c.readInode(q, ids.Ino(number))
-	case class == perSnapshot && staysWithin(q, numberedPrefix):
-		if ids.Ino(number) == ids.RootIno {
-			return nil, nil
-		}
-		return nil, c.require(ids.Ino(number))
+	case class == perSnapshot:
+		return c.readSnapshots(q)
 	case class == perLink:
 		return c.readLinks(q, ids.Ino(number))
 	case q.Access != router.AccessGet:
@@ -140,6 +137,26 @@ func (c *check) readInode(q router.Request, ino ids.Ino) (rowFilter, error) {
 		}
 		return err == nil, err
 	}, nil
+}
+
+// readSnapshots checks a read of snapshots by a confined client. It sees those of the whole filesystem, and
+// those of the directories that it reaches.
+func (c *check) readSnapshots(q router.Request) (rowFilter, error) {
+	visible := func(key []byte) error {
+		if dir := ids.Ino(keyNumber(key)); dir != ids.RootIno {
+			return c.require(dir)
+		}
+		return nil
+	}
+	switch {
+	case staysWithin(q, numberedPrefix):
+		return nil, visible(q.Key)
+	case q.Access != router.AccessScan || len(q.End) != 1: // as in readLinks, the client may not choose the bounds
+		return nil, errForbidden
+	case !c.fresh, len(q.Key) > 1 && visible(q.Key) != nil:
+		return nil, errUnreachable
+	}
+	return func(row group.Row) (bool, error) { return visible(row.Key) == nil, nil }, nil
 }
 
 // readLinks checks a read of an inode's links by a confined client. It may see a link if it may list

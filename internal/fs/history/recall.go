@@ -56,7 +56,7 @@ func (v *Viewer) Recall(ino ids.Ino, hash, mask uint64) (Node, error) {
 			return n, nil
 		}
 	}
-	for _, s := range h.snapshotsFor(v.ctx, now, ino) {
+	for _, s := range namespace.AllSnapshots(now) {
 		if (mix(uint64(s.At))^hash)&momentMask != 0 {
 			continue
 		}
@@ -72,23 +72,6 @@ func (v *Viewer) Recall(ino ids.Ino, hash, mask uint64) (Node, error) {
 		}
 	}
 	return Node{}, errs.New(errs.Stale, "no snapshot has the inode %d of a file handle", ino)
-}
-
-// snapshotsFor returns the snapshots in which to look for an inode. A confined client may not list all, so it takes
-// those of the directories above the inode's last place.
-func (h *History) snapshotsFor(ctx index.Scope, now index.Reader, ino ids.Ino) []namespace.SnapshotInfo {
-	if h.root == ids.RootIno {
-		return namespace.AllSnapshots(now)
-	}
-	all := namespace.ListedSnapshots(now, h.root, h.root)
-	for depth := 0; ino != h.root && ino > ids.RootIno && depth < MaxDepth; depth++ {
-		last := h.rules.latest(ctx, ino)
-		if last.IsDir() && !last.deleted {
-			all = append(all, namespace.Snapshots(now, ino)...)
-		}
-		ino = last.Parent
-	}
-	return all
 }
 
 // pathsOf yields the paths from the root of the mount to an inode, including both.
