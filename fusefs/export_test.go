@@ -193,7 +193,8 @@ func TestLastingIDsHoldAnyInode(t *testing.T) {
 		key := history.Node{Kind: history.SnapshotsDir, Ino: 2<<width - 1}
 		id, _ := lastingID(key)
 		hash, _ := key.Fingerprint()
-		if ino, mask := (id + 7<<aliasShift).splitLasting(); ino != key.Ino || mask < 0xff || (hash^uint64(id))&mask != 0 {
+		ino, mask := (id + 7<<aliasShift).splitLasting()
+		if ino != key.Ino || mask < 0xff || (hash^uint64(id))&mask != 0 {
 			t.Errorf("the ID %#x of inode %d has the inode %d and the mask %#x", id, key.Ino, ino, mask)
 		}
 	}

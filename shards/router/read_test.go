@@ -66,7 +66,8 @@ func TestFinalStateIsRemembered(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Hold(outsider, 1)
-	for when, want := range map[hlc.Timestamp]errs.Kind{at: errs.OK, at + 1: errs.Interrupted, future: errs.Interrupted} {
+	wants := map[hlc.Timestamp]errs.Kind{at: errs.OK, at + 1: errs.Interrupted, future: errs.Interrupted}
+	for when, want := range wants {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Millisecond)
 		err := r.AwaitAt(ctx, 1, when)
 		if cancel(); errs.KindOf(err) != want {

@@ -22,7 +22,7 @@ var authorization = []mutant{
 	one("a discarded timestamp proves reachability", "./internal/fs/guard TestHistory",
 		"internal/fs/guard/pins.go", "|| pinsAll", "|| pinsAll || true"),
 	one("a confined client lists the snapshots of others", "./internal/fs/guard TestReads",
-		"internal/fs/guard/reads.go", "ids.Ino(number) == ids.RootIno", "true"),
+		"internal/fs/guard/reads.go", "dir != ids.RootIno", "false"),
 	one("a confined client pins its way out", "./internal/fs/guard TestPins",
 		"internal/fs/guard/pins.go", "return op.Encode(), nil", "return nil, nil"),
 	one("a lagging gateway refuses for good", "./internal/fs/guard TestLaggingGateway",

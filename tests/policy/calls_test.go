@@ -95,7 +95,7 @@ func TestOnlyCommandsExit(t *testing.T) {
 var restrictedImports = map[string][]string{
 	"unsafe": {
 		"internal/fabric", "internal/fabric/tcp", "internal/fabric/verbs", "nvm", "sst", "fusefs/internal/conn",
-		"internal/linux/sched", "internal/linux/watchdog", "internal/api/mountcall",
+		"internal/linux/sched", "internal/linux/watchdog", "internal/linux/mountpoint", "internal/api/mountcall",
 	},
 	"syscall": {
 		"internal/fabric/tcp", "internal/fabric/verbs", "nvm", "fusefs", "internal/node", "internal/cli/devcluster",
