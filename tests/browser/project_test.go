@@ -116,6 +116,12 @@ func (pr project) testLog(t *testing.T) {
 	p.press(".log:has(.bad) a", "Before")
 	p.press(names, "docs")
 	p.expect(names, "old", "plan", "todo")
+
+	// Only their processes tell these apart. Perl replaces files as a checkout does.
+	pr.userShell(t, "c/mnt2/home", `mkdir -p q/{a,b,c}; cd q; touch {a,b,c}/{1,2}; rm -r a & rm -r b; wait
+		perl -e 'for (<c/*>) { unlink; open F, ">$_"; print F "new"; close F }'`)
+	p.eval(`location.hash = 'view=log&path=home/q'`)
+	p.await(`String(%s.slice(0, 3).sort()) === 'Modified c/1, c/2,Removed a/,Removed b/'`, texts(".log strong"))
 }
 
 func (pr project) testPlot(t *testing.T) {

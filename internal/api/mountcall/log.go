@@ -58,6 +58,8 @@ type State struct {
 type Author struct {
 	Node ids.NodeID // the node or client mount; 0 if it was not recorded
 	UID  *uint32    // the user ID on that machine; nil if it was not recorded
+	// Process is the process ID on that machine. It is 0 if it was not recorded, as for a write to an existing file.
+	Process uint32 `cbor:",omitempty"`
 }
 
 // Event is one change to a file.

@@ -1,6 +1,7 @@
 package ui
 
 import (
+	"cmp"
 	"path"
 	"slices"
 	"sort"
@@ -20,8 +21,8 @@ func (c changeset) first() hlc.Timestamp { return c[0].Time }
 func (c changeset) last() hlc.Timestamp  { return c[len(c)-1].Time }
 
 // pickRuns calls choose with each burst of the events that share a key, and picks the events that it returns.
-func (c changeset) pickRuns(
-	key func(mountcall.Event) string, choose func(run changeset) changeset,
+func pickRuns[K comparable](
+	c changeset, key func(mountcall.Event) K, choose func(run changeset) changeset,
 ) (picked, rest changeset) {
 	chosen := map[mountcall.Event]bool{}
 	for _, group := range groupBy(c, key) {
@@ -32,6 +33,10 @@ func (c changeset) pickRuns(
 		}
 	}
 	return c.partition(func(e mountcall.Event) bool { return chosen[e] })
+}
+
+func (c changeset) sort() {
+	slices.SortStableFunc(c, func(a, b mountcall.Event) int { return cmp.Compare(a.Time, b.Time) })
 }
 
 // between returns the events from one time to another, inclusive.
@@ -91,6 +96,7 @@ func groupBy[K comparable](c changeset, key func(mountcall.Event) K) (groups []c
 	return groups
 }
 
+// authorOf returns the user and the machine of an event.
 func authorOf(e mountcall.Event) ids.Author {
 	if e.Author.UID == nil {
 		return ids.Author{Node: e.Author.Node, UID: ids.UnknownUID}
@@ -98,13 +104,19 @@ func authorOf(e mountcall.Event) ids.Author {
 	return ids.Author{Node: e.Author.Node, UID: *e.Author.UID}
 }
 
-func pathOf(e mountcall.Event) string  { return subject(e).Path }
-func isDir(e mountcall.Event) bool     { return subject(e).Mode&unix.S_IFMT == unix.S_IFDIR }
-func isRemoval(e mountcall.Event) bool { return e.Action == mountcall.Removed }
+func processOf(e mountcall.Event) uint32 { return e.Author.Process }
+func pathOf(e mountcall.Event) string    { return subject(e).Path }
+func isDir(e mountcall.Event) bool       { return subject(e).Mode&unix.S_IFMT == unix.S_IFDIR }
+func isRemoval(e mountcall.Event) bool   { return e.Action == mountcall.Removed }
 
 // isOverwrite reports whether an event wrote to a file, rather than replacing it.
 func isOverwrite(e mountcall.Event) bool {
 	return e.Action == mountcall.Modified && e.Old != nil && e.Old.Ino == e.New.Ino
+}
+
+// isAnonymousWrite reports whether an unknown process changed the contents or attributes of a file.
+func isAnonymousWrite(e mountcall.Event) bool {
+	return processOf(e) == 0 && (e.Action == mountcall.Modified || e.Action == mountcall.Changed)
 }
 
 // isLongWrite reports whether an overwrite took busySpan. In thinned history that is not known.

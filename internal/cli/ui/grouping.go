@@ -11,56 +11,44 @@ import (
 )
 
 const (
-	pause     = hlc.Timestamp(time.Second) // without an event of its author, which ends a burst
-	longPause = 10 * pause                 // after which not even the same work counts as continued
+	pause     = hlc.Timestamp(time.Second) // without an event, which ends a burst
+	longPause = 10 * pause                 // for which the same work may stall
 	// A file is busy if a burst overwrites it busyWrites times, or has busyEvents of any kind for it.
 	// The second is higher because one git command takes and drops the same lock file several times.
 	busyWrites, busyEvents = 3, 20
-	// So is a file that is written for this long, and a directory whose entries change for this long.
-	busySpan = 3 * pause
+	busySpan               = 3 * pause // a file is also busy if one version takes this long to write
 )
 
 // changesets puts each of the events, which are oldest first, into one changeset. The changeset that
-// ended last comes first.
+// ended last comes first. This decides only how the log is displayed.
 //
-// History records the user and the machine of an event but not the process, so this is an estimate.
-// It decides only how the log is displayed.
+// A process that changes several names, such as rm -r or git, gets a changeset of its own. The rest is
+// grouped by author and time, because history does not record which process wrote to an existing
+// file, and because a loop in a shell starts a process for each file.
 func changesets(events changeset) (all []changeset) {
 	for _, own := range groupBy(events, authorOf) {
-		all = append(all, joinContinued(separate(own, busyFiles, busyDirectories, deletion))...)
+		busy, rest := busyFiles(own)
+		commands, rest := commandsIn(rest)
+		rest = adoptWrites(commands, rest)
+		removals, others := loneRemovals(rest)
+		all = append(all, commands...)
+		all = append(all, joinContinued(slices.Concat(busy.bursts(), removals.bursts(), others.bursts()))...)
 	}
 	slices.SortStableFunc(all, newestFirst)
 	return all
 }
 
-// A rule picks the events of a burst that come from another program than the rest. Either may be empty.
-type rule func(burst changeset) (picked, rest changeset)
-
-// separate splits the events of one author into bursts, and applies the rules to each in turn. What a
-// rule leaves is split again, because a program that never pauses hides the pauses of the others.
-func separate(events changeset, rules ...rule) (sets []changeset) {
-	if len(rules) == 0 {
-		return events.bursts()
-	}
-	for _, burst := range events.bursts() {
-		picked, rest := rules[0](burst)
-		sets = append(sets, picked.bursts()...)
-		sets = append(sets, separate(rest, rules[1:]...)...)
-	}
-	return sets
-}
-
 // busyFiles picks the changes to files such as logs and databases, but not the removal that ends them.
 // A temporary file counts as the one that it is renamed to.
-func busyFiles(burst changeset) (picked, rest changeset) {
+func busyFiles(events changeset) (picked, rest changeset) {
 	renamedTo := map[string]string{}
-	for _, e := range burst {
+	for _, e := range events {
 		if e.Action == mountcall.Renamed {
 			renamedTo[e.Old.Path] = e.New.Path
 		}
 	}
 	fileOf := func(e mountcall.Event) string { return cmp.Or(renamedTo[pathOf(e)], pathOf(e)) }
-	return burst.pickRuns(fileOf, func(run changeset) changeset {
+	return pickRuns(events, fileOf, func(run changeset) changeset {
 		switch writes, _ := run.partition(isOverwrite); {
 		case len(writes) >= busyWrites || slices.ContainsFunc(writes, isLongWrite):
 			return run.between(run.first(), writes.last())
@@ -71,56 +59,61 @@ func busyFiles(burst changeset) (picked, rest changeset) {
 	})
 }
 
-// busyDirectories picks the changes in directories such as a spool, which went on while changes elsewhere
-// came and went. A command that works its way through a tree leaves no such pauses elsewhere.
-func busyDirectories(burst changeset) (picked, rest changeset) {
-	dirOf := func(e mountcall.Event) string {
-		if isDir(e) && isRemoval(e) {
-			return pathOf(e) // it belongs with the removals of its entries
-		}
-		return path.Dir(pathOf(e))
-	}
-	picked, rest = burst.pickRuns(dirOf, func(run changeset) changeset {
-		if run.last()-run.first() < busySpan || run.all(isRemoval) {
-			return nil
-		}
-		return run
-	})
-	for _, run := range picked.bursts() {
-		for _, other := range rest.between(run.first(), run.last()).bursts() {
-			if other.first() > run.first()+pause {
-				return picked, rest
+// commandsIn returns the bursts of each process that change several paths, and the other events. Once a process
+// has removed something it may stall, as on a prompt of rm or a filter of git.
+func commandsIn(events changeset) (commands []changeset, rest changeset) {
+	rest, events = events.partition(isAnonymousWrite)
+	for _, own := range groupBy(events, processOf) {
+		start, limit := 0, pause
+		for i, e := range own {
+			if isRemoval(e) && processOf(e) != 0 {
+				limit = longPause
 			}
+			if i+1 < len(own) && own[i+1].Time-e.Time < limit {
+				continue
+			}
+			if run := slices.Clip(own[start : i+1]); len(netEffect(run)) > 1 {
+				commands = append(commands, run)
+			} else {
+				rest = append(rest, run...)
+			}
+			start, limit = i+1, pause
 		}
 	}
-	return nil, burst
+	rest.sort()
+	return commands, rest
 }
 
-// deletion picks the removals, unless other files then took their place, as in a checkout. The removal of
-// a temporary file stays with the work that it belongs to.
-func deletion(burst changeset) (picked, rest changeset) {
-	removed, arrived := map[string]bool{}, map[string]bool{}
-	for _, e := range burst {
-		removed[pathOf(e)] = isRemoval(e)
-	}
-	picked, rest = burst.partition(func(e mountcall.Event) bool {
-		name := pathOf(e)
-		if e.Action == mountcall.Added || e.Action == mountcall.Renamed {
-			arrived[name] = true
-		}
-		temporary := arrived[name] && !isDir(e) && !removed[path.Dir(name)]
-		return isRemoval(e) && !temporary
+// adoptWrites moves each anonymous write into the command that was then at work in its part of the tree, as
+// git is when it appends to its reflog. It returns the events that remain.
+func adoptWrites(commands []changeset, events changeset) (rest changeset) {
+	adopted := map[mountcall.Event]bool{}
+	slices.SortStableFunc(commands, func(a, b changeset) int { // the briefest has the best claim
+		return cmp.Compare(a.last()-a.first(), b.last()-b.first())
 	})
-	if len(picked) == 0 {
-		return nil, burst
-	}
-	root := picked.root()
-	for _, e := range rest.between(picked.first(), burst.last()) {
-		if !isOverwrite(e) && within(pathOf(e), root) {
-			return nil, burst
+	for i, command := range commands {
+		if command.all(isRemoval) {
+			continue
 		}
+		root := command.root()
+		for _, e := range events.between(command.first(), command.last()+pause/10) {
+			if isAnonymousWrite(e) && !adopted[e] && within(pathOf(e), root) {
+				commands[i], adopted[e] = append(commands[i], e), true
+			}
+		}
+		commands[i].sort()
 	}
-	return picked, rest
+	return slices.DeleteFunc(events, func(e mountcall.Event) bool { return adopted[e] })
+}
+
+// loneRemovals picks the removals by processes that did nothing else. An editor also removes files as it saves.
+func loneRemovals(events changeset) (picked, rest changeset) {
+	return pickRuns(events, processOf, func(run changeset) changeset {
+		if run.all(isRemoval) {
+			return run
+		}
+		return nil
+	})
 }
 
 // joinContinued joins the changesets of one author that a pause has split: those that only write to the

@@ -114,6 +114,9 @@ func logRowOf(set, all changeset, users userNames) logRow {
 	}
 	r.Before, r.After = mountcall.FormatTime(before), mountcall.FormatTime(after)
 	net := netEffect(set)
+	if len(net) == 0 { // there were only temporary files
+		net = set
+	}
 	r.Path = escape(net.root())
 	for _, e := range net {
 		if r.Counts[e.Action]++; len(r.Items) < pageSize {
@@ -128,7 +131,7 @@ func logRowOf(set, all changeset, users userNames) logRow {
 const written mountcall.Action = "written"
 
 // netEffect returns one event for each path that a changeset has changed, in the order of the paths, with
-// hidden ones such as .git last. It leaves out temporary files, unless there is nothing else.
+// hidden ones such as .git last. It leaves out temporary files.
 func netEffect(set changeset) (net changeset) {
 	effects := map[string]mountcall.Event{}
 	for _, e := range set {
@@ -160,7 +163,7 @@ func netEffect(set changeset) (net changeset) {
 	}
 	net = slices.Collect(maps.Values(effects))
 	if len(net) == 0 {
-		return set
+		return nil
 	}
 	slices.SortFunc(net, func(a, b mountcall.Event) int { return strings.Compare(pathOf(a), pathOf(b)) })
 	root := net.root()

@@ -22,6 +22,7 @@ type program struct {
 	start, every, rounds int
 	steps                string
 	node                 ids.NodeID
+	forks                bool // each step is a process
 }
 
 // logOf returns the events of the programs, newest first.
@@ -30,7 +31,11 @@ func logOf(programs ...program) (events changeset) {
 		at := 1e15 + hlc.Timestamp(p.start)*1e6 + hlc.Timestamp(2*i)
 		for round := range max(p.rounds, 1) {
 			for step := range strings.FieldsSeq(strings.ReplaceAll(p.steps, "#", strconv.Itoa(round))) {
-				events = append(events, eventOf(step, at, p.node))
+				author := mountcall.Author{Node: p.node, Process: uint32(1 + i)}
+				if p.forks {
+					author.Process = uint32(1000 + len(events))
+				}
+				events = append(events, eventOf(step, at, author))
 				at += hlc.Timestamp(cmp.Or(p.every, 20)) * 1e6
 			}
 		}
@@ -39,7 +44,7 @@ func logOf(programs ...program) (events changeset) {
 	return events
 }
 
-func eventOf(step string, at hlc.Timestamp, node ids.NodeID) mountcall.Event {
+func eventOf(step string, at hlc.Timestamp, author mountcall.Author) mountcall.Event {
 	state := func(name string, at hlc.Timestamp) *mountcall.State {
 		if dir, ok := strings.CutSuffix(name, "/"); ok {
 			return &mountcall.State{Path: dir, At: at, Mode: unix.S_IFDIR}
@@ -48,13 +53,13 @@ func eventOf(step string, at hlc.Timestamp, node ids.NodeID) mountcall.Event {
 	}
 	from, to, _ := strings.Cut(step[1:], ">")
 	e := mountcall.Event{Time: at, Old: state(from, at-1), New: state(cmp.Or(to, from), at)}
-	switch e.Author.Node = node; step[0] {
+	switch e.Author = author; step[0] {
 	case '+':
 		e.Action, e.Old = mountcall.Added, nil
 	case '-':
 		e.Action, e.New = mountcall.Removed, nil
 	case '=':
-		e.Action = mountcall.Modified
+		e.Action, e.Author.Process = mountcall.Modified, 0
 	case '>':
 		e.Action = mountcall.Renamed
 	}
@@ -81,10 +86,12 @@ func TestLogRows(t *testing.T) {
 		"logger in the tree": {[]program{rm, {rounds: 102, steps: "=d/c"}}, removed + " d/c[modified:1]"},
 		"other author":       {[]program{rm, {start: 2010, steps: "-x -y", node: 2}}, removed + " [removed:2]"},
 		"stalled rm":         {[]program{{every: 3000, steps: rm.steps}}, removed},
-		"two deletions":      {[]program{rm, {steps: "-x/f -x/"}}, removed + " x[removed:2]"},
-		"made and removed":   {[]program{{steps: "+d/ +d/a -d/a -d/"}}, "d[removed:2] d[added:2]"},
+		"two deletions":      {[]program{rm, {start: 2010, steps: "-x/f -x/"}}, removed + " x[removed:2]"},
+		"made and removed":   {[]program{{steps: "+d/ +d/a"}, {start: 40, steps: "-d/a -d/"}}, "d[removed:2] d[added:2]"},
 		"long copy":          {[]program{{rounds: 100, steps: "+d/#/ +d/#/f"}}, "d[added:200]"},
 		"long checkout":      {[]program{{rounds: 100, steps: "-d/# +d/# -d/e/# +d/e/#"}}, "d[modified:200]"},
+		"slow loop":          {[]program{{every: 3000, steps: rm.steps, forks: true}}, removed},
+		"loop":               {[]program{{rounds: 9, steps: "+a/# -b/#", forks: true}}, "b[removed:9] a[added:9]"},
 		"editor":             {[]program{{steps: "+4913 -4913 >f>f~ +f -f~"}}, "f[modified:1]"},
 	} {
 		var rows []string

@@ -296,6 +296,10 @@ func (s *changeFinder) fills(n namedFile, run writeRun) bool {
 // beginning returns the change with which a binding began, given the result of addVersions.
 func (s *changeFinder) beginning(n namedFile, filled writeRun) logChange {
 	if filled.last != 0 {
+		created, _ := namespace.Stat(s.c.Store.Before(s.c.Ctx, ids.Namespace, n.Since+1), n.Ino)
+		if created.Ctime == int64(n.Since) && created.Author.Node == filled.author.Node {
+			filled.author.Process = created.Author.Process // a write does not record it
+		}
 		return logChange{time: filled.last, new: entryAt{n.entry(), filled.at}, author: filled.author}
 	}
 	return logChange{time: n.Since, new: s.first(n)}
