@@ -12,7 +12,8 @@ import (
 	"dfs/internal/leaf/hlc"
 )
 
-// A page of the log reads minEvents events, and ten times as many while they fill less than minLogRows.
+// A page of the log reads minEvents events, and ten times as many if they fill less than minLogRows. It goes
+// on to maxEvents only so as not to split a command.
 const (
 	minEvents, maxEvents   = 1000, 100_000
 	minLogRows, maxLogRows = 5, 50
@@ -23,6 +24,8 @@ type logPage struct {
 	Rows  []logRow `json:"rows"`
 	Older string   `json:"older,omitempty"` // the time at which the next page begins
 	Gaps  bool     `json:"gaps,omitempty"`  // as in listing
+
+	split bool // a command continues on the next page
 }
 
 // A logRow describes a changeset.
@@ -53,7 +56,8 @@ func (s *Server) log(ctx context.Context, q url.Values) (any, error) {
 			return nil, err
 		}
 		more := len(log.Events) == limit
-		if p := logPageOf(log.Events, more); !more || len(p.Rows) >= minLogRows || limit == maxEvents {
+		p := logPageOf(log.Events, more)
+		if !more || len(p.Rows) >= minLogRows || limit > minEvents && !p.split || limit == maxEvents {
 			p.Gaps = len(log.Gaps) > 0
 			return p, nil
 		}
@@ -70,9 +74,11 @@ func logPageOf(events changeset, more bool) logPage {
 		end = pageEnd(sets, sets[maxLogRows].last())
 	}
 	if more && len(sets) > 0 { // a changeset that begins near the oldest event may have begun before it
-		end = max(end, pageEnd(sets, events[0].Time+pause))
+		margin := min(pause, (events.last()-events.first())/2)
+		end = max(end, pageEnd(sets, events.first()+margin))
 	}
 	for _, set := range sets {
+		p.split = p.split || splits(end, set)
 		if set = set.between(end+1, hlc.Latest); len(set) > 0 {
 			p.Rows = append(p.Rows, logRowOf(set, events, users))
 		}
@@ -88,11 +94,17 @@ func logPageOf(events changeset, more bool) logPage {
 func pageEnd(sets []changeset, at hlc.Timestamp) hlc.Timestamp {
 	top := sets[0].last()
 	for _, set := range slices.Backward(sets) {
-		if set.first() <= at && at < set.last() && set.last() < top && !set.all(isOverwrite) {
+		if splits(at, set) && set.last() < top {
 			at = set.last()
 		}
 	}
 	return min(at, top-1)
+}
+
+// splits reports whether a page that ends at a time has only a part of a changeset. The writes of a logger
+// do not count, because they never end.
+func splits(end hlc.Timestamp, set changeset) bool {
+	return set.first() <= end && end < set.last() && !set.all(isOverwrite)
 }
 
 // logRowOf describes a changeset of the log all.
