@@ -28,7 +28,7 @@ func testProject(t *testing.T, browser context.Context, c cluster, address strin
 		exec 3>journal; echo begin >&3; sync journal; date +%s.%N; echo end >&3`)
 	c.shell(t, "./dfs snapshot create nightly c/mnt1")
 	c.userShell(t, "c/mnt2/home/p", `for f in $(find docs -depth); do rm -d $f; echo $f >>log; done`)
-	c.userShell(t, "c/mnt3/home/p", `echo second >conf/plan.toml`)
+	c.userShell(t, "c/mnt3/home/p", `mkdir conf/@snapshots/mine; echo second >conf/plan.toml`)
 	t.Run("zone", pr.testZone)
 	t.Run("moment", pr.testMoment)
 	t.Run("log", pr.testLog)
@@ -92,6 +92,7 @@ func (pr project) testMoment(t *testing.T) {
 		p.eval(`location.hash = %q`, "path=home/p&at="+pr.before+"&view="+c.view)
 		p.press(names, c.name)
 		p.expect(lines, c.shows)
+		p.contains("#period", " from ")
 		p.expectMoment(pr.before)
 	}
 	p.screenshot("text")
@@ -125,7 +126,11 @@ func (pr project) testLog(t *testing.T) {
 }
 
 func (pr project) testPlot(t *testing.T) {
-	p := pr.open(t, "")
+	p := pr.open(t, "/conf/plan.toml&view=file")
+	p.expect("#marks button", "nightly", "mine")
+	p.jump("mine")
+	p.expect(lines, "first conf/plan.toml")
+	p.press("#crumbs a:nth-child(3)", "p")
 	p.expect("#marks button", "nightly")
 	p.press("#marks button", "nightly")
 	p.contains(names, "docs")
