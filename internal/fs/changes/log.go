@@ -312,7 +312,7 @@ func (q *logQuery) describe(i int) (*mountcall.Event, error) {
 		return nil, nil
 	}
 	author := q.authorOf(l)
-	e.Author.Node = author.Node
+	e.Author.Node, e.Author.Process = author.Node, author.Process
 	if author.Node != 0 && author.UID != ids.UnknownUID {
 		e.Author.UID = &author.UID
 	}
