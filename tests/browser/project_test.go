@@ -62,7 +62,7 @@ func (pr project) testZone(t *testing.T) {
 		p.press("#now", "")
 		p.expectMoment("")
 	}
-	p.jump(p.eval(texts(".versions time") + "[0]"))
+	p.jump(p.eval("%s[0]", texts(".versions time")))
 	p.expectMoment(p.eval(`document.querySelector('.versions time').dataset.at`))
 	p.expect(lines, "second")
 
@@ -142,7 +142,7 @@ func (pr project) testPlot(t *testing.T) {
 				{deltaY: -400, clientX: document.querySelector('#marks [aria-current]').offsetLeft + 36}))`)
 		},
 	} {
-		ticks := p.eval(texts("#axis span"))
+		ticks := p.eval("%s", texts("#axis span"))
 		zoom()
 		p.await(`(ticks => ticks.length > 2 && String(ticks) !== %q)(%s)`, ticks, texts("#axis span"))
 		p.expect("#marks [aria-current]", "nightly")

@@ -62,6 +62,14 @@ type Author struct {
 	Process uint32 `cbor:",omitempty"`
 }
 
+// AuthorOf converts a stored author.
+func AuthorOf(a ids.Author) Author {
+	if a.Node == 0 || a.UID == ids.UnknownUID {
+		return Author{Node: a.Node, Process: a.Process}
+	}
+	return Author{Node: a.Node, UID: &a.UID, Process: a.Process}
+}
+
 // Event is one change to a file.
 type Event struct {
 	Time   hlc.Timestamp

@@ -138,7 +138,8 @@ func TestImage(t *testing.T) {
 		"\x89PNG\r\n\x1a\n\x00":                                       "image/png",
 		"GIF89a\x00<script></script>":                                 "image/gif",
 		`<?xml version="1.0" encoding="iso-8859-1"?><!-- c --><svg/>`: "image/svg+xml",
-		"<html><svg/></html>":                                         "", "BMW": "", "%PDF-\x00": "", "": "", "Write <svg> to draw.": "",
+
+		"<html><svg/></html>": "", "BMW": "", "%PDF-\x00": "", "": "", "Write <svg> to draw.": "",
 	} {
 		w := serve(t, map[string]string{"f.png": text}).get("image?path=f.png")
 		h := w.Header()
@@ -186,7 +187,8 @@ func TestRepliesAreBounded(t *testing.T) {
 		if c := decode[comparison](t, w); !strings.Contains(c.Note, want) || w.Body.Len() > 100*maxRows {
 			t.Errorf("%s: note %q, %d bytes", name, c.Note, w.Body.Len())
 		}
-		if v := decode[preview](t, s.get("contents?path=z/"+name)); !strings.Contains(v.Note, want) || len(v.Lines) > maxRows {
+		v := decode[preview](t, s.get("contents?path=z/"+name))
+		if !strings.Contains(v.Note, want) || len(v.Lines) > maxRows {
 			t.Errorf("%s: note %q, %d lines", name, v.Note, len(v.Lines))
 		}
 	}

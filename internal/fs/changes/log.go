@@ -311,11 +311,7 @@ func (q *logQuery) describe(i int) (*mountcall.Event, error) {
 	default:
 		return nil, nil
 	}
-	author := q.authorOf(l)
-	e.Author.Node, e.Author.Process = author.Node, author.Process
-	if author.Node != 0 && author.UID != ids.UnknownUID {
-		e.Author.UID = &author.UID
-	}
+	e.Author = mountcall.AuthorOf(q.authorOf(l))
 	return e, nil
 }
 

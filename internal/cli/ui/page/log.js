@@ -26,7 +26,7 @@ function row(s, r, info) {
     el('strong', {}, title(s, r, total)),
     total > 1 && actions.flatMap(a => [' ', actionBadge(a, `${r.counts[a].toLocaleString('en')} ${a}`)]),
     el('small', {class: 'dim'}, r.author || 'unknown author', ' · ', stamp(r.after),
-      total === 1 && r.events > 1 && r.after - r.first > 1 && ` · ${count(r.events, 'change')} since ${clock(r.first)}`)));
+      total === 1 && r.after - r.first > 1 && ` · ${count(r.events, 'change')} since ${clock(r.first)}`)));
   const details = el('details', {}, summary);
   details.addEventListener('toggle', () => details.append(paths(s, r, total)), {once: true});
   const browse = (text, at) => el('a', {class: 'button', href: href({path: s.path, at}),
