@@ -129,7 +129,7 @@ func TestRestore(t *testing.T) {
 				t.Errorf("%d records of data were added", got-stored)
 			}
 
-			m.sh(t, `cd d; echo ONE >f; touch -d 2020-01-01 f; ln f ../outside; rm sub/link
+			m.sh(t, `cd d; echo ONE >f; touch -d 2020-01-01 f; chattr +d f; rm sub/link
 				ln -f g empty; echo more >>suid; rm -r sub/deep
 				echo file >sub/deep; rm symlink fifo; mkdir -p fifo/new; ln -s g symlink; echo filled >sparse
 				setfattr -n user.c -v 3 g; setfattr -x system.posix_acl_access g; chown 7:7 shared
@@ -288,6 +288,12 @@ func TestLogAcrossRestore(t *testing.T) {
 		if all := reply.Events; err != nil || len(all) == 0 || all[len(all)-1].Time > deleted {
 			t.Errorf("%s: got %+v, %v", path, all, err)
 		}
+	}
+	at := m.moment(t)
+	m.sh(t, "echo y >d/new; mv d/new d/f")
+	since := m.restore(t, restoreRequest{Path: "d", At: at}).Before
+	if got := m.logText(t, mountcall.LogRequest{Path: "d", Since: since}); !strings.Contains(got, "modified d/f") {
+		t.Errorf("the log of a replacement: %s", got)
 	}
 	for _, path := range []string{".", "d", "d/f"} {
 		if got := m.logText(t, mountcall.LogRequest{Path: path}); strings.Contains(got, command.StagingPrefix) {

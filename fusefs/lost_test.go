@@ -39,7 +39,7 @@ func TestWriteToLostFile(t *testing.T) {
 	}
 }
 
-// A partial restore keeps the names of lost files that were moved. Errors name the path in history.
+// A partial restore moves lost files back to their old names. Errors name the path in history.
 func TestRestoreAroundLostFiles(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir -p d/sub; cd d; for f in a b sub/c; do : >>$f; done; echo text >good; echo text >sub/good")
@@ -48,19 +48,17 @@ func TestRestoreAroundLostFiles(t *testing.T) {
 	at := m.moment(t)
 	m.sh(t, "cd d; mv a moved; mv sub sub2; ln b link; echo new >new")
 	reply := m.restore(t, restoreRequest{Path: "d", At: at, Partial: true})
-	const want = "b\ngood\nmoved\nsub/good\nsub2/c"
+	const want = "a\nb\ngood\nsub/c\nsub/good"
 	if got := m.sh(t, "find d -type f -printf '%P\\n' | sort"); got != want || !reply.LostNow {
 		t.Errorf("the files are %q, want %q; %+v", got, want, reply)
 	}
 	if r := m.restore(t, restoreRequest{Path: "d/b", At: at, Partial: true}); r.Lost != 1 {
 		t.Errorf("the restore of a lost file: %+v", r)
 	}
-	m.sh(t, "mv d/moved d/good")
-	_, err := m.restoreAs(0, restoreRequest{Path: "d", At: at, Partial: true}, nil)
-	if errs.KindOf(err) != errs.Exists {
-		t.Errorf("with a lost file in the way: %v", err)
-	}
-	_, err = m.restoreAs(0, restoreRequest{Path: "d/sub", At: at, To: "copy"}, nil)
+	m.sh(t, "mv d/a d/good")
+	m.restore(t, restoreRequest{Path: "d", At: at, Partial: true})
+	m.expect(t, "", "cat d/good; find d -type f -printf '%P\\n' | sort", "text\n"+want)
+	_, err := m.restoreAs(0, restoreRequest{Path: "d/sub", At: at, To: "copy"}, nil)
 	if err == nil || !strings.HasPrefix(err.Error(), `"d/sub/c": `) {
 		t.Errorf("to another path: %v", err)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/api/mountcall"
 	commands "dfs/internal/cli/history"
+	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -45,11 +46,11 @@ func TestRestoreOfDiscardedHistory(t *testing.T) {
 		t.Errorf("diff of a discarded directory: %v", err)
 	}
 	req := restoreRequest{Path: "d", At: at, Partial: true}
-	m.sh(t, "mv d/scratch d/moved")
+	m.sh(t, "mv d/scratch d/moved; chattr +i d/moved")
 	if _, err := m.restoreAs(0, req, nil); errs.KindOf(err) != errs.NotEmpty {
 		t.Errorf("a restore that would remove files without history: %v", err)
 	}
-	m.sh(t, "mv d/moved d/scratch")
+	m.sh(t, "chattr -i d/moved") // now it can be moved back
 	if got := fmt.Sprint(m.restore(t, req).Expired); got != "[d/busy d/scratch d/db/table]" {
 		t.Errorf("left out %s", got)
 	}
@@ -57,14 +58,20 @@ func TestRestoreOfDiscardedHistory(t *testing.T) {
 		"f:old busy:new scratch/a:old scratch/b:new db/table:new")
 }
 
-// A file that must keep its inode, in another group than its old contents, gets a copy of them.
+// A file gets a copy of its old contents if it cannot share them, as when their shard has just moved.
 func TestRestoreCopiesBetweenGroups(t *testing.T) {
 	m, _ := mountRemote(t)
 	m.sh(t, `mkdir d; cd d; umask 0; for f in a b c d; do seq 30000 >$f
 		echo $f | dd of=$f bs=4096 seek=100 conv=notrunc status=none; truncate -s 500000 $f; done`)
 	const summary = "cd d; cksum *; stat -c %s,%b *"
 	want, at := m.sh(t, summary), m.moment(t)
-	m.sh(t, "cd d; umask 0; for f in a b c d; do seq 100000 >new; mv new $f; done")
+	m.sh(t, "cd d; umask 0; for f in a b c d; do seq 100000 >$f; done")
+	m.store.FailWith(func(sub ids.Subgroup, op []byte) errs.Kind {
+		if _, isClone := contents.DecodeCloneFrom(op); sub != ids.Namespace && isClone {
+			return errs.CrossDevice
+		}
+		return errs.OK
+	})
 	reply, err := m.restoreAs(1001, restoreRequest{Path: "d", At: at}, nil)
 	if must(t, err); reply.Copied == 0 {
 		t.Error("no bytes were copied")

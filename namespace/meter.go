@@ -153,6 +153,43 @@ func (c *change) meter(op []byte) errs.Kind {
 	return errs.OK
 }
 
+// A Demand is an upper bound on what a series of operations adds to a Meter. It lets a caller find out
+// before the first of them whether a quota accepts the last.
+type Demand struct{ metadata, logged uint64 }
+
+// maxOpOverhead bounds the length of an operation without its names and values.
+const maxOpOverhead = 64
+
+func (d *Demand) log(bytes int) { d.logged += uint64(max(0, maxOpOverhead+bytes-freeOpBytes)) }
+
+// AddName counts a Create or a Link. target is that of a symbolic link.
+func (d *Demand) AddName(name, target string) {
+	d.metadata += uint64(nameCost + len(target))
+	d.log(len(name) + len(target))
+}
+
+// Rename counts a Rename.
+func (d *Demand) Rename(oldName, newName string) { d.log(len(oldName) + len(newName)) }
+
+// SetXattr counts a SetXattr.
+func (d *Demand) SetXattr(name, value string) {
+	d.metadata += uint64(xattrCost + len(name) + len(value))
+	d.log(len(name) + len(value))
+}
+
+// Admit fails with errs.OverQuota unless the quota has room for a demand at a time.
+func (q *Quota) Admit(d Demand, now hlc.Timestamp) error {
+	if d.metadata > 0 && q.Metadata+d.metadata > q.MetadataLimit() {
+		return errs.New(errs.OverQuota, "quota exceeded: names and attributes need %d bytes, and the limit is %d",
+			q.Metadata+d.metadata, q.MetadataLimit())
+	}
+	if d.logged > 0 && q.Logged(now)+d.logged > q.HistoryBudget() {
+		return errs.New(errs.OverQuota, "the history budget has no room for %d bytes of long names and attributes",
+			d.logged)
+	}
+	return nil
+}
+
 // Bulky reports whether an encoded operation carries a long extended attribute or symlink target.
 // The log stores failed operations too, so callers submit a bulky one only if Try accepts it.
 func Bulky(op []byte) bool {

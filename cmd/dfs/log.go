@@ -124,10 +124,7 @@ func (e *env) log(ctx context.Context, path string, flags logFlags) error {
 func (p *historyPrinter) author(a mountcall.Author) (node, user string) {
 	node, user = "-", "-"
 	if a.Node != 0 {
-		node = fmt.Sprintf("node %d", a.Node)
-	}
-	if a.Node.IsClient() {
-		node = fmt.Sprintf("client %d", a.Node.ClientNumber())
+		node = a.Node.Name()
 	}
 	if a.UID != nil {
 		user = p.user(*a.UID)
@@ -225,14 +222,29 @@ type eventJSON struct {
 	Time   string           `json:"time"`
 	Action mountcall.Action `json:"action"`
 	pathJSON
-	Size   int64      `json:"size"`
-	Node   uint32     `json:"node,omitempty"`
-	Client uint32     `json:"client,omitempty"`
-	UID    *uint32    `json:"uid,omitempty"`
-	User   string     `json:"user,omitempty"`
-	Old    *stateJSON `json:"old,omitempty"`
-	New    *stateJSON `json:"new,omitempty"`
-	Patch  string     `json:"patch,omitempty"`
+	Size int64 `json:"size"`
+	authorJSON
+	Old   *stateJSON `json:"old,omitempty"`
+	New   *stateJSON `json:"new,omitempty"`
+	Patch string     `json:"patch,omitempty"`
+}
+
+type authorJSON struct {
+	Node   uint32  `json:"node,omitempty"`
+	Client uint32  `json:"client,omitempty"`
+	UID    *uint32 `json:"uid,omitempty"`
+	User   string  `json:"user,omitempty"`
+}
+
+func newAuthorJSON(a mountcall.Author, userName func(uid uint32) string) authorJSON {
+	j := authorJSON{Node: uint32(a.Node), UID: a.UID}
+	if a.Node.IsClient() {
+		j.Node, j.Client = 0, a.Node.ClientNumber()
+	}
+	if a.UID != nil {
+		j.User = userName(*a.UID)
+	}
+	return j
 }
 
 func (p *historyPrinter) logJSON(ctx context.Context, events []mountcall.Event, patch bool) logJSON {
@@ -241,15 +253,7 @@ func (p *historyPrinter) logJSON(ctx context.Context, events []mountcall.Event, 
 		s := cmp.Or(event.New, event.Old)
 		j := eventJSON{
 			Time: event.Time.String(), Action: event.Action, pathJSON: newPathJSON(p.statePath(s)), Size: s.Size,
-			UID: event.Author.UID, Old: p.stateJSON(event.Old), New: p.stateJSON(event.New),
-		}
-		if node := event.Author.Node; node.IsClient() {
-			j.Client = node.ClientNumber()
-		} else {
-			j.Node = uint32(node)
-		}
-		if j.UID != nil {
-			j.User = p.user(*j.UID)
+			authorJSON: newAuthorJSON(event.Author, p.user), Old: p.stateJSON(event.Old), New: p.stateJSON(event.New),
 		}
 		if patch && ctx.Err() == nil {
 			j.Patch = p.eventPatch(events, i)

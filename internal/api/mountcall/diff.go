@@ -30,6 +30,6 @@ type Change struct {
 	Action   Action
 	Old, New *State // Old is nil for Added, and New for Removed
 	// Fields names what differs: "contents", "type", "mode", "owner", "mtime", "xattrs", "flags"
-	// or "links". The mtime and the link count of a directory are not compared.
+	// or "links". The mtime of a directory is not compared, and links count only within the request's path.
 	Fields []string `cbor:",omitempty"`
 }

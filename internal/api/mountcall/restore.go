@@ -2,14 +2,15 @@ package mountcall
 
 import "dfs/internal/leaf/hlc"
 
-// Restore makes a path what it was at a retained moment. The mount first replies with the plan, in
-// one or more parts, and then with the progress.
+// Restore makes a path what it was at a retained moment, or brings back what a deletion removed. The
+// mount first replies with the plan, in one or more parts, and then with the progress. If other programs change
+// the tree meanwhile, further changes may follow.
 var Restore = Call[RestoreRequest, RestoreReply]{Method: "restore", Repeatable: true}
 
 // RestoreRequest is the request of Restore.
 type RestoreRequest struct {
 	Path string
-	At   hlc.Timestamp // 0 for the moment before Path was deleted
+	At   hlc.Timestamp // 0 to undelete Path or, if that is a live directory, below it
 	To   string        // a path that does not exist, in a directory that does; "" for Path itself
 	From string        // the path that the file had at At, if that was not Path; not for a directory
 	// Partial leaves alone the paths whose history at At has been discarded. Without it, those are an
@@ -29,10 +30,11 @@ type RestoreRequest struct {
 // RestoreReply is the state of a Restore. The first replies may have only Expired. Each later one
 // has all other fields, except for Changes.
 type RestoreReply struct {
-	At hlc.Timestamp // the moment that is restored
-	// Fuller is a moment shortly before At at which an undeleted directory had further entries, or 0.
-	Fuller hlc.Timestamp
-	// Top is the highest path that changes: the target, or a missing directory above it.
+	At hlc.Timestamp // the moment that is restored; for an undelete, the earliest of any path
+	// Deletion is what an undelete takes back. It is nil if the path went by a rename.
+	Deletion *Deletion `cbor:",omitempty"`
+	// Top is the highest path that changes: the target, a missing directory above it or, for an undelete in
+	// a directory that exists, a path below it.
 	Top string
 	New bool // Top did not exist
 	// Before is a moment just before the first change, or 0 if the call changes nothing.
@@ -41,6 +43,7 @@ type RestoreReply struct {
 	Changes []RestoreChange // those that earlier replies have not listed
 	Bytes   int64           // of the contents to restore, without holes
 	Reduced int             // files that do not get their old owner, group or mode, for lack of rights
+	Split   int             // files that become copies, because a hard link leaves the path or crosses a quota
 	Purged  int             // files whose old contents are purged, and whose names are left alone
 	Lost    int             // the same for contents that are lost; see RestoreRequest.Partial
 	LostNow bool            // the path had lost files at Before, so a restore of that moment must be Partial
@@ -56,4 +59,17 @@ type RestoreChange struct {
 	Path   string
 	From   string `cbor:",omitempty"` // the path before a rename
 	Dir    bool
+	At     hlc.Timestamp `cbor:",omitempty"` // the moment from which an undelete takes the path
+}
+
+// A Deletion is the set of removals that an undelete takes back.
+type Deletion struct {
+	First, Last hlc.Timestamp // the times of its removals
+	Author      Author        // of most of them
+
+	// The other fields count the removed paths below the target that do not come back.
+	Reused       int           // those of this deletion whose names are in use again
+	Earlier      int           // those of earlier deletions
+	EarlierSince hlc.Timestamp // the RestoreRequest.Since that includes all of Earlier
+	Others       int           // those that programs removed in the course of their work
 }

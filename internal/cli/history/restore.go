@@ -17,7 +17,7 @@ import (
 
 // RestoreOptions says what Restore does. The zero value undeletes.
 type RestoreOptions struct {
-	At hlc.Timestamp // the moment to restore; 0 for the one before the path was deleted
+	At hlc.Timestamp // the moment to restore; 0 to undelete
 	// To is where to put the restored files: a path that does not exist, relative to the target's
 	// Mount.Dir. If it is "", they replace the target, and what the target has gained since is
 	// removed.
@@ -49,7 +49,7 @@ type Restored struct {
 // returns nil, the changes are durable. If nothing had the path then, it follows renames as Log does.
 //
 // Bad input changes nothing. It fails with errs.NotFound, errs.Exists, errs.AccessDenied,
-// errs.NotPermitted, errs.ReadOnly, errs.OverQuota, or as mountcall.ResolveTime does. After any
+// errs.NotPermitted, errs.ReadOnly, errs.OverQuota, errs.Busy, or as mountcall.ResolveTime does. After any
 // other failure the call can be repeated, and the result has an Undo if the target may have
 // changed.
 func Restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restored, error) {

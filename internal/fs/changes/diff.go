@@ -35,8 +35,10 @@ type treeDiff struct {
 type diffSide struct {
 	at        hlc.Timestamp
 	names     index.Reader
-	top       string       // the path that is compared
-	unmatched []*diffEntry // parents before their entries
+	top       string // the path that is compared
+	topIno    ids.Ino
+	links     map[ids.Ino]int // the results of linksInside
+	unmatched []*diffEntry    // parents before their entries
 }
 
 // diffEntry is an entry on one side.
@@ -134,7 +136,7 @@ func (d *treeDiff) top(s *diffSide, path string) (_ *diffEntry, err error) {
 	if !d.c.Reads.Intact(d.c.Ctx, e.Ino, s.at) {
 		return nil, d.c.History.ErrDiscarded(d.c.Ctx, path, e.Ino, s.at)
 	}
-	s.top = then
+	s.top, s.topIno, s.links = then, e.Ino, map[ids.Ino]int{}
 	return &diffEntry{Entry: e, path: then}, nil
 }
 
@@ -348,12 +350,12 @@ func (d *treeDiff) compare(a, b *diffEntry) (err error) {
 		change.Action, change.Fields = mountcall.Modified, []string{"type"}
 	case old.attr.Lost || now.attr.Lost:
 		change.Action = mountcall.Unknown
-		change.Fields = slices.DeleteFunc(old.differences(now), func(field string) bool { return field == "mtime" })
+		change.Fields = slices.DeleteFunc(d.differences(old, now), func(field string) bool { return field == "mtime" })
 		if a.movedTo(b) {
 			change.Action = mountcall.Renamed
 		}
 	default:
-		change.Action, change.Fields = mountcall.Changed, old.differences(now)
+		change.Action, change.Fields = mountcall.Changed, d.differences(old, now)
 		if !old.sameData(now) && !d.rewritten(a, b, old, now) {
 			change.Action, change.Fields = mountcall.Modified, slices.Insert(change.Fields, 0, "contents")
 		}
@@ -365,6 +367,40 @@ func (d *treeDiff) compare(a, b *diffEntry) (err error) {
 	}
 	d.result.Changes = append(d.result.Changes, change)
 	return d.checkSize()
+}
+
+// differences names the attributes in which two files differ. Hard links count only within the path that is
+// compared, so a backup made with cp -al changes nothing in the original.
+func (d *treeDiff) differences(old, now *fileAt) []string {
+	fields := old.differences(now)
+	if !old.inode.IsDir() && old.inode.Nlink != now.inode.Nlink &&
+		d.linksInside(&d.from, old.ino) != d.linksInside(&d.to, now.ino) {
+		fields = append(fields, "links")
+	}
+	return fields
+}
+
+// linksInside returns the number of names that a file has at or below the top of one side.
+func (d *treeDiff) linksInside(s *diffSide, ino ids.Ino) int {
+	if ino == s.topIno {
+		return 1
+	}
+	if _, known := s.links[ino]; !known {
+		var dirs []ids.Ino
+		namespace.Links(s.names, ino, func(dir ids.Ino, _ string) bool {
+			dirs = append(dirs, dir)
+			return true
+		})
+		for _, dir := range dirs {
+			for depth := 0; dir != 0 && dir != s.topIno && depth < history.MaxDepth; depth++ {
+				dir = d.c.History.ParentOf(s.names, dir)
+			}
+			if dir == s.topIno {
+				s.links[ino]++
+			}
+		}
+	}
+	return s.links[ino]
 }
 
 // maxCompared is the size of the largest file whose bytes are compared although its mtime differs.

@@ -88,7 +88,6 @@ func (s *fileAt) differences(t *fileAt) (fields []string) {
 	add("mtime", !a.IsDir() && s.mtime() != t.mtime())
 	add("xattrs", !maps.Equal(s.xattrs, t.xattrs))
 	add("flags", a.Flags != b.Flags)
-	add("links", !a.IsDir() && a.Nlink != b.Nlink)
 	return fields
 }
 

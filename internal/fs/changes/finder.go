@@ -21,6 +21,7 @@ type logChange struct {
 	time     hlc.Timestamp
 	old, new entryAt    // zero if the file did not exist
 	author   ids.Author // zero if it must be looked up
+	replaced entryAt    // the file that had the new name of a rename, if any
 }
 
 // entryAt is an entry at a retained timestamp.
@@ -413,6 +414,9 @@ func (s *changeFinder) pairRenames() {
 				k = key{at: l.new.at, dir: l.new.Dir, name: l.new.Name}
 			}
 			if end := ends[k]; end != nil && end.time != 0 && (l.old.at == 0 || byName) {
+				if l.old.at != 0 {
+					l.replaced = end.old
+				}
 				l.old, end.time = cmp.Or(l.old, end.old), 0
 			}
 		}

@@ -203,9 +203,15 @@ func (q *logQuery) events(limit int, fn func(mountcall.Event) error) error {
 		if err != nil {
 			return err
 		}
-		for _, e := range batch {
+		for i, e := range batch {
 			if e == nil || q.namesOnly && listed[e.Old.Path] || !staged.fold(e) {
 				continue
+			}
+			if replaced := q.changes[first+i].replaced; e.Action == mountcall.Added && replaced.at != 0 {
+				if _, e.Old, err = q.state(replaced); err != nil {
+					return err
+				}
+				e.Action = mountcall.Modified
 			}
 			if q.namesOnly {
 				listed[e.Old.Path] = true
@@ -304,7 +310,7 @@ func (q *logQuery) describe(i int) (*mountcall.Event, error) {
 	case !inPlace || oldState.Path != newState.Path && old.sameData(now):
 		e.Action = mountcall.Renamed
 	case !old.sameData(now):
-	case slices.ContainsFunc(old.differences(now), func(field string) bool { return field != "links" }):
+	case len(old.differences(now)) > 0:
 		e.Action = mountcall.Changed
 	case old.attr.Lost || now.attr.Lost:
 		e.Action = mountcall.Unknown

@@ -19,6 +19,9 @@ const ItemBytes = 256
 // ends. The paths of a deep tree take memory in proportion to the square of its depth.
 func (c *Call) Hold(bytes int) { c.extra.Add(int64(bytes / ItemBytes)) }
 
+// Release takes back all that Hold has counted, for a call that starts over.
+func (c *Call) Release() { c.extra.Store(0) }
+
 // CheckItems records that the call holds n changes. It fails if those are too many, or if the call
 // is canceled.
 func (c *Call) CheckItems(n int) error {

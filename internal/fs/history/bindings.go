@@ -48,9 +48,18 @@ func (h *History) Lineage(ctx index.Scope, retained retention.Retained, path []n
 
 // BindingsIn returns the bindings of a name in the directories of a lineage, newest first.
 func (h *History) BindingsIn(ctx index.Scope, retained retention.Retained, dirs []Binding, name string) []Binding {
-	var all []Binding
+	return during(retained, dirs, func(dir ids.Ino) []Binding { return h.Bindings(ctx, retained, dir, name) })
+}
+
+// EntriesIn is like BindingsIn, but includes the time for which a budget or a rule has discarded the inode.
+func (h *History) EntriesIn(ctx index.Scope, retained retention.Retained, dirs []Binding, name string) []Binding {
+	return during(retained, dirs, func(dir ids.Ino) []Binding { return h.entries(ctx, retained, dir, name) })
+}
+
+// during returns what find returns for each directory of a lineage, clipped to that directory's interval.
+func during(retained retention.Retained, dirs []Binding, find func(dir ids.Ino) []Binding) (all []Binding) {
 	for _, dir := range dirs {
-		for _, t := range h.Bindings(ctx, retained, dir.Ino, name) {
+		for _, t := range find(dir.Ino) {
 			if t, ok := t.within(retained, dir.Since, dir.Until); ok {
 				all = append(all, t)
 			}
@@ -77,14 +86,22 @@ type Binding struct {
 // after its last retained timestamp.
 func (h *History) Bindings(ctx index.Scope, retained retention.Retained, dir ids.Ino, name string) []Binding {
 	var all []Binding
+	for _, t := range h.entries(ctx, retained, dir, name) {
+		if t, ok := t.within(t.Readable(ctx, h.store, retained), t.Since, t.Until); ok {
+			all = append(all, t)
+		}
+	}
+	return all
+}
+
+// entries returns the stored versions of a directory entry that a retained timestamp sees, newest first.
+func (h *History) entries(ctx index.Scope, retained retention.Retained, dir ids.Ino, name string) (all []Binding) {
 	until := hlc.Latest
 	key := namespace.DirentKey(dir, name)
 	h.store.History(ctx, ids.Namespace, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 		if !deleted && retained.Any(since, until) {
-			ino, typ, err := namespace.DecodeDirent(value)
-			t := Binding{Dir: dir, Ino: ino, Type: typ, Since: since, Until: until}
-			if t, ok := t.within(t.Readable(ctx, h.store, retained), since, until); ok && err == nil {
-				all = append(all, t)
+			if ino, typ, err := namespace.DecodeDirent(value); err == nil {
+				all = append(all, Binding{Dir: dir, Ino: ino, Type: typ, Since: since, Until: until})
 			}
 		}
 		until = since

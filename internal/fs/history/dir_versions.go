@@ -66,7 +66,7 @@ func (h *History) collectChanges(
 		return ctx.Err()
 	}
 	dirs := []Binding{t}
-	for name := range h.allNames(ctx, dirs, "") {
+	for name := range h.AllNames(ctx, dirs, "") {
 		for _, child := range h.BindingsIn(ctx, retained, dirs, name) {
 			changes[child.Since] += 2 // a rename that replaces a file is no removal
 			if child.Until < t.Until && child.Until > retained.From {
@@ -105,57 +105,4 @@ func (c treeChanges) versions(retained retention.Retained, until hlc.Timestamp) 
 	}
 	slices.Reverse(found)
 	return found
-}
-
-// beforeRemoval returns the last timestamp before the burst of removals, such as rm -r, with which
-// a directory lost its name at until. If the directory had been empty for a while, it is the burst
-// that emptied it.
-func (c treeChanges) beforeRemoval(until hlc.Timestamp) hlc.Timestamp {
-	first := until
-	for _, at := range slices.Backward(slices.Sorted(maps.Keys(c))) {
-		if at < first && (c[at] >= 0 || first-at >= dirVersionGap && first < until) {
-			break
-		}
-		first = min(first, at)
-	}
-	return first - 1
-}
-
-// slowRemovalGap is the longest pause between removals that may be one action, as during a failover
-// or with rm -i.
-const slowRemovalGap = hlc.Timestamp(time.Minute)
-
-// beforeSlowRemoval returns the last timestamp before the removals that led up to the timestamp
-// last, with no new name in between. It returns last if there are none.
-func (c treeChanges) beforeSlowRemoval(last hlc.Timestamp) hlc.Timestamp {
-	for _, at := range slices.Backward(slices.Sorted(maps.Keys(c))) {
-		switch {
-		case at > last:
-		case c[at] > 0 || last-at >= slowRemovalGap:
-			return last
-		case c[at] < 0:
-			last = at - 1
-		}
-	}
-	return last
-}
-
-// BeforeRemoval returns the last retained timestamp at which a removed directory was still full: that
-// before the burst of removals that emptied it. If slower removals led up to those, fuller is the
-// timestamp before them, and otherwise 0.
-func (h *History) BeforeRemoval(
-	ctx context.Context, retained retention.Retained, dir Binding,
-) (at, fuller hlc.Timestamp, _ error) {
-	changes, err := h.changesBelow(ctx, retained, dir)
-	if err != nil {
-		return 0, 0, err
-	}
-	at = dir.Until - 1
-	if full, ok := retained.Resolve(changes.beforeRemoval(dir.Until)); ok && full >= dir.Since {
-		at = full
-	}
-	if full, ok := retained.Resolve(changes.beforeSlowRemoval(at)); ok && full >= dir.Since && full < at {
-		fuller = full
-	}
-	return at, fuller, nil
 }

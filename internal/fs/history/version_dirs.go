@@ -119,11 +119,11 @@ func versionNode(versionDir Node, ver version, at hlc.Timestamp) Node {
 	return Tree{LiveDir: versionDir.Ino, Route: route, Top: ver.Ino}.node(at, ver.Dir, versionDir.Name)
 }
 
-// namePage is the number of names that allNames reads at a time.
+// namePage is the number of names that AllNames reads at a time.
 const namePage = 512
 
-// allNames yields, in order, the names greater than after that the directories have or had.
-func (h *History) allNames(ctx index.Scope, dirs []Binding, after string) iter.Seq[string] {
+// AllNames yields, in order, the names greater than after that the directories have or had.
+func (h *History) AllNames(ctx index.Scope, dirs []Binding, after string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for {
 			var names []string // a page from each source
@@ -164,7 +164,7 @@ func (h *History) listHistory(v *Viewer, n Node) (Listing, error) {
 	}
 	o := v.accessFinder(v.CheckList)
 	var entries []Entry
-	for name := range h.allNames(v.ctx, dirs, "") {
+	for name := range h.AllNames(v.ctx, dirs, "") {
 		switch err := findVisible(o, h.BindingsIn(v.ctx, retained, dirs, name)); vfs.KindOf(err) {
 		case errs.OK:
 			key := Node{Kind: VersionDir, Ino: n.Ino, Name: name}

@@ -167,24 +167,3 @@ func TestDirectoryVersionTimes(t *testing.T) {
 		}
 	}
 }
-
-func TestMomentBeforeRemovals(t *testing.T) {
-	const s = hlc.Timestamp(time.Second)
-	const end = 1000 * s
-	for name, c := range map[string]struct {
-		changes    treeChanges
-		at, fuller hlc.Timestamp
-	}{
-		"rm -r":           {treeChanges{s: 2, end - 2: -1, end - 1: -1}, end - 3, end - 3},
-		"emptied earlier": {treeChanges{s: 2, 9 * s: -1, 9*s + 1: -1}, 9*s - 1, 9*s - 1},
-		"always empty":    {treeChanges{s: 0}, end - 1, end - 1},
-		"stalled":         {treeChanges{s: 2, 9 * s: -1, end - 5*s: -1, end - 1: -1}, end - 2, end - 5*s - 1},
-		"with a writer":   {treeChanges{s: 2, end - 3: -1, end - 2: 0, end - 1: -1}, end - 2, end - 4},
-		"with a new name": {treeChanges{s: 2, end - 3: -1, end - 2: 2, end - 1: -1}, end - 2, end - 2},
-	} {
-		at := c.changes.beforeRemoval(end)
-		if fuller := c.changes.beforeSlowRemoval(at); at != c.at || fuller != c.fuller {
-			t.Errorf("%s: got %d and %d, want %d and %d", name, at, fuller, c.at, c.fuller)
-		}
-	}
-}

@@ -1,7 +1,6 @@
 package restore
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -10,9 +9,7 @@ import (
 
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/vfs"
-	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -22,6 +19,9 @@ const (
 
 	capabilityXattr = "security.capability"
 	setIDBits       = namespace.ModeSetuid | namespace.ModeSetgid
+
+	// hintFlags are the flags of chattr(1) that a restore sets. The others would keep it from being undone.
+	hintFlags = namespace.NoDump | namespace.NoAtime
 )
 
 var (
@@ -128,6 +128,7 @@ func (u user) maySet(name string) bool {
 type attrs struct {
 	mode, uid, gid uint32
 	xattrs         map[string]string
+	flags          namespace.FileFlags
 	atime, mtime   int64
 	keepTimes      bool // the caller may not set the times
 	quota          ids.Quota
@@ -136,6 +137,7 @@ type attrs struct {
 func attributesOf(s *inodeState) attrs {
 	return attrs{
 		mode: s.Mode, uid: s.UID, gid: s.GID, xattrs: s.xattrs, atime: s.Atime, mtime: s.Mtime, quota: s.Quota,
+		flags: s.Flags & hintFlags,
 	}
 }
 
@@ -145,7 +147,7 @@ func (a attrs) equal(b attrs) bool {
 }
 
 func (a attrs) equalBesidesTimes(b attrs) bool {
-	return a.mode == b.mode && a.uid == b.uid && a.gid == b.gid && maps.Equal(a.xattrs, b.xattrs)
+	return a.mode == b.mode && a.uid == b.uid && a.gid == b.gid && a.flags == b.flags && maps.Equal(a.xattrs, b.xattrs)
 }
 
 // withoutPrivileges returns the attributes without those that would make a program privileged.
@@ -206,60 +208,4 @@ func (u user) attributes(it *item, kept *inodeState) attrs {
 	}
 	a.uid = owner
 	return a
-}
-
-// recheck fails with errs.Busy if the plan's checks of permissions no longer hold for the next batch.
-// The caller can delay each batch for as long as it likes, by not reading the replies.
-func (r *runner) recheck(ctx index.Scope) error {
-	if r.user.privileged {
-		return nil
-	}
-	var removals []removal
-	var items []*item
-	switch removed, changed, linked, dated := r.removed, r.changed, r.linked, r.dated; {
-	case removed < len(r.removals):
-		removals = nextBatch(r.removals, &removed)
-	case changed < len(r.items):
-		items = nextBatch(r.items, &changed)
-	case linked < len(r.links):
-		items = nextBatch(r.links, &linked)
-	case dated < len(r.dirs):
-		items = nextBatch(r.dirs, &dated)
-	case r.top != nil:
-		items = []*item{r.top}
-	}
-	names, err := r.rs.reads.Latest(ctx, ids.Namespace)
-	if err != nil {
-		return err
-	}
-	// The restore itself changes no owner, and the permissions only of what the user owns.
-	differs := func(planned *inodeState) bool {
-		now, err := namespace.Stat(names, planned.ino)
-		return err == nil && (now.UID != planned.UID || now.Flags != planned.Flags ||
-			!r.user.owns(planned) && namespace.PermissionOf(names, planned.ino, &now) != planned.perm)
-	}
-	taken := func(it *item) bool { // an inode that the restore has created
-		now, err := namespace.Stat(names, it.ino)
-		return err == nil && now.UID != r.user.UID
-	}
-	revoked := func(it *item) bool {
-		return it.kept() && differs(it.cur) || !it.kept() && it.ino != 0 && taken(it)
-	}
-	changed := func(path string) error {
-		return hint.Add(errs.New(errs.Busy, "%q was replaced or got other permissions during the restore", path),
-			"run the command again")
-	}
-	return cmp.Or(vfs.InParallel(len(removals), func(i int) error {
-		e := removals[i]
-		ino, _, err := namespace.Lookup(names, e.parent, e.name)
-		if err == nil && (ino != e.file.ino || differs(e.file) || differs(e.dir)) {
-			return changed(e.path)
-		}
-		return nil
-	}), vfs.InParallel(len(items), func(i int) error {
-		if it := items[i]; revoked(it) || !it.kept() && revoked(it.parent) {
-			return changed(it.path())
-		}
-		return nil
-	}))
 }

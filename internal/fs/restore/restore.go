@@ -3,9 +3,7 @@ package restore
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"hash/fnv"
-	"path"
+	"errors"
 	"slices"
 	"sync"
 
@@ -13,16 +11,16 @@ import (
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
-	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
-// changesPerReply bounds the size of a reply.
-const changesPerReply = 4096
+const (
+	changesPerReply = 4096 // bounds the size of a reply
+	maxPlans        = 8    // for one request, while other programs keep changing the tree
+)
 
 // Config describes the mount that restores. All fields are required.
 type Config struct {
@@ -78,305 +76,156 @@ func (rs *Restorer) acquire(ctx context.Context, t target) (release func(), err 
 	}
 }
 
+// A job is the work on one request, which may take several plans.
+type job struct {
+	*Restorer
+	c      *command.Call
+	req    mountcall.RestoreRequest
+	user   user
+	source *source // nil if the target is to be removed
+	locks  *vfs.LockSet
+
+	reply    mountcall.RestoreReply
+	reported map[string]bool // the paths whose changes have been sent; nil before the first plan
+}
+
 // Restore serves mountcall.Restore.
-func (rs *Restorer) Restore(c *command.Call, req mountcall.RestoreRequest) (reply mountcall.RestoreReply, err error) {
+func (rs *Restorer) Restore(c *command.Call, req mountcall.RestoreRequest) (mountcall.RestoreReply, error) {
 	release, err := rs.acquire(c.Ctx, target{c.Creds.UID, c.Dir, cmp.Or(req.To, req.Path)})
 	if err != nil {
-		return reply, err
+		return mountcall.RestoreReply{}, err
 	}
 	defer release()
-	run, err := rs.prepare(c, req, &reply)
-	if err != nil {
-		return reply, err
+	j := &job{Restorer: rs, c: c, req: req, locks: rs.fs.NewLockSet(c.Ctx.Author().Process)}
+	defer func() {
+		ctx, cancel := context.WithTimeout(rs.ctx, linger)
+		defer cancel()
+		j.locks.Close(ctx)
+	}()
+	if err := j.prepare(); err != nil {
+		return j.reply, err
 	}
-	changes := run.changes()
-	reply.At, reply.Bytes, reply.Reduced, reply.Purged = run.at, run.bytes, run.reduced, run.purged
-	reply.Lost, reply.LostNow = run.lost, run.lostNow
-	for expired := range slices.Chunk(run.expired, changesPerReply) {
-		if err := c.Send(mountcall.RestoreReply{Expired: expired}); err != nil {
-			return reply, err
+	for range maxPlans {
+		if err = j.attempt(); !errors.Is(err, errConflict) {
+			break
 		}
+		c.Release()
 	}
-	if !req.DryRun && len(changes) > 0 {
-		res, err := rs.fs.Do(c.Ctx, ids.Namespace, namespace.NoOp()) // later than all that the plan has read
-		if err != nil {
-			return reply, err
-		}
-		reply.Before = res.Timestamp
-		_, reply.Total = run.progress()
+	if errors.Is(err, errConflict) {
+		err = hint.Add(err, "stop the programs that change it, and run the command again")
+	} else if err == nil && j.reply.Before != 0 {
+		err = rs.fs.Sync(c.Ctx)
 	}
-	for reply.Changes = range slices.Chunk(changes, changesPerReply) {
-		if err := c.Send(reply); err != nil {
-			return reply, err
-		}
-	}
-	reply.Changes = nil
-	for done := reply.Before == 0; !done; {
-		done, err = run.step(c.Ctx)
-		rs.flushNames()
-		reply.Done, _ = run.progress()
-		if reply.Copied = run.copied; err == nil && !done {
-			err = c.Send(reply)
-		}
-		if err != nil {
-			run.abandon()
-			return reply, err
-		}
-	}
-	return reply, nil
+	return j.reply, err
 }
 
-// prepare checks a request and plans its changes. It sets reply.Top, reply.New and
-// reply.Fuller.
-func (rs *Restorer) prepare(
-	c *command.Call, req mountcall.RestoreRequest, reply *mountcall.RestoreReply,
-) (*runner, error) {
-	p, err := rs.newPlanner(c, req)
-	if err != nil {
-		return nil, err
-	}
-	top, err := p.findTarget(c, req)
-	if err != nil {
-		return nil, err
-	}
-	if p.at = req.At; req.At == 0 {
-		if p.at, reply.Fuller, err = rs.deletedAt(c, req.Path); err != nil {
-			return nil, err
-		}
-	}
-	if err := rs.history.CheckMoment(c.Ctx, p.at); err != nil {
-		return nil, err
-	}
-	if p.then, err = rs.reads.NamespaceAt(c.Ctx, p.at); err != nil {
-		return nil, err
-	}
-	reply.Top, reply.New = top.path(), top.cur == nil
-	if req.To != "" {
-		top.source = cmp.Or(req.From, req.Path)
-	}
-	run := &runner{rs: rs, user: p.user}
-	switch source, err := c.LookupAt(cmp.Or(req.From, req.Path), p.at); {
-	case vfs.KindOf(err) == errs.NotFound && req.Remove && req.To == "" && top.name != ".":
-		if top.cur != nil {
-			if err := p.remove(top); err != nil {
-				return nil, err
-			}
-		}
-	case vfs.KindOf(err) == errs.NotFound:
-		return nil, hint.Add(err, "dfs log shows when it existed")
-	case err != nil:
-		return nil, err
-	case !rs.reads.Intact(c.Ctx, source.Ino, p.at):
-		return nil, rs.history.ErrDiscarded(c.Ctx, req.Path, source.Ino, p.at)
-	case req.From != "" && (source.Type == namespace.Directory || len(top.only) > 0):
-		return nil, errs.New(errs.NotFound, "%s did not exist at %v", req.Path, p.at)
-	default:
-		if err := p.planFrom(source, top, run); err != nil {
-			return nil, err
-		}
-	}
-	run.plan = p.plan
-	if err := run.checkRetained(c); err != nil {
-		return nil, err
-	}
-	return run, hint.Add(run.checkLimits(c), "free some space or raise the limit; see dfs quota")
-}
-
-func (rs *Restorer) newPlanner(c *command.Call, req mountcall.RestoreRequest) (p *planner, err error) {
+// prepare checks the request and finds its source.
+func (j *job) prepare() (err error) {
+	c, req := j.c, j.req
 	if err := c.Admit(); err != nil {
-		return nil, err
+		return err
 	}
 	if !req.DryRun && c.ReadOnly != nil {
-		return nil, hint.Add(c.ReadOnly, "%s", cmp.Or(hint.Of(c.ReadOnly), "restore through a writable mount"))
+		return hint.Add(c.ReadOnly, "%s", cmp.Or(hint.Of(c.ReadOnly), "restore through a writable mount"))
 	}
-	shards := rs.store.DataShards() + 1
-	p = &planner{
-		plan: plan{needs: map[ids.Quota]*quotaNeed{}}, rs: rs, c: c,
-		shardsAt: make([]index.Reader, shards), shardsNow: make([]index.Reader, shards),
-		linked: map[ids.Ino][]*item{}, unnamed: map[ids.Ino]bool{}, partial: req.Partial,
+	if j.user, err = newUser(c); err != nil {
+		return err
 	}
-	if p.user, err = newUser(c); err != nil {
-		return nil, err
+	if req.At == 0 {
+		if j.source, j.reply.Deletion, err = findDeleted(c, req); err == nil {
+			j.reply.At = j.source.earliest()
+		}
+		return err
 	}
-	if !req.DryRun { // the plan must see the writes that have returned
-		if _, err := rs.fs.Do(c.Ctx, ids.Namespace, namespace.NoOp()); err != nil {
-			return nil, err
+	if err := j.history.CheckMoment(c.Ctx, req.At); err != nil {
+		return err
+	}
+	j.reply.At = req.At
+	switch e, err := c.LookupAt(cmp.Or(req.From, req.Path), req.At); {
+	case vfs.KindOf(err) == errs.NotFound && req.Remove && req.To == "" && req.Path != ".":
+	case vfs.KindOf(err) == errs.NotFound:
+		return hint.Add(err, "dfs log shows when it existed")
+	case err != nil:
+		return err
+	case req.From != "" && e.Type == namespace.Directory:
+		return errs.New(errs.NotFound, "%s did not exist at %v", req.Path, req.At)
+	default:
+		j.source = &source{Entry: e, at: req.At}
+	}
+	return nil
+}
+
+// attempt makes a plan and carries it out.
+func (j *job) attempt() error {
+	planner, err := j.newPlanner()
+	if err != nil {
+		return err
+	}
+	if err := planner.make(j.source); err != nil {
+		return err
+	}
+	p := &planner.plan
+	if err := j.excludePrograms(p); err != nil {
+		return err
+	}
+	if err := j.announce(p); err != nil || j.reply.Before == 0 {
+		return err
+	}
+	r := &runner{job: j, plan: p, ops: &pipeline{rs: j.Restorer, ctx: j.c.Ctx}}
+	if err = r.run(); err != nil {
+		r.abandon()
+	}
+	return err
+}
+
+// announce sends the changes of a plan that no earlier one had.
+func (j *job) announce(p *plan) error {
+	changes := slices.DeleteFunc(p.changes(), func(c mountcall.RestoreChange) bool { return j.reported[c.Path] })
+	if j.reported == nil {
+		j.reported = make(map[string]bool, len(changes))
+		if err := j.summarize(p); err != nil {
+			return err
 		}
 	}
-	// The state is not fixed at a timestamp, which garbage collection might discard during a long
-	// plan.
-	p.now, err = c.Viewer.Latest()
-	return p, err
-}
-
-// findTarget returns the item of the path that a request changes or, if directories above that are
-// missing, of the highest of those.
-func (p *planner) findTarget(c *command.Call, req mountcall.RestoreRequest) (*item, error) {
-	target := cmp.Or(req.To, req.Path)
-	names, err := command.SplitPath(target)
-	if err != nil {
-		return nil, err
-	}
-	for _, name := range names {
-		if err := history.CheckNewName(name); err != nil {
-			return nil, err
-		} else if len(name) > namespace.MaxName {
-			return nil, errs.New(errs.NameTooLong, "%q: file name too long", target)
+	if !j.req.DryRun && len(changes) > 0 && j.reply.Before == 0 {
+		res, err := j.fs.Do(j.c.Ctx, ids.Namespace, namespace.NoOp()) // later than all that the plan has read
+		if err != nil {
+			return err
 		}
+		j.reply.Before = res.Timestamp
 	}
-	live, err := c.WalkLive(p.now, names)
-	if err != nil {
-		return nil, err
+	for _, c := range changes {
+		j.reported[c.Path] = true
 	}
-	depth := max(min(len(live), len(names))-1, 0) // of the directory that holds the item
-	dirPath, exists := path.Join(names[:depth]...), len(live) > len(names)
-	switch {
-	case exists && req.To != "":
-		return nil, hint.Add(errs.New(errs.Exists, "%q already exists", target), "give --to a new name")
-	case exists && req.At == 0:
-		return nil, hint.Add(errs.New(errs.Exists, "%q already exists", target),
-			"to replace it by an earlier version, give the time with --at; dfs log lists the versions")
-	case live[depth].Type != namespace.Directory:
-		return nil, hint.Add(errs.New(errs.NotDirectory, "%q is not a directory", dirPath),
-			"restore elsewhere with --to")
-	case req.To != "" && depth < len(names)-1:
-		return nil, hint.Add(errs.New(errs.NotFound, "the directory %q does not exist", path.Dir(target)), "create it")
-	}
-	dir, err := p.loadOne(live[depth], false)
-	if err != nil {
-		return nil, err
-	}
-	top := &item{parent: &item{name: dirPath, cur: dir, ino: dir.ino, want: attributesOf(dir)}}
-	if len(names) == 0 {
-		top.name, top.cur = ".", dir
-		return top, nil
-	}
-	top.name, top.only = names[depth], names[depth+1:]
-	top.cur, err = p.loadEntry(dir.ino, top.name, false)
-	return top, err
-}
-
-// planFrom plans the restore of source. A top that is new is built under a name that depends only
-// on the target and the user, so that a repetition finds and removes what a crash has left.
-func (p *planner) planFrom(source command.Entry, top *item, run *runner) (err error) {
-	for range top.only {
-		parent := p.rs.history.ParentOf(p.then, source.Dir)
-		source = command.Entry{Dir: parent, Ino: source.Dir, Type: namespace.Directory}
-	}
-	if top.old, err = p.loadOne(source, true); err != nil {
-		return err
-	}
-	if top.old.contents.Lost && p.partial && top.cur != nil {
-		p.lost++
-		return nil
-	}
-	if err := p.planTree(top, source.Dir, source.Name); err != nil || top.kept() {
-		return err
-	}
-	hash := fnv.New64a()
-	fmt.Fprint(hash, p.user.UID, "/", top.name)
-	run.top, run.staging = top, fmt.Sprintf("%s%016x", command.StagingPrefix, hash.Sum64())
-	left, err := p.loadEntry(top.parent.ino, run.staging, false)
-	if left == nil {
-		return err
-	}
-	return p.remove(&item{parent: top.parent, name: run.staging, cur: left})
-}
-
-// deletedAt returns the last retained moment at which a path existed. For a directory, it is the
-// moment before the burst of removals that emptied it; see mountcall.RestoreReply for fuller.
-func (rs *Restorer) deletedAt(c *command.Call, name string) (at, fuller hlc.Timestamp, _ error) {
-	names, err := command.SplitPath(name)
-	if err != nil {
-		return 0, 0, err
-	}
-	live, err := c.WalkLive(rs.store.Applied(c.Ctx, ids.Namespace), names)
-	if err != nil {
-		return 0, 0, err
-	}
-	depth := len(live) - 1
-	if live[depth].Type != namespace.Directory || depth == len(names) {
-		depth = max(depth-1, 0)
-	}
-	retained := rs.store.Retained(c.Ctx)
-	found, err := c.Viewer.Lineage(retained, live[depth].Ino)
-	if err != nil {
-		return 0, 0, err
-	}
-	for _, name := range names[depth:] {
-		found = rs.history.BindingsIn(c.Ctx, retained, found, name)
-	}
-	missing := hint.Add(errs.New(errs.NotFound, "no deleted %q is retained", name),
-		"dfs log --deleted DIR lists what can be restored")
-	if len(found) == 0 {
-		return 0, 0, missing
-	}
-	last := found[0]
-	at = last.Until - 1
-	if last.Until == hlc.Latest {
-		at, err = rs.history.Present(c.Ctx)
-		return at, 0, err
-	}
-	if _, err := c.LookupAt(name, at); vfs.KindOf(err) == errs.AccessDenied {
-		return 0, 0, missing // the names in that directory were private
-	}
-	if last.Type == namespace.Directory {
-		return rs.history.BeforeRemoval(c.Ctx, retained, last)
-	}
-	return at, 0, nil
-}
-
-// checkRetained fails if garbage collection may have removed something that the plan has read.
-func (r *runner) checkRetained(c *command.Call) error {
-	if err := r.rs.history.CheckMoment(c.Ctx, r.at); err != nil {
-		return err
-	}
-	for _, it := range slices.Concat(r.dirs, r.items) {
-		if err := r.rs.reads.CheckThinned(c.Ctx, it.old.ino, r.at, namespace.Intact); err != nil && len(it.only) == 0 {
-			return oldPathError(it, err)
-		}
-		if r.rs.reads.IsPurged(c.Ctx, it.old.ino, r.at) {
-			return oldPathError(it, vfs.ErrPurged)
+	reply := j.reply
+	for reply.Changes = range slices.Chunk(changes, changesPerReply) {
+		if err := j.c.Send(reply); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-// checkLimits fails with errs.OverQuota unless the whole restore fits in the quotas.
-func (r *runner) checkLimits(c *command.Call) error {
-	for id, need := range r.needs {
-		q, _ := namespace.GetQuota(r.rs.store.Applied(c.Ctx, ids.Namespace), id)
-		if left := int64(q.Files - min(q.Files, q.Used)); q.Files > 0 && need.files > left {
-			return errs.New(errs.OverQuota, "quota exceeded: %d more files are needed, and %d are left",
-				need.files, left)
+// summarize puts the figures of a plan into the reply, and sends the paths that have expired.
+func (j *job) summarize(p *plan) error {
+	reply, scope := &j.reply, p.scope()
+	reply.Top, reply.New = scope.path, p.isNew || scope != p.top && !scope.passive
+	reply.Bytes, reply.Reduced, reply.Split, reply.LostNow = p.bytes, p.reduced, p.split, p.lostNow
+	var paths []string
+	for _, it := range p.items {
+		switch it.omitted {
+		case purged:
+			reply.Purged++
+		case lost:
+			reply.Lost++
+		case expired:
+			paths = append(paths, p.sourcePath(it))
 		}
 	}
-	return r.checkQuotas(c.Ctx, r.items)
-}
-
-// changes lists the plan by path. A name that is removed and added again is modified.
-func (r *runner) changes() (all []mountcall.RestoreChange) {
-	replaced := map[string]bool{}
-	for _, it := range slices.Concat(r.items, r.links) {
-		change := mountcall.RestoreChange{Action: mountcall.Modified, Path: it.path(), Dir: it.old.IsDir()}
-		switch {
-		case it.cur == nil:
-			change.Action = mountcall.Added
-		case !it.kept():
-			replaced[change.Path] = true
-		case it.dirty && it.want.equalBesidesTimes(attributesOf(it.cur)):
-			continue // only the time that its entries have changed
-		case !it.write:
-			change.Action = mountcall.Changed
-		}
-		all = append(all, change)
-	}
-	for _, e := range r.removals {
-		if !replaced[e.path] {
-			dir := e.typ == namespace.Directory
-			all = append(all, mountcall.RestoreChange{Action: mountcall.Removed, Path: e.path, Dir: dir})
+	for part := range slices.Chunk(paths, changesPerReply) {
+		if err := j.c.Send(mountcall.RestoreReply{Expired: part}); err != nil {
+			return err
 		}
 	}
-	slices.SortFunc(all, func(a, b mountcall.RestoreChange) int { return cmp.Compare(a.Path, b.Path) })
-	return all
+	return nil
 }

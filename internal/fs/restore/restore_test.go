@@ -159,7 +159,7 @@ func TestRestoreRechecksPermissions(t *testing.T) {
 			}
 			return nil
 		})
-		if errs.KindOf(err) != errs.Busy || w.tree(".") != want {
+		if errs.KindOf(err) != errs.AccessDenied || w.tree(".") != want {
 			t.Errorf("restore of %s after %q: %v\n got %s\nwant %s", path, meanwhile, err, w.tree("."), want)
 		}
 	}

@@ -5,10 +5,8 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"time"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -19,213 +17,320 @@ import (
 const (
 	batchNames = 256       // names whose operations are in flight together
 	batchBytes = 256 << 20 // contents after which a batch ends, in case they have to be copied
-	chunkSize  = 128 << 10 // bytes in one read or write of contents that cannot be shared
-	// maxCloneAttempts bounds how often a copy is sent because its check of retention came too
-	// early.
-	maxCloneAttempts = 3
-	linger           = 2 * time.Second // how long an interrupted restore waits for its operations
 )
 
 // A runner carries out a plan, one batch at a time.
 type runner struct {
-	plan
-	rs   *Restorer
-	user user
-	// top is the top of the tree if that is new. It has the name staging until it is complete.
-	top     *item
-	staging string
-
-	removed, changed, linked, dated int   // how much of the plan's lists is done
-	copied                          int64 // bytes that could not be shared
+	*job
+	plan *plan
+	ops  *pipeline
 }
 
-// A pipeline submits operations without waiting for each.
-type pipeline struct {
-	rs      *Restorer
-	ctx     index.Scope
-	pending []pendingOp
-	err     error // the first failure, after which nothing more is submitted
+// A stage is a list of steps of one kind.
+type stage struct {
+	steps int
+	// batch does at least one step, beginning with first, and returns how many.
+	batch func(first int) (int, error)
 }
 
-type pendingOp struct {
-	sub  ids.Subgroup
-	op   []byte
-	call vfs.Call
-	then func(vfs.Result, error) error
+// newStage returns the stage in which do is offered up to batchNames steps at a time.
+func newStage[T any](steps []T, do func([]T) (int, error)) stage {
+	return stage{len(steps), func(first int) (int, error) { return do(steps[first:min(first+batchNames, len(steps))]) }}
 }
 
-// submit submits an operation. wait passes its outcome to then, which returns any failure.
-func (p *pipeline) submit(sub ids.Subgroup, op []byte, then func(vfs.Result, error) error, data ...[]byte) {
-	if p.err != nil {
-		return
-	}
-	call, err := p.rs.fs.Submit(p.ctx, sub, op, data...)
-	if err != nil {
-		p.err = cmp.Or(then(vfs.Result{}, err), err)
-		return
-	}
-	p.pending = append(p.pending, pendingOp{sub, op, call, then})
-}
-
-// wait waits for the submitted operations, and returns the first failure.
-func (p *pipeline) wait() error {
-	pending := p.pending
-	p.pending = nil
-	ctx, cancel := lingering(p.ctx, p.rs.ctx)
-	defer cancel()
-	for _, o := range pending {
-		res, err := o.call.Wait(ctx)
-		if vfs.KindOf(err) == errs.Interrupted {
-			p.rs.fs.Tasks.Start(func() {
-				if res, err := o.call.Wait(p.rs.ctx); err == nil {
-					p.rs.fs.Bypassed(o.sub, res.Timestamp, o.op)
-				}
-			})
-		} else if err == nil && res.Kind != errs.OK {
-			err = res.Kind
-		} else if err == nil {
-			p.rs.fs.Bypassed(o.sub, res.Timestamp, o.op)
+func (r *runner) stages() []stage {
+	var hidden, staged, visible []*item // directories
+	for _, it := range r.plan.items {
+		switch {
+		case !it.isDir() || it.passive || it.omitted != 0:
+		case it.hidden && it.staging != "":
+			hidden, staged = append(hidden, it), append(staged, it)
+		case it.hidden:
+			hidden = append(hidden, it)
+		case it.dirty || it.update:
+			visible = append(visible, it)
 		}
-		p.err = cmp.Or(p.err, o.then(res, err))
 	}
-	return p.err
+	return []stage{
+		newStage(r.plan.asides, r.rename),
+		newStage(r.plan.earlyDirs, r.restoreInodes),
+		newStage(r.plan.renames, r.rename),
+		newStage(r.plan.removals, r.remove),
+		newStage(r.plan.inodes, r.restoreInodes),
+		newStage(r.plan.links, r.link),
+		newStage(hidden, r.dateDirs),
+		newStage(staged, func(dirs []*item) (int, error) { return len(dirs), r.publish(dirs) }),
+		newStage(visible, r.dateDirs),
+	}
 }
 
-// lingering returns a context that ends linger after ctx does, or with mount. An interrupted
-// restore uses it to learn what it has created.
-func lingering(ctx, mount context.Context) (context.Context, context.CancelFunc) {
-	longer, cancel := context.WithCancel(mount)
-	stop := context.AfterFunc(ctx, func() { time.AfterFunc(linger, cancel) })
-	return longer, func() { stop(); cancel() }
+// run does all stages, and reports the progress before each batch.
+func (r *runner) run() error {
+	stages := r.stages()
+	r.reply.Total = r.reply.Done
+	for _, s := range stages {
+		r.reply.Total += s.steps
+	}
+	for _, s := range stages {
+		for first := 0; first < s.steps; {
+			if err := r.c.Send(r.reply); err != nil {
+				return err
+			}
+			count, err := s.batch(first)
+			err = cmp.Or(r.ops.wait(), err)
+			if r.flushNames(); err != nil {
+				return err
+			}
+			first, r.reply.Done = first+count, r.reply.Done+count
+		}
+	}
+	return nil
+}
+
+// submit submits an operation on the namespace whose result does not matter.
+func (r *runner) submit(path string, op namespace.Op) {
+	r.ops.submit(ids.Namespace, op.Encode(), failure(path))
 }
 
 // failure returns the callback for an operation whose result does not matter.
-func (it *item) failure() func(vfs.Result, error) error {
-	return func(_ vfs.Result, err error) error { return pathError(it, err) }
+func failure(path string) func(vfs.Result, error) error {
+	return func(_ vfs.Result, err error) error { return stepError(path, err) }
 }
 
-// progress returns how many steps of the plan are done, and their total.
-func (r *runner) progress() (done, total int) {
-	return r.removed + r.changed + r.linked + r.dated, len(r.removals) + len(r.items) + len(r.links) + len(r.dirs)
-}
-
-// step does the next batch, and reports whether the restore is complete and durable.
-func (r *runner) step(ctx index.Scope) (done bool, err error) {
-	if err := r.recheck(ctx); err != nil {
-		return false, err
+// stepError is pathError for the outcome of an operation. The plan rules out some, unless the tree has changed.
+func stepError(path string, err error) error {
+	switch vfs.KindOf(err) {
+	case errs.NotFound, errs.Exists, errs.NotEmpty, errs.IsDirectory, errs.NotDirectory, errs.CrossDevice:
+		return conflictAt(path)
 	}
-	p := &pipeline{rs: r.rs, ctx: ctx}
-	switch {
-	case r.removed < len(r.removals):
-		r.removeNames(p, nextBatch(r.removals, &r.removed))
-	case r.changed < len(r.items):
-		return false, r.restoreInodes(p)
-	case r.linked < len(r.links):
-		for _, it := range nextBatch(r.links, &r.linked) {
-			op := namespace.Link{Ino: it.linkTo.ino, Parent: it.parent.ino, Name: it.name}
-			p.submit(ids.Namespace, op.Encode(), it.failure())
-		}
-	case r.dated < len(r.dirs):
-		for _, it := range nextBatch(r.dirs, &r.dated) {
-			if !it.kept() || it.dirty || it.cur.Mtime != it.want.mtime {
-				r.setTimes(p, it)
-			}
-		}
-	default:
-		return true, r.finish(ctx, p)
+	return pathError(path, err)
+}
+
+// rename does the renames up to the first that depends on another, which could not be verified yet.
+func (r *runner) rename(batch []rename) (int, error) {
+	type name struct {
+		dir  ids.Ino
+		name string
 	}
-	return false, p.wait()
-}
-
-// nextBatch returns the batch of all that begins at *done, and advances that.
-func nextBatch[T any](all []T, done *int) []T {
-	batch := all[*done:min(*done+batchNames, len(all))]
-	*done += len(batch)
-	return batch
-}
-
-func (r *runner) removeNames(p *pipeline, batch []removal) {
-	for _, e := range batch {
-		op := namespace.Unlink{Parent: e.parent, Name: e.name}.Encode()
-		if e.typ == namespace.Directory {
-			op = namespace.Rmdir{Parent: e.parent, Name: e.name}.Encode()
-		}
-		p.submit(ids.Namespace, op, func(_ vfs.Result, err error) error {
-			if err == nil || vfs.KindOf(err) == errs.NotFound {
-				return nil
-			}
-			return errs.Wrap(vfs.KindOf(err), err, "remove %q", e.path)
-		})
-	}
-}
-
-// restoreInodes creates or changes the next inodes. A file has its owner and permissions before it
-// has contents, and is a privileged program only afterwards.
-func (r *runner) restoreInodes(p *pipeline) error {
-	var batch, written []*item
-	var bytes int64
-	for _, it := range r.items[r.changed:] {
-		if len(batch) == batchNames || bytes > batchBytes || it.parent.ino == 0 {
+	used := map[name]bool{}
+	for i, m := range batch {
+		from, to := name{m.from.ino, m.oldName}, name{m.to.ino, m.newName}
+		if used[from] || used[to] {
+			batch = batch[:i]
 			break
 		}
-		if batch = append(batch, it); it.write {
-			written, bytes = append(written, it), bytes+it.old.contents.Bytes
+		used[from], used[to] = true, true
+	}
+	err := r.verify(len(batch), func(v *verifier, i int) (string, bool) { return batch[i].file.path, v.rename(batch[i]) })
+	if err != nil {
+		return 0, err
+	}
+	for _, m := range batch {
+		r.submit(m.file.path, namespace.Rename{
+			OldParent: m.from.ino, OldName: m.oldName, NewParent: m.to.ino, NewName: m.newName, Flags: m.flags,
+		})
+	}
+	return len(batch), nil
+}
+
+func (r *runner) remove(batch []*entry) (int, error) {
+	err := r.verify(len(batch), func(v *verifier, i int) (string, bool) {
+		e := batch[i]
+		return e.path, v.directory(e.dir.ino, e.dir) && v.disposable(e.dir.ino, e.name, e)
+	})
+	if err != nil {
+		return 0, err
+	}
+	for _, e := range batch {
+		r.ops.remove(e.path, e.dir.ino, e.name, e.IsDir())
+	}
+	return len(batch), nil
+}
+
+// nextInodes returns the items that can be restored together.
+func (r *runner) nextInodes(items []*item) []*item {
+	bytes, replaced := int64(0), 0
+	for i, it := range items {
+		if bytes > batchBytes || replaced == r.plan.maxReplaced || it.parent.ino == 0 {
+			return items[:i]
+		}
+		if it.write {
+			bytes += it.old.contents.Bytes
+		}
+		if it.replaces != nil {
+			replaced++
 		}
 	}
-	if err := r.checkQuotas(p.ctx, written); err != nil {
-		return err
+	return items
+}
+
+// restoreInodes creates or changes the next inodes.
+func (r *runner) restoreInodes(items []*item) (int, error) {
+	batch := r.nextInodes(items)
+	if err := r.plan.checkBytes(r.c.Ctx, r.fs, batch); err != nil {
+		return 0, err
 	}
+	locked, err := r.lock(overwritten(batch))
+	if err == nil {
+		err = r.verifyInodes(batch)
+	}
+	if err == nil {
+		err = r.fill(batch)
+	}
+	if err == nil {
+		err = r.publish(slices.DeleteFunc(slices.Clone(batch), (*item).isDir))
+	}
+	if err == nil {
+		err = r.locks.Unlock(r.c.Ctx, locked)
+	}
+	return len(batch), err
+}
+
+func (r *runner) verifyInodes(batch []*item) error {
+	return r.verify(len(batch), func(v *verifier, i int) (string, bool) { return batch[i].path, v.inode(batch[i]) })
+}
+
+// fill gives items their inodes, attributes and contents. A file has its owner and permissions before it has
+// contents, and is a privileged program only afterwards.
+func (r *runner) fill(batch []*item) error {
 	has := make([]attrs, len(batch))
 	for i, it := range batch {
-		if it.kept() {
-			has[i] = attributesOf(it.cur)
+		if it.cur != nil {
+			has[i] = attributesOf(it.cur.inodeState)
 		} else {
-			r.create(p, it, &has[i])
+			r.create(it, &has[i])
 		}
 	}
-	if err := p.wait(); err != nil {
+	if err := r.ops.wait(); err != nil {
 		return err
 	}
+	var written []*item
 	for i, it := range batch {
 		if it.write {
-			r.setAttributes(p, it, &has[i], it.want.withoutPrivileges())
+			written = append(written, it)
+			r.setAttributes(it, &has[i], it.want.withoutPrivileges())
 		}
 	}
-	if err := cmp.Or(p.wait(), r.restoreContents(p, written)); err != nil {
+	if err := cmp.Or(r.ops.wait(), r.restoreContents(written)); err != nil {
 		return err
 	}
 	for i, it := range batch {
-		r.setAttributes(p, it, &has[i], it.want)
+		r.setAttributes(it, &has[i], it.want)
 	}
 	for _, it := range batch { // apart from the attributes, because each change of group costs a sync
-		if !it.old.IsDir() {
-			r.setTimes(p, it)
+		if !it.isDir() {
+			r.setTimes(it)
 		}
 	}
-	r.changed += len(batch)
-	return p.wait()
+	return r.ops.wait()
+}
+
+func (r *runner) link(batch []*item) (int, error) {
+	err := r.verify(len(batch), func(v *verifier, i int) (string, bool) {
+		it := batch[i]
+		return it.path, v.inode(it) && v.permitted(it.linkTo.ino, it.linkTo.cur)
+	})
+	if err != nil {
+		return 0, err
+	}
+	for _, it := range batch {
+		it.ino = it.linkTo.ino
+		r.submit(it.path, namespace.Link{Ino: it.ino, Parent: it.parent.ino, Name: cmp.Or(it.staging, it.name)})
+	}
+	if err := r.ops.wait(); err != nil {
+		return 0, err
+	}
+	return len(batch), r.publish(batch)
+}
+
+// publish gives their final names to those items that have a temporary one.
+func (r *runner) publish(items []*item) error {
+	items = slices.DeleteFunc(slices.Clone(items), func(it *item) bool { return it.staging == "" })
+	if len(items) == 0 {
+		return nil
+	}
+	r.fs.FlushCloses(r.c.Ctx)
+	flags := make([]namespace.RenameFlags, len(items))
+	err := r.verify(len(items), func(v *verifier, i int) (string, bool) {
+		it := items[i]
+		if v.lookup(it.parent.ino, it.name) == 0 {
+			flags[i] = namespace.RenameNoReplace
+		}
+		return it.path, v.staged(it)
+	})
+	if err != nil {
+		return err
+	}
+	for i, it := range items {
+		dir := it.parent.ino
+		op := namespace.Rename{OldParent: dir, OldName: it.staging, NewParent: dir, NewName: it.name, Flags: flags[i]}
+		r.ops.submit(ids.Namespace, op.Encode(), func(_ vfs.Result, err error) error {
+			if err == nil || vfs.KindOf(err) == errs.Interrupted { // which may yet take effect
+				it.staging = ""
+			}
+			return stepError(it.path, err)
+		})
+	}
+	return r.ops.wait()
+}
+
+// dateDirs sets the times of directories whose entries are final.
+func (r *runner) dateDirs(batch []*item) (int, error) {
+	if err := r.verifyInodes(batch); err != nil {
+		return 0, err
+	}
+	for _, it := range batch {
+		r.setTimes(it)
+	}
+	return len(batch), nil
+}
+
+// abandon removes what still has a temporary name. It gives up if the mount pauses or an operation is slow.
+// The next restore to this target then removes the rest.
+func (r *runner) abandon() {
+	roots := map[*item]*item{} // from an item to the one at or above it that has a temporary name
+	var created []*item
+	for _, it := range r.plan.items {
+		if root := roots[it.parent]; it.ino != 0 && (root != nil || it.staging != "") {
+			roots[it], created = cmp.Or(root, it), append(created, it)
+		}
+	}
+	slices.Reverse(created)
+	defer r.flushNames()
+	for batch := range slices.Chunk(created, batchNames) {
+		ctx, cancel := context.WithTimeout(r.ctx, linger)
+		ops := &pipeline{rs: r.Restorer, ctx: index.NewScope(ctx)}
+		now, err := r.reads.Latest(ops.ctx, ids.Namespace)
+		for i := 0; i < len(batch) && err == nil; i++ {
+			it, root := batch[i], roots[batch[i]]
+			if ino, _, _ := namespace.Lookup(now, root.parent.ino, root.staging); ino == root.ino {
+				ops.remove(it.path, it.parent.ino, cmp.Or(it.staging, it.name), it.isDir())
+			}
+		}
+		err = cmp.Or(err, ops.wait())
+		if cancel(); err != nil || r.paused() {
+			return
+		}
+	}
 }
 
 // create submits the creation of an item's inode, which stores its attributes in has.
-func (r *runner) create(p *pipeline, it *item, has *attrs) {
+func (r *runner) create(it *item, has *attrs) {
 	op := namespace.Create{
-		Parent: it.parent.ino, Name: it.name, Mode: it.want.mode &^ setIDBits, UID: it.want.uid, GID: it.want.gid,
-		Rdev: it.old.Rdev, Target: it.old.Target, Exclusive: true,
-	}
-	if it == r.top {
-		op.Name = r.staging
+		Parent: it.parent.ino, Name: cmp.Or(it.staging, it.name), Mode: it.want.mode &^ setIDBits,
+		UID: it.want.uid, GID: it.want.gid, Rdev: it.old.Rdev, Target: it.old.Target, Exclusive: true,
 	}
 	if it.old.Type() == namespace.Regular {
-		op.Shards = r.rs.fs.ShardsNear(it.old.ino)
+		op.Shards = r.fs.ShardsNear(it.old.ino)
 	}
 	parent := it.parent.want
 	otherGroup := parent.mode&namespace.ModeSetgid != 0 && parent.gid != op.GID
-	if otherGroup || it.want.xattrs[vfs.ACLAccess] != "" || parent.xattrs[vfs.ACLDefault] != "" {
+	if it.early || otherGroup || it.want.xattrs[vfs.ACLAccess] != "" || parent.xattrs[vfs.ACLDefault] != "" {
 		op.Mode &^= 0o077 // until setAttributes, these bits would apply to other users
 	}
-	p.submit(ids.Namespace, op.Encode(), func(res vfs.Result, err error) error {
+	r.ops.submit(ids.Namespace, op.Encode(), func(res vfs.Result, err error) error {
 		if err != nil {
-			return pathError(it, err)
+			return stepError(it.path, err)
 		}
 		created, err := namespace.DecodeCreateResult(res.Body)
 		it.ino, *has = created.Ino, attributesOf(&inodeState{Inode: created.Inode})
@@ -238,18 +343,18 @@ func (r *runner) create(p *pipeline, it *item, has *attrs) {
 
 // setAttributes submits the operations that change an inode's attributes, apart from its times, and
 // updates has.
-func (r *runner) setAttributes(p *pipeline, it *item, has *attrs, want attrs) {
+func (r *runner) setAttributes(it *item, has *attrs, want attrs) {
 	if has.equalBesidesTimes(want) {
 		return
 	}
 	for _, name := range slices.Sorted(maps.Keys(has.xattrs)) {
 		if _, ok := want.xattrs[name]; !ok {
 			op := namespace.RemoveXattr{Ino: it.ino, Name: name}
-			p.submit(ids.Namespace, op.Encode(), func(_ vfs.Result, err error) error {
+			r.ops.submit(ids.Namespace, op.Encode(), func(_ vfs.Result, err error) error {
 				if vfs.KindOf(err) == errs.NoAttribute {
 					return nil
 				}
-				return pathError(it, err)
+				return stepError(it.path, err)
 			})
 		}
 	}
@@ -262,21 +367,24 @@ func (r *runner) setAttributes(p *pipeline, it *item, has *attrs, want attrs) {
 	}
 	chown := set
 	if chown.Valid &^= namespace.AttrMode; chown.Valid != 0 { // first, because it clears capabilities
-		p.submit(ids.Namespace, chown.Encode(), it.failure())
+		r.submit(it.path, chown)
 	}
 	for _, name := range slices.Sorted(maps.Keys(want.xattrs)) {
 		if value, ok := has.xattrs[name]; !ok || value != want.xattrs[name] || chown.Valid != 0 {
 			op := namespace.SetXattr{Ino: it.ino, Name: name, Value: []byte(want.xattrs[name])}
-			p.submit(ids.Namespace, op.Encode(), it.failure())
+			r.submit(it.path, op)
 		}
 	}
 	if set.Valid &= namespace.AttrMode; set.Valid != 0 { // last, because it would widen an inherited ACL
-		p.submit(ids.Namespace, set.Encode(), it.failure())
+		r.submit(it.path, set)
+	}
+	if has.flags != want.flags {
+		r.submit(it.path, namespace.SetFlags{Ino: it.ino, Flags: want.flags})
 	}
 	*has = want
 }
 
-func (r *runner) setTimes(p *pipeline, it *item) {
+func (r *runner) setTimes(it *item) {
 	switch a := it.want; {
 	case a.keepTimes:
 	case it.old.Type() == namespace.Regular:
@@ -284,219 +392,11 @@ func (r *runner) setTimes(p *pipeline, it *item) {
 			Ino: it.ino, Atime: contents.Time{Kind: contents.TimeAt, At: a.atime},
 			Mtime: contents.Time{Kind: contents.TimeAt, At: a.mtime},
 		}
-		p.submit(r.rs.store.DataShard(it.ino), op.Encode(), it.failure())
+		r.ops.submit(r.store.DataShard(it.ino), op.Encode(), failure(it.path))
 	default:
 		op := namespace.SetAttr{
 			Ino: it.ino, Valid: namespace.AttrAtime | namespace.AttrMtime, Atime: a.atime, Mtime: a.mtime,
 		}
-		p.submit(ids.Namespace, op.Encode(), it.failure())
-	}
-}
-
-// checkQuotas fails with errs.OverQuota unless the contents of items fit, given what the whole
-// restore frees. It waits for the space of files that have just been removed.
-func (r *runner) checkQuotas(ctx index.Scope, items []*item) error {
-	bytes := map[ids.Quota]int64{}
-	for _, it := range items {
-		if it.write {
-			bytes[it.want.quota] += it.old.contents.Bytes
-		}
-	}
-	for id, need := range bytes {
-		if err := r.rs.fs.CheckQuota(ctx, id, need-r.needs[id].freedBytes); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// A contentCopy is the progress of one file's contents.
-type contentCopy struct {
-	*item
-	off      int64 // the contents are in place up to here
-	size     int64 // of the live file
-	attempts int   // consecutive copies that were refused
-	begun    bool
-}
-
-func (c *contentCopy) done() bool { return c.off == c.old.contents.Size && c.size == c.off }
-
-// tag makes the first operation on a file start a version.
-func (c *contentCopy) tag(op contents.Op) []byte {
-	if c.begun {
-		return op.Encode()
-	}
-	c.begun = true
-	return contents.Begin(op.Encode())
-}
-
-// restoreContents gives files their historical contents. Most need one operation, and the others go
-// on in further rounds.
-func (r *runner) restoreContents(p *pipeline, items []*item) error {
-	var left []*contentCopy
-	for _, it := range items {
-		c := &contentCopy{item: it}
-		if left = append(left, c); it.kept() {
-			c.size = contents.MaxSize // a writer may have extended it since the plan
-		}
-	}
-	byGroup := func(a, b *contentCopy) int { return cmp.Compare(r.rs.fs.GroupOf(a.ino), r.rs.fs.GroupOf(b.ino)) }
-	slices.SortStableFunc(left, byGroup)
-	for len(left) > 0 && p.err == nil {
-		var check vfs.RetentionCheck
-		for _, c := range left {
-			switch size := c.old.contents.Size; {
-			case c.off == size:
-				r.truncate(p, c, size)
-			case c.attempts < maxCloneAttempts:
-				r.share(p, c, &check)
-			default:
-				p.err = cmp.Or(p.wait(), pathError(c.item, r.copyBytes(p, c)))
-			}
-		}
-		_ = p.wait()
-		left = slices.DeleteFunc(left, (*contentCopy).done)
-	}
-	for _, it := range items {
-		r.rs.fs.ReportClosed(it.ino)
-	}
-	return p.err
-}
-
-func (r *runner) truncate(p *pipeline, c *contentCopy, size int64) {
-	sub := r.rs.store.DataShard(c.ino)
-	p.submit(sub, c.tag(contents.Truncate{Ino: c.ino, Size: size}), func(res vfs.Result, err error) error {
-		if err == nil {
-			c.size, err = contents.DecodeOffset(res.Body)
-		}
-		return pathError(c.item, err)
-	})
-}
-
-// share submits a Clone of the rest of a file.
-func (r *runner) share(p *pipeline, c *contentCopy, check *vfs.RetentionCheck) {
-	first := !c.begun
-	finish := func(res vfs.Result, err error) error {
-		var length int64
-		switch vfs.KindOf(err) {
-		case errs.OK:
-			if length, err = contents.DecodeLength(res.Body); err == nil && length == 0 {
-				err = history.ErrNotRetained(r.at)
-			}
-			c.off, c.size, c.attempts = c.off+length, max(c.size, c.off+length), 0
-		case errs.CrossDevice:
-			c.attempts, c.begun, err = maxCloneAttempts, !first, nil
-		case errs.Stale:
-			c.attempts, c.begun, err = c.attempts+1, !first, nil
-		}
-		return pathError(c.item, err)
-	}
-	from, err := r.rs.fs.CloneSource(p.ctx, c.old.ino, r.at, c.ino, check)
-	if err != nil {
-		p.err = cmp.Or(p.err, finish(vfs.Result{}, err))
-		return
-	}
-	op := contents.Clone{
-		Src: c.old.ino, SrcOff: c.off, Dst: c.ino, DstOff: c.off, Len: c.old.contents.Size - c.off,
-		Quota: c.want.quota, From: from,
-	}
-	p.submit(r.rs.store.DataShard(c.ino), c.tag(op), finish)
-}
-
-// copyBytes copies a file whose data cannot be shared. It writes nothing that it has not found to
-// be retained after reading it.
-func (r *runner) copyBytes(p *pipeline, c *contentCopy) error {
-	const window = 32 // writes in flight
-	source := history.Node{Kind: history.Historical, Ino: c.old.ino, At: r.at}
-	retained := func(err error) error {
-		err = r.rs.history.CheckRetained(p.ctx, source, err)
-		if err == nil && r.rs.reads.IsPurged(p.ctx, source.Ino, source.At) {
-			return vfs.ErrPurged
-		}
-		return err
-	}
-	ranges, buf := dataRanges(c.old), make([]byte, chunkSize)
-	if err := retained(nil); err != nil {
-		return err
-	}
-	for c.size > 0 && p.err == nil {
-		r.truncate(p, c, 0)
-		_ = p.wait()
-	}
-	for i, part := range ranges {
-		n, err := r.rs.reads.ReadFile(p.ctx, c.old.rows, c.old.ino, part.Off, buf[:part.Len])
-		if err = retained(err); err != nil || p.err != nil {
-			_ = p.wait()
-			return err
-		}
-		op := contents.Write{Ino: c.ino, Off: part.Off, Quota: c.want.quota}
-		p.submit(r.rs.store.DataShard(c.ino), c.tag(op), c.failure(), buf[:n])
-		if r.copied += int64(n); i%window == window-1 {
-			_ = p.wait()
-		}
-	}
-	c.off, c.size = c.old.contents.Size, contents.MaxSize // the next round sets the size
-	return nil
-}
-
-// checkStaging fails if a restore on another mount has taken over the temporary name.
-func (r *runner) checkStaging(ctx index.Scope) error {
-	names, err := r.rs.reads.Latest(ctx, ids.Namespace)
-	if err != nil {
-		return err
-	}
-	if ino, _, _ := namespace.Lookup(names, r.top.parent.ino, r.staging); ino != r.top.ino {
-		return pathError(r.top, errs.New(errs.Busy, "another restore has the same target"))
-	}
-	return nil
-}
-
-// finish gives a new tree its name, and makes the restore durable.
-func (r *runner) finish(ctx index.Scope, p *pipeline) error {
-	if top := r.top; top != nil {
-		if err := r.checkStaging(ctx); err != nil {
-			return err
-		}
-		r.rs.fs.FlushCloses(ctx)
-		op := namespace.Rename{
-			OldParent: top.parent.ino, OldName: r.staging, NewParent: top.parent.ino, NewName: top.name,
-			Flags: namespace.RenameNoReplace,
-		}
-		if p.submit(ids.Namespace, op.Encode(), top.failure()); p.wait() != nil {
-			return p.err
-		}
-		r.top = nil
-	}
-	return r.rs.fs.Sync(ctx)
-}
-
-// abandon removes a new tree that has not got its name. It gives up if the mount pauses or an
-// operation is slow; the next restore to this target then removes the rest.
-func (r *runner) abandon() {
-	if r.top == nil || r.top.ino == 0 {
-		return
-	}
-	var created []removal
-	for _, it := range slices.Backward(slices.Concat(r.items, r.links[:r.linked])) {
-		if it != r.top && (it.ino != 0 || it.linkTo != nil) {
-			created = append(created, removal{parent: it.parent.ino, name: it.name, typ: it.old.Type()})
-		}
-	}
-	remove := func(batch []removal) bool {
-		ctx, cancel := context.WithTimeout(r.rs.ctx, linger)
-		defer cancel()
-		p := &pipeline{rs: r.rs, ctx: index.NewScope(ctx)}
-		r.removeNames(p, batch)
-		return p.wait() == nil && !r.rs.paused()
-	}
-	for batch := range slices.Chunk(created, batchNames) {
-		if !remove(batch) {
-			return
-		}
-	}
-	ctx, cancel := context.WithTimeout(r.rs.ctx, linger)
-	defer cancel()
-	if index.Read(ctx, r.checkStaging) == nil {
-		remove([]removal{{parent: r.top.parent.ino, name: r.staging, typ: r.top.old.Type()}})
+		r.submit(it.path, op)
 	}
 }

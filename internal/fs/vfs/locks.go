@@ -114,9 +114,9 @@ func (t *lockTable) lockResult(ctx context.Context, op []byte) (namespace.LockRe
 	return namespace.DecodeLockResult(res.Body)
 }
 
-// tryLock acquires a lock unless it conflicts with another.
-func (t *lockTable) tryLock(ctx context.Context, req *LockRequest) (acquired bool, err error) {
-	err = WaitKillable(ctx, func(ctx context.Context) error {
+// awaitReady waits until run lets new lock requests go ahead.
+func (t *lockTable) awaitReady(ctx context.Context) error {
+	return WaitKillable(ctx, func(ctx context.Context) error {
 		select {
 		case <-t.ready:
 			return nil
@@ -124,6 +124,11 @@ func (t *lockTable) tryLock(ctx context.Context, req *LockRequest) (acquired boo
 			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the node to be ready")
 		}
 	})
+}
+
+// tryLock acquires a lock unless it conflicts with another.
+func (t *lockTable) tryLock(ctx context.Context, req *LockRequest) (acquired bool, err error) {
+	err = t.awaitReady(ctx)
 	if err == nil && req.mayRelease() {
 		err = t.beforeRelease(ctx)
 	}
@@ -260,10 +265,13 @@ func (t *lockTable) unlockAll(ctx context.Context, h *Handle, owner uint64) (las
 	if err := t.beforeRelease(ctx); err != nil {
 		return nil, err
 	}
+	return t.submitUnlock(ctx, h.lockIno, t.lockOwner(owner))
+}
+
+// submitUnlock is unlockAll for an owner that has written nothing through a mapping.
+func (t *lockTable) submitUnlock(ctx context.Context, ino ids.Ino, owner namespace.LockOwner) (last Call, _ error) {
 	for _, whole := range []bool{false, true} {
-		op := namespace.Unlock{
-			Ino: h.lockIno, Owner: t.lockOwner(owner), Flock: whole, End: namespace.MaxLockEnd,
-		}
+		op := namespace.Unlock{Ino: ino, Owner: owner, Flock: whole, End: namespace.MaxLockEnd}
 		call, err := t.ops.submit(ctx, ids.Namespace, op.Encode())
 		if err != nil {
 			return nil, err

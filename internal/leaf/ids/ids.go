@@ -22,6 +22,14 @@ func (n NodeID) IsClient() bool { return n >= clientBase }
 // ClientNumber is the inverse of ClientID.
 func (n NodeID) ClientNumber() uint32 { return uint32(n &^ clientBase) }
 
+// Name formats a node or client for use in a sentence: "node 3" or "client 1".
+func (n NodeID) Name() string {
+	if n.IsClient() {
+		return fmt.Sprint("client ", n.ClientNumber())
+	}
+	return fmt.Sprint("node ", uint32(n))
+}
+
 // Names formats nodes for use in a sentence: "node 3", "the nodes 1, 3" or "no node".
 func Names(nodes []NodeID) string {
 	if len(nodes) == 0 {

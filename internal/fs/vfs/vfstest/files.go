@@ -17,22 +17,28 @@ import (
 // commands of the script are separated by semicolons, and their paths start at the root:
 //
 //	mkdir PATH | write PATH TEXT | symlink PATH TARGET | ln FROM TO | mv FROM TO | rm PATH
-//	chmod PATH OCTAL | chown PATH UID
+//	chmod PATH OCTAL | chown PATH UID | swap PATH PATH | quota PATH FILES
 //
 // write creates the file if necessary, and replaces its contents in one write run. New inodes belong to
-// root, and have the modes 0755 and 0644.
+// root, and have the modes 0755 and 0644. A quota covers only the direct entries of its directory.
 func (s *Store) Run(t testing.TB, script string) hlc.Timestamp {
+	t.Helper()
+	return s.RunAs(t, ids.Author{}, script)
+}
+
+// RunAs is like Run, and records an author of the changes to the namespace.
+func (s *Store) RunAs(t testing.TB, author ids.Author, script string) hlc.Timestamp {
 	t.Helper()
 	for command := range strings.SplitSeq(script, ";") {
 		args := append(strings.Fields(command), "")
-		s.run(t, args[0], args[1], args[2])
+		s.run(t, author, args[0], args[1], args[2])
 	}
 	return s.Mark()
 }
 
-func (s *Store) run(t testing.TB, verb, target, arg string) {
+func (s *Store) run(t testing.TB, author ids.Author, verb, target, arg string) {
 	t.Helper()
-	do := func(op namespace.Op) vfs.Result { return s.Must(ids.Namespace, op.Encode()) }
+	do := func(op namespace.Op) { s.Must(ids.Namespace, namespace.WithAuthor(op.Encode(), author)) }
 	number := func(base int) uint32 {
 		n, err := strconv.ParseUint(arg, base, 32)
 		if err != nil {
@@ -56,10 +62,19 @@ func (s *Store) run(t testing.TB, verb, target, arg string) {
 		s.Must(s.DataShard(ino), contents.Truncate{Ino: ino, Size: int64(len(arg))}.Encode())
 	case "ln":
 		do(namespace.Link{Ino: ino, Parent: s.InoAt(t, path.Dir(arg)), Name: path.Base(arg)})
-	case "mv":
-		do(namespace.Rename{
+	case "mv", "swap":
+		op := namespace.Rename{
 			OldParent: dir, OldName: name, NewParent: s.InoAt(t, path.Dir(arg)), NewName: path.Base(arg),
-		})
+		}
+		if verb == "swap" {
+			op.Flags = namespace.RenameExchange
+		}
+		do(op)
+	case "quota":
+		do(namespace.SetQuota{Dir: ino, Limits: namespace.Limits{Files: uint64(number(10))}})
+		do(namespace.Inherit{Dir: ino})
+		inode, _ := namespace.Stat(s.Rows(ids.Namespace), ino)
+		do(namespace.Inherited{Quota: inode.Quota})
 	case "rm":
 		if typ == namespace.Directory {
 			do(namespace.Rmdir{Parent: dir, Name: name})

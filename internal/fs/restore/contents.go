@@ -1,0 +1,212 @@
+package restore
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/history"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/errs"
+	"dfs/namespace"
+)
+
+const (
+	chunkSize = 128 << 10 // bytes in one read or write of contents that cannot be shared
+	// maxCloneAttempts bounds how often a copy is sent because its check of retention came too
+	// early.
+	maxCloneAttempts = 3
+)
+
+// samePiece reports whether two pieces are copies of the same bytes. It ignores their positions in the log,
+// which differ between replicas.
+func samePiece(a, b contents.Piece) bool {
+	return a.Len == b.Len && a.Hole == b.Hole && a.Origin == b.Origin
+}
+
+// sameContents reports whether two files are known to have the same bytes. It reads them only if
+// their sizes and modification times are equal and they share no data.
+func (p *planner) sameContents(old, cur *inodeState) (bool, error) {
+	a, b := &old.contents, &cur.contents
+	switch {
+	case a.Size != b.Size || a.Bytes != b.Bytes:
+		return false, nil
+	case a.Bytes == 0, old.ino == cur.ino && a.Ctime == b.Ctime:
+		return true, nil
+	case slices.EqualFunc(piecesOf(old), piecesOf(cur), samePiece):
+		return true, nil
+	case old.Mtime != cur.Mtime || !p.user.may(cur, namespace.MayRead):
+		return false, nil
+	}
+	size := min(a.Size, chunkSize)
+	x, y := make([]byte, size), make([]byte, size)
+	for _, s := range []*inodeState{old, cur} { // where only one has data, the other must read as zeros
+		for _, r := range dataRanges(s) {
+			n, err := p.c.Reads.ReadFile(p.c.Ctx, old.rows, old.ino, r.Off, x[:r.Len])
+			if err != nil {
+				return false, err
+			}
+			m, err := p.c.Reads.ReadFile(p.c.Ctx, cur.rows, cur.ino, r.Off, y[:r.Len])
+			if err != nil || !bytes.Equal(x[:n], y[:m]) {
+				return false, nil // after an error, the file may just have been overwritten
+			}
+		}
+		if a.Bytes == a.Size {
+			break
+		}
+	}
+	return true, nil
+}
+
+func piecesOf(s *inodeState) (all []contents.Piece) {
+	contents.Map(s.rows, s.ino, 0, s.contents.Size, func(p contents.Piece) bool {
+		all = append(all, p)
+		return true
+	})
+	return all
+}
+
+// dataRanges returns the parts of a file that are not holes, none longer than chunkSize.
+func dataRanges(s *inodeState) (all []contents.Part) {
+	for _, p := range piecesOf(s) {
+		for off, end := p.FileOff, p.FileOff+p.Len; off < end && !p.Hole; {
+			if n := len(all) - 1; n < 0 || all[n].Off+all[n].Len != off || all[n].Len == chunkSize {
+				all = append(all, contents.Part{Off: off})
+			}
+			last := &all[len(all)-1]
+			more := min(end-off, chunkSize-last.Len)
+			last.Len, off = last.Len+more, off+more
+		}
+	}
+	return all
+}
+
+// A contentCopy is the progress of one file's contents.
+type contentCopy struct {
+	*item
+	off      int64 // the contents are in place up to here
+	size     int64 // of the live file
+	attempts int   // consecutive copies that were refused
+	begun    bool
+}
+
+func (c *contentCopy) done() bool { return c.off == c.old.contents.Size && c.size == c.off }
+
+// tag makes the first operation on a file start a version.
+func (c *contentCopy) tag(op contents.Op) []byte {
+	if c.begun {
+		return op.Encode()
+	}
+	c.begun = true
+	return contents.Begin(op.Encode())
+}
+
+// restoreContents gives files their historical contents. Most need one operation, and the others go
+// on in further rounds.
+func (r *runner) restoreContents(items []*item) error {
+	var left []*contentCopy
+	for _, it := range items {
+		c := &contentCopy{item: it}
+		if left = append(left, c); it.cur != nil {
+			c.size = contents.MaxSize // a writer may have extended it since the plan
+		}
+	}
+	byGroup := func(a, b *contentCopy) int { return cmp.Compare(r.fs.GroupOf(a.ino), r.fs.GroupOf(b.ino)) }
+	slices.SortStableFunc(left, byGroup)
+	for len(left) > 0 && r.ops.err == nil {
+		var check vfs.RetentionCheck
+		for _, c := range left {
+			switch size := c.old.contents.Size; {
+			case c.off == size:
+				r.truncate(c, size)
+			case c.attempts < maxCloneAttempts:
+				r.share(c, &check)
+			default:
+				r.ops.err = cmp.Or(r.ops.wait(), pathError(c.path, r.copyBytes(c)))
+			}
+		}
+		_ = r.ops.wait()
+		left = slices.DeleteFunc(left, (*contentCopy).done)
+	}
+	for _, it := range items {
+		r.fs.ReportClosed(it.ino)
+	}
+	return r.ops.err
+}
+
+func (r *runner) truncate(c *contentCopy, size int64) {
+	sub := r.store.DataShard(c.ino)
+	r.ops.submit(sub, c.tag(contents.Truncate{Ino: c.ino, Size: size}), func(res vfs.Result, err error) error {
+		if err == nil {
+			c.size, err = contents.DecodeOffset(res.Body)
+		}
+		return pathError(c.path, err)
+	})
+}
+
+// share submits a Clone of the rest of a file.
+func (r *runner) share(c *contentCopy, check *vfs.RetentionCheck) {
+	first := !c.begun
+	finish := func(res vfs.Result, err error) error {
+		var length int64
+		switch vfs.KindOf(err) {
+		case errs.OK:
+			if length, err = contents.DecodeLength(res.Body); err == nil && length == 0 {
+				err = history.ErrNotRetained(c.old.at)
+			}
+			c.off, c.size, c.attempts = c.off+length, max(c.size, c.off+length), 0
+		case errs.CrossDevice:
+			c.attempts, c.begun, err = maxCloneAttempts, !first, nil
+		case errs.Stale:
+			c.attempts, c.begun, err = c.attempts+1, !first, nil
+		}
+		return pathError(c.path, err)
+	}
+	from, err := r.fs.CloneSource(r.c.Ctx, c.old.ino, c.old.at, c.ino, check)
+	if err != nil {
+		r.ops.err = cmp.Or(r.ops.err, finish(vfs.Result{}, err))
+		return
+	}
+	op := contents.Clone{
+		Src: c.old.ino, SrcOff: c.off, Dst: c.ino, DstOff: c.off, Len: c.old.contents.Size - c.off,
+		Quota: c.want.quota, From: from,
+	}
+	r.ops.submit(r.store.DataShard(c.ino), c.tag(op), finish)
+}
+
+// copyBytes copies a file whose data cannot be shared. It writes nothing that it has not found to
+// be retained after reading it.
+func (r *runner) copyBytes(c *contentCopy) error {
+	const window = 32 // writes in flight
+	source := history.Node{Kind: history.Historical, Ino: c.old.ino, At: c.old.at}
+	retained := func(err error) error {
+		err = r.history.CheckRetained(r.c.Ctx, source, err)
+		if err == nil && r.reads.IsPurged(r.c.Ctx, source.Ino, source.At) {
+			return vfs.ErrPurged
+		}
+		return err
+	}
+	ranges, buf := dataRanges(c.old), make([]byte, chunkSize)
+	if err := retained(nil); err != nil {
+		return err
+	}
+	for c.size > 0 && r.ops.err == nil {
+		r.truncate(c, 0)
+		_ = r.ops.wait()
+	}
+	for i, part := range ranges {
+		n, err := r.reads.ReadFile(r.c.Ctx, c.old.rows, c.old.ino, part.Off, buf[:part.Len])
+		if err = retained(err); err != nil || r.ops.err != nil {
+			_ = r.ops.wait()
+			return err
+		}
+		op := contents.Write{Ino: c.ino, Off: part.Off, Quota: c.want.quota}
+		r.ops.submit(r.store.DataShard(c.ino), c.tag(op), failure(c.path), buf[:n])
+		if r.reply.Copied += int64(n); i%window == window-1 {
+			_ = r.ops.wait()
+		}
+	}
+	c.off, c.size = c.old.contents.Size, contents.MaxSize // the next round sets the size
+	return nil
+}

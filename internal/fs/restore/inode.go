@@ -1,0 +1,97 @@
+package restore
+
+import (
+	"cmp"
+	"sync"
+
+	"dfs/internal/fs/command"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// inodeState is all that a restore knows of an inode in one state of the filesystem.
+type inodeState struct {
+	namespace.Inode // with the effective times
+	ino             ids.Ino
+	at              hlc.Timestamp // hlc.Latest for a live inode
+	perm            namespace.Permission
+	xattrs          map[string]string
+	contents        contents.Attr
+	rows            index.Reader // the data shard of a regular file
+}
+
+// A loader reads inodes, live or historical. It is safe for concurrent use.
+type loader struct {
+	c *command.Call
+	// now is not fixed at a timestamp, which garbage collection might discard during a long plan.
+	now     index.Reader
+	readers sync.Map // from a readerKey to a function that returns the reader
+}
+
+type readerKey struct {
+	sub ids.Subgroup
+	at  hlc.Timestamp
+}
+
+// reader returns the state of a subgroup at a timestamp, or the current one for hlc.Latest. It waits for
+// each state only once.
+func (l *loader) reader(sub ids.Subgroup, at hlc.Timestamp) (index.Reader, error) {
+	if sub == ids.Namespace && at == hlc.Latest {
+		return l.now, nil
+	}
+	open, _ := l.readers.LoadOrStore(readerKey{sub, at}, sync.OnceValues(func() (index.Reader, error) {
+		if at == hlc.Latest {
+			return l.c.Reads.Latest(l.c.Ctx, sub)
+		}
+		return l.c.Reads.AsOf(l.c.Ctx, sub, at)
+	}))
+	return open.(func() (index.Reader, error))()
+}
+
+// load reads an inode. It fails with errs.NotFound if that does not exist, or is no longer retained.
+func (l *loader) load(ino ids.Ino, at hlc.Timestamp) (*inodeState, error) {
+	names, err := l.reader(ids.Namespace, at)
+	if err != nil {
+		return nil, err
+	}
+	s := &inodeState{ino: ino, at: at}
+	if s.Inode, err = namespace.Stat(names, ino); err != nil {
+		return nil, err
+	}
+	s.perm = namespace.PermissionOf(names, ino, &s.Inode)
+	size := command.ItemBytes + len(s.Target)
+	if s.XattrBytes > 0 {
+		all, _ := namespace.ListXattr(names, ino)
+		s.xattrs = make(map[string]string, len(all))
+		for _, name := range all {
+			value, _ := namespace.GetXattr(names, ino, name)
+			s.xattrs[name], size = string(value), size+len(name)+len(value)
+		}
+	}
+	if s.Type() == namespace.Regular {
+		if s.rows, err = l.reader(l.c.Store.DataShard(ino), at); err != nil {
+			return nil, err
+		}
+		s.contents, _ = contents.Stat(s.rows, ino)
+		s.Atime, s.Mtime, s.Ctime = s.contents.Times(s.Atime, s.Mtime, s.Ctime)
+	}
+	l.c.Hold(size)
+	return s, l.c.CheckHeld()
+}
+
+// each calls read for each index below count. The calls are concurrent, because they may wait for other nodes.
+func (l *loader) each(count int, read func(i int) error) error {
+	return cmp.Or(vfs.InParallel(count, read), l.c.Ctx.Err())
+}
+
+// quotaOf returns the quota that a live inode is charged to, or 0. An inode may refer to one that was removed.
+func (l *loader) quotaOf(s *inodeState) ids.Quota {
+	if _, ok := namespace.GetQuota(l.now, s.Quota); ok {
+		return s.Quota
+	}
+	return 0
+}

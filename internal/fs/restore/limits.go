@@ -1,0 +1,146 @@
+package restore
+
+import (
+	"cmp"
+
+	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// quotaNeed is what a restore adds to and takes from the usage of a quota.
+type quotaNeed struct {
+	namespace.Demand
+	creates          bool
+	files, peakFiles int64 // the change so far, and its maximum over the steps that create a file
+	freedBytes       int64
+}
+
+func (p *plan) need(id ids.Quota) *quotaNeed {
+	if p.needs[id] == nil {
+		p.needs[id] = new(quotaNeed)
+	}
+	return p.needs[id]
+}
+
+// checkLimits fails with errs.OverQuota or errs.NoSpace unless every step of the plan fits.
+func (p *planner) checkLimits() error {
+	p.countNeeds()
+	p.maxReplaced = batchNames
+	for _, it := range p.items {
+		if err := p.checkAccepted(it); err != nil {
+			return pathError(it.path, err)
+		}
+	}
+	err := p.checkBytes(p.c.Ctx, p.fs, p.inodes)
+	for id, need := range p.needs {
+		if q, exists := namespace.GetQuota(p.now, id); exists && err == nil {
+			err = cmp.Or(p.checkFiles(&q, need), q.Admit(need.Demand, p.c.Store.Physical()))
+		}
+	}
+	if vfs.KindOf(err) == errs.OverQuota {
+		return hint.Add(err, "free some space or raise the limit; see dfs quota")
+	}
+	return err
+}
+
+// checkFiles checks a quota's limit on the number of files, and lowers maxReplaced to what that leaves.
+func (p *planner) checkFiles(q *namespace.Quota, need *quotaNeed) error {
+	if q.Files == 0 || !need.creates {
+		return nil
+	}
+	peak := uint64(int64(q.Used) + need.peakFiles)
+	if peak > q.Files {
+		return errs.New(errs.OverQuota, "quota exceeded: the restore needs room for %d files, and the limit is %d",
+			peak, q.Files)
+	}
+	p.maxReplaced = int(min(uint64(p.maxReplaced), q.Files-peak+1))
+	return nil
+}
+
+// countNeeds goes through the steps in their order.
+func (p *planner) countNeeds() {
+	p.needs = map[ids.Quota]*quotaNeed{}
+	removed := map[ids.Ino]uint32{}
+	remove := func(e *entry) {
+		if e == nil || !e.surplus() {
+			return
+		}
+		if removed[e.ino]++; e.IsDir() || removed[e.ino] == e.Nlink {
+			need := p.need(e.Quota)
+			need.files, need.freedBytes = need.files-1, need.freedBytes+e.contents.Bytes
+		}
+	}
+	for _, it := range p.earlyDirs {
+		p.countInode(it)
+	}
+	for _, r := range p.renames {
+		if p.need(r.to.want.quota).Rename(r.oldName, r.newName); r.flags == 0 {
+			remove(r.occupant)
+		}
+	}
+	for _, e := range p.removals {
+		remove(e)
+	}
+	for _, it := range p.inodes {
+		p.countInode(it)
+		remove(it.replaces)
+	}
+	for _, it := range p.links {
+		p.need(it.linkTo.want.quota).AddName(it.staging+it.name, "")
+		remove(it.replaces)
+	}
+}
+
+func (p *planner) countInode(it *item) {
+	need := p.need(it.want.quota)
+	var has map[string]string
+	if it.cur == nil {
+		if need.files++; !need.creates || need.files > need.peakFiles {
+			need.creates, need.peakFiles = true, need.files
+		}
+		need.AddName(it.staging+it.name, it.old.Target)
+	} else if has = it.cur.xattrs; it.write {
+		need.freedBytes += it.cur.contents.Bytes
+	}
+	for name, value := range it.want.xattrs {
+		if old, ok := has[name]; !ok || old != value {
+			need.SetXattr(name, value)
+		}
+	}
+}
+
+// checkAccepted fails if the filesystem takes nothing new for an item at present.
+func (p *planner) checkAccepted(it *item) error {
+	if !it.isNew() && !it.write && !(it.update && len(it.want.xattrs) > 0) {
+		return nil
+	}
+	want, store := cmp.Or(it.linkTo, it).want, p.c.Store
+	if namespace.Refused(p.now, &namespace.Inode{UID: want.uid, Quota: want.quota}) {
+		return hint.Add(errs.New(errs.OverQuota, "the history budget is exceeded"), "see dfs retention")
+	}
+	if !store.HasDiskSpace(ids.Namespace) || it.write && !store.HasDiskSpace(store.DataShard(it.old.ino)) {
+		return hint.Add(errs.New(errs.NoSpace, "a disk of the cluster is full"), "see dfs status")
+	}
+	return nil
+}
+
+// checkBytes fails with errs.OverQuota unless the contents of items fit, given what the whole restore frees.
+// It waits for the space of files that have just been removed.
+func (p *plan) checkBytes(ctx index.Scope, fs *vfs.FS, items []*item) error {
+	bytes := map[ids.Quota]int64{}
+	for _, it := range items {
+		if it.write {
+			bytes[it.want.quota] += it.old.contents.Bytes
+		}
+	}
+	for id, need := range bytes {
+		if err := fs.CheckQuota(ctx, id, need-p.needs[id].freedBytes); err != nil {
+			return err
+		}
+	}
+	return nil
+}

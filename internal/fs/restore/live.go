@@ -1,0 +1,118 @@
+package restore
+
+import (
+	"path"
+
+	"dfs/internal/fs/command"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/namespace"
+)
+
+// An entry is one name in the live tree.
+type entry struct {
+	*inodeState
+	path string // before the restore
+
+	// These three follow the renames as the planner puts them in order.
+	dir      *entry
+	name     string
+	children map[string]*entry
+
+	unlisted error // why the children of a directory are unknown
+	item     *item // the name of the restored tree that the entry becomes, or nil
+	spared   bool  // it is in a directory that the restore omits
+	replaced bool  // a rename removes it
+}
+
+// surplus reports whether an entry has no place in the restored tree.
+func (e *entry) surplus() bool { return e.item == nil && !e.spared }
+
+// child returns an entry of the directory e. Both may be nil.
+func (e *entry) child(name string) *entry {
+	if e == nil {
+		return nil
+	}
+	return e.children[name]
+}
+
+// readEntry reads a name in a live directory. It returns nil if the name does not exist, or no longer does.
+func (p *planner) readEntry(dir *entry, name string) (*entry, error) {
+	ino, _, err := namespace.Lookup(p.now, dir.ino, name)
+	if vfs.KindOf(err) == errs.NotFound {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	return p.readListed(dir, command.Entry{Name: name, Ino: ino})
+}
+
+func (p *planner) readListed(dir *entry, listed command.Entry) (*entry, error) {
+	s, err := p.load(listed.Ino, hlc.Latest)
+	if vfs.KindOf(err) == errs.NotFound || err == nil && s.Nlink == 0 {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	e := &entry{inodeState: s, path: path.Join(dir.path, listed.Name), dir: dir, name: listed.Name}
+	p.c.Hold(len(e.path))
+	return e, nil
+}
+
+// addEntry makes an entry a part of the plan, which removes it unless an item claims it.
+func (p *planner) addEntry(e *entry) error {
+	if e.IsDir() && len(p.live[e.ino]) > 0 {
+		return conflictAt(e.path) // it was renamed while the planner read the tree
+	}
+	e.moveTo(e.dir, e.name)
+	p.entries, p.live[e.ino] = append(p.entries, e), append(p.live[e.ino], e)
+	p.lostNow = p.lostNow || e.contents.Lost
+	return nil
+}
+
+// moveTo gives an entry a name in a directory.
+func (e *entry) moveTo(dir *entry, name string) {
+	if dir.children == nil {
+		dir.children = map[string]*entry{}
+	}
+	e.dir, e.name, dir.children[name] = dir, name, e
+}
+
+// addTree is addEntry for an entry and all that is below it, level by level.
+func (p *planner) addTree(top *entry) error {
+	for level := []*entry{top}; len(level) > 0; {
+		var dirs []*entry
+		var listed []command.Entry
+		for _, e := range level {
+			if e == nil {
+				continue
+			} else if err := p.addEntry(e); err != nil {
+				return err
+			}
+			for _, child := range p.list(e) {
+				dirs, listed = append(dirs, e), append(listed, child)
+			}
+		}
+		level = make([]*entry, len(listed))
+		err := p.each(len(listed), func(i int) (err error) {
+			level[i], err = p.readListed(dirs[i], listed[i])
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// list returns the entries of a live directory, unless they do not matter or are closed to the caller.
+func (p *planner) list(e *entry) []command.Entry {
+	if it := p.wanted[e.ino]; !e.IsDir() || e.Entries == 0 || it != nil && it.omitted != 0 && e.dir != p.holder.cur {
+		return nil
+	}
+	if e.unlisted = p.user.mayList(e.inodeState); e.unlisted != nil {
+		return nil
+	}
+	return command.ListEntries(p.now, e.ino)
+}

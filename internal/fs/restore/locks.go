@@ -1,0 +1,148 @@
+package restore
+
+import (
+	"cmp"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
+	"dfs/namespace"
+)
+
+// A program that holds a lock on a file relies on what it has read of it. So a restore does not start while a
+// file that it would change is locked. It also locks the files that it overwrites itself, because a database
+// may hold its lock only during each transaction.
+
+const (
+	// lockPatience is how long a restore waits for locks to go. The kernel releases some in the background, so
+	// they outlast their program by a moment.
+	lockPatience = time.Second
+	lockPoll     = 20 * time.Millisecond
+	// maxHeldLocks is the number of files that a restore keeps locked from start to end. It locks any others
+	// only while it writes them.
+	maxHeldLocks = 4096
+)
+
+// sensitive returns the live entries on which a lock means that a program uses what the plan changes.
+func (p *plan) sensitive() (found []*entry) {
+	changed, above := map[string]bool{}, map[string]bool{} // by path
+	mark := func(name string) {
+		changed[name] = true
+		if i := strings.LastIndexByte(name, '-'); i > 0 && slices.Contains([]string{"-journal", "-wal"}, name[i:]) {
+			changed[name[:i]] = true // SQLite locks the database, not its journal
+		}
+		for dir := path.Dir(name); !above[dir]; dir = path.Dir(dir) {
+			above[dir] = true
+		}
+	}
+	for _, it := range p.items {
+		if it.isNew() || it.moved || !it.isDir() && it.update {
+			mark(it.path)
+		}
+	}
+	for _, e := range p.entries {
+		if e.surplus() || e.item != nil && e.item.path != e.path {
+			mark(e.path)
+		}
+	}
+	for _, e := range p.entries {
+		if changed[e.path] || above[e.path] || above[path.Dir(e.path)] && isLockFile(e) {
+			found = append(found, e)
+		}
+	}
+	return found
+}
+
+// isLockFile reports whether a file may exist only to be locked, on behalf of its whole directory. LevelDB,
+// Lucene and MongoDB use such files.
+func isLockFile(e *entry) bool {
+	name := strings.ToLower(path.Base(e.path))
+	return e.Type() == namespace.Regular &&
+		(e.contents.Size == 0 || name == "lock" || slices.Contains([]string{".lock", ".lck", ".pid"}, path.Ext(name)))
+}
+
+// excludePrograms fails with errs.Busy if a program has locked what a plan changes. Unless the restore is a
+// dry run, it then holds locks until unlock.
+func (j *job) excludePrograms(p *plan) error {
+	if j.req.Force {
+		return nil
+	}
+	written := overwritten(p.inodes)
+	if !j.req.DryRun {
+		slices.SortFunc(written, func(a, b *entry) int { return cmp.Compare(b.contents.Size, a.contents.Size) })
+		if _, err := j.lock(written[:min(len(written), maxHeldLocks)]); err != nil {
+			return err
+		}
+	}
+	return j.awaitUnlocked(p.sensitive(), func(e *entry) (*namespace.Lock, error) {
+		for _, l := range namespace.Locks(j.store.Applied(j.c.Ctx, ids.Namespace), e.ino) {
+			if !j.locks.Owns(l) && !j.store.Silent(l.Owner.Node) {
+				return &l, nil
+			}
+		}
+		return nil, nil
+	})
+}
+
+// overwritten returns the live files to which items write.
+func overwritten(items []*item) (files []*entry) {
+	for _, it := range items {
+		if it.write && it.cur != nil {
+			files = append(files, it.cur)
+		}
+	}
+	return files
+}
+
+// lock locks files, and returns the inodes that the job had not locked before.
+func (j *job) lock(files []*entry) (added []ids.Ino, _ error) {
+	files = slices.DeleteFunc(files, func(e *entry) bool { return j.req.Force || j.locks.Has(e.ino) })
+	for _, e := range files {
+		added = append(added, e.ino)
+	}
+	return added, j.awaitUnlocked(files, func(e *entry) (*namespace.Lock, error) {
+		return j.locks.TryLock(j.c.Ctx, e.ino)
+	})
+}
+
+// awaitUnlocked calls probe for each file until that finds no program's lock, for up to lockPatience.
+func (j *job) awaitUnlocked(files []*entry, probe func(*entry) (*namespace.Lock, error)) error {
+	for waited := time.Duration(0); len(files) > 0; waited += lockPoll {
+		if _, err := j.reads.Newest(j.c.Ctx); err != nil {
+			return err
+		}
+		holders := make([]*namespace.Lock, len(files))
+		err := vfs.InParallel(len(files), func(i int) (err error) {
+			holders[i], err = probe(files[i])
+			return err
+		})
+		var locked []*entry
+		for i, l := range holders {
+			if l != nil {
+				locked = append(locked, files[i])
+			}
+		}
+		if files = locked; err != nil || len(files) == 0 {
+			return err
+		}
+		if waited >= lockPatience || !tasks.Sleep(j.c.Ctx, lockPoll) {
+			return errLocked(files[0].path, cmp.Or(holders...))
+		}
+	}
+	return nil
+}
+
+func errLocked(path string, l *namespace.Lock) error {
+	err := errs.New(errs.Busy, "%q is locked by process %d on %s", path, l.PID, l.Owner.Node.Name())
+	if l.PID == 0 {
+		err = errs.New(errs.Busy, "%q is locked by a process on %s", path, l.Owner.Node.Name())
+	}
+	return hint.Add(err, "stop that program first, or restore elsewhere with --to; "+
+		"--force goes ahead, which can corrupt a database that is in use")
+}

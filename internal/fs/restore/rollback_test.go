@@ -1,0 +1,338 @@
+package restore
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/command"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// entries returns all that is at or below a directory, by path.
+func (w *world) entries(top string) map[string]command.Entry {
+	all := map[string]command.Entry{}
+	var walk func(name string, e command.Entry)
+	walk = func(name string, e command.Entry) {
+		all[name] = e
+		for _, child := range command.ListEntries(w.Rows(ids.Namespace), e.Ino) {
+			walk(path.Join(name, child.Name), child)
+		}
+	}
+	walk(top, command.Entry{Ino: w.InoAt(w.t, top), Type: namespace.Directory})
+	return all
+}
+
+func (w *world) text(ino ids.Ino) string {
+	buf := make([]byte, 100)
+	n, _ := w.ReadFile(w.t.Context(), w.Rows(w.DataShard(ino)), ino, 0, buf)
+	return string(buf[:n])
+}
+
+func (w *world) mustRestore(req request) {
+	w.t.Helper()
+	if err := w.restore(0, req, nil); err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+// interfering returns a progress function that runs a script before the first step.
+func (w *world) interfering(script string) func(mountcall.RestoreReply) error {
+	return func(mountcall.RestoreReply) error {
+		if script != "" {
+			w.run(script)
+		}
+		script = ""
+		return nil
+	}
+}
+
+// shuffle makes random changes below d, and returns their script.
+func (w *world) shuffle(rng *rand.Rand, count int) (script []string) {
+	for len(script) < count {
+		all := w.entries("d")
+		paths := slices.Sorted(maps.Keys(all))
+		from, to := paths[rng.IntN(len(paths))], paths[rng.IntN(len(paths))]
+		if all[to].Type != namespace.Directory {
+			to = path.Dir(to)
+		}
+		to = path.Join(to, string(rune('a'+rng.IntN(3))))
+		a, dir := all[from], all[path.Dir(to)].Ino
+		move := namespace.Rename{OldParent: a.Dir, OldName: a.Name, NewParent: dir, NewName: path.Base(to)}
+		swap := move
+		swap.Flags = namespace.RenameExchange
+		create := namespace.Create{Parent: dir, Name: path.Base(to), Mode: namespace.Regular.Mode()}
+		mkdir := create
+		mkdir.Exclusive = true
+		choices := []struct {
+			command string
+			op      namespace.Op
+		}{
+			{"mv " + from + " " + to, move}, {"swap " + from + " " + to, swap}, {"mkdir " + to, mkdir},
+			{fmt.Sprint("write ", to, " ", rng.IntN(1000)), create},
+			{"ln " + from + " " + to, namespace.Link{Ino: a.Ino, Parent: dir, Name: path.Base(to)}},
+			{"rm " + from, namespace.Unlink{Parent: a.Dir, Name: a.Name}},
+			{"rm " + from, namespace.Rmdir{Parent: a.Dir, Name: a.Name}},
+		}
+		if c := choices[rng.IntN(len(choices))]; namespace.Try(w.Rows(ids.Namespace), 1, c.op.Encode()) == errs.OK {
+			w.run(c.command)
+			script = append(script, c.command)
+		}
+	}
+	return script
+}
+
+// However the names were permuted, one plan gives each surviving inode its old names, also after an interruption.
+func TestRenamesAreUndoneByRenames(t *testing.T) {
+	for seed := range uint64(300) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			w, rng := newWorld(t), rand.New(rand.NewPCG(seed, 0))
+			w.run("mkdir d")
+			setup := w.shuffle(rng, 30)
+			req, want, old := request{Path: "d", At: w.Mark()}, w.tree("d"), w.entries("d")
+			t.Log(strings.Join(setup, "; "), "\nthen", strings.Join(w.shuffle(rng, 1+rng.IntN(30)), "; "))
+			survives := map[ids.Ino]bool{}
+			for _, e := range w.entries("d") {
+				survives[e.Ino] = true
+			}
+			replies := rng.IntN(8) * int(seed%2)
+			_ = w.restore(0, req, func(mountcall.RestoreReply) error {
+				if replies--; replies < 0 {
+					return errs.Interrupted
+				}
+				return nil
+			})
+			done := -1
+			err := w.restore(0, req, func(r mountcall.RestoreReply) error {
+				if r.Total > 0 && r.Done == done {
+					t.Error("the plan failed, although nothing else was running")
+				} else if r.Total > 0 {
+					done = r.Done
+				}
+				return nil
+			})
+			if err != nil || w.tree("d") != want {
+				t.Fatalf("%v\n got %s\nwant %s", err, w.tree("d"), want)
+			}
+			for name, e := range w.entries("d") {
+				if was := old[name].Ino; survives[was] && e.Ino != was {
+					t.Errorf("%s has lost its inode", name)
+				}
+			}
+		})
+	}
+}
+
+// A program that has d/f open or mapped goes on seeing what it opened, and the name never goes missing.
+func TestReplacedByRename(t *testing.T) {
+	for _, deploy := range []string{
+		"write d/new release2; mv d/new d/f",
+		"rm d/f; write d/f release2",
+		"mv d/f d/old; write d/f release2",
+		"write d/f \x7fELF2",
+		"write d/f #!/bin/sh",
+		"write d/f release2; ln d/f backup",
+		"mv d old; mkdir d; write d/f release2",
+	} {
+		for _, target := range []string{"d", "d/f"} {
+			w := newWorld(t)
+			at := w.run("mkdir d; write d/f release1")
+			w.run(deploy)
+			loaded := w.InoAt(t, "d/f")
+			text := w.text(loaded)
+			err := w.restore(0, request{Path: target, At: at}, func(mountcall.RestoreReply) error {
+				w.InoAt(t, "d/f")
+				return nil
+			})
+			if got := w.text(w.InoAt(t, "d/f")); err != nil || got != "release1" || w.text(loaded) != text {
+				t.Errorf("%s after %q: %v; the name has %q and the program %q", target, deploy, err, got, w.text(loaded))
+			}
+		}
+	}
+}
+
+// Nothing outside of the path changes, even if it gets there after the plan was made.
+func TestOutsideIsLeftAlone(t *testing.T) {
+	for script, outside := range map[string]string{
+		"ln d/sub/f out/f":               "f 644 0 1 new",
+		"ln d/g out/g":                   "g 600 0 1 same",
+		"mv d/sub/f out/f":               "f 644 0 1 new",
+		"mv d/sub out/sub":               "sub 755 0 2; sub/extra 644 0 1 x; sub/f 644 0 1 new",
+		"mv d/sub/f out/f; ln out/f d/h": "f 644 0 1 new",
+	} {
+		for _, late := range []bool{false, true} {
+			w := newWorld(t)
+			at := w.run("mkdir out; mkdir d; mkdir d/sub; write d/sub/f old; write d/g same")
+			want, progress := w.tree("d"), w.interfering(script)
+			if w.run("write d/sub/f new; write d/sub/extra x; chmod d/g 600"); !late {
+				_ = progress(mountcall.RestoreReply{})
+			}
+			err := w.restore(0, request{Path: "d", At: at}, progress)
+			if err != nil || w.tree("d") != want || w.tree("out") != outside {
+				t.Errorf("%q (late: %v): %v\n inside: %s\noutside: %s", script, late, err, w.tree("d"), w.tree("out"))
+			}
+		}
+	}
+}
+
+// A change by another program does not leave a restore half done.
+func TestConflictsMakeNewPlan(t *testing.T) {
+	for _, script := range []string{
+		"write d/extra/more x", "rm d/extra/f; rm d/extra", "rm d/f", "write d/g saved", "mkdir d/g",
+		"mv d/moved d/again", "mv d/f d/extra/f", "mkdir d/sub",
+	} {
+		w := newWorld(t)
+		at := w.run("mkdir d; mkdir d/sub; write d/f old; write d/g old")
+		want := w.tree("d")
+		w.run("mv d/sub d/moved; write d/f new; rm d/g; mkdir d/extra; write d/extra/f x")
+		if err := w.restore(0, request{Path: "d", At: at}, w.interfering(script)); err != nil || w.tree("d") != want {
+			t.Errorf("beside %q: %v\n got %s\nwant %s", script, err, w.tree("d"), want)
+		}
+	}
+}
+
+// A restore fits its quotas, or changes nothing.
+func TestQuotas(t *testing.T) {
+	const replace = "write d/t 1; mv d/t d/q/a; write d/t 2; mv d/t d/q/b; "
+	for script, want := range map[string]errs.Kind{
+		"rm d/q/link; quota d/q 9":                errs.OK,
+		"mv d/q/a d/a; quota d/q 9":               errs.OK,
+		"quota d/q 4; mv d/q d/renamed":           errs.OK,
+		"rm d/q/a; write d/q/junk x; quota d/q 4": errs.OK,
+		replace + "quota d/q 5":                   errs.OK,
+		replace + "quota d/q 4":                   errs.OverQuota, // no room beside the old file
+		"rm d/q/link; quota d/q 3":                errs.OverQuota,
+	} {
+		w := newWorld(t)
+		req := request{Path: "d", At: w.run("mkdir d; mkdir d/q; write d/f x; ln d/f d/q/link; write d/q/a a; write d/q/b b")}
+		unlinked := func() string { return strings.ReplaceAll(w.tree("d"), "2 x", "1 x") }
+		tree := unlinked()
+		if w.run(script + "; write d/extra y"); want != errs.OK {
+			tree = unlinked()
+		}
+		if err := w.restore(0, req, nil); errs.KindOf(err) != want || unlinked() != tree {
+			t.Errorf("after %q: %v\n got %s\nwant %s", script, err, unlinked(), tree)
+		}
+		ops := w.kernel.Bypasses.Load()
+		if _ = w.restore(0, req, nil); w.kernel.Bypasses.Load() != ops {
+			t.Errorf("after %q, a repetition changes something", script)
+		}
+	}
+}
+
+func TestOtherLimitsAreCheckedFirst(t *testing.T) {
+	quota := func(l namespace.Limits) func(*world) {
+		return func(w *world) { w.Must(ids.Namespace, namespace.SetQuota{Dir: w.InoAt(t, "d"), Limits: l}.Encode()) }
+	}
+	for name, limit := range map[string]func(*world){
+		"metadata":        quota(namespace.Limits{Bytes: 1}),
+		"long operations": quota(namespace.Limits{History: 1 << 16}),
+		"refused":         func(w *world) { w.Must(ids.Namespace, namespace.Refuse{Refused: true}.Encode()) },
+		"full disk":       func(w *world) { w.DiskFull.Store(true) },
+	} {
+		w := newWorld(t)
+		w.run("mkdir d; mkdir d/sub")
+		for i := range 17 {
+			op := namespace.SetXattr{Ino: w.InoAt(t, "d/sub"), Name: fmt.Sprint("user.", i), Value: make([]byte, 1<<16)}
+			w.Must(ids.Namespace, op.Encode())
+		}
+		at := w.Mark()
+		w.run("rm d/sub; mkdir d/extra")
+		limit(w)
+		if err := w.restore(0, request{Path: "d", At: at}, nil); err == nil || w.kernel.Bypasses.Load() > 0 {
+			t.Errorf("%s: %v, and the tree is %s", name, err, w.tree("d"))
+		}
+	}
+}
+
+// lock takes a shared lock as process 77 on client 1, and reports whether it was granted.
+func (w *world) lock(name string, flock bool) bool {
+	l := namespace.Lock{Owner: namespace.LockOwner{Node: ids.ClientID(1)}, Flock: flock, End: namespace.MaxLockEnd, PID: 77}
+	res, _ := namespace.DecodeLockResult(w.Must(ids.Namespace, namespace.SetLock{Ino: w.InoAt(w.t, name), Lock: l}.Encode()).Body)
+	return res.Granted
+}
+
+func TestLockedFiles(t *testing.T) {
+	var all sync.WaitGroup // each refusal waits for lockPatience
+	defer all.Wait()
+	for i, c := range []struct {
+		script, locked string
+		refused        bool
+	}{
+		{"write d/db/data new", "d/db/data", true},
+		{"write d/db/data new", "d/db/data", true}, // with flock
+		{"write d/db/data new", "d/db/LOCK", true},
+		{"write d/db/data new", "d/db", true},
+		{"write d/db/data-wal new", "d/db/data", true},
+		{"write d/db/new x; mv d/db/new d/db/data", "d/db/data", true},
+		{"write d/new x", "d/new", true},
+		{"mv d/db d/moved", "d/moved/data", true},
+		{"write d/f new", "d/db/LOCK", false},
+		{"write d/db/other x", "d/db/data", false},
+	} {
+		w := newWorld(t)
+		req := request{Path: "d", At: w.run("mkdir d; mkdir d/db; write d/db/data old; write d/db/LOCK 1; write d/f old")}
+		want := w.tree("d")
+		w.run(c.script)
+		w.lock(c.locked, i%2 == 1)
+		all.Go(func() {
+			if c.refused {
+				err := w.restore(0, req, nil)
+				if fmt.Sprint(err) != fmt.Sprintf("%q is locked by process 77 on client 1", c.locked) ||
+					w.kernel.Bypasses.Load() > 0 {
+					t.Errorf("%+v: %v, and the tree is %s", c, err, w.tree("d"))
+				}
+			}
+			req.Force = c.refused
+			if err := w.restore(0, req, nil); err != nil || w.tree("d") != want {
+				t.Errorf("%+v: %v, and the tree is %s", c, err, w.tree("d"))
+			}
+		})
+	}
+}
+
+// A database cannot begin a transaction while a restore overwrites it, but can once that has ended or failed.
+func TestRestoreHoldsLocks(t *testing.T) {
+	for _, outcome := range []error{nil, errs.Interrupted} {
+		w := newWorld(t)
+		at := w.run("write db old")
+		w.run("write db new")
+		err := w.restore(0, request{Path: "db", At: at}, func(mountcall.RestoreReply) error {
+			if w.lock("db", false) || w.lock("db", true) {
+				t.Error("a lock was granted during the restore")
+			}
+			return outcome
+		})
+		if err != outcome || !w.lock("db", false) || !w.lock("db", true) {
+			t.Errorf("%v; the locks are %v", err, namespace.Locks(w.Rows(ids.Namespace), w.InoAt(t, "db")))
+		}
+	}
+}
+
+// Touch makes exactly those files newer than any output whose paths get other contents.
+func TestTouch(t *testing.T) {
+	w := newWorld(t)
+	at := w.run("mkdir d; mkdir d/sub; write d/sub/f 1; write d/edited 2; write d/gone 3; write d/moved 4; write d/same 5")
+	built := w.run("mv d/sub d/sub2; write d/edited x; rm d/gone; mv d/moved d/m; ln d/m outside; chmod d/same 600")
+	for range 2 {
+		w.mustRestore(request{Path: "d", At: at, Touch: true})
+		var newer []string
+		for name, e := range w.entries(".") {
+			if a, _ := contents.Stat(w.Rows(w.DataShard(e.Ino)), e.Ino); a.Mtime > int64(built) {
+				newer = append(newer, name)
+			}
+		}
+		if slices.Sort(newer); fmt.Sprint(newer) != "[d/edited d/gone d/moved d/sub/f]" {
+			t.Errorf("touched %s", newer)
+		}
+	}
+}

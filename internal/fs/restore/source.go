@@ -1,0 +1,216 @@
+package restore
+
+import (
+	"cmp"
+	"maps"
+	"path"
+
+	"dfs/internal/fs/command"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/history"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// A source is a file or tree in history that a restore brings back.
+type source struct {
+	command.Entry
+	at hlc.Timestamp
+	// selective limits a directory to children. Otherwise it gets all the entries that it had at that moment.
+	selective bool
+	children  []*source
+	above     bool // a missing directory on the way to the path that the request names
+}
+
+// earliest returns the earliest moment from which a source takes a path.
+func (s *source) earliest() hlc.Timestamp {
+	at := s.at
+	for _, child := range s.children {
+		at = min(at, child.earliest())
+	}
+	return at
+}
+
+// An omission is the reason why the old state of a path cannot be read.
+type omission uint8
+
+const (
+	purged omission = iota + 1
+	expired
+	lost
+)
+
+// withParents returns the source of the missing directories above src, which is at the end of names.
+func (p *planner) withParents(src *source, names []string) (*source, error) {
+	then, err := p.reader(ids.Namespace, src.at)
+	for i := len(names) - 2; i >= 0 && err == nil; i-- {
+		dir := command.Entry{
+			Dir: p.c.History.ParentOf(then, src.Dir), Name: names[i], Ino: src.Dir, Type: namespace.Directory,
+		}
+		src = &source{Entry: dir, at: src.at, selective: true, children: []*source{src}, above: true}
+	}
+	return src, err
+}
+
+// readSource reads the tree below the top into p.items, level by level.
+func (p *planner) readSource() error {
+	for level := []*item{p.top}; len(level) > 0; {
+		children := make([][]*source, len(level))
+		err := p.each(len(level), func(i int) (err error) {
+			if err = p.readItem(level[i]); err == nil {
+				children[i], err = p.childrenOf(level[i])
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		var next []*item
+		for i, it := range level {
+			if p.items = append(p.items, it); it.omitted != purged {
+				p.wanted[it.src.Ino] = it
+			}
+			for _, src := range children[i] {
+				child := &item{parent: it, name: src.Name, path: path.Join(it.path, src.Name), src: src}
+				p.c.Hold(len(child.path))
+				next = append(next, child)
+			}
+		}
+		level = next
+	}
+	return nil
+}
+
+// readItem sets the old state of an item, or the reason why it has none.
+func (p *planner) readItem(it *item) error {
+	src, named := it.src, it.named()
+	switch {
+	case src.above:
+	case p.c.Reads.IsPurged(p.c.Ctx, src.Ino, src.at):
+		if it.omitted = purged; named {
+			return p.sourceError(it, vfs.ErrPurged)
+		}
+		return nil
+	case !p.c.Reads.Intact(p.c.Ctx, src.Ino, src.at):
+		it.omitted = expired
+		return p.mayOmitExpired(it)
+	}
+	old, err := p.load(src.Ino, src.at)
+	switch {
+	case vfs.KindOf(err) == errs.NotFound:
+		return p.sourceError(it, history.ErrNotRetained(src.at))
+	case err != nil:
+		return p.sourceError(it, err)
+	case old.contents.Lost && p.req.Partial && (!named || it == p.top && !p.isNew):
+		it.omitted = lost
+		return nil
+	case old.contents.Lost:
+		return hint.Add(p.sourceError(it, contents.ErrLost),
+			"dfs lost lists such files; --partial restores the rest of a directory")
+	}
+	it.old = old
+	return p.sourceError(it, p.checkReadable(it))
+}
+
+// mayOmitExpired fails unless the user has accepted that an item has no history: by --partial, or by a
+// retention rule on a directory below the path that the request names.
+func (p *planner) mayOmitExpired(it *item) error {
+	for up := it; !up.named(); up = up.parent {
+		if rule, ok := namespace.GetKeepRule(p.now, up.src.Ino); p.req.Partial || ok && rule.Shortens() {
+			return nil
+		}
+	}
+	err := p.c.History.ErrDiscarded(p.c.Ctx, p.sourcePath(it), it.src.Ino, it.src.at)
+	if it.named() {
+		return err
+	}
+	return hint.Add(err, "%s; --partial restores all that is retained", hint.Of(err))
+}
+
+// childrenOf returns the entries that an item gets.
+func (p *planner) childrenOf(it *item) (children []*source, _ error) {
+	if it.omitted != 0 || !it.isDir() {
+		return nil, nil
+	} else if it.src.selective {
+		return it.src.children, nil
+	}
+	then, err := p.reader(ids.Namespace, it.src.at)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range command.ListEntries(then, it.src.Ino) {
+		children = append(children, &source{Entry: e, at: it.src.at})
+	}
+	if uint64(len(children)) != it.old.Entries { // the restore would remove a name that is missing here
+		return nil, p.sourceError(it, history.ErrNotRetained(it.src.at))
+	}
+	return children, nil
+}
+
+var errUnreadable = errs.New(errs.AccessDenied, "permission denied: the old version is not readable")
+
+// checkReadable checks that the caller may read the old state of an item. It only marks a regular file,
+// which need not be readable if it has not changed.
+func (p *planner) checkReadable(it *item) error {
+	src := it.src
+	then, err := p.reader(ids.Namespace, src.at)
+	if err != nil || p.user.privileged {
+		return err
+	}
+	err = p.c.Viewer.CheckUse(then, history.Use{
+		At: src.at, Dir: src.Dir, Name: src.Name, Ino: src.Ino, Want: namespace.MayRead,
+	})
+	switch {
+	case vfs.KindOf(err) != errs.AccessDenied:
+		return err
+	case src.Type == namespace.Regular:
+		it.unreadable = true
+	case it.isDir() && !src.above:
+		return errUnreadable
+	default: // keep what stat(2) and getfacl(1) show
+		maps.DeleteFunc(it.old.xattrs, func(name, _ string) bool {
+			return name != vfs.ACLAccess && name != vfs.ACLDefault
+		})
+	}
+	return p.c.Viewer.CheckSearch(src.Dir, src.at)
+}
+
+// checkRetained fails if garbage collection may have removed something that the plan has read.
+func (p *planner) checkRetained() error {
+	if err := p.c.History.CheckMoment(p.c.Ctx, p.at); err != nil {
+		return err
+	}
+	retained := p.c.Store.Retained(p.c.Ctx)
+	return p.each(len(p.items), func(i int) (err error) {
+		switch src := p.items[i].src; {
+		case p.items[i].omitted != 0 || p.items[i].passive || src.above:
+		case !retained.Has(src.at):
+			err = history.ErrNotRetained(src.at)
+		case p.c.Reads.IsPurged(p.c.Ctx, src.Ino, src.at):
+			err = vfs.ErrPurged
+		default:
+			err = p.c.Reads.CheckThinned(p.c.Ctx, src.Ino, src.at, namespace.Intact)
+		}
+		return p.sourceError(p.items[i], err)
+	})
+}
+
+// sourcePath returns the path that an item has in history.
+func (p *plan) sourcePath(it *item) string {
+	if p.req.To == "" {
+		return it.path
+	}
+	return path.Join(cmp.Or(p.req.From, p.req.Path), it.path[len(p.top.path):])
+}
+
+// sourceError is pathError for an error about an item's history.
+func (p *plan) sourceError(it *item, err error) error {
+	if err == nil {
+		return nil
+	}
+	return pathError(p.sourcePath(it), err)
+}

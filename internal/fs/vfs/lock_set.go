@@ -1,0 +1,92 @@
+package vfs
+
+import (
+	"context"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// A LockSet holds write locks on whole files for a command that changes them without opening them. They
+// conflict with the locks of both fcntl(2) and flock(2). A LockSet is safe for concurrent use.
+type LockSet struct {
+	table *lockTable
+	owner namespace.LockOwner
+	pid   uint32
+
+	mu    sync.Mutex
+	files map[ids.Ino]bool // those for which a lock was requested; true if both were granted
+}
+
+// NewLockSet returns an empty set. F_GETLK reports pid as the holder of its locks. The caller must call Close.
+func (fs *FS) NewLockSet(pid uint32) *LockSet {
+	return &LockSet{table: fs.locks, owner: fs.locks.lockOwner(rand.Uint64()), pid: pid, files: map[ids.Ino]bool{}}
+}
+
+// TryLock locks a file, or returns a lock that conflicts. It does not wait for the holder.
+func (s *LockSet) TryLock(ctx context.Context, ino ids.Ino) (holder *namespace.Lock, _ error) {
+	if err := s.table.awaitReady(ctx); err != nil {
+		return nil, err
+	}
+	s.set(ino, false) // a request that fails may still take effect
+	for _, flock := range []bool{false, true} {
+		lock := namespace.Lock{Owner: s.owner, Flock: flock, Exclusive: true, End: namespace.MaxLockEnd, PID: s.pid}
+		if res, err := s.table.requestLock(ctx, namespace.SetLock{Ino: ino, Lock: lock}); err != nil {
+			return nil, err
+		} else if !res.Granted {
+			return &res.Holder, nil
+		}
+	}
+	s.set(ino, true)
+	return nil, nil
+}
+
+func (s *LockSet) set(ino ids.Ino, granted bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.files[ino] = granted
+}
+
+// Has reports whether a file is locked by the set.
+func (s *LockSet) Has(ino ids.Ino) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.files[ino]
+}
+
+// Owns reports whether a lock belongs to the set.
+func (s *LockSet) Owns(l namespace.Lock) bool { return l.Owner == s.owner }
+
+// Unlock releases the locks on some files, and waits for that. After an error they remain for Close.
+func (s *LockSet) Unlock(ctx context.Context, inos []ids.Ino) (err error) {
+	var last Call
+	for _, ino := range inos {
+		s.set(ino, false)
+		if last, err = s.table.submitUnlock(ctx, ino, s.owner); err != nil {
+			return err
+		}
+	}
+	if last != nil {
+		if _, err := last.Wait(ctx); err != nil {
+			return err
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, ino := range inos {
+		delete(s.files, ino)
+	}
+	return nil
+}
+
+// Close releases all locks. If ctx ends first, that goes on in the background. No other call may be in progress.
+func (s *LockSet) Close(ctx context.Context) {
+	t, inos := s.table, slices.Collect(maps.Keys(s.files))
+	if s.Unlock(ctx, inos) != nil {
+		t.tasks.Start(func() { retry(t.ctx, func() error { return s.Unlock(t.ctx, inos) }) })
+	}
+}
