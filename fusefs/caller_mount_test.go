@@ -72,6 +72,32 @@ func TestRestoreThroughIdmappedMount(t *testing.T) {
 	}
 }
 
+// The root of a container restores the owners that its mount maps, and no others.
+func TestRestoreAsRootOfContainer(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir -p d/sub; touch d/sub/f d/foreign; chown -R 33:34 d/sub; chown 200000 d/foreign")
+	then := m.moment(t)
+	m.sh(t, "rm -r d/*")
+	view := mountcall.Mount{Dir: filepath.Join(filepath.Dir(m.dir), "view")}
+	must(t, os.Mkdir(view.Dir, 0o755))
+	must(t, unix.MoveMount(idmappedTree(t, m), "", unix.AT_FDCWD, view.Dir, unix.MOVE_MOUNT_F_EMPTY_PATH))
+	defer unix.Unmount(view.Dir, unix.MNT_DETACH)
+	onThreadOf(t, 0, func() {
+		header, caps := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, [2]unix.CapUserData{}
+		defer unix.Setfsgid(0)
+		defer unix.Setfsuid(0)
+		err := errors.Join(unix.Capget(&header, &caps[0]), unix.Setfsgid(idShift), unix.Setfsuid(idShift),
+			unix.Capset(&header, &caps[0]))
+		_, failed := mountcall.Restore.Do(t.Context(), view, mountcall.RestoreRequest{Path: "d", At: then})
+		if err := errors.Join(err, failed); err != nil {
+			t.Error(err)
+		}
+	})
+	if got := m.sh(t, "stat -c %u:%g d/sub d/sub/f d/foreign | xargs"); got != "33:34 33:34 0:0" {
+		t.Errorf("the owners are %s", got)
+	}
+}
+
 // Capabilities decide who may take and remove the snapshots of another user, not the user ID 0.
 func TestSnapshotsGoByCapabilities(t *testing.T) {
 	m := mount(t)

@@ -104,7 +104,7 @@ func (e *env) resolveRestore(
 		return target, o, usageError("dfs restore --help", "--since undeletes, and excludes a time to roll back to")
 	}
 	if flags.since != "" {
-		if o.Since, err = mountcall.ResolveBound(ctx, target.Mount, flags.since); err != nil {
+		if o.Since, err = mountcall.ResolveBound(ctx, target, flags.since); err != nil {
 			return target, o, timeFlagError("since", err)
 		}
 	}
@@ -238,7 +238,7 @@ func (e *env) printOmissions(r restoreReport) {
 		e.say("only root can restore the old owner, group or mode of %d of the files", r.Reduced)
 	}
 	if r.Split > 0 {
-		e.say("made a copy of %s whose hard links leave the path or cross a quota", describe.Count(r.Split, "file"))
+		e.say("separated %s from hard links outside the path or across a quota", describe.Count(r.Split, "file"))
 	}
 	d := r.Deletion
 	if d == nil {

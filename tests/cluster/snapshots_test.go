@@ -12,7 +12,7 @@ test "$(cat f@t=s @snapshots/s/gone/f @t=s/left @history/gone/*/f | tr -d '\n')"
 "$0" diff --from s . | grep -q gone/f
 "$0" log --since s . | grep -q gone; "$0" log --until s gone/f | grep -q added
 "$0" bisect --good s . -- grep -q old f
-"$0" restore --at s gone; diff -r gone @t=s/gone
+"$0" restore gone; diff -r gone @t=s/gone
 "$0" restore --at s .; diff -r . @t=s
 "$0" snapshot delete --yes s .
 `

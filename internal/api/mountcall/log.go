@@ -70,14 +70,6 @@ func AuthorOf(a ids.Author) Author {
 	return Author{Node: a.Node, UID: &a.UID, Process: a.Process}
 }
 
-// AuthorOf converts a stored author.
-func AuthorOf(a ids.Author) Author {
-	if a.Node == 0 || a.UID == ids.UnknownUID {
-		return Author{Node: a.Node}
-	}
-	return Author{Node: a.Node, UID: &a.UID}
-}
-
 // Event is one change to a file.
 type Event struct {
 	Time   hlc.Timestamp

@@ -275,7 +275,9 @@ func (s *changeFinder) addVersions(n namedFile) (filled writeRun, _ error) {
 	for _, run := range all {
 		if run.last != filled.last {
 			before, _ := s.retained.Resolve(run.first - 1)
-			s.add(logChange{run.last, entryAt{n.entry(), before}, entryAt{n.entry(), run.at}, run.author})
+			s.add(logChange{
+				time: run.last, old: entryAt{n.entry(), before}, new: entryAt{n.entry(), run.at}, author: run.author,
+			})
 		}
 	}
 	return filled, s.check()

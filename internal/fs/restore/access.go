@@ -41,9 +41,15 @@ func newUser(c *command.Call) (user, error) {
 	if !u.Identified {
 		return u, errs.New(errs.AccessDenied, "permission denied: the mount cannot identify the caller")
 	}
-	u.privileged = u.Capable(unix.CAP_CHOWN) && u.Capable(unix.CAP_DAC_OVERRIDE) && u.Capable(unix.CAP_FOWNER) &&
-		u.Capable(unix.CAP_FSETID)
+	u.privileged = u.Reach.IsAll() && u.controls(0, 0)
 	return u, nil
+}
+
+// controls is like privileged for the inodes with one owner and group. In a user namespace, root controls those
+// that the namespace maps.
+func (u user) controls(uid, gid uint32) bool {
+	const caps = 1<<unix.CAP_CHOWN | 1<<unix.CAP_DAC_OVERRIDE | 1<<unix.CAP_FOWNER | 1<<unix.CAP_FSETID
+	return u.Caps&caps == caps && u.Reach.Has(uid, gid)
 }
 
 // owns reports whether the caller may set the mode and times of an inode.
@@ -186,7 +192,7 @@ func (u user) attributes(it *item, kept *inodeState) attrs {
 			}
 		}
 	}
-	if u.privileged {
+	if u.controls(a.uid, a.gid) && (kept == nil || u.controls(kept.UID, kept.GID)) {
 		return a
 	}
 	owner := u.UID

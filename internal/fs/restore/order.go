@@ -8,6 +8,8 @@ import (
 	"slices"
 
 	"dfs/internal/fs/command"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/namespace"
 )
 
@@ -169,6 +171,10 @@ func (p *planner) orderRemovals() error {
 		}
 		if err := cmp.Or(p.user.mayRemove(e.dir.inodeState, e.inodeState), e.unlisted); err != nil {
 			return pathError(e.path, err)
+		}
+		if e.IsDir() && namespace.HasSnapshots(p.now, e.ino) {
+			return hint.Add(errs.New(errs.NotEmpty, "%q has snapshots, and the restore would remove it", e.path),
+				"move it out of the tree, or delete them; see dfs snapshot list")
 		}
 		if e.dir.item != nil {
 			e.dir.item.dirty = true

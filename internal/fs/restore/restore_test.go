@@ -36,6 +36,7 @@ type world struct {
 func newWorld(t *testing.T) *world {
 	w := &world{Store: commandtest.NewStore(t), t: t}
 	w.fs = vfstest.NewFS(t, vfs.Config{Store: w.Store, Kernel: &w.kernel})
+	w.fs.Start(t.Context())
 	return w
 }
 

@@ -237,7 +237,11 @@ func TestOtherLimitsAreCheckedFirst(t *testing.T) {
 		"metadata":        quota(namespace.Limits{Bytes: 1}),
 		"long operations": quota(namespace.Limits{History: 1 << 16}),
 		"refused":         func(w *world) { w.Must(ids.Namespace, namespace.Refuse{Refused: true}.Encode()) },
-		"full disk":       func(w *world) { w.DiskFull.Store(true) },
+		"snapshot": func(w *world) {
+			w.run("mkdir d/z")
+			w.Must(ids.Namespace, namespace.Snapshot{Dir: w.InoAt(t, "d/extra"), Name: "s"}.Encode())
+		},
+		"full disk": func(w *world) { w.DiskFull.Store(true) },
 	} {
 		w := newWorld(t)
 		w.run("mkdir d; mkdir d/sub")

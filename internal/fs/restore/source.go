@@ -184,11 +184,10 @@ func (p *planner) checkRetained() error {
 	if err := p.c.History.CheckMoment(p.c.Ctx, p.at); err != nil {
 		return err
 	}
-	retained := p.c.Store.Retained(p.c.Ctx)
 	return p.each(len(p.items), func(i int) (err error) {
 		switch src := p.items[i].src; {
 		case p.items[i].omitted != 0 || p.items[i].passive || src.above:
-		case !retained.Has(src.at):
+		case !namespace.Preserved(p.now, src.at):
 			err = history.ErrNotRetained(src.at)
 		case p.c.Reads.IsPurged(p.c.Ctx, src.Ino, src.at):
 			err = vfs.ErrPurged

@@ -45,8 +45,12 @@ func findDeleted(c *command.Call, req mountcall.RestoreRequest) (*source, *mount
 	if err != nil {
 		return nil, nil, err
 	}
+	dir, err := c.NearestLiveDir(req.Path)
+	if err != nil {
+		return nil, nil, err
+	}
 	s := &search{
-		c: c, now: c.Store.Applied(c.Ctx, ids.Namespace), present: present, retained: c.Store.Retained(c.Ctx),
+		c: c, now: c.Store.Applied(c.Ctx, ids.Namespace), present: present, retained: c.Viewer.Focus(dir),
 		since: req.Since,
 	}
 	top, err := s.traceTop(req.Path)

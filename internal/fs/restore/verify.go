@@ -70,11 +70,11 @@ func (v *verifier) permitted(ino ids.Ino, planned *entry) bool {
 	case err != nil || now.Nlink == 0:
 		return false
 	case planned == nil:
-		return v.user.privileged || now.UID == v.user.UID
+		return v.user.controls(now.UID, now.GID) || now.UID == v.user.UID
 	case now.Flags&^hintFlags != planned.Flags&^hintFlags:
 		return false
 	}
-	return v.user.privileged || now.UID == planned.UID &&
+	return v.user.controls(now.UID, now.GID) || now.UID == planned.UID &&
 		(v.user.owns(planned.inodeState) || namespace.PermissionOf(v.now, ino, &now) == planned.perm)
 }
 
