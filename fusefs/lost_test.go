@@ -57,7 +57,7 @@ func TestRestoreAroundLostFiles(t *testing.T) {
 	}
 	m.sh(t, "mv d/a d/good")
 	m.restore(t, restoreRequest{Path: "d", At: at, Partial: true})
-	m.expect(t, "", "cat d/good; find d -type f -printf '%P\\n' | sort", "text\n"+want)
+	m.expect(t, "", "cd d; cat good; find * -type f | sort", "text\n"+want)
 	_, err := m.restoreAs(0, restoreRequest{Path: "d/sub", At: at, To: "copy"}, nil)
 	if err == nil || !strings.HasPrefix(err.Error(), `"d/sub/c": `) {
 		t.Errorf("to another path: %v", err)

@@ -24,6 +24,8 @@ type restoration struct {
 	Changes []change                 `json:"changes"` // the first pageSize
 	Reduced int                      `json:"reduced"` // see mountcall.RestoreReply
 	Skipped int                      `json:"skipped"` // paths that are purged or no longer retained
+	Split   int                      `json:"split"`   // see mountcall.RestoreReply
+	Missing int                      `json:"missing"` // deleted paths that an undelete does not bring back
 	Undo    string                   `json:"undo"`    // a shell command
 	UndoID  string                   `json:"undo_id"` // for the endpoint undo
 	// Later counts the paths in the plan of an undo that have changed since the restore. Changes
@@ -103,6 +105,9 @@ func (s *Server) runRestore(
 	}
 	r := &restoration{Counts: map[mountcall.Action]int{}, Reduced: done.Reduced, Undo: done.Undo}
 	r.Skipped = done.Purged + done.Lost + len(done.Expired)
+	if r.Split = done.Split; done.Deletion != nil {
+		r.Missing = done.Deletion.Reused + done.Deletion.Earlier + done.Deletion.Others
+	}
 	marked, others := []change{}, []change{}
 	for _, c := range done.Changes {
 		r.Counts[c.Action]++

@@ -34,8 +34,8 @@ func (p *plan) sensitive() (found []*entry) {
 	changed, above := map[string]bool{}, map[string]bool{} // by path
 	mark := func(name string) {
 		changed[name] = true
-		if i := strings.LastIndexByte(name, '-'); i > 0 && slices.Contains([]string{"-journal", "-wal"}, name[i:]) {
-			changed[name[:i]] = true // SQLite locks the database, not its journal
+		if db, ok := databaseOf(name); ok {
+			changed[db] = true
 		}
 		for dir := path.Dir(name); !above[dir]; dir = path.Dir(dir) {
 			above[dir] = true
@@ -51,12 +51,32 @@ func (p *plan) sensitive() (found []*entry) {
 			mark(e.path)
 		}
 	}
-	for _, e := range p.entries {
+	for _, e := range slices.Concat(p.entries, p.databases) {
 		if changed[e.path] || above[e.path] || above[path.Dir(e.path)] && isLockFile(e) {
 			found = append(found, e)
 		}
 	}
 	return found
+}
+
+// databaseOf returns the name of the database to which a journal of SQLite belongs. SQLite locks only that.
+func databaseOf(name string) (_ string, ok bool) {
+	i := strings.LastIndexByte(name, '-')
+	return name[:max(i, 0)], i > 0 && (name[i:] == "-journal" || name[i:] == "-wal")
+}
+
+// findDatabases sets p.databases, from the directories that the planner has not listed.
+func (p *planner) findDatabases() error {
+	for _, it := range p.items {
+		if name, ok := databaseOf(it.name); ok && it.parent.passive {
+			if e, err := p.readEntry(it.parent.cur, name); err != nil {
+				return err
+			} else if e != nil {
+				p.databases = append(p.databases, e)
+			}
+		}
+	}
+	return nil
 }
 
 // isLockFile reports whether a file may exist only to be locked, on behalf of its whole directory. LevelDB,

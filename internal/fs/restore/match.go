@@ -257,15 +257,17 @@ func (p *planner) keep(c candidate, names []*item) (first *item) {
 	if claimed(p.live[c.ino]) {
 		return nil
 	}
+	unreachable := map[*item]bool{}              // the directories to which none of its names can move
 	for _, rename := range []bool{false, true} { // first the names that are in place
 		for _, it := range names {
-			if it.cur != nil {
+			here := it.occupant()
+			if it.cur != nil || unreachable[it.parent] || !rename && (here == nil || here.ino != c.ino) {
 				continue
 			}
-			if e := p.nameOf(c.ino, it); e != nil && (rename || e == it.occupant()) {
-				if it.claim(e); first == nil {
-					first = it
-				}
+			if e := p.nameOf(c.ino, it); e == nil {
+				unreachable[it.parent] = true
+			} else if it.claim(e); first == nil {
+				first = it
 			}
 		}
 	}
@@ -275,9 +277,10 @@ func (p *planner) keep(c candidate, names []*item) (first *item) {
 	first.write = c.write
 	touch := p.touches(c, names)
 	changes := c.write || touch || !p.attributes(first, c.inodeState, touch).equal(attributesOf(c.inodeState))
-	// A descriptor of another inode must not come to refer to a file with other permissions.
-	refused := changes && (p.hasOtherNames(c.inodeState) || c.ino != first.old.ino && c.perm != first.old.perm) ||
-		touch && !c.write && !p.user.owns(c.inodeState)
+	// Users who may not open the restored file may have another inode open, or own it.
+	exposed := c.ino != first.old.ino && c.perm != first.old.perm &&
+		(changes || p.user.owns(first.old) && !p.user.owns(c.inodeState))
+	refused := exposed || changes && p.hasOtherNames(c.inodeState) || touch && !c.write && !p.user.owns(c.inodeState)
 	if first.write = false; !refused {
 		return first
 	}
@@ -307,7 +310,7 @@ func (p *planner) mayLink(first, it *item) bool {
 
 // touches reports whether a file gets the present time, because one of its paths gets other contents.
 func (p *planner) touches(kept candidate, names []*item) bool {
-	elsewhere := func(it *item) bool { return it.cur == nil || it.cur.path != it.path }
+	elsewhere := func(it *item) bool { return it.cur == nil || it.cur.path != it.path || p.stale[it.path] }
 	return p.req.Touch && names[0].src.Type == namespace.Regular && (kept.write || slices.ContainsFunc(names, elsewhere))
 }
 
@@ -327,7 +330,9 @@ func (p *planner) attributes(it *item, kept *inodeState, touch bool) attrs {
 
 // planInode plans an item's attributes, and checks that the caller may set them. kept is nil if its inode is new.
 func (p *planner) planInode(it *item, kept *inodeState, touch bool) error {
-	it.want = p.attributes(it, kept, touch)
+	if it.want = p.attributes(it, kept, touch); touch {
+		p.stale[it.path] = true
+	}
 	if it.want.uid != it.old.UID || it.want.gid != it.old.GID || it.want.mode != it.old.Mode {
 		p.reduced++
 	}

@@ -10,6 +10,8 @@ import (
 	"dfs/internal/fs/command"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -152,7 +154,7 @@ func (p *planner) orderNewNames() error {
 // repetition finds and removes what a crash has left.
 func (p *planner) stage(it *item, taken map[string]bool) error {
 	hash := fnv.New64a()
-	for it.staging == "" || taken[it.staging] {
+	for it.staging == "" || taken[it.staging] || it.parent.passive && p.movedTo(it.parent.ino, it.staging) {
 		fmt.Fprint(hash, p.user.UID, "/", it.name)
 		it.staging = fmt.Sprintf("%s%016x", command.StagingPrefix, hash.Sum64())
 	}
@@ -161,6 +163,21 @@ func (p *planner) stage(it *item, taken map[string]bool) error {
 	}
 	left, err := p.readEntry(it.parent.cur, it.staging)
 	return cmp.Or(err, p.addTree(left))
+}
+
+// movedTo reports whether a name refers to an inode that was created under another. No restore has left that.
+func (p *planner) movedTo(dir ids.Ino, name string) (moved bool) {
+	ino, _, err := namespace.Lookup(p.now, dir, name)
+	if err != nil {
+		return false
+	}
+	inode, _ := namespace.Stat(p.now, ino)
+	key := namespace.DirentKey(dir, name)
+	p.c.Store.History(p.c.Ctx, ids.Namespace, key, func(since hlc.Timestamp, _ []byte, _ bool) bool {
+		moved = int64(since) != inode.Btime
+		return false
+	})
+	return moved
 }
 
 // orderRemovals lists the surplus entries that no rename replaces, and checks that the caller may remove all.

@@ -64,6 +64,7 @@ type plan struct {
 	isNew     bool     // the top does not exist
 	items     []*item  // the restored tree, directories before their entries
 	entries   []*entry // the live tree, in the same order
+	databases []*entry // the files outside of entries whose journals change
 	lastInode ids.Ino  // the newest inode before the planner read the live tree
 
 	// The steps, in the order in which they run.
@@ -89,6 +90,7 @@ type planner struct {
 	loader
 	fs      *vfs.FS
 	touched int64                // the mtime for mountcall.RestoreRequest.Touch
+	stale   map[string]bool      // see job
 	wanted  map[ids.Ino]*item    // a name of each inode in the source
 	live    map[ids.Ino][]*entry // the names of each inode in the live tree
 }
@@ -107,7 +109,7 @@ func (j *job) newPlanner() (*planner, error) {
 	return &planner{
 		plan:   plan{req: j.req, user: j.user, at: j.reply.At, lastInode: namespace.LastInode(now)},
 		loader: loader{c: j.c, now: now}, fs: j.fs, touched: int64(j.store.Physical()),
-		wanted: map[ids.Ino]*item{}, live: map[ids.Ino][]*entry{},
+		stale: j.stale, wanted: map[ids.Ino]*item{}, live: map[ids.Ino][]*entry{},
 	}, nil
 }
 
@@ -133,7 +135,7 @@ func (p *planner) make(src *source) error {
 	} else {
 		err = p.addTree(cur)
 	}
-	for _, step := range []func() error{p.match, p.order, p.checkRetained, p.checkLimits} {
+	for _, step := range []func() error{p.match, p.order, p.findDatabases, p.checkRetained, p.checkLimits} {
 		if err == nil {
 			err = step()
 		}
@@ -179,6 +181,9 @@ func (p *planner) findTarget() (_ *entry, names []string, err error) {
 	p.keepAsItIs(p.holder, &entry{inodeState: dir, path: dirPath})
 	p.top = &item{parent: p.holder, name: names[depth], path: path.Join(dirPath, names[depth])}
 	cur, err := p.readEntry(p.holder.cur, p.top.name)
+	if cur != nil && depth < len(names)-1 { // a missing directory has just appeared, and holds more than the path
+		return nil, nil, conflictAt(cur.path)
+	}
 	if p.isNew = cur == nil; !p.isNew && p.req.To != "" {
 		return nil, nil, hint.Add(errs.New(errs.Exists, "%q already exists", target), "give --to a new name")
 	}

@@ -38,13 +38,6 @@ func (w *world) text(ino ids.Ino) string {
 	return string(buf[:n])
 }
 
-func (w *world) mustRestore(req request) {
-	w.t.Helper()
-	if err := w.restore(0, req, nil); err != nil {
-		w.t.Fatal(err)
-	}
-}
-
 // interfering returns a progress function that runs a script before the first step.
 func (w *world) interfering(script string) func(mountcall.RestoreReply) error {
 	return func(mountcall.RestoreReply) error {
@@ -327,8 +320,12 @@ func TestTouch(t *testing.T) {
 	w := newWorld(t)
 	at := w.run("mkdir d; mkdir d/sub; write d/sub/f 1; write d/edited 2; write d/gone 3; write d/moved 4; write d/same 5")
 	built := w.run("mv d/sub d/sub2; write d/edited x; rm d/gone; mv d/moved d/m; ln d/m outside; chmod d/same 600")
+	w.run("mkdir d/extra")
+	conflict := w.interfering("write d/extra/late x") // noticed after the renames
 	for range 2 {
-		w.mustRestore(request{Path: "d", At: at, Touch: true})
+		if err := w.restore(0, request{Path: "d", At: at, Touch: true}, conflict); err != nil {
+			t.Fatal(err)
+		}
 		var newer []string
 		for name, e := range w.entries(".") {
 			if a, _ := contents.Stat(w.Rows(w.DataShard(e.Ino)), e.Ino); a.Mtime > int64(built) {
@@ -338,5 +335,15 @@ func TestTouch(t *testing.T) {
 		if slices.Sort(newer); fmt.Sprint(newer) != "[d/edited d/gone d/moved d/sub/f]" {
 			t.Errorf("touched %s", newer)
 		}
+	}
+}
+
+// Another user's file does not pass for the restored one, even with the same contents.
+func TestSubstituteIsReplaced(t *testing.T) {
+	w := newWorld(t)
+	at := w.run("mkdir d; chown d 1000; write d/f; chown d/f 1000; chmod d/f 600")
+	w.run("rm d/f; write d/f; chown d/f 2000; chmod d/f 666")
+	if err := w.restore(ann, request{Path: "d", At: at}, nil); err != nil || w.tree("d") != "f 600 1000 1" {
+		t.Errorf("%v, %s", err, w.tree("d"))
 	}
 }

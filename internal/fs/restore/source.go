@@ -20,6 +20,8 @@ import (
 type source struct {
 	command.Entry
 	at hlc.Timestamp
+	// dated, unless 0, is the moment whose times a directory gets: the one before a deletion changed them.
+	dated hlc.Timestamp
 	// selective limits a directory to children. Otherwise it gets all the entries that it had at that moment.
 	selective bool
 	children  []*source
@@ -112,7 +114,11 @@ func (p *planner) readItem(it *item) error {
 		return hint.Add(p.sourceError(it, contents.ErrLost),
 			"dfs lost lists such files; --partial restores the rest of a directory")
 	}
-	it.old = old
+	if it.old = old; src.dated != 0 && src.dated < src.at {
+		if before, err := p.load(src.Ino, src.dated); err == nil { // a failed read fails the call
+			old.Atime, old.Mtime = before.Atime, before.Mtime
+		}
+	}
 	return p.sourceError(it, p.checkReadable(it))
 }
 

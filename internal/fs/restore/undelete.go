@@ -248,12 +248,12 @@ func (s *search) choose(top *trace) {
 
 // chosen returns the chosen paths at and below t, with the directories that lead to them, or nil.
 func (t *trace) chosen() *source {
-	src := &source{Entry: t.Entry, at: t.at, selective: true}
+	src := &source{Entry: t.Entry, at: t.at, dated: t.at, selective: true}
 	for _, child := range t.children {
 		if below := child.chosen(); below != nil {
 			src.children = append(src.children, below)
 			if t.removal != nil && child.Dir == t.Ino {
-				src.at = min(src.at, child.at) // before the deletion changed the directory's times
+				src.dated = min(src.dated, child.at)
 			}
 		}
 	}

@@ -154,3 +154,38 @@ func TestUndeleteOfClosedDirectory(t *testing.T) {
 		t.Errorf("after its removal: %v, %s", err, w.files())
 	}
 }
+
+// A directory comes back with the permissions that last protected its files.
+func TestUndeleteKeepsDirectoryClosed(t *testing.T) {
+	w := newWorld(t)
+	w.run("mkdir d; write d/old 1; rm d/old; chmod d 700; write d/secret 2; rm d/secret; rm d")
+	if err := w.restore(0, request{Path: "d"}, nil); err != nil || !strings.HasPrefix(w.tree("."), "d 700") {
+		t.Errorf("%v, %s", err, w.tree("."))
+	}
+}
+
+func TestUndeleteOfLockedJournal(t *testing.T) {
+	w := newWorld(t)
+	w.run("write db 1; write db-wal 2; rm db-wal")
+	w.lock("db", false)
+	if err := w.restore(0, request{Path: "db-wal"}, nil); errs.KindOf(err) != errs.Busy {
+		t.Errorf("%v, %s", err, w.tree("."))
+	}
+}
+
+// A tree that was renamed to the temporary name is not taken for what a crash has left.
+func TestTemporaryNameIsTaken(t *testing.T) {
+	w := newWorld(t)
+	w.run("mkdir other; mkdir d; mkdir d/x; rm d/x")
+	var staging string
+	_ = w.restore(0, request{Path: "d/x"}, func(mountcall.RestoreReply) error {
+		if staging = w.files(); staging != "" {
+			return errs.Interrupted
+		}
+		return nil
+	})
+	w.run("mv other d/" + staging)
+	if err := w.restore(0, request{Path: "d/x"}, nil); err != nil || w.files() != staging+" x" {
+		t.Errorf("%v, %s", err, w.files())
+	}
+}

@@ -68,7 +68,7 @@ function request(values, signal) {
 const summary = ({counts}, done) => Object.keys(verbs).filter(action => counts[action])
   .map(action => `${verbs[action][Number(done)]} ${count(counts[action], 'path')}`).join(', ');
 
-function details({counts, changes, reduced, skipped, later}) {
+function details({counts, changes, reduced, skipped, later, split, missing}) {
   const unlisted = Object.values(counts).reduce((a, b) => a + b, 0) - changes.length;
   const item = c => el('li', {}, actionBadge(c.action), ' ', c.from && `${label(c.from)} → `, label(c.path) || '.',
     c.later && [' ', badge('later work', 'warn')]);
@@ -76,6 +76,8 @@ function details({counts, changes, reduced, skipped, later}) {
     later && notice(`This discards later work: ${count(later, 'path')} changed after the restore.`),
     el('ul', {}, changes.map(item), unlisted && el('li', {class: 'dim'}, `and ${count(unlisted, 'other')}`)),
     skipped && notice(`It leaves out ${count(skipped, 'path')} whose history is gone.`),
+    missing && notice(`It leaves out ${count(missing, 'path')} deleted separately, or in use again.`),
+    split && notice(`It separates ${count(split, 'file')} from hard links elsewhere.`),
     reduced && notice(`You may not give ${count(reduced, 'file')} the old owner or mode.`));
 }
 
