@@ -86,7 +86,11 @@ func (w *world) shuffle(rng *rand.Rand, count int) (script []string) {
 
 // However the names were permuted, one plan gives each surviving inode its old names, also after an interruption.
 func TestRenamesAreUndoneByRenames(t *testing.T) {
-	for seed := range uint64(300) {
+	seeds := uint64(300)
+	if testing.Short() { // as under the race detector
+		seeds = 30
+	}
+	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w, rng := newWorld(t), rand.New(rand.NewPCG(seed, 0))
 			w.run("mkdir d")
