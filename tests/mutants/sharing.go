@@ -1,6 +1,6 @@
 package mutants
 
-// sharing holds the bugs of copies that share data, and of restores.
+// sharing holds the bugs of copies that share data.
 var sharing = []mutant{
 	one("a copy from history misses the changes of its batch", simulation, "shards/apply.go",
 		"source.At != 0 && tx.Touches(source.Sub)", "source.At != 0 && false"),
@@ -15,9 +15,4 @@ var sharing = []mutant{
 		"!ok || v.Clearings() == g.clearings", "!ok || v.Clearings() >= g.clearings"),
 	one("a client vouches for expired history", "./internal/fs/guard TestCloneFromExpiredHistory",
 		"internal/fs/guard/data_ops.go", "if from.Checked != 0 {", "if false {"),
-	one("a restore gives a user the privileges of another", "./fusefs TestRestoreAsUser",
-		"internal/fs/restore/access.go",
-		"!it.old.IsDir() && !untouched &&", "untouched &&"),
-	one("a restore leaves old pages in the kernel's cache", "./fusefs TestRestore$", "internal/fs/vfs/events.go",
-		"fs.kernel.Bypassed(sub, at, op)", "_ = at"),
 }

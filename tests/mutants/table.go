@@ -30,7 +30,7 @@ func one(name, by, file, old, new string) mutant {
 var table = slices.Concat(
 	arbitration, authorization, reading, engine, membership, sweeping,
 	purging, slowMembers, ringSizes, budgets, clientMounts, nonMembers,
-	mounts, routing, rebalancing, programs, hubs, extents, sharing, historyCommands,
+	mounts, routing, rebalancing, programs, hubs, extents, sharing, restores, historyCommands,
 )
 
 // engine holds the mutants that belong to none of the more specific lists.

@@ -136,6 +136,7 @@ type attrs struct {
 	xattrs         map[string]string
 	flags          namespace.FileFlags
 	atime, mtime   int64
+	touch          bool // the mtime is to be the present
 	keepTimes      bool // the caller may not set the times
 	quota          ids.Quota
 }
@@ -149,7 +150,7 @@ func attributesOf(s *inodeState) attrs {
 
 // equal ignores the access time, which any read may change.
 func (a attrs) equal(b attrs) bool {
-	return a.mtime == b.mtime && a.equalBesidesTimes(b)
+	return a.mtime == b.mtime && a.touch == b.touch && a.equalBesidesTimes(b)
 }
 
 func (a attrs) equalBesidesTimes(b attrs) bool {

@@ -7,6 +7,7 @@ import (
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -14,6 +15,8 @@ import (
 type entry struct {
 	*inodeState
 	path string // before the restore
+	// arrived is when the inode got that path. The planner finds it only for Touch, and only after the moment.
+	arrived hlc.Timestamp
 
 	// These three follow the renames as the planner puts them in order.
 	dir      *entry
@@ -56,8 +59,21 @@ func (p *planner) readListed(dir *entry, listed command.Entry) (*entry, error) {
 		return nil, err
 	}
 	e := &entry{inodeState: s, path: path.Join(dir.path, listed.Name), dir: dir, name: listed.Name}
+	if e.arrived = dir.arrived; p.req.Touch && s.Ctime > int64(p.at) {
+		e.arrived = max(e.arrived, p.boundSince(dir.ino, e.name))
+	}
 	p.c.Hold(len(e.path))
 	return e, nil
+}
+
+// boundSince returns when a name began to refer to its present inode.
+func (p *planner) boundSince(dir ids.Ino, name string) (at hlc.Timestamp) {
+	key := namespace.DirentKey(dir, name)
+	p.c.Store.History(p.c.Ctx, ids.Namespace, key, func(since hlc.Timestamp, _ []byte, _ bool) bool {
+		at = since
+		return false
+	})
+	return at
 }
 
 // addEntry makes an entry a part of the plan, which removes it unless an item claims it.

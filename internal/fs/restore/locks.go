@@ -2,11 +2,13 @@ package restore
 
 import (
 	"cmp"
+	"fmt"
 	"path"
 	"slices"
 	"strings"
 	"time"
 
+	"dfs/internal/fs/command"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -88,10 +90,13 @@ func isLockFile(e *entry) bool {
 }
 
 // excludePrograms fails with errs.Busy if a program has locked what a plan changes. Unless the restore is a
-// dry run, it then holds locks until unlock.
+// dry run, it then holds locks until the job ends.
 func (j *job) excludePrograms(p *plan) error {
+	sensitive := p.sensitive()
 	if j.req.Force {
-		return nil
+		sensitive = slices.DeleteFunc(sensitive, func(e *entry) bool { return !command.IsStaging(e.name) })
+	} else if err := j.checkPostgres(p, sensitive); err != nil {
+		return err
 	}
 	written := overwritten(p.inodes)
 	if !j.req.DryRun {
@@ -100,7 +105,7 @@ func (j *job) excludePrograms(p *plan) error {
 			return err
 		}
 	}
-	return j.awaitUnlocked(p.sensitive(), func(e *entry) (*namespace.Lock, error) {
+	return j.awaitUnlocked(sensitive, func(e *entry) (*namespace.Lock, error) {
 		for _, l := range namespace.Locks(j.store.Applied(j.c.Ctx, ids.Namespace), e.ino) {
 			if !j.locks.Owns(l) && !j.store.Silent(l.Owner.Node) {
 				return &l, nil
@@ -108,6 +113,23 @@ func (j *job) excludePrograms(p *plan) error {
 		}
 		return nil, nil
 	})
+}
+
+// checkPostgres fails with errs.Busy if a PostgreSQL server may be using a directory in which a plan changes
+// something. That server takes no lock: it creates postmaster.pid, and removes it when it stops.
+func (j *job) checkPostgres(p *plan, sensitive []*entry) error {
+	for _, e := range sensitive {
+		if path.Base(e.path) != "postmaster.pid" || e.Mtime < e.Btime { // a copy is older than its inode
+			continue
+		}
+		open := func(other *entry) bool { return j.fs.IsOpen(other.ino) && e.dir.holds(other) }
+		if node := e.Author.Node; j.store.Silent(node) || node == j.store.Self() && !slices.ContainsFunc(p.entries, open) {
+			continue // it has crashed
+		}
+		return hint.Add(errs.New(errs.Busy, "%q shows that PostgreSQL is running, as %s",
+			e.path, describeProcess(e.Author.Process, e.Author.Node)), "stop it first; if it has crashed, use --force")
+	}
+	return nil
 }
 
 // overwritten returns the live files to which items write.
@@ -128,6 +150,16 @@ func (j *job) lock(files []*entry) (added []ids.Ino, _ error) {
 	}
 	return added, j.awaitUnlocked(files, func(e *entry) (*namespace.Lock, error) {
 		return j.locks.TryLock(j.c.Ctx, e.ino)
+	})
+}
+
+// lockStagedDirs locks those directories of a batch that have a temporary name, until the restore ends. Otherwise
+// a restore on another mount would take them for the remains of a crash, and empty them.
+func (j *job) lockStagedDirs(batch []*item) error {
+	dirs := slices.DeleteFunc(slices.Clone(batch), func(it *item) bool { return !it.hidden || it.staging == "" })
+	return vfs.InParallel(len(dirs), func(i int) error {
+		_, err := j.locks.TryLock(j.c.Ctx, dirs[i].ino) // another holder's lock would serve as well
+		return stepError(dirs[i].path, err)
 	})
 }
 
@@ -152,17 +184,26 @@ func (j *job) awaitUnlocked(files []*entry, probe func(*entry) (*namespace.Lock,
 			return err
 		}
 		if waited >= lockPatience || !tasks.Sleep(j.c.Ctx, lockPoll) {
-			return errLocked(files[0].path, cmp.Or(holders...))
+			return errLocked(files[0], cmp.Or(holders...))
 		}
 	}
 	return nil
 }
 
-func errLocked(path string, l *namespace.Lock) error {
-	err := errs.New(errs.Busy, "%q is locked by process %d on %s", path, l.PID, l.Owner.Node.Name())
-	if l.PID == 0 {
-		err = errs.New(errs.Busy, "%q is locked by a process on %s", path, l.Owner.Node.Name())
+func describeProcess(pid uint32, node ids.NodeID) string {
+	if pid == 0 {
+		return "a process on " + node.Name()
 	}
+	return fmt.Sprintf("process %d on %s", pid, node.Name())
+}
+
+func errLocked(e *entry, l *namespace.Lock) error {
+	holder := describeProcess(l.PID, l.Owner.Node)
+	if command.IsStaging(e.name) {
+		return hint.Add(errs.New(errs.Busy, "%s is restoring files into %q", holder, path.Dir(e.path)),
+			"wait until it has finished")
+	}
+	err := errs.New(errs.Busy, "%q is locked by %s", e.path, holder)
 	return hint.Add(err, "stop that program first, or restore elsewhere with --to; "+
 		"--force goes ahead, which can corrupt a database that is in use")
 }

@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -276,7 +277,7 @@ func (p *planner) keep(c candidate, names []*item) (first *item) {
 	}
 	first.write = c.write
 	touch := p.touches(c, names)
-	changes := c.write || touch || !p.attributes(first, c.inodeState, touch).equal(attributesOf(c.inodeState))
+	changes := c.write || !p.attributes(first, c.inodeState, touch).equal(attributesOf(c.inodeState))
 	// Users who may not open the restored file may have another inode open, or own it.
 	exposed := c.ino != first.old.ino && c.perm != first.old.perm &&
 		(changes || p.user.owns(first.old) && !p.user.owns(c.inodeState))
@@ -308,10 +309,21 @@ func (p *planner) mayLink(first, it *item) bool {
 	return first.want.quota == it.parent.want.quota
 }
 
-// touches reports whether a file gets the present time, because one of its paths gets other contents.
+// touches reports whether a file gets the present time. That is so if one of its paths gets other contents, or
+// has got them back without a new time: from a restore that was interrupted, or that lacked --touch.
 func (p *planner) touches(kept candidate, names []*item) bool {
-	elsewhere := func(it *item) bool { return it.cur == nil || it.cur.path != it.path || p.stale[it.path] }
-	return p.req.Touch && names[0].src.Type == namespace.Regular && (kept.write || slices.ContainsFunc(names, elsewhere))
+	old := names[0].old
+	elsewhere := func(it *item) bool { return it.cur == nil || it.cur.path != it.path }
+	switch {
+	case !p.req.Touch || old.Type() != namespace.Regular:
+		return false
+	case kept.write || slices.ContainsFunc(names, elsewhere):
+		return true
+	case kept.ino != old.ino:
+		return kept.Mtime == old.Mtime
+	}
+	renamedBack := func(it *item) bool { return it.cur.arrived > max(p.at, hlc.Timestamp(kept.Mtime)) }
+	return slices.ContainsFunc(names, renamedBack) || kept.Mtime == old.Mtime && kept.contents.Written > int64(p.at)
 }
 
 // attributes returns the attributes that an item gets. kept is nil if its inode is new.
@@ -321,7 +333,7 @@ func (p *planner) attributes(it *item, kept *inodeState, touch bool) attrs {
 		a.quota = p.quotaOf(kept)
 	}
 	if touch {
-		a.mtime = p.touched
+		a.touch = true
 	} else if p.req.Touch && kept != nil && kept.Type() == namespace.Regular {
 		a.mtime = kept.Mtime // or a repetition would take the new time away again
 	}
@@ -330,9 +342,7 @@ func (p *planner) attributes(it *item, kept *inodeState, touch bool) attrs {
 
 // planInode plans an item's attributes, and checks that the caller may set them. kept is nil if its inode is new.
 func (p *planner) planInode(it *item, kept *inodeState, touch bool) error {
-	if it.want = p.attributes(it, kept, touch); touch {
-		p.stale[it.path] = true
-	}
+	it.want = p.attributes(it, kept, touch)
 	if it.want.uid != it.old.UID || it.want.gid != it.old.GID || it.want.mode != it.old.Mode {
 		p.reduced++
 	}

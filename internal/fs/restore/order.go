@@ -10,7 +10,6 @@ import (
 	"dfs/internal/fs/command"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -166,18 +165,13 @@ func (p *planner) stage(it *item, taken map[string]bool) error {
 }
 
 // movedTo reports whether a name refers to an inode that was created under another. No restore has left that.
-func (p *planner) movedTo(dir ids.Ino, name string) (moved bool) {
+func (p *planner) movedTo(dir ids.Ino, name string) bool {
 	ino, _, err := namespace.Lookup(p.now, dir, name)
 	if err != nil {
 		return false
 	}
 	inode, _ := namespace.Stat(p.now, ino)
-	key := namespace.DirentKey(dir, name)
-	p.c.Store.History(p.c.Ctx, ids.Namespace, key, func(since hlc.Timestamp, _ []byte, _ bool) bool {
-		moved = int64(since) != inode.Btime
-		return false
-	})
-	return moved
+	return int64(p.boundSince(dir, name)) != inode.Btime
 }
 
 // orderRemovals lists the surplus entries that no rename replaces, and checks that the caller may remove all.

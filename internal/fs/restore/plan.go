@@ -88,11 +88,9 @@ type plan struct {
 type planner struct {
 	plan
 	loader
-	fs      *vfs.FS
-	touched int64                // the mtime for mountcall.RestoreRequest.Touch
-	stale   map[string]bool      // see job
-	wanted  map[ids.Ino]*item    // a name of each inode in the source
-	live    map[ids.Ino][]*entry // the names of each inode in the live tree
+	fs     *vfs.FS
+	wanted map[ids.Ino]*item    // a name of each inode in the source
+	live   map[ids.Ino][]*entry // the names of each inode in the live tree
 }
 
 // newPlanner returns a planner for the current state of the live tree.
@@ -108,8 +106,8 @@ func (j *job) newPlanner() (*planner, error) {
 	}
 	return &planner{
 		plan:   plan{req: j.req, user: j.user, at: j.reply.At, lastInode: namespace.LastInode(now)},
-		loader: loader{c: j.c, now: now}, fs: j.fs, touched: int64(j.store.Physical()),
-		stale: j.stale, wanted: map[ids.Ino]*item{}, live: map[ids.Ino][]*entry{},
+		loader: loader{c: j.c, now: now}, fs: j.fs,
+		wanted: map[ids.Ino]*item{}, live: map[ids.Ino][]*entry{},
 	}, nil
 }
 

@@ -84,8 +84,6 @@ type job struct {
 	user   user
 	source *source // nil if the target is to be removed
 	locks  *vfs.LockSet
-	// stale has the paths that any plan has meant to touch. A later plan may find them renamed into place.
-	stale map[string]bool
 
 	reply    mountcall.RestoreReply
 	reported map[string]bool // the paths whose changes have been sent; nil before the first plan
@@ -98,7 +96,7 @@ func (rs *Restorer) Restore(c *command.Call, req mountcall.RestoreRequest) (moun
 		return mountcall.RestoreReply{}, err
 	}
 	defer release()
-	j := &job{Restorer: rs, c: c, req: req, stale: map[string]bool{}, locks: rs.fs.NewLockSet(c.Ctx.Author().Process)}
+	j := &job{Restorer: rs, c: c, req: req, locks: rs.fs.NewLockSet(c.Ctx.Author().Process)}
 	defer func() {
 		ctx, cancel := context.WithTimeout(rs.ctx, linger)
 		defer cancel()

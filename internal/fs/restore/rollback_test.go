@@ -14,6 +14,7 @@ import (
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -319,6 +320,18 @@ func TestRestoreHoldsLocks(t *testing.T) {
 	}
 }
 
+// newerThan lists the regular files whose mtime is after a moment.
+func (w *world) newerThan(at hlc.Timestamp) string {
+	var newer []string
+	for name, e := range w.entries(".") {
+		if a, _ := contents.Stat(w.Rows(w.DataShard(e.Ino)), e.Ino); a.Mtime > int64(at) {
+			newer = append(newer, name)
+		}
+	}
+	slices.Sort(newer)
+	return fmt.Sprint(newer)
+}
+
 // Touch makes exactly those files newer than any output whose paths get other contents.
 func TestTouch(t *testing.T) {
 	w := newWorld(t)
@@ -330,13 +343,7 @@ func TestTouch(t *testing.T) {
 		if err := w.restore(0, request{Path: "d", At: at, Touch: true}, conflict); err != nil {
 			t.Fatal(err)
 		}
-		var newer []string
-		for name, e := range w.entries(".") {
-			if a, _ := contents.Stat(w.Rows(w.DataShard(e.Ino)), e.Ino); a.Mtime > int64(built) {
-				newer = append(newer, name)
-			}
-		}
-		if slices.Sort(newer); fmt.Sprint(newer) != "[d/edited d/gone d/moved d/sub/f]" {
+		if newer := w.newerThan(built); newer != "[d/edited d/gone d/moved d/sub/f]" {
 			t.Errorf("touched %s", newer)
 		}
 	}
@@ -348,6 +355,94 @@ func TestSubstituteIsReplaced(t *testing.T) {
 	at := w.run("mkdir d; chown d 1000; write d/f; chown d/f 1000; chmod d/f 600")
 	w.run("rm d/f; write d/f; chown d/f 2000; chmod d/f 666")
 	if err := w.restore(ann, request{Path: "d", At: at}, nil); err != nil || w.tree("d") != "f 600 1000 1" {
+		t.Errorf("%v, %s", err, w.tree("d"))
+	}
+}
+
+// Touch also finds the files that an earlier restore has brought back with their old times.
+func TestTouchAfterEarlierRestore(t *testing.T) {
+	for replies := range 8 {
+		w := newWorld(t)
+		at := w.run("mkdir d; mkdir d/sub; write d/sub/f 1; write d/edited 2; write d/gone 3; write d/moved 4; write d/same 5")
+		built := w.run("mv d/sub d/sub2; write d/edited x; rm d/gone; mv d/moved d/m; chmod d/same 600")
+		_ = w.restore(0, request{Path: "d", At: at}, func(mountcall.RestoreReply) error {
+			if replies--; replies < 0 {
+				return errs.Interrupted
+			}
+			return nil
+		})
+		for _, want := range []string{"[d/edited d/gone d/moved d/sub/f]", "[]"} {
+			if err := w.restore(0, request{Path: "d", At: at, Touch: true}, nil); err != nil || w.newerThan(built) != want {
+				t.Errorf("%v; touched %s, want %s", err, w.newerThan(built), want)
+			}
+			built = w.Mark()
+		}
+	}
+}
+
+// A restore does not take the unfinished tree of one on another mount for the remains of a crash.
+func TestRestoresOnTwoMounts(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	req := request{Path: "d", At: w.run(sample), To: "copy", Force: true}
+	var second error
+	err := w.restore(0, req, func(r mountcall.RestoreReply) error {
+		if r.Done > 1 && second == nil {
+			second = w.restore(0, req, nil)
+		}
+		return nil
+	})
+	if err != nil || !strings.Contains(fmt.Sprint(second), "is restoring files into") || w.tree("copy") != w.tree("d") {
+		t.Errorf("%v, and on the second mount %v; the tree is %s", err, second, w.tree("."))
+	}
+}
+
+func TestRunningPostgres(t *testing.T) {
+	w := newWorld(t)
+	server := ids.Author{Node: ids.ClientID(1), Process: 77}
+	req := request{Path: "d", At: w.RunAs(t, server, "mkdir d; mkdir d/pg; write d/pg/postmaster.pid 77; write d/pg/t old")}
+	w.run("write d/other x")
+	if err := w.restore(0, req, nil); err != nil {
+		t.Errorf("beside the data directory: %v", err)
+	}
+	w.run("write d/pg/t new")
+	if err := w.restore(0, req, nil); !strings.HasSuffix(fmt.Sprint(err), "is running, as process 77 on client 1") {
+		t.Errorf("while the server runs: %v", err)
+	}
+	// The first of these brings postmaster.pid back, which must not stop the second.
+	for _, script := range []string{"rm d/pg/postmaster.pid", "write d/pg/t new"} {
+		w.run(script)
+		if err := w.restore(0, req, nil); err != nil {
+			t.Errorf("after %s: %v", script, err)
+		}
+	}
+}
+
+// A directory that appears where a restore meant to create a missing parent keeps its other entries.
+func TestParentAppears(t *testing.T) {
+	w := newWorld(t)
+	at := w.run("mkdir d; write d/f old")
+	w.run("rm d/f; rm d")
+	err := w.restore(0, request{Path: "d/f", At: at}, w.interfering("mkdir d; write d/other x"))
+	if err != nil || w.tree("d") != "f 644 0 1 old; other 644 0 1 x" {
+		t.Errorf("%v, %s", err, w.tree("."))
+	}
+}
+
+// The names of one inode may fill several batches.
+func TestManyHardLinks(t *testing.T) {
+	w := newWorld(t)
+	each := func(script string) hlc.Timestamp {
+		for i := range batchNames + 1 {
+			w.run(strings.ReplaceAll(script, "N", fmt.Sprint(i)))
+		}
+		return w.Mark()
+	}
+	w.run("mkdir d; write d/f old")
+	at := each("ln d/f d/aN; ln d/f d/bN")
+	want := w.tree("d")
+	each("mv d/aN d/cN; rm d/bN")
+	if err := w.restore(0, request{Path: "d", At: at}, nil); err != nil || w.tree("d") != want {
 		t.Errorf("%v, %s", err, w.tree("d"))
 	}
 }

@@ -178,6 +178,9 @@ func (r *runner) restoreInodes(items []*item) (int, error) {
 		err = r.fill(batch)
 	}
 	if err == nil {
+		err = r.lockStagedDirs(batch)
+	}
+	if err == nil {
 		err = r.publish(slices.DeleteFunc(slices.Clone(batch), (*item).isDir))
 	}
 	if err == nil {
@@ -391,6 +394,9 @@ func (r *runner) setTimes(it *item) {
 		op := contents.SetTimes{
 			Ino: it.ino, Atime: contents.Time{Kind: contents.TimeAt, At: a.atime},
 			Mtime: contents.Time{Kind: contents.TimeAt, At: a.mtime},
+		}
+		if a.touch {
+			op.Mtime = contents.Time{Kind: contents.TimeNow}
 		}
 		r.ops.submit(r.store.DataShard(it.ino), op.Encode(), failure(it.path))
 	default:
