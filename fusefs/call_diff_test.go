@@ -5,11 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"math/rand/v2"
 	"os"
-	"path"
-	"path/filepath"
+	"reflect"
 	"runtime"
 	"slices"
 	"strings"
@@ -22,32 +20,6 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/tests/testenv"
 )
-
-// comparedState returns, by path relative to root, everything about each file below dir that a diff
-// compares. It uses only system calls.
-func comparedState(t *testing.T, root, dir string) map[string]string {
-	t.Helper()
-	tree := map[string]string{}
-	must(t, filepath.WalkDir(filepath.Join(root, dir), func(full string, e fs.DirEntry, err error) error {
-		var st unix.Stat_t
-		if err = cmp.Or(err, unix.Lstat(full, &st)); err != nil {
-			return err
-		}
-		xattr := make([]byte, 8)
-		_, _ = unix.Lgetxattr(full, "user.a", xattr)
-		text := fmt.Sprintf("%o %d:%d %q", st.Mode, st.Uid, st.Gid, xattr)
-		if !e.IsDir() {
-			contents, _ := os.Readlink(full)
-			if e.Type().IsRegular() {
-				contents = read(t, full)
-			}
-			text += fmt.Sprintf(" %d %d %q", st.Nlink, st.Mtim.Nano(), contents)
-		}
-		tree[strings.TrimPrefix(full, root+"/")] = text
-		return nil
-	}))
-	return tree
-}
 
 // changeRandomly makes one change below root, which may fail.
 func changeRandomly(rng *rand.Rand, root string) {
@@ -91,56 +63,6 @@ func changeRandomly(rng *rand.Rand, root string) {
 	}
 }
 
-// checkChanges fails unless the changes turn one tree into the other, and each changes something.
-func checkChanges(t *testing.T, before, after map[string]string, changes []mountcall.Change) {
-	t.Helper()
-	byOld, got := map[string]mountcall.Change{}, map[string]string{}
-	put := func(path, text string) {
-		if _, taken := got[path]; taken {
-			t.Errorf("two files end up at %s", path)
-		}
-		got[path] = text
-	}
-	for _, c := range changes {
-		if c.Old != nil {
-			byOld[c.Old.Path] = c
-		}
-		if c.New != nil && (c.Old == nil || len(c.Fields) > 0) {
-			put(c.New.Path, after[c.New.Path])
-		}
-		if c.Old == nil || c.New == nil {
-			continue
-		}
-		_, oldData, _ := strings.Cut(before[c.Old.Path][strings.LastIndex(before[c.Old.Path], " "):], " ")
-		rewritten := slices.Contains(c.Fields, "contents") == strings.HasSuffix(after[c.New.Path], " "+oldData)
-		if (before[c.Old.Path] != after[c.New.Path]) != (len(c.Fields) > 0) ||
-			rewritten && c.Old.Mode&c.New.Mode&unix.S_IFREG != 0 && !slices.Contains(c.Fields, "type") {
-			t.Errorf("%s %v: %s became %s", changeText(c), c.Fields, before[c.Old.Path], after[c.New.Path])
-		}
-	}
-	moved := map[string]string{".": "."}
-	for _, old := range slices.Sorted(maps.Keys(before)) {
-		c, listed := byOld[old]
-		switch {
-		case listed && c.New == nil:
-			continue
-		case c.Action == mountcall.Renamed:
-			moved[old] = c.New.Path
-		default:
-			moved[old] = path.Join(cmp.Or(moved[path.Dir(old)], "nowhere"), path.Base(old))
-		}
-		if listed && c.New.Path != moved[old] {
-			t.Errorf("%s is not a rename, but leads away from %s", changeText(c), moved[old])
-		}
-		if len(c.Fields) == 0 {
-			put(moved[old], before[old])
-		}
-	}
-	if !maps.Equal(got, after) {
-		t.Fatalf("before: %q\nafter: %q\nwith the changes: %q\n%s", before, after, got, changesText(changes))
-	}
-}
-
 func changeText(c mountcall.Change) string {
 	if c.Action == mountcall.Renamed {
 		return fmt.Sprintf("renamed %s %s", c.Old.Path, c.New.Path)
@@ -161,31 +83,32 @@ func (m *testMount) diff(t *testing.T, path string, from, to hlc.Timestamp) (mou
 	return mountcall.Diff.Do(t.Context(), mountcall.Mount{Dir: m.dir}, req)
 }
 
+// Diff agrees with Moments, and is the same after garbage collection. tests/cluster compares it with a model.
 func TestDiffOfRandomHistories(t *testing.T) {
 	m, rng := mount(t), testenv.Rand(t)
 	m.sh(t, "mkdir top out")
 	var moments []hlc.Timestamp
-	var trees []map[string]string
 	for i := range 16 {
 		for range 1 + rng.IntN(40) {
 			changeRandomly(rng, m.dir)
 		}
-		moments, trees = append(moments, m.store.Mark()), append(trees, comparedState(t, m.dir, "top"))
+		moments = append(moments, m.store.Mark())
 		if i%2 == 0 {
 			m.sh(t, fmt.Sprint("mkdir @snapshots/s", i))
 			moments[i] = m.resolveTime(t, fmt.Sprint("s", i))
 		}
 	}
-	compareAll := func(step int) {
-		for i := 0; i < len(moments); i += step {
-			for j := 0; j < len(moments); j += step {
+	betweenSnapshots := func() (all []mountcall.DiffReply) {
+		for i := 0; i < len(moments); i += 2 {
+			for j := 0; j < len(moments); j += 2 {
 				reply, err := m.diff(t, "top", moments[i], moments[j])
 				must(t, err)
-				checkChanges(t, trees[i], trees[j], reply.Changes)
+				all = append(all, reply)
 			}
 		}
+		return all
 	}
-	compareAll(1)
+	diffs := betweenSnapshots()
 
 	// The tree is the same at any time as at the last of its moments.
 	req := mountcall.MomentsRequest{Path: "top", After: moments[0]}
@@ -207,7 +130,11 @@ func TestDiffOfRandomHistories(t *testing.T) {
 
 	m.store.ExpireHistory()
 	m.store.GC()
-	compareAll(2)
+	for i, got := range betweenSnapshots() {
+		if !reflect.DeepEqual(got, diffs[i]) {
+			t.Errorf("after garbage collection: %s\nbefore: %s", changesText(got.Changes), changesText(diffs[i].Changes))
+		}
+	}
 	if _, err := m.diff(t, "top", moments[1], moments[0]); !errors.Is(err, errs.BeforeBeginning) {
 		t.Errorf("diff from an expired moment: %v", err)
 	}

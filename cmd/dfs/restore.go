@@ -17,7 +17,7 @@ import (
 
 // restoreFlags are the flags of dfs restore.
 type restoreFlags struct {
-	at, since, to                                 string
+	at, since, until, to                          string
 	remove, partial, force, touch, dryRun, asJSON bool
 }
 
@@ -46,7 +46,7 @@ Users other than root need permission to read the old files and to write the new
   dfs restore --at nightly /mnt/dfs/db --to /mnt/dfs/db.old`,
 		Args: needArgs("a path"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := rejectEmptyFlags(cmd, "at", "since", "to"); err != nil {
+			if err := rejectEmptyFlags(cmd, "at", "since", "until", "to"); err != nil {
 				return err
 			}
 			return e.restore(cmd.Context(), args[0], flags)
@@ -54,6 +54,7 @@ Users other than root need permission to read the old files and to write the new
 	}
 	cmd.Flags().StringVar(&flags.at, "at", "", "the `time` or snapshot to roll back to (default: undelete)")
 	cmd.Flags().StringVar(&flags.since, "since", "", "undelete all that was removed since this `time` or snapshot")
+	cmd.Flags().StringVar(&flags.until, "until", "", "undelete nothing that was removed after this `time` or snapshot")
 	cmd.Flags().StringVar(&flags.to, "to", "", "restore to this new `path` instead of PATH")
 	cmd.Flags().BoolVar(&flags.remove, "remove", false, "remove PATH if it did not exist at that time")
 	cmd.Flags().BoolVar(&flags.partial, "partial", false, "leave alone what is lost or no longer retained")
@@ -61,7 +62,7 @@ Users other than root need permission to read the old files and to write the new
 	cmd.Flags().BoolVar(&flags.touch, "touch", false, "give the present time to the files that change, for make")
 	cmd.Flags().BoolVarP(&flags.dryRun, "dry-run", "n", false, "list the changes without making them")
 	cmd.Flags().BoolVar(&flags.asJSON, "json", false, "print JSON")
-	completeTimes(cmd, "at", "since")
+	completeTimes(cmd, "at", "since", "until")
 	return cmd
 }
 
@@ -100,12 +101,17 @@ func (e *env) resolveRestore(
 		return target, o, usageError("give the time either in the path or with --at", "there are two times")
 	case flags.remove && (flags.to != "" || flags.at == "" && target.Time == ""):
 		return target, o, usageError("dfs restore --help", "--remove needs --at, and excludes --to")
-	case flags.since != "" && target.Time+flags.at != "":
-		return target, o, usageError("dfs restore --help", "--since undeletes, and excludes a time to roll back to")
+	case flags.since+flags.until != "" && target.Time+flags.at != "":
+		return target, o, usageError("dfs restore --help", "--since and --until undelete, and exclude a time to roll back to")
 	}
 	if flags.since != "" {
 		if o.Since, err = mountcall.ResolveBound(ctx, target, flags.since); err != nil {
 			return target, o, timeFlagError("since", err)
+		}
+	}
+	if flags.until != "" {
+		if o.Until, err = mountcall.ResolveBound(ctx, target, flags.until); err != nil {
+			return target, o, timeFlagError("until", err)
 		}
 	}
 	if when := target.Time + flags.at; when != "" {
@@ -165,6 +171,8 @@ type restoreReport struct {
 	Lost     int             `json:"lost,omitempty"` // likewise
 	Expired  []pathJSON      `json:"expired,omitempty"`
 	Undo     string          `json:"undo,omitempty"`
+
+	isNew bool // the path did not exist
 }
 
 type restoreChange struct {
@@ -193,7 +201,7 @@ func newRestoreReport(m mountcall.Mount, r history.Restored, dryRun bool) restor
 	report := restoreReport{
 		pathJSON: abs(r.Top), At: r.At.String(), DryRun: dryRun, Changes: []restoreChange{},
 		Bytes: r.Bytes, Copied: r.Copied, Reduced: r.Reduced, Split: r.Split, Purged: r.Purged, Lost: r.Lost,
-		Undo: r.Undo,
+		Undo: r.Undo, isNew: r.New,
 	}
 	for _, c := range r.Changes {
 		change := restoreChange{Action: c.Action, pathJSON: abs(c.Path), Dir: c.Dir}
@@ -320,5 +328,8 @@ func (e *env) printRestore(r restoreReport) {
 	}
 	if r.Undo != "" {
 		e.print("to undo: %s\n", r.Undo)
+	}
+	if r.Undo != "" && r.Deletion != nil && !r.isNew {
+		e.say("that command rolls back all of %s, with any later work in it", describe.Path(r.Path))
 	}
 }

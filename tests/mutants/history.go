@@ -6,7 +6,7 @@ var historyCommands = []mutant{
 		"internal/index/changed.go", "rowTime(history.it.Key()) > after", "rowTime(history.it.Key()) >= after"),
 	one("a client names a node as the author", "./internal/fs/guard TestAuthors", "internal/fs/guard/guard.go",
 		"node == 0 || node == c.cfg.Client", "node == 0 || node != 0"),
-	one("a diff misses writes", "./fusefs TestDiffOfRandomHistories", "internal/fs/changes/inode_filter.go",
+	one("a diff misses writes", "./internal/fs/changes TestDiff", "internal/fs/changes/inode_filter.go",
 		"if e.Type == namespace.Regular {", "if e.Type == namespace.Fifo {"),
 	one("a log shows the names in a directory that can only be searched", "./fusefs TestLogAndDiffPermissions",
 		"internal/fs/changes/path_finder.go", "v.list = v.search && ", "v.list = v.search || "),

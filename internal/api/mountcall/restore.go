@@ -20,6 +20,8 @@ type RestoreRequest struct {
 	Remove bool
 	// Since, with an At of 0, selects all removals from that moment on, instead of the last deletion.
 	Since hlc.Timestamp
+	// Until, with an At of 0, ignores the removals after that moment. 0 is no bound.
+	Until hlc.Timestamp
 	// Force changes files on which a program holds a lock. Without it, those are an error of kind errs.Busy.
 	Force bool
 	// Touch gives the present time to each file whose path gets other contents, so that make(1) rebuilds.

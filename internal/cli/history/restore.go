@@ -29,6 +29,8 @@ type RestoreOptions struct {
 	Partial bool
 	// Since, with an At of 0, undeletes all that was removed from that moment on.
 	Since hlc.Timestamp
+	// Until, with an At of 0, ignores what was removed after that moment.
+	Until hlc.Timestamp
 	Force bool // change files on which a program holds a lock, instead of failing with errs.Busy
 	Touch bool // give the present time to each file whose path gets other contents
 	// Progress, if not nil, is called with the steps done and their total.
@@ -69,7 +71,7 @@ func Restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restore
 	}
 	req := mountcall.RestoreRequest{
 		Path: t.Path, At: o.At, To: o.To, Remove: o.Remove, DryRun: o.DryRun, Partial: o.Partial,
-		Since: o.Since, Force: o.Force, Touch: o.Touch,
+		Since: o.Since, Until: o.Until, Force: o.Force, Touch: o.Touch,
 	}
 	last, err := mountcall.Restore.Stream(ctx, t.Mount, req, add)
 	if errors.Is(err, errs.NotFound) && o.At != 0 && result.At == 0 {
@@ -100,6 +102,7 @@ func (o RestoreOptions) Command(t mountcall.Target) string {
 	}
 	add(o.At != 0, "--at", mountcall.FormatTime(o.At))
 	add(o.Since != 0, "--since", mountcall.FormatTime(o.Since))
+	add(o.Until != 0, "--until", mountcall.FormatTime(o.Until))
 	add(o.Remove, "--remove")
 	add(o.Partial, "--partial")
 	add(o.Force, "--force")

@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -96,6 +97,9 @@ func (s *Server) versions(ctx context.Context, q url.Values) (any, error) {
 		log, err = history.Log(ctx, t, history.LogOptions{Until: at, Limit: maxVersions})
 	}
 	events, list, users := described(log.Events), []version{}, userNames{}
+	events = slices.DeleteFunc(events, func(e mountcall.Event) bool { // of a directory that once had this path
+		return subject(e).Mode&unix.S_IFMT == unix.S_IFDIR || strings.HasPrefix(subject(e).Path, t.Path+"/")
+	})
 	if q.Get("at") != "" {
 		events = s.withInterim(events, t.Path, at)
 	}

@@ -4,18 +4,46 @@ import (
 	"slices"
 
 	"dfs/internal/fs/command"
+	"dfs/internal/fs/history"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
-// follow adds the changes to a file that is not a directory, from the newest binding of its path
+// followed holds the bindings whose changes have been added.
+type followed map[command.Entry][]history.Binding
+
+// add adds a binding, and reports whether it is new.
+func (f followed) add(n namedFile) bool {
+	covers := func(t history.Binding) bool { return t.Since <= n.Since && n.Until <= t.Until }
+	if slices.ContainsFunc(f[n.entry()], covers) {
+		return false
+	}
+	f[n.entry()] = append(f[n.entry()], n.Binding)
+	return true
+}
+
+// followAll follows each of the files that have had a path, newest first. One usually leads to the next,
+// but not after "rm f; mv g f", where it leads to g.
+func (s *changeFinder) followAll(files []namedFile) error {
+	seen := followed{}
+	for _, n := range files {
+		if n.Until > s.after && seen.add(n) {
+			if err := s.follow(n, seen); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// follow adds the changes to a file that is not a directory, from a binding of its path
 // backward. At the beginning of a binding it continues with:
 //
 //   - the previous file of that name, if this one replaced it, as editors do;
 //   - otherwise the previous name of this file, if it was renamed;
 //   - otherwise the previous file of that name, which had been removed.
-func (s *changeFinder) follow(n namedFile) error {
+func (s *changeFinder) follow(n namedFile, seen followed) error {
 	if n.Until <= s.until {
 		s.add(s.end(n))
 	}
@@ -44,7 +72,7 @@ func (s *changeFinder) follow(n namedFile) error {
 			begin.old = s.last(previous)
 		}
 		s.add(begin)
-		if !found || n.Since <= s.after {
+		if !found || !seen.add(previous) || n.Since <= s.after {
 			return s.c.Ctx.Err()
 		}
 		n = previous
@@ -75,7 +103,7 @@ func (s *changeFinder) end(n namedFile) logChange {
 	return end
 }
 
-// previous returns the binding that the path of n had before n, unless that was a directory.
+// previous returns the last file other than a directory that had the path of n before n.
 func (s *changeFinder) previous(n namedFile) (namedFile, bool) {
 	var path []namespace.PathStep
 	for _, at := range []hlc.Timestamp{s.first(n).at, s.last(n).at} { // a restored tree gets its name late
@@ -90,10 +118,10 @@ func (s *changeFinder) previous(n namedFile) (namedFile, bool) {
 			break
 		}
 	}
-	dirs := s.c.History.Lineage(s.c.Ctx, s.retained, path)
+	dirs := s.c.History.Occupants(s.c.Ctx, s.retained, path)
 	for _, t := range s.c.History.BindingsIn(s.c.Ctx, s.retained, dirs, n.name) {
-		if t.Until <= n.Since {
-			return namedFile{t, n.name}, t.Type != namespace.Directory
+		if t.Until <= n.Since && t.Type != namespace.Directory {
+			return namedFile{t, n.name}, true
 		}
 	}
 	return namedFile{}, false

@@ -73,7 +73,7 @@ func (q *logQuery) resolve(names []string) error {
 		live = live[:len(live)-1]
 	}
 	dir := live[len(live)-1]
-	found, err := q.c.Viewer.Lineage(q.retained, dir.Ino)
+	found, err := q.c.Viewer.Occupants(q.retained, dir.Ino)
 	if err != nil {
 		return err
 	}
@@ -83,16 +83,16 @@ func (q *logQuery) resolve(names []string) error {
 			return command.ErrDenied(cmp.Or(strings.Join(names, "/"), "."))
 		}
 	}
-	name := ""
+	name := dir.Name
 	for _, name = range names[len(live)-1:] {
-		dirs := slices.DeleteFunc(found, func(t history.Binding) bool { return t.Type != namespace.Directory })
-		found = q.c.Viewer.Reachable(q.c.History.BindingsIn(q.c.Ctx, q.retained, dirs, name))
+		found = q.c.Viewer.Reachable(q.c.History.BindingsIn(q.c.Ctx, q.retained, found, name))
 	}
 	for _, t := range found {
-		if name == "" { // a directory is found by its inode, whatever its name was
-			t.Dir = 0
+		if t.Ino == dir.Ino && t.Dir == 0 { // the live directory is found by its inode, whatever its name was
+			q.bindings = append(q.bindings, namedFile{Binding: t})
+		} else if name != "" {
+			q.bindings = append(q.bindings, namedFile{t, name})
 		}
-		q.bindings = append(q.bindings, namedFile{t, name})
 	}
 	return q.c.Ctx.Err()
 }
@@ -102,26 +102,25 @@ func (q *logQuery) find(follow bool) error {
 	q.changes, q.gaps, q.changed = nil, nil, newInodeFilter(q.c, q.after, q.until)
 	gaps := namespace.Gaps(q.c.Store.Applied(q.c.Ctx, ids.Namespace))
 	q.addGaps(gaps, max(q.after, q.c.History.Earliest(q.c.Ctx, q.retained)), q.until)
-	if follow && !q.isTree() {
-		if err := q.follow(q.bindings[0]); err != nil {
+	var files []namedFile
+	for _, n := range q.bindings {
+		if follow && !q.isTree() && n.Type != namespace.Directory {
+			files = append(files, n)
+			continue
+		}
+		err := q.addBinding(n, n.Ino != q.c.Dir, n.Until != hlc.Latest)
+		if err == nil && n.Type == namespace.Directory {
+			err = q.below(n.Binding, 0)
+		}
+		if err != nil {
 			return err
 		}
-	} else {
-		for _, n := range q.bindings {
-			err := q.addBinding(n, n.Ino != q.c.Dir, n.Until != hlc.Latest)
-			if err == nil && n.Type == namespace.Directory {
-				err = q.below(n.Binding, 0)
-			}
-			if err != nil {
-				return err
-			}
-			if follow {
-				q.addMoves(n, cmp.Or(n.Dir, n.Ino))
-			}
+		if follow {
+			q.addMoves(n, cmp.Or(n.Dir, n.Ino))
 		}
-		q.pairRenames()
 	}
-	if err := q.paths.err(); err != nil {
+	q.pairRenames()
+	if err := cmp.Or(q.followAll(files), q.paths.err()); err != nil {
 		return err
 	}
 	slices.SortFunc(q.changes, func(a, b logChange) int {
@@ -334,7 +333,7 @@ func (q *logQuery) authorOf(l logChange) ids.Author {
 		if inode.Ctime == int64(l.time) {
 			return inode.Author
 		}
-		if i > 0 && err == nil && inos[i] != q.c.Root && inos[i] != ids.RootIno {
+		if (i > 0 || e.Dir == 0) && err == nil && inos[i] != q.c.Root && inos[i] != ids.RootIno {
 			inos = append(inos, inode.Parent)
 		}
 	}

@@ -1,6 +1,9 @@
 package history
 
 import (
+	"cmp"
+	"slices"
+
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -46,6 +49,18 @@ func (h *History) Lineage(ctx index.Scope, retained retention.Retained, path []n
 	return all
 }
 
+// Occupants is like Lineage, but returns all that has ever had the path, of any type. The intervals may overlap:
+// after "mkdir new; mv d old; mv new d", that of the live directory begins before the other ends.
+func (h *History) Occupants(ctx index.Scope, retained retention.Retained, path []namespace.PathStep) (all []Binding) {
+	for _, step := range path {
+		others := slices.DeleteFunc(h.BindingsIn(ctx, retained, all, step.Name), func(t Binding) bool {
+			return t.Ino == step.Ino
+		})
+		all = append([]Binding{{Ino: step.Ino, Type: namespace.Directory, Since: step.Born, Until: hlc.Latest}}, others...)
+	}
+	return all
+}
+
 // BindingsIn returns the bindings of a name in the directories of a lineage, newest first.
 func (h *History) BindingsIn(ctx index.Scope, retained retention.Retained, dirs []Binding, name string) []Binding {
 	return during(retained, dirs, func(dir ids.Ino) []Binding { return h.Bindings(ctx, retained, dir, name) })
@@ -59,12 +74,16 @@ func (h *History) EntriesIn(ctx index.Scope, retained retention.Retained, dirs [
 // during returns what find returns for each directory of a lineage, clipped to that directory's interval.
 func during(retained retention.Retained, dirs []Binding, find func(dir ids.Ino) []Binding) (all []Binding) {
 	for _, dir := range dirs {
+		if dir.Type != namespace.Directory {
+			continue
+		}
 		for _, t := range find(dir.Ino) {
 			if t, ok := t.within(retained, dir.Since, dir.Until); ok {
 				all = append(all, t)
 			}
 		}
 	}
+	slices.SortStableFunc(all, func(a, b Binding) int { return cmp.Compare(b.Until, a.Until) })
 	return all
 }
 

@@ -23,6 +23,12 @@ func (v *Viewer) Lineage(retained retention.Retained, dir ids.Ino) ([]Binding, e
 	return v.history.Lineage(v.ctx, retained, path), nil
 }
 
+// Occupants returns a live directory and all else that has had its path; see History.Occupants.
+func (v *Viewer) Occupants(retained retention.Retained, dir ids.Ino) ([]Binding, error) {
+	path, err := v.livePath(dir)
+	return v.history.Occupants(v.ctx, retained, path), err
+}
+
 // findVisible fails with errs.NotFound unless o allows one of the bindings at some timestamp.
 func findVisible(o *accessFinder, bindings []Binding) error {
 	for _, t := range bindings {

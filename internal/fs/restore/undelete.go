@@ -29,11 +29,11 @@ type trace struct {
 
 // A search finds the removals at and below one path.
 type search struct {
-	c        *command.Call
-	now      index.Reader
-	present  hlc.Timestamp
-	retained retention.Retained
-	since    hlc.Timestamp // see mountcall.RestoreRequest
+	c            *command.Call
+	now          index.Reader
+	present      hlc.Timestamp
+	retained     retention.Retained
+	since, until hlc.Timestamp // see mountcall.RestoreRequest
 
 	removals []*removal // of the paths that are missing
 	reused   []*removal // of the paths that are in use again
@@ -51,7 +51,7 @@ func findDeleted(c *command.Call, req mountcall.RestoreRequest) (*source, *mount
 	}
 	s := &search{
 		c: c, now: c.Store.Applied(c.Ctx, ids.Namespace), present: present, retained: c.Viewer.Focus(dir),
-		since: req.Since,
+		since: req.Since, until: cmp.Or(req.Until, hlc.Latest),
 	}
 	top, err := s.traceTop(req.Path)
 	switch {
@@ -68,7 +68,10 @@ func findDeleted(c *command.Call, req mountcall.RestoreRequest) (*source, *mount
 	}
 	s.choose(top)
 	chosen := top.chosen()
-	if chosen == nil {
+	if chosen == nil && req.Until != 0 {
+		return nil, nil, hint.Add(errs.New(errs.NotFound, "nothing at or below %q was deleted in that interval "+
+			"and is still missing", req.Path), "see dfs log --deleted")
+	} else if chosen == nil {
 		return nil, nil, hint.Add(errs.New(errs.Exists, "%q exists, and no deletion below it is retained", req.Path),
 			"name a path that dfs log --deleted lists, or go back to an earlier version with --at")
 	}
@@ -89,14 +92,15 @@ func (s *search) traceTop(path string) (*trace, error) {
 	if depth == len(names) {
 		top := &trace{Entry: live[depth], at: s.present, exists: true}
 		if top.Type == namespace.Directory {
-			top.dirs, err = s.c.Viewer.Lineage(s.retained, top.Ino)
+			top.dirs, err = s.c.Viewer.Occupants(s.retained, top.Ino)
+			top.dirs = directories(top.dirs)
 		}
 		return top, err
 	}
 	if live[depth].Type != namespace.Directory {
 		depth--
 	}
-	found, err := s.c.Viewer.Lineage(s.retained, live[depth].Ino)
+	found, err := s.c.Viewer.Occupants(s.retained, live[depth].Ino)
 	if err != nil {
 		return nil, err
 	}
@@ -118,6 +122,9 @@ func (s *search) traceTop(path string) (*trace, error) {
 
 // traceEnd returns the trace of a name that has had some bindings, newest first, and has lost the last.
 func (s *search) traceEnd(name string, bindings []history.Binding) *trace {
+	if i := slices.IndexFunc(bindings, func(b history.Binding) bool { return b.Since <= s.until }); i > 0 {
+		bindings = bindings[i:] // without the files that came later
+	}
 	last := bindings[0]
 	t := &trace{
 		Entry: command.Entry{Dir: last.Dir, Name: name, Ino: last.Ino, Type: last.Type},
@@ -235,13 +242,14 @@ func (s *search) traceName(dir *trace, name string) (t *trace, _ error) {
 // choose marks the removals that the undelete takes back.
 func (s *search) choose(top *trace) {
 	slices.SortStableFunc(s.removals, func(a, b *removal) int { return cmp.Compare(b.time, a.time) })
-	last := slices.IndexFunc(s.removals, func(r *removal) bool { return r == top.removal || !r.own() })
+	eligible := slices.DeleteFunc(slices.Clone(s.removals), func(r *removal) bool { return r.time > s.until })
+	last := slices.IndexFunc(eligible, func(r *removal) bool { return r == top.removal || !r.own() })
 	if s.since != 0 {
-		chooseSince(s.removals, s.since)
+		chooseSince(eligible, s.since)
 	} else if last >= 0 {
-		chooseDeletion(s.removals, last)
+		chooseDeletion(eligible, last)
 	}
-	if top.removal != nil {
+	if top.removal != nil && top.removal.time <= s.until {
 		top.removal.chosen = true
 	}
 }
@@ -271,7 +279,7 @@ func (s *search) describe() *mountcall.Deletion {
 	d, by := &mountcall.Deletion{}, map[ids.Author]int{}
 	var main ids.Author
 	for _, r := range s.removals {
-		if r.chosen {
+		if r.chosen && r.time <= s.until { // a later one is of a directory that only leads to the others
 			d.First, d.Last = r.time, max(d.Last, r.time)
 			if by[r.remover]++; by[r.remover] > by[main] {
 				main = r.remover
@@ -281,7 +289,7 @@ func (s *search) describe() *mountcall.Deletion {
 	d.Author = mountcall.AuthorOf(main)
 	for _, r := range s.removals {
 		switch {
-		case r.chosen || r.temporary():
+		case r.chosen || r.temporary() || r.time > s.until:
 		case r.time < d.First && !r.own():
 			d.Earlier, d.EarlierSince = d.Earlier+1, r.time
 		default:

@@ -91,7 +91,10 @@ func TestUndelete(t *testing.T) {
 		},
 		"made again":    {[]string{"rm d/a; " + rest + "; rm d", "mkdir d; mkdir d/sub; write d/log 4"}, "a=1 log=4 sub sub/b=2"},
 		"renamed later": {[]string{"rm d/sub/b", "mv d/sub d/z"}, "a=1 log=3 z z/b=2"},
-		"moved away":    {[]string{"mv d e"}, whole},
+		"replaced by an older directory": {
+			[]string{"mkdir e", "write d/log 34", "rm d/a; " + rest + "; rm d", "mv e d"}, "a=1 log=34 sub sub/b=2",
+		},
+		"moved away": {[]string{"mv d e"}, whole},
 	} {
 		w := newWorld(t)
 		w.RunAs(t, by(1), "mkdir d; mkdir d/sub; write d/a 1; write d/sub/b 2; write d/log 3")
@@ -187,5 +190,25 @@ func TestTemporaryNameIsTaken(t *testing.T) {
 	w.run("mv other d/" + staging)
 	if err := w.restore(0, request{Path: "d/x"}, nil); err != nil || w.files() != staging+" x" {
 		t.Errorf("%v, %s", err, w.files())
+	}
+}
+
+// Until selects an earlier deletion, even if its directory or a later file of that name has been deleted since.
+func TestUndeleteUntil(t *testing.T) {
+	for later, want := range map[string]string{
+		"rm d/c":                  "a=1 b=2",
+		"rm d/c; rm d":            "a=1 b=2",
+		"write d/a later; rm d/a": "a=1 b=2 c=3",
+	} {
+		w := newWorld(t)
+		created := w.RunAs(t, by(1), "mkdir d; write d/a 1; write d/b 2; write d/c 3")
+		until := w.RunAs(t, by(2), "rm d/a; rm d/b")
+		w.RunAs(t, by(3), later)
+		if err := w.restore(0, request{Path: "d", Until: created}, nil); errs.KindOf(err) != errs.NotFound {
+			t.Errorf("%s, until a moment before all deletions: %v", later, err)
+		}
+		if err := w.restore(0, request{Path: "d", Until: until}, nil); err != nil || w.files() != want {
+			t.Errorf("%s: %v; got %s, want %s", later, err, w.files(), want)
+		}
 	}
 }
