@@ -130,8 +130,8 @@ func (s *scenario) stepAt(at hlc.Timestamp) int {
 	return min(i, len(s.steps)-1)
 }
 
-// trace returns, for each step, the path whose changes the log of a present path shows. The log of a file follows
-// it back through a rename, unless that replaced another file.
+// trace returns the path that a file had after each step, or "". It follows the file back through a rename, unless
+// that replaced another file. It finds nothing for a path that was last a directory.
 func (s *scenario) trace(name string) []string {
 	paths, later, isFile := make([]string, len(s.steps)), s.tree(), false
 	for i, seen := len(s.steps)-1, false; i >= 0; i-- {
@@ -142,6 +142,7 @@ func (s *scenario) trace(name string) []string {
 			seen, isFile = true, !f.isDir()
 		}
 		if !isFile || !f.exists() || f.isDir() {
+			paths[i] = ""
 			continue
 		}
 		later, name = t, paths[i]
@@ -182,20 +183,26 @@ func (s *scenario) checkLog(name string) {
 			newer := interval.Until
 			for _, e := range log.Events {
 				if e.Time < interval.Since || e.Time > newer || !s.happened(e) || !s.concerns(e, traces) {
-					s.t.Fatalf("%s: step %d is not %s from %+v to %+v by %+v",
-						what, s.stepAt(e.Time), e.Action, e.Old, e.New, e.Author)
+					s.t.Fatalf("%s: %s is wrong: from %+v to %+v by %+v", what, s.describe(e), e.Old, e.New, e.Author)
 				}
 				newer = e.Time
 			}
 			for k := i + 1; k <= j; k++ {
 				for _, paths := range traces {
 					if missing := s.unreported(k, paths, log.Events); missing != "" {
-						s.t.Fatalf("%s: no event for %s in step %d (%v)", what, missing, k, err)
+						s.t.Fatalf("%s: no event for %s in step %d among %s", what, missing, k, s.describe(log.Events...))
 					}
 				}
 			}
 		}
 	}
+}
+
+func (s *scenario) describe(events ...mountcall.Event) (text string) {
+	for _, e := range events {
+		text += fmt.Sprintf("[step %d: %s %s %s]", s.stepAt(e.Time), e.Action, cmp.Or(e.Old, e.New).Path, cmp.Or(e.New, e.Old).Path)
+	}
+	return text
 }
 
 // concerns reports whether an event belongs in the log of a path. If that has ever been a file, it may have
@@ -248,9 +255,9 @@ func (s *scenario) happened(e mountcall.Event) bool {
 
 // unreported returns a path that step k changed at or below the traced one, and that no event accounts for.
 func (s *scenario) unreported(k int, paths []string, events []mountcall.Event) string {
-	before, after := s.steps[k-1].tree.below(paths[k-1]), s.steps[k].tree.below(paths[k])
-	changed := maps.Clone(before)
-	maps.Copy(changed, after)
+	before, after := s.steps[k-1].tree, s.steps[k].tree
+	changed := before.below(paths[k-1])
+	maps.Copy(changed, after.below(paths[k]))
 	maps.DeleteFunc(changed, func(name string, _ file) bool { return before[name].significant() == after[name].significant() })
 	for _, e := range events {
 		last := s.stepAt(e.Time)

@@ -64,7 +64,8 @@ func (s *changeFinder) follow(n namedFile, seen followed) error {
 		if found && !continued {
 			end := s.end(previous)
 			// An editor may move the old file aside before it creates the new one.
-			if continued = end.new.at != 0 && n.Since-end.time < sameSave && previous.Ino != n.Ino; !continued {
+			saved := end.new.at != 0 && n.Since-end.time < sameSave && previous.Ino != n.Ino
+			if continued = saved && begin.time <= s.until; !continued {
 				s.add(end)
 			}
 		}

@@ -398,7 +398,11 @@ func (r *runner) setTimes(it *item) {
 		if a.touch {
 			op.Mtime = contents.Time{Kind: contents.TimeNow}
 		}
-		r.ops.submit(r.store.DataShard(it.ino), op.Encode(), failure(it.path))
+		encoded := op.Encode()
+		if it.cur != nil && !it.write { // or dfs log would take it for a part of the file's last version
+			encoded = contents.Begin(encoded)
+		}
+		r.ops.submit(r.store.DataShard(it.ino), encoded, failure(it.path))
 	default:
 		op := namespace.SetAttr{
 			Ino: it.ino, Valid: namespace.AttrAtime | namespace.AttrMtime, Atime: a.atime, Mtime: a.mtime,
