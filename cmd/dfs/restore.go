@@ -57,7 +57,7 @@ Users other than root need permission to read the old files and to write the new
 	cmd.Flags().StringVar(&flags.until, "until", "", "undelete nothing that was removed after this `time` or snapshot")
 	cmd.Flags().StringVar(&flags.to, "to", "", "restore to this new `path` instead of PATH")
 	cmd.Flags().BoolVar(&flags.remove, "remove", false, "remove PATH if it did not exist at that time")
-	cmd.Flags().BoolVar(&flags.partial, "partial", false, "leave alone what is lost or no longer retained")
+	cmd.Flags().BoolVar(&flags.partial, "partial", false, "leave alone what is lost, unreadable or no longer retained")
 	cmd.Flags().BoolVar(&flags.force, "force", false, "change files even if a program has locked them")
 	cmd.Flags().BoolVar(&flags.touch, "touch", false, "give the present time to the files that change, for make")
 	cmd.Flags().BoolVarP(&flags.dryRun, "dry-run", "n", false, "list the changes without making them")
@@ -169,6 +169,7 @@ type restoreReport struct {
 	Split    int             `json:"split"`          // copies in place of hard links
 	Purged   int             `json:"purged"`         // files that are left out
 	Lost     int             `json:"lost,omitempty"` // likewise
+	Closed   int             `json:"unreadable,omitempty"`
 	Expired  []pathJSON      `json:"expired,omitempty"`
 	Undo     string          `json:"undo,omitempty"`
 
@@ -201,7 +202,7 @@ func newRestoreReport(m mountcall.Mount, r history.Restored, dryRun bool) restor
 	report := restoreReport{
 		pathJSON: abs(r.Top), At: r.At.String(), DryRun: dryRun, Changes: []restoreChange{},
 		Bytes: r.Bytes, Copied: r.Copied, Reduced: r.Reduced, Split: r.Split, Purged: r.Purged, Lost: r.Lost,
-		Undo: r.Undo, isNew: r.New,
+		Closed: r.Closed, Undo: r.Undo, isNew: r.New,
 	}
 	for _, c := range r.Changes {
 		change := restoreChange{Action: c.Action, pathJSON: abs(c.Path), Dir: c.Dir}
@@ -241,6 +242,9 @@ func (e *env) printOmissions(r restoreReport) {
 	}
 	if r.Lost > 0 {
 		e.say("left out %s whose contents are lost; see dfs lost", describe.Count(r.Lost, "file"))
+	}
+	if r.Closed > 0 {
+		e.say("left out %s that you may not read", describe.Count(r.Closed, "path"))
 	}
 	if r.Reduced > 0 {
 		e.say("only root can restore the old owner, group or mode of %d of the files", r.Reduced)
@@ -315,7 +319,7 @@ func (e *env) printRestore(r restoreReport) {
 	e.printChanges(r)
 	e.printOmissions(r)
 	switch path, summary := describe.Path(r.Path), r.summary(); {
-	case len(r.Changes) == 0 && r.Purged+r.Lost+len(r.Expired) > 0:
+	case len(r.Changes) == 0 && r.Purged+r.Lost+r.Closed+len(r.Expired) > 0:
 		e.print("nothing else to restore in %s as of %s\n", path, r.At)
 	case len(r.Changes) == 0:
 		e.print("nothing to restore: %s is as it was at %s\n", path, r.At)

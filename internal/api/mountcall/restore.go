@@ -13,8 +13,8 @@ type RestoreRequest struct {
 	At   hlc.Timestamp // 0 to undelete Path or, if that is a live directory, below it
 	To   string        // a path that does not exist, in a directory that does; "" for Path itself
 	From string        // the path that the file had at At, if that was not Path; not for a directory
-	// Partial leaves alone the paths whose history at At has been discarded. Without it, those are an
-	// error, except in a directory below Path that has a retention rule.
+	// Partial leaves alone the paths whose history at At is discarded, lost or closed to the caller. Without it,
+	// those are an error, except in a directory below Path that has a retention rule.
 	Partial bool
 	// Remove removes Path if it did not exist at At. Without it, that is an error.
 	Remove bool
@@ -48,6 +48,7 @@ type RestoreReply struct {
 	Split   int             // files that become copies, because a hard link leaves the path or crosses a quota
 	Purged  int             // files whose old contents are purged, and whose names are left alone
 	Lost    int             // the same for contents that are lost; see RestoreRequest.Partial
+	Closed  int             // the same for paths that the caller may not read
 	LostNow bool            // the path had lost files at Before, so a restore of that moment must be Partial
 	Expired []string        // paths that are left alone; see RestoreRequest.Partial
 

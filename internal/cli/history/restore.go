@@ -85,7 +85,8 @@ func Restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restore
 	if result.Before != 0 && (err == nil || !result.New) { // a new tree gets its name last
 		result.UndoTarget = mountcall.Target{Mount: t.Mount, Path: result.Top}
 		result.UndoOptions = RestoreOptions{
-			At: result.Before, Remove: result.New, Partial: result.LostNow && !result.New, Touch: o.Touch,
+			At: result.Before, Remove: result.New, Touch: o.Touch,
+			Partial: (result.LostNow || result.Closed > 0) && !result.New,
 		}
 		result.Undo = result.UndoOptions.Command(result.UndoTarget)
 	}

@@ -203,7 +203,7 @@ func (q *logQuery) events(limit int, fn func(mountcall.Event) error) error {
 			return err
 		}
 		for i, e := range batch {
-			if e == nil || q.namesOnly && listed[e.Old.Path] || !staged.fold(e) {
+			if e == nil || q.namesOnly && (listed[e.Old.Path] || isStaged(e.Old)) || !staged.fold(e) {
 				continue
 			}
 			if replaced := q.changes[first+i].replaced; e.Action == mountcall.Added && replaced.at != 0 {
@@ -225,14 +225,18 @@ func (q *logQuery) events(limit int, fn func(mountcall.Event) error) error {
 	return nil
 }
 
+// isStaged reports whether a file is a part of what a restore is still building.
+func isStaged(s *mountcall.State) bool {
+	return strings.Contains("/"+s.Path, "/"+command.StagingPrefix)
+}
+
 // stagedPaths holds the temporary paths under which completed restores have built their results.
 type stagedPaths map[string]bool
 
 // fold takes events newest first, and reports whether to show each. It turns the rename that
 // completes a restore into an addition, and hides the steps before that.
 func (s stagedPaths) fold(e *mountcall.Event) bool {
-	staged := func(s *mountcall.State) bool { return strings.Contains("/"+s.Path, "/"+command.StagingPrefix) }
-	if e.Action == mountcall.Renamed && staged(e.Old) && !staged(e.New) {
+	if e.Action == mountcall.Renamed && isStaged(e.Old) && !isStaged(e.New) {
 		s[e.Old.Path], e.Action, e.Old = true, mountcall.Added, nil
 		return true
 	}

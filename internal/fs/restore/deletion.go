@@ -28,6 +28,7 @@ type removal struct {
 	creator, remover ids.Author    // zero in thinned history
 	isDir            bool
 	recurring        bool     // the name had been removed before
+	former           bool     // it was in an earlier directory than the removed one that last had that path
 	parent           *removal // of the directory, or nil if that exists
 
 	chosen bool // the undelete brings the path back
@@ -46,10 +47,27 @@ func (r *removal) temporary() bool { return r.own() && r.time-r.created < instan
 // git would take its lock file for held, and SQLite would roll back a transaction that it has committed.
 func (r *removal) scratch() bool { return r.temporary() && r.recurring }
 
-// chooseSince chooses the removals from a moment on, except for the files that programs made for themselves.
+// lastDeletion returns the index of the removal with which the last deletion ended, or -1. all is ordered newest
+// first. Programs remove their own files all the time, and scripts their lock files, so those come second.
+func lastDeletion(all []*removal) int {
+	processes := processesOf(all)
+	i := slices.IndexFunc(all, func(r *removal) bool {
+		return !r.own() && (r.time-r.created >= instant || processes[r.remover].files > 1)
+	})
+	if i < 0 {
+		return slices.IndexFunc(all, func(r *removal) bool { return !r.temporary() })
+	}
+	return i
+}
+
+// chooseSince chooses the removals from a moment on. It leaves out the files that programs made for themselves
+// meanwhile, unless there is nothing else.
 func chooseSince(all []*removal, since hlc.Timestamp) {
+	wanted := func(r *removal) bool { return r.time >= since && !r.temporary() }
+	foreign := func(r *removal) bool { return wanted(r) && !(r.own() && r.created >= since) }
+	onlyOwn := !slices.ContainsFunc(all, foreign)
 	for _, r := range all {
-		r.chosen = r.time >= since && !r.temporary() && !(r.own() && r.created >= since)
+		r.chosen = foreign(r) || onlyOwn && wanted(r)
 	}
 }
 
@@ -110,7 +128,8 @@ func chooseDeletion(all []*removal, last int) {
 		}
 	}
 	for _, r := range all { // what ran beside it, such as a second rm -r on another machine
-		r.chosen = r.chosen || r.time >= d.start && !r.own() && !processes[r.remover].works()
+		beside := r.time >= d.start && r.time < all[last].time+instant
+		r.chosen = r.chosen || beside && !r.own() && !processes[r.remover].works()
 	}
 }
 

@@ -38,11 +38,21 @@ func (p *planner) checkLimits() error {
 	err := p.checkBytes(p.c.Ctx, p.fs, p.inodes)
 	for id, need := range p.needs {
 		if q, exists := namespace.GetQuota(p.now, id); exists && err == nil {
-			err = cmp.Or(p.checkFiles(&q, need), q.Admit(need.Demand, p.c.Store.Physical()))
+			err = p.quotaError(id, cmp.Or(p.checkFiles(&q, need), q.Admit(need.Demand, p.c.Store.Physical())))
 		}
 	}
 	if vfs.KindOf(err) == errs.OverQuota {
 		return hint.Add(err, "free some space or raise the limit; see dfs quota")
+	}
+	return err
+}
+
+// quotaError adds to an error, unless it is nil, the highest restored path to which a quota applies.
+func (p *plan) quotaError(id ids.Quota, err error) error {
+	for i := 0; i < len(p.items) && err != nil; i++ {
+		if p.items[i].want.quota == id {
+			return pathError(p.items[i].path, err)
+		}
 	}
 	return err
 }
@@ -139,7 +149,7 @@ func (p *plan) checkBytes(ctx index.Scope, fs *vfs.FS, items []*item) error {
 	}
 	for id, need := range bytes {
 		if err := fs.CheckQuota(ctx, id, need-p.needs[id].freedBytes); err != nil {
-			return err
+			return p.quotaError(id, err)
 		}
 	}
 	return nil

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"path"
 	"slices"
-	"strings"
 	"time"
 
 	"dfs/internal/fs/command"
@@ -61,34 +60,6 @@ func (p *plan) sensitive() (found []*entry) {
 	return found
 }
 
-// databaseOf returns the name of the database to which a journal of SQLite belongs. SQLite locks only that.
-func databaseOf(name string) (_ string, ok bool) {
-	i := strings.LastIndexByte(name, '-')
-	return name[:max(i, 0)], i > 0 && (name[i:] == "-journal" || name[i:] == "-wal")
-}
-
-// findDatabases sets p.databases, from the directories that the planner has not listed.
-func (p *planner) findDatabases() error {
-	for _, it := range p.items {
-		if name, ok := databaseOf(it.name); ok && it.parent.passive {
-			if e, err := p.readEntry(it.parent.cur, name); err != nil {
-				return err
-			} else if e != nil {
-				p.databases = append(p.databases, e)
-			}
-		}
-	}
-	return nil
-}
-
-// isLockFile reports whether a file may exist only to be locked, on behalf of its whole directory. LevelDB,
-// Lucene and MongoDB use such files.
-func isLockFile(e *entry) bool {
-	name := strings.ToLower(path.Base(e.path))
-	return e.Type() == namespace.Regular &&
-		(e.contents.Size == 0 || name == "lock" || slices.Contains([]string{".lock", ".lck", ".pid"}, path.Ext(name)))
-}
-
 // excludePrograms fails with errs.Busy if a program has locked what a plan changes. Unless the restore is a
 // dry run, it then holds locks until the job ends.
 func (j *job) excludePrograms(p *plan) error {
@@ -113,23 +84,6 @@ func (j *job) excludePrograms(p *plan) error {
 		}
 		return nil, nil
 	})
-}
-
-// checkPostgres fails with errs.Busy if a PostgreSQL server may be using a directory in which a plan changes
-// something. That server takes no lock: it creates postmaster.pid, and removes it when it stops.
-func (j *job) checkPostgres(p *plan, sensitive []*entry) error {
-	for _, e := range sensitive {
-		if path.Base(e.path) != "postmaster.pid" || e.Mtime < e.Btime { // a copy is older than its inode
-			continue
-		}
-		open := func(other *entry) bool { return j.fs.IsOpen(other.ino) && e.dir.holds(other) }
-		if node := e.Author.Node; j.store.Silent(node) || node == j.store.Self() && !slices.ContainsFunc(p.entries, open) {
-			continue // it has crashed
-		}
-		return hint.Add(errs.New(errs.Busy, "%q shows that PostgreSQL is running, as %s",
-			e.path, describeProcess(e.Author.Process, e.Author.Node)), "stop it first; if it has crashed, use --force")
-	}
-	return nil
 }
 
 // overwritten returns the live files to which items write.

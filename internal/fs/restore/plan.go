@@ -64,7 +64,7 @@ type plan struct {
 	isNew     bool     // the top does not exist
 	items     []*item  // the restored tree, directories before their entries
 	entries   []*entry // the live tree, in the same order
-	databases []*entry // the files outside of entries whose journals change
+	databases []*entry // the files outside of entries whose locks protect what changes
 	lastInode ids.Ino  // the newest inode before the planner read the live tree
 
 	// The steps, in the order in which they run.

@@ -165,7 +165,7 @@ func (j *job) attempt() error {
 		return err
 	}
 	p := &planner.plan
-	if err := j.excludePrograms(p); err != nil {
+	if err := cmp.Or(j.excludePrograms(p), planner.checkJournals()); err != nil {
 		return err
 	}
 	if err := j.announce(p); err != nil || j.reply.Before == 0 {
@@ -218,6 +218,8 @@ func (j *job) summarize(p *plan) error {
 			reply.Purged++
 		case lost:
 			reply.Lost++
+		case closed:
+			reply.Closed++
 		case expired:
 			paths = append(paths, p.sourcePath(it))
 		}

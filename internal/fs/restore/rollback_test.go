@@ -14,6 +14,7 @@ import (
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -444,5 +445,58 @@ func TestManyHardLinks(t *testing.T) {
 	each("mv d/aN d/cN; rm d/bN")
 	if err := w.restore(0, request{Path: "d", At: at}, nil); err != nil || w.tree("d") != want {
 		t.Errorf("%v, %s", err, w.tree("d"))
+	}
+}
+
+func TestDatabaseNeedsItsJournal(t *testing.T) {
+	for scripts, want := range map[[2]string]errs.Kind{
+		{"write db 1", "write db 2; write db-wal 3"}:       errs.Busy,
+		{"write db 1", "write db-journal 3"}:               errs.Busy,
+		{"write db 1; write db-wal 2", "rm db-wal; rm db"}: errs.Busy,
+		{"write db 1; write db-wal 2", "rm db"}:            errs.OK,
+		{"write db 1", "write db 2; write db-journal"}:     errs.OK,
+	} {
+		w := newWorld(t)
+		at := w.run(scripts[0])
+		w.run(scripts[1])
+		if err := w.restore(0, request{Path: "db", At: at}, nil); errs.KindOf(err) != want {
+			t.Errorf("%q: %v", scripts, err)
+		}
+	}
+}
+
+func TestLockFileBesideThePath(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	at := w.run("write LOCK; write data old")
+	w.run("write data new")
+	w.lock("LOCK", false)
+	if err := w.restore(0, request{Path: "data", At: at}, nil); errs.KindOf(err) != errs.Busy {
+		t.Error(err)
+	}
+}
+
+func TestPartialOmitsPrivateFiles(t *testing.T) {
+	w := newWorld(t)
+	at := w.run("mkdir d; chmod d 777; write d/a 1; write d/b 2; chmod d/b 600; mkdir d/c; chmod d/c 700; write d/c/f 3")
+	w.run("rm d/a; rm d/b; write d/c/f 4")
+	if err := w.restore(ann, request{Path: "d", At: at}, nil); !strings.Contains(hint.Of(err), "--partial") {
+		t.Errorf("without Partial: %v", err)
+	}
+	if err := w.restore(ann, request{Path: "d", At: at, Partial: true}, nil); err != nil || w.files() != "a=1 c c/f=4" {
+		t.Errorf("%v, %s", err, w.files())
+	}
+}
+
+// Output that was out of date at the moment is so after the restore.
+func TestTouchKeepsOrder(t *testing.T) {
+	w := newWorld(t)
+	at := w.run("write main.o 1; write main.c 2")
+	w.run("write main.c 3; write main.o 3")
+	err := w.restore(0, request{Path: ".", At: at, Touch: true}, nil)
+	output := w.InoAt(t, "main.o")
+	a, _ := contents.Stat(w.Rows(w.DataShard(output)), output)
+	if newer := w.newerThan(hlc.Timestamp(a.Mtime)); err != nil || newer != "[main.c]" {
+		t.Errorf("%v; newer than the output: %s", err, newer)
 	}
 }

@@ -24,6 +24,9 @@ type runner struct {
 	*job
 	plan *plan
 	ops  *pipeline
+
+	touchBase int64   // see touchTime; 0 before its first call
+	oldTimes  []int64 // the old mtimes of plan.inodes, in order
 }
 
 // A stage is a list of steps of one kind.
@@ -396,7 +399,7 @@ func (r *runner) setTimes(it *item) {
 			Mtime: contents.Time{Kind: contents.TimeAt, At: a.mtime},
 		}
 		if a.touch {
-			op.Mtime = contents.Time{Kind: contents.TimeNow}
+			op.Mtime.At = r.touchTime(it)
 		}
 		encoded := op.Encode()
 		if it.cur != nil && !it.write { // or dfs log would take it for a part of the file's last version
@@ -409,4 +412,18 @@ func (r *runner) setTimes(it *item) {
 		}
 		r.submit(it.path, op)
 	}
+}
+
+// touchTime returns the present time for a file, plus a few nanoseconds that keep the touched files in their old
+// order. If a source was newer than its output, make(1) must still find it so.
+func (r *runner) touchTime(it *item) int64 {
+	if r.touchBase == 0 {
+		for _, other := range r.plan.inodes {
+			r.oldTimes = append(r.oldTimes, other.old.Mtime)
+		}
+		slices.Sort(r.oldTimes)
+		r.touchBase = int64(r.store.Physical())
+	}
+	rank, _ := slices.BinarySearch(r.oldTimes, it.old.Mtime)
+	return r.touchBase + int64(rank)
 }

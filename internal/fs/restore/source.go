@@ -2,6 +2,7 @@ package restore
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"path"
 
@@ -44,6 +45,7 @@ const (
 	purged omission = iota + 1
 	expired
 	lost
+	closed // to the caller
 )
 
 // withParents returns the source of the missing directories above src, which is at the end of names.
@@ -119,7 +121,11 @@ func (p *planner) readItem(it *item) error {
 			old.Atime, old.Mtime = before.Atime, before.Mtime
 		}
 	}
-	return p.sourceError(it, p.checkReadable(it))
+	err = p.checkReadable(it)
+	if p.req.Partial && !named && (it.unreadable || errors.Is(err, errUnreadable)) {
+		it.old, it.omitted, err = nil, closed, nil
+	}
+	return p.sourceError(it, err)
 }
 
 // mayOmitExpired fails unless the user has accepted that an item has no history: by --partial, or by a
@@ -157,7 +163,8 @@ func (p *planner) childrenOf(it *item) (children []*source, _ error) {
 	return children, nil
 }
 
-var errUnreadable = errs.New(errs.AccessDenied, "permission denied: the old version is not readable")
+var errUnreadable = hint.Add(errs.New(errs.AccessDenied, "permission denied: the old version is not readable"),
+	"its owner or root can restore it; --partial restores the rest of a directory")
 
 // checkReadable checks that the caller may read the old state of an item. It only marks a regular file,
 // which need not be readable if it has not changed.

@@ -3,6 +3,7 @@ package restore
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
@@ -146,9 +147,7 @@ func (s *search) traceEnd(name string, bindings []history.Binding) *trace {
 		recurring: first+1 < len(bindings) && bindings[first+1].Dir == last.Dir,
 	}
 	if t.removal.isDir {
-		if t.dirs = bindings[:1]; s.since != 0 {
-			t.dirs = directories(bindings)
-		}
+		t.dirs = directories(bindings)
 	}
 	return t
 }
@@ -204,6 +203,7 @@ func (s *search) descend(t *trace, depth int) error {
 		}
 		if t.children = append(t.children, child); child.removal != nil {
 			child.removal.parent = t.removal
+			child.removal.former = t.removal != nil && (t.removal.former || child.Dir != t.Ino)
 		}
 		err = s.descend(child, depth+1)
 	}
@@ -227,7 +227,7 @@ func (s *search) traceName(dir *trace, name string) (t *trace, _ error) {
 		t = s.traceEnd(name, bindings[1:])
 		t.exists = true
 	}
-	if t == nil || t.removal == nil && len(t.dirs) == 0 {
+	if t == nil || t.removal == nil && len(t.dirs) == 0 || s.isSpentJournal(t) {
 		return nil, nil
 	}
 	// The plan refuses a removed directory that is closed to the caller, so that it does not come back empty.
@@ -239,11 +239,27 @@ func (s *search) traceName(dir *trace, name string) (t *trace, _ error) {
 	return t, s.c.Ctx.Err()
 }
 
+// isSpentJournal reports whether a removed file is a journal that SQLite has finished with. Applied again, it
+// would undo transactions or corrupt the database. Any process that uses the database may have removed it.
+func (s *search) isSpentJournal(t *trace) bool {
+	db, ok := databaseOf(t.Name)
+	if !ok || t.Type != namespace.Regular {
+		return false
+	}
+	_, typ, err := namespace.Lookup(s.now, t.Dir, db)
+	return t.removal.own() && strings.HasSuffix(t.Name, "-journal") || err == nil && typ == namespace.Regular
+}
+
 // choose marks the removals that the undelete takes back.
 func (s *search) choose(top *trace) {
 	slices.SortStableFunc(s.removals, func(a, b *removal) int { return cmp.Compare(b.time, a.time) })
-	eligible := slices.DeleteFunc(slices.Clone(s.removals), func(r *removal) bool { return r.time > s.until })
-	last := slices.IndexFunc(eligible, func(r *removal) bool { return r == top.removal || !r.own() })
+	eligible := slices.DeleteFunc(slices.Clone(s.removals), func(r *removal) bool {
+		return r.time > s.until || r.former && s.since == 0
+	})
+	last := slices.Index(eligible, top.removal)
+	if last < 0 {
+		last = lastDeletion(eligible)
+	}
 	if s.since != 0 {
 		chooseSince(eligible, s.since)
 	} else if last >= 0 {
@@ -297,7 +313,7 @@ func (s *search) describe() *mountcall.Deletion {
 		}
 	}
 	for _, r := range s.reused {
-		if d.First <= r.time && r.time <= d.Last && !r.scratch() {
+		if (d.First <= r.time && r.time <= d.Last || r.remover == main && !r.own()) && !r.scratch() {
 			d.Reused++
 		}
 	}

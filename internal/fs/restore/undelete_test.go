@@ -17,8 +17,7 @@ import (
 func by(process uint32) ids.Author { return ids.Author{Node: 2, Process: process} }
 
 func TestChooseDeletion(t *testing.T) {
-	// Each removal is "+" if it belongs to the deletion or else "-", the second and process of its creation, and
-	// those of the removal. The last one is that of the directory.
+	// The last removal is that of the directory.
 	for name, history := range map[string]string{
 		"rm -r":                   "+ 0 1 900 2, + 0 1 900 2, + 0 1 900 2",
 		"rm -ri":                  "+ 0 1 700 2, + 0 1 800 2, + 0 1 900 2, + 0 1 900 2",
@@ -37,29 +36,53 @@ func TestChooseDeletion(t *testing.T) {
 		"a script, and rmdir":     "+ 0 3 800 3, + 0 3 805 3, + 0 1 900 2",
 		"an editor, and rmdir":    "+ 0 1 700 4, - 5 3 800 3, + 0 1 900 2",
 	} {
-		var all []*removal
-		var want, got string
-		for _, text := range slices.Backward(strings.Split(history, ",")) {
-			var mark string
-			var created, removed float64
-			r := &removal{creator: by(0), remover: by(0), isDir: len(all) == 0}
-			if _, err := fmt.Sscan(text, &mark, &created, &r.creator.Process, &removed, &r.remover.Process); err != nil {
-				t.Fatal(err)
-			}
-			r.created, r.time = hlc.Timestamp(created*float64(time.Second)), hlc.Timestamp(removed*float64(time.Second))
-			if !r.isDir {
-				r.parent = all[0]
-			}
-			all, want = append(all, r), mark+want
+		all, want := parseRemovals(t, history)
+		all[0].isDir = true
+		for _, r := range all[1:] {
+			r.parent = all[0]
 		}
-		chooseDeletion(all, 0)
-		for _, r := range all {
-			got = map[bool]string{true: "+", false: "-"}[r.chosen] + got
-		}
-		if got != want {
-			t.Errorf("%s: got %s, want %s", name, got, want)
+		if chooseDeletion(all, 0); marks(all) != want {
+			t.Errorf("%s: got %s, want %s", name, marks(all), want)
 		}
 	}
+}
+
+func TestLastDeletion(t *testing.T) {
+	for name, history := range map[string]string{
+		"then an editor exits":      "+ 0 1 800 2, - 5 3 900 3",
+		"then a script runs":        "+ 0 1 800 2, - 900 3 900.1 4",
+		"a file that was just made": "+ 900 3 900.1 4",
+		"files that were just made": "- 0 1 800 2, + 900 3 900.1 4, + 900 3 900.1 4",
+		"a file server":             "+ 0 2 900 2, + 0 2 900 2, - 950 2 950.1 2",
+	} {
+		all, want := parseRemovals(t, history)
+		if chooseDeletion(all, lastDeletion(all)); marks(all) != want {
+			t.Errorf("%s: got %s, want %s", name, marks(all), want)
+		}
+	}
+}
+
+// parseRemovals returns the removals of a history, newest first, and their marks. Each is written as "+" if it
+// belongs to the deletion or else "-", the second and process of its creation, and those of the removal.
+func parseRemovals(t *testing.T, history string) (all []*removal, want string) {
+	for _, text := range slices.Backward(strings.Split(history, ",")) {
+		var mark string
+		var created, removed float64
+		r := &removal{creator: by(0), remover: by(0)}
+		if _, err := fmt.Sscan(text, &mark, &created, &r.creator.Process, &removed, &r.remover.Process); err != nil {
+			t.Fatal(err)
+		}
+		r.created, r.time = hlc.Timestamp(created*float64(time.Second)), hlc.Timestamp(removed*float64(time.Second))
+		all, want = append(all, r), mark+want
+	}
+	return all, want
+}
+
+func marks(all []*removal) (text string) {
+	for _, r := range all {
+		text = map[bool]string{true: "+", false: "-"}[r.chosen] + text
+	}
+	return text
 }
 
 // files lists the paths below d, with the contents of each.
@@ -93,6 +116,10 @@ func TestUndelete(t *testing.T) {
 		"renamed later": {[]string{"rm d/sub/b", "mv d/sub d/z"}, "a=1 log=3 z z/b=2"},
 		"replaced by an older directory": {
 			[]string{"mkdir e", "write d/log 34", "rm d/a; " + rest + "; rm d", "mv e d"}, "a=1 log=34 sub sub/b=2",
+		},
+		"a journal that another process ends": {[]string{"rm d/sub/b; write d/a-wal 5", "rm d/a-wal"}, whole},
+		"a journal with its database": {
+			[]string{"chmod d 700", "write d/a-wal 5", "rm d/a-wal; rm d/a"}, "a=1 a-wal=5 log=3 sub sub/b=2",
 		},
 		"moved away": {[]string{"mv d e"}, whole},
 	} {
@@ -210,5 +237,21 @@ func TestUndeleteUntil(t *testing.T) {
 		if err := w.restore(0, request{Path: "d", Until: until}, nil); err != nil || w.files() != want {
 			t.Errorf("%s: %v; got %s, want %s", later, err, w.files(), want)
 		}
+	}
+}
+
+// After a script has emptied a directory twice, the undelete says how to get what the first run removed.
+func TestUndeleteCountsFormerDirectories(t *testing.T) {
+	w := newWorld(t)
+	for i, script := range []string{"mkdir d; write d/a 1", "rm d/a; rm d", "mkdir d", "rm d"} {
+		w.RunAs(t, by(uint32(1+i)), script)
+	}
+	var d *mountcall.Deletion
+	err := w.restore(0, request{Path: "d"}, func(r mountcall.RestoreReply) error { d = r.Deletion; return nil })
+	if err != nil || d.Earlier != 1 || w.files() != "" {
+		t.Fatalf("%v, %+v, %s", err, d, w.tree("."))
+	}
+	if err := w.restore(0, request{Path: "d", Since: d.EarlierSince}, nil); err != nil || w.files() != "a=1" {
+		t.Errorf("%v, %s", err, w.files())
 	}
 }
