@@ -19,6 +19,7 @@ func (cs *callServer) handlers(c *command.Call) rpc.Mux {
 	handleCall(mux, c, mountcall.Usage, command.Usage)
 	handleCall(mux, c, mountcall.Log, changes.Log)
 	handleCall(mux, c, mountcall.Moments, changes.Moments)
+	handleCall(mux, c, mountcall.PathAt, changes.PathAt)
 	handleCall(mux, c, mountcall.Diff, changes.Diff)
 	handleCall(mux, c, mountcall.Restore, cs.restorer.Restore)
 	handleCall(mux, c, mountcall.Watch, cs.callWatch)

@@ -36,6 +36,10 @@ func testProject(t *testing.T, browser context.Context, c cluster, address strin
 	t.Run("search", pr.testSearch)
 	t.Run("images", pr.testImages)
 	t.Run("undo", pr.testUndo)
+	t.Run("undo beside other work", pr.testUndoBesideWork)
+	t.Run("undo a rollback", pr.testUndoRollback)
+	t.Run("earlier deletions", pr.testEarlierDeletions)
+	t.Run("renamed directory", pr.testRenamedDirectory)
 	t.Run("locked file", pr.testLockedFile)
 }
 
@@ -228,8 +232,70 @@ func (pr project) testUndo(t *testing.T) {
 	p.contains("#restore-result .notice", "discards later work: 1 path")
 	p.expect("#restore-result li:first-child", "removed home/p/docs/todo later work")
 	p.screenshot("undo")
-	pr.run(t, `grep -q more docs/todo`)
+	pr.run(t, `echo new >docs/new`) // while the dialog is open
+	p.press("#restore-confirm", "Undo and discard later work")
+	p.contains("#restore-result .error", "nothing was undone")
+	p.contains("#restore-result .notice", "discards later work: 2 paths")
+	pr.run(t, `grep -q more docs/todo; test -e docs/new`)
 	undo()
+}
+
+// confirm carries out the plan in the dialog, which must have exactly the given lines, and closes the dialog.
+func (p tab) confirm(plan ...string) {
+	p.t.Helper()
+	p.expect("#restore-result li", plan...)
+	p.press("#restore-confirm", "")
+	p.contains("#restored", "This")
+	p.expect("#restore-result li", plan...)
+	p.press("#restore-close", "Close")
+}
+
+func (pr project) testUndoBesideWork(t *testing.T) {
+	pr.run(t, `mkdir -p w/sub; touch w/{a,b,log,sub/c}; rm w/{a,b,sub/c}`)
+	p := pr.open(t, "/w&view=deleted")
+	p.press("button.restore", "the last deletion")
+	p.contains("#restore-result", "Deleted by nobody on node 1")
+	p.confirm("added home/p/w/a", "added home/p/w/b", "added home/p/w/sub/c")
+	pr.shell(t, `cd c/mnt2/home/p/w; echo line >>log; echo work >new; mkdir -m 700 closed`)
+	p.press("#last-restore button", "Undo")
+	p.confirm("removed home/p/w/a", "removed home/p/w/b", "removed home/p/w/sub/c")
+	pr.run(t, `cd w; [ "$(echo * sub/* $(cat log new))" = "closed log new sub sub/* line work" ]`)
+}
+
+func (pr project) testUndoRollback(t *testing.T) {
+	at := pr.userShell(t, "c/mnt1/home/p", `mkdir -p r/lib/a; cd r; echo old >src; touch -d 2020-01-01 src
+		date +%s.%N; echo new >src; mv lib/a lib/b; touch ../built`)
+	p := pr.open(t, "/r&at="+at)
+	p.press("button.restore", "this directory")
+	p.eval(`document.getElementById('restore-touch').click()`)
+	p.confirm("renamed home/p/r/lib/b → home/p/r/lib/a", "modified home/p/r/src")
+	pr.run(t, `grep -q old r/src; test r/src -nt built; touch r/notes`)
+	p.press("#last-restore button", "Undo")
+	p.confirm("renamed home/p/r/lib/a → home/p/r/lib/b", "modified home/p/r/src")
+	pr.run(t, `grep -q new r/src; test -e r/notes`)
+}
+
+func (pr project) testEarlierDeletions(t *testing.T) {
+	at := pr.userShell(t, "c/mnt1/home/p", `mkdir e; cd e; touch a b c d f; rm a; date +%s.%N`)
+	pr.userShell(t, "c/mnt2/home/p/e", `rm b c`)
+	pr.userShell(t, "c/mnt3/home/p/e", `rm d f`)
+	p := pr.open(t, "/e&view=deleted&at="+at)
+	p.press("button.restore", "all deleted since")
+	p.confirm("added home/p/e/b", "added home/p/e/c", "added home/p/e/d", "added home/p/e/f")
+}
+
+// The page shows the directory that a restore would take, even if another had its path.
+func (pr project) testRenamedDirectory(t *testing.T) {
+	pr.run(t, `mkdir draft final; echo mine >draft/f; echo other >final/g; mkdir draft/@snapshots/sent
+		rm -r final; mv draft final; echo changed >final/f`)
+	p := pr.open(t, "/final")
+	p.press("#marks button", "sent")
+	p.contains("button.restore", "this directory")
+	p.expect(names, "f")
+	p.press(names, "f")
+	p.expect(lines, "mine")
+	p.press("button.restore", "")
+	p.confirm("modified home/p/final/f")
 }
 
 func (pr project) testLockedFile(t *testing.T) {
@@ -240,6 +306,7 @@ func (pr project) testLockedFile(t *testing.T) {
 	p := pr.open(t, "/conf&at="+pr.before)
 	p.press("button.restore", "plan.toml")
 	p.contains("#restore-result .error", "node 2")
+	p.contains("#restore-result .error", "with “Restore as”; “Force” goes ahead")
 	p.screenshot("locked")
 	p.eval(`document.getElementById('restore-force').focus()`)
 	p.keys(" ")

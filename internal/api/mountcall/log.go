@@ -80,6 +80,21 @@ type Event struct {
 	Old, New *State
 }
 
+// PathAt returns the path by which Diff and Restore find a path at a retained moment. The two differ if a
+// directory on it has been renamed since.
+var PathAt = Call[PathAtRequest, PathAtReply]{Method: "path-at", Repeatable: true}
+
+// PathAtRequest is the request of PathAt.
+type PathAtRequest struct {
+	Path string
+	At   hlc.Timestamp
+}
+
+// PathAtReply is the reply of PathAt.
+type PathAtReply struct {
+	Path string // "" if it did not exist
+}
+
 // Moments lists the retained moments at which something changed at or below a path.
 var Moments = Call[MomentsRequest, MomentsReply]{Method: "moments", Repeatable: true}
 

@@ -1,6 +1,10 @@
 package mountcall
 
-import "dfs/internal/leaf/hlc"
+import (
+	"time"
+
+	"dfs/internal/leaf/hlc"
+)
 
 // Restore makes a path what it was at a retained moment, or brings back what a deletion removed. The
 // mount first replies with the plan, in one or more parts, and then with the progress. If other programs change
@@ -55,6 +59,16 @@ type RestoreReply struct {
 	Done, Total int   // steps, about one for each name
 	Copied      int64 // the part of Bytes that had to be stored again so far
 }
+
+// The pauses that end a Deletion.
+const (
+	// ProcessPause separates the deletions of a process that runs for long, such as a file server.
+	ProcessPause = hlc.Timestamp(10 * time.Minute)
+	// LoopPause is the longest pause in a loop that starts a process for each file.
+	LoopPause = hlc.Timestamp(time.Minute)
+	// CommandPause is the least time in which a person can type another command.
+	CommandPause = hlc.Timestamp(time.Second)
+)
 
 // RestoreChange is what a Restore does to one path.
 type RestoreChange struct {

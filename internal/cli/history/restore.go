@@ -22,8 +22,9 @@ type RestoreOptions struct {
 	// Mount.Dir. If it is "", they replace the target, and what the target has gained since is
 	// removed.
 	To     string
-	Remove bool // remove the target if it did not exist at At, instead of failing
-	DryRun bool // only report the changes
+	From   string // the path that a file had at At, if the caller knows that it was not the target
+	Remove bool   // remove the target if it did not exist at At, instead of failing
+	DryRun bool   // only report the changes
 	// Partial leaves alone the paths whose history has been discarded, instead of failing. That is
 	// always done in a directory below the target that has a retention rule.
 	Partial bool
@@ -71,10 +72,10 @@ func Restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restore
 	}
 	req := mountcall.RestoreRequest{
 		Path: t.Path, At: o.At, To: o.To, Remove: o.Remove, DryRun: o.DryRun, Partial: o.Partial,
-		Since: o.Since, Until: o.Until, Force: o.Force, Touch: o.Touch,
+		From: o.From, Since: o.Since, Until: o.Until, Force: o.Force, Touch: o.Touch,
 	}
 	last, err := mountcall.Restore.Stream(ctx, t.Mount, req, add)
-	if errors.Is(err, errs.NotFound) && o.At != 0 && result.At == 0 {
+	if errors.Is(err, errs.NotFound) && o.At != 0 && result.At == 0 && o.From == "" {
 		if req.From = formerPath(ctx, t, o.At); req.From != "" {
 			last, err = mountcall.Restore.Stream(ctx, t.Mount, req, add)
 		}

@@ -39,13 +39,13 @@ type line struct {
 
 // compare compares the file old at the time old_at with the file new at new_at. A side without a
 // path is empty.
-func (s *Server) compare(_ context.Context, q url.Values) (any, error) {
+func (s *Server) compare(ctx context.Context, q url.Values) (any, error) {
 	var texts [2]string
 	for i, side := range []string{"old", "new"} {
 		if q.Get(side) == "" {
 			continue
 		}
-		p, err := parsePlace(q.Get(side), q.Get(side+"_at"))
+		p, err := s.locate(ctx, q.Get(side), q.Get(side+"_at"))
 		if err == nil {
 			texts[i], err = s.readText(p)
 		}

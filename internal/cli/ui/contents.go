@@ -30,8 +30,8 @@ type preview struct {
 }
 
 // contents returns the preview of the file path at the time at.
-func (s *Server) contents(_ context.Context, q url.Values) (any, error) {
-	p, err := parsePlace(q.Get("path"), q.Get("at"))
+func (s *Server) contents(ctx context.Context, q url.Values) (any, error) {
+	p, err := s.locate(ctx, q.Get("path"), q.Get("at"))
 	if err != nil {
 		return nil, err
 	}
@@ -117,7 +117,7 @@ const filePolicy = "default-src 'none'; style-src 'unsafe-inline'; img-src data:
 // there saves it. The handler refuses a file for which typeOf returns no media type.
 func (s *Server) attachment(typeOf func(head []byte, size int64) string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		p, err := parsePlace(r.FormValue("path"), r.FormValue("at"))
+		p, err := s.locate(r.Context(), r.FormValue("path"), r.FormValue("at"))
 		if err != nil {
 			writeError(w, err)
 			return

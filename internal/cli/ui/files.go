@@ -56,7 +56,7 @@ type entry struct {
 
 // files lists the directory path at the time at, subdirectories first.
 func (s *Server) files(ctx context.Context, q url.Values) (any, error) {
-	p, err := parsePlace(q.Get("path"), q.Get("at"))
+	p, err := s.locate(ctx, q.Get("path"), q.Get("at"))
 	if err != nil {
 		return nil, err
 	}

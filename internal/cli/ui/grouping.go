@@ -31,8 +31,8 @@ func changesets(events changeset) (all []changeset) {
 		commands, rest := commandsIn(rest)
 		rest = adoptWrites(commands, rest)
 		removals, others := loneRemovals(rest)
-		all = append(all, commands...)
-		all = append(all, joinContinued(slices.Concat(busy.bursts(), removals.bursts(), others.bursts()))...)
+		bursts := joinContinued(slices.Concat(busy.bursts(), removals.bursts(), others.bursts()))
+		all = append(all, joinDeletions(append(commands, bursts...))...)
 	}
 	slices.SortStableFunc(all, newestFirst)
 	return all
@@ -149,6 +149,47 @@ func joinContinued(sets []changeset) (joined []changeset) {
 		slices.Reverse(set)
 	}
 	return joined
+}
+
+// joinDeletions joins the changesets of one author that follow each other and are parts of one deletion.
+// Writes to existing files may come between them.
+func joinDeletions(sets []changeset) (joined []changeset) {
+	slices.SortStableFunc(sets, newestFirst)
+	var previous changeset // the last part of joined[open], or nil if that deletion has ended
+	var open int
+	for _, set := range slices.Backward(sets) {
+		switch removes := set.all(isRemoval); {
+		case removes && previous != nil && continuesDeletion(previous, set):
+			previous, joined[open] = set, append(joined[open], set...)
+			continue
+		case removes:
+			previous, open = set, len(joined)
+		case !set.all(isOverwrite):
+			previous = nil
+		}
+		joined = append(joined, slices.Clip(set))
+	}
+	for _, set := range joined {
+		set.sort()
+	}
+	return joined
+}
+
+// continuesDeletion reports whether the removals b continue the removals a. It goes by the same pauses as an
+// undelete, but leaves each rm -r a row of its own.
+func continuesDeletion(a, b changeset) bool {
+	isTree := func(c changeset) bool { return len(c) > 1 && pathOf(c[len(c)-1]) == c.root() }
+	isLoop := func(c changeset) bool { return len(groupBy(c, processOf)) == len(c) }
+	switch gap, process := b.first()-a.last(), processOf(b[0]); {
+	case process != 0 && process == processOf(a[len(a)-1]):
+		return gap < mountcall.ProcessPause
+	case isTree(a) || isTree(b) && !within(a.root(), b.root()):
+		return false
+	case isLoop(a) && isLoop(b):
+		return gap < mountcall.LoopPause
+	default:
+		return gap < mountcall.CommandPause
+	}
 }
 
 func newestFirst(a, b changeset) int { return cmp.Compare(b.last(), a.last()) }

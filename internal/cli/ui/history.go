@@ -3,7 +3,6 @@ package ui
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net/url"
 	"os"
 	"slices"
@@ -67,11 +66,8 @@ func deletedVersion(e mountcall.Event, users userNames) version {
 
 func authorText(a mountcall.Author, users userNames) string {
 	var machine string
-	switch {
-	case a.Node.IsClient():
-		machine = fmt.Sprintf("client %d", a.Node.ClientNumber())
-	case a.Node != 0:
-		machine = fmt.Sprintf("node %d", a.Node)
+	if a.Node != 0 {
+		machine = a.Node.Name()
 	}
 	if a.UID == nil {
 		return machine
@@ -101,7 +97,7 @@ func (s *Server) versions(ctx context.Context, q url.Values) (any, error) {
 		return subject(e).Mode&unix.S_IFMT == unix.S_IFDIR || strings.HasPrefix(subject(e).Path, t.Path+"/")
 	})
 	if q.Get("at") != "" {
-		events = s.withInterim(events, t.Path, at)
+		events = s.withInterim(ctx, events, t.Path, at)
 	}
 	for _, e := range events {
 		list = append(list, versionOf(e, users))
@@ -114,8 +110,11 @@ const interim mountcall.Action = "interim"
 
 // withInterim adds the file name as it was at a moment to its events, unless one of them left it so. A
 // program may have been writing it then, or the name may have belonged to another file.
-func (s *Server) withInterim(events []mountcall.Event, name string, at hlc.Timestamp) []mountcall.Event {
-	info, err := s.stat(place{name, mountcall.FormatTimestamp(at)})
+func (s *Server) withInterim(
+	ctx context.Context, events []mountcall.Event, name string, at hlc.Timestamp,
+) []mountcall.Event {
+	p, _ := s.locate(ctx, escape(name), mountcall.FormatTimestamp(at)) // both are valid
+	info, err := s.stat(p)
 	if err != nil || !info.Mode().IsRegular() {
 		return events
 	}

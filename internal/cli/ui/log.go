@@ -166,7 +166,7 @@ func netEffect(set changeset) (net changeset) {
 				e = successor
 				e.Action = mountcall.Modified
 			}
-		case isRemoval(earlier):
+		case isRemoval(earlier) && !isRemoval(e):
 			e.Action = mountcall.Modified
 		case !isRemoval(e) && earlier.Action != mountcall.Changed:
 			e.Action, e.Old = earlier.Action, earlier.Old

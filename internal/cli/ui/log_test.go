@@ -92,6 +92,12 @@ func TestLogRows(t *testing.T) {
 		"long checkout":      {[]program{{rounds: 100, steps: "-d/# +d/# -d/e/# +d/e/#"}}, "d[modified:200]"},
 		"slow loop":          {[]program{{every: 3000, steps: rm.steps, forks: true}}, removed},
 		"loop":               {[]program{{rounds: 9, steps: "+a/# -b/#", forks: true}}, "b[removed:9] a[added:9]"},
+		"xargs":              {[]program{{steps: "-d/a -d/b"}, {start: 10, steps: "-d/c -d/e"}}, "d[removed:4]"},
+		"rm and rmdir":       {[]program{{steps: "-d/a -d/b"}, {start: 50, steps: "-d/"}}, "d[removed:3]"},
+		"rm -i":              {[]program{{every: 90_000, steps: rm.steps}}, removed},
+		"loop over files":    {[]program{{every: 20_000, rounds: 4, steps: "-d/#", forks: true}}, "d[removed:4]"},
+		"two commands":       {[]program{{steps: "-a -b"}, {start: 2000, steps: "-c"}}, "c[removed:1] [removed:2]"},
+		"removed twice":      {[]program{{steps: "-f +f -f", forks: true}}, "f[removed:1] f[added:1]"},
 		"editor":             {[]program{{steps: "+4913 -4913 >f>f~ +f -f~"}}, "f[modified:1]"},
 	} {
 		var rows []string
@@ -110,7 +116,7 @@ func TestLogPages(t *testing.T) {
 	const deletions = 3 * maxLogRows
 	programs := []program{{every: 300, rounds: 8 * deletions, steps: "=log"}}
 	for i := range deletions {
-		programs = append(programs, program{start: 2000 * i, rounds: 1 + rng.IntN(40), steps: fmt.Sprintf("-%d/#", i)})
+		programs = append(programs, program{start: 2000 * i, rounds: 2 + rng.IntN(40), steps: fmt.Sprintf("-%d/#", i)})
 	}
 	for _, limit := range []int{100 + rng.IntN(500), maxEvents} {
 		rest, rows := logOf(programs...), 0

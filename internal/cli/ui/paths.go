@@ -22,6 +22,7 @@ import (
 type place struct {
 	path string // "." for the top directory
 	at   string // what follows @t=, or "" for now
+	then string // the path at that time, which differs if a directory on it has been renamed since
 }
 
 // parsePlace decodes a path and a time of a request.
@@ -34,7 +35,27 @@ func parsePlace(escaped, at string) (place, error) {
 	if strings.ContainsAny(at, "/\x00") {
 		return place{}, errs.New(errs.Invalid, "%q is not a time", at)
 	}
-	return place{name, at}, nil
+	return place{name, at, name}, nil
+}
+
+// locate is parsePlace, and follows renamed directories as a restore does. Otherwise the page could show one
+// directory and restore another.
+func (s *Server) locate(ctx context.Context, escaped, at string) (place, error) {
+	p, err := parsePlace(escaped, at)
+	if err != nil || at == "" {
+		return p, err
+	}
+	// If the mount finds no such path, opening it will say why.
+	if moment, err := mountcall.ResolveTime(ctx, mountcall.Target{Mount: s.top, Path: p.path}, at); err == nil {
+		then, _ := mountcall.PathAt.Do(ctx, s.top, mountcall.PathAtRequest{Path: p.path, At: moment})
+		p.then = cmp.Or(then.Path, p.path)
+	}
+	return p, nil
+}
+
+// child returns an entry of the directory p.
+func (p place) child(name string) place {
+	return place{path.Join(p.path, name), p.at, path.Join(p.then, name)}
 }
 
 // escape encodes a path for a reply.
@@ -66,7 +87,7 @@ func (p place) name() string {
 	if p.at == "" {
 		return p.path
 	}
-	return path.Join("@t="+p.at, p.path)
+	return path.Join("@t="+p.at, p.then)
 }
 
 // open opens p with the flags of open(2). The kernel confines the path, so a concurrent rename cannot

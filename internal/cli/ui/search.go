@@ -48,7 +48,7 @@ func nameMatches(name, text string) bool {
 
 // search finds the entries below the directory path at the time at that match name, nearest first.
 func (s *Server) search(ctx context.Context, q url.Values) (any, error) {
-	top, err := parsePlace(q.Get("path"), q.Get("at"))
+	top, err := s.locate(ctx, q.Get("path"), q.Get("at"))
 	if err != nil {
 		return nil, err
 	}
@@ -68,12 +68,12 @@ func (s *Server) search(ctx context.Context, q url.Values) (any, error) {
 			continue
 		}
 		for _, d := range entries {
-			name := path.Join(queue[0].path, d.Name())
-			if nameMatches(name, q.Get("name")) && !found.add(entryOf(dir, d, users)) {
+			child := queue[0].child(d.Name())
+			if nameMatches(child.path, q.Get("name")) && !found.add(entryOf(dir, d, users)) {
 				break
 			}
 			if d.Type() == fs.ModeDir {
-				queue = append(queue, place{name, top.at})
+				queue = append(queue, child)
 			}
 		}
 		dir.Close()

@@ -180,5 +180,19 @@ func writeError(w http.ResponseWriter, err error) {
 	case errs.IO, errs.Corrupt, errs.Unavailable:
 		status = http.StatusInternalServerError
 	}
-	writeJSON(w, status, map[string]string{"error": err.Error(), "hint": hint.Of(err)})
+	writeJSON(w, status, map[string]string{"error": err.Error(), "hint": pageHint(hint.Of(err))})
+}
+
+// controls names what takes the place of a flag or a command on the page. The dialog of a restore offers
+// “Force” and “Partial” once a hint has named them.
+var controls = strings.NewReplacer(
+	"--touch", "“Give files the present time”", "--since", "“Restore all deleted since”",
+	"--to", "“Restore as”", "--force", "“Force”", "--partial", "“Partial”", "--at", "the slider",
+	"dfs log --deleted DIR", "the tab Deleted", "dfs log --deleted", "the tab Deleted", "dfs log", "the tab Log",
+)
+
+// pageHint rewrites a hint that was written for the command line. A whole command at its end stays as it is.
+func pageHint(text string) string {
+	advice, _, _ := strings.Cut(text, "dfs restore ")
+	return controls.Replace(advice) + text[len(advice):]
 }

@@ -96,7 +96,7 @@ func TestConfinement(t *testing.T) {
 	outside := filepath.Dir(s.top.Dir)
 	must(t, os.Symlink("..", outside+"/top/up"), os.Symlink(outside, outside+"/top/@t=1/up"),
 		os.Symlink("../secret", outside+"/top/link"), os.Symlink("..", outside+"/top/@t=2"))
-	for _, p := range []place{
+	for _, p := range []struct{ path, at string }{
 		{"../secret", ""}, {"%2e%2e%2fsecret", ""}, {"d/../../secret", ""}, {outside + "/secret", ""}, {"link", ""},
 		{"up/secret", ""}, {"up/secret", "1"}, {"secret", "2"}, {"secret", "1/../.."}, {"d/f%00", ""},
 	} {

@@ -88,6 +88,16 @@ func Diff(c *command.Call, req mountcall.DiffRequest) (reply mountcall.DiffReply
 	return reply, err
 }
 
+// PathAt serves mountcall.PathAt.
+func PathAt(c *command.Call, req mountcall.PathAtRequest) (mountcall.PathAtReply, error) {
+	d := &treeDiff{c: c, from: diffSide{at: req.At}}
+	err := cmp.Or(c.Admit(), c.History.CheckMoment(c.Ctx, req.At))
+	if err == nil {
+		_, err = d.top(&d.from, req.Path)
+	}
+	return mountcall.PathAtReply{Path: d.from.top}, err
+}
+
 func (d *treeDiff) run(path string) error {
 	a, errFrom := d.top(&d.from, path)
 	b, errTo := d.top(&d.to, path)

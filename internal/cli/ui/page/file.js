@@ -22,7 +22,8 @@ export async function file(s, get, info) {
   const tools = [
     tabs([['Contents', {...s, base: ''}, !s.base], ['Changes', {...s, base: s.base || 'previous'}, s.base]]),
     s.base && baseChoice(s, versions, shown),
-    shown.type === 'file' && downloadLink(shown.path, shown.at), restoreButton({path: shown.path, at: shown.at}, info),
+    shown.type === 'file' && downloadLink(shown.path, shown.at),
+    restoreButton({path: s.path, at: shown.at, was: shown.path !== s.path && shown.path}, info),
   ];
   const body = s.base ? comparison(current && baseOf(s, versions, shown), shown, get) : contents(shown, get);
   return el('div', {class: 'split'},

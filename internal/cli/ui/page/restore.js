@@ -6,7 +6,7 @@ import {clock} from './time.js';
 // whenDeleted takes the place of a time, and asks for each deleted path as it last was.
 export const whenDeleted = '@deleted';
 
-const statusLocked = 423;
+const statusConflict = 409;
 const verbs = { // for a plan, and for a result
   added: ['bring back', 'brought back'],
   modified: ['overwrite', 'overwrote'],
@@ -16,6 +16,7 @@ const verbs = { // for a plan, and for a result
 };
 const dialog = $('restore'), result = $('restore-result'), confirm = $('restore-confirm');
 let job; // {name, source} for a restore, {name, id} for an undo
+let discard; // identifies the later work that the plan of an undo has shown
 let planning, running = false;
 
 // The restores of this tab that can be undone, as {name, id}, oldest first. They outlast a reload.
@@ -23,7 +24,7 @@ const storageKey = `restores ${location.pathname}`;
 let undoable = JSON.parse(sessionStorage.getItem(storageKey)) ?? [];
 
 // restoreButton returns a button that opens the dialog, or nothing if there is nothing to restore.
-// source has the parameters path, at and since of the request.
+// source has the parameters path, at, was and since of the request.
 export function restoreButton(source, info, text = 'Restore') {
   if (!source.at || info.read_only) return null;
   const name = label(source.path || info.top);
@@ -38,7 +39,7 @@ function origin({at, since}) {
 
 function openUndo() {
   const last = undoable.at(-1);
-  open(last, `Undo the restore of ${last.name}`, 'Back to how it was just before the restore.');
+  open(last, `Undo the restore of ${last.name}`, 'What the restore changed goes back to how it was just before.');
 }
 
 function open(next, title, explanation) {
@@ -48,8 +49,7 @@ function open(next, title, explanation) {
   $('restore-from').textContent = explanation;
   $('restore-close').textContent = 'Cancel';
   $('restore-options').hidden = !job.source;
-  $('restore-locked').hidden = $('restore-undo').hidden = true;
-  confirm.textContent = job.source ? 'Restore' : 'Undo';
+  $('restore-locked').hidden = $('restore-incomplete').hidden = $('restore-undo').hidden = true;
   confirm.hidden = false;
   dialog.showModal();
   plan();
@@ -57,22 +57,23 @@ function open(next, title, explanation) {
 
 // request reads the target as a path beside the source, or below the top if it starts with a slash.
 function request(values, signal) {
-  const force = $('restore-force').checked, options = {method: 'POST', signal};
-  if (!job.source) return call('undo', {id: job.id, force, ...values}, options);
+  const force = $('restore-force').checked, partial = $('restore-partial').checked, options = {method: 'POST', signal};
+  if (!job.source) return call('undo', {id: job.id, force, partial, discard, ...values}, options);
   const typed = $('restore-to').value, beside = job.source.path.replace(/[^/]*$/, '');
   const names = typed.split('/').filter(Boolean).map(encodeURIComponent).join('/');
   const to = names && (typed.startsWith('/') ? names : beside + names);
-  return call('restore', {...job.source, to, force, touch: $('restore-touch').checked, ...values}, options);
+  return call('restore', {...job.source, to, force, partial, touch: $('restore-touch').checked, ...values}, options);
 }
 
 const summary = ({counts}, done) => Object.keys(verbs).filter(action => counts[action])
   .map(action => `${verbs[action][Number(done)]} ${count(counts[action], 'path')}`).join(', ');
 
-function details({counts, changes, reduced, skipped, later, split, missing}) {
+function details({counts, changes, reduced, skipped, later, split, missing, deleted_by: by, deleted_at: at}) {
   const unlisted = Object.values(counts).reduce((a, b) => a + b, 0) - changes.length;
   const item = c => el('li', {}, actionBadge(c.action), ' ', c.from && `${label(c.from)} → `, label(c.path) || '.',
     c.later && [' ', badge('later work', 'warn')]);
   return el('div', {},
+    at && el('p', {class: 'dim'}, `Deleted ${by ? `by ${by} ` : ''}at ${clock(at)}.`),
     later && notice(`This discards later work: ${count(later, 'path')} changed after the restore.`),
     el('ul', {}, changes.map(item), unlisted && el('li', {class: 'dim'}, `and ${count(unlisted, 'other')}`)),
     skipped && notice(`It leaves out ${count(skipped, 'path')} whose history is gone.`),
@@ -83,18 +84,27 @@ function details({counts, changes, reduced, skipped, later, split, missing}) {
 
 function showError(error) {
   result.replaceChildren(errorBox(error));
-  if (error.status === statusLocked) $('restore-locked').hidden = false;
+  if (error.hint?.includes('“Force”')) $('restore-locked').hidden = false;
+  if (error.hint?.includes('“Partial”')) $('restore-incomplete').hidden = false;
+}
+
+function labelConfirm(discardsWork) {
+  confirm.textContent = job.source ? 'Restore' : discardsWork ? 'Undo and discard later work' : 'Undo';
+  confirm.classList.toggle('danger', discardsWork);
 }
 
 async function plan() {
   planning?.abort();
   const {signal} = planning = new AbortController();
   confirm.disabled = true;
+  labelConfirm(false);
   result.replaceChildren('Checking…');
   try {
     const planned = await request({dry_run: true}, signal);
     result.replaceChildren(el('p', {}, `This would ${summary(planned, false) || 'change nothing'}.`), details(planned));
-    confirm.disabled = !planned.changes.length;
+    discard = planned.later_id;
+    labelConfirm(planned.later > 0);
+    confirm.disabled = job.source && !planned.changes.length; // an empty undo still leads to the one before
   } catch (error) {
     if (!signal.aborted) showError(error);
   }
@@ -103,8 +113,8 @@ async function plan() {
 function showDone(done) {
   const text = `${job.source ? 'Restored' : 'Undone'}. This ${summary(done, true) || 'changed nothing'}.`;
   result.replaceChildren(el('div', {}, el('p', {id: 'restored'}, text), details(done),
-    done.undo && el('div', {class: 'dim'}, 'To reverse this from a shell:', el('pre', {}, done.undo))));
-  $('restore-options').hidden = $('restore-locked').hidden = confirm.hidden = true;
+    done.undo && el('div', {class: 'dim'}, 'To roll the whole path back from a shell:', el('pre', {}, done.undo))));
+  $('restore-options').hidden = $('restore-locked').hidden = $('restore-incomplete').hidden = confirm.hidden = true;
   $('restore-close').textContent = 'Close';
   if (!job.source) {
     setUndoable(undoable.slice(0, -1));
@@ -133,10 +143,16 @@ $('restore-form').addEventListener('submit', async event => {
   event.preventDefault();
   setRunning(true);
   result.replaceChildren(el('progress'), 'Restoring…');
-  await request({}).then(showDone, showError);
+  const error = await request({}).then(showDone, error => error);
   setRunning(false);
   $('restore-close').focus();
   refresh();
+  if (error?.status === statusConflict && !job.source) {
+    await plan();
+    result.prepend(errorBox(error));
+  } else if (error) {
+    showError(error);
+  }
 });
 $('restore-form').addEventListener('input', plan);
 $('restore-undo').addEventListener('click', openUndo);
