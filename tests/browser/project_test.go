@@ -41,6 +41,7 @@ func testProject(t *testing.T, browser context.Context, c cluster, address strin
 	t.Run("earlier deletions", pr.testEarlierDeletions)
 	t.Run("renamed directory", pr.testRenamedDirectory)
 	t.Run("locked file", pr.testLockedFile)
+	t.Run("long command", pr.testLongCommand)
 }
 
 // open opens the project. rest continues its path in the address.
@@ -127,6 +128,12 @@ func (pr project) testLog(t *testing.T) {
 		perl -e 'for (<c/*>) { unlink; open F, ">$_"; print F "new"; close F }'`)
 	p.eval(`location.hash = 'view=log&path=home/q'`)
 	p.await(`String(%s.slice(0, 3).sort()) === 'Modified c/1, c/2,Removed a/,Removed b/'`, texts(".log strong"))
+}
+
+// A command is one row even if it has more events than the log reads at first.
+func (pr project) testLongCommand(t *testing.T) {
+	pr.run(t, `mkdir -p l/d; (cd l/d; mkfifo $(seq 1000)); rm -r l/d`)
+	pr.open(t, "/l&view=log").expect(".log:has(.restore) :is(strong, .badge)", "Removed d/", "1,001 removed")
 }
 
 func (pr project) testPlot(t *testing.T) {

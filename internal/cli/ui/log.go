@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 
 	"dfs/internal/api/mountcall"
@@ -24,6 +25,8 @@ type logPage struct {
 	Rows  []logRow `json:"rows"`
 	Older string   `json:"older,omitempty"` // the time at which the next page begins
 	Gaps  bool     `json:"gaps,omitempty"`  // as in listing
+	// Need is how many events the page should be made from, if it is only a draft from fewer.
+	Need int `json:"need,omitempty"`
 
 	split bool // a command continues on the next page
 }
@@ -40,7 +43,8 @@ type logRow struct {
 	Items  []version                `json:"items"`  // the first pageSize paths
 }
 
-// log lists the changesets below the directory path, up to the time until.
+// log lists the changesets below the directory path, up to the time until. It reads the given number of
+// events. Many take seconds on a client, so the browser shows each draft while it asks for more.
 func (s *Server) log(ctx context.Context, q url.Values) (any, error) {
 	t, err := s.target(q.Get("path"))
 	if err != nil {
@@ -50,18 +54,19 @@ func (s *Server) log(ctx context.Context, q url.Values) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	for limit := minEvents; ; limit *= 10 {
-		log, err := history.Log(ctx, t, history.LogOptions{Until: until, Limit: limit})
-		if err != nil {
-			return nil, err
-		}
-		more := len(log.Events) == limit
-		p := logPageOf(log.Events, more)
-		if !more || len(p.Rows) >= minLogRows || limit > minEvents && !p.split || limit == maxEvents {
-			p.Gaps = len(log.Gaps) > 0
-			return p, nil
-		}
+	limit, _ := strconv.Atoi(q.Get("events"))
+	limit = min(max(limit, minEvents), maxEvents)
+	log, err := history.Log(ctx, t, history.LogOptions{Until: until, Limit: limit})
+	if err != nil {
+		return nil, err
 	}
+	more := len(log.Events) == limit
+	p := logPageOf(log.Events, more)
+	if more && len(p.Rows) < minLogRows && (limit == minEvents || p.split) && limit < maxEvents {
+		p.Need = 10 * limit
+	}
+	p.Gaps = len(log.Gaps) > 0
+	return p, nil
 }
 
 // logPageOf makes a page of the newest events, which come first. more says that older ones exist.

@@ -1,5 +1,5 @@
 // The log of a directory: one row for what one command seems to have done, which opens to list its paths.
-import {actionBadge, below, bytes, count, el, empty, href, label, table} from './lib.js';
+import {actionBadge, below, bytes, count, el, empty, href, label, notice, table} from './lib.js';
 import {frame, nameCell, omissions} from './directory.js';
 import {restoreButton, whenDeleted} from './restore.js';
 import {clock, longDate, stamp} from './time.js';
@@ -7,18 +7,25 @@ import {clock, longDate, stamp} from './time.js';
 const namesInTitle = 3;
 const verbs = {added: 'Added', modified: 'Modified', written: 'Wrote', renamed: 'Renamed', removed: 'Removed'};
 
-export function log(s, get, info) {
+export function log(s, get, info, showDraft) {
   const until = s.until === 'now' ? '' : s.until || s.at;
   const turn = (text, time) => el('a', {class: 'button', href: href({...s, until: time})}, text);
   const tools = until ? [el('span', {class: 'dim'}, `Up to ${clock(until)}`), turn('Newest', 'now')] : [];
   return frame(s, tools, async () => {
-    const page = await get('log', {path: s.path, until});
-    const days = [...Map.groupBy(page.rows, r => longDate(r.after))].map(([date, rows]) =>
-      el('section', {}, el('h2', {class: 'heading'}, date), rows.map(r => row(s, r, info))));
-    return [omissions(page), ...days, !days.length && empty('No change below this directory is retained.'),
+    let page = await get('log', {path: s.path, until});
+    while (page.need) { // a row may still grow, so a draft offers no restore
+      const draft = [notice('Still reading. The counts may grow.'), ...days(s, page, {...info, read_only: true})];
+      showDraft(await frame(s, tools, async () => draft));
+      page = await get('log', {path: s.path, until, events: page.need});
+    }
+    return [omissions(page), ...days(s, page, info),
+      !page.rows.length && empty('No change below this directory is retained.'),
       page.older && el('p', {class: 'empty'}, turn('Older', page.older))];
   });
 }
+
+const days = (s, page, info) => [...Map.groupBy(page.rows, r => longDate(r.after))].map(([date, rows]) =>
+  el('section', {}, el('h2', {class: 'heading'}, date), rows.map(r => row(s, r, info))));
 
 function row(s, r, info) {
   const actions = Object.keys(r.counts), total = Object.values(r.counts).reduce((a, b) => a + b);

@@ -35,11 +35,15 @@ async function render(event) {
   view.ariaBusy = 'true';
   showFrame(s);
   showSearch(s);
+  const showDraft = draft => {
+    clearTimeout(slow);
+    if (!signal.aborted) replace(view, draft);
+  };
   let content;
   try {
     if (s.at) s.at = (await call('time', {at: s.at, path: s.path, zone, round: true}, {signal})).at;
     if (s.view !== 'cluster') showTimeline(s, event?.type === 'refresh');
-    content = await (views.get(s.view) ?? files)(s, (name, values) => call(name, values, {signal}), info);
+    content = await (views.get(s.view) ?? files)(s, (name, values) => call(name, values, {signal}), info, showDraft);
   } catch (error) {
     if (!signal.aborted && s.view !== 'cluster') showTimeline(s);
     content = errorBox(error);
