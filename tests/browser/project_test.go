@@ -288,7 +288,11 @@ func (pr project) testEarlierDeletions(t *testing.T) {
 	pr.userShell(t, "c/mnt3/home/p/e", `rm d f`)
 	p := pr.open(t, "/e&view=deleted&at="+at)
 	p.press("button.restore", "all deleted since")
-	p.confirm("added home/p/e/b", "added home/p/e/c", "added home/p/e/d", "added home/p/e/f")
+	p.expect("#restore-result li", "added home/p/e/b", "added home/p/e/c", "added home/p/e/d", "added home/p/e/f")
+	p.press("#restore-close", "")
+	p.eval(`location.hash = 'view=log&path=home/p/e'`)
+	p.await(`(e => (e?.click(), e))(document.querySelectorAll('.log .restore')[1])`)
+	p.confirm("added home/p/e/b", "added home/p/e/c")
 }
 
 // The page shows the directory that a restore would take, even if another had its path.

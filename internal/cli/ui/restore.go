@@ -33,9 +33,9 @@ type restoration struct {
 	LaterID string `json:"later_id"`
 }
 
-// restore restores path as of the time at, in place or as the new path to. If at is whenDeleted, the time
-// since selects all deletions from then on. The flags dry_run, force, partial and touch are those of
-// dfs restore. was is the path that a file had at that time.
+// restore restores path as of the time at, in place or as the new path to. was is the path that a file had
+// then. If at is whenDeleted, the times since and until select the deletions. The flags dry_run, force, partial
+// and touch are those of dfs restore.
 func (s *Server) restore(ctx context.Context, q url.Values) (any, error) {
 	t, err := s.target(q.Get("path"))
 	if err != nil {
@@ -51,6 +51,9 @@ func (s *Server) restore(ctx context.Context, q url.Values) (any, error) {
 		o.At, err = mountcall.ResolveTime(ctx, t, at)
 	case q.Has("since"):
 		o.Since, err = mountcall.ResolveBound(ctx, t, q.Get("since"))
+	}
+	if err == nil && q.Has("until") {
+		o.Until, err = mountcall.ResolveBound(ctx, t, q.Get("until"))
 	}
 	if err != nil {
 		return nil, err

@@ -39,7 +39,7 @@ function row(s, r, info) {
   const browse = (text, at) => el('a', {class: 'button', href: href({path: s.path, at}),
     title: `Show the files ${text.toLowerCase()} this change`}, text);
   return el('div', {class: 'log'}, details, el('div', {class: 'actions'},
-    r.counts.removed === total && restoreButton({path: r.path, at: whenDeleted, since: r.first}, info),
+    r.counts.removed === total && restoreButton({path: r.path, at: whenDeleted, since: r.first, until: r.after}, info),
     browse('Before', r.before), browse('After', r.after)));
 }
 

@@ -24,16 +24,18 @@ const storageKey = `restores ${location.pathname}`;
 let undoable = JSON.parse(sessionStorage.getItem(storageKey)) ?? [];
 
 // restoreButton returns a button that opens the dialog, or nothing if there is nothing to restore.
-// source has the parameters path, at, was and since of the request.
+// source has the parameters path, at, was, since and until of the request.
 export function restoreButton(source, info, text = 'Restore') {
   if (!source.at || info.read_only) return null;
   const name = label(source.path || info.top);
-  const click = () => open({name, source}, `Restore ${name}`, `${origin(source)} A restore can be undone.`);
+  const click = () => open({name, source}, `Restore ${name}`,
+    `${origin(source)} You can undo this for as long as the present state is retained.`);
   return el('button', {class: 'restore', 'aria-label': `${text} ${label(source.path)}`, click}, text);
 }
 
-function origin({at, since}) {
+function origin({at, since, until}) {
   if (at !== whenDeleted) return `As it was at ${clock(at)}.`;
+  if (until) return 'What this change removed, each path as it last was.';
   return `What ${since ? `was deleted since ${clock(since)}` : 'the last deletion removed'}, each path as it last was.`;
 }
 
