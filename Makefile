@@ -140,6 +140,7 @@ soak-engine: prepare
 soak-clusters:
 	$(MAKE) --no-print-directory faults CYCLES=200 HISTORIES=200 ROUNDS=30 PARTITIONS=40
 	$(MAKE) --no-print-directory posix FEWER=
+	$(gotest) -timeout 0 ./tests/cluster -run TestHistoryAgainstModel -args -model-first-seed=$(FIRST) -model-seeds=300
 
 model: prepare ## check the Promela models of view change, takeover and hand-over, and their mutants
 	@scripts/prepare cc spin

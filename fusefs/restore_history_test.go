@@ -92,3 +92,20 @@ func TestRestoreFollowsRenames(t *testing.T) {
 	}
 	m.expect(t, "", "cat d/b later; ls", "old\nx\nd\nlater")
 }
+
+// A path with a time in it means to a restore what it means to other programs.
+func TestRestoreOfHistoricalPath(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir d next && echo first >d/f && echo second >next/f")
+	at := m.store.Mark()
+	m.sh(t, "mv d old && mv next d")
+	for i, form := range []string{"@t=%s/d/f", "d@t=%s/f", "d/@t=%s/f", "d/f@t=%s"} {
+		source, to := m.dir+"/"+fmt.Sprintf(form, mountcall.FormatTime(at)), fmt.Sprint("copy", i)
+		target, err := mountcall.Resolve(source)
+		must(t, err)
+		_, err = commands.Restore(t.Context(), target, commands.RestoreOptions{At: at, To: to})
+		if must(t, err); read(t, m.dir+"/"+to) != read(t, source) {
+			t.Errorf("%s was restored as %q", source, read(t, m.dir+"/"+to))
+		}
+	}
+}

@@ -27,7 +27,19 @@ type Target struct {
 	// takes. It is "" for a path in the present.
 	Time string
 
-	timePath string // the part of Path that came before Time
+	timePath    string // the part of Path that came before Time
+	timeOfEntry bool   // the form was NAME@t=T, not DIR/@t=T
+}
+
+// Followed returns how many names of Path lead to the directory that the user's path follows into the past. If a
+// directory has been renamed, DIR/@t=T shows what it held, whereas DIR@t=T shows what had its name.
+func (t Target) Followed() int {
+	if t.timePath == "" || t.timePath == "." {
+		return 0
+	} else if t.timeOfEntry {
+		return strings.Count(t.timePath, "/")
+	}
+	return strings.Count(t.timePath, "/") + 1
 }
 
 // Abs returns the absolute path in the present.
@@ -84,7 +96,7 @@ func Resolve(path string) (Target, error) {
 	}
 	t, err := openable(m, w.at, w.time)
 	if err == nil && t.Time != "" {
-		t.timePath = "."
+		t.timePath, t.timeOfEntry = ".", w.timeOfEntry
 		if within(w.timeDir, t.Mount.Dir) {
 			t.timePath, err = filepath.Rel(t.Mount.Dir, w.timeDir)
 		}
@@ -141,6 +153,8 @@ type walker struct {
 	links   int
 	time    string
 	timeDir string // the path to which time was applied
+
+	timeOfEntry bool // see Target
 }
 
 // mountOf returns the topmost mount that contains a resolved path.
@@ -217,7 +231,7 @@ func (w *walker) enterHistory(name string) bool {
 		entry, w.time = name[:mark], cmp.Or(name[mark+len("@t="):], "@t=") // never a valid time
 	}
 	w.at = filepath.Join(w.at, entry)
-	w.timeDir = w.at
+	w.timeDir, w.timeOfEntry = w.at, entry != ""
 	return true
 }
 

@@ -13,10 +13,11 @@ var Restore = Call[RestoreRequest, RestoreReply]{Method: "restore", Repeatable: 
 
 // RestoreRequest is the request of Restore.
 type RestoreRequest struct {
-	Path string
-	At   hlc.Timestamp // 0 to undelete Path or, if that is a live directory, below it
-	To   string        // a path that does not exist, in a directory that does; "" for Path itself
-	From string        // the path that the file had at At, if that was not Path; not for a directory
+	Path     string
+	At       hlc.Timestamp // 0 to undelete Path or, if that is a live directory, below it
+	To       string        // a path that does not exist, in a directory that does; "" for Path itself
+	From     string        // the path that the file had at At, if that was not Path; not for a directory
+	Followed int           // see Target.Followed
 	// Partial leaves alone the paths whose history at At is discarded, lost or closed to the caller. Without it,
 	// those are an error, except in a directory below Path that has a retention rule.
 	Partial bool

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"path"
 	"slices"
 	"strings"
 
@@ -71,12 +72,12 @@ func Restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restore
 		return nil
 	}
 	req := mountcall.RestoreRequest{
-		Path: t.Path, At: o.At, To: o.To, Remove: o.Remove, DryRun: o.DryRun, Partial: o.Partial,
+		Path: t.Path, Followed: t.Followed(), At: o.At, To: o.To, Remove: o.Remove, DryRun: o.DryRun, Partial: o.Partial,
 		From: o.From, Since: o.Since, Until: o.Until, Force: o.Force, Touch: o.Touch,
 	}
 	last, err := mountcall.Restore.Stream(ctx, t.Mount, req, add)
 	if errors.Is(err, errs.NotFound) && o.At != 0 && result.At == 0 && o.From == "" {
-		if req.From = formerPath(ctx, t, o.At); req.From != "" {
+		if req.From, req.Followed = formerPath(ctx, t, o.At), 0; req.From != "" {
 			last, err = mountcall.Restore.Stream(ctx, t.Mount, req, add)
 		}
 	}
@@ -102,14 +103,19 @@ func (o RestoreOptions) Command(t mountcall.Target) string {
 			words = append(words, flag...)
 		}
 	}
-	add(o.At != 0, "--at", mountcall.FormatTime(o.At))
+	target := t
+	if depth := t.Followed(); depth > 0 {
+		target.Path = path.Join(slices.Insert(strings.Split(t.Path, "/"), depth, "@t="+mountcall.FormatTime(o.At))...)
+	} else {
+		add(o.At != 0, "--at", mountcall.FormatTime(o.At))
+	}
 	add(o.Since != 0, "--since", mountcall.FormatTime(o.Since))
 	add(o.Until != 0, "--until", mountcall.FormatTime(o.Until))
 	add(o.Remove, "--remove")
 	add(o.Partial, "--partial")
 	add(o.Force, "--force")
 	add(o.Touch, "--touch")
-	words = append(words, hint.Quote(t.Abs()))
+	words = append(words, hint.Quote(target.Abs()))
 	add(o.To != "", "--to", hint.Quote(mountcall.Target{Mount: t.Mount, Path: o.To}.Abs()))
 	return strings.Join(words, " ")
 }

@@ -74,6 +74,11 @@ func ErrDenied(path string) error { return errs.New(errs.AccessDenied, "%s: perm
 // path, it follows the renames of the directories that are on the path now, as DIR/@t=T does. It
 // fails with errs.NotFound, or with errs.AccessDenied unless the caller may reach the entry.
 func (c *Call) LookupAt(path string, at hlc.Timestamp) (Entry, error) {
+	return c.LookupBelow(path, 0, at)
+}
+
+// LookupBelow is like LookupAt, but always follows the renames of the directory to which the first depth names lead.
+func (c *Call) LookupBelow(path string, depth int, at hlc.Timestamp) (Entry, error) {
 	names, err := SplitPath(path)
 	if err != nil {
 		return Entry{}, err
@@ -92,7 +97,10 @@ func (c *Call) LookupAt(path string, at hlc.Timestamp) (Entry, error) {
 	}
 	// A snapshot follows its directory, whatever had that path at the time.
 	snapshotOf := namespace.SnapshotAt(now, at)
-	first := max(0, slices.IndexFunc(live, func(e Entry) bool { return e.Ino == snapshotOf }))
+	if depth >= len(live) || depth > 0 && live[depth].Type != namespace.Directory {
+		depth = 0 // that directory is gone
+	}
+	first := max(0, depth, slices.IndexFunc(live, func(e Entry) bool { return e.Ino == snapshotOf }))
 	partial := snapshotOf != 0 && !c.Store.Retained(c.Ctx).Has(at)
 	for i := first; i < len(live) && live[i].Type == namespace.Directory; i++ {
 		e, err := c.walkHistory(then, at, live[i].Ino, names[i:])
