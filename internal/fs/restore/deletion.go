@@ -2,8 +2,8 @@ package restore
 
 import (
 	"slices"
-	"time"
 
+	"dfs/internal/api/mountcall"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
@@ -13,14 +13,8 @@ import (
 // whatever other programs did meanwhile. The rules in this file extend it to scripts that start several
 // processes. Where they cannot tell, they include a removal: an extra file does less harm than a missing one.
 
-const (
-	// processPause separates the deletions of a process that runs for long, such as a file server.
-	processPause = hlc.Timestamp(10 * time.Minute)
-	// loopPause is the longest pause in a loop that starts a process for each file.
-	loopPause = hlc.Timestamp(time.Minute)
-	// instant is a pause that is too short for a person to have typed another command.
-	instant = hlc.Timestamp(time.Second)
-)
+// instant is a pause that is too short for a person to have typed another command.
+const instant = mountcall.CommandPause
 
 // A removal is the unlink(2) or rmdir(2) with which a path ceased to exist.
 type removal struct {
@@ -142,15 +136,15 @@ func (d *deletion) includes(r *removal, p *process) bool {
 	case d.onlyRmdir && r.parent != nil && r.parent.chosen && (!r.own() || p.files > 1):
 		return true // rmdir only finishes what emptied the directory
 	case p.chosen != 0 && r.remover.Process != 0:
-		return p.chosen-r.time < processPause
+		return p.chosen-r.time < mountcall.ProcessPause
 	case p.chosen != 0:
-		return p.chosen-r.time < loopPause
+		return p.chosen-r.time < mountcall.LoopPause
 	case r.own(), p.works(), r.remover.UID != d.uid:
 		return false
 	case p.first < d.oldestFile && d.oldestFile < r.time:
-		return pause < processPause // rm -r failed because a program added files, and was repeated
+		return pause < mountcall.ProcessPause // rm -r failed because a program added files, and was repeated
 	case !d.bulk && p.files <= 1:
-		return pause < loopPause
+		return pause < mountcall.LoopPause
 	}
 	return pause < instant
 }
