@@ -78,6 +78,9 @@ func TestDirectorySnapshotRights(t *testing.T) {
 	m.expect(t, asAnn, "cat d/@snapshots/t/f d/f@t=t", "secret\nsecret")
 	m.expect(t, asBob, "cat d/@snapshots/t/f d/f@t=t; cd d/@snapshots; mkdir u; mv t v; rmdir t; echo *", "t")
 	m.expect(t, asAnn, "chmod 555 d; cd d/@snapshots; mkdir u; rmdir t; ls", "u")
+	m.sh(t, "mkdir d/@snapshots/nightly")
+	m.expect(t, asAnn, "cd d/@snapshots; mv nightly v; rmdir nightly u; echo *", "nightly")
+	m.sh(t, "rmdir d/@snapshots/nightly")
 }
 
 // NFS and SMB clients list a directory again only if its times have changed.

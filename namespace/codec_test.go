@@ -44,7 +44,7 @@ var ops = []Op{
 	Thin{Now: 1 << 60},
 	SetPins{Node: 3, Pins: retention.Pins{{At: 5, All: true}, {At: 6, Inos: []ids.Ino{2, 1 << 40}}, {At: 7}}, Only: true},
 	Missed{Since: 1 << 60, Until: 1 << 61},
-	SetScope{At: 20, Blocks: []ScopeBlock{{true, 0, []byte{0, 1}}, {false, 1 << 40, []byte{0, 2, 15, 255}}}, Total: 2},
+	SetScope{At: 20, Path: []ScopeStep{{1, 2, "d"}}, Blocks: []ScopeBlock{{1 << 40, []byte{0, 2, 15, 255}}}, Total: 2},
 	DropScope{At: 20},
 	Snapshot{Dir: 2, Name: "before"},
 	RemoveSnapshot{Dir: 1, Name: "before"},

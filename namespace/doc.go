@@ -15,7 +15,7 @@
 //	'd' parent name  directory entry: inode number, type
 //	'e' inode        keep rule: duration, user ID, timestamp
 //	'f' at part n(8) scope of a snapshot: part 0 marks it complete, 1 is a ScopeBlock of the tree,
-//	                 and 2 one of the directories above
+//	                 2 marks n as a directory above it, and 3 is the ScopeStep in n (Child, Name)
 //	'g'              number of purges
 //	'g' inode        timestamp before which the file's contents are purged
 //	'h' inode        horizon: last inode covered, Before, Stable
@@ -33,7 +33,7 @@
 //	'n' node(4) at   pin: all (0 or 1), then inodes of 8 bytes each, ascending
 //	'o' inode        orphan: Gone (0 or 1), list of nodes that released it, Dir
 //	'p' dir          number of the directory's snapshots, time of their last change
-//	'p' dir name     snapshot: timestamp, then optionally mode, uid and gid
+//	'p' dir name     snapshot: timestamp, then optionally mode, uid, gid and ClientRoot
 //	'q' quota        quota: Pending (0 or 1), directory, byte limit, file limit, history budget,
 //	                 files used, metadata bytes, bytes logged and when
 //	's'              next inode number (also used for quota IDs), number of inodes
@@ -93,9 +93,9 @@
 //
 // A snapshot belongs to a directory. Taking one only records its timestamp, as a Hold, which at first
 // retains every inode. The leader then lists the tree at that timestamp and stores its inode numbers, the
-// scope (SetScope). From then on the snapshot retains only those inodes and the directories above them,
-// whose permissions guard the tree. Numbers, unlike paths, stay valid when files are renamed, and mean
-// something to the groups that have only contents.
+// scope (SetScope). From then on the snapshot retains only those inodes and the path to them, whose
+// permissions guard the tree. A scope has inode numbers because they stay valid when files are renamed,
+// and because the groups that store only contents know no paths.
 //
 // A snapshot of the root needs no scope, and Thin makes it a retention point. Other snapshots are not
 // among the Retained timestamps, so that no time outside of their trees is rounded to them.

@@ -115,7 +115,9 @@ func (SetPolicy) Footprint() footprint.Set { return footprint.Set{} }
 func (Thin) Footprint() footprint.Set { return footprint.Set{Read: []ids.Ino{ids.RootIno}} }
 
 // Footprint implements Op.
-func (o Snapshot) Footprint() footprint.Set { return footprint.Set{Read: []ids.Ino{o.Dir}} }
+func (o Snapshot) Footprint() footprint.Set {
+	return footprint.Set{Read: []ids.Ino{o.Dir}, Ancestors: true}
+}
 
 // Footprint implements Op.
 func (o RenameSnapshot) Footprint() footprint.Set { return footprint.Set{Read: []ids.Ino{o.Dir}} }

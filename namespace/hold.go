@@ -2,9 +2,6 @@ package namespace
 
 import (
 	"encoding/binary"
-	"iter"
-	"slices"
-	"sort"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
@@ -64,67 +61,29 @@ func SnapshotTimes(r index.Reader) (times []hlc.Timestamp) {
 	return times
 }
 
-// Coverage tells which snapshots retain the rows of an inode, for a caller that asks about many. It is
-// not safe for concurrent use.
-type Coverage struct {
-	r      index.Reader
-	holds  []Hold
-	scopes map[scopeRow][]byte // up to maxCachedScopeRows of those read from r
-}
-
-const maxCachedScopeRows = 1 << 16
-
-// NewCoverage returns the coverage in a state that does not change. It needs only RetentionRows and
-// HorizonRows.
-func NewCoverage(r index.Reader) *Coverage {
-	holds := slices.DeleteFunc(Holds(r), func(h Hold) bool { return h.Removed })
-	return &Coverage{r, holds, map[scopeRow][]byte{}}
-}
-
-// Times yields the timestamps in [since, until) at which a snapshot retains an inode, in ascending order.
-// Rows that belong to no inode have ino 0. After a failed read, every snapshot counts.
-func (c *Coverage) Times(ino ids.Ino, since, until hlc.Timestamp) iter.Seq[hlc.Timestamp] {
-	return func(yield func(hlc.Timestamp) bool) {
-		i := sort.Search(len(c.holds), func(i int) bool { return c.holds[i].At >= since })
-		for ; i < len(c.holds) && c.holds[i].At < until; i++ {
-			held := c.holds[i].visibility(c.get, ino) != Invisible || c.r.Err() != nil
-			if held && !yield(c.holds[i].At) {
-				return
-			}
-		}
-	}
-}
-
-// Any reports whether Times yields anything.
-func (c *Coverage) Any(ino ids.Ino, since, until hlc.Timestamp) bool {
-	for range c.Times(ino, since, until) {
-		return true
-	}
-	return false
-}
-
-func (c *Coverage) get(row scopeRow) []byte {
-	value, ok := c.scopes[row]
-	if !ok {
-		if len(c.scopes) == maxCachedScopeRows {
-			clear(c.scopes)
-		}
-		value = slices.Clone(row.get(c.r))
-		c.scopes[row] = value
-	}
-	return value
-}
-
 var holdsChangedKey = []byte{tableHold}
 
 func (c *change) touchHolds() { c.put(holdsChangedKey, binary.AppendUvarint(nil, uint64(c.now))) }
 
 func (c *change) putHold(h Hold) {
-	if key := timeKey(tableHold, h.At); h.Removed && h.Dir == ids.RootIno { // it has no scope
-		c.delete(key)
-	} else {
-		c.put(key, codec.AppendBool(binary.AppendUvarint(nil, uint64(h.Dir)), h.Removed))
+	c.put(timeKey(tableHold, h.At), codec.AppendBool(binary.AppendUvarint(nil, uint64(h.Dir)), h.Removed))
+	c.touchHolds()
+}
+
+// removeHold marks a hold as Removed, or deletes it if it has no scope to drop. So a user who takes and
+// removes snapshots in a loop cannot pile up holds faster than the leader drops them.
+func (c *change) removeHold(h Hold) {
+	hasScope := false
+	scanScope(c.r, h.At, func(scopeRow, []byte) bool {
+		hasScope = true
+		return false
+	})
+	if hasScope {
+		h.Removed = true
+		c.putHold(h)
+		return
 	}
+	c.delete(timeKey(tableHold, h.At))
 	c.touchHolds()
 }
 

@@ -261,23 +261,26 @@ func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (Visibility, hl
 	if !trimmed && at >= windowStart(r) {
 		return Intact, at
 	}
-	inSnapshot := Invisible
+	inSnapshot := Invisible // what a snapshot keeps, whatever the horizon
+	kept := Intact          // what the policy or a pin keeps, within the horizon
 	if hold, ok := HoldAt(r, at); ok {
 		inScope := hold.Visibility(r, ino)
 		if !hold.Removed {
 			inSnapshot = inScope
 		}
-		// Pins may keep the scope of a removed snapshot, but only the policy keeps anything beyond a scope.
-		if inSnapshot == Intact || inSnapshot == inScope && !isRetained(r, at) {
-			return inSnapshot, at
+		if inSnapshot == Intact {
+			return Intact, at
+		}
+		if !isRetained(r, at) { // the rows outside of the scope may be gone, even if the timestamp is pinned
+			kept = inScope
 		}
 	}
 	if !trimmed {
-		return Intact, at
+		return kept, at
 	}
 	switch h := HorizonOf(r, ino); {
 	case at >= h.Before:
-		return Intact, at
+		return kept, at
 	case inSnapshot == Invisible && at >= h.Stable && isRetained(r, at):
 		return Traversable, h.Before
 	}
@@ -289,7 +292,7 @@ func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (Visibility, hl
 // For a Traversable directory it finds the inode as of the horizon, and the other records that were
 // unchanged until then. Callers of Scan and Last must check that the inode is Intact, except that Scan
 // respects horizons for links. A link is visible if its directory is Intact, or if it lasted until that
-// directory's horizon.
+// directory's horizon. A directory that is only on the path to a snapshot shows just that entry and its link.
 func HistoricalReader(x *index.Index, at hlc.Timestamp) index.Reader {
 	return &historicalReader{Reader: x.At(ids.Namespace, at), newest: x.At(ids.Namespace, hlc.Latest), x: x, at: at}
 }
@@ -316,7 +319,7 @@ func (p *historicalReader) Get(key []byte) ([]byte, bool) {
 	ino := Owner(key)
 	for readAt := p.at; ino != 0; {
 		v, at := visibilityAt(p.newest, ino, p.at)
-		if v == Invisible {
+		if v == Invisible || at == p.at && !p.shows(v, ino, key) {
 			return nil, false
 		}
 		if at == readAt {
@@ -344,10 +347,19 @@ func (p *historicalReader) Scan(from, to []byte, fn func(key, value []byte) bool
 	})
 }
 
+// shows reports whether a row can be read at p.at itself, given the visibility of its inode. If that is
+// Traversable, the inode is a directory above the tree of a snapshot.
+func (p *historicalReader) shows(v Visibility, ino ids.Ino, key []byte) bool {
+	if v == Traversable {
+		return leadsToTree(scopeRow{p.at, partPath, uint64(ino)}.get(p.newest), key)
+	}
+	return v == Intact
+}
+
 // keepsLink reports whether a link that was just read is safe from garbage collection.
 func (p *historicalReader) keepsLink(key []byte) bool {
 	dir := linkDir(key)
-	if v, at := visibilityAt(p.newest, dir, p.at); v != Invisible && at == p.at {
+	if v, at := visibilityAt(p.newest, dir, p.at); at == p.at && p.shows(v, dir, key) {
 		return true
 	}
 	for {

@@ -129,11 +129,11 @@ func (p *generator) retentionOp(coin bool) Op {
 			Thin: []retention.Tier{{Every: 20, For: 200}, {Every: 100, For: 900}}}}
 	case 1, 2:
 		if coin {
-			return RemoveSnapshot{ids.RootIno, p.name()}
+			return RemoveSnapshot{Dir: ids.RootIno, Name: p.name()}
 		}
 		return Snapshot{Dir: ids.RootIno, Name: p.name()}
 	case 3:
-		return RenameSnapshot{ids.RootIno, p.name(), p.name()}
+		return RenameSnapshot{Dir: ids.RootIno, OldName: p.name(), NewName: p.name()}
 	}
 	return Thin{hlc.Timestamp(p.rng.IntN(3000))}
 }

@@ -80,11 +80,11 @@ func (d *decoder) retentionOp(c code) Op {
 	case codeSnapshot:
 		return Snapshot{d.snapshotDir(), d.name(), d.snapshotAttr()}
 	case codeRenameSnapshot:
-		return RenameSnapshot{d.snapshotDir(), d.name(), d.name()}
+		return RenameSnapshot{d.snapshotDir(), d.name(), d.name(), d.confined()}
 	case codeRemoveSnapshot:
-		return RemoveSnapshot{d.snapshotDir(), d.name()}
+		return RemoveSnapshot{d.snapshotDir(), d.name(), d.confined()}
 	case codeSetScope:
-		return SetScope{d.timestamp(), codec.List(d.Count(maxScopeBlocks), d.scopeBlock), d.Uvarint()}
+		return d.setScope()
 	case codeDropScope:
 		return DropScope{d.timestamp()}
 	}

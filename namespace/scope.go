@@ -14,13 +14,14 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// SetScope stores some blocks of a snapshot's scope; see PlanScope. Result: none. Errors: NotFound unless
+// SetScope stores a part of a snapshot's scope; see PlanScope. Result: none. Errors: NotFound unless
 // a snapshot with that timestamp is waiting for its scope; Stale if an earlier operation was lost.
 type SetScope struct {
 	At     hlc.Timestamp
+	Path   []ScopeStep  // only in the first operation
 	Blocks []ScopeBlock // at most maxScopeBlocks
-	// Total is 0 except in the last operation, where it is the number of blocks in all of them. The scope
-	// is then complete, and the snapshot stops retaining anything else.
+	// Total is 0 except in the last operation, where it is the number of steps and blocks in all of them.
+	// The scope is then complete, and the snapshot stops retaining anything else.
 	Total uint64
 }
 
@@ -28,9 +29,14 @@ type SetScope struct {
 // Result: none. Errors: NotFound; Busy while a mount has pinned the timestamp.
 type DropScope struct{ At hlc.Timestamp }
 
-// A ScopeBlock is a set of inodes whose numbers, divided by blockInodes, are all Number.
+// A ScopeStep is a directory entry on the path from the root to a snapshot's directory.
+type ScopeStep struct {
+	Dir, Child ids.Ino
+	Name       string
+}
+
+// A ScopeBlock has those inodes of a snapshot's tree whose numbers, divided by blockInodes, are Number.
 type ScopeBlock struct {
-	Above  bool // they are directories above the snapshot's, rather than in its tree
 	Number uint64
 	// Members has the remainders: as a bitmap if its length is bitmapBytes, and otherwise as ascending
 	// big-endian numbers of two bytes. So an inode takes one bit in a dense tree, and two bytes at most.
@@ -45,9 +51,13 @@ const (
 
 // Encode implements Op.
 func (o SetScope) Encode() []byte {
-	b := codec.AppendUvarints([]byte{byte(codeSetScope)}, uint64(o.At), uint64(len(o.Blocks)))
+	b := codec.AppendUvarints([]byte{byte(codeSetScope)}, uint64(o.At), uint64(len(o.Path)))
+	for _, step := range o.Path {
+		b = codec.AppendBytes(codec.AppendUvarints(b, uint64(step.Dir), uint64(step.Child)), step.Name)
+	}
+	b = binary.AppendUvarint(b, uint64(len(o.Blocks)))
 	for _, block := range o.Blocks {
-		b = codec.AppendBytes(binary.AppendUvarint(codec.AppendBool(b, block.Above), block.Number), block.Members)
+		b = codec.AppendBytes(binary.AppendUvarint(b, block.Number), block.Members)
 	}
 	return binary.AppendUvarint(b, o.Total)
 }
@@ -57,8 +67,21 @@ func (o DropScope) Encode() []byte {
 	return binary.AppendUvarint([]byte{byte(codeDropScope)}, uint64(o.At))
 }
 
+func (d *decoder) setScope() SetScope {
+	return SetScope{
+		At:     d.timestamp(),
+		Path:   codec.List(d.Count(MaxSnapshotPath), d.scopeStep),
+		Blocks: codec.List(d.Count(maxScopeBlocks), d.scopeBlock),
+		Total:  d.Uvarint(),
+	}
+}
+
+func (d *decoder) scopeStep() ScopeStep {
+	return ScopeStep{Dir: d.ino(), Child: d.ino(), Name: d.String(MaxName)}
+}
+
 func (d *decoder) scopeBlock() ScopeBlock {
-	b := ScopeBlock{Above: d.Bool(), Number: d.Uvarint(), Members: d.Bytes(bitmapBytes)}
+	b := ScopeBlock{Number: d.Uvarint(), Members: d.Bytes(bitmapBytes)}
 	d.Require(len(b.Members) > 0)
 	return b
 }
@@ -68,21 +91,27 @@ func (o SetScope) apply(c *change) (errs.Kind, []byte) {
 		return errs.NotFound, nil
 	}
 	var stored uint64
-	for _, block := range o.Blocks {
-		row := scopeRow{o.At, partTree, block.Number}
-		if block.Above {
-			row.part = partAbove
-		}
-		if row.get(c.r) == nil {
-			c.put(row.key(), slices.Clone(block.Members))
+	add := func(row scopeRow, value []byte) {
+		if row.get(c.r) == nil { // an earlier leader may have stored it
+			c.put(row.key(), value)
 			stored++
 		}
+	}
+	for _, step := range o.Path {
+		value := append(binary.AppendUvarint(nil, uint64(step.Child)), step.Name...)
+		add(scopeRow{o.At, partPath, uint64(step.Dir)}, value)
+		c.put(scopeRow{o.At, partAbove, uint64(step.Dir)}.key(), []byte{1})
+	}
+	for _, block := range o.Blocks {
+		add(scopeRow{o.At, partTree, block.Number}, slices.Clone(block.Members))
 	}
 	if o.Total == 0 {
 		return errs.OK, nil
 	}
-	c.r.Scan(timeKey(tableScope, o.At), timeKey(tableScope, o.At+1), func(_, _ []byte) bool {
-		stored++
+	scanScope(c.r, o.At, func(row scopeRow, _ []byte) bool {
+		if row.part != partAbove {
+			stored++
+		}
 		return true
 	})
 	if stored != o.Total {
@@ -100,8 +129,8 @@ func (o DropScope) apply(c *change) (errs.Kind, []byte) {
 	if PinnedTimes(c.r)[o.At] {
 		return errs.Busy, nil
 	}
-	c.r.Scan(timeKey(tableScope, o.At), timeKey(tableScope, o.At+1), func(key, _ []byte) bool {
-		c.delete(slices.Clone(key))
+	scanScope(c.r, o.At, func(row scopeRow, _ []byte) bool {
+		c.delete(row.key())
 		return len(c.writes) < MaxBatch
 	})
 	if len(c.writes) < MaxBatch {
@@ -125,10 +154,7 @@ func PlanScope(then index.Reader, h Hold, check func() error) ([]SetScope, error
 	if err != nil {
 		return nil, err
 	}
-	above, tree := inodeSet{}, inodeSet{}
-	for _, step := range path[:len(path)-1] {
-		above.add(step.Ino)
-	}
+	tree := inodeSet{}
 	tree.add(h.Dir)
 	for dirs := []ids.Ino{h.Dir}; len(dirs) > 0; dirs = dirs[1:] {
 		var entries uint64
@@ -147,11 +173,14 @@ func PlanScope(then index.Reader, h Hold, check func() error) ([]SetScope, error
 		}
 	}
 	var ops []SetScope
-	all := append(above.blocks(true), tree.blocks(false)...)
+	all := tree.blocks()
 	for blocks := range slices.Chunk(all, maxScopeBlocks) {
 		ops = append(ops, SetScope{At: h.At, Blocks: blocks})
 	}
-	ops[len(ops)-1].Total = uint64(len(all))
+	for i, step := range path[1:] {
+		ops[0].Path = append(ops[0].Path, ScopeStep{Dir: path[i].Ino, Child: step.Ino, Name: step.Name})
+	}
+	ops[len(ops)-1].Total = uint64(len(ops[0].Path) + len(all))
 	return ops, nil
 }
 
@@ -168,7 +197,7 @@ func (s inodeSet) add(ino ids.Ino) (isNew bool) {
 	return isNew
 }
 
-func (s inodeSet) blocks(above bool) (all []ScopeBlock) {
+func (s inodeSet) blocks() (all []ScopeBlock) {
 	for _, number := range slices.Sorted(maps.Keys(s)) {
 		var members []byte
 		bitmap := s[number]
@@ -180,7 +209,7 @@ func (s inodeSet) blocks(above bool) (all []ScopeBlock) {
 		if len(members) >= bitmapBytes {
 			members = bitmap
 		}
-		all = append(all, ScopeBlock{above, number, members})
+		all = append(all, ScopeBlock{number, members})
 	}
 	return all
 }
@@ -200,19 +229,30 @@ func isMember(members []byte, ino ids.Ino) bool {
 // Visibility returns Intact for an inode of the snapshot's tree, Traversable for a directory above it,
 // and Invisible for the rest. Until the scope is complete, every inode is Intact.
 func (h Hold) Visibility(r index.Reader, ino ids.Ino) Visibility {
-	return h.visibility(func(row scopeRow) []byte { return row.get(r) }, ino)
-}
-
-func (h Hold) visibility(get func(scopeRow) []byte, ino ids.Ino) Visibility {
-	switch number := uint64(ino / blockInodes); {
-	case h.Dir == ids.RootIno || get(scopeRow{at: h.At, part: partComplete}) == nil:
+	switch {
+	case h.Dir == ids.RootIno || scopeRow{at: h.At, part: partComplete}.get(r) == nil:
 		return Intact
-	case isMember(get(scopeRow{h.At, partTree, number}), ino):
+	case isMember(scopeRow{h.At, partTree, uint64(ino / blockInodes)}.get(r), ino):
 		return Intact
-	case isMember(get(scopeRow{h.At, partAbove, number}), ino):
+	case scopeRow{h.At, partAbove, uint64(ino)}.get(r) != nil:
 		return Traversable
 	}
 	return Invisible
+}
+
+// leadsToTree reports whether a snapshot retains a row of a directory above its tree: the attributes, and
+// the one entry on the path. The other entries would count against the budget of another producer. step is
+// the directory's record in the scope.
+func leadsToTree(step, key []byte) bool {
+	switch {
+	case IsDirentKey(key):
+		_, length := binary.Uvarint(step)
+		return string(step[length:]) == keyName(key)
+	case IsLinkKey(key):
+		child, _ := binary.Uvarint(step)
+		return keyIno(key) == ids.Ino(child)
+	}
+	return true
 }
 
 // A scopeRow identifies a record of a scope.
@@ -226,9 +266,18 @@ type scopeRow struct {
 // by page from ever newer states, and a copy that has this record must have all blocks.
 const (
 	partComplete = iota
-	partTree
-	partAbove
+	partTree     // a ScopeBlock, under its Number
+	partAbove    // marks the Dir of a ScopeStep, for mounts that may not read its Name
+	partPath     // a ScopeStep, under its Dir
 )
+
+// IsScopeStepKey reports whether a key is that of a ScopeStep. No other record of a scope contains a name.
+func IsScopeStepKey(key []byte) bool {
+	return len(key) > scopePrefix && key[0] == tableScope && key[scopePrefix] == partPath
+}
+
+// scopePrefix is the length of a scope's key before the part: table and timestamp.
+const scopePrefix = 9
 
 func (s scopeRow) key() []byte {
 	return binary.BigEndian.AppendUint64(append(timeKey(tableScope, s.at), s.part), s.number)
@@ -240,4 +289,12 @@ func (s scopeRow) get(r index.Reader) []byte {
 		return value
 	}
 	return nil
+}
+
+// scanScope calls fn for the records of the scope with a timestamp, until fn returns false.
+func scanScope(r index.Reader, at hlc.Timestamp, fn func(row scopeRow, value []byte) bool) {
+	r.Scan(timeKey(tableScope, at), timeKey(tableScope, at+1), func(key, value []byte) bool {
+		rest := key[scopePrefix:]
+		return fn(scopeRow{at, rest[0], binary.BigEndian.Uint64(rest[1:])}, value)
+	})
 }

@@ -3,6 +3,7 @@ package namespace
 import (
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"testing"
 
 	"dfs/internal/leaf/errs"
@@ -33,11 +34,14 @@ func TestSnapshotKeepsItsDirectory(t *testing.T) {
 	wantKind(t, h, RemoveSnapshot{Name: "s"}, errs.NotFound)
 	wantKind(t, h, RemoveSnapshot{Dir: dir}, errs.NotFound)
 	h.check()
-	h.must(RemoveSnapshot{dir, "s"})
+	h.must(RemoveSnapshot{Dir: dir, Name: "s"})
 	h.must(Rmdir{ids.RootIno, "d"})
 	wantKind(t, h, Snapshot{Dir: dir, Name: "s"}, errs.NotFound)
 	if key, _, ok := h.r().Last(tableRange(tableSnapshot)); ok {
 		t.Errorf("record %q is left", key)
+	}
+	if holds := Holds(h.r()); len(holds) > 0 {
+		t.Errorf("holds without a scope are left: %v", holds)
 	}
 }
 
@@ -50,6 +54,12 @@ func TestSnapshotLimits(t *testing.T) {
 	}
 	wantKind(t, h, Snapshot{b, "s", by(1)}, errs.TooManyLinks)
 	wantKind(t, h, Snapshot{b, "s", by(2)}, errs.OK)
+	deep := ids.RootIno
+	for range MaxSnapshotPath / (1 + MaxName) {
+		deep = h.subdir(deep, strings.Repeat("n", MaxName))
+	}
+	wantKind(t, h, Snapshot{deep, "s", by(2)}, errs.OK)
+	wantKind(t, h, Snapshot{h.subdir(deep, "n"), "s", by(2)}, errs.NameTooLong)
 	h.must(Refuse{Refused: true})
 	wantKind(t, h, Snapshot{b, "t", by(2)}, errs.OverQuota)
 	wantKind(t, h, Snapshot{Name: "t"}, errs.OK)
@@ -73,8 +83,8 @@ func TestScopeLifetime(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wantKind(t, h, SetScope{at, ops[0].Blocks[:1], ops[0].Total}, errs.Stale)
-	h.must(SetScope{At: at, Blocks: ops[0].Blocks[:1]})
+	wantKind(t, h, SetScope{At: at, Blocks: ops[0].Blocks, Total: ops[0].Total}, errs.Stale)
+	h.must(SetScope{At: at, Path: ops[0].Path})
 	want(other, Intact)
 	h.must(ops[0]) // a new leader starts again
 	want(dir, Intact)
@@ -86,9 +96,10 @@ func TestScopeLifetime(t *testing.T) {
 	if pins := ExpiredPins(h.r()); len(pins) > 0 {
 		t.Errorf("a reader of the snapshot holds more than its tree: %v", pins)
 	}
-	h.must(RemoveSnapshot{dir, "s"})
+	h.must(RemoveSnapshot{Dir: dir, Name: "s"})
 	wantKind(t, h, DropScope{at}, errs.Busy)
 	want(dir, Intact)
+	want(ids.RootIno, Traversable)
 	want(other, Invisible)
 	h.must(SetPins{Node: 1, Only: true})
 	h.must(DropScope{at})
@@ -106,7 +117,7 @@ func TestScopeBlocks(t *testing.T) {
 		for _, n := range order[:count] {
 			set.add(ids.Ino(first + n))
 		}
-		block := set.blocks(false)[0]
+		block := set.blocks()[0]
 		for i, n := range order {
 			if isMember(block.Members, ids.Ino(first+n)) != (i < count) || block.Number != 7 {
 				t.Fatalf("block %d of %d inodes is wrong about %d", block.Number, count, n)

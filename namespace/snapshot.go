@@ -12,13 +12,19 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// Limits on the number of snapshots. Those of the root count only for the first, so the snapshots of
-// other directories cannot keep an administrator from taking one.
+// Limits on the number of snapshots. Those of the root directory count only for the first. For the other
+// directories, protected snapshots and the rest are counted separately, so that users cannot use up
+// the snapshots of an administrator.
 const (
-	MaxSnapshots     = 1024 // of one directory
-	MaxUserSnapshots = 256  // owned by one user other than root
-	MaxAllSnapshots  = 8192 // of all directories together
+	MaxSnapshots       = 1024 // of one directory
+	MaxUserSnapshots   = 256  // taken by one user other than root
+	MaxClientSnapshots = 1024 // taken by the clients that are confined to one directory, as whichever users
+	MaxAllSnapshots    = 8192 // of all directories together
 )
+
+// MaxSnapshotPath is the most bytes in the path of a directory when its snapshot is taken. It bounds the
+// size of the scope, which has a copy of the path.
+const MaxSnapshotPath = 4096
 
 // Snapshot retains the tree of a directory at the timestamp of the operation, under a name, until
 // RemoveSnapshot. In this and the next two operations, a Dir of 0 is encoded as the root. Result: none.
@@ -30,21 +36,32 @@ type Snapshot struct {
 }
 
 // RenameSnapshot gives a snapshot a name that is unused in its directory. Result: none. Errors: Exists,
-// Invalid, NameTooLong, NotFound.
+// Invalid, NameTooLong, NotFound, NotPermitted.
 type RenameSnapshot struct {
 	Dir              ids.Ino
 	OldName, NewName string
+	Confined         bool // as in RemoveSnapshot
 }
 
-// RemoveSnapshot deletes a snapshot. Result: none. Errors: NotFound.
+// RemoveSnapshot deletes a snapshot. Result: none. Errors: NotFound, NotPermitted.
 type RemoveSnapshot struct {
 	Dir  ids.Ino
 	Name string
+	// Confined makes the operation fail for a protected snapshot. The gateway of a confined client sets it.
+	// The gateway cannot check by itself, because the name may change hands while the operation is in flight.
+	Confined bool
 }
 
 // SnapshotAttr is the st_mode, including the type bits, and the owner of @snapshots/NAME. If it is zero,
 // they are those of the snapshot's directory.
-type SnapshotAttr struct{ Mode, UID, GID uint32 }
+type SnapshotAttr struct {
+	Mode, UID, GID uint32
+	ClientRoot     ids.Ino // if a confined client took the snapshot, its root; set by the gateway
+}
+
+// Protected reports whether root took the snapshot, other than through a confined client. Neither the owner of
+// a subdirectory nor a confined client can then remove or rename it, so it outlasts ransomware with their rights.
+func (a SnapshotAttr) Protected() bool { return a.UID == 0 && a.ClientRoot == 0 }
 
 // SnapshotInfo describes a snapshot.
 type SnapshotInfo struct {
@@ -59,11 +76,29 @@ func (o Snapshot) Encode() []byte { return o.Attr.append(snapshotOp(codeSnapshot
 
 // Encode implements Op.
 func (o RenameSnapshot) Encode() []byte {
-	return codec.AppendBytes(snapshotOp(codeRenameSnapshot, o.Dir, o.OldName), o.NewName)
+	return appendConfined(codec.AppendBytes(snapshotOp(codeRenameSnapshot, o.Dir, o.OldName), o.NewName), o.Confined)
 }
 
 // Encode implements Op.
-func (o RemoveSnapshot) Encode() []byte { return snapshotOp(codeRemoveSnapshot, o.Dir, o.Name) }
+func (o RemoveSnapshot) Encode() []byte {
+	return appendConfined(snapshotOp(codeRemoveSnapshot, o.Dir, o.Name), o.Confined)
+}
+
+// appendConfined encodes the optional last field of RenameSnapshot and RemoveSnapshot.
+func appendConfined(b []byte, confined bool) []byte {
+	if !confined {
+		return b
+	}
+	return codec.AppendBool(b, true)
+}
+
+func (d *decoder) confined() bool {
+	if d.Len() == 0 {
+		return false
+	}
+	d.Require(d.Bool())
+	return true
+}
 
 func snapshotOp(c code, dir ids.Ino, name string) []byte {
 	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(c)}, uint64(cmp.Or(dir, ids.RootIno))), name)
@@ -159,13 +194,8 @@ func (o Snapshot) apply(c *change) (errs.Kind, []byte) {
 	if kind := c.checkNewSnapshotName(o.Dir, o.Name); kind != errs.OK {
 		return kind, nil
 	}
-	if count, _ := SnapshotSummary(c.r, o.Dir); count >= MaxSnapshots {
-		return errs.TooManyLinks, nil
-	}
-	if o.Dir != ids.RootIno {
-		if kind := o.admit(c); kind != errs.OK {
-			return kind, nil
-		}
+	if kind := o.admit(c); kind != errs.OK {
+		return kind, nil
 	}
 	c.put(snapshotKey(o.Dir, o.Name), o.Attr.append(codec.AppendUvarints(nil, uint64(c.now))))
 	c.putHold(Hold{At: hlc.Timestamp(c.now), Dir: o.Dir})
@@ -173,32 +203,80 @@ func (o Snapshot) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, nil
 }
 
-// admit checks a snapshot of a directory other than the root.
+// admit checks the directory of a new snapshot, and the limits.
 func (o Snapshot) admit(c *change) errs.Kind {
+	if o.Dir == ids.RootIno {
+		if count, _ := SnapshotSummary(c.r, o.Dir); count >= MaxSnapshots {
+			return errs.TooManyLinks
+		}
+		return errs.OK
+	}
 	switch dir := c.inode(o.Dir); {
 	case dir == nil || dir.Nlink == 0:
 		return errs.NotFound
 	case !dir.IsDir():
 		return errs.NotDirectory
+	case !pathFits(c.r, o.Dir):
+		return errs.NameTooLong
 	case Refused(c.r, &dir.Inode):
 		return errs.OverQuota
-	}
-	all, owned := scanSnapshots(c.r, snapshotKey(ids.RootIno+1, ""), []byte{tableSnapshot + 1}), 0
-	for _, s := range all {
-		if s.Attr.UID == o.Attr.UID {
-			owned++
-		}
-	}
-	if len(all) >= MaxAllSnapshots || o.Attr.UID != 0 && owned >= MaxUserSnapshots {
+	case !o.withinLimits(c.r):
 		return errs.TooManyLinks
 	}
 	return errs.OK
 }
 
+// pathFits reports whether the path of a linked directory has at most MaxSnapshotPath bytes.
+func pathFits(r index.Reader, dir ids.Ino) bool {
+	length := 0
+	for dir != ids.RootIno && length <= MaxSnapshotPath {
+		parent, _ := Parent(r, dir)
+		length += len("/") + len(DirName(r, parent, dir))
+		dir = parent
+	}
+	return length <= MaxSnapshotPath
+}
+
+// withinLimits reports whether there is room for a snapshot of a directory other than the root.
+func (o Snapshot) withinLimits(r index.Reader) bool {
+	var all, ofDir, ofClient, ofUser int
+	for _, s := range scanSnapshots(r, snapshotKey(ids.RootIno+1, ""), []byte{tableSnapshot + 1}) {
+		if s.Attr.Protected() != o.Attr.Protected() {
+			continue
+		}
+		all++
+		if s.Dir == o.Dir {
+			ofDir++
+		}
+		if s.Attr.ClientRoot != o.Attr.ClientRoot { // a client chooses its user IDs, so they count only there
+			continue
+		}
+		if s.Attr.ClientRoot != 0 {
+			ofClient++
+		}
+		if s.Attr.UID != 0 && s.Attr.UID == o.Attr.UID {
+			ofUser++
+		}
+	}
+	return all < MaxAllSnapshots && ofDir < MaxSnapshots && ofClient < MaxClientSnapshots && ofUser < MaxUserSnapshots
+}
+
+// snapshotToChange returns the snapshot that a RenameSnapshot or RemoveSnapshot names.
+func (c *change) snapshotToChange(dir ids.Ino, name string, confined bool) (SnapshotInfo, errs.Kind) {
+	s, err := FindSnapshot(c.r, dir, name)
+	switch {
+	case err != nil:
+		return s, errs.NotFound
+	case confined && s.Attr.Protected():
+		return s, errs.NotPermitted
+	}
+	return s, errs.OK
+}
+
 func (o RenameSnapshot) apply(c *change) (errs.Kind, []byte) {
-	s, err := FindSnapshot(c.r, o.Dir, o.OldName)
-	if err != nil {
-		return errs.NotFound, nil
+	s, kind := c.snapshotToChange(o.Dir, o.OldName, o.Confined)
+	if kind != errs.OK {
+		return kind, nil
 	}
 	if kind := c.checkNewSnapshotName(o.Dir, o.NewName); kind != errs.OK {
 		return kind, nil
@@ -210,12 +288,12 @@ func (o RenameSnapshot) apply(c *change) (errs.Kind, []byte) {
 }
 
 func (o RemoveSnapshot) apply(c *change) (errs.Kind, []byte) {
-	s, err := FindSnapshot(c.r, o.Dir, o.Name)
-	if err != nil {
-		return errs.NotFound, nil
+	s, kind := c.snapshotToChange(o.Dir, o.Name, o.Confined)
+	if kind != errs.OK {
+		return kind, nil
 	}
 	c.delete(snapshotKey(o.Dir, o.Name))
-	c.putHold(Hold{At: s.At, Dir: o.Dir, Removed: true})
+	c.removeHold(Hold{At: s.At, Dir: o.Dir})
 	c.touchSnapshots(o.Dir, -1)
 	return errs.OK, nil
 }
@@ -238,14 +316,14 @@ func (a SnapshotAttr) append(b []byte) []byte {
 	if a == (SnapshotAttr{}) {
 		return b
 	}
-	return codec.AppendUvarints(b, uint64(a.Mode), uint64(a.UID), uint64(a.GID))
+	return codec.AppendUvarints(b, uint64(a.Mode), uint64(a.UID), uint64(a.GID), uint64(a.ClientRoot))
 }
 
 func (d *decoder) snapshotAttr() SnapshotAttr {
 	if d.Len() == 0 {
 		return SnapshotAttr{}
 	}
-	a := SnapshotAttr{Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32()}
+	a := SnapshotAttr{Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), ClientRoot: d.ino()}
 	d.Require(a.Mode&^ModePerm == Directory.Mode())
 	return a
 }

@@ -187,9 +187,9 @@ func newSnapshotDelete(e *env, asJSON *bool) *cobra.Command {
 		Use:     "delete NAME [DIR]",
 		Aliases: []string{"rm"},
 		Short:   "Delete a snapshot",
-		Long: `Delete a snapshot. Users can delete only their own; root and the owner of the directory can
-delete any. Its moment stays readable by its time for as long as the retention policy keeps it.
-The command asks first.`,
+		Long: `Delete a snapshot. Users can delete their own, and those of their directories that root has not
+taken. Root can delete any, but on a confined client none that root took elsewhere. The moment stays
+readable by its time for as long as the retention policy keeps it. The command asks first.`,
 		Example: "  dfs snapshot delete before-upgrade /mnt/dfs",
 		Args:    optionalArgs("a name", "a path"),
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {

@@ -136,7 +136,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	}
 	if st.Retention != nil {
 		gauge(metricRetained, time.Duration(st.Retention.From).Seconds())
-		gauge(metricSnapshots, float64(len(st.Retention.Snapshots)))
+		gauge(metricSnapshots, float64(st.Retention.SnapshotCount()))
 	}
 	c.collectReplication(st, gauge)
 	collectPlacement(st, gauge)

@@ -40,4 +40,7 @@ func TestDirectorySnapshots(t *testing.T) {
 	})
 	c.dfs("retention", "set", "--all", "1h", "--yes", "--data", filepath.Join(c.dir, "node1", "data"))
 	asOwner(snapshotWorkload)
+
+	run(t, c.path(1), "mkdir", "home/a/@snapshots/nightly")
+	run(t, confined, "sh", "-ec", `cd @snapshots; LC_ALL=C rmdir nightly 2>&1 | grep -q "not permitted"; cat nightly/f`)
 }

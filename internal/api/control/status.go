@@ -207,10 +207,15 @@ type Policy struct {
 // Retention describes the retained history.
 type Retention struct {
 	Policy    Policy          `json:"policy"`
-	From      hlc.Timestamp   `json:"from"`           // every timestamp from here on is retained
-	Cuts      []hlc.Timestamp `json:"cuts,omitempty"` // retained timestamps before From, ascending
-	Snapshots []Snapshot      `json:"snapshots,omitempty"`
+	From      hlc.Timestamp   `json:"from"`                // every timestamp from here on is retained
+	Cuts      []hlc.Timestamp `json:"cuts,omitempty"`      // retained timestamps before From, ascending
+	Snapshots []Snapshot      `json:"snapshots,omitempty"` // of the whole filesystem
+	// DirSnapshots is the number of snapshots of subdirectories. Their names are not for every user to see.
+	DirSnapshots int `json:"directory_snapshots,omitempty"`
 }
+
+// SnapshotCount returns the number of snapshots of all directories.
+func (r *Retention) SnapshotCount() int { return len(r.Snapshots) + r.DirSnapshots }
 
 // Snapshot is a named timestamp.
 type Snapshot struct {

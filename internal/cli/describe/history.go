@@ -48,6 +48,9 @@ func Retention(r *control.Retention, h *control.History) string {
 	for _, s := range r.Snapshots {
 		fmt.Fprintf(w, "snapshot\t%s, at %s\n", Path(s.Name), Timestamp(s.At))
 	}
+	if r.DirSnapshots > 0 {
+		fmt.Fprintf(w, "snapshots\t%d of subdirectories; see dfs snapshot list --recursive\n", r.DirSnapshots)
+	}
 	w.Flush()
 	return b.String() + keepRulesText(h.Directories) + producersText(h.Producers)
 }

@@ -38,7 +38,7 @@ func Status(st *control.Status) string {
 		line("nvm\t%s", st.Log.Storage)
 	}
 	if st.Retention != nil {
-		line("history\t%s, %d snapshots", retainedText(st.Retention), len(st.Retention.Snapshots))
+		line("history\t%s, %s", retainedText(st.Retention), Count(st.Retention.SnapshotCount(), "snapshot"))
 	}
 	limit := "no soft limit" // as in most programs that embed a node
 	if st.Memory.Limit < math.MaxInt64 {

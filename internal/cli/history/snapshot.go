@@ -85,8 +85,8 @@ func CreateSnapshot(t mountcall.Target, name string) (Snapshot, error) {
 	return Snapshot{Name: name, Dir: t.Abs(), Time: time.Unix(st.Mtim.Unix()), UID: st.Uid}, nil
 }
 
-// DeleteSnapshot deletes a snapshot, which is for its owner, root and the owner of its directory
-// to do. It blocks while the mount has no quorum.
+// DeleteSnapshot deletes a snapshot, which is for its owner and root to do, and for the owner of its
+// directory unless root took it. It blocks while the mount has no quorum.
 func DeleteSnapshot(t mountcall.Target, name string) error {
 	_, err := changeSnapshot(t, name, "delete", unix.Rmdir)
 	return err
@@ -115,6 +115,8 @@ func changeSnapshot(t mountcall.Target, name, verb string, change func(path stri
 	_, unreachable := os.Stat(dir + "/.")
 	_, missing := os.Stat(t.Abs() + "/")
 	switch {
+	case errors.Is(err, unix.ENAMETOOLONG) && len(name) <= unix.NAME_MAX:
+		kind, text, next = errs.NameTooLong, "the path of the directory is too long", "name a directory above it"
 	case errors.Is(err, unix.EINVAL), errors.Is(err, unix.ENAMETOOLONG):
 		kind, text = errs.Invalid, "the name is not valid"
 		next = "use up to 255 bytes without @ or /, which do not look like a time"
@@ -137,7 +139,10 @@ func changeSnapshot(t mountcall.Target, name, verb string, change func(path stri
 		kind, text, next = errs.ReadOnly, "the mount is read-only", "use a writable mount"
 	case errors.Is(err, os.ErrPermission):
 		kind, text = errs.NotPermitted, "permission denied"
-		next = "name a directory that you own; users delete only their own snapshots and those of their directories"
+		next = "name a directory that you own"
+		if verb == "delete" {
+			next = "ask the snapshot's owner or root; a confined client cannot delete what root took elsewhere"
+		}
 	}
 	return "", hint.Add(errs.New(kind, "%s snapshot %q: %s", verb, name, text), "%s", next)
 }

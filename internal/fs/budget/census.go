@@ -102,7 +102,8 @@ func NewCensus(x *index.Index, cutoff hlc.Timestamp) *Census {
 }
 
 func newScanner(x *index.Index, names index.Reader, cutoff hlc.Timestamp) scanner {
-	return scanner{x: x, filter: NewFilter(names), cutoff: cutoff, inodes: map[ids.Ino]*inodeHistory{}}
+	filter := newFilter(names, namespace.ChargedCoverage(names))
+	return scanner{x: x, filter: filter, cutoff: cutoff, inodes: map[ids.Ino]*inodeHistory{}}
 }
 
 // Finish measures the namespace and charges all history to its producers. The namespace comes last,
@@ -281,7 +282,7 @@ func (c *scanner) count(n *inodeHistory, v index.Version) (retained, inSnapshot 
 	n.changed = max(n.changed, v.Until)
 	bytes := RowCost(v)
 	switch {
-	case c.filter.snapshots.Any(n.ino, v.Since, v.Until):
+	case c.filter.snapshots.Any(n.ino, v.Key, v.Since, v.Until):
 		n.Snapshots += bytes
 		return true, true
 	case c.filter.withinHorizon(n.ino, v.Since, v.Until, c.filter.retained.Any(v.Since, v.Until)):

@@ -20,19 +20,18 @@ type Filter struct {
 }
 
 // NewFilter returns the filter for a state of the namespace. names must read at a fixed timestamp.
-func NewFilter(names index.Reader) *Filter {
+func NewFilter(names index.Reader) *Filter { return newFilter(names, namespace.NewCoverage(names)) }
+
+func newFilter(names index.Reader, snapshots *namespace.Coverage) *Filter {
 	_, retained := namespace.Retained(names)
-	return &Filter{
-		names: names, retained: retained, cutoff: namespace.GetBudget(names).Cutoff,
-		snapshots: namespace.NewCoverage(names),
-	}
+	return &Filter{names: names, retained: retained, snapshots: snapshots, cutoff: namespace.GetBudget(names).Cutoff}
 }
 
 // Keeps reports whether a row of an inode that was current during [since, until) is needed (BU2).
 // wanted is the answer if there were neither snapshots nor budgets. ino is 0 for bookkeeping such as
 // counters, which changes with every operation and which historical reads do not use.
-func (f *Filter) Keeps(ino ids.Ino, since, until hlc.Timestamp, wanted bool) bool {
-	return f.withinHorizon(ino, since, until, wanted) || f.snapshots.Any(ino, since, until)
+func (f *Filter) Keeps(ino ids.Ino, key []byte, since, until hlc.Timestamp, wanted bool) bool {
+	return f.withinHorizon(ino, since, until, wanted) || f.snapshots.Any(ino, key, since, until)
 }
 
 func (f *Filter) withinHorizon(ino ids.Ino, since, until hlc.Timestamp, wanted bool) bool {

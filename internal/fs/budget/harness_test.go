@@ -126,7 +126,7 @@ func (w *world) sweep(rows int) {
 	f := NewFilter(w.names())
 	for sub, owner := range []func([]byte) ids.Ino{namespace.Owner, contents.Owner} {
 		s := w.x.Sweep(ids.Subgroup(sub), func(key []byte, since, until hlc.Timestamp) bool {
-			return f.Keeps(owner(key), since, until, f.retained.Any(since, until))
+			return f.Keeps(owner(key), key, since, until, f.retained.Any(since, until))
 		})
 		for range 2 { // history, then generations
 			found, more := s.Next(rows)

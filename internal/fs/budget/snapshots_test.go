@@ -3,6 +3,7 @@ package budget
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"dfs/internal/leaf/ids"
@@ -32,12 +33,9 @@ func TestSnapshotsOfDirectories(t *testing.T) {
 				w.sweep(rng.IntN(800))
 				for _, h := range namespace.Holds(w.names()) {
 					w.compareSnapshot(h, seen)
+					w.comparePath(h)
 					if h.NeedsScope(w.names()) && rng.IntN(2) == 0 {
-						ops, err := namespace.PlanScope(w.x.At(ids.Namespace, h.At), h, t.Context().Err)
-						if err != nil {
-							t.Fatal(err)
-						}
-						w.must(ops[0])
+						w.setScope(h)
 					}
 				}
 			}
@@ -45,6 +43,62 @@ func TestSnapshotsOfDirectories(t *testing.T) {
 	}
 	if len(seen) != 3 {
 		t.Errorf("not every visibility was checked: %v", seen)
+	}
+}
+
+// What is deleted beside the directory of a snapshot is never charged to snapshots, and is collected.
+func TestSnapshotHoldsNothingBeside(t *testing.T) {
+	w := newWorld(t)
+	dir, beside := w.create(ids.RootIno, "d", namespace.Directory, 1), w.create(ids.RootIno, "f", namespace.Regular, 2)
+	w.overwrite(beside, mib, 1)
+	for i := range 100 {
+		w.must(namespace.Link{Ino: beside, Parent: ids.RootIno, Name: fmt.Sprint(i)})
+	}
+	w.must(namespace.Snapshot{Dir: dir, Name: "s"})
+	hold := namespace.Hold{At: w.now, Dir: dir}
+	w.overwrite(beside, mib, 1)
+	for i := range 100 {
+		w.must(namespace.Unlink{Parent: ids.RootIno, Name: fmt.Sprint(i)})
+	}
+	if held := w.census(w.now).Snapshots; held != 0 {
+		t.Errorf("%d bytes are charged before the snapshot has a scope", held)
+	}
+	w.setScope(hold)
+	if held := w.census(w.now).Snapshots; held > 300 {
+		t.Errorf("%d bytes are charged, which is more than the attributes of the root", held)
+	}
+	w.must(namespace.SetPolicy{Policy: retention.Policy{All: 1}})
+	w.must(namespace.Thin{Now: w.now})
+	w.sweep(1 << 20)
+	var names []string
+	namespace.Entries(w.x, ids.RootIno, "", func(e namespace.Entry, _ namespace.Type) { names = append(names, e.Name) })
+	namespace.EntriesOf(w.x, beside, func(e namespace.Entry) { names = append(names, e.Name) })
+	if !slices.Equal(names, []string{"d", "f", "f"}) {
+		t.Errorf("the stored entries and links are %v", names)
+	}
+}
+
+func (w *world) setScope(h namespace.Hold) {
+	ops, err := namespace.PlanScope(w.x.At(ids.Namespace, h.At), h, w.Context().Err)
+	if err != nil {
+		w.Fatal(err)
+	}
+	for _, op := range ops {
+		w.must(op)
+	}
+}
+
+// comparePath checks that the path to the directory of a snapshot can be followed in both directions.
+func (w *world) comparePath(h namespace.Hold) {
+	past := namespace.HistoricalReader(w.x, h.At)
+	want, _ := namespace.Path(w.model.At(ids.Namespace, h.At), ids.RootIno, h.Dir)
+	if got, err := namespace.Path(past, ids.RootIno, h.Dir); !slices.Equal(got, want) {
+		w.Fatalf("the path of %+v is %v, want %v; error %v", h, got, want, err)
+	}
+	for i, step := range want[1:] {
+		if ino, _, err := namespace.Lookup(past, want[i].Ino, step.Name); ino != step.Ino {
+			w.Fatalf("%+v on the path of %+v leads to %d; error %v", step, h, ino, err)
+		}
 	}
 }
 

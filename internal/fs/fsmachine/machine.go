@@ -153,7 +153,7 @@ func (m Machine) Visible(x *index.Index, names index.Reader) statemachine.RowFil
 		}
 		ino := owner(key)
 		needed := func(since hlc.Timestamp) bool {
-			return horizons.Keeps(ino, since, until, retained.Any(since, until) || pins.Any(ino, since, until))
+			return horizons.Keeps(ino, key, since, until, retained.Any(since, until) || pins.Any(ino, since, until))
 		}
 		if needed(max(since, from)) {
 			return true

@@ -41,7 +41,28 @@ func (c *check) namespaceOp(encoded []byte) ([]byte, error) {
 		op.Inodes, err = keepReachable(c, op.Inodes, func(a namespace.Access) ids.Ino { return a.Ino })
 		return op.Encode(), err
 	}
-	return nil, c.change(op, encoded)
+	return c.markConfined(op), c.change(op, encoded)
+}
+
+// markConfined returns the replacement for a confined client's operation on snapshots, and otherwise nil. The
+// namespace then limits the number of the client's snapshots, and refuses changes to protected ones (GD4).
+func (c *check) markConfined(op namespace.Op) []byte {
+	if !c.confined {
+		return nil
+	}
+	switch op := op.(type) {
+	case namespace.Snapshot:
+		op.Attr.Mode |= namespace.Directory.Mode() // the client may have sent no attributes
+		op.Attr.ClientRoot = c.cfg.Root
+		return op.Encode()
+	case namespace.RenameSnapshot:
+		op.Confined = true
+		return op.Encode()
+	case namespace.RemoveSnapshot:
+		op.Confined = true
+		return op.Encode()
+	}
+	return nil
 }
 
 // change checks an operation that changes the tree, the snapshots or the settings of a directory.
@@ -52,18 +73,7 @@ func (c *check) change(op namespace.Op, encoded []byte) error {
 	if err := c.require(op.Footprint().Inodes()...); err != nil { // GD4
 		return err
 	}
-	// A client chooses its user IDs, so the limit per user would not keep it from using up the cluster's.
-	if _, ok := op.(namespace.Snapshot); ok && c.confined && len(c.ownSnapshots()) >= namespace.MaxSnapshots {
-		return errs.TooManyLinks
-	}
 	return c.checkSize(encoded)
-}
-
-// ownSnapshots returns the snapshots of the directories that a confined client reaches.
-func (c *check) ownSnapshots() []namespace.Hold {
-	return slices.DeleteFunc(namespace.Holds(c.now.names), func(h namespace.Hold) bool {
-		return h.Removed || !c.now.contains(h.Dir)
-	})
 }
 
 // maxPlainOp exceeds the length of any valid change that is not namespace.Bulky.

@@ -286,16 +286,48 @@ func TestReleaseAwaitsAbsentMount(t *testing.T) {
 	}
 }
 
-// A confined client cannot use up the cluster's snapshots, in however many directories.
+// A confined client uses up neither the cluster's snapshots nor those of the users that it poses as, even if
+// its gateway has not yet seen the earlier ones.
 func TestSnapshotLimit(t *testing.T) {
 	w := newWorld(t)
-	for i := range namespace.MaxSnapshots - 2 { // /home has one
-		w.do(0, namespace.Snapshot{Dir: w.inos["/home/sub"], Name: fmt.Sprint("n", i)}, 0)
+	g := w.guard(false, "/home")
+	w.lagsAt = w.now
+	take := func(dir string, i int) errs.Kind {
+		attr := takenBy(uint32(i / namespace.MaxUserSnapshots))
+		op := namespace.Snapshot{Dir: w.inos[dir], Name: fmt.Sprint("n", i), Attr: attr}
+		return w.submit(g, router.Request{Op: op.Encode()})
 	}
-	for i, want := range []errs.Kind{ok, errs.TooManyLinks} {
-		op := namespace.Snapshot{Dir: w.inos["/home"], Name: fmt.Sprint("n", i)}
-		if got := w.submit(w.guard(false, "/home"), router.Request{Op: op.Encode()}); got != want {
-			t.Errorf("snapshot %d: %v, want %v", i, got, want)
+	for i := range namespace.MaxClientSnapshots {
+		if got := take("/home/sub", i); got != ok {
+			t.Fatalf("snapshot %d: %v", i, got)
+		}
+	}
+	if got := take("/home", 0); got != errs.TooManyLinks {
+		t.Errorf("a snapshot beyond the limit: %v", got)
+	}
+	w.do(0, namespace.Snapshot{Dir: w.inos["/secret"], Name: "user", Attr: takenBy(1)}, 0)
+	w.do(0, namespace.Snapshot{Dir: w.inos["/home/sub"], Name: "root", Attr: takenBy(0)}, 0)
+}
+
+// GD4: a confined client changes the snapshots that its own root user takes, but not an administrator's.
+func TestProtectedSnapshot(t *testing.T) {
+	w := newWorld(t)
+	home := w.inos["/home"]
+	w.do(0, namespace.Snapshot{Dir: home, Name: "nightly", Attr: takenBy(0)}, 0)
+	for _, step := range []struct {
+		root string
+		op   namespace.Op
+		want errs.Kind
+	}{
+		{"/home", namespace.RemoveSnapshot{Dir: home, Name: "nightly"}, errs.NotPermitted},
+		{"/home", namespace.RenameSnapshot{Dir: home, OldName: "nightly", NewName: "n"}, errs.NotPermitted},
+		{"/home", namespace.Snapshot{Dir: home, Name: "own"}, ok},
+		{"/home", namespace.RenameSnapshot{Dir: home, OldName: "own", NewName: "n"}, ok},
+		{"/home", namespace.RemoveSnapshot{Dir: home, Name: "n"}, ok},
+		{"/", namespace.RemoveSnapshot{Dir: home, Name: "nightly"}, ok},
+	} {
+		if got := w.submit(w.guard(false, step.root), router.Request{Op: step.op.Encode()}); got != step.want {
+			t.Errorf("%#v by a client of %s: %v, want %v", step.op, step.root, got, step.want)
 		}
 	}
 }

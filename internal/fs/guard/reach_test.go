@@ -227,6 +227,28 @@ func TestReads(t *testing.T) {
 	}
 }
 
+// GD5: the scope of a snapshot tells a confined client no name on the path to it.
+func TestScopeHidesNames(t *testing.T) {
+	w := newWorld(t)
+	names := w.x.At(0, hlc.Latest)
+	ops, _ := namespace.PlanScope(names, namespace.Hold{At: w.now, Dir: w.inos["/secret"]}, t.Context().Err)
+	w.do(0, ops[0], 0)
+	hidden := 0
+	names.Scan([]byte("f"), []byte("g"), func(key, value []byte) bool {
+		shown := len(w.read(w.grant(2), router.Request{Access: router.AccessGet, Key: key, At: w.now})) > 0
+		if shown == bytes.Contains(value, []byte("secret")) {
+			t.Errorf("record %q is shown: %v", value, shown)
+		}
+		if !shown {
+			hidden++
+		}
+		return true
+	})
+	if hidden != 1 {
+		t.Errorf("%d records are hidden, want 1", hidden)
+	}
+}
+
 // GD5: a scan of all snapshots shows a confined client none of a directory outside.
 func TestScanOfSnapshots(t *testing.T) {
 	w := newWorld(t)

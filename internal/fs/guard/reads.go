@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -41,7 +42,7 @@ var (
 
 func classOf(sub ids.Subgroup, key []byte) class {
 	switch {
-	case len(key) == 0:
+	case len(key) == 0, sub == ids.Namespace && namespace.IsScopeStepKey(key):
 		return private
 	case sub == ids.Namespace:
 		return namespaceTables[key[0]]
@@ -119,14 +120,7 @@ func (c *check) readInode(q router.Request, ino ids.Ino) (rowFilter, error) {
 	if err := c.require(ino); err == nil || !c.fresh {
 		return nil, err
 	}
-	_, retained := namespace.Retained(c.now.names)
-	var snapshots []hlc.Timestamp
-	for _, h := range c.ownSnapshots() {
-		if h.At < retained.From && h.Visibility(c.now.names, ino) == namespace.Intact {
-			snapshots = append(snapshots, h.At)
-		}
-	}
-	retained = retained.With(snapshots...)
+	retained := c.retainedFor(ino)
 	return func(row group.Row) (bool, error) {
 		if q.Access == router.AccessHistoryKeys {
 			row.Since = c.firstVersion(q.Sub, row.Key)
@@ -137,6 +131,21 @@ func (c *check) readInode(q router.Request, ino ids.Ino) (rowFilter, error) {
 		}
 		return err == nil, err
 	}, nil
+}
+
+// retainedFor returns the timestamps at which a confined client may have reached an inode: those that are
+// retained everywhere, and those of the snapshots of its directories that contain the inode.
+func (c *check) retainedFor(ino ids.Ino) retention.Retained {
+	_, retained := namespace.Retained(c.now.names)
+	var snapshots []hlc.Timestamp
+	for _, h := range namespace.Holds(c.now.names) {
+		// The walk to the root comes last, or the deep directories of others could use up maxSteps.
+		if h.At < retained.From && !h.Removed && h.Visibility(c.now.names, ino) == namespace.Intact &&
+			c.now.contains(h.Dir) {
+			snapshots = append(snapshots, h.At)
+		}
+	}
+	return retained.With(snapshots...)
 }
 
 // readSnapshots checks a read of snapshots by a confined client. It sees those of the whole filesystem, and

@@ -67,9 +67,13 @@ func newWorld(t testing.TB) *world {
 	w.do(0, namespace.Link{Ino: w.inos["/home/shared"], Parent: w.inos["/home"], Name: "shared"}, 0)
 	w.do(0, namespace.Snapshot{Name: "first"}, 0)
 	for _, dir := range []string{"/home", "/secret"} {
-		w.do(0, namespace.Snapshot{Dir: w.inos[dir], Name: "first"}, 0)
+		w.do(0, namespace.Snapshot{Dir: w.inos[dir], Name: "first", Attr: takenBy(1000)}, 0)
 	}
 	return w
+}
+
+func takenBy(uid uint32) namespace.SnapshotAttr {
+	return namespace.SnapshotAttr{Mode: namespace.Directory.Mode(), UID: uid}
 }
 
 func (w *world) Outage(ids.Subgroup) (time.Duration, error) { return 0, nil }

@@ -23,10 +23,12 @@ func (h *History) CheckRetained(ctx index.Scope, n Node, err error) error {
 			return err
 		}
 	}
+	// This comes first because the scope of a removed snapshot is dropped, and then hides nothing.
+	thinned := h.reads.CheckThinned(ctx, n.Ino, n.At, namespace.Traversable)
 	if !h.Pins.has(ctx, n.At, n.Ino) {
 		return ErrNotRetained(n.At)
 	}
-	return cmp.Or(h.reads.CheckThinned(ctx, n.Ino, n.At, namespace.Traversable), err)
+	return cmp.Or(thinned, err)
 }
 
 // CheckEntriesRetained is CheckRetained for results that depend on all entries of a directory: a

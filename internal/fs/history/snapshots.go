@@ -21,7 +21,7 @@ func (h *History) findSnapshot(ctx index.Scope, dir ids.Ino, entry, name string)
 	if err != nil {
 		return namespace.SnapshotInfo{}, err
 	}
-	if name != "" && h.CheckSnapshotName(name) == nil { // a client could otherwise change what a time means
+	if name != "" && h.CheckSnapshotName(name) == nil { // a hostile client may have named one like a time
 		path, _ := namespace.Path(r, h.root, subdirOr(r, dir, entry))
 		for _, step := range slices.Backward(path) {
 			if s, err := namespace.FindSnapshot(r, step.Ino, name); vfs.KindOf(err) != errs.NotFound {
@@ -42,8 +42,9 @@ func subdirOr(r index.Reader, dir ids.Ino, name string) ids.Ino {
 	return dir
 }
 
-// snapshotsOver returns the timestamps, before the window of full retention, at which the snapshots of
-// subdirectories retain a live directory, or the one that had its path. entry is as for findSnapshot.
+// snapshotsOver returns the timestamps at which a live directory is retained only by snapshots of
+// subdirectories: its own, and those of the directories above it. If it is younger than a snapshot, its nearest
+// older ancestor decides, because that may contain a predecessor. entry is as for findSnapshot.
 func (h *History) snapshotsOver(ctx index.Scope, dir ids.Ino, entry string) (times []hlc.Timestamp) {
 	r, from := h.store.Applied(ctx, ids.Namespace), h.store.Retained(ctx).From
 	if from == 0 || namespace.HoldsChanged(r) == 0 {
@@ -188,7 +189,8 @@ func (h *History) CheckSnapshotTaker(ctx index.Scope, c *vfs.Credentials, dir id
 }
 
 // CheckSnapshotOwner applies the rule of a sticky directory, whatever the mode of dir: a snapshot is for
-// root, its owner and the owner of dir to remove or rename.
+// root, its owner and the owner of dir to remove or rename. The owner of a subdirectory cannot change a
+// protected snapshot.
 func (h *History) CheckSnapshotOwner(ctx index.Scope, c *vfs.Credentials, dir ids.Ino, name string) error {
 	switch s, err := h.listedSnapshot(ctx, dir, name); {
 	case err != nil:
@@ -197,6 +199,8 @@ func (h *History) CheckSnapshotOwner(ctx index.Scope, c *vfs.Credentials, dir id
 		return errs.New(errs.NotPermitted, "a mount of a subdirectory cannot change a snapshot of the whole filesystem")
 	case c.Is(s.Attr.UID):
 		return nil
+	case dir != ids.RootIno && s.Attr.Protected() && !c.CapableOver(unix.CAP_FOWNER, s.Attr.UID, s.Attr.GID):
+		return errs.New(errs.NotPermitted, "only root can change a snapshot that root has taken")
 	}
 	return h.checkOwner(ctx, c, dir)
 }

@@ -170,7 +170,8 @@ func (g *Graph) loadOutside(n *node) {
 		if e.Until == hlc.Latest || g.meter.Only.has(e.Dir) {
 			return
 		}
-		if c, retained := g.meter.classify(e.Dir, index.Version{Since: e.Since, Until: e.Until}); retained {
+		v := index.Version{Key: namespace.DirentKey(e.Dir, e.Name), Since: e.Since, Until: e.Until}
+		if c, retained := g.meter.classify(e.Dir, v); retained {
 			n.former = append(n.former, link{g.node(e.Dir), e.Name, e.Since, e.Until, c.reason() == inSnapshot})
 		}
 	})

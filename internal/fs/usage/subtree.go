@@ -86,9 +86,9 @@ func (t *Subtree) in(sub ids.Subgroup) []ids.Ino {
 	return t.byShard[sub]
 }
 
-// skipScan reads the rows of t's inodes in one table. scan must pass the inode of each row in [first, end) to
-// wanted, and stop when that returns false. It is then called again from the next inode of t. So neither
-// adjacent inodes nor those without rows take a seek of their own.
+// skipScan reads the rows of t's inodes in one table, and seeks past those of other inodes. scan must read
+// the rows of the inodes in [first, end) in order, and stop at the first whose inode is not wanted. skipScan
+// then calls it again, from the next inode of t.
 func (t *Subtree) skipScan(sub ids.Subgroup, scan func(first, end ids.Ino, wanted func(ids.Ino) bool)) {
 	if t == nil {
 		scan(0, ^ids.Ino(0), t.has)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"reflect"
 	"testing"
 
 	"dfs/internal/fs/contents"
@@ -80,7 +81,12 @@ func TestSubtreeAgreesWithScan(t *testing.T) {
 			}
 			return p
 		}
-		for range 400 {
+		w.must(namespace.SetPolicy{Policy: retention.Policy{All: 100}})
+		for i := range 400 {
+			if seed%2 == 0 && i%10 == 0 {
+				w.snapshotOf(somePath(), fmt.Sprint("s", i))
+				w.must(namespace.Thin{Now: hlc.Latest})
+			}
 			p, rename := somePath(), w.renameOp(somePath(), somePath())
 			ops := []namespace.Op{
 				w.createOp(p, namespace.Directory.Mode()|0o755, ann), w.createOp(p, namespace.Regular.Mode()|0o644, ann),
@@ -104,10 +110,19 @@ func TestSubtreeAgreesWithScan(t *testing.T) {
 			want, wantErr := w.graph(q.Caller, 0).Tree(t.Context(), q)
 			got, err := w.graphOf(FindSubtree(t.Context(), w.x, q, 1), q.Caller, 0).Tree(t.Context(), q)
 			if fmt.Sprint(err) != fmt.Sprint(wantErr) ||
-				err == nil && (!maps.Equal(sizes(got), sizes(want)) || got.Entries[0].History != want.Entries[0].History) {
+				err == nil && (!maps.Equal(sizes(got), sizes(want)) || !reflect.DeepEqual(got.Entries[0], want.Entries[0])) {
 				t.Fatalf("%+v:\n got %v, %v\nwant %v, %v", q, got, err, want, wantErr)
 			}
 		}
+	}
+}
+
+// snapshotOf takes a snapshot of a path, if that is a directory, and sets its scope.
+func (w *world) snapshotOf(path, name string) {
+	if dir, _ := namespace.Stat(w.names(), w.ino(path)); dir.IsDir() {
+		w.must(namespace.Snapshot{Dir: w.ino(path), Name: name})
+		holds := namespace.Holds(w.names())
+		w.must(check(namespace.PlanScope(w.names(), holds[len(holds)-1], w.Context().Err))[0])
 	}
 }
 
@@ -117,7 +132,9 @@ func TestDeletedCopyIsNoHistory(t *testing.T) {
 	w.write(ann, "/original", mib)
 	w.write(ann, "/d/copy", 0)
 	w.data(contents.Clone{Src: w.ino("/original"), Dst: w.ino("/d/copy"), Len: mib}, 0)
-	w.remove("/d/copy")
+	w.must(namespace.Unlink{Parent: w.ino("/d"), Name: "copy"})
+	w.wantDu("it is still open", w.query(Root, "/d"), map[string]size{".": {}})
+	w.reap()
 	w.wantDu("its source is outside", w.query(Root, "/d"), map[string]size{".": {}})
 }
 
@@ -128,8 +145,7 @@ func TestSizeOfDirectorySnapshot(t *testing.T) {
 	w.write(ann, "/d/f", 1*mib)
 	w.write(ann, "/d/sub/f", 2*mib)
 	w.write(ann, "/e/f", 4*mib)
-	w.must(namespace.Snapshot{Dir: w.ino("/d"), Name: "s"})
-	w.must(check(namespace.PlanScope(w.names(), namespace.Holds(w.names())[0], t.Context().Err))[0])
+	w.snapshotOf("/d", "s")
 	w.must(w.renameOp("/d/sub", "/sub"))
 	w.remove("/d/f", "/sub/f", "/e/f")
 	w.must(namespace.SetPolicy{Policy: retention.Policy{All: 1}})

@@ -134,7 +134,7 @@ func (m *meter) classify(ino ids.Ino, v index.Version) (claim, bool) {
 		m.ino, m.horizon = ino, namespace.HorizonOf(m.names, ino)
 	}
 	var snapshot hlc.Timestamp
-	for at := range m.snapshots.Times(ino, v.Since, v.Until) {
+	for at := range m.snapshots.Times(ino, v.Key, v.Since, v.Until) {
 		if snapshot != 0 {
 			snapshot = several
 			break
@@ -199,26 +199,14 @@ func (s Survey) Measure(ctx context.Context, x *index.Index, names index.Reader)
 
 func (s Survey) measure(ctx context.Context, x *index.Index, names index.Reader, limit int) (Part, error) {
 	m := newMeter(s, names)
-	var sources []ids.Ino
 	for _, sub := range s.Shards {
-		s.Only.superseded(ctx, x, sub, contents.AttrKey, func(v index.Version) { m.countRow(contents.Owner(v.Key), v) })
-		s.Only.superseded(ctx, x, sub, firstExtentKey, func(v index.Version) {
-			m.countRow(contents.Owner(v.Key), v)
-			if e, _ := contents.DecodeExtent(v.Key, v.Value); !s.Only.has(e.Origin.Ino) {
-				sources = append(sources, e.Origin.Ino)
-			}
-		})
-	}
-	if len(sources) > 0 { // a deleted copy is no history while its source has the data
-		sources = append(sources, s.Only.Inodes...)
-		slices.Sort(sources)
-		m.Only = &Subtree{Inodes: slices.Compact(sources), Shards: s.Only.Shards}
+		for _, table := range []func(ids.Ino) []byte{contents.AttrKey, firstExtentKey} {
+			s.Only.superseded(ctx, x, sub, table, func(v index.Version) { m.countRow(contents.Owner(v.Key), v) })
+		}
 	}
 	for w := (window{}); s.Bytes && w.end != math.MaxUint64 && ctx.Err() == nil; {
 		w = window{first: w.end, end: math.MaxUint64, limit: limit}
-		for _, sub := range s.Shards {
-			m.collect(ctx, x, sub, &w)
-		}
+		m.collect(ctx, x, &w)
 		w.sort()
 		for refs := w.refs; len(refs) > 0; {
 			n := 1
@@ -265,8 +253,31 @@ func (w *window) add(e contents.Extent, c claim) {
 	}
 }
 
-// collect adds the current and the retained extents of a shard to w.
-func (m *meter) collect(ctx context.Context, x *index.Index, sub ids.Subgroup, w *window) {
+// collect adds the current and the retained extents to w. For a subtree, it also adds those of the files from
+// which its history was copied: a deleted copy takes no space while its source has the data.
+func (m *meter) collect(ctx context.Context, x *index.Index, w *window) {
+	outside := map[ids.Ino]bool{}
+	for _, sub := range m.Shards {
+		m.extents(ctx, x, sub, m.Only, func(e contents.Extent, c claim) {
+			w.add(e, c)
+			if c.reason() != live && !m.Only.has(e.Origin.Ino) {
+				outside[e.Origin.Ino] = true
+			}
+		})
+	}
+	if len(outside) == 0 {
+		return
+	}
+	sources := &Subtree{Inodes: slices.Sorted(maps.Keys(outside)), Shards: m.Only.Shards}
+	for _, sub := range m.Shards {
+		m.extents(ctx, x, sub, sources, w.add)
+	}
+}
+
+// extents calls fn for the current and the retained extents that some files have in a shard.
+func (m *meter) extents(
+	ctx context.Context, x *index.Index, sub ids.Subgroup, files *Subtree, fn func(contents.Extent, claim),
+) {
 	add := func(e contents.Extent, current bool) bool {
 		c := newClaim(e.Ino, live, 0)
 		until, ended := m.Unlinked[e.Ino]
@@ -274,21 +285,22 @@ func (m *meter) collect(ctx context.Context, x *index.Index, sub ids.Subgroup, w
 			until, ended = x.Newest(sub), true
 		}
 		if ended {
-			since, _ := x.Since(sub, e.Key(), hlc.Latest)
-			c, _ = m.classify(e.Ino, index.Version{Since: since, Until: max(until, since+1)})
+			key := e.Key()
+			since, _ := x.Since(sub, key, hlc.Latest)
+			c, _ = m.classify(e.Ino, index.Version{Key: key, Since: since, Until: max(until, since+1)})
 		}
-		w.add(e, c)
+		fn(e, c)
 		return ctx.Err() == nil
 	}
-	m.Only.skipScan(sub, func(first, end ids.Ino, wanted func(ids.Ino) bool) {
+	files.skipScan(sub, func(first, end ids.Ino, wanted func(ids.Ino) bool) {
 		contents.Extents(x.At(sub, x.Newest(sub)), first, end, func(e contents.Extent, current bool) bool {
 			return wanted(e.Ino) && add(e, current)
 		})
 	})
-	m.Only.superseded(ctx, x, sub, firstExtentKey, func(v index.Version) {
+	files.superseded(ctx, x, sub, firstExtentKey, func(v index.Version) {
 		e, _ := contents.DecodeExtent(v.Key, v.Value) // a corrupt extent counts as empty
 		if c, retained := m.classify(e.Ino, v); retained {
-			w.add(e, c)
+			fn(e, c)
 		}
 	})
 }

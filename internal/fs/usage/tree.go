@@ -110,8 +110,8 @@ func (b *treeBuilder) couldList(l link) bool {
 		return true
 	}
 	at, _ := b.retained.Resolve(l.until - 1)
-	for t := range b.meter.snapshots.Times(l.dir.ino, at+1, l.until) {
-		at = t
+	for t := range b.meter.snapshots.Times(l.dir.ino, namespace.DirentKey(l.dir.ino, l.name), at+1, l.until) {
+		at = max(at, t)
 	}
 	want := mayList
 	for range maxDepth {

@@ -119,7 +119,7 @@ func testBytesCountOnce(t *testing.T, rng *rand.Rand) {
 		})
 	}
 	m, all := newMeter(Survey{}, w.names()), window{end: 1 << 62, limit: 1 << 20}
-	m.collect(t.Context(), w.x, shard, &all)
+	m.extents(t.Context(), w.x, shard, nil, all.add)
 	all.sort()
 	byRecord := map[uint64][]reference{}
 	for _, r := range all.refs {

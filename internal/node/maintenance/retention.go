@@ -109,8 +109,12 @@ func describeRetention(names index.Reader) *control.Retention {
 	out := &control.Retention{
 		Policy: control.Policy{All: all, Hourly: hourly, Daily: daily}, From: kept.From, Cuts: kept.Points,
 	}
-	for _, s := range namespace.Snapshots(names, ids.RootIno) {
-		out.Snapshots = append(out.Snapshots, control.Snapshot{Name: s.Name, At: s.At})
+	for _, s := range namespace.AllSnapshots(names) {
+		if s.Dir == ids.RootIno {
+			out.Snapshots = append(out.Snapshots, control.Snapshot{Name: s.Name, At: s.At})
+		} else {
+			out.DirSnapshots++
+		}
 	}
 	return out
 }

@@ -13,7 +13,7 @@ import (
 
 const (
 	// scopePeriod is how often the leader looks for new snapshots. It is short because a snapshot without
-	// a scope counts against the budgets of all producers.
+	// a scope retains the whole filesystem, and no budget counts it.
 	scopePeriod = 200 * time.Millisecond
 	// scopeRetry is how often it returns to unfinished work, such as a scope that is still pinned.
 	scopeRetry = 5 * time.Second

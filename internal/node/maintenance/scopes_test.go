@@ -1,11 +1,13 @@
 package maintenance
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"testing"
 	"time"
 
+	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -50,6 +52,32 @@ func TestSnapshotRetainsOnlyItsTree(t *testing.T) {
 	}
 }
 
+// A snapshot keeps the data that its file shares with a file outside, and loses what is purged.
+func TestSnapshotWithCopyAndPurge(t *testing.T) {
+	for _, g := range bothGroups {
+		simulate(t, func(w *world) {
+			w.keepAll(10 * time.Second)
+			dir := w.create(ids.RootIno, namespace.Directory)
+			source, copied, secret := w.file(ids.RootIno, g), w.file(dir, g), w.file(dir, g)
+			source.write("shared")
+			secret.write("secret")
+			w.submit(copied.shard(), contents.Clone{Src: source.ino, Dst: copied.ino, Len: versionSize}.Encode(), nil)
+			at := w.snapshotOf(dir, "s")
+			for _, f := range []file{source, copied, secret} {
+				f.write("now")
+			}
+			w.pass(2 * minErasurePeriod)
+			secret.expectVersion(at, "secret")
+			secret.purge()
+			secret.awaitErased()
+			secret.expectStored(false, "secret")
+			if data := copied.read(at); !bytes.Equal(data, source.version("shared")) {
+				w.Errorf("the copy has %.32q", data)
+			}
+		})
+	}
+}
+
 // Snapshots fill the history budget of their own directory, and not that of its neighbour.
 func TestSnapshotIsChargedToItsQuota(t *testing.T) {
 	simulate(t, func(w *world) {
@@ -85,7 +113,7 @@ func TestCopyOfScope(t *testing.T) {
 		s.apply(ids.Namespace, namespace.Snapshot{Dir: dir.Ino, Name: "s"}.Encode(), 0)
 		at, pages := s.now, 0
 		ops, _ := namespace.PlanScope(s.x.At(ids.Namespace, at), namespace.Hold{At: at, Dir: dir.Ino}, t.Context().Err)
-		s.apply(ids.Namespace, namespace.SetScope{At: at, Blocks: ops[0].Blocks[:1]}.Encode(), 0)
+		s.apply(ids.Namespace, namespace.SetScope{At: at, Path: ops[0].Path}.Encode(), 0)
 		cache := ruleCache{fetch: func(_ context.Context, q rulesRequest) (rulesPage, error) {
 			if pages == completeAt {
 				s.apply(ids.Namespace, ops[0].Encode(), 0)
@@ -93,7 +121,7 @@ func TestCopyOfScope(t *testing.T) {
 			pages++
 			return readRules(s.x.At(ids.Namespace, s.now), q, 1), nil
 		}}
-		if copied, err := cache.since(t.Context(), s.now); !namespace.NewCoverage(copied).Any(dir.Ino, at, at+1) {
+		if copied, err := cache.since(t.Context(), s.now); !namespace.NewCoverage(copied).Any(dir.Ino, nil, at, at+1) {
 			t.Errorf("completed before page %d, the scope lacks its directory; error %v", completeAt, err)
 		}
 	}
