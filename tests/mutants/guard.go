@@ -23,6 +23,8 @@ var authorization = []mutant{
 		"internal/fs/guard/pins.go", "|| pinsAll", "|| pinsAll || true"),
 	one("a confined client lists the snapshots of others", "./internal/fs/guard TestReads",
 		"internal/fs/guard/reads.go", "dir != ids.RootIno", "false"),
+	one("a confined client removes a protected snapshot", "./internal/fs/guard TestProtectedSnapshot",
+		"namespace/snapshot.go", "confined && s.Attr.Protected()", "false"),
 	one("a confined client pins its way out", "./internal/fs/guard TestPins",
 		"internal/fs/guard/pins.go", "return op.Encode(), nil", "return nil, nil"),
 	one("a lagging gateway refuses for good", "./internal/fs/guard TestLaggingGateway",

@@ -53,6 +53,7 @@ func (w *world) checkConvergence() {
 		w.checkNoLeaks(m)
 		w.compareAll(m)
 		w.compareHorizons(m)
+		w.compareSnapshots(m)
 		w.checkHasData(m)
 	}
 	w.repeatReads()

@@ -51,7 +51,8 @@
 //	W7   A current read sees every operation that completed, or was seen by a read on any node,
 //	     before it started. This also holds after a partition or a pause.
 //	W8   A read at timestamp T returns the state of the total order at T, as long as T is retained.
-//	     Once T has been read, no operation gets a timestamp at or before T.
+//	     Once T has been read, no operation gets a timestamp at or before T. The snapshot of a directory
+//	     retains T for its tree.
 //	W9   Liveness: after healing, the cluster serves within seconds and every call on a running node
 //	     completes. An idle cluster responds without waiting for a timer.
 //	W10  The same seed gives the same run.

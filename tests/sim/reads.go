@@ -119,7 +119,8 @@ const pinHolder = 1
 
 // retains reports whether t is retained or pinned.
 func (m *machine) retains(t hlc.Timestamp) bool {
-	return m.node.Retained().Has(t) || namespace.Pinned(m.node.Applied(ids.Namespace), pinHolder, t, 0)
+	names := m.node.Applied(ids.Namespace)
+	return namespace.Preserved(names, t) || namespace.Pinned(names, pinHolder, t, 0)
 }
 
 // checkRejected checks that a historical read was rejected for a valid reason.
@@ -175,7 +176,11 @@ func (r *reads) compare(
 		}
 		return
 	}
-	ino := r.w.workload.file(rng)
+	r.compareFile(invariant, m, got, want, r.w.workload.file(rng), at)
+}
+
+// compareFile checks the contents of a file at a timestamp, unless they were thinned.
+func (r *reads) compareFile(invariant string, m *machine, got, want index.Reader, ino ids.Ino, at hlc.Timestamp) {
 	if !m.intact(ino, at) {
 		return
 	}
@@ -202,7 +207,7 @@ func (r *reads) compare(
 					return
 				}
 				if errs.KindOf(err) == errs.Stale && slices.ContainsFunc(r.w.machines, func(o *machine) bool {
-					return o.up() && !(o.node.Retained().Has(at) && o.intact(ino, at))
+					return o.up() && !(namespace.Preserved(o.node.Applied(ids.Namespace), at) && o.intact(ino, at))
 				}) {
 					r.w.count.stale++ // another node has already discarded the timestamp
 					return

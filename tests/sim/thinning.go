@@ -18,6 +18,8 @@ func (c *client) operation() (sub ids.Subgroup, op, data []byte) {
 	switch {
 	case namespace.Count(c.m.node.Applied(ids.Namespace)) == 0:
 		return ids.Namespace, namespace.Init{}.Encode(), nil
+	case p.scopes && c.rng.IntN(8) == 0:
+		return ids.Namespace, c.m.scopeOp(c.rng).Encode(), nil
 	case p.trims && c.m.pos > 0 && c.rng.IntN(20) == 0:
 		return ids.Namespace, c.m.trim(c.rng).Encode(), nil
 	}
@@ -54,6 +56,9 @@ func (m *machine) intact(ino ids.Ino, at hlc.Timestamp) bool {
 // untrimmed is like intact, but for the whole state.
 func (m *machine) untrimmed(at hlc.Timestamp) bool {
 	names := m.node.Applied(ids.Namespace)
+	if h, _ := namespace.HoldAt(names, at); h.Dir > ids.RootIno && !m.node.Retained().Has(at) {
+		return false
+	}
 	return at >= namespace.GetBudget(names).Cutoff || slices.Contains(namespace.SnapshotTimes(names), at)
 }
 

@@ -22,9 +22,12 @@ type workload struct {
 	thins   bool            // retention discards history
 	forgets bool            // history is discarded as early as possible
 	trims   bool            // single inodes are thinned too
+	scopes  bool            // subdirectories get snapshots
 
 	lastRead hlc.Timestamp // of the latest historical read
 	pinned   hlc.Timestamp // of the latest pin
+
+	onlyInSnapshots int // files that were compared at a timestamp that only their snapshot retains
 }
 
 func newWorkload(ringBytes int) *workload {

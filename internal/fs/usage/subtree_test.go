@@ -110,7 +110,8 @@ func TestSubtreeAgreesWithScan(t *testing.T) {
 			want, wantErr := w.graph(q.Caller, 0).Tree(t.Context(), q)
 			got, err := w.graphOf(FindSubtree(t.Context(), w.x, q, 1), q.Caller, 0).Tree(t.Context(), q)
 			if fmt.Sprint(err) != fmt.Sprint(wantErr) ||
-				err == nil && (!maps.Equal(sizes(got), sizes(want)) || !reflect.DeepEqual(got.Entries[0], want.Entries[0])) {
+				err == nil && (!maps.Equal(sizes(got), sizes(want)) ||
+					!reflect.DeepEqual(got.Entries[0], want.Entries[0])) {
 				t.Fatalf("%+v:\n got %v, %v\nwant %v, %v", q, got, err, want, wantErr)
 			}
 		}
