@@ -141,7 +141,8 @@ func changeSnapshot(t mountcall.Target, name, verb string, change func(path stri
 		kind, text = errs.NotPermitted, "permission denied"
 		next = "name a directory that you own"
 		if verb == "delete" {
-			next = "ask the snapshot's owner or root; a confined client cannot delete what root took elsewhere"
+			next = "users delete only their own snapshots and those of their directories; " +
+				"for one that root took, ask root on a node"
 		}
 	}
 	return "", hint.Add(errs.New(kind, "%s snapshot %q: %s", verb, name, text), "%s", next)
