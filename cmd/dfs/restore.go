@@ -257,7 +257,7 @@ func (e *env) printOmissions(r restoreReport) {
 		return
 	}
 	if d.Reused > 0 {
-		e.say("left out %s whose names are in use again; see dfs log", describe.Count(d.Reused, "path"))
+		e.say("left out %s that a newer file has taken; see dfs log", describe.Count(d.Reused, "path"))
 	}
 	if d.Others > 0 {
 		e.say("left out %s that programs removed in the course of their work; see dfs log --deleted",

@@ -190,7 +190,8 @@ func (s *scenario) checkLog(name string) {
 			for k := i + 1; k <= j; k++ {
 				for _, paths := range traces {
 					if missing := s.unreported(k, paths, log.Events); missing != "" {
-						s.t.Fatalf("%s: no event for %s in step %d among %s", what, missing, k, s.describe(log.Events...))
+						s.t.Fatalf("%s: step %d changed %s from %+v to %+v, but the events are %s", what, k, missing,
+							s.steps[k-1].tree[missing], s.steps[k].tree[missing], s.describe(log.Events...))
 					}
 				}
 			}

@@ -183,7 +183,8 @@ func (s *changeFinder) writeRuns(n namedFile) (runs []writeRun) {
 		}
 		run.reopened = a.Written == 0 && a.Set&contents.AtimeSet == 0
 		open = !thinned && !(a.First && changed == since)
-		return run.last > s.after && len(runs) <= command.MaxItems
+		// A row that changed only the atime may be far later than its run, so it does not end the search.
+		return max(run.last, since) > s.after && len(runs) <= command.MaxItems
 	})
 	return runs
 }
