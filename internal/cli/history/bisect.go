@@ -186,7 +186,7 @@ const maxSave = hlc.Timestamp(time.Second)
 // test passes for no part of the new contents. The truncation would then be the first bad moment, but what
 // the user wants to see is the new version, so blameSave sets Events to that.
 func (b *bisector) blameSave(moments []hlc.Timestamp) (bool, error) {
-	if len(moments) < 2 || len(moments) > 2 && b.FirstBad-moments[0] > maxSave {
+	if len(moments) < 2 || b.FirstBad-moments[0] > maxSave {
 		return false, nil
 	}
 	versions, err := b.events(false)
