@@ -90,6 +90,7 @@ type purgeReport struct {
 	Shared   []sharedReport  `json:"shared"`
 	Siblings []siblingReport `json:"siblings"`
 	Omitted  int             `json:"shared_omitted,omitempty"`
+	Unlisted int             `json:"siblings_omitted,omitempty"`
 	Record   *auditReport    `json:"record,omitempty"`
 }
 
@@ -130,7 +131,7 @@ func mountedPath(m mountcall.Mount, dir, path string) string {
 
 func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply, siblings bool) purgeReport {
 	report := purgeReport{
-		Path: t.Abs(), Files: r.Files, Deleted: r.Current, Omitted: r.Omitted,
+		Path: t.Abs(), Files: r.Files, Deleted: r.Current, Omitted: r.Omitted, Unlisted: r.OmittedSiblings,
 		Shared: []sharedReport{}, Siblings: []siblingReport{},
 	}
 	included := map[string]bool{}
@@ -150,12 +151,9 @@ func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply, siblings bool) p
 }
 
 func newAuditReport(m mountcall.Mount, dir string, r mountcall.PurgeRecord) auditReport {
-	origin, none := fmt.Sprint("node ", uint32(r.Origin)), []ids.NodeID{}
-	if r.Origin.IsClient() {
-		origin = fmt.Sprint("client ", r.Origin.ClientNumber())
-	}
+	none := []ids.NodeID{}
 	return auditReport{
-		Time: r.At.Time(), Path: mountedPath(m, dir, r.Path), Files: r.Files, UID: r.UID, Origin: origin,
+		Time: r.At.Time(), Path: mountedPath(m, dir, r.Path), Files: r.Files, UID: r.UID, Origin: r.Origin.Name(),
 		Erased: append(none, r.Erased...), Pending: append(none, r.Pending...), Absent: append(none, r.Absent...),
 	}
 }
@@ -233,7 +231,7 @@ func (r purgeReport) planText() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s: all versions of %s; %d to delete\n",
 		describe.Path(r.Path), describe.Count(r.Files, "file"), r.Deleted)
-	if len(r.Shared) > 0 {
+	if len(r.Shared)+r.Omitted > 0 {
 		b.WriteString("other paths that share the data:\n")
 	}
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
@@ -247,6 +245,9 @@ func (r purgeReport) planText() string {
 		fmt.Fprintf(w, "  %s\t%s\t%s\n", describe.Path(s.Path), s.Relation, effect)
 	}
 	w.Flush()
+	if r.Omitted > 0 {
+		fmt.Fprintf(&b, "  and %d more\n", r.Omitted)
+	}
 	if len(r.Siblings) > 0 {
 		b.WriteString("likely siblings, which --siblings purges too:\n")
 	}
@@ -254,8 +255,8 @@ func (r purgeReport) planText() string {
 		fmt.Fprintf(w, "  %s\t%s\t%s\n", describe.Path(s.Path), s.Kind, s.effect())
 	}
 	w.Flush()
-	if r.Omitted > 0 {
-		fmt.Fprintf(&b, "  and %d more\n", r.Omitted)
+	if r.Unlisted > 0 {
+		fmt.Fprintf(&b, "  and %d more, which take another run of the command\n", r.Unlisted)
 	}
 	return b.String()
 }
@@ -281,7 +282,7 @@ func (r purgeReport) resultText() string {
 		text += fmt.Sprintf("the data that other paths keep is still on the disks; purge each, as in: dfs purge %s\n",
 			describe.Path(hint.Quote(r.Shared[i].Path)))
 	}
-	if slices.ContainsFunc(r.Siblings, func(s siblingReport) bool { return !s.Included }) {
+	if r.Unlisted > 0 || slices.ContainsFunc(r.Siblings, func(s siblingReport) bool { return !s.Included }) {
 		text += fmt.Sprintf("likely siblings are still on the disks; to erase them: dfs purge --siblings %s\n",
 			describe.Path(hint.Quote(r.Path)))
 	}

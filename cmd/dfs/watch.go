@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"fmt"
 	"path/filepath"
 	"sync"
 	"time"
@@ -96,7 +95,7 @@ func (w *watch) newEvent(c *mountcall.WatchEvent) *watchEvent {
 		h.Version = mountcall.FormatTime(c.At)
 	}
 	if c.Node.IsClient() {
-		h.Node, h.Client = 0, uint32(c.Node.ClientNumber())
+		h.Node, h.Client = 0, c.Node.ClientNumber()
 	}
 	h.Path = filepath.Join(w.dir, string(c.Names[0].Path))
 	if len(c.Names) > 1 {
@@ -123,7 +122,7 @@ func (w *watch) run(ctx context.Context, after string, once bool) error {
 				return hint.Add(errs.New(errs.Stale, "the changes in %q at %v were thinned", h.Path, c.At),
 					"leave out --after, or watch a directory that keeps its history; see: dfs retention")
 			}
-			w.print(h)
+			w.print(h, c.Node)
 		}
 		at = page.Through
 	}
@@ -181,7 +180,7 @@ func (w *watch) ask(ctx context.Context, req mountcall.WatchRequest) (mountcall.
 	}
 }
 
-func (w *watch) print(h *watchEvent) {
+func (w *watch) print(h *watchEvent, origin ids.NodeID) {
 	if w.json {
 		h.PathBytes, h.ToBytes = bytesIfNotUTF8(h.Path), bytesIfNotUTF8(h.To)
 		line, _ := json.Marshal(h) // cannot fail for this type
@@ -192,11 +191,7 @@ func (w *watch) print(h *watchEvent) {
 	if h.To != "" {
 		path += " -> " + describe.Path(h.To)
 	}
-	origin := fmt.Sprintf("node %d", h.Node)
-	if h.Client != 0 {
-		origin = fmt.Sprintf("client %d", h.Client)
-	}
-	w.env.print("%s  %-8s  %s  %-8s  %s\n", h.When, h.Version, origin, h.What, path)
+	w.env.print("%s  %-8s  %s  %-8s  %s\n", h.When, h.Version, origin.Name(), h.What, path)
 }
 
 // bytesIfNotUTF8 returns the bytes of a path that a JSON string cannot represent, or nil.

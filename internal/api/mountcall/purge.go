@@ -26,7 +26,9 @@ type PurgeReply struct {
 	Current  int          // how many of their names exist there now
 	Shared   []SharedPath // those that keep data come first
 	Siblings []Sibling    // sorted by path; only in a dry run
-	Omitted  int          // further elements of Shared and Siblings, which did not fit
+	Omitted  int          // further elements of Shared, which did not fit
+
+	OmittedSiblings int // likewise
 }
 
 // A Sibling is a path outside a purged one whose name suggests that a program has put a copy of a purged

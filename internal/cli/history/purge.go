@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -36,8 +37,8 @@ func Purge(ctx context.Context, t mountcall.Target, deleted func()) (id uint64, 
 	return id, err
 }
 
-// deleteFiles unlinks the regular files of a tree. It follows no symbolic link out of the mount, and
-// enters no other mount.
+// deleteFiles unlinks the regular files of a tree. It follows no symbolic link and enters no other mount,
+// not even on the way there: the directory of a deleted sibling may since have been replaced by a link.
 func deleteFiles(ctx context.Context, t mountcall.Target, deleted func()) error {
 	root, err := os.OpenRoot(t.Mount.Dir)
 	if err != nil {
@@ -68,22 +69,24 @@ type deleter struct {
 	deleted func()
 }
 
-func (d deleter) remove(parent *os.Root, name string) error {
+func (d deleter) remove(parent *os.Root, path string) error {
+	name, rest, _ := strings.Cut(path, "/")
 	info, err := parent.Lstat(name)
 	switch {
 	case d.ctx.Err() != nil:
 		return errs.Wrap(errs.Interrupted, d.ctx.Err(), "delete the files")
 	case err != nil:
 	case info.IsDir():
-		return d.removeBelow(parent, name, info)
-	case info.Mode().IsRegular():
+		return d.removeBelow(parent, name, rest, info)
+	case info.Mode().IsRegular() && rest == "":
 		err = parent.Remove(name)
 		d.deleted()
 	}
 	return deletionError(parent, name, err)
 }
 
-func (d deleter) removeBelow(parent *os.Root, name string, info fs.FileInfo) error {
+// removeBelow removes the path rest in a subdirectory, or all its entries if that is empty.
+func (d deleter) removeBelow(parent *os.Root, name, rest string, info fs.FileInfo) error {
 	dir, err := parent.OpenRoot(name)
 	if err != nil {
 		return deletionError(parent, name, err)
@@ -94,6 +97,9 @@ func (d deleter) removeBelow(parent *os.Root, name string, info fs.FileInfo) err
 	}
 	if mount, err := mountIDOf(dir); err != nil || mount != d.mount {
 		return deletionError(parent, name, err)
+	}
+	if rest != "" {
+		return d.remove(dir, rest)
 	}
 	entries, err := fs.ReadDir(dir.FS(), ".")
 	for _, e := range entries {
@@ -110,7 +116,7 @@ func deletionError(parent *os.Root, name string, err error) error {
 		return nil
 	}
 	return hint.Add(errs.Wrap(errs.IO, err, "cannot delete %q", filepath.Join(parent.Name(), name)),
-		"if it or its directory is immutable or append-only, clear that with chattr -ia")
+		"make its directory writable; if either is immutable or append-only, clear that with chattr -ia")
 }
 
 // Purges returns the audit record with an ID, or all for 0, oldest first. dir is as in

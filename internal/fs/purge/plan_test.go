@@ -83,6 +83,21 @@ func TestPlan(t *testing.T) {
 	if got := fmt.Sprint(newPlan(x, "key").siblings("key")); got != "[{key.bak backup true}]" {
 		t.Errorf("siblings of another file of that name: %s", got)
 	}
+
+	// The plan must say that the purge of a deleted sibling would delete the file that has its path now.
+	gone := create(root, "inbox", namespace.Directory)
+	for _, name := range []string{"pin.bak", ".pin.bak.swp"} {
+		create(gone, name, namespace.Regular)
+		do(namespace.Unlink{Parent: gone, Name: name})
+	}
+	create(gone, "pin", namespace.Regular)
+	move(gone, "pin", root, "pin")
+	do(namespace.Rmdir{Parent: root, Name: "inbox"})
+	create(create(root, "inbox", namespace.Directory), "pin.bak", namespace.Regular)
+	const reused = "[{inbox/.pin.bak.swp vim swap file false} {inbox/pin.bak backup true}]"
+	if got := fmt.Sprint(newPlan(x, "pin").siblings("pin")); got != reused {
+		t.Errorf("siblings in a directory that was replaced: %s", got)
+	}
 }
 
 func TestSiblingNames(t *testing.T) {

@@ -93,7 +93,7 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 			if size += itemBytes + len(sibling.Path); size <= replyBytes {
 				reply.Siblings = append(reply.Siblings, sibling)
 			} else {
-				reply.Omitted++
+				reply.OmittedSiblings++
 			}
 		}
 	}

@@ -122,17 +122,22 @@ type suspect struct {
 // siblings returns the likely copies of the plan's files. purged is the path of the plan.
 func (p *plan) siblings(purged string) []mountcall.Sibling {
 	now, dirs := p.x.At(ids.Namespace, hlc.Latest), map[ids.Ino]namespace.Entry{}
-	found, trees := map[string]mountcall.Sibling{}, map[string]bool{}
+	found := map[string]mountcall.Sibling{}
 	for _, s := range p.suspects(purged) {
-		name := p.pathOf(s.Entry, dirs)
-		trees[name] = trees[name] || s.typ == namespace.Directory
 		if s.typ == namespace.Regular && !namespace.Purged(now, s.Ino, s.Until-1) && !p.erases(s.Entry) {
-			exists := found[name].Exists || s.Until == hlc.Latest
-			found[name] = mountcall.Sibling{Path: name, Kind: s.kind, Exists: exists}
+			name := p.pathOf(s.Entry, dirs)
+			found[name] = mountcall.Sibling{Path: name, Kind: s.kind}
 		}
 	}
-	// The purge of a path that has ever been a directory would take that tree too.
-	maps.DeleteFunc(found, func(name string, _ mountcall.Sibling) bool { return trees[name] })
+	// A sibling is purged by its path, which may also have led to other things.
+	for name, s := range found {
+		own := newPlan(p.x, name)
+		s.Exists = own.current() > 0
+		found[name] = s
+		if len(own.walked) > 0 { // the purge would take a whole tree
+			delete(found, name)
+		}
+	}
 	byPath := func(a, b mountcall.Sibling) int { return cmp.Compare(a.Path, b.Path) }
 	return slices.SortedFunc(maps.Values(found), byPath)
 }
@@ -140,21 +145,31 @@ func (p *plan) siblings(purged string) []mountcall.Sibling {
 // suspects returns the present and past entries that are named after any name of the plan's files.
 func (p *plan) suspects(purged string) (all []suspect) {
 	for dir, names := range p.namesByDir() {
-		exists := map[string]bool{}
-		namespace.Entries(p.x, dir, "", func(e namespace.Entry, t namespace.Type) {
-			if e.Until == hlc.Latest { // these come first
-				exists[e.Name] = true
-			}
-			if kind := names.kindOf(e.Name, !exists[e.Name]); kind != "" {
-				all = append(all, suspect{e, t, kind})
-			}
-		})
+		all = append(all, p.suspectsIn(dir, names)...)
 	}
 	var far []suspect
 	namespace.EntriesNamed(p.x, flattened.MatchString, func(e namespace.Entry, t namespace.Type) {
 		far = append(far, suspect{e, t, "editor's copy"})
 	})
 	return append(all, slices.DeleteFunc(far, func(s suspect) bool { return !p.isFlattened(purged, s.Name) })...)
+}
+
+// suspectsIn returns the entries of a directory that are named after the originals, or in turn after such an
+// entry, as is the swap file of a backup. It adds their names to the originals.
+func (p *plan) suspectsIn(dir ids.Ino, names originals) (all []suspect) {
+	for known := 0; known < len(names); {
+		known, all = len(names), nil
+		exists := map[string]bool{}
+		namespace.Entries(p.x, dir, "", func(e namespace.Entry, t namespace.Type) {
+			if e.Until == hlc.Latest { // these come first
+				exists[e.Name] = true
+			}
+			if kind := names.kindOf(e.Name, !exists[e.Name]); kind != "" {
+				all, names[e.Name] = append(all, suspect{e, t, kind}), true
+			}
+		})
+	}
+	return all
 }
 
 // namesByDir returns the names that the plan's files have had, except within a tree that is purged
