@@ -22,15 +22,21 @@ import (
 	"dfs/namespace"
 )
 
+// idmappedView attaches an idmappedTree beside the mount, until the test ends.
+func idmappedView(t *testing.T, m *testMount) mountcall.Mount {
+	view := mountcall.Mount{Dir: filepath.Join(filepath.Dir(m.dir), "view")}
+	must(t, os.Mkdir(view.Dir, 0o755))
+	must(t, unix.MoveMount(idmappedTree(t, m), "", unix.AT_FDCWD, view.Dir, unix.MOVE_MOUNT_F_EMPTY_PATH))
+	t.Cleanup(func() { _ = unix.Unmount(view.Dir, unix.MNT_DETACH) })
+	return view
+}
+
 // Through an idmapped mount, a user does not get the rights of the stored user with the same number.
 func TestHistoryThroughIdmappedMount(t *testing.T) {
 	m := mount(t)
 	const user = idShift // is shown as the owner of root's files
 	m.sh(t, "mkdir -m 755 private; echo old >private/f; chown -R 100000 private; mkdir @snapshots/s; chmod 700 private")
-	view := mountcall.Mount{Dir: filepath.Join(filepath.Dir(m.dir), "view")}
-	must(t, os.Mkdir(view.Dir, 0o755))
-	must(t, unix.MoveMount(idmappedTree(t, m), "", unix.AT_FDCWD, view.Dir, unix.MOVE_MOUNT_F_EMPTY_PATH))
-	defer unix.Unmount(view.Dir, unix.MNT_DETACH)
+	view := idmappedView(t, m)
 	onThreadOf(t, user, func() {
 		_, err := mountcall.Log.Do(t.Context(), view, mountcall.LogRequest{Path: "private"})
 		if errs.KindOf(err) != errs.AccessDenied {
@@ -52,10 +58,7 @@ func TestRestoreThroughIdmappedMount(t *testing.T) {
 		"chown 200000 unmapped")
 	then := m.moment(t)
 	m.sh(t, "rm own/f unmapped/f")
-	view := mountcall.Mount{Dir: filepath.Join(filepath.Dir(m.dir), "view")}
-	must(t, os.Mkdir(view.Dir, 0o755))
-	must(t, unix.MoveMount(idmappedTree(t, m), "", unix.AT_FDCWD, view.Dir, unix.MOVE_MOUNT_F_EMPTY_PATH))
-	defer unix.Unmount(view.Dir, unix.MNT_DETACH)
+	view := idmappedView(t, m)
 	onThreadOf(t, 0, func() {
 		defer unix.Setfsgid(0)
 		defer unix.Setfsuid(0)
@@ -78,10 +81,7 @@ func TestRestoreAsRootOfContainer(t *testing.T) {
 	m.sh(t, "mkdir -p d/sub; touch d/sub/f d/foreign; chown -R 33:34 d/sub; chown 200000 d/foreign")
 	then := m.moment(t)
 	m.sh(t, "rm -r d/*")
-	view := mountcall.Mount{Dir: filepath.Join(filepath.Dir(m.dir), "view")}
-	must(t, os.Mkdir(view.Dir, 0o755))
-	must(t, unix.MoveMount(idmappedTree(t, m), "", unix.AT_FDCWD, view.Dir, unix.MOVE_MOUNT_F_EMPTY_PATH))
-	defer unix.Unmount(view.Dir, unix.MNT_DETACH)
+	view := idmappedView(t, m)
 	onThreadOf(t, 0, func() {
 		header, caps := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, [2]unix.CapUserData{}
 		defer unix.Setfsgid(0)

@@ -87,6 +87,9 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 	if n.Kind == history.Historical || n.live() && f.cfg.Cache > 0 && !isNameSearch(in.Flags) {
 		out.OpenFlags = fuse.FOPEN_CACHE_DIR | fuse.FOPEN_KEEP_CACHE
 	}
+	if n.Kind == history.Historical && n.listedAs.Swap(dots[0]) != dots[0] {
+		out.OpenFlags &^= fuse.FOPEN_KEEP_CACHE
+	}
 	return fuse.OK
 }
 

@@ -25,17 +25,19 @@ import (
 func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) error {
 	n := f.nodes.find(id)
 	if n != nil && !n.live() {
-		return f.historicalEntry(ctx, f.history.Viewer(ctx), n.Node, n.id, out)
+		return f.historicalEntry(ctx, f.history.Viewer(ctx), n.Node, out)
 	}
 	if id := nodeID(id); id.isLasting() {
 		vfs.WillWait(ctx)
-		ino, mask := id.splitLasting()
 		v := f.history.Viewer(ctx)
-		key, err := v.Recall(ino, uint64(id), mask)
+		key, err := v.Recall(id.lastingIno(), byte(id), func(key history.Node) bool {
+			own, _ := lastingID(key)
+			return own == id
+		})
 		if err != nil {
 			return err
 		}
-		return f.historicalEntry(ctx, v, key, id, out)
+		return f.historicalEntry(ctx, v, key, out)
 	}
 	r, err := f.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
@@ -108,7 +110,7 @@ func (f *filesystem) lookupHistoricalParent(ctx *vfs.Caller, n *node, out *fuse.
 	}
 	v := f.history.Viewer(ctx)
 	if parent.Kind != history.Live {
-		return f.historicalEntry(ctx, v, parent, 0, out)
+		return f.historicalEntry(ctx, v, parent, out)
 	}
 	r, err := f.reads.Latest(ctx, ids.Namespace)
 	if err != nil {

@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -188,14 +189,44 @@ func TestFileHandleInSnapshotOfConfinedMount(t *testing.T) {
 	must(t, err)
 }
 
+// U12: a rename of a snapshot changes no handle, whatever the kernel still has of it.
+func TestFileHandlesInRenamedSnapshot(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir -p a/b/c; mkdir @snapshots/all a/@snapshots/own; rm -r a/b")
+	m.store.ExpireHistory()
+	m.store.GC()
+	handles := map[string]unix.FileHandle{}
+	for _, top := range []string{"@snapshots/all%s/a", "a@t=all%s", "a/@snapshots/own%s", "a/@t=own%s"} {
+		dir := fmt.Sprintf(top+"/b", "")
+		handles[top+"/b/c"] = m.handleOf(t, dir+"/c")
+		held, err := os.Open(filepath.Join(m.dir, dir))
+		must(t, err)
+		defer held.Close()
+		_, err = held.Readdirnames(-1) // the kernel keeps the listing
+		must(t, err)
+	}
+	m.sh(t, "for s in @snapshots/all a/@snapshots/own; do mv $s ${s}2; mkdir $s; done")
+	m.sh(t, "mount -i -o remount $PWD") // evicts what is not in use
+	for path, h := range handles {
+		path = fmt.Sprintf(path, "2")
+		if _, _, err := m.openByHandle(t, h, unix.O_RDONLY); err != nil {
+			t.Errorf("open %s: %v", path, err)
+		}
+		if now := m.handleOf(t, path); !bytes.Equal(now.Bytes(), h.Bytes()) {
+			t.Errorf("the handle of %s has changed from %x to %x", path, h.Bytes(), now.Bytes())
+		}
+	}
+	m.expect(t, "", "cd a/@snapshots/own2/b; mv ../../own{2,3}; ls ../../own3; /bin/pwd",
+		"b\n"+m.dir+"/a/@snapshots/own3/b")
+}
+
 func TestLastingIDsHoldAnyInode(t *testing.T) {
 	for width := range inoBits {
 		key := history.Node{Kind: history.SnapshotsDir, Ino: 2<<width - 1}
 		id, _ := lastingID(key)
 		hash, _ := key.Fingerprint()
-		ino, mask := (id + 7<<aliasShift).splitLasting()
-		if ino != key.Ino || mask < 0xff || (hash^uint64(id))&mask != 0 {
-			t.Errorf("the ID %#x of inode %d has the inode %d and the mask %#x", id, key.Ino, ino, mask)
+		if id.lastingIno() != key.Ino || byte(id) != byte(hash) {
+			t.Errorf("the ID %#x of inode %d has the inode %d; the hash is %#x", id, key.Ino, id.lastingIno(), hash)
 		}
 	}
 }

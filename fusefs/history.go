@@ -12,7 +12,7 @@ import (
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
@@ -57,7 +57,7 @@ func (f *filesystem) lookupTimeTravel(
 	v := f.history.Viewer(ctx)
 	n, err := v.Enter(parent.Ino, name)
 	if err == nil {
-		err = f.historicalEntry(ctx, v, n, 0, out)
+		err = f.historicalEntry(ctx, v, n, out)
 		out.SetEntryTimeout(0) // the same name means another timestamp later
 	}
 	if err = index.Outcome(ctx, err); err == history.ErrOrdinaryName || history.IsVirtual(name) {
@@ -84,7 +84,7 @@ func (f *filesystem) lookupHistorical(ctx *vfs.Caller, dir *node, name string, o
 	if err != nil {
 		return err
 	}
-	err = f.historicalEntry(ctx, v, n, 0, out)
+	err = f.historicalEntry(ctx, v, n, out)
 	if dir.Kind == history.SnapshotsDir {
 		out.SetEntryTimeout(0) // another node may delete the snapshot and reuse its name
 	}
@@ -104,11 +104,10 @@ func (f *filesystem) listVirtual(ctx *vfs.Caller, dir *node) (lister, error) {
 }
 
 // historicalEntry authorizes the lookup of a node that is not live, fills the reply, and counts the
-// kernel's reference. id is that of a file handle, or 0.
-func (f *filesystem) historicalEntry(
-	ctx *vfs.Caller, v *history.Viewer, key history.Node, id nodeID, out *fuse.EntryOut,
-) error {
-	n, known := f.nodes.refHistorical(key, id)
+// kernel's reference.
+func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key history.Node, out *fuse.EntryOut) error {
+	known := f.nodes.has(key)
+	n := f.nodes.ref(key)
 	ctx.Impatient = true // as in liveEntry
 	a, err := f.attr(ctx, n, &out.Attr)
 	ctx.Impatient = false
@@ -135,8 +134,8 @@ func (f *filesystem) historicalEntry(
 	if n.Kind != history.Historical {
 		return nil
 	}
-	if t := key.Tree.Value(); !known && t.Snapshot != "" && key.Ino == t.Top {
-		f.renumberOpenFiles(t.Snapshot, key.At)
+	if t := key.Tree.Value(); t.SnapshotOf != 0 && key.Ino == t.Top && n.foundAs.Swap(out.Ino) != out.Ino {
+		f.renumberOpenFiles(t.SnapshotOf)
 	}
 	if dir {
 		out.SetEntryTimeout(historicalTTL)
@@ -146,11 +145,11 @@ func (f *filesystem) historicalEntry(
 	return nil
 }
 
-// renumberOpenFiles makes the kernel fetch the st_ino of files that are still open in earlier
-// snapshots with this name; see history.History.InoOf.
-func (f *filesystem) renumberOpenFiles(snapshot string, at hlc.Timestamp) {
+// renumberOpenFiles makes the kernel fetch the st_ino of files that are open in the snapshots of a
+// directory, one of which may have taken the name of another; see history.History.InoOf.
+func (f *filesystem) renumberOpenFiles(dir ids.Ino) {
 	for _, n := range f.handles.nodes() {
-		if n.Kind == history.Historical && n.At != at && n.Tree.Value().Snapshot == snapshot {
+		if n.Kind == history.Historical && n.Tree.Value().SnapshotOf == dir {
 			f.conn.InvalidateAttr(uint64(n.id))
 		}
 	}

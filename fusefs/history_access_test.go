@@ -85,6 +85,17 @@ func TestHistoryPermissions(t *testing.T) {
 	}
 }
 
+// HI2: a caller that starts below the name that leads into history needs the rights above that name too.
+func TestHistoryPermissionsAboveWorkingDirectory(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "install -d -g 2000 -m 750 a; mkdir -p a/b/c/d; echo secret >a/b/c/d/f; mkdir a/@snapshots/s; chmod 755 a")
+	for _, top := range []string{"a/b/@t=s", "a/b@t=s", "a/@snapshots/s/b"} {
+		m.expect(t, "cd "+top+"/c/d; "+asAnn, "ls; cat f", "f\nsecret")
+		m.expect(t, "cd "+top+"/c/d; "+asBob, "ls; cat f", "")
+		m.expect(t, asBob, "stat -c %n "+top+"/c "+top+"/c/d/f", "")
+	}
+}
+
 // HI2: names, attributes and link targets are protected like contents.
 func TestHistoryMetadataIsProtected(t *testing.T) {
 	testenv.NeedPrograms(t, "getfattr")

@@ -40,18 +40,15 @@ func (id nodeID) liveIno() ids.Ino {
 // The fields of a lasting ID, from the top:
 //
 //	2 bits   lastingTag
-//	3 bits   a counter, for when the kernel still has the node under the snapshot's previous name
 //	3 bits   the width of the inode number: minInoBits and 4 for each
-//	56 bits  the inode number, and in the remaining bits the end of history.Node.Fingerprint
+//	59 bits  the inode number, and in the remaining bits the end of history.Node.Fingerprint
 const (
 	lastingTag = 0b11 << 62
-	aliasShift = 59
-	widthShift = 56
-	maxAliases = 8
+	widthShift = 59
 	minInoBits = 20
 )
 
-// lastingID returns the first ID for a node that can be found again by its ID alone.
+// lastingID returns the ID of a node that can be found again by its ID alone.
 func lastingID(key history.Node) (_ nodeID, ok bool) {
 	hash, ok := key.Fingerprint()
 	width := (max(bits.Len64(uint64(key.Ino)), minInoBits) - minInoBits + 3) / 4
@@ -61,10 +58,10 @@ func lastingID(key history.Node) (_ nodeID, ok bool) {
 
 func (id nodeID) isLasting() bool { return id&lastingTag == lastingTag }
 
-// splitLasting returns the inode number in a lasting ID, and which of its bits are those of the fingerprint.
-func (id nodeID) splitLasting() (_ ids.Ino, mask uint64) {
+// lastingIno returns the inode number in a lasting ID.
+func (id nodeID) lastingIno() ids.Ino {
 	hashBits := widthShift - minInoBits - 4*(id>>widthShift&7)
-	return ids.Ino(id & (1<<widthShift - 1) >> hashBits), 1<<hashBits - 1
+	return ids.Ino(id & (1<<widthShift - 1) >> hashBits)
 }
 
 // node is a FUSE node: an inode that the kernel refers to by a nodeID. Lookups that produce the same
@@ -76,6 +73,9 @@ type node struct {
 	cached kcache.Inode
 	visits history.Visits
 	inode  atomic.Pointer[namespace.Inode] // of a historical node, once it has been read; it never changes
+	// The inode numbers in a snapshot change with its name. These are the node's own at its last LOOKUP
+	// and OPENDIR, which tell whether the kernel may have cached others.
+	foundAs, listedAs atomic.Uint64
 
 	// Guarded by nodeTable.mu.
 	lookups uint64        // the kernel's reference count
@@ -108,7 +108,7 @@ type nodeTable struct {
 	live  map[ids.Ino]*node
 	older map[ids.Ino][]*node    // earlier nodes of moved live directories
 	other map[nodeID]*node       // every node that cannot be found in live by its ID
-	byKey map[history.Node]*node // nodes that are not live; of several with one key, the newest
+	byKey map[history.Node]*node // nodes that are not live
 	// unlisted has the names of nodes in live directories that the kernel is about to search for; see export.go.
 	unlisted map[*node]kcache.Name
 	next     nodeID
@@ -319,7 +319,9 @@ func (t *nodeTable) get(key history.Node) *node {
 
 func (t *nodeTable) add(key history.Node) *node {
 	if key.Kind != history.Live {
-		return t.put(key, t.historicalID(key))
+		n := newNode(key, t.historicalID(key))
+		t.byKey[key], t.other[n.id] = n, n
+		return n
 	}
 	id := nodeID(key.Ino)
 	for t.other[id] != nil {
@@ -335,42 +337,11 @@ func (t *nodeTable) add(key history.Node) *node {
 
 // historicalID chooses the ID for a node that is not live.
 func (t *nodeTable) historicalID(key history.Node) nodeID {
-	if id, ok := lastingID(key); ok {
-		for range maxAliases {
-			if n := t.other[id]; n == nil || n.Node == key {
-				return id
-			}
-			id += 1 << aliasShift
-		}
+	if id, ok := lastingID(key); ok && t.other[id] == nil {
+		return id
 	}
 	t.next++
 	return t.next - 1
-}
-
-// put returns the node with an ID that is not live, and creates it with a key if there is none. Lookups
-// find that node from then on.
-func (t *nodeTable) put(key history.Node, id nodeID) *node {
-	n := t.other[id]
-	if n == nil {
-		n = newNode(key, id)
-	}
-	t.byKey[n.Node], t.other[id] = n, n
-	return n
-}
-
-// refHistorical is ref for a node that is not live, with the given ID unless that is 0. known reports whether
-// the node was in the table.
-func (t *nodeTable) refHistorical(key history.Node, id nodeID) (n *node, known bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if n = t.byKey[key]; n == nil || id != 0 && id != n.id {
-		if id == 0 {
-			id = t.historicalID(key)
-		}
-		n = t.put(key, id)
-	}
-	n.lookups++
-	return n, n.lookups > 1 || n.file().IsOpen()
 }
 
 // noteUnlisted records the name of a node in a live directory.
@@ -427,9 +398,7 @@ func (t *nodeTable) dropIfUnused(n *node) bool {
 		return false
 	case !n.live():
 		delete(t.unlisted, n)
-		if t.byKey[n.Node] == n {
-			delete(t.byKey, n.Node)
-		}
+		delete(t.byKey, n.Node)
 	case t.live[n.Ino] == n:
 		delete(t.live, n.Ino)
 	default:

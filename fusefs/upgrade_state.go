@@ -46,7 +46,7 @@ type savedNode struct {
 	Past    *savedKey // nil for a live node
 	Lookups uint64
 	Dentry  *kcache.Dentry
-	Newest  bool // the node is in nodeTable.live or nodeTable.byKey
+	Newest  bool // the node is in nodeTable.live, or is not live
 	MinSize int64
 	File    *vfs.SavedFile
 }
@@ -156,10 +156,8 @@ func (t *nodeTable) save(c *upgradeState) {
 	for _, n := range t.live {
 		add(n, true)
 	}
-	for _, n := range t.other {
-		if !n.live() {
-			add(n, t.byKey[n.Node] == n)
-		}
+	for _, n := range t.byKey {
+		add(n, true)
 	}
 }
 
@@ -237,7 +235,7 @@ func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
 		}
 		if !ok || t.byID(uint64(n.id)) != nil || n.live() && n.Ino != ino ||
 			!n.live() && (n.id&historicalBit == 0 || n.id >= t.next && !n.id.isLasting()) ||
-			saved.Newest && t.get(key) != nil {
+			(saved.Newest || !n.live()) && t.get(key) != nil {
 			return saved.ID, false
 		}
 		if n.lookups = saved.Lookups; saved.Dentry != nil {
@@ -246,8 +244,6 @@ func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
 		n.cached.RestoreMinSize(saved.MinSize)
 		n.file().Restore(saved.File)
 		switch {
-		case !n.live() && !saved.Newest:
-			t.other[n.id] = n
 		case !n.live():
 			t.byKey[key], t.other[n.id] = n, n
 		case !saved.Newest:

@@ -93,7 +93,7 @@ func TestLiveUpgrade(t *testing.T) {
 func sampleUpgradeState() upgradeState {
 	past := &savedKey{
 		Kind: history.Historical, At: 5, Parent: 2, Name: "not UTF-8: \xff",
-		Tree: history.Tree{LiveDir: 1, Route: "x@t=s", Top: 7, Snapshot: "s"},
+		Tree: history.Tree{LiveDir: 1, Route: "x@t=s", Top: 7, SnapshotOf: 1},
 	}
 	return upgradeState{
 		Mount: mountpoint.Mount{Path: "/m", Type: mountpoint.Type, Source: "s", ID: "9"},

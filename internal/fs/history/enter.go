@@ -35,7 +35,8 @@ func (v *Viewer) Enter(dir ids.Ino, name string) (Node, error) {
 	p, _, err := parseTimeTravelName(name, h.zone)
 	if err != nil || h.hasSnapshot(v.ctx, p.text) {
 		if s, unknown := h.findSnapshot(v.ctx, dir, p.base, p.text); vfs.KindOf(unknown) != errs.NotFound {
-			p.spec, p.anchored, tree.Snapshot, tree.SnapshotOf, err = Spec{At: s.At}, false, s.Name, s.Dir, unknown
+			p.spec, p.anchored, err = Spec{At: s.At}, false, unknown
+			tree.Route, tree.SnapshotOf = p.base+timePrefix, s.Dir
 		}
 	}
 	if err != nil {
@@ -110,14 +111,14 @@ func (h *History) resolveTime(v *Viewer, tree Tree, p timeTravelName) (at hlc.Ti
 			return at, nil
 		}
 	}
-	if p.spec.Version == 0 && !p.anchored && tree.Snapshot == "" {
+	if p.spec.Version == 0 && !p.anchored && tree.SnapshotOf == 0 {
 		if requested, err = h.timestampOf(p.spec, p.text, h.zone); err != nil {
 			return 0, err
 		}
 	}
 	key := resolutionKey{process: h.kernel.Process(v.ctx.Thread), dir: tree.LiveDir, name: tree.Route}
 	retained := h.store.Retained(v.ctx)
-	if tree.Snapshot != "" || namespace.Preserved(h.store.Applied(v.ctx, ids.Namespace), requested) {
+	if tree.SnapshotOf != 0 || namespace.Preserved(h.store.Applied(v.ctx, ids.Namespace), requested) {
 		retained = retained.With(requested) // outside of a snapshot's tree, reads fail rather than show another moment
 	} else {
 		retained = retained.With(h.snapshotsOver(v.ctx, tree.LiveDir, p.base)...)

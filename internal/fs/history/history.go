@@ -51,6 +51,7 @@ type History struct {
 	kernel Kernel
 	log    *slog.Logger
 	rules  *ruleTable
+	names  snapshotNames
 }
 
 // New returns the history of a mount. The caller must pass on changes with NamespaceChanged, and call

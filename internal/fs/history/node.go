@@ -2,7 +2,6 @@ package history
 
 import (
 	"hash/fnv"
-	"strings"
 	"unique"
 
 	"dfs/internal/index"
@@ -44,15 +43,16 @@ const inoBit = 1 << 63
 // route.
 type Tree struct {
 	LiveDir ids.Ino // the live directory in which Route starts
-	// Route is the path from LiveDir to Top: "@t=T", "NAME@t=T", "@history/NAME/T" or
-	// "@snapshots/NAME".
+	// Route is the path from LiveDir to Top: "@t=T", "NAME@t=T", "@history/NAME/T" or "@snapshots/".
+	// It leaves out the name of a snapshot, so that nodes stay the same when that is renamed.
 	Route      string
 	Top        ids.Ino
-	Snapshot   string  // the snapshot that Route names, if any
-	SnapshotOf ids.Ino // the directory that has it
+	SnapshotOf ids.Ino // the directory whose snapshot the path has named, or 0
 }
 
-func (t Tree) inSnapshots() bool { return strings.HasPrefix(t.Route, snapshotsName+"/") }
+const snapshotsRoute = snapshotsName + "/"
+
+func (t Tree) inSnapshots() bool { return t.Route == snapshotsRoute }
 
 // node returns the tree's top, which was called name in the directory parent.
 func (t Tree) node(at hlc.Timestamp, parent ids.Ino, name string) Node {
@@ -99,16 +99,13 @@ func virtualIno(n Node) uint64 {
 }
 
 // historicalInoOf returns the st_ino of a historical node (HI5). In a snapshot it derives from the
-// name, so that backup tools recognize files in tonight's "backup" from last night's. A tree that
-// is still in use when another snapshot takes its name reverts to numbers derived from its
-// timestamp.
+// name, so that backup tools recognize files in tonight's "backup" from last night's. A removed snapshot
+// that is still in use when another takes its name reverts to numbers derived from its timestamp.
 func (h *History) historicalInoOf(ctx index.Scope, n Node) uint64 {
-	if t := n.Tree.Value(); t.Snapshot != "" {
-		if s, err := h.snapshotOf(ctx, n); err != nil || s.At == n.At {
-			hash := fnv.New64a()
-			hash.Write([]byte(t.Snapshot))
-			return historicalIno(n.Ino, hash.Sum64()^mix(uint64(t.SnapshotOf)))
-		}
+	if s := h.snapshotOf(ctx, n); s.Name != "" {
+		hash := fnv.New64a()
+		hash.Write([]byte(s.Name))
+		return historicalIno(n.Ino, hash.Sum64()^mix(uint64(s.Dir)))
 	}
 	return historicalIno(n.Ino, uint64(n.At))
 }

@@ -30,25 +30,21 @@ func (n Node) Fingerprint() (hash uint64, ok bool) {
 	for _, number := range [...]uint64{uint64(n.At), uint64(n.Ino), uint64(n.Parent), uint64(t.LiveDir), uint64(t.Top)} {
 		hash = mix(hash ^ number)
 	}
-	for _, text := range [...]string{strings.TrimSuffix(t.Route, t.Snapshot), "/", n.Name} {
+	for _, text := range [...]string{t.Route, "/", n.Name} {
 		for i := range len(text) {
 			hash = mix(hash ^ uint64(text[i]))
 		}
 	}
-	return hash&^momentMask | mix(uint64(n.At))&momentMask, t.Snapshot != ""
+	return hash&^momentMask | mix(uint64(n.At))&momentMask, t.SnapshotOf != 0
 }
 
-// Recall returns the node of an inode whose Fingerprint agrees with hash in the bits of mask, which must include
-// the lowest eight. It fails with errs.Stale if there is none. The caller must Authorize the result.
-func (v *Viewer) Recall(ino ids.Ino, hash, mask uint64) (Node, error) {
+// Recall returns a node of an inode that matches, among those whose Fingerprint ends in the byte last. It fails
+// with errs.Stale if there is none. The caller must Authorize the result.
+func (v *Viewer) Recall(ino ids.Ino, last byte, matches func(Node) bool) (Node, error) {
 	h := v.history
 	now, err := v.Latest()
 	if err != nil {
 		return Node{}, err
-	}
-	matches := func(n Node) bool {
-		own, _ := n.Fingerprint()
-		return (own^hash)&mask == 0
 	}
 	if n := (Node{Kind: SnapshotsDir, Ino: ino}); matches(n) {
 		inode, _ := namespace.Stat(now, ino)
@@ -57,7 +53,7 @@ func (v *Viewer) Recall(ino ids.Ino, hash, mask uint64) (Node, error) {
 		}
 	}
 	for _, s := range namespace.AllSnapshots(now) {
-		if (mix(uint64(s.At))^hash)&momentMask != 0 {
+		if byte(mix(uint64(s.At))) != last {
 			continue
 		}
 		then, err := h.reads.NamespaceAt(v.ctx, s.At)
@@ -97,11 +93,11 @@ func nodesAt(now index.Reader, s namespace.SnapshotInfo, path []namespace.PathSt
 			all[i] = all[i].Child(step.Name, step.Ino)
 		}
 		enter := func(live ids.Ino, base, prefix string) {
-			t := Tree{LiveDir: live, Route: base + prefix + s.Name, Top: step.Ino, Snapshot: s.Name, SnapshotOf: s.Dir}
+			t := Tree{LiveDir: live, Route: base + prefix, Top: step.Ino, SnapshotOf: s.Dir}
 			all = append(all, t.node(s.At, parent, base))
 		}
 		if step.Ino == s.Dir || parent == 0 {
-			enter(step.Ino, "", snapshotsName+"/")
+			enter(step.Ino, "", snapshotsRoute)
 		}
 		here := []ids.Ino{step.Ino}
 		for _, live := range above {
@@ -125,9 +121,9 @@ func (h *History) Above(ctx index.Scope, n Node) (_ Node, name string, _ error) 
 	}
 	t := n.Tree.Value()
 	if n.IsSnapshotDir() {
-		return Node{Kind: SnapshotsDir, Ino: t.LiveDir}, t.Snapshot, nil
+		return Node{Kind: SnapshotsDir, Ino: t.LiveDir}, h.snapshotOf(ctx, n).Name, nil
 	} else if n.Ino == t.Top {
-		return Node{Ino: t.LiveDir}, t.Route, nil
+		return Node{Ino: t.LiveDir}, t.Route + h.snapshotOf(ctx, n).Name, nil
 	}
 	then, err := h.reads.NamespaceAt(ctx, n.At)
 	if err != nil {
@@ -138,7 +134,7 @@ func (h *History) Above(ctx index.Scope, n Node) (_ Node, name string, _ error) 
 	if dir.Ino != t.Top {
 		dir.Name = namespace.DirName(then, dir.Parent, dir.Ino)
 	} else if !t.inSnapshots() {
-		dir.Name = strings.TrimSuffix(t.Route, timePrefix+t.Snapshot)
+		dir.Name = strings.TrimSuffix(t.Route, timePrefix)
 	}
 	return dir, n.Name, nil
 }

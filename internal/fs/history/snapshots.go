@@ -94,7 +94,7 @@ func (h *History) SnapshotsChanged(r index.Reader, dir ids.Ino) hlc.Timestamp {
 
 // snapshotNode returns the entry of dir/@snapshots for a snapshot.
 func (h *History) snapshotNode(ctx index.Scope, dir ids.Ino, s namespace.SnapshotInfo) (Node, error) {
-	tree := Tree{LiveDir: dir, Route: snapshotsName + "/" + s.Name, Top: dir, Snapshot: s.Name, SnapshotOf: s.Dir}
+	tree := Tree{LiveDir: dir, Route: snapshotsRoute, Top: dir, SnapshotOf: s.Dir}
 	if dir == h.root {
 		return tree.node(s.At, 0, ""), nil
 	}
@@ -106,12 +106,6 @@ func (h *History) snapshotNode(ctx index.Scope, dir ids.Ino, s namespace.Snapsho
 	return tree.node(s.At, parent, ""), err
 }
 
-// snapshotOf returns the snapshot that now has the name by which a historical node was reached.
-func (h *History) snapshotOf(ctx index.Scope, n Node) (namespace.SnapshotInfo, error) {
-	t := n.Tree.Value()
-	return namespace.FindSnapshot(h.store.Applied(ctx, ids.Namespace), t.SnapshotOf, t.Snapshot)
-}
-
 // ApplySnapshotAttr makes @snapshots/NAME look like the directory that mkdir(2) asked for: it has
 // that owner and mode, the time of the call, and no ACL. The directory's own permissions still apply to
 // the contents (Viewer.Authorize).
@@ -119,7 +113,7 @@ func (h *History) ApplySnapshotAttr(ctx index.Scope, n Node, root *namespace.Ino
 	if !n.IsSnapshotDir() {
 		return
 	}
-	if s, err := h.snapshotOf(ctx, n); err == nil && s.At == n.At && s.Attr.Mode != 0 {
+	if s := h.snapshotOf(ctx, n); s.Attr.Mode != 0 {
 		root.Mode, root.UID, root.GID = s.Attr.Mode, s.Attr.UID, s.Attr.GID
 	}
 	root.Atime, root.Mtime, root.Ctime, root.Btime = int64(n.At), int64(n.At), int64(n.At), int64(n.At)

@@ -88,7 +88,7 @@ func (v *Viewer) reenter(n Node, w *linkWalk) (string, error) {
 
 // nameOfMoment returns a name that leads from a live directory to exactly the timestamp of n.
 func (v *Viewer) nameOfMoment(n Node, dir ids.Ino) string {
-	if name := n.Tree.Value().Snapshot; name != "" {
+	if name := v.history.snapshotOf(v.ctx, n).Name; name != "" {
 		if s, _ := v.history.findSnapshot(v.ctx, dir, "", name); s.At == n.At {
 			return timePrefix + name
 		}

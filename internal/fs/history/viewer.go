@@ -179,6 +179,12 @@ func (v *Viewer) Authorize(n Node, want namespace.Right) error {
 	if n.Ino != t.Top {
 		parent.checked, parent.checkedAbove = n.Parent != t.Top || !t.inSnapshots(), true
 	}
+	// A file handle or an inherited working directory bypasses the top, so each open checks that again.
+	if n.Ino != t.Top && want != 0 {
+		if err := v.check(searchKey{dir: t.Top, at: n.At, checked: !t.inSnapshots()}, inodeUse{}); err != nil {
+			return err
+		}
+	}
 	return v.check(parent, inodeUse{ino: n.Ino, name: n.Name, want: want, checked: !n.IsSnapshotDir()})
 }
 
