@@ -39,6 +39,9 @@ func (cs *callServer) inspectCaller(thread, uid uint32, dir *node) (command.Call
 	} else if slices.ContainsFunc(open, func(m mountpoint.Mount) bool { return m.Idmapped }) {
 		return c, errIdmapped
 	}
+	for _, m := range open {
+		c.Covered = append(c.Covered, m.Covered...)
+	}
 	switch {
 	case cs.cfg.ReadOnly || slices.ContainsFunc(open, func(m mountpoint.Mount) bool { return m.ReadOnly }):
 		c.ReadOnly = errReadOnlyMount

@@ -98,6 +98,30 @@ func TestRestoreAsRootOfContainer(t *testing.T) {
 	}
 }
 
+// A restore of a volume does not change the part that is mounted read-only within it.
+func TestRestoreAboveReadOnlyMount(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir -p ../view vol/ro vol/rw; echo old | tee vol/ro/f vol/rw/f vol/rose")
+	then := m.moment(t)
+	defer m.sh(t, "umount -l ../view")
+	m.sh(t, "mount --bind --make-private vol ../view; cd ../view; mount -o bind,ro ro ro; mount --bind rw rw")
+	view := mountcall.Mount{Dir: filepath.Join(filepath.Dir(m.dir), "view")}
+	for _, c := range []struct {
+		change string
+		want   errs.Kind
+	}{
+		{"echo new | tee rose rw/f", errs.OK},
+		{"echo new >ro/f", errs.NotPermitted},
+	} {
+		m.sh(t, "cd vol; "+c.change)
+		_, err := mountcall.Restore.Do(t.Context(), view, mountcall.RestoreRequest{Path: ".", At: then})
+		if errs.KindOf(err) != c.want {
+			t.Errorf("restore after %s: %v, want %v", c.change, err, c.want)
+		}
+	}
+	m.expect(t, "", "cd vol; cat rose rw/f ro/f", "old\nold\nnew")
+}
+
 // Capabilities decide who may take and remove the snapshots of another user, not the user ID 0.
 func TestSnapshotsGoByCapabilities(t *testing.T) {
 	m := mount(t)

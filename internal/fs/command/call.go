@@ -29,6 +29,7 @@ type Caller struct {
 	UID      uint32          // the filesystem user ID, as it is stored
 	Creds    vfs.Credentials // as of the end of the request
 	ReadOnly error           // why the call may change nothing, or nil
+	Covered  []string        // the paths from Root, with a leading slash, that other mounts hide from the caller
 }
 
 // ErrUnknownMount is the Caller.ReadOnly of a caller that may have come through a read-only mount.

@@ -58,20 +58,5 @@ func (c *Call) admitPurger(p Purger) (dir string, _ error) {
 		return "", hint.Add(errs.New(errs.AccessDenied, "a mount that is confined to a directory may not purge"),
 			"run dfs purge on a node")
 	}
-	r, err := c.Reads.Latest(c.Ctx, ids.Namespace)
-	if err != nil {
-		return "", err
-	}
-	steps, err := namespace.Path(r, c.Root, c.Dir)
-	if err != nil {
-		return "", err
-	}
-	dir = "."
-	for _, step := range steps[1:] {
-		if step.Name == "" {
-			return "", errs.New(errs.NotFound, "the directory has been removed")
-		}
-		dir = path.Join(dir, step.Name)
-	}
-	return dir, nil
+	return c.dirPath()
 }

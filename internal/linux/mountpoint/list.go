@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,6 +25,10 @@ type Mount struct {
 
 	Device             string // "MAJOR:MINOR"; all mounts of one filesystem have the same
 	ReadOnly, Idmapped bool   // of this mount
+
+	// Covered has the paths on which other mounts hide this one, from the root of its filesystem and with a
+	// leading slash. A writable bind mount of a path onto itself hides nothing.
+	Covered []string
 }
 
 // List returns the mounts visible to this process, in mount order. A later mount hides an earlier
@@ -51,12 +56,22 @@ func parse(r io.Reader) ([]Mount, error) {
 		return nil, err
 	}
 	mounts := make([]Mount, len(infos))
+	byID := make(map[int]int, len(infos))
 	for i, m := range infos {
+		byID[m.ID] = i
 		options := strings.Split(m.Options, ",")
 		mounts[i] = Mount{
 			Path: m.Mountpoint, Type: m.FSType, Source: m.Source, ID: strconv.Itoa(m.ID),
 			Device:   fmt.Sprintf("%d:%d", m.Major, m.Minor),
 			ReadOnly: slices.Contains(options, "ro"), Idmapped: slices.Contains(options, "idmapped"),
+		}
+	}
+	for i, m := range infos {
+		if p, ok := byID[m.Parent]; ok && p != i {
+			path := filepath.Join(infos[p].Root, strings.TrimPrefix(m.Mountpoint, infos[p].Mountpoint))
+			if mounts[i].Device != mounts[p].Device || m.Root != path || mounts[i].ReadOnly {
+				mounts[p].Covered = append(mounts[p].Covered, path)
+			}
 		}
 	}
 	return mounts, nil
