@@ -25,7 +25,7 @@ import (
 func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) error {
 	n := f.nodes.find(id)
 	if n != nil && !n.live() {
-		return f.historicalEntry(ctx, f.history.Viewer(ctx), n.Node, out)
+		return f.historicalEntry(ctx, f.history.Viewer(ctx), nil, n.Node, out)
 	}
 	if id := nodeID(id); id.isLasting() {
 		vfs.WillWait(ctx)
@@ -37,7 +37,7 @@ func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) 
 		if err != nil {
 			return err
 		}
-		return f.historicalEntry(ctx, v, key, out)
+		return f.historicalEntry(ctx, v, nil, key, out)
 	}
 	r, err := f.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
@@ -110,7 +110,7 @@ func (f *filesystem) lookupHistoricalParent(ctx *vfs.Caller, n *node, out *fuse.
 	}
 	v := f.history.Viewer(ctx)
 	if parent.Kind != history.Live {
-		return f.historicalEntry(ctx, v, parent, out)
+		return f.historicalEntry(ctx, v, nil, parent, out)
 	}
 	r, err := f.reads.Latest(ctx, ids.Namespace)
 	if err != nil {

@@ -57,7 +57,7 @@ func (f *filesystem) lookupTimeTravel(
 	v := f.history.Viewer(ctx)
 	n, err := v.Enter(parent.Ino, name)
 	if err == nil {
-		err = f.historicalEntry(ctx, v, n, out)
+		err = f.historicalEntry(ctx, v, nil, n, out)
 		out.SetEntryTimeout(0) // the same name means another timestamp later
 	}
 	if err = index.Outcome(ctx, err); err == history.ErrOrdinaryName || history.IsVirtual(name) {
@@ -80,15 +80,23 @@ func (f *filesystem) lookupHistorical(ctx *vfs.Caller, dir *node, name string, o
 		vfs.WillWait(ctx)
 	}
 	v := f.history.Viewer(ctx)
-	n, err := v.Lookup(dir.Node, name)
+	n, err := findHistorical(v, dir, name)
 	if err != nil {
 		return err
 	}
-	err = f.historicalEntry(ctx, v, n, out)
+	err = f.historicalEntry(ctx, v, dir, n, out)
 	if dir.Kind == history.SnapshotsDir {
 		out.SetEntryTimeout(0) // another node may delete the snapshot and reuse its name
 	}
 	return err
+}
+
+// findHistorical is history.Viewer.Lookup, but does not read the same entry twice in a row.
+func findHistorical(v *history.Viewer, dir *node, name string) (history.Node, error) {
+	if last := dir.lastFound.Load(); last != nil && last.Name == name {
+		return last.Node, nil
+	}
+	return v.Lookup(dir.Node, name)
 }
 
 // listVirtual returns a lister for a virtual directory.
@@ -104,8 +112,10 @@ func (f *filesystem) listVirtual(ctx *vfs.Caller, dir *node) (lister, error) {
 }
 
 // historicalEntry authorizes the lookup of a node that is not live, fills the reply, and counts the
-// kernel's reference.
-func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key history.Node, out *fuse.EntryOut) error {
+// kernel's reference. parent is the directory of the lookup if that is not live, and otherwise nil.
+func (f *filesystem) historicalEntry(
+	ctx *vfs.Caller, v *history.Viewer, parent *node, key history.Node, out *fuse.EntryOut,
+) error {
 	known := f.nodes.has(key)
 	n := f.nodes.ref(key)
 	ctx.Impatient = true // as in liveEntry
@@ -123,8 +133,9 @@ func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key his
 	if err == nil && !(known && dir) {
 		err = v.Authorize(key, 0)
 	}
-	if err == nil && !dir && !out.IsSymlink() {
-		err = answerAccess(ctx, v, key, false)
+	// The GETATTR of the parent, just before, has usually shown which system call this is.
+	if err == nil && !dir && !out.IsSymlink() && (parent == nil || parent.walker.Load() != ctx.Thread) {
+		err = answerAccess(proc.SyscallOf(ctx.Thread), v, key, false)
 	}
 	if err = index.Outcome(ctx, err); err != nil {
 		f.nodes.forget(uint64(n.id), 1)
@@ -133,6 +144,9 @@ func (f *filesystem) historicalEntry(ctx *vfs.Caller, v *history.Viewer, key his
 	out.NodeId, out.Generation = uint64(n.id), f.generation(n)
 	if n.Kind != history.Historical {
 		return nil
+	}
+	if parent != nil && parent.Kind == history.Historical {
+		parent.lastFound.Store(n)
 	}
 	if t := key.Tree.Value(); t.SnapshotOf != 0 && key.Ino == t.Top && n.foundAs.Swap(out.Ino) != out.Ino {
 		f.renumberOpenFiles(t.SnapshotOf)
@@ -166,13 +180,18 @@ func (f *filesystem) authorizeStat(ctx *vfs.Caller, n *node, attr *fuse.Attr) (v
 	if err := v.Authorize(n.Node, 0); err != nil && vfs.KindOf(err) != errs.Stale {
 		return 0, err
 	}
-	return 0, answerAccess(ctx, v, n.Node, true)
+	in := proc.SyscallOf(ctx.Thread)
+	if in.AccessMode() == 0 {
+		n.walker.Store(ctx.Thread)
+	} else {
+		n.walker.Store(0)
+	}
+	return 0, answerAccess(in, v, n.Node, true)
 }
 
 // answerAccess completes access(2) for a node that is not live. The kernel decides from the mode,
 // and the mode keeps its write bits so that restored copies have them.
-func answerAccess(ctx *vfs.Caller, v *history.Viewer, key history.Node, dir bool) error {
-	in := proc.SyscallOf(ctx.Thread)
+func answerAccess(in proc.Syscall, v *history.Viewer, key history.Node, dir bool) error {
 	switch mode := in.AccessMode(); {
 	case key.Kind == history.SnapshotsDir:
 	case mode&unix.W_OK != 0 && !(dir && in.Climbs()): // ".." may lead back to a live directory

@@ -111,7 +111,7 @@ func TestHistoryMetadataIsProtected(t *testing.T) {
 	const probe = "ls -m @t=s/d; stat -c %h @t=s/d/kept @t=s/d/sub; readlink @t=s/d/link; " + xattr
 	m.expect(t, asBob, probe, "kept, link, sub\n1\n2\ntarget\nvalue")
 	m.sh(t, "chmod 600 d/kept")
-	m.expect(t, asBob, xattr+"; test -r @t=s/d/kept && echo readable", "")
+	m.expect(t, asBob, xattr+"; test -e @t=s/d/kept && test -r @t=s/d/kept && echo readable", "")
 
 	ino := ids.Ino(stat(t, filepath.Join(m.dir, "d")).Ino)
 	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.SetAttr{

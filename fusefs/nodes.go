@@ -76,6 +76,10 @@ type node struct {
 	// The inode numbers in a snapshot change with its name. These are the node's own at its last LOOKUP
 	// and OPENDIR, which tell whether the kernel may have cached others.
 	foundAs, listedAs atomic.Uint64
+	// Of a historical directory: the last thread to pass through it, unless that was in access(2), and the last
+	// entry found in it. Programs look up a name twice in a row, for stat(2) and open(2).
+	walker    atomic.Uint32
+	lastFound atomic.Pointer[node]
 
 	// Guarded by nodeTable.mu.
 	lookups uint64        // the kernel's reference count

@@ -2,6 +2,7 @@ package history
 
 import (
 	"log/slog"
+	"sync"
 	"time"
 
 	"dfs/internal/fs/vfs"
@@ -52,6 +53,7 @@ type History struct {
 	log    *slog.Logger
 	rules  *ruleTable
 	names  snapshotNames
+	passes sync.Map // its keys are of type pass
 }
 
 // New returns the history of a mount. The caller must pass on changes with NamespaceChanged, and call

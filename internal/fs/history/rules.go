@@ -67,13 +67,19 @@ const (
 	MaxDepth = 1 << 14
 )
 
+// cached returns the result of search, if that is known.
+func (t *ruleTable) cached(key searchKey) (_ searchRules, ok bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s, ok := t.cache[key]
+	return s, ok && s.changes == t.changes.Load()
+}
+
 // search returns the rules for a directory. then is the namespace at key.at.
 func (t *ruleTable) search(ctx index.Scope, then index.Reader, key searchKey, depth int) (searchRules, error) {
 	changes := t.changes.Load()
-	t.mu.Lock()
-	s, ok := t.cache[key]
-	t.mu.Unlock()
-	if ok && s.changes == changes {
+	s, ok := t.cached(key)
+	if ok {
 		return s, nil
 	}
 	inode, err := namespace.Stat(then, key.dir)

@@ -2,6 +2,7 @@ package history
 
 import (
 	"slices"
+	"time"
 
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
@@ -99,6 +100,9 @@ func (v *Viewer) check(key searchKey, u inodeUse) error {
 	if _, err := v.Latest(); err != nil {
 		return err
 	}
+	if s, ok := v.history.rules.cached(key); ok && len(s.rules) == 0 && u.want == 0 {
+		return nil // the usual case, which needs no reader
+	}
 	then, err := v.history.reads.AsOf(v.ctx, ids.Namespace, key.at)
 	if err != nil {
 		return err
@@ -179,13 +183,39 @@ func (v *Viewer) Authorize(n Node, want namespace.Right) error {
 	if n.Ino != t.Top {
 		parent.checked, parent.checkedAbove = n.Parent != t.Top || !t.inSnapshots(), true
 	}
-	// A file handle or an inherited working directory bypasses the top, so each open checks that again.
 	if n.Ino != t.Top && want != 0 {
-		if err := v.check(searchKey{dir: t.Top, at: n.At, checked: !t.inSnapshots()}, inodeUse{}); err != nil {
+		if err := v.checkTop(t, n.At); err != nil {
 			return err
 		}
 	}
 	return v.check(parent, inodeUse{ino: n.Ino, name: n.Name, want: want, checked: !n.IsSnapshotDir()})
+}
+
+// A pass says that a thread has passed checkTop.
+type pass struct {
+	thread, uid, gid uint32
+	top              searchKey
+}
+
+// passTTL is how long a pass counts. It spares a program in a private directory the reading of its credentials
+// for every file. It covers only historical permissions, which do not change, so the thread could just have
+// opened the file anyway.
+const passTTL = 100 * time.Millisecond
+
+// checkTop checks the way into a tree once more when something in it is opened, because a file handle or an
+// inherited working directory bypasses that.
+func (v *Viewer) checkTop(t Tree, at hlc.Timestamp) error {
+	passes, top := &v.history.passes, searchKey{dir: t.Top, at: at, checked: !t.inSnapshots()}
+	p := pass{v.ctx.Thread, v.ctx.UID, v.ctx.GID, top}
+	if _, ok := passes.Load(p); ok {
+		return nil
+	}
+	err := index.Outcome(v.ctx, v.check(top, inodeUse{}))
+	if err == nil && v.creds != nil && p.thread != 0 {
+		passes.Store(p, true)
+		time.AfterFunc(passTTL, func() { passes.Delete(p) })
+	}
+	return err
 }
 
 // Reachable removes the bindings that the caller could not look up at any retained timestamp.
