@@ -66,6 +66,10 @@ func Resolve(path string) (Target, error) {
 	if path == "" {
 		return Target{}, hint.Add(errs.New(errs.Invalid, "the path is empty"), hintMounted)
 	}
+	mounts, err := mountpoint.List()
+	if err != nil {
+		return Target{}, hint.Add(err, "the commands need /proc, also in a chroot: mount -t proc proc /proc")
+	}
 	full := path
 	if !filepath.IsAbs(path) {
 		cwd, err := os.Readlink("/proc/self/cwd") // unlike getcwd(3), also if it was removed
@@ -76,10 +80,6 @@ func Resolve(path string) (Target, error) {
 			cwd = strings.TrimSuffix(cwd, " (deleted)")
 		}
 		full = cwd + "/" + path
-	}
-	mounts, err := mountpoint.List()
-	if err != nil {
-		return Target{}, err
 	}
 	if !slices.ContainsFunc(mounts, func(m mountpoint.Mount) bool { return m.Path == "/" }) && isDFS("/") {
 		mounts = append(mounts, mountpoint.Mount{Path: "/", Type: mountpoint.Type}) // after chroot(2), it is not listed
