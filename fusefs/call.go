@@ -209,7 +209,8 @@ func (cs *callServer) sendCall(ctx *vfs.Caller, in *fuse.IoctlIn, h *handle, pag
 	if s.proof != nil {
 		s.proof.complete(&caller)
 	}
-	c := cs.commands.NewCall(cs.fs.Callers.New(s.ctx, s.ctx.Done(), vfs.Origin{UID: caller.UID}), caller, s.send)
+	origin := vfs.Origin{UID: caller.UID, Process: ctx.Author().Process}
+	c := cs.commands.NewCall(cs.fs.Callers.New(s.ctx, s.ctx.Done(), origin), caller, s.send)
 	s.running.Add(1)
 	cs.fs.Tasks.Start(func() {
 		defer s.running.Done()

@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 
@@ -107,5 +108,18 @@ func TestRestoreOfHistoricalPath(t *testing.T) {
 		if must(t, err); read(t, m.dir+"/"+to) != read(t, source) {
 			t.Errorf("%s was restored as %q", source, read(t, m.dir+"/"+to))
 		}
+	}
+}
+
+// An undelete tells one command's removals from another's by their process.
+func TestRestoreRecordsItsProcess(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "touch f && rm f")
+	target := mountcall.Target{Mount: mountcall.Mount{Dir: m.dir}, Path: "f"}
+	_, err := commands.Restore(t.Context(), target, commands.RestoreOptions{})
+	must(t, err)
+	log, err := commands.Log(t.Context(), target, commands.LogOptions{Limit: 1})
+	if err != nil || log.Events[0].Author.Process != uint32(os.Getpid()) {
+		t.Errorf("%+v, %v", log.Events, err)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/command/commandtest"
+	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -54,6 +55,11 @@ func TestLog(t *testing.T) {
 		{"write f 1; ln f g", "g", "added g"},
 		{"mkdir d; write d/f 1; write out 2; mv out d/in; mv d/f f", "d",
 			"added d; added d/f; added d/in; removed d/f"},
+		// The log has everything that has had the path.
+		{"write f 1; write g 2; rm f; mv g f", "f", "added f; added g; removed f; renamed g f"},
+		{"write f 1; rm f; mkdir f", "f", "added f; removed f; added f"},
+		{"mkdir f; write f/g 1; rm f/g; rm f; write f 2", "f", "added f; added f/g; removed f/g; removed f; added f"},
+		{"mkdir d; mkdir e; write d/f 1; mv d old; mv e d", "d", "added d; added e; added d/f; removed d; renamed e d"},
 		{"write f 1", "g", errs.NotFound.Error()},
 	} {
 		s := commandtest.NewStore(t)
@@ -61,6 +67,20 @@ func TestLog(t *testing.T) {
 		if got := logText(commandtest.Call(t, s, 0), mountcall.LogRequest{Path: c.path}); got != c.want {
 			t.Errorf("%s; log %s:\n got %s\nwant %s", c.script, c.path, got, c.want)
 		}
+	}
+}
+
+// What happens outside of an interval hides no event within it.
+func TestLogOfInterval(t *testing.T) {
+	s := commandtest.NewStore(t)
+	since := s.Run(t, "write f 1")
+	read := contents.Access{Ino: s.InoAt(t, "f"), At: int64(s.Run(t, "chmod f 600")) + 1}
+	s.Must(s.DataShard(read.Ino), contents.Touch{Files: []contents.Access{read}}.Encode())
+	until := s.Run(t, "mv f g")
+	s.Run(t, "write f 2")
+	got := logText(commandtest.Call(t, s, 0), mountcall.LogRequest{Path: "f", Since: since + 1, Until: until})
+	if want := "changed f; renamed f g"; got != want {
+		t.Errorf("got %s, want %s", got, want)
 	}
 }
 

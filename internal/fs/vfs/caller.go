@@ -1,6 +1,7 @@
 package vfs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -43,6 +44,8 @@ type Caller struct {
 type Origin struct {
 	Request uint64 // the kernel's request ID
 	Thread  uint32 // 0 if the mount cannot see the thread
+	// Process is set instead of Thread for a command, which outlasts the request that starts it.
+	Process uint32
 	// UID and GID are the filesystem IDs. Kernels that support idmapped mounts send them only with
 	// requests that create an inode. Otherwise they are ids.UnknownUID.
 	UID, GID uint32
@@ -80,7 +83,7 @@ func (cs *Callers) New(mount context.Context, signal <-chan struct{}, o Origin) 
 
 // Author returns the author of the changes that the caller makes, which dfs log shows.
 func (c *Caller) Author() ids.Author {
-	a := ids.Author{Node: c.from.Store.Self(), UID: c.UID, Process: c.from.Threads.Process(c.Thread)}
+	a := ids.Author{Node: c.from.Store.Self(), UID: c.UID, Process: cmp.Or(c.Process, c.from.Threads.Process(c.Thread))}
 	if a.UID == ids.UnknownUID {
 		if c.author.Load() == 0 {
 			c.author.Store(1 + uint64(c.from.Threads.UID(c.Thread)))
