@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/cli/history"
@@ -169,15 +170,18 @@ func (s *scenario) undelete(name string) {
 		stopLogger = s.startLogger(logName)
 	}
 	old, mount := s.read(), s.anyMount()
-	since, err := mountcall.ResolveTime(s.t.Context(), s.target(mount, "."), "")
-	s.must(err)
+	var o history.RestoreOptions
+	if name == "in" {
+		time.Sleep(time.Duration(mountcall.CommandPause)) // or earlier removals would count as steps of the same script
+	} else {
+		o.Since = s.steps[len(s.steps)-1].at
+	}
 	run(s.t, s.mounts[mount], "rm", "-r", name)
 	written := stopLogger()
 	s.record(step{what: "rm -r " + name, mount: mount, compound: true, tree: s.read()})
 
-	// Without Since, removals of the second before would count as steps of the same script.
 	before, want, mount := s.tree(), old.below(name), s.anyMount()
-	s.restore(mount, name, history.RestoreOptions{Since: since})
+	s.restore(mount, name, o)
 	s.record(step{what: "undelete " + name, mount: mount, compound: true, tree: s.read()})
 	if log, ok := s.tree()[logName]; ok && strings.HasPrefix(log.data, old[logName].data) &&
 		strings.HasPrefix(written, log.data) {

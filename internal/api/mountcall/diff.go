@@ -9,6 +9,7 @@ var Diff = Call[DiffRequest, DiffReply]{Method: "diff", Repeatable: true}
 type DiffRequest struct {
 	Path     string
 	From, To hlc.Timestamp
+	Followed int // see Target.Followed
 }
 
 // DiffReply is a part of the result of Diff.

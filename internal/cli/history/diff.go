@@ -16,7 +16,8 @@ func Diff(ctx context.Context, t mountcall.Target, from, to hlc.Timestamp) (moun
 		all.Expired = append(all.Expired, part.Expired...)
 		return nil
 	}
-	last, err := mountcall.Diff.Stream(ctx, t.Mount, mountcall.DiffRequest{Path: t.Path, From: from, To: to}, add)
+	req := mountcall.DiffRequest{Path: t.Path, From: from, To: to, Followed: t.Followed()}
+	last, err := mountcall.Diff.Stream(ctx, t.Mount, req, add)
 	if err != nil {
 		return mountcall.DiffReply{}, err
 	}

@@ -27,6 +27,7 @@ import (
 type treeDiff struct {
 	c        *command.Call
 	from, to diffSide
+	followed int // see mountcall.DiffRequest
 	changed  *inodeFilter
 	result   mountcall.DiffReply
 }
@@ -65,7 +66,7 @@ func Diff(c *command.Call, req mountcall.DiffRequest) (reply mountcall.DiffReply
 		return reply, err
 	}
 	d := &treeDiff{
-		c: c, from: diffSide{at: req.From}, to: diffSide{at: req.To},
+		c: c, from: diffSide{at: req.From}, to: diffSide{at: req.To}, followed: req.Followed,
 		changed: newInodeFilter(c, min(req.From, req.To), max(req.From, req.To)),
 	}
 	err = d.run(req.Path)
@@ -131,7 +132,7 @@ func (d *treeDiff) top(s *diffSide, path string) (_ *diffEntry, err error) {
 	if s.names, err = d.c.Reads.NamespaceAt(d.c.Ctx, s.at); err != nil {
 		return nil, err
 	}
-	e, err := d.c.LookupAt(path, s.at)
+	e, err := d.c.LookupAt(path, d.followed, s.at)
 	if vfs.KindOf(err) == errs.NotFound {
 		return nil, nil
 	}

@@ -54,6 +54,7 @@ type changeFinder struct {
 	namesOnly    bool // skip changes of contents and attributes
 	maxWrites    int  // if not 0, each write is a change, and a file with more than this many is sampled
 	changed      *inodeFilter
+	lastPath     pathFiles // see filesAt
 
 	mu      sync.Mutex // the files of a directory are examined in parallel, since the reads may be remote
 	changes []logChange

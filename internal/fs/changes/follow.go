@@ -2,6 +2,7 @@ package changes
 
 import (
 	"slices"
+	"sort"
 
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/history"
@@ -119,13 +120,29 @@ func (s *changeFinder) previous(n namedFile) (namedFile, bool) {
 			break
 		}
 	}
-	dirs := s.c.History.Occupants(s.c.Ctx, s.retained, path)
-	for _, t := range s.c.History.BindingsIn(s.c.Ctx, s.retained, dirs, n.name) {
-		if t.Until <= n.Since && t.Type != namespace.Directory {
-			return namedFile{t, n.name}, true
-		}
+	files := s.filesAt(path, n.name)
+	if i := sort.Search(len(files), func(i int) bool { return files[i].Until <= n.Since }); i < len(files) {
+		return namedFile{files[i], n.name}, true
 	}
 	return namedFile{}, false
+}
+
+// pathFiles is what has had one path, except for directories, newest first.
+type pathFiles struct {
+	dir   []namespace.PathStep
+	name  string
+	files []history.Binding
+}
+
+// filesAt returns the files of a path. It keeps the last result, because each save by rename adds a file to the
+// same path, and follow asks again for each.
+func (s *changeFinder) filesAt(dir []namespace.PathStep, name string) []history.Binding {
+	if s.lastPath.name != name || !slices.Equal(s.lastPath.dir, dir) {
+		all := s.c.History.BindingsIn(s.c.Ctx, s.retained, s.c.History.Occupants(s.c.Ctx, s.retained, dir), name)
+		isDir := func(t history.Binding) bool { return t.Type == namespace.Directory }
+		s.lastPath = pathFiles{dir, name, slices.DeleteFunc(all, isDir)}
+	}
+	return s.lastPath.files
 }
 
 // renamedFrom returns the binding that ended when n began, if n began with a rename.

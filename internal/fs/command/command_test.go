@@ -33,7 +33,7 @@ func TestLookupAt(t *testing.T) {
 		"new/../new/f": errs.Invalid,
 		"/old/f":       errs.Invalid,
 	} {
-		e, err := commandtest.Call(t, s, ann).LookupAt(path, then)
+		e, err := commandtest.Call(t, s, ann).LookupAt(path, 0, then)
 		if errs.KindOf(err) != want || err == nil && e.Ino != f {
 			t.Errorf("%s: %+v, %v; want %v", path, e, err, want)
 		}

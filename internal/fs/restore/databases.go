@@ -1,6 +1,7 @@
 package restore
 
 import (
+	"cmp"
 	"path"
 	"slices"
 	"strings"
@@ -15,6 +16,8 @@ import (
 
 // A database consists of several files, and locks one of them at most. This file has the conventions by which
 // a restore recognizes the others.
+
+const postgresPID = "postmaster.pid"
 
 // journalSuffixes end the names of SQLite's journals. See https://sqlite.org/tempfiles.html.
 var journalSuffixes = []string{"-journal", "-wal"}
@@ -34,23 +37,29 @@ func isLockFile(e *entry) bool {
 }
 
 // findDatabases sets p.databases, from the directories that the planner has not listed.
-func (p *planner) findDatabases() error {
-	for _, it := range p.items {
-		var names []string
-		if db, ok := databaseOf(it.name); ok && it.parent.passive {
-			names = []string{db}
-		} else if it == p.top && !it.isDir() && !p.isNew {
-			names = []string{"LOCK", "write.lock", "mongod.lock"}
-		}
-		for _, name := range names {
-			if e, err := p.readEntry(it.parent.cur, name); err != nil {
-				return err
-			} else if e != nil {
-				p.databases = append(p.databases, e)
-			}
+func (p *planner) findDatabases() (err error) {
+	add := func(dir *entry, name string) {
+		e, failed := p.readEntry(dir, name)
+		if err = cmp.Or(err, failed); e != nil {
+			p.databases = append(p.databases, e)
 		}
 	}
-	return nil
+	for _, it := range p.items {
+		if db, ok := databaseOf(it.name); ok && it.parent.passive {
+			add(it.parent.cur, db)
+		}
+	}
+	if p.req.At == 0 || p.isNew {
+		return err // nothing that exists changes
+	}
+	dirPath := "."
+	for _, dir := range p.above {
+		dirPath = path.Join(dirPath, dir.Name)
+		for _, name := range []string{"LOCK", "write.lock", "mongod.lock", postgresPID} {
+			add(&entry{inodeState: &inodeState{ino: dir.Ino}, path: dirPath}, name)
+		}
+	}
+	return err
 }
 
 // checkJournals refuses to restore a single file whose journal is not what it was. The database would lack the
@@ -103,11 +112,12 @@ func (p *planner) loadName(dir ids.Ino, name string, at hlc.Timestamp) (*inodeSt
 // something. That server takes no lock: it creates postmaster.pid, and removes it when it stops.
 func (j *job) checkPostgres(p *plan, sensitive []*entry) error {
 	for _, e := range sensitive {
-		if path.Base(e.path) != "postmaster.pid" || e.Mtime < e.Btime { // a copy is older than its inode
+		if path.Base(e.path) != postgresPID || e.Mtime < e.Btime { // a copy is older than its inode
 			continue
 		}
 		open := func(other *entry) bool { return j.fs.IsOpen(other.ino) && e.dir.holds(other) }
-		if node := e.Author.Node; j.store.Silent(node) || node == j.store.Self() && !slices.ContainsFunc(p.entries, open) {
+		closed := slices.Contains(p.entries, e) && !slices.ContainsFunc(p.entries, open) // on this mount
+		if node := e.Author.Node; j.store.Silent(node) || node == j.store.Self() && closed {
 			continue // it has crashed
 		}
 		return hint.Add(errs.New(errs.Busy, "%q shows that PostgreSQL is running, as %s",

@@ -89,6 +89,7 @@ type planner struct {
 	plan
 	loader
 	fs     *vfs.FS
+	above  []command.Entry      // the live directories down to the holder
 	wanted map[ids.Ino]*item    // a name of each inode in the source
 	live   map[ids.Ino][]*entry // the names of each inode in the live tree
 }
@@ -175,7 +176,7 @@ func (p *planner) findTarget() (_ *entry, names []string, err error) {
 	if err != nil {
 		return nil, nil, pathError(dirPath, err)
 	}
-	p.holder = &item{path: dirPath}
+	p.holder, p.above = &item{path: dirPath}, live[:depth+1]
 	p.keepAsItIs(p.holder, &entry{inodeState: dir, path: dirPath})
 	p.top = &item{parent: p.holder, name: names[depth], path: path.Join(dirPath, names[depth])}
 	cur, err := p.readEntry(p.holder.cur, p.top.name)

@@ -141,7 +141,7 @@ func (j *job) prepare() (err error) {
 		return err
 	}
 	j.reply.At = req.At
-	switch e, err := c.LookupBelow(cmp.Or(req.From, req.Path), req.Followed, req.At); {
+	switch e, err := c.LookupAt(cmp.Or(req.From, req.Path), req.Followed, req.At); {
 	case vfs.KindOf(err) == errs.NotFound && req.Remove && req.To == "" && req.Path != ".":
 	case vfs.KindOf(err) == errs.NotFound:
 		return hint.Add(err, "dfs log shows when it existed")

@@ -407,8 +407,10 @@ func TestRunningPostgres(t *testing.T) {
 		t.Errorf("beside the data directory: %v", err)
 	}
 	w.run("write d/pg/t new")
-	if err := w.restore(0, req, nil); !strings.HasSuffix(fmt.Sprint(err), "is running, as process 77 on client 1") {
-		t.Errorf("while the server runs: %v", err)
+	for _, req.Path = range []string{"d/pg/t", "d"} {
+		if err := w.restore(0, req, nil); !strings.HasSuffix(fmt.Sprint(err), "is running, as process 77 on client 1") {
+			t.Errorf("%s while the server runs: %v", req.Path, err)
+		}
 	}
 	// The first of these brings postmaster.pid back, which must not stop the second.
 	for _, script := range []string{"rm d/pg/postmaster.pid", "write d/pg/t new"} {
@@ -465,13 +467,13 @@ func TestDatabaseNeedsItsJournal(t *testing.T) {
 	}
 }
 
-func TestLockFileBesideThePath(t *testing.T) {
+func TestLockFileAboveThePath(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	at := w.run("write LOCK; write data old")
-	w.run("write data new")
+	at := w.run("write LOCK; mkdir d; write d/data old")
+	w.run("write d/data new")
 	w.lock("LOCK", false)
-	if err := w.restore(0, request{Path: "data", At: at}, nil); errs.KindOf(err) != errs.Busy {
+	if err := w.restore(0, request{Path: "d/data", At: at}, nil); errs.KindOf(err) != errs.Busy {
 		t.Error(err)
 	}
 }

@@ -54,6 +54,7 @@ func findDeleted(c *command.Call, req mountcall.RestoreRequest) (*source, *mount
 		c: c, now: c.Store.Applied(c.Ctx, ids.Namespace), present: present, retained: c.Viewer.Focus(dir),
 		since: req.Since, until: cmp.Or(req.Until, hlc.Latest),
 	}
+	bounded := req.Since != 0 || req.Until != 0
 	top, err := s.traceTop(req.Path)
 	switch {
 	case err != nil:
@@ -61,6 +62,9 @@ func findDeleted(c *command.Call, req mountcall.RestoreRequest) (*source, *mount
 	case top.exists && top.Type != namespace.Directory && req.To == "":
 		return nil, nil, hint.Add(errs.New(errs.Exists, "%q already exists", req.Path),
 			"to replace it by an earlier version, give the time with --at; dfs log lists the versions")
+	case top.removal == nil && !top.exists && bounded:
+		return nil, nil, hint.Add(errs.New(errs.NotFound, "%q was renamed, not deleted", req.Path),
+			"give its present path, which dfs log of a directory above it shows")
 	case top.removal == nil && (!top.exists || top.Type != namespace.Directory):
 		return &source{Entry: top.Entry, at: top.at}, nil, nil // it was renamed, or is to be copied
 	}
@@ -69,7 +73,7 @@ func findDeleted(c *command.Call, req mountcall.RestoreRequest) (*source, *mount
 	}
 	s.choose(top)
 	chosen := top.chosen()
-	if chosen == nil && req.Until != 0 {
+	if chosen == nil && bounded {
 		return nil, nil, hint.Add(errs.New(errs.NotFound, "nothing at or below %q was deleted in that interval "+
 			"and is still missing", req.Path), "see dfs log --deleted")
 	} else if chosen == nil {
@@ -265,7 +269,7 @@ func (s *search) choose(top *trace) {
 	} else if last >= 0 {
 		chooseDeletion(eligible, last)
 	}
-	if top.removal != nil && top.removal.time <= s.until {
+	if top.removal != nil && s.since <= top.removal.time && top.removal.time <= s.until {
 		top.removal.chosen = true
 	}
 }

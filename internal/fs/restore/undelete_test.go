@@ -255,3 +255,15 @@ func TestUndeleteCountsFormerDirectories(t *testing.T) {
 		t.Errorf("%v, %s", err, w.files())
 	}
 }
+
+// An interval that selects nothing is an error, not an empty or incomplete directory.
+func TestUndeleteOfEmptyInterval(t *testing.T) {
+	for _, scripts := range [][2]string{{"rm d/a; rm d", "mkdir e"}, {"write d/b 2", "rm d/a; mv d e"}} {
+		w := newWorld(t)
+		since := w.run("mkdir d; write d/a 1; "+scripts[0]) + 1
+		w.run(scripts[1])
+		if err := w.restore(0, request{Path: "d", Since: since}, nil); errs.KindOf(err) != errs.NotFound {
+			t.Errorf("%q: %v, %s", scripts, err, w.tree("."))
+		}
+	}
+}
