@@ -94,7 +94,7 @@ func TestRestoreFollowsRenames(t *testing.T) {
 	m.expect(t, "", "cat d/b later; ls", "old\nx\nd\nlater")
 }
 
-// A path with a time in it means to a restore what it means to other programs.
+// A path with a time in it means to a restore and a diff what it means to other programs.
 func TestRestoreOfHistoricalPath(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir d next && echo first >d/f && echo second >next/f")
@@ -107,6 +107,10 @@ func TestRestoreOfHistoricalPath(t *testing.T) {
 		_, err = commands.Restore(t.Context(), target, commands.RestoreOptions{At: at, To: to})
 		if must(t, err); read(t, m.dir+"/"+to) != read(t, source) {
 			t.Errorf("%s was restored as %q", source, read(t, m.dir+"/"+to))
+		}
+		diff, err := commands.Diff(t.Context(), target, at, m.store.Mark())
+		if must(t, err); (len(diff.Changes) == 0) != (read(t, source) == read(t, m.dir+"/d/f")) {
+			t.Errorf("the diff of %s is %q", source, changesText(diff.Changes))
 		}
 	}
 }

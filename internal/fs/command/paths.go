@@ -73,12 +73,9 @@ func ErrDenied(path string) error { return errs.New(errs.AccessDenied, "%s: perm
 // LookupAt returns what a request's path referred to at a retained timestamp. If nothing had that
 // path, it follows the renames of the directories that are on the path now, as DIR/@t=T does. It
 // fails with errs.NotFound, or with errs.AccessDenied unless the caller may reach the entry.
-func (c *Call) LookupAt(path string, at hlc.Timestamp) (Entry, error) {
-	return c.LookupBelow(path, 0, at)
-}
-
-// LookupBelow is like LookupAt, but always follows the renames of the directory to which the first depth names lead.
-func (c *Call) LookupBelow(path string, depth int, at hlc.Timestamp) (Entry, error) {
+//
+// It always follows the directory to which the first depth names lead; see mountcall.Target.Followed.
+func (c *Call) LookupAt(path string, depth int, at hlc.Timestamp) (Entry, error) {
 	names, err := SplitPath(path)
 	if err != nil {
 		return Entry{}, err
