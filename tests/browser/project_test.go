@@ -258,14 +258,16 @@ func (p tab) confirm(plan ...string) {
 }
 
 func (pr project) testUndoBesideWork(t *testing.T) {
-	pr.run(t, `mkdir -p w/sub; touch w/{a,b,log,sub/c}; rm w/{a,b,sub/c}`)
-	p := pr.open(t, "/w&view=deleted")
+	pr.run(t, `mkdir -p w/sub; touch w/{a,b,log,sub/c,sub/d}; rm w/{a,b,sub/*}`)
+	p := pr.open(t, "/w&view=log")
+	p.contains(".log strong", "Removed a, b, files in sub/")
+	p.press(".tabs a", "Deleted")
 	p.press("button.restore", "the last deletion")
 	p.contains("#restore-result", "Deleted by nobody on node 1")
-	p.confirm("added home/p/w/a", "added home/p/w/b", "added home/p/w/sub/c")
+	p.confirm("added home/p/w/a", "added home/p/w/b", "added home/p/w/sub/c", "added home/p/w/sub/d")
 	pr.shell(t, `cd c/mnt2/home/p/w; echo line >>log; echo work >new; mkdir -m 700 closed`)
 	p.press("#last-restore button", "Undo")
-	p.confirm("removed home/p/w/a", "removed home/p/w/b", "removed home/p/w/sub/c")
+	p.confirm("removed home/p/w/a", "removed home/p/w/b", "removed home/p/w/sub/c", "removed home/p/w/sub/d")
 	pr.run(t, `cd w; [ "$(echo * sub/* $(cat log new))" = "closed log new sub sub/* line work" ]`)
 }
 

@@ -56,9 +56,11 @@ function title(s, {path, counts, items}, total) {
     return rest.length && total > namesInTitle ? {path: prefix + top, type: 'directory'} : e;
   };
   const names = [...new Set(items.map(branch).map(name))];
-  const whole = names.every(n => items.some(e => name(e) === n));
   const more = names.length > namesInTitle || total > items.length;
-  return `${verb} ${whole ? '' : 'files in '}${names.slice(0, namesInTitle).join(', ')}${more ? ', …' : ''}`;
+  if (more && path !== s.path) return `${verb} files in ${name({path, type: 'directory'})}`;
+  const shown = names.slice(0, namesInTitle), whole = shown.filter(n => items.some(e => name(e) === n));
+  const partly = shown.filter(n => !whole.includes(n)).join(', ');
+  return `${verb} ${[...whole, partly && `files in ${partly}`, more && '…'].filter(Boolean).join(', ')}`;
 }
 
 function paths(s, r, total) {

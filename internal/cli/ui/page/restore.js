@@ -113,7 +113,8 @@ async function plan() {
 }
 
 function showDone(done) {
-  const text = `${job.source ? 'Restored' : 'Undone'}. This ${summary(done, true) || 'changed nothing'}.`;
+  const changed = summary(done, true);
+  const text = changed ? `${job.source ? 'Restored' : 'Undone'}. This ${changed}.` : 'Nothing was changed.';
   result.replaceChildren(el('div', {}, el('p', {id: 'restored'}, text), details(done),
     done.undo && el('div', {class: 'dim'}, 'To roll the whole path back from a shell:', el('pre', {}, done.undo))));
   $('restore-options').hidden = $('restore-locked').hidden = $('restore-incomplete').hidden = confirm.hidden = true;
