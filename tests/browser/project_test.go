@@ -40,6 +40,7 @@ func testProject(t *testing.T, browser context.Context, c cluster, address strin
 	t.Run("undo a rollback", pr.testUndoRollback)
 	t.Run("earlier deletions", pr.testEarlierDeletions)
 	t.Run("renamed directory", pr.testRenamedDirectory)
+	t.Run("partial", pr.testPartial)
 	t.Run("locked file", pr.testLockedFile)
 	t.Run("long command", pr.testLongCommand)
 }
@@ -309,6 +310,18 @@ func (pr project) testRenamedDirectory(t *testing.T) {
 	p.expect(lines, "mine")
 	p.press("button.restore", "")
 	p.confirm("modified home/p/final/f")
+}
+
+func (pr project) testPartial(t *testing.T) {
+	pr.run(t, `mkdir team; touch team/mine`)
+	pr.shell(t, `cd c/mnt1/home/p/team; umask 77; echo secret >theirs`)
+	pr.run(t, `rm -f team/{theirs,mine}`)
+	p := pr.open(t, "/team&view=deleted")
+	p.press("button.restore", "the last deletion")
+	p.contains("#restore-incomplete:not([hidden])", "Partial")
+	p.eval(`document.getElementById('restore-partial').click()`)
+	p.contains("#restore-result .notice", "leaves out 1 path that you may not read")
+	p.confirm("added home/p/team/mine")
 }
 
 func (pr project) testLockedFile(t *testing.T) {

@@ -19,7 +19,7 @@ type restoration struct {
 	Counts  map[mountcall.Action]int `json:"counts"`  // of paths
 	Changes []change                 `json:"changes"` // the first pageSize
 	Reduced int                      `json:"reduced"` // see mountcall.RestoreReply
-	Skipped int                      `json:"skipped"` // paths that are purged or no longer retained
+	Skipped int                      `json:"skipped"` // paths that are purged, lost, closed or no longer retained
 	Split   int                      `json:"split"`   // see mountcall.RestoreReply
 	Missing int                      `json:"missing"` // deleted paths that an undelete does not bring back
 	Undo    string                   `json:"undo"`    // a shell command
@@ -94,7 +94,7 @@ func restorationOf(results ...history.Restored) *restoration {
 	for _, done := range results {
 		r.Reduced += done.Reduced
 		r.Split += done.Split
-		r.Skipped += done.Purged + done.Lost + len(done.Expired)
+		r.Skipped += done.Purged + done.Lost + done.Closed + len(done.Expired)
 		if d := done.Deletion; d != nil {
 			r.Missing += d.Reused + d.Earlier + d.Others
 			r.DeletedBy, r.DeletedAt = authorText(d.Author, userNames{}), mountcall.FormatTime(d.Last)

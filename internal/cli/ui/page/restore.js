@@ -78,7 +78,7 @@ function details({counts, changes, reduced, skipped, later, split, missing, dele
     at && el('p', {class: 'dim'}, `Deleted ${by ? `by ${by} ` : ''}at ${clock(at)}.`),
     later && notice(`This discards later work: ${count(later, 'path')} changed after the restore.`),
     el('ul', {}, changes.map(item), unlisted && el('li', {class: 'dim'}, `and ${count(unlisted, 'other')}`)),
-    skipped && notice(`It leaves out ${count(skipped, 'path')} whose history is gone.`),
+    skipped && notice(`It leaves out ${count(skipped, 'path')} that you may not read or whose history is gone.`),
     missing && notice(`It leaves out ${count(missing, 'path')} deleted separately, or in use again.`),
     split && notice(`It separates ${count(split, 'file')} from hard links elsewhere.`),
     reduced && notice(`You may not give ${count(reduced, 'file')} the old owner or mode.`));
