@@ -21,7 +21,7 @@ type removal struct {
 	created, time    hlc.Timestamp // when the name appeared, and when it went
 	creator, remover ids.Author    // zero in thinned history
 	isDir            bool
-	recurring        bool     // the name had been removed before
+	recurring        bool     // the name had been removed before, or is that of a lock file
 	former           bool     // it was in an earlier directory than the removed one that last had that path
 	parent           *removal // of the directory, or nil if that exists
 
@@ -122,8 +122,10 @@ func chooseDeletion(all []*removal, last int) {
 		}
 	}
 	for _, r := range all { // what ran beside it, such as a second rm -r on another machine
-		beside := r.time >= d.start && r.time < all[last].time+instant
-		r.chosen = r.chosen || beside && !r.own() && !processes[r.remover].works()
+		p, beside := processes[r.remover], r.time >= d.start && r.time < all[last].time+instant
+		// In sh -c 'echo >b; rm a b', the shell becomes rm, so b looks like a file of its own.
+		older := p.chosen != 0 && r.created < d.start && !r.scratch()
+		r.chosen = r.chosen || beside && (older || !r.own() && !p.works())
 	}
 }
 

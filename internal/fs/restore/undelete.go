@@ -148,7 +148,7 @@ func (s *search) traceEnd(name string, bindings []history.Binding) *trace {
 		created: bindings[first].Since, creator: s.authorAt(last.Dir, bindings[first].Since),
 		time: end, remover: s.authorAt(last.Dir, end),
 		isDir:     t.Type == namespace.Directory,
-		recurring: first+1 < len(bindings) && bindings[first+1].Dir == last.Dir,
+		recurring: first+1 < len(bindings) && bindings[first+1].Dir == last.Dir || strings.HasSuffix(name, ".lock"),
 	}
 	if t.removal.isDir {
 		t.dirs = directories(bindings)

@@ -50,6 +50,7 @@ func TestChooseDeletion(t *testing.T) {
 func TestLastDeletion(t *testing.T) {
 	for name, history := range map[string]string{
 		"then an editor exits":      "+ 0 1 800 2, - 5 3 900 3",
+		"a shell that becomes rm":   "+ 0 1 900 2, + 899.9 2 900.1 2",
 		"then a script runs":        "+ 0 1 800 2, - 900 3 900.1 4",
 		"a file that was just made": "+ 900 3 900.1 4",
 		"files that were just made": "- 0 1 800 2, + 900 3 900.1 4, + 900 3 900.1 4",
@@ -121,7 +122,8 @@ func TestUndelete(t *testing.T) {
 		"a journal with its database": {
 			[]string{"chmod d 700", "write d/a-wal 5", "rm d/a-wal; rm d/a"}, "a=1 a-wal=5 log=3 sub sub/b=2",
 		},
-		"moved away": {[]string{"mv d e"}, whole},
+		"its own lock file": {[]string{"write d/index.lock; rm d/a; rm d/index.lock"}, whole},
+		"moved away":        {[]string{"mv d e"}, whole},
 	} {
 		w := newWorld(t)
 		w.RunAs(t, by(1), "mkdir d; mkdir d/sub; write d/a 1; write d/sub/b 2; write d/log 3")
