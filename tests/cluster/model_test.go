@@ -67,10 +67,9 @@ type file struct {
 
 const modelXattr = "user.model"
 
-func (f file) exists() bool    { return f.mode != 0 }
-func (f file) kind() uint32    { return f.mode & unix.S_IFMT }
-func (f file) isDir() bool     { return f.kind() == unix.S_IFDIR }
-func (f file) isRegular() bool { return f.kind() == unix.S_IFREG }
+func (f file) exists() bool { return f.mode != 0 }
+func (f file) kind() uint32 { return f.mode & unix.S_IFMT }
+func (f file) isDir() bool  { return f.kind() == unix.S_IFDIR }
 
 // anonymous returns the file without its inode number.
 func (f file) anonymous() file {
