@@ -129,7 +129,12 @@ func mountedPath(m mountcall.Mount, dir, path string) string {
 	return "dfs:/" + path
 }
 
-func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply, siblings bool) purgeReport {
+// planPurge describes the purge of a path and, if siblings is set, of its siblings.
+func planPurge(ctx context.Context, t mountcall.Target, siblings bool) (purgeReport, error) {
+	r, err := history.PlanPurge(ctx, t, false)
+	if err != nil {
+		return purgeReport{}, err
+	}
 	report := purgeReport{
 		Path: t.Abs(), Files: r.Files, Deleted: r.Current, Omitted: r.Omitted, Unlisted: r.OmittedSiblings,
 		Shared: []sharedReport{}, Siblings: []siblingReport{},
@@ -140,14 +145,32 @@ func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply, siblings bool) p
 		included[s.Path] = siblings && filepath.IsAbs(path) && !strings.HasPrefix(s.Path, "?/") // the mount shows it
 		report.Siblings = append(report.Siblings, siblingReport{path, s.Kind, s.Exists, included[s.Path]})
 	}
+	for _, sibling := range report.includedSiblings(t.Mount) {
+		more, err := history.PlanPurge(ctx, sibling, true)
+		if err != nil {
+			return report, err
+		}
+		r.Shared, report.Omitted = append(r.Shared, more.Shared...), report.Omitted+more.Omitted
+	}
+	listed := map[mountcall.SharedPath]bool{}
 	for _, s := range r.Shared {
-		if included[s.Path] {
+		path := mountedPath(t.Mount, r.Dir, s.Path)
+		if included[s.Path] || listed[s] || strings.HasPrefix(path+"/", report.Path+"/") {
 			continue
 		}
-		path := mountedPath(t.Mount, r.Dir, s.Path)
+		listed[s] = true
 		report.Shared = append(report.Shared, sharedReport{path, s.Relation, s.Exists, s.Keeps})
 	}
-	return report
+	return report, nil
+}
+
+func (r purgeReport) includedSiblings(m mountcall.Mount) (all []mountcall.Target) {
+	for _, s := range r.Siblings {
+		if path, err := filepath.Rel(m.Dir, s.Path); s.Included && err == nil {
+			all = append(all, mountcall.Target{Mount: m, Path: path})
+		}
+	}
+	return all
 }
 
 func newAuditReport(m mountcall.Mount, dir string, r mountcall.PurgeRecord) auditReport {
@@ -159,11 +182,10 @@ func newAuditReport(m mountcall.Mount, dir string, r mountcall.PurgeRecord) audi
 }
 
 func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) error {
-	plan, err := history.PlanPurge(ctx, t)
+	report, err := planPurge(ctx, t, flags.siblings)
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "purge %s", describe.Path(t.Abs()))
 	}
-	report := newPurgeReport(t, plan, flags.siblings)
 	report.DryRun = flags.dryRun
 	if !flags.asJSON {
 		e.print("%s", report.planText())
@@ -194,19 +216,12 @@ func (e *env) runPurge(
 	bar, deleted := e.newProgress(inItems, flags.asJSON), int64(0)
 	defer bar.clear()
 	// Nodes erase in the order of the purges, so the record of the last one speaks for all.
-	for _, s := range plan.Siblings {
-		if !s.Included {
-			continue
-		}
-		path, err := filepath.Rel(t.Mount.Dir, s.Path)
-		if err == nil {
-			_, err = history.Purge(ctx, mountcall.Target{Mount: t.Mount, Path: path}, func() {})
-		}
-		if err != nil {
+	for _, sibling := range plan.includedSiblings(t.Mount) {
+		if _, err := history.Purge(ctx, sibling, true, func() {}); err != nil {
 			return nil, errs.Wrap(errs.KindOf(err), err, "the purge is incomplete, and can be repeated")
 		}
 	}
-	id, err := history.Purge(ctx, t, func() {
+	id, err := history.Purge(ctx, t, false, func() {
 		deleted++
 		bar.set("deleting files", deleted, int64(plan.Deleted))
 	})

@@ -158,3 +158,17 @@ func TestPurge(t *testing.T) {
 		t.Errorf("the data that remains is %q", got)
 	}
 }
+
+// The purge of a sibling names what shares its data, and spares a directory that has taken its name.
+func TestPurgeOfSiblings(t *testing.T) {
+	c := start(t)
+	run(t, c.path(1), "sh", "-ec", "echo secret | tee key >key.bak; mv key.bak saved; "+
+		"mkdir key.bak; echo old >key.bak/f; mkdir @snapshots/s; echo new >key.bak/f")
+	out := c.dfs("purge", "--yes", "--wait", "0s", "--siblings", c.path(1, "key"))
+	if !strings.Contains(out, "dfs purge "+c.path(1, "saved")) {
+		t.Errorf("the renamed backup is not mentioned:\n%s", out)
+	}
+	if c.read(2, "key.bak/f") != "new\n" || c.read(2, "@snapshots/s/key.bak/f") != "old\n" {
+		t.Error("the directory has changed")
+	}
+}

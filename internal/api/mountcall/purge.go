@@ -13,9 +13,17 @@ var Purge = Call[PurgeRequest, PurgeReply]{Method: "purge", Repeatable: true}
 
 // PurgeRequest is the request of Purge.
 type PurgeRequest struct {
-	Path   string
-	ID     uint64 // random; calls with the same ID leave one audit record
-	DryRun bool   // only fill in the reply
+	Path string
+	ID   uint64 // random; calls with the same ID leave one audit record
+	PurgeMode
+}
+
+// PurgeMode says how much a call of Purge does.
+type PurgeMode struct {
+	DryRun bool // only fill in the reply
+	// Sibling limits the purge to the files that have had the path itself. dfs has chosen that path by its name
+	// alone, so a directory that has it, or gets it while the user reads the plan, must be left alone.
+	Sibling bool
 }
 
 // PurgeReply is the reply of Purge. Unlike in other calls, its paths are relative to the root of the

@@ -17,29 +17,30 @@ import (
 )
 
 // PlanPurge returns what Purge would do, and fails if it would. It changes nothing.
-func PlanPurge(ctx context.Context, t mountcall.Target) (mountcall.PurgeReply, error) {
+func PlanPurge(ctx context.Context, t mountcall.Target, sibling bool) (mountcall.PurgeReply, error) {
 	if t.Time != "" {
 		return mountcall.PurgeReply{}, hint.Add(errs.New(errs.Invalid, "a purge covers all versions, not one moment"),
 			"name the path in the present: dfs purge %s", hint.Quote(t.Abs()))
 	}
-	return mountcall.Purge.Do(ctx, t.Mount, mountcall.PurgeRequest{Path: t.Path, DryRun: true})
+	mode := mountcall.PurgeMode{DryRun: true, Sibling: sibling}
+	return mountcall.Purge.Do(ctx, t.Mount, mountcall.PurgeRequest{Path: t.Path, PurgeMode: mode})
 }
 
 // Purge deletes the regular files at or below a path for which PlanPurge has succeeded, and purges all
 // that have ever been there. It calls deleted after each deletion. It returns the ID for Purges. The
-// nodes erase the data afterwards. A purge that fails can be repeated.
-func Purge(ctx context.Context, t mountcall.Target, deleted func()) (id uint64, err error) {
-	if err := deleteFiles(ctx, t, deleted); err != nil {
+// nodes erase the data afterwards. A purge that fails can be repeated. For sibling, see mountcall.PurgeMode.
+func Purge(ctx context.Context, t mountcall.Target, sibling bool, deleted func()) (id uint64, err error) {
+	if err := deleteFiles(ctx, t, sibling, deleted); err != nil {
 		return 0, err
 	}
-	id = rand.Uint64() | 1
-	_, err = mountcall.Purge.Do(ctx, t.Mount, mountcall.PurgeRequest{Path: t.Path, ID: id})
-	return id, err
+	req := mountcall.PurgeRequest{Path: t.Path, ID: rand.Uint64() | 1, PurgeMode: mountcall.PurgeMode{Sibling: sibling}}
+	_, err = mountcall.Purge.Do(ctx, t.Mount, req)
+	return req.ID, err
 }
 
 // deleteFiles unlinks the regular files of a tree. It follows no symbolic link and enters no other mount,
 // not even on the way there: the directory of a deleted sibling may since have been replaced by a link.
-func deleteFiles(ctx context.Context, t mountcall.Target, deleted func()) error {
+func deleteFiles(ctx context.Context, t mountcall.Target, sibling bool, deleted func()) error {
 	root, err := os.OpenRoot(t.Mount.Dir)
 	if err != nil {
 		return err
@@ -49,7 +50,7 @@ func deleteFiles(ctx context.Context, t mountcall.Target, deleted func()) error 
 	if err != nil {
 		return err
 	}
-	return deleter{ctx, mount, deleted}.remove(root, t.Path)
+	return deleter{ctx, mount, !sibling, deleted}.remove(root, t.Path)
 }
 
 func mountIDOf(dir *os.Root) (uint64, error) {
@@ -64,9 +65,10 @@ func mountIDOf(dir *os.Root) (uint64, error) {
 }
 
 type deleter struct {
-	ctx     context.Context
-	mount   uint64
-	deleted func()
+	ctx       context.Context
+	mount     uint64
+	recursive bool
+	deleted   func()
 }
 
 func (d deleter) remove(parent *os.Root, path string) error {
@@ -76,7 +78,7 @@ func (d deleter) remove(parent *os.Root, path string) error {
 	case d.ctx.Err() != nil:
 		return errs.Wrap(errs.Interrupted, d.ctx.Err(), "delete the files")
 	case err != nil:
-	case info.IsDir():
+	case info.IsDir() && (rest != "" || d.recursive):
 		return d.removeBelow(parent, name, rest, info)
 	case info.Mode().IsRegular() && rest == "":
 		err = parent.Remove(name)

@@ -17,7 +17,7 @@ func TestPurgeFollowsNoLink(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, path := range []string{"d/key~", "etc/key~/below", "etc/key~"} {
-		err := deleteFiles(t.Context(), mountcall.Target{Mount: m, Path: path}, func() {})
+		err := deleteFiles(t.Context(), mountcall.Target{Mount: m, Path: path}, false, func() {})
 		if _, missing := os.Stat("etc/key~"); err != nil || (missing != nil) != (path == "etc/key~") {
 			t.Fatalf("purge %s: %v; afterwards: %v", path, err, missing)
 		}

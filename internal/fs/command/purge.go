@@ -14,7 +14,7 @@ import (
 // A Purger carries out the calls mountcall.Purge and mountcall.Purges for an authorized caller. Its
 // paths are relative to the root of the filesystem, and it leaves Dir in its replies empty.
 type Purger interface {
-	Purge(ctx context.Context, q namespace.PurgeRequest, dryRun bool) (mountcall.PurgeReply, error)
+	Purge(ctx context.Context, q namespace.PurgeRequest, mode mountcall.PurgeMode) (mountcall.PurgeReply, error)
 	Purges(ctx context.Context, q mountcall.PurgesRequest) (mountcall.PurgesReply, error)
 }
 
@@ -33,7 +33,7 @@ func Purge(c *Call, p Purger, req mountcall.PurgeRequest) (reply mountcall.Purge
 		return reply, err
 	}
 	q := namespace.PurgeRequest{ID: req.ID, Origin: c.Store.Self(), UID: c.UID, Path: path.Join(dir, req.Path)}
-	reply, err = p.Purge(c.Ctx, q, req.DryRun)
+	reply, err = p.Purge(c.Ctx, q, req.PurgeMode)
 	reply.Dir = dir
 	return reply, err
 }

@@ -31,8 +31,9 @@ type entryID struct {
 	since hlc.Timestamp
 }
 
-// newPlan finds the files that have been at or below a clean path from the root (PG1).
-func newPlan(x *index.Index, relative string) *plan {
+// planPath finds the files that have had a clean path from the root. It also returns the directories that
+// have had it, and until when.
+func planPath(x *index.Index, relative string) (*plan, map[ids.Ino]hlc.Timestamp) {
 	p := &plan{
 		x: x, files: map[ids.Ino]stay{}, inside: map[entryID]hlc.Timestamp{}, walked: map[ids.Ino]hlc.Timestamp{},
 	}
@@ -43,12 +44,16 @@ func newPlan(x *index.Index, relative string) *plan {
 			dirs = p.descend(dirs, name, i == len(names)-1)
 		}
 	}
+	return p, dirs
+}
+
+// addTrees adds the files that have been below the directories from planPath (PG1).
+func (p *plan) addTrees(dirs map[ids.Ino]hlc.Timestamp) {
 	for len(dirs) > 0 {
 		maps.DeleteFunc(dirs, func(dir ids.Ino, until hlc.Timestamp) bool { return until <= p.walked[dir] })
 		maps.Copy(p.walked, dirs)
 		dirs = p.descend(dirs, "", true)
 	}
-	return p
 }
 
 // descend visits the entries with a name, or all if it is empty, that each of dirs had before its

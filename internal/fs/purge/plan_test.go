@@ -119,3 +119,9 @@ func TestSiblingNames(t *testing.T) {
 		}
 	}
 }
+
+func newPlan(x *index.Index, path string) *plan {
+	p, dirs := planPath(x, path)
+	p.addTrees(dirs)
+	return p
+}

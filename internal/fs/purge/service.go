@@ -31,7 +31,7 @@ const (
 // RunRequest is the argument of RunMethod.
 type RunRequest struct {
 	namespace.PurgeRequest
-	DryRun bool
+	mountcall.PurgeMode
 }
 
 // replyBytes bounds the lists in a response, in which each element takes about itemBytes and its path.
@@ -41,8 +41,10 @@ const replyBytes, itemBytes = 512 << 10, 128
 type Client struct{ Router *router.Router }
 
 // Purge implements command.Purger.
-func (c Client) Purge(ctx context.Context, q namespace.PurgeRequest, dryRun bool) (mountcall.PurgeReply, error) {
-	return RunMethod.CallNamespace(ctx, c.Router, RunRequest{q, dryRun})
+func (c Client) Purge(
+	ctx context.Context, q namespace.PurgeRequest, mode mountcall.PurgeMode,
+) (mountcall.PurgeReply, error) {
+	return RunMethod.CallNamespace(ctx, c.Router, RunRequest{q, mode})
 }
 
 // Purges implements command.Purger.
@@ -72,8 +74,11 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	if _, err := r.Engine.ReadLatest(ctx, ids.Namespace); err != nil {
 		return reply, err
 	}
-	p := newPlan(r.Index, q.Path)
-	if len(p.files) == 0 && q.DryRun { // otherwise the history of the deleted files may just have expired
+	p, dirs := planPath(r.Index, q.Path)
+	if !q.Sibling {
+		p.addTrees(dirs)
+	}
+	if len(p.files) == 0 && q.DryRun && !q.Sibling { // otherwise their history may just have expired
 		return reply, hint.Add(errs.New(errs.NotFound, "no regular file is or was at or below this path"),
 			"see dfs log --deleted DIR; contents whose history has expired are erased within a day")
 	}
@@ -88,7 +93,7 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	})
 	reply.Files, reply.Current = len(p.files), p.current()
 	size := 0
-	if q.DryRun {
+	if q.DryRun && !q.Sibling {
 		for _, sibling := range p.siblings(q.Path) {
 			if size += itemBytes + len(sibling.Path); size <= replyBytes {
 				reply.Siblings = append(reply.Siblings, sibling)

@@ -131,12 +131,9 @@ func (p *plan) siblings(purged string) []mountcall.Sibling {
 	}
 	// A sibling is purged by its path, which may also have led to other things.
 	for name, s := range found {
-		own := newPlan(p.x, name)
+		own, _ := planPath(p.x, name)
 		s.Exists = own.current() > 0
 		found[name] = s
-		if len(own.walked) > 0 { // the purge would take a whole tree
-			delete(found, name)
-		}
 	}
 	byPath := func(a, b mountcall.Sibling) int { return cmp.Compare(a.Path, b.Path) }
 	return slices.SortedFunc(maps.Values(found), byPath)

@@ -55,6 +55,10 @@ func (p *planner) findDatabases() (err error) {
 	dirPath := "."
 	for _, dir := range p.above {
 		dirPath = path.Join(dirPath, dir.Name)
+		inode, _ := namespace.Stat(p.now, dir.Ino)
+		if inode.Mode&namespace.ModeSticky != 0 {
+			continue // in a directory such as /tmp, one user's file must not stop the restores of the others
+		}
 		for _, name := range []string{"LOCK", "write.lock", "mongod.lock", postgresPID} {
 			add(&entry{inodeState: &inodeState{ino: dir.Ino}, path: dirPath}, name)
 		}

@@ -124,7 +124,7 @@ func chooseDeletion(all []*removal, last int) {
 	for _, r := range all { // what ran beside it, such as a second rm -r on another machine
 		p, beside := processes[r.remover], r.time >= d.start && r.time < all[last].time+instant
 		// In sh -c 'echo >b; rm a b', the shell becomes rm, so b looks like a file of its own.
-		older := p.chosen != 0 && r.created < d.start && !r.scratch()
+		older := p.chosen != 0 && r.created < d.start && r.temporary() && !r.recurring
 		r.chosen = r.chosen || beside && (older || !r.own() && !p.works())
 	}
 }

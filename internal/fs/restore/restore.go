@@ -180,10 +180,11 @@ func (j *job) attempt() error {
 
 // announce sends the changes of a plan that no earlier one had.
 func (j *job) announce(p *plan) error {
-	changes := slices.DeleteFunc(p.changes(), func(c mountcall.RestoreChange) bool { return j.reported[c.Path] })
+	changes := p.changes()
 	if err := j.c.CheckUncovered(changes); err != nil {
 		return err
 	}
+	changes = slices.DeleteFunc(changes, func(c mountcall.RestoreChange) bool { return j.reported[c.Path] })
 	if j.reported == nil {
 		j.reported = make(map[string]bool, len(changes))
 		if err := j.summarize(p); err != nil {

@@ -476,6 +476,10 @@ func TestLockFileAboveThePath(t *testing.T) {
 	if err := w.restore(0, request{Path: "d/data", At: at}, nil); errs.KindOf(err) != errs.Busy {
 		t.Error(err)
 	}
+	w.Must(ids.Namespace, namespace.SetAttr{Ino: ids.RootIno, Valid: namespace.AttrMode, Mode: 0o1777}.Encode())
+	if err := w.restore(0, request{Path: "d/data", At: at}, nil); err != nil {
+		t.Errorf("below a directory that all users share: %v", err)
+	}
 }
 
 func TestPartialOmitsPrivateFiles(t *testing.T) {

@@ -49,12 +49,13 @@ func TestChooseDeletion(t *testing.T) {
 
 func TestLastDeletion(t *testing.T) {
 	for name, history := range map[string]string{
-		"then an editor exits":      "+ 0 1 800 2, - 5 3 900 3",
-		"a shell that becomes rm":   "+ 0 1 900 2, + 899.9 2 900.1 2",
-		"then a script runs":        "+ 0 1 800 2, - 900 3 900.1 4",
-		"a file that was just made": "+ 900 3 900.1 4",
-		"files that were just made": "- 0 1 800 2, + 900 3 900.1 4, + 900 3 900.1 4",
-		"a file server":             "+ 0 2 900 2, + 0 2 900 2, - 950 2 950.1 2",
+		"then an editor exits":        "+ 0 1 800 2, - 5 3 900 3",
+		"a shell that becomes rm":     "+ 0 1 900 2, + 899.9 2 900.1 2",
+		"an editor deletes and exits": "+ 0 1 900 2, - 5 2 900.5 2",
+		"then a script runs":          "+ 0 1 800 2, - 900 3 900.1 4",
+		"a file that was just made":   "+ 900 3 900.1 4",
+		"files that were just made":   "- 0 1 800 2, + 900 3 900.1 4, + 900 3 900.1 4",
+		"a file server":               "+ 0 2 900 2, + 0 2 900 2, - 950 2 950.1 2",
 	} {
 		all, want := parseRemovals(t, history)
 		if chooseDeletion(all, lastDeletion(all)); marks(all) != want {
