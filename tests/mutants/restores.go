@@ -20,5 +20,5 @@ var restores = []mutant{
 	one("a restore links across a quota", "./internal/fs/restore TestQuotas",
 		"internal/fs/restore/match.go", "return first.want.quota == it.parent.want.quota", "return true"),
 	one("a restore begins without room for its files", "./internal/fs/restore TestQuotas",
-		"internal/fs/restore/limits.go", "if peak > q.Files {", "if peak == 0 {"),
+		"internal/fs/restore/limits.go", "q.Files == 0 || !need.creates", "true"),
 }

@@ -73,9 +73,12 @@ func TestLog(t *testing.T) {
 // What happens outside of an interval hides no event within it.
 func TestLogOfInterval(t *testing.T) {
 	s := commandtest.NewStore(t)
-	since := s.Run(t, "write f 1")
-	read := contents.Access{Ino: s.InoAt(t, "f"), At: int64(s.Run(t, "chmod f 600")) + 1}
-	s.Must(s.DataShard(read.Ino), contents.Touch{Files: []contents.Access{read}}.Encode())
+	s.Run(t, "write f 1")
+	ino := s.InoAt(t, "f")
+	utimes := contents.SetTimes{Ino: ino, Atime: contents.Time{Kind: contents.TimeNow}} // moves the atime to the data shard
+	since := s.Must(s.DataShard(ino), utimes.Encode()).Timestamp
+	read := contents.Access{Ino: ino, At: int64(s.Run(t, "chmod f 600")) + 1}
+	s.Must(s.DataShard(ino), contents.Touch{Files: []contents.Access{read}}.Encode())
 	until := s.Run(t, "mv f g")
 	s.Run(t, "write f 2")
 	got := logText(commandtest.Call(t, s, 0), mountcall.LogRequest{Path: "f", Since: since + 1, Until: until})
