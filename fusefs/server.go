@@ -80,6 +80,7 @@ func Mount(cfg Config) (*Server, error) {
 // mount would hide. cfg.Store may be nil.
 func Cover(cfg Config) error {
 	cfg = cfg.withDefaults()
+	cfg.ReadOnly = true // see mountpoint.HasReplaceable
 	if mountpoint.HasStale(cfg.MountPoint, cfg.Source) {
 		return nil // a killed process has left a disconnected mount
 	}
@@ -218,8 +219,9 @@ func (s *Server) Shutdown(storeFailed bool) {
 // the directory below the mount, and be told that their files are durable.
 func (s *Server) disconnect() error {
 	abort, err := s.mount.OpenAbort()
-	if err != nil {
-		return err
+	if err != nil { // without root, the control filesystem may be out of reach
+		s.unwatch() // the watchdog has the connection too
+		return s.conn.Disconnect()
 	}
 	defer abort.Close()
 	_, err = abort.WriteString("1")

@@ -21,9 +21,12 @@ const (
 
 	// SilencePatience is how long a stalled group excuses a holder that gives no sign of life. It exceeds a view change.
 	SilencePatience = 5 * time.Second
-	// FailoverPatience is added to RevokeAfter for a holder that is draining although no group stalls. A mount needs
-	// that long to give up on a silent node and to send its queue to another.
+	// FailoverPatience is how long a stall goes on to excuse a holder that is draining. The holder may have sent its
+	// queue to the node that has failed, and notice that later than the group does.
 	FailoverPatience = 2 * time.Second
+
+	// StallTime is the wait from which a group counts as stalled.
+	StallTime = 300 * time.Millisecond
 
 	maxRanges = 3   // of one delegation: one that its queue has used up, one in use and one in advance
 	maxDepth  = 128 // of a directory that Acquire grants

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"dfs/internal/fs/fsstore"
-	"dfs/internal/fs/lease"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/sched"
@@ -37,7 +36,7 @@ type layout struct {
 }
 
 // newRemote creates the router and the store, and starts s. The caller must call close.
-func newRemote(s *session, c *config.Config, losses *lease.Losses) *remote {
+func newRemote(s *session, c *config.Config) *remote {
 	w := &s.first.Welcome
 	r := &remote{session: s, routed: make(chan struct{})}
 	r.setRouted = sync.OnceFunc(func() { close(r.routed) })
@@ -50,7 +49,7 @@ func newRemote(s *session, c *config.Config, losses *lease.Losses) *remote {
 	r.store = fsstore.New(fsstore.Config{
 		Router: r.router, Cluster: r, Self: w.Client, Incarnation: w.Incarnation, Shards: w.Shards,
 		Clock: s.dialer.clock, NoLeases: c.Leases == config.NoLeases, WriteBack: c.Leases == config.WriteBack,
-		Logger: s.log, Losses: losses,
+		Logger: s.log, Dir: c.Data,
 	})
 	s.running.Go(func() { r.router.Run(s.ctx) })
 	s.start(r.router, r.setPlacement)
@@ -59,7 +58,7 @@ func newRemote(s *session, c *config.Config, losses *lease.Losses) *remote {
 
 // close fails the calls in flight and closes the connections. It is idempotent.
 func (r *remote) close() {
-	r.router.Close()
+	r.store.Close()
 	r.session.close()
 }
 

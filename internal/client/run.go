@@ -13,7 +13,6 @@ import (
 	"dfs/internal/api/clientlink"
 	"dfs/internal/api/control"
 	"dfs/internal/fs/fsstore"
-	"dfs/internal/fs/lease"
 	"dfs/internal/fs/purge"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
@@ -57,7 +56,6 @@ type process struct {
 	clock   *clock.Clock
 	started time.Time
 	stop    context.CancelFunc
-	losses  lease.Losses
 	data    *dataDir // its state changes only on the goroutine of Run, under mu
 
 	mu      sync.Mutex
@@ -109,7 +107,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 				tasks.Sleep(ctx, maxBackoff)
 			}
 			continue
-		case err != nil && mounted:
+		case err != nil:
 			return err // the dead mount keeps applications from writing to the directory below
 		}
 		return errors.Join(err, mountpoint.DetachStale(c.Mount, c.Data))
@@ -126,7 +124,7 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) (mo
 		return false, err
 	}
 	s := newSession(d, g, p.log)
-	r := newRemote(s, &p.cfg.Config, &p.losses)
+	r := newRemote(s, &p.cfg.Config)
 	p.setSession(s, r.store, g.Grant)
 	defer func() {
 		p.setSession(nil, nil, g.Grant)

@@ -17,6 +17,7 @@ func (n *instance) newGuard(client ids.NodeID, incarnation uint32, grant clientl
 		State: n.router, Shards: n.data.Shards, Members: n.clients.Members, Absent: n.clients.Absent,
 		Fence: n.clients.server.FenceSilent, NoLeases: n.cfg.Leases == config.NoLeases,
 		WriteBack: n.cfg.Leases == config.WriteBack,
+		Stalled:   n.router.Stalled,
 		GroupDown: func() bool { m, _ := n.placement.Map(); return m.AnyDown() },
 		Now:       func() time.Time { return n.clock.Now().Time() }, MaxSkew: time.Duration(n.cfg.MaxSkew),
 	})

@@ -272,7 +272,7 @@ func (n *instance) openStore() {
 	n.store = fsstore.New(fsstore.Config{
 		Router: n.router, Self: n.cfg.ID, Incarnation: incarnation, Shards: n.data.Shards,
 		Clock: n.clock, Cluster: c, NoLeases: n.cfg.Leases == config.NoLeases, Logger: n.log,
-		WriteBack: n.cfg.Leases == config.WriteBack, Losses: n.opts.losses,
+		WriteBack: n.cfg.Leases == config.WriteBack, Dir: n.data.Path,
 	})
 	n.locks.store, n.api.store = n.store, n.store
 	n.mount.services = mount.Services{
@@ -320,7 +320,7 @@ func (n *instance) connect(listener net.Listener) (err error) {
 	n.cleanup.push("network", n.fab.Close)
 	n.cleanup.push("background tasks", func() error {
 		n.locks.cancel()
-		n.router.Close()
+		n.store.Close()
 		n.background.Wait()
 		return nil
 	})

@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/fs/lease"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/lograte"
@@ -53,8 +52,6 @@ type Options struct {
 	// Opened, if set, is called when an incarnation has recovered its storage, before it waits for a
 	// quorum.
 	Opened func()
-
-	losses *lease.Losses // outlasts the incarnations
 }
 
 // A node that keeps restarting pauses between incarnations, after the first few.
@@ -83,7 +80,6 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 	}
 	ready := o.Ready
 	o.Ready = onceReady(ready)
-	o.losses = new(lease.Losses)
 	var repairs rootRepairs
 	for restarts := 0; ; restarts++ {
 		if restarts > quickRestarts {

@@ -222,6 +222,22 @@ func (s *Lane) Backlog() int {
 	return s.bytes
 }
 
+// Reroute repeats the requests for which the lane is waiting at other gateways. The router does so by itself if a link
+// breaks, but it takes seconds to notice that of a silent one. Reroute drops the cached rows of those groups.
+func (s *Lane) Reroute() {
+	r := s.router
+	r.mu.Lock()
+	defer r.unlock()
+	for _, g := range s.groups {
+		c := g.conn
+		waiting := s.sent > 0 && c == s.conn || s.syncing > 0 && c != s.conn && g.depends > c.durable
+		if waiting && c.sessionID != 0 && c.session == nil && len(r.table.Load().Nodes[c.group]) > 1 {
+			c.endLocked()
+			c.advanceLocked()
+		}
+	}
+}
+
 // TimedOut fails if the lane is waiting for a group that has exceeded Config.Timeout.
 func (s *Lane) TimedOut() error {
 	s.router.mu.Lock()

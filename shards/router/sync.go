@@ -73,6 +73,17 @@ func (r *Router) SyncOwner(ctx context.Context, sub ids.Subgroup, v ids.Version)
 	return err
 }
 
+// Stalled returns a subgroup whose group does not complete a SyncOwner before ctx ends. ok is false if all groups do.
+func (r *Router) Stalled(ctx context.Context) (sub ids.Subgroup, ok bool) {
+	groups, subs := r.Owners()
+	for _, g := range groups {
+		if r.SyncOwner(ctx, subs[g][0], 0) != nil {
+			return subs[g][0], true
+		}
+	}
+	return 0, false
+}
+
 // SyncThen is the non-blocking form of Sync. It calls fn with the result, as Call.Then does, and
 // returns false instead if Sync would fail at once.
 func (r *Router) SyncThen(fn func(error), subs ...ids.Subgroup) bool {

@@ -30,7 +30,7 @@ type burster struct {
 const sourceDirs, sourceFiles = 10, 30
 
 func TestExclusiveLeases(t *testing.T) {
-	c := startMounts(t, leaseNodes, 2, config.Causal)
+	c := startMounts(t, leaseNodes, 3, config.Causal)
 	c.awaitLayout("all nodes to have data", 3, func(holders []ids.NodeID) bool { return len(holders) == leaseNodes })
 	source := filepath.Join(t.TempDir(), "source")
 	c.shell(`mkdir "$0"; cd "$0"
@@ -50,6 +50,8 @@ func TestExclusiveLeases(t *testing.T) {
 	run("scripts are exact", 2, 4, burster.checkScriptsAreExact)
 	run("quotas are exact", 3, 4, burster.checkQuota)
 	run("files share syncs", firstClient, 1, burster.checkSyncs)
+	// Each of these gets its writer banned.
+	run("a node hangs", secondClient+1, 1, func(b burster) { b.checkHungNode(4) })
 	run("a holder is killed", firstClient, 1, func(b burster) { b.checkFailure(unix.SIGKILL) })
 	run("a holder is stopped", secondClient, 4, func(b burster) { b.checkFailure(unix.SIGSTOP) })
 }
@@ -265,13 +267,15 @@ func (b burster) checkFailure(signal unix.Signal) {
 	h.add("fail", 0, last)
 	kept := 1 + slices.Index(h.files, read().Ino)
 	b.t.Logf("%d of %d renames remain", kept, len(h.files))
+	lost := kept < len(h.files)
 	if signal == unix.SIGSTOP {
-		if b.signal(b.writer, unix.SIGCONT); kept < len(h.files) {
+		if b.signal(b.writer, unix.SIGCONT); lost && os.Geteuid() == 0 { // see TestMountWithoutRoot
 			b.checkFenced(dir, workingDir)
 		}
-	} else {
-		b.kill(b.writer)
-		b.restart(b.writer)
+	}
+	b.kill(b.writer)
+	if b.restart(b.writer); lost {
+		b.checkLossIsReported(dir)
 	}
 	left := b.shell(`ls -I name "$0"`, b.path(b.reader, dir))
 	if read(); left != "" && left != fmt.Sprintln(kept) {
@@ -286,13 +290,27 @@ func (b burster) checkFenced(dir, workingDir string) {
 	if exec.Command("sync", workingDir).Run() == nil {
 		b.t.Error("a program of the mount can sync after its calls were lost")
 	}
-	if os.Geteuid() != 0 {
-		return // fusermount3 cannot replace a mount
-	}
 	waitFor(b.t, "the next mount", func() bool { return os.MkdirAll(b.path(b.writer, dir+".later", "d"), 0o700) == nil })
-	b.shell(`test -d "$1"/"$2".later; cd "$0"; sync "$2".later
-		for lost in "$2" .; do
+	b.shell(`test -d "$1"/"$2".later; sync "$0"/"$2".later`, b.path(b.writer), b.path(b.reader), dir)
+}
+
+// checkLossIsReported checks that the first sync of each directory above a lost change fails.
+func (b burster) checkLossIsReported(dir string) {
+	b.shell(`cd "$0"
+		for lost in "$1" .; do
 			if sync "$lost"; then exit 1; fi
 			sync "$lost"
-		done`, b.path(b.writer), b.path(b.reader), dir)
+		done`, b.path(b.writer), dir)
+}
+
+// A burst loses nothing if a node hangs while another mount waits for its directory.
+func (b burster) checkHungNode(node int) {
+	b.inBurst(100, func(dir string) {
+		pid := must(control.Holder(b.All()[node-1].Config.Data))(b.t)
+		defer b.awaitMembers(node, leaseNodes)
+		defer b.signal(node, unix.SIGCONT)
+		b.script(dir, fmt.Sprintf(`tar xf "$2".tar & tar=$!
+			until test -e d3; do :; done
+			kill -STOP %d; ls -R "$1" > /dev/null; wait $tar; sync .; diff -r "$2" "$1"`, pid))
+	})
 }

@@ -106,6 +106,25 @@ func (c *Conn) Err() error { return c.err }
 // Conn has never served.
 func (c *Conn) Close() { c.release() }
 
+// Disconnect ends a Conn that is serving, by closing its end of the connection. If nobody else has that open, the kernel
+// fails all requests and leaves the mount in place. The descriptor keeps its number, which other threads may be using.
+func (c *Conn) Disconnect() error {
+	if !c.acquire() {
+		return nil
+	}
+	defer c.release()
+	null, err := unix.Open(os.DevNull, unix.O_WRONLY|unix.O_CLOEXEC, 0) // readers get EBADF
+	if err == nil {
+		err = unix.Dup3(null, c.fd, unix.O_CLOEXEC)
+		unix.Close(null)
+	}
+	if err != nil {
+		return errs.Wrap(errs.IO, err, "close the FUSE connection")
+	}
+	wakeReaders()
+	return nil
+}
+
 // acquire keeps the descriptor open until release. It returns false if that is closed already, and its
 // number may belong to another file. Notifications need this, because Drain does not wait for them.
 func (c *Conn) acquire() bool {

@@ -205,7 +205,7 @@ func (c *Conn) serve(slot *readerSlot) {
 			continue
 		case unix.ECONNABORTED: // aborted during the read; the next read returns ENODEV
 			continue
-		default: // ENODEV: unmounted
+		default: // ENODEV: unmounted; EBADF: see Disconnect
 			c.end(slot, errno)
 			return
 		}
@@ -300,7 +300,7 @@ func (c *Conn) end(slot *readerSlot, errno syscall.Errno) {
 	}
 	c.ended = true
 	c.stopIdleLocked()
-	if errno != unix.ENODEV || !c.initialized {
+	if errno != unix.ENODEV && errno != unix.EBADF || !c.initialized {
 		c.err = errno
 	}
 	if !c.initialized {

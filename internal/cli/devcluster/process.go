@@ -113,8 +113,8 @@ func (n *Node) stop(graceful bool) (clean bool, err error) {
 
 // launch starts the node's process, with its output appended to the log file.
 func (n *Node) launch(binary string, args ...string) (*startup, error) {
-	// The node replaces its own stale mount, so leave that in place.
-	if !mountpoint.HasStale(n.Config.Mount, n.Config.Data) {
+	// If the node can replace its own stale mount, leave that in place.
+	if !mountpoint.HasReplaceable(n.Config.Mount, n.Config.Data) {
 		if err := mountpoint.Detach(n.Config.Mount); err != nil {
 			return nil, err
 		}

@@ -2,7 +2,10 @@ package fsstore
 
 import (
 	"context"
+	"io"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"sync/atomic"
 	"time"
 
@@ -41,18 +44,19 @@ type Config struct {
 	Incarnation uint32 // of the mount
 	Shards      int
 	Clock       *clock.Clock
-	NoLeases    bool          // see lease.Config.Disabled
-	WriteBack   bool          // see lease.Config
-	Losses      *lease.Losses // see lease.Config
-	Logger      *slog.Logger  // may be nil
+	NoLeases    bool         // see lease.Config.Disabled
+	WriteBack   bool         // see lease.Config
+	Dir         string       // the data directory, for the file of lease.Losses; may be empty
+	Logger      *slog.Logger // may be nil
 }
 
 // A Store is a vfs.Store.
 type Store struct {
 	*router.Router
 	Cluster
-	cfg    Config
-	leases *lease.Holder
+	cfg       Config
+	leases    *lease.Holder
+	queueFile *os.File // may be nil
 
 	incarnation atomic.Uint32
 	applied     atomic.Pointer[func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)]
@@ -64,13 +68,13 @@ type Store struct {
 
 var _ vfs.Store = (*Store)(nil)
 
-// New returns a Store, which becomes the router's observer.
+// New returns a Store, which becomes the router's observer. The caller must call Close.
 func New(cfg Config) *Store {
 	s := &Store{Router: cfg.Router, Cluster: cfg.Cluster, cfg: cfg}
 	s.leases = lease.New(lease.Config{
 		Router: cfg.Router, Self: namespace.Holder{Node: cfg.Self, Incarnation: cfg.Router.Incarnation()},
 		Shards: cfg.Shards, Disabled: cfg.NoLeases, Monotonic: sched.SinceBoot, Logger: cfg.Logger,
-		WriteBack: cfg.WriteBack, Physical: s.Physical, Losses: cfg.Losses,
+		WriteBack: cfg.WriteBack, Physical: s.Physical, Losses: s.openLosses(),
 	})
 	s.Watch(s.leases.OnApply)
 	s.SetIncarnation(cfg.Incarnation)
@@ -80,6 +84,30 @@ func New(cfg Config) *Store {
 		}
 	}})
 	return s
+}
+
+// queueName is the name of the file of lease.Losses.
+const queueName = "queue"
+
+func (s *Store) openLosses() *lease.Losses {
+	if s.cfg.Dir == "" {
+		return nil
+	}
+	var saved []byte
+	var err error
+	if s.queueFile, err = os.OpenFile(filepath.Join(s.cfg.Dir, queueName), os.O_RDWR|os.O_CREATE, 0o600); err == nil {
+		saved, err = io.ReadAll(s.queueFile)
+	}
+	if err != nil && s.cfg.Logger != nil { // a full disk must not keep the node from starting
+		s.cfg.Logger.Warn("cannot record what the mount has queued; bursts of changes may be slow", "err", err)
+	}
+	return lease.NewLosses(s.queueFile, saved, clock.Machine(nil).Boot)
+}
+
+// Close stops the router, and leaves the data directory to the next Store. It is idempotent.
+func (s *Store) Close() {
+	s.Router.Close()
+	_ = s.queueFile.Close() // nothing is buffered
 }
 
 func (s *Store) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {

@@ -43,6 +43,8 @@ type Config struct {
 	Absent func() []ids.NodeID
 	// GroupDown reports whether any group lacks a quorum. It does not block.
 	GroupDown func() bool
+	// Stalled is router.Router.Stalled.
+	Stalled func(context.Context) (ids.Subgroup, bool)
 	// Fence stops the later operations of a lock holder. It fails with
 	// errs.NotPermitted unless the holder is silent.
 	Fence func(ctx context.Context, holder ids.NodeID, incarnation uint32) error
@@ -145,6 +147,8 @@ type check struct {
 	now   *view // the newest namespace
 	fresh bool  // now comes from a linearizable read
 	steps int   // rows that the check may still examine (GD7)
+
+	groupStalls *bool // the result of Config.Stalled, once it has been called
 }
 
 // refresh prepares a second decision, which is final.

@@ -2,6 +2,8 @@ package guard
 
 import (
 	"cmp"
+	"context"
+	"slices"
 	"time"
 
 	"dfs/internal/fs/contents"
@@ -47,7 +49,7 @@ func (c *check) intend(op namespace.Intend) ([]byte, error) {
 		}
 	}
 	for i, b := range op.Waited {
-		op.Waited[i].Overdue = c.mayRevoke(b) && b.Overdue
+		op.Waited[i].Overdue = c.mayRevoke(b)
 	}
 	return op.Encode(), nil
 }
@@ -83,12 +85,27 @@ func (c *check) delegation() namespace.Delegation {
 	return namespace.GetDelegation(c.cfg.State.Applied(c.ctx, ids.Namespace), c.cfg.Client) // it is unversioned
 }
 
-// batch keeps a Batch out of the log unless the client has a delegation. The namespace checks the steps against that.
-func (c *check) batch(op namespace.Batch) error {
-	if err := c.requireHolder(op.Holder); err != nil || c.delegation().IsActive() {
-		return err
+// maxCallAge is by how much the time of a queued call may precede its arrival. A client that could set a ctime far back
+// would hide a change from incremental backups. An honest queue is older only after an outage, and then gets later times.
+const maxCallAge = time.Minute
+
+// batch keeps a Batch out of the log unless the client has a delegation, and returns its replacement or nil. The
+// namespace checks the steps against the delegation.
+func (c *check) batch(op namespace.Batch) ([]byte, error) {
+	if err := c.requireHolder(op.Holder); err != nil {
+		return nil, err
 	}
-	return errs.New(errs.Stale, "the client has no exclusive lease")
+	if !c.delegation().IsActive() {
+		return nil, errs.New(errs.Stale, "the client has no exclusive lease")
+	}
+	earliest := c.cfg.Now().Add(-maxCallAge).UnixNano()
+	if !slices.ContainsFunc(op.Steps, func(s namespace.Step) bool { return s.Called < earliest }) {
+		return nil, nil
+	}
+	for i := range op.Steps {
+		op.Steps[i].Called = max(op.Steps[i].Called, earliest)
+	}
+	return op.Encode(), nil
 }
 
 // fill checks the contents of a file that has no inode yet (GD9).
@@ -109,19 +126,31 @@ func (c *check) fill(q router.Request, op contents.Fill) error {
 	return c.checkBytes(q, op, d.Quota)
 }
 
-// mayRevoke reports whether a holder has had its time. A revocation costs a draining holder its queue.
+// mayRevoke reports whether the client wants to revoke a lease, and its holder has had its time. A revocation costs a
+// draining holder its queue, so that time starts again if a group stalls.
 func (c *check) mayRevoke(b namespace.Blocker) bool {
-	late := c.ageOfRecall(b) - namespace.RevokeAfter
-	if late >= 0 && namespace.GetDelegates(c.now.names).IsDraining(b.Node, hlc.FromTime(c.cfg.Now())) {
-		return late >= namespace.FailoverPatience && !c.cfg.GroupDown()
+	recall := namespace.Blocker{Node: b.Node, At: b.At}
+	if c.ageOfRecall(recall) < namespace.RevokeAfter || !b.Overdue {
+		return false
 	}
-	return late >= 0
+	if !namespace.GetDelegates(c.now.names).IsDraining(b.Node, hlc.FromTime(c.cfg.Now())) {
+		return true
+	}
+	if c.groupStalls == nil { // one wait is enough for all blockers (GD7)
+		ctx, cancel := context.WithTimeout(c.ctx, namespace.StallTime)
+		defer cancel()
+		_, stalls := c.cfg.Stalled(ctx)
+		c.groupStalls = &stalls
+	}
+	if *c.groupStalls {
+		c.recalls.put(recall, time.Now())
+	}
+	return !*c.groupStalls
 }
 
 // ageOfRecall returns for how long the guard has known of a recall. It keeps that time itself, because a client that
 // revoked a lease early would make its holder serve stale data (GD8).
 func (c *check) ageOfRecall(b namespace.Blocker) time.Duration {
-	b.Overdue = false
 	if seen := c.recalls.get(b); !seen.IsZero() {
 		return time.Since(seen)
 	}

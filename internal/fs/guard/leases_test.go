@@ -1,6 +1,7 @@
 package guard
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"testing"
@@ -111,23 +112,24 @@ func TestEarlyRevocation(t *testing.T) {
 	})
 }
 
-// GD8: a client cannot cost a node its queue while that waits for a group.
+// GD8: a client cannot cost a node its queue while that waits for a group, or right afterwards.
 func TestRevocationOfDrainingHolder(t *testing.T) {
-	for _, down := range []bool{false, true} {
+	for stalls, revokedAt := range map[bool]int{false: 1, true: 3} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t)
 			g, home := w.guard(false, "/home"), []ids.Ino{w.inos["/home"]}
-			g.cfg.GroupDown, g.cfg.Now = func() bool { return down }, func() time.Time { return w.now.Time() }
+			g.cfg.Stalled = func(context.Context) (ids.Subgroup, bool) { return 1, stalls }
 			w.do(0, namespace.Acquire{Holder: nodeHolder, Begin: true, Needed: home}, 0)
 			op := namespace.Intend{Holder: clientHolder, Claims: w.claims("/home")}
 			op.Waited, _ = namespace.DecodeBlockers(w.do(0, op, 0))
 			op.Waited[0].Overdue = true
-			for i, pause := range []time.Duration{0, namespace.RevokeAfter, namespace.FailoverPatience} {
+			for i, pause := range []time.Duration{0, namespace.RevokeAfter, 0, namespace.RevokeAfter} {
 				time.Sleep(pause)
+				stalls = stalls && i < 2
 				w.do(0, namespace.Return{Holder: nodeHolder, Draining: home}, 0)
 				w.submit(g, router.Request{Op: op.Encode()})
-				if revoked := len(w.holding(liveNode).Recalls) == 0; revoked != (i == 2 && !down) {
-					t.Errorf("with down %v, attempt %d has revoked the lease: %v", down, i, revoked)
+				if revoked := len(w.holding(liveNode).Recalls) == 0; revoked != (i >= revokedAt) {
+					t.Errorf("attempt %d has revoked the lease: %v; want attempt %d to", i, revoked, revokedAt)
 				}
 			}
 		})
@@ -215,6 +217,20 @@ func (w *world) hostileStep(kind byte, dir, other ids.Ino) namespace.Step {
 	}[kind%5]
 	number := namespace.GetDelegation(w.x.At(0, hlc.Latest), client).Ranges.First(namespace.ShardSet{})
 	return namespace.Step{Op: namespace.WithAuthor(op.Encode(), ids.Author{Node: client}), Called: 1, Ino: number - ids.Ino(kind>>6)}
+}
+
+// A client cannot hide a change behind an old ctime.
+func TestBackdatedStep(t *testing.T) {
+	w := newWorld(t)
+	g, home := w.guard(false, "/home"), w.inos["/home"]
+	w.do(0, namespace.Acquire{Holder: clientHolder, Begin: true, Needed: []ids.Ino{home}}, 0)
+	w.now += hlc.Timestamp(time.Hour)
+	earliest := int64(w.now) - int64(maxCallAge)
+	batch := namespace.Batch{Holder: clientHolder, Steps: []namespace.Step{w.hostileStep(1, 0, home)}}
+	kind := w.submit(g, router.Request{Op: batch.Encode()})
+	if inode, _ := namespace.Stat(w.x.At(0, hlc.Latest), home); kind != errs.OK || inode.ChangeTime() != earliest {
+		t.Errorf("%v, with the ctime %d; want %d", kind, inode.ChangeTime(), earliest)
+	}
 }
 
 // GD9: contents without an inode need a reserved number, its shard and its quota.

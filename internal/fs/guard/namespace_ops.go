@@ -47,7 +47,7 @@ func (c *check) namespaceOp(encoded []byte) ([]byte, error) {
 	case namespace.Acquire:
 		return c.acquire(op)
 	case namespace.Batch:
-		return nil, c.batch(op)
+		return c.batch(op)
 	case namespace.Touch:
 		op.Inodes, err = keepReachable(c, op.Inodes, func(a namespace.Access) ids.Ino { return a.Ino })
 		return op.Encode(), err

@@ -102,8 +102,8 @@ func (w *world) History(s index.Scope, sub ids.Subgroup, key []byte, fn func(hlc
 // guard returns a new guard, as after a failover.
 func (w *world) guard(readOnly bool, root string) *Guard {
 	return New(Config{
-		GroupDown: func() bool { return false },
-		Client:    client, Incarnation: incarnation, ReadOnly: readOnly, Root: w.inos[root], State: w, Shards: testShards,
+		GroupDown: func() bool { return false }, Stalled: func(context.Context) (ids.Subgroup, bool) { return 0, false },
+		Client: client, Incarnation: incarnation, ReadOnly: readOnly, Root: w.inos[root], State: w, Shards: testShards,
 		Absent:  func() []ids.NodeID { return w.absent },
 		Members: func() []ids.NodeID { return []ids.NodeID{liveNode, client} },
 		Fence: func(_ context.Context, holder ids.NodeID, _ uint32) error {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"dfs/internal/index"
@@ -229,16 +230,21 @@ func (h *Holder) endDelegation(ctx context.Context) error {
 		return nil
 	}
 	d.ending = true
-	for h.hurryLocked(); !h.queue.isEmpty(); {
+	h.hurryLocked()
+	// If only the link to a gateway has failed, no group stalls, and others do not wait until the router has noticed.
+	// Doing this more often could keep a slow link from ever carrying the queue.
+	reroute := sync.OnceFunc(h.router.Foreground().Reroute)
+	for !h.queue.isEmpty() {
 		if err := h.router.Err(); err != nil {
 			return err
 		}
-		limited, cancel := h.tasks.WithTimeout(ctx, stallTime)
+		limited, cancel := h.tasks.WithTimeout(ctx, namespace.StallTime)
 		err := h.tasks.Until(limited, &h.mu, &h.changed, h.queue.isEmpty)
 		if cancel(); err != nil { // others wait for the group only in the directories that need it; see heldUp
 			op := namespace.Return{Holder: h.cfg.Self, Draining: h.queue.dirs()}
 			h.keepOnlyLocked(d, op.Draining)
 			tasks.Unlocked(&h.mu, func() {
+				reroute()
 				h.stopUsing(h.idleLeases(0)) // it answers no further recall meanwhile
 				_, err = do(ctx, h.router.Leases().SubmitOptional, op)
 			})

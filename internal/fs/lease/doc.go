@@ -54,11 +54,12 @@
 //	LE3  No lease refuses or misses an operation that is submitted between Intend and its release, unless
 //	     it is on the namespace and the mount has ignored a reader for ten seconds.
 //	LE4  A holder that does not answer delays a writer by about namespace.RevokeAfter, and then gets no lease
-//	     for namespace.LeaseBan. One that is draining keeps the directories of its queue for
-//	     namespace.FailoverPatience more, and for as long as a group stalls.
+//	     for namespace.LeaseBan. For one that is draining, that time does not count while the waiter
+//	     sees a group stall, nor for namespace.FailoverPatience afterwards.
 //	LE5  After Settle, the namespace has every queued change under the claim that had returned on a mount,
 //	     unless that mount has died or will be fenced.
 //	LE6  A queued change takes effect with the outcome that Queue has returned, or else the mount dies or is
 //	     fenced. What remains of its queued and direct changes is a prefix, whichever groups crash.
+//	     CheckLost reports such a loss on the next mount, unless the machine has restarted.
 //	LE7  No call starts to change another inode while a change has been queued for half of MaxLag.
 package lease

@@ -28,7 +28,7 @@ type Config struct {
 	Physical  func() hlc.Timestamp
 	// Monotonic must go on while the machine is suspended, because the clocks of the other mounts do.
 	Monotonic func() time.Duration
-	Losses    *Losses          // shared by the consecutive Holders of a mount point; may be nil
+	Losses    *Losses          // may be nil; a lost queue is then not reported to the next Holder
 	Logger    *slog.Logger     // may be nil
 	Scheduler *tasks.Scheduler // nil for the Go runtime
 }
@@ -98,7 +98,6 @@ type lease struct {
 // New returns a Holder. Its user must pass the router's events to OnApply.
 func New(cfg Config) *Holder {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	cfg.Losses = cmp.Or(cfg.Losses, new(Losses))
 	h := &Holder{
 		cfg: cfg, router: cfg.Router, tasks: cfg.Scheduler,
 		observer: Observer{Granted: func() {}, Recalled: func([]namespace.Claim) {}},
@@ -109,7 +108,6 @@ func New(cfg Config) *Holder {
 	h.queue = queue{
 		rows: map[string]draftRow{}, created: map[ids.Ino]*newInode{}, window: 2 * batchSteps, maxBytes: firstQueuedBytes,
 	}
-	cfg.Losses.follow(h)
 	return h
 }
 

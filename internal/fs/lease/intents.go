@@ -164,9 +164,9 @@ func (h *Holder) addUserLocked(claims ...namespace.Claim) {
 func (h *Holder) announce(ctx context.Context, lane *router.Lane, claims []namespace.Claim) (waited time.Duration, _ error) {
 	op := namespace.Intend{Holder: h.cfg.Self, Claims: claims}
 	learned := map[namespace.Blocker]time.Duration{}
-	first := h.cfg.Monotonic()
+	w := wait{first: h.cfg.Monotonic()}
 	for pause := firstPoll; ; pause = min(2*pause, longestPoll) {
-		began := h.cfg.Monotonic()
+		w.latest = h.cfg.Monotonic()
 		res, err := do(ctx, lane.Submit, op)
 		last := op.Waited
 		if err == nil {
@@ -183,7 +183,7 @@ func (h *Holder) announce(ctx context.Context, lane *router.Lane, claims []names
 		if err := h.tasks.Sleep(ctx, pause); err != nil {
 			return 0, err
 		}
-		if held, err := h.heldUp(ctx, op.Waited, res.Timestamp, first, began); err != nil {
+		if held, err := h.heldUp(ctx, &w, op.Waited, res.Timestamp); err != nil {
 			return 0, err
 		} else if held {
 			clear(learned)
@@ -199,47 +199,44 @@ func (h *Holder) announce(ctx context.Context, lane *router.Lane, claims []names
 	}
 }
 
-// stallTime is the wait from which a group counts as stalled.
-const stallTime = 300 * time.Millisecond
+// A wait is the progress of one call of announce, in the times of Config.Monotonic.
+type wait struct {
+	first, latest time.Duration // when it began its first and its latest Intend
+	excusedUntil  time.Duration // FailoverPatience after it has last seen a group stall
+}
 
 // heldUp reports whether a waiter must start to count again. A holder cannot empty its queue while a group stalls, and
 // a revocation would lose that queue. The waiter looks at the groups itself, because a hostile holder could always say
-// that it is draining. first and latest are when it began its first and its latest Intend, which was stamped at now.
-func (h *Holder) heldUp(
-	ctx context.Context, blockers []namespace.Blocker, now hlc.Timestamp, first, latest time.Duration,
-) (bool, error) {
-	waited := h.cfg.Monotonic() - first
-	if waited < stallTime {
+// that it is draining. now is the timestamp of the latest Intend.
+func (h *Holder) heldUp(ctx context.Context, w *wait, blockers []namespace.Blocker, now hlc.Timestamp) (bool, error) {
+	if h.cfg.Monotonic()-w.first < namespace.StallTime {
 		return false, nil
 	}
 	delegates, err := index.ReadValue(ctx, func(ctx index.Scope) namespace.Delegates {
 		return namespace.GetDelegates(h.router.Applied(ctx, ids.Namespace))
 	})
-	var queues, alive bool
+	var queues, draining bool
 	for _, b := range blockers {
 		queues = queues || delegates.Has(b.Node)
-		alive = alive || delegates.IsDraining(b.Node, now)
+		draining = draining || delegates.IsDraining(b.Node, now)
+	}
+	if !queues || !draining && w.latest-w.first > namespace.SilencePatience {
+		return false, err
 	}
 	// After a stall of the namespace, the holder may not have been able to say anything yet.
-	stalled := h.cfg.Monotonic()-latest > stallTime
-	switch {
-	case !queues, !alive && latest-first > namespace.SilencePatience:
-		return false, err
-	case stalled, alive && waited < namespace.FailoverPatience:
-		return true, nil
-	case !alive:
-		return false, nil
-	}
-	ctx, cancel := h.tasks.WithTimeout(ctx, stallTime)
-	defer cancel()
-	groups, subs := h.router.Owners()
-	for _, g := range groups {
-		if h.router.SyncOwner(ctx, subs[g][0], 0) != nil {
-			_, timedOut := h.router.Outage(subs[g][0])
-			return true, timedOut
+	stalled := h.cfg.Monotonic()-w.latest > namespace.StallTime
+	if !stalled && draining {
+		ctx, cancel := h.tasks.WithTimeout(ctx, namespace.StallTime)
+		defer cancel()
+		var sub ids.Subgroup
+		if sub, stalled = h.router.Stalled(ctx); stalled {
+			_, err = h.router.Outage(sub)
 		}
 	}
-	return false, nil
+	if stalled {
+		w.excusedUntil = h.cfg.Monotonic() + namespace.FailoverPatience
+	}
+	return stalled || draining && h.cfg.Monotonic() < w.excusedUntil, err
 }
 
 // reportOverdue tells the operator which holder has made a call wait.

@@ -31,6 +31,7 @@ type queue struct {
 
 	started, urgent, applied uint64 // counts of batches; the sender does not delay the first urgent ones
 	appliedAt                hlc.Timestamp
+	delivered                int          // the first batches, which have been applied and are about to leave the queue
 	waitsFor                 ids.Subgroup // of the operation that the sender is waiting for
 
 	// Write-back is paused while the queue is drained after every few steps; see drainLocked.
@@ -49,8 +50,10 @@ func (q *queue) open() *batch {
 }
 
 // dirs returns the directories whose exclusive leases the queued steps need or create, in ascending order.
-func (q *queue) dirs() (all []ids.Ino) {
-	for _, b := range q.batches {
+func (q *queue) dirs() []ids.Ino { return dirsOf(q.batches) }
+
+func dirsOf(batches []*batch) (all []ids.Ino) {
+	for _, b := range batches {
 		all = append(all, b.dirs...)
 	}
 	slices.Sort(all)
@@ -115,7 +118,8 @@ type attempt struct {
 	step    namespace.Step
 	creates bool
 	shards  namespace.ShardSet
-	asked   int // how often it has waited for an Acquire
+	asked   int       // how often it has waited for an Acquire
+	dirs    []ids.Ino // namespace.Preview.Dirs, once the step is in the queue
 }
 
 // Queue makes a change in the mount's Draft, and submits it within MaxLag (LE6, LE7). It acquires the exclusive leases
@@ -135,6 +139,17 @@ func (h *Holder) Queue(ctx index.Scope, c Change) (_ Outcome, ok bool, _ error) 
 		a.Op = create
 	}
 	a.step.Op = namespace.WithAuthor(a.Op.Encode(), c.Author)
+	outcome, ok, err := h.enqueue(ctx, a)
+	if a.dirs != nil && h.recordQueue(a.dirs) != nil { // nobody would learn of its loss, so the call waits for it
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.pauseLocked()
+		_ = h.drainLocked(ctx) // the change cannot be taken back
+	}
+	return outcome, ok, err
+}
+
+func (h *Holder) enqueue(ctx index.Scope, a *attempt) (_ Outcome, ok bool, _ error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for h.cfg.Monotonic() >= h.queue.pausedUntil && h.mayHaveLocked(a.Dirs()) {
@@ -157,7 +172,7 @@ func (h *Holder) Queue(ctx index.Scope, c Change) (_ Outcome, ok bool, _ error) 
 			continue
 		}
 		if b := h.queue.open(); b != nil && p.Kind == errs.OK && !h.queue.fits(b, a, &p) {
-			h.sealLocked(ctx, c.Author)
+			h.sealLocked(ctx, a.Author)
 		}
 		switch {
 		case d.ending || h.termLocked() == 0 || p.Kind == errs.OverQuota:
@@ -311,7 +326,7 @@ func (h *Holder) addStepLocked(a *attempt, p *namespace.Preview) {
 	if a.creates {
 		h.addInodeLocked(b, a)
 	}
-	b.Steps, b.dirs = append(b.Steps, a.step), append(b.dirs, p.Dirs...)
+	b.Steps, b.dirs, a.dirs = append(b.Steps, a.step), append(b.dirs, p.Dirs...), p.Dirs
 	q.steps, q.uninterrupted, q.version = q.steps+1, q.uninterrupted+1, q.version+1
 	if h.stats.Queued++; q.steps == q.window/2 || q.bytes >= q.maxBytes/4 {
 		h.changed.Broadcast()

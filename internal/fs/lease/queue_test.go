@@ -288,17 +288,52 @@ func TestStalledQueueSparesOtherDirectories(t *testing.T) {
 	})
 }
 
-// LE4 LE6: a holder that alone has lost its way to a data group gets the time for a failover, and no more.
+// LE4: a holder that only says that it is draining, as a hostile one could, delays a reader no longer than a dead one.
+func TestDrainingIsNoExcuse(t *testing.T) {
+	run(t, func(t *testing.T, c *routertest.Cluster, reader, m *mount) {
+		m.queueFile(ids.RootIno, "first")
+		m.drain()
+		c.Hold(m.id, 2)
+		m.queueFile(ids.RootIno, "f")
+		began := time.Now()
+		if seen, took := reader.sees("f"), time.Since(began); seen || took.Truncate(100*time.Millisecond) != namespace.RevokeAfter {
+			t.Errorf("after %v, seen is %v", took, seen)
+		}
+		if c.Reconnect(m.id, 2); errs.KindOf(m.Drain(t.Context())) != errs.Fenced {
+			t.Error("the holder goes on without its queue")
+		}
+	})
+}
+
+// LE4 LE6: a holder that alone has lost its link to a gateway sends its queue to another in time.
+func TestHolderChangesGateway(t *testing.T) {
+	run(t, func(t *testing.T, c *routertest.Cluster, reader, m *mount) {
+		m.queueFile(ids.RootIno, "first")
+		m.drain()
+		c.AddGateway(2, 3)
+		c.Hold(m.id, 2)
+		m.queueFile(ids.RootIno, "f")
+		began := time.Now()
+		if seen, err := reader.sees("f"), m.Drain(t.Context()); !seen || err != nil || time.Since(began) > 2*namespace.StallTime {
+			t.Errorf("after %v, seen is %v, and the holder gets %v", time.Since(began), seen, err)
+		}
+	})
+}
+
+// LE4 LE6: a holder may notice the failure of a node later than its group does. It gets the time for that, and no more.
 func TestHolderFailsOver(t *testing.T) {
-	for away, kept := range map[time.Duration]bool{3 * time.Second: true, 4 * time.Second: false} {
+	const stall = 2 * time.Second
+	for late, kept := range map[time.Duration]bool{2 * time.Second: true, 4 * time.Second: false} {
 		run(t, func(t *testing.T, c *routertest.Cluster, reader, m *mount) {
 			m.queueFile(ids.RootIno, "first")
 			m.drain()
-			c.Hold(m.id, 2)
-			time.AfterFunc(away, func() { c.Reconnect(m.id, 2) })
+			for from, away := range map[ids.NodeID]time.Duration{reader.id: stall, m.id: stall + late} {
+				c.Hold(from, 2)
+				time.AfterFunc(away, func() { c.Reconnect(from, 2) })
+			}
 			m.queueFile(ids.RootIno, "f")
 			if seen, err := reader.sees("f"), m.Drain(t.Context()); seen != kept || (err == nil) != kept {
-				t.Errorf("after %v, seen is %v, and the holder gets %v", away, seen, err)
+				t.Errorf("%v after the stall, seen is %v, and the holder gets %v", late, seen, err)
 			}
 		})
 	}
@@ -421,22 +456,4 @@ func TestWriteBackEnds(t *testing.T) {
 			}
 		})
 	}
-}
-
-// LE6: the next mount reports a lost queue, once for each directory above it.
-func TestLossIsReported(t *testing.T) {
-	run(t, func(t *testing.T, c *routertest.Cluster, reader, m *mount) {
-		lost, intact := m.queueDir(ids.RootIno, "lost"), m.queueDir(ids.RootIno, "intact")
-		m.drain()
-		m.queueFile(m.queueDir(lost, "d"), "f")
-		m.router.Abandon(errs.Fenced)
-		next := lease.New(lease.Config{Router: reader.router, Losses: &m.losses})
-		var got []bool
-		for _, dir := range []ids.Ino{intact, ids.RootIno, lost, ids.RootIno, lost} {
-			got = append(got, next.CheckLost(reader.scope(), dir) != nil)
-		}
-		if fmt.Sprint(got) != "[false true true false false]" {
-			t.Errorf("the syncs fail: %v", got)
-		}
-	})
 }

@@ -50,6 +50,9 @@ func (h *Holder) sendRounds(ctx context.Context) error {
 			})
 			break
 		}
+		// The file must be current before Drain returns, or a mount that is then stopped would report a loss.
+		q.delivered = len(round)
+		tasks.Unlocked(&h.mu, func() { _ = h.recordQueue(nil) })
 		h.finishRoundLocked(round, last, h.cfg.Monotonic()-began)
 	}
 	h.changed.Broadcast()
@@ -112,7 +115,7 @@ func (h *Holder) sendRound(ctx context.Context, round []*batch) (shards.Result, 
 // changes only of files that the mount has written or read. It may give up: after an outage, the shard reports that anything
 // may have changed.
 func (h *Holder) readEmpty(ctx context.Context, files []*newInode) {
-	ctx, cancel := h.tasks.WithTimeout(ctx, stallTime)
+	ctx, cancel := h.tasks.WithTimeout(ctx, namespace.StallTime)
 	defer cancel()
 	var spans []router.Span
 	for _, n := range files {
@@ -178,7 +181,8 @@ func (h *Holder) finishRoundLocked(round []*batch, last shards.Result, took time
 		}
 		q.steps -= len(b.Steps)
 	}
-	q.batches, q.applied, q.appliedAt = slices.Delete(q.batches, 0, len(round)), q.applied+uint64(len(round)), last.Timestamp
+	q.batches, q.delivered = slices.Delete(q.batches, 0, len(round)), 0
+	q.applied, q.appliedAt = q.applied+uint64(len(round)), last.Timestamp
 	q.adapt(took, before-q.bytes)
 	h.changed.Broadcast()
 

@@ -74,14 +74,31 @@ func HasStale(path, source string) bool {
 
 func (m Mount) isStaleMountOf(source string) bool { return m.Source == source && m.state() == Stale }
 
+// HasReplaceable reports whether a new mount of source may take the place of a stale one on path.
+//
+// fusermount3 cannot mount on a stale mount, so without root the bare directory is exposed for some milliseconds. A
+// program that keeps trying to write would then write there, and be told that its file is durable. So only a
+// read-only mount is replaced, which has had no such programs.
+func HasReplaceable(path, source string) bool {
+	m, _ := At(path)
+	return m.isStaleMountOf(source) && m.isReplaceable()
+}
+
+func (m Mount) isReplaceable() bool { return os.Geteuid() == 0 || m.ReadOnly }
+
 // Check returns an error with a hint if source cannot be mounted on path. path must be
 // absolute. It must be an empty, writable directory with nothing mounted on it, or have a stale
-// mount of the same source.
+// mount for which HasReplaceable holds.
 func Check(path, source string) error {
 	quoted := hint.Quote(path)
 	m, mounted := At(path)
 	if m.isStaleMountOf(source) {
-		return nil
+		if m.isReplaceable() {
+			return nil
+		}
+		err := errs.New(errs.Busy, "mount point %s is stale, and only root can replace a mount without exposing the "+
+			"directory below it", path)
+		return hint.Add(err, "%s   (first stop the programs that write there; then start dfs again)", detachCommand(path))
 	}
 	switch m.state() {
 	case Stale:

@@ -107,6 +107,20 @@ func (c *Cluster) Router(node ids.NodeID) *router.Router {
 	return r
 }
 
+// AddGateway makes a second node serve the replica of a group, as another member would. Only that node then hears
+// of the replica's changes.
+func (c *Cluster) AddGateway(g ids.Group, node ids.NodeID) {
+	c.Router(node).Attach(c.Replica(g))
+	c.mu.Lock()
+	c.routes.Nodes = maps.Clone(c.routes.Nodes)
+	c.routes.Nodes[g] = []ids.NodeID{ids.NodeID(g), node}
+	routers := slices.Collect(maps.Values(c.routers))
+	c.mu.Unlock()
+	for _, r := range routers {
+		r.SetRoutes(c.routes)
+	}
+}
+
 // Replica returns the replica of a group.
 func (c *Cluster) Replica(g ids.Group) *group.Replica { return c.replicas[g].Replica }
 

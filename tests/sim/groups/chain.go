@@ -38,7 +38,19 @@ const linkSize = 3
 func newWriteBackScenario(seed uint64) *scenario {
 	s := newLeaseScenario(seed)
 	s.thins, s.tenancy.writesBack = false, true
+	s.faults = append(s.faults, s.tenancy.silenceLink, s.tenancy.silenceLink)
 	return s
+}
+
+// silenceLink makes one link of a client lose all messages, until the client gives up on it.
+func (y *tenancy) silenceLink() {
+	s := y.s
+	if p := pick(s.rng, s.machines[len(s.nodes):]...).process; p != nil && len(p.links) > 0 {
+		l := pick(s.rng, p.links...)
+		s.note(p.id, "has a silent link to %s", name(l.node.id))
+		l.silent = true
+		p.after(2*time.Second, l.close)
+	}
 }
 
 // applyQueued applies the operations of a queue, which have no tags.

@@ -15,6 +15,7 @@ type link struct {
 	peer         *router.Peer
 	arrival      map[*process]time.Duration // of the last event for each end
 	broken       bool
+	silent       bool // it loses all messages, and neither end has noticed
 }
 
 // deliver makes one end call fn, after the earlier events of that end.
@@ -27,7 +28,7 @@ func (l *link) deliver(to *process, fn func()) {
 // transmit is like deliver, but a broken link loses the message.
 func (l *link) transmit(to *process, fn func()) {
 	l.deliver(to, func() {
-		if !l.broken {
+		if !l.broken && !l.silent {
 			fn()
 		}
 	})
@@ -68,16 +69,24 @@ func (p *process) sendToNode(to ids.NodeID, msg []byte) {
 
 func (p *process) breakLinks() {
 	for _, l := range slices.Clone(p.links) {
-		l.broken = true
-		for _, end := range []*process{l.client, l.node} {
-			end.links = slices.DeleteFunc(end.links, func(o *link) bool { return o == l })
-		}
-		l.deliver(l.node, l.peer.Close)
-		l.deliver(l.client, func() {
-			delete(l.client.dialing, l.node.id)
-			l.client.router.OnDown(l.node.id)
-		})
+		l.close()
 	}
+}
+
+// close breaks a link, unless that has happened already.
+func (l *link) close() {
+	if l.broken {
+		return
+	}
+	l.broken = true
+	for _, end := range []*process{l.client, l.node} {
+		end.links = slices.DeleteFunc(end.links, func(o *link) bool { return o == l })
+	}
+	l.deliver(l.node, l.peer.Close)
+	l.deliver(l.client, func() {
+		delete(l.client.dialing, l.node.id)
+		l.client.router.OnDown(l.node.id)
+	})
 }
 
 // allowAll is the router.Guard of a client without restrictions.

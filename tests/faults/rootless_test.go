@@ -1,0 +1,65 @@
+package faults
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"dfs/tests/testenv"
+)
+
+// rootlessScript runs in a mount namespace of its own. $0 is dfs, $1 an empty directory, and $2 "yes" if ordinary users
+// have the FUSE control filesystem.
+const rootlessScript = `
+cd "$1"; cp "$0" dfs; chown nobody .
+mknod -m 666 fuse c 10 229; mount --bind fuse /dev/fuse
+mount -t "$(test "$2" = yes && echo fusectl || echo tmpfs)" none /sys/fs/fuse/connections
+user="setpriv --reuid=nobody --regid=nogroup --clear-groups env HOME=$1"
+trap 'touch stop; $user ./dfs dev stop c > /dev/null; wait' EXIT
+$user ./dfs dev start c
+pid=$(cat c/node1/data/lock)
+
+$user mkdir c/mnt1/d
+$user sh -c 'until test -e stop; do test -e c/mnt1/d || true > c/mnt1/stray; done 2> /dev/null || true' &
+$user sh -c 'cd c/mnt1/d; i=0; while mkfifo $(seq -f $i-%g 5000); do i=$((i + 1)); done 2> /dev/null' &
+
+# Stop the mount and recall its lease, until that has cost it a queue. The second word of the file is not 0 if it has one.
+until grep -q 'fusermount3 -u -z' c/node1/log; do
+	kill -STOP $pid || true
+	if od -An -j8 -N8 -tu8 c/node1/data/queue | grep '[1-9]'; then $user ls c/mnt2/d > /dev/null; fi
+	kill -CONT $pid || true
+	sleep 0.5
+done
+
+# Neither that process nor the next one replaces the mount.
+if $user ./dfs node --config c/node1/node.toml 2> error; then exit 1; fi
+grep 'is stale' error
+$user ls c/mnt1 2>&1 | grep 'not connected'
+touch stop; wait
+$user fusermount3 -u -z c/mnt1
+test -z "$(ls c/mnt1)"
+
+$user ./dfs dev restart c 1
+if $user sync c/mnt1/d; then exit 1; fi
+$user sync c/mnt1/d
+`
+
+// Without root, a mount that is fenced stays in place, so that no program writes to the directory below it.
+func TestMountWithoutRoot(t *testing.T) {
+	if os.Geteuid() != 0 {
+		testenv.Unavailable(t, "a mount namespace requires root")
+	}
+	testenv.NeedPrograms(t, "fusermount3", "setpriv", "unshare")
+	for _, control := range []string{"yes", "no"} {
+		t.Run("control filesystem: "+control, func(t *testing.T) {
+			dir := must(os.MkdirTemp("", "rootless"))(t) // other users cannot enter t.TempDir
+			defer os.RemoveAll(dir)
+			_, err := tryShell(`exec timeout -s KILL 240 unshare --mount --pid --kill-child --mount-proc sh -exc "$@"`,
+				"", rootlessScript, binary, dir, control)
+			if err != nil {
+				log, _ := os.ReadFile(filepath.Join(dir, "c", "node1", "log"))
+				t.Errorf("%v\nthe node has logged:\n%s", err, log)
+			}
+		})
+	}
+}
