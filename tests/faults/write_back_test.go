@@ -1,10 +1,12 @@
 package faults
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -46,6 +48,8 @@ func TestExclusiveLeases(t *testing.T) {
 	run("bursts are seen", firstClient, 1, burster.checkSeen)
 	run("bursts are seen", 1, secondClient, burster.checkSeen)
 	run("bursts are seen", 5, 2, burster.checkSeen)
+	run("directories are current", firstClient, 1, burster.checkOwnDirectory)
+	run("directories are current", 1, 2, burster.checkOwnDirectory)
 	run("history has bursts", secondClient, 3, burster.checkHistoryOfBurst)
 	run("scripts are exact", 2, 4, burster.checkScriptsAreExact)
 	run("quotas are exact", 3, 4, burster.checkQuota)
@@ -85,6 +89,36 @@ func (b burster) checkSeen() {
 		} {
 			if got, want := b.script(dir, burst+`; cd "$1"; `+look), b.script(dir, look); got != want {
 				b.t.Errorf("after %s, the reader sees\n%s\nwant\n%s", burst, got, want)
+			}
+		}
+	})
+}
+
+// U13: within a burst, the attributes of a directory show each change of its entries at once.
+func (b burster) checkOwnDirectory() {
+	runtime.LockOSThread() // the mount then leaves it to the kernel to expire them
+	defer runtime.UnlockOSThread()
+	b.inBurst(100, func(name string) {
+		at := func(entry string) string { return b.path(b.writer, name, entry) }
+		dir := must(os.Open(at(".")))(b.t)
+		defer dir.Close()
+		var before, after unix.Stat_t
+		for range 40 {
+			for i, step := range []struct {
+				do    func() error
+				links uint64
+			}{
+				{func() error { return unix.Mkdir(at("d"), 0o700) }, 3},
+				{func() error { return os.WriteFile(at("f"), nil, 0o600) }, 3},
+				{func() error { return unix.Rename(at("f"), at("g")) }, 3},
+				{func() error { return unix.Unlink(at("g")) }, 3},
+				{func() error { return unix.Rmdir(at("d")) }, 2},
+			} {
+				must(0, cmp.Or(step.do(), unix.Fstat(int(dir.Fd()), &after)))(b.t)
+				if uint64(after.Nlink) != step.links || after.Mtim == before.Mtim || after.Ctim == before.Ctim {
+					b.t.Fatalf("step %d has changed %+v to %+v", i, before, after)
+				}
+				before = after
 			}
 		}
 	})

@@ -1,6 +1,7 @@
 package kcache
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -51,6 +52,9 @@ type attrLease struct {
 	entry Name
 	file  bool
 	long  time.Duration // the term if it is Config.TTL, or 0
+	// thread has got all replies with the lease, so its next request shows that the kernel has consumed them. It is 0
+	// if there were several threads.
+	thread uint32
 }
 
 const (
@@ -81,12 +85,12 @@ func newAttrLeases(
 // grantDir leases a directory's attributes, which were read at the count before, and returns the
 // term, or 0 for no lease. The kernel must already have the inode, because it ignores invalidations
 // of unknown ones. at may be zero.
-func (l *attrLeases) grantDir(n *Inode, at Name, before vfs.ChangeCount) time.Duration {
+func (l *attrLeases) grantDir(n *Inode, at Name, thread uint32, before vfs.ChangeCount) time.Duration {
 	valid := min(l.readLease(&n.File, false)/2, maxAttrLease)
 	if n.Ino == ids.RootIno {
 		at = Name{Dir: ids.RootIno} // matches no operation's name
 	}
-	if valid < minAttrLease || !l.record(n, attrLease{entry: at}, before) {
+	if valid < minAttrLease || !l.record(n, attrLease{entry: at, thread: thread}, before) {
 		return 0
 	}
 	return valid
@@ -120,6 +124,9 @@ func (l *attrLeases) record(n *Inode, lease attrLease, before vfs.ChangeCount) b
 	}
 	if lease.entry == (Name{}) {
 		lease.entry = old.entry // still valid: a rename would have revoked the old lease
+	}
+	if known && old.thread != lease.thread {
+		lease.thread = 0
 	}
 	l.dropLocked(n.Ino)
 	if known && old.id != n.Node { // the directory moved, and the kernel has it under both IDs
@@ -196,7 +203,16 @@ func (l *attrLeases) revokeOnOpen(ino ids.Ino) {
 // acknowledges or sends op. A nil op means that anything may have changed. The change count has advanced, so
 // concurrent grants fail.
 func (l *attrLeases) onAcknowledge(sub ids.Subgroup, op []byte) {
-	for _, ino := range l.revoke(sub, op) {
+	l.onQueued(sub, op, 0, nil)
+}
+
+// onQueued is onAcknowledge for an operation that has been queued for a request of a thread, unless that is 0.
+//
+// When the kernel gets the reply, it expires the times and counts of the directories whose entries have changed. It keeps
+// their modes and owners, which saves the next path walk a GETATTR. So the lease on such a directory stays, unless a late
+// reply to another thread could bring the old times back, or the kernel has the directory twice.
+func (l *attrLeases) onQueued(sub ids.Subgroup, op []byte, thread uint32, nodes Nodes) {
+	for _, ino := range l.revoke(sub, op, thread, nodes) {
 		l.onUnknown(ino)
 	}
 }
@@ -227,7 +243,7 @@ func (l *attrLeases) revokeLocked(ino ids.Ino, unknown []ids.Ino) []ids.Ino {
 
 // revoke invalidates the leased attributes that op may change. It returns the revoked inodes that
 // the kernel did not know.
-func (l *attrLeases) revoke(sub ids.Subgroup, op []byte) (unknown []ids.Ino) {
+func (l *attrLeases) revoke(sub ids.Subgroup, op []byte, thread uint32, nodes Nodes) (unknown []ids.Ino) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if sub != ids.Namespace && l.files == 0 || len(l.granted) == 0 || l.closed {
@@ -236,7 +252,9 @@ func (l *attrLeases) revoke(sub ids.Subgroup, op []byte) (unknown []ids.Ino) {
 	c, known := footprintOf(sub, op)
 	revokeOne := func(ino ids.Ino) { unknown = l.revokeLocked(ino, unknown) }
 	for ino := range c.Changed() {
-		revokeOne(ino)
+		if thread == 0 || l.granted[ino].thread != thread || !slices.Contains(c.Dirs(), ino) || len(nodes.IDs(ino)) != 1 {
+			revokeOne(ino)
+		}
 	}
 	for _, at := range c.Removed {
 		revokeOne(l.byName[at])

@@ -42,25 +42,25 @@ func TestAttrLeaseRefused(t *testing.T) {
 	g, _, _ := newTestAttrLeases()
 	before := g.counter.Current()
 	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 7, Name: "x"}.Encode())
-	if d := g.grantDir(newInode(5), Name{}, before); d != 0 {
+	if d := g.grantDir(newInode(5), Name{}, 0, before); d != 0 {
 		t.Errorf("possibly stale attributes leased for %v", d)
 	}
-	if d := g.grantDir(newInode(5), Name{}, g.counter.Current()); d != time.Second/2 {
+	if d := g.grantDir(newInode(5), Name{}, 0, g.counter.Current()); d != time.Second/2 {
 		t.Errorf("leased for %v, want half of the read lease", d)
 	}
 	g.readLease = func(*vfs.File, bool) time.Duration { return minAttrLease }
-	if d := g.grantDir(newInode(6), Name{}, g.counter.Current()); d != 0 {
+	if d := g.grantDir(newInode(6), Name{}, 0, g.counter.Current()); d != 0 {
 		t.Errorf("leased for %v although the read lease is about to expire", d)
 	}
 	g.readLease = func(*vfs.File, bool) time.Duration { return time.Hour }
 	for ino := ids.Ino(10); ino < 10+2*maxDirLeases; ino++ {
-		g.grantDir(newInode(ino), Name{}, g.counter.Current())
+		g.grantDir(newInode(ino), Name{}, 0, g.counter.Current())
 	}
 	if len(g.granted) != maxDirLeases {
 		t.Errorf("%d leases, want the limit of %d", len(g.granted), maxDirLeases)
 	}
 	g.close()
-	if d := g.grantDir(newInode(5), Name{}, g.counter.Current()); d != 0 {
+	if d := g.grantDir(newInode(5), Name{}, 0, g.counter.Current()); d != 0 {
 		t.Errorf("leased for %v after close", d)
 	}
 }
@@ -70,7 +70,7 @@ func TestAttrLeaseOfMovedDirectory(t *testing.T) {
 	g, invalidated, _ := newTestAttrLeases()
 	moved := &Inode{File: vfs.File{Ino: 5, Node: 5 + 1<<48}}
 	for _, n := range []*Inode{newInode(5), moved, moved} {
-		if d := g.grantDir(n, Name{}, g.counter.Current()); d == 0 {
+		if d := g.grantDir(n, Name{}, 0, g.counter.Current()); d == 0 {
 			t.Errorf("no lease for node ID %#x", n.Node)
 		}
 	}
@@ -80,12 +80,49 @@ func TestAttrLeaseOfMovedDirectory(t *testing.T) {
 	}
 }
 
+// nodeIDs is the part of Nodes that attrLeases uses.
+type nodeIDs struct {
+	Nodes
+	all []uint64
+}
+
+func (n nodeIDs) IDs(ids.Ino) []uint64 { return n.all }
+
+// U13: a queued change leaves the lease on its directory only if the kernel is sure to expire the right attributes itself.
+func TestQueuedChangeKeepsLease(t *testing.T) {
+	unlink := namespace.Unlink{Parent: 5, Name: "x"}
+	for _, c := range []struct {
+		name    string
+		op      namespace.Op
+		readers []uint32
+		writer  uint32
+		nodes   []uint64
+		kept    bool
+	}{
+		{"one thread", unlink, []uint32{1, 1}, 1, []uint64{5}, true},
+		{"a reply to another thread", unlink, []uint32{2, 1, 1}, 1, []uint64{5}, false},
+		{"unknown threads", unlink, []uint32{0}, 0, []uint64{5}, false},
+		{"a moved directory", unlink, []uint32{1}, 1, []uint64{5, 5 + 1<<48}, false},
+		{"chmod", namespace.SetAttr{Ino: 5}, []uint32{1}, 1, []uint64{5}, false},
+	} {
+		g, invalidated, _ := newTestAttrLeases()
+		for _, thread := range c.readers {
+			g.grantDir(newInode(5), Name{}, thread, g.counter.Current())
+		}
+		g.onQueued(ids.Namespace, c.op.Encode(), c.writer, nodeIDs{all: c.nodes})
+		kept := len(*invalidated) == 0
+		if g.recall(map[ids.Ino]bool{0: true}); kept != c.kept || len(*invalidated) != 1 {
+			t.Errorf("%s: kept is %v, and a recall leaves the invalidations %v", c.name, kept, *invalidated)
+		}
+	}
+}
+
 // If the kernel does not know an invalidated inode, the reply that introduces it may still be in
 // flight, so the invalidation is retried.
 func TestRevokeUnknownInode(t *testing.T) {
 	g, invalidated, unknown := newTestAttrLeases()
 	for _, ino := range []ids.Ino{5, 6, 7} {
-		g.grantDir(newInode(ino), Name{Dir: ids.RootIno, Name: fmt.Sprint(ino)}, g.counter.Current())
+		g.grantDir(newInode(ino), Name{Dir: ids.RootIno, Name: fmt.Sprint(ino)}, 0, g.counter.Current())
 	}
 	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 5, Name: "x"}.Encode())
 	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 6, Name: "x"}.Encode())
@@ -207,11 +244,11 @@ func TestNoAttrLeaseWithStalePages(t *testing.T) {
 	n := k.fileWith("text")
 	a := &vfs.Attr{Inode: namespace.Inode{Mode: unix.S_IFREG, Nlink: 1, Flags: namespace.NoAtime}}
 	k.MarkStale(n.Ino)
-	if d := k.AttrTTL(n, a, true, k.fs.Changes.Current()); d != 0 {
+	if d := k.AttrTTL(n, a, true, 0, k.fs.Changes.Current()); d != 0 {
 		t.Errorf("U2: file with stale pages leased for %v", d)
 	}
 	k.pages.invalidateIfStale(t.Context(), n)
-	if d := k.AttrTTL(n, a, true, k.fs.Changes.Current()); d != minAttrLease {
+	if d := k.AttrTTL(n, a, true, 0, k.fs.Changes.Current()); d != minAttrLease {
 		t.Errorf("leased for %v after the invalidation", d)
 	}
 }

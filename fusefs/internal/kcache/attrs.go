@@ -99,7 +99,7 @@ func (c *Cache) CachesListing(dir ids.Ino) bool {
 func (c *Cache) EntryTTL(n *Inode, a *vfs.Attr, l Lookup) (name, attrs time.Duration) {
 	attrs, decided := c.longAttrTTL(n, a, l.Name, l.Before)
 	if !decided && l.Known {
-		attrs = c.leaseAttrs(n, a, l.Name, l.Before)
+		attrs = c.leaseAttrs(n, a, l)
 	}
 	switch {
 	case !a.IsDir():
@@ -135,12 +135,12 @@ func (c *Cache) nameValidFor(l Lookup, part namespace.Parts) time.Duration {
 
 // AttrTTL returns how long the kernel may cache the attributes in the reply to a GETATTR of a live inode.
 // open means that the request names a handle. before is the change count from before they were read.
-func (c *Cache) AttrTTL(n *Inode, a *vfs.Attr, open bool, before vfs.ChangeCount) time.Duration {
+func (c *Cache) AttrTTL(n *Inode, a *vfs.Attr, open bool, thread uint32, before vfs.ChangeCount) time.Duration {
 	switch ttl, decided := c.longAttrTTL(n, a, Name{}, before); {
 	case decided:
 		return ttl
 	case a.IsDir() && a.Nlink > 0:
-		return c.leases.grantDir(n, Name{}, before)
+		return c.leases.grantDir(n, Name{}, thread, before)
 	case open:
 		return c.leaseOpenFileAttrs(n, a, before)
 	}
@@ -168,14 +168,14 @@ func (c *Cache) longAttrTTL(n *Inode, a *vfs.Attr, at Name, before vfs.ChangeCou
 }
 
 // leaseAttrs returns how long the kernel may cache the attributes in a lookup reply.
-func (c *Cache) leaseAttrs(n *Inode, a *vfs.Attr, at Name, before vfs.ChangeCount) time.Duration {
+func (c *Cache) leaseAttrs(n *Inode, a *vfs.Attr, l Lookup) time.Duration {
 	switch {
 	case a.IsDir():
-		return c.leases.grantDir(n, at, before)
+		return c.leases.grantDir(n, l.Name, l.Thread, l.Before)
 	case a.Nlink != 1:
 		return 0
 	}
-	valid := c.leases.grantFile(n, at, before)
+	valid := c.leases.grantFile(n, l.Name, l.Before)
 	if valid != 0 && n.IsOpen() { // checked last: Open counts the handle, then revokes
 		c.leases.revokeOnOpen(n.Ino)
 		return 0

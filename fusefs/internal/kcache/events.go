@@ -30,6 +30,11 @@ func (c *Cache) OnAcknowledge(sub ids.Subgroup, op []byte) {
 	}
 }
 
+// OnQueued implements vfs.Kernel.
+func (c *Cache) OnQueued(thread uint32, sub ids.Subgroup, op []byte) {
+	c.leases.onQueued(sub, op, thread, c.nodes)
+}
+
 // OnApply must be called from vfs.Events.OnApply, after vfs.FS.OnApply.
 func (c *Cache) OnApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
 	if op == nil {

@@ -59,8 +59,9 @@ const (
 // Kernel is the layer above the filesystem, which caches what it has been told and references inodes.
 // Only WriteBack, Revalidate, Recall, BeforeRemoval and Evict may block.
 type Kernel interface {
-	// OnAcknowledge is called with an operation that the mount has queued, as it must be with those of Events.
-	OnAcknowledge(sub ids.Subgroup, op []byte)
+	// OnQueued takes the place of Events.OnAcknowledge for an operation that the mount has queued. thread is that of
+	// the kernel's request for it, or 0.
+	OnQueued(thread uint32, sub ids.Subgroup, op []byte)
 	// Bypassed reports an operation of this mount that has taken effect without the kernel's knowledge.
 	Bypassed(sub ids.Subgroup, at hlc.Timestamp, op []byte)
 	// ExpireAttrs makes the kernel fetch a file's attributes again before it uses them.

@@ -23,7 +23,7 @@ func RunUnmounted(ctx context.Context, store Store, logger *slog.Logger) {
 type noKernel struct{}
 
 func (noKernel) Bypassed(ids.Subgroup, hlc.Timestamp, []byte) {}
-func (noKernel) OnAcknowledge(ids.Subgroup, []byte)           {}
+func (noKernel) OnQueued(uint32, ids.Subgroup, []byte)        {}
 func (noKernel) ExpireAttrs(*File)                            {}
 func (noKernel) MarkStale(ids.Ino)                            {}
 func (noKernel) WriteBack(context.Context) error              { return nil }

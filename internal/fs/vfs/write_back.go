@@ -30,17 +30,17 @@ func (fs *FS) queue(ctx *Caller, c lease.Change) (_ Result, ok bool, err error) 
 	c.Author = ctx.Author()
 	outcome, ok, err := fs.leases.Queue(ctx, c)
 	if ok && outcome.Kind == errs.OK {
-		fs.onQueued(ctx, ids.Namespace, outcome.Op)
+		fs.onQueued(ctx, ctx.Thread, ids.Namespace, outcome.Op)
 	}
 	res := Result{Kind: outcome.Kind, Body: outcome.Body}
 	return res, ok || err != nil, failureOf(res, err)
 }
 
 // onQueued does for a queued operation what the Store's events do for others.
-func (fs *FS) onQueued(ctx context.Context, sub ids.Subgroup, op []byte) {
+func (fs *FS) onQueued(ctx context.Context, thread uint32, sub ids.Subgroup, op []byte) {
 	submitted(ctx)
 	fs.OnAcknowledge(sub)
-	fs.kernel.OnAcknowledge(sub, op)
+	fs.kernel.OnQueued(thread, sub, op)
 }
 
 // change queues or submits an operation on the namespace. finish is as for start.
@@ -62,7 +62,7 @@ func (fs *FS) queueWrite(ctx index.Scope, w Write) bool {
 		return false
 	}
 	h.advanceRun(runWrote)
-	fs.onQueued(ctx, fs.store.DataShard(h.File.Ino), contents.Write{Ino: h.File.Ino}.Encode())
+	fs.onQueued(ctx, 0, fs.store.DataShard(h.File.Ino), contents.Write{Ino: h.File.Ino}.Encode())
 	return true
 }
 
@@ -72,7 +72,7 @@ func (fs *FS) queueTimes(ctx *Caller, f *File, c *AttrChange) bool {
 		!fs.coalescer.tryFlush() || !fs.leases.SetTimes(f.Ino, c.Atime, c.Mtime) {
 		return false
 	}
-	fs.onQueued(ctx, fs.store.DataShard(f.Ino), timesOp(f, c))
+	fs.onQueued(ctx, 0, fs.store.DataShard(f.Ino), timesOp(f, c))
 	return true
 }
 

@@ -72,5 +72,5 @@ func NewFS(t testing.TB, cfg vfs.Config) *vfs.FS {
 	return fs
 }
 
-// OnAcknowledge does nothing.
-func (k *Kernel) OnAcknowledge(ids.Subgroup, []byte) {}
+// OnQueued does nothing.
+func (k *Kernel) OnQueued(uint32, ids.Subgroup, []byte) {}
