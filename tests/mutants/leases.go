@@ -74,7 +74,7 @@ var directoryLeases = []mutant{
 
 	// The guard (GD8).
 	one("a client revokes a lease early", "./internal/fs/guard TestEarlyRevocation", "internal/fs/guard/leases.go",
-		"c.mayRevoke(b) && ", ""),
+		"c.ageOfRecall(recall) < namespace.RevokeAfter || ", ""),
 	one("a confined client leases any directory", "./internal/fs/guard TestLeaseOperations", "internal/fs/guard/leases.go",
 		"return claim.Dir }", "return c.cfg.Root }"),
 }

@@ -250,11 +250,15 @@ func (l *attrLeases) revoke(sub ids.Subgroup, op []byte, thread uint32, nodes No
 		return nil
 	}
 	c, known := footprintOf(sub, op)
-	revokeOne := func(ino ids.Ino) { unknown = l.revokeLocked(ino, unknown) }
-	for ino := range c.Changed() {
-		if thread == 0 || l.granted[ino].thread != thread || !slices.Contains(c.Dirs(), ino) || len(nodes.IDs(ino)) != 1 {
-			revokeOne(ino)
+	parents := c.Dirs()
+	revokeOne := func(ino ids.Ino) {
+		stays := thread != 0 && slices.Contains(parents, ino) && l.granted[ino].thread == thread && len(nodes.IDs(ino)) == 1
+		if !stays {
+			unknown = l.revokeLocked(ino, unknown)
 		}
+	}
+	for ino := range c.Changed() {
+		revokeOne(ino)
 	}
 	for _, at := range c.Removed {
 		revokeOne(l.byName[at])
