@@ -202,8 +202,10 @@ func (s *Server) Shutdown(storeFailed bool) {
 	if storeFailed {
 		log.Warn("aborting the mount; applications must reopen their files")
 	}
-	if storeFailed && !s.cfg.Standalone && s.disconnect() == nil {
-		err = s.awaitCleanup()
+	if storeFailed && !s.cfg.Standalone {
+		if err = s.disconnect(); err == nil {
+			err = s.awaitCleanup()
+		}
 	} else if storeFailed && os.Geteuid() == 0 {
 		err = s.Abort()
 	} else if err = s.Unmount(false); errors.Is(err, errs.Busy) {
@@ -220,8 +222,12 @@ func (s *Server) Shutdown(storeFailed bool) {
 func (s *Server) disconnect() error {
 	abort, err := s.mount.OpenAbort()
 	if err != nil { // without root, the control filesystem may be out of reach
-		s.unwatch() // the watchdog has the connection too
-		return s.conn.Disconnect()
+		ctx, cancel := context.WithTimeout(context.Background(), cleanupTimeout)
+		defer cancel()
+		if err = s.conn.Disconnect(ctx); err == nil {
+			s.unwatch() // the watchdog has the connection too
+		}
+		return err
 	}
 	defer abort.Close()
 	_, err = abort.WriteString("1")

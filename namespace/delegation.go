@@ -27,6 +27,9 @@ const (
 
 	// StallTime is the wait from which a group counts as stalled.
 	StallTime = 300 * time.Millisecond
+	// MaxStall is how long a group that stalls without being down excuses a holder. It exceeds the time after which
+	// a group drops a node with a hung disk. Without it, a hostile holder could hide behind disks that are always slow.
+	MaxStall = 25 * time.Second
 
 	maxRanges = 3   // of one delegation: one that its queue has used up, one in use and one in advance
 	maxDepth  = 128 // of a directory that Acquire grants

@@ -4,9 +4,12 @@ import (
 	"context"
 	"net"
 	"sync/atomic"
+	"time"
 
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/mount"
 )
 
@@ -28,6 +31,30 @@ func (k *mountKeeper) cover() error {
 		return nil
 	}
 	return k.mounter.Cover(k.cfg)
+}
+
+// mustAwaitUnmount reports whether a node of a cluster has a dead mount that only its user may remove.
+func mustAwaitUnmount(c Config) bool {
+	return c.Mount != "" && c.Listen != "" && mountpoint.HasStale(c.Mount, c.Data) && !mountpoint.HasReplaceable(c.Mount, c.Data)
+}
+
+// awaitUnmount returns once mustAwaitUnmount is false. Meanwhile the node stores and votes, which its peers may need.
+// It fails with errs.Interrupted if ctx ends, and with the error of the engine if that does.
+func (k *mountKeeper) awaitUnmount(ctx context.Context, ended <-chan error) error {
+	for logged := false; mustAwaitUnmount(k.cfg); logged = true {
+		if !logged {
+			err := mountpoint.Check(k.cfg.Mount, k.cfg.Data)
+			k.services.Logger.Error("waiting until the dead mount is removed", "reason", err, "hint", hint.Of(err))
+		}
+		select {
+		case <-ctx.Done():
+			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the mount point")
+		case err := <-ended:
+			return err
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+	return nil
 }
 
 // resume serves the mount of the previous incarnation, and reports whether there was one and that succeeded.

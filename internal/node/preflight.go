@@ -39,7 +39,7 @@ func preflight(c Config, from *UpgradeState) (nodes, metrics net.Listener, err e
 		if err := mountpoint.CheckFUSE(fuseDevice); err != nil {
 			return nil, nil, err
 		}
-		if err := mountpoint.Check(c.Mount, c.Data); err != nil {
+		if err := mountpoint.Check(c.Mount, c.Data); err != nil && !mustAwaitUnmount(c) {
 			return nil, nil, err
 		}
 	}

@@ -67,7 +67,11 @@ func (n *instance) serve(ctx context.Context) error {
 	if n.opts.Opened != nil {
 		n.opts.Opened()
 	}
-	if err := n.awaitFirstView(ctx, ended); err != nil {
+	err := n.awaitFirstView(ctx, ended)
+	if err == nil {
+		err = n.mount.awaitUnmount(ctx, ended)
+	}
+	if err != nil {
 		if ctx.Err() != nil && errors.Is(err, errs.Interrupted) {
 			return nil
 		}

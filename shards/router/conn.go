@@ -20,6 +20,8 @@ const (
 	reopenDelay = 20 * time.Millisecond
 	// openTimeout is how long a conn waits for a session before it tries another replica.
 	openTimeout = 3 * time.Second
+	// avoidTime is how long a gateway that Reroute has left gets no session. The links to others may have to be made first.
+	avoidTime = time.Second
 	// optionalTimeout is how long an optional operation waits for a session.
 	optionalTimeout = time.Second
 	// callbackTimeout is how long a callback on the event loop may wait for a session; see checkCallbacksLocked.
@@ -71,7 +73,7 @@ type conn struct {
 type pending struct {
 	request
 	patient  bool // exempt from Config.Timeout
-	optional bool // fails after optionalTimeout
+	optional bool // fails after optionalTimeout, and nothing depends on it
 	// done is called once, without Router.mu.
 	done func(*response)
 }
@@ -187,7 +189,7 @@ func (c *conn) nextGatewayLocked() ids.NodeID {
 	for range nodes {
 		c.rotation++
 		switch node := nodes[c.rotation%len(nodes)]; {
-		case node == r.cfg.Self:
+		case node == r.cfg.Self, r.cfg.Monotonic() < r.avoided[node] && len(nodes) > 1:
 		case r.up[node]:
 			return node
 		default:
@@ -448,8 +450,9 @@ func (c *conn) completeLocked(p *response) {
 			r.cache.put(tag, &q.request, p)
 		}
 	case verbReadLatest:
-		r.observe(p.at)
-		r.Foreground().dependLocked(c, p.version)
+		if r.observe(p.at); !q.optional {
+			r.Foreground().dependLocked(c, p.version)
+		}
 	case verbFetch:
 		c.onFetchedLocked(&q.request, p)
 	case verbCall:
@@ -460,7 +463,7 @@ func (c *conn) completeLocked(p *response) {
 			r.cache.put(c.cacheTag.Load(), &q.request, p)
 		}
 	}
-	if wrote := q.verb == verbSubmit && q.envelope.Lane == foreground && !q.optional; p.kind == errs.OK &&
+	if wrote := q.verb == verbSubmit && q.envelope.Lane == foreground; p.kind == errs.OK && !q.optional &&
 		(wrote || q.verb == verbReadLatest) {
 		r.noteReadLocked(q.sub, q.id)
 	}

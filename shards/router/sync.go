@@ -73,15 +73,26 @@ func (r *Router) SyncOwner(ctx context.Context, sub ids.Subgroup, v ids.Version)
 	return err
 }
 
-// Stalled returns a subgroup whose group does not complete a SyncOwner before ctx ends. ok is false if all groups do.
+// Stalled asks all groups at once for a linearizable read, which fails soon after a member has fallen silent, and for a
+// sync, which needs every disk. It returns a subgroup whose group has not done both when ctx ends. ok is false if there
+// is none. Later operations do not depend on those reads.
 func (r *Router) Stalled(ctx context.Context) (sub ids.Subgroup, ok bool) {
+	var replies []*reply
 	groups, subs := r.Owners()
+	r.mu.Lock()
 	for _, g := range groups {
-		if r.SyncOwner(ctx, subs[g][0], 0) != nil {
-			return subs[g][0], true
+		c := r.table.Load().conns[subs[g][0]]
+		read := c.requestLocked(request{verb: verbReadLatest, sub: subs[g][0]}, false)
+		read.pending.optional = true
+		replies = append(replies, read, c.requestLocked(request{verb: verbSync, sub: subs[g][0], limit: 1}, false))
+	}
+	r.unlock()
+	for _, reply := range replies {
+		if _, err := reply.wait(ctx); err != nil && !ok { // a move counts too, because it seals the subgroup
+			sub, ok = reply.pending.sub, true
 		}
 	}
-	return 0, false
+	return sub, ok
 }
 
 // SyncThen is the non-blocking form of Sync. It calls fn with the result, as Call.Then does, and

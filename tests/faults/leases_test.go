@@ -20,7 +20,7 @@ const leaseNodes, firstClient, secondClient = 5, 6, 7
 
 func TestDirectoryLeases(t *testing.T) {
 	c := startWithClients(t, leaseNodes, 2)
-	c.awaitLayout("all nodes to have data", 3, func(holders []ids.NodeID) bool { return len(holders) == leaseNodes })
+	c.awaitAllReplicas()
 	run := func(name string, test func(*cluster)) {
 		t.Run(name, func(t *testing.T) { test(&cluster{t, c.Cluster, c.program}) })
 	}
@@ -28,6 +28,10 @@ func TestDirectoryLeases(t *testing.T) {
 	run("changes are seen", (*cluster).checkChangesAreSeen)
 	run("history is current", (*cluster).checkHistoryIsCurrent)
 	run("holders fail", (*cluster).checkFailingHolders) // last, because it gets the clients banned
+}
+
+func (c *cluster) awaitAllReplicas() {
+	c.awaitLayout("all nodes to have data", 3, func(holders []ids.NodeID) bool { return len(holders) == leaseNodes })
 }
 
 func (c *cluster) leases(n int) control.Leases {

@@ -31,20 +31,20 @@ until grep -q 'fusermount3 -u -z' c/node1/log; do
 	sleep 0.5
 done
 
-# Neither that process nor the next one replaces the mount.
-if $user ./dfs node --config c/node1/node.toml 2> error; then exit 1; fi
-grep 'is stale' error
+# The node gives the others their quorum, and leaves the dead mount alone.
+$user ./dfs dev kill c 3
+$user mkdir c/mnt2/later
 $user ls c/mnt1 2>&1 | grep 'not connected'
 touch stop; wait
-$user fusermount3 -u -z c/mnt1
-test -z "$(ls c/mnt1)"
 
-$user ./dfs dev restart c 1
+$user fusermount3 -u -z c/mnt1
+until $user test -d c/mnt1/later; do test ! -e c/mnt1/stray; sleep 0.1; done
 if $user sync c/mnt1/d; then exit 1; fi
 $user sync c/mnt1/d
 `
 
-// Without root, a mount that is fenced stays in place, so that no program writes to the directory below it.
+// Without root, a mount that is fenced stays in place until its user removes it, so that no program writes to the
+// directory below it.
 func TestMountWithoutRoot(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.Unavailable(t, "a mount namespace requires root")

@@ -17,7 +17,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/control"
-	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 	"dfs/namespace"
 )
@@ -32,8 +31,8 @@ type burster struct {
 const sourceDirs, sourceFiles = 10, 30
 
 func TestExclusiveLeases(t *testing.T) {
-	c := startMounts(t, leaseNodes, 3, config.Causal)
-	c.awaitLayout("all nodes to have data", 3, func(holders []ids.NodeID) bool { return len(holders) == leaseNodes })
+	c := startMounts(t, leaseNodes, 5, config.Causal)
+	c.awaitAllReplicas()
 	source := filepath.Join(t.TempDir(), "source")
 	c.shell(`mkdir "$0"; cd "$0"
 		for d in $(seq "$1"); do mkdir d$d; for f in $(seq "$2"); do echo "$d $f" > d$d/f$f; done; done
@@ -54,8 +53,11 @@ func TestExclusiveLeases(t *testing.T) {
 	run("scripts are exact", 2, 4, burster.checkScriptsAreExact)
 	run("quotas are exact", 3, 4, burster.checkQuota)
 	run("files share syncs", firstClient, 1, burster.checkSyncs)
+	run("a holder is shut down", 3, 1, burster.checkShutdown)
 	// Each of these gets its writer banned.
-	run("a node hangs", secondClient+1, 1, func(b burster) { b.checkHungNode(4) })
+	for i, node := range []int{1, 4, 5} { // the nodes have different groups, and some are gateways
+		run(fmt.Sprint("node ", node, " hangs"), secondClient+1+i, 2, func(b burster) { b.checkHungNode(node) })
+	}
 	run("a holder is killed", firstClient, 1, func(b burster) { b.checkFailure(unix.SIGKILL) })
 	run("a holder is stopped", secondClient, 4, func(b burster) { b.checkFailure(unix.SIGSTOP) })
 }
@@ -337,11 +339,25 @@ func (b burster) checkLossIsReported(dir string) {
 		done`, b.path(b.writer), dir)
 }
 
+// A mount that is shut down in the middle of a burst loses no call that has returned.
+func (b burster) checkShutdown() {
+	b.inBurst(100, func(dir string) { b.script(dir, `mkfifo $(seq 200)`) })
+	dir := fmt.Sprint("shutdown", b.writer)
+	pid := must(control.Holder(b.All()[b.writer-1].Config.Data))(b.t)
+	// mkfifo goes on after an error, so the first one tells how many calls have succeeded.
+	failed := b.shell(`mkdir "$0"; cd "$0"; { until test -e 300; do :; done; kill "$1"; } &
+		LC_ALL=C mkfifo $(seq 100000) 2>&1 | head -n 1 | tr -cd 0-9`, b.path(b.writer, dir), fmt.Sprint(pid))
+	b.kill(b.writer)
+	b.restart(b.writer)
+	b.awaitAllReplicas()
+	b.shell(`test -p "$0"/$(($1 - 1))`, b.path(b.reader, dir), failed)
+}
+
 // A burst loses nothing if a node hangs while another mount waits for its directory.
 func (b burster) checkHungNode(node int) {
 	b.inBurst(100, func(dir string) {
 		pid := must(control.Holder(b.All()[node-1].Config.Data))(b.t)
-		defer b.awaitMembers(node, leaseNodes)
+		defer b.awaitAllReplicas()
 		defer b.signal(node, unix.SIGCONT)
 		b.script(dir, fmt.Sprintf(`tar xf "$2".tar & tar=$!
 			until test -e d3; do :; done

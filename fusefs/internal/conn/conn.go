@@ -1,15 +1,18 @@
 package conn
 
 import (
+	"context"
 	"log/slog"
 	"os"
 	"slices"
+	"time"
 	"unsafe"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/sched"
 )
 
@@ -108,11 +111,20 @@ func (c *Conn) Close() { c.release() }
 
 // Disconnect ends a Conn that is serving, by closing its end of the connection. If nobody else has that open, the kernel
 // fails all requests and leaves the mount in place. The descriptor keeps its number, which other threads may be using.
-func (c *Conn) Disconnect() error {
+//
+// A notification keeps the connection open, and may be waiting for the reply to a request. So Disconnect goes on serving
+// until those in progress have ended. It fails with errs.Busy if ctx ends first.
+func (c *Conn) Disconnect(ctx context.Context) error {
 	if !c.acquire() {
 		return nil
 	}
 	defer c.release()
+	c.disconnecting.Store(true)
+	for c.users.Load() > 2 { // this call, and the one until Close
+		if !tasks.Sleep(ctx, time.Millisecond) {
+			return errs.New(errs.Busy, "close the FUSE connection: the kernel is still busy with a notification")
+		}
+	}
 	null, err := unix.Open(os.DevNull, unix.O_WRONLY|unix.O_CLOEXEC, 0) // readers get EBADF
 	if err == nil {
 		err = unix.Dup3(null, c.fd, unix.O_CLOEXEC)
@@ -125,13 +137,18 @@ func (c *Conn) Disconnect() error {
 	return nil
 }
 
-// acquire keeps the descriptor open until release. It returns false if that is closed already, and its
-// number may belong to another file. Notifications need this, because Drain does not wait for them.
+// acquire keeps the descriptor open until release. It returns false after Disconnect, or if that is closed
+// already and its number may belong to another file. Notifications need this, because Drain does not wait for them.
 func (c *Conn) acquire() bool {
 	for n := c.users.Load(); n > 0; n = c.users.Load() {
-		if c.users.CompareAndSwap(n, n+1) {
-			return true
+		if !c.users.CompareAndSwap(n, n+1) {
+			continue
 		}
+		if c.disconnecting.Load() {
+			c.release()
+			return false
+		}
+		return true
 	}
 	return false
 }

@@ -25,7 +25,8 @@ type Conn struct {
 	protocol   *fuse.ProtocolServer
 	unreadable []byte // a PROT_NONE page; see ExtendSize
 	// users counts the notifications in progress, and one more until Close. The last user closes fd.
-	users atomic.Int32
+	users         atomic.Int32
+	disconnecting atomic.Bool // no further notification starts
 
 	large sync.Pool // *[]byte of MaxIO+headRoom
 	small sync.Pool // *[]byte of maxInlineReply

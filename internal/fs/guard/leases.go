@@ -86,7 +86,7 @@ func (c *check) delegation() namespace.Delegation {
 }
 
 // maxCallAge is by how much the time of a queued call may precede its arrival. A client that could set a ctime far back
-// would hide a change from incremental backups. An honest queue is older only after an outage, and then gets later times.
+// would hide a change from the next incremental backup. An honest queue is older only after an outage, and then gets later times.
 const maxCallAge = time.Minute
 
 // batch keeps a Batch out of the log unless the client has a delegation, and returns its replacement or nil. The
@@ -133,7 +133,9 @@ func (c *check) mayRevoke(b namespace.Blocker) bool {
 	if c.ageOfRecall(recall) < namespace.RevokeAfter || !b.Overdue {
 		return false
 	}
-	if !namespace.GetDelegates(c.now.names).IsDraining(b.Node, hlc.FromTime(c.cfg.Now())) {
+	now := hlc.FromTime(c.cfg.Now())
+	if !namespace.GetDelegates(c.now.names).IsDraining(b.Node, now) ||
+		time.Duration(now-b.At) > namespace.MaxStall && !c.cfg.GroupDown() {
 		return true
 	}
 	if c.groupStalls == nil { // one wait is enough for all blockers (GD7)

@@ -112,7 +112,7 @@ func TestEarlyRevocation(t *testing.T) {
 	})
 }
 
-// GD8: a client cannot cost a node its queue while that waits for a group, or right afterwards.
+// GD8: a client cannot cost a node its queue while that waits for a group, and must then wait for a term again.
 func TestRevocationOfDrainingHolder(t *testing.T) {
 	for stalls, revokedAt := range map[bool]int{false: 1, true: 3} {
 		synctest.Test(t, func(t *testing.T) {

@@ -230,7 +230,9 @@ func (h *Holder) heldUp(ctx context.Context, w *wait, blockers []namespace.Block
 		defer cancel()
 		var sub ids.Subgroup
 		if sub, stalled = h.router.Stalled(ctx); stalled {
-			_, err = h.router.Outage(sub)
+			var down time.Duration
+			down, err = h.router.Outage(sub)
+			stalled = down > 0 || w.latest-w.first < namespace.MaxStall
 		}
 	}
 	if stalled {

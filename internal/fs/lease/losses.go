@@ -27,6 +27,7 @@ type Losses struct {
 	file io.WriterAt
 	boot uint64
 
+	failed     bool             // the last write to the file has failed
 	queued     []ids.Ino        // the directories of the current queue that the file has, in ascending order
 	lost       []ids.Ino        // those of earlier queues, until they and the directories above them are in unreported
 	unreported map[ids.Ino]bool // the directories whose next sync fails
@@ -66,14 +67,12 @@ func (l *Losses) saveLocked(queued []ids.Ino) error {
 		b = binary.LittleEndian.AppendUint64(b, uint64(dir))
 	}
 	_, err := l.file.WriteAt(b, 0)
-	if l.queued = queued; err != nil {
-		l.queued = nil // so that the next change tries again
-	}
+	l.queued, l.failed = queued, err != nil
 	return err
 }
 
-// recordQueue updates the file, unless that has the directories of a change that has just been queued. With no
-// directories, it always does. The caller must not hold h.mu, because the disk may be slow.
+// recordQueue brings the file up to date. For a change that has just been queued, it is enough that the file has its
+// directories. The caller must not hold h.mu, because the disk may be slow.
 func (h *Holder) recordQueue(dirs []ids.Ino) error {
 	l := h.cfg.Losses
 	if l == nil {
@@ -82,12 +81,15 @@ func (h *Holder) recordQueue(dirs []ids.Ino) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	missing := func(dir ids.Ino) bool { _, found := slices.BinarySearch(l.queued, dir); return !found }
-	if len(dirs) > 0 && !slices.ContainsFunc(dirs, missing) {
+	if len(dirs) > 0 && !l.failed && !slices.ContainsFunc(dirs, missing) {
 		return nil
 	}
 	h.mu.Lock()
-	queued := dirsOf(h.queue.batches[h.queue.delivered:])
+	queued := h.queue.dirs()
 	h.mu.Unlock()
+	if !l.failed && slices.Equal(queued, l.queued) {
+		return nil
+	}
 	return l.saveLocked(queued)
 }
 

@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"time"
 
 	"dfs/internal/fs/lease"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace"
 	"dfs/shards/router/routertest"
 )
 
@@ -72,12 +74,29 @@ func TestLossIsReported(t *testing.T) {
 	})
 }
 
-// LE6: a call whose loss could not be reported waits until it has been applied.
+// LE6: a queue that has been applied is not reported, even if nobody has waited for it.
+func TestAppliedQueueIsNoLoss(t *testing.T) {
+	run(t, func(t *testing.T, _ *routertest.Cluster, next, m *mount) {
+		m.queueFile(ids.RootIno, "f")
+		if time.Sleep(lease.MaxLag); next.failedSyncs(m.file.copy(), "boot", ids.RootIno) != "[false]" {
+			t.Error("the sync fails")
+		}
+	})
+}
+
+// LE6: a call whose loss could not be reported waits until it has been applied, and fails if it is lost.
 func TestQueueCannotBeRecorded(t *testing.T) {
-	run(t, func(t *testing.T, _ *routertest.Cluster, _, m *mount) {
+	run(t, func(t *testing.T, c *routertest.Cluster, _, m *mount) {
 		m.file.err = errs.NoSpace
 		if m.queueDir(ids.RootIno, "d"); !m.IsDrained() {
 			t.Error("the change is still queued")
+		}
+		time.Sleep(200 * time.Millisecond) // write-back has paused
+		c.Hold(m.id, 1)
+		time.AfterFunc(100*time.Millisecond, func() { m.router.Abandon(errs.Fenced) })
+		change := lease.Change{Op: creation(ids.RootIno, "e", namespace.Directory), Author: ids.Author{Node: m.id}}
+		if _, ok, err := m.Queue(m.scope(), change); !ok || errs.KindOf(err) != errs.Fenced {
+			t.Errorf("queued is %v, with %v", ok, err)
 		}
 	})
 }

@@ -31,7 +31,6 @@ type queue struct {
 
 	started, urgent, applied uint64 // counts of batches; the sender does not delay the first urgent ones
 	appliedAt                hlc.Timestamp
-	delivered                int          // the first batches, which have been applied and are about to leave the queue
 	waitsFor                 ids.Subgroup // of the operation that the sender is waiting for
 
 	// Write-back is paused while the queue is drained after every few steps; see drainLocked.
@@ -50,10 +49,8 @@ func (q *queue) open() *batch {
 }
 
 // dirs returns the directories whose exclusive leases the queued steps need or create, in ascending order.
-func (q *queue) dirs() []ids.Ino { return dirsOf(q.batches) }
-
-func dirsOf(batches []*batch) (all []ids.Ino) {
-	for _, b := range batches {
+func (q *queue) dirs() (all []ids.Ino) {
+	for _, b := range q.batches {
 		all = append(all, b.dirs...)
 	}
 	slices.Sort(all)
@@ -144,7 +141,9 @@ func (h *Holder) Queue(ctx index.Scope, c Change) (_ Outcome, ok bool, _ error) 
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.pauseLocked()
-		_ = h.drainLocked(ctx) // the change cannot be taken back
+		if h.drainLocked(ctx) != nil {
+			err = h.router.Err() // if that is nil, the caller has given up, and the change is still on its way
+		}
 	}
 	return outcome, ok, err
 }
@@ -351,8 +350,10 @@ func (h *Holder) sealLocked(ctx context.Context, caller ids.Author) {
 // router.Lane.Submit. If ctx is an index.Scope, it waits through that.
 func (h *Holder) Drain(ctx context.Context) error {
 	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.drainLocked(ctx)
+	err := h.drainLocked(ctx)
+	h.mu.Unlock()
+	_ = h.recordQueue(nil) // now, or a mount that is stopped next would report a loss
+	return err
 }
 
 // IsDrained reports whether nothing is queued.

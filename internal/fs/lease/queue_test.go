@@ -244,7 +244,7 @@ func TestStalledGroup(t *testing.T) {
 		m.drain()
 		for _, from := range []ids.NodeID{m.id, reader.id} {
 			c.Hold(from, 2)
-			time.AfterFunc(30*time.Second, func() { c.Reconnect(from, 2) })
+			time.AfterFunc(20*time.Second, func() { c.Reconnect(from, 2) })
 		}
 		m.queueFile(ids.RootIno, "f")
 		time.Sleep(lease.MaxLag / 2)
@@ -269,7 +269,7 @@ func TestStalledQueueSparesOtherDirectories(t *testing.T) {
 		m.drain()
 		for _, from := range []ids.NodeID{m.id, reader.id} {
 			c.Hold(from, 2)
-			time.AfterFunc(30*time.Second, func() { c.Reconnect(from, 2) })
+			time.AfterFunc(20*time.Second, func() { c.Reconnect(from, 2) })
 		}
 		fresh := m.queueDir(busy, "fresh")
 		m.queueFile(fresh, "f")
@@ -305,12 +305,15 @@ func TestDrainingIsNoExcuse(t *testing.T) {
 	})
 }
 
-// LE4 LE6: a holder that alone has lost its link to a gateway sends its queue to another in time.
+// LE4 LE6: a holder that alone has lost its link to a gateway sends its queue to another in time. Like a client, it has to
+// connect to that first.
 func TestHolderChangesGateway(t *testing.T) {
 	run(t, func(t *testing.T, c *routertest.Cluster, reader, m *mount) {
 		m.queueFile(ids.RootIno, "first")
 		m.drain()
 		c.AddGateway(2, 3)
+		m.router.OnDown(3)
+		time.AfterFunc(namespace.StallTime+50*time.Millisecond, func() { m.router.OnUp(3) })
 		c.Hold(m.id, 2)
 		m.queueFile(ids.RootIno, "f")
 		began := time.Now()
@@ -318,6 +321,28 @@ func TestHolderChangesGateway(t *testing.T) {
 			t.Errorf("after %v, seen is %v, and the holder gets %v", time.Since(began), seen, err)
 		}
 	})
+}
+
+// LE4: a group that is down excuses a holder for any time, and one that is only slow does not.
+func TestStallHasLimit(t *testing.T) {
+	for _, down := range []bool{false, true} {
+		run(t, func(t *testing.T, c *routertest.Cluster, reader, m *mount) {
+			m.queueFile(ids.RootIno, "first")
+			m.drain()
+			must(0, reader.router.AwaitLatest(t.Context(), 1))
+			for _, from := range []ids.NodeID{m.id, reader.id} {
+				c.Hold(from, 2)
+				time.AfterFunc(2*namespace.MaxStall, func() { c.Reconnect(from, 2) })
+			}
+			if m.queueFile(ids.RootIno, "f"); down {
+				reader.router.OnDown(2)
+			}
+			began := time.Now()
+			if seen, took := reader.sees("f"), time.Since(began); seen != down || took < namespace.MaxStall {
+				t.Errorf("with down %v, seen is %v after %v", down, seen, took)
+			}
+		})
+	}
 }
 
 // LE4 LE6: a holder may notice the failure of a node later than its group does. It gets the time for that, and no more.

@@ -50,9 +50,6 @@ func (h *Holder) sendRounds(ctx context.Context) error {
 			})
 			break
 		}
-		// The file must be current before Drain returns, or a mount that is then stopped would report a loss.
-		q.delivered = len(round)
-		tasks.Unlocked(&h.mu, func() { _ = h.recordQueue(nil) })
 		h.finishRoundLocked(round, last, h.cfg.Monotonic()-began)
 	}
 	h.changed.Broadcast()
@@ -181,8 +178,8 @@ func (h *Holder) finishRoundLocked(round []*batch, last shards.Result, took time
 		}
 		q.steps -= len(b.Steps)
 	}
-	q.batches, q.delivered = slices.Delete(q.batches, 0, len(round)), 0
-	q.applied, q.appliedAt = q.applied+uint64(len(round)), last.Timestamp
+	q.batches, q.applied, q.appliedAt = slices.Delete(q.batches, 0, len(round)), q.applied+uint64(len(round)), last.Timestamp
+	h.startLocked(&h.recorder) // the next round must not wait for the local disk
 	q.adapt(took, before-q.bytes)
 	h.changed.Broadcast()
 

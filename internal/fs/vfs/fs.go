@@ -106,7 +106,8 @@ type FS struct {
 	ops       *submitter
 	coalescer *writeCoalescer
 	cloner    cloner
-	bursts    *bursts // nil without write-back
+	bursts    *bursts     // nil without write-back
+	flushed   atomic.Bool // FinalFlush has begun
 	locks     *lockTable
 	quotas    *quotaEnforcer
 	atimes    *atimeTracker
@@ -174,8 +175,9 @@ func (fs *FS) Run(ctx context.Context) {
 const finalDrainTimeout = 10 * time.Second
 
 // FinalFlush submits the changes that have returned and gives up the leases, before the mount ends. It waits for a few
-// seconds at most, and fails if queued changes may be lost.
+// seconds at most, and fails if queued changes may be lost. A mount that is still in use queues no later change.
 func (fs *FS) FinalFlush() error {
+	fs.flushed.Store(true)
 	draining, stop := context.WithTimeout(context.Background(), finalDrainTimeout)
 	defer stop()
 	if err := fs.leases.Drain(draining); err != nil {

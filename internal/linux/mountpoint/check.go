@@ -78,7 +78,7 @@ func (m Mount) isStaleMountOf(source string) bool { return m.Source == source &&
 //
 // fusermount3 cannot mount on a stale mount, so without root the bare directory is exposed for some milliseconds. A
 // program that keeps trying to write would then write there, and be told that its file is durable. So only a
-// read-only mount is replaced, which has had no such programs.
+// read-only mount is replaced, through which no program has ever written.
 func HasReplaceable(path, source string) bool {
 	m, _ := At(path)
 	return m.isStaleMountOf(source) && m.isReplaceable()
@@ -98,7 +98,7 @@ func Check(path, source string) error {
 		}
 		err := errs.New(errs.Busy, "mount point %s is stale, and only root can replace a mount without exposing the "+
 			"directory below it", path)
-		return hint.Add(err, "%s   (first stop the programs that write there; then start dfs again)", detachCommand(path))
+		return hint.Add(err, "%s   (first stop the programs that write there)", detachCommand(path))
 	}
 	switch m.state() {
 	case Stale:
