@@ -315,6 +315,7 @@ func TestHolderChangesGateway(t *testing.T) {
 		m.router.OnDown(3)
 		time.AfterFunc(namespace.StallTime+50*time.Millisecond, func() { m.router.OnUp(3) })
 		c.Hold(m.id, 2)
+		time.AfterFunc(5*time.Second, func() { c.Reconnect(m.id, 2) })
 		m.queueFile(ids.RootIno, "f")
 		began := time.Now()
 		if seen, err := reader.sees("f"), m.Drain(t.Context()); !seen || err != nil || time.Since(began) > 2*namespace.StallTime {
