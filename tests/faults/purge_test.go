@@ -77,10 +77,7 @@ func TestHistoryPurgeByStateTransfer(t *testing.T) {
 	ask(c.cluster, control.SetPolicy, control.Policy{All: time.Second})
 	c.shell(`$0 purge --yes $1`, binary, c.path(1, "key"))
 	for n := 1; n <= 2; n++ {
-		waitFor(t, "the first records to be dropped", func() bool {
-			time.Sleep(200 * time.Millisecond)
-			return len(residue.Find(t, c.inFirstGroup(n, "segments"), "missed-name")) == 0
-		})
+		c.awaitDropped(n, "missed-name")
 	}
 	c.restart(3)
 	c.checkTransferred(3)

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/node"
 	"dfs/internal/node/config"
+	"dfs/tests/residue"
 	"dfs/tests/testenv"
 )
 
@@ -25,7 +26,7 @@ func TestStateTransfer(t *testing.T) {
 	}
 	c.kill(3)
 	c.awaitMembers(1, 2)
-	c.shell(`mkdir $0/small && for i in $(seq 300); do echo $i >$0/small/$i; done
+	c.shell(`mkdir $0/missed-name $0/small && for i in $(seq 300); do echo $i >$0/small/$i; done
 		for i in $(seq 8); do
 			dd if=/dev/urandom of=$0/large$i bs=1M count=40 conv=fsync 2>/dev/null
 			[ $i = 3 ] || [ $i = 7 ] || rm $0/large$i
@@ -33,6 +34,7 @@ func TestStateTransfer(t *testing.T) {
 		ln -s small $0/link; chmod 4711 $0/small/7; rm $0/small/1*`, c.path(1))
 	for n := 1; n <= 2; n++ {
 		c.awaitCompaction(n)
+		c.awaitDropped(n, "missed-name")
 	}
 
 	for _, victim := range []int{3, 3, 1, 2} {
@@ -67,7 +69,8 @@ func TestStateTransfer(t *testing.T) {
 	c.checkTree(4, want)
 }
 
-// awaitCompaction waits until node n has compacted its first log segment to almost nothing.
+// awaitCompaction waits until node n has compacted its first log segment to almost nothing. The records may
+// have lost only their data then, and still serve a node that catches up.
 func (c *cluster) awaitCompaction(n int) {
 	c.t.Helper()
 	waitFor(c.t, fmt.Sprintf("node %d to compact its first log segment", n), func() bool {
@@ -77,6 +80,15 @@ func (c *cluster) awaitCompaction(n int) {
 		}
 		first, err := os.Stat(all[0])
 		return err == nil && first.Size() < 64<<10
+	})
+}
+
+// awaitDropped waits until the log of node n has no record with a name.
+func (c *cluster) awaitDropped(n int, name string) {
+	c.t.Helper()
+	waitFor(c.t, "the first records to be dropped", func() bool {
+		time.Sleep(200 * time.Millisecond)
+		return len(residue.Find(c.t, c.inFirstGroup(n, "segments"), name)) == 0
 	})
 }
 
