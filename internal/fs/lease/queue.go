@@ -349,11 +349,11 @@ func (h *Holder) sealLocked(ctx context.Context, caller ids.Author) {
 // Drain returns once the changes that are queued now have been applied. It fails if ctx ends, and like
 // router.Lane.Submit. If ctx is an index.Scope, it waits through that.
 func (h *Holder) Drain(ctx context.Context) error {
+	// The file must be current afterwards, or a mount that is stopped next would report a loss.
+	defer func() { _ = h.recordQueue(nil) }()
 	h.mu.Lock()
-	err := h.drainLocked(ctx)
-	h.mu.Unlock()
-	_ = h.recordQueue(nil) // now, or a mount that is stopped next would report a loss
-	return err
+	defer h.mu.Unlock()
+	return h.drainLocked(ctx)
 }
 
 // IsDrained reports whether nothing is queued.
