@@ -66,7 +66,8 @@ func newDevRestart(e *env) *cobra.Command {
 		Use:   "restart DIR N|clientN|all",
 		Short: "Restart a node",
 		Long: `Stop node N, a client or all of them, remove stale mounts, start them, and return when they are serving.
-A node that lacks a quorum is left running and waits for one.`,
+A node that lacks a quorum is left running and waits for one. The restart that completes the quorum
+returns when that node is serving too.`,
 		Example: "  dfs dev restart /tmp/dfs 2\n  dfs dev restart /tmp/dfs all",
 		Args:    needArgs("a directory", "the number of a node, or all"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -82,14 +83,16 @@ A node that lacks a quorum is left running and waits for one.`,
 			if err := e.stop(c, nodes); err != nil {
 				return err
 			}
-			started, err := start(cmd.Context(), c, nodes, timeout)
-			for _, n := range started {
+			if _, err := start(cmd.Context(), c, nodes, timeout); err != nil {
+				return err
+			}
+			for _, n := range c.Nodes {
 				if s := n.State(cmd.Context()); s.Status != nil && s.Status.Phase == control.Waiting {
 					e.say("node %d is waiting for a quorum; to start the other nodes: dfs dev start %s", n.N,
 						hint.Quote(args[0]))
 				}
 			}
-			return err
+			return nil
 		},
 	}
 	cmd.Flags().DurationVar(&timeout, "wait", time.Minute, "how long to wait for the nodes to serve")

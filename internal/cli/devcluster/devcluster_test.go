@@ -24,7 +24,8 @@ import (
 
 // fakeEnv makes the test binary act as "dfs node" without a filesystem, so that the tests can use
 // it as the node binary. Marker files next to a node's configuration inject faults: "fail" at
-// startup, "wait" for peers, or "die" on the next control request.
+// startup, "wait" for peers, or "die" on the next control request. Each control request removes one
+// entry of "wait", if it has any, and the node serves once the last is gone.
 const fakeEnv = "DFS_DEVCLUSTER_FAKE_NODE"
 
 func TestMain(m *testing.M) {
@@ -58,13 +59,17 @@ func fakeNode(configPath string) error {
 		return err
 	}
 	defer data.Close()
-	phase := control.Serving
-	if hasMarker("wait") {
-		phase = control.Waiting
-	}
 	server, err := control.Serve(config.Data, func(context.Context, rpc.Request) (any, error) {
 		if os.Remove(filepath.Join(filepath.Dir(configPath), "die")) == nil {
 			os.Exit(1)
+		}
+		phase, wait := control.Serving, filepath.Join(filepath.Dir(configPath), "wait")
+		if steps, _ := os.ReadDir(wait); len(steps) > 0 {
+			os.Remove(filepath.Join(wait, steps[0].Name()))
+			os.Remove(wait) // fails until it is empty
+		}
+		if hasMarker("wait") {
+			phase = control.Waiting
 		}
 		status := &control.Status{Node: config.ID, Phase: phase, Reason: "no peers", Incarnation: data.Incarnation}
 		return status, nil
@@ -299,6 +304,29 @@ func TestStartWithPeerDown(t *testing.T) {
 }
 
 // A PID in a lock file is not signalled unless that process holds the lock.
+// A node that has waited for a quorum mounts some time after the node that completes it.
+func TestStartAwaitsWaitingPeers(t *testing.T) {
+	c := create(t, 3)
+	wait := filepath.Join(c.Nodes[0].Dir, "wait")
+	if err := os.Mkdir(wait, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.Start(t.Context(), testBinary(t), c.Nodes[:1]); err != nil {
+		t.Fatal(err)
+	}
+	for step := range 10 {
+		if err := os.WriteFile(filepath.Join(wait, fmt.Sprint(step)), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := c.Start(t.Context(), testBinary(t), c.Nodes[1:2]); err != nil {
+		t.Fatal(err)
+	}
+	if state := c.Nodes[0].State(t.Context()); !state.Serving() {
+		t.Errorf("Start returned while node 1 was %s", state.Status.Phase)
+	}
+}
+
 func TestStalePIDIsNotSignalled(t *testing.T) {
 	c := create(t, 1)
 	data := c.Nodes[0].Config.Data

@@ -41,6 +41,9 @@ type startup struct {
 // running for a quorum, and at the deadline of ctx if any peer is down, since it may need that
 // peer.
 //
+// If the launched nodes complete a quorum, Start also waits for the running nodes that lacked one,
+// so that the caller can use their mounts.
+//
 // Clients among nodes are launched last, because they need a quorum.
 func (c *Cluster) Start(ctx context.Context, binary string, nodes []*Node) (started []*Node, err error) {
 	nodes, clients := splitClients(nodes)
@@ -88,7 +91,23 @@ func (c *Cluster) startNodes(ctx context.Context, binary string, nodes []*Node) 
 		abortStartups(launched)
 		return nil, err
 	}
+	if len(launched) > 0 && !launched[0].noQuorum {
+		for _, n := range c.Nodes {
+			if running[n.N] {
+				n.awaitQuorum(ctx)
+			}
+		}
+	}
 	return started, nil
+}
+
+// awaitQuorum returns once the node is no longer waiting for its peers, or ctx is done.
+func (n *Node) awaitQuorum(ctx context.Context) {
+	for {
+		if state := n.State(ctx); !state.waiting() || !tasks.Sleep(ctx, pollInterval) {
+			return
+		}
+	}
 }
 
 // AwaitSettled waits until no node reports rebalancing. All nodes must be running. It fails with
