@@ -23,11 +23,22 @@ func main() {
 		return
 	}
 	unsetPWDAfterReload()
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	ctx, stop := signal.NotifyContext(context.Background(), watchdog.StopSignals()...)
 	// The first signal starts a clean shutdown. A second one kills the process.
 	context.AfterFunc(ctx, stop)
 	if filepath.Base(os.Args[0]) == mountHelperName {
 		os.Exit(mountHelperCode(run(ctx, append([]string{"mount"}, os.Args[1:]...), os.Stdin, os.Stdout, os.Stderr)))
 	}
 	os.Exit(run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
+}
+
+// outliveTerminal lets a server finish its shutdown after its terminal or pipeline has gone. A
+// closed terminal often sends SIGHUP twice, and Ctrl-C ends the tee(1) that reads the log, which
+// makes the next line raise SIGPIPE. Either would kill a mount before it has applied its queue.
+func outliveTerminal() {
+	discarded := make(chan os.Signal, 1) // unlike signal.Ignore, this is not inherited by children
+	signal.Notify(discarded, syscall.SIGPIPE)
+	if !signal.Ignored(syscall.SIGHUP) {
+		signal.Notify(discarded, syscall.SIGHUP)
+	}
 }

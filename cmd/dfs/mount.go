@@ -84,7 +84,7 @@ func newMount(e *env) *cobra.Command {
 	set := cmd.Flags()
 	set.StringVar(&f.data, "data", "", "data directory of the client (default: named after the mount point)")
 	set.StringArrayVarP(&f.options, "options", "o", nil, "mount `options`")
-	set.BoolVar(&f.foreground, "foreground", false, "serve the mount until SIGINT, SIGTERM or umount")
+	set.BoolVar(&f.foreground, "foreground", false, "serve the mount until SIGINT, SIGTERM, SIGHUP or umount")
 	set.BoolVarP(&f.sloppy, "sloppy", "s", false, "ignore unknown mount options")
 	set.BoolVarP(&f.fake, "fake", "f", false, "only check the command line")
 	// mount(8) passes these to its helpers.
@@ -151,6 +151,7 @@ func (e *env) mount(ctx context.Context, token string, c client.Config, f *mount
 
 // serveClient runs a client mount until it is unmounted or ctx is cancelled.
 func (e *env) serveClient(ctx context.Context, c client.Config) error {
+	outliveTerminal()
 	ready := false
 	err := client.Run(ctx, c, client.Options{
 		Program: binaryVersion(), Watchdog: true, LimitMemory: true,

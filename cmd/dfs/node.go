@@ -22,7 +22,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-const nodeHelp = `Run one node of a cluster in the foreground, until SIGINT or SIGTERM.
+const nodeHelp = `Run one node of a cluster in the foreground, until SIGINT, SIGTERM or SIGHUP.
 
 A data directory created by dfs init or dfs join contains its configuration, so --data is enough.
 Otherwise use --config, flags, or both; flags override the file. All settings:
@@ -199,6 +199,7 @@ func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error 
 		e.print("%s", fingerprint)
 		return err
 	}
+	outliveTerminal()
 	watchdog.ReleaseGuard()
 	state, err := inheritedState()
 	if err != nil {

@@ -140,6 +140,7 @@ func (e *env) replicate(ctx context.Context, r *replicateFlags) (err error) {
 			e.say("%v", err)
 		}
 	}
+	outliveTerminal()
 	if err = service.Run(ctx, r.Config); errors.As(err, new(service.StartError)) {
 		return refused{err}
 	}

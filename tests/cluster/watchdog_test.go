@@ -97,3 +97,27 @@ func TestSignalDuringReload(t *testing.T) {
 		c.dfs("dev", "restart", c.dir, strconv.Itoa(n))
 	}
 }
+
+// A mount whose terminal or pipeline goes away shuts down in order, and so applies its queue. Under nohup it stays.
+func TestHangUp(t *testing.T) {
+	for _, disposition := range []string{"--default-signal=HUP", "--ignore-signal=HUP"} {
+		dir := t.TempDir()
+		mount, data := filepath.Join(dir, "mount"), filepath.Join(dir, "data")
+		check(t, os.Mkdir(mount, 0o700))
+		t.Cleanup(func() { mountpoint.Detach(mount) })
+		up := exec.CommandContext(t.Context(), "env", disposition, binary, "up", mount, "--data", data, "--log-level", "info")
+		log, err := up.StderrPipe()
+		check(t, errors.Join(err, up.Start()))
+		waitFor(t, "the mount", func() bool { return mountpoint.StateOf(mount) == mountpoint.Live })
+		check(t, log.Close())
+		if disposition == "--ignore-signal=HUP" {
+			check(t, up.Process.Signal(unix.SIGHUP))
+			run(t, mount, "sh", "-c", "mkfifo $(seq 200) && sync .")
+			check(t, up.Process.Signal(unix.SIGTERM))
+		}
+		waitFor(t, "the process to exit", func() bool { return up.Process.Signal(unix.SIGHUP) != nil || exited(up.Process.Pid) })
+		if err := up.Wait(); err != nil || mountpoint.StateOf(mount) != mountpoint.Free {
+			t.Errorf("env %s: dfs up ended with %v, and its mount point is in state %v", disposition, err, mountpoint.StateOf(mount))
+		}
+	}
+}

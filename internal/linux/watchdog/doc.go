@@ -16,5 +16,5 @@
 //
 //   - once a watched server starts to exit, all its requests fail and the process ends.
 //   - a helper does nothing while its server is alive, even if stopped, and exits after it.
-//   - SIGTERM or SIGINT during a guarded exec stops the server and leaves no mount.
+//   - a stop signal during a guarded exec stops the server and leaves no mount.
 package watchdog

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"slices"
 	"strconv"
 	"unsafe"
 
@@ -18,15 +19,24 @@ import (
 // guardVariable passes the process ID of the helper to the new binary.
 const guardVariable = "DFS_EXEC_GUARD"
 
-// GuardExec calls exec, which replaces this binary and passes on its environment. If SIGTERM or
-// SIGINT kills the process before the new binary calls [ReleaseGuard], a helper detaches the
+// StopSignals returns the signals that ask a server to shut down: SIGINT, SIGTERM and SIGHUP. It
+// leaves out SIGHUP if the process ignores that, as it does under nohup(1).
+func StopSignals() []os.Signal {
+	if signal.Ignored(unix.SIGHUP) {
+		return []os.Signal{unix.SIGINT, unix.SIGTERM}
+	}
+	return []os.Signal{unix.SIGINT, unix.SIGTERM, unix.SIGHUP}
+}
+
+// GuardExec calls exec, which replaces this binary and passes on its environment. If one of the
+// [StopSignals] kills the process before the new binary calls [ReleaseGuard], a helper detaches the
 // mount of source at path. After any other death the mount stays, as it does after a crash.
 //
-// The caller's handler for the two signals must cancel ctx. If one has arrived already, GuardExec
+// The caller's handler for those signals must cancel ctx. If one has arrived already, GuardExec
 // returns errs.Interrupted and does not call exec.
 func GuardExec(ctx context.Context, path, source string, exec func() error) error {
 	caught := make(chan os.Signal, 1)
-	signal.Notify(caught, unix.SIGINT, unix.SIGTERM)
+	signal.Notify(caught, StopSignals()...)
 	defer signal.Stop(caught)
 
 	self, err := unix.PidfdOpen(os.Getpid(), 0)
@@ -45,8 +55,9 @@ func GuardExec(ctx context.Context, path, source string, exec func() error) erro
 	defer os.Unsetenv(guardVariable)
 
 	// A signal caught after the check below would be lost with the process image.
-	defer makeFatal(unix.SIGINT)()
-	defer makeFatal(unix.SIGTERM)()
+	for _, sig := range StopSignals() {
+		defer makeFatal(sig.(unix.Signal))()
+	}
 	signal.Stop(caught) // waits for signals that are being delivered
 	if len(caught) > 0 || ctx.Err() != nil {
 		return errs.New(errs.Interrupted, "the node is stopping")
@@ -69,7 +80,7 @@ func makeFatal(sig unix.Signal) (restore func()) {
 }
 
 // ReleaseGuard stops the helper that the previous binary started in [GuardExec], if there is one.
-// The caller must already handle SIGTERM and SIGINT.
+// The caller must already handle the [StopSignals].
 func ReleaseGuard() {
 	pid, err := strconv.Atoi(os.Getenv(guardVariable))
 	if err != nil || pid <= 0 {
@@ -91,7 +102,7 @@ func guard(path, source string) error {
 	awaitReadable(targetFD)
 	// Before Linux 6.15 the status is lost once the server is reaped. A stop is the likely cause.
 	status, known := exitStatus(server)
-	if known && status.Signal() != unix.SIGTERM && status.Signal() != unix.SIGINT {
+	if known && !slices.Contains([]unix.Signal{unix.SIGINT, unix.SIGTERM, unix.SIGHUP}, status.Signal()) {
 		return nil
 	}
 	return mountpoint.DetachStale(path, source)
