@@ -193,12 +193,13 @@ func (s *Server) Unmount(lazy bool) error {
 	return s.awaitDisconnect()
 }
 
-// Shutdown removes the mount, or detaches it if it is in use, and logs any error. If the store has failed,
-// it cannot serve the requests that an unmount would wait for, so Shutdown aborts the mount instead. Unless
-// the mount is standalone, it then stays in place as Cover would leave it.
-func (s *Server) Shutdown(storeFailed bool) {
+// Shutdown removes the mount, or detaches it if it is in use. If the store has failed, it cannot serve the
+// requests that an unmount would wait for, so Shutdown aborts the mount instead. Unless the mount is
+// standalone, it then stays in place as Cover would leave it.
+//
+// Shutdown logs its error, and returns it. It fails with errs.IO if queued changes may be lost.
+func (s *Server) Shutdown(storeFailed bool) (err error) {
 	log := s.cfg.Logger.With("mount", s.cfg.MountPoint)
-	var err error
 	if storeFailed {
 		log.Warn("aborting the mount; applications must reopen their files")
 	}
@@ -215,6 +216,7 @@ func (s *Server) Shutdown(storeFailed bool) {
 	if err != nil && !errors.Is(err, errs.Fenced) { // a fenced mount has logged what it lost
 		log.Error("unmount failed", "err", err)
 	}
+	return err
 }
 
 // disconnect aborts the connection without an unmount. Programs that retry a failed call would otherwise write to

@@ -150,14 +150,14 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) (mo
 	p.log.Info("serving", "mount", p.cfg.Mount, "incarnation", g.Incarnation, "home", g.Node)
 	p.opts.Ready()
 	if err := p.supervise(ctx, s, server); err != nil {
-		r.close() // fails the calls in flight
-		server.Shutdown(true)
+		r.close()                 // fails the calls in flight
+		_ = server.Shutdown(true) // err is the cause
 		return true, errors.Join(err, fusefs.Cover(p.mountConfig(nil, g.Grant)))
 	}
 	p.setPhase(control.Stopping)
-	p.unmount(server, r.store)
+	err = p.unmount(server, r.store)
 	p.detach(s)
-	return true, nil
+	return true, err
 }
 
 // startIncarnation asks the cluster for a new incarnation, and records it.
@@ -224,14 +224,18 @@ func (p *process) supervise(ctx context.Context, s *session, server *fusefs.Serv
 	}
 }
 
-// unmount removes the mount, even if it is in use, and briefly waits until its writes are durable.
-func (p *process) unmount(server *fusefs.Server, store vfs.Store) {
-	server.Shutdown(false)
+// unmount removes the mount, even if it is in use, and briefly waits until its writes are durable. It
+// fails if queued changes may be lost.
+func (p *process) unmount(server *fusefs.Server, store vfs.Store) error {
+	if err := server.Shutdown(false); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), finalTimeout)
 	defer cancel()
 	if err := store.Sync(ctx); err != nil {
 		p.log.Warn("stopped before all writes were durable", "err", err)
 	}
+	return nil
 }
 
 // detach tells the cluster that the mount has ended, which releases its locks.

@@ -32,6 +32,7 @@ type controlAPI struct {
 	started time.Time
 	data    *datadir.Dir
 	members *membership.Manager
+	mount   *mountKeeper
 	gate    *requestGate
 	log     *slog.Logger
 

@@ -111,7 +111,7 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 	n.api = &controlAPI{
 		cfg: n.cfg, program: n.opts.Program, clock: n.clock, clockKeeper: &clockKeeper{instance: n},
 		started: n.clock.Time(),
-		data:    n.data, members: n.members, log: n.log, gate: newRequestGate(),
+		data:    n.data, members: n.members, mount: n.mount, log: n.log, gate: newRequestGate(),
 		stop: stop, leaves: make(chan lifecycleRequest), reloads: make(chan lifecycleRequest),
 	}
 	server, err := control.Serve(n.data.Path, n.api.handler())

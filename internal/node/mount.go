@@ -2,26 +2,31 @@ package node
 
 import (
 	"context"
+	"fmt"
 	"net"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"dfs/internal/fabric/tcp"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/mount"
 )
 
-// mountKeeper owns the mount of one incarnation, if the node has one. Only stats may be called concurrently.
+// mountKeeper owns the mount of one incarnation, if the node has one. Only stats and obstacle may be used concurrently.
 type mountKeeper struct {
 	cfg      Config
 	mounter  mount.Mounter
 	services mount.Services // complete once the node is open
 	previous *UpgradeState  // from the previous incarnation, or nil
 
-	current atomic.Pointer[mount.Mount] // nil while nothing is mounted
-	paused  bool                        // the mount waits for the next incarnation
+	current  atomic.Pointer[mount.Mount] // nil while nothing is mounted
+	obstacle atomic.Pointer[string]      // what awaitMountPoint is waiting for, or nil
+	paused   bool                        // the mount waits for the next incarnation
 }
 
 // cover protects the mount point while the node waits for its peers. A standalone node starts too quickly
@@ -38,23 +43,32 @@ func mustAwaitUnmount(c Config) bool {
 	return c.Mount != "" && c.Listen != "" && mountpoint.HasStale(c.Mount, c.Data) && !mountpoint.HasReplaceable(c.Mount, c.Data)
 }
 
-// awaitUnmount returns once mustAwaitUnmount is false. Meanwhile the node stores and votes, which its peers may need.
-// It fails with errs.Interrupted if ctx ends, and with the error of the engine if that does.
-func (k *mountKeeper) awaitUnmount(ctx context.Context, ended <-chan error) error {
-	for logged := false; mustAwaitUnmount(k.cfg); logged = true {
-		if !logged {
-			err := mountpoint.Check(k.cfg.Mount, k.cfg.Data)
-			k.services.Logger.Error("waiting until the dead mount is removed", "reason", err, "hint", hint.Of(err))
+// awaitMountPoint waits until the user has removed a dead mount, and whatever programs then wrote to the directory below
+// it. Meanwhile the node acts as one without a mount, because its peers may need its vote, and cannot delete removed
+// files without it. It fails with errs.Interrupted if ctx ends.
+func (k *mountKeeper) awaitMountPoint(ctx context.Context) error {
+	if k.previous.hasMount() || !mustAwaitUnmount(k.cfg) { // a held mount would not answer the probe
+		return nil
+	}
+	var unmounted sync.WaitGroup
+	defer unmounted.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	unmounted.Go(func() { vfs.RunUnmounted(ctx, k.services.Store, k.services.Logger) })
+	defer k.obstacle.Store(nil)
+	for {
+		err := mountpoint.Check(k.cfg.Mount, k.cfg.Data)
+		if err == nil {
+			return nil
 		}
-		select {
-		case <-ctx.Done():
+		reason := fmt.Sprintf("%v; %s", err, hint.Of(err))
+		if last := k.obstacle.Swap(&reason); last == nil || *last != reason {
+			k.services.Logger.Error("waiting for the mount point", "reason", err, "hint", hint.Of(err))
+		}
+		if !tasks.Sleep(ctx, 100*time.Millisecond) {
 			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the mount point")
-		case err := <-ended:
-			return err
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
-	return nil
 }
 
 // resume serves the mount of the previous incarnation, and reports whether there was one and that succeeded.
@@ -100,10 +114,11 @@ func (k *mountKeeper) pause(ctx context.Context) (err error) {
 	return err
 }
 
-func (k *mountKeeper) unmount(failed bool) {
+func (k *mountKeeper) unmount(failed bool) error {
 	if m := k.current.Swap(nil); m != nil {
-		(*m).Unmount(failed)
+		return (*m).Unmount(failed)
 	}
+	return nil
 }
 
 func (k *mountKeeper) unmountIfIdle() (err error) {

@@ -67,11 +67,7 @@ func (n *instance) serve(ctx context.Context) error {
 	if n.opts.Opened != nil {
 		n.opts.Opened()
 	}
-	err := n.awaitFirstView(ctx, ended)
-	if err == nil {
-		err = n.mount.awaitUnmount(ctx, ended)
-	}
-	if err != nil {
+	if err := n.awaitFirstView(ctx, ended); err != nil {
 		if ctx.Err() != nil && errors.Is(err, errs.Interrupted) {
 			return nil
 		}
@@ -107,17 +103,17 @@ func (n *instance) serve(ctx context.Context) error {
 	}
 	if err != nil {
 		n.api.gate.setPhase(control.Failed)
-		n.mount.unmount(true)
+		_ = n.mount.unmount(true) // err is the cause
 		err = errors.Join(err, n.mount.cover())
 		return datadir.WithDiskHint(errs.Wrap(errs.KindOf(err), err, "this node cannot continue"), n.data.Path)
 	}
 	n.api.gate.setPhase(control.Stopping)
 	n.log.Info("stopping")
-	n.mount.unmount(false)
+	err = n.mount.unmount(false)
 	if !left {
 		n.finalSync()
 	}
-	return nil
+	return err
 }
 
 // supervise is the main loop of a serving node. It returns on shutdown, unmount, departure from the
@@ -178,8 +174,8 @@ func (n *instance) pauseForRepair(ctx context.Context, cause error, ended <-chan
 	return true
 }
 
-// awaitFirstView waits until the node is in a view and the root directory exists. It fails with
-// errs.Interrupted if ctx ends first.
+// awaitFirstView waits until the node is in a view, the root directory exists, and the mount point is usable.
+// It fails with errs.Interrupted if ctx ends first.
 func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -199,6 +195,9 @@ func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error
 	explain := time.AfterFunc(slowStartThreshold, func() { n.log.Warn("waiting", "reason", n.api.waitReason(ctx)) })
 	defer explain.Stop()
 	err := n.initialize(ctx)
+	if err == nil {
+		err = n.mount.awaitMountPoint(ctx)
+	}
 	cancel(nil)
 	if fatal, ok := <-failure; ok {
 		return datadir.WithDiskHint(errs.Wrap(errs.KindOf(fatal), fatal, "this node cannot start"), n.data.Path)
@@ -283,7 +282,7 @@ func (n *instance) leave(ctx context.Context) (left bool, err error) {
 	if err := n.mount.unmountIfIdle(); err != nil {
 		return false, err
 	}
-	if err = n.router.Sync(ctx); err == nil {
+	if err = n.store.Sync(ctx); err == nil {
 		err = n.members.RequestRemoval(ctx)
 	}
 	if err != nil {

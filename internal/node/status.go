@@ -91,6 +91,9 @@ func (c *controlAPI) waitReason(ctx context.Context) string {
 	if !c.engine.Serving() {
 		return c.members.WaitReason()
 	}
+	if reason := c.mount.obstacle.Load(); reason != nil {
+		return *reason
+	}
 	return cmp.Or(c.replicaReason(ctx), "waiting for a current replica of the group that holds the namespace")
 }
 

@@ -20,8 +20,8 @@ const (
 	reopenDelay = 20 * time.Millisecond
 	// openTimeout is how long a conn waits for a session before it tries another replica.
 	openTimeout = 3 * time.Second
-	// avoidTime is how long a gateway that Reroute has left gets no session. The links to others may have to be made first.
-	avoidTime = time.Second
+	// rerouteTime is how long a conn looks for another gateway after Reroute. A link may have to be made first.
+	rerouteTime = time.Second
 	// optionalTimeout is how long an optional operation waits for a session.
 	optionalTimeout = time.Second
 	// callbackTimeout is how long a callback on the event loop may wait for a session; see checkCallbacksLocked.
@@ -56,6 +56,7 @@ type conn struct {
 	rotation  int           // selects the next gateway
 	retryAt   time.Duration // when to open a session, or to give up on the one being opened
 	downSince time.Duration // when the conn began to wait for a session
+	leaveBy   time.Duration // until then, the conn leaves its gateway as soon as another is connected
 
 	pending  []*pending // unanswered requests, in order
 	sent     int        // length of the prefix of pending that the session has
@@ -97,7 +98,8 @@ func (c *conn) advanceLocked() (waiting bool) {
 	now := r.cfg.Monotonic()
 	if c.sessionID != 0 {
 		timedOut := !tasks.Closed(c.opened) && now >= c.retryAt
-		if timedOut || c.session == nil && c.servingLocally() || c.session != nil && c.session.expired(now) {
+		leaves := now < c.leaveBy && c.nextGatewayLocked() != 0
+		if timedOut || leaves || c.session == nil && c.servingLocally() || c.session != nil && c.session.expired(now) {
 			c.endLocked()
 		}
 	}
@@ -161,10 +163,11 @@ func (c *conn) openLocked() {
 	gateway := r.cfg.Self
 	if !c.servingLocally() {
 		if gateway = c.nextGatewayLocked(); gateway == 0 {
-			c.retryAt = r.cfg.Monotonic()
+			c.retryAt, c.leaveBy = r.cfg.Monotonic(), 0
 			return
 		}
 	}
+	c.leaveBy = 0 // if the next gateway refuses, the last one gets its turn again
 	c.startLocked(gateway)
 	c.sendLocked(request{verb: verbOpen, id: c.sessionID, version: c.unconfirmedLocked()})
 }
@@ -189,7 +192,7 @@ func (c *conn) nextGatewayLocked() ids.NodeID {
 	for range nodes {
 		c.rotation++
 		switch node := nodes[c.rotation%len(nodes)]; {
-		case node == r.cfg.Self, r.cfg.Monotonic() < r.avoided[node] && len(nodes) > 1:
+		case node == r.cfg.Self, node == c.gateway && r.cfg.Monotonic() < c.leaveBy:
 		case r.up[node]:
 			return node
 		default:

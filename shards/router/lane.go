@@ -223,23 +223,24 @@ func (s *Lane) Backlog() int {
 }
 
 // Reroute leaves the gateways for which the lane is waiting, and repeats all requests to them at others. The router does
-// so by itself if a link breaks, but it takes seconds to notice that of a silent one. The caller must have just heard from
-// subgroup 0, whose gateway Reroute therefore keeps. The groups that change their gateway lose their cached rows.
+// so by itself if a link breaks, but it takes seconds to notice that of a silent one. A group keeps its gateway until
+// another replica is connected, because the gateway may only be slow. The caller must have just heard from subgroup 0,
+// whose gateway Reroute therefore keeps. The groups that change their gateway lose their cached rows.
 func (s *Lane) Reroute() {
 	r := s.router
 	r.mu.Lock()
 	defer r.unlock()
-	now, heard := r.cfg.Monotonic(), r.table.Load().conns[ids.Namespace].gateway
+	silent, heard := map[ids.NodeID]bool{}, r.table.Load().conns[ids.Namespace].gateway
 	for _, g := range s.groups {
 		c := g.conn
 		waiting := s.sent > 0 && c == s.conn || s.syncing > 0 && c != s.conn && g.depends > c.durable
 		if waiting && c.sessionID != 0 && c.session == nil && c.gateway != heard {
-			r.avoided[c.gateway] = now + avoidTime
+			silent[c.gateway] = true
 		}
 	}
 	for _, c := range r.conns {
-		if c.sessionID != 0 && now < r.avoided[c.gateway] && len(r.table.Load().Nodes[c.group]) > 1 {
-			c.endLocked()
+		if c.sessionID != 0 && silent[c.gateway] {
+			c.leaveBy = r.cfg.Monotonic() + rerouteTime
 		}
 	}
 	r.advanceLocked()

@@ -43,7 +43,6 @@ type Router struct {
 	mu        sync.Mutex
 	conns     []*conn
 	up        map[ids.NodeID]bool
-	avoided   map[ids.NodeID]time.Duration // until when; see avoidTime
 	lanes     [numLanes]Lane
 	nodeCalls nodeCalls
 	skipped   uint32 // highest value of group.SkipCounter seen
@@ -63,7 +62,6 @@ type table struct {
 // New returns a router that assumes that group.First owns everything. Call Run or Tick.
 func New(cfg Config) *Router {
 	r := &Router{cfg: cfg.withDefaults(), wake: make(chan struct{}, 1), up: map[ids.NodeID]bool{}}
-	r.avoided = map[ids.NodeID]time.Duration{}
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
 	r.gateway = gateway{router: r, handlers: map[string]Handler{}, peers: map[ids.NodeID]*Peer{}}
 	r.nodeCalls = nodeCalls{outgoing: map[nodeCallID]*nodeCall{}, incoming: map[nodeCallID]context.CancelFunc{}}

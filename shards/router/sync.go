@@ -74,9 +74,9 @@ func (r *Router) SyncOwner(ctx context.Context, sub ids.Subgroup, v ids.Version)
 }
 
 // Stalled asks all groups at once for a linearizable read, which fails soon after a member has fallen silent, and for a
-// sync, which needs every disk. It returns a subgroup whose group has not done both when ctx ends. ok is false if there
-// is none. Later operations do not depend on those reads.
-func (r *Router) Stalled(ctx context.Context) (sub ids.Subgroup, ok bool) {
+// sync, which needs every disk. It returns a subgroup of each group that has not done both when ctx ends.
+// Later operations do not depend on those reads.
+func (r *Router) Stalled(ctx context.Context) (stalled []ids.Subgroup) {
 	var replies []*reply
 	groups, subs := r.Owners()
 	r.mu.Lock()
@@ -88,11 +88,11 @@ func (r *Router) Stalled(ctx context.Context) (sub ids.Subgroup, ok bool) {
 	}
 	r.unlock()
 	for _, reply := range replies {
-		if _, err := reply.wait(ctx); err != nil && !ok { // a move counts too, because it seals the subgroup
-			sub, ok = reply.pending.sub, true
+		if _, err := reply.wait(ctx); err != nil { // a move counts too, because it seals the subgroup
+			stalled = append(stalled, reply.pending.sub)
 		}
 	}
-	return sub, ok
+	return slices.Compact(stalled)
 }
 
 // SyncThen is the non-blocking form of Sync. It calls fn with the result, as Call.Then does, and

@@ -31,14 +31,20 @@ until grep -q 'fusermount3 -u -z' c/node1/log; do
 	sleep 0.5
 done
 
-# The node gives the others their quorum, and leaves the dead mount alone.
+# The node says what it waits for, and lets the others delete files.
+until $user ./dfs status --data c/node1/data | grep 'fusermount3 -u -z'; do sleep 0.1; done
+$user mkdir c/mnt2/q
+$user ./dfs quota set c/mnt2/q --size 10MiB --history 1GiB
+$user sh -ec 'cd c/mnt2/q; head -c 8M /dev/zero > f; sync f; rm f; until head -c 8M /dev/zero > g; do :; done'
+
+# It gives the others their quorum, and leaves the dead mount alone.
 $user ./dfs dev kill c 3
 $user mkdir c/mnt2/later
 $user ls c/mnt1 2>&1 | grep 'not connected'
 touch stop; wait
 
 $user fusermount3 -u -z c/mnt1
-until $user test -d c/mnt1/later; do test ! -e c/mnt1/stray; sleep 0.1; done
+until $user test -d c/mnt1/later; do test ! -e c/mnt1/stray; sleep 0.1; done # it would not mount over that
 if $user sync c/mnt1/d; then exit 1; fi
 $user sync c/mnt1/d
 `

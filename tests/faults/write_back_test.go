@@ -1,7 +1,9 @@
 package faults
 
 import (
+	"bytes"
 	"cmp"
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -19,6 +21,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/node/config"
 	"dfs/namespace"
+	"dfs/tests/testenv"
 )
 
 // A burster is a mount of TestExclusiveLeases that runs bursts, and another that looks at them.
@@ -351,6 +354,72 @@ func (b burster) checkShutdown() {
 	b.restart(b.writer)
 	b.awaitAllReplicas()
 	b.shell(`test -p "$0"/$(($1 - 1))`, b.path(b.reader, dir), failed)
+}
+
+// A node that leaves the cluster loses no call that has returned, also in a container that still has its mount.
+func TestLeaveDuringBurst(t *testing.T) {
+	if os.Geteuid() != 0 {
+		testenv.Unavailable(t, "a mount namespace requires root")
+	}
+	c := newSecure(t, noSettings)
+	const script = `cd "$0"; i=0; while mkfifo $(seq -f $i-%g 5000); do i=$((i + 1)); done 2>&1 | head -n 1`
+	var failure bytes.Buffer
+	container := exec.CommandContext(t.Context(), "unshare", "--mount", "--pid", "--kill-child", "sh", "-c", script, c.path(size))
+	container.Stdout, container.Env = &failure, append(os.Environ(), "LC_ALL=C")
+	must(0, container.Start())(t)
+	waitFor(t, "a burst", func() bool { return c.leases(size).Queued > 0 })
+	c.leave()
+	must(0, container.Wait())(t)
+	var round, failed int
+	must(fmt.Sscanf(failure.String(), "mkfifo: cannot create fifo '%d-%d'", &round, &failed))(t)
+	if failed > 1 {
+		c.shell(`test -p "$0"`, c.path(1, fmt.Sprint(round, "-", failed-1)))
+	}
+}
+
+// The process of a mount fails if it cannot apply its queue before it exits.
+func TestLostQueueFailsShutdown(t *testing.T) {
+	c := startMounts(t, size, 1, config.Causal)
+	const member, client = 1, size + 1
+	commands := map[int][]string{
+		member: {"node", "--config", c.Nodes[0].ConfigPath()},
+		client: {"mount", "--foreground", c.Clients[0].Config.Data, c.Clients[0].Config.Mount},
+	}
+	var running sync.WaitGroup
+	defer running.Wait()
+	ctx, cancel := context.WithTimeout(t.Context(), 4*waitTimeout)
+	defer cancel()
+	for len(commands) > 0 && ctx.Err() == nil { // a mount may happen to have no queue
+		processes := map[int]*exec.Cmd{}
+		for n, args := range commands {
+			must(c.Stop(c.selected([]int{n})))(t)
+			processes[n] = exec.CommandContext(ctx, binary, args...)
+			processes[n].Stderr = new(bytes.Buffer)
+			must(0, processes[n].Start())(t)
+			waitFor(t, "the mount", func() bool { state := c.All()[n-1].State(ctx); return state.Serving() })
+		}
+		for n := range processes {
+			burst := exec.CommandContext(ctx, "sh", "-c", `cd "$0"; exec mkfifo $(seq 100000)`, must(os.MkdirTemp(c.path(n), "d"))(t))
+			running.Go(func() { _ = burst.Run() })
+			waitFor(t, "a burst", func() bool { return c.leases(n).Queued > 0 })
+		}
+		c.kill(2, 3)
+		for _, p := range processes {
+			must(0, p.Process.Signal(unix.SIGTERM))(t)
+		}
+		for n, p := range processes {
+			err, log := p.Wait(), p.Stderr.(*bytes.Buffer).String()
+			if strings.Contains(log, "may be lost") {
+				if delete(commands, n); err == nil {
+					t.Errorf("mount %d exits with 0 after it has logged\n%s", n, log)
+				}
+			}
+		}
+		c.restart(upTo(client)...)
+	}
+	if len(commands) > 0 {
+		t.Errorf("no queue was lost by %v", commands)
+	}
 }
 
 // A burst loses nothing if a node hangs while another mount waits for its directory.

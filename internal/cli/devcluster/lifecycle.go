@@ -83,28 +83,29 @@ func (c *Cluster) startNodes(ctx context.Context, binary string, nodes []*Node) 
 		}
 		launched, started = append(launched, s), append(started, n)
 	}
+	isQuorum := func(nodes int) bool { return nodes > len(c.Nodes)/2 }
 	for _, s := range launched {
-		s.noQuorum = len(running)+len(launched) <= len(c.Nodes)/2
+		s.noQuorum = !isQuorum(len(running) + len(launched))
 		s.peersDown = len(running)+len(launched) < len(c.Nodes)
 	}
 	if err := awaitAll(ctx, launched); err != nil {
 		abortStartups(launched)
 		return nil, err
 	}
-	if len(launched) > 0 && !launched[0].noQuorum {
+	if !isQuorum(len(running)) && isQuorum(len(running)+len(launched)) {
 		for _, n := range c.Nodes {
 			if running[n.N] {
-				n.awaitQuorum(ctx)
+				n.awaitMount(ctx)
 			}
 		}
 	}
 	return started, nil
 }
 
-// awaitQuorum returns once the node is no longer waiting for its peers, or ctx is done.
-func (n *Node) awaitQuorum(ctx context.Context) {
+// awaitMount returns once the node has mounted or no longer waits for its peers, or ctx is done.
+func (n *Node) awaitMount(ctx context.Context) {
 	for {
-		if state := n.State(ctx); !state.waiting() || !tasks.Sleep(ctx, pollInterval) {
+		if state := n.State(ctx); !state.waiting() || state.Mount == mountpoint.Live || !tasks.Sleep(ctx, pollInterval) {
 			return
 		}
 	}

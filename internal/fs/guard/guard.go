@@ -44,7 +44,7 @@ type Config struct {
 	// GroupDown reports whether any group lacks a quorum. It does not block.
 	GroupDown func() bool
 	// Stalled is router.Router.Stalled.
-	Stalled func(context.Context) (ids.Subgroup, bool)
+	Stalled func(context.Context) []ids.Subgroup
 	// Fence stops the later operations of a lock holder. It fails with
 	// errs.NotPermitted unless the holder is silent.
 	Fence func(ctx context.Context, holder ids.NodeID, incarnation uint32) error

@@ -141,8 +141,7 @@ func (c *check) mayRevoke(b namespace.Blocker) bool {
 	if c.groupStalls == nil { // one wait is enough for all blockers (GD7)
 		ctx, cancel := context.WithTimeout(c.ctx, namespace.StallTime)
 		defer cancel()
-		_, stalls := c.cfg.Stalled(ctx)
-		c.groupStalls = &stalls
+		c.groupStalls = new(len(c.cfg.Stalled(ctx)) > 0)
 	}
 	if *c.groupStalls {
 		c.recalls.put(recall, time.Now())

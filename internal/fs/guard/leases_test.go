@@ -118,7 +118,7 @@ func TestRevocationOfDrainingHolder(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t)
 			g, home := w.guard(false, "/home"), []ids.Ino{w.inos["/home"]}
-			g.cfg.Stalled = func(context.Context) (ids.Subgroup, bool) { return 1, stalls }
+			g.cfg.Stalled = func(context.Context) []ids.Subgroup { return map[bool][]ids.Subgroup{true: {1}}[stalls] }
 			w.do(0, namespace.Acquire{Holder: nodeHolder, Begin: true, Needed: home}, 0)
 			op := namespace.Intend{Holder: clientHolder, Claims: w.claims("/home")}
 			op.Waited, _ = namespace.DecodeBlockers(w.do(0, op, 0))

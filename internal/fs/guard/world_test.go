@@ -102,7 +102,7 @@ func (w *world) History(s index.Scope, sub ids.Subgroup, key []byte, fn func(hlc
 // guard returns a new guard, as after a failover.
 func (w *world) guard(readOnly bool, root string) *Guard {
 	return New(Config{
-		GroupDown: func() bool { return false }, Stalled: func(context.Context) (ids.Subgroup, bool) { return 0, false },
+		GroupDown: func() bool { return false }, Stalled: func(context.Context) []ids.Subgroup { return nil },
 		Client: client, Incarnation: incarnation, ReadOnly: readOnly, Root: w.inos[root], State: w, Shards: testShards,
 		Absent:  func() []ids.NodeID { return w.absent },
 		Members: func() []ids.NodeID { return []ids.NodeID{liveNode, client} },

@@ -55,8 +55,8 @@
 //	     it is on the namespace and the mount has ignored a reader for ten seconds.
 //	LE4  A holder that does not answer delays a writer by about namespace.RevokeAfter, and then gets no lease
 //	     for namespace.LeaseBan. For one that is draining, that time does not count while the waiter
-//	     sees a group stall, nor for namespace.FailoverPatience afterwards. Unless the group is down, that
-//	     ends after namespace.MaxStall.
+//	     sees a group stall, nor for namespace.FailoverPatience afterwards. That ends after
+//	     namespace.MaxStall, not counting the time for which a group is down.
 //	LE5  After Settle, the namespace has every queued change under the claim that had returned on a mount,
 //	     unless that mount has died or will be fenced.
 //	LE6  A queued change takes effect with the outcome that Queue has returned, or else the mount dies or is

@@ -203,6 +203,7 @@ func (h *Holder) announce(ctx context.Context, lane *router.Lane, claims []names
 type wait struct {
 	first, latest time.Duration // when it began its first and its latest Intend
 	excusedUntil  time.Duration // FailoverPatience after it has last seen a group stall
+	spent         time.Duration // the part of the wait that counts towards MaxStall
 }
 
 // heldUp reports whether a waiter must start to count again. A holder cannot empty its queue while a group stalls, and
@@ -224,18 +225,19 @@ func (h *Holder) heldUp(ctx context.Context, w *wait, blockers []namespace.Block
 		return false, err
 	}
 	// After a stall of the namespace, the holder may not have been able to say anything yet.
-	stalled := h.cfg.Monotonic()-w.latest > namespace.StallTime
-	if !stalled && draining {
+	stalled, down := h.cfg.Monotonic()-w.latest > namespace.StallTime, false
+	if draining {
 		ctx, cancel := h.tasks.WithTimeout(ctx, namespace.StallTime)
 		defer cancel()
-		var sub ids.Subgroup
-		if sub, stalled = h.router.Stalled(ctx); stalled {
-			var down time.Duration
-			down, err = h.router.Outage(sub)
-			stalled = down > 0 || w.latest-w.first < namespace.MaxStall
+		for _, sub := range h.router.Stalled(ctx) {
+			outage, timedOut := h.router.Outage(sub)
+			stalled, down, err = true, down || outage > 0, cmp.Or(err, timedOut)
 		}
 	}
-	if stalled {
+	if !down { // an Intend that took longer than a term has probably waited out an outage of the namespace
+		w.spent += min(h.cfg.Monotonic()-w.latest, namespace.LeaseTerm)
+	}
+	if stalled = stalled && (down || w.spent < namespace.MaxStall); stalled {
 		w.excusedUntil = h.cfg.Monotonic() + namespace.FailoverPatience
 	}
 	return stalled || draining && h.cfg.Monotonic() < w.excusedUntil, err

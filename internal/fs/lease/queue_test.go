@@ -3,6 +3,7 @@ package lease_test
 import (
 	"fmt"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -324,7 +325,73 @@ func TestHolderChangesGateway(t *testing.T) {
 	})
 }
 
-// LE4: a group that is down excuses a holder for any time, and one that is only slow does not.
+// LE6: a holder stays with a slow gateway if the other replicas are out of reach.
+func TestHolderKeepsOnlyGateway(t *testing.T) {
+	run(t, func(t *testing.T, c *routertest.Cluster, reader, m *mount) {
+		m.queueFile(ids.RootIno, "first")
+		m.drain()
+		c.AddGateway(2, 3)
+		m.router.OnDown(3)
+		reader.router.OnDown(3)
+		c.Hold(m.id, 2)
+		time.AfterFunc(namespace.StallTime+50*time.Millisecond, func() {
+			if outage, _ := m.router.Outage(1); outage > 0 {
+				t.Error("the holder has ended its session")
+			}
+			c.Reconnect(m.id, 2)
+		})
+		m.queueFile(ids.RootIno, "f")
+		if seen, err := reader.sees("f"), m.Drain(t.Context()); !seen || err != nil {
+			t.Errorf("seen is %v, and the holder gets %v", seen, err)
+		}
+	})
+}
+
+// LE4: a waiter whose own requests are slow now and then does not excuse a holder for ever.
+func TestSlowWaiterHasLimit(t *testing.T) {
+	run(t, func(t *testing.T, c *routertest.Cluster, reader, m *mount) {
+		m.queueFile(ids.RootIno, "first")
+		m.drain()
+		c.Hold(m.id, 2)
+		m.queueFile(ids.RootIno, "f")
+		var hiccups sync.WaitGroup
+		defer hiccups.Wait()
+		hiccups.Go(func() {
+			for range 40 {
+				time.Sleep(time.Second)
+				c.Hold(reader.id, 1)
+				time.Sleep(time.Second)
+				c.Reconnect(reader.id, 1)
+			}
+		})
+		began := time.Now()
+		if reader.sees("f"); time.Since(began) > namespace.MaxStall*3/2 {
+			t.Errorf("the reader has waited for %v", time.Since(began))
+		}
+	})
+}
+
+// LE6: a holder keeps its queue through a long outage of the namespace, and the slow recovery of another group.
+func TestQueueOutlastsNamespace(t *testing.T) {
+	run(t, func(t *testing.T, c *routertest.Cluster, reader, m *mount) {
+		m.queueFile(ids.RootIno, "first")
+		m.drain()
+		must(0, reader.router.AwaitLatest(t.Context(), 1))
+		for _, from := range []ids.NodeID{m.id, reader.id} {
+			c.Hold(from, 2)
+			time.AfterFunc(2*namespace.MaxStall+10*time.Second, func() { c.Reconnect(from, 2) })
+		}
+		time.AfterFunc(time.Second, func() { c.Hold(reader.id, 1) })
+		time.AfterFunc(2*namespace.MaxStall, func() { c.Reconnect(reader.id, 1) })
+		m.queueFile(ids.RootIno, "f")
+		if !reader.sees("f") {
+			t.Error("the queue was lost")
+		}
+	})
+}
+
+// LE4: a group that is down excuses a holder for any time, and one that is only slow does not. The group is slow for a
+// while after its outage.
 func TestStallHasLimit(t *testing.T) {
 	for _, down := range []bool{false, true} {
 		run(t, func(t *testing.T, c *routertest.Cluster, reader, m *mount) {
@@ -337,6 +404,11 @@ func TestStallHasLimit(t *testing.T) {
 			}
 			if m.queueFile(ids.RootIno, "f"); down {
 				reader.router.OnDown(2)
+				time.AfterFunc(2*namespace.MaxStall-10*time.Second, func() {
+					c.Reconnect(reader.id, 2)
+					time.Sleep(time.Millisecond) // for the session to open
+					c.Hold(reader.id, 2)
+				})
 			}
 			began := time.Now()
 			if seen, took := reader.sees("f"), time.Since(began); seen != down || took < namespace.MaxStall {

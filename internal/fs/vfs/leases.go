@@ -142,7 +142,7 @@ func (sr *StateReader) resolveOnce(ctx index.Scope, parent ids.Ino, name string)
 		ino, inode, err = resolve(r, parent, name)
 	}
 	claim, above := namespace.ClaimFor(ino, &inode, namespace.Listing), ids.Ino(0)
-	if err != nil || claim.Dir == parent && r != nil {
+	if err != nil || claim.Dir == parent && (r != nil || inode.Nlink > 0) { // as in leasedInode
 		return ino, inode, err
 	}
 	if inode.IsDir() {

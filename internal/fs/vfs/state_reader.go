@@ -36,8 +36,8 @@ func NewStateReader(store Store, root ids.Ino, rootTimeout time.Duration) *State
 // Latest returns a subgroup's current state (a linearizable read). That of the namespace has what this mount has
 // queued, but not what others have; see StateOf and Settle.
 func (sr *StateReader) Latest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
-	if sub == ids.Namespace {
-		if err := sr.store.Leases().Drain(ctx); err != nil {
+	if leases := sr.store.Leases(); sub == ids.Namespace && !leases.IsDrained() { // Drain may wait for the local disk
+		if err := leases.Drain(ctx); err != nil {
 			return nil, err
 		}
 	}

@@ -43,10 +43,10 @@ type Mount interface {
 	// HandOver ends a paused Mount, but leaves the filesystem mounted. Its Store must have stopped.
 	HandOver() (Handover, error)
 	// Unmount removes the mount, or detaches it if it is in use. If the node has failed, it aborts the
-	// mount instead. It logs any error.
-	Unmount(failed bool)
+	// mount instead. It logs its error, which may be that queued changes are lost, and returns it.
+	Unmount(failed bool) error
 	// UnmountIfIdle removes the mount, or fails with errs.Busy if it is in use. Use from other mount
-	// namespaces, such as containers, does not count.
+	// namespaces, such as containers, does not count; the mount queues none of their later changes.
 	UnmountIfIdle() error
 	// Stats does not block.
 	Stats() Stats

@@ -98,7 +98,7 @@ func (m *mounted) HandOver() (mount.Handover, error) {
 	return mount.Handover{Connection: h.Connection, State: h.State}, err
 }
 
-func (m *mounted) Unmount(failed bool) { m.Shutdown(failed) }
+func (m *mounted) Unmount(failed bool) error { return m.Shutdown(failed) }
 
 func (m *mounted) UnmountIfIdle() error {
 	err := m.Server.Unmount(false)
@@ -108,7 +108,8 @@ func (m *mounted) UnmountIfIdle() error {
 	if m.Mounted() {
 		return hint.Add(err, "list the processes that use it: fuser -vm %s", hint.Quote(m.path))
 	}
-	m.log.Warn("leaving though the mount is in use", "mount", m.path, "reason", err)
+	// The mount is gone whether or not this empties its queue. The node syncs before it leaves, which tells.
+	m.log.Warn("leaving though the mount is in use", "mount", m.path, "reason", errors.Join(err, m.Server.Unmount(true)))
 	return nil
 }
 
