@@ -223,6 +223,9 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) (code fuse.
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
+	if err := f.store.Leases().CheckLost(ctx, h.n.Ino); err != nil {
+		return f.toStatus("fsync", err)
+	}
 	return f.sendStatus("fsync", ctx, &in.InHeader, f.fs.Fsync(ctx, h.file))
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"fmt"
 	"path/filepath"
 	"sync"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
+	"dfs/internal/leaf/timefmt"
 )
 
 func newWatch(e *env) *cobra.Command {
@@ -36,6 +38,10 @@ To resume without gaps or repeats, pass the last printed version to --after. Tha
 moment since then is retained (dfs retention). --after also takes any time that @t= does. With
 --once, the command exits when it has caught up. If a recovery may have lost changes, it prints those
 before them, and fails with the time from which to continue after a rescan of the directory.
+
+One version can have many changes, such as a part of what tar has unpacked. All but the last of them
+are then numbered, as in 3.1042:17, so that --after can resume between them. @v= and @t= ignore that
+number, and show the state after the whole version.
 
 A cluster with more nodes than replicas has several groups, which number their versions separately.
 Its changes are ordered by time, and the version column has that time in seconds since 1970, which
@@ -105,24 +111,38 @@ func (w *watch) newEvent(c *mountcall.WatchEvent) *watchEvent {
 }
 
 func (w *watch) run(ctx context.Context, after string, once bool) error {
+	after, seen := timefmt.CutPosition(after)
 	first, err := await(ctx, w.env, guessNode(w.dir), func() (mountcall.WatchReply, error) { return w.begin(ctx, after) })
 	if err != nil {
 		return err
 	}
-	for at := first.Through; !once || at < first.Newest; {
+	at := first.Through
+	if seen > 0 { // the rest of that moment comes first
+		at--
+	}
+	for !once || at < first.Newest {
 		page, err := w.ask(ctx, mountcall.WatchRequest{Dir: first.Dir, After: at})
 		if ctx.Err() != nil {
 			return nil
 		} else if err != nil {
 			return err
 		}
-		for _, c := range page.Events {
+		position := 0 // a page has all changes of its moments
+		for i, c := range page.Events {
+			if position++; i > 0 && page.Events[i-1].At != c.At {
+				position = 1
+			}
 			h := w.newEvent(&c)
 			if c.What == mountcall.WatchThinned {
 				return hint.Add(errs.New(errs.Stale, "the changes in %q at %v were thinned", h.Path, c.At),
 					"leave out --after, or watch a directory that keeps its history; see: dfs retention")
 			}
-			w.print(h, c.Node)
+			if i+1 < len(page.Events) && page.Events[i+1].At == c.At {
+				h.Version += fmt.Sprint(":", position)
+			}
+			if c.At > first.Through || position > seen {
+				w.print(h, c.Node)
+			}
 		}
 		at = page.Through
 	}

@@ -53,6 +53,7 @@ func TestExclusiveLeases(t *testing.T) {
 	run("directories are current", firstClient, 1, burster.checkOwnDirectory)
 	run("directories are current", 1, 2, burster.checkOwnDirectory)
 	run("history has bursts", secondClient, 3, burster.checkHistoryOfBurst)
+	run("a watch resumes", 4, 5, burster.checkWatchResumes)
 	run("scripts are exact", 2, 4, burster.checkScriptsAreExact)
 	run("quotas are exact", 3, 4, burster.checkQuota)
 	run("files share syncs", firstClient, 1, burster.checkSyncs)
@@ -135,12 +136,27 @@ func (b burster) checkHistoryOfBurst() {
 		b.script(dir, `mkdir t; tar xf "$2".tar -C t; mkdir "$1"/@snapshots/s; diff -r "$2" @snapshots/s/t
 			mkdir t/d9/@snapshots/own; test "$(stat -c %z t/d9/@snapshots/own)" = "$(stat -c %y t/d9/@snapshots/own)"
 			rmdir t/d9/@snapshots/own
+			test "$("$3" log t | grep -c ' added ')" = "$(find t | wc -l)"
 			echo second > t/d9/f9
 			for f in f8:1 large:1 f9:2; do
 				test "$(ls t/d9/@history/${f%:*} | wc -l)" = "${f#*:}"
 			done
 			cp "$2"/d9/f9 t/d9/f9; rm -r t; "$3" restore --at s "$1"/t; diff -r "$2" t
 			rm -r t; "$3" restore "$1"/t; diff -r "$2" t`)
+	})
+}
+
+// A watch can resume after any change of a burst, and its version names a moment that shows that change.
+func (b burster) checkWatchResumes() {
+	b.inBurst(sourceDirs*sourceFiles, func(dir string) {
+		b.script(dir, `out=$2.watch; began=$(date +%s.%N); tar xf "$2".tar; sync .; mkdir end; sync .
+			dfs=$3 reader=$1; watch() { "$dfs" watch --once --after "$1" "$reader" | sed '/\/end$/q'; }
+			watch $began > "$out"
+			for line in 1 300 301 302 600; do
+				set -- $(sed -n ${line}p "$out")
+				{ head -n $line "$out"; watch $2; } | cmp - "$out"
+				test -e "@t=$2/${6#$reader}"
+			done`)
 	})
 }
 
@@ -333,10 +349,10 @@ func (b burster) checkFenced(dir, workingDir string) {
 	b.shell(`test -d "$1"/"$2".later; sync "$0"/"$2".later`, b.path(b.writer), b.path(b.reader), dir)
 }
 
-// checkLossIsReported checks that the first sync of each directory above a lost change fails.
+// checkLossIsReported checks that the first sync of a file whose replacement is lost fails, and that of each directory above it.
 func (b burster) checkLossIsReported(dir string) {
 	b.shell(`cd "$0"
-		for lost in "$1" .; do
+		for lost in "$1"/name "$1" .; do
 			if sync "$lost"; then exit 1; fi
 			sync "$lost"
 		done`, b.path(b.writer), dir)

@@ -332,7 +332,8 @@ func (s *changeFinder) below(dir history.Binding, depth int) error {
 			if t.Since > end || t.Until <= after {
 				continue
 			}
-			began, ended := t.Since > dir.Since, t.Until < dir.Until
+			// A directory that is renamed brings older entries along. A batch can create one together with its entries.
+			began, ended := t.Since >= dir.Since, t.Until < dir.Until
 			t.Since, t.Until = max(t.Since, dir.Since), min(t.Until, dir.Until)
 			if err := s.addBinding(namedFile{t, names[i]}, began, ended); err != nil {
 				return err

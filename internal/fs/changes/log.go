@@ -125,7 +125,8 @@ func (q *logQuery) find(follow bool) error {
 	}
 	slices.SortFunc(q.changes, func(a, b logChange) int {
 		return cmp.Or(cmp.Compare(b.time, a.time), cmp.Compare(b.new.at, a.new.at),
-			strings.Compare(a.old.Name, b.old.Name), strings.Compare(a.new.Name, b.new.Name),
+			strings.Compare(a.old.Name, b.old.Name), cmp.Compare(b.new.Ino, a.new.Ino), // a batch creates in that order
+			strings.Compare(a.new.Name, b.new.Name),
 			cmp.Compare(b.author.Node, a.author.Node))
 	})
 	// The rename of a directory is also a change of its own inode.

@@ -42,6 +42,7 @@ func ParseSpec(text string, zone *time.Location) (Spec, error) {
 }
 
 func parseSpec(text string, zone *time.Location) (Spec, error) {
+	text, _ = timefmt.CutPosition(text)
 	if span, ok := strings.CutPrefix(text, "-"); ok {
 		back, err := hlc.ParseSpan(span)
 		return Spec{Back: back, relative: true}, err
@@ -71,6 +72,7 @@ func (h *History) timestampOf(s Spec, text string, zone *time.Location) (hlc.Tim
 		s.At = hlc.FromTime(now) - hlc.Timestamp(s.Back)
 	} else if time.Since(now).Abs() > time.Second {
 		// parseSpec completes a time such as "Sun 10:42" by the system clock. Either clock may be right.
+		text, _ = timefmt.CutPosition(text)
 		if own, err := timefmt.Parse(text, now.In(zone)); text != "" && (err != nil || hlc.FromTime(own) != s.At) {
 			return 0, hint.Add(errs.New(errs.Invalid, "a clock has jumped, so the date of %q is uncertain", text),
 				"write the whole date, and see dfs clock")

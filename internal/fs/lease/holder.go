@@ -104,7 +104,7 @@ func New(cfg Config) *Holder {
 		leases:   map[ids.Ino]*lease{}, demands: map[ids.Ino]*demand{}, intents: map[ids.Ino]*intent{},
 	}
 	h.reviewer.run, h.answerer.run, h.sweeper.run, h.pathTaker.run = h.review, h.answerAsk, h.sweep, h.takePaths
-	h.sender.run, h.recorder.run = h.sendRounds, func(context.Context) error { return h.recordQueue(nil) }
+	h.sender.run, h.recorder.run = h.sendRounds, func(context.Context) error { return h.recordQueue() }
 	h.queue = queue{
 		rows: map[string]draftRow{}, created: map[ids.Ino]*newInode{}, window: 2 * batchSteps, maxBytes: firstQueuedBytes,
 	}

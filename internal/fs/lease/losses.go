@@ -17,8 +17,8 @@ import (
 // Losses carries the news of a lost queue to the later Holders of a mount point. A fence or a crash fails only the
 // files that are open, so "tar x -C dir && sync dir" would otherwise succeed if the mount came back in between.
 //
-// A Holder keeps the directories of its queue in a local file, and the next one takes whatever it finds there for lost.
-// The file is never synced. It must outlast the process but not the kernel, because the programs that could be misled end
+// A Holder notes in a local file which directories and existing files its queue changes, and the next one takes
+// whatever it finds there for lost. The file is never synced. It must outlast the process but not the kernel, because the programs that could be misled end
 // with that.
 //
 // The file is a list of little-endian words of 8 bytes: a hash of the boot ID, inode numbers, and 0.
@@ -28,9 +28,10 @@ type Losses struct {
 	boot uint64
 
 	failed     bool             // the last write to the file has failed
-	queued     []ids.Ino        // the directories of the current queue that the file has, in ascending order
+	end        int64            // the offset of the final 0, or 0 before the first write
+	queued     map[ids.Ino]bool // the inodes of the current queue that the file has
 	lost       []ids.Ino        // those of earlier queues, until they and the directories above them are in unreported
-	unreported map[ids.Ino]bool // the directories whose next sync fails
+	unreported map[ids.Ino]bool // the inodes whose next sync fails
 }
 
 // unreportedBit marks the words of the file that are in Losses.unreported.
@@ -41,7 +42,7 @@ const unreportedBit = 1 << 63
 func NewLosses(file io.WriterAt, saved []byte, boot string) *Losses {
 	hash := fnv.New64a()
 	hash.Write([]byte(boot))
-	l := &Losses{file: file, boot: hash.Sum64(), unreported: map[ids.Ino]bool{}}
+	l := &Losses{file: file, boot: hash.Sum64(), queued: map[ids.Ino]bool{}, unreported: map[ids.Ino]bool{}}
 	if len(saved) < 8 || binary.LittleEndian.Uint64(saved) != l.boot {
 		return l
 	}
@@ -58,44 +59,78 @@ func NewLosses(file io.WriterAt, saved []byte, boot string) *Losses {
 	return l
 }
 
-func (l *Losses) saveLocked(queued []ids.Ino) error {
+// saveLocked replaces the contents of the file.
+func (l *Losses) saveLocked() error {
 	b := binary.LittleEndian.AppendUint64(nil, l.boot)
-	for _, dir := range slices.Sorted(maps.Keys(l.unreported)) {
-		b = binary.LittleEndian.AppendUint64(b, uint64(dir)|unreportedBit)
+	for ino := range l.unreported {
+		b = binary.LittleEndian.AppendUint64(b, uint64(ino)|unreportedBit)
 	}
-	for _, dir := range slices.Concat(l.lost, queued, []ids.Ino{0}) {
-		b = binary.LittleEndian.AppendUint64(b, uint64(dir))
+	l.end = 0
+	return l.writeLocked(b, slices.AppendSeq(slices.Clone(l.lost), maps.Keys(l.queued)))
+}
+
+// writeLocked writes b, some inodes and the final 0 at l.end.
+func (l *Losses) writeLocked(b []byte, inos []ids.Ino) error {
+	for _, ino := range append(inos, 0) {
+		b = binary.LittleEndian.AppendUint64(b, uint64(ino))
 	}
-	_, err := l.file.WriteAt(b, 0)
-	l.queued, l.failed = queued, err != nil
+	_, err := l.file.WriteAt(b, l.end)
+	l.end, l.failed = l.end+int64(len(b)-8), err != nil
 	return err
 }
 
-// recordQueue brings the file up to date. For a change that has just been queued, it is enough that the file has its
-// directories. The caller must not hold h.mu, because the disk may be slow.
-func (h *Holder) recordQueue(dirs []ids.Ino) error {
+// recordQueue brings the file up to date. The caller must not hold h.mu, because the disk may be slow.
+func (h *Holder) recordQueue() error {
+	l, queued := h.cfg.Losses, map[ids.Ino]bool{}
+	if l == nil {
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	h.mu.Lock()
+	for _, b := range h.queue.batches {
+		for _, ino := range b.affected {
+			queued[ino] = true
+		}
+	}
+	h.mu.Unlock()
+	if !l.failed && maps.Equal(queued, l.queued) {
+		return nil
+	}
+	l.queued = queued
+	return l.saveLocked()
+}
+
+// recordStep is like recordQueue for a change that has just been queued. It only appends what the file lacks.
+func (h *Holder) recordStep(a *attempt) error {
 	l := h.cfg.Losses
 	if l == nil {
 		return nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	missing := func(dir ids.Ino) bool { _, found := slices.BinarySearch(l.queued, dir); return !found }
-	if len(dirs) > 0 && !l.failed && !slices.ContainsFunc(dirs, missing) {
-		return nil
-	}
 	h.mu.Lock()
-	queued := h.queue.dirs()
+	applied := h.queue.applied >= a.batch // recordQueue may have run since, and nothing would remove the inodes
 	h.mu.Unlock()
-	if !l.failed && slices.Equal(queued, l.queued) {
+	var missing []ids.Ino
+	for _, ino := range a.affected {
+		if !applied && !l.queued[ino] {
+			l.queued[ino], missing = true, append(missing, ino)
+		}
+	}
+	switch {
+	case l.failed || l.end == 0:
+		return l.saveLocked()
+	case missing == nil:
 		return nil
 	}
-	return l.saveLocked(queued)
+	return l.writeLocked(nil, missing)
 }
 
-// CheckLost fails with errs.IO if an earlier Holder may have lost queued changes in the tree of dir. It does so once for
-// each directory, as fsync(2) reports an error of write-back once. It also fails if a read does.
-func (h *Holder) CheckLost(ctx index.Scope, dir ids.Ino) error {
+// CheckLost fails with errs.IO if an earlier Holder may have lost queued changes to a file, such as its replacement,
+// or in the tree of a directory. It does so once for each inode, as fsync(2) reports an error of write-back once. It also
+// fails if a read does.
+func (h *Holder) CheckLost(ctx index.Scope, ino ids.Ino) error {
 	l, above := h.cfg.Losses, map[ids.Ino]bool{}
 	if l == nil {
 		return nil
@@ -117,10 +152,10 @@ func (h *Holder) CheckLost(ctx index.Scope, dir ids.Ino) error {
 		maps.Copy(l.unreported, above)
 		l.lost = nil
 	}
-	if !l.unreported[dir] {
+	if !l.unreported[ino] {
 		return nil
 	}
-	delete(l.unreported, dir)
-	_ = l.saveLocked(l.queued) // on failure, the next Holder reports the loss again
-	return errs.New(errs.IO, "changes in or below directory %d may have been lost when an earlier mount ended", dir)
+	delete(l.unreported, ino)
+	_ = l.saveLocked() // on failure, the next Holder reports the loss again
+	return errs.New(errs.IO, "changes to or below inode %d may have been lost when an earlier mount ended", ino)
 }

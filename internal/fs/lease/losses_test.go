@@ -2,6 +2,7 @@ package lease_test
 
 import (
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -20,13 +21,13 @@ type lossFile struct {
 	err   error
 }
 
-func (f *lossFile) WriteAt(p []byte, _ int64) (int, error) {
+func (f *lossFile) WriteAt(p []byte, off int64) (int, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.err != nil {
 		return 0, f.err
 	}
-	f.bytes = append(append([]byte(nil), p...), f.bytes[min(len(p), len(f.bytes)):]...)
+	f.bytes = slices.Concat(f.bytes[:off], p, f.bytes[min(int(off)+len(p), len(f.bytes)):])
 	return len(p), nil
 }
 
@@ -49,14 +50,16 @@ func (m *mount) failedSyncs(f *lossFile, boot string, dirs ...ids.Ino) string {
 	return fmt.Sprint(failed)
 }
 
-// LE6: later mounts report a lost queue, once for each directory above it.
+// LE6: later mounts report a lost queue, once for each file that it changes and each directory above it.
 func TestLossIsReported(t *testing.T) {
 	run(t, func(t *testing.T, _ *routertest.Cluster, next, m *mount) {
 		lost, intact := m.queueDir(ids.RootIno, "lost"), m.queueDir(ids.RootIno, "intact")
 		m.queueFile(intact, "f")
+		removed, kept := m.queueFile(lost, "removed"), m.queueFile(lost, "kept")
 		m.drain()
 		drained := m.file.copy()
 		m.queueFile(m.queueDir(lost, "d"), "f")
+		m.queue(namespace.Unlink{Parent: lost, Name: "removed"})
 		killed := m.file.copy()
 		m.router.Abandon(errs.Fenced)
 		for _, c := range []struct{ after, got, want string }{
@@ -64,6 +67,7 @@ func TestLossIsReported(t *testing.T) {
 			{"a restart of the machine", next.failedSyncs(killed.copy(), "another", ids.RootIno), "[false]"},
 			{"a fence", next.failedSyncs(m.file.copy(), "boot", lost), "[true]"},
 			{"a crash", next.failedSyncs(killed, "boot", intact), "[false]"},
+			{"a crash, for files,", next.failedSyncs(killed, "boot", kept, removed, removed), "[false true false]"},
 			{"a second start", next.failedSyncs(killed, "boot", ids.RootIno, ids.RootIno), "[true false]"},
 			{"a third start", next.failedSyncs(killed, "boot", ids.RootIno, lost, lost), "[false true false]"},
 		} {

@@ -60,13 +60,14 @@ func (q *queue) dirs() (all []ids.Ino) {
 // A batch is a namespace.Batch, with the contents of the files that it creates.
 type batch struct {
 	namespace.Batch
-	began   time.Duration
-	keys    []string  // of its rows in the draft
-	dirs    []ids.Ino // see queue.dirs; with repetitions
-	created []*newInode
-	names   map[footprint.Name]bool // that its steps change
-	inodes  map[ids.Ino]bool        // likewise
-	writers []*newInode             // the new files that are still open
+	began    time.Duration
+	keys     []string  // of its rows in the draft
+	dirs     []ids.Ino // see queue.dirs; with repetitions
+	affected []ids.Ino // attempt.affected of all steps
+	created  []*newInode
+	names    map[footprint.Name]bool // that its steps change
+	inodes   map[ids.Ino]bool        // likewise
+	writers  []*newInode             // the new files that are still open
 
 	author     ids.Author // of all its changes of names; zero if they have several
 	removes    bool       // one of those removes a name
@@ -115,8 +116,11 @@ type attempt struct {
 	step    namespace.Step
 	creates bool
 	shards  namespace.ShardSet
-	asked   int       // how often it has waited for an Acquire
-	dirs    []ids.Ino // namespace.Preview.Dirs, once the step is in the queue
+	asked   int // how often it has waited for an Acquire
+
+	// These are set once the step is in the queue.
+	batch    uint64    // queue.started
+	affected []ids.Ino // the directories that it needs, and the inodes of earlier batches that it changes
 }
 
 // Queue makes a change in the mount's Draft, and submits it within MaxLag (LE6, LE7). It acquires the exclusive leases
@@ -137,7 +141,7 @@ func (h *Holder) Queue(ctx index.Scope, c Change) (_ Outcome, ok bool, _ error) 
 	}
 	a.step.Op = namespace.WithAuthor(a.Op.Encode(), c.Author)
 	outcome, ok, err := h.enqueue(ctx, a)
-	if a.dirs != nil && h.recordQueue(a.dirs) != nil { // nobody would learn of its loss, so the call waits for it
+	if a.batch != 0 && h.recordStep(a) != nil { // nobody would learn of its loss, so the call waits for it
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.pauseLocked()
@@ -318,14 +322,17 @@ func (h *Holder) addStepLocked(a *attempt, p *namespace.Preview) {
 	for _, at := range slices.Concat(a.Added, a.Removed) {
 		b.names[at], b.inodes[at.Dir] = true, true
 	}
+	a.batch, a.affected = q.started, p.Dirs
 	for _, ino := range p.Targets {
-		b.inodes[ino] = true
+		if b.inodes[ino] = true; q.created[ino] == nil || q.created[ino].batch != b {
+			a.affected = append(a.affected, ino)
+		}
 	}
 	q.putRows(b, p.Rows)
 	if a.creates {
 		h.addInodeLocked(b, a)
 	}
-	b.Steps, b.dirs, a.dirs = append(b.Steps, a.step), append(b.dirs, p.Dirs...), p.Dirs
+	b.Steps, b.dirs, b.affected = append(b.Steps, a.step), append(b.dirs, p.Dirs...), append(b.affected, a.affected...)
 	q.steps, q.uninterrupted, q.version = q.steps+1, q.uninterrupted+1, q.version+1
 	if h.stats.Queued++; q.steps == q.window/2 || q.bytes >= q.maxBytes/4 {
 		h.changed.Broadcast()
@@ -350,7 +357,7 @@ func (h *Holder) sealLocked(ctx context.Context, caller ids.Author) {
 // router.Lane.Submit. If ctx is an index.Scope, it waits through that.
 func (h *Holder) Drain(ctx context.Context) error {
 	// The file must be current afterwards, or a mount that is stopped next would report a loss.
-	defer func() { _ = h.recordQueue(nil) }()
+	defer func() { _ = h.recordQueue() }()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.drainLocked(ctx)
