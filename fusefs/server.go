@@ -12,6 +12,7 @@ import (
 	"dfs/fusefs/internal/conn"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/lograte"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
 )
@@ -200,7 +201,7 @@ func (s *Server) Unmount(lazy bool) error {
 // Shutdown logs its error, and returns it. It fails with errs.IO if queued changes may be lost.
 func (s *Server) Shutdown(storeFailed bool) (err error) {
 	log := s.cfg.Logger.With("mount", s.cfg.MountPoint)
-	if storeFailed {
+	if s.f.fs.StopQueueing(); storeFailed {
 		log.Warn("aborting the mount; applications must reopen their files")
 	}
 	if storeFailed && !s.cfg.Standalone {
@@ -209,9 +210,9 @@ func (s *Server) Shutdown(storeFailed bool) (err error) {
 		}
 	} else if storeFailed && os.Geteuid() == 0 {
 		err = s.Abort()
-	} else if err = s.Unmount(false); errors.Is(err, errs.Busy) {
-		log.Warn("the mount is in use; detaching it", "reason", err)
-		err = s.Unmount(true)
+	} else if err = s.Unmount(false); errors.Is(err, errs.Busy) || err != nil && !tasks.Closed(s.conn.Done()) {
+		log.Warn("cannot unmount; detaching the mount", "reason", err)
+		err = s.Unmount(true) // it applies the queue even if it cannot detach
 	}
 	if err != nil && !errors.Is(err, errs.Fenced) { // a fenced mount has logged what it lost
 		log.Error("unmount failed", "err", err)

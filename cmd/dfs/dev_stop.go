@@ -83,16 +83,14 @@ returns when that node is serving too.`,
 			if err := e.stop(c, nodes); err != nil {
 				return err
 			}
-			if _, err := start(cmd.Context(), c, nodes, timeout); err != nil {
-				return err
-			}
-			for _, n := range c.Nodes {
+			started, err := start(cmd.Context(), c, nodes, timeout)
+			for _, n := range started {
 				if s := n.State(cmd.Context()); s.Status != nil && s.Status.Phase == control.Waiting {
 					e.say("node %d is waiting for a quorum; to start the other nodes: dfs dev start %s", n.N,
 						hint.Quote(args[0]))
 				}
 			}
-			return nil
+			return err
 		},
 	}
 	cmd.Flags().DurationVar(&timeout, "wait", time.Minute, "how long to wait for the nodes to serve")

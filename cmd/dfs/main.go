@@ -24,8 +24,10 @@ func main() {
 	}
 	unsetPWDAfterReload()
 	ctx, stop := signal.NotifyContext(context.Background(), watchdog.StopSignals()...)
-	// The first signal starts a clean shutdown. A second one kills the process.
-	context.AfterFunc(ctx, stop)
+	// The first signal starts a clean shutdown, and a second SIGINT or SIGTERM kills the process. A
+	// hang-up does not count, because a session manager follows it with SIGTERM.
+	interrupted, reset := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	context.AfterFunc(interrupted, func() { stop(); reset() })
 	if filepath.Base(os.Args[0]) == mountHelperName {
 		os.Exit(mountHelperCode(run(ctx, append([]string{"mount"}, os.Args[1:]...), os.Stdin, os.Stdout, os.Stderr)))
 	}

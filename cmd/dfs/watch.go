@@ -41,7 +41,8 @@ before them, and fails with the time from which to continue after a rescan of th
 
 One version can have many changes, such as a part of what tar has unpacked. All but the last of them
 are then numbered, as in 3.1042:17, so that --after can resume between them. @v= and @t= ignore that
-number, and show the state after the whole version.
+number, and show the state after the whole version. It counts the changes that the user may see, so
+if permissions have changed since, resume from the last version without a number.
 
 A cluster with more nodes than replicas has several groups, which number their versions separately.
 Its changes are ordered by time, and the version column has that time in seconds since 1970, which

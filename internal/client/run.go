@@ -67,9 +67,9 @@ type process struct {
 }
 
 // Run mounts the filesystem with the credentials in c.Data, and serves it until ctx ends or it is
-// unmounted. It then returns nil. It fails with RevokedError if the client was revoked, errs.Busy
-// if another mount uses the credentials, and errs.Unavailable if no node accepts the first mount
-// within c.Timeout. c must be valid and have its defaults.
+// unmounted. It fails with errs.IO if it cannot then apply its queued changes, RevokedError if the
+// client was revoked, errs.Busy if another mount uses the credentials, and errs.Unavailable if no node
+// accepts the first mount within c.Timeout. c must be valid and have its defaults.
 func Run(ctx context.Context, c Config, o Options) (err error) {
 	data, err := openData(ctx, c.Data, false)
 	if err != nil {
@@ -225,17 +225,15 @@ func (p *process) supervise(ctx context.Context, s *session, server *fusefs.Serv
 }
 
 // unmount removes the mount, even if it is in use, and briefly waits until its writes are durable. It
-// fails if queued changes may be lost.
+// fails like fusefs.Server.Shutdown.
 func (p *process) unmount(server *fusefs.Server, store vfs.Store) error {
-	if err := server.Shutdown(false); err != nil {
-		return err
-	}
+	failure := server.Shutdown(false)
 	ctx, cancel := context.WithTimeout(context.Background(), finalTimeout)
 	defer cancel()
 	if err := store.Sync(ctx); err != nil {
 		p.log.Warn("stopped before all writes were durable", "err", err)
 	}
-	return nil
+	return failure
 }
 
 // detach tells the cluster that the mount has ended, which releases its locks.

@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -111,6 +112,7 @@ func (n *instance) serve(ctx context.Context) error {
 	n.log.Info("stopping")
 	err = n.mount.unmount(false)
 	if !left {
+		n.awaitQueues()
 		n.finalSync()
 	}
 	return err
@@ -290,6 +292,22 @@ func (n *instance) leave(ctx context.Context) (left bool, err error) {
 	}
 	n.log.Info("this node has left the cluster")
 	return true, n.data.MarkLeft(n.clock.Time())
+}
+
+// awaitQueues briefly waits while other mounts have exclusive leases. If the whole cluster is being stopped, they
+// need this node's vote to apply their queues.
+func (n *instance) awaitQueues() {
+	ctx, cancel := context.WithTimeout(context.Background(), namespace.LeaseTerm)
+	defer cancel()
+	for {
+		if outage, _ := n.router.Outage(ids.Namespace); outage > 0 {
+			return
+		}
+		holders := namespace.GetDelegates(n.router.Applied(index.NewScope(ctx), ids.Namespace))
+		if !holders.HasOther(n.cfg.ID) || !tasks.Sleep(ctx, replicaPollPeriod) {
+			return
+		}
+	}
 }
 
 // finalSync briefly waits for the peers to persist this node's operations. The local log has them

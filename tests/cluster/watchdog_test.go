@@ -98,7 +98,7 @@ func TestSignalDuringReload(t *testing.T) {
 	}
 }
 
-// A mount whose terminal or pipeline goes away shuts down in order, and so applies its queue. Under nohup it stays.
+// A mount whose terminal or pipeline goes away shuts down as after SIGTERM. Under nohup it stays.
 func TestHangUp(t *testing.T) {
 	for _, disposition := range []string{"--default-signal=HUP", "--ignore-signal=HUP"} {
 		dir := t.TempDir()

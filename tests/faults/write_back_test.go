@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -53,6 +54,7 @@ func TestExclusiveLeases(t *testing.T) {
 	run("directories are current", firstClient, 1, burster.checkOwnDirectory)
 	run("directories are current", 1, 2, burster.checkOwnDirectory)
 	run("history has bursts", secondClient, 3, burster.checkHistoryOfBurst)
+	run("processes share batches", 5, 1, burster.checkSharedBatches)
 	run("a watch resumes", 4, 5, burster.checkWatchResumes)
 	run("scripts are exact", 2, 4, burster.checkScriptsAreExact)
 	run("quotas are exact", 3, 4, burster.checkQuota)
@@ -143,6 +145,18 @@ func (b burster) checkHistoryOfBurst() {
 			done
 			cp "$2"/d9/f9 t/d9/f9; rm -r t; "$3" restore --at s "$1"/t; diff -r "$2" t
 			rm -r t; "$3" restore "$1"/t; diff -r "$2" t`)
+	})
+}
+
+// A batch hides neither who has created a file, nor the state before a removal.
+func (b burster) checkSharedBatches() {
+	b.inBurst(100, func(dir string) {
+		b.script(dir, `mkdir shared mixed; touch shared/precious shared/too mixed/old; rm shared/*
+			perl -e '$name = fork ? "own" : "other"; open F, ">shared/$name$_" for 1..300; close F; $name eq "own" or exit;
+				wait; sleep 2; unlink <shared/own*>'
+			perl -e 'open F, ">mixed/new$_" for 1..100; close F; unlink "mixed/old"'
+			"$3" restore shared; test -e shared/precious
+			for version in @history/mixed/*; do test -e $version/old -a -e $version/new1 && exit; done; exit 1`)
 	})
 }
 
@@ -372,25 +386,44 @@ func (b burster) checkShutdown() {
 	b.shell(`test -p "$0"/$(($1 - 1))`, b.path(b.reader, dir), failed)
 }
 
+// A cluster that is stopped in the middle of a burst loses no call that has returned.
+func TestStopDuringBurst(t *testing.T) {
+	c := startMounts(t, size, 0, config.Causal)
+	for range 3 {
+		dir := must(os.MkdirTemp(c.path(1), "d"))(t)
+		last := c.burstUntilFailure(1, dir)
+		must(c.Stop(c.All()))(t)
+		name := last()
+		c.restart(upTo(size)...)
+		must(os.Stat(filepath.Join(dir, name)))(t)
+	}
+}
+
+// burstUntilFailure makes files in dir as a container would, and returns once mount n queues them. last waits for a call to
+// fail, and returns the name of the file before it.
+func (c *cluster) burstUntilFailure(n int, dir string) (last func() string) {
+	if os.Geteuid() != 0 {
+		testenv.Unavailable(c.t, "a mount namespace requires root")
+	}
+	const script = `cd "$0"; umount -l "$1"/mnt* # the container keeps only the mount of its working directory
+		exec perl -MPOSIX -e 'for ($i = 1; mkfifo($i, 0600); $i++) {} print $i - 1'`
+	var name bytes.Buffer
+	container := exec.CommandContext(c.t.Context(), "unshare", "--mount", "sh", "-ec", script, dir, filepath.Dir(c.path(n)))
+	container.Stdout = &name
+	must(0, container.Start())(c.t)
+	waitFor(c.t, "a burst", func() bool { return c.leases(n).Queued > 1000 })
+	return func() string {
+		must(0, container.Wait())(c.t)
+		return name.String()
+	}
+}
+
 // A node that leaves the cluster loses no call that has returned, also in a container that still has its mount.
 func TestLeaveDuringBurst(t *testing.T) {
-	if os.Geteuid() != 0 {
-		testenv.Unavailable(t, "a mount namespace requires root")
-	}
 	c := newSecure(t, noSettings)
-	const script = `cd "$0"; i=0; while mkfifo $(seq -f $i-%g 5000); do i=$((i + 1)); done 2>&1 | head -n 1`
-	var failure bytes.Buffer
-	container := exec.CommandContext(t.Context(), "unshare", "--mount", "--pid", "--kill-child", "sh", "-c", script, c.path(size))
-	container.Stdout, container.Env = &failure, append(os.Environ(), "LC_ALL=C")
-	must(0, container.Start())(t)
-	waitFor(t, "a burst", func() bool { return c.leases(size).Queued > 0 })
+	last := c.burstUntilFailure(size, c.path(size))
 	c.leave()
-	must(0, container.Wait())(t)
-	var round, failed int
-	must(fmt.Sscanf(failure.String(), "mkfifo: cannot create fifo '%d-%d'", &round, &failed))(t)
-	if failed > 1 {
-		c.shell(`test -p "$0"`, c.path(1, fmt.Sprint(round, "-", failed-1)))
-	}
+	must(os.Stat(c.path(1, last())))(t)
 }
 
 // The process of a mount fails if it cannot apply its queue before it exits.
@@ -425,9 +458,9 @@ func TestLostQueueFailsShutdown(t *testing.T) {
 		}
 		for n, p := range processes {
 			err, log := p.Wait(), p.Stderr.(*bytes.Buffer).String()
-			if strings.Contains(log, "may be lost") {
-				if delete(commands, n); err == nil {
-					t.Errorf("mount %d exits with 0 after it has logged\n%s", n, log)
+			if regexp.MustCompile("unmount failed.*may be lost").MatchString(log) {
+				if delete(commands, n); p.ProcessState.ExitCode() != 1 {
+					t.Errorf("mount %d ends with %v after it has logged\n%s", n, err, log)
 				}
 			}
 		}

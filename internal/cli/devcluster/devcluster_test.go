@@ -303,7 +303,6 @@ func TestStartWithPeerDown(t *testing.T) {
 	}
 }
 
-// A PID in a lock file is not signalled unless that process holds the lock.
 // A node that has waited for a quorum mounts some time after the node that completes it.
 func TestStartAwaitsWaitingPeers(t *testing.T) {
 	c := create(t, 3)
@@ -327,6 +326,7 @@ func TestStartAwaitsWaitingPeers(t *testing.T) {
 	}
 }
 
+// A PID in a lock file is not signalled unless that process holds the lock.
 func TestStalePIDIsNotSignalled(t *testing.T) {
 	c := create(t, 1)
 	data := c.Nodes[0].Config.Data

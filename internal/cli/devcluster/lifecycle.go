@@ -102,8 +102,12 @@ func (c *Cluster) startNodes(ctx context.Context, binary string, nodes []*Node) 
 	return started, nil
 }
 
-// awaitMount returns once the node has mounted or no longer waits for its peers, or ctx is done.
+// awaitMount returns once the node has mounted or no longer waits, or ctx is done. It gives up after
+// mountTimeout, because the node may be waiting for something else, such as its mount point.
 func (n *Node) awaitMount(ctx context.Context) {
+	const mountTimeout = 15 * time.Second
+	ctx, cancel := context.WithTimeout(ctx, mountTimeout)
+	defer cancel()
 	for {
 		if state := n.State(ctx); !state.waiting() || state.Mount == mountpoint.Live || !tasks.Sleep(ctx, pollInterval) {
 			return

@@ -19,7 +19,8 @@ import (
 const dirVersionGap = hlc.Timestamp(time.Second)
 
 // treeChanges holds the timestamps of the retained changes below a directory, each with a number
-// that is negative if the change only removed a name.
+// that is negative if the change removed a name, other than by renaming or replacing its file. One
+// timestamp may have many changes, so the creation of a file must not offset the removal of another.
 type treeChanges map[hlc.Timestamp]int
 
 // changesBelow returns the changes to a directory and to everything below it during t. It takes
@@ -49,10 +50,15 @@ func (h *History) collectChanges(
 			return since > t.Since
 		})
 	}
+	var born int64
 	rows(ids.Namespace, namespace.InodeKey(t.Ino), func(value []byte) int64 {
 		inode, _ := namespace.DecodeInode(value)
+		born = inode.Btime
 		return inode.Ctime
 	})
+	if born != int64(t.Since) {
+		changes[t.Since]++ // it has lost its old name
+	}
 	if t.Type == namespace.Regular {
 		if _, err := h.reads.Latest(ctx, h.store.DataShard(t.Ino)); err != nil {
 			return err
@@ -67,11 +73,13 @@ func (h *History) collectChanges(
 	}
 	dirs := []Binding{t}
 	for name := range h.AllNames(ctx, dirs, "") {
+		var replaced hlc.Timestamp // when the next file got the name
 		for _, child := range h.BindingsIn(ctx, retained, dirs, name) {
-			changes[child.Since] += 2 // a rename that replaces a file is no removal
-			if child.Until < t.Until && child.Until > retained.From {
+			changes[child.Since] += 0
+			if child.Until < t.Until && child.Until > retained.From && child.Until != replaced {
 				changes[child.Until]--
 			}
+			replaced = child.Since
 			if err := h.collectChanges(ctx, retained, child, changes); err != nil {
 				return err
 			}

@@ -18,8 +18,8 @@ import (
 // files that are open, so "tar x -C dir && sync dir" would otherwise succeed if the mount came back in between.
 //
 // A Holder notes in a local file which directories and existing files its queue changes, and the next one takes
-// whatever it finds there for lost. The file is never synced. It must outlast the process but not the kernel, because the programs that could be misled end
-// with that.
+// whatever it finds there for lost. The file is never synced. It must outlast the process but not the kernel, because the
+// programs that could be misled end with that.
 //
 // The file is a list of little-endian words of 8 bytes: a hash of the boot ID, inode numbers, and 0.
 type Losses struct {

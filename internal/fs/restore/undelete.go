@@ -144,8 +144,10 @@ func (s *search) traceEnd(name string, bindings []history.Binding) *trace {
 	for first+1 < len(bindings) && bindings[first+1].Until == bindings[first].Since {
 		first++
 	}
+	// Several processes may have added names in one batch, and the directory records only the last of them.
+	created := bindings[first].Since
 	t.removal = &removal{
-		created: bindings[first].Since, creator: s.authorAt(last.Dir, bindings[first].Since),
+		created: created, creator: cmp.Or(s.authorAt(bindings[first].Ino, created), s.authorAt(last.Dir, created)),
 		time: end, remover: s.authorAt(last.Dir, end),
 		isDir:     t.Type == namespace.Directory,
 		recurring: first+1 < len(bindings) && bindings[first+1].Dir == last.Dir || strings.HasSuffix(name, ".lock"),
@@ -166,10 +168,10 @@ func (s *search) inodeAt(ino ids.Ino, at hlc.Timestamp) namespace.Inode {
 	return inode
 }
 
-// authorAt returns who changed a directory at a timestamp, if that is still known.
-func (s *search) authorAt(dir ids.Ino, at hlc.Timestamp) ids.Author {
+// authorAt returns who changed an inode at a timestamp, if that is still known.
+func (s *search) authorAt(ino ids.Ino, at hlc.Timestamp) ids.Author {
 	if s.retained.Has(at) {
-		if inode := s.inodeAt(dir, at); inode.Ctime == int64(at) {
+		if inode := s.inodeAt(ino, at); inode.Ctime == int64(at) {
 			return inode.Author
 		}
 	}

@@ -107,7 +107,7 @@ type FS struct {
 	coalescer *writeCoalescer
 	cloner    cloner
 	bursts    *bursts     // nil without write-back
-	flushed   atomic.Bool // FinalFlush has begun
+	stopping  atomic.Bool // see StopQueueing
 	locks     *lockTable
 	quotas    *quotaEnforcer
 	atimes    *atimeTracker
@@ -174,10 +174,13 @@ func (fs *FS) Run(ctx context.Context) {
 // finalDrainTimeout exceeds a view change.
 const finalDrainTimeout = 10 * time.Second
 
+// StopQueueing makes all later changes wait for the replicas. It does not block.
+func (fs *FS) StopQueueing() { fs.stopping.Store(true) }
+
 // FinalFlush submits the changes that have returned and gives up the leases, before the mount ends. It waits for a few
 // seconds at most, and fails if queued changes may be lost. A mount that is still in use queues no later change.
 func (fs *FS) FinalFlush() error {
-	fs.flushed.Store(true)
+	fs.StopQueueing()
 	draining, stop := context.WithTimeout(context.Background(), finalDrainTimeout)
 	defer stop()
 	if err := fs.leases.Drain(draining); err != nil {

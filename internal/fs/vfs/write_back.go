@@ -17,7 +17,7 @@ import (
 
 // queue queues a change if it is part of a burst and the leases allow it. If ok is false, the caller must submit it.
 func (fs *FS) queue(ctx *Caller, c lease.Change) (_ Result, ok bool, err error) {
-	if fs.bursts == nil || fs.flushed.Load() || ctx.ReadErr() != nil || !fs.bursts.count(ctx) {
+	if fs.bursts == nil || fs.stopping.Load() || ctx.ReadErr() != nil || !fs.bursts.count(ctx) {
 		return Result{}, false, nil
 	}
 	if err := fs.coalescer.flush(ctx); err != nil { // U17
@@ -34,7 +34,7 @@ func (fs *FS) queue(ctx *Caller, c lease.Change) (_ Result, ok bool, err error) 
 		if _, links := c.Op.(namespace.Link); links { // the request may yet fail, and the kernel then expires nothing
 			thread = 0
 		}
-		if fs.onQueued(ctx, thread, ids.Namespace, outcome.Op); fs.flushed.Load() { // FinalFlush may have missed it
+		if fs.onQueued(ctx, thread, ids.Namespace, outcome.Op); fs.stopping.Load() { // FinalFlush may have missed it
 			err = fs.leases.Drain(ctx)
 		}
 	}
