@@ -386,6 +386,22 @@ func (b burster) checkShutdown() {
 	b.shell(`test -p "$0"/$(($1 - 1))`, b.path(b.reader, dir), failed)
 }
 
+// A mount applies its queue at a shutdown even if it cannot be unmounted, here because another mount hides it.
+func TestStopOfHiddenMount(t *testing.T) {
+	if os.Geteuid() != 0 {
+		testenv.Unavailable(t, "a mount namespace requires root")
+	}
+	const script = `cd "$1"; mkdir -p top/mount
+		up() { "$0" up top/mount --data data & dfs=$!; until mountpoint -q top/mount; do sleep 0.1; done; }
+		up
+		perl -MPOSIX -e 'chdir "top/mount"; for ($i = 1; mkfifo($i, 0600); $i++) {} print $i - 1' > last & burst=$!
+		until test -e top/mount/1000; do sleep 0.01; done
+		mount -t tmpfs none top; kill $dfs; wait $dfs || true; wait $burst
+		umount top; umount -l top/mount
+		up; test -e top/mount/"$(cat last)"; kill $dfs; wait $dfs`
+	shell(t, `exec timeout -s KILL 120 unshare --mount --pid --kill-child --mount-proc sh -exc "$@"`, "", script, binary, t.TempDir())
+}
+
 // A cluster that is stopped in the middle of a burst loses no call that has returned.
 func TestStopDuringBurst(t *testing.T) {
 	c := startMounts(t, size, 0, config.Causal)
