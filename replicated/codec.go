@@ -1,190 +1,161 @@
 package replicated
 
 import (
+	"bufio"
 	"bytes"
-	"cmp"
-	"encoding"
+	"encoding/binary"
+	"errors"
 	"fmt"
-	"math"
-	"math/big"
+	"io"
 	"reflect"
-	"strings"
+	"slices"
 
-	"github.com/fxamacker/cbor/v2"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/streams/object"
+	"dfs/replicated/internal/value"
 )
 
-// The options make a round trip exact, and lift the limits that are meant for untrusted input.
-var (
-	encoder = must(cbor.EncOptions{
-		Time: cbor.TimeRFC3339Nano, NaNConvert: cbor.NaNConvertNone, InfConvert: cbor.InfConvertNone,
-	}.EncMode())
-	decoder = must(cbor.DecOptions{
-		UTF8: cbor.UTF8DecodeInvalid, MaxNestedLevels: math.MaxUint16,
-		MaxArrayElements: math.MaxInt32, MaxMapPairs: math.MaxInt32,
-	}.DecMode())
-)
+// A message converts the arguments or replies of one Go type.
+type message[V any] struct {
+	plan *value.Plan // nil for []byte, which is sent as it is
+}
 
-func must[V any](v V, err error) V {
-	if err != nil {
-		panic(err)
+func newMessage[V any]() (m message[V], err error) {
+	if t := reflect.TypeFor[V](); t != reflect.TypeFor[[]byte]() {
+		m.plan, err = value.NewPlan(t)
 	}
-	return v
+	return m, err
 }
 
-// A codec converts the arguments or replies of one Go type.
-type codec[V any] struct {
-	encode func(v V) ([]byte, error) // may share memory with v
-	decode func(b []byte) (V, error) // copies what it keeps
+// encode appends the encoding of v to buf. If buf is nil, the result may share memory with v.
+func (m message[V]) encode(buf []byte, v V) ([]byte, error) {
+	if m.plan != nil {
+		return m.plan.AppendMessage(buf, new(v))
+	}
+	b := *any(&v).(*[]byte)
+	if buf == nil {
+		return b, nil
+	}
+	return append(buf, b...), nil
 }
 
-// newCodec returns the codec of V. Bytes, empty structs and types that encode themselves bypass CBOR.
-func newCodec[V any]() codec[V] {
-	switch any((*V)(nil)).(type) {
-	case *[]byte:
-		return any(codec[[]byte]{
-			encode: func(v []byte) ([]byte, error) { return v, nil },
-			decode: func(b []byte) ([]byte, error) { return append([]byte(nil), b...), nil },
-		}).(codec[V])
-	case *struct{}:
-		return codec[V]{
-			encode: func(V) ([]byte, error) { return nil, nil },
-			decode: func([]byte) (v V, _ error) { return v, nil },
+// decode decodes b with one of the methods of value.Plan. It copies what it keeps.
+func (m message[V]) decode(b []byte, with func(*value.Plan, []byte, any) error) (v V, err error) {
+	if m.plan == nil {
+		*any(&v).(*[]byte) = append([]byte(nil), b...)
+		return v, nil
+	}
+	decoded := new(V)
+	err = outdated(with(m.plan, b, decoded))
+	return *decoded, err
+}
+
+// outdated marks the error of a decoder that has met an unknown field.
+func outdated(err error) error {
+	if errors.Is(err, value.ErrUnknownField) {
+		return fmt.Errorf("%w: %v; run a release that has it", object.ErrOutdated, err)
+	}
+	return err
+}
+
+// A stateFormat writes and reads the snapshots of T. A snapshot begins with a header:
+//
+//	the length of the rest of the header
+//	the version of the type
+//	for a Snapshotter: the number of its fields, and the names of those that may be set
+//
+// What Snapshot writes is opaque, and a Restore that uses gob or JSON would drop a new field without
+// an error. The names let the program refuse such a snapshot.
+type stateFormat[T any] struct {
+	plan    *value.Plan // of *T; nil for a Snapshotter
+	fields  []string
+	version uint32
+}
+
+func newStateFormat[T any]() (f stateFormat[T], err error) {
+	if _, ok := any((*T)(nil)).(Snapshotter); ok {
+		f.fields = value.Shape(reflect.ValueOf(new(T)).Elem(), true)
+	} else if f.plan, err = value.NewPlan(reflect.TypeFor[*T]()); err == nil {
+		f.fields = f.plan.Fields()
+	} else {
+		err = fmt.Errorf("%w, or implement Snapshotter", err)
+	}
+	return f, err
+}
+
+// install sets the fields of code that concern the state.
+func (f stateFormat[T]) install(code *object.Type) {
+	code.Snapshot, code.Restore, code.Release = f.snapshot, f.restore, uint64(f.version)<<32|uint64(len(f.fields))
+	if _, ok := any((*T)(nil)).(Digester); ok {
+		code.Digest = func(state any, w io.Writer) error { return state.(Digester).Digest(w) }
+	} else if f.plan != nil {
+		code.Digest, code.Interruptible = func(state any, w io.Writer) error { return f.plan.WriteDigest(w, state) }, true
+	}
+}
+
+func (f stateFormat[T]) snapshot(state any, w io.Writer) error {
+	header := binary.AppendUvarint(nil, uint64(f.version))
+	if f.plan == nil {
+		header = binary.AppendUvarint(header, uint64(len(f.fields)))
+		for _, name := range value.Shape(reflect.ValueOf(state).Elem(), false) {
+			header = codec.AppendBytes(header, name)
 		}
-	case binaryValue:
-		return codec[V]{
-			encode: func(v V) ([]byte, error) { return any(&v).(binaryValue).MarshalBinary() },
-			decode: func(b []byte) (v V, err error) {
-				err = any(&v).(binaryValue).UnmarshalBinary(bytes.Clone(b))
-				return v, err
-			},
-		}
 	}
-	return codec[V]{
-		encode: func(v V) ([]byte, error) { return encoder.Marshal(v) },
-		decode: func(b []byte) (v V, err error) {
-			err = decoder.Unmarshal(b, &v)
-			return v, err
-		},
-	}
-}
-
-// append appends the encoding of v to buf.
-func (c codec[V]) append(buf []byte, v V) ([]byte, error) {
-	b, err := c.encode(v)
-	return append(buf, b...), err
-}
-
-type binaryValue interface {
-	encoding.BinaryMarshaler
-	encoding.BinaryUnmarshaler
-}
-
-type cborValue interface {
-	cbor.Marshaler
-	cbor.Unmarshaler
-}
-
-// checkEncodable fails if CBOR would reject a value of type t or lose a part of it. path names
-// the value in the error.
-func checkEncodable(t reflect.Type, path string, seen map[reflect.Type]bool) error {
-	if seen[t] {
-		return nil
-	}
-	seen[t] = true
-	if err := checkEmbedded(t, path); err != nil || encodesItself(t) {
+	if _, err := w.Write(codec.AppendBytes(nil, header)); err != nil {
 		return err
 	}
-	switch t.Kind() {
-	case reflect.Interface, reflect.Func, reflect.Chan, reflect.Complex64, reflect.Complex128, reflect.Uintptr,
-		reflect.UnsafePointer:
-		return fmt.Errorf("%s has the type %v, which cannot be encoded", path, t)
-	case reflect.Map:
-		if err := checkEncodable(t.Key(), path+"[key]", seen); err != nil {
-			return err
-		}
-		fallthrough
-	case reflect.Pointer, reflect.Slice, reflect.Array:
-		return checkEncodable(t.Elem(), path, seen)
-	case reflect.Struct:
-		for field := range t.Fields() {
-			if err := checkField(field, path+"."+field.Name, seen); err != nil {
-				return err
-			}
-		}
-		return checkNames(t, path, map[string]string{})
+	if f.plan == nil {
+		return state.(Snapshotter).Snapshot(w)
 	}
-	return nil
+	return f.plan.WriteState(w, state)
 }
 
-func encodesItself(t reflect.Type) bool {
-	if t.Kind() != reflect.Pointer {
-		t = reflect.PointerTo(t)
+func (f stateFormat[T]) restore(unbuffered io.Reader) (any, error) {
+	r := bufio.NewReader(unbuffered)
+	var header bytes.Buffer
+	size, err := binary.ReadUvarint(r)
+	if err == nil {
+		_, err = io.CopyN(&header, r, int64(size))
 	}
-	return t == reflect.TypeFor[*big.Int]() ||
-		t.Implements(reflect.TypeFor[binaryValue]()) || t.Implements(reflect.TypeFor[cborValue]())
+	if err == nil {
+		err = f.checkHeader(header.Bytes())
+	}
+	if err != nil {
+		return nil, err
+	}
+	if f.plan == nil {
+		state := newState[T]()
+		return state, any(state).(Snapshotter).Restore(r)
+	}
+	b, err := io.ReadAll(r)
+	if err != nil {
+		return nil, err
+	}
+	var state *T
+	if err = f.plan.DecodeState(b, &state); err == nil && state == nil {
+		err = errors.New("the snapshot has no state")
+	}
+	return state, outdated(err)
 }
 
-// checkEmbedded rejects a struct that embeds a type such as time.Time. The struct either inherits
-// methods that encode only that field, or has it flattened, which drops its unexported fields.
-func checkEmbedded(t reflect.Type, path string) error {
-	if t.Kind() != reflect.Struct || t.NumField() == 1 && encodesItself(t) {
-		return nil
-	}
-	for field := range t.Fields() {
-		if field.Anonymous && encodesItself(field.Type) {
-			return fmt.Errorf("%s embeds %v, which encodes itself, so a part would be lost; name the field", path, field.Type)
-		}
-	}
-	return nil
-}
-
-// checkNames fails if two fields of a struct, or of those that it embeds, have one encoded name. taken
-// maps the names to the paths of their fields.
-func checkNames(t reflect.Type, path string, taken map[string]string) error {
-	for field := range t.Fields() {
-		tag := cmp.Or(field.Tag.Get("cbor"), field.Tag.Get("json"))
-		if tag == "-" || field.Name == "_" {
-			continue
-		}
-		name, _, _ := strings.Cut(tag, ",")
-		inner, here := field.Type, path+"."+field.Name
-		if inner.Kind() == reflect.Pointer {
-			inner = inner.Elem()
-		}
-		flattened := field.Anonymous && name == "" && inner.Kind() == reflect.Struct
-		if name = cmp.Or(name, field.Name); flattened {
-			name = "embedded " + inner.String() // which also ends a cycle
-		}
-		if other, ok := taken[name]; ok {
-			return fmt.Errorf("%s and %s have the same name, so one would be lost; give it a cbor tag", other, here)
-		}
-		if taken[name] = here; flattened {
-			if err := checkNames(inner, here, taken); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-func checkField(field reflect.StructField, path string, seen map[reflect.Type]bool) error {
-	tag, tagged := field.Tag.Lookup("cbor")
-	inherited := field.Tag.Get("json") // applies to CBOR too, in the absence of a tag of its own
+func (f stateFormat[T]) checkHeader(header []byte) error {
+	d := codec.NewDecoder(header)
+	version, opaque := d.Uint32(), d.Len() > 0
 	switch {
-	case tag == "-" || field.Name == "_":
+	case version > f.version:
+		return fmt.Errorf("%w: the type has version %d there, and %d in this program", object.ErrOutdated, version, f.version)
+	case opaque && f.plan != nil:
+		return fmt.Errorf("%w: the state is a Snapshotter there, and not in this program", object.ErrOutdated)
+	case !opaque && f.plan == nil:
+		return errors.New("the state was no Snapshotter when the snapshot was written; create another object, and copy the data")
+	case !opaque || version < f.version || d.Uvarint() <= uint64(len(f.fields)): // at most, a field was renamed
 		return nil
-	case !field.IsExported() && !(field.Anonymous && field.Type.Kind() == reflect.Struct):
-		return fmt.Errorf("%s is not exported and would be lost; export it, or tag it `cbor:\"-\"`", path)
-	case !tagged && inherited == "-":
-		return fmt.Errorf("%s would be lost because of its json tag; give it a cbor tag", path)
-	case !tagged && field.Type.Kind() == reflect.Map && strings.Contains(inherited, ",omitempty"):
-		return fmt.Errorf("%s would become nil when empty because of its json tag; give it a cbor tag", path)
 	}
-	return checkEncodable(field.Type, path, seen)
-}
-
-// checkType is checkEncodable for V.
-func checkType[V any]() error {
-	t := reflect.TypeFor[V]()
-	return checkEncodable(t, t.String(), map[reflect.Type]bool{})
+	for d.Len() > 0 {
+		if name := d.String(d.Len()); !slices.Contains(f.fields, name) {
+			return fmt.Errorf("%w: this program lacks the field %s; run a release that has it, "+
+				"or raise the version of the type if the field was removed on purpose", object.ErrOutdated, name)
+		}
+	}
+	return nil
 }

@@ -24,15 +24,22 @@
 // The replicas stay equal only if an update's effect and reply depend on nothing but the state, the
 // argument and the [Stamp]. It must not read a clock, random numbers or files, depend on the order
 // of a map, or call a replicated object; a [Trigger] may do all that. A query must not change the
-// state. Queries run concurrently with each other, but not with an update of the same shard.
+// state. Queries run concurrently with each other, but not with an update of the same shard. The
+// replicas compare digests of their states, and one that differs is rebuilt.
 //
 // # Encoding
 //
-// Arguments, replies and snapshots are encoded as CBOR (RFC 8949), so fields may be added to a
-// struct later. Types that implement [encoding.BinaryMarshaler] and [encoding.BinaryUnmarshaler]
-// encode themselves. [Open] rejects types that would lose something: those with interfaces, with
-// shadowed fields, or with unexported fields that are not tagged `cbor:"-"`. A state with such fields,
-// with shared pointers, or of a large size should implement [Snapshotter].
+// Arguments, replies and snapshots are encoded field by field, under the field's name or that of a tag
+// such as `cbor:"Name"`. Fields may be added later, and a host never drops one that it lacks. Types that
+// implement [encoding.BinaryMarshaler] and [encoding.BinaryUnmarshaler] encode themselves.
+//
+// [Open] rejects types that would lose something: those with interfaces, with shadowed fields, with
+// pointers in the keys of a map, or with unexported fields that are not tagged `cbor:"-"`. A state with
+// such fields should implement [Snapshotter].
+//
+// A [time.Time] in an argument or a reply arrives with its instant and its offset, in a fixed zone. One
+// in a state keeps its location. A snapshot also preserves shared pointers, maps and slices, and cycles.
+// It fails if a pointer or a slice refers to only a part of another value in the state.
 //
 // # Failures
 //
@@ -43,6 +50,6 @@
 //
 // # Guarantees
 //
-//   - A value that Open accepts survives encoding unchanged.
+//   - A value that Open accepts survives encoding unchanged, or the encoding fails.
 //   - No value that a caller, a method or a trigger receives shares memory with another.
 package replicated

@@ -18,7 +18,7 @@ var (
 	ErrLost          error = errs.Lost         // the object may have been given up with its replicas; Delete it
 	ErrMismatch      error = errs.Exists       // the object exists with another type or other options
 	ErrBusy          error = errs.Busy         // the object or the data directory is in use
-	ErrUnknownMethod error = errs.NotSupported // a host does not have the method
+	ErrUnknownMethod error = errs.NotSupported // a program lacks the method, or a field that is set
 	ErrTooLarge      error = errs.TooLarge     // an argument exceeds MaxArg
 	ErrNoSpace       error = errs.NoSpace      // a disk is full; the update was not executed
 	ErrFuture        error = errs.Future       // the time or version has not been reached

@@ -23,13 +23,20 @@ func TestCluster(t *testing.T) {
 		"order": testOrder, "client": testClient, "history": testHistory, "trim": testTrim, "cut": testCut,
 		"panic": testPanic, "triggers": testTriggers, "handover": testHandover, "upgrade": testUpgrade,
 		"slow": testSlowReplica, "errors": testErrors, "delete": testDelete, "panics": testManyPanics,
+		"rollback": testRollback, "opaque": testSnapshotterRollback, "fields": testNewField, "outdated": testOutdatedHost,
+		"zones": testZones, "diverged": testDivergence, "split": testNoMajority, "copy": testSlowEncoding,
+		"random": testRandomUpdate, "blocked": testBlockedHost, "reply": testReplyWithError, "now": testTimedQuery, "export": testExport,
+		"query": testBlockedQuery,
 	} {
 		for _, volatile := range []bool{false, true} {
 			name := name + map[bool]string{true: "-volatile"}[volatile]
 			t.Run(name, func(t *testing.T) { test(&fixture{t, testContext(t), c, name, volatile}) })
 		}
 	}
-	for name, test := range map[string]func(*fixture){"snapshots": testConcurrentSnapshots, "rivals": testRivalSnapshots} {
+	for name, test := range map[string]func(*fixture){
+		"snapshots": testConcurrentSnapshots, "rivals": testRivalSnapshots, "imports": testBadImports,
+		"interrupted": testInterruptedImport, "stopped": testStoppedHost,
+	} {
 		t.Run(name, func(t *testing.T) { test(&fixture{t, testContext(t), c, name, false}) })
 	}
 }
@@ -47,10 +54,16 @@ func (f *fixture) open(node int, o replicated.Options) *replicated.Object[journa
 }
 
 func (f *fixture) openAs(t *replicated.Type[journal], node int, o replicated.Options) *replicated.Object[journal] {
+	return ok(open(f, t, node, o))
+}
+
+func open[T any](f *fixture, t *replicated.Type[T], node int, o replicated.Options) (*replicated.Object[T], error) {
 	o.Volatile = f.volatile
-	obj := ok(replicated.Open(f.ctx, f.cluster.Node(node), t, f.name, o))
-	f.Cleanup(obj.Close)
-	return obj
+	obj, err := replicated.Open(f.ctx, f.cluster.Node(node), t, f.name, o)
+	if err == nil {
+		f.Cleanup(obj.Close)
+	}
+	return obj, err
 }
 
 func (f *fixture) openAll(o replicated.Options) []*replicated.Object[journal] {
@@ -407,4 +420,45 @@ func testDelete(f *fixture) {
 	case <-f.ctx.Done():
 	}
 	wantError(f.T, "client of the old object", client.Err(), replicated.ErrNotFound)
+}
+
+func testReplyWithError(f *fixture) {
+	t := replicated.NewType[int]("number")
+	swap := replicated.NewUpdate(t, "swap", func(_ *int, _ replicated.Stamp, n int) (int, error) { return n, errEmptyLine })
+	get := replicated.NewQuery(t, "get", func(_ *int, b []byte) ([]byte, error) { return b, errEmptyLine })
+	ok(open(f, t, 0, replicated.Options{}))
+	s := ok(open(f, t, 1, replicated.Options{Client: true})).Shard(0)
+	if n, err := swap.Call(f.ctx, s, 7); n != 7 || !errors.Is(err, errEmptyLine) {
+		f.Errorf("update: %v, %v", n, err)
+	}
+	if r := ok(ok(swap.Send(f.ctx, s, 8)).Replies(f.ctx))[0]; r.Reply != 8 || !errors.Is(r.Err, errEmptyLine) {
+		f.Errorf("replies: %+v", r)
+	}
+	if b, err := get.Call(f.ctx, s, []byte("a")); string(b) != "a" || !errors.Is(err, errEmptyLine) {
+		f.Errorf("query: %q, %v", b, err)
+	}
+}
+
+// The time of a query advances without updates, and falls between those before and after it.
+func testTimedQuery(f *fixture) {
+	t := replicated.NewType[journal]("journal")
+	write := replicated.NewUpdate(t, "write", writeLine)
+	now := replicated.NewTimedQuery(t, "now", func(_ *journal, at replicated.Stamp, _ struct{}) (replicated.Stamp, error) {
+		return at, nil
+	})
+	f.openAs(t, 0, replicated.Options{})
+	s := f.openAs(t, 1, replicated.Options{Client: true}).Shard(0)
+	first := ok(ok(write.Send(f.ctx, s, "a")).Delivered(f.ctx))
+	began := time.Now()
+	present := ok(now.Call(f.ctx, s, none))
+	next := ok(ok(write.Send(f.ctx, s, "b")).Delivered(f.ctx))
+	if present.Time.Before(began) || !next.Time.After(present.Time) || present.Version < first.Version {
+		f.Errorf("a query at %v between %v and %v has %v", began, first, next, present)
+	}
+	if got := ok(now.At(f.ctx, s, present.Time, none)); got != present {
+		f.Errorf("at %v: %v", present, got)
+	}
+	if got := ok(now.AtVersion(f.ctx, s, first.Version, none)); got != first {
+		f.Errorf("at the version of %v: %v", first, got)
+	}
 }

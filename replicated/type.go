@@ -1,16 +1,17 @@
 package replicated
 
 import (
-	"bufio"
 	"cmp"
 	"fmt"
 	"io"
 	"maps"
+	"slices"
 	"sync"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/streams"
 	"dfs/internal/streams/object"
+	"dfs/replicated/internal/value"
 )
 
 // An Initializer is a state whose zero value is not ready for use. Init prepares the state of a new
@@ -20,38 +21,56 @@ type Initializer interface {
 }
 
 // A Snapshotter is a state that writes and reads its own snapshots. Restore must produce a state that
-// behaves exactly like the one that was written. Snapshot runs like a query: the replica's updates
-// wait for it, and it must not change the state.
+// behaves exactly like the one that was written. Snapshot must not change the state, and should return
+// when w fails: a replica interrupts a slow one in that way, and repeats it on a copy of the state.
+//
+// Replicas compare a Snapshotter only if it is a [Digester] too.
 type Snapshotter interface {
 	Snapshot(w io.Writer) error
 	Restore(r io.Reader) error
 }
 
+// A Digester is a state that says what its replicas compare. Digest must write the same bytes for equal
+// states, in all releases that run together, and so must not depend on the order of a map. It runs like
+// Snapshot, which it may call if that has these properties.
+type Digester interface {
+	Digest(w io.Writer) error
+}
+
 // A Type is a Go type T with the methods that [NewUpdate] and [NewQuery] have added. A shard starts as
-// the zero T. *T may implement [Initializer] and [Snapshotter].
+// the zero T. *T may implement [Initializer], [Snapshotter] and [Digester].
 //
 // Declare a type and its methods as package-level variables. Their mistakes, such as a name that is
 // used twice, are reported by [Open].
 type Type[T any] struct {
-	mu    sync.Mutex
-	code  object.Type
-	names map[object.Method]string
-	err   error // the first mistake
+	mu     sync.Mutex
+	code   object.Type
+	format stateFormat[T]
+	names  map[object.Method]string
+	err    error // the first mistake
 }
 
 // NewType returns a type without methods. name identifies it among all programs. It has 1 to 64
 // letters, digits, '.', '_' and '-'.
 func NewType[T any](name string) *Type[T] {
-	t := &Type[T]{names: map[object.Method]string{}, err: streams.CheckName(name), code: object.Type{
-		Name: name, New: func() any { return newState[T]() }, Snapshot: snapshot, Restore: restore[T],
-		Updates: map[object.Method]func(any, object.Stamp, []byte, []byte) ([]byte, error){},
-		Queries: map[object.Method]func(any, []byte, []byte) ([]byte, error){},
-	}}
-	if _, ok := any((*T)(nil)).(Snapshotter); !ok && t.err == nil {
-		if err := checkType[T](); err != nil {
-			t.err = fmt.Errorf("%w, or implement Snapshotter", err)
-		}
+	format, err := newStateFormat[T]()
+	type fn = func(any, object.Stamp, []byte, []byte) ([]byte, error)
+	return &Type[T]{
+		format: format, names: map[object.Method]string{}, err: cmp.Or(streams.CheckName(name), err),
+		code: object.Type{
+			Name: name, New: func() any { return newState[T]() },
+			Updates: map[object.Method]fn{}, Queries: map[object.Method]fn{}, Timed: map[object.Method]bool{},
+		},
 	}
+}
+
+// WithVersion sets the version of the type, which is 0 by default, and returns t. A program refuses the
+// snapshots and exports of a later version. Raise it when an earlier release would misread the state
+// although it has all its fields, for example after a change to the format of a [Snapshotter].
+func (t *Type[T]) WithVersion(version uint32) *Type[T] {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.format.version = version
 	return t
 }
 
@@ -66,85 +85,75 @@ func newState[T any]() *T {
 	return state
 }
 
-func snapshot(state any, w io.Writer) error {
-	if s, ok := state.(Snapshotter); ok {
-		return s.Snapshot(w)
-	}
-	return encoder.NewEncoder(w).Encode(state)
-}
-
-func restore[T any](r io.Reader) (any, error) {
-	if _, ok := any((*T)(nil)).(Snapshotter); ok {
-		state := newState[T]()
-		return state, any(state).(Snapshotter).Restore(bufio.NewReader(r))
-	}
-	b, err := io.ReadAll(r)
-	if err != nil {
-		return nil, err
-	}
-	state := new(T)
-	return state, decoder.Unmarshal(b, state)
-}
-
 // method is what updates and queries have in common.
 type method[T, A, R any] struct {
 	typ *Type[T]
 	id  object.Method
-	arg codec[A]
+	arg message[A]
+	err error // its mistake, which matters here if it was added after Open
 	result[R]
 }
 
 // result is the part of a method that a caller needs to understand its replies.
 type result[R any] struct {
 	name  string
-	reply codec[R]
+	reply message[R]
 }
 
 // decode turns the outcome of the method into its results.
-func (r *result[R]) decode(reply object.Reply) (value R, err error) {
+func (r *result[R]) decode(reply object.Reply) (v R, err error) {
+	if reply.Status == object.Returned || len(reply.Data) > 0 {
+		if v, err = r.reply.decode(reply.Data, (*value.Plan).DecodeReply); err != nil {
+			return *new(R), errs.Wrap(errs.Invalid, err, "replicated: %s: decode the reply", r.name)
+		}
+	}
 	switch reply.Status {
 	case object.Failed:
-		return value, &MethodError{string(reply.Data)}
+		err = &MethodError{reply.Text}
 	case object.Panicked:
-		return value, &PanicError{r.name, string(reply.Data)}
+		err = &PanicError{r.name, reply.Text}
 	}
-	if value, err = r.reply.decode(reply.Data); err != nil {
-		err = errs.Wrap(errs.Invalid, err, "replicated: %s: decode the reply", r.name)
-	}
-	return value, err
+	return v, err
 }
 
 // newMethod reserves a name in t, and calls register with t locked.
 func newMethod[T, A, R any](t *Type[T], name string, register func(*method[T, A, R])) *method[T, A, R] {
-	m := &method[T, A, R]{typ: t, id: object.MethodOf(name), arg: newCodec[A](), result: result[R]{name, newCodec[R]()}}
+	arg, argErr := newMessage[A]()
+	reply, replyErr := newMessage[R]()
+	m := &method[T, A, R]{typ: t, id: object.MethodOf(name), arg: arg, result: result[R]{name, reply}}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	err := cmp.Or(streams.CheckName(name), checkType[A](), checkType[R]())
+	err := cmp.Or(streams.CheckName(name), argErr, replyErr)
 	if other, taken := t.names[m.id]; taken {
 		err = fmt.Errorf("its name collides with method %q; rename one of them", other)
 	}
 	if err != nil && t.err == nil {
 		t.err = fmt.Errorf("method %q: %w", name, err)
 	}
-	t.names[m.id] = name
-	register(m)
+	if t.names[m.id], m.err = name, err; err == nil {
+		register(m)
+	}
 	return m
 }
 
-// run decodes an argument, calls fn, and appends the reply to buf.
-func (m *method[T, A, R]) run(encoded, buf []byte, fn func(A) (R, error)) ([]byte, error) {
-	arg, err := m.arg.decode(encoded)
-	if err != nil {
-		return nil, fmt.Errorf("decode the argument of %q: %w", m.name, err)
+// bind returns fn in the form that object.Type needs: it decodes the argument and encodes the reply.
+func (m *method[T, A, R]) bind(
+	fn func(*T, Stamp, A) (R, error),
+) func(any, object.Stamp, []byte, []byte) ([]byte, error) {
+	return func(state any, at object.Stamp, encoded, buf []byte) ([]byte, error) {
+		arg, err := m.arg.decode(encoded, (*value.Plan).DecodeArg)
+		if err != nil {
+			return nil, fmt.Errorf("decode the argument of %q: %w", m.name, err)
+		}
+		reply, failure := fn(state.(*T), newStamp(at), arg)
+		if buf == nil {
+			buf = []byte{} // the reply must not share memory with the state
+		}
+		if buf, err = m.reply.encode(buf, reply); err != nil {
+			return nil, cmp.Or(failure, fmt.Errorf("%q was executed, but its reply cannot be encoded: %w", m.name, err))
+		}
+		return buf, failure
 	}
-	reply, err := fn(arg)
-	if err != nil {
-		return nil, err
-	}
-	if buf, err = m.reply.append(buf, reply); err != nil {
-		return nil, fmt.Errorf("%q was executed, but its reply cannot be encoded: %w", m.name, err)
-	}
-	return buf, nil
 }
 
 // encodeArg prepares a call on a shard.
@@ -156,7 +165,10 @@ func (m *method[T, A, R]) encodeArg(s Shard[T], arg A) ([]byte, error) {
 		return nil, errs.New(errs.NotSupported, "the method belongs to type %q, and the object has type %q",
 			m.typ.Name(), s.typ.Name())
 	}
-	encoded, err := m.arg.encode(arg)
+	if m.err != nil {
+		return nil, errs.New(errs.Invalid, "%v", m.err)
+	}
+	encoded, err := m.arg.encode(nil, arg)
 	if err != nil {
 		return nil, errs.Wrap(errs.Invalid, err, "encode the argument")
 	}
@@ -172,5 +184,7 @@ func (t *Type[T]) freeze() (*object.Type, error) {
 	}
 	code := t.code
 	code.Updates, code.Queries = maps.Clone(code.Updates), maps.Clone(code.Queries)
+	code.Timed, code.Fields = maps.Clone(code.Timed), slices.Clone(code.Fields)
+	t.format.install(&code)
 	return &code, nil
 }

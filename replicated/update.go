@@ -2,10 +2,12 @@ package replicated
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams/object"
+	"dfs/replicated/internal/value"
 )
 
 // MaxArg is the longest encoded argument of a method, in bytes. Replies and states have no limit.
@@ -14,7 +16,8 @@ const MaxArg = object.MaxArg
 // A Stamp is the place of an update in the order of its shard. It is the same on all replicas.
 type Stamp struct {
 	Shard int
-	// Version increases with each update, by more than 1 where the shard's members have changed.
+	// Version increases with each update, by more than 1 where the shard's members have changed, or
+	// have compared their states.
 	Version uint64
 	// Time is the cluster's hybrid logical clock, in UTC. It never decreases, and is later than that of
 	// every update or file operation that caused this one. Updates that travel together share it.
@@ -26,17 +29,45 @@ func newStamp(s object.Stamp) Stamp { return Stamp{s.Shard, s.Version, timeOf(s.
 func timeOf(t hlc.Timestamp) time.Time { return time.Unix(0, int64(t)).UTC() }
 
 // An Update is a method of T that may change the state. It takes an A and replies with an R.
-type Update[T, A, R any] struct{ m *method[T, A, R] }
+type Update[T, A, R any] struct {
+	m      *method[T, A, R]
+	fields []argField
+}
+
+// An argField is a field anywhere within the argument of an update.
+type argField struct {
+	name string
+	id   object.Method
+}
 
 // NewUpdate adds an update to a type. name identifies it in the log, and has the form of a type's
-// name. fn must be deterministic. If it returns an error, the caller receives a [*MethodError], and
-// any change that fn has made stays. If it panics, the caller receives a [*PanicError], and none does.
+// name. fn must be deterministic. If it returns an error, the caller receives the reply together with a
+// [*MethodError], and any change that fn has made stays. If it panics, the caller receives a
+// [*PanicError], and none does.
 func NewUpdate[T, A, R any](t *Type[T], name string, fn func(state *T, at Stamp, arg A) (R, error)) *Update[T, A, R] {
-	return &Update[T, A, R]{newMethod(t, name, func(m *method[T, A, R]) {
-		t.code.Updates[m.id] = func(state any, at object.Stamp, arg, buf []byte) ([]byte, error) {
-			return m.run(arg, buf, func(arg A) (R, error) { return fn(state.(*T), newStamp(at), arg) })
+	u := new(Update[T, A, R])
+	u.m = newMethod(t, name, func(m *method[T, A, R]) {
+		t.code.Updates[m.id] = m.bind(fn)
+		for _, field := range slices.Compact(m.arg.plan.Fields()) {
+			id := object.MethodOf(name + " " + field)
+			u.fields, t.code.Fields = append(u.fields, argField{field, id}), append(t.code.Fields, id)
 		}
-	})}
+	})
+	return u
+}
+
+// checkFields fails if arg sets a field that a host lacks, at which that host would stop.
+func (u *Update[T, A, R]) checkFields(ctx context.Context, s *object.Shard, arg A) error {
+	if !slices.ContainsFunc(u.fields, func(f argField) bool { return !s.Has(f.id) }) {
+		return nil
+	}
+	set, err := u.m.arg.plan.FieldsSet(new(arg))
+	for _, f := range u.fields {
+		if err == nil && set[f.name] {
+			err = s.Require(ctx, f.id, f.name)
+		}
+	}
+	return err
 }
 
 // Call is [Update.Send] followed by [Future.Reply].
@@ -52,10 +83,13 @@ func (u *Update[T, A, R]) Call(ctx context.Context, s Shard[T], arg A) (reply R,
 // that this [Object] has sent to the shard before. It is Derecho's ordered send. Send copies arg and
 // returns at once, unless the replicas are a few MiB behind.
 //
-// It fails with [ErrTooLarge], or with [ErrUnknownMethod] unless all hosts have the update. After an
-// error nothing was sent.
+// It fails with [ErrTooLarge], or with [ErrUnknownMethod] unless all hosts have the update and the
+// fields that arg sets. After an error nothing was sent.
 func (u *Update[T, A, R]) Send(ctx context.Context, s Shard[T], arg A) (Future[R], error) {
 	encoded, err := u.m.encodeArg(s, arg)
+	if err == nil {
+		err = u.checkFields(ctx, s.shard, arg)
+	}
 	if err != nil {
 		return Future[R]{}, callError(ctx, u.m.name, err)
 	}
@@ -149,7 +183,7 @@ type Trigger struct {
 // sent after the replica has joined. It misses those that the replica catches up on by a snapshot.
 func (u *Update[T, A, R]) Trigger(fn func(d Delivery, arg A, reply R)) Trigger {
 	return Trigger{typ: u.m.typ, method: u.m.id, name: u.m.name, run: func(d object.Delivery) {
-		arg, argErr := u.m.arg.decode(d.Arg)
+		arg, argErr := u.m.arg.decode(d.Arg, (*value.Plan).DecodeArg)
 		if reply, err := u.m.result.decode(d.Reply); err == nil && argErr == nil {
 			fn(Delivery{newStamp(d.Stamp), d.Leader}, arg, reply)
 		}

@@ -72,6 +72,8 @@ func (c *change) run() errs.Kind {
 func (c *change) create() errs.Kind {
 	spec, _ := c.w.Get(c.id.key(tableSpec))
 	switch {
+	case len(c.op.Old) > 0 && !bytes.Equal(spec, c.op.Old) && !bytes.Equal(spec, c.op.Spec):
+		return errs.Stale
 	case !c.exists:
 		first := Position{Time: c.at}
 		c.exists, c.head = true, head{volatile: c.op.Volatile, created: c.at, last: first, start: first}
@@ -245,6 +247,9 @@ func (c *change) delete() errs.Kind {
 	}
 	if len(getMembers(c.w, c.id)) > 0 {
 		return errs.Busy
+	}
+	if spec, _ := c.w.Get(c.id.key(tableSpec)); len(c.op.Old) > 0 && !c.head.deleted && !bytes.Equal(spec, c.op.Old) {
+		return errs.Stale
 	}
 	c.head.deleted = true
 	c.deleteRows(c.id.key(0), c.id.key(tableHead))

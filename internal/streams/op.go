@@ -21,10 +21,11 @@ type Code byte
 // errs.NotFound if the stream does not exist. All but Delete fail with errs.Lost if it may have
 // been lost (ST7). All may be repeated.
 const (
-	// Create (Spec, Volatile, Replace, Since) creates the stream. If it exists with other values, Create
+	// Create (Spec, Volatile, Replace, Old, Since) creates the stream. If it has other values, Create
 	// fails with errs.Exists, unless Replace is set and only Spec differs. Replace fails with
 	// errs.Busy while the stream has members, and so does Create while a Delete is unfinished. If
 	// Since is set, the stream cannot have existed before that time, so earlier losses do not count.
+	// If Old is set as well as Replace, Create fails with errs.Stale unless the stream has Old or Spec.
 	Create Code = 1 + iota
 	// Append (Sender, Counter, Count, Volatile; data) appends a batch. It fails with errs.Stale unless
 	// Counter follows the sender's last one or repeats one of the last Window (ST2), and with
@@ -49,7 +50,8 @@ const (
 	// 0, it also discards what precedes a later snapshot while more than Keep bytes would remain.
 	// It also forgets expired senders, so volatile streams need it too.
 	Trim
-	// Delete deletes the stream. It fails with errs.Busy while the stream has members.
+	// Delete (Old) deletes the stream. It fails with errs.Busy while the stream has members, and with
+	// errs.Stale if Old is set and is not the stream's specification.
 	Delete
 	// Confirm (Sender, Counter) changes nothing. It fails with errs.Stale unless the stream has had that
 	// batch, even if it is trimmed, and remembers the sender.
@@ -77,6 +79,7 @@ type Op struct {
 	Spec     []byte
 	Volatile bool
 	Replace  bool
+	Old      []byte
 	Since    hlc.Timestamp
 
 	Sender  uint64 // random, and not 0
@@ -121,6 +124,9 @@ func (o *Op) Encode() []byte {
 	switch o.Code {
 	case Create:
 		b = codec.AppendBool(codec.AppendBytes(b, o.Spec), o.Replace)
+		if o.Replace {
+			b = codec.AppendBytes(b, o.Old)
+		}
 		if o.Since != 0 {
 			b = binary.AppendUvarint(b, uint64(o.Since))
 		}
@@ -135,6 +141,8 @@ func (o *Op) Encode() []byte {
 		b = binary.AppendUvarint(AppendPosition(b, o.At), o.Keep)
 	case Confirm:
 		b = codec.AppendUvarints(b, o.Sender, o.Counter)
+	case Delete:
+		b = codec.AppendBytes(b, o.Old)
 	}
 	return b
 }
@@ -146,7 +154,10 @@ func DecodeOp(op []byte) (o Op, err error) {
 	o.Code, o.Volatile, o.Stream = Code(d.Byte()), d.Bool(), ReadID(&d)
 	switch o.Code {
 	case Create:
-		if o.Spec, o.Replace = d.Bytes(MaxSpec), d.Bool(); d.Len() > 0 {
+		if o.Spec, o.Replace = d.Bytes(MaxSpec), d.Bool(); o.Replace {
+			o.Old = d.Bytes(MaxSpec)
+		}
+		if d.Len() > 0 {
 			o.Since = hlc.Timestamp(d.Uvarint())
 			d.Require(o.Since > 0)
 		}
@@ -167,6 +178,7 @@ func DecodeOp(op []byte) (o Op, err error) {
 		o.Sender, o.Counter = d.Uvarint(), d.Uvarint()
 	default:
 		d.Require(o.Code == Delete)
+		o.Old = d.Bytes(MaxSpec)
 	}
 	if !d.Done() {
 		return Op{}, errs.New(errs.Invalid, "malformed operation on a stream")

@@ -65,6 +65,9 @@ func formatView(members Members, epoch uint64) string {
 // parseOp builds the operation and the data of a line.
 func parseOp(verb string, f args) (o Op, data []byte) {
 	o = Op{Code: Code(slices.Index(codeNames[:], verb)), Stream: testID, Volatile: f.has("volatile")}
+	if i := slices.Index(f, "if"); i >= 0 {
+		o.Old = []byte(f[i+1])
+	}
 	switch o.Code {
 	case Create: // SPEC
 		o.Spec, o.Replace = []byte(f[0]), f.has("replace")

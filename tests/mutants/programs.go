@@ -1,8 +1,11 @@
 package mutants
 
 const (
-	streamTests = "./internal/streams TestScripts|TestModel"
-	senderTests = "./internal/streams/client ."
+	streamTests  = "./internal/streams TestScripts|TestModel"
+	senderTests  = "./internal/streams/client ."
+	ballotTests  = "./internal/streams/object TestBallot"
+	valueTests   = "./replicated/internal/value Test"
+	releaseTests = "./replicated TestCluster/opaque"
 )
 
 // programs holds the mutants of streams and of the replicated objects on them.
@@ -54,4 +57,24 @@ var programs = []mutant{
 		"r.triggered = joined.Time //", "r.triggered = joined.Time + 1e8 //"),
 	one("an object is opened before its creation is durable", objects, "internal/streams/object/spec.go",
 		"streamOf(name, s.Shards-1), created)", "streamOf(name, s.Shards-1), 0)"),
+
+	// Checks, releases, hung hosts and imports (OB9 to OB13).
+	one("the digest of a copy is of a later state", objects, "internal/streams/object/check.go",
+		"h, limit{p.at.Version, p.at.Time})", "h, unlimited)\n\t\tat = p.at"),
+	one("a check counts the reports of the one before", ballotTests, "internal/streams/object/ballot.go",
+		".checked != b.at", ".checked == 0"),
+	one("old releases outvote a new one", ballotTests, "internal/streams/object/ballot.go",
+		"newest(members, voters), map", "voters, map"),
+	one("a member without a digest loses a check", ballotTests, "internal/streams/object/ballot.go",
+		"return digest(id) == 0", "return false"),
+	one("a hung host takes the last state of a volatile shard with it", objects, "internal/streams/object/watch.go",
+		", Ready: o.spec.Volatile}", "}"),
+	one("an old release drops the fields of a new one", valueTests, "replicated/internal/value/decode.go",
+		"case d.mode == reply:", "case true:"),
+	one("an argument keeps the zone of the host", valueTests, "replicated/internal/value/time.go",
+		"zoneOf(t, e.mode != message)", "zoneOf(t, true)"),
+	one("a snapshot of a later version is loaded", releaseTests, "replicated/codec.go",
+		"case version > f.version:", "case false:"),
+	one("a late import replaces the roster of another", streamTests, "internal/streams/apply.go",
+		"case len(c.op.Old) > 0 &&", "case false &&"),
 }

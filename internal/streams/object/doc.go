@@ -13,7 +13,11 @@
 // An update is a message, which any program appends directly. Each replica keeps the recent replies,
 // and the sender collects them from its own replica or else from any other. A query goes to one
 // replica in the same way. A query of the past runs on a second copy of the state, which the replica
-// rebuilds from a snapshot and the entries after it.
+// rebuilds from a snapshot and the entries after it. So does a snapshot or a digest that would
+// otherwise pause the replica (capture.go).
+//
+// From time to time the leader begins a check, and the replicas report the digests of their states at
+// that position (ballot.go). Hosts watch their replicas and each other, and evict one that hangs (watch.go).
 //
 // The package blocks only through a tasks.Scheduler, so a simulator can run it.
 //
@@ -30,4 +34,9 @@
 //	OB7  No crash undoes the creation of an object that a program has opened.
 //	OB8  A stored snapshot is one encoding of the state. Members that compete to store one do not keep
 //	     interrupting each other.
+//	OB9  A replica keeps no caller waiting while it encodes a large state, except to end a divergence.
+//	OB10 A replica that loses a check stops answering until it has loaded the state of a winner.
+//	OB11 No program drops a field that a later release has set.
+//	OB12 A host that hangs is replaced, unless it has the only state of a volatile shard.
+//	OB13 An import creates all of an object, or nothing that can be opened.
 package object

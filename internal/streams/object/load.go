@@ -3,6 +3,7 @@ package object
 import (
 	"bytes"
 	"context"
+	"slices"
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
@@ -14,6 +15,16 @@ import (
 // load gives the replica a state to continue from, unless it has one. It returns the entries after
 // that state which it has read meanwhile.
 func (r *replica) load(s session.Session, joined *streams.Result) ([]streams.Entry, error) {
+	ready, founder := joined.Members.Ready(), joined.Members[len(joined.Members)-1].Ready
+	if r.donors != nil { // OB10
+		r.donors = slices.DeleteFunc(r.donors, func(id streams.MemberID) bool { return !slices.Contains(ready, id) })
+		if len(r.donors) > 0 {
+			return r.transfer(s, joined, verbCheckedState, r.donors)
+		}
+		if r.donors = nil; !founder { // a state that has differed is better than none
+			r.setLive(nil)
+		}
+	}
 	if !r.object.spec.Volatile {
 		if r.live != nil {
 			return nil, nil
@@ -24,7 +35,7 @@ func (r *replica) load(s session.Session, joined *streams.Result) ([]streams.Ent
 		}
 		return nil, err
 	}
-	founder, previous := joined.Members[len(joined.Members)-1].Ready, r.epoch
+	previous := r.epoch
 	r.epoch = joined.Epoch
 	switch {
 	case r.live != nil && (previous == joined.Epoch || founder && previous+1 == joined.Epoch):
@@ -38,16 +49,18 @@ func (r *replica) load(s session.Session, joined *streams.Result) ([]streams.Ent
 		return nil, nil
 	}
 	r.setLive(nil)
-	return r.transfer(s, joined)
+	return r.transfer(s, joined, verbState, newest(joined.Members, ready))
 }
 
 func (r *replica) initial(at streams.Position) *machine {
 	return newMachine(r.object.typ, r.shard.index, r.object.typ.New(), at)
 }
 
-// transfer loads the state of a volatile shard from a ready member. It reads the stream meanwhile,
-// because the nodes keep only its tail.
-func (r *replica) transfer(s session.Session, joined *streams.Result) (entries []streams.Entry, err error) {
+// transfer loads the state from one of the donors. It reads the stream meanwhile, because the nodes
+// keep only the tail of a volatile one.
+func (r *replica) transfer(
+	s session.Session, joined *streams.Result, v verb, donors []streams.MemberID,
+) (entries []streams.Entry, err error) {
 	ctx, cancel := context.WithCancel(r.ctx)
 	reader := tasks.Group{Scheduler: r.sched}
 	reader.Go(func() {
@@ -60,15 +73,18 @@ func (r *replica) transfer(s session.Session, joined *streams.Result) (entries [
 		}
 	})
 	err = errNotServing
-	for _, member := range joined.Members.Ready() {
-		if err = r.transferFrom(s, member, joined.Position); err == nil || errs.KindOf(err) == errs.Invalid {
+	for _, member := range donors {
+		err = r.transferFrom(s, member, &request{verb: v, at: joined.Position})
+		if kind := errs.KindOf(err); kind == errs.OK || kind == errs.Invalid || kind == errs.NotSupported {
 			break
 		}
 		r.log.Debug("cannot load the state", "member", member, "err", err)
 		err = errNotServing
 	}
 	cancel()
-	reader.Wait()
+	if reader.Wait(); err == nil {
+		r.donors, r.epoch = nil, joined.Epoch
+	}
 	for err == nil && len(entries) > 0 && entries[0].Time <= r.live.at.Time {
 		entries = entries[1:]
 	}
@@ -78,16 +94,16 @@ func (r *replica) transfer(s session.Session, joined *streams.Result) (entries [
 	return entries, err
 }
 
-// transferFrom loads a member's state at or after a position. If the epoch has changed meanwhile, the
+// transferFrom loads a member's state at or after q.at. If the epoch has changed meanwhile, the
 // stream refuses to list this replica as ready.
-func (r *replica) transferFrom(s session.Session, member streams.MemberID, from streams.Position) error {
-	response, err := r.shard.call(r.ctx, s, member, &request{verb: verbState, at: from}, slowTimeout)
+func (r *replica) transferFrom(s session.Session, member streams.MemberID, q *request) error {
+	response, err := r.shard.call(r.ctx, s, member, q, slowTimeout)
 	if err != nil {
 		return err
 	}
 	d := codec.NewDecoder(response)
 	c := checkpoint{at: streams.ReadPosition(&d), data: d.Take(d.Len())}
-	if !d.Done() || c.at.Time < from.Time {
+	if !d.Done() || c.at.Time < q.at.Time {
 		return errs.New(errs.Corrupt, "malformed state from member %v", member)
 	}
 	m, err := restore(r.object.typ, r.shard.index, bytes.NewReader(c.data), c.at)
@@ -102,5 +118,7 @@ func (r *replica) transferFrom(s session.Session, member streams.MemberID, from 
 func (r *replica) remember(c checkpoint) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.memory.checkpoint(c, r.object.options.HistoryBytes)
+	if r.object.spec.Volatile {
+		r.memory.checkpoint(c, r.object.options.HistoryBytes)
+	}
 }

@@ -1,8 +1,8 @@
 package object
 
 import (
-	"bytes"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"hash/fnv"
 	"io"
@@ -35,16 +35,30 @@ type Stamp struct {
 	Time    hlc.Timestamp
 }
 
+// ErrOutdated is in the chain of an error of a Type's function if a later release of the type has
+// written the input, and this one would lose a part of it.
+var ErrOutdated = errors.New("a later release has written the data")
+
 // A Type is the code of an object. Its functions must be deterministic, and must not retain arg.
 type Type struct {
 	Name     string
 	New      func() any
 	Snapshot func(state any, w io.Writer) error
 	Restore  func(r io.Reader) (any, error)
+	// Digest writes the same bytes for equal states. If it is nil, the replicas compare nothing.
+	Digest func(state any, w io.Writer) error
+	// Interruptible says that Snapshot and Digest call w at short intervals, and stop at its error.
+	Interruptible bool
+	// Release is greater in a program whose state has more fields or a later version.
+	Release uint64
 
-	// The methods append their reply to buf.
+	// The methods append their reply to buf, and may return one together with an error.
 	Updates map[Method]func(state any, at Stamp, arg, buf []byte) ([]byte, error)
-	Queries map[Method]func(state any, arg, buf []byte) ([]byte, error)
+	Queries map[Method]func(state any, at Stamp, arg, buf []byte) ([]byte, error)
+	// Timed has the queries that need the present time, and not only that of the last update.
+	Timed map[Method]bool
+	// Fields identifies the fields of the updates' arguments; see Shard.Require.
+	Fields []Method
 }
 
 // A Status says how a method has ended.
@@ -57,15 +71,25 @@ const (
 	Panicked
 )
 
-// A Reply is the outcome of a method. Unless Status is Returned, Data is the text of the error or
-// the panic. The caller must not modify Data.
+// A Reply is the outcome of a method. The caller must not modify Data.
 type Reply struct {
 	Status Status
-	Data   []byte
+	Data   []byte // what the method has appended
+	Text   string // of the error or the panic
+}
+
+func replyOf(data []byte, err error) Reply {
+	if err != nil {
+		return Reply{Failed, data, err.Error()}
+	}
+	return Reply{Data: data}
 }
 
 func appendReply(b []byte, r Reply) []byte {
-	return codec.AppendBytes(append(b, byte(r.Status)), r.Data)
+	if b = codec.AppendBytes(append(b, byte(r.Status)), r.Data); r.Status != Returned {
+		b = codec.AppendBytes(b, r.Text)
+	}
+	return b
 }
 
 // decodeReplies parses exactly n replies.
@@ -73,7 +97,9 @@ func decodeReplies(b []byte, n int) ([]Reply, error) {
 	d := codec.NewDecoder(b)
 	replies := codec.List(n, func() Reply {
 		r := Reply{Status: Status(d.Byte()), Data: d.Bytes(math.MaxInt)}
-		d.Require(r.Status <= Panicked)
+		if d.Require(r.Status <= Panicked); r.Status != Returned {
+			r.Text = d.String(math.MaxInt)
+		}
 		return r
 	})
 	if !d.Done() {
@@ -119,7 +145,7 @@ func (p *panicError) Error() string { return "panic: " + p.value }
 
 // execute runs the messages of the next entry up to a version, and appends their replies to replies.
 // It skips those for which panicked has a text. It fails with a *panicError, or with
-// errs.NotSupported for an unknown method (OB2).
+// errs.NotSupported for an unknown method or field (OB2).
 func (m *machine) execute(
 	e *streams.Entry, upTo uint64, panicked func(streams.Position) (string, bool), replies []byte,
 ) (_ []byte, err error) {
@@ -135,7 +161,7 @@ func (m *machine) execute(
 		m.version, m.time = version, e.Time
 		reply := Reply{Status: Panicked}
 		if text, skip := panicked(streams.Position{Version: version, Time: e.Time}); skip {
-			reply.Data = []byte(text)
+			reply.Text = text
 		} else if reply, err = m.update(message); err != nil {
 			return nil, err
 		}
@@ -151,7 +177,7 @@ func (m *machine) execute(
 func (m *machine) update(message []byte) (Reply, error) {
 	method, arg, ok := splitMessage(message)
 	if !ok {
-		return Reply{Failed, []byte("malformed message")}, nil
+		return Reply{Status: Failed, Text: "malformed message"}, nil
 	}
 	fn := m.typ.Updates[method]
 	if fn == nil {
@@ -160,11 +186,13 @@ func (m *machine) update(message []byte) (Reply, error) {
 			m.version, m.shard, uint32(method), m.typ.Name)
 	}
 	data, err := fn(m.state, Stamp{Shard: m.shard, Version: m.version, Time: m.time}, arg, m.scratch[:0])
-	if err != nil {
-		return Reply{Failed, []byte(err.Error())}, nil
+	if errors.Is(err, ErrOutdated) {
+		return Reply{}, errs.Wrap(errs.NotSupported, err, "version %d of shard %d", m.version, m.shard)
 	}
-	m.scratch = data
-	return Reply{Data: data}, nil
+	if data != nil {
+		m.scratch = data
+	}
+	return replyOf(data, err), nil
 }
 
 func splitMessage(message []byte) (method Method, arg []byte, ok bool) {
@@ -174,39 +202,42 @@ func splitMessage(message []byte) (method Method, arg []byte, ok bool) {
 	return Method(binary.LittleEndian.Uint32(message)), message[methodSize:], true
 }
 
-// query runs a query. It fails with errs.NotSupported if the type has no such method.
-func (m *machine) query(method Method, arg []byte) (reply Reply, err error) {
+// query runs a query at a time, or at that of the state if that is later. It fails with
+// errs.NotSupported if the type lacks the method or a field of the argument.
+func (m *machine) query(method Method, now hlc.Timestamp, arg []byte) (reply Reply, err error) {
 	fn := m.typ.Queries[method]
 	if fn == nil {
 		return Reply{}, errs.New(errs.NotSupported, "the hosts of type %q have no such query", m.typ.Name)
 	}
 	defer func() {
 		if value := recover(); value != nil {
-			reply = Reply{Panicked, fmt.Append(nil, value)}
+			reply = Reply{Status: Panicked, Text: fmt.Sprint(value)}
 		}
 	}()
-	data, err := fn(m.state, arg, nil)
-	if err != nil {
-		return Reply{Failed, []byte(err.Error())}, nil
+	data, err := fn(m.state, Stamp{Shard: m.shard, Version: m.version, Time: max(now, m.time)}, arg, nil)
+	if errors.Is(err, ErrOutdated) {
+		return Reply{}, errs.Wrap(errs.NotSupported, err, "query of shard %d", m.shard)
 	}
-	return Reply{Data: data}, nil
+	return replyOf(data, err), nil
 }
 
-// snapshot encodes the state. sizeHint is the expected size.
-func (m *machine) snapshot(sizeHint int) (_ []byte, err error) {
-	defer recoverAs(&err, "snapshot", m.typ)
-	buf := bytes.NewBuffer(make([]byte, 0, sizeHint+sizeHint/8))
-	if err := m.typ.Snapshot(m.state, buf); err != nil {
-		return nil, errs.Wrap(errs.Invalid, err, "snapshot of type %q", m.typ.Name)
+// encode passes the state to Type.Snapshot or Type.Digest. It fails with errs.Invalid.
+func (m *machine) encode(write func(any, io.Writer) error, w io.Writer) (err error) {
+	defer recoverAs(&err, "encoding", m.typ)
+	if err := write(m.state, w); err != nil {
+		return errs.Wrap(errs.Invalid, err, "encoding of type %q", m.typ.Name)
 	}
-	return buf.Bytes(), nil
+	return nil
 }
 
-// restore returns the machine whose snapshot at a position r yields. It fails with errs.Invalid.
+// restore returns the machine whose snapshot at a position r yields. It fails with errs.Invalid, or
+// with errs.NotSupported if the snapshot is of a later release (OB11).
 func restore(typ *Type, shard int, r io.Reader, at streams.Position) (_ *machine, err error) {
 	defer recoverAs(&err, "restore", typ)
 	state, err := typ.Restore(r)
-	if err != nil {
+	if errors.Is(err, ErrOutdated) {
+		return nil, errs.Wrap(errs.NotSupported, err, "snapshot of shard %d of type %q", shard, typ.Name)
+	} else if err != nil {
 		return nil, errs.Wrap(errs.Invalid, err, "restore of type %q", typ.Name)
 	}
 	return newMachine(typ, shard, state, at), nil

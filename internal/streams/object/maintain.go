@@ -33,6 +33,8 @@ func (r *replica) maintain() {
 		var err error
 		if r.object.spec.Volatile {
 			err = r.maintainMemory(urgent)
+		} else if s != nil {
+			err = r.endDispute(s)
 		}
 		if s != nil && err == nil {
 			err = r.maintainStream(s, urgent, periodic)
@@ -41,6 +43,7 @@ func (r *replica) maintain() {
 		case errs.OK, errs.Interrupted, errs.Unavailable, errs.Busy, errs.Stale:
 		default:
 			r.log.Error("cannot take a snapshot or trim the history", "err", err)
+			r.object.warn("shard %d has no new snapshot: %v", r.shard.index, err)
 			_ = r.sched.Sleep(r.ctx, time.Second) // the loop checks the context
 		}
 	}
@@ -60,27 +63,54 @@ func (r *replica) awaitChore(ctx context.Context) (s session.Session, urgent, pe
 // the last one.
 func (r *replica) maintainMemory(urgent bool) error {
 	r.mu.Lock()
-	all, recent := r.memory.checkpoints, r.memory.recent
+	all, recent, loads := r.memory.checkpoints, r.memory.recent, r.loads
 	r.mu.Unlock()
-	size := 0
-	if len(all) > 0 {
-		size = len(all[len(all)-1].data)
-		if !urgent && recent < max(r.object.options.SnapshotBytes, int64(size)) {
-			return nil
-		}
+	if n := len(all); n > 0 && !urgent && recent < max(r.object.options.SnapshotBytes, int64(len(all[n-1].data))) {
+		return nil
 	}
-	r.state.RLock()
-	defer r.state.RUnlock()
-	if r.live == nil {
-		return errNotServing
+	data, at, err := r.snapshot(r.ctx, nil, unlimited, false) // the history is in memory
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case r.loads != loads: // the state was replaced meanwhile
+	case err == nil:
+		r.memory.checkpoint(checkpoint{at: at, data: data}, r.object.options.HistoryBytes)
+	case errs.KindOf(err) == errs.Invalid:
+		r.memory = memoryHistory{} // it would grow without bound
 	}
-	data, err := r.live.snapshot(size)
+	return err
+}
+
+// endDispute stores the state that has won a check, so that no later replica loads one that has lost.
+func (r *replica) endDispute(s session.Session) error {
+	r.mu.Lock()
+	verdict := r.disputed
+	r.mu.Unlock()
+	if verdict == 0 {
+		return nil
+	}
+	err := r.ensureSnapshot(r.ctx, s, verdict+1, true)
+	if err != nil {
+		_ = r.sched.Sleep(r.ctx, client.RetryInterval) // maintain checks the context
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err != nil {
-		r.memory = memoryHistory{} // it would grow without bound
-	} else {
-		r.memory.checkpoint(checkpoint{at: r.live.at, data: data}, r.object.options.HistoryBytes)
+		r.due = true
+	} else if r.disputed == verdict {
+		r.disputed = 0
+	}
+	return err
+}
+
+// ensureSnapshot stores a snapshot at or after a time, unless another member has.
+func (r *replica) ensureSnapshot(ctx context.Context, s session.Session, t hlc.Timestamp, forced bool) error {
+	if err := r.storeSnapshot(ctx, s, forced); err != nil && errs.KindOf(err) != errs.Stale {
+		return err
+	}
+	state, err := s.State(ctx, r.shard.id)
+	if n := len(state.Snapshots); err == nil && (n == 0 || state.Snapshots[n-1].Time < t) {
+		return errNotServing // another member is storing one
 	}
 	return err
 }
@@ -111,7 +141,7 @@ func (r *replica) historyCutoff(s session.Session, state streams.State) hlc.Time
 // maintainStream is the duty of the last ready member: it stores a snapshot if one is due, and trims.
 func (r *replica) maintainStream(s session.Session, urgent, periodic bool) error {
 	r.mu.Lock()
-	ready := r.members.Ready()
+	ready := newest(r.members, r.members.Ready()) // OB11
 	r.mu.Unlock()
 	slices.Reverse(ready)
 	rank, options := slices.Index(ready, s.Self()), &r.object.options
@@ -134,7 +164,7 @@ func (r *replica) maintainStream(s session.Session, urgent, periodic bool) error
 	}
 	yielding := !periodic && r.lost.after == last.Position && grown < 2*r.lost.grown
 	if due = due && !state.Volatile && !yielding; due {
-		err := r.storeSnapshot(r.ctx, s, int(last.Size))
+		err := r.storeSnapshot(r.ctx, s, false)
 		if errs.KindOf(err) == errs.Stale {
 			r.lost = lostUpload{last.Position, grown}
 		}
@@ -150,20 +180,9 @@ func (r *replica) maintainStream(s session.Session, urgent, periodic bool) error
 	})
 }
 
-// encodeLive returns a snapshot of the live state. Updates wait meanwhile.
-func (r *replica) encodeLive(sizeHint int) ([]byte, streams.Position, error) {
-	r.state.RLock()
-	defer r.state.RUnlock()
-	if r.live == nil {
-		return nil, streams.Position{}, errNotServing
-	}
-	data, err := r.live.snapshot(sizeHint)
-	return data, r.live.at, err
-}
-
-// storeSnapshot stores a snapshot of the live state. Calls take turns, because the stream cannot tell
+// storeSnapshot stores a snapshot of the present state. Calls take turns, because the stream cannot tell
 // apart two uploads of one session at one position, and their encodings may differ (OB8).
-func (r *replica) storeSnapshot(ctx context.Context, s session.Session, sizeHint int) error {
+func (r *replica) storeSnapshot(ctx context.Context, s session.Session, forced bool) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err := r.sched.Until(ctx, &r.mu, &r.stored, func() bool { return !r.storing }); err != nil {
@@ -171,14 +190,14 @@ func (r *replica) storeSnapshot(ctx context.Context, s session.Session, sizeHint
 	}
 	var err error
 	r.storing = true
-	tasks.Unlocked(&r.mu, func() { err = r.upload(ctx, s, sizeHint) })
+	tasks.Unlocked(&r.mu, func() { err = r.upload(ctx, s, forced) })
 	r.storing = false
 	r.stored.Broadcast()
 	return err
 }
 
-func (r *replica) upload(ctx context.Context, s session.Session, sizeHint int) error {
-	data, at, err := r.encodeLive(sizeHint)
+func (r *replica) upload(ctx context.Context, s session.Session, forced bool) error {
+	data, at, err := r.snapshot(ctx, s, unlimited, forced)
 	if err != nil {
 		return err
 	}

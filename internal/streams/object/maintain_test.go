@@ -3,6 +3,7 @@ package object
 import (
 	"context"
 	"io"
+	"log/slog"
 	"slices"
 	"sync"
 	"testing"
@@ -35,15 +36,16 @@ func (c *chunkRecorder) Submit(_ context.Context, op *streams.Op, _ []byte, done
 // OB8
 func TestUploadsTakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		typ := &Type{Snapshot: func(_ any, w io.Writer) error {
+		typ := &Type{Interruptible: true, Snapshot: func(_ any, w io.Writer) error {
 			_, err := w.Write(make([]byte, client.ChunkBytes+1))
 			return err
 		}}
-		r, s := &replica{shard: &Shard{}, live: newMachine(typ, 0, nil, streams.Position{})}, &chunkRecorder{}
+		r, s := newReplica(newObject(&Node{cfg: Config{Logger: slog.Default()}}, typ, "o", spec{Shards: 1}, 0, Options{}).shards[0]), &chunkRecorder{}
+		r.setLive(newMachine(typ, 0, nil, streams.Position{}))
 		var callers sync.WaitGroup
 		for range 2 {
 			callers.Go(func() {
-				if err := r.storeSnapshot(t.Context(), s, 0); err != nil {
+				if err := r.storeSnapshot(t.Context(), s, false); err != nil {
 					t.Error(err)
 				}
 			})

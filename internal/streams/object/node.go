@@ -75,6 +75,15 @@ func (n *Node) Close() {
 	n.client.Close()
 }
 
+// leave removes a session, which may be nil, from a stream. It needs no context, which may have ended.
+func (n *Node) leave(s session.Session, id streams.ID) {
+	if s != nil {
+		ctx, cancel := n.sched.WithTimeout(context.Background(), n.leaveTimeout())
+		defer cancel()
+		_, _ = client.Submit(ctx, n.sched, s, &streams.Op{Code: streams.Leave, Stream: id, Member: s.Self()}, nil)
+	}
+}
+
 func (n *Node) leaveTimeout() time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -90,8 +99,8 @@ func (n *Node) leaveTimeout() time.Duration {
 //   - errs.NotFound if a client opens an object that does not exist;
 //   - errs.Lost if its data may have been given up, until it is deleted;
 //   - errs.Exists if the object has another type or other options;
-//   - errs.Busy if it is open on this Node, or is being deleted;
-//   - errs.NotSupported if its history has an update that typ lacks.
+//   - errs.Busy if it is open on this Node, or is being imported or deleted;
+//   - errs.NotSupported if its history has an update or a field that typ lacks.
 func (n *Node) Open(ctx context.Context, typ *Type, name string, options Options) (*Object, error) {
 	if err := cmp.Or(streams.CheckName(name), options.check()); err != nil {
 		return nil, err
@@ -141,6 +150,9 @@ func (n *Node) handle(ctx context.Context, encoded []byte) ([]byte, error) {
 	}
 	if q.verb == verbFetch {
 		return n.responses.fetch(q.handle, q.chunk)
+	}
+	if q.verb == verbPing {
+		return n.responses.first(nil), nil
 	}
 	n.mu.Lock()
 	o := n.objects[q.stream.Name]

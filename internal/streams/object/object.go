@@ -3,6 +3,7 @@ package object
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"log/slog"
 	"slices"
 	"sync"
@@ -14,7 +15,6 @@ import (
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
-	"dfs/internal/streams/session"
 )
 
 // Defaults of Options.
@@ -23,6 +23,8 @@ const (
 	DefaultHistoryBytes    = 1 << 30
 	DefaultVolatileHistory = 16 << 20 // HistoryBytes of a volatile object
 	DefaultSnapshotBytes   = 32 << 20
+	DefaultCheckInterval   = 10 * time.Second
+	DefaultHangTimeout     = 10 * time.Second
 )
 
 // These bound the wait for a Leave. If it is lost, the end of the session has the same effect.
@@ -41,6 +43,8 @@ type Options struct {
 	History       time.Duration
 	HistoryBytes  int64
 	SnapshotBytes int64
+	CheckInterval time.Duration
+	HangTimeout   time.Duration
 
 	// The callbacks run one at a time on a goroutine of the object, and may block.
 	OnView     func(*View)
@@ -55,6 +59,9 @@ func (o *Options) check() error {
 		return errs.New(errs.Invalid, "the number of replicas must be from 1 to %d, not %d", streams.MaxMembers, o.Replicas)
 	case o.History < 0 || o.HistoryBytes < 0 || o.SnapshotBytes < 0:
 		return errs.New(errs.Invalid, "the limits of history and snapshots must not be negative")
+	case o.CheckInterval != 0 && o.CheckInterval < time.Millisecond,
+		o.HangTimeout != 0 && o.HangTimeout < time.Millisecond:
+		return errs.New(errs.Invalid, "the check interval and the hang timeout must be at least a millisecond")
 	case o.Client && o.OnDelivery != nil:
 		return errs.New(errs.Invalid, "a client has no replicas, so its triggers would never run")
 	}
@@ -88,11 +95,13 @@ type Object struct {
 	callbacks callbacks
 	view      atomic.Pointer[View] // the latest one; nil before the first
 	hosted    atomic.Pointer[View] // the latest one with a host
+	hung      atomic.Bool          // one of the replicas is
 
 	mu      sync.Mutex
 	changed tasks.Signal     // the view, a replica's readiness or members, or ctx
 	self    streams.MemberID // as which this program has last joined the roster
 	epoch   uint64           // of the roster
+	warning string           // see warn
 }
 
 func newObject(n *Node, typ *Type, name string, s spec, created hlc.Timestamp, options Options) *Object {
@@ -102,6 +111,8 @@ func newObject(n *Node, typ *Type, name string, s spec, created hlc.Timestamp, o
 	options.History = cmp.Or(options.History, DefaultHistory)
 	options.HistoryBytes = cmp.Or(options.HistoryBytes, DefaultHistoryBytes)
 	options.SnapshotBytes = cmp.Or(options.SnapshotBytes, min(DefaultSnapshotBytes, options.HistoryBytes/2))
+	options.CheckInterval = cmp.Or(options.CheckInterval, DefaultCheckInterval)
+	options.HangTimeout = cmp.Or(options.HangTimeout, DefaultHangTimeout)
 	o := &Object{
 		node: n, sched: n.sched, log: n.cfg.Logger.With("object", name), typ: typ, name: name, spec: s,
 		created: created, options: options, group: tasks.Group{Scheduler: n.sched},
@@ -118,6 +129,10 @@ func (o *Object) start() {
 		o.sched.Go(func() { o.callbacks.run(o.ctx, o.sched) }) // not waited for: a callback may call Close
 	}
 	o.group.Go(o.followRoster)
+	if !o.options.Client {
+		o.group.Go(o.watchReplicas)
+		o.group.Go(o.watchPeers)
+	}
 	o.group.Go(func() {
 		_ = o.sched.Wait(context.Background(), o.ctx.Done()) // cannot fail
 		if err := o.Err(); err != client.ErrClosed {
@@ -231,13 +246,15 @@ func (o *Object) explain(err error) error {
 	return err
 }
 
-// leave removes a session from a stream. It works after the object's context has ended.
-func (o *Object) leave(s session.Session, id streams.ID) {
-	if s != nil {
-		ctx, cancel := o.sched.WithTimeout(context.Background(), o.node.leaveTimeout())
-		defer cancel()
-		_, _ = client.Submit(ctx, o.sched, s, &streams.Op{Code: streams.Leave, Stream: id, Member: s.Self()}, nil)
-	}
+// maxWarning is the most bytes of a warning in a host's Info.
+const maxWarning = 200
+
+// warn has dfs status show a problem of this host, until it closes the object or has another.
+func (o *Object) warn(format string, args ...any) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.warning = fmt.Sprintf(format, args...)
+	o.warning = o.warning[:min(len(o.warning), maxWarning)]
 }
 
 // callbacks is the queue of calls to the application. It has no bound, because a callback may wait

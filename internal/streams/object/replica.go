@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -35,6 +36,7 @@ type replica struct {
 	triggered hlc.Timestamp // triggers have seen, or must not see, the entries up to here
 	unsaved   int64         // bytes of entries since maintain was last woken
 	scratch   []byte
+	donors    []streams.MemberID // the winners of a check that the replica has lost, until it is rebuilt
 
 	lost lostUpload // belongs to maintain
 
@@ -45,6 +47,12 @@ type replica struct {
 
 	past   past
 	panics panics
+
+	snapshots, digests encoding
+	checkedPast        atomic.Bool  // the last digest was not of the live state
+	waiters            atomic.Int32 // the callers of await
+	pulse              pulse
+	hung               atomic.Bool // the pulse has stopped; callers should go elsewhere
 
 	mu       sync.Mutex
 	progress tasks.Signal     // applied or session has changed
@@ -57,12 +65,16 @@ type replica struct {
 	chore    tasks.Signal  // wakes maintain
 	due      bool          // maintain has work
 	urgent   bool          // an update has panicked since the last snapshot
-	storing  bool          // storeSnapshot is running
-	stored   tasks.Signal  // it has returned
+	disputed hlc.Timestamp // snapshots up to here may be from a replica that has diverged
+	loads    int           // counts the calls of setLive
+	checks   checks
+	storing  bool         // storeSnapshot is running
+	stored   tasks.Signal // it has returned
 }
 
 func newReplica(s *Shard) *replica {
 	r := &replica{shard: s, object: s.object, sched: s.object.sched, log: s.object.log.With("shard", s.index)}
+	r.snapshots.write, r.digests.write = s.object.typ.Snapshot, s.object.typ.Digest
 	r.ctx, r.stop = context.WithCancel(s.object.ctx)
 	return r
 }
@@ -75,7 +87,7 @@ func (r *replica) run() error {
 	defer func() {
 		r.stop()
 		group.Wait()
-		r.object.leave(last, r.shard.id)
+		r.object.node.leave(last, r.shard.id)
 	}()
 	for r.ctx.Err() == nil {
 		s, err := r.object.node.client.Session(r.ctx)
@@ -127,7 +139,12 @@ func (r *replica) follow(s session.Session) error {
 	if r.triggered == 0 {
 		r.triggered = joined.Time // OB5
 	}
-	r.publish(func() { r.members = joined.Members })
+	r.publish(func() { r.members, r.checks.ballot, r.checks.pending = joined.Members, ballot{}, nil })
+	ctx, cancel := context.WithCancel(r.ctx)
+	reporter := tasks.Group{Scheduler: r.sched}
+	reporter.Go(func() { r.reportChecks(ctx, s, joined.Epoch) })
+	defer reporter.Wait()
+	defer cancel()
 	entries, err := r.load(s, &joined)
 	for caughtUp := false; err == nil; {
 		for i := range entries {
@@ -149,6 +166,7 @@ func (r *replica) follow(s session.Session) error {
 func (r *replica) announce(s session.Session, epoch uint64) error {
 	r.publish(func() { r.session = s })
 	op := streams.Op{Code: streams.Update, Stream: r.shard.id, Member: s.Self(), Ready: true, Epoch: epoch}
+	op.Info = memberInfo{release: r.object.typ.Release}.encode()
 	result, err := client.Submit(r.ctx, r.sched, s, &op, nil)
 	if errs.KindOf(err) == errs.Stale {
 		return errEvicted
@@ -173,6 +191,12 @@ func (r *replica) isReady() bool {
 	return r.ready
 }
 
+func (r *replica) currentMembers() streams.Members {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.members
+}
+
 // sees reports whether all of hosts are ready members of the shard.
 func (r *replica) sees(hosts []streams.MemberID) bool {
 	r.mu.Lock()
@@ -189,23 +213,21 @@ func (r *replica) setLive(m *machine) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.live, r.applied, r.replies, r.memory = m, streams.Position{}, replyCache{}, memoryHistory{}
-	if m != nil {
+	if r.loads++; m != nil {
 		r.applied = m.at
 	}
 }
 
 // execute executes the next entry, and publishes its effects.
 func (r *replica) execute(s session.Session, e *streams.Entry, joined hlc.Timestamp) error {
-	if e.IsView() && e.Time > joined {
+	before, isNewView := r.members, e.IsView() && e.Time > joined
+	if isNewView {
 		if e.Members.Index(s.Self()) < 0 {
 			return errEvicted
-		} else if e.Epoch != r.epoch {
+		} else if e.Epoch != r.epoch { // OB1
 			return errs.New(errs.Stale, "the shard has started empty before this replica was ready")
 		}
 		r.publish(func() { r.members = e.Members })
-	}
-	if e.IsView() && e.Time > joined && e.Epoch != r.epoch { // OB1
-		return errs.New(errs.Stale, "the shard has begun anew before this replica was ready")
 	}
 	replies, err := r.executeWhole(s, e)
 	if err != nil {
@@ -215,6 +237,7 @@ func (r *replica) execute(s session.Session, e *streams.Entry, joined hlc.Timest
 	r.applied = e.Position
 	if !e.IsView() {
 		r.replies.add(e.Position, replies, r.sched.Now())
+		r.checks.dirty = true
 	}
 	if r.object.spec.Volatile {
 		r.memory.add(e)
@@ -227,6 +250,8 @@ func (r *replica) execute(s session.Session, e *streams.Entry, joined hlc.Timest
 	r.mu.Unlock()
 	if !e.IsView() {
 		r.trigger(s, e, replies)
+	} else if isNewView {
+		return r.check(s, before, e)
 	}
 	return nil
 }
@@ -236,12 +261,18 @@ func (r *replica) execute(s session.Session, e *streams.Entry, joined hlc.Timest
 func (r *replica) executeWhole(s session.Session, e *streams.Entry) ([]byte, error) {
 	var before []byte
 	for m := r.live; ; {
+		panicked := r.panics.lookup(e.Time)
+		r.pulse.enter()
 		r.state.Lock()
-		replies, err := m.execute(e, e.Version, r.panics.lookup(e.Time), r.scratch[:0])
+		replies, err := m.execute(e, e.Version, func(at streams.Position) (string, bool) {
+			r.pulse.beats.Add(1)
+			return panicked(at)
+		}, r.scratch[:0])
 		if r.live = m; err != nil {
 			r.live = nil
 		}
 		r.state.Unlock()
+		r.pulse.exit()
 		var p *panicError
 		if err == nil {
 			r.scratch = replies
@@ -274,8 +305,9 @@ func (r *replica) undo(s session.Session, e *streams.Entry, snapshot []byte) (*m
 	if m.at != e.Prev {
 		return nil, nil, errs.New(errs.Stale, "a crash has lost version %d", e.Prev.Version)
 	}
-	if e.Version-e.Prev.Version > 1 {
-		snapshot, _ = m.snapshot(0) // maintain reports the error
+	var out bytes.Buffer
+	if e.Version-e.Prev.Version > 1 && m.encode(m.typ.Snapshot, &out) == nil { // maintain reports an error
+		snapshot = out.Bytes()
 	}
 	return m, snapshot, nil
 }

@@ -23,6 +23,9 @@ const (
 	verbQueryVersion                 // method, arg, at.Version
 	verbReplies                      // at: the replies of that batch
 	verbState                        // at: a position at or after it, and the snapshot there
+	verbCheckedState                 // like verbState, for a replica that has diverged
+	verbExport                       // at.Time, which the caller has settled: the snapshot at that time
+	verbPing                         // does nothing
 	verbSnapshot                     // stores a snapshot
 	verbFetch                        // handle, chunk: a part of a long response
 )

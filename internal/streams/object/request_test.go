@@ -41,7 +41,7 @@ func FuzzReplies(f *testing.F) {
 }
 
 func FuzzRoster(f *testing.F) {
-	f.Add(spec{Type: "t", Shards: 2, Replicas: AllHosts}.op("a").Spec, []byte(`{"updates":[1,1],"local":"Aw=="}`))
+	f.Add(spec{Type: "t", Shards: 2, Replicas: AllHosts}.op("a").Spec, []byte(`{"methods":"AQAAAAEAAAA=","local":"Aw=="}`))
 	f.Fuzz(func(t *testing.T, encoded, info []byte) {
 		if s, err := decodeSpec("a", encoded); err == nil {
 			members := streams.Members{{ID: streams.MemberID{Node: 1}, Info: info}, {Info: bytes.ToUpper(info)}}

@@ -3,6 +3,7 @@ package object
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"encoding/json"
 	"maps"
 	"slices"
@@ -18,7 +19,10 @@ import (
 // localityInterval is how often a host checks which of the object's streams its node stores.
 const localityInterval = 2 * time.Second
 
-// errEvicted says that a view lacks this session, which happens while its node is cut off.
+// maxMethods is the most updates and fields that fit into a host's Info.
+const maxMethods = 512
+
+// errEvicted says that a view lacks this session, which happens while its node is cut off or it hangs.
 var errEvicted = errs.New(errs.Unavailable, "evicted from the view")
 
 // followRoster keeps the view current, and a host in the roster, until the object ends.
@@ -38,7 +42,7 @@ func (o *Object) followRoster() {
 		_ = o.sched.Sleep(o.ctx, client.RetryInterval) // the loop checks the context
 	}
 	if !o.options.Client {
-		o.leave(last, rosterOf(o.name))
+		o.node.leave(last, rosterOf(o.name))
 	}
 }
 
@@ -54,7 +58,7 @@ func (o *Object) followRosterIn(s session.Session) error {
 		if err != nil {
 			return err
 		}
-		group.Go(func() { o.reportLocality(ctx, s, info) })
+		group.Go(func() { o.reportInfo(ctx, s, info) })
 	}
 	state, err := s.State(ctx, id)
 	if err != nil {
@@ -77,12 +81,12 @@ func (o *Object) followRosterIn(s session.Session) error {
 
 // joinRoster makes the session a host unless it is one, and returns its Info.
 func (o *Object) joinRoster(ctx context.Context, s session.Session) ([]byte, error) {
+	if err := o.await(ctx, func() bool { return !o.hung.Load() }); err != nil {
+		return nil, err
+	}
 	info, err := o.hostInfo(ctx, s)
 	if err != nil {
 		return nil, err
-	}
-	if len(info) > streams.MaxInfo {
-		return nil, errs.New(errs.Invalid, "type %q has too many updates (%d)", o.typ.Name, len(o.typ.Updates))
 	}
 	o.mu.Lock()
 	o.self = s.Self()
@@ -103,7 +107,20 @@ func (o *Object) hostInfo(ctx context.Context, s session.Session) ([]byte, error
 	if err != nil {
 		return nil, err
 	}
-	info := hostInfo{Status: "host", Updates: slices.Sorted(maps.Keys(o.typ.Updates)), Local: make([]byte, (len(all)+7)/8)}
+	info := hostInfo{Status: "host", Local: make([]byte, (len(all)+7)/8)}
+	for _, method := range slices.Concat(slices.Sorted(maps.Keys(o.typ.Updates)), o.typ.Fields) {
+		info.Methods = binary.LittleEndian.AppendUint32(info.Methods, uint32(method))
+	}
+	if len(o.typ.Updates) > maxMethods {
+		return nil, errs.New(errs.Invalid, "type %q has too many updates (%d)", o.typ.Name, len(o.typ.Updates))
+	} else if len(info.Methods) > maxMethods*methodSize {
+		info.Methods, info.AnyField = info.Methods[:len(o.typ.Updates)*methodSize], true
+	}
+	o.mu.Lock()
+	if o.warning != "" {
+		info.Status += "; " + o.warning
+	}
+	o.mu.Unlock()
 	for i, isLocal := range local {
 		if isLocal {
 			info.Local[i/8] |= 1 << (i % 8)
@@ -112,8 +129,8 @@ func (o *Object) hostInfo(ctx context.Context, s session.Session) ([]byte, error
 	return json.Marshal(info)
 }
 
-// reportLocality updates the host's Info when streams move, so that the replicas follow them.
-func (o *Object) reportLocality(ctx context.Context, s session.Session, reported []byte) {
+// reportInfo updates the host's Info after a warning, and when streams move, so that the replicas follow.
+func (o *Object) reportInfo(ctx context.Context, s session.Session, reported []byte) {
 	for o.sched.Sleep(ctx, localityInterval) == nil {
 		info, err := o.hostInfo(ctx, s)
 		if err != nil || bytes.Equal(info, reported) {

@@ -19,14 +19,14 @@ func (r *replica) serve(ctx context.Context, q *request) (response []byte, err e
 	r.mu.Lock()
 	s := r.session
 	r.mu.Unlock()
-	if s == nil {
+	if s == nil || r.hung.Load() {
 		return nil, errNotServing
 	}
 	switch q.verb {
 	case verbReplies:
 		response, err = r.serveReplies(ctx, s, q)
-	case verbState:
-		response, err = r.serveState(ctx, s)
+	case verbState, verbCheckedState, verbExport:
+		response, err = r.serveState(ctx, s, q)
 	case verbSnapshot:
 		err = r.serveSnapshot(ctx, s)
 	default:
@@ -39,12 +39,16 @@ func (r *replica) serve(ctx context.Context, q *request) (response []byte, err e
 }
 
 // await waits until the replica has executed the entries up to a time. It fails if the replica leaves
-// the session s first, because a crash may have lost some of what it has executed.
+// the session s first, because a crash may have lost some of what it has executed, or if it hangs.
 func (r *replica) await(ctx context.Context, s session.Session, t hlc.Timestamp) error {
+	r.waiters.Add(1)
+	defer r.waiters.Add(-1)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	err := r.sched.Until(ctx, &r.mu, &r.progress, func() bool { return r.session != s || r.applied.Time >= t })
-	if err == nil && r.session != s {
+	err := r.sched.Until(ctx, &r.mu, &r.progress, func() bool {
+		return r.session != s || r.applied.Time >= t || r.hung.Load()
+	})
+	if err == nil && (r.session != s || r.applied.Time < t) {
 		return errNotServing
 	}
 	return err
@@ -82,12 +86,26 @@ func (r *replica) cachedReplies(at streams.Position) ([]byte, bool) {
 	return r.replies.get(at)
 }
 
-func (r *replica) serveState(ctx context.Context, s session.Session) ([]byte, error) {
+func (r *replica) serveState(ctx context.Context, s session.Session, q *request) ([]byte, error) {
 	if _, err := r.catchUp(ctx, s); err != nil {
 		return nil, err
 	}
-	data, at, err := r.encodeLive(0)
+	if q.verb == verbExport {
+		if !r.isNewest() {
+			return nil, errNotServing
+		}
+		data, _, err := r.snapshot(ctx, s, limit{math.MaxUint64, q.at.Time}, false)
+		return data, err
+	}
+	data, at, err := r.snapshot(ctx, s, unlimited, q.verb == verbCheckedState)
 	return append(streams.AppendPosition(nil, at), data...), err
+}
+
+// isNewest reports whether no ready member runs a later release, whose state may have more (OB11).
+func (r *replica) isNewest() bool {
+	members := r.currentMembers()
+	latest := newest(members, members.Ready())
+	return len(latest) == 0 || infoOf(members, latest[0]).release <= r.object.typ.Release
 }
 
 func (r *replica) serveSnapshot(ctx context.Context, s session.Session) error {
@@ -95,21 +113,26 @@ func (r *replica) serveSnapshot(ctx context.Context, s session.Session) error {
 	if err != nil {
 		return err
 	}
-	if err = r.storeSnapshot(ctx, s, 0); errs.KindOf(err) != errs.Stale {
-		return err
+	if !r.isNewest() {
+		return errNotServing
 	}
-	state, err := s.State(ctx, r.shard.id)
-	if n := len(state.Snapshots); err == nil && (n == 0 || state.Snapshots[n-1].Time < head.Time) {
-		return errNotServing // another member is storing one
-	}
-	return err
+	return r.ensureSnapshot(ctx, s, head.Time, false)
 }
 
 func (r *replica) serveQuery(ctx context.Context, s session.Session, q *request) ([]byte, error) {
-	l := unlimited
+	l, now := unlimited, hlc.Timestamp(0)
 	switch q.verb {
+	case verbQuery:
+		if r.object.typ.Timed[q.method] {
+			now = r.object.node.cfg.Physical()
+			if _, err := s.Head(ctx, r.shard.id, now); errs.KindOf(err) == errs.Future {
+				return nil, errNotServing // this machine's clock is ahead of the cluster's
+			} else if err != nil {
+				return nil, err
+			}
+		}
 	case verbQueryTime:
-		l = limit{math.MaxUint64, q.at.Time}
+		l, now = limit{math.MaxUint64, q.at.Time}, q.at.Time
 	case verbQueryVersion:
 		l = limit{q.at.Version, hlc.Latest}
 	}
@@ -120,15 +143,18 @@ func (r *replica) serveQuery(ctx context.Context, s session.Session, q *request)
 	if q.verb == verbQueryVersion && q.at.Version > head.Version {
 		return nil, errs.New(errs.Future, "shard %d has only reached version %d", r.shard.index, head.Version)
 	}
-	reply, ok, err := r.queryLive(q, l)
+	reply, ok, err := r.queryLive(q, l, now)
 	if !ok {
-		reply, err = r.queryPast(ctx, s, q, l, head)
+		err = r.withPast(ctx, s, l, head, func(m *machine) (err error) {
+			reply, err = m.query(q.method, now, q.arg)
+			return err
+		})
 	}
 	return appendReply(nil, reply), err
 }
 
 // queryLive runs a query on the live state, unless that is beyond the limit.
-func (r *replica) queryLive(q *request, l limit) (_ Reply, ok bool, err error) {
+func (r *replica) queryLive(q *request, l limit, now hlc.Timestamp) (_ Reply, ok bool, err error) {
 	r.state.RLock()
 	defer r.state.RUnlock()
 	if r.live == nil {
@@ -137,20 +163,21 @@ func (r *replica) queryLive(q *request, l limit) (_ Reply, ok bool, err error) {
 	if !l.includes(r.live.at) {
 		return Reply{}, false, nil
 	}
-	reply, err := r.live.query(q.method, q.arg)
+	reply, err := r.live.query(q.method, now, q.arg)
 	return reply, true, err
 }
 
-func (r *replica) queryPast(
-	ctx context.Context, s session.Session, q *request, l limit, head streams.Position,
-) (Reply, error) {
+// withPast calls fn with the second copy of the state, which it first brings to a limit.
+func (r *replica) withPast(
+	ctx context.Context, s session.Session, l limit, head streams.Position, fn func(*machine) error,
+) error {
 	m, err := r.past.acquire(ctx, r.sched)
 	if err != nil {
-		return Reply{}, err
+		return err
 	}
 	defer func() { r.past.release(m, r.sched.Now()) }()
 	if m, err = r.rebuild(ctx, s, m, l, head); err != nil {
-		return Reply{}, err
+		return err
 	}
-	return m.query(q.method, q.arg)
+	return fn(m)
 }

@@ -56,7 +56,7 @@ func (s *Shard) Send(ctx context.Context, method Method, arg []byte) (Future, er
 	if err := checkCall(ctx, arg); err != nil {
 		return Future{}, err
 	}
-	if err := s.checkUpdate(ctx, method); err != nil {
+	if err := s.checkHosts(ctx, "this update", func(v *View) bool { return v.hasUpdate(method) }); err != nil {
 		return Future{}, err
 	}
 	sender, err := s.openSender()
@@ -82,22 +82,34 @@ func checkCall(ctx context.Context, arg []byte) error {
 	return nil
 }
 
-// checkUpdate keeps a method out of the stream that would stop a host (OB2).
-func (s *Shard) checkUpdate(ctx context.Context, method Method) error {
+// Has reports whether all hosts are known to have one of Type.Fields. It does not block.
+func (s *Shard) Has(field Method) bool {
+	v := s.object.hosted.Load()
+	return v != nil && v.hasField(field)
+}
+
+// Require fails with errs.NotSupported if a host lacks one of Type.Fields, which has the given name.
+// The caller must not send an argument that sets it then.
+func (s *Shard) Require(ctx context.Context, field Method, name string) error {
+	return s.checkHosts(ctx, "the field "+name+" of the argument", func(v *View) bool { return v.hasField(field) })
+}
+
+// checkHosts keeps a message out of the stream that would stop a host (OB2).
+func (s *Shard) checkHosts(ctx context.Context, what string, has func(*View) bool) error {
 	o := s.object
 	if o.hosted.Load() == nil {
 		if err := o.await(ctx, func() bool { return o.hosted.Load() != nil }); err != nil {
 			return err
 		}
 	}
-	if o.hosted.Load().updates[method] {
+	if has(o.hosted.Load()) {
 		return nil
 	}
 	roster, err := o.node.client.State(ctx, rosterOf(o.name)) // the view may lag
-	if err != nil || newView(roster.Head, roster.Members, 0, 0).updates[method] {
+	if err != nil || has(newView(roster.Head, roster.Members, 0, 0)) {
 		return o.explain(err)
 	}
-	return errs.New(errs.NotSupported, "not every host of object %q has this update; upgrade them first", o.name)
+	return errs.New(errs.NotSupported, "not every host of object %q has %s; upgrade them first", o.name, what)
 }
 
 func (s *Shard) openSender() (*client.Sender, error) {

@@ -21,14 +21,34 @@ type View struct {
 	Hosts  []streams.MemberID   // in the order in which they joined
 	Shards [][]streams.MemberID // the hosts of each shard
 
-	updates map[Method]bool // those that all hosts have
+	infos  []hostInfo     // of the hosts
+	having map[Method]int // how many hosts list an update or a field
+}
+
+// hasUpdate reports whether there are hosts, and all of them have an update.
+func (v *View) hasUpdate(m Method) bool { return len(v.Hosts) > 0 && v.having[m] == len(v.Hosts) }
+
+// hasField is hasUpdate for a field. It assumes that a host with too many fields to list has this one.
+func (v *View) hasField(m Method) bool {
+	return v.hasUpdate(m) || len(v.Hosts) > 0 &&
+		!slices.ContainsFunc(v.infos, func(h hostInfo) bool { return !h.AnyField && !slices.Contains(h.methods(), m) })
 }
 
 // hostInfo is the streams.Member.Info of a host in the roster.
 type hostInfo struct {
-	Status  string   `json:"status"`
-	Updates []Method `json:"updates"`
-	Local   []byte   `json:"local"` // bitmap of the shards whose stream its node stores
+	Status   string `json:"status"`
+	Methods  []byte `json:"methods"`            // its updates and their fields, little-endian
+	AnyField bool   `json:"anyField,omitempty"` // the fields are left out
+	Local    []byte `json:"local"`              // bitmap of the shards whose stream its node stores
+}
+
+// methods returns the updates and fields, each once.
+func (h *hostInfo) methods() (all []Method) {
+	for m, rest, ok := splitMessage(h.Methods); ok; m, rest, ok = splitMessage(rest) {
+		all = append(all, m)
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
 }
 
 func (h *hostInfo) isLocal(shard int) bool {
@@ -37,14 +57,13 @@ func (h *hostInfo) isLocal(shard int) bool {
 
 // newView computes the view for the members of a roster.
 func newView(at streams.Position, members streams.Members, shards, replicas int) *View {
-	v := &View{Number: at.Version, Time: at.Time, updates: map[Method]bool{}}
-	infos, having := make([]hostInfo, len(members)), map[Method]int{}
+	infos := make([]hostInfo, len(members))
+	v := &View{Number: at.Version, Time: at.Time, infos: infos, having: map[Method]int{}}
 	for i, m := range members {
 		v.Hosts = append(v.Hosts, m.ID)
 		_ = json.Unmarshal(m.Info, &infos[i]) // a host without valid information has no methods
-		for _, method := range infos[i].Updates {
-			having[method]++
-			v.updates[method] = having[method] == len(members)
+		for _, method := range infos[i].methods() {
+			v.having[method]++
 		}
 	}
 	if replicas == AllHosts || replicas > len(members) {

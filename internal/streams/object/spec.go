@@ -31,6 +31,8 @@ type spec struct {
 	Replicas int    `json:"replicas"`
 	Volatile bool   `json:"volatile,omitempty"`
 	Deleting bool   `json:"deleting,omitempty"`
+
+	Importing uint64 `json:"importing,omitempty"` // the random ID of an unfinished import
 }
 
 func (s spec) describe() string {
@@ -47,8 +49,18 @@ func (s spec) describe() string {
 // op returns the operation that creates the roster of an object.
 func (s spec) op(name string) *streams.Op {
 	s.Kind, s.Summary = kindObject, s.describe()
+	if s.Importing != 0 {
+		s.Summary += ", import not finished"
+	}
 	encoded, _ := json.Marshal(s) // cannot fail
 	return &streams.Op{Code: streams.Create, Stream: rosterOf(name), Volatile: true, Spec: encoded}
+}
+
+// replacing returns the operation that installs s in a roster without members, if that still has old.
+func (s spec) replacing(name string, old []byte) *streams.Op {
+	op := s.op(name)
+	op.Replace, op.Old = true, old
+	return op
 }
 
 func rosterOf(name string) streams.ID { return streams.ID{Name: name} }
@@ -68,6 +80,10 @@ func decodeSpec(name string, b []byte) (s spec, err error) {
 
 func errDeleting(name string) error {
 	return errs.New(errs.Busy, "object %q is being deleted; if that was interrupted, delete it again", name)
+}
+
+func errImporting(name string) error {
+	return errs.New(errs.Busy, "object %q is being imported; if that was interrupted, import it again or delete it", name)
 }
 
 // ensure returns the specification of an object, which a host creates if necessary, and the time at
@@ -110,6 +126,8 @@ func (n *Node) create(ctx context.Context, typ *Type, name string, o *Options) (
 	wanted.Volatile = o.Volatile || o.Client && s.Volatile
 	switch {
 	case err != nil:
+	case s.Importing != 0: // OB13
+		err = errImporting(name)
 	case s.Deleting:
 		err = errDeleting(name)
 	case s.describe() != wanted.describe():
@@ -126,12 +144,14 @@ func (n *Node) create(ctx context.Context, typ *Type, name string, o *Options) (
 // is when the roster was created.
 func (n *Node) ensureShards(ctx context.Context, name string, s spec, since hlc.Timestamp) (streams.State, error) {
 	last, err := n.client.State(ctx, streamOf(name, s.Shards-1))
-	if kind := errs.KindOf(err); kind != errs.NotFound && kind != errs.Lost {
+	missing := errs.KindOf(err)
+	if missing != errs.NotFound && missing != errs.Lost {
 		return last, err
 	}
 	for shard := range s.Shards {
 		create := streams.Op{Code: streams.Create, Stream: streamOf(name, shard), Volatile: s.Volatile, Since: since}
-		if err := n.client.Complete(ctx, &create); err != nil {
+		err := n.client.Complete(ctx, &create)
+		if imported := errs.KindOf(err) == errs.Exists && missing == errs.Lost; err != nil && !imported {
 			return last, err
 		}
 	}
@@ -170,7 +190,5 @@ func (n *Node) markDeleting(ctx context.Context, name string) (shards int, err e
 		return 0, err
 	}
 	s.Deleting = true
-	mark := s.op(name)
-	mark.Replace = true
-	return s.Shards, n.client.Complete(ctx, mark)
+	return s.Shards, n.client.Complete(ctx, s.replacing(name, nil))
 }

@@ -48,6 +48,7 @@ type totals struct {
 	seeds, failed, operations, rejected, lost, reads, syncs int
 	moves, crashes, takeovers, truncations, fencings        int
 	updates, lostUpdates, panics, queries, restores, epochs int
+	digests                                                 int
 	reverts, losses, emptied, rewinds, beyondRepair         int
 	defragmented, outrun, fences, skips, loans              int
 	leasedReads, refusals, recalls, revocations             int
@@ -87,6 +88,7 @@ func (t *totals) add(s *scenario) {
 	if w := s.world; w != nil {
 		t.updates, t.queries, t.restores = t.updates+len(w.updates), t.queries+len(w.queries), t.restores+w.restores
 		t.lostUpdates, t.panics, t.epochs = t.lostUpdates+w.lostUpdates, t.panics+w.panics, t.epochs+w.epochs
+		t.digests += w.digests
 	}
 }
 
@@ -113,11 +115,11 @@ func (t totals) String() string {
 // GS1 GS2 GS3 GS4 GS5 GS6 GS7 GS8 GS9 GS18 GS19 GS20 GS21 RT10: TestSim runs the seeds, one worker per processor.
 func TestSim(t *testing.T) { t.Log(runSeeds(t, newScenario)) }
 
-// GS12 GS13 GS14 GS15 GS16 GS17 OB1 OB3 OB4 OB5 OB7: TestObjects is TestSim with objects.
+// GS12 GS13 GS14 GS15 GS16 GS17 OB1 OB3 OB4 OB5 OB7 OB12: TestObjects is TestSim with objects.
 func TestObjects(t *testing.T) {
 	total := runSeeds(t, newObjectScenario)
-	t.Logf("%v; %d updates (%d panicked, %d lost after their delivery), %d queries, %d restores, %d new epochs",
-		total, total.updates, total.panics, total.lostUpdates, total.queries, total.restores, total.epochs)
+	t.Logf("%v; %d updates (%d panicked, %d lost after their delivery), %d queries, %d restores, %d new epochs, %d digests",
+		total, total.updates, total.panics, total.lostUpdates, total.queries, total.restores, total.epochs, total.digests)
 }
 
 // GS22 GS23 LE1 LE2 LE3 RT8: TestLeases is TestSim with mounts that cache under leases.

@@ -145,6 +145,11 @@ func (w *world) objectType(name string) *object.Type {
 			_, err := out.Write(append(tag(w.use(state).id), make([]byte, w.stateBytes)...))
 			return err
 		},
+		Digest: func(state any, out io.Writer) error {
+			w.digests++
+			_, err := out.Write(tag(w.use(state).id))
+			return err
+		},
 		Restore: func(in io.Reader) (any, error) {
 			b, err := io.ReadAll(in)
 			if err != nil || len(b) != tagLen+w.stateBytes {
@@ -162,8 +167,8 @@ func (w *world) objectType(name string) *object.Type {
 				return append(buf, tag(e.id)...), nil
 			},
 		},
-		Queries: map[object.Method]func(any, []byte, []byte) ([]byte, error){
-			methodQuery: func(state any, _, buf []byte) ([]byte, error) {
+		Queries: map[object.Method]func(any, object.Stamp, []byte, []byte) ([]byte, error){
+			methodQuery: func(state any, _ object.Stamp, _, buf []byte) ([]byte, error) {
 				return append(buf, tag(w.use(state).id)...), nil
 			},
 		},

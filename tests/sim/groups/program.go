@@ -30,7 +30,7 @@ type world struct {
 	all      []*station
 	owners   map[streams.MemberID]*instance
 
-	restores, lostUpdates, panics, epochs int
+	restores, lostUpdates, panics, epochs, digests int
 }
 
 type objectSpec struct {
@@ -84,6 +84,9 @@ func newObjectScenario(seed uint64) *scenario {
 			Shards: pick(rng, 1, 2, 3), Replicas: pick(rng, 1, 2, 2, object.AllHosts), Volatile: volatile,
 			SnapshotBytes: pick[int64](rng, 0, 512, 2048), HistoryBytes: pick[int64](rng, 0, 0, 1024, 16<<10),
 			History: pick(rng, 0, 0, 200*time.Millisecond),
+			// A check that finds a difference logs an error, which fails the run.
+			CheckInterval: pick(rng, 0, 10*time.Millisecond, 100*time.Millisecond),
+			HangTimeout:   pick(rng, 0, 50*time.Millisecond, 500*time.Millisecond),
 		}})
 	}
 	for i := range pick(rng, 2, 3, 3, 4) {

@@ -1,0 +1,103 @@
+package object
+
+import (
+	"slices"
+
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/streams"
+)
+
+// memberInfo is the streams.Member.Info of a replica. Each change of it is a view in the shard's
+// stream, so all replicas see the requests for a check and the reports at the same positions.
+type memberInfo struct {
+	release uint64        // Type.Release
+	asks    hlc.Timestamp // a new value other than 0 begins a check at its view
+	checked hlc.Timestamp // the view whose state has the digest
+	digest  uint64        // 0 if the replica has none
+}
+
+func (i memberInfo) encode() []byte {
+	return codec.AppendUvarints(nil, i.release, uint64(i.asks), uint64(i.checked), i.digest)
+}
+
+// infoOf returns the information of a member. What is missing or malformed is zero.
+func infoOf(members streams.Members, id streams.MemberID) memberInfo {
+	var d codec.Decoder
+	if i := members.Index(id); i >= 0 {
+		d = codec.NewDecoder(members[i].Info)
+	}
+	return memberInfo{d.Uvarint(), hlc.Timestamp(d.Uvarint()), hlc.Timestamp(d.Uvarint()), d.Uvarint()}
+}
+
+// newest returns those of ids that run the latest release among them. Only they are sure to have all
+// fields of the state (OB11).
+func newest(members streams.Members, ids []streams.MemberID) (latest []streams.MemberID) {
+	var release uint64
+	for _, id := range ids {
+		switch r := infoOf(members, id).release; {
+		case r > release:
+			release, latest = r, []streams.MemberID{id}
+		case r == release:
+			latest = append(latest, id)
+		}
+	}
+	return latest
+}
+
+// A ballot is a check in progress. The zero value is none.
+type ballot struct {
+	at     hlc.Timestamp      // of the view that has begun it
+	voters []streams.MemberID // the members that have been ready since then
+}
+
+// A verdict is the outcome of a check (OB10).
+type verdict struct {
+	winners, losers []streams.MemberID // in the order in which they joined
+}
+
+func (v verdict) hasMajority() bool { return len(v.winners) > len(v.losers) }
+
+// observe takes the next view, and the members before it. It reports whether the view begins a check,
+// and returns the verdict if it ends one.
+func (b *ballot) observe(before streams.Members, view *streams.Entry) (begins bool, _ verdict) {
+	ready := view.Members.Ready()
+	for _, id := range ready {
+		if asks := infoOf(view.Members, id).asks; asks != 0 && asks != infoOf(before, id).asks {
+			*b = ballot{view.Time, ready}
+			return true, verdict{}
+		}
+	}
+	b.voters = slices.DeleteFunc(b.voters, func(id streams.MemberID) bool { return !slices.Contains(ready, id) })
+	if slices.ContainsFunc(b.voters, func(id streams.MemberID) bool { return infoOf(view.Members, id).checked != b.at }) {
+		return false, verdict{}
+	}
+	v := tally(view.Members, b.voters)
+	*b = ballot{}
+	return false, v
+}
+
+// tally picks the digest that most members with the latest release have reported. Among equals it
+// prefers that of the member which has joined first.
+func tally(members streams.Members, voters []streams.MemberID) (v verdict) {
+	digest := func(id streams.MemberID) uint64 { return infoOf(members, id).digest }
+	voters = slices.DeleteFunc(voters, func(id streams.MemberID) bool { return digest(id) == 0 })
+	deciding, votes := newest(members, voters), map[uint64]int{}
+	for _, id := range deciding {
+		votes[digest(id)]++
+	}
+	var best uint64
+	for _, id := range deciding {
+		if votes[digest(id)] > votes[best] {
+			best = digest(id)
+		}
+	}
+	for _, id := range voters {
+		if digest(id) == best {
+			v.winners = append(v.winners, id)
+		} else {
+			v.losers = append(v.losers, id)
+		}
+	}
+	return v
+}

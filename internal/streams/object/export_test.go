@@ -1,0 +1,34 @@
+package object
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"slices"
+	"testing"
+
+	"dfs/internal/leaf/errs"
+)
+
+func sealed(body []byte) []byte {
+	sum := sha256.Sum256(body)
+	return slices.Concat(body, sum[:])
+}
+
+func TestLaterExportFormatIsRefused(t *testing.T) {
+	if _, err := decodeExport(sealed(append([]byte(exportMagic), exportFormat+1))); errs.KindOf(err) != errs.NotSupported {
+		t.Errorf("got %v", err)
+	}
+}
+
+func FuzzExport(f *testing.F) {
+	var seed bytes.Buffer
+	if err := (&export{"t", 7, [][]byte{{1}, nil}}).write(&seed); err != nil {
+		f.Fatal(err)
+	}
+	f.Add(seed.Bytes()[:seed.Len()-sha256.Size])
+	f.Fuzz(func(t *testing.T, body []byte) {
+		if x, err := decodeExport(sealed(body)); err == nil && (len(x.shards) == 0 || len(x.shards) > MaxShards) {
+			t.Fatalf("an export has %d shards", len(x.shards))
+		}
+	})
+}

@@ -1,0 +1,118 @@
+package object
+
+import (
+	"slices"
+	"sync/atomic"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/streams"
+	"dfs/internal/streams/client"
+	"dfs/internal/streams/session"
+)
+
+// hangTicks is the number of looks within Options.HangTimeout. A watcher counts them instead of
+// reading the clock, so that a pause of its own program makes it accuse nobody.
+const hangTicks = 5
+
+// A pulse shows whether a replica advances while it runs, or waits for, the application's code.
+type pulse struct {
+	beats  atomic.Uint64
+	inside atomic.Bool
+}
+
+func (p *pulse) enter() {
+	p.beats.Add(1)
+	p.inside.Store(true)
+}
+
+func (p *pulse) exit() { p.inside.Store(false) }
+
+// watchReplicas takes this host out of the roster while one of its replicas is stuck in the application's
+// code, so that the shard map replaces it (OB12).
+func (o *Object) watchReplicas() {
+	beats, still := make([]uint64, len(o.shards)), make([]int, len(o.shards))
+	for o.sched.Sleep(o.ctx, o.options.HangTimeout/hangTicks) == nil {
+		var stuck []*Shard
+		for i, s := range o.shards {
+			r := s.replica.Load()
+			if r == nil {
+				continue
+			}
+			if still[i]++; !r.pulse.inside.Load() || r.pulse.beats.Load() != beats[i] {
+				beats[i], still[i] = r.pulse.beats.Load(), 0
+			}
+			hung := still[i] >= hangTicks
+			if hung {
+				stuck = append(stuck, s)
+			}
+			if r.hung.Swap(hung) != hung {
+				r.log.Warn("the replica hangs in a method, or has recovered", "hangs", hung)
+				r.publish(func() {})
+			}
+		}
+		if o.hung.Swap(len(stuck) > 0) != (len(stuck) > 0) {
+			o.notify()
+		}
+		if len(stuck) == 0 {
+			continue
+		}
+		if s, err := o.node.client.Session(o.ctx); err == nil {
+			o.evict(s, s.Self(), stuck)
+		}
+	}
+}
+
+// watchPeers evicts the hosts whose program does not answer although their node does (OB12).
+func (o *Object) watchPeers() {
+	tick, missed := o.options.HangTimeout/hangTicks, map[streams.MemberID]int{}
+	for pause := tick; o.sched.Sleep(o.ctx, pause) == nil; {
+		s, err := o.node.client.Session(o.ctx)
+		if err != nil {
+			return
+		}
+		before := missed
+		pause, missed = tick, map[streams.MemberID]int{}
+		for _, peer := range o.watched(s.Self()) {
+			if _, err := o.shards[0].call(o.ctx, s, peer, &request{verb: verbPing}, tick); errs.KindOf(err) != errs.WouldBlock {
+				continue
+			}
+			if pause, missed[peer] = 0, before[peer]+1; missed[peer] == hangTicks {
+				o.log.Warn("a host does not answer; replacing it", "host", peer)
+				o.evict(s, peer, o.shards)
+				missed[peer] = 0
+			}
+		}
+	}
+}
+
+// watched returns the next host in the roster, and the members of this host's shards that the roster
+// lacks. So each member has a watcher, at a cost that does not grow with the number of hosts.
+func (o *Object) watched(self streams.MemberID) (peers []streams.MemberID) {
+	v := o.view.Load()
+	if v == nil || !slices.Contains(v.Hosts, self) {
+		return nil
+	}
+	if next := v.Hosts[(slices.Index(v.Hosts, self)+1)%len(v.Hosts)]; next != self {
+		peers = append(peers, next)
+	}
+	for _, s := range o.shards {
+		if r := s.replica.Load(); r != nil {
+			for _, m := range r.currentMembers() {
+				if !slices.Contains(v.Hosts, m.ID) && !slices.Contains(peers, m.ID) {
+					peers = append(peers, m.ID)
+				}
+			}
+		}
+	}
+	return peers
+}
+
+// evict removes a host from some shards and from the roster. It joins again when it notices that. The
+// last ready member of a volatile shard stays, because it has the only state.
+func (o *Object) evict(s session.Session, host streams.MemberID, shards []*Shard) {
+	for _, shard := range shards {
+		op := streams.Op{Code: streams.Leave, Stream: shard.id, Member: host, Ready: o.spec.Volatile}
+		_, _ = client.Submit(o.ctx, o.sched, s, &op, nil) // the watcher tries again
+	}
+	_, _ = client.Submit(o.ctx, o.sched, s, &streams.Op{Code: streams.Leave, Stream: rosterOf(o.name), Member: host}, nil)
+}

@@ -1,0 +1,267 @@
+package replicated_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"dfs/internal/api/control"
+	"dfs/replicated"
+)
+
+// journalWith returns a type for the methods of journals, whose update first passes its line through fn.
+func journalWith(fn func(line string) string) *replicated.Type[journal] {
+	t := replicated.NewType[journal]("journal")
+	replicated.NewQuery(t, "lines", readLines)
+	replicated.NewUpdate(t, "write", func(j *journal, at replicated.Stamp, line string) (int, error) {
+		return writeLine(j, at, fn(line))
+	})
+	return t
+}
+
+// warnings counts the hosts whose line in dfs status has a text.
+func (f *fixture) warnings(text string) (n int) {
+	for _, p := range ok(control.GetStatus(f.ctx, f.cluster.Dir(0))).Programs {
+		for _, c := range p.Copies {
+			if p.Name == f.name && strings.Contains(c.Status, text) {
+				n++
+			}
+		}
+	}
+	return n
+}
+
+// awaitLines waits until the replica on a node answers with the given lines.
+func (f *fixture) awaitLines(s replicated.Shard[journal], node int, want ...string) {
+	eventually(f.ctx, f.T, fmt.Sprint("node ", node, " has ", want), func() bool {
+		got, _ := lines.On(f.ctx, s, f.host(node), none)
+		return slices.Equal(got, want)
+	})
+}
+
+// OB10: the leader differs, and has stored a snapshot. It gets the state of the others, as does a later host.
+func testDivergence(f *fixture) {
+	options := replicated.Options{CheckInterval: 20 * time.Millisecond}
+	odd := f.openAs(journalWith(strings.ToUpper), 0, options)
+	good := f.open(1, options)
+	f.open(2, options)
+	first := stamped(f.ctx, good.Shard(0), "a")
+	save(f, odd.Shard(0))
+	f.awaitLines(good.Shard(0), 0, "a")
+	eventually(f.ctx, f.T, "the status shows it", func() bool { return f.warnings("shard 0 has diverged at") == 1 })
+	eventually(f.ctx, f.T, "a later snapshot is stored", func() bool {
+		return f.volatile || good.Shard(0).Trim(f.ctx, time.Now()) == nil &&
+			errors.Is(errOf(lines.AtVersion(f.ctx, good.Shard(0), first.Version, none)), replicated.ErrGone)
+	})
+	odd.Close()
+	f.open(0, options)
+	f.awaitLines(good.Shard(0), 0, "a")
+}
+
+// OB10: if all replicas differ, they continue with the state of the first, and say so.
+func testNoMajority(f *fixture) {
+	options := replicated.Options{CheckInterval: 20 * time.Millisecond}
+	s := f.open(0, options).Shard(0)
+	for node := 1; node < 3; node++ {
+		f.openAs(journalWith(func(line string) string { return fmt.Sprint(line, node) }), node, options)
+	}
+	ok(write.Call(f.ctx, s, "a"))
+	for node := range 3 {
+		f.awaitLines(s, node, "a")
+	}
+	eventually(f.ctx, f.T, "the status shows it", func() bool { return f.warnings("without a majority") == 3 })
+}
+
+// A tally is not deterministic. It is a Digester, so its first digest is taken from a copy.
+type tally struct{ N int64 }
+
+func (t *tally) Digest(w io.Writer) error { return json.NewEncoder(w).Encode(t.N) }
+
+// OB10: the replicas end up equal even if no copy of the state equals another.
+func testRandomUpdate(f *fixture) {
+	var counter atomic.Int64
+	t := replicated.NewType[tally]("tally")
+	draw := replicated.NewUpdate(t, "draw", func(t *tally, _ replicated.Stamp, _ struct{}) (struct{}, error) {
+		t.N = counter.Add(1)
+		return none, nil
+	})
+	get := replicated.NewQuery(t, "get", func(t *tally, _ struct{}) (int64, error) { return t.N, nil })
+	var s replicated.Shard[tally]
+	for node := range 2 {
+		s = ok(open(f, t, node, replicated.Options{CheckInterval: 100 * time.Millisecond})).Shard(0)
+	}
+	ok(draw.Call(f.ctx, s, none))
+	eventually(f.ctx, f.T, "the replicas are equal", func() bool {
+		other, _ := get.On(f.ctx, s, f.host(1), none)
+		return other == ok(get.On(f.ctx, s, f.host(0), none))
+	})
+}
+
+// A bulky state stands for a large one. Encoding it lasts until the test allows it to end.
+type bulky struct {
+	n    int
+	gate *gate
+}
+
+type gate struct {
+	closed  atomic.Bool
+	entered atomic.Int32
+}
+
+func (b *bulky) Snapshot(w io.Writer) error {
+	if b.gate != nil {
+		for b.gate.entered.Add(1); b.gate.closed.Load(); time.Sleep(time.Millisecond) {
+			if _, err := w.Write(nil); err != nil {
+				return err
+			}
+		}
+	}
+	return json.NewEncoder(w).Encode(b.n)
+}
+
+func (b *bulky) Restore(r io.Reader) error { return json.NewDecoder(r).Decode(&b.n) }
+func (b *bulky) Digest(w io.Writer) error  { return b.Snapshot(w) }
+
+// OB9: updates continue while a snapshot and digests are under way, and these are right afterwards.
+func testSlowEncoding(f *fixture) {
+	g := new(gate)
+	t := replicated.NewType[bulky]("bulky")
+	add := replicated.NewUpdate(t, "add", func(b *bulky, _ replicated.Stamp, n int) (int, error) {
+		b.n, b.gate = b.n+n, g
+		return b.n, nil
+	})
+	options := replicated.Options{CheckInterval: 20 * time.Millisecond, HangTimeout: time.Hour}
+	s, total := ok(open(f, t, 0, options)).Shard(0), 0
+	work := func(entries int32) {
+		for until := g.entered.Load() + entries; g.entered.Load() < until; {
+			total = ok(add.Call(f.ctx, s, 1))
+		}
+	}
+	work(2) // the replica learns that the state is small
+	g.closed.Store(true)
+	defer g.closed.Store(false)
+	var other *replicated.Object[bulky]
+	var saving sync.WaitGroup
+	saving.Go(func() {
+		save(f, s)
+		other = ok(open(f, t, 1, options))
+	})
+	for g.entered.Store(0); g.entered.Load() == 0; {
+		total = ok(add.Call(f.ctx, s, 1))
+	}
+	for range 20 {
+		total = ok(add.Call(f.ctx, s, 1))
+	}
+	g.closed.Store(false)
+	saving.Wait()
+	for _, r := range ok(ok(add.Send(f.ctx, other.Shard(0), 1)).Replies(f.ctx)) {
+		if r.Reply != total+1 {
+			f.Errorf("after %d updates: %+v", total+1, r)
+		}
+	}
+}
+
+func (f *fixture) awaitMembers(s replicated.Shard[journal], want ...replicated.Host) {
+	eventually(f.ctx, f.T, fmt.Sprint("the members are ", want), func() bool {
+		got := ok(s.Members(f.ctx))
+		return len(got) == len(want) && !slices.ContainsFunc(want, func(h replicated.Host) bool { return !slices.Contains(got, h) })
+	})
+}
+
+// OB12: a host that is blocked in an update loses its replica to a spare one, and returns later.
+func testBlockedHost(f *fixture) {
+	var blocked atomic.Int32 // the node
+	blocked.Store(-1)
+	released, release := context.WithCancel(f.ctx)
+	defer release()
+	options := replicated.Options{Replicas: 2, HangTimeout: 500 * time.Millisecond}
+	var hosts []replicated.Host
+	for node := range int32(3) {
+		f.openAs(journalWith(func(line string) string {
+			if blocked.Load() == node {
+				<-released.Done()
+			}
+			return line
+		}), int(node), options)
+		hosts = append(hosts, f.host(int(node)))
+	}
+	caller := ok(replicated.Connect(f.ctx, f.cluster.Dir(0)))
+	defer caller.Close()
+	client := ok(replicated.Open(f.ctx, caller, journals, f.name, replicated.Options{Client: true}))
+	eventually(f.ctx, f.T, "all hosts are there", func() bool { return len(client.View().Hosts) == 3 })
+	s, placed := client.Shard(0), client.View().Shards[0]
+	f.awaitMembers(s, placed...)
+	node := slices.Index(hosts, placed[0])
+	blocked.Store(int32(node))
+	ok(ok(write.Send(f.ctx, s, "a")).Replies(f.ctx))
+	f.awaitMembers(s, slices.Delete(hosts, node, node+1)...)
+	ok(write.Call(f.ctx, s, "b"))
+	release()
+	f.awaitLines(s, node, "a", "b")
+}
+
+// OB12: a query that never returns keeps the updates of its replica waiting, so the host is replaced.
+func testBlockedQuery(f *fixture) {
+	entered, release := make(chan struct{}), make(chan struct{})
+	defer close(release)
+	t, options := replicated.NewType[journal]("journal"), replicated.Options{HangTimeout: 500 * time.Millisecond}
+	write := replicated.NewUpdate(t, "write", writeLine)
+	block := replicated.NewQuery(t, "block", func(*journal, struct{}) (struct{}, error) {
+		close(entered)
+		<-release
+		return none, nil
+	})
+	s := f.openAs(t, 0, options).Shard(0)
+	other := f.open(1, options).Shard(0)
+	go func() { _, _ = block.Call(f.ctx, s, none) }()
+	<-entered
+	ok(write.Call(f.ctx, s, "a")) // gets its reply from the other host
+	f.awaitMembers(other, f.host(1))
+}
+
+// hostEnv makes the test binary a host. It holds a data directory and the name of an object.
+const hostEnv = "REPLICATED_TEST_HOST"
+
+func TestMain(m *testing.M) {
+	dir, name, isHost := strings.Cut(os.Getenv(hostEnv), "\n")
+	if !isHost {
+		os.Exit(m.Run())
+	}
+	ctx := context.Background()
+	ok(replicated.Open(ctx, ok(replicated.Connect(ctx, dir)), journals, name, replicated.Options{}))
+	ok(io.Copy(io.Discard, os.Stdin)) // until the test ends
+}
+
+// OB12: the only replica is in a stopped process. Another host takes over, and the first returns later.
+func testStoppedHost(f *fixture) {
+	options := replicated.Options{Replicas: 1, HangTimeout: 500 * time.Millisecond}
+	f.open(0, options).Close()
+	cmd := exec.CommandContext(f.ctx, os.Args[0])
+	cmd.Env, cmd.Stderr = append(os.Environ(), hostEnv+"="+f.cluster.Dir(0)+"\n"+f.name), os.Stderr
+	defer ok(cmd.StdinPipe()).Close()
+	check(cmd.Start())
+	defer func() { _ = errors.Join(cmd.Process.Kill(), cmd.Wait()) }()
+	client := f.open(1, replicated.Options{Client: true})
+	ok(write.Call(f.ctx, client.Shard(0), "a"))
+	stopped := ok(client.Shard(0).Members(f.ctx))[0]
+	check(cmd.Process.Signal(syscall.SIGSTOP))
+	f.open(0, options) // the shard map prefers the earlier host of a node
+	f.awaitMembers(client.Shard(0), f.host(0))
+	if n := ok(write.Call(f.ctx, client.Shard(0), "b")); n != 2 {
+		f.Errorf("the new host has %d lines", n)
+	}
+	eventually(f.ctx, f.T, "the host is out", func() bool { return !slices.Contains(client.View().Hosts, stopped) })
+	check(cmd.Process.Signal(syscall.SIGCONT))
+	eventually(f.ctx, f.T, "the host is back", func() bool { return slices.Contains(client.View().Hosts, stopped) })
+}

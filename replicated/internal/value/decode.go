@@ -1,0 +1,216 @@
+package value
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"math"
+	"reflect"
+	"sort"
+
+	"dfs/internal/leaf/codec"
+)
+
+// ErrUnknownField says that the data sets a field which the type lacks.
+var ErrUnknownField = errors.New("this program lacks the field")
+
+type decoder struct {
+	codec.Decoder
+	mode  mode
+	depth int
+	refs  []reflect.Value // by the index of tagRef; not valid if it was skipped
+	later []pending       // without a plan if it is to be skipped
+}
+
+// DecodeArg decodes a message into the zero value to which ptr points. It copies what it keeps, and
+// fails with ErrUnknownField rather than drop a field.
+func (p *Plan) DecodeArg(b []byte, ptr any) error { return p.decode(b, ptr, message) }
+
+// DecodeReply is like DecodeArg, but skips unknown fields, so that old callers can use new hosts.
+func (p *Plan) DecodeReply(b []byte, ptr any) error { return p.decode(b, ptr, reply) }
+
+// DecodeState is like DecodeArg, for the output of WriteState.
+func (p *Plan) DecodeState(b []byte, ptr any) error { return p.decode(b, ptr, state) }
+
+func (p *Plan) decode(b []byte, ptr any, m mode) (err error) {
+	defer catch(&err)
+	d := decoder{Decoder: codec.NewDecoder(b), mode: m}
+	d.value(p, reflect.ValueOf(ptr).Elem(), d.Byte())
+	for i := 0; i < len(d.later); i++ {
+		if next := d.later[i]; next.plan == nil {
+			d.skip()
+		} else {
+			d.value(next.plan, next.value, d.Byte())
+		}
+	}
+	if !d.Done() {
+		fail("malformed value of type %v", p.typ)
+	}
+	return nil
+}
+
+func (d *decoder) descend() {
+	if d.depth++; d.depth > 2*maxDepth {
+		fail("the value is nested too deeply")
+	}
+}
+
+func mismatch(p *Plan) { fail("the encoded value does not fit the type %v", p.typ) }
+
+// value decodes what follows tag into v, which is zero.
+func (d *decoder) value(p *Plan, v reflect.Value, tag byte) {
+	switch d.descend(); {
+	case tag == tagZero:
+	case tag == tagRef:
+		id := d.Uvarint()
+		if id >= uint64(len(d.refs)) || !d.refs[id].IsValid() || !d.refs[id].Type().AssignableTo(p.typ) {
+			mismatch(p)
+		}
+		v.Set(d.refs[id])
+	case p.kind == reflect.Pointer:
+		d.pointer(p, v, tag)
+	case tag == tagPointer: // the writer's type has a pointer here
+		d.refs = append(d.refs, reflect.Value{})
+		d.value(p, v, d.Byte())
+	case p.kind == reflect.Slice || p.kind == reflect.Array || p.kind == reflect.Map:
+		d.collection(p, v, tag)
+	case p.kind == reflect.Struct && tag == tagStruct:
+		d.structure(p, v)
+	case p.kind == kindTime && tag == tagTime:
+		v.Set(reflect.ValueOf(d.time()).Convert(p.typ))
+	case p.kind == kindSelf && tag == tagBytes:
+		check(p.unmarshal(v.Addr().Interface(), bytes.Clone(d.Bytes(d.Len()))))
+	case p.kind == reflect.String && tag == tagBytes:
+		v.SetString(d.String(d.Len()))
+	case p.kind == reflect.Bool && tag == tagTrue:
+		v.SetBool(true)
+	case p.kind == kindSelf || !d.number(v, tag):
+		mismatch(p)
+	}
+	d.depth--
+}
+
+// number decodes a number, and reports whether v holds it exactly.
+func (d *decoder) number(v reflect.Value, tag byte) bool {
+	switch {
+	case tag == tagInt && v.CanInt():
+		n := d.Varint()
+		v.SetInt(n)
+		return v.Int() == n
+	case tag == tagInt && v.CanUint():
+		n := d.Varint()
+		v.SetUint(uint64(n))
+		return n >= 0 && v.Uint() == uint64(n)
+	case tag == tagUint && v.CanUint():
+		n := d.Uvarint()
+		v.SetUint(n)
+		return v.Uint() == n
+	case tag == tagUint && v.CanInt():
+		n := int64(d.Uvarint())
+		v.SetInt(n)
+		return n >= 0 && v.Int() == n
+	case tag == tagFloat && v.CanFloat() && d.Len() >= 8:
+		f := math.Float64frombits(binary.LittleEndian.Uint64(d.Take(8)))
+		v.SetFloat(f)
+		return v.Float() == f || math.IsNaN(f)
+	}
+	return false
+}
+
+func (d *decoder) pointer(p *Plan, v reflect.Value, tag byte) {
+	target := reflect.New(p.elem.typ)
+	v.Set(target)
+	switch tag {
+	case tagLater:
+		d.refs, d.later = append(d.refs, target), append(d.later, pending{p.elem, target.Elem()})
+	case tagPointer:
+		d.refs = append(d.refs, target)
+		d.value(p.elem, target.Elem(), d.Byte())
+	default: // the writer's type has no pointer here
+		d.value(p.elem, target.Elem(), tag)
+	}
+}
+
+func (d *decoder) collection(p *Plan, v reflect.Value, tag byte) {
+	shared := tag == tagShared
+	if shared {
+		tag = d.Byte()
+	}
+	n, made := d.Count(d.Len()), v
+	switch listed := tag == tagList || tag == tagBytes && p.isBytes(); {
+	case p.kind == reflect.Map && tag == tagMap:
+		made = reflect.MakeMapWithSize(p.typ, n)
+	case p.kind == reflect.Slice && listed:
+		made = reflect.MakeSlice(p.typ, n, n)
+	case p.kind != reflect.Array || !listed || n > v.Len():
+		mismatch(p)
+	}
+	if v.Set(made); shared {
+		d.refs = append(d.refs, made)
+	}
+	switch tag {
+	case tagBytes:
+		copy(v.Bytes(), d.Take(n))
+	case tagList:
+		for i := range n {
+			d.value(p.elem, v.Index(i), d.Byte())
+		}
+	case tagMap:
+		key, elem := reflect.New(p.key.typ).Elem(), reflect.New(p.elem.typ).Elem()
+		for range n {
+			d.value(p.key, key, d.Byte())
+			d.value(p.elem, elem, d.Byte())
+			v.SetMapIndex(key, elem)
+			key.SetZero()
+			elem.SetZero()
+		}
+	}
+}
+
+func (d *decoder) structure(p *Plan, v reflect.Value) {
+	for name := d.Bytes(d.Len()); len(name) > 0; name = d.Bytes(d.Len()) {
+		i := sort.Search(len(p.fields), func(i int) bool { return p.fields[i].name >= string(name) })
+		switch {
+		case i < len(p.fields) && p.fields[i].name == string(name):
+			d.value(p.fields[i].plan, v.FieldByIndex(p.fields[i].index), d.Byte())
+		case d.mode == reply:
+			d.skip()
+		default:
+			fail("%w %s in %v", ErrUnknownField, name, p.typ)
+		}
+	}
+}
+
+// skip passes over a value of a message.
+func (d *decoder) skip() {
+	d.descend()
+	switch tag := d.Byte(); tag {
+	case tagZero, tagTrue:
+	case tagInt, tagUint, tagRef:
+		d.Uvarint()
+	case tagFloat:
+		d.Take(8)
+	case tagBytes:
+		d.Bytes(d.Len())
+	case tagList, tagMap:
+		for range d.Count(d.Len()) {
+			if d.skip(); tag == tagMap {
+				d.skip()
+			}
+		}
+	case tagStruct:
+		for len(d.Bytes(d.Len())) > 0 {
+			d.skip()
+		}
+	case tagTime:
+		d.time()
+	case tagPointer:
+		d.refs = append(d.refs, reflect.Value{})
+		d.skip()
+	case tagLater:
+		d.refs, d.later = append(d.refs, reflect.Value{}), append(d.later, pending{})
+	default:
+		d.Require(false)
+	}
+	d.depth--
+}

@@ -1,0 +1,280 @@
+package value
+
+import (
+	"cmp"
+	"encoding"
+	"fmt"
+	"math/big"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	tagZero byte = iota
+	tagTrue
+	tagInt
+	tagUint
+	tagFloat
+	tagBytes
+	tagList
+	tagMap
+	tagStruct
+	tagTime
+	tagPointer
+	tagLater
+	tagShared
+	tagRef
+)
+
+const (
+	laterDepth = 500    // the nesting from which pointers are encoded with tagLater
+	maxDepth   = 50_000 // keeps the stack far below its limit
+)
+
+// A Plan says how the values of one type are encoded. It is safe for concurrent use.
+type Plan struct {
+	typ       reflect.Type
+	kind      reflect.Kind // of typ, or kindTime or kindSelf
+	key, elem *Plan
+	fields    []field // sorted by name
+
+	// These are set for kindSelf, and take a pointer.
+	marshal   func(p any) ([]byte, error)
+	unmarshal func(p any, b []byte) error
+}
+
+const (
+	kindTime = reflect.UnsafePointer + 1 + iota
+	kindSelf // the type encodes itself
+)
+
+type field struct {
+	name  string
+	index []int
+	plan  *Plan
+}
+
+type binaryValue interface {
+	encoding.BinaryMarshaler
+	encoding.BinaryUnmarshaler
+}
+
+type cborValue interface {
+	MarshalCBOR() ([]byte, error)
+	UnmarshalCBOR([]byte) error
+}
+
+var timeType = reflect.TypeFor[time.Time]()
+
+// NewPlan returns the plan for t. It fails if a part of a value would be lost.
+func NewPlan(t reflect.Type) (*Plan, error) { return planner{}.plan(t, t.String()) }
+
+// A planner holds the plans that it has begun, because types may be recursive.
+type planner map[reflect.Type]*Plan
+
+// plan returns the plan for t. path names the value in an error.
+func (pl planner) plan(t reflect.Type, path string) (p *Plan, err error) {
+	if p = pl[t]; p != nil {
+		return p, nil
+	}
+	p = shallowPlan(t)
+	pl[t] = p
+	switch p.kind {
+	case reflect.Interface, reflect.Func, reflect.Chan, reflect.Complex64, reflect.Complex128, reflect.Uintptr,
+		reflect.UnsafePointer:
+		err = fmt.Errorf("%s has the type %v, which cannot be encoded", path, t)
+	case reflect.Map:
+		if p.key, err = pl.plan(t.Key(), path+"[key]"); err != nil {
+			return nil, err
+		}
+		if hasPointer(t.Key()) {
+			return nil, fmt.Errorf("%s has pointers in its keys, which have no order; use IDs", path)
+		}
+		fallthrough
+	case reflect.Pointer, reflect.Slice, reflect.Array:
+		p.elem, err = pl.plan(t.Elem(), path)
+	case reflect.Struct:
+		err = pl.addFields(p, t, nil, path)
+		slices.SortFunc(p.fields, func(a, b field) int { return cmp.Compare(a.name, b.name) })
+	}
+	return p, err
+}
+
+// shallowPlan returns the plan for t without those of its parts.
+func shallowPlan(t reflect.Type) *Plan {
+	p := &Plan{typ: t, kind: kindSelf}
+	switch pointer := reflect.PointerTo(t); {
+	case t.Kind() == reflect.Struct && t.ConvertibleTo(timeType):
+		p.kind = kindTime
+	case inheritsEncoding(t):
+		p.kind = reflect.Struct
+	case t == reflect.TypeFor[big.Int]():
+		p.marshal = func(p any) ([]byte, error) { return p.(*big.Int).GobEncode() }
+		p.unmarshal = func(p any, b []byte) error { return p.(*big.Int).GobDecode(b) }
+	case pointer.Implements(reflect.TypeFor[binaryValue]()):
+		p.marshal = func(p any) ([]byte, error) { return p.(binaryValue).MarshalBinary() }
+		p.unmarshal = func(p any, b []byte) error { return p.(binaryValue).UnmarshalBinary(b) }
+	case pointer.Implements(reflect.TypeFor[cborValue]()):
+		p.marshal = func(p any) ([]byte, error) { return p.(cborValue).MarshalCBOR() }
+		p.unmarshal = func(p any, b []byte) error { return p.(cborValue).UnmarshalCBOR(b) }
+	default:
+		p.kind = t.Kind()
+	}
+	return p
+}
+
+// inheritsEncoding reports whether t embeds a type such as time.Time, whose methods would encode only
+// that field.
+func inheritsEncoding(t reflect.Type) bool {
+	if t.Kind() != reflect.Struct {
+		return false
+	}
+	for f := range t.Fields() {
+		if f.Type.Kind() != reflect.Pointer {
+			f.Type = reflect.PointerTo(f.Type)
+		}
+		encodes := f.Type.Implements(reflect.TypeFor[binaryValue]()) || f.Type.Implements(reflect.TypeFor[cborValue]())
+		if f.Anonymous && encodes && (f.IsExported() || t.NumField() > 1) {
+			return true
+		}
+	}
+	return false
+}
+
+func hasPointer(key reflect.Type) bool {
+	switch shallowPlan(key).kind {
+	case reflect.Pointer:
+		return true
+	case reflect.Array:
+		return hasPointer(key.Elem())
+	case reflect.Struct:
+		for f := range key.Fields() {
+			if name, _ := nameOf(f); name != "" && hasPointer(f.Type) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// nameOf returns the encoded name of a field, or "" if it is left out.
+func nameOf(f reflect.StructField) (name string, tagged bool) {
+	name, _, _ = strings.Cut(f.Tag.Get("cbor"), ",")
+	if name == "-" || f.Name == "_" {
+		return "", true
+	}
+	return cmp.Or(name, f.Name), name != ""
+}
+
+// addFields adds the fields of t to p. t is the type of p, or is embedded in it at index.
+func (pl planner) addFields(p *Plan, t reflect.Type, index []int, path string) (err error) {
+	for f := range t.Fields() {
+		name, tagged := nameOf(f)
+		added, here := field{name: name, index: slices.Concat(index, f.Index)}, path+"."+f.Name
+		switch {
+		case name == "":
+		case f.Anonymous && !tagged && shallowPlan(f.Type).kind == reflect.Struct:
+			err = pl.addFields(p, f.Type, added.index, here)
+		case !f.IsExported():
+			err = fmt.Errorf("%s is not exported and would be lost; export it, or tag it `cbor:\"-\"`", here)
+		case slices.ContainsFunc(p.fields, func(other field) bool { return other.name == name }):
+			err = fmt.Errorf("%s and another field have the same name, so one would be lost; give it a cbor tag", here)
+		default:
+			added.plan, err = pl.plan(f.Type, here)
+			p.fields = append(p.fields, added)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// isBytes reports whether p is for a slice or an array of plain bytes.
+func (p *Plan) isBytes() bool {
+	return (p.kind == reflect.Slice || p.kind == reflect.Array) && p.elem.kind == reflect.Uint8
+}
+
+// Fields returns the encoded names of the fields of all structs within the type, sorted. p may be nil.
+func (p *Plan) Fields() (names []string) {
+	seen := map[*Plan]bool{nil: true}
+	var visit func(p *Plan)
+	visit = func(p *Plan) {
+		if seen[p] {
+			return
+		}
+		seen[p] = true
+		visit(p.key)
+		visit(p.elem)
+		for _, f := range p.fields {
+			names = append(names, f.name)
+			visit(f.plan)
+		}
+	}
+	visit(p)
+	slices.Sort(names)
+	return names
+}
+
+// Shape names the fields of a struct v that are not zero, and the fields of the structs within their
+// types, as far as v's package declares those. It needs no plan, and includes unexported fields. If all
+// is set, it includes the zero fields too.
+func Shape(v reflect.Value, all bool) (names []string) {
+	seen := map[reflect.Type]bool{}
+	var visit func(t reflect.Type, part reflect.Value)
+	visit = func(t reflect.Type, part reflect.Value) {
+		if seen[t] || t.PkgPath() != "" && t.PkgPath() != v.Type().PkgPath() {
+			return
+		}
+		switch seen[t] = true; t.Kind() {
+		case reflect.Map:
+			visit(t.Key(), reflect.Value{})
+			fallthrough
+		case reflect.Pointer, reflect.Slice, reflect.Array:
+			visit(t.Elem(), reflect.Value{})
+		case reflect.Struct:
+			for f := range t.Fields() {
+				var inner reflect.Value
+				if part.IsValid() {
+					inner = part.FieldByIndex(f.Index)
+				}
+				// A lock is not zero only while it is held, and reading it would be a race.
+				name, _ := nameOf(f)
+				if name == "" || strings.HasPrefix(f.Type.PkgPath(), "sync") || !all && inner.IsValid() && inner.IsZero() {
+					continue
+				}
+				if !f.Anonymous {
+					names = append(names, name)
+				}
+				visit(f.Type, reflect.Value{})
+			}
+		}
+	}
+	visit(v.Type(), v)
+	slices.Sort(names)
+	return names
+}
+
+// A failure is the value of the panic with which an encoder or a decoder gives up.
+type failure struct{ err error }
+
+func fail(format string, args ...any) { panic(failure{fmt.Errorf(format, args...)}) }
+
+func check(err error) {
+	if err != nil {
+		panic(failure{err})
+	}
+}
+
+// catch, when deferred, turns a failure into an error.
+func catch(err *error) {
+	switch value := recover().(type) {
+	case nil:
+	case failure:
+		*err = value.err
+	default:
+		panic(value)
+	}
+}

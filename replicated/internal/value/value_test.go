@@ -1,0 +1,246 @@
+package value
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"math"
+	"math/big"
+	"net/netip"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+	_ "time/tzdata"
+)
+
+func must[V any](v V, err error) V {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func planOf[V any]() *Plan { return must(NewPlan(reflect.TypeFor[V]())) }
+
+func encodeState[V any](v *V) ([]byte, error) {
+	var buf bytes.Buffer
+	err := planOf[*V]().WriteState(&buf, v)
+	return buf.Bytes(), err
+}
+
+func digestOf[V any](v *V) string {
+	var buf strings.Builder
+	must(0, planOf[*V]().WriteDigest(&buf, v))
+	return buf.String()
+}
+
+// restored returns a state after a snapshot, which must not change its digest.
+func restored[V any](t *testing.T, v *V) (got *V) {
+	t.Helper()
+	encoded := must(encodeState(v))
+	must(0, planOf[*V]().DecodeState(encoded, &got))
+	if clear(encoded); digestOf(got) != digestOf(v) {
+		t.Errorf("%T has another digest after a snapshot", v)
+	}
+	return got
+}
+
+// sent returns a value as a program with the type R receives it.
+func sent[R, V any](v V) (got R, err error) {
+	err = planOf[R]().DecodeArg(must(planOf[V]().AppendMessage(nil, &v)), &got)
+	return got, err
+}
+
+type awkward struct {
+	Text         string
+	Nil, Empty   map[string]int `json:"-"`
+	None, Bytes  []byte         `cbor:",omitempty"`
+	ByPair       map[[2]int]string
+	Times        []time.Time
+	Inf          float64
+	Small        float32
+	Max          uint64
+	Min          int64
+	Address      netip.Addr
+	Big          *big.Int
+	Next         *awkward
+	ToNil        **int
+	Long         []int
+	Hash         [4]byte
+	cache        int `cbor:"-"`
+	embeddedPart     // its exported fields count
+	time.Time
+}
+
+type embeddedPart struct{ Inner bool }
+
+func sample(long int) awkward {
+	return awkward{
+		Text: "\xff is no UTF-8", Empty: map[string]int{}, Bytes: []byte{}, ByPair: map[[2]int]string{{1, 2}: "x", {}: ""},
+		Times: []time.Time{{}, time.Unix(1e9, 123456789).UTC(), time.Date(-5, 1, 1, 0, 0, 0, 1, time.UTC), time.Unix(1<<40, 0).UTC()},
+		Inf:   math.Inf(-1), Small: 0.1, Max: math.MaxUint64, Min: math.MinInt64, Address: netip.MustParseAddr("::1"),
+		Big: big.NewInt(-7), Next: &awkward{cache: 0}, ToNil: new(*int), Long: make([]int, long), Hash: [4]byte{3: 1},
+		embeddedPart: embeddedPart{true}, Time: time.Unix(5, 0).UTC(),
+	}
+}
+
+func TestValuesSurvive(t *testing.T) {
+	v := sample(200_000)
+	if got := restored(t, &v); !reflect.DeepEqual(*got, v) {
+		t.Errorf("the state has become %#.300v", got)
+	}
+	if got := must(sent[awkward](v)); !reflect.DeepEqual(got, v) {
+		t.Errorf("the argument has become %#.300v", got)
+	}
+	floats := struct{ Zero, NaN float64 }{math.Copysign(0, -1), math.Float64frombits(0x7ff8000000000123)}
+	if got := restored(t, &floats); !math.Signbit(got.Zero) || math.Float64bits(got.NaN) != math.Float64bits(floats.NaN) {
+		t.Errorf("the floats have become %v", got)
+	}
+}
+
+func TestZones(t *testing.T) {
+	berlin := must(time.LoadLocation("Europe/Berlin"))
+	winter := time.Date(2027, 1, 15, 9, 0, 0, 1, berlin)
+	for _, at := range []time.Time{winter, winter.Local(), winter.In(time.FixedZone("odd", 3601)), time.Time{}.In(berlin)} {
+		got := *restored(t, &at)
+		if got.AddDate(0, 6, 0).String() != at.AddDate(0, 6, 0).String() || got.Location().String() != at.Location().String() {
+			t.Errorf("the state %v has become %v", at, got)
+		}
+		type wrapped struct{ time.Time }
+		arg := must(sent[map[wrapped]*time.Time](map[wrapped]*time.Time{{at}: &at}))
+		for key, value := range *restored(t, &arg) {
+			_, end := value.ZoneBounds()
+			if key.Time != *value || arg[key] == nil || value.String() != at.String() || !end.IsZero() || value.Location() == time.Local {
+				t.Errorf("the argument %v has become %v and %v, in %v", at, key, value, value.Location())
+			}
+		}
+	}
+	if _, err := encodeState(&map[time.Time]int{winter: 1}); err == nil {
+		t.Error("a key that no lookup would find was accepted")
+	}
+}
+
+type link struct{ Prev, Next *link }
+
+func TestSharingSurvives(t *testing.T) {
+	type graph struct {
+		Root   *graph
+		ByName map[string]*link
+		Same   map[string]*link
+		A, B   []int
+	}
+	g := &graph{ByName: map[string]*link{"first": {}}, A: []int{1}}
+	last := g.ByName["first"]
+	for range 2 * maxDepth {
+		last.Next = &link{Prev: last}
+		last = last.Next
+	}
+	g.Root, g.Same, g.B, g.ByName["last"] = g, g.ByName, g.A, last
+	got := restored(t, g)
+	got.A[0], got.Same["new"] = 2, nil
+	for last = got.ByName["first"]; last.Next != nil && last.Next.Prev == last; {
+		last = last.Next
+	}
+	if got.Root != got || got.B[0] != 2 || len(got.ByName) != 3 || last != got.ByName["last"] {
+		t.Error("parts that shared memory have become copies")
+	}
+}
+
+func TestOverlapIsRefused(t *testing.T) {
+	type parts struct {
+		Before    *int
+		All, Some []int
+		N         int
+	}
+	all, self := []int{1, 2, 3}, &parts{}
+	self.Before = &self.N
+	for _, p := range []*parts{{Before: &all[1], All: all}, {All: all, Some: all[:1]}, self} {
+		if _, err := encodeState(p); err == nil || planOf[*parts]().WriteDigest(io.Discard, p) == nil {
+			t.Errorf("%+v was accepted", p)
+		}
+	}
+	restored(t, &parts{All: all[:1], Some: all[1:]})
+	type loop []loop
+	l := make(loop, 1)
+	l[0] = l
+	if _, err := planOf[loop]().AppendMessage(nil, &l); err == nil {
+		t.Error("an argument that contains itself was accepted")
+	}
+}
+
+func TestReleases(t *testing.T) {
+	type old struct{ N int8 }
+	type newer struct {
+		N     int
+		Added awkward
+	}
+	if digestOf(&old{1}) != digestOf(&newer{N: 1}) || must(sent[*old](newer{N: 1})).N != 1 || must(sent[newer](&old{1})).N != 1 {
+		t.Error("a field that is not set makes a difference")
+	}
+	v := []newer{{1, sample(3)}, {N: 2}}
+	if _, err := sent[[]old](v); !errors.Is(err, ErrUnknownField) {
+		t.Errorf("an argument with a new field: %v", err)
+	}
+	if _, err := sent[old](newer{N: 300}); err == nil {
+		t.Error("a number was cut off")
+	}
+	var got []old
+	err := planOf[[]old]().DecodeReply(must(planOf[[]newer]().AppendMessage(nil, &v)), &got)
+	if err != nil || !slices.Equal(got, []old{{1}, {2}}) {
+		t.Errorf("a reply with a new field: %v, %v", got, err)
+	}
+}
+
+func TestShape(t *testing.T) {
+	type item struct{ price int }
+	type private struct {
+		mu    sync.Mutex
+		items map[string]*item
+		unset int
+		cache int `cbor:"-"`
+	}
+	v := &private{items: map[string]*item{"a": {price: 1}}, unset: 0, cache: 1}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if got := Shape(reflect.ValueOf(v).Elem(), false); !slices.Equal(got, []string{"items", "price"}) {
+		t.Errorf("got %v", got)
+	}
+}
+
+func TestLossyTypesAreRejected(t *testing.T) {
+	type private struct{ n int }
+	for want, v := range map[string]any{
+		"private.n is not exported": private{n: 1},
+		"[key].n is not exported":   map[private]int{},
+		".Values has the type":      struct{ Values []any }{},
+		"has the type func()":       new(func()),
+		"pointers in its keys":      map[[1]*int]int{},
+		"have the same name": struct {
+			embeddedPart
+			Inner int
+		}{},
+	} {
+		if _, err := NewPlan(reflect.TypeOf(v)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want an error with %q", err, want)
+		}
+	}
+}
+
+func FuzzDecode(f *testing.F) {
+	v, p := sample(3), planOf[*awkward]()
+	f.Add(must(encodeState(&v)))
+	f.Add(must(p.AppendMessage(nil, new(&v))))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		_ = p.DecodeReply(b, new(*awkward))
+		var state *awkward
+		if p.DecodeState(b, &state) != nil {
+			return
+		}
+		if again, err := encodeState(state); err == nil && p.DecodeState(again, new(*awkward)) != nil {
+			t.Fatal("a decoded state does not survive a snapshot")
+		}
+	})
+}

@@ -1,0 +1,156 @@
+package replicated_test
+
+import (
+	"encoding/json"
+	"io"
+	"strings"
+	"time"
+
+	"dfs/replicated"
+)
+
+// Two releases of a state and an argument.
+type (
+	plain struct{ N int }
+	noted struct {
+		N    int
+		Note string
+	}
+)
+
+var (
+	plains   = replicated.NewType[plain]("notes")
+	addPlain = replicated.NewUpdate(plains, "add", func(s *plain, _ replicated.Stamp, arg plain) (plain, error) {
+		s.N += arg.N
+		return *s, nil
+	})
+	getPlain = replicated.NewQuery(plains, "get", func(s *plain, _ plain) (plain, error) { return *s, nil })
+
+	notes    = replicated.NewType[noted]("notes")
+	addNoted = replicated.NewUpdate(notes, "add", func(s *noted, _ replicated.Stamp, arg noted) (noted, error) {
+		if s.N, s.Note = s.N+arg.N, s.Note+arg.Note; arg.N < 0 { // against the rules, an old update has a new effect
+			s.Note = "negative"
+		}
+		return *s, nil
+	})
+	getNoted = replicated.NewQuery(notes, "get", func(s *noted, _ noted) (noted, error) { return *s, nil })
+)
+
+// save makes the next host load a snapshot. That of a volatile shard always does.
+func save[T any](f *fixture, s replicated.Shard[T]) {
+	if !f.volatile {
+		check(s.Snapshot(f.ctx))
+	}
+}
+
+// OB11: an old release can return until a new field is set. Afterwards it can only call the object.
+func testRollback(f *fixture) {
+	s := ok(open(f, notes, 0, replicated.Options{})).Shard(0)
+	ok(addNoted.Call(f.ctx, s, noted{N: 1}))
+	save(f, s)
+	ok(open(f, plains, 1, replicated.Options{})).Close()
+	ok(addNoted.Call(f.ctx, s, noted{Note: "kept"}))
+	wantError(f.T, "from the log", errOf(open(f, plains, 1, replicated.Options{})), replicated.ErrUnknownMethod)
+	save(f, s)
+	err := errOf(open(f, plains, 1, replicated.Options{}))
+	if wantError(f.T, "from a snapshot", err, replicated.ErrUnknownMethod); err != nil && !strings.Contains(err.Error(), "Note") {
+		f.Errorf("the error does not name the field: %v", err)
+	}
+	client := ok(open(f, plains, 1, replicated.Options{Client: true})).Shard(0)
+	if ok(addPlain.Call(f.ctx, client, plain{1})).N != 2 || ok(getPlain.Call(f.ctx, client, plain{})).N != 2 {
+		f.Error("an old client has a wrong reply")
+	}
+	if got := ok(getNoted.Call(f.ctx, s, noted{})); got != (noted{2, "kept"}) {
+		f.Errorf("the state is %v", got)
+	}
+}
+
+// A document is a Snapshotter whose Restore ignores the fields that it lacks.
+type document[V any] struct{ body V }
+
+func (d *document[V]) Snapshot(w io.Writer) error { return json.NewEncoder(w).Encode(d.body) }
+func (d *document[V]) Restore(r io.Reader) error  { return json.NewDecoder(r).Decode(&d.body) }
+
+func documents[V any](version uint32) (*replicated.Type[document[V]], *replicated.Update[document[V], V, bool]) {
+	t := replicated.NewType[document[V]]("document").WithVersion(version)
+	return t, replicated.NewUpdate(t, "set", func(d *document[V], _ replicated.Stamp, v V) (bool, error) {
+		d.body = v
+		return true, nil
+	})
+}
+
+// OB11
+func testSnapshotterRollback(f *fixture) {
+	newer, set := documents[noted](1)
+	s := ok(open(f, newer, 0, replicated.Options{})).Shard(0)
+	ok(set.Call(f.ctx, s, noted{1, "kept"}))
+	save(f, s)
+	smaller, _ := documents[plain](1)
+	wantError(f.T, "fewer fields", errOf(open(f, smaller, 1, replicated.Options{})), replicated.ErrUnknownMethod)
+	earlier, _ := documents[noted](0)
+	wantError(f.T, "earlier version", errOf(open(f, earlier, 1, replicated.Options{})), replicated.ErrUnknownMethod)
+	onPurpose, _ := documents[plain](2)
+	ok(open(f, onPurpose, 1, replicated.Options{}))
+}
+
+// OB2, OB11: a running old host gets no argument of which it would drop a part.
+func testNewField(f *fixture) {
+	old, s := ok(open(f, plains, 0, replicated.Options{})), ok(open(f, notes, 1, replicated.Options{})).Shard(0)
+	wantError(f.T, "update", errOf(addNoted.Call(f.ctx, s, noted{Note: "a"})), replicated.ErrUnknownMethod)
+	wantError(f.T, "query", errOf(getNoted.On(f.ctx, s, f.host(0), noted{Note: "a"})), replicated.ErrUnknownMethod)
+	ok(addNoted.Call(f.ctx, s, noted{N: 1}))
+	if got := ok(getNoted.On(f.ctx, s, f.host(0), noted{})); got != (noted{N: 1}) {
+		f.Errorf("the old host has %v", got)
+	}
+	old.Close()
+	ok(addNoted.Call(f.ctx, s, noted{Note: "a"}))
+}
+
+// OB11: old hosts whose state lacks a value neither outvote a new one nor store a snapshot.
+func testOutdatedHost(f *fixture) {
+	options := replicated.Options{CheckInterval: 20 * time.Millisecond}
+	obj := ok(open(f, notes, 0, options))
+	old := []*replicated.Object[plain]{ok(open(f, plains, 1, options)), ok(open(f, plains, 2, options))}
+	ok(addNoted.Call(f.ctx, obj.Shard(0), noted{N: -1}))
+	for _, o := range old {
+		eventually(f.ctx, f.T, "the old host stops", func() bool { return o.Err() != nil })
+		wantError(f.T, "old host", o.Err(), replicated.ErrUnknownMethod)
+		o.Close()
+	}
+	if got := ok(getNoted.Call(f.ctx, obj.Shard(0), noted{})); got.Note != "negative" {
+		f.Errorf("the state is %v", got)
+	}
+	if f.name += "-snapshot"; f.volatile {
+		return
+	}
+	options.CheckInterval = time.Hour
+	obj, old[0] = ok(open(f, notes, 0, options)), ok(open(f, plains, 1, options))
+	ok(addNoted.Call(f.ctx, obj.Shard(0), noted{N: -1}))
+	check(old[0].Shard(0).Snapshot(f.ctx))
+	if got := ok(getNoted.Call(f.ctx, ok(open(f, notes, 2, options)).Shard(0), noted{})); got.Note != "negative" {
+		f.Errorf("the snapshot has %v", got)
+	}
+}
+
+// A time arrives with its offset, and without the rules of any machine's zone.
+func testZones(f *fixture) {
+	t := replicated.NewType[[]time.Time]("times")
+	add := replicated.NewUpdate(t, "add", func(all *[]time.Time, _ replicated.Stamp, at time.Time) ([]time.Time, error) {
+		if at.Location() == time.Local {
+			panic("the argument is in the host's zone")
+		}
+		*all = append(*all, at)
+		return *all, nil
+	})
+	s, sent := ok(open(f, t, 0, replicated.Options{})).Shard(0), []time.Time{time.Now(), time.Now().In(time.FixedZone("", 3600))}
+	ok(add.Call(f.ctx, s, sent[0]))
+	save(f, s)
+	ok(open(f, t, 1, replicated.Options{}))
+	for _, r := range ok(ok(add.Send(f.ctx, s, sent[1])).Replies(f.ctx)) {
+		for i, at := range ok(r.Reply, r.Err) {
+			if at.Format(time.RFC3339Nano) != sent[i].Format(time.RFC3339Nano) {
+				f.Errorf("host %v has %v for %v", r.Host, at, sent[i])
+			}
+		}
+	}
+}
