@@ -14,7 +14,8 @@
 //	})
 //
 // A program reaches the cluster through a [Node], which it either embeds ([Start]) or shares with a
-// running dfs node ([Connect]). Neither needs FUSE or root. [Open] then opens an [Object] by name. An
+// running dfs node ([Connect]). On other machines it connects with a client token ([Dial]).
+// None of these needs FUSE or root. [Open] then opens an [Object] by name. An
 // object has one or more shards, each a separate value of the type with its own order and replicas.
 // The programs that open an object are its hosts, among which the replicas are spread, unless they
 // open it as clients. Any of them can call any shard.

@@ -25,6 +25,8 @@ var (
 	ErrGone          error = errs.Stale        // the history, the reply or the update is no longer there
 	ErrNotMember     error = errs.Moved        // the host has no replica of the shard
 	ErrVolatile      error = errs.NotPermitted // only a persistent object can do that
+	ErrDenied        error = errs.AccessDenied // the token does not allow that, or is no longer valid
+	ErrUnavailable   error = errs.Unavailable  // a change of the cluster needs nodes that are down
 	ErrClosed        error = client.ErrClosed  // the object or the node was closed
 )
 

@@ -14,7 +14,8 @@ import (
 )
 
 // Config configures an embedded node. With only Dir, the node stands alone and needs no port. With
-// Listen and Create, it founds a cluster, and with Listen and Token it joins one. Once Dir has a node,
+// Listen, Peers and Secret, it forms a cluster with the programs at those addresses. Alternatively, it
+// founds a cluster with Listen and Create, and joins one with Listen and Token. Once Dir has a node,
 // Start restarts that, so a program passes the same Config each time, apart from Create.
 //
 // A node of a cluster stores its settings in Dir/node.toml, where more can be added; see dfs node
@@ -29,8 +30,8 @@ type Config struct {
 	Listen string
 	// Advertise is the host:port that other nodes dial, if that differs from Listen.
 	Advertise string
-	// Token comes from [Node.Token] or dfs token create. It is used only while Dir has no node, and
-	// may have expired afterwards.
+	// Token comes from [Node.Token], [Node.Replace] or the dfs command. It is used only while Dir has no
+	// node, and may have expired afterwards.
 	Token string
 	// Create founds a new cluster with this node as its first. Set it for that one start only, for
 	// example from a flag: Start refuses it once Dir has a node. A program that always set it would
@@ -38,6 +39,14 @@ type Config struct {
 	// lost Dir needs a Token from another, like a new one.
 	// If Dir has a node that was created without Listen, the cluster continues its objects.
 	Create bool
+	// Peers lists the host:port of every node, in any order, including Advertise or else Listen. Secret
+	// is a password of at least 16 bytes, which should be random. All programs pass the same Peers and
+	// Secret at every start, in place of Create and Token, and may start in any order.
+	//
+	// They found the cluster only when all of them are running and none has a node. A program with an
+	// empty Dir otherwise joins once the others have a quorum, in place of the node that had its address.
+	Peers  []string
+	Secret string
 
 	// Cluster is the name of a new cluster; default "dfs". Replicas is the number of nodes on which a
 	// new cluster stores each log, from 1 to 16; default 3. A node that joins ignores both.
@@ -61,6 +70,11 @@ type Config struct {
 // Start waits until a new node serves. It does not wait for other nodes when it restarts one; calls on
 // objects do that. It fails with [ErrInvalid] for a mistake in c, and with [ErrBusy] if another node
 // is running in c.Dir. If a join is interrupted, repeat it with the same Config.
+//
+// With Peers, Start waits for the other programs while Dir has no node, and until the data has enough
+// replicas. If ctx ends first, the error says which it is waiting for. It fails with [ErrInvalid] if at
+// least half of them have other Peers or another Secret, and with [ErrLost] if the lost directory had
+// the only copy of some data; see [Node.Replace].
 func Start(ctx context.Context, c Config) (*Node, error) {
 	inner, err := embedded.Start(ctx, embedded.Config(c))
 	if err != nil {
@@ -105,31 +119,12 @@ func Connect(ctx context.Context, dataDir string) (_ *Node, err error) {
 	return n, nil
 }
 
-// ID returns the node's number in its cluster, from 1, as dfs status shows it.
+// ID returns the node's number in its cluster, from 1, as dfs status shows it, or 0 after [Dial].
 func (n *Node) ID() int { return n.id }
 
-// Token returns a token with which one more node can join within an hour, by [Config.Token] or dfs
-// join. Treat it as a password. It fails with [ErrInvalid] if the node stands alone.
-func (n *Node) Token(ctx context.Context) (string, error) {
-	token, err := embedded.Token(ctx, n.dir)
-	if errs.KindOf(err) == errs.NotSupported {
-		err = errs.New(errs.Invalid, "no node can join this one: create the first with Config.Listen, or with dfs init")
-	}
-	return token, nodeError(ctx, "token", err)
-}
-
-// Leave removes the node from its cluster for good, like dfs node leave, and then closes n. The node
-// first moves its data to the others; its directory cannot be used again. If Leave fails, for example
-// because the others would have no quorum, the node keeps running.
-func (n *Node) Leave(ctx context.Context) error {
-	if err := embedded.Leave(ctx, n.dir); err != nil {
-		return nodeError(ctx, "leave", err)
-	}
-	return n.Close()
-}
-
 // Done returns a channel that is closed when n is closed, or when an embedded node has stopped for
-// good: its disk has failed, or it was removed from its cluster. Its objects are then closed.
+// good: its disk has failed, or it was removed from its cluster. It is also closed when a client from
+// [Dial] is revoked. The objects of n are then unusable.
 func (n *Node) Done() <-chan struct{} { return n.life.Done() }
 
 // Err returns nil until Done is closed, and then the error with which the node has failed, or

@@ -25,7 +25,7 @@ type Node struct {
 	stop    func() error // stops an embedded node, once
 
 	id   int
-	dir  string          // the node's data directory
+	dir  string          // the node's data directory; empty after Dial
 	life context.Context // ends with Err as its cause
 	end  context.CancelCauseFunc
 }
@@ -63,7 +63,8 @@ type Options struct {
 	// lasts as long as one of its replicas does and misses no update, and then starts empty. A failure
 	// of all nodes can make them miss one. All hosts must agree on it.
 	Volatile bool
-	// Client opens an existing object without hosting it. The program then has no replicas.
+	// Client opens an existing object without hosting it. The program then has no replicas, and
+	// uses [Shard.Watch] in place of Triggers. It is required after [Dial].
 	Client bool
 
 	// History is how long past states stay readable; default 24 hours. HistoryBytes limits the updates
@@ -145,6 +146,9 @@ type Object[T any] struct {
 // update or a field that t lacks, or is of a later version.
 func Open[T any](ctx context.Context, n *Node, t *Type[T], name string, options Options) (_ *Object[T], err error) {
 	defer func() { err = callError(ctx, "open "+name, err) }()
+	if n.dir == "" && !options.Client {
+		return nil, errRemote("host an object; set Options.Client")
+	}
 	code, err := t.freeze()
 	if err != nil {
 		return nil, err
@@ -173,18 +177,24 @@ func dispatch[T any](t *Type[T], triggers []Trigger, log *slog.Logger) (func(obj
 	if len(triggers) == 0 {
 		return nil, nil
 	}
-	byMethod := map[object.Method][]Trigger{}
+	table, err := byMethod(t, triggers)
+	return func(d object.Delivery) {
+		for _, trigger := range table[d.Method] {
+			guard(log, trigger.name, func() { trigger.run(d) })
+		}
+	}, err
+}
+
+// byMethod sorts triggers by their updates, which must be those of t.
+func byMethod[T any](t *Type[T], triggers []Trigger) (map[object.Method][]Trigger, error) {
+	table := map[object.Method][]Trigger{}
 	for _, trigger := range triggers {
 		if trigger.typ != t {
 			return nil, errs.New(errs.Invalid, "the trigger on %q does not belong to type %q", trigger.name, t.Name())
 		}
-		byMethod[trigger.method] = append(byMethod[trigger.method], trigger)
+		table[trigger.method] = append(table[trigger.method], trigger)
 	}
-	return func(d object.Delivery) {
-		for _, trigger := range byMethod[d.Method] {
-			guard(log, trigger.name, func() { trigger.run(d) })
-		}
-	}, nil
+	return table, nil
 }
 
 // guard runs a callback of the application, and logs its panic.

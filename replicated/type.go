@@ -60,6 +60,7 @@ func NewType[T any](name string) *Type[T] {
 		code: object.Type{
 			Name: name, New: func() any { return newState[T]() },
 			Updates: map[object.Method]fn{}, Queries: map[object.Method]fn{}, Timed: map[object.Method]bool{},
+			Decoders: map[object.Method]func([]byte) error{},
 		},
 	}
 }
@@ -184,6 +185,7 @@ func (t *Type[T]) freeze() (*object.Type, error) {
 	}
 	code := t.code
 	code.Updates, code.Queries = maps.Clone(code.Updates), maps.Clone(code.Queries)
+	code.Decoders = maps.Clone(code.Decoders)
 	code.Timed, code.Fields = maps.Clone(code.Timed), slices.Clone(code.Fields)
 	t.format.install(&code)
 	return &code, nil

@@ -48,6 +48,10 @@ func NewUpdate[T, A, R any](t *Type[T], name string, fn func(state *T, at Stamp,
 	u := new(Update[T, A, R])
 	u.m = newMethod(t, name, func(m *method[T, A, R]) {
 		t.code.Updates[m.id] = m.bind(fn)
+		t.code.Decoders[m.id] = func(arg []byte) error {
+			_, err := m.arg.decode(arg, (*value.Plan).DecodeArg)
+			return err
+		}
 		for _, field := range slices.Compact(m.arg.plan.Fields()) {
 			id := object.MethodOf(name + " " + field)
 			u.fields, t.code.Fields = append(u.fields, argField{field, id}), append(t.code.Fields, id)
@@ -170,7 +174,7 @@ type Delivery struct {
 	Leader bool
 }
 
-// A Trigger is a callback for [Options].
+// A Trigger is a callback for [Options] or [Shard.Watch].
 type Trigger struct {
 	typ    any // the *Type
 	method object.Method

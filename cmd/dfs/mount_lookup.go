@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"dfs/internal/api/mountcall"
-	"dfs/internal/client"
+	"dfs/internal/client/dial"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
 )
@@ -47,7 +47,7 @@ func defaultNode() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if storing := slices.DeleteFunc(slices.Clone(nodes), client.IsEnrolled); len(storing) > 0 {
+	if storing := slices.DeleteFunc(slices.Clone(nodes), dial.IsEnrolled); len(storing) > 0 {
 		nodes = storing
 	}
 	if len(nodes) > 1 {

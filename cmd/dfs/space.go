@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"dfs/internal/api/mountcall"
-	"dfs/internal/client"
+	"dfs/internal/client/dial"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
 
@@ -28,7 +28,7 @@ func (e *env) dirOrMount(ctx context.Context, args []string) (mountcall.Target, 
 		return mountcall.Target{}, err
 	}
 	mounts = slices.DeleteFunc(mounts, func(m mountpoint.Mount) bool { return m.Type != mountpoint.Type })
-	isClient := func(m mountpoint.Mount) bool { return client.IsEnrolled(m.Source) }
+	isClient := func(m mountpoint.Mount) bool { return dial.IsEnrolled(m.Source) }
 	if nodes := slices.DeleteFunc(slices.Clone(mounts), isClient); len(nodes) > 0 {
 		mounts = nodes
 	}

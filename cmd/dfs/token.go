@@ -14,7 +14,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/cli/describe"
-	"dfs/internal/client"
+	"dfs/internal/client/dial"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -37,6 +37,7 @@ func newToken(e *env) *cobra.Command {
 func newTokenCreate(e *env) *cobra.Command {
 	var data, dir string
 	var expires time.Duration
+	var objects []string
 	var forClient, readOnly bool
 	cmd := &cobra.Command{
 		Use:   "create",
@@ -46,19 +47,27 @@ running member, until it expires. Treat it as a password.
 
 The nodes enforce --read-only and --path for as long as the client exists. DIR is a directory in a
 mount on this machine, or else a path from the root of the filesystem. The client sees it as its
-root, even if it is renamed later.`,
+root, even if it is renamed later.
+
+With --objects, the client is a Go program that calls those replicated objects, and can mount nothing.
+A * in a name stands for any text. A client without --objects has no access to objects.`,
 		Example: `  dfs token create
   dfs token create --expires 15m --data /var/lib/dfs
-  dfs token create --client --read-only --path /mnt/dfs/datasets`,
+  dfs token create --client --read-only --path /mnt/dfs/datasets
+  dfs token create --client --objects 'orders,stock-*'`,
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if !forClient && (readOnly || cmd.Flags().Changed("path")) {
 				return usageError("add --client", "--read-only and --path apply only to client tokens")
 			}
+			if cmd.Flags().Changed("objects") && (!forClient || len(objects) == 0 || cmd.Flags().Changed("path")) {
+				return usageError("for example: --client --objects orders",
+					"--objects needs --client and a name, and excludes --path")
+			}
 			if !forClient {
 				return e.printToken(cmd.Context(), data, expires, 0)
 			}
-			req := control.ClientTokenRequest{Lifetime: expires, ReadOnly: readOnly}
+			req := control.ClientTokenRequest{Lifetime: expires, ReadOnly: readOnly, Objects: objects}
 			if cmd.Flags().Changed("path") {
 				if req.Path, data, err = e.filesystemPath(cmd.Context(), dir, data); err != nil {
 					return err
@@ -71,6 +80,7 @@ root, even if it is renamed later.`,
 	cmd.Flags().BoolVar(&forClient, "client", false, "admit a client mount instead of a node")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "the client may not change anything")
 	cmd.Flags().StringVar(&dir, "path", "", "confine the client to the directory `DIR`")
+	cmd.Flags().StringSliceVar(&objects, "objects", nil, "admit a program that calls the objects with these `NAMES`")
 	return cmd
 }
 
@@ -96,7 +106,7 @@ func (e *env) filesystemPath(ctx context.Context, dir, data string) (inside, nod
 		return "", "", err
 	case found.Time != "":
 		return "", "", usageError("name a directory in the present", "%s is in history", dir)
-	case ids.Ino(top.Ino) != ids.RootIno || client.IsEnrolled(found.Mount.Source):
+	case ids.Ino(top.Ino) != ids.RootIno || dial.IsEnrolled(found.Mount.Source):
 		return "", "", usageError("name it below the mount point of a node",
 			"%s is in a bind mount or a client mount", dir)
 	}
@@ -136,9 +146,9 @@ func newTokenList(e *env) *cobra.Command {
 func admitsText(t control.Token) string {
 	switch {
 	case t.UsedBy != 0:
-		return fmt.Sprintf("client %d, %s", t.UsedBy, describe.Access(t.ReadOnly, t.Path))
+		return fmt.Sprintf("client %d, %s", t.UsedBy, describe.Access(t.ReadOnly, t.Path, t.Objects))
 	case t.Client:
-		return "a client, " + describe.Access(t.ReadOnly, t.Path)
+		return "a client, " + describe.Access(t.ReadOnly, t.Path, t.Objects)
 	case t.Replace != 0:
 		return fmt.Sprintf("a replacement for node %d", t.Replace)
 	}

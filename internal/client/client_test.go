@@ -1,56 +1,14 @@
 package client
 
 import (
-	"context"
 	"errors"
 	"reflect"
 	"strings"
 	"testing"
 	"time"
 
-	"dfs/internal/api/clientlink"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hlc"
 )
-
-// CM1: the key outlives an enrolment that failed, and the directory admits one process.
-func TestDataDirectory(t *testing.T) {
-	ended, cancel := context.WithCancel(t.Context())
-	cancel()
-	dir := t.TempDir()
-	first, err := openData(ended, dir, true)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := openData(ended, dir, true); !errors.Is(err, errs.Busy) {
-		t.Errorf("opening it twice: %v", err)
-	}
-	first.lock.Release()
-	if _, err := openData(ended, dir, false); !errors.Is(err, errs.NotFound) {
-		t.Errorf("mounting without an enrolment: %v", err)
-	}
-	second, err := openData(ended, dir, true)
-	if err != nil || !second.key.Equal(first.key) {
-		t.Fatalf("the second attempt has another key: %v", err)
-	}
-	second.lock.Release()
-}
-
-// CM2: the time that the handshake took is not held against either clock.
-func TestSkew(t *testing.T) {
-	sent := time.Unix(1_800_000_000, 0)
-	received := sent.Add(3 * time.Second)
-	for offset, want := range map[time.Duration]string{
-		-2 * time.Second: "2s ahead of", -time.Second: "", 2 * time.Second: "", 4 * time.Second: "",
-		5 * time.Second: "2s behind",
-	} {
-		w := clientlink.Welcome{Clock: hlc.FromTime(sent.Add(offset)), MaxSkew: time.Second}
-		err := checkSkew(&w, sent, received)
-		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
-			t.Errorf("node clock at %v: got %v, want %q", offset, err, want)
-		}
-	}
-}
 
 func TestDefaultDataIsDistinct(t *testing.T) {
 	t.Setenv("XDG_STATE_HOME", "/state")

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"dfs/internal/api/clientlink"
+	"dfs/internal/client/dial"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -19,12 +20,12 @@ import (
 )
 
 // mountAny starts an incarnation at any node within limit, and hangs up.
-func (w *world) mountAny(d dialer, limit time.Duration, preferred ...string) (*greeting, error) {
+func (w *world) mountAny(d dial.Dialer, limit time.Duration, preferred ...string) (*dial.Greeting, error) {
 	ctx, cancel := context.WithTimeout(w.Context(), limit)
 	defer cancel()
-	g, err := d.dialAny(ctx, preferred, w.addresses(), clientlink.Mount, func(error) {})
+	g, err := d.DialAny(ctx, preferred, w.addresses(), clientlink.Mount, func(error) {})
 	if err == nil {
-		g.nc.Close()
+		g.Conn.Close()
 	}
 	return g, err
 }
@@ -58,7 +59,7 @@ func TestDialOrder(t *testing.T) {
 func TestDialWithoutNodes(t *testing.T) {
 	simulate(t, 2, func(w *world) {
 		d := w.enroll(everything)
-		d.hello.Cluster = "other" // a node of another cluster has taken over the address
+		d.Hello.Cluster = "other" // a node of another cluster has taken over the address
 		w.nodes[0].set(down)
 		_, err := w.mountAny(d, time.Minute)
 		for _, want := range []string{"node1:1: connection refused", `node 2 belongs to cluster "test"`} {
@@ -67,7 +68,7 @@ func TestDialWithoutNodes(t *testing.T) {
 			}
 		}
 		ctx, cancel := context.WithCancel(w.Context())
-		if _, err = d.dialAny(ctx, nil, w.addresses(), clientlink.Mount, func(error) { cancel() }); err != ctx.Err() {
+		if _, err = d.DialAny(ctx, nil, w.addresses(), clientlink.Mount, func(error) { cancel() }); err != ctx.Err() {
 			w.Errorf("after an interrupt: %v", err)
 		}
 	})
@@ -76,7 +77,7 @@ func TestDialWithoutNodes(t *testing.T) {
 func TestRefusalIsFinal(t *testing.T) {
 	simulate(t, 2, func(w *world) {
 		d := w.enroll(everything)
-		d.hello.Client++
+		d.Hello.Client++
 		_, err := w.mountAny(d, time.Minute)
 		dials := w.nodes[0].dials.Load() + w.nodes[1].dials.Load()
 		if !errors.Is(err, errs.AccessDenied) || dials != 1 {
@@ -101,8 +102,8 @@ func TestCopyOfCredentials(t *testing.T) {
 	simulate(t, 1, func(w *world) {
 		d := w.enroll(everything)
 		m := w.mount(d)
-		d.hello.Directory, d.hello.Nonce = "a copy", "another mount"
-		if _, err := w.mountAny(d, time.Hour); !errors.Is(err, errs.Busy) || !errors.As(err, new(refusal)) {
+		d.Hello.Directory, d.Hello.Nonce = "a copy", "another mount"
+		if _, err := w.mountAny(d, time.Hour); !errors.Is(err, errs.Busy) || !errors.As(err, new(dial.Refusal)) {
 			w.Errorf("beside a live mount: %v", err)
 		}
 		w.expectHome(m, 1)
@@ -119,7 +120,7 @@ func TestAnyMountPointHasAName(t *testing.T) {
 		d := w.enroll(everything)
 		long := strings.Repeat("é", 300)
 		for _, path := range []string{"/a\nb", "/\xff", "/" + long, "/x" + long, "/\xc2\xff\x85"} {
-			d.hello.Name = newDialer(state{}, d.key, path, d.clock).hello.Name
+			d.Hello.Name = dial.NewDialer(dial.State{}, d.Key, path, d.Clock).Hello.Name
 			if _, err := w.mountAny(d, time.Second); err != nil {
 				w.Errorf("%q: %v", path, err)
 			}
@@ -142,9 +143,9 @@ func TestNodeOfAnotherFormat(t *testing.T) {
 		}
 	}()
 	key, _ := identity.NewKey()
-	d := newDialer(state{Cluster: "old"}, key, "/mnt", clock.New(clock.Machine(time.Now), clock.State{}))
-	_, err = d.dial(t.Context(), listener.Addr().String(), clientlink.Enroll)
-	if !errors.As(err, new(refusal)) || errs.KindOf(err) != errs.NotSupported || !strings.Contains(hint.Of(err), "version") {
+	d := dial.NewDialer(dial.State{Cluster: "old"}, key, "/mnt", clock.New(clock.Machine(time.Now), clock.State{}))
+	_, err = d.Dial(t.Context(), listener.Addr().String(), clientlink.Enroll)
+	if !errors.As(err, new(dial.Refusal)) || errs.KindOf(err) != errs.NotSupported || !strings.Contains(hint.Of(err), "version") {
 		t.Errorf("%v, hint %q", err, hint.Of(err))
 	}
 }
@@ -155,14 +156,14 @@ func TestClientOfAnotherFormat(t *testing.T) {
 	for _, format := range []int{clientlink.Format - 1, clientlink.Format + 1} {
 		simulate(t, 1, func(w *world) {
 			d := w.enroll(everything)
-			d.hello.Format = format
+			d.Hello.Format = format
 			want := fmt.Sprintf("the client uses data format %d, the cluster uses %d", format, clientlink.Format)
 			_, err := w.mountAny(d, time.Minute)
-			if !errors.As(err, new(refusal)) || !strings.Contains(err.Error(), want) || hint.Of(err) == "" {
+			if !errors.As(err, new(dial.Refusal)) || !strings.Contains(err.Error(), want) || hint.Of(err) == "" {
 				w.Errorf("got %v, want %q", err, want)
 			}
 			var log strings.Builder
-			first := &greeting{Welcome: clientlink.Welcome{Node: 1}, address: w.nodes[0].address}
+			first := &dial.Greeting{Welcome: clientlink.Welcome{Node: 1}, Address: w.nodes[0].address}
 			s := newSession(d, first, slog.New(slog.NewTextHandler(&log, nil)))
 			defer s.close()
 			if s.connect(1) != nil || !strings.Contains(log.String(), want) {

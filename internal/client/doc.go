@@ -2,7 +2,7 @@
 // no part in any view.
 //
 // A client's data directory holds its key, its ID and the addresses of the nodes. Enroll creates it
-// from a token. Run mounts the filesystem over a router that has no replicas, and so sends every
+// from a token (package dial). Run mounts the filesystem over a router that has no replicas, and so sends every
 // request to a node. It dials a node when the router first needs it (session.go), and keeps one of
 // them as its home (home.go). Package clients is the other side.
 //

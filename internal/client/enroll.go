@@ -2,49 +2,53 @@ package client
 
 import (
 	"context"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
 	"time"
 
-	"dfs/internal/api/clientlink"
-	"dfs/internal/identity"
+	"dfs/internal/client/dial"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/linux/clock"
 )
 
-// Enroll redeems a client token and saves the credentials in c.Data, replacing any from another
-// token. It does nothing if c.Data was already enrolled with this token, or if token is empty and
-// c.Data has credentials. It fails with errs.AccessDenied if the cluster rejects the token, and
-// with errs.Busy if c.Data is in use.
+// LogName is the file in the data directory that receives the output of a mount in the background.
+const LogName = "log"
+
+// DefaultData returns the default data directory of the client that mounts at an absolute path. The
+// names are distinct and need no quoting in /etc/fstab: /mnt/my-data becomes mnt-my%2Ddata.
+func DefaultData(mount string) (string, error) {
+	name := strings.NewReplacer("-", "%2D", "%2F", "-").Replace(url.PathEscape(strings.TrimPrefix(mount, "/")))
+	if os.Geteuid() == 0 {
+		return filepath.Join("/var/lib/dfs-client", name), nil
+	}
+	base := os.Getenv("XDG_STATE_HOME")
+	if base == "" {
+		home, err := os.UserHomeDir()
+		if err != nil {
+			return "", hint.Add(errs.Wrap(errs.NotFound, err, "find a data directory"), "name one with --data")
+		}
+		base = filepath.Join(home, ".local", "state")
+	}
+	return filepath.Join(base, "dfs-client", name), nil
+}
+
+// Enroll is dial.Enroll for a mount.
 func Enroll(ctx context.Context, token string, c Config) error {
-	var t identity.Token
-	if token != "" {
-		var err error
-		if t, err = identity.ParseToken(token); err != nil {
-			return hint.Add(err, "copy the whole line that dfs token create --client printed")
-		}
-		if !t.Client {
-			return hint.Add(errs.New(errs.AccessDenied, "the token admits a node, not a client mount"),
-				"use it with dfs join, or create a client token: dfs token create --client")
-		}
-	}
-	data, err := openData(ctx, c.Data, token != "")
-	if err != nil {
-		return err
-	}
-	defer data.lock.Release()
-	if token == "" || data.state.Token == t.Digest() {
-		return nil
-	}
-	data.state = state{Cluster: t.Cluster, Authority: t.Authority, Token: t.Digest(), Addresses: t.Addresses}
-	d := newDialer(data.state, data.key, c.Mount, clock.New(clock.Machine(time.Now), clock.State{}))
-	d.hello.Token = t.Encode()
 	ctx, cancel := withTimeout(ctx, c.Timeout)
 	defer cancel()
-	g, err := d.dialAny(ctx, c.Addresses, t.Addresses, clientlink.Enroll, func(error) {})
+	data, err := dial.Enroll(ctx, dial.Enrolment{Token: token, Data: c.Data, Place: c.Mount, Addresses: c.Addresses})
 	if err != nil {
 		return err
 	}
-	g.nc.Close()
-	data.state.Client = g.Client
-	return data.save()
+	return data.Close()
+}
+
+// withTimeout is like context.WithTimeout, but 0 means no limit.
+func withTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	if d == 0 {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, d)
 }

@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/api/clientlink"
 	"dfs/internal/api/mountcall"
+	"dfs/internal/client/dial"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -27,7 +28,7 @@ func (s *session) keepHome() {
 			return
 		case <-s.homeless:
 		}
-		for backoff := minBackoff; !s.tryAttach(); backoff = min(2*backoff, maxHomeBackoff) {
+		for backoff := dial.MinBackoff; !s.tryAttach(); backoff = min(2*backoff, maxHomeBackoff) {
 			if !tasks.Sleep(s.ctx, backoff) {
 				return
 			}
@@ -131,7 +132,7 @@ func (s *session) toHome(ctx context.Context, request []byte) ([]byte, error) {
 // ask sends a request to the home, and retries until a node answers it. It fails with
 // errs.Interrupted if ctx ends first.
 func ask[Req any](ctx context.Context, s *session, method rpc.Method[Req, rpc.None], req Req) error {
-	for backoff := minBackoff; s.ctx.Err() == nil; backoff = min(2*backoff, maxHomeBackoff) {
+	for backoff := dial.MinBackoff; s.ctx.Err() == nil; backoff = min(2*backoff, maxHomeBackoff) {
 		_, err := method.Call(ctx, s.toHome, req)
 		if !errors.Is(err, errs.Unavailable) {
 			return err

@@ -48,7 +48,7 @@ func newRemote(s *session, c *config.Config) *remote {
 	r.router = router.New(cfg)
 	r.store = fsstore.New(fsstore.Config{
 		Router: r.router, Cluster: r, Self: w.Client, Incarnation: w.Incarnation, Shards: w.Shards,
-		Clock: s.dialer.clock, NoLeases: c.Leases == config.NoLeases, WriteBack: c.Leases == config.WriteBack,
+		Clock: s.dialer.Clock, NoLeases: c.Leases == config.NoLeases, WriteBack: c.Leases == config.WriteBack,
 		Logger: s.log, Dir: c.Data,
 	})
 	s.running.Go(func() { r.router.Run(s.ctx) })

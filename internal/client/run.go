@@ -12,6 +12,7 @@ import (
 	"dfs/fusefs"
 	"dfs/internal/api/clientlink"
 	"dfs/internal/api/control"
+	"dfs/internal/client/dial"
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/purge"
 	"dfs/internal/fs/vfs"
@@ -24,7 +25,8 @@ import (
 	"dfs/internal/rpc"
 )
 
-// finalTimeout limits each of the two steps after an unmount: syncing and detaching.
+// finalTimeout limits each of the two steps after an unmount: syncing and detaching. The next
+// mount waits that long for the lock of the data directory; see dial.Open.
 const finalTimeout = 3 * time.Second
 
 // readAhead keeps several reads in flight, since each takes two round trips. More would slow random
@@ -56,7 +58,7 @@ type process struct {
 	clock   *clock.Clock
 	started time.Time
 	stop    context.CancelFunc
-	data    *dataDir // its state changes only on the goroutine of Run, under mu
+	data    *dial.Dir // its state changes only on the goroutine of Run, under mu
 
 	mu      sync.Mutex
 	phase   control.Phase
@@ -71,16 +73,16 @@ type process struct {
 // client was revoked, errs.Busy if another mount uses the credentials, and errs.Unavailable if no node
 // accepts the first mount within c.Timeout. c must be valid and have its defaults.
 func Run(ctx context.Context, c Config, o Options) (err error) {
-	data, err := openData(ctx, c.Data, false)
+	data, err := dial.Open(ctx, c.Data, false)
 	if err != nil {
 		return err
 	}
-	defer data.lock.Release()
+	defer data.Close()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	wall := clock.New(clock.Machine(time.Now), clock.State{})
 	p := &process{
-		cfg: c, opts: o, log: lograte.Limit(o.Logger).With("client", data.state.Client.ClientNumber()),
+		cfg: c, opts: o, log: lograte.Limit(o.Logger).With("client", data.State.Client.ClientNumber()),
 		clock: wall, started: wall.Time(),
 		stop: stop, data: data, phase: control.Starting,
 	}
@@ -99,12 +101,12 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 		switch {
 		case errors.Is(err, context.Canceled):
 			err = nil
-		case errors.Is(err, errs.AccessDenied) && errors.As(err, new(refusal)):
+		case errors.Is(err, errs.AccessDenied) && errors.As(err, new(dial.Refusal)):
 			err = RevokedError{err}
 		case errors.Is(err, errs.Fenced) && ctx.Err() == nil:
 			p.log.Warn("this client was fenced; mounting again", "reason", err)
 			if !mounted {
-				tasks.Sleep(ctx, maxBackoff)
+				tasks.Sleep(ctx, dial.MaxBackoff)
 			}
 			continue
 		case err != nil:
@@ -131,7 +133,7 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) (mo
 		r.close()
 	}()
 	var server *fusefs.Server
-	if err = g.skew; err == nil {
+	if err = g.Skew; err == nil {
 		err = r.awaitRoutes(starting)
 	}
 	if err == nil {
@@ -161,10 +163,10 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) (mo
 }
 
 // startIncarnation asks the cluster for a new incarnation, and records it.
-func (p *process) startIncarnation(ctx context.Context) (dialer, *greeting, error) {
-	d := newDialer(p.data.state, p.data.key, p.cfg.Mount, p.clock)
-	d.hello.Directory, d.hello.Nonce = p.data.instance(), rand.Text()
-	g, err := d.dialAny(ctx, p.cfg.Addresses, p.data.state.Addresses, clientlink.Mount, func(why error) {
+func (p *process) startIncarnation(ctx context.Context) (dial.Dialer, *dial.Greeting, error) {
+	d := dial.NewDialer(p.data.State, p.data.Key, p.cfg.Mount, p.clock)
+	d.Hello.Directory, d.Hello.Nonce = p.data.Instance(), rand.Text()
+	g, err := d.DialAny(ctx, p.cfg.Addresses, p.data.State.Addresses, clientlink.Mount, func(why error) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.phase, p.waiting = control.Waiting, why
@@ -172,17 +174,17 @@ func (p *process) startIncarnation(ctx context.Context) (dialer, *greeting, erro
 	if err != nil {
 		return d, nil, err
 	}
-	if err := p.save(func(s *state) { s.Incarnation = g.Incarnation }); err != nil {
+	if err := p.save(func(s *dial.State) { s.Incarnation = g.Incarnation }); err != nil {
 		p.log.Warn("failed to record the mount; after a crash, the next one waits for a lease", "err", err)
 	}
 	return d, g, nil
 }
 
-func (p *process) save(change func(*state)) error {
+func (p *process) save(change func(*dial.State)) error {
 	p.mu.Lock()
-	change(&p.data.state)
+	change(&p.data.State)
 	p.mu.Unlock()
-	return p.data.save()
+	return p.data.Save()
 }
 
 func (p *process) mountConfig(store vfs.Store, grant clientlink.Grant) fusefs.Config {
@@ -204,11 +206,11 @@ func (p *process) supervise(ctx context.Context, s *session, server *fusefs.Serv
 		for _, n := range s.cluster.Load().Nodes {
 			addresses = append(addresses, n.Addr)
 		}
-		if first := s.first.address; len(addresses) > 0 && !slices.Contains(addresses, first) {
+		if first := s.first.Address; len(addresses) > 0 && !slices.Contains(addresses, first) {
 			addresses = append(addresses, first) // the others may not be reachable from here
 		}
-		if len(addresses) > 0 && !slices.Equal(addresses, p.data.state.Addresses) {
-			if err := p.save(func(s *state) { s.Addresses = addresses }); err != nil {
+		if len(addresses) > 0 && !slices.Equal(addresses, p.data.State.Addresses) {
+			if err := p.save(func(s *dial.State) { s.Addresses = addresses }); err != nil {
 				p.log.Warn("failed to save the addresses of the nodes", "err", err)
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/client/dial"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -29,11 +30,11 @@ func (w *world) enrolled() Config {
 	return c
 }
 
-func (w *world) saved(c Config) state {
-	data, err := openData(w.Context(), c.Data, false)
+func (w *world) saved(c Config) dial.State {
+	data, err := dial.Open(w.Context(), c.Data, false)
 	w.must(err)
-	defer data.lock.Release()
-	return data.state
+	defer data.Close()
+	return data.State
 }
 
 // run runs a client that never gets as far as mounting.
@@ -48,7 +49,7 @@ func TestEnroll(t *testing.T) {
 	c, token := w.config(), w.token(everything).Encode()
 	w.must(Enroll(t.Context(), token, c))
 	first := w.saved(c)
-	if text, _ := os.ReadFile(filepath.Join(c.Data, stateName)); first.Client != ids.ClientID(1) ||
+	if text, _ := os.ReadFile(filepath.Join(c.Data, "client.json")); first.Client != ids.ClientID(1) ||
 		strings.Contains(string(text), token) {
 		t.Errorf("the state is %s", text)
 	}
@@ -81,7 +82,7 @@ func TestInterruptedEnrolment(t *testing.T) {
 	w, _ := listen(t)
 	c, token := w.config(), w.token(everything).Encode()
 	w.must(Enroll(t.Context(), token, c))
-	w.must(os.Remove(filepath.Join(c.Data, stateName)))
+	w.must(os.Remove(filepath.Join(c.Data, "client.json")))
 	w.must(Enroll(t.Context(), token, c))
 	if s := w.saved(c); s.Client != ids.ClientID(1) {
 		t.Errorf("the state is %+v", s)
@@ -92,9 +93,9 @@ func TestInterruptedEnrolment(t *testing.T) {
 func TestDamagedCredentials(t *testing.T) {
 	w, _ := listen(t)
 	for name, damage := range map[string]func(dir string) error{
-		"no key":        func(dir string) error { return os.Remove(filepath.Join(dir, keyName)) },
-		"a corrupt key": func(dir string) error { return os.Truncate(filepath.Join(dir, keyName), 20) },
-		"a short state": func(dir string) error { return os.Truncate(filepath.Join(dir, stateName), 20) },
+		"no key":        func(dir string) error { return os.Remove(filepath.Join(dir, "client.key")) },
+		"a corrupt key": func(dir string) error { return os.Truncate(filepath.Join(dir, "client.key"), 20) },
+		"a short state": func(dir string) error { return os.Truncate(filepath.Join(dir, "client.json"), 20) },
 	} {
 		c := w.enrolled()
 		w.must(damage(c.Data))

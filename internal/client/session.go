@@ -10,15 +10,13 @@ import (
 	"time"
 
 	"dfs/internal/api/clientlink"
+	"dfs/internal/client/dial"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/rpc"
 )
-
-// maxSilence is how long a node may be silent before the client uses another.
-const maxSilence = 2 * time.Second
 
 // maxUnused is how long a connection stays open if neither the router nor the home needs it. The
 // router dials several replicas but uses one, and the heartbeats of the others would be wasted.
@@ -35,8 +33,8 @@ type observer interface {
 
 // A session is the connections of one incarnation. It is safe for concurrent use.
 type session struct {
-	dialer   dialer
-	first    *greeting // started the incarnation; its address is known to work from this machine
+	dialer   dial.Dialer
+	first    *dial.Greeting // started the incarnation; its address is known to work from this machine
 	log      *slog.Logger
 	observer observer
 	place    func(body []byte) error // applies a clientlink.KindPlacement frame
@@ -68,8 +66,8 @@ type link struct {
 
 // newSession returns a session for the incarnation that g started. The caller must call start and
 // close.
-func newSession(d dialer, g *greeting, log *slog.Logger) *session {
-	d.hello.Incarnation = g.Incarnation
+func newSession(d dial.Dialer, g *dial.Greeting, log *slog.Logger) *session {
+	d.Hello.Incarnation = g.Incarnation
 	s := &session{
 		dialer: d, log: log, clusterChanged: make(chan struct{}, 1), homeless: make(chan struct{}, 1),
 		links: map[ids.NodeID]*link{}, wanted: map[ids.NodeID]bool{g.Node: false},
@@ -117,16 +115,16 @@ func (s *session) Send(node ids.NodeID, msg []byte) {
 }
 
 // maintain serves g, if it is not nil, and connects to node for as long as Dial has asked for it.
-func (s *session) maintain(node ids.NodeID, g *greeting) {
-	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
+func (s *session) maintain(node ids.NodeID, g *dial.Greeting) {
+	for backoff := dial.MinBackoff; ; backoff = min(2*backoff, dial.MaxBackoff) {
 		if g == nil {
 			g = s.connect(node)
 		}
 		if g != nil {
 			start := time.Now()
 			s.serve(g)
-			if g = nil; time.Since(start) > maxBackoff {
-				backoff = minBackoff
+			if g = nil; time.Since(start) > dial.MaxBackoff {
+				backoff = dial.MinBackoff
 			}
 		}
 		if !tasks.Sleep(s.ctx, backoff) || !s.stillWanted(node) {
@@ -153,30 +151,30 @@ func (s *session) addressesOf(node ids.NodeID) (all []string) {
 		all = append(all, nodes[i].Addr)
 	}
 	if node == s.first.Node && (all != nil || len(nodes) == 0) {
-		all = slices.Compact(append([]string{s.first.address}, all...))
+		all = slices.Compact(append([]string{s.first.Address}, all...))
 	}
 	return all
 }
 
 // connect tries once to connect to a node. A refusal of the mount ends the session (CM3).
-func (s *session) connect(node ids.NodeID) *greeting {
+func (s *session) connect(node ids.NodeID) *dial.Greeting {
 	d := s.dialer
-	d.hello.To = node
+	d.Hello.To = node
 	for _, address := range s.addressesOf(node) {
-		g, err := d.dial(s.ctx, address, clientlink.Link)
+		g, err := d.Dial(s.ctx, address, clientlink.Link)
 		switch {
 		case errs.KindOf(err) == errs.NotSupported:
 			// A cluster never changes its format, so this is another one, and the mount's own may return.
 			s.log.Warn("a node runs another version of dfs", "address", address, "reason", err)
 		case err != nil:
 			s.endIfRefused(err)
-		case g.skew == nil:
+		case g.Skew == nil:
 			return g
 		default:
-			err = g.skew
+			err = g.Skew
 		}
 		if g != nil {
-			g.nc.Close()
+			g.Conn.Close()
 		}
 		s.noteProblem(err)
 	}
@@ -186,13 +184,13 @@ func (s *session) connect(node ids.NodeID) *greeting {
 // endIfRefused ends the session if a node says that the client or its incarnation is not valid.
 func (s *session) endIfRefused(err error) {
 	if kind := errs.KindOf(err); kind == errs.AccessDenied || kind == errs.Fenced {
-		s.end(refusal{err})
+		s.end(dial.Refusal{Err: err})
 	}
 }
 
 // serve handles the frames of a connection until it ends.
-func (s *session) serve(g *greeting) {
-	l := &link{Conn: clientlink.NewConn(g.nc)}
+func (s *session) serve(g *dial.Greeting) {
+	l := &link{Conn: clientlink.NewConn(g.Conn)}
 	defer context.AfterFunc(s.ctx, func() { l.Close(context.Cause(s.ctx)) })()
 	s.mu.Lock()
 	s.links[g.Node], s.wanted[g.Node] = l, false
@@ -237,7 +235,7 @@ func (s *session) watchLinks() {
 		s.mu.Lock()
 		for node, l := range s.links {
 			switch l.age += clientlink.Interval; {
-			case l.Tick() >= maxSilence:
+			case l.Tick() >= dial.MaxSilence:
 				l.Close(errors.New("the node is silent"))
 			case !l.used && l.age >= maxUnused && node != s.home:
 				l.Close(errUnused)
@@ -256,7 +254,7 @@ func (s *session) to(node ids.NodeID) rpc.Transport {
 		if l == nil {
 			return nil, errs.New(errs.Unavailable, "not connected to node %d", node)
 		}
-		ctx, cancel := context.WithTimeout(ctx, replyTimeout)
+		ctx, cancel := context.WithTimeout(ctx, dial.ReplyTimeout)
 		defer cancel()
 		switch reply, err := l.Call(ctx, request); {
 		case err == nil, errs.KindOf(err) == errs.TooLarge:

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/api/clientlink"
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
+	"dfs/internal/client/dial"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/rpc"
@@ -74,7 +75,7 @@ func TestRevocation(t *testing.T) {
 		m := w.mount(w.enroll(everything))
 		w.must(w.nodes[1].server.Revoke(w.Context(), m.id))
 		w.pass(time.Second)
-		if err := context.Cause(m.ctx); !errors.Is(err, errs.AccessDenied) || !errors.As(err, new(refusal)) {
+		if err := context.Cause(m.ctx); !errors.Is(err, errs.AccessDenied) || !errors.As(err, new(dial.Refusal)) {
 			w.Errorf("the session of a revoked client: %v", err)
 		}
 		if err := m.Fence(w.Context(), 2, 1); !errors.Is(err, errs.AccessDenied) {
@@ -112,7 +113,7 @@ func TestConnections(t *testing.T) {
 			w.Errorf("node 2 was dialed %d times in a minute, want about one a second", dials)
 		}
 		w.nodes[1].set(up)
-		w.pass(maxBackoff)
+		w.pass(dial.MaxBackoff)
 		w.expect(m, "up 2")
 		w.expectHome(m, 1)
 	})
@@ -122,7 +123,7 @@ func TestConnections(t *testing.T) {
 func TestUnsuitableNodes(t *testing.T) {
 	simulate(t, 3, func(w *world) {
 		d := w.enroll(everything)
-		d.open = func(ctx context.Context, address string) (net.Conn, error) {
+		d.Open = func(ctx context.Context, address string) (net.Conn, error) {
 			return w.open(ctx, strings.Replace(address, "node3", "node2", 1))
 		}
 		m := w.mount(d)

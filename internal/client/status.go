@@ -47,7 +47,7 @@ func (p *process) setSession(s *session, store *fsstore.Store, grant clientlink.
 func (p *process) status() *control.Status {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	state := &p.data.state
+	state := &p.data.State
 	st := &control.Status{
 		Cluster: state.Cluster, Phase: p.phase, PID: os.Getpid(), Program: p.opts.Program,
 		Incarnation: state.Incarnation, Started: p.started, Now: p.clock.Time(), Mount: p.cfg.Mount, Data: p.cfg.Data,
@@ -65,7 +65,7 @@ func (p *process) status() *control.Status {
 	why := p.waiting
 	if s := p.session; s != nil {
 		st.Leases = p.store.LeaseStats()
-		st.Client.State, st.Client.Name = control.ClientMounted, s.dialer.hello.Name
+		st.Client.State, st.Client.Name = control.ClientMounted, s.dialer.Hello.Name
 		if st.Client.Home, why = s.currentHome(); why != nil && st.Phase == control.Serving {
 			st.Phase = control.Waiting
 		}

@@ -18,6 +18,7 @@ import (
 	"dfs/internal/api/clientlink"
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
+	"dfs/internal/client/dial"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -273,18 +274,18 @@ func (e echo) Handle(msg []byte) error { e(msg); return nil }
 func (e echo) Close()                  {}
 
 // enroll returns the dialer of a new client.
-func (w *world) enroll(grant clientlink.Grant) dialer {
+func (w *world) enroll(grant clientlink.Grant) dial.Dialer {
 	_, key, err := ed25519.GenerateKey(nil)
 	w.must(err)
 	booted := time.Now()
 	wall := clock.New(clock.Config{System: time.Now, SinceBoot: func() time.Duration { return time.Since(booted) }},
 		clock.State{})
-	d := newDialer(state{Cluster: testCluster}, key, "/mnt", wall)
-	d.open, d.hello.Token = w.open, w.token(grant).Encode()
-	g, err := d.dial(w.Context(), w.nodes[0].address, clientlink.Enroll)
+	d := dial.NewDialer(dial.State{Cluster: testCluster}, key, "/mnt", wall)
+	d.Open, d.Hello.Token = w.open, w.token(grant).Encode()
+	g, err := d.Dial(w.Context(), w.nodes[0].address, clientlink.Enroll)
 	w.must(err)
-	g.nc.Close()
-	d.hello.Token, d.hello.Client, d.hello.Directory, d.hello.Nonce = "", g.Client, "data", rand.Text()
+	g.Conn.Close()
+	d.Hello.Token, d.Hello.Client, d.Hello.Directory, d.Hello.Nonce = "", g.Client, "data", rand.Text()
 	w.nodes[0].dials.Store(0)
 	return d
 }
@@ -300,8 +301,8 @@ type mount struct {
 }
 
 // mount starts a session whose first home is node 1.
-func (w *world) mount(d dialer) *mount {
-	g, err := d.dial(w.Context(), w.nodes[0].address, clientlink.Mount)
+func (w *world) mount(d dial.Dialer) *mount {
+	g, err := d.Dial(w.Context(), w.nodes[0].address, clientlink.Mount)
 	w.must(err)
 	m := &mount{session: newSession(d, g, discard), id: g.Client}
 	m.start(m, func(body []byte) error {

@@ -21,6 +21,7 @@ const (
 	joinProtocol       = "dfs-join/1"
 	membershipProtocol = "dfs-ask/1"
 	clientProtocol     = "dfs-client/1"
+	secretProtocol     = "dfs-secret/1"
 )
 
 // Credentials holds the certificates and keys with which a node authenticates itself and verifies
@@ -33,6 +34,8 @@ type Credentials struct {
 	// Accept, if set, is called with the name of each verified peer. It returns an error to reject
 	// the peer, for example because it was replaced (ID2).
 	Accept func(Name) error
+	// Secret, if set, also admits the connections of Secret.Dial.
+	Secret *Secret
 
 	mu   sync.Mutex
 	cert *x509.Certificate // guarded by mu
@@ -82,7 +85,7 @@ func (c *Credentials) tlsCertificate() *tls.Certificate {
 
 // Secure wraps nc in TLS and performs the handshake. peer is the expected node for an outgoing
 // connection, and 0 for an incoming one. An incoming connection is not necessarily a link; see
-// IsJoinConn, IsMembershipConn and IsClientConn.
+// IsJoinConn, IsMembershipConn, IsClientConn and IsSecretConn.
 func (c *Credentials) Secure(ctx context.Context, nc net.Conn, peer ids.NodeID) (net.Conn, error) {
 	tc := tls.Client(nc, c.clientConfig(peer, linkProtocol))
 	if peer == 0 {
@@ -142,6 +145,8 @@ func (c *Credentials) serverConfig() *tls.Config {
 			guest.NextProtos = []string{joinProtocol}
 		case slices.Contains(hello.SupportedProtos, clientProtocol):
 			guest.NextProtos, guest.ClientAuth = []string{clientProtocol}, tls.RequireAnyClientCert
+		case slices.Contains(hello.SupportedProtos, secretProtocol) && c.Secret != nil:
+			return c.Secret.config(), nil
 		default:
 			return nil, nil
 		}
@@ -186,6 +191,9 @@ func (c *Credentials) Identify(nc net.Conn) (ids.NodeID, error) {
 	}
 	return name.Node, err
 }
+
+// IsLinkConn reports whether a connection returned by Secure is a link between nodes.
+func IsLinkConn(nc net.Conn) bool { return protocol(nc) == linkProtocol }
 
 // IsJoinConn reports whether a connection returned by Secure carries a JoinRequest. The peer of
 // such a connection has no certificate.

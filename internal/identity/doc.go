@@ -30,6 +30,9 @@
 // cluster's registry says which keys are clients and what they may do. The CA thus signs nothing
 // for a client, and a client has nothing to renew.
 //
+// Programs that start from a list of addresses obtain their tokens with ALPN "dfs-secret/1". Both ends
+// present a certificate for the key that they derive from a shared Secret.
+//
 // # The CA key
 //
 // Every node has the CA key, which it receives over TLS in the join response. Any surviving node

@@ -19,7 +19,9 @@ import (
 	"dfs/internal/node/clients"
 	"dfs/internal/node/membership"
 	"dfs/internal/rpc"
+	"dfs/internal/streams/object"
 	"dfs/namespace"
+	"dfs/shards/registry"
 	"dfs/shards/router"
 	"dfs/views"
 )
@@ -41,7 +43,8 @@ func (n *instance) openClients(c *cluster) {
 	c.clients = clients.New(clients.Config{
 		Self: n.cfg.ID, Cluster: n.cfg.Cluster, Authority: n.members.Authority(), Shards: n.data.Shards,
 		MaxSkew: time.Duration(n.cfg.MaxSkew), Registry: n.registry, Backend: n.clients,
-		Clock: n.clock.Time, ClockReport: n.clock.Report, Logger: n.log,
+		Clock: n.clock.Time, ClockReport: n.clock.Report, Logger: n.log, ServeProgram: n.serveProgram,
+		Lookup: func(ctx context.Context, key string) ([]byte, error) { return registry.Lookup(ctx, n.root, key) },
 	})
 	n.members.ServeClients(c.clients)
 	n.clients.server, n.api.clients = c.clients, n.clients
@@ -150,6 +153,12 @@ func (b *clientBackend) recordJoinToken(ctx context.Context, text string) bool {
 }
 
 func (b *clientBackend) createClientToken(ctx context.Context, req control.ClientTokenRequest) (string, error) {
+	if err := object.CheckPatterns(req.Objects); err != nil {
+		return "", err
+	}
+	if len(req.Objects) > 0 && req.Path != "" {
+		return "", errs.New(errs.Invalid, "a token is either for objects or for a directory")
+	}
 	t, err := b.members.NewClientToken(req.Lifetime)
 	if err != nil {
 		return "", err
@@ -158,7 +167,7 @@ func (b *clientBackend) createClientToken(ctx context.Context, req control.Clien
 	if err != nil {
 		return "", err
 	}
-	grant.ReadOnly = req.ReadOnly
+	grant.ReadOnly, grant.Objects = req.ReadOnly, req.Objects
 	return t.Encode(), b.server.RecordToken(ctx, t, grant)
 }
 

@@ -290,6 +290,9 @@ func (n *instance) attachComponents(lastView views.View) {
 	n.openPlacement()
 	n.openHost()
 	n.members.Attach(n.root, n.registry)
+	if n.opts.List != nil {
+		n.members.ServeList(n.opts.List, n.placement)
+	}
 
 	n.locks = &lockReaper{
 		self:       views.Member{Node: n.cfg.ID, Incarnation: n.data.Incarnation},

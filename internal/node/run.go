@@ -16,6 +16,7 @@ import (
 	"dfs/internal/linux/watchdog"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/membership"
 	"dfs/internal/node/memlimit"
 	"dfs/internal/node/mount"
 	"dfs/internal/streams/session"
@@ -49,6 +50,8 @@ type Options struct {
 	Watchdog bool
 	// Embedded leaves the memory limit and GOMAXPROCS to the program that calls Run.
 	Embedded bool
+	// List, if set, names the programs that the node admits without a token. The node must have a CA.
+	List *membership.List
 	// Opened, if set, is called when an incarnation has recovered its storage, before it waits for a
 	// quorum.
 	Opened func()

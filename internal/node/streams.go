@@ -7,9 +7,11 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/node/clients"
 	"dfs/internal/node/config"
 	"dfs/internal/node/replicas"
 	"dfs/internal/streams/hub"
+	"dfs/internal/streams/object"
 	"dfs/internal/streams/session"
 	"dfs/internal/streams/socket"
 )
@@ -36,16 +38,32 @@ func (n *instance) openHub() {
 
 // serveStreams opens the socket on which other processes get sessions, once the node serves.
 func (n *instance) serveStreams() error {
-	server, err := socket.Serve(n.data.Path, func(ctx context.Context, handler session.Handler) (session.Session, error) {
-		if phase := n.api.gate.currentPhase(); phase != control.Serving {
-			return nil, errs.New(errs.Unavailable, "node %d is not serving: %s", n.cfg.ID, phase)
-		}
-		return n.hub.Dial(ctx, handler)
-	})
+	server, err := socket.Serve(n.data.Path, n.dialStreams)
 	if err == nil {
 		n.cleanup.push("socket for streams", server.Close)
 	}
 	return err
+}
+
+// dialStreams is the session.Dialer for other processes.
+func (n *instance) dialStreams(ctx context.Context, handler session.Handler) (session.Session, error) {
+	if phase := n.api.gate.currentPhase(); phase != control.Serving {
+		return nil, errs.New(errs.Unavailable, "node %d is not serving: %s", n.cfg.ID, phase)
+	}
+	return n.hub.Dial(ctx, handler)
+}
+
+// serveProgram gives a client a session that is confined to its grant, and that nobody can call.
+func (n *instance) serveProgram(ctx context.Context, p clients.Program) {
+	socket.ServeConn(ctx, p.Stream, func(ctx context.Context, _ session.Handler) (session.Session, error) {
+		s, err := n.dialStreams(ctx, nil)
+		if err != nil {
+			return nil, err
+		}
+		return object.Confine(s, object.Rights{
+			Client: p.Client, Objects: p.Grant.Objects, ReadOnly: p.Grant.ReadOnly, Check: p.Check,
+		}), nil
+	})
 }
 
 // streamBuffers returns the memory to allow for the hub's buffers. They turn over quickly, so the

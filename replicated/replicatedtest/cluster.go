@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"os"
 	"path/filepath"
 	"sync"
 	"time"
@@ -15,8 +16,14 @@ import (
 )
 
 // A Cluster is a set of nodes with indexes from 0. The node with index i has the ID i+1. Calls that
-// concern different nodes may be concurrent.
-type Cluster struct{ members []*member }
+// concern different nodes may be concurrent; Settle, Replace and Dial concern all.
+type Cluster struct {
+	dir     string
+	members []*member
+
+	mu      sync.Mutex
+	clients []*replicated.Node
+}
 
 type member struct {
 	config replicated.Config
@@ -55,7 +62,7 @@ func New(ctx context.Context, dir string, n int) (*Cluster, error) {
 	if n < 1 {
 		return nil, fmt.Errorf("a cluster needs at least one node, not %d", n)
 	}
-	c := new(Cluster)
+	c := &Cluster{dir: dir}
 	for i := range n {
 		if err := c.add(ctx, filepath.Join(dir, fmt.Sprint("node", i+1))); err != nil {
 			return nil, errors.Join(fmt.Errorf("node %d: %w", i+1, err), c.Close())
@@ -126,6 +133,61 @@ func (c *Cluster) Restart(ctx context.Context, i int) (err error) {
 	return err
 }
 
+// Replace stops a node, deletes its directory, and starts an empty node in its place, as after the loss
+// of a disk. The other nodes must have a quorum, and a replica of all its data.
+func (c *Cluster) Replace(ctx context.Context, i int) error {
+	m := c.members[i]
+	if err := errors.Join(c.Stop(i), c.Settle(ctx)); err != nil {
+		return err
+	}
+	peer, err := c.running()
+	if err != nil {
+		return err
+	}
+	token, err := peer.Replace(ctx, i+1, replicated.RemoveOptions{})
+	if err != nil {
+		return err
+	}
+	m.config.Token = token
+	if err := os.RemoveAll(m.config.Dir); err != nil {
+		return err
+	}
+	return c.Restart(ctx, i)
+}
+
+// Dial admits a new client with a grant, and returns its access to the cluster, which goes over TLS as
+// from a machine without a node. Close closes it.
+func (c *Cluster) Dial(ctx context.Context, grant replicated.Grant) (*replicated.Node, error) {
+	peer, err := c.running()
+	if err != nil {
+		return nil, err
+	}
+	var config replicated.ClientConfig
+	if config.Token, err = peer.ClientToken(ctx, grant); err != nil {
+		return nil, err
+	}
+	if config.Dir, err = os.MkdirTemp(c.dir, "client"); err != nil {
+		return nil, err
+	}
+	client, err := replicated.Dial(ctx, config)
+	if err == nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.clients = append(c.clients, client)
+	}
+	return client, err
+}
+
+// running returns any node that runs.
+func (c *Cluster) running() (*replicated.Node, error) {
+	for _, m := range c.members {
+		if m.node != nil && m.node.Err() == nil {
+			return m.node, nil
+		}
+	}
+	return nil, errors.New("no node is running")
+}
+
 // Settle waits until every running node is up to date, and has exactly the running nodes in its view.
 // These must be a majority.
 func (c *Cluster) Settle(ctx context.Context) error {
@@ -156,9 +218,12 @@ func (c *Cluster) settled(ctx context.Context) bool {
 	return true
 }
 
-// Close stops all nodes, and leaves their data in place.
+// Close stops all clients and nodes, and leaves their data in place.
 func (c *Cluster) Close() error {
 	failures := make([]error, len(c.members))
+	for _, client := range c.clients {
+		failures = append(failures, client.Close())
+	}
 	var stopping sync.WaitGroup
 	for i, m := range c.members {
 		stopping.Go(func() {

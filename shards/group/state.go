@@ -141,6 +141,13 @@ func Entries(x *index.Index) map[string]Entry {
 	return all
 }
 
+// Value returns the value of one key of Entries, or nil.
+func Value(x *index.Index, key string) []byte {
+	row, _ := x.At(system, hlc.Latest).Get(append([]byte{tableRegistry}, key...))
+	_, n := binary.Uvarint(row)
+	return bytes.Clone(row[n:])
+}
+
 // MaxInFlight is the most operations of one lane whose results a group remembers.
 const MaxInFlight = 64
 

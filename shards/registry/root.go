@@ -32,6 +32,15 @@ func Applied(root *group.Replica) Snapshot {
 	return snapshot
 }
 
+// Lookup returns the value of one key, or nil, linearizably. The value may not be durable yet.
+func Lookup(ctx context.Context, root *group.Replica, key string) ([]byte, error) {
+	if _, err := root.Engine.ReadLatest(ctx, ids.Namespace); err != nil {
+		return nil, err
+	}
+	value := group.Value(root.Index, key)
+	return value, root.Index.Err()
+}
+
 // Load implements Store.
 func (s rootStore) Load(ctx context.Context) (Snapshot, error) {
 	read, err := s.root.Engine.ReadLatestAsync(ids.Namespace)

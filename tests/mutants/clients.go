@@ -9,7 +9,7 @@ var clientMounts = []mutant{
 	one("a client displaces its own connection at a stale address", "./internal/client TestUnsuitableNodes",
 		"internal/node/clients/conn.go", "case h.To != 0 && h.To != s.cfg.Self:", "case false:"),
 	one("a client uses a node whose clock is off", "./internal/client TestUnsuitableNodes",
-		"internal/client/session.go", "case g.skew == nil:", "case true:"),
+		"internal/client/session.go", "case g.Skew == nil:", "case true:"),
 	one("a client believes a former home", "./internal/client TestUpdateOfFormerHome", "internal/client/home.go",
 		"current := from == s.home", "current := true"),
 	one("a join token admits a client", clientTests, "internal/node/clients/tokens.go",

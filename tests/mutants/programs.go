@@ -6,6 +6,7 @@ const (
 	ballotTests  = "./internal/streams/object TestBallot"
 	valueTests   = "./replicated/internal/value Test"
 	releaseTests = "./replicated TestCluster/opaque"
+	confineTests = "./internal/streams/object TestConfined"
 )
 
 // programs holds the mutants of streams and of the replicated objects on them.
@@ -77,4 +78,32 @@ var programs = []mutant{
 		"case version > f.version:", "case false:"),
 	one("a late import replaces the roster of another", streamTests, "internal/streams/apply.go",
 		"case len(c.op.Old) > 0 &&", "case false &&"),
+
+	// Clients and watchers (OB14, OB15, CA1, CN6).
+	one("a client reads the streams of a service", confineTests, "internal/streams/object/confine.go",
+		"roster.Spec); err != nil {", "roster.Spec); err != nil && false {"),
+	one("a client appends to a service that has taken an object's name", confineTests, "internal/streams/object/confine.go",
+		"op.CreatedBy == 0 || op.CreatedBy > v.state.Created", "false"),
+	one("a client sends an update that stops the hosts", confineTests, "internal/streams/object/confine.go",
+		"err == nil && op.Code == streams.Append", "false"),
+	one("a client sends a field that stops the hosts", "./replicated TestClientCannotStopHosts",
+		"internal/streams/object/machine.go", "decode != nil {", "false {"),
+	one("a client poses as another sender", confineTests, "internal/streams/object/confine.go",
+		"c.senderID(op.Sender)", "op.Sender"),
+	one("a client calls any session", confineTests, "internal/streams/object/confine.go",
+		"else if !isMember(v) {", "else if v == nil {"),
+	one("a client's next node knows nothing of its causes", "./internal/client/caller .", "internal/client/caller/causes.go",
+		"len(f.unread) > 0;", "false;"),
+	one("a mount's key calls objects", "./replicated TestClientTokens", "internal/node/clients/mounts.go",
+		"r.Grant.IsProgram() != (h.Action == clientlink.Call)", "false"),
+	one("a watcher skips an entry that it has not answered for", "./replicated TestWatch", "internal/streams/object/notify.go",
+		"			if err != nil {\n				return b, err", "			if err != nil {\n				return b, nil"),
+	one("a watcher is not told that a shard has started empty", "./replicated TestWatch", "internal/streams/object/notify.go",
+		"e.IsView() && e.Epoch != epoch", "e.IsView() && e.Epoch < epoch"),
+	one("a watcher misses the rest of a batch", objects, "internal/streams/object/notify.go",
+		"Delivery{}, w.pending[1:]", "Delivery{}, nil"),
+	one("a program founds a cluster while another is unreachable", "./replicated TestPeers$", "internal/node/membership/list.go",
+		"len(s.failures) == 0 && maps.Equal", "maps.Equal"),
+	one("a wiped program gives up the last replica", "./replicated TestLastReplicaIsKept", "internal/node/membership/list.go",
+		"else if len(losses) == 0 {", "else if true {"),
 }

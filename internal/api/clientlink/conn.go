@@ -204,6 +204,22 @@ func (c *Conn) Tick() (silence time.Duration) {
 	return time.Duration(c.silence.Add(1)-1) * Interval
 }
 
+// Monitor calls Tick until the connection ends, which it does once the peer has been silent for limit.
+func (c *Conn) Monitor(limit time.Duration) {
+	ticker := time.NewTicker(Interval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-c.ended:
+			return
+		case <-ticker.C:
+			if c.Tick() >= limit {
+				c.Close(errs.New(errs.Unavailable, "the peer is silent"))
+			}
+		}
+	}
+}
+
 // Close ends the connection without blocking, and discards the queue. It returns the first reason
 // for which the connection ended. reason must not be nil.
 func (c *Conn) Close(reason error) error {

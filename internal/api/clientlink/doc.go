@@ -1,4 +1,4 @@
-// Package clientlink implements the connection between a client mount and a node.
+// Package clientlink implements the connection between a client and a node.
 //
 // A client dials a node's only port. If the cluster has a certificate authority, the connection
 // uses TLS (see package identity). Otherwise it is plain, and the node tells it from a link between
@@ -13,6 +13,9 @@
 // messages of package router, which this package does not interpret. The other bodies are
 // encoded by package rpc. A request, its reply and its cancellation begin with a number of 8 bytes that
 // the client has chosen.
+//
+// A program that calls objects sends no such messages. Its connection carries a byte stream instead
+// (stream.go), with the protocol of package socket.
 //
 // Each side sends a heartbeat in every Interval in which it has sent nothing else. Silence is
 // counted in intervals that the observer has lived through, so a process that was paused does not

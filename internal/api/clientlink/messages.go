@@ -26,6 +26,7 @@ const (
 	Enroll Action = "enroll" // redeem Hello.Token for the client's key; the node then hangs up
 	Mount  Action = "mount"  // start a new incarnation with this node as its home
 	Link   Action = "link"   // add a connection to Hello.Incarnation
+	Call   Action = "call"   // open a session for a program that calls objects; see Conn.Stream
 )
 
 // The requests of a mount. A node also serves mountcall.Overview and mountcall.Watch, which the mount
@@ -63,7 +64,10 @@ type Hello struct {
 	Directory string
 	// Nonce is the same in all attempts of one Mount, which makes them idempotent.
 	Nonce string
-	Name  string // HOST:MOUNTPOINT, for display only
+	Name  string // HOST:MOUNTPOINT or HOST:PROGRAM, for display only
+	// Program says that Enroll is for a client that calls objects. A token for the other kind of
+	// client is refused, and stays unused.
+	Program bool
 }
 
 // MaxName is the maximum length of Hello.Name, Directory and Nonce in bytes.
@@ -72,7 +76,7 @@ const MaxName = 256
 // Check returns errs.Invalid for invalid fields.
 func (h *Hello) Check() error {
 	switch {
-	case h.Action != Enroll && h.Action != Mount && h.Action != Link,
+	case h.Action != Enroll && h.Action != Mount && h.Action != Link && h.Action != Call,
 		h.Action != Enroll && !h.Client.IsClient(),
 		len(h.Key) != ed25519.PublicKeySize,
 		max(len(h.Name), len(h.Directory), len(h.Nonce)) > MaxName || !identity.ValidCluster(h.Cluster),
@@ -101,12 +105,18 @@ type Welcome struct {
 	Grant       Grant
 }
 
-// A Grant limits what a client may do. The zero value allows everything.
+// A Grant limits what a client may do. The zero value allows a mount of the whole filesystem.
 type Grant struct {
 	ReadOnly bool    `json:"read_only,omitempty"`
 	Root     ids.Ino `json:"root,omitempty"` // the directory that confines the client, or 0
 	Path     string  `json:"path,omitempty"` // the path of Root when the token was created
+	// Objects, unless it is empty, makes the client a program that may call these objects and mount
+	// nothing. Each is a name, in which * stands for any text.
+	Objects []string `json:"objects,omitempty"`
 }
+
+// IsProgram reports whether the grant is for calling objects, and not for a mount.
+func (g *Grant) IsProgram() bool { return len(g.Objects) > 0 }
 
 // Cluster is what a client needs to know about the cluster. Its home node sends it after each
 // change.

@@ -11,10 +11,11 @@ const (
 	ClientMounted   = "mounted"
 	ClientUnmounted = "unmounted"
 	ClientExpired   = "expired" // silent for a lease; others may revoke its locks
+	ClientProgram   = "program" // it calls objects, and never mounts
 	ClientRevoked   = "revoked"
 )
 
-// Client is a machine that may mount the filesystem without storing any of it.
+// Client is a machine that may mount the filesystem, or call objects, without storing any data.
 type Client struct {
 	Number   uint32     `json:"client"`
 	Name     string     `json:"name"` // HOST:MOUNTPOINT, as the client reports it
@@ -23,7 +24,8 @@ type Client struct {
 	Home     ids.NodeID `json:"home,omitempty"`    // the node that watches it, while it is mounted
 	Address  string     `json:"address,omitempty"` // from where it last connected to a home
 	ReadOnly bool       `json:"read_only"`
-	Path     string     `json:"path,omitempty"` // the directory that confines it
+	Path     string     `json:"path,omitempty"`    // the directory that confines it
+	Objects  []string   `json:"objects,omitempty"` // those that a program may call
 }
 
 // The values of Token.State.
@@ -43,5 +45,6 @@ type Token struct {
 	Replace  ids.NodeID `json:"replace,omitempty"` // join token: the node that it replaces
 	ReadOnly bool       `json:"read_only,omitempty"`
 	Path     string     `json:"path,omitempty"`
+	Objects  []string   `json:"objects,omitempty"`
 	UsedBy   uint32     `json:"used_by,omitempty"` // client token: the number of its client
 }

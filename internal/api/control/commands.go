@@ -84,7 +84,8 @@ type TokenRequest struct {
 type ClientTokenRequest struct {
 	Lifetime time.Duration
 	ReadOnly bool
-	Path     string // the directory that confines the client, relative to the root of the filesystem
+	Path     string   // the directory that confines the client, relative to the root of the filesystem
+	Objects  []string // see clientlink.Grant; excludes Path
 }
 
 // NewToken is a token with its secret.

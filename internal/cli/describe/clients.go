@@ -23,14 +23,16 @@ func WriteClients(out io.Writer, clients []control.Client) error {
 			address = c.Address
 		}
 		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\t%s\n", c.Number, c.State, c.Since.Local().Format(time.RFC3339), home,
-			address, Access(c.ReadOnly, c.Path), c.Name)
+			address, Access(c.ReadOnly, c.Path, c.Objects), c.Name)
 	}
 	return w.Flush()
 }
 
 // Access describes a grant, as in "read-only /projects".
-func Access(readOnly bool, path string) string {
-	if path == "" {
+func Access(readOnly bool, path string, objects []string) string {
+	if len(objects) > 0 {
+		path = "objects " + strings.Join(objects, ",")
+	} else if path == "" {
 		path = "/"
 	}
 	if readOnly {
@@ -57,7 +59,7 @@ func ClientStatus(st *control.Status) string {
 	line("data\t%s", st.Data)
 	line("links\t%s", linksText(st.Links))
 	if len(st.Nodes) > 0 {
-		line("access\t%s", Access(st.Client.ReadOnly, st.Client.Path))
+		line("access\t%s", Access(st.Client.ReadOnly, st.Client.Path, nil))
 		w.Flush()
 		line("\nNODE\tADDRESS\tSTATE")
 	}

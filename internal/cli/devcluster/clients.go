@@ -12,6 +12,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/client"
+	"dfs/internal/client/dial"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/node/config"
 )
@@ -104,7 +105,7 @@ func (c *Cluster) launchClient(ctx context.Context, binary string, n *Node) (*st
 		node := c.Nodes[(n.N-1+i)%len(c.Nodes)].Config
 		options += ",addr=" + cmp.Or(node.Advertise, node.Listen)
 	}
-	if !client.IsEnrolled(n.Config.Data) {
+	if !dial.IsEnrolled(n.Config.Data) {
 		if err := c.enroll(ctx, n); err != nil {
 			return nil, errs.Wrap(errs.KindOf(err), err, "admit %v", n)
 		}

@@ -22,7 +22,7 @@ const (
 	maxGreetings   = 64              // concurrent handshakes
 )
 
-// A conn is an authenticated connection of a mount.
+// A conn is an authenticated connection of a mount or a program.
 type conn struct {
 	*clientlink.Conn
 	hello       *clientlink.Hello
@@ -65,7 +65,11 @@ func (s *Server) Greet(nc net.Conn) (serve func(context.Context)) {
 			return
 		}
 		c.Conn, c.incarnation = clientlink.NewConn(nc), welcome.Incarnation
-		err = c.Close(s.serve(ctx, c, welcome.Grant))
+		if h.Action == clientlink.Call {
+			err = c.Close(s.serveProgram(ctx, c, welcome.Grant))
+		} else {
+			err = c.Close(s.serve(ctx, c, welcome.Grant))
+		}
 		s.cfg.Logger.Debug("closed a client connection", "client", h.Client.ClientNumber(), "reason", err)
 	}
 }
@@ -115,6 +119,8 @@ func (s *Server) admit(ctx context.Context, c *conn) (none clientlink.Welcome, e
 		if r, err = s.mount(ctx, h, c.address); err == nil {
 			s.cfg.Logger.Info("a client mounted", "client", r.ID.ClientNumber(), "name", h.Name, "from", c.address)
 		}
+	case h.Action == clientlink.Call:
+		r, err = s.admitProgram(ctx, h)
 	default:
 		r, err = s.link(ctx, h)
 	}

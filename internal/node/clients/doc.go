@@ -16,6 +16,9 @@
 // Only mounted clients count as members, for which unlinked files are kept. The others are silent:
 // their locks may be revoked after they have been fenced.
 //
+// A client whose grant names objects is a program, which calls them (programs.go). It holds no locks, so
+// it has no incarnations and no home, and its record changes only when it is revoked.
+//
 // # Invariants
 //
 //	CN1  A client token admits one key, at any node, and only until it expires or is revoked. A join
@@ -27,4 +30,6 @@
 //	CN4  A client expires after a lease of silence, not counting time without a quorum.
 //	CN5  A client can have only a silent lock holder fenced, and only an incarnation that has
 //	     existed.
+//	CN6  A program cannot mount, and a mount cannot call objects. No request of a program is accepted
+//	     once Revoke has returned.
 package clients

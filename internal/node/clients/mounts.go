@@ -24,6 +24,8 @@ func (r *record) checkKey(h *clientlink.Hello) error {
 		return withTokenHint(errs.New(errs.AccessDenied, "the cluster does not know this client"))
 	case r.Revoked:
 		return withTokenHint(errs.New(errs.AccessDenied, "client %d was revoked", r.ID.ClientNumber()))
+	case r.Grant.IsProgram() != (h.Action == clientlink.Call):
+		return errOtherKind(h.Action == clientlink.Call)
 	}
 	return nil
 }

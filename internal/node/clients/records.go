@@ -57,7 +57,10 @@ func (r *record) enter(state string, home ids.NodeID, now time.Time) {
 func (r *record) describe() control.Client {
 	c := control.Client{
 		Number: r.ID.ClientNumber(), Name: r.Name, State: r.State, Since: r.Since, Home: r.Home, Address: r.Address,
-		ReadOnly: r.Grant.ReadOnly, Path: r.Grant.Path,
+		ReadOnly: r.Grant.ReadOnly, Path: r.Grant.Path, Objects: r.Grant.Objects,
+	}
+	if r.Grant.IsProgram() {
+		c.State = control.ClientProgram
 	}
 	if r.Revoked {
 		c.State, c.Home = control.ClientRevoked, 0

@@ -68,6 +68,10 @@ type Config struct {
 	Logger    *slog.Logger
 
 	ClockReport func(serving bool) clock.Report
+	// Lookup returns the present value of one key in the registry, at far less cost than Registry.Refresh.
+	Lookup func(ctx context.Context, key string) ([]byte, error)
+	// ServeProgram serves the connection of a program until that or ctx ends.
+	ServeProgram func(ctx context.Context, p Program)
 }
 
 // A Server serves the clients that connect to one node. It is safe for concurrent use.
@@ -80,6 +84,7 @@ type Server struct {
 
 	mu       sync.Mutex
 	conns    map[ids.NodeID]*conn         // at most one for each client; nil after Run
+	programs map[*conn]bool               // the connections of programs
 	silence  map[ids.NodeID]time.Duration // of the clients that this node must expire
 	busy     map[ids.NodeID]bool          // clients whose expiry or revocation is being written
 	unserved time.Duration                // for how long this node has had no quorum
@@ -89,7 +94,7 @@ type Server struct {
 func New(cfg Config) *Server {
 	return &Server{
 		cfg: cfg, greetings: make(chan struct{}, maxGreetings), wake: make(chan struct{}, 1),
-		conns: map[ids.NodeID]*conn{}, busy: map[ids.NodeID]bool{},
+		conns: map[ids.NodeID]*conn{}, programs: map[*conn]bool{}, busy: map[ids.NodeID]bool{},
 	}
 }
 
@@ -100,6 +105,7 @@ func (s *Server) Disconnect(reason error) {
 	for _, c := range s.conns {
 		c.Close(reason)
 	}
+	s.closeProgramsLocked(reason)
 }
 
 // roll returns the client records of the registry's latest snapshot.

@@ -85,7 +85,7 @@ func (s *Server) enroll(ctx context.Context, h *clientlink.Hello) (*record, erro
 	if err != nil {
 		return nil, err
 	}
-	grant, err := s.claim(ctx, t, keyHash(h.Key))
+	grant, err := s.claim(ctx, t, keyHash(h.Key), h.Program)
 	if err != nil {
 		return nil, withTokenHint(err)
 	}
@@ -118,7 +118,9 @@ func (s *Server) register(ctx context.Context, h *clientlink.Hello, token string
 }
 
 // claim binds a client token to a key, and returns its grant.
-func (s *Server) claim(ctx context.Context, t identity.Token, key string) (grant clientlink.Grant, err error) {
+func (s *Server) claim(
+	ctx context.Context, t identity.Token, key string, program bool,
+) (grant clientlink.Grant, err error) {
 	err = registry.Update(ctx, s.cfg.Registry, tokenPrefix+t.Digest(), func(r *tokenRecord) (*tokenRecord, error) {
 		switch {
 		case !s.cfg.Clock().Before(t.Expires):
@@ -129,6 +131,8 @@ func (s *Server) claim(ctx context.Context, t identity.Token, key string) (grant
 			return nil, errTokenRevoked
 		case r.Key != "" && r.Key != key:
 			return nil, errs.New(errs.AccessDenied, "the token was already used by another client")
+		case r.Grant.IsProgram() != program:
+			return nil, errOtherKind(program)
 		}
 		r.Key, grant = key, r.Grant
 		return r, nil
@@ -137,7 +141,7 @@ func (s *Server) claim(ctx context.Context, t identity.Token, key string) (grant
 }
 
 func withTokenHint(err error) error {
-	if !errors.Is(err, errs.AccessDenied) {
+	if !errors.Is(err, errs.AccessDenied) || hint.Of(err) != "" {
 		return err
 	}
 	return hint.Add(err, "create a new token on a node of the cluster: dfs token create --client")
@@ -159,7 +163,7 @@ func (s *Server) Tokens(ctx context.Context) ([]control.Token, error) {
 func (s *Server) describeToken(digest string, r *tokenRecord) control.Token {
 	t := control.Token{
 		ID: digest[:min(len(digest), shortID)], Client: r.Client, State: control.TokenUnused, Expires: r.Expires,
-		Replace: r.Replace, ReadOnly: r.Grant.ReadOnly, Path: r.Grant.Path,
+		Replace: r.Replace, ReadOnly: r.Grant.ReadOnly, Path: r.Grant.Path, Objects: r.Grant.Objects,
 	}
 	if client := s.roll().admittedBy(digest); client != nil {
 		t.UsedBy = client.ID.ClientNumber()

@@ -46,6 +46,7 @@ func (s *Server) stop() {
 		c.Close(errStopping)
 	}
 	s.conns = nil
+	s.closeProgramsLocked(errStopping)
 	s.mu.Unlock()
 	s.serving.Wait()
 }
@@ -60,6 +61,7 @@ func (s *Server) inform() (registryChanged, routesChanged <-chan struct{}) {
 		placement, routesChanged = s.cfg.Backend.Placement()
 	}
 	l := s.roll()
+	s.informProgramsLocked(l)
 	var cluster []byte
 	for id, c := range s.conns {
 		switch r := l.records[id]; {
@@ -101,6 +103,7 @@ func (s *Server) tick(ctx context.Context) {
 	v := s.cfg.Backend.View()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.tickProgramsLocked()
 	heard := make(map[ids.NodeID]time.Duration, len(s.conns))
 	for id, c := range s.conns {
 		if heard[id] = c.Tick(); heard[id] >= clientlink.Lease {

@@ -21,6 +21,8 @@ type Config struct {
 	Advertise string
 	Token     string
 	Create    bool
+	Peers     []string
+	Secret    string
 	Cluster   string
 	Replicas  int
 	Zone      string
@@ -29,9 +31,27 @@ type Config struct {
 	Logger    *slog.Logger
 }
 
+// list returns the list of c.Peers, or nil if there are none.
+func (c *Config) list() (*membership.List, error) {
+	switch {
+	case len(c.Peers) == 0 && c.Secret == "":
+		return nil, nil
+	case c.Create || c.Listen == "":
+		return nil, errs.New(errs.Invalid, "Config.Peers needs Config.Listen, and excludes Config.Create")
+	}
+	list, err := membership.NewList(c.Peers, c.Secret)
+	if err == nil {
+		err = list.Check(config.Config{Listen: c.Listen, Advertise: c.Advertise})
+	}
+	if err != nil {
+		return nil, errs.Wrap(errs.Invalid, err, "Config.Peers and Config.Secret")
+	}
+	return list, nil
+}
+
 // prepare returns the node's configuration, after creating or joining a cluster if c.Dir has no node
 // yet. It reports whether the node then needs others that may not be running.
-func (c *Config) prepare(ctx context.Context) (_ config.Config, restart bool, err error) {
+func (c *Config) prepare(ctx context.Context, list *membership.List) (_ config.Config, restart bool, err error) {
 	id, _ := datadir.ReadIdentity(c.Dir)                                 // load reports the error
 	exists := datadir.IsDataDir(c.Dir) && !(c.Create && id.Standalone()) // Init continues a standalone node
 	switch {
@@ -44,7 +64,7 @@ func (c *Config) prepare(ctx context.Context) (_ config.Config, restart bool, er
 			"%s has a node already: set Config.Create only for the first start of a cluster", c.Dir)
 	case exists:
 		return c.load()
-	case c.Listen != "" && c.Token == "" && !c.Create:
+	case c.Listen != "" && c.Token == "" && !c.Create && list == nil:
 		return config.Config{}, false, errs.New(errs.Invalid, "there is no node in %s: if its disk is not mounted, "+
 			"mount it; to join a cluster, set Config.Token; to found a new one, set Config.Create", c.Dir)
 	case c.Token != "" && c.Listen == "":
@@ -66,10 +86,13 @@ func (c *Config) prepare(ctx context.Context) (_ config.Config, restart bool, er
 			"Config.Listen: %v; set Config.Advertise to the host:port at which other nodes reach this one", err)
 	}
 	var created *membership.Created
-	if c.Token == "" {
-		created, err = membership.Init(fresh)
-	} else {
+	switch {
+	case c.Token != "":
 		created, err = membership.Join(ctx, c.Token, fresh)
+	case list != nil:
+		created, err = list.Enter(ctx, fresh, cmp.Or(c.Logger, slog.New(slog.DiscardHandler)))
+	default:
+		created, err = membership.Init(fresh)
 	}
 	if err != nil {
 		return fresh, false, err
@@ -99,6 +122,9 @@ func (c *Config) check(id *datadir.Identity) error {
 	if id.Authority == "" && len(id.Members) == 1 && (c.Listen != "" || c.Token != "") {
 		return errs.New(errs.Invalid, "the node in %s was created without Config.Listen, and cannot join "+
 			"a cluster; to make it the first node of one, set Config.Create once", c.Dir)
+	}
+	if id.Authority == "" && len(c.Peers) > 0 {
+		return errs.New(errs.Invalid, "%s belongs to a static cluster, which cannot use Config.Peers", c.Dir)
 	}
 	if c.Token == "" && c.Cluster != "" && c.Cluster != id.Cluster {
 		return errs.New(errs.Invalid, "%s belongs to the cluster %q, and Config.Cluster is %q", c.Dir, id.Cluster, c.Cluster)

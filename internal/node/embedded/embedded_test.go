@@ -9,6 +9,7 @@ import (
 	"runtime/debug"
 	"strings"
 	"testing"
+	"time"
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
@@ -40,6 +41,11 @@ func connect(t *testing.T, dial session.Dialer) *client.Client {
 	return c
 }
 
+func joinToken(ctx context.Context, dir string) (string, error) {
+	reply, err := control.CreateToken.Call(ctx, dir, control.TokenRequest{Lifetime: time.Hour})
+	return reply.Token, err
+}
+
 var create = streams.Op{Code: streams.Create, Stream: streams.ID{Name: "kept"}}
 
 func TestCluster(t *testing.T) {
@@ -50,7 +56,7 @@ func TestCluster(t *testing.T) {
 		c := Config{Dir: t.TempDir(), Listen: testenv.FreeAddress(t), Create: i == 0}
 		if i > 0 {
 			var err error
-			c.Token, err = Token(ctx, nodes[i-1].Dir)
+			c.Token, err = joinToken(ctx, nodes[i-1].Dir)
 			must(t, err)
 		}
 		nodes = append(nodes, start(t, c))
@@ -79,7 +85,11 @@ func TestCluster(t *testing.T) {
 		t.Errorf("status = %+v, %v", status, err)
 	}
 
-	must(t, Leave(ctx, nodes[2].Dir))
+	for moving := true; moving; {
+		var err error
+		moving, err = control.Leave.Call(ctx, nodes[2].Dir, control.LeaveRequest{})
+		must(t, err)
+	}
 	<-nodes[2].Done()
 	if _, err := connect(t, nodes[2].Dial).Session(ctx); !errors.Is(err, ErrStopped) {
 		t.Errorf("a session with a node that has left: got error %v", err)
@@ -92,7 +102,7 @@ func TestCluster(t *testing.T) {
 func TestAnyPort(t *testing.T) {
 	c := Config{Dir: t.TempDir(), Listen: "127.0.0.1:0", Create: true}
 	first := start(t, c)
-	token, err := Token(t.Context(), first.Dir)
+	token, err := joinToken(t.Context(), first.Dir)
 	must(t, err)
 	start(t, Config{Dir: t.TempDir(), Listen: c.Listen, Token: token})
 	before, _, err := (&Config{Dir: c.Dir}).load()
@@ -106,7 +116,7 @@ func TestBadConfig(t *testing.T) {
 	alone := start(t, Config{Dir: t.TempDir()})
 	member := start(t, Config{Dir: t.TempDir(), Listen: testenv.FreeAddress(t), Create: true})
 	other := Config{Dir: t.TempDir(), Listen: testenv.FreeAddress(t), Create: true}
-	token, err := Token(t.Context(), start(t, other).Dir)
+	token, err := joinToken(t.Context(), start(t, other).Dir)
 	must(t, err)
 	fresh, full, free := filepath.Join(t.TempDir(), "new"), t.TempDir(), testenv.FreeAddress(t)
 	must(t, os.WriteFile(filepath.Join(full, "notes"), nil, 0o600))

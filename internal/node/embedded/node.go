@@ -8,14 +8,17 @@ import (
 	"path/filepath"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
-	"dfs/internal/node/membership"
 	"dfs/internal/streams/session"
 )
+
+// formedPeriod is how often Start checks whether the programs on a list have joined.
+const formedPeriod = 50 * time.Millisecond
 
 // ErrStopped is the error of a node that was stopped, or has left its cluster.
 var ErrStopped = errors.New("the node has stopped")
@@ -32,12 +35,17 @@ type Node struct {
 }
 
 // Start starts a node, which runs until Stop, whatever becomes of ctx. It waits until a new or
-// standalone node serves, but only until another has recovered its storage.
+// standalone node serves, but only until another has recovered its storage. With Config.Peers,
+// it also waits until the cluster has formed.
 func Start(ctx context.Context, c Config) (*Node, error) {
 	if ctx.Err() != nil {
 		return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "start a node")
 	}
-	cfg, restart, err := c.prepare(ctx)
+	list, err := c.list()
+	if err != nil {
+		return nil, err
+	}
+	cfg, restart, err := c.prepare(ctx, list)
 	if err != nil {
 		return nil, err
 	}
@@ -47,7 +55,7 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 	started := make(chan struct{})
 	announce := sync.OnceFunc(func() { close(started) })
 	options := node.Options{
-		Program: "embedded in " + filepath.Base(os.Args[0]), Embedded: true,
+		Program: "embedded in " + filepath.Base(os.Args[0]), Embedded: true, List: list,
 		Ready:   func(node.Config) { announce() },
 		Streams: func(dial session.Dialer) { n.dial.Store(&dial) },
 	}
@@ -61,15 +69,28 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 		defer close(n.done)
 		n.err = node.Run(running, cfg, options)
 	}()
-	select {
-	case <-started:
-		return n, nil
-	case <-n.done:
-		stop()
-		return nil, n.Err()
-	case <-ctx.Done():
-		return nil, errors.Join(errs.Wrap(errs.Interrupted, ctx.Err(), "start the node in %s", n.Dir), n.Stop())
+	for due := (<-chan struct{})(started); ; due = after(formedPeriod) {
+		select {
+		case <-due:
+		case <-n.done:
+			stop()
+			return nil, n.Err()
+		case <-ctx.Done():
+			return nil, errors.Join(errs.Wrap(errs.Interrupted, ctx.Err(), "start the node in %s", n.Dir), n.Stop())
+		}
+		if list == nil {
+			return n, nil
+		} else if status, err := control.GetStatus(ctx, n.Dir); err == nil && list.Formed(status, restart) {
+			return n, nil
+		}
 	}
+}
+
+// after returns a channel that is closed after d.
+func after(d time.Duration) <-chan struct{} {
+	c := make(chan struct{})
+	time.AfterFunc(d, func() { close(c) })
+	return c
 }
 
 // Dial is a session.Dialer. Once the node has stopped, it fails with the text of Err, and with
@@ -104,20 +125,5 @@ func (n *Node) Err() error {
 		return ErrStopped
 	default:
 		return nil
-	}
-}
-
-// Token asks the node in a data directory for a join token.
-func Token(ctx context.Context, dir string) (string, error) {
-	resp, err := control.CreateToken.Call(ctx, dir, control.TokenRequest{Lifetime: membership.DefaultLifetime})
-	return resp.Token, err
-}
-
-// Leave makes the node in a data directory move its data to others, leave its cluster and stop.
-func Leave(ctx context.Context, dir string) error {
-	for {
-		if moving, err := control.Leave.Call(ctx, dir, control.LeaveRequest{}); !moving {
-			return err
-		}
 	}
 }

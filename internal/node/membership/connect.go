@@ -108,6 +108,8 @@ func (m *Manager) secure(cfg *tcp.Config) {
 		switch {
 		case identity.IsJoinConn(nc):
 			return m.admission.readJoin(nc)
+		case identity.IsSecretConn(nc):
+			return func(ctx context.Context) { m.serveIntroduction(ctx, nc) }
 		case identity.IsClientConn(nc) && m.clients != nil:
 			return m.clients.Greet(nc)
 		case identity.IsMembershipConn(nc):
@@ -125,7 +127,7 @@ func (m *Manager) secure(cfg *tcp.Config) {
 			return nc, nil
 		}
 		tc, err := m.creds.Secure(ctx, nc, 0)
-		if err == nil && !identity.IsJoinConn(tc) && !identity.IsMembershipConn(tc) && !identity.IsClientConn(tc) {
+		if err == nil && identity.IsLinkConn(tc) {
 			err = errs.New(errs.Invalid, "the peer uses TLS, but the links of this cluster are not encrypted")
 		}
 		return tc, err

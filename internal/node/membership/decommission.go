@@ -25,6 +25,8 @@ const (
 type Groups interface {
 	// CheckRemoval fails if data would be lost or would not fit. drains says that it moves first.
 	CheckRemoval(node ids.NodeID, drains bool) error
+	// Losses describes what the cluster would lose, or have to wait for, without the node.
+	Losses(ctx context.Context, node ids.NodeID) ([]string, error)
 	// Holds reports whether this node has replicas that must move before it leaves.
 	Holds() bool
 }

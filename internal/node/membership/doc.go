@@ -13,6 +13,9 @@
 // configuration and the view in a single view change. Both steps survive crashes: the joiner can
 // retry at any node, and the next leader closes completed claims.
 //
+// Programs that embed a node can share a List of addresses and a secret instead (list.go). One without a
+// node asks the others for a token, and the first on the list calls Init if none has a node.
+//
 // A replaced node is removed before its successor becomes a learner, because its Paxos promises
 // were lost with its disk. A removal that would leave no quorum is rejected.
 //
@@ -26,4 +29,6 @@
 //	     replace reuses one.
 //	ND7  The identity file is written last when a data directory is created, so an interrupted init
 //	     or join can be repeated.
+//	ND10 A program founds a cluster from a List only if, at one moment, every program on it was
+//	     running without a node.
 package membership

@@ -47,6 +47,8 @@ type Manager struct {
 	forced    []ids.NodeID // see datadir.Dir.Forced
 
 	clients ClientServer // set by ServeClients, or nil
+	list    *List        // set by ServeList, or nil
+	groups  Groups       // likewise
 
 	engine *shards.Node // set by Attach
 	fab    Network      // set by Connect

@@ -39,4 +39,7 @@
 //	OB11 No program drops a field that a later release has set.
 //	OB12 A host that hangs is replaced, unless it has the only state of a volatile shard.
 //	OB13 An import creates all of an object, or nothing that can be opened.
+//	OB14 A confined session can send the updates that the hosts have, query and watch, and only for the
+//	     objects in its rights. It cannot stop a host, or displace the updates of another sender.
+//	OB15 A watcher sees each update once and in order, or reports a gap.
 package object

@@ -55,6 +55,8 @@ type Type struct {
 	// The methods append their reply to buf, and may return one together with an error.
 	Updates map[Method]func(state any, at Stamp, arg, buf []byte) ([]byte, error)
 	Queries map[Method]func(state any, at Stamp, arg, buf []byte) ([]byte, error)
+	// Decoders has a function for each update that only decodes its argument. It may be nil.
+	Decoders map[Method]func(arg []byte) error
 	// Timed has the queries that need the present time, and not only that of the last update.
 	Timed map[Method]bool
 	// Fields identifies the fields of the updates' arguments; see Shard.Require.
@@ -193,6 +195,23 @@ func (m *machine) update(message []byte) (Reply, error) {
 		m.scratch = data
 	}
 	return replyOf(data, err), nil
+}
+
+// vet fails with errs.NotSupported if a message of a batch would stop a replica (OB2).
+func (t *Type) vet(batch []byte) (err error) {
+	defer recoverAs(&err, "decoding an argument", t)
+	for d := codec.NewDecoder(batch); d.Len() > 0; {
+		method, arg, _ := splitMessage(d.Bytes(streams.MaxData))
+		if t.Updates[method] == nil {
+			return errs.New(errs.NotSupported, "a host of type %q lacks the update", t.Name)
+		}
+		if decode := t.Decoders[method]; decode != nil {
+			if err := decode(arg); errors.Is(err, ErrOutdated) {
+				return errs.Wrap(errs.NotSupported, err, "a host of type %q cannot decode the argument", t.Name)
+			}
+		}
+	}
+	return nil
 }
 
 func splitMessage(message []byte) (method Method, arg []byte, ok bool) {

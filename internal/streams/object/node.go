@@ -161,6 +161,9 @@ func (n *Node) handle(ctx context.Context, encoded []byte) ([]byte, error) {
 	if o == nil || shard < 0 || shard >= len(o.shards) {
 		return nil, errNotServing
 	}
+	if q.verb == verbVet {
+		return n.responses.first(nil), o.typ.vet(q.arg)
+	}
 	response, err := o.shards[shard].replica.Load().serve(ctx, &q)
 	if err != nil {
 		return nil, err

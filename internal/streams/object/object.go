@@ -63,7 +63,7 @@ func (o *Options) check() error {
 		o.HangTimeout != 0 && o.HangTimeout < time.Millisecond:
 		return errs.New(errs.Invalid, "the check interval and the hang timeout must be at least a millisecond")
 	case o.Client && o.OnDelivery != nil:
-		return errs.New(errs.Invalid, "a client has no replicas, so its triggers would never run")
+		return errs.New(errs.Invalid, "a client has no replicas, so its triggers would never run; watch its shards")
 	}
 	return nil
 }

@@ -27,6 +27,8 @@ const (
 	verbExport                       // at.Time, which the caller has settled: the snapshot at that time
 	verbPing                         // does nothing
 	verbSnapshot                     // stores a snapshot
+	verbWatch                        // at, arg: the updates after that position that pass a filter; see serveWatch
+	verbVet                          // arg: fails unless the host can execute that batch
 	verbFetch                        // handle, chunk: a part of a long response
 )
 
@@ -40,7 +42,7 @@ type request struct {
 
 	handle, chunk uint64
 
-	own bool // the batch is from this program; not encoded
+	own bool // the node of this program has delivered the batch; not encoded
 }
 
 func (q *request) encode() []byte {
@@ -69,7 +71,6 @@ type responses struct {
 	sched *tasks.Scheduler
 
 	mu      sync.Mutex
-	handles uint64
 	pending []*response
 }
 
@@ -86,8 +87,7 @@ func (rs *responses) first(data []byte) []byte {
 	if chunks > 1 {
 		rs.expire()
 		rs.mu.Lock()
-		rs.handles++
-		handle = rs.handles
+		handle = rs.sched.Random() // so that no client can fetch the response of another
 		rs.pending = append(rs.pending, &response{handle, data, rs.sched.Now()})
 		rs.mu.Unlock()
 		data = data[:client.ChunkBytes]

@@ -3,6 +3,7 @@ package object
 import (
 	"bytes"
 	"reflect"
+	"slices"
 	"testing"
 
 	"dfs/internal/leaf/errs"
@@ -16,7 +17,7 @@ func FuzzRequest(f *testing.F) {
 	f.Add((&request{verb: verbFetch, stream: streamOf("a", 0), handle: 1, chunk: 1 << 44}).encode())
 	long := make([]byte, client.ChunkBytes+1)
 	f.Fuzz(func(t *testing.T, b []byte) {
-		n := &Node{responses: responses{handles: 1, pending: []*response{{handle: 1, data: long}}}}
+		n := &Node{responses: responses{pending: []*response{{handle: 1, data: long}}}}
 		_, handleErr := n.handle(t.Context(), b)
 		q, err := decodeRequest(b)
 		if err != nil {
@@ -36,6 +37,21 @@ func FuzzReplies(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte, n byte) {
 		if replies, err := decodeReplies(b, int(n)); err == nil && len(replies) != int(n) {
 			t.Fatalf("got %d replies, want %d", len(replies), n)
+		}
+	})
+}
+
+func FuzzWatch(f *testing.F) {
+	f.Add(appendFilter(nil, 3, []Method{1, 1 << 31}))
+	f.Add([]byte("\x02\x09\x01\x09\x05abcde\x01x"))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if epoch, methods, err := decodeFilter(b); err == nil {
+			if e, m, err := decodeFilter(appendFilter(nil, epoch, methods)); err != nil || e != epoch || !slices.Equal(m, methods) {
+				t.Fatalf("%d, %v becomes %d, %v, %v", epoch, methods, e, m, err)
+			}
+		}
+		if _, all, err := decodeDeliveries(b, 0); err == nil && len(all) > len(b)/methodSize {
+			t.Fatalf("%d deliveries in %d bytes", len(all), len(b))
 		}
 	})
 }

@@ -36,7 +36,8 @@ func (o *Object) followRoster() {
 		switch kind := errs.KindOf(err); {
 		case kind == errs.NotFound:
 			o.fail(errs.New(errs.NotFound, "object %q was deleted", o.name))
-		case s == nil || kind == errs.Busy || kind == errs.TooLarge || kind == errs.Invalid || kind == errs.Lost:
+		case s == nil || kind == errs.Busy || kind == errs.TooLarge || kind == errs.Invalid || kind == errs.Lost,
+			kind == errs.AccessDenied:
 			o.fail(err)
 		}
 		_ = o.sched.Sleep(o.ctx, client.RetryInterval) // the loop checks the context

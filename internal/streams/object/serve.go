@@ -27,6 +27,8 @@ func (r *replica) serve(ctx context.Context, q *request) (response []byte, err e
 		response, err = r.serveReplies(ctx, s, q)
 	case verbState, verbCheckedState, verbExport:
 		response, err = r.serveState(ctx, s, q)
+	case verbWatch:
+		response, err = r.serveWatch(ctx, s, q)
 	case verbSnapshot:
 		err = r.serveSnapshot(ctx, s)
 	default:

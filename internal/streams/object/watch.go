@@ -10,7 +10,7 @@ import (
 	"dfs/internal/streams/session"
 )
 
-// hangTicks is the number of looks within Options.HangTimeout. A watcher counts them instead of
+// hangTicks is the number of looks within Options.HangTimeout. A host counts them instead of
 // reading the clock, so that a pause of its own program makes it accuse nobody.
 const hangTicks = 5
 
@@ -86,7 +86,7 @@ func (o *Object) watchPeers() {
 }
 
 // watched returns the next host in the roster, and the members of this host's shards that the roster
-// lacks. So each member has a watcher, at a cost that does not grow with the number of hosts.
+// lacks. So each member is watched, at a cost that does not grow with the number of hosts.
 func (o *Object) watched(self streams.MemberID) (peers []streams.MemberID) {
 	v := o.view.Load()
 	if v == nil || !slices.Contains(v.Hosts, self) {
@@ -112,7 +112,7 @@ func (o *Object) watched(self streams.MemberID) (peers []streams.MemberID) {
 func (o *Object) evict(s session.Session, host streams.MemberID, shards []*Shard) {
 	for _, shard := range shards {
 		op := streams.Op{Code: streams.Leave, Stream: shard.id, Member: host, Ready: o.spec.Volatile}
-		_, _ = client.Submit(o.ctx, o.sched, s, &op, nil) // the watcher tries again
+		_, _ = client.Submit(o.ctx, o.sched, s, &op, nil) // the caller tries again
 	}
 	_, _ = client.Submit(o.ctx, o.sched, s, &streams.Op{Code: streams.Leave, Stream: rosterOf(o.name), Member: host}, nil)
 }

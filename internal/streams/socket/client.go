@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
-	"net"
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/codec"
@@ -23,19 +22,24 @@ func Dialer(data string) session.Dialer {
 		if err != nil {
 			return nil, err
 		}
-		c := newClient(socket, handler)
-		go c.run()
-		hello := codec.AppendBool(binary.AppendUvarint(nil, protocol), handler != nil)
-		self, err := c.roundTrip(ctx, kindHello, hello, nil)
-		if err == nil {
-			c.self, err = rpc.Unmarshal[streams.MemberID](self)
-		}
-		if err != nil {
-			c.Close()
-			return nil, err
-		}
-		return c, nil
+		return Open(ctx, socket, handler)
 	}
+}
+
+// Open opens a session on a connection whose other end calls ServeConn. It takes ownership of socket.
+func Open(ctx context.Context, socket io.ReadWriteCloser, handler session.Handler) (session.Session, error) {
+	c := newClient(socket, handler)
+	go c.run()
+	hello := codec.AppendBool(binary.AppendUvarint(nil, protocol), handler != nil)
+	self, err := c.roundTrip(ctx, kindHello, hello, nil)
+	if err == nil {
+		c.self, err = rpc.Unmarshal[streams.MemberID](self)
+	}
+	if err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
 }
 
 // A client is the program's end of a session.
@@ -46,7 +50,7 @@ type client struct {
 	cursors cursors // guarded by mu
 }
 
-func newClient(socket *net.UnixConn, handler session.Handler) *client {
+func newClient(socket io.ReadWriteCloser, handler session.Handler) *client {
 	return &client{conn: newConn(socket), handler: handler, cursors: cursors{
 		all: make(map[uint64]*cursor), idle: make(map[place]*cursor),
 	}}

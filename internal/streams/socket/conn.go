@@ -3,6 +3,7 @@ package socket
 import (
 	"bufio"
 	"context"
+	"io"
 	"net"
 	"sync"
 	"syscall"
@@ -24,8 +25,8 @@ const (
 // A conn is what the two ends have in common: the output, the requests that this end has sent, and
 // those that it is serving. The methods with names that end in Locked require mu.
 type conn struct {
-	socket *net.UnixConn
-	raw    syscall.RawConn
+	socket io.ReadWriteCloser
+	raw    syscall.RawConn // nil unless socket is a Unix socket
 	input  *bufio.Reader
 
 	ctx     context.Context // ends with the connection; its cause is of kind errs.Unavailable
@@ -51,13 +52,17 @@ type request struct {
 	complete func(response []byte, err error)
 }
 
-func newConn(socket *net.UnixConn) *conn {
+func newConn(socket io.ReadWriteCloser) *conn {
 	c := &conn{
 		socket: socket, pending: make(map[uint64]request), serving: make(map[uint64]context.CancelFunc),
 	}
-	c.raw, _ = socket.SyscallConn()         // fails only for a nil socket
-	_ = socket.SetWriteBuffer(socketBuffer) // an optimization
-	c.input = bufio.NewReaderSize(sched.File{RawConn: c.raw}, readBuffer)
+	input := io.Reader(socket)
+	if unix, ok := socket.(*net.UnixConn); ok {
+		c.raw, _ = unix.SyscallConn()         // fails only for a nil socket
+		_ = unix.SetWriteBuffer(socketBuffer) // an optimization
+		input = sched.File{RawConn: c.raw}
+	}
+	c.input = bufio.NewReaderSize(input, readBuffer)
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	return c
 }
@@ -111,6 +116,10 @@ func (c *conn) queueLocked(k kind, id uint64, encode func([]byte) []byte) int {
 // another goroutine. It releases mu meanwhile.
 func (c *conn) flushLocked() {
 	if c.writing || len(c.queue) == 0 {
+		return
+	}
+	if c.raw == nil {
+		c.flushLaterLocked()
 		return
 	}
 	c.writing = true

@@ -1,6 +1,7 @@
 // Package socket carries a session.Session over a Unix socket in a node's data directory, so that
 // another process on the machine can use the node's streams. One connection is one session. As with
-// the control socket, only the owner of the directory and root can connect.
+// the control socket, only the owner of the directory and root can connect. Open and ServeConn use the
+// same protocol on any other connection, which the caller must have authenticated.
 //
 // # Protocol
 //

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -69,8 +70,6 @@ type agent struct {
 
 // run serves a connection until it ends.
 func (s *Server) run(socket *net.UnixConn) {
-	a := &agent{conn: newConn(socket), feeds: make(map[uint64]*feed)}
-	defer context.AfterFunc(s.ctx, func() { a.end(s.ctx.Err()) })()
 	defer s.sessions.Add(-1)
 	dial := s.dial
 	if s.sessions.Add(1) > maxSessions {
@@ -78,6 +77,14 @@ func (s *Server) run(socket *net.UnixConn) {
 			return nil, errs.New(errs.Unavailable, "the node already has %d sessions", maxSessions)
 		}
 	}
+	ServeConn(s.ctx, socket, dial)
+}
+
+// ServeConn serves one session, which it opens with dial, until that, socket or ctx ends. It then closes
+// socket.
+func ServeConn(ctx context.Context, socket io.ReadWriteCloser, dial session.Dialer) {
+	a := &agent{conn: newConn(socket), feeds: make(map[uint64]*feed)}
+	defer context.AfterFunc(ctx, func() { a.end(ctx.Err()) })()
 	err := a.greet(dial)
 	if err == nil {
 		a.running.Go(func() {
@@ -97,9 +104,9 @@ func (s *Server) run(socket *net.UnixConn) {
 
 // greet answers the client's hello, and opens the session.
 func (a *agent) greet(dial session.Dialer) error {
-	_ = a.socket.SetReadDeadline(time.Now().Add(control.Timeout)) // fails only if reading does too
+	timeout := time.AfterFunc(control.Timeout, func() { a.end(errors.New("the client has sent no hello")) })
 	f, err := readFrame(a.input, nil)
-	_ = a.socket.SetReadDeadline(time.Time{})
+	timeout.Stop()
 	if err != nil {
 		return err
 	}
@@ -111,7 +118,7 @@ func (a *agent) greet(dial session.Dialer) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.queueLocked(k, f.id, body)
-	a.flushLocked() // the socket is empty, so it takes the frame before a failure closes it
+	a.flushLocked() // an empty Unix socket takes the frame before a failure closes it
 	return err
 }
 

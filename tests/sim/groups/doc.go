@@ -97,6 +97,7 @@
 //	GS15 An update is lost only in a crash, and not once it is durable. While the nodes are healthy, a
 //	     volatile shard loses its state only if its last ready member is killed or closes the object.
 //	GS16 All programs see the same views. Triggers see each update of a member once, and in order.
+//	     So do watchers, unless they report a gap.
 //	GS17 No call on an open object fails without a reason, and after the faults all calls finish.
 //	GS18 A Defragment that takes effect carries exactly the bytes that it replaces.
 //	GS19 All replicas of a group end with the same record at each version, and with the same rows.

@@ -117,6 +117,8 @@ func (c *caller) ok(err error, what string, allowed ...errs.Kind) bool {
 func (c *caller) act() {
 	ctx := context.Background()
 	switch n := c.rng.IntN(20); {
+	case n < 1:
+		c.watch(c.nextShard())
 	case n < 9:
 		c.write()
 	case n < 13:
@@ -205,6 +207,36 @@ func (c *caller) collect(u *update, f object.Future) {
 		c.note("has waited for update %d to be durable: %v", u.id, err)
 		if s := c.w.s; u.durable && s.aimed && c.rng.IntN(8) == 0 { // before a background sync makes it true
 			s.after(0, s.cutGroupPower)
+		}
+	}
+}
+
+// watch follows a shard for a while, with pauses. Each notification must be of the execution that follows
+// the one before it, unless the watcher has reported a gap between them (GS16).
+func (c *caller) watch(shard *object.Shard) {
+	w, err := shard.Watch(context.Background(), []object.Method{methodUpdate})
+	if !c.ok(err, "Watch") {
+		return
+	}
+	var last *execution
+	for range pick(c.rng, 2, 8, 32) {
+		if c.rng.IntN(2) == 0 {
+			c.send(shard)()
+		}
+		ctx, cancel := c.scheduler().WithTimeout(context.Background(), c.c.delay(c.w.s.think))
+		d, err := w.Next(ctx)
+		cancel()
+		if c.ok(err, "Next", errs.Stale, errs.Interrupted) {
+			e := c.w.executed[placeOf(c.spec.name, d.Stamp)]
+			if e == nil || e.update != c.w.update(d.Arg) || !isReply(d.Reply, e) || last != nil && e.prev != last {
+				fail("GS16: a watcher of program %d sees %v with the reply %+v after %v", c.number, e, d.Reply, last)
+			}
+			last = e
+		} else if errs.KindOf(err) == errs.Stale {
+			last = nil
+		}
+		if c.closed != 0 || c.w.s.phase != working {
+			return
 		}
 	}
 }

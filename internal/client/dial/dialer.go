@@ -1,4 +1,4 @@
-package client
+package dial
 
 import (
 	"context"
@@ -23,61 +23,65 @@ import (
 	"dfs/internal/rpc"
 )
 
+// The limits of a client's attempts.
 const (
 	connectTimeout = 2 * time.Second // for TCP and TLS
-	replyTimeout   = 5 * time.Second // for a Welcome or a reply; longer than a node waits for a quorum
-	minBackoff     = 20 * time.Millisecond
-	maxBackoff     = time.Second
+	ReplyTimeout   = 5 * time.Second // for a Welcome or a reply; longer than a node waits for a quorum
+	MaxSilence     = 2 * time.Second // of a node, before the client uses another
+	MinBackoff     = 20 * time.Millisecond
+	MaxBackoff     = time.Second
 )
 
-// A dialer opens connections to the nodes of one cluster. It is immutable.
-type dialer struct {
+// A Dialer opens connections to the nodes of one cluster. It must not change while in use.
+type Dialer struct {
 	authority identity.Fingerprint
-	key       ed25519.PrivateKey
-	clock     *clock.Clock
-	hello     clientlink.Hello // the fields that all connections share
-	open      func(ctx context.Context, address string) (net.Conn, error)
+	Key       ed25519.PrivateKey
+	Clock     *clock.Clock
+	Hello     clientlink.Hello // the fields that all connections share
+	Open      func(ctx context.Context, address string) (net.Conn, error)
 }
 
-func newDialer(s state, key ed25519.PrivateKey, mount string, clock *clock.Clock) dialer {
+// NewDialer returns the dialer of a client. place is its mount point or its program, for display.
+func NewDialer(s State, key ed25519.PrivateKey, place string, clock *clock.Clock) Dialer {
 	host, _ := os.Hostname()
-	name := strings.Join(strings.FieldsFunc(host+":"+mount, unicode.IsControl), "?")
-	return dialer{authority: s.Authority, key: key, clock: clock, open: tcp.Dial, hello: clientlink.Hello{
+	name := strings.Join(strings.FieldsFunc(host+":"+place, unicode.IsControl), "?")
+	return Dialer{authority: s.Authority, Key: key, Clock: clock, Open: tcp.Dial, Hello: clientlink.Hello{
 		Format: clientlink.Format, Cluster: s.Cluster, Key: key.Public().(ed25519.PublicKey), Client: s.Client,
 		Incarnation: s.Incarnation, Name: strings.ToValidUTF8(name[:min(len(name), clientlink.MaxName)], ""),
 	}}
 }
 
-// A greeting is a connection whose handshake has succeeded.
-type greeting struct {
+// A Greeting is a connection whose handshake has succeeded.
+type Greeting struct {
 	clientlink.Welcome
-	nc      net.Conn
-	address string
-	skew    error // set if the clocks differ too much (CM2)
+	Conn    net.Conn
+	Address string
+	Skew    error // set if the clocks differ too much (CM2)
 }
 
-// A refusal is a node's answer that every other node would give too.
-type refusal struct{ error }
+// A Refusal is a node's answer that every other node would give too.
+type Refusal struct{ Err error }
 
-func (r refusal) Unwrap() error { return r.error }
+func (r Refusal) Error() string { return r.Err.Error() }
+func (r Refusal) Unwrap() error { return r.Err }
 
-// dial connects to an address and performs the handshake.
-func (d *dialer) dial(ctx context.Context, address string, action clientlink.Action) (*greeting, error) {
+// Dial connects to an address and performs the handshake.
+func (d *Dialer) Dial(ctx context.Context, address string, action clientlink.Action) (*Greeting, error) {
 	nc, node, err := d.connect(ctx, address)
 	if err != nil {
 		return nil, errs.Wrap(errs.Unavailable, err, "connect to %s", address)
 	}
 	defer context.AfterFunc(ctx, func() { nc.Close() })()
-	_ = nc.SetDeadline(time.Now().Add(replyTimeout))
-	g, hello, sent := &greeting{nc: nc, address: address}, d.hello, time.Now()
+	_ = nc.SetDeadline(time.Now().Add(ReplyTimeout))
+	g, hello, sent := &Greeting{Conn: nc, Address: address}, d.Hello, time.Now()
 	hello.Action = action
 	switch g.Welcome, err = clientlink.Greet(nc, hello); {
 	case rpc.Answered(err):
 		if errs.KindOf(err) != errs.Unavailable {
-			err = refusal{err}
+			err = Refusal{err}
 		}
 	case errors.Is(err, rpc.ErrMalformed):
-		err = refusal{errs.Wrap(errs.NotSupported, err, "the node at %s uses another data format", address)}
+		err = Refusal{errs.Wrap(errs.NotSupported, err, "the node at %s uses another data format", address)}
 	case err != nil:
 		err = errs.Wrap(errs.Unavailable, err, "handshake with %s", address)
 	case node != 0 && node != g.Node:
@@ -85,9 +89,9 @@ func (d *dialer) dial(ctx context.Context, address string, action clientlink.Act
 	default:
 		_ = nc.SetDeadline(time.Time{})
 		took := time.Since(sent)
-		d.clock.Compare(g.Clock, g.ClockReport, g.MaxSkew+took)
-		received := d.clock.Time()
-		g.skew = checkSkew(&g.Welcome, received.Add(-took), received)
+		d.Clock.Compare(g.Clock, g.ClockReport, g.MaxSkew+took)
+		received := d.Clock.Time()
+		g.Skew = checkSkew(&g.Welcome, received.Add(-took), received)
 		return g, nil
 	}
 	nc.Close()
@@ -95,14 +99,14 @@ func (d *dialer) dial(ctx context.Context, address string, action clientlink.Act
 }
 
 // connect opens a connection, with TLS unless the cluster is static. node is 0 without TLS.
-func (d *dialer) connect(ctx context.Context, address string) (_ net.Conn, node ids.NodeID, err error) {
+func (d *Dialer) connect(ctx context.Context, address string) (_ net.Conn, node ids.NodeID, err error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	nc, err := d.open(ctx, address)
+	nc, err := d.Open(ctx, address)
 	if err != nil || d.authority == (identity.Fingerprint{}) {
 		return nc, 0, err
 	}
-	secured, node, err := identity.DialClient(ctx, nc, d.authority, d.key, d.clock.Time)
+	secured, node, err := identity.DialClient(ctx, nc, d.authority, d.Key, d.Clock.Time)
 	if err != nil {
 		nc.Close()
 	}
@@ -125,23 +129,23 @@ func checkSkew(w *clientlink.Welcome, sent, received time.Time) error {
 	return hint.Add(err, "set the clocks (chronyc tracking)")
 }
 
-// dialAny tries the preferred addresses, and then the others in random order, until a node accepts
+// DialAny tries the preferred addresses, and then the others in random order, until a node accepts
 // or refuses. After each round it passes the failures to waiting. If ctx ends, it returns those of
 // the last round.
 //
 // A client that another mount seems to use is retried for two leases, because that mount may be
 // dead.
-func (d *dialer) dialAny(
+func (d *Dialer) DialAny(
 	ctx context.Context, preferred, others []string, action clientlink.Action, waiting func(error),
-) (*greeting, error) {
+) (*Greeting, error) {
 	others = slices.DeleteFunc(slices.Clone(others), func(a string) bool { return slices.Contains(preferred, a) })
 	rand.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
 	start := time.Now()
 	var last error
-	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
+	for backoff := MinBackoff; ; backoff = min(2*backoff, MaxBackoff) {
 		g, err := d.dialEach(ctx, slices.Concat(preferred, others), action)
 		busy := errors.Is(err, errs.Busy) && time.Since(start) < 2*clientlink.Lease
-		if err == nil || errors.As(err, new(refusal)) && !busy {
+		if err == nil || errors.As(err, new(Refusal)) && !busy {
 			return g, err
 		}
 		if last == nil || ctx.Err() == nil {
@@ -156,26 +160,18 @@ func (d *dialer) dialAny(
 	}
 }
 
-// dialEach performs one round of dialAny.
-func (d *dialer) dialEach(ctx context.Context, addresses []string, action clientlink.Action) (*greeting, error) {
+// dialEach performs one round of DialAny.
+func (d *Dialer) dialEach(ctx context.Context, addresses []string, action clientlink.Action) (*Greeting, error) {
 	const maxShown = 3
 	var failures []string
 	for _, address := range addresses {
-		g, err := d.dial(ctx, address, action)
-		if err == nil || errors.As(err, new(refusal)) {
+		g, err := d.Dial(ctx, address, action)
+		if err == nil || errors.As(err, new(Refusal)) {
 			return g, err
 		}
 		failures = append(failures, err.Error())
 	}
-	err := errs.New(errs.Unavailable, "no node of cluster %q is available: %s", d.hello.Cluster,
+	err := errs.New(errs.Unavailable, "no node of cluster %q is available: %s", d.Hello.Cluster,
 		strings.Join(failures[:min(len(failures), maxShown)], "; "))
 	return nil, hint.Add(err, "check that the nodes run and are reachable; if they have moved: -o addr=HOST:PORT")
-}
-
-// withTimeout is like context.WithTimeout, but 0 means no limit.
-func withTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	if d == 0 {
-		return context.WithCancel(ctx)
-	}
-	return context.WithTimeout(ctx, d)
 }

@@ -1,4 +1,4 @@
-package client
+package dial
 
 import (
 	"context"
@@ -7,11 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -31,15 +29,13 @@ import (
 const (
 	stateName = "client.json"
 	keyName   = "client.key"
-	// LogName is the file that receives the output of a mount that runs in the background.
-	LogName = "log"
 )
 
 // unmountGrace is how long an unmounted client may still hold the lock of its data directory.
-const unmountGrace = 2*finalTimeout + time.Second
+const unmountGrace = 7 * time.Second
 
-// state is the content of client.json.
-type state struct {
+// State is the content of client.json.
+type State struct {
 	Format      int                  `json:"format"`
 	Cluster     string               `json:"cluster"`
 	Authority   identity.Fingerprint `json:"authority"` // zero for a static cluster
@@ -49,30 +45,12 @@ type state struct {
 	Addresses   []string             `json:"addresses"`   // of the nodes, as last known
 }
 
-// A dataDir is a client's locked data directory (CM1).
-type dataDir struct {
+// A Dir is a client's locked data directory (CM1).
+type Dir struct {
 	path  string
 	lock  *control.Lock
-	key   ed25519.PrivateKey
-	state state // zero before the enrolment
-}
-
-// DefaultData returns the default data directory of the client that mounts at an absolute path. The
-// names are distinct and need no quoting in /etc/fstab: /mnt/my-data becomes mnt-my%2Ddata.
-func DefaultData(mount string) (string, error) {
-	name := strings.NewReplacer("-", "%2D", "%2F", "-").Replace(url.PathEscape(strings.TrimPrefix(mount, "/")))
-	if os.Geteuid() == 0 {
-		return filepath.Join("/var/lib/dfs-client", name), nil
-	}
-	base := os.Getenv("XDG_STATE_HOME")
-	if base == "" {
-		home, err := os.UserHomeDir()
-		if err != nil {
-			return "", hint.Add(errs.Wrap(errs.NotFound, err, "find a data directory"), "name one with --data")
-		}
-		base = filepath.Join(home, ".local", "state")
-	}
-	return filepath.Join(base, "dfs-client", name), nil
+	Key   ed25519.PrivateKey
+	State State // zero before the enrolment
 }
 
 // IsEnrolled reports whether data is the data directory of a client.
@@ -81,9 +59,9 @@ func IsEnrolled(data string) bool {
 	return err == nil
 }
 
-// openData locks and reads a data directory. With create, it creates the directory and the key if
+// Open locks and reads a data directory. With create, it creates the directory and the key if
 // they are missing.
-func openData(ctx context.Context, path string, create bool) (*dataDir, error) {
+func Open(ctx context.Context, path string, create bool) (*Dir, error) {
 	switch _, err := os.Stat(filepath.Join(path, stateName)); {
 	case errors.Is(err, fs.ErrPermission):
 		return nil, hint.Add(errs.Wrap(errs.AccessDenied, err, "read the client credentials"),
@@ -106,7 +84,7 @@ func openData(ctx context.Context, path string, create bool) (*dataDir, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &dataDir{path: path, lock: lock}
+	d := &Dir{path: path, lock: lock}
 	if err := d.load(); err != nil {
 		return nil, errors.Join(err, lock.Release())
 	}
@@ -142,24 +120,24 @@ func lockData(ctx context.Context, path string) (*control.Lock, error) {
 			err := errs.New(errs.Busy, "the client in %s is already mounted at %s", path, mounts[i].Path)
 			return nil, hint.Add(err, "use mount --bind, or give each mount its own token: dfs token create --client")
 		}
-		if time.Now().After(deadline) || !tasks.Sleep(ctx, minBackoff) {
+		if time.Now().After(deadline) || !tasks.Sleep(ctx, MinBackoff) {
 			err := errs.New(errs.Busy, "another process is using the client in %s", path)
 			return nil, hint.Add(err, "dfs status --data %s", hint.Quote(path))
 		}
 	}
 }
 
-func (d *dataDir) load() error {
+func (d *Dir) load() error {
 	text, err := os.ReadFile(filepath.Join(d.path, keyName))
 	switch enrolled := IsEnrolled(d.path); {
 	case errors.Is(err, fs.ErrNotExist) && !enrolled:
 		return d.createKey()
 	case err == nil:
-		if d.key, err = identity.DecodeKey(text); err != nil || !enrolled {
+		if d.Key, err = identity.DecodeKey(text); err != nil || !enrolled {
 			break
 		}
 		if text, err = os.ReadFile(filepath.Join(d.path, stateName)); err == nil {
-			err = json.Unmarshal(text, &d.state)
+			err = json.Unmarshal(text, &d.State)
 		}
 	}
 	if err != nil {
@@ -168,29 +146,32 @@ func (d *dataDir) load() error {
 	return hint.Add(err, "remove that directory and mount with a new token")
 }
 
-func (d *dataDir) createKey() (err error) {
-	if d.key, err = identity.NewKey(); err != nil {
+func (d *Dir) createKey() (err error) {
+	if d.Key, err = identity.NewKey(); err != nil {
 		return err
 	}
-	text, err := identity.EncodeKey(d.key)
+	text, err := identity.EncodeKey(d.Key)
 	if err != nil {
 		return err
 	}
 	return datadir.ReplaceFile(filepath.Join(d.path, keyName), text)
 }
 
-// save durably writes d.state.
-func (d *dataDir) save() error {
-	d.state.Format = dataformat.Current
-	text, err := json.Marshal(d.state)
+// Close releases the lock.
+func (d *Dir) Close() error { return d.lock.Release() }
+
+// Save durably writes d.State.
+func (d *Dir) Save() error {
+	d.State.Format = dataformat.Current
+	text, err := json.Marshal(d.State)
 	if err != nil {
 		return errs.Wrap(errs.Invalid, err, "encode %s", stateName)
 	}
 	return datadir.ReplaceFile(filepath.Join(d.path, stateName), append(text, '\n'))
 }
 
-// instance returns a text that distinguishes this directory from its copies.
-func (d *dataDir) instance() string {
+// Instance returns a text that distinguishes this directory from its copies.
+func (d *Dir) Instance() string {
 	var st unix.Stat_t
 	_ = unix.Stat(d.path, &st) // without it, a mount after a crash only has to wait for a lease
 	host, _ := os.Hostname()

@@ -1,0 +1,157 @@
+package object
+
+import (
+	"context"
+	"encoding/binary"
+	"io"
+	"sync/atomic"
+	"testing"
+
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/streams"
+	"dfs/internal/streams/client"
+	"dfs/internal/streams/hub"
+	"dfs/internal/streams/session"
+	"dfs/shards/router/routertest"
+)
+
+// A target is a node with the objects "mine" and "other", and a client that may use "m*".
+type target struct {
+	*testing.T
+	host     *Node
+	objects  map[string]*Object
+	trusted  session.Session
+	confined session.Session
+	revoked  atomic.Bool
+}
+
+const countMethod Method = 7
+
+func newTarget(t *testing.T) *target {
+	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 2, Groups: 1})
+	h := hub.New(hub.Config{Self: 1, Incarnation: 1, Shards: 2, Router: c.Router(1)})
+	h.Attach(c.Replica(1))
+	g := &target{T: t, host: New(Config{Dial: h.Dial}), objects: map[string]*Object{}}
+	t.Cleanup(func() { g.host.Close(); h.Close() })
+	typ := &Type{
+		Name: "t", New: func() any { return new(byte) }, Snapshot: func(any, io.Writer) error { return nil },
+		Updates: map[Method]func(any, Stamp, []byte, []byte) ([]byte, error){
+			countMethod: func(state any, _ Stamp, _, buf []byte) ([]byte, error) {
+				*state.(*byte)++
+				return append(buf, *state.(*byte)), nil
+			},
+		},
+	}
+	var err error
+	for _, name := range []string{"mine", "other"} {
+		g.objects[name], err = g.host.Open(t.Context(), typ, name, Options{})
+		g.want("open", err, errs.OK)
+	}
+	g.trusted, _ = h.Dial(t.Context(), func(context.Context, []byte) ([]byte, error) { return []byte("password"), nil })
+	inner, _ := h.Dial(t.Context(), nil)
+	g.confined = Confine(inner, Rights{Client: ids.ClientID(1), Objects: []string{"m*"}, Check: func(context.Context) error {
+		if g.revoked.Load() {
+			return errs.AccessDenied
+		}
+		return nil
+	}})
+	return g
+}
+
+func (g *target) want(what string, err error, kind errs.Kind) {
+	g.Helper()
+	if errs.KindOf(err) != kind {
+		g.Fatalf("%s: got %v, want %v", what, err, kind)
+	}
+}
+
+func (g *target) submit(s session.Session, op streams.Op, data []byte) error {
+	_, err := client.Submit(g.Context(), nil, s, &op, data)
+	return err
+}
+
+func appendOf(id streams.ID, sender, counter uint64) streams.Op {
+	return streams.Op{Code: streams.Append, Stream: id, Sender: sender, Counter: counter, Count: 1}
+}
+
+func batchOf(method Method) []byte {
+	return streams.AppendMessage(nil, binary.LittleEndian.AppendUint32(nil, uint32(method)))
+}
+
+// wantClosed checks that the client can neither read nor change a stream.
+func (g *target) wantClosed(id streams.ID, after streams.Position) {
+	g.Helper()
+	ctx, s := g.Context(), g.confined
+	_, err := s.State(ctx, id)
+	g.want("State", err, errs.AccessDenied)
+	_, err = s.Read(ctx, id, after, true)
+	g.want("Read", err, errs.AccessDenied)
+	_, err = s.Chunk(ctx, id, 1, 0)
+	g.want("Chunk", err, errs.AccessDenied)
+	_, err = s.Call(ctx, g.trusted.Self(), (&request{verb: verbQuery, stream: id}).encode())
+	g.want("Call", err, errs.AccessDenied)
+	if g.submit(s, appendOf(id, 5, 1), batchOf(countMethod)) == nil {
+		g.Fatalf("the client has appended to %v", id)
+	}
+}
+
+// OB14
+func TestConfinedToItsObjects(t *testing.T) {
+	g := newTarget(t)
+	g.wantClosed(rosterOf("other"), streams.Position{})
+	g.wantClosed(streamOf("other", 0), streams.Position{})
+
+	// A service takes the name of an object that the client has used.
+	g.want("append", g.submit(g.confined, appendOf(streamOf("mine", 0), 5, 1), batchOf(countMethod)), errs.OK)
+	_, err := g.confined.State(t.Context(), rosterOf("mine"))
+	g.want("State", err, errs.OK)
+	g.objects["mine"].Close()
+	g.want("delete", g.host.Delete(t.Context(), "mine"), errs.OK)
+	for _, id := range []streams.ID{rosterOf("mine"), streamOf("mine", 0)} {
+		create := streams.Op{Code: streams.Create, Stream: id, Spec: []byte(`{"kind":"service"}`)}
+		g.want("create", g.submit(g.trusted, create, nil), errs.OK)
+		start, _ := g.trusted.Head(t.Context(), id, 0)
+		g.want("append", g.submit(g.trusted, appendOf(id, 9, 1), []byte("\x08password")), errs.OK)
+		g.wantClosed(id, start)
+	}
+}
+
+// OB14
+func TestConfinedToCalls(t *testing.T) {
+	g, ctx, id := newTarget(t), t.Context(), streamOf("mine", 0)
+	for _, stream := range []streams.ID{rosterOf("mine"), id} {
+		for _, code := range []streams.Code{streams.Join, streams.Update, streams.Leave, streams.Chunk, streams.Trim, streams.Delete} {
+			op := streams.Op{Code: code, Stream: stream, Member: g.confined.Self()}
+			g.want(code.String(), g.submit(g.confined, op, nil), errs.AccessDenied)
+		}
+	}
+	g.want("create", g.submit(g.confined, *spec{Shards: 1}.op("more"), nil), errs.AccessDenied)
+	g.want("create a shard", g.submit(g.confined, streams.Op{Code: streams.Create, Stream: streamOf("mine", 1)}, nil), errs.NotFound)
+	view := appendOf(rosterOf("mine"), 5, 1)
+	view.Volatile = true
+	g.want("append to the roster", g.submit(g.confined, view, batchOf(countMethod)), errs.AccessDenied)
+	g.want("an unknown update", g.submit(g.confined, appendOf(id, 5, 1), batchOf(countMethod+1)), errs.NotSupported)
+
+	host, _ := g.host.Self(ctx)
+	for _, verb := range []verb{verbState, verbCheckedState, verbExport, verbSnapshot} {
+		_, err := g.confined.Call(ctx, host, (&request{verb: verb, stream: id}).encode())
+		g.want("a snapshot", err, errs.AccessDenied)
+	}
+	_, err := g.confined.Call(ctx, g.trusted.Self(), (&request{verb: verbQuery, stream: id}).encode())
+	g.want("a call to another session", err, errs.Moved)
+
+	// The client uses the ID of another sender, whose batch must not count as a repetition.
+	g.want("append", g.submit(g.confined, appendOf(id, 5, 1), batchOf(countMethod)), errs.OK)
+	g.want("a repetition", g.submit(g.confined, appendOf(id, 5, 1), batchOf(countMethod+1)), errs.OK)
+	g.want("append", g.submit(g.trusted, appendOf(id, 5, 1), batchOf(countMethod)), errs.OK)
+	sent, err := g.objects["mine"].Shards()[0].Send(ctx, countMethod, nil)
+	g.want("send", err, errs.OK)
+	if reply, err := sent.Reply(ctx); err != nil || reply.Data[0] != 3 {
+		t.Errorf("the third update has the reply %v, %v", reply, err)
+	}
+
+	g.revoked.Store(true)
+	g.wantClosed(id, streams.Position{})
+}
