@@ -175,14 +175,15 @@ func TestWatch(t *testing.T) {
 		check(w.Next(ctx))
 
 		// The next replica has neither the reply nor, if the shard is volatile, the state.
-		want := "c1"
+		want := "c2"
 		if !volatile {
 			ok(write.Call(ctx, shard, "missed"))
 			check(shard.Snapshot(ctx))
-			want = "c5"
+			want = "c6"
 		}
 		host.Close()
 		ok(replicated.Open(ctx, c.Node(0), journals, name, options))
+		ok(write.Call(ctx, shard, "before the error"))
 		wantError(t, "a gap", w.Next(ctx), replicated.ErrGone)
 		ok(write.Call(ctx, shard, "c"))
 		check(w.Next(ctx))

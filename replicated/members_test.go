@@ -83,7 +83,9 @@ func (l *listed) wantWaiting(reason string, which ...int) {
 			}
 		})
 	}
-	starting.Wait()
+	if starting.Wait(); l.Failed() {
+		l.FailNow()
+	}
 }
 
 // write adds a durable line through a program, and returns the number of lines.
@@ -151,6 +153,11 @@ func TestPeersGrow(t *testing.T) {
 	if l.start(0); l.nodes[0].ID() != 4 || l.write(0) != 2 {
 		t.Errorf("the first on the new list is node %d, or lacks a line", l.nodes[0].ID())
 	}
+
+	// ND10: the programs on this list could found a cluster without asking the others.
+	l.stop(0)
+	l.configs[0].Peers = []string{l.configs[0].Listen, l.configs[1].Listen}
+	wantError(t, "a list without half of the nodes", errOf(replicated.Start(l.ctx, l.configs[0])), replicated.ErrInvalid)
 }
 
 func TestPeersMistakes(t *testing.T) {
@@ -189,7 +196,17 @@ func TestLastReplicaIsKept(t *testing.T) {
 	l.configs[0].Replicas = 1
 	l.start(0, 1, 2)
 	l.wipe(0)
-	wantError(t, "Start", errOf(replicated.Start(l.ctx, l.configs[0])), replicated.ErrLost)
+	starting, stop := context.WithCancel(l.ctx)
+	go func() { // a node that had joined would wait for the lost data
+		defer stop()
+		for starting.Err() == nil && !datadir.IsDataDir(l.configs[0].Dir) {
+			time.Sleep(10 * time.Millisecond)
+		}
+	}()
+	_, err := replicated.Start(starting, l.configs[0])
+	if stop(); !errors.Is(err, replicated.ErrLost) {
+		t.Fatalf("Start: got error %v", err)
+	}
 	n := l.nodes[1]
 	wantError(t, "Remove", n.Remove(l.ctx, 1, replicated.RemoveOptions{}), replicated.ErrLost)
 	wantError(t, "Replace", errOf(n.Replace(l.ctx, 1, replicated.RemoveOptions{})), replicated.ErrLost)

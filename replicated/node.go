@@ -73,8 +73,8 @@ type Config struct {
 //
 // With Peers, Start waits for the other programs while Dir has no node, and until the data has enough
 // replicas. If ctx ends first, the error says which it is waiting for. It fails with [ErrInvalid] if at
-// least half of them have other Peers or another Secret, and with [ErrLost] if the lost directory had
-// the only copy of some data; see [Node.Replace].
+// least half of them have other Peers or another Secret, or if Peers lacks half of the cluster. It
+// fails with [ErrLost] if the lost directory had the only copy of some data; see [Node.Replace].
 func Start(ctx context.Context, c Config) (*Node, error) {
 	inner, err := embedded.Start(ctx, embedded.Config(c))
 	if err != nil {

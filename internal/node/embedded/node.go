@@ -13,7 +13,9 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/node"
+	"dfs/internal/node/membership"
 	"dfs/internal/streams/session"
 )
 
@@ -69,28 +71,36 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 		defer close(n.done)
 		n.err = node.Run(running, cfg, options)
 	}()
-	for due := (<-chan struct{})(started); ; due = after(formedPeriod) {
-		select {
-		case <-due:
-		case <-n.done:
-			stop()
-			return nil, n.Err()
-		case <-ctx.Done():
-			return nil, errors.Join(errs.Wrap(errs.Interrupted, ctx.Err(), "start the node in %s", n.Dir), n.Stop())
-		}
-		if list == nil {
-			return n, nil
-		} else if status, err := control.GetStatus(ctx, n.Dir); err == nil && list.Formed(status, restart) {
-			return n, nil
-		}
+	select {
+	case <-started:
+		err = n.awaitPeers(ctx, list, restart)
+	case <-n.done:
+		err = n.Err()
+	case <-ctx.Done():
+		err = errs.Wrap(errs.Interrupted, ctx.Err(), "start the node in %s", n.Dir)
 	}
+	if err != nil {
+		if failure := n.Stop(); failure != err {
+			err = errors.Join(err, failure)
+		}
+		return nil, err
+	}
+	return n, nil
 }
 
-// after returns a channel that is closed after d.
-func after(d time.Duration) <-chan struct{} {
-	c := make(chan struct{})
-	time.AfterFunc(d, func() { close(c) })
-	return c
+// awaitPeers waits until the cluster of a list has formed. list may be nil.
+func (n *Node) awaitPeers(ctx context.Context, list *membership.List, restart bool) error {
+	for list != nil && n.Err() == nil {
+		if status, err := control.GetStatus(ctx, n.Dir); err == nil {
+			if err := list.CheckNodes(status); err != nil || list.Formed(status, restart) {
+				return err
+			}
+		}
+		if !tasks.Sleep(ctx, formedPeriod) {
+			return errs.Wrap(errs.Unavailable, ctx.Err(), "node %d waits for more programs on the list to join", n.ID)
+		}
+	}
+	return n.Err()
 }
 
 // Dial is a session.Dialer. Once the node has stopped, it fails with the text of Err, and with

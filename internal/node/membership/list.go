@@ -270,6 +270,23 @@ func (l *List) answer(nc net.Conn, c config.Config, decide func(from string) (st
 	_ = rpc.Write(nc, rpc.Reply(answer, err)) // the sender asks again
 }
 
+// CheckNodes fails with errs.Invalid if the list lacks half of a node's cluster. That half could go on
+// serving while the programs on the list found another cluster (ND10). Fewer may be missing, because an
+// operator who exchanges a machine cannot change the list and the cluster at once.
+func (l *List) CheckNodes(st *control.Status) error {
+	var missing []string
+	for _, n := range st.Nodes {
+		if !slices.Contains(l.addresses, n.Address) {
+			missing = append(missing, n.Address)
+		}
+	}
+	if 2*len(missing) < len(st.Nodes) {
+		return nil
+	}
+	return hint.Add(errs.New(errs.Invalid, "the list %v lacks the nodes of the cluster at %v", l.addresses, missing),
+		"list every node; if the addresses have changed, run dfs node move first")
+}
+
 // Formed reports whether a node has enough peers to survive the loss of its disk. Until then its
 // program should not use it, because the others would found another cluster after such a loss.
 func (l *List) Formed(st *control.Status, restart bool) bool {

@@ -20,11 +20,25 @@ import (
 // A target is a node with the objects "mine" and "other", and a client that may use "m*".
 type target struct {
 	*testing.T
-	host     *Node
-	objects  map[string]*Object
-	trusted  session.Session
-	confined session.Session
-	revoked  atomic.Bool
+	host      *Node
+	objects   map[string]*Object
+	trusted   session.Session
+	confined  session.Session
+	revoked   atomic.Bool
+	afterCall func() // runs when a call of the client has returned; may be nil
+}
+
+// hooked is the session below target.confined.
+type hooked struct {
+	session.Session
+	target *target
+}
+
+func (h hooked) Call(ctx context.Context, to streams.MemberID, request []byte) ([]byte, error) {
+	if h.target.afterCall != nil {
+		defer h.target.afterCall()
+	}
+	return h.Session.Call(ctx, to, request)
 }
 
 const countMethod Method = 7
@@ -51,7 +65,7 @@ func newTarget(t *testing.T) *target {
 	}
 	g.trusted, _ = h.Dial(t.Context(), func(context.Context, []byte) ([]byte, error) { return []byte("password"), nil })
 	inner, _ := h.Dial(t.Context(), nil)
-	g.confined = Confine(inner, Rights{Client: ids.ClientID(1), Objects: []string{"m*"}, Check: func(context.Context) error {
+	g.confined = Confine(hooked{inner, g}, Rights{Client: ids.ClientID(1), Objects: []string{"m*"}, Check: func(context.Context) error {
 		if g.revoked.Load() {
 			return errs.AccessDenied
 		}
@@ -107,11 +121,18 @@ func TestConfinedToItsObjects(t *testing.T) {
 	g.want("append", g.submit(g.confined, appendOf(streamOf("mine", 0), 5, 1), batchOf(countMethod)), errs.OK)
 	_, err := g.confined.State(t.Context(), rosterOf("mine"))
 	g.want("State", err, errs.OK)
-	g.objects["mine"].Close()
-	g.want("delete", g.host.Delete(t.Context(), "mine"), errs.OK)
-	for _, id := range []streams.ID{rosterOf("mine"), streamOf("mine", 0)} {
-		create := streams.Op{Code: streams.Create, Stream: id, Spec: []byte(`{"kind":"service"}`)}
-		g.want("create", g.submit(g.trusted, create, nil), errs.OK)
+	service := []streams.ID{rosterOf("mine"), streamOf("mine", 0)}
+	g.afterCall = func() { // when the host has approved a batch
+		g.afterCall = nil
+		g.objects["mine"].Close()
+		g.want("delete", g.host.Delete(t.Context(), "mine"), errs.OK)
+		for _, id := range service {
+			create := streams.Op{Code: streams.Create, Stream: id, Spec: []byte(`{"kind":"service"}`)}
+			g.want("create", g.submit(g.trusted, create, nil), errs.OK)
+		}
+	}
+	g.want("a late append", g.submit(g.confined, appendOf(streamOf("mine", 0), 6, 1), batchOf(countMethod)), errs.NotFound)
+	for _, id := range service {
 		start, _ := g.trusted.Head(t.Context(), id, 0)
 		g.want("append", g.submit(g.trusted, appendOf(id, 9, 1), []byte("\x08password")), errs.OK)
 		g.wantClosed(id, start)
