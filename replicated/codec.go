@@ -64,8 +64,8 @@ func outdated(err error) error {
 //	the version of the type
 //	for a Snapshotter: the number of its fields, and the names of those that may be set
 //
-// What Snapshot writes is opaque, and a Restore that uses gob or JSON would drop a new field without
-// an error. The names let the program refuse such a snapshot.
+// What Snapshot writes is opaque, and a Restore that uses gob or JSON would drop a new field
+// without an error. The names let the program refuse such a snapshot.
 type stateFormat[T any] struct {
 	plan    *value.Plan // of *T; nil for a Snapshotter
 	fields  []string
@@ -143,11 +143,12 @@ func (f stateFormat[T]) checkHeader(header []byte) error {
 	version, opaque := d.Uint32(), d.Len() > 0
 	switch {
 	case version > f.version:
-		return fmt.Errorf("%w: the type has version %d there, and %d in this program", object.ErrOutdated, version, f.version)
+		return fmt.Errorf("%w: the type has version %d there, and %d in this program",
+			object.ErrOutdated, version, f.version)
 	case opaque && f.plan != nil:
 		return fmt.Errorf("%w: the state is a Snapshotter there, and not in this program", object.ErrOutdated)
 	case !opaque && f.plan == nil:
-		return errors.New("the state was no Snapshotter when the snapshot was written; create another object, and copy the data")
+		return errors.New("the state has become a Snapshotter; create another object, and copy the data")
 	case !opaque || version < f.version || d.Uvarint() <= uint64(len(f.fields)): // at most, a field was renamed
 		return nil
 	}

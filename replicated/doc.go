@@ -30,17 +30,18 @@
 //
 // # Encoding
 //
-// Arguments, replies and snapshots are encoded field by field, under the field's name or that of a tag
-// such as `cbor:"Name"`. Fields may be added later, and a host never drops one that it lacks. Types that
-// implement [encoding.BinaryMarshaler] and [encoding.BinaryUnmarshaler] encode themselves.
+// Arguments, replies and snapshots are encoded field by field, under the field's name or that of a
+// tag such as `cbor:"Name"`. Fields may be added later, and a host never drops one that it lacks.
+// Types that implement [encoding.BinaryMarshaler] and [encoding.BinaryUnmarshaler] encode
+// themselves.
 //
 // [Open] rejects types that would lose something: those with interfaces, with shadowed fields, with
-// pointers in the keys of a map, or with unexported fields that are not tagged `cbor:"-"`. A state with
-// such fields should implement [Snapshotter].
+// pointers in the keys of a map, or with unexported fields that are not tagged `cbor:"-"`. A state
+// with such fields should implement [Snapshotter].
 //
-// A [time.Time] in an argument or a reply arrives with its instant and its offset, in a fixed zone. One
-// in a state keeps its location. A snapshot also preserves shared pointers, maps and slices, and cycles.
-// It fails if a pointer or a slice refers to only a part of another value in the state.
+// A [time.Time] in an argument or a reply arrives with its instant and its offset, in a fixed zone.
+// One in a state keeps its location. A snapshot also preserves shared pointers, maps and slices,
+// and cycles. It fails if a pointer or a slice refers to only a part of another value in the state.
 //
 // # Failures
 //

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -20,7 +22,8 @@ import (
 	"dfs/replicated"
 )
 
-// journalWith returns a type for the methods of journals, whose update first passes its line through fn.
+// journalWith returns a type for the methods of journals, whose update first passes its line
+// through fn.
 func journalWith(fn func(line string) string) *replicated.Type[journal] {
 	t := replicated.NewType[journal]("journal")
 	replicated.NewQuery(t, "lines", readLines)
@@ -50,7 +53,8 @@ func (f *fixture) awaitLines(s replicated.Shard[journal], node int, want ...stri
 	})
 }
 
-// OB10: the leader differs, and has stored a snapshot. It gets the state of the others, as does a later host.
+// OB10: the leader differs, and has stored a snapshot. It gets the state of the others, as does a
+// later host.
 func testDivergence(f *fixture) {
 	options := replicated.Options{CheckInterval: 20 * time.Millisecond}
 	odd := f.openAs(journalWith(strings.ToUpper), 0, options)
@@ -72,6 +76,9 @@ func testDivergence(f *fixture) {
 // OB10: if all replicas differ, they continue with the state of the first, and say so.
 func testNoMajority(f *fixture) {
 	options := replicated.Options{CheckInterval: 20 * time.Millisecond}
+	log := ok(os.Create(filepath.Join(f.TempDir(), "log")))
+	defer log.Close()
+	options.Logger = slog.New(slog.NewTextHandler(log, nil))
 	s := f.open(0, options).Shard(0)
 	for node := 1; node < 3; node++ {
 		f.openAs(journalWith(func(line string) string { return fmt.Sprint(line, node) }), node, options)
@@ -81,6 +88,30 @@ func testNoMajority(f *fixture) {
 		f.awaitLines(s, node, "a")
 	}
 	eventually(f.ctx, f.T, "the status shows it", func() bool { return f.warnings("without a majority") == 3 })
+	if text := string(ok(os.ReadFile(log.Name()))); !strings.Contains(text, "majority=false") {
+		f.Errorf("the log has %q", text)
+	}
+}
+
+// OB10: the replicas of a Snapshotter without a digest compare their replies.
+func testDifferentReplies(f *fixture) {
+	var s replicated.Shard[document[int]]
+	var add *replicated.Update[document[int], int, int]
+	var get *replicated.Query[document[int], struct{}, int]
+	for node, factor := range []int{1, 1, 2} {
+		t := replicated.NewType[document[int]]("document")
+		add = replicated.NewUpdate(t, "add", func(d *document[int], _ replicated.Stamp, n int) (int, error) {
+			d.body += factor * n
+			return d.body, nil
+		})
+		get = replicated.NewQuery(t, "get", func(d *document[int], _ struct{}) (int, error) { return d.body, nil })
+		s = ok(open(f, t, node, replicated.Options{CheckInterval: 20 * time.Millisecond})).Shard(0)
+	}
+	ok(add.Call(f.ctx, s, 1))
+	eventually(f.ctx, f.T, "the third replica is rebuilt", func() bool {
+		n, _ := get.On(f.ctx, s, f.host(2), none)
+		return n == 1
+	})
 }
 
 // A tally is not deterministic. It is a Digester, so its first digest is taken from a copy.
@@ -175,7 +206,8 @@ func testSlowEncoding(f *fixture) {
 func (f *fixture) awaitMembers(s replicated.Shard[journal], want ...replicated.Host) {
 	eventually(f.ctx, f.T, fmt.Sprint("the members are ", want), func() bool {
 		got := ok(s.Members(f.ctx))
-		return len(got) == len(want) && !slices.ContainsFunc(want, func(h replicated.Host) bool { return !slices.Contains(got, h) })
+		missing := func(h replicated.Host) bool { return !slices.Contains(got, h) }
+		return len(got) == len(want) && !slices.ContainsFunc(want, missing)
 	})
 }
 
@@ -199,8 +231,12 @@ func testBlockedHost(f *fixture) {
 	caller := ok(replicated.Connect(f.ctx, f.cluster.Dir(0)))
 	defer caller.Close()
 	client := ok(replicated.Open(f.ctx, caller, journals, f.name, replicated.Options{Client: true}))
-	eventually(f.ctx, f.T, "all hosts are there", func() bool { return len(client.View().Hosts) == 3 })
-	s, placed := client.Shard(0), client.View().Shards[0]
+	var view replicated.View
+	eventually(f.ctx, f.T, "all hosts are there", func() bool {
+		view = client.View()
+		return len(view.Hosts) == 3
+	})
+	s, placed := client.Shard(0), view.Shards[0]
 	f.awaitMembers(s, placed...)
 	node := slices.Index(hosts, placed[0])
 	blocked.Store(int32(node))
@@ -211,7 +247,8 @@ func testBlockedHost(f *fixture) {
 	f.awaitLines(s, node, "a", "b")
 }
 
-// OB12: a query that never returns keeps the updates of its replica waiting, so the host is replaced.
+// OB12: a query that never returns keeps the updates of its replica waiting, so the host is
+// replaced.
 func testBlockedQuery(f *fixture) {
 	entered, release := make(chan struct{}), make(chan struct{})
 	defer close(release)
@@ -243,7 +280,8 @@ func TestMain(m *testing.M) {
 	ok(io.Copy(io.Discard, os.Stdin)) // until the test ends
 }
 
-// OB12: the only replica is in a stopped process. Another host takes over, and the first returns later.
+// OB12: the only replica is in a stopped process. Another host takes over, and the first returns
+// later.
 func testStoppedHost(f *fixture) {
 	options := replicated.Options{Replicas: 1, HangTimeout: 500 * time.Millisecond}
 	f.open(0, options).Close()

@@ -77,12 +77,15 @@ type Options struct {
 	// restart. The default is 32 MiB, or half of HistoryBytes if that is less.
 	SnapshotBytes int64
 
-	// CheckInterval is how often the replicas of a shard compare digests of their states, if it has had
-	// updates; default 10 seconds. They wait at least 50 times as long as a digest takes.
+	// CheckInterval is how often the replicas of a shard compare digests of their states, if it has
+	// had updates; default 10 seconds. They wait at least 50 times as long as a digest takes.
 	CheckInterval time.Duration
-	// HangTimeout is how long a host may be stopped, or one of its replicas may wait for a single method,
-	// before other hosts replace it; default 10 seconds. It joins again when it continues.
+	// HangTimeout is how long a host may be stopped, or one of its replicas may wait for a single
+	// method, before other hosts replace it; default 10 seconds. It joins again when it continues.
 	HangTimeout time.Duration
+	// Logger receives the log of the object, such as divergences and panics. The default is the
+	// node's, and a node from [Connect] has none.
+	Logger *slog.Logger
 
 	// OnView is called with the first view and with later ones, in order.
 	//
@@ -142,8 +145,8 @@ type Object[T any] struct {
 //
 // It fails with [ErrInvalid] for a mistake in t or the options, [ErrMismatch] if the object has another
 // type or layout, [ErrNotFound] if a client finds no object, [ErrBusy] if n has it open already,
-// [ErrLost] if its data may have been given up, and [ErrUnknownMethod] if its log or snapshot has an
-// update or a field that t lacks, or is of a later version.
+// [ErrLost] if its data may have been given up, and [ErrUnknownMethod] if its log or snapshot has
+// an update or a field that t lacks, or is of a later version.
 func Open[T any](ctx context.Context, n *Node, t *Type[T], name string, options Options) (_ *Object[T], err error) {
 	defer func() { err = callError(ctx, "open "+name, err) }()
 	if n.dir == "" && !options.Client {
@@ -158,7 +161,8 @@ func Open[T any](ctx context.Context, n *Node, t *Type[T], name string, options 
 		History: options.History, HistoryBytes: options.HistoryBytes, SnapshotBytes: options.SnapshotBytes,
 		CheckInterval: options.CheckInterval, HangTimeout: options.HangTimeout,
 	}
-	log := n.log.With("object", name)
+	inner.Logger = cmp.Or(lograte.Limit(options.Logger), n.log)
+	log := inner.Logger.With("object", name)
 	if onView := options.OnView; onView != nil {
 		inner.OnView = func(v *object.View) { guard(log, "OnView", func() { onView(newView(v)) }) }
 	}
@@ -213,12 +217,13 @@ func Delete(ctx context.Context, n *Node, name string) error {
 	return callError(ctx, "delete "+name, n.objects.Delete(ctx, name))
 }
 
-// Export writes the state of all shards to w, with a checksum, for [Import]. It returns the time of that
-// state, which is a consistent cut and includes every update that was delivered before the call. Updates
-// continue meanwhile. The export has no history.
+// Export writes the state of all shards to w, with a checksum, for [Import]. It returns the time of
+// that state, which is a consistent cut and includes every update that was delivered before the
+// call. Updates continue meanwhile. The export has no history.
 //
-// Export collects all shards in memory before it writes. It fails with [ErrInvalid] if a state cannot be
-// encoded, with [ErrGone] if a shard keeps discarding that time first, and with the error of w.
+// Export collects all shards in memory before it writes. It fails with [ErrInvalid] if a state
+// cannot be encoded, with [ErrGone] if a shard keeps discarding that time first, and with the error
+// of w.
 func (o *Object[T]) Export(ctx context.Context, w io.Writer) (time.Time, error) {
 	at, err := o.object.Export(ctx, w)
 	if err != nil {
@@ -227,14 +232,15 @@ func (o *Object[T]) Export(ctx context.Context, w io.Writer) (time.Time, error) 
 	return timeOf(at), nil
 }
 
-// Import creates a persistent object from what [Object.Export] has written, in this or another cluster.
-// The object has the shards of the export, and options.Replicas. Open it afterwards. Import reads all of
-// r into memory, and loads each shard once, before it changes anything. Its result is durable.
+// Import creates a persistent object from what [Object.Export] has written, in this or another
+// cluster. The object has the shards of the export, and options.Replicas. Open it afterwards.
+// Import reads all of r into memory, and loads each shard once, before it changes anything. Its
+// result is durable.
 //
-// It fails with [ErrInvalid] if the export is truncated or corrupt, [ErrMismatch] if it is of another type
-// or the object exists, [ErrUnknownMethod] if t lacks a field or has an earlier version, [ErrBusy] if the
-// object is being imported or deleted, and [ErrVolatile]. If Import is interrupted, the object is either
-// complete or cannot be opened; call Import again, or [Delete].
+// It fails with [ErrInvalid] if the export is truncated or corrupt, [ErrMismatch] if it is of
+// another type or the object exists, [ErrUnknownMethod] if t lacks a field or has an earlier
+// version, [ErrBusy] if the object is being imported or deleted, and [ErrVolatile]. If Import is
+// interrupted, the object is either complete or cannot be opened; call Import again, or [Delete].
 func Import[T any](ctx context.Context, n *Node, t *Type[T], name string, r io.Reader, options Options) error {
 	code, err := t.freeze()
 	if err == nil {

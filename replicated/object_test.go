@@ -25,8 +25,9 @@ func TestCluster(t *testing.T) {
 		"slow": testSlowReplica, "errors": testErrors, "delete": testDelete, "panics": testManyPanics,
 		"rollback": testRollback, "opaque": testSnapshotterRollback, "fields": testNewField, "outdated": testOutdatedHost,
 		"zones": testZones, "diverged": testDivergence, "split": testNoMajority, "copy": testSlowEncoding,
-		"random": testRandomUpdate, "blocked": testBlockedHost, "reply": testReplyWithError, "now": testTimedQuery, "export": testExport,
-		"query": testBlockedQuery,
+		"random": testRandomUpdate, "blocked": testBlockedHost, "reply": testReplyWithError, "now": testTimedQuery,
+		"export": testExport,
+		"query":  testBlockedQuery, "replies": testDifferentReplies,
 	} {
 		for _, volatile := range []bool{false, true} {
 			name := name + map[bool]string{true: "-volatile"}[volatile]

@@ -14,8 +14,8 @@ import (
 //
 // It runs at one replica: this program's if it has one, and otherwise another, as Derecho's
 // point-to-point send. Calls fail with [ErrTooLarge], with [ErrUnknownMethod] if the replica lacks the
-// query or a field that the argument sets, and with a [*MethodError] or [*PanicError]. A MethodError
-// comes with the reply that the query has returned.
+// query or a field that the argument sets, and with a [*MethodError] or [*PanicError]. A
+// MethodError comes with the reply that the query has returned.
 type Query[T, A, R any] struct{ m *method[T, A, R] }
 
 // NewQuery adds a query to a type. name has the form of a type's name. fn must not change the state.
@@ -28,9 +28,10 @@ func NewQuery[T, A, R any](t *Type[T], name string, fn func(state *T, arg A) (R,
 // NewTimedQuery is like [NewQuery], for a query that needs the cluster's time, for example to tell
 // whether a lease has expired. at.Version is that of the state.
 //
-// For Call and On, at.Time is the present: the state has exactly the updates up to it, and all later
-// ones get a later time. To ensure that, the query waits like [Query.At], for about as long as a sync
-// takes. For At and Cut, it is the time that the caller has named, and for AtVersion that of the update.
+// For Call and On, at.Time is the present: the state has exactly the updates up to it, and all
+// later ones get a later time. To ensure that, the query waits like [Query.At], for about as long
+// as a sync takes. For At and Cut, it is the time that the caller has named, and for AtVersion that
+// of the update.
 func NewTimedQuery[T, A, R any](
 	t *Type[T], name string, fn func(state *T, at Stamp, arg A) (R, error),
 ) *Query[T, A, R] {

@@ -21,18 +21,19 @@ type Initializer interface {
 }
 
 // A Snapshotter is a state that writes and reads its own snapshots. Restore must produce a state that
-// behaves exactly like the one that was written. Snapshot must not change the state, and should return
-// when w fails: a replica interrupts a slow one in that way, and repeats it on a copy of the state.
+// behaves exactly like the one that was written. Snapshot must not change the state, and should
+// return when w fails: a replica interrupts a slow one in that way, and repeats it on a copy of the
+// state.
 //
-// Replicas compare a Snapshotter only if it is a [Digester] too.
+// Unless a Snapshotter is a [Digester] too, its replicas compare only their replies.
 type Snapshotter interface {
 	Snapshot(w io.Writer) error
 	Restore(r io.Reader) error
 }
 
-// A Digester is a state that says what its replicas compare. Digest must write the same bytes for equal
-// states, in all releases that run together, and so must not depend on the order of a map. It runs like
-// Snapshot, which it may call if that has these properties.
+// A Digester is a state that says what its replicas compare. Digest must write the same bytes for
+// equal states, in all releases that run together, and so must not depend on the order of a map. It
+// runs like Snapshot, which it may call if that has these properties.
 type Digester interface {
 	Digest(w io.Writer) error
 }
@@ -65,9 +66,10 @@ func NewType[T any](name string) *Type[T] {
 	}
 }
 
-// WithVersion sets the version of the type, which is 0 by default, and returns t. A program refuses the
-// snapshots and exports of a later version. Raise it when an earlier release would misread the state
-// although it has all its fields, for example after a change to the format of a [Snapshotter].
+// WithVersion sets the version of the type, which is 0 by default, and returns t. A program refuses
+// the snapshots and exports of a later version. Raise it when an earlier release would misread the
+// state although it has all its fields, for example after a change to the format of a
+// [Snapshotter].
 func (t *Type[T]) WithVersion(version uint32) *Type[T] {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -137,7 +139,8 @@ func newMethod[T, A, R any](t *Type[T], name string, register func(*method[T, A,
 	return m
 }
 
-// bind returns fn in the form that object.Type needs: it decodes the argument and encodes the reply.
+// bind returns fn in the form that object.Type needs: it decodes the argument and encodes the
+// reply.
 func (m *method[T, A, R]) bind(
 	fn func(*T, Stamp, A) (R, error),
 ) func(any, object.Stamp, []byte, []byte) ([]byte, error) {

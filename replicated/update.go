@@ -41,8 +41,8 @@ type argField struct {
 }
 
 // NewUpdate adds an update to a type. name identifies it in the log, and has the form of a type's
-// name. fn must be deterministic. If it returns an error, the caller receives the reply together with a
-// [*MethodError], and any change that fn has made stays. If it panics, the caller receives a
+// name. fn must be deterministic. If it returns an error, the caller receives the reply together
+// with a [*MethodError], and any change that fn has made stays. If it panics, the caller receives a
 // [*PanicError], and none does.
 func NewUpdate[T, A, R any](t *Type[T], name string, fn func(state *T, at Stamp, arg A) (R, error)) *Update[T, A, R] {
 	u := new(Update[T, A, R])

@@ -21,11 +21,12 @@ type Code byte
 // errs.NotFound if the stream does not exist. All but Delete fail with errs.Lost if it may have
 // been lost (ST7). All may be repeated.
 const (
-	// Create (Spec, Volatile, Replace, Old, Since) creates the stream. If it has other values, Create
-	// fails with errs.Exists, unless Replace is set and only Spec differs. Replace fails with
-	// errs.Busy while the stream has members, and so does Create while a Delete is unfinished. If
-	// Since is set, the stream cannot have existed before that time, so earlier losses do not count.
-	// If Old is set as well as Replace, Create fails with errs.Stale unless the stream has Old or Spec.
+	// Create (Spec, Volatile, Replace, Old, Since) creates the stream. If it has other values,
+	// Create fails with errs.Exists, unless Replace is set and only Spec differs. Replace fails
+	// with errs.Busy while the stream has members, and so does Create while a Delete is unfinished.
+	// If Since is set, the stream cannot have existed before that time, so earlier losses do not
+	// count. If Old is set as well as Replace, Create fails with errs.Stale unless the stream has
+	// Old or Spec.
 	Create Code = 1 + iota
 	// Append (Sender, Counter, Count, Volatile; data) appends a batch. It fails with errs.Stale unless
 	// Counter follows the sender's last one or repeats one of the last Window (ST2), and with
@@ -50,8 +51,8 @@ const (
 	// 0, it also discards what precedes a later snapshot while more than Keep bytes would remain.
 	// It also forgets expired senders, so volatile streams need it too.
 	Trim
-	// Delete (Old) deletes the stream. It fails with errs.Busy while the stream has members, and with
-	// errs.Stale if Old is set and is not the stream's specification.
+	// Delete (Old) deletes the stream. It fails with errs.Busy while the stream has members, and
+	// with errs.Stale if Old is set and is not the stream's specification.
 	Delete
 	// Confirm (Sender, Counter) changes nothing. It fails with errs.Stale unless the stream has had that
 	// batch, even if it is trimmed, and remembers the sender.

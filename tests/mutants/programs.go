@@ -62,6 +62,8 @@ var programs = []mutant{
 	// Checks, releases, hung hosts and imports (OB9 to OB13).
 	one("the digest of a copy is of a later state", objects, "internal/streams/object/check.go",
 		"h, limit{p.at.Version, p.at.Time})", "h, unlimited)\n\t\tat = p.at"),
+	one("a new replica compares replies that it has not given", objects, "internal/streams/object/check.go",
+		"if begins || loaded {", "if begins {"),
 	one("a check counts the reports of the one before", ballotTests, "internal/streams/object/ballot.go",
 		".checked != b.at", ".checked == 0"),
 	one("old releases outvote a new one", ballotTests, "internal/streams/object/ballot.go",

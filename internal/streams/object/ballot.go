@@ -30,8 +30,8 @@ func infoOf(members streams.Members, id streams.MemberID) memberInfo {
 	return memberInfo{d.Uvarint(), hlc.Timestamp(d.Uvarint()), hlc.Timestamp(d.Uvarint()), d.Uvarint()}
 }
 
-// newest returns those of ids that run the latest release among them. Only they are sure to have all
-// fields of the state (OB11).
+// newest returns those of ids that run the latest release among them. Only they are sure to have
+// all fields of the state (OB11).
 func newest(members streams.Members, ids []streams.MemberID) (latest []streams.MemberID) {
 	var release uint64
 	for _, id := range ids {
@@ -58,8 +58,8 @@ type verdict struct {
 
 func (v verdict) hasMajority() bool { return len(v.winners) > len(v.losers) }
 
-// observe takes the next view, and the members before it. It reports whether the view begins a check,
-// and returns the verdict if it ends one.
+// observe takes the next view, and the members before it. It reports whether the view begins a
+// check, and returns the verdict if it ends one.
 func (b *ballot) observe(before streams.Members, view *streams.Entry) (begins bool, _ verdict) {
 	ready := view.Members.Ready()
 	for _, id := range ready {

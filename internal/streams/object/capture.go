@@ -44,7 +44,8 @@ func (w *interruptible) Write(p []byte) (int, error) {
 	return w.Writer.Write(p)
 }
 
-// encode writes the state of m to out. It fails with errSlow once stop, which may be nil, returns true.
+// encode writes the state of m to out. It fails with errSlow once stop, which may be nil, returns
+// true.
 func (r *replica) encode(e *encoding, m *machine, out sink, stop func(taken time.Duration) bool) error {
 	out.Reset()
 	began := r.sched.Now()
@@ -56,8 +57,8 @@ func (r *replica) encode(e *encoding, m *machine, out sink, stop func(taken time
 	return err
 }
 
-// encodeLive encodes the live state, while updates wait. It fails with errSlow if the state is beyond
-// the limit or, unless forced is set, if that takes too long (OB9).
+// encodeLive encodes the live state, while updates wait. It fails with errSlow if the state is
+// beyond the limit or, unless forced is set, if that takes too long (OB9).
 func (r *replica) encodeLive(e *encoding, out sink, l limit, forced bool) (streams.Position, error) {
 	r.state.RLock()
 	defer r.state.RUnlock()
@@ -80,8 +81,8 @@ func (r *replica) pausedTooLong(taken time.Duration) bool {
 	return taken > maxPause && (needed || taken > o.options.HangTimeout/2)
 }
 
-// encodeCopy encodes a second copy of the state, which it brings up to the limit or to the live one.
-// Updates continue meanwhile. It fails with errs.Stale if the replica lacks the history.
+// encodeCopy encodes a second copy of the state, which it brings up to the limit or to the live
+// one. Updates continue meanwhile. It fails with errs.Stale if the replica lacks the history.
 func (r *replica) encodeCopy(
 	ctx context.Context, s session.Session, e *encoding, out sink, l limit,
 ) (at streams.Position, err error) {
@@ -100,8 +101,8 @@ func (r *replica) encodeCopy(
 	return at, err
 }
 
-// snapshot returns the latest state within a limit, and its position. If forced is set, that is the live
-// state however long it takes: after a divergence, a copy may descend from a wrong snapshot.
+// snapshot returns the latest state within a limit, and its position. If forced is set, that is the
+// live state however long it takes: after a divergence, a copy may descend from a wrong snapshot.
 func (r *replica) snapshot(
 	ctx context.Context, s session.Session, l limit, forced bool,
 ) ([]byte, streams.Position, error) {

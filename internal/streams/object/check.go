@@ -47,6 +47,9 @@ func (r *replica) check(s session.Session, before streams.Members, view *streams
 	if begins && slices.Contains(view.Members.Ready(), self) {
 		r.takeDigest(view.Position)
 	}
+	if begins || loaded { // every voter of the next check executes all entries from here on
+		r.output.Reset()
+	}
 	if len(v.losers) == 0 {
 		return nil
 	}
@@ -78,8 +81,8 @@ func (r *replica) check(s session.Session, before streams.Members, view *streams
 	return nil
 }
 
-// adoptCopy replaces the live state, which is at a position, with the copy that has won a check. The
-// type is not deterministic, so the two may differ.
+// adoptCopy replaces the live state, which is at a position, with the copy that has won a check.
+// The type is not deterministic, so the two may differ.
 func (r *replica) adoptCopy(s session.Session, at streams.Position) error {
 	return r.withPast(r.ctx, s, limit{at.Version, at.Time}, at, func(m *machine) error {
 		if m.at != at {
@@ -93,9 +96,10 @@ func (r *replica) adoptCopy(s session.Session, at streams.Position) error {
 	})
 }
 
-// takeDigest hashes the live state, which is at a position, and has it reported.
+// takeDigest hashes the live state, which is at a position, and has it reported. For a type without
+// a digest, the recent replies stand in for the state.
 func (r *replica) takeDigest(at streams.Position) {
-	p, h, began := &report{at: at}, xxhash.New(), r.sched.Now()
+	p, h, began := &report{at: at, digest: r.output.Sum64() | 1}, xxhash.New(), r.sched.Now()
 	if r.digests.write != nil {
 		r.pulse.enter()
 		_, p.err = r.encodeLive(&r.digests, h, unlimited, false)
@@ -108,8 +112,8 @@ func (r *replica) takeDigest(at streams.Position) {
 	r.checks.added.Broadcast()
 }
 
-// reportChecks sends the replica's digests, and begins the checks while it is the leader. It must end
-// before the replica joins again, because its operations mark the member as ready.
+// reportChecks sends the replica's digests, and begins the checks while it is the leader. It must
+// end before the replica joins again, because its operations mark the member as ready.
 func (r *replica) reportChecks(ctx context.Context, s session.Session, epoch uint64) {
 	for cost := time.Duration(0); ctx.Err() == nil; {
 		info := memberInfo{release: r.object.typ.Release}
@@ -118,7 +122,7 @@ func (r *replica) reportChecks(ctx context.Context, s session.Session, epoch uin
 		case p != nil:
 			r.completeReport(ctx, s, p)
 			info.checked, info.digest, cost = p.at.Time, p.digest, p.cost
-		case leads.Time != 0 && r.digests.write != nil:
+		case leads.Time != 0:
 			info.asks = leads.Time
 		default:
 			continue

@@ -16,8 +16,9 @@
 // rebuilds from a snapshot and the entries after it. So does a snapshot or a digest that would
 // otherwise pause the replica (capture.go).
 //
-// From time to time the leader begins a check, and the replicas report the digests of their states at
-// that position (ballot.go). Hosts watch their replicas and each other, and evict one that hangs (watch.go).
+// From time to time the leader begins a check, and the replicas report the digests of their states
+// at that position (ballot.go). Hosts watch their replicas and each other, and evict one that hangs
+// (watch.go).
 //
 // The package blocks only through a tasks.Scheduler, so a simulator can run it.
 //

@@ -79,8 +79,8 @@ func decodeExport(b []byte) (*export, error) {
 	return x, nil
 }
 
-// Export writes the state of all shards at one time, which it returns. That includes every update that
-// was delivered before the call. It fails like a query at a time, and with the error of w.
+// Export writes the state of all shards at one time, which it returns. That includes every update
+// that was delivered before the call. It fails like a query at a time, and with the error of w.
 func (o *Object) Export(ctx context.Context, w io.Writer) (_ hlc.Timestamp, err error) {
 	ctx, release := o.bound(ctx)
 	var x *export
@@ -117,7 +117,8 @@ func (o *Object) cut(ctx context.Context) (*export, error) {
 			return err
 		})
 		if err == nil {
-			x.shards[s.index], err = s.ask(ctx, &request{verb: verbExport, at: streams.Position{Time: x.time}}, slowTimeout)
+			q := request{verb: verbExport, at: streams.Position{Time: x.time}}
+			x.shards[s.index], err = s.ask(ctx, &q, slowTimeout)
 		}
 		return err
 	})
@@ -192,8 +193,9 @@ func readExport(typ *Type, r io.Reader, shards int) (*export, error) {
 	return x, nil
 }
 
-// discardImport deletes what an unfinished import has left: the one with an ID, or any if that is 0. It
-// fails with errs.Busy if that import is running, and with errs.Exists if the name has an object.
+// discardImport deletes what an unfinished import has left: the one with an ID, or any if that is
+// 0. It fails with errs.Busy if that import is running, and with errs.Exists if the name has an
+// object.
 func (n *Node) discardImport(ctx context.Context, name string, id uint64) error {
 	roster, err := n.client.State(ctx, rosterOf(name))
 	if errs.KindOf(err) == errs.NotFound {
@@ -228,8 +230,8 @@ func (n *Node) discardImport(ctx context.Context, name string, id uint64) error 
 	return err
 }
 
-// store creates an object with the staged specification, which Open refuses. It gives each shard its
-// snapshot, and then installs the final specification.
+// store creates an object with the staged specification, which Open refuses. It gives each shard
+// its snapshot, and then installs the final specification.
 func (n *Node) store(ctx context.Context, s session.Session, name string, x *export, staged, final spec) error {
 	create := staged.op(name)
 	created, err := client.Submit(ctx, n.sched, s, create, nil)

@@ -175,8 +175,9 @@ func sizeOf(entries []streams.Entry) (size int64) {
 	return size
 }
 
-// past holds the state that the last historical query, or slow snapshot or digest, has used. These take
-// turns, which bounds their memory, and makes a series of them at ascending times replay each entry once.
+// past holds the state that the last historical query, or slow snapshot or digest, has used. These
+// take turns, which bounds their memory, and makes a series of them at ascending times replay each
+// entry once.
 type past struct {
 	mu       sync.Mutex
 	released tasks.Signal

@@ -45,7 +45,7 @@ type Type struct {
 	New      func() any
 	Snapshot func(state any, w io.Writer) error
 	Restore  func(r io.Reader) (any, error)
-	// Digest writes the same bytes for equal states. If it is nil, the replicas compare nothing.
+	// Digest writes the same bytes for equal states. If it is nil, the replicas compare replies.
 	Digest func(state any, w io.Writer) error
 	// Interruptible says that Snapshot and Digest call w at short intervals, and stop at its error.
 	Interruptible bool

@@ -81,7 +81,8 @@ func (r *replica) maintainMemory(urgent bool) error {
 	return err
 }
 
-// endDispute stores the state that has won a check, so that no later replica loads one that has lost.
+// endDispute stores the state that has won a check, so that no later replica loads one that has
+// lost.
 func (r *replica) endDispute(s session.Session) error {
 	r.mu.Lock()
 	verdict := r.disputed
@@ -180,8 +181,8 @@ func (r *replica) maintainStream(s session.Session, urgent, periodic bool) error
 	})
 }
 
-// storeSnapshot stores a snapshot of the present state. Calls take turns, because the stream cannot tell
-// apart two uploads of one session at one position, and their encodings may differ (OB8).
+// storeSnapshot stores a snapshot of the present state. Calls take turns, because the stream cannot
+// tell apart two uploads of one session at one position, and their encodings may differ (OB8).
 func (r *replica) storeSnapshot(ctx context.Context, s session.Session, forced bool) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -40,7 +40,8 @@ func TestUploadsTakeTurns(t *testing.T) {
 			_, err := w.Write(make([]byte, client.ChunkBytes+1))
 			return err
 		}}
-		r, s := newReplica(newObject(&Node{cfg: Config{Logger: slog.Default()}}, typ, "o", spec{Shards: 1}, 0, Options{}).shards[0]), &chunkRecorder{}
+		o := newObject(&Node{}, typ, "o", spec{Shards: 1}, 0, Options{Logger: slog.Default()})
+		r, s := newReplica(o.shards[0]), &chunkRecorder{}
 		r.setLive(newMachine(typ, 0, nil, streams.Position{}))
 		var callers sync.WaitGroup
 		for range 2 {

@@ -75,7 +75,8 @@ func (n *Node) Close() {
 	n.client.Close()
 }
 
-// leave removes a session, which may be nil, from a stream. It needs no context, which may have ended.
+// leave removes a session, which may be nil, from a stream. It needs no context, which may have
+// ended.
 func (n *Node) leave(s session.Session, id streams.ID) {
 	if s != nil {
 		ctx, cancel := n.sched.WithTimeout(context.Background(), n.leaveTimeout())

@@ -45,6 +45,7 @@ type Options struct {
 	SnapshotBytes int64
 	CheckInterval time.Duration
 	HangTimeout   time.Duration
+	Logger        *slog.Logger // by default that of the node
 
 	// The callbacks run one at a time on a goroutine of the object, and may block.
 	OnView     func(*View)
@@ -114,7 +115,8 @@ func newObject(n *Node, typ *Type, name string, s spec, created hlc.Timestamp, o
 	options.CheckInterval = cmp.Or(options.CheckInterval, DefaultCheckInterval)
 	options.HangTimeout = cmp.Or(options.HangTimeout, DefaultHangTimeout)
 	o := &Object{
-		node: n, sched: n.sched, log: n.cfg.Logger.With("object", name), typ: typ, name: name, spec: s,
+		node: n, sched: n.sched, typ: typ, name: name, spec: s,
+		log:     cmp.Or(options.Logger, n.cfg.Logger).With("object", name),
 		created: created, options: options, group: tasks.Group{Scheduler: n.sched},
 	}
 	o.ctx, o.fail = context.WithCancelCause(context.Background())

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/cespare/xxhash/v2"
+
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/tasks"
@@ -36,6 +38,7 @@ type replica struct {
 	triggered hlc.Timestamp // triggers have seen, or must not see, the entries up to here
 	unsaved   int64         // bytes of entries since maintain was last woken
 	scratch   []byte
+	output    xxhash.Digest      // of the replies since the last check or the last new replica
 	donors    []streams.MemberID // the winners of a check that the replica has lost, until it is rebuilt
 
 	lost lostUpload // belongs to maintain
@@ -75,6 +78,7 @@ type replica struct {
 func newReplica(s *Shard) *replica {
 	r := &replica{shard: s, object: s.object, sched: s.object.sched, log: s.object.log.With("shard", s.index)}
 	r.snapshots.write, r.digests.write = s.object.typ.Snapshot, s.object.typ.Digest
+	r.output.Reset()
 	r.ctx, r.stop = context.WithCancel(s.object.ctx)
 	return r
 }
@@ -232,6 +236,9 @@ func (r *replica) execute(s session.Session, e *streams.Entry, joined hlc.Timest
 	replies, err := r.executeWhole(s, e)
 	if err != nil {
 		return err
+	}
+	if r.digests.write == nil {
+		_, _ = r.output.Write(replies) // cannot fail
 	}
 	r.mu.Lock()
 	r.applied = e.Position

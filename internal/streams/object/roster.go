@@ -22,7 +22,8 @@ const localityInterval = 2 * time.Second
 // maxMethods is the most updates and fields that fit into a host's Info.
 const maxMethods = 512
 
-// errEvicted says that a view lacks this session, which happens while its node is cut off or it hangs.
+// errEvicted says that a view lacks this session, which happens while its node is cut off or it
+// hangs.
 var errEvicted = errs.New(errs.Unavailable, "evicted from the view")
 
 // followRoster keeps the view current, and a host in the roster, until the object ends.
@@ -130,7 +131,8 @@ func (o *Object) hostInfo(ctx context.Context, s session.Session) ([]byte, error
 	return json.Marshal(info)
 }
 
-// reportInfo updates the host's Info after a warning, and when streams move, so that the replicas follow.
+// reportInfo updates the host's Info after a warning, and when streams move, so that the replicas
+// follow.
 func (o *Object) reportInfo(ctx context.Context, s session.Session, reported []byte) {
 	for o.sched.Sleep(ctx, localityInterval) == nil {
 		info, err := o.hostInfo(ctx, s)

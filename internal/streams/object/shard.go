@@ -88,8 +88,8 @@ func (s *Shard) Has(field Method) bool {
 	return v != nil && v.hasField(field)
 }
 
-// Require fails with errs.NotSupported if a host lacks one of Type.Fields, which has the given name.
-// The caller must not send an argument that sets it then.
+// Require fails with errs.NotSupported if a host lacks one of Type.Fields, which has the given
+// name. The caller must not send an argument that sets it then.
 func (s *Shard) Require(ctx context.Context, field Method, name string) error {
 	return s.checkHosts(ctx, "the field "+name+" of the argument", func(v *View) bool { return v.hasField(field) })
 }

@@ -28,7 +28,8 @@ type View struct {
 // hasUpdate reports whether there are hosts, and all of them have an update.
 func (v *View) hasUpdate(m Method) bool { return len(v.Hosts) > 0 && v.having[m] == len(v.Hosts) }
 
-// hasField is hasUpdate for a field. It assumes that a host with too many fields to list has this one.
+// hasField is hasUpdate for a field. It assumes that a host with too many fields to list has this
+// one.
 func (v *View) hasField(m Method) bool {
 	return v.hasUpdate(m) || len(v.Hosts) > 0 &&
 		!slices.ContainsFunc(v.infos, func(h hostInfo) bool { return !h.AnyField && !slices.Contains(h.methods(), m) })

@@ -56,7 +56,8 @@ func (s spec) op(name string) *streams.Op {
 	return &streams.Op{Code: streams.Create, Stream: rosterOf(name), Volatile: true, Spec: encoded}
 }
 
-// replacing returns the operation that installs s in a roster without members, if that still has old.
+// replacing returns the operation that installs s in a roster without members, if that still has
+// old.
 func (s spec) replacing(name string, old []byte) *streams.Op {
 	op := s.op(name)
 	op.Replace, op.Old = true, old

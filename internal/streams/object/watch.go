@@ -27,8 +27,8 @@ func (p *pulse) enter() {
 
 func (p *pulse) exit() { p.inside.Store(false) }
 
-// watchReplicas takes this host out of the roster while one of its replicas is stuck in the application's
-// code, so that the shard map replaces it (OB12).
+// watchReplicas takes this host out of the roster while one of its replicas is stuck in the
+// application's code, so that the shard map replaces it (OB12).
 func (o *Object) watchReplicas() {
 	beats, still := make([]uint64, len(o.shards)), make([]int, len(o.shards))
 	for o.sched.Sleep(o.ctx, o.options.HangTimeout/hangTicks) == nil {
@@ -73,7 +73,8 @@ func (o *Object) watchPeers() {
 		before := missed
 		pause, missed = tick, map[streams.MemberID]int{}
 		for _, peer := range o.watched(s.Self()) {
-			if _, err := o.shards[0].call(o.ctx, s, peer, &request{verb: verbPing}, tick); errs.KindOf(err) != errs.WouldBlock {
+			_, err := o.shards[0].call(o.ctx, s, peer, &request{verb: verbPing}, tick)
+			if errs.KindOf(err) != errs.WouldBlock {
 				continue
 			}
 			if pause, missed[peer] = 0, before[peer]+1; missed[peer] == hangTicks {
@@ -107,8 +108,8 @@ func (o *Object) watched(self streams.MemberID) (peers []streams.MemberID) {
 	return peers
 }
 
-// evict removes a host from some shards and from the roster. It joins again when it notices that. The
-// last ready member of a volatile shard stays, because it has the only state.
+// evict removes a host from some shards and from the roster. It joins again when it notices that.
+// The last ready member of a volatile shard stays, because it has the only state.
 func (o *Object) evict(s session.Session, host streams.MemberID, shards []*Shard) {
 	for _, shard := range shards {
 		op := streams.Op{Code: streams.Leave, Stream: shard.id, Member: host, Ready: o.spec.Volatile}

@@ -1,12 +1,13 @@
 // Package value encodes the states, arguments and replies of replicated objects.
 //
-// A replica that has loaded a snapshot must behave like one that has not, and replicas compare hashes
-// of their states. General formats such as CBOR and gob cannot offer that: they separate shared
-// pointers, decode a time into the reader's zone, and drop the fields that the reader lacks.
+// A replica that has loaded a snapshot must behave like one that has not, and replicas compare
+// hashes of their states. General formats such as CBOR and gob cannot offer that: they separate
+// shared pointers, decode a time into the reader's zone, and drop the fields that the reader lacks.
 //
 // # Encoding
 //
-// A value is a tag byte and what the table lists. Numbers are varints, and bytes follow their length.
+// A value is a tag byte and what the table lists. Numbers are varints, and bytes follow their
+// length.
 //
 //	zero     nothing: the zero value of any type
 //	true     nothing

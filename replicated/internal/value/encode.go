@@ -54,14 +54,16 @@ type pending struct {
 }
 
 // AppendMessage appends the encoding of the argument or reply to which ptr points. Times keep their
-// offset from UTC, but not the rules of their zone. Slices and maps that share memory become copies.
+// offset from UTC, but not the rules of their zone. Slices and maps that share memory become
+// copies.
 func (p *Plan) AppendMessage(buf []byte, ptr any) ([]byte, error) {
 	e := encoder{buf: buf}
 	err := e.root(p, reflect.ValueOf(ptr).Elem())
 	return e.buf, err
 }
 
-// FieldsSet returns the names of the fields that are not zero anywhere in the message to which ptr points.
+// FieldsSet returns the names of the fields that are not zero anywhere in the message to which ptr
+// points.
 func (p *Plan) FieldsSet(ptr any) (map[string]bool, error) {
 	e := encoder{set: map[string]bool{}}
 	return e.set, e.root(p, reflect.ValueOf(ptr).Elem())
@@ -279,8 +281,8 @@ func (e *encoder) addSpan(m memory) {
 	}
 }
 
-// checkSpans refuses a state in which a pointer or a slice refers to a part of another value. Decoding
-// would make that a copy, so a later update would change only one of the two.
+// checkSpans refuses a state in which a pointer or a slice refers to a part of another value.
+// Decoding would make that a copy, so a later update would change only one of the two.
 func (e *encoder) checkSpans() {
 	slices.SortFunc(e.spans, func(a, b memory) int {
 		e.step()

@@ -125,8 +125,8 @@ func shallowPlan(t reflect.Type) *Plan {
 	return p
 }
 
-// inheritsEncoding reports whether t embeds a type such as time.Time, whose methods would encode only
-// that field.
+// inheritsEncoding reports whether t embeds a type such as time.Time, whose methods would encode
+// only that field.
 func inheritsEncoding(t reflect.Type) bool {
 	if t.Kind() != reflect.Struct {
 		return false
@@ -197,7 +197,8 @@ func (p *Plan) isBytes() bool {
 	return (p.kind == reflect.Slice || p.kind == reflect.Array) && p.elem.kind == reflect.Uint8
 }
 
-// Fields returns the encoded names of the fields of all structs within the type, sorted. p may be nil.
+// Fields returns the encoded names of the fields of all structs within the type, sorted. p may be
+// nil.
 func (p *Plan) Fields() (names []string) {
 	seen := map[*Plan]bool{nil: true}
 	var visit func(p *Plan)
@@ -218,9 +219,9 @@ func (p *Plan) Fields() (names []string) {
 	return names
 }
 
-// Shape names the fields of a struct v that are not zero, and the fields of the structs within their
-// types, as far as v's package declares those. It needs no plan, and includes unexported fields. If all
-// is set, it includes the zero fields too.
+// Shape names the fields of a struct v that are not zero, and the fields of the structs within
+// their types, as far as v's package declares those. It needs no plan, and includes unexported
+// fields. If all is set, it includes the zero fields too.
 func Shape(v reflect.Value, all bool) (names []string) {
 	seen := map[reflect.Type]bool{}
 	var visit func(t reflect.Type, part reflect.Value)

@@ -138,7 +138,7 @@ type shardState struct {
 
 // objectType returns the type of the object with the given name.
 func (w *world) objectType(name string) *object.Type {
-	return &object.Type{
+	t := &object.Type{
 		Name: "recorder",
 		New:  func() any { return &shardState{last: w.executions[0]} },
 		Snapshot: func(state any, out io.Writer) error {
@@ -173,6 +173,10 @@ func (w *world) objectType(name string) *object.Type {
 			},
 		},
 	}
+	if w.stateBytes == 0 { // the replicas compare their replies instead
+		t.Digest = nil
+	}
+	return t
 }
 
 func streamOf(name string, shard int) streams.ID {
