@@ -97,7 +97,7 @@ faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 chec
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 120m ./tests/faults -run '$(long_tests)' \
 		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -partitions=$(PARTITIONS) -rebalance=7 -takeovers=4
 	@scripts/prepare mariadb
-	$(seeded) $(gotest) -tags mariadb -run MariaDB ./internal/service/interpose
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -tags mariadb -run MariaDB ./internal/service/interpose ./tests/faults
 
 # External test suites, if their directories are given.
 SUITES := $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp=$(abspath $(LTP))) $(if $(XFSTESTS),-xfstests=$(abspath $(XFSTESTS))) \
@@ -195,7 +195,7 @@ fuzz: prepare ## fuzz every decoder with FUZZTIME=5000x inputs, or for a time: F
 
 clean: ## remove build output
 	go clean -testcache
-	rm -rf bin internal/service/interpose/shim/*.so
+	rm -rf bin internal/service/interpose/shim/*.so internal/service/interpose/shim/*.loader
 
 shim: prepare # the library that dfs embeds and preloads into replicated servers
 	@scripts/prepare cc

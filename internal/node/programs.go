@@ -46,9 +46,10 @@ func describeProgram(root *hub.Root) control.Program {
 		Name: root.Name, Kind: printable(spec.Kind), Summary: printable(spec.Summary), Copies: []control.Copy{},
 	}
 	for _, m := range root.State.Members {
-		var info struct{ Status string }
+		var info control.Copy
 		_ = json.Unmarshal(m.Info, &info)
-		p.Copies = append(p.Copies, control.Copy{Node: m.ID.Node, Ready: m.Ready, Status: printable(info.Status)})
+		info.Node, info.Ready, info.Status = m.ID.Node, m.Ready, printable(info.Status)
+		p.Copies = append(p.Copies, info)
 	}
 	slices.SortStableFunc(p.Copies, func(a, b control.Copy) int { return cmp.Compare(a.Node, b.Node) })
 	return p

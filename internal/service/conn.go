@@ -24,19 +24,26 @@ const (
 
 // A conn is a client's connection. front.mu guards it.
 type conn struct {
-	id  uint64
-	fd  int
-	eof bool // the client has closed its side
+	id   uint64
+	fd   int
+	eof  bool // the client has closed its side
+	told bool // the server knows that
+
+	// The server can write only what the front has room for (SV6).
+	credit  int  // bytes that it may still write
+	taken   int  // bytes that the socket has taken, and for which it has not got new credit yet
+	pending bool // it is in front.pending
+
+	proxy *proxy // nil without TLS
 
 	staged  []byte // output that the client must not see yet
 	closing bool   // the server has closed the connection after staged
 	touched bool   // it is in front.touched
 
 	// Output that does not fit into the socket is left to a goroutine, which has a duplicate of fd.
-	writer  *os.File
-	queue   [][]byte
-	backlog int  // bytes in queue and in the writer's hands
-	gone    bool // fd is closed
+	writer *os.File
+	queue  [][]byte
+	gone   bool // fd is closed
 }
 
 // stage holds output of the server until flush.
@@ -47,11 +54,7 @@ func (f *front) stage(id uint64, data []byte, closed bool) {
 	if c == nil {
 		return
 	}
-	if c.backlog+len(c.staged)+len(data) > f.limit { // SV6
-		f.log.Warn("closing a client that does not read its replies", "limit", f.limit)
-		f.drop(c)
-		return
-	}
+	c.credit -= len(data)
 	if !c.touched {
 		f.touched = append(f.touched, c)
 	}
@@ -90,14 +93,56 @@ func (f *front) write(c *conn) {
 			return
 		}
 		rest = rest[max(n, 0):]
+		f.took(c, max(n, 0))
 	}
 	if len(rest) > 0 {
-		c.queue, c.backlog = append(c.queue, rest), c.backlog+len(rest)
+		c.queue = append(c.queue, rest)
 		f.startWriter(c)
 	}
 	if c.staged = c.staged[:0]; len(rest) > 0 || cap(c.staged) > keepBuffer {
 		c.staged = nil
 	}
+}
+
+// took notes that bytes have left the front. Credit costs a batch, so it waits for half the limit.
+func (f *front) took(c *conn, n int) {
+	if c.taken += n; c.taken >= f.limit/2 {
+		f.remind(c)
+	}
+}
+
+// remind has the next batch look at a connection, even if its socket has no input.
+func (f *front) remind(c *conn) {
+	if !c.pending {
+		c.pending, f.pending = true, append(f.pending, c)
+	}
+	if !c.closing {
+		f.ring() // otherwise the server has closed it, and does not wait for the news
+	}
+}
+
+// appendNews appends the events of a connection that are not input.
+func (f *front) appendNews(batch []byte, c *conn) []byte {
+	event := order.Event{Conn: c.id}
+	switch c.pending = false; {
+	case c.gone:
+		event.Action = order.Reset
+	case c.eof && !c.told && c.credit > 0:
+		// A server that sees the end of the input may close the connection at once, so it must not see
+		// it while it has more to write (SV5).
+		event.Action, c.told = order.Close, true
+		if c.taken >= f.limit/2 {
+			f.remind(c)
+		}
+	case c.taken > 0:
+		event.Action, event.Bytes = order.Credit, uint64(c.taken)
+		if c.credit, c.taken = c.credit+c.taken, 0; c.eof && !c.told {
+			f.remind(c)
+		}
+	default:
+		return batch
+	}
+	return order.AppendEvent(batch, event)
 }
 
 // finishUpTo closes the connections up to an ID after the output that was flushed.
@@ -139,20 +184,16 @@ func (f *front) release(c *conn) {
 		unix.Close(c.fd)
 		delete(f.byID, c.id)
 		c.gone, c.staged = true, nil
+		c.proxy.finish()
+		f.remind(c)
 	}
 }
 
-// stopReading orders the end of a connection's input, so that all servers see it at the same step.
 func (f *front) stopReading(c *conn) {
-	if f.byFD[int32(c.fd)] != c {
-		return
+	if f.byFD[int32(c.fd)] == c {
+		delete(f.byFD, int32(c.fd))
+		unix.EpollCtl(f.epoll, unix.EPOLL_CTL_DEL, c.fd, nil)
 	}
-	delete(f.byFD, int32(c.fd))
-	unix.EpollCtl(f.epoll, unix.EPOLL_CTL_DEL, c.fd, nil)
-	if len(f.closes) == 0 {
-		f.ring()
-	}
-	f.closes = order.AppendEvent(f.closes, order.Event{Action: order.Close, Conn: c.id})
 }
 
 func (f *front) startWriter(c *conn) {
@@ -190,10 +231,11 @@ func (f *front) drain(c *conn, w *os.File) bool {
 		f.mu.Unlock()
 		_, err := w.Write(chunk)
 		f.mu.Lock()
-		if c.backlog -= len(chunk); err != nil {
+		if err != nil {
 			f.drop(c)
 			return false
 		}
+		f.took(c, len(chunk))
 	}
 	c.writer = nil
 	return c.gone

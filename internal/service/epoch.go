@@ -1,69 +1,27 @@
 package service
 
 import (
-	"bufio"
 	"context"
 	"crypto/rand"
-	"encoding/binary"
-	"io"
+	"fmt"
 	"os"
 	"slices"
 	"sync"
-	"time"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/tasks"
-	"dfs/internal/service/interpose"
 	"dfs/internal/service/order"
 	"dfs/internal/streams"
-	"dfs/internal/streams/client"
 	"dfs/internal/streams/session"
 )
-
-// trimDelay is how long the log of an epoch outlasts it, so that slower copies can finish it and
-// answer their clients.
-const trimDelay = 5 * time.Second
-
-// origin returns where a new machine begins: at the last snapshot before a time, or else at the
-// beginning of the stream. The snapshot up to which the stream is trimmed is always eligible.
-func origin(
-	ctx context.Context, s session.Session, id streams.ID, state *streams.State, before hlc.Timestamp,
-) (streams.Position, order.Header, error) {
-	for _, snapshot := range slices.Backward(state.Snapshots) {
-		if snapshot.Time < before || snapshot.Time <= state.Start.Time {
-			header, err := readHeader(client.ReadSnapshot(ctx, s, id, snapshot))
-			return snapshot.Position, header, err
-		}
-	}
-	return state.Start, order.Header{}, nil
-}
-
-// A snapshot is the length of its header (2 bytes, little-endian), the header, and the server's
-// state.
-
-func writeHeader(w io.Writer, h *order.Header) error {
-	b := h.Encode()
-	_, err := w.Write(append(binary.LittleEndian.AppendUint16(nil, uint16(len(b))), b...))
-	return err
-}
-
-func readHeader(r io.Reader) (order.Header, error) {
-	var size [2]byte
-	if _, err := io.ReadFull(r, size[:]); err != nil {
-		return order.Header{}, err
-	}
-	b := make([]byte, binary.LittleEndian.Uint16(size[:]))
-	if _, err := io.ReadFull(r, b); err != nil {
-		return order.Header{}, err
-	}
-	return order.DecodeHeader(b)
-}
 
 // pause closes the clients after their last replies (SV5), and stores the snapshot if that is this
 // copy's duty.
 func (t *term) pause() error {
 	m := t.machine
+	t.stopCheckpoint()
 	if err := t.answer(); err != nil {
 		return err
 	}
@@ -77,8 +35,12 @@ func (t *term) pause() error {
 	rand.Read(outcome.Seed[:])
 	var err error
 	if outcome.Size, err = t.save(); err != nil {
-		t.log.Warn("cannot store a snapshot; the service continues with its log", "error", err)
 		outcome.Kind = order.Abort
+		if t.converting {
+			t.propose(outcome)
+			return errs.Wrap(errs.IO, err, "cannot carry the data of service %s over to the new command", t.id.Name)
+		}
+		t.log.Warn("cannot store a snapshot; the service continues with its log", "error", err)
 	}
 	return t.propose(outcome)
 }
@@ -92,32 +54,18 @@ func (t *term) save() (int64, error) {
 	defer cancel()
 	group.Go(func() { t.heartbeat(ctx, cancel) })
 
-	file, err := os.CreateTemp(t.dir.Name(), "snapshot")
-	if err != nil {
-		return 0, err
-	}
-	defer file.Close()
-	os.Remove(file.Name())
-	m, w := t.machine, bufio.NewWriterSize(file, client.ChunkBytes)
+	m, state := t.machine, t.path(storeDir)
+	defer os.RemoveAll(state)
+	m.stopDigest()
 	at := m.core.PausedAt()
-	if err = writeHeader(w, m.core.Header()); err == nil {
-		err = m.server.Save(int64(at.Time), w)
-	}
-	m.stopServer()
-	if err == nil {
-		err = w.Flush()
-	}
-	if err != nil {
-		return 0, err
-	}
-	size, err := file.Seek(0, io.SeekCurrent)
-	if err == nil {
-		err = t.try(ctx, io.NewSectionReader(file, 0, size)) // SV4
+	err := m.server.Save(int64(at.Time), state)
+	if m.stopServer(); err == nil {
+		err = t.try(ctx, state) // SV4
 	}
 	if err == nil {
-		err = client.WriteSnapshot(ctx, nil, t.session, t.id, at, io.NewSectionReader(file, 0, size))
+		err = t.store(ctx, t.session, at, m.core.Header().Encode(), state)
 	}
-	return size, err
+	return treeSize(state), err
 }
 
 // heartbeat keeps the other copies from aborting the pause. It calls lost if the cluster does not
@@ -132,22 +80,6 @@ func (t *term) heartbeat(ctx context.Context, lost func()) {
 	}
 }
 
-// try starts a server, from a snapshot unless that is nil, and stops it again.
-func (c *copier) try(ctx context.Context, snapshot io.Reader) error {
-	if snapshot != nil {
-		if _, err := readHeader(snapshot); err != nil {
-			return err
-		}
-	}
-	cfg := c.serverConfig()
-	cfg.Time, cfg.State, cfg.Log, cfg.Output = time.Now().UnixNano(), snapshot, nil, func(interpose.Output) {}
-	server, err := interpose.Start(ctx, cfg)
-	if err == nil {
-		server.Close()
-	}
-	return err
-}
-
 // resume replaces the server by that of the new epoch.
 func (t *term) resume() error {
 	m := t.machine
@@ -158,9 +90,9 @@ func (t *term) resume() error {
 		t.discard() // the core has moved on without a server
 		return err
 	}
-	t.before, t.requested = hlc.Latest, false
-	if epoch, at := m.core.Header().Epoch, m.core.PausedAt(); epoch > 1 {
-		t.log.Info("started the server from a snapshot", "epoch", epoch)
+	t.before = hlc.Latest
+	if at := m.core.PausedAt(); at.Version > 0 {
+		t.log.Info("started the server from a snapshot", "epoch", m.core.Header().Epoch)
 		t.group.Go(func() { t.trim(at) })
 	}
 	return nil
@@ -168,8 +100,8 @@ func (t *term) resume() error {
 
 func (t *term) restore() error {
 	m := t.machine
-	if m.core.Header().Epoch == 1 {
-		return startFailure(m.startServer(t.alive, t.copier, nil))
+	if m.core.PausedAt().Version == 0 {
+		return m.startServer(t.alive, t.copier, "")
 	}
 	state, err := t.session.State(t.ctx, t.id)
 	if err != nil {
@@ -179,33 +111,52 @@ func (t *term) restore() error {
 	if i < 0 {
 		return errs.New(errs.Stale, "the snapshot was trimmed")
 	}
-	r := client.ReadSnapshot(t.ctx, t.session, t.id, state.Snapshots[i])
-	if _, err = readHeader(r); err == nil {
-		err = startFailure(m.startServer(t.alive, t.copier, r))
+	return t.startFrom(m, state.Snapshots[i])
+}
+
+// Restart has all copies of a service restart their servers from its data, which closes all
+// connections. It returns when the new epoch has begun. It fails with errs.NotFound if there is no
+// such service, with errs.NotSupported if its server has no profile, and with errs.IO if no copy is
+// serving or the data cannot be saved. The service then continues as it was.
+func Restart(ctx context.Context, dial session.Dialer, data, name string) error {
+	s, err := dial(ctx, nil)
+	if err != nil {
+		return err
 	}
-	if err != nil && r.Err() != nil {
-		return r.Err()
+	defer s.Close()
+	id := streams.ID{Name: name}
+	state, stored, err := readService(ctx, s, id)
+	if err != nil {
+		return explainMissing(err, data, name)
+	}
+	failed := func(why string) error {
+		return hint.Add(errs.New(errs.IO, "service %s was not restarted: %s", name, why), "dfs status --data %s", hint.Quote(data))
+	}
+	if stored.Profile == "generic" {
+		return errs.New(errs.NotSupported, "dfs cannot save the data of %s, and so cannot restart it", stored.Summary)
+	} else if len(state.Members.Ready()) == 0 {
+		return failed("no copy is serving")
+	}
+	at, err := newSender(s, id).send(ctx, order.Message{Kind: order.Request, Restart: true})
+	var saver *streams.MemberID
+	for err == nil {
+		var entries []streams.Entry
+		entries, err = s.Read(ctx, id, at, true)
+		for i := range entries {
+			e := &entries[i]
+			at = e.Position
+			ready := e.Members.Ready()
+			switch m, _ := order.DecodeEntry(e); {
+			case m.Kind == order.Mark && saver == nil:
+				saver = &m.From
+			case m.Kind == order.Resume:
+				return nil
+			case m.Kind == order.Abort && saver != nil:
+				return failed(fmt.Sprintf("its data could not be saved; the log of the copy on node %d says why", saver.Node))
+			case e.IsView() && (len(ready) == 0 || saver != nil && !slices.Contains(ready, *saver)):
+				return failed("the copy that was to save its data has stopped")
+			}
+		}
 	}
 	return err
-}
-
-func startFailure(err error) error {
-	if err != nil {
-		return crash{error: err}
-	}
-	return nil
-}
-
-// trim discards what precedes a snapshot from which this copy has started. If it fails, another
-// copy or the next epoch makes up for that.
-func (t *term) trim(at streams.Position) {
-	if !tasks.Sleep(t.ctx, trimDelay) {
-		return
-	}
-	t.trimming.Lock()
-	defer t.trimming.Unlock()
-	for more := true; more; {
-		result, err := t.submit(streams.Op{Code: streams.Trim, At: at})
-		more = err == nil && result.More
-	}
 }

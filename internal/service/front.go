@@ -4,9 +4,12 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math"
 	"net"
 	"os"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"dfs/internal/leaf/errs"
@@ -41,6 +44,8 @@ type front struct {
 	log     *slog.Logger
 	timeout time.Duration // see Config.Timeout
 	limit   int           // see Config.ClientBuffer
+	tls     *terminator   // nil without TLS
+	excused atomic.Int64  // until when the server has had long work, by sched.SinceBoot
 
 	address  string
 	file     *os.File // owns listener
@@ -57,7 +62,7 @@ type front struct {
 	byID    map[uint64]*conn
 	byFD    map[int32]*conn // those that are being read
 	lastID  uint64
-	closes  []byte  // events for the next batch
+	pending []*conn // those with news for the next batch
 	touched []*conn // those with staged output
 }
 
@@ -71,7 +76,11 @@ type link struct {
 }
 
 // listen binds an address. Clients wait until run is called.
-func listen(cfg *Config) (*front, error) {
+func listen(cfg *Config, profile string) (*front, error) {
+	terminator, err := newTerminator(cfg, profile)
+	if err != nil {
+		return nil, err
+	}
 	l, err := net.Listen("tcp", cfg.Listen) // accepted sockets inherit the options of the listener
 	if errors.Is(err, unix.EADDRINUSE) {
 		return nil, hint.Add(errs.New(errs.Busy, "address %s is already in use", cfg.Listen),
@@ -83,7 +92,7 @@ func listen(cfg *Config) (*front, error) {
 	}
 	defer l.Close()
 	f := &front{
-		log: cfg.Logger, timeout: cfg.Timeout, limit: int(cfg.ClientBuffer), address: l.Addr().String(),
+		tls: terminator, log: cfg.Logger, timeout: cfg.Timeout, limit: int(cfg.ClientBuffer), address: l.Addr().String(),
 		links: make(chan *link), events: make([]unix.EpollEvent, maxEvents), scratch: make([]byte, maxRead),
 		byID: map[uint64]*conn{}, byFD: map[int32]*conn{}, epoll: -1, bell: -1,
 	}
@@ -134,7 +143,7 @@ func (f *front) ring() { unix.Write(f.bell, []byte{1, 0, 0, 0, 0, 0, 0, 0}) }
 // run serves each link that it receives, until stop is closed.
 func (f *front) run(stop <-chan struct{}) {
 	for {
-		l, ok := await(f, f.links, stop, admissionTime, func() {})
+		l, ok := await(f, f.links, stop, admissionTime, func() bool { return true })
 		if !ok {
 			return
 		}
@@ -145,11 +154,11 @@ func (f *front) run(stop <-chan struct{}) {
 }
 
 // await receives from c, unless stop is closed first. If that takes longer than timeout, it calls
-// late and from then on refuses new clients (SV3).
-func await[T any](f *front, c <-chan T, stop <-chan struct{}, timeout time.Duration, late func()) (v T, ok bool) {
+// late, and unless that returns false, refuses new clients from then on (SV3).
+func await[T any](f *front, c <-chan T, stop <-chan struct{}, timeout time.Duration, late func() bool) (v T, ok bool) {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
-	for first := true; ; first = false {
+	for refusing := false; ; {
 		select {
 		case v = <-c:
 			return v, true
@@ -157,8 +166,9 @@ func await[T any](f *front, c <-chan T, stop <-chan struct{}, timeout time.Durat
 			return v, false
 		case <-timer.C:
 		}
-		if first {
-			late()
+		if refusing = refusing || late(); !refusing {
+			timer.Reset(timeout)
+			continue
 		}
 		f.refuse()
 		timer.Reset(refuseInterval)
@@ -216,9 +226,22 @@ func (f *front) gather(last int) int {
 	return n
 }
 
-func (f *front) stalled() {
+// setWaiting notes that the server begins or ends long work, which does not count towards the timeout.
+func (f *front) setWaiting(waiting bool) {
+	if waiting {
+		f.excused.Store(math.MaxInt64)
+	} else {
+		f.excused.Store(int64(sched.SinceBoot()))
+	}
+}
+
+func (f *front) stalled() bool {
+	if sched.SinceBoot()-time.Duration(f.excused.Load()) < f.timeout {
+		return false
+	}
 	f.log.Warn("closing all clients: the node has no quorum, or the server does not respond", "timeout", f.timeout)
 	f.finishAll()
+	return true
 }
 
 func (f *front) hasClients() bool {
@@ -232,16 +255,21 @@ func (f *front) collect(batch []byte, ready []unix.EpollEvent) []byte {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	share := f.scratch[:min(maxRead, maxBatch/max(1, len(ready)))]
+	if slices.ContainsFunc(ready, func(e unix.EpollEvent) bool { return int(e.Fd) == f.bell }) {
+		unix.Read(f.bell, share) // before the news, which may ring it again
+	}
+	pending := f.pending
+	f.pending = nil
+	for _, c := range pending {
+		batch = f.appendNews(batch, c)
+	}
 	for _, e := range ready {
 		if c := f.byFD[e.Fd]; c != nil {
 			batch = f.read(batch, c, share)
 		} else if int(e.Fd) == f.listener {
 			batch = f.accept(batch)
-		} else if int(e.Fd) == f.bell {
-			unix.Read(f.bell, share)
 		}
 	}
-	batch, f.closes = append(batch, f.closes...), f.closes[:0]
 	return batch
 }
 
@@ -254,14 +282,19 @@ func (f *front) accept(batch []byte) []byte {
 		if err != nil {
 			break
 		}
-		if f.watch(fd) != nil {
-			unix.Close(fd)
+		c := &conn{id: f.lastID + 1, fd: fd, credit: f.limit}
+		if f.tls != nil {
+			if c.proxy, c.fd, err = f.tls.accept(fd); err != nil {
+				continue
+			}
+			f.writers.Go(c.proxy.run)
+		}
+		if f.watch(c.fd) != nil {
+			unix.Close(c.fd)
 			continue
 		}
-		f.lastID++
-		c := &conn{id: f.lastID, fd: fd}
-		f.byID[c.id], f.byFD[int32(fd)] = c, c
-		batch = order.AppendEvent(batch, order.Event{Action: order.Open, Conn: c.id})
+		f.lastID, f.byID[c.id], f.byFD[int32(c.fd)] = c.id, c, c
+		batch = order.AppendEvent(batch, order.Event{Action: order.Open, Conn: c.id, Bytes: uint64(c.credit)})
 	}
 	return batch
 }
@@ -276,8 +309,7 @@ func (f *front) shed() {
 	})
 }
 
-// read reads a socket once. The end of its input is thus in a later step than the last bytes, so
-// that the server answers them first.
+// read reads a socket once.
 func (f *front) read(batch []byte, c *conn, buffer []byte) []byte {
 	switch n, err := sched.Read(c.fd, buffer); {
 	case n > 0:
@@ -285,6 +317,7 @@ func (f *front) read(batch []byte, c *conn, buffer []byte) []byte {
 	case err == nil:
 		c.eof = true
 		f.stopReading(c)
+		f.remind(c)
 	case err != unix.EAGAIN && err != unix.EINTR:
 		f.drop(c)
 	}

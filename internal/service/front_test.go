@@ -2,12 +2,15 @@ package service
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
 	"log/slog"
 	"net"
 	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -23,9 +26,12 @@ type bench struct {
 }
 
 func newBench(t *testing.T, timeout time.Duration) *bench {
-	f, err := listen(&Config{
-		Listen: "127.0.0.1:0", Timeout: timeout, ClientBuffer: 32 << 20, Logger: slog.New(slog.DiscardHandler),
-	})
+	return startBench(t, Config{Timeout: timeout, ClientBuffer: 64 << 20})
+}
+
+func startBench(t *testing.T, cfg Config) *bench {
+	cfg.Listen, cfg.Logger = "127.0.0.1:0", slog.New(slog.DiscardHandler)
+	f, err := listen(&cfg, "generic")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -106,19 +112,48 @@ func TestFinishKeepsFlushedReplies(t *testing.T) {
 	b.expectAll(conn, reply)
 }
 
-// SV6
-func TestSlowClientIsClosedInOrder(t *testing.T) {
-	b := newBench(t, time.Minute)
+// SV5, SV6: the server gets credit only as the client reads, and sees the end of the input only when
+// it has credit left, and so nothing more to write.
+func TestCreditFollowsTheClient(t *testing.T) {
+	const limit = 64 << 10
+	b := startBench(t, Config{Timeout: time.Minute, ClientBuffer: limit})
 	conn, reply := b.dial(), large()
-	id := b.next(order.Open).Conn
-	for range 4 {
-		b.stage(id, reply, false)
+	conn.CloseWrite()
+	received := make(chan []byte)
+	var id uint64
+	for rest, credit := reply, 0; id == 0 || b.hasClients(); b.link.executed <- struct{}{} {
+		for e := range order.Events(<-b.batches) {
+			if id, credit = e.Conn, credit+int(e.Bytes); e.Action == order.Close && len(rest) > 0 {
+				t.Fatalf("the server sees the end of the input with %d bytes to write", len(rest))
+			} else if e.Action == order.Close {
+				b.stage(id, nil, true)
+			} else if e.Action == order.Open {
+				go func() { all, _ := io.ReadAll(conn); received <- all }()
+			}
+		}
+		n := min(credit, len(rest))
+		b.stage(id, rest[:n], false)
+		rest, credit = rest[n:], credit-n
 		b.flush()
+		b.mu.Lock()
+		if c := b.byID[id]; c != nil && len(bytes.Join(c.queue, nil))+credit > limit {
+			t.Fatalf("the front holds or awaits more than %d bytes", limit)
+		}
+		b.mu.Unlock()
 	}
-	b.next(order.Close)
-	if n, _ := io.Copy(io.Discard, conn); n >= int64(2*len(reply)) {
-		t.Errorf("the client got %d bytes", n)
+	if got := <-received; !bytes.Equal(got, reply) {
+		t.Errorf("the client has read %d bytes of %d", len(got), len(reply))
 	}
+}
+
+// The server's writes to a client that is gone must fail, or it would wait for credit for ever.
+func TestLostClientIsReset(t *testing.T) {
+	b := newBench(t, time.Minute)
+	conn := b.dial()
+	b.next(order.Open)
+	conn.SetLinger(0)
+	conn.Close()
+	b.next(order.Reset)
 }
 
 // SV6
@@ -146,6 +181,33 @@ func TestStallClosesAndRefuses(t *testing.T) {
 	b.expectAll(b.dial(), nil)
 }
 
+// SV3: the time for which the server waits for a child process does not count.
+func TestLongWorkKeepsClients(t *testing.T) {
+	b := newBench(t, 20*time.Millisecond)
+	b.setWaiting(true)
+	conn := b.dial()
+	<-b.batches
+	time.Sleep(200 * time.Millisecond)
+	b.stage(1, []byte("late"), true)
+	b.flush()
+	b.expectAll(conn, []byte("late"))
+}
+
+func FuzzArchive(f *testing.F) {
+	dir := f.TempDir()
+	var archive bytes.Buffer
+	if err := cmp.Or(writeFile(filepath.Join(dir, "file"), strings.NewReader("text")), writeArchive(&archive, dir)); err != nil {
+		f.Fatal(err)
+	}
+	for n := 1; n < archive.Len(); n++ {
+		if readArchive(bytes.NewReader(archive.Bytes()[:n]), dir) == nil {
+			f.Fatalf("the first %d bytes of %d pass for an archive", n, archive.Len())
+		}
+	}
+	f.Add(archive.Bytes())
+	f.Fuzz(func(t *testing.T, data []byte) { readArchive(bytes.NewReader(data), t.TempDir()) })
+}
+
 func FuzzSpec(f *testing.F) {
 	f.Add([]byte(`{"kind":"service","identity":{"arguments":"-t 4"},"skip":[1]}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -153,5 +215,8 @@ func FuzzSpec(f *testing.F) {
 			t.Errorf("%q is accepted", data)
 		}
 		readHeader(bytes.NewReader(data))
+		renumber(io.Discard, bytes.NewReader(data), -1)
+		renumber(io.Discard, bytes.NewReader(data), +1)
+		offerTLS(bytes.NewBuffer(bytes.Clone(data)), bytes.NewReader(data))
 	})
 }

@@ -2,8 +2,6 @@ package service
 
 import (
 	"context"
-	"errors"
-	"io"
 	"math"
 	"time"
 
@@ -25,25 +23,28 @@ type machine struct {
 	first hlc.Timestamp // of the entries in steps
 	local order.Local
 
+	digest *job          // the one in progress
+	report order.Message // which it completes
+
 	// unverified says that the server has failed a check while it replayed. Another replay is
-	// unlikely to do better, so the machine follows the stream until a new epoch replaces its
-	// state.
+	// unlikely to do better, so the machine follows the stream until there is a new snapshot.
 	unverified bool
 	warned     bool // of different output in this epoch
+	busy       bool // the last digest has failed, and that was logged
 }
 
-func newMachine(c *copier, state *streams.State, stored spec, at streams.Position, header order.Header) *machine {
+func newMachine(c *copier, state *streams.State, stored spec, from base) *machine {
 	m := &machine{created: state.Created, skipped: len(stored.Skip)}
 	m.local = order.Local{LogLimit: c.cfg.LogLimit, CheckInterval: c.cfg.CheckInterval, Timer: math.MaxInt64}
-	m.core = order.New(order.Config{Digests: c.program.CanDigest(), Saves: c.program.CanSave(), Skip: stored.Skip},
-		&m.steps, at, header)
+	m.core = order.New(order.Config{Saves: c.program.CanSave(), Skip: stored.Skip}, &m.steps, from.Position, from.header)
 	return m
 }
 
-// startServer starts the server of the epoch that has just begun. The end of alive kills it.
-func (m *machine) startServer(alive context.Context, c *copier, state io.Reader) error {
+// startServer starts the server of a checkpoint, or of the epoch that has just begun. The end of
+// alive kills it. It fails with a crash.
+func (m *machine) startServer(alive context.Context, c *copier, state string) error {
 	cfg := c.serverConfig()
-	cfg.Seed, cfg.Time, cfg.State = m.core.Seed(), int64(m.core.Position().Time), state
+	cfg.Seed, cfg.Time, cfg.State, cfg.Consume = m.core.Seed(), int64(m.core.Position().Time), state, true
 	cfg.Output = func(o interpose.Output) {
 		if id := m.core.Output(o.Conn, o.Data); id != 0 {
 			c.front.stage(id, o.Data, o.Closed)
@@ -51,7 +52,7 @@ func (m *machine) startServer(alive context.Context, c *copier, state io.Reader)
 	}
 	server, err := interpose.Start(alive, cfg)
 	if err != nil {
-		return err
+		return crash{error: err}
 	}
 	m.server, m.unwatch = server, context.AfterFunc(alive, func() { server.Close() })
 	m.local.Timer, m.unverified, m.warned = server.NextTimer(), false, false
@@ -59,6 +60,7 @@ func (m *machine) startServer(alive context.Context, c *copier, state io.Reader)
 }
 
 func (m *machine) stopServer() {
+	m.stopDigest()
 	if m.server != nil {
 		m.unwatch()
 		m.server.Close()
@@ -91,21 +93,66 @@ func (m *machine) run() error {
 	if err := m.server.Run(&m.steps); err != nil {
 		return crash{err, m.first, m.core.Position().Time}
 	}
-	m.steps.Reset()
-	m.local.Timer = m.server.NextTimer()
-	m.local.Work += time.Since(began)
+	took := time.Since(began)
+	m.local.Timer, m.local.CallCost = m.server.NextTimer(), float64(took)/float64(m.steps.Calls())
+	m.local.Work += took
+	m.steps.Clear()
 	return nil
 }
 
-// check returns the report for the Check that was just applied. It fails with a crash.
-func (m *machine) check() (order.Message, error) {
-	var digest [32]byte
-	if now, began := m.core.Position().Time, time.Now(); m.core.WantsDigest() {
-		var err error
-		if digest, err = m.server.Digest(int64(now)); err != nil && !errors.Is(err, interpose.ErrBusy) {
-			return order.Message{}, crash{err, now, now}
-		}
-		m.local.Timer, m.local.Work, m.local.DigestCost = m.server.NextTimer(), 0, time.Since(began)
+// beginDigest begins the digest for the Check that was just applied. One that is still in progress
+// is of no more use, so a replay completes only its last. It fails with a crash.
+func (m *machine) beginDigest() error {
+	m.stopDigest()
+	now := m.core.Position().Time
+	m.local.Work = 0
+	pending, err := m.server.Digest(int64(now))
+	if err != nil {
+		return crash{err, now, now}
 	}
-	return m.core.Record(digest), nil
+	m.local.Timer, m.local.Digesting, m.report = m.server.NextTimer(), true, m.core.NewReport()
+	m.digest = startJob(context.Background(), func(ctx context.Context) (err error) {
+		m.report.Sum.State, err = pending(ctx)
+		return err
+	})
+	return nil
+}
+
+func (m *machine) stopDigest() {
+	m.digest.stop()
+	m.digest, m.local.Digesting = nil, false
+}
+
+// A job is work in the background. The methods accept nil, which is no job.
+type job struct {
+	cancel context.CancelFunc
+	done   chan struct{}
+	err    error         // valid when done is closed
+	took   time.Duration // likewise
+}
+
+func startJob(ctx context.Context, work func(context.Context) error) *job {
+	ctx, cancel := context.WithCancel(ctx)
+	j, began := &job{cancel: cancel, done: make(chan struct{})}, time.Now()
+	go func() {
+		defer close(j.done)
+		j.err = work(ctx)
+		j.took = time.Since(began)
+	}()
+	return j
+}
+
+func (j *job) finished() <-chan struct{} {
+	if j == nil {
+		return nil
+	}
+	return j.done
+}
+
+// stop cancels the job and waits for it.
+func (j *job) stop() {
+	if j != nil {
+		j.cancel()
+		<-j.done
+	}
 }

@@ -3,7 +3,6 @@ package service
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -17,6 +16,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/service/interpose"
+	"dfs/internal/service/order"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
 	"dfs/internal/streams/session"
@@ -46,6 +46,11 @@ type copier struct {
 	dir     *os.File
 	front   *front
 
+	// A copier with a goal serves no clients. It calls the goal when it has caught up, and again after
+	// each entry until that fails or returns errStopped.
+	goal       func(*term) error
+	converting bool // the goal is that of convert
+
 	stopping <-chan struct{} // closed when the caller wants the copy to stop
 	saving   atomic.Bool
 	machine  *machine // nil if the next term must rebuild it
@@ -55,7 +60,9 @@ type copier struct {
 	repeats     int           // crashes in its entries
 	crashes     int           // since the copy last served
 	divergences []time.Time
-	diverged    bool // the copy has not served since the last of them
+	diverged    bool           // the copy has not served since the last of them
+	conflict    order.Conflict // the last one that it has logged
+	unsaved     bool           // its last checkpoint has failed
 }
 
 // A StartError says that a copy was refused before it joined its service.
@@ -67,13 +74,20 @@ func (e StartError) Unwrap() error { return e.error }
 // Run runs a copy until ctx ends, and then returns nil. It outlasts failures of the server and the
 // node, and fails only if it needs an operator (SV2).
 func Run(ctx context.Context, cfg Config) error {
-	c := &copier{cfg: cfg, log: cfg.Logger, id: streams.ID{Name: cfg.Name}, stopping: ctx.Done(), before: hlc.Latest}
+	c := newCopier(ctx, cfg)
 	node := client.New(client.Config{Dial: cfg.Dial, Logger: cfg.Logger})
 	defer node.Close()
-	if err := c.prepare(); err != nil {
+	err := cfg.Validate()
+	if err == nil {
+		err = c.prepare("")
+	}
+	if err != nil {
 		return StartError{err}
 	}
 	defer c.dir.Close()
+	if c.front, err = listen(&c.cfg, c.program.Profile); err != nil {
+		return StartError{err}
+	}
 	defer c.front.close()
 
 	var group sync.WaitGroup
@@ -84,20 +98,37 @@ func Run(ctx context.Context, cfg Config) error {
 	group.Go(func() { c.limitStop(alive, end) })
 
 	// A command that cannot start must not become the command of the service.
-	err := c.try(ctx, nil)
-	if err == nil {
-		err = node.Do(ctx, func(s session.Session) error { return c.establish(ctx, s) })
+	establish := func(s session.Session) error { return c.establish(ctx, s) }
+	if err = c.try(ctx, ""); err == nil {
+		err = node.Do(ctx, establish)
+	}
+	for err == errCheckpoint {
+		if err = c.convert(ctx, alive, node); err == nil {
+			err = node.Do(ctx, establish)
+		}
 	}
 	if err != nil && ctx.Err() == nil {
 		return StartError{err}
 	}
+	return c.runTerms(ctx, alive, node)
+}
+
+func newCopier(ctx context.Context, cfg Config) *copier {
+	return &copier{
+		cfg: cfg, log: cfg.Logger, id: streams.ID{Name: cfg.Name}, stopping: ctx.Done(), before: hlc.Latest,
+		front: new(front), // without clients
+	}
+}
+
+// runTerms runs terms until ctx ends or the goal is reached.
+func (c *copier) runTerms(ctx, alive context.Context, node *client.Client) error {
 	defer c.discard()
 	for ctx.Err() == nil {
 		s, err := node.Session(ctx)
 		if err == nil {
 			err = c.runTerm(alive, s)
 		}
-		if ctx.Err() != nil {
+		if ctx.Err() != nil || err == errStopped {
 			break
 		}
 		if err := c.recover(ctx, err); err != nil {
@@ -107,21 +138,29 @@ func Run(ctx context.Context, cfg Config) error {
 	return nil
 }
 
-// prepare checks and reserves what the copy needs on this machine.
-func (c *copier) prepare() (err error) {
-	if err := c.cfg.Validate(); err != nil {
-		return err
-	}
+// The directories of a copy, besides those of tasks.
+const (
+	serverDir = "server"
+	trialDir  = "trial"   // of a server that tries a snapshot
+	savedDir  = "saved"   // what that server has saved
+	storeDir  = "storing" // a snapshot on its way to the stream
+	loadDir   = "loading" // one that comes from the stream
+)
+
+func (c *copier) path(dir string) string { return filepath.Join(c.dir.Name(), dir) }
+
+// prepare checks the command, and reserves a directory. The caller must close that.
+func (c *copier) prepare(task string) (err error) {
 	if c.program, err = interpose.Inspect(c.cfg.Command); err != nil {
 		return err
 	}
-	if c.dir, err = lockDir(c.cfg.Data, c.cfg.Name); err != nil {
+	if c.dir, err = lockDir(c.cfg.Data, c.cfg.Name, task); err != nil {
 		return err
 	}
-	if c.front, err = listen(&c.cfg); err != nil {
-		c.dir.Close()
+	for _, dir := range []string{serverDir, trialDir, savedDir, storeDir, loadDir} {
+		os.RemoveAll(c.path(dir)) // of a copy that was killed
 	}
-	return err
+	return nil
 }
 
 // limitStop ends alive if stopping takes too long.
@@ -138,7 +177,7 @@ func (c *copier) limitStop(alive context.Context, end func()) {
 
 func (c *copier) serverConfig() interpose.Config {
 	return interpose.Config{
-		Program: c.program, Dir: filepath.Join(c.dir.Name(), "server"),
+		Program: c.program, Dir: c.path(serverDir), Waiting: c.front.setWaiting,
 		Log: c.cfg.ServerLog, Timeout: c.cfg.StepTimeout,
 	}
 }
@@ -172,6 +211,8 @@ func (c *copier) recover(ctx context.Context, err error) error {
 	var died crash
 	delay := retryDelay
 	switch {
+	case errors.Is(err, interpose.ErrProcessor):
+		return hint.Add(err, "while a copy runs on another machine, restart the servers: %s", c.command("--restart"))
 	case errors.As(err, &died):
 		if err := c.countCrash(died); err != nil {
 			return err
@@ -235,16 +276,7 @@ func (c *copier) countDivergence() error {
 		"the server is not deterministic with this configuration and workload, or this machine is faulty")
 }
 
-// status returns the copy's info while it serves, or while it catches up.
-func (c *copier) status(serving bool) []byte {
-	switch n := len(c.divergences); {
-	case !serving && c.diverged:
-		return encodeInfo("diverged", "rebuilding")
-	case !serving:
-		return encodeInfo("catching up")
-	case n > 0:
-		return encodeInfo("serving on "+c.front.address,
-			fmt.Sprint("diverged at ", c.divergences[n-1].UTC().Format(time.RFC3339), " and was rebuilt"))
-	}
-	return encodeInfo("serving on " + c.front.address)
+// command returns the command line for an action on the service.
+func (c *copier) command(action string) string {
+	return "dfs replicate --data " + hint.Quote(c.cfg.Data) + " --name " + c.id.Name + " " + action
 }

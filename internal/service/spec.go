@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -30,8 +29,15 @@ type spec struct {
 	Format   int                `json:"format"`
 	Profile  string             `json:"profile"`
 	Identity interpose.Identity `json:"identity"`
+	Command  []string           `json:"command"` // for Export
+	Origin   origin             `json:"origin,omitempty"`
 	Skip     []hlc.Timestamp    `json:"skip,omitempty"`
 }
+
+// An origin says where the first data of a service came from. It is empty if there was none.
+type origin string
+
+const importing, imported origin = "importing", "imported"
 
 // decodeSpec fails with errs.Exists if the stream belongs to something else than a service.
 func decodeSpec(name string, b []byte) (s spec, err error) {
@@ -47,7 +53,7 @@ func (c *copier) ownSpec() spec {
 	// Arguments may be passwords, and dfs status prints the summary.
 	return spec{
 		Kind: specKind, Summary: filepath.Base(c.cfg.Command[0]), Format: order.Format, Profile: c.program.Profile,
-		Identity: c.program.Identity,
+		Identity: c.program.Identity, Command: c.cfg.Command,
 	}
 }
 
@@ -74,7 +80,11 @@ func (c *copier) compare(stored spec) error {
 		return hint.Add(errs.New(errs.NotSupported, "service %s has format %d, but this version of dfs has format %d",
 			c.id.Name, stored.Format, order.Format), "use the version of dfs that created the service")
 	}
-	if diff := c.program.Identity.Diff(stored.Identity); diff != "" {
+	if stored.Origin == importing {
+		return hint.Add(errs.New(errs.Busy, "the import into service %s is unfinished", c.id.Name),
+			"wait for it, or repeat it if it was interrupted")
+	}
+	if diff := c.program.Identity.Diff(stored.Identity); diff != "" && !c.converting {
 		return hint.Add(errs.New(errs.Exists, "this copy differs from service %s: %s", c.id.Name, diff),
 			"run the same binary with the same arguments; to change them, stop all copies and start one with --replace")
 	}
@@ -88,6 +98,10 @@ func (c *copier) establish(ctx context.Context, s session.Session) error {
 	if !exists && !errors.Is(err, errs.NotFound) {
 		return c.withLossHint(err)
 	}
+	if err := c.checkExistingData(exists, stored); err != nil {
+		return err
+	}
+	want.Origin = stored.Origin
 	want.Skip = slices.Compact(slices.Sorted(slices.Values(slices.Concat(stored.Skip, c.cfg.Skip))))
 	if exists {
 		err := c.compare(stored)
@@ -101,6 +115,24 @@ func (c *copier) establish(ctx context.Context, s session.Session) error {
 			return err
 		}
 	}
+	return c.writeSpec(ctx, s, want, exists)
+}
+
+// checkExistingData keeps a service from silently leaving behind the data of the server that it replaces.
+func (c *copier) checkExistingData(exists bool, stored spec) error {
+	switch path := c.program.ExistingData(); {
+	case path == "" || stored.Origin != "":
+	case exists:
+		c.log.Warn("the service does not use the data that the server's configuration names", "path", path)
+	default:
+		return hint.Add(errs.New(errs.Exists, "the server's configuration names data in %s, but a new service starts empty", path),
+			"to keep the data, create the service with --import; otherwise move it away, or give the server another --dir")
+	}
+	return nil
+}
+
+// writeSpec creates the stream, or replaces its specification.
+func (c *copier) writeSpec(ctx context.Context, s session.Session, want spec, exists bool) error {
 	text, _ := json.Marshal(want)
 	if len(text) > streams.MaxSpec {
 		return hint.Add(errs.New(errs.TooLarge, "the server's arguments exceed %d bytes", streams.MaxSpec),
@@ -109,7 +141,7 @@ func (c *copier) establish(ctx context.Context, s session.Session) error {
 	op := &streams.Op{Code: streams.Create, Stream: c.id, Spec: text, Replace: exists}
 	result, err := client.Submit(ctx, nil, s, op, nil)
 	switch {
-	case err == nil && !exists: // a copy could not tell a creation that a crash has lost from a deletion
+	case err == nil: // a copy could not tell a creation that a crash has lost from a deletion
 		_, err = s.Head(ctx, c.id, result.Time)
 	case errors.Is(err, errs.Exists): // another copy was faster
 		_, _, err = c.readSpec(ctx, s)
@@ -117,7 +149,7 @@ func (c *copier) establish(ctx context.Context, s session.Session) error {
 		return stillRunning(c.id.Name)
 	case errors.Is(err, errs.Busy):
 		return hint.Add(errs.New(errs.Busy, "the deletion of service %s is unfinished", c.id.Name),
-			"dfs replicate --data %s --name %s --delete", hint.Quote(c.cfg.Data), c.id.Name)
+			"%s", c.command("--delete"))
 	}
 	return err
 }
@@ -127,7 +159,7 @@ func (c *copier) withLossHint(err error) error {
 	if !errors.Is(err, errs.Lost) {
 		return err
 	}
-	return hint.Add(err, "dfs replicate --data %s --name %s --delete", hint.Quote(c.cfg.Data), c.id.Name)
+	return hint.Add(err, "%s", c.command("--delete"))
 }
 
 func stillRunning(name string) error {
@@ -144,17 +176,20 @@ func (c *copier) checkReplace(ctx context.Context, s session.Session, state *str
 		return hint.Add(errs.New(errs.Exists, "service %s is a %s server, and cannot become a %s server",
 			c.id.Name, stored.Profile, c.program.Profile), "choose another --name, or remove the service with --delete")
 	}
-	if n := len(state.Snapshots); n > 0 {
-		if err := c.try(ctx, client.ReadSnapshot(ctx, s, c.id, state.Snapshots[n-1])); err != nil {
+	base, dirty, err := c.findBase(ctx, s, state)
+	if err != nil {
+		return err
+	}
+	if base.header.Running {
+		return errCheckpoint
+	}
+	if base.Chunks > 0 {
+		if err := c.load(ctx, s, base.Snapshot, func(state string) error { return c.try(ctx, state) }); err != nil {
 			return errs.Wrap(errs.KindOf(err), err, "the new command cannot load the snapshot of service %s", c.id.Name)
 		}
 	}
-	if c.cfg.Force {
+	if c.cfg.Force || !dirty {
 		return nil
-	}
-	dirty, err := c.hasInput(ctx, s, state)
-	if err != nil || !dirty {
-		return err
 	}
 	next := "add --force to replay it anyway"
 	if c.program.CanSave() {
@@ -165,27 +200,46 @@ func (c *copier) checkReplace(ctx context.Context, s session.Session, state *str
 	return hint.Add(err, "%s", next)
 }
 
-// hasInput reports whether a rebuild would replay any input of clients.
-func (c *copier) hasInput(ctx context.Context, s session.Session, state *streams.State) (bool, error) {
-	at, header, err := origin(ctx, s, c.id, state, hlc.Latest)
-	if err != nil {
-		return false, err
-	}
-	var steps interpose.Batch
-	core := order.New(order.Config{Saves: c.program.CanSave()}, &steps, at, header)
-	for core.Position().Version < state.Head.Version {
-		entries, err := s.Read(ctx, c.id, core.Position(), true)
-		if err != nil {
-			return false, err
+// findBase returns the snapshot from which a rebuild would succeed, and reports whether that would
+// replay any input of clients.
+func (c *copier) findBase(ctx context.Context, s session.Session, state *streams.State) (base, bool, error) {
+	for {
+		b, err := lastBase(ctx, s, c.id, state, c.before)
+		if err != nil || b.header.Running {
+			return b, true, err
 		}
-		for i := range entries {
-			if core.Apply(&entries[i]) == order.Aborted || core.Dirty() {
-				return true, nil
+		var steps interpose.Batch
+		core := order.New(order.Config{Saves: c.program.CanSave()}, &steps, b.Position, b.header)
+		for core.Position().Version < state.Head.Version && !core.Dirty() {
+			entries, err := s.Read(ctx, c.id, core.Position(), true)
+			if err != nil {
+				return b, false, err
 			}
+			for i := range entries {
+				core.Apply(&entries[i])
+			}
+			steps.Clear()
 		}
-		steps.Reset()
+		if b.header.Epoch == 0 || core.Header().Epoch > b.header.Epoch {
+			return b, core.Dirty(), nil
+		}
+		if b.Time <= state.Start.Time {
+			return b, true, nil
+		}
+		c.before = b.Time // its pause was aborted, or will be
 	}
-	return core.Paused() && header.Epoch > 0, nil // an unfinished pause will be aborted
+}
+
+// errCheckpoint means that the command cannot be replaced before convert has run.
+var errCheckpoint = errors.New("the last snapshot is a checkpoint")
+
+// convert begins a new epoch if the last snapshot is a checkpoint, which only the old server can
+// continue. The checkpoint contains that server, so it need not be installed any more. It replays
+// the log and saves its data, and the new command must be able to load these.
+func (c *copier) convert(ctx, alive context.Context, node *client.Client) error {
+	c.converting, c.goal = true, (*term).leave
+	defer func() { c.converting, c.goal, c.before = false, nil, hlc.Latest }()
+	return c.runTerms(ctx, alive, node)
 }
 
 // Delete removes a service and its data from the cluster, and its directory from a node's data
@@ -213,20 +267,28 @@ func Delete(ctx context.Context, dial session.Dialer, data, name string) error {
 	case err != nil:
 		return err
 	}
-	if dir, err := lockDir(data, name); err == nil {
+	if dir, err := lockDir(data, name, ""); err == nil {
 		os.RemoveAll(dir.Name())
 		dir.Close()
 	}
 	if errors.Is(missing, errs.NotFound) {
-		return hint.Add(errs.New(errs.NotFound, "there is no service %s", name),
-			"dfs status --data %s", hint.Quote(data))
+		return explainMissing(missing, data, name)
 	}
 	return nil
 }
 
-// lockDir creates a copy's directory, and locks it until the result is closed.
-func lockDir(data, name string) (*os.File, error) {
-	path, err := filepath.Abs(filepath.Join(data, "services", name))
+// explainMissing replaces errs.NotFound by an error for people.
+func explainMissing(err error, data, name string) error {
+	if !errors.Is(err, errs.NotFound) {
+		return err
+	}
+	return hint.Add(errs.New(errs.NotFound, "there is no service %s", name), "dfs status --data %s", hint.Quote(data))
+}
+
+// lockDir creates a copy's directory, and locks it until the result is closed. A task, such as an
+// export, has a directory inside that.
+func lockDir(data, name, task string) (*os.File, error) {
+	path, err := filepath.Abs(filepath.Join(data, "services", name, task))
 	if err == nil {
 		err = os.MkdirAll(path, 0o700)
 	}
@@ -239,20 +301,11 @@ func lockDir(data, name string) (*os.File, error) {
 			"run as the node's user, and check that this user owns %s", filepath.Join(data, "services"))
 	}
 	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		dir.Close()
+		if dir.Close(); task != "" {
+			return nil, errs.New(errs.Busy, "another %s of service %s is running on the node in %s", task, name, data)
+		}
 		err := errs.New(errs.Busy, "a copy of service %s is already running on the node in %s", name, data)
 		return nil, hint.Add(err, "run one copy beside each node, or choose another --name")
 	}
 	return dir, nil
-}
-
-// info is what a copy tells the others and dfs status about itself.
-type info struct {
-	Status string `json:"status"`
-	PID    int    `json:"pid"`
-}
-
-func encodeInfo(status ...string) []byte {
-	b, _ := json.Marshal(info{Status: strings.Join(status, ", "), PID: os.Getpid()})
-	return b
 }

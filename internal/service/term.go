@@ -10,6 +10,8 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/service/interpose"
 	"dfs/internal/service/order"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
@@ -19,7 +21,14 @@ import (
 // caughtUp is the longest time in which a copy may reach the head of the stream to become ready.
 const caughtUp = 500 * time.Millisecond
 
-// errStopped ends the term of a copy that is stopping.
+// requestInterval is how often a copy that needs a checkpoint asks for one.
+const requestInterval = 30 * time.Second
+
+// cheapDigest is how long a digest may take and still be part of every check. Even that of an empty
+// server costs a fork.
+const cheapDigest = 200 * time.Millisecond
+
+// errStopped ends the term of a copy that is stopping, or has reached its goal.
 var errStopped = errs.New(errs.Interrupted, "stopped")
 
 // A stage is how far a term has come.
@@ -49,14 +58,17 @@ type term struct {
 	target    uint64    // the version that the copy must reach before it acts again
 	targetSet time.Time // when it began to catch up with target
 	applied   time.Time // when it finished the last entry
-	requested bool      // it has asked for an epoch
+	requested time.Time // when it last asked for a checkpoint
 	marked    bool      // it has proposed the Mark for its last snapshot
 
 	link     *link
 	drain    func() // ends link
 	answered uint64 // Core.OwnInputs when the front was last told
 
-	trimming sync.Mutex
+	checkpoint *checkpoint // the one that it is storing
+	trimming   sync.Mutex
+	roomier    bool // another ready copy has a processor with fewer features
+	restated   bool // its status has changed since it last published that
 }
 
 // runTerm joins the stream and follows it, until something prevents that.
@@ -70,7 +82,11 @@ func (c *copier) runTerm(alive context.Context, s session.Session) error {
 	if cause := context.Cause(t.ctx); cause != nil && errors.Is(err, errs.Interrupted) {
 		err = cause
 	}
+	if t.goal != nil { // the caller may go on to change the service, which members prevent
+		t.submit(streams.Op{Code: streams.Leave})
+	}
 	t.fail(err)
+	t.stopCheckpoint()
 	if t.link != nil {
 		<-t.link.done
 	}
@@ -98,11 +114,17 @@ func (t *term) join() error {
 		t.discard()
 	}
 	if t.machine == nil {
-		at, header, err := origin(t.ctx, t.session, t.id, &state, t.before)
+		from, err := lastBase(t.ctx, t.session, t.id, &state, t.before)
 		if err != nil {
 			return err
 		}
-		t.machine = newMachine(t.copier, &state, stored, at, header)
+		m := newMachine(t.copier, &state, stored, from)
+		if from.header.Running {
+			if err := t.startFrom(m, from.Snapshot); err != nil {
+				return err
+			}
+		}
+		t.machine = m
 	}
 	t.machine.core.SetSelf(t.session.Self())
 	return nil
@@ -145,6 +167,10 @@ func (t *term) follow() error {
 		case entries := <-reads:
 			err = t.execute(entries)
 		case <-timer.C:
+		case <-m.digest.finished():
+			err = t.endDigest()
+		case <-t.checkpoint.finished():
+			err = t.endCheckpoint()
 		case <-m.died():
 			err = crash{error: m.server.Err()}
 		case <-t.ctx.Done():
@@ -166,7 +192,8 @@ func (t *term) follow() error {
 
 // act does what is due between entries, and returns how long to wait for the next one at most.
 func (t *term) act() (time.Duration, error) {
-	core := t.machine.core
+	m, core := t.machine, t.machine.core
+	t.checkpoint.release(core)
 	if core.Position().Version < t.target {
 		return order.Never, nil
 	}
@@ -182,7 +209,13 @@ func (t *term) act() (time.Duration, error) {
 		t.marked = true
 		return order.Never, t.propose(core.NewMark())
 	}
-	next, delay := core.Next(&t.machine.local)
+	if t.restated && t.stage == serving {
+		t.restated = false
+		_, err := t.setReady(true, t.status(true))
+		return order.Never, err
+	}
+	m.local.Saving, m.local.Reluctance = t.checkpoint != nil, t.reluctance()
+	next, delay := core.Next(&m.local)
 	if wait := delay - time.Since(t.applied); wait > 0 {
 		return wait, nil
 	}
@@ -201,17 +234,23 @@ func (t *term) propose(m order.Message) error {
 
 // catchUp makes the copy ready if it has reached its target quickly, and otherwise sets a new one.
 func (t *term) catchUp() (time.Duration, error) {
+	if t.machine.digest != nil { // SV8
+		return order.Never, nil
+	}
 	if t.machine.unverified {
 		if accepted, err := t.resolve(); err != nil || !accepted {
-			return order.Never, err
+			return requestInterval, err
 		}
+	}
+	if t.goal != nil {
+		return order.Never, t.goal(t)
 	}
 	if time.Since(t.targetSet) > caughtUp {
 		head, err := t.session.Head(t.ctx, t.id, 0)
 		t.target, t.targetSet = head.Version, time.Now()
 		return 0, err
 	}
-	t.stage = admitted
+	t.stage, t.restated = admitted, false
 	_, err := t.setReady(true, t.status(true))
 	return order.Never, err
 }
@@ -234,9 +273,9 @@ func (t *term) resolve() (accepted bool, err error) {
 			"replaying service %s does not lead to the state that its copies had, and no copy can supply a snapshot",
 			t.id.Name), "the server is not deterministic with this workload; to serve the replayed state, add --force")
 	}
-	if !t.requested {
-		t.requested = true
-		if _, err := t.setReady(false, encodeInfo("diverged", "waiting for a snapshot")); err != nil {
+	if time.Since(t.requested) >= requestInterval {
+		t.requested = time.Now()
+		if _, err := t.setReady(false, t.describe("diverged", "waiting for a snapshot")); err != nil {
 			return false, err
 		}
 		err = t.propose(order.Message{Kind: order.Request})
@@ -274,15 +313,20 @@ func (t *term) serve() {
 // handOver ends the term, unless this is the last copy and has state that is in no snapshot. If
 // several copies stop at once, exactly one finds that no other is ready.
 func (t *term) handOver() error {
-	members, err := t.setReady(false, encodeInfo("stopping"))
+	members, err := t.setReady(false, t.describe("stopping"))
 	if err != nil {
 		return err
 	}
 	if len(members.Ready()) > 0 || !t.program.CanSave() {
 		return errStopped
 	}
+	return t.leave()
+}
+
+// leave has the copy end the epoch with a snapshot, and then stop.
+func (t *term) leave() error {
 	t.stage = leaving
-	_, err = t.setReady(true, encodeInfo("stopping", "storing a snapshot"))
+	_, err := t.setReady(true, t.describe("stopping", "storing a snapshot"))
 	return err
 }
 
@@ -303,10 +347,14 @@ func (t *term) execute(entries []streams.Entry) error {
 				return err
 			}
 		}
-		if e.IsView() && e.Version > t.joined && e.Members.Index(t.session.Self()) < 0 {
-			return errExcluded
+		if e.IsView() && e.Version > t.joined {
+			if e.Members.Index(t.session.Self()) < 0 {
+				return errExcluded
+			}
+			t.compareProcessors(e.Members)
 		}
 	}
+	t.noteConflict()
 	t.applied = time.Now()
 	if err := m.run(); err != nil {
 		return err
@@ -340,9 +388,18 @@ func (t *term) handle(effect order.Effect) error {
 		t.before = m.core.PausedAt().Time
 		return errAborted
 	case effect == order.Diverged && t.stage >= admitted:
+		t.noteConflict()
 		return errDiverged // SV8
 	case effect == order.Diverged:
 		m.unverified = true
+	case effect == order.Replaced:
+		at := m.core.LastCheckpoint()
+		t.before = hlc.Latest
+		t.group.Go(func() { t.trim(at) })
+		if m.unverified {
+			return errs.New(errs.Stale, "another copy has stored a snapshot")
+		}
+		t.restated, t.unsaved = t.restated || t.unsaved, false
 	}
 	if err := m.run(); err != nil {
 		return err
@@ -356,15 +413,44 @@ func (t *term) handle(effect order.Effect) error {
 	return nil
 }
 
+// check carries out a Check. It does so even if the session has failed, because the machine outlasts
+// the term, and a digest may take steps.
 func (t *term) check() error {
 	m := t.machine
-	answerErr := t.answer() // before the digest, which may take long but must not be left out
-	if m.core.OutputDiffers() && t.program.CanDigest() && !m.warned && t.stage == serving {
+	answerErr := t.answer()
+	if m.core.OutputDiffers() && t.program.CanSave() && !m.warned && t.stage == serving {
 		m.warned = true
 		t.log.Warn("the copies have sent different replies; that is harmless for statistics such as memory usage")
 	}
-	report, err := m.check()
-	if err = cmp.Or(err, answerErr); err != nil || t.stage < admitted {
+	if !m.core.WantsDigest() {
+		return cmp.Or(t.report(m.core.NewReport()), answerErr)
+	}
+	err := m.beginDigest()
+	if err == nil && m.core.WantsCheckpoint() {
+		err = t.beginCheckpoint()
+	}
+	return cmp.Or(err, answerErr)
+}
+
+func (t *term) endDigest() error {
+	m, digest := t.machine, t.machine.digest
+	m.stopDigest()
+	m.local.DigestCost = max(0, digest.took-cheapDigest)
+	if digest.err != nil && !m.busy {
+		t.log.Warn("cannot compare the server's state with that of the other copies", "error", digest.err)
+	}
+	if m.busy = digest.err != nil; errors.Is(digest.err, interpose.ErrBusy) {
+		m.report.Sum.State = [32]byte{} // at all copies
+	} else if digest.err != nil {
+		t.stopCheckpoint() // it would never pass
+		return nil
+	}
+	return t.report(m.report)
+}
+
+// report compares this copy's result of a Check with the verdict, and sends it.
+func (t *term) report(report order.Message) error {
+	if err := t.handle(t.machine.core.Record(&report)); err != nil || t.stage < admitted {
 		return err
 	}
 	return t.propose(report)

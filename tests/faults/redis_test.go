@@ -105,6 +105,19 @@ var redisServer = []string{"redis-server", "--enable-debug-command", "yes"}
 // replicate starts a copy of a server on each of the given nodes, and waits until they serve.
 func (c *cluster) replicate(t testing.TB, name, flags string, server []string, nodes ...int) *copies {
 	t.Helper()
+	s := c.newCopies(t, name, flags, server)
+	s.start(nodes...)
+	s.await(nodes...)
+	return s
+}
+
+// named returns another service with the same flags and server, none of whose copies runs yet.
+func (s *copies) named(name string) *copies {
+	return s.c.newCopies(s.t, name, strings.Join(s.flags, " "), s.server)
+}
+
+func (c *cluster) newCopies(t testing.TB, name, flags string, server []string) *copies {
+	t.Helper()
 	testenv.NeedPrograms(t, server[0])
 	s := &copies{
 		c: c, t: t, name: name, flags: strings.Fields(flags), server: server, dir: t.TempDir(),
@@ -121,8 +134,6 @@ func (c *cluster) replicate(t testing.TB, name, flags string, server []string, n
 			}
 		}
 	})
-	s.start(nodes...)
-	s.await(nodes...)
 	return s
 }
 
@@ -258,13 +269,58 @@ func (s *copies) serverPID(n int) (pid int) {
 		lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", s.running[n].Process.Pid))
 		for _, list := range lists {
 			text, _ := os.ReadFile(list)
-			if _, err := fmt.Sscan(string(text), &pid); err == nil {
-				return true
+			for _, child := range strings.Fields(string(text)) { // among clones and trials
+				dir, _ := os.Readlink("/proc/" + child + "/cwd")
+				if pid, _ = strconv.Atoi(child); filepath.Base(dir) == "server" && isServer(child) {
+					return true
+				}
 			}
 		}
 		return false
 	})
 	return pid
+}
+
+// isServer tells a server from a child that it has just forked, which dfs marks for the OOM killer.
+func isServer(pid string) bool {
+	score, _ := os.ReadFile("/proc/" + pid + "/oom_score_adj")
+	return len(score) > 0 && string(score) != "1000\n"
+}
+
+// act runs dfs replicate with an action, such as --export, beside node n. It expects an exit code, and
+// returns what the command has printed.
+func (s *copies) act(n, code int, args ...string) string {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, binary, "replicate", "--data", s.c.Nodes[n-1].Config.Data, "--name", s.name)
+	cmd.Args = append(cmd.Args, args...)
+	out, _ := cmd.CombinedOutput()
+	if got := cmd.ProcessState.ExitCode(); got != code {
+		s.t.Fatalf("%q has exit code %d, want %d:\n%s", args, got, code, out)
+	}
+	return string(out)
+}
+
+// awaitTrim calls fill until a snapshot has replaced all of the log that there is now.
+func (s *copies) awaitTrim(n int, fill func()) {
+	s.t.Helper()
+	head := s.state(n).Head.Version
+	waitFor(s.t, "a snapshot", func() bool {
+		fill()
+		snapshots := s.state(n).Snapshots
+		return len(snapshots) > 0 && snapshots[len(snapshots)-1].Version > head
+	})
+	waitFor(s.t, "the log to be trimmed", func() bool { return s.state(n).Start.Version > head })
+}
+
+func (s *copies) fillRedis(n int) func() {
+	return func() { s.expect(n, "SET filler "+strings.Repeat("x", 50000), "OK") }
+}
+
+func (s *copies) awaitNoMembers() {
+	s.t.Helper()
+	waitFor(s.t, "the members to leave", func() bool { return len(s.state(1).Members) == 0 })
 }
 
 // corrupt replaces text in the memory of a copy's server.

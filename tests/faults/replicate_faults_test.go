@@ -129,7 +129,7 @@ func (l *redisLoad) check() {
 	}
 }
 
-// SV1, SV2: no kill loses an acknowledged write. Epochs are frequent, so that kills also hit them.
+// SV1, SV2: no kill loses an acknowledged write. Snapshots are frequent, so that kills also hit them.
 func TestServiceKills(t *testing.T) {
 	c, rng := start(t, devcluster.Options{}), testenv.Rand(t)
 	s := c.replicate(t, "cache", "--sync --log-limit 64KiB --check-interval 100ms", redisServer, 1, 2, 3)
@@ -139,6 +139,7 @@ func TestServiceKills(t *testing.T) {
 		func(n int) { s.kill(n); l.progress(1 + n%3); s.start(n) },
 		func(n int) { s.stop(n); s.start(n) },
 		func(n int) { c.kill(n); l.progress(1 + n%3); c.restart(n) },
+		func(n int) { s.act(n, 0, "--restart") },
 		func(int) { s.kill(1, 2, 3); s.start(1, 2, 3) },
 		func(int) { c.kill(1, 2, 3); c.restart(1, 2, 3) },
 		func(int) { c.kill(1, 2, 3); s.kill(1, 2, 3); c.restart(1, 2, 3); s.start(1, 2, 3) },
@@ -195,7 +196,7 @@ func TestServicePartitions(t *testing.T) {
 	s.expectEqual(1, 2, 3)
 }
 
-// SV3: a stopped server or copy holds up neither the filesystem nor the others, whose epochs go on.
+// SV3: a stopped server or copy holds up neither the filesystem nor the others, who go on trimming the log.
 func TestServiceStopped(t *testing.T) {
 	c := start(t, devcluster.Options{})
 	s := c.replicate(t, "cache", "--log-limit 64KiB --timeout 2s --step-timeout 4s", redisServer, 1, 2, 3)

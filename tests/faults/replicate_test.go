@@ -10,12 +10,14 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"dfs/internal/api/control"
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/service"
@@ -33,6 +35,7 @@ func TestReplicate(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, *cluster){
 		"Determinism": testDeterminism, "Clients": testClients, "Memcached": testMemcached,
 		"Divergence": testDivergence, "Poison": testPoison, "Replace": testReplace, "Sync": testSync,
+		"Trim": testTrim, "Dump": testDump, "Export": testExport, "TLS": testTLS,
 	} {
 		t.Run(name, func(t *testing.T) { t.Parallel(); test(t, c) })
 	}
@@ -210,7 +213,7 @@ func testClients(t *testing.T, c *cluster) {
 	s.expectEqual(1, 3)
 }
 
-// SV4: the items of memcached survive an epoch, and reach a copy that was not there.
+// SV4: the items of memcached survive a snapshot, and reach a copy that was not there.
 func testMemcached(t *testing.T, c *cluster) {
 	s := c.replicate(t, "items", "--log-limit 64KiB --check-interval 100ms", []string{"memcached"}, 1, 2)
 	value := strings.Repeat("v", 1000)
@@ -218,7 +221,11 @@ func testMemcached(t *testing.T, c *cluster) {
 	for i := range 100 {
 		s.expect(1+i%2, fmt.Sprintf("set key%d %d 1000 1000\r\n%s", i, i, value), "STORED")
 	}
-	s.awaitLog(1, "from a snapshot")
+	idle := mustDial(t, s.address[2])
+	s.awaitTrim(1, func() { s.expect(1, "set filler 0 0 1000\r\n"+value, "STORED") })
+	if got, err := idle.do("incr counter 0"); got != "7" {
+		t.Errorf("an old connection gets %q: %v", got, err)
+	}
 	s.start(3)
 	for n := 1; n <= 3; n++ {
 		s.expect(n, "incr counter 0", "7")
@@ -231,7 +238,7 @@ func testMemcached(t *testing.T, c *cluster) {
 	}
 }
 
-// SV8: a minority rebuilds itself, and copies without a majority restart from one snapshot.
+// SV8: a minority rebuilds itself, and copies without a majority keep one state and say so.
 func testDivergence(t *testing.T, c *cluster) {
 	const right, wrong = "a value that is right", "a value that is wrong"
 	s := c.replicate(t, "votes", "--check-interval 50ms", redisServer, 1, 2, 3)
@@ -246,8 +253,26 @@ func testDivergence(t *testing.T, c *cluster) {
 
 	s.stop(3)
 	s.corrupt(2, right, wrong)
-	waitFor(t, "an epoch", func() bool { s.ask(1, "PING"); return strings.Contains(s.log(2), "from a snapshot") })
-	s.expectEqual(1, 2)
+	for n := 1; n <= 2; n++ {
+		waitFor(t, "a conflict", func() bool { s.ask(1, "PING"); return strings.Contains(s.log(n), "all copies differed") })
+	}
+	waitFor(t, "one state", func() bool { return s.ask(1, "GET key") == s.ask(2, "GET key") })
+	waitFor(t, "the status to report it", func() bool {
+		status, _ := control.GetStatus(t.Context(), c.Nodes[2].Config.Data)
+		i := slices.IndexFunc(status.Programs, func(p control.Program) bool { return p.Name == s.name })
+		if i < 0 || len(status.Programs[i].Copies) != 2 {
+			return false
+		}
+		a, b := status.Programs[i].Copies[0], status.Programs[i].Copies[1]
+		return a.Conflict > 0 && a.Conflict == b.Conflict && a.Divergences+b.Divergences == 1 && strings.Contains(a.Status, "differed")
+	})
+
+	// The state that was kept may be one that no replay leads to.
+	kept := s.ask(1, "GET key")
+	waitFor(t, "a snapshot", func() bool { return strings.Contains(s.log(1)+s.log(2), "stored a snapshot") })
+	s.kill(1, 2)
+	s.start(3)
+	s.expect(3, "GET key", kept)
 }
 
 // SV2: a request that ends the server is reported, and can be skipped without a loss of data.
@@ -265,7 +290,7 @@ func testPoison(t *testing.T, c *cluster) {
 	if hints[0] == "" || hints[0] != hints[1] {
 		t.Fatalf("the copies suggest %q", hints)
 	}
-	waitFor(t, "the members to leave", func() bool { return len(s.state(1).Members) == 0 })
+	s.awaitNoMembers()
 	s.flags = strings.Fields(hints[0])
 	s.start(1)
 	s.expect(1, "GET key", "kept")
@@ -284,23 +309,38 @@ func testReplace(t *testing.T, c *cluster) {
 		s.awaitExit(3, 3)
 		s.awaitLog(3, why)
 	}
-	awaitNoMembers := func() { waitFor(t, "the members to leave", func() bool { return len(s.state(1).Members) == 0 }) }
 	s.expect(1, "SET key kept", "OK")
 	refused("", "--databases 32")
 	refused("--replace", "still has running copies")
 	s.kill(1, 2)
-	awaitNoMembers()
+	s.awaitNoMembers()
 	refused("--replace", "input that is in no snapshot")
 
 	s.flags, s.server = nil, redisServer
 	s.start(1, 2)
 	s.await(1, 2)
 	s.stop(1, 2)
-	awaitNoMembers()
-	s.flags, s.server = []string{"--replace"}, []string{"redis-server", "--databases", "32"}
+	s.awaitNoMembers()
+	s.flags, s.server = []string{"--replace", "--log-limit", "64KiB"}, []string{"redis-server", "--databases", "32"}
 	s.start(3)
 	s.expect(3, "GET key", "kept")
 	s.expect(3, "SELECT 31", "OK")
+
+	// After a checkpoint, the old server executes the rest of its input even if it was killed. A new
+	// command that cannot load the data changes nothing.
+	s.expect(3, "MOVE key 20", "1")
+	s.awaitTrim(3, s.fillRedis(3))
+	s.expect(3, "SET key later", "OK")
+	s.kill(3)
+	s.awaitNoMembers()
+	s.server = redisServer
+	s.start(2)
+	s.awaitExit(2, 3)
+	s.awaitLog(2, "cannot carry the data")
+	s.server = []string{"redis-server", "--databases", "64"}
+	s.start(2)
+	s.expect(2, "GET key", "later")
+	s.expect(2, `EVAL "redis.call('select', 63) redis.call('select', 20) return redis.call('get', 'key')" 0`, "kept")
 }
 
 // A faultySession delays Sync and rejects snapshots.

@@ -2,6 +2,7 @@ package mutants
 
 const (
 	streamTests  = "./internal/streams TestScripts|TestModel"
+	orderTests   = "./internal/service/order ."
 	senderTests  = "./internal/streams/client ."
 	ballotTests  = "./internal/streams/object TestBallot"
 	valueTests   = "./replicated/internal/value Test"
@@ -28,6 +29,18 @@ var programs = []mutant{
 		"len(members.Ready()) == 1:", "false:"),
 	one("Trim always examines the same senders", streamTests, "internal/streams/apply.go",
 		"from, examined := c.head.nextSender, 0", "from, examined := uint64(0), 0"),
+
+	// The order of a replicated server (OR1 to OR7).
+	one("a checkpoint forgets the open connections", orderTests, "internal/service/order/header.go",
+		"h.open[d.Uvarint()] = true", "d.Uvarint()"),
+	one("a copy from a checkpoint ignores the reports of its check", orderTests, "internal/service/order/core.go",
+		"digest: true, waiting: slices.Clone(h.Ready)}", "digest: true}"),
+	one("a digest that ends after the vote is not judged", orderTests, "internal/service/order/check.go",
+		"		c.own.own = &sum\n		return c.judge()\n", "		c.own.own = &sum\n"),
+	one("a copy that has diverged may store a checkpoint", orderTests, "internal/service/order/check.go",
+		"		return Diverged\n", "		j.passed = j.version\n		return Diverged\n"),
+	one("a state without a majority gets no checkpoint", orderTests, "internal/service/order/check.go",
+		"kept.From.Node}, true", "kept.From.Node}, false"),
 
 	// Senders (SC1, SC3).
 	one("a sender changes its ID after a lost session", senderTests, "internal/streams/client/sender.go",

@@ -183,6 +183,9 @@ type Copy struct {
 	Node   ids.NodeID `json:"node"`
 	Ready  bool       `json:"ready"`  // it has the state
 	Status string     `json:"status"` // in its own words
+
+	Divergences int   `json:"divergences,omitempty"` // how often it has differed from the others since it started
+	Conflict    int64 `json:"conflict,omitempty"`    // when no state last had a majority, in Unix seconds
 }
 
 // Ring is the usage of one sender's ring buffer, in bytes.

@@ -2,13 +2,27 @@ package interpose
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"fmt"
 	"strings"
 	"time"
 )
 
-// internalConn is the lowest identifier of the connections that profiles open.
-const internalConn = 1 << 63
+const (
+	// internalConn is the lowest identifier of the connections that profiles open.
+	internalConn = 1 << 63
+	// internalCredit and internalCalls are the credit of these connections, and the time slice of
+	// their steps.
+	internalCredit, internalCalls = 1 << 62, 1 << 20
+)
+
+// internalUser is the account of an adapter, which works whatever passwords clients set.
+const internalUser = "dfs-replicate"
+
+// password returns that of internalUser.
+func (cfg *Config) password() string {
+	return fmt.Sprintf("%x", sha256.Sum256(append([]byte(internalUser), cfg.Seed[:]...)))
+}
 
 // maxWait is how far a conversation advances the server's clock to get a reply. It covers the
 // pauses of a background thread, and is too short for clients to notice that keys expire early.
@@ -24,13 +38,16 @@ type conversation struct {
 	closed  bool
 }
 
-// converse runs f with a new connection, whose steps begin at the given time.
+// converse runs f with a new connection, whose steps begin at the given time. The server must not be
+// serving clients, whose connections it resets: they may have used up the server's limit.
 func (s *Server) converse(time int64, f func(*conversation) error) error {
 	defer s.bePatient()()
 	s.lastInternal++
 	c := &conversation{s: s, conn: s.lastInternal, time: time}
 	s.talk = c
-	c.step().Open(c.conn)
+	c.step().Reset(0)
+	c.batch.Step(time, internalCalls)
+	c.batch.Open(c.conn, internalCredit)
 	err := f(c)
 	s.talk = nil
 	c.step().Close(c.conn)
@@ -43,7 +60,7 @@ func (s *Server) converse(time int64, f func(*conversation) error) error {
 // step returns the pending batch, with at least one step.
 func (c *conversation) step() *Batch {
 	if c.batch.Steps() == 0 {
-		c.batch.Step(c.time)
+		c.batch.Step(c.time, internalCalls)
 	}
 	return &c.batch
 }
@@ -53,7 +70,7 @@ func (c *conversation) send(p []byte) { c.step().Data(c.conn, p) }
 func (c *conversation) sendf(format string, args ...any) { c.send(fmt.Appendf(nil, format, args...)) }
 
 func (c *conversation) flush() error {
-	defer c.batch.Reset()
+	defer c.batch.Clear()
 	return c.s.run(&c.batch)
 }
 

@@ -26,28 +26,26 @@ func FuzzScriptFinder(f *testing.F) {
 	f.Add([]byte("PING\r\n"+resp("SET", "EVAL", "x")+resp("eval", "return 1", "0")+resp("SCRIPT", "LOAD", "")),
 		uint8(2))
 	f.Fuzz(func(t *testing.T, input []byte, size uint8) {
-		whole, parts := map[string]struct{}{}, map[string]struct{}{}
+		whole, parts := &newScriptFinder().Found, &newScriptFinder().Found
 		new(respScanner).scan(input, whole)
 		for s := new(respScanner); len(input) > 0; {
 			n := min(len(input), 1+int(size))
 			s.scan(input[:n], parts)
 			input = input[n:]
 		}
-		if !maps.Equal(whole, parts) {
-			t.Fatalf("whole %q, in parts %q", whole, parts)
+		if !maps.Equal(whole.Scripts, parts.Scripts) {
+			t.Fatalf("whole %v, in parts %v", whole, parts)
 		}
 	})
 }
 
-func FuzzState(f *testing.F) {
-	f.Add([]byte("\x0a\"k\" 1 2 3\n\x01v\x00"))
-	f.Fuzz(func(t *testing.T, input []byte) {
-		r := newStateReader(bytes.NewReader(input))
-		for field := new(bytes.Buffer); r.field(field) == nil; {
-			if it, err := parseItem(field.String()); err == nil {
-				if again, err := parseItem(it.String()); again != it || err != nil {
-					t.Fatalf("%v became %v: %v", it, again, err)
-				}
+func FuzzItem(f *testing.F) {
+	f.Add("ms AAEgCg== 1 F2 T3 O4 q b\r\n")
+	f.Add("add k 1 2 3\r\n")
+	f.Fuzz(func(t *testing.T, line string) {
+		if it, size, err := parseItem(line); err == nil {
+			if again, n, err := parseItem(it.command(int(size))); again != it || n != size || err != nil {
+				t.Fatalf("%v became %v: %v", it, again, err)
 			}
 		}
 	})
@@ -58,6 +56,9 @@ func FuzzServerText(f *testing.F) {
 	f.Add("user default on\nrename-command SHUTDOWN \"\"\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		parseListed(text)
+		skipUsedMemory([]byte(text))
+		loginPacket([]byte(text), "password")
+		findInitFile("", []string{text})
 		nextMemcachedOptions([]string{text})
 		c := splitRedisConfig(text)
 		c.check()

@@ -33,4 +33,4 @@ func newGeneric(path string, args []string, id Identity) (generic, error) {
 	return argv, nil
 }
 
-func (g generic) command(*Config, *stateReader) ([]string, adapter, error) { return g, nil, nil }
+func (g generic) command(*Config) ([]string, adapter, error) { return g, nil, nil }

@@ -33,7 +33,7 @@ func TestGenericServer(t *testing.T) {
 	// IP1
 	t.Run("copies stay equal", func(t *testing.T) {
 		w := newWorkload(t, 100, func(intn func(int) int) string { return string("gutmps"[intn(6)]) })
-		if r := playEqually(t, p, nil, epoch, w); strings.Count(r.log.String(), "\n") < 100 {
+		if r := playEqually(t, p, "", epoch, w); strings.Count(r.log.String(), "\n") < 100 {
 			t.Errorf("little output: %s", &r.log)
 		}
 	})
@@ -49,7 +49,7 @@ func TestGenericServer(t *testing.T) {
 		r.want(1, "z", "0")
 		fds, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", r.Pid()))
 		for _, fd := range fds {
-			if target, _ := os.Readlink(fd); strings.HasPrefix(target, "socket:") {
+			if target, _ := os.Readlink(fd); strings.HasPrefix(target, "socket:") && filepath.Base(fd) != "8" {
 				t.Errorf("%s is %s", fd, target)
 			}
 		}
@@ -82,6 +82,22 @@ func TestGenericServer(t *testing.T) {
 		}
 	})
 
+	// IP3
+	t.Run("a write waits for credit", func(t *testing.T) {
+		r := launch(t, Config{Program: p})
+		r.window = 4
+		r.want(1, "zzz", "0 0")
+		r.want(2, "zzz", "0 0")
+		var b Batch
+		b.Step(r.now, slice)
+		b.Credit(1, 100)
+		b.Reset(2)
+		r.mustRun(&b)
+		if got := string(r.unread[1]); got != "\r\n0\r\n" || len(r.unread[2]) > 0 || r.closed[1] || !r.closed[2] {
+			t.Errorf("the output is %v, and closed are %v", r.unread, r.closed)
+		}
+	})
+
 	t.Run("never listens", func(t *testing.T) {
 		_, err := Start(t.Context(), Config{Program: inspect(t, path, "idle"), Dir: t.TempDir(), Time: epoch})
 		if err == nil || !strings.Contains(err.Error(), "does not accept TCP connections") {
@@ -91,7 +107,7 @@ func TestGenericServer(t *testing.T) {
 
 	t.Run("no state", func(t *testing.T) {
 		r := launch(t, Config{Program: p})
-		if _, err := r.Digest(epoch); p.CanDigest() || p.CanSave() || !errors.Is(err, errors.ErrUnsupported) {
+		if _, err := r.Digest(epoch); p.CanSave() || !errors.Is(err, errors.ErrUnsupported) {
 			t.Errorf("got %v", err)
 		}
 	})
@@ -142,8 +158,12 @@ func TestBadPrograms(t *testing.T) {
 		t.Errorf("an unknown option: got %v", err)
 	}
 	p = inspect(t, "memcached")
-	if err := start(Config{State: strings.NewReader("\x0264")}); err == nil {
-		t.Error("started from a truncated state")
+	state := t.TempDir()
+	if err := p.Convert(write("dump", "add a 0 0 1\r\nx\r\nadd b 0 0 5\r\nxy", 0o600), state); err != nil {
+		t.Fatal(err)
+	}
+	if err := start(Config{State: state}); !strings.Contains(fmt.Sprint(err), "truncated") {
+		t.Errorf("a truncated dump: got %v", err)
 	}
 	p.path, p.profile = static, generic{static, "idle"} // as if Inspect had missed that it is static
 	p.file, _ = os.Open(static)

@@ -3,7 +3,10 @@ package interpose
 import (
 	"bytes"
 	"fmt"
+	"os"
 	"path/filepath"
+	"runtime"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -13,6 +16,9 @@ import (
 )
 
 var epoch = time.Date(2031, 5, 6, 7, 8, 9, 0, time.UTC).UnixNano()
+
+// slice is the time slice of the tests' steps.
+const slice = 1 << 15
 
 var launches atomic.Int64
 
@@ -31,6 +37,7 @@ type replica struct {
 	*Server
 	t      testing.TB
 	now    int64
+	window uint64            // the credit of new connections
 	log    bytes.Buffer      // all output, in order
 	unread map[uint64][]byte // by connection
 	closed map[uint64]bool
@@ -43,18 +50,49 @@ func launch(t testing.TB, cfg Config) *replica {
 	if cfg.Time == 0 {
 		cfg.Time = epoch
 	}
-	r := &replica{t: t, now: cfg.Time, unread: map[uint64][]byte{}, closed: map[uint64]bool{},
+	r := &replica{t: t, now: cfg.Time, window: 1 << 40, unread: map[uint64][]byte{}, closed: map[uint64]bool{},
 		opened: map[uint64]bool{}}
-	cfg.Dir = filepath.Join(t.TempDir(), strings.Repeat("d", 1+int(launches.Add(17)%100))) // lengths must not matter
 	if cfg.Output == nil {
 		cfg.Output = r.record
 	}
-	var err error
-	if r.Server, err = Start(t.Context(), cfg); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { r.Close() })
+	r.start(cfg)
 	return r
+}
+
+func (r *replica) start(cfg Config) {
+	r.t.Helper()
+	cfg.Dir = filepath.Join(r.t.TempDir(), strings.Repeat("d", 1+int(launches.Add(17)%100))) // lengths must not matter
+	server, err := Start(r.t.Context(), cfg)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	r.t.Cleanup(func() { server.Close() })
+	r.Server = server
+}
+
+// checkpoint returns the directory of a new checkpoint.
+func (r *replica) checkpoint() string {
+	r.t.Helper()
+	dir := r.t.TempDir()
+	wait, err := r.Checkpoint(dir)
+	if err == nil {
+		err = wait(r.t.Context())
+	}
+	if err != nil {
+		r.t.Fatal(err, r.proc.log.quote())
+	}
+	return dir
+}
+
+// migrate replaces the server by one that continues from a checkpoint, in another directory.
+func (r *replica) migrate() {
+	r.t.Helper()
+	cfg := r.cfg
+	cfg.State, cfg.Consume = r.checkpoint(), true
+	r.Close()
+	os.RemoveAll(cfg.Dir)
+	r.start(cfg)
+	os.RemoveAll(cfg.State)
 }
 
 func (r *replica) record(out Output) {
@@ -75,10 +113,10 @@ func (r *replica) mustRun(b *Batch) {
 // send takes a step with input for a connection, which it opens if necessary.
 func (r *replica) send(conn uint64, input string) error {
 	var b Batch
-	b.Step(r.now)
+	b.Step(r.now, slice)
 	if !r.opened[conn] {
 		r.opened[conn] = true
-		b.Open(conn)
+		b.Open(conn, r.window)
 	}
 	b.Data(conn, []byte(input))
 	return r.Run(&b)
@@ -110,35 +148,44 @@ func (r *replica) want(conn uint64, line, reply string) {
 func (r *replica) pass(d time.Duration) {
 	r.t.Helper()
 	var b Batch
-	for end := r.now + int64(d); r.now < end; b.Reset() {
+	for end := r.now + int64(d); r.now < end; b.Clear() {
 		r.now = min(end, max(r.NextTimer(), r.now+int64(10*time.Millisecond)))
-		b.Step(r.now)
+		b.Step(r.now, slice)
 		r.mustRun(&b)
 	}
 }
 
+func (r *replica) tryDigest() ([32]byte, error) {
+	pending, err := r.Digest(r.now)
+	if err != nil {
+		return [32]byte{}, err
+	}
+	return pending(r.t.Context())
+}
+
 func (r *replica) digest() [32]byte {
 	r.t.Helper()
-	sum, err := r.Digest(r.now)
+	sum, err := r.tryDigest()
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	return sum
 }
 
-func (r *replica) save() []byte {
+// save ends the server, and returns the directory of its state.
+func (r *replica) save() string {
 	r.t.Helper()
-	var state bytes.Buffer
-	if err := r.Save(r.now, &state); err != nil {
+	state := r.t.TempDir()
+	if err := r.Save(r.now, state); err != nil {
 		r.t.Fatal(err)
 	}
-	return state.Bytes()
+	return state
 }
 
 // restart returns a server that starts from r's state, with another seed.
 func (r *replica) restart() *replica {
 	r.t.Helper()
-	cfg := Config{Program: r.cfg.Program, Seed: r.cfg.Seed, Time: r.now, State: bytes.NewReader(r.save())}
+	cfg := Config{Program: r.cfg.Program, Seed: r.cfg.Seed, Time: r.now, State: r.save()}
 	cfg.Seed[1]++
 	return launch(r.t, cfg)
 }
@@ -177,38 +224,38 @@ func (r *replica) play(w workload, group int) {
 	var b Batch
 	for _, step := range w {
 		r.now += int64(step.delay)
-		b.Step(r.now)
+		b.Step(r.now, slice)
 		for i, conn := range step.conns {
 			if !r.opened[conn] {
 				r.opened[conn] = true
-				b.Open(conn)
+				b.Open(conn, r.window)
 			}
 			b.Data(conn, step.chunks[i])
 		}
 		if b.Steps() == group {
 			r.mustRun(&b)
-			b.Reset()
+			b.Clear()
 		}
 	}
 	r.mustRun(&b)
 }
 
 // playEqually runs the workload on three copies, grouped differently, and returns one of them. It
-// fails unless their output and digests are equal (IP1).
-func playEqually(t *testing.T, p *Program, state []byte, start int64, w workload) *replica {
+// fails unless their output and digests are equal (IP1), although the second takes checkpoints, and
+// the third is replaced by its own (IP7).
+func playEqually(t *testing.T, p *Program, state string, start int64, w workload) *replica {
 	t.Helper()
 	var first *replica
-	for _, group := range []int{1, 7, len(w)} {
-		cfg := Config{Program: p, Seed: [32]byte{1}, Time: start}
-		if state != nil {
-			cfg.State = bytes.NewReader(state)
-		}
-		r := launch(t, cfg)
-		for _, half := range []workload{w[:len(w)/2], w[len(w)/2:]} {
-			r.play(half, group)
-			if p.CanDigest() {
-				fmt.Fprintf(&r.log, "digest %x\n", r.digest())
+	for i, group := range []int{1, len(w), 7} {
+		r := launch(t, Config{Program: p, Seed: [32]byte{1}, Time: start, State: state})
+		for part := range slices.Chunk(w, len(w)/3+1) {
+			if r.play(part, group); !p.CanSave() {
+				continue
 			}
+			if runtime.GOARCH == "amd64" {
+				[]func(){func() {}, func() { os.RemoveAll(r.checkpoint()) }, r.migrate}[i]()
+			}
+			fmt.Fprintf(&r.log, "digest %x\n", r.digest())
 		}
 		if first == nil {
 			first = r

@@ -1,16 +1,16 @@
 package interpose
 
 import (
-	"bytes"
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"dfs/internal/leaf/hint"
 )
@@ -24,9 +24,14 @@ var mariadbForced = []string{
 	"--datadir=" + privateDir, "--tmpdir=" + privateDir, "--pid-file=mariadbd.pid",
 	"--socket=", "--port=3306", "--skip-networking=0", "--skip-name-resolve",
 	"--innodb-use-native-aio=0",          // the kernel would complete requests in its own order
-	"--innodb-flush-log-at-trx-commit=2", // a commit reaches the files, and dfs provides durability
+	"--innodb-flush-log-at-trx-commit=2", // dfs provides durability
 	"--innodb-flush-method=nosync",
+	"--loose-innodb-log-file-mmap=0", // a checkpoint cannot include shared memory
+	"--init-file=" + privateDir + "/" + mariadbInit,
 }
+
+// mariadbInit has the statements that the server executes when it starts.
+const mariadbInit = "dfs-init.sql"
 
 // mariadb is the profile of MariaDB. The directory that --datadir names is a template: it is part
 // of the identity, and each copy starts with a copy of it.
@@ -34,12 +39,12 @@ var mariadbForced = []string{
 // MariaDB seeds login challenges, RAND and UUID with addresses and the cycle counter, so it runs in
 // strict mode (Program.strict).
 //
-// The saved state is the list of files in the data directory, each as its path and its contents.
-// They are read between two steps, when no thread runs, so they are what a crash would leave. The
-// server recovers from them as usual.
+// The saved state is the data directory after a shutdown. The files of a running server would not
+// do: what they lack depends on settings that any administrator can change.
 type mariadb struct {
 	argv     []string
 	template string
+	init     []byte // the user's --init-file
 }
 
 func newMariaDB(path string, args []string, id Identity) (*mariadb, error) {
@@ -56,12 +61,9 @@ func newMariaDB(path string, args []string, id Identity) (*mariadb, error) {
 		return nil, hint.Add(errors.New("MariaDB needs --datadir=DIR with an initialized data directory to copy"),
 			"run mariadb-install-db --no-defaults --datadir=DIR once, and copy DIR to every node")
 	}
-	sum := sha256.New()
-	w := newStateWriter(sum)
-	if err := errors.Join(writeTree(w, m.template), w.flush()); err != nil {
+	if err := id.addTree("contents of --datadir", m.template); err != nil {
 		return nil, err
 	}
-	id["contents of --datadir"] = fmt.Sprintf("sha256:%.8x", sum.Sum(nil))
 
 	argv, err := newGeneric(path, args, id)
 	if err != nil {
@@ -72,60 +74,83 @@ func newMariaDB(path string, args []string, id Identity) (*mariadb, error) {
 		first, rest = rest[0], rest[1:]
 	}
 	m.argv = slices.Concat([]string{path, first}, mariadbDefaults, rest, mariadbForced)
-	return m, nil
-}
-
-func (m *mariadb) command(cfg *Config, state *stateReader) ([]string, adapter, error) {
-	if state != nil {
-		return m.argv, treeAdapter(cfg.Dir), readTree(state, cfg.Dir)
+	if file := findInitFile(first, rest); file != "" {
+		m.init, err = os.ReadFile(file)
 	}
-	return m.argv, treeAdapter(cfg.Dir), os.CopyFS(cfg.Dir, os.DirFS(m.template))
+	return m, err
 }
 
-// A treeAdapter keeps the state of a server that has all of it in this directory.
-type treeAdapter string
+var initFileOption = regexp.MustCompile(`(?m)^[ \t-]*init[-_]file\s*=\s*["']?([^"'#\n]*[^"'#\s])`)
 
-func (treeAdapter) observe(*Batch)                   {}
-func (treeAdapter) load(*Server, *stateReader) error { return nil }
-
-func (dir treeAdapter) digest(*conversation, io.Writer) error { return errors.ErrUnsupported }
-
-func (dir treeAdapter) save(_ *conversation, w *stateWriter) error { return writeTree(w, string(dir)) }
-
-// writeTree writes the list of the files under dir. The path of a directory ends with a slash.
-func writeTree(w *stateWriter, dir string) error {
-	defer w.field(nil)
-	return fs.WalkDir(os.DirFS(dir), ".", func(path string, entry fs.DirEntry, err error) error {
-		switch {
-		case err != nil:
-			return fmt.Errorf("read %s: %w", dir, err)
-		case entry.IsDir():
-			w.field([]byte(path + "/"))
-			return nil
-		case !entry.Type().IsRegular():
-			return fmt.Errorf("%s is neither a file nor a directory", filepath.Join(dir, path))
-		}
-		w.field([]byte(path))
-		return w.file(filepath.Join(dir, path))
-	})
+// findInitFile returns the value of the option init-file, which dfs overrides.
+func findInitFile(first string, args []string) (path string) {
+	var options []byte
+	if file, ok := strings.CutPrefix(first, "--defaults-file="); ok {
+		options, _ = os.ReadFile(file) // the server reports the error
+	}
+	for _, match := range initFileOption.FindAllStringSubmatch(string(options)+"\n"+strings.Join(args, "\n"), -1) {
+		path = match[1]
+	}
+	return path
 }
 
-func readTree(r *stateReader, dir string) error {
-	for field := new(bytes.Buffer); ; {
-		err := r.field(field)
-		if err != nil || field.Len() == 0 {
-			return err
-		}
-		switch path := field.String(); {
-		case !filepath.IsLocal(path):
-			err = fmt.Errorf("malformed path %.100q in the saved state", path)
-		case strings.HasSuffix(path, "/"):
-			err = os.MkdirAll(filepath.Join(dir, path), 0o700)
-		default:
-			err = r.file(filepath.Join(dir, path))
-		}
-		if err != nil {
-			return err
+func (m *mariadb) newAdapter() adapter { return new(mariadbAdapter) }
+
+func (m *mariadb) command(cfg *Config) ([]string, adapter, error) {
+	if cfg.State == "" {
+		if err := copyTree(m.template, cfg.Dir); err != nil {
+			return nil, nil, err
 		}
 	}
+	account := fmt.Sprintf("SET sql_log_bin = 0, sql_mode = '';\nDROP USER IF EXISTS %s;\n"+
+		"GRANT ALL ON *.* TO %[1]s IDENTIFIED BY '%s';\nSET sql_log_bin = 1, sql_mode = DEFAULT;\n",
+		mariadbAccount, mariadbPassword(cfg))
+	return m.argv, m.newAdapter(), os.WriteFile(filepath.Join(cfg.Dir, mariadbInit), append([]byte(account), m.init...), 0o600)
+}
+
+func (m *mariadb) convert(dump, state string) error {
+	if _, err := os.Stat(filepath.Join(dump, "mysql")); err != nil {
+		return hint.Add(fmt.Errorf("%s is not a data directory of MariaDB", dump),
+			"to load a dump in SQL, start the service and pass the file to the client: mariadb -h HOST < FILE")
+	}
+	if isLocked(filepath.Join(dump, "aria_log_control")) {
+		return hint.Add(fmt.Errorf("a server is running in %s", dump), "stop it first")
+	}
+	return copyTree(dump, filepath.Join(state, dataDir))
+}
+
+// isLocked reports whether a process holds a lock of fcntl(2) on a file.
+func isLocked(path string) bool {
+	f, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	lock := unix.Flock_t{Type: unix.F_WRLCK}
+	return unix.FcntlFlock(f.Fd(), unix.F_GETLK, &lock) == nil && lock.Type != unix.F_UNLCK
+}
+
+// maxShutdown is the time on the server's clock within which it must have shut down.
+const maxShutdown = time.Hour
+
+// save shuts the server down as SIGTERM does.
+func (k *mariadbAdapter) save(s *Server, now int64, state string) error {
+	defer s.bePatient()()
+	var b Batch
+	b.Step(now, internalCalls)
+	b.Reset(0)
+	// With 2, the next start would be a recovery, which a later version refuses.
+	b.Data(internalConn, query("SET GLOBAL innodb_fast_shutdown = LEAST(@@innodb_fast_shutdown, 1)"))
+	b.Step(now, internalCalls)
+	b.add(recordTerminate, 0, nil)
+	err := s.run(&b)
+	for err == nil && s.nextTimer-now <= int64(maxShutdown) {
+		err = s.tick(s.nextTimer)
+	}
+	if s.proc.stop(); err == nil {
+		return fmt.Errorf("%w: it does not shut down%s", ErrBusy, s.proc.log.quote())
+	} else if !s.proc.state.Success() {
+		return err
+	}
+	return unix.Rename(s.cfg.Dir, filepath.Join(state, dataDir)) // unlike os.Rename, it replaces an empty directory
 }

@@ -1,12 +1,16 @@
 package interpose
 
 import (
+	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/base64"
-	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"net/url"
+	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,9 +21,16 @@ import (
 // memcached is the profile of memcached 1.6. It is the server's argv. The background threads need
 // no options: like the workers, they run in a deterministic order.
 //
-// Its saved state is the memory limit in MiB, the list of items, and the last CAS value. An item
-// has two fields: "KEY FLAGS EXPIRY CAS", with the key quoted, and the value.
+// Its saved state has two files: memcachedItems and memcachedSettings.
 type memcached []string
+
+const (
+	// memcachedItems has a command for each item that stores it, so a bare server can load it too.
+	memcachedItems = "items"
+	// memcachedSettings has the memory limit in MiB, as it is and as the arguments gave it, and the
+	// last CAS value.
+	memcachedSettings = "settings"
+)
 
 // memcachedValued are the short options that take a value.
 const memcachedValued = "abBcDefIlmnNopPRstuUxyY"
@@ -98,11 +109,23 @@ func checkMemcachedOptions(options []string) error {
 	return nil
 }
 
-func (m memcached) command(*Config, *stateReader) ([]string, adapter, error) {
-	return m, memcachedAdapter{}, nil
+func (m memcached) newAdapter() adapter { return new(memcachedAdapter) }
+
+func (m memcached) command(*Config) ([]string, adapter, error) { return m, m.newAdapter(), nil }
+
+func (m memcached) convert(dump, state string) error {
+	line, _, _ := strings.Cut(string(readHead(dump)), "\n")
+	if _, _, err := parseItem(line); err != nil {
+		return hint.Add(fmt.Errorf("%s is not a dump of memcached", dump),
+			"make one with: memcached-tool HOST:PORT dump > FILE")
+	}
+	return cmp.Or(copyFile(dump, filepath.Join(state, memcachedItems)),
+		os.WriteFile(filepath.Join(state, memcachedSettings), []byte("0 0 0\n"), 0o600))
 }
 
-type memcachedAdapter struct{}
+type memcachedAdapter struct {
+	GivenLimit uint64 // of memory, in MiB
+}
 
 func (memcachedAdapter) observe(*Batch) {}
 
@@ -116,8 +139,11 @@ type item struct {
 	expiry     int64 // in Unix seconds, or 0
 }
 
-func (it item) String() string {
-	return fmt.Sprintf("%q %d %d %d", it.key, it.flags, it.expiry, it.cas)
+// command returns the line that stores the item with a value of that size. The server would ignore
+// a CAS value, so the line has it as the opaque token.
+func (it item) command(size int) string {
+	key, flag := it.name()
+	return fmt.Sprintf("ms %s %d F%d T%d O%d q%s\r\n", key, size, it.flags, it.expiry, it.cas, flag)
 }
 
 // name returns the key for a meta command, and the flag that it needs. Base 64 cannot serve for all
@@ -129,11 +155,28 @@ func (it item) name() (key, flag string) {
 	return it.key, ""
 }
 
-func parseItem(s string) (it item, err error) {
-	if _, err := fmt.Sscanf(s, "%q %d %d %d", &it.key, &it.flags, &it.expiry, &it.cas); err != nil {
-		return it, fmt.Errorf("malformed item %.100q in the saved state", s)
+// parseItem parses a result of item.command, or a line of memcached-tool's dump, which has no CAS
+// value: add KEY FLAGS EXPIRY SIZE
+func parseItem(line string) (it item, size uint32, err error) {
+	verb, rest, _ := strings.Cut(strings.TrimRight(line, "\r\n"), " ")
+	it.key, rest, _ = strings.Cut(rest, " ")
+	switch verb {
+	case "ms":
+		_, err = fmt.Sscanf(rest, "%d F%d T%d O%d q", &size, &it.flags, &it.expiry, &it.cas)
+	case "add", "set":
+		_, err = fmt.Sscanf(rest, "%d %d %d", &it.flags, &it.expiry, &size)
+	default:
+		err = errors.ErrUnsupported
 	}
-	return it, nil
+	if err == nil && verb == "ms" && strings.HasSuffix(rest, " b") {
+		var key []byte
+		key, err = base64.StdEncoding.DecodeString(it.key)
+		it.key = string(key)
+	}
+	if err != nil || it.key == "" {
+		return it, 0, fmt.Errorf("malformed item %.100q", line)
+	}
+	return it, size, nil
 }
 
 // parseListed parses a line of a listing: key=a%20b exp=-1 la=1700000000 cas=2 fetch=no cls=1
@@ -178,11 +221,12 @@ func listItems(c *conversation) ([]item, error) {
 }
 
 // writeItems writes the list of items. It leaves their order of eviction as it is.
-func writeItems(c *conversation, w *stateWriter) error {
+func writeItems(c *conversation, to io.Writer) error {
 	items, err := listItems(c)
 	if err != nil {
 		return err
 	}
+	w := bufio.NewWriterSize(to, 64<<10)
 	slices.SortFunc(items, func(a, b item) int { return strings.Compare(a.key, b.key) })
 	for window := range slices.Chunk(items, memcachedWindow) {
 		for _, it := range window {
@@ -204,38 +248,50 @@ func writeItems(c *conversation, w *stateWriter) error {
 			if err != nil {
 				return err
 			}
-			w.field([]byte(it.String()))
-			w.field(value)
+			fmt.Fprintf(w, "%s%s\r\n", it.command(len(value)), value)
 		}
 	}
-	w.field(nil)
-	return nil
+	return w.Flush()
 }
 
-func (memcachedAdapter) digest(c *conversation, w io.Writer) error {
-	state := newStateWriter(w)
-	if err := writeItems(c, state); err != nil {
-		return err
-	}
-	return state.flush()
+func (memcachedAdapter) digest(s *Server, time int64) PendingDigest {
+	return s.digestClone(time, writeItems)
 }
 
-func (memcachedAdapter) save(c *conversation, w *stateWriter) error {
-	c.sendf("stats settings\r\n")
-	var limit uint64
+// stat returns a number from the reply to a command such as "stats".
+func stat(c *conversation, command, name string) (value uint64, err error) {
+	c.sendf("%s\r\n", command)
 	for line, err := c.line(); line != "END"; line, err = c.line() {
 		if err != nil {
-			return err
+			return 0, err
 		}
-		fmt.Sscanf(line, "STAT maxbytes %d", &limit)
+		fmt.Sscanf(line, "STAT "+name+" %d", &value)
 	}
-	w.field(strconv.AppendUint(nil, limit>>20, 10))
-	if err := writeItems(c, w); err != nil {
+	return value, nil
+}
+
+func memoryLimit(c *conversation) (mib uint64, err error) {
+	limit, err := stat(c, "stats settings", "maxbytes")
+	return limit >> 20, err
+}
+
+func (k *memcachedAdapter) save(s *Server, time int64, state string) error {
+	items, err := os.OpenFile(filepath.Join(state, memcachedItems), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
 		return err
 	}
-	cas, err := lastCAS(c, 0) // may evict an item, so it comes last
-	w.field(strconv.AppendUint(nil, cas, 10))
-	return err
+	var limit, cas uint64
+	err = s.converse(time, func(c *conversation) (err error) {
+		if limit, err = memoryLimit(c); err != nil {
+			return err
+		}
+		if err = writeItems(c, items); err == nil {
+			cas, err = lastCAS(c, 0) // may evict an item, so it comes last
+		}
+		return err
+	})
+	return cmp.Or(err, items.Close(),
+		os.WriteFile(filepath.Join(state, memcachedSettings), fmt.Appendln(nil, limit, k.GivenLimit, cas), 0o600))
 }
 
 // lastCAS uses up 1+n CAS values and returns the last. It returns 0 if they are disabled (-C), or
@@ -252,13 +308,29 @@ func lastCAS(c *conversation, n int) (cas uint64, err error) {
 	return cas, nil
 }
 
-func (memcachedAdapter) load(s *Server, state *stateReader) error {
-	if state == nil {
-		return nil
-	}
-	return s.converse(s.cfg.Time, func(c *conversation) error {
-		l := &itemLoader{c: c, state: state}
-		return l.load()
+func (k *memcachedAdapter) load(s *Server) error {
+	return s.converse(s.cfg.Time, func(c *conversation) (err error) {
+		if k.GivenLimit, err = memoryLimit(c); err != nil || s.cfg.State == "" {
+			return err
+		}
+		var limit, given, cas uint64
+		settings, err := os.ReadFile(filepath.Join(s.cfg.State, memcachedSettings))
+		if err == nil {
+			_, err = fmt.Sscan(string(settings), &limit, &given, &cas)
+		}
+		if err != nil {
+			return err
+		}
+		if given != k.GivenLimit { // new arguments take precedence over cache_memlimit
+			limit = k.GivenLimit
+		}
+		items, err := os.Open(filepath.Join(s.cfg.State, memcachedItems))
+		if err != nil {
+			return err
+		}
+		defer items.Close()
+		l := &itemLoader{c: c, items: bufio.NewReaderSize(items, 64<<10)}
+		return l.load(limit, cas)
 	})
 }
 
@@ -269,16 +341,12 @@ func (memcachedAdapter) load(s *Server, state *stateReader) error {
 // the counter at all. The loader therefore has the library set the counter before each item.
 type itemLoader struct {
 	c       *conversation
-	state   *stateReader
+	items   *bufio.Reader
 	counter uint64 // the value by which the library finds the counter; 0 if there is none
-	field   bytes.Buffer
+	value   bytes.Buffer
 }
 
-func (l *itemLoader) load() error {
-	limit, err := l.number()
-	if err != nil {
-		return err
-	}
+func (l *itemLoader) load(limit, last uint64) (err error) {
 	// Each size class gets its first page even above the limit, so whether the items fit depends on
 	// their order.
 	if err := l.setLimit(limit, limit+limit/8+64); err != nil {
@@ -291,9 +359,8 @@ func (l *itemLoader) load() error {
 	if err != nil {
 		return err
 	}
-	last, err := l.number()
-	if err != nil {
-		return err
+	if n, err := stat(l.c, "stats", "evictions"); err != nil || n > 0 {
+		return cmp.Or(err, hint.Add(fmt.Errorf("%d of the items do not fit into %d MiB", n, limit), "raise the option -m"))
 	}
 	l.setCounter(max(last, highest))
 	return l.setLimit(limit, limit)
@@ -313,46 +380,52 @@ func (l *itemLoader) setLimit(final, limit uint64) error {
 // returns it. Increments advance that counter, but not the count of stored items.
 func findCounter(c *conversation) (uint64, error) { return lastCAS(c, 1776) }
 
-func (l *itemLoader) number() (uint64, error) {
-	if err := l.state.field(&l.field); err != nil {
-		return 0, err
-	}
-	return strconv.ParseUint(l.field.String(), 10, 64)
-}
-
 // setCounter begins a step in which the server's last CAS value is last.
 func (l *itemLoader) setCounter(last uint64) {
 	if l.counter != 0 {
-		l.c.batch.Step(l.c.time)
-		l.c.batch.add(recordCounter, l.counter, binary.LittleEndian.AppendUint64(nil, last))
+		l.c.batch.Step(l.c.time, internalCalls)
+		l.c.batch.addNumber(recordCounter, l.counter, last)
 	}
 }
 
 // loadItems returns the highest CAS value of the items.
 func (l *itemLoader) loadItems() (highest uint64, err error) {
 	for {
-		if err := l.state.field(&l.field); err != nil {
-			return 0, err
-		} else if l.field.Len() == 0 {
+		it, err := l.next()
+		if err == io.EOF {
 			return highest, l.confirm()
-		}
-		it, err := parseItem(l.field.String())
-		if err != nil {
+		} else if err != nil {
 			return 0, err
 		}
-		if err := l.state.field(&l.field); err != nil {
-			return 0, err
+		if it.cas == 0 {
+			it.cas = highest + 1
 		}
 		highest = max(highest, it.cas)
 		l.setCounter(it.cas - 1)
-		key, flag := it.name()
-		l.c.sendf("ms %s %d F%d T%d q%s\r\n%s\r\n", key, l.field.Len(), it.flags, it.expiry, flag, l.field.Bytes())
+		l.c.sendf("%s%s", it.command(l.value.Len()-2), l.value.Bytes())
 		if l.c.batch.Size() > 512<<10 {
 			if err := l.confirm(); err != nil {
 				return 0, err
 			}
 		}
 	}
+}
+
+// next reads an item, and its value with the end of the line.
+func (l *itemLoader) next() (item, error) {
+	line, err := l.items.ReadSlice('\n')
+	if len(line) == 0 {
+		return item{}, err
+	}
+	it, size, err := parseItem(string(line))
+	if err != nil {
+		return it, err
+	}
+	l.value.Reset()
+	if _, err = io.CopyN(&l.value, l.items, int64(size)+2); err != nil || !bytes.HasSuffix(l.value.Bytes(), []byte("\r\n")) {
+		return it, fmt.Errorf("the value of item %.100q is truncated", it.key)
+	}
+	return it, nil
 }
 
 // confirm fails unless the server has stored all items so far.

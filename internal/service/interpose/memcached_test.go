@@ -29,13 +29,14 @@ func memcachedRequest(intn func(int) int) string {
 func TestMemcachedCopiesStayEqual(t *testing.T) {
 	p := inspect(t, "memcached", "-t", "4", "-m", "8")
 	w := newWorkload(t, 300, memcachedRequest)
-	r := playEqually(t, p, nil, epoch, w)
+	r := playEqually(t, p, "", epoch, w)
 	stats := r.ask(1, "stats\r\n")
 	if !strings.Contains(stats, "STAT threads 4") || strings.Contains(stats, "STAT evictions 0") {
 		t.Errorf("no evictions, or not four threads: %s", stats)
 	}
 	r.pass(4 * time.Second) // the server rounds the time, so an item may expire a second earlier or later
-	if r.digest() != r.restart().digest() {
+	before := r.digest()
+	if r = r.restart(); r.digest() != before {
 		t.Error("a restart changed the digest")
 	}
 	playEqually(t, p, r.save(), r.now, w[:50])

@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"time"
@@ -21,44 +20,45 @@ import (
 
 // A process is a running server and the pipes to its library.
 type process struct {
-	cmd      *exec.Cmd
+	handle   *os.Process
 	input    *os.File
 	output   *os.File
 	lifeline *os.File // the kernel kills the server when this closes (IP2)
+	mailbox  *os.File // a socket that passes descriptors to the library
 	log      logTail
 
-	done chan struct{}
-	exit error // valid when done is closed
+	done  chan struct{}
+	state *os.ProcessState // valid when done is closed
+	exit  error            // likewise
 }
 
-func startProcess(cfg *Config, argv []string) (*process, error) {
-	p := &process{done: make(chan struct{}), log: logTail{w: cfg.Log}}
-	inherited, err := p.connect()
+// startProcess completes cmd and starts it in cfg.Dir. It takes over code, which is the library or
+// an image.
+func startProcess(cfg *Config, cmd *exec.Cmd, code *os.File) (*process, error) {
+	p, inherited, err := newProcess(cfg.Dir, code)
 	defer closeAll(inherited...)
 	if err == nil {
-		p.cmd = &exec.Cmd{
-			Path:        cfg.Program.executable(),
-			Args:        argv,
-			Dir:         cfg.Dir,
-			Env:         append(environment(), "LD_PRELOAD="+cfg.Program.preload()),
-			Stdout:      &p.log,
-			Stderr:      &p.log,
-			ExtraFiles:  inherited,
-			SysProcAttr: &unix.SysProcAttr{Setpgid: true}, // out of reach of the terminal's signals
-			WaitDelay:   time.Second,
-		}
-		err = startCommand(p.cmd, cfg.Program.strict)
+		p.log.w = cfg.Log
+		cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles, cmd.WaitDelay = cfg.Dir, &p.log, &p.log, inherited, time.Second
+		cmd.SysProcAttr = &unix.SysProcAttr{Setpgid: true} // out of reach of the terminal's signals
+		err = startCommand(cmd, cfg.Program.strict)
 	}
 	if err != nil {
-		closeAll(p.input, p.output, p.lifeline)
+		p.disconnect()
 		return nil, fmt.Errorf("start %s: %w", cfg.Program.path, err)
 	}
+	p.watch(cmd.Process, func() *os.ProcessState { cmd.Wait(); return cmd.ProcessState })
+	return p, nil
+}
+
+// watch makes p stand for a child of this process.
+func (p *process) watch(handle *os.Process, wait func() *os.ProcessState) {
+	p.handle = handle
 	go func() {
-		p.cmd.Wait()
-		p.exit = fmt.Errorf("%w (%v)%s", ErrExited, p.cmd.ProcessState, p.log.quote())
+		p.state = wait()
+		p.exit = fmt.Errorf("%w (%v)%s", ErrExited, p.state, p.log.quote())
 		close(p.done)
 	}()
-	return p, nil
 }
 
 // direct returns one of the pipes of a process for use in each step.
@@ -67,30 +67,12 @@ func direct(pipe *os.File) sched.File {
 	return sched.File{RawConn: raw}
 }
 
-// makeDir creates or empties dir, and returns the server's working directory. If strict is set,
-// that is a subdirectory whose path is equally long at all copies: a server that keeps the path on
-// the heap would otherwise have its other objects at different addresses.
-func makeDir(dir string, strict bool) (string, error) {
+// makeDir creates or empties dir.
+func makeDir(dir string) error {
 	if dir == "" {
-		return "", errors.New("no directory for the server")
+		return errors.New("no directory for the server")
 	}
-	if err := cmp.Or(os.RemoveAll(dir), os.MkdirAll(dir, 0o700)); err != nil || !strict {
-		return dir, err
-	}
-	const length = 250
-	dir, err := filepath.Abs(dir)
-	if err == nil {
-		dir, err = filepath.EvalSymlinks(dir)
-	}
-	if err != nil {
-		return "", err
-	}
-	if dir = filepath.Join(dir, "data"); len(dir) > length {
-		return "", hint.Add(fmt.Errorf("the path %s is longer than %d bytes", dir, length),
-			"use a directory with a shorter path")
-	}
-	dir += strings.Repeat("_", length-len(dir))
-	return dir, os.Mkdir(dir, 0o700)
+	return cmp.Or(os.RemoveAll(dir), os.MkdirAll(dir, 0o700))
 }
 
 // startCommand starts cmd, without address space layout randomization if strict is set.
@@ -121,45 +103,62 @@ func (p *Program) preload() string {
 	return library
 }
 
-// connect creates the pipes. It returns the server's descriptors 3 to 6: its input, output and
-// lifeline, and the library.
-func (p *process) connect() ([]*os.File, error) {
-	files := make([]*os.File, 4)
-	var errs [4]error
+// newProcess creates the pipes of a process. It also returns the descriptors from 3 on that the
+// process needs, which the caller must close even after an error: its input, output and lifeline,
+// code, the private directory and the mailbox.
+func newProcess(dir string, code *os.File) (*process, []*os.File, error) {
+	p, files := &process{done: make(chan struct{})}, []*os.File{3: code, 5: nil}
+	var errs [5]error
 	files[0], p.input, errs[0] = os.Pipe()
 	p.output, files[1], errs[1] = os.Pipe()
 	files[2], p.lifeline, errs[2] = os.Pipe()
-	files[3], errs[3] = libraryFile()
+	files[4], errs[3] = os.Open(dir)
+	files[5], p.mailbox, errs[4] = socketPair()
 	if err := errors.Join(errs[:]...); err != nil {
-		return files, err
+		return p, files, err
 	}
 	for _, f := range files[:2] {
 		unix.FcntlInt(f.Fd(), unix.F_SETPIPE_SZ, maxOutput) // only for speed
 	}
-	return files, nil
+	return p, files, nil
 }
 
-// libraryFile returns the library as a file in memory, which no mount option keeps from executing.
-func libraryFile() (*os.File, error) {
-	lib, err := library()
+func socketPair() (a, b *os.File, err error) {
+	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return nil, err
+		return nil, nil, os.NewSyscallError("socketpair", err)
 	}
-	fd, err := unix.MemfdCreate("dfs-shim", unix.MFD_CLOEXEC)
+	return os.NewFile(uintptr(fds[0]), "mailbox"), os.NewFile(uintptr(fds[1]), "mailbox"), nil
+}
+
+// memoryFile returns code as a file in memory, which no mount option keeps from executing.
+func memoryFile(name string, code []byte) (*os.File, error) {
+	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC|unix.MFD_EXEC)
+	if err == unix.EINVAL { // before Linux 6.3
+		fd, err = unix.MemfdCreate(name, unix.MFD_CLOEXEC)
+	}
 	if err != nil {
 		return nil, os.NewSyscallError("memfd_create", err)
 	}
-	f := os.NewFile(uintptr(fd), "dfs-shim")
-	_, err = f.Write(lib)
-	return f, err
+	f := os.NewFile(uintptr(fd), name)
+	if _, err := f.Write(code); err != nil {
+		f.Close()
+		return nil, err
+	}
+	return f, nil
 }
+
+// pathOf returns a path of an open file that other processes can use.
+func pathOf(f *os.File) string { return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), f.Fd()) }
 
 // stop kills the process and waits for its end.
 func (p *process) stop() {
-	p.cmd.Process.Kill()
-	closeAll(p.input, p.output, p.lifeline)
+	p.handle.Kill()
+	p.disconnect()
 	<-p.done
 }
+
+func (p *process) disconnect() { closeAll(p.input, p.output, p.lifeline, p.mailbox) }
 
 func closeAll(files ...*os.File) {
 	for _, f := range files {
@@ -196,6 +195,6 @@ func (l *logTail) quote() string {
 // isSuspended reports whether a signal such as SIGSTOP has stopped the process; see waitid(2).
 func (p *process) isSuspended() bool {
 	var info unix.Siginfo
-	err := unix.Waitid(unix.P_PID, p.cmd.Process.Pid, &info, unix.WSTOPPED|unix.WNOHANG|unix.WNOWAIT, nil)
+	err := unix.Waitid(unix.P_PID, p.handle.Pid, &info, unix.WSTOPPED|unix.WNOHANG|unix.WNOWAIT, nil)
 	return err == nil && info.Signo != 0
 }

@@ -1,6 +1,7 @@
 package interpose
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"debug/elf"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"strconv"
@@ -24,7 +26,7 @@ import (
 const maxFiles = 65536
 
 // privateDir names the server's private directory in the same way at all copies.
-const privateDir = "/proc/self/cwd"
+const privateDir = "/proc/self/fd/7"
 
 // A Program is a server's command line, checked and adapted by its profile.
 type Program struct {
@@ -38,26 +40,38 @@ type Program struct {
 
 	// strict is for a server that takes entropy from the addresses of its globals and its heap, and
 	// from the processor's cycle counter. It disables address space layout randomization, and has
-	// the library emulate the counter and the times of files.
+	// the library emulate the counter and the times of files, and give the threads time slices.
 	strict bool
 }
 
 // A profile adapts one kind of server, with the arguments that the user gave.
 type profile interface {
-	// command fills the private directory and returns the server's argv. state is nil or what the
-	// adapter saved; the adapter's load method gets the rest of it.
-	command(cfg *Config, state *stateReader) ([]string, adapter, error)
+	// command returns the server's argv. It completes the private directory, which has the data of
+	// cfg.State if there is one.
+	command(cfg *Config) ([]string, adapter, error)
 }
 
-// An adapter reaches the state of one running server.
+// A keeper is a profile that can reach the state of its server.
+type keeper interface {
+	// newAdapter returns a value into which the adapter of a checkpoint can be decoded.
+	newAdapter() adapter
+	// convert fills the directory of a saved state from a dump in the server's own format.
+	convert(dump, state string) error
+}
+
+// An adapter reaches the state of one running server. A checkpoint includes its exported fields.
 type adapter interface {
 	// observe is told of every batch of client input, before it runs.
 	observe(b *Batch)
-	// load completes the start of the server. state may be nil.
-	load(s *Server, state *stateReader) error
-	digest(c *conversation, w io.Writer) error
-	save(c *conversation, w *stateWriter) error
+	// load completes the start of the server, unless that is from a checkpoint.
+	load(s *Server) error
+	digest(s *Server, time int64) PendingDigest
+	// save fills a directory, which has an empty subdirectory dataDir. It may end the server.
+	save(s *Server, time int64, state string) error
 }
+
+// A resident is an adapter that keeps the connection internalConn open.
+type resident interface{ receive(Output) }
 
 // Inspect checks that the command line argv can be run deterministically (IP5) and identifies it.
 // argv[0] is looked up in PATH. Its name selects the profile.
@@ -90,7 +104,7 @@ func Inspect(argv []string) (*Program, error) {
 	if err := p.identifyCode(loader); err != nil {
 		return nil, err
 	}
-	if _, err := library(); err != nil {
+	if _, err := compiled(); err != nil {
 		return nil, err
 	}
 	return p, nil
@@ -122,7 +136,7 @@ func (p *Program) executable() string {
 	if current, _ := os.Stat(p.path); os.SameFile(identified, current) {
 		return p.path
 	}
-	return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), p.file.Fd())
+	return pathOf(p.file)
 }
 
 // limitFiles chooses the limit on open files. Servers size tables by it, so copies must agree.
@@ -136,11 +150,62 @@ func (p *Program) limitFiles() error {
 	return nil
 }
 
-// CanDigest reports whether Server.Digest works for the program.
-func (p *Program) CanDigest() bool { return p.Profile == "redis" || p.Profile == "memcached" }
+// CanSave reports whether Config.State and the methods Digest, Save and Checkpoint of Server work for
+// the program.
+func (p *Program) CanSave() bool { _, ok := p.profile.(keeper); return ok }
 
-// CanSave reports whether Server.Save and Config.State work for the program.
-func (p *Program) CanSave() bool { return p.Profile != "generic" }
+// Convert turns a dump in the server's own format into a directory for Config.State: an RDB file
+// of Redis, the output of memcached-tool's dump, or a data directory of MariaDB. Only a start from
+// the result shows whether the server accepts it.
+func (p *Program) Convert(dump, state string) error {
+	k, ok := p.profile.(keeper)
+	if !ok {
+		return p.errStateless()
+	}
+	return cmp.Or(makeDir(filepath.Join(state, dataDir)), k.convert(dump, state))
+}
+
+// ExistingData returns the path of the data that the server would load if it ran without dfs, or ""
+// if the profile knows of none. A new service starts without it.
+func (p *Program) ExistingData() string {
+	if r, ok := p.profile.(*redis); ok {
+		return r.config.existingData()
+	}
+	return ""
+}
+
+// A Release names a server and its version.
+type Release struct {
+	Profile string `json:"profile"`
+	Server  string `json:"server"`  // the name of the executable
+	Version string `json:"version"` // such as 7.0.15
+}
+
+var versionPattern = regexp.MustCompile(`\d+\.\d+\.\d+`)
+
+// Release asks the executable for its version.
+func (p *Program) Release() Release {
+	out, _ := (&exec.Cmd{Path: p.executable(), Args: []string{p.path, "--version"}}).Output()
+	return Release{p.Profile, filepath.Base(p.path), versionPattern.FindString(string(out))}
+}
+
+// ReleaseOf returns the server that has written a dump, if the dump says so. Otherwise it returns the
+// program's own release.
+func (p *Program) ReleaseOf(dump string) Release {
+	r := p.Release()
+	for _, name := range []string{"mysql_upgrade_info", "mariadb_upgrade_info"} {
+		r.Version = cmp.Or(string(versionPattern.Find(readHead(filepath.Join(dump, name)))), r.Version)
+	}
+	return r
+}
+
+// Compare compares the major and minor versions of two releases, as cmp.Compare does.
+func (r Release) Compare(other Release) int {
+	var a, b [2]int
+	fmt.Sscanf(r.Version, "%d.%d", &a[0], &a[1])
+	fmt.Sscanf(other.Version, "%d.%d", &b[0], &b[1])
+	return slices.Compare(a[:], b[:])
+}
 
 // checkExecutable checks that the library can be preloaded into path and would see its system
 // calls. It returns the path of the dynamic loader.
@@ -185,13 +250,18 @@ func checkExecutable(path string) (string, error) {
 }
 
 // environment returns the server's environment, which is the same at all copies.
-func environment() []string {
+func (p *Program) environment() []string {
 	// jemalloc draws when to read the clock and return memory from a generator that it seeds with
 	// an address.
 	const jemalloc = "MALLOC_CONF=dirty_decay_ms:-1"
 	env := []string{
 		"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "TZ=UTC", "LC_ALL=C", jemalloc, "JE_" + jemalloc,
 		"MALLOC_ARENA_MAX=1", // the C library maps further arenas at addresses of the kernel's choice
+	}
+	if p.CanSave() {
+		// Lazy binding saves the registers in an area whose size suits the processor on which the server
+		// began, but a checkpoint may continue on one that has more.
+		env = append(env, "LD_BIND_NOW=1")
 	}
 	if dirs := os.Getenv("LD_LIBRARY_PATH"); dirs != "" {
 		env = append(env, "LD_LIBRARY_PATH="+dirs)
@@ -239,6 +309,19 @@ func (id Identity) addFile(name, path string) error {
 	return nil
 }
 
+// addTree adds the names and contents of the files under dir.
+func (id Identity) addTree(name, dir string) error {
+	files := Identity{}
+	err := walkTree(dir, func(path string, isDir bool) error {
+		if files[path] = ""; isDir {
+			return nil
+		}
+		return files.addFile(path, filepath.Join(dir, path))
+	})
+	id[name] = fmt.Sprintf("sha256:%.8x", sha256.Sum256(fmt.Append(nil, files))) // in the order of the keys
+	return err
+}
+
 // inertLibraries serve the operating system, compression or encryption, and have no bearing on
 // what a server stores. They are left out so that their updates do not separate the copies.
 var inertLibraries = []string{
@@ -254,7 +337,7 @@ func (p *Program) identifyCode(loader string) error {
 		return err
 	}
 	list := exec.Command(loader, "--list", file)
-	list.Env = environment()
+	list.Env = p.environment()
 	out, err := list.CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("cannot load %s: %w: %s", path, err, strings.TrimSpace(string(out)))

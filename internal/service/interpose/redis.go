@@ -5,25 +5,33 @@ import (
 	"cmp"
 	"crypto/sha1"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"dfs/internal/leaf/hint"
 )
 
-// Files in the private directory.
+// Files in the private directory, and in dataDir of a saved state.
 const (
 	redisConf = "redis.conf"
 	redisDump = "dump.rdb"
 )
 
+// The other parts of a saved state.
+const (
+	redisGiven   = "given.conf"
+	redisScripts = "scripts"
+)
+
 // redis is the profile of Redis 7 and later, and of Valkey.
 //
-// Its saved state has four parts: the user's configuration; the server's, with the changes of
-// CONFIG SET and ACL SETUSER; an RDB file; and the list of cached scripts.
+// Its saved state has an RDB file; the server's configuration, with the changes of CONFIG SET and
+// ACL SETUSER; the user's configuration; and a file for each cached script.
 type redis struct {
 	name   string
 	config redisConfig
@@ -41,35 +49,44 @@ func newRedis(name string, args []string, id Identity) (*redis, error) {
 	return &redis{name, config}, config.check()
 }
 
-func (r *redis) command(cfg *Config, state *stateReader) ([]string, adapter, error) {
-	k := &redisAdapter{
-		dir:      cfg.Dir,
-		config:   r.config,
-		password: fmt.Sprintf("%x", sha256.Sum256(append([]byte(redisUser), cfg.Seed[:]...))),
-		scripts:  newScriptFinder(),
-	}
-	config := r.config
-	if state != nil {
-		var given, saved bytes.Buffer
-		err := cmp.Or(state.field(&given), state.field(&saved), state.file(filepath.Join(cfg.Dir, redisDump)))
-		if err != nil {
+func (r *redis) newAdapter() adapter { return &redisAdapter{Scripts: newScriptFinder()} }
+
+func (r *redis) command(cfg *Config) ([]string, adapter, error) {
+	k := &redisAdapter{Config: r.config, Password: cfg.password(), Scripts: newScriptFinder()}
+	config, path := r.config, filepath.Join(cfg.Dir, redisConf)
+	if cfg.State != "" {
+		given, err1 := os.ReadFile(filepath.Join(cfg.State, redisGiven))
+		saved, err2 := os.ReadFile(path)
+		_, err3 := os.Stat(filepath.Join(cfg.Dir, redisDump)) // without which the server would start empty
+		if err := cmp.Or(err1, err2, err3); err != nil {
 			return nil, nil, err
 		}
-		config = splitRedisConfig(saved.String()).rebase(splitRedisConfig(given.String()), r.config)
+		config = splitRedisConfig(string(saved)).rebase(splitRedisConfig(string(given)), r.config)
 	}
 	// Redis keeps both paths in memory that counts towards maxmemory, so they must not vary.
 	argv := []string{"/" + r.name, privateDir + "/" + redisConf}
-	return argv, k, os.WriteFile(filepath.Join(cfg.Dir, redisConf), config.render(k.password), 0o600)
+	return argv, k, cmp.Or(config.check(), os.WriteFile(path, config.render(k.Password), 0o600))
+}
+
+func (r *redis) convert(dump, state string) error {
+	head := readHead(dump)
+	if !bytes.HasPrefix(head, []byte("REDIS")) && !bytes.HasPrefix(head, []byte("VALKEY")) ||
+		filepath.Ext(dump) == ".aof" { // which begins like one, and whose commands the server would ignore
+		return hint.Add(fmt.Errorf("%s is not an RDB file of Redis", dump),
+			"start the old server, and make one with: redis-cli --rdb dump.rdb")
+	}
+	return cmp.Or(copyFile(dump, filepath.Join(state, dataDir, redisDump)),
+		os.WriteFile(filepath.Join(state, dataDir, redisConf), nil, 0o600),
+		os.WriteFile(filepath.Join(state, redisGiven), nil, 0o600))
 }
 
 type redisAdapter struct {
-	dir      string
-	config   redisConfig // the user's
-	password string
-	scripts  *scriptFinder
+	Config   redisConfig // the user's
+	Password string
+	Scripts  *scriptFinder
 }
 
-func (k *redisAdapter) observe(b *Batch) { k.scripts.observe(b) }
+func (k *redisAdapter) observe(b *Batch) { k.Scripts.observe(b) }
 
 // callRedis sends a command and returns the first line of the reply, unless that is an error.
 func callRedis(c *conversation, args ...string) (string, error) {
@@ -87,98 +104,147 @@ func callRedis(c *conversation, args ...string) (string, error) {
 // login authenticates the connection. A client may have deleted the account (ACL DELUSER), and the
 // default user may still do; so only the next command tells whether there is a problem.
 func (k *redisAdapter) login(c *conversation) error {
-	c.sendf("AUTH %s %s\r\n", redisUser, k.password)
+	c.sendf("AUTH %s %s\r\n", internalUser, k.Password)
 	_, err := c.line()
 	return err
 }
 
-func (k *redisAdapter) digest(c *conversation, w io.Writer) error {
-	if err := k.login(c); err != nil {
-		return err
-	}
-	line, err := callRedis(c, "DEBUG", "DIGEST")
-	io.WriteString(w, line)
-	return err
+// digest covers all that the server would save. DEBUG DIGEST leaves out expiry times, consumer groups,
+// functions and users, and a list of such gaps would be out of date with the next version.
+func (k *redisAdapter) digest(s *Server, time int64) PendingDigest {
+	return s.digestClone(time, func(c *conversation, w io.Writer) error {
+		if err := k.login(c); err != nil {
+			return err
+		}
+		// The output of the compressor depends on memory that it does not initialize.
+		_, err := callRedis(c, "CONFIG", "SET", "rdbcompression", "no", "rdb-save-incremental-fsync", "no")
+		if err == nil {
+			err = writeRedisFiles(c)
+		}
+		if err != nil {
+			return err
+		}
+		config, err := os.ReadFile(filepath.Join(c.s.cfg.Dir, redisConf))
+		w.Write(config)
+		return cmp.Or(err, hashRDB(w, filepath.Join(c.s.cfg.Dir, redisDump)))
+	})
 }
 
-func (k *redisAdapter) save(c *conversation, w *stateWriter) error {
-	if err := k.login(c); err != nil {
-		return err
-	}
-	scripts, err := k.cachedScripts(c)
+// hashRDB writes an RDB file to w, without the server's use of memory and the final checksum.
+func hashRDB(w io.Writer, path string) error {
+	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}
-	if err := k.writeFiles(c, "CONFIG REWRITE", "-ERR Rewriting config file"); err != nil {
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
 		return err
 	}
-	if err := k.writeFiles(c, "SAVE", "-ERR\n"); err != nil {
-		return err
+	const checksumSize = 8
+	start := int64(skipUsedMemory(readHead(path)))
+	_, err = io.Copy(w, io.NewSectionReader(f, start, max(0, info.Size()-checksumSize-start)))
+	return err
+}
+
+// skipUsedMemory returns the offset after the field used-mem at the head of an RDB file. Its value is
+// an integer of 1, 2 or 4 bytes after a byte from 0xc0 to 0xc2, or else digits after their number.
+func skipUsedMemory(head []byte) int {
+	_, rest, _ := bytes.Cut(head, []byte("\xfa\x08used-mem"))
+	if len(rest) == 0 {
+		return 0
 	}
-	w.field([]byte(strings.Join(k.config, "\n")))
-	for _, name := range []string{redisConf, redisDump} {
-		if err := w.file(filepath.Join(k.dir, name)); err != nil {
+	size := int(rest[0])
+	if size >= 0xc0 {
+		size = 1 << (size & 3)
+	}
+	return len(head) - len(rest) + 1 + size
+}
+
+func (k *redisAdapter) save(s *Server, time int64, state string) error {
+	err := s.converse(time, func(c *conversation) error {
+		if err := k.login(c); err != nil {
 			return err
 		}
+		if err := k.saveScripts(c, filepath.Join(state, redisScripts)); err != nil {
+			return err
+		}
+		return writeRedisFiles(c)
+	})
+	for _, name := range []string{redisConf, redisDump} {
+		if err == nil {
+			err = os.Rename(filepath.Join(s.cfg.Dir, name), filepath.Join(state, dataDir, name))
+		}
 	}
-	for _, script := range scripts {
-		w.field([]byte("\n" + script)) // a script may be empty
+	return cmp.Or(err, os.WriteFile(filepath.Join(state, redisGiven), []byte(strings.Join(k.Config, "\n")), 0o600))
+}
+
+// writeRedisFiles has the server write its configuration and its data to the private directory.
+func writeRedisFiles(c *conversation) error {
+	for _, step := range []struct{ command, diskError string }{
+		{"CONFIG REWRITE", "-ERR Rewriting config file"}, {"SAVE", "-ERR\n"},
+	} {
+		c.sendf("%s\r\n", step.command)
+		switch line, err := c.line(); {
+		case err != nil:
+			return err
+		case strings.HasPrefix(strings.TrimSpace(line)+"\n", step.diskError): // at this copy alone, so not ErrBusy
+			return fmt.Errorf("the server cannot write to %s: %s failed: %s", c.s.cfg.Dir, step.command, line)
+		case line != "+OK":
+			return errReply(line)
+		}
 	}
-	w.field(nil)
 	return nil
 }
 
-// writeFiles sends a command that writes to the private directory. A reply that begins with
-// diskError is a failure of this copy alone, and so not ErrBusy.
-func (k *redisAdapter) writeFiles(c *conversation, command, diskError string) error {
-	c.sendf("%s\r\n", command)
-	line, err := c.line()
-	switch {
-	case err != nil || line == "+OK":
+// saveScripts saves those of the scripts that clients have sent that are in the server's cache.
+func (k *redisAdapter) saveScripts(c *conversation, dir string) error {
+	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
-	case strings.HasPrefix(strings.TrimSpace(line)+"\n", diskError):
-		return fmt.Errorf("the server cannot write to %s: %s failed: %s", k.dir, command, line)
-	default:
-		return errReply(line)
 	}
-}
-
-// cachedScripts returns those of the scripts that clients have sent that are in the server's cache.
-func (k *redisAdapter) cachedScripts(c *conversation) ([]string, error) {
-	var cached []string
-	for _, script := range slices.Sorted(maps.Keys(k.scripts.found)) {
-		if _, err := callRedis(c, "SCRIPT", "EXISTS", fmt.Sprintf("%x", sha1.Sum([]byte(script)))); err != nil {
-			return nil, err
+	for script := range k.Scripts.Found.Scripts {
+		name := fmt.Sprintf("%x", sha1.Sum([]byte(script)))
+		if _, err := callRedis(c, "SCRIPT", "EXISTS", name); err != nil {
+			return err
 		}
-		if line, err := c.line(); err != nil {
-			return nil, err
-		} else if line == ":1" {
-			cached = append(cached, script)
+		line, err := c.line()
+		if line == ":1" {
+			err = os.WriteFile(filepath.Join(dir, name+".lua"), []byte(script), 0o600)
+		}
+		if err != nil {
+			return err
 		}
 	}
-	return cached, nil
+	return nil
 }
 
-func (k *redisAdapter) load(s *Server, state *stateReader) error {
-	if state == nil {
+func (k *redisAdapter) load(s *Server) error {
+	if s.cfg.State == "" {
 		return nil
+	}
+	os.Remove(filepath.Join(s.cfg.Dir, redisDump)) // or every checkpoint would include it
+	dir := filepath.Join(s.cfg.State, redisScripts)
+	scripts, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
 	}
 	return s.converse(s.cfg.Time, func(c *conversation) error {
 		if err := k.login(c); err != nil {
 			return err
 		}
-		for field := new(bytes.Buffer); ; {
-			if err := state.field(field); err != nil || field.Len() == 0 {
-				return err
+		for _, file := range scripts {
+			script, err := os.ReadFile(filepath.Join(dir, file.Name()))
+			if err == nil {
+				k.Scripts.Found.add(script)
+				_, err = callRedis(c, "SCRIPT", "LOAD", string(script))
 			}
-			script := field.String()[1:]
-			k.scripts.found[script] = struct{}{}
-			if _, err := callRedis(c, "SCRIPT", "LOAD", script); err != nil {
-				return err
+			if err == nil {
+				_, err = c.line()
 			}
-			if _, err := c.line(); err != nil {
+			if err != nil {
 				return err
 			}
 		}
+		return nil
 	})
 }

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -48,7 +50,7 @@ func TestRedisCopiesStayEqual(t *testing.T) {
 	p := inspect(t, "redis-server", "--maxmemory", "3mb", "--maxmemory-policy", "allkeys-lru",
 		"--lazyfree-lazy-eviction", "yes")
 	w := newWorkload(t, 600, redisRequest)
-	r := playEqually(t, p, nil, epoch, w)
+	r := playEqually(t, p, "", epoch, w)
 	stats := r.ask(1, "INFO everything\r\n")
 	for _, counter := range []string{"evicted_keys", "expired_keys", "lazyfreed_objects"} {
 		if !strings.Contains(stats, counter) || strings.Contains(stats, counter+":0\r") {
@@ -65,12 +67,135 @@ func TestSeedAndTimeReachTheServer(t *testing.T) {
 		t.Errorf("two seeds gave %q", x)
 	}
 	a.want(1, "TIME", fmt.Sprintf("*2 $10 %d *", epoch/1e9))
-	if a.digest() != b.digest() {
-		t.Error("empty servers have different digests")
+}
+
+// Two servers that differ in one argument of one request have different digests.
+func TestRedisDigest(t *testing.T) {
+	p := inspect(t, "redis-server")
+	digest := func(request string, n int) [32]byte {
+		r := launch(t, Config{Program: p})
+		defer r.Close()
+		r.want(1, "SET k v\r\nXADD s 1-1 f v\r\nXADD s 1-2 f v\r\nXGROUP CREATE s g 0", "+OK $3 1-1 $3 1-2 +OK")
+		if reply := r.ask(1, fmt.Sprintf(request+"\r\n", n)); reply[0] == '-' {
+			t.Fatalf("%s: %s", request, reply)
+		}
+		return r.digest()
 	}
-	a.want(1, "SET k v", "+OK")
-	if a.digest() == b.digest() {
-		t.Error("the digest ignores a key")
+	for _, request := range []string{
+		"SET k %d", "EXPIRE k 10%d", "XGROUP CREATE s group%d 0", "XGROUP SETID s g 1-%d", "XSETID s 9-%d",
+		"XREADGROUP GROUP g reader%d STREAMS s >", "ACL SETUSER ann >%d", "CONFIG SET timeout 10%d",
+		`FUNCTION LOAD "#!lua name=l\nredis.register_function('f', function() return %d end)"`,
+	} {
+		if digest(request, 1) == digest(request, 2) {
+			t.Errorf("the digest does not cover %s", request)
+		}
+	}
+	if digest("SET k %d", 1) != digest("SET k %d", 1) {
+		t.Error("equal servers have different digests")
+	}
+}
+
+// IP7: what clients hold on to survives a checkpoint, and a digest leaves no trace.
+func TestRedisCheckpoint(t *testing.T) {
+	needCheckpoints(t)
+	r := startRedis(t)
+	r.want(1, "SUBSCRIBE c", "*3 *")
+	r.want(2, "BLPOP q 5", "")
+	r.want(3, "SELECT 3\r\nWATCH k\r\nMULTI\r\nSET k v", "+OK +OK +OK +QUEUED")
+	r.ask(4, "*2\r\n$4\r\nECHO\r\n$4\r\nha")
+	r.want(5, resp("SCRIPT", "LOAD", "return 7"), "$40 *")
+	stats := r.ask(5, "INFO persistence\r\nCONFIG GET rdbcompression\r\n")
+	r.pass(time.Second)
+	r.digest()
+	r.migrate()
+	r.migrate()
+	r.want(5, "PUBLISH c hi", ":1")
+	r.want(1, "", "*3 $7 message $1 c $2 hi")
+	r.want(3, "EXEC\r\nGET k", "*1 +OK $1 v")
+	r.want(4, "lf", "$4 half")
+	r.pass(3900 * time.Millisecond)
+	r.want(2, "", "")
+	r.pass(300 * time.Millisecond)
+	r.want(2, "", "*-1")
+	after := r.ask(5, "INFO persistence\r\nCONFIG GET rdbcompression\r\n")
+	if strings.Replace(after, "since_last_save:1", "since_last_save:0", 1) != stats {
+		t.Errorf("before the digest:\n%s\nafter it:\n%s", stats, after)
+	}
+	r.want(5, "BGSAVE", "+Background saving started")
+	r.pass(300 * time.Millisecond)
+	r.restart().want(1, fmt.Sprintf("EVALSHA %x 0", sha1.Sum([]byte("return 7"))), ":7")
+}
+
+func needCheckpoints(t *testing.T) {
+	if runtime.GOARCH != "amd64" {
+		t.Skip("checkpoints need amd64")
+	}
+}
+
+func TestCheckpointOfAnotherProcessor(t *testing.T) {
+	needCheckpoints(t)
+	r := startRedis(t)
+	r.processor = append(slices.Clone(r.processor), "avx9000")
+	_, err := Start(t.Context(), Config{Program: r.cfg.Program, Dir: t.TempDir(), State: r.checkpoint()})
+	if !errors.Is(err, ErrProcessor) || !strings.HasSuffix(err.Error(), ": avx9000") {
+		t.Errorf("got %v", err)
+	}
+}
+
+// IP3, IP7: a dump arrives in the pieces that its credit allows, while other clients are served. It
+// continues after a checkpoint, although the file from which it comes has been replaced.
+func TestRedisDumpFollowsCredit(t *testing.T) {
+	needCheckpoints(t)
+	r := startRedis(t, "--enable-debug-command", "yes", "--rdbcompression", "no")
+	r.want(1, "DEBUG POPULATE 100 k 10000", "+OK")
+	r.window = 100_000
+	r.send(2, "SYNC\r\n")
+	r.pass(300 * time.Millisecond)
+	want, err := os.ReadFile(filepath.Join(r.cfg.Dir, redisDump))
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.want(1, "FLUSHALL\r\nSAVE", "+OK +OK")
+	r.migrate()
+	for credit := 100_000; credit < len(want); credit += 70_000 {
+		if len(r.unread[2]) != credit {
+			t.Fatalf("%d bytes have arrived with a credit of %d", len(r.unread[2]), credit)
+		}
+		var b Batch
+		b.Step(r.now, slice)
+		b.Credit(2, 70_000)
+		r.mustRun(&b)
+	}
+	if !bytes.Contains(r.unread[2], want) {
+		t.Error("the dump has not arrived whole")
+	}
+}
+
+// IP6: a request after which nothing could reach the server counts as its end.
+func TestRedisStopsListening(t *testing.T) {
+	if err := startRedis(t).send(1, "CONFIG SET port 0\r\n"); !errors.Is(err, ErrExited) {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestExistingData(t *testing.T) {
+	dir := t.TempDir()
+	for _, name := range []string{"old.rdb", "appendonlydir"} {
+		if err := os.WriteFile(filepath.Join(dir, name), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Chdir(dir)
+	for args, want := range map[string]string{
+		"":                                 "",
+		"--dbfilename old.rdb":             filepath.Join(dir, "old.rdb"),
+		"--dbfilename old.rdb --dir /none": "",
+		"--appendonly yes --dir " + dir:    filepath.Join(dir, "appendonlydir"),
+		"--appendonly yes --appendonly no": "",
+	} {
+		if got := inspect(t, strings.Fields("redis-server "+args)...).ExistingData(); got != want {
+			t.Errorf("%q: got %q, want %q", args, got, want)
+		}
 	}
 }
 
@@ -89,7 +214,7 @@ func TestRedisCommands(t *testing.T) {
 	r.want(2, "", "*3 $7 message $1 c $2 hi")
 
 	r.want(1, "DEBUG SLEEP 3", "")
-	if _, err := r.Digest(r.now); !errors.Is(err, ErrBusy) {
+	if _, err := r.tryDigest(); !errors.Is(err, ErrBusy) {
 		t.Fatalf("digest of a sleeping server: %v", err)
 	}
 	r.pass(3100 * time.Millisecond)
@@ -137,12 +262,8 @@ func TestRedisSave(t *testing.T) {
 	r.want(1, resp("EVAL", "return 2", "0"), ":2")
 	r.want(1, resp("FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('f', function() return 3 end)"), "$1 l")
 	r.want(1, "CONFIG SET requirepass second maxmemory 77mb\r\nACL SETUSER ann on >pw ~k +get", "+OK +OK")
-	before := r.digest()
 
 	r = r.restart().restart()
-	if r.digest() != before {
-		t.Error("the digest changed")
-	}
 	evalsha := func(script string) string { return fmt.Sprintf("EVALSHA %x 0", sha1.Sum([]byte(script))) }
 	r.want(1, "AUTH first", "-WRONGPASS*")
 	r.want(1, "AUTH second\r\nCONFIG GET maxmemory", "+OK *2 $9 maxmemory $8 80740352")
@@ -159,7 +280,7 @@ func TestRedisRestartsWithOtherOptions(t *testing.T) {
 	r := startRedis(t, "--requirepass", "old", "--hz", "20", "--timeout", "900")
 	r.want(1, "AUTH old\r\nSET k v\r\nCONFIG SET timeout 800", "+OK +OK +OK")
 	p := inspect(t, "redis-server", "--databases", "32", "--timeout", "900")
-	r = launch(t, Config{Program: p, State: bytes.NewReader(r.save())})
+	r = launch(t, Config{Program: p, State: r.save()})
 	r.want(1, "GET k\r\nSELECT 31\r\nCONFIG GET hz\r\nCONFIG GET timeout",
 		"$1 v +OK *2 $2 hz $2 10 *2 $7 timeout $3 800")
 }
@@ -183,9 +304,9 @@ func TestLargeValuesAndManyConnections(t *testing.T) {
 	}
 	conns := min(3000, r.cfg.Program.maxFiles-100)
 	var b Batch
-	b.Step(r.now)
+	b.Step(r.now, slice)
 	for conn := range conns {
-		b.Open(10 + conn)
+		b.Open(10+conn, r.window)
 		b.Data(10+conn, []byte("INCR n\r\n"))
 		b.Close(10 + conn)
 	}
@@ -208,15 +329,15 @@ func BenchmarkRedis(b *testing.B) {
 	b.ReportAllocs()
 	for i := 0; i < b.N; i += 20 {
 		r.now += int64(100 * time.Microsecond)
-		batch.Reset()
-		batch.Step(r.now)
+		batch.Clear()
+		batch.Step(r.now, slice)
 		for conn := range uint64(20) {
 			batch.Data(conn, request)
 		}
 		r.mustRun(&batch)
 	}
 	r.Close()
-	state := r.proc.cmd.ProcessState
+	state := r.proc.state
 	b.ReportMetric(float64(state.UserTime()+state.SystemTime())/float64(b.N), "server-cpu-ns/op")
 }
 
@@ -227,7 +348,7 @@ func TestSaveOfStoppedServer(t *testing.T) {
 	if err := syscall.Kill(r.Pid(), syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.Save(epoch, new(bytes.Buffer)); !errors.Is(err, ErrStuck) || time.Until(r.deadline) <= 0 {
+	if err := r.Save(epoch, t.TempDir()); !errors.Is(err, ErrStuck) || time.Until(r.deadline) <= 0 {
 		t.Errorf("got %v, %v before the extended deadline", err, time.Until(r.deadline))
 	}
 }

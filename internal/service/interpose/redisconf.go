@@ -3,6 +3,7 @@ package interpose
 import (
 	"cmp"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -42,9 +43,6 @@ var redisDisabled = []string{"shutdown", "replicaof", "slaveof", "failover"}
 
 // redisNeeded are the commands that the adapter sends.
 var redisNeeded = []string{"auth", "config", "debug", "save", "script"}
-
-// redisUser is the account of the adapter, which works whatever password clients set.
-const redisUser = "dfs-replicate"
 
 // A redisConfig is the lines of a configuration file.
 type redisConfig []string
@@ -146,6 +144,28 @@ func (c redisConfig) check() error {
 	return nil
 }
 
+// existingData returns the file or directory from which a bare server would load data, or "".
+func (c redisConfig) existingData() string {
+	value := map[string]string{
+		"dir": ".", "dbfilename": redisDump, "appenddirname": "appendonlydir", "appendfilename": "appendonly.aof",
+	}
+	for _, line := range c {
+		name, _, all := directive(line)
+		value[name] = all
+	}
+	names := []string{"dbfilename"}
+	if strings.EqualFold(value["appendonly"], "yes") {
+		names = []string{"appenddirname", "appendfilename", "dbfilename"}
+	}
+	for _, name := range names {
+		path, _ := filepath.Abs(filepath.Join(value["dir"], value[name]))
+		if _, err := os.Stat(path); err == nil || errors.Is(err, os.ErrPermission) {
+			return path
+		}
+	}
+	return ""
+}
+
 // rebase applies the user's changes, from before to after, to a saved configuration. The settings
 // that the user has not changed keep the values that clients gave them.
 func (c redisConfig) rebase(before, after redisConfig) redisConfig {
@@ -183,7 +203,7 @@ func (c redisConfig) render(password string) []byte {
 		forced := slices.ContainsFunc(redisForced, func(f string) bool { return strings.HasPrefix(f, name+" ") })
 		switch {
 		case name == "" || name[0] == '#' || forced || slices.Contains(redisDropped, name):
-		case name == "user" && first == redisUser:
+		case name == "user" && first == internalUser:
 		case name == "enable-debug-command":
 			debug = strings.Replace(first, "no", "", 1)
 		case name == "rename-command":
@@ -199,6 +219,6 @@ func (c redisConfig) render(password string) []byte {
 	lines = append(lines, redisForced...)
 	lines = append(lines,
 		"enable-debug-command "+cmp.Or(debug, "local"), // only internal connections are local
-		fmt.Sprintf("user %s on #%x ~* &* +@all\n", redisUser, sha256.Sum256([]byte(password))))
+		fmt.Sprintf("user %s on #%x ~* &* +@all\n", internalUser, sha256.Sum256([]byte(password))))
 	return []byte(strings.Join(lines, "\n"))
 }

@@ -2,31 +2,53 @@ package interpose
 
 import "bytes"
 
-// maxScript is the size of the largest Lua script that is saved.
-const maxScript = 16 << 20
+// maxScript is the size of the largest Lua script that is saved, and maxScripts that of all.
+const maxScript, maxScripts = 16 << 20, 64 << 20
+
+// A scriptSet forgets some scripts when it is full. Clients must expect that of the server's cache.
+type scriptSet struct {
+	Scripts map[string]bool
+	Size    int
+}
+
+func (s *scriptSet) add(script []byte) {
+	if s.Scripts[string(script)] { // the lookup does not allocate
+		return
+	}
+	const overhead = 64
+	s.Size += len(script) + overhead
+	for old := range s.Scripts {
+		if s.Size <= maxScripts {
+			break
+		}
+		delete(s.Scripts, old)
+		s.Size -= len(old) + overhead
+	}
+	s.Scripts[string(script)] = true
+}
 
 // A scriptFinder collects the Lua scripts that clients send with EVAL or SCRIPT LOAD. Redis caches
 // them for EVALSHA, but neither lists nor saves them. It follows the arrays of RESP in each
 // connection's input, and skips inline commands.
 type scriptFinder struct {
-	conns map[uint64]*respScanner
-	found map[string]struct{}
+	Conns map[uint64]*respScanner
+	Found scriptSet
 }
 
 func newScriptFinder() *scriptFinder {
-	return &scriptFinder{conns: map[uint64]*respScanner{}, found: map[string]struct{}{}}
+	return &scriptFinder{Conns: map[uint64]*respScanner{}, Found: scriptSet{Scripts: map[string]bool{}}}
 }
 
 func (f *scriptFinder) observe(b *Batch) {
 	for h, payload := range b.all {
 		switch h.kind {
 		case recordOpen:
-			f.conns[h.arg] = new(respScanner)
-		case recordClose:
-			delete(f.conns, h.arg)
+			f.Conns[h.arg] = new(respScanner)
+		case recordReset:
+			delete(f.Conns, h.arg)
 		case recordData:
-			if s := f.conns[h.arg]; s != nil {
-				s.scan(payload, f.found)
+			if s := f.Conns[h.arg]; s != nil {
+				s.scan(payload, &f.Found)
 			}
 		}
 	}
@@ -34,27 +56,27 @@ func (f *scriptFinder) observe(b *Batch) {
 
 // A respScanner is the position in the input of one connection.
 type respScanner struct {
-	kind   byte // the first byte of the current line, or 0 between lines
-	number int  // the digits of the current line
-	left   int  // the bytes of the current argument that have not arrived, with its line end
-	index  int  // of the current argument
-	script int  // the index of the argument that is a script, or 0
-	keep   bool // the current argument matters
-	arg    []byte
+	Kind   byte // the first byte of the current line, or 0 between lines
+	Number int  // the digits of the current line
+	Left   int  // the bytes of the current argument that have not arrived, with its line end
+	Index  int  // of the current argument
+	Script int  // the index of the argument that is a script, or 0
+	Keep   bool // the current argument matters
+	Arg    []byte
 }
 
-func (s *respScanner) scan(p []byte, found map[string]struct{}) {
+func (s *respScanner) scan(p []byte, found *scriptSet) {
 	for len(p) > 0 {
-		if s.left == 0 {
+		if s.Left == 0 {
 			p = s.scanLine(p)
 			continue
 		}
-		n := min(s.left, len(p))
-		if s.keep {
-			s.arg = append(s.arg, p[:n]...)
+		n := min(s.Left, len(p))
+		if s.Keep {
+			s.Arg = append(s.Arg, p[:n]...)
 		}
 		p = p[n:]
-		if s.left -= n; s.left == 0 {
+		if s.Left -= n; s.Left == 0 {
 			s.endArgument(found)
 		}
 	}
@@ -65,40 +87,38 @@ func (s *respScanner) scanLine(p []byte) []byte {
 	for i, c := range p {
 		switch {
 		case c == '\n':
-			if s.kind == '*' {
-				s.index, s.script = 0, 0
-			} else if s.kind == '$' {
-				s.left = s.number + 2
-				s.keep = s.index <= s.script && s.number <= maxScript
+			if s.Kind == '*' {
+				s.Index, s.Script = 0, 0
+			} else if s.Kind == '$' {
+				s.Left = s.Number + 2
+				s.Keep = s.Index <= s.Script && s.Number <= maxScript
 			}
-			s.kind, s.number = 0, 0
+			s.Kind, s.Number = 0, 0
 			return p[i+1:]
-		case s.kind == 0:
-			s.kind = c
-		case '0' <= c && c <= '9' && s.number < 1<<40:
-			s.number = 10*s.number + int(c-'0')
+		case s.Kind == 0:
+			s.Kind = c
+		case '0' <= c && c <= '9' && s.Number < 1<<40:
+			s.Number = 10*s.Number + int(c-'0')
 		}
 	}
 	return nil
 }
 
-func (s *respScanner) endArgument(found map[string]struct{}) {
-	if s.keep {
-		arg := s.arg[:len(s.arg)-2]
+func (s *respScanner) endArgument(found *scriptSet) {
+	if s.Keep {
+		arg := s.Arg[:len(s.Arg)-2]
 		is := func(word string) bool { return len(arg) == len(word) && bytes.EqualFold(arg, []byte(word)) }
 		switch {
-		case s.index == 0 && (is("EVAL") || is("EVAL_RO")):
-			s.script = 1
-		case s.index == 0 && is("SCRIPT"):
-			s.script = 2
-		case s.index == 1 && s.script == 2 && !is("LOAD"):
-			s.script = 0
-		case s.index > 0 && s.index == s.script:
-			if _, ok := found[string(arg)]; !ok { // the lookup does not allocate
-				found[string(arg)] = struct{}{}
-			}
+		case s.Index == 0 && (is("EVAL") || is("EVAL_RO")):
+			s.Script = 1
+		case s.Index == 0 && is("SCRIPT"):
+			s.Script = 2
+		case s.Index == 1 && s.Script == 2 && !is("LOAD"):
+			s.Script = 0
+		case s.Index > 0 && s.Index == s.Script:
+			found.add(arg)
 		}
-		s.arg = s.arg[:0]
+		s.Arg = s.Arg[:0]
 	}
-	s.index++
+	s.Index++
 }

@@ -3,12 +3,12 @@ package interpose
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"math"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"sync"
 	"time"
@@ -25,8 +25,7 @@ var (
 	ErrExited = errors.New("the server exited")
 
 	// ErrBusy means that the server did not give its state: it is paused, asleep, running a script
-	// or out of connections, or it refused. The server keeps running, and all copies return this
-	// error.
+	// or it refused. All copies return this error.
 	ErrBusy = errors.New("the server cannot give its state now")
 )
 
@@ -44,14 +43,22 @@ const (
 // all copies.
 type Config struct {
 	Program *Program
-	Dir     string    // the server's working directory; Start creates or empties it
-	Seed    [32]byte  // of all randomness; clients must not learn it
-	Time    int64     // the time at the start, in Unix nanoseconds
-	State   io.Reader // what Save wrote, or nil to start empty
+	Dir     string   // the server's working directory; Start creates or empties it
+	Seed    [32]byte // of all randomness; clients must not learn it
+	Time    int64    // the time at the start, in Unix nanoseconds
+
+	// State is a directory that Save, Checkpoint or Program.Convert has filled, or "" to start empty.
+	// Seed and Time do not apply to a checkpoint. If Consume is set, Start moves files out of the
+	// directory, which must be on the filesystem of Dir, instead of copying them.
+	State   string
+	Consume bool
 
 	// Output is called for the output of every connection, on the goroutine that called Run, Digest
 	// or Save. The sequence of calls is the same at all copies, apart from Output.Step.
 	Output func(Output)
+	// Waiting, unless it is nil, is told when the server begins and ends to wait for work that is
+	// known to take long: a child process, such as that of BGSAVE, or the copying of its files.
+	Waiting func(bool)
 
 	Log     io.Writer     // receives the server's standard output and error; may be nil
 	Timeout time.Duration // the real time that a step may take; 0 means 30 s
@@ -74,7 +81,8 @@ type Server struct {
 	adapter adapter // nil if the profile cannot reach the state
 
 	reported  bool // the library has reported in
-	serving   bool // the server has awaited a connection
+	serving   bool // the server awaits connections
+	forked    int  // the last answer to Server.fork
 	nextTimer int64
 	timeout   time.Duration
 	deadline  time.Time // of the pipes
@@ -83,77 +91,102 @@ type Server struct {
 
 	talk         *conversation // the current one, or nil
 	lastInternal uint64
+	processor    []string // the features of the processor on which the server began
 }
 
 // Start starts a server. It returns when the server has loaded cfg.State and awaits connections.
 // ctx applies to the start only.
 func Start(ctx context.Context, cfg Config) (*Server, error) {
-	var state *stateReader
-	if cfg.State != nil {
-		if !cfg.Program.CanSave() {
-			return nil, cfg.Program.errStateless()
-		}
-		state = newStateReader(cfg.State)
-	}
-	var err error
-	if cfg.Dir, err = makeDir(cfg.Dir, cfg.Program.strict); err != nil {
-		return nil, err
-	}
-	argv, adapter, err := cfg.Program.profile.command(&cfg, state)
-	if err != nil {
-		return nil, err
-	}
-	proc, err := startProcess(&cfg, argv)
-	if err != nil {
-		return nil, err
+	if cfg.State != "" && !cfg.Program.CanSave() {
+		return nil, cfg.Program.errStateless()
 	}
 	cfg.Timeout = cmp.Or(cfg.Timeout, defaultTimeout)
-	s := &Server{cfg: cfg, proc: proc, adapter: adapter, timeout: cfg.Timeout, lastInternal: internalConn}
+	s := &Server{cfg: cfg, timeout: cfg.Timeout, lastInternal: internalConn}
 	s.decoder = newDecoder(timedReader{s})
+	launch, boot := s.launch, s.boot
+	if IsCheckpoint(cfg.State) {
+		launch, boot = s.launchLoader, s.awaitHello
+	}
+	if err := fillDir(&cfg); err != nil {
+		return nil, err
+	}
+	if err := launch(); err != nil {
+		return nil, err
+	}
 
-	release := context.AfterFunc(ctx, proc.stop)
-	err = s.boot(state)
+	release := context.AfterFunc(ctx, s.proc.stop)
+	err := boot()
 	if !release() {
 		err = context.Cause(ctx)
 	}
 	if err != nil {
-		proc.stop()
+		s.proc.stop()
 		return nil, fmt.Errorf("start %s: %w", filepath.Base(cfg.Program.path), err)
 	}
 	return s, nil
 }
 
+// launch starts the server's executable.
+func (s *Server) launch() error {
+	p := s.cfg.Program
+	argv, adapter, err := p.profile.command(&s.cfg)
+	if err != nil {
+		return err
+	}
+	code, _ := compiled() // Inspect has seen the error
+	library, err := memoryFile("dfs-shim", code.library)
+	if err != nil {
+		return err
+	}
+	cmd := &exec.Cmd{Path: p.executable(), Args: argv, Env: append(p.environment(), "LD_PRELOAD="+p.preload())}
+	s.adapter, s.processor = adapter, Processor()
+	s.proc, err = startProcess(&s.cfg, cmd, library)
+	return err
+}
+
 // boot greets the library and fires timers until the server awaits connections.
-func (s *Server) boot(state *stateReader) error {
-	if state != nil {
+func (s *Server) boot() error {
+	if s.cfg.State != "" {
 		defer s.bePatient()()
 	}
-	err := s.exchange(encodeHello(&s.cfg), 1)
+	err := s.exchange(encodeHello(&s.cfg), 2)
 	if !s.reported {
 		return fmt.Errorf("the preloaded library did not report in: %w", cmp.Or(err, ErrExited))
 	}
-	for tick := new(Batch); err == nil && !s.serving; tick.Reset() {
+	for err == nil && !s.serving {
 		if s.nextTimer-s.cfg.Time > int64(maxStartup) {
 			s.proc.stop()
 			return hint.Add(fmt.Errorf("the server does not accept TCP connections%s", s.proc.log.quote()),
 				"configure it to listen on any TCP port, as one process in the foreground")
 		}
-		tick.Step(s.nextTimer)
-		err = s.run(tick)
+		err = s.tick(s.nextTimer)
 	}
 	if err != nil || s.adapter == nil {
 		return err
 	}
-	return s.adapter.load(s, state)
+	return s.adapter.load(s)
+}
+
+// tick takes a step without events.
+func (s *Server) tick(time int64) error {
+	var b Batch
+	b.Step(time, internalCalls)
+	return s.run(&b)
 }
 
 // Run executes the steps of b in one exchange with the server. After an error, which wraps ErrStuck
 // or ErrExited, the server has ended and every call returns that error.
 func (s *Server) Run(b *Batch) error {
-	if s.adapter != nil {
-		s.adapter.observe(b)
+	if s.adapter == nil {
+		return s.run(b)
 	}
-	return s.run(b)
+	s.adapter.observe(b)
+	if s.run(b) == nil && !s.serving {
+		// Nothing could reach the server any more to undo this, or to save its state.
+		s.proc.stop()
+		s.err = fmt.Errorf("%w: it has stopped accepting connections%s", ErrExited, s.proc.log.quote())
+	}
+	return s.err
 }
 
 func (s *Server) run(b *Batch) error {
@@ -163,9 +196,11 @@ func (s *Server) run(b *Batch) error {
 	return s.exchange(b.encode(), b.steps)
 }
 
-// exchange sends records and delivers the output of so many steps.
+// exchange sends records and delivers the output of so many steps. The library's greeting and its
+// answer to a request count as steps too.
 func (s *Server) exchange(records []byte, steps int) error {
 	s.extendDeadline()
+	timeout := s.timeout
 	_, err := direct(s.proc.input).Write(records)
 	for step := 0; err == nil && step < steps; {
 		var h header
@@ -176,6 +211,16 @@ func (s *Server) exchange(records []byte, steps int) error {
 		switch h.kind {
 		case recordHello:
 			s.reported = true
+			step++
+		case recordForked:
+			s.forked = int(h.arg)
+			step++
+		case recordWaiting:
+			if s.timeout = timeout; h.arg != 0 {
+				s.timeout = s.patience()
+			}
+			s.extendDeadline()
+			s.setWaiting(h.arg != 0)
 		case recordStarting, recordIdle:
 			s.serving, s.nextTimer, s.stepEnded = h.kind == recordIdle, int64(h.arg), true
 			step++
@@ -185,8 +230,15 @@ func (s *Server) exchange(records []byte, steps int) error {
 	}
 	if err != nil {
 		s.err = s.explain(err)
+		s.setWaiting(false)
 	}
 	return s.err
+}
+
+func (s *Server) setWaiting(waiting bool) {
+	if s.cfg.Waiting != nil {
+		s.cfg.Waiting(waiting)
+	}
 }
 
 func (s *Server) deliver(out Output) {
@@ -195,6 +247,8 @@ func (s *Server) deliver(out Output) {
 		s.cfg.Output(out)
 	case s.talk != nil && out.Conn == s.talk.conn:
 		s.talk.receive(out)
+	case out.Conn == internalConn:
+		s.adapter.(resident).receive(out)
 	}
 }
 
@@ -230,11 +284,16 @@ func (s *Server) extendDeadline() {
 	}
 }
 
-// bePatient extends the timeout until the returned function is called. A server that a signal has stopped gets no
-// extension, because all copies wait for the one that saves its state.
+// patience returns the timeout for work on all of the state.
+func (s *Server) patience() time.Duration {
+	return min(s.cfg.Timeout, math.MaxInt64/4/stateTimeoutFactor) * stateTimeoutFactor
+}
+
+// bePatient extends the timeout until the returned function is called. A server that a signal has
+// stopped gets no extension, because all copies wait for the one that saves its state.
 func (s *Server) bePatient() (undo func()) {
 	before := s.timeout
-	s.timeout = min(s.cfg.Timeout, math.MaxInt64/4/stateTimeoutFactor) * stateTimeoutFactor
+	s.timeout = s.patience()
 	ctx, cancel := context.WithCancel(context.Background())
 	var watching sync.WaitGroup
 	watching.Go(func() {
@@ -263,34 +322,44 @@ func (r timedReader) Read(p []byte) (int, error) {
 }
 
 // NextTimer returns the time, in Unix nanoseconds, at which the server wants a step even without
-// events. It returns math.MaxInt64 if the server has no timer.
+// events. It returns math.MaxInt64 if the server has no timer, and 0 if a thread has used up its
+// time slice.
 func (s *Server) NextTimer() int64 { return s.nextTimer }
 
-// Digest returns a checksum of the server's state. It takes steps at the given time, so every copy
-// must call it at the same point of its input. An error other than ErrBusy is final, as in Run.
-func (s *Server) Digest(time int64) ([32]byte, error) {
-	if !s.cfg.Program.CanDigest() {
-		return [32]byte{}, s.cfg.Program.errStateless()
+// A PendingDigest returns a checksum of a server's state. It must be called once, and may run beside
+// the methods of the server. An error other than ErrBusy is a failure of this copy alone, such as a
+// lack of memory, and leaves the server intact.
+type PendingDigest func(context.Context) ([32]byte, error)
+
+// Digest begins to compute a checksum of the state, without keeping the server from its clients. It
+// may take steps at the given time, so every copy must call it at the same point of its input. The
+// previous PendingDigest must have returned. An error is final, as in Run.
+//
+// Only copies that took the same steps have equal digests: these cover hidden state too, such as the
+// order of hash tables.
+func (s *Server) Digest(time int64) (PendingDigest, error) {
+	if s.adapter == nil {
+		return nil, s.cfg.Program.errStateless()
 	}
-	sum := sha256.New()
-	err := s.converse(time, func(c *conversation) error { return s.adapter.digest(c, sum) })
-	return [32]byte(sum.Sum(nil)), err
+	pending := s.adapter.digest(s, time)
+	return pending, s.err
 }
 
-// Save writes the server's state to w, for Config.State (IP4). It takes steps as Digest does. If it
-// fails with an error other than ErrBusy, the copy may differ from the others and must be closed.
+// Save resets all connections, writes the server's data in the server's own formats to the directory
+// state (IP4), and ends the server. It creates or empties that directory, which must be on the
+// filesystem of Config.Dir.
 //
 // Connections and the server's hidden state, such as its hash keys, are not saved. A copy that
 // starts from the result therefore equals the others that do, but not the one that wrote it.
-func (s *Server) Save(time int64, w io.Writer) error {
+func (s *Server) Save(time int64, state string) error {
+	defer s.Close()
 	if s.adapter == nil {
 		return s.cfg.Program.errStateless()
 	}
-	state := newStateWriter(w)
-	if err := s.converse(time, func(c *conversation) error { return s.adapter.save(c, state) }); err != nil {
+	if err := cmp.Or(makeDir(state), os.Mkdir(filepath.Join(state, dataDir), 0o700)); err != nil {
 		return err
 	}
-	return state.flush()
+	return s.adapter.save(s, time, state)
 }
 
 func (p *Program) errStateless() error {
@@ -298,7 +367,7 @@ func (p *Program) errStateless() error {
 }
 
 // Pid returns the real identifier of the server's process.
-func (s *Server) Pid() int { return s.proc.cmd.Process.Pid }
+func (s *Server) Pid() int { return s.proc.handle.Pid }
 
 // Done returns a channel that is closed when the server's process has ended.
 func (s *Server) Done() <-chan struct{} { return s.proc.done }

@@ -1,81 +1,80 @@
 package interpose
 
 import (
-	"bufio"
-	"bytes"
-	"encoding/binary"
-	"errors"
+	"cmp"
 	"fmt"
 	"io"
-	"math"
+	"io/fs"
 	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
 )
 
-// A saved state is a sequence of fields, whose meaning is up to the profile. A field is a length,
-// as a varint, and so many bytes. An empty field ends a list.
+// dataDir is the subdirectory of a saved state or a checkpoint that becomes the server's private
+// directory. The other files are up to the profile, or to Checkpoint.
+const dataDir = "data"
 
-// A stateWriter writes fields. After a failure it drops them, and flush returns the error.
-type stateWriter struct{ w *bufio.Writer }
-
-func newStateWriter(w io.Writer) *stateWriter { return &stateWriter{bufio.NewWriterSize(w, 64<<10)} }
-
-func (s *stateWriter) length(n int64) {
-	s.w.Write(binary.AppendUvarint(s.w.AvailableBuffer(), uint64(n)))
+// fillDir creates the private directory, with the files of cfg.State.
+func fillDir(cfg *Config) error {
+	if err := makeDir(cfg.Dir); err != nil || cfg.State == "" {
+		return err
+	}
+	if cfg.Consume {
+		return os.NewSyscallError("rename", unix.Rename(filepath.Join(cfg.State, dataDir), cfg.Dir))
+	}
+	return copyTree(filepath.Join(cfg.State, dataDir), cfg.Dir)
 }
 
-func (s *stateWriter) field(p []byte) {
-	s.length(int64(len(p)))
-	s.w.Write(p)
+// walkTree calls visit with the relative path of everything under dir. It fails at anything but files
+// and directories, because a link would lead out of a snapshot.
+func walkTree(dir string, visit func(path string, isDir bool) error) error {
+	return fs.WalkDir(os.DirFS(dir), ".", func(path string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return fmt.Errorf("read %s: %w", dir, err)
+		case !entry.IsDir() && !entry.Type().IsRegular():
+			return fmt.Errorf("%s is neither a file nor a directory", filepath.Join(dir, path))
+		}
+		return visit(path, entry.IsDir())
+	})
 }
 
-// file writes the contents of a file as a field.
-func (s *stateWriter) file(path string) error {
+func copyTree(from, to string) error {
+	return walkTree(from, func(path string, isDir bool) error {
+		source, target := filepath.Join(from, path), filepath.Join(to, path)
+		switch {
+		case isDir:
+			return os.MkdirAll(target, 0o700)
+		case path == redisDump && os.Link(source, target) == nil: // Redis replaces this file, and never changes it
+			return nil
+		}
+		return copyFile(source, target)
+	})
+}
+
+// copyFile creates a copy of a file. On XFS and Btrfs, the two share their blocks.
+func copyFile(from, to string) error {
+	source, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	target, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(target, source)
+	return cmp.Or(err, target.Close())
+}
+
+// readHead returns the first bytes of a file, or nothing if it cannot be read.
+func readHead(path string) []byte {
 	f, err := os.Open(path)
 	if err != nil {
-		return err
+		return nil
 	}
 	defer f.Close()
-	info, err := f.Stat()
-	if err != nil {
-		return err
-	}
-	s.length(info.Size())
-	_, err = io.CopyN(s.w, f, info.Size())
-	return err
-}
-
-func (s *stateWriter) flush() error { return s.w.Flush() }
-
-type stateReader struct{ r *bufio.Reader }
-
-func newStateReader(r io.Reader) *stateReader { return &stateReader{bufio.NewReaderSize(r, 64<<10)} }
-
-// copy copies the next field to w.
-func (s *stateReader) copy(w io.Writer) error {
-	n, err := binary.ReadUvarint(s.r)
-	if err == nil {
-		_, err = io.CopyN(w, s.r, int64(min(n, math.MaxInt64)))
-	}
-	if errors.Is(err, io.EOF) {
-		err = io.ErrUnexpectedEOF
-	}
-	if err != nil {
-		return fmt.Errorf("load the saved state: %w", err)
-	}
-	return nil
-}
-
-// field reads the next field into b, replacing its contents.
-func (s *stateReader) field(b *bytes.Buffer) error {
-	b.Reset()
-	return s.copy(b)
-}
-
-// file creates a file from the next field.
-func (s *stateReader) file(path string) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
-	}
-	return errors.Join(s.copy(f), f.Close())
+	head, _ := io.ReadAll(io.LimitReader(f, 1024))
+	return head
 }

@@ -31,17 +31,57 @@ type round struct {
 	waiting []streams.MemberID // the members that were ready at the Check, and have not reported
 	reports []Message
 	decided bool
-	own     Sum
+}
+
+// A judgment compares this copy with the others, at the last Check that can show a divergence. Its
+// own result and the verdict arrive in either order, because digests are computed in the background.
+type judgment struct {
+	version      uint64
+	own, verdict *Sum
+
+	passed uint64 // the version of the last such Check at which this copy was not found to differ
 }
 
 // WantsDigest reports whether the last Check asks for the server's digest.
 func (c *Core) WantsDigest() bool { return c.round.digest }
 
-// Record takes the server's digest for the last Check, or zero if it has none. It returns the
-// report, which the caller should send if it is ready.
-func (c *Core) Record(state [32]byte) Message {
-	c.round.own, c.sums = Sum{State: state, Output: c.sums.crc}, sums{}
-	return Message{Kind: Report, Ref: c.round.version, Sum: c.round.own}
+// WantsCheckpoint reports whether this copy is to take a checkpoint at the Check that was just
+// applied, after it has begun the digest. It may store that once Passed says so.
+func (c *Core) WantsCheckpoint() bool {
+	return c.usage.attempted == c.at.Time && c.header.Saver == c.self
+}
+
+// Passed reports whether this copy has agreed with the others at the Check of a version or a later
+// one, or if none of them has answered in time (OR7).
+func (c *Core) Passed(version uint64) bool { return c.own.passed >= version }
+
+// NewReport returns this copy's report for the Check that was just applied. The caller adds the
+// digest, calls Record, and sends the report if it is ready. If the digest fails at this copy alone,
+// it does neither.
+func (c *Core) NewReport() Message {
+	m := Message{Kind: Report, Ref: c.round.version, Sum: Sum{Output: c.sums.crc}}
+	c.sums = sums{}
+	return m
+}
+
+// Record takes this copy's report. It returns Diverged if the others have decided otherwise.
+func (c *Core) Record(report *Message) Effect {
+	if sum := report.Sum; report.Ref == c.own.version {
+		c.own.own = &sum
+		return c.judge()
+	}
+	return None
+}
+
+func (c *Core) judge() Effect {
+	switch j := &c.own; {
+	case j.own == nil || j.verdict == nil:
+	case !c.agree(*j.own, *j.verdict):
+		return Diverged
+	default:
+		j.passed = j.version
+	}
+	return None
 }
 
 // OutputDiffers reports whether copies have reported different output since the last digest. That
@@ -49,12 +89,23 @@ func (c *Core) Record(state [32]byte) Message {
 func (c *Core) OutputDiffers() bool { return c.usage.suspect }
 
 func (c *Core) check(m *Message) Effect {
-	if r := &c.round; !r.decided && len(r.reports) > 0 && c.votes(r.reports[0].Sum) < len(r.reports) {
+	r := &c.round
+	if !r.decided && len(r.reports) > 0 && c.votes(r.reports[0].Sum) < len(r.reports) {
 		r.waiting = nil // the members that could settle the conflict are too slow
 		return c.tally()
 	}
-	c.round = round{version: c.at.Version, digest: m.Digest && c.cfg.Digests, waiting: slices.Clone(c.header.Ready)}
-	c.usage.check(c.at.Time, c.round.digest, m.Cost)
+	if j := &c.own; !r.decided && j.version == r.version && j.own != nil && c.votes(*j.own) == len(r.reports) {
+		j.passed = j.version // or copies that are stopped would keep the log from being trimmed
+	}
+	*r = round{version: c.at.Version, digest: (m.Digest || m.Checkpoint) && c.cfg.Saves, waiting: slices.Clone(c.header.Ready)}
+	if r.digest || !c.cfg.Saves {
+		c.own = judgment{version: r.version, passed: c.own.passed}
+	}
+	c.usage.check(c.at.Time, r.digest)
+	if m.Checkpoint && c.cfg.Saves {
+		c.header.Saver = m.From
+		c.usage.attempt(c.at.Time)
+	}
 	return Checked
 }
 
@@ -65,13 +116,14 @@ func (c *Core) report(m *Message) Effect {
 		return None
 	}
 	r.waiting, r.reports = slices.Delete(r.waiting, i, i+1), append(r.reports, *m)
+	c.usage.checked = c.at.Time
 	c.usage.suspect = c.usage.suspect || m.Sum.Output != r.reports[0].Sum.Output
 	return c.tally()
 }
 
 // agree compares the state if the server has a digest, and otherwise the output.
 func (c *Core) agree(a, b Sum) bool {
-	if c.cfg.Digests {
+	if c.cfg.Saves {
 		return a.State == b.State
 	}
 	return a.Output == b.Output
@@ -101,16 +153,16 @@ func (c *Core) tally() Effect {
 	if len(r.waiting) > 0 {
 		return None
 	}
-	if i := slices.IndexFunc(r.reports, func(m Message) bool { return c.isReady(m.From) }); i >= 0 && c.cfg.Saves {
-		return c.pause(r.reports[i].From)
-	}
-	return c.decide(r.reports[0].Sum)
+	// No replay may lead to the state that is kept, so that needs a checkpoint.
+	kept := r.reports[max(0, slices.IndexFunc(r.reports, func(m Message) bool { return c.isReady(m.From) }))]
+	c.header.Conflict, c.usage.requested = Conflict{c.at.Time, kept.From.Node}, true
+	return c.decide(kept.Sum)
 }
 
 func (c *Core) decide(verdict Sum) Effect {
-	c.round.decided = true
-	if c.agree(c.round.own, verdict) {
+	if c.round.decided = true; c.round.version != c.own.version {
 		return None
 	}
-	return Diverged
+	c.own.verdict = &verdict
+	return c.judge()
 }

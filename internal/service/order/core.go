@@ -11,17 +11,23 @@ import (
 
 // Steps collects the input of a server. Times are in Unix nanoseconds.
 type Steps interface {
-	Step(time int64) // begins a step, which has the events that follow
-	Open(conn uint64)
+	Step(time int64, calls int) // begins a step, which has the events that follow
+	Open(conn, credit uint64)
 	Data(conn uint64, p []byte)
+	Credit(conn, credit uint64)
 	Close(conn uint64)
+	Reset(conn uint64)
 }
+
+// The time slice of a step is the number of calls that each thread of the server may make in it. The
+// default is enough for a query of about a thousand rows, and short even if each call is slow. A Tick
+// can allow more, because its sender has seen how long the calls take.
+const defaultCalls, MaxCalls = 1 << 15, 1 << 20
 
 // Config is equal at all copies.
 type Config struct {
-	Digests bool            // the server has a digest of its state
-	Saves   bool            // the server can save and restore its state
-	Skip    []hlc.Timestamp // entries that are not executed, because they kill the server
+	Saves bool            // the server has a digest of its state, and can save and restore that
+	Skip  []hlc.Timestamp // entries that are not executed, because they kill the server
 }
 
 // An Effect is what the caller of Apply must do before it applies the next entry.
@@ -30,8 +36,9 @@ type Effect byte
 // The effects.
 const (
 	None     Effect = iota
-	Checked         // run the steps, take the digest if WantsDigest, and call Record
+	Checked         // run the steps, begin the digest if WantsDigest, and call NewReport
 	Diverged        // this copy differs from the others (OR4)
+	Replaced        // the log up to LastCheckpoint can be trimmed
 	Paused          // run the steps, and close the clients up to LastOpened; the Saver stores a snapshot
 	Resumed         // start a server from the snapshot at PausedAt with Seed, before running the steps
 	Aborted         // continue with the old server, and ignore any snapshot at PausedAt
@@ -48,35 +55,36 @@ type Core struct {
 	self  streams.MemberID
 	at    streams.Position // of the last entry
 
-	header   Header
-	paused   bool
-	pausedAt streams.Position // where the last pause began
-	phase    streams.Position // where the last pause began or ended
-	held     []Message        // input that arrived in the pause
-	seed     [32]byte
-
-	// The server knows a connection by its owner's slot, followed by the owner's number for it.
-	slots    map[streams.MemberID]uint64
-	lastSlot uint64
-	open     map[uint64]bool
-	stepped  hlc.Timestamp // the time of the last step
+	header     Header
+	pausedAt   streams.Position // where the last pause began
+	held       []Message        // input that arrived in the pause
+	seed       [32]byte
+	checkpoint streams.Position // of the last one that was stored
 
 	ownSlot    uint64
 	lastOpened uint64
 	ownInputs  uint64
 
 	round round
+	own   judgment
 	sums  sums
 	usage usage
 }
 
-// New returns a core in the pause that began at a position. The beginning of a stream is a pause
-// with the zero Header.
+// New returns a core at the position of a snapshot. The beginning of a stream is a pause with the
+// zero Header.
 func New(cfg Config, steps Steps, at streams.Position, h Header) *Core {
-	return &Core{
-		cfg: cfg, steps: steps, at: at, header: h, paused: true, pausedAt: at, phase: at,
-		slots: map[streams.MemberID]uint64{}, open: map[uint64]bool{}, usage: usage{heard: at.Time},
+	c := &Core{cfg: cfg, steps: steps, at: at, header: h, usage: usage{heard: at.Time}}
+	if h.Running {
+		c.round = round{version: at.Version, digest: true, waiting: slices.Clone(h.Ready)}
+		c.usage = usage{dirty: true, active: at.Time, checked: at.Time, digested: at.Time, attempted: at.Time}
+	} else {
+		c.pausedAt, c.header.phase = at, at
 	}
+	if h.open == nil {
+		c.header.slots, c.header.open = map[streams.MemberID]uint64{}, map[uint64]bool{}
+	}
+	return c
 }
 
 // SetSelf names this copy, which must not be ready under that name yet.
@@ -89,10 +97,13 @@ func (c *Core) Position() streams.Position { return c.at }
 func (c *Core) Header() *Header { return &c.header }
 
 // Paused reports whether the service is between two epochs.
-func (c *Core) Paused() bool { return c.paused }
+func (c *Core) Paused() bool { return !c.header.Running }
 
 // PausedAt returns the position at which the last pause began.
 func (c *Core) PausedAt() streams.Position { return c.pausedAt }
+
+// LastCheckpoint returns the position of the last checkpoint that a copy has announced.
+func (c *Core) LastCheckpoint() streams.Position { return c.checkpoint }
 
 // Seed returns the seed of the epoch.
 func (c *Core) Seed() [32]byte { return c.seed }
@@ -113,33 +124,35 @@ func (c *Core) Apply(e *streams.Entry) Effect {
 	if e.IsView() {
 		return c.view(e.Members.Ready())
 	}
-	for _, b := range e.Messages() {
-		if m, err := Decode(b); err == nil && e.Version == e.Prev.Version+1 {
-			return c.message(&m)
-		}
-		break
+	if m, ok := DecodeEntry(e); ok {
+		return c.message(&m)
 	}
 	return None // OR5
 }
 
 func (c *Core) message(m *Message) Effect {
 	switch {
+	case m.Kind == Request && m.Restart:
+		c.usage.restart, c.header.Conflict = true, Conflict{}
 	case m.Kind == Request:
 		c.usage.requested = true
 	case !c.isReady(m.From): // OR2
-	case c.paused:
+	case c.Paused():
 		return c.messageInPause(m)
 	case c.skips():
 		c.skip(m)
 	case m.Kind == Input:
 		c.input(m)
 	case m.Kind == Tick:
-		c.step()
+		c.stepFor(max(m.Calls, defaultCalls))
+	case m.Kind == Stored && m.At.Time > max(c.checkpoint.Time, c.pausedAt.Time) && m.At.Time < c.at.Time:
+		c.checkpoint, c.usage.snapshot, c.usage.attempts = m.At, m.Size, 0
+		return Replaced
 	case m.Kind == Check && m.Ref == c.round.version:
 		return c.check(m)
 	case m.Kind == Report && m.Ref == c.round.version:
 		return c.report(m)
-	case m.Kind == Mark && m.Ref == c.phase.Version && c.cfg.Saves && !(m.Idle && len(c.open) > 0):
+	case m.Kind == Mark && m.Ref == c.header.phase.Version && c.cfg.Saves:
 		return c.pause(m.From)
 	}
 	return None
@@ -152,7 +165,7 @@ func (c *Core) messageInPause(m *Message) Effect {
 		c.held = append(c.held, *m)
 	case m.Kind == Tick && saver:
 		c.usage.heard = c.at.Time
-	case m.Ref != c.phase.Version:
+	case m.Ref != c.header.phase.Version:
 	case m.Kind == Resume && (first || saver):
 		return c.resume(m)
 	case m.Kind == Abort && !first:
@@ -166,16 +179,16 @@ func (c *Core) isReady(m streams.MemberID) bool { return slices.Contains(c.heade
 func (c *Core) view(ready []streams.MemberID) Effect {
 	c.header.Ready = ready
 	lost := map[uint64]bool{}
-	for member, slot := range c.slots { // in any order
+	for member, slot := range c.header.slots { // in any order
 		if !c.isReady(member) {
 			lost[slot] = true
-			delete(c.slots, member)
+			delete(c.header.slots, member)
 		}
 	}
 	c.closeAll(func(conn uint64) bool { return lost[conn>>connBits] })
 	c.held = slices.DeleteFunc(c.held, func(m Message) bool { return !c.isReady(m.From) })
 	switch {
-	case !c.paused:
+	case !c.Paused():
 		return c.tally()
 	case c.header.Epoch > 0 && !c.isReady(c.header.Saver):
 		return c.abort()
@@ -183,20 +196,22 @@ func (c *Core) view(ready []streams.MemberID) Effect {
 	return None
 }
 
-func (c *Core) step() {
-	c.steps.Step(int64(c.at.Time))
-	c.stepped = c.at.Time
+func (c *Core) step() { c.stepFor(defaultCalls) }
+
+func (c *Core) stepFor(calls int) {
+	c.steps.Step(int64(c.at.Time), calls)
+	c.header.stepped = c.at.Time
 }
 
 // closeAll closes the connections that match in one step, if there are any.
 func (c *Core) closeAll(match func(conn uint64) bool) {
-	conns := slices.DeleteFunc(slices.Sorted(maps.Keys(c.open)), func(conn uint64) bool { return !match(conn) })
+	conns := slices.DeleteFunc(slices.Sorted(maps.Keys(c.header.open)), func(conn uint64) bool { return !match(conn) })
 	if len(conns) > 0 {
 		c.step()
 	}
 	for _, conn := range conns {
-		c.steps.Close(conn)
-		delete(c.open, conn)
+		c.steps.Reset(conn)
+		delete(c.header.open, conn)
 	}
 }
 
@@ -206,7 +221,7 @@ func (c *Core) input(m *Message) {
 		c.ownSlot = slot
 		c.ownInputs++
 	}
-	if c.at.Time-c.stepped > timerGap {
+	if c.at.Time-c.header.stepped > timerGap {
 		c.step()
 	}
 	c.step()
@@ -215,29 +230,33 @@ func (c *Core) input(m *Message) {
 	}
 	for e := range Events(m.Events) {
 		switch conn := slot<<connBits | e.Conn; {
-		case e.Action == Open && !c.open[conn]:
-			c.open[conn] = true
-			c.steps.Open(conn)
+		case e.Action == Open && !c.header.open[conn]:
+			c.header.open[conn] = true
+			c.steps.Open(conn, e.Bytes)
 			if own {
 				c.lastOpened = e.Conn
 			}
-		case !c.open[conn]: // a Mark has closed it
+		case !c.header.open[conn]: // a Mark has closed it
 		case e.Action == Data:
 			c.steps.Data(conn, e.Data)
+		case e.Action == Credit:
+			c.steps.Credit(conn, e.Bytes)
 		case e.Action == Close:
-			delete(c.open, conn)
 			c.steps.Close(conn)
+		case e.Action == Reset:
+			delete(c.header.open, conn)
+			c.steps.Reset(conn)
 		}
 	}
 }
 
 // slot returns the slot of a member, which it keeps for as long as it is ready in this epoch.
 func (c *Core) slot(m streams.MemberID) uint64 {
-	if c.slots[m] == 0 {
-		c.lastSlot++
-		c.slots[m] = c.lastSlot
+	if c.header.slots[m] == 0 {
+		c.header.lastSlot++
+		c.header.slots[m] = c.header.lastSlot
 	}
-	return c.slots[m]
+	return c.header.slots[m]
 }
 
 func (c *Core) skips() bool { return slices.Contains(c.cfg.Skip, c.at.Time) }
@@ -265,30 +284,29 @@ func (c *Core) Output(conn uint64, data []byte) uint64 {
 
 func (c *Core) pause(saver streams.MemberID) Effect {
 	c.closeAll(func(uint64) bool { return true })
-	c.header.Saver, c.paused, c.pausedAt, c.phase = saver, true, c.at, c.at
-	c.round, c.usage.heard = round{version: c.at.Version}, c.at.Time
+	c.header.Saver, c.header.Running, c.pausedAt, c.header.phase = saver, false, c.at, c.at
+	c.round, c.usage.heard, c.usage.restart = round{version: c.at.Version}, c.at.Time, false
 	return Paused
 }
 
 // resume resets all that a core which began in this pause does not know (OR1).
 func (c *Core) resume(m *Message) Effect {
 	c.header.Epoch++
-	clear(c.slots)
-	c.seed, c.lastSlot, c.ownSlot, c.stepped = m.Seed, 0, 0, c.at.Time
-	c.round, c.sums = round{version: c.at.Version}, sums{}
+	clear(c.header.slots)
+	c.seed, c.header.lastSlot, c.ownSlot, c.header.stepped = m.Seed, 0, 0, c.at.Time
+	c.round, c.own, c.sums = round{version: c.at.Version}, judgment{}, sums{}
 	c.usage = usage{snapshot: m.Size, active: c.at.Time, checked: c.at.Time, digested: c.at.Time}
 	c.endPause()
 	return Resumed
 }
 
 func (c *Core) abort() Effect {
-	c.usage.aborts++
 	c.endPause()
 	return Aborted
 }
 
 func (c *Core) endPause() {
-	c.paused, c.phase = false, c.at
+	c.header.Running, c.header.phase = true, c.at
 	for i := range c.held { // OR3
 		if c.skips() {
 			c.skip(&c.held[i])

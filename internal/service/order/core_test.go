@@ -1,6 +1,7 @@
 package order
 
 import (
+	"bytes"
 	"fmt"
 	"math"
 	"slices"
@@ -9,20 +10,23 @@ import (
 	"time"
 
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
 	"dfs/tests/testenv"
 )
 
 var (
 	a, b, c = streams.MemberID{Node: 1}, streams.MemberID{Node: 2}, streams.MemberID{Node: 3}
-	redis   = Config{Digests: true, Saves: true}
+	redis   = Config{Saves: true}
 )
 
 // A trace records steps as text.
 type trace []string
 
-func (t *trace) Step(time int64)            { *t = append(*t, fmt.Sprint("step ", time)) }
-func (t *trace) Open(conn uint64)           { *t = append(*t, "open "+name(conn)) }
+func (t *trace) Step(time int64, calls int) { *t = append(*t, fmt.Sprint("step ", time, calls)) }
+func (t *trace) Credit(conn, n uint64)      { *t = append(*t, fmt.Sprint("credit ", name(conn), " ", n)) }
+func (t *trace) Reset(conn uint64)          { *t = append(*t, "reset "+name(conn)) }
+func (t *trace) Open(conn, _ uint64)        { *t = append(*t, "open "+name(conn)) }
 func (t *trace) Data(conn uint64, p []byte) { *t = append(*t, name(conn)+" "+string(p)) }
 func (t *trace) Close(conn uint64)          { *t = append(*t, "close "+name(conn)) }
 
@@ -78,7 +82,7 @@ func (s *script) say(from streams.MemberID, conn uint64, open bool, data string)
 	if open {
 		events = AppendEvent(events, Event{Action: Open, Conn: conn})
 	}
-	s.want(None, Message{Kind: Input, From: from, Events: AppendEvent(events, Event{Data, conn, []byte(data)})})
+	s.want(None, Message{Kind: Input, From: from, Events: AppendEvent(events, Event{Action: Data, Conn: conn, Data: []byte(data)})})
 }
 
 // expect checks the events since the last call.
@@ -108,7 +112,7 @@ func TestViewClosesConnections(t *testing.T) {
 	}
 	s.setView(a, c)
 	s.say(b, 3, true, "late")
-	s.expect("close 1.1, close 1.2")
+	s.expect("reset 1.1, reset 1.2")
 	s.setView(a, c, b)
 	s.say(b, 1, false, "stale")
 	s.say(b, 4, true, "new")
@@ -124,15 +128,13 @@ func TestPause(t *testing.T) {
 	} {
 		s := begin(t, redis)
 		s.say(a, 1, true, "x")
-		first, second, idle := s.mark(b), s.mark(c), s.mark(c)
-		idle.Idle = true
-		s.want(None, idle)
+		first, second := s.mark(b), s.mark(c)
 		s.want(Paused, first)
 		ref := s.PausedAt().Version
 		s.want(None, second)
 		s.say(a, 1, false, "closed")
 		s.say(a, 2, true, "held")
-		s.expect("open 1.1, 1.1 x, close 1.1")
+		s.expect("open 1.1, 1.1 x, reset 1.1")
 		s.want(None, Message{Kind: Resume, From: c, Ref: ref})
 		if s.LastOpened() != 1 || s.OwnInputs() != 1 || !end(s, ref) || s.OwnInputs() != 3 {
 			t.Fatalf("%s: the pause has not ended as it should", ending)
@@ -151,49 +153,70 @@ func TestSkip(t *testing.T) {
 	s.say(a, 1, false, "poison")
 	s.say(a, 1, false, "rest")
 	s.say(a, 2, false, "z")
-	s.expect("open 1.1, 1.1 x, open 1.2, 1.2 y, close 1.1, 1.2 z")
+	s.expect("open 1.1, 1.1 x, open 1.2, 1.2 y, reset 1.1, 1.2 z")
 }
 
-// OR4
+// OR4, OR7. This copy's own digest is complete before the others' reports, or after them.
 func TestVotes(t *testing.T) {
 	for _, test := range []struct {
-		name  string
-		cfg   Config
-		votes string // of a, b and c; '-' is silent and '!' leaves
-		want  Effect
+		name     string
+		cfg      Config
+		votes    string // of a, b and c; '-' is silent and '!' leaves
+		diverged bool
+		kept     ids.NodeID // in a conflict
 	}{
-		{"unanimous", redis, "xxx", None},
-		{"in the majority", redis, "xyx", None},
-		{"in the minority", redis, "xyy", Diverged},
-		{"too slow to vote", redis, "-yy", Diverged},
-		{"one vote of three", redis, "-y-", None},
-		{"no majority", redis, "xyz", Paused},
-		{"the third leaves", redis, "xy!", Paused},
-		{"the third is stuck", redis, "xy-", Paused},
-		{"first without snapshots", Config{}, "xyz", None},
-		{"later without snapshots", Config{}, "-yz", Diverged},
+		{"unanimous", redis, "xxx", false, 0},
+		{"in the majority", redis, "xyx", false, 0},
+		{"in the minority", redis, "xyy", true, 0},
+		{"too slow to vote", redis, "-yy", true, 0},
+		{"the others are silent", redis, "x--", false, 0},
+		{"no majority", redis, "xyz", false, 1},
+		{"the third leaves", redis, "xy!", false, 1},
+		{"the third is stuck", redis, "xy-", false, 1},
+		{"later without a majority", redis, "-yz", true, 2},
+		{"first without snapshots", Config{}, "xyz", false, 1},
+		{"later without snapshots", Config{}, "-yz", true, 2},
 	} {
-		s := begin(t, test.cfg)
-		s.want(Checked, Message{Kind: Check, From: c, Ref: s.round.version, Digest: true})
-		s.Output(1, []byte("x"))
-		own := s.Record([32]byte{'x'})
-		var effects []Effect
-		for i, from := range []streams.MemberID{a, b, c} {
-			report := own
-			report.From, report.Sum.State[0] = from, test.votes[i]
-			report.Sum.Output += uint32(test.votes[i] - 'x')
-			switch test.votes[i] {
-			case '!':
-				effects = append(effects, s.setView(a, b))
-			case '-':
-			default:
-				effects = append(effects, s.send(report), s.send(report))
+		for _, late := range []bool{false, test.votes[0] == '-'} {
+			s := begin(t, test.cfg)
+			s.want(Checked, Message{Kind: Check, From: c, Ref: s.round.version, Digest: true})
+			s.Output(1, []byte("x"))
+			own := s.NewReport()
+			own.Sum.State[0] = 'x'
+			var effects []Effect
+			if !late {
+				effects = append(effects, s.Record(&own))
 			}
-		}
-		effects = append(effects, s.send(Message{Kind: Check, From: b, Ref: own.Ref}), test.want)
-		effects = slices.DeleteFunc(effects, func(e Effect) bool { return e == None || e == Checked })
-		if test.want == None && len(effects) > 0 || test.want != None && !slices.Equal(effects, []Effect{test.want, test.want}) {
-			t.Errorf("%s: effects %v, want %d once", test.name, effects, test.want)
+			if s.Passed(own.Ref) {
+				t.Errorf("%s: passed before any report", test.name)
+			}
+			for i, from := range []streams.MemberID{a, b, c} {
+				report := own
+				report.From, report.Sum.State[0] = from, test.votes[i]
+				report.Sum.Output += uint32(test.votes[i] - 'x')
+				switch test.votes[i] {
+				case '!':
+					effects = append(effects, s.setView(a, b))
+				case '-':
+				default:
+					effects = append(effects, s.send(report), s.send(report))
+				}
+			}
+			effects = append(effects, s.send(Message{Kind: Check, From: b, Ref: own.Ref}))
+			if late {
+				effects = append(effects, s.Record(&own))
+			}
+			effects = slices.DeleteFunc(effects, func(e Effect) bool { return e != Diverged })
+			if len(effects) > 1 || len(effects) == 1 != test.diverged || s.Passed(own.Ref) == test.diverged {
+				t.Errorf("%s: diverged %d times, passed: %v", test.name, len(effects), s.Passed(own.Ref))
+			}
+			if got := s.Header().Conflict; got.Kept != test.kept || (got.Time != 0) != (test.kept != 0) {
+				t.Errorf("%s: the conflict is %+v", test.name, got)
+			}
+			next, _ := s.Next(&Local{LogLimit: 1 << 30, CheckInterval: time.Hour, Timer: math.MaxInt64})
+			if next.Checkpoint != (test.kept != 0 && test.cfg.Saves) {
+				t.Errorf("%s: the core proposes %+v", test.name, next)
+			}
 		}
 	}
 }
@@ -201,7 +224,7 @@ func TestVotes(t *testing.T) {
 func TestOutputAloneIsNoDivergence(t *testing.T) {
 	s := begin(t, redis)
 	s.want(Checked, Message{Kind: Check, From: a, Ref: s.round.version})
-	report := s.Record([32]byte{})
+	report := s.NewReport()
 	for i, from := range []streams.MemberID{a, b, c} {
 		report.From, report.Sum.Output = from, uint32(min(i, 1))
 		s.want(None, report)
@@ -216,12 +239,12 @@ func (s *script) run(l *Local, d time.Duration, busy func()) map[string]int {
 	counts := map[string]int{}
 	for end := s.at.Time + hlc.Timestamp(d); s.at.Time < end; s.steps, s.log = nil, nil {
 		busy()
-		l.Timer = int64(s.stepped) + int64(100*time.Millisecond)
+		l.Timer = int64(s.header.stepped) + int64(100*time.Millisecond)
 		m, delay := s.Next(l)
 		m.From, s.gap = a, delay+time.Microsecond
 		counts[fmt.Sprint(m.Kind, m.Digest)]++
 		if s.send(m) == Checked && s.WantsDigest() {
-			l.Work = 0
+			l.Work, s.round.waiting = 0, nil
 		}
 	}
 	return counts
@@ -239,7 +262,7 @@ func TestIdleServiceIsQuiet(t *testing.T) {
 	if n := s.run(l, time.Hour, func() {}); n[tick] < 3500 || n[tick] > 3800 || n[digest] != 1 || len(n) != 2 {
 		t.Errorf("an hour with an idle client: %v", n)
 	}
-	s.want(None, Message{Kind: Input, From: a, Events: AppendEvent(nil, Event{Action: Close, Conn: 1})})
+	s.want(None, Message{Kind: Input, From: a, Events: AppendEvent(nil, Event{Action: Reset, Conn: 1})})
 	if n := s.run(l, time.Hour, func() {}); n[tick] < 60 || n[tick] > 100 {
 		t.Errorf("an hour without clients: %v", n)
 	}
@@ -261,50 +284,77 @@ func TestDigestsAreRationed(t *testing.T) {
 	}
 }
 
-func TestMarksAreRare(t *testing.T) {
+// OR2: a log of any size leads to checkpoints, and only an operator to a Mark.
+func TestCheckpointsAreRare(t *testing.T) {
 	s := begin(t, redis)
 	l := &Local{LogLimit: 64 << 10, CheckInterval: time.Hour, Timer: math.MaxInt64}
-	untilMark := func() (kib int, delay time.Duration) {
-		for ; ; kib++ {
-			if m, delay := s.Next(l); m.Kind == Mark && !m.Idle {
-				return kib, delay
+	expectAfter := func(want int) {
+		t.Helper()
+		for kib := 0; ; kib++ {
+			if m, _ := s.Next(l); m.Kind == Mark || kib > want+want/50 || m.Checkpoint && kib < want-1 {
+				t.Fatalf("after %d KiB the core proposes %+v, want a checkpoint after %d", kib, m, want)
+			} else if m.From = a; m.Checkpoint {
+				if s.want(Checked, m); !s.WantsCheckpoint() || !s.WantsDigest() {
+					t.Fatal("the sender takes no checkpoint")
+				}
+				return
 			}
 			s.say(a, 1, true, strings.Repeat("x", 1024-256-12))
 		}
 	}
-	if kib, _ := untilMark(); kib < 64 || kib > 65 {
-		t.Errorf("the first Mark is due after %d KiB, want 64", kib)
+	expectAfter(64)
+	expectAfter(64)
+	expectAfter(128) // two attempts have not ended
+	s.want(Replaced, Message{Kind: Stored, From: a, At: s.Position(), Size: 100 << 10})
+	expectAfter(400)
+	s.want(Replaced, Message{Kind: Stored, From: a, At: s.Position()})
+	s.want(None, Message{Kind: Stored, From: b, At: s.LastCheckpoint()})
+	l.Reluctance = 2
+	expectAfter(80)
+
+	s.want(None, Message{Kind: Request, From: streams.MemberID{Node: 9}, Restart: true})
+	if m, delay := s.Next(l); m.Kind != Mark || delay != 0 {
+		t.Errorf("after a request the core proposes %+v after %v", m, delay)
 	}
 	s.want(Paused, s.mark(b))
 	if m, delay := s.Next(l); m.Kind != Abort || delay != saverTimeout {
 		t.Errorf("in a pause the core proposes %+v after %v", m, delay)
 	}
 	s.setView(a)
-	if _, delay := untilMark(); delay != abortDelay {
-		t.Errorf("the Mark after an abort is due in %v", delay)
-	}
-	s.want(Paused, s.mark(a))
-	s.want(Resumed, Message{Kind: Resume, From: a, Ref: s.PausedAt().Version, Size: 100 << 10})
-	if kib, _ := untilMark(); kib < 400 || kib > 404 {
-		t.Errorf("after a snapshot of 100 KiB the Mark is due after %d KiB, want 400", kib)
+	if m, _ := s.Next(l); m.Kind == Mark {
+		t.Error("an aborted restart is repeated, which would close the clients again")
 	}
 }
 
-// OR1: a core that begins at a pause takes the same steps as one that has read everything, whatever
-// the members propose. No step is taken while there is no server.
+func TestComputingServerGetsTicks(t *testing.T) {
+	s := begin(t, redis)
+	for cost, want := range map[float64]int{2: MaxCalls, 100: 100_000, 1e6: defaultCalls} {
+		m, delay := s.Next(&Local{LogLimit: 1 << 30, CheckInterval: time.Hour, CallCost: cost})
+		m.From, s.steps = a, nil
+		if s.want(None, m); delay != 0 || len(s.steps) != 1 || !strings.HasSuffix(s.steps[0], fmt.Sprint(" ", want)) {
+			t.Errorf("at %v ns a call: steps %q after %v, want %d calls", cost, s.steps, delay, want)
+		}
+	}
+}
+
+// OR1: a core that begins at a pause or a checkpoint takes the same steps as one that has read
+// everything, whatever the members propose. No step is taken while there is no server.
 func TestLateCoreAgrees(t *testing.T) {
-	rng, members, compared := testenv.Rand(t), []streams.MemberID{a, b, c}, 0
-	for range 300 {
-		s := begin(t, redis)
+	rng, members, compared := testenv.Rand(t), []streams.MemberID{a, b, c}, map[bool]int{}
+	for range 600 {
+		s, from := begin(t, redis), []Effect{Paused, Checked}[rng.IntN(2)]
 		var late *Core
 		var lateSteps trace
 		for range 200 {
 			s.gap, s.steps, lateSteps = time.Duration(1+rng.IntN(20))*time.Millisecond, nil, nil
-			m := Message{Kind: Kind(max(1, rng.IntN(16)-7)), From: members[rng.IntN(3)], Ref: s.phase.Version, Digest: true}
-			if m.Kind == Check || m.Kind == Report {
-				m.Ref, m.Sum.State[0] = s.round.version, byte(rng.IntN(2))
+			m := Message{
+				Kind: Kind(max(1, rng.IntN(17)-7)), From: members[rng.IntN(3)], Ref: s.header.phase.Version,
+				Checkpoint: true, Seed: [32]byte{1}, Restart: rng.IntN(2) == 0,
 			}
-			m.Events = AppendEvent(nil, Event{Action(1 + rng.IntN(3)), rng.Uint64N(4), []byte("x")})
+			if m.Kind == Check || m.Kind == Report {
+				m.Ref, m.Sum.State[0] = s.round.version, byte(rng.IntN(3))
+			}
+			m.Events = AppendEvent(nil, Event{Action(1 + rng.IntN(5)), rng.Uint64N(4), []byte("x"), 7})
 			var effect Effect
 			if rng.IntN(15) == 0 {
 				effect = s.setView(members[rng.IntN(2) : 2+rng.IntN(2)]...)
@@ -315,31 +365,33 @@ func TestLateCoreAgrees(t *testing.T) {
 				t.Fatalf("steps in a pause: %q", s.steps)
 			}
 			switch {
-			case late == nil && effect == Paused:
+			case late == nil && effect == from:
 				h, err := DecodeHeader(s.Header().Encode())
 				if err != nil {
 					t.Fatal(err)
 				}
-				late = New(redis, &lateSteps, s.PausedAt(), h)
+				late = New(redis, &lateSteps, s.Position(), h)
 			case late == nil:
-			case effect == Aborted && late.stepped == 0:
+			case effect == Aborted && from == Paused && late.seed == [32]byte{}:
 				late = nil // it has no server to continue with
 			case late.Apply(&s.log[len(s.log)-1]) != effect || !slices.Equal(s.steps, lateSteps):
 				t.Fatalf("steps %q with effect %d, but the late core took %q", s.steps, effect, lateSteps)
+			case !bytes.Equal(late.Header().Encode(), s.Header().Encode()):
+				t.Fatalf("the header is %+v, but that of the late core %+v", s.Header(), late.Header())
 			default:
-				compared += len(lateSteps)
+				compared[from == Paused] += len(lateSteps)
 			}
 		}
 	}
-	if compared < 1000 {
-		t.Errorf("only %d steps were compared", compared)
+	if min(compared[false], compared[true]) < 1000 {
+		t.Errorf("only %v steps were compared", compared)
 	}
 }
 
 // OR5
 func FuzzMessage(f *testing.F) {
 	for kind := Input; kind <= Abort; kind++ {
-		f.Add((&Message{Kind: kind, From: a, Ref: 2, Events: AppendEvent(nil, Event{Data, 1, []byte("x")})}).Append(nil))
+		f.Add((&Message{Kind: kind, From: a, Ref: 2, Events: AppendEvent(nil, Event{Action: Data, Conn: 1, Data: []byte("x")})}).Append(nil))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m, err := Decode(data)
@@ -356,7 +408,9 @@ func FuzzMessage(f *testing.F) {
 }
 
 func FuzzHeader(f *testing.F) {
-	f.Add((&Header{Epoch: 3, Saver: b, Ready: []streams.MemberID{a, b}}).Encode())
+	s := begin(f, redis)
+	s.say(b, 1, true, "x")
+	f.Add(s.Header().Encode())
 	f.Fuzz(func(t *testing.T, data []byte) {
 		h, err := DecodeHeader(data)
 		if again, err2 := DecodeHeader(h.Encode()); err == nil && (err2 != nil || fmt.Sprint(again) != fmt.Sprint(h)) {

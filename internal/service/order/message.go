@@ -3,15 +3,16 @@ package order
 import (
 	"encoding/binary"
 	"iter"
-	"time"
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/streams"
 )
 
-// Format is the version of the messages and of their meaning. Copies must agree on it.
-const Format = 1
+// Format is the version of the messages, of their meaning and of snapshots. Copies must agree on it.
+// A checkpoint contains the preloaded library, so a change of what that exchanges with its copy
+// raises Format too.
+const Format = 2
 
 // A Kind selects what a Message does. The values are stored in streams.
 type Kind byte
@@ -19,11 +20,12 @@ type Kind byte
 // The messages, with the fields of Message that they use.
 const (
 	Input   Kind = 1 + iota // (Events) what the sender's clients did
-	Tick                    // time has passed; in a pause, the saver is alive
-	Check                   // (Ref, Digest, Cost) every copy is to report
+	Tick                    // (Calls) time has passed; in a pause, the saver is alive
+	Check                   // (Ref, Digest, Checkpoint) every copy is to report
 	Report                  // (Ref, Sum) the sender's result of a Check
-	Request                 // the sender cannot reproduce the state, and needs a new epoch
-	Mark                    // (Ref, Idle) begins a pause, with the sender as its saver
+	Request                 // (Restart) the sender cannot reproduce the state, and needs a checkpoint
+	Stored                  // (At, Size) the stream has a checkpoint at a Check
+	Mark                    // (Ref) begins a pause, with the sender as its saver
 	Resume                  // (Ref, Seed, Size) ends a pause and begins an epoch
 	Abort                   // (Ref) ends a pause and continues the old epoch
 )
@@ -34,13 +36,15 @@ type Message struct {
 	From streams.MemberID
 	Ref  uint64 // the version of the entry that the message answers
 
-	Events []byte        // see AppendEvent
-	Digest bool          // compare the state, and not only the output
-	Cost   time.Duration // of the sender's last digest
-	Sum    Sum
-	Idle   bool     // ignore the Mark if a connection is open
-	Seed   [32]byte // of the server's random numbers
-	Size   int64    // of the snapshot, in bytes
+	Events     []byte // see AppendEvent
+	Calls      int    // the time slice of the step, up to MaxCalls; 0 means the default
+	Digest     bool   // compare the state, and not only the output
+	Checkpoint bool   // the sender takes a checkpoint
+	Sum        Sum
+	Restart    bool // the sender is an operator, and wants a new epoch instead
+	At         streams.Position
+	Seed       [32]byte // of the server's random numbers
+	Size       int64    // of the server's saved state, in bytes
 }
 
 // A Sum is what a copy reports for a Check.
@@ -55,12 +59,16 @@ func (m *Message) Append(b []byte) []byte {
 	switch m.Kind {
 	case Input:
 		b = append(b, m.Events...)
+	case Tick:
+		b = binary.AppendUvarint(b, uint64(m.Calls))
 	case Check:
-		b = binary.AppendVarint(codec.AppendBool(b, m.Digest), int64(m.Cost))
+		b = codec.AppendBool(codec.AppendBool(b, m.Digest), m.Checkpoint)
 	case Report:
 		b = binary.AppendUvarint(append(b, m.Sum.State[:]...), uint64(m.Sum.Output))
-	case Mark:
-		b = codec.AppendBool(b, m.Idle)
+	case Request:
+		b = codec.AppendBool(b, m.Restart)
+	case Stored:
+		b = binary.AppendVarint(streams.AppendPosition(b, m.At), m.Size)
 	case Resume:
 		b = binary.AppendVarint(append(b, m.Seed[:]...), m.Size)
 	}
@@ -77,21 +85,36 @@ func Decode(b []byte) (Message, error) {
 		for d.Len() > 0 {
 			readEvent(&d)
 		}
+	case Tick:
+		m.Calls = int(min(d.Uvarint(), MaxCalls))
 	case Check:
-		m.Digest, m.Cost = d.Bool(), time.Duration(d.Varint())
+		m.Digest, m.Checkpoint = d.Bool(), d.Bool()
 	case Report:
 		copy(m.Sum.State[:], d.Take(len(m.Sum.State)))
 		m.Sum.Output = d.Uint32()
-	case Mark:
-		m.Idle = d.Bool()
+	case Request:
+		m.Restart = d.Bool()
+	case Stored:
+		m.At, m.Size = streams.ReadPosition(&d), d.Varint()
 	case Resume:
 		copy(m.Seed[:], d.Take(len(m.Seed)))
 		m.Size = d.Varint()
 	}
-	if !d.Done() || m.Kind < Input || m.Kind > Abort || m.Cost < 0 || m.Size < 0 {
+	if !d.Done() || m.Kind < Input || m.Kind > Abort || m.Size < 0 {
 		return Message{}, errs.New(errs.Corrupt, "malformed message in the stream of a service")
 	}
 	return m, nil
+}
+
+// DecodeEntry returns the message of an entry, unless that is a view or malformed.
+func DecodeEntry(e *streams.Entry) (Message, bool) {
+	for _, b := range e.Messages() {
+		if m, err := Decode(b); err == nil && e.Version == e.Prev.Version+1 {
+			return m, true
+		}
+		break
+	}
+	return Message{}, false
 }
 
 // An Action is what a client did. The values are stored in streams.
@@ -99,9 +122,11 @@ type Action byte
 
 // The actions.
 const (
-	Open  Action = 1 + iota // it connected
-	Data                    // it sent bytes
-	Close                   // it will send no more
+	Open   Action = 1 + iota // it connected, and its copy has room for so many Bytes of replies
+	Data                     // it sent bytes
+	Credit                   // it has taken so many Bytes of replies
+	Close                    // it will send no more
+	Reset                    // it is gone. Every connection ends with this
 )
 
 // connBits is the width of Event.Conn.
@@ -112,24 +137,31 @@ type Event struct {
 	Action Action
 	Conn   uint64 // counts the connections of a copy from 1; below 1<<40
 	Data   []byte
+	Bytes  uint64 // below 1<<40
 }
 
 // AppendEvent appends e to the Events of an Input.
 func AppendEvent(b []byte, e Event) []byte {
-	b = binary.AppendUvarint(b, e.Conn<<2|uint64(e.Action))
-	if e.Action == Data {
+	b = binary.AppendUvarint(b, e.Conn<<3|uint64(e.Action))
+	switch e.Action {
+	case Data:
 		b = codec.AppendBytes(b, e.Data)
+	case Open, Credit:
+		b = binary.AppendUvarint(b, e.Bytes)
 	}
 	return b
 }
 
 func readEvent(d *codec.Decoder) Event {
 	head := d.Uvarint()
-	e := Event{Action: Action(head & 3), Conn: head >> 2}
-	d.Require(e.Action != 0 && e.Conn < 1<<connBits)
-	if e.Action == Data {
+	e := Event{Action: Action(head & 7), Conn: head >> 3}
+	switch e.Action {
+	case Data:
 		e.Data = d.Bytes(streams.MaxData)
+	case Open, Credit:
+		e.Bytes = d.Uvarint()
 	}
+	d.Require(e.Action >= Open && e.Action <= Reset && e.Conn < 1<<connBits && e.Bytes < 1<<40)
 	return e
 }
 
@@ -139,33 +171,4 @@ func Events(b []byte) iter.Seq[Event] {
 		for d := codec.NewDecoder(b); d.Len() > 0 && yield(readEvent(&d)); {
 		}
 	}
-}
-
-// A Header is the state of a Core at the beginning of a pause. It precedes the server's state in a
-// snapshot.
-type Header struct {
-	Epoch uint64             // counts the epochs so far
-	Saver streams.MemberID   // zero before the first epoch
-	Ready []streams.MemberID // in the order in which they joined
-}
-
-// Encode returns the encoding of h.
-func (h *Header) Encode() []byte {
-	b := streams.AppendMemberID(codec.AppendUvarints(nil, h.Epoch, uint64(len(h.Ready))), h.Saver)
-	for _, m := range h.Ready {
-		b = streams.AppendMemberID(b, m)
-	}
-	return b
-}
-
-// DecodeHeader parses a header. It fails with errs.Corrupt.
-func DecodeHeader(b []byte) (Header, error) {
-	d := codec.NewDecoder(b)
-	epoch, n := d.Uvarint(), d.Count(streams.MaxMembers)
-	h := Header{Epoch: epoch, Saver: streams.ReadMemberID(&d)}
-	h.Ready = codec.List(n, func() streams.MemberID { return streams.ReadMemberID(&d) })
-	if !d.Done() {
-		return Header{}, errs.New(errs.Corrupt, "malformed snapshot of a service")
-	}
-	return h, nil
 }

@@ -16,37 +16,41 @@ const (
 	Heartbeat = 500 * time.Millisecond
 	// saverTimeout is the silence after which the other copies abort a pause.
 	saverTimeout = 5 * time.Second
-	// abortDelay is the time from an aborted pause to the next one. It doubles with each abort.
-	abortDelay = 5 * time.Second
-	// idleTime is how long a service must be without clients to count as idle.
-	idleTime = 2 * time.Second
-	// replayPerMicrosecond converts the time of a digest into bytes of log that take as long to
-	// replay.
-	replayPerMicrosecond = 32
+	// checkpointGap is the least time between the beginnings of two checkpoints.
+	checkpointGap = 3 * time.Second
+	// sliceTime is how long the step of a Tick should take while the server computes.
+	sliceTime = 10 * time.Millisecond
 )
 
 // usage describes the current epoch. It affects what a copy proposes, but not the steps.
 type usage struct {
-	snapshot  int64 // size of the snapshot from which the epoch began
-	replay    int64 // bytes of log since then
+	snapshot  int64 // size of the server's saved state at the last snapshot
+	replay    int64 // bytes of log since the last attempt at one
 	dirty     bool  // clients have done something
-	requested bool  // a member needs a new epoch
-	aborts    int
+	requested bool  // a member needs a checkpoint
+	restart   bool  // an operator wants a new epoch
+
+	attempted hlc.Timestamp // of the last Check with a checkpoint
+	attempts  int           // since the last one that was stored
 
 	active hlc.Timestamp // of the last input or output
 	heard  hlc.Timestamp // of the saver's last sign of life
 
-	checked, digested     hlc.Timestamp // of the last Check, and the last one with a digest
+	checked, digested     hlc.Timestamp // of the last Check or Report, and the last Check with a digest
 	unchecked, undigested bool          // there was input since
 	suspect               bool          // the output of the copies has differed since the last digest
 }
 
-func (u *usage) check(now hlc.Timestamp, digest bool, cost time.Duration) {
+func (u *usage) check(now hlc.Timestamp, digest bool) {
 	u.checked, u.unchecked = now, false
 	if digest {
 		u.digested, u.undigested, u.suspect = now, false, false
-		u.replay += min(cost, time.Hour).Microseconds() * replayPerMicrosecond
 	}
+}
+
+func (u *usage) attempt(now hlc.Timestamp) {
+	u.attempted, u.replay, u.requested = now, 0, false
+	u.attempts++
 }
 
 // Local is what only one copy knows: its settings and its measurements.
@@ -54,26 +58,40 @@ type Local struct {
 	LogLimit      int64         // bytes of log that a returning copy should have to replay at most
 	CheckInterval time.Duration // least time between checks
 
-	Timer      int64         // when the server's next timer is due, in Unix nanoseconds; or math.MaxInt64
+	// Timer is when the server's next timer is due, in Unix nanoseconds. It is math.MaxInt64 if there
+	// is none, and 0 while the server computes.
+	Timer    int64
+	CallCost float64 // how many nanoseconds the last steps took for each call that they allowed
+
+	Digesting  bool          // a digest is in progress
 	DigestCost time.Duration // how long the last digest took
 	Work       time.Duration // how long the steps since then took
+
+	Saving bool // a checkpoint is in progress
+	// Reluctance is by how many eighths of the limit this copy leaves a checkpoint to the others.
+	Reluctance int64
 }
 
 // Next returns the message that this copy should propose if no entry arrives, and how long after
 // the last entry. The copy must be ready. The caller chooses the Seed of a Resume.
 func (c *Core) Next(l *Local) (Message, time.Duration) {
 	switch {
-	case c.paused && c.header.Epoch == 0:
-		return Message{Kind: Resume, Ref: c.phase.Version}, 0
-	case c.paused:
-		return Message{Kind: Abort, Ref: c.phase.Version}, c.until(c.usage.heard, saverTimeout)
+	case c.Paused() && c.header.Epoch == 0:
+		return Message{Kind: Resume, Ref: c.header.phase.Version}, 0
+	case c.Paused():
+		return Message{Kind: Abort, Ref: c.header.phase.Version}, c.until(c.usage.heard, saverTimeout)
+	case c.usage.restart && c.cfg.Saves:
+		return c.NewMark(), 0
 	}
-	m, delay := c.nextMark(l)
-	if check, d := c.nextCheck(l); d < delay {
-		m, delay = check, d
+	m, delay := c.nextCheck(l)
+	if d := c.nextCheckpoint(l); d != Never && d <= delay {
+		m, delay = Message{Kind: Check, Ref: c.round.version, Checkpoint: true}, d
 	}
 	if d := c.nextTick(l); d < delay {
 		m, delay = Message{Kind: Tick}, d
+		if l.Timer == 0 {
+			m.Calls = int(min(float64(sliceTime)/max(l.CallCost, 1), MaxCalls))
+		}
 	}
 	return m, delay
 }
@@ -83,36 +101,38 @@ func (c *Core) until(t hlc.Timestamp, d time.Duration) time.Duration {
 	return max(0, d-time.Duration(c.at.Time-t))
 }
 
-// NewMark returns a Mark that closes any connections.
-func (c *Core) NewMark() Message { return Message{Kind: Mark, Ref: c.phase.Version} }
+// NewMark returns a Mark, which closes all connections.
+func (c *Core) NewMark() Message { return Message{Kind: Mark, Ref: c.header.phase.Version} }
 
-// nextMark keeps the cost of snapshots in proportion to that of the log. An idle service begins its
-// epoch early, because then no client notices.
-func (c *Core) nextMark(l *Local) (Message, time.Duration) {
-	u, m := &c.usage, c.NewMark()
-	var delay time.Duration
-	if u.aborts > 0 {
-		delay = c.until(c.phase.Time, abortDelay<<min(u.aborts-1, 10))
+// nextCheckpoint keeps the cost of checkpoints in proportion to that of the log. The log must grow
+// further after each attempt that has not ended, so that a slow one is not overtaken again and again.
+func (c *Core) nextCheckpoint(l *Local) time.Duration {
+	u := &c.usage
+	limit := min(max(l.LogLimit, 4*min(u.snapshot, 1<<50)), 1<<50) << min(max(u.attempts-1, 0), 4)
+	if !c.cfg.Saves || l.Saving || l.Digesting || !u.requested && u.replay < limit+limit/8*l.Reluctance {
+		return Never
 	}
-	switch {
-	case !c.cfg.Saves:
-	case u.requested || u.replay >= max(l.LogLimit, 4*u.snapshot):
-		return m, delay
-	case len(c.open) == 0 && u.replay >= max(l.LogLimit/16, 2*u.snapshot):
-		m.Idle = true
-		return m, max(delay, c.until(u.active, idleTime))
-	}
-	return Message{}, Never
+	return max(c.until(u.attempted, checkpointGap), c.reportsDue(l))
 }
 
-// nextCheck asks for a digest, which stops the server, if that adds a twentieth to the work since
-// the last one or takes a thousandth of the time. A difference in output justifies a hundredth
-// (OR6).
+// reportsDue returns how long the copies whose digests are slower may still take to report.
+func (c *Core) reportsDue(l *Local) time.Duration {
+	if r := &c.round; r.digest && len(r.waiting) > 0 {
+		return c.until(c.usage.checked, min(l.CheckInterval, time.Second)+l.DigestCost)
+	}
+	return 0
+}
+
+// nextCheck asks for a digest if that adds a twentieth to the work since the last one, or takes a
+// thousandth of the time. A difference in output justifies a hundredth (OR6).
 func (c *Core) nextCheck(l *Local) (Message, time.Duration) {
 	u := &c.usage
-	delay, digestDelay := c.until(u.checked, l.CheckInterval), Never
+	if l.Digesting {
+		return Message{}, Never
+	}
+	delay, digestDelay := max(c.until(u.checked, l.CheckInterval), c.reportsDue(l)), Never
 	switch {
-	case !c.cfg.Digests || !u.undigested:
+	case !c.cfg.Saves || !u.undigested:
 	case l.Work >= 20*l.DigestCost:
 		digestDelay = 0
 	case u.suspect:
@@ -120,10 +140,11 @@ func (c *Core) nextCheck(l *Local) (Message, time.Duration) {
 	default:
 		digestDelay = c.until(u.digested, 1000*l.DigestCost)
 	}
-	if !u.unchecked {
+	// A saver whose round is undecided ends it, even if there has been no input.
+	if stuck := l.Saving && c.round.digest && !c.round.decided; !u.unchecked && !stuck {
 		delay = max(delay, digestDelay)
 	}
-	return Message{Kind: Check, Ref: c.round.version, Digest: digestDelay <= delay, Cost: l.DigestCost}, delay
+	return Message{Kind: Check, Ref: c.round.version, Digest: digestDelay <= delay}, delay
 }
 
 // nextTick fires the server's timers, the later the longer it has been idle (OR6). The first ready
@@ -134,10 +155,13 @@ func (c *Core) nextTick(l *Local) time.Duration {
 	}
 	idle := time.Duration(c.at.Time - c.usage.active)
 	gap := min(idle/32, time.Second)
-	if len(c.open) == 0 {
+	if len(c.header.open) == 0 {
 		gap = min(idle/4, time.Minute)
 	}
-	gap = max(gap, 10*time.Millisecond, min(time.Duration(l.Timer-int64(c.stepped)), time.Hour))
+	gap = max(gap, 10*time.Millisecond, min(time.Duration(l.Timer-int64(c.header.stepped)), time.Hour))
+	if l.Timer == 0 {
+		gap = 0
+	}
 	rank := time.Duration(max(0, slices.Index(c.header.Ready, c.self)))
-	return c.until(c.stepped, gap+rank*(40*time.Millisecond+min(gap/4, time.Second)))
+	return c.until(c.header.stepped, gap+rank*(40*time.Millisecond+min(gap/4, time.Second)))
 }

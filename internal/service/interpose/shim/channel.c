@@ -20,6 +20,8 @@ static char output[256 << 10];
 static size_t output_size;
 static int64_t flushed_at; // real time
 
+uint32_t mode;
+
 _Noreturn void die(const char *why)
 {
 	struct iovec line[] = {{"dfs: ", 5}, {(char *)why, strlen(why)}, {"\n", 1}};
@@ -64,11 +66,11 @@ static void transmit(const void *buffer, size_t size)
 static int64_t real_time(void)
 {
 	struct timespec t;
-	REAL(clock_gettime)(CLOCK_MONOTONIC_COARSE, &t);
+	SYS(clock_gettime, CLOCK_MONOTONIC_COARSE, &t); // the vDSO of a restored server has no clock
 	return t.tv_sec * SECOND + t.tv_nsec;
 }
 
-static void flush(void)
+void flush(void)
 {
 	transmit(output, output_size);
 	output_size = 0;
@@ -87,22 +89,29 @@ static void put(const void *data, size_t size)
 	}
 }
 
-// emit sends a record whose payload is the first size bytes of iov.
-void emit(enum record_kind kind, uint64_t arg, const struct iovec *iov, int count, size_t size)
+// emit sends a record without a payload.
+void emit(enum record_kind kind, uint64_t arg)
 {
-	if (forked)
-		return;
-	put(&(struct record){kind, size, arg}, sizeof(struct record));
-	for (int i = 0; i < count; i++) {
-		size_t n = MIN(size, iov[i].iov_len);
-		put(iov[i].iov_base, n);
+	if (!forked)
+		put(&(struct record){kind, 0, arg}, sizeof(struct record));
+}
+
+// emit_data sends the size bytes of iov that follow the first skip.
+void emit_data(uint64_t id, const struct iovec *iov, size_t skip, size_t size)
+{
+	put(&(struct record){REC_DATA, size, id}, sizeof(struct record));
+	for (; size > 0; iov++) {
+		size_t from = MIN(skip, iov->iov_len), n = MIN(size, iov->iov_len - from);
+		put((char *)iov->iov_base + from, n);
+		skip -= from;
 		size -= n;
 	}
 }
 
 // receive_batch reads a whole batch before any of it runs, so that the parent never has to read and
-// write at once. The parent sends one batch at a time, so a small one takes a single read.
-static void receive_batch(void)
+// write at once. The parent sends one batch at a time, so a small one takes a single read. It
+// returns the kind of the first record, which is a request without steps unless it is REC_BATCH.
+static enum record_kind receive_batch(void)
 {
 	if (batch != small_batch)
 		munmap(batch, batch_size);
@@ -125,17 +134,30 @@ static void receive_batch(void)
 		memcpy(batch, small_batch, got);
 	}
 	receive(batch + got, batch_size - got);
+	return header.kind;
 }
 
 static void apply(const struct record *r, const char *payload)
 {
-	uint64_t next;
+	uint64_t number = 0;
+	if (r->kind != REC_DATA && r->size == sizeof number)
+		memcpy(&number, payload, sizeof number);
 	switch (r->kind) {
 	case REC_STEP:
 		clock_step(r->arg);
+		grant_slices(number);
 		break;
 	case REC_OPEN:
-		connection_open(r->arg);
+		connection_open(r->arg, number);
+		break;
+	case REC_CREDIT:
+		connection_credit(r->arg, number);
+		break;
+	case REC_RESET:
+		connection_reset(r->arg);
+		break;
+	case REC_TERMINATE:
+		terminate();
 		break;
 	case REC_DATA:
 		connection_data(r->arg, payload, r->size);
@@ -144,8 +166,7 @@ static void apply(const struct record *r, const char *payload)
 		connection_eof(r->arg);
 		break;
 	case REC_COUNTER:
-		memcpy(&next, payload, sizeof next);
-		set_counter(r->arg, next);
+		set_counter(r->arg, number);
 		break;
 	default:
 		die("unknown record from the parent process");
@@ -156,10 +177,11 @@ static void apply(const struct record *r, const char *payload)
 // every thread is blocked.
 void next_step(int64_t next_timer)
 {
-	emit(serving ? REC_IDLE : REC_STARTING, next_timer, NULL, 0, 0);
+	emit(serving && listener ? REC_IDLE : REC_STARTING, next_timer);
 	if (batch_used == batch_size) {
 		flush();
-		receive_batch();
+		for (enum record_kind kind; (kind = receive_batch()) != REC_BATCH;)
+			fork_server(kind);
 	} else if (real_time() - flushed_at > 50 * MILLISECOND) {
 		flush(); // the parent times each step, not the batch
 	}
@@ -173,13 +195,18 @@ void next_step(int64_t next_timer)
 	}
 }
 
-// hold_lifeline has the kernel kill this process when the parent's end of a pipe closes. Unlike
-// PR_SET_PDEATHSIG, that survives setuid and does not depend on one thread of the parent.
-static void hold_lifeline(void)
+// report_in tells the parent that this process is under the library's control. It has the kernel
+// kill the process when the parent's end of a pipe closes. Unlike PR_SET_PDEATHSIG, that survives
+// setuid and does not depend on one thread of the parent.
+void report_in(void)
 {
 	if (REAL(fcntl)(FD_LIFELINE, F_SETOWN, REAL(getpid)()) < 0 ||
 	    REAL(fcntl)(FD_LIFELINE, F_SETSIG, SIGKILL) < 0 || REAL(fcntl)(FD_LIFELINE, F_SETFL, O_ASYNC) < 0)
 		die("cannot tie the server to its parent process");
+	for (int fd = FD_INPUT; fd < FD_FIRST_FREE; fd++)
+		REAL(fcntl)(fd, F_SETFD, FD_CLOEXEC);
+	emit(REC_HELLO, 0);
+	flush();
 }
 
 // start initializes the library once. Constructors of other libraries may run before this one's, so
@@ -193,27 +220,27 @@ void start(void)
 
 	struct {
 		struct record header;
-		uint32_t max_files, strict;
+		uint32_t max_files, mode;
 		uint8_t seed[32];
 	} hello;
-	hold_lifeline();
+	report_in();
 	receive(&hello, sizeof hello);
-	for (int fd = FD_INPUT; fd <= FD_LIBRARY; fd++)
-		REAL(fcntl)(fd, F_SETFD, FD_CLOEXEC);
+	max_files = hello.max_files;
+	mode = hello.mode;
 	clock_step(hello.header.arg);
 	random_start(hello.seed);
-	process_start(hello.max_files);
+	process_start();
 	thread_start();
-	if (hello.strict) {
+	if (mode & MODE_STRICT) {
 		trap_cycle_counter();
 		freeze_file_times();
 	}
-	emit(REC_HELLO, 0, NULL, 0, 0);
-	flush();
 }
 
 __attribute__((constructor)) static void load(void)
 {
 	start();
+	if (mode & MODE_STRICT)
+		count_calls();
 	unsetenv("LD_PRELOAD"); // programs that the server executes run as usual
 }

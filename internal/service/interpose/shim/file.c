@@ -89,7 +89,12 @@ void file_append(struct file *f, const void *data, size_t size)
 	notify(f);
 }
 
-// file_events returns the events of poll(2) that hold for f. Output never has to wait.
+static bool is_full(struct file *f)
+{
+	return f->kind == CONNECTION && f->credit == 0 && !f->shut && !f->reset;
+}
+
+// file_events returns the events of poll(2) that hold for f.
 int file_events(struct file *f)
 {
 	switch (f->kind) {
@@ -98,8 +103,8 @@ int file_events(struct file *f)
 	case CONNECTION:
 	case PIPE:
 		if (f->eof)
-			return POLLIN | POLLOUT | POLLRDHUP | (f->shut ? POLLHUP : 0);
-		return POLLOUT | (f->head < f->tail ? POLLIN : 0);
+			return POLLIN | POLLRDHUP | (is_full(f) ? 0 : POLLOUT) | (f->shut || f->reset ? POLLHUP : 0);
+		return (f->head < f->tail ? POLLIN : 0) | (is_full(f) ? 0 : POLLOUT);
 	case EVENTFD:
 		return POLLOUT | (f->count > 0 ? POLLIN : 0);
 	case EPOLL:
@@ -159,23 +164,42 @@ ssize_t file_read(struct file *f, const struct iovec *iov, int count, int flags)
 	return n;
 }
 
-ssize_t file_write(struct file *f, const struct iovec *iov, int count)
+// write_output writes as far as the connection's credit goes, and waits for more if it may block.
+static ssize_t write_output(struct file *f, const struct iovec *iov, size_t size, bool block)
+{
+	size_t done = 0;
+	f->references++;
+	while (done < size && !f->shut && !f->reset && (block || !is_full(f))) {
+		size_t n = MIN(size - done, f->credit);
+		if (n == 0) {
+			wait_on(f, NEVER);
+			continue;
+		}
+		note_progress();
+		emit_data(f->id, iov, done, n);
+		f->credit -= n;
+		done += n;
+	}
+	int error = is_full(f) ? EAGAIN : EPIPE;
+	file_release(f);
+	return done > 0 || size == 0 ? (ssize_t)done : fail(error);
+}
+
+// file_write is sendmsg for any file.
+ssize_t file_write(struct file *f, const struct iovec *iov, int count, int flags)
 {
 	size_t size = 0;
 	for (int i = 0; i < count; i++)
 		size += iov[i].iov_len;
 	if (forked) // the parent has the file, and would never see the data
 		return size;
+	if (f->kind == CONNECTION)
+		return write_output(f, iov, MIN(size, MAX_TRANSFER), !f->nonblocking && !(flags & MSG_DONTWAIT));
 	if (f->shut || (f->kind == PIPE && !f->peer))
 		return fail(EPIPE);
 	note_progress();
 	uint64_t n;
 	switch (f->kind) {
-	case CONNECTION:
-		size = MIN(size, MAX_TRANSFER);
-		if (size > 0)
-			emit(REC_DATA, f->id, iov, count, size);
-		return size;
 	case PIPE:
 		for (int i = 0; i < count; i++)
 			file_append(f->peer, iov[i].iov_base, iov[i].iov_len);
@@ -216,33 +240,31 @@ EXPORT ssize_t readv(int fd, const struct iovec *iov, int count)
 EXPORT ssize_t write(int fd, const void *buffer, size_t size)
 {
 	struct file *f = file_of(fd);
-	return f ? file_write(f, &(struct iovec){(void *)buffer, size}, 1) : REAL(write)(fd, buffer, size);
+	return f ? file_write(f, &(struct iovec){(void *)buffer, size}, 1, 0) : REAL(write)(fd, buffer, size);
 }
 
 EXPORT ssize_t writev(int fd, const struct iovec *iov, int count)
 {
 	struct file *f = file_of(fd);
-	return f ? file_write(f, iov, count) : REAL(writev)(fd, iov, count);
+	return f ? file_write(f, iov, count, 0) : REAL(writev)(fd, iov, count);
 }
 
 EXPORT ssize_t sendfile(int to, int from, off_t *offset, size_t size)
 {
 	if (!file_of(to))
 		return REAL(sendfile)(to, from, offset, size);
-	static char buffer[64 << 10];
+	char buffer[16 << 10]; // not static, because the write may wait
+	off_t first = offset ? *offset : lseek(from, 0, SEEK_CUR);
 	size_t total = 0;
-	while (total < size) {
-		size_t want = MIN(size - total, sizeof buffer);
-		ssize_t n = offset ? pread(from, buffer, want, *offset) : read(from, buffer, want);
-		if (n == 0)
-			break;
-		if (n < 0 || write(to, buffer, n) < 0)
-			return total > 0 ? (ssize_t)total : -1;
+	ssize_t n = 0;
+	while (total < size && (n = pread(from, buffer, MIN(size - total, sizeof buffer), first + total)) > 0 &&
+	       (n = write(to, buffer, n)) > 0)
 		total += n;
-		if (offset)
-			*offset += n;
-	}
-	return total;
+	if (offset)
+		*offset += total;
+	else
+		lseek(from, total, SEEK_CUR);
+	return total > 0 ? (ssize_t)total : n;
 }
 ALIAS(sendfile64, sendfile);
 
@@ -269,7 +291,7 @@ static int assign(int fd, struct file *f)
 
 static bool reserved(int fd)
 {
-	return fd >= FD_INPUT && fd <= FD_LIBRARY && !forked;
+	return fd >= FD_INPUT && fd < FD_FIRST_FREE && (!forked || fd == FD_DIRECTORY);
 }
 
 EXPORT int close(int fd)

@@ -16,6 +16,7 @@
 #define HEAP_ALIGNMENT (2ULL << 20)
 
 bool forked;
+int max_files;
 static pid_t pid = FIRST_PID, last_pid = FIRST_PID;
 static uint64_t heap_offset;
 
@@ -26,10 +27,15 @@ static struct child {
 } children[64];
 static size_t child_count;
 
-void process_start(uint64_t max_files)
+void limit_files(void)
 {
 	if (REAL(setrlimit)(RLIMIT_NOFILE, &(struct rlimit){max_files, max_files}) < 0)
 		die("cannot set the limit on open files");
+}
+
+void process_start(void)
+{
+	limit_files();
 	random_fill(&heap_offset, sizeof heap_offset);
 	heap_offset = heap_offset % (HEAP_SIZE / 2) & -(64ULL << 10);
 }
@@ -44,21 +50,31 @@ EXPORT pid_t getppid(void)
 	return FIRST_PID - 1;
 }
 
-EXPORT pid_t gettid(void)
+pid_t thread_id(void)
 {
 	static pid_t last_tid = FIRST_PID;
 	static _Thread_local pid_t tid;
 	return tid ? tid : (tid = last_tid++);
 }
 
+EXPORT pid_t gettid(void)
+{
+	return thread_id();
+}
+
 EXPORT int kill(pid_t target, int signal)
 {
 	if (target == pid)
-		return raise(signal);
+		return post_signal(signal) ? 0 : raise(signal);
 	for (size_t i = 0; i < child_count; i++)
 		if (children[i].pid == target)
 			return 0;
 	return fail(ESRCH);
+}
+
+EXPORT int pthread_kill(pthread_t thread, int signal)
+{
+	return post_signal(signal) ? 0 : REAL(pthread_kill)(thread, signal);
 }
 
 // fork runs the child to its end before the parent continues, so that every copy sees it end at the
@@ -77,14 +93,18 @@ EXPORT pid_t fork(void)
 		pid = last_pid;
 		child_count = 0;
 		thread_forked();
-		for (int fd = FD_INPUT; fd <= FD_LIBRARY; fd++)
+		for (int fd = FD_INPUT; fd < FD_FIRST_FREE; fd++)
 			close(fd);
 		return 0;
 	}
 	struct child *c = &children[child_count++];
 	*c = (struct child){last_pid, 0};
+	emit(REC_WAITING, true);
+	flush();
 	while (REAL(waitpid)(real, &c->status, 0) < 0 && errno == EINTR)
 		;
+	emit(REC_WAITING, false);
+	flush();
 	return last_pid;
 }
 
@@ -137,6 +157,17 @@ EXPORT void *mmap(void *address, size_t size, int protection, int flags, int fd,
 }
 ALIAS(mmap64, mmap);
 
+// A clone or a checkpoint of the server needs all of its memory.
+EXPORT int madvise(void *address, size_t size, int advice)
+{
+	return advice == MADV_DONTFORK || advice == MADV_WIPEONFORK ? fail(EINVAL) : SYS(madvise, address, size, advice);
+}
+
+__typeof__(&syscall) real_syscall(void)
+{
+	return REAL(syscall);
+}
+
 EXPORT long syscall(long number, ...)
 {
 	long a[6];
@@ -162,7 +193,7 @@ EXPORT long syscall(long number, ...)
 	case SYS_io_uring_setup:
 		return fail(ENOSYS);
 	default:
-		return REAL(syscall)(number, a[0], a[1], a[2], a[3], a[4], a[5]);
+		return real_syscall()(number, a[0], a[1], a[2], a[3], a[4], a[5]);
 	}
 }
 

@@ -36,11 +36,20 @@
 		real_;                                                                             \
 	})
 
+// SYS makes a system call without passing through this library.
+#define SYS(name, ...) real_syscall()(SYS_##name __VA_OPT__(, ) __VA_ARGS__)
+__typeof__(&syscall) real_syscall(void);
+
 // ALIAS exports f under a second name, such as that of its large-file variant.
 #define ALIAS(name, f) __asm__(".globl " #name "\n.set " #name ", " #f)
 
 #define MIN(a, b) ((a) < (b) ? (a) : (b))
 #define MAX(a, b) ((a) > (b) ? (a) : (b))
+
+static inline bool has_prefix(const char *s, const char *prefix)
+{
+	return strncmp(s, prefix, strlen(prefix)) == 0;
+}
 
 static inline int fail(int error)
 {
@@ -60,13 +69,28 @@ enum record_kind {
 	REC_COUNTER,
 	REC_STARTING,
 	REC_IDLE,
+	REC_CREDIT,
+	REC_RESET,
+	REC_TERMINATE,
+	REC_WAITING,
+	REC_CLONE,
+	REC_CHECKPOINT,
+	REC_FORKED,
 };
 
-enum { FD_INPUT = 3, FD_OUTPUT, FD_LIFELINE, FD_LIBRARY };
+// The descriptors that the parent provides. In a restored server, FD_LIBRARY is the image.
+enum { FD_INPUT = 3, FD_OUTPUT, FD_LIFELINE, FD_LIBRARY, FD_DIRECTORY, FD_MAILBOX, FD_FIRST_FREE };
+
+enum { MODE_STRICT = 1, MODE_CONFINED = 2 };
+
+extern uint32_t mode;
 
 void start(void);
+void report_in(void);
 void next_step(int64_t next_timer);
-void emit(enum record_kind kind, uint64_t arg, const struct iovec *iov, int count, size_t size);
+void emit(enum record_kind kind, uint64_t arg);
+void emit_data(uint64_t id, const struct iovec *iov, size_t skip, size_t size);
+void flush(void);
 _Noreturn void die(const char *why);
 void *allocate(size_t size);
 
@@ -93,6 +117,10 @@ bool scheduled(void);
 bool wait_until(const void *address, int64_t deadline, bool (*ready)(void *), void *arg);
 int wake(const void *address, int limit);
 void yield(void);
+void preempt(void);
+void grant_slices(int32_t calls);
+void with_threads_frozen(void (*function)(void));
+_Noreturn void thaw_threads(void);
 
 // wait_on blocks until address is woken, and returns true, or until the deadline.
 static inline bool wait_on(const void *address, int64_t deadline)
@@ -103,6 +131,30 @@ static inline bool wait_on(const void *address, int64_t deadline)
 // sync.c
 
 long emulate_futex(uint32_t *word, int op, uint32_t value, const struct timespec *timeout);
+bool post_signal(int number);
+void terminate(void);
+
+// calls.c
+
+extern int32_t *calls_left; // of the running thread's time slice
+
+void count_calls(void);
+
+// clone.c
+
+void fork_server(enum record_kind purpose);
+
+// checkpoint.c
+
+bool save_descriptors(int image);
+_Noreturn void save_memory(int image);
+
+// machine.c
+
+// PRIVATE_DIR is a name for the server's directory that is the same at all copies.
+#define PRIVATE_DIR "/proc/self/fd/7"
+
+char *privatize(char *path);
 
 // random.c
 
@@ -121,9 +173,12 @@ void freeze_file_times(void);
 
 #define MAX_FILES 65536
 
-extern bool forked; // this process is a child of the server
+extern bool forked;   // this process is a child of the server
+extern int max_files; // the limit on open files
 
-void process_start(uint64_t max_files);
+pid_t thread_id(void);
+void limit_files(void);
+void process_start(void);
 void set_counter(uint64_t current, uint64_t next);
 
 // file.c: descriptors that exist only in this library.
@@ -149,6 +204,8 @@ struct file {
 	socklen_t address_size;
 	uint64_t id;
 	struct file *next_in_bucket, *next_in_backlog;
+	uint64_t credit; // how many more bytes the server may write
+	bool reset;      // the client is gone
 
 	uint64_t count; // EVENTFD
 
@@ -164,7 +221,7 @@ void file_release(struct file *f);
 void file_append(struct file *f, const void *data, size_t size);
 int file_events(struct file *f);
 ssize_t file_read(struct file *f, const struct iovec *iov, int count, int flags);
-ssize_t file_write(struct file *f, const struct iovec *iov, int count);
+ssize_t file_write(struct file *f, const struct iovec *iov, int count, int flags);
 void file_shut(struct file *f);
 
 // socket.c
@@ -173,7 +230,9 @@ extern struct file *listener; // the socket at which connections arrive
 extern struct file *backlog;  // the connections that the server has not accepted yet
 extern bool serving;          // a thread has waited for a connection
 
-void connection_open(uint64_t id);
+void connection_open(uint64_t id, uint64_t credit);
+void connection_credit(uint64_t id, uint64_t credit);
+void connection_reset(uint64_t id);
 void connection_data(uint64_t id, const void *data, size_t size);
 void connection_eof(uint64_t id);
 void connection_forget(struct file *f);

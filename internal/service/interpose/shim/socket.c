@@ -12,6 +12,9 @@
 
 #define BUCKETS 16381
 
+// A connection is closed if the server leaves this much of its input unread.
+#define MAX_UNREAD (1 << 30)
+
 struct file *listener, *backlog;
 bool serving;
 static struct file **backlog_end = &backlog;
@@ -25,13 +28,14 @@ static struct file **find(uint64_t id)
 	return link;
 }
 
-void connection_open(uint64_t id)
+void connection_open(uint64_t id, uint64_t credit)
 {
 	struct file **link = find(id);
 	if (*link)
 		return;
 	struct file *f = *link = file_new(CONNECTION, false);
 	f->id = id;
+	f->credit = credit;
 	f->type = SOCK_STREAM;
 	*backlog_end = f;
 	backlog_end = &f->next_in_backlog;
@@ -39,10 +43,40 @@ void connection_open(uint64_t id)
 		notify(listener);
 }
 
+void connection_credit(uint64_t id, uint64_t credit)
+{
+	struct file *f = *find(id);
+	if (f) {
+		f->credit += credit;
+		notify(f);
+	}
+}
+
+static void reset(struct file *f)
+{
+	f->eof = f->reset = true;
+	notify(f);
+}
+
+// connection_reset ends a connection in both directions. The identifier 0 stands for all clients.
+void connection_reset(uint64_t id)
+{
+	if (id != 0 && *find(id))
+		reset(*find(id));
+	for (int i = 0; id == 0 && i < BUCKETS; i++)
+		for (struct file *f = connections[i]; f; f = f->next_in_bucket)
+			if (!(f->id & INTERNAL))
+				reset(f);
+}
+
 void connection_data(uint64_t id, const void *data, size_t size)
 {
 	struct file *f = *find(id);
-	if (f && !f->eof)
+	if (!f || f->eof)
+		return;
+	if (f->tail - f->head > MAX_UNREAD)
+		file_shut(f);
+	else
 		file_append(f, data, size);
 }
 
@@ -59,7 +93,7 @@ void connection_eof(uint64_t id)
 void connection_forget(struct file *f)
 {
 	*find(f->id) = f->next_in_bucket;
-	emit(REC_CLOSE, f->id, NULL, 0, 0);
+	emit(REC_CLOSE, f->id);
 	f->eof = true;
 	notify(f);
 }
@@ -240,9 +274,10 @@ EXPORT ssize_t recvmsg(int fd, struct msghdr *m, int flags)
 	return f ? file_read(f, m->msg_iov, m->msg_iovlen, flags) : fail(ENOTSOCK);
 }
 
-EXPORT ssize_t send(int fd, const void *buffer, size_t size, int)
+EXPORT ssize_t send(int fd, const void *buffer, size_t size, int flags)
 {
-	return file_of(fd) ? write(fd, buffer, size) : fail(ENOTSOCK);
+	struct file *f = file_of(fd);
+	return f ? file_write(f, &(struct iovec){(void *)buffer, size}, 1, flags) : fail(ENOTSOCK);
 }
 
 EXPORT ssize_t sendto(int fd, const void *buffer, size_t size, int flags, const struct sockaddr *, socklen_t)
@@ -250,9 +285,10 @@ EXPORT ssize_t sendto(int fd, const void *buffer, size_t size, int flags, const 
 	return send(fd, buffer, size, flags);
 }
 
-EXPORT ssize_t sendmsg(int fd, const struct msghdr *m, int)
+EXPORT ssize_t sendmsg(int fd, const struct msghdr *m, int flags)
 {
-	return file_of(fd) ? writev(fd, m->msg_iov, m->msg_iovlen) : fail(ENOTSOCK);
+	struct file *f = file_of(fd);
+	return f ? file_write(f, m->msg_iov, m->msg_iovlen, flags) : fail(ENOTSOCK);
 }
 
 // Name servers and network interfaces differ between machines, so only localhost resolves.

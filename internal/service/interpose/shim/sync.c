@@ -22,16 +22,32 @@ static int released(const void *lock, int error)
 	return error;
 }
 
+// The C library would record a lock's owner by its real thread identifier, which changes when a
+// server is cloned or restored. So mutexes and rwlocks are implemented here, in the library's fields.
+
+static int type_of(pthread_mutex_t *m)
+{
+	return m->__data.__kind & 3;
+}
+
+static bool take_mutex(pthread_mutex_t *m)
+{
+	if (m->__data.__count > 0 && (type_of(m) != PTHREAD_MUTEX_RECURSIVE || m->__data.__owner != thread_id()))
+		return false;
+	m->__data.__owner = thread_id();
+	m->__data.__count++;
+	return true;
+}
+
 static int lock_mutex(pthread_mutex_t *m, int64_t deadline)
 {
-	int error;
-	while ((error = REAL(pthread_mutex_trylock)(m)) == EBUSY) {
-		if (!scheduled())
-			return REAL(pthread_mutex_lock)(m);
+	while (!take_mutex(m)) {
+		if (type_of(m) == PTHREAD_MUTEX_ERRORCHECK && m->__data.__owner == thread_id())
+			return EDEADLK;
 		if (!wait_for_lock(m, deadline))
 			return ETIMEDOUT;
 	}
-	return error;
+	return 0;
 }
 
 EXPORT int pthread_mutex_lock(pthread_mutex_t *m)
@@ -52,24 +68,43 @@ EXPORT int pthread_mutex_clocklock(pthread_mutex_t *m, clockid_t, const struct t
 // The caller may be spinning, so the holder gets a turn.
 EXPORT int pthread_mutex_trylock(pthread_mutex_t *m)
 {
-	int error = REAL(pthread_mutex_trylock)(m);
-	if (error == EBUSY)
-		yield();
-	return error;
+	if (take_mutex(m))
+		return 0;
+	yield();
+	return EBUSY;
 }
 
 EXPORT int pthread_mutex_unlock(pthread_mutex_t *m)
 {
-	return released(m, REAL(pthread_mutex_unlock)(m));
+	bool checked = type_of(m) == PTHREAD_MUTEX_RECURSIVE || type_of(m) == PTHREAD_MUTEX_ERRORCHECK;
+	if (m->__data.__count == 0 || (checked && m->__data.__owner != thread_id()))
+		return checked ? EPERM : 0;
+	m->__data.__count--;
+	return released(m, 0);
+}
+
+EXPORT int pthread_rwlock_tryrdlock(pthread_rwlock_t *l)
+{
+	if (l->__data.__writers > 0)
+		return EBUSY;
+	l->__data.__readers++;
+	return 0;
+}
+
+EXPORT int pthread_rwlock_trywrlock(pthread_rwlock_t *l)
+{
+	if (l->__data.__writers > 0 || l->__data.__readers > 0)
+		return EBUSY;
+	l->__data.__writers = 1;
+	return 0;
 }
 
 static int lock_rwlock(pthread_rwlock_t *l, int (*try)(pthread_rwlock_t *), int64_t deadline)
 {
-	int error;
-	while ((error = try(l)) == EBUSY)
+	while (try(l) == EBUSY)
 		if (!wait_for_lock(l, deadline))
 			return ETIMEDOUT;
-	return error;
+	return 0;
 }
 
 EXPORT int pthread_rwlock_rdlock(pthread_rwlock_t *l)
@@ -92,9 +127,23 @@ EXPORT int pthread_rwlock_timedwrlock(pthread_rwlock_t *l, const struct timespec
 	return lock_rwlock(l, pthread_rwlock_trywrlock, deadline_at(t));
 }
 
+EXPORT int pthread_rwlock_clockrdlock(pthread_rwlock_t *l, clockid_t, const struct timespec *t)
+{
+	return pthread_rwlock_timedrdlock(l, t);
+}
+
+EXPORT int pthread_rwlock_clockwrlock(pthread_rwlock_t *l, clockid_t, const struct timespec *t)
+{
+	return pthread_rwlock_timedwrlock(l, t);
+}
+
 EXPORT int pthread_rwlock_unlock(pthread_rwlock_t *l)
 {
-	return released(l, REAL(pthread_rwlock_unlock)(l));
+	if (l->__data.__writers > 0)
+		l->__data.__writers = 0;
+	else if (l->__data.__readers > 0)
+		l->__data.__readers--;
+	return released(l, 0);
 }
 
 EXPORT int pthread_spin_lock(pthread_spinlock_t *l)
@@ -194,28 +243,55 @@ long emulate_futex(uint32_t *word, int op, uint32_t value, const struct timespec
 	}
 }
 
-// Signals are not part of the ordered input, so a thread that waits for one waits forever.
+// Signals are not part of the ordered input, so a thread that waits for one waits until the parent
+// asks the server to shut down. From then on it also gets those that the server sends to itself.
 
-EXPORT int sigtimedwait(const sigset_t *, siginfo_t *, const struct timespec *timeout)
+static bool terminating;
+static int pending_signal;
+
+void terminate(void)
 {
-	wait_on(NULL, deadline_in(timeout));
-	return fail(EAGAIN);
+	terminating = true;
+	post_signal(SIGTERM);
+}
+
+// post_signal reports whether it has passed a signal to the thread that waits for one.
+bool post_signal(int number)
+{
+	if (!terminating || number == 0 || number == SIGABRT || number == SIGSEGV)
+		return false;
+	pending_signal = number;
+	wake(&pending_signal, 1);
+	return true;
+}
+
+EXPORT int sigtimedwait(const sigset_t *, siginfo_t *info, const struct timespec *timeout)
+{
+	for (int64_t deadline = deadline_in(timeout); !pending_signal;)
+		if (!wait_on(&pending_signal, deadline))
+			return fail(EAGAIN);
+	int number = pending_signal;
+	pending_signal = 0;
+	if (info)
+		*info = (siginfo_t){.si_signo = number};
+	return number;
+}
+
+EXPORT int sigwaitinfo(const sigset_t *set, siginfo_t *info)
+{
+	return sigtimedwait(set, info, NULL);
+}
+
+EXPORT int sigwait(const sigset_t *set, int *number)
+{
+	*number = sigtimedwait(set, NULL, NULL);
+	return 0;
 }
 
 EXPORT int pause(void)
 {
 	wait_on(NULL, NEVER);
 	return fail(EINTR);
-}
-
-EXPORT int sigwaitinfo(const sigset_t *, siginfo_t *)
-{
-	return pause();
-}
-
-EXPORT int sigwait(const sigset_t *, int *)
-{
-	return pause();
 }
 
 EXPORT int sigsuspend(const sigset_t *)

@@ -1,13 +1,22 @@
-// The scheduler. Threads are real, but only one runs, and it runs until it blocks in this library.
-// The next is then the one that has been runnable for longest. When none is, the step is over.
+// The scheduler. Threads are real, but only one runs, and it runs until it blocks in this library
+// or has used up its time slice (calls.c). The next is then the one that has been runnable for
+// longest. When none is, the step is over.
 #include "shim.h"
 
 #include <linux/futex.h>
 #include <sched.h>
+#include <sys/prctl.h>
+#include <ucontext.h>
+
+// What a parked thread is to do.
+enum { WAIT, RUN, FREEZE };
 
 struct thread {
 	struct thread *next; // in runnable or blocked
-	uint32_t turn;       // a futex: 1 when the thread may run
+	uint32_t turn;       // a futex: WAIT, RUN or FREEZE
+
+	uint64_t step;      // in which it last ran
+	int32_t calls_left; // of its slice in that step
 
 	// What a blocked thread waits for.
 	const void *address;
@@ -32,6 +41,11 @@ static struct queue runnable = {NULL, &runnable.first}, blocked = {NULL, &blocke
 static struct thread main_thread, *alive, *exiting;
 static _Thread_local struct thread *self; // NULL while the thread is parked, and after its exit
 static pthread_key_t exit_key;
+static int (*real_lock)(pthread_mutex_t *), (*real_unlock)(pthread_mutex_t *);
+
+static uint64_t step;
+static int32_t slice = INT32_MAX; // the calls that each thread may make in this step
+static int preempted;             // the number of threads that wait for the next step, and their address
 
 static void push(struct queue *q, struct thread *t)
 {
@@ -103,7 +117,8 @@ static struct thread *choose(void)
 			now = timer;
 			continue;
 		}
-		next_step(timer);
+		next_step(preempted ? 0 : timer);
+		wake(&preempted, INT_MAX);
 		// Timers go first: memcached keeps the time in a variable that a timer updates.
 		struct queue woken = runnable;
 		runnable = (struct queue){NULL, &runnable.first};
@@ -116,38 +131,165 @@ static struct thread *choose(void)
 	return take(&runnable, &runnable.first);
 }
 
-static void resume(struct thread *t)
+static void post(uint32_t *word, uint32_t value)
 {
-	__atomic_store_n(&t->turn, 1, __ATOMIC_RELEASE);
-	REAL(syscall)(SYS_futex, &t->turn, FUTEX_WAKE_PRIVATE, 1);
+	__atomic_store_n(word, value, __ATOMIC_RELEASE);
+	SYS(futex, word, FUTEX_WAKE_PRIVATE, 1);
+}
+
+// await waits for a value from post, and takes it.
+static uint32_t await(uint32_t *word)
+{
+	uint32_t value;
+	while (!(value = __atomic_exchange_n(word, 0, __ATOMIC_ACQUIRE)))
+		SYS(futex, word, FUTEX_WAIT_PRIVATE, 0, NULL);
+	return value;
+}
+
+// A process that fork creates has none of its parent's threads, and neither has one that is
+// restored from an image. Each thread therefore records on its own stack what only the kernel knows
+// of it, and stays there while the memory is copied. The new process starts a thread from each record.
+struct frozen {
+	struct frozen *next;
+	ucontext_t context;
+	void *tls, *robust_list;
+	size_t robust_size;
+	pid_t *tid; // where the C library keeps the real identifier; NULL if the kernel does not tell
+	volatile bool thawed;
+	uint32_t release;
+	_Alignas(16) char stack[2048]; // for thaw
+};
+
+static struct frozen *frozen;
+static uint32_t has_frozen;
+
+// freeze reports whether it has returned in a copy of the process.
+static bool freeze(struct thread *t, void (*meanwhile)(void))
+{
+	struct frozen f = {.next = frozen, .tls = __builtin_thread_pointer()};
+	prctl(PR_GET_TID_ADDRESS, &f.tid, 0, 0, 0);
+	SYS(get_robust_list, 0, &f.robust_list, &f.robust_size);
+	real_unlock(&t->life);
+	frozen = &f;
+	getcontext(&f.context);
+	if (!f.thawed)
+		meanwhile();
+	real_lock(&t->life);
+	return f.thawed;
+}
+
+static void stay_frozen(void)
+{
+	struct frozen *f = frozen;
+	post(&has_frozen, 1);
+	await(&f->release);
+}
+
+// with_threads_frozen calls a function, which may copy the process. In the copy, thaw_threads
+// makes it return too.
+void with_threads_frozen(void (*function)(void))
+{
+	frozen = NULL;
+	for (struct thread *t = alive; t; t = t->next_alive) {
+		if (t != self) {
+			post(&t->turn, FREEZE);
+			await(&has_frozen);
+		}
+	}
+	struct frozen *others = frozen;
+	if (freeze(self, function))
+		return;
+	for (struct frozen *f = others, *next; f; f = next) {
+		next = f->next;
+		post(&f->release, 1);
+	}
+}
+
+static int thaw(void *arg)
+{
+	struct frozen *f = arg;
+	SYS(set_robust_list, f->robust_list, f->robust_size);
+	f->thawed = true;
+	return setcontext(&f->context);
+}
+
+static void start_thread(struct frozen *f)
+{
+	int flags = CLONE_VM | CLONE_FS | CLONE_FILES | CLONE_SYSVSEM | CLONE_SIGHAND | CLONE_THREAD | CLONE_SETTLS |
+		    CLONE_PARENT_SETTID | CLONE_CHILD_CLEARTID;
+	if (!f->tid)
+		die("this kernel lacks CONFIG_CHECKPOINT_RESTORE");
+	if (clone(thaw, f->stack + sizeof f->stack, flags, f, f->tid, f->tls, f->tid) < 0)
+		die("cannot start a thread");
+}
+
+// thaw_threads starts the threads that were frozen when this process was copied. The caller is none
+// of them, and sleeps for as long as the process lives.
+_Noreturn void thaw_threads(void)
+{
+	SYS(rt_sigprocmask, SIG_SETMASK, &(uint64_t){-1}, NULL, sizeof(uint64_t));
+	for (struct frozen *f = frozen->next, *next; f; f = next) {
+		next = f->next; // the record ends when its thread runs
+		start_thread(f);
+	}
+	start_thread(frozen); // the one that had its turn
+	for (uint32_t never = 0;;)
+		await(&never);
 }
 
 // park waits for the turn of t, which is the calling thread.
 static void park(struct thread *t)
 {
-	while (!__atomic_exchange_n(&t->turn, 0, __ATOMIC_ACQUIRE))
-		REAL(syscall)(SYS_futex, &t->turn, FUTEX_WAIT_PRIVATE, 0, NULL);
+	while (await(&t->turn) == FREEZE)
+		freeze(t, stay_frozen);
 	self = t;
 	if (exiting) { // the C library is still freeing its resources
 		struct thread *gone = exiting;
 		exiting = NULL;
-		REAL(pthread_mutex_lock)(&gone->life);
-		REAL(pthread_mutex_unlock)(&gone->life);
+		real_lock(&gone->life);
+		real_unlock(&gone->life);
 		if (gone != &main_thread)
 			free(gone);
 	}
 }
 
+// grant_slices begins a step in which each thread may make so many counted calls.
+void grant_slices(int32_t calls)
+{
+	step++;
+	slice = calls;
+}
+
+static void load_slice(struct thread *t)
+{
+	*calls_left = t->step == step ? t->calls_left : slice;
+	t->step = step;
+}
+
 static void reschedule(void)
 {
 	int saved = errno;
+	self->calls_left = *calls_left;
 	struct thread *t = self, *next = choose();
 	if (next != t) {
 		self = NULL;
-		resume(next);
+		post(&next->turn, RUN);
 		park(t);
 	}
+	load_slice(t);
 	errno = saved;
+}
+
+// preempt makes the running thread wait for the next step, which the parent takes at once.
+void preempt(void)
+{
+	if (!scheduled() || forked || step == 0) {
+		*calls_left = INT32_MAX;
+		return;
+	}
+	preempted++;
+	wait_on(&preempted, NEVER);
+	preempted--;
 }
 
 // wait_until blocks until address is woken while ready(arg) holds, and returns true, or until the
@@ -207,7 +349,7 @@ static void leave(void *arg)
 	struct thread *next = choose();
 	self = NULL;
 	exiting = t;
-	resume(next);
+	post(&next->turn, RUN);
 }
 
 static void enter(struct thread *t)
@@ -216,12 +358,14 @@ static void enter(struct thread *t)
 	pthread_mutexattr_init(&robust);
 	pthread_mutexattr_setrobust(&robust, PTHREAD_MUTEX_ROBUST);
 	pthread_mutex_init(&t->life, &robust);
-	REAL(pthread_mutex_lock)(&t->life);
+	real_lock(&t->life);
 	pthread_setspecific(exit_key, t);
 }
 
 void thread_start(void)
 {
+	real_lock = REAL(pthread_mutex_lock);
+	real_unlock = REAL(pthread_mutex_unlock);
 	alive = self = &main_thread;
 	self->id = pthread_self();
 	pthread_key_create(&exit_key, leave);
@@ -240,6 +384,7 @@ static void *run(void *arg)
 	struct thread *t = arg;
 	park(t);
 	enter(t);
+	load_slice(t);
 	return t->function(t->arg);
 }
 
