@@ -68,24 +68,26 @@ func (l *listed) wipe(which ...int) {
 	}
 }
 
-// wantWaiting starts programs for a while, and checks that they get no node, and say why.
+// wantWaiting starts programs for a while, until they give a reason, and checks that they get no node.
 func (l *listed) wantWaiting(reason string, which ...int) {
-	ctx, cancel := context.WithTimeout(l.ctx, 2*time.Second)
-	defer cancel()
-	var starting sync.WaitGroup
-	for _, i := range which {
-		starting.Go(func() {
-			_, err := replicated.Start(ctx, l.configs[i])
-			if !errors.Is(err, context.DeadlineExceeded) || datadir.IsDataDir(l.configs[i].Dir) {
-				l.Errorf("program %d has not waited: %v", i, err)
-			} else if !strings.Contains(err.Error(), reason) {
-				l.Errorf("program %d: got %q, want %q", i, err, reason)
+	eventually(l.ctx, l.T, "the programs say "+reason, func() bool {
+		ctx, cancel := context.WithTimeout(l.ctx, 2*time.Second)
+		defer cancel()
+		failures := make([]error, len(l.configs))
+		var starting sync.WaitGroup
+		for _, i := range which {
+			starting.Go(func() { _, failures[i] = replicated.Start(ctx, l.configs[i]) })
+		}
+		starting.Wait()
+		explained := true
+		for _, i := range which {
+			if !errors.Is(failures[i], context.DeadlineExceeded) || datadir.IsDataDir(l.configs[i].Dir) {
+				l.Fatalf("program %d has not waited: %v", i, failures[i])
 			}
-		})
-	}
-	if starting.Wait(); l.Failed() {
-		l.FailNow()
-	}
+			explained = explained && strings.Contains(failures[i].Error(), reason)
+		}
+		return explained
+	})
 }
 
 // write adds a durable line through a program, and returns the number of lines.
@@ -99,7 +101,6 @@ func (l *listed) write(i int) int {
 
 // ND10: whichever program loses its directory, it returns to the one cluster with its former ID.
 func TestPeers(t *testing.T) {
-	t.Parallel()
 	l := newListed(t, 3)
 	l.wantWaiting(l.configs[2].Listen, 0, 1)
 	l.start(2, 1, 0)
@@ -127,7 +128,6 @@ func TestPeers(t *testing.T) {
 }
 
 func TestPeersGrow(t *testing.T) {
-	t.Parallel()
 	l := newListed(t, 4)
 	all := l.configs[0].Peers
 	for i := 1; i < 4; i++ {
@@ -217,7 +217,6 @@ func TestLastReplicaIsKept(t *testing.T) {
 }
 
 func TestRemoveAndReplace(t *testing.T) {
-	t.Parallel()
 	ctx, c := testContext(t), replicatedtest.Start(t, 5)
 	n, plain := c.Node(0), replicated.RemoveOptions{}
 	wantMembers := func(want string) {

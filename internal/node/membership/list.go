@@ -316,7 +316,7 @@ func (m *Manager) serveIntroduction(ctx context.Context, nc net.Conn) {
 	m.list.answer(nc, m.cfg, func(from string) (standing, error) {
 		token, err := m.listToken(ctx, from)
 		if err != nil && errs.KindOf(err) != errs.Lost {
-			err = errs.New(errs.Unavailable, "it is node %d of the cluster, and cannot admit this one yet: %v", m.cfg.ID, err)
+			err = errs.New(errs.Unavailable, "it is node %d, and cannot admit this one yet: %v", m.cfg.ID, err)
 		}
 		return standing{Token: token}, err
 	})
