@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"reflect"
-	"slices"
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/streams/object"
@@ -62,21 +61,23 @@ func outdated(err error) error {
 //
 //	the length of the rest of the header
 //	the version of the type
-//	for a Snapshotter: the number of its fields, and the names of those that may be set
+//	for a Snapshotter: the value.Shape of the fields that may be set
 //
 // What Snapshot writes is opaque, and a Restore that uses gob or JSON would drop a new field
-// without an error. The names let the program refuse such a snapshot.
+// without an error. The shape lets the program refuse such a snapshot.
 type stateFormat[T any] struct {
 	plan    *value.Plan // of *T; nil for a Snapshotter
-	fields  []string
+	shape   value.Shape // of a Snapshotter
+	fields  int
 	version uint32
 }
 
 func newStateFormat[T any]() (f stateFormat[T], err error) {
 	if _, ok := any((*T)(nil)).(Snapshotter); ok {
-		f.fields = value.Shape(reflect.ValueOf(new(T)).Elem(), true)
+		f.shape = value.ShapeOf(reflect.ValueOf(new(T)).Elem(), true)
+		f.fields = f.shape.NumFields()
 	} else if f.plan, err = value.NewPlan(reflect.TypeFor[*T]()); err == nil {
-		f.fields = f.plan.Fields()
+		f.fields = f.plan.NumFields()
 	} else {
 		err = fmt.Errorf("%w, or implement Snapshotter", err)
 	}
@@ -85,7 +86,7 @@ func newStateFormat[T any]() (f stateFormat[T], err error) {
 
 // install sets the fields of code that concern the state.
 func (f stateFormat[T]) install(code *object.Type) {
-	code.Snapshot, code.Restore, code.Release = f.snapshot, f.restore, uint64(f.version)<<32|uint64(len(f.fields))
+	code.Snapshot, code.Restore, code.Release = f.snapshot, f.restore, uint64(f.version)<<32|uint64(f.fields)
 	if _, ok := any((*T)(nil)).(Digester); ok {
 		code.Digest = func(state any, w io.Writer) error { return state.(Digester).Digest(w) }
 	} else if f.plan != nil {
@@ -96,10 +97,7 @@ func (f stateFormat[T]) install(code *object.Type) {
 func (f stateFormat[T]) snapshot(state any, w io.Writer) error {
 	header := binary.AppendUvarint(nil, uint64(f.version))
 	if f.plan == nil {
-		header = binary.AppendUvarint(header, uint64(len(f.fields)))
-		for _, name := range value.Shape(reflect.ValueOf(state).Elem(), false) {
-			header = codec.AppendBytes(header, name)
-		}
+		header = value.ShapeOf(reflect.ValueOf(state).Elem(), false).Append(header)
 	}
 	if _, err := w.Write(codec.AppendBytes(nil, header)); err != nil {
 		return err
@@ -149,14 +147,16 @@ func (f stateFormat[T]) checkHeader(header []byte) error {
 		return fmt.Errorf("%w: the state is a Snapshotter there, and not in this program", object.ErrOutdated)
 	case !opaque && f.plan == nil:
 		return errors.New("the state has become a Snapshotter; create another object, and copy the data")
-	case !opaque || version < f.version || d.Uvarint() <= uint64(len(f.fields)): // at most, a field was renamed
+	case !opaque || version < f.version:
 		return nil
 	}
-	for d.Len() > 0 {
-		if name := d.String(d.Len()); !slices.Contains(f.fields, name) {
-			return fmt.Errorf("%w: this program lacks the field %s; run a release that has it, "+
-				"or raise the version of the type if the field was removed on purpose", object.ErrOutdated, name)
-		}
+	written := value.ReadShape(&d)
+	if !d.Done() {
+		return errors.New("the header of the snapshot is malformed")
+	}
+	if path, found := f.shape.Lacks(written); found {
+		return fmt.Errorf("%w: this program lacks the field %s; run a release that has it, or raise the "+
+			"version of the type if the field was removed or renamed on purpose", object.ErrOutdated, path)
 	}
 	return nil
 }

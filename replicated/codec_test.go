@@ -2,7 +2,10 @@ package replicated
 
 import (
 	"bytes"
+	"reflect"
 	"testing"
+
+	"dfs/replicated/internal/value"
 )
 
 func FuzzRestore(f *testing.F) {
@@ -12,11 +15,13 @@ func FuzzRestore(f *testing.F) {
 	if err := format.snapshot(&state{&state{}}, &seed); err != nil {
 		f.Fatal(err)
 	}
+	opaque := stateFormat[state]{shape: value.ShapeOf(reflect.ValueOf(state{}), true)} // as for a Snapshotter
 	f.Add(seed.Bytes())
+	f.Add(opaque.shape.Append([]byte{0}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if s, err := format.restore(bytes.NewReader(b)); err == nil && s.(*state) == nil {
 			t.Fatal("no state and no error")
 		}
-		_ = stateFormat[state]{}.checkHeader(b) // as for a Snapshotter
+		_ = opaque.checkHeader(b)
 	})
 }

@@ -33,16 +33,21 @@ func journalWith(fn func(line string) string) *replicated.Type[journal] {
 	return t
 }
 
-// warnings counts the hosts whose line in dfs status has a text.
-func (f *fixture) warnings(text string) (n int) {
+// copies counts the hosts whose line in dfs status satisfies cond.
+func (f *fixture) copies(cond func(control.Copy) bool) (n int) {
 	for _, p := range ok(control.GetStatus(f.ctx, f.cluster.Dir(0))).Programs {
 		for _, c := range p.Copies {
-			if p.Name == f.name && strings.Contains(c.Status, text) {
+			if p.Name == f.name && cond(c) {
 				n++
 			}
 		}
 	}
 	return n
+}
+
+// warnings counts the hosts whose line in dfs status has a text.
+func (f *fixture) warnings(text string) int {
+	return f.copies(func(c control.Copy) bool { return strings.Contains(c.Status, text) })
 }
 
 // awaitLines waits until the replica on a node answers with the given lines.
@@ -88,6 +93,10 @@ func testNoMajority(f *fixture) {
 		f.awaitLines(s, node, "a")
 	}
 	eventually(f.ctx, f.T, "the status shows it", func() bool { return f.warnings("without a majority") == 3 })
+	conflicts := f.copies(func(c control.Copy) bool { return time.Since(time.Unix(c.Conflict, 0)).Abs() < time.Hour })
+	if losers := f.copies(func(c control.Copy) bool { return c.Divergences == 1 }); conflicts != 3 || losers != 2 {
+		f.Errorf("%d hosts report a conflict, and %d a divergence", conflicts, losers)
+	}
 	if text := string(ok(os.ReadFile(log.Name()))); !strings.Contains(text, "majority=false") {
 		f.Errorf("the log has %q", text)
 	}
@@ -112,6 +121,96 @@ func testDifferentReplies(f *fixture) {
 		n, _ := get.On(f.ctx, s, f.host(2), none)
 		return n == 1
 	})
+}
+
+// OB10: replies that differ cost no replica its state while the states are equal.
+func testHarmlessReplies(f *fixture) {
+	log := ok(os.Create(filepath.Join(f.TempDir(), "log")))
+	defer log.Close()
+	options := replicated.Options{CheckInterval: 20 * time.Millisecond, Logger: slog.New(slog.NewTextHandler(log, nil))}
+	var s replicated.Shard[document[int]]
+	var set *replicated.Update[document[int], int, int]
+	for node := range 3 {
+		t := replicated.NewType[document[int]]("document")
+		set = replicated.NewUpdate(t, "set", func(d *document[int], _ replicated.Stamp, n int) (int, error) {
+			d.body = n
+			return node / 2, nil
+		})
+		s = ok(open(f, t, node, options)).Shard(0)
+	}
+	eventually(f.ctx, f.T, "the states are compared", func() bool {
+		ok(set.Call(f.ctx, s, 1))
+		text := string(ok(os.ReadFile(log.Name())))
+		if strings.Contains(text, "diverged") {
+			f.Fatal(text)
+		}
+		return strings.Contains(text, "the states are equal")
+	})
+}
+
+// OB16: the state of a faulty replica reaches nobody, although no periodic check has found it.
+func testDivergenceDoesNotSpread(f *fixture) {
+	options := replicated.Options{CheckInterval: time.Hour, HangTimeout: time.Hour, Replicas: replicated.AllHosts}
+	odd, good := f.openAs(journalWith(strings.ToUpper), 0, options), f.open(1, options)
+	f.open(2, options)
+	ok(write.Call(f.ctx, good.Shard(0), "a"))
+	save(f, odd.Shard(0))
+	late := ok(replicated.Connect(f.ctx, f.cluster.Dir(0)))
+	defer late.Close()
+	options.Volatile = f.volatile
+	s := ok(replicated.Open(f.ctx, late, journals, f.name, options)).Shard(0)
+	wantLines(f.T, "a new replica", ok(lines.Call(f.ctx, s, none)), "a")
+}
+
+// A heavy state is too slow for a live digest in an ordinary check.
+type heavy struct{ N int }
+
+func (h *heavy) Digest(w io.Writer) error {
+	time.Sleep(110 * time.Millisecond)
+	return json.NewEncoder(w).Encode(h.N)
+}
+
+// OB10: a query has changed one live state, which no copy shows.
+func testLargeDivergence(f *fixture) {
+	t := replicated.NewType[heavy]("heavy")
+	add := replicated.NewUpdate(t, "add", func(h *heavy, _ replicated.Stamp, n int) (int, error) { return h.N, nil })
+	spoil := replicated.NewQuery(t, "spoil", func(h *heavy, n int) (int, error) {
+		if n != 0 {
+			h.N = n
+		}
+		return h.N, nil
+	})
+	var s replicated.Shard[heavy]
+	for node := range 2 {
+		s = ok(open(f, t, node, replicated.Options{CheckInterval: time.Hour, HangTimeout: time.Hour})).Shard(0)
+	}
+	ok(spoil.On(f.ctx, s, f.host(1), 1))
+	client := ok(open(f, t, 2, asClient))
+	eventually(f.ctx, f.T, "the replica is rebuilt", func() bool {
+		ok(add.Call(f.ctx, s, 1))
+		ok(client.Export(f.ctx, io.Discard)) // begins a check without the pause between periodic ones
+		n, err := spoil.On(f.ctx, s, f.host(1), 0)
+		return err == nil && n == 0
+	})
+}
+
+// A host whose donor cannot encode its state waits until an update has corrected that.
+func testRefusedSnapshot(f *fixture) {
+	if !f.volatile {
+		return
+	}
+	t := replicated.NewType[[][]byte]("parts")
+	split := replicated.NewUpdate(t, "split", func(parts *[][]byte, _ replicated.Stamp, b []byte) (bool, error) {
+		*parts = [][]byte{b, b[1:]}
+		return true, nil
+	})
+	s := ok(open(f, t, 0, replicated.Options{})).Shard(0)
+	ok(split.Call(f.ctx, s, []byte("overlap")))
+	opened := make(chan error, 1)
+	go func() { opened <- errOf(open(f, t, 1, replicated.Options{})) }()
+	eventually(f.ctx, f.T, "the host waits", func() bool { return len(opened) > 0 || f.warnings("waits for its state") == 1 })
+	ok(split.Call(f.ctx, s, []byte("x")))
+	check(<-opened)
 }
 
 // A tally is not deterministic. It is a Digester, so its first digest is taken from a copy.

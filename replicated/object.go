@@ -184,7 +184,11 @@ func dispatch[T any](t *Type[T], triggers []Trigger, log *slog.Logger) (func(obj
 	table, err := byMethod(t, triggers)
 	return func(d object.Delivery) {
 		for _, trigger := range table[d.Method] {
-			guard(log, trigger.name, func() { trigger.run(d) })
+			guard(log, trigger.name, func() {
+				if err := trigger.run(d); err != nil {
+					log.Error("cannot run a trigger", "err", err)
+				}
+			})
 		}
 	}, err
 }
@@ -235,7 +239,7 @@ func (o *Object[T]) Export(ctx context.Context, w io.Writer) (time.Time, error) 
 // Import creates a persistent object from what [Object.Export] has written, in this or another
 // cluster. The object has the shards of the export, and options.Replicas. Open it afterwards.
 // Import reads all of r into memory, and loads each shard once, before it changes anything. Its
-// result is durable.
+// result is durable. [Stamp.Version] starts again near 0.
 //
 // It fails with [ErrInvalid] if the export is truncated or corrupt, [ErrMismatch] if it is of
 // another type or the object exists, [ErrUnknownMethod] if t lacks a field or has an earlier

@@ -26,8 +26,9 @@ func TestCluster(t *testing.T) {
 		"rollback": testRollback, "opaque": testSnapshotterRollback, "fields": testNewField, "outdated": testOutdatedHost,
 		"zones": testZones, "diverged": testDivergence, "split": testNoMajority, "copy": testSlowEncoding,
 		"random": testRandomUpdate, "blocked": testBlockedHost, "reply": testReplyWithError, "now": testTimedQuery,
-		"export": testExport,
-		"query":  testBlockedQuery, "replies": testDifferentReplies,
+		"export": testExport, "query": testBlockedQuery, "replies": testDifferentReplies, "nested": testNestedField,
+		"spread": testDivergenceDoesNotSpread, "large": testLargeDivergence, "harmless": testHarmlessReplies,
+		"overlap": testRefusedSnapshot,
 	} {
 		for _, volatile := range []bool{false, true} {
 			name := name + map[bool]string{true: "-volatile"}[volatile]

@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams/object"
+	"dfs/replicated/internal/value"
 )
 
 // A Query is a method of T that only reads the state. It takes an A and replies with an R.
@@ -20,8 +21,10 @@ type Query[T, A, R any] struct{ m *method[T, A, R] }
 
 // NewQuery adds a query to a type. name has the form of a type's name. fn must not change the state.
 func NewQuery[T, A, R any](t *Type[T], name string, fn func(state *T, arg A) (R, error)) *Query[T, A, R] {
-	return &Query[T, A, R]{newMethod(t, name, func(m *method[T, A, R]) {
-		t.code.Queries[m.id] = m.bind(func(state *T, _ Stamp, arg A) (R, error) { return fn(state, arg) })
+	return &Query[T, A, R]{newMethod(t, name, func(m *method[T, A, R]) error {
+		untimed := func(state *T, _ Stamp, arg A) (R, error) { return fn(state, arg) }
+		t.code.Queries[m.id] = m.bind(untimed, (*value.Plan).DecodeUntrusted)
+		return nil
 	})}
 }
 
@@ -29,14 +32,15 @@ func NewQuery[T, A, R any](t *Type[T], name string, fn func(state *T, arg A) (R,
 // whether a lease has expired. at.Version is that of the state.
 //
 // For Call and On, at.Time is the present: the state has exactly the updates up to it, and all
-// later ones get a later time. To ensure that, the query waits like [Query.At], for about as long
-// as a sync takes. For At and Cut, it is the time that the caller has named, and for AtVersion that
-// of the update.
+// later updates and queries of the shard get a later time. To ensure that, the query takes a place in
+// the shard's order, and waits about as long as [Future.Durable]. For At and Cut, it is the time that
+// the caller has named, and for AtVersion that of the update.
 func NewTimedQuery[T, A, R any](
 	t *Type[T], name string, fn func(state *T, at Stamp, arg A) (R, error),
 ) *Query[T, A, R] {
-	return &Query[T, A, R]{newMethod(t, name, func(m *method[T, A, R]) {
-		t.code.Queries[m.id], t.code.Timed[m.id] = m.bind(fn), true
+	return &Query[T, A, R]{newMethod(t, name, func(m *method[T, A, R]) error {
+		t.code.Queries[m.id], t.code.Timed[m.id] = m.bind(fn, (*value.Plan).DecodeUntrusted), true
+		return nil
 	})}
 }
 
@@ -87,14 +91,14 @@ func (q *Query[T, A, R]) Cut(ctx context.Context, o *Object[T], t time.Time, arg
 	return replies, nil
 }
 
-func (q *Query[T, A, R]) call(ctx context.Context, s Shard[T], arg A, query object.Query) (value R, err error) {
+func (q *Query[T, A, R]) call(ctx context.Context, s Shard[T], arg A, query object.Query) (zero R, err error) {
 	query.Method = q.m.id
 	if query.Arg, err = q.m.encodeArg(s, arg); err != nil {
-		return value, callError(ctx, q.m.name, err)
+		return zero, callError(ctx, q.m.name, err)
 	}
 	reply, err := s.shard.Query(ctx, query)
 	if err != nil {
-		return value, callError(ctx, q.m.name, err)
+		return zero, callError(ctx, q.m.name, err)
 	}
 	return q.m.result.decode(reply)
 }

@@ -106,6 +106,39 @@ func testNewField(f *fixture) {
 	ok(addNoted.Call(f.ctx, s, noted{Note: "a"}))
 }
 
+// OB2, OB15: a field counts as new although another struct has its name, and an old watcher sees the
+// updates that set it.
+func testNestedField(f *fixture) {
+	type order[I any] struct {
+		N     int
+		Note  string
+		Items []I
+	}
+	older, newer := replicated.NewType[int]("orders"), replicated.NewType[int]("orders")
+	addOld := replicated.NewUpdate(older, "add", func(*int, replicated.Stamp, order[plain]) (int, error) {
+		return 1, nil
+	})
+	add := replicated.NewUpdate(newer, "add", func(*int, replicated.Stamp, order[noted]) (int, error) { return 1, nil })
+	old, s := ok(open(f, older, 0, replicated.Options{})), ok(open(f, newer, 1, replicated.Options{})).Shard(0)
+	arg := order[noted]{Items: []noted{{7, "new"}}}
+	wantError(f.T, "update", errOf(add.Call(f.ctx, s, arg)), replicated.ErrUnknownMethod)
+	ok(add.Call(f.ctx, s, order[noted]{Note: "old", Items: []noted{{N: 1}}}))
+	old.Close()
+
+	seen := 0
+	client := ok(open(f, older, 0, asClient)).Shard(0)
+	trigger := addOld.Trigger(func(_ replicated.Delivery, o order[plain], _ int) { seen = o.Items[0].N })
+	w := ok(client.Watch(f.ctx, trigger))
+	unfit := replicated.NewType[int]("orders")
+	addText := replicated.NewUpdate(unfit, "add", func(*int, replicated.Stamp, string) (int, error) { return 1, nil })
+	blind := ok(ok(open(f, unfit, 2, asClient)).Shard(0).Watch(f.ctx, addText.Trigger(nil)))
+	ok(add.Call(f.ctx, s, arg))
+	if check(w.Next(f.ctx)); seen != 7 {
+		f.Error("the watcher has skipped the update")
+	}
+	wantError(f.T, "a watcher that cannot decode", blind.Next(f.ctx), replicated.ErrGone)
+}
+
 // OB11: old hosts whose state lacks a value neither outvote a new one nor store a snapshot.
 func testOutdatedHost(f *fixture) {
 	options := replicated.Options{CheckInterval: 20 * time.Millisecond}

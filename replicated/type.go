@@ -25,7 +25,8 @@ type Initializer interface {
 // return when w fails: a replica interrupts a slow one in that way, and repeats it on a copy of the
 // state.
 //
-// Unless a Snapshotter is a [Digester] too, its replicas compare only their replies.
+// Unless a Snapshotter is a [Digester] too, its replicas compare their replies, and their snapshots
+// only if those differ.
 type Snapshotter interface {
 	Snapshot(w io.Writer) error
 	Restore(r io.Reader) error
@@ -120,7 +121,7 @@ func (r *result[R]) decode(reply object.Reply) (v R, err error) {
 }
 
 // newMethod reserves a name in t, and calls register with t locked.
-func newMethod[T, A, R any](t *Type[T], name string, register func(*method[T, A, R])) *method[T, A, R] {
+func newMethod[T, A, R any](t *Type[T], name string, register func(*method[T, A, R]) error) *method[T, A, R] {
 	arg, argErr := newMessage[A]()
 	reply, replyErr := newMessage[R]()
 	m := &method[T, A, R]{typ: t, id: object.MethodOf(name), arg: arg, result: result[R]{name, reply}}
@@ -130,22 +131,23 @@ func newMethod[T, A, R any](t *Type[T], name string, register func(*method[T, A,
 	if other, taken := t.names[m.id]; taken {
 		err = fmt.Errorf("its name collides with method %q; rename one of them", other)
 	}
+	if err == nil {
+		err = register(m)
+	}
 	if err != nil && t.err == nil {
 		t.err = fmt.Errorf("method %q: %w", name, err)
 	}
-	if t.names[m.id], m.err = name, err; err == nil {
-		register(m)
-	}
+	t.names[m.id], m.err = name, err
 	return m
 }
 
 // bind returns fn in the form that object.Type needs: it decodes the argument and encodes the
 // reply.
 func (m *method[T, A, R]) bind(
-	fn func(*T, Stamp, A) (R, error),
+	fn func(*T, Stamp, A) (R, error), decode func(*value.Plan, []byte, any) error,
 ) func(any, object.Stamp, []byte, []byte) ([]byte, error) {
 	return func(state any, at object.Stamp, encoded, buf []byte) ([]byte, error) {
-		arg, err := m.arg.decode(encoded, (*value.Plan).DecodeArg)
+		arg, err := m.arg.decode(encoded, decode)
 		if err != nil {
 			return nil, fmt.Errorf("decode the argument of %q: %w", m.name, err)
 		}
@@ -188,7 +190,7 @@ func (t *Type[T]) freeze() (*object.Type, error) {
 	}
 	code := t.code
 	code.Updates, code.Queries = maps.Clone(code.Updates), maps.Clone(code.Queries)
-	code.Decoders = maps.Clone(code.Decoders)
+	code.Decoders, code.Signatures = maps.Clone(code.Decoders), slices.Clone(code.Signatures)
 	code.Timed, code.Fields = maps.Clone(code.Timed), slices.Clone(code.Fields)
 	t.format.install(&code)
 	return &code, nil

@@ -1,10 +1,13 @@
 package replicated
 
 import (
+	"cmp"
 	"context"
-	"slices"
+	"errors"
+	"fmt"
 	"time"
 
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams/object"
 	"dfs/replicated/internal/value"
@@ -30,14 +33,9 @@ func timeOf(t hlc.Timestamp) time.Time { return time.Unix(0, int64(t)).UTC() }
 
 // An Update is a method of T that may change the state. It takes an A and replies with an R.
 type Update[T, A, R any] struct {
-	m      *method[T, A, R]
-	fields []argField
-}
-
-// An argField is a field anywhere within the argument of an update.
-type argField struct {
-	name string
-	id   object.Method
+	m         *method[T, A, R]
+	paths     value.Paths   // of the argument
+	signature object.Method // identifies the update together with all paths
 }
 
 // NewUpdate adds an update to a type. name identifies it in the log, and has the form of a type's
@@ -46,32 +44,39 @@ type argField struct {
 // [*PanicError], and none does.
 func NewUpdate[T, A, R any](t *Type[T], name string, fn func(state *T, at Stamp, arg A) (R, error)) *Update[T, A, R] {
 	u := new(Update[T, A, R])
-	u.m = newMethod(t, name, func(m *method[T, A, R]) {
-		t.code.Updates[m.id] = m.bind(fn)
-		t.code.Decoders[m.id] = func(arg []byte) error {
-			_, err := m.arg.decode(arg, (*value.Plan).DecodeArg)
+	u.m = newMethod(t, name, func(m *method[T, A, R]) (err error) {
+		if u.paths, err = m.arg.plan.Paths(); err != nil {
 			return err
 		}
-		for _, field := range slices.Compact(m.arg.plan.Fields()) {
-			id := object.MethodOf(name + " " + field)
-			u.fields, t.code.Fields = append(u.fields, argField{field, id}), append(t.code.Fields, id)
+		t.code.Updates[m.id] = m.bind(fn, (*value.Plan).DecodeArg)
+		t.code.Decoders[m.id] = func(arg []byte) error {
+			_, err := m.arg.decode(arg, (*value.Plan).DecodeUntrusted)
+			if errors.Is(err, value.ErrTooLarge) {
+				return errs.New(errs.TooLarge, "%v", err)
+			}
+			return err
 		}
+		u.signature = object.MethodOf(fmt.Sprintf("%s %q", name, u.paths.All()))
+		t.code.Signatures = append(t.code.Signatures, u.signature)
+		for _, path := range u.paths.All() {
+			t.code.Fields = append(t.code.Fields, object.MethodOf(name+" "+path))
+		}
+		return nil
 	})
 	return u
 }
 
 // checkFields fails if arg sets a field that a host lacks, at which that host would stop.
 func (u *Update[T, A, R]) checkFields(ctx context.Context, s *object.Shard, arg A) error {
-	if !slices.ContainsFunc(u.fields, func(f argField) bool { return !s.Has(f.id) }) {
+	if s.Has(u.signature) {
 		return nil
 	}
-	set, err := u.m.arg.plan.FieldsSet(new(arg))
-	for _, f := range u.fields {
-		if err == nil && set[f.name] {
-			err = s.Require(ctx, f.id, f.name)
+	for _, path := range u.paths.Set(new(arg)) {
+		if err := s.Require(ctx, u.signature, object.MethodOf(u.m.name+" "+path), path); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // Call is [Update.Send] followed by [Future.Reply].
@@ -179,17 +184,24 @@ type Trigger struct {
 	typ    any // the *Type
 	method object.Method
 	name   string
-	run    func(object.Delivery)
+	run    func(object.Delivery) error // fails if it cannot decode an update that has succeeded
 }
 
 // Trigger returns a trigger that calls fn after a replica in this program has executed the update
 // without an error. fn sees the updates of a shard in order and at most once, beginning with those
 // sent after the replica has joined. It misses those that the replica catches up on by a snapshot.
+// arg and reply lack the fields that only a later release has.
 func (u *Update[T, A, R]) Trigger(fn func(d Delivery, arg A, reply R)) Trigger {
-	return Trigger{typ: u.m.typ, method: u.m.id, name: u.m.name, run: func(d object.Delivery) {
-		arg, argErr := u.m.arg.decode(d.Arg, (*value.Plan).DecodeArg)
-		if reply, err := u.m.result.decode(d.Reply); err == nil && argErr == nil {
-			fn(Delivery{newStamp(d.Stamp), d.Leader}, arg, reply)
+	return Trigger{typ: u.m.typ, method: u.m.id, name: u.m.name, run: func(d object.Delivery) error {
+		if d.Reply.Status != object.Returned {
+			return nil
 		}
+		arg, argErr := u.m.arg.decode(d.Arg, (*value.Plan).DecodeReply)
+		reply, err := u.m.result.decode(d.Reply)
+		if err = cmp.Or(argErr, err); err != nil {
+			return errs.New(errs.Stale, "a trigger has missed %q at version %d: %v", u.m.name, d.Version, err)
+		}
+		fn(Delivery{newStamp(d.Stamp), d.Leader}, arg, reply)
+		return nil
 	}}
 }

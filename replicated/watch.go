@@ -1,6 +1,7 @@
 package replicated
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -43,14 +44,15 @@ func (s Shard[T]) Watch(ctx context.Context, triggers ...Trigger) (_ *Watcher, e
 // Next fails with [ErrGone] where there may be a gap: no replica has the reply any more (they are kept
 // for a minute, within 32 MiB), the history was trimmed, a failure of all nodes has undone updates, or a
 // volatile shard has started empty. The watcher then continues with the updates that are delivered after
-// the error, so the program should query the state again. If ctx ends, nothing is missed.
+// the error, so the program should query the state again. Next also fails with ErrGone for an
+// update that does not fit this program's types. If ctx ends, nothing is missed.
 func (w *Watcher) Next(ctx context.Context) error {
 	d, err := w.watcher.Next(ctx)
 	if err != nil {
 		return callError(ctx, "watch", err)
 	}
 	for _, trigger := range w.triggers[d.Method] {
-		trigger.run(d)
+		err = cmp.Or(err, trigger.run(d))
 	}
-	return nil
+	return callError(ctx, "watch", err)
 }

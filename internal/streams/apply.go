@@ -60,6 +60,9 @@ func (c *change) run() errs.Kind {
 		return c.append()
 	case code == Confirm:
 		return c.confirm()
+	case code == Now:
+		c.result.Time = c.at
+		return errs.OK
 	case code == Chunk:
 		return c.chunk()
 	case code == Trim:

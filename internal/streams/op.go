@@ -57,16 +57,19 @@ const (
 	// Confirm (Sender, Counter) changes nothing. It fails with errs.Stale unless the stream has had that
 	// batch, even if it is trimmed, and remembers the sender.
 	Confirm
+	// Now changes nothing. Its Result.Time is its own timestamp, which precedes that of every later
+	// operation on the stream.
+	Now
 )
 
 var codeNames = [...]string{
 	Create: "create", Append: "append", Join: "join", Update: "update", Leave: "leave", Chunk: "chunk",
-	Trim: "trim", Delete: "delete", Confirm: "confirm",
+	Trim: "trim", Delete: "delete", Confirm: "confirm", Now: "now",
 }
 
 // String returns the name of the operation, in lower case.
 func (c Code) String() string {
-	if c < Create || c > Delete {
+	if c < Create || c > Now {
 		return fmt.Sprintf("operation %d", byte(c))
 	}
 	return codeNames[c]
@@ -177,6 +180,7 @@ func DecodeOp(op []byte) (o Op, err error) {
 		o.At, o.Keep = ReadPosition(&d), d.Uvarint()
 	case Confirm:
 		o.Sender, o.Counter = d.Uvarint(), d.Uvarint()
+	case Now:
 	default:
 		d.Require(o.Code == Delete)
 		o.Old = d.Bytes(MaxSpec)

@@ -11,9 +11,12 @@ import (
 
 // OB10, OB11: the members report in turn, each still showing its digest of an earlier check.
 func TestBallot(t *testing.T) {
-	const leaves = 99
+	const leaves, repeats = 99, "the check is repeated"
+	replies := [3]source{fromReplies, fromReplies, fromReplies}
 	for _, c := range []struct {
 		digests, releases [3]uint64
+		sources           [3]source
+		since             [3]uint64
 		want              string // the nodes of the winners and of the losers
 	}{
 		{digests: [3]uint64{1, 1, 1}, want: "[1 2 3] []"},
@@ -22,6 +25,12 @@ func TestBallot(t *testing.T) {
 		{digests: [3]uint64{0, 0, 1}, want: "[3] []"},
 		{digests: [3]uint64{2, 1, leaves}, want: "[1] [2]"},
 		{digests: [3]uint64{1, 1, 2}, releases: [3]uint64{0, 0, 1}, want: "[3] [1 2]"},
+		{digests: [3]uint64{1, 1, 1}, sources: [3]source{1: fromCopy}, want: "[1 2 3] []"},
+		{digests: [3]uint64{1, 2, 2}, sources: [3]source{1: fromCopy}, want: repeats},
+		{digests: [3]uint64{1, 1, 2}, sources: replies, want: repeats},
+		{digests: [3]uint64{1, 2, 3}, sources: replies, since: [3]uint64{5, 5, 6}, want: repeats},
+		{digests: [3]uint64{1, 1, 2}, sources: replies, since: [3]uint64{5, 5, 6}, want: "[] []"},
+		{digests: [3]uint64{1, 1, 2}, sources: replies, releases: [3]uint64{0, 0, 1}, want: "[] []"},
 	} {
 		var b ballot
 		var members streams.Members
@@ -41,9 +50,12 @@ func TestBallot(t *testing.T) {
 		}
 		at := now
 		for i, digest := range c.digests {
-			begins, v := set(i, memberInfo{checked: at, digest: digest})
+			begins, v := set(i, memberInfo{checked: at, digest: digest, source: c.sources[i], since: c.since[i]})
 			got := fmt.Sprint(nodesOf(v.winners), nodesOf(v.losers))
-			if want := map[bool]string{false: "[] []", true: c.want}[i == 2]; begins || got != want {
+			if begins {
+				got = repeats
+			}
+			if want := map[bool]string{false: "[] []", true: c.want}[i == 2]; got != want {
 				t.Errorf("%+v: report %d yields %s", c, i, got)
 			}
 		}
@@ -58,7 +70,7 @@ func nodesOf(members []streams.MemberID) (nodes []int) {
 }
 
 func FuzzMemberInfo(f *testing.F) {
-	f.Add(memberInfo{1, 2, 3, 4}.encode())
+	f.Add(memberInfo{1, 2, 3, 4, fromCopy, 6}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		info := infoOf(streams.Members{{Info: b}}, streams.MemberID{})
 		if again := infoOf(streams.Members{{Info: info.encode()}}, streams.MemberID{}); again != info {

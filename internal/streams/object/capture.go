@@ -15,6 +15,9 @@ import (
 // maxPause is how long a snapshot or a digest of the live state may keep a caller waiting.
 const maxPause = 100 * time.Millisecond
 
+// vouchFactor is how many times longer than a snapshot the check that confirms it may take.
+const vouchFactor = 10
+
 // errSlow says that the live state was not encoded, and that the caller should use a copy.
 var errSlow = errs.New(errs.Busy, "encoding the live state would pause the replica")
 
@@ -73,6 +76,23 @@ func (r *replica) encodeLive(e *encoding, out sink, l limit, forced bool) (strea
 	return r.live.at, r.encode(e, r.live, out, r.pausedTooLong)
 }
 
+// encodeAside encodes the live state however long that takes, and sends callers to the other replicas
+// if it is slow. Only run may call it.
+func (r *replica) encodeAside(e *encoding, out sink) error {
+	r.state.RLock()
+	defer r.state.RUnlock()
+	defer r.aside.Store(false)
+	quick := e.quick.Load() || r.object.typ.Interruptible
+	step := func(taken time.Duration) bool {
+		if r.pulse.beats.Add(1); (!quick || taken > maxPause) && !r.aside.Swap(true) {
+			r.publish(func() {})
+		}
+		return false
+	}
+	step(0)
+	return r.encode(e, r.live, out, step)
+}
+
 // pausedTooLong lets a replica for which nobody waits take longer, because a copy costs far more. A
 // volatile one must keep up with its stream, and triggers count as waiting.
 func (r *replica) pausedTooLong(taken time.Duration) bool {
@@ -103,16 +123,22 @@ func (r *replica) encodeCopy(
 
 // snapshot returns the latest state within a limit, and its position. If forced is set, that is the
 // live state however long it takes: after a divergence, a copy may descend from a wrong snapshot.
+// Otherwise the other replicas confirm the state first, unless s is nil because it stays in this one.
 func (r *replica) snapshot(
 	ctx context.Context, s session.Session, l limit, forced bool,
 ) ([]byte, streams.Position, error) {
 	var out bytes.Buffer
+	began := r.sched.Now()
 	at, err := r.encodeLive(&r.snapshots, &out, l, forced)
+	live := err == nil
 	if err == errSlow {
 		at, err = r.encodeCopy(ctx, s, &r.snapshots, &out, l)
 	}
 	if errs.KindOf(err) == errs.Stale && l == unlimited { // a pause is better than no snapshot
 		at, err = r.encodeLive(&r.snapshots, &out, l, true)
+	}
+	if err == nil && s != nil && !forced {
+		err = r.vouch(ctx, s, at.Time, live, r.object.options.HangTimeout+vouchFactor*(r.sched.Now()-began))
 	}
 	return out.Bytes(), at, err
 }

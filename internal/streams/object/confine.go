@@ -1,7 +1,6 @@
 package object
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -177,13 +176,17 @@ func (c *confined) vet(ctx context.Context, v *verified, op *streams.Op, data []
 	if count != op.Count {
 		return errs.New(errs.Invalid, "the batch has %d messages, not %d", count, op.Count)
 	}
-	err := c.askHosts(ctx, v.roster, (&request{verb: verbVet, stream: op.Stream, arg: data}).encode())
-	switch errs.KindOf(err) {
-	case errs.OK, errs.Interrupted, errs.Unavailable:
+	head, err := c.inner.Head(ctx, rosterOf(op.Stream.Name), 0)
+	if err == nil && head.Time != v.roster.Time { // a host of another release may have joined
+		v, err = c.verify(ctx, op.Stream, op.CreatedBy)
+	}
+	if err != nil {
 		return err
-	case errs.WouldBlock: // the hosts may have changed
-		_, failure := c.verify(ctx, op.Stream, op.CreatedBy)
-		return cmp.Or(failure, err)
+	}
+	err = c.askHosts(ctx, v.roster, (&request{verb: verbVet, stream: op.Stream, arg: data}).encode())
+	switch errs.KindOf(err) {
+	case errs.OK, errs.Interrupted, errs.Unavailable, errs.WouldBlock:
+		return err
 	}
 	confirm := streams.Op{Code: streams.Confirm, Stream: op.Stream, Sender: op.Sender, Counter: op.Counter}
 	if _, failure := client.Submit(ctx, nil, c.inner, &confirm, nil); errs.KindOf(failure) != errs.Stale {
@@ -293,9 +296,7 @@ func (c *confined) Call(ctx context.Context, to streams.MemberID, encoded []byte
 	if err != nil {
 		return nil, err
 	}
-	switch q.verb {
-	case verbQuery, verbQueryTime, verbQueryVersion, verbReplies, verbWatch, verbFetch:
-	default:
+	if !q.verb.isPublic() {
 		return nil, denied("take, read or export a snapshot")
 	}
 	isMember := func(v *verified) bool { return v.state.Members.Index(to) >= 0 }

@@ -4,11 +4,14 @@ import (
 	"context"
 	"encoding/binary"
 	"io"
+	"slices"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
@@ -20,6 +23,7 @@ import (
 // A target is a node with the objects "mine" and "other", and a client that may use "m*".
 type target struct {
 	*testing.T
+	dial      session.Dialer
 	host      *Node
 	objects   map[string]*Object
 	trusted   session.Session
@@ -47,7 +51,7 @@ func newTarget(t *testing.T) *target {
 	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 2, Groups: 1})
 	h := hub.New(hub.Config{Self: 1, Incarnation: 1, Shards: 2, Router: c.Router(1)})
 	h.Attach(c.Replica(1))
-	g := &target{T: t, host: New(Config{Dial: h.Dial}), objects: map[string]*Object{}}
+	g := &target{T: t, dial: h.Dial, host: New(Config{Dial: h.Dial}), objects: map[string]*Object{}}
 	t.Cleanup(func() { g.host.Close(); h.Close() })
 	typ := &Type{
 		Name: "t", New: func() any { return new(byte) }, Snapshot: func(any, io.Writer) error { return nil },
@@ -175,4 +179,61 @@ func TestConfinedToCalls(t *testing.T) {
 
 	g.revoked.Store(true)
 	g.wantClosed(id, streams.Position{})
+}
+
+// node returns another program, whose clock is behind by lag.
+func (g *target) node(lag time.Duration) *Node {
+	n := New(Config{Dial: g.dial, Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now().Add(-lag)) }})
+	g.Cleanup(n.Close)
+	return n
+}
+
+// OB14: a host of an earlier release joins after the client has begun to send.
+func TestConfinedAsksNewHosts(t *testing.T) {
+	g, id := newTarget(t), streamOf("mine", 0)
+	g.want("an unknown update", g.submit(g.confined, appendOf(id, 5, 1), batchOf(countMethod+1)), errs.NotSupported)
+	old := *g.objects["mine"].typ
+	old.Updates = nil
+	_, err := g.node(0).Open(t.Context(), &old, "mine", Options{})
+	g.want("open", err, errs.OK)
+	g.want("append", g.submit(g.confined, appendOf(id, 5, 1), batchOf(countMethod)), errs.NotSupported)
+}
+
+// OB2, OB12: the last replica of a volatile shard keeps its say in which updates are sent.
+func TestLastReplicaStaysInRoster(t *testing.T) {
+	g := newTarget(t)
+	o, err := g.host.Open(t.Context(), g.objects["mine"].typ, "volatile", Options{Volatile: true})
+	g.want("open", err, errs.OK)
+	before, _ := g.trusted.Head(t.Context(), rosterOf(o.name), 0)
+	o.evict(g.trusted, o.View().Hosts[0], o.shards)
+	if after, _ := g.trusted.Head(t.Context(), rosterOf(o.name), 0); after != before {
+		t.Error("the host has left the roster")
+	}
+}
+
+// OB3: the time of queries ascends, whatever the clocks of their hosts say.
+func TestTimeOfQueries(t *testing.T) {
+	g := newTarget(t)
+	typ := *g.objects["mine"].typ
+	typ.Timed = map[Method]bool{1: true}
+	var last hlc.Timestamp
+	typ.Queries = map[Method]func(any, Stamp, []byte, []byte) ([]byte, error){
+		1: func(_ any, at Stamp, _, _ []byte) ([]byte, error) {
+			if at.Time <= last {
+				t.Errorf("%v follows %v", at.Time, last)
+			}
+			last = at.Time
+			return nil, nil
+		},
+	}
+	var shards []*Shard
+	for _, lag := range []time.Duration{0, time.Millisecond, 20 * time.Millisecond} {
+		o, err := g.node(lag).Open(t.Context(), &typ, "timed", Options{})
+		g.want("open", err, errs.OK)
+		shards = append(shards, o.shards[0])
+	}
+	for _, s := range slices.Repeat(shards, 10) {
+		_, err := s.Query(t.Context(), Query{Method: 1})
+		g.want("query", err, errs.OK)
+	}
 }

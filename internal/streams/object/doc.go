@@ -17,8 +17,8 @@
 // otherwise pause the replica (capture.go).
 //
 // From time to time the leader begins a check, and the replicas report the digests of their states
-// at that position (ballot.go). Hosts watch their replicas and each other, and evict one that hangs
-// (watch.go).
+// at that position (ballot.go). Only live states decide: if copies or replies differ, all repeat the
+// check with those. Hosts watch their replicas and each other, and evict one that hangs (watch.go).
 //
 // The package blocks only through a tasks.Scheduler, so a simulator can run it.
 //
@@ -35,7 +35,7 @@
 //	OB7  No crash undoes the creation of an object that a program has opened.
 //	OB8  A stored snapshot is one encoding of the state. Members that compete to store one do not keep
 //	     interrupting each other.
-//	OB9  A replica keeps no caller waiting while it encodes a large state, except to end a divergence.
+//	OB9  Some replica answers while a large state is encoded, except after digests have differed.
 //	OB10 A replica that loses a check stops answering until it has loaded the state of a winner.
 //	OB11 No program drops a field that a later release has set.
 //	OB12 A host that hangs is replaced, unless it has the only state of a volatile shard.
@@ -43,4 +43,5 @@
 //	OB14 A confined session can send the updates that the hosts have, query and watch, and only for the
 //	     objects in its rights. It cannot stop a host, or displace the updates of another sender.
 //	OB15 A watcher sees each update once and in order, or reports a gap.
+//	OB16 A replica passes a check before others get its snapshot, unless it is alone or they lag.
 package object

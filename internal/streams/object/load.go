@@ -2,8 +2,10 @@ package object
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
@@ -98,7 +100,11 @@ func (r *replica) transfer(
 // stream refuses to list this replica as ready.
 func (r *replica) transferFrom(s session.Session, member streams.MemberID, q *request) error {
 	response, err := r.shard.call(r.ctx, s, member, q, slowTimeout)
-	if err != nil {
+	if errs.KindOf(err) == errs.Invalid { // the member cannot encode its state, which an update may correct
+		r.log.Error("waiting for a state that can be transferred", "member", member, "err", err)
+		r.object.warn("shard %d waits for its state: %v", r.shard.index, err)
+		return cmp.Or(r.sched.Sleep(r.ctx, time.Second), error(errNotServing))
+	} else if err != nil {
 		return err
 	}
 	d := codec.NewDecoder(response)

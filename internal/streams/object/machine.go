@@ -59,8 +59,9 @@ type Type struct {
 	Decoders map[Method]func(arg []byte) error
 	// Timed has the queries that need the present time, and not only that of the last update.
 	Timed map[Method]bool
-	// Fields identifies the fields of the updates' arguments; see Shard.Require.
-	Fields []Method
+	// Fields identifies each field of the updates' arguments, and Signatures each update together with
+	// all its fields; see Shard.Require.
+	Fields, Signatures []Method
 }
 
 // A Status says how a method has ended.
@@ -197,7 +198,8 @@ func (m *machine) update(message []byte) (Reply, error) {
 	return replyOf(data, err), nil
 }
 
-// vet fails with errs.NotSupported if a message of a batch would stop a replica (OB2).
+// vet fails with errs.NotSupported if a message of a batch would stop a replica (OB2), and with
+// errs.TooLarge if it would exhaust its memory.
 func (t *Type) vet(batch []byte) (err error) {
 	defer recoverAs(&err, "decoding an argument", t)
 	for d := codec.NewDecoder(batch); d.Len() > 0; {
@@ -208,6 +210,8 @@ func (t *Type) vet(batch []byte) (err error) {
 		if decode := t.Decoders[method]; decode != nil {
 			if err := decode(arg); errors.Is(err, ErrOutdated) {
 				return errs.Wrap(errs.NotSupported, err, "a host of type %q cannot decode the argument", t.Name)
+			} else if errs.KindOf(err) == errs.TooLarge {
+				return err
 			}
 		}
 	}

@@ -64,11 +64,13 @@ func (r *replica) awaitChore(ctx context.Context) (s session.Session, urgent, pe
 func (r *replica) maintainMemory(urgent bool) error {
 	r.mu.Lock()
 	all, recent, loads := r.memory.checkpoints, r.memory.recent, r.loads
+	disputed := r.disputed != 0 // the checkpoints may be wrong
+	r.disputed, urgent = 0, urgent || disputed
 	r.mu.Unlock()
 	if n := len(all); n > 0 && !urgent && recent < max(r.object.options.SnapshotBytes, int64(len(all[n-1].data))) {
 		return nil
 	}
-	data, at, err := r.snapshot(r.ctx, nil, unlimited, false) // the history is in memory
+	data, at, err := r.snapshot(r.ctx, nil, unlimited, disputed) // the history is in memory
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {

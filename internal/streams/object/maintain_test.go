@@ -42,6 +42,7 @@ func TestUploadsTakeTurns(t *testing.T) {
 		}}
 		o := newObject(&Node{}, typ, "o", spec{Shards: 1}, 0, Options{Logger: slog.Default()})
 		r, s := newReplica(o.shards[0]), &chunkRecorder{}
+		r.session = s
 		r.setLive(newMachine(typ, 0, nil, streams.Position{}))
 		var callers sync.WaitGroup
 		for range 2 {

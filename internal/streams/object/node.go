@@ -153,7 +153,7 @@ func (n *Node) handle(ctx context.Context, encoded []byte) ([]byte, error) {
 		return n.responses.fetch(q.handle, q.chunk)
 	}
 	if q.verb == verbPing {
-		return n.responses.first(nil), nil
+		return n.responses.first(q.verb, nil)
 	}
 	n.mu.Lock()
 	o := n.objects[q.stream.Name]
@@ -163,11 +163,14 @@ func (n *Node) handle(ctx context.Context, encoded []byte) ([]byte, error) {
 		return nil, errNotServing
 	}
 	if q.verb == verbVet {
-		return n.responses.first(nil), o.typ.vet(q.arg)
+		if err := o.typ.vet(q.arg); err != nil {
+			return nil, err
+		}
+		return n.responses.first(q.verb, nil)
 	}
 	response, err := o.shards[shard].replica.Load().serve(ctx, &q)
 	if err != nil {
 		return nil, err
 	}
-	return n.responses.first(response), nil
+	return n.responses.first(q.verb, response)
 }

@@ -103,6 +103,9 @@ type Object struct {
 	self    streams.MemberID // as which this program has last joined the roster
 	epoch   uint64           // of the roster
 	warning string           // see warn
+
+	divergences int // see hostInfo
+	conflict    hlc.Timestamp
 }
 
 func newObject(n *Node, typ *Type, name string, s spec, created hlc.Timestamp, options Options) *Object {

@@ -9,8 +9,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/cespare/xxhash/v2"
-
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/tasks"
@@ -38,7 +36,7 @@ type replica struct {
 	triggered hlc.Timestamp // triggers have seen, or must not see, the entries up to here
 	unsaved   int64         // bytes of entries since maintain was last woken
 	scratch   []byte
-	output    xxhash.Digest      // of the replies since the last check or the last new replica
+	output    replyDigest
 	donors    []streams.MemberID // the winners of a check that the replica has lost, until it is rebuilt
 
 	lost lostUpload // belongs to maintain
@@ -52,7 +50,7 @@ type replica struct {
 	panics panics
 
 	snapshots, digests encoding
-	checkedPast        atomic.Bool  // the last digest was not of the live state
+	aside              atomic.Bool  // a digest pauses the replica; callers should go elsewhere
 	waiters            atomic.Int32 // the callers of await
 	pulse              pulse
 	hung               atomic.Bool // the pulse has stopped; callers should go elsewhere
@@ -69,7 +67,7 @@ type replica struct {
 	due      bool          // maintain has work
 	urgent   bool          // an update has panicked since the last snapshot
 	disputed hlc.Timestamp // snapshots up to here may be from a replica that has diverged
-	loads    int           // counts the calls of setLive
+	loads    int           // increases when the snapshots under way become invalid
 	checks   checks
 	storing  bool         // storeSnapshot is running
 	stored   tasks.Signal // it has returned
@@ -78,7 +76,6 @@ type replica struct {
 func newReplica(s *Shard) *replica {
 	r := &replica{shard: s, object: s.object, sched: s.object.sched, log: s.object.log.With("shard", s.index)}
 	r.snapshots.write, r.digests.write = s.object.typ.Snapshot, s.object.typ.Digest
-	r.output.Reset()
 	r.ctx, r.stop = context.WithCancel(s.object.ctx)
 	return r
 }
@@ -143,7 +140,11 @@ func (r *replica) follow(s session.Session) error {
 	if r.triggered == 0 {
 		r.triggered = joined.Time // OB5
 	}
-	r.publish(func() { r.members, r.checks.ballot, r.checks.pending = joined.Members, ballot{}, nil })
+	r.publish(func() {
+		c := &r.checks
+		r.members, c.ballot, c.pending, c.passed, c.wanted, c.asked = joined.Members, ballot{}, nil, 0, 0, 0
+	})
+	r.output = replyDigest{}
 	ctx, cancel := context.WithCancel(r.ctx)
 	reporter := tasks.Group{Scheduler: r.sched}
 	reporter.Go(func() { r.reportChecks(ctx, s, joined.Epoch) })
@@ -188,6 +189,9 @@ func (r *replica) publish(change func()) {
 	r.mu.Unlock()
 	r.object.notify()
 }
+
+// isPaused reports whether callers should go to another replica.
+func (r *replica) isPaused() bool { return r.hung.Load() || r.aside.Load() }
 
 func (r *replica) isReady() bool {
 	r.mu.Lock()
@@ -237,8 +241,8 @@ func (r *replica) execute(s session.Session, e *streams.Entry, joined hlc.Timest
 	if err != nil {
 		return err
 	}
-	if r.digests.write == nil {
-		_, _ = r.output.Write(replies) // cannot fail
+	if r.digests.write == nil && !e.IsView() && e.Time > joined {
+		r.output.add(e, replies)
 	}
 	r.mu.Lock()
 	r.applied = e.Position
@@ -258,7 +262,7 @@ func (r *replica) execute(s session.Session, e *streams.Entry, joined hlc.Timest
 	if !e.IsView() {
 		r.trigger(s, e, replies)
 	} else if isNewView {
-		return r.check(s, before, e)
+		return r.check(s.Self(), before, e)
 	}
 	return nil
 }

@@ -63,8 +63,18 @@ func decodeRequest(b []byte) (request, error) {
 	return q, nil
 }
 
-// responseLifetime is how long a long response waits for its next fetch.
-const responseLifetime = 30 * time.Second
+const (
+	// responseLifetime is how long a long response waits for its next fetch.
+	responseLifetime = 30 * time.Second
+	// responseBytes is the size of the waiting responses from which a host takes on no more for
+	// verbs that clients may use, and drops those that have waited for callTimeout.
+	responseBytes = 64 << 20
+)
+
+// isPublic reports whether a confined client may use the verb.
+func (v verb) isPublic() bool {
+	return slices.Contains([]verb{verbQuery, verbQueryTime, verbQueryVersion, verbReplies, verbWatch, verbFetch}, v)
+}
 
 // responses holds the responses that are too long for one call, until they have been fetched.
 type responses struct {
@@ -78,21 +88,47 @@ type response struct {
 	handle uint64
 	data   []byte
 	used   time.Duration
+	public bool
 }
 
 // first returns the answer to a call: the number of chunks in data, a handle to fetch the others,
-// and the first chunk.
-func (rs *responses) first(data []byte) []byte {
+// and the first chunk. It fails with errs.Busy while too many responses wait.
+func (rs *responses) first(v verb, data []byte) ([]byte, error) {
 	chunks, handle := max(1, (len(data)+client.ChunkBytes-1)/client.ChunkBytes), uint64(0)
 	if chunks > 1 {
-		rs.expire()
-		rs.mu.Lock()
 		handle = rs.sched.Random() // so that no client can fetch the response of another
-		rs.pending = append(rs.pending, &response{handle, data, rs.sched.Now()})
-		rs.mu.Unlock()
+		if rs.expire(); !rs.admit(&response{handle, data, rs.sched.Now(), v.isPublic()}) {
+			return nil, errs.New(errs.Busy, "too many long responses wait for their callers")
+		}
 		data = data[:client.ChunkBytes]
 	}
-	return append(codec.AppendUvarints(make([]byte, 0, len(data)+2*binary.MaxVarintLen64), uint64(chunks), handle), data...)
+	head := codec.AppendUvarints(make([]byte, 0, len(data)+2*binary.MaxVarintLen64), uint64(chunks), handle)
+	return append(head, data...), nil
+}
+
+func (rs *responses) admit(added *response) bool {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	if added.public && rs.isFullLocked() {
+		rs.pending = slices.DeleteFunc(rs.pending, func(r *response) bool {
+			return r.public && added.used-r.used > callTimeout
+		})
+		if rs.isFullLocked() {
+			return false
+		}
+	}
+	rs.pending = append(rs.pending, added)
+	return true
+}
+
+func (rs *responses) isFullLocked() bool {
+	size := 0
+	for _, r := range rs.pending {
+		if r.public {
+			size += len(r.data)
+		}
+	}
+	return size >= responseBytes
 }
 
 // fetch returns a chunk, and forgets the response with its last one.

@@ -11,6 +11,29 @@ import (
 	"dfs/internal/streams/client"
 )
 
+// OB14: responses that nobody fetches neither fill the memory nor hold up a state transfer.
+func TestUnfetchedResponses(t *testing.T) {
+	var rs responses
+	long := make([]byte, responseBytes/2)
+	for i, want := range []errs.Kind{errs.OK, errs.OK, errs.Busy} {
+		if _, err := rs.first(verbQuery, long); errs.KindOf(err) != want {
+			t.Fatalf("response %d: %v", i, err)
+		}
+		for _, r := range rs.pending {
+			r.used += responseLifetime // however slow this test is
+		}
+	}
+	if _, err := rs.first(verbState, long); err != nil {
+		t.Fatal(err)
+	}
+	for _, r := range rs.pending {
+		r.used = rs.sched.Now() - 2*callTimeout
+	}
+	if _, err := rs.first(verbQuery, long); err != nil || len(rs.pending) != 2 {
+		t.Errorf("%d responses wait: %v", len(rs.pending), err)
+	}
+}
+
 // OB6
 func FuzzRequest(f *testing.F) {
 	f.Add((&request{verb: verbQueryTime, stream: streamOf("a", 3), at: streams.Position{Time: 7}, arg: []byte("x")}).encode())

@@ -19,7 +19,8 @@ import (
 // localityInterval is how often a host checks which of the object's streams its node stores.
 const localityInterval = 2 * time.Second
 
-// maxMethods is the most updates and fields that fit into a host's Info.
+// maxMethods is the most updates, signatures and fields that fit into a host's Info. Senders take
+// the host to lack the rest.
 const maxMethods = 512
 
 // errEvicted says that a view lacks this session, which happens while its node is cut off or it
@@ -110,15 +111,15 @@ func (o *Object) hostInfo(ctx context.Context, s session.Session) ([]byte, error
 		return nil, err
 	}
 	info := hostInfo{Status: "host", Local: make([]byte, (len(all)+7)/8)}
-	for _, method := range slices.Concat(slices.Sorted(maps.Keys(o.typ.Updates)), o.typ.Fields) {
+	if len(o.typ.Updates)+len(o.typ.Signatures) > maxMethods {
+		return nil, errs.New(errs.Invalid, "type %q has too many updates (%d)", o.typ.Name, len(o.typ.Updates))
+	}
+	methods := slices.Concat(slices.Sorted(maps.Keys(o.typ.Updates)), o.typ.Signatures, o.typ.Fields)
+	for _, method := range methods[:min(len(methods), maxMethods)] {
 		info.Methods = binary.LittleEndian.AppendUint32(info.Methods, uint32(method))
 	}
-	if len(o.typ.Updates) > maxMethods {
-		return nil, errs.New(errs.Invalid, "type %q has too many updates (%d)", o.typ.Name, len(o.typ.Updates))
-	} else if len(info.Methods) > maxMethods*methodSize {
-		info.Methods, info.AnyField = info.Methods[:len(o.typ.Updates)*methodSize], true
-	}
 	o.mu.Lock()
+	info.Divergences, info.Conflict = o.divergences, int64(o.conflict)/int64(time.Second)
 	if o.warning != "" {
 		info.Status += "; " + o.warning
 	}

@@ -7,6 +7,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams"
+	"dfs/internal/streams/client"
 	"dfs/internal/streams/session"
 )
 
@@ -19,7 +20,7 @@ func (r *replica) serve(ctx context.Context, q *request) (response []byte, err e
 	r.mu.Lock()
 	s := r.session
 	r.mu.Unlock()
-	if s == nil || r.hung.Load() {
+	if s == nil || r.isPaused() {
 		return nil, errNotServing
 	}
 	switch q.verb {
@@ -41,14 +42,14 @@ func (r *replica) serve(ctx context.Context, q *request) (response []byte, err e
 }
 
 // await waits until the replica has executed the entries up to a time. It fails if the replica leaves
-// the session s first, because a crash may have lost some of what it has executed, or if it hangs.
+// the session s first, because a crash may have lost some of what it has executed, or if it pauses.
 func (r *replica) await(ctx context.Context, s session.Session, t hlc.Timestamp) error {
 	r.waiters.Add(1)
 	defer r.waiters.Add(-1)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	err := r.sched.Until(ctx, &r.mu, &r.progress, func() bool {
-		return r.session != s || r.applied.Time >= t || r.hung.Load()
+		return r.session != s || r.applied.Time >= t || r.isPaused()
 	})
 	if err == nil && (r.session != s || r.applied.Time < t) {
 		return errNotServing
@@ -126,10 +127,8 @@ func (r *replica) serveQuery(ctx context.Context, s session.Session, q *request)
 	switch q.verb {
 	case verbQuery:
 		if r.object.typ.Timed[q.method] {
-			now = r.object.node.cfg.Physical()
-			if _, err := s.Head(ctx, r.shard.id, now); errs.KindOf(err) == errs.Future {
-				return nil, errNotServing // this machine's clock is ahead of the cluster's
-			} else if err != nil {
+			var err error
+			if now, err = r.now(ctx, s); err != nil {
 				return nil, err
 			}
 		}
@@ -153,6 +152,19 @@ func (r *replica) serveQuery(ctx context.Context, s session.Session, q *request)
 		})
 	}
 	return appendReply(nil, reply), err
+}
+
+// now reads the clock that stamps the shard's updates, and waits until no crash can turn it back. The
+// clocks of the hosts would not do, because each query may go to another.
+func (r *replica) now(ctx context.Context, s session.Session) (hlc.Timestamp, error) {
+	result, err := client.Submit(ctx, r.sched, s, &streams.Op{Code: streams.Now, Stream: r.shard.id}, nil)
+	if err == nil {
+		_, err = s.Head(ctx, r.shard.id, result.Time)
+	}
+	if errs.KindOf(err) == errs.Future { // a crash has lost the operation
+		err = errNotServing
+	}
+	return result.Time, err
 }
 
 // queryLive runs a query on the live state, unless that is beyond the limit.

@@ -56,7 +56,7 @@ func (s *Shard) Send(ctx context.Context, method Method, arg []byte) (Future, er
 	if err := checkCall(ctx, arg); err != nil {
 		return Future{}, err
 	}
-	if err := s.checkHosts(ctx, "this update", func(v *View) bool { return v.hasUpdate(method) }); err != nil {
+	if err := s.checkHosts(ctx, "this update", func(v *View) bool { return v.has(method) }); err != nil {
 		return Future{}, err
 	}
 	sender, err := s.openSender()
@@ -82,16 +82,18 @@ func checkCall(ctx context.Context, arg []byte) error {
 	return nil
 }
 
-// Has reports whether all hosts are known to have one of Type.Fields. It does not block.
-func (s *Shard) Has(field Method) bool {
+// Has reports whether all hosts are known to have one of Type.Signatures. It does not block.
+func (s *Shard) Has(signature Method) bool {
 	v := s.object.hosted.Load()
-	return v != nil && v.hasField(field)
+	return v != nil && v.has(signature)
 }
 
-// Require fails with errs.NotSupported if a host lacks one of Type.Fields, which has the given
-// name. The caller must not send an argument that sets it then.
-func (s *Shard) Require(ctx context.Context, field Method, name string) error {
-	return s.checkHosts(ctx, "the field "+name+" of the argument", func(v *View) bool { return v.hasField(field) })
+// Require fails with errs.NotSupported unless each host has a field, which has the given name, or the
+// signature of its update. The caller must not send an argument that sets the field then.
+func (s *Shard) Require(ctx context.Context, signature, field Method, name string) error {
+	return s.checkHosts(ctx, "the field "+name+" of the argument", func(v *View) bool {
+		return v.hasEither(signature, field)
+	})
 }
 
 // checkHosts keeps a message out of the stream that would stop a host (OB2).

@@ -25,22 +25,23 @@ type View struct {
 	having map[Method]int // how many hosts list an update or a field
 }
 
-// hasUpdate reports whether there are hosts, and all of them have an update.
-func (v *View) hasUpdate(m Method) bool { return len(v.Hosts) > 0 && v.having[m] == len(v.Hosts) }
+// has reports whether there are hosts, and all of them have an update or a signature.
+func (v *View) has(m Method) bool { return len(v.Hosts) > 0 && v.having[m] == len(v.Hosts) }
 
-// hasField is hasUpdate for a field. It assumes that a host with too many fields to list has this
-// one.
-func (v *View) hasField(m Method) bool {
-	return v.hasUpdate(m) || len(v.Hosts) > 0 &&
-		!slices.ContainsFunc(v.infos, func(h hostInfo) bool { return !h.AnyField && !slices.Contains(h.methods(), m) })
+// hasEither reports whether there are hosts, and each has a or b.
+func (v *View) hasEither(a, b Method) bool {
+	return v.has(a) || v.has(b) || len(v.Hosts) > 0 && !slices.ContainsFunc(v.infos, func(h hostInfo) bool {
+		return !slices.ContainsFunc(h.methods(), func(m Method) bool { return m == a || m == b })
+	})
 }
 
 // hostInfo is the streams.Member.Info of a host in the roster.
 type hostInfo struct {
-	Status   string `json:"status"`
-	Methods  []byte `json:"methods"`            // its updates and their fields, little-endian
-	AnyField bool   `json:"anyField,omitempty"` // the fields are left out
-	Local    []byte `json:"local"`              // bitmap of the shards whose stream its node stores
+	Status      string `json:"status"`
+	Divergences int    `json:"divergences,omitempty"` // the checks that its replicas have lost
+	Conflict    int64  `json:"conflict,omitempty"`    // when a check last had no majority, in Unix seconds
+	Methods     []byte `json:"methods"`               // its updates, signatures and fields, little-endian
+	Local       []byte `json:"local"`                 // bitmap of the shards whose stream its node stores
 }
 
 // methods returns the updates and fields, each once.

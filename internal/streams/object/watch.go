@@ -109,11 +109,17 @@ func (o *Object) watched(self streams.MemberID) (peers []streams.MemberID) {
 }
 
 // evict removes a host from some shards and from the roster. It joins again when it notices that.
-// The last ready member of a volatile shard stays, because it has the only state.
+// The last ready member of a volatile shard stays, because it has the only state. It stays in the
+// roster too, so that nobody sends an update that it lacks.
 func (o *Object) evict(s session.Session, host streams.MemberID, shards []*Shard) {
+	stays := false
 	for _, shard := range shards {
 		op := streams.Op{Code: streams.Leave, Stream: shard.id, Member: host, Ready: o.spec.Volatile}
-		_, _ = client.Submit(o.ctx, o.sched, s, &op, nil) // the caller tries again
+		_, err := client.Submit(o.ctx, o.sched, s, &op, nil) // the caller tries again
+		stays = stays || errs.KindOf(err) == errs.Busy
 	}
-	_, _ = client.Submit(o.ctx, o.sched, s, &streams.Op{Code: streams.Leave, Stream: rosterOf(o.name), Member: host}, nil)
+	if !stays {
+		op := streams.Op{Code: streams.Leave, Stream: rosterOf(o.name), Member: host}
+		_, _ = client.Submit(o.ctx, o.sched, s, &op, nil)
+	}
 }

@@ -14,27 +14,39 @@ import (
 // ErrUnknownField says that the data sets a field which the type lacks.
 var ErrUnknownField = errors.New("this program lacks the field")
 
+// ErrTooLarge says that a message would take more than maxDecoded bytes of memory.
+var ErrTooLarge = errors.New("the decoded argument would take more than 64 MiB")
+
+const maxDecoded = 64 << 20
+
 type decoder struct {
 	codec.Decoder
-	mode  mode
-	depth int
-	refs  []reflect.Value // by the index of tagRef; not valid if it was skipped
-	later []pending       // without a plan if it is to be skipped
+	mode     mode
+	depth    int
+	elements int             // how many more the input can hold, since each takes a byte
+	memory   uint64          // how many more bytes the value may take
+	refs     []reflect.Value // by the index of tagRef; not valid if it was skipped
+	later    []pending       // without a plan if it is to be skipped
 }
 
 // DecodeArg decodes a message into the zero value to which ptr points. It copies what it keeps, and
 // fails with ErrUnknownField rather than drop a field.
-func (p *Plan) DecodeArg(b []byte, ptr any) error { return p.decode(b, ptr, message) }
+func (p *Plan) DecodeArg(b []byte, ptr any) error { return p.decode(b, ptr, message, math.MaxUint64) }
+
+// DecodeUntrusted is like DecodeArg, but fails with ErrTooLarge rather than exhaust the memory: one
+// byte encodes a zero of any size. The outcome depends on the sizes of the types in this program, so it
+// must not decide the effect of an update.
+func (p *Plan) DecodeUntrusted(b []byte, ptr any) error { return p.decode(b, ptr, message, maxDecoded) }
 
 // DecodeReply is like DecodeArg, but skips unknown fields, so that old callers can use new hosts.
-func (p *Plan) DecodeReply(b []byte, ptr any) error { return p.decode(b, ptr, reply) }
+func (p *Plan) DecodeReply(b []byte, ptr any) error { return p.decode(b, ptr, reply, math.MaxUint64) }
 
 // DecodeState is like DecodeArg, for the output of WriteState.
-func (p *Plan) DecodeState(b []byte, ptr any) error { return p.decode(b, ptr, state) }
+func (p *Plan) DecodeState(b []byte, ptr any) error { return p.decode(b, ptr, state, math.MaxUint64) }
 
-func (p *Plan) decode(b []byte, ptr any, m mode) (err error) {
+func (p *Plan) decode(b []byte, ptr any, m mode, memory uint64) (err error) {
 	defer catch(&err)
-	d := decoder{Decoder: codec.NewDecoder(b), mode: m}
+	d := decoder{Decoder: codec.NewDecoder(b), mode: m, elements: len(b), memory: memory}
 	d.value(p, reflect.ValueOf(ptr).Elem(), d.Byte())
 	for i := 0; i < len(d.later); i++ {
 		if next := d.later[i]; next.plan == nil {
@@ -53,6 +65,15 @@ func (d *decoder) descend() {
 	if d.depth++; d.depth > 2*maxDepth {
 		fail("the value is nested too deeply")
 	}
+}
+
+// reserve accounts for n values of p's type before they are allocated.
+func (d *decoder) reserve(p *Plan, n int) {
+	size := uint64(n) * uint64(p.typ.Size())
+	if size > d.memory {
+		check(ErrTooLarge)
+	}
+	d.memory -= size
 }
 
 func mismatch(p *Plan) { fail("the encoded value does not fit the type %v", p.typ) }
@@ -118,6 +139,7 @@ func (d *decoder) number(v reflect.Value, tag byte) bool {
 }
 
 func (d *decoder) pointer(p *Plan, v reflect.Value, tag byte) {
+	d.reserve(p.elem, 1)
 	target := reflect.New(p.elem.typ)
 	v.Set(target)
 	switch tag {
@@ -132,15 +154,19 @@ func (d *decoder) pointer(p *Plan, v reflect.Value, tag byte) {
 }
 
 func (d *decoder) collection(p *Plan, v reflect.Value, tag byte) {
-	shared := tag == tagShared
+	shared := tag == tagShared && d.mode == state
 	if shared {
 		tag = d.Byte()
 	}
-	n, made := d.Count(d.Len()), v
+	n, made := d.Count(min(d.Len(), d.elements)), v
+	d.elements -= n
 	switch listed := tag == tagList || tag == tagBytes && p.isBytes(); {
 	case p.kind == reflect.Map && tag == tagMap:
+		d.reserve(p.key, n+1)
+		d.reserve(p.elem, n+1)
 		made = reflect.MakeMapWithSize(p.typ, n)
 	case p.kind == reflect.Slice && listed:
+		d.reserve(p.elem, n)
 		made = reflect.MakeSlice(p.typ, n, n)
 	case p.kind != reflect.Array || !listed || n > v.Len():
 		mismatch(p)

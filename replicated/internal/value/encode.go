@@ -37,8 +37,7 @@ type encoder struct {
 
 	ids   map[memory]uint64 // the indexes for tagRef
 	later []pending
-	spans []memory        // of a state: all that its pointers and slices refer to
-	set   map[string]bool // if not nil, collects the names of the encoded fields
+	spans []memory // of a state: all that its pointers and slices refer to
 }
 
 // A memory is what a pointer, a slice or a map refers to.
@@ -60,13 +59,6 @@ func (p *Plan) AppendMessage(buf []byte, ptr any) ([]byte, error) {
 	e := encoder{buf: buf}
 	err := e.root(p, reflect.ValueOf(ptr).Elem())
 	return e.buf, err
-}
-
-// FieldsSet returns the names of the fields that are not zero anywhere in the message to which ptr
-// points.
-func (p *Plan) FieldsSet(ptr any) (map[string]bool, error) {
-	e := encoder{set: map[string]bool{}}
-	return e.set, e.root(p, reflect.ValueOf(ptr).Elem())
 }
 
 // WriteState encodes the state v, which has p's type. It calls w at short intervals, if necessary
@@ -183,9 +175,6 @@ func (e *encoder) structure(p *Plan, v reflect.Value) {
 	e.buf = append(e.buf, tagStruct)
 	for _, f := range p.fields {
 		if part := v.FieldByIndex(f.index); !e.isZero(f.plan, part) {
-			if e.set != nil {
-				e.set[f.name] = true
-			}
 			e.buf = codec.AppendBytes(e.buf, f.name)
 			e.nonzero(f.plan, part)
 		}

@@ -197,65 +197,22 @@ func (p *Plan) isBytes() bool {
 	return (p.kind == reflect.Slice || p.kind == reflect.Array) && p.elem.kind == reflect.Uint8
 }
 
-// Fields returns the encoded names of the fields of all structs within the type, sorted. p may be
-// nil.
-func (p *Plan) Fields() (names []string) {
+// NumFields returns the number of fields in all structs within the type.
+func (p *Plan) NumFields() int {
 	seen := map[*Plan]bool{nil: true}
-	var visit func(p *Plan)
-	visit = func(p *Plan) {
+	var count func(p *Plan) int
+	count = func(p *Plan) int {
 		if seen[p] {
-			return
+			return 0
 		}
 		seen[p] = true
-		visit(p.key)
-		visit(p.elem)
+		n := count(p.key) + count(p.elem)
 		for _, f := range p.fields {
-			names = append(names, f.name)
-			visit(f.plan)
+			n += 1 + count(f.plan)
 		}
+		return n
 	}
-	visit(p)
-	slices.Sort(names)
-	return names
-}
-
-// Shape names the fields of a struct v that are not zero, and the fields of the structs within
-// their types, as far as v's package declares those. It needs no plan, and includes unexported
-// fields. If all is set, it includes the zero fields too.
-func Shape(v reflect.Value, all bool) (names []string) {
-	seen := map[reflect.Type]bool{}
-	var visit func(t reflect.Type, part reflect.Value)
-	visit = func(t reflect.Type, part reflect.Value) {
-		if seen[t] || t.PkgPath() != "" && t.PkgPath() != v.Type().PkgPath() {
-			return
-		}
-		switch seen[t] = true; t.Kind() {
-		case reflect.Map:
-			visit(t.Key(), reflect.Value{})
-			fallthrough
-		case reflect.Pointer, reflect.Slice, reflect.Array:
-			visit(t.Elem(), reflect.Value{})
-		case reflect.Struct:
-			for f := range t.Fields() {
-				var inner reflect.Value
-				if part.IsValid() {
-					inner = part.FieldByIndex(f.Index)
-				}
-				// A lock is not zero only while it is held, and reading it would be a race.
-				name, _ := nameOf(f)
-				if name == "" || strings.HasPrefix(f.Type.PkgPath(), "sync") || !all && inner.IsValid() && inner.IsZero() {
-					continue
-				}
-				if !f.Anonymous {
-					names = append(names, name)
-				}
-				visit(f.Type, reflect.Value{})
-			}
-		}
-	}
-	visit(v.Type(), v)
-	slices.Sort(names)
-	return names
+	return count(p)
 }
 
 // A failure is the value of the panic with which an encoder or a decoder gives up.

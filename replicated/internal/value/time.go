@@ -2,8 +2,10 @@ package value
 
 import (
 	"encoding/binary"
+	"runtime"
 	"sync"
 	"time"
+	"weak"
 
 	"dfs/internal/leaf/codec"
 )
@@ -22,7 +24,8 @@ type zone struct {
 	offset int
 }
 
-// locations maps a zone to its *time.Location. Times are equal under == only if they share that.
+// locations maps a zone to a weak pointer to its time.Location. Times are equal under == only if they
+// share that. Callers choose the zones, so an entry lasts only while some time uses it.
 var locations sync.Map
 
 func (z zone) location() *time.Location {
@@ -32,8 +35,11 @@ func (z zone) location() *time.Location {
 	case zoneLocal:
 		return time.Local
 	}
-	if l, ok := locations.Load(z); ok {
-		return l.(*time.Location)
+	if entry, ok := locations.Load(z); ok {
+		if l := entry.(weak.Pointer[time.Location]).Value(); l != nil {
+			return l
+		}
+		locations.CompareAndDelete(z, entry)
 	}
 	l := time.FixedZone(z.name, z.offset)
 	if z.kind == zoneNamed {
@@ -42,8 +48,12 @@ func (z zone) location() *time.Location {
 			fail("the state has a time in the zone %q, which this machine lacks (%v); import time/tzdata", z.name, err)
 		}
 	}
-	stored, _ := locations.LoadOrStore(z, l)
-	return stored.(*time.Location)
+	entry := weak.Make(l)
+	if _, taken := locations.LoadOrStore(z, entry); taken {
+		return z.location()
+	}
+	runtime.AddCleanup(l, func(z zone) { locations.CompareAndDelete(z, entry) }, z)
+	return l
 }
 
 func zoneOf(t time.Time, state bool) zone {

@@ -2,18 +2,23 @@ package value
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"io"
 	"math"
 	"math/big"
 	"net/netip"
 	"reflect"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 	_ "time/tzdata"
+
+	"dfs/internal/leaf/codec"
+	"dfs/internal/streams"
 )
 
 func must[V any](v V, err error) V {
@@ -163,6 +168,7 @@ func TestOverlapIsRefused(t *testing.T) {
 		}
 	}
 	restored(t, &parts{All: all[:1], Some: all[1:]})
+	restored(t, new(bytes.Split([]byte("parts of  one argument"), []byte(" "))[1:]))
 	type loop []loop
 	l := make(loop, 1)
 	l[0] = l
@@ -194,19 +200,105 @@ func TestReleases(t *testing.T) {
 	}
 }
 
+func TestPaths(t *testing.T) {
+	type item struct{ ID, SKU int }
+	type order struct {
+		ID    int
+		Items []item
+		ByKey map[item]*big.Int
+		A, B  *item
+		Next  *order
+	}
+	shared, paths := &item{SKU: 1}, must(planOf[order]().Paths())
+	cycle := &order{}
+	cycle.Next = cycle
+	for want, v := range map[string]order{
+		".Items .Items.ID":                   {Items: []item{{}, {ID: 1}}},
+		".ByKey .ByKey[key].ID":              {ByKey: map[item]*big.Int{{ID: 1}: big.NewInt(1)}},
+		".A .A.SKU .B .B.SKU":                {A: shared, B: shared},
+		`.ID .Next .Next (which repeats "")`: {ID: 1, Next: cycle},
+	} {
+		set := paths.Set(&v)
+		if strings.Join(set, " ") != want || slices.ContainsFunc(set, func(p string) bool { return !paths.all[p] }) {
+			t.Errorf("got %q of %q, want %s", set, paths.All(), want)
+		}
+	}
+}
+
+func shapeOf[V any](v *V, all bool) Shape {
+	d := codec.NewDecoder(ShapeOf(reflect.ValueOf(v).Elem(), all).Append(nil))
+	return ReadShape(&d)
+}
+
 func TestShape(t *testing.T) {
-	type item struct{ price int }
-	type private struct {
+	type old struct {
+		id, Time int
+		items    []struct{ price int }
+		at       struct{ Version uint64 }
+		next     *old
+	}
+	type item struct{ id, price int }
+	type newer struct {
 		mu    sync.Mutex
+		id    int
 		items map[string]*item
+		at    streams.Position
 		unset int
 		cache int `cbor:"-"`
 	}
-	v := &private{items: map[string]*item{"a": {price: 1}}, unset: 0, cache: 1}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if got := Shape(reflect.ValueOf(v).Elem(), false); !slices.Equal(got, []string{"items", "price"}) {
-		t.Errorf("got %v", got)
+	for want, v := range map[string]*newer{
+		"":          {id: 1, cache: 1},
+		".items.id": {items: map[string]*item{}},
+		".at.Time":  {at: streams.Position{Version: 1}},
+		".unset":    {unset: 1},
+	} {
+		v.mu.Lock()
+		if got, _ := shapeOf(new(old), true).Lacks(shapeOf(v, false)); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+	if got, found := shapeOf(new(old), true).Lacks(shapeOf(&old{id: 1, Time: 1, next: new(old)}, false)); found {
+		t.Errorf("a type lacks its own field %s", got)
+	}
+	if n := shapeOf(new(struct{ at time.Time }), true).NumFields(); n != 1 {
+		t.Errorf("a time has %d fields", n)
+	}
+}
+
+// A short message must not take much memory, or keep any.
+func TestHostileMessages(t *testing.T) {
+	shared := []byte{tagList, 2, tagShared, tagBytes, 1, 'x', tagRef, 0}
+	if p := planOf[[][]byte](); p.DecodeState(shared, new([][]byte)) != nil || p.DecodeArg(shared, new([][]byte)) == nil {
+		t.Error("only a state may share slices")
+	}
+
+	type nest []nest
+	nested := append(bytes.Repeat(binary.AppendUvarint([]byte{tagList}, 10_000), 1000), make([]byte, 10_000)...)
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	err := planOf[nest]().DecodeArg(nested, new(nest))
+	if runtime.ReadMemStats(&after); err == nil || after.TotalAlloc-before.TotalAlloc > 10<<20 {
+		t.Errorf("nested lists have taken %d bytes: %v", after.TotalAlloc-before.TotalAlloc, err)
+	}
+
+	zeros := append([]byte{tagList, 100}, make([]byte, 100)...)
+	if err := planOf[[][1 << 20]byte]().DecodeUntrusted(zeros, new([][1 << 20]byte)); !errors.Is(err, ErrTooLarge) {
+		t.Errorf("100 MiB of zeros: %v", err)
+	}
+
+	inZone := func(name string) time.Time { return must(sent[time.Time](time.Unix(1, 0).In(time.FixedZone(name, 1)))) }
+	kept := inZone("kept")
+	inZone("dropped")
+	for i, cached := 0, true; cached; i++ {
+		if i == 1000 {
+			t.Fatal("a zone that is not in use stays in memory")
+		}
+		runtime.GC()
+		time.Sleep(time.Millisecond)
+		_, cached = locations.Load(zone{zoneFixed, "dropped", 1})
+	}
+	if kept != inZone("kept") {
+		t.Error("equal times are not equal under ==")
 	}
 }
 

@@ -1,0 +1,132 @@
+package value
+
+import (
+	"encoding/binary"
+	"reflect"
+	"slices"
+	"strings"
+
+	"dfs/internal/leaf/codec"
+)
+
+// A Shape lists the fields of the structs within a type that has no plan, including the unexported
+// ones. It leaves out the insides of the standard library's types. The first struct stands for all
+// types without fields, and the second for the value itself.
+type Shape [][]shapeField
+
+type shapeField struct {
+	name   string
+	target int // the index in the Shape of the struct that the field holds
+}
+
+// standardRoots are the first elements of the standard library's import paths. A path without a dot
+// does not tell, because a module may have such a name.
+var standardRoots = strings.Fields(`archive bufio bytes compress container context crypto database debug embed
+	encoding expvar flag go hash html image index io log math mime net os plugin reflect regexp runtime sort strconv
+	strings structs sync syscall testing text time unicode unique weak`)
+
+// ShapeOf returns the shape of v. Unless all is set, it leaves out v's own fields that are zero.
+func ShapeOf(v reflect.Value, all bool) Shape {
+	b := shaper{shape: Shape{nil, nil}, indexes: map[reflect.Type]int{}, home: v.Type().PkgPath()}
+	if v.Kind() != reflect.Struct {
+		b.add(1, "", v.Type())
+		return b.shape
+	}
+	b.addFields(1, v.Type(), func(f reflect.StructField) bool {
+		// Reading an atomic value would be a race.
+		return all || strings.HasPrefix(f.Type.PkgPath(), "sync") || !v.FieldByIndex(f.Index).IsZero()
+	})
+	return b.shape
+}
+
+type shaper struct {
+	shape   Shape
+	indexes map[reflect.Type]int
+	home    string // the package of the value
+}
+
+func (b *shaper) addFields(to int, t reflect.Type, wanted func(reflect.StructField) bool) {
+	for f := range t.Fields() {
+		holdsNoData := f.Type.PkgPath() == "sync" && f.Type.Name() != "Map"
+		if name, _ := nameOf(f); name != "" && !holdsNoData && wanted(f) {
+			b.add(to, "."+name, f.Type)
+		}
+	}
+}
+
+// add adds a field to a struct. It looks through pointers, lists and maps.
+func (b *shaper) add(to int, name string, t reflect.Type) {
+	containers := []reflect.Kind{reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map}
+	var outer []reflect.Type
+	for key := name; slices.Contains(containers, t.Kind()) && !slices.Contains(outer, t); t = t.Elem() {
+		if outer = append(outer, t); t.Kind() == reflect.Map && b.index(t.Key()) != 0 {
+			key += "[key]"
+			b.add(to, key, t.Key())
+		}
+	}
+	target := b.index(t)
+	b.shape[to] = append(b.shape[to], shapeField{name, target})
+}
+
+// index returns the index of a type, which it adds if necessary.
+func (b *shaper) index(t reflect.Type) int {
+	root, _, _ := strings.Cut(t.PkgPath(), "/")
+	if t.Kind() != reflect.Struct || t.PkgPath() != b.home && slices.Contains(standardRoots, root) {
+		return 0
+	}
+	if b.indexes[t] == 0 {
+		b.indexes[t], b.shape = len(b.shape), append(b.shape, nil)
+		b.addFields(b.indexes[t], t, func(reflect.StructField) bool { return true })
+	}
+	return b.indexes[t]
+}
+
+// NumFields returns the number of fields in all structs.
+func (s Shape) NumFields() int { return len(slices.Concat(s...)) }
+
+// Append appends the encoding of s.
+func (s Shape) Append(b []byte) []byte {
+	b = binary.AppendUvarint(b, uint64(len(s)))
+	for _, fields := range s {
+		b = binary.AppendUvarint(b, uint64(len(fields)))
+		for _, f := range fields {
+			b = binary.AppendUvarint(codec.AppendBytes(b, f.name), uint64(f.target))
+		}
+	}
+	return b
+}
+
+// ReadShape decodes a shape. The result is valid only if d has not failed.
+func ReadShape(d *codec.Decoder) Shape {
+	n := d.Count(d.Len())
+	d.Require(n >= 2)
+	return codec.List(n, func() []shapeField {
+		return codec.List(d.Count(d.Len()), func() shapeField {
+			name, target := d.String(d.Len()), d.Uvarint()
+			d.Require(target < uint64(n))
+			return shapeField{name, int(target)}
+		})
+	})
+}
+
+// Lacks returns the path of a field that other has and s lacks, if there is one.
+func (s Shape) Lacks(other Shape) (path string, found bool) {
+	seen := map[[2]int]bool{}
+	var visit func(ours, theirs int) (string, bool)
+	visit = func(ours, theirs int) (string, bool) {
+		if seen[[2]int{ours, theirs}] {
+			return "", false
+		}
+		seen[[2]int{ours, theirs}] = true
+		for _, f := range other[theirs] {
+			i := slices.IndexFunc(s[ours], func(own shapeField) bool { return own.name == f.name })
+			if i < 0 {
+				return f.name, true
+			} else if rest, found := visit(s[ours][i].target, f.target); found {
+				return f.name + rest, true
+			}
+		}
+		return "", false
+	}
+	return visit(1, 1)
+}
