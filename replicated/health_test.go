@@ -186,12 +186,22 @@ func testLargeDivergence(f *fixture) {
 	}
 	ok(spoil.On(f.ctx, s, f.host(1), 1))
 	client := ok(open(f, t, 2, asClient))
-	eventually(f.ctx, f.T, "the replica is rebuilt", func() bool {
+	for checks := 0; ; checks++ {
+		var n int
+		eventually(f.ctx, f.T, "the replica answers", func() bool {
+			var err error
+			n, err = spoil.On(f.ctx, s, f.host(1), 0)
+			return err == nil
+		})
+		if n == 0 {
+			return
+		}
+		if checks == 40 { // each finds it with a chance of a half
+			f.Fatal("the replica is not rebuilt")
+		}
 		ok(add.Call(f.ctx, s, 1))
 		ok(client.Export(f.ctx, io.Discard)) // begins a check without the pause between periodic ones
-		n, err := spoil.On(f.ctx, s, f.host(1), 0)
-		return err == nil && n == 0
-	})
+	}
 }
 
 // A host whose donor cannot encode its state waits until an update has corrected that.
