@@ -451,11 +451,10 @@ func testTimedQuery(f *fixture) {
 	f.openAs(t, 0, replicated.Options{})
 	s := f.openAs(t, 1, replicated.Options{Client: true}).Shard(0)
 	first := ok(ok(write.Send(f.ctx, s, "a")).Delivered(f.ctx))
-	began := time.Now()
 	present := ok(now.Call(f.ctx, s, none))
 	next := ok(ok(write.Send(f.ctx, s, "b")).Delivered(f.ctx))
-	if present.Time.Before(began) || !next.Time.After(present.Time) || present.Version < first.Version {
-		f.Errorf("a query at %v between %v and %v has %v", began, first, next, present)
+	if !present.Time.After(first.Time) || !next.Time.After(present.Time) || present.Version < first.Version {
+		f.Errorf("a query between %v and %v has %v", first, next, present)
 	}
 	if got := ok(now.At(f.ctx, s, present.Time, none)); got != present {
 		f.Errorf("at %v: %v", present, got)

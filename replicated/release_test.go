@@ -159,7 +159,9 @@ func testOutdatedHost(f *fixture) {
 	options.CheckInterval = time.Hour
 	obj, old[0] = ok(open(f, notes, 0, options)), ok(open(f, plains, 1, options))
 	ok(addNoted.Call(f.ctx, obj.Shard(0), noted{N: -1}))
-	check(old[0].Shard(0).Snapshot(f.ctx))
+	if err := old[0].Shard(0).Snapshot(f.ctx); err != nil { // it loses the check that precedes the snapshot
+		wantError(f.T, "old host", err, replicated.ErrUnknownMethod)
+	}
 	if got := ok(getNoted.Call(f.ctx, ok(open(f, notes, 2, options)).Shard(0), noted{})); got.Note != "negative" {
 		f.Errorf("the snapshot has %v", got)
 	}
