@@ -88,8 +88,12 @@ func (t *term) endCheckpoint() error {
 }
 
 // reluctance leaves a checkpoint to a copy whose processor has the fewest features, because the others
-// can load that. Among those it prefers one without clients, which would wait for a moment.
+// can load that. Among those it prefers one without clients, which would wait for a moment. A copy that
+// has just failed, as for lack of memory, lets all others try first.
 func (t *term) reluctance() (eighths int64) {
+	if t.unsaved {
+		eighths += 4
+	}
 	if t.roomier {
 		eighths += 2
 	}

@@ -10,7 +10,6 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/service/order"
 	"dfs/internal/streams"
@@ -31,7 +30,7 @@ func (t *term) pause() error {
 	}
 	t.saving.Store(true)
 	defer t.saving.Store(false)
-	outcome := order.Message{Kind: order.Resume, Ref: m.core.PausedAt().Version}
+	outcome := order.Message{Kind: order.Resume, Ref: m.core.PausedAt().Version, Restart: t.stage != leaving}
 	rand.Read(outcome.Seed[:])
 	var err error
 	if outcome.Size, err = t.save(); err != nil {
@@ -90,7 +89,7 @@ func (t *term) resume() error {
 		t.discard() // the core has moved on without a server
 		return err
 	}
-	t.before = hlc.Latest
+	t.noteSnapshot()
 	if at := m.core.PausedAt(); at.Version > 0 {
 		t.log.Info("started the server from a snapshot", "epoch", m.core.Header().Epoch)
 		t.group.Go(func() { t.trim(at) })

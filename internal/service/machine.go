@@ -91,7 +91,7 @@ func (m *machine) run() error {
 	}
 	began := time.Now()
 	if err := m.server.Run(&m.steps); err != nil {
-		return crash{err, m.first, m.core.Position().Time}
+		return crash{err, m.first, m.core.Position().Time, hlc.Timestamp(m.server.ComputingSince())}
 	}
 	took := time.Since(began)
 	m.local.Timer, m.local.CallCost = m.server.NextTimer(), float64(took)/float64(m.steps.Calls())
@@ -108,7 +108,7 @@ func (m *machine) beginDigest() error {
 	m.local.Work = 0
 	pending, err := m.server.Digest(int64(now))
 	if err != nil {
-		return crash{err, now, now}
+		return crash{error: err, first: now, last: now}
 	}
 	m.local.Timer, m.local.Digesting, m.report = m.server.NextTimer(), true, m.core.NewReport()
 	m.digest = startJob(context.Background(), func(ctx context.Context) (err error) {

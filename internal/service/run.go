@@ -3,6 +3,7 @@ package service
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -202,6 +203,7 @@ var (
 type crash struct {
 	error
 	first, last hlc.Timestamp
+	computing   hlc.Timestamp // the entry since which it had been working on some request, or 0
 }
 
 func (c crash) Unwrap() error { return c.error }
@@ -256,9 +258,12 @@ func (c *copier) countCrash(died crash) error {
 	case c.repeats >= maxCrashesAtEntry:
 		err := errs.Wrap(errs.IO, died.error, "the server fails each time it executes entry %d of service %s",
 			int64(died.last), c.id.Name)
-		return hint.Add(err,
-			"if all copies report this entry, no client was answered for it: restart them with --skip %d",
-			int64(died.last))
+		advice := fmt.Sprint("if all copies report this entry, no client was answered for it: restart them with --skip ", int64(died.last))
+		if died.computing != 0 {
+			advice += fmt.Sprintf(", which also ends the running statements; only if that fails, skip entry %d, in which "+
+				"the first of those began, although clients may have been answered for it", int64(died.computing))
+		}
+		return hint.Add(err, "%s", advice)
 	case c.crashes >= maxCrashes:
 		return errs.Wrap(errs.IO, died.error, "the server has failed %d times in a row", c.crashes)
 	}

@@ -126,6 +126,11 @@ func (c *copier) resave(ctx context.Context, state string, now int64) error {
 	return server.Save(now, c.path(savedDir))
 }
 
+// noteSnapshot forgets the failures that a new snapshot has made up for.
+func (t *term) noteSnapshot() {
+	t.before, t.restated, t.unsaved = hlc.Latest, t.restated || t.unsaved, false
+}
+
 // trim discards what precedes a snapshot. If it fails, another copy or the next snapshot makes up for
 // that.
 func (t *term) trim(at streams.Position) {

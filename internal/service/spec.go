@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -110,6 +111,10 @@ func (c *copier) establish(ctx context.Context, s session.Session) error {
 		}
 		if errors.Is(err, errs.Exists) && c.cfg.Replace {
 			err = c.checkReplace(ctx, s, &state, stored)
+		}
+		if err == errCheckpoint && len(want.Skip) > len(stored.Skip) { // the old server must skip them too
+			stored.Skip = want.Skip
+			err = cmp.Or(c.writeSpec(ctx, s, stored, true), err)
 		}
 		if err != nil {
 			return err
@@ -291,6 +296,12 @@ func lockDir(data, name, task string) (*os.File, error) {
 	path, err := filepath.Abs(filepath.Join(data, "services", name, task))
 	if err == nil {
 		err = os.MkdirAll(path, 0o700)
+	}
+	var owner unix.Stat_t
+	if task != "" && unix.Stat(data, &owner) == nil { // if root runs the task, copies must still get in
+		for _, parent := range []string{filepath.Dir(path), filepath.Join(data, "services")} {
+			os.Lchown(parent, int(owner.Uid), int(owner.Gid))
+		}
 	}
 	var dir *os.File
 	if err == nil {

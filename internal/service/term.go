@@ -10,7 +10,6 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/service/interpose"
 	"dfs/internal/service/order"
 	"dfs/internal/streams"
@@ -234,7 +233,7 @@ func (t *term) propose(m order.Message) error {
 
 // catchUp makes the copy ready if it has reached its target quickly, and otherwise sets a new one.
 func (t *term) catchUp() (time.Duration, error) {
-	if t.machine.digest != nil { // SV8
+	if m := t.machine; m.digest != nil && !m.server.DigestNeedsSteps() { // SV8
 		return order.Never, nil
 	}
 	if t.machine.unverified {
@@ -394,12 +393,11 @@ func (t *term) handle(effect order.Effect) error {
 		m.unverified = true
 	case effect == order.Replaced:
 		at := m.core.LastCheckpoint()
-		t.before = hlc.Latest
+		t.noteSnapshot()
 		t.group.Go(func() { t.trim(at) })
 		if m.unverified {
 			return errs.New(errs.Stale, "another copy has stored a snapshot")
 		}
-		t.restated, t.unsaved = t.restated || t.unsaved, false
 	}
 	if err := m.run(); err != nil {
 		return err
@@ -442,7 +440,10 @@ func (t *term) endDigest() error {
 	if m.busy = digest.err != nil; errors.Is(digest.err, interpose.ErrBusy) {
 		m.report.Sum.State = [32]byte{} // at all copies
 	} else if digest.err != nil {
-		t.stopCheckpoint() // it would never pass
+		if t.checkpoint != nil { // which would never pass
+			t.stopCheckpoint()
+			t.unsaved, t.restated = true, true
+		}
 		return nil
 	}
 	return t.report(m.report)

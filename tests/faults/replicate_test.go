@@ -326,13 +326,18 @@ func testReplace(t *testing.T, c *cluster) {
 	s.expect(3, "GET key", "kept")
 	s.expect(3, "SELECT 31", "OK")
 
-	// After a checkpoint, the old server executes the rest of its input even if it was killed. A new
+	// After a checkpoint, the old server executes the rest of its input but what is skipped. A new
 	// command that cannot load the data changes nothing.
 	s.expect(3, "MOVE key 20", "1")
 	s.awaitTrim(3, s.fillRedis(3))
 	s.expect(3, "SET key later", "OK")
+	askText(s.address[3], "CONFIG SET port 0")
 	s.kill(3)
 	s.awaitNoMembers()
+	s.server = []string{"redis-server", "--databases", "64"}
+	s.start(2)
+	s.awaitExit(2, 3)
+	s.flags = append(s.flags, strings.Fields(regexp.MustCompile(`--skip \d+`).FindString(s.log(2)))...)
 	s.server = redisServer
 	s.start(2)
 	s.awaitExit(2, 3)

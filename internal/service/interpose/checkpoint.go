@@ -43,7 +43,7 @@ var ErrProcessor = errors.New("the snapshot needs features that this machine's p
 var Processor = sync.OnceValue(func() []string {
 	info, _ := os.ReadFile("/proc/cpuinfo")
 	flags := regexp.MustCompile(`(?m)^flags\s*:.*`).Find(info)
-	used := regexp.MustCompile(`^(sse4_.|ssse3|avx.*|v?aes|v?pclmulqdq|sha_ni|gfni|bmi.|adx|fma|f16c|movbe|abm|rd(rand|seed))$`)
+	used := regexp.MustCompile(`^(sse4_.|ssse3|avx.*|v?aes|v?pclmulqdq|sha_ni|gfni|bmi.|adx|fma|f16c|movbe|abm|rtm|rd(rand|seed))$`)
 	features := slices.DeleteFunc(strings.Fields(string(flags)), func(flag string) bool { return !used.MatchString(flag) })
 	return slices.Sorted(slices.Values(append(features, runtime.GOARCH)))
 })

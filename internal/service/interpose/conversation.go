@@ -11,9 +11,10 @@ import (
 const (
 	// internalConn is the lowest identifier of the connections that profiles open.
 	internalConn = 1 << 63
-	// internalCredit and internalCalls are the credit of these connections, and the time slice of
-	// their steps.
-	internalCredit, internalCalls = 1 << 62, 1 << 20
+	// internalCredit is how much of a reply a conversation holds ahead of its reader.
+	internalCredit = 1 << 20
+	// internalCalls is the time slice of their steps.
+	internalCalls = 1 << 20
 )
 
 // internalUser is the account of an adapter, which works whatever passwords clients set.
@@ -30,12 +31,13 @@ const maxWait = 20 * time.Millisecond
 
 // A conversation is an internal connection to the server. It takes steps when it needs a reply.
 type conversation struct {
-	s       *Server
-	conn    uint64
-	time    int64
-	batch   Batch // the input that the server has not seen yet
-	replies bytes.Buffer
-	closed  bool
+	s        *Server
+	conn     uint64
+	time     int64
+	batch    Batch // the input that the server has not seen yet
+	replies  bytes.Buffer
+	received uint64 // bytes for which the server has not got new credit
+	closed   bool
 }
 
 // converse runs f with a new connection, whose steps begin at the given time. The server must not be
@@ -76,12 +78,15 @@ func (c *conversation) flush() error {
 
 func (c *conversation) receive(out Output) {
 	c.replies.Write(out.Data)
+	c.received += uint64(len(out.Data))
 	c.closed = c.closed || out.Closed
 }
 
 // await takes steps until more of the reply has arrived.
 func (c *conversation) await() error {
 	had, limit := c.replies.Len(), c.time+int64(maxWait)
+	c.step().Credit(c.conn, c.received)
+	c.received = 0
 	for {
 		if err := c.flush(); err != nil || c.replies.Len() > had {
 			return err

@@ -160,6 +160,12 @@ func (r *replica) tryDigest() ([32]byte, error) {
 	if err != nil {
 		return [32]byte{}, err
 	}
+	for r.DigestNeedsSteps() {
+		r.now += int64(time.Millisecond)
+		if err := r.tick(r.now); err != nil {
+			return [32]byte{}, err
+		}
+	}
 	return pending(r.t.Context())
 }
 

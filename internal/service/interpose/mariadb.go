@@ -140,7 +140,7 @@ func (k *mariadbAdapter) save(s *Server, now int64, state string) error {
 	b.Step(now, internalCalls)
 	b.Reset(0)
 	// With 2, the next start would be a recovery, which a later version refuses.
-	b.Data(internalConn, query("SET GLOBAL innodb_fast_shutdown = LEAST(@@innodb_fast_shutdown, 1)"))
+	b.Data(controlSession, query("SET GLOBAL innodb_fast_shutdown = LEAST(@@innodb_fast_shutdown, 1)"))
 	b.Step(now, internalCalls)
 	b.add(recordTerminate, 0, nil)
 	err := s.run(&b)

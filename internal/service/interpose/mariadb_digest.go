@@ -8,6 +8,7 @@ import (
 	"crypto/subtle"
 	"encoding/binary"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -44,33 +45,41 @@ END`
 // endMark is the result of the query that follows mariadbDigest.
 const endMark = "the digest of dfs replicate ends here"
 
-const (
-	// digestSteps is how long Digest lets the server work before it leaves that to the background.
-	digestSteps = 4
-	// digestRest is the time from a digest in the background to the next, in multiples of its duration.
-	digestRest = 20
-)
+// The adapter's connections. The second is free while the first computes a digest.
+const digestSession, controlSession = internalConn, internalConn + 1
 
 // A mariadbAdapter keeps a session open, in which it computes digests. A clone would not do for that,
 // because the data is in files that the server goes on changing. The session gets time slices like
 // any other, so the server answers its clients while it reads a large table.
 type mariadbAdapter struct {
-	Open bool     // the session is logged in
-	Tail []byte   // the end of its output
-	Sum  [32]byte // of its output in the current digest
-	Last [32]byte // the last complete digest
+	Open    bool     // the session is logged in
+	Tail    []byte   // the end of its output
+	Sum     [32]byte // of its output since the last endMark
+	Pending int      // digests that it has been sent and has not completed
 
-	Began     int64 // the time at which the current digest began; 0 if there is none
-	NotBefore int64
+	result chan [32]byte // gets the last of them; closed if the session ends
 }
 
 func (k *mariadbAdapter) observe(*Batch) {}
 
+func (k *mariadbAdapter) digesting() bool { return k.Open && k.Pending > 0 }
+
 func (k *mariadbAdapter) receive(out Output) {
-	k.Open = k.Open && !out.Closed
+	if out.Conn != digestSession && k.Open {
+		return
+	}
 	k.Sum = sha256.Sum256(slices.Concat(k.Sum[:], out.Data))
-	k.Tail = append(k.Tail, out.Data...)
-	k.Tail = k.Tail[max(0, len(k.Tail)-512):]
+	k.Tail = append(k.Tail[max(0, len(k.Tail)-512):], out.Data...)
+	if bytes.Contains(k.Tail, []byte(endMark)) {
+		if k.Pending--; k.Pending == 0 && k.result != nil {
+			k.result <- k.Sum
+		}
+		k.Tail, k.Sum = nil, [32]byte{}
+	}
+	if k.Open = k.Open && !out.Closed; out.Closed && k.result != nil {
+		close(k.result)
+		k.result = nil
+	}
 }
 
 // packet frames a payload. See "Client/Server Protocol" in MariaDB's documentation.
@@ -80,34 +89,44 @@ func packet(sequence byte, payload string) []byte {
 
 func query(text string) []byte { return packet(0, "\x03"+text) }
 
-// ask sends input, and lets the server work on it for so many steps at most.
-func (k *mariadbAdapter) ask(s *Server, time int64, input []byte, steps int) error {
+// ask sends input, or opens the connection if there is none, and lets the server finish with it.
+func (k *mariadbAdapter) ask(s *Server, conn uint64, input []byte) {
 	var b Batch
-	b.Step(time, internalCalls)
+	b.Step(s.cfg.Time, math.MaxInt32)
 	if input == nil {
-		b.Open(internalConn, internalCredit)
+		b.Open(conn, math.MaxInt64)
 	}
-	b.Data(internalConn, input)
+	b.Data(conn, input)
 	k.Tail = nil
-	err := s.run(&b)
-	for ; err == nil && s.nextTimer == 0 && steps > 1; steps-- {
-		err = s.tick(time)
-	}
-	return err
+	s.run(&b) // the caller looks at s.err
 }
 
-// load logs in and removes the account. The session keeps its privileges.
+// load logs in and removes the account. The sessions keep their privileges.
 func (k *mariadbAdapter) load(s *Server) error {
-	const steps = 1000
 	os.Remove(filepath.Join(s.cfg.Dir, mariadbInit))
-	if err := k.ask(s, s.cfg.Time, nil, steps); err != nil {
-		return err
+	var ok bool
+	for _, conn := range []uint64{controlSession, digestSession} {
+		k.ask(s, conn, nil)
+		k.ask(s, conn, loginPacket(k.Tail, mariadbPassword(&s.cfg)))
+		ok = len(k.Tail) > 4 && k.Tail[4] == 0
+		k.ask(s, conn, query(mariadbSession))
 	}
-	if err := k.ask(s, s.cfg.Time, loginPacket(k.Tail, mariadbPassword(&s.cfg)), steps); err != nil {
-		return err
-	}
-	k.Open = len(k.Tail) > 4 && k.Tail[4] == 0 // OK
-	return k.ask(s, s.cfg.Time, append(query(mariadbSession), query("DROP USER "+mariadbAccount)...), steps)
+	k.ask(s, controlSession, query("DROP USER "+mariadbAccount))
+	k.Open, k.Sum = ok, [32]byte{}
+	return s.err
+}
+
+// Interrupt adds a step that ends the statements that MariaDB is executing, before they continue. Their
+// clients get an error. It does nothing to other servers.
+func (b *Batch) Interrupt(time int64) {
+	b.Step(time, math.MaxInt32)
+	b.add(recordHold, 0, nil)
+	b.Data(controlSession, query(`BEGIN NOT ATOMIC
+		DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END;
+		FOR p IN (SELECT id FROM information_schema.processlist WHERE info IS NOT NULL AND id <> CONNECTION_ID()) DO
+			KILL HARD QUERY p.id;
+		END FOR;
+	END`))
 }
 
 // loginPacket answers the server's greeting by the method mysql_native_password.
@@ -125,27 +144,28 @@ func loginPacket(greeting []byte, password string) []byte {
 	return packet(1, fmt.Sprintf("%s%s%s%s%s\x00\x14%s", capabilities, maxPacket, utf8mb4, make([]byte, 23), internalUser, answer))
 }
 
-// digest returns the last digest that is complete, which for a small database is the one that it
-// begins. Every copy completes each in the same step, so they report the same one.
+// digest reads the tables after the given time. Every copy reads each row in the same step.
 func (k *mariadbAdapter) digest(s *Server, time int64) PendingDigest {
-	k.collect(time)
-	if k.Open && k.Began == 0 && time >= k.NotBefore {
-		k.Began, k.Sum = time, [32]byte{}
-		mark := query(fmt.Sprintf("SELECT x'%x' AS mark", endMark))
-		k.ask(s, time, append(query(mariadbDigest), mark...), digestSteps) // the caller looks at s.err
-		k.collect(time)
+	result := make(chan [32]byte, 1)
+	if k.Open {
+		k.result = result
+		k.Pending++
+		var b Batch
+		b.Step(time, internalCalls)
+		b.Data(digestSession, append(query(mariadbDigest), query(fmt.Sprintf("SELECT x'%x' AS mark", endMark))...))
+		s.run(&b) // the caller looks at s.err
+	} else {
+		close(result)
 	}
-	last, open := k.Last, k.Open
-	return func(context.Context) ([32]byte, error) {
-		if !open {
-			return [32]byte{}, fmt.Errorf("%w: the session of %s has been refused or killed", ErrBusy, internalUser)
+	return func(ctx context.Context) ([32]byte, error) {
+		select {
+		case sum, ok := <-result:
+			if !ok {
+				return sum, fmt.Errorf("%w: the session of %s has been refused or killed", ErrBusy, internalUser)
+			}
+			return sum, nil
+		case <-ctx.Done():
+			return [32]byte{}, ctx.Err()
 		}
-		return last, nil
-	}
-}
-
-func (k *mariadbAdapter) collect(time int64) {
-	if k.Began != 0 && bytes.Contains(k.Tail, []byte(endMark)) {
-		k.Last, k.Began, k.NotBefore = k.Sum, 0, time+digestRest*(time-k.Began)
 	}
 }

@@ -164,6 +164,17 @@ func testMariaDBTimeLimit(t *testing.T, p *Program) {
 				t.Fatalf("%s ends after %v with %q", statement, took, reply)
 			}
 		}
+
+		// Interrupt ends a statement that has no limit, which is how an operator gets past a crash in it.
+		r.mustSQL(1, "SET max_statement_time = 0")
+		r.ask(1, sql("SELECT MAX(seq DIV 7) FROM d.seq_1_to_1000000000000000"))
+		began := r.now
+		r.now++
+		var b Batch
+		b.Interrupt(r.now)
+		if r.mustRun(&b); r.ComputingSince() != began || !strings.Contains(r.ask(1, ""), "interrupted") || r.ComputingSince() != 0 {
+			t.Errorf("the statement goes on, computing since %d", r.ComputingSince())
+		}
 		r.sql(1, "SHOW SESSION STATUS LIKE 'Handler%'") // counts the rows that the statements have read
 		if i == 0 {
 			first = r
@@ -190,11 +201,12 @@ func testMariaDBDigest(t *testing.T, p *Program) {
 
 	// A large table is read in the background.
 	r.mustSQL(1, "UNLOCK TABLES", "CREATE TABLE d.large ENGINE = MyISAM SELECT seq FROM d.seq_1_to_2000000")
-	if seen[r.digest()] == "" || r.NextTimer() != 0 {
-		t.Error("the digest of a large table has held up the server")
+	if _, err := r.Digest(r.now); err != nil || !strings.Contains(r.ask(1, sql("SELECT 'served'")), "served") || !r.DigestNeedsSteps() {
+		t.Errorf("the digest of a large table has held up the server: %v", err)
 	}
-	if r.mustSQL(1, "DO 1"); seen[r.digest()] != "" {
-		t.Error("the digest of a large table does not end")
+	r.migrate()
+	if sum := r.digest(); seen[sum] != "" || sum != r.digest() {
+		t.Error("a digest that begins during another is wrong")
 	}
 
 	r.mustSQL(1, "KILL USER '"+internalUser+"'")

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -197,38 +198,51 @@ func parseListed(line string) (it item, err error) {
 	return it, nil
 }
 
-// listItems walks the hash table. A walk of the LRU lists could miss items that move between them.
-func listItems(c *conversation) ([]item, error) {
+// listItems writes a line for each item. It walks the hash table, because a walk of the LRU lists
+// could miss items that move between them.
+func listItems(c *conversation, to io.Writer) error {
 	for _, setting := range []string{"enable", "sleep 0"} { // a client may have changed them
 		c.sendf("lru_crawler %s\r\n", setting)
 		if _, err := c.line(); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	c.sendf("lru_crawler metadump hash\r\n")
-	var items []item
-	for {
+	for w := bufio.NewWriter(to); ; {
 		line, err := c.line()
 		if err != nil || line == "END" {
-			return items, err
+			return cmp.Or(err, w.Flush())
+		} else if !strings.HasPrefix(line, "key=") {
+			return errReply(line)
 		}
-		it, err := parseListed(line)
-		if err != nil {
-			return nil, err
-		}
-		items = append(items, it)
+		fmt.Fprintln(w, line)
 	}
 }
 
-// writeItems writes the list of items. It leaves their order of eviction as it is.
+// writeItems writes the command for each item. It leaves their order of eviction as it is.
 func writeItems(c *conversation, to io.Writer) error {
-	items, err := listItems(c)
+	// The listing holds locks until it ends, so it must wait in a file.
+	list, err := os.CreateTemp(c.s.cfg.Dir, "list")
 	if err != nil {
 		return err
 	}
-	w := bufio.NewWriterSize(to, 64<<10)
-	slices.SortFunc(items, func(a, b item) int { return strings.Compare(a.key, b.key) })
-	for window := range slices.Chunk(items, memcachedWindow) {
+	defer list.Close()
+	os.Remove(list.Name())
+	if err := listItems(c, list); err != nil {
+		return err
+	}
+	lines, w := bufio.NewScanner(io.NewSectionReader(list, 0, math.MaxInt64)), bufio.NewWriterSize(to, 64<<10)
+	for window := []item(nil); ; window = window[:0] {
+		for len(window) < memcachedWindow && lines.Scan() {
+			it, err := parseListed(lines.Text())
+			if err != nil {
+				return err
+			}
+			window = append(window, it)
+		}
+		if len(window) == 0 {
+			return cmp.Or(lines.Err(), w.Flush())
+		}
 		for _, it := range window {
 			key, flag := it.name()
 			c.sendf("mg %s v f c u%s\r\n", key, flag)
@@ -251,7 +265,6 @@ func writeItems(c *conversation, to io.Writer) error {
 			fmt.Fprintf(w, "%s%s\r\n", it.command(len(value)), value)
 		}
 	}
-	return w.Flush()
 }
 
 func (memcachedAdapter) digest(s *Server, time int64) PendingDigest {

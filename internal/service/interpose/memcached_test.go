@@ -2,6 +2,7 @@ package interpose
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -25,6 +26,28 @@ func memcachedRequest(intn func(int) int) string {
 	}
 }
 
+// items returns the commands that store the items, in order.
+func (r *replica) items() []string {
+	var text strings.Builder
+	if err := r.converse(r.now, func(c *conversation) error { return writeItems(c, &text) }); err != nil {
+		r.t.Fatal(err)
+	}
+	return slices.Sorted(strings.SplitSeq("\r\n"+text.String()+"ms ", "\r\nms "))
+}
+
+// A listing of several times the credit of a conversation loses no item.
+func TestMemcachedManyItems(t *testing.T) {
+	r := launch(t, Config{Program: inspect(t, "memcached")})
+	var input strings.Builder
+	for i := range 50000 {
+		fmt.Fprintf(&input, "set key%d 0 0 1 noreply\r\nx\r\n", i)
+	}
+	r.ask(1, input.String())
+	if stats := r.restart().ask(1, "stats\r\n"); !strings.Contains(stats, "STAT curr_items 50000\r") {
+		t.Error(stats)
+	}
+}
+
 // IP1, IP4: with four workers and all background threads, through eviction and a restart.
 func TestMemcachedCopiesStayEqual(t *testing.T) {
 	p := inspect(t, "memcached", "-t", "4", "-m", "8")
@@ -35,9 +58,9 @@ func TestMemcachedCopiesStayEqual(t *testing.T) {
 		t.Errorf("no evictions, or not four threads: %s", stats)
 	}
 	r.pass(4 * time.Second) // the server rounds the time, so an item may expire a second earlier or later
-	before := r.digest()
-	if r = r.restart(); r.digest() != before {
-		t.Error("a restart changed the digest")
+	before := r.items()
+	if r = r.restart(); !slices.Equal(r.items(), before) {
+		t.Error("a restart changed the items")
 	}
 	playEqually(t, p, r.save(), r.now, w[:50])
 }
@@ -53,11 +76,10 @@ func TestMemcachedSave(t *testing.T) {
 	r.want(1, "gets a%b", "VALUE a%b 7 3 3 one END")
 	long := strings.Repeat("é", 125)
 	r.want(1, "set "+long+" 0 0 1\r\nx", "STORED")
-	before := r.digest()
+	before := r.items()
 
-	r = r.restart()
-	if after := r.digest(); after != before || after == empty {
-		t.Errorf("digests: empty %x, before %x, after %x", empty, before, after)
+	if r = r.restart(); !slices.Equal(r.items(), before) || r.digest() == empty {
+		t.Errorf("before the restart %q, after it %q", before, r.items())
 	}
 	r.want(1, "gets a%b flushed gone", "VALUE a%b 7 3 3 one END")
 	r.want(1, "mg "+long+" v", "VA 1 x")

@@ -70,8 +70,12 @@ type adapter interface {
 	save(s *Server, time int64, state string) error
 }
 
-// A resident is an adapter that keeps the connection internalConn open.
-type resident interface{ receive(Output) }
+// A resident is an adapter that keeps internal connections open, and works on them in the steps of
+// the clients.
+type resident interface {
+	receive(Output)
+	digesting() bool
+}
 
 // Inspect checks that the command line argv can be run deterministically (IP5) and identifies it.
 // argv[0] is looked up in PATH. Its name selects the profile.

@@ -84,6 +84,8 @@ type Server struct {
 	serving   bool // the server awaits connections
 	forked    int  // the last answer to Server.fork
 	nextTimer int64
+	times     []int64 // of the steps in the current batch
+	computing int64   // see ComputingSince
 	timeout   time.Duration
 	deadline  time.Time // of the pipes
 	stepEnded bool      // since the deadline was last extended
@@ -190,11 +192,16 @@ func (s *Server) Run(b *Batch) error {
 }
 
 func (s *Server) run(b *Batch) error {
-	if s.err != nil || b.steps == 0 {
+	if s.err != nil || b.Steps() == 0 {
 		return s.err
 	}
-	return s.exchange(b.encode(), b.steps)
+	s.times = b.times
+	return s.exchange(b.encode(), b.Steps())
 }
+
+// ComputingSince returns the time of the step since which some thread has always used up its time
+// slice, or 0.
+func (s *Server) ComputingSince() int64 { return s.computing }
 
 // exchange sends records and delivers the output of so many steps. The library's greeting and its
 // answer to a request count as steps too.
@@ -222,6 +229,11 @@ func (s *Server) exchange(records []byte, steps int) error {
 			s.extendDeadline()
 			s.setWaiting(h.arg != 0)
 		case recordStarting, recordIdle:
+			if h.arg != 0 {
+				s.computing = 0
+			} else if s.nextTimer != 0 && step < len(s.times) {
+				s.computing = s.times[step]
+			}
 			s.serving, s.nextTimer, s.stepEnded = h.kind == recordIdle, int64(h.arg), true
 			step++
 		default:
@@ -247,8 +259,10 @@ func (s *Server) deliver(out Output) {
 		s.cfg.Output(out)
 	case s.talk != nil && out.Conn == s.talk.conn:
 		s.talk.receive(out)
-	case out.Conn == internalConn:
-		s.adapter.(resident).receive(out)
+	default:
+		if r, ok := s.adapter.(resident); ok {
+			r.receive(out)
+		}
 	}
 }
 
@@ -325,6 +339,12 @@ func (r timedReader) Read(p []byte) (int, error) {
 // events. It returns math.MaxInt64 if the server has no timer, and 0 if a thread has used up its
 // time slice.
 func (s *Server) NextTimer() int64 { return s.nextTimer }
+
+// DigestNeedsSteps reports whether the last PendingDigest will return only after further steps.
+func (s *Server) DigestNeedsSteps() bool {
+	r, ok := s.adapter.(resident)
+	return ok && r.digesting()
+}
 
 // A PendingDigest returns a checksum of a server's state. It must be called once, and may run beside
 // the methods of the server. An error other than ErrBusy is a failure of this copy alone, such as a

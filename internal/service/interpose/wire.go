@@ -26,6 +26,7 @@ const (
 	recordClone                 // in, instead of a batch: the size of this header. See shim/clone.c
 	recordCheckpoint            // likewise
 	recordForked                // out: the answer to these two; a process identifier, or minus an errno
+	recordHold                  // in: the threads that have used up a time slice get none in this step
 
 	headerSize = 16
 	maxPayload = 1 << 30
@@ -72,7 +73,7 @@ func encodeHello(cfg *Config) []byte {
 // an event to the last step, and panic if there is none.
 type Batch struct {
 	records []byte
-	steps   int
+	times   []int64 // of the steps
 	calls   int64
 }
 
@@ -82,10 +83,10 @@ type Batch struct {
 // A thread of MariaDB that makes more than so many calls of virtual functions, from 1 to 1<<31 - 1,
 // continues in the next step. A call takes from a few nanoseconds to some microseconds.
 func (b *Batch) Step(time int64, calls int) {
-	if b.steps == 0 {
+	if len(b.times) == 0 {
 		b.records = header{}.append(b.records[:0]) // filled in by encode
 	}
-	b.steps++
+	b.times = append(b.times, time)
 	b.calls += int64(calls)
 	b.addNumber(recordStep, uint64(time), uint64(calls))
 }
@@ -115,7 +116,7 @@ func (b *Batch) Data(conn uint64, p []byte) {
 func (b *Batch) Close(conn uint64) { b.add(recordClose, conn, nil) }
 
 // Steps returns the number of steps.
-func (b *Batch) Steps() int { return b.steps }
+func (b *Batch) Steps() int { return len(b.times) }
 
 // Size returns the size of the batch in bytes.
 func (b *Batch) Size() int { return len(b.records) }
@@ -128,11 +129,11 @@ func (b *Batch) Clear() {
 	if cap(b.records) > 4<<20 {
 		b.records = nil
 	}
-	b.records, b.steps, b.calls = b.records[:0], 0, 0
+	b.records, b.times, b.calls = b.records[:0], b.times[:0], 0
 }
 
 func (b *Batch) add(kind uint32, arg uint64, payload []byte) {
-	if b.steps == 0 {
+	if len(b.times) == 0 {
 		panic("interpose: event outside a step")
 	}
 	b.records = append(header{kind, uint32(len(payload)), arg}.append(b.records), payload...)

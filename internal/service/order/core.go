@@ -17,6 +17,7 @@ type Steps interface {
 	Credit(conn, credit uint64)
 	Close(conn uint64)
 	Reset(conn uint64)
+	Interrupt(time int64) // a step that ends the requests on which the server is still working
 }
 
 // The time slice of a step is the number of calls that each thread of the server may make in it. The
@@ -121,6 +122,9 @@ func (c *Core) OwnInputs() uint64 { return c.ownInputs }
 func (c *Core) Apply(e *streams.Entry) Effect {
 	c.at = e.Position
 	c.usage.replay += int64(e.Size())
+	if c.skips() && !c.Paused() { // the culprit may be an earlier request, in one of its time slices
+		c.steps.Interrupt(int64(e.Time))
+	}
 	if e.IsView() {
 		return c.view(e.Members.Ready())
 	}
@@ -133,7 +137,7 @@ func (c *Core) Apply(e *streams.Entry) Effect {
 func (c *Core) message(m *Message) Effect {
 	switch {
 	case m.Kind == Request && m.Restart:
-		c.usage.restart, c.header.Conflict = true, Conflict{}
+		c.usage.restart = true
 	case m.Kind == Request:
 		c.usage.requested = true
 	case !c.isReady(m.From): // OR2
@@ -291,7 +295,9 @@ func (c *Core) pause(saver streams.MemberID) Effect {
 
 // resume resets all that a core which began in this pause does not know (OR1).
 func (c *Core) resume(m *Message) Effect {
-	c.header.Epoch++
+	if c.header.Epoch++; m.Restart {
+		c.header.Conflict = Conflict{}
+	}
 	clear(c.header.slots)
 	c.seed, c.header.lastSlot, c.ownSlot, c.header.stepped = m.Seed, 0, 0, c.at.Time
 	c.round, c.own, c.sums = round{version: c.at.Version}, judgment{}, sums{}

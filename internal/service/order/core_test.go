@@ -25,6 +25,7 @@ type trace []string
 
 func (t *trace) Step(time int64, calls int) { *t = append(*t, fmt.Sprint("step ", time, calls)) }
 func (t *trace) Credit(conn, n uint64)      { *t = append(*t, fmt.Sprint("credit ", name(conn), " ", n)) }
+func (t *trace) Interrupt(int64)            { *t = append(*t, "interrupt") }
 func (t *trace) Reset(conn uint64)          { *t = append(*t, "reset "+name(conn)) }
 func (t *trace) Open(conn, _ uint64)        { *t = append(*t, "open "+name(conn)) }
 func (t *trace) Data(conn uint64, p []byte) { *t = append(*t, name(conn)+" "+string(p)) }
@@ -153,7 +154,7 @@ func TestSkip(t *testing.T) {
 	s.say(a, 1, false, "poison")
 	s.say(a, 1, false, "rest")
 	s.say(a, 2, false, "z")
-	s.expect("open 1.1, 1.1 x, open 1.2, 1.2 y, reset 1.1, 1.2 z")
+	s.expect("open 1.1, 1.1 x, open 1.2, 1.2 y, interrupt, reset 1.1, 1.2 z")
 }
 
 // OR4, OR7. This copy's own digest is complete before the others' reports, or after them.
@@ -329,10 +330,18 @@ func TestCheckpointsAreRare(t *testing.T) {
 func TestComputingServerGetsTicks(t *testing.T) {
 	s := begin(t, redis)
 	for cost, want := range map[float64]int{2: MaxCalls, 100: 100_000, 1e6: defaultCalls} {
-		m, delay := s.Next(&Local{LogLimit: 1 << 30, CheckInterval: time.Hour, CallCost: cost})
+		l := &Local{LogLimit: 1 << 30, CheckInterval: time.Hour, CallCost: cost}
+		m, delay := s.Next(l)
+		for turn := 0; delay > 0 && turn < 2; turn++ {
+			s.want(None, Message{Kind: Tick, From: b})
+			m, delay = s.Next(l)
+		}
 		m.From, s.steps = a, nil
 		if s.want(None, m); delay != 0 || len(s.steps) != 1 || !strings.HasSuffix(s.steps[0], fmt.Sprint(" ", want)) {
 			t.Errorf("at %v ns a call: steps %q after %v, want %d calls", cost, s.steps, delay, want)
+		}
+		if _, delay := s.Next(l); delay == 0 {
+			t.Error("one copy sends all ticks, and would leave slower ones behind")
 		}
 	}
 }

@@ -26,7 +26,7 @@ const (
 	Request                 // (Restart) the sender cannot reproduce the state, and needs a checkpoint
 	Stored                  // (At, Size) the stream has a checkpoint at a Check
 	Mark                    // (Ref) begins a pause, with the sender as its saver
-	Resume                  // (Ref, Seed, Size) ends a pause and begins an epoch
+	Resume                  // (Ref, Restart, Seed, Size) ends a pause and begins an epoch
 	Abort                   // (Ref) ends a pause and continues the old epoch
 )
 
@@ -41,7 +41,7 @@ type Message struct {
 	Digest     bool   // compare the state, and not only the output
 	Checkpoint bool   // the sender takes a checkpoint
 	Sum        Sum
-	Restart    bool // the sender is an operator, and wants a new epoch instead
+	Restart    bool // an operator asks for a new epoch
 	At         streams.Position
 	Seed       [32]byte // of the server's random numbers
 	Size       int64    // of the server's saved state, in bytes
@@ -70,7 +70,7 @@ func (m *Message) Append(b []byte) []byte {
 	case Stored:
 		b = binary.AppendVarint(streams.AppendPosition(b, m.At), m.Size)
 	case Resume:
-		b = binary.AppendVarint(append(b, m.Seed[:]...), m.Size)
+		b = binary.AppendVarint(append(codec.AppendBool(b, m.Restart), m.Seed[:]...), m.Size)
 	}
 	return b
 }
@@ -97,6 +97,7 @@ func Decode(b []byte) (Message, error) {
 	case Stored:
 		m.At, m.Size = streams.ReadPosition(&d), d.Varint()
 	case Resume:
+		m.Restart = d.Bool()
 		copy(m.Seed[:], d.Take(len(m.Seed)))
 		m.Size = d.Varint()
 	}

@@ -109,6 +109,9 @@ func (c *Core) NewMark() Message { return Message{Kind: Mark, Ref: c.header.phas
 func (c *Core) nextCheckpoint(l *Local) time.Duration {
 	u := &c.usage
 	limit := min(max(l.LogLimit, 4*min(u.snapshot, 1<<50)), 1<<50) << min(max(u.attempts-1, 0), 4)
+	if l.Timer == 0 { // the request may turn out to kill the server, and could then no longer be skipped
+		limit *= 2
+	}
 	if !c.cfg.Saves || l.Saving || l.Digesting || !u.requested && u.replay < limit+limit/8*l.Reluctance {
 		return Never
 	}
@@ -159,9 +162,10 @@ func (c *Core) nextTick(l *Local) time.Duration {
 		gap = min(idle/4, time.Minute)
 	}
 	gap = max(gap, 10*time.Millisecond, min(time.Duration(l.Timer-int64(c.header.stepped)), time.Hour))
-	if l.Timer == 0 {
-		gap = 0
-	}
 	rank := time.Duration(max(0, slices.Index(c.header.Ready, c.self)))
+	if l.Timer == 0 {
+		// The copies take turns, so that a fast one has to wait for a slow one, or else for its delay.
+		gap, rank = 0, time.Duration((uint64(rank)+c.at.Version)%uint64(max(1, len(c.header.Ready))))
+	}
 	return c.until(c.header.stepped, gap+rank*(40*time.Millisecond+min(gap/4, time.Second)))
 }

@@ -156,6 +156,9 @@ static void apply(const struct record *r, const char *payload)
 	case REC_RESET:
 		connection_reset(r->arg);
 		break;
+	case REC_HOLD:
+		hold_preempted();
+		break;
 	case REC_TERMINATE:
 		terminate();
 		break;

@@ -76,6 +76,7 @@ enum record_kind {
 	REC_CLONE,
 	REC_CHECKPOINT,
 	REC_FORKED,
+	REC_HOLD,
 };
 
 // The descriptors that the parent provides. In a restored server, FD_LIBRARY is the image.
@@ -119,6 +120,7 @@ int wake(const void *address, int limit);
 void yield(void);
 void preempt(void);
 void grant_slices(int32_t calls);
+void hold_preempted(void);
 void with_threads_frozen(void (*function)(void));
 _Noreturn void thaw_threads(void);
 

@@ -43,7 +43,7 @@ static _Thread_local struct thread *self; // NULL while the thread is parked, an
 static pthread_key_t exit_key;
 static int (*real_lock)(pthread_mutex_t *), (*real_unlock)(pthread_mutex_t *);
 
-static uint64_t step;
+static uint64_t step, held_step;
 static int32_t slice = INT32_MAX; // the calls that each thread may make in this step
 static int preempted;             // the number of threads that wait for the next step, and their address
 
@@ -118,7 +118,8 @@ static struct thread *choose(void)
 			continue;
 		}
 		next_step(preempted ? 0 : timer);
-		wake(&preempted, INT_MAX);
+		if (step != held_step)
+			wake(&preempted, INT_MAX);
 		// Timers go first: memcached keeps the time in a variable that a timer updates.
 		struct queue woken = runnable;
 		runnable = (struct queue){NULL, &runnable.first};
@@ -258,6 +259,12 @@ void grant_slices(int32_t calls)
 {
 	step++;
 	slice = calls;
+}
+
+// hold_preempted leaves the threads that are computing out of this step.
+void hold_preempted(void)
+{
+	held_step = step;
 }
 
 static void load_slice(struct thread *t)
