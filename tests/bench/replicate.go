@@ -298,9 +298,8 @@ func (s *redisServers) startCopies(ctx context.Context, r *Replicate) (address s
 	for _, n := range c.Nodes {
 		var pid int
 		address, pid, err = s.launch(ctx, func(address string) []string {
-			// A snapshot would close the connections of redis-benchmark, which then gives up.
 			return []string{r.Binary, "replicate", "--data", n.Config.Data, "--name", "bench", "--listen", address,
-				"--log-limit", "1TiB", fmt.Sprint("--sync=", r.Sync), "--", "redis-server"}
+				fmt.Sprint("--sync=", r.Sync), "--", "redis-server"}
 		})
 		if err != nil {
 			return "", nil, err
