@@ -100,8 +100,8 @@ func (m *machine) run() error {
 	return nil
 }
 
-// beginDigest begins the digest for the Check that was just applied. One that is still in progress
-// is of no more use, so a replay completes only its last. It fails with a crash.
+// beginDigest begins the digest for the Check that was just applied. It abandons one that is still in
+// progress. It fails with a crash.
 func (m *machine) beginDigest() error {
 	m.stopDigest()
 	now := m.core.Position().Time

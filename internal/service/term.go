@@ -23,10 +23,6 @@ const caughtUp = 500 * time.Millisecond
 // requestInterval is how often a copy that needs a checkpoint asks for one.
 const requestInterval = 30 * time.Second
 
-// cheapDigest is how long a digest may take and still be part of every check. Even that of an empty
-// server costs a fork.
-const cheapDigest = 200 * time.Millisecond
-
 // errStopped ends the term of a copy that is stopping, or has reached its goal.
 var errStopped = errs.New(errs.Interrupted, "stopped")
 
@@ -334,6 +330,9 @@ func (t *term) execute(entries []streams.Entry) error {
 	m := t.machine
 	for i := range entries {
 		e := &entries[i]
+		if err := t.awaitDigest(e); err != nil {
+			return err
+		}
 		// The server gets the steps in groups, except for those in which it has crashed before.
 		alone := t.crash.first <= e.Time && e.Time <= t.crash.last
 		if alone {
@@ -430,10 +429,34 @@ func (t *term) check() error {
 	return cmp.Or(err, answerErr)
 }
 
+// awaitDigest completes the digest of a replay before the next Check replaces it. A copy that serves
+// does not wait, but one that is rebuilt must pass every check that has a verdict (SV8): the later
+// ones may get none in time, or at all.
+func (t *term) awaitDigest(next *streams.Entry) error {
+	m := t.machine
+	if m.digest == nil || t.stage != catchingUp {
+		return nil
+	}
+	if message, _ := order.DecodeEntry(next); message.Kind != order.Check {
+		return nil
+	}
+	if err := m.run(); err != nil || m.server.DigestNeedsSteps() {
+		return err
+	}
+	select {
+	case <-m.digest.done:
+		return t.endDigest()
+	case <-t.ctx.Done():
+		return context.Cause(t.ctx)
+	case <-t.stopping:
+		return errStopped
+	}
+}
+
 func (t *term) endDigest() error {
 	m, digest := t.machine, t.machine.digest
 	m.stopDigest()
-	m.local.DigestCost = max(0, digest.took-cheapDigest)
+	m.local.DigestCost = digest.took
 	if digest.err != nil && !m.busy {
 		t.log.Warn("cannot compare the server's state with that of the other copies", "error", digest.err)
 	}

@@ -101,7 +101,7 @@ func (c *Core) check(m *Message) Effect {
 	if r.digest || !c.cfg.Saves {
 		c.own = judgment{version: r.version, passed: c.own.passed}
 	}
-	c.usage.check(c.at.Time, r.digest)
+	c.usage.check(c.at.Time, r.digest, m.Cost)
 	if m.Checkpoint && c.cfg.Saves {
 		c.header.Saver = m.From
 		c.usage.attempt(c.at.Time)

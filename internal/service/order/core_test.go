@@ -272,7 +272,7 @@ func TestIdleServiceIsQuiet(t *testing.T) {
 // OR6
 func TestDigestsAreRationed(t *testing.T) {
 	for work, want := range map[time.Duration]int{0: 3, 50 * time.Millisecond: 90} {
-		l := &Local{LogLimit: math.MaxInt64, CheckInterval: 10 * time.Second, DigestCost: time.Second}
+		l := &Local{LogLimit: math.MaxInt64, CheckInterval: 10 * time.Second, DigestCost: time.Second + cheapDigest}
 		s := begin(t, redis)
 		n := s.run(l, time.Hour, func() {
 			s.gap = time.Microsecond
@@ -312,6 +312,8 @@ func TestCheckpointsAreRare(t *testing.T) {
 	s.want(None, Message{Kind: Stored, From: b, At: s.LastCheckpoint()})
 	l.Reluctance = 2
 	expectAfter(80)
+	s.want(Checked, Message{Kind: Check, From: a, Ref: s.round.version, Digest: true, Cost: time.Millisecond})
+	expectAfter(80 - 31) // a replay repeats the digest
 
 	s.want(None, Message{Kind: Request, From: streams.MemberID{Node: 9}, Restart: true})
 	if m, delay := s.Next(l); m.Kind != Mark || delay != 0 {

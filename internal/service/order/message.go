@@ -3,6 +3,7 @@ package order
 import (
 	"encoding/binary"
 	"iter"
+	"time"
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
@@ -21,7 +22,7 @@ type Kind byte
 const (
 	Input   Kind = 1 + iota // (Events) what the sender's clients did
 	Tick                    // (Calls) time has passed; in a pause, the saver is alive
-	Check                   // (Ref, Digest, Checkpoint) every copy is to report
+	Check                   // (Ref, Digest, Checkpoint, Cost) every copy is to report
 	Report                  // (Ref, Sum) the sender's result of a Check
 	Request                 // (Restart) the sender cannot reproduce the state, and needs a checkpoint
 	Stored                  // (At, Size) the stream has a checkpoint at a Check
@@ -36,10 +37,11 @@ type Message struct {
 	From streams.MemberID
 	Ref  uint64 // the version of the entry that the message answers
 
-	Events     []byte // see AppendEvent
-	Calls      int    // the time slice of the step, up to MaxCalls; 0 means the default
-	Digest     bool   // compare the state, and not only the output
-	Checkpoint bool   // the sender takes a checkpoint
+	Events     []byte        // see AppendEvent
+	Calls      int           // the time slice of the step, up to MaxCalls; 0 means the default
+	Digest     bool          // compare the state, and not only the output
+	Checkpoint bool          // the sender takes a checkpoint
+	Cost       time.Duration // of the sender's last digest
 	Sum        Sum
 	Restart    bool // an operator asks for a new epoch
 	At         streams.Position
@@ -62,7 +64,7 @@ func (m *Message) Append(b []byte) []byte {
 	case Tick:
 		b = binary.AppendUvarint(b, uint64(m.Calls))
 	case Check:
-		b = codec.AppendBool(codec.AppendBool(b, m.Digest), m.Checkpoint)
+		b = binary.AppendVarint(codec.AppendBool(codec.AppendBool(b, m.Digest), m.Checkpoint), int64(m.Cost))
 	case Report:
 		b = binary.AppendUvarint(append(b, m.Sum.State[:]...), uint64(m.Sum.Output))
 	case Request:
@@ -88,7 +90,7 @@ func Decode(b []byte) (Message, error) {
 	case Tick:
 		m.Calls = int(min(d.Uvarint(), MaxCalls))
 	case Check:
-		m.Digest, m.Checkpoint = d.Bool(), d.Bool()
+		m.Digest, m.Checkpoint, m.Cost = d.Bool(), d.Bool(), time.Duration(d.Varint())
 	case Report:
 		copy(m.Sum.State[:], d.Take(len(m.Sum.State)))
 		m.Sum.Output = d.Uint32()
@@ -101,7 +103,7 @@ func Decode(b []byte) (Message, error) {
 		copy(m.Seed[:], d.Take(len(m.Seed)))
 		m.Size = d.Varint()
 	}
-	if !d.Done() || m.Kind < Input || m.Kind > Abort || m.Size < 0 {
+	if !d.Done() || m.Kind < Input || m.Kind > Abort || m.Cost < 0 || m.Size < 0 {
 		return Message{}, errs.New(errs.Corrupt, "malformed message in the stream of a service")
 	}
 	return m, nil

@@ -18,6 +18,12 @@ const (
 	saverTimeout = 5 * time.Second
 	// checkpointGap is the least time between the beginnings of two checkpoints.
 	checkpointGap = 3 * time.Second
+	// cheapDigest is how long a digest may take and still be part of every check. Even that of an empty
+	// server costs a fork.
+	cheapDigest = 200 * time.Millisecond
+	// replayPerMicrosecond converts the time of a digest into bytes of log that take as long to
+	// replay.
+	replayPerMicrosecond = 32
 	// sliceTime is how long the step of a Tick should take while the server computes.
 	sliceTime = 10 * time.Millisecond
 )
@@ -41,10 +47,11 @@ type usage struct {
 	suspect               bool          // the output of the copies has differed since the last digest
 }
 
-func (u *usage) check(now hlc.Timestamp, digest bool) {
+func (u *usage) check(now hlc.Timestamp, digest bool, cost time.Duration) {
 	u.checked, u.unchecked = now, false
 	if digest {
 		u.digested, u.undigested, u.suspect = now, false, false
+		u.replay += min(cost, time.Hour).Microseconds() * replayPerMicrosecond
 	}
 }
 
@@ -134,20 +141,20 @@ func (c *Core) nextCheck(l *Local) (Message, time.Duration) {
 		return Message{}, Never
 	}
 	delay, digestDelay := max(c.until(u.checked, l.CheckInterval), c.reportsDue(l)), Never
-	switch {
+	switch cost := l.DigestCost - cheapDigest; {
 	case !c.cfg.Saves || !u.undigested:
-	case l.Work >= 20*l.DigestCost:
+	case l.Work >= 20*cost:
 		digestDelay = 0
 	case u.suspect:
-		digestDelay = c.until(u.digested, 100*l.DigestCost)
+		digestDelay = c.until(u.digested, 100*cost)
 	default:
-		digestDelay = c.until(u.digested, 1000*l.DigestCost)
+		digestDelay = c.until(u.digested, 1000*cost)
 	}
 	// A saver whose round is undecided ends it, even if there has been no input.
 	if stuck := l.Saving && c.round.digest && !c.round.decided; !u.unchecked && !stuck {
 		delay = max(delay, digestDelay)
 	}
-	return Message{Kind: Check, Ref: c.round.version, Digest: digestDelay <= delay}, delay
+	return Message{Kind: Check, Ref: c.round.version, Digest: digestDelay <= delay, Cost: l.DigestCost}, delay
 }
 
 // nextTick fires the server's timers, the later the longer it has been idle (OR6). The first ready
