@@ -23,8 +23,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const replicateHelp = `Run one copy of an unmodified server, such as redis-server or memcached. Run the same command beside
-each node that should have a copy. Clients connect to any copy, and see one server.
+const replicateHelp = `Run one copy of an unmodified server, such as redis-server or memcached. Run the same command
+beside each node that should have a copy. Clients connect to any copy, and see one server.
 
 The cluster orders and stores all that clients send, and each copy executes it with the same clock and
 the same random numbers. The server opens no port itself. Killing a server, a copy or a node loses no
@@ -76,7 +76,7 @@ func newReplicate(e *env) *cobra.Command {
 	f.StringVar(&r.Listen, "listen", "", "`address` on which this copy accepts clients, as HOST:PORT")
 	f.BoolVar(&r.Sync, "sync", false, "reply only when the request is on the disks of all replicas")
 	f.Var((*sizeFlag)(&r.LogLimit), "log-limit", "store a snapshot when the log has this size")
-	f.Var((*sizeFlag)(&r.ClientBuffer), "client-buffer", "unread replies to hold for a client before the server must wait")
+	f.Var((*sizeFlag)(&r.ClientBuffer), "client-buffer", "unread replies of a client at which the server waits")
 	f.StringVar(&r.TLS.Cert, "tls-cert", "", "require TLS of clients, with the certificate in this `file`")
 	f.StringVar(&r.TLS.Key, "tls-key", "", "`file` with the key of that certificate")
 	f.StringVar(&r.TLS.ClientCA, "tls-client-ca", "", "require a client certificate from an authority in this `file`")
@@ -88,7 +88,7 @@ func newReplicate(e *env) *cobra.Command {
 		"restart a server that is busy for this long")
 	f.BoolVar(&r.Replace, "replace", false, "make this the command of the existing service")
 	f.Int64SliceVar(&r.skip, "skip", nil, "never execute this `entry`, which kills the server")
-	f.BoolVar(&r.Force, "force", false, "accept a replay that may differ from what clients have seen, or an older import")
+	f.BoolVar(&r.Force, "force", false, "accept a replay that may differ from what clients saw, or an older import")
 	f.StringVar(&r.exportTo, "export", "", "write the service's data to this `file`, or with - to standard output")
 	f.StringVar(&r.importFrom, "import", "", "create the service from the export or dump at this `path`, and exit")
 	f.BoolVar(&r.restart, "restart", false, "restart all servers from their data, which closes all connections")
@@ -166,7 +166,8 @@ func (e *env) replicate(ctx context.Context, r *replicateFlags) (err error) {
 		}
 		return act("deleted service "+r.Name, func() error { return service.Delete(ctx, r.Dial, r.Data, r.Name) })
 	case r.restart:
-		return act("restarted the servers of service "+r.Name, func() error { return service.Restart(ctx, r.Dial, r.Data, r.Name) })
+		return act("restarted the servers of service "+r.Name,
+			func() error { return service.Restart(ctx, r.Dial, r.Data, r.Name) })
 	case r.importFrom != "":
 		return act("created service "+r.Name+" from "+r.importFrom+"; now start its copies, without --import",
 			func() error { return service.Import(ctx, r.Config, r.importFrom) })

@@ -9,8 +9,9 @@ import (
 var (
 	metricCopies      = metric("program_copies", "Processes that run a service or host an object.", "name", "kind")
 	metricReadyCopies = metric("program_ready_copies", "Those that have its state.", "name", "kind")
-	metricDivergences = metric("program_divergences", "How often those that are running have differed from the others.", "name", "kind")
-	metricConflict    = metric("program_conflict_timestamp_seconds",
+	metricDivergences = metric("program_divergences",
+		"How often those that are running have differed from the others.", "name", "kind")
+	metricConflict = metric("program_conflict_timestamp_seconds",
 		"When all of them last differed, so that the state of one was kept; or 0.", "name", "kind")
 
 	programMetrics = []*prometheus.Desc{metricCopies, metricReadyCopies, metricDivergences, metricConflict}

@@ -80,7 +80,7 @@ func (t *term) endCheckpoint() error {
 		t.log.Info("stored a snapshot", "data", p.size, "took", p.job.took)
 		return t.propose(order.Message{Kind: order.Stored, At: p.at, Size: p.size})
 	case t.ctx.Err() == nil && t.machine.core.Header().Saver == t.session.Self(): // and no other has overtaken it
-		t.log.Warn("cannot store a snapshot of the running server, so the log keeps growing; if that persists, restart the servers",
+		t.log.Warn("cannot store a snapshot, so the log keeps growing; if that persists, restart the servers",
 			"error", p.job.err, "restart", t.command("--restart"))
 		t.unsaved, t.restated = true, true
 	}

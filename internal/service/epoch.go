@@ -129,7 +129,8 @@ func Restart(ctx context.Context, dial session.Dialer, data, name string) error 
 		return explainMissing(err, data, name)
 	}
 	failed := func(why string) error {
-		return hint.Add(errs.New(errs.IO, "service %s was not restarted: %s", name, why), "dfs status --data %s", hint.Quote(data))
+		err := errs.New(errs.IO, "service %s was not restarted: %s", name, why)
+		return hint.Add(err, "dfs status --data %s", hint.Quote(data))
 	}
 	if stored.Profile == "generic" {
 		return errs.New(errs.NotSupported, "dfs cannot save the data of %s, and so cannot restart it", stored.Summary)
@@ -151,7 +152,7 @@ func Restart(ctx context.Context, dial session.Dialer, data, name string) error 
 			case m.Kind == order.Resume:
 				return nil
 			case m.Kind == order.Abort && saver != nil:
-				return failed(fmt.Sprintf("its data could not be saved; the log of the copy on node %d says why", saver.Node))
+				return failed(fmt.Sprintf("the copy on node %d could not save its data, and has logged why", saver.Node))
 			case e.IsView() && (len(ready) == 0 || saver != nil && !slices.Contains(ready, *saver)):
 				return failed("the copy that was to save its data has stopped")
 			}

@@ -139,7 +139,8 @@ func (c *copier) checkImport(ctx context.Context, s session.Session, members int
 	case err != nil:
 		return false, c.withLossHint(err)
 	case stored.Origin != importing:
-		return true, hint.Add(errs.New(errs.Exists, "service %s exists, and an import would replace its data", c.id.Name),
+		err := errs.New(errs.Exists, "service %s exists, and an import would replace its data", c.id.Name)
+		return true, hint.Add(err,
 			"choose another --name, or stop the copies and remove the service: %s", c.command("--delete"))
 	case len(state.Members) > members:
 		return true, errs.New(errs.Busy, "another import into service %s is running", c.id.Name)
@@ -175,7 +176,8 @@ func (c *copier) unpack(path, state string) error {
 	if json.Unmarshal(text, &m) != nil || interpose.IsCheckpoint(state) {
 		return errors.New("the archive is not an export of dfs replicate")
 	} else if m.Format != exportFormat {
-		return errs.New(errs.NotSupported, "the export has format %d, but this version of dfs reads format %d", m.Format, exportFormat)
+		return errs.New(errs.NotSupported, "the export has format %d, but this version of dfs reads format %d",
+			m.Format, exportFormat)
 	}
 	return c.checkRelease(m.Release)
 }
@@ -183,7 +185,8 @@ func (c *copier) unpack(path, state string) error {
 // checkRelease fails if the program may misread the data of a release.
 func (c *copier) checkRelease(from interpose.Release) error {
 	own := c.program.Release()
-	err := errs.New(errs.Invalid, "the data is from %s %s, and the command runs %s %s", from.Server, from.Version, own.Server, own.Version)
+	err := errs.New(errs.Invalid, "the data is from %s %s, and the command runs %s %s",
+		from.Server, from.Version, own.Server, own.Version)
 	switch {
 	case from.Profile != own.Profile || from.Server == own.Server && from.Compare(own) > 0:
 		return hint.Add(err, "use %s %s or later", from.Server, from.Version)

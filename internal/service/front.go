@@ -92,7 +92,8 @@ func listen(cfg *Config, profile string) (*front, error) {
 	}
 	defer l.Close()
 	f := &front{
-		tls: terminator, log: cfg.Logger, timeout: cfg.Timeout, limit: int(cfg.ClientBuffer), address: l.Addr().String(),
+		log: cfg.Logger, timeout: cfg.Timeout, limit: int(cfg.ClientBuffer), address: l.Addr().String(),
+		tls:   terminator,
 		links: make(chan *link), events: make([]unix.EpollEvent, maxEvents), scratch: make([]byte, maxRead),
 		byID: map[uint64]*conn{}, byFD: map[int32]*conn{}, epoll: -1, bell: -1,
 	}

@@ -36,7 +36,8 @@ type machine struct {
 func newMachine(c *copier, state *streams.State, stored spec, from base) *machine {
 	m := &machine{created: state.Created, skipped: len(stored.Skip)}
 	m.local = order.Local{LogLimit: c.cfg.LogLimit, CheckInterval: c.cfg.CheckInterval, Timer: math.MaxInt64}
-	m.core = order.New(order.Config{Saves: c.program.CanSave(), Skip: stored.Skip}, &m.steps, from.Position, from.header)
+	cfg := order.Config{Saves: c.program.CanSave(), Skip: stored.Skip}
+	m.core = order.New(cfg, &m.steps, from.Position, from.header)
 	return m
 }
 

@@ -258,10 +258,11 @@ func (c *copier) countCrash(died crash) error {
 	case c.repeats >= maxCrashesAtEntry:
 		err := errs.Wrap(errs.IO, died.error, "the server fails each time it executes entry %d of service %s",
 			int64(died.last), c.id.Name)
-		advice := fmt.Sprint("if all copies report this entry, no client was answered for it: restart them with --skip ", int64(died.last))
+		advice := fmt.Sprint("if all copies report this entry, no client was answered for it: restart them with --skip ",
+			int64(died.last))
 		if died.computing != 0 {
-			advice += fmt.Sprintf(", which also ends the running statements; only if that fails, skip entry %d, in which "+
-				"the first of those began, although clients may have been answered for it", int64(died.computing))
+			advice += fmt.Sprintf(", which also ends the running statements; only if that fails, skip entry %d, "+
+				"in which the first of those began, although clients may have been answered for it", int64(died.computing))
 		}
 		return hint.Add(err, "%s", advice)
 	case c.crashes >= maxCrashes:

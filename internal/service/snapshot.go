@@ -76,7 +76,9 @@ func (c *copier) store(ctx context.Context, s session.Session, at streams.Positi
 }
 
 // load calls use with a directory that has the contents of a snapshot.
-func (c *copier) load(ctx context.Context, s session.Session, snapshot streams.Snapshot, use func(state string) error) error {
+func (c *copier) load(
+	ctx context.Context, s session.Session, snapshot streams.Snapshot, use func(state string) error,
+) error {
 	dir, r := c.path(loadDir), client.ReadSnapshot(ctx, s, c.id, snapshot)
 	defer os.RemoveAll(dir)
 	_, err := readHeader(r)
@@ -91,13 +93,14 @@ func (c *copier) load(ctx context.Context, s session.Session, snapshot streams.S
 
 // startFrom starts the server of a machine from a snapshot.
 func (t *term) startFrom(m *machine, snapshot streams.Snapshot) error {
-	return t.load(t.ctx, t.session, snapshot, func(state string) error { return m.startServer(t.alive, t.copier, state) })
+	return t.load(t.ctx, t.session, snapshot, func(dir string) error { return m.startServer(t.alive, t.copier, dir) })
 }
 
 // startTrial starts a server without clients, from a directory unless that is "".
 func (c *copier) startTrial(ctx context.Context, state string) (*interpose.Server, error) {
 	server, err := interpose.Start(ctx, interpose.Config{
-		Program: c.program, Dir: c.path(trialDir), Time: time.Now().UnixNano(), State: state, Timeout: c.cfg.StepTimeout,
+		Program: c.program, Dir: c.path(trialDir), Time: time.Now().UnixNano(), State: state,
+		Timeout: c.cfg.StepTimeout,
 	})
 	if err == nil {
 		interpose.Sacrifice(server.Pid())

@@ -130,8 +130,9 @@ func (c *copier) checkExistingData(exists bool, stored spec) error {
 	case exists:
 		c.log.Warn("the service does not use the data that the server's configuration names", "path", path)
 	default:
-		return hint.Add(errs.New(errs.Exists, "the server's configuration names data in %s, but a new service starts empty", path),
-			"to keep the data, create the service with --import; otherwise move it away, or give the server another --dir")
+		err := errs.New(errs.Exists, "the server's configuration names data in %s, but a new service starts empty", path)
+		return hint.Add(err,
+			"to keep the data, create the service with --import; else move it away, or give the server another --dir")
 	}
 	return nil
 }

@@ -17,8 +17,19 @@ import (
 	"testing"
 	"time"
 
+	"dfs/internal/cli/devcluster"
 	"dfs/tests/testenv"
 )
+
+// TestServiceData runs the services that move their data, side by side on one cluster.
+func TestServiceData(t *testing.T) {
+	c := start(t, devcluster.Options{})
+	for name, test := range map[string]func(*testing.T, *cluster){
+		"Trim": testTrim, "Dump": testDump, "Export": testExport, "Replace": testReplace,
+	} {
+		t.Run(name, func(t *testing.T) { t.Parallel(); test(t, c) })
+	}
+}
 
 // No client notices that the log is trimmed, and a copy that starts from the snapshot has the
 // connections of the others.

@@ -34,8 +34,8 @@ func TestReplicate(t *testing.T) {
 	c := start(t, devcluster.Options{})
 	for name, test := range map[string]func(*testing.T, *cluster){
 		"Determinism": testDeterminism, "Clients": testClients, "Memcached": testMemcached,
-		"Divergence": testDivergence, "Poison": testPoison, "Replace": testReplace, "Sync": testSync,
-		"Trim": testTrim, "Dump": testDump, "Export": testExport, "TLS": testTLS,
+		"Divergence": testDivergence, "Poison": testPoison, "Sync": testSync,
+		"TLS": testTLS,
 	} {
 		t.Run(name, func(t *testing.T) { t.Parallel(); test(t, c) })
 	}

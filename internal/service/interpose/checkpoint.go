@@ -43,8 +43,9 @@ var ErrProcessor = errors.New("the snapshot needs features that this machine's p
 var Processor = sync.OnceValue(func() []string {
 	info, _ := os.ReadFile("/proc/cpuinfo")
 	flags := regexp.MustCompile(`(?m)^flags\s*:.*`).Find(info)
-	used := regexp.MustCompile(`^(sse4_.|ssse3|avx.*|v?aes|v?pclmulqdq|sha_ni|gfni|bmi.|adx|fma|f16c|movbe|abm|rtm|rd(rand|seed))$`)
-	features := slices.DeleteFunc(strings.Fields(string(flags)), func(flag string) bool { return !used.MatchString(flag) })
+	used := regexp.MustCompile(`^(sse4_.|ssse3|avx.*|v?aes|v?pclmulqdq|sha_ni|gfni|` +
+		`bmi.|adx|fma|f16c|movbe|abm|rtm|rd(rand|seed))$`)
+	features := slices.DeleteFunc(strings.Fields(string(flags)), func(f string) bool { return !used.MatchString(f) })
 	return slices.Sorted(slices.Values(append(features, runtime.GOARCH)))
 })
 
@@ -213,8 +214,8 @@ func (s *Server) launchLoader() error {
 		return fmt.Errorf("malformed checkpoint: %w", err)
 	}
 	s.processor, s.nextTimer, s.lastInternal = saved.Processor, saved.NextTimer, saved.LastInternal
-	missing := slices.DeleteFunc(slices.Clone(s.processor), func(f string) bool { return slices.Contains(Processor(), f) })
-	if len(missing) > 0 {
+	present := func(feature string) bool { return slices.Contains(Processor(), feature) }
+	if missing := slices.DeleteFunc(slices.Clone(s.processor), present); len(missing) > 0 {
 		return fmt.Errorf("%w: %s", ErrProcessor, strings.Join(missing, ", "))
 	}
 	code, _ := compiled()

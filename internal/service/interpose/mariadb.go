@@ -105,7 +105,8 @@ func (m *mariadb) command(cfg *Config) ([]string, adapter, error) {
 	account := fmt.Sprintf("SET sql_log_bin = 0, sql_mode = '';\nDROP USER IF EXISTS %s;\n"+
 		"GRANT ALL ON *.* TO %[1]s IDENTIFIED BY '%s';\nSET sql_log_bin = 1, sql_mode = DEFAULT;\n",
 		mariadbAccount, mariadbPassword(cfg))
-	return m.argv, m.newAdapter(), os.WriteFile(filepath.Join(cfg.Dir, mariadbInit), append([]byte(account), m.init...), 0o600)
+	err := os.WriteFile(filepath.Join(cfg.Dir, mariadbInit), append([]byte(account), m.init...), 0o600)
+	return m.argv, m.newAdapter(), err
 }
 
 func (m *mariadb) convert(dump, state string) error {

@@ -31,7 +31,8 @@ const mariadbSession = `SET SESSION sql_log_bin = 0, sql_log_off = 1, sql_mode =
 const mariadbDigest = `BEGIN NOT ATOMIC
 	DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END;
 	FOR t IN (
-		SELECT CONCAT(q, REPLACE(table_schema, q, CONCAT(q, q)), q, '.', q, REPLACE(table_name, q, CONCAT(q, q)), q) AS name
+		SELECT CONCAT(q, REPLACE(table_schema, q, CONCAT(q, q)), q, '.',
+			q, REPLACE(table_name, q, CONCAT(q, q)), q) AS name
 		FROM information_schema.tables, (SELECT CHAR(96 USING utf8mb4) AS q) AS quote
 		WHERE table_schema NOT IN ('information_schema', 'performance_schema', 'sys') ORDER BY BINARY name
 	) DO
@@ -141,7 +142,8 @@ func loginPacket(greeting []byte, password string) []byte {
 	subtle.XORBytes(answer[:], answer[:], once[:])
 	const capabilities = "\x00\x82\x02\x00" // PROTOCOL_41, SECURE_CONNECTION and MULTI_RESULTS
 	const maxPacket, utf8mb4 = "\x00\x00\x00\x01", "\x2d"
-	return packet(1, fmt.Sprintf("%s%s%s%s%s\x00\x14%s", capabilities, maxPacket, utf8mb4, make([]byte, 23), internalUser, answer))
+	return packet(1, fmt.Sprintf("%s%s%s%s%s\x00\x14%s",
+		capabilities, maxPacket, utf8mb4, make([]byte, 23), internalUser, answer))
 }
 
 // digest reads the tables after the given time. Every copy reads each row in the same step.

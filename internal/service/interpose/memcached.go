@@ -373,7 +373,7 @@ func (l *itemLoader) load(limit, last uint64) (err error) {
 		return err
 	}
 	if n, err := stat(l.c, "stats", "evictions"); err != nil || n > 0 {
-		return cmp.Or(err, hint.Add(fmt.Errorf("%d of the items do not fit into %d MiB", n, limit), "raise the option -m"))
+		return cmp.Or(err, hint.Add(fmt.Errorf("%d items do not fit into %d MiB", n, limit), "raise the option -m"))
 	}
 	l.setCounter(max(last, highest))
 	return l.setLimit(limit, limit)
@@ -435,7 +435,8 @@ func (l *itemLoader) next() (item, error) {
 		return it, err
 	}
 	l.value.Reset()
-	if _, err = io.CopyN(&l.value, l.items, int64(size)+2); err != nil || !bytes.HasSuffix(l.value.Bytes(), []byte("\r\n")) {
+	_, err = io.CopyN(&l.value, l.items, int64(size)+2)
+	if err != nil || !bytes.HasSuffix(l.value.Bytes(), []byte("\r\n")) {
 		return it, fmt.Errorf("the value of item %.100q is truncated", it.key)
 	}
 	return it, nil

@@ -180,7 +180,8 @@ func (d *decoder) next() (header, []byte, error) {
 		d.rest = parseHeader(b)
 	}
 	h := d.rest
-	const empty = 1<<recordHello | 1<<recordClose | 1<<recordStarting | 1<<recordIdle | 1<<recordWaiting | 1<<recordForked
+	const empty = 1<<recordHello | 1<<recordClose | 1<<recordStarting | 1<<recordIdle |
+		1<<recordWaiting | 1<<recordForked
 	if h.kind != recordData && (uint64(empty)>>h.kind&1 == 0 || h.size > 0) {
 		return header{}, nil, fmt.Errorf("malformed record of kind %d and size %d", h.kind, h.size)
 	}

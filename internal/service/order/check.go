@@ -97,7 +97,8 @@ func (c *Core) check(m *Message) Effect {
 	if j := &c.own; !r.decided && j.version == r.version && j.own != nil && c.votes(*j.own) == len(r.reports) {
 		j.passed = j.version // or copies that are stopped would keep the log from being trimmed
 	}
-	*r = round{version: c.at.Version, digest: (m.Digest || m.Checkpoint) && c.cfg.Saves, waiting: slices.Clone(c.header.Ready)}
+	digest := (m.Digest || m.Checkpoint) && c.cfg.Saves
+	*r = round{version: c.at.Version, digest: digest, waiting: slices.Clone(c.header.Ready)}
 	if r.digest || !c.cfg.Saves {
 		c.own = judgment{version: r.version, passed: c.own.passed}
 	}

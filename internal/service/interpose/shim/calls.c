@@ -97,7 +97,8 @@ static size_t redirect(struct shared *shared)
 {
 	size_t n = 0;
 	bool in_table = false;
-	for (uintptr_t *word = (uintptr_t *)(executable.tables.start & -8); (uintptr_t)word < executable.tables.end; word++) {
+	uintptr_t *first = (uintptr_t *)(executable.tables.start & -8);
+	for (uintptr_t *word = first; (uintptr_t)word < executable.tables.end; word++) {
 		if (!in_table || !contains(executable.code, *word)) {
 			in_table = is_class(*word);
 			continue;
