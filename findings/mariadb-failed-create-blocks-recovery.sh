@@ -2,7 +2,7 @@
 # MariaDB 10.11.19, InnoDB: a CREATE TABLE that fails because its DATA DIRECTORY is read-only still leaves
 # its records in the redo log. If the server stops uncleanly before the next checkpoint, recovery cannot
 # create the file either, and the server refuses to start with "Data structure corruption".
-# Seen: "create: ERROR 1005, after a kill: refused, with a writable directory: ready".
+# Seen: "create: ERROR 1005, after a kill: refused". Without the failed statement it recovers.
 # The mariadb profile therefore saves only after a shutdown that needs no recovery.
 set -eu
 dir=$(mktemp -d)
@@ -30,14 +30,16 @@ start() { # sets result
 sql() { usr/bin/mariadb --no-defaults -S socket -e "$1" 2>&1 | grep -o '^ERROR [0-9]*' || true; }
 
 start
+sql 'CREATE DATABASE control; CREATE TABLE control.t (i INT)'
+kill -9 $server
+wait $server 2>/dev/null || true
+start
+[ $result = ready ]
 seen="create: $(sql "CREATE DATABASE d; CREATE TABLE d.t (i INT) DATA DIRECTORY = '$dir/away'")"
 sql 'CREATE TABLE d.u (i INT); INSERT INTO d.u VALUES (1)'
 kill -9 $server
 wait $server 2>/dev/null || true
 start
 seen="$seen, after a kill: $result"
-chmod 755 away/d
-start
-seen="$seen, with a writable directory: $result"
 echo "$seen"
-[ "$seen" = "create: ERROR 1005, after a kill: refused, with a writable directory: ready" ]
+[ "$seen" = "create: ERROR 1005, after a kill: refused" ]

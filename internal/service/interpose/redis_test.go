@@ -90,7 +90,7 @@ func TestRedisDigest(t *testing.T) {
 			t.Errorf("the digest does not cover %s", request)
 		}
 	}
-	if digest("SET k %d", 1) != digest("SET k %d", 1) {
+	if first := digest("SET k %d", 1); digest("SET k %d", 1) != first {
 		t.Error("equal servers have different digests")
 	}
 }
