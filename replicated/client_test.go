@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"reflect"
 	"strings"
 	"sync"
 	"syscall"
@@ -18,7 +17,6 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/client/dial"
 	"dfs/replicated"
-	"dfs/replicated/internal/value"
 	"dfs/replicated/replicatedtest"
 )
 
@@ -63,25 +61,20 @@ func TestClientRights(t *testing.T) {
 // A client whose argument is raw bytes passes its own checks, and can send what hosts take for a later release.
 func TestClientCannotStopHosts(t *testing.T) {
 	t.Parallel()
-	type order struct{ Count int }
-	type later struct{ Count, Unknown int }
-	encode := func(count, unknown int) []byte {
-		return ok(ok(value.NewPlan(reflect.TypeFor[later]())).AppendMessage(nil, &later{count, unknown}))
-	}
 	hosted, forged := replicated.NewType[int]("t"), replicated.NewType[int]("t")
-	replicated.NewUpdate(hosted, "add", func(sum *int, _ replicated.Stamp, o order) (int, error) {
-		*sum += o.Count
+	replicated.NewUpdate(hosted, "add", func(sum *int, _ replicated.Stamp, n marshaled[int]) (int, error) {
+		*sum += n.body
 		return *sum, nil
 	})
-	add := replicated.NewUpdate(forged, "add", func(*int, replicated.Stamp, []byte) (int, error) { return 0, nil })
+	add := replicated.NewUpdate(forged, "add", func(*int, replicated.Stamp, marshaled[any]) (int, error) { return 0, nil })
 	ctx, c := testContext(t), replicatedtest.Start(t, 1)
 	ok(replicated.Open(ctx, c.Node(0), hosted, "o", replicated.Options{}))
 	shard := ok(replicated.Open(ctx, ok(c.Dial(ctx, replicated.Grant{Objects: []string{"o"}})), forged, "o", asClient)).Shard(0)
-	sent := ok(add.Send(ctx, shard, encode(1, 1)))
+	sent := ok(add.Send(ctx, shard, marshaled[any]{"text"}))
 	if _, err := sent.Delivered(ctx); !errors.Is(err, replicated.ErrUnknownMethod) {
-		t.Fatalf("an unknown field: got error %v", err)
+		t.Fatalf("a malformed argument: got error %v", err)
 	}
-	if sum := ok(add.Call(ctx, shard, encode(2, 0))); sum != 2 {
+	if sum := ok(add.Call(ctx, shard, marshaled[any]{2})); sum != 2 {
 		t.Errorf("the sum is %d", sum)
 	}
 }

@@ -16,12 +16,15 @@ import (
 
 // A message converts the arguments or replies of one Go type.
 type message[V any] struct {
-	plan *value.Plan // nil for []byte, which is sent as it is
+	plan   *value.Plan // nil for []byte, which is sent as it is
+	opaque bool        // the application encodes a part of it
 }
 
 func newMessage[V any]() (m message[V], err error) {
 	if t := reflect.TypeFor[V](); t != reflect.TypeFor[[]byte]() {
-		m.plan, err = value.NewPlan(t)
+		if m.plan, err = value.NewPlan(t); err == nil {
+			m.opaque = m.plan.HasOpaque()
+		}
 	}
 	return m, err
 }
@@ -49,6 +52,20 @@ func (m message[V]) decode(b []byte, with func(*value.Plan, []byte, any) error) 
 	return *decoded, err
 }
 
+// decodeUpdate is value.Plan.DecodeArg for the log. The sender could decode the argument, so after
+// any failure this host must stop: others execute the update.
+func decodeUpdate(p *value.Plan, b []byte, ptr any) (err error) {
+	defer func() {
+		if failure := recover(); failure != nil {
+			err = fmt.Errorf("panic: %v", failure)
+		}
+		if err != nil {
+			err = fmt.Errorf("%w: %v; run a release that can decode it", object.ErrOutdated, err)
+		}
+	}()
+	return p.DecodeArg(b, ptr)
+}
+
 // outdated marks the error of a decoder that has met an unknown field.
 func outdated(err error) error {
 	if errors.Is(err, value.ErrUnknownField) {
@@ -62,12 +79,13 @@ func outdated(err error) error {
 //	the length of the rest of the header
 //	the version of the type
 //	for a Snapshotter: the value.Shape of the fields that may be set
+//	otherwise: a zero, and the value.Shape of the parts that encode themselves
 //
-// What Snapshot writes is opaque, and a Restore that uses gob or JSON would drop a new field
+// What Snapshot or MarshalBinary writes is opaque, and gob or JSON would drop a new field
 // without an error. The shape lets the program refuse such a snapshot.
 type stateFormat[T any] struct {
 	plan    *value.Plan // of *T; nil for a Snapshotter
-	shape   value.Shape // of a Snapshotter
+	shape   value.Shape // of what is opaque
 	fields  int
 	version uint32
 }
@@ -77,7 +95,8 @@ func newStateFormat[T any]() (f stateFormat[T], err error) {
 		f.shape = value.ShapeOf(reflect.ValueOf(new(T)).Elem(), true)
 		f.fields = f.shape.NumFields()
 	} else if f.plan, err = value.NewPlan(reflect.TypeFor[*T]()); err == nil {
-		f.fields = f.plan.NumFields()
+		f.shape, err = f.plan.OpaqueShape()
+		f.fields = f.plan.NumFields() + f.shape.NumFields()
 	} else {
 		err = fmt.Errorf("%w, or implement Snapshotter", err)
 	}
@@ -89,7 +108,7 @@ func (f stateFormat[T]) install(code *object.Type) {
 	code.Snapshot, code.Restore, code.Release = f.snapshot, f.restore, uint64(f.version)<<32|uint64(f.fields)
 	if _, ok := any((*T)(nil)).(Digester); ok {
 		code.Digest = func(state any, w io.Writer) error { return state.(Digester).Digest(w) }
-	} else if f.plan != nil {
+	} else if f.plan != nil && !f.plan.AllOpaque() {
 		code.Digest, code.Interruptible = func(state any, w io.Writer) error { return f.plan.WriteDigest(w, state) }, true
 	}
 }
@@ -98,6 +117,8 @@ func (f stateFormat[T]) snapshot(state any, w io.Writer) error {
 	header := binary.AppendUvarint(nil, uint64(f.version))
 	if f.plan == nil {
 		header = value.ShapeOf(reflect.ValueOf(state).Elem(), false).Append(header)
+	} else {
+		header = f.shape.Append(append(header, 0))
 	}
 	if _, err := w.Write(codec.AppendBytes(nil, header)); err != nil {
 		return err
@@ -138,7 +159,8 @@ func (f stateFormat[T]) restore(unbuffered io.Reader) (any, error) {
 
 func (f stateFormat[T]) checkHeader(header []byte) error {
 	d := codec.NewDecoder(header)
-	version, opaque := d.Uint32(), d.Len() > 0
+	version := d.Uint32()
+	opaque := d.Len() > 0 && header[len(header)-d.Len()] != 0
 	switch {
 	case version > f.version:
 		return fmt.Errorf("%w: the type has version %d there, and %d in this program",
@@ -147,12 +169,17 @@ func (f stateFormat[T]) checkHeader(header []byte) error {
 		return fmt.Errorf("%w: the state is a Snapshotter there, and not in this program", object.ErrOutdated)
 	case !opaque && f.plan == nil:
 		return errors.New("the state has become a Snapshotter; create another object, and copy the data")
-	case !opaque || version < f.version:
+	case d.Len() == 0 || version < f.version:
 		return nil
+	case !opaque:
+		d.Byte()
 	}
 	written := value.ReadShape(&d)
 	if !d.Done() {
 		return errors.New("the header of the snapshot is malformed")
+	}
+	if !opaque {
+		written.Restrict(f.shape) // the decoder finds an unknown field, if it is set
 	}
 	if path, found := f.shape.Lacks(written); found {
 		return fmt.Errorf("%w: this program lacks the field %s; run a release that has it, or raise the "+

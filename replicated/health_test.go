@@ -20,6 +20,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/replicated"
+	"dfs/replicated/replicatedtest"
 )
 
 // journalWith returns a type for the methods of journals, whose update first passes its line
@@ -119,6 +120,25 @@ func testDifferentReplies(f *fixture) {
 	ok(add.Call(f.ctx, s, 1))
 	eventually(f.ctx, f.T, "the third replica is rebuilt", func() bool {
 		n, _ := get.On(f.ctx, s, f.host(2), none)
+		return n == 1
+	})
+}
+
+// OB10: so do those of a state that encodes itself.
+func testMarshalerDivergence(f *fixture) {
+	var s replicated.Shard[marshaled[int]]
+	var add *replicated.Update[marshaled[int], int, int]
+	for node, factor := range []int{1, 1, 2} {
+		t := replicated.NewType[marshaled[int]]("t")
+		add = replicated.NewUpdate(t, "add", func(m *marshaled[int], _ replicated.Stamp, n int) (int, error) {
+			m.body += factor * n
+			return m.body, nil
+		})
+		s = ok(open(f, t, node, replicated.Options{CheckInterval: 20 * time.Millisecond})).Shard(0)
+	}
+	ok(add.Call(f.ctx, s, 1))
+	eventually(f.ctx, f.T, "the third replica is rebuilt", func() bool {
+		n, _ := add.Call(f.ctx, s, 0)
 		return n == 1
 	})
 }
@@ -374,6 +394,36 @@ func testBlockedQuery(f *fixture) {
 	<-entered
 	ok(write.Call(f.ctx, s, "a")) // gets its reply from the other host
 	f.awaitMembers(other, f.host(1))
+}
+
+// A query that outlasts the timeouts of a call and of a host runs once, while updates continue.
+func TestSlowQuery(t *testing.T) {
+	t.Parallel()
+	f := &fixture{t, testContext(t), replicatedtest.Start(t, 2), "slow", false}
+	var runs atomic.Int32
+	released, release := context.WithCancel(f.ctx)
+	defer release()
+	typ, options := replicated.NewType[journal]("journal"), replicated.Options{HangTimeout: 2 * time.Second}
+	write := replicated.NewUpdate(typ, "write", writeLine)
+	slow := replicated.NewQuery(typ, "slow", func(*journal, struct{}) (struct{}, error) {
+		runs.Add(1)
+		<-released.Done()
+		return none, nil
+	})
+	hosts := []*replicated.Object[journal]{f.openAs(typ, 0, options), f.openAs(typ, 1, options)}
+	client := ok(f.cluster.Dial(f.ctx, replicated.Grant{Objects: []string{f.name}}))
+	s, done := ok(replicated.Open(f.ctx, client, typ, f.name, asClient)).Shard(0), make(chan error, 1)
+	go func() { done <- errOf(slow.Call(f.ctx, s, none)) }()
+	eventually(f.ctx, t, "the query runs", func() bool { return runs.Load() > 0 })
+	for _, host := range hosts {
+		ok(write.Call(f.ctx, host.Shard(0), "a"))
+	}
+	time.Sleep(3500 * time.Millisecond)
+	if members := ok(s.Members(f.ctx)); len(members) != 2 || runs.Load() != 1 {
+		t.Errorf("the query has run %d times, and the members are %v", runs.Load(), members)
+	}
+	release()
+	check(<-done)
 }
 
 // hostEnv makes the test binary a host. It holds a data directory and the name of an object.

@@ -31,7 +31,7 @@ type Config struct {
 	// Advertise is the host:port that other nodes dial, if that differs from Listen.
 	Advertise string
 	// Token comes from [Node.Token], [Node.Replace] or the dfs command. It is used only while Dir has no
-	// node, and may have expired afterwards.
+	// node, and may have expired afterwards. One from Replace can be combined with Peers.
 	Token string
 	// Create founds a new cluster with this node as its first. Set it for that one start only, for
 	// example from a flag: Start refuses it once Dir has a node. A program that always set it would

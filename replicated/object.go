@@ -82,6 +82,7 @@ type Options struct {
 	CheckInterval time.Duration
 	// HangTimeout is how long a host may be stopped, or one of its replicas may wait for a single
 	// method, before other hosts replace it; default 10 seconds. It joins again when it continues.
+	// A query may take six times as long.
 	HangTimeout time.Duration
 	// Logger receives the log of the object, such as divergences and panics. The default is the
 	// node's, and a node from [Connect] has none.
@@ -226,7 +227,7 @@ func Delete(ctx context.Context, n *Node, name string) error {
 // call. Updates continue meanwhile. The export has no history.
 //
 // Export collects all shards in memory before it writes. It fails with [ErrInvalid] if a state
-// cannot be encoded, with [ErrGone] if a shard keeps discarding that time first, and with the error
+// cannot be encoded and decoded, with [ErrGone] if a shard keeps discarding that time first, and with the error
 // of w.
 func (o *Object[T]) Export(ctx context.Context, w io.Writer) (time.Time, error) {
 	at, err := o.object.Export(ctx, w)
@@ -314,7 +315,7 @@ func (s Shard[T]) Members(ctx context.Context) ([]Host, error) {
 
 // Snapshot stores a snapshot that includes all delivered updates, without waiting for
 // [Options.SnapshotBytes]. It fails with [ErrVolatile], and with [ErrInvalid] if the state cannot be
-// encoded.
+// encoded and decoded.
 func (s Shard[T]) Snapshot(ctx context.Context) error {
 	err := s.check()
 	if err == nil {

@@ -23,12 +23,13 @@ func TestCluster(t *testing.T) {
 		"order": testOrder, "client": testClient, "history": testHistory, "trim": testTrim, "cut": testCut,
 		"panic": testPanic, "triggers": testTriggers, "handover": testHandover, "upgrade": testUpgrade,
 		"slow": testSlowReplica, "errors": testErrors, "delete": testDelete, "panics": testManyPanics,
-		"rollback": testRollback, "opaque": testSnapshotterRollback, "fields": testNewField, "outdated": testOutdatedHost,
+		"rollback": testRollback, "opaque": testSnapshotterRollback, "fields": testNewField, "minority": testNewerMinority,
 		"zones": testZones, "diverged": testDivergence, "split": testNoMajority, "copy": testSlowEncoding,
 		"random": testRandomUpdate, "blocked": testBlockedHost, "reply": testReplyWithError, "now": testTimedQuery,
 		"export": testExport, "query": testBlockedQuery, "replies": testDifferentReplies, "nested": testNestedField,
 		"spread": testDivergenceDoesNotSpread, "large": testLargeDivergence, "harmless": testHarmlessReplies,
-		"overlap": testRefusedSnapshot,
+		"overlap": testRefusedSnapshot, "init": testNewInit, "wider": testWiderArgument, "marshaler": testMarshalerRollback,
+		"marshaled": testMarshalerDivergence,
 	} {
 		for _, volatile := range []bool{false, true} {
 			name := name + map[bool]string{true: "-volatile"}[volatile]
@@ -37,7 +38,7 @@ func TestCluster(t *testing.T) {
 	}
 	for name, test := range map[string]func(*fixture){
 		"snapshots": testConcurrentSnapshots, "rivals": testRivalSnapshots, "imports": testBadImports,
-		"interrupted": testInterruptedImport, "stopped": testStoppedHost,
+		"interrupted": testInterruptedImport, "stopped": testStoppedHost, "undecodable": testUndecodable,
 	} {
 		t.Run(name, func(t *testing.T) { test(&fixture{t, testContext(t), c, name, false}) })
 	}

@@ -2,6 +2,7 @@ package replicated_test
 
 import (
 	"encoding/json"
+	"errors"
 	"io"
 	"strings"
 	"time"
@@ -139,32 +140,121 @@ func testNestedField(f *fixture) {
 	wantError(f.T, "a watcher that cannot decode", blind.Next(f.ctx), replicated.ErrGone)
 }
 
-// OB11: old hosts whose state lacks a value neither outvote a new one nor store a snapshot.
-func testOutdatedHost(f *fixture) {
+// OB10: a new release that gives an old update a new effect does not displace a majority of old hosts.
+func testNewerMinority(f *fixture) {
 	options := replicated.Options{CheckInterval: 20 * time.Millisecond}
-	obj := ok(open(f, notes, 0, options))
 	old := []*replicated.Object[plain]{ok(open(f, plains, 1, options)), ok(open(f, plains, 2, options))}
-	ok(addNoted.Call(f.ctx, obj.Shard(0), noted{N: -1}))
-	for _, o := range old {
-		eventually(f.ctx, f.T, "the old host stops", func() bool { return o.Err() != nil })
-		wantError(f.T, "old host", o.Err(), replicated.ErrUnknownMethod)
-		o.Close()
+	s := ok(open(f, notes, 0, options)).Shard(0)
+	ok(addNoted.Call(f.ctx, s, noted{N: -1}))
+	eventually(f.ctx, f.T, "the new host is rebuilt", func() bool {
+		got, _ := getNoted.On(f.ctx, s, f.host(0), noted{})
+		return got == noted{N: -1}
+	})
+	check(errors.Join(old[0].Err(), old[1].Err()))
+}
+
+// tagged is a release of plain with a map that Init makes.
+type tagged struct {
+	N    int
+	Tags map[string]string
+}
+
+func (t *tagged) Init() { t.Tags = map[string]string{} }
+
+// A new Init does not run beside old hosts, so these continue, and can return.
+func testNewInit(f *fixture) {
+	newer := replicated.NewType[tagged]("notes")
+	replicated.NewUpdate(newer, "add", func(s *tagged, _ replicated.Stamp, arg plain) (plain, error) {
+		s.N += arg.N
+		return plain{s.N}, nil
+	})
+	get := replicated.NewQuery(newer, "get", func(s *tagged, _ plain) (tagged, error) { return *s, nil })
+	old := ok(open(f, plains, 0, replicated.Options{}))
+	ok(addPlain.Call(f.ctx, old.Shard(0), plain{1}))
+	s := ok(open(f, newer, 1, replicated.Options{})).Shard(0)
+	if got := ok(get.Call(f.ctx, s, plain{})); got.N != 1 || got.Tags != nil {
+		f.Fatalf("the new host has %#v", got)
 	}
-	if got := ok(getNoted.Call(f.ctx, obj.Shard(0), noted{})); got.Note != "negative" {
-		f.Errorf("the state is %v", got)
+	save(f, s)
+	ok(open(f, plains, 2, replicated.Options{}))
+	check(old.Err())
+}
+
+func payments[A any]() (*replicated.Type[int], *replicated.Update[int, A, bool]) {
+	t := replicated.NewType[int]("payments")
+	return t, replicated.NewUpdate(t, "pay", func(*int, replicated.Stamp, A) (bool, error) { return true, nil })
+}
+
+// OB2: no host gets or skips an argument that its type cannot hold.
+func testWiderArgument(f *fixture) {
+	type payment[N any] struct{ Cents N }
+	narrow, payNarrow := payments[payment[int32]]()
+	wide, pay := payments[payment[int64]]()
+	old, s := ok(open(f, narrow, 0, replicated.Options{})), ok(open(f, wide, 1, replicated.Options{})).Shard(0)
+	ok(payNarrow.Call(f.ctx, old.Shard(0), payment[int32]{1}))
+	wantError(f.T, "wider", errOf(pay.Call(f.ctx, s, payment[int64]{3e9})), replicated.ErrUnknownMethod)
+	raw, payRaw := payments[[]byte]()
+	client := ok(open(f, raw, 2, asClient))
+	wantError(f.T, "bytes", errOf(payRaw.Call(f.ctx, client.Shard(0), nil)), replicated.ErrUnknownMethod)
+	client.Close()
+	text, payText := payments[string]()
+	other := ok(open(f, text, 2, asClient)).Shard(0)
+	wantError(f.T, "text", errOf(payText.Call(f.ctx, other, "a")), replicated.ErrUnknownMethod)
+	old.Close()
+	if ok(pay.Call(f.ctx, s, payment[int64]{3e9})); !f.volatile {
+		wantError(f.T, "rollback", errOf(open(f, narrow, 0, replicated.Options{})), replicated.ErrUnknownMethod)
 	}
-	if f.name += "-snapshot"; f.volatile {
-		return
+}
+
+// A marshaled value encodes itself, and ignores the fields that it lacks.
+type marshaled[V any] struct{ body V }
+
+func (m *marshaled[V]) MarshalBinary() ([]byte, error) { return json.Marshal(m.body) }
+func (m *marshaled[V]) UnmarshalBinary(b []byte) error { return json.Unmarshal(b, &m.body) }
+
+// OB11: the state, or a part of it, encodes itself.
+func testMarshalerRollback(f *fixture) {
+	refuseRollback[marshaled[plain]](f, marshaled[noted]{noted{1, "kept"}})
+	f.name += "-part"
+	refuseRollback[[]marshaled[plain]](f, []marshaled[noted]{{noted{1, "kept"}}})
+}
+
+func refuseRollback[Old, New any](f *fixture, state New) {
+	t := replicated.NewType[New]("t")
+	set := replicated.NewUpdate(t, "set", func(s *New, _ replicated.Stamp, _ bool) (bool, error) {
+		*s = state
+		return true, nil
+	})
+	s := ok(open(f, t, 0, replicated.Options{})).Shard(0)
+	ok(set.Call(f.ctx, s, true))
+	save(f, s)
+	ok(open(f, t, 1, replicated.Options{}))
+	err := errOf(open(f, replicated.NewType[Old]("t"), 2, replicated.Options{}))
+	if !errors.Is(err, replicated.ErrUnknownMethod) || !strings.Contains(err.Error(), "Note") {
+		f.Errorf("a rollback from %T: %v", state, err)
 	}
-	options.CheckInterval = time.Hour
-	obj, old[0] = ok(open(f, notes, 0, options)), ok(open(f, plains, 1, options))
-	ok(addNoted.Call(f.ctx, obj.Shard(0), noted{N: -1}))
-	if err := old[0].Shard(0).Snapshot(f.ctx); err != nil { // it loses the check that precedes the snapshot
-		wantError(f.T, "old host", err, replicated.ErrUnknownMethod)
-	}
-	if got := ok(getNoted.Call(f.ctx, ok(open(f, notes, 2, options)).Shard(0), noted{})); got.Note != "negative" {
-		f.Errorf("the snapshot has %v", got)
-	}
+}
+
+// A oneWay value cannot be decoded.
+type oneWay struct{ N int }
+
+func (*oneWay) MarshalBinary() ([]byte, error) { return nil, nil }
+func (*oneWay) UnmarshalBinary([]byte) error   { return errors.New("unreadable") }
+
+// OB8: what cannot be decoded becomes no update, snapshot or export.
+func testUndecodable(f *fixture) {
+	t := replicated.NewType[[]oneWay]("t")
+	add := replicated.NewUpdate(t, "add", func(s *[]oneWay, _ replicated.Stamp, _ oneWay) (bool, error) {
+		*s = append(*s, oneWay{1})
+		return true, nil
+	})
+	o := ok(open(f, t, 0, replicated.Options{}))
+	wantError(f.T, "argument", errOf(add.Call(f.ctx, o.Shard(0), oneWay{1})), replicated.ErrInvalid)
+	ok(add.Call(f.ctx, o.Shard(0), oneWay{}))
+	wantError(f.T, "snapshot", o.Shard(0).Snapshot(f.ctx), replicated.ErrInvalid)
+	wantError(f.T, "export", errOf(o.Export(f.ctx, io.Discard)), replicated.ErrInvalid)
+	o.Close()
+	ok(open(f, t, 0, replicated.Options{}))
 }
 
 // A time arrives with its offset, and without the rules of any machine's zone.

@@ -175,6 +175,9 @@ func (m *method[T, A, R]) encodeArg(s Shard[T], arg A) ([]byte, error) {
 		return nil, errs.New(errs.Invalid, "%v", m.err)
 	}
 	encoded, err := m.arg.encode(nil, arg)
+	if err == nil && m.arg.opaque { // the hosts would stop at an argument that nobody can decode
+		_, err = m.arg.decode(encoded, (*value.Plan).DecodeArg)
+	}
 	if err != nil {
 		return nil, errs.Wrap(errs.Invalid, err, "encode the argument")
 	}

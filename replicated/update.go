@@ -48,7 +48,7 @@ func NewUpdate[T, A, R any](t *Type[T], name string, fn func(state *T, at Stamp,
 		if u.paths, err = m.arg.plan.Paths(); err != nil {
 			return err
 		}
-		t.code.Updates[m.id] = m.bind(fn, (*value.Plan).DecodeArg)
+		t.code.Updates[m.id] = m.bind(fn, decodeUpdate)
 		t.code.Decoders[m.id] = func(arg []byte) error {
 			_, err := m.arg.decode(arg, (*value.Plan).DecodeUntrusted)
 			if errors.Is(err, value.ErrTooLarge) {
@@ -56,23 +56,33 @@ func NewUpdate[T, A, R any](t *Type[T], name string, fn func(state *T, at Stamp,
 			}
 			return err
 		}
-		u.signature = object.MethodOf(fmt.Sprintf("%s %q", name, u.paths.All()))
-		t.code.Signatures = append(t.code.Signatures, u.signature)
+		var fields []object.Method
 		for _, path := range u.paths.All() {
-			t.code.Fields = append(t.code.Fields, object.MethodOf(name+" "+path))
+			fields = append(fields, fieldOf(name, path, u.paths.Types(path)[0]))
 		}
+		u.signature = object.MethodOf(fmt.Sprintf("%s %d", name, fields))
+		t.code.Signatures, t.code.Fields = append(t.code.Signatures, u.signature), append(t.code.Fields, fields...)
 		return nil
 	})
 	return u
 }
 
-// checkFields fails if arg sets a field that a host lacks, at which that host would stop.
+func fieldOf(update, path, typ string) object.Method {
+	return object.MethodOf(update + " " + path + " " + typ)
+}
+
+// checkFields fails if arg sets a field that a host lacks, or has with a type that may not hold the
+// value. That host would stop.
 func (u *Update[T, A, R]) checkFields(ctx context.Context, s *object.Shard, arg A) error {
 	if s.Has(u.signature) {
 		return nil
 	}
 	for _, path := range u.paths.Set(new(arg)) {
-		if err := s.Require(ctx, u.signature, object.MethodOf(u.m.name+" "+path), path); err != nil {
+		types, anyOf := u.paths.Types(path), []object.Method{u.signature}
+		for _, typ := range types {
+			anyOf = append(anyOf, fieldOf(u.m.name, path, typ))
+		}
+		if err := s.Require(ctx, "the argument"+path+" as "+types[0], anyOf); err != nil {
 			return err
 		}
 	}
@@ -93,7 +103,7 @@ func (u *Update[T, A, R]) Call(ctx context.Context, s Shard[T], arg A) (reply R,
 // returns at once, unless the replicas are a few MiB behind.
 //
 // It fails with [ErrTooLarge], or with [ErrUnknownMethod] unless all hosts have the update and the
-// fields that arg sets. After an error nothing was sent.
+// fields that arg sets, with the same types or wider numbers. After an error nothing was sent.
 func (u *Update[T, A, R]) Send(ctx context.Context, s Shard[T], arg A) (Future[R], error) {
 	encoded, err := u.m.encodeArg(s, arg)
 	if err == nil {

@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
 	"dfs/internal/streams/session"
@@ -114,7 +115,7 @@ func (s *Shard) call(
 	ctx context.Context, c session.Session, member streams.MemberID, q *request, timeout time.Duration,
 ) ([]byte, error) {
 	once := func(q request) ([]byte, error) {
-		limited, cancel := s.object.sched.WithTimeout(ctx, timeout)
+		limited, cancel := s.limit(ctx, c, member, &q, timeout)
 		defer cancel()
 		q.stream = s.id
 		response, err := c.Call(limited, member, q.encode())
@@ -140,4 +141,30 @@ func (s *Shard) call(
 		response = append(response, chunk...)
 	}
 	return response, nil
+}
+
+// limit returns a context that ends after a timeout. That of a query lasts while the member confirms
+// that it is running, because another member would take as long, and keep its updates waiting too.
+func (s *Shard) limit(
+	ctx context.Context, c session.Session, member streams.MemberID, q *request, timeout time.Duration,
+) (context.Context, context.CancelFunc) {
+	sched := s.object.sched
+	if !q.verb.isQuery() {
+		return sched.WithTimeout(ctx, timeout)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	probe, group := &request{verb: verbRunning, handle: q.handle}, tasks.Group{Scheduler: sched}
+	group.Go(func() {
+		defer cancel()
+		for sched.Sleep(ctx, timeout*2/3) == nil {
+			if _, err := s.call(ctx, c, member, probe, timeout/3); err != nil {
+				_ = sched.Sleep(ctx, timeout/3) // the response may be on its way
+				return
+			}
+		}
+	})
+	return ctx, func() {
+		cancel()
+		group.Wait()
+	}
 }

@@ -125,7 +125,7 @@ func inDoubt(members streams.Members, voters []streams.MemberID) bool {
 	return differ && slices.ContainsFunc(infos, func(i memberInfo) bool { return i.source != fromLive })
 }
 
-// tally picks the digest that most members with the latest release have reported. Among equals it
+// tally picks the digest that most members have reported, whatever their release. Among equals it
 // prefers that of the member which has joined first. Snapshots prove a divergence only if most of one
 // release are equal, and replies never do.
 func tally(members streams.Members, voters []streams.MemberID) (v verdict) {
@@ -138,12 +138,12 @@ func tally(members streams.Members, voters []streams.MemberID) (v verdict) {
 	if opaque {
 		voters = newest(members, voters)
 	}
-	deciding, votes := newest(members, voters), map[uint64]int{}
-	for _, id := range deciding {
+	votes := map[uint64]int{}
+	for _, id := range voters {
 		votes[digest(id)]++
 	}
 	var best uint64
-	for _, id := range deciding {
+	for _, id := range voters {
 		if votes[digest(id)] > votes[best] {
 			best = digest(id)
 		}

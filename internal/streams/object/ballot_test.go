@@ -24,7 +24,7 @@ func TestBallot(t *testing.T) {
 		{digests: [3]uint64{3, 2, 1}, want: "[1] [2 3]"},
 		{digests: [3]uint64{0, 0, 1}, want: "[3] []"},
 		{digests: [3]uint64{2, 1, leaves}, want: "[1] [2]"},
-		{digests: [3]uint64{1, 1, 2}, releases: [3]uint64{0, 0, 1}, want: "[3] [1 2]"},
+		{digests: [3]uint64{1, 1, 2}, releases: [3]uint64{0, 0, 1}, want: "[1 2] [3]"},
 		{digests: [3]uint64{1, 1, 1}, sources: [3]source{1: fromCopy}, want: "[1 2 3] []"},
 		{digests: [3]uint64{1, 2, 2}, sources: [3]source{1: fromCopy}, want: repeats},
 		{digests: [3]uint64{1, 1, 2}, sources: replies, want: repeats},

@@ -137,6 +137,9 @@ func (r *replica) snapshot(
 	if errs.KindOf(err) == errs.Stale && l == unlimited { // a pause is better than no snapshot
 		at, err = r.encodeLive(&r.snapshots, &out, l, true)
 	}
+	if err == nil { // nobody must rely on a snapshot that cannot be loaded
+		_, err = restore(r.object.typ, r.shard.index, bytes.NewReader(out.Bytes()), at)
+	}
 	if err == nil && s != nil && !forced {
 		err = r.vouch(ctx, s, at.Time, live, r.object.options.HangTimeout+vouchFactor*(r.sched.Now()-began))
 	}

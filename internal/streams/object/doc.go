@@ -33,11 +33,11 @@
 //	OB5  A host's triggers see a shard's updates in order and at most once, from when it joined.
 //	OB6  A malformed request fails and changes nothing.
 //	OB7  No crash undoes the creation of an object that a program has opened.
-//	OB8  A stored snapshot is one encoding of the state. Members that compete to store one do not keep
-//	     interrupting each other.
+//	OB8  A stored snapshot is one encoding of the state, and can be loaded. Members that compete to
+//	     store one do not keep interrupting each other.
 //	OB9  Some replica answers while a large state is encoded, except after digests have differed.
 //	OB10 A replica that loses a check stops answering until it has loaded the state of a winner.
-//	OB11 No program drops a field that a later release has set.
+//	OB11 No program drops a field that a later release has set in the log or in a snapshot.
 //	OB12 A host that hangs is replaced, unless it has the only state of a volatile shard.
 //	OB13 An import creates all of an object, or nothing that can be opened.
 //	OB14 A confined session can send the updates that the hosts have, query and watch, and only for the

@@ -31,6 +31,7 @@ func (r *replica) load(s session.Session, joined *streams.Result) ([]streams.Ent
 		if r.live != nil {
 			return nil, nil
 		}
+		r.avoidNewInit(s, joined.Members)
 		m, err := r.base(r.ctx, s, nil, unlimited)
 		if err == nil {
 			r.setLive(m)
@@ -52,6 +53,24 @@ func (r *replica) load(s session.Session, joined *streams.Result) ([]streams.Ent
 	}
 	r.setLive(nil)
 	return r.transfer(s, joined, verbState, newest(joined.Members, ready))
+}
+
+// avoidNewInit has a member store the shard's first snapshot if all run earlier releases. Type.New may
+// have changed since, so a replay from the beginning could end in another state than theirs. After a
+// failure, the next check finds that.
+func (r *replica) avoidNewInit(s session.Session, members streams.Members) {
+	others := newest(members, slices.DeleteFunc(members.Ready(), func(id streams.MemberID) bool { return id == s.Self() }))
+	if len(others) == 0 || infoOf(members, others[0]).release >= r.object.typ.Release {
+		return
+	}
+	for _, member := range others {
+		if state, err := s.State(r.ctx, r.shard.id); err != nil || len(state.Snapshots) > 0 {
+			return
+		}
+		if _, err := r.shard.call(r.ctx, s, member, &request{verb: verbSnapshot}, slowTimeout); err != nil {
+			r.log.Warn("a host of an earlier release has not stored a snapshot", "member", member, "err", err)
+		}
+	}
 }
 
 func (r *replica) initial(at streams.Position) *machine {

@@ -208,10 +208,10 @@ func (t *Type) vet(batch []byte) (err error) {
 			return errs.New(errs.NotSupported, "a host of type %q lacks the update", t.Name)
 		}
 		if decode := t.Decoders[method]; decode != nil {
-			if err := decode(arg); errors.Is(err, ErrOutdated) {
-				return errs.Wrap(errs.NotSupported, err, "a host of type %q cannot decode the argument", t.Name)
-			} else if errs.KindOf(err) == errs.TooLarge {
+			if err := decode(arg); errs.KindOf(err) == errs.TooLarge {
 				return err
+			} else if err != nil {
+				return errs.New(errs.NotSupported, "a host of type %q cannot decode the argument: %v", t.Name, err)
 			}
 		}
 	}

@@ -40,6 +40,7 @@ func TestUploadsTakeTurns(t *testing.T) {
 			_, err := w.Write(make([]byte, client.ChunkBytes+1))
 			return err
 		}}
+		typ.Restore = func(io.Reader) (any, error) { return nil, nil }
 		o := newObject(&Node{}, typ, "o", spec{Shards: 1}, 0, Options{Logger: slog.Default()})
 		r, s := newReplica(o.shards[0]), &chunkRecorder{}
 		r.session = s

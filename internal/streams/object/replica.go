@@ -69,12 +69,14 @@ type replica struct {
 	disputed hlc.Timestamp // snapshots up to here may be from a replica that has diverged
 	loads    int           // increases when the snapshots under way become invalid
 	checks   checks
-	storing  bool         // storeSnapshot is running
-	stored   tasks.Signal // it has returned
+	running  map[uint64]int // the handles of the queries in the application's code
+	storing  bool           // storeSnapshot is running
+	stored   tasks.Signal   // it has returned
 }
 
 func newReplica(s *Shard) *replica {
 	r := &replica{shard: s, object: s.object, sched: s.object.sched, log: s.object.log.With("shard", s.index)}
+	r.running = map[uint64]int{}
 	r.snapshots.write, r.digests.write = s.object.typ.Snapshot, s.object.typ.Digest
 	r.ctx, r.stop = context.WithCancel(s.object.ctx)
 	return r
@@ -274,7 +276,10 @@ func (r *replica) executeWhole(s session.Session, e *streams.Entry) ([]byte, err
 	for m := r.live; ; {
 		panicked := r.panics.lookup(e.Time)
 		r.pulse.enter()
+		r.pulse.queued.Store(true)
 		r.state.Lock()
+		r.pulse.queued.Store(false)
+		r.pulse.beats.Add(1)
 		replies, err := m.execute(e, e.Version, func(at streams.Position) (string, bool) {
 			r.pulse.beats.Add(1)
 			return panicked(at)
@@ -306,8 +311,9 @@ func (r *replica) executeWhole(s session.Session, e *streams.Entry) ([]byte, err
 // that to the next undo of the same entry, so that many panics in a batch cost only one replay.
 func (r *replica) undo(s session.Session, e *streams.Entry, snapshot []byte) (*machine, []byte, error) {
 	if snapshot != nil {
-		m, err := restore(r.object.typ, r.shard.index, bytes.NewReader(snapshot), e.Prev)
-		return m, snapshot, err
+		if m, err := restore(r.object.typ, r.shard.index, bytes.NewReader(snapshot), e.Prev); err == nil {
+			return m, snapshot, nil
+		}
 	}
 	m, err := r.rebuild(r.ctx, s, nil, limit{e.Prev.Version, e.Prev.Time}, e.Prev)
 	if err != nil {

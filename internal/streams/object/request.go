@@ -29,6 +29,7 @@ const (
 	verbSnapshot                     // stores a snapshot
 	verbWatch                        // at, arg: the updates after that position that pass a filter; see serveWatch
 	verbVet                          // arg: fails unless the host can execute that batch
+	verbRunning                      // handle: fails unless the replica is executing the query with that handle
 	verbFetch                        // handle, chunk: a part of a long response
 )
 
@@ -73,8 +74,10 @@ const (
 
 // isPublic reports whether a confined client may use the verb.
 func (v verb) isPublic() bool {
-	return slices.Contains([]verb{verbQuery, verbQueryTime, verbQueryVersion, verbReplies, verbWatch, verbFetch}, v)
+	return v.isQuery() || slices.Contains([]verb{verbReplies, verbWatch, verbRunning, verbFetch}, v)
 }
+
+func (v verb) isQuery() bool { return v == verbQuery || v == verbQueryTime || v == verbQueryVersion }
 
 // responses holds the responses that are too long for one call, until they have been fetched.
 type responses struct {

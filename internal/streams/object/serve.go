@@ -18,9 +18,12 @@ func (r *replica) serve(ctx context.Context, q *request) (response []byte, err e
 		return nil, errNotServing
 	}
 	r.mu.Lock()
-	s := r.session
+	s, running := r.session, r.running[q.handle] > 0
 	r.mu.Unlock()
-	if s == nil || r.isPaused() {
+	if q.verb == verbRunning && running {
+		return nil, nil
+	}
+	if s == nil || r.isPaused() || q.verb == verbRunning {
 		return nil, errNotServing
 	}
 	switch q.verb {
@@ -147,7 +150,7 @@ func (r *replica) serveQuery(ctx context.Context, s session.Session, q *request)
 	reply, ok, err := r.queryLive(q, l, now)
 	if !ok {
 		err = r.withPast(ctx, s, l, head, func(m *machine) (err error) {
-			reply, err = m.query(q.method, now, q.arg)
+			reply, err = r.query(m, q, now)
 			return err
 		})
 	}
@@ -177,8 +180,22 @@ func (r *replica) queryLive(q *request, l limit, now hlc.Timestamp) (_ Reply, ok
 	if !l.includes(r.live.at) {
 		return Reply{}, false, nil
 	}
-	reply, err := r.live.query(q.method, now, q.arg)
+	reply, err := r.query(r.live, q, now)
 	return reply, true, err
+}
+
+// query runs a query on m, and meanwhile lets its caller find out that it is running.
+func (r *replica) query(m *machine, q *request, now hlc.Timestamp) (Reply, error) {
+	count := func(n int) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.running[q.handle] += n; r.running[q.handle] == 0 {
+			delete(r.running, q.handle)
+		}
+	}
+	count(1)
+	defer count(-1)
+	return m.query(q.method, now, q.arg)
 }
 
 // withPast calls fn with the second copy of the state, which it first brings to a limit.

@@ -88,12 +88,10 @@ func (s *Shard) Has(signature Method) bool {
 	return v != nil && v.has(signature)
 }
 
-// Require fails with errs.NotSupported unless each host has a field, which has the given name, or the
-// signature of its update. The caller must not send an argument that sets the field then.
-func (s *Shard) Require(ctx context.Context, signature, field Method, name string) error {
-	return s.checkHosts(ctx, "the field "+name+" of the argument", func(v *View) bool {
-		return v.hasEither(signature, field)
-	})
+// Require fails with errs.NotSupported unless each host has one of some Type.Fields and
+// Type.Signatures. what names them in the error.
+func (s *Shard) Require(ctx context.Context, what string, anyOf []Method) error {
+	return s.checkHosts(ctx, what, func(v *View) bool { return v.hasAny(anyOf...) })
 }
 
 // checkHosts keeps a message out of the stream that would stop a host (OB2).
@@ -262,6 +260,7 @@ func (s *Shard) Query(ctx context.Context, query Query) (_ Reply, err error) {
 	default:
 		timeout = callTimeout
 	}
+	q.handle = s.object.sched.Random() | 1
 	var response []byte
 	if query.Member != nil {
 		response, err = s.askMember(ctx, *query.Member, &q)

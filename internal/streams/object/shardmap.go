@@ -28,10 +28,10 @@ type View struct {
 // has reports whether there are hosts, and all of them have an update or a signature.
 func (v *View) has(m Method) bool { return len(v.Hosts) > 0 && v.having[m] == len(v.Hosts) }
 
-// hasEither reports whether there are hosts, and each has a or b.
-func (v *View) hasEither(a, b Method) bool {
-	return v.has(a) || v.has(b) || len(v.Hosts) > 0 && !slices.ContainsFunc(v.infos, func(h hostInfo) bool {
-		return !slices.ContainsFunc(h.methods(), func(m Method) bool { return m == a || m == b })
+// hasAny reports whether there are hosts, and each has one of some methods.
+func (v *View) hasAny(of ...Method) bool {
+	return slices.ContainsFunc(of, v.has) || len(v.Hosts) > 0 && !slices.ContainsFunc(v.infos, func(h hostInfo) bool {
+		return !slices.ContainsFunc(h.methods(), func(m Method) bool { return slices.Contains(of, m) })
 	})
 }
 

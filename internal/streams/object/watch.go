@@ -14,10 +14,15 @@ import (
 // reading the clock, so that a pause of its own program makes it accuse nobody.
 const hangTicks = 5
 
+// queryPatience is how many times Options.HangTimeout a replica may wait for a query. A slow query says
+// nothing about the host, and callers use the other replicas meanwhile.
+const queryPatience = 6
+
 // A pulse shows whether a replica advances while it runs, or waits for, the application's code.
 type pulse struct {
 	beats  atomic.Uint64
 	inside atomic.Bool
+	queued atomic.Bool // it waits for the readers of the state
 }
 
 func (p *pulse) enter() {
@@ -42,11 +47,15 @@ func (o *Object) watchReplicas() {
 				beats[i], still[i] = r.pulse.beats.Load(), 0
 			}
 			hung := still[i] >= hangTicks
-			if hung {
+			replaced := hung
+			if r.pulse.queued.Load() {
+				hung, replaced = still[i] > 0, still[i] >= queryPatience*hangTicks
+			}
+			if replaced {
 				stuck = append(stuck, s)
 			}
 			if r.hung.Swap(hung) != hung {
-				r.log.Warn("the replica hangs in a method, or has recovered", "hangs", hung)
+				r.log.Warn("the replica waits for a slow method, or has recovered", "waits", hung)
 				r.publish(func() {})
 			}
 		}

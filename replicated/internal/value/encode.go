@@ -127,12 +127,10 @@ func (e *encoder) isZero(p *Plan, v reflect.Value) bool {
 		}
 		return true
 	case kindSelf:
-		switch p.typ.PkgPath() {
-		case "math/big":
+		if p.typ.PkgPath() == "math/big" {
 			return v.Addr().Interface().(*big.Int).Sign() == 0
-		case "math/rand/v2", "net/netip", "net/url": // these have one encoding for each value
-		default:
-			return e.mode == digest && !e.inKey || v.IsZero()
+		} else if e.mode == digest && !e.inKey && p.isOpaque() {
+			return true
 		}
 	}
 	return v.IsZero()
@@ -236,9 +234,11 @@ func (e *encoder) list(p *Plan, v reflect.Value) {
 }
 
 func (e *encoder) mapping(p *Plan, v reflect.Value) {
-	if e.mode != message && e.refer(memory{start: v.Pointer(), plan: p}, tagShared) {
+	m := memory{v.Pointer(), 1, p} // as a span, it overlaps with the same map under another type
+	if e.mode != message && e.refer(m, tagShared) {
 		return
 	}
+	e.addSpan(m)
 	type entry struct{ from, to, index int } // its key is keys[from:to]
 	entries := make([]entry, 0, v.Len())
 	key, values := reflect.New(p.key.typ).Elem(), reflect.MakeSlice(reflect.SliceOf(p.elem.typ), v.Len(), v.Len())
@@ -280,7 +280,7 @@ func (e *encoder) checkSpans() {
 	for i := 1; i < len(e.spans); i++ {
 		if a, b := e.spans[i-1], e.spans[i]; a != b && a.start+a.size > b.start {
 			fail("a %v and a %v overlap in memory, which a snapshot cannot preserve; "+
-				"store an index or a copy in place of the inner pointer or slice", a.plan.typ, b.plan.typ)
+				"store an index or a copy in place of one pointer, slice or map", a.plan.typ, b.plan.typ)
 		}
 	}
 }

@@ -5,19 +5,23 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 )
 
 // maxPaths bounds the paths of a type, whose number can grow exponentially with that of its structs.
 const maxPaths = 100_000
 
 // Paths names the fields within a type by the way to them, such as .Items.ID. If a program has all
-// paths that a message sets, it has all its fields, whatever its Go types are called.
+// paths that a message sets, with one of their Types, it can decode the message, whatever its Go types
+// are called. A message that is no struct has the empty path.
 //
 // Where a type contains itself, the paths start over at the outer occurrence. That step has a path of
 // its own, so that a recursive type differs from one that only begins like it.
 type Paths struct {
 	root *place
-	all  map[string]bool
+	all  map[string]*Plan // nil for a repetition, and for raw bytes
+
+	opaque []*place // the types that encode themselves
 }
 
 // A place is one occurrence of a type within another.
@@ -29,10 +33,11 @@ type place struct {
 	outer     *place   // if not nil, the occurrence that this one repeats
 }
 
-// Paths returns the paths of the type. p may be nil.
+// Paths returns the paths of the type. p is nil for raw bytes.
 func (p *Plan) Paths() (_ Paths, err error) {
 	defer catch(&err)
-	all, open := map[string]bool{}, map[*Plan]*place{}
+	all, open := map[string]*Plan{}, map[*Plan]*place{}
+	var opaque []*place
 	var visit func(p *Plan, path string) *place
 	visit = func(p *Plan, path string) *place {
 		if p == nil {
@@ -43,19 +48,80 @@ func (p *Plan) Paths() (_ Paths, err error) {
 		at := &place{plan: p, path: path, outer: open[p]}
 		if at.outer != nil {
 			at.path = fmt.Sprintf("%s (which repeats %q)", path, at.outer.path)
-			all[at.path] = true
+			all[at.path] = nil
 			return at
 		}
-		open[p] = at
+		if open[p] = at; p.isOpaque() {
+			opaque = append(opaque, at)
+		}
 		defer delete(open, p)
 		at.key, at.elem = visit(p.key, path+"[key]"), visit(p.elem, path)
 		for _, f := range p.fields {
-			all[path+"."+f.name] = true
+			all[path+"."+f.name] = f.plan
 			at.fields = append(at.fields, visit(f.plan, path+"."+f.name))
 		}
 		return at
 	}
-	return Paths{visit(p, ""), all}, nil
+	root := visit(p, "")
+	if p == nil || p.form(nil) != "struct" {
+		all[""] = p
+	}
+	return Paths{root, all, opaque}, nil
+}
+
+// form describes a type as far as its encoding goes, without the fields of structs. outer has the
+// types that contain it.
+func (p *Plan) form(outer []*Plan) string {
+	if slices.Contains(outer, p) {
+		return "itself"
+	}
+	switch outer = append(outer, p); p.kind {
+	case reflect.Pointer:
+		return p.elem.form(outer)
+	case reflect.Slice:
+		return "[]" + p.elem.form(outer)
+	case reflect.Array:
+		return fmt.Sprintf("[%d]%s", p.typ.Len(), p.elem.form(outer))
+	case reflect.Map:
+		return fmt.Sprintf("map[%s]%s", p.key.form(outer), p.elem.form(outer))
+	case reflect.Int, reflect.Uint:
+		return fmt.Sprintf("%v%d", p.kind, p.typ.Bits())
+	case kindTime:
+		return "time"
+	case kindSelf:
+		if p.isOpaque() {
+			return "marshaler"
+		}
+		return p.typ.String()
+	}
+	return p.kind.String()
+}
+
+// widths lists the types of numbers. Each holds all values of those before it in its row.
+var widths = [][]string{
+	{"int8", "int16", "int32", "int64"}, {"uint8", "uint16", "uint32", "uint64"}, {"float32", "float64"},
+}
+
+// Types returns the type at a path, such as []int32, and then the wider ones that can decode it.
+func (ps Paths) Types(path string) []string {
+	if ps.root == nil {
+		return []string{"raw bytes"}
+	} else if ps.all[path] == nil {
+		return []string{"a recursive type"}
+	}
+	form := ps.all[path].form(nil)
+	types, last := []string{form}, strings.LastIndex(form, "]")+1
+	if last > 0 && form[last:] == "uint8" { // bytes have an encoding of their own
+		return types
+	}
+	for _, row := range widths {
+		if i := slices.Index(row, form[last:]); i >= 0 {
+			for _, wider := range row[i+1:] {
+				types = append(types, form[:last]+wider)
+			}
+		}
+	}
+	return types
 }
 
 // All returns the paths, sorted.
@@ -72,12 +138,18 @@ func (ps Paths) Set(ptr any) []string {
 		*place
 		address uintptr
 	}
+	if ps.root == nil {
+		return []string{""}
+	}
 	var e encoder
 	set, seen := map[string]bool{}, map[pointer]bool{}
 	for todo := []part{{ps.root, reflect.ValueOf(ptr).Elem()}}; len(todo) > 0; {
 		at := todo[len(todo)-1]
 		if todo = todo[:len(todo)-1]; at.place == nil || at.plan.isBytes() || e.isZero(at.plan, at.v) {
 			continue
+		}
+		if at.place == ps.root && ps.all[""] != nil {
+			set[""] = true
 		}
 		if at.outer != nil {
 			set[at.path], at.place = true, at.outer

@@ -5,6 +5,7 @@ import (
 	"encoding"
 	"fmt"
 	"math/big"
+	"net/url"
 	"reflect"
 	"slices"
 	"strings"
@@ -108,8 +109,10 @@ func shallowPlan(t reflect.Type) *Plan {
 	switch pointer := reflect.PointerTo(t); {
 	case t.Kind() == reflect.Struct && t.ConvertibleTo(timeType):
 		p.kind = kindTime
-	case inheritsEncoding(t):
+	case inheritsEncoding(t), t == reflect.TypeFor[url.URL](): // the text of a URL may parse as another, or not at all
 		p.kind = reflect.Struct
+	case t == reflect.TypeFor[url.Userinfo]():
+		p.marshal, p.unmarshal = marshalUser, unmarshalUser
 	case t == reflect.TypeFor[big.Int]():
 		p.marshal = func(p any) ([]byte, error) { return p.(*big.Int).GobEncode() }
 		p.unmarshal = func(p any, b []byte) error { return p.(*big.Int).GobDecode(b) }
@@ -123,6 +126,16 @@ func shallowPlan(t reflect.Type) *Plan {
 		p.kind = t.Kind()
 	}
 	return p
+}
+
+func marshalUser(p any) ([]byte, error) { return []byte(p.(*url.Userinfo).String()), nil }
+
+func unmarshalUser(p any, b []byte) error {
+	u, err := url.Parse("//" + string(b) + "@host")
+	if err == nil && u.User != nil {
+		*p.(*url.Userinfo) = *u.User
+	}
+	return err
 }
 
 // inheritsEncoding reports whether t embeds a type such as time.Time, whose methods would encode
@@ -197,22 +210,47 @@ func (p *Plan) isBytes() bool {
 	return (p.kind == reflect.Slice || p.kind == reflect.Array) && p.elem.kind == reflect.Uint8
 }
 
-// NumFields returns the number of fields in all structs within the type.
-func (p *Plan) NumFields() int {
+// parts returns p, which may be nil, and all plans within it.
+func (p *Plan) parts() (all []*Plan) {
 	seen := map[*Plan]bool{nil: true}
-	var count func(p *Plan) int
-	count = func(p *Plan) int {
+	var visit func(p *Plan)
+	visit = func(p *Plan) {
 		if seen[p] {
-			return 0
+			return
 		}
-		seen[p] = true
-		n := count(p.key) + count(p.elem)
+		seen[p], all = true, append(all, p)
+		visit(p.key)
+		visit(p.elem)
 		for _, f := range p.fields {
-			n += 1 + count(f.plan)
+			visit(f.plan)
 		}
-		return n
 	}
-	return count(p)
+	visit(p)
+	return all
+}
+
+// NumFields returns the number of fields in all structs within the type.
+func (p *Plan) NumFields() (n int) {
+	for _, part := range p.parts() {
+		n += len(part.fields)
+	}
+	return n
+}
+
+// isOpaque reports whether the type encodes itself, and may have several encodings of one value.
+func (p *Plan) isOpaque() bool {
+	return p.kind == kindSelf && !slices.Contains([]string{"math/big", "math/rand/v2", "net/netip", "net/url"},
+		p.typ.PkgPath())
+}
+
+// HasOpaque reports whether the application's code encodes a part of the type. p may be nil.
+func (p *Plan) HasOpaque() bool { return slices.ContainsFunc(p.parts(), (*Plan).isOpaque) }
+
+// AllOpaque reports whether the application's code encodes all data, of which a digest then has none.
+func (p *Plan) AllOpaque() bool {
+	return p.HasOpaque() && !slices.ContainsFunc(p.parts(), func(part *Plan) bool {
+		return !part.isOpaque() && part.elem == nil && part.kind != reflect.Struct
+	})
 }
 
 // A failure is the value of the panic with which an encoder or a decoder gives up.

@@ -39,6 +39,27 @@ func ShapeOf(v reflect.Value, all bool) Shape {
 	return b.shape
 }
 
+// OpaqueShape returns the shape of the parts of the type that encode themselves. Their paths are the
+// names of its outermost fields.
+func (p *Plan) OpaqueShape() (Shape, error) {
+	if !p.HasOpaque() {
+		return Shape{nil, nil}, nil
+	}
+	paths, err := p.Paths()
+	b := shaper{shape: Shape{nil, nil}, indexes: map[reflect.Type]int{}}
+	for _, at := range paths.opaque {
+		b.add(1, at.path, at.plan.typ)
+	}
+	return b.shape, err
+}
+
+// Restrict removes the outermost fields of s that other lacks.
+func (s Shape) Restrict(other Shape) {
+	s[1] = slices.DeleteFunc(s[1], func(f shapeField) bool {
+		return !slices.ContainsFunc(other[1], func(o shapeField) bool { return o.name == f.name })
+	})
+}
+
 type shaper struct {
 	shape   Shape
 	indexes map[reflect.Type]int

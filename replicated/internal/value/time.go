@@ -64,7 +64,7 @@ func zoneOf(t time.Time, state bool) zone {
 	case state && l == time.Local:
 		return zone{kind: zoneLocal}
 	case state:
-		if start, end := t.ZoneBounds(); !start.IsZero() || !end.IsZero() {
+		if start, end := t.ZoneBounds(); !start.IsZero() || !end.IsZero() || l.String() != name {
 			return zone{kind: zoneNamed, name: l.String()}
 		}
 	}

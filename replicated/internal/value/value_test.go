@@ -8,6 +8,7 @@ import (
 	"math"
 	"math/big"
 	"net/netip"
+	"net/url"
 	"reflect"
 	"runtime"
 	"slices"
@@ -109,7 +110,8 @@ func TestValuesSurvive(t *testing.T) {
 func TestZones(t *testing.T) {
 	berlin := must(time.LoadLocation("Europe/Berlin"))
 	winter := time.Date(2027, 1, 15, 9, 0, 0, 1, berlin)
-	for _, at := range []time.Time{winter, winter.Local(), winter.In(time.FixedZone("odd", 3601)), time.Time{}.In(berlin)} {
+	for _, at := range []time.Time{winter, winter.Local(), winter.In(time.FixedZone("odd", 3601)), time.Time{}.In(berlin),
+		winter.In(must(time.LoadLocation("Etc/GMT+5")))} {
 		got := *restored(t, &at)
 		if got.AddDate(0, 6, 0).String() != at.AddDate(0, 6, 0).String() || got.Location().String() != at.Location().String() {
 			t.Errorf("the state %v has become %v", at, got)
@@ -125,6 +127,16 @@ func TestZones(t *testing.T) {
 	}
 	if _, err := encodeState(&map[time.Time]int{winter: 1}); err == nil {
 		t.Error("a key that no lookup would find was accepted")
+	}
+}
+
+func TestURLsSurvive(t *testing.T) {
+	urls := []url.URL{
+		{Host: "example.com "}, {Host: "b", Path: "key"}, {User: url.User("")}, {User: url.User("a:/@ %\xff")},
+		{User: url.UserPassword("", "")}, {User: url.UserPassword("a", "?#:@")},
+	}
+	if got := *restored(t, &urls); !reflect.DeepEqual(got, urls) {
+		t.Errorf("got %#v", got)
 	}
 }
 
@@ -166,6 +178,13 @@ func TestOverlapIsRefused(t *testing.T) {
 		if _, err := encodeState(p); err == nil || planOf[*parts]().WriteDigest(io.Discard, p) == nil {
 			t.Errorf("%+v was accepted", p)
 		}
+	}
+	values := url.Values{}
+	if _, err := encodeState(&struct {
+		A url.Values
+		B map[string][]string
+	}{values, values}); err == nil {
+		t.Error("a map with two types was accepted")
 	}
 	restored(t, &parts{All: all[:1], Some: all[1:]})
 	restored(t, new(bytes.Split([]byte("parts of  one argument"), []byte(" "))[1:]))
@@ -219,7 +238,7 @@ func TestPaths(t *testing.T) {
 		`.ID .Next .Next (which repeats "")`: {ID: 1, Next: cycle},
 	} {
 		set := paths.Set(&v)
-		if strings.Join(set, " ") != want || slices.ContainsFunc(set, func(p string) bool { return !paths.all[p] }) {
+		if strings.Join(set, " ") != want || slices.ContainsFunc(set, func(p string) bool { return !slices.Contains(paths.All(), p) }) {
 			t.Errorf("got %q of %q, want %s", set, paths.All(), want)
 		}
 	}
@@ -248,7 +267,7 @@ func TestShape(t *testing.T) {
 	}
 	for want, v := range map[string]*newer{
 		"":          {id: 1, cache: 1},
-		".items.id": {items: map[string]*item{}},
+		".items.id": {items: map[string]*item{"": {id: 1, price: 1}}},
 		".at.Time":  {at: streams.Position{Version: 1}},
 		".unset":    {unset: 1},
 	} {
@@ -257,7 +276,8 @@ func TestShape(t *testing.T) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
-	if got, found := shapeOf(new(old), true).Lacks(shapeOf(&old{id: 1, Time: 1, next: new(old)}, false)); found {
+	full := old{id: 1, Time: 1, items: []struct{ price int }{}, at: struct{ Version uint64 }{1}, next: new(old)}
+	if got, found := shapeOf(new(old), true).Lacks(shapeOf(&full, false)); found {
 		t.Errorf("a type lacks its own field %s", got)
 	}
 	if n := shapeOf(new(struct{ at time.Time }), true).NumFields(); n != 1 {
