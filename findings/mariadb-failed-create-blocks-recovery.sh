@@ -6,7 +6,7 @@
 # The mariadb profile therefore saves only after a shutdown that needs no recovery.
 set -eu
 dir=$(mktemp -d)
-trap 'kill -9 ${server:-} 2>/dev/null; rm -rf "$dir"' EXIT
+trap 'kill -9 ${server:-} 2>/dev/null || true; rm -rf "$dir"' EXIT
 cd "$dir"
 v=1:10.11.19-0+deb12u1
 apt-get download -qq mariadb-server-core=$v mariadb-client-core=$v liburing2 libnuma1 libpmem1 libndctl6 libdaxctl1 \
@@ -29,6 +29,9 @@ start() { # sets result
 }
 sql() { usr/bin/mariadb --no-defaults -S socket -e "$1" 2>&1 | grep -o '^ERROR [0-9]*' || true; }
 
+start # creates InnoDB's files
+kill $server
+wait $server
 start
 sql 'CREATE DATABASE control; CREATE TABLE control.t (i INT)'
 kill -9 $server

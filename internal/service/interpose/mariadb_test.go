@@ -68,7 +68,7 @@ func TestMariaDB(t *testing.T) {
 	}
 	for name, test := range map[string]func(*testing.T, *Program){
 		"Equal": testMariaDBEqual, "Save": testMariaDBSave, "TimeLimit": testMariaDBTimeLimit,
-		"Digest": testMariaDBDigest, "Shutdown": testMariaDBShutdown,
+		"Digest": testMariaDBDigest, "Shutdown": testMariaDBShutdown, "BulkLoad": testMariaDBBulkLoad,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, p) })
 	}
@@ -147,6 +147,7 @@ func testMariaDBTimeLimit(t *testing.T, p *Program) {
 		for _, statement := range []string{
 			"DO BENCHMARK(1e15, 1)", "SELECT MAX(seq DIV 7) FROM d.seq_1_to_1000000000000000",
 			"INSERT INTO d.t (x) SELECT MD5(seq) FROM d.seq_1_to_1000000000",
+			"SELECT COUNT(SHA2(REPEAT(seq, 1000000), 512)) FROM d.seq_1_to_100000",
 			"SELECT COUNT(*) FROM d.seq_1_to_1000000 a, d.seq_1_to_1000000 b WHERE a.seq + b.seq = 1",
 		} {
 			began, reply := r.now, r.ask(1, sql("%s", statement))
@@ -181,6 +182,12 @@ func testMariaDBTimeLimit(t *testing.T, p *Program) {
 		}
 		requireEqualLogs(t, first, r)
 	}
+}
+
+// A load of several times the redo log has to wait for the thread that writes pages.
+func testMariaDBBulkLoad(t *testing.T, p *Program) {
+	r := launch(t, Config{Program: p, Timeout: 20 * time.Second})
+	r.mustSQL(1, "CREATE TABLE d.big (i INT PRIMARY KEY, x CHAR(200))", "INSERT INTO d.big SELECT seq, 'x' FROM d.seq_1_to_200000")
 }
 
 func testMariaDBDigest(t *testing.T, p *Program) {

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"dfs/internal/leaf/hint"
 )
@@ -176,7 +177,10 @@ func (k *redisAdapter) save(s *Server, time int64, state string) error {
 			err = os.Rename(filepath.Join(s.cfg.Dir, name), filepath.Join(state, dataDir, name))
 		}
 	}
-	return cmp.Or(err, os.WriteFile(filepath.Join(state, redisGiven), []byte(strings.Join(k.Config, "\n")), 0o600))
+	saved, _ := os.ReadFile(filepath.Join(state, dataDir, redisConf))
+	own := strings.Join(splitRedisConfig(string(saved)).withoutOurs(k.Config), "\n")
+	return cmp.Or(err, os.WriteFile(filepath.Join(state, dataDir, redisConf), []byte(own+"\n"), 0o600),
+		os.WriteFile(filepath.Join(state, redisGiven), []byte(strings.Join(k.Config, "\n")), 0o600))
 }
 
 // writeRedisFiles has the server write its configuration and its data to the private directory.
@@ -185,7 +189,20 @@ func writeRedisFiles(c *conversation) error {
 		{"CONFIG REWRITE", "-ERR Rewriting config file"}, {"SAVE", "-ERR\n"},
 	} {
 		c.sendf("%s\r\n", step.command)
-		switch line, err := c.line(); {
+		line, err := c.line()
+		if strings.Contains(line, "already in progress") {
+			// The child has ended, but the server finds that out only in its next timer. Keys may thus
+			// expire a tenth of a second early. No new child may begin then.
+			c.sendf("CONFIG SET save \"\"\r\n")
+			c.line()
+			c.time = max(c.time, min(c.s.nextTimer, c.time+int64(time.Second)))
+			c.sendf("%s\r\n", step.command)
+			if line, err = c.line(); strings.Contains(line, "already in progress") { // it has read before its timer
+				c.sendf("%s\r\n", step.command)
+				line, err = c.line()
+			}
+		}
+		switch {
 		case err != nil:
 			return err
 		case strings.HasPrefix(strings.TrimSpace(line)+"\n", step.diskError): // at this copy alone, so not ErrBusy

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -121,8 +122,8 @@ func TestRedisCheckpoint(t *testing.T) {
 	if strings.Replace(after, "since_last_save:1", "since_last_save:0", 1) != stats {
 		t.Errorf("before the digest:\n%s\nafter it:\n%s", stats, after)
 	}
-	r.want(5, "BGSAVE", "+Background saving started")
-	r.pass(300 * time.Millisecond)
+	r.want(5, "BGSAVE", "+Background saving started") // the server has not seen its end when it is to save
+	r.digest()
 	r.restart().want(1, fmt.Sprintf("EVALSHA %x 0", sha1.Sum([]byte("return 7"))), ":7")
 }
 
@@ -263,7 +264,12 @@ func TestRedisSave(t *testing.T) {
 	r.want(1, resp("FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('f', function() return 3 end)"), "$1 l")
 	r.want(1, "CONFIG SET requirepass second maxmemory 77mb\r\nACL SETUSER ann on >pw ~k +get", "+OK +OK")
 
-	r = r.restart().restart()
+	state := r.restart().save()
+	saved, _ := os.ReadFile(filepath.Join(state, dataDir, redisConf))
+	if found := regexp.MustCompile(`(?m)^(dir|save|protected-mode|port) .*|replicaof|dfs-replicate`).Find(saved); found != nil {
+		t.Errorf("a bare server would get the setting %q", found)
+	}
+	r = launch(t, Config{Program: r.cfg.Program, Time: r.now, State: state})
 	evalsha := func(script string) string { return fmt.Sprintf("EVALSHA %x 0", sha1.Sum([]byte(script))) }
 	r.want(1, "AUTH first", "-WRONGPASS*")
 	r.want(1, "AUTH second\r\nCONFIG GET maxmemory", "+OK *2 $9 maxmemory $8 80740352")

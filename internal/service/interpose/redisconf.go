@@ -192,6 +192,21 @@ func setting(line string) string {
 	}
 }
 
+// withoutOurs removes what render has added to the configuration that the user has given, so that a
+// bare server can use the result with its own defaults.
+func (c redisConfig) withoutOurs(given redisConfig) redisConfig {
+	return c.without(func(line string) bool {
+		name, first, _ := directive(line)
+		added := name == "enable-debug-command" || name == "rename-command"
+		return isForced(name) || name == "user" && first == internalUser ||
+			added && !slices.ContainsFunc(given, func(l string) bool { n, f, _ := directive(l); return n == name && f == first })
+	})
+}
+
+func isForced(name string) bool {
+	return slices.ContainsFunc(redisForced, func(f string) bool { return strings.HasPrefix(f, name+" ") })
+}
+
 // render returns the file that the server reads. c is the user's configuration, or one that CONFIG
 // REWRITE has made of an earlier result.
 func (c redisConfig) render(password string) []byte {
@@ -200,9 +215,8 @@ func (c redisConfig) render(password string) []byte {
 	for _, line := range c {
 		name, first, _ := directive(line)
 		first = strings.ToLower(first)
-		forced := slices.ContainsFunc(redisForced, func(f string) bool { return strings.HasPrefix(f, name+" ") })
 		switch {
-		case name == "" || name[0] == '#' || forced || slices.Contains(redisDropped, name):
+		case name == "" || name[0] == '#' || isForced(name) || slices.Contains(redisDropped, name):
 		case name == "user" && first == internalUser:
 		case name == "enable-debug-command":
 			debug = strings.Replace(first, "no", "", 1)

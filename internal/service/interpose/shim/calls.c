@@ -2,7 +2,8 @@
 // other client be served. It must do so at the same instruction in every copy, which rules out a
 // timer signal, and virtual machines rarely offer a counter of instructions. So the unit of work is
 // a call of a C++ virtual function, of which every loop in MariaDB makes some: each entry of the
-// executable's virtual tables is redirected to a thunk that counts.
+// executable's virtual tables is redirected to a thunk that counts. Functions that work on many bytes
+// count in proportion, and so does a lock, on which some loops spin.
 #include "shim.h"
 
 #include <link.h>
@@ -10,6 +11,19 @@
 
 static int32_t uncounted;
 int32_t *calls_left = &uncounted;
+
+// count_lock follows the release of a lock. A thread that spins on one waits for another thread, which
+// must get its turn long before the slice ends.
+void count_lock(void)
+{
+	static unsigned locks;
+	if (calls_left == &uncounted)
+		return;
+	if (--*calls_left < 0)
+		preempt();
+	else if (++locks % 1024 == 0)
+		yield();
+}
 
 #ifdef __x86_64__
 
@@ -113,6 +127,29 @@ static size_t redirect(struct shared *shared)
 	return n;
 }
 
+// These functions have a size as their third argument. They never end the slice themselves, because
+// their callers may hold locks of the C library.
+#define BULK(X) X(memcpy) X(memmove) X(memset) X(EVP_DigestUpdate) X(SHA256_Update) X(SHA512_Update)
+
+#define DEFINE_COUNTED(name)                                                                       \
+	static long (*real_##name)(long, long, long);                                              \
+	static long counted_##name(long a, long b, long size)                                      \
+	{                                                                                          \
+		*calls_left = MAX(*calls_left - 1 - (long)((unsigned long)size / 64), -1);         \
+		return real_##name(a, b, size);                                                    \
+	}
+BULK(DEFINE_COUNTED)
+
+// redirect_import replaces a function in the executable's global offset table, and returns it.
+static void *redirect_import(const char *name, void *replacement)
+{
+	void *function = dlsym(RTLD_DEFAULT, name);
+	for (void **word = (void **)(executable.tables.start & -8); (uintptr_t)word < executable.tables.end; word++)
+		if (function && *word == function)
+			*word = replacement;
+	return function;
+}
+
 // count_calls installs the thunks. It does nothing if there is no room for them, as below an
 // executable that is not position-independent.
 void count_calls(void)
@@ -137,6 +174,9 @@ void count_calls(void)
 	if (mprotect(tables, protected, PROT_READ | PROT_WRITE) < 0)
 		die("cannot change the server's virtual tables");
 	redirect(shared);
+#define REDIRECT(name) real_##name = redirect_import(#name, counted_##name);
+	BULK(REDIRECT)
+	dlerror(); // frees the message of a missing function now, and not at a moment that differs between copies
 	if (mprotect(tables, protected, PROT_READ) < 0 || mprotect((char *)shared + PAGE, size, PROT_READ | PROT_EXEC) < 0)
 		die("cannot create executable memory");
 }

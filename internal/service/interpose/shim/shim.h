@@ -141,6 +141,7 @@ void terminate(void);
 extern int32_t *calls_left; // of the running thread's time slice
 
 void count_calls(void);
+void count_lock(void);
 
 // clone.c
 

@@ -74,13 +74,20 @@ EXPORT int pthread_mutex_trylock(pthread_mutex_t *m)
 	return EBUSY;
 }
 
-EXPORT int pthread_mutex_unlock(pthread_mutex_t *m)
+static int unlock_mutex(pthread_mutex_t *m)
 {
 	bool checked = type_of(m) == PTHREAD_MUTEX_RECURSIVE || type_of(m) == PTHREAD_MUTEX_ERRORCHECK;
 	if (m->__data.__count == 0 || (checked && m->__data.__owner != thread_id()))
 		return checked ? EPERM : 0;
 	m->__data.__count--;
 	return released(m, 0);
+}
+
+EXPORT int pthread_mutex_unlock(pthread_mutex_t *m)
+{
+	int error = unlock_mutex(m);
+	count_lock();
+	return error;
 }
 
 EXPORT int pthread_rwlock_tryrdlock(pthread_rwlock_t *l)
@@ -155,7 +162,7 @@ EXPORT int pthread_spin_lock(pthread_spinlock_t *l)
 
 static int wait_for_condition(pthread_cond_t *c, pthread_mutex_t *m, const struct timespec *t)
 {
-	pthread_mutex_unlock(m);
+	unlock_mutex(m); // no other thread may run before the wait begins
 	bool woken = wait_on(c, deadline_at(t));
 	lock_mutex(m, NEVER);
 	return woken ? 0 : ETIMEDOUT;
