@@ -398,7 +398,6 @@ func testBlockedQuery(f *fixture) {
 
 // A query that outlasts the timeouts of a call and of a host runs once, while updates continue.
 func TestSlowQuery(t *testing.T) {
-	t.Parallel()
 	f := &fixture{t, testContext(t), replicatedtest.Start(t, 2), "slow", false}
 	var runs atomic.Int32
 	released, release := context.WithCancel(f.ctx)

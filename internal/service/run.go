@@ -262,7 +262,7 @@ func (c *copier) countCrash(died crash) error {
 			int64(died.last))
 		if died.computing != 0 {
 			advice += fmt.Sprintf(", which also ends the running statements; only if that fails, skip entry %d, "+
-				"in which the first of those began, although clients may have been answered for it", int64(died.computing))
+				"since which the server has been busy, with --force; but clients may have been answered for that one", int64(died.computing))
 		}
 		return hint.Add(err, "%s", advice)
 	case c.crashes >= maxCrashes:

@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/service/interpose"
 	"dfs/internal/service/order"
 	"dfs/internal/streams"
@@ -463,7 +464,7 @@ func (t *term) endDigest() error {
 	if m.busy = digest.err != nil; errors.Is(digest.err, interpose.ErrBusy) {
 		m.report.Sum.State = [32]byte{} // at all copies
 	} else if digest.err != nil {
-		if t.checkpoint != nil { // which would never pass
+		if t.checkpoint != nil && !tasks.Closed(t.checkpoint.passed) { // it never would
 			t.stopCheckpoint()
 			t.unsaved, t.restated = true, true
 		}

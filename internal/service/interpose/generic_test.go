@@ -38,6 +38,11 @@ func TestGenericServer(t *testing.T) {
 		}
 	})
 
+	// IP1: the C library reuses a stack only if the kernel is done with its thread, and else allocates.
+	t.Run("a thread is gone before the next one runs", func(t *testing.T) {
+		launch(t, Config{Program: p}).want(1, "d", "0")
+	})
+
 	t.Run("randomness is ChaCha20", func(t *testing.T) {
 		// Bytes 8 to 23 of test vector 1 in RFC 8439, A.1. The first 8 place the heap.
 		launch(t, Config{Program: p}).want(1, "gu", "28bd8653e56a5d40 1aed8da0b819d2bd")

@@ -141,7 +141,9 @@ func (k *mariadbAdapter) save(s *Server, now int64, state string) error {
 	b.Step(now, internalCalls)
 	b.Reset(0)
 	// With 2, the next start would be a recovery, which a later version refuses.
-	b.Data(controlSession, query("SET GLOBAL innodb_fast_shutdown = LEAST(@@innodb_fast_shutdown, 1)"))
+	for _, session := range []uint64{controlSession, digestSession} { // a client may have killed one
+		b.Data(session, query("SET GLOBAL innodb_fast_shutdown = LEAST(@@innodb_fast_shutdown, 1)"))
+	}
 	b.Step(now, internalCalls)
 	b.add(recordTerminate, 0, nil)
 	err := s.run(&b)

@@ -66,7 +66,7 @@ func (k *mariadbAdapter) observe(*Batch) {}
 func (k *mariadbAdapter) digesting() bool { return k.Open && k.Pending > 0 }
 
 func (k *mariadbAdapter) receive(out Output) {
-	if out.Conn != digestSession && k.Open {
+	if out.Conn != digestSession && k.Open && !out.Closed { // the loss of either session is reported
 		return
 	}
 	k.Sum = sha256.Sum256(slices.Concat(k.Sum[:], out.Data))

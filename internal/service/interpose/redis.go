@@ -177,9 +177,9 @@ func (k *redisAdapter) save(s *Server, time int64, state string) error {
 			err = os.Rename(filepath.Join(s.cfg.Dir, name), filepath.Join(state, dataDir, name))
 		}
 	}
-	saved, _ := os.ReadFile(filepath.Join(state, dataDir, redisConf))
+	saved, readErr := os.ReadFile(filepath.Join(state, dataDir, redisConf))
 	own := strings.Join(splitRedisConfig(string(saved)).withoutOurs(k.Config), "\n")
-	return cmp.Or(err, os.WriteFile(filepath.Join(state, dataDir, redisConf), []byte(own+"\n"), 0o600),
+	return cmp.Or(err, readErr, os.WriteFile(filepath.Join(state, dataDir, redisConf), []byte(own+"\n"), 0o600),
 		os.WriteFile(filepath.Join(state, redisGiven), []byte(strings.Join(k.Config, "\n")), 0o600))
 }
 

@@ -128,7 +128,9 @@ func (r *replica) snapshot(
 	ctx context.Context, s session.Session, l limit, forced bool,
 ) ([]byte, streams.Position, error) {
 	var out bytes.Buffer
-	began := r.sched.Now()
+	r.mu.Lock()
+	began, loads := r.sched.Now(), r.loads
+	r.mu.Unlock()
 	at, err := r.encodeLive(&r.snapshots, &out, l, forced)
 	live := err == nil
 	if err == errSlow {
@@ -141,7 +143,7 @@ func (r *replica) snapshot(
 		_, err = restore(r.object.typ, r.shard.index, bytes.NewReader(out.Bytes()), at)
 	}
 	if err == nil && s != nil && !forced {
-		err = r.vouch(ctx, s, at.Time, live, r.object.options.HangTimeout+vouchFactor*(r.sched.Now()-began))
+		err = r.vouch(ctx, s, at.Time, loads, live, r.object.options.HangTimeout+vouchFactor*(r.sched.Now()-began))
 	}
 	return out.Bytes(), at, err
 }

@@ -154,7 +154,9 @@ func (r *replica) takeDigest(at streams.Position, repeated, forced bool) {
 		}
 		r.pulse.enter()
 		if forced {
+			r.pulse.queued.Store(true) // an encoder may write nothing until its end
 			p.err = r.encodeAside(e, h)
+			r.pulse.queued.Store(false)
 		} else {
 			_, p.err = r.encodeLive(e, h, unlimited, false)
 		}
@@ -168,16 +170,17 @@ func (r *replica) takeDigest(at streams.Position, repeated, forced bool) {
 }
 
 // vouch waits until the replica has passed a check at or after a time, so that its snapshot does not
-// spread a divergence (OB16). It fails if the replica leaves the session s, as it does when it loses.
+// spread a divergence (OB16). It fails if the replica leaves the session s, as it does when it loses, or
+// if r.loads is no longer what it was before the snapshot began.
 // A replica that lags must not keep the log from being trimmed, so vouch succeeds after a timeout.
 func (r *replica) vouch(
-	ctx context.Context, s session.Session, t hlc.Timestamp, live bool, timeout time.Duration,
+	ctx context.Context, s session.Session, t hlc.Timestamp, loads int, live bool, timeout time.Duration,
 ) error {
 	limited, cancel := r.sched.WithTimeout(ctx, timeout)
 	defer cancel()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	c, loads := &r.checks, r.loads
+	c := &r.checks
 	alone := func() bool { return len(r.members.Ready()) < 2 }
 	if !alone() && c.passed < t {
 		c.wanted, c.live = max(c.wanted, t), live

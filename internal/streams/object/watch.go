@@ -22,7 +22,7 @@ const queryPatience = 6
 type pulse struct {
 	beats  atomic.Uint64
 	inside atomic.Bool
-	queued atomic.Bool // it waits for the readers of the state
+	queued atomic.Bool // it waits for the readers of the state, or is one itself
 }
 
 func (p *pulse) enter() {

@@ -77,7 +77,7 @@ func (p *Plan) form(outer []*Plan) string {
 	}
 	switch outer = append(outer, p); p.kind {
 	case reflect.Pointer:
-		return p.elem.form(outer)
+		return "*" + p.elem.form(outer) // only a pointer can decode a second reference to a value
 	case reflect.Slice:
 		return "[]" + p.elem.form(outer)
 	case reflect.Array:
@@ -110,7 +110,7 @@ func (ps Paths) Types(path string) []string {
 		return []string{"a recursive type"}
 	}
 	form := ps.all[path].form(nil)
-	types, last := []string{form}, strings.LastIndex(form, "]")+1
+	types, last := []string{form}, strings.LastIndexAny(form, "]*")+1
 	if last > 0 && form[last:] == "uint8" { // bytes have an encoding of their own
 		return types
 	}

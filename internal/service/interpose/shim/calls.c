@@ -17,7 +17,7 @@ int32_t *calls_left = &uncounted;
 void count_lock(void)
 {
 	static unsigned locks;
-	if (calls_left == &uncounted)
+	if (calls_left == &uncounted || !preemptible())
 		return;
 	if (--*calls_left < 0)
 		preempt();

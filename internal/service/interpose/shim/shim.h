@@ -118,6 +118,7 @@ bool scheduled(void);
 bool wait_until(const void *address, int64_t deadline, bool (*ready)(void *), void *arg);
 int wake(const void *address, int limit);
 void yield(void);
+bool preemptible(void);
 void preempt(void);
 void grant_slices(int32_t calls);
 void hold_preempted(void);

@@ -30,7 +30,8 @@ struct thread {
 	void *(*function)(void *);
 	void *arg;
 	int destructor_rounds;
-	pthread_mutex_t life; // robust, and held by the thread: the kernel releases it at the very end
+	pid_t tid; // the real one, once the thread is exiting
+	pthread_mutex_t life; // robust, and held by the thread: the kernel releases it when that exits
 };
 
 struct queue {
@@ -43,6 +44,7 @@ static _Thread_local struct thread *self; // NULL while the thread is parked, an
 static pthread_key_t exit_key;
 static int (*real_lock)(pthread_mutex_t *), (*real_unlock)(pthread_mutex_t *);
 
+static bool switching; // the scheduler is running, and may call an allocator that takes locks
 static uint64_t step, held_step;
 static int32_t slice = INT32_MAX; // the calls that each thread may make in this step
 static int preempted;             // the number of threads that wait for the next step, and their address
@@ -109,6 +111,7 @@ static int64_t fire_timers(int64_t limit)
 // choose returns the next thread to run, after as many steps as it takes to have one.
 static struct thread *choose(void)
 {
+	switching = true;
 	while (!runnable.first) {
 		int64_t timer = fire_timers(MIN(now, horizon));
 		if (runnable.first)
@@ -249,8 +252,12 @@ static void park(struct thread *t)
 		exiting = NULL;
 		real_lock(&gone->life);
 		real_unlock(&gone->life);
-		if (gone != &main_thread)
+		if (gone != &main_thread) {
+			// Only later does the kernel tell the C library that it may reuse the thread's stack.
+			while (SYS(tgkill, SYS(getpid), gone->tid, 0) == 0)
+				SYS(nanosleep, &(struct timespec){0, MICROSECOND}, NULL);
 			free(gone);
+		}
 	}
 }
 
@@ -271,6 +278,7 @@ static void load_slice(struct thread *t)
 {
 	*calls_left = t->step == step ? t->calls_left : slice;
 	t->step = step;
+	switching = false;
 }
 
 static void reschedule(void)
@@ -285,6 +293,11 @@ static void reschedule(void)
 	}
 	load_slice(t);
 	errno = saved;
+}
+
+bool preemptible(void)
+{
+	return scheduled() && !switching;
 }
 
 // preempt makes the running thread wait for the next step, which the parent takes at once.
@@ -355,6 +368,7 @@ static void leave(void *arg)
 	wake(t, INT_MAX);
 	struct thread *next = choose();
 	self = NULL;
+	t->tid = SYS(gettid);
 	exiting = t;
 	post(&next->turn, RUN);
 }

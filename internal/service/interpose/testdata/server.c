@@ -5,6 +5,7 @@
 #include <netinet/in.h>
 #include <poll.h>
 #include <pthread.h>
+#include <semaphore.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -24,6 +25,30 @@ static void *stir(void *arg)
 	state = before * 31 + (unsigned long)arg;
 	pthread_mutex_unlock(&lock);
 	return NULL;
+}
+
+static sem_t started;
+
+static void *start_and_exit(void *arg)
+{
+	sem_post(&started);
+	return arg;
+}
+
+// count_new_stacks returns how often a thread does not get the stack of the one that has just exited.
+static unsigned long count_new_stacks(void)
+{
+	unsigned long n = 0;
+	pthread_t last = 0, next;
+	pthread_attr_t detached;
+	pthread_attr_init(&detached);
+	pthread_attr_setdetachstate(&detached, PTHREAD_CREATE_DETACHED);
+	for (int i = 0; i < 5000; i++, last = next) {
+		pthread_create(&next, &detached, start_and_exit, NULL);
+		sem_wait(&started);
+		n += i > 0 && next != last;
+	}
+	return n;
 }
 
 static unsigned long serve(int fd, char request)
@@ -52,6 +77,8 @@ static unsigned long serve(int fd, char request)
 		FD_ZERO(&set);
 		FD_SET(fd, &set);
 		return select(fd + 1, &set, NULL, NULL, &(struct timeval){0, 5000});
+	case 'd':
+		return count_new_stacks();
 	case 'x':
 		fputs("asked to exit\n", stderr);
 		exit(3);
