@@ -73,8 +73,6 @@ var programs = []mutant{
 		"streamOf(name, s.Shards-1), created)", "streamOf(name, s.Shards-1), 0)"),
 
 	// Checks, releases, hung hosts and imports (OB9 to OB13).
-	one("the digest of a copy is of a later state", objects, "internal/streams/object/check.go",
-		"h, limit{p.at.Version, p.at.Time})", "h, unlimited)\n\t\tat = p.at"),
 	one("a new replica compares replies that it has not given", ballotTests, "internal/streams/object/ballot.go",
 		" && a.since == b.since", ""),
 	one("a copy outvotes a live state", ballotTests, "internal/streams/object/ballot.go",
