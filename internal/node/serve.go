@@ -200,6 +200,9 @@ func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error
 	if err == nil {
 		err = n.mount.awaitMountPoint(ctx)
 	}
+	if err != nil && n.engine.Err() != nil {
+		<-ctx.Done() // for the engine's own error, which decides on a repair or a hint; err has only its text
+	}
 	cancel(nil)
 	if fatal, ok := <-failure; ok {
 		return datadir.WithDiskHint(errs.Wrap(errs.KindOf(fatal), fatal, "this node cannot start"), n.data.Path)
