@@ -20,9 +20,9 @@ type message[V any] struct {
 	opaque bool        // the application encodes a part of it
 }
 
-func newMessage[V any]() (m message[V], err error) {
+func newMessage[V any](newPlan func(reflect.Type) (*value.Plan, error)) (m message[V], err error) {
 	if t := reflect.TypeFor[V](); t != reflect.TypeFor[[]byte]() {
-		if m.plan, err = value.NewPlan(t); err == nil {
+		if m.plan, err = newPlan(t); err == nil {
 			m.opaque = m.plan.HasOpaque()
 		}
 	}

@@ -29,7 +29,7 @@ func TestCluster(t *testing.T) {
 		"export": testExport, "query": testBlockedQuery, "replies": testDifferentReplies, "nested": testNestedField,
 		"spread": testDivergenceDoesNotSpread, "large": testLargeDivergence, "harmless": testHarmlessReplies,
 		"overlap": testRefusedSnapshot, "init": testNewInit, "wider": testWiderArgument, "marshaler": testMarshalerRollback,
-		"marshaled": testMarshalerDivergence,
+		"marshaled": testMarshalerDivergence, "argument": testOpaqueArgument,
 	} {
 		for _, volatile := range []bool{false, true} {
 			name := name + map[bool]string{true: "-volatile"}[volatile]
@@ -39,6 +39,7 @@ func TestCluster(t *testing.T) {
 	for name, test := range map[string]func(*fixture){
 		"snapshots": testConcurrentSnapshots, "rivals": testRivalSnapshots, "imports": testBadImports,
 		"interrupted": testInterruptedImport, "stopped": testStoppedHost, "undecodable": testUndecodable,
+		"renamed": testRenamedOpaqueField,
 	} {
 		t.Run(name, func(t *testing.T) { test(&fixture{t, testContext(t), c, name, false}) })
 	}

@@ -53,10 +53,7 @@ func testRollback(f *fixture) {
 	ok(addNoted.Call(f.ctx, s, noted{Note: "kept"}))
 	wantError(f.T, "from the log", errOf(open(f, plains, 1, replicated.Options{})), replicated.ErrUnknownMethod)
 	save(f, s)
-	err := errOf(open(f, plains, 1, replicated.Options{}))
-	if wantError(f.T, "from a snapshot", err, replicated.ErrUnknownMethod); err != nil && !strings.Contains(err.Error(), "Note") {
-		f.Errorf("the error does not name the field: %v", err)
-	}
+	wantOutdated(f, "the snapshot", errOf(open(f, plains, 1, replicated.Options{})))
 	client := ok(open(f, plains, 1, replicated.Options{Client: true})).Shard(0)
 	if ok(addPlain.Call(f.ctx, client, plain{1})).N != 2 || ok(getPlain.Call(f.ctx, client, plain{})).N != 2 {
 		f.Error("an old client has a wrong reply")
@@ -229,10 +226,83 @@ func refuseRollback[Old, New any](f *fixture, state New) {
 	ok(set.Call(f.ctx, s, true))
 	save(f, s)
 	ok(open(f, t, 1, replicated.Options{}))
-	err := errOf(open(f, replicated.NewType[Old]("t"), 2, replicated.Options{}))
+	wantOutdated(f, "a rollback", errOf(open(f, replicated.NewType[Old]("t"), 2, replicated.Options{})))
+}
+
+// OB2, OB11: no host drops a field within an argument that encodes itself.
+func testOpaqueArgument(f *fixture) {
+	before, after, name := marshaled[plain]{plain{1}}, marshaled[noted]{noted{1, "kept"}}, f.name
+	refuseArgument(f, before, after)
+
+	type order[V any] struct{ Items map[string][]*V }
+	f.name = name + "-part"
+	refuseArgument(f,
+		order[marshaled[plain]]{map[string][]*marshaled[plain]{"": {&before}}},
+		order[marshaled[noted]]{map[string][]*marshaled[noted]{"": {nil, &after}}})
+
+	f.name = name + "-key"
+	refuseArgument(f, map[marshaled[plain]]int{before: 1}, map[marshaled[noted]]int{after: 1})
+
+	f.name = name + "-deep"
+	refuseArgument(f,
+		marshaled[order[plain]]{order[plain]{map[string][]*plain{"": {&before.body}}}},
+		marshaled[order[noted]]{order[noted]{map[string][]*noted{"": {&after.body}}}})
+}
+
+// wantOutdated expects an error that names the field Note.
+func wantOutdated(f *fixture, what string, err error) {
+	f.Helper()
 	if !errors.Is(err, replicated.ErrUnknownMethod) || !strings.Contains(err.Error(), "Note") {
-		f.Errorf("a rollback from %T: %v", state, err)
+		f.Errorf("%s of %s: %v", what, f.name, err)
 	}
+}
+
+// refuseArgument upgrades an object from the argument type Old to New, and tries to return.
+func refuseArgument[Old, New any](f *fixture, before Old, after New) {
+	older, payOld := payments[Old]()
+	newer, pay := payments[New]()
+	replicated.NewQuery(older, "quote", func(*int, Old) (bool, error) { return true, nil })
+	quote := replicated.NewQuery(newer, "quote", func(*int, New) (bool, error) { return true, nil })
+	old, s := ok(open(f, older, 0, replicated.Options{})), ok(open(f, newer, 1, replicated.Options{})).Shard(0)
+	wantOutdated(f, "an update", errOf(pay.Send(f.ctx, s, after)))
+	wantOutdated(f, "a query", errOf(quote.On(f.ctx, s, f.host(0), after)))
+	ok(pay.Call(f.ctx, s, *new(New)))
+	for _, r := range ok(ok(payOld.Send(f.ctx, old.Shard(0), before)).Replies(f.ctx)) {
+		check(r.Err)
+	}
+	old.Close()
+	ok(open(f, older, 0, replicated.Options{})).Close()
+
+	seen, client := false, ok(open(f, older, 2, asClient)).Shard(0)
+	w := ok(client.Watch(f.ctx, payOld.Trigger(func(replicated.Delivery, Old, bool) { seen = true })))
+	ok(pay.Call(f.ctx, s, after))
+	if check(w.Next(f.ctx)); !seen {
+		f.Error("an old watcher has skipped the update")
+	}
+	ok(payOld.Call(f.ctx, client, before))
+	if !f.volatile {
+		wantOutdated(f, "a rollback", errOf(open(f, older, 0, replicated.Options{})))
+	}
+	save(f, s)
+	ok(open(f, older, 0, replicated.Options{})) // it replays nothing, and the state has no new field
+}
+
+// A higher version lets a release replay arguments with a field that it has renamed or removed.
+func testRenamedOpaqueField(f *fixture) {
+	first, pay := payments[marshaled[noted]]()
+	o := ok(open(f, first, 0, replicated.Options{}))
+	ok(pay.Call(f.ctx, o.Shard(0), marshaled[noted]{noted{N: 1}}))
+	o.Close()
+
+	type renamed struct{ N, Remark int }
+	second, payRenamed := payments[marshaled[renamed]]()
+	wantOutdated(f, "the same version", errOf(open(f, second, 0, replicated.Options{})))
+	s := ok(open(f, second.WithVersion(1), 0, replicated.Options{})).Shard(0)
+	ok(payRenamed.Call(f.ctx, s, marshaled[renamed]{renamed{Remark: 1}}))
+	wantError(f.T, "a rollback", errOf(open(f, first, 1, replicated.Options{})), replicated.ErrUnknownMethod)
+	same, _ := payments[marshaled[plain]]()
+	err := errOf(open(f, same.WithVersion(1), 1, replicated.Options{}))
+	wantError(f.T, "a rollback within the version", err, replicated.ErrUnknownMethod)
 }
 
 // A oneWay value cannot be decoded.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"reflect"
 	"slices"
 	"sync"
 
@@ -49,7 +50,8 @@ type Type[T any] struct {
 	code   object.Type
 	format stateFormat[T]
 	names  map[object.Method]string
-	err    error // the first mistake
+	inner  []object.Method // the fields within arguments that encode themselves
+	err    error           // the first mistake
 }
 
 // NewType returns a type without methods. name identifies it among all programs. It has 1 to 64
@@ -70,12 +72,19 @@ func NewType[T any](name string) *Type[T] {
 // WithVersion sets the version of the type, which is 0 by default, and returns t. A program refuses
 // the snapshots and exports of a later version. Raise it when an earlier release would misread the
 // state although it has all its fields, for example after a change to the format of a
-// [Snapshotter].
+// [Snapshotter]. Also raise it after removing or renaming a field within a state or an argument that
+// encodes itself. The program then accepts the data of earlier versions, whatever their fields.
 func (t *Type[T]) WithVersion(version uint32) *Type[T] {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.format.version = version
 	return t
+}
+
+func (t *Type[T]) version() uint32 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.format.version
 }
 
 // Name returns the name of the type.
@@ -122,8 +131,8 @@ func (r *result[R]) decode(reply object.Reply) (v R, err error) {
 
 // newMethod reserves a name in t, and calls register with t locked.
 func newMethod[T, A, R any](t *Type[T], name string, register func(*method[T, A, R]) error) *method[T, A, R] {
-	arg, argErr := newMessage[A]()
-	reply, replyErr := newMessage[R]()
+	arg, argErr := newMessage[A](func(a reflect.Type) (*value.Plan, error) { return value.NewArgPlan(a, t.version) })
+	reply, replyErr := newMessage[R](value.NewPlan)
 	m := &method[T, A, R]{typ: t, id: object.MethodOf(name), arg: arg, result: result[R]{name, reply}}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -194,7 +203,8 @@ func (t *Type[T]) freeze() (*object.Type, error) {
 	code := t.code
 	code.Updates, code.Queries = maps.Clone(code.Updates), maps.Clone(code.Queries)
 	code.Decoders, code.Signatures = maps.Clone(code.Decoders), slices.Clone(code.Signatures)
-	code.Timed, code.Fields = maps.Clone(code.Timed), slices.Clone(code.Fields)
+	code.Timed = maps.Clone(code.Timed)
+	code.Fields = slices.Concat(code.Fields, t.inner) // a host announces only the first that fit
 	t.format.install(&code)
 	return &code, nil
 }

@@ -56,12 +56,16 @@ func NewUpdate[T, A, R any](t *Type[T], name string, fn func(state *T, at Stamp,
 			}
 			return err
 		}
-		var fields []object.Method
-		for _, path := range u.paths.All() {
-			fields = append(fields, fieldOf(name, path, u.paths.Types(path)[0]))
+		fieldsAt := func(paths []string) (fields []object.Method) {
+			for _, path := range paths {
+				fields = append(fields, fieldOf(name, path, u.paths.Types(path)[0]))
+			}
+			return fields
 		}
-		u.signature = object.MethodOf(fmt.Sprintf("%s %d", name, fields))
-		t.code.Signatures, t.code.Fields = append(t.code.Signatures, u.signature), append(t.code.Fields, fields...)
+		plain, inner := fieldsAt(u.paths.Plain()), fieldsAt(u.paths.Inner())
+		u.signature = object.MethodOf(fmt.Sprintf("%s %d %d", name, plain, inner))
+		t.code.Signatures = append(t.code.Signatures, u.signature)
+		t.code.Fields, t.inner = append(t.code.Fields, plain...), append(t.inner, inner...)
 		return nil
 	})
 	return u
@@ -103,7 +107,8 @@ func (u *Update[T, A, R]) Call(ctx context.Context, s Shard[T], arg A) (reply R,
 // returns at once, unless the replicas are a few MiB behind.
 //
 // It fails with [ErrTooLarge], or with [ErrUnknownMethod] unless all hosts have the update and the
-// fields that arg sets, with the same types or wider numbers. After an error nothing was sent.
+// fields that arg sets, with the same types or wider numbers. A value that encodes itself sets all
+// fields of its Go type, unless it is zero. After an error nothing was sent.
 func (u *Update[T, A, R]) Send(ctx context.Context, s Shard[T], arg A) (Future[R], error) {
 	encoded, err := u.m.encodeArg(s, arg)
 	if err == nil {

@@ -27,6 +27,16 @@ type decoder struct {
 	memory   uint64          // how many more bytes the value may take
 	refs     []reflect.Value // by the index of tagRef; not valid if it was skipped
 	later    []pending       // without a plan if it is to be skipped
+
+	shapes   [][]byte // by the index of tagOpaque
+	anyShape bool     // the decoder may drop what a shape has in addition
+	fitting  map[fit]bool
+}
+
+// A fit is a type together with the index of another shape, of which it lacks nothing.
+type fit struct {
+	plan  *Plan
+	shape uint64
 }
 
 // DecodeArg decodes a message into the zero value to which ptr points. It copies what it keeps, and
@@ -47,7 +57,13 @@ func (p *Plan) DecodeState(b []byte, ptr any) error { return p.decode(b, ptr, st
 func (p *Plan) decode(b []byte, ptr any, m mode, memory uint64) (err error) {
 	defer catch(&err)
 	d := decoder{Decoder: codec.NewDecoder(b), mode: m, elements: len(b), memory: memory}
-	d.value(p, reflect.ValueOf(ptr).Elem(), d.Byte())
+	tag := d.Byte()
+	if tag == tagShapes && p.version != nil {
+		d.anyShape = d.Uint32() < p.version() || m == reply
+		d.shapes = codec.List(d.Count(d.Len()), func() []byte { return d.Bytes(d.Len()) })
+		tag = d.Byte()
+	}
+	d.value(p, reflect.ValueOf(ptr).Elem(), tag)
 	for i := 0; i < len(d.later); i++ {
 		if next := d.later[i]; next.plan == nil {
 			d.skip()
@@ -99,6 +115,9 @@ func (d *decoder) value(p *Plan, v reflect.Value, tag byte) {
 		d.structure(p, v)
 	case p.kind == kindTime && tag == tagTime:
 		v.Set(reflect.ValueOf(d.time()).Convert(p.typ))
+	case p.shape != nil && tag == tagOpaque:
+		d.checkShape(p, d.Uvarint())
+		fallthrough
 	case p.kind == kindSelf && tag == tagBytes:
 		check(p.unmarshal(v.Addr().Interface(), bytes.Clone(d.Bytes(d.Len()))))
 	case p.kind == reflect.String && tag == tagBytes:
@@ -109,6 +128,29 @@ func (d *decoder) value(p *Plan, v reflect.Value, tag byte) {
 		mismatch(p)
 	}
 	d.depth--
+}
+
+// checkShape fails if the writer's type, whose shape has the given index, has a field that p lacks.
+func (d *decoder) checkShape(p *Plan, index uint64) {
+	if index >= uint64(len(d.shapes)) {
+		mismatch(p)
+	}
+	if d.anyShape || bytes.Equal(d.shapes[index], p.encodedShape) || d.fitting[fit{p, index}] {
+		return
+	}
+	encoded := codec.NewDecoder(d.shapes[index])
+	written := ReadShape(&encoded)
+	if !encoded.Done() {
+		mismatch(p)
+	}
+	if path, found := p.shape.Lacks(written); found {
+		fail("%w %s in %v (raise the version of the type if it was removed or renamed on purpose)",
+			ErrUnknownField, path, p.typ)
+	}
+	if d.fitting == nil {
+		d.fitting = map[fit]bool{}
+	}
+	d.fitting[fit{p, index}] = true
 }
 
 // number decodes a number, and reports whether v holds it exactly.
@@ -216,6 +258,9 @@ func (d *decoder) skip() {
 		d.Uvarint()
 	case tagFloat:
 		d.Take(8)
+	case tagOpaque:
+		d.Uvarint()
+		fallthrough
 	case tagBytes:
 		d.Bytes(d.Len())
 	case tagList, tagMap:

@@ -22,6 +22,10 @@
 //	later    nothing: a pointer whose value follows the root, so that a long chain needs no deep stack
 //	shared   a list, bytes or a map
 //	ref      the index of an earlier pointer, later or shared
+//	shapes   the version of the type, a count, and that many shapes as bytes; then the root
+//	opaque   the index of a shape, and the output of a type that encodes itself, as bytes
+//
+// Only arguments have the last two, and one begins with shapes only if it has an opaque value.
 //
 // Zero fields are left out, so adding a field changes no encoding until a program sets it.
 //

@@ -38,6 +38,9 @@ type encoder struct {
 	ids   map[memory]uint64 // the indexes for tagRef
 	later []pending
 	spans []memory // of a state: all that its pointers and slices refer to
+
+	isArg  bool
+	opaque []*Plan // of an argument: the indexes for tagOpaque
 }
 
 // A memory is what a pointer, a slice or a map refers to.
@@ -56,9 +59,15 @@ type pending struct {
 // offset from UTC, but not the rules of their zone. Slices and maps that share memory become
 // copies.
 func (p *Plan) AppendMessage(buf []byte, ptr any) ([]byte, error) {
-	e := encoder{buf: buf}
-	err := e.root(p, reflect.ValueOf(ptr).Elem())
-	return e.buf, err
+	e := encoder{buf: buf, isArg: p.version != nil}
+	if err := e.root(p, reflect.ValueOf(ptr).Elem()); err != nil || e.opaque == nil {
+		return e.buf, err
+	}
+	shapes := codec.AppendUvarints([]byte{tagShapes}, uint64(p.version()), uint64(len(e.opaque)))
+	for _, part := range e.opaque {
+		shapes = codec.AppendBytes(shapes, part.encodedShape)
+	}
+	return slices.Insert(e.buf, len(buf), shapes...), nil
 }
 
 // WriteState encodes the state v, which has p's type. It calls w at short intervals, if necessary
@@ -144,9 +153,7 @@ func (e *encoder) nonzero(p *Plan, v reflect.Value) {
 	case p.kind == kindTime:
 		e.time(*v.Addr().Convert(reflect.TypeFor[*time.Time]()).Interface().(*time.Time))
 	case p.kind == kindSelf:
-		b, err := p.marshal(v.Addr().Interface())
-		check(err)
-		e.buf = codec.AppendBytes(append(e.buf, tagBytes), b)
+		e.marshaled(p, v)
 	case p.kind == reflect.Bool:
 		e.buf = append(e.buf, tagTrue)
 	case v.CanInt():
@@ -167,6 +174,20 @@ func (e *encoder) nonzero(p *Plan, v reflect.Value) {
 		e.list(p, v)
 	}
 	e.depth--
+}
+
+func (e *encoder) marshaled(p *Plan, v reflect.Value) {
+	b, err := p.marshal(v.Addr().Interface())
+	check(err)
+	if e.isArg && p.shape != nil {
+		if !slices.Contains(e.opaque, p) {
+			e.opaque = append(e.opaque, p)
+		}
+		e.head(tagOpaque, uint64(slices.Index(e.opaque, p)))
+	} else {
+		e.buf = append(e.buf, tagBytes)
+	}
+	e.buf = codec.AppendBytes(e.buf, b)
 }
 
 func (e *encoder) structure(p *Plan, v reflect.Value) {

@@ -17,11 +17,15 @@ const maxPaths = 100_000
 //
 // Where a type contains itself, the paths start over at the outer occurrence. That step has a path of
 // its own, so that a recursive type differs from one that only begins like it.
+//
+// The paths continue into the Shape of a type that encodes itself. A value of that type sets all of
+// them unless it is zero, because nothing tells how its encoding treats a field that is zero.
 type Paths struct {
 	root *place
 	all  map[string]*Plan // nil for a repetition, and for raw bytes
 
-	opaque []*place // the types that encode themselves
+	opaque []*place        // the types that encode themselves
+	inner  map[string]bool // the paths within those
 }
 
 // A place is one occurrence of a type within another.
@@ -31,12 +35,13 @@ type place struct {
 	key, elem *place
 	fields    []*place // in the order of plan.fields
 	outer     *place   // if not nil, the occurrence that this one repeats
+	inner     []string // the paths within a type that encodes itself
 }
 
 // Paths returns the paths of the type. p is nil for raw bytes.
 func (p *Plan) Paths() (_ Paths, err error) {
 	defer catch(&err)
-	all, open := map[string]*Plan{}, map[*Plan]*place{}
+	all, inner, open := map[string]*Plan{}, map[string]bool{}, map[*Plan]*place{}
 	var opaque []*place
 	var visit func(p *Plan, path string) *place
 	visit = func(p *Plan, path string) *place {
@@ -47,12 +52,15 @@ func (p *Plan) Paths() (_ Paths, err error) {
 		}
 		at := &place{plan: p, path: path, outer: open[p]}
 		if at.outer != nil {
-			at.path = fmt.Sprintf("%s (which repeats %q)", path, at.outer.path)
+			at.path = repetition(path, at.outer.path)
 			all[at.path] = nil
 			return at
 		}
 		if open[p] = at; p.isOpaque() {
 			opaque = append(opaque, at)
+			for _, rest := range p.shape.paths() {
+				at.inner, inner[path+rest] = append(at.inner, path+rest), true
+			}
 		}
 		defer delete(open, p)
 		at.key, at.elem = visit(p.key, path+"[key]"), visit(p.elem, path)
@@ -66,8 +74,10 @@ func (p *Plan) Paths() (_ Paths, err error) {
 	if p == nil || p.form(nil) != "struct" {
 		all[""] = p
 	}
-	return Paths{root, all, opaque}, nil
+	return Paths{root, all, opaque, inner}, nil
 }
+
+func repetition(path, outer string) string { return fmt.Sprintf("%s (which repeats %q)", path, outer) }
 
 // form describes a type as far as its encoding goes, without the fields of structs. outer has the
 // types that contain it.
@@ -106,6 +116,8 @@ var widths = [][]string{
 func (ps Paths) Types(path string) []string {
 	if ps.root == nil {
 		return []string{"raw bytes"}
+	} else if ps.inner[path] {
+		return []string{"a part of a type that encodes itself"}
 	} else if ps.all[path] == nil {
 		return []string{"a recursive type"}
 	}
@@ -124,8 +136,11 @@ func (ps Paths) Types(path string) []string {
 	return types
 }
 
-// All returns the paths, sorted.
-func (ps Paths) All() []string { return slices.Sorted(maps.Keys(ps.all)) }
+// Plain returns the paths outside the types that encode themselves, sorted.
+func (ps Paths) Plain() []string { return slices.Sorted(maps.Keys(ps.all)) }
+
+// Inner returns the other paths, sorted.
+func (ps Paths) Inner() []string { return slices.Sorted(maps.Keys(ps.inner)) }
 
 // Set returns the paths that are not zero in the message to which ptr points, sorted. The message must
 // be one that AppendMessage accepts.
@@ -155,6 +170,10 @@ func (ps Paths) Set(ptr any) []string {
 			set[at.path], at.place = true, at.outer
 		}
 		switch at.plan.kind {
+		case kindSelf:
+			for _, path := range at.inner {
+				set[path] = true
+			}
 		case reflect.Struct:
 			for i, f := range at.plan.fields {
 				if v := at.v.FieldByIndex(f.index); !e.isZero(f.plan, v) {

@@ -27,6 +27,8 @@ const (
 	tagLater
 	tagShared
 	tagRef
+	tagShapes
+	tagOpaque
 )
 
 const (
@@ -44,6 +46,11 @@ type Plan struct {
 	// These are set for kindSelf, and take a pointer.
 	marshal   func(p any) ([]byte, error)
 	unmarshal func(p any, b []byte) error
+
+	shape        Shape // if the type is opaque
+	encodedShape []byte
+
+	version func() uint32 // set by NewArgPlan
 }
 
 const (
@@ -72,6 +79,18 @@ var timeType = reflect.TypeFor[time.Time]()
 // NewPlan returns the plan for t. It fails if a part of a value would be lost.
 func NewPlan(t reflect.Type) (*Plan, error) { return planner{}.plan(t, t.String()) }
 
+// NewArgPlan is like NewPlan, for an argument. Its messages carry the shapes of the values that
+// encode themselves, because UnmarshalBinary may drop a field without an error. version returns the
+// version of the program's type. A decoder accepts any shape from an earlier version, so a program
+// can remove or rename a field on purpose.
+func NewArgPlan(t reflect.Type, version func() uint32) (*Plan, error) {
+	p, err := NewPlan(t)
+	if err == nil {
+		p.version = version
+	}
+	return p, err
+}
+
 // A planner holds the plans that it has begun, because types may be recursive.
 type planner map[reflect.Type]*Plan
 
@@ -83,6 +102,11 @@ func (pl planner) plan(t reflect.Type, path string) (p *Plan, err error) {
 	p = shallowPlan(t)
 	pl[t] = p
 	switch p.kind {
+	case kindSelf:
+		if p.isOpaque() {
+			p.shape = shapeOfType(t)
+			p.encodedShape = p.shape.Append(nil)
+		}
 	case reflect.Interface, reflect.Func, reflect.Chan, reflect.Complex64, reflect.Complex128, reflect.Uintptr,
 		reflect.UnsafePointer:
 		err = fmt.Errorf("%s has the type %v, which cannot be encoded", path, t)

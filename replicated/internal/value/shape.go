@@ -2,9 +2,12 @@ package value
 
 import (
 	"encoding/binary"
+	"fmt"
 	"reflect"
 	"slices"
 	"strings"
+
+	"github.com/cespare/xxhash/v2"
 
 	"dfs/internal/leaf/codec"
 )
@@ -19,6 +22,11 @@ type shapeField struct {
 	target int // the index in the Shape of the struct that the field holds
 }
 
+const (
+	maxShapePaths = 256  // a host could not announce many more
+	maxShapeDepth = 1000 // keeps a client's shape from exhausting the stack
+)
+
 // standardRoots are the first elements of the standard library's import paths. A path without a dot
 // does not tell, because a module may have such a name.
 var standardRoots = strings.Fields(`archive bufio bytes compress container context crypto database debug embed
@@ -27,7 +35,7 @@ var standardRoots = strings.Fields(`archive bufio bytes compress container conte
 
 // ShapeOf returns the shape of v. Unless all is set, it leaves out v's own fields that are zero.
 func ShapeOf(v reflect.Value, all bool) Shape {
-	b := shaper{shape: Shape{nil, nil}, indexes: map[reflect.Type]int{}, home: v.Type().PkgPath()}
+	b := newShaper(v.Type().PkgPath())
 	if v.Kind() != reflect.Struct {
 		b.add(1, "", v.Type())
 		return b.shape
@@ -39,6 +47,13 @@ func ShapeOf(v reflect.Value, all bool) Shape {
 	return b.shape
 }
 
+// shapeOfType returns the shape of a type that encodes itself, as one field without a name.
+func shapeOfType(t reflect.Type) Shape {
+	b := newShaper("")
+	b.add(1, "", t)
+	return b.shape
+}
+
 // OpaqueShape returns the shape of the parts of the type that encode themselves. Their paths are the
 // names of its outermost fields.
 func (p *Plan) OpaqueShape() (Shape, error) {
@@ -46,7 +61,7 @@ func (p *Plan) OpaqueShape() (Shape, error) {
 		return Shape{nil, nil}, nil
 	}
 	paths, err := p.Paths()
-	b := shaper{shape: Shape{nil, nil}, indexes: map[reflect.Type]int{}}
+	b := newShaper("")
 	for _, at := range paths.opaque {
 		b.add(1, at.path, at.plan.typ)
 	}
@@ -65,6 +80,8 @@ type shaper struct {
 	indexes map[reflect.Type]int
 	home    string // the package of the value
 }
+
+func newShaper(home string) *shaper { return &shaper{Shape{nil, nil}, map[reflect.Type]int{}, home} }
 
 func (b *shaper) addFields(to int, t reflect.Type, wanted func(reflect.StructField) bool) {
 	for f := range t.Fields() {
@@ -105,6 +122,34 @@ func (b *shaper) index(t reflect.Type) int {
 // NumFields returns the number of fields in all structs.
 func (s Shape) NumFields() int { return len(slices.Concat(s...)) }
 
+// paths names the fields as Paths does, sorted. A shape that has all of them lacks nothing of s. If
+// there are too many, a hash stands for them, which only an equal shape has.
+func (s Shape) paths() (all []string) {
+	open := map[int]string{}
+	var visit func(index int, path string)
+	visit = func(index int, path string) {
+		if outer, ok := open[index]; ok {
+			all = append(all, repetition(path, outer))
+			return
+		}
+		open[index] = path
+		defer delete(open, index)
+		for _, f := range s[index] {
+			if len(all) > maxShapePaths {
+				return
+			} else if f.name != "" {
+				all = append(all, path+f.name)
+			}
+			visit(f.target, path+f.name)
+		}
+	}
+	if visit(1, ""); len(all) > maxShapePaths {
+		return []string{fmt.Sprintf(" (whose fields have the hash %016x)", xxhash.Sum64(s.Append(nil)))}
+	}
+	slices.Sort(all)
+	return all
+}
+
 // Append appends the encoding of s.
 func (s Shape) Append(b []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(len(s)))
@@ -133,21 +178,23 @@ func ReadShape(d *codec.Decoder) Shape {
 // Lacks returns the path of a field that other has and s lacks, if there is one.
 func (s Shape) Lacks(other Shape) (path string, found bool) {
 	seen := map[[2]int]bool{}
-	var visit func(ours, theirs int) (string, bool)
-	visit = func(ours, theirs int) (string, bool) {
+	var visit func(ours, theirs, depth int) (string, bool)
+	visit = func(ours, theirs, depth int) (string, bool) {
 		if seen[[2]int{ours, theirs}] {
 			return "", false
+		} else if depth > maxShapeDepth {
+			return " (which is nested too deeply)", true
 		}
 		seen[[2]int{ours, theirs}] = true
 		for _, f := range other[theirs] {
 			i := slices.IndexFunc(s[ours], func(own shapeField) bool { return own.name == f.name })
 			if i < 0 {
 				return f.name, true
-			} else if rest, found := visit(s[ours][i].target, f.target); found {
+			} else if rest, found := visit(s[ours][i].target, f.target, depth+1); found {
 				return f.name + rest, true
 			}
 		}
 		return "", false
 	}
-	return visit(1, 1)
+	return visit(1, 1, 0)
 }

@@ -3,6 +3,7 @@ package value
 import (
 	"bytes"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"io"
 	"math"
@@ -31,6 +32,10 @@ func must[V any](v V, err error) V {
 
 func planOf[V any]() *Plan { return must(NewPlan(reflect.TypeFor[V]())) }
 
+func argPlanOf[V any](version uint32) *Plan {
+	return must(NewArgPlan(reflect.TypeFor[V](), func() uint32 { return version }))
+}
+
 func encodeState[V any](v *V) ([]byte, error) {
 	var buf bytes.Buffer
 	err := planOf[*V]().WriteState(&buf, v)
@@ -56,7 +61,7 @@ func restored[V any](t *testing.T, v *V) (got *V) {
 
 // sent returns a value as a program with the type R receives it.
 func sent[R, V any](v V) (got R, err error) {
-	err = planOf[R]().DecodeArg(must(planOf[V]().AppendMessage(nil, &v)), &got)
+	err = argPlanOf[R](0).DecodeArg(must(argPlanOf[V](0).AppendMessage(nil, &v)), &got)
 	return got, err
 }
 
@@ -219,6 +224,70 @@ func TestReleases(t *testing.T) {
 	}
 }
 
+// A boxed value encodes itself, and ignores the fields that it lacks.
+type boxed[V any] struct{ body V }
+
+func (b *boxed[V]) MarshalBinary() ([]byte, error)    { return json.Marshal(b.body) }
+func (b *boxed[V]) UnmarshalBinary(data []byte) error { return json.Unmarshal(data, &b.body) }
+
+// wantAccepted checks that the sender of v and a host with the type R agree on whether R can hold it.
+func wantAccepted[R, V any](t *testing.T, v V, want bool) {
+	t.Helper()
+	host := must(planOf[R]().Paths())
+	announced := slices.Concat(host.Plain(), host.Inner())
+	set := must(planOf[V]().Paths()).Set(&v)
+	if slices.ContainsFunc(set, func(p string) bool { return !slices.Contains(announced, p) }) == want {
+		t.Errorf("the argument sets %q, and the host has %q", set, announced)
+	}
+	if _, err := sent[R](v); want && err != nil || !want && !errors.Is(err, ErrUnknownField) {
+		t.Errorf("%T as %v: %v", v, reflect.TypeFor[R](), err)
+	}
+}
+
+func TestOpaqueArguments(t *testing.T) {
+	type old struct{ N int }
+	type newer struct{ Added, N int }
+	type pair[A, B any] struct {
+		A boxed[A]
+		B []boxed[B]
+	}
+	wantAccepted[boxed[old]](t, boxed[newer]{newer{N: 1}}, false)
+	wantAccepted[boxed[newer]](t, boxed[old]{old{1}}, true)
+	both := pair[newer, newer]{boxed[newer]{newer{1, 1}}, []boxed[newer]{{}, {newer{2, 2}}}}
+	wantAccepted[pair[newer, old]](t, both, false)
+	wantAccepted[pair[newer, old]](t, pair[newer, newer]{both.A, []boxed[newer]{{}}}, true)
+	wantAccepted[old](t, struct{ Unset boxed[old] }{}, true)
+
+	type short struct{ Next *struct{ Next *struct{} } }
+	type chain struct{ Next *chain }
+	type longer struct{ Prev, Next *longer }
+	wantAccepted[boxed[short]](t, boxed[chain]{chain{&chain{}}}, false)
+	wantAccepted[boxed[longer]](t, boxed[chain]{chain{&chain{}}}, true)
+
+	type fan[V any] struct{ A, B, C, D, E, F, G, H *V }
+	type huge[V any] = boxed[fan[fan[fan[fan[fan[fan[fan[fan[V]]]]]]]]]
+	var wide huge[newer]
+	must(0, wide.UnmarshalBinary([]byte(`{"A":{}}`)))
+	wantAccepted[huge[newer]](t, wide, true)
+	wantAccepted[huge[old]](t, wide, false)
+
+	if _, err := sent[string](both.A); err == nil {
+		t.Error("the output of MarshalBinary was taken for a string")
+	}
+	encoded := must(argPlanOf[pair[newer, newer]](1).AppendMessage([]byte("kept"), &both))[len("kept"):]
+	for version, want := range []error{ErrUnknownField, ErrUnknownField, nil} {
+		err := argPlanOf[pair[old, old]](uint32(version)).DecodeArg(encoded, new(pair[old, old]))
+		if !errors.Is(err, want) {
+			t.Errorf("version %d decodes version 1: %v", version, err)
+		}
+	}
+	var watched struct{ B []boxed[old] }
+	err := argPlanOf[struct{ B []boxed[old] }](0).DecodeReply(encoded, &watched)
+	if err != nil || watched.B[1].body.N != 2 {
+		t.Errorf("a watcher gets %v, %v", watched, err)
+	}
+}
+
 func TestPaths(t *testing.T) {
 	type item struct{ ID, SKU int }
 	type order struct {
@@ -238,8 +307,9 @@ func TestPaths(t *testing.T) {
 		`.ID .Next .Next (which repeats "")`: {ID: 1, Next: cycle},
 	} {
 		set := paths.Set(&v)
-		if strings.Join(set, " ") != want || slices.ContainsFunc(set, func(p string) bool { return !slices.Contains(paths.All(), p) }) {
-			t.Errorf("got %q of %q, want %s", set, paths.All(), want)
+		unknown := func(p string) bool { return !slices.Contains(paths.Plain(), p) }
+		if strings.Join(set, " ") != want || slices.ContainsFunc(set, unknown) {
+			t.Errorf("got %q of %q, want %s", set, paths.Plain(), want)
 		}
 	}
 }
@@ -306,6 +376,15 @@ func TestHostileMessages(t *testing.T) {
 		t.Errorf("100 MiB of zeros: %v", err)
 	}
 
+	type chain struct{ Next *chain }
+	deep := Shape{nil, {{"", 2}}, {{".body", 3}}}
+	for range 10 * maxShapeDepth {
+		deep = append(deep, []shapeField{{".Next", len(deep) + 1}})
+	}
+	if _, found := planOf[boxed[chain]]().shape.Lacks(append(deep, nil)); !found {
+		t.Error("a shape may be nested without a limit")
+	}
+
 	inZone := func(name string) time.Time { return must(sent[time.Time](time.Unix(1, 0).In(time.FixedZone(name, 1)))) }
 	kept := inZone("kept")
 	inZone("dropped")
@@ -353,6 +432,18 @@ func FuzzDecode(f *testing.F) {
 		}
 		if again, err := encodeState(state); err == nil && p.DecodeState(again, new(*awkward)) != nil {
 			t.Fatal("a decoded state does not survive a snapshot")
+		}
+	})
+}
+
+func FuzzDecodeOpaque(f *testing.F) {
+	type arg[V any] struct{ Items []boxed[V] }
+	f.Add(must(argPlanOf[arg[int]](0).AppendMessage(nil, &arg[int]{[]boxed[int]{{1}}})))
+	f.Add(must(argPlanOf[arg[link]](0).AppendMessage(nil, &arg[link]{[]boxed[link]{{link{Next: &link{}}}}})))
+	p := argPlanOf[arg[link]](0)
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if p.DecodeUntrusted(b, new(arg[link])) == nil && p.DecodeReply(b, new(arg[link])) != nil {
+			t.Fatal("a watcher cannot decode what a host accepts")
 		}
 	})
 }
