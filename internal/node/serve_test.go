@@ -2,17 +2,46 @@ package node
 
 import (
 	"context"
+	"errors"
 	"log/slog"
+	"path/filepath"
 	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
+	"dfs/internal/node/membership"
 	"dfs/namespace"
+	"dfs/shards"
 	"dfs/shards/router"
 )
+
+// The calls of a start may fail before Run of the engine returns. Their errors have only the text of
+// the cause, so the start must wait for the engine's own.
+func TestStartReportsErrorOfEngine(t *testing.T) {
+	c := Config{Data: filepath.Join(t.TempDir(), "data")}.WithDefaults()
+	n := &instance{cfg: c, opts: Options{Clock: time.Now}, log: slog.New(slog.DiscardHandler)}
+	t.Cleanup(func() { must(t, n.cleanup.run()) })
+	must(t, n.open(nil, nil, func() {}))
+	cause := &shards.DivergenceError{}
+	n.engine.Abandon(cause)
+	n.engine.Close()
+	n.members = new(membership.Manager) // synctest.Wait needs it without a channel from outside
+
+	synctest.Test(t, func(t *testing.T) {
+		ended, result := make(chan error, 1), make(chan error, 1)
+		go func() { result <- n.awaitFirstView(t.Context(), ended) }()
+		synctest.Wait()
+		ended <- cause
+		if err := <-result; !errors.As(err, new(*shards.DivergenceError)) {
+			t.Errorf("the start has failed with %q, which does not wrap the error of the engine", err)
+		}
+	})
+}
 
 // A new node may copy for hours. It has no open files meanwhile, so removed files must not wait for it.
 func TestDeletionWhileNewNodeCopies(t *testing.T) {
