@@ -30,9 +30,12 @@ func TestClientRights(t *testing.T) {
 		ok(replicated.Open(ctx, node, journals, name, replicated.Options{}))
 	}
 	client := ok(c.Dial(ctx, replicated.Grant{Objects: []string{"shop-*"}}))
-	wantError(t, "host", errOf(replicated.Open(ctx, client, journals, "shop-1", replicated.Options{})), replicated.ErrDenied)
-	wantError(t, "another object", errOf(replicated.Open(ctx, client, journals, "payroll", asClient)), replicated.ErrDenied)
-	wantError(t, "a missing object", errOf(replicated.Open(ctx, client, journals, "shop-2", asClient)), replicated.ErrNotFound)
+	tryOpen := func(name string, o replicated.Options) error {
+		return errOf(replicated.Open(ctx, client, journals, name, o))
+	}
+	wantError(t, "host", tryOpen("shop-1", replicated.Options{}), replicated.ErrDenied)
+	wantError(t, "another object", tryOpen("payroll", asClient), replicated.ErrDenied)
+	wantError(t, "a missing object", tryOpen("shop-2", asClient), replicated.ErrNotFound)
 	o := ok(replicated.Open(ctx, client, journals, "shop-1", asClient))
 	shard := o.Shard(0)
 	long := strings.Repeat("x", replicated.MaxArg-100) // the reply of lines takes several calls
@@ -54,7 +57,8 @@ func TestClientRights(t *testing.T) {
 	wantLines(t, "read-only", ok(lines.Call(ctx, shard, none)), long, long)
 
 	for _, objects := range [][]string{nil, {""}, {"a/b"}, {"[a]"}} {
-		wantError(t, fmt.Sprint(objects), errOf(node.ClientToken(ctx, replicated.Grant{Objects: objects})), replicated.ErrInvalid)
+		grant := replicated.Grant{Objects: objects}
+		wantError(t, fmt.Sprint(objects), errOf(node.ClientToken(ctx, grant)), replicated.ErrInvalid)
 	}
 }
 
@@ -66,10 +70,13 @@ func TestClientCannotStopHosts(t *testing.T) {
 		*sum += n.body
 		return *sum, nil
 	})
-	add := replicated.NewUpdate(forged, "add", func(*int, replicated.Stamp, marshaled[any]) (int, error) { return 0, nil })
+	add := replicated.NewUpdate(forged, "add", func(*int, replicated.Stamp, marshaled[any]) (int, error) {
+		return 0, nil
+	})
 	ctx, c := testContext(t), replicatedtest.Start(t, 1)
 	ok(replicated.Open(ctx, c.Node(0), hosted, "o", replicated.Options{}))
-	shard := ok(replicated.Open(ctx, ok(c.Dial(ctx, replicated.Grant{Objects: []string{"o"}})), forged, "o", asClient)).Shard(0)
+	client := ok(c.Dial(ctx, replicated.Grant{Objects: []string{"o"}}))
+	shard := ok(replicated.Open(ctx, client, forged, "o", asClient)).Shard(0)
 	sent := ok(add.Send(ctx, shard, marshaled[any]{"text"}))
 	if _, err := sent.Delivered(ctx); !errors.Is(err, replicated.ErrUnknownMethod) {
 		t.Fatalf("a malformed argument: got error %v", err)
@@ -98,9 +105,11 @@ func TestClientTokens(t *testing.T) {
 	wantDenied(forMount, "is for a mount")
 	mountDir := t.TempDir()
 	check(ok(dial.Enroll(ctx, dial.Enrolment{Token: forMount, Data: mountDir})).Close())
-	wantError(t, "a mount's key", errOf(replicated.Dial(ctx, replicated.ClientConfig{Dir: mountDir})), replicated.ErrDenied)
+	asMount := replicated.ClientConfig{Dir: mountDir}
+	wantError(t, "a mount's key", errOf(replicated.Dial(ctx, asMount)), replicated.ErrDenied)
 	config := replicated.ClientConfig{Dir: t.TempDir(), Token: ok(node.ClientToken(ctx, all))}
-	wantError(t, "mount", errOf(dial.Enroll(ctx, dial.Enrolment{Token: config.Token, Data: t.TempDir()})), replicated.ErrDenied)
+	enrolment := dial.Enrolment{Token: config.Token, Data: t.TempDir()}
+	wantError(t, "mount", errOf(dial.Enroll(ctx, enrolment)), replicated.ErrDenied)
 
 	check(ok(replicated.Dial(ctx, config)).Close())
 	wantDenied(config.Token, "already used")
@@ -108,10 +117,11 @@ func TestClientTokens(t *testing.T) {
 	check(node.Revoke(ctx, unused))
 	wantDenied(unused, "revoked")
 	brief := ok(node.ClientToken(ctx, replicated.Grant{Objects: all.Objects, Expires: time.Second}))
-	time.Sleep(1100 * time.Millisecond)
+	time.Sleep(1100 * time.Millisecond) // the token expires by the real clock
 	wantDenied(brief, "expired")
 
-	client := ok(replicated.Dial(ctx, replicated.ClientConfig{Dir: config.Dir, Addresses: []string{ok(node.Members(ctx))[2].Address}}))
+	addresses := []string{ok(node.Members(ctx))[2].Address}
+	client := ok(replicated.Dial(ctx, replicated.ClientConfig{Dir: config.Dir, Addresses: addresses}))
 	o := ok(replicated.Open(ctx, client, journals, "j", asClient))
 	watcher := ok(o.Shard(0).Watch(ctx, write.Trigger(func(replicated.Delivery, string, int) {})))
 	ok(write.Call(ctx, o.Shard(0), "before"))
@@ -134,7 +144,8 @@ func TestClientLearnsAddresses(t *testing.T) {
 	ctx, c := testContext(t), replicatedtest.Start(t, 1)
 	client := ok(c.Dial(ctx, replicated.Grant{Objects: []string{"j"}}))
 	ok(client.Host(ctx))
-	next := ok(replicated.Start(ctx, replicated.Config{Dir: t.TempDir(), Listen: "127.0.0.1:0", Token: ok(c.Node(0).Token(ctx))}))
+	token := ok(c.Node(0).Token(ctx))
+	next := ok(replicated.Start(ctx, replicated.Config{Dir: t.TempDir(), Listen: "127.0.0.1:0", Token: token}))
 	defer next.Close()
 	ok(replicated.Open(ctx, next, journals, "j", replicated.Options{}))
 	shard := ok(replicated.Open(ctx, client, journals, "j", asClient)).Shard(0)
@@ -280,7 +291,9 @@ func TestClientWhileNodesAreKilled(t *testing.T) {
 		} else {
 			_, _ = hosts[i].Process.Kill(), hosts[i].Wait()
 		}
-		eventually(ctx, t, "the client uses another node", func() bool { return ok(client.Host(ctx)).Node() != before.Node() })
+		eventually(ctx, t, "the client uses another node", func() bool {
+			return ok(client.Host(ctx)).Node() != before.Node()
+		})
 		for range 5 * killedShards {
 			<-progress
 		}

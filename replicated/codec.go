@@ -109,7 +109,8 @@ func (f stateFormat[T]) install(code *object.Type) {
 	if _, ok := any((*T)(nil)).(Digester); ok {
 		code.Digest = func(state any, w io.Writer) error { return state.(Digester).Digest(w) }
 	} else if f.plan != nil && !f.plan.AllOpaque() {
-		code.Digest, code.Interruptible = func(state any, w io.Writer) error { return f.plan.WriteDigest(w, state) }, true
+		code.Digest = func(state any, w io.Writer) error { return f.plan.WriteDigest(w, state) }
+		code.Interruptible = true
 	}
 }
 

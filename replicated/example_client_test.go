@@ -15,7 +15,9 @@ func ExampleDial() {
 	defer os.RemoveAll(dir)
 
 	// On a machine with a node:
-	node := ok(replicated.Start(ctx, replicated.Config{Dir: filepath.Join(dir, "node"), Listen: "127.0.0.1:0", Create: true}))
+	node := ok(replicated.Start(ctx, replicated.Config{
+		Dir: filepath.Join(dir, "node"), Listen: "127.0.0.1:0", Create: true,
+	}))
 	defer node.Close()
 	ok(replicated.Open(ctx, node, totals, "sales", replicated.Options{}))
 	token := ok(node.ClientToken(ctx, replicated.Grant{Objects: []string{"sales"}}))

@@ -186,7 +186,7 @@ func testDivergenceDoesNotSpread(f *fixture) {
 type heavy struct{ N int }
 
 func (h *heavy) Digest(w io.Writer) error {
-	time.Sleep(110 * time.Millisecond)
+	time.Sleep(110 * time.Millisecond) // a replica lets a digest pause it for 100 ms
 	return json.NewEncoder(w).Encode(h.N)
 }
 
@@ -238,7 +238,9 @@ func testRefusedSnapshot(f *fixture) {
 	ok(split.Call(f.ctx, s, []byte("overlap")))
 	opened := make(chan error, 1)
 	go func() { opened <- errOf(open(f, t, 1, replicated.Options{})) }()
-	eventually(f.ctx, f.T, "the host waits", func() bool { return len(opened) > 0 || f.warnings("waits for its state") == 1 })
+	eventually(f.ctx, f.T, "the host waits", func() bool {
+		return len(opened) > 0 || f.warnings("waits for its state") == 1
+	})
 	ok(split.Call(f.ctx, s, []byte("x")))
 	check(<-opened)
 }
@@ -417,7 +419,7 @@ func TestSlowQuery(t *testing.T) {
 	for _, host := range hosts {
 		ok(write.Call(f.ctx, host.Shard(0), "a"))
 	}
-	time.Sleep(3500 * time.Millisecond)
+	time.Sleep(3500 * time.Millisecond) // longer than HangTimeout, and than the 3 s after which a call moves on
 	if members := ok(s.Members(f.ctx)); len(members) != 2 || runs.Load() != 1 {
 		t.Errorf("the query has run %d times, and the members are %v", runs.Load(), members)
 	}

@@ -132,7 +132,9 @@ func nodeID(id int) (ids.NodeID, error) {
 }
 
 // command sends a command to the node, as the dfs command would.
-func command[Req, Reply any](ctx context.Context, n *Node, c control.Command[Req, Reply], req Req) (none Reply, _ error) {
+func command[Req, Reply any](
+	ctx context.Context, n *Node, c control.Command[Req, Reply], req Req,
+) (none Reply, _ error) {
 	if err := n.Err(); err != nil {
 		return none, err
 	} else if n.dir == "" {

@@ -34,7 +34,8 @@ func newListed(t *testing.T, n int) *listed {
 		peers = append(peers, testenv.FreeAddress(t))
 	}
 	for _, address := range slices.Sorted(slices.Values(peers)) {
-		l.configs = append(l.configs, replicated.Config{Dir: t.TempDir(), Listen: address, Peers: peers, Secret: secret})
+		config := replicated.Config{Dir: t.TempDir(), Listen: address, Peers: peers, Secret: secret}
+		l.configs = append(l.configs, config)
 	}
 	t.Cleanup(func() {
 		for i := range l.nodes {
@@ -57,6 +58,20 @@ func (l *listed) stop(which ...int) {
 	for _, i := range which {
 		if l.nodes[i] != nil {
 			check(l.nodes[i].Close())
+		}
+	}
+}
+
+// wantRefused starts the first program with each change to its configuration. The keys are parts of
+// the errors.
+func (l *listed) wantRefused(changes map[string]func(*replicated.Config)) {
+	l.Helper()
+	for want, change := range changes {
+		c := l.configs[0]
+		change(&c)
+		_, err := replicated.Start(l.ctx, c)
+		if !errors.Is(err, replicated.ErrInvalid) || !strings.Contains(err.Error(), want) {
+			l.Errorf("got %v, want %q", err, want)
 		}
 	}
 }
@@ -135,16 +150,10 @@ func TestPeersGrow(t *testing.T) {
 	}
 	l.start(1, 2, 3)
 	l.write(1)
-	for what, change := range map[string]func(*replicated.Config){
+	l.wantRefused(map[string]func(*replicated.Config){
 		"its list is":    func(*replicated.Config) {},
 		"another secret": func(c *replicated.Config) { c.Secret += "?" },
-	} {
-		c := l.configs[0]
-		change(&c)
-		if _, err := replicated.Start(l.ctx, c); !errors.Is(err, replicated.ErrInvalid) || !strings.Contains(err.Error(), what) {
-			t.Errorf("got %v, want %q", err, what)
-		}
-	}
+	})
 	for i := 1; i < 4; i++ {
 		l.stop(i)
 		l.configs[i].Peers = all
@@ -157,13 +166,13 @@ func TestPeersGrow(t *testing.T) {
 	// ND10: the programs on this list could found a cluster without asking the others.
 	l.stop(0)
 	l.configs[0].Peers = []string{l.configs[0].Listen, l.configs[1].Listen}
-	wantError(t, "a list without half of the nodes", errOf(replicated.Start(l.ctx, l.configs[0])), replicated.ErrInvalid)
+	wantError(t, "a list without half the nodes", errOf(replicated.Start(l.ctx, l.configs[0])), replicated.ErrInvalid)
 }
 
 func TestPeersMistakes(t *testing.T) {
 	t.Parallel()
 	l := newListed(t, 3)
-	for what, change := range map[string]func(*replicated.Config){
+	l.wantRefused(map[string]func(*replicated.Config){
 		"at least 16":     func(c *replicated.Config) { c.Secret = "short" },
 		"has 0":           func(c *replicated.Config) { c.Peers = nil },
 		"has 1":           func(c *replicated.Config) { c.Peers = []string{c.Listen} },
@@ -171,13 +180,7 @@ func TestPeersMistakes(t *testing.T) {
 		"unusable":        func(c *replicated.Config) { c.Peers = []string{c.Listen, "nowhere"} },
 		"not on the list": func(c *replicated.Config) { c.Listen = "127.0.0.1:1" },
 		"excludes":        func(c *replicated.Config) { c.Create = true },
-	} {
-		c := l.configs[0]
-		change(&c)
-		if _, err := replicated.Start(l.ctx, c); !errors.Is(err, replicated.ErrInvalid) || !strings.Contains(err.Error(), what) {
-			t.Errorf("got %v, want %q", err, what)
-		}
-	}
+	})
 
 	// The program with the mistake fails, and the others wait until it is corrected.
 	var others sync.WaitGroup
@@ -239,7 +242,8 @@ func TestRemoveAndReplace(t *testing.T) {
 	wantError(t, "remove a running node", n.Remove(ctx, 2, plain), replicated.ErrBusy)
 	wantError(t, "replace a running node", errOf(n.Replace(ctx, 2, plain)), replicated.ErrBusy)
 	for _, id := range []int{-1, 0, 6, 1<<32 + 2} {
-		wantError(t, "remove an unknown node", n.Remove(ctx, id, replicated.RemoveOptions{Force: true}), replicated.ErrNotFound)
+		err := n.Remove(ctx, id, replicated.RemoveOptions{Force: true})
+		wantError(t, "remove an unknown node", err, replicated.ErrNotFound)
 	}
 
 	check(c.Replace(ctx, 1))

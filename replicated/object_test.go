@@ -23,13 +23,14 @@ func TestCluster(t *testing.T) {
 		"order": testOrder, "client": testClient, "history": testHistory, "trim": testTrim, "cut": testCut,
 		"panic": testPanic, "triggers": testTriggers, "handover": testHandover, "upgrade": testUpgrade,
 		"slow": testSlowReplica, "errors": testErrors, "delete": testDelete, "panics": testManyPanics,
-		"rollback": testRollback, "opaque": testSnapshotterRollback, "fields": testNewField, "minority": testNewerMinority,
+		"rollback": testRollback, "opaque": testSnapshotterRollback, "fields": testNewField,
 		"zones": testZones, "diverged": testDivergence, "split": testNoMajority, "copy": testSlowEncoding,
 		"random": testRandomUpdate, "blocked": testBlockedHost, "reply": testReplyWithError, "now": testTimedQuery,
 		"export": testExport, "query": testBlockedQuery, "replies": testDifferentReplies, "nested": testNestedField,
 		"spread": testDivergenceDoesNotSpread, "large": testLargeDivergence, "harmless": testHarmlessReplies,
-		"overlap": testRefusedSnapshot, "init": testNewInit, "wider": testWiderArgument, "marshaler": testMarshalerRollback,
-		"marshaled": testMarshalerDivergence, "argument": testOpaqueArgument,
+		"overlap": testRefusedSnapshot, "init": testNewInit, "wider": testWiderArgument,
+		"marshaler": testMarshalerRollback, "marshaled": testMarshalerDivergence, "argument": testOpaqueArgument,
+		"minority": testNewerMinority,
 	} {
 		for _, volatile := range []bool{false, true} {
 			name := name + map[bool]string{true: "-volatile"}[volatile]
@@ -428,7 +429,9 @@ func testDelete(f *fixture) {
 
 func testReplyWithError(f *fixture) {
 	t := replicated.NewType[int]("number")
-	swap := replicated.NewUpdate(t, "swap", func(_ *int, _ replicated.Stamp, n int) (int, error) { return n, errEmptyLine })
+	swap := replicated.NewUpdate(t, "swap", func(_ *int, _ replicated.Stamp, n int) (int, error) {
+		return n, errEmptyLine
+	})
 	get := replicated.NewQuery(t, "get", func(_ *int, b []byte) ([]byte, error) { return b, errEmptyLine })
 	ok(open(f, t, 0, replicated.Options{}))
 	s := ok(open(f, t, 1, replicated.Options{Client: true})).Shard(0)
@@ -447,9 +450,8 @@ func testReplyWithError(f *fixture) {
 func testTimedQuery(f *fixture) {
 	t := replicated.NewType[journal]("journal")
 	write := replicated.NewUpdate(t, "write", writeLine)
-	now := replicated.NewTimedQuery(t, "now", func(_ *journal, at replicated.Stamp, _ struct{}) (replicated.Stamp, error) {
-		return at, nil
-	})
+	stampOf := func(_ *journal, at replicated.Stamp, _ struct{}) (replicated.Stamp, error) { return at, nil }
+	now := replicated.NewTimedQuery(t, "now", stampOf)
 	f.openAs(t, 0, replicated.Options{})
 	s := f.openAs(t, 1, replicated.Options{Client: true}).Shard(0)
 	first := ok(ok(write.Send(f.ctx, s, "a")).Delivered(f.ctx))

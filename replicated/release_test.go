@@ -329,15 +329,17 @@ func testUndecodable(f *fixture) {
 
 // A time arrives with its offset, and without the rules of any machine's zone.
 func testZones(f *fixture) {
-	t := replicated.NewType[[]time.Time]("times")
-	add := replicated.NewUpdate(t, "add", func(all *[]time.Time, _ replicated.Stamp, at time.Time) ([]time.Time, error) {
+	type times = []time.Time
+	t := replicated.NewType[times]("times")
+	add := replicated.NewUpdate(t, "add", func(all *times, _ replicated.Stamp, at time.Time) (times, error) {
 		if at.Location() == time.Local {
 			panic("the argument is in the host's zone")
 		}
 		*all = append(*all, at)
 		return *all, nil
 	})
-	s, sent := ok(open(f, t, 0, replicated.Options{})).Shard(0), []time.Time{time.Now(), time.Now().In(time.FixedZone("", 3600))}
+	s := ok(open(f, t, 0, replicated.Options{})).Shard(0)
+	sent := times{time.Now(), time.Now().In(time.FixedZone("", 3600))}
 	ok(add.Call(f.ctx, s, sent[0]))
 	save(f, s)
 	ok(open(f, t, 1, replicated.Options{}))

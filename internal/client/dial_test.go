@@ -145,7 +145,8 @@ func TestNodeOfAnotherFormat(t *testing.T) {
 	key, _ := identity.NewKey()
 	d := dial.NewDialer(dial.State{Cluster: "old"}, key, "/mnt", clock.New(clock.Machine(time.Now), clock.State{}))
 	_, err = d.Dial(t.Context(), listener.Addr().String(), clientlink.Enroll)
-	if !errors.As(err, new(dial.Refusal)) || errs.KindOf(err) != errs.NotSupported || !strings.Contains(hint.Of(err), "version") {
+	if !errors.As(err, new(dial.Refusal)) || errs.KindOf(err) != errs.NotSupported ||
+		!strings.Contains(hint.Of(err), "version") {
 		t.Errorf("%v, hint %q", err, hint.Of(err))
 	}
 }

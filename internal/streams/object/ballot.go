@@ -94,7 +94,8 @@ func (b *ballot) observe(before streams.Members, view *streams.Entry) (begins bo
 		}
 	}
 	b.voters = slices.DeleteFunc(b.voters, func(id streams.MemberID) bool { return !slices.Contains(ready, id) })
-	if slices.ContainsFunc(b.voters, func(id streams.MemberID) bool { return infoOf(view.Members, id).checked != b.at }) {
+	owesDigest := func(id streams.MemberID) bool { return infoOf(view.Members, id).checked != b.at }
+	if slices.ContainsFunc(b.voters, owesDigest) {
 		return false, verdict{}
 	}
 	reported := slices.DeleteFunc(slices.Clone(b.voters), func(id streams.MemberID) bool {
@@ -119,7 +120,8 @@ func inDoubt(members streams.Members, voters []streams.MemberID) bool {
 	differ := slices.ContainsFunc(infos, func(a memberInfo) bool {
 		return slices.ContainsFunc(infos, func(b memberInfo) bool {
 			anyReplies := a.source == fromReplies || b.source == fromReplies
-			return a.digest != b.digest && (!anyReplies || a.source == b.source && a.since == b.since && a.release == b.release)
+			alike := a.source == b.source && a.since == b.since && a.release == b.release
+			return a.digest != b.digest && (!anyReplies || alike)
 		})
 	})
 	return differ && slices.ContainsFunc(infos, func(i memberInfo) bool { return i.source != fromLive })

@@ -36,7 +36,8 @@ func TestBallot(t *testing.T) {
 		var members streams.Members
 		for i := range ids.NodeID(3) {
 			info := memberInfo{release: c.releases[i], checked: 1, digest: 7}
-			members = append(members, streams.Member{ID: streams.MemberID{Node: i + 1}, Ready: true, Info: info.encode()})
+			id := streams.MemberID{Node: i + 1}
+			members = append(members, streams.Member{ID: id, Ready: true, Info: info.encode()})
 		}
 		now := hlc.Timestamp(10)
 		set := func(i int, info memberInfo) (bool, verdict) {

@@ -124,7 +124,8 @@ func (r *replica) reportVerdict(self streams.MemberID, v verdict, view *streams.
 	switch {
 	case len(v.losers) == 0:
 		if v.repeated {
-			r.log.Warn("replies or copies of the state have differed, but the states are equal", "version", view.Version)
+			r.log.Warn("replies or copies of the state have differed, but the states are equal",
+				"version", view.Version)
 		}
 	case v.unproven:
 		r.log.Error("replies and snapshots differ without a majority; make the updates deterministic, "+

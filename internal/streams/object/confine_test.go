@@ -69,12 +69,13 @@ func newTarget(t *testing.T) *target {
 	}
 	g.trusted, _ = h.Dial(t.Context(), func(context.Context, []byte) ([]byte, error) { return []byte("password"), nil })
 	inner, _ := h.Dial(t.Context(), nil)
-	g.confined = Confine(hooked{inner, g}, Rights{Client: ids.ClientID(1), Objects: []string{"m*"}, Check: func(context.Context) error {
+	rights := Rights{Client: ids.ClientID(1), Objects: []string{"m*"}, Check: func(context.Context) error {
 		if g.revoked.Load() {
 			return errs.AccessDenied
 		}
 		return nil
-	}})
+	}}
+	g.confined = Confine(hooked{inner, g}, rights)
 	return g
 }
 
@@ -135,7 +136,8 @@ func TestConfinedToItsObjects(t *testing.T) {
 			g.want("create", g.submit(g.trusted, create, nil), errs.OK)
 		}
 	}
-	g.want("a late append", g.submit(g.confined, appendOf(streamOf("mine", 0), 6, 1), batchOf(countMethod)), errs.NotFound)
+	late := appendOf(streamOf("mine", 0), 6, 1)
+	g.want("a late append", g.submit(g.confined, late, batchOf(countMethod)), errs.NotFound)
 	for _, id := range service {
 		start, _ := g.trusted.Head(t.Context(), id, 0)
 		g.want("append", g.submit(g.trusted, appendOf(id, 9, 1), []byte("\x08password")), errs.OK)
@@ -147,13 +149,16 @@ func TestConfinedToItsObjects(t *testing.T) {
 func TestConfinedToCalls(t *testing.T) {
 	g, ctx, id := newTarget(t), t.Context(), streamOf("mine", 0)
 	for _, stream := range []streams.ID{rosterOf("mine"), id} {
-		for _, code := range []streams.Code{streams.Join, streams.Update, streams.Leave, streams.Chunk, streams.Trim, streams.Delete} {
+		for _, code := range []streams.Code{
+			streams.Join, streams.Update, streams.Leave, streams.Chunk, streams.Trim, streams.Delete,
+		} {
 			op := streams.Op{Code: code, Stream: stream, Member: g.confined.Self()}
 			g.want(code.String(), g.submit(g.confined, op, nil), errs.AccessDenied)
 		}
 	}
 	g.want("create", g.submit(g.confined, *spec{Shards: 1}.op("more"), nil), errs.AccessDenied)
-	g.want("create a shard", g.submit(g.confined, streams.Op{Code: streams.Create, Stream: streamOf("mine", 1)}, nil), errs.NotFound)
+	createShard := streams.Op{Code: streams.Create, Stream: streamOf("mine", 1)}
+	g.want("create a shard", g.submit(g.confined, createShard, nil), errs.NotFound)
 	view := appendOf(rosterOf("mine"), 5, 1)
 	view.Volatile = true
 	g.want("append to the roster", g.submit(g.confined, view, batchOf(countMethod)), errs.AccessDenied)

@@ -68,8 +68,8 @@ func decodeExport(b []byte) (*export, error) {
 	}
 	d := codec.NewDecoder(b[len(exportMagic):end])
 	if format := d.Uvarint(); format != exportFormat {
-		return nil, errs.New(errs.NotSupported, "the export has format %d, and this program reads format %d; upgrade it",
-			format, exportFormat)
+		return nil, errs.New(errs.NotSupported,
+			"the export has format %d, and this program reads format %d; upgrade it", format, exportFormat)
 	}
 	x := &export{typ: d.String(streams.MaxName), time: hlc.Timestamp(d.Uvarint())}
 	x.shards = codec.List(d.Count(MaxShards), func() []byte { return d.Bytes(d.Len()) })
@@ -241,7 +241,8 @@ func (n *Node) store(ctx context.Context, s session.Session, name string, x *exp
 		return err
 	}
 	// As a member of the roster, the session keeps others from discarding the import.
-	join := streams.Op{Code: streams.Join, Stream: create.Stream, Member: s.Self(), Info: []byte(`{"status":"importing"}`)}
+	info := []byte(`{"status":"importing"}`)
+	join := streams.Op{Code: streams.Join, Stream: create.Stream, Member: s.Self(), Info: info}
 	if _, err = client.Submit(ctx, n.sched, s, &join, nil); err == nil {
 		for i := 0; i < len(x.shards) && err == nil; i++ {
 			shard := streams.Op{Code: streams.Create, Stream: streamOf(name, i), Spec: create.Spec, Since: created.Time}

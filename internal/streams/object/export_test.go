@@ -15,7 +15,8 @@ func sealed(body []byte) []byte {
 }
 
 func TestLaterExportFormatIsRefused(t *testing.T) {
-	if _, err := decodeExport(sealed(append([]byte(exportMagic), exportFormat+1))); errs.KindOf(err) != errs.NotSupported {
+	later := sealed(append([]byte(exportMagic), exportFormat+1))
+	if _, err := decodeExport(later); errs.KindOf(err) != errs.NotSupported {
 		t.Errorf("got %v", err)
 	}
 }

@@ -59,7 +59,8 @@ func (r *replica) load(s session.Session, joined *streams.Result) ([]streams.Ent
 // have changed since, so a replay from the beginning could end in another state than theirs. After a
 // failure, the next check finds that.
 func (r *replica) avoidNewInit(s session.Session, members streams.Members) {
-	others := newest(members, slices.DeleteFunc(members.Ready(), func(id streams.MemberID) bool { return id == s.Self() }))
+	isSelf := func(id streams.MemberID) bool { return id == s.Self() }
+	others := newest(members, slices.DeleteFunc(members.Ready(), isSelf))
 	if len(others) == 0 || infoOf(members, others[0]).release >= r.object.typ.Release {
 		return
 	}

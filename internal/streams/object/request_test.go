@@ -69,7 +69,8 @@ func FuzzWatch(f *testing.F) {
 	f.Add([]byte("\x02\x09\x01\x09\x05abcde\x01x"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if epoch, methods, err := decodeFilter(b); err == nil {
-			if e, m, err := decodeFilter(appendFilter(nil, epoch, methods)); err != nil || e != epoch || !slices.Equal(m, methods) {
+			e, m, err := decodeFilter(appendFilter(nil, epoch, methods))
+			if err != nil || e != epoch || !slices.Equal(m, methods) {
 				t.Fatalf("%d, %v becomes %d, %v, %v", epoch, methods, e, m, err)
 			}
 		}
@@ -80,7 +81,8 @@ func FuzzWatch(f *testing.F) {
 }
 
 func FuzzRoster(f *testing.F) {
-	f.Add(spec{Type: "t", Shards: 2, Replicas: AllHosts}.op("a").Spec, []byte(`{"methods":"AQAAAAEAAAA=","local":"Aw=="}`))
+	f.Add(spec{Type: "t", Shards: 2, Replicas: AllHosts}.op("a").Spec,
+		[]byte(`{"methods":"AQAAAAEAAAA=","local":"Aw=="}`))
 	f.Fuzz(func(t *testing.T, encoded, info []byte) {
 		if s, err := decodeSpec("a", encoded); err == nil {
 			members := streams.Members{{ID: streams.MemberID{Node: 1}, Info: info}, {Info: bytes.ToUpper(info)}}

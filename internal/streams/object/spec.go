@@ -84,7 +84,8 @@ func errDeleting(name string) error {
 }
 
 func errImporting(name string) error {
-	return errs.New(errs.Busy, "object %q is being imported; if that was interrupted, import it again or delete it", name)
+	return errs.New(errs.Busy,
+		"object %q is being imported; if that was interrupted, import it again or delete it", name)
 }
 
 // ensure returns the specification of an object, which a host creates if necessary, and the time at

@@ -90,9 +90,12 @@ type embeddedPart struct{ Inner bool }
 
 func sample(long int) awkward {
 	return awkward{
-		Text: "\xff is no UTF-8", Empty: map[string]int{}, Bytes: []byte{}, ByPair: map[[2]int]string{{1, 2}: "x", {}: ""},
-		Times: []time.Time{{}, time.Unix(1e9, 123456789).UTC(), time.Date(-5, 1, 1, 0, 0, 0, 1, time.UTC), time.Unix(1<<40, 0).UTC()},
-		Inf:   math.Inf(-1), Small: 0.1, Max: math.MaxUint64, Min: math.MinInt64, Address: netip.MustParseAddr("::1"),
+		Text: "\xff is no UTF-8", Empty: map[string]int{}, Bytes: []byte{},
+		ByPair: map[[2]int]string{{1, 2}: "x", {}: ""},
+		Times: []time.Time{
+			{}, time.Unix(1e9, 123456789).UTC(), time.Date(-5, 1, 1, 0, 0, 0, 1, time.UTC), time.Unix(1<<40, 0).UTC(),
+		},
+		Inf: math.Inf(-1), Small: 0.1, Max: math.MaxUint64, Min: math.MinInt64, Address: netip.MustParseAddr("::1"),
 		Big: big.NewInt(-7), Next: &awkward{cache: 0}, ToNil: new(*int), Long: make([]int, long), Hash: [4]byte{3: 1},
 		embeddedPart: embeddedPart{true}, Time: time.Unix(5, 0).UTC(),
 	}
@@ -107,7 +110,8 @@ func TestValuesSurvive(t *testing.T) {
 		t.Errorf("the argument has become %#.300v", got)
 	}
 	floats := struct{ Zero, NaN float64 }{math.Copysign(0, -1), math.Float64frombits(0x7ff8000000000123)}
-	if got := restored(t, &floats); !math.Signbit(got.Zero) || math.Float64bits(got.NaN) != math.Float64bits(floats.NaN) {
+	got := restored(t, &floats)
+	if !math.Signbit(got.Zero) || math.Float64bits(got.NaN) != math.Float64bits(floats.NaN) {
 		t.Errorf("the floats have become %v", got)
 	}
 }
@@ -115,17 +119,21 @@ func TestValuesSurvive(t *testing.T) {
 func TestZones(t *testing.T) {
 	berlin := must(time.LoadLocation("Europe/Berlin"))
 	winter := time.Date(2027, 1, 15, 9, 0, 0, 1, berlin)
-	for _, at := range []time.Time{winter, winter.Local(), winter.In(time.FixedZone("odd", 3601)), time.Time{}.In(berlin),
-		winter.In(must(time.LoadLocation("Etc/GMT+5")))} {
+	for _, at := range []time.Time{
+		winter, winter.Local(), winter.In(time.FixedZone("odd", 3601)), time.Time{}.In(berlin),
+		winter.In(must(time.LoadLocation("Etc/GMT+5"))),
+	} {
 		got := *restored(t, &at)
-		if got.AddDate(0, 6, 0).String() != at.AddDate(0, 6, 0).String() || got.Location().String() != at.Location().String() {
+		if got.AddDate(0, 6, 0).String() != at.AddDate(0, 6, 0).String() ||
+			got.Location().String() != at.Location().String() {
 			t.Errorf("the state %v has become %v", at, got)
 		}
 		type wrapped struct{ time.Time }
 		arg := must(sent[map[wrapped]*time.Time](map[wrapped]*time.Time{{at}: &at}))
 		for key, value := range *restored(t, &arg) {
 			_, end := value.ZoneBounds()
-			if key.Time != *value || arg[key] == nil || value.String() != at.String() || !end.IsZero() || value.Location() == time.Local {
+			if key.Time != *value || arg[key] == nil || value.String() != at.String() ||
+				!end.IsZero() || value.Location() == time.Local {
 				t.Errorf("the argument %v has become %v and %v, in %v", at, key, value, value.Location())
 			}
 		}
@@ -207,7 +215,8 @@ func TestReleases(t *testing.T) {
 		N     int
 		Added awkward
 	}
-	if digestOf(&old{1}) != digestOf(&newer{N: 1}) || must(sent[*old](newer{N: 1})).N != 1 || must(sent[newer](&old{1})).N != 1 {
+	if digestOf(&old{1}) != digestOf(&newer{N: 1}) || must(sent[*old](newer{N: 1})).N != 1 ||
+		must(sent[newer](&old{1})).N != 1 {
 		t.Error("a field that is not set makes a difference")
 	}
 	v := []newer{{1, sample(3)}, {N: 2}}
@@ -358,7 +367,8 @@ func TestShape(t *testing.T) {
 // A short message must not take much memory, or keep any.
 func TestHostileMessages(t *testing.T) {
 	shared := []byte{tagList, 2, tagShared, tagBytes, 1, 'x', tagRef, 0}
-	if p := planOf[[][]byte](); p.DecodeState(shared, new([][]byte)) != nil || p.DecodeArg(shared, new([][]byte)) == nil {
+	p := planOf[[][]byte]()
+	if p.DecodeState(shared, new([][]byte)) != nil || p.DecodeArg(shared, new([][]byte)) == nil {
 		t.Error("only a state may share slices")
 	}
 
