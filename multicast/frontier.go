@@ -112,12 +112,19 @@ func (g *Group) WantPersisted(seq Seq) {
 	}
 }
 
-// WillWantPersisted is like WantPersisted, for messages that are about to be sent. The request
-// piggybacks on the push that announces them, so receivers can sync without further delay.
+// WillWantPersisted is like WantPersisted, for the messages that the next Step publishes. The request
+// piggybacks on the push that announces them, so receivers can sync without further delay. It lapses if
+// there are none: a request that no peer has seen would make WantPersisted omit its push.
+//
+// seq assumes that no other member sends meanwhile. A request that falls short costs another push, so
+// this one allows for one message from each peer that has lately waited for persistence too.
 func (g *Group) WillWantPersisted(seq Seq) {
-	if uint64(seq) > g.table.Get(g.col.wantPersisted) {
-		g.table.SetQuiet(g.col.wantPersisted, uint64(seq))
+	for i := range g.members {
+		if wants := g.members[i].wantPersisted; wants > 0 && wants+Seq(len(g.members)) > g.seq {
+			seq++
+		}
 	}
+	g.willWant = seq
 }
 
 // NeedsSync reports whether a member waits for messages that are logged locally but not yet

@@ -200,6 +200,7 @@ type Group struct {
 	// Persistence and time.
 	minPeerPersisted Seq           // minimum Persisted over all peers
 	wantedSeq        Seq           // maximum WantPersisted over all peers
+	willWant         Seq           // the request of WillWantPersisted, until the next Step
 	timeFrontier     hlc.Timestamp // last result of TimeFrontier
 }
 

@@ -87,7 +87,9 @@ func (g *Group) publish(now hlc.Timestamp) {
 		g.ready = g.ready[:0]
 		g.table.Set(g.col.tail, g.tail) // triggers a push to all peers
 		g.promise(own.stamp)
+		g.WantPersisted(g.willWant)
 	}
+	g.willWant = 0
 	own.seen = max(sent, g.requiredSlots())
 	own.received = own.seen
 	g.table.SetQuiet(g.col.sent, own.received) // nulls piggyback on the acknowledgement
