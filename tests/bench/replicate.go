@@ -121,7 +121,8 @@ func (r *Replicate) start(ctx context.Context, s *redisServers) ([]redisCase, er
 	return []redisCase{
 		{"one Redis", bare, barePIDs, r.redisBenchmark},
 		{"dfs replicate, 3 copies", replicated, pids, r.redisBenchmark},
-		{"Redis, 2 replicas, WAIT 2", primary, ownPIDs, r.setAndWait},
+		{"Redis, 2 replicas, WAIT 2", primary, ownPIDs, r.ownClient(true)},
+		{"dfs replicate, with that client", replicated, pids, r.ownClient(false)},
 		{"Redis, 2 replicas, asynchronous", primary, ownPIDs, r.redisBenchmark},
 	}, err
 }
@@ -170,19 +171,23 @@ func (r *Replicate) redisBenchmark(ctx context.Context, address string) (float64
 	return rate, nil
 }
 
-// setAndWait is the load of redisBenchmark, with WAIT 2 at the end of each pipeline.
-func (r *Replicate) setAndWait(ctx context.Context, address string) (float64, error) {
-	var sent atomic.Int64
-	var clients sync.WaitGroup
-	failures, began := make([]error, r.Clients), time.Now()
-	for i := range r.Clients {
-		clients.Go(func() { failures[i] = r.waitingClient(ctx, address, &sent) })
+// ownClient returns the load of redisBenchmark, sent by this process. If wait is set, each pipeline ends
+// with WAIT 2, which redis-benchmark cannot add. The two clients differ in their own CPU time, which
+// matters on a machine with few cores.
+func (r *Replicate) ownClient(wait bool) func(context.Context, string) (float64, error) {
+	return func(ctx context.Context, address string) (float64, error) {
+		var sent atomic.Int64
+		var clients sync.WaitGroup
+		failures, began := make([]error, r.Clients), time.Now()
+		for i := range r.Clients {
+			clients.Go(func() { failures[i] = r.runConnection(ctx, address, wait, &sent) })
+		}
+		clients.Wait()
+		return float64(r.Requests) / time.Since(began).Seconds(), errors.Join(failures...)
 	}
-	clients.Wait()
-	return float64(r.Requests) / time.Since(began).Seconds(), errors.Join(failures...)
 }
 
-func (r *Replicate) waitingClient(ctx context.Context, address string, sent *atomic.Int64) error {
+func (r *Replicate) runConnection(ctx context.Context, address string, wait bool, sent *atomic.Int64) error {
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
 		return err
@@ -195,11 +200,14 @@ func (r *Replicate) waitingClient(ctx context.Context, address string, sent *ato
 			request = fmt.Appendf(request, "*3\r\n$3\r\nSET\r\n$16\r\nkey:%012d\r\n$%d\r\n%s\r\n",
 				rand.N(redisKeys), redisValue, value)
 		}
-		request = append(request, "*3\r\n$4\r\nWAIT\r\n$1\r\n2\r\n$1\r\n0\r\n"...)
+		replies := r.Pipeline
+		if wait {
+			request, replies = append(request, "*3\r\n$4\r\nWAIT\r\n$1\r\n2\r\n$1\r\n0\r\n"...), replies+1
+		}
 		if _, err := conn.Write(request); err != nil {
 			return err
 		}
-		for range r.Pipeline + 1 {
+		for range replies {
 			if line, err := in.ReadSlice('\n'); err != nil || line[0] == '-' {
 				return errors.Join(err, errs.New(errs.IO, "unexpected reply %q", line))
 			}

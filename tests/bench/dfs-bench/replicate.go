@@ -15,8 +15,9 @@ baselines are one bare Redis, and Redis's own replication to two replicas, with 
 after each write. Only with WAIT does Redis reply after all three servers have it.
 
 The client is redis-benchmark, which sets random keys to values of 64 bytes. It cannot send WAIT after
-each write, so there a client in this process takes its place. The rounds of all cases alternate. CPU
-is the time that all servers, copies and nodes use for one request; that of the client is left out.
+each write, so there a client in this process takes its place, and dfs is measured with both. The
+rounds of all cases alternate. CPU is the time that all servers, copies and nodes use for one
+request; that of the client is left out.
 
 It needs the Debian packages redis-server and redis-tools. Run it on an idle machine.`
 
