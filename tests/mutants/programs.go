@@ -4,6 +4,7 @@ const (
 	streamTests  = "./internal/streams TestScripts|TestModel"
 	orderTests   = "./internal/service/order ."
 	senderTests  = "./internal/streams/client ."
+	batchCosts   = "./tests/sim/groups TestCostOfDurableBatches"
 	ballotTests  = "./internal/streams/object TestBallot"
 	valueTests   = "./replicated/internal/value Test"
 	releaseTests = "./replicated TestCluster/opaque"
@@ -49,6 +50,14 @@ var programs = []mutant{
 		"if !first.doubtful {", "if true {"),
 	one("a lost batch is durable once the stream is trimmed", senderTests, "internal/streams/client/sender.go",
 		"if c != b.session {", "if false {"),
+	one("a batch does not wait for the callers of the last", batchCosts, "internal/streams/client/sender.go",
+		" && s.lastWaiters.Load() == 0", ""),
+	one("the last caller to wake up does not release the next batch", senderTests, "internal/streams/client/sender.go",
+		"b.waiters.Add(-1) == 0", "b.waiters.Add(-1) < 0"),
+	one("a request for persistence waits for a push that does not come", "./multicast TestScripts",
+		"multicast/frontier.go", "g.willWant = seq", "g.table.SetQuiet(g.col.wantPersisted, uint64(seq))"),
+	one("a request for persistence ignores the other senders", batchCosts, "multicast/frontier.go",
+		"wants > 0 && wants+Seq(len(g.members)) > g.seq", "wants > 0 && false"),
 
 	// Replicas (OB1 to OB7).
 	one("a panic leaves its trace in the state", objects, "internal/streams/object/replica.go",

@@ -3,7 +3,6 @@ package tasks
 import (
 	"context"
 	"math/rand/v2"
-	"runtime"
 	"sync"
 	"time"
 
@@ -28,13 +27,6 @@ func (s *Scheduler) Go(fn func()) {
 		return
 	}
 	s.Spawn(fn)
-}
-
-// Yield lets other goroutines run. It is only an optimization, which a simulator ignores.
-func (s *Scheduler) Yield() {
-	if s == nil {
-		runtime.Gosched()
-	}
 }
 
 // Now reads the monotonic clock.

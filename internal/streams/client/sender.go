@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -29,7 +30,8 @@ type SenderConfig struct {
 	CreatedBy hlc.Timestamp
 
 	// BatchBytes is the size at which a batch is full. A full batch is sent if the window allows it,
-	// and any other one only when no batch is outstanding or being synced (group commit).
+	// and any other one only when no batch is outstanding or being synced (group commit), and the
+	// goroutines that waited for the last one have woken up.
 	BatchBytes int
 	// Finish, if set, is called for each batch once it is in the stream, one at a time and in order.
 	// The batch is outstanding until Finish returns, which it must do when ctx ends. Batch.Outcome
@@ -62,13 +64,15 @@ type Sender struct {
 	sent     int          // the prefix of unknown that the current round has submitted
 	inFlight int          // submissions without an answer
 	syncing  int          // batches for which a Sync is in progress
-	shared   bool         // the last batch had several messages
 	failure  error        // the first error of the current round
+
+	lastWaiters *atomic.Int32 // of the last batch that was ended
 }
 
 // A Batch is a run of messages that become one entry.
 type Batch struct {
-	sender *Sender
+	sender  *Sender
+	waiters *atomic.Int32 // goroutines in await; apart, so that the sender does not keep the outcome
 
 	// These are guarded by Sender.mu until done is closed.
 	data        []byte
@@ -95,6 +99,7 @@ func (c *Client) NewSender(cfg SenderConfig) *Sender {
 		cfg.BatchBytes = DefaultBatchBytes
 	}
 	s := &Sender{cfg: cfg, client: c, sched: c.sched, group: tasks.Group{Scheduler: c.sched}, id: c.sched.Random() | 1}
+	s.lastWaiters = new(atomic.Int32)
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.group.Go(s.pump)
 	if cfg.Finish != nil {
@@ -142,7 +147,7 @@ func (s *Sender) Send(ctx context.Context, parts ...[]byte) (*Batch, int, error)
 		return nil, 0, s.err
 	}
 	if s.open == nil {
-		s.open = &Batch{sender: s, done: make(chan struct{}), finished: make(chan struct{})}
+		s.open = &Batch{sender: s, waiters: new(atomic.Int32), done: make(chan struct{}), finished: make(chan struct{})}
 		if n := len(s.spare); n > 0 {
 			s.open.data, s.spare = s.spare[n-1], s.spare[:n-1]
 		}
@@ -163,7 +168,12 @@ func (s *Sender) fullLocked() bool { return s.open != nil && len(s.open.data) >=
 
 func (s *Sender) mayEndBatchLocked() bool {
 	outstanding := len(s.unknown) + len(s.ordered)
-	return s.open != nil && (outstanding+s.syncing == 0 || s.fullLocked() && outstanding < streams.Window)
+	if s.fullLocked() {
+		return outstanding < streams.Window
+	}
+	// The callers that shared a batch wake up together, and are likely to sync it or to send again. If
+	// the next batch did not wait until all have run, they would take turns in two batches from then on.
+	return s.open != nil && outstanding+s.syncing == 0 && s.lastWaiters.Load() == 0
 }
 
 // pump submits batches in rounds. A round ends with the first error, because the stream rejects all
@@ -203,14 +213,8 @@ func (s *Sender) round(session session.Session) {
 	}
 }
 
-// endBatchLocked ends the open batch. Callers that shared a batch wake up together, so it first lets those
-// run that are about to send again. Otherwise the first would have a batch of its own.
 func (s *Sender) endBatchLocked() {
-	if s.shared && !s.fullLocked() {
-		tasks.Unlocked(&s.mu, s.sched.Yield)
-	}
-	s.shared = s.open.count > 1
-	s.unknown, s.open = append(s.unknown, s.open), nil
+	s.unknown, s.lastWaiters, s.open = append(s.unknown, s.open), s.open.waiters, nil
 	s.space.Broadcast()
 }
 
@@ -329,11 +333,29 @@ func (s *Sender) finish() {
 	}
 }
 
+// await waits for a stage of the batch.
+func (b *Batch) await(ctx context.Context, stage <-chan struct{}) error {
+	if tasks.Closed(stage) {
+		return nil
+	}
+	s := b.sender
+	b.waiters.Add(1)
+	err := s.sched.Wait(ctx, stage)
+	if b.waiters.Add(-1) == 0 {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.mayEndBatchLocked() {
+			s.work.Broadcast()
+		}
+	}
+	return err
+}
+
 // Wait blocks until the batch is in the stream, and returns the position of its last message. After
 // errs.NoSpace, errs.NotFound or errs.Invalid the batch was not appended, and neither were those
 // that the sender had behind it.
 func (b *Batch) Wait(ctx context.Context) (streams.Position, error) {
-	if err := b.sender.sched.Wait(ctx, b.done); err != nil {
+	if err := b.await(ctx, b.done); err != nil {
 		return streams.Position{}, err
 	}
 	return b.position, b.err
@@ -344,7 +366,7 @@ func (b *Batch) Len() int { return b.count }
 
 // Outcome waits for the results of SenderConfig.Finish, or fails like Wait.
 func (b *Batch) Outcome(ctx context.Context) (any, error) {
-	if err := b.sender.sched.Wait(ctx, b.finished); err != nil {
+	if err := b.await(ctx, b.finished); err != nil {
 		return nil, err
 	}
 	return b.outcome, b.outcomeErr
@@ -374,7 +396,7 @@ func (b *Batch) Sync(ctx context.Context) error {
 	if synced == nil {
 		return ErrClosed
 	}
-	if err := s.sched.Wait(ctx, synced); err != nil {
+	if err := b.await(ctx, synced); err != nil {
 		return err
 	}
 	return b.syncErr

@@ -185,3 +185,24 @@ func TestSyncAfterCrash(t *testing.T) {
 		}
 	})
 }
+
+// A batch that waits for the callers of the last one is sent even if they never call again.
+func TestBatchFollowsLastCaller(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New(Config{Dial: newFakeNode(0, false).dial})
+		defer c.Close()
+		s := c.NewSender(SenderConfig{Stream: testStream})
+		defer s.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		for i := range 100 {
+			first, _, _ := s.Send(ctx, []byte("first"))
+			go first.Wait(ctx)
+			synctest.Wait() // until it is in flight
+			second, _, _ := s.Send(ctx, []byte("second"))
+			if _, err := second.Wait(ctx); err != nil {
+				t.Fatalf("round %d: %v", i, err)
+			}
+		}
+	})
+}

@@ -80,6 +80,7 @@ func (f *meteredFabric) WriteWords(peer ids.NodeID, region fabric.RegionID, off 
 
 func (f *meteredFabric) Flush() {
 	f.m.spend(f.m.packetCost*time.Duration(len(f.peers)) + f.m.kibCost*time.Duration(f.bytes)>>10)
+	f.m.packets += len(f.peers)
 	clear(f.peers)
 	f.bytes = 0
 	f.Fabric.Flush()

@@ -39,6 +39,7 @@ type machine struct {
 
 	costs
 	cpu, disk resource
+	packets   int // that it has sent, if they have a cost
 
 	offUntil    time.Duration // the process does not start before this time
 	cutOffUntil time.Duration // a client has no links before this time
