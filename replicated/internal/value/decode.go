@@ -45,8 +45,8 @@ func (p *Plan) DecodeArg(b []byte, ptr any) error { return p.decode(b, ptr, mess
 
 // DecodeUntrusted is like DecodeArg, but fails with ErrTooLarge rather than exhaust the memory: one
 // byte encodes a zero of any size. The outcome depends on the sizes of the types in this program, so it
-// must not decide the effect of an update.
-func (p *Plan) DecodeUntrusted(b []byte, ptr any) error { return p.decode(b, ptr, message, maxDecoded) }
+// must not decide the effect of an update. It also refuses the unknown shapes of earlier versions.
+func (p *Plan) DecodeUntrusted(b []byte, ptr any) error { return p.decode(b, ptr, request, maxDecoded) }
 
 // DecodeReply is like DecodeArg, but skips unknown fields, so that old callers can use new hosts.
 func (p *Plan) DecodeReply(b []byte, ptr any) error { return p.decode(b, ptr, reply, math.MaxUint64) }
@@ -59,7 +59,7 @@ func (p *Plan) decode(b []byte, ptr any, m mode, memory uint64) (err error) {
 	d := decoder{Decoder: codec.NewDecoder(b), mode: m, elements: len(b), memory: memory}
 	tag := d.Byte()
 	if tag == tagShapes && p.version != nil {
-		d.anyShape = d.Uint32() < p.version() || m == reply
+		d.anyShape = d.Uint32() < p.version() && m != request || m == reply
 		d.shapes = codec.List(d.Count(d.Len()), func() []byte { return d.Bytes(d.Len()) })
 		tag = d.Byte()
 	}

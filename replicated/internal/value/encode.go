@@ -20,8 +20,9 @@ type mode byte
 const (
 	message mode = iota // an argument or a reply
 	state
-	digest // a state that is only hashed
-	reply  // a message whose unknown fields the decoder skips
+	digest  // a state that is only hashed
+	reply   // a message whose unknown fields the decoder skips
+	request // a message that is not from the log, so that its sender can still be refused
 )
 
 // flushSteps is the number of steps after which an encoder calls its writer.

@@ -81,8 +81,8 @@ func NewPlan(t reflect.Type) (*Plan, error) { return planner{}.plan(t, t.String(
 
 // NewArgPlan is like NewPlan, for an argument. Its messages carry the shapes of the values that
 // encode themselves, because UnmarshalBinary may drop a field without an error. version returns the
-// version of the program's type. A decoder accepts any shape from an earlier version, so a program
-// can remove or rename a field on purpose.
+// version of the program's type. DecodeArg accepts any shape from an earlier version, so a program
+// can remove or rename a field on purpose and still replay its log.
 func NewArgPlan(t reflect.Type, version func() uint32) (*Plan, error) {
 	p, err := NewPlan(t)
 	if err == nil {

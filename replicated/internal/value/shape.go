@@ -33,6 +33,13 @@ var standardRoots = strings.Fields(`archive bufio bytes compress container conte
 	encoding expvar flag go hash html image index io log math mime net os plugin reflect regexp runtime sort strconv
 	strings structs sync syscall testing text time unicode unique weak`)
 
+// isLeftOut reports whether shapes leave out the insides of a package's types. Every generated protobuf
+// message points to its runtime's tables, which have over a hundred fields and none of its data.
+func isLeftOut(pkgPath string) bool {
+	root, _, _ := strings.Cut(pkgPath, "/")
+	return slices.Contains(standardRoots, root) || strings.HasPrefix(pkgPath, "google.golang.org/protobuf/internal/")
+}
+
 // ShapeOf returns the shape of v. Unless all is set, it leaves out v's own fields that are zero.
 func ShapeOf(v reflect.Value, all bool) Shape {
 	b := newShaper(v.Type().PkgPath())
@@ -87,7 +94,7 @@ func (b *shaper) addFields(to int, t reflect.Type, wanted func(reflect.StructFie
 	for f := range t.Fields() {
 		holdsNoData := f.Type.PkgPath() == "sync" && f.Type.Name() != "Map"
 		if name, _ := nameOf(f); name != "" && !holdsNoData && wanted(f) {
-			b.add(to, "."+name, f.Type)
+			b.add(to, "."+f.Name, f.Type) // the type's own encoder may ignore the name in the tag
 		}
 	}
 }
@@ -108,8 +115,7 @@ func (b *shaper) add(to int, name string, t reflect.Type) {
 
 // index returns the index of a type, which it adds if necessary.
 func (b *shaper) index(t reflect.Type) int {
-	root, _, _ := strings.Cut(t.PkgPath(), "/")
-	if t.Kind() != reflect.Struct || t.PkgPath() != b.home && slices.Contains(standardRoots, root) {
+	if t.Kind() != reflect.Struct || t.PkgPath() != b.home && isLeftOut(t.PkgPath()) {
 		return 0
 	}
 	if b.indexes[t] == 0 {

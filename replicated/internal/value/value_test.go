@@ -19,6 +19,9 @@ import (
 	"time"
 	_ "time/tzdata"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
 	"dfs/internal/leaf/codec"
 	"dfs/internal/streams"
 )
@@ -267,6 +270,19 @@ func TestOpaqueArguments(t *testing.T) {
 	wantAccepted[pair[newer, old]](t, pair[newer, newer]{both.A, []boxed[newer]{{}}}, true)
 	wantAccepted[old](t, struct{ Unset boxed[old] }{}, true)
 
+	type tagged struct {
+		Renamed int `cbor:"N"` // which JSON ignores
+	}
+	wantAccepted[boxed[tagged]](t, boxed[old]{old{1}}, false)
+
+	type message struct{ M *wrapperspb.Int64Value }
+	type extended struct {
+		M     *wrapperspb.Int64Value
+		Added *timestamppb.Timestamp
+	}
+	wantAccepted[boxed[extended]](t, boxed[message]{message{wrapperspb.Int64(1)}}, true)
+	wantAccepted[boxed[message]](t, boxed[extended]{extended{M: wrapperspb.Int64(1)}}, false)
+
 	type short struct{ Next *struct{ Next *struct{} } }
 	type chain struct{ Next *chain }
 	type longer struct{ Prev, Next *longer }
@@ -288,6 +304,11 @@ func TestOpaqueArguments(t *testing.T) {
 		err := argPlanOf[pair[old, old]](uint32(version)).DecodeArg(encoded, new(pair[old, old]))
 		if !errors.Is(err, want) {
 			t.Errorf("version %d decodes version 1: %v", version, err)
+		}
+		// A query, or the update of a client with a token, is refused rather than misread.
+		err = argPlanOf[pair[old, old]](uint32(version)).DecodeUntrusted(encoded, new(pair[old, old]))
+		if !errors.Is(err, ErrUnknownField) {
+			t.Errorf("version %d decodes a request of version 1: %v", version, err)
 		}
 	}
 	var watched struct{ B []boxed[old] }
