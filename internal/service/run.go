@@ -261,8 +261,9 @@ func (c *copier) countCrash(died crash) error {
 		advice := fmt.Sprint("if all copies report this entry, no client was answered for it: restart them with --skip ",
 			int64(died.last))
 		if died.computing != 0 {
-			advice += fmt.Sprintf(", which also ends the running statements; only if that fails, skip entry %d, "+
-				"since which the server has been busy, with --force; but clients may have been answered for that one", int64(died.computing))
+			advice += fmt.Sprintf(", which also ends the running statements; only if that fails, use --force --skip %d: "+
+				"the server has been busy since that entry, but clients may have been answered for it",
+				int64(died.computing))
 		}
 		return hint.Add(err, "%s", advice)
 	case c.crashes >= maxCrashes:

@@ -37,6 +37,9 @@ func (c *copier) status(serving bool) []byte {
 	if n := len(c.divergences); n > 0 {
 		status = append(status, "diverged at "+formatTime(c.divergences[n-1])+" and was rebuilt")
 	}
+	if c.machine != nil && c.machine.busy {
+		status = append(status, "cannot compare its state")
+	}
 	if c.unsaved {
 		status = append(status, "cannot store a snapshot")
 	}

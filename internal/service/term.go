@@ -461,6 +461,7 @@ func (t *term) endDigest() error {
 	if digest.err != nil && !m.busy {
 		t.log.Warn("cannot compare the server's state with that of the other copies", "error", digest.err)
 	}
+	t.restated = t.restated || m.busy != (digest.err != nil)
 	if m.busy = digest.err != nil; errors.Is(digest.err, interpose.ErrBusy) {
 		m.report.Sum.State = [32]byte{} // at all copies
 	} else if digest.err != nil {

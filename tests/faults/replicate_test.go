@@ -34,7 +34,7 @@ func TestReplicate(t *testing.T) {
 	c := start(t, devcluster.Options{})
 	for name, test := range map[string]func(*testing.T, *cluster){
 		"Determinism": testDeterminism, "Clients": testClients, "Memcached": testMemcached,
-		"Divergence": testDivergence, "Poison": testPoison, "Sync": testSync,
+		"Divergence": testDivergence, "NoDigest": testNoDigest, "Poison": testPoison, "Sync": testSync,
 		"TLS": testTLS,
 	} {
 		t.Run(name, func(t *testing.T) { t.Parallel(); test(t, c) })
@@ -235,6 +235,18 @@ func testMemcached(t *testing.T, c *cluster) {
 		if strings.Contains(s.log(n), "diverged") {
 			t.Errorf("copy %d has diverged", n)
 		}
+	}
+}
+
+// A copy whose digests fail could diverge unnoticed, so its status says that for as long as it lasts.
+func testNoDigest(t *testing.T, c *cluster) {
+	s := c.replicate(t, "locked", "--check-interval 50ms", redisServer, 1)
+	for _, rule := range []string{"-save", "+save"} {
+		s.expect(1, "ACL SETUSER dfs-replicate "+rule, "OK")
+		waitFor(t, "the status to follow", func() bool {
+			s.ask(1, "PING")
+			return strings.Contains(string(s.state(1).Members[0].Info), "cannot compare") == (rule == "-save")
+		})
 	}
 }
 

@@ -163,7 +163,8 @@ func (k *mariadbAdapter) digest(s *Server, time int64) PendingDigest {
 		select {
 		case sum, ok := <-result:
 			if !ok {
-				return sum, fmt.Errorf("%w: the session of %s has been refused or killed", ErrBusy, internalUser)
+				return sum, fmt.Errorf("%w: a session of %s has been refused or killed; dfs replicate --restart opens another",
+					ErrBusy, internalUser)
 			}
 			return sum, nil
 		case <-ctx.Done():

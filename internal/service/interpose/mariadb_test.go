@@ -216,9 +216,14 @@ func testMariaDBDigest(t *testing.T, p *Program) {
 		t.Error("a digest that begins during another is wrong")
 	}
 
-	r.mustSQL(1, "KILL USER '"+internalUser+"'")
+	r.mustSQL(1, "SET GLOBAL innodb_fast_shutdown = 2", "UPDATE d.c SET v = 4711", "KILL USER '"+internalUser+"'")
 	if _, err := r.tryDigest(); !errors.Is(err, ErrBusy) {
 		t.Errorf("without the session: got %v", err)
+	}
+	// A restart opens new sessions. It loses nothing, although nobody could undo the setting.
+	r = r.restart()
+	if r.digest(); !strings.Contains(r.sql(1, "SELECT MIN(v) FROM d.c"), "4711") {
+		t.Error("the restart has lost a commit")
 	}
 }
 
