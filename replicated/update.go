@@ -104,7 +104,7 @@ func (u *Update[T, A, R]) Call(ctx context.Context, s Shard[T], arg A) (reply R,
 
 // Send sends the update to all replicas of a shard, which execute it exactly once, after the updates
 // that this [Object] has sent to the shard before. It is Derecho's ordered send. Send copies arg and
-// returns at once, unless the replicas are a few MiB behind.
+// returns at once, unless the replicas are a few MiB behind or this program has yet to see a host.
 //
 // It fails with [ErrTooLarge], or with [ErrUnknownMethod] unless all hosts have the update and the
 // fields that arg sets, with the same types or wider numbers. A value that encodes itself sets all

@@ -37,7 +37,7 @@ type Stamp struct {
 
 // ErrOutdated is in the chain of an error of a Type's function if a later release of the type has
 // written the input, and this one would lose a part of it.
-var ErrOutdated = errors.New("a later release has written the data")
+var ErrOutdated = errors.New("another release has written the data")
 
 // A Type is the code of an object. Its functions must be deterministic, and must not retain arg.
 type Type struct {

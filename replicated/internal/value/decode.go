@@ -118,7 +118,7 @@ func (d *decoder) value(p *Plan, v reflect.Value, tag byte) {
 	case p.shape != nil && tag == tagOpaque:
 		d.checkShape(p, d.Uvarint())
 		fallthrough
-	case p.kind == kindSelf && tag == tagBytes:
+	case p.kind == kindSelf && tag == tagEncoded:
 		check(p.unmarshal(v.Addr().Interface(), bytes.Clone(d.Bytes(d.Len()))))
 	case p.kind == reflect.String && tag == tagBytes:
 		v.SetString(d.String(d.Len()))
@@ -261,7 +261,7 @@ func (d *decoder) skip() {
 	case tagOpaque:
 		d.Uvarint()
 		fallthrough
-	case tagBytes:
+	case tagBytes, tagEncoded:
 		d.Bytes(d.Len())
 	case tagList, tagMap:
 		for range d.Count(d.Len()) {

@@ -13,7 +13,8 @@
 //	true     nothing
 //	int      the number; uint likewise
 //	float    8 bytes: the bits of a float64, little-endian
-//	bytes    a string, bytes, or the output of a type that encodes itself
+//	bytes    a string or bytes
+//	encoded  the output of a type that encodes itself, as bytes
 //	list     the length and the elements
 //	map      the length, and keys and values in the order of the encoded keys
 //	struct   names and values of the fields that are not zero, ordered by name; then an empty name

@@ -186,7 +186,7 @@ func (e *encoder) marshaled(p *Plan, v reflect.Value) {
 		}
 		e.head(tagOpaque, uint64(slices.Index(e.opaque, p)))
 	} else {
-		e.buf = append(e.buf, tagBytes)
+		e.buf = append(e.buf, tagEncoded)
 	}
 	e.buf = codec.AppendBytes(e.buf, b)
 }

@@ -29,6 +29,7 @@ const (
 	tagRef
 	tagShapes
 	tagOpaque
+	tagEncoded
 )
 
 const (

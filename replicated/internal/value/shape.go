@@ -13,8 +13,9 @@ import (
 )
 
 // A Shape lists the fields of the structs within a type that has no plan, including the unexported
-// ones. It leaves out the insides of the standard library's types. The first struct stands for all
-// types without fields, and the second for the value itself.
+// ones. It leaves out the insides of the standard library's types, except for the exported fields
+// of generic ones. The first struct stands for all types without fields, and the second for the value
+// itself.
 type Shape [][]shapeField
 
 type shapeField struct {
@@ -115,12 +116,14 @@ func (b *shaper) add(to int, name string, t reflect.Type) {
 
 // index returns the index of a type, which it adds if necessary.
 func (b *shaper) index(t reflect.Type) int {
-	if t.Kind() != reflect.Struct || t.PkgPath() != b.home && isLeftOut(t.PkgPath()) {
+	// A generic type such as sql.Null holds the application's types, which may change.
+	leftOut, generic := t.PkgPath() != b.home && isLeftOut(t.PkgPath()), strings.Contains(t.Name(), "[")
+	if t.Kind() != reflect.Struct || leftOut && !generic {
 		return 0
 	}
 	if b.indexes[t] == 0 {
 		b.indexes[t], b.shape = len(b.shape), append(b.shape, nil)
-		b.addFields(b.indexes[t], t, func(reflect.StructField) bool { return true })
+		b.addFields(b.indexes[t], t, func(f reflect.StructField) bool { return !leftOut || f.IsExported() })
 	}
 	return b.indexes[t]
 }

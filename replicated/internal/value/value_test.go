@@ -2,6 +2,7 @@ package value
 
 import (
 	"bytes"
+	"database/sql"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -270,6 +271,9 @@ func TestOpaqueArguments(t *testing.T) {
 	wantAccepted[pair[newer, old]](t, pair[newer, newer]{both.A, []boxed[newer]{{}}}, true)
 	wantAccepted[old](t, struct{ Unset boxed[old] }{}, true)
 
+	nullable := boxed[sql.Null[newer]]{sql.Null[newer]{V: newer{1, 1}, Valid: true}}
+	wantAccepted[boxed[sql.Null[old]]](t, nullable, false)
+
 	type tagged struct {
 		Renamed int `cbor:"N"` // which JSON ignores
 	}
@@ -316,6 +320,39 @@ func TestOpaqueArguments(t *testing.T) {
 	if err != nil || watched.B[1].body.N != 2 {
 		t.Errorf("a watcher gets %v, %v", watched, err)
 	}
+}
+
+// A prefixed string or list of bytes encodes itself with a byte more.
+type (
+	prefixedString string
+	prefixedBytes  []byte
+)
+
+func (p prefixedString) MarshalBinary() ([]byte, error) { return append([]byte{1}, p...), nil }
+func (p prefixedBytes) MarshalBinary() ([]byte, error)  { return append([]byte{1}, p...), nil }
+
+func (p *prefixedString) UnmarshalBinary(b []byte) error { *p = prefixedString(b[1:]); return nil }
+func (p *prefixedBytes) UnmarshalBinary(b []byte) error  { *p = b[1:]; return nil }
+
+// wantMismatch checks that a program with the type R reads v neither as a state, nor as an argument or a reply.
+func wantMismatch[R, V any](t *testing.T, v V) {
+	t.Helper()
+	_, argErr := sent[R](v)
+	stateErr := planOf[*R]().DecodeState(must(encodeState(&v)), new(*R))
+	replyErr := planOf[R]().DecodeReply(must(planOf[V]().AppendMessage(nil, &v)), new(R))
+	if argErr == nil || stateErr == nil || replyErr == nil {
+		t.Errorf("%T as %v: argument %v, state %v, reply %v", v, reflect.TypeFor[R](), argErr, stateErr, replyErr)
+	}
+}
+
+// A type that begins or ceases to encode itself is another type.
+func TestMarshalerIsNoString(t *testing.T) {
+	wantMismatch[prefixedString](t, "alice")
+	wantMismatch[string](t, prefixedString("alice"))
+	wantMismatch[prefixedBytes](t, []byte("alice"))
+	wantMismatch[[]byte](t, prefixedBytes("alice"))
+	wantMismatch[netip.Addr](t, "four")
+	wantMismatch[string](t, netip.MustParseAddr("::1"))
 }
 
 func TestPaths(t *testing.T) {
