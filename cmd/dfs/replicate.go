@@ -201,12 +201,16 @@ func (e *env) exportService(ctx context.Context, r *replicateFlags) error {
 	if info, err := os.Stat(r.exportTo); err == nil && !info.Mode().IsRegular() {
 		return errs.New(errs.Invalid, "%s is not a file; to write to a pipe, use --export -", r.exportTo)
 	}
-	dir, err := os.Open(filepath.Dir(r.exportTo))
+	path := r.exportTo
+	if target, err := filepath.EvalSymlinks(path); err == nil { // or the rename would replace the link
+		path = target
+	}
+	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {
 		return err
 	}
 	defer dir.Close()
-	file, err := os.CreateTemp(dir.Name(), "."+filepath.Base(r.exportTo)+".")
+	file, err := os.CreateTemp(dir.Name(), "."+filepath.Base(path)+".")
 	if err != nil {
 		return err
 	}
@@ -214,7 +218,7 @@ func (e *env) exportService(ctx context.Context, r *replicateFlags) error {
 	if err := cmp.Or(service.Export(ctx, r.Config, file), file.Sync(), file.Close()); err != nil {
 		return err
 	}
-	return cmp.Or(os.Rename(file.Name(), r.exportTo), dir.Sync())
+	return cmp.Or(os.Rename(file.Name(), path), dir.Sync())
 }
 
 // sizeFlag is a number of bytes, written as in the configuration file.

@@ -2,6 +2,7 @@ package service
 
 import (
 	"archive/tar"
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -44,7 +45,7 @@ func readArchive(r io.Reader, dir string) error {
 	for archive := tar.NewReader(decompressor); ; {
 		h, err := archive.Next()
 		if errors.Is(err, io.EOF) {
-			_, err = io.Copy(io.Discard, decompressor) // the checksum comes last
+			_, err = io.Copy(padding{}, decompressor) // the checksum comes last
 			return err
 		} else if err != nil {
 			return err
@@ -61,6 +62,16 @@ func readArchive(r io.Reader, dir string) error {
 			return err
 		}
 	}
+}
+
+// padding accepts what may follow the end of an archive: tar(1) fills the last record with zeros.
+type padding struct{}
+
+func (padding) Write(p []byte) (int, error) {
+	if len(bytes.TrimLeft(p, "\x00")) > 0 {
+		return 0, errors.New("data follows the end of the archive")
+	}
+	return len(p), nil
 }
 
 func writeFile(path string, r io.Reader) error {

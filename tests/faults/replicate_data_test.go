@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"io"
 	"math/big"
@@ -111,7 +112,10 @@ func testExport(t *testing.T, c *cluster) {
 	client := mustDial(t, s.address[1])
 	dir := t.TempDir()
 	path := func(name string) string { return filepath.Join(dir, name) }
-	s.act(2, 0, "--export", path("export"))
+	if err := errors.Join(os.WriteFile(path("export"), nil, 0o600), os.Symlink("export", path("link"))); err != nil {
+		t.Fatal(err)
+	}
+	s.act(2, 0, "--export", path("link"))
 	if got, err := client.do("GET key"); got != "kept" {
 		t.Errorf("after the export a client gets %q: %v", got, err)
 	}
@@ -125,7 +129,7 @@ func testExport(t *testing.T, c *cluster) {
 			t.Fatalf("%s: %v: %s", script, err, out)
 		}
 	}
-	shell(`head -c -1 export > short; head -c 1000 export > shorter; : > empty
+	shell(`head -c -1 export > short; head -c 1000 export > shorter; cat export export > double; : > empty
 		mkdir x; tar -C x -xf export; head -c -20 x/data/dump.rdb > short.rdb
 		(printf REDIS0099; tail -c +10 x/data/dump.rdb) > future.rdb
 		sed -i 's/"version": "[0-9]*/"version": "99/' x/dfs-export.json; tar -C x --zstd -cf newer .
@@ -135,6 +139,7 @@ func testExport(t *testing.T, c *cluster) {
 	for _, bad := range [][]string{ // the file, the server and the error
 		{"short", "redis-server", "truncated or damaged"},
 		{"shorter", "redis-server", "truncated or damaged"},
+		{"double", "redis-server", "follows the end"},
 		{"empty", "redis-server", "not an RDB file"},
 		{"none", "redis-server", "no such file"},
 		{"items", "redis-server", "not an RDB file"},
