@@ -64,8 +64,11 @@ func runCallers(p *process, callers int, durable func(*client.Batch)) {
 	}
 	c := client.New(client.Config{Dial: p.hub.Dial, Scheduler: p.scheduler()})
 	check(c.Complete(ctx, &streams.Op{Code: streams.Create, Stream: stream}))
-	sender := c.NewSender(client.SenderConfig{Stream: stream})
+	var sender *client.Sender
 	for i := range callers {
+		if i == callers/2 { // tasks run in the order of their creation, so the sender gets a turn among its callers
+			sender = c.NewSender(client.SenderConfig{Stream: stream})
+		}
 		p.spawn(func() {
 			for p.sleep(time.Duration(i) * linkDelay); ; { // they begin in different batches
 				batch, _, err := sender.Send(ctx, []byte("message"))
