@@ -88,7 +88,8 @@ func newReplicate(e *env) *cobra.Command {
 		"restart a server that is busy for this long")
 	f.BoolVar(&r.Replace, "replace", false, "make this the command of the existing service")
 	f.Int64SliceVar(&r.skip, "skip", nil, "never execute this `entry`, which kills the server")
-	f.BoolVar(&r.Force, "force", false, "accept a replay that may differ from what clients saw, or an older import")
+	f.BoolVar(&r.Force, "force", false,
+		"accept a replay that may differ from what clients saw, or an import that is older or does not fit")
 	f.StringVar(&r.exportTo, "export", "", "write the service's data to this `file`, or with - to standard output")
 	f.StringVar(&r.importFrom, "import", "", "create the service from the export or dump at this `path`, and exit")
 	f.BoolVar(&r.restart, "restart", false, "restart all servers from their data, which closes all connections")

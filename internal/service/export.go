@@ -105,6 +105,7 @@ func (c *copier) endTask() {
 // interrupted, no copy starts until it has been repeated (SV9).
 func Import(ctx context.Context, cfg Config, path string) error {
 	c := newCopier(ctx, cfg)
+	c.keepAll = !cfg.Force
 	if err := c.prepareTask("import"); err != nil {
 		return err
 	}

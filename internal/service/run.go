@@ -51,6 +51,7 @@ type copier struct {
 	// each entry until that fails or returns errStopped.
 	goal       func(*term) error
 	converting bool // the goal is that of convert
+	keepAll    bool // an import must not evict data
 
 	stopping <-chan struct{} // closed when the caller wants the copy to stop
 	saving   atomic.Bool

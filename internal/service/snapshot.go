@@ -100,7 +100,7 @@ func (t *term) startFrom(m *machine, snapshot streams.Snapshot) error {
 func (c *copier) startTrial(ctx context.Context, state string) (*interpose.Server, error) {
 	server, err := interpose.Start(ctx, interpose.Config{
 		Program: c.program, Dir: c.path(trialDir), Time: time.Now().UnixNano(), State: state,
-		Timeout: c.cfg.StepTimeout,
+		Timeout: c.cfg.StepTimeout, KeepAll: c.keepAll,
 	})
 	if err == nil {
 		interpose.Sacrifice(server.Pid())

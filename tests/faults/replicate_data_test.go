@@ -157,6 +157,14 @@ func testExport(t *testing.T, c *cluster) {
 			t.Fatalf("importing %s has created the service", bad[0])
 		}
 	}
+	small := s.named("small")
+	evicting := []string{"--import", path("x/data/dump.rdb"), "--",
+		"redis-server", "--maxmemory", "500kb", "--maxmemory-policy", "allkeys-lru"}
+	if out := small.act(2, 1, evicting...); !strings.Contains(out, "raise maxmemory") || small.state(2).Spec != nil {
+		t.Errorf("importing more than fits:\n%s", out)
+	}
+	small.act(2, 0, append([]string{"--force"}, evicting...)...)
+
 	importing := append([]string{"--import", path("export"), "--"}, redisServer...)
 	target.act(2, 0, importing...)
 	target.start(3)

@@ -262,6 +262,22 @@ func (k *redisAdapter) load(s *Server) error {
 				return err
 			}
 		}
+		if s.cfg.KeepAll {
+			return checkNoEviction(c)
+		}
 		return nil
 	})
+}
+
+// checkNoEviction fails if the server has evicted a key. It does that before it executes a command.
+func checkNoEviction(c *conversation) error {
+	line, err := callRedis(c, "INFO", "stats")
+	for err == nil && !strings.HasPrefix(line, "evicted_keys:") {
+		line, err = c.line()
+	}
+	if err == nil && line != "evicted_keys:0" {
+		return hint.Add(errors.New("the keys do not fit into maxmemory, and the server would evict some"),
+			"raise maxmemory, or add --force to import those that fit")
+	}
+	return err
 }

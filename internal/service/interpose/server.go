@@ -52,6 +52,9 @@ type Config struct {
 	// directory, which must be on the filesystem of Dir, instead of copying them.
 	State   string
 	Consume bool
+	// KeepAll makes Start fail if Redis evicts a part of State to meet its maxmemory. A full cache may
+	// do that harmlessly after a restart, so it is not the default.
+	KeepAll bool
 
 	// Output is called for the output of every connection, on the goroutine that called Run, Digest
 	// or Save. The sequence of calls is the same at all copies, apart from Output.Step.
