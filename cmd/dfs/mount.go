@@ -159,9 +159,7 @@ func (e *env) serveClient(ctx context.Context, c client.Config) error {
 		Ready: func() {
 			ready = true
 			e.say("%s is mounted, credentials in %s", c.Mount, c.Data)
-			if err := notify("READY=1"); err != nil {
-				e.say("%v", err)
-			}
+			e.notify("READY=1")
 		},
 	})
 	if err != nil && !ready {

@@ -212,6 +212,7 @@ func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error 
 		Logger: func(level slog.Level) *slog.Logger {
 			return slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: level}))
 		},
+		MountProblem: func(problem string) { e.notify("STATUS=" + problem) },
 		Ready: func(c node.Config) {
 			ready = true
 			switch {
@@ -222,9 +223,7 @@ func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error 
 			default:
 				e.say("node %d serves %s, data in %s", c.ID, c.Mount, c.Data)
 			}
-			if err := notify("READY=1"); err != nil {
-				e.say("%v", err)
-			}
+			e.notify("READY=1")
 		},
 	}
 	err = node.Run(ctx, c, options)

@@ -136,9 +136,7 @@ func (e *env) reload(ctx context.Context, c node.Config) *node.Reload {
 				return err
 			}
 			defer undo()
-			if err := notify("RELOADING=1"); err != nil {
-				e.say("%v", err)
-			}
+			e.notify("RELOADING=1")
 			if err := ctx.Err(); err != nil { // exec would lose the shutdown request
 				return err
 			}

@@ -39,6 +39,9 @@ func TestNotifyReady(t *testing.T) {
 	}
 	word := make([]byte, 100)
 	n, _, err := manager.ReadFrom(word)
+	if string(word[:n]) == "STATUS=" {
+		n, _, err = manager.ReadFrom(word)
+	}
 	if err != nil || string(word[:n]) != "READY=1" {
 		t.Errorf("systemd received %q, %v", word[:n], err)
 	}

@@ -183,9 +183,7 @@ func (e *env) replicate(ctx context.Context, r *replicateFlags) (err error) {
 	r.Serving = func(address string) {
 		started()
 		e.say("service %s serves on %s", r.Name, address)
-		if err := notify("READY=1"); err != nil {
-			e.say("%v", err)
-		}
+		e.notify("READY=1")
 	}
 	outliveTerminal()
 	if err = service.Run(ctx, r.Config); errors.As(err, new(service.StartError)) {

@@ -40,4 +40,6 @@
 //	ND9  An address that was set without a quorum only changes where nodes dial. It enters the
 //	     configuration once there is a quorum and the node has proven its identity there
 //	     (membership/move.go).
+//	ND10 No problem with its mount keeps a node of a cluster from storing and voting. It reports the
+//	     problem and keeps trying (mount.go). A standalone node has no other purpose, and stops.
 package node

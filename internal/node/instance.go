@@ -100,10 +100,8 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		n.log.Warn("the state of the clock is lost; believing the system clock", "err", lost)
 	}
 	n.clock = clock.New(clock.Machine(n.opts.Clock), stored)
-	n.mount = &mountKeeper{cfg: n.cfg, mounter: n.opts.Mounter, previous: n.opts.UpgradeState}
-	if err := n.mount.cover(); err != nil {
-		return err
-	}
+	n.mount = &mountKeeper{cfg: n.cfg, mounter: n.opts.Mounter, previous: n.opts.UpgradeState, announce: n.announceMount}
+	n.mount.cover()
 	if err := n.openMembership(); err != nil {
 		return err
 	}

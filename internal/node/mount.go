@@ -1,9 +1,10 @@
 package node
 
 import (
+	"cmp"
 	"context"
-	"fmt"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,64 +13,125 @@ import (
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/mount"
 )
 
-// mountKeeper owns the mount of one incarnation, if the node has one. Only stats and obstacle may be used concurrently.
+// mountCheckPeriod is how often a node looks for its mount in the mount table, and the pause after the
+// kernel has refused a mount.
+const mountCheckPeriod = 5 * time.Second
+
+// mountKeeper owns the mount of one incarnation, if the node has one (ND10). Only stats and report may be
+// used concurrently.
 type mountKeeper struct {
 	cfg      Config
 	mounter  mount.Mounter
 	services mount.Services // complete once the node is open
 	previous *UpgradeState  // from the previous incarnation, or nil
+	announce func(problem string)
 
-	current  atomic.Pointer[mount.Mount] // nil while nothing is mounted
-	obstacle atomic.Pointer[string]      // what awaitMountPoint is waiting for, or nil
-	paused   bool                        // the mount waits for the next incarnation
+	current atomic.Pointer[mount.Mount] // nil while nothing is mounted
+	paused  bool                        // the mount waits for the next incarnation
+	due     time.Time                   // maintain does nothing before
+	endIdle func()                      // stops the work of idle; nil if that is not running
+
+	problem, hidden atomic.Value // strings: why the mount point does not serve, and what the mount hides
 }
 
-// cover protects the mount point while the node waits for its peers. A standalone node starts too quickly
-// to need that.
-func (k *mountKeeper) cover() error {
-	if k.cfg.Mount == "" || k.cfg.Listen == "" || k.previous.hasMount() {
-		return nil
-	}
-	return k.mounter.Cover(k.cfg)
-}
-
-// mustAwaitUnmount reports whether a node of a cluster has a dead mount that only its user may remove.
-func mustAwaitUnmount(c Config) bool {
-	return c.Mount != "" && c.Listen != "" && mountpoint.HasStale(c.Mount, c.Data) && !mountpoint.HasReplaceable(c.Mount, c.Data)
-}
-
-// awaitMountPoint waits until the user has removed a dead mount, and whatever programs then wrote to the directory below
-// it. Meanwhile the node acts as one without a mount, because its peers may need its vote, and cannot delete removed
-// files without it. It fails with errs.Interrupted if ctx ends.
-func (k *mountKeeper) awaitMountPoint(ctx context.Context) error {
-	if k.previous.hasMount() || !mustAwaitUnmount(k.cfg) { // a held mount would not answer the probe
-		return nil
-	}
-	var unmounted sync.WaitGroup
-	defer unmounted.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	unmounted.Go(func() { vfs.RunUnmounted(ctx, k.services.Store, k.services.Logger) })
-	defer k.obstacle.Store(nil)
-	for {
-		err := mountpoint.Check(k.cfg.Mount, k.cfg.Data)
-		if err == nil {
-			return nil
-		}
-		reason := fmt.Sprintf("%v; %s", err, hint.Of(err))
-		if last := k.obstacle.Swap(&reason); last == nil || *last != reason {
-			k.services.Logger.Error("waiting for the mount point", "reason", err, "hint", hint.Of(err))
-		}
-		if !tasks.Sleep(ctx, 100*time.Millisecond) {
-			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the mount point")
-		}
+// cover protects the mount point while the node waits for its peers, if it can; maintain reports why not. A
+// standalone node starts too quickly to need that.
+func (k *mountKeeper) cover() {
+	if k.cfg.Mount != "" && k.cfg.Listen != "" && !k.previous.hasMount() {
+		_ = k.mounter.Cover(k.cfg)
 	}
 }
+
+// start makes the first attempt to mount, unless resume has succeeded. It fails only for a standalone node.
+func (k *mountKeeper) start() error {
+	switch {
+	case k.cfg.Mount == "":
+		k.idle()
+	case k.cfg.Listen != "":
+		k.maintain()
+	case !k.isMounted():
+		return k.mount()
+	}
+	return nil
+}
+
+// maintain mounts the filesystem on a node of a cluster if that is necessary and possible, and updates the
+// report. The node calls it every second.
+func (k *mountKeeper) maintain() {
+	if k.cfg.Mount == "" || k.cfg.Listen == "" || time.Now().Before(k.due) {
+		return
+	}
+	var err error
+	first := k.due.IsZero()
+	if m := k.current.Load(); m == nil {
+		if err = cmp.Or(mountpoint.CheckFUSE(fuseDevice), mountpoint.Check(k.cfg.Mount, k.cfg.Data)); err == nil {
+			err, first, k.due = k.mount(), true, time.Now().Add(mountCheckPeriod)
+		}
+		if err != nil {
+			k.idle()
+		}
+	} else if k.due = time.Now().Add(mountCheckPeriod); !(*m).Mounted() {
+		err = hint.Add(errs.New(errs.Busy, "%s was unmounted, but programs or containers still use the mount",
+			k.cfg.Mount), "stop them, or restart the node; it then mounts again")
+	}
+	if k.note(&k.problem, "this node stores and votes without its mount, and keeps trying", err) {
+		problem, _ := k.report()
+		k.announce(problem)
+	}
+	if _, hidden := k.report(); err == nil && (first || hidden != "") {
+		k.note(&k.hidden, "the mount point is not empty", mountpoint.Hidden(k.cfg.Mount))
+	}
+}
+
+// note puts err, which may be nil, into the report. If that is a change, it logs err and returns true.
+func (k *mountKeeper) note(field *atomic.Value, message string, err error) (changed bool) {
+	text := ""
+	if err != nil {
+		text = strings.TrimSuffix(err.Error()+"; "+hint.Of(err), "; ")
+	}
+	old, _ := field.Swap(text).(string)
+	if text != old && err != nil {
+		k.services.Logger.Warn(message, "reason", err, "hint", hint.Of(err))
+	}
+	return text != old
+}
+
+// report returns the texts of control.Status.MountProblem and MountHides.
+func (k *mountKeeper) report() (problem, hidden string) {
+	problem, _ = k.problem.Load().(string)
+	hidden, _ = k.hidden.Load().(string)
+	return problem, hidden
+}
+
+// idle acts as a node without a mount until stopIdling. Otherwise its peers could not delete removed files.
+func (k *mountKeeper) idle() {
+	if k.endIdle == nil {
+		var running sync.WaitGroup
+		ctx, cancel := context.WithCancel(context.Background())
+		running.Go(func() { vfs.RunUnmounted(ctx, k.services.Store, k.services.Logger) })
+		k.endIdle = func() { cancel(); running.Wait() }
+	}
+}
+
+func (k *mountKeeper) stopIdling() {
+	if k.endIdle != nil {
+		k.endIdle()
+		k.endIdle = nil
+	}
+}
+
+// forget drops a mount that has ended, so that the next call of maintain makes another.
+func (k *mountKeeper) forget() {
+	k.services.Logger.Warn("the filesystem was unmounted or aborted; mounting again", "mount", k.cfg.Mount,
+		"err", (*k.current.Swap(nil)).Wait())
+	k.due = time.Time{}
+}
+
+func (k *mountKeeper) isMounted() bool { return k.current.Load() != nil }
 
 // resume serves the mount of the previous incarnation, and reports whether there was one and that succeeded.
 func (k *mountKeeper) resume() bool {
@@ -86,13 +148,11 @@ func (k *mountKeeper) resume() bool {
 	return true
 }
 
-// mount mounts the filesystem, if a mount point is configured.
 func (k *mountKeeper) mount() error {
-	if k.cfg.Mount == "" {
-		return nil
-	}
+	k.stopIdling() // it would release the files that the mount has open
 	m, err := k.mounter.Mount(k.cfg, k.services)
 	if err == nil {
+		k.services.Logger.Info("mounted", "mount", k.cfg.Mount)
 		k.current.Store(&m)
 	}
 	return err
@@ -125,6 +185,7 @@ func (k *mountKeeper) unmountIfIdle() (err error) {
 	if m := k.current.Load(); m != nil {
 		if err = (*m).UnmountIfIdle(); err == nil {
 			k.current.Store(nil)
+			k.due = time.Time{}
 		}
 	}
 	return err

@@ -35,11 +35,11 @@ func preflight(c Config, from *UpgradeState) (nodes, metrics net.Listener, err e
 	if err := datadir.CheckInitialized(c.Data); err != nil {
 		return nil, nil, err
 	}
-	if c.Mount != "" && !from.hasMount() {
+	if c.Mount != "" && c.Listen == "" && !from.hasMount() { // a node of a cluster starts anyway (ND10)
 		if err := mountpoint.CheckFUSE(fuseDevice); err != nil {
 			return nil, nil, err
 		}
-		if err := mountpoint.Check(c.Mount, c.Data); err != nil && !mustAwaitUnmount(c) {
+		if err := mountpoint.CheckEmpty(c.Mount, c.Data); err != nil {
 			return nil, nil, err
 		}
 	}

@@ -46,11 +46,12 @@ func TestPreflight(t *testing.T) {
 		"mistakes": {func(c *Config) { c.Shards = -1 }, errs.Invalid, "shards: -1", "dfs node --help"},
 		"no mount point": {
 			func(c *Config) {
-				c.Mount = "/nowhere/at/all"
+				*c = Config{Data: c.Data, Mount: "/nowhere/at/all"}.WithDefaults()
 			}, errs.NotFound, "does not exist", "mkdir -p /nowhere/at/all",
 		},
 		"mount on a file": {
-			func(c *Config) { c.Mount = "/etc/passwd" }, errs.NotDirectory, "not a directory", "empty directory",
+			func(c *Config) { *c = Config{Data: c.Data, Mount: "/etc/passwd"}.WithDefaults() },
+			errs.NotDirectory, "not a directory", "empty directory",
 		},
 	}
 	for name, c := range cases {

@@ -33,8 +33,10 @@ type Options struct {
 	Program string                              // version string, shown in the status
 	Clock   func() time.Time                    // the system clock; nil: time.Now
 	Logger  func(level slog.Level) *slog.Logger // nil: nothing is logged
-	Ready   func(c Config)                      // called once when the node serves; c has all defaults
+	Ready   func(c Config)                      // called once when the node and its mount serve; c has all defaults
 
+	// MountProblem, if set, receives control.Status.MountProblem when the node serves, and each change of it.
+	MountProblem func(problem string)
 	// Streams, if set, receives the dialer of each incarnation when that begins to serve, before Ready.
 	// The dialer fails with errs.Unavailable once its incarnation is over. Streams must not block.
 	Streams func(session.Dialer)
@@ -63,8 +65,8 @@ const (
 	restartPause  = time.Second
 )
 
-// Run runs a node until ctx ends or the filesystem is unmounted, and returns nil after a graceful
-// shutdown. It starts a new incarnation after errors that it can repair, such as a corrupt index.
+// Run runs a node until ctx ends or, if it is standalone, until it is unmounted. It returns nil after a
+// graceful shutdown. It starts a new incarnation after errors that it can repair, such as a corrupt index.
 // Unless it is embedded, it sets the memory limit of the whole process.
 //
 // A node that fails expects to be restarted, and leaves a dead mount in place; see mount.Mounter.Cover.

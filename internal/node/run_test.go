@@ -105,11 +105,16 @@ func (l *testNode) awaitEnd() {
 
 // release stops the node so that this process can start another on its directory. A graceful shutdown
 // keeps the storage open if the mount is busy, as it is when some process has just copied the mount
-// namespace. So release aborts the mount, and lets the node notice.
+// namespace. So release also aborts the mount.
 func (l *testNode) release() {
 	l.t.Helper()
-	must(l.t, mountpoint.Abort(l.mount))
-	defer time.AfterFunc(nodeTimeout/2, l.stop).Stop() // a node that was restarting has mounted again
+	m, _ := mountpoint.At(l.mount)
+	abort, err := m.OpenAbort()
+	l.stop()
+	if err == nil {
+		abort.WriteString("1")
+		abort.Close()
+	}
 	l.awaitEnd()
 }
 

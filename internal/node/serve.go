@@ -29,7 +29,7 @@ const (
 	healthCheckPeriod  = time.Second // for index errors, missing files and the memory limit
 )
 
-// serve runs the engine and the mount until ctx ends, the filesystem is unmounted, or either fails.
+// serve runs the engine and the mount until ctx ends, the engine fails, or a standalone node is unmounted.
 func (n *instance) serve(ctx context.Context) error {
 	n.log.Info("starting", "data", n.data.Path, "incarnation", n.data.Incarnation)
 	_, recovered := n.data.Recovered()
@@ -76,12 +76,10 @@ func (n *instance) serve(ctx context.Context) error {
 	}
 	if !n.mount.resume() {
 		n.store.SetIncarnation(n.data.Incarnation)
-		if err := n.mount.mount(); err != nil {
-			return err
-		}
 	}
-	if n.cfg.Mount == "" {
-		n.background.Go(func() { vfs.RunUnmounted(engineCtx, n.store, n.log) })
+	defer n.mount.stopIdling()
+	if err := n.mount.start(); err != nil {
+		return err
 	}
 	n.api.gate.setPhase(control.Serving)
 	n.served = true
@@ -95,7 +93,8 @@ func (n *instance) serve(ctx context.Context) error {
 	if n.opts.Router != nil {
 		n.opts.Router(n.router)
 	}
-	n.opts.Ready(n.cfg)
+	problem, _ := n.mount.report()
+	n.announceMount(problem)
 	left, err := n.supervise(ctx, ended)
 	n.hub.Close() // before the final sync, and before a live upgrade
 	if errors.Is(err, errUpgrading) || err != nil && n.pauseForRepair(ctx, err, ended) {
@@ -105,7 +104,7 @@ func (n *instance) serve(ctx context.Context) error {
 	if err != nil {
 		n.api.gate.setPhase(control.Failed)
 		_ = n.mount.unmount(true) // err is the cause
-		err = errors.Join(err, n.mount.cover())
+		n.mount.cover()
 		return datadir.WithDiskHint(errs.Wrap(errs.KindOf(err), err, "this node cannot continue"), n.data.Path)
 	}
 	n.api.gate.setPhase(control.Stopping)
@@ -118,6 +117,24 @@ func (n *instance) serve(ctx context.Context) error {
 	return err
 }
 
+// announceMount tells the program whether the mount serves, once the node does. After a live upgrade the
+// node is ready in any case, or the service manager would wait for a mount that it did not have before.
+func (n *instance) announceMount(problem string) {
+	if !n.served {
+		return
+	}
+	if n.opts.MountProblem != nil {
+		n.opts.MountProblem(problem)
+	}
+	if problem == "" {
+		n.opts.Ready(n.cfg)
+	} else if n.opts.UpgradeState != nil {
+		c := n.cfg
+		c.Mount = ""
+		n.opts.Ready(c)
+	}
+}
+
 // supervise is the main loop of a serving node. It returns on shutdown, unmount, departure from the
 // cluster, live upgrade (errUpgrading), or a failure of the root group's replica.
 func (n *instance) supervise(ctx context.Context, ended <-chan error) (left bool, err error) {
@@ -128,8 +145,12 @@ func (n *instance) supervise(ctx context.Context, ended <-chan error) (left bool
 		case <-ctx.Done():
 			return false, nil
 		case <-n.mount.done():
-			n.log.Warn("the filesystem was unmounted; stopping")
-			return false, nil
+			if n.cfg.Listen == "" {
+				n.log.Warn("the filesystem was unmounted; stopping")
+				return false, nil
+			}
+			n.mount.forget()
+			n.mount.maintain()
 		case err := <-ended:
 			return false, err
 		case err := <-n.members.Removed():
@@ -138,6 +159,7 @@ func (n *instance) supervise(ctx context.Context, ended <-chan error) (left bool
 			if err := n.storage.failure(); err != nil {
 				return false, err // reads already fail, but the engine would notice only at its next commit
 			}
+			n.mount.maintain()
 			if !n.opts.Embedded {
 				memlimit.Set(n.cfg.Memory+streamBuffers(n.hub), n.mount.stats().Entries)
 			}
@@ -176,7 +198,7 @@ func (n *instance) pauseForRepair(ctx context.Context, cause error, ended <-chan
 	return true
 }
 
-// awaitFirstView waits until the node is in a view, the root directory exists, and the mount point is usable.
+// awaitFirstView waits until the node is in a view and the root directory exists.
 // It fails with errs.Interrupted if ctx ends first.
 func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -197,9 +219,6 @@ func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error
 	explain := time.AfterFunc(slowStartThreshold, func() { n.log.Warn("waiting", "reason", n.api.waitReason(ctx)) })
 	defer explain.Stop()
 	err := n.initialize(ctx)
-	if err == nil {
-		err = n.mount.awaitMountPoint(ctx)
-	}
 	if err != nil && n.engine.Err() != nil {
 		<-ctx.Done() // for the engine's own error, which decides on a repair or a hint; err has only its text
 	}
@@ -291,7 +310,8 @@ func (n *instance) leave(ctx context.Context) (left bool, err error) {
 		err = n.members.RequestRemoval(ctx)
 	}
 	if err != nil {
-		return false, errors.Join(err, n.mount.mount())
+		n.mount.maintain()
+		return false, err
 	}
 	n.log.Info("this node has left the cluster")
 	return true, n.data.MarkLeft(n.clock.Time())

@@ -39,6 +39,7 @@ func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
 		Members: []control.Member{}, Nodes: []control.Node{}, Subgroups: []control.Subgroup{},
 		Groups: []control.Group{},
 	}
+	st.MountProblem, st.MountHides = c.mount.report()
 	c.members.AddIdentity(st)
 	if !ready {
 		return st, nil
@@ -90,9 +91,6 @@ func (c *controlAPI) addLogs(st *control.Status) {
 func (c *controlAPI) waitReason(ctx context.Context) string {
 	if !c.engine.Serving() {
 		return c.members.WaitReason()
-	}
-	if reason := c.mount.obstacle.Load(); reason != nil {
-		return *reason
 	}
 	return cmp.Or(c.replicaReason(ctx), "waiting for a current replica of the group that holds the namespace")
 }

@@ -39,6 +39,11 @@ type Status struct {
 	Certificate *time.Time   `json:"certificate,omitempty"` // expiry of the node's certificate, if any
 	Consistency string       `json:"consistency"`
 
+	// MountProblem says why a node that serves has no working mount at Mount, and what to do. It keeps trying.
+	MountProblem string `json:"mount_problem,omitempty"`
+	// MountHides says that the mount hides files on the local disk, and how to reach them.
+	MountHides string `json:"mount_hides,omitempty"`
+
 	Damaged []ids.Group `json:"damaged,omitempty"` // groups whose replica on this node awaits a rebuild
 
 	View      ids.ViewID `json:"view"`

@@ -27,7 +27,7 @@ func Status(st *control.Status) string {
 		line("clock\t%s", st.Clock.Problem)
 	}
 	line("process\t%d, up %v, dfs %s", st.PID, st.Now.Sub(st.Started).Round(time.Second), st.Program)
-	line("mount\t%s", orNone(st.Mount))
+	line("mount\t%s", cmp.Or(st.MountProblem, st.MountHides, orNone(st.Mount)))
 	line("data\t%s", st.Data)
 	line("log\t%s, %s of it not yet on disk; %s reserved in %d segments, %s free", Bytes(int64(st.Log.End)),
 		Bytes(int64(st.Log.End-st.Log.Durable)), Bytes(st.Log.Bytes), st.Log.Segments, Bytes(st.Log.Free))

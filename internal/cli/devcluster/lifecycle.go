@@ -230,6 +230,9 @@ func (s *startup) await(ctx context.Context) error {
 			if state.Serving() || s.noQuorum && state.waiting() {
 				return nil
 			}
+			if st := state.Status; st != nil && st.MountProblem != "" {
+				return startFailure{errs.New(errs.Unavailable, "%v cannot mount: %s", s.node, st.MountProblem)}
+			}
 			pause = min(pause*9/8, maxInterval)
 			timer.Reset(pause)
 		}

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 
 	"dfs/internal/leaf/errs"
@@ -47,23 +48,34 @@ func (m Mount) state() State {
 
 // probe calls statfs(2) on path, with a timeout.
 func probe(path string) error {
-	return withTimeout(func() error {
+	return withTimeout("statfs "+path, func() error {
 		var st unix.Statfs_t
 		return unix.Statfs(path, &st)
 	})
 }
 
-// withTimeout runs a filesystem call and returns errs.Unavailable after probeTimeout. The
-// call cannot be cancelled, so its goroutine remains until the filesystem responds or is aborted.
-func withTimeout(call func() error) error {
-	result := make(chan error, 1)
-	go func() { result <- call() }()
-	select {
-	case err := <-result:
-		return err
-	case <-time.After(probeTimeout):
-		return errs.New(errs.Unavailable, "its filesystem is not responding")
+// overdue holds the names of the calls of withTimeout that have timed out and are still blocked.
+var overdue sync.Map
+
+// withTimeout runs a filesystem call and returns errs.Unavailable after probeTimeout. The call cannot
+// be cancelled, so its thread remains until the filesystem responds or is aborted. Meanwhile calls of
+// the same name fail at once, or a caller that keeps trying would run out of threads.
+func withTimeout(name string, call func() error) error {
+	if _, blocked := overdue.Load(name); !blocked {
+		result := make(chan error, 1)
+		go func() { result <- call() }()
+		select {
+		case err := <-result:
+			return err
+		case <-time.After(probeTimeout):
+		}
+		overdue.Store(name, nil)
+		go func() {
+			<-result
+			overdue.Delete(name)
+		}()
 	}
+	return errs.New(errs.Unavailable, "its filesystem is not responding")
 }
 
 // HasStale reports whether the topmost mount on path is a stale mount of source.
@@ -87,9 +99,16 @@ func HasReplaceable(path, source string) bool {
 func (m Mount) isReplaceable() bool { return os.Geteuid() == 0 || m.ReadOnly }
 
 // Check returns an error with a hint if source cannot be mounted on path. path must be
-// absolute. It must be an empty, writable directory with nothing mounted on it, or have a stale
-// mount for which HasReplaceable holds.
-func Check(path, source string) error {
+// absolute. It must be a directory with nothing mounted on it, or have a stale mount for which
+// HasReplaceable holds. Without root it must also be writable and empty, because only root can look
+// below a mount; see Hidden.
+func Check(path, source string) error { return check(path, source, os.Geteuid() != 0) }
+
+// CheckEmpty is Check for a mount point that the user has just named. It refuses one that is not empty,
+// which is probably a mistake.
+func CheckEmpty(path, source string) error { return check(path, source, true) }
+
+func check(path, source string, wantEmpty bool) error {
 	quoted := hint.Quote(path)
 	m, mounted := At(path)
 	if m.isStaleMountOf(source) {
@@ -113,10 +132,25 @@ func Check(path, source string) error {
 		err := errs.New(errs.Busy, "mount point %s is busy: a filesystem of type %s is mounted there", path, m.Type)
 		return hint.Add(err, "choose an empty directory, or: umount %s", quoted)
 	}
-	if err := probe(path); errs.KindOf(err) == errs.Unavailable {
+	err := probe(path)
+	if errs.KindOf(err) != errs.Unavailable {
+		err = withTimeout("check "+path, func() error { return checkDirectory(path, wantEmpty) })
+	}
+	if errs.KindOf(err) == errs.Unavailable {
 		err = errs.Wrap(errs.Unavailable, err, "mount point %s cannot be used", path)
 		return hint.Add(err, "choose a directory elsewhere")
 	}
+	if isDir := err == nil || errors.Is(err, errs.NotEmpty); isDir && os.Geteuid() != 0 &&
+		unix.Access(path, unix.W_OK) != nil { // fusermount3 would reject it
+		err := errs.New(errs.AccessDenied, "mount point %s is not writable by this user", path)
+		return hint.Add(err, "choose an empty directory of your own, or run as root")
+	}
+	return err
+}
+
+// checkDirectory is the part of check for a path on which nothing is mounted.
+func checkDirectory(path string, wantEmpty bool) error {
+	quoted := hint.Quote(path)
 	info, err := os.Stat(path)
 	switch {
 	case errors.Is(err, unix.ENOTCONN):
@@ -132,14 +166,13 @@ func Check(path, source string) error {
 		err := errs.New(errs.NotDirectory, "mount point %s is not a directory", path)
 		return hint.Add(err, "choose an empty directory")
 	}
+	if !wantEmpty {
+		return nil
+	}
 	entries, err := os.ReadDir(path)
 	if err != nil {
 		err := errs.Wrap(errs.IO, unwrapPathError(err), "mount point %s cannot be read", path)
 		return hint.Add(err, "ls -ld %s", quoted)
-	}
-	if os.Geteuid() != 0 && unix.Access(path, unix.W_OK) != nil { // fusermount3 would reject it
-		err := errs.New(errs.AccessDenied, "mount point %s is not writable by this user", path)
-		return hint.Add(err, "choose an empty directory of your own, or run as root")
 	}
 	if len(entries) > 0 {
 		err := errs.New(errs.NotEmpty, "mount point %s is not empty: mounting there would hide what is in it", path)

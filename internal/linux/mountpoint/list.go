@@ -109,7 +109,7 @@ func (m Mount) Find() (Mount, bool) {
 // O_PATH to avoid sending a request to a filesystem mounted on path.
 func resolve(path string) (string, error) {
 	found := make(chan string, 1)
-	err := withTimeout(func() error {
+	err := withTimeout("open "+path, func() error {
 		fd, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
 		if err != nil {
 			return err

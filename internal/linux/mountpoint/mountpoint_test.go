@@ -58,7 +58,7 @@ func TestCheck(t *testing.T) {
 		{file + "/below", errs.IO, "ls -ld " + file + "/below"},
 	}
 	for _, c := range cases {
-		err := Check(c.path, "test")
+		err := CheckEmpty(c.path, "test")
 		if errs.KindOf(err) != c.kind || hint.Of(err) != c.hint {
 			t.Errorf("Check(%s) = %v (%v), hint %q; want %v, hint %q",
 				c.path, err, errs.KindOf(err), hint.Of(err), c.kind, c.hint)

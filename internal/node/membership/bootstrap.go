@@ -131,7 +131,7 @@ func checkNew(c config.Config) (config.Config, error) {
 			"add the address at which other nodes reach this one: --advertise 10.0.0.1:7940")
 	}
 	if c.Mount != "" {
-		if err := mountpoint.Check(c.Mount, c.Data); err != nil {
+		if err := mountpoint.CheckEmpty(c.Mount, c.Data); err != nil {
 			return c, err
 		}
 	}

@@ -37,6 +37,10 @@ type Services struct {
 type Mount interface {
 	// Done returns a channel that is closed when the filesystem is unmounted.
 	Done() <-chan struct{}
+	// Wait returns, after Done, why the mount has ended. That is nil after a plain unmount.
+	Wait() error
+	// Mounted reports whether the mount is in the mount table. One that is not may still be in use.
+	Mounted() bool
 	// Pause blocks the applications, and returns once all completed calls are durable. If it fails, the
 	// mount goes on serving.
 	Pause(ctx context.Context) error
