@@ -17,15 +17,16 @@ import (
 // Status is a snapshot of a node's state.
 type Status struct {
 	View             views.View
-	Open             bool         // the view accepts operations
-	Full             []ids.NodeID // members that have no disk space for new data
-	Waiting          []ids.NodeID // nodes that are needed to form a view
-	LostState        []ids.NodeID // nodes that block progress because they have lost their state
-	Awaited          []ids.NodeID // unreachable replicas for which reads are waiting
-	FetchSource      ids.NodeID   // source of the current log fetch or state transfer, or 0
-	TransferredBytes int64        // bytes received in the current state transfer, or 0
-	Connected        []ids.NodeID // connected nodes, including this one
-	Evicted          error        // why this node has evicted itself, or nil
+	Open             bool          // the view accepts operations
+	ClosedFor        time.Duration // for how long it has not, within Config.Heartbeat; 0 before the first view
+	Full             []ids.NodeID  // members that have no disk space for new data
+	Waiting          []ids.NodeID  // nodes that are needed to form a view
+	LostState        []ids.NodeID  // nodes that block progress because they have lost their state
+	Awaited          []ids.NodeID  // unreachable replicas for which reads are waiting
+	FetchSource      ids.NodeID    // source of the current log fetch or state transfer, or 0
+	TransferredBytes int64         // bytes received in the current state transfer, or 0
+	Connected        []ids.NodeID  // connected nodes, including this one
+	Evicted          error         // why this node has evicted itself, or nil
 
 	// Mismatches lists the replicas whose state has differed since this one started, by node ID.
 	Mismatches []compare.Mismatch
@@ -119,6 +120,9 @@ func (n *Node) StatusNow() Status {
 		View: n.core.View(), Open: n.view.isOpen(), Connected: n.loop.Connected(),
 		Waiting: n.core.Waiting(), LostState: n.core.NodesWithLostState(), Awaited: n.repairer.Awaited(),
 		Born: hlc.Timestamp(n.applier.born.Load()), Subs: slices.Clone(n.applier.subgroups),
+	}
+	if !s.Open && n.view != nil {
+		s.ClosedFor = n.cfg.Monotonic() - n.timers.lastOpen
 	}
 	if s.Open {
 		for r, m := range n.view.Members {

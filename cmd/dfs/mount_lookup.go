@@ -13,17 +13,24 @@ import (
 )
 
 // guessNode returns the data directory of the node whose mount contains a path, or "" for a path outside
-// dfs. Unlike mountcall.Resolve it consults only the mount table, so it never blocks and does not follow
-// symbolic links.
+// dfs. Like guessMount, it never blocks.
 func guessNode(path string) string {
+	if m := guessMount(path); m.Type == mountpoint.Type && filepath.IsAbs(m.Source) {
+		return m.Source
+	}
+	return ""
+}
+
+// guessMount returns the mount that contains a path. Unlike mountcall.Resolve it consults only the mount
+// table, so it never blocks and does not follow symbolic links.
+func guessMount(path string) (near mountpoint.Mount) {
 	if !filepath.IsAbs(path) {
 		here, err := os.Readlink("/proc/self/cwd") // os.Getwd would stat the directory
 		if err != nil {
-			return ""
+			return near
 		}
 		path = filepath.Join(here, path)
 	}
-	var near mountpoint.Mount
 	mounts, _ := mountpoint.List()
 	for _, m := range mounts {
 		below := strings.HasPrefix(filepath.Clean(path)+"/", strings.TrimSuffix(m.Path, "/")+"/")
@@ -31,10 +38,7 @@ func guessNode(path string) string {
 			near = m
 		}
 	}
-	if near.Type != mountpoint.Type || !filepath.IsAbs(near.Source) {
-		return ""
-	}
-	return near.Source
+	return near
 }
 
 // defaultNode returns the data directory of the node whose mount contains the working directory, or

@@ -32,6 +32,8 @@ const (
 	exitNotRunning  = 4   // the node is not running
 	exitCorrupt     = 5   // stored data fails verification
 	exitNotMember   = 6   // the node is no longer a member
+	exitDegraded    = 7   // dfs status: the cluster needs attention
+	exitUnavailable = 8   // dfs status: calls on some or all files wait
 	exitInterrupted = 130 // interrupted by a signal
 )
 
@@ -43,6 +45,8 @@ const exitCodeHelp = `Exit codes:
   4    the node is not running
   5    stored data is corrupt
   6    the node has left or was removed from its cluster, or the client was revoked; do not restart it
+  7    dfs status: the cluster is degraded
+  8    dfs status: some or all files are unavailable
   130  interrupted
 `
 
@@ -89,6 +93,9 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	}
 	if err == nil {
 		return exitOK
+	}
+	if verdict, ok := err.(verdictError); ok {
+		return verdict.code()
 	}
 	report(stderr, err)
 	return exitCode(err)

@@ -77,7 +77,8 @@ func TestScripts(t *testing.T) {
 			"await": func(ts *testscript.TestScript, _ bool, args []string) {
 				want := regexp.MustCompile("(?m)" + args[0])
 				if !eventually(func() bool {
-					return ts.Exec("dfs", args[1:]...) == nil && want.MatchString(ts.ReadFile("stdout"))
+					code := exitText(ts.Exec("dfs", args[1:]...)) // 7 and 8 are verdicts of dfs status
+					return (code == "0" || code == "7" || code == "8") && want.MatchString(ts.ReadFile("stdout"))
 				}) {
 					ts.Fatalf("dfs %q does not print %s", args[1:], want)
 				}

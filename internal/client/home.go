@@ -75,6 +75,9 @@ func (s *session) loseHome(node ids.NodeID, reason error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if node == s.home {
+		if s.problem == nil {
+			s.homeLost = time.Now()
+		}
 		s.home, s.problem = 0, reason
 		tasks.Poke(s.homeless)
 	}

@@ -62,6 +62,7 @@ type process struct {
 
 	mu      sync.Mutex
 	phase   control.Phase
+	since   time.Time      // of phase
 	waiting error          // why there is no session
 	session *session       // nil between incarnations
 	store   *fsstore.Store // of session
@@ -169,7 +170,8 @@ func (p *process) startIncarnation(ctx context.Context) (dial.Dialer, *dial.Gree
 	g, err := d.DialAny(ctx, p.cfg.Addresses, p.data.State.Addresses, clientlink.Mount, func(why error) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.phase, p.waiting = control.Waiting, why
+		p.waiting = why
+		p.setPhaseLocked(control.Waiting)
 	})
 	if err != nil {
 		return d, nil, err

@@ -53,6 +53,8 @@ type session struct {
 	wanted  map[ids.NodeID]bool  // nodes that have a goroutine; true if it must dial again
 	home    ids.NodeID           // the home, or the node that is asked to become it
 	problem error                // the latest failure to reach a node, while there is no home
+
+	homeLost time.Time // when problem ceased to be nil
 }
 
 // A link is a connection to a node.

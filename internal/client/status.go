@@ -3,14 +3,21 @@ package client
 import (
 	"context"
 	"os"
+	"slices"
+	"time"
 
 	"dfs/internal/api/clientlink"
 	"dfs/internal/api/control"
+	"dfs/internal/api/health"
 	"dfs/internal/api/mountcall"
+	"dfs/internal/client/dial"
 	"dfs/internal/fs/fsstore"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/rpc"
 )
 
@@ -18,7 +25,10 @@ import (
 // shutdown.
 func (p *process) handler() rpc.Handler {
 	mux := rpc.Mux{}
-	control.Describe.Handle(mux, func(context.Context, rpc.None) (*control.Status, error) { return p.status(), nil })
+	control.Describe.Handle(mux, func(ctx context.Context, _ rpc.None) (*control.Status, error) {
+		st, _ := p.assess(ctx)
+		return st, nil
+	})
 	control.Stop.Handle(mux, func(context.Context, rpc.None) (none rpc.None, _ error) {
 		p.stop()
 		return none, nil
@@ -35,13 +45,20 @@ func (p *process) handler() rpc.Handler {
 func (p *process) setPhase(phase control.Phase) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.phase = phase
+	p.setPhaseLocked(phase)
+}
+
+func (p *process) setPhaseLocked(phase control.Phase) {
+	if p.phase != phase {
+		p.phase, p.since = phase, p.clock.Time()
+	}
 }
 
 func (p *process) setSession(s *session, store *fsstore.Store, grant clientlink.Grant) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.session, p.store, p.grant, p.phase, p.waiting = s, store, grant, control.Starting, nil
+	p.session, p.store, p.grant, p.waiting = s, store, grant, nil
+	p.setPhaseLocked(control.Starting)
 }
 
 func (p *process) status() *control.Status {
@@ -49,7 +66,7 @@ func (p *process) status() *control.Status {
 	defer p.mu.Unlock()
 	state := &p.data.State
 	st := &control.Status{
-		Cluster: state.Cluster, Phase: p.phase, PID: os.Getpid(), Program: p.opts.Program,
+		Cluster: state.Cluster, Phase: p.phase, PhaseSince: p.since, PID: os.Getpid(), Program: p.opts.Program,
 		Incarnation: state.Incarnation, Started: p.started, Now: p.clock.Time(), Mount: p.cfg.Mount, Data: p.cfg.Data,
 		Clock: p.clock.Status(), Links: control.LinksTLS, Consistency: p.cfg.Consistency,
 		Members: []control.Member{}, Nodes: []control.Node{}, Subgroups: []control.Subgroup{},
@@ -66,11 +83,12 @@ func (p *process) status() *control.Status {
 	if s := p.session; s != nil {
 		st.Leases = p.store.LeaseStats()
 		st.Client.State, st.Client.Name = control.ClientMounted, s.dialer.Hello.Name
-		if st.Client.Home, why = s.currentHome(); why != nil && st.Phase == control.Serving {
-			st.Phase = control.Waiting
-		}
+		st.Client.Home, why = s.currentHome()
 		s.mu.Lock()
 		defer s.mu.Unlock()
+		if why != nil && st.Phase == control.Serving {
+			st.Phase, st.PhaseSince = control.Waiting, st.Now.Add(-time.Since(s.homeLost))
+		}
 		for _, n := range s.cluster.Load().Nodes {
 			st.Nodes = append(st.Nodes, control.Node{Node: n.Node, Address: n.Addr, Connected: s.links[n.Node] != nil})
 		}
@@ -81,20 +99,64 @@ func (p *process) status() *control.Status {
 	return st
 }
 
-// overview asks the home to describe the cluster. Without a home it returns the little that the
-// client knows.
-func (p *process) overview(ctx context.Context) (*control.Overview, error) {
-	st := p.status()
-	p.mu.Lock()
-	s := p.session
-	p.mu.Unlock()
-	if s == nil || st.Phase != control.Serving {
-		return st.Overview(), nil
+// homeTimeout is how long the status waits for the home. It is less than control.Timeout.
+const homeTimeout = 4 * time.Second
+
+// assess returns the client's status with its verdict, and the overview of its home unless it has none.
+func (p *process) assess(ctx context.Context) (*control.Status, *control.Overview) {
+	ctx, cancel := context.WithTimeout(ctx, homeTimeout)
+	defer cancel()
+	for {
+		st := p.status()
+		p.mu.Lock()
+		s, store := p.session, p.store
+		p.mu.Unlock()
+		if s != nil && st.Phase == control.Serving {
+			home, err := s.overview(ctx)
+			if err == nil {
+				addHome(st, home, store.GroupOutages())
+				return st, home
+			}
+			st.Phase, st.PhaseSince, st.Reason = control.Waiting, time.Time{}, "its home node does not answer"
+		}
+		// A client that has just lost its home usually finds another at once.
+		moving := s != nil && st.Phase == control.Waiting && (st.PhaseSince.IsZero() || st.Now.Sub(st.PhaseSince) < time.Second)
+		if !moving || !tasks.Sleep(ctx, dial.MinBackoff) {
+			st.Health = health.AssessClient(st, nil, nil)
+			return st, nil
+		}
 	}
-	return s.overview(ctx)
 }
 
-// overview implements fusefs.Config.Overview by asking the home.
+// addHome completes a client's status with the overview of its home. outages says for how long the
+// client has been waiting for groups.
+func addHome(st *control.Status, home *control.Overview, outages map[ids.Group]time.Duration) {
+	unreachable := map[ids.Group]time.Time{}
+	for g, outage := range outages {
+		if outage > vfs.DownAfter {
+			unreachable[g] = st.Now.Add(-outage)
+		}
+	}
+	st.Health = health.AssessClient(st, home, unreachable)
+	for i, n := range st.Nodes {
+		if j := slices.IndexFunc(home.Nodes, func(h control.Node) bool { return h.Node == n.Node }); j >= 0 {
+			st.Nodes[i].Host, st.Nodes[i].InView = home.Nodes[j].Host, home.Nodes[j].InView
+		}
+	}
+}
+
+// overview describes the cluster as the home sees it, with the client's verdict. Without a home it returns
+// the little that the client knows.
+func (p *process) overview(ctx context.Context) (*control.Overview, error) {
+	st, home := p.assess(ctx)
+	if home == nil {
+		return st.Overview(), nil
+	}
+	home.Health = st.Overview().Health
+	return home, nil
+}
+
+// overview asks the home to describe the cluster.
 func (s *session) overview(ctx context.Context) (*control.Overview, error) {
 	return mountcall.Overview.Method.Call(ctx, s.toHome, rpc.None{})
 }

@@ -38,6 +38,7 @@ type controlAPI struct {
 
 	// recovering is set until the gap after dfs node recover is recorded. History would lack it before.
 	recovering atomic.Bool
+	known      knownFaults
 
 	stop    context.CancelFunc    // starts a graceful shutdown
 	leaves  chan lifecycleRequest // received by instance.supervise

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"sync"
+	"time"
 
 	"dfs/internal/api/control"
 )
@@ -12,6 +13,7 @@ import (
 type requestGate struct {
 	mu     sync.Mutex
 	phase  control.Phase // guarded by mu
+	since  time.Time     // of phase, by the monotonic clock; guarded by mu
 	isOpen bool          // guarded by mu
 
 	inflight sync.WaitGroup
@@ -21,7 +23,7 @@ type requestGate struct {
 
 func newRequestGate() *requestGate {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &requestGate{phase: control.Starting, ctx: ctx, cancel: cancel}
+	return &requestGate{phase: control.Starting, since: time.Now(), ctx: ctx, cancel: cancel}
 }
 
 // open starts admitting requests. The node is then waiting for its first view.
@@ -58,11 +60,12 @@ func (g *requestGate) close() error {
 func (g *requestGate) setPhase(p control.Phase) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.phase = p
+	g.phase, g.since = p, time.Now()
 }
 
-func (g *requestGate) currentPhase() control.Phase {
+// currentPhase returns the phase, and how long it has lasted. Waiting includes the start.
+func (g *requestGate) currentPhase() (control.Phase, time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.phase
+	return g.phase, time.Since(g.since)
 }

@@ -57,7 +57,7 @@ var (
 	metricRevocations = metric("lease_revocations_total", "Calls that have waited for a lease whose holder did not answer.")
 	metricDamaged     = metric("replicas_damaged", "Replicas on this node that are damaged and await a rebuild.")
 	metricView        = metric("view", "ID of the root group's view. It increases when a node comes or goes.")
-	metricMembers     = metric("members", "Members of the root group's view: the nodes that are up.")
+	metricMembers     = metric("members", "Members of the root group's view that are connected: the nodes that are up.")
 	metricNodes       = metric("nodes", "Nodes that belong to the cluster.")
 	metricConnected   = metric("peer_connected", "1 if there is a connection to the node.", "peer")
 	metricSlow        = metric("peer_slow",
@@ -92,14 +92,14 @@ var (
 
 // Describe implements prometheus.Collector.
 func (c *collector) Describe(out chan<- *prometheus.Desc) {
-	for _, d := range slices.Concat(allNodeMetrics, placementMetrics, programMetrics) {
+	for _, d := range slices.Concat(allNodeMetrics, healthMetrics, placementMetrics, programMetrics) {
 		out <- d
 	}
 }
 
 // Collect implements prometheus.Collector.
 func (c *collector) Collect(out chan<- prometheus.Metric) {
-	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), control.Timeout)
 	defer cancel()
 	st, err := c.status(ctx)
 	if err != nil {
@@ -117,7 +117,8 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	gauge(metricLeases, float64(st.Leases.Held))
 	out <- prometheus.MustNewConstMetric(metricRevocations, prometheus.CounterValue, float64(st.Leases.Revocations))
 	gauge(metricView, float64(st.View))
-	gauge(metricMembers, float64(len(st.Members)))
+	up := slices.DeleteFunc(slices.Clone(st.Members), func(m control.Member) bool { return !m.Connected })
+	gauge(metricMembers, float64(len(up)))
 	configured := slices.DeleteFunc(slices.Clone(st.Nodes), func(p control.Node) bool { return p.Expected })
 	gauge(metricNodes, float64(len(configured)))
 	for _, p := range st.Nodes {
@@ -144,6 +145,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 		gauge(metricSnapshots, float64(st.Retention.SnapshotCount()))
 	}
 	c.collectReplication(st, gauge)
+	collectHealth(st, gauge)
 	collectPlacement(st, gauge)
 	collectPrograms(st, gauge)
 	for _, r := range c.mount().Requests {

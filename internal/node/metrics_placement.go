@@ -53,7 +53,9 @@ func collectPlacement(st *control.Status, gauge func(*prometheus.Desc, float64, 
 		gauge(metricGroupWanted, float64(len(g.Wanted)), label)
 		gauge(metricGroupMembers, float64(len(g.Members)), label)
 		gauge(metricGroupView, float64(g.View), label)
-		gauge(metricGroupUp, boolValue(!g.Unavailable), label)
+		if g.HasFiles() || g.Group == 0 { // nothing waits for a group that is forming or retired
+			gauge(metricGroupUp, boolValue(!g.Unavailable), label)
+		}
 		gauge(metricGroupShards, float64(g.Shards), label)
 		gauge(metricGroupFree, float64(g.Free), label)
 		for _, m := range g.Mismatches {

@@ -26,7 +26,7 @@ func TestMetrics(t *testing.T) {
 	until := time.Unix(2_000_000_000, 0)
 	st := &control.Status{
 		Node: 2, Cluster: "photos", Program: "v1", Phase: control.Serving, View: 7, Certificate: &until,
-		Members: make([]control.Member, 2),
+		Members: []control.Member{{Connected: true}, {Connected: true}, {}},
 		Nodes: []control.Node{
 			{Node: 1, Connected: true, Slow: "disk", Demoted: true, Lag: 1.5}, {Node: 2, Connected: true, InView: true},
 			{Node: 3}, {Node: 4, Expected: true},

@@ -17,7 +17,7 @@ func (n *instance) openPlacement() {
 			RebuildAfter: time.Duration(n.cfg.RebuildAfter),
 		},
 		Root: n.engine, Registry: n.registry, Router: n.router, Locals: n.locals,
-		Clock: n.clock.Time, Monotonic: sched.SinceBoot, Logger: n.log,
+		Clock: n.clock.Time, Monotonic: sched.SinceBoot, Logger: n.log, Report: n.api.report,
 	})
 	n.api.placement = n.placement
 }

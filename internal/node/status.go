@@ -12,8 +12,10 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/api/health"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
@@ -26,11 +28,24 @@ import (
 // blocks for long.
 const statusTimeout = 2 * time.Second
 
+// viewChangeTime is how long a change of the view may take before it counts as an outage.
+const viewChangeTime = 1500 * time.Millisecond
+
 // status returns the node's status. It is partial while the node is starting or stopping.
 func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
+	st := c.observe(ctx)
+	st.Health = health.Assess(st)
+	return st, nil
+}
+
+// observe returns the status without its verdict.
+func (c *controlAPI) observe(ctx context.Context) *control.Status {
 	ctx, release, ready := c.gate.enter(ctx)
 	defer release()
-	phase := c.gate.currentPhase()
+	if ready {
+		c.awaitViewChange(ctx)
+	}
+	phase, lasted := c.gate.currentPhase()
 	st := &control.Status{
 		Node: c.cfg.ID, Cluster: c.cfg.Cluster, Phase: phase, PID: os.Getpid(), Program: c.program,
 		Incarnation: c.data.Incarnation, Started: c.started, Now: c.clock.Time(), Clock: c.clock.Status(),
@@ -40,9 +55,14 @@ func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
 		Groups: []control.Group{},
 	}
 	st.MountProblem, st.MountHides = c.mount.report()
+	st.PhaseSince = st.Now.Add(-lasted)
 	c.members.AddIdentity(st)
 	if !ready {
-		return st, nil
+		return st
+	}
+	if i := slices.IndexFunc(st.Nodes, func(n control.Node) bool { return n.Node == st.Node }); i >= 0 {
+		own := c.report()
+		st.Nodes[i].Host, st.Nodes[i].Faults = own.Host, own.Faults
 	}
 	if phase == control.Waiting {
 		st.Reason = c.waitReason(ctx)
@@ -56,7 +76,10 @@ func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
 	defer cancel()
 	engine, err := c.engine.Status(ctx)
 	if err != nil {
-		return st, nil // the engine is stopping; return the partial status
+		if st.Phase == control.Serving {
+			st.Phase, st.PhaseSince, st.Reason = control.Waiting, time.Time{}, "its replica of group 0 does not answer"
+		}
+		return st
 	}
 	c.addEngine(st, &engine)
 	var listing sync.WaitGroup // both wait for groups that are down
@@ -69,7 +92,24 @@ func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
 	if st.Reason == "" {
 		st.Reason = c.replicaReason(ctx)
 	}
-	return st, nil
+	for i, n := range st.Nodes {
+		if !engine.Open && !n.Connected && n.DownSince.IsZero() { // no view has recorded it
+			st.Nodes[i].DownSince = st.PhaseSince
+		}
+	}
+	return st
+}
+
+// awaitViewChange waits while the root group changes its view, as it does when a node joins.
+func (c *controlAPI) awaitViewChange(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, viewChangeTime)
+	defer cancel()
+	for !c.engine.Serving() {
+		engine, err := c.engine.Status(ctx)
+		if err != nil || engine.ClosedFor == 0 || engine.ClosedFor > viewChangeTime || !tasks.Sleep(ctx, replicaPollPeriod) {
+			return
+		}
+	}
 }
 
 // addLogs sums up the logs of the running replicas.
@@ -130,11 +170,9 @@ func (c *controlAPI) engineReason(engine *shards.Status) string {
 
 // overview returns what the users of mounts may know of the status.
 func (c *controlAPI) overview(ctx context.Context) (*control.Overview, error) {
-	st, err := c.status(ctx)
-	if err != nil {
-		return nil, err
-	}
+	st := c.observe(ctx)
 	st.Reason = strings.ReplaceAll(st.Reason, c.data.Path, "DATA")
+	st.Health = health.Assess(st)
 	return st.Overview(), nil
 }
 
@@ -166,6 +204,7 @@ func (c *controlAPI) addFailures(st *control.Status) {
 func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 	if !engine.Open && st.Phase == control.Serving {
 		st.Phase, st.Reason = control.Waiting, c.members.WaitReason() // mounted, but calls wait
+		st.PhaseSince = st.Now.Add(-engine.ClosedFor)
 	}
 	if id := c.data.Identity; st.Phase == control.Waiting && id.Joins() && engine.View.ID == 0 {
 		st.Reason += fmt.Sprintf("; if no node has cluster state, mount their disks, "+

@@ -47,7 +47,7 @@ func (n *instance) serveStreams() error {
 
 // dialStreams is the session.Dialer for other processes.
 func (n *instance) dialStreams(ctx context.Context, handler session.Handler) (session.Session, error) {
-	if phase := n.api.gate.currentPhase(); phase != control.Serving {
+	if phase, _ := n.api.gate.currentPhase(); phase != control.Serving {
 		return nil, errs.New(errs.Unavailable, "node %d is not serving: %s", n.cfg.ID, phase)
 	}
 	return n.hub.Dial(ctx, handler)

@@ -171,11 +171,14 @@ func TestPage(t *testing.T) {
 		p.contains("#cluster td", "free of")
 		c.shell(t, "./dfs dev kill c 4")
 		p.contains(".figures", "3 of 4 up")
+		p.contains(".figures .card:first-child", "degraded")
+		p.contains("#cluster td", "has 2 of 3 copies")
+		p.await(`!document.body.innerText.includes('settled')`)
 		p.contains("#cluster .badge", "2 of 3 running")
 		p.screenshot("cluster")
 
 		c.shell(t, "./dfs dev kill c 3; ./dfs dev kill c 2") // no group has a quorum
-		p.contains(".figures .card:first-child", "waiting")
+		p.contains(".figures .card:first-child", "unavailable")
 		openTab(t, browser, root+"#view=cluster").contains(".figures", "1 of 4 up")
 		openTab(t, browser, subdirectory+"#view=cluster").contains(".figures", "1 of 4 up")
 	})

@@ -18,8 +18,9 @@ import (
 
 func (c *cluster) status(n int) (st control.Status) {
 	c.t.Helper()
-	if err := json.Unmarshal([]byte(c.dfs("status", "--json", "--data", c.data(n))), &st); err != nil {
-		c.t.Fatal(err)
+	out, _ := runDFS("status", "--json", "--data", c.data(n)) // the exit code is the verdict
+	if err := json.Unmarshal([]byte(out), &st); err != nil || st.PID == 0 {
+		c.t.Fatalf("%v: %s", err, out)
 	}
 	return st
 }

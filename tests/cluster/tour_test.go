@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"regexp"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -60,8 +59,8 @@ func TestTour(t *testing.T) {
 	if err != nil || len(entries) != 2 {
 		t.Errorf("listing should hide time-travel names: %v, %v", entries, err)
 	}
-	if out := c.dfs("status", "--json", "--data", c.data(2)); !strings.Contains(out, `"serving"`) {
-		t.Errorf("status: %s", out)
+	if st := c.status(2); st.Phase != "serving" {
+		t.Errorf("status: %+v", st)
 	}
 	for _, step := range []struct {
 		args []string

@@ -2,6 +2,7 @@ package control
 
 import (
 	"slices"
+	"time"
 
 	"dfs/internal/leaf/ids"
 )
@@ -9,6 +10,8 @@ import (
 // Overview is the part of a node's Status that any user of a mount may see, on a client too. It
 // leaves out the node's process and log, the clients, the programs and the snapshots.
 type Overview struct {
+	Health      Health       `json:"health"`
+	Now         time.Time    `json:"now"`
 	Cluster     string       `json:"cluster"`
 	Node        ids.NodeID   `json:"node"` // the node that reports
 	Phase       Phase        `json:"phase"`
@@ -22,13 +25,25 @@ type Overview struct {
 // Overview returns the public part of s. It shares memory with s.
 func (s *Status) Overview() *Overview {
 	nodes := slices.Clone(s.Nodes)
-	for i, n := range nodes {
-		if n.Node == s.Node && n.Address == "" {
-			nodes[i].Address = s.Listen
-		}
+	for i := range nodes {
+		nodes[i].Faults = nil
+	}
+	health := s.Health
+	health.Problems = slices.Clone(health.Problems)
+	for i := range health.Problems {
+		health.Problems[i].Detail = ""
 	}
 	return &Overview{
+		Health: health, Now: s.Now,
 		Cluster: s.Cluster, Node: s.Node, Phase: s.Phase, Reason: s.Reason, Replicas: s.Replicas,
 		Nodes: nodes, Groups: s.Groups, Rebalancing: s.Rebalancing,
+	}
+}
+
+// Status returns a status that has only the fields of o. It shares memory with o.
+func (o *Overview) Status() *Status {
+	return &Status{
+		Health: o.Health, Now: o.Now, Cluster: o.Cluster, Node: o.Node, Phase: o.Phase, Reason: o.Reason,
+		Replicas: o.Replicas, Nodes: o.Nodes, Groups: o.Groups, Rebalancing: o.Rebalancing,
 	}
 }

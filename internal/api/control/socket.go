@@ -18,6 +18,9 @@ import (
 // acceptPause is the backoff after a failed accept.
 const acceptPause = 20 * time.Millisecond
 
+// ServiceData is the default data directory of the node that systemd runs.
+const ServiceData = "/var/lib/dfs"
+
 const hintOwner = "run as the user that started the node, or as root"
 
 // A Listener is a Unix socket in a data directory, to which only its owner and root can connect.

@@ -22,9 +22,12 @@ const (
 
 // Status is the state of a node, as printed by dfs status --json. Fields are only ever added.
 type Status struct {
+	Health Health `json:"health"`
+
 	Node        ids.NodeID   `json:"node"`
 	Cluster     string       `json:"cluster"`
 	Phase       Phase        `json:"phase"`
+	PhaseSince  time.Time    `json:"phase_since,omitzero"`
 	Reason      string       `json:"reason,omitempty"`
 	PID         int          `json:"pid"`
 	Program     string       `json:"program"` // version of the binary
@@ -88,23 +91,28 @@ const (
 // Node is a configured node of the cluster.
 type Node struct {
 	Node        ids.NodeID `json:"node"`
+	Host        string     `json:"host,omitempty"` // its host name when it last ran
 	Address     string     `json:"address,omitempty"`
 	MovePending bool       `json:"move_pending,omitempty"` // Address is not committed yet
-	InView      bool       `json:"in_view"`
-	Connected   bool       `json:"connected"`           // the node itself counts as connected
-	Expected    bool       `json:"expected,omitempty"`  // admitted, but not yet in the configuration
-	Full        bool       `json:"full,omitempty"`      // its disk is full, so all nodes refuse new data
-	Slow        string     `json:"slow,omitempty"`      // "link", "disk" or "cpu" if it is far slower than its peers
-	Demoted     bool       `json:"demoted,omitempty"`   // it is slow, and a learner until it keeps up
-	Lag         float64    `json:"lag_seconds"`         // how far it is behind, if it is in the view or demoted
-	Transport   string     `json:"transport,omitempty"` // "tcp" or "verbs ADAPTER", while connected
-	Why         string     `json:"why,omitempty"`       // why not verbs, or why not connected
+	InView      bool       `json:"in_view"`                // false for all while the reporting node has no open view
+	Connected   bool       `json:"connected"`              // the node itself counts as connected
+	Expected    bool       `json:"expected,omitempty"`     // admitted, but not yet in the configuration
+	Full        bool       `json:"full,omitempty"`         // its disk is full, so all nodes refuse new data
+	Slow        string     `json:"slow,omitempty"`         // "link", "disk" or "cpu" if it is far slower than its peers
+	Demoted     bool       `json:"demoted,omitempty"`      // it is slow, and a learner until it keeps up
+	Lag         float64    `json:"lag_seconds"`            // how far it is behind, if it is in the view or demoted
+	Transport   string     `json:"transport,omitempty"`    // "tcp" or "verbs ADAPTER", while connected
+	Why         string     `json:"why,omitempty"`          // why not verbs, or why not connected
 
 	Zone    string `json:"zone,omitempty"`
 	Total   int64  `json:"total_bytes"`       // size of its disk; 0 unless it is in the view
 	Free    int64  `json:"free_bytes"`        // space for new data
 	Leaving bool   `json:"leaving,omitempty"` // it leaves once its data has moved
 	Lost    bool   `json:"lost,omitempty"`    // down for so long that other nodes take its replicas
+
+	DownSince time.Time `json:"down_since,omitzero"` // when it left the view
+	LostAt    time.Time `json:"lost_at,omitzero"`    // when it counts as Lost, if it stays down
+	Faults    []Fault   `json:"faults,omitempty"`    // what it has found wrong with itself, while it is in the view
 }
 
 // Member is one node of the view.
@@ -145,6 +153,16 @@ type Group struct {
 	Unavailable bool  `json:"unavailable,omitempty"` // no replica answered this node
 
 	Mismatches []Mismatch `json:"mismatches,omitempty"` // by node
+	ViewSince  time.Time  `json:"view_since,omitzero"`  // when this node learned of View
+}
+
+// HasFiles reports whether the group serves the namespace or a data shard.
+func (g Group) HasFiles() bool { return g.Namespace || g.Shards > 0 }
+
+// LacksCopies reports whether the group has files, and fewer current replicas than it should. replicas is
+// Status.Replicas. A group that is growing beyond that number lacks nothing.
+func (g Group) LacksCopies(replicas int) bool {
+	return g.HasFiles() && len(g.Members) < min(len(g.Wanted), max(len(g.Nodes), replicas))
 }
 
 // Mismatch says that the state of a group's replica has differed from that of the others.

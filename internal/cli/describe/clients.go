@@ -1,6 +1,7 @@
 package describe
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"strings"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/leaf/ids"
 )
 
 // WriteClients writes a table of clients.
@@ -41,37 +43,52 @@ func Access(readOnly bool, path string, objects []string) string {
 	return "read-write " + path
 }
 
-// ClientStatus formats the output of dfs status for a client mount.
-func ClientStatus(st *control.Status) string {
-	var b strings.Builder
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
+// clientsText counts the clients of a status.
+func clientsText(clients []control.Client) string {
+	states := map[string]int{}
+	for _, c := range clients {
+		states[c.State]++
+	}
+	text := fmt.Sprintf("%d mounted", states[control.ClientMounted])
+	if expired := states[control.ClientExpired]; expired > 0 {
+		text += fmt.Sprintf(", %d expired", expired)
+	}
+	return text
+}
+
+// writeClient writes the rest of the status of a client mount.
+func writeClient(w *tabwriter.Writer, st *control.Status, details bool) {
 	line := func(format string, args ...any) { fmt.Fprintf(w, format+"\n", args...) }
-	phase := string(st.Phase)
-	if st.Reason != "" {
-		phase += ": " + st.Reason
-	}
-	line("client\t%d of cluster %s, %s", st.Client.Number, st.Cluster, phase)
-	if st.Clock.Problem != "" {
-		line("clock\t%s", st.Clock.Problem)
-	}
-	line("process\t%d, up %v, dfs %s", st.PID, st.Now.Sub(st.Started).Round(time.Second), st.Program)
-	line("mount\t%s", st.Mount)
-	line("data\t%s", st.Data)
-	line("links\t%s", linksText(st.Links))
-	if len(st.Nodes) > 0 {
-		line("access\t%s", Access(st.Client.ReadOnly, st.Client.Path, nil))
-		w.Flush()
-		line("\nNODE\tADDRESS\tSTATE")
-	}
-	for _, n := range st.Nodes {
-		state := "not connected"
-		if n.Node == st.Client.Home {
-			state = "connected, home"
-		} else if n.Connected {
-			state = "connected"
+	var home ids.NodeID
+	if c := st.Client; c != nil {
+		home = c.Home
+		line("mount\t%s", st.Mount)
+		if details {
+			line("process\t%d, up %v, dfs %s", st.PID, st.Now.Sub(st.Started).Round(time.Second), st.Program)
+			line("data\t%s", st.Data)
+			line("links\t%s", linksText(st.Links))
 		}
-		line("%d\t%s\t%s", n.Node, n.Address, state)
+		if len(st.Nodes) > 0 {
+			line("access\t%s", Access(c.ReadOnly, c.Path, nil))
+		}
 	}
 	w.Flush()
-	return b.String()
+	if len(st.Nodes) == 0 {
+		return
+	}
+	nodes, note := shorten(st.Nodes, "node", details, func(n control.Node) bool { return n.InView && n.Node != home })
+	line("\nNODE\tHOST\tADDRESS\tSTATE")
+	for _, n := range nodes {
+		state := "not connected"
+		switch {
+		case n.Node == home:
+			state = "connected, home"
+		case n.Connected:
+			state = "connected"
+		case n.InView:
+			state = "up" // a client connects only to the nodes that it needs
+		}
+		line("%d\t%s\t%s\t%s", n.Node, cmp.Or(n.Host, "-"), n.Address, state)
+	}
+	endTable(w, note)
 }

@@ -11,23 +11,38 @@ import (
 )
 
 // writeGroups writes the tables of groups and of the moves between them.
-func writeGroups(w *tabwriter.Writer, st *control.Status) {
+func writeGroups(w *tabwriter.Writer, st *control.Status, details bool) {
 	line := func(format string, args ...any) { fmt.Fprintf(w, format+"\n", args...) }
-	if len(st.Groups) > 0 {
-		line("\nGROUP\tREPLICAS\tSERVES\tFREE\tPENDING\tRING\tSTATE")
-		for _, g := range st.Groups {
-			free, local := "-", "-\t-"
-			if serves(g) && !g.Unavailable {
-				free = Bytes(g.Free)
-			}
-			if len(g.Rings) > 0 {
-				local = fmt.Sprintf("%d\t%s", g.Pending, ringsText(g.Rings))
-			}
-			line("%d\t%s\t%s\t%s\t%s\t%s", g.Group, groupReplicasText(g), servesText(g), free, local, groupStateText(g))
-		}
-		w.Flush()
+	groups := slices.DeleteFunc(slices.Clone(st.Groups), func(g control.Group) bool {
+		return !details && (g.Group == 0 || g.Retired && !g.HasFiles())
+	})
+	if len(groups) == 0 {
+		return
 	}
-	if r := st.Rebalancing; r != nil && len(r.Moves) > 0 {
+	groups, note := shorten(groups, "group", details, func(g control.Group) bool {
+		return groupStateText(g) == "ok" && slices.Equal(g.Nodes, g.Wanted)
+	})
+	row := func(start, local, state string) {
+		if details {
+			start += "\t" + local
+		}
+		line("%s\t%s", start, state)
+	}
+	if line(""); len(groups) > 0 {
+		row("GROUP\tREPLICAS\tSERVES\tFREE", "PENDING\tRING", "STATE")
+	}
+	for _, g := range groups {
+		free, local := "-", "-\t-"
+		if g.HasFiles() && !g.Unavailable {
+			free = Bytes(g.Free)
+		}
+		if len(g.Rings) > 0 {
+			local = fmt.Sprintf("%d\t%s", g.Pending, ringsText(g.Rings))
+		}
+		row(fmt.Sprintf("%d\t%s\t%s\t%s", g.Group, groupReplicasText(g), servesText(g), free), local, groupStateText(g))
+	}
+	endTable(w, note)
+	if r := st.Rebalancing; details && r != nil && len(r.Moves) > 0 {
 		line("\nFROM\tTO\tSUBGROUPS\tCOPIED")
 		for _, m := range r.Moves {
 			line("%d\t%d\t%d\t%s of about %s", m.From, m.To, len(m.Subgroups), Bytes(m.Copied),
@@ -36,8 +51,6 @@ func writeGroups(w *tabwriter.Writer, st *control.Status) {
 		w.Flush()
 	}
 }
-
-func serves(g control.Group) bool { return g.Namespace || g.Shards > 0 }
 
 func groupReplicasText(g control.Group) string {
 	switch {
@@ -75,7 +88,7 @@ func groupStateText(g control.Group) string {
 		return "retired"
 	case len(g.Members) < len(g.Nodes):
 		return fmt.Sprintf("%d of %d running", len(g.Members), len(g.Nodes))
-	case serves(g) && g.Free == 0:
+	case g.HasFiles() && g.Free == 0:
 		return "full"
 	}
 	return "ok"
@@ -89,18 +102,35 @@ func spaceText(n control.Node) string {
 	return Bytes(n.Free) + " of " + Bytes(n.Total)
 }
 
-// layoutText names the groups whose files are unavailable, and summarizes the work that remains.
+// layoutText compares the layout with the one that is wanted, and summarizes the work that remains.
 func layoutText(st *control.Status) string {
 	var parts []string
+	var down, short int
 	for _, g := range st.Groups {
-		if serves(g) && g.Unavailable {
-			parts = append(parts, fmt.Sprintf("group %d (%s) is not answering", g.Group, servesText(g)))
+		switch {
+		case g.HasFiles() && g.Unavailable:
+			down++
+		case g.LacksCopies(st.Replicas):
+			short++
 		}
 	}
-	if st.Rebalancing != nil {
+	if down > 0 {
+		parts = append(parts, Count(down, "group")+" not answering")
+	}
+	if short > 0 {
+		parts = append(parts, Count(short, "group")+" with fewer")
+	}
+	switch {
+	case len(st.Groups) > 0 && st.Groups[0].Unavailable:
+		parts = append(parts, "no change is possible without a quorum")
+	case st.Rebalancing != nil:
 		parts = append(parts, Rebalancing(st.Rebalancing))
 	}
-	return cmp.Or(strings.Join(parts, "; "), "settled")
+	replicas := Count(st.Replicas, "replica")
+	if down+short > 0 {
+		replicas += " wanted"
+	}
+	return replicas + ", " + cmp.Or(strings.Join(parts, "; "), "settled")
 }
 
 // Rebalancing summarizes the work that remains, and says why any of it waits.

@@ -13,21 +13,74 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// Status formats the output of dfs status.
-func Status(st *control.Status) string {
+// Status formats the output of dfs status. Without details it fits on a screen. st may come from a
+// control.Overview, or have only its Health.
+func Status(st *control.Status, details bool) string {
 	var b strings.Builder
+	b.WriteString(Health(st.Health, st.Now, details))
+	if st.Phase == "" {
+		return b.String()
+	}
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	line := func(format string, args ...any) { fmt.Fprintf(w, format+"\n", args...) }
 	phase := string(st.Phase)
 	if st.Reason != "" {
 		phase += ": " + st.Reason
 	}
-	line("node\t%d of cluster %s, %s", st.Node, st.Cluster, phase)
+	switch {
+	case st.Client != nil:
+		line("\nclient\t%d of cluster %s, %s", st.Client.Number, st.Cluster, phase)
+	case st.Node == 0:
+		line("\nclient\tof cluster %s, %s", st.Cluster, phase)
+	default:
+		line("\nnode\t%d of cluster %s, %s", st.Node, st.Cluster, phase)
+	}
 	if st.Clock.Problem != "" {
 		line("clock\t%s", st.Clock.Problem)
 	}
+	if st.Node == 0 {
+		writeClient(w, st, details)
+		return b.String()
+	}
+	if trouble := cmp.Or(st.MountProblem, st.MountHides); trouble != "" || details && st.PID != 0 {
+		line("mount\t%s", cmp.Or(trouble, orNone(st.Mount)))
+	}
+	if details && st.PID != 0 {
+		writeDetails(w, st)
+	}
+	if st.Replicas > 0 && len(st.Nodes) > 1 {
+		line("layout\t%s", layoutText(st))
+	}
+	if len(st.Clients) > 0 && st.Phase == control.Serving && !details {
+		line("clients\t%s", clientsText(st.Clients))
+	}
+	for _, g := range st.Groups {
+		for _, m := range g.Mismatches {
+			line("replica\t%s", mismatchText(g.Group, m, st.Now))
+		}
+	}
+	w.Flush()
+	writeNodes(w, st, details)
+	if details && len(st.Subgroups) > 0 {
+		line("\nSUBGROUP\tREPLICAS\tGROUP\tDELIVERED\tPERSISTED\tREADABLE UP TO")
+		for _, l := range subgroupLines(st.Subgroups) {
+			line("%s", l)
+		}
+		w.Flush()
+	}
+	writeGroups(w, st, details)
+	writePrograms(w, st, details)
+	if details && len(st.Clients) > 0 {
+		b.WriteString("\n")
+		_ = WriteClients(&b, st.Clients) // b cannot fail
+	}
+	return b.String()
+}
+
+// writeDetails describes the process of a node.
+func writeDetails(w *tabwriter.Writer, st *control.Status) {
+	line := func(format string, args ...any) { fmt.Fprintf(w, format+"\n", args...) }
 	line("process\t%d, up %v, dfs %s", st.PID, st.Now.Sub(st.Started).Round(time.Second), st.Program)
-	line("mount\t%s", cmp.Or(st.MountProblem, st.MountHides, orNone(st.Mount)))
 	line("data\t%s", st.Data)
 	line("log\t%s, %s of it not yet on disk; %s reserved in %d segments, %s free", Bytes(int64(st.Log.End)),
 		Bytes(int64(st.Log.End-st.Log.Durable)), Bytes(st.Log.Bytes), st.Log.Segments, Bytes(st.Log.Free))
@@ -50,27 +103,17 @@ func Status(st *control.Status) string {
 	} else if st.Links != "" {
 		line("links\t%s", linksText(st.Links))
 	}
-	noRDMA := whyNoRDMA(st)
-	if noRDMA != "" {
+	if noRDMA := whyNoRDMA(st); noRDMA != "" {
 		line("rdma\tnot used: %s", noRDMA)
 	}
-	if st.View == 0 {
+	switch {
+	case st.View == 0:
 		line("view\tnone yet")
-	} else {
+	case len(st.Groups) > 0 && st.Groups[0].Unavailable:
+		line("view\tnone; the last was %d with members %s", st.View, membersText(st.Members))
+	default:
 		line("view\t%d with members %s", st.View, membersText(st.Members))
 	}
-	if st.Replicas > 0 && len(st.Nodes) > 1 {
-		line("layout\t%s, %s", Count(st.Replicas, "replica"), layoutText(st))
-	}
-	for _, g := range st.Groups {
-		for _, m := range g.Mismatches {
-			line("replica\t%s", mismatchText(g.Group, m, st.Now))
-		}
-	}
-	w.Flush()
-
-	writeTables(w, st, noRDMA)
-	return b.String()
 }
 
 func mismatchText(g ids.Group, m control.Mismatch, now time.Time) string {
@@ -81,26 +124,41 @@ func mismatchText(g ids.Group, m control.Mismatch, now time.Time) string {
 	return fmt.Sprintf("node %d DIFFERS from group %d and has not been rebuilt yet; see dfs scrub", m.Node, g)
 }
 
-// writeTables writes the tables of nodes, subgroups and multicast groups.
-func writeTables(w *tabwriter.Writer, st *control.Status, noRDMA string) {
-	line := func(format string, args ...any) { fmt.Fprintf(w, format+"\n", args...) }
-	if len(st.Nodes) > 1 {
-		line("\nNODE\tADDRESS\tSTATE\tZONE\tFREE\tLINK")
-		for _, n := range st.Nodes {
-			line("%d\t%s\t%s\t%s\t%s\t%s", n.Node, n.Address, nodeText(n, st.Node), cmp.Or(n.Zone, "-"), spaceText(n),
-				linkText(n, noRDMA))
-		}
-		w.Flush()
+// writeNodes writes the table of nodes.
+func writeNodes(w *tabwriter.Writer, st *control.Status, details bool) {
+	if len(st.Nodes) <= 1 {
+		return
 	}
-	if len(st.Subgroups) > 0 {
-		line("\nSUBGROUP\tREPLICAS\tGROUP\tDELIVERED\tPERSISTED\tREADABLE UP TO")
-		for _, l := range subgroupLines(st.Subgroups) {
-			line("%s", l)
+	nodes, note := shorten(st.Nodes, "node", details, func(n control.Node) bool {
+		troubled := slices.ContainsFunc(st.Health.Problems, func(p control.Problem) bool { return p.Node == n.Node })
+		return n.InView && !n.Leaving && !n.MovePending && !troubled
+	})
+	zones := details || slices.ContainsFunc(nodes, func(n control.Node) bool { return n.Zone != "" })
+	row := func(start, zone, free, link string) {
+		if zones {
+			start += "\t" + zone
 		}
-		w.Flush()
+		if details {
+			free += "\t" + link
+		}
+		fmt.Fprintf(w, "%s\t%s\n", start, free)
 	}
-	writeGroups(w, st)
-	writePrograms(w, st)
+	if fmt.Fprintln(w); len(nodes) > 0 {
+		row("NODE\tHOST\tADDRESS\tSTATE", "ZONE", "FREE", "LINK")
+	}
+	for _, n := range nodes {
+		row(fmt.Sprintf("%d\t%s\t%s\t%s", n.Node, cmp.Or(n.Host, "-"), n.Address, nodeText(n, st.Node)),
+			cmp.Or(n.Zone, "-"), spaceText(n), linkText(n, whyNoRDMA(st)))
+	}
+	endTable(w, note)
+}
+
+// endTable writes the note of shorten, and aligns the table.
+func endTable(w *tabwriter.Writer, note string) {
+	if note != "" {
+		fmt.Fprintln(w, note)
+	}
+	w.Flush()
 }
 
 func linksText(links string) string {

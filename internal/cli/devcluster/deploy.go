@@ -2,6 +2,7 @@ package devcluster
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -129,7 +130,7 @@ func output(ctx context.Context, binary string, args ...string) ([]byte, error) 
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		return nil, errs.Wrap(errs.Unavailable, err, "%s %s: %s", binary, args[0], bytes.TrimSpace(stderr.Bytes()))
+		return out, errs.Wrap(errs.Unavailable, err, "%s %s: %s", binary, args[0], bytes.TrimSpace(stderr.Bytes()))
 	}
 	return out, nil
 }
@@ -141,12 +142,9 @@ func (n *Node) Status(ctx context.Context) (*control.Status, error) {
 		return control.GetStatus(ctx, n.Config.Data)
 	}
 	out, err := output(ctx, n.deployed, "status", "--json", "--data", n.Config.Data)
-	if err != nil {
-		return nil, err
-	}
 	st := new(control.Status)
-	if err := json.Unmarshal(out, st); err != nil {
-		return nil, errs.Wrap(errs.Invalid, err, "decode the status of %v", n)
+	if invalid := json.Unmarshal(out, st); invalid != nil || st.PID == 0 { // the exit code is also the verdict
+		return nil, cmp.Or(err, errs.Wrap(errs.Invalid, invalid, "decode the status of %v", n))
 	}
 	return st, nil
 }

@@ -15,6 +15,16 @@ import (
 	"dfs/shards/router"
 )
 
+// GroupOutages returns Router.Outage for each group that owns a subgroup.
+func (s *Store) GroupOutages() map[ids.Group]time.Duration {
+	outages := map[ids.Group]time.Duration{}
+	_, subs := s.Owners()
+	for g, owned := range subs {
+		outages[g], _ = s.Outage(owned[0])
+	}
+	return outages
+}
+
 // call adapts an operation in flight to vfs.Call.
 type call struct{ *router.Call }
 

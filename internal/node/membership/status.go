@@ -16,6 +16,9 @@ import (
 func (m *Manager) AddIdentity(st *control.Status) {
 	moves := m.roster.Moves()
 	for _, p := range datadir.WithAddresses(m.roster.All(), moves) {
+		if p.Node == m.cfg.ID && p.Addr == "" {
+			p.Addr = m.cfg.Advertised()
+		}
 		st.Nodes = append(st.Nodes, control.Node{
 			Node: p.Node, Address: p.Addr, MovePending: moves[p.Node] != "",
 			Connected: p.Node == m.cfg.ID || m.links.connected(p.Node),
@@ -45,7 +48,7 @@ func (m *Manager) AddView(st *control.Status, engine *shards.Status) {
 		})
 	}
 	for i := range st.Nodes {
-		st.Nodes[i].InView = engine.View.Rank(st.Nodes[i].Node) >= 0
+		st.Nodes[i].InView = engine.Open && engine.View.Rank(st.Nodes[i].Node) >= 0
 		st.Nodes[i].Full = slices.Contains(engine.Full, st.Nodes[i].Node)
 	}
 	AddSlow(st, engine)

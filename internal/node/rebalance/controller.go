@@ -39,7 +39,7 @@ type Local struct {
 // used returns the size of the log without the space that it has allocated ahead.
 func (l Local) used() int64 { return min(l.LogBytes, l.Logged) }
 
-// Config configures a Controller. All fields but the last two are required.
+// Config configures a Controller. All fields but the last three are required.
 type Config struct {
 	Settings
 	Root      *shards.Node
@@ -49,6 +49,9 @@ type Config struct {
 	Clock     func() time.Time
 	Monotonic func() time.Duration
 	Logger    *slog.Logger
+
+	// Report returns what the node publishes about its health. It must not block.
+	Report func() Report
 
 	// A simulator sets these.
 	Scheduler *tasks.Scheduler
@@ -110,9 +113,9 @@ func (c *Controller) current() (s *State, ok bool) {
 	state, decoded := c.state, c.decoded
 	c.mu.Unlock()
 	if changed != decoded { // outside the lock, which the event loop takes
-		state.Records = Decode(snapshot, state.Self)
+		state.setRecords(Decode(snapshot, state.Self), c.cfg.Monotonic())
 		c.mu.Lock()
-		c.state.Records, c.decoded = state.Records, changed
+		c.state.Records, c.state.groupSince, c.decoded = state.Records, state.groupSince, changed
 		c.mu.Unlock()
 	}
 	state.Now, state.Monotonic = hlc.FromTime(c.cfg.Clock()), c.cfg.Monotonic()
@@ -225,7 +228,7 @@ func (c *Controller) PreferredShards() []ids.Subgroup {
 func (c *Controller) publish(ctx context.Context, s *State) error {
 	now := NodeRecord{
 		Zone: s.Zone, Capacity: s.Disks[s.Self].Available, Sizes: map[ids.Subgroup]int64{},
-		Stored: map[ids.Group]int64{}, Stale: map[ids.Group]hlc.Timestamp{},
+		Stored: map[ids.Group]int64{}, Stale: map[ids.Group]hlc.Timestamp{}, Report: c.report(s),
 	}
 	for _, l := range c.cfg.Locals() {
 		now.Capacity += l.used()

@@ -36,6 +36,8 @@ type NodeRecord struct {
 	// Stale has the time of the last change, or 0, of each replica that is out of date and cannot
 	// catch up, because the current ones are down.
 	Stale map[ids.Group]hlc.Timestamp `json:"stale,omitempty"`
+
+	Report Report `json:"report,omitzero"`
 }
 
 // Records is the part of the registry that concerns placement.
@@ -76,7 +78,7 @@ func differs(a, b, least int64) bool { return max(a-b, b-a) > max(max(a, b)/4, l
 // changes are not, and the capacity keeps its value so that they do not disturb the layout.
 func (r NodeRecord) update(now NodeRecord) (NodeRecord, bool) {
 	changed := r.Zone != now.Zone || !maps.Equal(r.Copied, now.Copied) || !maps.Equal(r.Stale, now.Stale) ||
-		!maps.Equal(r.Failed, now.Failed)
+		!maps.Equal(r.Failed, now.Failed) || !r.Report.sameAs(now.Report)
 	for id, stored := range now.Stored {
 		changed = changed || differs(r.Stored[id], stored, 16<<20)
 	}

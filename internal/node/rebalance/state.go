@@ -44,6 +44,20 @@ type State struct {
 	view      views.View
 	viewSince time.Duration
 	downSince map[ids.NodeID]time.Duration
+
+	groupSince map[ids.Group]time.Duration // when the present view of each group was first seen
+}
+
+// setRecords replaces the records with those of the monotonic time now.
+func (s *State) setRecords(r Records, now time.Duration) {
+	since := map[ids.Group]time.Duration{}
+	for id, g := range r.Groups {
+		since[id] = now
+		if old, known := s.groupSince[id]; known && s.Groups[id].View == g.View {
+			since[id] = old
+		}
+	}
+	s.Records, s.groupSince = r, since
 }
 
 // SetView records a view of the root group that was installed at the time s.Monotonic.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/membership"
 	"dfs/internal/rpc"
@@ -20,12 +21,13 @@ import (
 
 const statusMethod remote.Method[rpc.None, *groupReport] = "status"
 
-// statusTimeout is how long a group may take. A slower one is shown without its report.
-const statusTimeout = 500 * time.Millisecond
+// statusTimeout is how long a group may take. A slower one counts as unavailable.
+const statusTimeout = time.Second
 
 // A groupReport is the state of a group according to one of its replicas.
 type groupReport struct {
 	Subgroup   control.Subgroup // the fields that all subgroups of the group share
+	Members    []ids.NodeID     // of its open view, ascending; the registry may lag
 	Mismatches []control.Mismatch
 	Slow       []slow.Member
 	Lag        map[ids.NodeID]time.Duration
@@ -37,20 +39,32 @@ func (c *Controller) serveStatus(ctx context.Context, r *group.Replica, _ rpc.No
 	if err != nil {
 		return nil, err
 	}
-	g := st.Order
+	if !st.Open {
+		return nil, errs.New(errs.Unavailable, "the replica of group %d has no open view", r.ID)
+	}
+	g, members := st.Order, []ids.NodeID(nil)
+	for _, m := range st.View.Members {
+		members = append(members, m.Node)
+	}
+	slices.Sort(members)
 	return &groupReport{
+		Members:  members,
 		Subgroup: control.Subgroup{Delivered: g.Version.String(), Persisted: g.Durable.String(), Frontier: g.Frontier},
 		Slow:     st.Slow, Lag: st.Lag, Mismatches: membership.Mismatches(&st),
 	}, nil
 }
 
-// reports asks all groups of a layout for their state.
-func (c *Controller) reports(ctx context.Context, l placement.Layout) []*groupReport {
+// reports asks all groups of the layout for their state.
+func (c *Controller) reports(ctx context.Context, s *State) []*groupReport {
+	l := s.Layout
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	reports := make([]*groupReport, len(l.Groups))
 	var calls sync.WaitGroup
 	for i, g := range l.Groups {
+		if s.Groups[g.ID].View == 0 && len(l.Owned(g.ID)) == 0 { // it is forming, and no file waits for it
+			continue
+		}
 		calls.Go(func() { reports[i], _ = statusMethod.Call(ctx, c.cfg.Router, g.ID, rpc.None{}) })
 	}
 	calls.Wait()
@@ -64,7 +78,8 @@ func (c *Controller) AddStatus(ctx context.Context, st *control.Status) {
 	if !ok {
 		return
 	}
-	s.addStatus(st, c.reports(ctx, s.Layout))
+	s.addStatus(st, c.reports(ctx, s))
+	s.addReports(st, c.report(s))
 	for _, l := range c.cfg.Locals() {
 		i := slices.IndexFunc(st.Groups, func(g control.Group) bool { return g.Group == l.ID })
 		if i < 0 {
@@ -85,7 +100,9 @@ func (s *State) addStatus(st *control.Status, reports []*groupReport) {
 	st.Replicas, st.Rebalancing = cluster.Wanted(s.Layout), s.rebalancing(cluster)
 	for i := range st.Nodes {
 		n := &st.Nodes[i]
-		n.Zone, n.Total, n.Free = s.Nodes[n.Node].Zone, m.Disks[n.Node].Total, m.Disks[n.Node].Free
+		if n.Zone = s.Nodes[n.Node].Zone; n.InView || n.Node == s.Self {
+			n.Total, n.Free = m.Disks[n.Node].Total, m.Disks[n.Node].Free
+		}
 		if j := slices.IndexFunc(cluster.Nodes, func(p placement.Node) bool { return p.ID == n.Node }); j >= 0 {
 			n.Lost, n.Leaving = cluster.Nodes[j].Lost, cluster.Nodes[j].Leaving
 		}
@@ -95,8 +112,10 @@ func (s *State) addStatus(st *control.Status, reports []*groupReport) {
 		root.Nodes = append(root.Nodes, n.ID)
 	}
 	root.Wanted, root.View = root.Nodes, s.view.ID
-	for _, member := range s.view.Members {
-		root.Members = append(root.Members, member.Node)
+	for _, member := range st.Members {
+		if member.Connected {
+			root.Members = append(root.Members, member.Node)
+		}
 	}
 	for i, g := range s.Layout.Groups {
 		s.addGroup(st, g, reports[i])
@@ -115,10 +134,15 @@ func (s *State) addStatus(st *control.Status, reports []*groupReport) {
 // addGroup adds a group other than the root and fills in its subgroups. report may be nil.
 func (s *State) addGroup(st *control.Status, g placement.Group, report *groupReport) {
 	r := s.Groups[g.ID]
-	members := slices.DeleteFunc(append([]ids.NodeID{}, r.Members...), func(n ids.NodeID) bool { return !s.running(n) })
+	members := slices.DeleteFunc(append([]ids.NodeID{}, r.Members...), func(n ids.NodeID) bool {
+		return !slices.Contains(st.Groups[0].Members, n)
+	})
+	if report != nil {
+		members = report.Members
+	}
 	st.Groups = append(st.Groups, control.Group{
 		Group: g.ID, View: r.View, Nodes: append([]ids.NodeID{}, r.Nodes...), Wanted: g.Nodes, Members: members,
-		Retired: g.Retired, Unavailable: report == nil, Rings: []control.Ring{},
+		Retired: g.Retired, Unavailable: report == nil, Rings: []control.Ring{}, ViewSince: s.timeOf(s.groupSince[g.ID]),
 	})
 	if report == nil {
 		report = &groupReport{Subgroup: control.Subgroup{Delivered: "-", Persisted: "-"}}

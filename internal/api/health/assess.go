@@ -1,0 +1,178 @@
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/ids"
+)
+
+// Assess returns the health of the cluster according to the status of a node.
+func Assess(st *control.Status) control.Health {
+	c := cluster{st}
+	return c.judge(slices.Concat(c.ownFaults(), c.nodeFaults(), c.groupFaults()), nil)
+}
+
+// AssessClient returns the health of the cluster for the client whose status is st. home is the overview
+// of the client's home node, or nil if st.Phase is not control.Serving. unreachable has the groups for
+// which the client is waiting, with the time at which that began.
+func AssessClient(st *control.Status, home *control.Overview, unreachable map[ids.Group]time.Time) control.Health {
+	c, faults := cluster{st}, []control.Fault(nil)
+	if st.Clock.Problem != "" {
+		faults = append(faults, control.Fault{Kind: ClockWrong, Detail: st.Clock.Problem})
+	}
+	if home == nil {
+		return c.judge(append(faults, control.Fault{Kind: NotServing, Since: st.PhaseSince}), nil)
+	}
+	problems := slices.Clone(home.Health.Problems)
+	c.Status = home.Status()
+	for _, g := range home.Groups {
+		if since, waits := unreachable[g.Group]; waits && !g.Unavailable {
+			problems = append(problems, control.Problem{
+				Fault: control.Fault{Kind: GroupDown, Group: &g.Group, Since: since}, Verdict: control.Unavailable,
+				Summary: fmt.Sprintf("this client cannot reach group %d, so calls on its files wait", g.Group),
+				Next:    "It keeps trying. Check the network from here to " + c.names(g.Members) + ".",
+			})
+		}
+	}
+	return c.judge(faults, problems)
+}
+
+// Silent returns the health that follows when a node, a client or a mount gives no status.
+func Silent(summary, next string) control.Health {
+	p := control.Problem{Fault: control.Fault{Kind: NoAnswer}, Verdict: control.Unavailable, Summary: summary, Next: next}
+	return control.Health{Verdict: p.Verdict, Summary: summary, Problems: []control.Problem{p}}
+}
+
+// ownFaults returns why the reporting node does not serve, if it does not.
+func (c cluster) ownFaults() []control.Fault {
+	switch {
+	case c.Phase == control.Serving:
+		return nil
+	case c.Phase == control.Waiting && !c.hasView() && 2*c.count(isConnected) <= c.count(isAny):
+		return []control.Fault{{Kind: NoQuorum, Since: c.PhaseSince}}
+	}
+	return []control.Fault{{Kind: NotServing, Node: c.Node, Since: c.PhaseSince}}
+}
+
+func (c cluster) nodeFaults() (faults []control.Fault) {
+	if len(c.Groups) == 0 { // the node is starting or stopping, and has no links
+		return nil
+	}
+	for _, n := range c.Nodes {
+		add := func(k control.Kind, since time.Time) {
+			faults = append(faults, control.Fault{Kind: k, Node: n.Node, Since: since})
+		}
+		switch {
+		case n.Expected: // it is joining, and nothing depends on it yet
+			continue
+		case !n.Connected:
+			add(NodeDown, n.DownSince)
+			continue
+		case n.Slow != "":
+			add(NodeSlow, n.DownSince)
+		case !n.InView && c.hasView():
+			add(NodeBehind, n.DownSince)
+		}
+		faults = append(faults, n.Faults...)
+		if n.Full && !slices.ContainsFunc(n.Faults, func(f control.Fault) bool { return f.Kind == DiskFull }) {
+			add(DiskFull, time.Time{}) // the node has not published it yet
+		}
+	}
+	return faults
+}
+
+func (c cluster) groupFaults() (faults []control.Fault) {
+	for _, g := range c.Groups {
+		for _, m := range g.Mismatches {
+			if !m.Resolved {
+				faults = append(faults, control.Fault{Kind: ReplicaDiffers, Node: m.Node, Group: &g.Group, Since: m.At.Time()})
+			}
+		}
+		var left []time.Time // when each replica that is down has left
+		for _, id := range g.Nodes {
+			if since := c.node(id).DownSince; !since.IsZero() {
+				left = append(left, since)
+			}
+		}
+		if slices.SortFunc(left, time.Time.Compare); len(left) == 0 {
+			left = []time.Time{g.ViewSince}
+		}
+		switch {
+		case !g.HasFiles():
+		case g.Unavailable:
+			faults = append(faults, control.Fault{Kind: GroupDown, Group: &g.Group, Since: left[len(left)-1]})
+		case g.LacksCopies(c.Replicas):
+			faults = append(faults, control.Fault{Kind: CopiesMissing, Group: &g.Group, Since: left[0]})
+		}
+	}
+	return faults
+}
+
+// judge explains faults, adds them to problems, and draws the verdict.
+func (c cluster) judge(faults []control.Fault, problems []control.Problem) control.Health {
+	for _, f := range faults {
+		problems = append(problems, c.explain(f))
+	}
+	if len(problems) == 0 {
+		return control.Health{Verdict: control.OK, Summary: c.inventory(), Problems: []control.Problem{}}
+	}
+	slices.SortStableFunc(problems, func(a, b control.Problem) int { return cmp.Compare(rank(a.Kind), rank(b.Kind)) })
+	h := control.Health{Verdict: problems[0].Verdict, Summary: problems[0].Summary, Problems: problems}
+	for _, p := range problems {
+		if p.Verdict == h.Verdict && !p.Since.IsZero() && (h.Since.IsZero() || p.Since.Before(h.Since)) {
+			h.Since = p.Since
+		}
+	}
+	return h
+}
+
+// rank returns the index of a kind in kinds, or len(kinds) for one that only a newer node knows.
+func rank(name control.Kind) int {
+	if i := slices.IndexFunc(kinds, func(k kind) bool { return k.name == name }); i >= 0 {
+		return i
+	}
+	return len(kinds)
+}
+
+func (c cluster) explain(f control.Fault) control.Problem {
+	k := kind{verdict: control.Degraded, summary: "{node} reports " + string(f.Kind), next: "See dfs status there."}
+	if i := rank(f.Kind); i < len(kinds) {
+		k = kinds[i]
+	}
+	if k.explain != nil {
+		k.summary, k.next = k.explain(c, f)
+		return control.Problem{Fault: f, Verdict: k.verdict, Summary: k.summary, Next: k.next}
+	}
+	group, disk := "a group", "the disk"
+	if f.Group != nil {
+		group = fmt.Sprint("group ", *f.Group)
+	}
+	if f.Disk != "" {
+		disk = "the disk " + f.Disk
+	}
+	fill := strings.NewReplacer("{node}", c.name(f.Node), "{group}", group, "{disk}", disk).Replace
+	return control.Problem{Fault: f, Verdict: k.verdict, Summary: fill(k.summary), Next: fill(k.next)}
+}
+
+// inventory describes a cluster without problems.
+func (c cluster) inventory() string {
+	copies := 0
+	for _, g := range c.Groups {
+		if g.HasFiles() && (copies == 0 || len(g.Members) < copies) {
+			copies = len(g.Members)
+		}
+	}
+	nodes := fmt.Sprintf("all %d nodes are up", c.count(isAny))
+	if c.count(isAny) <= 1 {
+		nodes = "the only node is up"
+	}
+	if copies <= 1 {
+		return nodes + ", with 1 copy of the files"
+	}
+	return fmt.Sprintf("%s, with %d copies of the files", nodes, copies)
+}

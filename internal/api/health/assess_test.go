@@ -1,0 +1,170 @@
+package health
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+)
+
+var now = time.Unix(1_800_000_000, 0)
+
+// five returns the status of node 1 in a healthy cluster of five, whose groups are 1,2,3 and 3,4,5.
+func five() *control.Status {
+	st := &control.Status{Node: 1, Phase: control.Serving, Now: now, Replicas: 3}
+	for n := range ids.NodeID(5) {
+		st.Nodes = append(st.Nodes, control.Node{Node: n + 1, Host: fmt.Sprint("h", n+1), InView: true, Connected: true})
+	}
+	for g, nodes := range [][]ids.NodeID{{1, 2, 3, 4, 5}, {1, 2, 3}, {3, 4, 5}} {
+		st.Groups = append(st.Groups, control.Group{
+			Group: ids.Group(g), Nodes: nodes, Wanted: nodes, Members: slices.Clone(nodes),
+			Namespace: g == 1, Shards: min(g, 1), ViewSince: now.Add(-time.Second),
+		})
+	}
+	return st
+}
+
+// leave takes a node out of all views, so many minutes ago.
+func leave(st *control.Status, id ids.NodeID, minutes time.Duration, connected bool) {
+	n := &st.Nodes[id-1]
+	n.InView, n.Connected, n.DownSince = false, connected, now.Add(-minutes*time.Minute)
+	n.LostAt = n.DownSince.Add(10 * time.Minute)
+	n.Lost = !now.Before(n.LostAt)
+	for i, g := range st.Groups {
+		st.Groups[i].Members = slices.DeleteFunc(g.Members, func(m ids.NodeID) bool { return m == id })
+	}
+}
+
+func report(st *control.Status, id ids.NodeID, kind control.Kind) {
+	n := &st.Nodes[id-1]
+	n.Faults = append(n.Faults, control.Fault{Kind: kind, Node: id, Group: &st.Groups[2].Group, Since: now.Add(-time.Hour)})
+}
+
+func TestAssess(t *testing.T) {
+	seen := map[control.Kind]bool{}
+	for name, c := range map[string]struct {
+		change  func(*control.Status)
+		want    string // the verdict, its age and the kinds of problems
+		summary string
+		next    string // part of that of the first problem
+	}{
+		"healthy": {func(*control.Status) {}, "ok", "all 5 nodes are up, with 3 copies of the files", ""},
+		"alone": {func(st *control.Status) {
+			one := []ids.NodeID{1}
+			st.Replicas, st.Nodes = 1, st.Nodes[:1]
+			st.Groups = []control.Group{{}, {Group: 1, Namespace: true, Nodes: one, Wanted: one, Members: one}}
+		}, "ok", "the only node is up, with 1 copy of the files", ""},
+		"a node joins, and gets a replica and a new group": {func(st *control.Status) {
+			st.Nodes = append(st.Nodes, control.Node{Node: 6, Expected: true})
+			st.Groups[1].Wanted, st.Groups[2].Wanted = []ids.NodeID{1, 2, 3, 4, 6}, []ids.NodeID{3, 4, 6}
+			st.Groups = append(st.Groups, control.Group{Group: 3, Wanted: []ids.NodeID{1, 2, 6}, Unavailable: true})
+		}, "ok", "all 5 nodes are up, with 3 copies of the files", ""},
+		"down": {func(st *control.Status) { leave(st, 3, 4, false) },
+			"degraded 4m0s node-down copies-missing copies-missing", "node 3 (h3) is down", "rebuild its replicas in 6m"},
+		"lost": {func(st *control.Status) { leave(st, 5, 11, false) },
+			"degraded 11m0s node-down copies-missing", "node 5 (h5) is down", "are being rebuilt"},
+		"lost and rebuilt": {func(st *control.Status) {
+			leave(st, 5, 11, false)
+			st.Groups[2].Nodes, st.Groups[2].Wanted, st.Groups[2].Members = st.Groups[1].Nodes, st.Groups[1].Nodes, st.Groups[1].Nodes
+		}, "degraded 11m0s node-down", "node 5 (h5) is down", "only if it is lost for good: dfs node remove 5"},
+		"down without a spare": {func(st *control.Status) { st.Replicas = 5; leave(st, 5, 11, false) },
+			"degraded 11m0s node-down copies-missing", "node 5 (h5) is down", "No other node can take its replicas"},
+		"removed, and not rebuilt yet": {func(st *control.Status) {
+			st.Groups[2].Nodes, st.Groups[2].Members, st.Groups[2].Wanted = []ids.NodeID{3, 4}, []ids.NodeID{3, 4}, []ids.NodeID{1, 3, 4}
+		}, "degraded 1s copies-missing", "group 2 has 2 of 3 copies", "being copied to node 1 (h1)"},
+		"catching up": {func(st *control.Status) { leave(st, 4, 2, true) },
+			"degraded 2m0s node-behind copies-missing", "node 4 (h4) runs, but is not in the view", "caught up"},
+		"one group is down": {func(st *control.Status) {
+			leave(st, 4, 5, false)
+			leave(st, 5, 1, false)
+			st.Groups[2].Members, st.Groups[2].Unavailable = nil, true
+		}, "unavailable 1m0s group-down node-down node-down", "group 2 does not answer, so calls on its files wait",
+			"Start node 4 (h4), node 5 (h5)"},
+		"no quorum": {func(st *control.Status) {
+			for _, id := range []ids.NodeID{3, 4, 5} {
+				leave(st, id, 1, false)
+			}
+			st.Phase, st.PhaseSince, st.Groups[0].Unavailable, st.Groups[2].Unavailable = control.Waiting, now.Add(-time.Hour), true, true
+		}, "unavailable 1h0m0s no-quorum group-down node-down node-down node-down copies-missing",
+			"no quorum: node 1 (h1) reaches 2 of 5 nodes, and needs 3", "Start them"},
+		"starting": {func(st *control.Status) {
+			*st = control.Status{Node: 1, Now: now, Phase: control.Starting, PhaseSince: now, Nodes: []control.Node{{Node: 2}}}
+		}, "unavailable 0s not-serving", "node 1 is starting", "Ask another node"},
+		"full": {func(st *control.Status) { st.Nodes[1].Full = true }, "degraded disk-full", "the disk of node 2 (h2) is full", "dfs du"},
+		"full and reported": {func(st *control.Status) { st.Nodes[3].Full = true; report(st, 4, DiskFull) },
+			"degraded 1h0m0s disk-full", "the disk of node 4 (h4) is full", ""},
+		"slow": {func(st *control.Status) { st.Nodes[1].Slow = "link" },
+			"degraded node-slow", "the link of node 2 (h2) is far slower than those of its peers", "Writes wait"},
+		"differs": {func(st *control.Status) {
+			st.Groups[1].Mismatches = []control.Mismatch{{Node: 2, At: hlc.FromTime(now)}, {Node: 3, Resolved: true}}
+		}, "degraded 0s replica-differs", "the replica of group 1 on node 2 (h2) differs from the others", ""},
+		"the faults of another node": {func(st *control.Status) {
+			for _, kind := range []control.Kind{"from-the-future", ClockWrong, MountHides, MountFailed, ReplicaDamaged, ReplicaFailed, RebuildStuck, Corrupt} {
+				report(st, 4, kind)
+			}
+		}, "degraded 1h0m0s corrupt rebuild-stuck replica-failed replica-damaged mount-failed mount-hides clock-wrong from-the-future",
+			"node 4 (h4) has corrupt data in group 2 that is not repaired", "dfs scrub"},
+		"the faults of a dead node are not current": {func(st *control.Status) { report(st, 5, DiskFull); leave(st, 5, 1, false) },
+			"degraded 1m0s node-down copies-missing", "node 5 (h5) is down", ""},
+	} {
+		st := five()
+		c.change(st)
+		h := Assess(st)
+		if got := outline(h); got != c.want || h.Summary != c.summary {
+			t.Errorf("%s: got %q, %q; want %q, %q", name, got, h.Summary, c.want, c.summary)
+		}
+		for i, p := range h.Problems {
+			if seen[p.Kind] = true; p.Next == "" || strings.Contains(p.Summary+p.Next, "{") || i == 0 && !strings.Contains(p.Next, c.next) {
+				t.Errorf("%s: %+v", name, p)
+			}
+		}
+	}
+	for _, kind := range Kinds() {
+		if !seen[kind] {
+			t.Errorf("no case has the kind %s", kind)
+		}
+	}
+}
+
+func outline(h control.Health) string {
+	words := []string{string(h.Verdict)}
+	if !h.Since.IsZero() {
+		words = append(words, now.Sub(h.Since).String())
+	}
+	for _, p := range h.Problems {
+		words = append(words, string(p.Kind))
+	}
+	return strings.Join(words, " ")
+}
+
+// The first problem decides the verdict, so none may follow a milder one.
+func TestKindsAreOrdered(t *testing.T) {
+	for i, k := range kinds[1:] {
+		if k.verdict == control.Unavailable && kinds[i].verdict != control.Unavailable {
+			t.Errorf("%s follows %s", k.name, kinds[i].name)
+		}
+	}
+}
+
+func TestAssessClient(t *testing.T) {
+	home := five()
+	leave(home, 5, 1, false)
+	home.Health = Assess(home)
+	client := &control.Status{Phase: control.Serving, Now: now}
+	check := func(h control.Health, want string) {
+		t.Helper()
+		if got := outline(h); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+	check(AssessClient(client, home.Overview(), nil), outline(home.Health))
+	check(AssessClient(client, home.Overview(), map[ids.Group]time.Time{2: now.Add(-time.Second)}),
+		"unavailable 1s group-down node-down copies-missing")
+	client.Phase, client.PhaseSince, client.Clock.Problem = control.Waiting, now.Add(-time.Minute), "jumped"
+	check(AssessClient(client, nil, nil), "unavailable 1m0s not-serving clock-wrong")
+}

@@ -1,0 +1,187 @@
+package health
+
+import (
+	"fmt"
+	"time"
+
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/hlc"
+)
+
+// The kinds of problems. Scripts and alert rules depend on their values.
+const (
+	NoAnswer   control.Kind = "no-answer"   // the node, client or mount that was asked does not answer
+	NoQuorum   control.Kind = "no-quorum"   // the node reaches no majority of the cluster
+	NotServing control.Kind = "not-serving" // the node or client is starting, stopping or waiting
+	GroupDown  control.Kind = "group-down"  // no replica of a group with files serves
+
+	Corrupt        control.Kind = "corrupt"         // a replica has records of which no peer has sent a good copy
+	RebuildStuck   control.Kind = "rebuild-stuck"   // a damaged replica cannot be rebuilt
+	NodeDown       control.Kind = "node-down"       // a node is not connected
+	DiskFull       control.Kind = "disk-full"       // a disk has no space for new data
+	ReplicaDiffers control.Kind = "replica-differs" // the state of a replica differs from its group's
+	ReplicaFailed  control.Kind = "replica-failed"  // a replica has stopped or cannot start
+	ReplicaDamaged control.Kind = "replica-damaged" // a replica is being rebuilt
+	NodeSlow       control.Kind = "node-slow"       // a node is far slower than its peers
+	NodeBehind     control.Kind = "node-behind"     // a node is connected, but not in the view
+	CopiesMissing  control.Kind = "copies-missing"  // a group has fewer current replicas than it should
+	MountFailed    control.Kind = "mount-failed"    // a node serves, but has no working mount
+	MountHides     control.Kind = "mount-hides"     // a node's mount covers files on its local disk
+	ClockWrong     control.Kind = "clock-wrong"     // the clock of a node or client is or was wrong
+)
+
+// A kind gives the meaning of a control.Kind. In the texts, {node}, {group} and {disk} stand for the
+// subject of the fault. explain, if set, returns the texts instead.
+type kind struct {
+	name          control.Kind
+	verdict       control.Verdict
+	summary, next string
+	explain       func(cluster, control.Fault) (summary, next string)
+}
+
+// kinds is ordered by gravity, and causes come before their effects.
+var kinds = []kind{
+	{name: NoQuorum, verdict: control.Unavailable, explain: cluster.explainNoQuorum},
+	{name: NotServing, verdict: control.Unavailable, explain: cluster.explainNotServing},
+	{name: GroupDown, verdict: control.Unavailable, explain: cluster.explainGroupDown},
+	{
+		name: Corrupt, verdict: control.Degraded,
+		summary: "{node} has corrupt data in {group} that is not repaired",
+		next:    "Reads of that data wait or fail. Start all nodes, and run dfs scrub on that one.",
+	},
+	{
+		name: RebuildStuck, verdict: control.Degraded,
+		summary: "the replica of {group} on {node} is damaged, and cannot be rebuilt",
+		next:    "The node keeps trying. Keep its files, and run dfs scrub there to see what it lacks.",
+	},
+	{name: NodeDown, verdict: control.Degraded, explain: cluster.explainNodeDown},
+	{
+		name: DiskFull, verdict: control.Degraded,
+		summary: "{disk} of {node} is full",
+		next:    "Writes to its groups fail until there is space. dfs du shows what takes it.",
+	},
+	{
+		name: ReplicaDiffers, verdict: control.Degraded,
+		summary: "the replica of {group} on {node} differs from the others",
+		next:    "It is rebuilt if the others are a majority. Test the memory and the disk of that machine.",
+	},
+	{
+		name: ReplicaFailed, verdict: control.Degraded,
+		summary: "the replica of {group} on {node} has failed",
+		next:    "The node retries. See its log and dmesg.",
+	},
+	{
+		name: ReplicaDamaged, verdict: control.Degraded,
+		summary: "the replica of {group} on {node} is damaged",
+		next:    "It is being rebuilt from another replica. Check that disk.",
+	},
+	{name: NodeSlow, verdict: control.Degraded, explain: cluster.explainNodeSlow},
+	{
+		name: NodeBehind, verdict: control.Degraded,
+		summary: "{node} runs, but is not in the view",
+		next:    "It rejoins when it has caught up. dfs status on that node says what it waits for.",
+	},
+	{name: CopiesMissing, verdict: control.Degraded, explain: cluster.explainCopiesMissing},
+	{
+		name: MountFailed, verdict: control.Degraded,
+		summary: "{node} has no working mount",
+		next:    "It stores and votes, and keeps trying. dfs status there says why.",
+	},
+	{
+		name: MountHides, verdict: control.Degraded,
+		summary: "the mount of {node} hides files that were written to its local disk",
+		next:    "Move them. dfs status there says how.",
+	},
+	{
+		name: ClockWrong, verdict: control.Degraded,
+		summary: "the clock of {node} is or was wrong",
+		next:    "Run dfs clock there, which says what to do.",
+	},
+}
+
+// Kinds returns the kinds of problems that Assess can find, the gravest first.
+func Kinds() (all []control.Kind) {
+	for _, k := range kinds {
+		all = append(all, k.name)
+	}
+	return all
+}
+
+func (c cluster) explainNoQuorum(control.Fault) (summary, next string) {
+	up, all := c.count(isConnected), c.count(isAny)
+	return fmt.Sprintf("no quorum: %s reaches %d of %d nodes, and needs %d", c.name(c.Node), up, all, all/2+1),
+		"Calls wait, and continue when enough nodes are back. Start them, or repair the network."
+}
+
+func (c cluster) explainNotServing(control.Fault) (summary, next string) {
+	summary = fmt.Sprintf("%s is %s", c.name(c.Node), c.Phase)
+	if c.Phase == control.Failed {
+		summary = c.name(c.Node) + " has failed"
+	}
+	if c.Reason != "" {
+		summary += ": " + c.Reason
+	}
+	if c.Node == 0 && c.Phase == control.Waiting {
+		return summary, "Calls wait, and it keeps trying. Start the nodes, or repair the network."
+	}
+	if c.Phase == control.Stopping || c.Phase == control.Failed {
+		return summary, "Its log says why. Ask another node about the cluster."
+	}
+	return summary, "Calls on its mount wait or fail until it serves. Ask another node about the cluster."
+}
+
+func (c cluster) explainGroupDown(f control.Fault) (summary, next string) {
+	g, files := c.group(*f.Group), "its files"
+	if g.Namespace {
+		files = "all files"
+	}
+	summary = fmt.Sprintf("group %d does not answer, so calls on %s wait", g.Group, files)
+	switch down := c.down(g.Nodes); {
+	case !c.hasView():
+		return summary, "It returns with the quorum."
+	case len(g.Members) > 0 || len(down) == 0:
+		return summary, "It returns once a replica has recovered or taken over. If not, see dfs status on " +
+			c.names(g.Nodes) + "."
+	default:
+		return summary, "It returns with a replica that has its last changes. Start " + c.names(down) + "."
+	}
+}
+
+func (c cluster) explainNodeDown(f control.Fault) (summary, next string) {
+	n := c.node(f.Node)
+	summary = c.name(n.Node) + " is down"
+	switch {
+	case !c.hasView(): // the fault may be on this side
+		return c.name(n.Node) + " cannot be reached", "Start it, or repair the network."
+	case n.InView:
+		return c.name(n.Node) + " cannot be reached", "The cluster continues without it within seconds."
+	case n.Lost && c.stores(n.Node) && c.hasSpare():
+		return summary, "Its replicas are being rebuilt on other nodes, if they have the space. Start it if you can."
+	case !c.hasSpare():
+		return summary, fmt.Sprintf("No other node can take its replicas. Start it; only if it is lost for good: "+
+			"dfs node replace %d", n.Node)
+	case !c.stores(n.Node):
+		return summary, fmt.Sprintf("It has no replicas, but counts for the quorum. Start it; only if it is lost "+
+			"for good: dfs node remove %d", n.Node)
+	}
+	wait := hlc.FormatSpan(max(time.Second, n.LostAt.Sub(c.Now).Round(time.Second)))
+	return summary, "Start it. Otherwise other nodes begin to rebuild its replicas in " + wait + "."
+}
+
+func (c cluster) explainNodeSlow(f control.Fault) (summary, next string) {
+	n := c.node(f.Node)
+	summary = fmt.Sprintf("the %s of %s is far slower than those of its peers", n.Slow, c.name(n.Node))
+	if n.Demoted {
+		return summary, "Writes do not wait for it. It counts as a copy again when it keeps up."
+	}
+	return summary, "Writes wait for it. Repair that part."
+}
+
+func (c cluster) explainCopiesMissing(f control.Fault) (summary, next string) {
+	g := c.group(*f.Group)
+	summary = fmt.Sprintf("group %d has %d of %d copies", g.Group, len(g.Members), len(g.Wanted))
+	if coming := c.catchingUp(g); len(coming) > 0 {
+		return summary, "The data is being copied to " + c.names(coming) + ". Stop no other node meanwhile."
+	}
+	return summary, "Stop no other node until the copies are back."
+}
