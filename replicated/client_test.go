@@ -311,3 +311,33 @@ func TestClientWhileNodesAreKilled(t *testing.T) {
 	close(stop)
 	running.Wait()
 }
+
+// No call of a program fails while the nodes replace their keys, and one that was closed follows later.
+func TestClientsFollowNewKeys(t *testing.T) {
+	t.Parallel()
+	ctx, c := testContext(t), replicatedtest.Start(t, 3)
+	all := replicated.Grant{Objects: []string{"*"}}
+	host := ok(replicated.Open(ctx, c.Node(0), journals, "j", replicated.Options{}))
+	absent := replicated.ClientConfig{Dir: t.TempDir(), Token: ok(c.Node(0).ClientToken(ctx, all))}
+	check(ok(replicated.Dial(ctx, absent)).Close())
+	shard := ok(replicated.Open(ctx, ok(c.Dial(ctx, all)), journals, "j", asClient)).Shard(0)
+
+	rotated := make(chan error, 1)
+	go func() {
+		_, first := control.RotateKeys.Call(ctx, c.Dir(1), nil)
+		_, second := control.RotateKeys.Call(ctx, c.Dir(2), nil)
+		rotated <- errors.Join(first, second)
+	}()
+	var want []string
+	for last := false; !last; {
+		last, want = len(rotated) > 0, append(want, fmt.Sprint(len(want)))
+		ok(write.Call(ctx, shard, want[len(want)-1]))
+	}
+	check(<-rotated)
+	wantLines(t, "at the host", ok(lines.Call(ctx, host.Shard(0), none)), want...)
+
+	late := ok(replicated.Dial(ctx, absent))
+	defer late.Close()
+	shard = ok(replicated.Open(ctx, late, journals, "j", asClient)).Shard(0)
+	wantLines(t, "at the absent program", ok(lines.Call(ctx, shard, none)), want...)
+}

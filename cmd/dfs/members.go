@@ -79,8 +79,8 @@ is none, the files are given up; dfs lost lists them. --dry-run makes the same c
 what would be lost. At a terminal, the command asks before it loses anything. In a script, --force
 counts as the answer, and the command prints the losses.
 
-Every node holds the key of the certificate authority. If a node was compromised, create a new
-cluster.`,
+Every node holds the key of the certificate authority. If the disk of this one has left your hands,
+run dfs keys rotate afterwards.`,
 		Example: `  dfs node remove 3
   dfs node remove 3 --force --dry-run
   dfs node remove 3 --data /var/lib/dfs`,

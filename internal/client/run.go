@@ -165,7 +165,11 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) (mo
 
 // startIncarnation asks the cluster for a new incarnation, and records it.
 func (p *process) startIncarnation(ctx context.Context) (dial.Dialer, *dial.Greeting, error) {
-	d := dial.NewDialer(p.data.State, p.data.Key, p.cfg.Mount, p.clock)
+	d, err := p.data.Dialer(p.cfg.Mount, p.clock)
+	if err != nil {
+		return d, nil, err
+	}
+	d.Survey(ctx, slices.Concat(p.cfg.Addresses, p.data.State.Addresses))
 	d.Hello.Directory, d.Hello.Nonce = p.data.Instance(), rand.Text()
 	g, err := d.DialAny(ctx, p.cfg.Addresses, p.data.State.Addresses, clientlink.Mount, func(why error) {
 		p.mu.Lock()
@@ -201,9 +205,12 @@ func (p *process) mountConfig(store vfs.Store, grant clientlink.Grant) fusefs.Co
 }
 
 // supervise returns nil when ctx ends or the filesystem is unmounted, or why the mount cannot go
-// on. Meanwhile it saves the addresses of the nodes for the next mount.
+// on. Meanwhile it saves the addresses and the keys of the nodes for the next mount.
 func (p *process) supervise(ctx context.Context, s *session, server *fusefs.Server) error {
 	for {
+		if err := s.dialer.Learn(s.cluster.Load().Trust); err != nil {
+			p.log.Warn("failed to save the keys of the nodes", "err", err)
+		}
 		var addresses []string
 		for _, n := range s.cluster.Load().Nodes {
 			addresses = append(addresses, n.Addr)

@@ -60,6 +60,7 @@ type session struct {
 // A link is a connection to a node.
 type link struct {
 	*clientlink.Conn
+	authority identity.Fingerprint // see dial.Greeting
 
 	// These are guarded by session.mu.
 	used bool // the router has sent something
@@ -192,7 +193,7 @@ func (s *session) endIfRefused(err error) {
 
 // serve handles the frames of a connection until it ends.
 func (s *session) serve(g *dial.Greeting) {
-	l := &link{Conn: clientlink.NewConn(g.Conn)}
+	l := &link{Conn: clientlink.NewConn(g.Conn), authority: g.Authority}
 	defer context.AfterFunc(s.ctx, func() { l.Close(context.Cause(s.ctx)) })()
 	s.mu.Lock()
 	s.links[g.Node], s.wanted[g.Node] = l, false
@@ -231,14 +232,18 @@ func (s *session) handle(node ids.NodeID, kind clientlink.Kind, body []byte) err
 	return nil
 }
 
-// watchLinks sends heartbeats and closes the connections that are silent or unused.
+// watchLinks sends heartbeats and closes the connections that are silent, unused, or were verified by
+// an authority that has been replaced.
 func (s *session) watchLinks() {
 	tasks.Every(s.ctx, clientlink.Interval, func() {
+		authority := s.dialer.Authority()
 		s.mu.Lock()
 		for node, l := range s.links {
 			switch l.age += clientlink.Interval; {
 			case l.Tick() >= dial.MaxSilence:
 				l.Close(errors.New("the node is silent"))
+			case l.authority != authority:
+				l.Close(errors.New("the cluster has replaced its keys"))
 			case !l.used && l.age >= maxUnused && node != s.home:
 				l.Close(errUnused)
 			}

@@ -114,6 +114,7 @@ func newWorld(t *testing.T, addresses []string) *world {
 		n.server = clients.New(clients.Config{
 			Self: n.id, Cluster: testCluster, Shards: testShards, MaxSkew: testSkew, Registry: store, Backend: n,
 			Clock:       func() time.Time { return time.Now().Add(time.Duration(n.skew.Load())) },
+			Trust:       func() identity.Trust { return identity.Trust{} },
 			ClockReport: func(bool) clock.Report { return clock.Report{} }, Logger: discard,
 		})
 		w.running.Go(func() { store.Run(t.Context()) })

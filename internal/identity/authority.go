@@ -10,6 +10,7 @@ import (
 	"encoding/pem"
 	"math/big"
 	"net/url"
+	"strconv"
 	"time"
 
 	"dfs/internal/leaf/errs"
@@ -24,7 +25,7 @@ const (
 	backdate = time.Hour
 )
 
-// Fingerprint is the SHA-256 hash of a CA certificate. It identifies the cluster.
+// Fingerprint is the SHA-256 hash of a CA certificate.
 type Fingerprint [sha256.Size]byte
 
 // String returns the fingerprint in hexadecimal.
@@ -54,12 +55,41 @@ type Authority struct {
 
 // NewAuthority generates the key and the self-signed CA certificate of a new cluster.
 func NewAuthority(cluster string, now time.Time) (*Authority, error) {
+	return generateAuthority(pkix.Name{CommonName: "dfs " + cluster}, now)
+}
+
+// Successor generates an authority of the next generation. Nothing of it is derived from the key of a.
+func (a *Authority) Successor(now time.Time) (*Authority, error) {
+	return generateAuthority(pkix.Name{
+		CommonName: a.Cert.Subject.CommonName, OrganizationalUnit: []string{a.Origin()},
+		SerialNumber: strconv.Itoa(a.Generation() + 1),
+	}, now)
+}
+
+// Generation returns 1 for the first authority of a cluster, and one more for each successor.
+func (a *Authority) Generation() int { return generation(a.Cert.Subject) }
+
+func generation(authority pkix.Name) int {
+	n, _ := strconv.Atoi(authority.SerialNumber)
+	return max(n, 1)
+}
+
+// Origin returns the fingerprint of the cluster's first authority in hexadecimal. It tells clusters
+// apart, and proves nothing.
+func (a *Authority) Origin() string {
+	if unit := a.Cert.Subject.OrganizationalUnit; len(unit) > 0 {
+		return unit[0]
+	}
+	return a.Fingerprint().String()
+}
+
+func generateAuthority(subject pkix.Name, now time.Time) (*Authority, error) {
 	pub, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		return nil, errs.Wrap(errs.IO, err, "generate CA key")
 	}
 	template := &x509.Certificate{
-		SerialNumber: serial(), Subject: pkix.Name{CommonName: "dfs " + cluster},
+		SerialNumber: serial(), Subject: subject,
 		// Valid since the epoch, because a new machine's clock may be hours ahead and this
 		// certificate cannot be renewed.
 		NotBefore: time.Unix(0, 0), NotAfter: now.AddDate(authorityYears, 0, 0),

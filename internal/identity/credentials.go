@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
+	"fmt"
 	"net"
 	"slices"
 	"sync"
@@ -22,23 +23,45 @@ const (
 	membershipProtocol = "dfs-ask/1"
 	clientProtocol     = "dfs-client/1"
 	secretProtocol     = "dfs-secret/1"
+	keysProtocol       = "dfs-keys/1"
 )
 
 // Credentials holds the certificates and keys with which a node authenticates itself and verifies
 // its peers. Its methods are safe for concurrent use.
 type Credentials struct {
-	Authority *Authority
-	Name      Name
-	Key       ed25519.PrivateKey
-	Clock     func() time.Time
-	// Accept, if set, is called with the name of each verified peer. It returns an error to reject
-	// the peer, for example because it was replaced (ID2).
-	Accept func(Name) error
+	Name  Name
+	Clock func() time.Time
+	// Accept, if set, is called with the name and the key of each verified peer. It returns an error to
+	// reject the peer, for example because it was replaced (ID2).
+	Accept func(Name, ed25519.PublicKey) error
 	// Secret, if set, also admits the connections of Secret.Dial.
 	Secret *Secret
 
-	mu   sync.Mutex
-	cert *x509.Certificate // guarded by mu
+	mu        sync.Mutex // guards the rest
+	authority *Authority
+	key       ed25519.PrivateKey
+	cert      *x509.Certificate
+}
+
+// Authority returns the authority that the node trusts.
+func (c *Credentials) Authority() *Authority {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.authority
+}
+
+// Key returns the node's key.
+func (c *Credentials) Key() ed25519.PrivateKey {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.key
+}
+
+// Replace makes later handshakes use another authority, key and certificate.
+func (c *Credentials) Replace(a *Authority, key ed25519.PrivateKey, cert *x509.Certificate) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.authority, c.key, c.cert = a, key, cert
 }
 
 // NewCredentials returns the credentials for a DER-encoded node certificate. It returns
@@ -59,7 +82,7 @@ func NewCredentials(
 	if err != nil {
 		return nil, errs.Wrap(errs.KindOf(err), err, "verify node certificate")
 	}
-	return &Credentials{Authority: a, Name: name, Key: key, Clock: clock, cert: cert}, nil
+	return &Credentials{Name: name, Clock: clock, authority: a, key: key, cert: cert}, nil
 }
 
 // Certificate returns the node's certificate. If the node has the CA key, it first renews a
@@ -68,9 +91,13 @@ func NewCredentials(
 func (c *Credentials) Certificate() *x509.Certificate {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	return c.certificateLocked()
+}
+
+func (c *Credentials) certificateLocked() *x509.Certificate {
 	now := c.Clock()
-	if c.Authority.Key != nil && (now.After(c.cert.NotAfter.Add(-nodeCertLifetime/3)) || now.Before(c.cert.NotBefore)) {
-		if fresh, err := c.Authority.Issue(c.Name, c.Key.Public().(ed25519.PublicKey), now); err == nil {
+	if c.authority.Key != nil && (now.After(c.cert.NotAfter.Add(-nodeCertLifetime/3)) || now.Before(c.cert.NotBefore)) {
+		if fresh, err := c.authority.Issue(c.Name, PublicKey(c.key), now); err == nil {
 			c.cert = fresh
 		}
 	}
@@ -80,12 +107,14 @@ func (c *Credentials) Certificate() *x509.Certificate {
 // tlsCertificate returns the chain to present in a handshake. It includes the CA certificate for
 // joining nodes, which know only its fingerprint.
 func (c *Credentials) tlsCertificate() *tls.Certificate {
-	return &tls.Certificate{Certificate: [][]byte{c.Certificate().Raw, c.Authority.Cert.Raw}, PrivateKey: c.Key}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return &tls.Certificate{Certificate: [][]byte{c.certificateLocked().Raw, c.authority.Cert.Raw}, PrivateKey: c.key}
 }
 
 // Secure wraps nc in TLS and performs the handshake. peer is the expected node for an outgoing
 // connection, and 0 for an incoming one. An incoming connection is not necessarily a link; see
-// IsJoinConn, IsMembershipConn, IsClientConn and IsSecretConn.
+// IsJoinConn, IsMembershipConn, IsClientConn, IsKeysConn and IsSecretConn.
 func (c *Credentials) Secure(ctx context.Context, nc net.Conn, peer ids.NodeID) (net.Conn, error) {
 	tc := tls.Client(nc, c.clientConfig(peer, linkProtocol))
 	if peer == 0 {
@@ -113,7 +142,7 @@ func (c *Credentials) clientConfig(peer ids.NodeID, protocol string) *tls.Config
 	cfg.VerifyConnection = func(s tls.ConnectionState) error {
 		name, err := c.verify(s)
 		if err == nil {
-			err = c.accept(name)
+			err = c.accept(name, s.PeerCertificates[0])
 		}
 		if err == nil && name.Node != peer {
 			err = errs.New(errs.AccessDenied, "node %d answers at the address of node %d", name.Node, peer)
@@ -133,7 +162,7 @@ func (c *Credentials) serverConfig() *tls.Config {
 		// For membership requests, Identify calls Accept after the handshake, so that the peer can
 		// be told why it is rejected.
 		if err == nil && s.NegotiatedProtocol != membershipProtocol {
-			err = c.accept(name)
+			err = c.accept(name, s.PeerCertificates[0])
 		}
 		return err
 	}
@@ -143,6 +172,8 @@ func (c *Credentials) serverConfig() *tls.Config {
 		switch {
 		case slices.Contains(hello.SupportedProtos, joinProtocol):
 			guest.NextProtos = []string{joinProtocol}
+		case slices.Contains(hello.SupportedProtos, keysProtocol):
+			guest.NextProtos = []string{keysProtocol}
 		case slices.Contains(hello.SupportedProtos, clientProtocol):
 			guest.NextProtos, guest.ClientAuth = []string{clientProtocol}, tls.RequireAnyClientCert
 		case slices.Contains(hello.SupportedProtos, secretProtocol) && c.Secret != nil:
@@ -160,7 +191,7 @@ func (c *Credentials) verify(s tls.ConnectionState) (Name, error) {
 	if s.NegotiatedProtocol == "" || len(s.PeerCertificates) == 0 {
 		return Name{}, errs.New(errs.AccessDenied, "peer did not negotiate protocol %s", linkProtocol)
 	}
-	name, err := c.Authority.Verify(s.PeerCertificates[0], c.Clock())
+	name, err := c.Authority().Verify(s.PeerCertificates[0], c.Clock())
 	if err == nil && name.Cluster != c.Name.Cluster {
 		err = errs.New(errs.AccessDenied, "node %d belongs to cluster %q, not to %q",
 			name.Node, name.Cluster, c.Name.Cluster)
@@ -168,28 +199,43 @@ func (c *Credentials) verify(s tls.ConnectionState) (Name, error) {
 	return name, err
 }
 
-func (c *Credentials) accept(name Name) error {
+func (c *Credentials) accept(name Name, cert *x509.Certificate) error {
 	if c.Accept == nil {
 		return nil
 	}
-	return c.Accept(name)
+	key, _ := cert.PublicKey.(ed25519.PublicKey)
+	return c.Accept(name, key)
 }
 
 // Identify returns the ID of the peer on a connection returned by Secure, or errs.AccessDenied if
-// the peer is not authenticated. If Accept rejects the peer of a membership connection, Identify
+// the peer is not authenticated. If Accept denies access to the peer of a membership connection, Identify
 // returns errs.NotFound, so that the caller can tell a replaced node that it is no longer a member.
 func (c *Credentials) Identify(nc net.Conn) (ids.NodeID, error) {
 	p := protocol(nc)
 	if p != linkProtocol && p != membershipProtocol {
 		return 0, errs.New(errs.AccessDenied, "peer did not present a certificate")
 	}
-	name, err := NameOf(nc.(*tls.Conn).ConnectionState().PeerCertificates[0]) // verified in the handshake
+	state := nc.(*tls.Conn).ConnectionState()
+	name, err := c.verify(state) // again: the authority may have been replaced since the handshake
 	if err == nil && p == membershipProtocol {
-		if refused := c.accept(name); refused != nil {
+		if refused := c.accept(name, state.PeerCertificates[0]); errs.KindOf(refused) == errs.AccessDenied {
 			err = errs.Wrap(errs.NotFound, refused, "not in the cluster any more")
+		} else {
+			err = refused
 		}
 	}
 	return name.Node, err
+}
+
+// PeerOf returns the certificate of the peer on a link or a membership connection, and a value that
+// only the two ends of that connection have. It returns nil for any other connection.
+func PeerOf(nc net.Conn) (cert *x509.Certificate, binding []byte) {
+	if p := protocol(nc); p != linkProtocol && p != membershipProtocol {
+		return nil, nil
+	}
+	state := nc.(*tls.Conn).ConnectionState()
+	binding, _ = state.ExportKeyingMaterial("EXPORTER-Channel-Binding", nil, 32) // RFC 9266
+	return state.PeerCertificates[0], binding
 }
 
 // IsLinkConn reports whether a connection returned by Secure is a link between nodes.
@@ -231,6 +277,10 @@ func DialJoin(ctx context.Context, nc net.Conn, want Fingerprint, clock func() t
 	return tc, tc.HandshakeContext(ctx)
 }
 
+// ErrOtherAuthority is part of the error of DialJoin and DialClient if the node has another authority
+// than the caller wants.
+var ErrOtherAuthority = errs.New(errs.AccessDenied, "the remote node does not belong to the cluster of the token")
+
 // checkPinned verifies that the server speaks protocol and presented a node certificate issued by
 // the CA with the fingerprint want. It returns the server's name.
 func checkPinned(s tls.ConnectionState, protocol string, want Fingerprint, now time.Time) (Name, error) {
@@ -238,8 +288,10 @@ func checkPinned(s tls.ConnectionState, protocol string, want Fingerprint, now t
 		return Name{}, errs.New(errs.AccessDenied, "peer did not negotiate protocol %s", protocol)
 	}
 	if n := len(s.PeerCertificates); n != 2 || sha256.Sum256(s.PeerCertificates[1].Raw) != want {
-		return Name{}, errs.New(errs.AccessDenied, "the remote node does not belong to the cluster of the token (%s)",
-			want.Short())
+		if n == 2 && generation(s.PeerCertificates[1].Subject) > 1 {
+			return Name{}, fmt.Errorf("%w (%s), or has replaced its keys since", ErrOtherAuthority, want.Short())
+		}
+		return Name{}, fmt.Errorf("%w (%s)", ErrOtherAuthority, want.Short())
 	}
 	a, err := ParseAuthority(s.PeerCertificates[1].Raw, nil)
 	if err != nil {

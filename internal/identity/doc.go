@@ -2,8 +2,8 @@
 // authority (CA), node certificates and join tokens. It opens neither files nor connections;
 // storage and transport are up to the caller.
 //
-//   - An Authority is a self-signed Ed25519 certificate and its key. Its Fingerprint identifies the
-//     cluster, so two clusters with the same name cannot be confused.
+//   - An Authority is a self-signed Ed25519 certificate and its key. The Fingerprint of the first
+//     one identifies the cluster, so two clusters with the same name cannot be confused.
 //   - A node certificate is signed by the CA and serves as both client and server certificate. Its
 //     only subject alternative name is dfs:///CLUSTER/NODE/ADMITTED, where ADMITTED is the time of
 //     the node's admission in Unix seconds. A replacement for a lost node has the same ID and a
@@ -39,10 +39,38 @@
 // can therefore create tokens and admit nodes, and each node renews its own certificate
 // automatically when a third of its lifetime remains.
 //
-// In return, an attacker who compromises one node can issue certificates. Such an attacker can
-// already read and modify the whole filesystem as that node. However, removing the node does not
-// revoke the key, so after a compromise (as opposed to a hardware loss), create a new cluster and
-// copy the files.
+// # Rotation
+//
+// In return, every node's disk holds that key. A rotation replaces it, and the keys of all nodes. It
+// defends against an attacker who has read the data directory of one node, and so has the CA key, that
+// node's key and its logs. The attacker can issue any certificate or join token, and reach every port.
+// What the attacker lacks is the keys of the other nodes and of the clients, so those take the place of
+// certificates. The Ring, a value in the registry, records their public halves from the time of joining.
+//
+//	Begin       The operator vouches for the nodes that are down. Nodes stop admitting others, and
+//	            close the links that do not end at a recorded key.
+//	Contribute  Each node stores a new key, and signs an Offer of it with its old one.
+//	Advance     The leader generates an authority, drafts its Charter, and seals its key for each offer.
+//	Contribute  Each node checks that it can unseal that key, and endorses the charter with its old one.
+//	Advance     The leader puts the charter in force. Each node switches to the new keys, and has its
+//	            peers confirm under them that the open links are theirs.
+//
+// Each step is one atomic change of the ring, so any node can continue after a crash. Begin discards a
+// rotation that is not in force yet, which also merges two that run at once.
+//
+// A node or a client that meets an unknown authority asks for the charters (ALPN "dfs-keys/1"), and
+// follows those that the nodes it knows have endorsed. A node then gets the CA key on proof of its
+// recorded key, and replaces that too. This needs no quorum, because the quorum may need that node.
+//
+// These are the limits:
+//
+//   - What the attacker has done before Begin stays, such as joining as a node.
+//   - While the disk's node is a member, the attacker has a recorded key and can race that node. If the
+//     attacker wins, the node is locked out and says so. Removing the node first leaves no race.
+//   - A party that has not heard of the rotation still trusts the old key. It asks the nodes that it
+//     knows when it starts, but an attacker who can cut it off from them can pose as its cluster.
+//   - A client that knows only one node has only that node's word for the next authority.
+//   - A Secret belongs to the programs. If it was on the disk, their operator must change it first.
 //
 // # Invariants
 //
@@ -60,4 +88,9 @@
 //	     It never causes a panic or is buffered beyond its size limit.
 //	ID6  A client's certificate is not a valid node certificate, and a client token does not admit
 //	     a node.
+//	ID7  The key of a new authority is sealed only for a key that a member's recorded key has signed.
+//	ID8  A party follows a charter only if most of the other nodes that it knows have endorsed it, and
+//	     at least two if it knows two, or if the operator has named the authority.
+//	ID9  A node contributes to a rotation only while all its links end at recorded keys, and is done
+//	     only when all end at keys that the new authority has certified.
 package identity

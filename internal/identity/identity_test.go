@@ -86,13 +86,13 @@ func TestLinks(t *testing.T) {
 	one := node(t, ours, name(1), noon)
 	foreign := node(t, others, name(2), noon)
 	old := node(t, &Authority{ours.Cert, ours.Key}, name(2), noon.Add(-2*nodeCertLifetime))
-	old.Authority = must[*Authority](t)(ParseAuthority(ours.Cert.Raw, nil)) // prevents renewal
+	old.authority = must[*Authority](t)(ParseAuthority(ours.Cert.Raw, nil)) // prevents renewal
 	early := node(t, ours, name(2), noon.Add(48*time.Hour))
-	early.Authority = old.Authority
+	early.authority = old.authority
 	otherCluster := node(t, ours, Name{"music", 2, noon.Unix()}, noon)
 	stolen := node(t, ours, name(2), noon)
-	ca := &Credentials{Authority: ours, Name: name(2), Key: ours.Key, Clock: at(noon), cert: ours.Cert}
-	stolen.Key = one.Key // node 2's certificate with the wrong key
+	ca := &Credentials{authority: ours, Name: name(2), key: ours.Key, Clock: at(noon), cert: ours.Cert}
+	stolen.key = one.key // node 2's certificate with the wrong key
 	for what, c := range map[string]struct {
 		two  *Credentials
 		want string
@@ -142,7 +142,7 @@ func TestLinks(t *testing.T) {
 func TestAccept(t *testing.T) {
 	a := newAuthority(t, "photos")
 	one, two := node(t, a, Name{"photos", 1, 100}, noon), node(t, a, Name{"photos", 2, 100}, noon)
-	one.Accept = func(n Name) error {
+	one.Accept = func(n Name, _ ed25519.PublicKey) error {
 		if n.AdmittedAt < 200 {
 			return errs.New(errs.AccessDenied, "node %d was replaced", n.Node)
 		}
@@ -195,7 +195,7 @@ func TestRenewal(t *testing.T) {
 		t.Errorf("after the clock was set back: %v, %v", name, err)
 	}
 	keyless := node(t, a, Name{"photos", 4, 100}, noon)
-	keyless.Authority = must[*Authority](t)(ParseAuthority(a.Cert.Raw, nil))
+	keyless.authority = must[*Authority](t)(ParseAuthority(a.Cert.Raw, nil))
 	keyless.Clock = at(noon.Add(nodeCertLifetime * 3 / 4))
 	if got := keyless.Certificate(); !got.NotAfter.Equal(noon.Add(nodeCertLifetime)) {
 		t.Error("renewed without the CA key")

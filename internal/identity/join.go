@@ -26,6 +26,7 @@ type JoinReply struct {
 	Certificate  []byte
 	Authority    []byte
 	AuthorityKey []byte
+	Ring         Ring
 	Nodes        []Peer // all configured nodes, including the joiner
 	Shards       int
 	Replicas     int

@@ -81,6 +81,11 @@ func (a *Authority) explain(cert *x509.Certificate, now time.Time, err error) er
 	const form = "2006-01-02T15:04:05Z07:00"
 	var unknown x509.UnknownAuthorityError
 	switch {
+	case errors.As(err, &unknown) && cert.Issuer.CommonName == a.Cert.Subject.CommonName &&
+		generation(cert.Issuer) != a.Generation():
+		return errs.New(errs.AccessDenied,
+			"%s is from generation %d of the cluster's keys, and this node has generation %d",
+			subject, generation(cert.Issuer), a.Generation())
 	case errors.As(err, &unknown):
 		return errs.New(errs.AccessDenied,
 			"%s was not signed by this cluster, %s: add nodes with dfs token create here and dfs join there",

@@ -124,6 +124,8 @@ func (a *Authority) CheckToken(t Token, cluster string, now time.Time) error {
 	switch {
 	case t.Client:
 		return ErrClientToken
+	case t.Authority != a.Fingerprint() && t.Cluster == cluster && a.Generation() > 1:
+		return ErrOldToken
 	case t.Authority != a.Fingerprint() || t.Cluster != cluster:
 		return errs.New(errs.AccessDenied, "the token is for cluster %q (%s), but this is %q (%s)",
 			t.Cluster, t.Authority.Short(), cluster, a.Fingerprint().Short())
@@ -138,6 +140,9 @@ func (a *Authority) CheckToken(t Token, cluster string, now time.Time) error {
 // ErrClientToken is the errs.AccessDenied error for an attempt to join with a client token.
 var ErrClientToken = hint.Add(errs.New(errs.AccessDenied, "the token admits a client mount, not a node"),
 	"use it with dfs mount, or create a join token: dfs token create")
+
+// ErrOldToken is the errs.AccessDenied error for a token from before a rotation.
+var ErrOldToken = errs.New(errs.AccessDenied, "the token was made before the cluster replaced its keys")
 
 // ErrExpired returns the errs.AccessDenied error for a token that expired at the given time.
 func ErrExpired(at time.Time) error {

@@ -41,7 +41,7 @@ type clientBackend struct {
 func (n *instance) openClients(c *cluster) {
 	n.clients = &clientBackend{cluster: c, members: n.members, holders: n.locks.holders, api: n.api, guard: n.newGuard}
 	c.clients = clients.New(clients.Config{
-		Self: n.cfg.ID, Cluster: n.cfg.Cluster, Authority: n.members.Authority(), Shards: n.data.Shards,
+		Self: n.cfg.ID, Cluster: n.cfg.Cluster, Trust: n.members.Trust, Shards: n.data.Shards,
 		MaxSkew: time.Duration(n.cfg.MaxSkew), Registry: n.registry, Backend: n.clients,
 		Clock: n.clock.Time, ClockReport: n.clock.Report, Logger: n.log, ServeProgram: n.serveProgram,
 		Lookup: func(ctx context.Context, key string) ([]byte, error) { return registry.Lookup(ctx, n.root, key) },

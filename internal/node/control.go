@@ -10,6 +10,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/fs/changefeed"
 	"dfs/internal/fs/fsstore"
+	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/clock"
@@ -100,6 +101,10 @@ func (c *controlAPI) commands() rpc.Mux {
 	})
 	control.MoveNode.Handle(mux, func(ctx context.Context, req control.MoveRequest) (control.MoveReply, error) {
 		return c.members.MoveNode(ctx, req)
+	})
+	control.RotateKeys.Handle(mux, c.members.RotateKeys)
+	control.TrustAuthority.Handle(mux, func(_ context.Context, f identity.Fingerprint) (none rpc.None, _ error) {
+		return none, c.members.TrustAuthority(f)
 	})
 	control.SetReplicas.Handle(mux, func(ctx context.Context, req control.ReplicasRequest) (none rpc.None, _ error) {
 		return none, c.members.WrapTimeout(ctx, c.placement.SetReplicas(ctx, req.Count, req.Force))

@@ -108,8 +108,8 @@ func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 			issue(theirs, 2, time.Now()), 2,
 			`the certificate of node 2 of cluster \"photos\" was not signed by this cluster`,
 		},
-		{issue(ours.Authority, 2, time.Now().Add(48*time.Hour)), 2, "set the clocks (chronyc tracking)"},
-		{issue(ours.Authority, 9, time.Now()), 9, "node 1 does not know node 9: it never joined or was removed"},
+		{issue(ours.Authority(), 2, time.Now().Add(48*time.Hour)), 2, "set the clocks (chronyc tracking)"},
+		{issue(ours.Authority(), 9, time.Now()), 9, "node 1 does not know node 9: it never joined or was removed"},
 		{nil, 9, "does not look like a TLS handshake"},
 	} {
 		dialAs(t, s.creds, s.id, c.Listen)
@@ -141,7 +141,7 @@ func dialAs(t *testing.T, creds *identity.Credentials, id ids.NodeID, address st
 	// Present the certificate without verifying the server's.
 	secured := tls.Client(nc, &tls.Config{
 		InsecureSkipVerify: true, NextProtos: []string{"dfs-link/1"},
-		Certificates: []tls.Certificate{{Certificate: [][]byte{creds.Certificate().Raw}, PrivateKey: creds.Key}},
+		Certificates: []tls.Certificate{{Certificate: [][]byte{creds.Certificate().Raw}, PrivateKey: creds.Key()}},
 	})
 	_, _ = io.WriteString(secured, "dfsF\x01\x01\x00\x00"+string(rune(id))+"\x00\x00\x00\x01\x00\x00\x00")
 	_, _ = io.ReadAll(secured)

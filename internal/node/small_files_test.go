@@ -45,7 +45,7 @@ func TestFlipsInSmallFiles(t *testing.T) {
 		if err != nil {
 			return nil, err
 		}
-		return []any{c.Name, c.Authority.Cert.Raw, c.Authority.Key}, nil
+		return []any{c.Name, c.Authority().Cert.Raw, c.Authority().Key}, nil
 	}
 	state := func() (any, error) { return g.State() }
 	for name, read := range map[string]func() (any, error){

@@ -69,6 +69,7 @@ func (c *controlAPI) observe(ctx context.Context) *control.Status {
 	}
 	c.members.AddLinks(st)
 	st.Clients = c.clients.server.Status()
+	c.members.AddClientsBehind(st.Keys)
 	st.Leases = c.store.LeaseStats()
 	c.addLogs(st)
 	st.Retention = c.tasks.Retention(ctx)

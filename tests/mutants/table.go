@@ -31,7 +31,7 @@ func one(name, by, file, old, new string) mutant {
 // table holds all mutants.
 var table = slices.Concat(
 	arbitration, authorization, reading, engine, membership, sweeping,
-	purging, slowMembers, ringSizes, budgets, clientMounts, nonMembers,
+	purging, slowMembers, ringSizes, budgets, clientMounts, keyRotation, nonMembers,
 	mounts, routing, rebalancing, programs, hubs, extents, sharing, restores, historyCommands, directoryLeases, writeBack,
 )
 

@@ -54,6 +54,8 @@ type Hello struct {
 	// To is the node that the client wants, or 0 for any. Another node must refuse, or the connection
 	// would replace the one that the client has to it.
 	To ids.NodeID
+	// Authority is the one by which the client has verified the node, or zero on a plain connection.
+	Authority identity.Fingerprint
 	// Key identifies the client on a plain connection. With TLS, the handshake does.
 	Key    ed25519.PublicKey
 	Token  string
@@ -103,6 +105,7 @@ type Welcome struct {
 	Client      ids.NodeID
 	Incarnation uint32
 	Grant       Grant
+	Trust       identity.Trust
 }
 
 // A Grant limits what a client may do. The zero value allows a mount of the whole filesystem.
@@ -126,4 +129,5 @@ type Cluster struct {
 	Silent  []ids.NodeID // nodes whose locks may be revoked
 	// LastClient is the highest client ID. A client up to it is silent unless it is in Members.
 	LastClient ids.NodeID
+	Trust      identity.Trust
 }

@@ -3,6 +3,7 @@ package control
 import (
 	"time"
 
+	"dfs/internal/identity"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/rpc"
 )
@@ -46,6 +47,11 @@ var (
 	PredictLosses = Command[LossesRequest, []string]{"losses", LongTimeout, false}
 	// MoveNode changes the address of a node.
 	MoveNode = Command[MoveRequest, MoveReply]{"move", LongTimeout, true}
+	// RotateKeys replaces the certificate authority and the keys of the nodes. Its argument lists the nodes
+	// that may be down.
+	RotateKeys = Command[[]ids.NodeID, *Keys]{"rotate-keys", LongTimeout, true}
+	// TrustAuthority makes a node that has missed a rotation follow the authority with a fingerprint.
+	TrustAuthority = Command[identity.Fingerprint, rpc.None]{"trust-authority", Timeout, false}
 	// SetReplicas sets the number of copies of data.
 	SetReplicas = Command[ReplicasRequest, rpc.None]{"replicas", LongTimeout, true}
 )

@@ -45,6 +45,23 @@ func TakeLock(data string) (*Lock, error) {
 	return &Lock{f}, nil
 }
 
+// CheckUnlocked fails with errs.Unavailable if dir, or the nearest directory above it that exists, is
+// encrypted with fscrypt and the kernel lacks its key. Its files then seem to be missing.
+func CheckUnlocked(dir string) error {
+	for path := filepath.Clean(dir); ; path = filepath.Dir(path) {
+		fd, err := unix.Open(path, unix.O_TMPFILE|unix.O_WRONLY|unix.O_CLOEXEC, 0o600) // leaves no trace
+		switch {
+		case err == nil:
+			return unix.Close(fd)
+		case err == unix.ENOKEY:
+			return hint.Add(errs.New(errs.Unavailable, "%s is encrypted and locked", path),
+				"unlock it, and try again: fscrypt unlock %s", hint.Quote(path))
+		case err != unix.ENOENT || path == filepath.Dir(path):
+			return nil
+		}
+	}
+}
+
 // CheckFree fails with errs.Busy if the data directory is locked. It does not take the lock.
 func CheckFree(data string) error {
 	pid, err := Holder(data)

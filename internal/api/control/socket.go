@@ -3,6 +3,7 @@ package control
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -88,6 +89,9 @@ func Dial(ctx context.Context, data, name string) (*net.UnixConn, error) {
 	conn, err := dialer.DialContext(ctx, "unix", socketPath(dir, name))
 	switch {
 	case errors.Is(err, unix.ECONNREFUSED), errors.Is(err, unix.ENOENT):
+		if locked := CheckUnlocked(data); locked != nil {
+			return nil, hint.Add(fmt.Errorf("%w: %v", notRunning{data}, locked), "%s", hint.Of(locked))
+		}
 		return nil, hint.Add(notRunning{data}, "start it with dfs up, dfs node or dfs dev start; "+
 			"to see those that are mounted: dfs status")
 	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):

@@ -48,9 +48,11 @@ func Silent(summary, next string) control.Health {
 	return control.Health{Verdict: p.Verdict, Summary: summary, Problems: []control.Problem{p}}
 }
 
-// ownFaults returns why the reporting node does not serve, if it does not.
+// ownFaults returns why the reporting node does not serve, or else what it knows about the keys.
 func (c cluster) ownFaults() []control.Fault {
 	switch {
+	case c.Phase == control.Serving && c.Keys.Unfinished():
+		return []control.Fault{{Kind: KeysWaiting, Since: c.Keys.Since}}
 	case c.Phase == control.Serving:
 		return nil
 	case c.Phase == control.Waiting && !c.hasView() && 2*c.count(isConnected) <= c.count(isAny):

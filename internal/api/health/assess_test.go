@@ -72,6 +72,12 @@ func TestAssess(t *testing.T) {
 			leave(st, 5, 11, false)
 			st.Groups[2].Nodes, st.Groups[2].Wanted, st.Groups[2].Members = st.Groups[1].Nodes, st.Groups[1].Nodes, st.Groups[1].Nodes
 		}, "degraded 11m0s node-down", "node 5 (h5) is down", "only if it is lost for good: dfs node remove 5"},
+		"a rotation waits": {func(st *control.Status) {
+			st.Keys = &control.Keys{Since: now.Add(-time.Minute), Preparing: true, Nodes: []ids.NodeID{4}}
+		}, "degraded 1m0s keys-waiting", "the old keys are still in force: their rotation waits for node 4 (h4)", "rotate again"},
+		"a rotation waits only for an unmounted client": {func(st *control.Status) {
+			st.Keys = &control.Keys{Generation: 2, Clients: []uint32{1}}
+		}, "ok", "all 5 nodes are up, with 3 copies of the files", ""},
 		"down without a spare": {func(st *control.Status) { st.Replicas = 5; leave(st, 5, 11, false) },
 			"degraded 11m0s node-down copies-missing", "node 5 (h5) is down", "No other node can take its replicas"},
 		"removed, and not rebuilt yet": {func(st *control.Status) {

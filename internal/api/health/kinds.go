@@ -28,6 +28,7 @@ const (
 	MountFailed    control.Kind = "mount-failed"    // a node serves, but has no working mount
 	MountHides     control.Kind = "mount-hides"     // a node's mount covers files on its local disk
 	ClockWrong     control.Kind = "clock-wrong"     // the clock of a node or client is or was wrong
+	KeysWaiting    control.Kind = "keys-waiting"    // a rotation of the keys has not reached all nodes
 )
 
 // A kind gives the meaning of a control.Kind. In the texts, {node}, {group} and {disk} stand for the
@@ -82,6 +83,7 @@ var kinds = []kind{
 		next:    "It rejoins when it has caught up. dfs status on that node says what it waits for.",
 	},
 	{name: CopiesMissing, verdict: control.Degraded, explain: cluster.explainCopiesMissing},
+	{name: KeysWaiting, verdict: control.Degraded, explain: cluster.explainKeysWaiting},
 	{
 		name: MountFailed, verdict: control.Degraded,
 		summary: "{node} has no working mount",
@@ -184,4 +186,13 @@ func (c cluster) explainCopiesMissing(f control.Fault) (summary, next string) {
 		return summary, "The data is being copied to " + c.names(coming) + ". Stop no other node meanwhile."
 	}
 	return summary, "Stop no other node until the copies are back."
+}
+
+func (c cluster) explainKeysWaiting(control.Fault) (summary, next string) {
+	if c.Keys.Preparing {
+		return "the old keys are still in force: their rotation waits for " + c.names(c.Keys.Nodes),
+			"It goes on when they run. To go on without them, run dfs keys rotate again."
+	}
+	return "the rotation of the keys has not reached " + c.names(c.Keys.Nodes),
+		"A node gets the new keys when it returns. Remove one whose disk has left your hands."
 }

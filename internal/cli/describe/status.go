@@ -51,6 +51,9 @@ func Status(st *control.Status, details bool) string {
 	if st.Replicas > 0 && len(st.Nodes) > 1 {
 		line("layout\t%s", layoutText(st))
 	}
+	if waiting := Rotation(st.Keys); waiting != "" {
+		line("keys\t%s", waiting)
+	}
 	if len(st.Clients) > 0 && st.Phase == control.Serving && !details {
 		line("clients\t%s", clientsText(st.Clients))
 	}

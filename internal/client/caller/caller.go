@@ -57,7 +57,12 @@ func Open(ctx context.Context, cfg Config) (*Caller, error) {
 		return nil, explain(ctx, err)
 	}
 	wall := clock.New(clock.Machine(time.Now), clock.State{})
-	c := &Caller{cfg: cfg, data: data, dialer: dial.NewDialer(data.State, data.Key, program, wall)}
+	dialer, err := data.Dialer(program, wall)
+	if err != nil {
+		return nil, errors.Join(err, data.Close())
+	}
+	dialer.Survey(ctx, slices.Concat(cfg.Addresses, data.State.Addresses))
+	c := &Caller{cfg: cfg, data: data, dialer: dialer}
 	c.access, c.revoke = context.WithCancelCause(context.Background())
 	g, err := c.greet(ctx)
 	if err != nil {
@@ -146,7 +151,7 @@ func (c *Caller) Dial(ctx context.Context, _ session.Handler) (session.Session, 
 	return c.causes.follow(s), nil
 }
 
-// learn saves the addresses of the nodes, and one that works from this machine.
+// learn saves the keys and the addresses of the nodes, and one that works from this machine.
 func (c *Caller) learn(cluster *clientlink.Cluster, working string) {
 	addresses := []string{working}
 	for _, n := range cluster.Nodes {
@@ -156,7 +161,13 @@ func (c *Caller) learn(cluster *clientlink.Cluster, working string) {
 	addresses = slices.Compact(addresses)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.data == nil || slices.Equal(addresses, c.data.State.Addresses) {
+	if c.data == nil {
+		return
+	}
+	if err := c.dialer.Learn(cluster.Trust); err != nil {
+		c.cfg.Logger.Warn("failed to save the keys of the nodes", "err", err)
+	}
+	if slices.Equal(addresses, c.data.State.Addresses) {
 		return
 	}
 	c.data.State.Addresses = addresses

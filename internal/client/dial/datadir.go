@@ -29,6 +29,7 @@ import (
 const (
 	stateName = "client.json"
 	keyName   = "client.key"
+	trustName = "trust.json" // see keeper
 )
 
 // unmountGrace is how long an unmounted client may still hold the lock of its data directory.
@@ -38,7 +39,7 @@ const unmountGrace = 7 * time.Second
 type State struct {
 	Format      int                  `json:"format"`
 	Cluster     string               `json:"cluster"`
-	Authority   identity.Fingerprint `json:"authority"` // zero for a static cluster
+	Authority   identity.Fingerprint `json:"authority"` // of the token; zero for a static cluster
 	Token       string               `json:"token"`     // digest of the token that admitted the client
 	Client      ids.NodeID           `json:"client"`
 	Incarnation uint32               `json:"incarnation"` // of the last mount
@@ -62,6 +63,9 @@ func IsEnrolled(data string) bool {
 // Open locks and reads a data directory. With create, it creates the directory and the key if
 // they are missing.
 func Open(ctx context.Context, path string, create bool) (*Dir, error) {
+	if err := control.CheckUnlocked(path); err != nil {
+		return nil, err
+	}
 	switch _, err := os.Stat(filepath.Join(path, stateName)); {
 	case errors.Is(err, fs.ErrPermission):
 		return nil, hint.Add(errs.Wrap(errs.AccessDenied, err, "read the client credentials"),

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -26,6 +27,7 @@ import (
 // The limits of a client's attempts.
 const (
 	connectTimeout = 2 * time.Second // for TCP and TLS
+	surveyTimeout  = time.Second     // see Dialer.Survey
 	ReplyTimeout   = 5 * time.Second // for a Welcome or a reply; longer than a node waits for a quorum
 	MaxSilence     = 2 * time.Second // of a node, before the client uses another
 	MinBackoff     = 20 * time.Millisecond
@@ -34,18 +36,25 @@ const (
 
 // A Dialer opens connections to the nodes of one cluster. It must not change while in use.
 type Dialer struct {
-	authority identity.Fingerprint
-	Key       ed25519.PrivateKey
-	Clock     *clock.Clock
-	Hello     clientlink.Hello // the fields that all connections share
-	Open      func(ctx context.Context, address string) (net.Conn, error)
+	trust *keeper // shared by the copies of a Dialer
+	Key   ed25519.PrivateKey
+	Clock *clock.Clock
+	Hello clientlink.Hello // the fields that all connections share
+	Open  func(ctx context.Context, address string) (net.Conn, error)
+}
+
+// Dialer is NewDialer for the client in d. It keeps what it learns about the cluster's keys in d.
+func (d *Dir) Dialer(place string, clock *clock.Clock) (Dialer, error) {
+	dialer := NewDialer(d.State, d.Key, place, clock)
+	return dialer, dialer.trust.open(filepath.Join(d.path, trustName))
 }
 
 // NewDialer returns the dialer of a client. place is its mount point or its program, for display.
 func NewDialer(s State, key ed25519.PrivateKey, place string, clock *clock.Clock) Dialer {
 	host, _ := os.Hostname()
 	name := strings.Join(strings.FieldsFunc(host+":"+place, unicode.IsControl), "?")
-	return Dialer{authority: s.Authority, Key: key, Clock: clock, Open: tcp.Dial, Hello: clientlink.Hello{
+	trust := &keeper{trustFile: trustFile{Token: s.Token, Trust: identity.Trust{Authority: s.Authority}}}
+	return Dialer{trust: trust, Key: key, Clock: clock, Open: tcp.Dial, Hello: clientlink.Hello{
 		Format: clientlink.Format, Cluster: s.Cluster, Key: key.Public().(ed25519.PublicKey), Client: s.Client,
 		Incarnation: s.Incarnation, Name: strings.ToValidUTF8(name[:min(len(name), clientlink.MaxName)], ""),
 	}}
@@ -54,9 +63,10 @@ func NewDialer(s State, key ed25519.PrivateKey, place string, clock *clock.Clock
 // A Greeting is a connection whose handshake has succeeded.
 type Greeting struct {
 	clientlink.Welcome
-	Conn    net.Conn
-	Address string
-	Skew    error // set if the clocks differ too much (CM2)
+	Conn      net.Conn
+	Address   string
+	Authority identity.Fingerprint // by which the client has verified the node
+	Skew      error                // set if the clocks differ too much (CM2)
 }
 
 // A Refusal is a node's answer that every other node would give too.
@@ -67,14 +77,23 @@ func (r Refusal) Unwrap() error { return r.Err }
 
 // Dial connects to an address and performs the handshake.
 func (d *Dialer) Dial(ctx context.Context, address string, action clientlink.Action) (*Greeting, error) {
-	nc, node, err := d.connect(ctx, address)
-	if err != nil {
+	authority := d.Authority()
+	nc, node, err := d.connect(ctx, address, authority)
+	if errors.Is(err, identity.ErrOtherAuthority) {
+		if err = d.follow(ctx, address, authority, action, err); err == nil {
+			authority = d.Authority()
+			nc, node, err = d.connect(ctx, address, authority)
+		}
+	}
+	if errors.As(err, new(Refusal)) {
+		return nil, err
+	} else if err != nil {
 		return nil, errs.Wrap(errs.Unavailable, err, "connect to %s", address)
 	}
 	defer context.AfterFunc(ctx, func() { nc.Close() })()
 	_ = nc.SetDeadline(time.Now().Add(ReplyTimeout))
-	g, hello, sent := &Greeting{Conn: nc, Address: address}, d.Hello, time.Now()
-	hello.Action = action
+	g, hello, sent := &Greeting{Conn: nc, Address: address, Authority: authority}, d.Hello, time.Now()
+	hello.Action, hello.Authority = action, authority
 	switch g.Welcome, err = clientlink.Greet(nc, hello); {
 	case rpc.Answered(err):
 		if errs.KindOf(err) != errs.Unavailable {
@@ -92,6 +111,7 @@ func (d *Dialer) Dial(ctx context.Context, address string, action clientlink.Act
 		d.Clock.Compare(g.Clock, g.ClockReport, g.MaxSkew+took)
 		received := d.Clock.Time()
 		g.Skew = checkSkew(&g.Welcome, received.Add(-took), received)
+		_ = d.Learn(g.Trust) // the next greeting or update tries again
 		return g, nil
 	}
 	nc.Close()
@@ -99,14 +119,16 @@ func (d *Dialer) Dial(ctx context.Context, address string, action clientlink.Act
 }
 
 // connect opens a connection, with TLS unless the cluster is static. node is 0 without TLS.
-func (d *Dialer) connect(ctx context.Context, address string) (_ net.Conn, node ids.NodeID, err error) {
+func (d *Dialer) connect(
+	ctx context.Context, address string, authority identity.Fingerprint,
+) (_ net.Conn, node ids.NodeID, err error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	nc, err := d.Open(ctx, address)
-	if err != nil || d.authority == (identity.Fingerprint{}) {
+	if err != nil || authority == (identity.Fingerprint{}) {
 		return nc, 0, err
 	}
-	secured, node, err := identity.DialClient(ctx, nc, d.authority, d.Key, d.Clock.Time)
+	secured, node, err := identity.DialClient(ctx, nc, authority, d.Key, d.Clock.Time)
 	if err != nil {
 		nc.Close()
 	}

@@ -2,6 +2,7 @@ package dial
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"dfs/internal/api/clientlink"
@@ -47,7 +48,7 @@ func Enroll(ctx context.Context, e Enrolment) (*Dir, error) {
 	if err == nil {
 		g.Conn.Close()
 		data.State.Client = g.Client
-		err = data.Save()
+		err = errors.Join(data.Save(), d.trust.saveIn(data))
 	}
 	if err != nil {
 		data.Close()

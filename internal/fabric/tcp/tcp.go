@@ -348,6 +348,24 @@ func (f *Fabric) ReceivedFrom(peer ids.NodeID) uint64 {
 	return 0
 }
 
+// Conn returns the connection to a peer as Config.Secure has returned it, or nil if there is none or it
+// is a plain socket. The caller may only inspect it.
+func (f *Fabric) Conn(peer ids.NodeID) net.Conn {
+	p := f.peer(peer)
+	if p == nil {
+		return nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case p.conn == nil:
+		return nil
+	case p.conn.secured != nil:
+		return p.conn.secured.tls
+	}
+	return p.conn.nc
+}
+
 // Disconnect implements fabric.Fabric.
 func (f *Fabric) Disconnect(peer ids.NodeID, cause error) {
 	p := f.peer(peer)

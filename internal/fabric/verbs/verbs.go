@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"net"
 	"runtime"
 	"slices"
 	"sync"
@@ -365,6 +366,9 @@ func (f *Fabric) AddPeer(id ids.NodeID, addr string) error {
 
 // RemovePeer closes the connection to a node and refuses new ones.
 func (f *Fabric) RemovePeer(id ids.NodeID) { f.inner.RemovePeer(id) }
+
+// Conn is tcp.Fabric.Conn. An RDMA link lasts only as long as the connection that has set it up.
+func (f *Fabric) Conn(id ids.NodeID) net.Conn { return f.inner.Conn(id) }
 
 // ReceivedFrom implements fabric.Fabric. It counts TCP traffic and the RDMA traffic that raised
 // completions.

@@ -97,6 +97,7 @@ func (e echo) Close()                  {}
 func (c *cluster) node(id ids.NodeID) *Server {
 	s := New(Config{
 		Self: id, Cluster: "test", Registry: c.store.NewClient(), Backend: c, Logger: slog.New(slog.DiscardHandler),
+		Trust:       func() identity.Trust { return identity.Trust{} },
 		ClockReport: func(bool) clock.Report { return clock.Report{} },
 		Clock:       func() time.Time { return c.now },
 	})
@@ -237,7 +238,7 @@ func TestAuthorization(t *testing.T) {
 func TestPlainConnectionNeedsStaticCluster(t *testing.T) {
 	c := newCluster(t)
 	s, _ := c.mounted()
-	s.cfg.Authority = identity.Fingerprint{1}
+	s.cfg.Trust = func() identity.Trust { return identity.Trust{Authority: identity.Fingerprint{1}} }
 	c.want(errs.Invalid, s, clientlink.Hello{Action: clientlink.Link, Incarnation: 1})
 }
 

@@ -27,6 +27,7 @@ type conn struct {
 	*clientlink.Conn
 	hello       *clientlink.Hello
 	incarnation uint32
+	generation  int    // of the authority by which the client has verified this node
 	address     string // the client's host
 
 	// These are guarded by Server.mu.
@@ -39,7 +40,7 @@ type conn struct {
 // is accepted only in a static cluster.
 func (s *Server) Greet(nc net.Conn) (serve func(context.Context)) {
 	h, err := clientlink.ReadHello(nc)
-	if s.cfg.Authority != (identity.Fingerprint{}) {
+	if s.cfg.Trust().Authority != (identity.Fingerprint{}) {
 		h.Key = identity.ClientKey(nc)
 	}
 	if err == nil {
@@ -64,6 +65,10 @@ func (s *Server) Greet(nc net.Conn) (serve func(context.Context)) {
 			s.cfg.Logger.Debug("ended a client handshake", "from", c.address, "err", errors.Join(err, sendErr))
 			return
 		}
+		c.generation = welcome.Trust.Generation
+		s.mu.Lock()
+		s.noteGenerationLocked(ctx, c)
+		s.mu.Unlock()
 		c.Conn, c.incarnation = clientlink.NewConn(nc), welcome.Incarnation
 		if h.Action == clientlink.Call {
 			err = c.Close(s.serveProgram(ctx, c, welcome.Grant))
@@ -103,10 +108,13 @@ func (s *Server) admit(ctx context.Context, c *conn) (none clientlink.Welcome, e
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	var r *record
+	trust := s.cfg.Trust()
 	switch h := c.hello; {
 	case h.Cluster != s.cfg.Cluster: // not final: another cluster may have taken over an old address
 		err = errs.New(errs.Unavailable, "node %d belongs to cluster %q, not to %q",
 			s.cfg.Self, s.cfg.Cluster, h.Cluster)
+	case h.Authority != trust.Authority:
+		err = errs.New(errs.Unavailable, "node %d has just replaced its keys", s.cfg.Self)
 	case s.cfg.Backend.View().Recovering:
 		err = errs.New(errs.Unavailable, "node %d is finishing a recovery", s.cfg.Self)
 	case h.To != 0 && h.To != s.cfg.Self:
@@ -129,7 +137,7 @@ func (s *Server) admit(ctx context.Context, c *conn) (none clientlink.Welcome, e
 	}
 	return clientlink.Welcome{
 		Node: s.cfg.Self, Clock: hlc.FromTime(s.cfg.Clock()), MaxSkew: s.cfg.MaxSkew, Shards: s.cfg.Shards,
-		Client: r.ID, Incarnation: r.Incarnation, Grant: r.Grant,
+		Client: r.ID, Incarnation: r.Incarnation, Grant: r.Grant, Trust: trust,
 		ClockReport: s.cfg.ClockReport(s.cfg.Backend.View().Serving),
 	}, nil
 }

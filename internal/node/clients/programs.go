@@ -6,6 +6,7 @@ import (
 	"io"
 
 	"dfs/internal/api/clientlink"
+	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -95,14 +96,16 @@ func (s *Server) addProgram(c *conn) error {
 
 // informProgramsLocked disconnects the programs that are revoked, or would do better at a node with a
 // quorum. It tells the others the addresses of the nodes.
-func (s *Server) informProgramsLocked(l *roll) {
+func (s *Server) informProgramsLocked(l *roll, trust identity.Trust) {
 	if len(s.programs) == 0 {
 		return
 	}
-	cluster := rpc.Marshal(clientlink.Cluster{Nodes: s.cfg.Backend.View().Nodes})
+	cluster := rpc.Marshal(clientlink.Cluster{Nodes: s.cfg.Backend.View().Nodes, Trust: trust})
 	for c := range s.programs {
 		if err := l.records[c.hello.Client].checkKey(c.hello); err != nil {
 			c.Close(err)
+		} else if c.hello.Authority != trust.Authority {
+			c.Close(errNewKeys)
 		} else if s.unserved >= maxUnserved {
 			c.Close(errs.New(errs.Unavailable, "this node has no quorum"))
 		} else {

@@ -23,6 +23,8 @@ type record struct {
 	Token string           `json:"token"` // digest of the token that admitted it
 	Key   string           `json:"key"`   // see keyHash
 	Grant clientlink.Grant `json:"grant,omitzero"`
+	// Generation is that of the latest authority under which the client has connected.
+	Generation int `json:"generation,omitempty"`
 	// Revoked is final. The revocation is complete once State is control.ClientUnmounted.
 	Revoked bool `json:"revoked,omitempty"`
 

@@ -57,15 +57,15 @@ type View struct {
 
 // Config configures a Server. All fields are required.
 type Config struct {
-	Self      ids.NodeID
-	Cluster   string
-	Authority identity.Fingerprint // zero in a static cluster
-	Shards    int
-	MaxSkew   time.Duration
-	Registry  *registry.Client
-	Backend   Backend
-	Clock     func() time.Time
-	Logger    *slog.Logger
+	Self     ids.NodeID
+	Cluster  string
+	Trust    func() identity.Trust // returns zero in a static cluster
+	Shards   int
+	MaxSkew  time.Duration
+	Registry *registry.Client
+	Backend  Backend
+	Clock    func() time.Time
+	Logger   *slog.Logger
 
 	ClockReport func(serving bool) clock.Report
 	// Lookup returns the present value of one key in the registry, at far less cost than Registry.Refresh.
@@ -136,6 +136,18 @@ func (s *Server) Silent(id ids.NodeID) bool {
 func (s *Server) Clients(ctx context.Context) ([]control.Client, error) {
 	_, err := s.cfg.Registry.Refresh(ctx)
 	return s.roll().describe(), err
+}
+
+// Behind lists the clients that have not connected under the present authority yet, as far as this node
+// knows.
+func (s *Server) Behind() (all []control.Client) {
+	l, generation := s.roll(), s.cfg.Trust().Generation
+	for _, c := range l.describe() {
+		if r := l.records[ids.ClientID(c.Number)]; !r.Revoked && r.Generation < generation {
+			all = append(all, c)
+		}
+	}
+	return all
 }
 
 // Status lists the clients that are mounted or expired, as far as this node knows.

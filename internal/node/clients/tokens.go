@@ -34,10 +34,12 @@ type tokenRecord struct {
 	Grant   clientlink.Grant `json:"grant,omitzero"`
 	Key     string           `json:"key,omitempty"` // hash of the key that presented it first
 	Revoked bool             `json:"revoked,omitempty"`
+	// Authority is that of the token, which is void once that has been replaced.
+	Authority identity.Fingerprint `json:"authority,omitzero"`
 }
 
 func newTokenRecord(t identity.Token) *tokenRecord {
-	return &tokenRecord{Client: t.Client, Expires: t.Expires.UTC(), Replace: t.Replace}
+	return &tokenRecord{Client: t.Client, Expires: t.Expires.UTC(), Replace: t.Replace, Authority: t.Authority}
 }
 
 var errTokenRevoked = errs.New(errs.AccessDenied, "the token was revoked")
@@ -102,7 +104,7 @@ func (s *Server) register(ctx context.Context, h *clientlink.Hello, token string
 		}
 		fresh := &record{
 			ID: ids.ClientID(l.last.ClientNumber() + 1), Token: token, Key: keyHash(h.Key),
-			Grant: grant, Name: h.Name,
+			Grant: grant, Name: h.Name, Generation: s.cfg.Trust().Generation,
 		}
 		fresh.enter(control.ClientUnmounted, 0, s.cfg.Clock())
 		err := registry.Update(ctx, s.cfg.Registry, recordKey(fresh.ID), func(taken *record) (*record, error) {
@@ -129,6 +131,8 @@ func (s *Server) claim(
 			return nil, errs.New(errs.AccessDenied, "the token is not a client token of this cluster")
 		case r.Revoked:
 			return nil, errTokenRevoked
+		case r.Authority != s.cfg.Trust().Authority:
+			return nil, identity.ErrOldToken
 		case r.Key != "" && r.Key != key:
 			return nil, errs.New(errs.AccessDenied, "the token was already used by another client")
 		case r.Grant.IsProgram() != program:
@@ -175,6 +179,8 @@ func (s *Server) describeToken(digest string, r *tokenRecord) control.Token {
 		t.State = control.TokenUsed
 	case !s.cfg.Clock().Before(r.Expires):
 		t.State = control.TokenExpired
+	case r.Authority != s.cfg.Trust().Authority:
+		t.State = control.TokenRevoked
 	}
 	return t
 }
@@ -201,7 +207,11 @@ func (s *Server) RevokeToken(ctx context.Context, which string) (before control.
 func (s *Server) findToken(ctx context.Context, which string) (digest string, absent tokenRecord, err error) {
 	if identity.IsToken(which) {
 		t, err := identity.ParseToken(which)
-		if err == nil && (t.Cluster != s.cfg.Cluster || t.Authority != s.cfg.Authority) {
+		switch trust := s.cfg.Trust(); {
+		case err != nil || t.Cluster == s.cfg.Cluster && t.Authority == trust.Authority:
+		case t.Cluster == s.cfg.Cluster && trust.Generation > 1:
+			err = identity.ErrOldToken
+		default:
 			err = errs.New(errs.Invalid, "the token is for another cluster, %q", t.Cluster)
 		}
 		return t.Digest(), *newTokenRecord(t), err

@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/api/clientlink"
 	"dfs/internal/api/control"
+	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/rpc"
@@ -18,7 +19,11 @@ import (
 // change, and leaves its clients most of a lease to attach elsewhere.
 const maxUnserved = 3 * time.Second
 
-var errStopping = errs.New(errs.Unavailable, "the node is stopping")
+var (
+	errStopping = errs.New(errs.Unavailable, "the node is stopping")
+	// errNewKeys makes a client connect again, and so learn of the new authority.
+	errNewKeys = errs.New(errs.Unavailable, "the node has replaced its keys")
+)
 
 // Run sends heartbeats and updates, and expires silent clients, until ctx ends. It then closes all
 // connections and waits for them.
@@ -60,20 +65,22 @@ func (s *Server) inform() (registryChanged, routesChanged <-chan struct{}) {
 	if len(s.conns) > 0 { // before the roll: a fenced client must not learn of a group that lacks its fence
 		placement, routesChanged = s.cfg.Backend.Placement()
 	}
-	l := s.roll()
-	s.informProgramsLocked(l)
+	l, trust := s.roll(), s.cfg.Trust()
+	s.informProgramsLocked(l, trust)
 	var cluster []byte
 	for id, c := range s.conns {
 		switch r := l.records[id]; {
 		case r == nil || r.Revoked || r.Incarnation != c.incarnation || l.fenced[id] >= c.incarnation:
 			c.Close(errs.New(errs.AccessDenied, "the mount was revoked, replaced or fenced"))
+		case c.hello.Authority != trust.Authority:
+			c.Close(errNewKeys)
 		case !c.home:
 		case r.Home != s.cfg.Self || s.unserved >= maxUnserved:
 			c.home = false
 			c.Send(clientlink.KindDisown, nil)
 		default:
 			if cluster == nil {
-				cluster = s.encodeCluster(l)
+				cluster = s.encodeCluster(l, trust)
 			}
 			c.sendChanged(clientlink.KindCluster, &c.cluster, cluster)
 			c.sendChanged(clientlink.KindPlacement, &c.placement, placement)
@@ -82,11 +89,11 @@ func (s *Server) inform() (registryChanged, routesChanged <-chan struct{}) {
 	return l.changed, routesChanged
 }
 
-func (s *Server) encodeCluster(l *roll) []byte {
+func (s *Server) encodeCluster(l *roll, trust identity.Trust) []byte {
 	v := s.cfg.Backend.View()
 	return rpc.Marshal(clientlink.Cluster{
 		Nodes: v.Nodes, Members: slices.Concat(v.Members, l.members), Silent: slices.Sorted(maps.Keys(v.Silent)),
-		LastClient: l.last,
+		LastClient: l.last, Trust: trust,
 	})
 }
 
@@ -117,6 +124,12 @@ func (s *Server) tick(ctx context.Context) {
 		return
 	}
 	s.unserved = 0
+	for _, c := range s.conns {
+		s.noteGenerationLocked(ctx, c)
+	}
+	for c := range s.programs {
+		s.noteGenerationLocked(ctx, c)
+	}
 	leader := v.InView[0] == s.cfg.Self
 	before := s.silence
 	s.silence = map[ids.NodeID]time.Duration{}
@@ -133,6 +146,19 @@ func (s *Server) tick(ctx context.Context) {
 				s.write(ctx, id, func(ctx context.Context) error { return s.expire(ctx, r) })
 			}
 		}
+	}
+}
+
+// noteGenerationLocked records that a client has followed a rotation of the keys. It does not wait, because
+// all clients reconnect at once then.
+func (s *Server) noteGenerationLocked(ctx context.Context, c *conn) {
+	if r := s.roll().records[c.hello.Client]; r != nil && r.Generation < c.generation {
+		s.write(ctx, r.ID, func(ctx context.Context) error {
+			return s.update(ctx, r.ID, func(r *record) error {
+				r.Generation = max(r.Generation, c.generation)
+				return nil
+			})
+		})
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/api/control"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -30,15 +31,18 @@ func (id Identity) verify(dir string) error {
 	if err != nil {
 		return nil // reported when the node needs its keys
 	}
-	if c.Name.Node != id.Node || c.Name.Cluster != id.Cluster || c.Authority.Fingerprint().String() != id.Authority {
+	if c.Name.Node != id.Node || c.Name.Cluster != id.Cluster || c.Authority().Origin() != id.Authority {
 		return damagedIdentity(dir, "does not match the certificate in "+keysName)
 	}
 	return nil
 }
 
 // missingIdentity returns the error for a directory without an identity: errs.Corrupt if a node has
-// run there, and otherwise errs.NotFound.
+// run there, that of control.CheckUnlocked, and otherwise errs.NotFound.
 func missingIdentity(dir string) error {
+	if err := control.CheckUnlocked(dir); err != nil {
+		return err
+	}
 	if exists(dir, segmentsName) && exists(dir, incarnationName) {
 		return damagedIdentity(dir, "is missing")
 	}

@@ -76,7 +76,7 @@ func Open(c config.Config) (*Dir, error) {
 // createAndLock locks a directory, which it creates if necessary. Locking writes to the directory, so
 // it refuses another format first.
 func createAndLock(dir string) (*control.Lock, error) {
-	if _, err := ReadIdentity(dir); errors.Is(err, errs.NotSupported) {
+	if _, err := ReadIdentity(dir); errors.Is(err, errs.NotSupported) || errors.Is(err, errs.Unavailable) {
 		return nil, err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {

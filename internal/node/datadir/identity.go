@@ -35,7 +35,7 @@ type Identity struct {
 
 	// The remaining fields are set only in a dynamic cluster, where Members is the configuration at
 	// the time the directory was created.
-	Authority string            `toml:"authority,omitempty"` // fingerprint of the CA
+	Authority string            `toml:"authority,omitempty"` // see identity.Authority.Origin
 	Addresses map[string]string `toml:"addresses,omitempty"` // addresses of Members
 	Insecure  bool              `toml:"insecure,omitempty"`  // links are not encrypted
 }

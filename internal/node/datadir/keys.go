@@ -2,10 +2,14 @@ package datadir
 
 import (
 	"crypto/ed25519"
+	"crypto/x509"
+	"encoding/json"
 	"errors"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"dfs/internal/identity"
@@ -20,6 +24,7 @@ const (
 	authorityKeyName = "authority.key" // mode 0600; optional, see package identity
 	nodeCrtName      = "node.crt"
 	nodeKeyName      = "node.key" // mode 0600
+	ringName         = "ring"     // mode 0600; see KeyState
 )
 
 // AuthorityKeyPath is the path of the CA key within a data directory.
@@ -73,6 +78,14 @@ func SaveAuthority(data string, a *identity.Authority) error {
 // LoadCredentials reads this node's TLS credentials. It fails with errs.Corrupt if a required file
 // is missing or damaged.
 func LoadCredentials(data string, clock func() time.Time) (*identity.Credentials, error) {
+	state, err := readKeyFile(data)
+	if err != nil {
+		return nil, err
+	}
+	if state.Install != nil {
+		c, err := decodeCredentials(state.Install, clock)
+		return c, withKeysHint(err, data)
+	}
 	files := map[string][]byte{}
 	for _, name := range []string{authorityCrtName, authorityKeyName, nodeCrtName, nodeKeyName} {
 		text, err := os.ReadFile(filepath.Join(data, keysName, name))
@@ -87,6 +100,83 @@ func LoadCredentials(data string, clock func() time.Time) (*identity.Credentials
 	}
 	c, err := decodeCredentials(files, clock)
 	return c, withKeysHint(err, data)
+}
+
+// KeyState is what a node stores about rotations.
+type KeyState struct {
+	Ring  *identity.Ring `json:"ring"` // as last seen, for the times without a quorum; never nil
+	Spare identity.Spare `json:"spare,omitzero"`
+}
+
+// keyFile is the content of the file ringName.
+type keyFile struct {
+	KeyState
+	// Install, while it is set, has the true contents of the other key files. They cannot be replaced in
+	// one step.
+	Install map[string][]byte `json:"install,omitempty"`
+}
+
+func readKeyFile(data string) (keyFile, error) {
+	f := keyFile{KeyState: KeyState{Ring: new(identity.Ring)}}
+	text, err := os.ReadFile(filepath.Join(data, keysName, ringName))
+	if errors.Is(err, fs.ErrNotExist) {
+		return f, nil
+	} else if err != nil {
+		return f, errs.Wrap(errs.IO, err, "read the keys of this node")
+	}
+	if text, ok := checkedText(text); !ok || json.Unmarshal(text, &f) != nil || f.Ring == nil {
+		return f, withKeysHint(damaged(ringName), data)
+	}
+	return f, nil
+}
+
+// write stores f, and then carries out f.Install. kept may be nil.
+func (f keyFile) write(data string, kept *keptFiles) error {
+	text, err := json.Marshal(f)
+	if err != nil {
+		return errs.Wrap(errs.Invalid, err, "encode the keys")
+	}
+	dir := filepath.Join(data, keysName)
+	if err := kept.replace(filepath.Join(dir, ringName), withChecksum(text)); err != nil || f.Install == nil {
+		return err
+	}
+	for _, name := range slices.Sorted(maps.Keys(f.Install)) {
+		if err := kept.replace(filepath.Join(dir, name), f.Install[name]); err != nil {
+			return err
+		}
+	}
+	return keyFile{KeyState: f.KeyState}.write(data, kept)
+}
+
+// SaveRing writes the KeyState of a node that is joining.
+func SaveRing(data string, r *identity.Ring) error {
+	return keyFile{KeyState: KeyState{Ring: r}}.write(data, nil)
+}
+
+// LoadKeyState reads the node's KeyState, and finishes an InstallKeys that was interrupted.
+func (d *Dir) LoadKeyState() (KeyState, error) {
+	f, err := readKeyFile(d.Path)
+	if err == nil && f.Install != nil {
+		err = f.write(d.Path, d.kept)
+	}
+	return f.KeyState, err
+}
+
+// SaveKeyState durably replaces the node's KeyState. After a failure of InstallKeys, the caller must
+// repeat that first.
+func (d *Dir) SaveKeyState(s KeyState) error { return keyFile{KeyState: s}.write(d.Path, d.kept) }
+
+// InstallKeys is SaveKeyState, and replaces the node's credentials in the same atomic step.
+func (d *Dir) InstallKeys(s KeyState, a *identity.Authority, key ed25519.PrivateKey, cert *x509.Certificate) error {
+	authorityKey, err1 := identity.EncodeKey(a.Key)
+	nodeKey, err2 := identity.EncodeKey(key)
+	if err := errors.Join(err1, err2); err != nil {
+		return err
+	}
+	return keyFile{s, map[string][]byte{
+		authorityCrtName: identity.EncodeCertificate(a.Cert.Raw), authorityKeyName: authorityKey,
+		nodeCrtName: identity.EncodeCertificate(cert.Raw), nodeKeyName: nodeKey,
+	}}.write(d.Path, d.kept)
 }
 
 // withKeysHint says how to recover from unusable keys.

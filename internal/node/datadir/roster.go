@@ -217,6 +217,17 @@ func (r *Roster) Accept(name identity.Name) error {
 	return nil
 }
 
+// ForgetAdmissions makes Accept forget the times in the certificates of an authority that has been
+// replaced. Its key may have forged a late one, which would lock the true node out.
+func (r *Roster) ForgetAdmissions() error {
+	r.mu.Lock()
+	for node := range r.stored.Issues {
+		r.stored.Issues[node] = 1 // the node stays known
+	}
+	r.mu.Unlock()
+	return r.save()
+}
+
 // SaveNodes persists the configuration if it has changed.
 func (r *Roster) SaveNodes() error {
 	r.mu.Lock()

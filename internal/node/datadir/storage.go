@@ -93,7 +93,7 @@ func (s *Storage) Open(d *Dir, disk *Disk, c StorageConfig) (err error) {
 		return err
 	}
 	return d.kept.remember(d.Path, identityName, incarnationName, epochName, rosterName, AuthorityKeyPath,
-		keysName+"/"+authorityCrtName, keysName+"/"+nodeCrtName, keysName+"/"+nodeKeyName)
+		keysName+"/"+authorityCrtName, keysName+"/"+nodeCrtName, keysName+"/"+nodeKeyName, keysName+"/"+ringName)
 }
 
 // OpenFor is Open for a run of an engine. It sets the fields of engine that refer to the files.

@@ -36,6 +36,7 @@ type reconfigureFunc func(ctx context.Context, change func([]identity.Peer) []id
 // the cluster.
 type admission struct {
 	creds       *identity.Credentials
+	ring        func() *identity.Ring // the latest that this node knows; it must not be modified
 	roster      *datadir.Roster
 	advertised  string
 	shards      int
@@ -50,6 +51,7 @@ type admission struct {
 	wrapTimeout func(context.Context, error) error
 	isRunning   func(ids.NodeID) bool                  // true for this node and connected peers
 	onAnnounce  func(context.Context, []identity.Peer) // receives the addresses that a member dials
+	binding     func(ids.NodeID) []byte                // of the link to a peer; see identity.PeerOf
 	joinSlots   chan struct{}                          // semaphore of size maxJoins
 	// useToken, if set, fails for a revoked token.
 	useToken func(context.Context, identity.Token, ed25519.PublicKey) error
@@ -58,7 +60,10 @@ type admission struct {
 // newToken returns an encoded join token. replace is the ID of the node to replace, or 0 to add a
 // node.
 func (a *admission) newToken(lifetime time.Duration, replace ids.NodeID) (string, error) {
-	t, err := a.creds.Authority.NewToken(a.creds.Name.Cluster, a.tokenAddresses(replace), lifetime, replace, a.clock())
+	if a.ring().Next != nil {
+		return "", identity.ErrRotating
+	}
+	t, err := a.creds.Authority().NewToken(a.creds.Name.Cluster, a.tokenAddresses(replace), lifetime, replace, a.clock())
 	if errs.KindOf(err) == errs.NotPermitted {
 		err = hint.Add(err, "run this on a node that has %s in its data directory", datadir.AuthorityKeyPath)
 	}
@@ -139,9 +144,13 @@ func withTokenHint(err error) error {
 // admit claims the token for the joiner (ID3), removes the node that it replaces, if any, and
 // issues its certificate. The joiner is then a learner; see promoteLearner.
 func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identity.JoinReply, error) {
+	authority := a.creds.Authority() // a token never earns the key of a later one
 	token, key, err := req.Check()
 	if err == nil {
-		err = a.creds.Authority.CheckToken(token, a.creds.Name.Cluster, a.clock())
+		err = authority.CheckToken(token, a.creds.Name.Cluster, a.clock())
+	}
+	if r := a.ring(); err == nil && (r.Next != nil || r.Generation() != authority.Generation()) {
+		err = identity.ErrRotating // before the token can take an ID or remove a node
 	}
 	if err == nil {
 		err = config.CheckDialable(req.Address)
@@ -162,6 +171,10 @@ func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identi
 	if err != nil {
 		return identity.JoinReply{}, err
 	}
+	ring, err := a.recordKey(ctx, c, key, authority.Generation())
+	if err != nil {
+		return identity.JoinReply{}, err
+	}
 	if c.State == claimed {
 		// Remove the old node first. Its Paxos promises were lost with its disk, so the others must
 		// agree on a view without it before its ID is used again.
@@ -175,14 +188,14 @@ func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identi
 	// Date the certificate by the claim, not by the local clock. The joiner may retry at a node
 	// whose clock is behind, and only the latest admission time is accepted (ID2).
 	name := identity.Name{Cluster: a.creds.Name.Cluster, Node: c.Node, AdmittedAt: c.At.Unix()}
-	cert, err := a.creds.Authority.Issue(name, key, a.clock())
+	cert, err := authority.Issue(name, key, a.clock())
 	if err != nil {
 		return identity.JoinReply{}, err
 	}
 	if err := a.roster.Accept(name); err != nil {
 		return identity.JoinReply{}, err
 	}
-	authorityKey, err := identity.EncodeAuthorityKey(a.creds.Authority)
+	authorityKey, err := identity.EncodeAuthorityKey(authority)
 	if err != nil {
 		return identity.JoinReply{}, err
 	}
@@ -195,13 +208,31 @@ func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identi
 		Cluster:      name.Cluster,
 		Node:         name.Node,
 		Certificate:  cert.Raw,
-		Authority:    a.creds.Authority.Cert.Raw,
+		Authority:    authority.Cert.Raw,
 		AuthorityKey: authorityKey,
+		Ring:         identity.Ring{Nodes: ring.Nodes, Charters: ring.Charters[max(0, len(ring.Charters)-1):]},
 		Nodes:        nodes,
 		Shards:       a.shards,
 		Replicas:     a.replicas,
 		Insecure:     a.insecure,
 	}, nil
+}
+
+// recordKey adds the key of a joiner to the ring, and returns that. If a rotation has begun since the
+// claim, it gives the claim up.
+func (a *admission) recordKey(
+	ctx context.Context, c claim, key ed25519.PublicKey, generation int,
+) (ring *identity.Ring, err error) {
+	err = a.updateRing(ctx, func(r *identity.Ring) error {
+		if ring = r; c.State == closed && !r.Nodes[c.Node].Key.Equal(key) {
+			return errs.New(errs.AccessDenied, "node %d, which joined with that token, has been replaced", c.Node)
+		}
+		return r.Admit(c.Node, key, generation)
+	})
+	if errors.Is(err, identity.ErrRotating) {
+		err = errors.Join(err, a.advanceClaims(ctx, closed, func(o claim) bool { return o.Token == c.Token }))
+	}
+	return ring, err
 }
 
 // redeem binds a token to the joiner's key. It is idempotent.

@@ -215,6 +215,7 @@ func (d *joinServer) restart(t *testing.T) {
 			defer d.downMu.Unlock()
 			return !slices.Contains(d.down, id)
 		},
+		ring:      func() *identity.Ring { return new(identity.Ring) },
 		joinSlots: make(chan struct{}, maxJoins), onAnnounce: func(context.Context, []identity.Peer) {},
 	}
 	d.serving.Store(d.admission)
@@ -283,7 +284,7 @@ func TestJoin(t *testing.T) {
 		t.Errorf("identity has nodes %v, %d shards", got, dir.Shards)
 	}
 	creds, err := datadir.LoadCredentials(c.Data, time.Now)
-	if err != nil || creds.Name.Node != 3 || creds.Name.Cluster != "photos" || creds.Authority.Key == nil {
+	if err != nil || creds.Name.Node != 3 || creds.Name.Cluster != "photos" || creds.Authority().Key == nil {
 		t.Errorf("credentials %+v, %v", creds, err)
 	}
 	for path, mode := range map[string]os.FileMode{
@@ -312,7 +313,7 @@ func TestTokenAtAnyNode(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		a := d.creds.Authority
+		a := d.creds.Authority()
 		var addresses []string
 		for _, server := range servers {
 			addresses = append(addresses, server.advertised)
@@ -476,7 +477,7 @@ func TestJoinRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		made, err := d.creds.Authority.NewToken(tok.Cluster, []string{address}, time.Hour, tok.Replace, time.Now())
+		made, err := d.creds.Authority().NewToken(tok.Cluster, []string{address}, time.Hour, tok.Replace, time.Now())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -745,7 +746,7 @@ func TestTokenNeedsAuthorityKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := &admission{creds: creds, clock: time.Now, roster: &datadir.Roster{}}
+	a := &admission{creds: creds, ring: func() *identity.Ring { return new(identity.Ring) }, clock: time.Now, roster: &datadir.Roster{}}
 	if _, err := a.newToken(time.Hour, 0); errs.KindOf(err) != errs.NotPermitted {
 		t.Errorf("a token without the key: %v", err)
 	}

@@ -112,12 +112,15 @@ func Join(ctx context.Context, text string, c config.Config) (*Created, error) {
 		return nil, err
 	}
 	c.ID, c.Insecure = resp.Node, resp.Insecure
-	err = errors.Join(datadir.SaveAuthority(c.Data, authority), datadir.SaveCertificate(c.Data, resp.Certificate))
+	err = errors.Join(datadir.SaveAuthority(c.Data, authority), datadir.SaveCertificate(c.Data, resp.Certificate),
+		datadir.SaveRing(c.Data, &resp.Ring))
 	if err != nil {
 		return nil, datadir.WithDiskHint(err, c.Data)
 	}
 	n := &Created{Config: c, Authority: token.Authority, Nodes: resp.Nodes}
-	return n, datadir.WithDiskHint(n.finish(n.identity(resp.Shards, resp.Replicas)), c.Data)
+	id := n.identity(resp.Shards, resp.Replicas)
+	id.Authority = authority.Origin()
+	return n, datadir.WithDiskHint(n.finish(id), c.Data)
 }
 
 // checkNew validates the configuration of a new node, and returns it with all defaults.

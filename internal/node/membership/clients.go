@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/api/control"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -21,6 +22,8 @@ type ClientServer interface {
 	Greet(nc net.Conn) (serve func(context.Context))
 	// UseJoinToken fails if a join token was revoked.
 	UseJoinToken(ctx context.Context, t identity.Token, key ed25519.PublicKey) error
+	// Behind lists the clients that have not connected under the present authority yet.
+	Behind() []control.Client
 }
 
 // ServeClients passes client connections and join tokens to s. Call it before Connect.
@@ -33,12 +36,12 @@ func (m *Manager) ServeClients(s ClientServer) {
 	}
 }
 
-// Authority returns the fingerprint of the cluster's CA, or zero in a static cluster.
-func (m *Manager) Authority() identity.Fingerprint {
-	if m.creds == nil {
-		return identity.Fingerprint{}
+// Trust returns what clients must know about the cluster's keys. It is zero in a static cluster.
+func (m *Manager) Trust() identity.Trust {
+	if m.keys == nil {
+		return identity.Trust{}
 	}
-	return m.creds.Authority.Fingerprint()
+	return *m.keys.trust.Load()
 }
 
 // Nodes returns the configured nodes and the addresses at which they are dialed, in order of ID.
@@ -57,6 +60,9 @@ func (m *Manager) NewClientToken(lifetime time.Duration) (identity.Token, error)
 		err := errs.New(errs.NotSupported, "this node is standalone and accepts no connections")
 		return identity.Token{}, hint.Add(err, "to create a cluster that clients can mount: dfs init --help")
 	}
+	if m.keys != nil && m.keys.ring().Next != nil {
+		return identity.Token{}, identity.ErrRotating
+	}
 	isRunning := func(id ids.NodeID) bool { return id == m.cfg.ID || m.links.connected(id) }
 	var running, rest []string
 	for _, p := range m.Nodes() {
@@ -68,5 +74,5 @@ func (m *Manager) NewClientToken(lifetime time.Duration) (identity.Token, error)
 			rest = append(rest, p.Addr)
 		}
 	}
-	return identity.NewClientToken(m.Authority(), m.cfg.Cluster, append(running, rest...), lifetime, m.clock.Time())
+	return identity.NewClientToken(m.Trust().Authority, m.cfg.Cluster, append(running, rest...), lifetime, m.clock.Time())
 }

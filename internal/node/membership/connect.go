@@ -17,6 +17,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // Network is a fabric with a changeable set of peers. It is idle until Start.
@@ -25,6 +26,7 @@ type Network interface {
 	Start()
 	AddPeer(id ids.NodeID, addr string) error
 	RemovePeer(id ids.NodeID)
+	Conn(id ids.NodeID) net.Conn // see tcp.Fabric.Conn
 }
 
 // Connect creates the fabric. listener is nil for a standalone node.
@@ -35,7 +37,13 @@ func (m *Manager) Connect(listener net.Listener, events fabric.Events) (Network,
 	}
 	m.peers = m.desiredPeers()
 	up := events.Up
-	events.Up = func(p ids.NodeID) { up(p); m.wakePromoter() }
+	events.Up = func(p ids.NodeID) {
+		up(p)
+		m.wakePromoter()
+		if m.keys != nil {
+			tasks.Poke(m.keys.wake)
+		}
+	}
 	cfg := tcp.Config{
 		Self: m.cfg.ID, Peers: m.peers, Listener: listener, Events: m.links.watch(events), Logger: m.log,
 		Hello: func() []byte { return m.hello().encode() },
@@ -103,11 +111,14 @@ func (m *Manager) secure(cfg *tcp.Config) {
 		}
 		return
 	}
-	m.creds.Accept = m.roster.Accept
+	m.creds.Accept = m.keys.accept
 	cfg.Divert = func(nc net.Conn) func(context.Context) {
 		switch {
 		case identity.IsJoinConn(nc):
 			return m.admission.readJoin(nc)
+		case identity.IsKeysConn(nc):
+			m.keys.answerInquiry(nc) // within the limits on unauthenticated connections
+			return func(context.Context) {}
 		case identity.IsSecretConn(nc):
 			return func(ctx context.Context) { m.serveIntroduction(ctx, nc) }
 		case identity.IsClientConn(nc) && m.clients != nil:
@@ -118,7 +129,14 @@ func (m *Manager) secure(cfg *tcp.Config) {
 		return nil
 	}
 	if !m.data.Identity.Insecure {
-		cfg.Secure, cfg.Identify = m.creds.Secure, m.creds.Identify
+		cfg.Identify = m.creds.Identify
+		cfg.Secure = func(ctx context.Context, nc net.Conn, peer ids.NodeID) (net.Conn, error) {
+			tc, err := m.creds.Secure(ctx, nc, peer)
+			if err != nil {
+				m.keys.doubt()
+			}
+			return tc, err
+		}
 		return
 	}
 	// Links are unencrypted, but clients and join and membership requests still use TLS on the same port.
@@ -169,6 +187,7 @@ func (noNetwork) ReceivedFrom(ids.NodeID) uint64                        { return
 func (noNetwork) Start()                                                {}
 func (noNetwork) AddPeer(ids.NodeID, string) error                      { return nil }
 func (noNetwork) RemovePeer(ids.NodeID)                                 {}
+func (noNetwork) Conn(ids.NodeID) net.Conn                              { return nil }
 func (noNetwork) Flush()                                                {}
 func (noNetwork) Stats() fabric.Stats                                   { return fabric.Stats{} }
 func (noNetwork) Close() error                                          { return nil }

@@ -33,7 +33,7 @@ func (m *Manager) diagnoseLoop(ctx context.Context) {
 	for tasks.Sleep(ctx, period) {
 		removed, changed := m.diagnoseLinks(ctx)
 		if err := checkRemoved(m.cfg.ID, m.roster.All(), removed); err != nil {
-			m.removed <- err
+			m.reportRemoval(err)
 			return
 		}
 		if len(removed) > 0 && !changed { // back off: each request adds a line to the peer's log
@@ -53,6 +53,9 @@ func (m *Manager) diagnoseLinks(ctx context.Context) (removed []ids.NodeID, chan
 			continue
 		}
 		err := callPeer(ctx, m.creds, id, others[id], checkMethod, nil)
+		if errs.KindOf(err) == errs.AccessDenied {
+			m.keys.doubt()
+		}
 		reason := fmt.Sprintf("node %d rejects this node: %v", id, err)
 		switch kind := errs.KindOf(err); {
 		case kind == errs.NotFound:

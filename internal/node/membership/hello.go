@@ -21,7 +21,7 @@ type hello struct {
 	Shards   int          `json:"shards"`
 	Replicas int          `json:"replicas"`
 
-	Authority   string        `json:"authority,omitempty"` // fingerprint of the cluster's CA
+	Authority   string        `json:"authority,omitempty"` // see identity.Authority.Origin
 	Clock       hlc.Timestamp `json:"clock"`
 	ClockReport clock.Report  `json:"clock_report,omitzero"`
 	Incarnation uint32        `json:"incarnation,omitempty"` // see ND3

@@ -44,6 +44,7 @@ type Manager struct {
 	creds     *identity.Credentials
 	admission *admission
 	mover     *mover
+	keys      *keyKeeper
 	forced    []ids.NodeID // see datadir.Dir.Forced
 
 	clients ClientServer // set by ServeClients, or nil
@@ -75,7 +76,10 @@ func New(
 	if data.Identity.Authority == "" {
 		return m, nil
 	}
-	var err error
+	keyState, err := data.LoadKeyState()
+	if err != nil {
+		return nil, err
+	}
 	if m.creds, err = datadir.LoadCredentials(data.Path, clock.Time); err != nil {
 		return nil, err
 	}
@@ -94,7 +98,8 @@ func New(
 		joinSlots:   make(chan struct{}, maxJoins),
 	}
 	m.mover = &mover{admission: m.admission, redial: m.connectPeers, added: make(chan struct{}, 1)}
-	m.admission.onAnnounce = m.mover.learn
+	m.keys = newKeyKeeper(m, keyState)
+	m.admission.onAnnounce, m.admission.ring, m.admission.binding = m.mover.learn, m.keys.ring, m.keys.binding
 	return m, nil
 }
 
@@ -116,6 +121,7 @@ func (m *Manager) Start(ctx context.Context) {
 	}
 	m.background.Go(func() { m.promoteLoop(ctx) })
 	m.background.Go(func() { m.diagnoseLoop(ctx) })
+	m.background.Go(func() { m.keys.run(ctx) })
 	m.background.Go(func() { m.removeForced(ctx) })
 	m.background.Go(func() { m.mover.run(ctx) })
 	m.background.Go(func() { tasks.Every(ctx, drainAbandonedAfter, func() { m.cancelAbandonedDrain(ctx) }) })
@@ -127,10 +133,20 @@ func (m *Manager) IsLeader() bool { return m.leader.Load() }
 // Removed returns a channel that receives an error if this node was removed from the cluster.
 func (m *Manager) Removed() <-chan error { return m.removed }
 
+func (m *Manager) reportRemoval(err error) {
+	select {
+	case m.removed <- err:
+	default:
+	}
+}
+
 // OnView adopts a newly installed view. It runs on the event loop and does not block.
 func (m *Manager) OnView(v views.View) {
 	m.setConfiguration(v.Nodes)
 	m.leader.Store(v.Members[0].Node == m.cfg.ID)
+	if m.keys != nil {
+		tasks.Poke(m.keys.wake)
+	}
 	m.wakePromoter()
 }
 

@@ -16,20 +16,21 @@ import (
 
 // serveMembershipConn authenticates the peer and serves one membership request.
 func (a *admission) serveMembershipConn(ctx context.Context, nc net.Conn) {
-	var req rpc.Request
-	id, err := a.creds.Identify(nc)
-	if err == nil {
-		_ = nc.SetReadDeadline(time.Now().Add(messageTimeout))
-		req, err = rpc.ReadRequest(nc, maxMessage)
+	var id ids.NodeID
+	var reply any
+	_ = nc.SetReadDeadline(time.Now().Add(messageTimeout))
+	req, err := rpc.ReadRequest(nc, maxMessage)
+	if err == nil { // after the request, or a connection could outlast the authority that has let it in
+		id, err = a.creds.Identify(nc)
 	}
 	if err == nil {
-		_, err = a.requestsOf(id).Serve(ctx, req)
+		reply, err = a.requestsOf(id).Serve(ctx, req)
 	}
 	if err != nil {
 		a.log.Warn("rejected a membership request", "peer", id, "reason", err)
 	}
 	_ = nc.SetWriteDeadline(time.Now().Add(messageTimeout))
-	_ = rpc.Write(nc, rpc.Reply(nil, err)) // on failure the peer tries another node
+	_ = rpc.Write(nc, rpc.Reply(reply, err)) // on failure the peer tries another node
 }
 
 // requestsOf returns the handlers for the requests of node id.
@@ -42,6 +43,7 @@ func (a *admission) requestsOf(id ids.NodeID) rpc.Mux {
 		}
 		return none, err
 	})
+	bindingMethod.Handle(mux, func(context.Context, rpc.None) ([]byte, error) { return a.binding(id), nil })
 	leaveMethod.Handle(mux, func(ctx context.Context, none rpc.None) (rpc.None, error) {
 		ctx, cancel := context.WithTimeout(ctx, reconfigureTimeout)
 		defer cancel()

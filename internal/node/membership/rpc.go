@@ -23,6 +23,8 @@ const (
 	// checkMethod confirms that the sender is a member, or fails with errs.NotFound. The sender may
 	// pass on the address at which it dials each node.
 	checkMethod rpc.Method[[]identity.Peer, rpc.None] = "check"
+	// bindingMethod returns the channel binding of the receiver's link to the sender, or nil.
+	bindingMethod rpc.Method[rpc.None, []byte] = "binding"
 )
 
 // Message size limits in bytes.
@@ -65,6 +67,17 @@ func callPeer[Req any](
 	ctx context.Context, creds *identity.Credentials, id ids.NodeID, address string,
 	method rpc.Method[Req, rpc.None], req Req,
 ) error {
+	return withPeer(ctx, creds, id, address, func(ctx context.Context, nc net.Conn) error {
+		_, err := method.Call(ctx, rpc.Over(nc, maxMessage), req)
+		return err
+	})
+}
+
+// withPeer is callPeer for a function that makes the request.
+func withPeer(
+	ctx context.Context, creds *identity.Credentials, id ids.NodeID, address string,
+	call func(context.Context, net.Conn) error,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, reconfigureTimeout)
 	defer cancel()
 	var d net.Dialer
@@ -78,7 +91,7 @@ func callPeer[Req any](
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "TLS handshake")
 	}
-	_, err = method.Call(ctx, rpc.Over(secured, maxMessage), req)
+	err = call(ctx, secured)
 	var op *net.OpError
 	if errors.As(err, &op) && op.Op == "remote error" {
 		return errs.Wrap(errs.AccessDenied, err, "node %d does not accept this node's certificate (see its log)", id)

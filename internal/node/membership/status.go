@@ -29,7 +29,7 @@ func (m *Manager) AddIdentity(st *control.Status) {
 	}
 	if m.creds != nil {
 		until := m.creds.Certificate().NotAfter
-		st.Certificate = &until
+		st.Certificate, st.Keys = &until, m.keys.status()
 		if !m.data.Identity.Insecure {
 			st.Links = control.LinksTLS
 		}
@@ -85,6 +85,9 @@ func AddSlow(st *control.Status, engine *shards.Status) {
 
 // WaitReason explains to the operator why the node is not serving.
 func (m *Manager) WaitReason() string {
+	if m.keys != nil && m.keys.currentProblem() != "" {
+		return m.keys.currentProblem()
+	}
 	if trouble := m.links.problems(); trouble != "" {
 		if moved := m.UnannouncedMove(); moved != "" && !strings.Contains(trouble, moved) {
 			trouble += "; " + moved
