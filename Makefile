@@ -39,7 +39,7 @@ gotest := go test -count=1 -vet=off
 export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
-.PHONY: help build package demo test long check race faults posix ui sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race
+.PHONY: help build package demo test long check race faults posix systemd ui sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race
 .PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters
 
 help: ## list the targets
@@ -75,7 +75,7 @@ long: build ## the long tests that no other target runs
 	@DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 20m -run '$(long_tests)' \
 		$(filter-out ./tests/faults/ ./tests/model/ ./tests/posix/,$(long_packages))
 
-check: test long sim lint race demo mutants ## the checks before a commit; .ci/run adds posix, model, faults, fuzz, ui and lab
+check: test long sim lint race demo mutants ## the checks before a commit; .ci/run adds posix, systemd, model, faults, fuzz, ui and lab
 
 # The pure cores have nothing that could race.
 CONCURRENT := ./examples/... ./tests/bench/... ./cmd/... ./internal/api/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/fs/lease/... ./internal/fs/vfs/... ./internal/client/... ./internal/fs/guard/... ./internal/fs/changes/... ./internal/fs/history/... ./internal/fs/restore/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
@@ -113,6 +113,10 @@ posix: build ## POSIX semantics on three nodes, on five and on clients; also PJD
 	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix -args -nodes=5 -clients $(FEWER)
 	$(if $(strip $(SUITES)),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -v -timeout 240m -run '^Test(Pjdfstest|LTP|Xfstests|SQLiteLocking)$$' ./tests/posix -args $(SUITES))
 	$(if $(PJDFSTEST),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -v -timeout 240m -run '^TestPjdfstest$$' ./tests/posix -args -nodes=5 -clients $(SUITES))
+
+systemd: build ## the Debian package on six machines with systemd, through an upgrade and a power cut
+	@scripts/prepare fuse net systemd
+	tests/systemd/run bin/dfs
 
 ui: build ## the page of dfs ui, in Chromium; SCREENSHOTS=dir saves its views
 	@scripts/prepare fuse browser

@@ -21,6 +21,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/timefmt"
+	"dfs/internal/linux/mountpoint"
 	"dfs/internal/rpc"
 )
 
@@ -48,8 +49,8 @@ type Config struct {
 	AllowOther bool
 	// Suid and Dev enable set-user-ID bits and device nodes. They require root.
 	Suid, Dev bool
-	// NoExec forbids executing files.
-	NoExec bool
+	// Flags has further options of mount(8), such as noexec, sync and strictatime.
+	Flags mountpoint.Flags
 	// Cache is how long the kernel may cache the names and attributes that it gets under a lease. Remote
 	// changes may then become visible slightly late, or up to Cache late if the node hangs or is
 	// partitioned. With 0, no timeout outlasts its lease, and the kernel sees every change immediately.
@@ -83,6 +84,9 @@ type Config struct {
 	// Watchdog starts a helper process that aborts the mount if this process dies; see package
 	// watchdog.
 	Watchdog bool
+	// Kept means that another process has the connection too, to pass it on if this one dies (Server.Spare).
+	// The watchdog then fails the requests in flight, and aborts the mount only on kernels before 6.9.
+	Kept bool
 	// Device is the path of the FUSE device. The default is /dev/fuse.
 	Device string
 
@@ -136,10 +140,20 @@ func (c Config) Validate() error {
 	return errors.Join(all...)
 }
 
+// kernelFlags returns the flags that the kernel gets for the mount.
+func (c *Config) kernelFlags() mountpoint.Flags {
+	flags := c.Flags
+	for option, set := range map[string]bool{"ro": c.ReadOnly, "nosuid": !c.Suid, "nodev": !c.Dev, "noatime": c.NoAtime} {
+		if set {
+			flags.Set(option)
+		}
+	}
+	return flags
+}
+
 func (c *Config) mountOptions() *conn.MountOptions {
 	return &conn.MountOptions{
-		MountPoint: c.MountPoint, Source: c.Source, Device: c.Device,
-		AllowOther: c.AllowOther, ReadOnly: c.ReadOnly, Suid: c.Suid, Dev: c.Dev, NoExec: c.NoExec, NoAtime: c.NoAtime,
+		MountPoint: c.MountPoint, Source: c.Source, Device: c.Device, AllowOther: c.AllowOther, Flags: c.kernelFlags(),
 	}
 }
 

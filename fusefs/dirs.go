@@ -377,7 +377,7 @@ func (f *filesystem) fuseDirEntry(ctx index.Scope, h *handle, e dirEntry, after 
 func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) (code fuse.Status) {
 	h := f.handles.dir(in.Fh)
 	if h == nil {
-		return fuse.EBADF
+		return f.handles.refuse(in.Fh)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
@@ -392,7 +392,7 @@ func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.
 func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) (code fuse.Status) {
 	h := f.handles.dir(in.Fh)
 	if h == nil {
-		return fuse.EBADF
+		return f.handles.refuse(in.Fh)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)

@@ -13,7 +13,7 @@
 //
 // This package has what only FUSE needs: node IDs (nodes.go), handle numbers, directory offsets (dirs.go),
 // errno values, file handles for NFS (export.go), the transport of calls (call.go, probes.go), and the
-// handover to a new process (upgrade.go).
+// handover to a new process (upgrade.go, orphan.go).
 //
 // # Requests
 //
@@ -56,6 +56,8 @@
 //	U19  In a live upgrade, applications observe only a pause.
 //	U29  No path, in the current state or in history, leads out of Config.Root.
 //	U30  With Config.ReadOnly, the mount submits only locks, leases, pins and releases of orphans.
+//	U35  After a mount was taken over without its state, no request on a file that was open before
+//	     succeeds, and no new open shares its pages.
 //
 // # Locking
 //

@@ -53,7 +53,7 @@ func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) 
 	}
 	// An unlinked inode is reachable only through existing references, and only directories have
 	// more than one ID.
-	if n == nil && (inode.Nlink == 0 || ino == f.cfg.Root || nodeID(ino) != nodeID(id) && !inode.IsDir()) {
+	if n == nil && (inode.Nlink == 0 || ino == f.cfg.Root || f.nodes.fileID(ino) != nodeID(id) && !inode.IsDir()) {
 		return errs.New(errs.Stale, "stale file handle for node %d", id)
 	}
 	if n == nil && inode.IsDir() {

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
 
 	"dfs/fusefs/internal/conn"
 	"dfs/fusefs/internal/kcache"
@@ -68,7 +69,8 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 	f.fs = vfs.New(ctx, vfs.Config{
 		Store: cfg.Store, Kernel: k, Threads: proc.Threads{}, WillWait: c.Detach, OnNamespace: f.onNamespace,
 		Root: cfg.Root, ReadOnly: cfg.ReadOnly, Strict: cfg.Strict, NoAtime: cfg.NoAtime, Standalone: cfg.Standalone,
-		MaxPending: cfg.MaxPending, RootTimeout: cfg.rootTimeout, GroupTimeout: cfg.groupTimeout, Logger: cfg.Logger,
+		StrictAtime: cfg.Flags.Has(unix.MS_STRICTATIME),
+		MaxPending:  cfg.MaxPending, RootTimeout: cfg.rootTimeout, GroupTimeout: cfg.groupTimeout, Logger: cfg.Logger,
 	})
 	f.reads = f.fs.Reads
 	f.cache = kcache.New(ctx, kcache.Config{

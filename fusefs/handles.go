@@ -27,6 +27,8 @@ type handleTable struct {
 	mu   sync.RWMutex
 	all  map[uint64]*handle
 	next uint64
+	// first is the lowest number of this epoch; see orphan.go. It does not change while requests are served.
+	first uint64
 }
 
 func newHandleTable() *handleTable { return &handleTable{all: map[uint64]*handle{}, next: 1} }

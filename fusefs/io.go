@@ -24,7 +24,7 @@ func (n inPlaceResult) Readv(dst [][]byte) (int, fuse.Status)  { return int(n), 
 func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (_ fuse.ReadResult, code fuse.Status) {
 	h := f.handles.file(in.Fh)
 	if h == nil {
-		return nil, fuse.EBADF
+		return nil, f.handles.refuse(in.Fh)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
@@ -60,7 +60,7 @@ func (f *filesystem) OnAppendReceived(fh, offset uint64) {
 func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (_ uint32, code fuse.Status) {
 	h := f.handles.writable(in.Fh)
 	if h == nil {
-		return 0, fuse.EBADF
+		return 0, f.handles.refuse(in.Fh)
 	}
 	if len(data) < int(in.Size) {
 		return 0, fuse.EINVAL // truncated request
@@ -86,7 +86,7 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) (code fuse.Status) {
 	h := f.handles.writable(in.Fh)
 	if h == nil {
-		return fuse.EBADF
+		return f.handles.refuse(in.Fh)
 	}
 	if in.Offset > contents.MaxSize || in.Length > contents.MaxSize {
 		return status(errs.TooLarge)
@@ -101,7 +101,7 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) (co
 func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (_ uint32, code fuse.Status) {
 	src, dst := f.handles.file(in.FhIn), f.handles.writable(in.FhOut)
 	if src == nil || dst == nil || in.Flags != 0 {
-		return 0, fuse.EBADF
+		return 0, f.handles.refuse(min(in.FhIn, in.FhOut))
 	}
 	if in.OffIn > contents.MaxSize || in.OffOut > contents.MaxSize {
 		return 0, status(errs.TooLarge)
@@ -123,7 +123,7 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 	h := f.handles.file(in.Fh)
 	switch {
 	case h == nil:
-		return fuse.EBADF
+		return f.handles.refuse(in.Fh)
 	case in.Whence != unix.SEEK_DATA && in.Whence != unix.SEEK_HOLE:
 		return fuse.EINVAL
 	case in.Offset > contents.MaxSize:

@@ -14,7 +14,7 @@ import (
 func (f *filesystem) lockRequest(in *fuse.LkIn) (vfs.LockRequest, fuse.Status) {
 	h := f.handles.file(in.Fh)
 	if h == nil {
-		return vfs.LockRequest{}, fuse.EBADF
+		return vfs.LockRequest{}, f.handles.refuse(in.Fh)
 	}
 	l := namespace.Lock{
 		Owner: namespace.LockOwner{ID: in.Owner}, Exclusive: in.Lk.Typ == syscall.F_WRLCK,

@@ -127,6 +127,9 @@ func (f *filesystem) link(ctx *vfs.Caller, in *fuse.LinkIn, name string, out *fu
 	f.cache.ExpectSizeReply(&n.cached)
 	p := f.fs.Link(ctx, namespace.Link{Ino: n.Ino, Parent: parent.Ino, Name: name})
 	linked, err := p.Wait(ctx) // the reply needs the size, which may take another wait
+	if err == nil && f.syncsChanges() {
+		err = f.syncChange(ctx)
+	}
 	if err != nil {
 		return err
 	}

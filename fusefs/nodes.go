@@ -106,7 +106,8 @@ func (n *node) live() bool { return n.Kind == history.Live }
 
 // nodeTable holds the nodes that the kernel knows or that are open (U5).
 type nodeTable struct {
-	root ids.Ino // Config.Root
+	root  ids.Ino // Config.Root
+	epoch uint16  // see orphan.go; it does not change while requests are served
 
 	mu    sync.Mutex
 	live  map[ids.Ino]*node
@@ -165,7 +166,7 @@ func (t *nodeTable) ref(key history.Node) *node {
 	defer t.mu.Unlock()
 	n := t.get(key)
 	if n == nil {
-		n = t.add(key)
+		n = t.add(key, t.fileID(key.Ino))
 	}
 	n.lookups++
 	return n
@@ -203,7 +204,7 @@ func (t *nodeTable) refDir(ino ids.Ino, at kcache.Dentry) *node {
 		n.dentry = at
 	case n == nil || n.dentry != at:
 		t.retire(n)
-		n = t.add(history.Node{Ino: ino})
+		n = t.add(history.Node{Ino: ino}, nodeID(ino))
 		n.dentry = at
 	}
 	n.lookups++
@@ -314,13 +315,13 @@ func (t *nodeTable) get(key history.Node) *node {
 	return t.byKey[key]
 }
 
-func (t *nodeTable) add(key history.Node) *node {
+// add creates a node. A live one gets id, unless that is in use.
+func (t *nodeTable) add(key history.Node, id nodeID) *node {
 	if key.Kind != history.Live {
 		n := newNode(key, t.historicalID(key))
 		t.byKey[key], t.other[n.id] = n, n
 		return n
 	}
-	id := nodeID(key.Ino)
 	for t.other[id] != nil {
 		id += 1 << inoBits
 	}

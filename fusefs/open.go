@@ -205,7 +205,7 @@ func (f *filesystem) openHistorical(ctx *vfs.Caller, n *node, flags uint32, out 
 func (f *filesystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) (code fuse.Status) {
 	h := f.handles.get(in.Fh)
 	if h == nil {
-		return fuse.EBADF
+		return f.handles.refuse(in.Fh)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
@@ -216,7 +216,7 @@ func (f *filesystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) (code fuse.
 func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) (code fuse.Status) {
 	h := f.handles.get(in.Fh)
 	if h == nil {
-		return fuse.EBADF
+		return f.handles.refuse(in.Fh)
 	}
 	if !h.isLiveFile() {
 		return fuse.OK
@@ -231,6 +231,9 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) (code fuse.
 
 // FsyncDir is fsync(2) of a directory.
 func (f *filesystem) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) (code fuse.Status) {
+	if f.handles.isOrphan(in.Fh) {
+		return f.handles.refuse(in.Fh)
+	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
 	err := f.fs.Sync(ctx, ids.Namespace)

@@ -5,11 +5,13 @@ import (
 	"errors"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
 
 	"dfs/fusefs/internal/conn"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 )
 
 // caller returns the context of a request. The handler must defer end.
@@ -31,11 +33,10 @@ func (f *filesystem) end(ctx *vfs.Caller, code *fuse.Status) {
 
 // node returns the node with the given ID, or errs.Stale.
 func (f *filesystem) node(id uint64) (*node, error) {
-	n := f.nodes.find(id)
-	if n == nil {
-		return nil, errs.New(errs.Stale, "unknown node ID %d", id)
+	if n := f.nodes.find(id); n != nil {
+		return n, nil
 	}
-	return n, nil
+	return f.adopt(nodeID(id))
 }
 
 var errReadOnlyMount = errs.New(errs.ReadOnly, "the mount is read-only")
@@ -90,7 +91,8 @@ type none = struct{}
 // send finishes the handler of a request that has started the change p. If the request still occupies a
 // reader, the reply is sent from a callback. Otherwise send waits, and fills out.
 func (a answer[T, Out]) send(f *filesystem, ctx *vfs.Caller, h *fuse.InHeader, p vfs.Pending[T], out *Out) fuse.Status {
-	if !p.Done() && f.conn.ReplyLater(h, ctx.Done()) {
+	durable := f.syncsChanges() && h.Opcode != conn.OpFlush && h.Opcode != conn.OpFsync
+	if !durable && !p.Done() && f.conn.ReplyLater(h, ctx.Done()) {
 		a.sendLater(f, *h, p)
 		return conn.StatusLater
 	}
@@ -101,7 +103,24 @@ func (a answer[T, Out]) send(f *filesystem, ctx *vfs.Caller, h *fuse.InHeader, p
 	if err == errRetry {
 		err = a.retry(ctx, out)
 	}
+	if durable && err == nil {
+		if err = f.syncChange(ctx); err != nil && a.undo != nil {
+			a.undo(outcome, out)
+		}
+	}
 	return f.toStatus(a.what, err)
+}
+
+// syncsChanges reports whether changes of names and attributes must be durable when they return. The kernel
+// ignores dirsync on FUSE, and for sync only marks the writes.
+func (f *filesystem) syncsChanges() bool {
+	return f.cfg.Flags.Has(unix.MS_SYNCHRONOUS | unix.MS_DIRSYNC)
+}
+
+// syncChange waits until the change that a request has made is durable.
+func (f *filesystem) syncChange(ctx *vfs.Caller) error {
+	ctx.SetInterruptible(false)
+	return f.fs.Sync(ctx, ids.Namespace)
 }
 
 func (a answer[T, Out]) sendLater(f *filesystem, h fuse.InHeader, p vfs.Pending[T]) {

@@ -69,11 +69,17 @@ func Mount(cfg Config) (*Server, error) {
 		_ = mountpoint.Detach(cfg.MountPoint)
 		return nil, err
 	}
-	conn.RefusePoll(cfg.MountPoint)
-	if err := conn.RaiseReadAhead(cfg.MountPoint, cfg.ReadAhead); err != nil && !errors.Is(err, os.ErrPermission) {
-		cfg.Logger.Info("failed to raise read-ahead; sequential reads will be slower", "error", err)
-	}
+	s.tune()
 	return s, nil
+}
+
+// tune prepares a mount that is served for the first time.
+func (s *Server) tune() {
+	conn.RefusePoll(s.cfg.MountPoint)
+	err := conn.RaiseReadAhead(s.cfg.MountPoint, s.cfg.ReadAhead)
+	if err != nil && !errors.Is(err, os.ErrPermission) {
+		s.cfg.Logger.Info("failed to raise read-ahead; sequential reads will be slower", "error", err)
+	}
 }
 
 // Cover puts a disconnected mount on the mount point, so that every access fails until Mount or
@@ -110,7 +116,7 @@ func newServer(cfg Config, fd int, mount mountpoint.Mount) (*Server, error) {
 			"check that /proc is mounted, and mount again", "path", cfg.MountPoint)
 	}
 	if cfg.Watchdog {
-		s.unwatch = watchdog.Watch(fd, mount, cfg.Logger)
+		s.unwatch = watchdog.Watch(fd, mount, cfg.Kept, cfg.Logger)
 	}
 	return s, nil
 }

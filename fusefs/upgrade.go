@@ -39,6 +39,9 @@ func (h *Handover) Hold(soft time.Duration) error {
 	return err
 }
 
+// Gone returns a channel that is closed if the mount ends while it is held. Call it after Hold.
+func (h *Handover) Gone() <-chan struct{} { return h.waiting.Gone() }
+
 // Close closes the descriptor of a Handover that was not passed to TakeOver.
 func (h *Handover) Close() {
 	if h.waiting != nil {
@@ -146,7 +149,12 @@ func TakeOver(cfg Config, h Handover) (s *Server, err error) {
 	for sub := range s.f.store.DataShards() + 1 { // the new Store does not know which keys the mount has read
 		s.f.onApply(ids.Subgroup(sub), 0, 0, nil)
 	}
+	if c.Blank {
+		s.workers.Go(func() { s.f.fs.Start(s.ctx) })
+	}
 	go s.finish()
-	s.Resume()
+	if s.Resume(); c.Blank {
+		s.tune()
+	}
 	return s, nil
 }

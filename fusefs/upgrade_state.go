@@ -20,7 +20,7 @@ import (
 // HandoverFormat is the version of Handover.State. Increment it on any change to upgradeState and the types
 // in it, to Config.options, or to what the kernel may cache. A Server takes over only from a Server with the
 // same version.
-const HandoverFormat = 5
+const HandoverFormat = 6
 
 // upgradeState is the state that a Server passes to its successor in a live upgrade: the node IDs
 // and handles that the kernel holds, and the outstanding obligations to it. The successor reads
@@ -32,6 +32,10 @@ type upgradeState struct {
 	Cache kcache.Saved
 	Pins  history.SavedPins
 
+	// Blank means that only Mount and the handshake are set, and Orphaned that the kernel knows more; see orphan.go.
+	Blank, Orphaned bool
+
+	Epoch      uint16
 	NextNode   nodeID
 	Nodes      []savedNode // if an inode has several nodes, the newest is last
 	NextHandle uint64
@@ -131,7 +135,7 @@ func (t *handleTable) save(c *upgradeState) {
 func (t *nodeTable) save(c *upgradeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	c.NextNode = t.next
+	c.Epoch, c.NextNode = t.epoch, t.next
 	add := func(n *node, newest bool) {
 		saved := savedNode{
 			ID: n.id, Ino: n.Ino, Lookups: n.lookups, Newest: newest, MinSize: n.cached.MinSize(),
@@ -163,6 +167,13 @@ func (t *nodeTable) save(c *upgradeState) {
 
 // restore is the inverse of save. It must be called before any other use of f.
 func (f *filesystem) restore(c *upgradeState) error {
+	if c.Blank {
+		if c.Orphaned {
+			f.enterEpoch(uint16(f.store.Incarnation()%maxEpoch + 1))
+		}
+		return nil
+	}
+	f.enterEpoch(c.Epoch % (maxEpoch + 1))
 	f.fs.Restore(c.FS)
 	if id, ok := f.nodes.restore(c); !ok {
 		return errs.New(errs.Corrupt, "restore mount state: inconsistent node %d", id)

@@ -108,7 +108,7 @@ func TestClientBlockedServer(t *testing.T) {
 		fd++
 	}
 	if how == "no abort file" {
-		watchdog.Watch(fd, mountpoint.Mount{}, slog.Default())
+		watchdog.Watch(fd, mountpoint.Mount{}, false, slog.Default())
 	}
 	f, err := os.Create(filepath.Join(clientDir, "f"))
 	must(t, err)

@@ -18,11 +18,11 @@ const nodeDataUsage = "data directory of the node (default: the one mounted here
 func newClient(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "client",
-		Short:   "List and revoke client mounts",
+		Short:   "List, revoke and upgrade client mounts",
 		Example: "  dfs client list\n  dfs client revoke 3",
 		RunE:    runGroup,
 	}
-	cmd.AddCommand(newClientList(e), newClientRevoke(e))
+	cmd.AddCommand(newClientList(e), newClientRevoke(e), newClientReload(e))
 	return cmd
 }
 

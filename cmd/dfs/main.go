@@ -28,8 +28,8 @@ func main() {
 	// hang-up does not count, because a session manager follows it with SIGTERM.
 	interrupted, reset := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	context.AfterFunc(interrupted, func() { stop(); reset() })
-	if filepath.Base(os.Args[0]) == mountHelperName {
-		os.Exit(mountHelperCode(run(ctx, append([]string{"mount"}, os.Args[1:]...), os.Stdin, os.Stdout, os.Stderr)))
+	if helper := helpers[filepath.Base(os.Args[0])]; helper != nil {
+		os.Exit(helper(ctx, os.Args[1:]))
 	}
 	os.Exit(run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 }

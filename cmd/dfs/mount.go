@@ -1,23 +1,26 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"os"
-	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
-	"syscall"
-	"time"
 
+	"dfs/fusefs"
 	"dfs/internal/api/control"
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/client"
+	"dfs/internal/client/dial"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
+	"dfs/internal/linux/watchdog"
+	"dfs/internal/node/mount"
 
 	"github.com/spf13/cobra"
 )
@@ -31,22 +34,22 @@ point, below /var/lib/dfs-client for root and ~/.local/state/dfs-client for othe
 serve one mount at a time.
 
 The command returns once the filesystem is mounted. The process that serves it writes to the file
-"log" in the data directory, and ends with umount. With the data directory as the source, mount -t
-dfs and /etc/fstab work too:
+"log" in the data directory, is restarted if it dies, and ends with umount. With the data directory
+as the source, mount -t dfs and /etc/fstab work too:
 
   /var/lib/dfs-client/mnt-dfs  /mnt/dfs  dfs  _netdev  0 0
 
-Options for -o, separated by commas:
+Options for -o, separated by commas, are those that mount(8) has for every filesystem, and:
 
-  ro                    mount read-only, even if the token allows writing
-  noatime               reads do not update access times
-  noexec                do not execute programs
   suid, dev             honour set-user-ID bits and device nodes; needs root
   allow_other           other users may use the mount; the default for root, or noallow_other
   addr=HOST:PORT        try this node first, for example after all nodes have moved
   memory=160MiB         soft memory limit, which also bounds the number of cached files
-  timeout=30s           how long to wait for the cluster when mounting; 0 waits forever
+  bg                    mount even if no node answers, and keep trying; the default for mount(8)
+  fg                    fail if no node answers within timeout; the default for dfs mount
+  timeout=30s           how long fg waits for the cluster; 0 waits forever
   soft=30s              fail with EIO after this long without a quorum; omit to wait
+  remount               change the options of a mount; open files stay valid
   consistency=, cache=, leases=, history=, log_level=     as in dfs node --help`
 
 // mountFlags are the flags of dfs mount.
@@ -56,6 +59,7 @@ type mountFlags struct {
 	foreground bool
 	sloppy     bool
 	fake       bool
+	verbose    bool
 }
 
 func newMount(e *env) *cobra.Command {
@@ -75,8 +79,14 @@ func newMount(e *env) *cobra.Command {
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			token, c, err := f.config(args)
-			if err != nil || f.fake {
+			switch {
+			case err != nil || f.fake:
 				return err
+			case e.printFingerprint:
+				e.print("%s", client.UpgradeFingerprint())
+				return nil
+			case slices.Contains(strings.Split(f.list(), ","), "remount"):
+				return e.remount(cmd.Context(), c, f.list())
 			}
 			return e.mount(cmd.Context(), token, c, &f)
 		},
@@ -87,20 +97,24 @@ func newMount(e *env) *cobra.Command {
 	set.BoolVar(&f.foreground, "foreground", false, "serve the mount until SIGINT, SIGTERM, SIGHUP or umount")
 	set.BoolVarP(&f.sloppy, "sloppy", "s", false, "ignore unknown mount options")
 	set.BoolVarP(&f.fake, "fake", "f", false, "only check the command line")
+	set.BoolVarP(&f.verbose, "verbose", "v", false, "say what was mounted")
+	e.registerFingerprintFlag(set)
 	// mount(8) passes these to its helpers.
 	set.BoolP("no-mtab", "n", false, "")
-	set.BoolP("verbose", "v", false, "")
 	set.StringP("types", "t", "", "")
-	for _, name := range []string{"no-mtab", "verbose", "types"} {
+	for _, name := range []string{"no-mtab", "types"} {
 		set.Lookup(name).Hidden = true
 	}
 	return cmd
 }
 
+func (f *mountFlags) list() string { return strings.Join(f.options, ",") }
+
 // config returns the token, or "", and the validated configuration of a command line.
 func (f *mountFlags) config(args []string) (token string, c client.Config, err error) {
-	c.Timeout, c.Memory, c.Data = client.DefaultTimeout, client.DefaultMemory, f.data
-	if c.Mount, err = filepath.Abs(args[len(args)-1]); err != nil {
+	data := f.data
+	path, err := filepath.Abs(args[len(args)-1])
+	if err != nil {
 		return "", c, errs.Wrap(errs.Invalid, err, "mount point")
 	}
 	switch {
@@ -111,18 +125,17 @@ func (f *mountFlags) config(args []string) (token string, c client.Config, err e
 		return "", c, usageError("copy the whole line that dfs token create --client printed",
 			"with --data, the first argument must be a token")
 	default:
-		c.Data = args[0]
+		data = args[0]
 	}
-	if c.Data == "" {
-		if c.Data, err = client.DefaultData(c.Mount); err != nil {
+	if data == "" {
+		if data, err = client.DefaultData(path); err != nil {
 			return "", c, err
 		}
 	}
-	if err := c.SetOptions(strings.Join(f.options, ","), f.sloppy); err != nil {
+	if c, err = client.NewConfig(data, path, f.list(), f.sloppy); err != nil {
 		return "", c, usage{hint.Add(err, "dfs mount --help")}
 	}
-	c.Config = c.WithDefaults()
-	return token, c, c.Validate()
+	return token, c, nil
 }
 
 // mount enrolls the client if necessary, and serves the mount here or in a new process.
@@ -130,31 +143,65 @@ func (e *env) mount(ctx context.Context, token string, c client.Config, f *mount
 	if f.foreground {
 		becomeFlusher()
 	}
-	err := errors.Join(mountpoint.CheckFUSE("/dev/fuse"), mountpoint.Check(c.Mount, c.Data))
+	upgrade, err := inheritedState()
+	if err != nil {
+		return err
+	}
+	if keeper := watchdog.FindKeeper(); f.foreground && (upgrade != nil || keeper != nil) {
+		return e.serveClient(ctx, c, upgrade, keeper) // an earlier process has made the checks
+	}
+	if m, _ := mountpoint.At(c.Mount); m.Source == c.Data && token == "" && !f.foreground {
+		if _, err := control.GetStatus(ctx, c.Data); err == nil {
+			e.say("%s is already mounted", c.Mount) // mount -a does not recognize it, and must succeed
+			return nil
+		}
+	}
+	err = errors.Join(mountpoint.CheckFUSE("/dev/fuse"), mountpoint.Check(c.Mount, c.Data))
 	if err == nil {
 		err = client.Enroll(ctx, token, c)
 	}
 	if err != nil {
 		return refused{err}
 	}
+	if hidden := mountpoint.Hidden(c.Mount); hidden != nil {
+		e.say("warning: %s", hint.Text(hidden))
+	}
 	if f.foreground {
-		return e.serveClient(ctx, c)
+		return e.serveClient(ctx, c, nil, nil)
 	}
 	if err := startClient(ctx, c, f); err != nil {
 		return refused{err}
 	}
-	if token != "" {
+	if st, err := control.GetStatus(ctx, c.Data); err == nil && st.Phase != control.Serving {
+		e.say("%s is mounted, but calls wait until the cluster answers: %s", c.Mount, st.Reason)
+	} else if token != "" || f.verbose {
 		e.say("%s is mounted, credentials in %s", c.Mount, c.Data)
 	}
 	return nil
 }
 
+// remount changes the options of the mount of c. The mount of a node takes its own from node.toml, so there
+// it changes only the kernel's flags.
+func (e *env) remount(ctx context.Context, c client.Config, options string) error {
+	m, _ := mountpoint.At(c.Mount)
+	if m.Type != mountpoint.Type {
+		return refused{errs.New(errs.NotFound, "dfs is not mounted at %s", c.Mount)}
+	}
+	if !dial.IsEnrolled(m.Source) {
+		return mountpoint.Remount(c.Mount, c.Flags)
+	}
+	_, err := control.Remount.Call(ctx, m.Source, options)
+	return err
+}
+
 // serveClient runs a client mount until it is unmounted or ctx is cancelled.
-func (e *env) serveClient(ctx context.Context, c client.Config) error {
+func (e *env) serveClient(ctx context.Context, c client.Config, upgrade *mount.Upgrade, keeper *watchdog.Keeper) error {
 	outliveTerminal()
+	watchdog.ReleaseGuard()
 	ready := false
 	err := client.Run(ctx, c, client.Options{
-		Program: binaryVersion(), Watchdog: true, LimitMemory: true,
+		Program: binaryVersion(), Watchdog: true, LimitMemory: true, Upgrade: upgrade, Keeper: keeper,
+		Reload: e.reload(ctx, func() (string, error) { return client.UpgradeFingerprint(), nil }),
 		Logger: slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: c.Level()})),
 		Ready: func() {
 			ready = true
@@ -168,7 +215,7 @@ func (e *env) serveClient(ctx context.Context, c client.Config) error {
 	return err
 }
 
-// startClient runs dfs mount --foreground in a new session and waits until it has mounted.
+// startClient runs dfs mount --foreground under a keeper, and waits until it has mounted.
 func startClient(ctx context.Context, c client.Config, f *mountFlags) error {
 	self, err := executable()
 	if err != nil {
@@ -183,45 +230,13 @@ func startClient(ctx context.Context, c client.Config, f *mountFlags) error {
 	if err != nil {
 		return errs.Wrap(errs.IO, err, "open the log of the client")
 	}
-	cmd := exec.Command(self, "mount", "--foreground", "--sloppy", "-o", strings.Join(f.options, ","), c.Data, c.Mount)
-	cmd.Args[0] = "dfs" // the binary may be a copy named mountHelperName
-	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = "/", log, log, &syscall.SysProcAttr{Setsid: true}
-	if err := cmd.Start(); err != nil {
-		return errs.Wrap(errs.IO, err, "start the client")
+	err = watchdog.StartKeeper(ctx, watchdog.Service{
+		Path: self, Args: []string{"dfs", "mount", "--foreground", "--sloppy", "-o", f.list(), c.Data, c.Mount},
+		Source: c.Data, Final: []int{exitOK, exitRefused, exitNotMember}, Pause: fusefs.OrphanDelay,
+	}, log)
+	if errors.Is(err, errs.Unavailable) {
+		text, next := devcluster.LastError(log.Name(), before.Size())
+		return cmp.Or(ctx.Err(), hint.Add(errs.New(errs.Unavailable, "%s", text), "%s", next))
 	}
-	exited := make(chan error, 1)
-	go func() { exited <- cmd.Wait() }()
-	poll := time.NewTicker(20 * time.Millisecond)
-	defer poll.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			_ = cmd.Process.Signal(syscall.SIGTERM)
-			<-exited
-			return ctx.Err()
-		case <-exited:
-			text, next := devcluster.LastError(log.Name(), before.Size())
-			return hint.Add(errs.New(errs.Unavailable, "%s", text), "%s", next)
-		case <-poll.C:
-			st, err := control.GetStatus(ctx, c.Data)
-			if err == nil && st.PID == cmd.Process.Pid && st.Phase == control.Serving {
-				return nil
-			}
-		}
-	}
-}
-
-// mountHelperName is the name under which mount(8) runs this program for -t dfs.
-const mountHelperName = "mount.dfs"
-
-// mountHelperCode translates an exit code to those of mount(8).
-func mountHelperCode(code int) int {
-	const incorrectInvocation, mountFailure = 1, 32
-	switch code {
-	case exitOK:
-		return exitOK
-	case exitUsage:
-		return incorrectInvocation
-	}
-	return mountFailure
+	return err
 }

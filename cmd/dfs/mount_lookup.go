@@ -60,3 +60,19 @@ func defaultNode() (string, error) {
 	}
 	return nodes[0], nil
 }
+
+// defaultClient is defaultNode for a client.
+func defaultClient() (string, error) {
+	if here := guessNode("."); here != "" && dial.IsEnrolled(here) {
+		return here, nil
+	}
+	mounted, err := mountedNodes()
+	clients := slices.DeleteFunc(mounted, func(data string) bool { return !dial.IsEnrolled(data) })
+	if err == nil && len(clients) != 1 {
+		err = usageError("cd to the mount of one, or add --data", "%d clients are mounted here", len(clients))
+	}
+	if err != nil {
+		return "", err
+	}
+	return clients[0], nil
+}

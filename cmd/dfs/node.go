@@ -77,16 +77,20 @@ func newNode(e *env) *cobra.Command {
   dfs node --config /etc/dfs.toml --create
   dfs node --id 1 --listen 127.0.0.1:7941 --peer 2=127.0.0.1:7942 --peer 3=127.0.0.1:7943 --data /var/lib/dfs --mount /mnt/dfs`,
 		Args: needArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			becomeFlusher()
+			defer func() { e.notifyFailure(err) }()
 			if file == "" && !cmd.Flags().Changed("data") {
 				return usageError("for example: "+firstExample(cmd), "dfs node needs --data DIRECTORY or --config FILE")
 			}
 			data := flags.config.Data
-			_, err := os.Stat(filepath.Join(data, datadir.ConfigName))
+			_, err = os.Stat(filepath.Join(data, datadir.ConfigName))
 			if file == "" && errors.Is(err, fs.ErrNotExist) && !cmd.Flags().Changed("id") && !datadir.IsDataDir(data) {
-				return usageError("create one with dfs init or dfs join, or pass --id to configure one by hand",
-					"there is no node in data directory %s", data)
+				next := "create one with dfs init or dfs join, or pass --id to configure one by hand"
+				if os.Getenv("DFS_DATA") == data { // as in dfs.service
+					next = "mount its disk, set DFS_DATA in /etc/default/dfs, or create a node with dfs init or dfs join"
+				}
+				return usageError(next, "there is no node in data directory %s", data)
 			}
 			c, err := datadir.LoadConfig(file, data, func(c *node.Config) error { return flags.apply(cmd.Flags(), c) })
 			if err != nil {
@@ -194,9 +198,10 @@ func (f *nodeFlags) apply(set *pflag.FlagSet, c *node.Config) error {
 
 // serve runs a node until ctx is cancelled, which is a normal exit.
 func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error {
+	fingerprint := func() (string, error) { return node.UpgradeFingerprint(c, mounter) }
 	if e.printFingerprint {
-		fingerprint, err := node.UpgradeFingerprint(c, mounter)
-		e.print("%s", fingerprint)
+		text, err := fingerprint()
+		e.print("%s", text)
 		return err
 	}
 	outliveTerminal()
@@ -208,7 +213,7 @@ func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error 
 	ready := false
 	options := node.Options{
 		Mounter: mounter,
-		Program: binaryVersion(), Reload: e.reload(ctx, c), UpgradeState: state, Watchdog: true,
+		Program: binaryVersion(), Reload: e.reload(ctx, fingerprint), Watchdog: true,
 		Logger: func(level slog.Level) *slog.Logger {
 			return slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: level}))
 		},
@@ -225,6 +230,9 @@ func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error 
 			}
 			e.notify("READY=1")
 		},
+	}
+	if state != nil {
+		options.UpgradeState = &node.UpgradeState{Upgrade: *state}
 	}
 	err = node.Run(ctx, c, options)
 	if err != nil && !ready && !errors.Is(err, errs.Interrupted) {

@@ -2,10 +2,13 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -16,30 +19,43 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/cli/devcluster"
+	"dfs/internal/client"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/tasks"
-	"dfs/internal/node"
+	"dfs/internal/node/mount"
 	"dfs/internal/rpc"
 )
 
 func newNodeReload(e *env) *cobra.Command {
-	var data string
-	cmd := &cobra.Command{
-		Use:   "reload",
-		Short: "Upgrade a running node without unmounting",
-		Long: `Make the local node execute the binary now installed at its path and read its configuration again.
+	return newReload(e, "node", `Make the local node execute the binary now installed at its path and read its configuration again.
 Applications pause for about a second and keep their open files, working directories and locks.
 
 If the new binary or configuration is incompatible, the node continues unchanged and this command
-says why. Listening addresses and mount options such as allow_other need a restart.`,
-		Example: `  dfs node reload
-  dfs node reload --data /var/lib/dfs`,
-		Args: needArgs(),
+says why. Listening addresses and mount options such as allow_other need a restart.`, "/var/lib/dfs", defaultNode)
+}
+
+func newClientReload(e *env) *cobra.Command {
+	return newReload(e, "client", `Make a client on this machine execute the binary now installed at its path. Applications pause for a
+moment and keep their open files, working directories and locks. Upgrading the Debian package does this.
+
+If the new binary is incompatible, the client continues unchanged and this command says why.`,
+		"/var/lib/dfs-client/mnt-dfs", defaultClient)
+}
+
+// newReload returns the command that upgrades a node or a client. find returns the default data directory.
+func newReload(e *env, what, help, example string, find func() (string, error)) *cobra.Command {
+	var data string
+	cmd := &cobra.Command{
+		Use:     "reload",
+		Short:   "Upgrade a running " + what + " without unmounting",
+		Long:    help,
+		Example: fmt.Sprintf("  dfs %s reload\n  dfs %[1]s reload --data %s", what, example),
+		Args:    needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			ctx := cmd.Context()
 			if data == "" {
-				if data, err = await(ctx, e, guessNode("."), defaultNode); err != nil {
+				if data, err = await(ctx, e, guessNode("."), find); err != nil {
 					return err
 				}
 			}
@@ -54,14 +70,18 @@ says why. Listening addresses and mount options such as allow_other need a resta
 			if err != nil {
 				return err
 			}
-			e.say("node %d now runs version %s", now.Node, now.Program)
-			if now.Phase != control.Serving {
-				e.say("the mount is waiting: %s", now.Reason)
+			if now.Client != nil {
+				e.say("client %d now runs version %s", now.Client.Number, now.Program)
+			} else {
+				e.say("node %d now runs version %s", now.Node, now.Program)
+			}
+			if reason := now.MountProblem; now.Phase != control.Serving || reason != "" {
+				e.say("the mount is waiting: %s", cmp.Or(reason, now.Reason))
 			}
 			return nil
 		},
 	}
-	cmd.Flags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
+	cmd.Flags().StringVar(&data, "data", "", "data directory of the "+what+" (default: the one mounted here)")
 	return cmd
 }
 
@@ -75,7 +95,7 @@ const (
 func (e *env) awaitReload(ctx context.Context, data string, before *control.Status) (*control.Status, error) {
 	for began := time.Now(); ; {
 		now, err := control.GetStatus(ctx, data)
-		if err == nil && now.Incarnation != before.Incarnation {
+		if err == nil && (now.Incarnation != before.Incarnation || !now.Started.Equal(before.Started)) {
 			late := now.Phase == control.Waiting && time.Since(began) > reloadQuorumTimeout
 			if now.Phase == control.Serving || late {
 				return now, nil
@@ -83,6 +103,9 @@ func (e *env) awaitReload(ctx context.Context, data string, before *control.Stat
 		}
 		if err != nil && errors.Is(syscall.Kill(before.PID, 0), syscall.ESRCH) {
 			err := errs.New(errs.Unavailable, "the new binary exited, and the mount is gone")
+			if before.Client != nil {
+				return nil, hint.Add(err, "its log says why: less %s", hint.Quote(filepath.Join(data, client.LogName)))
+			}
 			return nil, hint.Add(err, "its log says why: journalctl -u dfs")
 		}
 		if !tasks.Sleep(ctx, reloadPollInterval) {
@@ -106,8 +129,9 @@ func (e *env) registerFingerprintFlag(set *pflag.FlagSet) {
 }
 
 // reload returns the hooks that check and execute a new binary. Exec fails once ctx is cancelled.
-func (e *env) reload(ctx context.Context, c node.Config) *node.Reload {
-	return &node.Reload{
+// ours returns the upgrade fingerprint of this binary.
+func (e *env) reload(ctx context.Context, ours func() (string, error)) *mount.Reload {
+	return &mount.Reload{
 		Check: func(ctx context.Context) error {
 			path, err := executable()
 			if err != nil {
@@ -121,12 +145,13 @@ func (e *env) reload(ctx context.Context, c node.Config) *node.Reload {
 			if err != nil {
 				why, _, _ := strings.Cut(strings.TrimPrefix(stderr.String(), devcluster.ErrorPrefix), "\n")
 				return hint.Add(errs.New(errs.NotSupported, "%s cannot take over: %v: %s", path, err, why),
-					"the node keeps running, but a restart would fail in the same way: "+
+					"nothing has changed, but a restart would fail in the same way: "+
 						"correct the configuration, or install the running version again")
 			}
-			return node.CheckUpgradeFingerprint(c, mounter, string(fingerprint))
+			own, err := ours()
+			return cmp.Or(err, mount.CheckFingerprint(own, string(fingerprint)))
 		},
-		Exec: func(state *node.UpgradeState) error {
+		Exec: func(state *mount.Upgrade) error {
 			path, err := executable()
 			if err != nil {
 				return err
@@ -155,7 +180,7 @@ func unsetPWDAfterReload() {
 }
 
 // inheritedState returns the upgrade state from the previous binary, or nil on a normal start.
-func inheritedState() (*node.UpgradeState, error) {
+func inheritedState() (*mount.Upgrade, error) {
 	text, ok := os.LookupEnv(upgradeStateVariable)
 	if !ok {
 		return nil, nil
@@ -163,5 +188,5 @@ func inheritedState() (*node.UpgradeState, error) {
 	if err := os.Unsetenv(upgradeStateVariable); err != nil {
 		return nil, errs.Wrap(errs.IO, err, "change the environment")
 	}
-	return node.Inherit(text)
+	return mount.Inherit(text)
 }

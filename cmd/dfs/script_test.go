@@ -27,7 +27,7 @@ var update = flag.Bool("rewrite", false, "rewrite the golden parts of the script
 
 // TestMain makes the test binary available to scripts as the dfs command.
 func TestMain(m *testing.M) {
-	testscript.Main(m, map[string]func(){"dfs": main, watchdog.Name: main, mountHelperName: main})
+	testscript.Main(m, map[string]func(){"dfs": main, watchdog.Name: main, "mount.dfs": main})
 }
 
 // TestScripts runs the scripts in testdata, which check the command line's messages.

@@ -8,7 +8,8 @@
 //
 // If a node fails, the router resends its requests to another, and open files are unaffected. If
 // the client was fenced while it was unreachable, its applications may believe that they hold locks
-// that they have lost. Run then aborts the mount and mounts again with a new incarnation.
+// that they have lost. Their open files then fail, and a new incarnation serves the mount point.
+// handover.go has the ways in which a mount outlives an incarnation.
 //
 // # Invariants
 //
@@ -16,4 +17,6 @@
 //	CM2  A client uses a node only if their clocks differ by no more than the cluster's limit.
 //	CM3  A mount continues as long as any node with a quorum is reachable. It ends when a node says
 //	     that the client was revoked or that the incarnation is over.
+//	CM4  With the option bg, a client that reaches no node mounts anyway. Calls wait, and it keeps trying.
+//	CM5  Open files and locks survive a live upgrade and a remount, unless the client is fenced meanwhile.
 package client

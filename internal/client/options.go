@@ -6,7 +6,11 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/config"
 )
 
@@ -17,23 +21,53 @@ const DefaultTimeout = 30 * time.Second
 type Config struct {
 	// Config holds the settings that clients share with nodes: Data, Mount, Memory and those of the mount.
 	config.Config
-	ReadOnly bool
-	NoExec   bool
+	// Flags are the options that every filesystem has. They take the place of Suid, Dev and Atime.
+	Flags mountpoint.Flags
+	// Background makes Run mount even if no node answers, and keep trying.
+	Background bool
 	// Addresses are HOST:PORT of nodes to try before the known ones.
 	Addresses []string
 	// Timeout limits the wait for the cluster when mounting; 0 waits forever.
 	Timeout time.Duration
+
+	options string // from which NewConfig has made it
 }
 
-// ignoredOptions concern only mount(8) or systemd, or state a default.
+// ignoredOptions concern only mount(8) or systemd, or are how the kernel shows a FUSE mount.
 var ignoredOptions = []string{
-	"", "defaults", "_netdev", "nofail", "auto", "noauto", "user", "users", "nouser", "owner", "group", "comment",
-	"async", "nodiratime",
+	"", "defaults", "_netdev", "nofail", "auto", "noauto", "user", "users", "nouser", "owner", "noowner", "group",
+	"nogroup", "comment", "remount", "user_id", "group_id", "default_permissions", "max_read", "seclabel",
 }
 
-// SetOptions applies a comma-separated list of mount options. It fails with errs.Invalid for a bad
-// value, and for an unknown option unless sloppy is set.
-func (c *Config) SetOptions(list string, sloppy bool) error {
+// NewConfig returns the valid configuration for a data directory, a mount point and a comma-separated list
+// of mount options. It fails with errs.Invalid for a bad value, and for an unknown option unless sloppy is set.
+func NewConfig(data, mount, options string, sloppy bool) (Config, error) {
+	c := Config{Flags: mountpoint.DefaultFlags, Timeout: DefaultTimeout, options: options}
+	c.Data, c.Mount, c.Memory = data, mount, DefaultMemory
+	if err := c.setOptions(options, sloppy); err != nil {
+		return c, err
+	}
+	c.Suid, c.Dev = !c.Flags.Has(unix.MS_NOSUID), !c.Flags.Has(unix.MS_NODEV)
+	c.Config = c.WithDefaults()
+	return c, c.Validate()
+}
+
+// remounted returns the configuration after mount -o remount. mount(8) passes all the flags that the mount is
+// to have, but knows the other options only from /etc/fstab, so those that it leaves out stay.
+func (c *Config) remounted(options string) (Config, error) {
+	given := strings.Split(options, ",")
+	kept := slices.DeleteFunc(strings.Split(c.options, ","), func(option string) bool {
+		return new(mountpoint.Flags).Set(option) || slices.Contains(given, option)
+	})
+	next, err := NewConfig(c.Data, c.Mount, strings.Join(append(kept, given...), ","), true)
+	if err == nil && (*next.AllowOther != *c.AllowOther || next.Cache != c.Cache || next.LogLevel != c.LogLevel) {
+		err = hint.Add(errs.New(errs.Invalid, "a remount cannot change allow_other, cache or log_level"),
+			"unmount, and mount again")
+	}
+	return next, err
+}
+
+func (c *Config) setOptions(list string, sloppy bool) error {
 	for option := range strings.SplitSeq(list, ",") {
 		name, value, _ := strings.Cut(option, "=")
 		known, err := true, error(nil)
@@ -53,22 +87,12 @@ func (c *Config) SetOptions(list string, sloppy bool) error {
 
 func (c *Config) setFlag(option string) (known bool) {
 	switch option {
-	case "ro", "rw":
-		c.ReadOnly = option == "ro"
-	case "suid", "nosuid":
-		c.Suid = option == "suid"
-	case "dev", "nodev":
-		c.Dev = option == "dev"
-	case "exec", "noexec":
-		c.NoExec = option == "noexec"
+	case "bg", "fg":
+		c.Background = option == "bg"
 	case "allow_other", "noallow_other":
 		c.AllowOther = new(option == "allow_other")
-	case "noatime":
-		c.Atime = config.NoAtime
-	case "relatime", "atime":
-		c.Atime = config.Relatime
 	default:
-		return false
+		return c.Flags.Set(option)
 	}
 	return true
 }

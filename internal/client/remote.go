@@ -47,7 +47,7 @@ func newRemote(s *session, c *config.Config) *remote {
 	}
 	r.router = router.New(cfg)
 	r.store = fsstore.New(fsstore.Config{
-		Router: r.router, Cluster: r, Self: w.Client, Incarnation: w.Incarnation, Shards: w.Shards,
+		Router: r.router, Cluster: r, Self: w.Client, Incarnation: w.Mount, Shards: w.Shards,
 		Clock: s.dialer.Clock, NoLeases: c.Leases == config.NoLeases, WriteBack: c.Leases == config.WriteBack,
 		Logger: s.log, Dir: c.Data,
 	})

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -8,6 +9,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"dfs/fusefs"
 	"dfs/internal/api/clientlink"
@@ -21,7 +24,9 @@ import (
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/clock"
 	"dfs/internal/linux/mountpoint"
+	"dfs/internal/linux/watchdog"
 	"dfs/internal/node/config"
+	"dfs/internal/node/mount"
 	"dfs/internal/rpc"
 )
 
@@ -37,12 +42,18 @@ const readAhead = 4 << 20
 type Options struct {
 	Program string       // version string, shown in the status
 	Logger  *slog.Logger // required
-	Ready   func()       // required; called once, when the filesystem is first mounted
+	Ready   func()       // required; called once, when the filesystem is first mounted, even if it has to wait
 	// Watchdog enables the helper processes of package watchdog. The program must call
 	// watchdog.Main.
 	Watchdog bool
 	// LimitMemory makes Config.Memory the soft memory limit of the whole process.
 	LimitMemory bool
+	// Reload enables live upgrades if it is not nil.
+	Reload *mount.Reload
+	// Upgrade is the state inherited from the previous binary, or nil.
+	Upgrade *mount.Upgrade
+	// Keeper, if it is not nil, restarts the process when it dies.
+	Keeper *watchdog.Keeper
 }
 
 // RevokedError says that the cluster does not accept the client's credentials, and never will.
@@ -52,7 +63,6 @@ func (e RevokedError) Unwrap() error { return e.error }
 
 // A process runs the consecutive incarnations of a client.
 type process struct {
-	cfg     Config
 	opts    Options
 	log     *slog.Logger
 	clock   *clock.Clock
@@ -60,7 +70,13 @@ type process struct {
 	stop    context.CancelFunc
 	data    *dial.Dir // its state changes only on the goroutine of Run, under mu
 
+	restarts  chan restartRequest
+	held      *heldMount // the mount while no incarnation serves it, or nil; only for the goroutine of Run
+	announced bool       // the keeper knows of a mount; likewise
+	ready     func()     // calls opts.Ready once for each binary; likewise
+
 	mu      sync.Mutex
+	cfg     Config // changes only on the goroutine of Run
 	phase   control.Phase
 	since   time.Time      // of phase
 	waiting error          // why there is no session
@@ -72,7 +88,8 @@ type process struct {
 // Run mounts the filesystem with the credentials in c.Data, and serves it until ctx ends or it is
 // unmounted. It fails with errs.IO if it cannot then apply its queued changes, RevokedError if the
 // client was revoked, errs.Busy if another mount uses the credentials, and errs.Unavailable if no node
-// accepts the first mount within c.Timeout. c must be valid and have its defaults.
+// accepts the first mount within c.Timeout and c.Background is not set. If it fails with errs.Fenced, the
+// process must exit, so that its keeper restarts it. c must come from NewConfig.
 func Run(ctx context.Context, c Config, o Options) (err error) {
 	data, err := dial.Open(ctx, c.Data, false)
 	if err != nil {
@@ -85,9 +102,13 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 	p := &process{
 		cfg: c, opts: o, log: lograte.Limit(o.Logger).With("client", data.State.Client.ClientNumber()),
 		clock: wall, started: wall.Time(),
-		stop: stop, data: data, phase: control.Starting,
+		stop: stop, data: data, phase: control.Starting, restarts: make(chan restartRequest),
 	}
-	p.opts.Ready = sync.OnceFunc(o.Ready)
+	p.ready = sync.OnceFunc(o.Ready)
+	inherited, err := p.inherit()
+	if err != nil {
+		return err
+	}
 	api, err := control.Serve(c.Data, p.handler())
 	if err != nil {
 		return err
@@ -97,70 +118,200 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 	defer watching.Wait()
 	defer stop()
 	watching.Go(func() { wall.Watch(ctx, p.log, func() {}) })
-	for timeout := c.Timeout; ; timeout = 0 {
-		mounted, err := p.runIncarnation(ctx, timeout)
-		switch {
-		case errors.Is(err, context.Canceled):
-			err = nil
-		case errors.Is(err, errs.AccessDenied) && errors.As(err, new(dial.Refusal)):
-			err = RevokedError{err}
-		case errors.Is(err, errs.Fenced) && ctx.Err() == nil:
-			p.log.Warn("this client was fenced; mounting again", "reason", err)
-			if !mounted {
-				tasks.Sleep(ctx, dial.MaxBackoff)
-			}
-			continue
-		case err != nil:
-			return err // the dead mount keeps applications from writing to the directory below
+	if !inherited {
+		if err := p.mountFirst(ctx); !errors.Is(err, errAgain) {
+			return p.finish(err)
 		}
-		return errors.Join(err, mountpoint.DetachStale(c.Mount, c.Data))
+	}
+	for {
+		if err := p.runIncarnation(ctx, 0); !errors.Is(err, errAgain) {
+			return p.finish(err)
+		}
 	}
 }
 
-// runIncarnation mounts and serves the filesystem once. It fails with errs.Fenced if the client was
-// fenced. timeout limits the wait for the cluster, unless it is 0.
-func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) (mounted bool, err error) {
-	starting, cancel := withTimeout(ctx, timeout)
-	defer cancel()
-	d, g, err := p.startIncarnation(starting)
+// errAgain ends an incarnation that another must follow.
+var errAgain = errors.New("another incarnation must follow")
+
+// finish returns the result of Run, given that of the last incarnation.
+func (p *process) finish(err error) error {
+	switch {
+	case errors.Is(err, context.Canceled):
+		err = nil
+	case isRevoked(err):
+		err = RevokedError{err}
+	case err != nil:
+		return err // the dead mount keeps applications from writing to the directory below
+	}
+	p.release()
+	return errors.Join(err, mountpoint.DetachStale(p.cfg.Mount, p.cfg.Data))
+}
+
+func isRevoked(err error) bool {
+	return errors.Is(err, errs.AccessDenied) && errors.As(err, new(dial.Refusal))
+}
+
+// backgroundAfter is how long a mount with Config.Background waits for the cluster before it goes on without.
+const backgroundAfter = 3 * time.Second
+
+// mountFirst is runIncarnation for a process that has inherited no mount (CM4).
+func (p *process) mountFirst(ctx context.Context) error {
+	if !p.cfg.Background {
+		return p.runIncarnation(ctx, p.cfg.Timeout)
+	}
+	err := p.runIncarnation(ctx, min(backgroundAfter, cmp.Or(p.cfg.Timeout, backgroundAfter)))
+	switch {
+	case !errors.As(err, new(connectError)) || ctx.Err() != nil:
+		return err
+	case errors.Is(err, errs.Busy): // it takes a lease to tell whether the other mount is dead
+		return p.runIncarnation(ctx, p.cfg.Timeout)
+	case errors.As(err, new(dial.Refusal)):
+		return err
+	}
+	p.log.Warn("mounting without the cluster; calls wait until it answers", "reason", err)
+	h, failure := fusefs.Reserve(p.mountConfig(nil))
+	if failure == nil {
+		failure = p.hold(h, 0)
+	}
+	if failure != nil {
+		return failure
+	}
+	p.setWaiting(err)
+	p.announce(h.Spare())
+	return errAgain
+}
+
+// announce hands a new mount to the keeper, and tells the program.
+func (p *process) announce(spare fusefs.Handover) {
+	p.announced = true
+	p.opts.Keeper.Keep(spare.Connection, spare.State)
+	p.ready()
+}
+
+// A connectError says why an incarnation has not got as far as mounting.
+type connectError struct{ error }
+
+func (e connectError) Unwrap() error { return e.error }
+
+// runIncarnation serves the filesystem once: the mount that is held, or else a new one. timeout limits the
+// wait for the cluster. With 0, a held mount waits until it is unmounted or the client is revoked.
+func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) error {
+	r, err := p.connect(ctx, timeout)
 	if err != nil {
-		return false, err
+		return p.retryConnect(ctx, err)
 	}
-	s := newSession(d, g, p.log)
-	r := newRemote(s, &p.cfg.Config)
-	p.setSession(s, r.store, g.Grant)
-	defer func() {
-		p.setSession(nil, nil, g.Grant)
-		r.close()
-	}()
-	var server *fusefs.Server
-	if err = g.Skew; err == nil {
-		err = r.awaitRoutes(starting)
-	}
-	if err == nil {
-		mount := p.mountConfig(r.store, g.Grant)
-		mount.Purger, mount.Watch = purge.Client{Router: r.store.Router}, s.watch
-		server, err = fusefs.Mount(mount)
-	}
+	s := r.session
+	defer p.disconnect(r)
+	server, err := p.mount(r)
 	if err != nil {
 		p.detach(s)
-		return false, err
+		return err
 	}
-	if p.opts.LimitMemory {
-		s.running.Go(func() { p.cfg.limitMemory(s.ctx, server) })
+	if c := p.cfg; p.opts.LimitMemory {
+		s.running.Go(func() { c.limitMemory(s.ctx, server) })
 	}
 	p.setPhase(control.Serving)
-	p.log.Info("serving", "mount", p.cfg.Mount, "incarnation", g.Incarnation, "home", g.Node)
-	p.opts.Ready()
-	if err := p.supervise(ctx, s, server); err != nil {
-		r.close()                 // fails the calls in flight
-		_ = server.Shutdown(true) // err is the cause
-		return true, errors.Join(err, fusefs.Cover(p.mountConfig(nil, g.Grant)))
+	p.log.Info("serving", "mount", p.cfg.Mount, "incarnation", s.first.Incarnation, "home", s.first.Node)
+	p.announce(server.Spare())
+	paused, err := p.supervise(ctx, s, server)
+	if paused != nil {
+		return p.restart(ctx, paused, r, server)
+	}
+	if err != nil {
+		return p.abandon(ctx, err, r, server)
 	}
 	p.setPhase(control.Stopping)
 	err = p.unmount(server, r.store)
 	p.detach(s)
-	return true, err
+	return err
+}
+
+// connect starts an incarnation, and returns its store once that can serve a mount.
+func (p *process) connect(ctx context.Context, timeout time.Duration) (*remote, error) {
+	ctx, cancel := withTimeout(ctx, timeout)
+	defer cancel()
+	if p.held != nil {
+		gone := p.held.Gone()
+		go func() {
+			select {
+			case <-gone:
+				cancel()
+			case <-ctx.Done():
+			}
+		}()
+	}
+	d, g, err := p.startIncarnation(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r := newRemote(newSession(d, g, p.log), &p.cfg.Config)
+	p.setSession(r.session, r.store, g.Grant)
+	if err = g.Skew; err == nil {
+		err = r.awaitRoutes(ctx)
+	}
+	if err != nil {
+		if d.Hello.Keep == 0 {
+			p.detach(r.session)
+		}
+		p.disconnect(r)
+		return nil, err
+	}
+	return r, nil
+}
+
+func (p *process) disconnect(r *remote) {
+	p.setSession(nil, nil, r.first.Grant)
+	r.close()
+}
+
+// retryConnect returns errAgain, after a pause, if the client must keep trying after an error of connect.
+func (p *process) retryConnect(ctx context.Context, err error) error {
+	fenced := errors.Is(err, errs.Fenced)
+	if errors.Is(err, context.Canceled) || isRevoked(err) || p.held == nil && !fenced {
+		return connectError{err}
+	}
+	p.log.Warn("cannot connect; trying again", "reason", err)
+	if p.setWaiting(err); fenced && p.held != nil {
+		p.held.orphan()
+	}
+	if !tasks.Sleep(ctx, fusefs.OrphanDelay) {
+		return ctx.Err()
+	}
+	return errAgain
+}
+
+// mount serves the held mount, or makes a new one.
+func (p *process) mount(r *remote) (*fusefs.Server, error) {
+	c := p.mountConfig(r.store)
+	c.Root, c.Purger, c.Watch = r.first.Grant.Root, purge.Client{Router: r.store.Router}, r.watch
+	if held := p.held; held != nil {
+		p.held = nil
+		server, err := fusefs.TakeOver(c, held.Handover)
+		if err == nil {
+			return server, nil
+		}
+		p.log.Error("aborting the mount; applications must reopen their files", "err", err)
+		p.release()
+	}
+	return fusefs.Mount(c)
+}
+
+// abandon ends a mount whose session has failed.
+func (p *process) abandon(ctx context.Context, cause error, r *remote, server *fusefs.Server) error {
+	r.close() // fails the calls in flight
+	fenced := errors.Is(cause, errs.Fenced) && ctx.Err() == nil
+	if fenced {
+		p.log.Warn("this client was fenced; mounting again", "reason", cause)
+	}
+	if fenced && p.opts.Keeper.Alive() {
+		return cause // the next process gets the same connection, so containers keep their mounts
+	}
+	p.release()
+	_ = server.Shutdown(true) // it logs its error
+	if err := fusefs.Cover(p.mountConfig(nil)); err != nil || !fenced {
+		return errors.Join(cause, err)
+	}
+	return errAgain
 }
 
 // startIncarnation asks the cluster for a new incarnation, and records it.
@@ -171,16 +322,14 @@ func (p *process) startIncarnation(ctx context.Context) (dial.Dialer, *dial.Gree
 	}
 	d.Survey(ctx, slices.Concat(p.cfg.Addresses, p.data.State.Addresses))
 	d.Hello.Directory, d.Hello.Nonce = p.data.Instance(), rand.Text()
-	g, err := d.DialAny(ctx, p.cfg.Addresses, p.data.State.Addresses, clientlink.Mount, func(why error) {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		p.waiting = why
-		p.setPhaseLocked(control.Waiting)
-	})
+	if p.held != nil {
+		d.Hello.Keep = p.held.owner
+	}
+	g, err := d.DialAny(ctx, p.cfg.Addresses, p.data.State.Addresses, clientlink.Mount, p.setWaiting)
 	if err != nil {
 		return d, nil, err
 	}
-	if err := p.save(func(s *dial.State) { s.Incarnation = g.Incarnation }); err != nil {
+	if err := p.save(func(s *dial.State) { s.Incarnation, s.ReadOnly = g.Incarnation, g.Grant.ReadOnly }); err != nil {
 		p.log.Warn("failed to record the mount; after a crash, the next one waits for a lease", "err", err)
 	}
 	return d, g, nil
@@ -193,20 +342,22 @@ func (p *process) save(change func(*dial.State)) error {
 	return p.data.Save()
 }
 
-func (p *process) mountConfig(store vfs.Store, grant clientlink.Grant) fusefs.Config {
+func (p *process) mountConfig(store vfs.Store) fusefs.Config {
 	c := p.cfg
 	return fusefs.Config{
-		MountPoint: c.Mount, Source: c.Data, Store: store, Logger: p.log, Watchdog: p.opts.Watchdog,
-		ReadOnly: c.ReadOnly || grant.ReadOnly, Root: grant.Root, Overview: p.overview,
+		MountPoint: c.Mount, Source: c.Data, Store: store, Logger: p.log, Overview: p.overview,
+		Watchdog: p.opts.Watchdog, Kept: p.opts.Keeper.Alive(),
 		Strict: c.Consistency == config.Strict, Cache: time.Duration(c.Cache), History: c.HistoryAccess(),
-		AllowOther: *c.AllowOther, Suid: c.Suid, Dev: c.Dev, NoExec: c.NoExec, NoAtime: c.Atime == config.NoAtime,
+		AllowOther: *c.AllowOther, Suid: c.Suid, Dev: c.Dev, Flags: c.Flags,
+		ReadOnly: c.Flags.Has(unix.MS_RDONLY) || p.data.State.ReadOnly, NoAtime: c.Flags.Has(unix.MS_NOATIME),
 		ReadAhead: readAhead, MaxInodes: c.maxInodes(),
 	}
 }
 
-// supervise returns nil when ctx ends or the filesystem is unmounted, or why the mount cannot go
-// on. Meanwhile it saves the addresses and the keys of the nodes for the next mount.
-func (p *process) supervise(ctx context.Context, s *session, server *fusefs.Server) error {
+// supervise returns when ctx ends or the filesystem is unmounted, with a request if the mount has paused for
+// that, or with the reason why it cannot go on. Meanwhile it saves the addresses and the keys of the nodes for
+// the next mount.
+func (p *process) supervise(ctx context.Context, s *session, server *fusefs.Server) (*restartRequest, error) {
 	for {
 		if err := s.dialer.Learn(s.cluster.Load().Trust); err != nil {
 			p.log.Warn("failed to save the keys of the nodes", "err", err)
@@ -225,11 +376,16 @@ func (p *process) supervise(ctx context.Context, s *session, server *fusefs.Serv
 		}
 		select {
 		case <-ctx.Done():
-			return nil
+			return nil, nil
 		case <-server.Done():
-			return server.Wait()
+			return nil, server.Wait()
 		case <-s.ctx.Done():
-			return context.Cause(s.ctx)
+			return nil, context.Cause(s.ctx)
+		case r := <-p.restarts:
+			paused, err := p.pause(&r, server)
+			if r.done <- err; paused {
+				return &r, nil
+			}
 		case <-s.clusterChanged:
 		}
 	}

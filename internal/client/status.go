@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"dfs/internal/api/clientlink"
 	"dfs/internal/api/control"
 	"dfs/internal/api/health"
@@ -21,8 +23,8 @@ import (
 	"dfs/internal/rpc"
 )
 
-// handler returns the handler of the control socket, where a client offers only its status and a
-// shutdown.
+// handler returns the handler of the control socket, where a client offers only the commands for
+// its own process.
 func (p *process) handler() rpc.Handler {
 	mux := rpc.Mux{}
 	control.Describe.Handle(mux, func(ctx context.Context, _ rpc.None) (*control.Status, error) {
@@ -33,9 +35,25 @@ func (p *process) handler() rpc.Handler {
 		p.stop()
 		return none, nil
 	})
+	control.Reload.Handle(mux, func(ctx context.Context, none rpc.None) (rpc.None, error) {
+		return none, p.requestRestart(ctx, nil)
+	})
+	control.Remount.Handle(mux, func(ctx context.Context, options string) (none rpc.None, _ error) {
+		return none, p.requestRestart(ctx, &options)
+	})
+	control.Sync.Handle(mux, func(ctx context.Context, none rpc.None) (rpc.None, error) {
+		p.mu.Lock()
+		store := p.store
+		p.mu.Unlock()
+		if store == nil {
+			return none, nil
+		}
+		return none, store.Sync(ctx)
+	})
+	path := p.cfg.Mount
 	return func(ctx context.Context, req rpc.Request) (any, error) {
 		if mux[req.Method] == nil {
-			err := errs.New(errs.NotSupported, "%s is a client mount, and this command needs a node", p.cfg.Mount)
+			err := errs.New(errs.NotSupported, "%s is a client mount, and this command needs a node", path)
 			return nil, hint.Add(err, "run it on a node of the cluster")
 		}
 		return mux.Serve(ctx, req)
@@ -52,6 +70,13 @@ func (p *process) setPhaseLocked(phase control.Phase) {
 	if p.phase != phase {
 		p.phase, p.since = phase, p.clock.Time()
 	}
+}
+
+func (p *process) setWaiting(why error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.waiting = why
+	p.setPhaseLocked(control.Waiting)
 }
 
 func (p *process) setSession(s *session, store *fsstore.Store, grant clientlink.Grant) {
@@ -73,7 +98,7 @@ func (p *process) status() *control.Status {
 		Groups: []control.Group{},
 		Client: &control.Client{
 			Number: state.Client.ClientNumber(), State: control.ClientUnmounted,
-			ReadOnly: p.cfg.ReadOnly || p.grant.ReadOnly, Path: p.grant.Path,
+			ReadOnly: p.cfg.Flags.Has(unix.MS_RDONLY) || state.ReadOnly, Path: p.grant.Path,
 		},
 	}
 	if state.Authority == (identity.Fingerprint{}) {

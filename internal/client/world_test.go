@@ -265,7 +265,7 @@ func (n *node) Watch(ctx context.Context, req mountcall.WatchRequest, root ids.I
 	return mountcall.WatchReply{}, errs.Interrupted
 }
 
-func (n *node) Accept(_ ids.NodeID, _ uint32, _ clientlink.Grant, send func([]byte)) clients.Gateway {
+func (n *node) Accept(_ ids.NodeID, _, _ uint32, _ clientlink.Grant, send func([]byte)) clients.Gateway {
 	return echo(send)
 }
 
@@ -291,8 +291,8 @@ func (w *world) enroll(grant clientlink.Grant) dial.Dialer {
 	return d
 }
 
-// A mount is a session, and the observer that takes the place of its router.
-type mount struct {
+// A testMount is a session, and the observer that takes the place of its router.
+type testMount struct {
 	*session
 	id ids.NodeID
 
@@ -302,10 +302,10 @@ type mount struct {
 }
 
 // mount starts a session whose first home is node 1.
-func (w *world) mount(d dial.Dialer) *mount {
+func (w *world) mount(d dial.Dialer) *testMount {
 	g, err := d.Dial(w.Context(), w.nodes[0].address, clientlink.Mount)
 	w.must(err)
-	m := &mount{session: newSession(d, g, discard), id: g.Client}
+	m := &testMount{session: newSession(d, g, discard), id: g.Client}
 	m.start(m, func(body []byte) error {
 		routes, err := rpc.Unmarshal[placement.Map](body)
 		m.routesFrom.Store(uint32(routes.Born))
@@ -316,18 +316,18 @@ func (w *world) mount(d dial.Dialer) *mount {
 	return m
 }
 
-func (m *mount) OnUp(node ids.NodeID)                  { m.note("up ", node) }
-func (m *mount) OnDown(node ids.NodeID)                { m.note("down ", node) }
-func (m *mount) OnMessage(node ids.NodeID, msg []byte) { m.note(string(msg)+" from ", node) }
+func (m *testMount) OnUp(node ids.NodeID)                  { m.note("up ", node) }
+func (m *testMount) OnDown(node ids.NodeID)                { m.note("down ", node) }
+func (m *testMount) OnMessage(node ids.NodeID, msg []byte) { m.note(string(msg)+" from ", node) }
 
-func (m *mount) note(event string, node ids.NodeID) {
+func (m *testMount) note(event string, node ids.NodeID) {
 	m.logging.Lock()
 	defer m.logging.Unlock()
 	m.events = append(m.events, fmt.Sprint(event, uint32(node)))
 }
 
 // expect checks and forgets what the router would have been told.
-func (w *world) expect(m *mount, want ...string) {
+func (w *world) expect(m *testMount, want ...string) {
 	w.Helper()
 	synctest.Wait()
 	m.logging.Lock()
@@ -339,7 +339,7 @@ func (w *world) expect(m *mount, want ...string) {
 }
 
 // expectHome checks that the client and the cluster agree on the home, and that it has sent the routes.
-func (w *world) expectHome(m *mount, want ids.NodeID) {
+func (w *world) expectHome(m *testMount, want ids.NodeID) {
 	w.Helper()
 	home, err := m.currentHome()
 	if r := w.record(m.id); err != nil || home != want || r.Home != want || r.State != control.ClientMounted {

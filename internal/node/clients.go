@@ -33,7 +33,7 @@ type clientBackend struct {
 	members *membership.Manager
 	holders *lockHolders
 	api     *controlAPI
-	guard   func(client ids.NodeID, incarnation uint32, grant clientlink.Grant) router.Guard
+	guard   func(client ids.NodeID, incarnation, mount uint32, grant clientlink.Grant) router.Guard
 	inView  atomic.Pointer[[]ids.NodeID] // nil before the first view
 }
 
@@ -95,9 +95,9 @@ func (b *clientBackend) RefreshRoutes(ctx context.Context) error {
 
 // Accept implements clients.Backend.
 func (b *clientBackend) Accept(
-	client ids.NodeID, incarnation uint32, grant clientlink.Grant, send func([]byte),
+	client ids.NodeID, incarnation, mount uint32, grant clientlink.Grant, send func([]byte),
 ) clients.Gateway {
-	return b.router.Accept(client, b.guard(client, incarnation, grant), send)
+	return b.router.Accept(client, b.guard(client, incarnation, mount, grant), send)
 }
 
 // ReleaseLocks implements clients.Backend. It bypasses the mount's store, which would fence the

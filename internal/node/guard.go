@@ -11,9 +11,9 @@ import (
 )
 
 // newGuard returns the authorization of one connection of a client.
-func (n *instance) newGuard(client ids.NodeID, incarnation uint32, grant clientlink.Grant) router.Guard {
+func (n *instance) newGuard(client ids.NodeID, incarnation, mount uint32, grant clientlink.Grant) router.Guard {
 	return guard.New(guard.Config{
-		Client: client, Incarnation: incarnation, ReadOnly: grant.ReadOnly, Root: grant.Root,
+		Client: client, Incarnation: incarnation, Mount: mount, ReadOnly: grant.ReadOnly, Root: grant.Root,
 		State: n.router, Shards: n.data.Shards, Members: n.clients.Members, Absent: n.clients.Absent,
 		Fence: n.clients.server.FenceSilent, NoLeases: n.cfg.Leases == config.NoLeases,
 		WriteBack: n.cfg.Leases == config.WriteBack,

@@ -259,7 +259,7 @@ func (n *instance) onReplicaFailure(g ids.Group, err error) {
 func (n *instance) openStore() {
 	incarnation := n.data.Incarnation
 	if previous := n.opts.UpgradeState; previous.hasMount() {
-		incarnation = previous.incarnation
+		incarnation = previous.Incarnation
 	}
 	c := &cluster{
 		root: n.engine, router: n.router, registry: n.registry,

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"net"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -91,7 +90,7 @@ func (k *mountKeeper) maintain() {
 func (k *mountKeeper) note(field *atomic.Value, message string, err error) (changed bool) {
 	text := ""
 	if err != nil {
-		text = strings.TrimSuffix(err.Error()+"; "+hint.Of(err), "; ")
+		text = hint.Text(err)
 	}
 	old, _ := field.Swap(text).(string)
 	if text != old && err != nil {
@@ -200,16 +199,16 @@ func (k *mountKeeper) stats() mount.Stats {
 
 // export returns the state for the next incarnation. The mount must be paused, and the engines stopped.
 func (k *mountKeeper) export(listener net.Listener) (_ *UpgradeState, err error) {
-	s := &UpgradeState{incarnation: k.services.Store.Incarnation()}
+	s := &UpgradeState{Upgrade: mount.Upgrade{Incarnation: k.services.Store.Incarnation()}}
 	if m := k.current.Load(); m != nil {
 		h, err := (*m).HandOver()
 		if err != nil {
 			return nil, err
 		}
-		s.mount = &h
+		s.Mount = &h
 	}
 	if listener != nil {
-		if s.port, err = tcp.DupListener(listener); err != nil {
+		if s.Port, err = tcp.DupListener(listener); err != nil {
 			s.close()
 			return nil, errs.Wrap(errs.IO, err, "duplicate the listening socket")
 		}

@@ -45,7 +45,7 @@ type Options struct {
 	// Mounter is required if the configuration has a mount point.
 	Mounter mount.Mounter
 	// Reload enables live upgrades if it is not nil.
-	Reload *Reload
+	Reload *mount.Reload
 	// UpgradeState is the state inherited from the previous binary, or nil.
 	UpgradeState *UpgradeState
 	// Watchdog makes a helper process guard a live upgrade. The program must call watchdog.Main.
@@ -129,7 +129,7 @@ const stableAfter = time.Hour
 
 // exec executes the new binary. It returns only if that fails or the node is stopping.
 func (o *Options) exec(ctx context.Context, c Config) error {
-	exec := func() error { return o.Reload.Exec(o.UpgradeState) }
+	exec := func() error { return o.Reload.Exec(&o.UpgradeState.Upgrade) }
 	if !o.Watchdog {
 		return exec()
 	}

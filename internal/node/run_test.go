@@ -22,6 +22,7 @@ import (
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/memlimit"
+	"dfs/internal/node/mount"
 	"dfs/internal/node/mount/fusemount"
 	"dfs/internal/rpc"
 	"dfs/shards/router"
@@ -47,7 +48,7 @@ func startNode(t *testing.T, c Config) *testNode {
 	return startNodeWithReload(t, c, nil)
 }
 
-func startNodeWithReload(t *testing.T, c Config, reload *Reload) *testNode {
+func startNodeWithReload(t *testing.T, c Config, reload *mount.Reload) *testNode {
 	t.Helper()
 	return startNodeWith(t, c, Options{Reload: reload})
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"dfs/internal/index"
@@ -27,14 +25,6 @@ import (
 // that the process is alive and preserve its locks (AwaitProcessExit); unlinked files have a longer
 // grace period anyway. If the node returns too late, its locks may have been revoked like those of
 // a partitioned node (fencedError).
-
-// Reload holds the callbacks that a live upgrade needs from the main program.
-type Reload struct {
-	// Check fails if the binary now installed at this one's path cannot take over.
-	Check func(ctx context.Context) error
-	// Exec executes the new binary. It returns only on failure.
-	Exec func(e *UpgradeState) error
-}
 
 // upgradeError ends an incarnation and carries its exported state to Run.
 type upgradeError struct{ state *UpgradeState }
@@ -77,27 +67,9 @@ func UpgradeFingerprint(c Config, mounter mount.Mounter) (string, error) {
 		c.Listen, c.Metrics, c.Fabric, c.Device, mounted), nil
 }
 
-// CheckUpgradeFingerprint fails with errs.NotSupported unless theirs, the UpgradeFingerprint of a
-// new binary, includes that of this binary under configuration c.
-func CheckUpgradeFingerprint(c Config, mounter mount.Mounter, theirs string) error {
-	ours, err := UpgradeFingerprint(c, mounter)
-	if err != nil || slices.Contains(slices.Collect(strings.Lines(theirs)), ours) {
-		return err
-	}
-	var differs []string
-	has := strings.Fields(theirs)
-	for _, word := range strings.Fields(ours) {
-		if name, _, ok := strings.Cut(word, "="); ok && !slices.Contains(has, word) {
-			differs = append(differs, name)
-		}
-	}
-	return errs.New(errs.NotSupported, "the new binary or its configuration cannot take over: it differs in %s",
-		strings.Join(differs, ", "))
-}
-
 // upgrader brings a serving node to the point where it can export its state.
 type upgrader struct {
-	reload *Reload // nil if live upgrade is not supported
+	reload *mount.Reload // nil if live upgrade is not supported
 	engine *shards.Node
 	index  *index.Index
 	host   *replicas.Host

@@ -36,9 +36,9 @@ func reload(t *testing.T, c Config) error {
 func TestReloadWithoutExec(t *testing.T) {
 	c := mountConfig(t)
 	replaced := make(chan struct{}, 1)
-	l := startNodeWithReload(t, c, &Reload{
+	l := startNodeWithReload(t, c, &mount.Reload{
 		Check: func(context.Context) error { return nil },
-		Exec: func(e *UpgradeState) error {
+		Exec: func(e *mount.Upgrade) error {
 			_, undo, err := e.Pass()
 			undo()
 			replaced <- struct{}{}
@@ -77,9 +77,9 @@ func TestReloadWithoutExec(t *testing.T) {
 func TestStopDuringReload(t *testing.T) {
 	c := mountConfig(t)
 	var l *testNode
-	l = startNodeWithReload(t, c, &Reload{
+	l = startNodeWithReload(t, c, &mount.Reload{
 		Check: func(context.Context) error { return nil },
-		Exec:  func(*UpgradeState) error { l.stop(); return context.Canceled },
+		Exec:  func(*mount.Upgrade) error { l.stop(); return context.Canceled },
 	})
 	if err := reload(t, c); err != nil {
 		t.Fatal(err)
@@ -93,7 +93,7 @@ func TestStopDuringReload(t *testing.T) {
 // ND8: a rejected upgrade has a reason and a hint, and the node keeps serving.
 func TestReloadIsRefused(t *testing.T) {
 	c := mountConfig(t)
-	l := startNodeWithReload(t, c, &Reload{Check: func(context.Context) error {
+	l := startNodeWithReload(t, c, &mount.Reload{Check: func(context.Context) error {
 		return errs.New(errs.NotSupported, "it is too old")
 	}})
 	if err := reload(t, c); errs.KindOf(err) != errs.NotSupported ||
@@ -125,7 +125,7 @@ func TestReloadWithFullDisk(t *testing.T) {
 	if err := os.Mkdir(c.Mount, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	l := startNodeWithReload(t, c, &Reload{Check: func(context.Context) error { return nil }})
+	l := startNodeWithReload(t, c, &mount.Reload{Check: func(context.Context) error { return nil }})
 	var st unix.Statfs_t
 	if err := unix.Statfs(disk, &st); err != nil {
 		t.Fatal(err)
@@ -155,11 +155,11 @@ func TestCheckUpgradeFingerprint(t *testing.T) {
 			c.LogLevel = "debug"
 		}), "estate=99\n" + fingerprint(func(*Config) {}),
 	} {
-		if err := CheckUpgradeFingerprint(c, fusemount.Mounter{}, fits); err != nil {
+		if err := mount.CheckFingerprint(fingerprint(func(*Config) {}), fits); err != nil {
 			t.Errorf("%s: %v", fits, err)
 		}
 	}
-	if err := CheckUpgradeFingerprint(c, fusemount.Mounter{}, fingerprint(func(c *Config) {
+	if err := mount.CheckFingerprint(fingerprint(func(*Config) {}), fingerprint(func(c *Config) {
 		c.Mount = "/elsewhere"
 	})); errs.KindOf(err) != errs.NotSupported || !strings.Contains(err.Error(), "differs in mount") {
 		t.Error(err)
@@ -170,7 +170,7 @@ func TestCheckUpgradeFingerprint(t *testing.T) {
 // can run in one process.
 func dupDescriptors(t *testing.T, text string) string {
 	t.Helper()
-	var p execState
+	var p struct{ Life, Port, Mount, State int }
 	if err := json.Unmarshal([]byte(text), &p); err != nil {
 		t.Fatal(err)
 	}
@@ -194,11 +194,11 @@ func TestUpgradeStateRoundTrip(t *testing.T) {
 		t.Fatal(err)
 	}
 	address := listener.Addr().String()
-	e := &UpgradeState{incarnation: 7, mount: &mount.Handover{State: []byte("state")}}
-	if e.port, err = tcp.DupListener(listener); err != nil {
+	e := &mount.Upgrade{Incarnation: 7, Mount: &mount.Handover{State: []byte("state")}}
+	if e.Port, err = tcp.DupListener(listener); err != nil {
 		t.Fatal(err)
 	}
-	if e.mount.Connection, err = unix.Open("/dev/null", unix.O_RDWR|unix.O_CLOEXEC, 0); err != nil {
+	if e.Mount.Connection, err = unix.Open("/dev/null", unix.O_RDWR|unix.O_CLOEXEC, 0); err != nil {
 		t.Fatal(err)
 	}
 	if err := listener.Close(); err != nil {
@@ -213,13 +213,13 @@ func TestUpgradeStateRoundTrip(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, err := Inherit(dupDescriptors(t, text))
+	got, err := mount.Inherit(dupDescriptors(t, text))
 	undo()
-	e.close()
-	if err != nil || got.incarnation != 7 || string(got.mount.State) != "state" {
+	e.Close()
+	if err != nil || got.Incarnation != 7 || string(got.Mount.State) != "state" {
 		t.Fatalf("%s: %+v, %v", text, got, err)
 	}
-	again, err := got.listen("")
+	again, err := (&UpgradeState{Upgrade: *got}).listen("")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -229,8 +229,8 @@ func TestUpgradeStateRoundTrip(t *testing.T) {
 	} else {
 		_ = other.Close()
 	}
-	got.close()
-	if _, err := Inherit("nothing"); errs.KindOf(err) != errs.Corrupt {
+	got.Close()
+	if _, err := mount.Inherit("nothing"); errs.KindOf(err) != errs.Corrupt {
 		t.Error(err)
 	}
 }

@@ -113,7 +113,8 @@ func (p *Peer) Handle(msg []byte) error {
 		return err
 	}
 	if p.guard != nil {
-		if e, own := &q.envelope, p.guard.Incarnation(); e.Incarnation != own || q.verb == verbSubmit && e.Mount != own {
+		e := &q.envelope
+		if e.Incarnation != p.guard.Incarnation() || q.verb == verbSubmit && e.Mount != p.guard.Mount() {
 			return errs.New(errs.AccessDenied, "request in the name of another incarnation") // it would evade a fence
 		}
 	}

@@ -15,6 +15,8 @@ import (
 type Guard interface {
 	// Incarnation returns the only incarnation under which the client may submit operations.
 	Incarnation() uint32
+	// Mount returns the only value that the client may have given to Router.SetMount.
+	Mount() uint32
 	// Check authorizes a request, and may block until ctx ends. The kind of its error becomes the
 	// result of an operation, and a refused read finds no rows. If the error is errs.Unavailable, the
 	// client repeats the request in another session.

@@ -21,6 +21,7 @@ import (
 // funcGuard is a Guard for incarnation 1 that hides all changes.
 type funcGuard func(router.Request) (router.Permit, error)
 
+func (funcGuard) Mount() uint32               { return 1 }
 func (funcGuard) Incarnation() uint32         { return 1 }
 func (funcGuard) Redact(router.Change) []byte { return nil }
 

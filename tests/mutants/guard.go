@@ -30,5 +30,5 @@ var authorization = []mutant{
 	one("a lagging gateway refuses for good", "./internal/fs/guard TestLaggingGateway",
 		"internal/fs/guard/guard.go", "kind == errs.Stale || kind == errs.OverQuota", "kind == errs.OverQuota"),
 	one("a client chooses the incarnation that a fence checks", "./shards/router TestGuardedOperations",
-		"shards/router/gateway.go", "q.verb == verbSubmit && e.Mount != own", "false"),
+		"shards/router/gateway.go", "q.verb == verbSubmit && e.Mount != p.guard.Mount()", "false"),
 }

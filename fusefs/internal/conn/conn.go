@@ -65,6 +65,29 @@ func New(fd int, cfg Config) (*Conn, error) {
 	return c, nil
 }
 
+// Initialize answers the INIT of a new connection as a Conn with these options would, and makes the
+// descriptor non-blocking, like one that was handed over.
+func Initialize(fd int, options *fuse.MountOptions) (Handshake, error) {
+	request, reply := make([]byte, MaxIO+headRoom), make([]byte, smallReply)
+	n, errno := readDevice(fd, request)
+	for errno == unix.EINTR {
+		n, errno = readDevice(fd, request)
+	}
+	if errno == 0 {
+		request = slices.Clone(request[:n])
+		n, _ = fuse.NewProtocolServer(fuse.NewDefaultRawFileSystem(), options).HandleRequest(
+			[][]byte{request}, [][]byte{reply})
+		errno = writeDevice(fd, reply[:n])
+	}
+	if errno != 0 {
+		return Handshake{}, errs.Wrap(errs.IO, errno, "initialize the FUSE connection")
+	}
+	return Handshake{request, reply[:n]}, os.NewSyscallError("fcntl", unix.SetNonblock(fd, true))
+}
+
+// Identity returns the descriptor, which the Conn still owns, and the handshake. Call it after Ready.
+func (c *Conn) Identity() (int, Handshake) { return c.fd, c.handshake }
+
 // Start starts serving a new connection. There is a single reader until INIT, which must be answered
 // first.
 func (c *Conn) Start(h Handler) {

@@ -24,10 +24,31 @@ const MaxIO = 1 << 20
 // subtype is the part of the filesystem type after "fuse.".
 var subtype = strings.TrimPrefix(mountpoint.Type, "fuse.")
 
-// MountOptions says where and how to mount. The fields are those of fusefs.Config.
+// MountOptions says where and how to mount.
 type MountOptions struct {
-	MountPoint, Source, Device                       string
-	AllowOther, ReadOnly, Suid, Dev, NoExec, NoAtime bool
+	MountPoint, Source, Device string
+	AllowOther                 bool
+	Flags                      mountpoint.Flags
+}
+
+// mountFlags says how each flag reaches the kernel: as an attribute of the mount, as an option of the
+// filesystem, or both. The kernel leaves access times to the server, so those flags are informational.
+var mountFlags = []struct {
+	flag       mountpoint.Flags
+	name       string
+	attribute  int
+	filesystem bool
+}{
+	{unix.MS_RDONLY, "ro", unix.MOUNT_ATTR_RDONLY, true},
+	{unix.MS_NOSUID, "nosuid", unix.MOUNT_ATTR_NOSUID, false},
+	{unix.MS_NODEV, "nodev", unix.MOUNT_ATTR_NODEV, false},
+	{unix.MS_NOEXEC, "noexec", unix.MOUNT_ATTR_NOEXEC, false},
+	{unix.MS_NOSYMFOLLOW, "nosymfollow", unix.MOUNT_ATTR_NOSYMFOLLOW, false},
+	{unix.MS_NOATIME, "noatime", unix.MOUNT_ATTR_NOATIME, false},
+	{unix.MS_STRICTATIME, "strictatime", unix.MOUNT_ATTR_STRICTATIME, false},
+	{unix.MS_LAZYTIME, "lazytime", 0, true},
+	{unix.MS_SYNCHRONOUS, "sync", 0, true},
+	{unix.MS_DIRSYNC, "dirsync", 0, true},
 }
 
 // Mount mounts the filesystem and returns the descriptor of the FUSE connection.
@@ -87,8 +108,14 @@ func newTree(cfg *MountOptions, fd int) (int, error) {
 	if cfg.AllowOther {
 		flags = append(flags, "allow_other")
 	}
-	if cfg.ReadOnly {
-		flags = append(flags, "ro")
+	attributes := 0
+	for _, f := range mountFlags {
+		if !cfg.Flags.Has(f.flag) {
+			continue
+		}
+		if attributes |= f.attribute; f.filesystem {
+			flags = append(flags, f.name)
+		}
 	}
 	for _, flag := range flags {
 		if err := unix.FsconfigSetFlag(fs, flag); err != nil {
@@ -97,22 +124,6 @@ func newTree(cfg *MountOptions, fd int) (int, error) {
 	}
 	if err := unix.FsconfigCreate(fs); err != nil {
 		return -1, err
-	}
-	attributes := unix.MOUNT_ATTR_NODEV | unix.MOUNT_ATTR_NOSUID
-	if cfg.Dev {
-		attributes &^= unix.MOUNT_ATTR_NODEV
-	}
-	if cfg.Suid {
-		attributes &^= unix.MOUNT_ATTR_NOSUID
-	}
-	if cfg.NoExec {
-		attributes |= unix.MOUNT_ATTR_NOEXEC
-	}
-	if cfg.NoAtime {
-		attributes |= unix.MOUNT_ATTR_NOATIME // informational; the kernel leaves atimes to the server
-	}
-	if cfg.ReadOnly {
-		attributes |= unix.MOUNT_ATTR_RDONLY
 	}
 	return unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, attributes)
 }
@@ -143,14 +154,10 @@ func fusermount(cfg *MountOptions) (int, error) {
 	if cfg.AllowOther {
 		options = append(options, "allow_other")
 	}
-	if cfg.NoExec {
-		options = append(options, "noexec")
-	}
-	if cfg.NoAtime {
-		options = append(options, "noatime")
-	}
-	if cfg.ReadOnly {
-		options = append(options, "ro")
+	for _, f := range mountFlags {
+		if cfg.Flags.Has(f.flag &^ (unix.MS_STRICTATIME | unix.MS_LAZYTIME)) { // fusermount3 may not know those
+			options = append(options, f.name)
+		}
 	}
 	// fusermount3 rejects a stale mount point
 	if err := mountpoint.DetachStale(cfg.MountPoint, cfg.Source); err != nil {

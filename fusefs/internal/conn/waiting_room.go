@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"dfs/fusefs/internal/proc"
@@ -25,6 +26,7 @@ type WaitingRoom struct {
 	stop     chan struct{}
 	stopOnce sync.Once
 	done     chan struct{}
+	gone     chan struct{} // closed when the connection has ended
 }
 
 type waitingRequest struct {
@@ -36,7 +38,10 @@ type waitingRequest struct {
 // NewWaitingRoom looks after the requests of a connection that was handed over, until Leave. A caller that
 // is killed or interrupted (U34) stops waiting. After soft, unless that is 0, all calls fail with EIO.
 func NewWaitingRoom(fd int, requests [][]byte, soft time.Duration) *WaitingRoom {
-	w := &WaitingRoom{fd: fd, opened: time.Now(), soft: soft, stop: make(chan struct{}), done: make(chan struct{})}
+	w := &WaitingRoom{
+		fd: fd, opened: time.Now(), soft: soft,
+		stop: make(chan struct{}), done: make(chan struct{}), gone: make(chan struct{}),
+	}
 	for _, request := range requests {
 		w.admit(request)
 		old, _ := parseHeader(request)
@@ -45,6 +50,9 @@ func NewWaitingRoom(fd int, requests [][]byte, soft time.Duration) *WaitingRoom 
 	go w.run()
 	return w
 }
+
+// Gone returns a channel that is closed if the connection ends, for example by an unmount.
+func (w *WaitingRoom) Gone() <-chan struct{} { return w.gone }
 
 // Leave stops reading, and returns the requests that still wait.
 func (w *WaitingRoom) Leave() (requests [][]byte) {
@@ -64,7 +72,10 @@ func (w *WaitingRoom) run() {
 	for {
 		for { // each caller has one request at a time, so this ends
 			n, errno := readDevice(w.fd, buf)
-			if errno != 0 {
+			if errno == unix.ENODEV || errno == unix.ECONNABORTED {
+				close(w.gone)
+				return
+			} else if errno != 0 {
 				break
 			}
 			w.admit(slices.Clone(buf[:n]))
@@ -98,11 +109,24 @@ func (w *WaitingRoom) admit(request []byte) {
 	}
 }
 
+// managerPatience exceeds the usual pause of a live upgrade.
+const managerPatience = 2 * time.Second
+
+// managesMounts reports whether a thread belongs to a program that looks at a mount point before it mounts or
+// unmounts it. That must work while the cluster is down, and those programs ignore the error.
+func managesMounts(thread uint32) bool {
+	return slices.Contains([]string{"mount", "umount", "findmnt", "systemd"}, proc.Name(thread))
+}
+
 // verdict returns the error with which a request fails now, or 0 if it keeps waiting.
 func (w *WaitingRoom) verdict(r waitingRequest) unix.Errno {
 	switch r.Opcode {
 	case OpForget, OpBatchForget, OpRelease, OpReleasedir, OpDestroy: // the next Conn must learn of these
 		return 0
+	case OpGetattr, OpStatx, OpStatfs:
+		if r.Node == fuse.FUSE_ROOT_ID && time.Since(w.opened) >= managerPatience && managesMounts(r.Thread) {
+			return unix.ENOTCONN
+		}
 	}
 	switch signaled := r.interrupted != nil; {
 	case (signaled || r.Opcode == OpFlush) && (proc.Threads{}).Killed(r.Thread), // a process also flushes as it exits

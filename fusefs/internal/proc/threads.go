@@ -53,6 +53,9 @@ func ProcessOf(thread uint32) uint32 {
 	return uint32(n)
 }
 
+// Name returns the command name of a thread, or "" if it is unknown.
+func Name(thread uint32) string { return statusField(procFile(thread, "status"), "Name") }
+
 // recentThreads caches ProcessOf. A slot has a thread in its upper half and the process in the lower.
 var recentThreads [256]atomic.Uint64
 

@@ -62,6 +62,9 @@ type Hello struct {
 	Client ids.NodeID // 0 for Enroll
 	// Incarnation is the current one for Link, and the last one of this Directory for Mount.
 	Incarnation uint32
+	// Keep, for Mount, is the Welcome.Mount of a mount that has survived a live upgrade, or 0. The new
+	// incarnation then inherits its locks. The node refuses with errs.Fenced if that mount has ended.
+	Keep uint32
 	// Directory identifies the client's data directory, as opposed to a copy of it.
 	Directory string
 	// Nonce is the same in all attempts of one Mount, which makes them idempotent.
@@ -104,6 +107,7 @@ type Welcome struct {
 	Shards      int
 	Client      ids.NodeID
 	Incarnation uint32
+	Mount       uint32 // the incarnation that made the mount, which owns its locks
 	Grant       Grant
 	Trust       identity.Trust
 }

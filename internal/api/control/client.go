@@ -5,9 +5,11 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/mountpoint"
 	"dfs/internal/rpc"
 )
 
@@ -46,7 +48,22 @@ func GetStatus(ctx context.Context, data string) (*Status, error) {
 }
 
 // notRunning is ErrNotRunning with the directory.
-type notRunning struct{ data string }
+type notRunning struct{ what, data string }
 
-func (e notRunning) Error() string { return "no node is running with the data directory " + e.data }
+func (e notRunning) Error() string {
+	return "no " + e.what + " is running with the data directory " + e.data
+}
 func (e notRunning) Unwrap() error { return ErrNotRunning }
+
+// ClientStateName is the name of the file that marks the data directory of a client.
+const ClientStateName = "client.json"
+
+// clientNotRunning is notRunning for a client, with the command that replaces its dead mount.
+func clientNotRunning(data string) error {
+	path := "MOUNTPOINT"
+	mounts, _ := mountpoint.List()
+	if i := slices.IndexFunc(mounts, func(m mountpoint.Mount) bool { return m.Source == data }); i >= 0 {
+		path = hint.Quote(mounts[i].Path)
+	}
+	return hint.Add(notRunning{"client", data}, "mount it again, with its options: dfs mount %s %s", hint.Quote(data), path)
+}

@@ -17,7 +17,7 @@ type Command[Req, Reply any] struct {
 	Lasting bool
 }
 
-// The commands for one node. A client mount serves only Describe and Stop.
+// The commands for one node. A client mount serves only Describe, Stop and Reload of these.
 var (
 	// Describe returns the status.
 	Describe = Command[rpc.None, *Status]{"status", Timeout, false}
@@ -31,6 +31,14 @@ var (
 	ScrubReplica = Command[ScrubRequest, *Scrub]{"scrub", LongTimeout, false}
 	// CompareReplicas compares the replicas of the node's groups. The result is sorted by group.
 	CompareReplicas = Command[CompareRequest, []Comparison]{"compare", LongTimeout, false}
+)
+
+// The commands for a client mount.
+var (
+	// Remount changes the options of the mount. Its request is the list that mount(8) has passed.
+	Remount = Command[string, rpc.None]{"remount", LongTimeout, false}
+	// Sync returns when all changes through the mount are durable.
+	Sync = Command[rpc.None, rpc.None]{"sync", LongTimeout, false}
 )
 
 // The commands for membership.

@@ -90,9 +90,12 @@ func Dial(ctx context.Context, data, name string) (*net.UnixConn, error) {
 	switch {
 	case errors.Is(err, unix.ECONNREFUSED), errors.Is(err, unix.ENOENT):
 		if locked := CheckUnlocked(data); locked != nil {
-			return nil, hint.Add(fmt.Errorf("%w: %v", notRunning{data}, locked), "%s", hint.Of(locked))
+			return nil, hint.Add(fmt.Errorf("%w: %v", notRunning{"node", data}, locked), "%s", hint.Of(locked))
 		}
-		return nil, hint.Add(notRunning{data}, "start it with dfs up, dfs node or dfs dev start; "+
+		if unix.Faccessat(dir, ClientStateName, unix.F_OK, 0) == nil {
+			return nil, clientNotRunning(data)
+		}
+		return nil, hint.Add(notRunning{"node", data}, "start it with dfs up, dfs node or dfs dev start; "+
 			"to see those that are mounted: dfs status")
 	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
 		return nil, hint.Add(errs.Wrap(errs.AccessDenied, err, "talk to the node of %s", data), hintOwner)

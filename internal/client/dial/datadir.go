@@ -27,7 +27,7 @@ import (
 
 // The files of a client's data directory, apart from the lock and the control socket.
 const (
-	stateName = "client.json"
+	stateName = control.ClientStateName
 	keyName   = "client.key"
 	trustName = "trust.json" // see keeper
 )
@@ -42,8 +42,10 @@ type State struct {
 	Authority   identity.Fingerprint `json:"authority"` // of the token; zero for a static cluster
 	Token       string               `json:"token"`     // digest of the token that admitted the client
 	Client      ids.NodeID           `json:"client"`
-	Incarnation uint32               `json:"incarnation"` // of the last mount
-	Addresses   []string             `json:"addresses"`   // of the nodes, as last known
+	Incarnation uint32               `json:"incarnation"`         // of the last mount
+	Addresses   []string             `json:"addresses"`           // of the nodes, as last known
+	ReadOnly    bool                 `json:"read_only,omitempty"` // of the grant, for mounting while no node answers
+	Options     string               `json:"options,omitempty"`   // of the last mount, for the process that inherits it
 }
 
 // A Dir is a client's locked data directory (CM1).

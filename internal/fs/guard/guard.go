@@ -1,6 +1,7 @@
 package guard
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -30,6 +31,7 @@ type State interface {
 type Config struct {
 	Client      ids.NodeID
 	Incarnation uint32
+	Mount       uint32 // the incarnation that made the mount; 0 means Incarnation
 	ReadOnly    bool
 	Root        ids.Ino // 0 or ids.RootIno for the whole filesystem
 	NoLeases    bool    // refuse leases, so that the client cannot delay others
@@ -74,6 +76,9 @@ func New(cfg Config) *Guard { return &Guard{cfg: cfg, confined: cfg.Root > ids.R
 
 // Incarnation implements router.Guard.
 func (g *Guard) Incarnation() uint32 { return g.cfg.Incarnation }
+
+// Mount implements router.Guard.
+func (g *Guard) Mount() uint32 { return cmp.Or(g.cfg.Mount, g.cfg.Incarnation) }
 
 var (
 	errForbidden = errs.New(errs.AccessDenied, "clients may not do this")

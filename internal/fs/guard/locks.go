@@ -41,7 +41,7 @@ func (c *check) requireLockable(number ids.Ino) error {
 
 func (c *check) setLock(op namespace.SetLock) error {
 	switch l := op.Lock; {
-	case l.Owner.Node != c.cfg.Client || l.Owner.Incarnation != c.cfg.Incarnation:
+	case l.Owner.Node != c.cfg.Client || l.Owner.Incarnation != c.Mount():
 		return errForbidden
 	case l.Exclusive && op.Ino&(namespace.HistoricalLock|namespace.ExecLock) == namespace.ExecLock:
 		return errForbidden

@@ -26,6 +26,7 @@ import (
 type atimeTracker struct {
 	store    Store
 	disabled bool // Config.NoAtime
+	strict   bool // Config.StrictAtime
 
 	wake  chan struct{}
 	count atomic.Int32 // len(pending) + len(inFlight), for a lock-free fast path
@@ -45,9 +46,9 @@ const (
 	relatimeMaxAge    = 24 * time.Hour // age at which an unchanged file's atime is updated
 )
 
-func newAtimeTracker(store Store, disabled bool) *atimeTracker {
+func newAtimeTracker(store Store, disabled, strict bool) *atimeTracker {
 	return &atimeTracker{
-		store: store, disabled: disabled,
+		store: store, disabled: disabled, strict: strict,
 		wake: make(chan struct{}, 1), pending: map[ids.Ino]namespace.Access{},
 	}
 }
@@ -107,7 +108,7 @@ func (a *atimeTracker) record(ino ids.Ino, flags uint32, atime, mtime, ctime int
 // needsUpdate reports whether a read would update the atime.
 func (a *atimeTracker) needsUpdate(now, atime, mtime, ctime int64) bool {
 	recent := atime > mtime && atime > ctime && now-atime < int64(relatimeMaxAge)
-	return !recent && !a.disabled
+	return (a.strict || !recent) && !a.disabled
 }
 
 // ReadUpdatesAtime reports whether a read of a file with these attributes would update its atime.

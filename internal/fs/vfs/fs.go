@@ -36,6 +36,8 @@ type Config struct {
 	Strict bool
 	// NoAtime disables access time updates.
 	NoAtime bool
+	// StrictAtime makes every read update the access time.
+	StrictAtime bool
 	// Standalone means that there is no other node, so locks need not publish mapped pages.
 	Standalone bool
 	// MaxPending bounds, per file, the writes that have returned but are not yet delivered. 0 means 256.
@@ -143,7 +145,7 @@ func New(ctx context.Context, cfg Config) *FS {
 		coalescer: fs.coalescer, tasks: fs.Tasks, bypassed: fs.Bypassed, standalone: cfg.Standalone,
 	}
 	fs.quotas = newQuotaEnforcer(store, fs.Reads, fs.ops, fs.files)
-	fs.atimes = newAtimeTracker(store, cfg.NoAtime || cfg.ReadOnly)
+	fs.atimes = newAtimeTracker(store, cfg.NoAtime || cfg.ReadOnly, cfg.StrictAtime)
 	fs.closes = newCloseReporter(store, fs.ops, fs.files, fs.log)
 	fs.reaper = newReaper(&cfg, fs.ops, fs.files, wakeReaper, fs.log)
 	fs.locks = &lockTable{

@@ -55,3 +55,11 @@ func Quote(arg string) string {
 	}
 	return string(quoted) + "'"
 }
+
+// Text returns the message of err, followed by its hint if it has one.
+func Text(err error) string {
+	if next := Of(err); next != "" {
+		return err.Error() + "; " + next
+	}
+	return err.Error()
+}

@@ -99,7 +99,7 @@ func HasReplaceable(path, source string) bool {
 func (m Mount) isReplaceable() bool { return os.Geteuid() == 0 || m.ReadOnly }
 
 // Check returns an error with a hint if source cannot be mounted on path. path must be
-// absolute. It must be a directory with nothing mounted on it, or have a stale mount for which
+// absolute. It must be a directory with nothing but autofs mounted on it, or have a stale mount for which
 // HasReplaceable holds. Without root it must also be writable and empty, because only root can look
 // below a mount; see Hidden.
 func Check(path, source string) error { return check(path, source, os.Geteuid() != 0) }
@@ -127,6 +127,9 @@ func check(path, source string, wantEmpty bool) error {
 	case Live:
 		err := errs.New(errs.Busy, "mount point %s is busy: another dfs is mounted there", path)
 		return hint.Add(err, "choose another directory, or: umount %s", quoted)
+	}
+	if m.Type == "autofs" { // it is waiting for this mount
+		return nil
 	}
 	if mounted {
 		err := errs.New(errs.Busy, "mount point %s is busy: a filesystem of type %s is mounted there", path, m.Type)

@@ -10,6 +10,9 @@
 // runtime unblocks the signal at startup. [GuardExec] starts a process that unmounts for a server
 // that is terminated in that interval.
 //
+// A server in the background has no service manager to restart it. [StartKeeper] starts a process that
+// does, and that keeps the connection open meanwhile, so that bind mounts and containers keep the mount.
+//
 // Helpers are the running executable started under [Name]; its main function must call [Main].
 //
 // # Guarantees

@@ -23,6 +23,7 @@ const Name = "fuse-watchdog"
 const (
 	roleAbort  = "abort"  // the connection's abort file
 	roleReject = "reject" // the connection
+	roleKeep   = "keep"   // none; see keeper.go
 	roleGuard  = "guard"  // a pidfd of the server
 )
 
@@ -34,8 +35,11 @@ const (
 
 // Main runs a helper with the arguments that follow [Name], and returns when its work is done.
 func Main(args []string) error {
-	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM)
 	_ = os.WriteFile("/proc/self/comm", []byte(Name), 0) // or ps shows "exe"
+	if slices.Equal(args, []string{roleKeep}) {          // its children would inherit ignored signals
+		return keep()
+	}
+	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM)
 	switch {
 	case slices.Equal(args, []string{roleAbort}):
 		return watch(abort)
@@ -105,22 +109,28 @@ func awaitReadable(fd int32) {
 
 // isolate keeps this process from being killed along with the server, as far as its privileges
 // allow. It opts out of the OOM killer and moves to the outermost cgroup v2 ancestor that accepts
-// it, out of reach of the server's cgroup.kill and memory.oom.group.
-func isolate() {
+// it, out of reach of the server's cgroup.kill and memory.oom.group. undo puts a child back.
+func isolate() (undo func(pid int)) {
+	score, _ := os.ReadFile("/proc/self/oom_score_adj")
 	_ = os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0)
 	groups, _ := os.ReadFile("/proc/self/cgroup")
 	_, own, _ := strings.Cut(string(groups), "0::/")
 	own = strings.TrimSpace(own)
 	mounts, _ := mountpoint.List()
 	i := slices.IndexFunc(mounts, func(m mountpoint.Mount) bool { return m.Type == "cgroup2" })
-	if i < 0 || !filepath.IsLocal(own) {
-		return
+	join := func(group string, pid int) bool {
+		return i >= 0 && filepath.IsLocal(own) &&
+			os.WriteFile(filepath.Join(mounts[i].Path, group, "cgroup.procs"), fmt.Append(nil, pid), 0) == nil
 	}
-	dir := mounts[i].Path
+	group := ""
 	for name := range strings.SplitSeq(own, "/") {
-		if os.WriteFile(filepath.Join(dir, "cgroup.procs"), fmt.Append(nil, os.Getpid()), 0) == nil {
-			return
+		if join(group, os.Getpid()) {
+			break
 		}
-		dir = filepath.Join(dir, name)
+		group = filepath.Join(group, name)
+	}
+	return func(pid int) {
+		_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), score, 0)
+		join(own, pid)
 	}
 }

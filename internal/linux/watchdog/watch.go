@@ -3,6 +3,7 @@ package watchdog
 import (
 	"context"
 	"encoding/binary"
+	"fmt"
 	"log/slog"
 	"os"
 	"os/signal"
@@ -22,10 +23,11 @@ const deathSignal = unix.Signal(50)
 // respawnInterval is the minimum time between two starts of a helper.
 const respawnInterval = time.Second
 
-// Watch keeps a helper running that ends the FUSE connection conn of mount m if this process dies
-// . It returns after the first attempt to start the helper; failures are logged and retried.
+// Watch keeps a helper running that ends the FUSE connection conn of mount m if this process dies. If the
+// connection is kept by a [Keeper], the helper only fails its requests, where the kernel allows that. Watch
+// returns after the first attempt to start the helper; failures are logged and retried.
 // The caller must call stop before it closes conn, and before execve(2), which looks like death.
-func Watch(conn int, m mountpoint.Mount, log *slog.Logger) (stop func()) {
+func Watch(conn int, m mountpoint.Mount, kept bool, log *slog.Logger) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	started := make(chan struct{})
 	var running sync.WaitGroup
@@ -33,7 +35,9 @@ func Watch(conn int, m mountpoint.Mount, log *slog.Logger) (stop func()) {
 		role, target := roleReject, conn
 		if f, err := m.OpenAbort(); err == nil {
 			defer f.Close()
-			role, target = roleAbort, int(f.Fd())
+			if !kept || !kernelResends() {
+				role, target = roleAbort, int(f.Fd())
+			}
 		}
 		supervise(ctx, role, target, log, sync.OnceFunc(func() { close(started) }))
 	})
@@ -42,6 +46,15 @@ func Watch(conn int, m mountpoint.Mount, log *slog.Logger) (stop func()) {
 		cancel()
 		running.Wait()
 	}
+}
+
+// kernelResends reports whether reject can fail the requests that the server has read (Linux 6.9).
+func kernelResends() bool {
+	var system unix.Utsname
+	var major, minor int
+	_ = unix.Uname(&system)
+	_, _ = fmt.Sscanf(unix.ByteSliceToString(system.Release[:]), "%d.%d", &major, &minor)
+	return major > 6 || major == 6 && minor >= 9
 }
 
 // supervise keeps a helper running until ctx ends. It calls spawned after each attempt.
@@ -95,8 +108,8 @@ func abort() error {
 	return os.NewSyscallError("write", err)
 }
 
-// reject answers all requests with ENOTCONN. It stands in for abort when the server is
-// unprivileged and the control filesystem is not mounted.
+// reject answers all requests with ENOTCONN. It stands in for abort when the connection is to
+// survive, or the server is unprivileged and the control filesystem is not mounted.
 func reject() error {
 	const (
 		notifyResend = 7       // FUSE_NOTIFY_RESEND, since Linux 6.9

@@ -84,7 +84,7 @@ func (c *cluster) CheckNode(node ids.NodeID, _ ed25519.PublicKey, _ []byte) erro
 func (c *cluster) View() View                           { return c.view }
 func (c *cluster) Placement() ([]byte, <-chan struct{}) { return []byte("{}"), nil }
 
-func (c *cluster) Accept(_ ids.NodeID, _ uint32, grant clientlink.Grant, send func([]byte)) Gateway {
+func (c *cluster) Accept(_ ids.NodeID, _, _ uint32, grant clientlink.Grant, send func([]byte)) Gateway {
 	return echo(func([]byte) { send([]byte(grant.Path)) })
 }
 
@@ -377,4 +377,33 @@ func TestNoClientDuringRecovery(t *testing.T) {
 	c.want(errs.Unavailable, home, link)
 	c.view.Recovering = false
 	c.want(errs.OK, home, link)
+}
+
+// CN2: an incarnation inherits only the current mount, and a fence of that mount ends it too.
+func TestInheritedMount(t *testing.T) {
+	c := newCluster(t)
+	other, home := c.mounted()
+	next := func(kind errs.Kind, last, keep uint32) clientlink.Welcome {
+		t.Helper()
+		return c.want(kind, home, clientlink.Hello{
+			Action: clientlink.Mount, Directory: "a", Incarnation: last, Keep: keep, Nonce: fmt.Sprint(last, keep),
+		})
+	}
+	for last := uint32(1); last <= 2; last++ {
+		if w := next(errs.OK, last, 1); w.Incarnation != last+1 || w.Mount != 1 {
+			t.Errorf("after incarnation %d: %+v", last, w)
+		}
+	}
+	next(errs.Fenced, 3, 3) // its locks would be safe from a fence of the first
+	if err := other.FenceSilent(t.Context(), ids.ClientID(1), 1); !errors.Is(err, errs.NotPermitted) {
+		t.Errorf("CN5: fencing the locks of an inherited mount: %v", err)
+	}
+	if err := c.Fence(t.Context(), ids.ClientID(1), 1); err != nil {
+		t.Fatal(err)
+	}
+	next(errs.Fenced, 3, 1)
+	c.want(errs.Fenced, home, clientlink.Hello{Action: clientlink.Link, Incarnation: 3})
+	if w := next(errs.OK, 3, 0); w.Mount != 4 {
+		t.Errorf("a new mount: %+v", w)
+	}
 }

@@ -27,6 +27,7 @@ type conn struct {
 	*clientlink.Conn
 	hello       *clientlink.Hello
 	incarnation uint32
+	mount       uint32 // see clientlink.Welcome
 	generation  int    // of the authority by which the client has verified this node
 	address     string // the client's host
 
@@ -69,7 +70,7 @@ func (s *Server) Greet(nc net.Conn) (serve func(context.Context)) {
 		s.mu.Lock()
 		s.noteGenerationLocked(ctx, c)
 		s.mu.Unlock()
-		c.Conn, c.incarnation = clientlink.NewConn(nc), welcome.Incarnation
+		c.Conn, c.incarnation, c.mount = clientlink.NewConn(nc), welcome.Incarnation, welcome.Mount
 		if h.Action == clientlink.Call {
 			err = c.Close(s.serveProgram(ctx, c, welcome.Grant))
 		} else {
@@ -137,7 +138,7 @@ func (s *Server) admit(ctx context.Context, c *conn) (none clientlink.Welcome, e
 	}
 	return clientlink.Welcome{
 		Node: s.cfg.Self, Clock: hlc.FromTime(s.cfg.Clock()), MaxSkew: s.cfg.MaxSkew, Shards: s.cfg.Shards,
-		Client: r.ID, Incarnation: r.Incarnation, Grant: r.Grant, Trust: trust,
+		Client: r.ID, Incarnation: r.Incarnation, Mount: r.mount(), Grant: r.Grant, Trust: trust,
 		ClockReport: s.cfg.ClockReport(s.cfg.Backend.View().Serving),
 	}, nil
 }
@@ -156,7 +157,7 @@ func (s *Server) serve(ctx context.Context, c *conn, grant clientlink.Grant) err
 		return errStopping
 	}
 	defer s.remove(c)
-	gateway := s.cfg.Backend.Accept(c.hello.Client, c.incarnation, grant, func(msg []byte) {
+	gateway := s.cfg.Backend.Accept(c.hello.Client, c.incarnation, c.mount, grant, func(msg []byte) {
 		c.Send(clientlink.KindRouter, msg)
 	})
 	defer gateway.Close()

@@ -24,7 +24,8 @@
 //	CN1  A client token admits one key, at any node, and only until it expires or is revoked. A join
 //	     token admits no client.
 //	CN2  A connection is served only with the grant in the registry, for the key and the latest
-//	     incarnation of a client that is neither revoked nor fenced.
+//	     incarnation of a client that is neither revoked nor fenced. An incarnation inherits the mount
+//	     of its predecessor only under the same condition.
 //	CN3  At most one mount uses a client's credentials. A new one ends the connections of the
 //	     previous one.
 //	CN4  A client expires after a lease of silence, not counting time without a quorum.

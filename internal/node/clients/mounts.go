@@ -36,10 +36,14 @@ func (l *roll) checkMount(r *record, h *clientlink.Hello, incarnation uint32) er
 	if err := r.checkKey(h); err != nil {
 		return err
 	}
-	if r.Incarnation != incarnation || r.State == control.ClientUnmounted || l.fenced[r.ID] >= incarnation {
-		return errs.New(errs.Fenced, "the cluster has ended this mount of client %d", r.ID.ClientNumber())
+	if r.Incarnation != incarnation || r.State == control.ClientUnmounted || l.fenced[r.ID] >= r.mount() {
+		return r.errEnded()
 	}
 	return nil
+}
+
+func (r *record) errEnded() error {
+	return errs.New(errs.Fenced, "the cluster has ended this mount of client %d", r.ID.ClientNumber())
 }
 
 // checkVacant fails with errs.Busy if another process may be serving a mount of the client (CN3).
@@ -76,7 +80,7 @@ func (s *Server) link(ctx context.Context, h *clientlink.Hello) (*record, error)
 	return l.records[h.Client], l.checkMount(l.records[h.Client], h, h.Incarnation)
 }
 
-// mount starts a new incarnation of a client, with this node as its home. The new mount releases
+// mount starts a new incarnation of a client, with this node as its home. A new mount releases
 // the locks of the earlier ones itself.
 func (s *Server) mount(ctx context.Context, h *clientlink.Hello, address string) (started *record, err error) {
 	if _, err := s.cfg.Registry.Refresh(ctx); err != nil {
@@ -99,7 +103,10 @@ func (s *Server) mount(ctx context.Context, h *clientlink.Hello, address string)
 		if r.Incarnation != previous.Incarnation || r.Revoked || r.checkVacant(h) != nil {
 			return errs.New(errs.Unavailable, "the record of the client changed during the mount")
 		}
-		r.Incarnation++
+		if h.Keep != 0 && (h.Keep != r.mount() || s.roll().checkMount(r, h, r.Incarnation) != nil) {
+			return r.errEnded()
+		}
+		r.Incarnation, r.Kept = r.Incarnation+1, h.Keep
 		r.Directory, r.Nonce, r.Name, r.Address, r.State = h.Directory, h.Nonce, h.Name, address, ""
 		r.enter(control.ClientMounted, s.cfg.Self, s.cfg.Clock())
 		started = r
@@ -179,7 +186,7 @@ func (s *Server) FenceSilent(ctx context.Context, holder ids.NodeID, incarnation
 	}
 	latest, silent := s.cfg.Backend.View().Silent[holder]
 	if r := s.roll().records[holder]; r != nil {
-		latest, silent = r.Incarnation, !r.live() || incarnation < r.Incarnation
+		latest, silent = r.Incarnation, !r.live() || incarnation < r.mount()
 	}
 	if !silent || incarnation > latest {
 		return errs.New(errs.NotPermitted, "the lock holder %d is not silent", holder)

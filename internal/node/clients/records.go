@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"crypto/sha256"
 	"encoding/hex"
@@ -29,6 +30,7 @@ type record struct {
 	Revoked bool `json:"revoked,omitempty"`
 
 	Incarnation uint32 `json:"incarnation,omitempty"`
+	Kept        uint32 `json:"kept,omitempty"`      // clientlink.Hello.Keep of that incarnation
 	Directory   string `json:"directory,omitempty"` // from the Hello of that incarnation
 	Nonce       string `json:"nonce,omitempty"`     // likewise
 	Name        string `json:"name,omitempty"`      // likewise
@@ -45,6 +47,9 @@ func keyHash(key ed25519.PublicKey) string {
 	sum := sha256.Sum256(key)
 	return hex.EncodeToString(sum[:])
 }
+
+// mount returns the incarnation that made the client's mount. Locks and fences refer to that.
+func (r *record) mount() uint32 { return cmp.Or(r.Kept, r.Incarnation) }
 
 // live reports whether the client is a member.
 func (r *record) live() bool { return r.State == control.ClientMounted && !r.Revoked }
@@ -89,7 +94,7 @@ func newRoll(s registry.Snapshot, changed <-chan struct{}) *roll {
 			if r.live() {
 				l.members = append(l.members, r.ID)
 			}
-			if r.live() || r.State == control.ClientExpired && !r.Revoked && l.fenced[r.ID] < r.Incarnation {
+			if r.live() || r.State == control.ClientExpired && !r.Revoked && l.fenced[r.ID] < r.mount() {
 				l.attached = append(l.attached, r.ID)
 			}
 		}

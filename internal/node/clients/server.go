@@ -20,7 +20,7 @@ import (
 // Backend is the rest of the node. Its methods must be safe for concurrent use.
 type Backend interface {
 	// Accept returns the gateway for one connection of a mount. send does not block.
-	Accept(client ids.NodeID, incarnation uint32, grant clientlink.Grant, send func(msg []byte)) Gateway
+	Accept(client ids.NodeID, incarnation, mount uint32, grant clientlink.Grant, send func(msg []byte)) Gateway
 	// Fence returns once no later operation of a mount can take effect.
 	Fence(ctx context.Context, holder ids.NodeID, incarnation uint32) error
 	// ReleaseLocks durably releases the locks and leases of a client's mounts up to incarnation.

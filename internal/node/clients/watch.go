@@ -70,7 +70,7 @@ func (s *Server) inform() (registryChanged, routesChanged <-chan struct{}) {
 	var cluster []byte
 	for id, c := range s.conns {
 		switch r := l.records[id]; {
-		case r == nil || r.Revoked || r.Incarnation != c.incarnation || l.fenced[id] >= c.incarnation:
+		case r == nil || r.Revoked || r.Incarnation != c.incarnation || l.fenced[id] >= c.mount:
 			c.Close(errs.New(errs.AccessDenied, "the mount was revoked, replaced or fenced"))
 		case c.hello.Authority != trust.Authority:
 			c.Close(errNewKeys)

@@ -92,6 +92,7 @@ func (l *link) close() {
 // allowAll is the router.Guard of a client without restrictions.
 type allowAll struct{ incarnation uint32 }
 
+func (g allowAll) Mount() uint32               { return g.incarnation }
 func (g allowAll) Incarnation() uint32         { return g.incarnation }
 func (allowAll) Redact(c router.Change) []byte { return c.Op }
 

@@ -1,0 +1,192 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/fusefs"
+	"dfs/internal/api/control"
+	"dfs/internal/client/dial"
+	"dfs/internal/leaf/dataformat"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/mountpoint"
+	"dfs/internal/linux/watchdog"
+	"dfs/internal/node/mount"
+)
+
+// A mount outlives an incarnation in the same way as a node's does. It is held, so that calls wait, until the
+// next incarnation takes it over:
+//
+//	                                          open files and locks
+//	a live upgrade, or a remount              stay valid
+//	the keeper has restarted the process      fail; see fusefs.Server.Spare
+//	no node has answered yet                  do not exist
+
+// A heldMount is a mount that waits for an incarnation.
+type heldMount struct {
+	fusefs.Handover
+	owner uint32 // the incarnation that owns its locks, or 0 if it has no state
+}
+
+// orphan gives up the open files and locks, after the cluster has.
+func (h *heldMount) orphan() {
+	if h.owner != 0 {
+		h.Orphan()
+		h.owner = 0
+	}
+}
+
+// hold takes ownership of h.
+func (p *process) hold(h fusefs.Handover, owner uint32) error {
+	p.held = &heldMount{h, owner}
+	err := p.held.Hold(time.Duration(p.cfg.Soft))
+	if err != nil {
+		p.release()
+	}
+	return err
+}
+
+// release closes the held mount, if there is one, and the keeper's share of the connection.
+func (p *process) release() {
+	if p.held != nil {
+		p.held.Close()
+		p.held = nil
+	}
+	if p.announced {
+		p.opts.Keeper.Keep(-1, nil)
+	}
+}
+
+// inherit holds the mount of the previous binary or process, and restores its options. If there was none, it
+// saves the options and returns false.
+func (p *process) inherit() (inherited bool, err error) {
+	u := p.opts.Upgrade
+	if conn, state, restarted := p.opts.Keeper.Inherit(); restarted {
+		if u = new(mount.Upgrade); conn >= 0 {
+			u.Mount = &mount.Handover{Connection: conn, State: state}
+		}
+	}
+	if u == nil {
+		p.saveOptions()
+		return false, nil
+	}
+	if p.cfg, err = NewConfig(p.cfg.Data, p.cfg.Mount, p.data.State.Options, true); err != nil {
+		u.Close()
+		return false, err
+	}
+	if p.announced = true; u.Mount != nil {
+		if err := p.hold(fusefs.Handover{Connection: u.Mount.Connection, State: u.Mount.State}, u.Incarnation); err != nil {
+			p.log.Error("aborting the mount; applications must reopen their files", "err", err)
+		}
+	}
+	p.ready()
+	return true, nil
+}
+
+func (p *process) saveOptions() {
+	if err := p.save(func(s *dial.State) { s.Options = p.cfg.options }); err != nil {
+		p.log.Warn("failed to record the mount options; after a crash or an upgrade, earlier ones apply", "err", err)
+	}
+}
+
+// UpgradeFingerprint returns what must not change in a live upgrade; see mount.CheckFingerprint.
+func UpgradeFingerprint() string {
+	return fmt.Sprintf("estate=%d format=%d\n", fusefs.HandoverFormat, dataformat.Current)
+}
+
+// A restartRequest asks for a new incarnation that keeps the mount.
+type restartRequest struct {
+	ctx     context.Context
+	options *string // those of a remount, or nil for a live upgrade
+	done    chan error
+}
+
+// pauseTimeout is for the requests in flight to finish and become durable.
+const pauseTimeout = 20 * time.Second
+
+// requestRestart returns once the mount has paused. After an error it goes on as before.
+func (p *process) requestRestart(ctx context.Context, options *string) error {
+	r := restartRequest{ctx, options, make(chan error, 1)}
+	select {
+	case p.restarts <- r:
+		return <-r.done
+	case <-time.After(backgroundAfter):
+		return errs.New(errs.Unavailable, "the client is waiting for the cluster: %s", p.status().Reason)
+	}
+}
+
+// pause prepares the restart that r asks for, unless that is a remount which changes nothing.
+func (p *process) pause(r *restartRequest, server *fusefs.Server) (paused bool, err error) {
+	next := p.cfg
+	switch {
+	case r.options != nil:
+		next, err = p.cfg.remounted(*r.options)
+		if err == nil && p.data.State.ReadOnly && !next.Flags.Has(unix.MS_RDONLY) {
+			err = hint.Add(errs.New(errs.ReadOnly, "the client was admitted with a read-only token"), "add the option ro")
+		}
+		if err == nil && reflect.DeepEqual(next.Config, p.cfg.Config) && next.Flags == p.cfg.Flags {
+			return false, nil
+		}
+	case p.opts.Reload == nil:
+		err = errs.New(errs.NotSupported, "this client does not support live upgrade")
+	default:
+		err = p.opts.Reload.Check(r.ctx)
+	}
+	before := p.cfg
+	if err == nil && r.options != nil {
+		err = p.reconfigure(next) // first, because the kernel may write back pages
+	}
+	if err != nil {
+		return false, err
+	}
+	ctx, cancel := context.WithTimeout(r.ctx, pauseTimeout)
+	defer cancel()
+	if err = server.Pause(ctx); err != nil && r.options != nil {
+		err = errors.Join(err, p.reconfigure(before))
+	}
+	return err == nil, hint.Add(err, "the client keeps running as before; try again when dfs status shows it serving")
+}
+
+// reconfigure gives the kernel the flags of c, and makes c the configuration of the next incarnation.
+func (p *process) reconfigure(c Config) error {
+	flags := c.Flags
+	if p.data.State.ReadOnly {
+		flags.Set("ro")
+	}
+	if err := mountpoint.Remount(c.Mount, flags); err != nil {
+		return err
+	}
+	p.mu.Lock()
+	p.cfg = c
+	p.mu.Unlock()
+	p.saveOptions()
+	return nil
+}
+
+// restart ends the incarnation of a paused mount, and executes the new binary for a live upgrade. If it
+// returns errAgain, the mount is held for the next incarnation.
+func (p *process) restart(ctx context.Context, req *restartRequest, r *remote, server *fusefs.Server) error {
+	p.setPhase(control.Stopping)
+	r.close()
+	h, err := server.HandOver()
+	if err != nil {
+		return err
+	}
+	owner := r.first.Mount
+	if req.options == nil {
+		p.log.Info("starting live upgrade", "mount", p.cfg.Mount)
+		u := &mount.Upgrade{Incarnation: owner, Mount: &mount.Handover{Connection: h.Connection, State: h.State}}
+		err := watchdog.GuardExec(ctx, p.cfg.Mount, p.cfg.Data, func() error { return p.opts.Reload.Exec(u) })
+		p.log.Error("live upgrade failed; continuing with the old binary", "err", err)
+		p.ready = sync.OnceFunc(p.opts.Ready)
+	}
+	return cmp.Or(p.hold(h, owner), errAgain)
+}
