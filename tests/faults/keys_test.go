@@ -427,7 +427,7 @@ func TestKeysWithoutWitnesses(t *testing.T) {
 	c.launch(3)
 	waitFor(t, "node 3 to say what to do", func() bool {
 		st, err := control.GetStatus(t.Context(), data)
-		return err == nil && strings.Contains(st.Reason, "dfs keys trust FINGERPRINT")
+		return err == nil && strings.Contains(st.Health.Summary, "dfs keys trust FINGERPRINT")
 	})
 	if out, err := c.keys(3, "trust", c.keysOf(1).Authority); err != nil {
 		t.Fatalf("%v\n%s", err, out)

@@ -14,6 +14,8 @@ var keyRotation = []mutant{
 		"if r.Next != nil || generation != r.Generation() {", "if generation != r.Generation() {"),
 	one("a rotation hands the key to anybody who asks for an absent node", ringTests, "internal/identity/ring.go",
 		"case !offer.isFrom(Witness{node, r.Nodes[node].Key}):", "case !offer.isFrom(Witness{node, offer.Key}):"),
+	one("a rotation keeps a link that the thief has opened", "./internal/node/membership TestOpenLinks",
+		"internal/node/membership/keys_peers.go", " && bytes.Equal(binding, l.binding):", ":"),
 	one("a rotation is believed on the word of one node", ringTests, "internal/identity/charter.go",
 		"endorsed >= min(2, len(t.Witnesses))", "endorsed >= 1"),
 }

@@ -11,6 +11,8 @@ type Keys struct {
 	Authority  string    `json:"authority"`      // the fingerprint of the one that this node uses
 	Generation int       `json:"generation"`     // 1 for the first authority
 	Since      time.Time `json:"since,omitzero"` // when the latest rotation began
+	// Problem says why this node cannot get the keys of a rotation that it has missed, and what to do.
+	Problem string `json:"problem,omitempty"`
 	// Preparing means that a rotation has begun, and the old authority is still in force.
 	Preparing bool `json:"preparing,omitempty"`
 	// Nodes are those for which a rotation waits. Unless it is Preparing, they still have old keys.

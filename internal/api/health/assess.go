@@ -55,6 +55,7 @@ func (c cluster) ownFaults() []control.Fault {
 		return []control.Fault{{Kind: KeysWaiting, Since: c.Keys.Since}}
 	case c.Phase == control.Serving:
 		return nil
+	case c.Keys != nil && c.Keys.Problem != "": // its peers run, and the network is sound
 	case c.Phase == control.Waiting && !c.hasView() && 2*c.count(isConnected) <= c.count(isAny):
 		return []control.Fault{{Kind: NoQuorum, Since: c.PhaseSince}}
 	}

@@ -320,6 +320,7 @@ func (k *keyKeeper) status() *control.Keys {
 	r, t := k.ring(), k.trust.Load()
 	st := &control.Keys{
 		Authority: t.Authority.String(), Generation: t.Generation, Since: r.Since, Preparing: r.Next != nil,
+		Problem: k.currentProblem(),
 	}
 	if st.Preparing || r.Generation() > 1 {
 		st.Nodes = r.Waiting()

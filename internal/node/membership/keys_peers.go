@@ -114,7 +114,8 @@ func (k *keyKeeper) inquire(ctx context.Context, key ed25519.PrivateKey) error {
 				"run dfs keys status on a node that serves, and dfs keys trust FINGERPRINT here")
 		case key == nil:
 		case reply.Refusal != "":
-			k.noteProblem("the cluster has new keys, and a peer refuses to hand them over: %.200s", reply.Refusal)
+			k.noteProblem("the cluster has new keys, and a peer refuses to hand them over (%.200q): "+
+				"unless this is an old copy of the node, run dfs node replace %d on another", reply.Refusal, k.cfg.ID)
 		default:
 			if a, err := r.Charter().Unseal(reply.Sealed, key); err == nil {
 				return k.install(a, key)
