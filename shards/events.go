@@ -173,7 +173,7 @@ func (n *Node) tick() {
 		return
 	}
 	n.timers.lastTick = now
-	resetTimer(n.timers.tick, n.tickInterval())
+	n.timers.scheduleTick(n.tickInterval(), n.cfg.Heartbeat)
 	n.demoter.measureTick(elapsed)
 	// Time during which this node was paused must not count against its peers.
 	elapsed = min(elapsed, n.cfg.Heartbeat)

@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/leaf/tasks"
 	"dfs/multicast"
 )
 
@@ -39,6 +40,16 @@ func (t *timers) setDeliveryDeferred(deferred bool) {
 	if deferred && t.delivery != nil && t.deliveryArmed.CompareAndSwap(false, true) {
 		t.delivery.Reset(multicast.MaxDeliveryDelay)
 	}
+}
+
+// scheduleTick schedules the next tick, at most interval from now. It moves a full interval a little
+// toward tasks.Aligned, so that the groups of an idle node come to tick together. A larger step would end
+// before the heartbeat is due, and so postpone that.
+func (t *timers) scheduleTick(interval, heartbeat time.Duration) {
+	if t.tick != nil && interval == heartbeat {
+		interval = min(max(tasks.Aligned(interval), interval*15/16), interval)
+	}
+	resetTimer(t.tick, interval)
 }
 
 // resetTimer resets t unless it is nil.

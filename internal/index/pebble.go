@@ -194,6 +194,7 @@ func (c PebbleConfig) options(fs *stoppableFS) *pebble.Options {
 			},
 		},
 	}
+	o.Experimental.CompactionScheduler = new(compactionScheduler)
 	if c.Damaged {
 		o.DisableAutomaticCompactions, o.L0StopWritesThreshold = true, math.MaxInt32
 	}

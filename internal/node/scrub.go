@@ -70,7 +70,7 @@ var errNotRunning = errors.New("this node's replica does not run")
 
 // watchFiles looks for files that have been removed or replaced, until ctx ends.
 func (c *controlAPI) watchFiles(ctx context.Context) {
-	tasks.Every(ctx, healthCheckPeriod, func() {
+	tasks.Every(ctx, fileCheckPeriod, func() {
 		for _, g := range c.groups() {
 			if c.checkInPlace() != nil {
 				return

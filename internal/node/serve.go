@@ -26,7 +26,8 @@ const (
 	repairPauseTimeout = 20 * time.Second       // for requests in flight before a repair of the root group
 	replicaPatience    = 3 * time.Second        // how long a start waits for the node's own replicas
 	replicaPollPeriod  = 5 * time.Millisecond
-	healthCheckPeriod  = time.Second // for index errors, missing files and the memory limit
+	healthCheckPeriod  = time.Second     // for index errors and the memory limit
+	fileCheckPeriod    = 2 * time.Second // for missing files
 )
 
 // serve runs the engine and the mount until ctx ends, the engine fails, or a standalone node is unmounted.
@@ -138,7 +139,7 @@ func (n *instance) announceMount(problem string) {
 // supervise is the main loop of a serving node. It returns on shutdown, unmount, departure from the
 // cluster, live upgrade (errUpgrading), or a failure of the root group's replica.
 func (n *instance) supervise(ctx context.Context, ended <-chan error) (left bool, err error) {
-	ticker := time.NewTicker(healthCheckPeriod)
+	ticker := time.NewTimer(healthCheckPeriod)
 	defer ticker.Stop()
 	for {
 		select {
@@ -156,6 +157,7 @@ func (n *instance) supervise(ctx context.Context, ended <-chan error) (left bool
 		case err := <-n.members.Removed():
 			return false, err
 		case <-ticker.C:
+			ticker.Reset(tasks.Aligned(healthCheckPeriod))
 			if err := n.storage.failure(); err != nil {
 				return false, err // reads already fail, but the engine would notice only at its next commit
 			}

@@ -10,10 +10,11 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/rebalance"
 	"dfs/shards"
 )
 
-// spacePeriod is how often the disk is measured. In between, the log counts what it appends.
+// spacePeriod is how often a disk with little space is measured. In between, the log counts what it appends.
 const spacePeriod = 250 * time.Millisecond
 
 // startVerifyBytes is how much of the index of each replica a start verifies. Damage that a read finds
@@ -56,7 +57,12 @@ func (s *storage) failure() error { return cmp.Or(s.Log.Detached(), s.Index.Err(
 
 // watchDisk measures the disk until ctx ends.
 func (s *storage) watchDisk(ctx context.Context) {
-	tasks.Every(ctx, spacePeriod, func() { _ = s.disk.Measure() }) // the log reports a failing disk
+	for period := spacePeriod; tasks.Sleep(ctx, tasks.Aligned(period)); {
+		_ = s.disk.Measure() // the log reports a failing disk
+		if period = spacePeriod; s.Space.Disk().Available > rebalance.AmpleSpace {
+			period = time.Second
+		}
+	}
 }
 
 // onView ends the recovery from a lost log, since a member of a view has caught up. It works in the

@@ -335,7 +335,7 @@ func (r *Router) Run(ctx context.Context) {
 				r.ticking.Store(true)
 				timer.Reset(TickInterval)
 			} else {
-				timer.Reset(idleInterval)
+				timer.Reset(min(tasks.Aligned(idleInterval), idleInterval))
 			}
 		}
 	}

@@ -200,13 +200,14 @@ func (w *writeback) holdRoot() bool {
 // run does the periodic pass and closes unused descriptors, until ctx ends.
 func (w *writeback) run(ctx context.Context) {
 	w.exclusively(func() { w.running = true })
-	tick := time.NewTicker(writebackInterval)
+	tick := time.NewTimer(writebackInterval)
 	defer tick.Stop()
 	var linger <-chan time.Time
 	for {
 		select {
 		case <-tick.C:
 			w.exclusively(w.startAll)
+			tick.Reset(tasks.Aligned(writebackInterval))
 		case <-w.wake:
 			w.exclusively(func() { w.closeUnused(!w.private) })
 			linger = time.After(rootLinger)

@@ -102,7 +102,7 @@ func (r *reaper) run(ctx context.Context) {
 	for {
 		var poll <-chan time.Time
 		if postponed || IsRemote(r.store, ids.Namespace) {
-			poll = time.After(reapPollInterval - reapDelay)
+			poll = time.After(tasks.Aligned(reapPollInterval))
 		}
 		select {
 		case <-ctx.Done():

@@ -16,13 +16,26 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// Every calls fn at the end of each period until ctx ends. Like Sleep, it uses the Go runtime's clock.
+// Aligned returns how long a periodic task should sleep: about period, or less if that makes it wake
+// together with the other tasks. Waking a process costs far more than what most tasks do when it is idle.
+//
+// The sleep ends on a multiple of period, or of a second if period is longer, by the system clock. So
+// the processes of a cluster, which send each other heartbeats, wake together too. Only the savings depend on
+// that clock: the result is positive, and exceeds period by at most a 32nd.
+func Aligned(period time.Duration) time.Duration {
+	unit := min(period, time.Second)
+	early := unit / 32 // a task that has woken this much too early does not wake again at once
+	return period + early - time.Duration(uint64(time.Now().Add(period+early).UnixNano())%uint64(unit))
+}
+
+// Every calls fn once in each period until ctx ends; see Aligned. Like Sleep, it uses the Go runtime's clock.
 func Every(ctx context.Context, period time.Duration, fn func()) {
-	for tick := time.Tick(period); ; fn() {
+	for timer := time.NewTimer(Aligned(period)); ; timer.Reset(Aligned(period)) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick:
+		case <-timer.C:
+			fn()
 		}
 	}
 }

@@ -37,6 +37,14 @@ func (s *Scheduler) Now() time.Duration {
 	return s.Monotonic()
 }
 
+// Aligned is the function Aligned. In a simulator it returns period.
+func (s *Scheduler) Aligned(period time.Duration) time.Duration {
+	if s == nil {
+		return Aligned(period)
+	}
+	return period
+}
+
 // Random returns a random number.
 func (s *Scheduler) Random() uint64 {
 	if s == nil {

@@ -36,7 +36,7 @@ func (c *Clock) Watch(ctx context.Context, log *slog.Logger, polled func()) {
 			log.Info("the time agrees with the system clock again")
 		}
 		was = is
-		if !tasks.Sleep(ctx, time.Second) {
+		if !tasks.Sleep(ctx, tasks.Aligned(time.Second)) {
 			return
 		}
 	}

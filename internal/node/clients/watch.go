@@ -12,6 +12,7 @@ import (
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/rpc"
 )
 
@@ -28,7 +29,7 @@ var (
 // Run sends heartbeats and updates, and expires silent clients, until ctx ends. It then closes all
 // connections and waits for them.
 func (s *Server) Run(ctx context.Context) {
-	ticker := time.NewTicker(clientlink.Interval)
+	ticker := time.NewTimer(clientlink.Interval)
 	defer ticker.Stop()
 	defer s.stop()
 	for {
@@ -37,6 +38,7 @@ func (s *Server) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
+			ticker.Reset(tasks.Aligned(clientlink.Interval))
 			s.tick(ctx)
 		case <-s.wake:
 		case <-registryChanged:

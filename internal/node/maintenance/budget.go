@@ -2,6 +2,7 @@ package maintenance
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -9,7 +10,6 @@ import (
 	"dfs/internal/fs/usage"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/config"
 	"dfs/namespace"
 	"dfs/shards"
@@ -77,21 +77,25 @@ func (w *worker) runBudgets(ctx context.Context) {
 	var known readings
 	last, names := tally{headroom: -1}, w.Engine.Applied(ids.Namespace)
 	limit := func(history int64) int64 { return w.clusterLimit(names, history).Bytes }
-	tasks.Every(ctx, budgetPeriod, func() {
+	var previous map[ids.Group]reading
+	w.activity.poll(ctx, budgetPeriod, func() (busy bool) {
 		if !w.leads() {
 			last.headroom = -1
-			return
+			return false
 		}
 		gauges := w.readGauges(ctx, &known)
+		busy = !maps.EqualFunc(gauges, previous, func(a, b reading) bool { return a.Cutoff == b.Cutoff })
+		previous = gauges
 		measured := len(gauges) > 0 && w.cfg.Capacity().Total > 0
 		if !measured || !last.due(time.Now(), gauges, w.reconfigured.Load(), limit) {
-			return
+			return busy
 		}
 		w.reconfigured.Store(false)
 		if err := w.enforce(ctx, gauges, &last); err != nil {
 			w.Logger.Debug("history budgets will be enforced later", "reason", err)
 			last.headroom = -1
 		}
+		return busy
 	})
 }
 

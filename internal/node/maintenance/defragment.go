@@ -65,7 +65,7 @@ type watchedFile struct {
 // runDefragmenter defragments files until ctx ends.
 func (w *worker) runDefragmenter(ctx context.Context) {
 	d := defragmenter{worker: w, shards: map[ids.Subgroup]*watchedShard{}}
-	for tasks.Sleep(ctx, max(defragmentPeriod, searchIdleFactor*d.searching)) {
+	for tasks.Sleep(ctx, max(tasks.Aligned(defragmentPeriod), searchIdleFactor*d.searching)) {
 		d.synced, d.searching = false, 0
 		if err := d.pass(ctx); err != nil && ctx.Err() == nil {
 			w.Logger.Debug("defragmentation will continue later", "reason", err)

@@ -26,7 +26,7 @@ const (
 
 	erasureBeginTimeout = 5 * time.Second
 	eagerErasureRuns    = 3 // runs of an erasure that follow each other without a pause
-	erasureReportPeriod = 200 * time.Millisecond
+	erasureReportPeriod = time.Second
 
 	// importing is the erasureScope.moves of a replica that is receiving a shard.
 	importing = math.MaxUint64
@@ -165,24 +165,35 @@ func (w *worker) reportErasures(ctx context.Context) {
 	var reported uint64 // if known
 	known := false
 	tasks.Every(ctx, erasureReportPeriod, func() {
-		least, most, ok := w.erasedHere()
-		if !ok || known && least == reported || !known && most == 0 {
+		isNews := func(groups []ids.Group) (uint64, bool) {
+			least, most, ok := w.erasedIn(groups)
+			return least, ok && (known && least != reported || !known && most > 0)
+		}
+		var running []ids.Group
+		for g := range w.erasers.Range {
+			running = append(running, g.(ids.Group))
+		}
+		if _, news := isNews(running); !news { // which saves reading the directory
+			return
+		}
+		stored, err := datadir.Groups(w.Dir)
+		least, news := isNews(append(stored, group.Root))
+		if err != nil || !news {
 			return
 		}
 		op := namespace.ReportErasure{Node: w.Engine.Self(), Purges: least, Nodes: w.Engine.Members()}
-		_, err := w.submit(ctx, ids.Namespace, op.Encode())
+		_, err = w.submit(ctx, ids.Namespace, op.Encode())
 		reported, known = least, err == nil
 	})
 }
 
-// erasedHere returns the least and the greatest number of purges that a replica in the data directory
-// has erased. ok is false if one of them is not running.
-func (w *worker) erasedHere() (least, most uint64, ok bool) {
-	groups, err := datadir.Groups(w.Dir)
+// erasedIn returns the least and the greatest number of purges that the replicas of groups have erased.
+// ok is false if one of them is not running.
+func (w *worker) erasedIn(groups []ids.Group) (least, most uint64, ok bool) {
 	least = math.MaxUint64
-	for _, g := range append(groups, group.Root) {
+	for _, g := range groups {
 		e, running := w.erasers.Load(g)
-		if !running || err != nil {
+		if !running {
 			return 0, 0, false
 		}
 		erased := e.(*eraser).erased.Load()

@@ -13,7 +13,6 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/tasks"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/remote"
@@ -46,7 +45,7 @@ func (w *worker) runGauge(ctx context.Context) {
 	applied, tick, current := w.Engine.AppliedBytes(), 0, reading{Gauge: rand.Uint64()}
 	live, owned := w.liveBytes()
 	defer w.SetThrottled(false)
-	tasks.Every(ctx, budgetPeriod, func() {
+	w.activity.poll(ctx, budgetPeriod, func() (busy bool) {
 		current.Cutoff, current.Space = newest[tick], w.Engine.Disks().Capacity()
 		_, newest[tick] = w.Log.Last()
 		tick = (tick + 1) % graceTicks
@@ -64,7 +63,9 @@ func (w *worker) runGauge(ctx context.Context) {
 		current.Produced += grown
 		published := current
 		w.gauge.Store(&published)
-		w.SetThrottled(throttle.Observe(grown, current.Space.FileFree, budgetPeriod))
+		busy = throttle.Observe(grown, current.Space.FileFree, budgetPeriod)
+		w.SetThrottled(busy)
+		return busy
 	})
 }
 

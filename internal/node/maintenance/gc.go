@@ -21,10 +21,11 @@ import (
 )
 
 const (
-	gcPollPeriod  = time.Second    // how often to check whether a run is due
-	gcIdleFactor  = 10             // pause after a run, as a multiple of its duration
-	gcRate        = 64 << 20       // bytes per second, unless disk space is low
-	gcMaxInterval = 24 * time.Hour // records also expire by age (shards.Config.CatchUp)
+	gcPollPeriod     = time.Second     // how often to check whether a run is due
+	gcIdlePollPeriod = 2 * time.Second // the same on an idle replica; a check may have to ask another node
+	gcIdleFactor     = 10              // pause after a run, as a multiple of its duration
+	gcRate           = 64 << 20        // bytes per second, unless disk space is low
+	gcMaxInterval    = 24 * time.Hour  // records also expire by age (shards.Config.CatchUp)
 )
 
 // gcRoots determines which data a run must preserve.
@@ -116,10 +117,15 @@ func (w *worker) hasDropped() bool {
 func (w *worker) runGC(ctx context.Context) {
 	last := lastRun{thorough: w.hasDropped()}
 	var deadRows int64 // bytes deleted from the index since it was compacted
-	for tasks.Sleep(ctx, gcPollPeriod) {
+	for period, applied := gcPollPeriod, int64(0); tasks.Sleep(ctx, tasks.Aligned(period)); {
+		period = gcPollPeriod
 		current, copied := w.roots(ctx)
 		began, disk := time.Now(), w.Disk()
 		if !w.scheduleErasure(ctx, copied, began.After(last.idleUntil)) && !last.due(began, current, disk) {
+			before := applied
+			if applied = w.Engine.AppliedBytes(); applied == before && !disk.Low() && began.Sub(last.began) > idleAfter {
+				period = gcIdlePollPeriod
+			}
 			continue
 		}
 		s := w.newGC(ctx, copied)

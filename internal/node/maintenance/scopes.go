@@ -7,14 +7,13 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
 const (
 	// scopePeriod is how often the leader looks for new snapshots. It is short because a snapshot without
 	// a scope retains the whole filesystem, and no budget counts it.
-	scopePeriod = 200 * time.Millisecond
+	scopePeriod = 250 * time.Millisecond
 	// scopeRetry is how often it returns to unfinished work, such as a scope that is still pinned.
 	scopeRetry = 5 * time.Second
 )
@@ -24,16 +23,17 @@ func (w *worker) runScopes(ctx context.Context) {
 	var seen hlc.Timestamp
 	var began time.Time
 	var finished bool
-	tasks.Every(ctx, scopePeriod, func() {
+	w.activity.poll(ctx, scopePeriod, func() (busy bool) {
 		if !w.leads() {
 			seen = 0
-			return
+			return false
 		}
 		changed := namespace.HoldsChanged(w.Engine.Applied(ids.Namespace))
 		if changed != seen || !finished && time.Since(began) >= scopeRetry {
 			seen, began = changed, time.Now()
 			finished = w.updateScopes(ctx)
 		}
+		return false
 	})
 }
 

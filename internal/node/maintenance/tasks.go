@@ -93,6 +93,7 @@ type worker struct {
 	Replica
 	gauge        gauge
 	eraser       eraser
+	activity     activity
 	reconfigured atomic.Bool   // budgets changed since the last census
 	drops        atomic.Uint64 // number of applied operations that delete a shard
 	streamTrim   atomic.Int64  // timestamp of the last operation that left garbage of a stream
@@ -106,6 +107,7 @@ func (t *Tasks) Attach(r Replica) (run func(ctx context.Context)) {
 	w := &worker{Tasks: t, Replica: r}
 	enforcements := make(chan namespace.Op, maxUnlogged)
 	r.Engine.OnApply(w.applyHook(enforcements))
+	r.Engine.OnApply(w.activity.onApply)
 	r.Engine.OnApply(w.noteStreamTrim)
 	r.Engine.OnApply(w.noteDefragment)
 	t.erasers.Store(r.ID, &w.eraser)

@@ -11,7 +11,6 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/remote"
@@ -196,13 +195,13 @@ func (e *expiry) due(now time.Time, current expiry) bool {
 func (w *worker) runExpiry(ctx context.Context) {
 	var last expiry
 	var known readings
-	tasks.Every(ctx, minExpiryPause/2, func() {
+	w.activity.poll(ctx, minExpiryPause/2, func() (busy bool) {
 		if !w.leads() {
 			last = expiry{}
-			return
+			return false
 		}
 		current := expiry{rules: namespace.KeepRules(w.Engine.Applied(ids.Namespace))}
-		if len(current.rules) > 0 {
+		if busy = len(current.rules) > 0; busy {
 			current.produced = w.readGauges(ctx, &known)
 		}
 		for g, r := range current.produced {
@@ -210,13 +209,14 @@ func (w *worker) runExpiry(ctx context.Context) {
 		}
 		began := w.cfg.Clock.Time()
 		if !last.due(began, current) {
-			return
+			return busy
 		}
 		if err := w.expire(ctx, &current); err != nil {
 			w.Logger.Debug("the retention of directories will be enforced later", "reason", err)
-			return
+			return busy
 		}
 		last = current
+		return busy
 	})
 }
 

@@ -25,6 +25,7 @@ import (
 
 const (
 	tickPeriod    = 250 * time.Millisecond // of checks that no event triggers, such as for full disks
+	quietPeriod   = time.Second            // the same while State.quiet holds
 	spacePeriod   = time.Second            // least interval between notifications of a change in free space
 	publishPeriod = 2 * time.Second        // least interval between updates of the node's record
 )
@@ -145,10 +146,13 @@ func (c *Controller) Run(ctx context.Context) {
 func (c *Controller) loop(ctx context.Context, wake <-chan struct{}, step func(*State)) {
 	for ctx.Err() == nil {
 		_, changed := c.cfg.Registry.Snapshot()
+		period := tickPeriod
 		if s, ok := c.current(); ok {
-			step(s)
+			if step(s); s.quiet() {
+				period = quietPeriod
+			}
 		}
-		c.cfg.Scheduler.Select(ctx, tickPeriod, changed, wake, nil)
+		c.cfg.Scheduler.Select(ctx, c.cfg.Scheduler.Aligned(period), changed, wake, nil)
 	}
 }
 

@@ -115,6 +115,20 @@ func (s *State) Map() placement.Map {
 	return placement.NewMap(s.Layout, s.Cluster(), disks)
 }
 
+// AmpleSpace is more than a disk takes in a second, in bytes. With that much free, one check a second is enough.
+const AmpleSpace = 4 << 30
+
+// quiet reports whether nothing can become urgent within seconds unless the view or the registry changes.
+func (s *State) quiet() bool {
+	for _, d := range s.Disks {
+		if d.Available < AmpleSpace {
+			return false
+		}
+	}
+	return !slices.ContainsFunc(s.Layout.Moves, placement.Move.Active) &&
+		len(s.downSince) == 0 && s.Monotonic-s.viewSince > firstStartWait
+}
+
 // running reports whether a node is in the view of the root group.
 func (s *State) running(node ids.NodeID) bool { return s.view.Rank(node) >= 0 }
 

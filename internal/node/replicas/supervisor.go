@@ -182,7 +182,7 @@ func (k *supervisor) wait(ctx context.Context, in arbiter.Input, registryChanged
 	case k.replica != nil && in.Standing.Phase != arbiter.Confirmed:
 		stopped, timeout = k.replica.done, arbiter.Poll
 	case k.replica != nil:
-		stopped, timeout = k.replica.done, healthPeriod
+		stopped, timeout = k.replica.done, k.scheduler.Aligned(healthPeriod)
 	case in.Damaged:
 		timeout = k.damagedUntil - in.Now
 	}

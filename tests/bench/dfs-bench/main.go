@@ -62,6 +62,8 @@ func newRoot() *cobra.Command {
   dfs-bench replicate                # three copies of Redis against one
   dfs-bench history                  # dfs diff and dfs restore against diff and cp
   dfs-bench ageing                   # an old filesystem against a young one
+  dfs-bench idle                     # the CPU time of an idle node
+  dfs-bench scrub                    # a client during a scrub
   dfs-bench scale                    # 12 nodes against 3`,
 		SilenceErrors:     true,
 		SilenceUsage:      true,
@@ -70,7 +72,7 @@ func newRoot() *cobra.Command {
 	root.PersistentFlags().StringVar(&e.dfs, "dfs", "", "the dfs `binary` to measure (default: next to this program)")
 	root.PersistentFlags().BoolVar(&e.asJSON, "json", false, "print JSON")
 	root.AddCommand(newFS(e), newFailover(e), newMulticast(e), newReplication(e), newObjects(e), newScale(e),
-		newAgeing(e), newHistory(e), newReplicate(e), newMember(), newLoopback())
+		newAgeing(e), newHistory(e), newReplicate(e), newIdle(e), newScrub(e), newMember(), newLoopback())
 	return root
 }
 

@@ -73,6 +73,24 @@ func (l load) to(shards func(ids.NodeID) []ids.Subgroup) load {
 	return l
 }
 
+// An idle node sends one packet for each heartbeat and peer in each of its groups, and nothing else.
+func TestIdleTraffic(t *testing.T) {
+	onTestbed(t, 6, 3, func(b *testbed) {
+		b.plan()
+		b.runFor(2*time.Second, nil)
+		for _, m := range b.machines {
+			m.packets = 0
+		}
+		const seconds, beatsPerSecond, peers = 5, 4, 5 + 2 // in the root group, and in one group of three
+		b.runFor(seconds*time.Second, nil)
+		for _, m := range b.machines {
+			if rate := float64(m.packets) / seconds; rate < beatsPerSecond*peers-1 || rate > beatsPerSecond*peers*1.15 {
+				t.Errorf("node %d sends %.1f packets a second, want %d", m.id, rate, beatsPerSecond*peers)
+			}
+		}
+	})
+}
+
 // GS11: throughput grows with the nodes, and each node stays within the default memory limit.
 func TestScalingWithNodes(t *testing.T) {
 	p := plot{
