@@ -325,3 +325,6 @@ var LatencyBuckets = conn.LatencyBuckets
 
 // Requests returns a histogram for each type of request that has been served at least once.
 func (s *Server) Requests() []RequestCount { return s.conn.Requests() }
+
+// Failures counts the requests that have failed because of the cluster, by the name of the error.
+func (s *Server) Failures() map[string]uint64 { return s.conn.Failures() }

@@ -69,12 +69,13 @@ func (n *Node) assembleRecovery(replayed bool) {
 	})
 	n.rebuilder = rebuild.New(n.loop, rebuild.Config{
 		Receiver: n.stateReceiver, LogSize: log.Size, Disk: cfg.Disk, CatchingUp: fetching.catchingUp,
+		OnDamage: func() { cfg.Repairs.Rebuilds.Add(1) },
 		OpenWith: func(p ids.NodeID) bool { return n.view.isOpenWith(p) },
 	})
 
 	repairs := repair.Config{
 		Log: log, Copies: logmeta.Copies{Index: cfg.Index}, Subgroups: cfg.subgroups(), Timeout: cfg.RepairTimeout,
-		Rebuild: n.rebuilder.Report, Rebuilding: n.rebuilder.Damaged,
+		Counters: cfg.Repairs, Rebuild: n.rebuilder.Report, Rebuilding: n.rebuilder.Damaged,
 	}
 	n.gaps = repair.NewGapRepairer(n.loop, repairs)
 	n.repairer = repair.New(n.loop, repairs, n.gaps)

@@ -12,6 +12,7 @@ import (
 	"dfs/multicast"
 	"dfs/shards/arbiter"
 	"dfs/shards/capacity"
+	"dfs/shards/repair"
 	"dfs/shards/statemachine"
 	"dfs/shards/transfer"
 	"dfs/versionlog"
@@ -106,6 +107,9 @@ type Config struct {
 	Grace         time.Duration // how long a start waits for nodes beyond a quorum; default 1 s
 	MaxSkew       time.Duration // largest difference between two nodes' clocks; default 500 ms
 
+	// Repairs counts corruption and repairs. Engines may share it. It may be nil.
+	Repairs *repair.Counters
+
 	// KeepSlow keeps members in the view that are far slower than their peers. Status still names
 	// them.
 	KeepSlow bool
@@ -132,6 +136,7 @@ func (c Config) withDefaults() Config {
 	c.SyncAfter = cmp.Or(c.SyncAfter, 50*time.Millisecond)
 	c.SuspectAfter = cmp.Or(c.SuspectAfter, 2*time.Second)
 	c.LeaseFor = cmp.Or(c.LeaseFor, max(c.SuspectAfter/4, 2*c.Heartbeat))
+	c.Repairs = cmp.Or(c.Repairs, new(repair.Counters))
 	c.Grace = cmp.Or(c.Grace, time.Second)
 	c.MaxSkew = cmp.Or(c.MaxSkew, 500*time.Millisecond)
 	c.CatchUp = cmp.Or(c.CatchUp, 7*24*time.Hour)

@@ -78,6 +78,12 @@ func (l *Log) SegmentEndTime(number uint64) hlc.Timestamp {
 	return l.segs[number-l.segs[0].number+1].lastTimestamp
 }
 
+// SegmentAround returns the LSNs at which the segment of lsn begins and ends. Scan can start at either in
+// any log.
+func (l *Log) SegmentAround(lsn LSN) (from, to LSN) {
+	return l.start(l.number(lsn)), l.start(l.number(lsn) + 1)
+}
+
 // SegmentBounds returns the LSN range [from, to) of a segment.
 func (l *Log) SegmentBounds(number uint64) (from, to LSN) {
 	return l.start(number), l.start(number + 1)

@@ -36,6 +36,7 @@ Otherwise use --config, flags, or both; flags override the file. All settings:
   shards = 128                 # data shards; fixed at creation
   replicas = 3                 # replicas per data shard at creation; later see dfs replicas
   zone = "rack-1"              # failure domain; replicas go to different zones
+  scrub_every = "168h"         # pause between two scrubs of a replica; "0s" for none
   rebuild_after = "10m"        # how long a node may be down before others take over its replicas
   consistency = "causal"       # "strict": write() waits until every replica has the data
   cache = "0s"                 # kernel cache timeout; above 0, remote changes appear slightly late

@@ -18,6 +18,7 @@ import (
 
 func newScrub(e *env) *cobra.Command {
 	var data string
+	var fast bool
 	cmd := &cobra.Command{
 		Use:   "scrub",
 		Short: "Verify and repair the data of a running node",
@@ -30,12 +31,14 @@ Then compare the log and the state of each of these groups with those of its oth
 replica that differs from the majority stops serving and is rebuilt; the exit code is 5 then too.
 The replicas also compare themselves in the background.
 
-The scrub is not throttled, and can be interrupted at any time. A rebuild then continues.`,
+Every node also scrubs by itself, once a week (scrub_every). While the node is being written to, either
+kind of scrub works only a fortieth of the time, unless you pass --fast. The command can be interrupted at
+any time. A rebuild then continues.`,
 		Example: `  dfs scrub
   dfs scrub --data /var/lib/dfs`,
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			err := e.scrub(cmd.Context(), data)
+			err := e.scrub(cmd.Context(), data, fast)
 			if err != nil && errs.KindOf(err) != errs.Corrupt {
 				return err
 			}
@@ -43,6 +46,7 @@ The scrub is not throttled, and can be interrupted at any time. A rebuild then c
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
+	cmd.Flags().BoolVar(&fast, "fast", false, "do not give way to writers")
 	return cmd
 }
 
@@ -55,6 +59,7 @@ const (
 type scrubber struct {
 	*env
 	data string
+	fast bool
 	bar  *progress
 
 	groups            []ids.Group // as of the latest response
@@ -63,13 +68,13 @@ type scrubber struct {
 	failure           error    // about the first damage that remains
 }
 
-func (e *env) scrub(ctx context.Context, data string) (err error) {
+func (e *env) scrub(ctx context.Context, data string, fast bool) (err error) {
 	if data == "" { // once, because the mount is gone while the node restarts
 		if data, err = await(ctx, e, guessNode("."), defaultNode); err != nil {
 			return err
 		}
 	}
-	s := scrubber{env: e, data: data, bar: e.newProgress(inBytes, false)}
+	s := scrubber{env: e, data: data, fast: fast, bar: e.newProgress(inBytes, false)}
 	defer s.bar.clear()
 	s.bar.set("verifying", 0, 0)
 	for g := ids.Group(0); ; {
@@ -93,7 +98,7 @@ func (e *env) scrub(ctx context.Context, data string) (err error) {
 // scrubReplica verifies the node's replica of a group. After a rebuild it verifies the new one.
 func (s *scrubber) scrubReplica(ctx context.Context, g ids.Group) error {
 	var damaged []string
-	req := control.ScrubRequest{Group: g}
+	req := control.ScrubRequest{Group: g, Fast: s.fast}
 	for rebuilt := false; ; {
 		r, err := s.ask(ctx, req)
 		if err != nil {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -22,6 +23,7 @@ import (
 	"dfs/internal/rpc"
 	"dfs/internal/streams/hub"
 	"dfs/shards"
+	"dfs/shards/repair"
 )
 
 // controlAPI serves the control socket by dispatching each command to a component. It starts before
@@ -40,6 +42,9 @@ type controlAPI struct {
 	// recovering is set until the gap after dfs node recover is recorded. History would lack it before.
 	recovering atomic.Bool
 	known      knownFaults
+	repairs    *repair.Counters // of all replicas
+	throttles  scrubThrottles
+	schedules  sync.Map // *scrubSchedule by the engine of its replica
 
 	stop    context.CancelFunc    // starts a graceful shutdown
 	leaves  chan lifecycleRequest // received by instance.supervise

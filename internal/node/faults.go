@@ -20,6 +20,10 @@ func (c *controlAPI) findFaults() (faults []control.Fault) {
 	}
 	engines := c.engines()
 	for _, g := range slices.Sorted(maps.Keys(engines)) {
+		if corrupt := engines[g].Data().Unrepaired(repairTime); len(corrupt) > 0 {
+			detail := fmt.Sprintf("the record at LSN %d, and perhaps others; dfs scrub names the files", corrupt[0])
+			faults = append(faults, control.Fault{Kind: health.Corrupt, Group: &g, Detail: detail})
+		}
 		switch damage, stuck := engines[g].Rebuilder().Damage(); {
 		case stuck != nil:
 			detail := fmt.Sprintf("%v; %v", damage, stuck)

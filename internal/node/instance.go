@@ -29,6 +29,7 @@ import (
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/registry"
+	"dfs/shards/repair"
 	"dfs/shards/router"
 	"dfs/views"
 )
@@ -44,6 +45,7 @@ type instance struct {
 	isNew     bool  // the node started without a replica of any group but the root
 	served    bool  // set by serve
 	firstView sync.Once
+	repairs   repair.Counters // of all replicas
 
 	data     *datadir.Dir
 	clock    *clock.Clock
@@ -108,8 +110,8 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 
 	n.api = &controlAPI{
 		cfg: n.cfg, program: n.opts.Program, clock: n.clock, clockKeeper: &clockKeeper{instance: n},
-		started: n.clock.Time(),
-		data:    n.data, members: n.members, mount: n.mount, log: n.log, gate: newRequestGate(),
+		started: n.clock.Time(), repairs: &n.repairs,
+		data: n.data, members: n.members, mount: n.mount, log: n.log, gate: newRequestGate(),
 		stop: stop, leaves: make(chan lifecycleRequest), reloads: make(chan lifecycleRequest),
 	}
 	server, err := control.Serve(n.data.Path, n.api.handler())
@@ -118,7 +120,7 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 	}
 	n.cleanup.push("control socket", server.Close)
 	if metrics != nil {
-		n.cleanup.push("metrics", serveMetrics(metrics, &collector{status: n.api.status, mount: n.mount.stats}))
+		n.cleanup.push("metrics", serveMetrics(metrics, &collector{status: n.api.status, accounts: n.api.accounts, mount: n.mount.stats}))
 	}
 
 	lastView, err := n.openRoot()
@@ -160,7 +162,7 @@ func (n *instance) openMembership() (err error) {
 func (n *instance) engineConfig() shards.Config {
 	return shards.Config{
 		Self:  views.Member{Node: n.cfg.ID},
-		Relay: shards.Relay(n.cfg.Relay), KeepSlow: n.cfg.KeepSlow,
+		Relay: shards.Relay(n.cfg.Relay), KeepSlow: n.cfg.KeepSlow, Repairs: &n.repairs,
 		CatchUp: time.Duration(n.cfg.CatchUp), MaxSkew: time.Duration(n.cfg.MaxSkew),
 		Physical: n.clock.Now, OnAhead: n.clock.Reach, Monotonic: sched.SinceBoot, Logger: n.log,
 		RepairTimeout: time.Duration(n.cfg.Soft), // the router's timeout does not cover a group that serves
@@ -243,7 +245,7 @@ func (n *instance) openHost() {
 		if r.Storage.LogLost {
 			n.onReplicaFailure(r.ID, r.Dir.LogLostError(n.cfg.ID))
 		}
-		return nil
+		return func(ctx context.Context) { n.api.runScrubs(ctx, localReplica{r.Engine, r.Storage, r.Dir, r.Logger}) }
 	})
 	n.api.host = n.host
 }

@@ -15,6 +15,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/node/maintenance"
 	"dfs/internal/node/mount"
 )
 
@@ -40,8 +41,9 @@ func serveMetrics(l net.Listener, c *collector) (stop func() error) {
 
 // collector derives Prometheus metrics from the node's status.
 type collector struct {
-	status func(context.Context) (*control.Status, error)
-	mount  func() mount.Stats
+	status   func(context.Context) (*control.Status, error)
+	accounts func(context.Context) *maintenance.Accounts
+	mount    func() mount.Stats
 }
 
 func metric(name, help string, labels ...string) *prometheus.Desc {
@@ -81,18 +83,20 @@ var (
 	metricClockJump = metric("clock_jump_seconds", "Size of a jump of the system clock that the node has not followed.")
 	metricClockLead = metric("clock_lead_seconds", "How far timestamps are ahead of the corrected system clock.")
 	metricRequests  = metric("request_duration_seconds", "Latency of FUSE requests, by type.", "request")
-	allNodeMetrics  = []*prometheus.Desc{
+	metricFailed    = metric("requests_failed_total",
+		"FUSE requests that have failed for a reason other than the state of the files, by error.", "error")
+	allNodeMetrics = []*prometheus.Desc{
 		metricLeases, metricRevocations,
 		metricInfo, metricServing, metricView, metricMembers, metricNodes, metricConnected, metricPending, metricRing,
 		metricEnd, metricUnsynced, metricDisk, metricFree, metricReadable, metricMoving, metricRetained,
 		metricSnapshots, metricCert, metricRequests, metricSlow, metricDemoted, metricLag, metricClockJump,
-		metricClockLead, metricDamaged,
+		metricClockLead, metricDamaged, metricFailed,
 	}
 )
 
 // Describe implements prometheus.Collector.
 func (c *collector) Describe(out chan<- *prometheus.Desc) {
-	for _, d := range slices.Concat(allNodeMetrics, healthMetrics, placementMetrics, programMetrics) {
+	for _, d := range slices.Concat(allNodeMetrics, healthMetrics, storageMetrics, placementMetrics, programMetrics) {
 		out <- d
 	}
 }
@@ -109,13 +113,16 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
 		out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
+	counter := func(d *prometheus.Desc, v float64, labels ...string) {
+		out <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, v, labels...)
+	}
 	gauge(metricInfo, 1, nodeLabel(st.Node), st.Cluster, st.Program)
 	gauge(metricServing, boolValue(st.Phase == control.Serving && !slices.ContainsFunc(st.Groups, blocksAll)))
 	gauge(metricClockJump, st.Clock.Jump.Seconds())
 	gauge(metricClockLead, st.Clock.Lead.Seconds())
 	gauge(metricDamaged, float64(len(st.Damaged)))
 	gauge(metricLeases, float64(st.Leases.Held))
-	out <- prometheus.MustNewConstMetric(metricRevocations, prometheus.CounterValue, float64(st.Leases.Revocations))
+	counter(metricRevocations, float64(st.Leases.Revocations))
 	gauge(metricView, float64(st.View))
 	up := slices.DeleteFunc(slices.Clone(st.Members), func(m control.Member) bool { return !m.Connected })
 	gauge(metricMembers, float64(len(up)))
@@ -133,10 +140,12 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 			gauge(metricLag, p.Lag, nodeLabel(p.Node))
 		}
 	}
-	out <- prometheus.MustNewConstMetric(metricEnd, prometheus.CounterValue, float64(st.Log.End))
+	counter(metricEnd, float64(st.Log.End))
 	gauge(metricUnsynced, float64(st.Log.End-min(st.Log.End, st.Log.Durable)))
 	gauge(metricDisk, float64(st.Log.Bytes))
-	gauge(metricFree, float64(st.Log.Free))
+	if len(st.Groups) > 0 { // a starting node has not measured it
+		gauge(metricFree, float64(st.Log.Free))
+	}
 	if st.Certificate != nil {
 		gauge(metricCert, float64(st.Certificate.Unix()))
 	}
@@ -148,7 +157,15 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	collectHealth(st, gauge)
 	collectPlacement(st, gauge)
 	collectPrograms(st, gauge)
-	for _, r := range c.mount().Requests {
+	collectScrub(st.Scrub, gauge, counter)
+	if st.Phase == control.Serving {
+		collectAccounts(c.accounts(ctx), gauge)
+	}
+	stats := c.mount()
+	for name, count := range stats.Failures {
+		counter(metricFailed, float64(count), name)
+	}
+	for _, r := range stats.Requests {
 		out <- prometheus.MustNewConstHistogram(metricRequests, r.Count, r.Total.Seconds(), r.Buckets, r.Name)
 	}
 }

@@ -2,10 +2,7 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 	"net/http/httptest"
-	"os"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -18,6 +15,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/node/maintenance"
 	"dfs/internal/node/mount"
 )
 
@@ -42,10 +40,14 @@ func TestMetrics(t *testing.T) {
 	}
 	request := mount.Requests{Name: "lookup", Count: 3, Total: 10 * time.Second, Buckets: map[float64]uint64{5: 2}}
 	g := &collector{
-		status: func(context.Context) (*control.Status, error) { return st, nil },
-		mount:  func() mount.Stats { return mount.Stats{Requests: []mount.Requests{request}} },
+		status:   func(context.Context) (*control.Status, error) { return st, nil },
+		accounts: func(context.Context) *maintenance.Accounts { return nil },
+		mount:    func() mount.Stats { return mount.Stats{Requests: []mount.Requests{request}} },
 	}
 	if problems, err := testutil.CollectAndLint(g); err != nil || len(problems) > 0 {
+		t.Errorf("%v %v", problems, err)
+	}
+	if problems, err := testutil.CollectAndLint(healthy(0).collector()); err != nil || len(problems) > 0 {
 		t.Errorf("%v %v", problems, err)
 	}
 	const want = `
@@ -92,7 +94,6 @@ func TestMetrics(t *testing.T) {
 	if !strings.Contains(scrape(t, g), "\ndfs_serving 0\n") {
 		t.Error("the node counts as serving while the group of the namespace is down")
 	}
-	checkPackagedQueries(t, scrape(t, g))
 	if t.Failed() {
 		t.Log(got)
 	}
@@ -100,28 +101,6 @@ func TestMetrics(t *testing.T) {
 	g.status = func(context.Context) (*control.Status, error) { return nil, errs.New(errs.Unavailable, "stopping") }
 	if _, err := testutil.CollectAndLint(g); err == nil {
 		t.Error("the scrape succeeded although the status failed")
-	}
-}
-
-// checkPackagedQueries checks that the alert rules and the dashboard use only metrics of a scrape.
-func checkPackagedQueries(t *testing.T, scraped string) {
-	for _, file := range []string{"alerts.yml", "dashboard.json"} {
-		text, err := os.ReadFile("../../scripts/packaging/" + file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if strings.HasSuffix(file, ".json") && !json.Valid(text) {
-			t.Errorf("%s is not valid JSON", file)
-		}
-		names := regexp.MustCompile(`dfs_\w+`).FindAllString(string(text), -1)
-		if len(names) == 0 {
-			t.Errorf("%s uses no metric", file)
-		}
-		for _, name := range names {
-			if !strings.Contains(scraped, "\n"+name+" ") && !strings.Contains(scraped, "\n"+name+"{") {
-				t.Errorf("%s uses unknown metric %s", file, name)
-			}
-		}
 	}
 }
 

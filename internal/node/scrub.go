@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"time"
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
@@ -20,8 +21,8 @@ import (
 	"dfs/versionlog"
 )
 
-// scrubBatchBytes is roughly how much one scrub request verifies.
-const scrubBatchBytes = 64 << 20
+// scrubBatchTime is how long a scrub request goes on to take steps.
+const scrubBatchTime = 100 * time.Millisecond
 
 // The parts of a replica, in the order in which they are scrubbed.
 const (
@@ -134,7 +135,7 @@ func (c *controlAPI) scrub(ctx context.Context, req control.ScrubRequest) (*cont
 		return nil, err
 	}
 	out := &control.Scrub{Groups: slices.Compact(slices.Sorted(slices.Values(append(c.groups(), onDisk...))))}
-	if c.withReplica(req.Group, func(r localReplica) { err = r.scrub(ctx, req, out) }) {
+	if c.withReplica(req.Group, func(r localReplica) { err = c.scrubBatch(ctx, r, req, out) }) {
 		return out, err
 	}
 	if out.Done = !slices.Contains(out.Groups, req.Group); !out.Done { // otherwise it has moved away meanwhile
@@ -147,6 +148,28 @@ func (c *controlAPI) scrub(ctx context.Context, req control.ScrubRequest) (*cont
 	return out, nil
 }
 
+// scrubBatch takes steps within one part of a replica, for about scrubBatchTime, and adds them up in out.
+func (c *controlAPI) scrubBatch(ctx context.Context, r localReplica, req control.ScrubRequest, out *control.Scrub) (err error) {
+	throttle := c.throttles.of(r.dir.Path, c.activity)
+	for began := time.Now(); ; req.From = out.Next {
+		if step := func() error { return r.scrub(ctx, req, out) }; req.Fast || req.Again {
+			err = step()
+		} else {
+			err = throttle.do(ctx, 0, step)
+		}
+		if err != nil || out.Rebuild != nil {
+			return err
+		}
+		if s, ok := c.schedules.Load(r.engine); ok && out.Done {
+			s.(*scrubSchedule).finish()
+		}
+		if req.Again || out.Done || out.Part != req.Part || out.Next <= req.From || time.Since(began) >= scrubBatchTime {
+			return nil
+		}
+	}
+}
+
+// scrub takes one step. It adds to the counts in out, and replaces its position.
 func (r localReplica) scrub(ctx context.Context, req control.ScrubRequest, out *control.Scrub) (err error) {
 	if !req.Again && req.Part == scrubLog && req.From == 0 {
 		if out.Rewritten, err = r.checkFiles(true); err != nil {
@@ -160,17 +183,18 @@ func (r localReplica) scrub(ctx context.Context, req control.ScrubRequest, out *
 	switch req.Part {
 	case scrubLog:
 		var s repair.ScrubResult
-		s, err = r.engine.Scrub(versionlog.LSN(req.From), scrubBatchBytes)
-		out.Records, out.Bytes, out.Repaired, out.Damaged = s.Records, s.Bytes, s.Repaired, append(out.Damaged, s.Damaged...)
+		s, err = r.engine.Scrub(versionlog.LSN(req.From), scrubStepBytes)
+		out.Records, out.Bytes, out.Repaired = out.Records+s.Records, out.Bytes+s.Bytes, out.Repaired+s.Repaired
+		out.Damaged = append(out.Damaged, s.Damaged...)
 		out.Next, out.End, out.Done = uint64(s.Next), uint64(s.End), s.Done
 	case scrubIndex:
-		if out.Next, out.Done, err = r.storage.KV.Verify(req.From, scrubBatchBytes); errors.Is(err, errs.Corrupt) {
+		if out.Next, out.Done, err = r.storage.KV.Verify(req.From, scrubStepBytes); errors.Is(err, errs.Corrupt) {
 			r.replaceIndex(err)
 			err = nil
 		}
 	default:
 		var dropped bool
-		out.Next, out.Done, dropped, err = datadir.VerifyCheckpoint(r.dir.Path, req.From, scrubBatchBytes)
+		out.Next, out.Done, dropped, err = datadir.VerifyCheckpoint(r.dir.Path, req.From, scrubStepBytes)
 		if dropped {
 			out.Repaired++
 		}

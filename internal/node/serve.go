@@ -18,6 +18,7 @@ import (
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/memlimit"
 	"dfs/namespace"
+	"dfs/shards/group"
 )
 
 const (
@@ -45,6 +46,7 @@ func (n *instance) serve(ctx context.Context) error {
 	}()
 	n.background.Go(func() { n.storage.watchDisk(engineCtx) })
 	n.background.Go(func() { n.api.watchFiles(engineCtx) })
+	n.background.Go(func() { n.api.withReplica(group.Root, func(r localReplica) { n.api.runScrubs(engineCtx, r) }) })
 	n.background.Go(func() { n.router.Run(engineCtx) })
 	n.background.Go(func() { n.registry.Run(engineCtx) })
 	n.background.Go(func() { n.placement.Run(engineCtx) })

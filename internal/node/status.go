@@ -18,6 +18,7 @@ import (
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/maintenance"
 	"dfs/internal/node/membership"
 	"dfs/shards"
 	"dfs/shards/group"
@@ -72,6 +73,7 @@ func (c *controlAPI) observe(ctx context.Context) *control.Status {
 	c.members.AddClientsBehind(st.Keys)
 	st.Leases = c.store.LeaseStats()
 	c.addLogs(st)
+	st.Scrub = c.scrubStatus()
 	st.Retention = c.tasks.Retention(ctx)
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -167,6 +169,18 @@ func (c *controlAPI) engineReason(engine *shards.Status) string {
 		return fmt.Sprintf("catching up from node %d", engine.FetchSource)
 	}
 	return ""
+}
+
+// accounts returns the use of quotas and budgets, or nil; see maintenance.Tasks.Accounts.
+func (c *controlAPI) accounts(ctx context.Context) *maintenance.Accounts {
+	ctx, release, ready := c.gate.enter(ctx)
+	defer release()
+	if !ready {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	return c.tasks.Accounts(ctx)
 }
 
 // overview returns what the users of mounts may know of the status.

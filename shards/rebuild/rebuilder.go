@@ -31,6 +31,8 @@ type Config struct {
 	Disk       func() capacity.Disk
 	OpenWith   func(ids.NodeID) bool // a view is open here, and the node is a member
 	CatchingUp func() bool           // a view runs without this replica
+
+	OnDamage func() // called by the first Report, on its goroutine; may be nil
 }
 
 // A Rebuilder rebuilds one replica. Tick and OnPeerUp belong to the event loop. The other methods
@@ -55,6 +57,9 @@ func New(l *loop.Loop, cfg Config) *Rebuilder { return &Rebuilder{cfg: cfg, loop
 func (r *Rebuilder) Report(damage error) {
 	if r.damage.CompareAndSwap(nil, &damage) {
 		r.loop.Logger.Error("the replica is damaged; rebuilding it from another", "err", damage)
+		if r.cfg.OnDamage != nil {
+			r.cfg.OnDamage()
+		}
 	}
 }
 

@@ -37,7 +37,8 @@ type Config struct {
 	Copies    logmeta.Copies
 	Subgroups int
 	// Timeout limits the wait for an absent replica, to no less than five seconds. 0 means no limit.
-	Timeout time.Duration
+	Timeout  time.Duration
+	Counters *Counters // may be nil
 
 	Rebuild    func(damage error) // reports damage that cannot be repaired in place
 	Rebuilding func() bool        // such damage has been reported

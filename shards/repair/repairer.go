@@ -1,6 +1,7 @@
 package repair
 
 import (
+	"cmp"
 	"errors"
 	"maps"
 	"slices"
@@ -34,13 +35,18 @@ type Repairer struct {
 	loop *loop.Loop
 	gaps *GapRepairer
 
+	ledger ledger
+
 	pending  map[ids.Version]*repair
 	warnedAt time.Duration // last warning about blocked repairs, by the monotonic clock
 }
 
 // New returns a repairer, which leaves corrupt metadata to gaps.
 func New(l *loop.Loop, cfg Config, gaps *GapRepairer) *Repairer {
-	return &Repairer{cfg: cfg, loop: l, gaps: gaps, pending: map[ids.Version]*repair{}}
+	return &Repairer{
+		cfg: cfg, loop: l, gaps: gaps, pending: map[ids.Version]*repair{},
+		ledger: ledger{counters: cmp.Or(cfg.Counters, new(Counters)), found: map[versionlog.LSN]time.Duration{}},
+	}
 }
 
 // repair is the state of one record's repair.
@@ -54,11 +60,17 @@ type repair struct {
 // waiter is one caller's request for a repair.
 type waiter struct {
 	future
+	ledger  *ledger
 	lsn     versionlog.LSN
 	version ids.Version
 
 	missing record.Record // the local record, if it is metadata-only
 	data    []byte        // the result for such a record
+}
+
+func (w *waiter) finish(err error) {
+	w.ledger.settle(w.lsn, err)
+	w.future.finish(err)
 }
 
 // rewrites reports whether w waits for local data to be rewritten, rather than for missing data.
@@ -76,12 +88,13 @@ func (w *waiter) take(rec record.Record) bool {
 // repairAsync starts repairing the record at lsn: first its metadata if necessary, then its data.
 // It reads the log and is called off the event loop.
 func (r *Repairer) repairAsync(lsn versionlog.LSN) *waiter {
-	w := &waiter{future: newFuture(), lsn: lsn}
+	w := &waiter{future: newFuture(), ledger: &r.ledger, lsn: lsn}
 	_, err := r.cfg.Log.Metadata(lsn)
 	if kind := errs.KindOf(err); kind != errs.Corrupt && kind != errs.IO {
 		r.repairData(w)
 		return w
 	}
+	r.ledger.add(lsn, r.loop.Monotonic())
 	r.gaps.Repair(lsn, func(err error) {
 		if err != nil {
 			w.finish(err)
@@ -117,6 +130,8 @@ func (r *Repairer) repairData(w *waiter) {
 	}
 	if w.version = meta.Header().Version; meta.MetadataOnly() {
 		w.missing = meta
+	} else {
+		r.ledger.add(w.lsn, r.loop.Monotonic())
 	}
 	r.loop.Post(func() { r.start(w) })
 }

@@ -54,6 +54,9 @@ func (r *Repairer) Scrub(from versionlog.LSN, budget int64) (ScrubResult, error)
 	s := ScrubResult{Next: from}
 	for {
 		part, err := Verify(r.cfg.Log, s.Next, budget-s.Bytes)
+		if r.ledger.clear(s.Next, part.Next); part.Done {
+			r.ledger.clear(s.Next, part.End)
+		}
 		s.Next, s.End, s.Done = part.Next, part.End, part.Done
 		s.Records, s.Bytes = s.Records+part.Records, s.Bytes+part.Bytes
 		corrupt := versionlog.CorruptionOf(err)

@@ -52,6 +52,7 @@ type Conn struct {
 	interrupted    atomic.Uint64 // replies of EINTR
 	async          asyncReplies
 	metrics        requestMetrics
+	failures       failureCounts
 	slow           slowDiskDetector
 	quiescing      quiesceState
 	handshake      Handshake
@@ -410,6 +411,7 @@ func (c *Conn) send(h Header, reply []byte) {
 		binary.NativeEndian.PutUint32(reply[0:], outHeaderSize)
 		binary.NativeEndian.PutUint32(reply[4:], uint32(status))
 	}
+	c.failures.count(statusOf(reply))
 	// Some errors are expected. ENOENT: the request is gone, for example because its caller was
 	// killed. ENODEV: the connection has ended, which the readers detect too. EINVAL: there was no
 	// INTERRUPT to resend.

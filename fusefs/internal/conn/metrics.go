@@ -1,8 +1,12 @@
 package conn
 
 import (
+	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
 )
 
 // requestNames maps opcodes (linux/fuse.h) to metric labels. It omits requests that have no reply
@@ -68,6 +72,27 @@ func (c *Conn) Requests() (all []RequestCount) {
 		if count.Count > 0 {
 			all = append(all, count)
 		}
+	}
+	return all
+}
+
+// failureErrors are the errors that point at the cluster, and not at what a program has asked for.
+var failureErrors = [...]unix.Errno{unix.EIO, unix.ENOSPC, unix.EDQUOT}
+
+// failureCounts has a counter for each of failureErrors.
+type failureCounts [len(failureErrors)]atomic.Uint64
+
+func (f *failureCounts) count(status fuse.Status) {
+	if i := slices.Index(failureErrors[:], unix.Errno(status)); i >= 0 {
+		f[i].Add(1)
+	}
+}
+
+// Failures returns how many requests have failed with EIO, ENOSPC and EDQUOT, by those names.
+func (c *Conn) Failures() map[string]uint64 {
+	all := map[string]uint64{}
+	for i, errno := range failureErrors {
+		all[unix.ErrnoName(errno)] = c.failures[i].Load()
 	}
 	return all
 }

@@ -155,6 +155,7 @@ type ScrubRequest struct {
 	Part  int    // the log, the index or the checkpoint
 	From  uint64 // where to start in Part
 	Again bool   // the caller is waiting for a rebuild
+	Fast  bool   `cbor:",omitempty"` // do not give way to writers
 }
 
 // Comparison is the result of comparing the logs and the states of a group's replicas.

@@ -48,7 +48,8 @@ type Status struct {
 	// MountHides says that the mount hides files on the local disk, and how to reach them.
 	MountHides string `json:"mount_hides,omitempty"`
 
-	Damaged []ids.Group `json:"damaged,omitempty"` // groups whose replica on this node awaits a rebuild
+	Damaged []ids.Group  `json:"damaged,omitempty"` // groups whose replica on this node awaits a rebuild
+	Scrub   *ScrubStatus `json:"scrub,omitempty"`   // nil while the node is starting
 
 	View      ids.ViewID `json:"view"`
 	Members   []Member   `json:"members"`
@@ -68,6 +69,22 @@ type Status struct {
 
 	Clients []Client `json:"clients,omitempty"` // the cluster's clients that are mounted or expired
 	Client  *Client  `json:"client,omitempty"`  // set if this process is a client mount; Node is then 0
+}
+
+// ScrubStatus describes the scrubs of a node's running replicas, and the damage that the node has found.
+type ScrubStatus struct {
+	Every     time.Duration `json:"every"`             // the pause between scheduled scrubs in ns; 0 if there are none
+	Finished  time.Time     `json:"finished,omitzero"` // every replica has completed a scrub since then
+	Due       time.Time     `json:"due,omitzero"`      // when the next scheduled scrub begins, or the present one began
+	Running   bool          `json:"running"`
+	Remaining int64         `json:"remaining_bytes"` // of the logs; at most so much has to be read
+
+	Unrepaired int `json:"unrepaired_records"`
+
+	// These start at 0 with each incarnation.
+	Corrupt  uint64 `json:"corrupt_records"`
+	Repaired uint64 `json:"repaired_records"`
+	Rebuilds uint64 `json:"rebuilds"` // replicas that were damaged beyond single records
 }
 
 // Leases describes the directory leases of a mount. The counters start at 0 with each incarnation.

@@ -54,6 +54,9 @@ func Status(st *control.Status, details bool) string {
 	if waiting := Rotation(st.Keys); waiting != "" {
 		line("keys\t%s", waiting)
 	}
+	if s := st.Scrub; s != nil && (details || s.Running || s.Corrupt+s.Rebuilds > 0) {
+		line("scrub\t%s", scrubText(s, st.Now))
+	}
 	if len(st.Clients) > 0 && st.Phase == control.Serving && !details {
 		line("clients\t%s", clientsText(st.Clients))
 	}
@@ -117,6 +120,26 @@ func writeDetails(w *tabwriter.Writer, st *control.Status) {
 	default:
 		line("view\t%d with members %s", st.View, membersText(st.Members))
 	}
+}
+
+func scrubText(s *control.ScrubStatus, now time.Time) string {
+	text := "never completed"
+	if !s.Finished.IsZero() {
+		text = "completed " + Seconds(now.Sub(s.Finished)) + " ago"
+	}
+	switch {
+	case s.Running:
+		text += fmt.Sprintf(", running for %s with up to %s to go", Seconds(now.Sub(s.Due)), Bytes(s.Remaining))
+	case s.Due.IsZero():
+		text += ", not scheduled"
+	default:
+		text += ", next in " + Seconds(s.Due.Sub(now))
+	}
+	if s.Corrupt+s.Rebuilds > 0 {
+		text += fmt.Sprintf("; since the start: %s, %d repaired, %s", Count(int(s.Corrupt), "corrupt record"), s.Repaired,
+			Count(int(s.Rebuilds), "damaged replica"))
+	}
+	return text
 }
 
 func mismatchText(g ids.Group, m control.Mismatch, now time.Time) string {

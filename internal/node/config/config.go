@@ -30,6 +30,7 @@ const (
 
 	DefaultSkew    = 500 * time.Millisecond
 	DefaultCatchUp = 7 * 24 * time.Hour
+	DefaultScrub   = 7 * 24 * time.Hour
 	DefaultRebuild = 10 * time.Minute
 	DefaultMemory  = Size(384 << 20)
 	minMemory      = Size(128 << 20)
@@ -126,6 +127,8 @@ type Config struct {
 	// CatchUp is how long the log keeps operations for replay. A node that was down for longer
 	// needs a full state transfer.
 	CatchUp Duration `toml:"catch_up,omitempty"`
+	// ScrubEvery is the pause between two scheduled scrubs of a replica; see ScrubPeriod.
+	ScrubEvery *Duration `toml:"scrub_every,omitempty"`
 	// MaxSkew is the largest accepted clock difference between two nodes.
 	MaxSkew Duration `toml:"max_clock_skew,omitempty"`
 	// Memory is the soft memory limit of the process.
@@ -145,6 +148,14 @@ type Config struct {
 	Relay string `toml:"relay,omitempty"`
 	// KeepSlow keeps replicas in the view that are far slower than their peers.
 	KeepSlow bool `toml:"keep_slow,omitempty"`
+}
+
+// ScrubPeriod returns ScrubEvery or its default. 0 means that the node scrubs only on command.
+func (c Config) ScrubPeriod() time.Duration {
+	if c.ScrubEvery == nil {
+		return DefaultScrub
+	}
+	return time.Duration(*c.ScrubEvery)
 }
 
 // WithDefaults returns c with defaults filled in and paths made absolute.
@@ -279,6 +290,9 @@ func (c Config) Validate() error {
 	}
 	if c.Soft < 0 || c.Soft > 0 && c.Soft < Duration(time.Second) {
 		report("soft: %v is not 0 (wait forever) or at least 1s", time.Duration(c.Soft))
+	}
+	if every := c.ScrubPeriod(); every != 0 && every < time.Second {
+		report("scrub_every: %v is less than 1s; 0 turns the schedule off", every)
 	}
 	if c.CatchUp < Duration(time.Second) {
 		report("catch_up: %v is less than 1s", time.Duration(c.CatchUp))

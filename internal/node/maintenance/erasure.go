@@ -165,30 +165,35 @@ func (w *worker) reportErasures(ctx context.Context) {
 	var reported uint64 // if known
 	known := false
 	tasks.Every(ctx, erasureReportPeriod, func() {
-		isNews := func(groups []ids.Group) (uint64, bool) {
-			least, most, ok := w.erasedIn(groups)
-			return least, ok && (known && least != reported || !known && most > 0)
+		isNews := func(least, most uint64, ok bool) bool {
+			return ok && (known && least != reported || !known && most > 0)
 		}
 		var running []ids.Group
 		for g := range w.erasers.Range {
 			running = append(running, g.(ids.Group))
 		}
-		if _, news := isNews(running); !news { // which saves reading the directory
+		if !isNews(w.erasedIn(running)) { // which saves reading the directory
 			return
 		}
-		stored, err := datadir.Groups(w.Dir)
-		least, news := isNews(append(stored, group.Root))
-		if err != nil || !news {
+		least, most, ok := w.erasedHere()
+		if !isNews(least, most, ok) {
 			return
 		}
 		op := namespace.ReportErasure{Node: w.Engine.Self(), Purges: least, Nodes: w.Engine.Members()}
-		_, err = w.submit(ctx, ids.Namespace, op.Encode())
+		_, err := w.submit(ctx, ids.Namespace, op.Encode())
 		reported, known = least, err == nil
 	})
 }
 
-// erasedIn returns the least and the greatest number of purges that the replicas of groups have erased.
-// ok is false if one of them is not running.
+// erasedHere returns the least and the greatest number of purges that a replica in the data directory
+// has erased. ok is false if one of them is not running.
+func (w *worker) erasedHere() (least, most uint64, ok bool) {
+	groups, err := datadir.Groups(w.Dir)
+	least, most, ok = w.erasedIn(append(groups, group.Root))
+	return least, most, ok && err == nil
+}
+
+// erasedIn is erasedHere for the replicas of some groups.
 func (w *worker) erasedIn(groups []ids.Group) (least, most uint64, ok bool) {
 	least = math.MaxUint64
 	for _, g := range groups {

@@ -74,6 +74,7 @@ type Held interface {
 type Stats struct {
 	Entries  int // inodes and open files that the kernel makes the mount keep in memory
 	Requests []Requests
+	Failures map[string]uint64 // requests that have failed, by the name of the error, such as EIO
 }
 
 // Requests is the latency histogram of one kind of request.
