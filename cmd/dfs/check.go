@@ -99,7 +99,8 @@ func (e *env) checkGroup(data string, g ids.Group, logOnly bool) (err error) {
 	}
 	if problems > 0 {
 		err := errs.New(errs.Corrupt, "found %d inconsistencies in the index of %s", problems, i.Path())
-		return hint.Add(err, "to rebuild the index from the log, remove %s/index and start the node", hint.Quote(i.Path()))
+		return hint.Add(err, "start the node and run dfs scrub, which rebuilds it if it differs from other replicas; "+
+			"without any, copy the files elsewhere; keep the index, because the log may not be enough to rebuild it")
 	}
 	e.print("index: ok\n")
 	return nil

@@ -1,7 +1,7 @@
 package main
 
 import (
-	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/systemd"
 	"dfs/internal/node"
 	"dfs/internal/node/membership"
 
@@ -41,7 +41,7 @@ func newInit(e *env) *cobra.Command {
 			if made.KeptFiles {
 				e.say("it has the files and the history of the standalone filesystem that was there")
 			}
-			e.say("start it with: dfs node --data %s", hint.Quote(made.Config.Data))
+			e.say("start it with: %s", systemd.Local.Enable(made.Config.Data))
 			return nil
 		},
 	}

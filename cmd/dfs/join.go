@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/systemd"
 	"dfs/internal/node"
 	"dfs/internal/node/membership"
 
@@ -56,7 +56,7 @@ func newJoin(e *env) *cobra.Command {
 				defer e.showTransfers(cmd.Context(), made.Config.Data, true)()
 				return e.serve(cmd.Context(), made.Config, "")
 			}
-			e.say("start it with: dfs node --data %s", hint.Quote(made.Config.Data))
+			e.say("start it with: %s", systemd.Local.Enable(made.Config.Data))
 			return nil
 		},
 	}

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/systemd"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
 	"dfs/internal/node/rebalance"
@@ -310,7 +311,7 @@ func (e *env) reportRecovery(r datadir.Recovered, data string) {
 	if !r.Quorum && len(r.Remaining) > 1 {
 		e.say("run this on all of %s before you start any", ids.Names(r.Remaining))
 	}
-	e.say("start it with: dfs node --data %s", hint.Quote(data))
+	e.say("start it with: %s", systemd.Local.Start(data))
 	if r.Quorum {
 		e.say("it then removes %s from the cluster", ids.Names(r.Lost))
 	}

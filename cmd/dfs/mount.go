@@ -201,7 +201,7 @@ func (e *env) serveClient(ctx context.Context, c client.Config, upgrade *mount.U
 	ready := false
 	err := client.Run(ctx, c, client.Options{
 		Program: binaryVersion(), Watchdog: true, LimitMemory: true, Upgrade: upgrade, Keeper: keeper,
-		Reload: e.reload(ctx, func() (string, error) { return client.UpgradeFingerprint(), nil }),
+		Reload: e.reload(ctx, func() (string, error) { return client.UpgradeFingerprint(), nil }, "mount it again"),
 		Logger: slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: c.Level()})),
 		Ready: func() {
 			ready = true

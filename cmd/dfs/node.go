@@ -12,6 +12,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/systemd"
 	"dfs/internal/linux/watchdog"
 	"dfs/internal/node"
 	"dfs/internal/node/config"
@@ -214,7 +215,8 @@ func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error 
 	ready := false
 	options := node.Options{
 		Mounter: mounter,
-		Program: binaryVersion(), Reload: e.reload(ctx, fingerprint), Watchdog: true,
+		Program: binaryVersion(), Watchdog: true,
+		Reload: e.reload(ctx, fingerprint, systemd.Local.Choose(c.Data, "run systemctl restart dfs", "restart the node")),
 		Logger: func(level slog.Level) *slog.Logger {
 			return slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: level}))
 		},

@@ -23,6 +23,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/tasks"
+	"dfs/internal/linux/systemd"
 	"dfs/internal/node/mount"
 	"dfs/internal/rpc"
 )
@@ -106,7 +107,7 @@ func (e *env) awaitReload(ctx context.Context, data string, before *control.Stat
 			if before.Client != nil {
 				return nil, hint.Add(err, "its log says why: less %s", hint.Quote(filepath.Join(data, client.LogName)))
 			}
-			return nil, hint.Add(err, "its log says why: journalctl -u dfs")
+			return nil, hint.Add(err, "its log says why%s", systemd.Local.Choose(data, ": journalctl -u dfs", ""))
 		}
 		if !tasks.Sleep(ctx, reloadPollInterval) {
 			return nil, ctx.Err()
@@ -130,7 +131,7 @@ func (e *env) registerFingerprintFlag(set *pflag.FlagSet) {
 
 // reload returns the hooks that check and execute a new binary. Exec fails once ctx is cancelled.
 // ours returns the upgrade fingerprint of this binary.
-func (e *env) reload(ctx context.Context, ours func() (string, error)) *mount.Reload {
+func (e *env) reload(ctx context.Context, ours func() (string, error), restart string) *mount.Reload {
 	return &mount.Reload{
 		Check: func(ctx context.Context) error {
 			path, err := executable()
@@ -149,7 +150,7 @@ func (e *env) reload(ctx context.Context, ours func() (string, error)) *mount.Re
 						"correct the configuration, or install the running version again")
 			}
 			own, err := ours()
-			return cmp.Or(err, mount.CheckFingerprint(own, string(fingerprint)))
+			return cmp.Or(err, mount.CheckFingerprint(own, string(fingerprint), restart))
 		},
 		Exec: func(state *mount.Upgrade) error {
 			path, err := executable()

@@ -58,7 +58,7 @@ func TestStopBeforeExec(t *testing.T) {
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	stop()
-	if err := (&env{stderr: t.Output()}).reload(ctx, nil).Exec(&mount.Upgrade{}); !errors.Is(err,
+	if err := (&env{stderr: t.Output()}).reload(ctx, nil, "").Exec(&mount.Upgrade{}); !errors.Is(err,
 		context.Canceled) {
 		t.Error(err)
 	}

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
+	"dfs/internal/linux/systemd"
 	"dfs/internal/rpc"
 
 	"github.com/spf13/cobra"
@@ -35,7 +36,7 @@ it holds and why, and the exit code says the same:
   4  unavailable  the node or client that was asked is not running
 
 Any user can ask through a mount. PATH names one; the default is every mount on this machine, or else
-the node in ` + control.ServiceData + `. Root and the owner of the data directory also see the process, the clients,
+the node of dfs.service. Root and the owner of the data directory also see the process, the clients,
 and the replicated services and objects. With --json, print one object for each.`,
 		Example: `  dfs status
   dfs status -v --data /var/lib/dfs
@@ -130,8 +131,9 @@ func mountedNodes() ([]string, error) {
 	if len(found) > 0 {
 		return found, nil
 	}
-	if _, err := os.Stat(filepath.Join(control.ServiceData, control.LockName)); err == nil || os.IsPermission(err) {
-		return []string{control.ServiceData}, nil
+	data := systemd.Local.Data()
+	if _, err := os.Stat(filepath.Join(data, control.LockName)); err == nil || os.IsPermission(err) {
+		return []string{data}, nil
 	}
 	return nil, hint.Add(errNotMounted{}, "name a node that is stopped or has no mount with --data; "+
 		"to create a filesystem, see dfs up --help")

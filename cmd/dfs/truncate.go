@@ -4,8 +4,8 @@ import (
 	"fmt"
 
 	"dfs/internal/cli/describe"
-	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/systemd"
 	"dfs/internal/node/datadir"
 
 	"github.com/spf13/cobra"
@@ -39,7 +39,7 @@ first if you might need them.`,
 				return cut, err
 			})
 			if err == nil && cut {
-				e.print("the log ends at version %v; start the node with: dfs node --data %s\n", after, hint.Quote(data))
+				e.print("the log ends at version %v; start the node with: %s\n", after, systemd.Local.Start(data))
 			}
 			return err
 		},

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/api/health"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/tasks"
@@ -73,11 +74,11 @@ func whyWaiting(ctx context.Context, data string) (why, next string) {
 	st, err := control.GetStatus(ctx, data)
 	next = "dfs status --data " + hint.Quote(data)
 	switch {
-	case errs.KindOf(err) == errs.AccessDenied: // only the node's user may ask it
-		return "the filesystem does not answer", ""
+	case errs.KindOf(err) == errs.AccessDenied: // other users have to ask through the mount
+		return "the filesystem does not answer", "dfs status"
 	case err != nil:
 		return err.Error(), hint.Of(err)
-	case st.Phase == control.Waiting:
+	case st.Phase == control.Waiting && (st.Client != nil || st.Health.Has(health.NoQuorum)):
 		return st.Reason, "a majority of the nodes must run; see: " + next
 	}
 	return st.Reason, next

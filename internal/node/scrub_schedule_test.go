@@ -70,9 +70,7 @@ func TestScheduledScrub(t *testing.T) {
 		})
 		return st
 	}
-	isCorrupt := func(st *control.Status) bool {
-		return len(st.Health.Problems) > 0 && st.Health.Problems[0].Kind == health.Corrupt
-	}
+	isCorrupt := func(st *control.Status) bool { return st.Health.Has(health.Corrupt) }
 	saved := func() (st scrubState) {
 		text, _ := os.ReadFile(filepath.Join(filesOf(c), scrubStateName))
 		_ = json.Unmarshal(text, &st)

@@ -97,7 +97,7 @@ func TestReloadIsRefused(t *testing.T) {
 		return errs.New(errs.NotSupported, "it is too old")
 	}})
 	if err := reload(t, c); errs.KindOf(err) != errs.NotSupported ||
-		!strings.Contains(hint.Of(err), "systemctl restart dfs") {
+		!strings.Contains(hint.Of(err), "try again") {
 		t.Errorf("%v, hint %q", err, hint.Of(err))
 	}
 	if err := os.WriteFile(filepath.Join(c.Mount, "f"), nil, 0o600); err != nil {
@@ -155,14 +155,21 @@ func TestCheckUpgradeFingerprint(t *testing.T) {
 			c.LogLevel = "debug"
 		}), "estate=99\n" + fingerprint(func(*Config) {}),
 	} {
-		if err := mount.CheckFingerprint(fingerprint(func(*Config) {}), fits); err != nil {
+		if err := mount.CheckFingerprint(fingerprint(func(*Config) {}), fits, ""); err != nil {
 			t.Errorf("%s: %v", fits, err)
 		}
 	}
 	if err := mount.CheckFingerprint(fingerprint(func(*Config) {}), fingerprint(func(c *Config) {
 		c.Mount = "/elsewhere"
-	})); errs.KindOf(err) != errs.NotSupported || !strings.Contains(err.Error(), "differs in mount") {
-		t.Error(err)
+	}), "restart it"); errs.KindOf(err) != errs.NotSupported || !strings.Contains(err.Error(), "differs in mount") ||
+		!strings.Contains(hint.Of(err), "then restart it") {
+		t.Error(err, hint.Of(err))
+	}
+	// A binary of another format could not open the data directory.
+	other := strings.Replace(fingerprint(func(*Config) {}), "format=", "format=9", 1)
+	next := hint.Of(mount.CheckFingerprint(fingerprint(func(*Config) {}), other, "restart it"))
+	if !strings.Contains(next, "would not come back") {
+		t.Errorf("the hint is %q", next)
 	}
 }
 

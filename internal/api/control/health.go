@@ -1,6 +1,7 @@
 package control
 
 import (
+	"slices"
 	"time"
 
 	"dfs/internal/leaf/ids"
@@ -22,6 +23,11 @@ type Health struct {
 	Summary  string    `json:"summary"`        // that of the first problem, or else what is there
 	Since    time.Time `json:"since,omitzero"` // the earliest of the problems that have this verdict
 	Problems []Problem `json:"problems"`       // the gravest first
+}
+
+// Has reports whether there is a problem of a kind.
+func (h Health) Has(kind Kind) bool {
+	return slices.ContainsFunc(h.Problems, func(p Problem) bool { return p.Kind == kind })
 }
 
 // A Kind is a kind of problem. Package health lists them.

@@ -12,15 +12,13 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/systemd"
 
 	"golang.org/x/sys/unix"
 )
 
 // acceptPause is the backoff after a failed accept.
 const acceptPause = 20 * time.Millisecond
-
-// ServiceData is the default data directory of the node that systemd runs.
-const ServiceData = "/var/lib/dfs"
 
 const hintOwner = "run as the user that started the node, or as root"
 
@@ -95,8 +93,9 @@ func Dial(ctx context.Context, data, name string) (*net.UnixConn, error) {
 		if unix.Faccessat(dir, ClientStateName, unix.F_OK, 0) == nil {
 			return nil, clientNotRunning(data)
 		}
-		return nil, hint.Add(notRunning{"node", data}, "start it with dfs up, dfs node or dfs dev start; "+
-			"to see those that are mounted: dfs status")
+		return nil, hint.Add(notRunning{"node", data}, "%s", systemd.Local.Choose(data,
+			"systemctl status dfs says why; to start it: systemctl start dfs",
+			"start it with dfs up, dfs node or dfs dev start; to see those that are mounted: dfs status"))
 	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
 		return nil, hint.Add(errs.Wrap(errs.AccessDenied, err, "talk to the node of %s", data), hintOwner)
 	case err != nil:

@@ -149,7 +149,7 @@ func (d *Dir) load() error {
 	if err != nil {
 		err = errs.Wrap(errs.KindOf(err), err, "read the client credentials in %s", d.path)
 	}
-	return hint.Add(err, "remove that directory and mount with a new token")
+	return hint.Add(err, "correct that; if they are damaged, mount with a new token and another --data")
 }
 
 func (d *Dir) createKey() (err error) {

@@ -86,7 +86,7 @@ func (f *Feed) timeOf(ctx context.Context, v ids.Version) (hlc.Timestamp, error)
 	case old.Files:
 		return old.At, nil
 	case err != nil:
-		return 0, hint.Add(err, "dfs status prints the newest version")
+		return 0, hint.Add(err, "dfs status -v prints the newest version")
 	}
 	return current.At, ctx.Err()
 }

@@ -13,6 +13,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/systemd"
 	"dfs/internal/node/config"
 )
 
@@ -113,6 +114,6 @@ func WriteConfig(c config.Config) error {
 	if err != nil {
 		return err
 	}
-	text = append([]byte("# Start this node with: dfs node --data "+hint.Quote(c.Data)+"\n"), text...)
+	text = append([]byte("# Start this node with: "+systemd.Local.Start(c.Data)+"\n"), text...)
 	return ReplaceFile(filepath.Join(c.Data, ConfigName), text)
 }

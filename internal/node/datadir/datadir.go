@@ -16,6 +16,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
+	"dfs/internal/linux/systemd"
 	"dfs/internal/node/config"
 )
 
@@ -165,8 +166,7 @@ func LockEmpty(dir string) (*control.Lock, error) {
 		if _, left := os.Stat(filepath.Join(dir, leftName)); left == nil {
 			return nil, hint.Add(err, "that node has left the cluster: remove its directory, or choose another")
 		}
-		return nil, hint.Add(err, "start that node: dfs node --data %s   (or choose another directory)",
-			hint.Quote(dir))
+		return nil, hint.Add(err, "start that node: %s   (or choose another directory)", systemd.Local.Start(dir))
 	} else if !errors.Is(err, errs.NotFound) {
 		lock.Release()
 		return nil, WithDiskHint(err, dir)

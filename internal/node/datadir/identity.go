@@ -18,6 +18,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/systemd"
 	"dfs/internal/node/config"
 )
 
@@ -136,7 +137,7 @@ func (id Identity) Check(c config.Config) error {
 	case id.Authority != "" && c.Listen == "":
 		err := errs.New(errs.Invalid, "data directory %s belongs to node %d of cluster %q, which needs an address to listen on",
 			c.Data, id.Node, id.Cluster)
-		return hint.Add(err, "start it with: dfs node --data %s", hint.Quote(c.Data))
+		return hint.Add(err, "start it with: %s", systemd.Local.Start(c.Data))
 	case id.Cluster != c.Cluster:
 		err := errs.New(errs.Invalid, "data directory %s belongs to cluster %q, the configuration says %q",
 			c.Data, id.Cluster, c.Cluster)

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 )
 
 // Reload holds the callbacks that the live upgrade of a node or a client needs from the main program.
@@ -23,7 +24,8 @@ type Reload struct {
 
 // CheckFingerprint fails with errs.NotSupported unless one of the lines in theirs, which a new binary has
 // printed, is ours. A line has the form "name=value ...", and lists what a live upgrade must not change.
-func CheckFingerprint(ours, theirs string) error {
+// restart tells the operator how to restart the process, which the hint advises only if it would come back.
+func CheckFingerprint(ours, theirs, restart string) error {
 	if slices.Contains(slices.Collect(strings.Lines(theirs)), ours) {
 		return nil
 	}
@@ -34,9 +36,21 @@ func CheckFingerprint(ours, theirs string) error {
 			differs = append(differs, name)
 		}
 	}
-	return errs.New(errs.NotSupported, "the new binary or its configuration cannot take over: it differs in %s",
+	err := errs.New(errs.NotSupported, "the new binary or its configuration cannot take over: it differs in %s",
 		strings.Join(differs, ", "))
+	if slices.ContainsFunc(differs, func(name string) bool { return slices.Contains(storedSettings, name) }) {
+		return hint.Add(err, "nothing has changed, but the process would not come back from a restart: "+
+			"undo that change, or install the running version again")
+	}
+	if slices.Contains(differs, "listen") {
+		restart += "; if the other nodes must dial a new address, see dfs node move --help first"
+	}
+	return hint.Add(err, "nothing has changed. To apply the change, which invalidates open files, wait until "+
+		"dfs status says ok, and then %s", restart)
 }
+
+// storedSettings are the parts of a fingerprint that must match the data directory.
+var storedSettings = []string{"format", "cluster", "id", "data"}
 
 // An Upgrade is what a process passes to the next binary in a live upgrade.
 type Upgrade struct {

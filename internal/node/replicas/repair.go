@@ -98,6 +98,7 @@ func (r *Repairs) Repair(files Files, f Failure, log *slog.Logger) error {
 		return nil
 	default: // the start itself needs the damaged part
 		return hint.Add(errs.Wrap(errs.Corrupt, f.Cause, "%v, and there is no other replica", err),
-			"restore the data directory from a backup, and keep the damaged one: dfs has deleted nothing in it")
+			"keep the damaged data directory: dfs has deleted nothing in it; if this is the only node, restore "+
+				"the data directory from a backup, and otherwise only the files")
 	}
 }
