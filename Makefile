@@ -126,7 +126,7 @@ ui: build ## the page of dfs ui, in Chromium; SCREENSHOTS=dir saves its views
 sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with SEED=7
 	$(gotest) -v -timeout 60m ./tests/sim -run '^TestSim$$' $(if $(SEED),,-args -seeds=$(SEEDS))
 	$(gotest) -v -timeout 60m ./tests/sim/groups \
-		$(if $(SEED),-run '^Test(Sim|Objects|Leases|WriteBack)$$',-run '^Test(Sim|Objects|LostViews|Copies)$$' -args -seeds=$$(($(SEEDS) / 2)))
+		$(if $(SEED),-run '^Test(Sim|Objects|Leases|WriteBack)$$',-run '^Test(Sim|Objects|LostViews|Copies|Disks)$$' -args -seeds=$$(($(SEEDS) / 2)))
 	$(if $(SEED),,$(gotest) -v -timeout 60m ./tests/sim/groups -run '^Test(Leases|WriteBack)$$' -args -seeds=$$(($(SEEDS) / 5)))
 
 SOAK ?= groups objects leases engine clusters
@@ -136,6 +136,7 @@ soak: $(addprefix soak-,$(SOAK)) ## hours of faults: SOAK="groups objects leases
 
 soak-groups: prepare
 	$(call soak_sim,./tests/sim/groups,TestSim) -failures=100
+	$(call soak_sim,./tests/sim/groups,TestDisks) -failures=100
 
 soak-objects: prepare
 	$(call soak_sim,./tests/sim/groups,TestObjects) -failures=100

@@ -240,6 +240,9 @@ func (f *daxFile) Close() error {
 	if f.mem == nil {
 		return nil
 	}
+	if f.writable && f.info != nil {
+		touch(f.name)
+	}
 	mem := f.mem
 	f.mem = nil
 	if err := f.unmap(mem); err != nil {

@@ -86,7 +86,7 @@ func (d *osDir) Create(name string, size int64) (File, error) {
 		_ = os.Remove(path)
 		return nil, wrapOSError(err, "reserve space for", path)
 	}
-	return &osFile{File: f, info: info, size: size, sync: d.sync}, nil
+	return &osFile{File: f, info: info, size: size, sync: d.sync, writable: true}, nil
 }
 
 // reserve extends f to size bytes and allocates its blocks if the filesystem supports that.
@@ -148,7 +148,7 @@ func (d *osDir) open(name string, flag int, size int64) (*osFile, error) {
 		_ = f.Close()
 		return nil, wrapOSError(err, "open", path)
 	}
-	return &osFile{File: f, info: info, size: max(info.Size(), size), sync: d.sync}, nil
+	return &osFile{File: f, info: info, size: max(info.Size(), size), sync: d.sync, writable: flag == os.O_RDWR}, nil
 }
 
 func (d *osDir) List() ([]Entry, error) {
@@ -214,6 +214,7 @@ type osFile struct {
 	size int64
 	sync func(fd int) error
 
+	writable   bool
 	prefetcher prefetcher
 }
 
@@ -292,7 +293,17 @@ func (f *osFile) Persist() error {
 	return nil
 }
 
+// touch sets the time of modification of a file that has been open for writing, for whoever copies it
+// meanwhile. A write sets that time when it begins, and a store through a mapping need not set it at all.
+func touch(path string) {
+	now := []unix.Timespec{{Nsec: unix.UTIME_OMIT}, {Nsec: unix.UTIME_NOW}}
+	_ = unix.UtimesNanoAt(unix.AT_FDCWD, path, now, 0) // a file that has lost its name has a new one, or none
+}
+
 func (f *osFile) Close() error {
+	if f.writable {
+		touch(f.Name())
+	}
 	if err := f.File.Close(); err != nil {
 		return wrapOSError(err, "close", f.Name())
 	}

@@ -36,8 +36,8 @@ func (n *Node) assembleOrdering() {
 	n.floor = &floorKeeper{env: e, clock: &n.applier.clock, order: o}
 	n.disks = capacity.NewMonitor(n.loop, capacity.Config{
 		Machine: cfg.Machine, Disk: cfg.Disk, LogEnd: cfg.Log.End, Durable: o.durablePosition,
-		NoOpenFiles: cfg.NoOpenFiles,
-		MinWindow:   2 * cfg.RingBytes / quietRingDivisor, // more than members log without reporting it
+		NoOpenFiles: cfg.NoOpenFiles, OtherDisks: cfg.OtherDisks,
+		MinWindow: 2 * cfg.RingBytes / quietRingDivisor, // more than members log without reporting it
 	})
 	n.detector, n.wall, n.eviction = newFailureDetector(e), newWallClock(e), &selfEviction{env: e}
 	n.heartbeats = &heartbeats{cfg: cfg, order: o, lease: n.lease, detector: n.detector, disks: n.disks}

@@ -92,6 +92,13 @@ type Config struct {
 	Disk      func() Disk          // must be fast and safe for concurrent use; default unlimited
 	Logger    *slog.Logger
 
+	// OtherDisks, if set, is like Disk for the further disks of the node that work. The engine only passes
+	// their space on to its peers.
+	OtherDisks func() map[ids.Disk]Disk
+	// Isolated keeps the event loop on the goroutine of Run. Otherwise the goroutines of the links and of
+	// callers run it too, which is faster, but a disk that hangs would then block the other groups with them.
+	Isolated bool
+
 	Relay     Relay // by default the faster mode is chosen by measurement
 	RelayFrom int   // bytes of data that make a message large; default 128 KiB
 	RingBytes int   // a power of two: the size of a ring with up to 5 members; default 16 MiB

@@ -60,6 +60,10 @@ const maxInlineSteps = 2
 // tryStep runs the event loop on the calling goroutine if it is idle. It is for goroutines that
 // would only wait for the loop: waking another goroutine costs more than a step.
 func (n *Node) tryStep() {
+	if n.cfg.Isolated {
+		n.loop.Bell.Ring()
+		return
+	}
 	n.loop.Bell.RingAndRun(n.Step, maxInlineSteps)
 	n.callers.yieldToWoken()
 }

@@ -21,16 +21,21 @@ the network can read and change all data.`
 
 func newInit(e *env) *cobra.Command {
 	var c node.Config
+	var disks newDisks
 	cmd := &cobra.Command{
 		Use:   "init",
 		Short: "Create a cluster and its first node",
 		Long:  initHelp,
 		Example: `  dfs init --data /var/lib/dfs --listen 10.0.0.1:7940 --mount /mnt/dfs
+  dfs init --data /var/lib/dfs --listen 10.0.0.1:7940 --disk /srv/disk1 --disk /srv/disk2
   dfs init --data /var/lib/dfs --listen 0.0.0.0:7940 --advertise 10.0.0.1:7940 --cluster photos`,
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := needFlags(cmd, "data", "listen"); err != nil {
 				return err
+			}
+			if err := disks.check(c, false); err != nil {
+				return refused{err}
 			}
 			made, err := membership.Init(c)
 			if err != nil {
@@ -41,11 +46,15 @@ func newInit(e *env) *cobra.Command {
 			if made.KeptFiles {
 				e.say("it has the files and the history of the standalone filesystem that was there")
 			}
+			if err := disks.add(e, made.Config); err != nil {
+				return err
+			}
 			e.say("start it with: %s", systemd.Local.Enable(made.Config.Data))
 			return nil
 		},
 	}
 	newNodeFlags(cmd, &c)
+	disks.addTo(cmd)
 	cmd.Flags().StringVar(&c.Cluster, "cluster", "", "name of the cluster (default dfs)")
 	cmd.Flags().IntVar(&c.Shards, "shards", 0, "number of data shards; cannot be changed (default 128)")
 	cmd.Flags().IntVar(&c.Replicas, "replicas", 0, "replicas per data shard; see dfs replicas (default 3)")

@@ -25,6 +25,7 @@ A token admits one node. If the join is interrupted, repeat the same command.`
 
 func newJoin(e *env) *cobra.Command {
 	var c node.Config
+	var disks newDisks
 	var start bool
 	cmd := &cobra.Command{
 		Use:   "join TOKEN",
@@ -40,6 +41,9 @@ func newJoin(e *env) *cobra.Command {
 			if start {
 				becomeFlusher()
 			}
+			if err := disks.check(c, true); err != nil {
+				return refused{err}
+			}
 			made, err := membership.Join(cmd.Context(), args[0], c)
 			if err != nil {
 				return refused{err}
@@ -52,6 +56,9 @@ func newJoin(e *env) *cobra.Command {
 			}
 			e.say("created node %d of cluster %q, %s, with peers %s, in %s", made.Config.ID, made.Config.Cluster,
 				made.Authority.Short(), strings.Join(others, ", "), made.Config.Data)
+			if err := disks.add(e, made.Config); err != nil {
+				return err
+			}
 			if start {
 				defer e.showTransfers(cmd.Context(), made.Config.Data, true)()
 				return e.serve(cmd.Context(), made.Config, "")
@@ -61,6 +68,7 @@ func newJoin(e *env) *cobra.Command {
 		},
 	}
 	newNodeFlags(cmd, &c)
+	disks.addTo(cmd)
 	cmd.Flags().BoolVar(&start, "start", false, "run the node after joining")
 	return cmd
 }

@@ -181,7 +181,7 @@ func newRoot(e *env) *cobra.Command {
 	root.SetHelpCommand(newHelp())
 	simplifyUsage(root)
 	root.AddCommand(newUp(e), newInit(e), newJoin(e), newToken(e), newNode(e), newDev(e), newStatus(e), newRetention(e),
-		newReplicas(e), newClock(e),
+		newReplicas(e), newDisk(e), newClock(e),
 		newQuota(e), newCheck(e), newScrub(e), newWatch(e), newDump(e), newVersion(e), newManual())
 	root.AddCommand(newLog(e), newDiff(e), newRestore(e), newPurge(e), newBisect(e))
 	root.AddCommand(newMount(e), newClient(e), newKeys(e), newReplicate(e), newUI(e))

@@ -33,6 +33,7 @@ type remote struct {
 type layout struct {
 	space     placement.Space
 	preferred []ids.Subgroup
+	spare     [][]ids.Subgroup
 }
 
 // newRemote creates the router and the store, and starts s. The caller must call close.
@@ -72,7 +73,8 @@ func (r *remote) setPlacement(body []byte) error {
 		return errs.New(errs.Invalid, "received the routes of %d subgroups", len(m.Owner))
 	}
 	r.router.SetRoutes(router.Routes{Owner: m.Owner, Nodes: m.Nodes, Full: m.Full(), Born: m.Born, Undone: m.Undone})
-	r.layout.Store(&layout{m.Space(), m.Preferred(r.first.Client, r.PreferredShards())})
+	preferred := m.Preferred(r.first.Client, r.PreferredShards())
+	r.layout.Store(&layout{m.Space(), preferred, m.Spare(r.first.Client, preferred)})
 	r.setRouted()
 	return nil
 }
@@ -91,6 +93,9 @@ func (r *remote) awaitRoutes(ctx context.Context) error {
 		return errs.New(errs.Unavailable, "timed out waiting for the layout of the cluster")
 	}
 }
+
+// SpareShards returns those of further groups; see placement.Map.Spare.
+func (r *remote) SpareShards() [][]ids.Subgroup { return r.layout.Load().spare }
 
 // PreferredShards returns the data shards for new files, or nil if any will do.
 func (r *remote) PreferredShards() []ids.Subgroup { return r.layout.Load().preferred }

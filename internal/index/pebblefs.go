@@ -119,6 +119,15 @@ func (fs *stoppableFS) OpenDir(name string) (vfs.File, error) {
 	return &stoppableFile{File: f, fs: fs, name: name}, nil
 }
 
+// MkdirAll creates a directory and its parent, but no further ancestors. If those are missing, the disk is
+// not mounted, and the store must not appear in its mount point.
+func (fs *stoppableFS) MkdirAll(dir string, perm os.FileMode) error {
+	if _, err := fs.FS.Stat(fs.PathDir(fs.PathDir(dir))); err != nil {
+		return err
+	}
+	return fs.FS.MkdirAll(dir, perm)
+}
+
 // Remove removes a file.
 func (fs *stoppableFS) Remove(name string) error {
 	return fs.do("remove "+name, func() error { return fs.FS.Remove(name) })

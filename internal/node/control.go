@@ -52,6 +52,7 @@ type controlAPI struct {
 
 	// These are set during recovery. Only requests that have passed the gate may use them.
 	storage *storage
+	disks   *datadir.Disks
 	store   *fsstore.Store
 	engine  *shards.Node
 	feed    *changefeed.Feed
@@ -114,6 +115,10 @@ func (c *controlAPI) commands() rpc.Mux {
 	control.SetReplicas.Handle(mux, func(ctx context.Context, req control.ReplicasRequest) (none rpc.None, _ error) {
 		return none, c.members.WrapTimeout(ctx, c.placement.SetReplicas(ctx, req.Count, req.Force))
 	})
+
+	control.AddDisk.Handle(mux, c.addDisk)
+	control.RemoveDisk.Handle(mux, c.removeDisk)
+	control.DiskLeft.Handle(mux, c.diskLeft)
 
 	control.SetPolicy.Handle(mux, func(ctx context.Context, p control.Policy) (none rpc.None, _ error) {
 		return none, c.explain(ctx, c.tasks.SetPolicy(ctx, p))

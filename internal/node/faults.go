@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/api/health"
+	"dfs/internal/node/datadir"
 	"dfs/internal/node/rebalance"
 )
 
@@ -17,6 +18,11 @@ import (
 func (c *controlAPI) findFaults() (faults []control.Fault) {
 	if c.storage.Space.Disk().Full() {
 		faults = append(faults, control.Fault{Kind: health.DiskFull})
+	}
+	for _, d := range c.disks.List()[1:] {
+		if d.State == datadir.DiskWorks && d.Space.Full() {
+			faults = append(faults, control.Fault{Kind: health.DiskFull, Disk: d.Path})
+		}
 	}
 	engines := c.engines()
 	for _, g := range slices.Sorted(maps.Keys(engines)) {

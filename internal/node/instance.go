@@ -48,6 +48,7 @@ type instance struct {
 	repairs   repair.Counters // of all replicas
 
 	data     *datadir.Dir
+	disks    *datadir.Disks
 	clock    *clock.Clock
 	roster   *datadir.Roster
 	storage  *storage
@@ -123,18 +124,23 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		n.cleanup.push("metrics", serveMetrics(metrics, &collector{status: n.api.status, accounts: n.api.accounts, mount: n.mount.stats}))
 	}
 
+	watching, stopWatching := context.WithCancel(context.Background())
+	n.cleanup.push("disks", func() error { stopWatching(); return nil })
+	if n.disks, err = n.data.OpenDisks(watching, n.log); err != nil {
+		return err
+	}
+	n.api.disks = n.disks
 	lastView, err := n.openRoot()
 	if err != nil {
 		return err
 	}
 	if n.alone() { // no peer can replace a replica
-		if err := n.data.CheckGroups(n.storage.Index); err != nil {
+		if err := n.disks.CheckGroups(n.storage.Index); err != nil {
 			n.engine.Close()
 			return &groupError{err}
 		}
 	}
-	groups, _ := datadir.Groups(n.data.Path) // the host reports the error
-	n.isNew = len(groups) == 0
+	n.isNew = len(n.disks.Groups()) == 0
 	n.attachComponents(lastView)
 	if err := n.connect(listener); err != nil {
 		return err
@@ -173,7 +179,7 @@ func (n *instance) engineConfig() shards.Config {
 // installed view.
 func (n *instance) openRoot() (_ views.View, err error) {
 	c, machine := n.engineConfig(), group.NewMachine(fsmachine.Machine{}, group.Root)
-	n.storage = &storage{data: n.data, log: n.log}
+	n.storage = &storage{data: n.data, disks: n.disks, log: n.log}
 	n.cleanup.push("storage", n.storage.Close)
 	if err := n.storage.open(&c, datadir.StorageConfig{Unreplicated: n.alone(), Damaged: n.tolerated != nil}); err != nil {
 		return views.View{}, err
@@ -233,7 +239,7 @@ func (n *instance) openHost() {
 		verifyBytes = 0
 	}
 	n.host = replicas.New(replicas.Config{
-		Self: n.cfg.ID, Store: replicas.OnDisk(n.data, n.storage.disk, verifyBytes, n.log),
+		Self: n.cfg.ID, Store: replicas.OnDisk(n.disks, verifyBytes), Abandoned: rebalance.Abandoned,
 		Mux: n.mux, Registry: n.registry, Logger: n.log, Engine: n.engineConfig(),
 		Removed: func(node ids.NodeID) bool { return !slices.Contains(n.engine.Members(), node) },
 		Mark:    n.placement.Mark, Revive: n.placement.Revive,
@@ -245,7 +251,7 @@ func (n *instance) openHost() {
 		if r.Storage.LogLost {
 			n.onReplicaFailure(r.ID, r.Dir.LogLostError(n.cfg.ID))
 		}
-		return func(ctx context.Context) { n.api.runScrubs(ctx, localReplica{r.Engine, r.Storage, r.Dir, r.Logger}) }
+		return func(ctx context.Context) { n.api.tend(ctx, localReplica{r.Engine, r.Storage, r.Dir, r.Logger}) }
 	})
 	n.api.host = n.host
 }
@@ -253,7 +259,7 @@ func (n *instance) openHost() {
 // onReplicaFailure stops a node without peers; see groupError.
 func (n *instance) onReplicaFailure(g ids.Group, err error) {
 	if n.alone() {
-		n.engine.Abandon(&groupError{n.withCorruptionHint(err, &n.data.GroupDir(g).Dir)})
+		n.engine.Abandon(&groupError{n.withCorruptionHint(err, &n.disks.GroupDir(g).Dir)})
 	}
 }
 
@@ -309,7 +315,7 @@ func (n *instance) attachComponents(lastView views.View) {
 
 	n.upgrader = &upgrader{
 		reload: n.opts.Reload, engine: n.engine, index: n.storage.Index, dir: n.data.Path,
-		host: n.host,
+		host: n.host, disks: n.disks,
 	}
 	n.api.storage, n.api.engine = n.storage, n.engine
 }

@@ -4,7 +4,9 @@ import (
 	"time"
 
 	"dfs/internal/linux/sched"
+	"dfs/internal/node/config"
 	"dfs/internal/node/rebalance"
+	"dfs/internal/node/replicas"
 	"dfs/shards/group"
 	"dfs/versionlog"
 )
@@ -13,13 +15,19 @@ import (
 func (n *instance) openPlacement() {
 	n.placement = rebalance.New(rebalance.Config{
 		Settings: rebalance.Settings{
-			Self: n.cfg.ID, Zone: n.cfg.Zone, Shards: n.data.Shards, Replicas: n.data.Replicas,
+			Self: n.cfg.ID, Zone: n.cfg.Zone, Machine: machineID(), Shards: n.data.Shards, Replicas: n.data.Replicas,
 			RebuildAfter: time.Duration(n.cfg.RebuildAfter),
 		},
-		Root: n.engine, Registry: n.registry, Router: n.router, Locals: n.locals,
+		Root: n.engine, Registry: n.registry, Router: n.router, Locals: n.locals, Disks: n.diskRecords,
 		Clock: n.clock.Time, Monotonic: sched.SinceBoot, Logger: n.log, Report: n.api.report,
 	})
 	n.api.placement = n.placement
+}
+
+// extraReplicas returns the memory of the replicas that a node has only because it has several disks.
+func (n *instance) extraReplicas() config.Size {
+	const usual = 4 // see package placement
+	return config.Size(max(len(n.host.Replicas())-usual, 0) * replicas.ReplicaBytes)
 }
 
 // locals returns the node's running replicas.

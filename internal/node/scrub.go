@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"time"
 
 	"dfs/internal/api/control"
@@ -61,6 +62,9 @@ func (c *controlAPI) groups() []ids.Group { return append([]ids.Group{group.Root
 
 // whyStopped describes a replica that does not run.
 func (c *controlAPI) whyStopped(g ids.Group) error {
+	if p := c.disks.Place(g); p.Exists && !p.Works {
+		return hint.Add(errors.New("the disk of this node's replica does not work"), "see: dfs disk list")
+	}
 	if failure := c.host.Failures()[g]; failure != nil {
 		return fmt.Errorf("this node's replica has failed: %w", failure)
 	}
@@ -69,18 +73,22 @@ func (c *controlAPI) whyStopped(g ids.Group) error {
 
 var errNotRunning = errors.New("this node's replica does not run")
 
-// watchFiles looks for files that have been removed or replaced, until ctx ends.
-func (c *controlAPI) watchFiles(ctx context.Context) {
+// tend watches and scrubs one replica until ctx ends. No goroutine does that for several, because a disk may hang.
+func (c *controlAPI) tend(ctx context.Context, r localReplica) {
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	watching.Go(func() { c.watchFiles(ctx, r) })
+	c.runScrubs(ctx, r)
+}
+
+// watchFiles looks for files of a replica that have been removed or replaced, until ctx ends.
+func (c *controlAPI) watchFiles(ctx context.Context, r localReplica) {
 	tasks.Every(ctx, fileCheckPeriod, func() {
-		for _, g := range c.groups() {
-			if c.checkInPlace() != nil {
-				return
-			}
-			c.withReplica(g, func(r localReplica) {
-				if _, err := r.checkFiles(false); err != nil {
-					r.log.Error("cannot check or rewrite a file of the replica", "err", err)
-				}
-			})
+		if c.checkInPlace() != nil {
+			return
+		}
+		if _, err := r.checkFiles(false); err != nil {
+			r.log.Error("cannot check or rewrite a file of the replica", "err", err)
 		}
 	})
 }
@@ -130,10 +138,11 @@ func (r localReplica) checkCheckpoint() {
 
 // scrub handles control.ScrubReplica: it verifies the next batch of one replica.
 func (c *controlAPI) scrub(ctx context.Context, req control.ScrubRequest) (*control.Scrub, error) {
-	onDisk, err := datadir.Groups(c.data.Path)
-	if err = cmp.Or(c.checkInPlace(), err); err != nil {
+	err := c.checkInPlace()
+	if err != nil {
 		return nil, err
 	}
+	onDisk := slices.DeleteFunc(c.disks.Groups(), func(g ids.Group) bool { return !c.disks.Place(g).Exists })
 	out := &control.Scrub{Groups: slices.Compact(slices.Sorted(slices.Values(append(c.groups(), onDisk...))))}
 	if c.withReplica(req.Group, func(r localReplica) { err = c.scrubBatch(ctx, r, req, out) }) {
 		return out, err
@@ -141,7 +150,7 @@ func (c *controlAPI) scrub(ctx context.Context, req control.ScrubRequest) (*cont
 	if out.Done = !slices.Contains(out.Groups, req.Group); !out.Done { // otherwise it has moved away meanwhile
 		why := c.whyStopped(req.Group)
 		out.Rebuild = &control.Rebuild{
-			Reason: why.Error(), Hint: cmp.Or(hint.Of(why), keepHint(&c.data.GroupDir(req.Group).Dir)),
+			Reason: why.Error(), Hint: cmp.Or(hint.Of(why), keepHint(&c.disks.GroupDir(req.Group).Dir)),
 			Starting: errors.Is(why, errNotRunning),
 		}
 	}

@@ -44,9 +44,7 @@ func (n *instance) serve(ctx context.Context) error {
 		ended <- n.engine.Run(engineCtx)
 		close(ended) // later receives must not block
 	}()
-	n.background.Go(func() { n.storage.watchDisk(engineCtx) })
-	n.background.Go(func() { n.api.watchFiles(engineCtx) })
-	n.background.Go(func() { n.api.withReplica(group.Root, func(r localReplica) { n.api.runScrubs(engineCtx, r) }) })
+	n.background.Go(func() { n.api.withReplica(group.Root, func(r localReplica) { n.api.tend(engineCtx, r) }) })
 	n.background.Go(func() { n.router.Run(engineCtx) })
 	n.background.Go(func() { n.registry.Run(engineCtx) })
 	n.background.Go(func() { n.placement.Run(engineCtx) })
@@ -55,11 +53,7 @@ func (n *instance) serve(ctx context.Context) error {
 	n.background.Go(func() { n.api.clockKeeper.run(engineCtx) })
 	n.members.Start(engineCtx)
 	var hosting sync.WaitGroup
-	hosting.Go(func() {
-		if err := n.host.Run(engineCtx); err != nil {
-			n.engine.Abandon(err)
-		}
-	})
+	hosting.Go(func() { n.host.Run(engineCtx) })
 	defer func() {
 		n.hub.Close()
 		stopEngine()
@@ -165,7 +159,7 @@ func (n *instance) supervise(ctx context.Context, ended <-chan error) (left bool
 			}
 			n.mount.maintain()
 			if !n.opts.Embedded {
-				memlimit.Set(n.cfg.Memory+streamBuffers(n.hub), n.mount.stats().Entries)
+				memlimit.Set(n.cfg.Memory+streamBuffers(n.hub)+n.extraReplicas(), n.mount.stats().Entries)
 			}
 		case r := <-n.api.reloads:
 			err := n.upgrader.pause(r.ctx, n.mount)

@@ -2,6 +2,7 @@ package node
 
 import (
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -31,7 +32,11 @@ func TestFlipsInSmallFiles(t *testing.T) {
 	must(t, err)
 	roster, err := datadir.LoadRoster(d.Path, 1, made.Nodes, nil)
 	must(t, err)
-	g := d.GroupDir(1)
+	disks, err := d.OpenDisks(t.Context(), slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	g := disks.GroupDir(1)
 	must(t, errors.Join(
 		floor.Save(12345), floor.Close(),
 		d.SaveClock(clock.State{Last: 7, Doubtful: []clock.Period{{From: 1, Until: 2}}}),

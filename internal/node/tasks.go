@@ -21,6 +21,7 @@ func (n *instance) openTasks() {
 	tasks := maintenance.New(maintenance.Config{
 		Router: n.router, Shards: n.data.Shards, MountPoint: n.cfg.Mount,
 		Clock: n.clock, Capacity: n.store.Capacity,
+		Stored: func() ([]ids.Group, bool) { return n.disks.Groups(), n.disks.OnlyReplicas() },
 	})
 	purge.Service{Router: n.router, Root: n.root.Engine, Logger: n.log}.Register()
 	feed := changefeed.New(n.router, func() placement.Layout {

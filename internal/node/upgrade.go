@@ -73,6 +73,7 @@ type upgrader struct {
 	engine *shards.Node
 	index  *index.Index
 	host   *replicas.Host
+	disks  *datadir.Disks
 	dir    string // the data directory
 }
 
@@ -102,6 +103,9 @@ func (u *upgrader) pause(ctx context.Context, k *mountKeeper) error {
 func (u *upgrader) preflush(ctx context.Context) error {
 	if err := datadir.NeedFree(u.dir, datadir.IndexHeadroom); err != nil {
 		return hint.Add(err, "the node keeps running. Free some space first; see: df -h")
+	}
+	if err := checkDisksAnswer(u.disks); err != nil {
+		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, preflushTimeout)
 	defer cancel()

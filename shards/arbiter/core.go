@@ -179,7 +179,7 @@ func (c *Core) retire(in Input) Action {
 	case in.Standing != nil:
 		return Action{Kind: Stop}
 	case !in.Gone && in.Record.View > 0 && in.membersLost(): // this may be the last copy
-	case in.Epoch > 0:
+	default:
 		return in.ifFresh(Action{Kind: Delete})
 	}
 	return Action{}

@@ -31,6 +31,9 @@
 // dropped from the configuration (Record.Former): it needs only its log. A replica without a log
 // withdraws from the record, so that the planner does not wait for it.
 //
+// NextDiskAction decides on which disk of the node the replica is. Core runs it there, and knows nothing of
+// disks: to the group, a replica whose disk has failed is like one whose node has crashed.
+//
 // Invariants
 //
 //	AR1  A view opens only after it is registered, and only views of the record's epoch are
@@ -47,4 +50,6 @@
 //	     nodes are members.
 //	AR7  A view has one trim, which no replica logs before the registry has accepted it. A version
 //	     therefore names the same operation in every log.
+//	AR8  A replica whose disk does not work is replaced only when the group has continued without it.
+//	     If the disks of all members go away together, the group waits for one of them.
 package arbiter

@@ -9,6 +9,9 @@ type Disk struct {
 // Unlimited is the disk of a node that does not measure its space.
 var Unlimited = Disk{Total: 1 << 60, Available: 1 << 60}
 
+// Ample is more than a disk takes in a second, in bytes. With that much free, one check a second is enough.
+const Ample = 4 << 30
+
 // Full reports whether the disk has no space for new data.
 func (d Disk) Full() bool { return d.Available <= 0 }
 

@@ -1,6 +1,7 @@
 package capacity
 
 import (
+	"maps"
 	"slices"
 	"sync/atomic"
 
@@ -21,13 +22,15 @@ type Config struct {
 	LogEnd  func() versionlog.LSN
 	Durable func() wire.Position // the last operation that all members have persisted
 
+	OtherDisks func() map[ids.Disk]Disk // optional; see shards.Config
+
 	MinWindow   int  // bytes that a member may have in flight however little space is left
 	NoOpenFiles bool // no file is open on this node before its first view
 }
 
 // A Monitor exchanges disk reports with the peers and uses them for admission control. Any goroutine
-// may call Admit, Capacity, HasSpace, MayOverfill, Reports and Stranded. The other methods belong to
-// the event loop.
+// may call Admit, Capacity, HasSpace, MayOverfill, Reports, OtherDisks and Stranded. The other methods
+// belong to the event loop.
 type Monitor struct {
 	cfg  Config
 	loop *loop.Loop
@@ -117,16 +120,37 @@ func (m *Monitor) Poll(onTick bool) {
 		m.loop.Logger.Warn("disk space for new data changed", "full", m.full)
 	}
 	exhausted := disk.Available < -optionalOverdraft && m.cfg.LogEnd()-m.fullSince > optionalGrace
-	threshold := int64(64 << 10)
+	threshold, others := int64(minChange), last.Others
 	if !onTick {
 		threshold = max(threshold, last.Available/16)
+	} else if m.cfg.OtherDisks != nil {
+		others = m.measureOthers()
 	}
 	change := max(disk.Available-last.Available, last.Available-disk.Available)
-	if change < threshold && m.full == (last.Available <= 0) && exhausted == last.Exhausted {
+	if change < threshold && m.full == (last.Available <= 0) && exhausted == last.Exhausted &&
+		slices.EqualFunc(others, last.Others, isSimilar) {
 		return
 	}
-	m.OnReport(m.loop.Self, wire.DiskReport{Total: disk.Total, Available: disk.Available, Exhausted: exhausted})
+	m.OnReport(m.loop.Self, wire.DiskReport{
+		Total: disk.Total, Available: disk.Available, Exhausted: exhausted, Others: others,
+	})
 	m.loop.Broadcast(m.Ping())
+}
+
+// minChange is the least change of free space that is worth a report, in bytes.
+const minChange = 64 << 10
+
+func (m *Monitor) measureOthers() (others []wire.OtherDisk) {
+	disks := m.cfg.OtherDisks()
+	for _, number := range slices.Sorted(maps.Keys(disks)) {
+		others = append(others, wire.OtherDisk{Number: number, Total: disks[number].Total, Available: disks[number].Available})
+	}
+	return others
+}
+
+func isSimilar(a, b wire.OtherDisk) bool {
+	return a.Number == b.Number && (a.Available > 0) == (b.Available > 0) &&
+		max(a.Available-b.Available, b.Available-a.Available) < minChange
 }
 
 // HasSpace reports whether all members have space for new data.
@@ -155,6 +179,15 @@ func (m *Monitor) Capacity() Space { return m.summary.Load().Space }
 // not block. The caller must not modify the result.
 func (m *Monitor) Reports() map[ids.NodeID]Disk { return m.summary.Load().disks }
 
+// OtherDisks is like Reports for the further disks of a member; see Config.OtherDisks.
+func (m *Monitor) OtherDisks(node ids.NodeID) map[ids.Disk]Disk {
+	disks := map[ids.Disk]Disk{}
+	for _, d := range m.summary.Load().others[node] {
+		disks[d.Number] = Disk{Total: d.Total, Available: d.Available}
+	}
+	return disks
+}
+
 // Stranded reports whether a node is known to have a full disk and no open files, and to be outside
 // the view. Removed files must not be kept for such a node: it may need their space to rejoin.
 func (m *Monitor) Stranded(node ids.NodeID) bool {
@@ -168,19 +201,20 @@ type diskSummary struct {
 	window    int64 // bytes that each member may have in flight without overfilling a disk
 	stranded  []ids.NodeID
 	disks     map[ids.NodeID]Disk
+	others    map[ids.NodeID][]wire.OtherDisk
 }
 
 func sumDisks(members []ids.NodeID, reports diskReports) *diskSummary {
 	sum := &diskSummary{
 		Space: Space{Total: Unlimited.Total, Free: Unlimited.Available},
-		disks: make(map[ids.NodeID]Disk, len(members)),
+		disks: make(map[ids.NodeID]Disk, len(members)), others: map[ids.NodeID][]wire.OtherDisk{},
 	}
 	for _, node := range members {
 		r, ok := reports[node]
 		if !ok {
 			continue
 		}
-		sum.disks[node] = Disk{Total: r.Total, Available: r.Available}
+		sum.disks[node], sum.others[node] = Disk{Total: r.Total, Available: r.Available}, r.Others
 		sum.Total, sum.Free = min(sum.Total, max(r.Total, 0)), min(sum.Free, max(r.Available, 0))
 		sum.exhausted = sum.exhausted || r.Exhausted
 	}

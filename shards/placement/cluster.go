@@ -2,8 +2,7 @@ package placement
 
 import (
 	"cmp"
-	"encoding/binary"
-	"hash/fnv"
+	"fmt"
 	"slices"
 
 	"dfs/internal/leaf/hlc"
@@ -32,14 +31,87 @@ type Cluster struct {
 
 // A Node is one configured node.
 type Node struct {
-	ID       ids.NodeID
-	Zone     string // failure domain; a node without one is a domain of its own
-	Capacity int64  // space for dfs, used or free; it should change rarely
-	Free     int64  // space for new data
+	ID    ids.NodeID
+	Disks []Disk // by ascending number, from 0
 
+	// The failure domains, from the widest. Nodes without a zone are apart unless they share a machine.
+	// A node with none of these is a domain of its own.
+	Zone    string // as the operator has named it
+	Machine string // identifies the installation of the operating system
+	Host    string // of the address at which the other nodes reach it
+
+	Condition // applies to all its disks
+}
+
+// A Condition says whether a node or a disk can have replicas.
+type Condition struct {
 	Down    bool // not running: it keeps its replicas and gains none
-	Lost    bool // down for so long that other nodes take its replicas
-	Leaving bool // other nodes take its replicas
+	Lost    bool // down for so long that others take its replicas
+	Leaving bool // others take its replicas
+}
+
+// A Disk is one disk of a node.
+type Disk struct {
+	Number   ids.Disk
+	Capacity int64       // space for dfs, used or free; it should change rarely
+	Free     int64       // space for new data
+	Groups   []ids.Group // of which it has the node's replica
+
+	Condition
+	// Abandoned says that the operator has given up the replicas on the disk, like those of a node that
+	// was removed. Such a disk is lost and leaving too.
+	Abandoned bool
+}
+
+// A DiskID names a disk in the cluster.
+type DiskID struct {
+	Node   ids.NodeID
+	Number ids.Disk
+}
+
+const domainLevels = 3
+
+// domains names the failure domains of a node, from the widest. Each lies within the one before.
+type domains [domainLevels]string
+
+func (n Node) domains() domains {
+	own := fmt.Sprint("node ", n.ID)
+	machine := cmp.Or(n.Machine, n.Host, own)
+	zone := cmp.Or(n.Zone, "machine "+machine)
+	return domains{zone, zone + "/" + machine, zone + "/" + machine + "/" + cmp.Or(n.Host, own)}
+}
+
+// Locate returns the disk on which a node has its replica of a group, or else the one on which it should
+// have it. ok is false if the cluster has no such node or disk.
+func (c Cluster) Locate(g Group, node ids.NodeID) (d Disk, ok bool) {
+	i, ok := slices.BinarySearchFunc(c.Nodes, node, func(n Node, id ids.NodeID) int { return cmp.Compare(n.ID, id) })
+	if !ok {
+		return d, false
+	}
+	n := c.Nodes[i]
+	if i = slices.IndexFunc(n.Disks, func(d Disk) bool { return slices.Contains(d.Groups, g.ID) }); i < 0 {
+		i = slices.IndexFunc(n.Disks, func(d Disk) bool { return d.Number == g.Disks[node] })
+	}
+	if i < 0 {
+		return d, false
+	}
+	return n.disk(i), true
+}
+
+// disk returns the disk at an index, with the condition that follows from that of the node.
+func (n Node) disk(i int) Disk {
+	d := n.Disks[i]
+	d.Lost = d.Lost || n.Lost || d.Abandoned
+	d.Down, d.Leaving = d.Down || n.Down || d.Lost, d.Leaving || n.Leaving || d.Abandoned
+	return d
+}
+
+// InPlace reports whether a group has its wanted replicas, each on the wanted disk.
+func (c Cluster) InPlace(g Group) bool {
+	return slices.Equal(g.Nodes, c.Actual[g.ID]) && !slices.ContainsFunc(g.Nodes, func(n ids.NodeID) bool {
+		d, ok := c.Locate(g, n)
+		return ok && d.Number != g.Disks[n]
+	})
 }
 
 // Wanted returns the number of copies of data that the operator has asked for.
@@ -53,28 +125,16 @@ func namespaceReplicas(replicas int) int {
 	return 3
 }
 
-// basis hashes the inputs that decide which groups are best.
-func (c Cluster) basis(replicas int) uint64 {
-	h := fnv.New64a()
-	for _, n := range c.Nodes {
-		// Writing these types to a hash cannot fail.
-		_ = binary.Write(h, binary.LittleEndian, []int64{int64(replicas), int64(n.ID), n.Capacity})
-		_ = binary.Write(h, binary.LittleEndian, []bool{n.Down, n.Lost, n.Leaving})
-		_, _ = h.Write([]byte(n.Zone))
-	}
-	return h.Sum64()
-}
-
 // Settled reports whether no rebalancing is under way or outstanding in l.
 func (c Cluster) Settled(l Layout) bool {
 	for _, g := range l.Groups {
-		if !slices.Equal(g.Nodes, c.Actual[g.ID]) || g.Next != nil || g.Retired && slices.Contains(l.Owner, g.ID) ||
+		if !c.InPlace(g) || g.Next != nil || g.Retired && slices.Contains(l.Owner, g.ID) ||
 			g.Dedicated && slices.Contains(l.Owner[1:], g.ID) {
 			return false
 		}
 	}
 	p := newPlanner(l, c)
-	return l.Planned() && len(l.Moves) == 0 && l.Basis == c.basis(p.replicas)
+	return l.Planned() && len(l.Moves) == 0 && l.Basis == p.basis()
 }
 
 // Holding returns the groups of which a node is a wanted or actual replica.
@@ -107,6 +167,18 @@ func (c Cluster) Without(node ids.NodeID) Cluster {
 	return c
 }
 
+// WithoutDisk returns the cluster after the removal of a disk has begun.
+func (c Cluster) WithoutDisk(id DiskID) Cluster {
+	c.Nodes = slices.Clone(c.Nodes)
+	for i, n := range c.Nodes {
+		c.Nodes[i].Disks = slices.Clone(n.Disks)
+		for j, d := range n.Disks {
+			c.Nodes[i].Disks[j].Leaving = d.Leaving || id == DiskID{n.ID, d.Number}
+		}
+	}
+	return c
+}
+
 // Usage returns how much data the cluster has, and how much it can hold once it is rebalanced.
 // Both count one copy.
 func (c Cluster) Usage(l Layout) (data, capacity int64) {
@@ -117,23 +189,23 @@ func (c Cluster) Usage(l Layout) (data, capacity int64) {
 	return max(data-c.Sizes[ids.Namespace], 0), int64(p.current().usable())
 }
 
-// fill shares the space of nodes among replica sets by progressive filling (Bertsekas and Gallager,
-// Data Networks): all sets grow at the same rate, and each stops when one of its nodes is full. It
+// fill shares the space of disks among replica sets by progressive filling (Bertsekas and Gallager,
+// Data Networks): all sets grow at the same rate, and each stops when one of its disks is full. It
 // returns the size of each set. Negative space counts as none.
-func fill(sets [][]ids.NodeID, space func(ids.NodeID) int64) []float64 {
+func fill[D comparable](sets [][]D, space func(D) int64) []float64 {
 	type disk struct {
 		left    float64
 		growing int // sets that still grow on it
 	}
-	byNode, disks := map[ids.NodeID]*disk{}, make([][]*disk, len(sets))
+	byID, disks := map[D]*disk{}, make([][]*disk, len(sets))
 	var growing []int
 	for i, set := range sets {
 		for _, n := range set {
-			if byNode[n] == nil {
-				byNode[n] = &disk{left: float64(max(space(n), 0))}
+			if byID[n] == nil {
+				byID[n] = &disk{left: float64(max(space(n), 0))}
 			}
-			byNode[n].growing++
-			disks[i] = append(disks[i], byNode[n])
+			byID[n].growing++
+			disks[i] = append(disks[i], byID[n])
 		}
 		if len(set) > 0 {
 			growing = append(growing, i)

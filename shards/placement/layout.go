@@ -51,6 +51,9 @@ type Group struct {
 	Nodes    []ids.NodeID `json:"nodes"`    // wanted replicas, ascending
 	Founders []ids.NodeID `json:"founders"` // Nodes when the group was created: its first configuration
 
+	// Disks has the disk on which each of Nodes and Next should keep its replica, unless that is disk 0.
+	Disks map[ids.NodeID]ids.Disk `json:"disks,omitempty"`
+
 	// Next, if set, replaces Nodes when the shards that are leaving have left.
 	Next []ids.NodeID `json:"next,omitempty"`
 
@@ -60,6 +63,32 @@ type Group struct {
 	EmptySince hlc.Timestamp `json:"empty_since,omitempty"` // when a retired group became empty, or 0
 	Gave       hlc.Timestamp `json:"gave,omitempty"`        // when data last moved out of the group
 	Refused    hlc.Timestamp `json:"refused,omitempty"`     // when a move into the group was last canceled
+}
+
+// wanted returns the disk of each of g.Nodes.
+func (g Group) wanted() (disks []DiskID) {
+	for _, n := range g.Nodes {
+		disks = append(disks, DiskID{n, g.Disks[n]})
+	}
+	return disks
+}
+
+// place replaces the wanted replicas, and those that were to follow them.
+func (g *Group) place(replicas, next []DiskID) {
+	nodes := func(disks []DiskID) (nodes []ids.NodeID) {
+		for _, d := range disks {
+			nodes = append(nodes, d.Node)
+		}
+		slices.Sort(nodes)
+		return nodes
+	}
+	g.Nodes, g.Next, g.Disks = nodes(replicas), nodes(next), map[ids.NodeID]ids.Disk{}
+	for _, d := range slices.Concat(replicas, next) {
+		g.Disks[d.Node] = d.Number
+	}
+	if maps.DeleteFunc(g.Disks, func(_ ids.NodeID, d ids.Disk) bool { return d == 0 }); len(g.Disks) == 0 {
+		g.Disks = nil
+	}
 }
 
 // Phase is the stage of a Move.
@@ -142,7 +171,7 @@ func (l Layout) Owned(id ids.Group) []ids.Subgroup {
 	return subs
 }
 
-// Clone returns a copy of l that can be modified. Lists of nodes and shards are shared; they are
+// Clone returns a copy of l that can be modified. Lists of nodes, disks and shards are shared; they are
 // only ever replaced.
 func (l Layout) Clone() Layout {
 	l.Owner, l.Groups, l.Moves = slices.Clone(l.Owner), slices.Clone(l.Groups), slices.Clone(l.Moves)
@@ -154,7 +183,8 @@ func (l Layout) eventual() Layout {
 	l = l.Clone()
 	for i, g := range l.Groups {
 		if g.Next != nil {
-			l.Groups[i].Nodes, l.Groups[i].Next = g.Next, nil
+			g.Nodes = g.Next
+			l.Groups[i].place(g.wanted(), nil)
 		}
 	}
 	return l

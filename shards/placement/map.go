@@ -16,13 +16,15 @@ type Map struct {
 	Nodes  map[ids.Group][]ids.NodeID `json:"nodes"`            // replicas of each group
 	Closed []ids.Group                `json:"closed,omitempty"` // groups that should get no new files
 	Undone map[ids.Group]uint64       `json:"undone,omitempty"` // see Layout
-	Disks  map[ids.NodeID]Disk        `json:"disks"`            // of the running nodes
+	Disks  []DiskSpace                `json:"disks"`            // those that work, on the running nodes
 }
 
-// Disk is the size of a node's disk and its space for new data, in bytes.
-type Disk struct {
-	Total int64 `json:"total"`
-	Free  int64 `json:"free"`
+// DiskSpace is the size of a disk and its space for new data, in bytes.
+type DiskSpace struct {
+	Node   ids.NodeID  `json:"node"`
+	Groups []ids.Group `json:"groups,omitempty"` // of which it has one of the replicas in Map.Nodes
+	Total  int64       `json:"total"`
+	Free   int64       `json:"free"`
 }
 
 // Space is the space of the cluster, in bytes of file contents.
@@ -31,9 +33,10 @@ type Space struct {
 	FileFree    int64 // what one file can grow by in the emptiest group
 }
 
-// NewMap returns the map of a layout. disks has the running nodes.
-func NewMap(l Layout, c Cluster, disks map[ids.NodeID]Disk) Map {
-	m := Map{Born: l.Born, Owner: l.Owner, Undone: l.Undone, Nodes: map[ids.Group][]ids.NodeID{}, Disks: disks}
+// NewMap returns the map of a layout. sizes has the size in bytes of each disk that has reported its space.
+func NewMap(l Layout, c Cluster, sizes map[DiskID]int64) Map {
+	m := Map{Born: l.Born, Owner: l.Owner, Undone: l.Undone, Nodes: map[ids.Group][]ids.NodeID{}}
+	stored := map[DiskID][]ids.Group{}
 	if !l.Planned() {
 		m.Owner = slices.Repeat([]ids.Group{first}, c.Shards+1)
 	}
@@ -44,21 +47,37 @@ func NewMap(l Layout, c Cluster, disks map[ids.NodeID]Disk) Map {
 		if g.Retired || g.Dedicated {
 			m.Closed = append(m.Closed, g.ID)
 		}
+		for _, n := range m.Nodes[g.ID] {
+			if d, ok := c.Locate(g, n); ok {
+				stored[DiskID{n, d.Number}] = append(stored[DiskID{n, d.Number}], g.ID)
+			}
+		}
+	}
+	for _, n := range c.Nodes {
+		for _, d := range n.Disks {
+			id := DiskID{n.ID, d.Number}
+			if total, reported := sizes[id]; reported && !d.Down {
+				m.Disks = append(m.Disks, DiskSpace{n.ID, stored[id], total, max(d.Free, 0)})
+			}
+		}
 	}
 	return m
 }
 
-// running returns the replicas of a group that are running.
-func (m Map) running(id ids.Group) []ids.NodeID {
-	return slices.DeleteFunc(slices.Clone(m.Nodes[id]), func(n ids.NodeID) bool {
-		_, ok := m.Disks[n]
-		return !ok
-	})
+// running returns the disks of the replicas of a group that are running.
+func (m Map) running(id ids.Group) (disks []*DiskSpace) {
+	for i, d := range m.Disks {
+		if slices.Contains(d.Groups, id) {
+			disks = append(disks, &m.Disks[i])
+		}
+	}
+	return disks
 }
 
 // AnyDown reports whether a group that owns a subgroup has no majority of running replicas.
 func (m Map) AnyDown() bool {
-	return slices.ContainsFunc(m.Owner, func(id ids.Group) bool { return 2*len(m.running(id)) <= len(m.Nodes[id]) })
+	owners := slices.Compact(slices.Sorted(slices.Values(m.Owner)))
+	return slices.ContainsFunc(owners, func(id ids.Group) bool { return 2*len(m.running(id)) <= len(m.Nodes[id]) })
 }
 
 // Free returns the space of the fullest running replica of a group, or 0 if none is running.
@@ -68,8 +87,8 @@ func (m Map) Free(id ids.Group) int64 {
 		return 0
 	}
 	free := int64(math.MaxInt64)
-	for _, n := range running {
-		free = min(free, max(m.Disks[n].Free, 0))
+	for _, d := range running {
+		free = min(free, d.Free)
 	}
 	return free
 }
@@ -77,8 +96,8 @@ func (m Map) Free(id ids.Group) int64 {
 // meanFree returns the average space of the running replicas of a group.
 func (m Map) meanFree(id ids.Group) (mean int64) {
 	running := m.running(id)
-	for _, n := range running {
-		mean += m.Disks[n].Free / int64(len(running))
+	for _, d := range running {
+		mean += d.Free / int64(len(running))
 	}
 	return mean
 }
@@ -113,14 +132,14 @@ func (m Map) open() []ids.Group {
 
 // Space returns the space that files can use if they spread over the groups.
 func (m Map) Space() (s Space) {
-	var sets [][]ids.NodeID
+	var sets [][]*DiskSpace
 	for _, id := range m.open() {
 		sets = append(sets, m.running(id))
 		s.FileFree = max(s.FileFree, m.Free(id))
 	}
-	bytes := func(space func(ids.NodeID) int64) int64 { return int64(min(sum(fill(sets, space)), math.MaxInt64/2)) }
-	s.Free = max(s.FileFree, bytes(func(n ids.NodeID) int64 { return m.Disks[n].Free }))
-	s.Total = max(s.Free, bytes(func(n ids.NodeID) int64 { return m.Disks[n].Total }))
+	bytes := func(space func(*DiskSpace) int64) int64 { return int64(min(sum(fill(sets, space)), math.MaxInt64/2)) }
+	s.Free = max(s.FileFree, bytes(func(d *DiskSpace) int64 { return d.Free }))
+	s.Total = max(s.Free, bytes(func(d *DiskSpace) int64 { return d.Total }))
 	return s
 }
 
@@ -155,17 +174,45 @@ func (m Map) Preferred(self ids.NodeID, previous []ids.Subgroup) []ids.Subgroup 
 	if len(groups) == 0 {
 		return nil
 	}
-	id := groups[scatter(self)%uint64(len(groups))]
-	var shards []ids.Subgroup
+	if shards := m.shardsOf(groups[scatter(self)%uint64(len(groups))]); len(shards) < len(m.Owner)-1 {
+		return shards
+	}
+	return nil
+}
+
+// shardsOf returns the data shards of a group.
+func (m Map) shardsOf(id ids.Group) (shards []ids.Subgroup) {
 	for sub, owner := range m.Owner {
 		if sub > 0 && owner == id {
 			shards = append(shards, ids.Subgroup(sub))
 		}
 	}
-	if len(shards) == len(m.Owner)-1 {
+	return shards
+}
+
+// Spare returns the data shards of each further group in which a mount may create files that it writes at the same
+// time. preferred is the result of Preferred. No two of these groups share a disk. There are none unless some node has
+// files on several disks: where disks and nodes are the same, the mounts on different nodes keep them busy.
+func (m Map) Spare(self ids.NodeID, preferred []ids.Subgroup) (spare [][]ids.Subgroup) {
+	used, several := map[ids.NodeID]bool{}, false
+	for _, d := range m.Disks {
+		if len(d.Groups) > 0 {
+			several, used[d.Node] = several || used[d.Node], true
+		}
+	}
+	if !several || len(preferred) == 0 {
 		return nil
 	}
-	return shards
+	home, groups := m.Owner[preferred[0]], m.open()
+	taken, first := m.running(home), int(scatter(self)%uint64(len(groups))) // mounts begin with different ones
+	for _, id := range slices.Concat(groups[first:], groups[:first]) {
+		disks := m.running(id)
+		shared := slices.ContainsFunc(disks, func(d *DiskSpace) bool { return slices.Contains(taken, d) })
+		if !shared && 2*len(disks) > len(m.Nodes[id]) && m.Free(id) > m.Free(home)/4 {
+			taken, spare = append(taken, disks...), append(spare, m.shardsOf(id))
+		}
+	}
+	return spare
 }
 
 // scatter hashes a node with the finalizer of SplitMix64 (Steele, Lea and Flood, Fast Splittable

@@ -20,19 +20,19 @@ const (
 	// the pause after a canceled move.
 	restFor = time.Minute
 
-	// Thresholds of the used fraction of a node's capacity. The gaps prevent oscillation.
-	comfortable = 0.8  // balancing fills a node up to here
+	// Thresholds of the used fraction of a disk's capacity. The gaps prevent oscillation.
+	comfortable = 0.8  // balancing fills a disk up to here
 	pressed     = 0.9  // data shards move away
 	critical    = 0.97 // the namespace moves away
 )
 
-// used returns the used fraction of the node's capacity after it has stored extra more bytes.
-func (n Node) used(extra int64) float64 { return 1 - float64(n.Free-extra)/float64(n.Capacity) }
+// used returns the used fraction of the disk's capacity after it has stored extra more bytes.
+func (d disk) used(extra int64) float64 { return 1 - float64(d.Free-extra)/float64(d.Capacity) }
 
-// room returns how much data may move to the node. The rest is left for applications.
-func (n Node) room() int64 { return n.Free - n.Capacity/20 }
+// room returns how much data may move to the disk. The rest is left for applications.
+func (d disk) room() int64 { return d.Free - d.Capacity/20 }
 
-func (n Node) nearlyFull() bool { return !n.Down && n.used(0) > critical }
+func (d disk) nearlyFull() bool { return !d.Down && d.used(0) > critical }
 
 // A target is a group that takes subgroups.
 type target struct {
@@ -52,12 +52,18 @@ type mover struct {
 	homeless []ids.Subgroup        // data shards in groups that give theirs up
 	busy     map[ids.Subgroup]bool // in an active or proposed move
 	giving   map[ids.Group]bool    // the owners of those
-	firstNew int                   // index in out.Moves of the first move of this plan
+	// makeshift says that a failed disk waits for its replacement. To even out the data until then would only
+	// compete with the rebuild, and be undone afterwards.
+	makeshift bool
+	firstNew  int // index in out.Moves of the first move of this plan
 }
 
 func newMover(p *planner, out *Layout) *mover {
 	m := &mover{planner: p, out: out, busy: map[ids.Subgroup]bool{}, firstNew: len(out.Moves)}
 	m.giving = map[ids.Group]bool{}
+	m.makeshift = slices.ContainsFunc(p.c.Nodes, func(n Node) bool {
+		return slices.ContainsFunc(n.Disks, func(d Disk) bool { return d.Lost && !d.Leaving })
+	})
 	owner := slices.Clone(p.Owner)
 	for _, move := range p.Moves {
 		for _, sub := range move.Shards {
@@ -93,13 +99,13 @@ func (m *mover) plan() {
 // postponeReplicas keeps the replicas of a healthy group as they were in the layout old until its shards
 // have left and their space is free. Otherwise a new replica would first copy those as well.
 func (m *mover) postponeReplicas(old Layout) {
-	unhealthy := func(id ids.NodeID) bool { n, ok := m.nodes[id]; return !ok || n.Down || n.Leaving }
+	unhealthy := func(id DiskID) bool { d := m.byID[id]; return d == nil || d.Down || d.Leaving }
 	for i, g := range m.out.Groups {
 		was, _ := old.Group(g.ID)
-		healthy := slices.Equal(was.Nodes, m.c.Actual[g.ID]) && !slices.ContainsFunc(was.Nodes, unhealthy)
+		healthy := slices.Equal(was.Nodes, m.c.Actual[g.ID]) && !slices.ContainsFunc(was.wanted(), unhealthy)
 		shrinking := (m.giving[g.ID] || m.within(g.Gave, restFor)) && (was.Next != nil || m.bytes[g.ID] > 4*smallBytes)
 		if healthy && shrinking && !g.Retired && len(g.Nodes) == len(was.Nodes) && !slices.Equal(g.Nodes, was.Nodes) {
-			m.out.Groups[i].Nodes, m.out.Groups[i].Next = was.Nodes, g.Nodes
+			m.out.Groups[i].place(was.wanted(), g.wanted())
 		}
 	}
 }
@@ -132,23 +138,23 @@ func (m *mover) reachable(sub ids.Subgroup) bool {
 	return running > 0 || m.givenUp(m.Owner[sub], sub)
 }
 
-// room returns the room of a group's fullest running node.
+// room returns the room of a group's fullest running disk.
 func (m *mover) room(g Group) int64 {
 	room := int64(math.MaxInt64)
-	for _, id := range g.Nodes {
-		if n, ok := m.nodes[id]; ok && !n.Down {
-			room = min(room, n.room())
+	for _, id := range g.wanted() {
+		if d := m.byID[id]; d != nil && !d.Down {
+			room = min(room, d.room())
 		}
 	}
 	return room
 }
 
-// used returns the highest used fraction among the running nodes of g that are not in except, after
+// used returns the highest used fraction among the running disks of g that are not in except, after
 // they have stored extra more bytes.
-func (m *mover) used(g Group, except []ids.NodeID, extra int64) (used float64) {
-	for _, id := range g.Nodes {
-		if n, ok := m.nodes[id]; ok && !n.Down && !slices.Contains(except, id) {
-			used = max(used, n.used(extra))
+func (m *mover) used(g Group, except []DiskID, extra int64) (used float64) {
+	for _, id := range g.wanted() {
+		if d := m.byID[id]; d != nil && !d.Down && !slices.Contains(except, id) {
+			used = max(used, d.used(extra))
 		}
 	}
 	return used
@@ -207,10 +213,9 @@ func (m *mover) propose(sub ids.Subgroup, to Group) {
 	move := &m.out.Moves[batch]
 	move.Shards, move.Bytes = append(move.Shards, sub), move.Bytes+size
 	slices.Sort(move.Shards)
-	for _, id := range to.Nodes {
-		if n, ok := m.nodes[id]; ok {
-			n.Free -= size
-			m.nodes[id] = n
+	for _, id := range to.wanted() {
+		if d := m.byID[id]; d != nil {
+			d.Free -= size
 		}
 	}
 }
@@ -277,43 +282,43 @@ func (m *mover) placeHomeless() {
 	}
 }
 
-// relieve moves data away from nodes that are nearly full. It waits until the effect of earlier
-// moves shows in a node's free space.
+// relieve moves data away from disks that are nearly full. It waits until the effect of earlier
+// moves shows in a disk's free space.
 func (m *mover) relieve() {
-	for _, n := range m.eligible {
+	for _, d := range m.eligible {
 		groups := slices.DeleteFunc(slices.Clone(m.Groups), func(g Group) bool {
-			return !slices.Contains(g.Nodes, n.ID)
+			return !slices.Contains(g.wanted(), d.id)
 		})
 		giving := func(g Group) bool {
 			return m.within(g.Gave, restFor) || slices.ContainsFunc(m.out.Moves, func(move Move) bool {
 				return move.From == g.ID && move.Bytes > 0
 			})
 		}
-		if n.Down || n.used(0) <= pressed || slices.ContainsFunc(groups, giving) {
+		if d.Down || d.used(0) <= pressed || slices.ContainsFunc(groups, giving) {
 			continue
 		}
 		for _, from := range m.targets {
-			if slices.Contains(from.Nodes, n.ID) {
-				n.Free += m.relieveFrom(from, n)
+			if slices.Contains(from.wanted(), d.id) {
+				d.Free += m.relieveFrom(from, d)
 			}
 		}
 	}
 }
 
-// relieveFrom moves shards out of a group of the node n, as long as that leaves their new nodes
-// emptier than n. It returns the size of those shards.
-func (m *mover) relieveFrom(from *target, n Node) (moved int64) {
+// relieveFrom moves shards out of a group on the disk d, as long as that leaves their new disks
+// emptier than d. It returns the size of those shards.
+func (m *mover) relieveFrom(from *target, d disk) (moved int64) {
 	const margin = 0.02
 	for _, sub := range m.largestFirst(from.shards) {
 		size := m.c.Sizes[sub]
-		if size == 0 || len(from.shards) == 1 || n.used(-moved) <= comfortable {
+		if size == 0 || len(from.shards) == 1 || d.used(-moved) <= comfortable {
 			break
 		}
 		var best *target
-		least := max(n.used(-moved-size)-margin, comfortable)
+		least := max(d.used(-moved-size)-margin, comfortable)
 		for _, to := range m.targets {
-			used := m.used(to.Group, from.Nodes, size)
-			if used < least && !slices.Contains(to.Nodes, n.ID) && m.accepts(to.Group, sub) {
+			used := m.used(to.Group, from.wanted(), size)
+			if used < least && !slices.Contains(to.wanted(), d.id) && m.accepts(to.Group, sub) {
 				best, least = to, used
 			}
 		}
@@ -336,7 +341,7 @@ func (m *mover) balance() bool {
 			if len(from.shards) < 2 || len(to.shards) > 0 && from.load(-1) < to.load(1) {
 				break
 			}
-			slight := len(to.shards) > 0 && from.load(0) < imbalance*to.load(0) // not worth copying any data
+			slight := len(to.shards) > 0 && (m.makeshift || from.load(0) < imbalance*to.load(0)) // not worth any copying
 			shards := from.shards
 			if m.sharing[from.ID] { // to move a copy frees nothing, so empty shards go first
 				shards = m.largestFirst(shards)
@@ -363,9 +368,9 @@ func (m *mover) evens(sub ids.Subgroup, from, to *target) bool {
 		}
 		return float64(bytes) / t.weight
 	}
-	size, cost, refunded := m.c.Sizes[sub], m.cost(sub, to.ID), from.Nodes
+	size, cost, refunded := m.c.Sizes[sub], m.cost(sub, to.ID), from.wanted()
 	if m.sharing[from.ID] && cost > 0 {
-		refunded = nil // a node of both groups keeps both copies
+		refunded = nil // a disk of both groups keeps both copies
 	}
 	return m.used(to.Group, refunded, cost) <= comfortable && 2*cost <= max(m.room(to.Group), 0) &&
 		(size <= smallBytes || load(to, size) <= imbalance*load(from, -size))

@@ -2,6 +2,8 @@ package placement
 
 import (
 	"cmp"
+	"fmt"
+	"hash/fnv"
 	"math"
 	"slices"
 	"time"
@@ -49,15 +51,23 @@ func Plan(l Layout, c Cluster) Layout {
 type planner struct {
 	Layout
 	c        Cluster
-	nodes    map[ids.NodeID]Node // Free excludes the data that is on its way to the node
-	eligible []Node              // the nodes that should have replicas
+	disks    []*disk // in the order of c.Nodes
+	byID     map[DiskID]*disk
+	eligible []disk              // the disks that should have replicas
 	replicas int                 // size of a data group
 	bytes    map[ids.Group]int64 // with the data that is on its way to the group
 	sharing  map[ids.Group]bool  // its shards share so much data that their sizes do not add up
 }
 
+// A disk is a Disk as the planner sees it. Free excludes the data that is on its way there.
+type disk struct {
+	Disk
+	id      DiskID
+	domains domains
+}
+
 func newPlanner(l Layout, c Cluster) *planner {
-	p := &planner{Layout: l, c: c, nodes: map[ids.NodeID]Node{}, bytes: map[ids.Group]int64{}}
+	p := &planner{Layout: l, c: c, byID: map[DiskID]*disk{}, bytes: map[ids.Group]int64{}}
 	for sub, owner := range l.Owner {
 		p.bytes[owner] += c.Sizes[ids.Subgroup(sub)]
 	}
@@ -75,33 +85,87 @@ func newPlanner(l Layout, c Cluster) *planner {
 		}
 	}
 	for _, n := range c.Nodes {
-		for _, g := range l.Groups {
-			if slices.Contains(c.Actual[g.ID], n.ID) {
-				n.Free -= incoming[g.ID]
-			} else if slices.Contains(g.Nodes, n.ID) {
-				n.Free -= p.bytes[g.ID]
+		p.addDisks(n)
+	}
+	for _, g := range l.Groups {
+		var actual []DiskID
+		for _, n := range c.Actual[g.ID] {
+			if d := p.locate(g, n); d != nil {
+				d.Free, actual = d.Free-incoming[g.ID], append(actual, d.id)
 			}
 		}
-		n.Capacity, n.Down = max(n.Capacity, 1), n.Down || n.Lost
-		p.nodes[n.ID] = n
+		for _, id := range g.wanted() {
+			if d := p.byID[id]; d != nil && !slices.Contains(actual, id) {
+				d.Free -= p.bytes[g.ID]
+			}
+		}
 	}
 	p.eligible = p.candidates(c.Wanted(l))
-	p.replicas = min(c.Wanted(l), len(p.eligible))
+	p.replicas = min(c.Wanted(l), countNodes(p.eligible))
 	return p
 }
 
-// candidates returns the nodes that may be replicas of a group of a size. Lost nodes are among them
-// only if there are not enough others.
-func (p *planner) candidates(size int) []Node {
-	var nodes []Node
-	for _, lost := range []bool{false, true} {
-		for _, n := range p.c.Nodes {
-			if !n.Leaving && n.Lost == lost && (!lost || len(nodes) < size) {
-				nodes = append(nodes, p.nodes[n.ID])
+// addDisks adds the disks of a node. One that is nearly full counts as leaving if another one has ample
+// room for its replicas. That is quicker than to move shards, and works if nothing can be written to it.
+func (p *planner) addDisks(n Node) {
+	first := len(p.disks)
+	for i, d := range n.Disks {
+		added := &disk{n.disk(i), DiskID{n.ID, d.Number}, n.domains()}
+		added.Capacity = max(d.Capacity, 1)
+		p.disks, p.byID[added.id] = append(p.disks, added), added
+	}
+	for _, d := range p.disks[first:] {
+		d.Leaving = d.Leaving || d.nearlyFull() && slices.ContainsFunc(p.disks[first:], func(other *disk) bool {
+			return !other.Down && !other.Leaving && other.used(max(d.Capacity-d.Free, 0)) <= comfortable
+		})
+	}
+}
+
+// locate is Cluster.Locate. It returns nil if there is no such disk.
+func (p *planner) locate(g Group, node ids.NodeID) *disk {
+	if d, ok := p.c.Locate(g, node); ok {
+		return p.byID[DiskID{node, d.Number}]
+	}
+	return nil
+}
+
+// basis hashes the inputs that decide which groups are best.
+func (p *planner) basis() uint64 {
+	h := fnv.New64a()
+	for _, d := range p.disks {
+		fmt.Fprintln(h, p.replicas, d.id, d.Capacity, d.Condition, d.domains)
+	}
+	return h.Sum64()
+}
+
+// candidates returns the disks that may have replicas of a group of a size. Lost disks are among them
+// only if the others are on too few nodes.
+func (p *planner) candidates(size int) (disks []disk) {
+	for _, d := range p.disks {
+		if !d.Leaving && !d.Lost {
+			disks = append(disks, *d)
+		}
+	}
+	for _, n := range p.c.Nodes {
+		if countNodes(disks) >= size || slices.ContainsFunc(disks, func(d disk) bool { return d.id.Node == n.ID }) {
+			continue
+		}
+		for _, d := range p.disks {
+			if d.id.Node == n.ID && !d.Leaving {
+				disks = append(disks, *d)
 			}
 		}
 	}
-	return nodes
+	return disks
+}
+
+// countNodes returns the number of nodes that have any of the disks.
+func countNodes(disks []disk) int {
+	nodes := map[ids.NodeID]bool{}
+	for _, d := range disks {
+		nodes[d.id.Node] = true
+	}
+	return len(nodes)
 }
 
 // stranded reports whether all replicas of a group are lost or removed (PL8).
@@ -111,8 +175,8 @@ func (p *planner) stranded(g Group) bool {
 		replicas = g.Founders
 	}
 	return !slices.ContainsFunc(replicas, func(id ids.NodeID) bool {
-		n, ok := p.nodes[id]
-		return ok && !n.Lost
+		d := p.locate(g, id)
+		return d != nil && !d.Lost
 	})
 }
 
@@ -124,7 +188,7 @@ func (p *planner) current() *topology {
 	t := newTopology(p.eligible, p.replicas)
 	for _, g := range p.Groups {
 		if p.takesData(g) {
-			t.include(replicaSet{id: g.ID, nodes: g.Nodes, bytes: p.bytes[g.ID]})
+			t.include(g, p.bytes[g.ID])
 		}
 	}
 	return t
@@ -132,14 +196,14 @@ func (p *planner) current() *topology {
 
 // planGroups repairs the data groups, and replaces them with better ones if necessary.
 func (p *planner) planGroups() {
-	repaired, basis := p.current(), p.c.basis(p.replicas)
+	repaired, basis := p.current(), p.basis()
 	repaired.repair()
 	if basis == p.Basis && repaired.valid() {
 		p.adopt(repaired, p.takesData, false)
 		return
 	}
 	options := []*topology{repaired}
-	for count := 1; count <= min(p.c.Shards, maxGroups*len(p.eligible)/p.replicas); count++ {
+	for count := 1; count <= min(p.c.Shards, repaired.perHost*len(repaired.hosts)/p.replicas); count++ {
 		t := p.current()
 		t.resize(count, p.OwnerOf(ids.Namespace))
 		options = append(options, t)
@@ -187,20 +251,26 @@ func (p *planner) adopt(t *topology, replaces func(Group) bool, dedicated bool) 
 		}
 	}
 	for _, s := range t.sets {
-		nodes := slices.Sorted(slices.Values(s.nodes))
+		var disks []DiskID
+		for _, d := range s.slots {
+			disks = append(disks, d.id)
+		}
 		if g := p.group(s.id); g != nil {
-			g.Nodes = nodes
+			g.place(disks, nil)
 			continue
 		}
 		p.LastGroup++
-		p.Groups = append(p.Groups, Group{ID: p.LastGroup, Nodes: nodes, Founders: nodes, Dedicated: dedicated})
+		g := Group{ID: p.LastGroup, Dedicated: dedicated}
+		g.place(disks, nil)
+		g.Founders = g.Nodes
+		p.Groups = append(p.Groups, g)
 	}
 }
 
 // protectNamespace dedicates the namespace's group if it would lose replicas as a data group.
 func (p *planner) protectNamespace() {
 	size := namespaceReplicas(p.c.Wanted(p.Layout))
-	if min(size, len(p.candidates(size))) <= p.replicas {
+	if min(size, countNodes(p.candidates(size))) <= p.replicas {
 		return
 	}
 	for i, g := range p.Groups {
@@ -215,19 +285,19 @@ func (p *planner) protectNamespace() {
 // the right size for it.
 func (p *planner) planNamespaceGroup() {
 	size := namespaceReplicas(p.c.Wanted(p.Layout))
-	nodes := p.candidates(size)
-	size = min(size, len(nodes))
-	if roomy := slices.DeleteFunc(slices.Clone(nodes), Node.nearlyFull); len(roomy) >= size {
-		nodes = roomy
+	disks := p.candidates(size)
+	size = min(size, countNodes(disks))
+	if roomy := slices.DeleteFunc(slices.Clone(disks), disk.nearlyFull); countNodes(roomy) >= size {
+		disks = roomy
 	}
-	t := newTopology(nodes, size)
+	t := newTopology(disks, size)
 	dedicated := func(g Group) bool { return g.Dedicated && !g.Retired && !p.stranded(g) }
 	if size != p.replicas {
-		s := replicaSet{}
+		var g Group
 		if i := slices.IndexFunc(p.Groups, dedicated); i >= 0 {
-			s = replicaSet{id: p.Groups[i].ID, nodes: p.Groups[i].Nodes, bytes: p.bytes[p.Groups[i].ID]}
+			g = p.Groups[i]
 		}
-		t.include(s)
+		t.include(g, p.bytes[g.ID])
 		if t.repair(); !t.valid() {
 			return
 		}
@@ -259,8 +329,9 @@ func (p *planner) resolveMoves() {
 
 // running returns how many configured replicas of a group are running, and how many there are.
 func (p *planner) running(id ids.Group) (running, all int) {
-	for _, id := range p.c.Actual[id] {
-		if n, ok := p.nodes[id]; ok && !n.Down {
+	g, _ := p.Group(id)
+	for _, n := range p.c.Actual[id] {
+		if d := p.locate(g, n); d != nil && !d.Down {
 			running++
 		}
 	}
@@ -271,8 +342,8 @@ func (p *planner) running(id ids.Group) (running, all int) {
 func (p *planner) tidy() {
 	for i := range p.Groups {
 		g := &p.Groups[i]
-		if actual := p.c.Actual[g.ID]; len(actual) > 0 && !p.hasCopy(g.ID) {
-			g.Nodes = actual // the other wanted nodes have no replica to catch up from
+		if actual := p.c.Actual[g.ID]; len(actual) > 0 && !p.hasCopy(*g) {
+			g.place(p.located(*g, actual), nil) // the other wanted nodes have no replica to catch up from
 		}
 		active := func(m Move) bool { return m.Active() && (m.To == g.ID || m.From == g.ID) }
 		if slices.Contains(p.Owner, g.ID) || slices.ContainsFunc(p.Moves, active) || !g.Retired && !p.stranded(*g) {
@@ -282,13 +353,14 @@ func (p *planner) tidy() {
 		if p.stranded(*g) {
 			continue
 		}
-		g.Nodes = slices.DeleteFunc(slices.Clone(g.Nodes), func(id ids.NodeID) bool {
-			return !slices.ContainsFunc(p.eligible, func(n Node) bool { return n.ID == id })
+		staying := slices.DeleteFunc(g.wanted(), func(id DiskID) bool {
+			return !slices.ContainsFunc(p.eligible, func(d disk) bool { return d.id == id })
 		})
-		if len(g.Nodes) == 0 {
-			emptiest := slices.MaxFunc(p.eligible, func(a, b Node) int { return cmp.Compare(a.Free, b.Free) })
-			g.Nodes = []ids.NodeID{emptiest.ID}
+		if len(staying) == 0 {
+			emptiest := slices.MaxFunc(p.eligible, func(a, b disk) int { return cmp.Compare(a.Free, b.Free) })
+			staying = []DiskID{emptiest.id}
 		}
+		g.place(staying, nil)
 	}
 	p.Groups = slices.DeleteFunc(p.Groups, func(g Group) bool {
 		deleted := g.EmptySince != 0 && (!p.within(g.EmptySince, emptyFor) || p.removed(g))
@@ -302,17 +374,29 @@ func (p *planner) tidy() {
 
 // removed reports whether no wanted, actual or former replica of a group is in the cluster.
 func (p *planner) removed(g Group) bool {
-	return !slices.ContainsFunc(g.Nodes, p.configured) && !p.hasCopy(g.ID)
+	return !p.anyConfigured(g, g.Nodes) && !p.hasCopy(g)
 }
 
 // hasCopy reports whether an actual or a former replica of a group is in the cluster.
-func (p *planner) hasCopy(id ids.Group) bool {
-	return slices.ContainsFunc(p.c.Actual[id], p.configured) || slices.ContainsFunc(p.c.Former[id], p.configured)
+func (p *planner) hasCopy(g Group) bool {
+	return p.anyConfigured(g, p.c.Actual[g.ID]) || p.anyConfigured(g, p.c.Former[g.ID])
 }
 
-func (p *planner) configured(id ids.NodeID) bool {
-	_, ok := p.nodes[id]
-	return ok
+// anyConfigured reports whether one of the nodes is in the cluster, and has not abandoned its replica of g.
+func (p *planner) anyConfigured(g Group, nodes []ids.NodeID) bool {
+	return slices.ContainsFunc(nodes, func(n ids.NodeID) bool {
+		d := p.locate(g, n)
+		return p.byID[DiskID{Node: n}] != nil && (d == nil || !d.Abandoned)
+	})
+}
+
+// located returns the disks on which nodes have their replicas of a group.
+func (p *planner) located(g Group, nodes []ids.NodeID) (disks []DiskID) {
+	for _, n := range nodes {
+		d, _ := p.c.Locate(g, n)
+		disks = append(disks, DiskID{n, d.Number})
+	}
+	return disks
 }
 
 // within reports whether t is set and less than d ago.

@@ -42,7 +42,14 @@ func (w *world) join(capacity int64, zone string) {
 	if len(w.Nodes) > 0 {
 		id += w.Nodes[len(w.Nodes)-1].ID
 	}
-	w.Nodes = append(w.Nodes, Node{ID: id, Capacity: capacity, Zone: zone})
+	w.Nodes = append(w.Nodes, Node{ID: id, Disks: []Disk{{Capacity: capacity}}, Zone: zone})
+}
+
+// addDisks gives a node further disks.
+func (w *world) addDisks(id ids.NodeID, capacities ...int64) {
+	for n := w.node(id); len(capacities) > 0; capacities = capacities[1:] {
+		n.Disks = append(n.Disks, Disk{Number: ids.Disk(len(n.Disks)), Capacity: capacities[0]})
+	}
 }
 
 func (w *world) node(id ids.NodeID) *Node {
@@ -69,17 +76,33 @@ func (w *world) bytes(id ids.Group) (total int64) {
 }
 
 func (w *world) measure() {
-	for i := range w.Nodes {
-		w.Nodes[i].Free = w.Nodes[i].Capacity
+	bytes := map[ids.Group]int64{}
+	for sub, g := range w.layout.Owner {
+		bytes[g] += w.Sizes[ids.Subgroup(sub)]
 	}
-	for _, g := range w.layout.Groups {
-		bytes := w.bytes(g.ID)
-		for i, n := range w.Nodes {
-			if slices.Contains(w.Actual[g.ID], n.ID) {
-				w.Nodes[i].Free -= bytes
+	for _, n := range w.Nodes {
+		for i, d := range n.Disks {
+			n.Disks[i].Free = d.Capacity
+			for _, g := range d.Groups {
+				n.Disks[i].Free -= bytes[g]
 			}
 		}
 	}
+}
+
+// place gives a group its wanted replicas.
+func (w *world) place(g Group) {
+	for _, n := range w.Nodes {
+		for i, d := range n.Disks {
+			has, wanted := slices.Contains(d.Groups, g.ID), slices.Contains(g.wanted(), DiskID{n.ID, d.Number})
+			if wanted && !has {
+				n.Disks[i].Groups, w.copied = append(d.Groups, g.ID), w.copied+w.bytes(g.ID)
+			} else if has && !wanted {
+				n.Disks[i].Groups = slices.DeleteFunc(d.Groups, func(id ids.Group) bool { return id == g.ID })
+			}
+		}
+	}
+	w.Actual[g.ID] = g.Nodes
 }
 
 // step plans once, checks the plan and advances each piece of work. It reports whether anything was
@@ -97,16 +120,15 @@ func (w *world) step() bool {
 	busy := !reflect.DeepEqual(before, next) || len(next.Moves) > 0
 	skip := func() bool { return w.rng != nil && w.rng.IntN(3) == 0 }
 	for _, g := range next.Groups {
-		busy = busy || g.EmptySince != 0 || g.Next != nil || !slices.Equal(g.Nodes, w.Actual[g.ID])
-		if skip() {
-			continue
+		busy = busy || g.EmptySince != 0 || g.Next != nil || !w.InPlace(g)
+		if !skip() {
+			w.place(g)
 		}
-		for _, n := range g.Nodes {
-			if !slices.Contains(w.Actual[g.ID], n) {
-				w.copied += w.bytes(g.ID)
-			}
+	}
+	for _, g := range before.Groups {
+		if next.group(g.ID) == nil {
+			w.place(Group{ID: g.ID})
 		}
-		w.Actual[g.ID] = g.Nodes
 	}
 	for _, m := range slices.Clone(next.Moves) {
 		switch {
@@ -179,8 +201,9 @@ func (w *world) checkSettled() map[ids.NodeID]int {
 		}
 		return n.Zone
 	}
+	mostDisks := 1
 	for _, n := range staying {
-		if !n.Lost {
+		if mostDisks = max(mostDisks, len(n.Disks)); !n.Lost {
 			zones[zone(n)] = true
 		}
 	}
@@ -194,7 +217,7 @@ func (w *world) checkSettled() map[ids.NodeID]int {
 			if !g.Dedicated {
 				count[n]++
 			}
-			if w.node(n).Leaving || count[n] > maxGroups {
+			if w.node(n).Leaving || count[n] > maxGroups*mostDisks {
 				w.t.Fatalf("node %d is in too many groups: %+v", n, w.layout.Groups)
 			}
 		}
@@ -209,9 +232,11 @@ func (w *world) space() Space { return w.routes().Space() }
 
 func (w *world) routes() Map {
 	w.measure()
-	disks := map[ids.NodeID]Disk{}
+	disks := map[DiskID]int64{}
 	for _, n := range w.Nodes {
-		disks[n.ID] = Disk{Total: n.Capacity, Free: n.Free}
+		for _, d := range n.Disks {
+			disks[DiskID{n.ID, d.Number}] = d.Capacity
+		}
 	}
 	return NewMap(w.layout, w.Cluster, disks)
 }
@@ -271,7 +296,7 @@ func TestCopiesMoveTogether(t *testing.T) {
 		w.write(16 * image)
 		w.Stored = map[ids.Group]int64{first: image}
 		for i := range w.Nodes {
-			w.Nodes[i].Free = w.Nodes[i].Capacity - image
+			w.Nodes[i].Disks[0].Free = w.Nodes[i].Disks[0].Capacity - image
 		}
 		l := Plan(w.layout, w.Cluster)
 		for _, g := range l.Groups {
@@ -323,7 +348,7 @@ func TestNewCluster(t *testing.T) {
 
 func TestSmallDiskLimitsNothing(t *testing.T) {
 	w := newWorld(t, 5, 3, 128)
-	w.node(2).Capacity = gib
+	w.node(2).Disks[0].Capacity = gib
 	w.settle()
 	if count := w.checkSettled(); count[2] != 0 || w.space().Total < 130*gib {
 		t.Errorf("%d GiB in %+v", w.space().Total/gib, w.layout.Groups)
@@ -381,8 +406,8 @@ func TestFullGroup(t *testing.T) {
 	w.write(99*gib, w.layout.Owned(first)[1:]...)
 	w.settle()
 	for _, n := range w.Nodes {
-		if n.used(0) > pressed {
-			t.Errorf("node %d has %d GiB free", n.ID, n.Free/gib)
+		if d := (disk{Disk: n.Disks[0]}); d.used(0) > pressed {
+			t.Errorf("node %d has %d GiB free", n.ID, d.Free/gib)
 		}
 	}
 	if w.layout.Owner[0] == first {
@@ -399,7 +424,7 @@ func TestLeaveSplitsLargeGroup(t *testing.T) {
 		t.Errorf("%d GiB of data, %d GiB of capacity", data/gib, capacity/gib)
 	}
 	for w.node(6).Leaving = true; w.step(); {
-		if i := slices.IndexFunc(w.Nodes, func(n Node) bool { return n.Free < 0 }); i >= 0 {
+		if i := slices.IndexFunc(w.Nodes, func(n Node) bool { return n.Disks[0].Free < 0 }); i >= 0 {
 			t.Fatalf("node %d is overfull", w.Nodes[i].ID)
 		}
 	}
@@ -462,7 +487,9 @@ func TestMoveLosesASide(t *testing.T) {
 				l.Groups, cluster.Actual[ids.Group(id)] = append(l.Groups, Group{ID: ids.Group(id), Nodes: nodes}), nodes
 			}
 			if !slices.Contains(c.removed, id) {
-				cluster.Nodes = append(cluster.Nodes, Node{ID: id, Capacity: gib, Free: gib, Down: slices.Contains(c.down, id)})
+				cluster.Nodes = append(cluster.Nodes, Node{
+					ID: id, Disks: []Disk{{Capacity: gib, Free: gib}}, Condition: Condition{Down: slices.Contains(c.down, id)},
+				})
 			}
 		}
 		l.Moves = []Move{{ID: 1, From: source, To: destination, Shards: []ids.Subgroup{1}, Phase: c.phase}}
@@ -545,7 +572,7 @@ func TestRandomChanges(t *testing.T) {
 				case 0:
 					n.Leaving = true
 				case 1:
-					n.Capacity = n.Capacity/2 + 10*gib
+					n.Disks[0].Capacity = n.Disks[0].Capacity/2 + 10*gib
 				case 2:
 					w.layout.Replicas = 1 + rng.IntN(5)
 				default:
@@ -606,7 +633,10 @@ func TestPreferredShards(t *testing.T) {
 	m := Map{
 		Owner: []ids.Group{1, 1, 2, 2, 3},
 		Nodes: map[ids.Group][]ids.NodeID{1: {1, 2}, 2: {2, 3}, 3: {3, 4}},
-		Disks: map[ids.NodeID]Disk{1: {100, 90}, 2: {100, 100}, 3: {100, 100}, 4: {100, 100}},
+		Disks: []DiskSpace{
+			{1, []ids.Group{1}, 100, 90}, {2, []ids.Group{1, 2}, 100, 100}, {3, []ids.Group{2, 3}, 100, 100},
+			{4, []ids.Group{3}, 100, 100},
+		},
 	}
 	check := func(self ids.NodeID, previous []ids.Subgroup, want ...ids.Subgroup) {
 		t.Helper()
@@ -617,9 +647,9 @@ func TestPreferredShards(t *testing.T) {
 	check(2, []ids.Subgroup{2, 3}, 1)
 	check(3, []ids.Subgroup{2}, 2, 3)
 	check(3, []ids.Subgroup{4}, 4)
-	m.Disks[1] = Disk{100, 0}
+	m.Disks[0].Free = 0
 	check(2, []ids.Subgroup{1}, 2, 3)
-	delete(m.Disks, 4)
+	m.Disks = m.Disks[:3]
 	check(1, []ids.Subgroup{4}, 2, 3)
 	if full := m.Full(); len(full) != 1 || !full[1] || m.Space() != (Space{Total: 150, Free: 100, FileFree: 100}) {
 		t.Errorf("full: %v, space: %+v", full, m.Space())

@@ -23,6 +23,9 @@
 // that rare: a read of a data shard whose changes are all durable does not count, nor does an operation
 // from SubmitOptional.
 //
+// A lane also keeps only one group busy. Callers that write to several at once use SubmitParallel, which
+// keeps the same order by returning only when the operation is durable.
+//
 // A router that finds that a group has lost something that it wrote or read is fenced: it stops,
 // as if its process had crashed with the group.
 //

@@ -18,7 +18,8 @@ const (
 	background
 	programs
 	leases
-	numLanes
+	parallel // the first lane of SubmitParallel
+	numLanes = parallel + parallelLanes
 )
 
 // laneBytes bounds the data that a lane holds for operations in flight.
@@ -172,7 +173,7 @@ func (s *Lane) try(
 		deferred: mode == submitDeferred,
 	}
 	s.countWriting(call, 1) // first, or the observer could fill its caches again
-	if c.local.Load() == nil && s.id <= background && !call.deferred {
+	if c.local.Load() == nil && (s.id <= background || s.id >= parallel) && !call.deferred {
 		r.observer.Load().Acknowledged(sub, op)
 	}
 	queued, retry, err := s.enqueue(c, call)
@@ -184,7 +185,7 @@ func (s *Lane) try(
 
 // countWriting maintains the count for Router.IsSettled.
 func (s *Lane) countWriting(call *Call, delta int32) {
-	if s.id == foreground && !call.optional && !call.deferred {
+	if (s.id == foreground || s.id >= parallel) && !call.optional && !call.deferred {
 		s.router.fresh[call.sub].writing.Add(delta)
 	}
 }
@@ -256,6 +257,9 @@ func (s *Lane) TimedOut() error {
 func (s *Lane) timeoutLocked() error {
 	if len(s.queue) == 0 || s.router.cfg.Timeout == 0 {
 		return nil
+	}
+	if err := s.router.stragglersTimedOutLocked(); err != nil && s.id == foreground {
+		return err
 	}
 	target := s.conn
 	if s.sent == 0 { // the group that the lane has used last may be down without delaying the next call
@@ -357,6 +361,9 @@ func (s *Lane) requeueLocked() {
 // maySendLocked starts making them durable (RT2).
 func (s *Lane) maySendLocked(call *Call) bool {
 	c := s.router.table.Load().conns[call.sub]
+	if s.id == foreground && len(s.router.stragglers) > 0 {
+		return false
+	}
 	if s.sent > 0 && (c != s.conn || s.probing || !slices.Contains(s.groupLocked(c).owned, call.sub)) {
 		return false
 	}

@@ -40,16 +40,17 @@ type Router struct {
 	cache    cache
 	fresh    []freshness // by subgroup
 
-	mu        sync.Mutex
-	conns     []*conn
-	up        map[ids.NodeID]bool
-	lanes     [numLanes]Lane
-	nodeCalls nodeCalls
-	skipped   uint32 // highest value of group.SkipCounter seen
-	lastID    uint64 // of sessions and requests
-	sleepers  []sleeper
-	movers    []*mover
-	deferred  []func() // run by unlock
+	mu         sync.Mutex
+	conns      []*conn
+	up         map[ids.NodeID]bool
+	lanes      [numLanes]Lane
+	stragglers []*Call // from SubmitParallel, which has returned before they were durable
+	nodeCalls  nodeCalls
+	skipped    uint32 // highest value of group.SkipCounter seen
+	lastID     uint64 // of sessions and requests
+	sleepers   []sleeper
+	movers     []*mover
+	deferred   []func() // run by unlock
 }
 
 // table is an immutable snapshot of the routes.

@@ -37,7 +37,7 @@ func (r *Router) trySync(subs []ids.Subgroup, done func(complete bool)) bool {
 		conns, q.sub, q.limit = append(conns, r.table.Load().conns[subs[0]]), subs[0], 1
 	}
 	if conns = slices.Compact(conns); len(conns) != 1 || len(subs) > 1 || s.sent < len(s.queue) ||
-		!tasks.Closed(conns[0].opened) || last != nil && last.optional {
+		len(r.stragglers) > 0 || !tasks.Closed(conns[0].opened) || last != nil && last.optional {
 		return false
 	}
 	conns[0].enqueueLocked(&pending{request: q, done: func(p *response) {
@@ -116,6 +116,9 @@ func (r *Router) SyncThen(fn func(error), subs ...ids.Subgroup) bool {
 
 // awaitSubmitted waits for the calls that the foreground lane has now.
 func (r *Router) awaitSubmitted(ctx context.Context) error {
+	if err := r.awaitStragglers(ctx); err != nil {
+		return err
+	}
 	s, last := r.Foreground(), (*Call)(nil)
 	r.mu.Lock()
 	if s.advanceLocked(); len(s.queue) > 0 {

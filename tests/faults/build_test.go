@@ -45,7 +45,7 @@ func deployIn(t *testing.T, w *network) *cluster {
 			if err != nil {
 				t.Fatal(err)
 			}
-			c, dev.Nodes = &cluster{t, dev, program}, nil
+			c, dev.Nodes = &cluster{t: t, Cluster: dev, program: program}, nil
 			c.registerCleanup()
 		}
 		c.Nodes = append(c.Nodes, m)

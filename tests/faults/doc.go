@@ -25,4 +25,5 @@
 //	F7  When a node is unresponsive for some seconds, a lock holder on it either keeps its lock or
 //	    is fenced from writing. The locks of a dead process are released immediately.
 //	F8  When a test ends, all running replicas of a group have the same log and the same state.
+//	F9  A disk that fails, hangs, fills up or is not mounted disturbs only the groups that it has replicas of.
 package faults

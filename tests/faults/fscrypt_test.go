@@ -47,7 +47,7 @@ func TestEncryptionAtRest(t *testing.T) {
 	made := must(membership.Init(config))(t)
 	n := &devcluster.Node{N: 1, Dir: filepath.Join(c.dir, "node1"), Config: made.Config}
 	shell(t, `mkdir -p $0; cp $1/node.toml $2`, n.Dir, config.Data, n.ConfigPath())
-	c.cluster = &cluster{t, must(devcluster.Open(c.dir))(t), binary}
+	c.cluster = &cluster{t: t, Cluster: must(devcluster.Open(c.dir))(t), program: binary}
 	c.registerCleanup()
 	c.restart(1)
 	const name, contents, visible = "a-secret-name", "the secret contents", "this text is not encrypted"

@@ -34,7 +34,7 @@ func startMounts(t *testing.T, nodes, clients int, consistency string) *cluster 
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &cluster{t, dev, binary}
+	c := &cluster{t: t, Cluster: dev, program: binary}
 	if err := dev.AddClients(clients); err != nil {
 		t.Fatal(err)
 	}

@@ -22,7 +22,7 @@ func TestDirectoryLeases(t *testing.T) {
 	c := startWithClients(t, leaseNodes, 2)
 	c.awaitAllReplicas()
 	run := func(name string, test func(*cluster)) {
-		t.Run(name, func(t *testing.T) { test(&cluster{t, c.Cluster, c.program}) })
+		t.Run(name, func(t *testing.T) { test(&cluster{t: t, Cluster: c.Cluster, program: c.program}) })
 	}
 	run("walks are cheap", (*cluster).checkWalksAreCheap)
 	run("changes are seen", (*cluster).checkChangesAreSeen)

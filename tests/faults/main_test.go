@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -51,6 +52,9 @@ type cluster struct {
 	t testing.TB
 	*devcluster.Cluster
 	program string // executable that starts a node
+
+	expected  []string       // a node may log errors that contain one of these
+	afterStop []func() error // these release what the nodes have used
 }
 
 func start(t testing.TB, o devcluster.Options) *cluster {
@@ -60,7 +64,7 @@ func start(t testing.TB, o devcluster.Options) *cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &cluster{t, dev, binary}
+	c := &cluster{t: t, Cluster: dev, program: binary}
 	c.registerCleanup()
 	c.restart(1, 2, 3)
 	return c
@@ -79,7 +83,10 @@ func (c *cluster) registerCleanup() {
 				c.t.Logf("log of node %d ends with:\n%s", n.N, b[max(0, len(b)-4000):])
 			}
 			for line := range strings.Lines(string(b)) {
-				if strings.Contains(line, "the last changes through the mount may be lost") {
+				expected := slices.ContainsFunc(c.expected, func(text string) bool { return strings.Contains(line, text) })
+				if expected && !strings.Contains(line, "panic:") {
+					continue
+				} else if strings.Contains(line, "the last changes through the mount may be lost") {
 					c.t.Logf("node %d logged: %s", n.N, line) // a mount that is fenced during a burst must say so
 				} else if strings.Contains(line, "ERROR") || strings.Contains(line, "level=ERROR") ||
 					strings.Contains(line, "panic:") {
@@ -91,6 +98,11 @@ func (c *cluster) registerCleanup() {
 			c.t.Errorf("F6: %v", err)
 		}
 		c.Close()
+		for _, release := range c.afterStop {
+			if err := release(); err != nil {
+				c.t.Errorf("F6: %v", err)
+			}
+		}
 	})
 }
 

@@ -16,7 +16,7 @@ func BenchmarkClientMemory(b *testing.B) {
 	const dirs, files, client = 1000, 1000, 2
 	dev := must(devcluster.Create(b.TempDir()+"/cluster", devcluster.Options{Nodes: 1}))(b)
 	must(0, dev.AddClients(1))(b)
-	c := &cluster{b, dev, binary}
+	c := &cluster{t: b, Cluster: dev, program: binary}
 	c.registerCleanup()
 	c.restart(1, client)
 	for d := range dirs {

@@ -177,7 +177,7 @@ func startIn(t testing.TB, w *network, settings func(*node.Config)) *cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &cluster{t, dev, w.wrapper()}
+	c := &cluster{t: t, Cluster: dev, program: w.wrapper()}
 	c.registerCleanup()
 	// Bypass devcluster's Start: it would reassign the ports, because the addresses cannot be bound
 	// outside the namespaces.

@@ -65,7 +65,7 @@ func testGroupIsDown(t *testing.T, soft time.Duration) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &cluster{t, dev, binary}
+	c := &cluster{t: t, Cluster: dev, program: binary}
 	c.registerCleanup()
 	c.restart(upTo(client)...)
 	c.awaitLayout("all nodes to hold data", 1, func(holders []ids.NodeID) bool { return len(holders) == nodes })

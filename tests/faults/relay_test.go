@@ -54,7 +54,7 @@ func TestRelayIsKilled(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c := &cluster{t, dev, binary}
+	c := &cluster{t: t, Cluster: dev, program: binary}
 	c.registerCleanup()
 	c.restart(1, 2, 3)
 	from, content := randomFile(t, 12<<20+12345)

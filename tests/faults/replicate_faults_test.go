@@ -229,7 +229,7 @@ func TestServiceOnFiveNodes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &cluster{t, dev, binary}
+	c := &cluster{t: t, Cluster: dev, program: binary}
 	c.registerCleanup()
 	all := []int{1, 2, 3, 4, 5}
 	s := c.replicate(t, "cache", "--log-limit 256KiB --check-interval 100ms", redisServer, all...)

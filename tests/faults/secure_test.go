@@ -40,7 +40,7 @@ func newSecure(t testing.TB, settings func(*node.Config)) *secure {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.cluster = &cluster{t, dev, binary}
+	c.cluster = &cluster{t: t, Cluster: dev, program: binary}
 	c.registerCleanup()
 	c.restart(1)
 	for len(c.Nodes) < size {

@@ -44,7 +44,7 @@ func TestExclusiveLeases(t *testing.T) {
 		tar --sort=name -cf "$0".tar .`, source, fmt.Sprint(sourceDirs), fmt.Sprint(sourceFiles))
 	run := func(name string, writer, reader int, test func(burster)) {
 		t.Run(fmt.Sprint(name, " on ", writer), func(t *testing.T) {
-			test(burster{&cluster{t, c.Cluster, c.program}, writer, reader, source})
+			test(burster{&cluster{t: t, Cluster: c.Cluster, program: c.program}, writer, reader, source})
 		})
 	}
 	run("removals free a quota", 4, firstClient, burster.checkRemovalsFreeQuota)

@@ -125,6 +125,9 @@ func tests(by string) (pkg, pattern string) {
 	if by == groups {
 		return "./tests/sim/groups", "TestSim$"
 	}
+	if by == disks {
+		return "./tests/sim/groups", "TestDisks$"
+	}
 	if by == chains {
 		return "./tests/sim/groups", "TestWriteBack$"
 	}
@@ -149,7 +152,7 @@ func (b *binaries) run(t *testing.T, by string, number int, seeds, replay string
 		args = append(args, "-seeds="+seeds, "-stop")
 	case groups:
 		args = append(args, "-seeds="+seeds+"0")
-	case objects, tenants, chains:
+	case objects, tenants, chains, disks:
 		args = append(args, "-seeds="+seeds)
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies

@@ -13,12 +13,13 @@ type mutant struct {
 type edit struct{ file, old, new string }
 
 // Values of mutant.by that select tests/sim: all seeds, or only those with state transfers; or
-// tests/sim/groups, alone, with replicated objects or with leases.
+// tests/sim/groups, alone, with replicated objects, with leases or with several disks.
 const (
 	groups     = "groups"
 	objects    = "objects"
 	tenants    = "tenants"
 	chains     = "chains"
+	disks      = "disks"
 	simulation = "simulation"
 	copies     = "copies"
 )
@@ -32,7 +33,8 @@ func one(name, by, file, old, new string) mutant {
 var table = slices.Concat(
 	arbitration, authorization, reading, engine, membership, sweeping,
 	purging, slowMembers, ringSizes, budgets, clientMounts, keyRotation, nonMembers,
-	mounts, routing, rebalancing, programs, hubs, extents, sharing, restores, historyCommands, directoryLeases, writeBack,
+	mounts, routing, rebalancing, severalDisks, programs, hubs, extents, sharing, restores, historyCommands,
+	directoryLeases, writeBack,
 )
 
 // engine holds the mutants that belong to none of the more specific lists.

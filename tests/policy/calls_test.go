@@ -100,7 +100,7 @@ var restrictedImports = map[string][]string{
 	"syscall": {
 		"internal/fabric/tcp", "internal/fabric/verbs", "nvm", "fusefs", "internal/node", "internal/cli/devcluster",
 		"internal/api/control", "cmd/dfs", "internal/linux/sched", "internal/linux/watchdog", "internal/api/clientlink",
-		"internal/node/membership", "internal/streams/socket", "fusefs/internal/conn",
+		"internal/node/membership", "internal/node/datadir", "internal/streams/socket", "fusefs/internal/conn",
 	},
 }
 

@@ -64,6 +64,16 @@ var (
 	SetReplicas = Command[ReplicasRequest, rpc.None]{"replicas", LongTimeout, true}
 )
 
+// The commands for the disks of this node.
+var (
+	// AddDisk adds a disk, and returns its number.
+	AddDisk = Command[DiskRequest, ids.Disk]{"add-disk", LongTimeout, false}
+	// RemoveDisk begins the removal of a disk.
+	RemoveDisk = Command[DiskRequest, DiskRemoval]{"remove-disk", LongTimeout, false}
+	// DiskLeft reports whether the removal of a disk is complete.
+	DiskLeft = Command[ids.Disk, bool]{"disk-left", LongTimeout, false}
+)
+
 // The commands for clients and tokens.
 var (
 	// CreateClientToken returns a client token.

@@ -123,7 +123,8 @@ type Node struct {
 	Why         string     `json:"why,omitempty"`          // why not verbs, or why not connected
 
 	Zone    string `json:"zone,omitempty"`
-	Total   int64  `json:"total_bytes"`       // size of its disk; 0 unless it is in the view
+	Disks   []Disk `json:"disks,omitempty"`
+	Total   int64  `json:"total_bytes"`       // size of its disks for files; 0 unless it is in the view
 	Free    int64  `json:"free_bytes"`        // space for new data
 	Leaving bool   `json:"leaving,omitempty"` // it leaves once its data has moved
 	Lost    bool   `json:"lost,omitempty"`    // down for so long that other nodes take its replicas

@@ -82,6 +82,11 @@ func (c cluster) nodeFaults() (faults []control.Fault) {
 			add(NodeBehind, n.DownSince)
 		}
 		faults = append(faults, n.Faults...)
+		for _, d := range n.Disks {
+			if d.Broken() {
+				faults = append(faults, control.Fault{Kind: DiskDown, Node: n.Node, Disk: d.Path, Since: d.Since})
+			}
+		}
 		if n.Full && !slices.ContainsFunc(n.Faults, func(f control.Fault) bool { return f.Kind == DiskFull }) {
 			add(DiskFull, time.Time{}) // the node has not published it yet
 		}

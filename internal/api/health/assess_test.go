@@ -45,6 +45,16 @@ func report(st *control.Status, id ids.NodeID, kind control.Kind) {
 	n.Faults = append(n.Faults, control.Fault{Kind: kind, Node: id, Group: &st.Groups[2].Group, Since: now.Add(-time.Hour)})
 }
 
+// breakDisk makes a node lose a disk with the replicas of some groups, so long ago.
+func breakDisk(st *control.Status, id ids.NodeID, state string, ago time.Duration, groups ...ids.Group) {
+	st.Nodes[id-1].Disks = []control.Disk{
+		{Number: 1, Path: "/d", State: state, Groups: groups, Since: now.Add(-ago), RebuildAt: now.Add(30*time.Second - ago)},
+	}
+	for _, g := range groups {
+		st.Groups[g].Members = slices.DeleteFunc(st.Groups[g].Members, func(m ids.NodeID) bool { return m == id })
+	}
+}
+
 func TestAssess(t *testing.T) {
 	seen := map[control.Kind]bool{}
 	for name, c := range map[string]struct {
@@ -104,6 +114,19 @@ func TestAssess(t *testing.T) {
 		"full": {func(st *control.Status) { st.Nodes[1].Full = true }, "degraded disk-full", "the disk of node 2 (h2) is full", "dfs du"},
 		"full and reported": {func(st *control.Status) { st.Nodes[3].Full = true; report(st, 4, DiskFull) },
 			"degraded 1h0m0s disk-full", "the disk of node 4 (h4) is full", ""},
+		"a disk is missing": {func(st *control.Status) { breakDisk(st, 4, "missing", time.Second, 2) },
+			"degraded 1s disk-down copies-missing", "the disk /d of node 4 (h4) is not mounted", "rebuild its replicas in 29s"},
+		"a disk hangs": {func(st *control.Status) { breakDisk(st, 4, "hung", time.Minute, 2) },
+			"degraded 1m0s disk-down copies-missing", "the disk /d of node 4 (h4) does not answer", "if they have the space"},
+		"a disk has been replaced": {func(st *control.Status) { breakDisk(st, 4, "failed", time.Hour) },
+			"degraded 1h0m0s disk-down", "the disk /d of node 4 (h4) has failed", "dfs disk remove 1"},
+		"all disks of a group are missing": {func(st *control.Status) {
+			for _, id := range st.Groups[2].Nodes {
+				breakDisk(st, id, "missing", time.Minute, 2)
+			}
+			st.Groups[2].Unavailable = true
+		}, "unavailable 1s group-down disk-down disk-down disk-down", "group 2 does not answer, so calls on its files wait",
+			"Mount or repair /d on node 3 (h3), /d on node 4"},
 		"slow": {func(st *control.Status) { st.Nodes[1].Slow = "link" },
 			"degraded node-slow", "the link of node 2 (h2) is far slower than those of its peers", "Writes wait"},
 		"differs": {func(st *control.Status) {

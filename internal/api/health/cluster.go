@@ -55,8 +55,24 @@ func (c cluster) catchingUp(g control.Group) []ids.NodeID {
 		stopped := slices.ContainsFunc(n.Faults, func(f control.Fault) bool {
 			return f.Kind != ReplicaDamaged && f.Group != nil && *f.Group == g.Group
 		})
+		stopped = stopped || slices.ContainsFunc(n.Disks, func(d control.Disk) bool {
+			return d.Broken() && slices.Contains(d.Groups, g.Group)
+		})
 		return !n.InView || n.Full || n.Demoted || stopped || slices.Contains(g.Members, id)
 	})
+}
+
+// brokenDisks names the disks that do not work and have a replica of a group, or returns "".
+func (c cluster) brokenDisks(g ids.Group) string {
+	var names []string
+	for _, n := range c.Nodes {
+		for _, d := range n.Disks {
+			if d.Broken() && slices.Contains(d.Groups, g) {
+				names = append(names, d.Path+" on "+c.name(n.Node))
+			}
+		}
+	}
+	return strings.Join(names, ", ")
 }
 
 // stores reports whether a node is a configured replica of any files.

@@ -1,11 +1,14 @@
 package health
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 )
 
 // The kinds of problems. Scripts and alert rules depend on their values.
@@ -18,6 +21,7 @@ const (
 	Corrupt        control.Kind = "corrupt"         // a replica has records of which no peer has sent a good copy
 	RebuildStuck   control.Kind = "rebuild-stuck"   // a damaged replica cannot be rebuilt
 	NodeDown       control.Kind = "node-down"       // a node is not connected
+	DiskDown       control.Kind = "disk-down"       // a disk has failed, hangs or is not mounted
 	DiskFull       control.Kind = "disk-full"       // a disk has no space for new data
 	ReplicaDiffers control.Kind = "replica-differs" // the state of a replica differs from its group's
 	ReplicaFailed  control.Kind = "replica-failed"  // a replica has stopped or cannot start
@@ -56,6 +60,7 @@ var kinds = []kind{
 		next:    "The node keeps trying. Keep its files, and run dfs scrub there to see what it lacks.",
 	},
 	{name: NodeDown, verdict: control.Degraded, explain: cluster.explainNodeDown},
+	{name: DiskDown, verdict: control.Degraded, explain: cluster.explainDiskDown},
 	{
 		name: DiskFull, verdict: control.Degraded,
 		summary: "{disk} of {node} is full",
@@ -141,6 +146,8 @@ func (c cluster) explainGroupDown(f control.Fault) (summary, next string) {
 	switch down := c.down(g.Nodes); {
 	case !c.hasView():
 		return summary, "It returns with the quorum."
+	case len(g.Members) == 0 && c.brokenDisks(g.Group) != "":
+		return summary, "It returns with a replica that has its last changes. Mount or repair " + c.brokenDisks(g.Group) + "."
 	case len(g.Members) > 0 || len(down) == 0:
 		return summary, "It returns once a replica has recovered or taken over. If not, see dfs status on " +
 			c.names(g.Nodes) + "."
@@ -168,6 +175,24 @@ func (c cluster) explainNodeDown(f control.Fault) (summary, next string) {
 	}
 	wait := hlc.FormatSpan(max(time.Second, n.LostAt.Sub(c.Now).Round(time.Second)))
 	return summary, "Start it. Otherwise other nodes begin to rebuild its replicas in " + wait + "."
+}
+
+func (c cluster) explainDiskDown(f control.Fault) (summary, next string) {
+	disks := c.node(f.Node).Disks
+	d := disks[slices.IndexFunc(disks, func(d control.Disk) bool { return d.Broken() && d.Path == f.Disk })]
+	what := map[string]string{"missing": "is not mounted", "failed": "has failed"}[d.State]
+	summary = fmt.Sprintf("the disk %s of %s %s", d.Path, c.name(f.Node), cmp.Or(what, "does not answer"))
+	switch waits := slices.ContainsFunc(d.Groups, func(g ids.Group) bool { return c.group(g).Unavailable }); {
+	case waits:
+		return summary, "It may have the last copy of some files, so the node waits for it. Mount or repair it."
+	case len(d.Groups) == 0:
+		return summary, fmt.Sprintf("Other disks have taken its replicas. Mount or repair it; or run there: "+
+			"dfs disk remove %d", d.Number)
+	case d.RebuildAt.After(c.Now):
+		wait := hlc.FormatSpan(max(time.Second, d.RebuildAt.Sub(c.Now).Round(time.Second)))
+		return summary, "Unless it returns, other disks begin to rebuild its replicas in " + wait + "."
+	}
+	return summary, "Other disks rebuild its replicas, if they have the space. If not, add one: dfs disk add"
 }
 
 func (c cluster) explainNodeSlow(f control.Fault) (summary, next string) {

@@ -73,6 +73,8 @@ type Options struct {
 	Cache       time.Duration
 	Soft        time.Duration
 	Leases      string // for Deploy only; it also applies to the clients
+
+	RebuildAfter time.Duration
 }
 
 // Open opens and locks the cluster in dir. It returns errs.NotFound if dir has no cluster, and
@@ -195,6 +197,7 @@ func (c *Cluster) plan(o Options) error {
 		c.Nodes = append(c.Nodes, c.node(n, node.Config{
 			Cluster: "dev-" + hex.EncodeToString(name), Shards: o.Shards, Replicas: o.Replicas,
 			Consistency: o.Consistency, Cache: config.Duration(o.Cache), Soft: config.Duration(o.Soft),
+			RebuildAfter: config.Duration(o.RebuildAfter),
 		}))
 	}
 	return c.Nodes[0].Config.Validate()

@@ -19,6 +19,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/tasks"
+	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 )
 
@@ -111,7 +112,14 @@ func (c *Cluster) enrollNode(ctx context.Context, binary string, n *Node) error 
 		args = []string{"join", string(bytes.TrimSpace(token))}
 	}
 	args = append(args, "--data", cfg.Data, "--listen", cfg.Listen, "--mount", cfg.Mount, "--consistency", cfg.Consistency)
-	if _, err := output(ctx, binary, args...); err != nil || c.leases == "" {
+	var settings []byte
+	if c.leases != "" {
+		settings = fmt.Appendf(settings, "leases = %q\n", c.leases)
+	}
+	if cfg.RebuildAfter != config.Duration(config.DefaultRebuild) {
+		settings = fmt.Appendf(settings, "rebuild_after = %q\n", time.Duration(cfg.RebuildAfter))
+	}
+	if _, err := output(ctx, binary, args...); err != nil || settings == nil {
 		return err
 	}
 	path := filepath.Join(cfg.Data, datadir.ConfigName)
@@ -119,8 +127,8 @@ func (c *Cluster) enrollNode(ctx context.Context, binary string, n *Node) error 
 	if err != nil {
 		return err
 	}
-	// At the end of the file, the key could fall into a table.
-	return os.WriteFile(path, fmt.Appendf(nil, "leases = %q\n%s", c.leases, text), 0o600)
+	// At the end of the file, the keys could fall into a table.
+	return os.WriteFile(path, append(settings, text...), 0o600)
 }
 
 // output runs a dfs command and returns what it prints.

@@ -30,6 +30,7 @@ type Cluster interface {
 	Absent() []ids.NodeID            // see vfs.Membership
 	Silent(node ids.NodeID) bool     // see vfs.Membership
 	PreferredShards() []ids.Subgroup // see vfs.Writer
+	SpareShards() [][]ids.Subgroup   // see vfs.Writer
 	Capacity() shards.Capacity
 	// Fence stops a node's or a client's mounts, up to an incarnation, in all present and future
 	// groups; see router.Router.Fence.

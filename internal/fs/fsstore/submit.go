@@ -62,6 +62,8 @@ func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ..
 	submit := lane.Submit
 	if sub != ids.Namespace && (vfs.IsBackground(ctx) || contents.IsClosed(op)) {
 		submit = lane.SubmitOptional
+	} else if len(data) > 0 && vfs.IsParallel(ctx) {
+		submit = s.SubmitParallel
 	}
 	c, err := submit(ctx, sub, op, data...)
 	if err == nil && sub == ids.Namespace && s.spansGroups(op) {

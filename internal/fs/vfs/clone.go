@@ -103,18 +103,14 @@ func (fs *FS) noteSource(thread uint32, h *Handle) {
 // shardsFor returns the data shards that are acceptable for a regular file that a thread creates.
 // cp opens its source and then creates the copy, so a thread that has just opened a file and not
 // read it gets the shards of that file's group.
-func (fs *FS) shardsFor(thread uint32) namespace.ShardSet {
+func (fs *FS) shardsFor(ctx *Caller) namespace.ShardSet {
+	thread := ctx.Thread
 	slot := &fs.cloner.unread[int(thread)%len(fs.cloner.unread)]
 	last := slot.Load()
 	if last != nil && last.thread == thread && slot.CompareAndSwap(last, nil) && !last.h.accessed.Load() {
 		return fs.ShardsNear(last.h.File.Ino)
 	}
-	return fs.preferredShards()
-}
-
-// preferredShards returns the data shards that are acceptable for any new regular file.
-func (fs *FS) preferredShards() namespace.ShardSet {
-	return namespace.NewShardSet(fs.store.DataShards(), fs.store.PreferredShards())
+	return namespace.NewShardSet(fs.store.DataShards(), fs.streamShards(ctx))
 }
 
 // Clone is copy_file_range(2). The copy shares the stored data, also that of a historical file. Where it

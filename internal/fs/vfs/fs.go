@@ -108,6 +108,7 @@ type FS struct {
 	ops       *submitter
 	coalescer *writeCoalescer
 	cloner    cloner
+	streams   streams
 	bursts    *bursts     // nil without write-back
 	stopping  atomic.Bool // see StopQueueing
 	locks     *lockTable

@@ -189,7 +189,7 @@ func (r *repeatable) repeat(res Result) (Result, error) {
 		if s.threads.Killed(r.thread) {
 			return Result{}, errs.New(errs.Interrupted, "the caller was killed during the recall of a lease")
 		}
-		call, err := s.send(s.ctx, ids.Namespace, r.op)
+		call, err := s.send(s.ctx, false, ids.Namespace, r.op)
 		if err == nil {
 			res, err = call.Wait(s.ctx)
 		}

@@ -14,7 +14,7 @@ func (fs *FS) Create(ctx *Caller, op namespace.Create) Pending[namespace.CreateR
 	if op.Mode&namespace.ModeType != namespace.Regular.Mode() {
 		return change(ctx, fs, op, decodeCreated)
 	}
-	op.Shards = fs.shardsFor(ctx.Thread)
+	op.Shards = fs.shardsFor(ctx)
 	if res, ok, err := fs.queue(ctx, lease.Change{Op: op, Opens: true}); ok {
 		return finished(decodeCreated(res, err))
 	}
@@ -35,7 +35,7 @@ func (fs *FS) createFile(ctx *Caller, op namespace.Op, claim namespace.Claim) Pe
 
 // Tmpfile creates a regular file without a name. It sets op.Shards.
 func (fs *FS) Tmpfile(ctx *Caller, op namespace.Tmpfile) Pending[namespace.CreateResult] {
-	op.Shards = fs.preferredShards()
+	op.Shards = namespace.NewShardSet(fs.store.DataShards(), fs.streamShards(ctx))
 	return fs.createFile(ctx, op, namespace.Claim{Dir: op.Parent, Parts: namespace.Contents})
 }
 

@@ -116,6 +116,7 @@ func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, ino
 	}
 	_ = fs.checkRules(h, changes, r, inode) // on failure, the first write checks again
 	h.fills.Store(inode.BtimeCalled != 0)
+	h.unwritten.Store(true)
 }
 
 // OpenHistorical opens a regular file in history for reading. Its locks are taken under the number lockIno.
@@ -145,6 +146,9 @@ func needsContents(flags uint32) bool {
 func (fs *FS) Flush(ctx context.Context, h *Handle, lockOwner uint64) Pending[struct{}] {
 	s := h.File.state()
 	fs.closes.closeRun(h, runWrote)
+	if IsWritable(h.Flags) {
+		fs.streams.noteClose(h)
+	}
 	p := fs.awaitWrites(ctx, h, false)
 	if s.lockOwners.count.Load() == 0 {
 		return p
@@ -234,6 +238,7 @@ func (b *writeBarrier) Then(fn func()) {
 func (fs *FS) Release(h *Handle, willWait func()) {
 	f := h.File
 	h.accessed.Store(true) // see noteSource
+	fs.noteGrowth(h, 0, false)
 	if fs.closes.closeRun(h, runTruncated); h.fills.Swap(false) {
 		fs.leases.Close(f.Ino)
 	}

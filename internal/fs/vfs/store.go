@@ -90,6 +90,9 @@ type Writer interface {
 	// PreferredShards returns, without blocking, the data shards in which new regular files should
 	// be created, or nil for any shard. The caller must not modify the result.
 	PreferredShards() []ids.Subgroup
+	// SpareShards is like PreferredShards for further groups, each of which is on other disks. There are none
+	// unless nodes have several disks.
+	SpareShards() [][]ids.Subgroup
 	// Sync waits until everything that this mount has submitted or read, and every operation on
 	// subs that has completed on any node, is durable on every replica.
 	Sync(ctx context.Context, subs ...ids.Subgroup) error

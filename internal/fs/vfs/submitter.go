@@ -27,7 +27,14 @@ type submitter struct {
 }
 
 // submit submits an operation without waiting for its delivery.
-func (s *submitter) submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (call Call, err error) {
+func (s *submitter) submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
+	return s.submitAs(ctx, false, sub, op, data...)
+}
+
+// submitAs is submit, or with parallel its form for the write of a stream.
+func (s *submitter) submitAs(
+	ctx context.Context, parallel bool, sub ids.Subgroup, op []byte, data ...[]byte,
+) (call Call, err error) {
 	if err := readErr(ctx); err != nil { // op may rest on rows that seemed absent
 		return nil, err
 	}
@@ -45,7 +52,7 @@ func (s *submitter) submit(ctx context.Context, sub ids.Subgroup, op []byte, dat
 		}
 	}
 	op = s.withAuthor(ctx, sub, op)
-	if call, err = s.send(ctx, sub, op, data...); err != nil {
+	if call, err = s.send(ctx, parallel, sub, op, data...); err != nil {
 		return nil, err
 	}
 	submitted(ctx)
@@ -63,9 +70,14 @@ func (s *submitter) beforeRemoval(ctx context.Context, sub ids.Subgroup, op []by
 }
 
 // send passes an operation to the Store.
-func (s *submitter) send(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (call Call, err error) {
+func (s *submitter) send(
+	ctx context.Context, parallel bool, sub ids.Subgroup, op []byte, data ...[]byte,
+) (call Call, err error) {
 	defer s.beforeRemoval(ctx, sub, op)()
 	err = WaitKillable(ctx, func(ctx context.Context) error {
+		if parallel {
+			ctx = context.WithValue(ctx, parallelKey{}, true)
+		}
 		call, err = s.store.Submit(ctx, sub, op, data...)
 		return err
 	})

@@ -24,7 +24,8 @@ type Write struct {
 	Sync           bool // O_SYNC or O_DSYNC
 	KillPrivileges bool // see AttrChange
 
-	quota ids.Quota
+	quota    ids.Quota
+	parallel bool // see streams
 }
 
 // end returns the offset after the write's last byte.
@@ -44,6 +45,7 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 			}
 		}()
 	}
+	w.parallel = fs.noteGrowth(h, int64(len(w.Data)), len(w.Data) >= streamWrite && !w.Writeback)
 	if err := fs.checkWrite(ctx, &w); err != nil {
 		return err
 	}
@@ -172,7 +174,7 @@ func (fs *FS) submitInRun(ctx context.Context, w Write, op, data []byte) (err er
 	if len(data) <= maxCoalescedWrite {
 		call, err = fs.ops.submitCorked(ctx, sub, op, data)
 	} else {
-		call, err = fs.ops.submit(ctx, sub, op, data)
+		call, err = fs.ops.submitAs(ctx, w.parallel, sub, op, data)
 	}
 	if err != nil {
 		w.Handle.withdraw(op)
@@ -215,6 +217,7 @@ func (fs *FS) Fallocate(ctx *Caller, h *Handle, mode uint32, off, length int64) 
 		if err := fs.checkSpace(ctx, h.File, off, length); err != nil {
 			return err
 		}
+		fs.noteGrowth(h, length, length >= largeFile)
 		op = func() contents.Op { return contents.Allocate{Ino: ino, Off: off, Len: length, KeepSize: keep} }
 	case unix.FALLOC_FL_PUNCH_HOLE:
 		op = func() contents.Op { return contents.PunchHole{Ino: ino, Off: off, Len: length} }

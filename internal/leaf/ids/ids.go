@@ -119,3 +119,6 @@ func ParseVersion(s string) (Version, error) {
 	}
 	return MakeVersion(ViewID(view), seq), nil
 }
+
+// Disk numbers the disks of one node. Disk 0 is its data directory. A node never reuses a number.
+type Disk uint16

@@ -32,7 +32,7 @@ func runningReplica(t *testing.T, root bool) (*Dir, *Storage) {
 	roster, err := d.LoadRoster(nil)
 	must(t, errors.Join(err, roster.SaveNodes(), d.SaveClock(clock.State{Last: 7})))
 	if !root {
-		g := d.GroupDir(1)
+		g := d.groupDir(d.Path, 1)
 		must(t, g.Adopt(3, func(s views.PersistentState) views.PersistentState { return s }))
 		d, err = g.Start()
 		must(t, err)
@@ -122,7 +122,7 @@ func TestDataDirectoryStaysAway(t *testing.T) {
 		data := s.Space.disk.dir
 		must(t, os.Rename(data, filepath.Join(t.TempDir(), "away")))
 		_, checkErr := s.CheckFiles(false)
-		g := (&Dir{Path: data}).GroupDir(1)
+		g := (&Dir{Path: data}).groupDir(data, 1)
 		adoptErr := g.Adopt(1, func(s views.PersistentState) views.PersistentState { return s })
 		_, startErr := g.Start()
 		if checkErr == nil || adoptErr == nil || startErr == nil || exists(data) {
@@ -161,7 +161,7 @@ func TestCheckFilesFindsDamage(t *testing.T) {
 		}
 		// The damage does not keep another replica on the disk from opening.
 		other := &Storage{}
-		g := (&Dir{Path: s.Space.disk.dir}).GroupDir(2)
+		g := (&Dir{Path: s.Space.disk.dir}).groupDir(s.Space.disk.dir, 2)
 		must(t, g.Adopt(1, func(s views.PersistentState) views.PersistentState { return s }))
 		dir, err := g.Start()
 		must(t, err)

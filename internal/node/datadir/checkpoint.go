@@ -160,7 +160,7 @@ func copyCheckpoint(data, dir string) error {
 		err = os.RemoveAll(dir)
 	}
 	if err != nil || len(all) == 0 {
-		return errors.Join(err, os.MkdirAll(dir, 0o700))
+		return errors.Join(err, os.Mkdir(dir, 0o700))
 	}
 	kv, err := index.OpenPebble(checkpointPath(data, all[0]), index.PebbleConfig{})
 	if err != nil {

@@ -46,14 +46,17 @@ func indexGrowth(indexBytes int64) int64 {
 	return max(0, indexBytes+min(indexBytes, 1<<30)-IndexReserve)
 }
 
-// Disk tracks the free space on the disk of the data directory, which all replicas of a node share.
+// Disk tracks the free space on one disk of a node, which the replicas on it share.
 // The space for new data is the least that any of their logs can use. That of the root group does not
 // count, because it takes no data and cannot use the segments that the others have allocated ahead.
 type Disk struct {
-	dir string
+	dir   string    // has the directory groupsName
+	entry DiskEntry // when the watching began
+	set   *Disks    // nil for the result of NewDisk
+	condition
 
-	mu       sync.Mutex // held during a measurement
-	monitors []*DiskMonitor
+	mu       sync.Mutex                     // held during a measurement
+	monitors atomic.Pointer[[]*DiskMonitor] // replaced under mu
 
 	total, growth, available atomic.Int64
 }
@@ -69,6 +72,19 @@ type DiskMonitor struct {
 	shared  atomic.Bool // another replica takes data
 }
 
+// replicas returns the monitors of the open replicas, without waiting for a measurement.
+func (d *Disk) replicas() []*DiskMonitor {
+	if all := d.monitors.Load(); all != nil {
+		return *all
+	}
+	return nil
+}
+
+// space returns the size of the disk and its space for new data, as of the last measurement.
+func (d *Disk) space() shards.Disk {
+	return shards.Disk{Total: d.total.Load(), Available: d.available.Load() - d.growth.Load()}
+}
+
 // segmentSize returns the segment size for a new log of a group other than the root.
 func (d *Disk) segmentSize() int64 {
 	if d.total.Load() < smallDisk {
@@ -82,7 +98,7 @@ func (d *Disk) add(s *Storage) (*DiskMonitor, error) {
 	from, to := s.Log.SegmentBounds(0)
 	m := &DiskMonitor{disk: d, storage: s, reserve: minReserve + 3*int64(to-from)}
 	d.mu.Lock()
-	d.monitors = append(d.monitors, m)
+	d.monitors.Store(new(append(slices.Clone(d.replicas()), m)))
 	d.mu.Unlock()
 	_ = d.Measure() // another replica may have lost its directory
 	return m, s.Log.Measure()
@@ -91,19 +107,19 @@ func (d *Disk) add(s *Storage) (*DiskMonitor, error) {
 func (d *Disk) remove(m *DiskMonitor) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.monitors = slices.DeleteFunc(d.monitors, func(o *DiskMonitor) bool { return o == m })
+	d.monitors.Store(new(slices.DeleteFunc(slices.Clone(d.replicas()), func(o *DiskMonitor) bool { return o == m })))
 }
 
 // Measure refreshes the measurement.
 func (d *Disk) Measure() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	total, _, err := StatDisk(d.dir)
+	total, free, err := StatDisk(d.dir)
 	if err != nil {
 		return err
 	}
 	indexBytes, available, withData := int64(0), int64(math.MaxInt64), 0
-	for _, m := range d.monitors {
+	for _, m := range d.replicas() {
 		indexBytes += m.storage.KV.Size()
 		err = errors.Join(err, m.storage.Log.Measure())
 		if m.takesData() {
@@ -111,10 +127,12 @@ func (d *Disk) Measure() error {
 			withData++
 		}
 	}
-	d.total.Store(total)
+	if d.total.Store(total); withData == 0 {
+		available = free - minReserve - 3*d.segmentSize()
+	}
 	d.growth.Store(indexGrowth(indexBytes))
 	d.available.Store(available)
-	for _, m := range d.monitors {
+	for _, m := range d.replicas() {
 		m.shared.Store(withData > 1 || withData == 1 && !m.takesData())
 	}
 	return err

@@ -18,7 +18,17 @@
 //	groups/ID/          the replica of group ID
 //	groups/ID/epoch     its epoch (package arbiter)
 //	groups/ID/rewind    present from a takeover by an out-of-date replica until its rewind
-//	group-incarnation   the highest incarnation of any deleted replica
+//	group-incarnation   the highest incarnation of any replica that was deleted or is on another disk
+//
+// The data directory is disk 0 of the node. Any further disk is a directory that the operator has named:
+//
+//	disks                     in the data directory: the disks, and which has each replica
+//	DISK/dfs-RANDOM/label     the cluster and node that it belongs to
+//	DISK/dfs-RANDOM/probe     written every few seconds, to find out whether the disk works
+//	DISK/dfs-RANDOM/groups/   as above
+//
+// A copy of a replica that the file disks does not name is a leftover. It remains from a move, or was on a
+// disk that has returned after the replica was rebuilt elsewhere.
 //
 // A state transfer adds temporary directories (transfer.go). In a dynamic cluster there are also:
 //
@@ -34,4 +44,8 @@
 //	     member set that it was created for.
 //	ND3  Each start has a higher incarnation than all earlier ones, durable before the first
 //	     message. This holds even after the loss of the data directory, unless the clock went back.
+//	ND10 A leftover never runs with its view state. It is deleted only when the node's replica has been
+//	     verified, or the node needs none.
+//	ND11 The node writes to a further disk only below a directory that dfs disk add has created there,
+//	     so never into a mount point at which nothing is mounted.
 package datadir

@@ -25,14 +25,24 @@ const (
 	deletedSuffix        = ".deleted"
 )
 
-func groupPath(data string, g ids.Group) string {
-	return filepath.Join(data, groupsName, strconv.Itoa(int(g)))
+// groupPath returns the directory of a group on the disk with a root.
+func groupPath(root string, g ids.Group) string {
+	return filepath.Join(root, groupsName, strconv.Itoa(int(g)))
 }
 
-// Groups returns the groups other than the root that have a replica in a data directory, in
-// ascending order.
+// Groups returns the groups other than the root of which the node with a data directory has a replica, on
+// any disk, in ascending order.
 func Groups(data string) ([]ids.Group, error) {
-	entries, err := os.ReadDir(filepath.Join(data, groupsName))
+	t, err := readDiskTable(data)
+	if err != nil {
+		return nil, err
+	}
+	return t.groups(), nil
+}
+
+// listGroups returns the groups that have a directory on the disk with a root, in ascending order.
+func listGroups(root string) ([]ids.Group, error) {
+	entries, err := os.ReadDir(filepath.Join(root, groupsName))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, errs.Wrap(errs.IO, err, "list the groups")
 	}
@@ -46,30 +56,24 @@ func Groups(data string) ([]ids.Group, error) {
 	return all, nil
 }
 
-// FinishDeletions removes what an interrupted GroupDir.Delete has left.
-func (d *Dir) FinishDeletions() (err error) {
-	entries, _ := os.ReadDir(filepath.Join(d.Path, groupsName)) // Groups reports the error
-	for _, e := range entries {
-		if strings.HasSuffix(e.Name(), deletedSuffix) {
-			err = errors.Join(err, os.RemoveAll(filepath.Join(d.Path, groupsName, e.Name())))
-		}
-	}
-	return err
-}
-
 // GroupDir is the directory of a node's replica of a group other than the root. It need not exist.
 // Only SetRewind may be called while an engine runs on it.
 type GroupDir struct {
 	Dir
+	Disk *Disk  // set by Disks.GroupDir
+	root string // of its disk
 	data string // the node's data directory, whose lock covers this one
 }
 
-// GroupDir returns the directory of a group.
-func (d *Dir) GroupDir(g ids.Group) *GroupDir {
-	return &GroupDir{data: d.Path, Dir: Dir{
-		Path: groupPath(d.Path, g), Group: g, Created: d.Created, Identity: d.Identity, Shards: d.Shards,
+// groupDir returns the directory of a group on the disk with a root.
+func (d *Dir) groupDir(root string, g ids.Group) *GroupDir {
+	return &GroupDir{data: d.Path, root: root, Dir: Dir{
+		Path: groupPath(root, g), Group: g, Created: d.Created, Identity: d.Identity, Shards: d.Shards,
 	}}
 }
+
+// InDataDir reports whether the replica is in the node's data directory, and not on another disk.
+func (g *GroupDir) InDataDir() bool { return g.root == g.data }
 
 // GroupState is the part of a GroupDir that decides whether and how its engine starts.
 type GroupState struct {
@@ -108,9 +112,9 @@ func (g *GroupDir) State() (s GroupState, err error) {
 // Adopt creates the replica if necessary, replaces its view state with the result of fn, and then
 // sets its epoch. It keeps the log.
 func (g *GroupDir) Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error {
-	err := makeDirs(g.data, g.Segments())
+	err := makeDirs(g.root, g.Segments())
 	if err == nil { // an interrupted attempt may have left the directories unsynced
-		err = errors.Join(syncDir(filepath.Dir(g.Path)), syncDir(g.data))
+		err = errors.Join(syncDir(filepath.Dir(g.Path)), syncDir(g.root))
 	}
 	if err != nil {
 		return errs.Wrap(errs.IO, err, "create %s", g.Path)
@@ -131,14 +135,17 @@ func (g *GroupDir) Adopt(epoch uint32, fn func(views.PersistentState) views.Pers
 }
 
 // Start prepares the directory for an engine and chooses its incarnation, which is higher than that
-// of any earlier replica of the group in this data directory (ND3).
+// of any earlier replica of the group on this node (ND3).
 func (g *GroupDir) Start() (*Dir, error) {
 	floor, err := readNumbers(filepath.Join(g.data, groupIncarnationName))
 	if err != nil {
 		return nil, err
 	}
 	d := g.Dir
-	return &d, d.start(g.data, slices.Max(append(floor, 0)))
+	if err := d.start(g.root, slices.Max(append(floor, 0))); err != nil || g.InDataDir() {
+		return &d, err
+	}
+	return &d, g.keepIncarnation() // the disk may fail at any time
 }
 
 // SetRewind durably records the epoch in which the replica takes over although it is out of date, or
@@ -168,30 +175,35 @@ func (g *GroupDir) Delete() error {
 	if err := g.keepIncarnation(); err != nil {
 		return err
 	}
-	deleted := g.Path + deletedSuffix
+	return deleteDir(g.Path)
+}
+
+// deleteDir atomically removes the directory of a replica, if it exists.
+func deleteDir(path string) error {
+	deleted := path + deletedSuffix
 	err := os.RemoveAll(deleted)
-	if err == nil {
-		err = os.Rename(g.Path, deleted)
+	if err == nil && !isMissing(path) {
+		err = os.Rename(path, deleted)
 	}
 	if err == nil {
-		err = syncDir(filepath.Dir(g.Path))
+		err = syncDir(filepath.Dir(path))
 	}
 	if err == nil {
 		err = os.RemoveAll(deleted)
 	}
 	if err != nil {
-		return errs.Wrap(errs.IO, err, "delete %s", g.Path)
+		return errs.Wrap(errs.IO, err, "delete %s", path)
 	}
 	return nil
 }
 
 // keepIncarnation makes Start exceed the replica's incarnation after it is deleted.
 func (g *GroupDir) keepIncarnation() error {
+	own, ownErr := readNumbers(filepath.Join(g.Path, incarnationName)) // before the lock: the disk may hang
 	groupIncarnationMu.Lock()
 	defer groupIncarnationMu.Unlock()
 	path := filepath.Join(g.data, groupIncarnationName)
 	floor, err := readNumbers(path)
-	own, ownErr := readNumbers(filepath.Join(g.Path, incarnationName))
 	if err := errors.Join(err, ownErr); err != nil || len(own) == 0 {
 		return err
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"path/filepath"
 	"reflect"
 	"strconv"
 	"strings"
@@ -31,10 +30,11 @@ import (
 // Inspection gives offline access to one replica in the data directory of a stopped node, and holds
 // the directory's lock. Opening it truncates a torn log tail, as the next start would.
 type Inspection struct {
-	id   Identity
-	dir  Dir // the replica's
-	lock *control.Lock
-	vlog *versionlog.Log
+	disks *diskTable
+	id    Identity
+	dir   Dir // the replica's
+	lock  *control.Lock
+	vlog  *versionlog.Log
 }
 
 // Entry is one record of the log.
@@ -66,10 +66,17 @@ func InspectGroup(data string, g ids.Group, verify bool) (*Inspection, error) {
 	if i.id, err = ReadIdentity(data); err != nil {
 		return nil, WithDiskHint(err, data)
 	}
+	if i.disks, err = readDiskTable(data); err != nil {
+		return nil, err
+	}
 	if g != group.Root {
-		if i.dir.Path = groupPath(data, g); !exists(i.dir.Path) {
+		disk, has := i.disks.Replicas[g]
+		if i.dir.Path = i.disks.path(g); !has {
 			err := errs.New(errs.NotFound, "node %d has no replica of group %d", i.id.Node, g)
-			return nil, hint.Add(err, "list its groups with: ls %s", hint.Quote(filepath.Join(data, groupsName)))
+			return nil, hint.Add(err, "it has replicas of the groups %v", append([]ids.Group{0}, i.disks.groups()...))
+		} else if !exists(i.dir.Path) {
+			err := errs.New(errs.Corrupt, "the replica of group %d is not in %s", g, i.dir.Path)
+			return nil, hint.Add(err, "mount the disk at %s", hint.Quote(i.disks.entry(disk).Path))
 		}
 	}
 	if i.lock, err = control.TakeLock(data); err != nil {
@@ -144,12 +151,12 @@ func kindName(k record.Kind) string {
 
 // CheckState replays the log into the index, as a start would, and calls report for each
 // inconsistency in the subgroups that the replica has in full. It fails with errs.Corrupt if a file of
-// the index is damaged, and for the root group also like Dir.CheckGroups.
+// the index is damaged, and for the root group also like Disks.CheckGroups.
 func (i *Inspection) CheckState(report func(problem string)) error {
 	var missing error
 	err := i.withIndex(func(x *index.Index) {
 		if i.dir.Group == group.Root {
-			missing = (&Dir{Path: i.dir.Path, Identity: i.id}).CheckGroups(x)
+			missing = (&Dir{Path: i.dir.Path, Identity: i.id}).checkGroups(x, i.disks, func(ids.Disk) bool { return true })
 		}
 		for sub := range ids.Subgroup(i.id.Shards + 1) {
 			switch {

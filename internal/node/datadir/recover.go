@@ -204,7 +204,7 @@ func (i *Inspection) checkLastReplicas(
 		if !slices.Contains(layout.Owner, g.ID) || slices.ContainsFunc(records[g.ID].Holders(), isOther) {
 			continue
 		}
-		replica := &Inspection{id: i.id, dir: Dir{Path: groupPath(i.dir.Path, g.ID), Group: g.ID}}
+		replica := &Inspection{id: i.id, dir: Dir{Path: i.disks.path(g.ID), Group: g.ID}}
 		if found, err := replica.dir.hasSegments(); !found {
 			return cmp.Or(err, replica.dir.LogLostError(r.Node))
 		}
@@ -225,9 +225,8 @@ func (i *Inspection) checkLastReplicas(
 func (i *Inspection) affectedReplicas(
 	r Recovered, layout placement.Layout, records map[ids.Group]arbiter.Record,
 ) (replicas []RecoveredReplica, err error) {
-	groups, err := Groups(i.dir.Path)
-	for _, g := range groups {
-		replica := &Inspection{id: i.id, dir: Dir{Path: groupPath(i.dir.Path, g), Group: g}}
+	for _, g := range i.disks.groups() {
+		replica := &Inspection{id: i.id, dir: Dir{Path: i.disks.path(g), Group: g}}
 		state, _, _ := replica.dir.loadView()
 		configured := state.View.NodeIDs()
 		if slices.Contains(records[g].Former, i.id.Node) { // the takeover may have cleared its view state

@@ -31,14 +31,20 @@ func readLayout(root *index.Index) (placement.Layout, map[ids.Group]arbiter.Reco
 // CheckGroups fails with errs.Corrupt if the registry takes this node for a current replica of some files,
 // but that replica has no log or is an older copy. root is the index of the root group. CheckGroups changes
 // nothing, so the operator can still put the right files back.
-func (d *Dir) CheckGroups(root *index.Index) error {
+// It skips the replicas on disks that do not work: their groups wait for them.
+func (s *Disks) CheckGroups(root *index.Index) error {
+	return s.dir.checkGroups(root, s.table.Load(), s.works)
+}
+
+func (d *Dir) checkGroups(root *index.Index, t *diskTable, include func(ids.Disk) bool) error {
 	if d.HasLostLog() { // the registry may be out of date
 		return nil
 	}
 	layout, records := readLayout(root)
 	for _, g := range layout.Groups {
-		if r := records[g.ID]; slices.Contains(layout.Owner, g.ID) && slices.Contains(r.Members, d.Identity.Node) {
-			if err := d.GroupDir(g.ID).checkCurrent(r); err != nil {
+		r, disk := records[g.ID], t.entry(t.Replicas[g.ID])
+		if slices.Contains(layout.Owner, g.ID) && slices.Contains(r.Members, d.Identity.Node) && include(disk.Number) {
+			if err := d.groupDir(disk.root(), g.ID).checkCurrent(r); err != nil {
 				return err
 			}
 		}

@@ -14,7 +14,6 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/internal/leaf/tasks"
-	"dfs/internal/node/datadir"
 	"dfs/namespace"
 	"dfs/shards/gc"
 	"dfs/shards/group"
@@ -185,12 +184,12 @@ func (w *worker) reportErasures(ctx context.Context) {
 	})
 }
 
-// erasedHere returns the least and the greatest number of purges that a replica in the data directory
+// erasedHere returns the least and the greatest number of purges that a replica of this node
 // has erased. ok is false if one of them is not running.
 func (w *worker) erasedHere() (least, most uint64, ok bool) {
-	groups, err := datadir.Groups(w.Dir)
+	groups, all := w.cfg.Stored()
 	least, most, ok = w.erasedIn(append(groups, group.Root))
-	return least, most, ok && err == nil
+	return least, most, ok && all
 }
 
 // erasedIn is erasedHere for the replicas of some groups.

@@ -1,8 +1,6 @@
 package maintenance
 
 import (
-	"os"
-	"path/filepath"
 	"testing"
 	"time"
 
@@ -94,13 +92,11 @@ func TestShorterPolicyIsErased(t *testing.T) {
 	})
 }
 
-// MT5: a node reports no more than the replica that is furthest behind, and nothing while one of those
-// in its data directory is stopped.
+// MT5: a node reports no more than the replica that is furthest behind, and nothing while one is
+// stopped, or a disk may have other data.
 func TestErasedHere(t *testing.T) {
-	w := &worker{Tasks: &Tasks{}, Replica: Replica{Dir: t.TempDir()}}
-	if err := os.MkdirAll(filepath.Join(w.Dir, "groups", "5"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	all := true
+	w := &worker{Tasks: &Tasks{cfg: Config{Stored: func() ([]ids.Group, bool) { return []ids.Group{5}, all }}}}
 	var root, five eraser
 	root.erased.Store(new(uint64(3)))
 	w.erasers.Store(ids.Group(0), &root)
@@ -114,6 +110,10 @@ func TestErasedHere(t *testing.T) {
 	five.erased.Store(new(uint64(2)))
 	if least, most, ok := w.erasedHere(); !ok || least != 2 || most != 3 {
 		t.Errorf("got %d, %d, %v", least, most, ok)
+	}
+	all = false
+	if _, _, ok := w.erasedHere(); ok {
+		t.Error("a disk that does not work is left out")
 	}
 }
 

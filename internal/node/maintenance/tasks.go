@@ -31,7 +31,9 @@ type Config struct {
 
 	Clock    *clock.Clock
 	Capacity func() shards.Capacity // of the cluster; must not block
-
+	// Stored returns the groups other than the root of which the node has a replica. all is false if it may
+	// have other data too, such as on a disk that does not work.
+	Stored func() (groups []ids.Group, all bool)
 }
 
 // Tasks is the maintenance of one node. It is safe for concurrent use. Its commands wait while a

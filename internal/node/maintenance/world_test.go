@@ -73,6 +73,7 @@ func simulate(t *testing.T, test func(*world)) {
 			n := &node{log: log, Tasks: New(Config{
 				Router: r, Shards: 2, MountPoint: "/mnt", Clock: clock.New(sources, clock.State{}),
 				Capacity: func() shards.Capacity { return shards.Capacity{Total: 1 << 40, Free: 1 << 40} },
+				Stored:   func() ([]ids.Group, bool) { return nil, true },
 			})}
 			w.nodes[replica.ID], runs = n, append(runs, n.Attach(Replica{
 				Replica: replica, Log: log, KV: n, Disk: n.disk, Dir: t.TempDir(),

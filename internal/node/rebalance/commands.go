@@ -29,7 +29,7 @@ func (s *State) CheckRemoval(node ids.NodeID, drains bool) error {
 func (s *State) onlyCurrentOn(node ids.NodeID) []ids.Group {
 	current := s.Cluster()
 	for id, r := range s.Groups {
-		current.Actual[id] = r.Members
+		current.Actual[id] = s.staying(id, r.Members, 0)
 	}
 	return current.OnlyOn(s.Layout, node)
 }
@@ -46,29 +46,39 @@ func (s *State) Losses(node ids.NodeID) (losses []string) {
 		if len(s.Layout.Owned(g.ID)) == 0 || !slices.Contains(r.Holders(), node) {
 			continue
 		}
-		name, names := fmt.Sprint("group ", g.ID), s.Layout.OwnerOf(ids.Namespace) == g.ID
-		if names {
-			name += ", which holds the namespace,"
-		}
-		switch current := s.staying(r.Members, node); {
+		switch current := s.staying(g.ID, r.Members, node); {
 		case len(current) == 0:
-			losses = append(losses, fmt.Sprintf("%s has no other current replica, and would %s",
-				name, s.lossWithout(node, g.ID)))
-			if names && len(s.staying(r.Holders(), node)) > 0 {
-				losses = append(losses, NamespaceLoss)
-			}
-		case !slices.ContainsFunc(current, s.running):
-			losses = append(losses, fmt.Sprintf(
-				"%s would be down until a current replica returns; only %s would have one", name, ids.Names(current)))
+			losses = append(losses, s.lossOf(node, g.ID)...)
+		case !slices.ContainsFunc(current, s.runs(g.ID)):
+			losses = append(losses, fmt.Sprintf("%s would be down until a current replica returns; only %s would have one",
+				s.subject(g.ID), ids.Names(current)))
 		}
 	}
 	return losses
 }
 
-// staying returns those of nodes that are in the cluster after the removal of one.
-func (s *State) staying(nodes []ids.NodeID, removed ids.NodeID) []ids.NodeID {
-	gone := func(n ids.NodeID) bool { return n == removed || !s.view.Configured(n) }
-	return slices.DeleteFunc(slices.Clone(nodes), gone)
+// subject names a group at the beginning of a sentence.
+func (s *State) subject(g ids.Group) string {
+	if s.Layout.OwnerOf(ids.Namespace) == g {
+		return fmt.Sprintf("group %d, which holds the namespace,", g)
+	}
+	return fmt.Sprint("group ", g)
+}
+
+// lossOf returns sentences on a group whose only current replica is that of a node, which is given up.
+func (s *State) lossOf(node ids.NodeID, g ids.Group) []string {
+	losses := []string{fmt.Sprintf("%s has no other current replica, and would %s", s.subject(g), s.lossWithout(node, g))}
+	if s.Layout.OwnerOf(ids.Namespace) == g && len(s.staying(g, s.Groups[g].Holders(), node)) > 0 {
+		losses = append(losses, NamespaceLoss)
+	}
+	return losses
+}
+
+// staying returns those of nodes that still have a replica of a group after the removal of one.
+func (s *State) staying(g ids.Group, nodes []ids.NodeID, removed ids.NodeID) []ids.NodeID {
+	return slices.DeleteFunc(slices.Clone(nodes), func(n ids.NodeID) bool {
+		return n == removed || !s.view.Configured(n) || s.Nodes[n].diskOf(g).Abandoned
+	})
 }
 
 // Losses is State.Losses for the present state. It needs a quorum.
@@ -82,7 +92,7 @@ func (c *Controller) Losses(ctx context.Context, node ids.NodeID) ([]string, err
 
 // lossWithout says what the operator gives up with the only current replica of a group.
 func (s *State) lossWithout(node ids.NodeID, g ids.Group) string {
-	stale := slices.DeleteFunc(s.staying(s.Groups[g].Holders(), node), func(n ids.NodeID) bool {
+	stale := slices.DeleteFunc(s.staying(g, s.Groups[g].Holders(), node), func(n ids.NodeID) bool {
 		last, reported := s.Nodes[n].Stale[g]
 		return reported && last == 0 // it has no data
 	})
@@ -110,7 +120,7 @@ func checkFit(c placement.Cluster, l placement.Layout, condition string) error {
 	if data, capacity := c.Usage(l); data > capacity {
 		err := errs.New(errs.NoSpace, "the data will not fit: there is about %v, and %s the cluster holds %v",
 			config.Size(data>>20<<20), condition, config.Size(capacity>>20<<20))
-		return hint.Add(err, "add a node or delete data first   (or accept missing replicas: --force)")
+		return hint.Add(err, "add a node or a disk, or delete data first   (or accept missing replicas: --force)")
 	}
 	return nil
 }

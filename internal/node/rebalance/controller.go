@@ -46,7 +46,8 @@ type Config struct {
 	Root      *shards.Node
 	Registry  *registry.Client
 	Router    *router.Router
-	Locals    func() []Local // the running replicas, including that of the root group
+	Locals    func() []Local      // the running replicas, including that of the root group
+	Disks     func() []DiskRecord // of this node, without their capacity
 	Clock     func() time.Time
 	Monotonic func() time.Duration
 	Logger    *slog.Logger
@@ -65,6 +66,7 @@ type Controller struct {
 	viewed    chan struct{} // wakes the loop that feeds the router; capacity 1
 	replan    chan struct{} // the same for the loop that plans
 	preferred atomic.Pointer[[]ids.Subgroup]
+	spare     atomic.Pointer[[][]ids.Subgroup]
 	mover     mover
 
 	routing sync.Mutex    // keeps older routes from replacing newer ones
@@ -120,7 +122,13 @@ func (c *Controller) current() (s *State, ok bool) {
 		c.mu.Unlock()
 	}
 	state.Now, state.Monotonic = hlc.FromTime(c.cfg.Clock()), c.cfg.Monotonic()
-	state.Disks = c.cfg.Root.Disks().Reports()
+	state.Disks = map[placement.DiskID]shards.Disk{}
+	for node, d := range c.cfg.Root.Disks().Reports() {
+		state.Disks[placement.DiskID{Node: node}] = d
+		for number, d := range c.cfg.Root.Disks().OtherDisks(node) {
+			state.Disks[placement.DiskID{Node: node, Number: number}] = d
+		}
+	}
 	state.Born = c.cfg.Root.Born()
 	return &state, snapshot != nil && state.view.ID != 0
 }
@@ -189,10 +197,11 @@ func (c *Controller) route() {
 	}
 	preferred := m.Preferred(s.Self, c.PreferredShards())
 	c.preferred.Store(&preferred)
+	c.spare.Store(new(m.Spare(s.Self, preferred)))
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.stale = c.stale || !maps.Equal(m.Disks, c.latest.Disks) || !slices.Equal(m.Closed, c.latest.Closed)
+	c.stale = c.stale || !reflect.DeepEqual(m.Disks, c.latest.Disks) || !slices.Equal(m.Closed, c.latest.Closed)
 	c.latest = m
 	if rerouted || c.stale && s.Monotonic-c.notified >= spacePeriod {
 		close(c.changed)
@@ -228,20 +237,43 @@ func (c *Controller) PreferredShards() []ids.Subgroup {
 	return nil
 }
 
+// SpareShards is like PreferredShards for further groups; see placement.Map.Spare.
+func (c *Controller) SpareShards() [][]ids.Subgroup {
+	if p := c.spare.Load(); p != nil {
+		return *p
+	}
+	return nil
+}
+
 // publish updates the node's record if it has changed significantly.
 func (c *Controller) publish(ctx context.Context, s *State) error {
 	now := NodeRecord{
-		Zone: s.Zone, Capacity: s.Disks[s.Self].Available, Sizes: map[ids.Subgroup]int64{},
+		Zone: s.Zone, Machine: s.Machine, Disks: c.cfg.Disks(), Sizes: map[ids.Subgroup]int64{},
 		Stored: map[ids.Group]int64{}, Stale: map[ids.Group]hlc.Timestamp{}, Report: c.report(s),
 	}
+	used := map[ids.Group]int64{}
 	for _, l := range c.cfg.Locals() {
-		now.Capacity += l.used()
+		used[l.ID] = l.used()
 		if l.ID != group.Root && s.Leads(l.ID) {
 			maps.Copy(now.Sizes, measure(l, s))
 			now.Stored[l.ID] = l.used()
 		}
-		if current := s.Groups[l.ID].Members; len(current) > 0 && !slices.ContainsFunc(current, s.running) {
+		if current := s.Groups[l.ID].Members; len(current) > 0 && !slices.ContainsFunc(current, s.runs(l.ID)) {
 			now.Stale[l.ID] = l.Engine.Progress().Time
+		}
+	}
+	for i := range now.Disks {
+		d := &now.Disks[i]
+		space, reported := s.Disks[placement.DiskID{Node: s.Self, Number: d.Number}]
+		if !reported && d.Fault == "" { // the next heartbeat has it
+			return nil
+		}
+		if d.Capacity = space.Available; d.Number == 0 {
+			d.Capacity += used[group.Root]
+		}
+		for _, g := range d.Groups {
+			bytes, runs := used[g]
+			d.Capacity, d.unmeasured = d.Capacity+bytes, d.unmeasured || !runs
 		}
 	}
 	c.mover.report(s, &now)

@@ -81,6 +81,7 @@ func withPair(t *testing.T, test func(*pair)) {
 			c := New(Config{
 				Settings: Settings{Self: node, Shards: 2, Replicas: 1}, Root: replica.Engine, Registry: client,
 				Router: p.Router(node), Locals: func() []Local { return []Local{{Replica: replica}} },
+				Disks: func() []DiskRecord { return oneDisk(0) },
 				Clock: time.Now, Monotonic: func() time.Duration { return time.Since(booted) },
 				Logger:  slog.New(slog.DiscardHandler),
 				Planner: func(l placement.Layout, _ placement.Cluster) placement.Layout { return l },

@@ -2,6 +2,7 @@ package rebalance
 
 import (
 	"maps"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -24,8 +25,9 @@ func NodeKey(node ids.NodeID) string { return nodePrefix + strconv.FormatUint(ui
 // A NodeRecord is what a node publishes for the planner, in bytes. Free space is not part of it:
 // the members of the root group exchange that with their heartbeats.
 type NodeRecord struct {
-	Zone     string `json:"zone,omitempty"`
-	Capacity int64  `json:"capacity"` // space that dfs uses or can use
+	Zone    string       `json:"zone,omitempty"`
+	Machine string       `json:"machine,omitempty"` // see placement.Node
+	Disks   []DiskRecord `json:"disks"`             // by ascending number, from 0
 
 	// These cover the groups of which the node is the first running member.
 	Sizes  map[ids.Subgroup]int64 `json:"sizes,omitempty"`  // of the subgroups that are not empty
@@ -75,18 +77,21 @@ func decodeAll[K ids.NodeID | ids.Group, T any](s registry.Snapshot, prefix stri
 func differs(a, b, least int64) bool { return max(a-b, b-a) > max(max(a, b)/4, least) }
 
 // update returns the record to publish in place of r, and whether it is worth publishing. Small
-// changes are not, and the capacity keeps its value so that they do not disturb the layout.
+// changes are not, and a capacity keeps its value so that they do not disturb the layout.
 func (r NodeRecord) update(now NodeRecord) (NodeRecord, bool) {
-	changed := r.Zone != now.Zone || !maps.Equal(r.Copied, now.Copied) || !maps.Equal(r.Stale, now.Stale) ||
-		!maps.Equal(r.Failed, now.Failed) || !r.Report.sameAs(now.Report)
+	changed := r.Zone != now.Zone || r.Machine != now.Machine || !maps.Equal(r.Copied, now.Copied) ||
+		!maps.Equal(r.Stale, now.Stale) || !maps.Equal(r.Failed, now.Failed) || !r.Report.sameAs(now.Report)
 	for id, stored := range now.Stored {
 		changed = changed || differs(r.Stored[id], stored, 16<<20)
 	}
-	if differs(r.Capacity, now.Capacity, 16<<20) {
-		changed = true
-	} else {
-		now.Capacity = r.Capacity
+	now.Disks = slices.Clone(now.Disks)
+	for i := range now.Disks {
+		d := &now.Disks[i]
+		if j := slices.IndexFunc(r.Disks, func(old DiskRecord) bool { return old.Number == d.Number }); j >= 0 {
+			d.keep(r.Disks[j])
+		}
 	}
+	changed = changed || !slices.EqualFunc(r.Disks, now.Disks, DiskRecord.equal)
 	for _, sizes := range []map[ids.Subgroup]int64{r.Sizes, now.Sizes} {
 		for sub := range sizes {
 			changed = changed || differs(r.Sizes[sub], now.Sizes[sub], 256<<10)

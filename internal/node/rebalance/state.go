@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/shards"
 	"dfs/shards/arbiter"
+	"dfs/shards/capacity"
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/views"
@@ -26,6 +27,7 @@ const (
 type Settings struct {
 	Self         ids.NodeID
 	Zone         string
+	Machine      string        // see placement.Node
 	Shards       int           // number of data shards
 	Replicas     int           // with which the cluster was created
 	RebuildAfter time.Duration // how long a node may be down before it counts as lost
@@ -36,8 +38,8 @@ type Settings struct {
 type State struct {
 	Settings
 	Records
-	Born      hlc.Timestamp              // timestamp of the cluster's first operation, or 0
-	Disks     map[ids.NodeID]shards.Disk // of the members of the view
+	Born      hlc.Timestamp                    // timestamp of the cluster's first operation, or 0
+	Disks     map[placement.DiskID]shards.Disk // those that work, of the members of the view
 	Now       hlc.Timestamp
 	Monotonic time.Duration
 
@@ -81,12 +83,8 @@ func (s *State) Cluster() placement.Cluster {
 		Stored: map[ids.Group]int64{},
 	}
 	for _, p := range s.view.Nodes {
-		since, down := s.downSince[p.Node]
-		r := s.Nodes[p.Node]
-		c.Nodes = append(c.Nodes, placement.Node{
-			ID: p.Node, Zone: r.Zone, Capacity: r.Capacity, Free: s.Disks[p.Node].Available,
-			Down: down, Lost: down && s.Monotonic-since >= s.RebuildAfter, Leaving: p.Leaving, // RB2
-		})
+		r, down := s.Nodes[p.Node], !s.running(p.Node)
+		c.Nodes = append(c.Nodes, s.node(p))
 		for id, stored := range r.Stored {
 			if !down || c.Stored[id] == 0 {
 				c.Stored[id] = stored
@@ -108,20 +106,17 @@ func (s *State) Cluster() placement.Cluster {
 
 // Map returns the routes and the free space.
 func (s *State) Map() placement.Map {
-	disks := map[ids.NodeID]placement.Disk{}
-	for node, d := range s.Disks {
-		disks[node] = placement.Disk{Total: d.Total, Free: max(d.Available, 0)}
+	sizes := map[placement.DiskID]int64{}
+	for id, d := range s.Disks {
+		sizes[id] = d.Total
 	}
-	return placement.NewMap(s.Layout, s.Cluster(), disks)
+	return placement.NewMap(s.Layout, s.Cluster(), sizes)
 }
-
-// AmpleSpace is more than a disk takes in a second, in bytes. With that much free, one check a second is enough.
-const AmpleSpace = 4 << 30
 
 // quiet reports whether nothing can become urgent within seconds unless the view or the registry changes.
 func (s *State) quiet() bool {
 	for _, d := range s.Disks {
-		if d.Available < AmpleSpace {
+		if d.Available < capacity.Ample {
 			return false
 		}
 	}
@@ -135,7 +130,7 @@ func (s *State) running(node ids.NodeID) bool { return s.view.Rank(node) >= 0 }
 // Leads reports whether this node is the first running member of a group.
 func (s *State) Leads(id ids.Group) bool {
 	for _, m := range s.view.Members {
-		if id == group.Root || slices.Contains(s.Groups[id].Members, m.Node) {
+		if id == group.Root || slices.Contains(s.Groups[id].Members, m.Node) && s.runs(id)(m.Node) {
 			return m.Node == s.Self
 		}
 	}
@@ -154,9 +149,8 @@ func (s *State) Plan(planner Planner) placement.Layout {
 	}
 	for _, p := range s.view.Nodes {
 		_, published := s.Nodes[p.Node]
-		_, reported := s.Disks[p.Node]
 		since, down := s.downSince[p.Node]
-		if !down && !(published && reported) || down && !published && !urgent && s.Monotonic-since < firstStartWait {
+		if !down && !s.reported(p.Node) || down && !published && !urgent && s.Monotonic-since < firstStartWait {
 			return s.Layout
 		}
 	}

@@ -18,15 +18,18 @@ import (
 
 const gib = 1 << 30
 
+func oneDisk(capacity int64) []DiskRecord { return []DiskRecord{{Capacity: capacity}} }
+
 // newState returns the state of node 1 in a cluster whose nodes all run and have published.
 func newState(nodes, replicas int) *State {
 	s := &State{
 		Settings: Settings{Self: 1, Shards: 8, Replicas: replicas, RebuildAfter: time.Minute},
 		Records:  Records{Nodes: map[ids.NodeID]NodeRecord{}, Groups: map[ids.Group]arbiter.Record{}},
-		Born:     1, Now: 1, Disks: map[ids.NodeID]shards.Disk{},
+		Born:     1, Now: 1, Disks: map[placement.DiskID]shards.Disk{},
 	}
 	for n := range ids.NodeID(nodes) {
-		s.Nodes[n+1], s.Disks[n+1] = NodeRecord{Capacity: 10 * gib}, shards.Disk{Total: 10 * gib, Available: 10 * gib}
+		s.Nodes[n+1] = NodeRecord{Disks: oneDisk(10 * gib)}
+		s.Disks[placement.DiskID{Node: n + 1}] = shards.Disk{Total: 10 * gib, Available: 10 * gib}
 	}
 	s.install()
 	return s
@@ -36,7 +39,7 @@ func newState(nodes, replicas int) *State {
 // plan.
 func (s *State) install(down ...ids.NodeID) {
 	v := views.View{ID: s.view.ID + 1}
-	for n := range ids.NodeID(len(s.Disks)) {
+	for n := range ids.NodeID(max(len(s.Nodes), len(s.view.Nodes))) {
 		if v.Nodes = append(v.Nodes, views.Peer{Node: n + 1}); !slices.Contains(down, n+1) {
 			v.Members = append(v.Members, views.Member{Node: n + 1})
 		}
@@ -83,7 +86,7 @@ func TestPlanWaitsForRecords(t *testing.T) {
 	for name, change := range map[string]func(*State){
 		"on another node":       func(s *State) { s.Self = 2 },
 		"without a record":      func(s *State) { delete(s.Nodes, 4) },
-		"without a disk report": func(s *State) { delete(s.Disks, 4) },
+		"without a disk report": func(s *State) { delete(s.Disks, placement.DiskID{Node: 4}) },
 		"before a first start":  func(s *State) { delete(s.Nodes, 4); s.install(4) },
 	} {
 		s := newState(4, 3)
@@ -118,7 +121,7 @@ func TestCheckRemoval(t *testing.T) {
 	if err := s.CheckRemoval(2, true); err != nil {
 		t.Errorf("draining an empty node: %v", err)
 	}
-	s.Nodes[1] = NodeRecord{Capacity: 10 * gib, Sizes: map[ids.Subgroup]int64{1: 6 * gib, 2: 6 * gib}}
+	s.Nodes[1] = NodeRecord{Disks: oneDisk(10 * gib), Sizes: map[ids.Subgroup]int64{1: 6 * gib, 2: 6 * gib}}
 	if err := s.CheckRemoval(2, true); !errors.Is(err, errs.NoSpace) {
 		t.Errorf("draining 12 GiB to a disk of 10: %v", err)
 	}
@@ -208,7 +211,7 @@ func TestStalledRebalancing(t *testing.T) {
 func TestWaitingSaysWhy(t *testing.T) {
 	move := placement.Move{ID: 9, From: 1, To: 2, Shards: []ids.Subgroup{8}, Phase: placement.Copying}
 	moving := func(s *State) { s.Layout.Moves = []placement.Move{move} }
-	failed := NodeRecord{Capacity: 10 * gib, Failed: map[uint64]string{move.ID: "bad checksum"}}
+	failed := NodeRecord{Disks: oneDisk(10 * gib), Failed: map[uint64]string{move.ID: "bad checksum"}}
 	for want, change := range map[string]func(*State){
 		"":                                 moving,
 		"waits for group 1, which is down": func(s *State) { moving(s); s.install(1, 2, 3) },
@@ -235,15 +238,15 @@ func TestWaitingSaysWhy(t *testing.T) {
 
 func TestRecordChangesRarely(t *testing.T) {
 	record := func(capacity, size int64) NodeRecord {
-		return NodeRecord{Capacity: capacity * gib, Sizes: map[ids.Subgroup]int64{1: size * gib}}
+		return NodeRecord{Disks: oneDisk(capacity * gib), Sizes: map[ids.Subgroup]int64{1: size * gib}}
 	}
 	if _, changed := record(100, 10).update(record(90, 11)); changed {
 		t.Error("a small change is published")
 	}
-	if next, changed := record(100, 10).update(record(90, 20)); !changed || next.Capacity != 100*gib {
+	if next, changed := record(100, 10).update(record(90, 20)); !changed || next.Disks[0].Capacity != 100*gib {
 		t.Errorf("after a shard grew: %+v, %v", next, changed)
 	}
-	if next, changed := record(100, 10).update(record(50, 10)); !changed || next.Capacity != 50*gib {
+	if next, changed := record(100, 10).update(record(50, 10)); !changed || next.Disks[0].Capacity != 50*gib {
 		t.Errorf("after the capacity fell: %+v, %v", next, changed)
 	}
 }

@@ -100,8 +100,11 @@ func (s *State) addStatus(st *control.Status, reports []*groupReport) {
 	st.Replicas, st.Rebalancing = cluster.Wanted(s.Layout), s.rebalancing(cluster)
 	for i := range st.Nodes {
 		n := &st.Nodes[i]
-		if n.Zone = s.Nodes[n.Node].Zone; n.InView || n.Node == s.Self {
-			n.Total, n.Free = m.Disks[n.Node].Total, m.Disks[n.Node].Free
+		n.Zone, n.Disks = s.Nodes[n.Node].Zone, s.disks(n.Node, n.InView || n.Node == s.Self)
+		for _, d := range n.Disks {
+			if d.State != control.DiskSystem {
+				n.Total, n.Free = n.Total+d.Total, n.Free+d.Free
+			}
 		}
 		if j := slices.IndexFunc(cluster.Nodes, func(p placement.Node) bool { return p.ID == n.Node }); j >= 0 {
 			n.Lost, n.Leaving = cluster.Nodes[j].Lost, cluster.Nodes[j].Leaving
@@ -135,7 +138,7 @@ func (s *State) addStatus(st *control.Status, reports []*groupReport) {
 func (s *State) addGroup(st *control.Status, g placement.Group, report *groupReport) {
 	r := s.Groups[g.ID]
 	members := slices.DeleteFunc(append([]ids.NodeID{}, r.Members...), func(n ids.NodeID) bool {
-		return !slices.Contains(st.Groups[0].Members, n)
+		return !slices.Contains(st.Groups[0].Members, n) || !s.runs(g.ID)(n)
 	})
 	if report != nil {
 		members = report.Members
@@ -190,7 +193,7 @@ func (s *State) rebalancing(c placement.Cluster) *control.Rebalancing {
 		}
 	}
 	for _, g := range s.Layout.Groups {
-		if !slices.Equal(g.Nodes, c.Actual[g.ID]) || g.Next != nil {
+		if !c.InPlace(g) || g.Next != nil {
 			r.Groups++
 			possible = possible || s.canChange(g)
 		}
@@ -262,7 +265,7 @@ func (s *State) moveWaits(m placement.Move) string {
 
 // canServe reports whether a current replica of a group is running.
 func (s *State) canServe(id ids.Group) bool {
-	return slices.ContainsFunc(s.Groups[id].Members, s.running)
+	return slices.ContainsFunc(s.Groups[id].Members, s.runs(id))
 }
 
 // canChange reports whether a group can take the next step toward its wanted replicas.

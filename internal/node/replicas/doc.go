@@ -1,12 +1,12 @@
 // Package replicas hosts a node's replicas of the groups other than the root. It creates, runs,
 // repairs and deletes them as the registry demands, without disturbing the mount.
 //
-// Each group has one goroutine, its supervisor, which executes the decisions of package arbiter. A
+// Each group has two goroutines, which execute the decisions of package arbiter. The keeper decides on which
+// disk the replica is: it moves it, or replaces it if its disk has failed. The supervisor runs it there. A
 // Replica is one run of a group's engine, with its own incarnation, channel, log and index. Replicas
 // that exist on disk start without waiting for the registry.
 //
-// All replicas share the node's disk (datadir.Disk). All but that of the first group also share a cache
-// of index blocks.
+// All replicas but that of the first group share a cache of index blocks.
 //
 // The package blocks only through a tasks.Scheduler, and reaches the disk only through a Store, so
 // that tests/sim/groups can run it.
@@ -19,4 +19,6 @@
 //	     it can, and otherwise restarts the replica after a growing delay.
 //	RH3  A replica that has taken over although it was out of date is neither attached nor visible,
 //	     and admits no other, until group.Replica.Rewind has succeeded. This holds across restarts.
+//	RH4  A disk that does not work affects only the replicas on it, even if calls to it never return.
+//	     Once the keeper has left such a replica behind, it sends no message and answers no request.
 package replicas

@@ -33,6 +33,9 @@ type Config struct {
 	Address func(ids.NodeID) string
 	// Removed reports whether a node is no longer in the cluster. By default none is.
 	Removed func(ids.NodeID) bool
+	// Abandoned reports whether, according to a snapshot of the registry, the operator has given up the disk
+	// with a node's replica of a group. By default none is.
+	Abandoned func(registry.Snapshot, ids.NodeID, ids.Group) bool
 	// Alone reports whether the cluster has no other node. By default it has.
 	Alone func() bool
 	// OnFailure, if set, is called when a replica has failed and cannot start again at once.
@@ -61,16 +64,19 @@ type Host struct {
 	cfg   Config
 	hooks []Hook
 
-	mu          sync.Mutex
-	supervisors map[ids.Group]bool
-	running     map[ids.Group]*Replica
-	failures    map[ids.Group]error
+	mu       sync.Mutex
+	keepers  map[ids.Group]bool
+	running  map[ids.Group]*Replica
+	failures map[ids.Group]error
 }
 
 // New returns a host that is idle until Run.
 func New(cfg Config) *Host {
 	if cfg.Removed == nil {
 		cfg.Removed = func(ids.NodeID) bool { return false }
+	}
+	if cfg.Abandoned == nil {
+		cfg.Abandoned = func(registry.Snapshot, ids.NodeID, ids.Group) bool { return false }
 	}
 	if cfg.Alone == nil {
 		cfg.Alone = func() bool { return false }
@@ -85,50 +91,46 @@ func New(cfg Config) *Host {
 		cfg.RunEngine = func(ctx context.Context, r *Replica) error { return r.Engine.Run(ctx) }
 	}
 	return &Host{
-		cfg: cfg, supervisors: map[ids.Group]bool{}, running: map[ids.Group]*Replica{}, failures: map[ids.Group]error{},
+		cfg: cfg, keepers: map[ids.Group]bool{}, running: map[ids.Group]*Replica{}, failures: map[ids.Group]error{},
 	}
 }
 
 // OnStart adds a hook. It must be called before Run.
 func (h *Host) OnStart(hook Hook) { h.hooks = append(h.hooks, hook) }
 
-// Run hosts the replicas until ctx ends, and returns when all are closed. It fails at once if it
-// cannot list their directories.
-func (h *Host) Run(ctx context.Context) error {
-	existing, err := h.cfg.Store.Open()
-	if err != nil {
-		return err
-	}
-	defer h.cfg.Store.Close()
-	supervisors := tasks.Group{Scheduler: h.cfg.Scheduler}
-	defer supervisors.Wait()
-	for _, g := range existing {
-		h.supervise(ctx, g, &supervisors)
-	}
+// Run hosts the replicas until ctx ends, and returns when all are closed whose disks work.
+func (h *Host) Run(ctx context.Context) {
+	defer h.cfg.Store.Open()()
+	keepers := tasks.Group{Scheduler: h.cfg.Scheduler}
+	defer keepers.Wait()
 	for {
+		disksChanged := h.cfg.Store.Changed()
+		for _, g := range h.cfg.Store.Groups() {
+			h.keep(ctx, g, &keepers)
+		}
 		snapshot, changed := h.cfg.Registry.Snapshot()
 		layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
 		for _, g := range layout.Groups {
 			// The group may wait for a node in its record even if that has deleted its replica.
 			record, _ := registry.Get[arbiter.Record](snapshot, arbiter.Key(g.ID))
 			if slices.Contains(g.Nodes, h.cfg.Self) || slices.Contains(record.Holders(), h.cfg.Self) {
-				h.supervise(ctx, g.ID, &supervisors)
+				h.keep(ctx, g.ID, &keepers)
 			}
 		}
-		if h.cfg.Scheduler.Wait(ctx, changed) != nil {
-			return nil
+		if h.cfg.Scheduler.WaitEither(ctx, changed, disksChanged) != nil {
+			return
 		}
 	}
 }
 
 // Groups returns, in ascending order, the groups of which this node has a running or failed replica, or
-// should have one. It does not depend on what is on the disk.
+// should have one, except for those whose disk does not work. It does not depend on what is on the disk.
 func (h *Host) Groups() []ids.Group {
 	snapshot, _ := h.cfg.Registry.Snapshot()
 	layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
 	var groups []ids.Group
 	for _, g := range layout.Groups {
-		if slices.Contains(g.Nodes, h.cfg.Self) {
+		if p := h.cfg.Store.Place(g.ID); slices.Contains(g.Nodes, h.cfg.Self) && (p.Works || !p.Exists) {
 			groups = append(groups, g.ID)
 		}
 	}
@@ -139,14 +141,20 @@ func (h *Host) Groups() []ids.Group {
 	return slices.Compact(groups)
 }
 
-// supervise starts the supervisor of a group unless it has had one. It lasts as long as the group.
-func (h *Host) supervise(ctx context.Context, g ids.Group, supervisors *tasks.Group) {
+// keep starts the keeper of a group unless it has one.
+func (h *Host) keep(ctx context.Context, g ids.Group, keepers *tasks.Group) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !h.supervisors[g] {
-		h.supervisors[g] = true
-		supervisors.Go(func() { newSupervisor(h, g).run(ctx) })
+	if h.keepers[g] {
+		return
 	}
+	h.keepers[g] = true
+	keepers.Go(func() {
+		newKeeper(h, g).run(ctx)
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		delete(h.keepers, g) // a disk may return with a leftover
+	})
 }
 
 // Replicas returns the running replicas by ascending group ID. The caller must use Acquire before

@@ -94,7 +94,7 @@ func (c *cluster) start(id ids.NodeID, client *registry.Client) {
 	n := c.nodes[id]
 	logger := slog.New(slog.NewTextHandler(c.t.Output(), nil)).With("node", id)
 	n.host = New(Config{
-		Self: id, Store: OnDisk(n.data, datadir.NewDisk(n.data.Path), 0, logger), Mux: n.mux, Registry: client,
+		Self: id, Store: OnDisk(must(n.data.OpenDisks(c.t.Context(), logger)), 0), Mux: n.mux, Registry: client,
 		Application: fsmachine.Machine{}, Logger: logger,
 		Engine: shards.Config{
 			Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) }, Heartbeat: 50 * time.Millisecond,
@@ -131,7 +131,7 @@ func (c *cluster) start(id ids.NodeID, client *registry.Client) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { client.Run(ctx) })
-	running.Go(func() { _ = n.host.Run(ctx) })
+	running.Go(func() { n.host.Run(ctx) })
 	n.stop = func() { cancel(); running.Wait() }
 }
 
@@ -202,7 +202,7 @@ func (c *cluster) write(id ids.NodeID) {
 }
 
 func (c *cluster) path(id ids.NodeID, name string) string {
-	return filepath.Join(c.nodes[id].data.GroupDir(testGroup).Path, name)
+	return filepath.Join(c.nodes[id].data.Path, "groups", fmt.Sprint(testGroup), name)
 }
 
 func (c *cluster) awaitDeletion(id ids.NodeID) {

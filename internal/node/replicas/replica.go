@@ -30,7 +30,7 @@ type Replica struct {
 	hidden    bool          // it runs only for Host.rewind
 	since     hlc.Timestamp // if hidden: it had all changes up to here
 	standing  atomic.Pointer[arbiter.Standing]
-	changed   chan<- struct{} // tells the supervisor about a new standing
+	changed   func() // tells the supervisor and the keeper about a new standing
 
 	stop  context.CancelFunc // stops the engine
 	done  chan struct{}      // closed when the engine has stopped
@@ -50,7 +50,7 @@ func (r *Replica) IsLeader() bool {
 
 func (r *Replica) onStanding(s arbiter.Standing) {
 	if old := r.standing.Swap(&s); old.Phase != s.Phase || old.View.ID != s.View.ID {
-		tasks.Poke(r.changed)
+		r.changed()
 	}
 }
 
@@ -90,41 +90,55 @@ func (r *Replica) open(h *Host, g ids.Group, epoch uint32, start arbiter.Action)
 }
 
 // start connects the engine to its channel and to the router, and runs it with its tasks (RH1).
-func (r *Replica) start(h *Host, epoch uint32) error {
-	channel, err := h.cfg.Mux.Open(mux.Key{Group: r.ID, Epoch: epoch}, r.Engine.Events())
-	if err != nil {
-		return err
-	}
+func (r *Replica) start(h *Host, l *link, epoch uint32) error {
+	var channel *mux.Channel
 	var background []func(context.Context)
-	if r.hidden {
-		background = append(background, func(ctx context.Context) { h.rewind(ctx, r) })
-		r.Engine.Start(channel)
-	} else {
-		for _, hook := range h.hooks {
-			if task := hook(r); task != nil {
-				background = append(background, task)
-			}
-		}
-		h.cfg.Attach(r.Replica)
-		r.Engine.Start(channel)
-		h.publish(r.ID, r)
-	}
 	ctx, cancel := context.WithCancel(context.Background())
 	r.stop, r.done = cancel, make(chan struct{})
+	err := l.connect(r, func() (_ func(), err error) {
+		if channel, err = h.cfg.Mux.Open(mux.Key{Group: r.ID, Epoch: epoch}, r.Engine.Events()); err != nil {
+			return nil, err
+		}
+		background = r.attach(h)
+		return func() {
+			cancel()
+			_ = channel.Close() // cannot fail
+			if !r.hidden {
+				h.publish(r.ID, nil)
+				h.cfg.Detach(r.Replica)
+			}
+		}, nil
+	})
+	if err != nil {
+		cancel()
+		return err
+	}
+	if r.Engine.Start(channel); !r.hidden {
+		l.do(func() { h.publish(r.ID, r) })
+	}
 	for _, task := range background {
 		r.tasks.Go(func() { task(ctx) })
 	}
 	h.cfg.Scheduler.Go(func() {
 		defer close(r.done)
 		r.err = h.cfg.RunEngine(ctx, r)
-		cancel()
-		_ = channel.Close() // cannot fail
-		if !r.hidden {
-			h.publish(r.ID, nil)
-			h.cfg.Detach(r.Replica)
-		}
+		l.drop()
 	})
 	return nil
+}
+
+// attach makes the replica known to the router and the hooks, unless it is hidden. It returns its tasks.
+func (r *Replica) attach(h *Host) (background []func(context.Context)) {
+	if r.hidden {
+		return append(background, func(ctx context.Context) { h.rewind(ctx, r) })
+	}
+	for _, hook := range h.hooks {
+		if task := hook(r); task != nil {
+			background = append(background, task)
+		}
+	}
+	h.cfg.Attach(r.Replica)
+	return background
 }
 
 // close releases the storage of a replica whose engine has stopped or never started.

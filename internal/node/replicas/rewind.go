@@ -19,11 +19,6 @@ import (
 // then goes back in time, and the rest of the cluster does not. So the replica first runs hidden from
 // the router, for group.Replica.Rewind (RH3).
 
-// lost returns the replicas that the operator has given up, by removing their nodes from the cluster.
-func (k *supervisor) lost(r arbiter.Record) []ids.NodeID {
-	return slices.DeleteFunc(r.Holders(), func(n ids.NodeID) bool { return !k.host.cfg.Removed(n) })
-}
-
 // prepareRewind durably notes that the replica will need a rewind, if a is such a takeover. It undoes
 // that if the takeover has not happened.
 func (k *supervisor) prepareRewind(in arbiter.Input, a arbiter.Action) error {

@@ -1,34 +1,56 @@
 package replicas
 
 import (
-	"log/slog"
+	"context"
+	"sync"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
 	"dfs/shards"
+	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/views"
 )
 
-// A Store keeps the replicas of a node. OnDisk returns the real one; a simulator has its own.
+// A Store keeps the replicas of a node on its disks. OnDisk returns the real one; a simulator has its own.
+// The methods without a comment are those of datadir.Disks. None waits for a disk that has been found to hang.
 type Store interface {
-	// Open returns the groups that have a replica. If it succeeds, Close follows the last use.
-	Open() ([]ids.Group, error)
-	Close()
-	// Dir returns the place of a group's replica, which need not exist.
+	// Open precedes the first call of Dir. The function that it returns follows the last use.
+	Open() (close func())
+	// Dir returns the place of a group's replica on its present disk. The replica need not exist.
 	Dir(ids.Group) Dir
+
+	Groups() []ids.Group
+	Place(ids.Group) arbiter.Place
+	Receives(ids.Disk) bool
+	Emptiest() ids.Disk
+	Changed() <-chan struct{}
+
+	Assign(ids.Group, ids.Disk) error
+	Restore(ids.Group) error
+	Replaced(ids.Group) error
+	Copy(context.Context, ids.Group, ids.Disk) (finish func(commit bool) error, err error)
+	DropLeftovers(ids.Group) error
+	Forget(ids.Group) error
 }
 
 // A Dir holds a node's replica of one group. The methods without a comment are those of
-// datadir.GroupDir. Between Open and Close, only SetRewind and ClearLostMarker may be called.
+// datadir.GroupDir. Between Open and Close, only SetRewind, ClearLostMarker and Verify may be called.
 type Dir interface {
 	State() (datadir.GroupState, error)
 	Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error
 	SetRewind(epoch uint32, since hlc.Timestamp) error
 	ClearLostMarker() error
+	// Delete removes the replica, and its entry in the Store.
 	Delete() error
+	// Verify is shards.Node.Verify for a running replica.
+	Verify(*Replica) error
+
+	// These are the methods of datadir.Disk.
+	Hold() (usable context.Context, release func())
+	Blame(err error) bool
 
 	// Open opens the log, the index and the view state for a run of the engine. It sets the fields of
 	// c that refer to them, and a new incarnation. Close must follow even if Open fails.
@@ -39,7 +61,7 @@ type Dir interface {
 	WithDiskHint(err error) error
 }
 
-// The memory of the replicas: about 40 MiB for each with three members, and one block cache. The first
+// The memory of the replicas: ReplicaBytes for each, and one block cache. The first
 // group keeps the larger defaults of package index instead, because it normally has the namespace, where most
 // rows change. With memtables this small it would spend more than twice the time on compactions.
 const (
@@ -51,36 +73,34 @@ const (
 	blockCacheBytes    = 80 << 20
 )
 
-// OnDisk returns the Store in a node's data directory. The first run of each replica begins by verifying
+// ReplicaBytes is about how much memory a replica with three members takes.
+const ReplicaBytes = 40 << 20
+
+// OnDisk returns the Store on a node's disks. The first run of each replica begins by verifying
 // verifyBytes of its index.
-func OnDisk(data *datadir.Dir, disk *datadir.Disk, verifyBytes int64, logger *slog.Logger) Store {
-	return &diskStore{data: data, disk: disk, verifyBytes: verifyBytes, logger: logger}
+func OnDisk(disks *datadir.Disks, verifyBytes int64) Store {
+	return &diskStore{Disks: disks, verifyBytes: verifyBytes}
 }
 
 type diskStore struct {
-	data        *datadir.Dir
-	disk        *datadir.Disk
+	*datadir.Disks
 	verifyBytes int64
-	logger      *slog.Logger
 	cache       *index.BlockCache // set by Open
+	holders     sync.WaitGroup    // of its disks, who may still use the cache
 }
 
-func (s *diskStore) Open() ([]ids.Group, error) {
-	existing, err := datadir.Groups(s.data.Path)
-	if err != nil {
-		return nil, err
-	}
+func (s *diskStore) Open() (close func()) {
 	s.cache = index.NewBlockCache(blockCacheBytes)
-	if err := s.data.FinishDeletions(); err != nil {
-		s.logger.Warn("cannot remove a deleted replica", "err", err)
+	return func() {
+		go func() { // a supervisor that was left behind may never end
+			s.holders.Wait()
+			s.cache.Close()
+		}()
 	}
-	return existing, nil
 }
-
-func (s *diskStore) Close() { s.cache.Close() }
 
 func (s *diskStore) Dir(g ids.Group) Dir {
-	dir := s.data.GroupDir(g)
+	dir := s.GroupDir(g)
 	return &diskDir{GroupDir: dir, FilesAt: FilesAt(dir.Path), store: s}
 }
 
@@ -107,8 +127,28 @@ func (d *diskDir) Open(r *Replica, c *shards.Config) (err error) {
 		return err
 	}
 	r.Dir, d.storage, c.RingBytes = d.running, r.Storage, ringBytes
-	return r.Storage.OpenFor(c, d.running, d.store.disk, sizes)
+	c.Isolated = !d.InDataDir() // the node does not survive the disk of its data directory anyway
+	return r.Storage.OpenFor(c, d.running, d.Disk, sizes)
 }
+
+func (d *diskDir) Delete() error {
+	if err := d.GroupDir.Delete(); err != nil {
+		return err
+	}
+	return d.store.Deleted(d.GroupDir)
+}
+
+func (d *diskDir) Hold() (context.Context, func()) {
+	usable, release := d.Disk.Hold()
+	if usable == nil {
+		return nil, nil
+	}
+	d.store.holders.Add(1)
+	return usable, func() { release(); d.store.holders.Done() }
+}
+
+func (d *diskDir) Blame(err error) bool    { return d.Disk.Blame(err) }
+func (d *diskDir) Verify(r *Replica) error { return r.Engine.Verify() }
 
 func (d *diskDir) Close() (err error) {
 	if d.storage != nil {
@@ -119,4 +159,4 @@ func (d *diskDir) Close() (err error) {
 }
 
 func (d *diskDir) ClearLostMarker() error       { return d.running.ClearLostMarker() }
-func (d *diskDir) WithDiskHint(err error) error { return datadir.WithDiskHint(err, d.store.data.Path) }
+func (d *diskDir) WithDiskHint(err error) error { return datadir.WithDiskHint(err, d.Path) }

@@ -14,7 +14,6 @@ import (
 	"dfs/shards"
 	"dfs/shards/arbiter"
 	"dfs/shards/compare"
-	"dfs/shards/placement"
 	"dfs/shards/registry"
 	"dfs/views"
 )
@@ -29,7 +28,7 @@ const (
 	stableAfter     = time.Minute      // a replica that has run this long starts with a clean slate
 )
 
-// supervisor manages this node's replica of one group.
+// supervisor manages this node's replica of one group, while that stays on one disk.
 type supervisor struct {
 	host      *Host
 	id        ids.Group
@@ -39,14 +38,20 @@ type supervisor struct {
 	core      arbiter.Core
 	changed   chan struct{} // the replica's standing has changed
 
+	// These are shared with the keeper.
+	link   link
+	woken  chan<- struct{}
+	usable context.Context // ends when the disk stops working
+	cancel context.CancelFunc
+	done   chan struct{} // closed when the supervisor has ended
+
 	state   *datadir.GroupState // nil if it must be read again
 	replica *Replica            // nil unless the engine has started and is not closed yet
 	started time.Duration       // when replica started
 	wanted  []ids.NodeID        // as last passed to the engine
 	fresh   bool                // see arbiter.Input
 
-	registered arbiter.Input   // the fields that come from the registry
-	decoded    <-chan struct{} // identifies the snapshot from which they came
+	registered registered
 
 	backoff      time.Duration
 	damagedUntil time.Duration
@@ -54,14 +59,33 @@ type supervisor struct {
 	postponed    *Failure // its repair waits for the registry
 }
 
-func newSupervisor(h *Host, g ids.Group) *supervisor {
-	return &supervisor{
-		host: h, id: g, dir: h.cfg.Store.Dir(g), scheduler: h.cfg.Scheduler, log: h.cfg.Logger.With("group", g),
-		core: arbiter.Core{Self: h.cfg.Self}, changed: make(chan struct{}, 1),
+// startSupervisor starts a supervisor, or returns nil if the group has no replica on a disk that works. It
+// pokes woken when the replica's standing changes, and when the supervisor has ended.
+func startSupervisor(h *Host, g ids.Group, woken chan<- struct{}) *supervisor {
+	if !h.cfg.Store.Place(g).Works {
+		return nil
 	}
+	dir := h.cfg.Store.Dir(g)
+	usable, release := dir.Hold()
+	if usable == nil {
+		return nil
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	k := &supervisor{
+		host: h, id: g, dir: dir, scheduler: h.cfg.Scheduler, log: h.cfg.Logger.With("group", g),
+		core: arbiter.Core{Self: h.cfg.Self}, registered: registered{host: h, id: g},
+		changed: make(chan struct{}, 1), woken: woken, usable: usable, cancel: cancel, done: make(chan struct{}),
+	}
+	k.scheduler.Go(func() {
+		k.run(ctx)
+		release()
+		close(k.done)
+		tasks.Poke(woken)
+	})
+	return k
 }
 
-// run keeps the replica until ctx ends or the group is gone.
+// run keeps the replica until ctx ends or it has been deleted.
 func (k *supervisor) run(ctx context.Context) {
 	for gone := false; !gone && ctx.Err() == nil; {
 		var err error
@@ -71,7 +95,7 @@ func (k *supervisor) run(ctx context.Context) {
 	}
 	if k.replica != nil {
 		k.replica.stop()
-		if err := k.reap(); err != nil {
+		if err := k.reap(); err != nil && k.usable.Err() == nil {
 			k.log.Error("the replica did not stop cleanly", "err", err)
 		}
 	}
@@ -79,12 +103,20 @@ func (k *supervisor) run(ctx context.Context) {
 
 // backOff reports a failure and waits (RH2).
 func (k *supervisor) backOff(ctx context.Context, err error) {
+	if k.usable.Err() != nil || k.dir.Blame(err) { // the keeper is about to stop this supervisor
+		k.log.Warn("the replica has failed with its disk", "err", err)
+		_ = k.scheduler.Wait(ctx, nil)
+		return
+	}
 	err = k.dir.WithDiskHint(err)
 	k.backoff = min(max(2*k.backoff, minBackoff), maxBackoff)
 	k.log.Error("the replica has failed", "err", err, "retry in", k.backoff)
-	k.host.setFailure(k.id, err)
+	k.setFailure(err)
 	_ = k.scheduler.Sleep(ctx, k.backoff) // run checks ctx
 }
+
+// setFailure reports the failure of the replica, or nil.
+func (k *supervisor) setFailure(err error) { k.link.do(func() { k.host.setFailure(k.id, err) }) }
 
 // step takes one action or waits for one event. It reports whether the supervisor's work is over.
 func (k *supervisor) step(ctx context.Context) (gone bool, err error) {
@@ -107,41 +139,25 @@ func (k *supervisor) step(ctx context.Context) (gone bool, err error) {
 		}
 		k.state = &state
 	}
-	snapshot, registryChanged := k.host.cfg.Registry.Snapshot()
-	if registryChanged != k.decoded {
-		k.decode(snapshot)
-		k.decoded = registryChanged
-	}
-	in := k.input()
-	if in.Gone && in.Epoch == 0 {
-		k.host.setFailure(k.id, nil)
-		return true, nil
-	}
+	in, registryChanged := k.input()
 	k.fresh = false
 	if action := k.core.Step(in); action.Kind != arbiter.Wait {
-		return false, k.execute(ctx, in, action)
+		err := k.execute(ctx, in, action)
+		return action.Kind == arbiter.Delete && err == nil, err
 	}
 	k.tend(in)
 	return false, k.wait(ctx, in, registryChanged)
 }
 
-func (k *supervisor) decode(snapshot registry.Snapshot) {
-	layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
-	record, _ := registry.Get[arbiter.Record](snapshot, arbiter.Key(k.id))
-	g, listed := layout.Group(k.id)
-	k.registered = arbiter.Input{
-		Known: snapshot != nil, Record: record, Wanted: g.Nodes, Gone: !listed && k.id <= layout.LastGroup,
-	}
-}
-
-func (k *supervisor) input() arbiter.Input {
-	in := k.registered
+// input returns the state, and a channel that is closed when the registry changes.
+func (k *supervisor) input() (arbiter.Input, <-chan struct{}) {
+	in, registryChanged := k.registered.read()
 	in.Now, in.Fresh = k.scheduler.Now(), k.fresh
-	in.Epoch, in.Formed, in.Lost, in.Damaged = k.state.Epoch, k.state.Formed, k.lost(in.Record), in.Now < k.damagedUntil
+	in.Epoch, in.Formed, in.Damaged = k.state.Epoch, k.state.Formed, in.Now < k.damagedUntil
 	if k.replica != nil {
 		in.Standing = k.replica.standing.Load()
 	}
-	return in
+	return in, registryChanged
 }
 
 // errEmpty is the state of a replica that the registry takes for current, although it has no data.
@@ -164,11 +180,11 @@ func (k *supervisor) tend(in arbiter.Input) {
 	if s := in.Standing; s.Phase != arbiter.Confirmed {
 		if !s.Intact && s.Last == 0 && slices.Contains(in.Record.Members, k.core.Self) && in.Now-k.started > emptyTimeout {
 			k.log.Warn("the group waits for a replica that has its data", "err", errEmpty)
-			k.host.setFailure(k.id, errEmpty)
+			k.setFailure(errEmpty)
 		}
 		return
 	}
-	k.host.setFailure(k.id, nil)
+	k.setFailure(nil)
 	if in.Now-k.started > stableAfter {
 		k.backoff, k.repairs.rebuilds = 0, 0
 	}
@@ -226,7 +242,7 @@ func (k *supervisor) execute(ctx context.Context, in arbiter.Input, a arbiter.Ac
 	case arbiter.Delete:
 		k.log.Info("deleting the replica")
 		k.state, k.damagedUntil = nil, 0
-		k.host.setFailure(k.id, nil)
+		k.setFailure(nil)
 		return k.dir.Delete()
 	}
 	return nil
@@ -256,14 +272,15 @@ func (k *supervisor) useRegistry(ctx context.Context, in arbiter.Input, a arbite
 }
 
 func (k *supervisor) start(a arbiter.Action) error {
-	r := &Replica{Storage: &datadir.Storage{}, Logger: k.log, hidden: k.mustRewind(), changed: k.changed, dir: k.dir}
+	r := &Replica{Storage: &datadir.Storage{}, Logger: k.log, hidden: k.mustRewind(), dir: k.dir}
+	r.changed = func() { tasks.Poke(k.changed); tasks.Poke(k.woken) }
 	r.tasks.Scheduler, r.sole, r.tolerated = k.scheduler, k.sole(), k.repairs.Tolerated
 	err := r.open(k.host, k.id, k.state.Epoch, a)
 	if err == nil && r.hidden {
 		err = k.noteLastChange(r)
 	}
 	if err == nil {
-		err = r.start(k.host, k.state.Epoch)
+		err = r.start(k.host, &k.link, k.state.Epoch)
 	}
 	if err != nil {
 		return k.repair(r, err)
@@ -291,13 +308,16 @@ func (k *supervisor) repair(r *Replica, cause error) error {
 	if cause == nil || errors.Is(cause, shards.ErrSalvaged) {
 		return closeErr
 	}
+	if k.dir.Blame(nil) { // the files may be intact, and must stay as they are
+		return cause
+	}
 	failure := Failure{Cause: cause, IndexDamaged: r.Storage.IndexDamaged(), Sole: k.sole(), Served: r.served.Load()}
 	if failure.Served && (r.tolerated != nil && failure.IndexDamaged || errors.As(cause, new(*compare.StateError))) {
 		k.host.cfg.OnUnreliable(cause)
 	}
 	// The peers may belong to another history of the cluster, if some node was started on an old copy of its
 	// data. The root group then stops this node, and only the operator may give up what it has synced.
-	if failure.adoptsPeer() && !k.registered.Known {
+	if failure.adoptsPeer() && !k.registered.input.Known {
 		k.postponed = &failure
 		return nil
 	}
@@ -310,5 +330,5 @@ func (k *supervisor) repair(r *Replica, cause error) error {
 
 // sole reports whether no other node has a replica of the group.
 func (k *supervisor) sole() bool {
-	return k.host.cfg.Alone() || slices.Equal(k.registered.Record.Holders(), []ids.NodeID{k.core.Self})
+	return k.host.cfg.Alone() || slices.Equal(k.registered.input.Record.Holders(), []ids.NodeID{k.core.Self})
 }

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"encoding/binary"
+	"math"
 	"time"
 
 	"dfs/internal/leaf/codec"
@@ -43,7 +44,11 @@ func (m Ping) Encode() []byte {
 	}
 	b = codec.AppendUvarints(b, uint64(r.Total), uint64(r.Durable.Version), uint64(r.Durable.Time))
 	b = binary.AppendVarint(b, r.Available)
-	return codec.AppendBool(codec.AppendBool(b, r.Exhausted), r.Stranded)
+	b = codec.AppendBool(codec.AppendBool(b, r.Exhausted), r.Stranded)
+	for _, d := range r.Others {
+		b = binary.AppendVarint(codec.AppendUvarints(b, uint64(d.Number), uint64(d.Total)), d.Available)
+	}
+	return b
 }
 
 // Encode implements Message.
@@ -186,6 +191,12 @@ func (d *decoder) diskReport() *DiskReport {
 		Available: d.Varint(), Exhausted: d.Bool(), Stranded: d.Bool(),
 	}
 	d.Require(r.Total >= 0)
+	for left := math.MaxInt; 0 < d.Len() && d.Len() < left; {
+		left = d.Len()
+		number, total := d.Uvarint(), int64(d.Uvarint())
+		d.Require(number <= math.MaxUint16 && total >= 0)
+		r.Others = append(r.Others, OtherDisk{ids.Disk(number), total, d.Varint()})
+	}
 	return r
 }
 

@@ -30,6 +30,14 @@ type DiskReport struct {
 	Available int64    // bytes for new data; negative while the reserve is in use
 	Exhausted bool     // optional operations must be refused
 	Stranded  bool     // the sender is full, is in no view and has no open files
+
+	Others []OtherDisk // the further disks of the sender, by ascending number
+}
+
+// OtherDisk is the space on a disk that does not hold the sender's replica of the group.
+type OtherDisk struct {
+	Number           ids.Disk
+	Total, Available int64
 }
 
 // Position identifies an operation in the total order.

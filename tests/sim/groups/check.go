@@ -167,13 +167,13 @@ func (k *checker) markVisible() {
 			e.visible = m
 		}
 	}
-	cause := map[*effect]*effect{} // the previous successful effect of the same lane
+	earlier := map[*effect][]*effect{} // the successful effects of the same lane before it
 	for _, m := range k.mounts {
-		last := map[bool]*effect{}
+		lanes := map[bool][]*effect{}
 		for _, o := range m.operations {
 			see(o.result, o.finished)
 			if e := o.outcome(); e != nil && e.kind == errs.OK {
-				cause[e], last[o.background] = last[o.background], e
+				earlier[e], lanes[o.background] = lanes[o.background], append(lanes[o.background], e)
 			}
 		}
 		for _, r := range m.reads {
@@ -184,7 +184,11 @@ func (k *checker) markVisible() {
 	slices.SortStableFunc(newestFirst, func(a, b *effect) int { return cmp.Compare(b.at, a.at) })
 	for _, e := range newestFirst {
 		see(e.prev, e.visible)
-		see(cause[e], e.visible)
+		for _, cause := range earlier[e] {
+			if cause.op.accepted < e.op.submitted {
+				see(cause, e.visible)
+			}
+		}
 	}
 }
 
@@ -196,7 +200,9 @@ func (k *checker) checkOrder(m *mount) {
 			continue
 		}
 		for _, earlier := range m.operations[:i] {
-			if cause := earlier.outcome(); earlier.background != o.background || cause == nil && earlier.refusable() {
+			if earlier.accepted > o.submitted {
+				continue
+			} else if cause := earlier.outcome(); earlier.background != o.background || cause == nil && earlier.refusable() {
 				continue
 			} else if cause == nil {
 				fail("GS2: %v has survived, but not operation %d before it", e, earlier.id)
@@ -226,7 +232,7 @@ func (s *scenario) checkCauses(e *effect) {
 		}
 	}
 	for _, earlier := range o.mount.operations {
-		if earlier.submitted < o.submitted && earlier.background == o.background {
+		if earlier.accepted < o.submitted && earlier.background == o.background {
 			check(earlier.result)
 		}
 	}
@@ -241,7 +247,7 @@ func (s *scenario) checkCauses(e *effect) {
 func (k *checker) checkSyncs(m *mount) {
 	for _, call := range m.syncs {
 		for _, o := range m.operations {
-			if !o.background && o.submitted < call.began && o.outcome() == nil && !o.refusable() {
+			if !o.background && o.accepted < call.began && o.outcome() == nil && !o.refusable() {
 				fail("GS6: operation %d was lost although %s has synced", o.id, name(m.id))
 			}
 		}

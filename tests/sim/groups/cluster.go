@@ -84,7 +84,12 @@ func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients
 	c.onAdvance, c.onRecreated = func(*process, placement.Move) {}, func(placement.Move) {}
 	for i := range nodes {
 		c.nodes = append(c.nodes, ids.NodeID(i+1))
-		c.machines = append(c.machines, &machine{c: c, id: ids.NodeID(i + 1), stores: map[ids.Group]*store{}})
+		m := &machine{c: c, id: ids.NodeID(i + 1), stores: map[ids.Group]*store{}}
+		m.located, m.replacing = map[ids.Group]ids.Disk{}, map[ids.Group]ids.Disk{}
+		for i := range m.drives {
+			m.drives[i] = drive{leftovers: map[ids.Group]*store{}, holders: map[*process]int{}}
+		}
+		c.machines = append(c.machines, m)
 	}
 	for i := range clients {
 		c.machines = append(c.machines, &machine{c: c, id: ids.ClientID(uint32(i + 1))})

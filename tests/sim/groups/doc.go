@@ -52,11 +52,18 @@
 //
 //	go test ./tests/sim/groups -run TestLeases -args -seeds=2000
 //
+// # Disks
+//
+// TestDisks puts the replicas on three disks of each node, and changes those (disks.go). The disk of one
+// replica or of all hangs, may lose what it has not synced, and returns before or after its replicas have been
+// replaced. In the end each replica must be on its wanted disk, without leftovers. The mounts also use
+// SubmitParallel.
+//
 // # Limits
 //
 // The simulator has its own code for what package node does to start a node, for the data directory,
 // and for the handshakes and the links of clients. Only the namespace's group discards history. Full
-// and failing disks, timeouts of calls, optional operations (SubmitOptional), forced recovery, and
+// disks, corruption, timeouts of calls, optional operations (SubmitOptional), forced recovery, and
 // races between goroutines are not covered. Neither are the deletion of objects, snapshots of several
 // chunks, and the limits of the hub's memory. Runs with objects have no losses, and their clocks stay
 // within the allowed skew.

@@ -37,6 +37,8 @@ func report(s *scenario, failed failure) string {
 		test = "TestLeases"
 	} else if s.copies {
 		test = "TestCopies"
+	} else if s.severalDisks {
+		test = "TestDisks"
 	}
 	return fmt.Sprintf("seed %d, after %v of virtual time, with %d nodes:\n%s\n\nthe last events:\n%s\n"+
 		"replay: DFS_SEED=%d go test ./tests/sim/groups -run %s -args -trace\n",
@@ -52,6 +54,7 @@ type totals struct {
 	reverts, losses, emptied, rewinds, beyondRepair         int
 	defragmented, outrun, fences, skips, loans              int
 	leasedReads, refusals, recalls, revocations             int
+	replaced, restored, relocated                           int
 	queued, lostQueues                                      int
 	simulated                                               time.Duration
 }
@@ -70,6 +73,9 @@ func (t *totals) add(s *scenario) {
 		} else if o.result != nil && o.result.kind != 0 {
 			t.rejected++
 		}
+	}
+	for _, m := range s.machines {
+		t.replaced, t.restored, t.relocated = t.replaced+m.replaced, t.restored+m.restored, t.relocated+m.relocated
 	}
 	for _, f := range s.fences {
 		t.fences, t.skips = t.fences+1, t.skips+count(f.skipped)
@@ -210,5 +216,18 @@ func TestSameSeedSameRun(t *testing.T) {
 		if hashes[0] != hashes[1] {
 			t.Errorf("GS10: seed %d gave %x, then %x", seed, hashes[0], hashes[1])
 		}
+	}
+}
+
+func TestDisks(t *testing.T) {
+	total := runSeeds(t, func(seed uint64) *scenario {
+		s := newScenario(seed)
+		s.useDisks()
+		return s
+	})
+	t.Logf("%v; %d replicas moved to another disk, %d replaced, %d restored",
+		total, total.relocated, total.replaced, total.restored)
+	if total.seeds >= 30 && min(total.relocated, total.replaced, total.restored) == 0 {
+		t.Error("some action on disks was never taken")
 	}
 }

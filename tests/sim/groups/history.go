@@ -49,8 +49,11 @@ type operation struct {
 	op, data   []byte
 
 	submitted, finished moment
-	effects             []*effect // more than one only if a crash has lost some
-	result              *effect   // as reported to the application, or nil
+	// accepted is when the submitting call has returned. It is later than submitted for SubmitParallel, whose
+	// operation has no order with those in between.
+	accepted moment
+	effects  []*effect // more than one only if a crash has lost some
+	result   *effect   // as reported to the application, or nil
 }
 
 // refusable reports whether a group may refuse the operation without an effect, because it does not

@@ -15,7 +15,9 @@ func (s *scenario) administer() {
 		for len(l.Groups) < 2 {
 			s.addGroup(l)
 		}
-		if s.rng.IntN(3) > 0 || !s.deleteGroup(l) {
+		if s.severalDisks && s.rng.IntN(2) == 0 {
+			s.changeDisks(l)
+		} else if s.rng.IntN(3) > 0 || !s.deleteGroup(l) {
 			pick(s.rng, s.addMove, s.addMove, s.addMove, s.addMove, s.addMove, s.addMove, s.addMove,
 				s.cancelMove, s.changeReplicas, s.addGroup)(l)
 		}
@@ -62,6 +64,9 @@ func (s *scenario) addGroup(l *placement.Layout) {
 	}
 	nodes := s.randomNodes()
 	l.Groups = append(l.Groups, placement.Group{ID: l.LastGroup, Nodes: nodes, Founders: nodes})
+	if s.severalDisks {
+		s.changeDisks(l)
+	}
 }
 
 func (s *scenario) changeReplicas(l *placement.Layout) {

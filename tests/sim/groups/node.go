@@ -38,7 +38,7 @@ func (p *process) startNode() {
 		Settings: rebalance.Settings{
 			Self: p.id, Shards: c.engine.Shards, Replicas: c.replicas, RebuildAfter: c.rebuildAfter,
 		},
-		Root: p.root.Engine, Registry: p.registry, Router: r, Locals: p.locals, Logger: logger,
+		Root: p.root.Engine, Registry: p.registry, Router: r, Locals: p.locals, Disks: p.diskRecords, Logger: logger,
 		Clock: p.clock.Time, Monotonic: c.now, Scheduler: scheduler,
 		Planner: func(l placement.Layout, facts placement.Cluster) placement.Layout { return c.planner(l, facts) },
 	})
@@ -66,7 +66,7 @@ func (p *process) startNode() {
 	p.root.Engine.Start(p.mux.Root())
 	p.spawn(func() { p.registry.Run(ctx) })
 	p.spawn(func() { p.placement.Run(ctx) })
-	p.spawn(func() { _ = host.Run(ctx) }) // dirs.Open cannot fail
+	p.spawn(func() { host.Run(ctx) })
 }
 
 // connect attaches the node to the network. It refuses a peer whose clock differs too much.
@@ -133,7 +133,7 @@ func (p *process) openRoot() {
 
 // repairRoot prepares the next start, after the engine of the root group has stopped with cause.
 func (p *process) repairRoot(cause error) {
-	if cause = new(replicas.Repairs).Repair(dir{p, group.Root}, replicas.Failure{Cause: cause}, p.logger()); cause != nil {
+	if cause = new(replicas.Repairs).Repair(&dir{p: p}, replicas.Failure{Cause: cause}, p.logger()); cause != nil {
 		fail("GS20: the root group stopped on %s: %v", name(p.id), cause)
 	}
 }

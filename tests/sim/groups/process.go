@@ -25,9 +25,10 @@ import (
 
 // A machine is the host of a node or of a client.
 type machine struct {
-	c           *cluster
-	id          ids.NodeID
-	stores      map[ids.Group]*store // nil on a client
+	c      *cluster
+	id     ids.NodeID
+	stores map[ids.Group]*store // nil on a client
+	shelf
 	incarnation uint32
 	engines     uint32   // starts of engines other than the root
 	process     *process // nil while it is down

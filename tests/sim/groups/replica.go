@@ -47,6 +47,7 @@ type replica struct {
 	*group.Replica
 	p        *process
 	store    *store
+	drive    *drive
 	log      *watchedLog
 	index    *index.Index
 	standing arbiter.Standing
@@ -68,7 +69,7 @@ func (p *process) openReplica(g ids.Group, cfg *shards.Config) *replica {
 	if err != nil {
 		fail("%s cannot open the log of group %d: %v", name(p.id), g, err)
 	}
-	r := &replica{p: p, store: s, log: &watchedLog{Log: log, m: p.machine, group: g}}
+	r := &replica{p: p, store: s, drive: &p.drives[0], log: &watchedLog{Log: log, m: p.machine, group: g}}
 	r.index = index.New(s.kv, index.Config{CacheBytes: 256 << 10})
 	s.opened, p.c.applying = r, g // the engine replays its log next
 	cfg.Log, cfg.Index, cfg.LogLost = r.log, r.index, s.logLost
@@ -91,7 +92,9 @@ func (r *replica) start(engine *group.Replica) {
 // after calls fn after d, unless the replica has stopped.
 func (r *replica) after(d time.Duration, fn func()) {
 	r.p.after(d, func() {
-		if !r.stopped {
+		if r.drive.hangs && !r.stopped {
+			r.after(10*time.Millisecond, fn)
+		} else if !r.stopped {
 			fn()
 		}
 	})
@@ -99,7 +102,7 @@ func (r *replica) after(d time.Duration, fn func()) {
 
 // due returns when the engine needs its next step.
 func (r *replica) due() time.Duration {
-	if r.stepping {
+	if r.stepping || r.drive.hangs {
 		return forever // the end of its sleep wakes the process
 	}
 	if r.Engine.Woken() {

@@ -54,6 +54,8 @@ type scenario struct {
 	defragments          bool // the nodes defragment files
 	defragmented, outrun int  // calls of Defragment that succeeded, and that met a change
 
+	severalDisks bool // see useDisks
+
 	copies bool // half of the operations on files copy from another shard
 	loans  int  // rows that moves have tried to borrow
 }
@@ -201,6 +203,9 @@ func (s *scenario) unsettled(done func(*mount) bool) error {
 		}
 		if m.process == nil || m.process.editing || !done(s.running[m.id]) {
 			return fmt.Errorf("%s is still waiting", name(m.id))
+		}
+		if !m.id.IsClient() && slices.ContainsFunc(registry.layout.Groups, m.misplaced) {
+			return fmt.Errorf("%s has not put its disks in order: %+v", name(m.id), m.shelf)
 		}
 		for _, r := range m.process.replicas {
 			if !r.Engine.Serving() && slices.Contains(s.replicasOf(r.ID), m.id) {

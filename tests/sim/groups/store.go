@@ -1,9 +1,7 @@
 package groups
 
 import (
-	"maps"
 	"math/rand/v2"
-	"slices"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
@@ -55,36 +53,31 @@ func (m *machine) logConfig(g ids.Group) versionlog.Config {
 	return versionlog.Config{Dir: m.stores[g].disk, SegmentSize: m.c.segmentSize}
 }
 
-// dirs is the replicas.Store of a node.
-type dirs struct{ p *process }
-
-func (d dirs) Open() ([]ids.Group, error)   { return slices.Sorted(maps.Keys(d.p.stores))[1:], nil }
-func (d dirs) Close()                       {}
-func (d dirs) Dir(g ids.Group) replicas.Dir { return dir{d.p, g} }
-
 // dir is the replicas.Dir of a store.
 type dir struct {
-	p *process
-	g ids.Group
+	p      *process
+	g      ids.Group
+	disk   ids.Disk
+	opened *store // it may be a leftover by the time it is closed
 }
 
-func (d dir) State() (state datadir.GroupState, _ error) {
+func (d *dir) State() (state datadir.GroupState, _ error) {
 	if s := d.p.stores[d.g]; s != nil {
 		state.Epoch, state.Formed, state.Rewind, state.Since = s.epoch, s.state.View.ID > 0, s.rewind, s.since
 	}
 	return state, nil
 }
 
-func (d dir) Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error {
+func (d *dir) Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error {
 	s := d.p.store(d.g)
 	s.state, s.epoch = fn(s.state), epoch
 	return nil
 }
 
-func (d dir) Open(_ *replicas.Replica, cfg *shards.Config) error {
+func (d *dir) Open(_ *replicas.Replica, cfg *shards.Config) error {
 	d.p.engines++
 	r, report := d.p.openReplica(d.g, cfg), cfg.OnStanding
-	cfg.Self.Incarnation = d.p.engines
+	cfg.Self.Incarnation, d.opened, r.drive = d.p.engines, r.store, &d.p.drives[d.disk]
 	cfg.OnStanding = func(s arbiter.Standing) {
 		if s.Phase != r.standing.Phase || s.View.ID != r.standing.View.ID {
 			d.p.c.onMilestone(d.p.id, d.g, s.Phase)
@@ -95,14 +88,19 @@ func (d dir) Open(_ *replicas.Replica, cfg *shards.Config) error {
 	return nil
 }
 
-func (d dir) Close() error {
-	s := d.p.stores[d.g]
-	s.opened.flush()
-	s.kv = s.kv.Crash()
+func (d *dir) Close() error {
+	s, drive := d.opened, &d.p.drives[d.disk]
+	if drive.hangs {
+		d.p.await(func() bool { return !drive.hangs })
+	}
+	if !drive.lossy {
+		s.opened.flush()
+	}
+	s.crash(d.p.c.rng, drive.lossy)
 	return nil
 }
 
-func (d dir) TruncateLog(cut *shards.TruncateError) error {
+func (d *dir) TruncateLog(cut *shards.TruncateError) error {
 	s := d.p.stores[d.g]
 	d.p.c.truncations++
 	if s.kv = s.checkpoint.Crash(); s.checkpointUpTo > cut.After {
@@ -111,35 +109,35 @@ func (d dir) TruncateLog(cut *shards.TruncateError) error {
 	return versionlog.TruncateAfter(d.p.logConfig(d.g), cut.After)
 }
 
-func (d dir) InstallTransfer() error {
+func (d *dir) InstallTransfer() error {
 	s := d.p.stores[d.g]
 	s.replace(s.opened.incomingDisk.Crash(nil), s.opened.incomingKV.Crash())
 	return nil
 }
 
-func (d dir) Delete() error {
+func (d *dir) Delete() error {
 	delete(d.p.stores, d.g)
-	return nil
+	return dirs{d.p}.Forget(d.g)
 }
 
-func (d dir) ClearLostMarker() error {
+func (d *dir) ClearLostMarker() error {
 	d.p.stores[d.g].logLost = false
 	return nil
 }
 
-func (d dir) SetRewind(epoch uint32, since hlc.Timestamp) error {
+func (d *dir) SetRewind(epoch uint32, since hlc.Timestamp) error {
 	s := d.p.stores[d.g]
 	s.rewind, s.since, d.p.c.rewound = epoch, since, true
 	return nil
 }
 
-func (d dir) WithDiskHint(err error) error  { return err }
-func (d dir) Discard() error                { return d.needless("discards its log") }
-func (d dir) DiscardIndex() error           { return d.RemoveIndex(0) }
-func (d dir) RemoveIndex(ids.Version) error { return d.needless("discards its index") }
+func (d *dir) WithDiskHint(err error) error  { return err }
+func (d *dir) Discard() error                { return d.needless("discards its log") }
+func (d *dir) DiscardIndex() error           { return d.RemoveIndex(0) }
+func (d *dir) RemoveIndex(ids.Version) error { return d.needless("discards its index") }
 
 // needless fails the run for a repair that only damage to a disk can justify.
-func (d dir) needless(what string) error {
+func (d *dir) needless(what string) error {
 	fail("GS20: %s %s of group %d", name(d.p.id), what, d.g)
 	return nil
 }

@@ -441,6 +441,9 @@ func (s *Store) Outage(ids.Subgroup) (time.Duration, error) { return 0, nil }
 // Locate implements vfs.Replica.
 func (s *Store) Locate(ids.Subgroup) (ids.Group, bool) { return 0, true }
 
+// SpareShards implements vfs.Writer.
+func (s *Store) SpareShards() [][]ids.Subgroup { return nil }
+
 // PreferredShards implements vfs.Writer.
 func (s *Store) PreferredShards() []ids.Subgroup { return nil }
 

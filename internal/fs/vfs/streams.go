@@ -1,0 +1,147 @@
+package vfs
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
+)
+
+// A mount keeps its new files in one group, because its writes are ordered, and each change of groups therefore
+// costs a sync. But a group has only one disk on each node. So where nodes have several, the mount looks for
+// streams: files that get large writes. It puts simultaneous streams into groups on different disks, and sends
+// their writes with router.SubmitParallel.
+const (
+	streamWrite = 128 << 10 // the least bytes in one write of a stream
+	// largeFile is the size from which a closed or preallocated file counts as a stream too. Programs often
+	// create such files one after another, and then use them at the same time.
+	largeFile  = 16 << 20
+	streamIdle = time.Second // after which a file is no longer a stream
+
+	// The group of a file is fixed when it is created, and programs that start together create their files before
+	// any has written. So a creation waits up to firstWriteWait for the first write to the file that another thread
+	// has just created. If that is not a stream, no creation waits for smallFilesFor.
+	firstWriteWait = 50 * time.Millisecond
+	smallFilesFor  = 2 * time.Second
+)
+
+// streams tracks the streams of a mount. It is idle unless Writer.SpareShards has any.
+type streams struct {
+	mu     sync.Mutex
+	active []*stream
+
+	creator    uint32        // the thread that has created the latest file
+	decided    chan struct{} // closed at the first write to that; nil if nobody should wait for it
+	decideBy   time.Time
+	smallUntil time.Time
+}
+
+type stream struct {
+	h      *Handle
+	group  ids.Group
+	bytes  int64
+	last   time.Time
+	closed bool
+}
+
+// expireLocked drops the files that are no longer streams.
+func (s *streams) expireLocked() {
+	s.active = slices.DeleteFunc(s.active, func(f *stream) bool {
+		return time.Since(f.last) > streamIdle || f.closed && f.bytes < largeFile
+	})
+}
+
+// decideLocked ends the wait for a first write.
+func (s *streams) decideLocked(isStream bool) {
+	if !isStream {
+		s.smallUntil = time.Now().Add(smallFilesFor)
+	}
+	if s.decided != nil {
+		close(s.decided)
+		s.decided = nil
+	}
+}
+
+// streamShards returns the data shards for a file that the caller creates: those of the group with the fewest streams.
+func (fs *FS) streamShards(ctx *Caller) []ids.Subgroup {
+	best, spare, s := fs.store.PreferredShards(), fs.store.SpareShards(), &fs.streams
+	if len(spare) == 0 || len(best) == 0 {
+		return best
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for s.decided != nil && s.creator != ctx.Thread {
+		decided, wait := s.decided, time.Until(s.decideBy)
+		if wait <= 0 {
+			s.decideLocked(false)
+			break
+		}
+		tasks.Unlocked(&s.mu, func() {
+			WillWait(ctx)
+			(*tasks.Scheduler)(nil).Select(context.Background(), wait, decided, nil, nil)
+		})
+	}
+	if now := time.Now(); now.After(s.smallUntil) {
+		s.decideLocked(true)
+		s.creator, s.decided, s.decideBy = ctx.Thread, make(chan struct{}), now.Add(firstWriteWait)
+	}
+	s.expireLocked()
+	load := func(shards []ids.Subgroup) (count int) {
+		group, _ := fs.store.Locate(shards[0])
+		for _, f := range s.active {
+			if f.group == group {
+				count++
+			}
+		}
+		return count
+	}
+	for _, shards := range spare {
+		if load(shards) < load(best) {
+			best = shards
+		}
+	}
+	return best
+}
+
+// noteGrowth records that bytes are about to be written or allocated through a handle. It reports whether that
+// is the write of a stream, and another one is writing to a different group.
+func (fs *FS) noteGrowth(h *Handle, bytes int64, isStream bool) (parallel bool) {
+	first := h.unwritten.Load() && h.unwritten.Swap(false)
+	if !first && !isStream || len(fs.store.SpareShards()) == 0 {
+		return false
+	}
+	s := &fs.streams
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if first {
+		s.decideLocked(isStream)
+	}
+	if !isStream {
+		return false
+	}
+	s.expireLocked()
+	i := slices.IndexFunc(s.active, func(f *stream) bool { return f.h == h })
+	if i < 0 {
+		i, s.active = len(s.active), append(s.active, &stream{h: h})
+	}
+	f := s.active[i]
+	f.group, f.bytes, f.last, f.closed = fs.GroupOf(h.File.Ino), f.bytes+bytes, time.Now(), false
+	return slices.ContainsFunc(s.active, func(o *stream) bool { return o.group != f.group && !o.closed })
+}
+
+// noteClose records that a descriptor of a handle has been closed. Others may remain.
+func (s *streams) noteClose(h *Handle) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, f := range s.active {
+		f.closed = f.closed || f.h == h
+	}
+}
+
+type parallelKey struct{}
+
+// IsParallel reports whether Writer.Submit should use router.SubmitParallel for a call with this context.
+func IsParallel(ctx context.Context) bool { return ctx.Value(parallelKey{}) != nil }

@@ -1,0 +1,359 @@
+package datadir
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/dataformat"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/mountpoint"
+)
+
+// MaxDisks is the number of disks that a node can have, with its data directory.
+const MaxDisks = 33
+
+const (
+	rootPrefix = "dfs-"  // of DiskEntry.Root
+	labelName  = "label" // the file in that directory with the diskLabel
+)
+
+// A diskLabel says to which node a disk belongs. It holds no secret.
+type diskLabel struct {
+	Format    int        `json:"format"`
+	Cluster   string     `json:"cluster"`
+	Authority string     `json:"authority,omitempty"`
+	Node      ids.NodeID `json:"node"`
+}
+
+func (id Identity) label() diskLabel {
+	return diskLabel{dataformat.Current, id.Cluster, id.Authority, id.Node}
+}
+
+// A NewDiskRequest names a directory to use as a disk.
+type NewDiskRequest struct {
+	Path  string // absolute
+	Mount string // the node's mount point, if any
+	Force bool   // accept a filesystem that the node uses already
+}
+
+// A candidate is a directory that has been found fit to be a disk.
+type candidate struct {
+	path string
+	root string // of this node, if the directory has one
+}
+
+// examine checks a directory that the node id, with the table t, is to use as a disk. It changes nothing.
+func (t *diskTable) examine(id Identity, req NewDiskRequest) (c candidate, err error) {
+	c.path = filepath.Clean(req.Path)
+	if c.path == t.Disks[0].Path {
+		return c, nil
+	}
+	if req.Mount != "" && mountpoint.CheckDisjoint(req.Mount, c.path) != nil {
+		return c, hint.Add(errs.New(errs.Invalid, "%s overlaps the mount point %s", c.path, req.Mount),
+			"name the directory at which the disk is mounted")
+	}
+	if err := control.CheckUnlocked(c.path); err != nil {
+		return c, err
+	}
+	entries, err := os.ReadDir(c.path)
+	if err != nil {
+		return c, hint.Add(errs.Wrap(errs.Invalid, err, "read the disk"), "mount the disk there first")
+	}
+	for _, e := range entries {
+		var label diskLabel
+		text, err := os.ReadFile(filepath.Join(c.path, e.Name(), labelName))
+		switch known := slices.ContainsFunc(t.Disks, func(d DiskEntry) bool { return d.Root == e.Name() }); {
+		case known:
+			return candidate{c.path, e.Name()}, nil
+		case !strings.HasPrefix(e.Name(), rootPrefix) || err != nil || json.Unmarshal(text, &label) != nil:
+		case label != id.label() || c.root != "":
+			err := errs.New(errs.Exists, "%s has data of another node: node %d of a cluster called %q",
+				c.path, label.Node, label.Cluster)
+			return c, hint.Add(err, "name another disk; or, if that node is gone for good: rm -r %s",
+				hint.Quote(filepath.Join(c.path, e.Name())))
+		default:
+			c.root = e.Name()
+		}
+	}
+	if len(t.Disks) == MaxDisks {
+		return c, errs.New(errs.TooLarge, "a node can have %d disks besides its data directory", MaxDisks-1)
+	}
+	if !req.Force {
+		err = t.checkOwnFilesystem(c.path)
+	}
+	if err == nil && c.root == "" {
+		err = checkDiskSpace(c.path, newNodeSpace)
+	}
+	return c, err
+}
+
+// checkOwnFilesystem fails if a directory is on the filesystem of one of the disks. The node would count its
+// space twice. More often than not, the directory is a mount point at which nothing is mounted.
+func (t *diskTable) checkOwnFilesystem(path string) error {
+	device := func(path string) (dev uint64) {
+		if info, err := os.Stat(path); err == nil {
+			dev = info.Sys().(*syscall.Stat_t).Dev
+		}
+		return dev
+	}
+	for _, e := range t.Disks {
+		if dev := device(path); !e.Abandoned && dev != 0 && dev == device(e.root()) {
+			err := errs.New(errs.Invalid, "%s is on the same filesystem as %s: is its disk mounted?", path, e.Path)
+			return hint.Add(err, "mount it, or name %s itself; to try dfs out on one disk: dfs disk add --force %s",
+				hint.Quote(e.Path), hint.Quote(path))
+		}
+	}
+	return nil
+}
+
+// prepare gives a candidate its root, unless it has one.
+func (c *candidate) prepare(id Identity) error {
+	if c.root != "" {
+		return nil
+	}
+	c.root = rootPrefix + strings.ToLower(rand.Text()[:12])
+	text, _ := json.Marshal(id.label()) // cannot fail for this type
+	if err := makeDirs(c.path, filepath.Join(c.path, c.root, groupsName)); err != nil {
+		return hint.Add(errs.Wrap(errs.IO, err, "prepare the disk"), "the user of the node must be able to write to it")
+	}
+	return ReplaceFile(filepath.Join(c.path, c.root, labelName), append(text, '\n'))
+}
+
+// enter adds a prepared candidate to the table, or takes back the removal of a disk that is in it already.
+func (t *diskTable) enter(c candidate) (DiskEntry, error) {
+	i := slices.IndexFunc(t.Disks, func(e DiskEntry) bool { return e.Root == c.root })
+	if i < 0 {
+		t.Last++
+		i, t.Disks = len(t.Disks), append(t.Disks, DiskEntry{Number: t.Last, Root: c.root})
+	}
+	if t.Disks[i].Abandoned {
+		return DiskEntry{}, hint.Add(errs.New(errs.NotPermitted, "the replicas on %s have been given up", c.path),
+			"empty it, and add it again")
+	}
+	for j, e := range t.Disks {
+		t.Disks[j].Removing = e.Removing || e.Path == c.path // a new disk is mounted in the place of an old one
+	}
+	t.Disks[i].Path, t.Disks[i].Removing = c.path, false
+	return t.Disks[i], nil
+}
+
+// Add makes the node use a directory as a disk. If it has been one before, Add takes back its removal, notes
+// its new path, or gives it another chance after a failure.
+func (s *Disks) Add(ctx context.Context, req NewDiskRequest) (entry DiskEntry, err error) {
+	s.adding.Lock()
+	defer s.adding.Unlock()
+	id, t := s.dir.Identity, s.table.Load().clone()
+	for i, e := range t.Disks { // examine must not touch those that may hang
+		t.Disks[i].Abandoned = !s.works(e.Number)
+	}
+	var c candidate
+	prepared := make(chan error, 1)
+	go func() {
+		var err error
+		if c, err = t.examine(id, req); err == nil && c.path != s.dir.Path {
+			err = errors.Join(t.checkNoReplicas(c), c.prepare(id))
+		}
+		prepared <- err
+	}()
+	select {
+	case err = <-prepared:
+	case <-ctx.Done():
+		return entry, errs.New(errs.Unavailable, "%s does not answer", req.Path)
+	}
+	if err != nil {
+		return entry, err
+	}
+	err = s.update(func(t *diskTable) (err error) {
+		entry, err = t.enter(c)
+		return err
+	})
+	if d := s.disk(entry.Number); err == nil && (!s.works(entry.Number) || d.dir != entry.root()) {
+		s.watch(entry)
+		s.awaitProbes()
+	}
+	return entry, err
+}
+
+// checkNoReplicas fails if a candidate that is not in the table has replicas. The running node has begun new
+// ones in their place, and would delete these.
+func (t *diskTable) checkNoReplicas(c candidate) error {
+	if c.root == "" || slices.ContainsFunc(t.Disks, func(e DiskEntry) bool { return e.Root == c.root }) {
+		return nil
+	}
+	root := filepath.Join(c.path, c.root)
+	groups, err := listGroups(root)
+	if len(groups) > 0 {
+		err = hint.Add(errs.New(errs.Exists, "%s has replicas from an earlier life of this node", c.path),
+			"if dfs status says that all is well, they are not needed: rm -r %s; "+
+				"otherwise stop the node and repeat this command", hint.Quote(root))
+	}
+	return err
+}
+
+func (s *Disks) works(number ids.Disk) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.disks[number].worksLocked()
+}
+
+// AddDisks is Disks.Add for a node that does not run. It fails with errs.Busy if the node does. If exclusive
+// is set, the data directory stores no files unless it is among the disks.
+//
+// A disk may have replicas of which the node knows nothing, because the node has been replaced or has lost its
+// list of disks. It continues with their logs, for the groups of which it has no other replica.
+func AddDisks(data string, disks []NewDiskRequest, exclusive bool) error {
+	id, err := ReadIdentity(data)
+	if err != nil || len(disks) == 0 {
+		return err
+	}
+	lock, err := control.TakeLock(data)
+	if err != nil {
+		return err
+	}
+	defer lock.Release()
+	t, err := readDiskTable(data)
+	if err != nil {
+		return err
+	}
+	t.Disks[0].Removing = t.Disks[0].Removing || exclusive
+	for _, req := range disks {
+		c, err := t.examine(id, req)
+		if err == nil && c.path != data {
+			err = c.prepare(id)
+		}
+		known := t.Last
+		var entry DiskEntry
+		if err == nil {
+			entry, err = t.enter(c)
+		}
+		if err == nil && entry.Number > known {
+			err = t.adopt(entry)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return ReplaceFile(filepath.Join(data, disksName), t.encode())
+}
+
+// CheckDisks fails if AddDisks would refuse a directory for a new node in data. It changes nothing, so it
+// can precede a join, which uses up its token. A join may replace the node whose data a disk has.
+func CheckDisks(data string, disks []NewDiskRequest, joins bool) error {
+	t := &diskTable{Disks: []DiskEntry{{Path: data}}}
+	for !exists(t.Disks[0].root()) { // the data directory will be on the filesystem of its parent
+		t.Disks[0].Root += "../"
+	}
+	for _, req := range disks {
+		c, err := t.examine(Identity{}, req)
+		if joins && errors.Is(err, errs.Exists) {
+			err = nil
+		}
+		if err != nil {
+			return err
+		}
+		t.Disks = append(t.Disks, DiskEntry{Path: c.path})
+	}
+	return nil
+}
+
+// adopt enters the replicas that it finds on a new disk. Of two copies it takes the one that has run last.
+func (t *diskTable) adopt(e DiskEntry) error {
+	lastRun := func(path string) uint32 {
+		if !exists(path, segmentsName) {
+			return 0
+		}
+		numbers, _ := readNumbers(filepath.Join(path, incarnationName)) // in doubt, the other copy is better
+		return slices.Max(append(numbers, 1))
+	}
+	groups, err := listGroups(e.root())
+	for _, g := range groups {
+		path := groupPath(e.root(), g)
+		if at, has := t.Replicas[g]; has && (lastRun(t.path(g)) >= lastRun(path) || !exists(t.entry(at).root())) {
+			continue
+		}
+		t.Replicas[g] = e.Number
+		err = errors.Join(err, retireCopy(path))
+	}
+	return err
+}
+
+// Find returns the disk that a name stands for: its number or its path.
+func (s *Disks) Find(name string) (DiskInfo, error) {
+	found := slices.DeleteFunc(s.List(), func(d DiskInfo) bool { return d.Path != name && fmt.Sprint(d.Number) != name })
+	switch len(found) {
+	case 0:
+		return DiskInfo{}, hint.Add(errs.New(errs.NotFound, "this node has no disk %s", name), "see: dfs disk list")
+	case 1:
+		return found[0], nil
+	}
+	return DiskInfo{}, hint.Add(errs.New(errs.Invalid, "several disks have been mounted at %s", name),
+		"name one by its number; see: dfs disk list")
+}
+
+// Remove begins the removal of a disk. It leaves the list once its replicas are on other disks. With abandon,
+// the replicas on a disk that does not work count as lost.
+func (s *Disks) Remove(number ids.Disk, abandon bool) error {
+	var entry DiskEntry
+	err := s.update(func(t *diskTable) error {
+		e := t.entry(number)
+		if e == nil {
+			return errDiskRemoved
+		}
+		e.Removing, e.Abandoned = true, e.Abandoned || abandon && !s.works(number)
+		if entry = *e; !slices.ContainsFunc(t.Disks, func(e DiskEntry) bool { return !e.Removing }) {
+			return hint.Add(errs.New(errs.NotPermitted, "%s is the last disk of this node", e.Path),
+				"add another one first: dfs disk add DIRECTORY   (or remove the node: dfs node leave)")
+		}
+		return nil
+	})
+	if err == nil && entry.Abandoned {
+		s.watch(entry)
+	}
+	return err
+}
+
+// IsEmpty reports whether a disk has no replica and, if it works, no leftover.
+func (s *Disks) IsEmpty(number ids.Disk) bool {
+	return len(s.table.Load().groupsOn(number)) == 0 && !slices.ContainsFunc(s.Groups(), s.disk(number).has)
+}
+
+// FinishRemovals takes the disks off the list that are being removed, and that the node no longer needs. It
+// deletes the node's files from those that work.
+func (s *Disks) FinishRemovals() {
+	for _, d := range s.List()[1:] {
+		if d.Removing {
+			s.finishRemoval(d.DiskEntry)
+		}
+	}
+}
+
+func (s *Disks) finishRemoval(e DiskEntry) {
+	d := s.disk(e.Number)
+	err := s.update(func(t *diskTable) error {
+		now := t.entry(e.Number)
+		if now == nil || !now.Removing || !s.IsEmpty(e.Number) ||
+			!now.Abandoned && slices.Contains(slices.Collect(maps.Values(t.Replacing)), e.Number) {
+			return errs.Busy
+		}
+		t.Disks = slices.DeleteFunc(t.Disks, func(o DiskEntry) bool { return o.Number == e.Number })
+		return nil
+	})
+	if err != nil {
+		return // the next call tries again
+	}
+	s.log.Info("removed a disk", "disk", e.Path)
+	_ = d.do(os.RemoveAll) // only the label is left
+	s.unwatch(e.Number)
+}

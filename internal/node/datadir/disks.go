@@ -1,0 +1,333 @@
+package datadir
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
+	"dfs/shards"
+	"dfs/shards/arbiter"
+)
+
+// startPatience is how long OpenDisks waits for the first probe of each disk.
+const startPatience = 3 * time.Second
+
+// Disks are the disks of a running node. It watches them, and assigns replicas to them. It is safe for
+// concurrent use, and no method waits for a disk that has been found to hang.
+type Disks struct {
+	dir *Dir
+	log *slog.Logger
+	ctx context.Context // ends the watchers
+
+	adding   sync.Mutex // serializes Add
+	updating sync.Mutex // held while the table is written
+	table    atomic.Pointer[diskTable]
+
+	mu      sync.Mutex // never held during I/O; also guards the condition of each disk
+	disks   map[ids.Disk]*Disk
+	changed tasks.Signal
+}
+
+// OpenDisks watches the disks of the node until ctx ends.
+func (d *Dir) OpenDisks(ctx context.Context, log *slog.Logger) (*Disks, error) {
+	t, err := readDiskTable(d.Path)
+	if err != nil {
+		return nil, err
+	}
+	s := &Disks{dir: d, log: log, ctx: ctx, disks: map[ids.Disk]*Disk{}}
+	s.table.Store(t)
+	home := NewDisk(d.Path)
+	home.set, home.usable, home.state, s.disks[0] = s, context.Background(), DiskWorks, home
+	if home.copies, err = surveyGroups(d.Path); err != nil {
+		return nil, err
+	}
+	for _, e := range t.Disks[1:] {
+		s.watch(e)
+	}
+	s.awaitProbes()
+	go home.keepMeasuring(ctx)
+	go tasks.Every(ctx, probePeriod, s.FinishRemovals)
+	return s, nil
+}
+
+// awaitProbes briefly waits until the condition of each disk is known.
+func (s *Disks) awaitProbes() {
+	ctx, cancel := context.WithTimeout(s.ctx, startPatience)
+	defer cancel()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_ = (*tasks.Scheduler)(nil).Until(ctx, &s.mu, &s.changed, func() bool { // a late disk starts its replicas late
+		return !slices.ContainsFunc(slices.Collect(maps.Values(s.disks)), func(d *Disk) bool { return d.state == DiskStarting })
+	})
+}
+
+// Home returns the disk of the data directory. It always counts as working: the node cannot run without it.
+func (s *Disks) Home() *Disk { return s.disk(0) }
+
+// disk returns a disk by its number, or nil.
+func (s *Disks) disk(number ids.Disk) *Disk {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.disks[number]
+}
+
+// Changed returns a channel that is closed when the result of Place or Receives may have changed.
+func (s *Disks) Changed() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.changed.Next()
+}
+
+// update durably changes the table, unless change fails.
+func (s *Disks) update(change func(*diskTable) error) error {
+	s.updating.Lock()
+	defer s.updating.Unlock()
+	old := s.table.Load()
+	t := old.clone()
+	if err := change(t); err != nil {
+		return err
+	}
+	if text := t.encode(); !bytes.Equal(text, old.encode()) {
+		if err := s.dir.kept.replace(filepath.Join(s.dir.Path, disksName), text); err != nil {
+			return err
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.table.Store(t)
+	s.changed.Broadcast()
+	return nil
+}
+
+// DiskInfo describes a disk of a running node.
+type DiskInfo struct {
+	DiskEntry
+	State  DiskState
+	Reason string      // why it does not work
+	Since  time.Time   // when it stopped working
+	Space  shards.Disk // zero unless it works
+	Groups []ids.Group // of which it has the node's replica, in ascending order
+}
+
+// List describes the disks, by ascending number.
+func (s *Disks) List() (all []DiskInfo) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t := s.table.Load()
+	for _, e := range t.Disks {
+		info := DiskInfo{DiskEntry: e, State: DiskStarting, Groups: t.groupsOn(e.Number)}
+		if d := s.disks[e.Number]; d != nil {
+			info.State, info.Reason, info.Since = d.state, d.reason, d.since
+		}
+		if info.State == DiskWorks {
+			info.Space = s.disks[e.Number].space()
+		}
+		all = append(all, info)
+	}
+	return all
+}
+
+// Groups returns the groups of which the node has a replica or a leftover, in ascending order.
+func (s *Disks) Groups() []ids.Group {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	groups := s.table.Load().groups()
+	for _, d := range s.disks {
+		groups = slices.AppendSeq(groups, maps.Keys(d.copies))
+	}
+	slices.Sort(groups)
+	return slices.Compact(groups)
+}
+
+// OnlyReplicas reports whether the node's replicas are all the data that it has. A leftover may have more,
+// and so may a disk that does not work.
+func (s *Disks) OnlyReplicas() bool {
+	return !slices.ContainsFunc(s.List(), func(d DiskInfo) bool { return d.State != DiskWorks && !d.Abandoned }) &&
+		!slices.ContainsFunc(s.Groups(), func(g ids.Group) bool { return s.Place(g).Leftover })
+}
+
+// Place says where the replica of a group is.
+func (s *Disks) Place(g ids.Group) (p arbiter.Place) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t := s.table.Load()
+	p.Disk, p.Exists = t.Replicas[g]
+	p.Works = p.Exists && s.disks[p.Disk].worksLocked()
+	original, replacing := t.Replacing[g]
+	for number, d := range s.disks {
+		if d.copies[g] && (!p.Exists || number != p.Disk) {
+			p.Leftover, p.Returned = true, p.Returned || replacing && number == original
+		}
+	}
+	p.Replacing = replacing
+	return p
+}
+
+// Receives reports whether a disk can take a replica.
+func (s *Disks) Receives(number ids.Disk) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	e := s.table.Load().entry(number)
+	return e != nil && !e.Removing && s.disks[number].worksLocked()
+}
+
+// Emptiest returns the disk with the most space among those that can take a replica, or else disk 0.
+func (s *Disks) Emptiest() ids.Disk {
+	var best *DiskInfo
+	for _, d := range s.List() {
+		if d.State == DiskWorks && !d.Removing && (best == nil || d.Space.Available > best.Space.Available) {
+			best = &d
+		}
+	}
+	if best == nil {
+		return 0
+	}
+	return best.Number
+}
+
+// GroupDir returns the directory of the replica of a group, on the disk that has it now.
+func (s *Disks) GroupDir(g ids.Group) *GroupDir {
+	t := s.table.Load()
+	dir := s.dir.groupDir(t.entry(t.Replicas[g]).root(), g)
+	dir.Disk = s.disk(t.Replicas[g])
+	return dir
+}
+
+// Assign makes a disk that of the replica of a group, which must not run. If the disk has a leftover, the
+// replica keeps its log and joins the group like a new one. If the node had the replica on another disk, the
+// new one is Replacing that.
+func (s *Disks) Assign(g ids.Group, to ids.Disk) error {
+	return s.assign(g, to, func(t *diskTable) {
+		from, had := t.Replicas[g]
+		if _, replacing := t.Replacing[g]; had && !replacing {
+			t.Replacing[g] = from
+		}
+	})
+}
+
+// Restore assigns a replica to the disk of the original that it is Replacing.
+func (s *Disks) Restore(g ids.Group) error {
+	return s.assign(g, s.table.Load().Replacing[g], func(t *diskTable) { delete(t.Replacing, g) })
+}
+
+func (s *Disks) assign(g ids.Group, to ids.Disk, note func(*diskTable)) error {
+	err := s.disk(to).do(func(root string) error { return retireCopy(groupPath(root, g)) })
+	if err != nil {
+		return err
+	}
+	return s.setDisk(g, to, note)
+}
+
+// setDisk enters the disk of a replica into the table. Its former directory becomes a leftover.
+func (s *Disks) setDisk(g ids.Group, to ids.Disk, note func(*diskTable)) error {
+	if err := s.dir.groupDir(s.dir.Path, g).keepIncarnation(); err != nil { // Start does so on other disks
+		return err
+	}
+	return s.update(func(t *diskTable) error {
+		if e := t.entry(to); e == nil || e.Abandoned {
+			return errDiskRemoved
+		}
+		note(t)
+		if t.Replicas[g] = to; t.Replacing[g] == to {
+			delete(t.Replacing, g)
+		}
+		s.noteCopy(to, g, true)
+		return nil
+	})
+}
+
+// noteCopy records whether a disk has a directory for a group.
+func (s *Disks) noteCopy(number ids.Disk, g ids.Group, exists bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if d := s.disks[number]; d.worksLocked() && exists {
+		d.copies[g] = true
+	} else if d != nil {
+		delete(d.copies, g)
+	}
+	s.changed.Broadcast()
+}
+
+// retireCopy removes the view state from a copy of a replica, if there is one. The copy may have forgotten
+// promises that the node has made since, but its log is as good as that of any node that was absent.
+func retireCopy(path string) error {
+	if isMissing(path) {
+		return nil
+	}
+	d := &Dir{Path: path}
+	return errors.Join(d.remove(epochName), d.remove(viewName))
+}
+
+// Replaced records that the replica of a group is no longer Replacing another.
+func (s *Disks) Replaced(g ids.Group) error {
+	return s.update(func(t *diskTable) error { delete(t.Replacing, g); return nil })
+}
+
+// DropLeftovers deletes the leftovers of a group on the disks that work.
+func (s *Disks) DropLeftovers(g ids.Group) error {
+	t := s.table.Load()
+	for _, e := range t.Disks {
+		d := s.disk(e.Number)
+		if at, exists := t.Replicas[g]; exists && at == e.Number || !d.has(g) {
+			continue
+		}
+		if err := d.do(func(root string) error { return deleteDir(groupPath(root, g)) }); err != nil {
+			return err
+		}
+		s.noteCopy(e.Number, g, false)
+	}
+	return nil
+}
+
+// Forget removes a group from the table, and deletes its leftovers. The replica must not run. If it has not
+// been deleted, it becomes a leftover when its disk returns.
+func (s *Disks) Forget(g ids.Group) error {
+	if err := s.DropLeftovers(g); err != nil { // first, or one on disk 0 would pass for the replica
+		return err
+	}
+	return s.update(func(t *diskTable) error {
+		s.noteCopy(t.Replicas[g], g, false)
+		delete(t.Replicas, g)
+		delete(t.Replacing, g)
+		return nil
+	})
+}
+
+// Deleted is Forget for a replica whose directory has been deleted. It does nothing if the disk hung meanwhile,
+// and the group has got another replica.
+func (s *Disks) Deleted(dir *GroupDir) error {
+	if s.GroupDir(dir.Group).Disk != dir.Disk {
+		return nil
+	}
+	return s.Forget(dir.Group)
+}
+
+// surveyGroups returns the groups that have a directory on a disk. It removes what an interrupted deletion or
+// move has left, as far as it can.
+func surveyGroups(root string) (map[ids.Group]bool, error) {
+	entries, _ := os.ReadDir(filepath.Join(root, groupsName)) // listGroups reports the error
+	for _, e := range entries {
+		if suffix := filepath.Ext(e.Name()); suffix == deletedSuffix || suffix == movingSuffix {
+			_ = os.RemoveAll(filepath.Join(root, groupsName, e.Name()))
+		}
+	}
+	groups, err := listGroups(root)
+	found := map[ids.Group]bool{}
+	for _, g := range groups {
+		found[g] = true
+	}
+	return found, err
+}
+
+var errDiskRemoved = errs.New(errs.Unavailable, "the disk has been removed")

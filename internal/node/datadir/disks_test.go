@@ -1,0 +1,253 @@
+package datadir
+
+import (
+	"bytes"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/node/config"
+	"dfs/nvm"
+	"dfs/shards/arbiter"
+	"dfs/views"
+)
+
+// openShelf returns the disks of a node that has two besides its data directory, and a replica of group 1 on disk 1.
+func openShelf(t *testing.T) *Disks {
+	d, err := Open(config.Config{Cluster: "test", ID: 1, Data: t.TempDir(), Shards: 1})
+	must(t, err)
+	t.Cleanup(func() { _ = d.Close() }) // some tests have closed it
+	s, err := d.OpenDisks(t.Context(), slog.New(slog.DiscardHandler))
+	must(t, err)
+	for range 2 {
+		_, err := s.Add(t.Context(), NewDiskRequest{Path: t.TempDir(), Force: true})
+		must(t, err)
+	}
+	must(t, s.Assign(1, 1))
+	formGroup(t, s.GroupDir(1))
+	return s
+}
+
+func formGroup(t *testing.T, g *GroupDir) {
+	must(t, g.Adopt(1, func(views.PersistentState) views.PersistentState {
+		return views.PersistentState{View: views.View{ID: 3, Members: []views.Member{{Node: 1}}, Nodes: []views.Peer{{Node: 1}}}}
+	}))
+	must(t, os.WriteFile(filepath.Join(g.Segments(), "segment"), []byte("records"), 0o600))
+}
+
+// awaitPlace waits until the place of group 1 is as wanted.
+func awaitPlace(t *testing.T, s *Disks, want arbiter.Place) {
+	t.Helper()
+	for timeout := time.After(time.Minute); ; {
+		changed := s.Changed()
+		if s.Place(1) == want {
+			return
+		}
+		for _, d := range s.List()[1:] {
+			select {
+			case s.disk(d.Number).suspect <- struct{}{}:
+			default:
+			}
+		}
+		select {
+		case <-changed:
+		case <-timeout:
+			t.Fatalf("the place is %+v, want %+v", s.Place(1), want)
+		}
+	}
+}
+
+// unmount makes the directory of a disk empty until mount is called.
+func unmount(t *testing.T, s *Disks, number ids.Disk) (mount func()) {
+	root, away := s.disk(number).dir, filepath.Join(t.TempDir(), "away")
+	must(t, os.Rename(root, away))
+	return func() { must(t, os.Rename(away, root)) }
+}
+
+// ND11: nothing that a replica does creates a file in a mount point.
+func TestUnmountedDiskStaysEmpty(t *testing.T) {
+	s := openShelf(t)
+	g := s.GroupDir(1)
+	d, err := g.Start()
+	must(t, err)
+	var storage Storage
+	must(t, storage.Open(d, g.Disk, StorageConfig{}))
+	defer storage.Close()
+	unmount(t, s, 1)
+
+	_, _ = storage.CheckFiles(true)
+	_, _ = WriteCheckpoint(g.Path, storage.KV)
+	_, _ = d.BeginTransfer()
+	_, _, _ = d.DistrustLog(), SetAside(g.Path), RestoreIndex(g.Path)
+	_, _ = g.Start()
+	_ = g.Adopt(2, func(s views.PersistentState) views.PersistentState { return s })
+	var again Storage
+	_, _ = again.Open(d, g.Disk, StorageConfig{}), again.Close()
+	if store, err := index.OpenPebble(g.Index(), index.PebbleConfig{}); err == nil {
+		store.Close()
+	}
+	awaitPlace(t, s, arbiter.Place{Exists: true, Disk: 1})
+	if entries, err := os.ReadDir(s.List()[1].Path); len(entries) > 0 || err != nil {
+		t.Errorf("the mount point has %v (%v)", entries, err)
+	}
+}
+
+// ND10: a replica that returns after it was replaced keeps its log, and has no view state.
+func TestReturnedReplicaHasNoViewState(t *testing.T) {
+	s := openShelf(t)
+	first, err := s.GroupDir(1).Start()
+	must(t, err)
+	mount := unmount(t, s, 1)
+	awaitPlace(t, s, arbiter.Place{Exists: true, Disk: 1})
+	must(t, s.Assign(1, 2))
+	formGroup(t, s.GroupDir(1))
+	if second, err := s.GroupDir(1).Start(); err != nil || second.Incarnation <= first.Incarnation {
+		t.Errorf("ND3: the incarnation after %d is %+v (%v)", first.Incarnation, second, err)
+	}
+	mount()
+	awaitPlace(t, s, arbiter.Place{Exists: true, Disk: 2, Works: true, Replacing: true, Returned: true, Leftover: true})
+	if s.OnlyReplicas() {
+		t.Error("the leftover does not count as data")
+	}
+	must(t, s.Restore(1))
+	if state, err := s.GroupDir(1).State(); err != nil || state != (GroupState{}) || !exists(first.Segments(), "segment") {
+		t.Errorf("the restored replica has %+v (%v)", state, err)
+	}
+	must(t, s.DropLeftovers(1))
+	awaitPlace(t, s, arbiter.Place{Exists: true, Disk: 1, Works: true})
+}
+
+// A disk stays out of use while somebody may still be blocked on it.
+func TestHeldDiskDoesNotReturn(t *testing.T) {
+	s := openShelf(t)
+	d := s.disk(1)
+	usable, release := d.Hold()
+	mount := unmount(t, s, 1)
+	if !d.Blame(nil) || usable.Err() == nil {
+		t.Fatal("the unmounted disk works")
+	}
+	if mount(); d.mayReturn(time.Hour) {
+		t.Error("the disk may return while it is held")
+	}
+	release()
+	awaitPlace(t, s, arbiter.Place{Exists: true, Disk: 1, Works: true})
+}
+
+// A disk that passes its probes is given up if its replicas keep failing, until it is added again.
+func TestRepeatedErrorsCondemnADisk(t *testing.T) {
+	s := openShelf(t)
+	for i := 1; i <= maxErrors; i++ {
+		if s.disk(1).Blame(errs.Corrupt) || s.disk(1).Blame(unix.EIO) != (i == maxErrors) {
+			t.Fatalf("after %d errors: %+v", i, s.List()[1])
+		}
+	}
+	if s.disk(1).mayReturn(time.Hour) {
+		t.Error("the disk may return by itself")
+	}
+	_, err := s.Add(t.Context(), NewDiskRequest{Path: s.List()[1].Path})
+	must(t, err)
+	awaitPlace(t, s, arbiter.Place{Exists: true, Disk: 1, Works: true})
+}
+
+// tree returns the contents of the files below a directory.
+func tree(t *testing.T, dir string) map[string]string {
+	files := map[string]string{}
+	must(t, fs.WalkDir(os.DirFS(dir), ".", func(name string, e fs.DirEntry, err error) error {
+		if err != nil || e.IsDir() {
+			return err
+		}
+		text, err := os.ReadFile(filepath.Join(dir, name))
+		files[name] = string(text)
+		return err
+	}))
+	return files
+}
+
+// A move ends with the files as they were when the replica stopped, whatever changed after the first pass.
+func TestMoveCopiesLaterChanges(t *testing.T) {
+	s := openShelf(t)
+	from, old := s.GroupDir(1).Path, time.Now().Add(-time.Hour)
+	write := func(name, text string) {
+		path := filepath.Join(from, name)
+		must(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600)))
+		must(t, os.Chtimes(path, old, old))
+	}
+	for _, name := range []string{"index/grows", "index/goes", "index/shared", "index/replaced", "gone/file", "floor"} {
+		write(name, "old")
+	}
+	must(t, os.Link(filepath.Join(from, "index/shared"), filepath.Join(from, "index/twin")))
+	dir, err := nvm.OpenOS(filepath.Join(from, segmentsName))
+	must(t, err)
+	active, err := dir.Create("active", 3)
+	must(t, errors.Join(err, os.Chtimes(active.String(), old, old)))
+
+	finish, err := s.Copy(t.Context(), 1, 2)
+	must(t, err)
+	must(t, active.WriteAt(0, []byte("new")))
+	must(t, os.Chtimes(active.String(), old, old)) // as if the write had begun long before
+	must(t, active.Close())
+	write("index/grows", "longer")
+	write("index/new", "new")
+	write("floor", "new")
+	must(t, errors.Join(os.Rename(filepath.Join(from, "index/new"), filepath.Join(from, "index/replaced")),
+		os.Remove(filepath.Join(from, "index/goes")), os.RemoveAll(filepath.Join(from, "gone"))))
+	want := tree(t, from)
+	must(t, finish(true))
+
+	to := s.GroupDir(1).Path
+	if got := tree(t, to); to == from || !maps.Equal(got, want) {
+		for name := range want {
+			t.Errorf("%s is the same in %s: %v", name, to, got[name] == want[name])
+		}
+	}
+	var st unix.Stat_t
+	if must(t, unix.Stat(filepath.Join(to, "index/twin"), &st)); st.Nlink != 2 {
+		t.Error("a shared table was copied twice")
+	}
+	if exists(from, viewName) || !s.Place(1).Leftover {
+		t.Errorf("ND10: the old directory is not a leftover: %+v", s.Place(1))
+	}
+}
+
+// A node that has lost its list of disks refuses to start, and gets its replicas back with the disks.
+func TestDisksAreAdopted(t *testing.T) {
+	s := openShelf(t)
+	data, disk, want := s.dir.Path, s.List()[1].Path, s.GroupDir(1).Path
+	must(t, errors.Join(s.dir.Close(), os.WriteFile(filepath.Join(data, disksName), []byte("{}"), 0o600)))
+	if _, err := Groups(data); !errors.Is(err, errs.Invalid) {
+		t.Errorf("with a damaged list: %v", err)
+	}
+	must(t, os.Remove(filepath.Join(data, disksName)))
+	must(t, AddDisks(data, []NewDiskRequest{{Path: disk, Force: true}}, false))
+	table, err := readDiskTable(data)
+	if must(t, err); table.path(1) != want || exists(want, viewName) {
+		t.Errorf("the table is %+v", table)
+	}
+}
+
+func FuzzDiskTable(f *testing.F) {
+	f.Add([]byte(`{"disks":[{"number":0},{"number":2,"path":"/a","root":"dfs-b"}],"last":2,"replicas":{"1":2}}`))
+	f.Fuzz(func(t *testing.T, text []byte) {
+		table := decodeDiskTable(withChecksum(text))
+		if table == nil {
+			return
+		}
+		for _, g := range table.groups() {
+			table.path(g)
+		}
+		file := table.encode()
+		if again := decodeDiskTable(file); again == nil || !bytes.Equal(again.encode(), file) {
+			t.Errorf("%s does not survive encoding", file)
+		}
+	})
+}

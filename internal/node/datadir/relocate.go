@@ -1,0 +1,214 @@
+package datadir
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+)
+
+const (
+	movingSuffix = ".moving" // of the directory into which a replica is copied
+
+	// The replica runs until a pass has copied less than finalBytes, or for maxPasses if writers keep up.
+	finalBytes = 128 << 20
+	maxPasses  = 6
+	copyChunk  = 8 << 20 // synced at once, so that other syncs on the disk never wait behind much
+
+	// settleTime exceeds the granularity of modification times on every filesystem.
+	settleTime = 2 * time.Second
+)
+
+// Copy begins to move the replica of a group to another disk. It copies the files while the replica runs,
+// and then again those that have changed, until few do. The caller then either stops the replica and calls
+// finish with true, which copies the rest and assigns the replica to that disk, or calls it with false.
+//
+// The old directory stays as a leftover. A crash at any point leaves the replica complete on one of the disks.
+func (s *Disks) Copy(ctx context.Context, g ids.Group, to ids.Disk) (finish func(commit bool) error, err error) {
+	source, target := s.GroupDir(g), s.disk(to)
+	if target == nil {
+		return nil, errDiskRemoved
+	}
+	path := groupPath(target.dir, g)
+	m := &mirror{from: source.Path, to: path + movingSuffix, root: target.dir, copied: map[string]fileStamp{}}
+	onBoth := func(fn func() error) error { // fn itself holds both, for as long as it is blocked on either
+		usable, release := source.Disk.Hold()
+		if usable == nil {
+			return errDiskDown
+		}
+		return target.doWhile(usable, fn, release)
+	}
+	discard := func() { _ = target.do(func(string) error { return os.RemoveAll(m.to) }) } // so does surveyGroups
+	err = onBoth(func() error {
+		err := os.RemoveAll(m.to)
+		for pass, copied := 0, int64(finalBytes); err == nil && pass < maxPasses && copied >= finalBytes; pass++ {
+			copied, err = m.update(ctx, false)
+		}
+		return err
+	})
+	if err != nil {
+		discard()
+		return nil, errs.Wrap(errs.KindOf(err), err, "copy the replica to %s", path)
+	}
+	return func(commit bool) error {
+		if !commit {
+			discard()
+			return nil
+		}
+		err := onBoth(func() error {
+			if _, err := m.update(context.Background(), true); err != nil {
+				return err
+			}
+			if err := deleteDir(path); err != nil { // a leftover
+				return err
+			}
+			return errors.Join(os.Rename(m.to, path), syncDir(filepath.Dir(path)))
+		})
+		if err == nil {
+			s.noteCopy(to, g, true)
+			err = s.setDisk(g, to, func(*diskTable) {})
+		}
+		if err != nil {
+			discard()
+			return errs.Wrap(errs.KindOf(err), err, "move the replica to %s", path)
+		}
+		_ = source.Disk.do(func(string) error { return retireCopy(source.Path) }) // in case the table is lost
+		return nil
+	}, nil
+}
+
+// A mirror keeps a copy of a replica's directory.
+//
+// It copies a file again unless its inode, size and time of modification are those that it had before the last
+// copy. That finds every change to a table, which only grows, and to a segment, whose time package nvm sets
+// once more when it is closed. The small files at the top are written in place, so it always copies them.
+type mirror struct {
+	from, to string
+	root     string // of the disk of to
+
+	copied map[string]fileStamp // by relative path; zero if the file may have changed unnoticed
+}
+
+type fileStamp struct {
+	inode          uint64
+	size, modified int64
+}
+
+// update makes one pass and syncs the copy. It returns the bytes that it has copied. Unless stopped is set,
+// files may vanish meanwhile.
+func (m *mirror) update(ctx context.Context, stopped bool) (bytes int64, _ error) {
+	present, links := map[string]bool{}, map[fileStamp]string{}
+	for name, stamp := range m.copied {
+		links[stamp] = name
+	}
+	var dirs []string
+	err := filepath.WalkDir(m.from, func(path string, e fs.DirEntry, err error) error {
+		name, _ := filepath.Rel(m.from, path) // cannot fail
+		var info fs.FileInfo
+		if err == nil {
+			info, err = os.Stat(path)
+		}
+		switch {
+		case err != nil:
+		case name == receivingName: // the next start would remove it
+			return fs.SkipDir
+		case info.IsDir() && !e.IsDir():
+			return errs.New(errs.NotSupported, "%s is a symbolic link", path)
+		case info.IsDir():
+			present[name], dirs = true, append(dirs, filepath.Join(m.to, name))
+			return makeDirs(m.root, filepath.Join(m.to, name))
+		default:
+			var n int64
+			n, err = m.updateFile(ctx, name, info, links)
+			present[name], bytes = err == nil, bytes+n
+		}
+		if !stopped && errors.Is(err, fs.ErrNotExist) && name != "." {
+			return nil
+		}
+		return err
+	})
+	if err == nil {
+		err = m.prune(present)
+	}
+	for _, dir := range dirs {
+		if err == nil {
+			err = syncDir(dir)
+		}
+	}
+	return bytes, err
+}
+
+// updateFile brings the copy of one file up to date. links has a current copy for some stamps: a checkpoint
+// shares its tables with the index, and would otherwise double their size.
+func (m *mirror) updateFile(ctx context.Context, name string, info fs.FileInfo, links map[fileStamp]string) (int64, error) {
+	var stamp fileStamp
+	if filepath.Dir(name) != "." && time.Since(info.ModTime()).Abs() > settleTime {
+		stamp = fileStamp{info.Sys().(*syscall.Stat_t).Ino, info.Size(), info.ModTime().UnixNano()}
+	}
+	settled, to := stamp != fileStamp{}, filepath.Join(m.to, name)
+	if settled && m.copied[name] == stamp {
+		return 0, nil
+	}
+	delete(m.copied, name)
+	if err := os.RemoveAll(to); err != nil {
+		return 0, err
+	}
+	var copied int64
+	if twin := links[stamp]; !settled || m.copied[twin] != stamp || os.Link(filepath.Join(m.to, twin), to) != nil {
+		if err := NeedFree(m.root, info.Size()+minReserve); err != nil {
+			return 0, err
+		}
+		if err := copyFile(ctx, filepath.Join(m.from, name), to, info.Size()); err != nil {
+			return 0, err
+		}
+		copied = info.Size()
+	}
+	m.copied[name], links[stamp] = stamp, name
+	return copied, nil
+}
+
+// prune removes what the copy has besides the names that are present.
+func (m *mirror) prune(present map[string]bool) error {
+	maps.DeleteFunc(m.copied, func(name string, _ fileStamp) bool { return !present[name] })
+	return filepath.WalkDir(m.to, func(path string, e fs.DirEntry, err error) error {
+		name, _ := filepath.Rel(m.to, path) // cannot fail
+		if err != nil || present[name] {
+			return err
+		}
+		if err := os.RemoveAll(path); err != nil || !e.IsDir() {
+			return err
+		}
+		return fs.SkipDir
+	})
+}
+
+// copyFile durably creates a copy of the first size bytes of a file.
+func copyFile(ctx context.Context, from, to string, size int64) (err error) {
+	out, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, out.Close()) }()
+	if size == 0 { // closing Pebble's lock file would release the lock: see fcntl(2)
+		return nil
+	}
+	in, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	for ; size > 0 && err == nil; size -= copyChunk {
+		if _, err = io.Copy(out, io.LimitReader(in, min(size, copyChunk))); err == nil {
+			err = errors.Join(out.Sync(), ctx.Err())
+		}
+	}
+	return err
+}

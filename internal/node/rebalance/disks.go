@@ -1,0 +1,178 @@
+package rebalance
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
+	"dfs/shards/placement"
+	"dfs/shards/registry"
+	"dfs/views"
+)
+
+// DiskGrace is how long a disk may be out of order before other disks take its replicas, unless
+// Settings.RebuildAfter is shorter. It covers a disk that is mounted a little after its node has started. A
+// node that returns has only missed some changes, but a disk seldom returns by itself.
+const DiskGrace = 30 * time.Second
+
+// A DiskRecord is what a node publishes about one of its disks.
+type DiskRecord struct {
+	Number   ids.Disk    `json:"number,omitempty"`
+	Path     string      `json:"path,omitempty"`
+	Capacity int64       `json:"capacity"`         // bytes that dfs uses or can use
+	Groups   []ids.Group `json:"groups,omitempty"` // of which it has the node's replica
+
+	Fault  string        `json:"fault,omitempty"`  // "" if it works; see control.Disk.State
+	Reason string        `json:"reason,omitempty"` // for Fault
+	Since  hlc.Timestamp `json:"since,omitempty"`  // when it stopped working
+
+	Removing  bool `json:"removing,omitempty"`
+	Abandoned bool `json:"abandoned,omitempty"` // see placement.Disk
+
+	unmeasured bool // Capacity lacks a replica that does not run at the moment
+}
+
+// keep takes over those values from the published record of the disk that are still good.
+func (d *DiskRecord) keep(old DiskRecord) {
+	if d.Fault != "" || d.unmeasured || !differs(old.Capacity, d.Capacity, 16<<20) {
+		d.Capacity = old.Capacity
+	}
+	if d.Fault != "" && old.Fault != "" { // also across a restart
+		d.Since = old.Since
+	}
+}
+
+func (d DiskRecord) equal(o DiskRecord) bool {
+	return bytes.Equal(rpc.Marshal(d), rpc.Marshal(o))
+}
+
+// Abandoned reports whether the operator has given up a node's replica of a group, with its disk.
+func Abandoned(s registry.Snapshot, node ids.NodeID, g ids.Group) bool {
+	r, _ := registry.Get[NodeRecord](s, NodeKey(node))
+	return r.diskOf(g).Abandoned
+}
+
+// diskOf returns the disk with the node's replica of a group, or the zero value.
+func (r NodeRecord) diskOf(g ids.Group) DiskRecord {
+	if i := slices.IndexFunc(r.Disks, func(d DiskRecord) bool { return slices.Contains(d.Groups, g) }); i >= 0 {
+		return r.Disks[i]
+	}
+	return DiskRecord{}
+}
+
+// node returns what the planner knows about a configured node.
+func (s *State) node(p views.Peer) placement.Node {
+	since, down := s.downSince[p.Node]
+	r := s.Nodes[p.Node]
+	n := placement.Node{ID: p.Node, Zone: r.Zone, Machine: r.Machine, Condition: placement.Condition{
+		Down: down, Lost: down && s.Monotonic-since >= s.RebuildAfter, Leaving: p.Leaving, // RB2
+	}}
+	n.Host, _, _ = net.SplitHostPort(p.Addr) // a standalone node has no address
+	for _, d := range r.Disks {
+		broken := d.Fault != ""
+		n.Disks = append(n.Disks, placement.Disk{
+			Number: d.Number, Capacity: d.Capacity, Groups: d.Groups, Abandoned: d.Abandoned,
+			Free:      s.Disks[placement.DiskID{Node: p.Node, Number: d.Number}].Available,
+			Condition: placement.Condition{Down: broken, Lost: broken && s.Now >= s.rebuildAt(d), Leaving: d.Removing},
+		})
+	}
+	if n.Disks == nil { // it has not published its record yet
+		n.Disks = []placement.Disk{{Free: s.Disks[placement.DiskID{Node: p.Node}].Available}}
+	}
+	return n
+}
+
+// rebuildAt returns when other disks take the replicas of one that does not work.
+func (s *State) rebuildAt(d DiskRecord) hlc.Timestamp {
+	return d.Since + hlc.Timestamp(min(s.RebuildAfter, DiskGrace))
+}
+
+// reported reports whether a node has published its record, and the space on all its disks that work.
+func (s *State) reported(node ids.NodeID) bool {
+	r, published := s.Nodes[node]
+	return published && !slices.ContainsFunc(r.Disks, func(d DiskRecord) bool {
+		_, ok := s.Disks[placement.DiskID{Node: node, Number: d.Number}]
+		return !ok && d.Fault == ""
+	})
+}
+
+// runs returns a function that reports whether a node and the disk with its replica of a group both work.
+func (s *State) runs(g ids.Group) func(ids.NodeID) bool {
+	return func(n ids.NodeID) bool { return s.running(n) && s.Nodes[n].diskOf(g).Fault == "" }
+}
+
+// disks describes the disks of a node for the status. Unless current is set, only their names are known.
+func (s *State) disks(node ids.NodeID, current bool) (all []control.Disk) {
+	for _, r := range s.Nodes[node].Disks {
+		space, reported := s.Disks[placement.DiskID{Node: node, Number: r.Number}]
+		d := control.Disk{Number: r.Number, Path: r.Path, Groups: r.Groups, Removing: r.Removing, State: control.DiskOK}
+		switch {
+		case !current:
+			d.State = control.DiskUnknown
+		case r.Fault != "":
+			d.State, d.Reason, d.Since, d.RebuildAt = r.Fault, r.Reason, r.Since.Time(), s.rebuildAt(r).Time()
+		case r.Number == 0 && r.Removing && len(r.Groups) == 0:
+			d.State, d.Removing = control.DiskSystem, false
+		case reported && space.Full():
+			d.State = control.DiskFull
+		}
+		if r.Fault == "" && current {
+			d.Total, d.Free = space.Total, max(space.Available, 0)
+		}
+		all = append(all, d)
+	}
+	return all
+}
+
+// CheckDiskRemoval returns sentences on the groups that lose changes if this node gives up a disk. Unless force
+// is set, it fails with errs.NotPermitted if there are any, and with errs.NoSpace if the data will not fit.
+// broken says that the disk does not work, so that its replicas cannot be moved.
+func (s *State) CheckDiskRemoval(number ids.Disk, broken, force bool) (losses []string, _ error) {
+	disks := s.Nodes[s.Self].Disks
+	i := slices.IndexFunc(disks, func(d DiskRecord) bool { return d.Number == number })
+	if i < 0 { // it has just been added
+		return nil, nil
+	}
+	for _, g := range disks[i].Groups {
+		if broken && len(s.Layout.Owned(g)) > 0 && len(s.staying(g, s.Groups[g].Members, s.Self)) == 0 {
+			losses = append(losses, s.lossOf(s.Self, g)...)
+		}
+	}
+	switch {
+	case force:
+		return losses, nil
+	case len(losses) > 0:
+		return nil, hint.Add(errs.New(errs.NotPermitted, "without that disk, %s", strings.Join(losses, "; ")),
+			"bring the disk back   (or accept that: --force)")
+	case broken || disks[i].Removing: // the cluster does without its space already
+		return nil, nil
+	}
+	without := s.Cluster().WithoutDisk(placement.DiskID{Node: s.Self, Number: number})
+	return nil, checkFit(without, s.Layout, fmt.Sprint("without ", disks[i].Path))
+}
+
+// CheckDiskRemoval is State.CheckDiskRemoval for the present state. It needs a quorum.
+func (c *Controller) CheckDiskRemoval(ctx context.Context, number ids.Disk, broken, force bool) ([]string, error) {
+	s, ok := c.current()
+	if !ok {
+		return nil, hint.Add(errs.New(errs.Unavailable, "the node is not in a view"), "see why: dfs status")
+	}
+	if err := c.publish(ctx, s); err != nil {
+		return nil, err
+	}
+	if _, err := c.cfg.Registry.Refresh(ctx); err != nil {
+		return nil, err
+	}
+	s, _ = c.current()
+	return s.CheckDiskRemoval(number, broken, force)
+}

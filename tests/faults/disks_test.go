@@ -1,0 +1,368 @@
+package faults
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/api/control"
+	"dfs/internal/cli/devcluster"
+	"dfs/internal/leaf/ids"
+	"dfs/tests/loopdisk"
+	"dfs/tests/testenv"
+)
+
+// shelves is a cluster whose nodes store their files on loop devices.
+type shelves struct {
+	*cluster
+	disks map[string]*loopdisk.Disk // by path
+	sums  string                    // of the files in the directory "kept"
+	round int
+}
+
+// diskRebuildAfter shortens the time for which a disk may be out of order.
+const diskRebuildAfter = 3 * time.Second
+
+// startShelves starts a cluster with a client, writes some files, and then moves them to new disks. A secure
+// one uses TCP and TLS, but cannot restart its nodes.
+func startShelves(t *testing.T, nodes, disks int, secure bool) *shelves {
+	testenv.NeedPrograms(t, "mkfs.ext4")
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
+	defer cancel()
+	dir, o := t.TempDir(), devcluster.Options{Nodes: nodes, Shards: 16, RebuildAfter: diskRebuildAfter}
+	dev, err := devcluster.Create(filepath.Join(dir, "cluster"), o)
+	if secure {
+		dev.Close()
+		dev, err = devcluster.Deploy(ctx, binary, t.TempDir(), o)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &shelves{cluster: &cluster{t: t, Cluster: dev, program: binary}, disks: map[string]*loopdisk.Disk{}}
+	s.expected = []string{"a disk does not work", filepath.Join(dir, "disk")}
+	s.registerCleanup()
+	if secure {
+		s.must(dev.DeployClient(ctx))
+	} else {
+		s.must(dev.AddClients(1))
+		s.restart(upTo(nodes + 1)...)
+	}
+	s.must(os.Mkdir(s.path(1, "kept"), 0o755))
+	for i := range 48 {
+		data := make([]byte, 600<<10)
+		rand.Read(data)
+		s.must(os.WriteFile(s.path(1, "kept", fmt.Sprint(i)), data, 0o644))
+	}
+	s.sums = s.shell(`cd "$0" && sync . && md5sum *`, s.path(1, "kept"))
+	if strings.Count(s.sums, "\n") != 48 {
+		t.Fatalf("the sums are %s", s.sums)
+	}
+	for n := 1; n <= nodes; n++ {
+		for i := range disks {
+			s.addDisk(n, filepath.Join(dir, fmt.Sprintf("disk%d-%d", n, i+1)))
+		}
+		s.dfs(n, "disk", "remove", "0")
+	}
+	s.awaitDisks("all disks to be used", func(d control.Disk) bool { return (len(d.Groups) > 0) == (d.Number > 0) })
+	return s
+}
+
+func (s *shelves) must(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *shelves) addDisk(n int, path string) {
+	d, err := loopdisk.New(path, 1<<30)
+	if err != nil {
+		testenv.Unavailable(s.t, "no loop device: %v", err)
+	}
+	s.disks[path] = d
+	s.t.Cleanup(func() { // this precedes the cleanup of the cluster, which needs the disk
+		_ = d.Thaw() // it need not be frozen
+	})
+	s.afterStop = append(s.afterStop, d.Close)
+	s.dfs(n, "disk", "add", path)
+}
+
+// try runs a command for a node, and returns its output.
+func (s *shelves) try(n int, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
+	defer cancel()
+	out, err := exec.CommandContext(ctx, binary, append(args, "--data", s.Nodes[n-1].Config.Data)...).CombinedOutput()
+	return string(out), err
+}
+
+func (s *shelves) dfs(n int, args ...string) string {
+	s.t.Helper()
+	out, err := s.try(n, args...)
+	if err != nil {
+		s.t.Fatalf("dfs %v: %v: %s", args, err, out)
+	}
+	return out
+}
+
+// awaitDisks waits until all files have all their copies, nothing moves, and ok holds for every disk.
+func (s *shelves) awaitDisks(what string, ok func(control.Disk) bool) {
+	s.t.Helper()
+	defer func() {
+		if s.t.Failed() {
+			status, _ := s.try(1, "status", "--verbose")
+			list, _ := s.try(1, "disk", "list")
+			s.t.Log(status, list)
+		}
+	}()
+	waitFor(s.t, what, func() bool {
+		time.Sleep(100 * time.Millisecond)
+		st := s.wholeStatus()
+		for _, n := range st.Nodes {
+			if len(n.Disks) == 0 || slices.ContainsFunc(n.Disks, func(d control.Disk) bool { return !ok(d) }) {
+				return false
+			}
+		}
+		return st.Rebalancing == nil && !slices.ContainsFunc(st.Groups, func(g control.Group) bool {
+			return g.HasFiles() && (g.Unavailable || len(g.Members) < min(3, len(s.Nodes)))
+		})
+	})
+}
+
+// awaitRebuild waits until a disk has a state, and all its replicas are on other disks.
+func (s *shelves) awaitRebuild(disk *loopdisk.Disk, state string) {
+	s.t.Helper()
+	s.awaitDisks("the rebuild of the "+state+" disk", func(d control.Disk) bool {
+		return d.Path != disk.Path || d.State == state && len(d.Groups) == 0
+	})
+}
+
+// awaitReturn waits until a disk is in use again, and has no leftovers.
+func (s *shelves) awaitReturn(disk *loopdisk.Disk) {
+	s.t.Helper()
+	s.awaitDisks("the return of the disk", func(d control.Disk) bool {
+		found, _ := filepath.Glob(filepath.Join(d.Path, "dfs-*", "groups", "*"))
+		return d.Path != disk.Path || d.State == control.DiskOK && len(d.Groups) > 0 && len(found) == len(d.Groups)
+	})
+}
+
+// diskOf returns the disk with a node's replica of a group.
+func (s *shelves) diskOf(n int, g ids.Group) *loopdisk.Disk {
+	s.t.Helper()
+	for _, d := range s.wholeStatus().Nodes[n-1].Disks {
+		if slices.Contains(d.Groups, g) {
+			return s.disks[d.Path]
+		}
+	}
+	s.t.Fatalf("node %d has no replica of group %d", n, g)
+	return nil
+}
+
+// group returns the group with the namespace, or another one with files.
+func (s *shelves) group(namespace bool) control.Group {
+	groups := s.wholeStatus().Groups
+	return groups[slices.IndexFunc(groups, func(g control.Group) bool { return g.HasFiles() && g.Namespace == namespace })]
+}
+
+// underLoad calls fault while a writer runs on every mount. No call may fail, and no file may change.
+func (s *shelves) underLoad(fault func(ledgers []*ledger)) {
+	s.t.Helper()
+	s.round++
+	var ledgers []*ledger
+	for n := range len(s.All()) {
+		ledgers = append(ledgers, s.startAppender(n+1, fmt.Sprintf("log%d-%d", s.round, n+1)))
+	}
+	awaitProgress(s.t, "to start", ledgers)
+	fault(ledgers)
+	awaitProgress(s.t, "to go on", ledgers)
+	for _, l := range ledgers {
+		l.finish()
+		checkLedgers(s.t, 1, s.readFile(1, fmt.Sprintf("log%d-%d", s.round, l.node)), []*ledger{l})
+	}
+	s.checkFiles()
+}
+
+func (s *shelves) checkFiles() {
+	s.t.Helper()
+	for n := range len(s.All()) {
+		if sums := s.shell(`cd "$0" && md5sum *`, s.path(n+1, "kept")); sums != s.sums {
+			s.t.Fatalf("F1: the files differ on mount %d", n+1)
+		}
+	}
+}
+
+// checkStreams checks that files which a client writes at the same time reach all groups, and are intact.
+func (s *shelves) checkStreams() {
+	logged := func() (bytes []int64) {
+		for _, d := range s.wholeStatus().Nodes[0].Disks[1:] {
+			bytes = append(bytes, d.Total-d.Free)
+		}
+		return bytes
+	}
+	before := logged()
+	waitFor(s.t, "streams on all disks", func() bool { // the mount tells streams by their timing
+		s.shell(`cat "$0"/kept/? "$0"/kept/1? >"$1"/source; cd "$0"
+			for i in 1 2 3 4; do dd if="$1"/source of=stream$i.$$ bs=1M status=none & done; wait
+			for i in 1 2 3 4; do cmp "$1"/source "$2"/stream$i.$$; done`, s.path(len(s.All())), s.t.TempDir(), s.path(2))
+		for i, bytes := range logged() {
+			if bytes < before[i]+8<<20 {
+				return false
+			}
+		}
+		return true
+	})
+}
+
+// checkBare fails if something has been written into the mount point of a disk that is not mounted.
+func (s *shelves) checkBare(d *loopdisk.Disk) {
+	s.t.Helper()
+	if entries, err := os.ReadDir(d.Path); len(entries) > 0 || err != nil {
+		s.t.Fatalf("the bare mount point %s has %v (%v)", d.Path, entries, err)
+	}
+}
+
+// F1, F9, RH4: three nodes use four disks each. A disk that is pulled, hangs, is unmounted or fills up under load
+// costs only its replicas, and those come back without a command.
+func TestDiskFaults(t *testing.T) {
+	s := startShelves(t, 3, 4, false)
+	root := s.wholeStatus().View
+	s.checkStreams()
+
+	s.underLoad(func(ledgers []*ledger) {
+		d := s.diskOf(2, s.group(true).Group)
+		s.must(d.Pull())
+		s.awaitRebuild(d, "failed")
+		if out, _ := s.try(1, "status"); !strings.HasPrefix(out, "degraded") || !strings.Contains(out, d.Path) {
+			t.Errorf("the status with a failed disk is:\n%s", out)
+		}
+		s.must(d.Unmount()) // the node has closed its files
+		s.dfs(2, "disk", "remove", d.Path)
+		s.addDisk(2, d.Path+"-new")
+		s.awaitReturn(s.disks[d.Path+"-new"])
+	})
+	s.underLoad(func(ledgers []*ledger) {
+		d := s.diskOf(1, s.group(true).Group)
+		s.must(d.Freeze())
+		s.awaitRebuild(d, "hung")
+		awaitProgress(t, "to go on beside the hung disk", ledgers)
+		s.checkFiles()
+		if out, err := s.try(1, "node", "reload"); err == nil || !strings.Contains(out, "does not answer") {
+			t.Errorf("a reload beside the hung disk: %v: %s", err, out)
+		}
+		s.must(d.Thaw())
+		s.awaitReturn(d)
+	})
+	s.underLoad(func([]*ledger) {
+		d := s.diskOf(3, s.group(true).Group)
+		s.must(d.Detach())
+		s.awaitRebuild(d, "missing")
+		s.checkBare(d)
+		s.must(d.Mount())
+		s.awaitReturn(d)
+	})
+	s.underLoad(func([]*ledger) {
+		d := s.diskOf(2, s.group(false).Group)
+		s.dfs(2, "disk", "remove", d.Path)
+		if found, _ := filepath.Glob(filepath.Join(d.Path, "dfs-*")); len(found) > 0 {
+			t.Errorf("the removed disk still has %v", found)
+		}
+		s.must(d.Unmount())
+	})
+
+	d := s.diskOf(3, s.group(true).Group) // writes to its groups fail for a moment
+	filler, err := os.Create(filepath.Join(d.Path, "filler"))
+	s.must(err)
+	defer filler.Close()
+	for size, step := int64(0), int64(64<<20); step >= 4096; {
+		if unix.Fallocate(int(filler.Fd()), 0, size, step) == nil {
+			size += step
+		} else {
+			step /= 2
+		}
+	}
+	s.awaitDisks("the replicas to leave the full disk", func(o control.Disk) bool {
+		return o.Path != d.Path || len(o.Groups) == 0
+	})
+	s.underLoad(func([]*ledger) {})
+	if now := s.wholeStatus().View; now != root {
+		t.Errorf("F9: the root group went from view %d to %d", root, now)
+	}
+}
+
+// F1: if the nodes start before some of their disks are mounted, they serve what they can, and leave the mount
+// points alone. The only copies of a group are not given up.
+func TestDisksMissingAtBoot(t *testing.T) {
+	s := startShelves(t, 3, 2, false)
+	g := s.group(false).Group
+	missing := []*loopdisk.Disk{s.diskOf(1, g), s.diskOf(2, g), s.diskOf(3, g)}
+	s.kill(1, 2, 3, 4)
+	for _, d := range missing {
+		s.must(d.Unmount())
+	}
+	s.restart(1, 2, 3, 4)
+	s.must(os.Mkdir(s.path(4, "meanwhile"), 0o755))
+	time.Sleep(diskRebuildAfter + 3*time.Second)
+	if out, _ := s.try(1, "status"); !strings.HasPrefix(out, "unavailable") || !strings.Contains(out, missing[0].Path) {
+		t.Errorf("the status without the disks is:\n%s", out)
+	}
+	for _, d := range missing {
+		s.checkBare(d)
+	}
+	s.must(missing[1].Mount())
+	s.awaitDisks("the rebuild from the one disk", func(d control.Disk) bool { return !d.Broken() || len(d.Groups) == 0 })
+	s.checkFiles()
+	s.checkBare(missing[0])
+	for _, d := range []*loopdisk.Disk{missing[0], missing[2]} {
+		s.must(d.Mount())
+	}
+	s.awaitReturn(missing[0])
+	s.awaitReturn(missing[2])
+	s.checkFiles()
+}
+
+// F1: five nodes over TLS lose two disks of one group at once.
+func TestDisksOfFiveNodes(t *testing.T) {
+	s := startShelves(t, 5, 2, true)
+	s.underLoad(func([]*ledger) {
+		g := s.group(true)
+		a, b := s.diskOf(int(g.Members[0]), g.Group), s.diskOf(int(g.Members[1]), g.Group)
+		s.must(a.Pull())
+		s.must(b.Pull())
+		s.awaitRebuild(a, "failed")
+		s.awaitRebuild(b, "failed")
+	})
+}
+
+// A single node goes on without a disk. The files on it wait until the operator gives them up.
+func TestLastCopyOnFailedDisk(t *testing.T) {
+	s := startShelves(t, 1, 3, false)
+	d := s.diskOf(1, s.group(false).Group)
+	s.must(d.Pull())
+	waitFor(t, "the failure", func() bool { return strings.Contains(s.dfs(1, "disk", "list"), "failed") })
+	if out, err := s.try(1, "disk", "remove", d.Path); err == nil || !strings.Contains(out, "give up its files") {
+		t.Fatalf("the removal of the last copy: %v: %s", err, out)
+	}
+	s.dfs(1, "disk", "remove", d.Path, "--force")
+	s.awaitDisks("the loss", func(o control.Disk) bool { return o.Path != d.Path })
+	var lost []byte
+	waitFor(t, "the list of lost files", func() bool { // the mount restarts
+		lost, _ = exec.Command(binary, "lost", s.path(1)).Output()
+		return len(lost) > 0
+	})
+	for line := range strings.Lines(s.sums) {
+		path := s.path(1, "kept", strings.Fields(line)[1])
+		sum, err := exec.Command("md5sum", path).Output()
+		if listed := bytes.Contains(lost, []byte(path+"\n")); listed != (err != nil) || !listed && string(sum[:32]) != line[:32] {
+			t.Errorf("%s is listed as lost: %v; its sum: %s, %v", path, listed, sum, err)
+		}
+	}
+}

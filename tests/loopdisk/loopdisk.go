@@ -1,0 +1,99 @@
+package loopdisk
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+
+	"golang.org/x/sys/unix"
+)
+
+// The requests and flags of ioctl(2), from linux/fs.h and linux/ext4.h.
+const (
+	freeze     = 0xc0045877 // FIFREEZE
+	thaw       = 0xc0045878 // FITHAW
+	shutdown   = 0x8004587d // EXT4_IOC_SHUTDOWN
+	noLogFlush = 2          // EXT4_GOING_FLAGS_NOLOGFLUSH
+)
+
+// A Disk is a filesystem in the file Path+".img".
+type Disk struct {
+	Path    string // its mount point
+	mounted bool
+}
+
+// New creates a sparse image of size bytes, and mounts it at path, which it creates.
+func New(path string, size int64) (*Disk, error) {
+	d := &Disk{Path: path}
+	if err := errors.Join(os.MkdirAll(path, 0o755), os.WriteFile(path+".img", nil, 0o600)); err != nil {
+		return nil, err
+	}
+	if err := os.Truncate(path+".img", size); err != nil {
+		return nil, err
+	}
+	if err := run("mkfs.ext4", "-q", "-m0", "-Tlargefile", "-Jsize=4", "-b4096", path+".img"); err != nil {
+		return nil, err
+	}
+	return d, d.Mount()
+}
+
+func run(name string, args ...string) error {
+	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
+		return fmt.Errorf("%s %v: %w: %s", name, args, err, out)
+	}
+	return nil
+}
+
+// Mount mounts the disk again.
+func (d *Disk) Mount() error {
+	err := run("mount", "-o", "loop", d.Path+".img", d.Path)
+	d.mounted = err == nil
+	return err
+}
+
+// Unmount fails while a file on the disk is open.
+func (d *Disk) Unmount() error { return d.unmount(0) }
+
+// Detach takes the disk out of the directory tree at once. Files that are open on it keep working.
+func (d *Disk) Detach() error { return d.unmount(unix.MNT_DETACH) }
+
+func (d *Disk) unmount(flags int) error {
+	err := unix.Unmount(d.Path, flags)
+	d.mounted = d.mounted && err != nil
+	return err
+}
+
+// Pull makes all further calls fail with EIO, and loses what has not been synced, until the next Mount.
+func (d *Disk) Pull() error { return d.ioctl(shutdown, noLogFlush) }
+
+// Freeze blocks all writes until Thaw. Not even SIGKILL ends a process that is blocked.
+func (d *Disk) Freeze() error { return d.ioctl(freeze, 0) }
+
+// Thaw undoes Freeze.
+func (d *Disk) Thaw() error { return d.ioctl(thaw, 0) }
+
+func (d *Disk) ioctl(request uint, arg int) error {
+	f, err := os.Open(d.Path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return unix.IoctlSetPointerInt(int(f.Fd()), request, arg)
+}
+
+// Device returns the number of the loop device, as MAJOR:MINOR.
+func (d *Disk) Device() (string, error) {
+	var st unix.Stat_t
+	err := unix.Stat(d.Path, &st)
+	return fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev)), err
+}
+
+// Close detaches the disk. Its loop device goes away with its last user.
+func (d *Disk) Close() error {
+	if !d.mounted {
+		return nil
+	}
+	_ = d.Thaw() // it may not be frozen
+	return d.Detach()
+}

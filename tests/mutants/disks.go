@@ -1,0 +1,21 @@
+package mutants
+
+// severalDisks are bugs in how a node uses several disks.
+var severalDisks = []mutant{
+	one("the replica on a failed disk is replaced while its group needs it", disks, "shards/arbiter/disk.go",
+		"elsewhere && !member && !lastCopy", "elsewhere && !lastCopy"),
+	one("a node goes back to an old replica although the new one is a member", disks, "shards/arbiter/disk.go",
+		"p.Returned && !member", "p.Leftover || p.Returned"),
+	one("a replica on a hung disk keeps its channel", disks, "internal/node/replicas/keeper.go",
+		"\t\ts.link.sever()\n\t\ts.cancel()\n", ""),
+	one("a parallel write overtakes earlier ones", disks, "shards/router/parallel.go",
+		"if err := r.Sync(ctx); err != nil {", "if err := r.Err(); err != nil {"),
+	one("a parallel write returns before it is durable", disks, "shards/router/parallel.go",
+		"err = r.syncCall(ctx, call, false)", "err = nil"),
+	one("a parallel write whose caller has left is overtaken", disks, "shards/router/lane.go",
+		"s.id == foreground && len(s.router.stragglers) > 0", "false"),
+	one("a node that is away loses the layout of its disks", "./shards/placement TestLostNodeKeepsItsDisks",
+		"shards/placement/plan.go", "d.id.Node == n.ID && !d.Leaving", "d.id.Node == n.ID && d.id.Number == 0"),
+	one("replicas share a machine", "./shards/placement TestCopiesAreOnDifferentMachines",
+		"shards/placement/cluster.go", "cmp.Or(n.Machine, n.Host, own)", "own"),
+}
