@@ -216,7 +216,8 @@ func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error 
 	options := node.Options{
 		Mounter: mounter,
 		Program: binaryVersion(), Watchdog: true,
-		Reload: e.reload(ctx, fingerprint, systemd.Local.Choose(c.Data, "run systemctl restart dfs", "restart the node")),
+		Reload: e.reload(ctx, fingerprint,
+			systemd.Local.Choose(c.Data, "run systemctl restart dfs", "restart the node")),
 		Logger: func(level slog.Level) *slog.Logger {
 			return slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: level}))
 		},

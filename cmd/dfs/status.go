@@ -71,7 +71,8 @@ and the replicated services and objects. With --json, print one object for each.
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory of the node or client")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
-	cmd.Flags().BoolVarP(&details, "verbose", "v", false, "show all problems, nodes, groups and clients, and the node's details")
+	cmd.Flags().BoolVarP(&details, "verbose", "v", false,
+		"show all problems, nodes, groups and clients, and the node's details")
 	return cmd
 }
 
@@ -81,7 +82,13 @@ type verdictError control.Verdict
 func (v verdictError) Error() string { return "the cluster is " + string(v) }
 
 func (v verdictError) code() int {
-	return map[control.Verdict]int{control.Degraded: exitDegraded, control.Unavailable: exitUnavailable}[control.Verdict(v)]
+	switch control.Verdict(v) {
+	case control.Degraded:
+		return exitDegraded
+	case control.Unavailable:
+		return exitUnavailable
+	}
+	return exitOK
 }
 
 // statusSources returns whom dfs status asks. Dir is empty for a node or client without a known mount. It reads
@@ -90,7 +97,8 @@ func statusSources(data string, args []string) (sources []mountcall.Mount, _ err
 	if len(args) > 0 {
 		m := guessMount(args[0])
 		if m.Type != mountpoint.Type {
-			return nil, usageError("name a mount point, or a data directory with --data", "%s is not in a dfs mount", args[0])
+			return nil, usageError("name a mount point, or a data directory with --data",
+				"%s is not in a dfs mount", args[0])
 		}
 		return []mountcall.Mount{{Dir: m.Path, Source: m.Source}}, nil
 	}

@@ -145,7 +145,8 @@ func (p *process) assess(ctx context.Context) (*control.Status, *control.Overvie
 			st.Phase, st.PhaseSince, st.Reason = control.Waiting, time.Time{}, "its home node does not answer"
 		}
 		// A client that has just lost its home usually finds another at once.
-		moving := s != nil && st.Phase == control.Waiting && (st.PhaseSince.IsZero() || st.Now.Sub(st.PhaseSince) < time.Second)
+		moving := s != nil && st.Phase == control.Waiting &&
+			(st.PhaseSince.IsZero() || st.Now.Sub(st.PhaseSince) < time.Second)
 		if !moving || !tasks.Sleep(ctx, dial.MinBackoff) {
 			st.Health = health.AssessClient(st, nil, nil)
 			return st, nil

@@ -200,8 +200,10 @@ func TestAlerts(t *testing.T) {
 // Each rule has a test and an entry in the documentation, and the rules and the dashboard use only metrics
 // and kinds of problems that exist.
 func TestPackagedMonitoring(t *testing.T) {
-	rules, dashboard := readFile(t, "../../scripts/packaging/alerts.yml"), readFile(t, "../../scripts/packaging/dashboard.json")
-	docs, tested := string(readFile(t, "../../docs/troubleshooting.md")), strings.Fields(strings.Join(slices.Collect(maps.Keys(failures)), " "))
+	rules := readFile(t, "../../scripts/packaging/alerts.yml")
+	dashboard := readFile(t, "../../scripts/packaging/dashboard.json")
+	docs := string(readFile(t, "../../docs/troubleshooting.md"))
+	tested := strings.Fields(strings.Join(slices.Collect(maps.Keys(failures)), " "))
 	for _, m := range regexp.MustCompile(`alert: (\w+)`).FindAllStringSubmatch(string(rules), -1) {
 		if !slices.Contains(tested, m[1]) || !strings.Contains(docs, "`"+m[1]+"`") {
 			t.Errorf("the alert %s has no test, or no entry in the documentation", m[1])

@@ -121,7 +121,8 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 	}
 	n.cleanup.push("control socket", server.Close)
 	if metrics != nil {
-		n.cleanup.push("metrics", serveMetrics(metrics, &collector{status: n.api.status, accounts: n.api.accounts, mount: n.mount.stats}))
+		c := &collector{status: n.api.status, accounts: n.api.accounts, mount: n.mount.stats}
+		n.cleanup.push("metrics", serveMetrics(metrics, c))
 	}
 
 	watching, stopWatching := context.WithCancel(context.Background())

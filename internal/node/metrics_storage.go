@@ -17,8 +17,9 @@ var (
 	metricCorrupt    = metric("corrupt_records_total", "Records on this node that have failed verification.")
 	metricRepaired   = metric("repaired_records_total", "Corrupt records that were rewritten from another replica.")
 	metricUnrepaired = metric("unrepaired_records", "Corrupt records of which no other replica has sent a good copy.")
-	metricRebuilds   = metric("replica_rebuilds_total", "Replicas on this node that were damaged beyond single records.")
-	metricScrubbed   = metric("scrub_timestamp_seconds",
+	metricRebuilds   = metric("replica_rebuilds_total",
+		"Replicas on this node that were damaged beyond single records.")
+	metricScrubbed = metric("scrub_timestamp_seconds",
 		"Since when every replica on this node has completed a scrub; 0 if one never has.")
 	metricScrubDue = metric("scrub_due_timestamp_seconds",
 		"When the next scheduled scrub begins, or when the present one began.")
@@ -26,12 +27,15 @@ var (
 
 	metricThinned = metric("history_thinned_bytes", "History that was discarded early to meet a budget.")
 	metricThinAt  = metric("history_thinned_timestamp_seconds", "When that last happened, or 0.")
-	metricRefused = metric("history_refused_producers", "Users and quota directories whose writes fail because of a budget.")
-	metricQuota   = metric("quota_used_ratio",
-		"Used fraction of a quota's bytes, files or metadata. Only the fullest 1000 quotas are listed.", "path", "resource")
+	metricRefused = metric("history_refused_producers",
+		"Users and quota directories whose writes fail because of a budget.")
+	metricQuota = metric("quota_used_ratio",
+		"Used fraction of a quota's bytes, files or metadata. Only the fullest 1000 quotas are listed.",
+		"path", "resource")
 
 	storageMetrics = []*prometheus.Desc{
-		metricCorrupt, metricRepaired, metricUnrepaired, metricRebuilds, metricScrubbed, metricScrubDue, metricScrubLeft,
+		metricCorrupt, metricRepaired, metricUnrepaired, metricRebuilds, metricScrubbed,
+		metricScrubDue, metricScrubLeft,
 		metricThinned, metricThinAt, metricRefused, metricQuota,
 	}
 )

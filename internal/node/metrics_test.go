@@ -2,8 +2,14 @@ package node
 
 import (
 	"context"
+	"errors"
+	"io"
+	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -12,11 +18,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
 	"dfs/internal/api/control"
+	"dfs/internal/api/mountcall"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/maintenance"
 	"dfs/internal/node/mount"
+	"dfs/tests/testenv"
 )
 
 // The collector translates the status of a serving node to the expected metrics.
@@ -112,4 +120,36 @@ func scrape(t *testing.T, c prometheus.Collector) string {
 	answer := httptest.NewRecorder()
 	promhttp.HandlerFor(registry, promhttp.HandlerOpts{}).ServeHTTP(answer, httptest.NewRequest("GET", "/metrics", nil))
 	return answer.Body.String()
+}
+
+// A running node exports the use of its quotas, and the calls that they have made fail.
+func TestQuotaMetrics(t *testing.T) {
+	c := mountConfig(t)
+	c.Metrics = testenv.FreeAddress(t)
+	l := startNode(t, c)
+	defer l.release()
+	dir := filepath.Join(c.Mount, "project")
+	must(t, os.Mkdir(dir, 0o700))
+	target, err := mountcall.ResolveDir(dir)
+	must(t, err)
+	request := mountcall.SetQuotaRequest{Path: target.Path, Files: new(uint64(2))}
+	_, err = mountcall.SetQuota.Do(t.Context(), target.Mount, request)
+	must(t, err)
+	must(t, os.Mkdir(filepath.Join(dir, "second"), 0o700))
+	if err := os.Mkdir(filepath.Join(dir, "third"), 0o700); !errors.Is(err, syscall.EDQUOT) {
+		t.Fatal(err)
+	}
+	response, err := http.Get("http://" + c.Metrics + "/metrics")
+	must(t, err)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	must(t, err)
+	for _, want := range []string{
+		`dfs_quota_used_ratio{path="/project",resource="files"} 1`, `dfs_requests_failed_total{error="EDQUOT"} 1`,
+		"dfs_health 0",
+	} {
+		if !strings.Contains(string(text), "\n"+want+"\n") {
+			t.Errorf("missing: %s", want)
+		}
+	}
 }

@@ -217,7 +217,7 @@ func (n *instance) withCorruptionHint(err error, replica *datadir.Dir) error {
 		return hint.Add(err, "dfs node truncate --data %s --after %v   (gives up the changes that only this node has)",
 			hint.Quote(n.cfg.Data), diverged.After)
 	}
-	return hint.Add(err, "keep this replica unless dfs scrub succeeds on the node of another; if it does: rm -r %s %s   "+
-		"(then restart this node to fetch everything from its peers)",
+	return hint.Add(err, "keep this replica unless dfs scrub succeeds on the node of another; "+
+		"if it does: rm -r %s %s   (then restart this node to fetch everything from its peers)",
 		hint.Quote(replica.Segments()), hint.Quote(replica.Index()))
 }

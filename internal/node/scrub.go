@@ -158,7 +158,9 @@ func (c *controlAPI) scrub(ctx context.Context, req control.ScrubRequest) (*cont
 }
 
 // scrubBatch takes steps within one part of a replica, for about scrubBatchTime, and adds them up in out.
-func (c *controlAPI) scrubBatch(ctx context.Context, r localReplica, req control.ScrubRequest, out *control.Scrub) (err error) {
+func (c *controlAPI) scrubBatch(
+	ctx context.Context, r localReplica, req control.ScrubRequest, out *control.Scrub,
+) (err error) {
 	throttle := c.throttles.of(r.dir.Path, c.activity)
 	for began := time.Now(); ; req.From = out.Next {
 		if step := func() error { return r.scrub(ctx, req, out) }; req.Fast || req.Again {
@@ -172,7 +174,8 @@ func (c *controlAPI) scrubBatch(ctx context.Context, r localReplica, req control
 		if s, ok := c.schedules.Load(r.engine); ok && out.Done {
 			s.(*scrubSchedule).finish()
 		}
-		if req.Again || out.Done || out.Part != req.Part || out.Next <= req.From || time.Since(began) >= scrubBatchTime {
+		if req.Again || out.Done || out.Part != req.Part || out.Next <= req.From ||
+			time.Since(began) >= scrubBatchTime {
 			return nil
 		}
 	}

@@ -30,7 +30,9 @@ func TestScrubThrottle(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			const step = 1100 * time.Microsecond
 			began, worked := time.Now(), time.Duration(0)
-			throttle := new(scrubThrottles).of(t.TempDir(), func() uint64 { return uint64(time.Since(began) / c.writeEvery) })
+			throttle := new(scrubThrottles).of(t.TempDir(), func() uint64 {
+				return uint64(time.Since(began) / c.writeEvery)
+			})
 			for ; time.Since(began) < time.Minute; worked += step {
 				must(t, throttle.do(t.Context(), c.idleFactor, func() error { time.Sleep(step); return nil }))
 			}

@@ -109,7 +109,8 @@ func (c *controlAPI) awaitViewChange(ctx context.Context) {
 	defer cancel()
 	for !c.engine.Serving() {
 		engine, err := c.engine.Status(ctx)
-		if err != nil || engine.ClosedFor == 0 || engine.ClosedFor > viewChangeTime || !tasks.Sleep(ctx, replicaPollPeriod) {
+		if err != nil || engine.ClosedFor == 0 || engine.ClosedFor > viewChangeTime ||
+			!tasks.Sleep(ctx, replicaPollPeriod) {
 			return
 		}
 	}

@@ -93,7 +93,8 @@ func (u *upgrader) pause(ctx context.Context, k *mountKeeper) error {
 		err = k.pause(ctx)
 	}
 	if err != nil && hint.Of(err) == "" {
-		err = hint.Add(err, "the node keeps running; try again when dfs status says ok, and only if that fails restart it")
+		err = hint.Add(err,
+			"the node keeps running; try again when dfs status says ok, and only if that fails restart it")
 	}
 	return err
 }

@@ -54,7 +54,9 @@ func (b Idle) Run(ctx context.Context) (r IdleResult, _ error) {
 		if b.Against == "" {
 			return measure(c)
 		}
-		return onDeployed(ctx, b.Against, b.Dir, b.Nodes, func(other *devcluster.Cluster) error { return measure(c, other) })
+		return onDeployed(ctx, b.Against, b.Dir, b.Nodes, func(other *devcluster.Cluster) error {
+			return measure(c, other)
+		})
 	})
 	if r.Baseline > 0 {
 		r.Ratio = r.CPU / r.Baseline

@@ -68,7 +68,7 @@ func TestVerdict(t *testing.T) {
 	}
 	await("0 ok", c.path(1), client)
 
-	// Nodes a and b are the only ones outside a group of files, and have a quorum with any third.
+	// Nodes a and b are those outside one of the groups. They have a quorum only with a third.
 	var group control.Group
 	c.poll("the shards have moved", func() bool {
 		st := c.status(1)
@@ -76,7 +76,9 @@ func TestVerdict(t *testing.T) {
 		group = st.Groups[max(i, 0)]
 		return i >= 0 && st.Rebalancing == nil
 	})
-	others := slices.DeleteFunc([]ids.NodeID{1, 2, 3, 4, 5}, func(n ids.NodeID) bool { return slices.Contains(group.Nodes, n) })
+	others := slices.DeleteFunc([]ids.NodeID{1, 2, 3, 4, 5}, func(n ids.NodeID) bool {
+		return slices.Contains(group.Nodes, n)
+	})
 	a, b := c.path(int(others[0])), c.path(int(others[1]))
 	var pids []int
 	for _, n := range group.Nodes {

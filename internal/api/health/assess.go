@@ -44,7 +44,9 @@ func AssessClient(st *control.Status, home *control.Overview, unreachable map[id
 
 // Silent returns the health that follows when a node, a client or a mount gives no status.
 func Silent(summary, next string) control.Health {
-	p := control.Problem{Fault: control.Fault{Kind: NoAnswer}, Verdict: control.Unavailable, Summary: summary, Next: next}
+	p := control.Problem{
+		Fault: control.Fault{Kind: NoAnswer}, Verdict: control.Unavailable, Summary: summary, Next: next,
+	}
 	return control.Health{Verdict: p.Verdict, Summary: summary, Problems: []control.Problem{p}}
 }
 
@@ -98,7 +100,9 @@ func (c cluster) groupFaults() (faults []control.Fault) {
 	for _, g := range c.Groups {
 		for _, m := range g.Mismatches {
 			if !m.Resolved {
-				faults = append(faults, control.Fault{Kind: ReplicaDiffers, Node: m.Node, Group: &g.Group, Since: m.At.Time()})
+				faults = append(faults, control.Fault{
+					Kind: ReplicaDiffers, Node: m.Node, Group: &g.Group, Since: m.At.Time(),
+				})
 			}
 		}
 		var left []time.Time // when each replica that is down has left

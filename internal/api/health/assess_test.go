@@ -18,7 +18,9 @@ var now = time.Unix(1_800_000_000, 0)
 func five() *control.Status {
 	st := &control.Status{Node: 1, Phase: control.Serving, Now: now, Replicas: 3}
 	for n := range ids.NodeID(5) {
-		st.Nodes = append(st.Nodes, control.Node{Node: n + 1, Host: fmt.Sprint("h", n+1), InView: true, Connected: true})
+		st.Nodes = append(st.Nodes, control.Node{
+			Node: n + 1, Host: fmt.Sprint("h", n+1), InView: true, Connected: true,
+		})
 	}
 	for g, nodes := range [][]ids.NodeID{{1, 2, 3, 4, 5}, {1, 2, 3}, {3, 4, 5}} {
 		st.Groups = append(st.Groups, control.Group{
@@ -42,7 +44,8 @@ func leave(st *control.Status, id ids.NodeID, minutes time.Duration, connected b
 
 func report(st *control.Status, id ids.NodeID, kind control.Kind) {
 	n := &st.Nodes[id-1]
-	n.Faults = append(n.Faults, control.Fault{Kind: kind, Node: id, Group: &st.Groups[2].Group, Since: now.Add(-time.Hour)})
+	n.Faults = append(n.Faults,
+		control.Fault{Kind: kind, Node: id, Group: &st.Groups[2].Group, Since: now.Add(-time.Hour)})
 }
 
 // breakDisk makes a node lose a disk with the replicas of some groups, so long ago.
@@ -75,12 +78,14 @@ func TestAssess(t *testing.T) {
 			st.Groups = append(st.Groups, control.Group{Group: 3, Wanted: []ids.NodeID{1, 2, 6}, Unavailable: true})
 		}, "ok", "all 5 nodes are up, with 3 copies of the files", ""},
 		"down": {func(st *control.Status) { leave(st, 3, 4, false) },
-			"degraded 4m0s node-down copies-missing copies-missing", "node 3 (h3) is down", "rebuild its replicas in 6m"},
+			"degraded 4m0s node-down copies-missing copies-missing", "node 3 (h3) is down",
+			"rebuild its replicas in 6m"},
 		"lost": {func(st *control.Status) { leave(st, 5, 11, false) },
 			"degraded 11m0s node-down copies-missing", "node 5 (h5) is down", "are being rebuilt"},
 		"lost and rebuilt": {func(st *control.Status) {
 			leave(st, 5, 11, false)
-			st.Groups[2].Nodes, st.Groups[2].Wanted, st.Groups[2].Members = st.Groups[1].Nodes, st.Groups[1].Nodes, st.Groups[1].Nodes
+			st.Groups[2].Nodes, st.Groups[2].Wanted, st.Groups[2].Members =
+				st.Groups[1].Nodes, st.Groups[1].Nodes, st.Groups[1].Nodes
 		}, "degraded 11m0s node-down", "node 5 (h5) is down", "only if it is lost for good: dfs node remove 5"},
 		"a rotation waits": {func(st *control.Status) {
 			st.Keys = &control.Keys{Since: now.Add(-time.Minute), Preparing: true, Nodes: []ids.NodeID{4}}
@@ -91,7 +96,8 @@ func TestAssess(t *testing.T) {
 		"down without a spare": {func(st *control.Status) { st.Replicas = 5; leave(st, 5, 11, false) },
 			"degraded 11m0s node-down copies-missing", "node 5 (h5) is down", "No other node can take its replicas"},
 		"removed, and not rebuilt yet": {func(st *control.Status) {
-			st.Groups[2].Nodes, st.Groups[2].Members, st.Groups[2].Wanted = []ids.NodeID{3, 4}, []ids.NodeID{3, 4}, []ids.NodeID{1, 3, 4}
+			st.Groups[2].Nodes, st.Groups[2].Members, st.Groups[2].Wanted =
+				[]ids.NodeID{3, 4}, []ids.NodeID{3, 4}, []ids.NodeID{1, 3, 4}
 		}, "degraded 1s copies-missing", "group 2 has 2 of 3 copies", "being copied to node 1 (h1)"},
 		"catching up": {func(st *control.Status) { leave(st, 4, 2, true) },
 			"degraded 2m0s node-behind copies-missing", "node 4 (h4) runs, but is not in the view", "caught up"},
@@ -105,13 +111,17 @@ func TestAssess(t *testing.T) {
 			for _, id := range []ids.NodeID{3, 4, 5} {
 				leave(st, id, 1, false)
 			}
-			st.Phase, st.PhaseSince, st.Groups[0].Unavailable, st.Groups[2].Unavailable = control.Waiting, now.Add(-time.Hour), true, true
+			st.Phase, st.PhaseSince, st.Groups[0].Unavailable, st.Groups[2].Unavailable =
+				control.Waiting, now.Add(-time.Hour), true, true
 		}, "unavailable 1h0m0s no-quorum group-down node-down node-down node-down copies-missing",
 			"no quorum: node 1 (h1) reaches 2 of 5 nodes, and needs 3", "Start them"},
 		"starting": {func(st *control.Status) {
-			*st = control.Status{Node: 1, Now: now, Phase: control.Starting, PhaseSince: now, Nodes: []control.Node{{Node: 2}}}
+			*st = control.Status{
+				Node: 1, Now: now, Phase: control.Starting, PhaseSince: now, Nodes: []control.Node{{Node: 2}},
+			}
 		}, "unavailable 0s not-serving", "node 1 is starting", "Ask another node"},
-		"full": {func(st *control.Status) { st.Nodes[1].Full = true }, "degraded disk-full", "the disk of node 2 (h2) is full", "dfs du"},
+		"full": {func(st *control.Status) { st.Nodes[1].Full = true },
+			"degraded disk-full", "the disk of node 2 (h2) is full", "dfs du"},
 		"full and reported": {func(st *control.Status) { st.Nodes[3].Full = true; report(st, 4, DiskFull) },
 			"degraded 1h0m0s disk-full", "the disk of node 4 (h4) is full", ""},
 		"a disk is missing": {func(st *control.Status) { breakDisk(st, 4, "missing", time.Second, 2) },
@@ -133,12 +143,18 @@ func TestAssess(t *testing.T) {
 			st.Groups[1].Mismatches = []control.Mismatch{{Node: 2, At: hlc.FromTime(now)}, {Node: 3, Resolved: true}}
 		}, "degraded 0s replica-differs", "the replica of group 1 on node 2 (h2) differs from the others", ""},
 		"the faults of another node": {func(st *control.Status) {
-			for _, kind := range []control.Kind{"from-the-future", ClockWrong, MountHides, MountFailed, ReplicaDamaged, ReplicaFailed, RebuildStuck, Corrupt} {
+			for _, kind := range []control.Kind{
+				"from-the-future", ClockWrong, MountHides, MountFailed, ReplicaDamaged, ReplicaFailed, RebuildStuck, Corrupt,
+			} {
 				report(st, 4, kind)
 			}
-		}, "degraded 1h0m0s corrupt rebuild-stuck replica-failed replica-damaged mount-failed mount-hides clock-wrong from-the-future",
+		}, "degraded 1h0m0s corrupt rebuild-stuck replica-failed replica-damaged " +
+			"mount-failed mount-hides clock-wrong from-the-future",
 			"node 4 (h4) has corrupt data in group 2 that is not repaired", "dfs scrub"},
-		"the faults of a dead node are not current": {func(st *control.Status) { report(st, 5, DiskFull); leave(st, 5, 1, false) },
+		"the faults of a dead node are not current": {func(st *control.Status) {
+			report(st, 5, DiskFull)
+			leave(st, 5, 1, false)
+		},
 			"degraded 1m0s node-down copies-missing", "node 5 (h5) is down", ""},
 	} {
 		st := five()
@@ -148,7 +164,8 @@ func TestAssess(t *testing.T) {
 			t.Errorf("%s: got %q, %q; want %q, %q", name, got, h.Summary, c.want, c.summary)
 		}
 		for i, p := range h.Problems {
-			if seen[p.Kind] = true; p.Next == "" || strings.Contains(p.Summary+p.Next, "{") || i == 0 && !strings.Contains(p.Next, c.next) {
+			if seen[p.Kind] = true; p.Next == "" || strings.Contains(p.Summary+p.Next, "{") ||
+				i == 0 && !strings.Contains(p.Next, c.next) {
 				t.Errorf("%s: %+v", name, p)
 			}
 		}

@@ -77,7 +77,9 @@ func (c cluster) brokenDisks(g ids.Group) string {
 
 // stores reports whether a node is a configured replica of any files.
 func (c cluster) stores(id ids.NodeID) bool {
-	return slices.ContainsFunc(c.Groups, func(g control.Group) bool { return g.HasFiles() && slices.Contains(g.Nodes, id) })
+	return slices.ContainsFunc(c.Groups, func(g control.Group) bool {
+		return g.HasFiles() && slices.Contains(g.Nodes, id)
+	})
 }
 
 // hasSpare reports whether the running nodes are enough for all replicas.

@@ -14,7 +14,9 @@ import (
 // nodes that are down.
 func TestStatusFitsOnAScreen(t *testing.T) {
 	for _, down := range []int{0, 1, 40} {
-		st := &control.Status{Node: 1, Phase: control.Serving, Now: time.Now(), Replicas: 3, Groups: []control.Group{{View: 1}}}
+		st := &control.Status{
+			Node: 1, Phase: control.Serving, Now: time.Now(), Replicas: 3, Groups: []control.Group{{View: 1}},
+		}
 		for n := ids.NodeID(1); n <= 128; n++ {
 			up := int(n) <= 128-down
 			g := control.Group{Group: ids.Group(n), View: 1, Shards: 1, Free: 1, Nodes: []ids.NodeID{1, 2, n}}
@@ -30,7 +32,8 @@ func TestStatusFitsOnAScreen(t *testing.T) {
 		if strings.Count(text, "\n") > 30 || strings.Contains(text, "not in the view") != (down > 0) {
 			t.Errorf("with %d nodes down:\n%s", down, text)
 		}
-		if all := Status(st, true); strings.Count(all, "not in the view") != down || strings.Count(all, " is down") != down {
+		if all := Status(st, true); strings.Count(all, "not in the view") != down ||
+			strings.Count(all, " is down") != down {
 			t.Errorf("the details omit some of the %d nodes that are down:\n%s", down, all)
 		}
 	}

@@ -46,7 +46,9 @@ func writeProgramCounts(w *tabwriter.Writer, all []control.Program) {
 		}
 		return count
 	}
-	programs, note := shorten(all, "program", false, func(p control.Program) bool { return ready(p) >= max(1, len(p.Copies)) })
+	programs, note := shorten(all, "program", false, func(p control.Program) bool {
+		return ready(p) >= max(1, len(p.Copies))
+	})
 	if fmt.Fprintln(w); len(programs) > 0 {
 		fmt.Fprintln(w, "NAME\tKIND\tSTATE")
 	}

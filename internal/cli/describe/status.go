@@ -136,8 +136,8 @@ func scrubText(s *control.ScrubStatus, now time.Time) string {
 		text += ", next in " + Seconds(s.Due.Sub(now))
 	}
 	if s.Corrupt+s.Rebuilds > 0 {
-		text += fmt.Sprintf("; since the start: %s, %d repaired, %s", Count(int(s.Corrupt), "corrupt record"), s.Repaired,
-			Count(int(s.Rebuilds), "damaged replica"))
+		text += fmt.Sprintf("; since the start: %s, %d repaired, %s",
+			Count(int(s.Corrupt), "corrupt record"), s.Repaired, Count(int(s.Rebuilds), "damaged replica"))
 	}
 	return text
 }

@@ -37,7 +37,9 @@ func (m Machine) Data() (data string) {
 
 // manages reports whether systemd is running, and has a service for the node in data.
 func (m Machine) manages(data string) bool {
-	units := []string{"etc/systemd/system/dfs.service", "lib/systemd/system/dfs.service", "usr/lib/systemd/system/dfs.service"}
+	units := []string{
+		"etc/systemd/system/dfs.service", "lib/systemd/system/dfs.service", "usr/lib/systemd/system/dfs.service",
+	}
 	if !m.has("run/systemd/system") || !slices.ContainsFunc(units, m.has) {
 		return false
 	}

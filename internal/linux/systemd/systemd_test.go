@@ -11,7 +11,8 @@ func TestStart(t *testing.T) {
 	m := Machine(t.TempDir())
 	create := func(name, text string) {
 		path := filepath.Join(string(m), name)
-		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600)); err != nil {
+		err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600))
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

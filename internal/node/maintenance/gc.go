@@ -123,7 +123,8 @@ func (w *worker) runGC(ctx context.Context) {
 		began, disk := time.Now(), w.Disk()
 		if !w.scheduleErasure(ctx, copied, began.After(last.idleUntil)) && !last.due(began, current, disk) {
 			before := applied
-			if applied = w.Engine.AppliedBytes(); applied == before && !disk.Low() && began.Sub(last.began) > idleAfter {
+			applied = w.Engine.AppliedBytes()
+			if applied == before && !disk.Low() && began.Sub(last.began) > idleAfter {
 				period = gcIdlePollPeriod
 			}
 			continue

@@ -145,7 +145,8 @@ func (s *State) addGroup(st *control.Status, g placement.Group, report *groupRep
 	}
 	st.Groups = append(st.Groups, control.Group{
 		Group: g.ID, View: r.View, Nodes: append([]ids.NodeID{}, r.Nodes...), Wanted: g.Nodes, Members: members,
-		Retired: g.Retired, Unavailable: report == nil, Rings: []control.Ring{}, ViewSince: s.timeOf(s.groupSince[g.ID]),
+		Retired: g.Retired, Unavailable: report == nil, Rings: []control.Ring{},
+		ViewSince: s.timeOf(s.groupSince[g.ID]),
 	})
 	if report == nil {
 		report = &groupReport{Subgroup: control.Subgroup{Delivered: "-", Persisted: "-"}}
