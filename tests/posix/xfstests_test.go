@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"dfs/internal/api/control"
 )
 
 var (
@@ -65,11 +67,16 @@ options=$(tr , '\n' <<<"$options" | grep -xE 'r[ow]|(no)?(suid|dev|exec|(dir|rel
 [ -z "$options" ] || exec %[1]s -o "remount,bind,$options" "$dir"
 `
 
-// unmountScript replaces umount(8). It translates a node's data directory to its mount point.
+// unmountScript replaces umount(8). It translates a node's data directory to its mount point, and
+// stops the node after its last mount, or it would mount again.
 const unmountScript = `#!/bin/bash
 args=()
 for a; do [[ $a =~ ^(.*)/node([0-9])/data$ ]] && a=${BASH_REMATCH[1]}/mnt${BASH_REMATCH[2]}; args+=("$a"); done
-exec %s "${args[@]}"
+data=$(findmnt -n -t fuse.dfs -o SOURCE -M "${args[-1]}")
+last=$(findmnt -n -t fuse.dfs -o SOURCE | grep -cxF "$data")
+%s "${args[@]}" || exit
+[ -n "$data" ] && [ "$last" = 1 ] && kill "$(cat "$data/lock")" || exit 0
+while [ -S "$data/` + control.SocketName + `" ]; do sleep 0.05; done
 `
 
 // dfScript replaces df(1). It strips the subtype from the filesystem type.
