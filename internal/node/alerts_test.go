@@ -124,10 +124,13 @@ var failures = map[string]func(*observation){
 	"DfsDiskLow":             func(o *observation) { o.Log.Free = 1e9 },
 	"DfsDiskFull DfsDiskLow": func(o *observation) { o.Log.Free = 0 },
 	"DfsDiskFull":            func(o *observation) { o.Nodes[1].Full = true },
-	"DfsDiskHangs":           func(o *observation) { o.Log.Durable = 0 },
-	"DfsQuotaFull":           func(o *observation) { o.accounts.Quotas[0].Bytes = 100 },
-	"DfsWritesRefused":       func(o *observation) { o.accounts.Refused = 1 },
-	"DfsHistoryThinned":      func(o *observation) { o.accounts.ThinnedAt = hlc.FromTime(o.Now) },
+	"DfsDiskDown": func(o *observation) {
+		o.Nodes[1].Disks = []control.Disk{{Number: 1, Path: "/srv/disk", State: "failed", Since: time.Unix(1, 0)}}
+	},
+	"DfsDiskHangs":      func(o *observation) { o.Log.Durable = 0 },
+	"DfsQuotaFull":      func(o *observation) { o.accounts.Quotas[0].Bytes = 100 },
+	"DfsWritesRefused":  func(o *observation) { o.accounts.Refused = 1 },
+	"DfsHistoryThinned": func(o *observation) { o.accounts.ThinnedAt = hlc.FromTime(o.Now) },
 }
 
 // scrapeSeries returns the samples of each series in promtool's notation, for minutes 0, step, ... last.

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"slices"
 	"strconv"
 	"time"
 
@@ -46,6 +47,12 @@ func collectPlacement(st *control.Status, gauge func(*prometheus.Desc, float64, 
 	for _, n := range st.Nodes {
 		if n.Total > 0 {
 			gauge(metricPeerFree, float64(n.Free), nodeLabel(n.Node), n.Zone)
+		}
+		for i, d := range n.Disks {
+			replaced := slices.ContainsFunc(n.Disks[i+1:], func(o control.Disk) bool { return o.Path == d.Path })
+			if n.Node == st.Node && d.Number > 0 && d.Total > 0 && !replaced { // a duplicate would fail the scrape
+				gauge(metricFree, float64(d.Free), d.Path)
+			}
 		}
 	}
 	for _, g := range st.Groups {

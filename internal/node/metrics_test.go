@@ -60,7 +60,7 @@ func TestMetrics(t *testing.T) {
 	}
 	const want = `
 		dfs_certificate_expiry_timestamp_seconds 2e+09
-		dfs_disk_free_bytes 1.073741824e+09
+		dfs_disk_free_bytes{disk=""} 1.073741824e+09
 		dfs_history_timestamp_seconds 5
 		dfs_log_disk_bytes 1.048576e+06
 		dfs_log_unsynced_bytes 1000

@@ -44,7 +44,7 @@ groups:
         expr: |
           max without (instance) (dfs_problem{
             kind!~"no-quorum|not-serving|group-down|corrupt|rebuild-stuck|node-down|node-behind|node-slow",
-            kind!~"disk-full|replica-differs|replica-damaged|copies-missing|clock-wrong"})
+            kind!~"disk-down|disk-full|replica-differs|replica-damaged|copies-missing|clock-wrong"})
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -166,7 +166,13 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has less than 10 GB for new data"
+          summary: "{{ $labels.instance }} {{ $labels.disk }} has less than 10 GB for new data"
+      - alert: DfsDiskDown
+        expr: max without (instance) (dfs_problem{kind="disk-down"})
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "the disk {{ $labels.disk }} of node {{ $labels.peer }} has failed, hangs or is not mounted"
       - alert: DfsDiskHangs
         expr: |
           min_over_time(dfs_log_unsynced_bytes[2m]) > 0

@@ -9,6 +9,7 @@
 //     filesystems (FS.Compare).
 //   - Failover measures how long a writer waits when one of three nodes is killed.
 //   - Idle measures the CPU time of an idle node, and Scrub how much a scrub slows a client.
+//   - Disks compares nodes with four disks and with one, and measures how much a rebuild slows a client.
 //   - Scale deploys clusters of two sizes, and compares the cost of an operation.
 //   - History compares dfs diff and dfs restore with diff -rq and cp -a.
 //   - Ageing compares a mounted filesystem with many files, versions and extents with a young one.

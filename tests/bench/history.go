@@ -90,13 +90,20 @@ func (h History) Run(ctx context.Context) (rows []HistoryResult, err error) {
 }
 
 // onDeployed calls fn with a new cluster in a temporary directory below dir.
-func onDeployed(ctx context.Context, binary, dir string, nodes int, fn func(*devcluster.Cluster) error) (err error) {
+func onDeployed(ctx context.Context, binary, dir string, nodes int, fn func(*devcluster.Cluster) error) error {
+	return onDeployedWith(ctx, binary, dir, devcluster.Options{Nodes: nodes, Replicas: ScaleNodes}, fn)
+}
+
+// onDeployedWith is onDeployed for any options.
+func onDeployedWith(
+	ctx context.Context, binary, dir string, o devcluster.Options, fn func(*devcluster.Cluster) error,
+) (err error) {
 	if dir, err = os.MkdirTemp(dir, "dfs-bench-cluster-"); err != nil {
 		return err
 	}
 	starting, cancel := context.WithTimeout(ctx, scaleTimeout)
 	defer cancel()
-	c, err := devcluster.Deploy(starting, binary, dir, devcluster.Options{Nodes: nodes, Replicas: ScaleNodes})
+	c, err := devcluster.Deploy(starting, binary, dir, o)
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(dir))
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 
 	"golang.org/x/sys/unix"
 )
@@ -82,11 +83,34 @@ func (d *Disk) ioctl(request uint, arg int) error {
 	return unix.IoctlSetPointerInt(int(f.Fd()), request, arg)
 }
 
-// Device returns the number of the loop device, as MAJOR:MINOR.
-func (d *Disk) Device() (string, error) {
+// The roots of the controllers for block I/O, in versions 1 and 2 of cgroups(7).
+const blkio, unified = "/sys/fs/cgroup/blkio", "/sys/fs/cgroup"
+
+// Throttle moves a process into a cgroup, and limits the bytes per second that this can read from the disk, and
+// write to it. It creates the cgroup if necessary.
+func (d *Disk) Throttle(cgroup string, pid int, rate int64) error {
 	var st unix.Stat_t
-	err := unix.Stat(d.Path, &st)
-	return fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev)), err
+	if err := unix.Stat(d.Path, &st); err != nil {
+		return err
+	}
+	device := fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev))
+	dir, limit := filepath.Join(blkio, cgroup), fmt.Sprint(device, " ", rate)
+	settings := map[string]string{"blkio.throttle.read_bps_device": limit, "blkio.throttle.write_bps_device": limit}
+	if _, err := os.Stat(blkio); err != nil {
+		dir = filepath.Join(unified, cgroup)
+		settings = map[string]string{"io.max": fmt.Sprintf("%s rbps=%d wbps=%[2]d", device, rate)}
+	}
+	settings["cgroup.procs"] = fmt.Sprint(pid)
+	err := os.MkdirAll(dir, 0o755)
+	for name, value := range settings {
+		err = errors.Join(err, os.WriteFile(filepath.Join(dir, name), []byte(value), 0))
+	}
+	return err
+}
+
+// RemoveCgroup removes a cgroup that Throttle has made, if it exists and has no processes.
+func RemoveCgroup(cgroup string) {
+	_, _ = os.Remove(filepath.Join(blkio, cgroup)), os.Remove(filepath.Join(unified, cgroup))
 }
 
 // Close detaches the disk. Its loop device goes away with its last user.

@@ -26,7 +26,10 @@ type Overview struct {
 func (s *Status) Overview() *Overview {
 	nodes := slices.Clone(s.Nodes)
 	for i := range nodes {
-		nodes[i].Faults = nil
+		nodes[i].Faults, nodes[i].Disks = nil, slices.Clone(nodes[i].Disks)
+		for j := range nodes[i].Disks {
+			nodes[i].Disks[j].Reason = "" // like the details of problems
+		}
 	}
 	health := s.Health
 	health.Problems = slices.Clone(health.Problems)

@@ -72,7 +72,8 @@ func newRoot() *cobra.Command {
 	root.PersistentFlags().StringVar(&e.dfs, "dfs", "", "the dfs `binary` to measure (default: next to this program)")
 	root.PersistentFlags().BoolVar(&e.asJSON, "json", false, "print JSON")
 	root.AddCommand(newFS(e), newFailover(e), newMulticast(e), newReplication(e), newObjects(e), newScale(e),
-		newAgeing(e), newHistory(e), newReplicate(e), newIdle(e), newScrub(e), newMember(), newLoopback())
+		newAgeing(e), newHistory(e), newReplicate(e), newIdle(e), newScrub(e), newDisks(e), newRebuild(e),
+		newMember(), newLoopback())
 	return root
 }
 
