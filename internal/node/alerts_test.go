@@ -205,7 +205,7 @@ func TestAlerts(t *testing.T) {
 func TestPackagedMonitoring(t *testing.T) {
 	rules := readFile(t, "../../scripts/packaging/alerts.yml")
 	dashboard := readFile(t, "../../scripts/packaging/dashboard.json")
-	docs := string(readFile(t, "../../docs/troubleshooting.md"))
+	docs := string(readFile(t, "../../docs/operations.md"))
 	tested := strings.Fields(strings.Join(slices.Collect(maps.Keys(failures)), " "))
 	for _, m := range regexp.MustCompile(`alert: (\w+)`).FindAllStringSubmatch(string(rules), -1) {
 		if !slices.Contains(tested, m[1]) || !strings.Contains(docs, "`"+m[1]+"`") {

@@ -1,5 +1,5 @@
 # Prometheus alerting rules for dfs. Scrape every node, with one job for each cluster.
-# docs/troubleshooting.md says what to do for each alert. One is critical if files are unavailable or
+# docs/operations.md says what to do for each alert. One is critical if files are unavailable or
 # at risk now, and a warning if it can wait for the morning.
 groups:
   - name: dfs-availability

@@ -27,7 +27,7 @@
 //
 // A Viewer authorizes each access to history against both the historical and the latest permissions
 // (rules.go). Historical inode numbers are hashes with the top bit set, identical on every node.
-// docs/history.md describes the behavior for users.
+// docs/history.md and docs/retention.md describe the behavior for users.
 //
 // # Versions
 //

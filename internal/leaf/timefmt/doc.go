@@ -1,5 +1,5 @@
 // Package timefmt parses times as date(1), stat(1), ls(1), find(1) and git(1) print them in the C
-// and English locales. docs/time-formats.md lists the formats.
+// and English locales. docs/time-formats.md shows the common formats.
 //
 // The package exists because [time.Parse] guesses: it reads an unknown zone abbreviation as UTC,
 // shifts a wall-clock time that a daylight saving transition skipped, and picks either instant for
