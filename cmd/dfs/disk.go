@@ -186,7 +186,7 @@ func newDiskRemove(e *env) *cobra.Command {
 		Use:   "remove DIRECTORY|NUMBER",
 		Short: "Move the replicas off a disk, and stop using it",
 		Long: `Move the replicas of one disk of the local node to other disks, and then delete the node's files from it. The
-node keeps serving, and no file has fewer copies meanwhile. The command returns when the disk can be unmounted.
+node keeps serving, and each replica pauses only to copy its last changes. The command returns when the disk can be unmounted.
 If you interrupt it, the removal goes on; dfs disk add takes it back. The data directory stays in use for the
 node's own state, but stores no more files.
 
@@ -195,7 +195,10 @@ The replicas of a disk that does not work are rebuilt from other nodes.
 Without --force, the command refuses if the data will not fit on the other disks, or if the disk does not work
 and has the only current copy of some files. With --force, a replica that was out of date then continues without
 the changes that it has missed. If there is none, the files are given up; dfs lost lists them. --dry-run makes the
-same checks, and shows what would be lost. At a terminal, the command asks before it loses anything.`,
+same checks, and shows what would be lost. At a terminal, the command asks before it loses anything.
+
+A replica that has moved is verified before the original is deleted. If that keeps failing, repeat the command with
+--force to let go of the original.`,
 		Example: `  dfs disk remove /srv/disk2
   dfs disk remove 2 --force --dry-run`,
 		Args: needArgs("a disk"),
@@ -230,8 +233,8 @@ same checks, and shows what would be lost. At a terminal, the command asks befor
 func (e *env) awaitDiskRemoval(ctx context.Context, data string, number ids.Disk) error {
 	const pollPeriod, pollsPerReport = 250 * time.Millisecond, 8
 	for polls, reported := 1, ""; ; polls++ {
-		left, err := askNode(ctx, e, data, control.DiskLeft, number)
-		if err == nil && !left && !tasks.Sleep(ctx, pollPeriod) {
+		p, err := askNode(ctx, e, data, control.DiskLeft, number)
+		if err == nil && !p.Left && !tasks.Sleep(ctx, pollPeriod) {
 			err = ctx.Err()
 		}
 		switch {
@@ -239,12 +242,17 @@ func (e *env) awaitDiskRemoval(ctx context.Context, data string, number ids.Disk
 			return err
 		case err != nil:
 			return hint.Add(err, "the removal goes on while the node runs; see: dfs disk list")
-		case left && number == 0:
+		case p.Left && number == 0:
 			e.say("the data directory stores no more files")
 			return nil
-		case left:
+		case p.Left:
 			e.say("removed disk %d; it can be unmounted", number)
 			return nil
+		case p.Obstacle != "":
+			if p.Obstacle != reported {
+				e.say("the node will try again: %s", p.Obstacle)
+			}
+			reported = p.Obstacle
 		case polls%pollsPerReport == 0:
 			reported = e.reportRebalancing(ctx, data, reported)
 		}

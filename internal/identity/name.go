@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"crypto/ed25519"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -61,6 +62,9 @@ func NameOf(cert *x509.Certificate) (Name, error) {
 // Verify checks that the CA issued cert to a node and that cert is valid at time now (ID1). It
 // returns the node's name, or errs.AccessDenied.
 func (a *Authority) Verify(cert *x509.Certificate, now time.Time) (Name, error) {
+	if _, ok := cert.PublicKey.(ed25519.PublicKey); !ok {
+		return Name{}, errs.New(errs.AccessDenied, "a certificate is not for an Ed25519 key")
+	}
 	roots := x509.NewCertPool()
 	roots.AddCert(a.Cert)
 	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {

@@ -111,6 +111,8 @@ func (r *Ring) Admit(node ids.NodeID, key ed25519.PublicKey, generation int) err
 // During a rotation a certificate proves nothing, so only recorded keys pass (ID9).
 func (r *Ring) Check(node ids.NodeID, key ed25519.PublicKey) error {
 	switch n := r.Nodes[node]; {
+	case len(key) != ed25519.PublicKeySize: // it would equal a key that the node does not have
+		return errs.New(errs.AccessDenied, "the certificate of node %d is not for an Ed25519 key", node)
 	case n.Old.Equal(key) && n.Done >= n.Made:
 		return errs.New(errs.AccessDenied, "node %d has replaced that key: this is a copy of its old disk", node)
 	case r.Next != nil && !n.Key.Equal(key) && !n.Old.Equal(key):

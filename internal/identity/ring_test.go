@@ -318,3 +318,11 @@ func FuzzFollow(f *testing.F) {
 		}
 	})
 }
+
+// ID9: a node without an old key has no key that an empty one could match.
+func TestMissingKeyIsRefused(t *testing.T) {
+	r := &Ring{Nodes: map[ids.NodeID]NodeKey{4: {Key: make([]byte, 32), Made: 1}}, Next: &Rotation{ID: "x"}}
+	if r.Check(4, nil) == nil {
+		t.Error("a certificate without an Ed25519 key passes")
+	}
+}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"time"
@@ -52,6 +54,7 @@ func (n *instance) diskRecords() (records []rebalance.DiskRecord) {
 	for _, d := range n.disks.List() {
 		r := rebalance.DiskRecord{
 			Number: d.Number, Path: d.Path, Groups: d.Groups, Removing: d.Removing, Abandoned: d.Abandoned,
+			Unmeasured: d.InTransit,
 		}
 		if d.State != datadir.DiskWorks {
 			r.Fault, r.Reason, r.Since = string(d.State), d.Reason, n.clock.Now()-hlc.Timestamp(time.Since(d.Since))
@@ -92,16 +95,21 @@ func (c *controlAPI) removeDisk(ctx context.Context, req control.DiskRequest) (r
 	if r.Losses, err = c.placement.CheckDiskRemoval(ctx, d.Number, broken, req.Force); err != nil || req.DryRun {
 		return r, c.members.WrapTimeout(ctx, err)
 	}
-	return r, c.disks.Remove(d.Number, broken && req.Force)
+	return r, c.disks.Remove(d.Number, req.Force)
 }
 
 // diskLeft handles control.DiskLeft.
-func (c *controlAPI) diskLeft(_ context.Context, number ids.Disk) (left bool, _ error) {
+func (c *controlAPI) diskLeft(_ context.Context, number ids.Disk) (r control.DiskProgress, _ error) {
 	c.disks.FinishRemovals()
 	disks := c.disks.List()
 	i := slices.IndexFunc(disks, func(d datadir.DiskInfo) bool { return d.Number == number })
 	if i >= 0 && !disks[i].Removing {
-		return false, errs.New(errs.Interrupted, "the disk has been added again")
+		return r, errs.New(errs.Interrupted, "the disk has been added again")
 	}
-	return i < 0 || number == 0 && c.disks.IsEmpty(0), nil
+	r.Left = i < 0 || number == 0 && c.disks.IsEmpty(0)
+	failures := c.host.MoveFailures()
+	for _, g := range slices.Sorted(maps.Keys(failures)) {
+		r.Obstacle = fmt.Sprintf("group %d: %v", g, failures[g])
+	}
+	return r, nil
 }

@@ -42,6 +42,10 @@ func (c *controlAPI) findFaults() (faults []control.Fault) {
 	for _, g := range slices.Sorted(maps.Keys(failures)) {
 		faults = append(faults, control.Fault{Kind: health.ReplicaFailed, Group: &g, Detail: failures[g].Error()})
 	}
+	failures = c.host.MoveFailures()
+	for _, g := range slices.Sorted(maps.Keys(failures)) {
+		faults = append(faults, control.Fault{Kind: health.MoveFailed, Group: &g, Detail: failures[g].Error()})
+	}
 	switch problem, hides := c.mount.report(); {
 	case problem != "":
 		faults = append(faults, control.Fault{Kind: health.MountFailed, Detail: problem})

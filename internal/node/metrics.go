@@ -72,7 +72,8 @@ var (
 	metricUnsynced = metric("log_unsynced_bytes", "Bytes at the end of the log that are not synced yet.")
 	metricDisk     = metric("log_disk_bytes", "Disk space used by the log.")
 	metricFree     = metric("disk_free_bytes",
-		"Space that a disk has left for new data. At 0 writes fail with ENOSPC. The data directory has no label.", "disk")
+		"Space that a disk has left for new data. At 0 writes fail with ENOSPC. "+
+			`The label of the data directory is empty, or "system" if that stores no files.`, "disk")
 	metricReadable = metric("readable_timestamp_seconds",
 		"Latest time that can be read without waiting. It stalls without a quorum.")
 	metricMoving   = metric("shards_moving", "Subgroups that are gaining a replica.")
@@ -145,7 +146,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	gauge(metricUnsynced, float64(st.Log.End-min(st.Log.End, st.Log.Durable)))
 	gauge(metricDisk, float64(st.Log.Bytes))
 	if len(st.Groups) > 0 { // a starting node has not measured it
-		gauge(metricFree, float64(st.Log.Free), "")
+		gauge(metricFree, float64(st.Log.Free), dataDirLabel(st))
 	}
 	if st.Certificate != nil {
 		gauge(metricCert, float64(st.Certificate.Unix()))

@@ -71,3 +71,13 @@ func collectPlacement(st *control.Status, gauge func(*prometheus.Desc, float64, 
 		}
 	}
 }
+
+// dataDirLabel returns the label of the data directory among the disks.
+func dataDirLabel(st *control.Status) string {
+	for _, n := range st.Nodes {
+		if n.Node == st.Node && len(n.Disks) > 0 && n.Disks[0].State == control.DiskSystem {
+			return control.DiskSystem
+		}
+	}
+	return ""
+}

@@ -162,11 +162,11 @@ groups:
         annotations:
           summary: "a disk is full, so writes to its groups fail; dfs status names the node"
       - alert: DfsDiskLow
-        expr: dfs_disk_free_bytes < 10e9
+        expr: dfs_disk_free_bytes{disk!="system"} < 10e9 or dfs_disk_free_bytes < 1e9
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} {{ $labels.disk }} has less than 10 GB for new data"
+          summary: "{{ $labels.instance }} {{ $labels.disk }} has only {{ $value | humanize1024 }}B for new data"
       - alert: DfsDiskDown
         expr: max without (instance) (dfs_problem{kind="disk-down"})
         for: 2m

@@ -74,7 +74,13 @@ const domainLevels = 3
 // domains names the failure domains of a node, from the widest. Each lies within the one before.
 type domains [domainLevels]string
 
-func (n Node) domains() domains {
+func (c Cluster) domains(n Node) domains {
+	for _, first := range c.Nodes { // containers with one address may each have their own Machine
+		if n.Host != "" && first.Host == n.Host {
+			n.Machine = first.Machine
+			break
+		}
+	}
 	own := fmt.Sprint("node ", n.ID)
 	machine := cmp.Or(n.Machine, n.Host, own)
 	zone := cmp.Or(n.Zone, "machine "+machine)

@@ -156,6 +156,7 @@ func TestCopiesAreOnDifferentMachines(t *testing.T) {
 		"address":             func(n *Node, machine string) { n.Host = machine },
 		"address on one host": func(n *Node, machine string) { n.Machine, n.Host = "same", machine },
 		"several addresses":   func(n *Node, machine string) { n.Machine, n.Host = machine, fmt.Sprint(n.ID) },
+		"containers":          func(n *Node, machine string) { n.Machine, n.Host = fmt.Sprint("c", n.ID), machine },
 		"in one zone":         func(n *Node, machine string) { n.Zone, n.Machine = "same", machine },
 		"in two zones":        func(n *Node, machine string) { n.Zone, n.Machine = fmt.Sprint(machine == "0"), machine },
 	} {

@@ -108,9 +108,9 @@ func newPlanner(l Layout, c Cluster) *planner {
 // addDisks adds the disks of a node. One that is nearly full counts as leaving if another one has ample
 // room for its replicas. That is quicker than to move shards, and works if nothing can be written to it.
 func (p *planner) addDisks(n Node) {
-	first := len(p.disks)
+	first, domains := len(p.disks), p.c.domains(n)
 	for i, d := range n.Disks {
-		added := &disk{n.disk(i), DiskID{n.ID, d.Number}, n.domains()}
+		added := &disk{n.disk(i), DiskID{n.ID, d.Number}, domains}
 		added.Capacity = max(d.Capacity, 1)
 		p.disks, p.byID[added.id] = append(p.disks, added), added
 	}

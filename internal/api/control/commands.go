@@ -71,7 +71,7 @@ var (
 	// RemoveDisk begins the removal of a disk.
 	RemoveDisk = Command[DiskRequest, DiskRemoval]{"remove-disk", LongTimeout, false}
 	// DiskLeft reports whether the removal of a disk is complete.
-	DiskLeft = Command[ids.Disk, bool]{"disk-left", LongTimeout, false}
+	DiskLeft = Command[ids.Disk, DiskProgress]{"disk-left", LongTimeout, false}
 )
 
 // The commands for clients and tokens.

@@ -45,3 +45,9 @@ type DiskRemoval struct {
 	Number ids.Disk `json:"number"`
 	Losses []string `json:"losses,omitempty"` // a sentence for each group that loses changes or files
 }
+
+// DiskProgress says how far the removal of a disk has come.
+type DiskProgress struct {
+	Left     bool   `json:"left"`
+	Obstacle string `json:"obstacle,omitempty"` // why the last attempt to move some replica has failed
+}

@@ -144,7 +144,7 @@ func TestAssess(t *testing.T) {
 		}, "degraded 0s replica-differs", "the replica of group 1 on node 2 (h2) differs from the others", ""},
 		"the faults of another node": {func(st *control.Status) {
 			for _, kind := range []control.Kind{
-				"from-the-future", ClockWrong, MountHides, MountFailed, ReplicaDamaged, ReplicaFailed, RebuildStuck, Corrupt,
+				"from-the-future", ClockWrong, MountHides, MountFailed, MoveFailed, ReplicaDamaged, ReplicaFailed, RebuildStuck, Corrupt,
 			} {
 				report(st, 4, kind)
 			}

@@ -53,7 +53,7 @@ func (c cluster) catchingUp(g control.Group) []ids.NodeID {
 	return slices.DeleteFunc(slices.Clone(g.Wanted), func(id ids.NodeID) bool {
 		n := c.node(id)
 		stopped := slices.ContainsFunc(n.Faults, func(f control.Fault) bool {
-			return f.Kind != ReplicaDamaged && f.Group != nil && *f.Group == g.Group
+			return f.Kind != ReplicaDamaged && f.Kind != MoveFailed && f.Group != nil && *f.Group == g.Group
 		})
 		stopped = stopped || slices.ContainsFunc(n.Disks, func(d control.Disk) bool {
 			return d.Broken() && slices.Contains(d.Groups, g.Group)

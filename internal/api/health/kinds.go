@@ -29,6 +29,7 @@ const (
 	NodeSlow       control.Kind = "node-slow"       // a node is far slower than its peers
 	NodeBehind     control.Kind = "node-behind"     // a node is connected, but not in the view
 	CopiesMissing  control.Kind = "copies-missing"  // a group has fewer current replicas than it should
+	MoveFailed     control.Kind = "move-failed"     // a replica cannot be moved to another disk of its node
 	MountFailed    control.Kind = "mount-failed"    // a node serves, but has no working mount
 	MountHides     control.Kind = "mount-hides"     // a node's mount covers files on its local disk
 	ClockWrong     control.Kind = "clock-wrong"     // the clock of a node or client is or was wrong
@@ -89,6 +90,11 @@ var kinds = []kind{
 	},
 	{name: CopiesMissing, verdict: control.Degraded, explain: cluster.explainCopiesMissing},
 	{name: KeysWaiting, verdict: control.Degraded, explain: cluster.explainKeysWaiting},
+	{
+		name: MoveFailed, verdict: control.Degraded,
+		summary: "the replica of {group} on {node} cannot be moved to another disk",
+		next:    "The node keeps the original, and tries again. dfs status -v there says why.",
+	},
 	{
 		name: MountFailed, verdict: control.Degraded,
 		summary: "{node} has no working mount",

@@ -116,7 +116,7 @@ func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, ino
 	}
 	_ = fs.checkRules(h, changes, r, inode) // on failure, the first write checks again
 	h.fills.Store(inode.BtimeCalled != 0)
-	h.unwritten.Store(true)
+	fs.noteCreated(h)
 }
 
 // OpenHistorical opens a regular file in history for reading. Its locks are taken under the number lockIno.

@@ -23,8 +23,10 @@ const (
 
 	// The group of a file is fixed when it is created, and programs that start together create their files before
 	// any has written. So a creation waits up to firstWriteWait for the first write to the file that another thread
-	// has just created. If that is not a stream, no creation waits for smallFilesFor.
+	// has just created, and before that up to creationWait for its creation. If that file is not a stream, no
+	// creation waits for smallFilesFor.
 	firstWriteWait = 50 * time.Millisecond
+	creationWait   = 200 * time.Millisecond
 	smallFilesFor  = 2 * time.Second
 )
 
@@ -81,12 +83,12 @@ func (fs *FS) streamShards(ctx *Caller) []ids.Subgroup {
 		}
 		tasks.Unlocked(&s.mu, func() {
 			WillWait(ctx)
-			(*tasks.Scheduler)(nil).Select(context.Background(), wait, decided, nil, nil)
+			(*tasks.Scheduler)(nil).Select(context.Background(), min(wait, firstWriteWait), decided, nil, nil)
 		})
 	}
 	if now := time.Now(); now.After(s.smallUntil) {
 		s.decideLocked(true)
-		s.creator, s.decided, s.decideBy = ctx.Thread, make(chan struct{}), now.Add(firstWriteWait)
+		s.creator, s.decided, s.decideBy = ctx.Thread, make(chan struct{}), now.Add(creationWait)
 	}
 	s.expireLocked()
 	load := func(shards []ids.Subgroup) (count int) {
@@ -104,6 +106,18 @@ func (fs *FS) streamShards(ctx *Caller) []ids.Subgroup {
 		}
 	}
 	return best
+}
+
+// noteCreated records that a handle has created its file.
+func (fs *FS) noteCreated(h *Handle) {
+	if len(fs.store.SpareShards()) == 0 {
+		return
+	}
+	s := &fs.streams
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.decideBy = time.Now().Add(firstWriteWait)
+	h.unwritten.Store(true)
 }
 
 // noteGrowth records that bytes are about to be written or allocated through a handle. It reports whether that

@@ -32,7 +32,7 @@ func createOn(fs *FS, thread uint32) *Handle {
 	caller := &Caller{}
 	caller.Thread = thread
 	h := &Handle{File: &File{Ino: ids.Ino(fs.streamShards(caller)[0])}}
-	h.unwritten.Store(true)
+	fs.noteCreated(h)
 	return h
 }
 

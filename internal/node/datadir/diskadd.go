@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -52,6 +53,8 @@ type NewDiskRequest struct {
 type candidate struct {
 	path string
 	root string // of this node, if the directory has one
+	// moved says that the table has the root under another path. It may then be a copy, such as a snapshot.
+	moved bool
 }
 
 // examine checks a directory that the node id, with the table t, is to use as a disk. It changes nothing.
@@ -74,9 +77,13 @@ func (t *diskTable) examine(id Identity, req NewDiskRequest) (c candidate, err e
 	for _, e := range entries {
 		var label diskLabel
 		text, err := os.ReadFile(filepath.Join(c.path, e.Name(), labelName))
-		switch known := slices.ContainsFunc(t.Disks, func(d DiskEntry) bool { return d.Root == e.Name() }); {
-		case known:
-			return candidate{c.path, e.Name()}, nil
+		switch i := slices.IndexFunc(t.Disks, func(d DiskEntry) bool { return d.Root == e.Name() }); {
+		case i >= 0 && t.Disks[i].Path != c.path && !t.Disks[i].Abandoned && exists(t.Disks[i].root()):
+			err := errs.New(errs.Exists, "%s is disk %d or a copy of it, and that is in use at %s",
+				c.path, t.Disks[i].Number, t.Disks[i].Path)
+			return c, hint.Add(err, "to replace a disk, add an empty one and run dfs disk remove; to move one, unmount it first")
+		case i >= 0:
+			return candidate{c.path, e.Name(), t.Disks[i].Path != c.path}, nil
 		case !strings.HasPrefix(e.Name(), rootPrefix) || err != nil || json.Unmarshal(text, &label) != nil:
 		case label != id.label() || c.root != "":
 			err := errs.New(errs.Exists, "%s has data of another node: node %d of a cluster called %q",
@@ -99,8 +106,8 @@ func (t *diskTable) examine(id Identity, req NewDiskRequest) (c candidate, err e
 	return c, err
 }
 
-// checkOwnFilesystem fails if a directory is on the filesystem of one of the disks. The node would count its
-// space twice. More often than not, the directory is a mount point at which nothing is mounted.
+// checkOwnFilesystem fails if a directory is on the filesystem of one of the disks, whose space the node would
+// count twice, or looks like a mount point at which nothing is mounted.
 func (t *diskTable) checkOwnFilesystem(path string) error {
 	device := func(path string) (dev uint64) {
 		if info, err := os.Stat(path); err == nil {
@@ -115,11 +122,24 @@ func (t *diskTable) checkOwnFilesystem(path string) error {
 				hint.Quote(e.Path), hint.Quote(path))
 		}
 	}
+	listed := slices.ContainsFunc(t.Disks, func(e DiskEntry) bool { return e.Path == path })
+	if dev := device(path); dev == device("/") || listed && dev == device(filepath.Dir(path)) {
+		return hint.Add(errs.New(errs.Invalid, "no disk is mounted at %s", path),
+			"mount it; to use the directory as it is: dfs disk add --force %s", hint.Quote(path))
+	}
 	return nil
 }
 
-// prepare gives a candidate its root, unless it has one.
+// prepare gives a candidate its root, unless it has one. The replicas on one that has moved keep only their logs.
 func (c *candidate) prepare(id Identity) error {
+	if c.moved {
+		root := filepath.Join(c.path, c.root)
+		groups, err := listGroups(root)
+		for _, g := range groups {
+			err = errors.Join(err, retireCopy(groupPath(root, g)))
+		}
+		return err
+	}
 	if c.root != "" {
 		return nil
 	}
@@ -163,7 +183,9 @@ func (s *Disks) Add(ctx context.Context, req NewDiskRequest) (entry DiskEntry, e
 	go func() {
 		var err error
 		if c, err = t.examine(id, req); err == nil && c.path != s.dir.Path {
-			err = errors.Join(t.checkNoReplicas(c), c.prepare(id))
+			if err = t.checkNoReplicas(c); err == nil {
+				err = c.prepare(id)
+			}
 		}
 		prepared <- err
 	}()
@@ -182,6 +204,11 @@ func (s *Disks) Add(ctx context.Context, req NewDiskRequest) (entry DiskEntry, e
 	if d := s.disk(entry.Number); err == nil && (!s.works(entry.Number) || d.dir != entry.root()) {
 		s.watch(entry)
 		s.awaitProbes()
+	}
+	if info, _ := s.Find(fmt.Sprint(entry.Number)); err == nil && info.State != DiskWorks {
+		err = errs.New(errs.Unavailable, "%s is disk %d, but is not in use yet: %s", entry.Path, entry.Number,
+			cmp.Or(info.Reason, "it does not answer, or earlier calls to it have not returned"))
+		err = hint.Add(err, "the node uses it as soon as it works; see: dfs disk list")
 	}
 	return entry, err
 }
@@ -303,7 +330,7 @@ func (s *Disks) Find(name string) (DiskInfo, error) {
 }
 
 // Remove begins the removal of a disk. It leaves the list once its replicas are on other disks. With abandon,
-// the replicas on a disk that does not work count as lost.
+// the replicas on a disk that does not work count as lost, and so do the leftovers on one that has no replica.
 func (s *Disks) Remove(number ids.Disk, abandon bool) error {
 	var entry DiskEntry
 	err := s.update(func(t *diskTable) error {
@@ -311,7 +338,8 @@ func (s *Disks) Remove(number ids.Disk, abandon bool) error {
 		if e == nil {
 			return errDiskRemoved
 		}
-		e.Removing, e.Abandoned = true, e.Abandoned || abandon && !s.works(number)
+		spent := !s.works(number) || e.Removing && number != 0 && len(t.groupsOn(number)) == 0
+		e.Removing, e.Abandoned = true, e.Abandoned || abandon && spent
 		if entry = *e; !slices.ContainsFunc(t.Disks, func(e DiskEntry) bool { return !e.Removing }) {
 			return hint.Add(errs.New(errs.NotPermitted, "%s is the last disk of this node", e.Path),
 				"add another one first: dfs disk add DIRECTORY   (or remove the node: dfs node leave)")

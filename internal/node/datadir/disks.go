@@ -118,6 +118,8 @@ type DiskInfo struct {
 	Since  time.Time   // when it stopped working
 	Space  shards.Disk // zero unless it works
 	Groups []ids.Group // of which it has the node's replica, in ascending order
+	// InTransit says that it also has leftovers, or a part of a replica that is moving there.
+	InTransit bool
 }
 
 // List describes the disks, by ascending number.
@@ -131,7 +133,8 @@ func (s *Disks) List() (all []DiskInfo) {
 			info.State, info.Reason, info.Since = d.state, d.reason, d.since
 		}
 		if info.State == DiskWorks {
-			info.Space = s.disks[e.Number].space()
+			d := s.disks[e.Number]
+			info.Space, info.InTransit = d.space(), d.receiving > 0 || len(d.copies) > len(info.Groups)
 		}
 		all = append(all, info)
 	}
@@ -234,7 +237,7 @@ func (s *Disks) setDisk(g ids.Group, to ids.Disk, note func(*diskTable)) error {
 	if err := s.dir.groupDir(s.dir.Path, g).keepIncarnation(); err != nil { // Start does so on other disks
 		return err
 	}
-	return s.update(func(t *diskTable) error {
+	err := s.update(func(t *diskTable) error {
 		if e := t.entry(to); e == nil || e.Abandoned {
 			return errDiskRemoved
 		}
@@ -242,9 +245,12 @@ func (s *Disks) setDisk(g ids.Group, to ids.Disk, note func(*diskTable)) error {
 		if t.Replicas[g] = to; t.Replacing[g] == to {
 			delete(t.Replacing, g)
 		}
-		s.noteCopy(to, g, true)
 		return nil
 	})
+	if err == nil {
+		s.noteCopy(to, g, true)
+	}
+	return err
 }
 
 // noteCopy records whether a disk has a directory for a group.
@@ -296,8 +302,10 @@ func (s *Disks) Forget(g ids.Group) error {
 	if err := s.DropLeftovers(g); err != nil { // first, or one on disk 0 would pass for the replica
 		return err
 	}
+	if at, exists := s.table.Load().Replicas[g]; exists && s.disk(at).has(g) {
+		s.noteCopy(at, g, false)
+	}
 	return s.update(func(t *diskTable) error {
-		s.noteCopy(t.Replicas[g], g, false)
 		delete(t.Replicas, g)
 		delete(t.Replacing, g)
 		return nil

@@ -251,3 +251,62 @@ func FuzzDiskTable(f *testing.F) {
 		}
 	})
 }
+
+// ND10: a copy of a disk never takes its place with its view state.
+func TestCopyOfADiskIsNotTrusted(t *testing.T) {
+	s := openShelf(t)
+	request := NewDiskRequest{Path: t.TempDir(), Force: true}
+	must(t, os.CopyFS(request.Path, os.DirFS(s.List()[1].Path)))
+	if _, err := s.Add(t.Context(), request); !errors.Is(err, errs.Exists) {
+		t.Errorf("beside the original: %v", err)
+	}
+	_, release := s.disk(1).Hold()
+	unmount(t, s, 1)
+	awaitPlace(t, s, arbiter.Place{Exists: true, Disk: 1})
+	if _, err := s.Add(t.Context(), request); !errors.Is(err, errs.Unavailable) {
+		t.Errorf("while the original is held: %v", err)
+	}
+	release()
+	awaitPlace(t, s, arbiter.Place{Exists: true, Disk: 1, Works: true})
+	if state, err := s.GroupDir(1).State(); err != nil || state.Formed || !exists(s.GroupDir(1).Segments(), "segment") {
+		t.Errorf("the copy has %+v (%v)", state, err)
+	}
+}
+
+// ND11: the bare mount point of a missing disk does not become a new one, wherever the data directory is.
+func TestMountPointIsNoDisk(t *testing.T) {
+	path := t.TempDir()
+	table := &diskTable{Disks: []DiskEntry{{Path: "/proc"}, {Number: 1, Path: path, Root: "dfs-away"}}}
+	for _, path := range []string{path, "/etc"} {
+		if _, err := table.examine(Identity{}, NewDiskRequest{Path: path}); !errors.Is(err, errs.Invalid) {
+			t.Errorf("%s: %v", path, err)
+		}
+	}
+}
+
+// badDisk is a file of ones, whose blocks from first to last are unreadable.
+type badDisk struct{ first, last int64 }
+
+func (d badDisk) ReadAt(p []byte, off int64) (int, error) {
+	for i := range p {
+		if block := (off + int64(i)) / blockSize; d.first <= block && block <= d.last {
+			return i, unix.EIO
+		}
+		p[i] = 1
+	}
+	return len(p), nil
+}
+
+// A move gets past a few bad blocks, where checksums will find them.
+func TestMoveSkipsBadBlocks(t *testing.T) {
+	buf := bytes.Repeat([]byte{2}, 2*maxBadBlocks*blockSize)
+	got, err := new(mirror).read(badDisk{1, 2}, "segments/segment-1", buf, 0)
+	if err != nil || len(got) != len(buf) || bytes.Count(got, []byte{0}) != 2*blockSize || bytes.Count(got, []byte{2}) > 0 {
+		t.Errorf("read %d bytes, of which %d are zero: %v", len(got), bytes.Count(got, []byte{0}), err)
+	}
+	for name, disk := range map[string]badDisk{"index/MANIFEST-1": {1, 1}, "index/1.sst": {1, maxBadBlocks + 1}} {
+		if _, err := new(mirror).read(disk, name, buf, 0); !errors.Is(err, errUnreadable) {
+			t.Errorf("%s with the bad blocks %v: %v", name, disk, err)
+		}
+	}
+}

@@ -64,6 +64,8 @@ type condition struct {
 	errors    []time.Time   // see maxErrors
 	condemned bool          // there were too many
 
+	receiving int // copies of replicas that are arriving
+
 	probes  int           // that have finished
 	suspect chan struct{} // asks for a probe
 	stop    func()        // ends the watcher
@@ -225,7 +227,7 @@ func (d *Disk) disableLocked() {
 func (d *Disk) mayReturn(passed time.Duration) bool {
 	d.set.mu.Lock()
 	defer d.set.mu.Unlock()
-	return d.state != DiskWorks && !d.condemned && passed >= d.probation && !users.any(d.dir)
+	return d.state != DiskWorks && !d.condemned && passed >= d.probation && !users.any(d.entry.Root)
 }
 
 // enable puts the disk into use.
@@ -288,8 +290,8 @@ func (d *Disk) Hold() (usable context.Context, release func()) {
 	if d.state != DiskWorks {
 		return nil, nil
 	}
-	users.add(d.dir, 1)
-	return d.usable, func() { users.add(d.dir, -1) }
+	users.add(d.entry.Root, 1)
+	return d.usable, func() { users.add(d.entry.Root, -1) }
 }
 
 var errDiskDown = errs.New(errs.Unavailable, "the disk does not work")
@@ -322,7 +324,7 @@ func (d *Disk) doWhile(ctx context.Context, fn func() error, finished func()) er
 	return errDiskDown
 }
 
-// users counts the holders of each disk, by its root. It belongs to the process, because a goroutine that is
+// users counts the holders of each disk, by DiskEntry.Root. It belongs to the process, because a goroutine that is
 // blocked on a hung disk outlasts the incarnation of its node.
 var users = holders{count: map[string]int{}}
 

@@ -3,6 +3,7 @@ package datadir
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"maps"
@@ -10,6 +11,8 @@ import (
 	"path/filepath"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -22,6 +25,9 @@ const (
 	finalBytes = 128 << 20
 	maxPasses  = 6
 	copyChunk  = 8 << 20 // synced at once, so that other syncs on the disk never wait behind much
+
+	blockSize    = 4 << 10
+	maxBadBlocks = 256 // in one replica; a disk with more has failed
 
 	// settleTime exceeds the granularity of modification times on every filesystem.
 	settleTime = 2 * time.Second
@@ -46,7 +52,16 @@ func (s *Disks) Copy(ctx context.Context, g ids.Group, to ids.Disk) (finish func
 		}
 		return target.doWhile(usable, fn, release)
 	}
-	discard := func() { _ = target.do(func(string) error { return os.RemoveAll(m.to) }) } // so does surveyGroups
+	noteReceiving := func(delta int) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		target.receiving += delta
+	}
+	discard := func() {
+		_ = target.do(func(string) error { return os.RemoveAll(m.to) }) // so does surveyGroups
+		noteReceiving(-1)
+	}
+	noteReceiving(1)
 	err = onBoth(func() error {
 		err := os.RemoveAll(m.to)
 		for pass, copied := 0, int64(finalBytes); err == nil && pass < maxPasses && copied >= finalBytes; pass++ {
@@ -55,7 +70,9 @@ func (s *Disks) Copy(ctx context.Context, g ids.Group, to ids.Disk) (finish func
 		return err
 	})
 	if err != nil {
-		discard()
+		if discard(); errors.Is(err, errUnreadable) {
+			source.Disk.Blame(err)
+		}
 		return nil, errs.Wrap(errs.KindOf(err), err, "copy the replica to %s", path)
 	}
 	return func(commit bool) error {
@@ -80,6 +97,7 @@ func (s *Disks) Copy(ctx context.Context, g ids.Group, to ids.Disk) (finish func
 			discard()
 			return errs.Wrap(errs.KindOf(err), err, "move the replica to %s", path)
 		}
+		noteReceiving(-1)
 		_ = source.Disk.do(func(string) error { return retireCopy(source.Path) }) // in case the table is lost
 		return nil
 	}, nil
@@ -94,7 +112,8 @@ type mirror struct {
 	from, to string
 	root     string // of the disk of to
 
-	copied map[string]fileStamp // by relative path; zero if the file may have changed unnoticed
+	copied    map[string]fileStamp // by relative path; zero if the file may have changed unnoticed
+	badBlocks int
 }
 
 type fileStamp struct {
@@ -166,7 +185,7 @@ func (m *mirror) updateFile(ctx context.Context, name string, info fs.FileInfo, 
 		if err := NeedFree(m.root, info.Size()+minReserve); err != nil {
 			return 0, err
 		}
-		if err := copyFile(ctx, filepath.Join(m.from, name), to, info.Size()); err != nil {
+		if err := m.copyFile(ctx, name, info.Size()); err != nil {
 			return 0, err
 		}
 		copied = info.Size()
@@ -191,8 +210,8 @@ func (m *mirror) prune(present map[string]bool) error {
 }
 
 // copyFile durably creates a copy of the first size bytes of a file.
-func copyFile(ctx context.Context, from, to string, size int64) (err error) {
-	out, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+func (m *mirror) copyFile(ctx context.Context, name string, size int64) (err error) {
+	out, err := os.OpenFile(filepath.Join(m.to, name), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
@@ -200,15 +219,42 @@ func copyFile(ctx context.Context, from, to string, size int64) (err error) {
 	if size == 0 { // closing Pebble's lock file would release the lock: see fcntl(2)
 		return nil
 	}
-	in, err := os.Open(from)
+	in, err := os.Open(filepath.Join(m.from, name))
 	if err != nil {
 		return err
 	}
 	defer in.Close()
-	for ; size > 0 && err == nil; size -= copyChunk {
-		if _, err = io.Copy(out, io.LimitReader(in, min(size, copyChunk))); err == nil {
+	buf := make([]byte, min(size, copyChunk))
+	for off := int64(0); off < size && err == nil; off += copyChunk {
+		var chunk []byte
+		if chunk, err = m.read(in, name, buf[:min(size-off, copyChunk)], off); err == nil {
+			_, err = out.Write(chunk)
+		}
+		if err == nil {
 			err = errors.Join(out.Sync(), ctx.Err())
 		}
 	}
 	return err
 }
+
+// read returns the bytes of a file at an offset, which are fewer than len(buf) only at its end.
+//
+// A disk is often removed because it has a few bad blocks. read returns zeros for those if they are in a segment or a
+// table. The replica then finds them by their checksums, and repairs them from its peers before the original is deleted.
+func (m *mirror) read(in io.ReaderAt, name string, buf []byte, off int64) ([]byte, error) {
+	n, err := in.ReadAt(buf, off)
+	checksummed := filepath.Dir(name) == segmentsName || filepath.Ext(name) == ".sst"
+	for errors.Is(err, unix.EIO) && checksummed && m.badBlocks < maxBadBlocks {
+		end := min(len(buf), (n/blockSize+1)*blockSize)
+		clear(buf[n:end])
+		m.badBlocks++
+		n, err = in.ReadAt(buf[end:], off+int64(end))
+		n += end
+	}
+	if err != nil && !errors.Is(err, io.EOF) {
+		return nil, fmt.Errorf("%w: %w", errUnreadable, err)
+	}
+	return buf[:n], nil
+}
+
+var errUnreadable = errors.New("the original is unreadable")

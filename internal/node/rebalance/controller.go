@@ -24,10 +24,11 @@ import (
 )
 
 const (
-	tickPeriod    = 250 * time.Millisecond // of checks that no event triggers, such as for full disks
-	quietPeriod   = time.Second            // the same while State.quiet holds
-	spacePeriod   = time.Second            // least interval between notifications of a change in free space
-	publishPeriod = 2 * time.Second        // least interval between updates of the node's record
+	tickPeriod     = 250 * time.Millisecond // of checks that no event triggers, such as for full disks
+	quietPeriod    = time.Second            // the same while State.quiet holds
+	spacePeriod    = time.Second            // least interval between notifications of a change in free space
+	publishPeriod  = 2 * time.Second        // least interval between updates of the node's record
+	measureTimeout = time.Second
 )
 
 // A Local is a replica on this node.
@@ -68,6 +69,7 @@ type Controller struct {
 	preferred atomic.Pointer[[]ids.Subgroup]
 	spare     atomic.Pointer[[][]ids.Subgroup]
 	mover     mover
+	measuring sync.Map // has each *group.Replica that measureSoon is reading
 
 	routing sync.Mutex    // keeps older routes from replacing newer ones
 	routes  router.Routes // the last that the router got; guarded by routing
@@ -255,7 +257,7 @@ func (c *Controller) publish(ctx context.Context, s *State) error {
 	for _, l := range c.cfg.Locals() {
 		used[l.ID] = l.used()
 		if l.ID != group.Root && s.Leads(l.ID) {
-			maps.Copy(now.Sizes, measure(l, s))
+			maps.Copy(now.Sizes, c.measureSoon(ctx, l, s))
 			now.Stored[l.ID] = l.used()
 		}
 		if current := s.Groups[l.ID].Members; len(current) > 0 && !slices.ContainsFunc(current, s.runs(l.ID)) {
@@ -273,7 +275,7 @@ func (c *Controller) publish(ctx context.Context, s *State) error {
 		}
 		for _, g := range d.Groups {
 			bytes, runs := used[g]
-			d.Capacity, d.unmeasured = d.Capacity+bytes, d.unmeasured || !runs
+			d.Capacity, d.Unmeasured = d.Capacity+bytes, d.Unmeasured || !runs
 		}
 	}
 	c.mover.report(s, &now)
@@ -285,6 +287,27 @@ func (c *Controller) publish(ctx context.Context, s *State) error {
 	return registry.Update(ctx, c.cfg.Registry, NodeKey(s.Self), func(*NodeRecord) (*NodeRecord, error) {
 		return &now, nil
 	})
+}
+
+// measureSoon is measure, or returns the published sizes if the replica's disk does not answer. The caller must
+// go on to report just that.
+func (c *Controller) measureSoon(ctx context.Context, l Local, s *State) map[ids.Subgroup]int64 {
+	var sizes map[ids.Subgroup]int64
+	done := make(chan struct{})
+	if _, blocked := c.measuring.LoadOrStore(l.Replica, true); !blocked {
+		c.cfg.Scheduler.Go(func() {
+			sizes = measure(l, s)
+			c.measuring.Delete(l.Replica)
+			close(done)
+		})
+		c.cfg.Scheduler.Select(ctx, measureTimeout, done, nil, nil)
+	}
+	if tasks.Closed(done) {
+		return sizes
+	}
+	published := maps.Clone(s.Nodes[s.Self].Sizes)
+	maps.DeleteFunc(published, func(sub ids.Subgroup, _ int64) bool { return s.Layout.OwnerOf(sub) != l.ID })
+	return published
 }
 
 // measure estimates the sizes of the subgroups that a replica owns.

@@ -39,12 +39,13 @@ type DiskRecord struct {
 	Removing  bool `json:"removing,omitempty"`
 	Abandoned bool `json:"abandoned,omitempty"` // see placement.Disk
 
-	unmeasured bool // Capacity lacks a replica that does not run at the moment
+	// Unmeasured says that Capacity lacks some of the node's data, such as a replica that is stopped or moving.
+	Unmeasured bool `json:"-"`
 }
 
 // keep takes over those values from the published record of the disk that are still good.
 func (d *DiskRecord) keep(old DiskRecord) {
-	if d.Fault != "" || d.unmeasured || !differs(old.Capacity, d.Capacity, 16<<20) {
+	if d.Fault != "" || d.Unmeasured || !differs(old.Capacity, d.Capacity, 16<<20) {
 		d.Capacity = old.Capacity
 	}
 	if d.Fault != "" && old.Fault != "" { // also across a restart
@@ -112,8 +113,8 @@ func (s *State) runs(g ids.Group) func(ids.NodeID) bool {
 }
 
 // disks describes the disks of a node for the status. Unless current is set, only their names are known.
-func (s *State) disks(node ids.NodeID, current bool) (all []control.Disk) {
-	for _, r := range s.Nodes[node].Disks {
+func (s *State) disks(node ids.NodeID, record NodeRecord, current bool) (all []control.Disk) {
+	for _, r := range record.Disks {
 		space, reported := s.Disks[placement.DiskID{Node: node, Number: r.Number}]
 		d := control.Disk{Number: r.Number, Path: r.Path, Groups: r.Groups, Removing: r.Removing, State: control.DiskOK}
 		switch {

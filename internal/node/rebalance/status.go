@@ -79,6 +79,10 @@ func (c *Controller) AddStatus(ctx context.Context, st *control.Status) {
 		return
 	}
 	s.addStatus(st, c.reports(ctx, s))
+	if i := slices.IndexFunc(st.Nodes, func(n control.Node) bool { return n.Node == s.Self }); i >= 0 {
+		own, _ := s.Nodes[s.Self].update(NodeRecord{Disks: c.cfg.Disks()}) // newer than what it has published
+		st.Nodes[i].Disks = s.disks(s.Self, own, true)
+	}
 	s.addReports(st, c.report(s))
 	for _, l := range c.cfg.Locals() {
 		i := slices.IndexFunc(st.Groups, func(g control.Group) bool { return g.Group == l.ID })
@@ -100,7 +104,7 @@ func (s *State) addStatus(st *control.Status, reports []*groupReport) {
 	st.Replicas, st.Rebalancing = cluster.Wanted(s.Layout), s.rebalancing(cluster)
 	for i := range st.Nodes {
 		n := &st.Nodes[i]
-		n.Zone, n.Disks = s.Nodes[n.Node].Zone, s.disks(n.Node, n.InView || n.Node == s.Self)
+		n.Zone, n.Disks = s.Nodes[n.Node].Zone, s.disks(n.Node, s.Nodes[n.Node], n.InView || n.Node == s.Self)
 		for _, d := range n.Disks {
 			if d.State != control.DiskSystem {
 				n.Total, n.Free = n.Total+d.Total, n.Free+d.Free

@@ -64,10 +64,11 @@ type Host struct {
 	cfg   Config
 	hooks []Hook
 
-	mu       sync.Mutex
-	keepers  map[ids.Group]bool
-	running  map[ids.Group]*Replica
-	failures map[ids.Group]error
+	mu           sync.Mutex
+	keepers      map[ids.Group]bool
+	running      map[ids.Group]*Replica
+	failures     map[ids.Group]error
+	moveFailures map[ids.Group]error
 }
 
 // New returns a host that is idle until Run.
@@ -92,6 +93,7 @@ func New(cfg Config) *Host {
 	}
 	return &Host{
 		cfg: cfg, keepers: map[ids.Group]bool{}, running: map[ids.Group]*Replica{}, failures: map[ids.Group]error{},
+		moveFailures: map[ids.Group]error{},
 	}
 }
 
@@ -173,6 +175,21 @@ func (h *Host) Failures() map[ids.Group]error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return maps.Clone(h.failures)
+}
+
+// MoveFailures returns, for each replica whose move to another disk is not complete, why the last attempt has failed.
+func (h *Host) MoveFailures() map[ids.Group]error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return maps.Clone(h.moveFailures)
+}
+
+func (h *Host) setMoveFailure(g ids.Group, err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if delete(h.moveFailures, g); err != nil {
+		h.moveFailures[g] = err
+	}
 }
 
 // Flush makes the logs and indexes of the running replicas durable, which shortens a shutdown.

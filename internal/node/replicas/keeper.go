@@ -2,6 +2,7 @@ package replicas
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"time"
@@ -14,8 +15,11 @@ import (
 	"dfs/shards/registry"
 )
 
-// choreBackoff is the pause after a move or a cleanup has failed. Either may have read the whole replica.
-const choreBackoff = 10 * time.Second
+// The pause after a move or a cleanup has failed doubles each time, because either may read the whole replica.
+const (
+	choreBackoff    = 10 * time.Second
+	maxChoreBackoff = time.Hour
+)
 
 // A keeper decides on which disk this node has its replica of one group, and runs a supervisor while that
 // disk works. The keeper itself never waits for a disk that hangs: it leaves the supervisor behind.
@@ -28,9 +32,11 @@ type keeper struct {
 	woken     chan struct{} // a supervisor or a chore has ended, or the replica's standing has changed
 
 	registered registered
-	supervisor *supervisor // nil unless one runs
-	chore      *chore      // nil unless one runs, or its result has not been used
-	restUntil  time.Duration
+	supervisor *supervisor   // nil unless one runs
+	chore      *chore        // nil unless one runs, or its result has not been used
+	restUntil  time.Duration // no action is taken before this time
+	choresFrom time.Duration // nor does a chore start before this one
+	backoff    time.Duration // see choreBackoff
 }
 
 // A chore is slow work beside the running replica: its move to another disk, or the deletion of leftovers.
@@ -54,6 +60,7 @@ func newKeeper(h *Host, g ids.Group) *keeper {
 
 // run keeps the replica until ctx ends, or until the group is gone and the node has no copy of it.
 func (k *keeper) run(ctx context.Context) {
+	defer k.host.setMoveFailure(k.id, nil)
 	defer k.stop()
 	for ctx.Err() == nil {
 		disksChanged := k.store.Changed()
@@ -65,12 +72,21 @@ func (k *keeper) run(ctx context.Context) {
 		acted, err := k.step(ctx, in)
 		if err != nil && ctx.Err() == nil {
 			k.log.Warn("cannot place the replica on a disk; retrying", "err", err)
-			k.restUntil = max(k.restUntil, k.scheduler.Now()+minBackoff)
+			k.restUntil = max(k.restUntil, k.scheduler.Now()+time.Second)
 		}
 		if !acted || err != nil {
-			k.scheduler.Select(ctx, max(k.restUntil-k.scheduler.Now(), 0), disksChanged, registryChanged, k.woken)
+			k.scheduler.Select(ctx, k.untilRetry(), disksChanged, registryChanged, k.woken)
 		}
 	}
+}
+
+// untilRetry returns the time until a pause ends, or 0 if there is none.
+func (k *keeper) untilRetry() time.Duration {
+	now := k.scheduler.Now()
+	if k.restUntil > now {
+		return k.restUntil - now
+	}
+	return max(k.choresFrom-now, 0)
 }
 
 func (k *keeper) input() (in arbiter.DiskInput, registryChanged <-chan struct{}) {
@@ -97,23 +113,27 @@ func (k *keeper) step(ctx context.Context, in arbiter.DiskInput) (acted bool, _ 
 	switch {
 	case k.chore != nil && tasks.Closed(k.chore.done):
 		return true, k.finishChore()
-	case action == arbiter.Create:
+	case action == arbiter.Create && k.scheduler.Now() >= k.restUntil:
 		return true, k.store.Assign(k.id, in.Target)
 	case action >= arbiter.Replace && k.scheduler.Now() >= k.restUntil:
 		return true, k.giveUp(ctx, action)
 	case k.supervisor == nil:
 		k.supervisor = startSupervisor(k.host, k.id, k.woken)
 		return k.supervisor != nil, nil
+	case k.scheduler.Now() < k.restUntil:
 	case in.Place.Replacing && k.isCurrent(in) != nil:
 		k.log.Info("the replica has been rebuilt on another disk")
 		return true, k.store.Replaced(k.id)
-	case k.chore != nil || k.scheduler.Now() < k.restUntil:
+	case action != arbiter.Move && !in.Place.Leftover:
+		k.backoff, k.choresFrom = 0, 0
+		k.host.setMoveFailure(k.id, nil)
+	case k.chore != nil || k.scheduler.Now() < k.choresFrom:
 	case action == arbiter.Move:
 		k.log.Info("moving the replica to another disk", "from", in.Place.Disk, "to", in.Target)
 		k.startChore(&chore{moves: true, to: in.Target}, func(ctx context.Context, c *chore) {
 			c.finish, c.err = k.store.Copy(ctx, k.id, c.to)
 		})
-	case in.Place.Leftover:
+	default:
 		if r := k.isCurrent(in); r != nil {
 			k.startChore(&chore{}, func(ctx context.Context, c *chore) { c.err = k.verify(ctx, r) })
 		}
@@ -166,22 +186,26 @@ func (k *keeper) startChore(c *chore, work func(context.Context, *chore)) {
 	})
 }
 
+var errRestarted = errors.New("the replica has stopped meanwhile")
+
 // verify checks all records of a replica. It leaves that running if ctx ends, since the disk may hang.
 func (k *keeper) verify(ctx context.Context, r *Replica) error {
 	if !r.Acquire() {
-		return errs.New(errs.Unavailable, "the replica has stopped")
+		return errRestarted
 	}
 	var result error
 	done := make(chan struct{})
 	k.scheduler.Go(func() {
 		defer close(done)
 		defer r.Release()
-		result = r.dir.Verify(r)
+		if result = r.dir.Verify(r); r.Engine.Err() != nil {
+			result = errRestarted
+		}
 	})
-	if err := k.scheduler.Wait(ctx, done); err != nil {
+	if err := k.scheduler.Wait(ctx, done); err != nil || result == nil {
 		return err
 	}
-	return result
+	return errs.Wrap(errs.KindOf(result), result, "keeping the original, because its copy fails verification")
 }
 
 // finishChore uses the result of the chore.
@@ -189,6 +213,9 @@ func (k *keeper) finishChore() (err error) {
 	c := k.chore
 	k.chore = nil
 	switch c.cancel(); {
+	case errors.Is(c.err, errRestarted):
+		k.choresFrom = k.scheduler.Now() + minBackoff
+		return nil
 	case c.err != nil:
 		err = c.err
 	case c.moves:
@@ -197,8 +224,9 @@ func (k *keeper) finishChore() (err error) {
 	default:
 		err = k.store.DropLeftovers(k.id)
 	}
-	if err != nil {
-		k.restUntil = k.scheduler.Now() + choreBackoff
+	if k.host.setMoveFailure(k.id, err); err != nil {
+		k.backoff = min(max(2*k.backoff, choreBackoff), maxChoreBackoff)
+		k.choresFrom = k.scheduler.Now() + k.backoff
 	}
 	return err
 }

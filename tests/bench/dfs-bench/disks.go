@@ -46,9 +46,9 @@ Needs root.`,
 			return nil
 		},
 	}
-	diskFlags(cmd, &c, &rate, 20)
+	diskFlags(cmd, &c, &rate, 10)
 	cmd.Flags().IntVar(&c.Files, "files", 4, "number of files")
-	cmd.Flags().Int64Var(&size, "mib", 48, "size of each file")
+	cmd.Flags().Int64Var(&size, "mib", 24, "size of each file")
 	cmd.Flags().IntVar(&block, "block", 1024, "KiB in each write")
 	return cmd
 }
