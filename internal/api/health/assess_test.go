@@ -148,7 +148,7 @@ func TestAssess(t *testing.T) {
 			} {
 				report(st, 4, kind)
 			}
-		}, "degraded 1h0m0s corrupt rebuild-stuck replica-failed replica-damaged " +
+		}, "degraded 1h0m0s corrupt rebuild-stuck replica-failed replica-damaged move-failed " +
 			"mount-failed mount-hides clock-wrong from-the-future",
 			"node 4 (h4) has corrupt data in group 2 that is not repaired", "dfs scrub"},
 		"the faults of a dead node are not current": {func(st *control.Status) {

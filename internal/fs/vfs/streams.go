@@ -39,6 +39,8 @@ type streams struct {
 	decided    chan struct{} // closed at the first write to that; nil if nobody should wait for it
 	decideBy   time.Time
 	smallUntil time.Time
+	// Until this time another stream may be about to start. Its creation would wait for all that the first has queued.
+	crowdedUntil time.Time
 }
 
 type stream struct {
@@ -81,6 +83,7 @@ func (fs *FS) streamShards(ctx *Caller) []ids.Subgroup {
 			s.decideLocked(false)
 			break
 		}
+		s.crowdedUntil = s.decideBy
 		tasks.Unlocked(&s.mu, func() {
 			WillWait(ctx)
 			(*tasks.Scheduler)(nil).Select(context.Background(), min(wait, firstWriteWait), decided, nil, nil)
@@ -91,6 +94,9 @@ func (fs *FS) streamShards(ctx *Caller) []ids.Subgroup {
 		s.creator, s.decided, s.decideBy = ctx.Thread, make(chan struct{}), now.Add(creationWait)
 	}
 	s.expireLocked()
+	if slices.ContainsFunc(s.active, func(f *stream) bool { return !f.closed }) && s.decided != nil {
+		s.crowdedUntil = s.decideBy
+	}
 	load := func(shards []ids.Subgroup) (count int) {
 		group, _ := fs.store.Locate(shards[0])
 		for _, f := range s.active {
@@ -121,7 +127,7 @@ func (fs *FS) noteCreated(h *Handle) {
 }
 
 // noteGrowth records that bytes are about to be written or allocated through a handle. It reports whether that
-// is the write of a stream, and another one is writing to a different group.
+// is the write of a stream, and another one is writing to a different group or about to.
 func (fs *FS) noteGrowth(h *Handle, bytes int64, isStream bool) (parallel bool) {
 	first := h.unwritten.Load() && h.unwritten.Swap(false)
 	if !first && !isStream || len(fs.store.SpareShards()) == 0 {
@@ -143,7 +149,8 @@ func (fs *FS) noteGrowth(h *Handle, bytes int64, isStream bool) (parallel bool) 
 	}
 	f := s.active[i]
 	f.group, f.bytes, f.last, f.closed = fs.GroupOf(h.File.Ino), f.bytes+bytes, time.Now(), false
-	return slices.ContainsFunc(s.active, func(o *stream) bool { return o.group != f.group && !o.closed })
+	return f.last.Before(s.crowdedUntil) ||
+		slices.ContainsFunc(s.active, func(o *stream) bool { return o.group != f.group && !o.closed })
 }
 
 // noteClose records that a descriptor of a handle has been closed. Others may remain.

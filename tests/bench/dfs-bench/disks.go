@@ -48,7 +48,7 @@ Needs root.`,
 	}
 	diskFlags(cmd, &c, &rate, 10)
 	cmd.Flags().IntVar(&c.Files, "files", 4, "number of files")
-	cmd.Flags().Int64Var(&size, "mib", 24, "size of each file")
+	cmd.Flags().Int64Var(&size, "mib", 48, "size of each file")
 	cmd.Flags().IntVar(&block, "block", 1024, "KiB in each write")
 	return cmd
 }
