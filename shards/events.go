@@ -1,6 +1,7 @@
 package shards
 
 import (
+	"slices"
 	"time"
 
 	"dfs/internal/fabric"
@@ -39,6 +40,7 @@ func (n *Node) onPeerUp(p ids.NodeID) {
 
 func (n *Node) onLinkDown(p ids.NodeID, err error) {
 	n.logger.Warn("link broke", "peer", p, "err", err)
+	n.pacer.held = slices.DeleteFunc(n.pacer.held, func(r heldRequest) bool { return r.from == p })
 	n.logServer.onPeerDown(p)
 	n.stateSender.End(p)
 	n.detector.onLinkDown(p)
@@ -60,7 +62,7 @@ func (n *Node) onMessage(from ids.NodeID, b []byte) {
 		n.onPeerUp(from)
 	}
 	m, err := wire.Decode(b)
-	if err == nil {
+	if err == nil && !n.holdCatchUp(from, m) {
 		err = n.dispatch(from, m)
 	}
 	if err != nil {

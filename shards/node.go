@@ -62,6 +62,7 @@ type Node struct {
 	logServer     *logServer
 	stateReceiver *transfer.Receiver
 	stateSender   *transfer.Sender
+	pacer         catchUpPacer
 
 	// Data that is missing or corrupt.
 	missing    *missingData

@@ -24,6 +24,7 @@ func (n *Node) Step() (again bool) {
 	if n.Err() == nil {
 		n.tick()
 		n.openWhenDue()
+		n.resumeCatchUp()
 	}
 	if n.view.isOpen() && n.Err() == nil {
 		again = n.stepView(n.view)

@@ -29,7 +29,7 @@ func (s shelfStore) SpareShards() [][]ids.Subgroup {
 
 // createOn returns the handle of a file that a thread creates.
 func createOn(fs *FS, thread uint32) *Handle {
-	caller := &Caller{}
+	caller := &Caller{from: &Callers{}}
 	caller.Thread = thread
 	h := &Handle{File: &File{Ino: ids.Ino(fs.streamShards(caller)[0])}}
 	fs.noteCreated(h)

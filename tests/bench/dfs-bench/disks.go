@@ -27,6 +27,7 @@ func newDisks(e *env) *cobra.Command {
 		Short: "Compare writes to four disks a node with writes to one",
 		Long: `Deploy two clusters of three nodes and a client with TCP and TLS, on loop devices that a cgroup throttles. The
 nodes of one have four disks each, and those of the other one. Each client writes several files at the same time with dd.
+Version 1 of cgroups does not throttle the kernel's own writeback, so a long round may overstate the rate of one disk.
 Needs root.`,
 		Example: "  dfs-bench disks\n  dfs-bench disks --files 8 --block 128",
 		Args:    cobra.NoArgs,
@@ -48,7 +49,7 @@ Needs root.`,
 	}
 	diskFlags(cmd, &c, &rate, 10)
 	cmd.Flags().IntVar(&c.Files, "files", 4, "number of files")
-	cmd.Flags().Int64Var(&size, "mib", 48, "size of each file")
+	cmd.Flags().Int64Var(&size, "mib", 32, "size of each file")
 	cmd.Flags().IntVar(&block, "block", 1024, "KiB in each write")
 	return cmd
 }
@@ -82,6 +83,6 @@ before and after. Needs root.`,
 		},
 	}
 	diskFlags(cmd, &c, &rate, 0)
-	cmd.Flags().Int64Var(&size, "mib", 1024, "size of the files on the disk")
+	cmd.Flags().Int64Var(&size, "mib", 768, "size of the files on the disk")
 	return cmd
 }
