@@ -168,3 +168,32 @@ func TestServedBytesAreCounted(t *testing.T) {
 		t.Error("backfill by node 3 was not counted")
 	}
 }
+
+// A long catch-up pauses half of the time while callers wait for syncs, and never otherwise.
+func TestCatchUpPauses(t *testing.T) {
+	n, _ := member2of3(t, &rowFabric{})
+	var wall time.Duration
+	n.cfg.Monotonic = func() time.Duration { return time.Hour }
+	n.cfg.Physical = func() hlc.Timestamp { return hlc.Timestamp(wall) }
+	held := func(from ids.NodeID) (turns int) {
+		for wall = 0; wall < 4*pacePeriod; wall += pacePeriod {
+			if n.resumeCatchUp(); len(n.pacer.held) > 0 {
+				t.Fatal("a request is held beyond its pause")
+			}
+			if n.holdCatchUp(from, wire.FetchReq{}) {
+				turns++
+			}
+		}
+		n.pacer.held = nil
+		return turns
+	}
+	if n.syncer.onSyncCall(); held(3) != 0 {
+		t.Error("a short catch-up pauses")
+	}
+	if n.countServed(3, paceAfterBytes+1); held(3) != 2 || held(2) != 0 {
+		t.Errorf("of 4 turns, a new replica pauses in %d, and a member in %d", held(3), held(2))
+	}
+	if n.syncer.eagerUntil = 0; held(3) != 0 {
+		t.Error("the catch-up pauses although nobody waits")
+	}
+}

@@ -133,3 +133,39 @@ func TestReadmeShowsTheDemo(t *testing.T) {
 			strings.Join(shown, "\n"), strings.Join(run, "\n"))
 	}
 }
+
+var (
+	markdownLink    = regexp.MustCompile(`\]\(([^):\s]*?)(?:#([^)\s]+))?\)`)
+	markdownHeading = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	notInAnchors    = regexp.MustCompile(`[^a-z0-9 _-]`)
+)
+
+// Every relative link in the documentation leads to a file, and to a heading in it if it names one.
+func TestLinksResolve(t *testing.T) {
+	top, _ := filepath.Glob(filepath.Join(root(t), "*.md"))
+	docs, _ := filepath.Glob(filepath.Join(root(t), "docs", "*.md"))
+	for _, page := range slices.Concat(top, docs) {
+		text, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, link := range markdownLink.FindAllStringSubmatch(string(text), -1) {
+			target := page
+			if link[1] != "" {
+				target = filepath.Join(filepath.Dir(page), link[1])
+			}
+			if _, err := os.Stat(target); err != nil || link[2] != "" && !slices.Contains(anchors(target), link[2]) {
+				t.Errorf("%s has the broken link %s", filepath.Base(page), link[0][1:])
+			}
+		}
+	}
+}
+
+// anchors returns the fragments that lead to the headings of a page.
+func anchors(page string) (all []string) {
+	text, _ := os.ReadFile(page) // a directory has none
+	for _, h := range markdownHeading.FindAllStringSubmatch(string(text), -1) {
+		all = append(all, strings.ReplaceAll(notInAnchors.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-"))
+	}
+	return all
+}
