@@ -135,7 +135,7 @@ func TestReadmeShowsTheDemo(t *testing.T) {
 }
 
 var (
-	markdownLink    = regexp.MustCompile(`\]\(([^):\s]*?)(?:#([^)\s]+))?\)`)
+	markdownLink    = regexp.MustCompile(`\]\(([^):"\s]*?)(?:#([^)\s]+))?\)`)
 	markdownHeading = regexp.MustCompile(`(?m)^#+ (.*)$`)
 	notInAnchors    = regexp.MustCompile(`[^a-z0-9 _-]`)
 )
