@@ -21,12 +21,12 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const diskHelp = `A node stores files on one or more disks. Its data directory is disk 0. Each further disk is a
-directory at which you have mounted a filesystem, such as ext4 or XFS, without RAID.
+const diskHelp = `A node stores files on one or more disks. Its data directory is disk 0. Each further
+disk is a directory at which you have mounted a filesystem, such as ext4 or XFS, without RAID.
 
-dfs spreads the replicas over the disks by their size. If a further disk fails, hangs or is not mounted, the
-node goes on without it, and other disks take its replicas after half a minute. The node cannot run without
-its data directory.`
+dfs spreads the replicas over the disks by their size. If a further disk fails, hangs or is not
+mounted, the node goes on without it, and other disks take its replicas after half a minute. The
+node cannot run without its data directory.`
 
 func newDisk(e *env) *cobra.Command {
 	cmd := &cobra.Command{
@@ -48,14 +48,15 @@ func newDiskAdd(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "add DIRECTORY...",
 		Short: "Store files on further disks",
-		Long: `Make the local node store files in each DIRECTORY too. The command returns at once, and data moves there in
-the background. It also works while the node is stopped, with --data.
+		Long: `Make the local node store files in each DIRECTORY too. The command returns at once,
+and data moves there in the background. It also works while the node is stopped, with --data.
 
-The node creates one subdirectory, and writes nowhere else. So it never writes into the mount point while the
-disk is not mounted. A directory on a filesystem that the node uses already is refused without --force.
+The node creates one subdirectory, and writes nowhere else. So it never writes into the mount point
+while the disk is not mounted. A directory on a filesystem that the node uses already is refused
+without --force.
 
-Adding a disk again takes back its removal, tells the node where it is mounted now, or gives it another
-chance after a failure. A new disk in the place of an old one starts the removal of that.`,
+Adding a disk again takes back its removal, tells the node where it is mounted now, or gives it
+another chance after a failure. A new disk in the place of an old one starts the removal of that.`,
 		Example: `  dfs disk add /srv/disk2 /srv/disk3
   dfs disk add /srv/disk2 --data /var/lib/dfs`,
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -91,7 +92,8 @@ func (e *env) addDisk(ctx context.Context, data, dir string, force bool) error {
 	case errors.Is(err, control.ErrNotRunning) && data != "":
 		data = absolute(data)
 		c, _ := datadir.ReadConfig(filepath.Join(data, datadir.ConfigName)) // a node need not have one
-		if err = datadir.AddDisks(data, []datadir.NewDiskRequest{{Path: dir, Mount: c.Mount, Force: force}}, false); err == nil {
+		req := datadir.NewDiskRequest{Path: dir, Mount: c.Mount, Force: force}
+		if err = datadir.AddDisks(data, []datadir.NewDiskRequest{req}, false); err == nil {
 			e.say("the node will use %s when it starts", dir)
 		}
 	}
@@ -137,7 +139,8 @@ func newDiskList(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "List the disks of all nodes",
-		Long: `List the disks of all nodes, with their space and the groups of which each has a replica. A disk is
+		Long: `List the disks of all nodes, with their space and the groups of which each has a
+replica. A disk is
 
   ok        in use
   full      in use, but without space for new data
@@ -185,20 +188,22 @@ func newDiskRemove(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "remove DIRECTORY|NUMBER",
 		Short: "Move the replicas off a disk, and stop using it",
-		Long: `Move the replicas of one disk of the local node to other disks, and then delete the node's files from it. The
-node keeps serving, and each replica pauses only to copy its last changes. The command returns when the disk can be unmounted.
-If you interrupt it, the removal goes on; dfs disk add takes it back. The data directory stays in use for the
-node's own state, but stores no more files.
+		Long: `Move the replicas of one disk of the local node to other disks, and then delete the
+node's files from it. The node keeps serving, and each replica pauses only to copy its last changes.
+The command returns when the disk can be unmounted. If you interrupt it, the removal goes on; dfs
+disk add takes it back. The data directory stays in use for the node's own state, but stores no more
+files.
 
 The replicas of a disk that does not work are rebuilt from other nodes.
 
-Without --force, the command refuses if the data will not fit on the other disks, or if the disk does not work
-and has the only current copy of some files. With --force, a replica that was out of date then continues without
-the changes that it has missed. If there is none, the files are given up; dfs lost lists them. --dry-run makes the
-same checks, and shows what would be lost. At a terminal, the command asks before it loses anything.
+Without --force, the command refuses if the data will not fit on the other disks, or if the disk
+does not work and has the only current copy of some files. With --force, a replica that was out of
+date then continues without the changes that it has missed. If there is none, the files are given
+up; dfs lost lists them. --dry-run makes the same checks, and shows what would be lost. At a
+terminal, the command asks before it loses anything.
 
-A replica that has moved is verified before the original is deleted. If that keeps failing, repeat the command with
---force to let go of the original.`,
+A replica that has moved is verified before the original is deleted. If that keeps failing, repeat
+the command with --force to let go of the original.`,
 		Example: `  dfs disk remove /srv/disk2
   dfs disk remove 2 --force --dry-run`,
 		Args: needArgs("a disk"),

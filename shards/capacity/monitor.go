@@ -143,7 +143,8 @@ const minChange = 64 << 10
 func (m *Monitor) measureOthers() (others []wire.OtherDisk) {
 	disks := m.cfg.OtherDisks()
 	for _, number := range slices.Sorted(maps.Keys(disks)) {
-		others = append(others, wire.OtherDisk{Number: number, Total: disks[number].Total, Available: disks[number].Available})
+		d := disks[number]
+		others = append(others, wire.OtherDisk{Number: number, Total: d.Total, Available: d.Available})
 	}
 	return others
 }

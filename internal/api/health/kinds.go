@@ -153,7 +153,8 @@ func (c cluster) explainGroupDown(f control.Fault) (summary, next string) {
 	case !c.hasView():
 		return summary, "It returns with the quorum."
 	case len(g.Members) == 0 && c.brokenDisks(g.Group) != "":
-		return summary, "It returns with a replica that has its last changes. Mount or repair " + c.brokenDisks(g.Group) + "."
+		return summary, "It returns with a replica that has its last changes. Mount or repair " +
+			c.brokenDisks(g.Group) + "."
 	case len(g.Members) > 0 || len(down) == 0:
 		return summary, "It returns once a replica has recovered or taken over. If not, see dfs status on " +
 			c.names(g.Nodes) + "."

@@ -27,7 +27,8 @@ func WriteDisks(out io.Writer, nodes []control.Node) error {
 				state += ": " + d.Reason
 			}
 			groups := strings.Trim(strings.ReplaceAll(fmt.Sprint(d.Groups), " ", ","), "[]")
-			fmt.Fprintf(w, "%d\t%d\t%s\t%s\t%s\t%s\t%s\n", n.Node, d.Number, Path(d.Path), size, free, cmp.Or(groups, "-"), state)
+			fmt.Fprintf(w, "%d\t%d\t%s\t%s\t%s\t%s\t%s\n",
+				n.Node, d.Number, Path(d.Path), size, free, cmp.Or(groups, "-"), state)
 		}
 	}
 	return w.Flush()

@@ -81,7 +81,8 @@ func (t *diskTable) examine(id Identity, req NewDiskRequest) (c candidate, err e
 		case i >= 0 && t.Disks[i].Path != c.path && !t.Disks[i].Abandoned && exists(t.Disks[i].root()):
 			err := errs.New(errs.Exists, "%s is disk %d or a copy of it, and that is in use at %s",
 				c.path, t.Disks[i].Number, t.Disks[i].Path)
-			return c, hint.Add(err, "to replace a disk, add an empty one and run dfs disk remove; to move one, unmount it first")
+			return c, hint.Add(err, "to replace a disk, add an empty one and run dfs disk remove; "+
+				"to move one, unmount it first")
 		case i >= 0:
 			return candidate{c.path, e.Name(), t.Disks[i].Path != c.path}, nil
 		case !strings.HasPrefix(e.Name(), rootPrefix) || err != nil || json.Unmarshal(text, &label) != nil:

@@ -23,6 +23,9 @@ import (
 // startPatience is how long OpenDisks waits for the first probe of each disk.
 const startPatience = 3 * time.Second
 
+// realTime is the scheduler of the Go runtime.
+var realTime *tasks.Scheduler
+
 // Disks are the disks of a running node. It watches them, and assigns replicas to them. It is safe for
 // concurrent use, and no method waits for a disk that has been found to hang.
 type Disks struct {
@@ -67,8 +70,9 @@ func (s *Disks) awaitProbes() {
 	defer cancel()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	_ = (*tasks.Scheduler)(nil).Until(ctx, &s.mu, &s.changed, func() bool { // a late disk starts its replicas late
-		return !slices.ContainsFunc(slices.Collect(maps.Values(s.disks)), func(d *Disk) bool { return d.state == DiskStarting })
+	starting := func(d *Disk) bool { return d.state == DiskStarting }
+	_ = realTime.Until(ctx, &s.mu, &s.changed, func() bool { // a late disk starts its replicas late
+		return !slices.ContainsFunc(slices.Collect(maps.Values(s.disks)), starting)
 	})
 }
 

@@ -136,7 +136,7 @@ func (d *Disk) run(ctx context.Context) {
 		d.probes++
 		d.set.changed.Broadcast()
 		d.set.mu.Unlock()
-		(*tasks.Scheduler)(nil).Select(ctx, tasks.Aligned(probePeriod), d.suspect, nil, nil)
+		realTime.Select(ctx, tasks.Aligned(probePeriod), d.suspect, nil, nil)
 	}
 }
 
@@ -266,7 +266,7 @@ func (d *Disk) Blame(err error) bool {
 	for until := d.probes + 2; d.probes < until && d.state == DiskWorks && s.ctx.Err() == nil; { // one may be under way
 		tasks.Poke(d.suspect)
 		changed := s.changed.Next()
-		tasks.Unlocked(&s.mu, func() { _ = (*tasks.Scheduler)(nil).Wait(s.ctx, changed) })
+		tasks.Unlocked(&s.mu, func() { _ = realTime.Wait(s.ctx, changed) })
 	}
 	if d.state == DiskWorks && errors.Is(err, unix.EIO) {
 		d.errors = slices.DeleteFunc(d.errors, func(t time.Time) bool { return time.Since(t) > errorWindow })

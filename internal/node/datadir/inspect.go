@@ -156,7 +156,8 @@ func (i *Inspection) CheckState(report func(problem string)) error {
 	var missing error
 	err := i.withIndex(func(x *index.Index) {
 		if i.dir.Group == group.Root {
-			missing = (&Dir{Path: i.dir.Path, Identity: i.id}).checkGroups(x, i.disks, func(ids.Disk) bool { return true })
+			d := &Dir{Path: i.dir.Path, Identity: i.id}
+			missing = d.checkGroups(x, i.disks, func(ids.Disk) bool { return true })
 		}
 		for sub := range ids.Subgroup(i.id.Shards + 1) {
 			switch {

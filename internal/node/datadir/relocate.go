@@ -167,7 +167,9 @@ func (m *mirror) update(ctx context.Context, stopped bool) (bytes int64, _ error
 
 // updateFile brings the copy of one file up to date. links has a current copy for some stamps: a checkpoint
 // shares its tables with the index, and would otherwise double their size.
-func (m *mirror) updateFile(ctx context.Context, name string, info fs.FileInfo, links map[fileStamp]string) (int64, error) {
+func (m *mirror) updateFile(
+	ctx context.Context, name string, info fs.FileInfo, links map[fileStamp]string,
+) (int64, error) {
 	var stamp fileStamp
 	if filepath.Dir(name) != "." && time.Since(info.ModTime()).Abs() > settleTime {
 		stamp = fileStamp{info.Sys().(*syscall.Stat_t).Ino, info.Size(), info.ModTime().UnixNano()}

@@ -50,8 +50,8 @@ func (s *State) Losses(node ids.NodeID) (losses []string) {
 		case len(current) == 0:
 			losses = append(losses, s.lossOf(node, g.ID)...)
 		case !slices.ContainsFunc(current, s.runs(g.ID)):
-			losses = append(losses, fmt.Sprintf("%s would be down until a current replica returns; only %s would have one",
-				s.subject(g.ID), ids.Names(current)))
+			losses = append(losses, fmt.Sprintf(
+				"%s would be down until a current replica returns; only %s would have one", s.subject(g.ID), ids.Names(current)))
 		}
 	}
 	return losses

@@ -147,7 +147,8 @@ func (k *keeper) isCurrent(in arbiter.DiskInput) *Replica {
 	if r == nil {
 		return nil
 	}
-	if s := r.Standing(); s.Phase != arbiter.Confirmed || !s.Intact || !slices.Contains(in.Record.Members, k.host.cfg.Self) {
+	member := slices.Contains(in.Record.Members, k.host.cfg.Self)
+	if s := r.Standing(); s.Phase != arbiter.Confirmed || !s.Intact || !member {
 		return nil
 	}
 	return r

@@ -25,10 +25,10 @@ func newDisks(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "disks",
 		Short: "Compare writes to four disks a node with writes to one",
-		Long: `Deploy two clusters of three nodes and a client with TCP and TLS, on loop devices that a cgroup throttles. The
-nodes of one have four disks each, and those of the other one. Each client writes several files at the same time with dd.
-Version 1 of cgroups does not throttle the kernel's own writeback, so a long round may overstate the rate of one disk.
-Needs root.`,
+		Long: `Deploy two clusters of three nodes and a client with TCP and TLS, on loop devices
+that a cgroup throttles. The nodes of one have four disks each, and those of the other one. Each
+client writes several files at the same time with dd. Version 1 of cgroups does not throttle the
+kernel's own writeback, so a long round may overstate the rate of one disk. Needs root.`,
 		Example: "  dfs-bench disks\n  dfs-bench disks --files 8 --block 128",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
@@ -60,9 +60,9 @@ func newRebuild(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rebuild",
 		Short: "Measure how much the rebuild of a disk slows a client",
-		Long: `Deploy three nodes and a client with TCP and TLS, on loop devices. The client appends 4 KiB and syncs. Pull a
-disk with a replica of that file, and give its node a new one. Report the client's rate during the rebuild, relative to that
-before and after. Needs root.`,
+		Long: `Deploy three nodes and a client with TCP and TLS, on loop devices. The client appends
+4 KiB and syncs. Pull a disk with a replica of that file, and give its node a new one. Report the
+client's rate during the rebuild, relative to that before and after. Needs root.`,
 		Example: "  dfs-bench rebuild\n  dfs-bench rebuild --rate 100",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
