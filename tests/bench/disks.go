@@ -23,7 +23,7 @@ type Disks struct {
 	Rate   int64  // bytes per second that a node can read from each disk, and write to it; 0 for no limit
 	Rounds int    // repetitions; the median ratio is reported
 
-	Files     int   // that Streams writes at the same time
+	Files     int   // that Sequential writes at the same time
 	FileBytes int64 // of each of them
 	Block     int   // bytes in each of its writes
 
@@ -41,15 +41,15 @@ type DisksResult struct {
 
 const manyDisks = 4
 
-// Streams compares the bytes per second that a client writes to several files on three nodes with four disks each,
+// Sequential compares the bytes per second that a client writes to several files on three nodes with four disks each,
 // and on three with one.
-func (b Disks) Streams(ctx context.Context) (r DisksResult, _ error) {
+func (b Disks) Sequential(ctx context.Context) (r DisksResult, _ error) {
 	err := b.onShelves(ctx, manyDisks, func(many *devcluster.Cluster, _ []*loopdisk.Disk) error {
 		return b.onShelves(ctx, 1, func(one *devcluster.Cluster, _ []*loopdisk.Disk) error {
 			var rounds []DisksResult
 			for range max(b.Rounds, 1) {
-				rate, err := b.writeStreams(ctx, many.Clients[0].Config.Mount)
-				baseline, baselineErr := b.writeStreams(ctx, one.Clients[0].Config.Mount)
+				rate, err := b.writeFiles(ctx, many.Clients[0].Config.Mount)
+				baseline, baselineErr := b.writeFiles(ctx, one.Clients[0].Config.Mount)
 				if err := errors.Join(err, baselineErr); err != nil {
 					return err
 				}
@@ -62,8 +62,8 @@ func (b Disks) Streams(ctx context.Context) (r DisksResult, _ error) {
 	return r, err
 }
 
-// writeStreams starts a dd for each file, and returns their bytes per second until all have synced.
-func (b Disks) writeStreams(ctx context.Context, mount string) (float64, error) {
+// writeFiles starts a dd for each file, and returns their bytes per second until all have synced.
+func (b Disks) writeFiles(ctx context.Context, mount string) (float64, error) {
 	dir, err := os.MkdirTemp(mount, "")
 	if err != nil {
 		return 0, err

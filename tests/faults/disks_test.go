@@ -200,8 +200,8 @@ func (s *shelves) checkFiles() {
 	}
 }
 
-// checkStreams checks that files which a client writes at the same time reach all groups, and are intact.
-func (s *shelves) checkStreams() {
+// checkBulkFiles checks that files which a client writes at the same time reach all groups, and are intact.
+func (s *shelves) checkBulkFiles() {
 	logged := func() (bytes []int64) {
 		for _, d := range s.wholeStatus().Nodes[0].Disks[1:] {
 			bytes = append(bytes, d.Total-d.Free)
@@ -209,10 +209,10 @@ func (s *shelves) checkStreams() {
 		return bytes
 	}
 	before := logged()
-	waitFor(s.t, "streams on all disks", func() bool { // the mount tells streams by their timing
+	waitFor(s.t, "bulk files on all disks", func() bool { // the mount tells bulk files by their timing
 		s.shell(`cat "$0"/kept/? "$0"/kept/1? >"$1"/source; cd "$0"
-			for i in 1 2 3 4; do dd if="$1"/source of=stream$i.$$ bs=1M status=none & done; wait
-			for i in 1 2 3 4; do cmp "$1"/source "$2"/stream$i.$$; done`, s.path(len(s.All())), s.t.TempDir(), s.path(2))
+			for i in 1 2 3 4; do dd if="$1"/source of=bulk$i.$$ bs=1M status=none & done; wait
+			for i in 1 2 3 4; do cmp "$1"/source "$2"/bulk$i.$$; done`, s.path(len(s.All())), s.t.TempDir(), s.path(2))
 		for i, bytes := range logged() {
 			if bytes < before[i]+8<<20 {
 				return false
@@ -235,7 +235,7 @@ func (s *shelves) checkBare(d *loopdisk.Disk) {
 func TestDiskFaults(t *testing.T) {
 	s := startShelves(t, 3, 4, false)
 	root := s.wholeStatus().View
-	s.checkStreams()
+	s.checkBulkFiles()
 
 	s.underLoad(func(ledgers []*ledger) {
 		d := s.diskOf(2, s.group(true).Group)

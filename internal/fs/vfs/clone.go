@@ -110,7 +110,7 @@ func (fs *FS) shardsFor(ctx *Caller) namespace.ShardSet {
 	if last != nil && last.thread == thread && slot.CompareAndSwap(last, nil) && !last.h.accessed.Load() {
 		return fs.ShardsNear(last.h.File.Ino)
 	}
-	return namespace.NewShardSet(fs.store.DataShards(), fs.streamShards(ctx))
+	return namespace.NewShardSet(fs.store.DataShards(), fs.spreadShards(ctx))
 }
 
 // Clone is copy_file_range(2). The copy shares the stored data, also that of a historical file. Where it

@@ -108,7 +108,7 @@ type FS struct {
 	ops       *submitter
 	coalescer *writeCoalescer
 	cloner    cloner
-	streams   streams
+	bulkFiles bulkFiles
 	bursts    *bursts     // nil without write-back
 	stopping  atomic.Bool // see StopQueueing
 	locks     *lockTable

@@ -29,7 +29,7 @@ type Handle struct {
 
 	accessed    atomic.Bool   // a read through this handle has been checked for an atime update
 	fills       atomic.Bool   // it has created its file in the queue, which may still take its writes
-	unwritten   atomic.Bool   // it has created its file, and not written to it yet; see streams
+	unwritten   atomic.Bool   // it has created its file, and not written to it yet; see bulkFiles
 	intends     atomic.Bool   // see FS.intendToWrite
 	released    atomic.Bool   // FS.endIntent has been called
 	lost        atomic.Bool   // the file was lost when it was opened, and no write has found it truncated since

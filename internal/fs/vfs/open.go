@@ -147,7 +147,7 @@ func (fs *FS) Flush(ctx context.Context, h *Handle, lockOwner uint64) Pending[st
 	s := h.File.state()
 	fs.closes.closeRun(h, runWrote)
 	if IsWritable(h.Flags) {
-		fs.streams.noteClose(h)
+		fs.bulkFiles.noteClose(h)
 	}
 	p := fs.awaitWrites(ctx, h, false)
 	if s.lockOwners.count.Load() == 0 {

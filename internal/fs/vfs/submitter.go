@@ -31,7 +31,7 @@ func (s *submitter) submit(ctx context.Context, sub ids.Subgroup, op []byte, dat
 	return s.submitAs(ctx, false, sub, op, data...)
 }
 
-// submitAs is submit, or with parallel its form for the write of a stream.
+// submitAs is submit, or with parallel its form for the write of a bulk file.
 func (s *submitter) submitAs(
 	ctx context.Context, parallel bool, sub ids.Subgroup, op []byte, data ...[]byte,
 ) (call Call, err error) {

@@ -25,7 +25,7 @@ type Write struct {
 	KillPrivileges bool // see AttrChange
 
 	quota    ids.Quota
-	parallel bool // see streams
+	parallel bool // see bulkFiles
 }
 
 // end returns the offset after the write's last byte.
@@ -45,7 +45,7 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 			}
 		}()
 	}
-	w.parallel = fs.noteGrowth(h, int64(len(w.Data)), len(w.Data) >= streamWrite && !w.Writeback)
+	w.parallel = fs.noteGrowth(h, int64(len(w.Data)), len(w.Data) >= bulkWrite && !w.Writeback)
 	if err := fs.checkWrite(ctx, &w); err != nil {
 		return err
 	}

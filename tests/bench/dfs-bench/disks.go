@@ -36,7 +36,7 @@ kernel's own writeback, so a long round may overstate the rate of one disk. Need
 				return err
 			}
 			c.Rate, c.FileBytes, c.Block = rate*mib, size*mib, block<<10
-			r, err := c.Streams(cmd.Context())
+			r, err := c.Sequential(cmd.Context())
 			switch {
 			case err != nil:
 				return err

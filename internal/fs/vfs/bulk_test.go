@@ -31,17 +31,17 @@ func (s shelfStore) SpareShards() [][]ids.Subgroup {
 func createOn(fs *FS, thread uint32) *Handle {
 	caller := &Caller{from: &Callers{}}
 	caller.Thread = thread
-	h := &Handle{File: &File{Ino: ids.Ino(fs.streamShards(caller)[0])}}
+	h := &Handle{File: &File{Ino: ids.Ino(fs.spreadShards(caller)[0])}}
 	fs.noteCreated(h)
 	return h
 }
 
 func writeOf(fs *FS, h *Handle, bytes int64) bool {
-	return fs.noteGrowth(h, bytes, bytes >= streamWrite)
+	return fs.noteGrowth(h, bytes, bytes >= bulkWrite)
 }
 
 // Only files that get large writes at the same time are spread over the disks, and only they are written in parallel.
-func TestStreamsAreSpread(t *testing.T) {
+func TestBulkFilesAreSpread(t *testing.T) {
 	for name, c := range map[string]struct {
 		store    shelfStore
 		bytes    int64
@@ -73,8 +73,8 @@ func TestStreamsAreSpread(t *testing.T) {
 			if slices.Sort(groups); !slices.Equal(groups, c.want) || writeOf(fs, handles[0], c.bytes) != c.parallel {
 				t.Errorf("%s: the files are in the groups %v", name, groups)
 			}
-			if time.Sleep(2 * streamIdle); writeOf(fs, handles[0], c.bytes) {
-				t.Errorf("%s: a lone stream is written in parallel", name)
+			if time.Sleep(2 * bulkIdle); writeOf(fs, handles[0], c.bytes) {
+				t.Errorf("%s: a lone bulk file is written in parallel", name)
 			}
 		})
 	}
@@ -87,7 +87,7 @@ func TestSuccessiveFiles(t *testing.T) {
 			fs := &FS{store: shelfStore{}}
 			first := createOn(fs, 1)
 			writeOf(fs, first, bytes)
-			fs.streams.noteClose(first)
+			fs.bulkFiles.noteClose(first)
 			if next := createOn(fs, 1); next.File.Ino != want || writeOf(fs, next, bytes) {
 				t.Errorf("after %d bytes, the next file is in group %d, or written in parallel", bytes, next.File.Ino)
 			}

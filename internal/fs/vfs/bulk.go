@@ -10,40 +10,41 @@ import (
 	"dfs/internal/leaf/tasks"
 )
 
-// A mount keeps its new files in one group, because its writes are ordered, and each change of groups therefore
-// costs a sync. But a group has only one disk on each node. So where nodes have several, the mount looks for
-// streams: files that get large writes. It puts simultaneous streams into groups on different disks, and sends
-// their writes with router.SubmitParallel.
+// A mount keeps its new files in one group, because its writes are ordered, and each change of groups
+// therefore costs a sync. But a group has only one disk on each node. So where nodes have several, the
+// mount looks for bulk files: those that get large writes. It puts simultaneous ones into groups on
+// different disks, and sends their writes with router.SubmitParallel.
 const (
-	streamWrite = 128 << 10 // the least bytes in one write of a stream
-	// largeFile is the size from which a closed or preallocated file counts as a stream too. Programs often
-	// create such files one after another, and then use them at the same time.
-	largeFile  = 16 << 20
-	streamIdle = time.Second // after which a file is no longer a stream
+	bulkWrite = 128 << 10 // the least bytes in one write to a bulk file
+	// largeFile is the size from which a closed or preallocated file counts as a bulk file too. Programs
+	// often create such files one after another, and then use them at the same time.
+	largeFile = 16 << 20
+	bulkIdle  = time.Second // after which a file is no longer a bulk file
 
-	// The group of a file is fixed when it is created, and programs that start together create their files before
-	// any has written. So a creation waits up to firstWriteWait for the first write to the file that another thread
-	// has just created, and before that up to creationWait for its creation. If that file is not a stream, no
-	// creation waits for smallFilesFor.
+	// The group of a file is fixed when it is created, and programs that start together create their files
+	// before any has written. So a creation waits up to firstWriteWait for the first write to the file that
+	// another thread has just created, and before that up to creationWait for its creation. If that write
+	// is small, no creation waits for smallFilesFor.
 	firstWriteWait = 50 * time.Millisecond
 	creationWait   = 200 * time.Millisecond
 	smallFilesFor  = 2 * time.Second
 )
 
-// streams tracks the streams of a mount. It is idle unless Writer.SpareShards has any.
-type streams struct {
+// bulkFiles tracks the bulk files of a mount. It is idle unless Writer.SpareShards has any.
+type bulkFiles struct {
 	mu     sync.Mutex
-	active []*stream
+	active []*bulkFile
 
 	creator    uint32        // the thread that has created the latest file
 	decided    chan struct{} // closed at the first write to that; nil if nobody should wait for it
 	decideBy   time.Time
 	smallUntil time.Time
-	// Until this time another stream may be about to start. Its creation would wait for all that the first has queued.
+	// Until this time another bulk file may be about to start. Its creation would wait for all that the
+	// first has queued.
 	crowdedUntil time.Time
 }
 
-type stream struct {
+type bulkFile struct {
 	h      *Handle
 	group  ids.Group
 	bytes  int64
@@ -51,16 +52,16 @@ type stream struct {
 	closed bool
 }
 
-// expireLocked drops the files that are no longer streams.
-func (s *streams) expireLocked() {
-	s.active = slices.DeleteFunc(s.active, func(f *stream) bool {
-		return time.Since(f.last) > streamIdle || f.closed && f.bytes < largeFile
+// expireLocked drops the files that are no longer bulk files.
+func (s *bulkFiles) expireLocked() {
+	s.active = slices.DeleteFunc(s.active, func(f *bulkFile) bool {
+		return time.Since(f.last) > bulkIdle || f.closed && f.bytes < largeFile
 	})
 }
 
 // decideLocked ends the wait for a first write.
-func (s *streams) decideLocked(isStream bool) {
-	if !isStream {
+func (s *bulkFiles) decideLocked(isBulk bool) {
+	if !isBulk {
 		s.smallUntil = time.Now().Add(smallFilesFor)
 	}
 	if s.decided != nil {
@@ -69,9 +70,10 @@ func (s *streams) decideLocked(isStream bool) {
 	}
 }
 
-// streamShards returns the data shards for a file that the caller creates: those of the group with the fewest streams.
-func (fs *FS) streamShards(ctx *Caller) []ids.Subgroup {
-	best, spare, s := fs.store.PreferredShards(), fs.store.SpareShards(), &fs.streams
+// spreadShards returns the data shards for a file that the caller creates: those of the group with the
+// fewest bulk files.
+func (fs *FS) spreadShards(ctx *Caller) []ids.Subgroup {
+	best, spare, s := fs.store.PreferredShards(), fs.store.SpareShards(), &fs.bulkFiles
 	if len(spare) == 0 || len(best) == 0 {
 		return best
 	}
@@ -94,7 +96,7 @@ func (fs *FS) streamShards(ctx *Caller) []ids.Subgroup {
 		s.creator, s.decided, s.decideBy = ctx.Thread, make(chan struct{}), now.Add(creationWait)
 	}
 	s.expireLocked()
-	if slices.ContainsFunc(s.active, func(f *stream) bool { return !f.closed }) && s.decided != nil {
+	if slices.ContainsFunc(s.active, func(f *bulkFile) bool { return !f.closed }) && s.decided != nil {
 		s.crowdedUntil = s.decideBy
 	}
 	load := func(shards []ids.Subgroup) (count int) {
@@ -119,7 +121,7 @@ func (fs *FS) noteCreated(h *Handle) {
 	if len(fs.store.SpareShards()) == 0 {
 		return
 	}
-	s := &fs.streams
+	s := &fs.bulkFiles
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.decideBy = time.Now().Add(firstWriteWait)
@@ -127,34 +129,34 @@ func (fs *FS) noteCreated(h *Handle) {
 }
 
 // noteGrowth records that bytes are about to be written or allocated through a handle. It reports whether that
-// is the write of a stream, and another one is writing to a different group or about to.
-func (fs *FS) noteGrowth(h *Handle, bytes int64, isStream bool) (parallel bool) {
+// is a write to a bulk file, and another one is writing to a different group or about to.
+func (fs *FS) noteGrowth(h *Handle, bytes int64, isBulk bool) (parallel bool) {
 	first := h.unwritten.Load() && h.unwritten.Swap(false)
-	if !first && !isStream || len(fs.store.SpareShards()) == 0 {
+	if !first && !isBulk || len(fs.store.SpareShards()) == 0 {
 		return false
 	}
-	s := &fs.streams
+	s := &fs.bulkFiles
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if first {
-		s.decideLocked(isStream)
+		s.decideLocked(isBulk)
 	}
-	if !isStream {
+	if !isBulk {
 		return false
 	}
 	s.expireLocked()
-	i := slices.IndexFunc(s.active, func(f *stream) bool { return f.h == h })
+	i := slices.IndexFunc(s.active, func(f *bulkFile) bool { return f.h == h })
 	if i < 0 {
-		i, s.active = len(s.active), append(s.active, &stream{h: h})
+		i, s.active = len(s.active), append(s.active, &bulkFile{h: h})
 	}
 	f := s.active[i]
 	f.group, f.bytes, f.last, f.closed = fs.GroupOf(h.File.Ino), f.bytes+bytes, time.Now(), false
 	return f.last.Before(s.crowdedUntil) ||
-		slices.ContainsFunc(s.active, func(o *stream) bool { return o.group != f.group && !o.closed })
+		slices.ContainsFunc(s.active, func(o *bulkFile) bool { return o.group != f.group && !o.closed })
 }
 
 // noteClose records that a descriptor of a handle has been closed. Others may remain.
-func (s *streams) noteClose(h *Handle) {
+func (s *bulkFiles) noteClose(h *Handle) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, f := range s.active {
