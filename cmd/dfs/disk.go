@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -194,7 +195,7 @@ The command returns when the disk can be unmounted. If you interrupt it, the rem
 disk add takes it back. The data directory stays in use for the node's own state, but stores no more
 files.
 
-The replicas of a disk that does not work are rebuilt from other nodes.
+The replicas of a disk that does not work are rebuilt from other nodes, and its data stays on it.
 
 Without --force, the command refuses if the data will not fit on the other disks, or if the disk
 does not work and has the only current copy of some files. With --force, a replica that was out of
@@ -225,7 +226,7 @@ the command with --force to let go of the original.`,
 				return err
 			}
 			fmt.Fprint(e.stderr, strings.Join(append(removal.Losses, ""), "\n"))
-			return e.awaitDiskRemoval(ctx, data, removal.Number)
+			return e.awaitDiskRemoval(ctx, data, removal)
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", dataUsage)
@@ -234,8 +235,20 @@ the command with --force to let go of the original.`,
 	return cmd
 }
 
+// isGone reports whether a directory has been deleted, or is within a few seconds.
+func isGone(dir string) bool {
+	for range 50 {
+		if _, err := os.Stat(dir); errors.Is(err, os.ErrNotExist) {
+			return true
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	return false
+}
+
 // awaitDiskRemoval waits until the node no longer uses a disk, and reports the progress.
-func (e *env) awaitDiskRemoval(ctx context.Context, data string, number ids.Disk) error {
+func (e *env) awaitDiskRemoval(ctx context.Context, data string, removal control.DiskRemoval) error {
+	number := removal.Number
 	const pollPeriod, pollsPerReport = 250 * time.Millisecond, 8
 	for polls, reported := 1, ""; ; polls++ {
 		p, err := askNode(ctx, e, data, control.DiskLeft, number)
@@ -249,6 +262,10 @@ func (e *env) awaitDiskRemoval(ctx context.Context, data string, number ids.Disk
 			return hint.Add(err, "the removal goes on while the node runs; see: dfs disk list")
 		case p.Left && number == 0:
 			e.say("the data directory stores no more files")
+			return nil
+		case p.Left && (removal.Broken || !isGone(removal.Files)):
+			e.say("removed disk %d, but could not delete its data, which may include purged files; "+
+				"wipe it before it leaves your hands", number)
 			return nil
 		case p.Left:
 			e.say("removed disk %d; it can be unmounted", number)

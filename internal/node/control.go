@@ -147,6 +147,9 @@ func (c *controlAPI) losses(ctx context.Context, req control.LossesRequest) (los
 	if drains := req.Node == 0 && !req.Force; err == nil && !drains {
 		losses, err = c.placement.Losses(ctx, cmp.Or(req.Node, c.cfg.ID))
 	}
+	if req.Replace && len(losses) > 0 && c.placement.HasFurtherDisks(req.Node) {
+		losses = append(losses, "nothing is lost that is on a disk which has survived, if dfs join gets it with --disk")
+	}
 	return losses, c.members.WrapTimeout(ctx, err)
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -91,7 +92,7 @@ func (c *controlAPI) removeDisk(ctx context.Context, req control.DiskRequest) (r
 		return r, err
 	}
 	broken := d.State != datadir.DiskWorks
-	r.Number = d.Number
+	r.Number, r.Broken, r.Files = d.Number, broken, filepath.Join(d.Path, d.Root)
 	if r.Losses, err = c.placement.CheckDiskRemoval(ctx, d.Number, broken, req.Force); err != nil || req.DryRun {
 		return r, c.members.WrapTimeout(ctx, err)
 	}

@@ -63,7 +63,7 @@ func (c *controlAPI) groups() []ids.Group { return append([]ids.Group{group.Root
 // whyStopped describes a replica that does not run.
 func (c *controlAPI) whyStopped(g ids.Group) error {
 	if p := c.disks.Place(g); p.Exists && !p.Works {
-		return hint.Add(errors.New("the disk of this node's replica does not work"), "see: dfs disk list")
+		return hint.Add(errDiskDown, "see: dfs disk list")
 	}
 	if failure := c.host.Failures()[g]; failure != nil {
 		return fmt.Errorf("this node's replica has failed: %w", failure)
@@ -71,7 +71,10 @@ func (c *controlAPI) whyStopped(g ids.Group) error {
 	return errNotRunning
 }
 
-var errNotRunning = errors.New("this node's replica does not run")
+var (
+	errNotRunning = errors.New("this node's replica does not run")
+	errDiskDown   = errors.New("the disk of this node's replica does not work")
+)
 
 // tend watches and scrubs one replica until ctx ends. No goroutine does that for several, because a disk may hang.
 func (c *controlAPI) tend(ctx context.Context, r localReplica) {
@@ -151,7 +154,7 @@ func (c *controlAPI) scrub(ctx context.Context, req control.ScrubRequest) (*cont
 		why := c.whyStopped(req.Group)
 		out.Rebuild = &control.Rebuild{
 			Reason: why.Error(), Hint: cmp.Or(hint.Of(why), keepHint(&c.disks.GroupDir(req.Group).Dir)),
-			Starting: errors.Is(why, errNotRunning),
+			Starting: errors.Is(why, errNotRunning), Stuck: errors.Is(why, errDiskDown),
 		}
 	}
 	return out, nil

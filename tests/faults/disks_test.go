@@ -4,10 +4,12 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -245,7 +247,9 @@ func TestDiskFaults(t *testing.T) {
 			t.Errorf("the status with a failed disk is:\n%s", out)
 		}
 		s.must(d.Unmount()) // the node has closed its files
-		s.dfs(2, "disk", "remove", d.Path)
+		if out := s.dfs(2, "disk", "remove", d.Path); !strings.Contains(out, "wipe it") {
+			t.Errorf("the removal of a failed disk says: %s", out)
+		}
 		s.addDisk(2, d.Path+"-new")
 		s.awaitReturn(s.disks[d.Path+"-new"])
 	})
@@ -329,6 +333,62 @@ func TestDisksMissingAtBoot(t *testing.T) {
 	s.checkFiles()
 }
 
+// F1: a disk that is restored from a snapshot does not take over its group, which would make the other replicas
+// drop what it lacks.
+func TestDiskIsRolledBack(t *testing.T) {
+	s := startShelves(t, 3, 1, false)
+	g := s.group(true).Group
+	old, others := s.diskOf(1, g), []*loopdisk.Disk{s.diskOf(2, g), s.diskOf(3, g)}
+	s.must(old.Freeze())
+	s.shell(`cp --sparse=always "$0" "$0.old"`, old.Path+".img")
+	s.must(old.Thaw())
+	s.awaitDisks("all copies", func(control.Disk) bool { return true })
+	s.shell(`echo later >"$0"; sync "$0"`, s.path(1, "later"))
+	time.Sleep(7 * time.Second) // until the data directory knows of that
+	s.kill(1, 2, 3, 4)
+	s.must(errors.Join(old.Unmount(), others[0].Unmount(), others[1].Unmount()))
+	s.must(errors.Join(os.Rename(old.Path+".img.old", old.Path+".img"), old.Mount()))
+
+	mounted := make(chan error)
+	go func() {
+		time.Sleep(6 * time.Second) // a replica that has started alone takes over within that
+		mounted <- errors.Join(others[0].Mount(), others[1].Mount())
+	}()
+	s.restart(1, 2, 3, 4)
+	s.must(<-mounted)
+	s.awaitDisks("all copies", func(d control.Disk) bool { return !d.Broken() })
+	if text := s.readFile(1, "later"); text != "later\n" {
+		t.Errorf("F1: the file has %q", text)
+	}
+}
+
+// The only replica of a group refuses to serve an older state, until the operator accepts that.
+func TestOnlyDiskIsRolledBack(t *testing.T) {
+	s := startShelves(t, 1, 1, false)
+	s.expected = append(s.expected, "an older copy of the replica")
+	d := s.diskOf(1, s.group(true).Group)
+	s.must(d.Freeze())
+	s.shell(`cp --sparse=always "$0" "$0.old"`, d.Path+".img")
+	s.must(d.Thaw())
+	s.shell(`echo later >"$0"; sync "$0"`, s.path(1, "later"))
+	s.stop(2, 1)
+	s.must(errors.Join(d.Unmount(), os.Rename(d.Path+".img.old", d.Path+".img"), d.Mount()))
+
+	ctx, cancel := context.WithTimeout(context.Background(), 8*time.Second)
+	defer cancel()
+	if _, err := s.Start(ctx, s.program, s.selected([]int{1})); err == nil {
+		t.Fatal("the node serves the older state")
+	}
+	s.kill(1)
+	log, err := os.ReadFile(s.Nodes[0].LogPath())
+	s.must(err)
+	for _, match := range regexp.MustCompile(`stop the node and delete ([^\s"]+)`).FindAllSubmatch(log, -1) {
+		s.must(os.Remove(string(match[1])))
+	}
+	s.restart(1, 2)
+	s.checkFiles()
+}
+
 // F1: five nodes over TLS lose two disks of one group at once.
 func TestDisksOfFiveNodes(t *testing.T) {
 	s := startShelves(t, 5, 2, true)
@@ -353,6 +413,10 @@ func TestLastCopyOnFailedDisk(t *testing.T) {
 	}
 	s.dfs(1, "disk", "remove", d.Path, "--force")
 	s.awaitDisks("the loss", func(o control.Disk) bool { return o.Path != d.Path })
+	s.must(errors.Join(d.Unmount(), d.Mount()))
+	if out, err := s.try(1, "disk", "add", d.Path); err == nil || !strings.Contains(out, "may be the last copy") {
+		t.Errorf("adding the disk again: %v: %s", err, out)
+	}
 	var lost []byte
 	waitFor(t, "the list of lost files", func() bool { // the mount restarts
 		lost, _ = exec.Command(binary, "lost", s.path(1)).Output()

@@ -43,6 +43,8 @@ type DiskRequest struct {
 // DiskRemoval describes the removal of a disk.
 type DiskRemoval struct {
 	Number ids.Disk `json:"number"`
+	Broken bool     `json:"broken,omitempty"` // it does not work, so the node cannot delete its files
+	Files  string   `json:"files"`            // the directory that has those
 	Losses []string `json:"losses,omitempty"` // a sentence for each group that loses changes or files
 }
 

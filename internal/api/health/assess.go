@@ -111,7 +111,18 @@ func (c cluster) groupFaults() (faults []control.Fault) {
 				left = append(left, since)
 			}
 		}
-		if slices.SortFunc(left, time.Time.Compare); len(left) == 0 {
+		for _, id := range g.Nodes {
+			for _, d := range c.node(id).Disks {
+				if d.Broken() && slices.Contains(d.Groups, g.Group) {
+					left = append(left, d.Since)
+				}
+			}
+		}
+		switch slices.SortFunc(left, time.Time.Compare); {
+		case len(left) > 0:
+		case g.Unavailable: // its last view may be much older
+			left = []time.Time{{}}
+		default:
 			left = []time.Time{g.ViewSince}
 		}
 		switch {

@@ -135,7 +135,7 @@ func TestAssess(t *testing.T) {
 				breakDisk(st, id, "missing", time.Minute, 2)
 			}
 			st.Groups[2].Unavailable = true
-		}, "unavailable 1s group-down disk-down disk-down disk-down", "group 2 does not answer, so calls on its files wait",
+		}, "unavailable 1m0s group-down disk-down disk-down disk-down", "group 2 does not answer, so calls on its files wait",
 			"Mount or repair /d on node 3 (h3), /d on node 4"},
 		"slow": {func(st *control.Status) { st.Nodes[1].Slow = "link" },
 			"degraded node-slow", "the link of node 2 (h2) is far slower than those of its peers", "Writes wait"},

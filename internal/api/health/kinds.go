@@ -171,6 +171,10 @@ func (c cluster) explainNodeDown(f control.Fault) (summary, next string) {
 		return c.name(n.Node) + " cannot be reached", "Start it, or repair the network."
 	case n.InView:
 		return c.name(n.Node) + " cannot be reached", "The cluster continues without it within seconds."
+	case slices.ContainsFunc(c.Groups, func(g control.Group) bool {
+		return g.HasFiles() && g.Unavailable && slices.Contains(g.Nodes, n.Node)
+	}):
+		return summary, "It may have the last copy of some files, so nothing is rebuilt. Start it."
 	case n.Lost && c.stores(n.Node) && c.hasSpare():
 		return summary, "Its replicas are being rebuilt on other nodes, if they have the space. Start it if you can."
 	case !c.hasSpare():
@@ -189,15 +193,19 @@ func (c cluster) explainDiskDown(f control.Fault) (summary, next string) {
 	d := disks[slices.IndexFunc(disks, func(d control.Disk) bool { return d.Broken() && d.Path == f.Disk })]
 	what := map[string]string{"missing": "is not mounted", "failed": "has failed"}[d.State]
 	summary = fmt.Sprintf("the disk %s of %s %s", d.Path, c.name(f.Node), cmp.Or(what, "does not answer"))
+	mend := "Mount or repair it"
+	if d.State == "missing" {
+		mend = "Mount it, or give its new mount point to dfs disk add"
+	}
 	switch waits := slices.ContainsFunc(d.Groups, func(g ids.Group) bool { return c.group(g).Unavailable }); {
 	case waits:
-		return summary, "It may have the last copy of some files, so the node waits for it. Mount or repair it."
+		return summary, "It may have the last copy of some files, so the node waits for it. " + mend + "."
 	case len(d.Groups) == 0:
-		return summary, fmt.Sprintf("Other disks have taken its replicas. Mount or repair it; or run there: "+
-			"dfs disk remove %d", d.Number)
+		return summary, fmt.Sprintf("Other disks have taken its replicas. %s; if it is lost for good, run there: "+
+			"dfs disk remove %d", mend, d.Number)
 	case d.RebuildAt.After(c.Now):
 		wait := hlc.FormatSpan(max(time.Second, d.RebuildAt.Sub(c.Now).Round(time.Second)))
-		return summary, "Unless it returns, other disks begin to rebuild its replicas in " + wait + "."
+		return summary, mend + ". Otherwise other disks begin to rebuild its replicas in " + wait + "."
 	}
 	return summary, "Other disks rebuild its replicas, if they have the space. If not, add one: dfs disk add"
 }

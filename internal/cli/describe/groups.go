@@ -20,7 +20,7 @@ func writeGroups(w *tabwriter.Writer, st *control.Status, details bool) {
 		return
 	}
 	groups, note := shorten(groups, "group", details, func(g control.Group) bool {
-		return groupStateText(g) == "ok" && slices.Equal(g.Nodes, g.Wanted)
+		return groupStateText(g, st.Replicas) == "ok" && slices.Equal(g.Nodes, g.Wanted)
 	})
 	row := func(start, local, state string) {
 		if details {
@@ -39,7 +39,8 @@ func writeGroups(w *tabwriter.Writer, st *control.Status, details bool) {
 		if len(g.Rings) > 0 {
 			local = fmt.Sprintf("%d\t%s", g.Pending, ringsText(g.Rings))
 		}
-		row(fmt.Sprintf("%d\t%s\t%s\t%s", g.Group, groupReplicasText(g), servesText(g), free), local, groupStateText(g))
+		start := fmt.Sprintf("%d\t%s\t%s\t%s", g.Group, groupReplicasText(g), servesText(g), free)
+		row(start, local, groupStateText(g, st.Replicas))
 	}
 	endTable(w, note)
 	if r := st.Rebalancing; details && r != nil && len(r.Moves) > 0 {
@@ -78,7 +79,7 @@ func servesText(g control.Group) string {
 	return strings.Join(parts, ", ")
 }
 
-func groupStateText(g control.Group) string {
+func groupStateText(g control.Group, replicas int) string {
 	switch {
 	case g.View == 0:
 		return "forming"
@@ -88,6 +89,8 @@ func groupStateText(g control.Group) string {
 		return "retired"
 	case len(g.Members) < len(g.Nodes):
 		return fmt.Sprintf("%d of %d running", len(g.Members), len(g.Nodes))
+	case g.LacksCopies(replicas):
+		return fmt.Sprintf("%d of %d copies", len(g.Members), min(len(g.Wanted), max(len(g.Nodes), replicas)))
 	case g.HasFiles() && g.Free == 0:
 		return "full"
 	}
@@ -102,8 +105,9 @@ func spaceText(n control.Node) string {
 	return Bytes(n.Free) + " of " + Bytes(n.Total)
 }
 
-// layoutText compares the layout with the one that is wanted, and summarizes the work that remains.
-func layoutText(st *control.Status) string {
+// layoutText compares the layout with the one that is wanted, and summarizes the work that remains. Without
+// details, it gives only the first reason why work waits.
+func layoutText(st *control.Status, details bool) string {
 	var parts []string
 	var down, short int
 	for _, g := range st.Groups {
@@ -124,7 +128,11 @@ func layoutText(st *control.Status) string {
 	case len(st.Groups) > 0 && st.Groups[0].Unavailable:
 		parts = append(parts, "no change is possible without a quorum")
 	case st.Rebalancing != nil:
-		parts = append(parts, Rebalancing(st.Rebalancing))
+		r := *st.Rebalancing
+		if more := len(r.Waiting) - 1; more > 0 && !details {
+			r.Waiting = []string{fmt.Sprintf("%s (and %d more: --verbose)", r.Waiting[0], more)}
+		}
+		parts = append(parts, Rebalancing(&r))
 	}
 	replicas := Count(st.Replicas, "replica")
 	if down+short > 0 {

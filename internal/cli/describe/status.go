@@ -49,7 +49,7 @@ func Status(st *control.Status, details bool) string {
 		writeDetails(w, st)
 	}
 	if st.Replicas > 0 && len(st.Nodes) > 1 {
-		line("layout\t%s", layoutText(st))
+		line("layout\t%s", layoutText(st, details))
 	}
 	if waiting := Rotation(st.Keys); waiting != "" {
 		line("keys\t%s", waiting)

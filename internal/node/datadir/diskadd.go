@@ -78,6 +78,10 @@ func (t *diskTable) examine(id Identity, req NewDiskRequest) (c candidate, err e
 		var label diskLabel
 		text, err := os.ReadFile(filepath.Join(c.path, e.Name(), labelName))
 		switch i := slices.IndexFunc(t.Disks, func(d DiskEntry) bool { return d.Root == e.Name() }); {
+		case slices.Contains(t.GivenUp, e.Name()):
+			err := errs.New(errs.NotPermitted, "the replicas on %s have been given up, and dfs cannot take them back", c.path)
+			return c, hint.Add(err, "they may be the last copy of the files that dfs lost lists; "+
+				"to destroy them and use the disk again, delete %s", hint.Quote(filepath.Join(c.path, e.Name())))
 		case i >= 0 && t.Disks[i].Path != c.path && !t.Disks[i].Abandoned && exists(t.Disks[i].root()):
 			err := errs.New(errs.Exists, "%s is disk %d or a copy of it, and that is in use at %s",
 				c.path, t.Disks[i].Number, t.Disks[i].Path)
@@ -89,7 +93,7 @@ func (t *diskTable) examine(id Identity, req NewDiskRequest) (c candidate, err e
 		case label != id.label() || c.root != "":
 			err := errs.New(errs.Exists, "%s has data of another node: node %d of a cluster called %q",
 				c.path, label.Node, label.Cluster)
-			return c, hint.Add(err, "name another disk; or, if that node is gone for good: rm -r %s",
+			return c, hint.Add(err, "name another disk; to destroy that data, if no cluster needs it, delete %s",
 				hint.Quote(filepath.Join(c.path, e.Name())))
 		default:
 			c.root = e.Name()
@@ -159,9 +163,8 @@ func (t *diskTable) enter(c candidate) (DiskEntry, error) {
 		t.Last++
 		i, t.Disks = len(t.Disks), append(t.Disks, DiskEntry{Number: t.Last, Root: c.root})
 	}
-	if t.Disks[i].Abandoned {
-		return DiskEntry{}, hint.Add(errs.New(errs.NotPermitted, "the replicas on %s have been given up", c.path),
-			"empty it, and add it again")
+	if t.Disks[i].Abandoned { // since examine
+		return DiskEntry{}, errDiskRemoved
 	}
 	for j, e := range t.Disks {
 		t.Disks[j].Removing = e.Removing || e.Path == c.path // a new disk is mounted in the place of an old one
@@ -224,8 +227,8 @@ func (t *diskTable) checkNoReplicas(c candidate) error {
 	groups, err := listGroups(root)
 	if len(groups) > 0 {
 		err = hint.Add(errs.New(errs.Exists, "%s has replicas from an earlier life of this node", c.path),
-			"if dfs status says that all is well, they are not needed: rm -r %s; "+
-				"otherwise stop the node and repeat this command", hint.Quote(root))
+			"to keep their data, stop the node and repeat this command; "+
+				"to destroy it, if dfs status says ok and dfs lost lists nothing, delete %s", hint.Quote(root))
 	}
 	return err
 }
@@ -341,6 +344,9 @@ func (s *Disks) Remove(number ids.Disk, abandon bool) error {
 		}
 		spent := !s.works(number) || e.Removing && number != 0 && len(t.groupsOn(number)) == 0
 		e.Removing, e.Abandoned = true, e.Abandoned || abandon && spent
+		if e.Abandoned && !slices.Contains(t.GivenUp, e.Root) {
+			t.GivenUp = append(t.GivenUp, e.Root)
+		}
 		if entry = *e; !slices.ContainsFunc(t.Disks, func(e DiskEntry) bool { return !e.Removing }) {
 			return hint.Add(errs.New(errs.NotPermitted, "%s is the last disk of this node", e.Path),
 				"add another one first: dfs disk add DIRECTORY   (or remove the node: dfs node leave)")

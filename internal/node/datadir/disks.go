@@ -233,7 +233,7 @@ func (s *Disks) assign(g ids.Group, to ids.Disk, note func(*diskTable)) error {
 	if err != nil {
 		return err
 	}
-	return s.setDisk(g, to, note)
+	return s.setDisk(g, to, func(t *diskTable) { note(t); delete(t.Durable, g) })
 }
 
 // setDisk enters the disk of a replica into the table. Its former directory becomes a leftover.
@@ -311,9 +311,33 @@ func (s *Disks) Forget(g ids.Group) error {
 	}
 	return s.update(func(t *diskTable) error {
 		delete(t.Replicas, g)
+		delete(t.Durable, g)
 		delete(t.Replacing, g)
 		return nil
 	})
+}
+
+// NoteDurable records that the log of a replica on a further disk is durable up to a version.
+func (s *Disks) NoteDurable(dir *GroupDir, v ids.Version) error {
+	return s.update(func(t *diskTable) error {
+		if at := t.Replicas[dir.Group]; at != 0 && s.disk(at) == dir.Disk { // or it has been replaced meanwhile
+			t.Durable[dir.Group] = v
+		}
+		return nil
+	})
+}
+
+// DistrustRollback marks the log of a replica as lost if it ends before the version of NoteDurable, and reports
+// whether it did. The disk has then been restored from a snapshot. Such a replica would otherwise take over its
+// group, and make the others drop what it has forgotten.
+func (s *Disks) DistrustRollback(dir *GroupDir, last ids.Version) (bool, error) {
+	if last >= s.table.Load().Durable[dir.Group] {
+		return false, nil
+	}
+	if err := dir.DistrustLog(); err != nil {
+		return true, err
+	}
+	return true, s.update(func(t *diskTable) error { delete(t.Durable, dir.Group); return nil })
 }
 
 // Deleted is Forget for a replica whose directory has been deleted. It does nothing if the disk hung meanwhile,

@@ -28,6 +28,10 @@ type diskTable struct {
 	Replicas map[ids.Group]ids.Disk `json:"replicas,omitempty"`
 	// Replacing has the disk of the original, for each replica that is still being rebuilt elsewhere.
 	Replacing map[ids.Group]ids.Disk `json:"replacing,omitempty"`
+	// Durable has, for replicas on further disks, a version that their log has had durably.
+	Durable map[ids.Group]ids.Version `json:"durable,omitempty"`
+	// GivenUp has the roots of the disks that have been abandoned.
+	GivenUp []string `json:"given_up,omitempty"`
 }
 
 // A DiskEntry is one of the disks of a node.
@@ -97,7 +101,11 @@ func (t *diskTable) encode() []byte {
 
 // clone returns a copy that can be modified.
 func (t *diskTable) clone() *diskTable {
-	c := &diskTable{slices.Clone(t.Disks), t.Last, map[ids.Group]ids.Disk{}, map[ids.Group]ids.Disk{}}
+	c := &diskTable{
+		Disks: slices.Clone(t.Disks), Last: t.Last, GivenUp: slices.Clone(t.GivenUp),
+		Replicas: map[ids.Group]ids.Disk{}, Replacing: map[ids.Group]ids.Disk{}, Durable: map[ids.Group]ids.Version{},
+	}
+	maps.Copy(c.Durable, t.Durable)
 	maps.Copy(c.Replicas, t.Replicas)
 	maps.Copy(c.Replacing, t.Replacing)
 	return c

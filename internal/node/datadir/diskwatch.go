@@ -120,7 +120,7 @@ func (d *Disk) run(ctx context.Context) {
 		case ctx.Err() != nil:
 			return
 		case errors.Is(err, fs.ErrNotExist), errors.Is(err, unix.ENOTDIR):
-			d.fail(DiskMissing, "it does not have "+d.entry.Root+": is it mounted, and unlocked?")
+			d.fail(DiskMissing, "it does not have "+d.entry.Root+": is it mounted there, and unlocked?")
 		case err != nil:
 			d.fail(DiskFailed, err.Error())
 		}

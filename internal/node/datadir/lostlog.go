@@ -33,7 +33,7 @@ func (d *Dir) DetectLostLog() (bool, error) {
 // HasLostLog reports whether the log was lost or replaced, and the replica has not been in a view
 // since.
 func (d *Dir) HasLostLog() bool {
-	_, err := os.Stat(filepath.Join(d.Path, lostName))
+	_, err := os.Stat(d.LostMarker())
 	return err == nil
 }
 
@@ -68,8 +68,11 @@ func (d *Dir) markLogLost() error {
 	return d.writeLostMarker()
 }
 
+// LostMarker returns the path of the file that exists while HasLostLog is true.
+func (d *Dir) LostMarker() string { return filepath.Join(d.Path, lostName) }
+
 func (d *Dir) writeLostMarker() error {
-	return ReplaceFile(filepath.Join(d.Path, lostName),
+	return ReplaceFile(d.LostMarker(),
 		[]byte("The log of this node is gone or incomplete. It will be fetched from its peers.\n"))
 }
 
@@ -83,7 +86,7 @@ func (d *Dir) DistrustLog() error {
 
 // ClearLostMarker undoes markLogLost once the node is in a view again.
 func (d *Dir) ClearLostMarker() error {
-	if err := os.Remove(filepath.Join(d.Path, lostName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(d.LostMarker()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return errs.Wrap(errs.IO, err, "remove the lost-log marker")
 	}
 	return nil

@@ -177,3 +177,9 @@ func (c *Controller) CheckDiskRemoval(ctx context.Context, number ids.Disk, brok
 	s, _ = c.current()
 	return s.CheckDiskRemoval(number, broken, force)
 }
+
+// HasFurtherDisks reports whether a node has other disks than its data directory.
+func (c *Controller) HasFurtherDisks(node ids.NodeID) bool {
+	s, _ := c.current()
+	return len(s.Nodes[node].Disks) > 1
+}

@@ -3,8 +3,10 @@ package replicas
 import (
 	"context"
 	"sync"
+	"time"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/datadir"
@@ -37,7 +39,8 @@ type Store interface {
 }
 
 // A Dir holds a node's replica of one group. The methods without a comment are those of
-// datadir.GroupDir. Between Open and Close, only SetRewind, ClearLostMarker and Verify may be called.
+// datadir.GroupDir. Between Open and Close, only SetRewind, ClearLostMarker, NoteDurable and Verify
+// may be called.
 type Dir interface {
 	State() (datadir.GroupState, error)
 	Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error
@@ -45,6 +48,8 @@ type Dir interface {
 	ClearLostMarker() error
 	// Delete removes the replica, and its entry in the Store.
 	Delete() error
+	// NoteDurable tells the Store, now and then, that the log is durable up to a version.
+	NoteDurable(ids.Version)
 	// Verify is shards.Node.Verify for a running replica.
 	Verify(*Replica) error
 
@@ -110,6 +115,9 @@ type diskDir struct {
 	store   *diskStore
 	running *datadir.Dir     // set by Open
 	storage *datadir.Storage // set by Open
+
+	durable, noted ids.Version // see NoteDurable
+	notedAt        time.Time
 }
 
 func (d *diskDir) Open(r *Replica, c *shards.Config) (err error) {
@@ -128,7 +136,33 @@ func (d *diskDir) Open(r *Replica, c *shards.Config) (err error) {
 	}
 	r.Dir, d.storage, c.RingBytes = d.running, r.Storage, ringBytes
 	c.Isolated = !d.InDataDir() // the node does not survive the disk of its data directory anyway
-	return r.Storage.OpenFor(c, d.running, d.Disk, sizes)
+	if err := r.Storage.OpenFor(c, d.running, d.Disk, sizes); err != nil {
+		return err
+	}
+	last, _ := r.Storage.Log.Last()
+	rolledBack, err := d.store.DistrustRollback(d.GroupDir, last)
+	if rolledBack && !c.LogLost {
+		r.Logger.Error("the disk has an older copy of the replica, which waits for a current one",
+			"hint", "if there is none, accept the loss of the later changes: stop the node and delete "+
+				hint.Quote(d.LostMarker()))
+		r.Storage.LogLost, c.LogLost = true, true
+	}
+	return err
+}
+
+// durablePeriod is how often the data directory learns how far a replica on another disk is.
+const durablePeriod = 5 * time.Second
+
+func (d *diskDir) NoteDurable(v ids.Version) {
+	if d.durable = v; time.Since(d.notedAt) >= durablePeriod {
+		d.saveDurable()
+	}
+}
+
+func (d *diskDir) saveDurable() {
+	if d.durable > d.noted && !d.InDataDir() && d.store.NoteDurable(d.GroupDir, d.durable) == nil { // it is optional
+		d.noted, d.notedAt = d.durable, time.Now()
+	}
 }
 
 func (d *diskDir) Delete() error {
@@ -154,7 +188,8 @@ func (d *diskDir) Close() (err error) {
 	if d.storage != nil {
 		err = d.storage.Close()
 	}
-	d.storage = nil
+	d.saveDurable()
+	d.storage, d.durable, d.noted, d.notedAt = nil, 0, 0, time.Time{} // the log may be truncated next
 	return err
 }
 

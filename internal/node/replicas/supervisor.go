@@ -185,6 +185,7 @@ func (k *supervisor) tend(in arbiter.Input) {
 		return
 	}
 	k.setFailure(nil)
+	k.dir.NoteDurable(r.Engine.Progress().Durable)
 	if in.Now-k.started > stableAfter {
 		k.backoff, k.repairs.rebuilds = 0, 0
 	}
@@ -294,6 +295,9 @@ func (k *supervisor) reap() error {
 	r := k.replica
 	_ = k.scheduler.Wait(context.Background(), r.done) // cannot fail
 	k.replica = nil
+	if r.err == nil && r.served.Load() { // what was synced since the last look counts too
+		k.dir.NoteDurable(r.Engine.Progress().Durable)
+	}
 	return k.repair(r, r.err)
 }
 

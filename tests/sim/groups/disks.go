@@ -152,6 +152,7 @@ func (d *dir) Hold() (context.Context, func()) {
 	return drive.usable, func() { drive.holders[d.p]-- }
 }
 
+func (d *dir) NoteDurable(ids.Version)        {}
 func (d *dir) Blame(error) bool               { return d.p.drives[d.disk].down }
 func (d *dir) Verify(*replicas.Replica) error { return nil }
 
