@@ -134,8 +134,8 @@ func (d *demoter) lags(v *activeView, named []slow.Member) map[ids.NodeID]time.D
 }
 
 // tick feeds the detector, and demotes a slow member if the view can do without it. It adds the
-// view and the peers to in. v may be nil.
-func (d *demoter) tick(v *activeView, in slow.Input, elapsed time.Duration) {
+// view and the peers to in. v may be nil. liveness has the last fabric.Liveness of each peer.
+func (d *demoter) tick(v *activeView, in slow.Input, liveness map[ids.NodeID]uint64, elapsed time.Duration) {
 	if v.isOpen() {
 		in.View = v.ID
 		v.lags.now += elapsed
@@ -143,7 +143,7 @@ func (d *demoter) tick(v *activeView, in slow.Input, elapsed time.Duration) {
 		v.lags.applied.Add(uint64(d.order.seqIn(v)), v.lags.now)
 	}
 	for _, p := range d.loop.Peers() {
-		peer := slow.Peer{Node: p, Received: d.loop.Fabric.ReceivedFrom(p)}
+		peer := slow.Peer{Node: p, Received: d.loop.Fabric.ReceivedFrom(p), Liveness: liveness[p]}
 		if v.isOpenWith(p) {
 			peer.EchoLag = d.echoLag(v, v.Rank(p))
 		} else if v.isOpen() {

@@ -189,7 +189,7 @@ func (n *Node) tick() {
 	n.tickEviction(elapsed)
 	n.detector.tick(elapsed)
 	local := slow.Input{Now: now, Syncing: n.syncer.age(now), Backlog: n.callers.backlog(n.order)}
-	n.demoter.tick(n.view, local, elapsed)
+	n.demoter.tick(n.view, local, n.detector.received, elapsed)
 	n.lease.expireGrants(now)
 	n.applyEffects(n.core.Tick(now))
 	n.failOnQuorumLoss(now)

@@ -34,7 +34,8 @@ type Input struct {
 type Peer struct {
 	Node     ids.NodeID
 	EchoLag  time.Duration // how long the echo of a heartbeat is overdue
-	Received uint64        // total bytes received from the peer
+	Received uint64        // total bytes received from the peer, also by the other users of the link
+	Liveness uint64        // grows while the peer's replica is sending, or may be delayed by other traffic
 }
 
 // majority returns the size of a majority of the view's members.

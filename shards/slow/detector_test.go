@@ -28,6 +28,8 @@ type node struct {
 	logged   uint64        // per tick
 	backlog  uint64
 	caughtUp bool // as a learner, in each tick
+	hung     bool // it neither ticks nor answers probes
+	ticks    uint64
 }
 
 // cluster connects detectors without delay, except for the probes.
@@ -66,7 +68,10 @@ func (c *cluster) run(d time.Duration) {
 			return r.at <= c.now
 		})
 		for _, n := range c.nodes {
-			c.tick(n)
+			if !n.hung {
+				n.ticks++
+				c.tick(n)
+			}
 		}
 	}
 }
@@ -85,7 +90,7 @@ func (c *cluster) tick(n *node) {
 	}
 	for _, p := range c.nodes {
 		if p != n && !p.learner {
-			in.Peers = append(in.Peers, Peer{Node: p.id, EchoLag: max(n.lag, p.lag)})
+			in.Peers = append(in.Peers, Peer{Node: p.id, EchoLag: max(n.lag, p.lag), Liveness: p.ticks})
 		}
 	}
 	out := n.Tick(in)
@@ -95,7 +100,7 @@ func (c *cluster) tick(n *node) {
 			p.OnReport(n.id, out.Report, c.now)
 			c.reports++
 		}
-		if slices.Contains(out.Probe, p.id) {
+		if slices.Contains(out.Probe, p.id) && !p.hung {
 			p.OnProbe(c.now)
 			took := 2 * probeSize * time.Second / time.Duration(min(n.rate, p.rate))
 			c.replies = append(c.replies, reply{p, n, c.now, c.now + took})
@@ -157,6 +162,7 @@ func TestNaming(t *testing.T) {
 func TestDifferentButNotSlow(t *testing.T) {
 	for name, change := range map[string]func(c *cluster){
 		"link":      func(c *cluster) { c.nodes[0].rate, c.nodes[0].lag = fast/4, time.Second },
+		"hung":      func(c *cluster) { c.nodes[0].hung, c.nodes[0].lag = true, time.Second },
 		"fast disk": func(c *cluster) { c.nodes[0].sync = 50 * time.Millisecond },
 		"more data": func(c *cluster) { c.nodes[0].sync, c.nodes[0].logged = tick, 100<<20 },
 		"link that does not lag": func(c *cluster) {

@@ -40,7 +40,7 @@
 //	SL1  A member whose link, in either direction, disk or CPU stays far slower than those of a
 //	     majority is named by every member. No other member is named because of it.
 //	SL2  If all members are equally slow, none is named, whichever of them write.
-//	SL3  A pause or a slow sync that does not recur names no member.
+//	SL3  A pause, however long, or a slow sync that does not recur names no member.
 //	SL4  A learner returns only after it has kept up for a whole probation period, which doubles
 //	     with each relapse.
 //	SL5  Members that see no symptom exchange no messages, and link tests that find nothing become

@@ -36,12 +36,15 @@ type link struct {
 	in, out uint64 // the last values of Peer.Received and Report.Received; 0 before the first
 	moved   uint64 // bytes that have crossed the link in both directions since the start
 	flow    Rate   // of moved, as of the last tick at which a probe was outstanding
+
+	liveness uint64        // the last value of Peer.Liveness
+	heardAt  time.Duration // when that last grew
 }
 
 func newLinkTest(in *Input) *linkTest {
 	t := &linkTest{start: in.Now}
 	for _, p := range in.Peers {
-		t.links = append(t.links, &link{peer: p.Node})
+		t.links = append(t.links, &link{peer: p.Node, liveness: p.Liveness, heardAt: in.Now})
 	}
 	return t
 }
@@ -73,6 +76,9 @@ func (t *linkTest) tick(cfg *Config, in *Input) (probe []ids.NodeID, ended bool)
 			continue
 		}
 		l.count(&l.in, p.Received)
+		if p.Liveness != l.liveness {
+			l.liveness, l.heardAt = p.Liveness, in.Now
+		}
 		if l.waiting {
 			l.flow = rateOf(l.moved, in.Now-t.start)
 		} else {
@@ -108,8 +114,9 @@ func (l *link) typical(cfg *Config) Rate {
 }
 
 // slowLinks returns the rate that the given number of links reach, and the peers whose links are
-// far slower than that.
-func (t *linkTest) slowLinks(cfg *Config, fast int) (reference Rate, peers []ids.NodeID) {
+// far slower than that. A peer that is silent is left to failure detection: its replica may hang on
+// a disk, and a verdict on the link would break that for all the groups that share it.
+func (t *linkTest) slowLinks(cfg *Config, fast int, now time.Duration) (reference Rate, peers []ids.NodeID) {
 	var rates []Rate
 	for _, l := range t.links {
 		rates = append(rates, l.typical(cfg))
@@ -119,7 +126,7 @@ func (t *linkTest) slowLinks(cfg *Config, fast int) (reference Rate, peers []ids
 	// A busy node divides its bandwidth among all of its links.
 	factor := Rate(max(slowFactor, 2*len(t.links)))
 	for _, l := range t.links {
-		if l.best(cfg) < reference/factor {
+		if l.best(cfg) < reference/factor && now-l.heardAt < cfg.window() {
 			peers = append(peers, l.peer)
 		}
 	}
@@ -150,7 +157,7 @@ func (d *Detector) tickLinks(in *Input) []ids.NodeID {
 	d.alertUntil = max(d.alertUntil, in.Now+d.cfg.Timeout)
 	probe, ended := d.test.tick(d.cfg, in)
 	if in.Now-d.test.start >= d.cfg.probeFor() {
-		d.reference, d.accused = d.test.slowLinks(d.cfg, majority(in)-1)
+		d.reference, d.accused = d.test.slowLinks(d.cfg, majority(in)-1, in.Now)
 	}
 	if ended {
 		d.endTest(in.Now)

@@ -293,12 +293,18 @@ func TestDiskFaults(t *testing.T) {
 			step /= 2
 		}
 	}
-	s.awaitDisks("the replicas to leave the full disk", func(o control.Disk) bool {
-		return o.Path != d.Path || len(o.Groups) == 0
+	waitFor(t, "the replicas to leave the full disk", func() bool { // shards avoid its groups for another minute
+		time.Sleep(100 * time.Millisecond)
+		out, _ := s.try(1, "status")
+		return strings.Contains(out, "Other disks have taken its replicas") &&
+			!slices.ContainsFunc(s.wholeStatus().Groups, func(g control.Group) bool {
+				return g.HasFiles() && (g.Free == 0 || len(g.Members) < 3)
+			})
 	})
 	s.underLoad(func([]*ledger) {})
 	if now := s.wholeStatus().View; now != root {
-		t.Errorf("F9: the root group went from view %d to %d", root, now)
+		t.Errorf("F9: the root group went from view %d to %d:\n%s", root, now,
+			s.shell(`grep -hv group= "$0"/node*/log | sort`, s.Dir))
 	}
 }
 

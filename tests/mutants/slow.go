@@ -31,6 +31,8 @@ var slowMembers = []mutant{
 		"l.flow = rateOf(l.moved, in.Now-t.start)", "l.flow = 0"),
 	one("a link is judged by its slowest probe", slowDetector, "shards/slow/links.go",
 		"slices.Min(l.times)", "slices.Max(l.times)"),
+	one("a replica that hangs has a slow link", slowDetector, "shards/slow/links.go",
+		" && now-l.heardAt < cfg.window()", ""),
 	one("a slow link that delays no member is demoted", slowDetector, "shards/slow/verdict.go",
 		"blamed && lags", "blamed || lags && false"),
 	one("one accuser demotes a member", slowScenarios, "shards/slow/verdict.go",

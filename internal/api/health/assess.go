@@ -171,14 +171,11 @@ func (c cluster) explain(f control.Fault) control.Problem {
 		k.summary, k.next = k.explain(c, f)
 		return control.Problem{Fault: f, Verdict: k.verdict, Summary: k.summary, Next: k.next}
 	}
-	group, disk := "a group", "the disk"
+	group := "a group"
 	if f.Group != nil {
 		group = fmt.Sprint("group ", *f.Group)
 	}
-	if f.Disk != "" {
-		disk = "the disk " + f.Disk
-	}
-	fill := strings.NewReplacer("{node}", c.name(f.Node), "{group}", group, "{disk}", disk).Replace
+	fill := strings.NewReplacer("{node}", c.name(f.Node), "{group}", group).Replace
 	return control.Problem{Fault: f, Verdict: k.verdict, Summary: fill(k.summary), Next: fill(k.next)}
 }
 

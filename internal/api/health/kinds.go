@@ -36,8 +36,8 @@ const (
 	KeysWaiting    control.Kind = "keys-waiting"    // a rotation of the keys has not reached all nodes
 )
 
-// A kind gives the meaning of a control.Kind. In the texts, {node}, {group} and {disk} stand for the
-// subject of the fault. explain, if set, returns the texts instead.
+// A kind gives the meaning of a control.Kind. In the texts, {node} and {group} stand for the subject
+// of the fault. explain, if set, returns the texts instead.
 type kind struct {
 	name          control.Kind
 	verdict       control.Verdict
@@ -62,11 +62,7 @@ var kinds = []kind{
 	},
 	{name: NodeDown, verdict: control.Degraded, explain: cluster.explainNodeDown},
 	{name: DiskDown, verdict: control.Degraded, explain: cluster.explainDiskDown},
-	{
-		name: DiskFull, verdict: control.Degraded,
-		summary: "{disk} of {node} is full",
-		next:    "Writes to its groups fail until there is space. dfs du shows what takes it.",
-	},
+	{name: DiskFull, verdict: control.Degraded, explain: cluster.explainDiskFull},
 	{
 		name: ReplicaDiffers, verdict: control.Degraded,
 		summary: "the replica of {group} on {node} differs from the others",
@@ -186,6 +182,19 @@ func (c cluster) explainNodeDown(f control.Fault) (summary, next string) {
 	}
 	wait := hlc.FormatSpan(max(time.Second, n.LostAt.Sub(c.Now).Round(time.Second)))
 	return summary, "Start it. Otherwise other nodes begin to rebuild its replicas in " + wait + "."
+}
+
+func (c cluster) explainDiskFull(f control.Fault) (summary, next string) {
+	summary = fmt.Sprintf("the disk of %s is full", c.name(f.Node))
+	if f.Disk != "" {
+		summary = fmt.Sprintf("the disk %s of %s is full", f.Disk, c.name(f.Node))
+	}
+	if slices.ContainsFunc(c.node(f.Node).Disks, func(d control.Disk) bool {
+		return d.Path == f.Disk && d.Number != 0 && len(d.Groups) == 0
+	}) {
+		return summary, "Other disks have taken its replicas. Delete what other programs store there."
+	}
+	return summary, "Writes to its groups fail until there is space. dfs du shows what takes it."
 }
 
 func (c cluster) explainDiskDown(f control.Fault) (summary, next string) {
