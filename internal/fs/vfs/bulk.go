@@ -24,10 +24,12 @@ const (
 	// The group of a file is fixed when it is created, and programs that start together create their files
 	// before any has written. So a creation waits up to firstWriteWait for the first write to the file that
 	// another thread has just created, and before that up to creationWait for its creation. If that write
-	// is small, no creation waits for smallFilesFor.
+	// is small, no creation waits for smallFilesFor. If it is large, the disks are too busy for waiting to
+	// work, so further new files count as bulk files until their first write.
 	firstWriteWait = 50 * time.Millisecond
 	creationWait   = 200 * time.Millisecond
 	smallFilesFor  = 2 * time.Second
+	maxBulkFiles   = 64
 )
 
 // bulkFiles tracks the bulk files of a mount. It is idle unless Writer.SpareShards has any.
@@ -45,7 +47,7 @@ type bulkFiles struct {
 }
 
 type bulkFile struct {
-	h      *Handle
+	h      *Handle // nil for a new file that has not been written yet
 	group  ids.Group
 	bytes  int64
 	last   time.Time
@@ -59,10 +61,16 @@ func (s *bulkFiles) expireLocked() {
 	})
 }
 
+// writingLocked reports whether a bulk file is open.
+func (s *bulkFiles) writingLocked() bool {
+	return slices.ContainsFunc(s.active, func(f *bulkFile) bool { return f.h != nil && !f.closed })
+}
+
 // decideLocked ends the wait for a first write.
 func (s *bulkFiles) decideLocked(isBulk bool) {
 	if !isBulk {
 		s.smallUntil = time.Now().Add(smallFilesFor)
+		s.active = slices.DeleteFunc(s.active, func(f *bulkFile) bool { return f.h == nil })
 	}
 	if s.decided != nil {
 		close(s.decided)
@@ -79,7 +87,7 @@ func (fs *FS) spreadShards(ctx *Caller) []ids.Subgroup {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for s.decided != nil && s.creator != ctx.Thread {
+	for s.expireLocked(); s.decided != nil && s.creator != ctx.Thread && !s.writingLocked(); {
 		decided, wait := s.decided, time.Until(s.decideBy)
 		if wait <= 0 {
 			s.decideLocked(false)
@@ -91,13 +99,11 @@ func (fs *FS) spreadShards(ctx *Caller) []ids.Subgroup {
 			(*tasks.Scheduler)(nil).Select(context.Background(), min(wait, firstWriteWait), decided, nil, nil)
 		})
 	}
-	if now := time.Now(); now.After(s.smallUntil) {
+	now := time.Now()
+	mayBeBulk := now.After(s.smallUntil)
+	if mayBeBulk {
 		s.decideLocked(true)
 		s.creator, s.decided, s.decideBy = ctx.Thread, make(chan struct{}), now.Add(creationWait)
-	}
-	s.expireLocked()
-	if slices.ContainsFunc(s.active, func(f *bulkFile) bool { return !f.closed }) && s.decided != nil {
-		s.crowdedUntil = s.decideBy
 	}
 	load := func(shards []ids.Subgroup) (count int) {
 		group, _ := fs.store.Locate(shards[0])
@@ -111,6 +117,13 @@ func (fs *FS) spreadShards(ctx *Caller) []ids.Subgroup {
 	for _, shards := range spare {
 		if load(shards) < load(best) {
 			best = shards
+		}
+	}
+	if mayBeBulk && s.writingLocked() {
+		group, _ := fs.store.Locate(best[0])
+		s.crowdedUntil, s.active = s.decideBy, append(s.active, &bulkFile{group: group, last: now})
+		if len(s.active) > maxBulkFiles { // a program is creating empty files
+			s.decideLocked(false)
 		}
 	}
 	return best
@@ -145,12 +158,13 @@ func (fs *FS) noteGrowth(h *Handle, bytes int64, isBulk bool) (parallel bool) {
 		return false
 	}
 	s.expireLocked()
-	i := slices.IndexFunc(s.active, func(f *bulkFile) bool { return f.h == h })
+	group := fs.GroupOf(h.File.Ino)
+	i := slices.IndexFunc(s.active, func(f *bulkFile) bool { return f.h == h || first && f.h == nil && f.group == group })
 	if i < 0 {
-		i, s.active = len(s.active), append(s.active, &bulkFile{h: h})
+		i, s.active = len(s.active), append(s.active, &bulkFile{})
 	}
 	f := s.active[i]
-	f.group, f.bytes, f.last, f.closed = fs.GroupOf(h.File.Ino), f.bytes+bytes, time.Now(), false
+	f.h, f.group, f.bytes, f.last, f.closed = h, group, f.bytes+bytes, time.Now(), false
 	return f.last.Before(s.crowdedUntil) ||
 		slices.ContainsFunc(s.active, func(o *bulkFile) bool { return o.group != f.group && !o.closed })
 }

@@ -94,3 +94,24 @@ func TestSuccessiveFiles(t *testing.T) {
 		})
 	}
 }
+
+// Beside a bulk file, a creation waits for no other, although busy disks delay the first writes.
+func TestCreationsBesideBulkFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fs, began := &FS{store: shelfStore{}}, time.Now()
+		writeOf(fs, createOn(fs, 1), 1<<20)
+		var groups []ids.Ino
+		for thread := range uint32(3) {
+			groups = append(groups, createOn(fs, thread+2).File.Ino)
+		}
+		if !slices.Equal(groups, []ids.Ino{2, 3, 4}) || time.Since(began) > 0 {
+			t.Errorf("after %v, the files are in the groups %v", time.Since(began), groups)
+		}
+		for range 10 * maxBulkFiles {
+			createOn(fs, 2)
+		}
+		if len(fs.bulkFiles.active) != 1 {
+			t.Errorf("after many empty files, there are %d bulk files", len(fs.bulkFiles.active))
+		}
+	})
+}
