@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -226,7 +225,7 @@ the command with --force to let go of the original.`,
 				return err
 			}
 			fmt.Fprint(e.stderr, strings.Join(append(removal.Losses, ""), "\n"))
-			return e.awaitDiskRemoval(ctx, data, removal)
+			return e.awaitDiskRemoval(ctx, data, removal.Number)
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", dataUsage)
@@ -235,20 +234,8 @@ the command with --force to let go of the original.`,
 	return cmd
 }
 
-// isGone reports whether a directory has been deleted, or is within a few seconds.
-func isGone(dir string) bool {
-	for range 50 {
-		if _, err := os.Stat(dir); errors.Is(err, os.ErrNotExist) {
-			return true
-		}
-		time.Sleep(100 * time.Millisecond)
-	}
-	return false
-}
-
 // awaitDiskRemoval waits until the node no longer uses a disk, and reports the progress.
-func (e *env) awaitDiskRemoval(ctx context.Context, data string, removal control.DiskRemoval) error {
-	number := removal.Number
+func (e *env) awaitDiskRemoval(ctx context.Context, data string, number ids.Disk) error {
 	const pollPeriod, pollsPerReport = 250 * time.Millisecond, 8
 	for polls, reported := 1, ""; ; polls++ {
 		p, err := askNode(ctx, e, data, control.DiskLeft, number)
@@ -263,7 +250,7 @@ func (e *env) awaitDiskRemoval(ctx context.Context, data string, removal control
 		case p.Left && number == 0:
 			e.say("the data directory stores no more files")
 			return nil
-		case p.Left && (removal.Broken || !isGone(removal.Files)):
+		case p.Left && !p.Wiped:
 			e.say("removed disk %d, but could not delete its data, which may include purged files; "+
 				"wipe it before it leaves your hands", number)
 			return nil

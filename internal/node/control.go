@@ -148,7 +148,7 @@ func (c *controlAPI) losses(ctx context.Context, req control.LossesRequest) (los
 		losses, err = c.placement.Losses(ctx, cmp.Or(req.Node, c.cfg.ID))
 	}
 	if req.Replace && len(losses) > 0 && c.placement.HasFurtherDisks(req.Node) {
-		losses = append(losses, "nothing is lost that is on a disk which has survived, if dfs join gets it with --disk")
+		losses = append(losses, "to keep the files on its surviving disks instead, pass those to dfs join with --disk")
 	}
 	return losses, c.members.WrapTimeout(ctx, err)
 }

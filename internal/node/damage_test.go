@@ -253,7 +253,8 @@ func TestWrongReplicaAlone(t *testing.T) {
 	startNode(t, c).shutdown()
 	must(t, errors.Join(checkState(t, c.Data), os.Rename(files, away), os.Rename(old, files)))
 	expect(files + " is an old copy")
-	must(t, os.Remove(filepath.Join(files, "view"))) // as the hint says
+	_, command, _ := strings.Cut(hint.Of(refusal(t, c)), "later changes: ")
+	must(t, exec.Command("sh", "-c", command).Run())
 	startNode(t, c).shutdown()
 }
 

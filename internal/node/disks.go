@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -55,7 +54,7 @@ func (n *instance) diskRecords() (records []rebalance.DiskRecord) {
 	for _, d := range n.disks.List() {
 		r := rebalance.DiskRecord{
 			Number: d.Number, Path: d.Path, Groups: d.Groups, Removing: d.Removing, Abandoned: d.Abandoned,
-			Unmeasured: d.InTransit,
+			Replaced: d.Replaced, Unmeasured: d.InTransit,
 		}
 		if d.State != datadir.DiskWorks {
 			r.Fault, r.Reason, r.Since = string(d.State), d.Reason, n.clock.Now()-hlc.Timestamp(time.Since(d.Since))
@@ -92,7 +91,7 @@ func (c *controlAPI) removeDisk(ctx context.Context, req control.DiskRequest) (r
 		return r, err
 	}
 	broken := d.State != datadir.DiskWorks
-	r.Number, r.Broken, r.Files = d.Number, broken, filepath.Join(d.Path, d.Root)
+	r.Number = d.Number
 	if r.Losses, err = c.placement.CheckDiskRemoval(ctx, d.Number, broken, req.Force); err != nil || req.DryRun {
 		return r, c.members.WrapTimeout(ctx, err)
 	}
@@ -108,6 +107,7 @@ func (c *controlAPI) diskLeft(_ context.Context, number ids.Disk) (r control.Dis
 		return r, errs.New(errs.Interrupted, "the disk has been added again")
 	}
 	r.Left = i < 0 || number == 0 && c.disks.IsEmpty(0)
+	r.Wiped = r.Left && c.disks.Wiped(number)
 	failures := c.host.MoveFailures()
 	for _, g := range slices.Sorted(maps.Keys(failures)) {
 		r.Obstacle = fmt.Sprintf("group %d: %v", g, failures[g])

@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -368,31 +367,35 @@ func TestDiskIsRolledBack(t *testing.T) {
 	}
 }
 
-// The only replica of a group refuses to serve an older state, until the operator accepts that.
+// The only replica of a group refuses to serve an older state, however often its disk is restored. Once the
+// operator accepts that state, the files that it lacks are listed as lost.
 func TestOnlyDiskIsRolledBack(t *testing.T) {
-	s := startShelves(t, 1, 1, false)
-	s.expected = append(s.expected, "an older copy of the replica")
-	d := s.diskOf(1, s.group(true).Group)
+	s := startShelves(t, 1, 2, false)
+	s.expected = append(s.expected, "is an old copy", "rolled back")
+	d := s.diskOf(1, s.group(false).Group)
 	s.must(d.Freeze())
 	s.shell(`cp --sparse=always "$0" "$0.old"`, d.Path+".img")
 	s.must(d.Thaw())
-	s.shell(`echo later >"$0"; sync "$0"`, s.path(1, "later"))
+	s.checkBulkFiles() // which puts new files into both groups
+	s.sums = s.shell(`cd "$0"; mv ../bulk* .; sync *; md5sum *`, s.path(1, "kept"))
 	s.stop(2, 1)
-	s.must(errors.Join(d.Unmount(), os.Rename(d.Path+".img.old", d.Path+".img"), d.Mount()))
 
-	ctx, cancel := context.WithTimeout(context.Background(), 8*time.Second)
-	defer cancel()
-	if _, err := s.Start(ctx, s.program, s.selected([]int{1})); err == nil {
-		t.Fatal("the node serves the older state")
+	for _, restore := range []bool{true, false, true} {
+		if restore {
+			s.must(d.Unmount())
+			s.shell(`cp --sparse=always "$0.old" "$0"`, d.Path+".img")
+			s.must(d.Mount())
+		}
+		s.must(os.Truncate(s.Nodes[0].LogPath(), 0))
+		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
+		_, _ = s.Start(ctx, s.program, s.selected([]int{1})) // it may serve the other group for a moment
+		cancel()
+		waitFor(t, "the node to stop", func() bool { pid, _ := control.Holder(s.Nodes[0].Config.Data); return pid == 0 })
+		s.shell(`grep "is an old copy" "$0"`, s.Nodes[0].LogPath())
 	}
-	s.kill(1)
-	log, err := os.ReadFile(s.Nodes[0].LogPath())
-	s.must(err)
-	for _, match := range regexp.MustCompile(`stop the node and delete ([^\s"]+)`).FindAllSubmatch(log, -1) {
-		s.must(os.Remove(string(match[1])))
-	}
+	s.shell(`sh -c "$(sed -n 's/^dfs: hint: .*stop this node and run: //p' "$0")"`, s.Nodes[0].LogPath())
 	s.restart(1, 2)
-	s.checkFiles()
+	s.checkLostFiles()
 }
 
 // F1: five nodes over TLS lose two disks of one group at once.
@@ -423,6 +426,12 @@ func TestLastCopyOnFailedDisk(t *testing.T) {
 	if out, err := s.try(1, "disk", "add", d.Path); err == nil || !strings.Contains(out, "may be the last copy") {
 		t.Errorf("adding the disk again: %v: %s", err, out)
 	}
+	s.checkLostFiles()
+}
+
+// checkLostFiles checks that some files are listed as lost, that those cannot be read, and that all others are intact.
+func (s *shelves) checkLostFiles() {
+	t := s.t
 	var lost []byte
 	waitFor(t, "the list of lost files", func() bool { // the mount restarts
 		lost, _ = exec.Command(binary, "lost", s.path(1)).Output()

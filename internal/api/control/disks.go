@@ -43,13 +43,12 @@ type DiskRequest struct {
 // DiskRemoval describes the removal of a disk.
 type DiskRemoval struct {
 	Number ids.Disk `json:"number"`
-	Broken bool     `json:"broken,omitempty"` // it does not work, so the node cannot delete its files
-	Files  string   `json:"files"`            // the directory that has those
 	Losses []string `json:"losses,omitempty"` // a sentence for each group that loses changes or files
 }
 
 // DiskProgress says how far the removal of a disk has come.
 type DiskProgress struct {
 	Left     bool   `json:"left"`
+	Wiped    bool   `json:"wiped,omitempty"`    // it has left, and the node has deleted its files from it
 	Obstacle string `json:"obstacle,omitempty"` // why the last attempt to move some replica has failed
 }

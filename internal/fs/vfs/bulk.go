@@ -24,12 +24,12 @@ const (
 	// The group of a file is fixed when it is created, and programs that start together create their files
 	// before any has written. So a creation waits up to firstWriteWait for the first write to the file that
 	// another thread has just created, and before that up to creationWait for its creation. If that write
-	// is small, no creation waits for smallFilesFor. If it is large, the disks are too busy for waiting to
-	// work, so further new files count as bulk files until their first write.
+	// is small, no creation waits for smallFilesFor. While a bulk file is open, creations do not wait
+	// either, and each new file counts as a bulk file until its first write.
 	firstWriteWait = 50 * time.Millisecond
 	creationWait   = 200 * time.Millisecond
 	smallFilesFor  = 2 * time.Second
-	maxBulkFiles   = 64
+	maxBulkFiles   = 64 // from which on new files no longer count as bulk files
 )
 
 // bulkFiles tracks the bulk files of a mount. It is idle unless Writer.SpareShards has any.
@@ -87,7 +87,8 @@ func (fs *FS) spreadShards(ctx *Caller) []ids.Subgroup {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for s.expireLocked(); s.decided != nil && s.creator != ctx.Thread && !s.writingLocked(); {
+	s.expireLocked()
+	for s.decided != nil && s.creator != ctx.Thread && !s.writingLocked() {
 		decided, wait := s.decided, time.Until(s.decideBy)
 		if wait <= 0 {
 			s.decideLocked(false)

@@ -20,6 +20,8 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/mountpoint"
+	"dfs/nvm"
+	"dfs/versionlog"
 )
 
 // MaxDisks is the number of disks that a node can have, with its data directory.
@@ -163,7 +165,7 @@ func (t *diskTable) enter(c candidate) (DiskEntry, error) {
 		t.Last++
 		i, t.Disks = len(t.Disks), append(t.Disks, DiskEntry{Number: t.Last, Root: c.root})
 	}
-	if t.Disks[i].Abandoned { // since examine
+	if t.Disks[i].Abandoned { // it was given up after examine had run
 		return DiskEntry{}, errDiskRemoved
 	}
 	for j, e := range t.Disks {
@@ -179,7 +181,7 @@ func (s *Disks) Add(ctx context.Context, req NewDiskRequest) (entry DiskEntry, e
 	s.adding.Lock()
 	defer s.adding.Unlock()
 	id, t := s.dir.Identity, s.table.Load().clone()
-	for i, e := range t.Disks { // examine must not touch those that may hang
+	for i, e := range t.Disks { // only in this copy: examine leaves abandoned disks alone, and these may hang
 		t.Disks[i].Abandoned = !s.works(e.Number)
 	}
 	var c candidate
@@ -299,7 +301,8 @@ func CheckDisks(data string, disks []NewDiskRequest, joins bool) error {
 	return nil
 }
 
-// adopt enters the replicas that it finds on a new disk. Of two copies it takes the one that has run last.
+// adopt enters the replicas that it finds on a new disk. Of two copies it takes the one that has run last,
+// unless that is empty: a node that has started without the disk has begun such a replica.
 func (t *diskTable) adopt(e DiskEntry) error {
 	lastRun := func(path string) uint32 {
 		if !exists(path, segmentsName) {
@@ -311,13 +314,32 @@ func (t *diskTable) adopt(e DiskEntry) error {
 	groups, err := listGroups(e.root())
 	for _, g := range groups {
 		path := groupPath(e.root(), g)
-		if at, has := t.Replicas[g]; has && (lastRun(t.path(g)) >= lastRun(path) || !exists(t.entry(at).root())) {
+		at, has := t.Replicas[g]
+		if has && (!exists(t.entry(at).root()) || lastRun(t.path(g)) >= lastRun(path) && !hasEmptyLog(t.path(g))) {
 			continue
 		}
 		t.Replicas[g] = e.Number
 		err = errors.Join(err, retireCopy(path))
 	}
 	return err
+}
+
+// hasEmptyLog reports whether the log of a replica that does not run is known to have no records.
+func hasEmptyLog(path string) bool {
+	d := &Dir{Path: path}
+	if found, err := d.hasSegments(); !found { // opening would create one
+		return err == nil
+	}
+	dir, err := nvm.OpenOS(d.Segments())
+	if err != nil {
+		return false
+	}
+	log, err := versionlog.Open(versionlog.Config{Dir: dir})
+	if err != nil {
+		return false
+	}
+	last, _ := log.Last()
+	return log.Close() == nil && last == 0
 }
 
 // Find returns the disk that a name stands for: its number or its path.
@@ -367,6 +389,8 @@ func (s *Disks) IsEmpty(number ids.Disk) bool {
 // FinishRemovals takes the disks off the list that are being removed, and that the node no longer needs. It
 // deletes the node's files from those that work.
 func (s *Disks) FinishRemovals() {
+	s.removing.Lock()
+	defer s.removing.Unlock()
 	for _, d := range s.List()[1:] {
 		if d.Removing {
 			s.finishRemoval(d.DiskEntry)
@@ -389,6 +413,20 @@ func (s *Disks) finishRemoval(e DiskEntry) {
 		return // the next call tries again
 	}
 	s.log.Info("removed a disk", "disk", e.Path)
-	_ = d.do(os.RemoveAll) // only the label is left
+	err = d.do(func(root string) error { // only the label is left, unless the disk has just been unmounted
+		return errors.Join(os.Remove(filepath.Join(root, labelName)), os.RemoveAll(root))
+	})
 	s.unwatch(e.Number)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.wiped[e.Number] = err == nil
+}
+
+// Wiped reports whether FinishRemovals has deleted the node's files from a disk.
+func (s *Disks) Wiped(number ids.Disk) bool {
+	s.removing.Lock() // it may be doing so
+	defer s.removing.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.wiped[number]
 }

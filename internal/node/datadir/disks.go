@@ -34,11 +34,13 @@ type Disks struct {
 	ctx context.Context // ends the watchers
 
 	adding   sync.Mutex // serializes Add
+	removing sync.Mutex // serializes FinishRemovals
 	updating sync.Mutex // held while the table is written
 	table    atomic.Pointer[diskTable]
 
 	mu      sync.Mutex // never held during I/O; also guards the condition of each disk
 	disks   map[ids.Disk]*Disk
+	wiped   map[ids.Disk]bool // see Wiped
 	changed tasks.Signal
 }
 
@@ -48,7 +50,7 @@ func (d *Dir) OpenDisks(ctx context.Context, log *slog.Logger) (*Disks, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Disks{dir: d, log: log, ctx: ctx, disks: map[ids.Disk]*Disk{}}
+	s := &Disks{dir: d, log: log, ctx: ctx, disks: map[ids.Disk]*Disk{}, wiped: map[ids.Disk]bool{}}
 	s.table.Store(t)
 	home := NewDisk(d.Path)
 	home.set, home.usable, home.state, s.disks[0] = s, context.Background(), DiskWorks, home
@@ -122,6 +124,8 @@ type DiskInfo struct {
 	Since  time.Time   // when it stopped working
 	Space  shards.Disk // zero unless it works
 	Groups []ids.Group // of which it has the node's replica, in ascending order
+	// Replaced are the groups of which it has a replica that is still being rebuilt on another disk.
+	Replaced []ids.Group
 	// InTransit says that it also has leftovers, or a part of a replica that is moving there.
 	InTransit bool
 }
@@ -133,6 +137,11 @@ func (s *Disks) List() (all []DiskInfo) {
 	t := s.table.Load()
 	for _, e := range t.Disks {
 		info := DiskInfo{DiskEntry: e, State: DiskStarting, Groups: t.groupsOn(e.Number)}
+		for _, g := range slices.Sorted(maps.Keys(t.Replacing)) {
+			if t.Replacing[g] == e.Number {
+				info.Replaced = append(info.Replaced, g)
+			}
+		}
 		if d := s.disks[e.Number]; d != nil {
 			info.State, info.Reason, info.Since = d.state, d.reason, d.since
 		}
@@ -315,29 +324,6 @@ func (s *Disks) Forget(g ids.Group) error {
 		delete(t.Replacing, g)
 		return nil
 	})
-}
-
-// NoteDurable records that the log of a replica on a further disk is durable up to a version.
-func (s *Disks) NoteDurable(dir *GroupDir, v ids.Version) error {
-	return s.update(func(t *diskTable) error {
-		if at := t.Replicas[dir.Group]; at != 0 && s.disk(at) == dir.Disk { // or it has been replaced meanwhile
-			t.Durable[dir.Group] = v
-		}
-		return nil
-	})
-}
-
-// DistrustRollback marks the log of a replica as lost if it ends before the version of NoteDurable, and reports
-// whether it did. The disk has then been restored from a snapshot. Such a replica would otherwise take over its
-// group, and make the others drop what it has forgotten.
-func (s *Disks) DistrustRollback(dir *GroupDir, last ids.Version) (bool, error) {
-	if last >= s.table.Load().Durable[dir.Group] {
-		return false, nil
-	}
-	if err := dir.DistrustLog(); err != nil {
-		return true, err
-	}
-	return true, s.update(func(t *diskTable) error { delete(t.Durable, dir.Group); return nil })
 }
 
 // Deleted is Forget for a replica whose directory has been deleted. It does nothing if the disk hung meanwhile,

@@ -19,6 +19,7 @@ import (
 	"dfs/internal/node/config"
 	"dfs/nvm"
 	"dfs/shards/arbiter"
+	"dfs/versionlog"
 	"dfs/views"
 )
 
@@ -231,6 +232,25 @@ func TestDisksAreAdopted(t *testing.T) {
 	must(t, AddDisks(data, []NewDiskRequest{{Path: disk, Force: true}}, false))
 	table, err := readDiskTable(data)
 	if must(t, err); table.path(1) != want || exists(want, viewName) {
+		t.Errorf("the table is %+v", table)
+	}
+}
+
+// The empty replica that a node has begun without a disk does not displace the one on that disk.
+func TestEmptyReplicaIsDisplaced(t *testing.T) {
+	s := openShelf(t)
+	data, disk, want := s.dir.Path, s.List()[1].Path, s.GroupDir(1).Path
+	empty := s.dir.groupDir(data, 1)
+	must(t, os.MkdirAll(empty.Segments(), 0o700))
+	dir, err := nvm.OpenOS(empty.Segments())
+	must(t, err)
+	log, err := versionlog.Open(versionlog.Config{Dir: dir})
+	must(t, err)
+	must(t, errors.Join(log.Close(), writeNumbers(filepath.Join(empty.Path, incarnationName), uint32(1<<31))))
+	must(t, errors.Join(s.dir.Close(), os.Remove(filepath.Join(data, disksName))))
+	must(t, AddDisks(data, []NewDiskRequest{{Path: disk, Force: true}}, false))
+	table, err := readDiskTable(data)
+	if must(t, err); table.path(1) != want {
 		t.Errorf("the table is %+v", table)
 	}
 }

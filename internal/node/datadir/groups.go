@@ -80,6 +80,8 @@ type GroupState struct {
 	Epoch  uint32 // 0 if the replica does not exist
 	Formed bool   // the view state has a view
 
+	RolledBack bool // see MarkRolledBack
+
 	Rewind uint32 // see SetRewind
 	Since  hlc.Timestamp
 }
@@ -105,7 +107,7 @@ func (g *GroupDir) State() (s GroupState, err error) {
 		}
 		s.Rewind, s.Since = rewind[0], hlc.Timestamp(rewind[1])<<32|hlc.Timestamp(rewind[2])
 	}
-	s.Epoch, s.Formed = epoch[0], view.View.ID > 0
+	s.Epoch, s.Formed, s.RolledBack = epoch[0], view.View.ID > 0, exists(g.Path, rolledBackName)
 	return s, err
 }
 

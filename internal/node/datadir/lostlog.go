@@ -33,7 +33,7 @@ func (d *Dir) DetectLostLog() (bool, error) {
 // HasLostLog reports whether the log was lost or replaced, and the replica has not been in a view
 // since.
 func (d *Dir) HasLostLog() bool {
-	_, err := os.Stat(d.LostMarker())
+	_, err := os.Stat(filepath.Join(d.Path, lostName))
 	return err == nil
 }
 
@@ -68,11 +68,8 @@ func (d *Dir) markLogLost() error {
 	return d.writeLostMarker()
 }
 
-// LostMarker returns the path of the file that exists while HasLostLog is true.
-func (d *Dir) LostMarker() string { return filepath.Join(d.Path, lostName) }
-
 func (d *Dir) writeLostMarker() error {
-	return ReplaceFile(d.LostMarker(),
+	return ReplaceFile(filepath.Join(d.Path, lostName),
 		[]byte("The log of this node is gone or incomplete. It will be fetched from its peers.\n"))
 }
 
@@ -84,16 +81,21 @@ func (d *Dir) DistrustLog() error {
 	return d.writeLostMarker()
 }
 
-// ClearLostMarker undoes markLogLost once the node is in a view again.
+// ClearLostMarker undoes markLogLost and MarkRolledBack once the node is in a view again.
 func (d *Dir) ClearLostMarker() error {
-	if err := os.Remove(d.LostMarker()); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return errs.Wrap(errs.IO, err, "remove the lost-log marker")
+	for _, name := range []string{rolledBackName, lostName} {
+		if err := os.Remove(filepath.Join(d.Path, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return errs.Wrap(errs.IO, err, "remove the lost-log marker")
+		}
 	}
 	return nil
 }
 
 // LogLostError is the error for a replica whose log is missing.
 func (d *Dir) LogLostError(node ids.NodeID) error {
+	if exists(d.Path, rolledBackName) {
+		return d.rolledBackError()
+	}
 	aside := filepath.Join(d.Path, asideName)
 	kept, _ := fs.Glob(os.DirFS(aside), "*/"+segmentsName)
 	if len(kept) == 0 {

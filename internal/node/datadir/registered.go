@@ -1,7 +1,6 @@
 package datadir
 
 import (
-	"path/filepath"
 	"slices"
 
 	"dfs/internal/index"
@@ -64,8 +63,8 @@ func (g *GroupDir) checkCurrent(r arbiter.Record) error {
 	if v := state.View.ID; v > 0 && v < r.View && !r.Stale {
 		err := errs.New(errs.Corrupt, "%s is an old copy: it is in view %d, and its group has reached view %d",
 			g.Path, v, r.View)
-		return hint.Add(err, "put the current one back; or, to continue without the later changes: rm %s",
-			hint.Quote(filepath.Join(g.Path, viewName)))
+		return hint.Add(err, "put the current one back; or, to continue without the later changes: "+
+			"cd %s && touch %s && rm %s", hint.Quote(g.Path), rolledBackName, viewName)
 	}
 	return nil
 }

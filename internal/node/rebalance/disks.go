@@ -31,6 +31,8 @@ type DiskRecord struct {
 	Path     string      `json:"path,omitempty"`
 	Capacity int64       `json:"capacity"`         // bytes that dfs uses or can use
 	Groups   []ids.Group `json:"groups,omitempty"` // of which it has the node's replica
+	// Replaced are the groups of which it has an older replica, until the one that replaces that has caught up.
+	Replaced []ids.Group `json:"replaced,omitempty"`
 
 	Fault  string        `json:"fault,omitempty"`  // "" if it works; see control.Disk.State
 	Reason string        `json:"reason,omitempty"` // for Fault
@@ -147,6 +149,11 @@ func (s *State) CheckDiskRemoval(number ids.Disk, broken, force bool) (losses []
 	for _, g := range disks[i].Groups {
 		if broken && len(s.Layout.Owned(g)) > 0 && len(s.staying(g, s.Groups[g].Members, s.Self)) == 0 {
 			losses = append(losses, s.lossOf(s.Self, g)...)
+		}
+	}
+	for _, g := range disks[i].Replaced {
+		if !slices.ContainsFunc(s.Groups[g].Members, s.runs(g)) {
+			losses = append(losses, s.subject(g)+" has no current replica that runs, and would lose its older one here")
 		}
 	}
 	switch {

@@ -24,13 +24,14 @@ type Replica struct {
 	Storage *datadir.Storage // opened by that Store
 	Logger  *slog.Logger
 
-	sole      bool          // the group has no other replica, as far as the supervisor knows
-	tolerated error         // see Repairs
-	served    atomic.Bool   // the engine has been in a view
-	hidden    bool          // it runs only for Host.rewind
-	since     hlc.Timestamp // if hidden: it had all changes up to here
-	standing  atomic.Pointer[arbiter.Standing]
-	changed   func() // tells the supervisor and the keeper about a new standing
+	sole       bool          // the group has no other replica, as far as the supervisor knows
+	tolerated  error         // see Repairs
+	served     atomic.Bool   // the engine has been in a view
+	hidden     bool          // it runs only for Host.rewind
+	rolledBack bool          // Dir.Open has found that the replica is an old copy
+	since      hlc.Timestamp // if hidden: it had all changes up to here
+	standing   atomic.Pointer[arbiter.Standing]
+	changed    func() // tells the supervisor and the keeper about a new standing
 
 	stop  context.CancelFunc // stops the engine
 	done  chan struct{}      // closed when the engine has stopped

@@ -24,9 +24,10 @@ import (
 func (k *supervisor) prepareRewind(in arbiter.Input, a arbiter.Action) error {
 	self, epoch := k.core.Self, k.state.Rewind
 	alone := slices.Equal(a.Record.Members, []ids.NodeID{self})
+	rolledBack := k.state.RolledBack && in.Standing != nil && in.Standing.View.ID == 0 // or it has caught up since
 	switch {
 	case a.Kind == arbiter.Put && alone && a.Record.Epoch > in.Record.Epoch && in.Record.View > 0 &&
-		!slices.Contains(in.Record.Members, self):
+		(rolledBack || !slices.Contains(in.Record.Members, self)):
 		epoch = a.Record.Epoch
 	case a.Kind == arbiter.Adopt && !alone, a.Kind == arbiter.Confirm && !k.mustRewind():
 		epoch = 0

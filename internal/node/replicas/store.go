@@ -139,15 +139,26 @@ func (d *diskDir) Open(r *Replica, c *shards.Config) (err error) {
 	if err := r.Storage.OpenFor(c, d.running, d.Disk, sizes); err != nil {
 		return err
 	}
-	last, _ := r.Storage.Log.Last()
-	rolledBack, err := d.store.DistrustRollback(d.GroupDir, last)
-	if rolledBack && !c.LogLost {
-		r.Logger.Error("the disk has an older copy of the replica, which waits for a current one",
-			"hint", "if there is none, accept the loss of the later changes: stop the node and delete "+
-				hint.Quote(d.LostMarker()))
-		r.Storage.LogLost, c.LogLost = true, true
+	if last, _ := r.Storage.Log.Last(); !d.store.IsRolledBack(d.GroupDir, last) {
+		return nil
 	}
-	return err
+	if err := d.Close(); err != nil {
+		return err
+	}
+	if err := d.MarkRolledBack(); err != nil {
+		return err
+	}
+	why := d.LogLostError(d.Identity.Node)
+	r.Logger.Error("the disk has been rolled back", "err", why, "hint", hint.Of(why))
+	r.Storage, r.rolledBack = &datadir.Storage{}, true
+	return d.Open(r, c)
+}
+
+func (d *diskDir) TruncateLog(cut *shards.TruncateError) error {
+	if err := d.store.NoteDurable(d.GroupDir, 0); err != nil {
+		return err
+	}
+	return d.FilesAt.TruncateLog(cut)
 }
 
 // durablePeriod is how often the data directory learns how far a replica on another disk is.
@@ -159,8 +170,9 @@ func (d *diskDir) NoteDurable(v ids.Version) {
 	}
 }
 
+// saveDurable ignores a failure, which only makes a rollback harder to detect.
 func (d *diskDir) saveDurable() {
-	if d.durable > d.noted && !d.InDataDir() && d.store.NoteDurable(d.GroupDir, d.durable) == nil { // it is optional
+	if d.durable > d.noted && !d.InDataDir() && d.store.NoteDurable(d.GroupDir, d.durable) == nil {
 		d.noted, d.notedAt = d.durable, time.Now()
 	}
 }
@@ -189,7 +201,7 @@ func (d *diskDir) Close() (err error) {
 		err = d.storage.Close()
 	}
 	d.saveDurable()
-	d.storage, d.durable, d.noted, d.notedAt = nil, 0, 0, time.Time{} // the log may be truncated next
+	d.storage, d.durable, d.noted, d.notedAt = nil, 0, 0, time.Time{}
 	return err
 }
 

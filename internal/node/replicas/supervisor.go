@@ -164,6 +164,10 @@ func (k *supervisor) input() (arbiter.Input, <-chan struct{}) {
 var errEmpty = errors.New("it has lost its data, and no other current replica has answered; start one or, " +
 	"if all have lost theirs, see what dfs node remove --force --dry-run says about their nodes")
 
+// errRolledBack is errEmpty for a replica that is an old copy.
+var errRolledBack = errors.New("its disk is an old copy, and no current replica has answered; " +
+	"start one, or see the hint in the log of this node")
+
 // tend does the work for a running replica that needs no decision.
 func (k *supervisor) tend(in arbiter.Input) {
 	r := k.replica
@@ -179,8 +183,12 @@ func (k *supervisor) tend(in arbiter.Input) {
 	}
 	if s := in.Standing; s.Phase != arbiter.Confirmed {
 		if !s.Intact && s.Last == 0 && slices.Contains(in.Record.Members, k.core.Self) && in.Now-k.started > emptyTimeout {
-			k.log.Warn("the group waits for a replica that has its data", "err", errEmpty)
-			k.setFailure(errEmpty)
+			why := errEmpty
+			if k.state.RolledBack {
+				why = errRolledBack
+			}
+			k.log.Warn("the group waits for a replica that has its data", "err", why)
+			k.setFailure(why)
 		}
 		return
 	}
@@ -287,6 +295,7 @@ func (k *supervisor) start(a arbiter.Action) error {
 		return k.repair(r, err)
 	}
 	k.replica, k.started, k.wanted = r, k.scheduler.Now(), nil
+	k.state.RolledBack = k.state.RolledBack || r.rolledBack
 	return nil
 }
 
