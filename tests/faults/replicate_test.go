@@ -256,7 +256,9 @@ func testDivergence(t *testing.T, c *cluster) {
 	s := c.replicate(t, "votes", "--check-interval 50ms", redisServer, 1, 2, 3)
 	s.expect(3, fmt.Sprintf("SET key %q", right), "OK")
 	s.corrupt(3, right, wrong)
-	waitFor(t, "copy 3 to diverge", func() bool { s.ask(1, "PING"); return strings.Contains(s.log(3), "has diverged") })
+	// A digest that was slow on a busy machine is repeated only after enough work, or after minutes.
+	work := func() { s.ask(1, `EVAL "for i = 1, 2e6 do end" 0`) }
+	waitFor(t, "copy 3 to diverge", func() bool { work(); return strings.Contains(s.log(3), "has diverged") })
 	s.expect(3, "GET key", right)
 	if members := s.state(1).Members; !strings.Contains(string(members[len(members)-1].Info), "diverged") {
 		t.Errorf("the status of the copy is %s", members[len(members)-1].Info)
@@ -266,7 +268,7 @@ func testDivergence(t *testing.T, c *cluster) {
 	s.stop(3)
 	s.corrupt(2, right, wrong)
 	for n := 1; n <= 2; n++ {
-		waitFor(t, "a conflict", func() bool { s.ask(1, "PING"); return strings.Contains(s.log(n), "all copies differed") })
+		waitFor(t, "a conflict", func() bool { work(); return strings.Contains(s.log(n), "all copies differed") })
 	}
 	waitFor(t, "one state", func() bool { return s.ask(1, "GET key") == s.ask(2, "GET key") })
 	waitFor(t, "the status to report it", func() bool {

@@ -250,3 +250,18 @@ func TestRecordChangesRarely(t *testing.T) {
 		t.Errorf("after the capacity fell: %+v, %v", next, changed)
 	}
 }
+
+// A disk whose replica is being rebuilt has the last copy again if the other replicas stop meanwhile.
+func TestRemovalOfReplacedDisk(t *testing.T) {
+	s := newState(5, 3)
+	s.settle()
+	g := s.Layout.OwnerOf(ids.Namespace)
+	s.Groups[g] = arbiter.Record{Epoch: 1, View: 2, Members: []ids.NodeID{2, 3}, Nodes: []ids.NodeID{1, 2, 3}}
+	s.Nodes[1] = NodeRecord{Disks: append(oneDisk(10*gib), DiskRecord{Number: 1, Fault: "failed", Replaced: []ids.Group{g}})}
+	for want, down := range [][]ids.NodeID{{2}, {2, 3}} {
+		s.install(down...)
+		if losses, err := s.CheckDiskRemoval(1, true, true); len(losses) != want || err != nil {
+			t.Errorf("without the nodes %v, the losses are %q: %v", down, losses, err)
+		}
+	}
+}
