@@ -203,7 +203,7 @@ func testClients(t *testing.T, c *cluster) {
 		t.Errorf("the half-closed client got %d bytes: %v", len(got), err)
 	}
 
-	out, _ := exec.Command(binary, "status", "--data", c.Nodes[0].Config.Data).CombinedOutput()
+	out, _ := exec.Command(binary, "status", "-v", "--data", c.Nodes[0].Config.Data).CombinedOutput()
 	if !strings.Contains(string(out), "clients") || !strings.Contains(string(out), "serving on "+s.address[3]) {
 		t.Errorf("dfs status does not list the service:\n%s", out)
 	}
