@@ -155,7 +155,7 @@ func (c *cluster) path(n int, elem ...string) string {
 func (c *cluster) awaitMembers(n, members int) {
 	c.t.Helper()
 	waitFor(c.t, fmt.Sprintf("node %d to be in a view of %d", n, members), func() bool {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second) // it waits for groups that are down
 		defer cancel()
 		s, err := control.GetStatus(ctx, c.Nodes[n-1].Config.Data)
 		return err == nil && len(s.Members) == members && s.Phase == control.Serving
