@@ -27,6 +27,7 @@ CYCLES ?= 50
 HISTORIES ?= 50
 ROUNDS ?= 6
 PARTITIONS ?= 4
+LONG ?= 1
 FUZZTIME ?= 5000x
 PEERS ?= $(notdir $(patsubst %/main.go,%,$(wildcard tests/peers/*/main.go)))
 
@@ -87,10 +88,10 @@ SEQUENTIAL := CallsBoundLongPaths CrashAtEveryOperation CrashDuringCompaction Cr
 sequential_tests = ^Test($(shell tr ' ' '|' <<<'$(SEQUENTIAL)'))$$
 
 # By default the race detector delays every exit by a second, and the scripts run hundreds of commands.
-race: prepare-race build ## tests of the packages with goroutines under the race detector
+race: prepare-race build ## tests of the packages with goroutines under the race detector; LONG= omits the long ones
 	@scripts/prepare fuse programs servers
 	DFS_BINARY=$(CURDIR)/bin/dfs GORACE="atexit_sleep_ms=0 $$GORACE" CGO_ENABLED=1 \
-		$(gotest) -race -short -timeout 15m -skip '$(sequential_tests)' $(CONCURRENT)
+		$(gotest) -race -short -timeout 15m -skip '$(sequential_tests)$(if $(LONG),,|$(long_tests))' $(CONCURRENT)
 
 faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 checked for linearizability, groups
 	@scripts/prepare fuse git net programs
@@ -151,6 +152,7 @@ soak-engine: prepare
 soak-clusters:
 	$(MAKE) --no-print-directory faults CYCLES=200 HISTORIES=200 ROUNDS=30 PARTITIONS=40
 	$(MAKE) --no-print-directory posix FEWER=
+	$(MAKE) --no-print-directory race
 	$(gotest) -timeout 0 ./tests/cluster -run TestHistoryAgainstModel -args -model-first-seed=$(FIRST) -model-seeds=300
 
 model: prepare ## check the Promela models of view change, takeover and hand-over, and their mutants
