@@ -36,7 +36,13 @@ func journalWith(fn func(line string) string) *replicated.Type[journal] {
 
 // copies counts the hosts whose line in dfs status satisfies cond.
 func (f *fixture) copies(cond func(control.Copy) bool) (n int) {
-	for _, p := range ok(control.GetStatus(f.ctx, f.cluster.Dir(0))).Programs {
+	var st *control.Status
+	eventually(f.ctx, f.T, "the status lists the object", func() bool { // a busy node leaves out what is late
+		st = ok(control.GetStatus(f.ctx, f.cluster.Dir(0)))
+		return !st.ProgramsIncomplete ||
+			slices.ContainsFunc(st.Programs, func(p control.Program) bool { return p.Name == f.name })
+	})
+	for _, p := range st.Programs {
 		for _, c := range p.Copies {
 			if p.Name == f.name && cond(c) {
 				n++
