@@ -104,13 +104,14 @@ faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 chec
 SUITES := $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp=$(abspath $(LTP))) $(if $(XFSTESTS),-xfstests=$(abspath $(XFSTESTS))) \
 	$(if $(SQLITE),-sqlite=$(abspath $(SQLITE)))
 
-# Calls that cross the network take several times as long, so those runs repeat less.
+# Calls that cross the network take several times as long, so those runs repeat less. LONG= omits the run
+# on the mounts of five nodes.
 FEWER ?= -steps=5000 -fsx=500 -crowd=100
 
 posix: build ## POSIX semantics on three nodes, on five and on clients; also PJDFSTEST=dir LTP=dir XFSTESTS=dir SQLITE=dir
 	@scripts/prepare fuse git programs servers
 	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix
-	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix -args -nodes=5 $(FEWER)
+	$(if $(LONG),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix -args -nodes=5 $(FEWER))
 	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix -args -nodes=5 -clients $(FEWER)
 	$(if $(strip $(SUITES)),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -v -timeout 240m -run '^Test(Pjdfstest|LTP|Xfstests|SQLiteLocking)$$' ./tests/posix -args $(SUITES))
 	$(if $(PJDFSTEST),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -v -timeout 240m -run '^TestPjdfstest$$' ./tests/posix -args -nodes=5 -clients $(SUITES))
