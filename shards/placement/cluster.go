@@ -57,6 +57,9 @@ type Disk struct {
 	Free     int64       // space for new data
 	Groups   []ids.Group // of which it has the node's replica
 
+	// Exhausted says that even the reserve of the disk is used up, so that its replicas cannot run.
+	Exhausted bool
+
 	Condition
 	// Abandoned says that the operator has given up the replicas on the disk, like those of a node that
 	// was removed. Such a disk is lost and leaving too.

@@ -133,6 +133,37 @@ func TestFullDiskIsLeft(t *testing.T) {
 	}
 }
 
+// The replicas leave a full disk on which they cannot run, although its capacity is then out of date. They go to
+// other nodes if they must, and stay if the cluster would be left with too few copies.
+func TestExhaustedDiskIsLeft(t *testing.T) {
+	one := []int64{100}
+	for _, c := range []struct {
+		nodes             [][]int64
+		replicas          int
+		exhausted, leaves bool
+	}{
+		{[][]int64{fourDisks, fourDisks, fourDisks}, 3, false, true},
+		{[][]int64{fourDisks, fourDisks, fourDisks}, 3, true, true},
+		{[][]int64{fourDisks}, 1, true, true},
+		{[][]int64{one, one, one, one, one}, 3, true, true},
+		{[][]int64{one, one, one}, 3, true, false},
+	} {
+		w := newShelves(t, c.replicas, c.nodes...)
+		w.write(40 * gib)
+		w.settle()
+		id := DiskID{1, ids.Disk(len(c.nodes[0]) - 1)}
+		d := &w.node(id.Node).Disks[id.Number]
+		w.foreign, d.Exhausted = map[DiskID]int64{id: 101 * gib}, c.exhausted
+		if w.settle(); c.leaves != (len(d.Groups) == 0) {
+			t.Errorf("%+v: the disk is %+v in %+v", c, *d, w.layout.Groups)
+		}
+		w.checkSettled()
+		w.foreign, d.Exhausted = nil, false
+		w.settle()
+		w.checkDisks()
+	}
+}
+
 // PL8: the shards on a failed disk wait for it, until the operator gives it up.
 func TestLastReplicaWaitsForItsDisk(t *testing.T) {
 	w := newShelves(t, 1, fourDisks)

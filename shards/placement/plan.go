@@ -87,6 +87,9 @@ func newPlanner(l Layout, c Cluster) *planner {
 	for _, n := range c.Nodes {
 		p.addDisks(n)
 	}
+	for _, d := range p.disks {
+		d.Leaving = d.Leaving || p.mustVacate(d)
+	}
 	for _, g := range l.Groups {
 		var actual []DiskID
 		for _, n := range c.Actual[g.ID] {
@@ -105,20 +108,40 @@ func newPlanner(l Layout, c Cluster) *planner {
 	return p
 }
 
-// addDisks adds the disks of a node. One that is nearly full counts as leaving if another one has ample
-// room for its replicas. That is quicker than to move shards, and works if nothing can be written to it.
+// addDisks adds the disks of a node.
 func (p *planner) addDisks(n Node) {
-	first, domains := len(p.disks), p.c.domains(n)
+	domains := p.c.domains(n)
 	for i, d := range n.Disks {
 		added := &disk{n.disk(i), DiskID{n.ID, d.Number}, domains}
 		added.Capacity = max(d.Capacity, 1)
 		p.disks, p.byID[added.id] = append(p.disks, added), added
 	}
-	for _, d := range p.disks[first:] {
-		d.Leaving = d.Leaving || d.nearlyFull() && slices.ContainsFunc(p.disks[first:], func(other *disk) bool {
-			return !other.Down && !other.Leaving && other.used(max(d.Capacity-d.Free, 0)) <= comfortable
-		})
+}
+
+// mustVacate reports whether the replicas should leave a disk for lack of space. That is quicker than to move
+// shards, and works if nothing can be written to the disk.
+//
+// They leave a nearly full disk if another one of the node has ample room for them. They go to other nodes only
+// if they cannot run, because that may put two copies into one zone.
+func (p *planner) mustVacate(d *disk) bool {
+	if d.Down || !d.nearlyFull() && !d.Exhausted {
+		return false
 	}
+	var size int64 // not from the capacity, which a node can measure only while the replicas run
+	for _, g := range d.Groups {
+		size += max(p.bytes[g], p.c.Stored[g])
+	}
+	var roomy []disk
+	for _, other := range p.disks {
+		if other.Down || other.Leaving || other.Exhausted || other.nearlyFull() {
+			continue
+		}
+		if other.id.Node == d.id.Node && other.used(size) <= comfortable {
+			return true
+		}
+		roomy = append(roomy, *other)
+	}
+	return d.Exhausted && countNodes(roomy) >= p.c.Wanted(p.Layout)
 }
 
 // locate is Cluster.Locate. It returns nil if there is no such disk.

@@ -24,6 +24,8 @@ type world struct {
 	layout Layout
 	copied int64      // bytes written to new replicas
 	rng    *rand.Rand // if set, steps are skipped at random
+
+	foreign map[DiskID]int64 // bytes of other programs for which the capacity of a disk does not account yet
 }
 
 func newWorld(t *testing.T, nodes, replicas, shards int) *world {
@@ -82,7 +84,7 @@ func (w *world) measure() {
 	}
 	for _, n := range w.Nodes {
 		for i, d := range n.Disks {
-			n.Disks[i].Free = d.Capacity
+			n.Disks[i].Free = d.Capacity - w.foreign[DiskID{n.ID, d.Number}]
 			for _, g := range d.Groups {
 				n.Disks[i].Free -= bytes[g]
 			}

@@ -14,8 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"dfs/internal/api/control"
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/leaf/ids"
@@ -144,6 +142,20 @@ func (s *shelves) awaitRebuild(disk *loopdisk.Disk, state string) {
 	s.t.Helper()
 	s.awaitDisks("the rebuild of the "+state+" disk", func(d control.Disk) bool {
 		return d.Path != disk.Path || d.State == state && len(d.Groups) == 0
+	})
+}
+
+// awaitEvacuation waits until a disk that another program has filled has no replicas, and all groups have space.
+func (s *shelves) awaitEvacuation() {
+	s.t.Helper()
+	waitFor(s.t, "the replicas to leave the full disk", func() bool { // shards avoid its groups for another minute
+		time.Sleep(100 * time.Millisecond)
+		out, _ := s.try(1, "status", "--verbose")
+		st := s.wholeStatus()
+		return strings.Contains(out, "Other disks have taken its replicas. Delete") &&
+			!slices.ContainsFunc(st.Groups, func(g control.Group) bool {
+				return g.HasFiles() && (g.Free == 0 || len(g.Members) < 3)
+			})
 	})
 }
 
@@ -282,24 +294,8 @@ func TestDiskFaults(t *testing.T) {
 	})
 
 	d := s.diskOf(3, s.group(true).Group) // writes to its groups fail for a moment
-	filler, err := os.Create(filepath.Join(d.Path, "filler"))
-	s.must(err)
-	defer filler.Close()
-	for size, step := int64(0), int64(64<<20); step >= 4096; {
-		if unix.Fallocate(int(filler.Fd()), 0, size, step) == nil {
-			size += step
-		} else {
-			step /= 2
-		}
-	}
-	waitFor(t, "the replicas to leave the full disk", func() bool { // shards avoid its groups for another minute
-		time.Sleep(100 * time.Millisecond)
-		out, _ := s.try(1, "status")
-		return strings.Contains(out, "Other disks have taken its replicas") &&
-			!slices.ContainsFunc(s.wholeStatus().Groups, func(g control.Group) bool {
-				return g.HasFiles() && (g.Free == 0 || len(g.Members) < 3)
-			})
-	})
+	s.must(d.Fill())
+	s.awaitEvacuation()
 	s.underLoad(func([]*ledger) {})
 	if now := s.wholeStatus().View; now != root {
 		t.Errorf("F9: the root group went from view %d to %d:\n%s", root, now,
@@ -308,7 +304,7 @@ func TestDiskFaults(t *testing.T) {
 }
 
 // F1: if the nodes start before some of their disks are mounted, they serve what they can, and leave the mount
-// points alone. The only copies of a group are not given up.
+// points alone. The only copies of a group are not given up. A replica leaves a disk that is full at boot.
 func TestDisksMissingAtBoot(t *testing.T) {
 	s := startShelves(t, 3, 2, false)
 	g := s.group(false).Group
@@ -335,6 +331,12 @@ func TestDisksMissingAtBoot(t *testing.T) {
 	}
 	s.awaitReturn(missing[0])
 	s.awaitReturn(missing[2])
+	s.checkFiles()
+
+	s.kill(1) // so that the replica cannot even start, and its node cannot measure it
+	s.must(missing[0].Fill())
+	s.restart(1)
+	s.awaitEvacuation()
 	s.checkFiles()
 }
 
@@ -398,17 +400,25 @@ func TestOnlyDiskIsRolledBack(t *testing.T) {
 	s.checkLostFiles()
 }
 
-// F1: five nodes over TLS lose two disks of one group at once.
+// F1: five nodes over TLS lose two disks of one group at once. When the last disk of a node then fills up, other
+// nodes take its replicas.
 func TestDisksOfFiveNodes(t *testing.T) {
 	s := startShelves(t, 5, 2, true)
+	g := s.group(true)
 	s.underLoad(func([]*ledger) {
-		g := s.group(true)
 		a, b := s.diskOf(int(g.Members[0]), g.Group), s.diskOf(int(g.Members[1]), g.Group)
 		s.must(a.Pull())
 		s.must(b.Pull())
 		s.awaitRebuild(a, "failed")
 		s.awaitRebuild(b, "failed")
 	})
+	for _, d := range s.wholeStatus().Nodes[g.Members[0]-1].Disks {
+		if len(d.Groups) > 0 {
+			s.must(s.disks[d.Path].Fill())
+		}
+	}
+	s.awaitEvacuation()
+	s.underLoad(func([]*ledger) {})
 }
 
 // A single node goes on without a disk. The files on it wait until the operator gives them up.

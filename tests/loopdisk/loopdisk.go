@@ -68,6 +68,22 @@ func (d *Disk) unmount(flags int) error {
 // Pull makes all further calls fail with EIO, and loses what has not been synced, until the next Mount.
 func (d *Disk) Pull() error { return d.ioctl(shutdown, noLogFlush) }
 
+// Fill gives all free blocks to the file "filler", as another program might.
+func (d *Disk) Fill() error {
+	f, err := os.Create(filepath.Join(d.Path, "filler"))
+	if err != nil {
+		return err
+	}
+	for size, step := int64(0), int64(64<<20); step >= 4096; {
+		if unix.Fallocate(int(f.Fd()), 0, size, step) == nil {
+			size += step
+		} else {
+			step /= 2
+		}
+	}
+	return f.Close()
+}
+
 // Freeze blocks all writes until Thaw. Not even SIGKILL ends a process that is blocked.
 func (d *Disk) Freeze() error { return d.ioctl(freeze, 0) }
 

@@ -128,6 +128,8 @@ type DiskInfo struct {
 	Replaced []ids.Group
 	// InTransit says that it also has leftovers, or a part of a replica that is moving there.
 	InTransit bool
+	// Exhausted says that most of its reserve is gone too, so that its logs can hardly grow.
+	Exhausted bool
 }
 
 // List describes the disks, by ascending number.
@@ -148,6 +150,7 @@ func (s *Disks) List() (all []DiskInfo) {
 		if info.State == DiskWorks {
 			d := s.disks[e.Number]
 			info.Space, info.InTransit = d.space(), d.receiving > 0 || len(d.copies) > len(info.Groups)
+			info.Exhausted = d.exhausted.Load()
 		}
 		all = append(all, info)
 	}

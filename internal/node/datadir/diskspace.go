@@ -59,6 +59,7 @@ type Disk struct {
 	monitors atomic.Pointer[[]*DiskMonitor] // replaced under mu
 
 	total, growth, available atomic.Int64
+	exhausted                atomic.Bool // see DiskInfo
 }
 
 // NewDisk returns the disk of a data directory.
@@ -132,6 +133,7 @@ func (d *Disk) Measure() error {
 	}
 	d.growth.Store(indexGrowth(indexBytes))
 	d.available.Store(available)
+	d.exhausted.Store(available < IndexReserve-minReserve)
 	for _, m := range d.replicas() {
 		m.shared.Store(withData > 1 || withData == 1 && !m.takesData())
 	}
