@@ -17,11 +17,16 @@ func KindOfRead(err error) errs.Kind {
 	if !errors.As(err, &errno) {
 		return errs.Corrupt
 	}
-	switch errno {
-	case unix.ENOENT, unix.EIO, unix.EBADMSG, unix.EUCLEAN: // the last two: a filesystem's own checks
+	if errno == unix.ENOENT || IsMediaError(errno) {
 		return errs.Corrupt
 	}
 	return errs.KindOf(err)
+}
+
+// IsMediaError reports whether err is EIO, or says that a filesystem's own checks have failed. ext4 and XFS use
+// EBADMSG for a wrong checksum, and EUCLEAN for an inconsistent structure.
+func IsMediaError(err error) bool {
+	return errors.Is(err, unix.EIO) || errors.Is(err, unix.EBADMSG) || errors.Is(err, unix.EUCLEAN)
 }
 
 // CheckName fails with errs.Corrupt if an open file has been removed or replaced, so that what is written

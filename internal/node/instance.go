@@ -257,10 +257,11 @@ func (n *instance) openHost() {
 	n.api.host = n.host
 }
 
-// onReplicaFailure stops a node without peers; see groupError.
+// onReplicaFailure stops a node without peers; see groupError. It goes on if a further disk is full, because
+// the replica can then move to another one.
 func (n *instance) onReplicaFailure(g ids.Group, err error) {
-	if n.alone() {
-		n.engine.Abandon(&groupError{n.withCorruptionHint(err, &n.disks.GroupDir(g).Dir)})
+	if dir := n.disks.GroupDir(g); n.alone() && (dir.InDataDir() || !datadir.IsNoSpace(err)) {
+		n.engine.Abandon(&groupError{n.withCorruptionHint(err, &dir.Dir)})
 	}
 }
 

@@ -136,6 +136,10 @@ func (c *controlAPI) waitReason(ctx context.Context) string {
 	if !c.engine.Serving() {
 		return c.members.WaitReason()
 	}
+	if failures := c.host.Failures(); len(failures) > 0 {
+		g := slices.Min(slices.Collect(maps.Keys(failures)))
+		return cmp.Or(c.replicaReason(ctx), fmt.Sprintf("the replica of group %d has failed: %v", g, failures[g]))
+	}
 	return cmp.Or(c.replicaReason(ctx), "waiting for a current replica of the group that holds the namespace")
 }
 

@@ -83,7 +83,9 @@ func TestDecisions(t *testing.T) {
 			Action{Kind: Put, Record: Record{Epoch: 3, View: 6, Stale: true, Members: nodes{1}, Nodes: nodes{1}, Former: nodes{2}}}},
 		{"AR2: without a log it withdraws", edits{orphaned, func(in *Input) { in.Standing.Last = 0 }},
 			Action{Kind: Put, Record: Record{Epoch: 2, View: 6, Members: nodes{2}, Nodes: nodes{2}}}},
-		{"AR2: so does one that is configured, but has not joined", edits{excluded, func(in *Input) {
+		{"AR2: but not an old copy, which the operator may accept",
+			edits{orphaned, func(in *Input) { in.Standing.Last, in.RolledBack = 0, true }}, Action{}},
+		{"AR2: one that has not joined withdraws too", edits{excluded, func(in *Input) {
 			in.Lost, in.Standing = nodes{2, 3}, &Standing{Survivor: true}
 		}}, Action{Kind: Put, Record: Record{Epoch: 1, View: 5, Members: nodes{2, 3}, Nodes: nodes{2, 3}}}},
 		{"AR2: unless a member may return", edits{excluded, func(in *Input) {

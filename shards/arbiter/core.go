@@ -47,6 +47,9 @@ type Input struct {
 	Damaged  bool         // the engine has stopped because the log is corrupt or has diverged
 	Lost     []ids.NodeID // nodes that the operator has declared lost for good
 	Standing *Standing    // nil unless the engine is running
+
+	// RolledBack says that the replica is an old copy. Its log counts as lost until the operator accepts it.
+	RolledBack bool
 }
 
 // Kind identifies an action.
@@ -178,7 +181,7 @@ func (c *Core) retire(in Input) Action {
 	switch {
 	case in.Standing != nil:
 		return Action{Kind: Stop}
-	case !in.Gone && in.Record.View > 0 && in.membersLost(): // this may be the last copy
+	case !in.Gone && in.Record.View > 0 && in.MembersLost(): // this may be the last copy
 	default:
 		return in.ifFresh(Action{Kind: Delete})
 	}
@@ -212,7 +215,7 @@ func (c *Core) supervise(in Input) Action {
 		r.Former = nil
 		return Action{Kind: Put, Record: r}
 	case s.Phase != Changing || r.View == 0:
-	case in.membersLost():
+	case in.MembersLost():
 		return c.continueStale(in)
 	case c.timedOut(s) && c.mayTakeOver(in):
 		return c.takeOver(in)
@@ -250,7 +253,7 @@ func (c *Core) continueStale(in Input) Action {
 	switch last, offered := r.Offers[c.Self]; {
 	case !slices.Contains(r.Holders(), c.Self): // the planner may have given up the group
 		return Action{}
-	case !usable && s.Last == 0 && c.timedOut(s): // it withdraws, so that the planner gives up
+	case !usable && s.Last == 0 && !in.RolledBack && c.timedOut(s): // it withdraws, so that the planner gives up
 		r.Nodes, r.Former = without(r.Nodes, c.Self), without(r.Former, c.Self)
 		return Action{Kind: Put, Record: r}
 	case !usable:
@@ -303,7 +306,7 @@ func (c *Core) mayTakeOver(in Input) bool {
 	return upToDate && s.Intact && len(s.View.Nodes) > 1
 }
 
-// membersLost reports whether the operator has given up all current members of the registered view.
-func (in *Input) membersLost() bool {
+// MembersLost reports whether the operator has given up all current members of the registered view.
+func (in *Input) MembersLost() bool {
 	return len(without(in.Record.Members, in.Lost...)) == 0
 }

@@ -17,6 +17,8 @@ type Place struct {
 	Replacing, Returned bool
 	// Leftover says that some other working disk has a copy of the replica, which must never run as it is.
 	Leftover bool
+	// Exhausted says that Disk, or the one that has Returned, has no space for the replica to run.
+	Exhausted bool
 }
 
 // DiskInput is the state of the registry and of the node's disks.
@@ -41,7 +43,7 @@ const (
 	Create
 	// Move copies the replica to the target while it runs, and then continues there.
 	Move
-	// Replace gives up a replica whose disk does not work, and begins an empty one on the target.
+	// Replace gives up a replica whose disk does not work or is exhausted, and begins an empty one on the target.
 	Replace
 	// Restore gives up such a replacement, and continues with the log of the original.
 	Restore
@@ -54,7 +56,9 @@ func NextDiskAction(self ids.NodeID, in DiskInput) DiskAction {
 	r, p := in.Record, in.Place
 	wanted, member := slices.Contains(in.Wanted, self), slices.Contains(r.Members, self)
 	needed := !in.Gone && (wanted || slices.Contains(r.Holders(), self))
-	lastCopy := !in.Gone && r.View > 0 && in.membersLost()
+	lastCopy := !in.Gone && r.View > 0 && in.MembersLost()
+	// A replica that cannot run keeps all that its group has deleted since, so a copy of it may fit nowhere.
+	useless := p.Exhausted && !member && !lastCopy
 	switch elsewhere := wanted && in.Receives && in.Target != p.Disk; {
 	case !in.Known:
 	case !needed && !lastCopy && !p.Works && (p.Exists || p.Leftover): // Core.Step deletes one that works
@@ -62,9 +66,9 @@ func NextDiskAction(self ids.NodeID, in DiskInput) DiskAction {
 	case !needed:
 	case !p.Exists && in.Receives:
 		return Create
-	case p.Returned && !member:
+	case p.Returned && !member && !useless:
 		return Restore
-	case p.Works && elsewhere:
+	case p.Works && elsewhere && !useless:
 		return Move
 	case p.Exists && elsewhere && !member && !lastCopy: // AR8
 		return Replace

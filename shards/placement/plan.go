@@ -39,6 +39,7 @@ func Plan(l Layout, c Cluster) Layout {
 		return l
 	}
 	p.planNamespaceGroup()
+	p.rescueGroups()
 	p.resolveMoves()
 	p.tidy()
 	m := newMover(newPlanner(p.Layout, c), &p.Layout)
@@ -129,20 +130,36 @@ func (p *planner) mustVacate(d *disk) bool {
 	}
 	var size int64 // not from the capacity, which a node can measure only while the replicas run
 	for _, g := range d.Groups {
-		size += max(p.bytes[g], p.c.Stored[g])
+		size += p.size(g)
 	}
-	var roomy []disk
+	if other := p.roomiest(d, size); other != nil && other.used(size) <= comfortable {
+		return true
+	}
+	var others []disk
 	for _, other := range p.disks {
-		if other.Down || other.Leaving || other.Exhausted || other.nearlyFull() {
-			continue
+		if other.receives() {
+			others = append(others, *other)
 		}
-		if other.id.Node == d.id.Node && other.used(size) <= comfortable {
-			return true
-		}
-		roomy = append(roomy, *other)
 	}
-	return d.Exhausted && countNodes(roomy) >= p.c.Wanted(p.Layout)
+	return d.Exhausted && countNodes(others) >= p.c.Wanted(p.Layout)
 }
+
+// receives reports whether the disk works, stays and has some space.
+func (d disk) receives() bool { return !d.Down && !d.Leaving && !d.Exhausted && !d.nearlyFull() }
+
+// roomiest returns the disk of d's node that would be the least full with size more bytes, or nil if they fit on none.
+func (p *planner) roomiest(d *disk, size int64) (best *disk) {
+	for _, other := range p.disks {
+		if other.id.Node == d.id.Node && other.receives() && size < other.room() &&
+			(best == nil || other.used(size) < best.used(size)) {
+			best = other
+		}
+	}
+	return best
+}
+
+// size estimates the files of one replica of a group.
+func (p *planner) size(g ids.Group) int64 { return max(p.bytes[g], p.c.Stored[g]) }
 
 // locate is Cluster.Locate. It returns nil if there is no such disk.
 func (p *planner) locate(g Group, node ids.NodeID) *disk {
@@ -326,6 +343,26 @@ func (p *planner) planNamespaceGroup() {
 		}
 	}
 	p.adopt(t, dedicated, true)
+}
+
+// rescueGroups moves the replicas of a group to other disks of their nodes if none of them has the space to run.
+// That is for a retired group, which keeps its disks otherwise: only a replica that runs can hand over its shards.
+func (p *planner) rescueGroups() {
+	for i, g := range p.Groups {
+		disks := g.wanted()
+		runs := func(id DiskID) bool { d := p.byID[id]; return d != nil && !d.Down && !d.Exhausted }
+		if slices.ContainsFunc(disks, runs) {
+			continue
+		}
+		for j, id := range disks {
+			if d := p.byID[id]; d != nil && !d.Down {
+				if other := p.roomiest(d, p.size(g.ID)); other != nil {
+					disks[j], other.Free = other.id, other.Free-p.size(g.ID)
+					p.Groups[i].place(disks, nil)
+				}
+			}
+		}
+	}
 }
 
 // resolveMoves ends the moves that would otherwise wait for a group that is down or gone (PL9).

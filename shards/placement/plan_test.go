@@ -135,6 +135,7 @@ func (w *world) step() bool {
 	for _, m := range slices.Clone(next.Moves) {
 		switch {
 		case skip():
+		case w.exhausted(m.From):
 		case m.Phase == Copying:
 			w.layout.Advance(m.ID, Sealing, w.Now)
 			w.copied += m.Bytes * int64(len(w.Actual[m.To]))
@@ -148,6 +149,20 @@ func (w *world) step() bool {
 		}
 	}
 	return busy
+}
+
+// exhausted reports whether a group has replicas, and none of them has the space to run.
+func (w *world) exhausted(g ids.Group) (exhausted bool) {
+	for _, n := range w.Nodes {
+		for _, d := range n.Disks {
+			if slices.Contains(d.Groups, g) {
+				if exhausted = d.Exhausted; !exhausted {
+					return false
+				}
+			}
+		}
+	}
+	return exhausted
 }
 
 func (w *world) settle() {

@@ -154,7 +154,7 @@ func (s *shelves) awaitEvacuation() {
 		st := s.wholeStatus()
 		return strings.Contains(out, "Other disks have taken its replicas. Delete") &&
 			!slices.ContainsFunc(st.Groups, func(g control.Group) bool {
-				return g.HasFiles() && (g.Free == 0 || len(g.Members) < 3)
+				return g.HasFiles() && (g.Free == 0 || len(g.Members) < min(3, len(s.Nodes)))
 			})
 	})
 }
@@ -421,9 +421,19 @@ func TestDisksOfFiveNodes(t *testing.T) {
 	s.underLoad(func([]*ledger) {})
 }
 
-// A single node goes on without a disk. The files on it wait until the operator gives them up.
+// A single node moves its replicas off a disk that is full. It goes on without a disk that has failed, and the
+// files on that wait until the operator gives them up.
 func TestLastCopyOnFailedDisk(t *testing.T) {
-	s := startShelves(t, 1, 3, false)
+	s := startShelves(t, 1, 4, false)
+	full := s.diskOf(1, s.group(true).Group)
+	s.kill(1)
+	s.must(full.Fill())
+	s.restart(1)
+	s.awaitEvacuation()
+	s.checkFiles()
+	s.dfs(1, "disk", "remove", full.Path)
+	s.awaitDisks("the data to settle", func(d control.Disk) bool { return d.Path != full.Path })
+
 	d := s.diskOf(1, s.group(false).Group)
 	s.must(d.Pull())
 	waitFor(t, "the failure", func() bool { return strings.Contains(s.dfs(1, "disk", "list"), "failed") })

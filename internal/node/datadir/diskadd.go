@@ -315,7 +315,8 @@ func (t *diskTable) adopt(e DiskEntry) error {
 	for _, g := range groups {
 		path := groupPath(e.root(), g)
 		at, has := t.Replicas[g]
-		if has && (!exists(t.entry(at).root()) || lastRun(t.path(g)) >= lastRun(path) && !hasEmptyLog(t.path(g))) {
+		if has && (!exists(t.entry(at).root()) || hasEmptyLog(path) ||
+			lastRun(t.path(g)) >= lastRun(path) && !hasEmptyLog(t.path(g))) {
 			continue
 		}
 		t.Replicas[g] = e.Number

@@ -88,7 +88,8 @@ func (s *Disks) disk(number ids.Disk) *Disk {
 	return s.disks[number]
 }
 
-// Changed returns a channel that is closed when the result of Place or Receives may have changed.
+// Changed returns a channel that is closed when the result of Place or Receives may have changed. For
+// Place.Exhausted that can take some seconds.
 func (s *Disks) Changed() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -99,6 +100,9 @@ func (s *Disks) Changed() <-chan struct{} {
 func (s *Disks) update(change func(*diskTable) error) error {
 	s.updating.Lock()
 	defer s.updating.Unlock()
+	if s.ctx.Err() != nil { // the caller has been blocked on a disk, and the next incarnation may have the file
+		return tasks.Interrupted(s.ctx)
+	}
 	old := s.table.Load()
 	t := old.clone()
 	if err := change(t); err != nil {
@@ -128,7 +132,7 @@ type DiskInfo struct {
 	Replaced []ids.Group
 	// InTransit says that it also has leftovers, or a part of a replica that is moving there.
 	InTransit bool
-	// Exhausted says that most of its reserve is gone too, so that its logs can hardly grow.
+	// Exhausted says that it works, but has no space for its replicas to run.
 	Exhausted bool
 }
 
@@ -150,7 +154,7 @@ func (s *Disks) List() (all []DiskInfo) {
 		if info.State == DiskWorks {
 			d := s.disks[e.Number]
 			info.Space, info.InTransit = d.space(), d.receiving > 0 || len(d.copies) > len(info.Groups)
-			info.Exhausted = d.exhausted.Load()
+			info.Exhausted = d.exhaustedLocked(t)
 		}
 		all = append(all, info)
 	}
@@ -190,6 +194,7 @@ func (s *Disks) Place(g ids.Group) (p arbiter.Place) {
 		}
 	}
 	p.Replacing = replacing
+	p.Exhausted = p.Works && s.disks[p.Disk].exhaustedLocked(t) || p.Returned && s.disks[original].exhaustedLocked(t)
 	return p
 }
 

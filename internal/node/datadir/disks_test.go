@@ -2,6 +2,7 @@ package datadir
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"io/fs"
 	"log/slog"
@@ -20,6 +21,7 @@ import (
 	"dfs/nvm"
 	"dfs/shards/arbiter"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 
@@ -88,7 +90,7 @@ func TestUnmountedDiskStaysEmpty(t *testing.T) {
 
 	_, _ = storage.CheckFiles(true)
 	_, _ = WriteCheckpoint(g.Path, storage.KV)
-	_, _ = d.BeginTransfer()
+	_, _ = d.BeginTransfer(nil)
 	_, _, _ = d.DistrustLog(), SetAside(g.Path), RestoreIndex(g.Path)
 	_, _ = g.Start()
 	_ = g.Adopt(2, func(s views.PersistentState) views.PersistentState { return s })
@@ -147,9 +149,9 @@ func TestHeldDiskDoesNotReturn(t *testing.T) {
 // A disk that passes its probes is given up if its replicas keep failing, until it is added again.
 func TestRepeatedErrorsCondemnADisk(t *testing.T) {
 	s := openShelf(t)
-	for i := 1; i <= maxErrors; i++ {
-		if s.disk(1).Blame(errs.Corrupt) || s.disk(1).Blame(unix.EIO) != (i == maxErrors) {
-			t.Fatalf("after %d errors: %+v", i, s.List()[1])
+	for i, err := range [maxErrors]error{unix.EIO, unix.EUCLEAN, unix.EBADMSG} {
+		if s.disk(1).Blame(errs.Corrupt) || s.disk(1).Blame(err) != (i+1 == maxErrors) {
+			t.Fatalf("after %v: %+v", err, s.List()[1])
 		}
 	}
 	if s.disk(1).mayReturn(time.Hour) {
@@ -236,22 +238,96 @@ func TestDisksAreAdopted(t *testing.T) {
 	}
 }
 
-// The empty replica that a node has begun without a disk does not displace the one on that disk.
-func TestEmptyReplicaIsDisplaced(t *testing.T) {
+// A move that cannot fit fails before it has taken any space.
+func TestMoveNeedsSpace(t *testing.T) {
 	s := openShelf(t)
-	data, disk, want := s.dir.Path, s.List()[1].Path, s.GroupDir(1).Path
-	empty := s.dir.groupDir(data, 1)
-	must(t, os.MkdirAll(empty.Segments(), 0o700))
-	dir, err := nvm.OpenOS(empty.Segments())
+	_, free, err := StatDisk(s.disk(2).dir)
+	must(t, err)
+	for _, name := range []string{"a", "b", "c"} { // each would fit
+		path := filepath.Join(s.GroupDir(1).Segments(), name)
+		must(t, errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, free/2)))
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel() // a copy would fail otherwise, after its first chunk
+	if _, err := s.Copy(ctx, 1, 2); !errors.Is(err, errs.NoSpace) {
+		t.Errorf("got %v", err)
+	}
+}
+
+// The empty replica that a node has begun without a disk does not displace the one on that disk, whichever
+// of them is found first.
+func TestEmptyReplicaIsDisplaced(t *testing.T) {
+	for _, on := range []ids.Disk{0, 2} {
+		s := openShelf(t)
+		data, disks, want := s.dir.Path, s.List(), s.GroupDir(1).Path
+		empty := s.dir.groupDir(disks[on].root(), 1)
+		header := record.Header{Kind: record.Op, Version: 1, Timestamp: 1}
+		writeLog(t, &s.GroupDir(1).Dir, record.Build(make([]byte, record.Size(1, 0)), header, []byte{1}))
+		writeLog(t, &empty.Dir)
+		must(t, writeNumbers(filepath.Join(empty.Path, incarnationName), uint32(1<<31)))
+		must(t, errors.Join(s.dir.Close(), os.Remove(filepath.Join(data, disksName))))
+		both := []NewDiskRequest{{Path: disks[1].Path, Force: true}, {Path: disks[2].Path, Force: true}}
+		must(t, AddDisks(data, both, false))
+		table, err := readDiskTable(data)
+		if must(t, err); table.path(1) != want {
+			t.Errorf("with the empty replica on disk %d, the table is %+v", on, table)
+		}
+	}
+}
+
+// writeLog replaces the log of a replica.
+func writeLog(t *testing.T, d *Dir, records ...record.Record) {
+	must(t, errors.Join(os.RemoveAll(d.Segments()), os.MkdirAll(d.Segments(), 0o700)))
+	dir, err := nvm.OpenOS(d.Segments())
 	must(t, err)
 	log, err := versionlog.Open(versionlog.Config{Dir: dir})
 	must(t, err)
-	must(t, errors.Join(log.Close(), writeNumbers(filepath.Join(empty.Path, incarnationName), uint32(1<<31))))
-	must(t, errors.Join(s.dir.Close(), os.Remove(filepath.Join(data, disksName))))
-	must(t, AddDisks(data, []NewDiskRequest{{Path: disk, Force: true}}, false))
-	table, err := readDiskTable(data)
-	if must(t, err); table.path(1) != want {
+	for _, r := range records {
+		_, err := log.Append([]record.Record{r})
+		must(t, err)
+	}
+	_, err = log.Sync()
+	must(t, errors.Join(err, log.Close()))
+}
+
+// A supervisor that has been blocked on a hung disk does not overwrite the table of a later incarnation.
+func TestClosedDisksKeepTheirTable(t *testing.T) {
+	s := openShelf(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	old, err := s.dir.OpenDisks(ctx, s.log)
+	must(t, err)
+	cancel()
+	must(t, s.Assign(1, 2))
+	if err := old.NoteDurable(old.GroupDir(1), 7); err == nil {
+		t.Error("the old incarnation has noted a version")
+	}
+	table, err := readDiskTable(s.dir.Path)
+	if must(t, err); table.Replicas[1] != 2 {
 		t.Errorf("the table is %+v", table)
+	}
+}
+
+// A disk with free blocks is exhausted if it refuses a replica, at least until that has been rebuilt elsewhere.
+func TestRefusalExhaustsADisk(t *testing.T) {
+	for name, refuse := range map[string]func(*Disk){
+		"inodes":   func(d *Disk) { d.Blame(unix.ENOSPC) },
+		"quota":    func(d *Disk) { d.Blame(unix.EDQUOT) },
+		"transfer": func(d *Disk) { _, _ = transferDir{data: d.dir, disk: d}.Create("segment", 1<<60) },
+	} {
+		s := openShelf(t)
+		check := func(when string, want bool) {
+			if d := s.List()[1]; d.State != DiskWorks || d.Exhausted != want || s.Place(1).Exhausted != want {
+				t.Errorf("%s, %s: %+v, %+v", name, when, d, s.Place(1))
+			}
+		}
+		check("at first", false)
+		refuse(s.disk(1))
+		check("after the refusal", true)
+		must(t, s.Assign(1, 2))
+		s.disk(1).refused = time.Now().Add(-refusalPeriod)
+		check("during a long rebuild", true)
+		must(t, s.Replaced(1))
+		check("after that", false)
 	}
 }
 

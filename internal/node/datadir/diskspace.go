@@ -3,11 +3,13 @@ package datadir
 import (
 	"errors"
 	"io/fs"
+	"maps"
 	"math"
 	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -29,6 +31,8 @@ const (
 	IndexReserve = 60 << 20
 	// IndexHeadroom is the free space required before the index is asked to flush.
 	IndexHeadroom = 48 << 20
+
+	refusalPeriod = 10 * time.Minute // see Disk.exhaustedLocked
 )
 
 // The sizes of segments. Each log allocates some ahead, and a node has several logs.
@@ -59,7 +63,6 @@ type Disk struct {
 	monitors atomic.Pointer[[]*DiskMonitor] // replaced under mu
 
 	total, growth, available atomic.Int64
-	exhausted                atomic.Bool // see DiskInfo
 }
 
 // NewDisk returns the disk of a data directory.
@@ -133,11 +136,37 @@ func (d *Disk) Measure() error {
 	}
 	d.growth.Store(indexGrowth(indexBytes))
 	d.available.Store(available)
-	d.exhausted.Store(available < IndexReserve-minReserve)
 	for _, m := range d.replicas() {
 		m.shared.Store(withData > 1 || withData == 1 && !m.takesData())
 	}
 	return err
+}
+
+// exhaustedLocked reports whether a disk that works has no space for its replicas to run.
+//
+// Either so much of its reserve is gone that its logs cannot grow. Or it has refused a replica although it has
+// free blocks, for example for a quota or for lack of inodes. That counts for refusalPeriod, and for as long as
+// one of its replicas is being rebuilt elsewhere, which would otherwise start again and again.
+func (d *Disk) exhaustedLocked(t *diskTable) bool {
+	replaced := slices.Contains(slices.Collect(maps.Values(t.Replacing)), d.entry.Number)
+	return d.available.Load() < IndexReserve-minReserve ||
+		!d.refused.IsZero() && (replaced || time.Since(d.refused) < refusalPeriod)
+}
+
+// noteRefusal takes note if a replica on the disk has failed for lack of space.
+func (d *Disk) noteRefusal(err error) {
+	if d == nil || d.set == nil || !IsNoSpace(err) {
+		return
+	}
+	d.set.mu.Lock()
+	defer d.set.mu.Unlock()
+	d.refused = time.Now()
+	d.set.changed.Broadcast()
+}
+
+// IsNoSpace reports whether err says that a disk is full, or that a quota on it is used up.
+func IsNoSpace(err error) bool {
+	return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, errs.NoSpace)
 }
 
 func (s *DiskMonitor) takesData() bool { return s.storage.dir.Group != group.Root }
@@ -195,7 +224,7 @@ func WithDiskHint(err error, dir string) error {
 	quoted := hint.Quote(dir)
 	_, empty := os.Stat((&Dir{Path: dir}).Segments())
 	switch {
-	case errors.Is(err, unix.ENOSPC), errors.Is(err, unix.EDQUOT), errors.Is(err, errs.NoSpace):
+	case IsNoSpace(err):
 		return hint.Add(errs.Wrap(errs.NoSpace, err, "the disk of %s is full", dir),
 			"free some space, then start again; see: df -h %s", quoted)
 	case errors.Is(err, unix.EIO), errors.Is(err, unix.EROFS) && empty == nil: // remounted after I/O errors

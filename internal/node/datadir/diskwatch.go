@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
+	"dfs/nvm"
 	"dfs/shards/capacity"
 	"dfs/versionlog"
 )
@@ -63,6 +64,7 @@ type condition struct {
 	probation time.Duration // see minProbation
 	errors    []time.Time   // see maxErrors
 	condemned bool          // there were too many
+	refused   time.Time     // when a replica last failed for lack of space
 
 	receiving int // copies of replicas that are arriving
 
@@ -159,9 +161,8 @@ func (d *Disk) probe() error {
 		}
 		err = errors.Join(err, f.Close())
 	}
-	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EMFILE) ||
-		errors.Is(err, unix.ENFILE) || errors.Is(err, unix.ENOMEM) { // these say nothing against the disk
-		return nil
+	if IsNoSpace(err) || errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE) || errors.Is(err, unix.ENOMEM) {
+		return nil // these say nothing against the disk
 	}
 	return err
 }
@@ -255,9 +256,9 @@ func (d *Disk) enable(ctx context.Context) {
 }
 
 // Blame probes the disk after a replica on it has failed, and reports whether the disk is at fault. It then
-// no longer works. err, which may be nil, counts toward maxErrors.
+// no longer works. err, which may be nil, counts toward maxErrors or makes the disk exhausted.
 func (d *Disk) Blame(err error) bool {
-	if d.entry.Number == 0 {
+	if d.noteRefusal(err); d.entry.Number == 0 {
 		return false
 	}
 	s := d.set
@@ -268,7 +269,7 @@ func (d *Disk) Blame(err error) bool {
 		changed := s.changed.Next()
 		tasks.Unlocked(&s.mu, func() { _ = realTime.Wait(s.ctx, changed) })
 	}
-	if d.state == DiskWorks && errors.Is(err, unix.EIO) {
+	if d.state == DiskWorks && nvm.IsMediaError(err) {
 		d.errors = slices.DeleteFunc(d.errors, func(t time.Time) bool { return time.Since(t) > errorWindow })
 		if d.errors = append(d.errors, time.Now()); len(d.errors) >= maxErrors {
 			tasks.Unlocked(&s.mu, func() { d.fail(DiskFailed, "its replicas keep failing: "+err.Error()) })

@@ -45,6 +45,7 @@ func (s *Disks) Copy(ctx context.Context, g ids.Group, to ids.Disk) (finish func
 	}
 	path := groupPath(target.dir, g)
 	m := &mirror{from: source.Path, to: path + movingSuffix, root: target.dir, copied: map[string]fileStamp{}}
+	m.keepFree = minReserve + 3*target.segmentSize()
 	onBoth := func(fn func() error) error { // fn itself holds both, for as long as it is blocked on either
 		usable, release := source.Disk.Hold()
 		if usable == nil {
@@ -64,6 +65,9 @@ func (s *Disks) Copy(ctx context.Context, g ids.Group, to ids.Disk) (finish func
 	noteReceiving(1)
 	err = onBoth(func() error {
 		err := os.RemoveAll(m.to)
+		if err == nil { // or the other replicas on the target would run out of space for nothing
+			err = NeedFree(m.root, sizeOfFiles(source.Segments())+sizeOfFiles(source.Index())+m.keepFree)
+		}
 		for pass, copied := 0, int64(finalBytes); err == nil && pass < maxPasses && copied >= finalBytes; pass++ {
 			copied, err = m.update(ctx, false)
 		}
@@ -111,6 +115,7 @@ func (s *Disks) Copy(ctx context.Context, g ids.Group, to ids.Disk) (finish func
 type mirror struct {
 	from, to string
 	root     string // of the disk of to
+	keepFree int64  // bytes of that disk
 
 	copied    map[string]fileStamp // by relative path; zero if the file may have changed unnoticed
 	badBlocks int
@@ -184,7 +189,7 @@ func (m *mirror) updateFile(
 	}
 	var copied int64
 	if twin := links[stamp]; !settled || m.copied[twin] != stamp || os.Link(filepath.Join(m.to, twin), to) != nil {
-		if err := NeedFree(m.root, info.Size()+minReserve); err != nil {
+		if err := NeedFree(m.root, info.Size()+m.keepFree); err != nil {
 			return 0, err
 		}
 		if err := m.copyFile(ctx, name, info.Size()); err != nil {

@@ -154,6 +154,7 @@ func (k *supervisor) input() (arbiter.Input, <-chan struct{}) {
 	in, registryChanged := k.registered.read()
 	in.Now, in.Fresh = k.scheduler.Now(), k.fresh
 	in.Epoch, in.Formed, in.Damaged = k.state.Epoch, k.state.Formed, in.Now < k.damagedUntil
+	in.RolledBack = k.state.RolledBack
 	if k.replica != nil {
 		in.Standing = k.replica.standing.Load()
 	}
@@ -182,9 +183,10 @@ func (k *supervisor) tend(in arbiter.Input) {
 		r.Engine.Arbitration().Want(k.host.peers(in.Wanted))
 	}
 	if s := in.Standing; s.Phase != arbiter.Confirmed {
-		if !s.Intact && s.Last == 0 && slices.Contains(in.Record.Members, k.core.Self) && in.Now-k.started > emptyTimeout {
+		awaited := slices.Contains(in.Record.Members, k.core.Self) || in.RolledBack && in.Known && in.MembersLost()
+		if !s.Intact && s.Last == 0 && awaited && in.Now-k.started > emptyTimeout {
 			why := errEmpty
-			if k.state.RolledBack {
+			if in.RolledBack {
 				why = errRolledBack
 			}
 			k.log.Warn("the group waits for a replica that has its data", "err", why)

@@ -32,6 +32,7 @@ type drive struct {
 	hangs     bool // no call to it returns
 	down      bool // the node has noticed that
 	lossy     bool // it loses what has not been synced
+	full      bool // no replica can run on it
 
 	usable  context.Context // nil until it is held
 	disable context.CancelFunc
@@ -68,6 +69,7 @@ func (d dirs) Place(g ids.Group) (p arbiter.Place) {
 		}
 	}
 	p.Replacing = replacing
+	p.Exhausted = p.Works && d.p.drives[p.Disk].full || p.Returned && d.p.drives[original].full
 	return p
 }
 
@@ -164,7 +166,7 @@ func (p *process) diskRecords() []rebalance.DiskRecord {
 // useDisks makes a run place replicas on several disks of each node, and break those.
 func (s *scenario) useDisks() {
 	s.severalDisks, s.loses = true, false
-	s.faults = append(s.faults, s.breakDisk, s.breakDisk, s.breakGroupDisks)
+	s.faults = append(s.faults, s.breakDisk, s.breakDisk, s.breakGroupDisks, s.fillDisks)
 }
 
 // changeDisks makes one group use other disks.
@@ -196,7 +198,7 @@ func (s *scenario) breakGroupDisks() {
 func (s *scenario) breakDiskOf(m *machine, g ids.Group) {
 	number := m.located[g]
 	d := &m.drives[number]
-	if number == 0 || d.hangs || d.down || s.phase != working {
+	if number == 0 || d.hangs || d.down || d.full || s.phase != working {
 		return
 	}
 	s.note(m.id, "disk %d hangs", number)
@@ -208,14 +210,50 @@ func (s *scenario) breakDiskOf(m *machine, g ids.Group) {
 		}
 		d.usable = nil
 		m.wakeKeepers()
-		s.change(func(l *placement.Layout) {
-			for i, g := range l.Groups {
-				if g.Disks[m.id] == number {
-					l.Groups[i].Disks[m.id] = 3 - number
+		s.vacate(m, number)
+		s.after(s.outage()+s.outage(), func() { s.mendDisk(m, number) })
+	})
+}
+
+var errDiskFull = errs.New(errs.NoSpace, "the simulated disk is full")
+
+// fillDisks leaves no space on the disks of some or all replicas of the busiest group for a while. The replicas
+// on them fail, and the layout wants them on another disk.
+func (s *scenario) fillDisks() {
+	for _, n := range s.replicasOf(s.active) {
+		m := s.node(n)
+		number := m.located[s.active]
+		d := &m.drives[number]
+		if number == 0 || d.hangs || d.down || d.full || s.phase != working || s.rng.IntN(4) == 0 {
+			continue
+		}
+		s.note(m.id, "disk %d is full", number)
+		d.full, s.crashes = true, append(s.crashes, s.tick())
+		if m.process != nil {
+			for _, r := range m.process.replicas {
+				if r.drive == d {
+					r.Engine.Abandon(errDiskFull)
 				}
 			}
+		}
+		m.wakeKeepers()
+		s.vacate(m, number)
+		s.after(s.outage()+s.outage(), func() {
+			s.note(m.id, "disk %d has space again", number)
+			d.full = false
+			m.wakeKeepers()
 		})
-		s.after(s.outage()+s.outage(), func() { s.mendDisk(m, number) })
+	}
+}
+
+// vacate makes the layout want the replicas of a disk on the node's other one.
+func (s *scenario) vacate(m *machine, number ids.Disk) {
+	s.change(func(l *placement.Layout) {
+		for i, g := range l.Groups {
+			if g.Disks[m.id] == number {
+				l.Groups[i].Disks[m.id] = 3 - number
+			}
+		}
 	})
 }
 

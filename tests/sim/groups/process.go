@@ -316,7 +316,7 @@ func (h *logHandler) Handle(_ context.Context, r slog.Record) error {
 		h.p.c.namespaceLost = true
 	} else if errors.Is(err, errs.Fenced) && h.p.router.Err() != nil {
 		// A rewind needs the router. It is repeated after the restart that the fence causes.
-	} else if r.Level >= slog.LevelError && !h.p.c.refusesClock(line.String()) {
+	} else if r.Level >= slog.LevelError && !errors.Is(err, errDiskFull) && !h.p.c.refusesClock(line.String()) {
 		fail("%s logged an error in group %d: %v", name(h.p.id), h.group, line)
 	}
 	return nil

@@ -75,6 +75,9 @@ func (d *dir) Adopt(epoch uint32, fn func(views.PersistentState) views.Persisten
 }
 
 func (d *dir) Open(_ *replicas.Replica, cfg *shards.Config) error {
+	if d.opened = nil; d.p.drives[d.disk].full {
+		return errDiskFull
+	}
 	d.p.engines++
 	r, report := d.p.openReplica(d.g, cfg), cfg.OnStanding
 	cfg.Self.Incarnation, d.opened, r.drive = d.p.engines, r.store, &d.p.drives[d.disk]
@@ -90,6 +93,9 @@ func (d *dir) Open(_ *replicas.Replica, cfg *shards.Config) error {
 
 func (d *dir) Close() error {
 	s, drive := d.opened, &d.p.drives[d.disk]
+	if s == nil {
+		return nil
+	}
 	if drive.hangs {
 		d.p.await(func() bool { return !drive.hangs })
 	}
