@@ -54,7 +54,7 @@ func (n *instance) diskRecords() (records []rebalance.DiskRecord) {
 	for _, d := range n.disks.List() {
 		r := rebalance.DiskRecord{
 			Number: d.Number, Path: d.Path, Groups: d.Groups, Removing: d.Removing, Abandoned: d.Abandoned,
-			Replaced: d.Replaced, Exhausted: d.Exhausted, Unmeasured: d.InTransit,
+			Replaced: d.Replaced, Overfull: d.Overfull, Unmeasured: d.InTransit,
 		}
 		if d.State != datadir.DiskWorks {
 			r.Fault, r.Reason, r.Since = string(d.State), d.Reason, n.clock.Now()-hlc.Timestamp(time.Since(d.Since))

@@ -17,8 +17,8 @@ type Place struct {
 	Replacing, Returned bool
 	// Leftover says that some other working disk has a copy of the replica, which must never run as it is.
 	Leftover bool
-	// Exhausted says that Disk, or the one that has Returned, has no space for the replica to run.
-	Exhausted bool
+	// Overfull says that Disk has no space for the replica to run. If Returned, it is about the original's disk.
+	Overfull bool
 }
 
 // DiskInput is the state of the registry and of the node's disks.
@@ -43,7 +43,7 @@ const (
 	Create
 	// Move copies the replica to the target while it runs, and then continues there.
 	Move
-	// Replace gives up a replica whose disk does not work or is exhausted, and begins an empty one on the target.
+	// Replace gives up a replica whose disk does not work or is overfull, and begins an empty one on the target.
 	Replace
 	// Restore gives up such a replacement, and continues with the log of the original.
 	Restore
@@ -57,8 +57,8 @@ func NextDiskAction(self ids.NodeID, in DiskInput) DiskAction {
 	wanted, member := slices.Contains(in.Wanted, self), slices.Contains(r.Members, self)
 	needed := !in.Gone && (wanted || slices.Contains(r.Holders(), self))
 	lastCopy := !in.Gone && r.View > 0 && in.MembersLost()
-	// A replica that cannot run keeps all that its group has deleted since, so a copy of it may fit nowhere.
-	useless := p.Exhausted && !member && !lastCopy
+	// It is rebuilt rather than copied: a replica that has stopped collects no garbage, so its files may fit nowhere.
+	useless := p.Overfull && !member && !lastCopy
 	switch elsewhere := wanted && in.Receives && in.Target != p.Disk; {
 	case !in.Known:
 	case !needed && !lastCopy && !p.Works && (p.Exists || p.Leftover): // Core.Step deletes one that works

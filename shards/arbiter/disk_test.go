@@ -12,7 +12,7 @@ func TestDiskActions(t *testing.T) {
 	dropped := func(in *DiskInput) { excluded(in); unwanted(in); in.Record.Nodes = nodes{2, 3} }
 	absent := func(in *DiskInput) { in.Place = Place{} }
 	returned := func(in *DiskInput) { in.Place.Replacing, in.Place.Returned, in.Place.Leftover = true, true, true }
-	exhausted := func(in *DiskInput) { in.Place.Exhausted = true }
+	overfull := func(in *DiskInput) { in.Place.Overfull = true }
 	othersLost := func(in *DiskInput) { in.Lost = nodes{2, 3} }
 	for _, c := range []struct {
 		name  string
@@ -31,11 +31,11 @@ func TestDiskActions(t *testing.T) {
 		{"unless it may be the last copy", edits{failed, retargeted, excluded, othersLost}, Keep},
 		{"the original returns", edits{returned, excluded}, Restore},
 		{"too late", edits{returned}, Keep},
-		{"but it has no space", edits{returned, excluded, exhausted}, Keep},
-		{"which does not matter for the last copy", edits{returned, excluded, exhausted, othersLost}, Restore},
-		{"a member leaves an exhausted disk with its files", edits{exhausted, retargeted}, Move},
-		{"and so does the last copy", edits{exhausted, retargeted, excluded, othersLost}, Move},
-		{"any other replica is rebuilt", edits{exhausted, retargeted, excluded}, Replace},
+		{"but it has no space", edits{returned, excluded, overfull}, Keep},
+		{"which does not matter for the last copy", edits{returned, excluded, overfull, othersLost}, Restore},
+		{"a member leaves an overfull disk with its files", edits{overfull, retargeted}, Move},
+		{"and so does the last copy", edits{overfull, retargeted, excluded, othersLost}, Move},
+		{"any other replica is rebuilt", edits{overfull, retargeted, excluded}, Replace},
 		{"no longer needed", edits{failed, dropped}, Forget},
 		{"but the last copy", edits{failed, dropped, othersLost}, Keep},
 		{"its supervisor deletes one that works", edits{dropped}, Keep},

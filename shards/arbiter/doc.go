@@ -50,6 +50,6 @@
 //	     nodes are members.
 //	AR7  A view has one trim, which no replica logs before the registry has accepted it. A version
 //	     therefore names the same operation in every log.
-//	AR8  A replica whose disk does not work or is exhausted is replaced only when the group has continued
+//	AR8  A replica whose disk does not work or is overfull is replaced only when the group has continued
 //	     without it. If the disks of all members go away together, the group waits for one of them.
 package arbiter

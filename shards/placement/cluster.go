@@ -57,8 +57,8 @@ type Disk struct {
 	Free     int64       // space for new data
 	Groups   []ids.Group // of which it has the node's replica
 
-	// Exhausted says that even the reserve of the disk is used up, so that its replicas cannot run.
-	Exhausted bool
+	// Overfull says that the disk is so far into its reserve that its replicas cannot run, or soon will not.
+	Overfull bool
 
 	Condition
 	// Abandoned says that the operator has given up the replicas on the disk, like those of a node that

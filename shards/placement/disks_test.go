@@ -135,32 +135,58 @@ func TestFullDiskIsLeft(t *testing.T) {
 
 // The replicas leave a full disk on which they cannot run, although its capacity is then out of date. They go to
 // other nodes if they must, and stay if the cluster would be left with too few copies.
-func TestExhaustedDiskIsLeft(t *testing.T) {
+func TestOverfullDiskIsLeft(t *testing.T) {
 	one := []int64{100}
 	for _, c := range []struct {
-		nodes             [][]int64
-		replicas          int
-		exhausted, leaves bool
+		nodes            [][]int64
+		replicas         int
+		overfull, leaves bool
 	}{
 		{[][]int64{fourDisks, fourDisks, fourDisks}, 3, false, true},
 		{[][]int64{fourDisks, fourDisks, fourDisks}, 3, true, true},
 		{[][]int64{fourDisks}, 1, true, true},
+		{[][]int64{{100, 45}, {100, 45}}, 3, true, true},
 		{[][]int64{one, one, one, one, one}, 3, true, true},
 		{[][]int64{one, one, one}, 3, true, false},
+		{[][]int64{one, one, one}, 2, true, false}, // the namespace needs three
 	} {
 		w := newShelves(t, c.replicas, c.nodes...)
 		w.write(40 * gib)
 		w.settle()
 		id := DiskID{1, ids.Disk(len(c.nodes[0]) - 1)}
 		d := &w.node(id.Node).Disks[id.Number]
-		w.foreign, d.Exhausted = map[DiskID]int64{id: 101 * gib}, c.exhausted
+		w.foreign, d.Overfull = map[DiskID]int64{id: 101 * gib}, c.overfull
 		if w.settle(); c.leaves != (len(d.Groups) == 0) {
 			t.Errorf("%+v: the disk is %+v in %+v", c, *d, w.layout.Groups)
 		}
 		w.checkSettled()
-		w.foreign, d.Exhausted = nil, false
+		w.foreign, d.Overfull = nil, false
 		w.settle()
 		w.checkDisks()
+	}
+}
+
+// A group whose disks are all overfull gets a replica that runs, if one of its nodes has another disk.
+func TestOverfullGroupIsRescued(t *testing.T) {
+	for _, c := range []struct {
+		nodes, replicas int
+		data            int64
+	}{{1, 3, 90}, {2, 3, 90}, {2, 1, 40}, {5, 2, 40}, {7, 3, 40}} {
+		w := newShelves(t, c.replicas, slices.Repeat([][]int64{{100, 100}}, c.nodes)...)
+		w.write(c.data * gib)
+		w.settle()
+		g, _ := w.layout.Group(w.layout.OwnerOf(1))
+		w.foreign = map[DiskID]int64{}
+		for _, id := range g.wanted() {
+			w.foreign[id], w.node(id.Node).Disks[id.Number].Overfull = 101*gib, true
+		}
+		groups := w.layout.LastGroup
+		w.settle()
+		for _, g := range w.layout.Groups {
+			if w.overfull(g.ID) || w.layout.LastGroup > groups+4 {
+				t.Fatalf("%+v: the groups are %+v", c, w.layout.Groups)
+			}
+		}
 	}
 }
 

@@ -122,17 +122,17 @@ func (p *planner) addDisks(n Node) {
 // mustVacate reports whether the replicas should leave a disk for lack of space. That is quicker than to move
 // shards, and works if nothing can be written to the disk.
 //
-// They leave a nearly full disk if another one of the node has ample room for them. They go to other nodes only
-// if they cannot run, because that may put two copies into one zone.
+// They leave a nearly full disk if another one of the node has ample room for them. They fill that one up, or go
+// to other nodes, only if they cannot run, because that may put two copies into one zone.
 func (p *planner) mustVacate(d *disk) bool {
-	if d.Down || !d.nearlyFull() && !d.Exhausted {
+	if d.Down || !d.nearlyFull() && !d.Overfull {
 		return false
 	}
-	var size int64 // not from the capacity, which a node can measure only while the replicas run
+	var size int64 // not Capacity minus Free: the node keeps the old capacity while a replica is stopped
 	for _, g := range d.Groups {
 		size += p.size(g)
 	}
-	if other := p.roomiest(d, size); other != nil && other.used(size) <= comfortable {
+	if other := p.roomiest(d, size); other != nil && (d.Overfull || other.used(size) <= comfortable) {
 		return true
 	}
 	var others []disk
@@ -141,24 +141,24 @@ func (p *planner) mustVacate(d *disk) bool {
 			others = append(others, *other)
 		}
 	}
-	return d.Exhausted && countNodes(others) >= p.c.Wanted(p.Layout)
+	ns, _ := p.Group(p.OwnerOf(ids.Namespace))
+	return d.Overfull && countNodes(others) >= max(p.c.Wanted(p.Layout), len(ns.Nodes)) // so that no group shrinks
 }
 
 // receives reports whether the disk works, stays and has some space.
-func (d disk) receives() bool { return !d.Down && !d.Leaving && !d.Exhausted && !d.nearlyFull() }
+func (d disk) receives() bool { return !d.Down && !d.Leaving && !d.Overfull && !d.nearlyFull() }
 
-// roomiest returns the disk of d's node that would be the least full with size more bytes, or nil if they fit on none.
+// roomiest returns the disk of d's node with the most room, or nil if that is too little for size bytes.
 func (p *planner) roomiest(d *disk, size int64) (best *disk) {
 	for _, other := range p.disks {
-		if other.id.Node == d.id.Node && other.receives() && size < other.room() &&
-			(best == nil || other.used(size) < best.used(size)) {
-			best = other
+		if other.id.Node == d.id.Node && other.receives() && other.room() > size {
+			best, size = other, other.room()
 		}
 	}
 	return best
 }
 
-// size estimates the files of one replica of a group.
+// size estimates the files of one replica of a group. It is 0 if no replica runs.
 func (p *planner) size(g ids.Group) int64 { return max(p.bytes[g], p.c.Stored[g]) }
 
 // locate is Cluster.Locate. It returns nil if there is no such disk.
@@ -345,22 +345,26 @@ func (p *planner) planNamespaceGroup() {
 	p.adopt(t, dedicated, true)
 }
 
-// rescueGroups moves the replicas of a group to other disks of their nodes if none of them has the space to run.
-// That is for a retired group, which keeps its disks otherwise: only a replica that runs can hand over its shards.
+// rescueGroups keeps a group on its nodes if none of its replicas has the space to run, and moves them to other
+// disks there. Only a replica that runs can hand over its shards, or be the source of one on another node.
 func (p *planner) rescueGroups() {
+	runs := func(id DiskID) bool { d := p.byID[id]; return d != nil && !d.Down && !d.Overfull }
 	for i, g := range p.Groups {
-		disks := g.wanted()
-		runs := func(id DiskID) bool { d := p.byID[id]; return d != nil && !d.Down && !d.Exhausted }
-		if slices.ContainsFunc(disks, runs) {
+		disks := p.located(g, p.c.Actual[g.ID])
+		if !slices.Contains(p.Owner, g.ID) || slices.ContainsFunc(disks, runs) {
 			continue
 		}
 		for j, id := range disks {
 			if d := p.byID[id]; d != nil && !d.Down {
 				if other := p.roomiest(d, p.size(g.ID)); other != nil {
-					disks[j], other.Free = other.id, other.Free-p.size(g.ID)
-					p.Groups[i].place(disks, nil)
+					disks[j] = other.id
 				}
 			}
+		}
+		// A move that is under way keeps its target, although it takes up the room there.
+		underWay := func(id DiskID) bool { return runs(id) && slices.Contains(p.c.Actual[g.ID], id.Node) }
+		if slices.ContainsFunc(disks, runs) && !slices.ContainsFunc(g.wanted(), underWay) {
+			p.Groups[i].place(disks, nil)
 		}
 	}
 }

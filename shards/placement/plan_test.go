@@ -123,7 +123,11 @@ func (w *world) step() bool {
 	skip := func() bool { return w.rng != nil && w.rng.IntN(3) == 0 }
 	for _, g := range next.Groups {
 		busy = busy || g.EmptySince != 0 || g.Next != nil || !w.InPlace(g)
-		if !skip() {
+		has := func(n ids.NodeID) bool { return slices.Contains(w.Actual[g.ID], n) }
+		if w.overfull(g.ID) { // no other node can get a copy
+			g.Nodes = slices.DeleteFunc(slices.Clone(g.Nodes), func(n ids.NodeID) bool { return !has(n) })
+		}
+		if !skip() && len(g.Nodes) > 0 {
 			w.place(g)
 		}
 	}
@@ -135,7 +139,7 @@ func (w *world) step() bool {
 	for _, m := range slices.Clone(next.Moves) {
 		switch {
 		case skip():
-		case w.exhausted(m.From):
+		case w.overfull(m.From):
 		case m.Phase == Copying:
 			w.layout.Advance(m.ID, Sealing, w.Now)
 			w.copied += m.Bytes * int64(len(w.Actual[m.To]))
@@ -151,18 +155,18 @@ func (w *world) step() bool {
 	return busy
 }
 
-// exhausted reports whether a group has replicas, and none of them has the space to run.
-func (w *world) exhausted(g ids.Group) (exhausted bool) {
+// overfull reports whether a group has replicas, and none of them has the space to run.
+func (w *world) overfull(g ids.Group) (overfull bool) {
 	for _, n := range w.Nodes {
 		for _, d := range n.Disks {
 			if slices.Contains(d.Groups, g) {
-				if exhausted = d.Exhausted; !exhausted {
+				if overfull = d.Overfull; !overfull {
 					return false
 				}
 			}
 		}
 	}
-	return exhausted
+	return overfull
 }
 
 func (w *world) settle() {

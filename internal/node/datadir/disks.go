@@ -88,8 +88,8 @@ func (s *Disks) disk(number ids.Disk) *Disk {
 	return s.disks[number]
 }
 
-// Changed returns a channel that is closed when the result of Place or Receives may have changed. For
-// Place.Exhausted that can take some seconds.
+// Changed returns a channel that is closed when the result of Place or Receives may have changed, except
+// for Place.Overfull. The planner reacts to that, by changing the registry.
 func (s *Disks) Changed() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -132,8 +132,8 @@ type DiskInfo struct {
 	Replaced []ids.Group
 	// InTransit says that it also has leftovers, or a part of a replica that is moving there.
 	InTransit bool
-	// Exhausted says that it works, but has no space for its replicas to run.
-	Exhausted bool
+	// Overfull says that it works, but has no space for its replicas to run.
+	Overfull bool
 }
 
 // List describes the disks, by ascending number.
@@ -154,7 +154,7 @@ func (s *Disks) List() (all []DiskInfo) {
 		if info.State == DiskWorks {
 			d := s.disks[e.Number]
 			info.Space, info.InTransit = d.space(), d.receiving > 0 || len(d.copies) > len(info.Groups)
-			info.Exhausted = d.exhaustedLocked(t)
+			info.Overfull = d.overfull()
 		}
 		all = append(all, info)
 	}
@@ -194,7 +194,9 @@ func (s *Disks) Place(g ids.Group) (p arbiter.Place) {
 		}
 	}
 	p.Replacing = replacing
-	p.Exhausted = p.Works && s.disks[p.Disk].exhaustedLocked(t) || p.Returned && s.disks[original].exhaustedLocked(t)
+	if p.Overfull = p.Works && s.disks[p.Disk].overfull(); p.Returned {
+		p.Overfull = s.disks[original].overfull()
+	}
 	return p
 }
 

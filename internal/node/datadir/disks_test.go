@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"log/slog"
 	"maps"
@@ -20,6 +21,7 @@ import (
 	"dfs/internal/node/config"
 	"dfs/nvm"
 	"dfs/shards/arbiter"
+	"dfs/tests/testenv"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 	"dfs/views"
@@ -90,7 +92,7 @@ func TestUnmountedDiskStaysEmpty(t *testing.T) {
 
 	_, _ = storage.CheckFiles(true)
 	_, _ = WriteCheckpoint(g.Path, storage.KV)
-	_, _ = d.BeginTransfer(nil)
+	_, _ = d.BeginTransfer()
 	_, _, _ = d.DistrustLog(), SetAside(g.Path), RestoreIndex(g.Path)
 	_, _ = g.Start()
 	_ = g.Adopt(2, func(s views.PersistentState) views.PersistentState { return s })
@@ -149,8 +151,8 @@ func TestHeldDiskDoesNotReturn(t *testing.T) {
 // A disk that passes its probes is given up if its replicas keep failing, until it is added again.
 func TestRepeatedErrorsCondemnADisk(t *testing.T) {
 	s := openShelf(t)
-	for i, err := range [maxErrors]error{unix.EIO, unix.EUCLEAN, unix.EBADMSG} {
-		if s.disk(1).Blame(errs.Corrupt) || s.disk(1).Blame(err) != (i+1 == maxErrors) {
+	for i, err := range [maxErrors]error{unix.EIO, unix.EUCLEAN, unix.EDQUOT} {
+		if s.disk(1).Blame(errs.Corrupt) || s.disk(1).Blame(errs.NoSpace) || s.disk(1).Blame(err) != (i+1 == maxErrors) {
 			t.Fatalf("after %v: %+v", err, s.List()[1])
 		}
 	}
@@ -238,6 +240,30 @@ func TestDisksAreAdopted(t *testing.T) {
 	}
 }
 
+// A disk that runs out of inodes is overfull, although it has free blocks, and is not taken for one that has failed.
+func TestDiskWithoutInodes(t *testing.T) {
+	path := t.TempDir()
+	if err := unix.Mount("test", path, "tmpfs", 0, "size=1g,nr_inodes=200"); err != nil {
+		testenv.Unavailable(t, "cannot mount a tmpfs: %v", err)
+	}
+	t.Cleanup(func() { must(t, unix.Unmount(path, unix.MNT_DETACH)) })
+	s := openShelf(t)
+	e, err := s.Add(t.Context(), NewDiskRequest{Path: path, Force: true})
+	if must(t, err); s.List()[e.Number].Overfull {
+		t.Fatal("the empty disk is overfull")
+	}
+	for i := 0; err == nil; i++ {
+		err = os.WriteFile(filepath.Join(path, fmt.Sprint(i)), nil, 0o600)
+	}
+	for range maxErrors {
+		s.disk(e.Number).Blame(err)
+	}
+	must(t, s.disk(e.Number).Measure())
+	if d := s.List()[e.Number]; d.State != DiskWorks || !d.Space.Full() || !d.Overfull {
+		t.Errorf("after %v, the disk is %+v", err, d)
+	}
+}
+
 // A move that cannot fit fails before it has taken any space.
 func TestMoveNeedsSpace(t *testing.T) {
 	s := openShelf(t)
@@ -304,30 +330,6 @@ func TestClosedDisksKeepTheirTable(t *testing.T) {
 	table, err := readDiskTable(s.dir.Path)
 	if must(t, err); table.Replicas[1] != 2 {
 		t.Errorf("the table is %+v", table)
-	}
-}
-
-// A disk with free blocks is exhausted if it refuses a replica, at least until that has been rebuilt elsewhere.
-func TestRefusalExhaustsADisk(t *testing.T) {
-	for name, refuse := range map[string]func(*Disk){
-		"inodes":   func(d *Disk) { d.Blame(unix.ENOSPC) },
-		"quota":    func(d *Disk) { d.Blame(unix.EDQUOT) },
-		"transfer": func(d *Disk) { _, _ = transferDir{data: d.dir, disk: d}.Create("segment", 1<<60) },
-	} {
-		s := openShelf(t)
-		check := func(when string, want bool) {
-			if d := s.List()[1]; d.State != DiskWorks || d.Exhausted != want || s.Place(1).Exhausted != want {
-				t.Errorf("%s, %s: %+v, %+v", name, when, d, s.Place(1))
-			}
-		}
-		check("at first", false)
-		refuse(s.disk(1))
-		check("after the refusal", true)
-		must(t, s.Assign(1, 2))
-		s.disk(1).refused = time.Now().Add(-refusalPeriod)
-		check("during a long rebuild", true)
-		must(t, s.Replaced(1))
-		check("after that", false)
 	}
 }
 

@@ -3,13 +3,11 @@ package datadir
 import (
 	"errors"
 	"io/fs"
-	"maps"
 	"math"
 	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -32,7 +30,8 @@ const (
 	// IndexHeadroom is the free space required before the index is asked to flush.
 	IndexHeadroom = 48 << 20
 
-	refusalPeriod = 10 * time.Minute // see Disk.exhaustedLocked
+	// A disk counts as full once it has no more than spareInodes, which are for the small files of a replica.
+	spareInodes = 64
 )
 
 // The sizes of segments. Each log allocates some ahead, and a node has several logs.
@@ -142,26 +141,9 @@ func (d *Disk) Measure() error {
 	return err
 }
 
-// exhaustedLocked reports whether a disk that works has no space for its replicas to run.
-//
-// Either so much of its reserve is gone that its logs cannot grow. Or it has refused a replica although it has
-// free blocks, for example for a quota or for lack of inodes. That counts for refusalPeriod, and for as long as
-// one of its replicas is being rebuilt elsewhere, which would otherwise start again and again.
-func (d *Disk) exhaustedLocked(t *diskTable) bool {
-	replaced := slices.Contains(slices.Collect(maps.Values(t.Replacing)), d.entry.Number)
-	return d.available.Load() < IndexReserve-minReserve ||
-		!d.refused.IsZero() && (replaced || time.Since(d.refused) < refusalPeriod)
-}
-
-// noteRefusal takes note if a replica on the disk has failed for lack of space.
-func (d *Disk) noteRefusal(err error) {
-	if d == nil || d.set == nil || !IsNoSpace(err) {
-		return
-	}
-	d.set.mu.Lock()
-	defer d.set.mu.Unlock()
-	d.refused = time.Now()
-	d.set.changed.Broadcast()
+// overfull reports whether so much of the reserve is gone that the logs are about to stop, or have stopped.
+func (d *Disk) overfull() bool {
+	return d.available.Load() < IndexReserve-minReserve-smallDiskSegment/2
 }
 
 // IsNoSpace reports whether err says that a disk is full, or that a quota on it is used up.
@@ -185,14 +167,17 @@ func (s *DiskMonitor) Disk() shards.Disk {
 }
 
 // StatDisk returns the size and the free bytes of the disk of a directory. Blocks that only root
-// may use count for neither.
+// may use count for neither, and nor do those for which no inodes are left.
 func StatDisk(dir string) (total, free int64, err error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
 		return 0, 0, errs.Wrap(errs.IO, err, "statfs %s", dir)
 	}
 	bytes := func(blocks uint64) int64 { return int64(min(blocks*uint64(st.Bsize), math.MaxInt64/2)) }
-	return bytes(st.Blocks - st.Bfree + st.Bavail), bytes(st.Bavail), nil
+	if free = bytes(st.Bavail); st.Files > 0 && st.Ffree < math.MaxInt32 { // btrfs reports no inodes
+		free = min(free, max(int64(st.Ffree)-spareInodes, 0)*smallDiskSegment)
+	}
+	return bytes(st.Blocks - st.Bfree + st.Bavail), free, nil
 }
 
 // NeedFree fails with errs.NoSpace unless the disk of dir has the given number of free bytes.

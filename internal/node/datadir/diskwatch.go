@@ -45,7 +45,7 @@ const (
 	minProbation = 5 * time.Second
 	maxProbation = 10 * time.Minute
 	// A disk can pass its probes and still fail elsewhere. It is given up, until the operator adds it
-	// again, if its replicas fail with maxErrors I/O errors within errorWindow.
+	// again, if its replicas fail with maxErrors I/O errors or refusals within errorWindow.
 	maxErrors   = 3
 	errorWindow = 10 * time.Minute
 )
@@ -64,7 +64,6 @@ type condition struct {
 	probation time.Duration // see minProbation
 	errors    []time.Time   // see maxErrors
 	condemned bool          // there were too many
-	refused   time.Time     // when a replica last failed for lack of space
 
 	receiving int // copies of replicas that are arriving
 
@@ -256,11 +255,12 @@ func (d *Disk) enable(ctx context.Context) {
 }
 
 // Blame probes the disk after a replica on it has failed, and reports whether the disk is at fault. It then
-// no longer works. err, which may be nil, counts toward maxErrors or makes the disk exhausted.
+// no longer works. err, which may be nil, counts toward maxErrors.
 func (d *Disk) Blame(err error) bool {
-	if d.noteRefusal(err); d.entry.Number == 0 {
+	if d.entry.Number == 0 {
 		return false
 	}
+	refused := d.refuses(err)
 	s := d.set
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -269,7 +269,7 @@ func (d *Disk) Blame(err error) bool {
 		changed := s.changed.Next()
 		tasks.Unlocked(&s.mu, func() { _ = realTime.Wait(s.ctx, changed) })
 	}
-	if d.state == DiskWorks && nvm.IsMediaError(err) {
+	if d.state == DiskWorks && (nvm.IsMediaError(err) || refused) {
 		d.errors = slices.DeleteFunc(d.errors, func(t time.Time) bool { return time.Since(t) > errorWindow })
 		if d.errors = append(d.errors, time.Now()); len(d.errors) >= maxErrors {
 			tasks.Unlocked(&s.mu, func() { d.fail(DiskFailed, "its replicas keep failing: "+err.Error()) })
@@ -277,6 +277,15 @@ func (d *Disk) Blame(err error) bool {
 		}
 	}
 	return d.state != DiskWorks
+}
+
+// refuses reports whether a write has failed for lack of space although the disk has plenty, as it does
+// beyond a user's quota. No measurement would ever make the replicas leave.
+func (d *Disk) refuses(err error) bool {
+	if !errors.Is(err, unix.ENOSPC) && !errors.Is(err, unix.EDQUOT) {
+		return false
+	}
+	return d.do(func(root string) error { return NeedFree(root, newNodeSpace) }) == nil
 }
 
 // Hold keeps a disk that stops working out of use until release is called. A caller that may be blocked on a

@@ -11,7 +11,6 @@ import (
 	"dfs/nvm"
 	"dfs/shards"
 	"dfs/shards/group"
-	"dfs/shards/transfer"
 	"dfs/versionlog"
 	"dfs/views"
 )
@@ -106,7 +105,7 @@ func (s *Storage) OpenFor(engine *shards.Config, d *Dir, disk *Disk, c StorageCo
 	engine.Log, engine.Index, engine.LogLost, engine.Disk = s.Log, s.Index, s.LogLost, s.Space.Disk
 	engine.ViewState, engine.SaveState = s.ViewState, s.View.Save
 	engine.Floor, engine.SaveFloor = s.SavedFloor, s.Floor.Save
-	engine.NewTransferTarget = func() (transfer.Target, error) { return d.BeginTransfer(disk) }
+	engine.NewTransferTarget = d.BeginTransfer
 	engine.Checkpoint = func() (func(ids.Version) error, error) { return WriteCheckpoint(d.Path, s.KV) }
 	return nil
 }

@@ -21,9 +21,8 @@ const (
 	receivedName  = "come"   // transfer complete, not yet installed
 )
 
-// BeginTransfer creates an empty staging directory for a state transfer. disk, which may be nil, becomes
-// exhausted if the transfer does not fit.
-func (d *Dir) BeginTransfer(disk *Disk) (transfer.Target, error) {
+// BeginTransfer creates an empty staging directory for a state transfer.
+func (d *Dir) BeginTransfer() (transfer.Target, error) {
 	var c transfer.Target
 	staging := Dir{Path: filepath.Join(d.Path, receivingName)}
 	if err := os.RemoveAll(staging.Path); err != nil {
@@ -36,7 +35,7 @@ func (d *Dir) BeginTransfer(disk *Disk) (transfer.Target, error) {
 	if err != nil {
 		return c, err
 	}
-	c.Log = versionlog.NewImport(transferDir{dir, d.Path, disk})
+	c.Log = versionlog.NewImport(transferDir{dir, d.Path})
 	c.Discard = func() { _ = os.RemoveAll(staging.Path) } // the next attempt or start tries again
 	c.Index, err = index.OpenPebble(staging.Index(), index.PebbleConfig{})
 	return c, err
@@ -47,13 +46,11 @@ func (d *Dir) BeginTransfer(disk *Disk) (transfer.Target, error) {
 type transferDir struct {
 	nvm.Dir
 	data string
-	disk *Disk
 }
 
 // Create creates a file, or fails with errs.NoSpace.
 func (d transferDir) Create(name string, size int64) (nvm.File, error) {
 	if err := NeedFree(d.data, size+IndexReserve); err != nil {
-		d.disk.noteRefusal(err)
 		return nil, err
 	}
 	return d.Dir.Create(name, size)

@@ -62,7 +62,7 @@ func TestInstallTransfer(t *testing.T) {
 func TestPartialTransferIsRemoved(t *testing.T) {
 	c := testConfig(t)
 	d := mustOpen(t, c)
-	part, err := d.BeginTransfer(nil)
+	part, err := d.BeginTransfer()
 	if err != nil {
 		t.Fatal(err)
 	}

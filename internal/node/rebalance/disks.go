@@ -38,7 +38,7 @@ type DiskRecord struct {
 	Reason string        `json:"reason,omitempty"` // for Fault
 	Since  hlc.Timestamp `json:"since,omitempty"`  // when it stopped working
 
-	Exhausted bool `json:"exhausted,omitempty"` // see placement.Disk
+	Overfull  bool `json:"overfull,omitempty"` // see placement.Disk
 	Removing  bool `json:"removing,omitempty"`
 	Abandoned bool `json:"abandoned,omitempty"` // see placement.Disk
 
@@ -85,7 +85,7 @@ func (s *State) node(p views.Peer) placement.Node {
 	for _, d := range r.Disks {
 		broken := d.Fault != ""
 		n.Disks = append(n.Disks, placement.Disk{
-			Number: d.Number, Capacity: d.Capacity, Groups: d.Groups, Abandoned: d.Abandoned, Exhausted: d.Exhausted,
+			Number: d.Number, Capacity: d.Capacity, Groups: d.Groups, Abandoned: d.Abandoned, Overfull: d.Overfull,
 			Free:      s.Disks[placement.DiskID{Node: p.Node, Number: d.Number}].Available,
 			Condition: placement.Condition{Down: broken, Lost: broken && s.Now >= s.rebuildAt(d), Leaving: d.Removing},
 		})

@@ -69,7 +69,9 @@ func (d dirs) Place(g ids.Group) (p arbiter.Place) {
 		}
 	}
 	p.Replacing = replacing
-	p.Exhausted = p.Works && d.p.drives[p.Disk].full || p.Returned && d.p.drives[original].full
+	if p.Overfull = p.Works && d.p.drives[p.Disk].full; p.Returned {
+		p.Overfull = d.p.drives[original].full
+	}
 	return p
 }
 
