@@ -45,7 +45,7 @@ func (n *Node) deliver(ds []multicast.Delivery) {
 				return
 			}
 			if !wasFull {
-				n.logger.Error("the log is full: free space on the disk of the data directory", "err", err)
+				n.logger.Error("the log is full: free some space on its disk", "err", err)
 				o.stalledSince = n.cfg.Monotonic()
 			}
 			o.stalled, o.stalledAt = slices.Clone(ds), n.cfg.Physical()

@@ -165,7 +165,7 @@ func (c *controlAPI) engineReason(engine *shards.Status) string {
 	case demoted >= 0:
 		return fmt.Sprintf("this node's %v is slow: it is a learner until it keeps up", engine.Slow[demoted].Cause)
 	case engine.Order.Stalled || errs.KindOf(engine.Evicted) == errs.NoSpace:
-		return "the log is out of space: free space on the disk of " + c.data.Path
+		return "the log is out of space: free some on the disk that dfs disk list shows as full"
 	case engine.Evicted != nil:
 		return "this node has temporarily left the view: " + engine.Evicted.Error()
 	case len(engine.Awaited) > 0:

@@ -24,6 +24,8 @@ type Cluster struct {
 	Stored map[ids.Group]int64
 	// Actual lists the configured replicas of each group that has started.
 	Actual map[ids.Group][]ids.NodeID
+	// Members lists those of Actual that are in the group's view, and so have all its data.
+	Members map[ids.Group][]ids.NodeID
 	// Former lists the nodes that a takeover has dropped from Actual, and that still have an
 	// out-of-date replica from which the group can continue.
 	Former map[ids.Group][]ids.NodeID

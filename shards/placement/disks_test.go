@@ -190,6 +190,30 @@ func TestOverfullGroupIsRescued(t *testing.T) {
 	}
 }
 
+// The only member of a group stays on its node and leaves its overfull disk, although the other replicas have
+// space: they are still empty.
+func TestOnlyMemberIsRescued(t *testing.T) {
+	for _, nodes := range []int{3, 5, 7} {
+		w := newShelves(t, 3, slices.Repeat([][]int64{{100, 100}}, nodes)...)
+		w.write(40 * gib)
+		w.settle()
+		for _, g := range w.layout.Groups {
+			id := g.wanted()[0]
+			d := &w.node(id.Node).Disks[id.Number]
+			w.foreign, d.Overfull, w.Members[g.ID] = map[DiskID]int64{id: 101 * gib}, true, g.Nodes[:1]
+			for _, retired := range []bool{false, true} {
+				l := w.layout.Clone()
+				l.group(g.ID).Retired = retired
+				w.measure()
+				if next, _ := Plan(l, w.Cluster).Group(g.ID); !slices.Contains(next.wanted(), DiskID{id.Node, 1 - id.Number}) {
+					t.Errorf("with %d nodes, %+v becomes %+v", nodes, g, next)
+				}
+			}
+			d.Overfull, w.Members[g.ID] = false, g.Nodes
+		}
+	}
+}
+
 // PL8: the shards on a failed disk wait for it, until the operator gives it up.
 func TestLastReplicaWaitsForItsDisk(t *testing.T) {
 	w := newShelves(t, 1, fourDisks)

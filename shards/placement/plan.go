@@ -39,7 +39,7 @@ func Plan(l Layout, c Cluster) Layout {
 		return l
 	}
 	p.planNamespaceGroup()
-	p.rescueGroups()
+	p.rescueGroups(l)
 	p.resolveMoves()
 	p.tidy()
 	m := newMover(newPlanner(p.Layout, c), &p.Layout)
@@ -345,25 +345,34 @@ func (p *planner) planNamespaceGroup() {
 	p.adopt(t, dedicated, true)
 }
 
-// rescueGroups keeps a group on its nodes if none of its replicas has the space to run, and moves them to other
-// disks there. Only a replica that runs can hand over its shards, or be the source of one on another node.
-func (p *planner) rescueGroups() {
-	runs := func(id DiskID) bool { d := p.byID[id]; return d != nil && !d.Down && !d.Overfull }
+// rescueGroups moves replicas from overfull disks to other disks of the same nodes, where nothing else would.
+// old is the previous layout.
+//
+// A retired group otherwise keeps its disks until its shards have left. And a group none of whose members can
+// run must keep its nodes, because only a running member can be the source of a replica on another node.
+func (p *planner) rescueGroups(old Layout) {
+	runs := func(d *disk) bool { return d != nil && !d.Down && !d.Overfull }
 	for i, g := range p.Groups {
-		disks := p.located(g, p.c.Actual[g.ID])
-		if !slices.Contains(p.Owner, g.ID) || slices.ContainsFunc(disks, runs) {
+		memberRuns := slices.ContainsFunc(p.c.Members[g.ID], func(n ids.NodeID) bool { return runs(p.locate(g, n)) })
+		if !slices.Contains(p.Owner, g.ID) || memberRuns && !g.Retired {
 			continue
 		}
+		was, _ := old.Group(g.ID)
+		disks, rescued := p.located(g, p.c.Actual[g.ID]), false
 		for j, id := range disks {
-			if d := p.byID[id]; d != nil && !d.Down {
-				if other := p.roomiest(d, p.size(g.ID)); other != nil {
-					disks[j] = other.id
-				}
+			d := p.byID[id]
+			if d == nil || d.Down || !d.Overfull {
+				continue
+			}
+			target := p.byID[DiskID{id.Node, was.Disks[id.Node]}] // a move keeps its target while it takes up room there
+			if !slices.Contains(was.Nodes, id.Node) || !runs(target) {
+				target = p.roomiest(d, p.size(g.ID))
+			}
+			if target != nil {
+				disks[j], rescued = target.id, true
 			}
 		}
-		// A move that is under way keeps its target, although it takes up the room there.
-		underWay := func(id DiskID) bool { return runs(id) && slices.Contains(p.c.Actual[g.ID], id.Node) }
-		if slices.ContainsFunc(disks, runs) && !slices.ContainsFunc(g.wanted(), underWay) {
+		if rescued {
 			p.Groups[i].place(disks, nil)
 		}
 	}

@@ -31,7 +31,7 @@ type world struct {
 func newWorld(t *testing.T, nodes, replicas, shards int) *world {
 	w := &world{t: t, Cluster: Cluster{
 		Now: 1, Born: 1, Shards: shards, Replicas: replicas,
-		Sizes: map[ids.Subgroup]int64{}, Actual: map[ids.Group][]ids.NodeID{},
+		Sizes: map[ids.Subgroup]int64{}, Actual: map[ids.Group][]ids.NodeID{}, Members: map[ids.Group][]ids.NodeID{},
 	}}
 	for range nodes {
 		w.join(100*gib, "")
@@ -104,7 +104,7 @@ func (w *world) place(g Group) {
 			}
 		}
 	}
-	w.Actual[g.ID] = g.Nodes
+	w.Actual[g.ID], w.Members[g.ID] = g.Nodes, g.Nodes
 }
 
 // step plans once, checks the plan and advances each piece of work. It reports whether anything was

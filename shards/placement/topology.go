@@ -54,7 +54,7 @@ type slot struct {
 func (d *slot) load(extra int) float64 { return float64(d.sets+extra) / float64(d.Capacity) }
 
 // unused reports whether the disk is in no set, although it should be.
-func (d *slot) unused() bool { return d.sets == 0 && !d.Down && !d.tiny }
+func (d *slot) unused() bool { return d.sets == 0 && !d.Down && !d.Overfull && !d.tiny }
 
 // A topology is a choice of replica sets. It spreads them over the nodes first, and then over the disks
 // of each node.
@@ -169,7 +169,7 @@ func (t *topology) crowded(s *replicaSet, h, except *host) bool {
 // bestDisk returns the disk of h that should take a replica of s, or nil if none has room for it (PL7).
 func (h *host) bestDisk(s *replicaSet) (best *slot) {
 	for _, d := range h.slots {
-		if s.bytes > 0 && s.bytes >= d.room() || slices.Contains(s.slots, d) {
+		if d.Overfull || s.bytes > 0 && s.bytes >= d.room() || slices.Contains(s.slots, d) {
 			continue
 		}
 		if best == nil || cmp.Or(compare(d.Down, best.Down), compare(best.unused(), d.unused()),

@@ -194,7 +194,8 @@ func (c cluster) explainDiskFull(f control.Fault) (summary, next string) {
 	}) {
 		return summary, "Other disks have taken its replicas. Delete what other programs store there."
 	}
-	return summary, "Writes to its groups fail until there is space. dfs du shows what takes it."
+	return summary, "Writes to its groups fail until there is space. dfs du shows what dfs stores; " +
+		"for other programs, see df and df -i."
 }
 
 func (c cluster) explainDiskDown(f control.Fault) (summary, next string) {

@@ -80,7 +80,7 @@ func (s *State) Cluster() placement.Cluster {
 	c := placement.Cluster{
 		Now: s.Now, Born: s.Born, Shards: s.Shards, Replicas: s.Replicas,
 		Sizes: map[ids.Subgroup]int64{}, Actual: map[ids.Group][]ids.NodeID{}, Former: map[ids.Group][]ids.NodeID{},
-		Stored: map[ids.Group]int64{},
+		Stored: map[ids.Group]int64{}, Members: map[ids.Group][]ids.NodeID{},
 	}
 	for _, p := range s.view.Nodes {
 		r, down := s.Nodes[p.Node], !s.running(p.Node)
@@ -98,7 +98,7 @@ func (s *State) Cluster() placement.Cluster {
 	}
 	for id, r := range s.Groups {
 		if r.View > 0 {
-			c.Actual[id], c.Former[id] = r.Nodes, r.Former
+			c.Actual[id], c.Members[id], c.Former[id] = r.Nodes, r.Members, r.Former
 		}
 	}
 	return c

@@ -169,6 +169,7 @@ func (k *keeper) giveUp(ctx context.Context, action arbiter.DiskAction) error {
 		return nil
 	case action == arbiter.Replace:
 		k.log.Warn("rebuilding the replica on another disk", "from", in.Place.Disk, "to", in.Target)
+		k.host.setFailure(k.id, nil) // that was the original's
 		return k.store.Assign(k.id, in.Target)
 	case action == arbiter.Restore:
 		k.log.Info("the disk of the replica is back; continuing with its log")
