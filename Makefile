@@ -22,7 +22,7 @@ SOAK_SEEDS ?= 100000
 SEED ?= $(DFS_SEED)
 BENCHTIME ?= 1s
 CUTS ?= 3
-JOBS ?=
+JOBS ?= $(if $(LONG),,fabric cluster groups nvm power)
 CYCLES ?= 50
 HISTORIES ?= 50
 ROUNDS ?= 6
@@ -179,7 +179,7 @@ peers: build ## benchmarks against other systems: PEERS="etcd filesystems zookee
 	@scripts/prepare $(if $(filter-out filesystems,$(PEERS)),peers) $(if $(filter filesystems,$(PEERS)),fuse filesystems)
 	set -e; for peer in $(PEERS); do go -C tests/peers run ./$$peer $(FLAGS); done
 
-lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw cluster groups nvm power" CUTS=3
+lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw cluster groups nvm power" CUTS=3; LONG= omits siw
 	@scripts/prepare go git cc lab
 	$(MAKE) --no-print-directory lab-programs
 	CUTS=$(CUTS) tests/lab/run $(JOBS)

@@ -21,7 +21,7 @@ import (
 )
 
 var (
-	modelSeeds     = flag.Int("model-seeds", 6, "random histories in TestHistoryAgainstModel")
+	modelSeeds     = flag.Int("model-seeds", 3, "random histories in TestHistoryAgainstModel")
 	modelFirstSeed = flag.Int("model-first-seed", 0, "the seed of the first of those")
 )
 

@@ -167,7 +167,7 @@ func (s *DiskMonitor) Disk() shards.Disk {
 }
 
 // StatDisk returns the size and the free bytes of the disk of a directory. Blocks that only root
-// may use count for neither, and nor do those for which no inodes are left.
+// may use count for neither. Blocks are not free if too few inodes are left to store segments in them.
 func StatDisk(dir string) (total, free int64, err error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
