@@ -87,6 +87,9 @@ func (c *controlAPI) addDisk(ctx context.Context, req control.DiskRequest) (ids.
 // removeDisk handles control.RemoveDisk.
 func (c *controlAPI) removeDisk(ctx context.Context, req control.DiskRequest) (r control.DiskRemoval, _ error) {
 	d, err := c.disks.Find(req.Disk)
+	if err == nil {
+		err = c.disks.CheckNotLast(d.DiskEntry)
+	}
 	if err != nil {
 		return r, err
 	}

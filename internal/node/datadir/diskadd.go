@@ -356,6 +356,17 @@ func (s *Disks) Find(name string) (DiskInfo, error) {
 		"name one by its number; see: dfs disk list")
 }
 
+// CheckNotLast fails with errs.NotPermitted if the node has no other disk that stays.
+func (s *Disks) CheckNotLast(disk DiskEntry) error { return s.table.Load().checkNotLast(disk) }
+
+func (t *diskTable) checkNotLast(disk DiskEntry) error {
+	if slices.ContainsFunc(t.Disks, func(e DiskEntry) bool { return e.Number != disk.Number && !e.Removing }) {
+		return nil
+	}
+	return hint.Add(errs.New(errs.NotPermitted, "%s is the last disk of this node", disk.Path),
+		"add another one first: dfs disk add DIRECTORY   (or remove the node: dfs node leave)")
+}
+
 // Remove begins the removal of a disk. It leaves the list once its replicas are on other disks. With abandon,
 // the replicas on a disk that does not work count as lost, and so do the leftovers on one that has no replica.
 func (s *Disks) Remove(number ids.Disk, abandon bool) error {
@@ -370,11 +381,8 @@ func (s *Disks) Remove(number ids.Disk, abandon bool) error {
 		if e.Abandoned && !slices.Contains(t.GivenUp, e.Root) {
 			t.GivenUp = append(t.GivenUp, e.Root)
 		}
-		if entry = *e; !slices.ContainsFunc(t.Disks, func(e DiskEntry) bool { return !e.Removing }) {
-			return hint.Add(errs.New(errs.NotPermitted, "%s is the last disk of this node", e.Path),
-				"add another one first: dfs disk add DIRECTORY   (or remove the node: dfs node leave)")
-		}
-		return nil
+		entry = *e
+		return t.checkNotLast(entry)
 	})
 	if err == nil && entry.Abandoned {
 		s.watch(entry)

@@ -264,13 +264,12 @@ func (c *Controller) publish(ctx context.Context, s *State) error {
 			now.Stale[l.ID] = l.Engine.Progress().Time
 		}
 	}
+	if !s.measured(s.Self, now.Disks) { // the next heartbeat brings the rest
+		return nil
+	}
 	for i := range now.Disks {
 		d := &now.Disks[i]
-		space, reported := s.Disks[placement.DiskID{Node: s.Self, Number: d.Number}]
-		if !reported && d.Fault == "" { // the next heartbeat has it
-			return nil
-		}
-		if d.Capacity = space.Available; d.Number == 0 {
+		if d.Capacity = s.Disks[placement.DiskID{Node: s.Self, Number: d.Number}].Available; d.Number == 0 {
 			d.Capacity += used[group.Root]
 		}
 		for _, g := range d.Groups {

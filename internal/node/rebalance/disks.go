@@ -104,7 +104,12 @@ func (s *State) rebuildAt(d DiskRecord) hlc.Timestamp {
 // reported reports whether a node has published its record, and the space on all its disks that work.
 func (s *State) reported(node ids.NodeID) bool {
 	r, published := s.Nodes[node]
-	return published && !slices.ContainsFunc(r.Disks, func(d DiskRecord) bool {
+	return published && s.measured(node, r.Disks)
+}
+
+// measured reports whether the heartbeats of a node have brought the space on all those of its disks that work.
+func (s *State) measured(node ids.NodeID, disks []DiskRecord) bool {
+	return !slices.ContainsFunc(disks, func(d DiskRecord) bool {
 		_, ok := s.Disks[placement.DiskID{Node: node, Number: d.Number}]
 		return !ok && d.Fault == ""
 	})
@@ -173,6 +178,11 @@ func (s *State) CheckDiskRemoval(number ids.Disk, broken, force bool) (losses []
 // CheckDiskRemoval is State.CheckDiskRemoval for the present state. It needs a quorum.
 func (c *Controller) CheckDiskRemoval(ctx context.Context, number ids.Disk, broken, force bool) ([]string, error) {
 	s, ok := c.current()
+	for ; ok && !s.measured(s.Self, c.cfg.Disks()); s, ok = c.current() { // a disk that has just been added must count
+		if err := c.cfg.Scheduler.Sleep(ctx, tickPeriod/5); err != nil {
+			return nil, err
+		}
+	}
 	if !ok {
 		return nil, hint.Add(errs.New(errs.Unavailable, "the node is not in a view"), "see why: dfs status")
 	}
