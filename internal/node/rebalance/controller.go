@@ -81,6 +81,9 @@ type Controller struct {
 	changed  chan struct{}
 	notified time.Duration // when changed was last replaced
 	stale    bool          // latest has changed since then
+
+	publishing bool         // a call of publish is under way
+	published  tasks.Signal // that call has ended
 }
 
 // New returns a controller and registers its handler with the router.
@@ -144,7 +147,7 @@ func (c *Controller) Run(ctx context.Context) {
 	c.loop(ctx, c.replan, func(s *State) {
 		if _, exists := s.Nodes[s.Self]; s.view.Configured(s.Self) && (!exists || s.Monotonic-published >= publishPeriod) {
 			published = s.Monotonic
-			c.warn(ctx, "publish the node's record", c.publish(ctx, s))
+			c.warn(ctx, "publish the node's record", c.publish(ctx))
 		}
 		c.warn(ctx, "update the layout", c.plan(ctx, s))
 	})
@@ -247,8 +250,24 @@ func (c *Controller) SpareShards() [][]ids.Subgroup {
 	return nil
 }
 
-// publish updates the node's record if it has changed significantly.
-func (c *Controller) publish(ctx context.Context, s *State) error {
+// publish updates the node's record if it has changed significantly. Calls take turns, because a slow one
+// would otherwise replace the record with what it has measured earlier.
+func (c *Controller) publish(ctx context.Context) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	err := c.cfg.Scheduler.Until(ctx, &c.mu, &c.published, func() bool { return !c.publishing })
+	if err == nil {
+		c.publishing = true
+		tasks.Unlocked(&c.mu, func() { err = c.updateRecord(ctx) })
+		c.publishing = false
+		c.published.Broadcast()
+	}
+	return err
+}
+
+// updateRecord does the work of publish.
+func (c *Controller) updateRecord(ctx context.Context) error {
+	s, _ := c.current()
 	now := NodeRecord{
 		Zone: s.Zone, Machine: s.Machine, Disks: c.cfg.Disks(), Sizes: map[ids.Subgroup]int64{},
 		Stored: map[ids.Group]int64{}, Stale: map[ids.Group]hlc.Timestamp{}, Report: c.report(s),

@@ -186,7 +186,7 @@ func (c *Controller) CheckDiskRemoval(ctx context.Context, number ids.Disk, brok
 	if !ok {
 		return nil, hint.Add(errs.New(errs.Unavailable, "the node is not in a view"), "see why: dfs status")
 	}
-	if err := c.publish(ctx, s); err != nil {
+	if err := c.publish(ctx); err != nil {
 		return nil, err
 	}
 	if _, err := c.cfg.Registry.Refresh(ctx); err != nil {

@@ -161,11 +161,13 @@ func (m *mover) tooLarge(ctx context.Context, source *group.Replica, task placem
 	var total int64
 	for _, sub := range task.Shards {
 		own, w := recordSizes{}, weight{at: s.Monotonic}
-		// After an error the result is too low, and the copy reports the error.
-		_ = source.Application().References(source.Index, names, sub, func(ref statemachine.DataRef) error {
+		err := source.Application().References(source.Index, names, sub, func(ref statemachine.DataRef) error {
 			w.bytes, total = w.bytes+own.add(ref), total+all.add(ref)
 			return ctx.Err()
 		})
+		if err != nil { // the sum is too low to keep, and the copy reports the error
+			return false
+		}
 		m.mu.Lock()
 		m.weighed[sub] = w
 		m.mu.Unlock()
@@ -185,13 +187,12 @@ func (r recordSizes) add(ref statemachine.DataRef) int64 {
 
 // withdraw publishes the measured sizes and cancels a move, so that the planner chooses again at once.
 func (m *mover) withdraw(ctx context.Context, task placement.Move) error {
-	s, _ := m.c.current()
-	if err := m.c.publish(ctx, s); err != nil {
+	if err := m.c.publish(ctx); err != nil {
 		return err
 	}
 	return m.c.updateLayout(ctx, func(l *placement.Layout) error {
 		groups := slices.Clone(l.Groups) // the destination has refused nothing, and needs no rest
-		l.Advance(task.ID, placement.Canceled, s.Now)
+		l.Advance(task.ID, placement.Canceled, hlc.FromTime(m.c.cfg.Clock()))
 		l.Groups = groups
 		return nil
 	})

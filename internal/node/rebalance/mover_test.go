@@ -31,6 +31,7 @@ type memoryStore struct {
 	mu      sync.Mutex
 	entries registry.Snapshot
 	frozen  atomic.Bool // changes of the layout fail
+	slow    atomic.Bool // the next change of node 1's record takes a second
 }
 
 func (m *memoryStore) Load(context.Context) (registry.Snapshot, error) {
@@ -40,6 +41,9 @@ func (m *memoryStore) Load(context.Context) (registry.Snapshot, error) {
 }
 
 func (m *memoryStore) Put(_ context.Context, key string, revision uint64, value []byte) error {
+	if key == NodeKey(1) && m.slow.Swap(false) {
+		time.Sleep(time.Second)
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch {
@@ -59,11 +63,13 @@ type pair struct {
 	*routertest.Cluster
 	store *memoryStore
 	first *Controller
+	path  atomic.Value // of each node's disk: a string
 }
 
 func withPair(t *testing.T, test func(*pair)) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &pair{T: t, store: &memoryStore{entries: registry.Snapshot{}}}
+		p.path.Store("/data")
 		p.Cluster = routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 2, Groups: 2})
 		client, booted := registry.New(p.store, nil), time.Now()
 		layout := placement.Layout{Owner: []ids.Group{1, 1, 1}, LastGroup: 2}
@@ -81,7 +87,7 @@ func withPair(t *testing.T, test func(*pair)) {
 			c := New(Config{
 				Settings: Settings{Self: node, Shards: 2, Replicas: 1}, Root: replica.Engine, Registry: client,
 				Router: p.Router(node), Locals: func() []Local { return []Local{{Replica: replica}} },
-				Disks: func() []DiskRecord { return oneDisk(0) },
+				Disks: func() []DiskRecord { return []DiskRecord{{Path: p.path.Load().(string)}} },
 				Clock: time.Now, Monotonic: func() time.Duration { return time.Since(booted) },
 				Logger:  slog.New(slog.DiscardHandler),
 				Planner: func(l placement.Layout, _ placement.Cluster) placement.Layout { return l },
@@ -166,6 +172,37 @@ func TestUnderestimatedMoveIsWithdrawn(t *testing.T) {
 		}
 		if s.Layout.Groups[1].Resting(s.Now) {
 			p.Error("the destination takes no other shards")
+		}
+
+		// A job may start from a layout that still has the move, and is then canceled while it measures.
+		canceled, cancel := context.WithCancel(p.Context())
+		cancel()
+		p.first.mover.tooLarge(canceled, p.Replica(1), placement.Move{From: 1, To: 2, Shards: []ids.Subgroup{1}})
+		if size := p.after(2 * publishPeriod).Cluster().Sizes[1]; size != versions<<20 {
+			p.Errorf("after an interrupted measurement, the shard counts as %d MiB", size>>20)
+		}
+	})
+}
+
+// A record that is slow to reach the registry does not replace one that was measured later.
+func TestNewestRecordStays(t *testing.T) {
+	withPair(t, func(p *pair) {
+		p.after(publishPeriod + tickPeriod) // the controller's own turn is far off
+		publish := func() {
+			if err := p.first.publish(p.Context()); err != nil {
+				p.Error(err)
+			}
+		}
+		var slow sync.WaitGroup
+		p.store.slow.Store(true)
+		p.path.Store("/old")
+		slow.Go(publish)
+		synctest.Wait()
+		p.path.Store("/new")
+		publish()
+		slow.Wait()
+		if path := p.after(0).Nodes[1].Disks[0].Path; path != "/new" {
+			p.Errorf("the record has the disk %s", path)
 		}
 	})
 }
