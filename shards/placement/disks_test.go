@@ -214,6 +214,47 @@ func TestOnlyMemberIsRescued(t *testing.T) {
 	}
 }
 
+// overfullTaker returns a cluster in which node 1 has taken over a group, whose disk has then become overfull.
+func overfullTaker(t *testing.T) (*world, Group) {
+	w := newShelves(t, 3, slices.Repeat([][]int64{{100, 100}}, 3)...)
+	w.write(40 * gib)
+	w.settle()
+	g := w.layout.Groups[0]
+	id := g.wanted()[0]
+	w.foreign, w.node(1).Disks[id.Number].Overfull = map[DiskID]int64{id: 101 * gib}, true
+	w.measure()
+	w.Actual[g.ID], w.Members[g.ID], w.Former = g.Nodes[:1], g.Nodes[:1], map[ids.Group][]ids.NodeID{g.ID: g.Nodes[1:]}
+	return w, g
+}
+
+// The replicas that a takeover has dropped are the only other copies, so a rescue still wants them.
+func TestRescueKeepsFormerReplicas(t *testing.T) {
+	for _, retired := range []bool{false, true} {
+		w, g := overfullTaker(t)
+		w.layout.group(g.ID).Retired = retired
+		if next, _ := Plan(w.layout, w.Cluster).Group(g.ID); !slices.Equal(next.Nodes, g.Nodes) || next.Disks[1] == g.Disks[1] {
+			t.Errorf("%+v becomes %+v", g, next)
+		}
+	}
+}
+
+// A rescue keeps its target while the copy fills that, but not if the operator adds a larger disk or removes it.
+func TestRescueChangesItsTarget(t *testing.T) {
+	for _, c := range []struct {
+		added            int64
+		removed, changes bool
+	}{{100, false, false}, {1000, false, true}, {100, true, true}} {
+		w, g := overfullTaker(t)
+		w.layout = Plan(w.layout, w.Cluster)
+		n, first := w.node(1), w.layout.group(g.ID).Disks[1]
+		n.Disks = append(n.Disks, Disk{Number: 2, Capacity: c.added * gib, Free: c.added * gib})
+		n.Disks[first].Free, n.Disks[first].Leaving = n.Disks[first].Free-20*gib, c.removed
+		if next, _ := Plan(w.layout, w.Cluster).Group(g.ID); c.changes != (next.Disks[1] == 2) {
+			t.Errorf("%+v: the group is %+v", c, next)
+		}
+	}
+}
+
 // PL8: the shards on a failed disk wait for it, until the operator gives it up.
 func TestLastReplicaWaitsForItsDisk(t *testing.T) {
 	w := newShelves(t, 1, fourDisks)

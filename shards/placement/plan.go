@@ -358,15 +358,19 @@ func (p *planner) rescueGroups(old Layout) {
 			continue
 		}
 		was, _ := old.Group(g.ID)
-		disks, rescued := p.located(g, p.c.Actual[g.ID]), false
+		// Former replicas stay wanted. They would otherwise delete the only other copies.
+		former := slices.DeleteFunc(slices.Clone(p.c.Former[g.ID]), func(n ids.NodeID) bool {
+			return slices.Contains(p.c.Actual[g.ID], n) || !p.anyConfigured(g, []ids.NodeID{n})
+		})
+		disks, rescued := p.located(g, slices.Concat(p.c.Actual[g.ID], former)), false
 		for j, id := range disks {
 			d := p.byID[id]
 			if d == nil || d.Down || !d.Overfull {
 				continue
 			}
-			target := p.byID[DiskID{id.Node, was.Disks[id.Node]}] // a move keeps its target while it takes up room there
-			if !slices.Contains(was.Nodes, id.Node) || !runs(target) {
-				target = p.roomiest(d, p.size(g.ID))
+			target, best := p.byID[DiskID{id.Node, was.Disks[id.Node]}], p.roomiest(d, p.size(g.ID))
+			if !slices.Contains(was.Nodes, id.Node) || !runs(target) || best != nil && best.supersedes(target) {
+				target = best
 			}
 			if target != nil {
 				disks[j], rescued = target.id, true
@@ -376,6 +380,14 @@ func (p *planner) rescueGroups(old Layout) {
 			p.Groups[i].place(disks, nil)
 		}
 	}
+}
+
+// supersedes reports whether d should replace the target of a replica that may be moving already. Free space
+// alone cannot tell, because the copy takes up room on the target. But the size of a stopped replica is
+// unknown, so it may never fit there.
+func (d *disk) supersedes(target *disk) bool {
+	removed := target.Leaving && !target.nearlyFull()
+	return removed || min(d.Capacity, d.room()) > target.Capacity
 }
 
 // resolveMoves ends the moves that would otherwise wait for a group that is down or gone (PL9).

@@ -18,6 +18,8 @@ var severalDisks = []mutant{
 		"s.id == foreground && len(s.router.stragglers) > 0", "false"),
 	one("a node that is away loses the layout of its disks", "./shards/placement TestLostNodeKeepsItsDisks",
 		"shards/placement/plan.go", "d.id.Node == n.ID && !d.Leaving", "d.id.Node == n.ID && d.id.Number == 0"),
+	one("a rescue drops the former replicas", "./shards/placement TestRescueKeepsFormerReplicas",
+		"shards/placement/plan.go", "slices.Concat(p.c.Actual[g.ID], former)", "slices.Concat(p.c.Actual[g.ID], former[:0])"),
 	one("replicas share a machine", "./shards/placement TestCopiesAreOnDifferentMachines",
 		"shards/placement/cluster.go", "cmp.Or(n.Machine, n.Host, own)", "own"),
 }
