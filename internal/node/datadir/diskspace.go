@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -62,6 +63,7 @@ type Disk struct {
 	monitors atomic.Pointer[[]*DiskMonitor] // replaced under mu
 
 	total, growth, available atomic.Int64
+	fullAt                   atomic.Pointer[time.Time] // of the last measurement with less than newNodeSpace
 }
 
 // NewDisk returns the disk of a data directory.
@@ -120,6 +122,9 @@ func (d *Disk) Measure() error {
 	total, free, err := StatDisk(d.dir)
 	if err != nil {
 		return err
+	}
+	if free < newNodeSpace {
+		d.fullAt.Store(new(time.Now()))
 	}
 	indexBytes, available, withData := int64(0), int64(math.MaxInt64), 0
 	for _, m := range d.replicas() {

@@ -48,6 +48,10 @@ const (
 	// again, if its replicas fail with maxErrors I/O errors or refusals within errorWindow.
 	maxErrors   = 3
 	errorWindow = 10 * time.Minute
+	// Another program may fill a disk and free it again before the node looks, and all replicas then fail
+	// together. Refusals therefore count once in refusalPeriod, and not within fullFor of a lack of space.
+	refusalPeriod = 5 * time.Second
+	fullFor       = time.Minute
 )
 
 // condition is the part of a Disk that says whether it works. It is guarded by Disks.mu.
@@ -63,6 +67,7 @@ type condition struct {
 	upSince   time.Time     // when it last began to work
 	probation time.Duration // see minProbation
 	errors    []time.Time   // see maxErrors
+	refusedAt time.Time     // when the last refusal was counted among them
 	condemned bool          // there were too many
 
 	receiving int // copies of replicas that are arriving
@@ -269,6 +274,9 @@ func (d *Disk) Blame(err error) bool {
 		changed := s.changed.Next()
 		tasks.Unlocked(&s.mu, func() { _ = realTime.Wait(s.ctx, changed) })
 	}
+	if refused = refused && time.Since(d.refusedAt) > refusalPeriod; refused {
+		d.refusedAt = time.Now()
+	}
 	if d.state == DiskWorks && (nvm.IsMediaError(err) || refused) {
 		d.errors = slices.DeleteFunc(d.errors, func(t time.Time) bool { return time.Since(t) > errorWindow })
 		if d.errors = append(d.errors, time.Now()); len(d.errors) >= maxErrors {
@@ -283,6 +291,9 @@ func (d *Disk) Blame(err error) bool {
 // beyond a user's quota. No measurement would ever make the replicas leave.
 func (d *Disk) refuses(err error) bool {
 	if !errors.Is(err, unix.ENOSPC) && !errors.Is(err, unix.EDQUOT) {
+		return false
+	}
+	if at := d.fullAt.Load(); at != nil && time.Since(*at) < fullFor {
 		return false
 	}
 	return d.do(func(root string) error { return NeedFree(root, newNodeSpace) }) == nil
