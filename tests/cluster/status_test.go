@@ -52,11 +52,12 @@ func TestVerdict(t *testing.T) {
 					if got, h = c.verdict(program, uid, mount); got != last {
 						t.Log(mount, got, h.Summary)
 					}
-					return strings.HasPrefix(got, want)
+					if !strings.HasPrefix(got, want) {
+						return false
+					}
+					text, _, _ := dfsAs(program, uid, "status", mount) // the verdict may have changed meanwhile
+					return strings.HasPrefix(text, string(h.Verdict))
 				})
-				if text, _, _ := dfsAs(program, uid, "status", mount); !strings.HasPrefix(text, string(h.Verdict)) {
-					t.Errorf("the verdict is %s, but the text is:\n%s", h.Verdict, text)
-				}
 			}
 		}
 		return h

@@ -145,17 +145,35 @@ func (s *shelves) awaitRebuild(disk *loopdisk.Disk, state string) {
 	})
 }
 
-// awaitEvacuation waits until a disk that another program has filled has no replicas, and all groups have space.
-func (s *shelves) awaitEvacuation() {
+// awaitEvacuation waits until a disk that another program fills has no replicas, and all groups have space.
+func (s *shelves) awaitEvacuation(full ...*loopdisk.Disk) {
 	s.t.Helper()
 	waitFor(s.t, "the replicas to leave the full disk", func() bool { // shards avoid its groups for another minute
 		time.Sleep(100 * time.Millisecond)
+		for _, d := range full { // or the space of the replicas that have left might make it usable again
+			s.must(d.Fill())
+		}
 		out, _ := s.try(1, "status", "--verbose")
 		st := s.wholeStatus()
 		return strings.Contains(out, "Other disks have taken its replicas. Delete") &&
 			!slices.ContainsFunc(st.Groups, func(g control.Group) bool {
 				return g.HasFiles() && (g.Free == 0 || len(g.Members) < min(3, len(s.Nodes)))
 			})
+	})
+}
+
+// awaitVerdict waits until the status begins with a verdict, and names a disk.
+func (s *shelves) awaitVerdict(verdict string, d *loopdisk.Disk) {
+	s.t.Helper()
+	var out string
+	defer func() {
+		if s.t.Failed() {
+			s.t.Log(out)
+		}
+	}()
+	waitFor(s.t, "the verdict "+verdict, func() bool {
+		out, _ = s.try(1, "status")
+		return strings.HasPrefix(out, verdict) && strings.Contains(out, d.Path)
 	})
 }
 
@@ -254,9 +272,7 @@ func TestDiskFaults(t *testing.T) {
 		d := s.diskOf(2, s.group(true).Group)
 		s.must(d.Pull())
 		s.awaitRebuild(d, "failed")
-		if out, _ := s.try(1, "status"); !strings.HasPrefix(out, "degraded") || !strings.Contains(out, d.Path) {
-			t.Errorf("the status with a failed disk is:\n%s", out)
-		}
+		s.awaitVerdict("degraded", d)
 		s.must(d.Unmount()) // the node has closed its files
 		if out := s.dfs(2, "disk", "remove", d.Path); !strings.Contains(out, "wipe it") {
 			t.Errorf("the removal of a failed disk says: %s", out)
@@ -294,8 +310,7 @@ func TestDiskFaults(t *testing.T) {
 	})
 
 	d := s.diskOf(3, s.group(true).Group) // writes to its groups fail for a moment
-	s.must(d.Fill())
-	s.awaitEvacuation()
+	s.awaitEvacuation(d)
 	s.underLoad(func([]*ledger) {})
 	if now := s.wholeStatus().View; now != root {
 		t.Errorf("F9: the root group went from view %d to %d:\n%s", root, now,
@@ -316,9 +331,7 @@ func TestDisksMissingAtBoot(t *testing.T) {
 	s.restart(1, 2, 3, 4)
 	s.must(os.Mkdir(s.path(4, "meanwhile"), 0o755))
 	time.Sleep(diskRebuildAfter + 3*time.Second)
-	if out, _ := s.try(1, "status"); !strings.HasPrefix(out, "unavailable") || !strings.Contains(out, missing[0].Path) {
-		t.Errorf("the status without the disks is:\n%s", out)
-	}
+	s.awaitVerdict("unavailable", missing[0])
 	for _, d := range missing {
 		s.checkBare(d)
 	}
@@ -336,7 +349,7 @@ func TestDisksMissingAtBoot(t *testing.T) {
 	s.kill(1) // so that the replica cannot even start, and its node cannot measure it
 	s.must(missing[0].Fill())
 	s.restart(1)
-	s.awaitEvacuation()
+	s.awaitEvacuation(missing[0])
 	s.checkFiles()
 }
 
@@ -393,7 +406,10 @@ func TestOnlyDiskIsRolledBack(t *testing.T) {
 		_, _ = s.Start(ctx, s.program, s.selected([]int{1})) // it may serve the other group for a moment
 		cancel()
 		waitFor(t, "the node to stop", func() bool { pid, _ := control.Holder(s.Nodes[0].Config.Data); return pid == 0 })
-		s.shell(`grep "is an old copy" "$0"`, s.Nodes[0].LogPath())
+		waitFor(t, "the hint", func() bool { // the node releases its lock first
+			log, _ := os.ReadFile(s.Nodes[0].LogPath())
+			return bytes.Contains(log, []byte("is an old copy")) && bytes.Contains(log, []byte("dfs: hint: "))
+		})
 	}
 	s.shell(`sh -c "$(sed -n 's/^dfs: hint: .*stop this node and run: //p' "$0")"`, s.Nodes[0].LogPath())
 	s.restart(1, 2)
@@ -412,12 +428,13 @@ func TestDisksOfFiveNodes(t *testing.T) {
 		s.awaitRebuild(a, "failed")
 		s.awaitRebuild(b, "failed")
 	})
+	var used []*loopdisk.Disk
 	for _, d := range s.wholeStatus().Nodes[g.Members[0]-1].Disks {
 		if len(d.Groups) > 0 {
-			s.must(s.disks[d.Path].Fill())
+			used = append(used, s.disks[d.Path])
 		}
 	}
-	s.awaitEvacuation()
+	s.awaitEvacuation(used...)
 	s.underLoad(func([]*ledger) {})
 }
 
@@ -429,7 +446,7 @@ func TestLastCopyOnFailedDisk(t *testing.T) {
 	s.kill(1)
 	s.must(full.Fill())
 	s.restart(1)
-	s.awaitEvacuation()
+	s.awaitEvacuation(full)
 	s.checkFiles()
 	s.dfs(1, "disk", "remove", full.Path)
 	s.awaitDisks("the data to settle", func(d control.Disk) bool { return d.Path != full.Path })
@@ -454,8 +471,9 @@ func (s *shelves) checkLostFiles() {
 	t := s.t
 	var lost []byte
 	waitFor(t, "the list of lost files", func() bool { // the mount restarts
-		lost, _ = exec.Command(binary, "lost", s.path(1)).Output()
-		return len(lost) > 0
+		var err error
+		lost, err = exec.Command(binary, "lost", s.path(1)).Output()
+		return err == nil && len(lost) > 0
 	})
 	for line := range strings.Lines(s.sums) {
 		path := s.path(1, "kept", strings.Fields(line)[1])

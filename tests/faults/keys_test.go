@@ -290,10 +290,10 @@ func TestKeysRotation(t *testing.T) {
 	if out := c.rotate(2, "--absent", "4"); !strings.Contains(out, "node 4, client 2") {
 		t.Errorf("the command does not say who is waiting:\n%s", out)
 	}
-	status, _ := exec.Command(binary, "status", "--data", first).Output()
-	if !strings.Contains(string(status), "the rotation of the keys has not reached node 4") {
-		t.Errorf("the status does not say who is waiting:\n%s", status)
-	}
+	waitFor(t, "the status to say who is waiting", func() bool { // node 1 may lag behind node 2
+		status, _ := exec.Command(binary, "status", "--verbose", "--data", first).Output()
+		return strings.Contains(string(status), "the rotation of the keys has not reached node 4")
+	})
 	c.checkWrites("log", ledgers, 2, 6)
 
 	t.Log("node 4 returns when the quorum needs it")

@@ -3,6 +3,7 @@ package loopdisk
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -68,20 +69,21 @@ func (d *Disk) unmount(flags int) error {
 // Pull makes all further calls fail with EIO, and loses what has not been synced, until the next Mount.
 func (d *Disk) Pull() error { return d.ioctl(shutdown, noLogFlush) }
 
-// Fill gives all free blocks to the file "filler", as another program might.
+// Fill gives all free blocks to the file "filler", as another program might. A further call adds to that file.
 func (d *Disk) Fill() error {
-	f, err := os.Create(filepath.Join(d.Path, "filler"))
+	f, err := os.OpenFile(filepath.Join(d.Path, "filler"), os.O_WRONLY|os.O_CREATE, 0o644)
 	if err != nil {
 		return err
 	}
-	for size, step := int64(0), int64(64<<20); step >= 4096; {
+	size, err := f.Seek(0, io.SeekEnd)
+	for step := int64(64 << 20); err == nil && step >= 4096; {
 		if unix.Fallocate(int(f.Fd()), 0, size, step) == nil {
 			size += step
 		} else {
 			step /= 2
 		}
 	}
-	return f.Close()
+	return errors.Join(err, f.Close())
 }
 
 // Freeze blocks all writes until Thaw. Not even SIGKILL ends a process that is blocked.
