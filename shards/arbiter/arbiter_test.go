@@ -85,6 +85,9 @@ func TestDecisions(t *testing.T) {
 			Action{Kind: Put, Record: Record{Epoch: 2, View: 6, Members: nodes{2}, Nodes: nodes{2}}}},
 		{"AR2: but not an old copy, which the operator may accept",
 			edits{orphaned, func(in *Input) { in.Standing.Last, in.RolledBack = 0, true }}, Action{}},
+		{"AR8: nor a replacement, whose original has data",
+			edits{orphaned, func(in *Input) { in.Standing.Last, in.Replacing = 0, true }}, Action{}},
+		{"AR8: which does not take over either", edits{orphaned, func(in *Input) { in.Replacing = true }}, Action{}},
 		{"AR2: one that has not joined withdraws too", edits{excluded, func(in *Input) {
 			in.Lost, in.Standing = nodes{2, 3}, &Standing{Survivor: true}
 		}}, Action{Kind: Put, Record: Record{Epoch: 1, View: 5, Members: nodes{2, 3}, Nodes: nodes{2, 3}}}},

@@ -50,6 +50,8 @@ type Input struct {
 
 	// RolledBack says that the replica is an old copy. Its log counts as lost until the operator accepts it.
 	RolledBack bool
+	// Replacing is Place.Replacing: the node's original replica, on another disk, may have more data.
+	Replacing bool
 }
 
 // Kind identifies an action.
@@ -252,6 +254,8 @@ func (c *Core) continueStale(in Input) Action {
 	usable := s.Intact || s.View.ID == 0 && s.Last > 0 // a new epoch has taken only the view state
 	switch last, offered := r.Offers[c.Self]; {
 	case !slices.Contains(r.Holders(), c.Self): // the planner may have given up the group
+		return Action{}
+	case in.Replacing: // the node goes back to the original, unless the operator gives up its disk
 		return Action{}
 	case !usable && s.Last == 0 && !in.RolledBack && c.timedOut(s): // it withdraws, so that the planner gives up
 		r.Nodes, r.Former = without(r.Nodes, c.Self), without(r.Former, c.Self)

@@ -52,4 +52,5 @@
 //	     therefore names the same operation in every log.
 //	AR8  A replica whose disk does not work or is overfull is replaced only when the group has continued
 //	     without it. If the disks of all members go away together, the group waits for one of them.
+//	     If the members are lost before the replacement has joined, the group waits for the original.
 package arbiter

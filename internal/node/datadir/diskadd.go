@@ -416,6 +416,7 @@ func (s *Disks) finishRemoval(e DiskEntry) {
 			return errs.Busy
 		}
 		t.Disks = slices.DeleteFunc(t.Disks, func(o DiskEntry) bool { return o.Number == e.Number })
+		maps.DeleteFunc(t.Replacing, func(_ ids.Group, original ids.Disk) bool { return original == e.Number })
 		return nil
 	})
 	if err != nil {

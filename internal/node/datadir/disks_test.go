@@ -132,6 +132,20 @@ func TestReturnedReplicaHasNoViewState(t *testing.T) {
 	awaitPlace(t, s, arbiter.Place{Exists: true, Disk: 1, Works: true})
 }
 
+// A replacement no longer waits for its original once the operator has given up the disk of that.
+func TestAbandonedOriginalIsForgotten(t *testing.T) {
+	s := openShelf(t)
+	unmount(t, s, 1)
+	awaitPlace(t, s, arbiter.Place{Exists: true, Disk: 1})
+	must(t, s.Assign(1, 2))
+	for _, abandon := range []bool{false, true} {
+		must(t, s.Remove(1, abandon))
+		if s.FinishRemovals(); s.Place(1).Replacing == abandon {
+			t.Errorf("abandoned: %v; the place is %+v", abandon, s.Place(1))
+		}
+	}
+}
+
 // A disk stays out of use while somebody may still be blocked on it.
 func TestHeldDiskDoesNotReturn(t *testing.T) {
 	s := openShelf(t)
@@ -146,6 +160,19 @@ func TestHeldDiskDoesNotReturn(t *testing.T) {
 	}
 	release()
 	awaitPlace(t, s, arbiter.Place{Exists: true, Disk: 1, Works: true})
+}
+
+// All replicas fail when another program fills their disk for a moment. That is no reason to give it up.
+func TestBrieflyFullDiskStays(t *testing.T) {
+	d := openShelf(t).disk(1)
+	for range maxErrors {
+		if d.Blame(unix.ENOSPC) {
+			t.Fatal("one incident has condemned the disk")
+		}
+	}
+	if d.fullAt.Store(new(time.Now())); d.refuses(unix.ENOSPC) {
+		t.Error("a disk that has just been full counts as refusing")
+	}
 }
 
 // A disk that passes its probes is given up if its replicas keep failing, until it is added again.

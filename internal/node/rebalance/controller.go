@@ -279,7 +279,9 @@ func (c *Controller) updateRecord(ctx context.Context) error {
 			maps.Copy(now.Sizes, c.measureSoon(ctx, l, s))
 			now.Stored[l.ID] = l.used()
 		}
-		if current := s.Groups[l.ID].Members; len(current) > 0 && !slices.ContainsFunc(current, s.runs(l.ID)) {
+		// How far a replacement has come says nothing about the original, from which the group would continue.
+		replaces := slices.ContainsFunc(now.Disks, func(d DiskRecord) bool { return slices.Contains(d.Replaced, l.ID) })
+		if current := s.Groups[l.ID].Members; len(current) > 0 && !slices.ContainsFunc(current, s.runs(l.ID)) && !replaces {
 			now.Stale[l.ID] = l.Engine.Progress().Time
 		}
 	}

@@ -165,7 +165,7 @@ func (m *mover) tooLarge(ctx context.Context, source *group.Replica, task placem
 			w.bytes, total = w.bytes+own.add(ref), total+all.add(ref)
 			return ctx.Err()
 		})
-		if err != nil { // the sum is too low to keep, and the copy reports the error
+		if err != nil || source.Index.Err() != nil { // the sum is too low to keep, and the copy reports the error
 			return false
 		}
 		m.mu.Lock()

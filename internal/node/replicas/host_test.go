@@ -48,11 +48,12 @@ type cluster struct {
 }
 
 type node struct {
-	data *datadir.Dir
-	mux  *mux.Mux
-	addr string
-	host *Host
-	stop func() // stops the host; the links stay
+	data  *datadir.Dir
+	disks *datadir.Disks
+	mux   *mux.Mux
+	addr  string
+	host  *Host
+	stop  func() // stops the host; the links stay
 }
 
 func must[T any](v T, err error) T {
@@ -93,8 +94,9 @@ func newCluster(t *testing.T, size ids.NodeID) *cluster {
 func (c *cluster) start(id ids.NodeID, client *registry.Client) {
 	n := c.nodes[id]
 	logger := slog.New(slog.NewTextHandler(c.t.Output(), nil)).With("node", id)
+	n.disks = must(n.data.OpenDisks(c.t.Context(), logger))
 	n.host = New(Config{
-		Self: id, Store: OnDisk(must(n.data.OpenDisks(c.t.Context(), logger)), 0), Mux: n.mux, Registry: client,
+		Self: id, Store: OnDisk(n.disks, 0), Mux: n.mux, Registry: client,
 		Application: fsmachine.Machine{}, Logger: logger,
 		Engine: shards.Config{
 			Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) }, Heartbeat: 50 * time.Millisecond,
@@ -423,6 +425,37 @@ func TestEmptyReplicaWithdraws(t *testing.T) {
 		return r, nil
 	}))
 	c.await("node 2 to withdraw", func() bool { return slices.Equal(c.record().Holders(), []ids.NodeID{1}) })
+}
+
+// The members are lost while a node rebuilds its replica from a failed disk. The empty replacement does not give
+// up the group, which continues from the original once that disk is back.
+func TestReplacementWaitsForOriginal(t *testing.T) {
+	c := newCluster(t, 2)
+	disk := must(c.nodes[2].disks.Add(t.Context(), datadir.NewDiskRequest{Path: t.TempDir(), Force: true}))
+	must(0, registry.Update(t.Context(), c.client, placement.LayoutKey, func(*placement.Layout) (*placement.Layout, error) {
+		g := placement.Group{ID: testGroup, Nodes: []ids.NodeID{1, 2}, Disks: map[ids.NodeID]ids.Disk{2: disk.Number}}
+		return &placement.Layout{LastGroup: testGroup, Groups: []placement.Group{g}}, nil
+	}))
+	c.write(2)
+	c.settle(1, 2)
+	root, away := must(filepath.Glob(filepath.Join(disk.Path, "dfs-*")))[0], filepath.Join(t.TempDir(), "away")
+	c.nodes[2].stop()
+	c.settle(1)
+	c.nodes[1].stop()
+
+	must(0, os.Rename(root, away))
+	c.want(1, 2) // on the data directory
+	c.start(2, c.store.NewClient())
+	c.await("the replacement", func() bool { return c.nodes[2].disks.Place(testGroup).Replacing })
+	c.removed.Store(ids.NodeID(1), nil)
+	c.await("the explanation", func() bool { return errors.Is(c.nodes[2].host.Failures()[testGroup], errReplacing) })
+	if r := c.record(); !slices.Contains(r.Holders(), 2) {
+		t.Fatalf("node 2 has withdrawn from %+v", r)
+	}
+
+	must(0, os.Rename(away, root))
+	c.marks <- 1
+	c.settle(2)
 }
 
 // A group waits if its only current replica has lost its data. The node says why.

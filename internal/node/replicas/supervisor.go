@@ -154,7 +154,7 @@ func (k *supervisor) input() (arbiter.Input, <-chan struct{}) {
 	in, registryChanged := k.registered.read()
 	in.Now, in.Fresh = k.scheduler.Now(), k.fresh
 	in.Epoch, in.Formed, in.Damaged = k.state.Epoch, k.state.Formed, in.Now < k.damagedUntil
-	in.RolledBack = k.state.RolledBack
+	in.RolledBack, in.Replacing = k.state.RolledBack, k.host.cfg.Store.Place(k.id).Replacing
 	if k.replica != nil {
 		in.Standing = k.replica.standing.Load()
 	}
@@ -169,6 +169,26 @@ var errEmpty = errors.New("it has lost its data, and no other current replica ha
 var errRolledBack = errors.New("its disk is an old copy, and no current replica has answered; " +
 	"start one, or see the hint in the log of this node")
 
+// errReplacing is the state of a replacement whose group has lost all members.
+var errReplacing = errors.New("no current replica is left, and its older one is on a disk that does not work; " +
+	"bring that disk back, or give it up with dfs disk remove --force")
+
+// awaited returns what a group without a view lacks from this replica, or nil if it does not wait for it.
+func (k *supervisor) awaited(in arbiter.Input) error {
+	orphaned := in.Known && in.Record.View > 0 && in.MembersLost()
+	member := slices.Contains(in.Record.Members, k.core.Self)
+	switch s := in.Standing; {
+	case in.Replacing && orphaned:
+		return errReplacing
+	case s.Intact || s.Last > 0:
+	case in.RolledBack && (member || orphaned):
+		return errRolledBack
+	case member:
+		return errEmpty
+	}
+	return nil
+}
+
 // tend does the work for a running replica that needs no decision.
 func (k *supervisor) tend(in arbiter.Input) {
 	r := k.replica
@@ -182,13 +202,8 @@ func (k *supervisor) tend(in arbiter.Input) {
 		k.wanted = in.Wanted
 		r.Engine.Arbitration().Want(k.host.peers(in.Wanted))
 	}
-	if s := in.Standing; s.Phase != arbiter.Confirmed {
-		awaited := slices.Contains(in.Record.Members, k.core.Self) || in.RolledBack && in.Known && in.MembersLost()
-		if !s.Intact && s.Last == 0 && awaited && in.Now-k.started > emptyTimeout {
-			why := errEmpty
-			if in.RolledBack {
-				why = errRolledBack
-			}
+	if in.Standing.Phase != arbiter.Confirmed {
+		if why := k.awaited(in); why != nil && in.Now-k.started > emptyTimeout {
 			k.log.Warn("the group waits for a replica that has its data", "err", why)
 			k.setFailure(why)
 		}
