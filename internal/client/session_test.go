@@ -180,7 +180,10 @@ func TestRequestWithoutHome(t *testing.T) {
 			w.Errorf("an overview without a node: %v", err)
 		}
 		time.AfterFunc(time.Second, func() { w.nodes[0].set(up) })
-		w.must(ask(w.Context(), m.session, clientlink.Detach, rpc.None{}))
+		// The node closes the connection of a mount that has ended, and that may overtake its reply.
+		if err := ask(w.Context(), m.session, clientlink.Detach, rpc.None{}); !errors.Is(err, errs.Fenced) {
+			w.must(err)
+		}
 		if r := w.record(m.id); r.State != control.ClientUnmounted {
 			w.Errorf("after detaching: %+v", r)
 		}
