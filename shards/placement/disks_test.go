@@ -232,7 +232,8 @@ func TestRescueKeepsFormerReplicas(t *testing.T) {
 	for _, retired := range []bool{false, true} {
 		w, g := overfullTaker(t)
 		w.layout.group(g.ID).Retired = retired
-		if next, _ := Plan(w.layout, w.Cluster).Group(g.ID); !slices.Equal(next.Nodes, g.Nodes) || next.Disks[1] == g.Disks[1] {
+		next, _ := Plan(w.layout, w.Cluster).Group(g.ID)
+		if !slices.Equal(next.Nodes, g.Nodes) || next.Disks[1] == g.Disks[1] {
 			t.Errorf("%+v becomes %+v", g, next)
 		}
 	}

@@ -63,13 +63,13 @@ type pair struct {
 	*routertest.Cluster
 	store *memoryStore
 	first *Controller
-	path  atomic.Value // of each node's disk: a string
+	disk  atomic.Pointer[DiskRecord] // the only one of each node
 }
 
 func withPair(t *testing.T, test func(*pair)) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &pair{T: t, store: &memoryStore{entries: registry.Snapshot{}}}
-		p.path.Store("/data")
+		p.disk.Store(&DiskRecord{})
 		p.Cluster = routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 2, Groups: 2})
 		client, booted := registry.New(p.store, nil), time.Now()
 		layout := placement.Layout{Owner: []ids.Group{1, 1, 1}, LastGroup: 2}
@@ -87,7 +87,7 @@ func withPair(t *testing.T, test func(*pair)) {
 			c := New(Config{
 				Settings: Settings{Self: node, Shards: 2, Replicas: 1}, Root: replica.Engine, Registry: client,
 				Router: p.Router(node), Locals: func() []Local { return []Local{{Replica: replica}} },
-				Disks: func() []DiskRecord { return []DiskRecord{{Path: p.path.Load().(string)}} },
+				Disks: func() []DiskRecord { return []DiskRecord{*p.disk.Load()} },
 				Clock: time.Now, Monotonic: func() time.Duration { return time.Since(booted) },
 				Logger:  slog.New(slog.DiscardHandler),
 				Planner: func(l placement.Layout, _ placement.Cluster) placement.Layout { return l },
@@ -184,6 +184,19 @@ func TestUnderestimatedMoveIsWithdrawn(t *testing.T) {
 	})
 }
 
+// An empty replacement does not make the operator believe that its node has no data of a group that is down.
+func TestReplacementIsNotReportedAsStale(t *testing.T) {
+	withPair(t, func(p *pair) {
+		put(p.T, p.first.cfg.Registry, arbiter.Key(1), arbiter.Record{Epoch: 1, View: 2, Members: []ids.NodeID{3}})
+		for _, replaced := range [][]ids.Group{nil, {1}} {
+			p.disk.Store(&DiskRecord{Replaced: replaced})
+			if _, reported := p.after(2 * publishPeriod).Nodes[1].Stale[1]; reported != (replaced == nil) {
+				p.Errorf("with replacements for %v, reported is %v", replaced, reported)
+			}
+		}
+	})
+}
+
 // A record that is slow to reach the registry does not replace one that was measured later.
 func TestNewestRecordStays(t *testing.T) {
 	withPair(t, func(p *pair) {
@@ -195,10 +208,10 @@ func TestNewestRecordStays(t *testing.T) {
 		}
 		var slow sync.WaitGroup
 		p.store.slow.Store(true)
-		p.path.Store("/old")
+		p.disk.Store(&DiskRecord{Path: "/old"})
 		slow.Go(publish)
 		synctest.Wait()
-		p.path.Store("/new")
+		p.disk.Store(&DiskRecord{Path: "/new"})
 		publish()
 		slow.Wait()
 		if path := p.after(0).Nodes[1].Disks[0].Path; path != "/new" {

@@ -147,10 +147,13 @@ func (c *cluster) await(what string, done func() bool) {
 }
 
 // want sets the wanted replicas. None deletes the group.
-func (c *cluster) want(nodes ...ids.NodeID) {
+func (c *cluster) want(nodes ...ids.NodeID) { c.wantOn(nil, nodes...) }
+
+// wantOn is want with the disks of those replicas that do not belong in the data directory.
+func (c *cluster) wantOn(disks map[ids.NodeID]ids.Disk, nodes ...ids.NodeID) {
 	l := placement.Layout{LastGroup: testGroup}
 	if nodes != nil {
-		l.Groups = []placement.Group{{ID: testGroup, Nodes: nodes}}
+		l.Groups = []placement.Group{{ID: testGroup, Nodes: nodes, Disks: disks}}
 	}
 	must(0, registry.Update(c.t.Context(), c.client, placement.LayoutKey,
 		func(*placement.Layout) (*placement.Layout, error) { return &l, nil }))
@@ -432,10 +435,7 @@ func TestEmptyReplicaWithdraws(t *testing.T) {
 func TestReplacementWaitsForOriginal(t *testing.T) {
 	c := newCluster(t, 2)
 	disk := must(c.nodes[2].disks.Add(t.Context(), datadir.NewDiskRequest{Path: t.TempDir(), Force: true}))
-	must(0, registry.Update(t.Context(), c.client, placement.LayoutKey, func(*placement.Layout) (*placement.Layout, error) {
-		g := placement.Group{ID: testGroup, Nodes: []ids.NodeID{1, 2}, Disks: map[ids.NodeID]ids.Disk{2: disk.Number}}
-		return &placement.Layout{LastGroup: testGroup, Groups: []placement.Group{g}}, nil
-	}))
+	c.wantOn(map[ids.NodeID]ids.Disk{2: disk.Number}, 1, 2)
 	c.write(2)
 	c.settle(1, 2)
 	root, away := must(filepath.Glob(filepath.Join(disk.Path, "dfs-*")))[0], filepath.Join(t.TempDir(), "away")
