@@ -64,6 +64,9 @@ type Status struct {
 	Replicas    int          `json:"replicas"`              // wanted copies of data; 0 while the node is starting
 	Rebalancing *Rebalancing `json:"rebalancing,omitempty"` // nil once the layout has settled
 
+	Backup    *Backup `json:"backup,omitempty"`    // nil unless dfs backup init has configured one
+	Restoring bool    `json:"restoring,omitempty"` // dfs backup restore has begun and not finished; all files wait
+
 	Programs           []Program `json:"programs,omitempty"`            // services and objects, by name
 	ProgramsIncomplete bool      `json:"programs_incomplete,omitempty"` // a group is down, or there are too many
 

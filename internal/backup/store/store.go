@@ -1,0 +1,61 @@
+// Package store reads and writes the objects of a backup, in an S3 bucket or in a directory.
+//
+// An object is written once and never changed. So if a bucket keeps versions, the oldest version of a name is
+// the object, and this package ignores the later ones and delete markers. Under object lock, somebody who has
+// the credentials of a node can then neither hide nor replace a backup.
+package store
+
+import (
+	"context"
+
+	"dfs/internal/leaf/errs"
+)
+
+// A Location says where a backup is. It contains no credentials.
+type Location struct {
+	Target   string // s3://BUCKET/PREFIX or an absolute directory, without a trailing slash
+	Endpoint string // URL of the S3 server; empty for Amazon S3 and for a directory
+}
+
+// URL returns the full name of an object, for messages.
+func (l Location) URL(name string) string { return l.Target + "/" + name }
+
+// An Object is an entry of a listing.
+type Object struct {
+	Name    string // relative to the Location, with slashes
+	Size    int64  // bytes
+	Version string // of the oldest version, if the store keeps versions
+}
+
+// A Pace is called before n bytes are sent. It may block, and its error ends the upload.
+type Pace func(ctx context.Context, n int) error
+
+// ErrLocked is in the error of a Delete that object lock has refused.
+var ErrLocked = errs.New(errs.Busy, "the object is locked")
+
+// A Store holds the objects below one Location. It is safe for concurrent use.
+//
+// Its methods return soon after their context ends, even if the server or the filesystem hangs, and give up
+// by themselves on a server that has stopped answering. Their errors name the object and contain no
+// credentials. They are of kind errs.AccessDenied for missing or wrong credentials, errs.Unavailable for a
+// server that cannot be reached, and errs.NoSpace for a full store.
+type Store interface {
+	// Location returns where the store is.
+	Location() Location
+	// Create writes an object completely and durably, or not at all. It fails with errs.Exists if the name is
+	// taken, which may also be by an earlier attempt of the same call. pace may be nil. If Create fails, it
+	// may still be reading data, so the caller must not reuse that.
+	Create(ctx context.Context, name string, data []byte, pace Pace) error
+	// Read returns the contents of a listed object, or of the current version if o has only a Name. It fails
+	// with errs.NotFound, and with errs.TooLarge for more than MaxSize bytes.
+	Read(ctx context.Context, o Object) ([]byte, error)
+	// List returns the objects whose names begin with prefix, at any depth, in ascending order.
+	List(ctx context.Context, prefix string) ([]Object, error)
+	// Dirs returns the distinct first elements of the names that have a slash, in ascending order.
+	Dirs(ctx context.Context) ([]string, error)
+	// Delete removes all versions of an object. It succeeds if there is none.
+	Delete(ctx context.Context, name string) error
+}
+
+// MaxSize is the most bytes that Read returns.
+const MaxSize = 64 << 20
