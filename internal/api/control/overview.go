@@ -20,6 +20,10 @@ type Overview struct {
 	Nodes       []Node       `json:"nodes"`
 	Groups      []Group      `json:"groups"`
 	Rebalancing *Rebalancing `json:"rebalancing,omitempty"`
+
+	// Backup has no endpoint, recipients or errors, which may name accounts and keys. The target, like the
+	// paths of the disks, says where data is and gives no access to it.
+	Backup *Backup `json:"backup,omitempty"`
 }
 
 // Overview returns the public part of s. It shares memory with s.
@@ -39,14 +43,28 @@ func (s *Status) Overview() *Overview {
 	return &Overview{
 		Health: health, Now: s.Now,
 		Cluster: s.Cluster, Node: s.Node, Phase: s.Phase, Reason: s.Reason, Replicas: s.Replicas,
-		Nodes: nodes, Groups: s.Groups, Rebalancing: s.Rebalancing,
+		Nodes: nodes, Groups: s.Groups, Rebalancing: s.Rebalancing, Backup: publicBackup(s.Backup),
 	}
+}
+
+// publicBackup returns what an Overview has of b, which may be nil.
+func publicBackup(b *Backup) *Backup {
+	if b == nil {
+		return nil
+	}
+	public := *b
+	public.Endpoint, public.Recipients, public.Error, public.PruneError = "", nil, "", ""
+	public.Blocked = nil
+	for _, a := range b.Blocked {
+		public.Blocked = append(public.Blocked, BackupAccess{Node: a.Node})
+	}
+	return &public
 }
 
 // Status returns a status that has only the fields of o. It shares memory with o.
 func (o *Overview) Status() *Status {
 	return &Status{
 		Health: o.Health, Now: o.Now, Cluster: o.Cluster, Node: o.Node, Phase: o.Phase, Reason: o.Reason,
-		Replicas: o.Replicas, Nodes: o.Nodes, Groups: o.Groups, Rebalancing: o.Rebalancing,
+		Replicas: o.Replicas, Nodes: o.Nodes, Groups: o.Groups, Rebalancing: o.Rebalancing, Backup: o.Backup,
 	}
 }

@@ -14,7 +14,7 @@ import (
 // Assess returns the health of the cluster according to the status of a node.
 func Assess(st *control.Status) control.Health {
 	c := cluster{st}
-	return c.judge(slices.Concat(c.ownFaults(), c.nodeFaults(), c.groupFaults()), nil)
+	return c.judge(slices.Concat(c.ownFaults(), c.nodeFaults(), c.groupFaults(), c.backupFaults()), nil)
 }
 
 // AssessClient returns the health of the cluster for the client whose status is st. home is the overview
@@ -31,7 +31,7 @@ func AssessClient(st *control.Status, home *control.Overview, unreachable map[id
 	problems := slices.Clone(home.Health.Problems)
 	c.Status = home.Status()
 	for _, g := range home.Groups {
-		if since, waits := unreachable[g.Group]; waits && !g.Unavailable {
+		if since, waits := unreachable[g.Group]; waits && !g.Unavailable && !home.Health.Has(Restoring) {
 			problems = append(problems, control.Problem{
 				Fault: control.Fault{Kind: GroupDown, Group: &g.Group, Since: since}, Verdict: control.Unavailable,
 				Summary: fmt.Sprintf("this client cannot reach group %d, so calls on its files wait", g.Group),
@@ -56,6 +56,8 @@ func (c cluster) ownFaults() []control.Fault {
 	case c.Phase == control.Serving && c.Keys.Unfinished():
 		return []control.Fault{{Kind: KeysWaiting, Since: c.Keys.Since}}
 	case c.Phase == control.Serving:
+		return nil
+	case c.Phase == control.Waiting && c.Restoring && c.hasView(): // backupFaults has the reason
 		return nil
 	case c.Keys != nil && c.Keys.Problem != "": // its peers run, and the network is sound
 	case c.Phase == control.Waiting && !c.hasView() && 2*c.count(isConnected) <= c.count(isAny):
@@ -127,6 +129,7 @@ func (c cluster) groupFaults() (faults []control.Fault) {
 		}
 		switch {
 		case !g.HasFiles():
+		case g.Unavailable && c.Restoring: // no group serves files before the restore ends
 		case g.Unavailable:
 			faults = append(faults, control.Fault{Kind: GroupDown, Group: &g.Group, Since: left[len(left)-1]})
 		case g.LacksCopies(c.Replicas):

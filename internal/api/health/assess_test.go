@@ -1,6 +1,7 @@
 package health
 
 import (
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -58,7 +59,31 @@ func breakDisk(st *control.Status, id ids.NodeID, state string, ago time.Duratio
 	}
 }
 
+// backUp gives a cluster a backup of some age, which is late after five minutes.
+func backUp(st *control.Status, age time.Duration) *control.Backup {
+	st.Backup = &control.Backup{
+		BackupSettings: control.BackupSettings{Target: "s3://b/p", Interval: time.Minute}, Latest: before(age), Age: age,
+	}
+	return st.Backup
+}
+
+// beginBackup gives a cluster a first full backup that has run for an hour.
+func beginBackup(st *control.Status, copied int64) *control.Backup {
+	b := backUp(st, time.Hour)
+	b.Latest, b.Full = 0, &control.BackupProgress{Began: before(time.Hour), Copied: copied, Total: 100}
+	return b
+}
+
+func before(d time.Duration) hlc.Timestamp { return hlc.FromTime(now.Add(-d)) }
+
+// restore stalls the groups with files, as a restore does.
+func restore(st *control.Status) {
+	st.Restoring, st.Groups[1].Unavailable, st.Groups[2].Unavailable = true, true, true
+}
+
 func TestAssess(t *testing.T) {
+	const fine = "all 5 nodes are up, with 3 copies of the files"
+	const restoring = "a restore from a backup has not finished"
 	seen := map[control.Kind]bool{}
 	for name, c := range map[string]struct {
 		change  func(*control.Status)
@@ -156,6 +181,59 @@ func TestAssess(t *testing.T) {
 			leave(st, 5, 1, false)
 		},
 			"degraded 1m0s node-down copies-missing", "node 5 (h5) is down", ""},
+		"a backup is just in time, despite errors and a gap": {func(st *control.Status) {
+			b := backUp(st, 5*time.Minute)
+			b.FailingSince, b.PruneError = before(4*time.Minute), "denied"
+			b.Gaps = []control.BackupGap{{After: 1, Before: 2}}
+		}, "ok", fine, ""},
+		"a backup is late": {func(st *control.Status) { backUp(st, 7*time.Minute) },
+			"degraded 2m0s backup-late", "the backup is 7m behind", "check the network"},
+		"a backup is late, and limited": {func(st *control.Status) { backUp(st, 7*time.Minute).Limit = 1 },
+			"degraded 2m0s backup-late", "the backup is 7m behind", "raise its limit"},
+		"a backup is late during a later full one": {func(st *control.Status) {
+			beginBackup(st, 1).Latest = before(time.Hour)
+		}, "degraded 55m0s backup-late", "the backup is 1h behind", ""},
+		"the first backup takes long": {func(st *control.Status) { beginBackup(st, 1) }, "ok", fine, ""},
+		"the first backup has just failed": {func(st *control.Status) {
+			beginBackup(st, 1).FailingSince = before(time.Minute)
+		}, "ok", fine, ""},
+		"the first backup keeps failing": {func(st *control.Status) {
+			beginBackup(st, 1).FailingSince = before(6 * time.Minute)
+		}, "degraded 1m0s backup-late", "the first full backup keeps failing, so nothing can be restored yet",
+			"the error"},
+		"the first backup copies nothing": {func(st *control.Status) { beginBackup(st, 0) },
+			"degraded 55m0s backup-late", "the first full backup has copied nothing, so nothing can be restored yet",
+			""},
+		"the first backup does not begin": {func(st *control.Status) { beginBackup(st, 0).Full = nil },
+			"degraded 55m0s backup-late", "the first full backup has copied nothing, so nothing can be restored yet",
+			""},
+		"the first backup is about to begin": {func(st *control.Status) {
+			backUp(st, time.Second).Latest = 0
+		}, "ok", fine, ""},
+		"a backup has halted": {func(st *control.Status) { backUp(st, time.Hour).Halted = true },
+			"degraded backup-halted", "the backup has halted, because another cluster writes to its target",
+			"dfs backup stop"},
+		"a node cannot use the target": {func(st *control.Status) {
+			backUp(st, time.Hour).Blocked = []control.BackupAccess{{Node: 2}, {Node: 9}} // the latter has been removed
+		}, "degraded 55m0s backup-blocked backup-late", "node 2 (h2) cannot use the target of the backup",
+			"Give it access"},
+		"a node that waits does not judge the backup": {func(st *control.Status) {
+			backUp(st, time.Hour)
+			st.Phase = control.Waiting
+		}, "unavailable not-serving", "node 1 (h1) is waiting", ""},
+		"a restore": {restore, "unavailable restoring", restoring, "run dfs backup restore again"},
+		"a node waits for a restore": {func(st *control.Status) { restore(st); st.Phase = control.Waiting },
+			"unavailable restoring", restoring, ""},
+		"a node is down during a restore": {func(st *control.Status) { restore(st); leave(st, 5, 1, false) },
+			"unavailable restoring node-down", restoring, ""},
+		"no quorum during a restore": {func(st *control.Status) {
+			restore(st)
+			for _, id := range []ids.NodeID{3, 4, 5} {
+				leave(st, id, 1, false)
+			}
+			st.Phase, st.Groups[0].Unavailable = control.Waiting, true
+		}, "unavailable no-quorum restoring node-down node-down node-down",
+			"no quorum: node 1 (h1) reaches 2 of 5 nodes, and needs 3", ""},
 	} {
 		st := five()
 		c.change(st)
@@ -211,6 +289,28 @@ func TestAssessClient(t *testing.T) {
 	check(AssessClient(client, home.Overview(), nil), outline(home.Health))
 	check(AssessClient(client, home.Overview(), map[ids.Group]time.Time{2: now.Add(-time.Second)}),
 		"unavailable 1s group-down node-down copies-missing")
+	home = five()
+	home.Restoring = true
+	home.Health = Assess(home)
+	check(AssessClient(client, home.Overview(), map[ids.Group]time.Time{2: now}), "unavailable restoring")
 	client.Phase, client.PhaseSince, client.Clock.Problem = control.Waiting, now.Add(-time.Minute), "jumped"
 	check(AssessClient(client, nil, nil), "unavailable 1m0s not-serving clock-wrong")
+}
+
+// Any user may learn where the backup is and what ails it, but not the errors and settings that name accounts.
+func TestOverviewOfBackup(t *testing.T) {
+	for _, halted := range []bool{false, true} {
+		st := five()
+		b := backUp(st, time.Hour)
+		b.Endpoint, b.Recipients, b.Error, b.PruneError = "secret", []string{"secret"}, "secret", "secret"
+		b.Halted, b.Blocked = halted, []control.BackupAccess{{Node: 2, Error: "secret"}}
+		st.Health = Assess(st)
+		public, err := json.Marshal(st.Overview().Status())
+		if err != nil || strings.Contains(string(public), "secret") || !strings.Contains(string(public), b.Target) {
+			t.Errorf("%s, %v", public, err)
+		}
+		if b.Error != "secret" || b.Blocked[0].Error != "secret" || st.Health.Problems[0].Detail != "secret" {
+			t.Errorf("the status has lost its errors: %+v, %+v", b, st.Health)
+		}
+	}
 }

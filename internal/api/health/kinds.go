@@ -16,6 +16,7 @@ const (
 	NoAnswer   control.Kind = "no-answer"   // the node, client or mount that was asked does not answer
 	NoQuorum   control.Kind = "no-quorum"   // the node reaches no majority of the cluster
 	NotServing control.Kind = "not-serving" // the node or client is starting, stopping or waiting
+	Restoring  control.Kind = "restoring"   // dfs backup restore has begun and not finished
 	GroupDown  control.Kind = "group-down"  // no replica of a group with files serves
 
 	Corrupt        control.Kind = "corrupt"         // a replica has records of which no peer has sent a good copy
@@ -34,6 +35,10 @@ const (
 	MountHides     control.Kind = "mount-hides"     // a node's mount covers files on its local disk
 	ClockWrong     control.Kind = "clock-wrong"     // the clock of a node or client is or was wrong
 	KeysWaiting    control.Kind = "keys-waiting"    // a rotation of the keys has not reached all nodes
+
+	BackupHalted  control.Kind = "backup-halted"  // another cluster writes to the target of the backup
+	BackupBlocked control.Kind = "backup-blocked" // a node cannot use the target of the backup
+	BackupLate    control.Kind = "backup-late"    // the backup is too old, or the first one does not advance
 )
 
 // A kind gives the meaning of a control.Kind. In the texts, {node} and {group} stand for the subject
@@ -49,6 +54,11 @@ type kind struct {
 var kinds = []kind{
 	{name: NoQuorum, verdict: control.Unavailable, explain: cluster.explainNoQuorum},
 	{name: NotServing, verdict: control.Unavailable, explain: cluster.explainNotServing},
+	{
+		name: Restoring, verdict: control.Unavailable,
+		summary: "a restore from a backup has not finished",
+		next:    "Calls on all files wait until it has. If it was interrupted, run dfs backup restore again.",
+	},
 	{name: GroupDown, verdict: control.Unavailable, explain: cluster.explainGroupDown},
 	{
 		name: Corrupt, verdict: control.Degraded,
@@ -106,6 +116,17 @@ var kinds = []kind{
 		summary: "the clock of {node} is or was wrong",
 		next:    "Run dfs clock there, which says what to do.",
 	},
+	{
+		name: BackupHalted, verdict: control.Degraded,
+		summary: "the backup has halted, because another cluster writes to its target",
+		next:    "Nothing new is backed up. Run dfs backup stop, and then dfs backup init with another target.",
+	},
+	{
+		name: BackupBlocked, verdict: control.Degraded,
+		summary: "{node} cannot use the target of the backup",
+		next:    "The backup stalls while that node leads a group. Give it access; dfs backup status has the error.",
+	},
+	{name: BackupLate, verdict: control.Degraded, explain: cluster.explainBackupLate},
 }
 
 // Kinds returns the kinds of problems that Assess can find, the gravest first.
