@@ -57,6 +57,9 @@ func healthy(minute int) *observation {
 			Rings: []control.Ring{{Size: 100}},
 		})
 	}
+	o.Backup = &control.Backup{
+		Latest: hlc.FromTime(now) + 1, Full: &control.BackupProgress{Copied: int64(minute), Total: 1e6},
+	}
 	o.accounts.Quotas = []usage.Quota{{Limits: namespace.Limits{Bytes: 100}, Bytes: 50}}
 	o.mount.Failures = map[string]uint64{"EIO": 0, "EDQUOT": uint64(minute)}
 	o.mount.Requests = []mount.Requests{{Name: "read", Count: 1, Buckets: map[float64]uint64{1: 1}}}
@@ -131,6 +134,12 @@ var failures = map[string]func(*observation){
 	"DfsQuotaFull":      func(o *observation) { o.accounts.Quotas[0].Bytes = 100 },
 	"DfsWritesRefused":  func(o *observation) { o.accounts.Refused = 1 },
 	"DfsHistoryThinned": func(o *observation) { o.accounts.ThinnedAt = hlc.FromTime(o.Now) },
+
+	"DfsNotServing":      func(o *observation) { o.Restoring = true },
+	"DfsBackupLate":      func(o *observation) { o.Backup.Age = time.Hour },
+	"DfsBackupHalted":    func(o *observation) { o.Backup.Halted, o.Backup.Age = true, time.Hour },
+	"DfsBackupStuck":     func(o *observation) { o.Backup.Latest, o.Backup.Full.Copied = 0, 10 },
+	"DfsBackupNotPruned": func(o *observation) { o.Backup.PruneError = "access denied" },
 }
 
 // scrapeSeries returns the samples of each series in promtool's notation, for minutes 0, step, ... last.
@@ -168,8 +177,11 @@ func TestAlerts(t *testing.T) {
 	type object = map[string]any
 	for alerts, fail := range failures {
 		step, last := 1, 30
-		if alerts == "DfsScrubOverdue" || alerts == "DfsRebalancingStuck" { // they wait for up to a day
+		switch alerts {
+		case "DfsScrubOverdue", "DfsRebalancingStuck": // they wait for up to a day
 			step, last = 5, 25*60
+		case "DfsBackupStuck", "DfsBackupNotPruned": // they wait for an hour
+			step, last = 5, 90
 		}
 		var input, want []object
 		for name, values := range scrapeSeries(t, fail, step, last) {

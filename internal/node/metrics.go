@@ -98,7 +98,9 @@ var (
 
 // Describe implements prometheus.Collector.
 func (c *collector) Describe(out chan<- *prometheus.Desc) {
-	for _, d := range slices.Concat(allNodeMetrics, healthMetrics, storageMetrics, placementMetrics, programMetrics) {
+	for _, d := range slices.Concat(
+		allNodeMetrics, healthMetrics, storageMetrics, placementMetrics, programMetrics, backupMetrics,
+	) {
 		out <- d
 	}
 }
@@ -119,7 +121,8 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 		out <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, v, labels...)
 	}
 	gauge(metricInfo, 1, nodeLabel(st.Node), st.Cluster, st.Program)
-	gauge(metricServing, boolValue(st.Phase == control.Serving && !slices.ContainsFunc(st.Groups, blocksAll)))
+	blocked := st.Restoring || slices.ContainsFunc(st.Groups, blocksAll)
+	gauge(metricServing, boolValue(st.Phase == control.Serving && !blocked))
 	gauge(metricClockJump, st.Clock.Jump.Seconds())
 	gauge(metricClockLead, st.Clock.Lead.Seconds())
 	gauge(metricDamaged, float64(len(st.Damaged)))
@@ -159,6 +162,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	collectHealth(st, gauge)
 	collectPlacement(st, gauge)
 	collectPrograms(st, gauge)
+	collectBackup(st, gauge)
 	collectScrub(st.Scrub, gauge, counter)
 	if st.Phase == control.Serving {
 		collectAccounts(c.accounts(ctx), gauge)

@@ -112,6 +112,27 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
+func TestBackupMetrics(t *testing.T) {
+	o := healthy(0)
+	o.Backup = &control.Backup{
+		BackupSettings: control.BackupSettings{Interval: time.Minute},
+		Latest:         hlc.Timestamp(7 * time.Second), Age: 90 * time.Second, Bytes: 1000, FailingSince: 1,
+		Full: &control.BackupProgress{Copied: 20, Total: 50}, Gaps: make([]control.BackupGap, 2),
+	}
+	got := scrape(t, o.collector())
+	for _, want := range []string{
+		"age_seconds 90", "timestamp_seconds 7", "late_after_seconds 300", "bytes 1000", "failing 1",
+		"prune_failing 0", "gaps 2", "full_copied_bytes 20", "full_estimated_bytes 50",
+	} {
+		if !strings.Contains(got, "\ndfs_backup_"+want+"\n") {
+			t.Errorf("missing: dfs_backup_%s", want)
+		}
+	}
+	if o.Phase = control.Waiting; strings.Contains(scrape(t, o.collector()), "dfs_backup_") {
+		t.Error("a node that does not serve reports on the backup")
+	}
+}
+
 // scrape returns the collector's metrics in the text exposition format.
 func scrape(t *testing.T, c prometheus.Collector) string {
 	t.Helper()

@@ -17,7 +17,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has no quorum, cannot reach the namespace, or is still starting"
+          summary: "{{ $labels.instance }} has no quorum, cannot reach the namespace, or is starting or restoring"
       - alert: DfsGroupDown
         expr: min without (instance) (dfs_group_available{group!="0"}) == 0
         for: 1m
@@ -44,7 +44,8 @@ groups:
         expr: |
           max without (instance) (dfs_problem{
             kind!~"no-quorum|not-serving|group-down|corrupt|rebuild-stuck|node-down|node-behind|node-slow",
-            kind!~"disk-down|disk-full|replica-differs|replica-damaged|copies-missing|clock-wrong"})
+            kind!~"disk-down|disk-full|replica-differs|replica-damaged|copies-missing|clock-wrong",
+            kind!~"restoring|backup-late|backup-halted"})
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -152,6 +153,33 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "all copies of the {{ $labels.kind }} {{ $labels.name }} differed, and the data of one was kept"
+
+  - name: dfs-backup
+    rules:
+      - alert: DfsBackupLate
+        expr: max without (instance) (dfs_problem{kind="backup-late"})
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "the backup lacks recent changes; see dfs backup status"
+      - alert: DfsBackupHalted
+        expr: max without (instance) (dfs_problem{kind="backup-halted"})
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "the backup has halted, because another cluster writes to its target"
+      - alert: DfsBackupStuck
+        expr: max without (instance) (changes(dfs_backup_full_copied_bytes[15m])) == 0
+        for: 45m
+        labels: {severity: warning}
+        annotations:
+          summary: "a full backup has copied nothing for an hour; see dfs backup status"
+      - alert: DfsBackupNotPruned
+        expr: max without (instance) (dfs_backup_prune_failing) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "expired parts of the backup cannot be deleted, so it keeps growing"
 
   - name: dfs-space
     rules:
