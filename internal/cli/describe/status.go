@@ -54,6 +54,9 @@ func Status(st *control.Status, details bool) string {
 	if waiting := Rotation(st.Keys); waiting != "" {
 		line("keys\t%s", waiting)
 	}
+	if st.Backup != nil {
+		line("backup\t%s", backupText(st.Backup))
+	}
 	if s := st.Scrub; s != nil && (details || s.Running || s.Corrupt+s.Rebuilds > 0) {
 		line("scrub\t%s", scrubText(s, st.Now))
 	}

@@ -1,4 +1,4 @@
-// The view of the cluster: its health, nodes, groups, lag, space and rebalancing.
+// The view of the cluster: its health, nodes, groups, lag, space, rebalancing and backup.
 import {badge, bytes, card, count, el, table} from './lib.js';
 import {clock} from './time.js';
 
@@ -38,6 +38,8 @@ const nodeRow = c => n => [
 
 const moment = time => clock(String(Math.floor(Date.parse(time) / 1000)));
 
+const backupState = b => b.latest ? `up to ${clock(String(Math.floor(b.latest / 1e9)))}` : 'nothing to restore yet';
+
 const problemRow = p => [
   badge(p.verdict, p.verdict === 'degraded' ? 'warn' : 'bad'), p.summary, p.since ? moment(p.since) : '–', p.next,
 ];
@@ -71,7 +73,8 @@ export async function cluster(_, get) {
         c.replicas && `${Math.min(copies, c.replicas)} of ${count(c.replicas, 'replica')} current`),
       figure('Space for new data', ...c.total_bytes ? [bytes(c.free_bytes), `of ${bytes(c.total_bytes)}`] : ['–']),
       c.replicas && figure('Rebalancing', progress,
-        r ? `${count(r.subgroups, 'subgroup')}; ${count(r.groups, 'group')} changing replicas` : 'nothing to move')),
+        r ? `${count(r.subgroups, 'subgroup')}; ${count(r.groups, 'group')} changing replicas` : 'nothing to move'),
+      c.backup && figure('Backup', backupState(c.backup), c.backup.target)),
     problems.length && section('Problems', ['Verdict', 'Problem', 'Since', 'Next'], problems.map(problemRow)),
     section('Nodes', ['Node', 'Host', 'State', 'Address', 'Zone', 'Link', 'Lag', 'Disk'], nodes.map(nodeRow(c))),
     groups.length && section('Groups', ['Group', 'State', 'Replicas', 'Serves', 'Free'], groups.map(groupRow)),
