@@ -10,6 +10,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/cli/describe"
 	"dfs/internal/cli/history"
@@ -32,7 +33,11 @@ It also lists likely siblings, deleted ones too: files whose names suggest that 
 contents there, such as an editor's swap, backup and undo files. --siblings purges those as well.
 
 Reading a purged version fails at once. The command then waits until the nodes have erased the data.
-A node that is down does so when it returns. --list shows the audit records, and which nodes are done.`
+A node that is down does so when it returns. --list shows the audit records, and which nodes are done.
+
+A purge does not change the backup. To remove the contents from it, wait until the nodes are done, and
+run dfs backup sync --full and then dfs backup prune. That also gives up the moments that only the
+backup has. Under object lock, nothing can be removed before the lock ends.`
 
 type purgeFlags struct {
 	discardFlags
@@ -92,6 +97,41 @@ type purgeReport struct {
 	Omitted  int             `json:"shared_omitted,omitempty"`
 	Unlisted int             `json:"siblings_omitted,omitempty"`
 	Record   *auditReport    `json:"record,omitempty"`
+	Backup   *backupRemains  `json:"backup,omitempty"` // nil if the cluster has none
+}
+
+// backupRemains describes a backup, which a purge does not change.
+type backupRemains struct {
+	Target string   `json:"target,omitempty"` // empty if the mount could not say whether there is a backup
+	Remove []string `json:"remove_with"`      // the commands that remove the contents from it, in order
+}
+
+// findBackupRemains returns what remains in a backup according to the result of askMount, or nil if there is
+// none. A purge is urgent, so it goes on without an answer, but does not take that for a no.
+func findBackupRemains(o *control.Overview, err error) *backupRemains {
+	remains := &backupRemains{Remove: []string{"dfs backup sync --full", "dfs backup prune"}}
+	switch {
+	case err != nil:
+	case o.Backup != nil:
+		remains.Target = o.Backup.Target
+	case o.Phase == control.Serving:
+		return nil
+	}
+	return remains
+}
+
+// text says what remains and how to remove it. It is empty if b is nil.
+func (b *backupRemains) text() string {
+	if b == nil {
+		return ""
+	}
+	where := fmt.Sprintf("the backup at %s still has these contents, encrypted", describe.Path(b.Target))
+	if b.Target == "" {
+		where = "if the cluster has a backup (see dfs backup status), that still has these contents"
+	}
+	return fmt.Sprintf("%s; to remove them once the nodes have erased them, run on a node:\n  %s\n"+
+		"that also gives up the moments that only the backup has; object lock delays it until the lock ends\n",
+		where, strings.Join(b.Remove, " && "))
 }
 
 type sharedReport struct {
@@ -186,7 +226,7 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "purge %s", describe.Path(t.Abs()))
 	}
-	report.DryRun = flags.dryRun
+	report.DryRun, report.Backup = flags.dryRun, findBackupRemains(askMount(ctx, t.Mount))
 	if !flags.asJSON {
 		e.print("%s", report.planText())
 	} else if !flags.yes && !flags.dryRun {
@@ -273,7 +313,7 @@ func (r purgeReport) planText() string {
 	if r.Unlisted > 0 {
 		fmt.Fprintf(&b, "  and %d more, which take another run of the command\n", r.Unlisted)
 	}
-	return b.String()
+	return b.String() + r.Backup.text()
 }
 
 func (s siblingReport) effect() string {
@@ -301,7 +341,7 @@ func (r purgeReport) resultText() string {
 		text += fmt.Sprintf("likely siblings are still on the disks; to erase them: dfs purge --siblings %s\n",
 			describe.Path(hint.Quote(r.Path)))
 	}
-	return text
+	return text + r.Backup.text()
 }
 
 func (r auditReport) progressText() string {

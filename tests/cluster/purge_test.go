@@ -24,6 +24,7 @@ type purgeOutput struct {
 		Keeps          bool `json:"keeps_data"`
 	}
 	Record struct{ Erased, Pending []int }
+	Backup *struct{ Target string }
 }
 
 func (c *cluster) purge(args ...string) (out purgeOutput) {
@@ -117,6 +118,9 @@ func TestPurge(t *testing.T) {
 	done := slices.Equal(out.Record.Erased, []int{1, 2, 3})
 	if out.Files != 2 || !done || c.nodesWith(first)+c.nodesWith(second) > 0 {
 		t.Errorf("MT5: data remains after %+v", out)
+	}
+	if out.Backup != nil {
+		t.Errorf("the client has not learned that there is no backup: %+v", out.Backup)
 	}
 	for _, mount := range []string{c.path(1), c.path(2), client} {
 		for _, version := range []string{"@t=first/dir/key", "@snapshots/second/dir/key"} {

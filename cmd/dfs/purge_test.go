@@ -1,0 +1,44 @@
+package main
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+
+	"dfs/internal/api/control"
+	"dfs/internal/leaf/errs"
+)
+
+// The plan, the result and the JSON of a purge mention the backup, unless there is known to be none.
+func TestPurgeMentionsBackup(t *testing.T) {
+	const remove = `"remove_with":["dfs backup sync --full","dfs backup prune"]}`
+	backup := &control.Backup{BackupSettings: control.BackupSettings{Target: "s3://b/p"}}
+	for name, c := range map[string]struct {
+		overview   *control.Overview
+		err        error
+		text, json string
+	}{
+		"no backup": {overview: &control.Overview{Phase: control.Serving}},
+		"a backup": {
+			overview: (&control.Status{Phase: control.Serving, Backup: backup}).Overview(),
+			text:     "the backup at s3://b/p still has these contents", json: `{"target":"s3://b/p",` + remove,
+		},
+		"no home": {
+			overview: &control.Overview{Phase: control.Waiting}, text: "if the cluster has", json: "{" + remove,
+		},
+		"no answer": {err: errs.Unavailable, text: "if the cluster has", json: "{" + remove},
+	} {
+		report := purgeReport{Record: &auditReport{}, Backup: findBackupRemains(c.overview, c.err)}
+		for _, text := range []string{report.planText(), report.resultText()} {
+			advises := strings.Contains(text, "\n  dfs backup sync --full && dfs backup prune\n")
+			if !strings.Contains(text, c.text) || advises != (c.text != "") {
+				t.Errorf("%s:\n%s", name, text)
+			}
+		}
+		var got struct{ Backup json.RawMessage }
+		data, err := json.Marshal(report)
+		if err != nil || json.Unmarshal(data, &got) != nil || string(got.Backup) != c.json {
+			t.Errorf("%s: %s, %v", name, data, err)
+		}
+	}
+}
