@@ -37,7 +37,7 @@ func (o Missed) apply(c *change) (errs.Kind, []byte) {
 	for _, g := range hlc.MergeGaps(append(Gaps(c.r), added)) {
 		row = codec.AppendUvarints(row, uint64(g.After), uint64(g.Before))
 	}
-	c.put([]byte{tableMissed}, row)
+	c.put(MissedKey(), row)
 	return errs.OK, nil
 }
 
@@ -54,7 +54,7 @@ func GapAt(r index.Reader, at hlc.Timestamp) (hlc.Gap, bool) {
 // Gaps returns the intervals in which the namespace may have missed changes, in ascending order. r must
 // be the newest state.
 func Gaps(r index.Reader) (all []hlc.Gap) {
-	v, _ := r.Get([]byte{tableMissed})
+	v, _ := r.Get(MissedKey())
 	for d := codec.NewDecoder(v); d.Len() > 0; {
 		all = append(all, hlc.Gap{After: hlc.Timestamp(d.Uvarint()), Before: hlc.Timestamp(d.Uvarint())})
 	}

@@ -65,3 +65,41 @@ func (x *Index) liveSince(sub ids.Subgroup, key []byte) hlc.Timestamp {
 	}
 	return row(r).since()
 }
+
+// Oldest calls fn for the versions of a key in (after, upTo], the oldest first, until fn returns false. It is
+// History for a key that may have too many versions to reverse them in memory. All changes up to upTo must have
+// been committed. value is valid only during the call.
+func (x *Index) Oldest(
+	sub ids.Subgroup, key []byte, after, upTo hlc.Timestamp,
+	fn func(since hlc.Timestamp, value []byte, deleted bool) bool,
+) {
+	// The live row comes first. If it moves to history meanwhile, it is then seen in one place only.
+	live, isLive, err := x.kv.Get(appendLive(nil, sub, key))
+	if err != nil {
+		x.fail(err)
+		return
+	}
+	if isLive = isLive && row(live).since() <= upTo; isLive {
+		if upTo = row(live).since() - 1; upTo < after {
+			return
+		}
+	}
+	if after < upTo {
+		lo, hi := appendHistory(nil, sub, key, upTo), appendHistory(nil, sub, key, after)
+		it := x.iter(lo, hi)
+		defer it.close()
+		for ok := it.SeekLT(hi); ok; ok = it.Prev() {
+			var value []byte
+			r := row(it.Value())
+			if !r.deleted() {
+				value = r.value()
+			}
+			if !fn(rowTime(it.Key()), value, r.deleted()) {
+				return
+			}
+		}
+	}
+	if isLive {
+		fn(row(live).since(), row(live).value(), false)
+	}
+}

@@ -284,11 +284,7 @@ func (c *change) deleteRows(from, to []byte) {
 		return true
 	})
 	for _, key := range keys {
-		if hasData(key) {
-			c.w.Delete(key)
-		} else {
-			c.w.DeleteUnversioned(key)
-		}
+		deleteRow(c.w, key)
 	}
 	c.deletions -= len(keys)
 }

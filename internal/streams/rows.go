@@ -117,8 +117,7 @@ func List(r index.Reader) (all []ID) {
 		from = nil
 		r.Scan(first, []byte{keyPrefix + 1}, func(key, _ []byte) bool {
 			if tableOf(key) != 0 {
-				end := 2 + int(key[1])
-				id := ID{Name: string(key[2:end]), Shard: binary.BigEndian.Uint16(key[end:])}
+				id := IDOf(key)
 				all, from = append(all, id), id.key(0xff)
 			}
 			return from == nil

@@ -43,7 +43,7 @@ func Hash(sub ids.Subgroup, key []byte) uint64 {
 }
 
 // A Journal holds a replica's recent changes in memory, for the caches of non-members and for
-// moves. It records only while it has users. A change enters the journal before it is visible in
+// moves and backups. It records only while it has users. A change enters the journal before it is visible in
 // the index. A Journal is safe for concurrent use.
 type Journal struct {
 	mu      sync.Mutex
@@ -52,7 +52,9 @@ type Journal struct {
 	from    hlc.Timestamp // changes holds all that are later
 	changes []Change
 	bytes   int
-	dirty   []*DirtySet
+
+	dirty    map[ids.Subgroup][]*DirtySet
+	captures []*Capture
 }
 
 // Retain starts recording until the caller calls release.
@@ -96,16 +98,12 @@ func (j *Journal) add(c Change, keys [][]byte) {
 	}
 }
 
-// markDirty tells the moves of a subgroup that keys have changed.
+// markDirty tells the dirty sets of a subgroup that keys have changed.
 func (j *Journal) markDirty(sub ids.Subgroup, at hlc.Timestamp, keys [][]byte) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	for _, d := range j.dirty {
-		if d.sub == sub {
-			for _, key := range keys {
-				d.keys[string(key)] = at
-			}
-		}
+	for _, d := range j.dirty[sub] {
+		d.addLocked(at, keys)
 	}
 }
 
@@ -121,52 +119,12 @@ func (j *Journal) After(t hlc.Timestamp) (changes []Change, complete bool) {
 	return slices.Clip(j.changes[i:]), t >= j.from
 }
 
-// A DirtySet collects the keys of a subgroup that change.
-type DirtySet struct {
-	journal *Journal
-	release func()
-	sub     ids.Subgroup
-	keys    map[string]hlc.Timestamp // latest change of each key; guarded by journal.mu
-}
-
-// Track starts collecting the keys that later operations change in sub. The caller must close the
-// result.
-func (j *Journal) Track(sub ids.Subgroup) *DirtySet {
-	d := &DirtySet{journal: j, release: j.Retain(), sub: sub, keys: map[string]hlc.Timestamp{}}
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	j.dirty = append(j.dirty, d)
-	return d
-}
-
-// Take returns the collected keys in ascending order, and forgets those that have not changed after
-// upTo.
-func (d *DirtySet) Take(upTo hlc.Timestamp) (keys [][]byte) {
-	d.journal.mu.Lock()
-	for key, at := range d.keys { // in any order: the keys are sorted below
-		keys = append(keys, []byte(key))
-		if at <= upTo {
-			delete(d.keys, key)
-		}
-	}
-	d.journal.mu.Unlock()
-	slices.SortFunc(keys, bytes.Compare)
-	return keys
-}
-
-// Close stops collecting.
-func (d *DirtySet) Close() {
-	j := d.journal
-	j.mu.Lock()
-	j.dirty = slices.DeleteFunc(j.dirty, func(o *DirtySet) bool { return o == d })
-	j.mu.Unlock()
-	d.release()
-}
-
 // keyRecorder is a Writer that notes the keys written through it.
 type keyRecorder struct {
 	index.Writer
+	journal *Journal
 	sub     ids.Subgroup
+	at      hlc.Timestamp
 	advisor statemachine.CacheAdvisor // may be nil
 
 	keys   [][]byte
@@ -178,6 +136,12 @@ func (r *keyRecorder) note(key []byte) []byte {
 	return key
 }
 
+// noteUnversioned is note for an unversioned key.
+func (r *keyRecorder) noteUnversioned(key []byte) []byte {
+	r.journal.saveUnversioned(r.Writer, r.sub, key, r.at)
+	return r.note(key)
+}
+
 // noteRow is note for a versioned key.
 func (r *keyRecorder) noteRow(key, value []byte, deleted bool) []byte {
 	if r.note(key); r.advisor != nil && r.advisor.Echoes(r.sub, key) {
@@ -186,8 +150,14 @@ func (r *keyRecorder) noteRow(key, value []byte, deleted bool) []byte {
 	return key
 }
 
-func (r *keyRecorder) Put(key, value []byte)            { r.Writer.Put(r.noteRow(key, value, false), value) }
-func (r *keyRecorder) Add(key, value []byte)            { r.Writer.Add(r.noteRow(key, value, false), value) }
-func (r *keyRecorder) Delete(key []byte)                { r.Writer.Delete(r.noteRow(key, nil, true)) }
-func (r *keyRecorder) PutUnversioned(key, value []byte) { r.Writer.PutUnversioned(r.note(key), value) }
-func (r *keyRecorder) DeleteUnversioned(key []byte)     { r.Writer.DeleteUnversioned(r.note(key)) }
+func (r *keyRecorder) Put(key, value []byte) { r.Writer.Put(r.noteRow(key, value, false), value) }
+func (r *keyRecorder) Add(key, value []byte) { r.Writer.Add(r.noteRow(key, value, false), value) }
+func (r *keyRecorder) Delete(key []byte)     { r.Writer.Delete(r.noteRow(key, nil, true)) }
+
+func (r *keyRecorder) PutUnversioned(key, value []byte) {
+	r.Writer.PutUnversioned(r.noteUnversioned(key), value)
+}
+
+func (r *keyRecorder) DeleteUnversioned(key []byte) {
+	r.Writer.DeleteUnversioned(r.noteUnversioned(key))
+}

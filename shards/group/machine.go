@@ -83,7 +83,7 @@ func (m *Machine) apply(
 		m.noteChange(sub, at)
 		return m.run(tx, w, sub, at, op, data)
 	}
-	recorder := keyRecorder{Writer: w, sub: sub}
+	recorder := keyRecorder{Writer: w, journal: &m.journal, sub: sub, at: at}
 	recorder.advisor, _ = m.Application.(statemachine.CacheAdvisor)
 	kind, body := m.run(tx, &recorder, sub, at, op, data)
 	if len(recorder.keys) > 0 {
@@ -212,12 +212,18 @@ func (m *Machine) Relocate(sub ids.Subgroup, key, value []byte, ref statemachine
 	return m.Application.Relocate(sub, key, value, ref)
 }
 
-// Visible protects the history of a subgroup while it is being imported.
+// Visible protects the history of a subgroup while it is being imported, and what a Capture keeps.
 func (m *Machine) Visible(x *index.Index, root index.Reader) statemachine.RowFilter {
 	visible, retained := m.Application.Visible(x, root), m.Retained(root)
+	captures := m.journal.currentCaptures()
 	return func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool {
 		if sub == system {
 			return retained.Has(since)
+		}
+		for _, c := range captures {
+			if c.keeps(since, until) {
+				return true
+			}
 		}
 		return ShardState(m.states[sub].Load()) == Incoming || visible(sub, key, since, until)
 	}

@@ -285,6 +285,9 @@ func decodeStep(op []byte, dataLen int) (s Step, ok bool) {
 // IsDrop reports whether an encoded operation is a Step that deletes data.
 func IsDrop(op []byte) bool { return isAction(op, Drop) || isAction(op, Discard) }
 
+// IsImport reports whether an encoded operation is an Import.
+func IsImport(op []byte) bool { return isAction(op, Import) }
+
 // startsOwnership reports whether an encoded operation is a Step that makes the group the owner.
 func startsOwnership(op []byte) bool { return isAction(op, Activate) || isAction(op, Unseal) }
 

@@ -40,9 +40,23 @@ type Layout struct {
 	// latest such move. Mounts that have used the group must restart, since even synced changes are gone.
 	Undone map[ids.Group]uint64 `json:"undone,omitempty"`
 
+	// Restore is set while a backup is being restored. The planner changes nothing meanwhile.
+	Restore Restore `json:"restore,omitzero"`
+
 	// Basis is a hash of the nodes for which the groups were chosen. The planner looks for better
 	// groups only when it changes.
 	Basis uint64 `json:"basis,omitempty"`
+}
+
+// A Restore replaces all subgroups of an empty cluster, in the groups that own them. Its phases are those of
+// a move, in another order: the groups stop serving first, so that the cluster stays empty.
+//
+//	Sealing --> Copying --> Activating
+//	   |
+//	   +--> Reverting, if the cluster was not empty after all
+type Restore struct {
+	Move  uint64 `json:"move"` // the ID in its steps; 0 if there is no restore
+	Phase Phase  `json:"phase"`
 }
 
 // A Group is a replica set other than the root group.

@@ -25,6 +25,8 @@ const (
 	firstLoan = 1 << 62
 	// loanBytes is about the size of a loan in a group.Borrow.
 	loanBytes = 64
+	// scanPageRows is the number of rows of the destination that one request asks for.
+	scanPageRows = 1024
 )
 
 // A loan is data that a current row of the destination refers to.
@@ -105,7 +107,7 @@ func (m *mover) borrow(ctx context.Context) error {
 // scanDestination offers the current rows of the destination's shards to m.loans.
 func (m *mover) scanDestination(ctx context.Context) (offered []*loan, _ error) {
 	for sub := ids.Subgroup(1); int(sub) <= m.router.cfg.Shards; sub++ {
-		for q := (request{verb: verbScan, sub: sub, at: hlc.Latest, limit: exportPageKeys}); len(offered) < maxLoans; {
+		for q := (request{verb: verbScan, sub: sub, at: hlc.Latest, limit: scanPageRows}); len(offered) < maxLoans; {
 			p, err := m.router.roundTrip(ctx, m.To, q)
 			if errs.KindOf(err) == errs.Moved {
 				break // another group has this shard

@@ -1,7 +1,6 @@
 package router
 
 import (
-	"bytes"
 	"context"
 	"maps"
 	"slices"
@@ -14,9 +13,6 @@ import (
 	"dfs/shards/statemachine"
 	"dfs/versionlog/record"
 )
-
-// exportPageKeys is the number of keys that the first round lists at a time.
-const exportPageKeys = 1024
 
 // An export copies one subgroup to the destination of a move, in rounds. Garbage collection of the
 // source continues meanwhile: it removes only what no retained timestamp shows.
@@ -43,21 +39,16 @@ func (e *export) step(action group.Action) group.Step {
 
 // copyUpTo copies the versions up to a timestamp that the destination lacks.
 func (e *export) copyUpTo(ctx context.Context, upTo hlc.Timestamp, last bool) error {
-	keys, first := e.dirty.Take(upTo), e.upTo == 0
-	if first {
-		keys = e.source.Index.Keys(e.sub, nil, exportPageKeys)
+	keys := group.AllKeys(e.source.Index, e.sub, nil, nil)
+	if changed, complete := e.dirty.Keys(e.upTo); complete && e.upTo != 0 {
+		keys = slices.Values(changed)
 	}
-	for len(keys) > 0 {
-		for _, key := range keys {
-			if err := e.copyKey(ctx, key, upTo); err != nil {
-				return err
-			}
+	for key := range keys {
+		if err := e.copyKey(ctx, key, upTo); err != nil {
+			return err
 		}
-		if !first {
-			break
-		}
-		keys = e.source.Index.Keys(e.sub, append(bytes.Clone(keys[len(keys)-1]), 0), exportPageKeys)
 	}
+	e.dirty.Forget(upTo)
 	e.upTo = upTo
 	if last {
 		if err := e.copyUnversioned(ctx); err != nil {
@@ -69,26 +60,11 @@ func (e *export) copyUpTo(ctx context.Context, upTo hlc.Timestamp, last bool) er
 
 // copyKey copies the versions of a key in (e.upTo, upTo].
 func (e *export) copyKey(ctx context.Context, key []byte, upTo hlc.Timestamp) error {
-	app, x := e.source.Application(), e.source.Index
-	if app.Unversioned(e.sub, key) {
+	if e.source.Application().Unversioned(e.sub, key) {
 		e.unversioned[string(key)] = true
 		return nil
 	}
-	var versions []group.Row
-	x.History(e.sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
-		if since > e.upTo && since <= upTo {
-			versions = append(versions, group.Row{Key: key, Value: bytes.Clone(value), Since: since, Deleted: deleted})
-		}
-		return since > e.upTo
-	})
-	if e.upTo != 0 && upTo > e.upTo {
-		// The version that an earlier round copied may have been collected, with its tombstone. Then no
-		// retained timestamp shows it, and it must not stay visible in the destination.
-		if _, exists := x.At(e.sub, e.upTo+1).Get(key); !exists {
-			versions = append(versions, group.Row{Key: key, Since: e.upTo + 1, Deleted: true})
-		}
-	}
-	for _, row := range slices.Backward(versions) {
+	for row := range group.Versions(e.source.Index, e.sub, key, e.upTo, upTo) {
 		if err := e.addRow(ctx, row); err != nil {
 			return err
 		}

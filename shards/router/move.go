@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"math"
 	"slices"
 
 	"dfs/internal/leaf/errs"
@@ -131,7 +132,7 @@ func (m *mover) begin(ctx context.Context) (err error) {
 		if !complete {
 			m.sealed = m.sealed || m.source.State(sub) == group.Sealed
 			m.exports = append(m.exports, &export{
-				mover: m, sub: sub, dirty: m.source.Journal().Track(sub),
+				mover: m, sub: sub, dirty: m.source.Journal().Track(sub, math.MaxInt),
 				records: map[uint64]bool{}, unversioned: map[string]bool{},
 			})
 		}
@@ -151,11 +152,8 @@ func (m *mover) checkSealed(ctx context.Context, sub ids.Subgroup) error {
 
 // newAttempt returns the number of a new attempt, which is a timestamp of g.
 func (r *Router) newAttempt(ctx context.Context, g ids.Group) (uint64, error) {
-	p, err := r.control(ctx, g, 0, group.Fence{}.Encode(), nil, true) // any operation will do
-	if err != nil {
-		return 0, err
-	}
-	return uint64(p.at), nil
+	at, err := r.Stamp(ctx, g)
+	return uint64(at), err
 }
 
 // begin starts an attempt in the destination, unless an earlier one is complete.
@@ -215,7 +213,7 @@ func (m *mover) finish(ctx context.Context) error {
 	}
 	// If a crash undid the seal, the source could accept a write after the last round has begun. That
 	// it is sealed afterwards would prove nothing, because an earlier attempt may have sealed it again.
-	if err := m.router.stepDurably(ctx, m.From, subs, m.stepFor(group.Seal)); err != nil {
+	if err := m.router.Seal(ctx, Move{ID: m.ID, From: m.From, Shards: subs}); err != nil {
 		return err
 	}
 	if err := m.copyRound(ctx, true); err != nil {

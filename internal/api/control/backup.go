@@ -5,6 +5,7 @@ import (
 
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
 )
 
 // BackupSettings configures the backup of a cluster. Durations are in nanoseconds in JSON.
@@ -38,7 +39,7 @@ type Backup struct {
 	Error        string        `json:"error,omitempty"`         // why the last attempt has failed, until one succeeds
 	FailingSince hlc.Timestamp `json:"failing_since,omitempty"` // when attempts began to fail, or 0
 	Halted       bool          `json:"halted,omitempty"`        // another cluster writes to the target; see Error
-	PruneError   string        `json:"prune_error,omitempty"`   // why expired chains could not be deleted
+	ExpireError  string        `json:"expire_error,omitempty"`  // why expired chains could not be deleted
 
 	Blocked []BackupAccess `json:"blocked,omitempty"` // nodes that cannot use the target, by ID
 	Gaps    []BackupGap    `json:"gaps,omitempty"`    // the latest few that are within Keep, oldest first
@@ -66,3 +67,59 @@ type BackupGap struct {
 
 // LateAfter returns the Age beyond which the backup counts as late: five intervals, and at least a minute.
 func (s BackupSettings) LateAfter() time.Duration { return max(5*s.Interval, time.Minute) }
+
+// The commands for the backup.
+var (
+	// InitBackup starts a backup.
+	InitBackup = Command[BackupSettings, rpc.None]{"backup-init", LongTimeout, true}
+	// SetBackup changes its settings, other than the target.
+	SetBackup = Command[BackupSettings, rpc.None]{"backup-set", LongTimeout, true}
+	// SyncBackup asks for a round now or, if its argument is true, for a full backup.
+	SyncBackup = Command[bool, BackupSync]{"backup-sync", LongTimeout, true}
+	// AwaitBackup returns the state of the backup when it has changed, has reached its argument, or after a second.
+	AwaitBackup = Command[BackupSync, *Backup]{"backup-await", Timeout, false}
+	// StopBackup ends the backup.
+	StopBackup = Command[rpc.None, rpc.None]{"backup-stop", LongTimeout, true}
+)
+
+// A BackupSync is what SyncBackup has asked for.
+type BackupSync struct {
+	Latest hlc.Timestamp // the least Backup.Latest
+	Chain  hlc.Timestamp // the least Backup.Chain
+}
+
+// Reached reports whether a backup has done that.
+func (s BackupSync) Reached(b *Backup) bool { return b.Latest >= s.Latest && b.Chain >= s.Chain }
+
+// The commands that restore a backup, in the order of their use. The argument of the first two is the number of
+// data shards in the backup.
+var (
+	// CheckRestore fails unless the cluster is empty, and otherwise returns its time.
+	CheckRestore = Command[int, hlc.Timestamp]{"restore-check", LongTimeout, false}
+	// BeginRestore makes the cluster stop serving until FinishRestore.
+	BeginRestore = Command[int, RestorePlan]{"restore-begin", LongTimeout, true}
+	// Import adds rows and data. It may be repeated.
+	Import = Command[ImportRequest, rpc.None]{"restore-import", LongTimeout, false}
+	// FinishRestore returns when the cluster serves what was imported.
+	FinishRestore = Command[FinishRestoreRequest, rpc.None]{"restore-finish", LongTimeout, true}
+)
+
+// A RestorePlan says where the subgroups of a backup go.
+type RestorePlan struct {
+	Move  uint64      // for group.Step
+	Owner []ids.Group // by subgroup
+}
+
+// An ImportRequest has an encoded group.Import and its data.
+type ImportRequest struct {
+	Group      ids.Group
+	Sub        ids.Subgroup
+	Step, Data []byte
+}
+
+// A FinishRestoreRequest describes what was imported.
+type FinishRestoreRequest struct {
+	Move    uint64
+	Imports []uint64      // how many each subgroup has had
+	Born    hlc.Timestamp // the beginning of the restored history
+}

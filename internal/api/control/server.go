@@ -23,7 +23,7 @@ const maxClients = 32
 
 // Maximum message sizes in bytes.
 const (
-	MaxRequest  = 8 << 10
+	MaxRequest  = 4 << 20
 	MaxResponse = 4 << 20
 )
 

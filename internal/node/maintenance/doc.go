@@ -26,4 +26,6 @@
 //	     history budget beyond half.
 //	MT5  A node reports a purge as erased only if each of its replicas has completed an erasure that
 //	     began after the purge, and after the last move of any of its shards.
+//	MT6  A backup delays neither the erasure of a purge nor, for long, the reuse of space on a disk
+//	     that is low.
 package maintenance

@@ -1,12 +1,14 @@
 package maintenance
 
 import (
+	"cmp"
 	"context"
 	"reflect"
 	"time"
 
 	"dfs/internal/api/control"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
@@ -56,6 +58,8 @@ type lastRun struct {
 	free       int64     // free bytes at its start or end, whichever is more
 	unfinished bool      // the run failed or left work to do
 	thorough   bool      // the run was thorough and is unfinished
+
+	captured hlc.Timestamp // of the oldest capture that the run may have had to respect, or 0
 }
 
 // due reports whether to start a run. When disk space is low the pause is skipped, and shrinking
@@ -121,6 +125,9 @@ func (w *worker) runGC(ctx context.Context) {
 		period = gcPollPeriod
 		current, copied := w.roots(ctx)
 		began, disk := time.Now(), w.Disk()
+		if last.captured != 0 && (last.captured != w.Captured() || disk.Low() && last.captured < w.captureDeadline()) {
+			last.unfinished = true // a run can now free what the capture has kept
+		}
 		if !w.scheduleErasure(ctx, copied, began.After(last.idleUntil)) && !last.due(began, current, disk) {
 			before := applied
 			applied = w.Engine.AppliedBytes()
@@ -129,6 +136,8 @@ func (w *worker) runGC(ctx context.Context) {
 			}
 			continue
 		}
+		w.breakCaptures(disk)
+		captured := w.Captured()
 		s := w.newGC(ctx, copied)
 		if s == nil {
 			continue
@@ -156,9 +165,25 @@ func (w *worker) runGC(ctx context.Context) {
 		last = lastRun{
 			gcRoots: current, began: began, idleUntil: time.Now().Add(idle),
 			free:       max(disk.Available, w.Disk().Available),
+			captured:   cmp.Or(captured, w.Captured()),
 			unfinished: s.Unfinished || err != nil || s.Durable < current.streamTrim,
 		}
 		last.thorough = s.Thorough && last.unfinished
+	}
+}
+
+// captureGrace is how long a backup may keep garbage on a disk that is low. Most rounds are shorter.
+const captureGrace = 10 * time.Second
+
+func (w *worker) captureDeadline() hlc.Timestamp { return w.now() - hlc.Timestamp(captureGrace) }
+
+// breakCaptures takes from backups the history that must go now. Such a round continues with a later cut (MT6).
+func (w *worker) breakCaptures(disk shards.Disk) {
+	e := &w.eraser
+	if erased := e.erased.Load(); e.active != nil && erased != nil && e.scope.purges > *erased {
+		w.BreakCaptures(hlc.Latest, errs.New(errs.Stale, "purged files are being erased"))
+	} else if disk.Low() {
+		w.BreakCaptures(w.captureDeadline(), errs.New(errs.Stale, "the disk is too full to keep expired history"))
 	}
 }
 

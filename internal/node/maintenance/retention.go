@@ -46,8 +46,11 @@ func (w *worker) thin(ctx context.Context) error {
 	if !w.leads() {
 		return nil
 	}
-	now := w.cfg.Clock.Expiry()
-	policy, kept, next := namespace.PreviewThin(w.Index.At(ids.Namespace, hlc.Latest), now)
+	names, now := w.Index.At(ids.Namespace, hlc.Latest), w.cfg.Clock.Expiry()
+	if namespace.IsUnused(names) { // it has nothing to expire, and stays fit to receive a backup
+		return nil
+	}
+	policy, kept, next := namespace.PreviewThin(names, now)
 	if !thinDue(policy, kept, next, time.Since(w.started)) || !w.leads() {
 		return nil
 	}

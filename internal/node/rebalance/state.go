@@ -143,6 +143,9 @@ type Planner func(placement.Layout, placement.Cluster) placement.Layout
 // Plan returns the next layout. It is s.Layout unless this node is the leader and knows enough
 // (RB3).
 func (s *State) Plan(planner Planner) placement.Layout {
+	if s.Layout.Restore.Move != 0 {
+		return s.Layout
+	}
 	urgent := len(s.view.Nodes) <= s.Cluster().Wanted(s.Layout) // every node is needed, so there is no choice
 	if !s.Leads(group.Root) || s.Born == 0 || !urgent && s.Layout.Planned() && s.Monotonic-s.viewSince < planDelay {
 		return s.Layout

@@ -1,0 +1,278 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"dfs/internal/backup/format"
+	"dfs/internal/backup/store"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/tasks"
+)
+
+const (
+	// How many objects are read at a time. Rounds and most parts are small, so their cost is the latency.
+	parallelRounds, parallelParts, parallelPacks = 32, 8, 4
+	// A read is repeated for about a minute, so that a restore of hours outlasts a restart of the server.
+	readAttempts, readPause = 12, 5 * time.Second
+)
+
+// An Archive is a backup that is open for reading. Only Store is required.
+type Archive struct {
+	Store store.Store
+	Keys  format.Identities // without them, only Chains and Verify work
+	// TempDir is where an Image keeps its index, which has the names of all files. The default is os.TempDir.
+	TempDir string
+	// Progress is told how many bytes of an activity are done. Warn is told of a damaged object that has an
+	// intact copy. Both may be called concurrently.
+	Progress func(activity string, done, total int64)
+	Warn     func(error)
+}
+
+func (a *Archive) progress(activity string, done, total int64) {
+	if a.Progress != nil {
+		a.Progress(activity, done, total)
+	}
+}
+
+// A chain is a chain as far as it has been listed.
+type chain struct {
+	*Archive
+	id      format.Chain
+	count   int                     // of rounds, including any that are missing before the last
+	objects map[string]store.Object // the rounds and, after listAll, all others
+}
+
+// listChains returns the chains, the oldest first.
+func (a *Archive) listChains(ctx context.Context) (chains []*chain, _ error) {
+	dirs, err := a.Store.Dirs(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, dir := range dirs {
+		id, ok := format.ParseChain(dir)
+		if !ok {
+			continue
+		}
+		c := &chain{Archive: a, id: id, objects: map[string]store.Object{}}
+		if err := c.list(ctx, id.RoundPrefix()); err != nil {
+			return nil, err
+		}
+		for name := range c.objects {
+			if number, ok := id.ParseRoundName(name); ok {
+				c.count = max(c.count, number+1)
+			}
+		}
+		// A stray name with a huge number must not make a reader ask for each round before it.
+		c.count = min(c.count, 2*len(c.objects)+parallelRounds)
+		chains = append(chains, c)
+	}
+	return chains, nil
+}
+
+func (c *chain) list(ctx context.Context, prefix string) error {
+	objects, err := c.Store.List(ctx, prefix)
+	for _, o := range objects {
+		c.objects[o.Name] = o
+	}
+	return err
+}
+
+// listAll lists the parts and packs. It finds all that the listed rounds need, because those were written first.
+func (c *chain) listAll(ctx context.Context) error { return c.list(ctx, c.id.Prefix()) }
+
+// read returns what decode makes of an object. It fails with errs.Corrupt if that is missing or damaged.
+func read[T any](ctx context.Context, c *chain, name string, decode func(name string, object []byte) (T, error)) (none T, _ error) {
+	o, url := c.objects[name], c.Store.Location().URL(name)
+	o.Name = name // it may have been written after the listing
+	object, err := c.Store.Read(ctx, o)
+	for i := 1; i < readAttempts && errs.KindOf(err) == errs.Unavailable && tasks.Sleep(ctx, readPause); i++ {
+		object, err = c.Store.Read(ctx, o)
+	}
+	switch errs.KindOf(err) {
+	case errs.OK:
+	case errs.NotFound:
+		return none, errs.New(errs.Corrupt, "%s is missing", url)
+	case errs.TooLarge:
+		return none, errs.New(errs.Corrupt, "%s is damaged: it is too large", url)
+	default:
+		return none, err
+	}
+	switch v, err := decode(name, object); errs.KindOf(err) {
+	case errs.OK:
+		return v, nil
+	case errs.Corrupt:
+		return none, errs.Wrap(errs.Corrupt, err, "%s is damaged", url)
+	default:
+		return none, errs.Wrap(errs.KindOf(err), err, "cannot read %s", url)
+	}
+}
+
+// readEither is read for an object that is stored twice.
+func readEither[T any](ctx context.Context, c *chain, name string, decode func(string, []byte) (T, error)) (T, error) {
+	names := format.Copies(name)
+	v, err := read(ctx, c, names[0], decode)
+	if !isDamage(err) {
+		return v, err
+	}
+	v, second := read(ctx, c, names[1], decode)
+	if isDamage(second) {
+		return v, errs.New(errs.Corrupt, "%v, and %v", err, second)
+	}
+	if second == nil && c.Warn != nil {
+		c.Warn(errs.Wrap(errs.Corrupt, err, "using its copy"))
+	}
+	return v, second
+}
+
+func isDamage(err error) bool { return errs.KindOf(err) == errs.Corrupt }
+
+func (c *chain) decodeRound(name string, object []byte) (format.Round, error) {
+	return format.DecodeRound(name, object, c.Keys)
+}
+
+func (c *chain) decrypt(name string, object []byte) ([]byte, error) {
+	return format.Decrypt(name, object, c.Keys)
+}
+
+func (c *chain) round(ctx context.Context, number int) (format.Round, error) {
+	return readEither(ctx, c, c.id.RoundName(number), c.decodeRound)
+}
+
+// end returns the last cut of the chain, or 0 if it has none.
+func (c *chain) end(ctx context.Context) (hlc.Timestamp, error) {
+	if c.count == 0 {
+		return 0, nil
+	}
+	r, err := c.round(ctx, c.count-1)
+	return r.Cut, err
+}
+
+// errEnough ends an inOrder early.
+var errEnough = errors.New("enough")
+
+// rounds returns the rounds up to the first whose cut is not before t. If it fails, it returns those before the
+// one that it could not read.
+func (c *chain) rounds(ctx context.Context, t hlc.Timestamp) (rounds []format.Round, _ error) {
+	err := inOrder(ctx, c.count, parallelRounds, c.round, func(_ int, r format.Round) error {
+		if rounds = append(rounds, r); r.Cut >= t {
+			return errEnough
+		}
+		return nil
+	})
+	if err == errEnough {
+		err = nil
+	}
+	// The runs after the last cut belong to an attempt that never completed.
+	for n := len(rounds); n > 0 && rounds[n-1].Cut == cutBefore(rounds, n-1); n-- {
+		rounds = rounds[:n-1]
+	}
+	return rounds, err
+}
+
+// cutBefore returns the cut of the round before the one with a number, or 0.
+func cutBefore(rounds []format.Round, number int) hlc.Timestamp {
+	if number <= 0 {
+		return 0
+	}
+	return rounds[number-1].Cut
+}
+
+// inOrder calls get for the numbers below count, up to parallel at a time, and passes the results to use in
+// ascending order. It returns the first error of either in that order.
+func inOrder[T any](
+	ctx context.Context, count, parallel int, get func(context.Context, int) (T, error), use func(int, T) error,
+) error {
+	type result struct {
+		value T
+		err   error
+	}
+	var running sync.WaitGroup
+	defer running.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var pending []chan result
+	for i := range count {
+		for next := i + len(pending); next < count && len(pending) < parallel; next++ {
+			done := make(chan result, 1)
+			pending = append(pending, done)
+			running.Go(func() {
+				v, err := get(ctx, next)
+				done <- result{v, err}
+			})
+		}
+		r := <-pending[0]
+		if pending = pending[1:]; r.err == nil {
+			r.err = use(i, r.value)
+		}
+		if r.err != nil {
+			return r.err
+		}
+	}
+	return nil
+}
+
+// ChainInfo describes a chain. Timestamps are in Unix nanoseconds.
+type ChainInfo struct {
+	Name   string        `json:"name"`
+	Rounds int           `json:"rounds"`
+	First  hlc.Timestamp `json:"first"` // the cut of the full backup, which has the cluster's history until then
+	Last   hlc.Timestamp `json:"last"`  // both are 0 if the full backup is incomplete
+	Bytes  int64         `json:"bytes"` // in the store
+	Gaps   []hlc.Gap     `json:"gaps,omitempty"`
+	Damage string        `json:"damage,omitempty"` // why the rounds after Last cannot be read
+}
+
+// Chains describes the chains, the oldest first. It fails with errs.NotFound if the store has no backup.
+func (a *Archive) Chains(ctx context.Context) (infos []ChainInfo, _ error) {
+	chains, err := a.findChains(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, c := range chains {
+		rounds, err := c.rounds(ctx, hlc.Latest)
+		info := ChainInfo{Name: c.id.String(), Rounds: len(rounds), Last: cutBefore(rounds, len(rounds))}
+		if isDamage(err) {
+			info.Damage, err = err.Error(), nil
+		}
+		if err == nil {
+			err = c.listAll(ctx)
+		}
+		if err != nil {
+			return nil, err
+		}
+		if i := slices.IndexFunc(rounds, func(r format.Round) bool { return r.Cut != 0 }); i >= 0 {
+			info.First = rounds[i].Cut
+		}
+		for i, r := range rounds {
+			if r.Thinned != 0 {
+				info.Gaps = append(info.Gaps, hlc.Gap{After: cutBefore(rounds, i), Before: r.Thinned})
+			}
+		}
+		info.Bytes = c.bytes()
+		infos = append(infos, info)
+	}
+	return infos, nil
+}
+
+func (c *chain) bytes() (sum int64) {
+	for _, o := range c.objects {
+		sum += o.Size
+	}
+	return sum
+}
+
+// findChains is listChains, and fails with errs.NotFound if there is none.
+func (a *Archive) findChains(ctx context.Context) ([]*chain, error) {
+	chains, err := a.listChains(ctx)
+	if err == nil && len(chains) == 0 {
+		err = hint.Add(errs.New(errs.NotFound, "there is no backup at %s", a.Store.Location().Target),
+			"give the target as it was given to dfs backup init")
+	}
+	return chains, err
+}

@@ -1,0 +1,198 @@
+package archive
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"iter"
+	"math"
+	"slices"
+
+	"dfs/internal/backup/format"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/streams"
+	"dfs/namespace"
+	"dfs/shards/group"
+	"dfs/shards/statemachine"
+)
+
+// Before an image goes into a cluster, its newest state must become the one at Image.At, and be fit to continue
+// from. The functions here bring that about with further changes of the index, after its cut:
+//
+//	up to At           history, which is imported
+//	up to cut + 1      later history, and the changes that undo it; none of these is imported
+//	after that         repairs, which are imported; they fall into the gap between At and the restore
+
+func (im *Image) subgroups() iter.Seq[ids.Subgroup] { return im.subgroupsFrom(ids.Namespace) }
+func (im *Image) shards() iter.Seq[ids.Subgroup]    { return im.subgroupsFrom(1) }
+
+func (im *Image) subgroupsFrom(first ids.Subgroup) iter.Seq[ids.Subgroup] {
+	return func(yield func(ids.Subgroup) bool) {
+		for sub := first; int(sub) <= im.Shards && yield(sub); sub++ {
+		}
+	}
+}
+
+// repair changes a subgroup at the next timestamp.
+func (im *Image) repair(sub ids.Subgroup, fn func(w index.Writer, at hlc.Timestamp)) error {
+	im.clock++
+	return im.commit(func(tx *index.Tx) { fn(tx.Writer(sub, im.clock), im.clock) })
+}
+
+// repairContents applies an operation that cannot fail to a shard.
+func (im *Image) repairContents(sub ids.Subgroup, op contents.Op) error {
+	return im.repair(sub, func(w index.Writer, at hlc.Timestamp) { contents.Apply(w, at, op.Encode(), contents.DataRef{}) })
+}
+
+// prepare makes At the newest state. It fails with errs.Stale if the image does not have all of that state.
+func (im *Image) prepare(ctx context.Context) error {
+	im.clock = im.cut + 1
+	if im.At < im.cut {
+		if err := im.revert(ctx); err != nil {
+			return err
+		}
+	}
+	for sub := range im.shards() {
+		var refusal error
+		err := im.repair(sub, func(w index.Writer, at hlc.Timestamp) { refusal = streams.Restore(w, im.At, at) })
+		if err == nil && refusal != nil {
+			err = im.refuseAround(refusal)
+		}
+		if err == nil {
+			err = im.dropNameless(sub)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return im.x.Err()
+}
+
+// revert undoes the changes of files after At.
+func (im *Image) revert(ctx context.Context) error {
+	then := im.x.At(ids.Namespace, im.At)
+	if err := namespace.CheckRevert(then, im.names(), im.previous, im.At); err != nil {
+		return im.refuse(err)
+	}
+	if namespace.LastInode(then) < ids.RootIno {
+		return im.refuse(errs.New(errs.Stale, "the root directory did not exist yet"))
+	}
+	for sub := range im.shards() {
+		if err := streams.CheckContinued(im.x.At(earlierStreams+sub, hlc.Latest), im.x.At(sub, hlc.Latest)); err != nil {
+			return im.refuseAround(err)
+		}
+		if since, ok := im.x.Since(sub, contents.LossKey(), hlc.Latest); ok && since > im.At {
+			return im.refuseAround(errs.New(errs.Stale, "the cluster has lost changes since then"))
+		}
+	}
+	_, retained := namespace.Retained(im.names())
+	for sub := range im.subgroups() {
+		keys, then := [][]byte{}, im.x.At(sub, im.At)
+		undo := func(tx *index.Tx) {
+			for _, key := range keys {
+				if value, ok := then.Get(key); ok {
+					tx.Writer(sub, im.cut+1).Put(key, value)
+				} else {
+					tx.Writer(sub, im.cut+1).Delete(key)
+				}
+			}
+			keys = keys[:0]
+		}
+		for key := range group.ChangedKeys(im.x, sub, nil, nil, im.At, im.cut) {
+			if !isStreamKey(sub, key) {
+				keys = append(keys, key)
+			}
+			if len(keys) == txRows {
+				if err := cmp.Or(im.commit(undo), ctx.Err()); err != nil {
+					return err
+				}
+			}
+		}
+		if err := im.commit(undo); err != nil {
+			return err
+		}
+	}
+	if retained.From <= im.previous {
+		return nil
+	}
+	return im.repair(ids.Namespace, func(w index.Writer, _ hlc.Timestamp) { namespace.NarrowRetained(w, retained, im.At) })
+}
+
+// dropNameless deletes the contents of files that have no inode. A mount stores the contents of queued files
+// before their names, and the record by which the cluster would have cleaned up after it is not in a backup.
+func (im *Image) dropNameless(sub ids.Subgroup) error {
+	var nameless []ids.Ino
+	names := im.names()
+	im.x.At(sub, hlc.Latest).Scan(contents.AttrKey(0), contents.AttrKey(math.MaxUint64), func(key, _ []byte) bool {
+		if ino := contents.Owner(key); namespace.Deleted(names, ino) {
+			nameless = append(nameless, ino)
+		}
+		return true
+	})
+	return im.drop(sub, nameless)
+}
+
+// drop deletes the contents of files, and all extents that await a Prune.
+func (im *Image) drop(sub ids.Subgroup, files []ids.Ino) (err error) {
+	for inos := range slices.Chunk(files, contents.MaxBatch) {
+		if err := im.repairContents(sub, contents.Drop{Inos: inos}); err != nil {
+			return err
+		}
+	}
+	for err == nil && contents.HasGarbage(im.x.At(sub, hlc.Latest)) {
+		err = im.repairContents(sub, contents.Prune{})
+	}
+	return err
+}
+
+// A version is a row that is imported, and the end of its time.
+type version struct {
+	group.Row
+	until hlc.Timestamp
+}
+
+// data is format.DataOf for the row.
+func (v version) data(sub ids.Subgroup) (id statemachine.DataID, ok bool) {
+	if !v.Deleted {
+		_, id, ok = format.DataOf(sub, v.Key, v.Value, v.Since)
+	}
+	return id, ok
+}
+
+// versions yields the rows of a subgroup that the restored cluster retains, by key and oldest first. A chain has
+// many more, because it keeps what the cluster has discarded since.
+func (im *Image) versions(sub ids.Subgroup) iter.Seq[version] {
+	return func(yield func(version) bool) {
+		visible := fsmachine.Machine{}.Visible(im.x, im.names())
+		for key := range group.AllKeys(im.x, sub, nil, nil) {
+			if isStreamKey(sub, key) {
+				value, exists := im.x.At(sub, hlc.Latest).Get(key)
+				since, _ := im.x.Since(sub, key, hlc.Latest)
+				if exists && !yield(version{group.Row{Key: key, Value: value, Since: since}, hlc.Latest}) {
+					return
+				}
+				continue
+			}
+			var last group.Row
+			going := true
+			im.x.Oldest(sub, key, 0, im.clock, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+				if since > im.At && since <= im.cut+1 {
+					return true
+				}
+				if last.Key != nil && visible(sub, key, last.Since, since) {
+					going = yield(version{last, since})
+				}
+				last = group.Row{Key: key, Value: bytes.Clone(value), Since: since, Deleted: deleted}
+				return going
+			})
+			if !going || last.Key != nil && !yield(version{last, hlc.Latest}) {
+				return
+			}
+		}
+	}
+}

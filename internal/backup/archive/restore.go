@@ -1,0 +1,443 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"maps"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+
+	"dfs/internal/api/control"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/streams"
+	"dfs/namespace"
+	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/shards/router"
+	"dfs/shards/statemachine"
+	"dfs/versionlog/record"
+)
+
+// An import has at most importPieces pieces or importRowBytes of rows, because it blocks the event loop of each
+// replica. The cluster is not serving, but it must keep its members.
+const importPieces, importRowBytes = 4096, 256 << 10
+
+// A Cluster receives a restore. Its methods are those of package intake. Import is called concurrently.
+type Cluster interface {
+	Check(ctx context.Context, shards int) (now hlc.Timestamp, _ error)
+	Begin(ctx context.Context, shards int) (control.RestorePlan, error)
+	Import(context.Context, control.ImportRequest) error
+	Finish(context.Context, control.FinishRestoreRequest) error
+}
+
+// A Result describes what Restore or Extract has written.
+type Result struct {
+	At    hlc.Timestamp `json:"at"`    // in Unix nanoseconds
+	Files int64         `json:"files"` // of all types, including directories
+	Bytes int64         `json:"bytes"` // of data; for Restore, with history
+
+	// Damage names the objects that could not be used. The other fields say what that has cost.
+	Damage       []string `json:"damage,omitempty"`
+	LostFiles    []string `json:"lost_files,omitempty"`    // paths from the root of the filesystem
+	LostHistory  int      `json:"lost_history,omitempty"`  // other files of which some earlier version is lost
+	LostPrograms []string `json:"lost_programs,omitempty"` // replicated objects and servers
+}
+
+func (r *Result) addDamage(err error) {
+	if !slices.Contains(r.Damage, err.Error()) {
+		r.Damage = append(r.Damage, err.Error())
+	}
+}
+
+// Restore imports the filesystem at im.At into an empty cluster, with its history and its streams. Afterwards the
+// image is of no further use. Damaged packs do not make Restore fail: the result lists them, and the files that
+// need them are lost in the cluster (BA2).
+//
+// Restore fails with errs.Stale, and leaves the cluster as it is, if the image lacks a part of that moment. After
+// a later failure, the cluster waits for another Restore.
+func (im *Image) Restore(ctx context.Context, to Cluster) (*Result, error) {
+	if err := im.prepare(ctx); err != nil {
+		return nil, err
+	}
+	now, err := to.Check(ctx, im.Shards)
+	if err != nil {
+		return nil, err
+	}
+	if now <= im.cut {
+		return nil, errClockBehind(now, im.cut)
+	}
+	r := &restore{Image: im, to: to, damaged: map[int]bool{}, result: &Result{At: im.At}, imports: make([]uint64, im.Shards+1)}
+	if r.plan, err = to.Begin(ctx, im.Shards); err == nil {
+		err = r.run(ctx)
+	}
+	if err != nil && r.plan.Move != 0 && hint.Of(err) == "" {
+		err = hint.Add(err, "the cluster serves no files until a restore has finished: run this command again")
+	}
+	return r.result, err
+}
+
+func errClockBehind(now, cut hlc.Timestamp) error {
+	return hint.Add(errs.New(errs.Future, "the time of the cluster is %v, but the backup reaches to %v", now, cut),
+		"correct the clocks of the nodes; see: dfs clock")
+}
+
+// A restore is the state of Image.Restore.
+type restore struct {
+	*Image
+	to      Cluster
+	plan    control.RestorePlan
+	imports []uint64 // so far, by subgroup
+	result  *Result
+
+	damaged   map[int]bool // packs
+	unlocated bool         // some data is in no blob
+	// lost has, for each file, its extents that have no data.
+	lost map[ids.Ino][]lostExtent
+}
+
+type lostExtent struct {
+	generation   contents.Generation
+	since, until hlc.Timestamp
+}
+
+func (r *restore) run(ctx context.Context) error {
+	packs, err := r.findNeeds(ctx)
+	if err == nil {
+		err = r.importData(ctx, packs)
+	}
+	for sub := range r.shards() {
+		if err == nil && (len(r.damaged) > 0 || r.unlocated) {
+			err = r.giveUpMissing(sub)
+		}
+	}
+	if err == nil {
+		err = r.markGap(ctx)
+	}
+	if err == nil {
+		err = r.importRows(ctx)
+	}
+	if err = cmp.Or(err, r.x.Err()); err != nil {
+		return err
+	}
+	r.result.Files = int64(namespace.Count(r.names()))
+	return r.to.Finish(ctx, control.FinishRestoreRequest{Move: r.plan.Move, Imports: r.imports, Born: r.Born})
+}
+
+// piece returns the group.Piece.LSN of a blob. Ascending pieces are in the order of the packs.
+func (b blob) piece() uint64 { return uint64(b.pack+1)<<32 | uint64(b.off) }
+
+// findNeeds fills the needTable, and returns the packs that it mentions in ascending order.
+func (r *restore) findNeeds(ctx context.Context) ([]int, error) {
+	packs, needs := map[int]bool{}, map[string]int{}
+	store := func(tx *index.Tx) {
+		for key, length := range needs {
+			if w := tx.Writer(needTable, r.cut); !has(w, []byte(key)) {
+				w.PutUnversioned([]byte(key), binary.AppendUvarint(nil, uint64(length)))
+				r.result.Bytes += int64(length)
+			}
+		}
+		clear(needs)
+	}
+	for sub := range r.shards() {
+		for v := range r.versions(sub) {
+			id, hasData := v.data(sub)
+			if !hasData {
+				continue
+			}
+			b, _, ok := r.locate(id)
+			if !ok {
+				r.unlocated = true
+				continue
+			}
+			key := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, b.piece()), uint32(r.plan.Owner[sub]))
+			if packs[b.pack], needs[string(key)] = true, b.len; len(needs) == txRows {
+				if err := cmp.Or(r.commit(store), ctx.Err()); err != nil {
+					return nil, err
+				}
+			}
+		}
+	}
+	return slices.Sorted(maps.Keys(packs)), r.commit(store)
+}
+
+// carrier returns the shard that imports the data of a group. The rows of its other shards share that.
+func (r *restore) carrier(g ids.Group) ids.Subgroup {
+	return ids.Subgroup(1 + slices.Index(r.plan.Owner[1:], g))
+}
+
+// importData gives each group the blobs that its rows refer to.
+func (r *restore) importData(ctx context.Context, packs []int) error {
+	s := r.newSender(ctx)
+	batches := map[ids.Group]*batch{}
+	var done int64
+	err := r.eachPack(s.ctx, packs, func(number int, p *pack) (err error) {
+		from, to := blob{pack: number}.piece(), blob{pack: number + 1}.piece()
+		be := binary.BigEndian
+		r.x.At(needTable, hlc.Latest).Scan(be.AppendUint64(nil, from), be.AppendUint64(nil, to), func(key, value []byte) bool {
+			length, _ := binary.Uvarint(value)
+			piece, g := be.Uint64(key), ids.Group(be.Uint32(key[8:]))
+			done += int64(length)
+			data, damage := p.bytes(int(piece-from), int(length))
+			if damage != nil {
+				r.damaged[number] = true
+				r.result.addDamage(damage)
+				return true
+			}
+			if batches[g] == nil {
+				batches[g] = &batch{sub: r.carrier(g)}
+			}
+			err = s.addPiece(batches[g], piece, data)
+			return err == nil
+		})
+		r.chain.progress("restoring the data", done, r.result.Bytes)
+		return err
+	})
+	for _, b := range batches {
+		if err == nil {
+			err = s.send(b)
+		}
+	}
+	return s.finish(err)
+}
+
+// place returns where the data of a row is among the imported pieces. ok is false if it is missing.
+func (r *restore) place(id statemachine.DataID) (ref statemachine.DataRef, ok bool) {
+	b, off, ok := r.locate(id)
+	return statemachine.DataRef{LSN: b.piece(), Off: off, Len: id.Len}, ok && !r.damaged[b.pack]
+}
+
+// giveUpMissing makes the files and streams of a shard lost where their data is missing (BA1).
+func (r *restore) giveUpMissing(sub ids.Subgroup) error {
+	files, lostStreams := map[ids.Ino][]lostExtent{}, map[streams.ID]bool{}
+	for v := range r.versions(sub) {
+		id, hasData := v.data(sub)
+		if _, ok := r.place(id); ok || !hasData {
+			continue
+		}
+		if streams.IsKey(v.Key) {
+			lostStreams[streams.IDOf(v.Key)] = true
+		} else if e, err := contents.DecodeExtent(v.Key, v.Value); err == nil {
+			files[e.Ino] = append(files[e.Ino], lostExtent{e.Generation, v.Since, v.until})
+		}
+	}
+	for id := range lostStreams {
+		if !slices.Contains(r.result.LostPrograms, id.Name) {
+			r.result.LostPrograms = append(r.result.LostPrograms, id.Name)
+		}
+		if err := r.repair(sub, func(w index.Writer, at hlc.Timestamp) { streams.Lose(w, id, at) }); err != nil {
+			return err
+		}
+	}
+	var current []ids.Ino // the files whose present contents are lost
+	for _, ino := range slices.Sorted(maps.Keys(files)) {
+		attr, exists := contents.Stat(r.x.At(sub, hlc.Latest), ino)
+		isCurrent := exists && overlapsLost(files[ino], attr.Generation, r.clock, hlc.Latest)
+		r.noteLoss(ino, isCurrent)
+		if isCurrent {
+			current = append(current, ino)
+		} else if exists { // a defragmented file has one version of its attributes for its old and its new extents
+			err := r.repair(sub, func(w index.Writer, _ hlc.Timestamp) { w.Put(contents.AttrKey(ino), attr.Encode()) })
+			if err != nil {
+				return err
+			}
+		}
+	}
+	if r.lost == nil {
+		r.lost = map[ids.Ino][]lostExtent{}
+	}
+	maps.Copy(r.lost, files)
+	err := r.drop(sub, current)
+	for inos := range slices.Chunk(current, contents.MaxBatch) {
+		err = cmp.Or(err, r.repairContents(sub, contents.MarkLost{Inos: inos}))
+	}
+	if len(r.result.Damage) == 0 && len(r.result.LostFiles)+r.result.LostHistory+len(lostStreams) > 0 {
+		r.result.addDamage(errNoData)
+	}
+	return err
+}
+
+func overlapsLost(extents []lostExtent, generation contents.Generation, since, until hlc.Timestamp) bool {
+	return slices.ContainsFunc(extents, func(e lostExtent) bool {
+		return e.generation == generation && e.since < until && since < e.until
+	})
+}
+
+// noteLoss adds a file to the result, unless it was purged while it was open: then no data was ever uploaded.
+func (r *restore) noteLoss(ino ids.Ino, isCurrent bool) {
+	if namespace.Purged(r.names(), ino, hlc.Latest) {
+		return
+	}
+	if path, ok := pathOf(r.names(), ino); ok && isCurrent {
+		r.result.LostFiles = append(r.result.LostFiles, path)
+	} else {
+		r.result.LostHistory++
+	}
+}
+
+// pathOf returns one path of a file that is not a directory.
+func pathOf(names index.Reader, ino ids.Ino) (path string, ok bool) {
+	namespace.Links(names, ino, func(dir ids.Ino, name string) bool {
+		steps, err := namespace.Path(names, ids.RootIno, dir)
+		if ok = err == nil; ok {
+			for _, step := range steps[1:] {
+				path += "/" + step.Name
+			}
+			path += "/" + name
+		}
+		return !ok
+	})
+	return path, ok
+}
+
+// markGap records that nobody knows the state between At and now. The old cluster may have gone on until then.
+func (r *restore) markGap(ctx context.Context) error {
+	now, err := r.to.Check(ctx, r.Shards)
+	if err != nil {
+		return err
+	}
+	if now <= r.clock {
+		return errClockBehind(now, r.clock)
+	}
+	r.clock = now - 1
+	return r.repair(ids.Namespace, func(w index.Writer, at hlc.Timestamp) {
+		namespace.Apply(w, at, namespace.Missed{Since: r.At}.Encode()) // cannot fail
+	})
+}
+
+func (r *restore) importRows(ctx context.Context) (err error) {
+	s := r.newSender(ctx)
+	for sub := range r.subgroups() {
+		b := &batch{sub: sub}
+		for v := range r.versions(sub) {
+			if err := s.addRow(b, r.importable(b, v)); err != nil {
+				return s.finish(err)
+			}
+		}
+		if err := s.send(b); err != nil {
+			return s.finish(err)
+		}
+	}
+	return s.finish(nil)
+}
+
+// importable returns a version as the cluster gets it, and adds the piece that it needs to its batch.
+func (r *restore) importable(b *batch, v version) group.Row {
+	if id, hasData := v.data(b.sub); hasData {
+		ref, ok := r.place(id)
+		if !ok {
+			return group.Row{Key: v.Key, Since: v.Since, Deleted: true}
+		}
+		v.Value = fsmachine.Machine{}.Relocate(b.sub, v.Key, v.Value, ref)
+		shared := group.Piece{LSN: ref.LSN, With: r.carrier(r.plan.Owner[b.sub])}
+		if n := len(b.pieces); shared.With != b.sub && (n == 0 || b.pieces[n-1] != shared) {
+			b.pieces = append(b.pieces, shared)
+		}
+	} else if b.sub != ids.Namespace && !v.Deleted && len(r.lost[contents.Owner(v.Key)]) > 0 {
+		a, err := contents.DecodeAttr(v.Value)
+		if err == nil && overlapsLost(r.lost[contents.Owner(v.Key)], a.Generation, v.Since, v.until) && v.until != hlc.Latest {
+			a.Lost, a.Size, a.Bytes, a.Extents = true, contents.LostSize, 0, 0
+			v.Value = a.Encode()
+		}
+	}
+	return v.Row
+}
+
+// A batch is the next import of a subgroup.
+type batch struct {
+	sub      ids.Subgroup
+	pieces   []group.Piece
+	data     []byte
+	rows     []group.Row
+	rowBytes int
+}
+
+// A sender submits imports in the background, those of each group in order.
+type sender struct {
+	*restore
+	ctx     context.Context // ends when an import fails
+	running *errgroup.Group
+	queues  map[ids.Group]chan control.ImportRequest
+	rows    int64
+}
+
+func (r *restore) newSender(ctx context.Context) *sender {
+	running, ctx := errgroup.WithContext(ctx)
+	return &sender{restore: r, ctx: ctx, running: running, queues: map[ids.Group]chan control.ImportRequest{}}
+}
+
+func (s *sender) addPiece(b *batch, piece uint64, data []byte) error {
+	// With this padding, a piece can be erased completely while its neighbours are in use.
+	padded := min(len(data)+(record.MinErase-len(data)%record.MinErase)%record.MinErase, shards.MaxData)
+	if len(b.data)+padded > shards.MaxData || len(b.pieces) == importPieces {
+		if err := s.send(b); err != nil {
+			return err
+		}
+	}
+	if b.data == nil {
+		b.data = make([]byte, 0, shards.MaxData)
+	}
+	b.pieces = append(b.pieces, group.Piece{LSN: piece, Len: padded})
+	b.data = append(b.data, data...)[:len(b.data)+padded]
+	return nil
+}
+
+func (s *sender) addRow(b *batch, row group.Row) error {
+	b.rows, b.rowBytes = append(b.rows, row), b.rowBytes+32+len(row.Key)+len(row.Value)
+	if s.rows += int64(len(row.Key) + len(row.Value)); b.rowBytes < importRowBytes {
+		return nil
+	}
+	s.chain.progress("restoring the metadata", s.rows, 0)
+	return s.send(b)
+}
+
+// send queues a batch unless it is empty, and empties it.
+func (s *sender) send(b *batch) error {
+	if len(b.pieces)+len(b.rows) == 0 {
+		return nil
+	}
+	step := group.Step{
+		Action: group.Import, Move: s.plan.Move, Attempt: router.ImportAttempt, Seq: s.imports[b.sub],
+		Pieces: b.pieces, Rows: b.rows,
+	}
+	req := control.ImportRequest{Group: s.plan.Owner[b.sub], Sub: b.sub, Step: step.Encode(), Data: b.data}
+	s.imports[b.sub]++
+	*b = batch{sub: b.sub}
+	select {
+	case s.queue(req.Group) <- req:
+		return nil
+	case <-s.ctx.Done():
+		return s.ctx.Err()
+	}
+}
+
+func (s *sender) queue(g ids.Group) chan<- control.ImportRequest {
+	if s.queues[g] == nil {
+		queue := make(chan control.ImportRequest, 1)
+		s.queues[g] = queue
+		s.running.Go(func() error {
+			for req := range queue {
+				if err := s.to.Import(s.ctx, req); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	return s.queues[g]
+}
+
+// finish waits for the queued imports. It returns the error of the first that has failed, or else err.
+func (s *sender) finish(err error) error {
+	for _, queue := range s.queues {
+		close(queue)
+	}
+	return cmp.Or(s.running.Wait(), err)
+}

@@ -1,0 +1,206 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"dfs/internal/backup/format"
+	"dfs/internal/backup/store"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/streams"
+	"dfs/namespace"
+)
+
+// A Verification is the result of Verify.
+type Verification struct {
+	Objects   int           `json:"objects"`
+	Bytes     int64         `json:"bytes"`
+	Latest    hlc.Timestamp `json:"latest"`    // the last cut of any chain, in Unix nanoseconds; 0 if there is none
+	Decrypted bool          `json:"decrypted"` // the contents were checked too, and not only the checksums
+	Problems  []string      `json:"problems,omitempty"`
+}
+
+// Verify reads every object that a round lists, and checks it. With a.Keys it also decrypts them, and checks that
+// the last moment of each chain is a consistent filesystem that has all of its data.
+//
+// Nothing in the store shows that the last rounds of a chain are missing. So a caller that knows from the cluster
+// that a chain has some number of rounds passes those, and otherwise 0.
+func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) (*Verification, error) {
+	chains, err := a.listChains(ctx)
+	if err == nil && rounds == 0 && len(chains) == 0 {
+		_, err = a.findChains(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	v := &verifier{Verification: Verification{Decrypted: a.Keys != nil}}
+	if rounds > 0 && !slices.ContainsFunc(chains, func(c *chain) bool { return c.id == current }) {
+		v.Problems = append(v.Problems, a.Store.Location().URL(current.String())+" is missing, with all of its objects")
+	}
+	for _, c := range chains {
+		if err := c.listAll(ctx); err != nil {
+			return nil, err
+		}
+		if v.total += c.bytes(); c.id == current {
+			c.count = max(c.count, rounds)
+		}
+	}
+	root := &chain{Archive: a, objects: map[string]store.Object{}}
+	if err := root.list(ctx, format.DescriptorName); err != nil {
+		return nil, err
+	}
+	err = v.check(ctx, root, []check{{format.DescriptorName, func(_ string, object []byte) error {
+		_, err := format.DecodeDescriptor(object)
+		return err
+	}}}, 1)
+	for i := 0; i < len(chains) && err == nil; i++ {
+		known := len(v.Problems)
+		err = v.verifyChain(ctx, chains[i])
+		if err == nil && len(v.Problems) > known && i < len(chains)-1 && chains[i].id != current && chains[i].hasExpired(ctx) {
+			v.Problems = v.Problems[:known]
+		}
+	}
+	return &v.Verification, err
+}
+
+type verifier struct {
+	Verification
+	total int64 // bytes of all chains
+}
+
+// hasExpired reports whether the cluster has begun to delete a chain since it was listed.
+func (c *chain) hasExpired(ctx context.Context) bool {
+	name := c.id.RoundName(c.count - 1)
+	listed, err := c.Store.List(ctx, name)
+	return err == nil && len(listed) == 0
+}
+
+// A check decodes an object.
+type check struct {
+	name   string
+	decode func(name string, object []byte) error
+}
+
+// check reads objects, and notes those that are damaged.
+func (v *verifier) check(ctx context.Context, c *chain, checks []check, parallel int) error {
+	get := func(ctx context.Context, i int) (damage, err error) {
+		_, err = read(ctx, c, checks[i].name, func(name string, object []byte) (any, error) {
+			return nil, checks[i].decode(name, object)
+		})
+		if isDamage(err) {
+			return err, nil
+		}
+		return nil, err
+	}
+	return inOrder(ctx, len(checks), parallel, get, func(i int, damage error) error {
+		if damage != nil {
+			v.Problems = append(v.Problems, damage.Error())
+		}
+		v.Objects, v.Bytes = v.Objects+1, v.Bytes+c.objects[checks[i].name].Size
+		c.progress("verifying", v.Bytes, v.total)
+		return nil
+	})
+}
+
+func (v *verifier) verifyChain(ctx context.Context, c *chain) error {
+	copies := make([][2]format.Round, c.count) // a damaged one has no Shards
+	var checks []check
+	for number := range copies {
+		for i, name := range format.Copies(c.id.RoundName(number)) {
+			// The cluster may be about to write the last copy, or have been lost before it could.
+			if _, listed := c.objects[name]; listed || i == 0 || number < c.count-1 {
+				checks = append(checks, check{name, func(name string, object []byte) (err error) {
+					copies[number][i], err = c.decodeRound(name, object)
+					return err
+				}})
+			}
+		}
+	}
+	if err := v.check(ctx, c, checks, parallelRounds); err != nil {
+		return err
+	}
+	var parts, packs []check
+	var end hlc.Timestamp
+	for _, pair := range copies {
+		r := pair[0]
+		if r.Shards == 0 {
+			r = pair[1]
+		}
+		end = max(end, r.Cut)
+		for _, run := range r.Runs {
+			for n := range run.Parts {
+				for _, name := range format.Copies(c.id.PartName(run.ID, n)) {
+					parts = append(parts, check{name, c.checkEncrypted})
+				}
+			}
+			for n := range run.Packs {
+				packs = append(packs, check{c.id.PackName(run.ID, n), c.checkEncrypted})
+			}
+		}
+	}
+	v.Latest = max(v.Latest, end)
+	err := v.check(ctx, c, parts, parallelParts)
+	if err == nil {
+		err = v.check(ctx, c, packs, parallelPacks)
+	}
+	if err != nil || c.Keys == nil || end == 0 {
+		return err
+	}
+	return v.verifyImage(ctx, c, end)
+}
+
+func (c *chain) checkEncrypted(name string, object []byte) (err error) {
+	if c.Keys == nil {
+		_, err = format.Verify(name, object)
+	} else {
+		_, err = c.decrypt(name, object)
+	}
+	return err
+}
+
+// verifyImage checks the state that a restore of the chain's last moment would import.
+func (v *verifier) verifyImage(ctx context.Context, c *chain, end hlc.Timestamp) (err error) {
+	url := c.Store.Location().URL(c.id.String())
+	quiet := *c.Archive // the damaged copies are known
+	quiet.Warn, c.Archive = nil, &quiet
+	im, err := c.load(ctx, end)
+	if isDamage(err) {
+		v.Problems = append(v.Problems, fmt.Sprintf("%s cannot be restored to its end: %v", url, err))
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, im.Close()) }()
+	if err := im.prepare(ctx); err != nil {
+		return err
+	}
+	report := func(problem string) { v.Problems = append(v.Problems, url+" is inconsistent: "+problem) }
+	namespace.Check(im.names(), report)
+	for sub := range im.shards() {
+		contents.Check(im.x.At(sub, hlc.Latest), report)
+		streams.Check(im.x.At(sub, hlc.Latest), report)
+		if missing := im.countUnlocated(sub); missing > 0 {
+			report(fmt.Sprintf("it lacks the data of %d rows of shard %d", missing, sub))
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+	}
+	return im.x.Err()
+}
+
+// countUnlocated returns how many rows of a shard refer to data that is in no blob, and not purged.
+func (im *Image) countUnlocated(sub ids.Subgroup) (count int) {
+	for v := range im.versions(sub) {
+		if id, hasData := v.data(sub); hasData {
+			if _, _, ok := im.locate(id); !ok && !namespace.Purged(im.names(), contents.Owner(v.Key), hlc.Latest) {
+				count++
+			}
+		}
+	}
+	return count
+}

@@ -1,0 +1,59 @@
+package format
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"dfs/internal/leaf/hlc"
+)
+
+// DescriptorName is the name of the object that holds the Descriptor.
+const DescriptorName = "descriptor"
+
+// Copies returns the names under which a round or a part is stored.
+func Copies(name string) []string { return []string{name, name + copySuffix} }
+
+const copySuffix = ".copy"
+
+// A Chain identifies a full backup and the rounds that follow it, by the time at which it began.
+type Chain hlc.Timestamp
+
+const chainLayout = "20060102T150405.000000000Z"
+
+// String returns the first element of the names of the chain's objects.
+func (c Chain) String() string { return hlc.Timestamp(c).Time().UTC().Format(chainLayout) }
+
+// ParseChain is the inverse of Chain.String.
+func ParseChain(text string) (c Chain, ok bool) {
+	t, err := time.Parse(chainLayout, text)
+	c = Chain(hlc.FromTime(t))
+	return c, err == nil && c.String() == text
+}
+
+// Prefix returns what the names of the chain's objects begin with.
+func (c Chain) Prefix() string { return c.String() + "/" }
+
+// RoundPrefix returns what the names of the chain's rounds begin with.
+func (c Chain) RoundPrefix() string { return c.Prefix() + "rounds/" }
+
+// RoundName returns the name of a round. Rounds, parts and packs are numbered from 0.
+func (c Chain) RoundName(number int) string { return fmt.Sprintf("%s%010d", c.RoundPrefix(), number) }
+
+// ParseRoundName is the inverse of RoundName, for either copy.
+func (c Chain) ParseRoundName(name string) (number int, ok bool) {
+	name = strings.TrimSuffix(name, copySuffix)
+	number, err := strconv.Atoi(strings.TrimPrefix(name, c.RoundPrefix()))
+	return number, err == nil && number >= 0 && c.RoundName(number) == name
+}
+
+// PartName returns the name of a part of a run.
+func (c Chain) PartName(run RunID, number int) string {
+	return fmt.Sprintf("%srows/%s-%06d", c.Prefix(), run, number)
+}
+
+// PackName returns the name of a pack of a run.
+func (c Chain) PackName(run RunID, number int) string {
+	return fmt.Sprintf("%sdata/%s-%06d", c.Prefix(), run, number)
+}

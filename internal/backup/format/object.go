@@ -1,0 +1,182 @@
+package format
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"io"
+	"strings"
+	"sync"
+
+	"filippo.io/age"
+	"github.com/cespare/xxhash/v2"
+	"github.com/klauspost/compress/zstd"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+)
+
+const (
+	magic = "dfs-backup "
+	// header begins every object. Its number is the version of the format.
+	header       = magic + "1\n"
+	checksumSize = 8
+
+	// PackBytes is the most data in a pack, before compression.
+	PackBytes = 8 << 20
+	// maxContents bounds what an encrypted object may expand to.
+	maxContents = 256 << 20
+)
+
+// frame completes an object that has its header and body. The checksum lets anybody verify a backup.
+func frame(name string, object []byte) []byte {
+	return binary.BigEndian.AppendUint64(object, checksum(name, object))
+}
+
+func checksum(name string, b []byte) uint64 {
+	h := xxhash.New()
+	_, _ = h.WriteString(strings.TrimSuffix(name, copySuffix) + "\n") // a hash cannot fail
+	_, _ = h.Write(b)
+	return h.Sum64()
+}
+
+// Verify checks an object without a key (BF1), and returns its body. It fails with errs.Corrupt, or with
+// errs.NotSupported if the object has another version of the format.
+func Verify(name string, object []byte) (body []byte, _ error) {
+	end := len(object) - checksumSize
+	if end < len(header) || !bytes.HasPrefix(object, []byte(magic)) {
+		return nil, errs.New(errs.Corrupt, "it is truncated, or not part of a backup")
+	}
+	if binary.BigEndian.Uint64(object[end:]) != checksum(name, object[:end]) {
+		return nil, errs.New(errs.Corrupt, "its checksum is wrong: it was truncated, altered or renamed")
+	}
+	body, ok := bytes.CutPrefix(object[:end], []byte(header))
+	if !ok {
+		return nil, hint.Add(errs.New(errs.NotSupported, "it has another version of the backup format"),
+			"use the version of dfs that made the backup")
+	}
+	return body, nil
+}
+
+// Recipients are the public keys to which objects are encrypted.
+type Recipients []age.Recipient
+
+// ParseRecipients parses public keys as age-keygen(1) prints them. It fails with errs.Invalid. Its error does
+// not repeat the text, which may be a private key by mistake.
+func ParseRecipients(keys []string) (Recipients, error) {
+	const help = "make a key with: age-keygen -o key.txt, and pass the public key that it prints (age1...)"
+	var all Recipients
+	for i, key := range keys {
+		parsed, err := age.ParseRecipients(strings.NewReader(key))
+		if err != nil || len(parsed) != 1 || strings.ContainsAny(key, "\n#") {
+			return nil, hint.Add(errs.New(errs.Invalid, "recipient %d is not a public key of age", i+1), help)
+		}
+		all = append(all, parsed[0])
+	}
+	if _, err := age.Encrypt(io.Discard, all...); err != nil { // none, or post-quantum keys beside others
+		return nil, hint.Add(errs.Wrap(errs.Invalid, err, "cannot encrypt to these recipients"), help)
+	}
+	return all, nil
+}
+
+// Identities are private keys, of which one must match a recipient.
+type Identities []age.Identity
+
+// ParseIdentities parses a file that age-keygen(1) has written. It fails with errs.Invalid.
+func ParseIdentities(file io.Reader) (Identities, error) {
+	all, err := age.ParseIdentities(file)
+	if err != nil { // its text may quote the file
+		return nil, hint.Add(errs.New(errs.Invalid, "it is not a file of private keys of age"),
+			"pass the file that age-keygen -o has written; if that is encrypted: --identity <(age -d FILE)")
+	}
+	return all, nil
+}
+
+// ErrWrongKey is the error of an intact object that none of the identities can decrypt.
+var ErrWrongKey = hint.Add(errs.New(errs.AccessDenied, "it is encrypted to another key"),
+	"pass the file with the private key of a recipient of this backup")
+
+// A Writer makes encrypted objects, one after the other. It keeps its buffers, about 10 MiB. The zero value is
+// ready for use.
+type Writer struct {
+	name       string
+	object     bytes.Buffer
+	encrypted  io.WriteCloser
+	compressed *zstd.Encoder
+	size       int
+	err        error
+}
+
+// Begin starts an object whose contents will be about size bytes.
+func (w *Writer) Begin(name string, to Recipients, size int) {
+	w.name, w.size = name, 0
+	w.object.Reset()
+	w.object.Grow(size + size/128 + 1024)
+	w.object.WriteString(header)
+	if w.encrypted, w.err = age.Encrypt(&w.object, to...); w.err != nil {
+		return
+	}
+	if w.compressed == nil { // the options are valid, and age authenticates the data
+		w.compressed, _ = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
+			zstd.WithWindowSize(1<<20), zstd.WithEncoderCRC(false), zstd.WithLowerEncoderMem(true))
+	}
+	w.compressed.Reset(w.encrypted)
+	// Whoever renames an object can correct its checksum, but not the name inside.
+	_, w.err = io.WriteString(w.compressed, name+"\n")
+}
+
+// Append adds to the contents, and returns the offset of p in them.
+func (w *Writer) Append(p []byte) (off int) {
+	if w.err == nil {
+		_, w.err = w.compressed.Write(p)
+	}
+	w.size += len(p)
+	return w.size - len(p)
+}
+
+// Len returns the size of the contents so far.
+func (w *Writer) Len() int { return w.size }
+
+// End returns the object, which is valid until the next Begin.
+func (w *Writer) End() ([]byte, error) {
+	if w.err == nil {
+		w.err = errors.Join(w.compressed.Close(), w.encrypted.Close())
+	}
+	if w.err != nil {
+		return nil, errs.Wrap(errs.IO, w.err, "encrypt %s", w.name)
+	}
+	return frame(w.name, w.object.Bytes()), nil
+}
+
+var decoder = sync.OnceValue(func() *zstd.Decoder {
+	d, _ := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxContents)) // the option is valid
+	return d
+})
+
+// Decrypt returns the contents of an object that a Writer has made. It fails like Verify, and with ErrWrongKey.
+func Decrypt(name string, object []byte, keys Identities) ([]byte, error) {
+	body, err := Verify(name, object)
+	if err != nil {
+		return nil, err
+	}
+	r, err := age.Decrypt(bytes.NewReader(body), keys...)
+	if errors.As(err, new(*age.NoIdentityMatchError)) {
+		return nil, ErrWrongKey
+	}
+	compressed := bytes.NewBuffer(make([]byte, 0, len(body)+bytes.MinRead))
+	if err == nil {
+		_, err = compressed.ReadFrom(r)
+	}
+	var contents []byte
+	if err == nil {
+		contents, err = decoder().DecodeAll(compressed.Bytes(), make([]byte, 0, compressed.Len()))
+	}
+	if err != nil {
+		return nil, errs.Wrap(errs.Corrupt, err, "it was altered")
+	}
+	contents, ok := bytes.CutPrefix(contents, []byte(strings.TrimSuffix(name, copySuffix)+"\n"))
+	if !ok {
+		return nil, errs.New(errs.Corrupt, "it was renamed")
+	}
+	return contents, nil
+}

@@ -1,0 +1,110 @@
+package format
+
+import (
+	"bytes"
+
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
+	"dfs/shards/statemachine"
+)
+
+// A Part has some of the rows of a run. It is encoded in CBOR, and each of its types as an array of its fields.
+type Part struct {
+	_        struct{} `cbor:",toarray"`
+	Sections []Section
+	Blobs    []Blob
+}
+
+// A Section takes the keys [From, To) of a subgroup from the timestamp After to that of its run.
+type Section struct {
+	_        struct{} `cbor:",toarray"`
+	Sub      ids.Subgroup
+	From, To []byte        // an empty To means no bound
+	After    hlc.Timestamp // 0 if the chain has nothing of these keys yet
+	Rows     []Row         // by key, and oldest first within a key; a key may continue in the next part
+
+	// If Listed is set, Rows and Unchanged name all keys of the range. Any other has been deleted at some time
+	// after After, and the cluster has already discarded that part of its history.
+	Listed    bool
+	Unchanged [][]byte
+
+	// If Described is set, Descriptions replaces the subgroup's streams.Descriptions.
+	Described    bool
+	Descriptions []Row
+}
+
+// A Row is a version of a key. A position in the log that its value may have is 0; see DataOf.
+type Row struct {
+	_          struct{} `cbor:",toarray"`
+	Key, Value []byte
+	Since      hlc.Timestamp
+	Deleted    bool
+}
+
+// A Blob says where some data is.
+type Blob struct {
+	_        struct{} `cbor:",toarray"`
+	Write    statemachine.WriteID
+	Off, Len int // within the data of that write
+	Pack     int // of the same run
+	PackOff  int // within the contents of that pack
+}
+
+// DataOf returns the place in the local log of the data that a row refers to, and a name for that data which
+// is the same in every log. ok is false if the row has no data.
+func DataOf(sub ids.Subgroup, key, value []byte, since hlc.Timestamp) (
+	ref statemachine.DataRef, id statemachine.DataID, ok bool,
+) {
+	if ref, ok = (fsmachine.Machine{}).Reference(sub, key, value); !ok || ref.Len == 0 {
+		return ref, id, false
+	}
+	if id, ok = (fsmachine.Machine{}).Identify(sub, key, value); !ok { // a stream shares no data
+		id = statemachine.DataID{Write: statemachine.WriteID{1<<63 | uint64(sub), uint64(since)}, Len: ref.Len}
+	}
+	return ref, id, true
+}
+
+// Written returns the timestamp of the operation that wrote some data.
+func Written(id statemachine.DataID) hlc.Timestamp { return hlc.Timestamp(id.Write[1]) }
+
+// Encode returns the contents of the part's object.
+func (p *Part) Encode() []byte { return rpc.Marshal(p) }
+
+// DecodePart parses the contents of a part of a run. round is the round that lists the run. It fails with
+// errs.Corrupt.
+func DecodePart(contents []byte, round Round, run Run) (*Part, error) {
+	p, err := rpc.UnmarshalStrict[*Part](contents)
+	valid := err == nil && p != nil
+	for i := 0; valid && i < len(p.Sections); i++ {
+		valid = p.Sections[i].valid(round.Shards)
+	}
+	for i := 0; valid && i < len(p.Blobs); i++ {
+		b := p.Blobs[i]
+		valid = min(b.Off, b.Len-1, b.Pack, b.PackOff) >= 0 && b.Pack < run.Packs &&
+			max(b.Off, b.Len, b.PackOff) <= PackBytes
+	}
+	if !valid {
+		return nil, errs.New(errs.Corrupt, "it is malformed")
+	}
+	return p, nil
+}
+
+func (s *Section) valid(shards int) bool {
+	var last Row
+	for _, r := range s.Rows {
+		order := bytes.Compare(last.Key, r.Key)
+		if len(r.Key) == 0 || r.Since <= s.After || order > 0 || order == 0 && r.Since < last.Since {
+			return false
+		}
+		last = r
+	}
+	for _, r := range s.Descriptions {
+		if len(r.Key) == 0 {
+			return false
+		}
+	}
+	return int(s.Sub) <= shards && s.After >= 0
+}

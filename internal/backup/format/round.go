@@ -1,0 +1,118 @@
+package format
+
+import (
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+)
+
+// A Descriptor reserves a target for one cluster. Nothing in it is needed to read the backup.
+type Descriptor struct {
+	Cluster string        `json:"cluster"`
+	Created hlc.Timestamp `json:"created"` // of the cluster, which tells it from others of the same name
+}
+
+// Encode returns the object.
+func (d Descriptor) Encode() []byte { return encodeJSON(DescriptorName, d) }
+
+// DecodeDescriptor parses the object. It fails like Verify.
+func DecodeDescriptor(object []byte) (d Descriptor, err error) {
+	err = decodeJSON(DescriptorName, object, &d)
+	return d, err
+}
+
+// A RunID is the random name of a run.
+type RunID string
+
+// NewRunID returns a name that no other run has.
+func NewRunID() RunID { return RunID(fmt.Sprintf("%016x", rand.Uint64())) }
+
+// A Run is what one replica has uploaded in one attempt at a round. Objects of the run beyond these counts are
+// left over from a failure, and no part of the backup.
+type Run struct {
+	ID    RunID `json:"id"`
+	Parts int   `json:"parts"`
+	Packs int   `json:"packs,omitempty"`
+	Size  int64 `json:"size"`  // bytes of data and rows, before compression
+	Bytes int64 `json:"bytes"` // bytes of its objects
+}
+
+// A Round adds runs to a chain. It is written last, so an upload that is cut off leaves the chain as it was.
+type Round struct {
+	// Cut is the moment up to which the chain has all subgroups with this round. It is that of the round before,
+	// or 0, if an attempt that is still incomplete has piled up so many runs that they had to be written down.
+	Cut  hlc.Timestamp `json:"cut"`
+	Runs []Run         `json:"runs,omitempty"` // in the order in which they apply
+	// Thinned, unless it is 0, says that the cluster had thinned its history before this timestamp when the round
+	// began, although that is after the previous cut.
+	Thinned hlc.Timestamp `json:"thinned,omitempty"`
+
+	Born       hlc.Timestamp `json:"born"`        // the beginning of the filesystem's history
+	Shards     int           `json:"shards"`      // the number of data shards
+	DataFormat int           `json:"data_format"` // dataformat.Current of the rows
+}
+
+// A storedRound has the round twice. The cluster and dfs backup verify have no key, and read the plain one. All
+// others read the encrypted one, which nobody can alter without knowing a recipient.
+type storedRound struct {
+	Round     Round  `json:"round"`
+	Encrypted []byte `json:"encrypted"`
+}
+
+// Encode returns the object.
+func (r Round) Encode(name string, to Recipients) ([]byte, error) {
+	plain, _ := json.Marshal(r) // the type has an encoding
+	var w Writer
+	w.Begin(name, to, len(plain))
+	w.Append(plain)
+	encrypted, err := w.End()
+	return encodeJSON(name, storedRound{r, encrypted}), err
+}
+
+// maxObjects bounds the parts and the packs of a run, so that a forged round cannot exhaust the memory.
+const maxObjects = 1 << 26
+
+// DecodeRound parses the object. keys may be nil. It fails like Decrypt.
+func DecodeRound(name string, object []byte, keys Identities) (Round, error) {
+	var stored storedRound
+	if err := decodeJSON(name, object, &stored); err != nil {
+		return Round{}, err
+	}
+	r := stored.Round
+	if keys != nil {
+		authentic, err := Decrypt(name, stored.Encrypted, keys)
+		if err != nil {
+			return Round{}, err
+		}
+		if plain, _ := json.Marshal(r); string(plain) != string(authentic) {
+			return Round{}, errs.New(errs.Corrupt, "it was altered")
+		}
+	}
+	valid := r.Cut >= 0 && r.Shards > 0 && r.Shards <= MaxShards
+	for _, run := range r.Runs {
+		valid = valid && min(run.Parts, run.Packs) >= 0 && max(run.Parts, run.Packs) <= maxObjects
+	}
+	if !valid {
+		return Round{}, errs.New(errs.Corrupt, "it is malformed")
+	}
+	return r, nil
+}
+
+// MaxShards is the most data shards in a backup.
+const MaxShards = 1 << 14
+
+func encodeJSON(name string, v any) []byte {
+	body, _ := json.Marshal(v) // the types have an encoding
+	return frame(name, append(append([]byte(header), body...), '\n'))
+}
+
+func decodeJSON(name string, object []byte, v any) error {
+	body, err := Verify(name, object)
+	if err == nil && json.Unmarshal(body, v) != nil {
+		err = errs.New(errs.Corrupt, "it is malformed")
+	}
+	return err
+}

@@ -1,0 +1,202 @@
+package shipper
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"dfs/internal/api/control"
+	"dfs/internal/backup/format"
+	"dfs/internal/backup/store"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/shards/placement"
+	"dfs/shards/registry"
+)
+
+// The least values of the settings.
+const (
+	minInterval = 100 * time.Millisecond
+	minLimit    = 16 << 10
+	// maxRecipientBytes bounds the public keys, which every change of the State repeats.
+	maxRecipientBytes = 16 << 10
+)
+
+// undoTimeout limits the removal of a backup whose Init has failed.
+const undoTimeout = 5 * time.Second
+
+// ErrNoBackup is the error of a command for a cluster without a backup.
+var ErrNoBackup = hint.Add(errs.New(errs.NotFound, "the cluster has no backup"),
+	"start one with: dfs backup init TARGET --recipient KEY")
+
+// CheckSettings fails with errs.Invalid unless the settings are usable.
+func CheckSettings(s control.BackupSettings) error {
+	if _, err := store.Parse(s.Target, s.Endpoint); err != nil {
+		return err
+	}
+	if _, err := format.ParseRecipients(s.Recipients); err != nil {
+		return err
+	}
+	keyBytes := 0
+	for _, key := range s.Recipients {
+		keyBytes += len(key)
+	}
+	switch {
+	case keyBytes > maxRecipientBytes:
+		return errs.New(errs.Invalid, "%d recipients are too many", len(s.Recipients))
+	case s.Interval < minInterval || s.Interval > 24*time.Hour:
+		return errs.New(errs.Invalid, "the interval must be between %v and a day", minInterval)
+	case s.Keep < s.Interval:
+		return errs.New(errs.Invalid, "the backup must keep its moments for at least its interval, %s", hlc.FormatSpan(s.Interval))
+	case s.Renew != 0 && s.Renew < s.Interval:
+		return errs.New(errs.Invalid, "a chain cannot be renewed sooner than its interval, %s", hlc.FormatSpan(s.Interval))
+	case s.Limit != 0 && s.Limit < minLimit:
+		return errs.New(errs.Invalid, "the limit must be at least %d KiB per second", minLimit>>10)
+	}
+	return nil
+}
+
+// Init starts a backup (control.InitBackup). It changes nothing in the cluster unless all running nodes can use the
+// target, since any of them may come to lead a group.
+func (s *Shipper) Init(ctx context.Context, settings control.BackupSettings) error {
+	if err := CheckSettings(settings); err != nil {
+		return err
+	}
+	created := s.now()
+	err := registry.Update(ctx, s.cfg.Registry, Key, func(old *State) (*State, error) {
+		snapshot, _ := s.cfg.Registry.Snapshot()
+		if layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey); layout.Restore.Move != 0 {
+			return nil, hint.Add(errs.New(errs.Busy, "a restore has not finished"), "see: dfs status")
+		}
+		if old != nil && len(old.Chains) > 0 { // otherwise an earlier Init was cut off
+			return nil, hint.Add(errs.New(errs.Exists, "the cluster already has a backup, at %s", old.Target),
+				"change it with dfs backup set, or end it with dfs backup stop")
+		}
+		return &State{BackupSettings: settings, Created: created}, s.claimTarget(ctx, settings)
+	})
+	if err != nil {
+		return err
+	}
+	if err = s.awaitAccess(ctx, created, settings); err == nil {
+		err = s.update(ctx, created, func(state *State) error {
+			state.StartChain(s.now())
+			return nil
+		})
+	}
+	if err != nil {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
+		defer cancel()
+		err = errors.Join(err, registry.Update(ctx, s.cfg.Registry, Key, func(state *State) (*State, error) {
+			if state != nil && state.Created == created && len(state.Chains) == 0 {
+				return nil, nil
+			}
+			return state, nil
+		}))
+	}
+	return err
+}
+
+// awaitAccess waits until all running nodes have checked the target, and fails if one cannot use it.
+func (s *Shipper) awaitAccess(ctx context.Context, created hlc.Timestamp, settings control.BackupSettings) error {
+	for {
+		v := s.view()
+		if v.state == nil || v.state.Created != created {
+			return errs.New(errs.Busy, "another command has changed the backup meanwhile")
+		}
+		var silent []ids.NodeID
+		_, running := s.cfg.Nodes()
+		for _, node := range running {
+			if problem, known := v.state.Access[node]; !known {
+				silent = append(silent, node)
+			} else if problem != "" {
+				return hint.Add(errs.New(errs.AccessDenied, "node %d cannot use the target: %s", node, problem),
+					"%s", accessHint(settings))
+			}
+		}
+		if len(silent) == 0 {
+			return nil
+		}
+		if s.wait(ctx, v, time.Second); ctx.Err() != nil {
+			return hint.Add(errs.New(errs.Unavailable, "the target has not answered %s", ids.Names(silent)),
+				"%s", accessHint(settings))
+		}
+	}
+}
+
+// accessHint says what the nodes need in order to use a target.
+func accessHint(s control.BackupSettings) string {
+	if (store.Location{Target: s.Target}).IsDir() {
+		return "every node uploads, so the directory must be the same on all of them, such as an NFS mount"
+	}
+	return "every node uploads with credentials of its own, from its environment or from ~/.aws/credentials " +
+		"of its user; see: dfs backup init --help"
+}
+
+// Set changes the settings other than the target (control.SetBackup).
+func (s *Shipper) Set(ctx context.Context, settings control.BackupSettings) error {
+	if err := CheckSettings(settings); err != nil {
+		return err
+	}
+	return s.command(ctx, func(state *State) error {
+		if settings.Target != state.Target || settings.Endpoint != state.Endpoint {
+			return hint.Add(errs.New(errs.Invalid, "the target of the backup is %s", state.Target),
+				"to change it: dfs backup stop, and then dfs backup init")
+		}
+		state.BackupSettings = settings
+		return nil
+	})
+}
+
+// Sync asks for a round now, or for a full backup (control.SyncBackup).
+func (s *Shipper) Sync(ctx context.Context, full bool) (reply control.BackupSync, err error) {
+	err = s.command(ctx, func(state *State) error {
+		state.Wanted = max(state.Wanted, s.now())
+		if reply.Latest = state.Wanted; full {
+			reply.Chain = hlc.Timestamp(state.StartChain(s.now()))
+		}
+		for _, c := range state.Chains { // the user may have just repaired the target, and waits for a new verdict
+			c.Failures, c.Retry, c.Error = 0, 0, ""
+		}
+		return nil
+	})
+	return reply, err
+}
+
+// Stop ends the backup, and leaves its objects in the target (control.StopBackup).
+func (s *Shipper) Stop(ctx context.Context) error {
+	return registry.Update(ctx, s.cfg.Registry, Key, func(state *State) (*State, error) {
+		if state == nil {
+			return nil, ErrNoBackup
+		}
+		return nil, nil
+	})
+}
+
+// Await returns the status once the registry has changed, or after a while (control.AwaitBackup). It returns at
+// once if the backup has reached what a Sync has asked for.
+func (s *Shipper) Await(ctx context.Context, want control.BackupSync) (*control.Backup, error) {
+	v := s.view()
+	if b := s.Status(); b != nil && !want.Reached(b) {
+		s.wait(ctx, v, time.Second)
+	}
+	if b := s.Status(); b != nil {
+		return b, nil
+	}
+	return nil, ErrNoBackup
+}
+
+// command is update for a user's command.
+func (s *Shipper) command(ctx context.Context, fn func(*State) error) error {
+	err := s.update(ctx, 0, func(state *State) error {
+		if len(state.Chains) == 0 {
+			return errSuperseded
+		}
+		return fn(state)
+	})
+	if errors.Is(err, errSuperseded) {
+		return ErrNoBackup
+	}
+	return err
+}

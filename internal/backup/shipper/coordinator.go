@@ -1,0 +1,169 @@
+package shipper
+
+import (
+	"context"
+	"errors"
+	"reflect"
+	"time"
+
+	"dfs/internal/backup/archive"
+	"dfs/internal/backup/format"
+	"dfs/internal/backup/store"
+	"dfs/internal/leaf/dataformat"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/retention"
+)
+
+// coordinatorPollPeriod is how often a node with a backup checks whether it has become the coordinator.
+const coordinatorPollPeriod = 2 * time.Second
+
+// coordinate begins and completes rounds and chains while this node leads the root group, until ctx ends.
+func (s *Shipper) coordinate(ctx context.Context) {
+	for ctx.Err() == nil {
+		v := s.view()
+		var pause time.Duration
+		if v.state != nil {
+			pause = coordinatorPollPeriod
+		}
+		if v.state != nil && s.cfg.IsLeader() {
+			next, err := s.schedule(ctx, v)
+			if err != nil && ctx.Err() == nil && !errors.Is(err, errSuperseded) {
+				s.cfg.Logger.Warn("failed to schedule the backup; retrying", "err", err)
+			}
+			pause = max(min(pause, time.Duration(next-s.now())), time.Millisecond)
+		}
+		s.wait(ctx, v, pause)
+	}
+}
+
+// schedule takes the steps that are due, and returns when the next one is.
+func (s *Shipper) schedule(ctx context.Context, v *view) (next hlc.Timestamp, err error) {
+	if stored, known := v.stored(); known && v.state.ShouldRenew(s.now(), stored) {
+		s.cfg.Logger.Info("beginning a full backup, so that the older objects can expire")
+		return hlc.Latest, s.update(ctx, v.state.Created, func(state *State) error {
+			if state.ShouldRenew(s.now(), stored) {
+				state.StartChain(s.now())
+			}
+			return nil
+		})
+	}
+	next = hlc.Latest
+	for _, c := range v.state.Chains {
+		if due := v.state.Due(c, s.cfg.Shards); due > s.now() {
+			next = min(next, due)
+		} else {
+			err = errors.Join(err, s.advance(ctx, v, c))
+		}
+	}
+	return next, err
+}
+
+// advance writes the round of a chain if that is complete, and otherwise begins an attempt. It first checks
+// the target, so that no replica keeps history for an attempt that cannot succeed.
+func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
+	var failure error
+	round, complete := seen.Round(s.cfg.Shards)
+	if complete {
+		round.Born, round.Shards, round.DataFormat = v.layout.Born, s.cfg.Shards, dataformat.Current
+		failure = s.writeRound(ctx, v.state, seen.ID.RoundName(seen.Rounds), round)
+	} else {
+		failure = s.checkTarget(ctx, v.state.BackupSettings)
+	}
+	if failure != nil && ctx.Err() == nil {
+		s.cfg.Logger.Warn("the backup failed", "err", failure)
+	}
+	return s.updateChain(ctx, seen.ID, func(state *State, c *Chain) error {
+		switch _, isComplete := c.Round(s.cfg.Shards); {
+		case c.Rounds != seen.Rounds || c.Attempt != seen.Attempt || isComplete != complete:
+			return errSuperseded
+		case errors.Is(failure, errOtherCluster):
+			state.Halted = failure.Error()
+		case failure != nil:
+			c.Fail(errs.Wrap(errs.IO, failure, "node %d", s.cfg.Self), s.now(), state.Interval)
+		case complete:
+			state.Commit(c, round)
+		default:
+			c.Begin(s.now())
+		}
+		return nil
+	})
+}
+
+// writeRound stores both copies of a round. An earlier coordinator may have stored the same already. Another
+// round in its place comes from a cluster that was copied from this one, disks and all.
+func (s *Shipper) writeRound(ctx context.Context, state *State, name string, round format.Round) error {
+	target, err := s.open(state.BackupSettings)
+	if err != nil {
+		return err
+	}
+	to, err := format.ParseRecipients(state.Recipients)
+	if err != nil {
+		return err
+	}
+	object, err := round.Encode(name, to)
+	if err != nil {
+		return err
+	}
+	for _, name := range format.Copies(name) {
+		err := target.Create(ctx, name, object, nil)
+		if errs.KindOf(err) == errs.Exists {
+			err = checkSameRound(ctx, target, name, round)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func checkSameRound(ctx context.Context, target store.Store, name string, round format.Round) error {
+	object, err := target.Read(ctx, store.Object{Name: name})
+	if err != nil {
+		return err
+	}
+	// If it is damaged, the other copy serves, and dfs backup verify reports it.
+	if found, err := format.DecodeRound(name, object, nil); err == nil && !reflect.DeepEqual(found, round) {
+		return errs.Wrap(errs.Exists, errOtherCluster, "%s was written by a copy of this cluster", target.Location().URL(name))
+	}
+	return nil
+}
+
+// expire deletes the chains that are older than the backup's retention while this node leads the root group,
+// until ctx ends.
+func (s *Shipper) expire(ctx context.Context) {
+	var last time.Time
+	for ctx.Err() == nil {
+		v := s.view()
+		var pause time.Duration
+		if state := v.state; len(v.chains()) > 0 && state.Keep != retention.Forever {
+			pause = min(max(state.Keep/100, time.Second), time.Hour)
+			if s.cfg.IsLeader() && state.Chains[0].Cut != 0 && state.Halted == "" && time.Since(last) >= pause {
+				s.expireOnce(ctx, state)
+				last = time.Now()
+			}
+		}
+		s.wait(ctx, v, pause)
+	}
+}
+
+func (s *Shipper) expireOnce(ctx context.Context, state *State) {
+	target, err := s.open(state.BackupSettings)
+	if err == nil {
+		var deleted []archive.ChainInfo
+		deleted, err = archive.Expire(ctx, target, state.Chains[0].ID, s.cfg.Expiry()-hlc.Timestamp(state.Keep), nil)
+		for _, c := range deleted {
+			s.cfg.Logger.Info("deleted an expired chain of the backup", "chain", c.Name, "bytes", c.Bytes)
+		}
+	}
+	problem := ""
+	if err != nil && !errors.Is(err, store.ErrLocked) { // a lock is meant to outlast the retention
+		problem = err.Error()
+	}
+	if problem != state.ExpireError && ctx.Err() == nil {
+		_ = s.update(ctx, state.Created, func(state *State) error { // the next turn tries again
+			state.ExpireError = problem
+			return nil
+		})
+	}
+}

@@ -1,0 +1,30 @@
+// Package shipper uploads the history of a cluster to its backup, in the objects of package format.
+//
+// All state is in the registry (State), so any node can take over at any point. The leader of the root group
+// schedules (coordinator.go), and the leader of each other group uploads that group's subgroups (worker.go).
+// A round goes as follows:
+//
+//  1. The coordinator announces a cut, a moment ahead.
+//  2. Each worker captures its replica at that cut (group.Capture), and waits for the cut to pass.
+//  3. It uploads the versions that the chain lacks, and their data (run.go). It learns which keys have changed
+//     as a shard move does, from a group.DirtySet, and otherwise finds them in the index.
+//  4. After each part, it records in the registry how far it has come.
+//  5. When all subgroups have reached the cut, the coordinator writes the round.
+//
+// If a worker fails, or its replica loses a subgroup, the attempt ends for all and the coordinator announces
+// a later cut. What the workers have recorded stays: the next attempt uploads only the newer versions of those
+// keys, and then goes on where the last one stopped.
+//
+// The first round of a chain is a full backup. The cluster cannot read its backup, and may not change an
+// object, so it reclaims space by beginning another chain and deleting the old one when that has expired.
+// The old chain goes on until the new one has caught up.
+//
+// # Invariants
+//
+//	BS1  At the cut of a round, the chain has every version that the retention state at that cut retains,
+//	     with its data.
+//	BS2  Each version is in the runs of a chain at most once, after the earlier versions of its key.
+//	BS3  A chain does not continue across a rewind, in which the cluster loses changes that the chain has.
+//	BS4  No operation of the cluster waits for the store.
+//	BS5  A chain is deleted only if a later one has a cut.
+package shipper

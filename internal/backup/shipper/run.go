@@ -1,0 +1,290 @@
+package shipper
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"iter"
+	"maps"
+	"slices"
+	"time"
+
+	"dfs/internal/backup/format"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/streams"
+	"dfs/namespace"
+	"dfs/shards/group"
+	"dfs/shards/statemachine"
+)
+
+const (
+	// A part ends when its rows take about partBytes of memory, or when it has taken partTime. An attempt that
+	// fails loses only its last part.
+	partBytes = 2 << 20
+	partTime  = 5 * time.Second
+	// rowOverhead is about the memory of a row or a blob, without its key and value.
+	rowOverhead = 64
+)
+
+// errRewound is the error of a run that finds that the cluster has lost changes since its chain began (BS3).
+var errRewound = errs.New(errs.Lost, "the cluster has lost changes that the backup may have")
+
+// A run uploads the subgroups of one replica up to the cut of an attempt.
+type run struct {
+	replica *group.Replica
+	chain   *Chain // as of the beginning of the attempt
+	to      format.Recipients
+	capture *group.Capture
+	dirty   map[ids.Subgroup]*group.DirtySet
+	moves   map[ids.Subgroup]uint64 // group.Replica.LastMove before the cut
+	upload  *uploader
+	// discardedBefore returns namespace.DiscardedBefore of a state after the cut.
+	discardedBefore func() (hlc.Timestamp, error)
+	// record stores a report in the registry.
+	record func(context.Context, Report) error
+
+	report  Report
+	shipped shipped
+	buf     []byte         // for the data of one row
+	pack    *format.Writer // nil until the next pack has data
+
+	part      format.Part
+	partSize  int // of the rows, as for partBytes
+	partBegan time.Time
+	section   format.Section // not yet in part
+}
+
+// do uploads the subgroups of r.report. The cut must have passed, and the replica must have applied it.
+func (r *run) do(ctx context.Context) error {
+	defer func() {
+		if r.pack != nil {
+			r.upload.writers.give(r.pack)
+		}
+	}()
+	r.partBegan = time.Now()
+	for _, sub := range r.report.Subs {
+		if err := r.addSubgroup(ctx, sub); err != nil {
+			return err
+		}
+		r.report.Done++
+	}
+	return r.checkpoint(ctx, nil)
+}
+
+func (r *run) addSubgroup(ctx context.Context, sub ids.Subgroup) error {
+	x, cut := r.replica.Index, r.report.Attempt
+	lossKey := contents.LossKey()
+	if sub == ids.Namespace {
+		lossKey = namespace.MissedKey()
+		_, retained := namespace.Retained(x.At(sub, cut))
+		r.report.Thinned = retained.From
+	}
+	if since, lost := x.Since(sub, lossKey, hlc.Latest); lost && since > hlc.Timestamp(r.chain.ID) {
+		return errRewound
+	}
+	changed := false
+	for _, span := range r.chain.Spans(sub) {
+		r.endSection()
+		r.section = format.Section{Sub: sub, From: span.From, To: span.To, After: span.UpTo}
+		keys, mayHaveChanged, err := r.keys(sub, span)
+		if err != nil {
+			return err
+		}
+		changed = changed || mayHaveChanged
+		for key := range keys {
+			if err := r.addKey(ctx, sub, key); err != nil {
+				return err
+			}
+		}
+	}
+	if changed && sub != ids.Namespace { // its unversioned rows are locks and leases, which end with the cluster
+		rows := streams.Descriptions(x.At(sub, hlc.Latest))
+		r.capture.Unversioned(sub, rows)
+		r.section.Described = true
+		for _, key := range slices.Sorted(maps.Keys(rows)) {
+			r.section.Descriptions = append(r.section.Descriptions, format.Row{Key: []byte(key), Value: rows[key]})
+			r.partSize += rowOverhead + len(key) + len(rows[key])
+		}
+	}
+	return nil
+}
+
+// keys returns the keys of a span that the run must look at, and sets r.section.Listed if those are all.
+// mayHaveChanged is false if it is known that no row of the subgroup has changed.
+func (r *run) keys(sub ids.Subgroup, s Span) (keys iter.Seq[[]byte], mayHaveChanged bool, _ error) {
+	x := r.replica.Index
+	if s.UpTo == 0 {
+		return group.AllKeys(x, sub, s.From, s.To), true, nil
+	}
+	if dirty, ok := r.dirty[sub].Keys(s.UpTo); ok {
+		mayHaveChanged = len(dirty) > 0
+		return slices.Values(slices.DeleteFunc(dirty, func(key []byte) bool {
+			return bytes.Compare(key, s.From) < 0 || s.To != nil && bytes.Compare(key, s.To) >= 0
+		})), mayHaveChanged, nil
+	}
+	// The index knows which keys have changed, except those that were deleted and then collected. If there may
+	// be such keys, the reader of the backup has to find them, by their absence from a list of all.
+	discarded, err := r.discardedBefore()
+	if r.section.Listed = discarded > s.UpTo; r.section.Listed {
+		return group.AllKeys(x, sub, s.From, s.To), true, err
+	}
+	// The trimmed rows of streams are collected in any case, but streams.Restore can tell them.
+	return group.ChangedKeys(x, sub, s.From, s.To, s.UpTo, r.report.Attempt), true, err
+}
+
+// addKey adds the versions of a key that the chain lacks, and ends the part if that is due.
+func (r *run) addKey(ctx context.Context, sub ids.Subgroup, key []byte) error {
+	if r.replica.Application().Unversioned(sub, key) {
+		return nil
+	}
+	versions := group.Versions(r.replica.Index, sub, key, r.section.After, r.report.Attempt)
+	if sub != ids.Namespace && streams.IsKey(key) {
+		versions = last(versions) // nobody can read the history of a stream's rows
+	}
+	unchanged := true
+	for row := range versions {
+		if err := r.addRow(ctx, sub, row); err != nil {
+			return err
+		}
+		// The counters of a shard have a version for each write. Such a key takes several parts, which count only
+		// together, since the next attempt would begin at its first version.
+		if unchanged = false; r.partSize >= 2*partBytes {
+			if err := r.endPart(ctx, group.KeyAfter(key)); err != nil {
+				return err
+			}
+		}
+	}
+	if unchanged && r.section.Listed {
+		r.section.Unchanged = append(r.section.Unchanged, key)
+		r.partSize += rowOverhead + len(key)
+	}
+	if r.partSize >= partBytes || time.Since(r.partBegan) >= partTime {
+		return r.checkpoint(ctx, group.KeyAfter(key))
+	}
+	return context.Cause(ctx)
+}
+
+// last yields the last element of a sequence, if there is one.
+func last[T any](all iter.Seq[T]) iter.Seq[T] {
+	var found []T
+	for v := range all {
+		found = append(found[:0], v)
+	}
+	return slices.Values(found)
+}
+
+// addRow adds a version, and its data unless the chain has that.
+//
+// The chain has all data that was written by its last cut, as far as a later row can refer to it. Such a row is a
+// piece or a copy of one that was current or retained at that cut, and BS1 covers those.
+func (r *run) addRow(ctx context.Context, sub ids.Subgroup, row group.Row) error {
+	if ref, id, ok := format.DataOf(sub, row.Key, row.Value, row.Since); ok {
+		if format.Written(id) > r.chain.Cut && r.shipped.add(id) {
+			if err := r.addData(ctx, ref, id); err != nil {
+				return err
+			}
+		}
+		row.Value = r.replica.Application().Relocate(sub, row.Key, row.Value, statemachine.DataRef{Len: ref.Len})
+	}
+	r.section.Rows = append(r.section.Rows, format.Row{Key: row.Key, Value: row.Value, Since: row.Since, Deleted: row.Deleted})
+	r.partSize += rowOverhead + len(row.Key) + len(row.Value)
+	return nil
+}
+
+func (r *run) addData(ctx context.Context, ref statemachine.DataRef, id statemachine.DataID) (err error) {
+	r.buf = slices.Grow(r.buf[:0], ref.Len)[:ref.Len]
+	if err := r.replica.Engine.Data().ReadData(ctx, ref.LSN, ref.Off, r.buf); errs.KindOf(err) == errs.Stale {
+		r.shipped.remove(id) // the file was purged while it was open, but a copy of a part may have kept that
+		return nil
+	} else if err != nil {
+		return errs.Wrap(errs.KindOf(err), err, "read the data of group %d", r.replica.ID)
+	}
+	if r.pack != nil && r.pack.Len()+ref.Len > format.PackBytes {
+		r.endPack(ctx)
+	}
+	run := &r.report.Run
+	if r.pack == nil {
+		if r.pack, err = r.upload.writers.take(ctx); err != nil {
+			return err
+		}
+		r.pack.Begin(r.chain.ID.PackName(run.ID, run.Packs), r.to, format.PackBytes)
+	}
+	r.part.Blobs = append(r.part.Blobs,
+		format.Blob{Write: id.Write, Off: id.Off, Len: id.Len, Pack: run.Packs, PackOff: r.pack.Append(r.buf)})
+	r.partSize += rowOverhead
+	run.Size += int64(ref.Len)
+	return nil
+}
+
+func (r *run) endPack(ctx context.Context) {
+	run := &r.report.Run
+	r.upload.send(ctx, r.pack, r.chain.ID.PackName(run.ID, run.Packs))
+	r.pack, run.Packs = nil, run.Packs+1
+}
+
+func (r *run) endSection() {
+	if s := r.section; len(s.Rows) > 0 || s.Listed || s.Described {
+		r.part.Sections = append(r.part.Sections, s)
+	}
+	r.section = format.Section{}
+}
+
+// endPart starts the upload of the part and its last pack. The present section continues in the next part with
+// the key next, unless that is nil.
+func (r *run) endPart(ctx context.Context, next []byte) error {
+	s := &r.section
+	rest := format.Section{Sub: s.Sub, From: next, To: s.To, After: s.After, Listed: s.Listed}
+	if next != nil {
+		s.To = next
+	}
+	if r.endSection(); next != nil {
+		r.section = rest
+	}
+	if r.pack != nil {
+		r.endPack(ctx)
+	}
+	if len(r.part.Sections) > 0 {
+		w, err := r.upload.writers.take(ctx)
+		if err != nil {
+			return err
+		}
+		run, rows := &r.report.Run, r.part.Encode()
+		name := r.chain.ID.PartName(run.ID, run.Parts)
+		w.Begin(name, r.to, len(rows))
+		w.Append(rows)
+		r.upload.send(ctx, w, format.Copies(name)...)
+		run.Parts, run.Size = run.Parts+1, run.Size+int64(len(rows))
+	}
+	r.part, r.partSize = format.Part{}, 0
+	return nil
+}
+
+// checkpoint ends the part, and makes all that the run has uploaded count. next is as for endPart.
+func (r *run) checkpoint(ctx context.Context, next []byte) error {
+	err := r.endPart(ctx, next)
+	if err = cmp.Or(r.upload.wait(), err, r.checkReads()); err != nil {
+		return err
+	}
+	r.report.End, r.report.Run.Bytes = next, r.upload.bytes.Load()
+	if err := r.record(ctx, r.report); err != nil {
+		return err
+	}
+	for _, sub := range r.report.Subs[:r.report.Done] {
+		r.dirty[sub].Forget(r.report.Attempt)
+	}
+	r.partBegan = time.Now()
+	return nil
+}
+
+// checkReads fails if the run may have missed rows so far.
+func (r *run) checkReads() error {
+	for _, sub := range r.report.Subs {
+		if r.replica.State(sub) != group.Owned || r.replica.LastMove(sub) != r.moves[sub] {
+			return errs.New(errs.Stale, "subgroup %d is moving to or from group %d", sub, r.replica.ID)
+		}
+	}
+	return cmp.Or(r.capture.Err(), r.replica.Index.Err())
+}

@@ -1,0 +1,184 @@
+package shipper
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"dfs/internal/api/control"
+	"dfs/internal/backup/format"
+	"dfs/internal/backup/store"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/shards/placement"
+	"dfs/shards/registry"
+	"dfs/shards/router"
+)
+
+// Config configures a Shipper. All fields but Open are required.
+type Config struct {
+	Self     ids.NodeID
+	Shards   int // number of data shards
+	Registry *registry.Client
+	Router   *router.Router
+	Logger   *slog.Logger
+
+	Cluster  func() format.Descriptor
+	IsLeader func() bool                        // reports whether this node leads the root group
+	Nodes    func() (all, running []ids.NodeID) // ascending
+	// Stored returns the bytes in the log of one replica of each group that is known.
+	Stored func() map[ids.Group]int64
+
+	Now    func() hlc.Timestamp
+	Expiry func() hlc.Timestamp // the time by which old history may be deleted; see clock.Clock.Expiry
+
+	Open func(store.Location) (store.Store, error) // default store.Open
+}
+
+// A Shipper is a node's part in the backup. It is safe for concurrent use.
+type Shipper struct {
+	cfg     Config
+	writers writers
+
+	mu     sync.Mutex
+	latest *view
+	store  store.Store // the last one that was opened
+}
+
+// New returns the shipper of a node, and registers its method with the router. The caller must call Run, and
+// Serve for each replica.
+func New(cfg Config) *Shipper {
+	if cfg.Open == nil {
+		cfg.Open = store.Open
+	}
+	discardedMethod.Handle(cfg.Router, serveDiscarded)
+	return &Shipper{cfg: cfg, writers: writers{slots: make(chan struct{}, maxWriters)}}
+}
+
+// Run does the work that belongs to no replica, until ctx ends.
+func (s *Shipper) Run(ctx context.Context) {
+	var loops sync.WaitGroup
+	loops.Go(func() { s.coordinate(ctx) })
+	loops.Go(func() { s.expire(ctx) })
+	s.watchAccess(ctx)
+	loops.Wait()
+}
+
+// Status returns the state of the backup, or nil if there is none. It does not block.
+func (s *Shipper) Status() *control.Backup {
+	v := s.view()
+	if v.state == nil {
+		return nil
+	}
+	nodes, _ := s.cfg.Nodes()
+	stored, _ := v.stored()
+	return v.state.Status(s.now(), nodes, stored)
+}
+
+// now returns a time that is not before any timestamp that the node has seen.
+func (s *Shipper) now() hlc.Timestamp { return max(s.cfg.Now(), s.cfg.Router.Clock()) }
+
+// open returns the store of a target.
+func (s *Shipper) open(settings control.BackupSettings) (store.Store, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if l := (store.Location{Target: settings.Target, Endpoint: settings.Endpoint}); s.store == nil || s.store.Location() != l {
+		opened, err := s.cfg.Open(l)
+		if err != nil {
+			return nil, err
+		}
+		s.store = opened
+	}
+	return s.store, nil
+}
+
+// A view is what one snapshot of the registry says about the backup. It must not be modified.
+type view struct {
+	state   *State // nil if there is no backup
+	layout  placement.Layout
+	sizes   func() map[ids.Group]int64
+	changed <-chan struct{} // closed when there is a later snapshot
+}
+
+func (s *Shipper) view() *view {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if snapshot, changed := s.cfg.Registry.Snapshot(); s.latest == nil || s.latest.changed != changed {
+		s.latest = &view{sizes: s.cfg.Stored, changed: changed}
+		if s.latest.state, _ = registry.Get[*State](snapshot, Key); s.latest.state != nil {
+			s.latest.layout, _ = registry.Get[placement.Layout](snapshot, placement.LayoutKey)
+		}
+	}
+	return s.latest
+}
+
+// wait returns when v is out of date, when ctx ends, or after a timeout unless that is 0.
+func (s *Shipper) wait(ctx context.Context, v *view, timeout time.Duration) {
+	if timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	select {
+	case <-v.changed:
+	case <-ctx.Done():
+	}
+}
+
+func (v *view) chains() []*Chain {
+	if v.state == nil {
+		return nil
+	}
+	return v.state.Chains
+}
+
+// stored estimates the size of a full backup before compression. known is false if it lacks some groups.
+func (v *view) stored() (bytes int64, known bool) {
+	sizes := v.sizes()
+	known = v.layout.Planned()
+	for _, g := range v.layout.Groups {
+		size, ok := sizes[g.ID]
+		bytes, known = bytes+size, known && ok
+	}
+	return bytes, known
+}
+
+// limitPerRun divides the cluster's limit among the runs that have work left.
+func (v *view) limitPerRun() rate.Limit {
+	if v.state.Limit == 0 {
+		return rate.Inf
+	}
+	runs := 0
+	for _, c := range v.state.Chains {
+		for _, g := range v.layout.Groups {
+			if len(c.Remaining(v.layout.Owned(g.ID))) > 0 {
+				runs++
+			}
+		}
+	}
+	return rate.Limit(v.state.Limit) / rate.Limit(max(runs, 1))
+}
+
+// update changes the state atomically. fn may be called several times. update fails with errSuperseded unless
+// the backup is the one that was created at a time, or any if that is 0.
+func (s *Shipper) update(ctx context.Context, created hlc.Timestamp, fn func(*State) error) error {
+	return registry.Update(ctx, s.cfg.Registry, Key, func(state *State) (*State, error) {
+		if state == nil || created != 0 && state.Created != created {
+			return nil, errSuperseded
+		}
+		return state, fn(state)
+	})
+}
+
+// updateChain is update for a chain that is still being written.
+func (s *Shipper) updateChain(ctx context.Context, id format.Chain, fn func(*State, *Chain) error) error {
+	return s.update(ctx, 0, func(state *State) error {
+		if c := state.Chain(id); c != nil {
+			return fn(state, c)
+		}
+		return errSuperseded
+	})
+}

@@ -1,0 +1,327 @@
+package shipper
+
+import (
+	"bytes"
+	"slices"
+	"time"
+
+	"dfs/internal/api/control"
+	"dfs/internal/backup/format"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+)
+
+// Key is the registry key of the State. It is absent unless the cluster has a backup.
+const Key = "backup"
+
+const (
+	// A cut is announced this far ahead, so that the workers can capture it. The lead doubles when one is late.
+	minLead, maxLead = 40 * time.Millisecond, 20 * time.Second
+	// The pause after a failed attempt doubles between these limits.
+	minBackoff, maxBackoff = 100 * time.Millisecond, 30 * time.Second
+	// quietFailures is how many attempts in a row may end by a failover or a move before that is reported.
+	quietFailures = 6
+	// maxRuns is the number of runs at which an incomplete round is written down, to keep the State small.
+	maxRuns = 128
+	// maxGaps is how many gaps the State remembers. The rounds record all of them.
+	maxGaps = 8
+	// minGarbage is the least that a new chain must save.
+	minGarbage = 16 << 20
+)
+
+// State is the replicated state of a backup. Its methods decide, and do no I/O.
+type State struct {
+	control.BackupSettings
+	Created hlc.Timestamp `json:"created"`
+
+	// Chains has the current chain, and then its successor if that has begun. It is empty until all running
+	// nodes have found that they can use the target.
+	Chains []*Chain              `json:"chains,omitempty"`
+	Access map[ids.NodeID]string `json:"access,omitempty"` // why a node cannot use the target; "" if it can
+	Latest hlc.Timestamp         `json:"latest,omitempty"` // the latest cut of any chain
+	Wanted hlc.Timestamp         `json:"wanted,omitempty"` // dfs backup sync waits for a cut after this
+
+	Halted      string              `json:"halted,omitempty"` // why the cluster has stopped writing for good
+	ExpireError string              `json:"expire_error,omitempty"`
+	Gaps        []control.BackupGap `json:"gaps,omitempty"`
+}
+
+// A Chain is the state of a chain that is being written.
+type Chain struct {
+	ID     format.Chain  `json:"id"`
+	Rounds int           `json:"rounds,omitempty"` // written so far
+	Cut    hlc.Timestamp `json:"cut,omitempty"`    // of the last round, or 0
+	Size   int64         `json:"size,omitempty"`   // the sums over the runs of those rounds
+	Bytes  int64         `json:"bytes,omitempty"`
+
+	// The next round.
+	Attempt hlc.Timestamp `json:"attempt,omitempty"` // the cut of the attempt that is under way, or 0
+	Runs    []format.Run  `json:"runs,omitempty"`
+	Marks   []Mark        `json:"marks,omitempty"` // the latest first
+	Thinned hlc.Timestamp `json:"thinned,omitempty"`
+
+	Lead         time.Duration `json:"lead,omitempty"`
+	Failures     int           `json:"failures,omitempty"` // since the last progress
+	Retry        hlc.Timestamp `json:"retry,omitempty"`    // the end of the pause after the last of them
+	Error        string        `json:"error,omitempty"`
+	FailingSince hlc.Timestamp `json:"failing_since,omitempty"`
+}
+
+// A Mark says that the runs have taken some keys beyond the chain's last cut.
+type Mark struct {
+	UpTo hlc.Timestamp  `json:"up_to"`
+	Subs []ids.Subgroup `json:"subs"`
+	End  []byte         `json:"end,omitempty"` // it covers only the keys before this one, unless that is nil
+}
+
+// A Span is a range of keys, and the timestamp up to which a chain has them.
+type Span struct {
+	From, To []byte // a nil To means no bound
+	UpTo     hlc.Timestamp
+}
+
+// Spans divides the keys of a subgroup by how far they have been uploaded, in ascending order of keys. A run
+// goes through the keys in that order, so each span is further behind than the one before.
+func (c *Chain) Spans(sub ids.Subgroup) (spans []Span) {
+	var from []byte
+	for _, m := range c.Marks {
+		if !slices.Contains(m.Subs, sub) {
+			continue
+		}
+		if spans = append(spans, Span{from, m.End, m.UpTo}); m.End == nil {
+			return spans
+		}
+		from = m.End
+	}
+	return append(spans, Span{From: from, UpTo: c.Cut})
+}
+
+// Remaining returns those of subs that have not reached the cut of the present attempt.
+func (c *Chain) Remaining(subs []ids.Subgroup) []ids.Subgroup {
+	return slices.DeleteFunc(slices.Clone(subs), func(sub ids.Subgroup) bool {
+		spans := c.Spans(sub)
+		return c.Attempt == 0 || spans[len(spans)-1].UpTo == c.Attempt
+	})
+}
+
+// mark adds m, and drops what it covers of the earlier marks.
+func (c *Chain) mark(m Mark) {
+	for i := range c.Marks {
+		old := &c.Marks[i]
+		if m.End == nil || old.End != nil && bytes.Compare(old.End, m.End) <= 0 {
+			old.Subs = slices.DeleteFunc(old.Subs, func(sub ids.Subgroup) bool { return slices.Contains(m.Subs, sub) })
+		}
+	}
+	c.Marks = slices.DeleteFunc(slices.Insert(c.Marks, 0, m), func(m Mark) bool { return len(m.Subs) == 0 })
+}
+
+// A Report is the progress of a run since it began. A later one replaces an earlier one.
+type Report struct {
+	Attempt hlc.Timestamp
+	Run     format.Run
+	Subs    []ids.Subgroup // all of the run, in the order of their upload
+	Done    int            // how many of those are complete
+	End     []byte         // the keys before this one of the next are complete too, unless it is nil
+	Thinned hlc.Timestamp  // retention.Retained.From at the cut, if the run has the namespace
+}
+
+// errSuperseded is the error of a change that belongs to an attempt which has ended.
+var errSuperseded = errs.New(errs.Stale, "the attempt has been superseded")
+
+// Record adds a report. It fails with errSuperseded if the attempt is over, or if another run has begun with
+// the same subgroups, as after a change of the group's leader (BS2).
+func (c *Chain) Record(r Report) error {
+	i := slices.IndexFunc(c.Runs, func(run format.Run) bool { return run.ID == r.Run.ID })
+	taken := slices.ContainsFunc(r.Subs, func(sub ids.Subgroup) bool { return c.Spans(sub)[0].UpTo == r.Attempt })
+	switch {
+	case r.Attempt != c.Attempt || i < 0 && taken:
+		return errSuperseded
+	case i < 0:
+		c.Runs = append(c.Runs, r.Run)
+	default:
+		c.Runs[i] = r.Run
+	}
+	c.mark(Mark{UpTo: r.Attempt, Subs: slices.Clone(r.Subs[:r.Done])})
+	if r.End != nil {
+		c.mark(Mark{UpTo: r.Attempt, Subs: []ids.Subgroup{r.Subs[r.Done]}, End: r.End})
+	}
+	c.Thinned = max(c.Thinned, r.Thinned)
+	return nil
+}
+
+// Due returns when the coordinator should next act for a chain, or hlc.Latest if it has to wait for the workers.
+func (s *State) Due(c *Chain, shards int) hlc.Timestamp {
+	_, complete := c.Round(shards)
+	switch superseded := c == s.Chains[0] && len(s.Chains) > 1 && s.Chains[1].Cut != 0; {
+	case s.Halted != "" || c.Attempt != 0 && !complete:
+		return hlc.Latest
+	case complete:
+		return c.Retry
+	case superseded: // so that the successor's next round overtakes it
+		return hlc.Latest
+	case c.Cut == 0 || len(c.Marks) > 0 || c.Cut < max(s.Wanted, s.Latest):
+		return c.Retry
+	}
+	return max(c.Retry, c.Cut+hlc.Timestamp(s.Interval-c.lead()))
+}
+
+func (c *Chain) lead() time.Duration { return max(c.Lead, minLead) }
+
+// Begin announces the cut of an attempt. It is a whole millisecond, so that dfs prints it exactly.
+func (c *Chain) Begin(now hlc.Timestamp) {
+	for _, m := range c.Marks { // an earlier coordinator may have had a faster clock
+		now = max(now, m.UpTo)
+	}
+	cut := max(now, c.Cut) + hlc.Timestamp(c.lead())
+	c.Attempt = cut - cut%hlc.Timestamp(time.Millisecond)
+}
+
+// Round returns the round to write, if there is one. Neither a report nor Abort changes it, so every
+// coordinator writes the same.
+func (c *Chain) Round(shards int) (r format.Round, ok bool) {
+	if c.Attempt == 0 {
+		return format.Round{Cut: c.Cut, Runs: c.Runs}, len(c.Runs) >= maxRuns
+	}
+	done := 0
+	for _, m := range c.Marks {
+		if m.UpTo == c.Attempt && m.End == nil {
+			done += len(m.Subs)
+		}
+	}
+	r = format.Round{Cut: c.Attempt, Runs: c.Runs}
+	if c.Cut != 0 && c.Thinned > c.Cut {
+		r.Thinned = c.Thinned
+	}
+	return r, done == shards+1
+}
+
+// Commit records that the result of Round is in the store.
+func (s *State) Commit(c *Chain, r format.Round) {
+	for _, run := range r.Runs {
+		c.Size, c.Bytes = c.Size+run.Size, c.Bytes+run.Bytes
+	}
+	if c.Rounds, c.Runs = c.Rounds+1, nil; r.Cut == c.Cut {
+		return
+	}
+	if r.Thinned != 0 {
+		s.addGap(control.BackupGap{After: c.Cut, Before: r.Thinned})
+	}
+	*c = Chain{ID: c.ID, Rounds: c.Rounds, Cut: r.Cut, Size: c.Size, Bytes: c.Bytes, Lead: c.Lead * 7 / 8}
+	s.Latest = max(s.Latest, r.Cut)
+	if len(s.Chains) > 1 && s.Chains[1].Cut != 0 && s.Chains[1].Cut >= s.Chains[0].Cut {
+		s.Chains = s.Chains[1:]
+	}
+}
+
+func (s *State) addGap(g control.BackupGap) {
+	if n := len(s.Gaps); n > 0 && g.After <= s.Gaps[n-1].Before {
+		s.Gaps[n-1].Before = max(s.Gaps[n-1].Before, g.Before)
+		return
+	}
+	s.Gaps = append(s.Gaps[max(0, len(s.Gaps)+1-maxGaps):], g)
+}
+
+// Fail notes that a step has failed, and delays the next. An error of kind errs.Stale is part of normal
+// operation, and is shown only if it keeps coming.
+func (c *Chain) Fail(err error, now hlc.Timestamp, interval time.Duration) {
+	pause := min(minBackoff<<min(c.Failures, 16), maxBackoff, max(interval, time.Second))
+	c.Failures, c.Retry = c.Failures+1, now+hlc.Timestamp(pause)
+	if errs.KindOf(err) != errs.Stale || c.Failures > quietFailures {
+		if c.Error = err.Error(); c.FailingSince == 0 {
+			c.FailingSince = now
+		}
+	}
+}
+
+// Abort ends an attempt because a worker has failed. late means that it could not capture the cut. Abort fails
+// with errSuperseded if the attempt is over already.
+func (c *Chain) Abort(attempt hlc.Timestamp, shards int, late bool) error {
+	if _, complete := c.Round(shards); attempt != c.Attempt || complete {
+		return errSuperseded
+	}
+	if c.Attempt = 0; late {
+		c.Lead = min(2*c.lead(), maxLead)
+	}
+	return nil
+}
+
+// ShouldRenew reports whether to begin a new chain. stored is what a full backup would take now, before
+// compression.
+//
+// Most of the current chain must be garbage, so that on average a byte is uploaded at most twice. And the chain
+// must be half as old as Keep, because it cannot be deleted sooner than Keep after its end anyway.
+func (s *State) ShouldRenew(now hlc.Timestamp, stored int64) bool {
+	if len(s.Chains) != 1 || s.Chains[0].Cut == 0 || s.Halted != "" {
+		return false
+	}
+	c := s.Chains[0]
+	age := time.Duration(now - hlc.Timestamp(c.ID))
+	return s.Renew > 0 && age >= s.Renew || s.Keep != retention.Forever && age >= s.Keep/2 && c.Size > 2*stored+minGarbage
+}
+
+// StartChain begins a full backup, in place of any that is under way.
+func (s *State) StartChain(now hlc.Timestamp) format.Chain {
+	for _, c := range s.Chains {
+		now = max(now, hlc.Timestamp(c.ID)+1)
+	}
+	s.Chains = slices.DeleteFunc(s.Chains, func(c *Chain) bool { return c.Cut == 0 || c != s.Chains[0] })
+	s.Chains = append(s.Chains, &Chain{ID: format.Chain(now)})
+	return format.Chain(now)
+}
+
+// Abandon gives up a chain because the cluster has lost changes that it may have (BS3).
+func (s *State) Abandon(id format.Chain, now hlc.Timestamp) {
+	if s.Chains[len(s.Chains)-1].ID == id {
+		s.StartChain(now)
+	}
+	s.Chains = slices.DeleteFunc(s.Chains, func(c *Chain) bool { return c.ID <= id })
+}
+
+// Chain returns a chain that is being written, or nil. s may be nil.
+func (s *State) Chain(id format.Chain) *Chain {
+	for i := 0; s != nil && i < len(s.Chains); i++ {
+		if s.Chains[i].ID == id {
+			return s.Chains[i]
+		}
+	}
+	return nil
+}
+
+// Status returns what dfs backup status shows. nodes are those of the cluster, and stored is as for ShouldRenew.
+func (s *State) Status(now hlc.Timestamp, nodes []ids.NodeID, stored int64) *control.Backup {
+	b := &control.Backup{
+		BackupSettings: s.BackupSettings, Created: s.Created, Latest: s.Latest,
+		Age: max(0, time.Duration(now-max(s.Latest, s.Created))), ExpireError: s.ExpireError,
+	}
+	for _, c := range s.Chains {
+		var pending int64
+		for _, run := range c.Runs {
+			pending += run.Size
+		}
+		if c.Cut == 0 {
+			b.Full = &control.BackupProgress{Began: hlc.Timestamp(c.ID), Copied: c.Size + pending}
+			b.Full.Total = max(stored, b.Full.Copied)
+		} else if b.Chain == 0 {
+			b.Chain, b.Rounds, b.Bytes, b.Pending = hlc.Timestamp(c.ID), c.Rounds, c.Bytes, pending
+		}
+		if b.Error == "" {
+			b.Error, b.FailingSince = c.Error, c.FailingSince
+		}
+	}
+	if s.Halted != "" {
+		b.Error, b.Halted = s.Halted, true
+	}
+	for _, node := range nodes {
+		if problem := s.Access[node]; problem != "" {
+			b.Blocked = append(b.Blocked, control.BackupAccess{Node: node, Error: problem})
+		}
+	}
+	for _, g := range s.Gaps {
+		if time.Duration(now-g.Before) < s.Keep {
+			b.Gaps = append(b.Gaps, g)
+		}
+	}
+	return b
+}

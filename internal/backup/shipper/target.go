@@ -1,0 +1,125 @@
+package shipper
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"dfs/internal/api/control"
+	"dfs/internal/backup/format"
+	"dfs/internal/backup/store"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+)
+
+// A node checks this often that it could take over the backup, and sooner while it cannot.
+const accessPeriod, blockedPeriod = 10 * time.Minute, 5 * time.Second
+
+// errOtherCluster is in the error for a target to which another cluster writes.
+var errOtherCluster = errs.New(errs.Exists, "two clusters cannot share a target")
+
+// claimTarget reserves a target for this cluster, unless it is already.
+func (s *Shipper) claimTarget(ctx context.Context, settings control.BackupSettings) error {
+	target, err := s.open(settings)
+	if err == nil {
+		err = store.Prepare(target.Location())
+	}
+	if err != nil {
+		return err
+	}
+	if err := s.checkTarget(ctx, settings); errs.KindOf(err) != errs.NotFound {
+		return err
+	}
+	dirs, err := target.Dirs(ctx)
+	if err != nil {
+		return err
+	}
+	for _, dir := range dirs {
+		if _, isChain := format.ParseChain(dir); isChain { // this cluster would delete it when it expires
+			return hint.Add(errs.New(errs.Exists, "%s has a backup, but %s is missing", settings.Target,
+				target.Location().URL(format.DescriptorName)), "choose a target that is empty")
+		}
+	}
+	err = target.Create(ctx, format.DescriptorName, s.cfg.Cluster().Encode(), nil)
+	if errs.KindOf(err) == errs.Exists {
+		err = s.checkTarget(ctx, settings)
+	}
+	return err
+}
+
+// checkTarget fails unless this node can read the target, and that belongs to this cluster.
+func (s *Shipper) checkTarget(ctx context.Context, settings control.BackupSettings) error {
+	target, err := s.open(settings)
+	if err != nil {
+		return err
+	}
+	url := target.Location().URL(format.DescriptorName)
+	listed, err := target.List(ctx, format.DescriptorName) // which finds it behind a delete marker too
+	if err != nil {
+		return err
+	}
+	if len(listed) == 0 || listed[0].Name != format.DescriptorName {
+		return errs.New(errs.NotFound, "%s is missing", url)
+	}
+	object, err := target.Read(ctx, listed[0])
+	if err != nil {
+		return err
+	}
+	owner, err := format.DecodeDescriptor(object)
+	if err != nil {
+		return hint.Add(errs.Wrap(errs.KindOf(err), err, "%s", url), "choose a target that is empty")
+	}
+	if owner != s.cfg.Cluster() {
+		err := errs.Wrap(errs.Exists, errOtherCluster, "%s belongs to the cluster %q that was created at %v",
+			url, owner.Cluster, owner.Created)
+		return hint.Add(err, "choose another prefix or directory, also for a cluster that was restored from this one")
+	}
+	return nil
+}
+
+// watchAccess keeps State.Access current for this node, until ctx ends.
+func (s *Shipper) watchAccess(ctx context.Context) {
+	var checked time.Time
+	var backup hlc.Timestamp // State.Created at that check
+	for ctx.Err() == nil {
+		v := s.view()
+		var period time.Duration
+		if state := v.state; state != nil {
+			recorded, known := state.Access[s.cfg.Self]
+			if period = accessPeriod; recorded != "" || !known {
+				period = blockedPeriod
+			}
+			if state.Created != backup || time.Since(checked) >= period {
+				s.reportAccess(ctx, state)
+				checked, backup = time.Now(), state.Created
+			}
+		}
+		s.wait(ctx, v, period)
+	}
+}
+
+func (s *Shipper) reportAccess(ctx context.Context, state *State) {
+	problem := ""
+	if err := s.checkTarget(ctx, state.BackupSettings); err != nil {
+		problem = err.Error()
+	}
+	if recorded, known := state.Access[s.cfg.Self]; known && recorded == problem || ctx.Err() != nil {
+		return
+	}
+	err := s.update(ctx, state.Created, func(state *State) error {
+		nodes, _ := s.cfg.Nodes()
+		access := map[ids.NodeID]string{s.cfg.Self: problem}
+		for _, node := range nodes { // which drops the nodes that have left
+			if other, ok := state.Access[node]; ok && node != s.cfg.Self {
+				access[node] = other
+			}
+		}
+		state.Access = access
+		return nil
+	})
+	if err != nil && ctx.Err() == nil && !errors.Is(err, errSuperseded) {
+		s.cfg.Logger.Warn("failed to record whether this node can use the target of the backup", "err", err)
+	}
+}

@@ -1,0 +1,129 @@
+package group
+
+import (
+	"bytes"
+	"slices"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+)
+
+// A Capture keeps one replica's history up to a timestamp readable while a backup copies it. A move needs
+// none, because it ends by sealing its source. A backup never stops a writer, so without a capture a file that
+// retains no history could lose its version at the cut before the backup has reached it.
+//
+// A capture is not replicated, and keeps nothing that is written after its timestamp. So it cannot make a
+// replica grow, but only delay the reuse of space. It is safe for concurrent use.
+type Capture struct {
+	journal     *Journal
+	release     func()
+	after, upTo hlc.Timestamp
+	wanted      func(ids.Subgroup, []byte) bool
+
+	// These are guarded by journal.mu.
+	saved map[ids.Subgroup]map[string]Row // the unversioned rows that have changed, as they were at upTo
+	err   error
+}
+
+// ErrTooLate is the error of a Capture whose timestamp has passed.
+var ErrTooLate = errs.New(errs.Stale, "the moment to capture has passed")
+
+// Capture makes the garbage collections that begin from now on keep the versions that were current at some
+// time in (after, upTo]. It also keeps the values at upTo of the unversioned keys that wanted selects; wanted
+// runs on the event loop. upTo must be in the future, or Capture fails with ErrTooLate. The caller must close
+// the result.
+func (r *Replica) Capture(after, upTo hlc.Timestamp, wanted func(ids.Subgroup, []byte) bool) (*Capture, error) {
+	j := r.Journal()
+	c := &Capture{
+		journal: j, release: j.Retain(), after: after, upTo: upTo, wanted: wanted,
+		saved: map[ids.Subgroup]map[string]Row{},
+	}
+	j.mu.Lock()
+	j.captures = append(j.captures, c)
+	last := j.last
+	j.mu.Unlock()
+	if max(last, r.Engine.Progress().Time) >= upTo {
+		c.Close()
+		return nil, ErrTooLate
+	}
+	return c, nil
+}
+
+// Unversioned corrects rows, the selected unversioned rows of a subgroup as the caller has read them at any time
+// after the capture's timestamp, to what they were at that timestamp.
+func (c *Capture) Unversioned(sub ids.Subgroup, rows map[string][]byte) {
+	c.journal.mu.Lock()
+	defer c.journal.mu.Unlock()
+	for key, row := range c.saved[sub] {
+		if rows[key] = row.Value; row.Deleted {
+			delete(rows, key)
+		}
+	}
+}
+
+// Err returns the cause that BreakCaptures has given, or nil. What the caller has read is complete only if Err
+// is nil afterwards.
+func (c *Capture) Err() error {
+	c.journal.mu.Lock()
+	defer c.journal.mu.Unlock()
+	return c.err
+}
+
+// Close ends the capture.
+func (c *Capture) Close() {
+	j := c.journal
+	j.mu.Lock()
+	j.captures = slices.DeleteFunc(j.captures, func(o *Capture) bool { return o == c })
+	j.mu.Unlock()
+	c.release()
+}
+
+// BreakCaptures ends the captures of timestamps before t, so that the next garbage collection ignores them.
+func (r *Replica) BreakCaptures(t hlc.Timestamp, cause error) {
+	j := r.Journal()
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.captures = slices.DeleteFunc(j.captures, func(c *Capture) bool {
+		if c.upTo < t {
+			c.err = cause
+		}
+		return c.upTo < t
+	})
+}
+
+// Captured returns the timestamp of the oldest capture, or 0 if there is none.
+func (r *Replica) Captured() (oldest hlc.Timestamp) {
+	for _, c := range r.Journal().currentCaptures() {
+		if oldest == 0 || c.upTo < oldest {
+			oldest = c.upTo
+		}
+	}
+	return oldest
+}
+
+func (j *Journal) currentCaptures() []*Capture {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return slices.Clone(j.captures)
+}
+
+// keeps reports whether the capture needs a version that was current during [since, until).
+func (c *Capture) keeps(since, until hlc.Timestamp) bool { return since <= c.upTo && until > c.after }
+
+// saveUnversioned precedes a change of an unversioned key by the operation at a timestamp.
+func (j *Journal) saveUnversioned(r index.Reader, sub ids.Subgroup, key []byte, at hlc.Timestamp) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	for _, c := range j.captures {
+		if _, saved := c.saved[sub][string(key)]; saved || at <= c.upTo || !c.wanted(sub, key) {
+			continue
+		}
+		if c.saved[sub] == nil {
+			c.saved[sub] = map[string]Row{}
+		}
+		value, exists := r.Get(key)
+		c.saved[sub][string(key)] = Row{Value: bytes.Clone(value), Deleted: !exists}
+	}
+}

@@ -1,0 +1,59 @@
+package router
+
+import (
+	"context"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/shards/group"
+)
+
+// The restore of a backup replaces subgroups in the groups that own them. To a group, that is a move which
+// takes them away (Seal), and then one that brings them from outside the cluster (BeginImports, Import,
+// CompleteImports and Activate). In each Move, From and To are the same.
+
+// ImportAttempt is the group.Step.Attempt of such imports. A repetition is a new move.
+const ImportAttempt = 1
+
+// Seal makes m.From stop serving the subgroups, and waits until that is durable. It may be repeated.
+func (r *Router) Seal(ctx context.Context, m Move) error {
+	return r.stepDurably(ctx, m.From, m.Shards, m.stepFor(group.Seal))
+}
+
+// BeginImports deletes what m.To has of subgroups that it does not serve, and prepares it for Import.
+func (r *Router) BeginImports(ctx context.Context, m Move) error {
+	for _, sub := range m.Shards {
+		if _, err := r.begin(ctx, m, sub, ImportAttempt); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Import submits an encoded group.Import with its data. It may be repeated. It fails with errs.Stale if a later
+// move has begun or a crash has undone an earlier import, and with errs.NoSpace.
+func (r *Router) Import(ctx context.Context, g ids.Group, sub ids.Subgroup, step, data []byte) error {
+	if !group.IsImport(step) {
+		return errs.New(errs.Invalid, "the operation is not an import")
+	}
+	_, err := r.control(ctx, g, sub, step, data, false)
+	return err
+}
+
+// CompleteImports checks that each subgroup has had as many imports as given, and waits until they are durable.
+// It fails with errs.Stale otherwise.
+func (r *Router) CompleteImports(ctx context.Context, m Move, imports func(ids.Subgroup) uint64) error {
+	return r.stepDurably(ctx, m.To, m.Shards, func(sub ids.Subgroup) group.Step {
+		return group.Step{Action: group.Complete, Move: m.ID, Attempt: ImportAttempt, Seq: imports(sub)}
+	})
+}
+
+// Stamp returns a new timestamp of a group. All later operations of the router are stamped later still.
+func (r *Router) Stamp(ctx context.Context, g ids.Group) (hlc.Timestamp, error) {
+	p, err := r.control(ctx, g, 0, group.Fence{}.Encode(), nil, true) // any operation will do
+	if err != nil {
+		return 0, err
+	}
+	return p.at, nil
+}
