@@ -7,6 +7,9 @@ package store
 
 import (
 	"context"
+	"io/fs"
+	"strings"
+	"time"
 
 	"dfs/internal/leaf/errs"
 )
@@ -33,12 +36,19 @@ type Pace func(ctx context.Context, n int) error
 // ErrLocked is in the error of a Delete that object lock has refused.
 var ErrLocked = errs.New(errs.Busy, "the object is locked")
 
+// ErrNoStore is in the error of a call that finds no bucket or no root directory. It tells that case from a
+// missing object, which is also of kind errs.NotFound.
+var ErrNoStore = errs.New(errs.NotFound, "no such bucket or directory")
+
 // A Store holds the objects below one Location. It is safe for concurrent use.
 //
 // Its methods return soon after their context ends, even if the server or the filesystem hangs, and give up
 // by themselves on a server that has stopped answering. Their errors name the object and contain no
 // credentials. They are of kind errs.AccessDenied for missing or wrong credentials, errs.Unavailable for a
-// server that cannot be reached, and errs.NoSpace for a full store.
+// server that cannot be reached, errs.NoSpace for a full store, and errs.Interrupted if the context has ended.
+//
+// A name is a path as for fs.ValidPath, in which no element begins with a dot. Other names are errs.Invalid,
+// and are never listed.
 type Store interface {
 	// Location returns where the store is.
 	Location() Location
@@ -59,3 +69,43 @@ type Store interface {
 
 // MaxSize is the most bytes that Read returns.
 const MaxSize = 64 << 20
+
+// chunkSize is the most bytes that one call of a Pace pays for.
+const chunkSize = 32 << 10
+
+// Open returns the store at a Location from Parse. It does no I/O, so the first call of a method is the first
+// to find out about a missing bucket or missing credentials. A Store needs no closing.
+func Open(l Location) (Store, error) {
+	if l.IsDir() {
+		// One fsync can take long on a busy share, and shows no progress meanwhile.
+		return &directory{location: l, patience: 2 * time.Minute, threads: newThreads()}, nil
+	}
+	b, err := openBucket(l)
+	if err != nil {
+		return nil, err
+	}
+	return b, nil
+}
+
+// validName reports whether an object can have the name. Dots are left to temporary files, ours and those of
+// NFS and rsync.
+func validName(name string) bool {
+	return fs.ValidPath(name) && !strings.Contains("/"+name, "/.") && !strings.Contains(name, "\x00")
+}
+
+func checkName(l Location, name string) error {
+	if !validName(name) {
+		return errs.New(errs.Invalid, "%q is not a valid name for an object in %s", name, l.Target)
+	}
+	return nil
+}
+
+var (
+	errExists   = errs.New(errs.Exists, "the object already exists")
+	errNoObject = errs.New(errs.NotFound, "no such object")
+	errTooLarge = errs.New(errs.TooLarge, "the object is larger than %d MiB", MaxSize>>20)
+)
+
+const noSpaceHint = "make room for the backup, or shorten its retention"
+
+func byName(a, b Object) int { return strings.Compare(a.Name, b.Name) }

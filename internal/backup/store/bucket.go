@@ -1,0 +1,354 @@
+package store
+
+import (
+	"cmp"
+	"context"
+	"crypto/md5"
+	"encoding/base64"
+	"io"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+
+	"dfs/internal/leaf/errs"
+)
+
+// nullVersion is the version of an object that was written while its bucket kept no versions.
+const nullVersion = "null"
+
+// A bucket is a Store in S3.
+type bucket struct {
+	location Location
+	server   *url.URL
+	name     string
+	prefix   string // of all keys; empty, or with a slash at its end
+	patience time.Duration
+	backoff  time.Duration // before the second attempt
+	threads  threads
+
+	mu       sync.Mutex
+	current  *session // nil until the settings have been read
+	reloadAt time.Time
+}
+
+func openBucket(l Location) (*bucket, error) {
+	path, ok := strings.CutPrefix(l.Target, "s3://")
+	if !ok {
+		return nil, badTarget("the target is neither an s3:// URL nor an absolute path")
+	}
+	server, err := parseEndpoint(cmp.Or(l.Endpoint, "https://s3.amazonaws.com"))
+	if err != nil {
+		return nil, err
+	}
+	b := &bucket{
+		location: l,
+		server:   server,
+		patience: 30 * time.Second,
+		backoff:  250 * time.Millisecond,
+		threads:  newThreads(),
+	}
+	b.name, b.prefix, _ = strings.Cut(path+"/", "/")
+	return b, nil
+}
+
+func (b *bucket) Location() Location { return b.location }
+
+func (b *bucket) Create(ctx context.Context, name string, data []byte, pace Pace) error {
+	if err := checkName(b.location, name); err != nil {
+		return err
+	}
+	// Object lock requires the MD5. The signature covers that header, so the data is not hashed a second time.
+	sum := md5.Sum(data)
+	digest := base64.StdEncoding.EncodeToString(sum[:])
+	options := minio.PutObjectOptions{DisableContentSha256: true}
+	options.SetMatchETagExcept("*")
+
+	var written *minio.UploadInfo
+	return b.do(ctx, "write "+b.location.URL(name), func(c *call, s *session) error {
+		if written == nil {
+			body := &pacedReader{c, pace, data}
+			info, err := s.PutObject(c, b.name, b.prefix+name, body, int64(len(data)), digest, "", options)
+			if err != nil {
+				return err
+			}
+			written = &info
+		}
+		if written.VersionID == "" {
+			return nil
+		}
+		// The condition also holds if a delete marker hides an older version, which remains the object.
+		versions, err := b.versionsOf(c, s, name)
+		if refused(err) {
+			return nil // then List does not see the older version either
+		} else if err != nil {
+			return err
+		}
+		if first := oldest(versions); len(first) > 0 && first[0].Version != written.VersionID {
+			return errExists
+		}
+		return nil
+	})
+}
+
+// A pacedReader is the body of one attempt to upload.
+type pacedReader struct {
+	call *call
+	pace Pace
+	rest []byte
+}
+
+func (r *pacedReader) Read(p []byte) (int, error) {
+	if len(r.rest) == 0 {
+		return 0, io.EOF
+	}
+	n := min(len(p), len(r.rest), chunkSize)
+	if err := r.call.pay(r.pace, n); err != nil {
+		return 0, err
+	}
+	copy(p, r.rest[:n])
+	r.rest = r.rest[n:]
+	return n, nil
+}
+
+func (b *bucket) Read(ctx context.Context, o Object) (data []byte, err error) {
+	if err := checkName(b.location, o.Name); err != nil {
+		return nil, err
+	}
+	err = b.do(ctx, "read "+b.location.URL(o.Name), func(c *call, s *session) error {
+		body, info, _, err := s.GetObject(c, b.name, b.prefix+o.Name, minio.GetObjectOptions{VersionID: o.Version})
+		if o.Version == nullVersion && refused(err) {
+			// A policy for a bucket without versions has no reason to allow requests for them.
+			plain, current, _, plainErr := s.GetObject(c, b.name, b.prefix+o.Name, minio.GetObjectOptions{})
+			if plainErr == nil && cmp.Or(current.VersionID, nullVersion) != nullVersion {
+				plain.Close() // it is a later version
+				return err
+			}
+			body, info, err = plain, current, plainErr
+		}
+		if err != nil {
+			return err
+		}
+		defer body.Close()
+		data, err = readBody(body, info.Size)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return data, nil
+}
+
+// readBody reads a response of size bytes, or of any size up to MaxSize if that is negative.
+func readBody(body io.Reader, size int64) ([]byte, error) {
+	if size > MaxSize {
+		return nil, errTooLarge
+	}
+	if size >= 0 {
+		data := make([]byte, size)
+		_, err := io.ReadFull(body, data)
+		return data, err
+	}
+	data, err := io.ReadAll(io.LimitReader(body, MaxSize+1))
+	if len(data) > MaxSize {
+		return nil, errTooLarge
+	}
+	return data, err
+}
+
+// A version is an entry of a listing: a version of an object, a delete marker, or a common prefix.
+type version struct {
+	Object
+	modified int64 // Unix milliseconds
+	marker   bool
+}
+
+// isObject is false for delete markers, common prefixes and the folders that consoles create.
+func (v version) isObject() bool { return !v.marker && validName(v.Name) }
+
+// scan calls visit for the entries of a listing, until it returns false. Names and the prefix in options are
+// relative to the Location.
+func (b *bucket) scan(c *call, s *session, options minio.ListObjectsOptions, visit func(version) bool) error {
+	options.Prefix = b.prefix + options.Prefix
+	for e := range s.ListObjectsIter(c, b.name, options) {
+		if e.Err != nil {
+			return e.Err
+		}
+		if !strings.HasPrefix(e.Key, options.Prefix) {
+			continue
+		}
+		o := Object{Name: e.Key[len(b.prefix):], Size: e.Size, Version: e.VersionID}
+		if !visit(version{o, e.LastModified.UnixMilli(), e.IsDeleteMarker}) {
+			return nil
+		}
+	}
+	return c.Err() // the iterator ends without an error if its context does
+}
+
+// withVersions calls list for a listing of versions, and again for a plain one if the server refuses that.
+func withVersions(list func(versions bool) error) error {
+	if err := list(true); !refused(err) {
+		return err
+	}
+	return list(false)
+}
+
+// sortVersions sorts by name, and the versions of a name from the newest. Times are coarse, so among equal ones
+// it keeps the order of the server, which lists the newest first.
+func sortVersions(versions []version) {
+	slices.SortStableFunc(versions, func(a, b version) int {
+		return cmp.Or(byName(a.Object, b.Object), cmp.Compare(b.modified, a.modified))
+	})
+}
+
+// oldest returns the oldest version of each object among sorted versions.
+func oldest(versions []version) []Object {
+	var objects []Object
+	for _, v := range versions {
+		if !v.isObject() {
+			continue
+		}
+		if last := len(objects) - 1; last >= 0 && objects[last].Name == v.Name {
+			objects = objects[:last]
+		}
+		objects = append(objects, v.Object)
+	}
+	return objects
+}
+
+// versionsOf returns the sorted versions and delete markers of one name.
+func (b *bucket) versionsOf(c *call, s *session, name string) ([]version, error) {
+	var versions []version
+	options := minio.ListObjectsOptions{Prefix: name, Recursive: true, WithVersions: true}
+	err := b.scan(c, s, options, func(v version) bool {
+		if v.Name == name {
+			versions = append(versions, v)
+		}
+		return true
+	})
+	sortVersions(versions)
+	return versions, err
+}
+
+func (b *bucket) List(ctx context.Context, prefix string) ([]Object, error) {
+	var all []version
+	err := b.do(ctx, "list "+b.location.URL(prefix), func(c *call, s *session) error {
+		return withVersions(func(versions bool) error {
+			all = nil
+			options := minio.ListObjectsOptions{Prefix: prefix, Recursive: true, WithVersions: versions}
+			return b.scan(c, s, options, func(v version) bool {
+				all = append(all, v)
+				return true
+			})
+		})
+	})
+	if err != nil {
+		return nil, err
+	}
+	sortVersions(all)
+	return oldest(all), nil
+}
+
+func (b *bucket) Dirs(ctx context.Context) (dirs []string, err error) {
+	err = b.do(ctx, "list "+b.location.Target, func(c *call, s *session) error {
+		return withVersions(func(versions bool) (err error) {
+			dirs, err = b.dirs(c, s, versions)
+			return err
+		})
+	})
+	return dirs, err
+}
+
+func (b *bucket) dirs(c *call, s *session, versions bool) ([]string, error) {
+	var candidates, dirs []string
+	err := b.scan(c, s, minio.ListObjectsOptions{WithVersions: versions}, func(v version) bool {
+		if dir, _, ok := strings.Cut(v.Name, "/"); ok && validName(dir) {
+			candidates = append(candidates, dir)
+		}
+		return true
+	})
+	if err != nil {
+		return nil, err
+	}
+	slices.Sort(candidates)
+	// A common prefix may have only delete markers, or in SeaweedFS nothing at all.
+	for _, dir := range slices.Compact(candidates) {
+		options := minio.ListObjectsOptions{Prefix: dir + "/", Recursive: true, WithVersions: versions, MaxKeys: 100}
+		err := b.scan(c, s, options, func(v version) bool {
+			if v.isObject() {
+				dirs = append(dirs, dir)
+			}
+			return !v.isObject()
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return dirs, nil
+}
+
+func (b *bucket) Delete(ctx context.Context, name string) error {
+	if err := checkName(b.location, name); err != nil {
+		return err
+	}
+	return b.do(ctx, "delete "+b.location.URL(name), func(c *call, s *session) error {
+		versions, err := b.versionsOf(c, s, name)
+		if refused(err) {
+			return b.deleteUnlisted(c, s, name)
+		} else if err != nil {
+			return err
+		}
+		// The oldest goes last, so that a refusal never makes a later version the object.
+		for _, v := range versions {
+			err := b.remove(c, s, name, v.Version)
+			if len(versions) == 1 && v.Version == nullVersion && refused(err) {
+				return b.deleteUnlisted(c, s, name)
+			} else if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// deleteUnlisted deletes the current version of a name until there is none. It names the version if there is
+// one, because a plain request would add a delete marker and free nothing.
+func (b *bucket) deleteUnlisted(c *call, s *session, name string) error {
+	for previous := ""; ; {
+		info, err := s.StatObject(c, b.name, b.prefix+name, minio.StatObjectOptions{})
+		if responseOf(err).Code == "NoSuchKey" {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		if previous != "" && info.VersionID == previous {
+			return errs.New(errs.NotSupported, "the server has kept a version that it claims to have deleted")
+		}
+		if err := b.remove(c, s, name, info.VersionID); err != nil || info.VersionID == "" {
+			return err
+		}
+		previous = info.VersionID
+	}
+}
+
+// remove deletes one version.
+func (b *bucket) remove(c *call, s *session, name, id string) error {
+	err := s.RemoveObject(c, b.name, b.prefix+name, minio.RemoveObjectOptions{VersionID: id})
+	switch code := responseOf(err).Code; {
+	case code == "NoSuchKey" || code == "NoSuchVersion":
+		return nil
+	case locked(err):
+		return ErrLocked
+	case code == "AccessDenied" && id != "":
+		// SeaweedFS answers as it does to missing rights, so ask for the state of the version.
+		header, statErr := s.StatObject(c, b.name, b.prefix+name, minio.StatObjectOptions{VersionID: id})
+		until, _ := time.Parse(time.RFC3339, header.Metadata.Get("X-Amz-Object-Lock-Retain-Until-Date"))
+		if statErr == nil && (time.Now().Before(until) || header.Metadata.Get("X-Amz-Object-Lock-Legal-Hold") == "ON") {
+			return ErrLocked
+		}
+	}
+	return err
+}

@@ -1,0 +1,443 @@
+package store
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/tasks"
+)
+
+const (
+	// tempPrefix begins the names of files that are not objects yet.
+	tempPrefix = ".dfs-tmp-"
+	// staleAfter is the age at which a temporary file counts as left by a crash. It allows for a file server
+	// whose clock is wrong.
+	staleAfter = 24 * time.Hour
+	// readSize is the most bytes that are read without a sign of progress.
+	readSize = 1 << 20
+)
+
+// A directory is a Store in which each object is a file. It opens its root anew in each call, so that it
+// notices a share that is mounted or unmounted, and never keeps one busy.
+type directory struct {
+	location Location
+	patience time.Duration
+	threads  threads
+
+	mu         sync.Mutex
+	swept      map[string]bool // the directories that Delete has swept
+	sweptSince time.Time
+}
+
+// Prepare durably creates the directory of a Location, with its parents, if that is missing. No method of a
+// Store does so: the directory may be on a share that is not mounted, and the backup would fill the local disk.
+// For a bucket, Prepare does nothing.
+func Prepare(l Location) error {
+	if !l.IsDir() {
+		return nil
+	}
+	if err := classifyFile(makeRoot(l.Target)); err != nil {
+		return errs.Wrap(errs.KindOf(err), err, "create %s", l.Target)
+	}
+	return nil
+}
+
+func makeRoot(dir string) error {
+	parent := filepath.Dir(dir)
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+		return os.MkdirAll(dir, 0o700) // fails unless it is a directory
+	}
+	if err := makeRoot(parent); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	return syncDir(os.Open, parent)
+}
+
+// inRoot runs fn as one call. The os.Root keeps symbolic links from leading out of the directory.
+func inRoot[T any](ctx context.Context, d *directory, what string, fn func(*call, *os.Root) (T, error)) (T, error) {
+	var result T
+	err := run(ctx, d.patience, what, func(c *call) (err error) {
+		result, err = detach(c, d.threads, func() (none T, _ error) {
+			root, err := os.OpenRoot(d.location.Target)
+			if errors.Is(err, fs.ErrNotExist) {
+				return none, hint.Add(ErrNoStore, "check that %s is mounted", hint.Quote(d.location.Target))
+			} else if err != nil {
+				return none, err
+			}
+			defer root.Close()
+			return fn(c, root)
+		})
+		return classifyFile(err)
+	})
+	return result, err
+}
+
+func (d *directory) Location() Location { return d.location }
+
+func (d *directory) Create(ctx context.Context, name string, data []byte, pace Pace) error {
+	if err := checkName(d.location, name); err != nil {
+		return err
+	}
+	_, err := inRoot(ctx, d, "write "+d.location.URL(name), func(c *call, root *os.Root) (any, error) {
+		err := createFile(c, root, name, data, pace)
+		if err != nil && !errors.Is(err, fs.ErrExist) {
+			removeEmpty(root, path.Dir(name))
+			return nil, err
+		}
+		// Whoever has made a parent, or the file that exists, may not have synced it yet.
+		for dir := name; dir != "."; {
+			dir = path.Dir(dir)
+			c.progress()
+			if err := syncDir(root.Open, dir); err != nil {
+				return nil, err
+			}
+		}
+		return nil, err
+	})
+	return err
+}
+
+// createFile writes and syncs a temporary file, and gives it the name unless that is taken.
+func createFile(c *call, root *os.Root, name string, data []byte, pace Pace) error {
+	temp := path.Join(path.Dir(name), tempPrefix+rand.Text())
+	f, err := createWithParents(root, temp)
+	if err != nil {
+		return err
+	}
+	defer root.Remove(temp)
+	defer f.Close()
+	for chunk := range slices.Chunk(data, chunkSize) {
+		if err := c.pay(pace, len(chunk)); err != nil {
+			return err
+		}
+		if _, err := f.Write(chunk); err != nil {
+			return err
+		}
+	}
+	if err := f.Sync(); err != nil {
+		return err
+	}
+	if err := f.Close(); err != nil {
+		return err
+	}
+	// The caller may have given up long ago, and would not expect the object to appear now.
+	if err := c.Err(); err != nil {
+		return err
+	}
+	for _, publish := range publishers {
+		if err = publish(c, root, temp, name); !unsupported(err) {
+			break
+		}
+	}
+	return err
+}
+
+// createWithParents makes a new file, and tries again if a Delete removes its empty directory in between.
+func createWithParents(root *os.Root, name string) (f *os.File, err error) {
+	for range 100 {
+		if err = root.MkdirAll(path.Dir(name), 0o700); err == nil {
+			f, err = root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+		}
+		if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrExist) {
+			return f, err
+		}
+	}
+	// The cause is not wrapped, lest it pass for an object that exists.
+	return nil, errs.New(errs.IO, "%v", err)
+}
+
+// publishers are the ways to give a file a name in the same directory without replacing another file. NFS has
+// only links, FAT only the flag, and some FUSE filesystems have neither.
+var publishers = []func(ctx context.Context, root *os.Root, temp, name string) error{
+	renameNoReplace,
+	func(_ context.Context, root *os.Root, temp, name string) error { return root.Link(temp, name) },
+	renameUnderLock,
+}
+
+func unsupported(err error) bool {
+	return errors.Is(err, errors.ErrUnsupported) || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EPERM)
+}
+
+func renameNoReplace(_ context.Context, root *os.Root, temp, name string) error {
+	dir, err := root.Open(path.Dir(name))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	fd := int(dir.Fd())
+	return os.NewSyscallError("rename", unix.Renameat2(fd, path.Base(temp), fd, path.Base(name), unix.RENAME_NOREPLACE))
+}
+
+// renameUnderLock excludes other writers of the name with a lock file. If a crash leaves one behind, the name
+// cannot be used until the lock is stale. To break it sooner could replace an object.
+func renameUnderLock(ctx context.Context, root *os.Root, temp, name string) error {
+	lock := path.Join(path.Dir(name), tempPrefix+path.Base(name)+".lock")
+	for attempt := 0; ; attempt++ {
+		f, err := root.OpenFile(lock, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+		if err == nil {
+			f.Close()
+			break
+		} else if !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+		removeIfStale(root, lock)
+		if attempt == 100 || !tasks.Sleep(ctx, 50*time.Millisecond) {
+			return hint.Add(errs.New(errs.Unavailable, "another writer has locked the name"),
+				"if it has crashed: rm %s", hint.Quote(filepath.Join(root.Name(), lock)))
+		}
+	}
+	defer root.Remove(lock)
+	if _, err := root.Lstat(name); err == nil {
+		return unix.EEXIST
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return root.Rename(temp, name)
+}
+
+func syncDir(open func(string) (*os.File, error), dir string) error {
+	f, err := open(dir)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	// Filesystems that change directories synchronously, such as SMB, may refuse the call.
+	if err := f.Sync(); !errors.Is(err, unix.EINVAL) && !errors.Is(err, errors.ErrUnsupported) {
+		return err
+	}
+	return nil
+}
+
+func (d *directory) Read(ctx context.Context, o Object) ([]byte, error) {
+	if err := checkName(d.location, o.Name); err != nil {
+		return nil, err
+	}
+	return inRoot(ctx, d, "read "+d.location.URL(o.Name), func(c *call, root *os.Root) ([]byte, error) {
+		f, err := root.OpenFile(o.Name, os.O_RDONLY|unix.O_NONBLOCK, 0) // a FIFO would block
+		if absent(err) {
+			return nil, errNoObject
+		} else if err != nil {
+			return nil, err
+		}
+		defer f.Close()
+		info, err := f.Stat()
+		switch {
+		case err != nil:
+			return nil, err
+		case !info.Mode().IsRegular():
+			return nil, errNoObject
+		case info.Size() > MaxSize:
+			return nil, errTooLarge
+		}
+		data := make([]byte, info.Size())
+		for chunk := range slices.Chunk(data, readSize) {
+			if _, err := io.ReadFull(watchedReader{f, c}, chunk); err != nil {
+				return nil, err
+			}
+		}
+		return data, nil
+	})
+}
+
+func absent(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) }
+
+func (d *directory) List(ctx context.Context, prefix string) ([]Object, error) {
+	return inRoot(ctx, d, "list "+d.location.URL(prefix), func(c *call, root *os.Root) ([]Object, error) {
+		var objects []Object
+		err := walk(c, root, prefix, func(o Object) error {
+			objects = append(objects, o)
+			return nil
+		})
+		slices.SortFunc(objects, byName)
+		return objects, err
+	})
+}
+
+func (d *directory) Dirs(ctx context.Context) ([]string, error) {
+	return inRoot(ctx, d, "list "+d.location.Target, func(c *call, root *os.Root) ([]string, error) {
+		entries, err := readDir(c, root, ".")
+		if err != nil {
+			return nil, err
+		}
+		var dirs []string
+		for _, e := range entries {
+			if !e.IsDir() {
+				continue
+			}
+			err := walk(c, root, e.Name()+"/", func(Object) error { return fs.SkipAll })
+			if err == fs.SkipAll {
+				dirs = append(dirs, e.Name())
+			} else if err != nil {
+				return nil, err
+			}
+		}
+		slices.Sort(dirs)
+		return dirs, nil
+	})
+}
+
+// walk calls visit for the objects whose names begin with prefix, in any order, until it returns an error.
+func walk(c *call, root *os.Root, prefix string, visit func(Object) error) error {
+	parent, start := path.Split(prefix)
+	dir := strings.TrimSuffix(parent, "/")
+	if parent == "" {
+		dir = "."
+	} else if !validName(dir) || dir == "lost+found" { // which only root may read
+		return nil
+	}
+	entries, err := readDir(c, root, dir)
+	if absent(err) && dir != "." {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		name := parent + e.Name()
+		switch {
+		case !strings.HasPrefix(e.Name(), start) || !validName(name):
+		case e.IsDir():
+			err = walk(c, root, name+"/", visit)
+		case e.Mode().IsRegular():
+			err = visit(Object{Name: name, Size: e.Size()})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func readDir(c *call, root *os.Root, dir string) ([]fs.FileInfo, error) {
+	f, err := root.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	var entries []fs.FileInfo
+	for c.Err() == nil {
+		batch, err := f.Readdir(256)
+		if err == io.EOF {
+			return entries, nil
+		} else if err != nil {
+			return nil, err
+		}
+		entries = append(entries, batch...)
+		c.progress()
+	}
+	return nil, c.Err()
+}
+
+func (d *directory) Delete(ctx context.Context, name string) error {
+	if err := checkName(d.location, name); err != nil {
+		return err
+	}
+	_, err := inRoot(ctx, d, "delete "+d.location.URL(name), func(c *call, root *os.Root) (any, error) {
+		dir, err := root.OpenFile(path.Dir(name), os.O_RDONLY|unix.O_DIRECTORY, 0)
+		if absent(err) {
+			return nil, nil
+		} else if err != nil {
+			return nil, err
+		}
+		defer dir.Close()
+		if err := unix.Unlinkat(int(dir.Fd()), path.Base(name), 0); err != nil && !absent(err) && err != unix.EISDIR {
+			return nil, err
+		}
+		if d.sweepDue(path.Dir(name)) {
+			sweep(c, root, dir, path.Dir(name))
+		}
+		// A purged object must not return after a power cut.
+		if err := syncDir(root.Open, path.Dir(name)); err != nil && !absent(err) {
+			return nil, err
+		}
+		removeEmpty(root, path.Dir(name))
+		return nil, nil
+	})
+	return err
+}
+
+// sweepDue reports whether Delete should look for stale files in dir. To do so each time would make it
+// quadratic to empty a directory.
+func (d *directory) sweepDue(dir string) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if time.Since(d.sweptSince) > time.Hour {
+		d.swept, d.sweptSince = map[string]bool{}, time.Now()
+	}
+	due := !d.swept[dir]
+	d.swept[dir] = true
+	return due
+}
+
+// sweep removes the stale temporary files of an open directory, as far as it can.
+func sweep(c *call, root *os.Root, f *os.File, dir string) {
+	for c.Err() == nil {
+		names, err := f.Readdirnames(256)
+		if err != nil {
+			return
+		}
+		for _, name := range names {
+			if strings.HasPrefix(name, tempPrefix) {
+				removeIfStale(root, path.Join(dir, name))
+			}
+		}
+		c.progress()
+	}
+}
+
+func removeIfStale(root *os.Root, name string) {
+	if info, err := root.Lstat(name); err == nil && time.Since(info.ModTime()) > staleAfter {
+		root.Remove(name)
+	}
+}
+
+// removeEmpty removes dir and its parents below the root, as long as they are empty directories.
+func removeEmpty(root *os.Root, dir string) {
+	for ; dir != "."; dir = path.Dir(dir) {
+		parent, err := root.OpenFile(path.Dir(dir), os.O_RDONLY|unix.O_DIRECTORY, 0)
+		if err != nil {
+			return
+		}
+		err = unix.Unlinkat(int(parent.Fd()), path.Base(dir), unix.AT_REMOVEDIR)
+		parent.Close()
+		if err != nil {
+			return
+		}
+	}
+}
+
+// classifyFile gives a kind to the error of a system call.
+func classifyFile(err error) error {
+	var errno unix.Errno
+	if !errors.As(err, &errno) {
+		return err
+	}
+	switch errno {
+	case unix.EEXIST:
+		return errExists
+	case unix.EACCES, unix.EPERM, unix.EROFS:
+		return hint.Add(errs.New(errs.AccessDenied, "%v", errno),
+			"check the owner and mode of the directory, and that it is not mounted read-only")
+	case unix.ENOSPC, unix.EDQUOT:
+		return hint.Add(errs.New(errs.NoSpace, "%v", errno), noSpaceHint)
+	case unix.ESTALE, unix.ENOTCONN, unix.ETIMEDOUT, unix.EHOSTDOWN, unix.EHOSTUNREACH, unix.ECONNABORTED:
+		return hint.Add(errs.New(errs.Unavailable, "%v", errno), "check the mount and its server")
+	}
+	return err
+}

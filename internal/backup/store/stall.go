@@ -1,0 +1,111 @@
+package store
+
+import (
+	"context"
+	"io"
+	"time"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/tasks"
+)
+
+// A call is the context of one call of a Store's method. It ends if the call makes no progress for some time.
+// A deadline would not do, because a Pace can stretch an upload to any length.
+type call struct {
+	context.Context
+	cancel   context.CancelCauseFunc
+	patience time.Duration
+	timer    *time.Timer
+}
+
+type callKey struct{}
+
+// run calls fn, and begins its error with what, such as "read s3://bucket/name".
+func run(ctx context.Context, patience time.Duration, what string, fn func(*call) error) error {
+	c := &call{patience: patience}
+	c.Context, c.cancel = context.WithCancelCause(context.WithValue(ctx, callKey{}, c))
+	defer c.cancel(nil)
+	c.timer = time.AfterFunc(patience, func() {
+		c.cancel(hint.Add(errs.New(errs.Unavailable, "no answer for %v", patience),
+			"check the server that has the backup, and the network to it"))
+	})
+	defer c.timer.Stop()
+
+	err := fn(c)
+	switch {
+	case err == nil:
+		return nil
+	case ctx.Err() != nil:
+		err = tasks.Interrupted(ctx)
+	case c.Err() != nil:
+		err = context.Cause(c)
+	}
+	return errs.Wrap(errs.KindOf(err), err, "%s", what)
+}
+
+// progress restarts the wait.
+func (c *call) progress() {
+	if c.Err() == nil {
+		c.timer.Reset(c.patience)
+	}
+}
+
+// pay calls pace, which may be nil, for n bytes. The time that this takes is not held against the store.
+// An error of pace ends the call and becomes its error.
+func (c *call) pay(pace Pace, n int) error {
+	if pace != nil && c.Err() == nil {
+		c.timer.Stop()
+		if err := pace(c, n); err != nil {
+			c.cancel(err)
+		}
+	}
+	c.progress()
+	return c.Err()
+}
+
+// A watchedReader counts each read as progress of a call.
+type watchedReader struct {
+	io.ReadCloser
+	call *call
+}
+
+func (r watchedReader) Read(p []byte) (int, error) {
+	defer r.call.progress()
+	return r.ReadCloser.Read(p)
+}
+
+// threads limits the goroutines in system calls that cannot be interrupted. Without a limit, each attempt on a
+// hung share would hold another thread and another object's data.
+type threads chan struct{}
+
+func newThreads() threads { return make(threads, 16) }
+
+// detach returns the result of fn, or leaves fn behind when ctx ends.
+func detach[T any](ctx context.Context, limit threads, fn func() (T, error)) (T, error) {
+	var zero T
+	if err := ctx.Err(); err != nil {
+		return zero, err
+	}
+	select {
+	case limit <- struct{}{}:
+	case <-ctx.Done():
+		return zero, ctx.Err()
+	}
+	var (
+		value T
+		err   error
+		done  = make(chan struct{})
+	)
+	go func() {
+		value, err = fn()
+		<-limit
+		close(done)
+	}()
+	select {
+	case <-done:
+		return value, err
+	case <-ctx.Done():
+		return zero, ctx.Err()
+	}
+}
