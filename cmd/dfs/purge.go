@@ -36,7 +36,7 @@ Reading a purged version fails at once. The command then waits until the nodes h
 A node that is down does so when it returns. --list shows the audit records, and which nodes are done.
 
 A purge does not change the backup. To remove the contents from it, wait until the nodes are done, and
-run dfs backup sync --full and then dfs backup prune. That also gives up the moments that only the
+run dfs backup sync --full and then dfs backup expire. That also gives up the moments that only the
 backup has. Under object lock, nothing can be removed before the lock ends.`
 
 type purgeFlags struct {
@@ -109,7 +109,7 @@ type backupRemains struct {
 // findBackupRemains returns what remains in a backup according to the result of askMount, or nil if there is
 // none. A purge is urgent, so it goes on without an answer, but does not take that for a no.
 func findBackupRemains(o *control.Overview, err error) *backupRemains {
-	remains := &backupRemains{Remove: []string{"dfs backup sync --full", "dfs backup prune"}}
+	remains := &backupRemains{Remove: []string{"dfs backup sync --full", "dfs backup expire"}}
 	switch {
 	case err != nil:
 	case o.Backup != nil:

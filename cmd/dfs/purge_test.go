@@ -11,7 +11,7 @@ import (
 
 // The plan, the result and the JSON of a purge mention the backup, unless there is known to be none.
 func TestPurgeMentionsBackup(t *testing.T) {
-	const remove = `"remove_with":["dfs backup sync --full","dfs backup prune"]}`
+	const remove = `"remove_with":["dfs backup sync --full","dfs backup expire"]}`
 	backup := &control.Backup{BackupSettings: control.BackupSettings{Target: "s3://b/p"}}
 	for name, c := range map[string]struct {
 		overview   *control.Overview
@@ -30,7 +30,7 @@ func TestPurgeMentionsBackup(t *testing.T) {
 	} {
 		report := purgeReport{Record: &auditReport{}, Backup: findBackupRemains(c.overview, c.err)}
 		for _, text := range []string{report.planText(), report.resultText()} {
-			advises := strings.Contains(text, "\n  dfs backup sync --full && dfs backup prune\n")
+			advises := strings.Contains(text, "\n  dfs backup sync --full && dfs backup expire\n")
 			if !strings.Contains(text, c.text) || advises != (c.text != "") {
 				t.Errorf("%s:\n%s", name, text)
 			}

@@ -135,11 +135,11 @@ var failures = map[string]func(*observation){
 	"DfsWritesRefused":  func(o *observation) { o.accounts.Refused = 1 },
 	"DfsHistoryThinned": func(o *observation) { o.accounts.ThinnedAt = hlc.FromTime(o.Now) },
 
-	"DfsNotServing":      func(o *observation) { o.Restoring = true },
-	"DfsBackupLate":      func(o *observation) { o.Backup.Age = time.Hour },
-	"DfsBackupHalted":    func(o *observation) { o.Backup.Halted, o.Backup.Age = true, time.Hour },
-	"DfsBackupStuck":     func(o *observation) { o.Backup.Latest, o.Backup.Full.Copied = 0, 10 },
-	"DfsBackupNotPruned": func(o *observation) { o.Backup.PruneError = "access denied" },
+	"DfsNotServing":        func(o *observation) { o.Restoring = true },
+	"DfsBackupLate":        func(o *observation) { o.Backup.Age = time.Hour },
+	"DfsBackupHalted":      func(o *observation) { o.Backup.Halted, o.Backup.Age = true, time.Hour },
+	"DfsBackupStuck":       func(o *observation) { o.Backup.Latest, o.Backup.Full.Copied = 0, 10 },
+	"DfsBackupNotExpiring": func(o *observation) { o.Backup.ExpireError = "access denied" },
 }
 
 // scrapeSeries returns the samples of each series in promtool's notation, for minutes 0, step, ... last.
@@ -180,7 +180,7 @@ func TestAlerts(t *testing.T) {
 		switch alerts {
 		case "DfsScrubOverdue", "DfsRebalancingStuck": // they wait for up to a day
 			step, last = 5, 25*60
-		case "DfsBackupStuck", "DfsBackupNotPruned": // they wait for an hour
+		case "DfsBackupStuck", "DfsBackupNotExpiring": // they wait for an hour
 			step, last = 5, 90
 		}
 		var input, want []object

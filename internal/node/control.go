@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/backup/intake"
+	"dfs/internal/backup/shipper"
 	"dfs/internal/fs/changefeed"
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/identity"
@@ -60,6 +62,8 @@ type controlAPI struct {
 	tasks   *maintenance.Tasks
 	host    *replicas.Host
 	hub     *hub.Hub
+	shipper *shipper.Shipper
+	intake  *intake.Intake
 
 	placement   *rebalance.Controller
 	clockKeeper *clockKeeper
@@ -131,6 +135,7 @@ func (c *controlAPI) commands() rpc.Mux {
 		return h, c.explain(ctx, err)
 	})
 	c.addClientCommands(mux)
+	c.addBackupCommands(mux)
 	return mux
 }
 

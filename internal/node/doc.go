@@ -22,6 +22,7 @@
 //	membership.Manager    links to peers; joining, leaving and moving nodes
 //	changefeed.Feed       the change feed behind dfs watch
 //	maintenance.Tasks     retention, budgets, quotas and garbage collection
+//	shipper.Shipper       uploads the backup; intake.Intake receives one
 //	lockReaper            releases the file locks of dead nodes
 //	mountKeeper           the mount
 //	upgrader              prepares a live upgrade

@@ -313,6 +313,7 @@ func (n *instance) attachComponents(lastView views.View) {
 	}
 	n.openStore()
 	n.openTasks()
+	n.openBackup()
 	n.openHub()
 
 	n.upgrader = &upgrader{

@@ -16,14 +16,14 @@ var (
 	metricBackupLate    = metric("backup_late_after_seconds", "The age beyond which the backup counts as late.")
 	metricBackupBytes   = metric("backup_bytes", "Space that the newest complete chain takes in the target.")
 	metricBackupFailing = metric("backup_failing", "1 from a failed attempt to back up until one succeeds.")
-	metricBackupPrune   = metric("backup_prune_failing", "1 while expired chains cannot be deleted.")
+	metricBackupExpire  = metric("backup_expire_failing", "1 while expired chains cannot be deleted.")
 	metricBackupGaps    = metric("backup_gaps", "Recent periods whose history was thinned before it was backed up.")
 	metricBackupCopied  = metric("backup_full_copied_bytes", "What a running full backup has copied, uncompressed.")
 	metricBackupTotal   = metric("backup_full_estimated_bytes", "What a running full backup copies in all.")
 
 	backupMetrics = []*prometheus.Desc{
 		metricBackupAge, metricBackupLatest, metricBackupLate, metricBackupBytes, metricBackupFailing,
-		metricBackupPrune, metricBackupGaps, metricBackupCopied, metricBackupTotal,
+		metricBackupExpire, metricBackupGaps, metricBackupCopied, metricBackupTotal,
 	}
 )
 
@@ -38,7 +38,7 @@ func collectBackup(st *control.Status, gauge func(*prometheus.Desc, float64, ...
 	gauge(metricBackupLate, b.LateAfter().Seconds())
 	gauge(metricBackupBytes, float64(b.Bytes))
 	gauge(metricBackupFailing, boolValue(b.FailingSince != 0 || b.Halted))
-	gauge(metricBackupPrune, boolValue(b.PruneError != ""))
+	gauge(metricBackupExpire, boolValue(b.ExpireError != ""))
 	gauge(metricBackupGaps, float64(len(b.Gaps)))
 	if b.Full != nil {
 		gauge(metricBackupCopied, float64(b.Full.Copied))

@@ -122,7 +122,7 @@ func TestBackupMetrics(t *testing.T) {
 	got := scrape(t, o.collector())
 	for _, want := range []string{
 		"age_seconds 90", "timestamp_seconds 7", "late_after_seconds 300", "bytes 1000", "failing 1",
-		"prune_failing 0", "gaps 2", "full_copied_bytes 20", "full_estimated_bytes 50",
+		"expire_failing 0", "gaps 2", "full_copied_bytes 20", "full_estimated_bytes 50",
 	} {
 		if !strings.Contains(got, "\ndfs_backup_"+want+"\n") {
 			t.Errorf("missing: dfs_backup_%s", want)

@@ -51,6 +51,8 @@ func (n *instance) serve(ctx context.Context) error {
 	n.background.Go(func() { n.clients.server.Run(engineCtx) })
 	n.background.Go(func() { n.rootTasks(engineCtx) })
 	n.background.Go(func() { n.api.clockKeeper.run(engineCtx) })
+	n.background.Go(func() { n.api.shipper.Run(engineCtx) })
+	n.background.Go(func() { n.api.intake.Run(engineCtx) })
 	n.members.Start(engineCtx)
 	var hosting sync.WaitGroup
 	hosting.Go(func() { n.host.Run(engineCtx) })

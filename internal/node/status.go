@@ -74,6 +74,7 @@ func (c *controlAPI) observe(ctx context.Context) *control.Status {
 	st.Leases = c.store.LeaseStats()
 	c.addLogs(st)
 	st.Scrub = c.scrubStatus()
+	st.Backup, st.Restoring = c.shipper.Status(), c.intake.Restoring()
 	st.Retention = c.tasks.Retention(ctx)
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()

@@ -174,8 +174,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a full backup has copied nothing for an hour; see dfs backup status"
-      - alert: DfsBackupNotPruned
-        expr: max without (instance) (dfs_backup_prune_failing) == 1
+      - alert: DfsBackupNotExpiring
+        expr: max without (instance) (dfs_backup_expire_failing) == 1
         for: 1h
         labels: {severity: warning}
         annotations:

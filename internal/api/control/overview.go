@@ -53,7 +53,7 @@ func publicBackup(b *Backup) *Backup {
 		return nil
 	}
 	public := *b
-	public.Endpoint, public.Recipients, public.Error, public.PruneError = "", nil, "", ""
+	public.Endpoint, public.Recipients, public.Error, public.ExpireError = "", nil, "", ""
 	public.Blocked = nil
 	for _, a := range b.Blocked {
 		public.Blocked = append(public.Blocked, BackupAccess{Node: a.Node})

@@ -183,7 +183,7 @@ func TestAssess(t *testing.T) {
 			"degraded 1m0s node-down copies-missing", "node 5 (h5) is down", ""},
 		"a backup is just in time, despite errors and a gap": {func(st *control.Status) {
 			b := backUp(st, 5*time.Minute)
-			b.FailingSince, b.PruneError = before(4*time.Minute), "denied"
+			b.FailingSince, b.ExpireError = before(4*time.Minute), "denied"
 			b.Gaps = []control.BackupGap{{After: 1, Before: 2}}
 		}, "ok", fine, ""},
 		"a backup is late": {func(st *control.Status) { backUp(st, 7*time.Minute) },
@@ -302,7 +302,7 @@ func TestOverviewOfBackup(t *testing.T) {
 	for _, halted := range []bool{false, true} {
 		st := five()
 		b := backUp(st, time.Hour)
-		b.Endpoint, b.Recipients, b.Error, b.PruneError = "secret", []string{"secret"}, "secret", "secret"
+		b.Endpoint, b.Recipients, b.Error, b.ExpireError = "secret", []string{"secret"}, "secret", "secret"
 		b.Halted, b.Blocked = halted, []control.BackupAccess{{Node: 2, Error: "secret"}}
 		st.Health = Assess(st)
 		public, err := json.Marshal(st.Overview().Status())

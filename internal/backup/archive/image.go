@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"os"
+	"strings"
 
 	"dfs/internal/backup/format"
 	"dfs/internal/index"
@@ -373,8 +374,24 @@ var errNoData = errs.New(errs.Corrupt, "the backup refers to data that it does n
 
 func (im *Image) names() index.Reader { return im.x.At(ids.Namespace, hlc.Latest) }
 
-// Snapshots returns the snapshots that existed at the image's cut.
-func (im *Image) Snapshots() []namespace.SnapshotInfo { return namespace.AllSnapshots(im.names()) }
+// SelectSnapshot sets im.At to the moment of the snapshot with a name, among those that existed at the image's
+// cut. It fails with errs.NotFound, and with errs.Invalid if several directories have such a snapshot.
+func (im *Image) SelectSnapshot(name string) error {
+	var times []string
+	for _, s := range namespace.AllSnapshots(im.names()) {
+		if s.Name == name {
+			im.At, times = s.At, append(times, s.At.String())
+		}
+	}
+	switch {
+	case len(times) == 0:
+		return errs.New(errs.NotFound, "there was no snapshot %q at the end of the backup", name)
+	case len(times) > 1:
+		return hint.Add(errs.New(errs.Invalid, "%d directories have a snapshot %q", len(times), name),
+			"pass one of their times to --at: %s", strings.Join(times, ", "))
+	}
+	return nil
+}
 
 // refuse returns the error for a moment that the image cannot show, with the nearest ones that the backup has.
 func (im *Image) refuse(cause error) error {
@@ -398,4 +415,6 @@ func (im *Image) refuseBetween(cause error, before, after hlc.Timestamp) error {
 }
 
 // isStreamKey reports whether a key belongs to package streams.
-func isStreamKey(sub ids.Subgroup, key []byte) bool { return sub != ids.Namespace && streams.IsKey(key) }
+func isStreamKey(sub ids.Subgroup, key []byte) bool {
+	return sub != ids.Namespace && streams.IsKey(key)
+}

@@ -64,6 +64,14 @@ func (r *Result) addDamage(err error) {
 // Restore fails with errs.Stale, and leaves the cluster as it is, if the image lacks a part of that moment. After
 // a later failure, the cluster waits for another Restore.
 func (im *Image) Restore(ctx context.Context, to Cluster) (*Result, error) {
+	if im.At <= im.previous { // a snapshot was selected, and the round that has it is a better start
+		earlier, err := im.chain.Load(ctx, im.At)
+		if err != nil {
+			return nil, err
+		}
+		defer earlier.Close()
+		im = earlier
+	}
 	if err := im.prepare(ctx); err != nil {
 		return nil, err
 	}

@@ -105,8 +105,8 @@ func eachGroup(l placement.Layout, fn func(router.Move) error) error {
 	return nil
 }
 
-// Check fails unless the cluster can receive a backup with a number of shards, and otherwise returns its time
-// (control.CheckRestore). It changes nothing.
+// Check fails unless the cluster can receive a backup with a number of shards, or with any if that is 0. It
+// returns the time of the cluster, and changes nothing (control.CheckRestore).
 func (in *Intake) Check(ctx context.Context, shards int) (hlc.Timestamp, error) {
 	l, err := in.await(ctx, "the shards have stopped moving", func(l placement.Layout) bool {
 		return l.Planned() && len(l.Moves) == 0 && (l.Restore.Move == 0 || l.Restore.Phase == placement.Copying)
@@ -114,7 +114,7 @@ func (in *Intake) Check(ctx context.Context, shards int) (hlc.Timestamp, error) 
 	switch {
 	case err != nil:
 		return 0, err
-	case shards != in.Shards:
+	case shards != in.Shards && shards != 0:
 		return 0, hint.Add(errs.New(errs.Invalid, "the backup has %d shards, and the cluster has %d", shards, in.Shards),
 			"create the cluster with --shards %d", shards)
 	case l.Restore.Move == 0:

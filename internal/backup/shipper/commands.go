@@ -3,6 +3,7 @@ package shipper
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"dfs/internal/api/control"
@@ -12,8 +13,12 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
+	"dfs/namespace"
+	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
+	"dfs/shards/remote"
 )
 
 // The least values of the settings.
@@ -24,8 +29,10 @@ const (
 	maxRecipientBytes = 16 << 10
 )
 
-// undoTimeout limits the removal of a backup whose Init has failed.
-const undoTimeout = 5 * time.Second
+const (
+	undoTimeout       = 5 * time.Second // for the removal of a backup whose Init has failed
+	erasurePollPeriod = 200 * time.Millisecond
+)
 
 // ErrNoBackup is the error of a command for a cluster without a backup.
 var ErrNoBackup = hint.Add(errs.New(errs.NotFound, "the cluster has no backup"),
@@ -151,6 +158,11 @@ func (s *Shipper) Set(ctx context.Context, settings control.BackupSettings) erro
 
 // Sync asks for a round now, or for a full backup (control.SyncBackup).
 func (s *Shipper) Sync(ctx context.Context, full bool) (reply control.BackupSync, err error) {
+	if full && s.view().state != nil {
+		if err := s.awaitErasure(ctx); err != nil {
+			return reply, err
+		}
+	}
 	err = s.command(ctx, func(state *State) error {
 		state.Wanted = max(state.Wanted, s.now())
 		if reply.Latest = state.Wanted; full {
@@ -162,6 +174,33 @@ func (s *Shipper) Sync(ctx context.Context, full bool) (reply control.BackupSync
 		return nil
 	})
 	return reply, err
+}
+
+// awaitErasure waits until the running nodes have erased all that has been purged. A full backup that begins
+// afterwards has none of it, which is what dfs purge promises.
+func (s *Shipper) awaitErasure(ctx context.Context) error {
+	for {
+		_, running := s.cfg.Nodes()
+		erased, err := erasedMethod.CallNamespace(ctx, s.cfg.Router, running)
+		if erased && err == nil || err != nil && ctx.Err() == nil {
+			return err
+		}
+		if !tasks.Sleep(ctx, erasurePollPeriod) {
+			return hint.Add(errs.New(errs.Busy, "the nodes have not erased the last purge yet"), "see: dfs purge --list")
+		}
+	}
+}
+
+// erasedMethod reports whether some nodes have erased all purges.
+const erasedMethod remote.Method[[]ids.NodeID, bool] = "backup.erased"
+
+func serveErased(ctx context.Context, r *group.Replica, nodes []ids.NodeID) (bool, error) {
+	names, err := r.Engine.ReadLatest(ctx, ids.Namespace)
+	if err != nil {
+		return false, err
+	}
+	behind := func(node ids.NodeID) bool { return namespace.ErasedOn(names, node) < namespace.Purges(names) }
+	return !slices.ContainsFunc(nodes, behind), r.Index.Err()
 }
 
 // Stop ends the backup, and leaves its objects in the target (control.StopBackup).

@@ -48,13 +48,14 @@ type Shipper struct {
 	store  store.Store // the last one that was opened
 }
 
-// New returns the shipper of a node, and registers its method with the router. The caller must call Run, and
+// New returns the shipper of a node, and registers its methods with the router. The caller must call Run, and
 // Serve for each replica.
 func New(cfg Config) *Shipper {
 	if cfg.Open == nil {
 		cfg.Open = store.Open
 	}
 	discardedMethod.Handle(cfg.Router, serveDiscarded)
+	erasedMethod.Handle(cfg.Router, serveErased)
 	return &Shipper{cfg: cfg, writers: writers{slots: make(chan struct{}, maxWriters)}}
 }
 

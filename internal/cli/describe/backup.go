@@ -46,8 +46,8 @@ func Backup(b *control.Backup) string {
 	for _, a := range b.Blocked {
 		line("blocked\tnode %d cannot use the target: %s", a.Node, oneLine(a.Error))
 	}
-	if b.PruneError != "" {
-		line("prune\texpired chains cannot be deleted: %s", oneLine(b.PruneError))
+	if b.ExpireError != "" {
+		line("expiry\texpired chains cannot be deleted: %s", oneLine(b.ExpireError))
 	}
 	for _, g := range b.Gaps {
 		line("gap\t%s to %s has only snapshots, and hourly and daily moments", Timestamp(g.After), Timestamp(g.Before))
@@ -71,8 +71,8 @@ func backupText(b *control.Backup) string {
 	} else if b.FailingSince != 0 {
 		parts = append(parts, "failing")
 	}
-	if b.PruneError != "" {
-		parts = append(parts, "not pruned")
+	if b.ExpireError != "" {
+		parts = append(parts, "not expiring")
 	}
 	if len(b.Gaps) > 0 {
 		parts = append(parts, Count(len(b.Gaps), "gap"))

@@ -51,11 +51,11 @@ halted    another writer
 					Interval: 10 * time.Second, Keep: 90 * 24 * time.Hour, Renew: 30 * 24 * time.Hour, Limit: 1 << 20,
 				},
 				Latest: t3, Age: time.Hour, Chain: t1, Rounds: 1, Bytes: 7, Pending: 3,
-				Error: "put:\n\ttimeout", FailingSince: t3, PruneError: "denied",
+				Error: "put:\n\ttimeout", FailingSince: t3, ExpireError: "denied",
 				Blocked: []control.BackupAccess{{Node: 2, Error: "no credentials"}},
 				Gaps:    []control.BackupGap{{After: t1, Before: t2}},
 			},
-			"s3://b/p: 1h behind, which is late, failing, not pruned, 1 gap; see dfs backup status", `
+			"s3://b/p: 1h behind, which is late, failing, not expiring, 1 gap; see dfs backup status", `
 target      s3://b/p at https://s3.example
 latest      T3, 1h behind, which is late
 chain       7 B in 1 round since T1
@@ -65,7 +65,7 @@ recipient   age1a
 recipient   age1b
 failing     since T3: put: timeout
 blocked     node 2 cannot use the target: no credentials
-prune       expired chains cannot be deleted: denied
+expiry      expired chains cannot be deleted: denied
 gap         T1 to T2 has only snapshots, and hourly and daily moments
 `},
 	} {

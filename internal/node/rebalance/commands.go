@@ -162,3 +162,19 @@ func (c *Controller) SetReplicas(ctx context.Context, count int, force bool) err
 		return checkFit(cluster, *l, fmt.Sprintf("with %d replicas", count))
 	})
 }
+
+// Running returns the nodes in the view of the root group, in ascending order.
+func (c *Controller) Running() (nodes []ids.NodeID) {
+	s, _ := c.current()
+	for _, m := range s.view.Members {
+		nodes = append(nodes, m.Node)
+	}
+	slices.Sort(nodes)
+	return nodes
+}
+
+// Stored returns the size of the log of each group, in bytes, as far as its leader has published that.
+func (c *Controller) Stored() map[ids.Group]int64 {
+	s, _ := c.current()
+	return s.Cluster().Stored
+}

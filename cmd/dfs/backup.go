@@ -1,0 +1,271 @@
+package main
+
+import (
+	"context"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"dfs/internal/api/control"
+	"dfs/internal/backup/shipper"
+	"dfs/internal/backup/store"
+	"dfs/internal/cli/describe"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/mountpoint"
+	"dfs/internal/rpc"
+)
+
+func newBackup(e *env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "backup",
+		Short: "Keep every moment off site, in S3 or a directory",
+		Long: `Upload the history of the cluster as it happens, compressed and encrypted, and bring it back: a whole
+cluster with dfs backup restore, or some files with dfs backup get.`,
+		Example: `  dfs backup init s3://bucket/prefix --recipient age1...
+  dfs backup status
+  dfs backup get s3://bucket/prefix /home/ann --at -3d --identity key.txt --to rescued`,
+		RunE: runGroup,
+	}
+	cmd.AddCommand(newBackupInit(e), newBackupSet(e), newBackupStatus(e), newBackupSync(e), newBackupStop(e),
+		newBackupVerify(e), newBackupExpire(e), newBackupRestore(e), newBackupGet(e))
+	return cmd
+}
+
+const (
+	backupDataUsage = "data directory of a node (default: the one mounted here)"
+	endpointUsage   = "URL of an S3 server other than Amazon's (default: $AWS_ENDPOINT_URL)"
+)
+
+func addBackupSettings(cmd *cobra.Command, s *control.BackupSettings) {
+	flags := cmd.Flags()
+	flags.StringArrayVar(&s.Recipients, "recipient", nil, "public `key` of age that can read the backup; may be repeated")
+	flags.Var((*durationFlag)(&s.Keep), "keep", "how long the backup keeps a moment at least, or forever")
+	flags.Var((*durationFlag)(&s.Interval), "interval", "how often to upload the changes")
+	flags.Var((*durationFlag)(&s.Renew), "renew", "make a full backup at least this often; 0 for only when it saves space")
+	flags.Var((*sizeFlag)(&s.Limit), "limit", "bytes per second that the whole cluster may upload; 0 for no limit")
+}
+
+func checkBackupSettings(cmd *cobra.Command, s control.BackupSettings) error {
+	if err := shipper.CheckSettings(s); err != nil {
+		return asUsageError(cmd, err)
+	}
+	return nil
+}
+
+// asUsageError blames the command line for an error.
+func asUsageError(cmd *cobra.Command, err error) error {
+	if hint.Of(err) != "" {
+		return usageError(hint.Of(err), "%v", err)
+	}
+	return usageError(cmd.CommandPath()+" --help", "%v", err)
+}
+
+func newBackupInit(e *env) *cobra.Command {
+	var data string
+	s := control.BackupSettings{Keep: 90 * 24 * time.Hour, Interval: time.Minute}
+	cmd := &cobra.Command{
+		Use:   "init TARGET",
+		Short: "Start a continuous backup",
+		Long: `Start to upload the cluster's history to TARGET, and go on until dfs backup stop. TARGET is
+s3://BUCKET/PREFIX, or a directory that is the same on all nodes. The first upload has all files with
+the history that the cluster retains. After that the backup stays about a minute behind.
+
+The backup is encrypted to public keys, so the cluster cannot read it. Make a key with
+"age-keygen -o key.txt", and keep that file away from the cluster. Without it the backup is useless.
+
+Every node uploads, with credentials of its own: those in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+when the node was started, in ~/.aws/credentials of its user, or of its instance role. dfs does not
+store them. The command fails unless all running nodes can use the target.
+
+Times are written like 90s, 30min, 24h, 7d or 4w.`,
+		Example: `  dfs backup init s3://bucket/prefix --recipient age1...
+  dfs backup init s3://bucket/prefix --recipient age1... --endpoint https://s3.example.org --limit 20MiB
+  dfs backup init /mnt/nas/dfs --recipient age1... --keep 365d`,
+		Args: needArgs("a target"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(s.Recipients) == 0 {
+				return usageError("make a key with age-keygen -o key.txt, and pass the public key that it prints",
+					"dfs backup init needs --recipient")
+			}
+			l, err := store.Parse(args[0], s.Endpoint)
+			if err != nil {
+				return asUsageError(cmd, err)
+			}
+			s.Target, s.Endpoint = l.Target, l.Endpoint
+			if err := checkBackupSettings(cmd, s); err != nil {
+				return err
+			}
+			if err := checkOutsideDFS(l); err != nil {
+				return err
+			}
+			if _, err := askNode(cmd.Context(), e, data, control.InitBackup, s); err != nil {
+				return err
+			}
+			e.say("started the backup to %s; to wait for the first full backup: dfs backup sync", l.Target)
+			return nil
+		},
+	}
+	addBackupSettings(cmd, &s)
+	cmd.Flags().StringVar(&s.Endpoint, "endpoint", "", endpointUsage)
+	cmd.Flags().StringVar(&data, "data", "", backupDataUsage)
+	return cmd
+}
+
+// checkOutsideDFS refuses a directory within a mount of dfs. In the same cluster, each round would have to upload
+// the one before, and the backup would be lost with the cluster.
+func checkOutsideDFS(l store.Location) error {
+	if !l.IsDir() {
+		return nil
+	}
+	dir := l.Target
+	for ; dir != "/"; dir = filepath.Dir(dir) {
+		if resolved, err := filepath.EvalSymlinks(dir); err == nil {
+			dir = resolved
+			break
+		}
+	}
+	mounts, _ := mountpoint.List() // without the list, nothing is known to be wrong
+	for _, m := range mounts {
+		if m.Type == mountpoint.Type && strings.HasPrefix(dir+"/", m.Path+"/") {
+			return hint.Add(errs.New(errs.Invalid, "%s is within the dfs mount %s", l.Target, m.Path),
+				"choose a directory on another filesystem")
+		}
+	}
+	return nil
+}
+
+func newBackupSet(e *env) *cobra.Command {
+	var data string
+	var given control.BackupSettings
+	var discard discardFlags
+	cmd := &cobra.Command{
+		Use:   "set",
+		Short: "Change the settings of the backup",
+		Long: `Change the settings of the backup. Those that are not given stay as they are.
+
+--recipient replaces all recipients. Only the objects from now on are encrypted to the new ones, so a
+restore needs an old key too, until the next full backup. To make that now: dfs backup sync --full.`,
+		Example: "  dfs backup set --limit 5MiB\n  dfs backup set --keep 365d",
+		Args:    needArgs(),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			b, err := e.getBackup(cmd.Context(), data)
+			if err != nil {
+				return err
+			}
+			s, changed := b.BackupSettings, false
+			for name, set := range map[string]func(){
+				"recipient": func() { s.Recipients = given.Recipients },
+				"keep":      func() { s.Keep = given.Keep },
+				"interval":  func() { s.Interval = given.Interval },
+				"renew":     func() { s.Renew = given.Renew },
+				"limit":     func() { s.Limit = given.Limit },
+			} {
+				if cmd.Flags().Changed(name) {
+					set()
+					changed = true
+				}
+			}
+			if !changed {
+				return usageError("for example: "+firstExample(cmd),
+					"dfs backup set needs --keep, --interval, --renew, --limit or --recipient")
+			}
+			if err := checkBackupSettings(cmd, s); err != nil {
+				return err
+			}
+			ok, err := e.approve(cmd.Context(), discard, false, func() (string, error) {
+				if s.Keep >= b.Keep {
+					return "", nil
+				}
+				return "would delete the moments in " + b.Target + " that are older than " + describe.Age(s.Keep) + "\n", nil
+			})
+			if ok {
+				_, err = askNode(cmd.Context(), e, data, control.SetBackup, s)
+			}
+			return err
+		},
+	}
+	addBackupSettings(cmd, &given)
+	discard.addTo(cmd)
+	cmd.Flags().StringVar(&data, "data", "", backupDataUsage)
+	return cmd
+}
+
+// getBackup returns the state of the cluster's backup, and fails if there is none.
+func (e *env) getBackup(ctx context.Context, data string) (*control.Backup, error) {
+	return askNode(ctx, e, data, control.AwaitBackup, control.BackupSync{})
+}
+
+func newBackupSync(e *env) *cobra.Command {
+	var data string
+	var full bool
+	cmd := &cobra.Command{
+		Use:   "sync",
+		Short: "Upload the latest changes now, and wait for that",
+		Long: `Return when the backup has everything that was stored in the cluster before this command. It fails if
+an upload does; the cluster keeps trying all the same.
+
+--full uploads all files and their retained history anew, as a chain that needs none of the earlier
+objects. The earlier chains stay until they expire.`,
+		Example: "  dfs backup sync\n  dfs backup sync --full",
+		Args:    needArgs(),
+		RunE:    func(cmd *cobra.Command, _ []string) error { return e.syncBackup(cmd.Context(), data, full) },
+	}
+	cmd.Flags().BoolVar(&full, "full", false, "begin a new chain with a full backup")
+	cmd.Flags().StringVar(&data, "data", "", backupDataUsage)
+	return cmd
+}
+
+func (e *env) syncBackup(ctx context.Context, data string, full bool) error {
+	want, err := askNode(ctx, e, data, control.SyncBackup, full)
+	if err != nil {
+		return err
+	}
+	bar := e.newProgress(inBytes, false)
+	defer bar.clear()
+	for {
+		b, err := askNode(ctx, e, data, control.AwaitBackup, want)
+		switch {
+		case err != nil:
+			return err
+		case want.Reached(b):
+			bar.clear()
+			e.say("the backup has every moment up to %s", describe.Timestamp(b.Latest))
+			return nil
+		case b.Halted:
+			return hint.Add(errs.New(errs.Exists, "%s", b.Error), "dfs backup stop, and then dfs backup init with another target")
+		case b.Error != "":
+			return hint.Add(errs.New(errs.IO, "%s", b.Error), "the cluster keeps trying; see: dfs backup status")
+		case b.Full != nil:
+			bar.set("full backup", b.Full.Copied, b.Full.Total+1)
+		default:
+			bar.set("uploading", b.Pending, 0)
+		}
+	}
+}
+
+func newBackupStop(e *env) *cobra.Command {
+	var data string
+	cmd := &cobra.Command{
+		Use:   "stop",
+		Short: "End the backup",
+		Long: `Stop uploading, and forget the settings. The objects stay in the target, and no longer expire. A later
+dfs backup init of this cluster may use the same target; it begins with a full backup.`,
+		Example: "  dfs backup sync && dfs backup stop",
+		Args:    needArgs(),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			b, err := e.getBackup(cmd.Context(), data)
+			if err == nil {
+				_, err = askNode(cmd.Context(), e, data, control.StopBackup, rpc.None{})
+			}
+			if err == nil {
+				e.say("stopped the backup; its objects stay in %s", b.Target)
+			}
+			return err
+		},
+	}
+	cmd.Flags().StringVar(&data, "data", "", backupDataUsage)
+	return cmd
+}

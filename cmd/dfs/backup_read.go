@@ -1,0 +1,406 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"dfs/internal/api/control"
+	"dfs/internal/backup/archive"
+	"dfs/internal/backup/format"
+	"dfs/internal/backup/store"
+	"dfs/internal/cli/describe"
+	"dfs/internal/fs/history"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/timefmt"
+)
+
+// archiveFlags are the flags of the commands that read a backup themselves.
+type archiveFlags struct {
+	data, endpoint string
+	identities     []string
+	asJSON         bool
+}
+
+func (f *archiveFlags) addTo(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.endpoint, "endpoint", "", endpointUsage)
+	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print JSON")
+}
+
+func (f *archiveFlags) addData(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.data, "data", "", backupDataUsage)
+}
+
+func (f *archiveFlags) addIdentity(cmd *cobra.Command) {
+	cmd.Flags().StringArrayVar(&f.identities, "identity", nil, "`file` with a private key of age; may be repeated")
+}
+
+// A backupReader is a backup that a command reads.
+type backupReader struct {
+	archive.Archive
+	bar     *progress
+	cluster *control.Backup // nil if the command was given a target
+}
+
+// openBackup opens the backup at the target in args or, if there is none, that of the cluster.
+func (e *env) openBackup(cmd *cobra.Command, args []string, f archiveFlags) (r *backupReader, err error) {
+	r = &backupReader{bar: e.newProgress(inBytes, f.asJSON)}
+	var l store.Location
+	if len(args) > 0 {
+		if l, err = store.Parse(args[0], f.endpoint); err != nil {
+			return nil, asUsageError(cmd, err)
+		}
+	} else if r.cluster, err = e.getBackup(cmd.Context(), f.data); err != nil {
+		return nil, err
+	} else {
+		l = store.Location{Target: r.cluster.Target, Endpoint: cmp.Or(f.endpoint, r.cluster.Endpoint)}
+	}
+	for _, name := range f.identities {
+		keys, err := readIdentities(name)
+		if err != nil {
+			return nil, err
+		}
+		r.Keys = append(r.Keys, keys...)
+	}
+	var mu sync.Mutex
+	r.Progress, r.Warn = r.bar.set, func(err error) {
+		mu.Lock()
+		defer mu.Unlock()
+		r.bar.clear()
+		e.say("warning: %v", err)
+	}
+	r.Store, err = store.Open(l)
+	return r, err
+}
+
+func readIdentities(name string) (format.Identities, error) {
+	file, err := os.Open(name)
+	if err != nil {
+		return nil, errs.Wrap(errs.IO, err, "read the identity")
+	}
+	defer file.Close()
+	keys, err := format.ParseIdentities(file)
+	if err != nil {
+		return nil, errs.Wrap(errs.Invalid, err, "cannot use %s", name)
+	}
+	return keys, nil
+}
+
+func newBackupStatus(e *env) *cobra.Command {
+	var f archiveFlags
+	cmd := &cobra.Command{
+		Use:   "status [TARGET]",
+		Short: "Show how far the backup is",
+		Long: `Show the latest moment in the cluster's backup, its settings, and what keeps it from going on.
+
+With TARGET, list the chains there, and the moments that each has. That needs no cluster and no key.`,
+		Example: "  dfs backup status\n  dfs backup status s3://bucket/prefix",
+		Args:    optionalArgs("a target"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				b, err := e.getBackup(cmd.Context(), f.data)
+				if err != nil {
+					return err
+				}
+				return e.printAs(f.asJSON, b, describe.Backup(b))
+			}
+			r, err := e.openBackup(cmd, args, f)
+			if err != nil {
+				return err
+			}
+			chains, err := r.Chains(cmd.Context())
+			if err != nil {
+				return err
+			}
+			return e.printAs(f.asJSON, map[string]any{"chains": chains}, describe.Chains(chains))
+		},
+	}
+	f.addTo(cmd)
+	f.addData(cmd)
+	return cmd
+}
+
+// printAs prints either a value in JSON or its text.
+func (e *env) printAs(asJSON bool, v any, text string) error {
+	if asJSON {
+		return e.printJSON(v)
+	}
+	e.print("%s", text)
+	return nil
+}
+
+func newBackupVerify(e *env) *cobra.Command {
+	var f archiveFlags
+	cmd := &cobra.Command{
+		Use:   "verify [TARGET]",
+		Short: "Read the whole backup, and check it",
+		Long: `Download every object of the cluster's backup, or of the one at TARGET, and check its checksum. That
+finds objects that are missing, truncated or altered by accident, and needs no key.
+
+With --identity, also decrypt the objects, and check that the backup has a consistent filesystem with
+all of its data. Do that now and then, since only this shows that you still have the right key.
+
+The command lists the damaged objects and exits with 5. To replace them: dfs backup sync --full.`,
+		Example: "  dfs backup verify\n  dfs backup verify s3://bucket/prefix --identity key.txt",
+		Args:    optionalArgs("a target"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			r, err := e.openBackup(cmd, args, f)
+			if err != nil {
+				return err
+			}
+			known := cmp.Or(r.cluster, &control.Backup{})
+			v, err := r.Verify(cmd.Context(), format.Chain(known.Chain), known.Rounds)
+			if r.bar.clear(); err != nil {
+				return err
+			}
+			if err := e.printAs(f.asJSON, v, describe.Verification(v)); err != nil {
+				return err
+			}
+			switch target := r.Store.Location().Target; {
+			case len(v.Problems) > 0:
+				return hint.Add(errs.New(errs.Corrupt, "the backup at %s has %s", target, describe.Count(len(v.Problems), "problem")),
+					"while the cluster exists, upload everything anew with: dfs backup sync --full")
+			case v.Latest == 0:
+				return hint.Add(errs.New(errs.NotFound, "the first full backup at %s is not complete", target),
+					"wait for it with: dfs backup sync")
+			}
+			return nil
+		},
+	}
+	f.addTo(cmd)
+	f.addData(cmd)
+	f.addIdentity(cmd)
+	return cmd
+}
+
+func newBackupExpire(e *env) *cobra.Command {
+	var f archiveFlags
+	var discard discardFlags
+	cmd := &cobra.Command{
+		Use:   "expire",
+		Short: "Delete all chains of the backup but the latest",
+		Long: `Delete the chains before the current one now, instead of when they are older than --keep. That gives up
+the moments that the cluster no longer retained at the last full backup.
+
+After dfs purge, "dfs backup sync --full" and this command remove the purged contents from the backup.
+Under object lock, nothing can be deleted before its lock ends.`,
+		Example: "  dfs backup sync --full && dfs backup expire",
+		Args:    needArgs(),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			r, err := e.openBackup(cmd, nil, f)
+			if err != nil {
+				return err
+			}
+			return e.expireBackup(cmd.Context(), r, discard, f.asJSON)
+		},
+	}
+	f.addTo(cmd)
+	f.addData(cmd)
+	discard.addTo(cmd)
+	return cmd
+}
+
+func (e *env) expireBackup(ctx context.Context, r *backupReader, discard discardFlags, asJSON bool) error {
+	current := format.Chain(r.cluster.Chain)
+	if r.cluster.Full != nil || r.cluster.Halted || current == 0 {
+		return hint.Add(errs.New(errs.Busy, "the latest full backup is not complete"), "see: dfs backup status")
+	}
+	ok, err := e.approve(ctx, discard, asJSON, func() (string, error) {
+		chains, err := r.Chains(ctx)
+		chains = slices.DeleteFunc(chains, func(c archive.ChainInfo) bool { return c.Name >= current.String() })
+		if len(chains) == 0 {
+			return "", err
+		}
+		return "would delete:\n" + describe.Chains(chains), err
+	})
+	if !ok {
+		return err
+	}
+	deleted, err := archive.Expire(ctx, r.Store, current, hlc.Latest, r.Progress)
+	if r.bar.clear(); errors.Is(err, store.ErrLocked) {
+		return hint.Add(err, "the chain stays whole; run this command again when its lock has ended")
+	} else if err != nil {
+		return err
+	}
+	var bytes int64
+	for _, c := range deleted {
+		bytes += c.Bytes
+	}
+	return e.printAs(asJSON, map[string]any{"deleted": append([]archive.ChainInfo{}, deleted...)},
+		fmt.Sprintf("deleted %s, %s\n", describe.Count(len(deleted), "chain"), describe.Bytes(bytes)))
+}
+
+const backupAtUsage = "a time as in @t=, or the name of a snapshot (default: the latest moment in the backup)"
+
+// loadBackup reads the metadata of the moment that the text of --at names.
+func (e *env) loadBackup(cmd *cobra.Command, r *backupReader, at string) (*archive.Image, error) {
+	if r.Keys == nil {
+		return nil, usageError("pass the file that age-keygen has written", "%s needs --identity", cmd.CommandPath())
+	}
+	spec, notTime := history.ParseSpec(at, timefmt.Local())
+	switch {
+	case at == "":
+		return r.Load(cmd.Context(), 0)
+	case notTime == nil && spec.Version != 0:
+		return nil, usageError("give a time", "a backup does not know versions such as %q", at)
+	case notTime == nil && spec.Relative():
+		return r.Load(cmd.Context(), max(1, hlc.FromTime(time.Now())-hlc.Timestamp(spec.Back)))
+	case notTime == nil:
+		return r.Load(cmd.Context(), max(1, spec.At))
+	}
+	latest, err := r.Load(cmd.Context(), 0)
+	if err != nil {
+		return nil, err
+	}
+	if err = latest.SelectSnapshot(at); err == nil {
+		return latest, nil
+	} else if errs.KindOf(err) == errs.NotFound {
+		err = usageError(notTime.Error(), "%v", err)
+	}
+	return nil, errors.Join(err, latest.Close())
+}
+
+func newBackupRestore(e *env) *cobra.Command {
+	var f archiveFlags
+	var at string
+	cmd := &cobra.Command{
+		Use:   "restore TARGET",
+		Short: "Bring a backup into a new, empty cluster",
+		Long: `Fill a new cluster of any size with the backup at TARGET: all files with their history, snapshots,
+quotas and retention, and the replicated objects and servers. Run it on one of the nodes. The cluster must
+never have had a file, and must have as many shards as the old one.
+
+The mounts wait until the restore has finished. If it is interrupted, run it again. The command needs
+space in $TMPDIR for the backup's metadata, about 1 KiB for each file.
+
+If an object is damaged, the command restores all the rest, names the object and the files that it has
+cost, and exits with 5. Reading those files fails; dfs lost lists them.`,
+		Example: `  dfs backup restore s3://bucket/prefix --identity key.txt
+  dfs backup restore s3://bucket/prefix --identity key.txt --at 2026-11-22T10:42`,
+		Args: needArgs("a target"),
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			r, err := e.openBackup(cmd, args, f)
+			if err != nil {
+				return err
+			}
+			defer r.bar.clear()
+			st, err := e.askStatus(cmd.Context(), f.data)
+			if err != nil {
+				return err
+			}
+			// Reading the metadata takes a while, so the usual reasons for a refusal come first.
+			to := restoreNode(st.Data)
+			if _, err := to.Check(cmd.Context(), 0); err != nil {
+				return err
+			}
+			im, err := e.loadBackup(cmd, r, at)
+			if err != nil {
+				return err
+			}
+			defer func() { err = errors.Join(err, im.Close()) }()
+			result, err := im.Restore(cmd.Context(), to)
+			if r.bar.clear(); err != nil {
+				return err
+			}
+			return e.reportBackupResult(result, "restored", f.asJSON, "reading them fails; see: dfs lost")
+		},
+	}
+	f.addTo(cmd)
+	f.addData(cmd)
+	f.addIdentity(cmd)
+	cmd.Flags().StringVar(&at, "at", "", backupAtUsage)
+	return cmd
+}
+
+// restoreNode is the archive.Cluster behind the node of a data directory.
+type restoreNode string
+
+func (n restoreNode) Check(ctx context.Context, shards int) (hlc.Timestamp, error) {
+	return control.CheckRestore.Call(ctx, string(n), shards)
+}
+
+func (n restoreNode) Begin(ctx context.Context, shards int) (control.RestorePlan, error) {
+	return control.BeginRestore.Call(ctx, string(n), shards)
+}
+
+func (n restoreNode) Import(ctx context.Context, req control.ImportRequest) error {
+	_, err := control.Import.Call(ctx, string(n), req)
+	return err
+}
+
+func (n restoreNode) Finish(ctx context.Context, req control.FinishRestoreRequest) error {
+	_, err := control.FinishRestore.Call(ctx, string(n), req)
+	return err
+}
+
+func newBackupGet(e *env) *cobra.Command {
+	var f archiveFlags
+	var at, to string
+	cmd := &cobra.Command{
+		Use:   "get TARGET PATH",
+		Short: "Take a file or tree out of a backup, with no cluster",
+		Long: `Write the file or tree at PATH, as it was at a moment, into a directory. PATH begins at the root of the
+filesystem, not at the mount point: /mnt/dfs/home/ann is /home/ann. It appears as DIR/ann. With the path /,
+the entries of the root appear in DIR. Nothing is overwritten.
+
+Permissions, times, extended attributes, hard links and holes come back, and owners if root runs the
+command. It needs space in $TMPDIR for the backup's metadata, about 1 KiB for each file.
+
+If an object is damaged, the command writes all the rest, names the object, and exits with 5. A file that
+had data in it gets the suffix ` + archive.DamagedSuffix + `, and has zeros there.`,
+		Example: "  dfs backup get s3://bucket/prefix /home/ann --at -3d --identity key.txt --to rescued",
+		Args:    needArgs("a target", "a path"),
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			if to == "" {
+				return usageError("for example: "+firstExample(cmd), "dfs backup get needs --to")
+			}
+			r, err := e.openBackup(cmd, args, f)
+			if err != nil {
+				return err
+			}
+			defer r.bar.clear()
+			im, err := e.loadBackup(cmd, r, at)
+			if err != nil {
+				return err
+			}
+			defer func() { err = errors.Join(err, im.Close()) }()
+			result, err := im.Extract(cmd.Context(), args[1], to)
+			if r.bar.clear(); err != nil {
+				return err
+			}
+			return e.reportBackupResult(result, "extracted", f.asJSON, "another moment may have them; see: dfs backup get --help")
+		},
+	}
+	f.addTo(cmd)
+	f.addIdentity(cmd)
+	cmd.Flags().StringVar(&at, "at", "", backupAtUsage)
+	cmd.Flags().StringVar(&to, "to", "", "`directory` to write into; it is created if necessary")
+	_ = cmd.MarkFlagDirname("to") // the flag exists
+	return cmd
+}
+
+// reportBackupResult prints what was written, and fails if anything is missing. help is the hint for that case.
+func (e *env) reportBackupResult(r *archive.Result, verb string, asJSON bool, help string) error {
+	if err := e.printAs(asJSON, r, describe.BackupResult(r, verb)); err != nil {
+		return err
+	}
+	switch {
+	case len(r.Damage) > 0:
+		return hint.Add(errs.New(errs.Corrupt, "some files are lost, because %s", strings.Join(r.Damage[:min(len(r.Damage), 3)], "; ")),
+			"%s", help)
+	case len(r.LostFiles) > 0:
+		return hint.Add(errs.New(errs.Stale, "the backup does not have %s at that moment: the cluster had discarded or lost them",
+			describe.Count(len(r.LostFiles), "file")), "%s", help)
+	}
+	return nil
+}

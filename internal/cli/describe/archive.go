@@ -1,0 +1,68 @@
+package describe
+
+import (
+	"fmt"
+	"strings"
+	"text/tabwriter"
+
+	"dfs/internal/backup/archive"
+)
+
+// Chains returns the table of dfs backup status TARGET.
+func Chains(chains []archive.ChainInfo) string {
+	var text, notes strings.Builder
+	table := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "CHAIN\tFULL BACKUP\tLAST MOMENT\tROUNDS\tSIZE")
+	for _, c := range chains {
+		first := Timestamp(c.First)
+		if c.First == 0 {
+			first = "incomplete"
+		}
+		fmt.Fprintf(table, "%s\t%s\t%s\t%d\t%s\n", c.Name, first, Timestamp(c.Last), c.Rounds, Bytes(c.Bytes))
+		for _, g := range c.Gaps {
+			fmt.Fprintf(&notes, "gap: only snapshots and hourly or daily moments from %s to %s\n",
+				Timestamp(g.After), Timestamp(g.Before))
+		}
+		if c.Damage != "" {
+			fmt.Fprintf(&notes, "damaged: %s\n", c.Damage)
+		}
+	}
+	_ = table.Flush() // a strings.Builder cannot fail
+	return text.String() + notes.String()
+}
+
+// Verification returns the output of dfs backup verify.
+func Verification(v *archive.Verification) string {
+	var text strings.Builder
+	for _, problem := range v.Problems {
+		fmt.Fprintln(&text, problem)
+	}
+	what := "the checksums of"
+	if v.Decrypted {
+		what = "the contents of"
+	}
+	fmt.Fprintf(&text, "checked %s %s, %s", what, Count(v.Objects, "object"), Bytes(v.Bytes))
+	if len(v.Problems) == 0 && v.Latest != 0 {
+		fmt.Fprintf(&text, ": the backup is intact up to %s", Timestamp(v.Latest))
+	}
+	return text.String() + "\n"
+}
+
+// BackupResult returns the output of dfs backup restore and get. verb says what they have done.
+func BackupResult(r *archive.Result, verb string) string {
+	var text strings.Builder
+	fmt.Fprintf(&text, "%s %s and %s of data, as of %s\n", verb, Count(int(r.Files), "file"), Bytes(r.Bytes), Timestamp(r.At))
+	for _, damage := range r.Damage {
+		fmt.Fprintln(&text, damage)
+	}
+	for _, path := range r.LostFiles {
+		fmt.Fprintf(&text, "lost: %q\n", path)
+	}
+	for _, name := range r.LostPrograms {
+		fmt.Fprintf(&text, "lost: the object or server %q\n", name)
+	}
+	if r.LostHistory > 0 {
+		fmt.Fprintf(&text, "lost: earlier versions of %s\n", Count(r.LostHistory, "file"))
+	}
+	return text.String()
+}

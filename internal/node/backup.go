@@ -1,0 +1,68 @@
+package node
+
+import (
+	"context"
+
+	"dfs/internal/api/control"
+	"dfs/internal/backup/format"
+	"dfs/internal/backup/intake"
+	"dfs/internal/backup/shipper"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/node/replicas"
+	"dfs/internal/rpc"
+)
+
+// openBackup creates the components that write a backup and receive one, and attaches every replica to the first.
+func (n *instance) openBackup() {
+	s := shipper.New(shipper.Config{
+		Self: n.cfg.ID, Shards: n.data.Shards, Registry: n.registry, Router: n.router, Logger: n.log,
+		Cluster: func() format.Descriptor { return format.Descriptor{Cluster: n.cfg.Cluster, Created: n.engine.Born()} },
+		// After dfs node recover, a round must not complete before the namespace has recorded the loss.
+		IsLeader: func() bool { return n.members.IsLeader() && !n.api.recovering.Load() },
+		Nodes:    func() (all, running []ids.NodeID) { return n.engine.Members(), n.placement.Running() },
+		Stored:   n.placement.Stored, Now: n.clock.Now, Expiry: n.clock.Expiry,
+	})
+	n.host.OnStart(func(r *replicas.Replica) func(context.Context) {
+		return func(ctx context.Context) { s.Serve(ctx, r.Replica, r.IsLeader) }
+	})
+	n.api.shipper, n.api.intake = s, &intake.Intake{
+		Shards: n.data.Shards, Registry: n.registry, Router: n.router, Logger: n.log,
+		IsLeader: n.members.IsLeader, HasBackup: func() bool { return s.Status() != nil },
+	}
+	n.api.intake.Register()
+}
+
+// addBackupCommands adds the handlers of dfs backup.
+func (c *controlAPI) addBackupCommands(mux rpc.Mux) {
+	control.InitBackup.Handle(mux, func(ctx context.Context, s control.BackupSettings) (none rpc.None, _ error) {
+		return none, c.explain(ctx, c.shipper.Init(ctx, s))
+	})
+	control.SetBackup.Handle(mux, func(ctx context.Context, s control.BackupSettings) (none rpc.None, _ error) {
+		return none, c.explain(ctx, c.shipper.Set(ctx, s))
+	})
+	control.SyncBackup.Handle(mux, func(ctx context.Context, full bool) (control.BackupSync, error) {
+		reply, err := c.shipper.Sync(ctx, full)
+		return reply, c.explain(ctx, err)
+	})
+	control.AwaitBackup.Handle(mux, func(ctx context.Context, want control.BackupSync) (*control.Backup, error) {
+		return c.shipper.Await(ctx, want)
+	})
+	control.StopBackup.Handle(mux, func(ctx context.Context, none rpc.None) (rpc.None, error) {
+		return none, c.explain(ctx, c.shipper.Stop(ctx))
+	})
+	control.CheckRestore.Handle(mux, func(ctx context.Context, shards int) (hlc.Timestamp, error) {
+		now, err := c.intake.Check(ctx, shards)
+		return now, c.explain(ctx, err)
+	})
+	control.BeginRestore.Handle(mux, func(ctx context.Context, shards int) (control.RestorePlan, error) {
+		plan, err := c.intake.Begin(ctx, shards)
+		return plan, c.explain(ctx, err)
+	})
+	control.Import.Handle(mux, func(ctx context.Context, req control.ImportRequest) (none rpc.None, _ error) {
+		return none, c.explain(ctx, c.intake.Import(ctx, req))
+	})
+	control.FinishRestore.Handle(mux, func(ctx context.Context, req control.FinishRestoreRequest) (none rpc.None, _ error) {
+		return none, c.explain(ctx, c.intake.Finish(ctx, req))
+	})
+}
