@@ -4,8 +4,8 @@ SHELL := /bin/bash
 .DELETE_ON_ERROR:
 
 # Find Go even if it is not on PATH. scripts/prepare installs one in bin/go if the system's is too
-# old.
-export PATH := $(CURDIR)/bin/go/bin:$(PATH):/usr/local/go/bin:/usr/lib/go/bin
+# old, and S3 servers in bin/conda.
+export PATH := $(CURDIR)/bin/go/bin:$(PATH):/usr/local/go/bin:/usr/lib/go/bin:$(CURDIR)/bin/conda/bin
 
 # bin/dfs is static unless the rdma-core headers are installed. Then it is built with cgo and loads
 # the RDMA libraries at run time, if present. VERBS= disables that.
@@ -41,7 +41,7 @@ export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
 .PHONY: help build package demo test long check race faults posix systemd ui sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race
-.PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters
+.PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-s3
 
 help: ## list the targets
 	@printf 'usage: make TARGET\n\n'
@@ -72,14 +72,14 @@ test: build ## the tests of all PACKAGES but the long ones, in 5 minutes on 2 co
 	@DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -p 4 -timeout 15m -skip '$(long_tests)' $(PACKAGES)
 
 long: build ## the long tests that no other target runs
-	@scripts/prepare fuse git net programs
+	@scripts/prepare fuse git net programs minio
 	@DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 20m -run '$(long_tests)' \
 		$(filter-out ./tests/faults/ ./tests/model/ ./tests/posix/,$(long_packages))
 
 check: test long sim lint race demo mutants ## the checks before a commit; .ci/run adds posix, systemd, model, faults, fuzz, ui and lab
 
 # The pure cores have nothing that could race.
-CONCURRENT := ./examples/... ./tests/bench/... ./cmd/... ./internal/api/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/fs/lease/... ./internal/fs/vfs/... ./internal/client/... ./internal/fs/guard/... ./internal/fs/changes/... ./internal/fs/history/... ./internal/fs/restore/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
+CONCURRENT := ./examples/... ./tests/bench/... ./cmd/... ./internal/api/... ./internal/backup/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/fs/lease/... ./internal/fs/vfs/... ./internal/client/... ./internal/fs/guard/... ./internal/fs/changes/... ./internal/fs/history/... ./internal/fs/restore/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
 
 # Nor have these tests, which take minutes under the race detector: each makes one call at a time,
 # on thousands of inputs or a huge one. The targets test and long run them.
@@ -89,7 +89,7 @@ sequential_tests = ^Test($(shell tr ' ' '|' <<<'$(SEQUENTIAL)'))$$
 
 # By default the race detector delays every exit by a second, and the scripts run hundreds of commands.
 race: prepare-race build ## tests of the packages with goroutines under the race detector; LONG= omits the long ones
-	@scripts/prepare fuse programs servers
+	@scripts/prepare fuse programs servers $(if $(LONG),minio)
 	DFS_BINARY=$(CURDIR)/bin/dfs GORACE="atexit_sleep_ms=0 $$GORACE" CGO_ENABLED=1 \
 		$(gotest) -race -short -timeout 15m -skip '$(sequential_tests)$(if $(LONG),,|$(long_tests))' $(CONCURRENT)
 
@@ -131,10 +131,10 @@ sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with S
 		$(if $(SEED),-run '^Test(Sim|Objects|Leases|WriteBack)$$',-run '^Test(Sim|Objects|LostViews|Copies|Disks)$$' -args -seeds=$$(($(SEEDS) / 2)))
 	$(if $(SEED),,$(gotest) -v -timeout 60m ./tests/sim/groups -run '^Test(Leases|WriteBack)$$' -args -seeds=$$(($(SEEDS) / 5)))
 
-SOAK ?= groups objects leases engine clusters
+SOAK ?= groups objects leases engine clusters s3
 soak_sim = $(gotest) -v -timeout 0 $(1) -run '^$(2)$$' -args -first=$(FIRST) -seeds=$(SOAK_SEEDS)
 
-soak: $(addprefix soak-,$(SOAK)) ## hours of faults: SOAK="groups objects leases engine clusters", SOAK_SEEDS=100000 from FIRST=1
+soak: $(addprefix soak-,$(SOAK)) ## hours of faults: SOAK="groups objects leases engine clusters s3", SOAK_SEEDS=100000 from FIRST=1
 
 soak-groups: prepare
 	$(call soak_sim,./tests/sim/groups,TestSim) -failures=100
@@ -155,6 +155,11 @@ soak-clusters:
 	$(MAKE) --no-print-directory posix FEWER=
 	$(MAKE) --no-print-directory race
 	$(gotest) -timeout 0 ./tests/cluster -run TestHistoryAgainstModel -args -model-first-seed=$(FIRST) -model-seeds=300
+
+soak-s3: prepare
+	@scripts/prepare minio seaweedfs
+	$(gotest) ./internal/backup/store -run '^TestS3Server$$' -args -pages -server=minio
+	$(gotest) ./internal/backup/store -run '^TestS3Server$$' -args -pages -server=weed
 
 model: prepare ## check the Promela models of view change, takeover and hand-over, and their mutants
 	@scripts/prepare cc spin

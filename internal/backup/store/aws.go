@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"io/fs"
 	"net/http"
 	"os"
 	"os/user"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
@@ -146,7 +144,7 @@ func awsFile(variable, name string) string {
 // readProfile returns the current profile's section of an AWS file, or nil if either is missing.
 func readProfile(file string) (map[string]string, error) {
 	text, err := os.ReadFile(file)
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
+	if absent(err) {
 		return nil, nil
 	} else if err != nil {
 		return nil, hint.Add(errs.Wrap(errs.AccessDenied, err, "read the AWS profile"),

@@ -70,6 +70,12 @@ func (b *bucket) Create(ctx context.Context, name string, data []byte, pace Pace
 	var written *minio.UploadInfo
 	return b.do(ctx, "write "+b.location.URL(name), func(c *call, s *session) error {
 		if written == nil {
+			// SeaweedFS would make a missing bucket, without object lock. A policy may not allow the question.
+			if exists, err := s.BucketExists(c, b.name); err == nil && !exists {
+				return b.missing()
+			} else if err != nil && responseOf(err).StatusCode/100 != 4 {
+				return err
+			}
 			body := &pacedReader{c, pace, data}
 			info, err := s.PutObject(c, b.name, b.prefix+name, body, int64(len(data)), digest, "", options)
 			if err != nil {

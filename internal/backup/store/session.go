@@ -208,7 +208,7 @@ func (b *bucket) classify(s *session, err error) error {
 	case errors.As(err, &certificate):
 		return fail(errs.Invalid, caHint)
 	case r.Code == "NoSuchBucket":
-		return hint.Add(ErrNoStore, "create the bucket %s at %s, or correct the target", b.name, b.server)
+		return b.missing()
 	case r.Code == "NoSuchKey" || r.Code == "NoSuchVersion":
 		return errNoObject
 	case r.StatusCode == http.StatusPreconditionFailed:
@@ -232,4 +232,8 @@ func (b *bucket) classify(s *session, err error) error {
 		return fail(errs.Unavailable, "check the server %s, and the network to it", b.server)
 	}
 	return errs.New(errs.IO, "%s", text)
+}
+
+func (b *bucket) missing() error {
+	return hint.Add(ErrNoStore, "create the bucket %s at %s, or correct the target", b.name, b.server)
 }

@@ -1,8 +1,3 @@
-// Package store reads and writes the objects of a backup, in an S3 bucket or in a directory.
-//
-// An object is written once and never changed. So if a bucket keeps versions, the oldest version of a name is
-// the object, and this package ignores the later ones and delete markers. Under object lock, somebody who has
-// the credentials of a node can then neither hide nor replace a backup.
 package store
 
 import (

@@ -1,0 +1,19 @@
+package store
+
+import "time"
+
+// SetPatience sets how long a store waits for progress, and makes it retry without a pause.
+func SetPatience(s Store, patience time.Duration) {
+	switch s := s.(type) {
+	case *bucket:
+		s.patience, s.backoff = patience, 0
+	case *directory:
+		s.patience = patience
+	}
+}
+
+// AgeSettings makes an S3 store read its settings again, as it does after some time.
+func AgeSettings(s Store) { s.(*bucket).reloadAt = time.Time{} }
+
+// Publishers are the ways in which a directory names a file.
+var Publishers = &publishers
