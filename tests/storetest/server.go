@@ -48,7 +48,7 @@ type Server struct {
 	program Program
 	dir     string
 	args    []string
-	release []func() // of its ports
+	release []func() // of its ports and sockets
 	process *exec.Cmd
 	exited  chan struct{}
 }
@@ -107,13 +107,16 @@ func Start(ctx context.Context, program Program, dir string) (_ *Server, err err
 		if err != nil {
 			return nil, err
 		}
-		s.release = append(s.release, release)
 		if i == 0 {
 			s.Endpoint = "http://" + address
 		}
 		if program == SeaweedFS {
 			_, address, _ = net.SplitHostPort(address)
+			// It makes a socket beside each gRPC port, at a path that no flag changes.
+			socket := fmt.Sprintf("/tmp/seaweedfs%s-grpc-%s.sock", strings.TrimSuffix(flag, ".port.grpc"), address)
+			s.release = append(s.release, func() { os.Remove(socket) })
 		}
+		s.release = append(s.release, release)
 		s.args = append(s.args, flag, address)
 	}
 	s.Client, err = minio.New(strings.TrimPrefix(s.Endpoint, "http://"),

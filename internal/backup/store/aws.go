@@ -77,7 +77,7 @@ func findKeys(ctx context.Context, transport *http.Transport, region string) (cr
 	}
 	var none credentials.Value
 
-	if cmp.Or(os.Getenv("AWS_ACCESS_KEY_ID"), os.Getenv("AWS_SECRET_ACCESS_KEY")) != "" {
+	if os.Getenv("AWS_ACCESS_KEY_ID") != "" || os.Getenv("AWS_SECRET_ACCESS_KEY") != "" {
 		return from("environment", &credentials.EnvAWS{})
 	}
 	if os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE") != "" {
@@ -95,7 +95,8 @@ func findKeys(ctx context.Context, transport *http.Transport, region string) (cr
 				"use a profile with: credential_process = aws configure export-credentials --profile %s",
 				hint.Quote(profileName()))
 		}
-		if cmp.Or(p["aws_access_key_id"], p["aws_secret_access_key"], p["credential_process"], p["sso_role_name"]) != "" {
+		if p["aws_access_key_id"] != "" || p["aws_secret_access_key"] != "" ||
+			p["credential_process"] != "" || p["sso_role_name"] != "" {
 			keyFile = file
 		}
 		defined = defined || p != nil
@@ -109,7 +110,8 @@ func findKeys(ctx context.Context, transport *http.Transport, region string) (cr
 	}
 
 	transport.Proxy = nil // the remaining sources have link-local addresses
-	if cmp.Or(os.Getenv("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"), os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI")) != "" {
+	if os.Getenv("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") != "" ||
+		os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI") != "" {
 		return from("container", &credentials.IAM{})
 	}
 	if !strings.EqualFold(os.Getenv("AWS_EC2_METADATA_DISABLED"), "true") {

@@ -20,6 +20,9 @@ import (
 // nullVersion is the version of an object that was written while its bucket kept no versions.
 const nullVersion = "null"
 
+// pageSize is the most entries in one response to a listing.
+const pageSize = 1000
+
 // A bucket is a Store in S3.
 type bucket struct {
 	location Location
@@ -239,16 +242,53 @@ func (b *bucket) versionsOf(c *call, s *session, name string) ([]version, error)
 	return versions, err
 }
 
+// collect returns the entries of a listing, in no order and perhaps more than once.
+//
+// Between the pages of a listing of versions, SeaweedFS skips names such as a-b/x that have a sibling a/x. Its
+// plain listing has them, so collect adds what only that one has.
+func (b *bucket) collect(c *call, s *session, options minio.ListObjectsOptions) ([]version, error) {
+	var all []version
+	err := b.scan(c, s, options, func(v version) bool {
+		all = append(all, v)
+		return true
+	})
+	if err != nil || !options.WithVersions || len(all) < pageSize {
+		return all, err
+	}
+	seen := make(map[string]bool, len(all))
+	for _, v := range all {
+		seen[v.Name] = true
+	}
+	options.WithVersions = false
+	plain, err := b.collect(c, s, options)
+	if refused(err) {
+		return all, nil
+	} else if err != nil {
+		return nil, err
+	}
+	for _, v := range plain {
+		switch {
+		case seen[v.Name]:
+		case v.isObject():
+			versions, err := b.versionsOf(c, s, v.Name)
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, versions...)
+		default:
+			all = append(all, v)
+		}
+	}
+	return all, nil
+}
+
 func (b *bucket) List(ctx context.Context, prefix string) ([]Object, error) {
 	var all []version
 	err := b.do(ctx, "list "+b.location.URL(prefix), func(c *call, s *session) error {
-		return withVersions(func(versions bool) error {
-			all = nil
+		return withVersions(func(versions bool) (err error) {
 			options := minio.ListObjectsOptions{Prefix: prefix, Recursive: true, WithVersions: versions}
-			return b.scan(c, s, options, func(v version) bool {
-				all = append(all, v)
-				return true
-			})
+			all, err = b.collect(c, s, options)
+			return err
 		})
 	})
 	if err != nil {
@@ -269,15 +309,15 @@ func (b *bucket) Dirs(ctx context.Context) (dirs []string, err error) {
 }
 
 func (b *bucket) dirs(c *call, s *session, versions bool) ([]string, error) {
+	top, err := b.collect(c, s, minio.ListObjectsOptions{WithVersions: versions})
+	if err != nil {
+		return nil, err
+	}
 	var candidates, dirs []string
-	err := b.scan(c, s, minio.ListObjectsOptions{WithVersions: versions}, func(v version) bool {
+	for _, v := range top {
 		if dir, _, ok := strings.Cut(v.Name, "/"); ok && validName(dir) {
 			candidates = append(candidates, dir)
 		}
-		return true
-	})
-	if err != nil {
-		return nil, err
 	}
 	slices.Sort(candidates)
 	// A common prefix may have only delete markers, or in SeaweedFS nothing at all.

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -266,8 +267,8 @@ func TestCredentialsChange(t *testing.T) {
 	write := isolate(t)
 	s := scripted(t, echoSigner)
 	wantFailure(t, s, errs.AccessDenied)
-	for _, text := range []string{"[default]\n" + storetest.Secret, "[default]\naws_access_key_id = " + storetest.KeyID} {
-		write("credentials", text)
+	for _, line := range []string{storetest.Secret, "aws_access_key_id = " + storetest.KeyID} {
+		write("credentials", "[default]\n"+line)
 		wantFailure(t, s, errs.AccessDenied)
 	}
 	write("credentials", profile("default", "revoked"))
@@ -317,7 +318,9 @@ func TestSourcesOfCredentials(t *testing.T) {
 
 func TestCABundle(t *testing.T) {
 	setKeys(t)
-	server := httptest.NewTLSServer(http.HandlerFunc(echoSigner))
+	server := httptest.NewUnstartedServer(http.HandlerFunc(echoSigner))
+	server.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelError)
+	server.StartTLS()
 	defer server.Close()
 	s := open(t, store.Location{Target: "s3://bucket", Endpoint: server.URL})
 	_, err := read(t, s)
@@ -325,7 +328,8 @@ func TestCABundle(t *testing.T) {
 		t.Fatalf("got %v, want a hint at the bundle", err)
 	}
 	file := t.TempDir() + "/ca.pem"
-	check(t, os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
+	bundle := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
+	check(t, os.WriteFile(file, bundle, 0o600))
 	t.Setenv("AWS_CA_BUNDLE", file)
 	wantSigner(t, s, storetest.KeyID+" us-east-1")
 }

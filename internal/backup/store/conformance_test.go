@@ -63,7 +63,8 @@ func wantObjects(t *testing.T, s store.Store, prefix string, names ...string) {
 	objects, err := s.List(t.Context(), prefix)
 	check(t, err)
 	if !slices.EqualFunc(objects, names, func(o store.Object, name string) bool { return o.Name == name }) {
-		t.Fatalf("List(%q) = %v, want %q", prefix, objects, names)
+		t.Fatalf("List(%q) = %d objects, want %d:\n%.500s\n%.500s", prefix, len(objects), len(names),
+			fmt.Sprint(objects), fmt.Sprint(names))
 	}
 	for _, o := range objects {
 		data, err := s.Read(t.Context(), o)
