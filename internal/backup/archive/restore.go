@@ -19,16 +19,19 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
 	"dfs/namespace"
-	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/shards/statemachine"
 	"dfs/versionlog/record"
 )
 
-// An import has at most importPieces pieces or importRowBytes of rows, because it blocks the event loop of each
-// replica. The cluster is not serving, but it must keep its members.
-const importPieces, importRowBytes = 4096, 256 << 10
+const (
+	// importBytes is the data in an import, which leaves room for its pieces in a record. A larger blob goes alone.
+	importBytes = 3 << 19
+	// An import blocks the event loop of each replica for its pieces and rows. The cluster is not serving, but it
+	// must keep its members.
+	importPieces, importRowBytes = 4096, 256 << 10
+)
 
 // A Cluster receives a restore. Its methods are those of package intake. Import is called concurrently.
 type Cluster interface {
@@ -383,14 +386,17 @@ func (r *restore) newSender(ctx context.Context) *sender {
 
 func (s *sender) addPiece(b *batch, piece uint64, data []byte) error {
 	// With this padding, a piece can be erased completely while its neighbours are in use.
-	padded := min(len(data)+(record.MinErase-len(data)%record.MinErase)%record.MinErase, shards.MaxData)
-	if len(b.data)+padded > shards.MaxData || len(b.pieces) == importPieces {
+	padded := len(data)
+	if padded < importBytes {
+		padded += (record.MinErase - padded%record.MinErase) % record.MinErase
+	}
+	if len(b.data)+padded > importBytes || len(b.pieces) == importPieces {
 		if err := s.send(b); err != nil {
 			return err
 		}
 	}
 	if b.data == nil {
-		b.data = make([]byte, 0, shards.MaxData)
+		b.data = make([]byte, 0, max(importBytes, padded))
 	}
 	b.pieces = append(b.pieces, group.Piece{LSN: piece, Len: padded})
 	b.data = append(b.data, data...)[:len(b.data)+padded]

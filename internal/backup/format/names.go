@@ -15,7 +15,9 @@ const DescriptorName = "descriptor"
 // Copies returns the names under which a round or a part is stored.
 func Copies(name string) []string { return []string{name, name + copySuffix} }
 
-const copySuffix = ".copy"
+// copySuffix begins with a character that sorts after the slash. SeaweedFS 4.18 otherwise skips names between the
+// pages of a listing.
+const copySuffix = "_copy"
 
 // A Chain identifies a full backup and the rounds that follow it, by the time at which it began.
 type Chain hlc.Timestamp
