@@ -26,7 +26,7 @@ import (
 //
 //	up to At           history, which is imported
 //	up to cut + 1      later history, and the changes that undo it; none of these is imported
-//	after that         repairs, which are imported; they fall into the gap between At and the restore
+//	after that         repairs, which are imported
 
 func (im *Image) subgroups() iter.Seq[ids.Subgroup] { return im.subgroupsFrom(ids.Namespace) }
 func (im *Image) shards() iter.Seq[ids.Subgroup]    { return im.subgroupsFrom(1) }

@@ -82,8 +82,9 @@ func (im *Image) Restore(ctx context.Context, to Cluster) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if now <= im.cut {
-		return nil, errClockBehind(now, im.cut)
+	if now <= im.clock { // the further repairs add far less than Begin takes
+		return nil, hint.Add(errs.New(errs.Future, "the time of the cluster is %v, but the backup reaches to %v", now, im.cut),
+			"correct the clocks of the nodes; see: dfs clock")
 	}
 	r := &restore{Image: im, to: to, damaged: map[int]bool{}, result: &Result{At: im.At}, imports: make([]uint64, im.Shards+1)}
 	if r.plan, err = to.Begin(ctx, im.Shards); err == nil {
@@ -93,11 +94,6 @@ func (im *Image) Restore(ctx context.Context, to Cluster) (*Result, error) {
 		err = hint.Add(err, "the cluster serves no files until a restore has finished: run this command again")
 	}
 	return r.result, err
-}
-
-func errClockBehind(now, cut hlc.Timestamp) error {
-	return hint.Add(errs.New(errs.Future, "the time of the cluster is %v, but the backup reaches to %v", now, cut),
-		"correct the clocks of the nodes; see: dfs clock")
 }
 
 // A restore is the state of Image.Restore.
@@ -128,9 +124,6 @@ func (r *restore) run(ctx context.Context) error {
 		if err == nil && (len(r.damaged) > 0 || r.unlocated) {
 			err = r.giveUpMissing(sub)
 		}
-	}
-	if err == nil {
-		err = r.markGap(ctx)
 	}
 	if err == nil {
 		err = r.importRows(ctx)
@@ -306,21 +299,6 @@ func pathOf(names index.Reader, ino ids.Ino) (path string, ok bool) {
 		return !ok
 	})
 	return path, ok
-}
-
-// markGap records that nobody knows the state between At and now. The old cluster may have gone on until then.
-func (r *restore) markGap(ctx context.Context) error {
-	now, err := r.to.Check(ctx, r.Shards)
-	if err != nil {
-		return err
-	}
-	if now <= r.clock {
-		return errClockBehind(now, r.clock)
-	}
-	r.clock = now - 1
-	return r.repair(ids.Namespace, func(w index.Writer, at hlc.Timestamp) {
-		namespace.Apply(w, at, namespace.Missed{Since: r.At}.Encode()) // cannot fail
-	})
 }
 
 func (r *restore) importRows(ctx context.Context) (err error) {

@@ -79,7 +79,7 @@ func (h *History) CheckNotMissed(ctx index.Scope, at hlc.Timestamp) error {
 		return nil
 	}
 	err := errs.New(errs.IO, "the state at %v is unknown: the filesystem was recovered from a replica "+
-		"or a backup that may have missed the changes between %v and %v", at, gap.After, gap.Before)
+		"that may have missed the changes between %v and %v", at, gap.After, gap.Before)
 	return hint.Add(err, "choose one of those two moments, or any before or after them")
 }
 
