@@ -27,7 +27,8 @@ type Archive struct {
 	Store store.Store
 	Keys  format.Identities // without them, only Chains and Verify work
 	// TempDir is where an Image keeps its index, which has the names of all files. The default is os.TempDir.
-	TempDir string
+	TempDir  string
+	InMemory bool // it keeps the index in memory instead
 	// Progress is told how many bytes of an activity are done. Warn is told of a damaged object that has an
 	// intact copy. Both may be called concurrently.
 	Progress func(activity string, done, total int64)

@@ -158,6 +158,10 @@ func (c *chain) withIntactHint(err error, intact hlc.Timestamp) error {
 }
 
 func (im *Image) open() (err error) {
+	if im.chain.InMemory {
+		im.x = index.New(index.NewMem(), index.Config{})
+		return nil
+	}
 	if im.dir, err = os.MkdirTemp(im.chain.TempDir, "dfs-backup-"); err != nil {
 		return hint.Add(errs.Wrap(errs.IO, err, "make a temporary directory"), "set TMPDIR to a directory with space")
 	}

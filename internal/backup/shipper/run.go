@@ -21,10 +21,9 @@ import (
 )
 
 const (
-	// A part ends when its rows take about partBytes of memory, or when it has taken partTime. An attempt that
-	// fails loses only its last part.
-	partBytes = 2 << 20
-	partTime  = 5 * time.Second
+	// A part ends when it is full (Config.PartBytes), or has taken partTime. An attempt that fails loses only its
+	// last part.
+	partTime = 5 * time.Second
 	// rowOverhead is about the memory of a row or a blob, without its key and value.
 	rowOverhead = 64
 )
@@ -41,6 +40,8 @@ type run struct {
 	dirty   map[ids.Subgroup]*group.DirtySet
 	moves   map[ids.Subgroup]uint64 // group.Replica.LastMove before the cut
 	upload  *uploader
+
+	partBytes int // see Config
 	// discardedBefore returns namespace.DiscardedBefore of a state after the cut.
 	discardedBefore func() (hlc.Timestamp, error)
 	// record stores a report in the registry.
@@ -151,7 +152,7 @@ func (r *run) addKey(ctx context.Context, sub ids.Subgroup, key []byte) error {
 		}
 		// The counters of a shard have a version for each write. Such a key takes several parts, which count only
 		// together, since the next attempt would begin at its first version.
-		if unchanged = false; r.partSize >= 2*partBytes {
+		if unchanged = false; r.partSize >= 2*r.partBytes {
 			if err := r.endPart(ctx, group.KeyAfter(key)); err != nil {
 				return err
 			}
@@ -161,7 +162,7 @@ func (r *run) addKey(ctx context.Context, sub ids.Subgroup, key []byte) error {
 		r.section.Unchanged = append(r.section.Unchanged, key)
 		r.partSize += rowOverhead + len(key)
 	}
-	if r.partSize >= partBytes || time.Since(r.partBegan) >= partTime {
+	if r.partSize >= r.partBytes || time.Since(r.partBegan) >= partTime {
 		return r.checkpoint(ctx, group.KeyAfter(key))
 	}
 	return context.Cause(ctx)

@@ -1,6 +1,7 @@
 package shipper
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"sync"
@@ -18,7 +19,7 @@ import (
 	"dfs/shards/router"
 )
 
-// Config configures a Shipper. All fields but Open are required.
+// Config configures a Shipper. All fields but the last two are required.
 type Config struct {
 	Self     ids.NodeID
 	Shards   int // number of data shards
@@ -36,6 +37,8 @@ type Config struct {
 	Expiry func() hlc.Timestamp // the time by which old history may be deleted; see clock.Clock.Expiry
 
 	Open func(store.Location) (store.Store, error) // default store.Open
+	// PartBytes is about how much memory the rows of a part take; default 2 MiB.
+	PartBytes int
 }
 
 // A Shipper is a node's part in the backup. It is safe for concurrent use.
@@ -54,6 +57,7 @@ func New(cfg Config) *Shipper {
 	if cfg.Open == nil {
 		cfg.Open = store.Open
 	}
+	cfg.PartBytes = cmp.Or(cfg.PartBytes, 2<<20)
 	discardedMethod.Handle(cfg.Router, serveDiscarded)
 	erasedMethod.Handle(cfg.Router, serveErased)
 	return &Shipper{cfg: cfg, writers: writers{slots: make(chan struct{}, maxWriters)}}

@@ -1,0 +1,346 @@
+package backup
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"dfs/internal/backup/archive"
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+	"dfs/internal/streams"
+	"dfs/namespace"
+)
+
+// A model changes the files in the root directory of a cluster and one stream, and remembers every moment.
+type model struct {
+	*cluster
+	rng     *rand.Rand
+	moments []moment // ascending
+	names   int      // used so far
+
+	batches []batch // of the stream
+	head    streams.Position
+}
+
+type moment struct {
+	at    hlc.Timestamp
+	files map[string]file
+}
+
+type file struct {
+	ino  ids.Ino
+	data []byte
+}
+
+type batch struct {
+	at   hlc.Timestamp
+	data []byte
+}
+
+var stream = streams.ID{Name: "object"}
+
+func shardOf(ino ids.Ino) ids.Subgroup { return ids.ShardOf(ino, dataShards) }
+
+func newModel(c *cluster, seed uint64) *model {
+	m := &model{cluster: c, rng: rand.New(rand.NewPCG(seed, 0))}
+	m.moments = []moment{{m.onStream(streams.Op{Code: streams.Create, Spec: []byte("spec")}, nil).Time, map[string]file{}}}
+	return m
+}
+
+func (m *model) files() map[string]file { return m.moments[len(m.moments)-1].files }
+
+func (m *model) filesAt(at hlc.Timestamp) map[string]file {
+	i := slices.IndexFunc(m.moments, func(o moment) bool { return o.at > at })
+	if i < 0 {
+		return m.files()
+	}
+	return m.moments[max(i-1, 0)].files
+}
+
+// set records a new moment, in which a name has other contents, or is gone if f is zero.
+func (m *model) set(at hlc.Timestamp, name string, f file) {
+	files := maps.Clone(m.files())
+	if files[name] = f; f.ino == 0 {
+		delete(files, name)
+	}
+	m.moments = append(m.moments, moment{at, files})
+}
+
+func (m *model) random(size int) []byte {
+	data := make([]byte, size)
+	for i := range data {
+		data[i] = byte(m.rng.Uint32())
+	}
+	return data
+}
+
+func (m *model) create() (name string) {
+	m.names++
+	name = fmt.Sprint("file", m.names)
+	r := m.do(namespace.Create{Parent: ids.RootIno, Name: name, Mode: namespace.Regular.Mode() | 0o644})
+	created, err := namespace.DecodeCreateResult(r.Body)
+	m.must(err)
+	m.set(r.Timestamp, name, file{ino: created.Ino})
+	return name
+}
+
+// overwritten returns a copy of old with data at an offset.
+func overwritten(old []byte, off int, data []byte) []byte {
+	result := make([]byte, max(len(old), off+len(data)))
+	copy(result, old)
+	copy(result[off:], data)
+	return result
+}
+
+func (m *model) write(name string, off int, data []byte) {
+	f := m.files()[name]
+	r := m.submit(shardOf(f.ino), contents.Write{Ino: f.ino, Off: int64(off)}.Encode(), data)
+	m.set(r.Timestamp, name, file{f.ino, overwritten(f.data, off, data)})
+}
+
+func (m *model) truncate(name string, size int) {
+	f := m.files()[name]
+	r := m.submit(shardOf(f.ino), contents.Truncate{Ino: f.ino, Size: int64(size)}.Encode(), nil)
+	m.set(r.Timestamp, name, file{f.ino, overwritten(f.data, size, nil)[:size]})
+}
+
+// clone copies a file as it was at a moment, or is now if that is 0, over the beginning of another, by sharing its
+// data. It does nothing unless the cluster can.
+func (m *model) clone(source file, at hlc.Timestamp, name string) {
+	f := m.files()[name]
+	if f.ino == source.ino || len(source.data) == 0 || m.owner(shardOf(f.ino)) != m.owner(shardOf(source.ino)) ||
+		at != 0 && !namespace.ContentsRetained(m.latest(ids.Namespace), source.ino, at) {
+		return
+	}
+	op := contents.Clone{Src: source.ino, Dst: f.ino, Len: int64(len(source.data))}
+	op.From = contents.Source{Shard: shardOf(source.ino), At: at, Checked: now()}
+	r := m.submit(shardOf(f.ino), op.Encode(), nil)
+	m.set(r.Timestamp, name, file{f.ino, overwritten(f.data, 0, source.data)})
+}
+
+func (m *model) remove(name string) {
+	inos := []ids.Ino{m.files()[name].ino}
+	m.set(m.do(namespace.Unlink{Parent: ids.RootIno, Name: name}).Timestamp, name, file{})
+	m.do(namespace.Release{Node: 1, Members: []ids.NodeID{1}, Inos: inos})
+	m.submit(shardOf(inos[0]), contents.Drop{Inos: inos}.Encode(), nil)
+	m.do(namespace.Dropped{Inos: inos})
+}
+
+// thin discards all moments before now, except for snapshots.
+func (m *model) thin() {
+	m.do(namespace.SetPolicy{Policy: retention.Policy{All: time.Microsecond}})
+	m.do(namespace.Thin{Now: now()})
+}
+
+// expire discards the history of one file, as a retention rule does.
+func (m *model) expire(name string) {
+	horizon := namespace.Horizon{Before: now(), Stable: now()}
+	m.do(namespace.Expire{Cutoff: now(), Inodes: []namespace.InodeHorizon{{Ino: m.files()[name].ino, Horizon: horizon}}})
+}
+
+// purge erases the earlier versions of a file.
+func (m *model) purge(name string) {
+	files := []namespace.PurgedFile{{Ino: m.files()[name].ino, Before: now()}}
+	m.do(namespace.Purge{PurgeRequest: namespace.PurgeRequest{ID: m.rng.Uint64()}, Files: files})
+	for _, node := range []ids.NodeID{1, 2} {
+		m.do(namespace.ReportErasure{Node: node, Purges: namespace.Purges(m.latest(ids.Namespace))})
+	}
+}
+
+func (m *model) onStream(op streams.Op, data []byte) streams.Result {
+	m.Helper()
+	op.Stream = stream
+	r, err := streams.DecodeResult(m.submit(stream.Subgroup(dataShards), op.Encode(), data).Body)
+	m.must(err)
+	return r
+}
+
+func (m *model) appendBatch() {
+	data := m.random(1 + m.rng.IntN(100))
+	m.head = m.onStream(streams.Op{Code: streams.Append, Sender: 1, Counter: uint64(len(m.batches) + 1), Count: 1}, data).Position
+	m.batches = append(m.batches, batch{m.head.Time, data})
+}
+
+// trimStream stores all batches so far as a snapshot, and trims them.
+func (m *model) trimStream() {
+	m.appendBatch()
+	m.onStream(streams.Op{Code: streams.Chunk, Member: streams.MemberID{Node: 1, Incarnation: 1, Session: 1}, At: m.head, Last: true}, m.streamAt(hlc.Latest))
+	m.onStream(streams.Op{Code: streams.Trim, At: m.head}, nil)
+}
+
+// streamAt returns the concatenation of the batches up to a moment.
+func (m *model) streamAt(at hlc.Timestamp) (all []byte) {
+	for _, b := range m.batches {
+		if b.at <= at {
+			all = append(all, b.data...)
+		}
+	}
+	return all
+}
+
+// pick returns one of some names, or "".
+func (m *model) pick(files map[string]file) string {
+	if len(files) == 0 {
+		return ""
+	}
+	return slices.Sorted(maps.Keys(files))[m.rng.IntN(len(files))]
+}
+
+// change makes one random change. One in discardOneIn of the rarer ones discards history.
+func (m *model) change(discardOneIn int) {
+	name, past := m.pick(m.files()), m.moments[m.rng.IntN(len(m.moments))]
+	switch n := m.rng.IntN(20); {
+	case len(m.files()) < 3 || n < 2:
+		m.write(m.create(), 0, m.random(1+m.rng.IntN(3000)))
+	case n < 8:
+		m.write(name, m.rng.IntN(4000), m.random(1+m.rng.IntN(1500)))
+	case n < 9:
+		m.truncate(name, m.rng.IntN(3000))
+	case n < 11:
+		m.remove(name)
+	case n < 12:
+		m.clone(m.files()[m.pick(m.files())], 0, name)
+	case n < 13:
+		m.clone(past.files[m.pick(past.files)], past.at, name)
+	case n < 15:
+		m.appendBatch()
+	case n < 16:
+		m.moments = append(m.moments, moment{m.do(namespace.Snapshot{Name: fmt.Sprint("s", now())}).Timestamp, m.files()})
+	case m.rng.IntN(discardOneIn) == 0:
+		snapshots := namespace.AllSnapshots(m.latest(ids.Namespace))
+		switch n := m.rng.IntN(8); {
+		case n < 2:
+			m.thin()
+		case n < 4:
+			m.expire(name)
+		case n < 5:
+			m.purge(name)
+		case n < 6 && len(snapshots) > 0:
+			m.do(namespace.RemoveSnapshot{Name: snapshots[0].Name})
+		default:
+			m.trimStream()
+		}
+		m.collect()
+	}
+}
+
+// read returns the contents of a file in a cluster.
+func (c *cluster) read(ino ids.Ino, at hlc.Timestamp) ([]byte, error) {
+	r := c.owner(shardOf(ino))
+	shard := contents.HistoricalReader(r.Index, shardOf(ino), at)
+	attr, _ := contents.Stat(shard, ino)
+	data := make([]byte, attr.Size)
+	_, err := contents.Read(shard, ino, 0, data, func(ranges []contents.DataRange) error {
+		return r.Engine.Data().ReadRanges(c.Context(), ranges)
+	})
+	return data, err
+}
+
+// checkRestored compares every moment that a cluster claims to have with the model, and returns how many versions
+// of files it has compared. The cluster was restored to a moment. Only the files for which lost holds may be lost.
+func (m *model) checkRestored(c *cluster, upTo hlc.Timestamp, mayBeLost bool) (compared int) {
+	m.Helper()
+	names, x := c.latest(ids.Namespace), c.owner(ids.Namespace).Index
+	report := func(problem string) { m.Errorf("restored to %d: %s", upTo, problem) }
+	namespace.Check(names, report)
+	for sub := ids.Subgroup(1); sub <= dataShards; sub++ {
+		contents.Check(c.latest(sub), report)
+		streams.Check(c.latest(sub), report)
+	}
+	last := moment{now(), m.filesAt(upTo)}
+	for _, want := range append(slices.Clone(m.moments), last) {
+		if want.at > upTo && want.at != last.at || !namespace.Preserved(names, want.at) {
+			continue
+		}
+		listed := 0
+		namespace.List(x.At(ids.Namespace, want.at), ids.RootIno, "", func(string, ids.Ino, namespace.Type) bool {
+			listed++
+			return true
+		})
+		if listed != len(want.files) {
+			m.Fatalf("restored to %d: at %d there are %d files, want %d", upTo, want.at, listed, len(want.files))
+		}
+		for name, f := range want.files {
+			if !namespace.ContentsRetained(names, f.ino, want.at) {
+				if want.at == last.at {
+					m.Fatalf("restored to %d: the present contents of %s are not retained", upTo, name)
+				}
+				continue
+			}
+			ino, _, _ := namespace.Lookup(x.At(ids.Namespace, want.at), ids.RootIno, name)
+			data, err := c.read(f.ino, want.at)
+			if err == contents.ErrLost && mayBeLost {
+				continue
+			}
+			if compared++; err != nil || ino != f.ino || !bytes.Equal(data, f.data) {
+				m.Fatalf("restored to %d: at %d, %s is inode %d with %d bytes (%v), want %d with %d bytes",
+					upTo, want.at, name, ino, len(data), err, f.ino, len(f.data))
+			}
+		}
+	}
+	if got, err := c.readStream(); !(mayBeLost && errs.KindOf(err) == errs.Lost) && (err != nil || !bytes.Equal(got, m.streamAt(upTo))) {
+		m.Fatalf("restored to %d: the stream has %d bytes (%v), want %d", upTo, len(got), err, len(m.streamAt(upTo)))
+	}
+	return compared
+}
+
+// readStream returns the snapshot at the start of the stream, followed by its batches.
+func (c *cluster) readStream() (all []byte, err error) {
+	sub := stream.Subgroup(dataShards)
+	var shard index.Reader = c.latest(sub)
+	state, err := streams.GetState(shard, stream)
+	add := func(ref streams.DataRef) {
+		data := make([]byte, ref.Len)
+		if err == nil && ref.Len > 0 {
+			err = c.owner(sub).Engine.Data().ReadData(c.Context(), ref.LSN, ref.Off, data)
+		}
+		all = append(all, data...)
+	}
+	if err == nil && state.Start.Version > 0 {
+		var ref streams.DataRef
+		ref, err = streams.GetChunk(shard, stream, state.Start.Time, 0)
+		add(ref)
+	}
+	streams.ScanEntries(shard, stream, state.Start.Time, func(_ streams.Entry, ref streams.DataRef) bool {
+		add(ref)
+		return true
+	})
+	return all, err
+}
+
+// checkExtracted extracts a moment, and compares the files that it gets with the model.
+func (m *model) checkExtracted(a *archive.Archive, at hlc.Timestamp) (*archive.Result, error) {
+	m.Helper()
+	im, err := a.Load(m.Context(), at)
+	if err != nil {
+		return nil, err
+	}
+	defer im.Close()
+	dir := m.TempDir()
+	result, err := im.Extract(m.Context(), "/", dir)
+	if err != nil {
+		return nil, err
+	}
+	entries, _ := os.ReadDir(dir)
+	whole := slices.DeleteFunc(entries, func(e os.DirEntry) bool { return filepath.Ext(e.Name()) == archive.DamagedSuffix })
+	if want := m.filesAt(im.At); len(whole)+len(result.LostFiles) != len(want) {
+		m.Fatalf("at %d, %d files were extracted and %q are lost, want %d in all", im.At, len(whole), result.LostFiles, len(want))
+	}
+	for _, e := range whole {
+		data, err := os.ReadFile(filepath.Join(dir, e.Name()))
+		if want, ok := m.filesAt(im.At)[e.Name()]; err != nil || !ok || !bytes.Equal(data, want.data) {
+			m.Fatalf("at %d, %s was extracted with %d bytes (%v), want %d", im.At, e.Name(), len(data), err, len(want.data))
+		}
+	}
+	return result, nil
+}

@@ -1,0 +1,117 @@
+package backup
+
+import (
+	"flag"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+var seeds = flag.Int("seeds", 24, "how many random histories to back up")
+
+// A cluster changes files and discards history, while its uploads are held up and fail, its nodes restart and its
+// shards move. The site is then lost at an arbitrary point. Whatever the backup offers is right, and it offers all
+// that the cluster retained at its last cut (BS1, BS2, BS4, BA1, BI2).
+func TestRandomHistories(t *testing.T) {
+	for seed := range uint64(*seeds) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) { testRandomHistory(t, seed) })
+		})
+	}
+}
+
+func testRandomHistory(t *testing.T, seed uint64) {
+	m := newModel(newCluster(t, 2), seed)
+	m.partBytes = []int{200, 2000, 0}[seed%3]
+	discardOneIn := []int{1, 4, 1, 1 << 30}[seed%4]
+	for range 30 {
+		m.change(discardOneIn)
+	}
+	m.startBackup(settings)
+	var cuts []hlc.Timestamp
+	for range 60 {
+		for range m.rng.IntN(8) {
+			m.change(discardOneIn)
+		}
+		m.disturb()
+		if b := m.status(); b.Latest != 0 && (len(cuts) == 0 || b.Latest != cuts[len(cuts)-1]) {
+			cuts = append(cuts, b.Latest)
+		}
+	}
+	cutOff := m.store.clone()
+
+	m.store.setDown(false)
+	m.store.allow(-1)
+	final := m.sync(false).Latest
+	if v, err := open(m.store).Verify(t.Context(), 0, 0); err != nil || len(v.Problems) > 0 {
+		t.Fatalf("Verify: %+v, %v", v, err)
+	}
+	restored, result, err := restore(t, open(m.store), 0, 1, 3)
+	if m.must(err); result.At != final || len(result.Damage)+len(result.LostFiles)+result.LostHistory > 0 {
+		t.Fatalf("the result is %+v, want the moment %d and no loss", result, final)
+	}
+	restored.collect()
+	if got, want := m.checkRestored(restored, final, false), m.checkRestored(m.cluster, final, false); got != want {
+		t.Errorf("the restored cluster has %d versions, and the original %d", got, want)
+	}
+	if got, want := namespace.Digest(restored.latest(ids.Namespace)), namespace.Digest(m.latest(ids.Namespace)); got != want {
+		t.Error("the restored namespace differs")
+	}
+
+	if len(cuts) > 0 {
+		restored, result, err := restore(t, open(cutOff), 0)
+		if m.must(err); result.At < cuts[len(cuts)-1] {
+			t.Fatalf("the backup ends at %d, although the status showed %d", result.At, cuts[len(cuts)-1])
+		}
+		m.checkRestored(restored, result.At, false)
+	}
+	for _, cut := range cuts {
+		if result, err := m.checkExtracted(open(m.store), cut); err != nil || len(result.LostFiles) > 0 {
+			t.Fatalf("the cut %d is not whole: %+v, %v", cut, result, err)
+		}
+	}
+	for range 6 {
+		at := m.moments[m.rng.IntN(len(m.moments))].at
+		restored, _, err := restore(t, open(m.store), at, 3)
+		if err == nil {
+			m.checkRestored(restored, at, false)
+		}
+		_, extractErr := m.checkExtracted(open(m.store), at)
+		for _, err := range []error{err, extractErr} {
+			if err != nil && (errs.KindOf(err) != errs.Stale || discardOneIn == 1<<30) {
+				t.Fatalf("the moment %d: %v", at, err)
+			}
+		}
+	}
+}
+
+// disturb lets the backup go on a little, or gets in its way.
+func (m *model) disturb() {
+	switch n := m.rng.IntN(20); {
+	case n < 8: // a round begins, and stops after some objects
+		m.store.setDown(false)
+		m.store.allow(m.rng.IntN(12))
+		_, err := m.shippers[1].Sync(m.Context(), m.rng.IntN(25) == 0)
+		m.must(err)
+		m.pass(time.Second)
+	case n < 13:
+		m.store.setDown(false)
+		m.store.allow(-1)
+		m.pass(time.Duration(m.rng.IntN(70)) * time.Second)
+	case n < 15:
+		m.store.setDown(true)
+		m.pass(time.Second)
+	case n < 18:
+		m.restart(groups[m.rng.IntN(len(groups))])
+	default:
+		sub := ids.Subgroup(m.rng.IntN(dataShards + 1))
+		m.move(3-m.owner(sub).ID, sub)
+	}
+}
