@@ -36,6 +36,20 @@ const dataShards = 3
 
 var key, _ = age.GenerateX25519Identity()
 
+// A quickKey is key, but remembers its results. The tests read the same small objects many times.
+type quickKey struct{}
+
+var fileKeys sync.Map
+
+func (quickKey) Unwrap(stanzas []*age.Stanza) ([]byte, error) {
+	if fileKey, ok := fileKeys.Load(string(stanzas[0].Body)); ok {
+		return fileKey.([]byte), nil
+	}
+	fileKey, err := key.Unwrap(stanzas)
+	fileKeys.Store(string(stanzas[0].Body), fileKey)
+	return fileKey, err
+}
+
 func TestMain(m *testing.M) {
 	// The first use of the decoder makes its channels, which must not belong to the virtual time of one test.
 	var w format.Writer
@@ -54,13 +68,14 @@ type cluster struct {
 	born     hlc.Timestamp
 	stored   atomic.Int64 // what each group claims to store
 
-	store     *memStore
-	partBytes int
-	shippers  map[ids.Group]*shipper.Shipper
-	stops     map[ids.Group]func()
+	store       *memStore
+	partBytes   int
+	unreachable ids.NodeID // a node that cannot use the store, or 0
+	shippers    map[ids.Group]*shipper.Shipper
+	stops       map[ids.Group]func()
 }
 
-var groups = []ids.Group{1, 2}
+var groups, nodes = []ids.Group{1, 2}, []ids.NodeID{1, 2}
 
 func now() hlc.Timestamp { return hlc.FromTime(time.Now()) }
 
@@ -173,14 +188,19 @@ func (c *cluster) startBackup(s control.BackupSettings) {
 }
 
 func (c *cluster) startShipper(g ids.Group) {
-	node, client, nodes := ids.NodeID(g), c.registry.NewClient(), []ids.NodeID{1, 2}
+	node, client := ids.NodeID(g), c.registry.NewClient()
 	s := shipper.New(shipper.Config{
 		Self: node, Shards: dataShards, Registry: client, Router: c.Router(node), Logger: slog.New(slog.DiscardHandler),
 		Cluster:  func() format.Descriptor { return format.Descriptor{Cluster: "test", Created: c.born} },
 		IsLeader: func() bool { return node == 1 }, Nodes: func() (all, running []ids.NodeID) { return nodes, nodes },
 		Stored: func() map[ids.Group]int64 { return map[ids.Group]int64{1: c.stored.Load(), 2: c.stored.Load()} },
 		Now:    now, Expiry: now, PartBytes: c.partBytes,
-		Open: func(store.Location) (store.Store, error) { return c.store, nil },
+		Open: func(store.Location) (store.Store, error) {
+			if node == c.unreachable {
+				return nil, errDown
+			}
+			return c.store, nil
+		},
 	})
 	ctx, cancel := context.WithCancel(c.Context())
 	var running sync.WaitGroup
@@ -221,7 +241,7 @@ func (c *cluster) sync(full bool) *control.Backup {
 }
 
 func open(s *memStore) *archive.Archive {
-	return &archive.Archive{Store: s, Keys: format.Identities{key}, InMemory: true}
+	return &archive.Archive{Store: s, Keys: format.Identities{quickKey{}}, InMemory: true}
 }
 
 // receive starts what a restore into the cluster needs.

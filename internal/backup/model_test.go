@@ -152,7 +152,7 @@ func (m *model) expire(name string) {
 func (m *model) purge(name string) {
 	files := []namespace.PurgedFile{{Ino: m.files()[name].ino, Before: now()}}
 	m.do(namespace.Purge{PurgeRequest: namespace.PurgeRequest{ID: m.rng.Uint64()}, Files: files})
-	for _, node := range []ids.NodeID{1, 2} {
+	for _, node := range nodes {
 		m.do(namespace.ReportErasure{Node: node, Purges: namespace.Purges(m.latest(ids.Namespace))})
 	}
 }
@@ -247,7 +247,7 @@ func (c *cluster) read(ino ids.Ino, at hlc.Timestamp) ([]byte, error) {
 }
 
 // checkRestored compares every moment that a cluster claims to have with the model, and returns how many versions
-// of files it has compared. The cluster was restored to a moment. Only the files for which lost holds may be lost.
+// of files it has compared. The cluster was restored to the moment upTo.
 func (m *model) checkRestored(c *cluster, upTo hlc.Timestamp, mayBeLost bool) (compared int) {
 	m.Helper()
 	names, x := c.latest(ids.Namespace), c.owner(ids.Namespace).Index

@@ -22,11 +22,10 @@ type memStore struct {
 	allowed int // how many more uploads succeed before the next ones wait; negative for no limit
 	changed chan struct{}
 	creates int
-	reads   map[string]int
 }
 
 func newMemStore() *memStore {
-	return &memStore{objects: map[string][]byte{}, reads: map[string]int{}, allowed: -1, changed: make(chan struct{})}
+	return &memStore{objects: map[string][]byte{}, allowed: -1, changed: make(chan struct{})}
 }
 
 var errDown = errs.New(errs.IO, "the store is down")
@@ -101,7 +100,6 @@ func (s *memStore) Create(ctx context.Context, name string, data []byte, pace st
 func (s *memStore) Read(_ context.Context, o store.Object) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.reads[o.Name]++
 	if data, ok := s.objects[o.Name]; ok {
 		return bytes.Clone(data), nil
 	}

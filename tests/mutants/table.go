@@ -33,7 +33,7 @@ func one(name, by, file, old, new string) mutant {
 var table = slices.Concat(
 	arbitration, authorization, reading, engine, membership, sweeping,
 	purging, slowMembers, ringSizes, budgets, clientMounts, keyRotation, nonMembers,
-	mounts, routing, rebalancing, severalDisks, programs, hubs, extents, sharing, restores, historyCommands,
+	mounts, routing, rebalancing, severalDisks, programs, hubs, extents, sharing, restores, backups, historyCommands,
 	directoryLeases, writeBack,
 )
 

@@ -24,6 +24,8 @@ const (
 
 	// PackBytes is the most data in a pack, before compression.
 	PackBytes = 8 << 20
+	// smallObject is the size beyond which a Writer gets its whole buffer at once. Most rounds need less.
+	smallObject = 256 << 10
 	// maxContents bounds what an encrypted object may expand to.
 	maxContents = 256 << 20
 )
@@ -99,19 +101,18 @@ var ErrWrongKey = hint.Add(errs.New(errs.AccessDenied, "it is encrypted to anoth
 // A Writer makes encrypted objects, one after the other. It keeps its buffers, about 10 MiB. The zero value is
 // ready for use.
 type Writer struct {
-	name       string
-	object     bytes.Buffer
-	encrypted  io.WriteCloser
-	compressed *zstd.Encoder
-	size       int
-	err        error
+	name        string
+	object      bytes.Buffer
+	encrypted   io.WriteCloser
+	compressed  *zstd.Encoder
+	size, limit int
+	err         error
 }
 
-// Begin starts an object whose contents will be about size bytes.
-func (w *Writer) Begin(name string, to Recipients, size int) {
-	w.name, w.size = name, 0
+// Begin starts an object whose contents will be at most limit bytes.
+func (w *Writer) Begin(name string, to Recipients, limit int) {
+	w.name, w.size, w.limit = name, 0, limit
 	w.object.Reset()
-	w.object.Grow(size + size/128 + 1024)
 	w.object.WriteString(header)
 	if w.encrypted, w.err = age.Encrypt(&w.object, to...); w.err != nil {
 		return
@@ -127,6 +128,9 @@ func (w *Writer) Begin(name string, to Recipients, size int) {
 
 // Append adds to the contents, and returns the offset of p in them.
 func (w *Writer) Append(p []byte) (off int) {
+	if w.size <= smallObject && w.size+len(p) > smallObject {
+		w.object.Grow(w.limit + w.limit/128 - w.object.Len())
+	}
 	if w.err == nil {
 		_, w.err = w.compressed.Write(p)
 	}

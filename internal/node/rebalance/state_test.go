@@ -88,6 +88,7 @@ func TestPlanWaitsForRecords(t *testing.T) {
 		"without a record":      func(s *State) { delete(s.Nodes, 4) },
 		"without a disk report": func(s *State) { delete(s.Disks, placement.DiskID{Node: 4}) },
 		"before a first start":  func(s *State) { delete(s.Nodes, 4); s.install(4) },
+		"during a restore":      func(s *State) { s.Layout.Restore.Move = 1 },
 	} {
 		s := newState(4, 3)
 		if change(s); s.Plan(placement.Plan).Planned() {

@@ -1,0 +1,334 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"filippo.io/age"
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/api/control"
+	"dfs/internal/backup/archive"
+	"dfs/internal/backup/format"
+	"dfs/internal/backup/intake"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/streams"
+	"dfs/namespace"
+	"dfs/shards/group"
+	"dfs/shards/placement"
+	"dfs/shards/registry"
+)
+
+// BF1, BA1, BA2: whichever object is damaged in whichever way, Verify names it, and a restore loses at most the
+// files of one pack.
+func TestDamagedObject(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.startBackup(settings)
+		for range 3 {
+			for range 12 {
+				m.change(1 << 30)
+			}
+			m.sync(false)
+		}
+		b := m.status()
+		m.must(m.shippers[1].Stop(t.Context()))
+		names, losses := m.store.names(""), 0
+		for i, name := range names {
+			s := m.store.clone()
+			switch object := slices.Clone(s.objects[name]); i % 4 {
+			case 0:
+				s.objects[name] = object[:len(object)-1]
+			case 1:
+				object[len(object)/2]++
+				s.objects[name] = object
+			case 2:
+				s.objects[name] = s.objects[names[(i+2)%len(names)]]
+			default:
+				delete(s.objects, name)
+			}
+			for _, keys := range []format.Identities{nil, {quickKey{}}} {
+				v, err := (&archive.Archive{Store: s, Keys: keys, InMemory: true}).Verify(t.Context(), format.Chain(b.Chain), b.Rounds)
+				if err != nil || len(v.Problems) != 1 || !strings.Contains(v.Problems[0], "/target/"+name+" is") {
+					t.Fatalf("Verify with %s damaged: %+v, %v", name, v, err)
+				}
+			}
+			restored, result, err := restore(t, open(s), 0, 2)
+			isPack := strings.Contains(name, "/data/")
+			if m.must(err); isPack != (len(result.Damage) == 1 && strings.Contains(result.Damage[0], name)) {
+				t.Fatalf("a restore with %s damaged: %+v", name, result)
+			}
+			m.checkRestored(restored, result.At, isPack)
+			for name, f := range m.files() {
+				if _, err := restored.read(f.ino, hlc.Latest); (err != nil) != slices.Contains(result.LostFiles, "/"+name) {
+					t.Errorf("reading %s: %v; but the lost files are %q", name, err, result.LostFiles)
+				}
+			}
+			extracted, err := m.checkExtracted(open(s), 0)
+			if slices.Sort(result.LostFiles); err != nil || !slices.Equal(extracted.LostFiles, result.LostFiles) {
+				t.Errorf("an extraction with %s damaged: %+v, %v; the restore has lost %q", name, extracted, err, result.LostFiles)
+			}
+			if losses += len(result.LostFiles); len(result.LostFiles) == len(m.files()) {
+				t.Errorf("%s has cost all files", name)
+			}
+		}
+		if losses == 0 {
+			t.Error("no damage has cost a file")
+		}
+	})
+}
+
+// If both copies of a part are damaged, the moments before it remain, and so does a later chain.
+func TestBothCopiesDamaged(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.fill(3, 100)
+		m.startBackup(settings)
+		first := m.sync(false)
+		intact := m.store.names("/rows/")
+		m.fill(3, 100)
+		second := m.sync(false)
+		for _, name := range m.store.names("/rows/") {
+			if !slices.Contains(intact, name) {
+				m.must(m.store.Delete(t.Context(), name))
+			}
+		}
+		_, _, err := restore(t, open(m.store), 0)
+		if errs.KindOf(err) != errs.Corrupt || !strings.Contains(err.Error(), "/rows/") || !strings.Contains(hint.Of(err), first.Latest.String()) {
+			t.Errorf("the latest moment: %v (%s)", err, hint.Of(err))
+		}
+		_, err = m.checkExtracted(open(m.store), first.Latest)
+		m.must(err)
+		m.sync(true)
+		_, err = m.checkExtracted(open(m.store), second.Latest)
+		m.must(err)
+	})
+}
+
+func TestMomentOrKeyIsWrong(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.fill(1, 100)
+		if _, err := open(newMemStore()).Load(t.Context(), 0); errs.KindOf(err) != errs.NotFound {
+			t.Errorf("an empty store: %v", err)
+		}
+		m.startBackup(settings)
+		latest := m.sync(false).Latest
+		for at, want := range map[hlc.Timestamp]errs.Kind{latest + 1: errs.Future, m.born - 1: errs.BeforeBeginning} {
+			if _, err := open(m.store).Load(t.Context(), at); errs.KindOf(err) != want {
+				t.Errorf("at %d: %v, want %v", at, err, want)
+			}
+		}
+		other, _ := age.GenerateX25519Identity()
+		_, err := (&archive.Archive{Store: m.store, Keys: format.Identities{other}}).Load(t.Context(), 0)
+		if !errors.Is(err, format.ErrWrongKey) || !strings.Contains(err.Error(), "/rounds/") {
+			t.Errorf("with another key: %v", err)
+		}
+	})
+}
+
+// A moment between two cuts is refused if the cluster has discarded a part of it before the upload. The hint has
+// the cuts.
+func TestIncompleteMomentIsRefused(t *testing.T) {
+	for name, discard := range map[string]func(m *model){
+		"thinned": (*model).thin,
+		"expired": func(m *model) { m.expire("file1") },
+		"purged":  func(m *model) { m.purge("file1") },
+		"trimmed": (*model).trimStream,
+		"deleted": func(m *model) { m.onStream(streams.Op{Code: streams.Delete}, nil) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, m *model) {
+				m.fill(1, 100)
+				m.startBackup(settings)
+				before := m.sync(false).Latest
+				m.write("file1", 0, m.random(100))
+				at := now()
+				m.write("file1", 0, m.random(100))
+				discard(m)
+				m.collect()
+				after := m.sync(false).Latest
+				c, _, err := restore(t, open(m.store), at)
+				if help := hint.Of(err); errs.KindOf(err) != errs.Stale || !strings.Contains(help, before.String()) ||
+					name != "thinned" && !strings.Contains(help, after.String()) {
+					t.Errorf("%v (%s)", err, help)
+				}
+				c.do(namespace.Snapshot{Name: "the-cluster-still-serves"})
+			})
+		})
+	}
+}
+
+// The contents that a mount had stored ahead of their name would otherwise take space for ever.
+func TestNamelessContentsAreDropped(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.submit(shardOf(77), contents.Write{Ino: 77}.Encode(), m.random(100))
+		m.startBackup(settings)
+		m.sync(false)
+		restored, _, err := restore(t, open(m.store), 0)
+		if m.must(err); contents.Usage(restored.latest(shardOf(77))) != 0 {
+			t.Error("the contents are still there")
+		}
+	})
+}
+
+func TestExtractRestoresMetadata(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		create := func(dir ids.Ino, name string, mode uint32, target string) ids.Ino {
+			r, err := namespace.DecodeCreateResult(m.do(namespace.Create{Parent: dir, Name: name, Mode: mode, Target: target, UID: 12, GID: 34}).Body)
+			m.must(err)
+			return r.Ino
+		}
+		dir := create(create(ids.RootIno, "a", unix.S_IFDIR|0o755, ""), "b", unix.S_IFDIR|0o550, "")
+		file := create(dir, "file", unix.S_IFREG|0o640, "")
+		create(dir, "symlink", unix.S_IFLNK|0o777, "/nowhere")
+		create(dir, "fifo", unix.S_IFIFO|0o600, "")
+		m.do(namespace.Link{Ino: file, Parent: dir, Name: "link"})
+		m.do(namespace.SetXattr{Ino: file, Name: "user.colour", Value: []byte("red")})
+		written := m.submit(shardOf(file), contents.Write{Ino: file, Off: 1 << 30}.Encode(), []byte("end")).Timestamp
+		m.startBackup(settings)
+		m.sync(false)
+
+		a := open(m.store)
+		var warnings []error
+		a.Warn = func(err error) { warnings = append(warnings, err) }
+		im, err := a.Load(t.Context(), 0)
+		m.must(err)
+		defer im.Close()
+		to := t.TempDir()
+		_, err = im.Extract(t.Context(), "a/b/", to)
+		m.must(err)
+		t.Cleanup(func() { os.Chmod(filepath.Join(to, "b"), 0o700) })
+		stat := func(name string) (st syscall.Stat_t) {
+			m.must(syscall.Lstat(filepath.Join(to, name), &st))
+			return st
+		}
+		st := stat("b/file")
+		if st.Mode != unix.S_IFREG|0o640 || st.Size != 1<<30+3 || st.Blocks > 1000 || st.Mtim.Nano() != int64(written) ||
+			st.Ino != stat("b/link").Ino || os.Geteuid() == 0 && (st.Uid != 12 || st.Gid != 34) {
+			t.Errorf("the file: %+v", st)
+		}
+		if target, _ := os.Readlink(filepath.Join(to, "b/symlink")); target != "/nowhere" ||
+			stat("b").Mode != unix.S_IFDIR|0o550 || stat("b/fifo").Mode != unix.S_IFIFO|0o600 {
+			t.Errorf("the link leads to %q, and the directory and the pipe have modes %o and %o", target, stat("b").Mode, stat("b/fifo").Mode)
+		}
+		value := make([]byte, 3)
+		if _, err := unix.Getxattr(filepath.Join(to, "b/file"), "user.colour", value); (string(value) == "red") == (len(warnings) > 0) {
+			t.Errorf("the attribute is %q (%v), and the warnings are %v", value, err, warnings)
+		}
+		for name, want := range map[string]errs.Kind{"/a/b": errs.Exists, "/a/c": errs.NotFound, "/a/b/symlink/x": errs.NotDirectory} {
+			if _, err := im.Extract(t.Context(), name, to); errs.KindOf(err) != want {
+				t.Errorf("extracting %s: %v, want %v", name, err, want)
+			}
+		}
+		if entries, _ := os.ReadDir(to); len(entries) != 1 {
+			t.Errorf("the directory has %v", entries)
+		}
+	})
+}
+
+// BI1: a cluster that has been used keeps its data, and keeps serving.
+func TestRestoreNeedsEmptyCluster(t *testing.T) {
+	uses := map[string]func(c *cluster){
+		"file":     func(c *cluster) { c.do(namespace.Create{Parent: ids.RootIno, Name: "d", Mode: unix.S_IFDIR}) },
+		"snapshot": func(c *cluster) { c.do(namespace.Snapshot{Name: "s"}) },
+		"stream":   func(c *cluster) { newModel(c, 0) },
+	}
+	for name, use := range uses {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, _ *model) {
+				c := newCluster(t, 1, 2)
+				in := c.receive()
+				use(c)
+				if _, err := in.Begin(t.Context(), dataShards); errs.KindOf(err) != errs.NotEmpty {
+					t.Errorf("Begin: %v", err)
+				}
+				// The same, as if the use had come between the check and the seal.
+				c.must(registry.Update(t.Context(), c.client, placement.LayoutKey, func(l *placement.Layout) (*placement.Layout, error) {
+					l.LastMove++
+					l.Restore = placement.Restore{Move: l.LastMove, Phase: placement.Sealing}
+					return l, nil
+				}))
+				c.pass(5 * time.Second)
+				for sub := range ids.Subgroup(dataShards + 1) {
+					if state := c.owner(sub).State(sub); state != group.Owned || in.Restoring() {
+						t.Errorf("subgroup %d is in state %d", sub, state)
+					}
+				}
+			})
+		})
+	}
+}
+
+// A failing is a cluster that fails at some step of a restore.
+type failing struct {
+	*intake.Intake
+	imports chan struct{} // has room for those that succeed
+	finish  func(control.FinishRestoreRequest) error
+}
+
+var errCutOff = errors.New("cut off")
+
+func (f failing) Import(ctx context.Context, req control.ImportRequest) error {
+	select {
+	case f.imports <- struct{}{}:
+		return f.Intake.Import(ctx, req)
+	default:
+		return errCutOff
+	}
+}
+
+func (f failing) Finish(_ context.Context, req control.FinishRestoreRequest) error {
+	return f.finish(req)
+}
+
+// BI2: a restore that is cut off, or has lost an import in a crash, serves nothing. The next one starts over, even
+// with another moment.
+func TestRestoreStartsOver(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.fill(6, 1000)
+		m.startBackup(settings)
+		earlier := m.sync(false).Latest
+		m.fill(6, 1000)
+		m.sync(false)
+		c := newCluster(t, 2)
+		in := c.receive()
+		attempt := func(at hlc.Timestamp, to archive.Cluster) error {
+			im, err := open(m.store).Load(t.Context(), at)
+			m.must(err)
+			defer im.Close()
+			_, err = im.Restore(t.Context(), to)
+			return err
+		}
+		var last control.FinishRestoreRequest
+		for _, to := range []failing{
+			{in, make(chan struct{}, 3), nil},
+			{in, make(chan struct{}, 100), func(req control.FinishRestoreRequest) error {
+				last = req
+				req.Imports = slices.Clone(req.Imports)
+				req.Imports[2]++
+				return in.Finish(t.Context(), req)
+			}},
+		} {
+			if err := attempt(0, to); err == nil || !in.Restoring() || c.owner(ids.Namespace).State(ids.Namespace) == group.Owned {
+				t.Fatalf("a restore that failed: %v", err)
+			}
+		}
+		m.must(attempt(earlier, in))
+		if err := in.Finish(t.Context(), last); errs.KindOf(err) != errs.Stale {
+			t.Errorf("the end of an earlier attempt: %v", err)
+		}
+		m.checkRestored(c, earlier, false)
+		if err := attempt(0, in); errs.KindOf(err) != errs.NotEmpty {
+			t.Errorf("a further restore: %v", err)
+		}
+	})
+}
