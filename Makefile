@@ -158,6 +158,7 @@ soak-clusters:
 
 soak-s3: prepare
 	@scripts/prepare minio seaweedfs
+	$(gotest) -timeout 0 ./internal/backup -run '^TestRandomHistories$$' -args -seeds=2000
 	$(gotest) ./internal/backup/store -run '^TestS3Server$$' -args -pages -server=minio
 	$(gotest) ./internal/backup/store -run '^TestS3Server$$' -args -pages -server=weed
 

@@ -6,4 +6,20 @@
 //
 // Package format has the objects that shipper writes and archive reads. The tests here run all of them together,
 // on groups in one process and in virtual time.
+//
+// # Invariants
+//
+// BS is for shipper, BA for archive and BI for intake.
+//
+//	BS1  At the cut of a round, the chain has every version that the retention state at that cut retains,
+//	     with its data.
+//	BS2  Each version is in the runs of a chain at most once, after the earlier versions of its key.
+//	BS3  A chain does not continue across a rewind, in which the cluster loses changes that the chain has.
+//	BS4  No operation of the cluster waits for the store.
+//	BS5  A chain is deleted only if a later one has a cut.
+//	BA1  A file is extracted or restored with the bytes that it had at that moment, or is reported as lost.
+//	BA2  A damaged pack costs only the versions of files, and the streams, that have data in it.
+//	BA3  While a chain is being deleted, it is either complete up to some round or has no round.
+//	BI1  A restore deletes rows only after it has sealed all subgroups and found them unused.
+//	BI2  No subgroup serves restored rows until all have a complete and durable copy from one attempt.
 package backup

@@ -23,6 +23,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/internal/streams"
 	"dfs/namespace"
 	"dfs/shards/group"
@@ -329,6 +330,49 @@ func TestRestoreStartsOver(t *testing.T) {
 		m.checkRestored(c, earlier, false)
 		if err := attempt(0, in); errs.KindOf(err) != errs.NotEmpty {
 			t.Errorf("a further restore: %v", err)
+		}
+	})
+}
+
+// BA1: the cluster has thinned its history after the moment to restore, but before the upload.
+func TestHistoryThatWasThinnedLater(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		name := m.fill(1, 100)[0]
+		m.startBackup(settings)
+		m.sync(false)
+		for range 3 {
+			m.write(name, 0, m.random(100))
+			m.pass(time.Second)
+		}
+		at := now()
+		m.do(namespace.SetPolicy{Policy: retention.Policy{All: time.Second / 2}})
+		m.do(namespace.Thin{Now: now()})
+		m.collect()
+		m.sync(false)
+		restored, _, err := restore(t, open(m.store), at)
+		m.must(err)
+		m.checkRestored(restored, at, false)
+	})
+}
+
+// BA1: a version that was purged before the upload is lost, and not a file of zeros. A snapshot can be named.
+func TestPurgedVersionIsLost(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		name := m.fill(2, 100)[0]
+		at := m.do(namespace.Snapshot{Name: "s"}).Timestamp
+		m.write(name, 0, m.random(100))
+		m.purge(name)
+		m.collect()
+		m.startBackup(settings)
+		m.sync(false)
+		if result, err := m.checkExtracted(open(m.store), at); err != nil || !slices.Equal(result.LostFiles, []string{"/" + name}) {
+			t.Errorf("got %+v, %v", result, err)
+		}
+		im, err := open(m.store).Load(t.Context(), 0)
+		m.must(err)
+		defer im.Close()
+		if missing, err := im.SelectSnapshot("t"), im.SelectSnapshot("s"); missing == nil || err != nil || im.At != at {
+			t.Errorf("SelectSnapshot: %v and %v", missing, err)
 		}
 	})
 }

@@ -106,7 +106,7 @@ func TestFullBackupResumes(t *testing.T) {
 		m.fill(files, size)
 		m.partBytes = 500
 		m.startShippers(newMemStore())
-		m.store.allow(1)
+		m.store.allow(2) // the descriptor
 		m.must(m.shippers[1].Init(t.Context(), settings))
 		restarts := 0
 		for ; m.status().Latest == 0 && restarts < 100; restarts++ {
@@ -128,7 +128,7 @@ func TestSlowRoundKeepsItsCut(t *testing.T) {
 		m.appendBatch()
 		m.partBytes = 200
 		m.startShippers(newMemStore())
-		m.store.allow(1)
+		m.store.allow(2) // the descriptor
 		m.must(m.shippers[1].Init(t.Context(), settings))
 		m.pass(time.Second)
 		began := now()
@@ -199,6 +199,9 @@ func TestLimit(t *testing.T) {
 		limited.Limit = 100_000
 		began := time.Now()
 		m.startBackup(limited)
+		if m.pass(20 * time.Second); m.status().Full.Copied < 1_000_000 { // an interruption would lose little
+			t.Errorf("after two thirds of the time, %d bytes count", m.status().Full.Copied)
+		}
 		m.sync(false)
 		if took := time.Since(began); took < 29*time.Second || took > 33*time.Second {
 			t.Errorf("3 MB at 100 kB/s took %v of virtual time", took)
@@ -324,8 +327,10 @@ func TestTargetOfAnotherCluster(t *testing.T) {
 		if errs.KindOf(err) != errs.Exists || !strings.Contains(err.Error(), "/target/descriptor") || other.status() != nil {
 			t.Errorf("Init of another cluster: %v", err)
 		}
-		m.must(m.shippers[1].Stop(t.Context()))
 		m.must(m.store.Delete(t.Context(), format.DescriptorName))
+		m.sync(false) // with the copy
+		m.must(m.shippers[1].Stop(t.Context()))
+		m.must(m.store.Delete(t.Context(), format.Copies(format.DescriptorName)[1]))
 		if err := other.shippers[1].Init(t.Context(), settings); errs.KindOf(err) != errs.Exists {
 			t.Errorf("Init without a descriptor: %v", err)
 		}
@@ -367,8 +372,46 @@ func TestInitNeedsEveryNode(t *testing.T) {
 		if _, err := m.shippers[1].Sync(t.Context(), false); !errors.Is(err, shipper.ErrNoBackup) {
 			t.Errorf("Sync: %v", err)
 		}
-		if names := m.store.names(""); !slices.Equal(names, []string{format.DescriptorName}) {
+		if names := m.store.names(""); !slices.Equal(names, format.Copies(format.DescriptorName)) {
 			t.Errorf("the store has %q", names)
 		}
+	})
+}
+
+// BS1: a replica does not know the changes from before its start, nor those that a shard had in another group.
+func TestChangesThatNobodyTracked(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		names := m.fill(6, 100)
+		overwrite := func() {
+			for _, name := range names {
+				m.write(name, 0, m.random(100))
+			}
+		}
+		m.startBackup(settings)
+		m.sync(false)
+		overwrite()
+		m.restart(1)
+		m.sync(false)
+		m.move(2, 1, 3)
+		overwrite()
+		m.move(1, 1, 3)
+		m.sync(false)
+		m.checkLatest(m.store)
+	})
+}
+
+// BS1: the rows of a shard that has left are gone from the replica, which must not take it for empty.
+func TestShardLeavesDuringRound(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.fill(12, 100)
+		m.partBytes = 200
+		m.startShippers(newMemStore())
+		m.store.allow(2) // the descriptor
+		m.must(m.shippers[1].Init(t.Context(), settings))
+		m.pass(time.Second)
+		m.move(2, 3)
+		m.store.allow(-1)
+		m.sync(false)
+		m.checkLatest(m.store)
 	})
 }

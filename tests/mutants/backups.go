@@ -1,9 +1,8 @@
 package mutants
 
 const (
-	shipper         = "internal/backup/shipper/"
-	archive         = "internal/backup/archive/"
-	randomHistories = "./internal/backup TestRandomHistories"
+	shipper = "internal/backup/shipper/"
+	archive = "internal/backup/archive/"
 )
 
 // backups holds the mutants of the packages below internal/backup, and of the captures that they rely on.
@@ -15,27 +14,34 @@ var backups = []mutant{
 		"r.capture.Unversioned(sub, rows)", ""),
 	one("a backup misses keys whose history was collected", "./internal/backup TestOutage", shipper+"run.go",
 		"discarded > s.UpTo;", "discarded < 0;"),
-	one("a backup trusts a dirty set from after a restart", randomHistories, "shards/group/export.go",
+	one("a backup trusts a dirty set from after a restart", "./internal/backup TestChangesThatNobodyTracked",
+		"shards/group/export.go",
 		"ok = d.after <= after;", "ok = true;"),
-	one("a backup keeps a dirty set across a move", randomHistories, shipper+"worker.go",
+	one("a backup keeps a dirty set across a move", "./internal/backup TestChangesThatNobodyTracked",
+		shipper+"worker.go",
 		"!slices.Contains(subs, sub) || w.moves[sub] != w.replica.LastMove(sub) {\n\t\t\td.Close()\n\t\t\tdelete(w.dirty, sub)",
 		"_ = d; w.replica.State(sub) == group.Owned {\n\t\t\tw.moves[sub] = w.replica.LastMove(sub)"),
-	one("a backup goes on with a shard that has left", randomHistories, shipper+"run.go",
+	one("a backup goes on with a shard that has left", "./internal/backup TestShardLeavesDuringRound",
+		shipper+"run.go",
 		"if r.replica.State(sub) != group.Owned || r.replica.LastMove(sub) != r.moves[sub] {", "if false {"),
-	one("a resumed backup skips the rest of a subgroup", randomHistories, shipper+"state.go",
+	one("a resumed backup skips the rest of a subgroup", "./internal/backup TestFullBackupResumes",
+		shipper+"state.go",
 		"Subs: []ids.Subgroup{r.Subs[r.Done]}, End: r.End}", "Subs: []ids.Subgroup{r.Subs[r.Done]}}"),
-	one("a backup records a part before it is stored", randomHistories, shipper+"run.go", "r.upload.wait(), ", ""),
+	one("a backup records a part before it is stored", "./internal/backup TestFullBackupResumes",
+		shipper+"run.go", "r.upload.wait(), ", ""),
 	one("a backup continues across a loss", "./internal/backup TestLossBeginsChain", shipper+"run.go",
 		"lost && since >", "lost && false && since >"),
 
 	// A reader gives the right bytes or none (BA1, BI1).
-	one("a restore promises moments that were thinned before the upload", randomHistories, archive+"prepare.go",
+	one("a restore promises moments that were thinned before the upload", "./internal/backup TestHistoryThatWasThinnedLater",
+		archive+"prepare.go",
 		"if retained.From <= im.previous {", "if true {"),
 	one("a restore ignores what was discarded before the upload", "./internal/backup TestIncompleteMomentIsRefused",
 		archive+"prepare.go", "im.previous, im.At); err != nil {", "im.previous, im.At); false {"),
 	one("a restore shows holes for the history in a damaged pack", "./internal/backup TestDamagedObject", archive+"restore.go",
 		"v.Value = a.Encode()", ""),
-	one("an extraction ignores purges", randomHistories, archive+"extract.go", " || namespace.Purged(e.names(), n.ino, e.At)", ""),
+	one("an extraction ignores purges", "./internal/backup TestPurgedVersionIsLost",
+		archive+"extract.go", " || namespace.Purged(e.names(), n.ino, e.At)", ""),
 	one("a restore replaces a cluster that was used before the seal", "./internal/backup TestRestoreNeedsEmptyCluster",
 		"internal/backup/intake/intake.go", "if errors.Is(err, errNotEmpty) {", "if errors.Is(err, errNotEmpty) {\nerr = nil\n} else if false {"),
 }

@@ -29,8 +29,8 @@ type Archive struct {
 	// TempDir is where an Image keeps its index, which has the names of all files. The default is os.TempDir.
 	TempDir  string
 	InMemory bool // it keeps the index in memory instead
-	// Progress is told how many bytes of an activity are done. Warn is told of a damaged object that has an
-	// intact copy. Both may be called concurrently.
+	// Progress is told how many bytes of an activity are done. Warn is told of problems that cost no
+	// data, such as a damaged object with an intact copy. Both may be called concurrently.
 	Progress func(activity string, done, total int64)
 	Warn     func(error)
 }
@@ -38,6 +38,12 @@ type Archive struct {
 func (a *Archive) progress(activity string, done, total int64) {
 	if a.Progress != nil {
 		a.Progress(activity, done, total)
+	}
+}
+
+func (a *Archive) warn(err error) {
+	if a.Warn != nil {
+		a.Warn(err)
 	}
 }
 
@@ -125,8 +131,8 @@ func readEither[T any](ctx context.Context, c *chain, name string, decode func(s
 	if isDamage(second) {
 		return v, errs.New(errs.Corrupt, "%v, and %v", err, second)
 	}
-	if second == nil && c.Warn != nil {
-		c.Warn(errs.Wrap(errs.Corrupt, err, "using its copy"))
+	if second == nil {
+		c.warn(errs.Wrap(errs.Corrupt, err, "using its copy"))
 	}
 	return v, second
 }

@@ -8,9 +8,5 @@
 // A round that was uploaded late has only the history that the cluster still retained at its cut. So a moment
 // within a round is judged by the retention state at the round's end, and not by its own.
 //
-// # Invariants
-//
-//	BA1  A file is extracted or restored with the bytes that it had at that moment, or is reported as lost.
-//	BA2  A damaged pack costs only the versions of files, and the streams, that have data in it.
-//	BA3  While a chain is being deleted, it is either complete up to some round or has no round.
+// The invariants are in package backup.
 package archive

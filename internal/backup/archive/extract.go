@@ -315,8 +315,8 @@ func (e *extraction) setMetadata(dir string, n *node) error {
 	slices.Reverse(xattrs)                          // user.* needs the permission that system.posix_acl_access may take away
 	for _, xattr := range xattrs {
 		value, _ := namespace.GetXattr(e.then, n.ino, xattr)
-		if err := pathError("set "+xattr+" of", name, unix.Lsetxattr(name, xattr, value, 0)); err != nil && e.chain.Warn != nil {
-			e.chain.Warn(err) // the filesystem or the caller may be unable to; the contents matter more
+		if err := pathError("set "+xattr+" of", name, unix.Lsetxattr(name, xattr, value, 0)); err != nil {
+			e.chain.warn(err) // the filesystem or the caller may be unable to; the contents matter more
 		}
 	}
 	mode := n.inode.Mode & namespace.ModePerm

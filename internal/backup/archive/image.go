@@ -64,8 +64,8 @@ func (a *Archive) Load(ctx context.Context, at hlc.Timestamp) (*Image, error) {
 	for _, c := range chains {
 		im, err := c.load(ctx, at)
 		if !isDamage(err) {
-			if err == nil && failure != nil && a.Warn != nil {
-				a.Warn(errs.Wrap(errs.Corrupt, failure, "using a later chain"))
+			if err == nil && failure != nil {
+				a.warn(errs.Wrap(errs.Corrupt, failure, "using a later chain"))
 			}
 			return im, err
 		}

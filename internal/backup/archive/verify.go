@@ -9,6 +9,7 @@ import (
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
 	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
@@ -53,13 +54,20 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 	if err := root.list(ctx, format.DescriptorName); err != nil {
 		return nil, err
 	}
-	err = v.check(ctx, root, []check{{format.DescriptorName, func(_ string, object []byte) error {
-		_, err := format.DecodeDescriptor(object)
-		return err
-	}}}, 1)
+	var descriptors []check
+	for _, name := range format.Copies(format.DescriptorName) {
+		descriptors = append(descriptors, check{name, func(_ string, object []byte) error {
+			_, err := format.DecodeDescriptor(object)
+			return err
+		}})
+	}
+	err = v.check(ctx, root, descriptors, 1)
 	for i := 0; i < len(chains) && err == nil; i++ {
-		known := len(v.Problems)
-		err = v.verifyChain(ctx, chains[i])
+		known, complete := len(v.Problems), 0
+		if chains[i].id == current {
+			complete = rounds
+		}
+		err = v.verifyChain(ctx, chains[i], complete)
 		if err == nil && len(v.Problems) > known && i < len(chains)-1 && chains[i].id != current && chains[i].hasExpired(ctx) {
 			v.Problems = v.Problems[:known]
 		}
@@ -106,18 +114,21 @@ func (v *verifier) check(ctx context.Context, c *chain, checks []check, parallel
 	})
 }
 
-func (v *verifier) verifyChain(ctx context.Context, c *chain) error {
+// verifyChain checks a chain of which some number of rounds is known to be complete.
+func (v *verifier) verifyChain(ctx context.Context, c *chain, complete int) error {
 	copies := make([][2]format.Round, c.count) // a damaged one has no Shards
 	var checks []check
 	for number := range copies {
 		for i, name := range format.Copies(c.id.RoundName(number)) {
-			// The cluster may be about to write the last copy, or have been lost before it could.
-			if _, listed := c.objects[name]; listed || i == 0 || number < c.count-1 {
-				checks = append(checks, check{name, func(name string, object []byte) (err error) {
-					copies[number][i], err = c.decodeRound(name, object)
-					return err
-				}})
+			if _, listed := c.objects[name]; !listed && i > 0 && number == c.count-1 && number >= complete {
+				c.warn(errs.New(errs.NotFound, "%s is missing, as it is if the cluster has not finished that round",
+					c.Store.Location().URL(name)))
+				continue
 			}
+			checks = append(checks, check{name, func(name string, object []byte) (err error) {
+				copies[number][i], err = c.decodeRound(name, object)
+				return err
+			}})
 		}
 	}
 	if err := v.check(ctx, c, checks, parallelRounds); err != nil {

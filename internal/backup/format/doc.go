@@ -6,7 +6,7 @@
 //	CHAIN/rows/RUN-NUMBER         a Part of a run: versions of rows, and where their data is
 //	CHAIN/data/RUN-NUMBER         a pack of a run: the data of files and streams
 //
-// Rounds and parts are stored twice, the second time with the suffix "_copy", because all later moments of the
+// All but the packs are stored twice, the second time with the suffix "_copy", because all later moments of the
 // chain depend on them. The loss of a pack costs only the data in it.
 //
 // The package does no I/O.

@@ -12,7 +12,7 @@ import (
 // DescriptorName is the name of the object that holds the Descriptor.
 const DescriptorName = "descriptor"
 
-// Copies returns the names under which a round or a part is stored.
+// Copies returns the names under which the descriptor, a round or a part is stored.
 func Copies(name string) []string { return []string{name, name + copySuffix} }
 
 // copySuffix begins with a character that sorts after the slash. SeaweedFS 4.18 otherwise skips names between the

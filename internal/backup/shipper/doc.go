@@ -19,12 +19,5 @@
 // object, so it reclaims space by beginning another chain and deleting the old one when that has expired.
 // The old chain goes on until the new one has caught up.
 //
-// # Invariants
-//
-//	BS1  At the cut of a round, the chain has every version that the retention state at that cut retains,
-//	     with its data.
-//	BS2  Each version is in the runs of a chain at most once, after the earlier versions of its key.
-//	BS3  A chain does not continue across a rewind, in which the cluster loses changes that the chain has.
-//	BS4  No operation of the cluster waits for the store.
-//	BS5  A chain is deleted only if a later one has a cut.
+// The invariants are in package backup.
 package shipper

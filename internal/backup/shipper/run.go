@@ -72,7 +72,7 @@ func (r *run) do(ctx context.Context) error {
 		}
 		r.report.Done++
 	}
-	return r.checkpoint(ctx, nil)
+	return r.flush(ctx, nil)
 }
 
 func (r *run) addSubgroup(ctx context.Context, sub ids.Subgroup) error {
@@ -163,7 +163,7 @@ func (r *run) addKey(ctx context.Context, sub ids.Subgroup, key []byte) error {
 		r.partSize += rowOverhead + len(key)
 	}
 	if r.partSize >= r.partBytes || time.Since(r.partBegan) >= partTime {
-		return r.checkpoint(ctx, group.KeyAfter(key))
+		return r.flush(ctx, group.KeyAfter(key))
 	}
 	return context.Cause(ctx)
 }
@@ -203,7 +203,7 @@ func (r *run) addData(ctx context.Context, ref statemachine.DataRef, id statemac
 	} else if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "read the data of group %d", r.replica.ID)
 	}
-	if r.pack != nil && r.pack.Len()+ref.Len > format.PackBytes {
+	if r.pack != nil && r.pack.Len()+ref.Len > r.upload.packBytes() {
 		r.endPack(ctx)
 	}
 	run := &r.report.Run
@@ -263,8 +263,8 @@ func (r *run) endPart(ctx context.Context, next []byte) error {
 	return nil
 }
 
-// checkpoint ends the part, and makes all that the run has uploaded count. next is as for endPart.
-func (r *run) checkpoint(ctx context.Context, next []byte) error {
+// flush ends the part, and makes all that the run has uploaded count. next is as for endPart.
+func (r *run) flush(ctx context.Context, next []byte) error {
 	err := r.endPart(ctx, next)
 	if err = cmp.Or(r.upload.wait(), err, r.checkReads()); err != nil {
 		return err

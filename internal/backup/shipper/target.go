@@ -3,6 +3,7 @@ package shipper
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"dfs/internal/api/control"
@@ -42,11 +43,41 @@ func (s *Shipper) claimTarget(ctx context.Context, settings control.BackupSettin
 				target.Location().URL(format.DescriptorName)), "choose a target that is empty")
 		}
 	}
-	err = target.Create(ctx, format.DescriptorName, s.cfg.Cluster().Encode(), nil)
-	if errs.KindOf(err) == errs.Exists {
-		err = s.checkTarget(ctx, settings)
+	for _, name := range format.Copies(format.DescriptorName) {
+		err := target.Create(ctx, name, s.cfg.Cluster().Encode(), nil)
+		if errs.KindOf(err) == errs.Exists { // another cluster may have been faster
+			err = s.checkTarget(ctx, settings)
+		}
+		if err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
+}
+
+// readDescriptor returns the first intact copy of a target's descriptor, and its name. It fails with
+// errs.NotFound if there is no copy.
+func readDescriptor(ctx context.Context, target store.Store) (d format.Descriptor, url string, _ error) {
+	listed, err := target.List(ctx, format.DescriptorName) // which finds it behind a delete marker too
+	if err != nil {
+		return d, "", err
+	}
+	failure := errs.New(errs.NotFound, "%s is missing", target.Location().URL(format.DescriptorName))
+	for _, o := range listed {
+		if !slices.Contains(format.Copies(format.DescriptorName), o.Name) {
+			continue
+		}
+		object, err := target.Read(ctx, o)
+		if err != nil {
+			return d, "", err
+		}
+		url = target.Location().URL(o.Name)
+		if d, err = format.DecodeDescriptor(object); err == nil {
+			return d, url, nil
+		}
+		failure = hint.Add(errs.Wrap(errs.KindOf(err), err, "cannot use %s", url), "choose a target that is empty")
+	}
+	return d, "", failure
 }
 
 // checkTarget fails unless this node can read the target, and that belongs to this cluster.
@@ -55,21 +86,9 @@ func (s *Shipper) checkTarget(ctx context.Context, settings control.BackupSettin
 	if err != nil {
 		return err
 	}
-	url := target.Location().URL(format.DescriptorName)
-	listed, err := target.List(ctx, format.DescriptorName) // which finds it behind a delete marker too
+	owner, url, err := readDescriptor(ctx, target)
 	if err != nil {
 		return err
-	}
-	if len(listed) == 0 || listed[0].Name != format.DescriptorName {
-		return errs.New(errs.NotFound, "%s is missing", url)
-	}
-	object, err := target.Read(ctx, listed[0])
-	if err != nil {
-		return err
-	}
-	owner, err := format.DecodeDescriptor(object)
-	if err != nil {
-		return hint.Add(errs.Wrap(errs.KindOf(err), err, "%s", url), "choose a target that is empty")
 	}
 	if owner != s.cfg.Cluster() {
 		err := errs.Wrap(errs.Exists, errOtherCluster, "%s belongs to the cluster %q that was created at %v",

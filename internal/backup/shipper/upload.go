@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/time/rate"
 
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
@@ -46,12 +47,16 @@ func (ws *writers) give(w *format.Writer) {
 type uploader struct {
 	store   store.Store
 	writers *writers
-	pace    store.Pace
+	limiter *rate.Limiter
 	cancel  context.CancelCauseFunc // of the run
 
 	running errgroup.Group
 	bytes   atomic.Int64 // stored so far
 }
+
+// packBytes returns how much data a pack should have. Under a low limit that is what a second can upload, so that
+// a run still records its progress every few seconds.
+func (u *uploader) packBytes() int { return int(min(u.limiter.Limit(), format.PackBytes)) }
 
 // send ends the object of w, stores it under each of names, and gives w back. A failure cancels the run.
 func (u *uploader) send(ctx context.Context, w *format.Writer, names ...string) {
@@ -59,7 +64,7 @@ func (u *uploader) send(ctx context.Context, w *format.Writer, names ...string) 
 		object, err := w.End()
 		for _, name := range names {
 			if err == nil {
-				err = u.store.Create(ctx, name, object, u.pace)
+				err = u.store.Create(ctx, name, object, u.limiter.WaitN)
 			}
 			if errs.KindOf(err) == errs.Exists { // no other run has this name, so only the reply was lost
 				w, err = nil, nil

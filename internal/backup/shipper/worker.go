@@ -169,7 +169,7 @@ func (w *worker) run(ctx context.Context, s *State, c *Chain, subs []ids.Subgrou
 	ctx, cancel := context.WithCancelCause(ctx)
 	r := &run{
 		replica: w.replica, chain: c, to: to, capture: capture, dirty: w.dirty, moves: w.moves, record: w.record,
-		upload:    &uploader{store: target, writers: &w.writers, pace: w.limiter.WaitN, cancel: cancel},
+		upload:    &uploader{store: target, writers: &w.writers, limiter: w.limiter, cancel: cancel},
 		report:    Report{Attempt: c.Attempt, Run: format.Run{ID: format.NewRunID()}, Subs: subs},
 		partBytes: w.cfg.PartBytes,
 		discardedBefore: sync.OnceValues(func() (hlc.Timestamp, error) {

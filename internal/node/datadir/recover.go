@@ -185,7 +185,7 @@ func (id Identity) checkData(
 		if !slices.ContainsFunc(replicas, remains) {
 			err := errs.New(errs.Invalid, "all copies of some files are lost with %s", ids.Names(replicas))
 			return nil, hint.Add(err, "start one of these if it is not lost after all; "+
-				"otherwise restore the files from a backup into a new cluster: dfs init --help")
+				"otherwise restore a backup into a new cluster: dfs backup restore --help")
 		}
 		if !slices.ContainsFunc(records[g].Members, remains) && !slices.Contains(stale, g) {
 			stale = append(stale, g)

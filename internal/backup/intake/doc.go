@@ -1,0 +1,9 @@
+// Package intake receives a backup into an empty cluster. The command dfs backup restore reads and decrypts the
+// backup (package archive), and hands a node the steps of a shard move. So no private key reaches the cluster.
+//
+// The phase of a restore is in the layout (placement.Restore). The command drives only Copying, and can always
+// start that over. The leader of the root group drives the other phases, so a command that is cut off leaves the
+// cluster empty, waiting for the next attempt, or completely restored.
+//
+// The invariants are in package backup.
+package intake
