@@ -17,7 +17,8 @@ func IsUnused(r index.Reader) bool {
 	return LastInode(r) <= ids.RootIno && HoldsChanged(r) == 0 && windowStart(r) == 0 && GetBudget(r).Trims == 0
 }
 
-// DiscardedBefore returns a timestamp from which garbage collection keeps every version of every file.
+// DiscardedBefore returns a timestamp from which garbage collection keeps every version of every file, other
+// than the extents of a file that is deleted and has no history left.
 func DiscardedBefore(r index.Reader) hlc.Timestamp {
 	t := max(windowStart(r), GetBudget(r).Cutoff)
 	for _, p := range PurgeRecords(r) {

@@ -66,7 +66,7 @@ func testRandomHistory(t *testing.T, seed uint64) {
 	}
 
 	if len(cuts) > 0 {
-		restored, result, err := restore(t, open(cutOff), 0)
+		restored, result, err := restore(t, open(cutOff), 0, 1, 2, 3) // the namespace has a group of its own
 		if m.must(err); result.At < cuts[len(cuts)-1] {
 			t.Fatalf("the backup ends at %d, although the status showed %d", result.At, cuts[len(cuts)-1])
 		}

@@ -145,6 +145,7 @@ func TestIncompleteMomentIsRefused(t *testing.T) {
 		"purged":  func(m *model) { m.purge("file1") },
 		"trimmed": (*model).trimStream,
 		"deleted": func(m *model) { m.onStream(streams.Op{Code: streams.Delete}, nil) },
+		"retyped": func(m *model) { m.onStream(streams.Op{Code: streams.Create, Spec: []byte("new"), Replace: true}, nil) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T, m *model) {

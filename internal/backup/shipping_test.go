@@ -11,8 +11,10 @@ import (
 	"dfs/internal/backup/archive"
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/shipper"
+	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/registry"
 )
@@ -235,6 +237,10 @@ func TestSpaceIsReclaimed(t *testing.T) {
 			t.Errorf("a moment of the old chain, before its end has expired: %+v, %v", result, err)
 		}
 
+		old := m.store.names(format.Chain(first.Chain).RoundPrefix())
+		for _, name := range old[len(old)-2:] { // that its last round is missing must not keep the chain
+			m.must(m.store.Delete(t.Context(), name))
+		}
 		m.store.change(func() { m.store.locked = true })
 		if m.pass(short.Keep); m.status().ExpireError != "" || m.store.size("") < 20<<20 {
 			t.Errorf("under object lock: %+v", m.status())
@@ -412,6 +418,49 @@ func TestShardLeavesDuringRound(t *testing.T) {
 		m.move(2, 3)
 		m.store.allow(-1)
 		m.sync(false)
+		m.checkLatest(m.store)
+	})
+}
+
+// The extents of a purged file vanish without a trace when it is closed. They must not stay in the backup's state.
+func TestPurgedFileIsClosed(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		name := m.fill(2, 100)[0]
+		inos := []ids.Ino{m.files()[name].ino}
+		m.startBackup(settings)
+		m.set(m.do(namespace.Unlink{Parent: ids.RootIno, Name: name}).Timestamp, name, file{})
+		m.do(namespace.Purge{Files: []namespace.PurgedFile{{Ino: inos[0]}}})
+		m.sync(false)
+		m.submit(shardOf(inos[0]), contents.Drop{Inos: inos}.Encode(), nil)
+		m.pass(time.Second)
+		m.collect()
+		m.restart(m.owner(shardOf(inos[0])).ID)
+		m.sync(false)
+		restored, result, err := restore(t, open(m.store), 0)
+		if m.must(err); result.Bytes != 100 {
+			t.Errorf("the restore has imported %d bytes", result.Bytes)
+		}
+		m.checkRestored(restored, result.At, false)
+	})
+}
+
+// A full disk takes the capture of each attempt away before a slow store has taken a pack.
+func TestFullDiskAndSlowStore(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.move(1, 2)
+		m.fill(10, 100_000)
+		slow := settings
+		slow.Limit = 16 << 10
+		m.startBackup(slow)
+		for i := 0; m.status().Latest == 0; i++ {
+			if m.pass(3 * time.Second); i == 100 {
+				t.Fatalf("the backup does not get on: %+v", m.status())
+			}
+			m.Replica(1).BreakCaptures(now(), errs.Stale)
+		}
+		if size := m.store.size("/data/"); size > 1_100_000 {
+			t.Errorf("the packs have %d bytes", size)
+		}
 		m.checkLatest(m.store)
 	})
 }

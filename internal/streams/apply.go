@@ -91,6 +91,8 @@ func (c *change) create() errs.Kind {
 		return errs.Exists
 	case len(getMembers(c.w, c.id)) > 0:
 		return errs.Busy
+	default:
+		c.noteForgotten()
 	}
 	c.w.PutUnversioned(c.id.key(tableSpec), c.op.Spec)
 	return errs.OK
@@ -255,6 +257,7 @@ func (c *change) delete() errs.Kind {
 		return errs.Stale
 	}
 	c.head.deleted = true
+	c.noteForgotten()
 	c.deleteRows(c.id.key(0), c.id.key(tableHead))
 	c.deleteRows(c.id.key(tableHead+1), c.id.key(0xff))
 	if !c.result.More {

@@ -23,8 +23,10 @@ func Descriptions(r index.Reader) map[string][]byte {
 		rows[string(key)] = bytes.Clone(value)
 		return true
 	}
-	if value, ok := r.Get(lossKey); ok {
-		add(lossKey, value)
+	for _, key := range [][]byte{lossKey, forgottenKey} {
+		if value, ok := r.Get(key); ok {
+			add(key, value)
+		}
 	}
 	for _, id := range List(r) {
 		for _, table := range []byte{tableDeleted, tableHead, tableSpec, tableSnapshot} {
@@ -40,26 +42,24 @@ func IDOf(key []byte) ID {
 	return ID{Name: string(key[2:end]), Shard: binary.BigEndian.Uint16(key[end:])}
 }
 
-// CheckContinued fails with errs.Stale if a stream of an earlier state of a subgroup has been deleted in a
-// later one, or has got another specification. Restore then cannot tell what it was like in between. Both
-// states need only their Descriptions.
-func CheckContinued(earlier, later index.Reader) error {
-	for _, id := range List(earlier) {
-		was, err := GetState(earlier, id)
-		if err != nil {
-			continue
-		}
-		if is, err := GetState(later, id); err != nil || is.Created != was.Created || !bytes.Equal(is.Spec, was.Spec) {
-			return errs.New(errs.Stale, "the object or server %q was deleted or changed its type", id.Name)
-		}
+// forgottenKey holds when a persistent stream of the shard was last deleted, or got another specification.
+var forgottenKey = []byte{keyPrefix, 0, 1}
+
+// noteForgotten records that the shard can no longer tell what the stream was like earlier.
+func (c *change) noteForgotten() {
+	if !c.head.volatile {
+		putTime(c.w, forgottenKey, c.at)
 	}
-	return nil
 }
 
 // Restore takes a copy of the streams of a subgroup back to t, and ends each persistent one with a view without
 // members at now. The copy has the Descriptions and the entries and chunks of some time between t and now, and
-// may have others that were trimmed by then. Restore fails with errs.Stale if a stream had been trimmed beyond t.
+// may have others that were trimmed by then. Restore fails with errs.Stale if a stream was trimmed beyond t,
+// or was deleted or changed after t.
 func Restore(w index.Writer, t, now hlc.Timestamp) error {
+	if getTime(w, forgottenKey) > t {
+		return errs.New(errs.Stale, "an object or a server was deleted or changed its type before the upload")
+	}
 	for _, id := range List(w) {
 		h, exists := getHead(w, id)
 		if !exists || h.deleted || h.created > t {

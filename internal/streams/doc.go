@@ -30,7 +30,8 @@
 //	'r' sender(8)         a sender's last counter, and the positions of its last batches
 //	's' time(8)           a snapshot
 //
-// The key 't' 0 holds the time of the data shard's last loss.
+// The key 't' 0 holds the time of the data shard's last loss, and 't' 0 1 that of the last deletion or
+// change of specification of a persistent stream.
 //
 // # Invariants
 //

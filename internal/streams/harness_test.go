@@ -147,7 +147,9 @@ func (h *harness) check(id ID) {
 func (h *harness) rows() string {
 	counts := map[byte]int{}
 	h.r().Scan(nil, nil, func(key, _ []byte) bool {
-		counts[key[int(key[1])+4]]++
+		if table := tableOf(key); table != 0 {
+			counts[table]++
+		}
 		return true
 	})
 	var b bytes.Buffer

@@ -3,6 +3,7 @@ package group
 import (
 	"bytes"
 	"slices"
+	"sync/atomic"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -18,9 +19,9 @@ import (
 // replica grow, but only delay the reuse of space. It is safe for concurrent use.
 type Capture struct {
 	journal     *Journal
-	release     func()
 	after, upTo hlc.Timestamp
 	wanted      func(ids.Subgroup, []byte) bool
+	ended       atomic.Bool
 
 	// These are guarded by journal.mu.
 	saved map[ids.Subgroup]map[string]Row // the unversioned rows that have changed, as they were at upTo
@@ -36,10 +37,7 @@ var ErrTooLate = errs.New(errs.Stale, "the moment to capture has passed")
 // the result.
 func (r *Replica) Capture(after, upTo hlc.Timestamp, wanted func(ids.Subgroup, []byte) bool) (*Capture, error) {
 	j := r.Journal()
-	c := &Capture{
-		journal: j, release: j.Retain(), after: after, upTo: upTo, wanted: wanted,
-		saved: map[ids.Subgroup]map[string]Row{},
-	}
+	c := &Capture{journal: j, after: after, upTo: upTo, wanted: wanted, saved: map[ids.Subgroup]map[string]Row{}}
 	j.mu.Lock()
 	j.captures = append(j.captures, c)
 	last := j.last
@@ -77,10 +75,10 @@ func (c *Capture) Close() {
 	j.mu.Lock()
 	j.captures = slices.DeleteFunc(j.captures, func(o *Capture) bool { return o == c })
 	j.mu.Unlock()
-	c.release()
+	c.ended.Store(true)
 }
 
-// BreakCaptures ends the captures of timestamps before t, so that the next garbage collection ignores them.
+// BreakCaptures ends the captures of timestamps before t, also for a garbage collection that has begun.
 func (r *Replica) BreakCaptures(t hlc.Timestamp, cause error) {
 	j := r.Journal()
 	j.mu.Lock()
@@ -88,6 +86,7 @@ func (r *Replica) BreakCaptures(t hlc.Timestamp, cause error) {
 	j.captures = slices.DeleteFunc(j.captures, func(c *Capture) bool {
 		if c.upTo < t {
 			c.err = cause
+			c.ended.Store(true)
 		}
 		return c.upTo < t
 	})
@@ -110,7 +109,9 @@ func (j *Journal) currentCaptures() []*Capture {
 }
 
 // keeps reports whether the capture needs a version that was current during [since, until).
-func (c *Capture) keeps(since, until hlc.Timestamp) bool { return since <= c.upTo && until > c.after }
+func (c *Capture) keeps(since, until hlc.Timestamp) bool {
+	return since <= c.upTo && until > c.after && !c.ended.Load()
+}
 
 // saveUnversioned precedes a change of an unversioned key by the operation at a timestamp.
 func (j *Journal) saveUnversioned(r index.Reader, sub ids.Subgroup, key []byte, at hlc.Timestamp) {

@@ -81,7 +81,6 @@ func Versions(x *index.Index, sub ids.Subgroup, key []byte, after, upTo hlc.Time
 // A DirtySet collects the keys of a subgroup that change.
 type DirtySet struct {
 	journal *Journal
-	release func()
 	sub     ids.Subgroup
 	limit   int
 
@@ -97,10 +96,11 @@ const dirtyKeyBytes = 64
 // Track starts collecting the keys that later operations change in sub. The set starts over whenever it would
 // take more than limit bytes. The caller must close it.
 func (j *Journal) Track(sub ids.Subgroup, limit int) *DirtySet {
-	d := &DirtySet{journal: j, release: j.Retain(), sub: sub, limit: limit, keys: map[string]hlc.Timestamp{}}
+	d := &DirtySet{journal: j, sub: sub, limit: limit, keys: map[string]hlc.Timestamp{}}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if d.after = j.last; j.dirty == nil {
+	d.after = j.last
+	if j.dirty == nil {
 		j.dirty = map[ids.Subgroup][]*DirtySet{}
 	}
 	j.dirty[sub] = append(j.dirty[sub], d)
@@ -154,6 +154,8 @@ func (d *DirtySet) Close() {
 	j := d.journal
 	j.mu.Lock()
 	j.dirty[d.sub] = slices.DeleteFunc(j.dirty[d.sub], func(o *DirtySet) bool { return o == d })
+	if len(j.dirty[d.sub]) == 0 {
+		delete(j.dirty, d.sub)
+	}
 	j.mu.Unlock()
-	d.release()
 }

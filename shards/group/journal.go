@@ -42,8 +42,9 @@ func Hash(sub ids.Subgroup, key []byte) uint64 {
 	return h
 }
 
-// A Journal holds a replica's recent changes in memory, for the caches of non-members and for
-// moves and backups. It records only while it has users. A change enters the journal before it is visible in
+// A Journal holds a replica's recent changes in memory, for the caches of non-members. It records
+// only while it has users. It also keeps the dirty sets and captures of moves and backups up to date.
+// A change enters the journal before it is visible in
 // the index. A Journal is safe for concurrent use.
 type Journal struct {
 	mu      sync.Mutex
@@ -78,10 +79,13 @@ func (j *Journal) begin(at hlc.Timestamp) bool {
 	if j.last = at; j.users == 0 {
 		j.from = at
 	}
-	return j.users > 0
+	return j.users > 0 || len(j.dirty) > 0 || len(j.captures) > 0
 }
 
 func (j *Journal) add(c Change, keys [][]byte) {
+	if !j.markDirty(c.Sub, c.At, keys) {
+		return
+	}
 	c.Op, c.Keys = bytes.Clone(c.Op), make([]uint64, len(keys))
 	for i, key := range keys {
 		c.Keys[i] = Hash(c.Sub, key)
@@ -89,7 +93,6 @@ func (j *Journal) add(c Change, keys [][]byte) {
 			c.Keys = append(c.Keys, Hash(c.Sub, family))
 		}
 	}
-	j.markDirty(c.Sub, c.At, keys)
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.changes, j.bytes = append(j.changes, c), j.bytes+c.size()
@@ -98,13 +101,14 @@ func (j *Journal) add(c Change, keys [][]byte) {
 	}
 }
 
-// markDirty tells the dirty sets of a subgroup that keys have changed.
-func (j *Journal) markDirty(sub ids.Subgroup, at hlc.Timestamp, keys [][]byte) {
+// markDirty tells the dirty sets of a subgroup that keys have changed, and reports whether the journal has users.
+func (j *Journal) markDirty(sub ids.Subgroup, at hlc.Timestamp, keys [][]byte) (hasUsers bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, d := range j.dirty[sub] {
 		d.addLocked(at, keys)
 	}
+	return j.users > 0
 }
 
 // After returns the changes after t, oldest first. The caller must not modify them. complete is

@@ -235,6 +235,9 @@ func (m Move) stepFor(action group.Action) func(ids.Subgroup) group.Step {
 // Activate makes m.To serve the copy that Move or Recreate has completed, and waits until that is
 // durable. It may be repeated.
 func (r *Router) Activate(ctx context.Context, m Move) error {
+	if len(m.Shards) == 0 {
+		return nil
+	}
 	err := r.stepDurably(ctx, m.To, m.Shards, m.stepFor(group.Activate))
 	if errs.KindOf(err) == errs.Stale {
 		return errs.Wrap(errs.Stale, ErrMustRevert, "group %d has no complete copy", m.To)

@@ -28,7 +28,7 @@ var backups = []mutant{
 		shipper+"state.go",
 		"Subs: []ids.Subgroup{r.Subs[r.Done]}, End: r.End}", "Subs: []ids.Subgroup{r.Subs[r.Done]}}"),
 	one("a backup records a part before it is stored", "./internal/backup TestFullBackupResumes",
-		shipper+"run.go", "r.upload.wait(), ", ""),
+		shipper+"run.go", "err := r.upload.wait(); err != nil", "err := error(nil); err != nil"),
 	one("a backup continues across a loss", "./internal/backup TestLossBeginsChain", shipper+"run.go",
 		"lost && since >", "lost && false && since >"),
 

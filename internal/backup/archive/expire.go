@@ -36,10 +36,7 @@ func Expire(
 		return nil, errs.New(errs.Corrupt, "%s is missing, so the older chains are kept", s.Location().URL(current.RoundName(0)))
 	}
 	for _, c := range chains[:i] {
-		end, err := c.end(ctx)
-		if isDamage(err) { // a chain ends once its successor has caught up
-			end, err = chains[i].end(ctx)
-		}
+		end, err := c.intactEnd(ctx)
 		if err == nil && end < before {
 			if err = c.delete(ctx); err == nil {
 				deleted = append(deleted, ChainInfo{Name: c.id.String(), Rounds: c.count, Last: end, Bytes: c.bytes()})
@@ -50,6 +47,16 @@ func Expire(
 		}
 	}
 	return deleted, failure
+}
+
+// intactEnd returns the cut of the last round that can be read. No later moment can be restored anyway.
+func (c *chain) intactEnd(ctx context.Context) (hlc.Timestamp, error) {
+	for number := c.count - 1; number >= 0; number-- {
+		if r, err := c.round(ctx, number); !isDamage(err) {
+			return r.Cut, err
+		}
+	}
+	return 0, nil
 }
 
 // delete removes the rounds from the last to the first, and then the rest (BA3). Under object lock the last round

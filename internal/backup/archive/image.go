@@ -29,8 +29,6 @@ const (
 	blobTable ids.Subgroup = 0xfffe
 	// needTable has the blobs that a restore imports: piece(8) group(4) -> length
 	needTable ids.Subgroup = 0xfffd
-	// earlierStreams, plus the number of a shard, has its streams.Descriptions at the cut before the last.
-	earlierStreams ids.Subgroup = 2 * format.MaxShards
 )
 
 // txRows is how many rows of the index an image changes in one transaction.
@@ -206,7 +204,7 @@ func (im *Image) replay(ctx context.Context, rounds []format.Round) error {
 			}
 		}
 	}
-	described, earlier := map[ids.Subgroup][]format.Row{}, map[ids.Subgroup][]format.Row{}
+	described := map[ids.Subgroup][]format.Row{}
 	get := func(ctx context.Context, i int) (*format.Part, error) {
 		p, err := readEither(ctx, c, parts[i].name, c.partDecoder(rounds[parts[i].round], parts[i].run))
 		return p, c.withIntactHint(err, cutBefore(rounds, parts[i].round))
@@ -214,9 +212,7 @@ func (im *Image) replay(ctx context.Context, rounds []format.Round) error {
 	err := inOrder(ctx, len(parts), parallelParts, get, func(i int, p *format.Part) error {
 		for _, s := range p.Sections {
 			if s.Described {
-				if described[s.Sub] = s.Descriptions; cutBefore(rounds, parts[i].round) < im.previous {
-					earlier[s.Sub] = s.Descriptions
-				}
+				described[s.Sub] = s.Descriptions
 			}
 		}
 		done += c.objects[parts[i].name].Size
@@ -230,9 +226,6 @@ func (im *Image) replay(ctx context.Context, rounds []format.Round) error {
 		for sub, rows := range described {
 			for _, row := range rows {
 				tx.Writer(sub, im.cut).PutUnversioned(row.Key, row.Value)
-			}
-			for _, row := range earlier[sub] {
-				tx.Writer(earlierStreams+sub, im.cut).PutUnversioned(row.Key, row.Value)
 			}
 		}
 	})

@@ -66,6 +66,9 @@ func (im *Image) prepare(ctx context.Context) error {
 		if err == nil {
 			err = im.dropNameless(sub)
 		}
+		if err == nil {
+			err = im.dropStrayExtents(sub)
+		}
 		if err != nil {
 			return err
 		}
@@ -83,9 +86,6 @@ func (im *Image) revert(ctx context.Context) error {
 		return im.refuse(errs.New(errs.Stale, "the root directory did not exist yet"))
 	}
 	for sub := range im.shards() {
-		if err := streams.CheckContinued(im.x.At(earlierStreams+sub, hlc.Latest), im.x.At(sub, hlc.Latest)); err != nil {
-			return im.refuseAround(err)
-		}
 		if since, ok := im.x.Since(sub, contents.LossKey(), hlc.Latest); ok && since > im.At {
 			return im.refuseAround(errs.New(errs.Stale, "the cluster has lost changes since then"))
 		}
@@ -135,6 +135,29 @@ func (im *Image) dropNameless(sub ids.Subgroup) error {
 		return true
 	})
 	return im.drop(sub, nameless)
+}
+
+// dropStrayExtents deletes the extents that belong to no file, once there is no garbage. A chain misses their
+// deletion if their file was purged or has lost all history, because the cluster then forgets that at once.
+func (im *Image) dropStrayExtents(sub ids.Subgroup) error {
+	var stray [][]byte
+	contents.Extents(im.x.At(sub, hlc.Latest), 0, math.MaxUint64, func(e contents.Extent, current bool) bool {
+		if !current {
+			stray = append(stray, e.Key())
+		}
+		return true
+	})
+	for keys := range slices.Chunk(stray, txRows) {
+		err := im.repair(sub, func(w index.Writer, _ hlc.Timestamp) {
+			for _, key := range keys {
+				w.Delete(key)
+			}
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // drop deletes the contents of files, and all extents that await a Prune.

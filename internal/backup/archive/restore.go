@@ -86,7 +86,10 @@ func (im *Image) Restore(ctx context.Context, to Cluster) (*Result, error) {
 		return nil, hint.Add(errs.New(errs.Future, "the time of the cluster is %v, but the backup reaches to %v", now, im.cut),
 			"correct the clocks of the nodes; see: dfs clock")
 	}
-	r := &restore{Image: im, to: to, damaged: map[int]bool{}, result: &Result{At: im.At}, imports: make([]uint64, im.Shards+1)}
+	r := &restore{
+		Image: im, to: to, imports: make([]uint64, im.Shards+1), result: &Result{At: im.At},
+		damaged: map[int]bool{}, lost: map[ids.Subgroup]map[ids.Ino][]lostExtent{},
+	}
 	if r.plan, err = to.Begin(ctx, im.Shards); err == nil {
 		err = r.run(ctx)
 	}
@@ -107,7 +110,7 @@ type restore struct {
 	damaged   map[int]bool // packs
 	unlocated bool         // some data is in no blob
 	// lost has, for each file, its extents that have no data.
-	lost map[ids.Ino][]lostExtent
+	lost map[ids.Subgroup]map[ids.Ino][]lostExtent
 }
 
 type lostExtent struct {
@@ -254,10 +257,7 @@ func (r *restore) giveUpMissing(sub ids.Subgroup) error {
 			}
 		}
 	}
-	if r.lost == nil {
-		r.lost = map[ids.Ino][]lostExtent{}
-	}
-	maps.Copy(r.lost, files)
+	r.lost[sub] = files
 	err := r.drop(sub, current)
 	for inos := range slices.Chunk(current, contents.MaxBatch) {
 		err = cmp.Or(err, r.repairContents(sub, contents.MarkLost{Inos: inos}))
@@ -329,9 +329,8 @@ func (r *restore) importable(b *batch, v version) group.Row {
 		if n := len(b.pieces); shared.With != b.sub && (n == 0 || b.pieces[n-1] != shared) {
 			b.pieces = append(b.pieces, shared)
 		}
-	} else if b.sub != ids.Namespace && !v.Deleted && len(r.lost[contents.Owner(v.Key)]) > 0 {
-		a, err := contents.DecodeAttr(v.Value)
-		if err == nil && overlapsLost(r.lost[contents.Owner(v.Key)], a.Generation, v.Since, v.until) && v.until != hlc.Latest {
+	} else if lost := r.lost[b.sub][contents.Owner(v.Key)]; len(lost) > 0 && !v.Deleted && v.until != hlc.Latest {
+		if a, err := contents.DecodeAttr(v.Value); err == nil && overlapsLost(lost, a.Generation, v.Since, v.until) {
 			a.Lost, a.Size, a.Bytes, a.Extents = true, contents.LostSize, 0, 0
 			v.Value = a.Encode()
 		}

@@ -154,6 +154,9 @@ func (in *Intake) Begin(ctx context.Context, shards int) (plan control.RestorePl
 	if err == nil {
 		err = eachGroup(l, func(m router.Move) error { return in.Router.BeginImports(ctx, m) })
 	}
+	if errs.KindOf(err) == errs.Stale {
+		err = hint.Add(err, "unless another restore is running, a group has lost its replicas: create the cluster again")
+	}
 	return control.RestorePlan{Move: l.Restore.Move, Owner: l.Owner}, err
 }
 
@@ -171,7 +174,8 @@ func (in *Intake) Import(ctx context.Context, req control.ImportRequest) error {
 
 // Finish makes the cluster serve what was imported (control.FinishRestore).
 func (in *Intake) Finish(ctx context.Context, req control.FinishRestoreRequest) error {
-	l, err := in.await(ctx, "", func(placement.Layout) bool { return true })
+	_, err := in.Registry.Refresh(ctx)
+	l, _ := in.layout()
 	if err == nil && (l.Restore.Move != req.Move || len(req.Imports) != len(l.Owner)) {
 		err = errSuperseded
 	}

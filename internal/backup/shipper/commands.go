@@ -165,11 +165,14 @@ func (s *Shipper) Sync(ctx context.Context, full bool) (reply control.BackupSync
 	}
 	err = s.command(ctx, func(state *State) error {
 		state.Wanted = max(state.Wanted, s.now())
-		if reply.Latest = state.Wanted; full {
-			reply.Chain = hlc.Timestamp(state.StartChain(s.now()))
+		for _, c := range state.Chains {
+			// A node whose clock is ahead may have stamped a write later than a cut that has been announced.
+			state.Wanted = max(state.Wanted, c.Cut+1, c.Attempt+1)
+			c.Failures, c.Retry, c.Error = 0, 0, "" // the user may have just repaired the target
 		}
-		for _, c := range state.Chains { // the user may have just repaired the target, and waits for a new verdict
-			c.Failures, c.Retry, c.Error = 0, 0, ""
+		reply.Latest = state.Wanted
+		if full {
+			reply.Chain = hlc.Timestamp(state.StartChain(s.now()))
 		}
 		return nil
 	})

@@ -150,9 +150,10 @@ func (r *run) addKey(ctx context.Context, sub ids.Subgroup, key []byte) error {
 		if err := r.addRow(ctx, sub, row); err != nil {
 			return err
 		}
+		unchanged = false
 		// The counters of a shard have a version for each write. Such a key takes several parts, which count only
 		// together, since the next attempt would begin at its first version.
-		if unchanged = false; r.partSize >= 2*r.partBytes {
+		if r.partSize >= 2*r.partBytes {
 			if err := r.endPart(ctx, group.KeyAfter(key)); err != nil {
 				return err
 			}
@@ -162,10 +163,17 @@ func (r *run) addKey(ctx context.Context, sub ids.Subgroup, key []byte) error {
 		r.section.Unchanged = append(r.section.Unchanged, key)
 		r.partSize += rowOverhead + len(key)
 	}
-	if r.partSize >= r.partBytes || time.Since(r.partBegan) >= partTime {
+	if r.partIsDue() {
 		return r.flush(ctx, group.KeyAfter(key))
 	}
-	return context.Cause(ctx)
+	return cmp.Or(context.Cause(ctx), r.capture.Err())
+}
+
+// partIsDue reports whether to end the part. The first is so small that the run reads it without waiting for the
+// store. So every attempt gets on, even if a full disk soon breaks its capture.
+func (r *run) partIsDue() bool {
+	isFirst := r.report.Run.Parts == 0
+	return r.partSize >= r.partBytes || time.Since(r.partBegan) >= partTime || isFirst && r.report.Run.Packs >= maxWriters/2
 }
 
 // last yields the last element of a sequence, if there is one.
@@ -241,7 +249,8 @@ func (r *run) endPart(ctx context.Context, next []byte) error {
 	if next != nil {
 		s.To = next
 	}
-	if r.endSection(); next != nil {
+	r.endSection()
+	if next != nil {
 		r.section = rest
 	}
 	if r.pack != nil {
@@ -265,8 +274,13 @@ func (r *run) endPart(ctx context.Context, next []byte) error {
 
 // flush ends the part, and makes all that the run has uploaded count. next is as for endPart.
 func (r *run) flush(ctx context.Context, next []byte) error {
-	err := r.endPart(ctx, next)
-	if err = cmp.Or(r.upload.wait(), err, r.checkReads()); err != nil {
+	if err := r.checkReads(); err != nil { // what happens to the replica during the upload does not matter
+		return err
+	}
+	if err := r.endPart(ctx, next); err != nil {
+		return err
+	}
+	if err := r.upload.wait(); err != nil {
 		return err
 	}
 	r.report.End, r.report.Run.Bytes = next, r.upload.bytes.Load()

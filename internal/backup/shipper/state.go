@@ -2,6 +2,7 @@ package shipper
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 	"time"
 
@@ -154,14 +155,12 @@ func (c *Chain) Record(r Report) error {
 // Due returns when the coordinator should next act for a chain, or hlc.Latest if it has to wait for the workers.
 func (s *State) Due(c *Chain, shards int) hlc.Timestamp {
 	_, complete := c.Round(shards)
-	switch superseded := c == s.Chains[0] && len(s.Chains) > 1 && s.Chains[1].Cut != 0; {
+	switch {
 	case s.Halted != "" || c.Attempt != 0 && !complete:
 		return hlc.Latest
-	case complete:
+	case complete || c.Cut == 0 || len(c.Marks) > 0:
 		return c.Retry
-	case superseded: // so that the successor's next round overtakes it
-		return hlc.Latest
-	case c.Cut == 0 || len(c.Marks) > 0 || c.Cut < max(s.Wanted, s.Latest):
+	case c.Cut < s.Wanted || c.Cut < s.Latest: // somebody waits, or it has to overtake its predecessor
 		return c.Retry
 	}
 	return max(c.Retry, c.Cut+hlc.Timestamp(s.Interval-c.lead()))
@@ -202,7 +201,8 @@ func (s *State) Commit(c *Chain, r format.Round) {
 	for _, run := range r.Runs {
 		c.Size, c.Bytes = c.Size+run.Size, c.Bytes+run.Bytes
 	}
-	if c.Rounds, c.Runs = c.Rounds+1, nil; r.Cut == c.Cut {
+	c.Rounds, c.Runs = c.Rounds+1, nil
+	if r.Cut == c.Cut {
 		return
 	}
 	if r.Thinned != 0 {
@@ -229,9 +229,7 @@ func (c *Chain) Fail(err error, now hlc.Timestamp, interval time.Duration) {
 	pause := min(minBackoff<<min(c.Failures, 16), maxBackoff, max(interval, time.Second))
 	c.Failures, c.Retry = c.Failures+1, now+hlc.Timestamp(pause)
 	if errs.KindOf(err) != errs.Stale || c.Failures > quietFailures {
-		if c.Error = err.Error(); c.FailingSince == 0 {
-			c.FailingSince = now
-		}
+		c.Error, c.FailingSince = err.Error(), cmp.Or(c.FailingSince, now)
 	}
 }
 
@@ -241,7 +239,8 @@ func (c *Chain) Abort(attempt hlc.Timestamp, shards int, late bool) error {
 	if _, complete := c.Round(shards); attempt != c.Attempt || complete {
 		return errSuperseded
 	}
-	if c.Attempt = 0; late {
+	c.Attempt = 0
+	if late {
 		c.Lead = min(2*c.lead(), maxLead)
 	}
 	return nil

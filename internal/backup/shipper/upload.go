@@ -66,14 +66,16 @@ func (u *uploader) send(ctx context.Context, w *format.Writer, names ...string) 
 			if err == nil {
 				err = u.store.Create(ctx, name, object, u.limiter.WaitN)
 			}
+			if err != nil {
+				w = nil // a Create that has failed may still be reading its buffer
+			}
 			if errs.KindOf(err) == errs.Exists { // no other run has this name, so only the reply was lost
-				w, err = nil, nil
+				err = nil
 			}
 			u.bytes.Add(int64(len(object)))
 		}
 		if err != nil {
 			u.cancel(err)
-			w = nil // a Create that has failed may still be reading the buffer
 		}
 		u.writers.give(w)
 		return err

@@ -66,7 +66,8 @@ func (s *Shipper) Serve(ctx context.Context, replica *group.Replica, isLeader fu
 			if workers[c.ID] == nil {
 				workers[c.ID] = &worker{Shipper: s, replica: replica, id: c.ID, limiter: rate.NewLimiter(rate.Inf, paceBytes)}
 			}
-			if workers[c.ID].step(ctx, v, c, isLeader()); c.Attempt != 0 {
+			workers[c.ID].step(ctx, v, c, isLeader())
+			if c.Attempt != 0 {
 				poll = workerPollPeriod
 			}
 		}

@@ -1,7 +1,6 @@
 package maintenance
 
 import (
-	"cmp"
 	"context"
 	"reflect"
 	"time"
@@ -136,12 +135,12 @@ func (w *worker) runGC(ctx context.Context) {
 			}
 			continue
 		}
-		w.breakCaptures(disk)
-		captured := w.Captured()
 		s := w.newGC(ctx, copied)
 		if s == nil {
 			continue
 		}
+		w.breakCaptures(disk) // the run ignores those that come later
+		captured := w.Captured()
 		s.Thorough = last.thorough || current.drops != last.drops
 		s.Erasure = w.eraser.active
 		err := w.collect(ctx, s)
@@ -165,7 +164,7 @@ func (w *worker) runGC(ctx context.Context) {
 		last = lastRun{
 			gcRoots: current, began: began, idleUntil: time.Now().Add(idle),
 			free:       max(disk.Available, w.Disk().Available),
-			captured:   cmp.Or(captured, w.Captured()),
+			captured:   captured,
 			unfinished: s.Unfinished || err != nil || s.Durable < current.streamTrim,
 		}
 		last.thorough = s.Thorough && last.unfinished
