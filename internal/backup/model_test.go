@@ -140,6 +140,7 @@ func (m *model) remove(name string) {
 func (m *model) thin() {
 	m.do(namespace.SetPolicy{Policy: retention.Policy{All: time.Microsecond}})
 	m.do(namespace.Thin{Now: now()})
+	m.do(namespace.SetPolicy{Policy: retention.Default()}) // otherwise a round would follow each second
 }
 
 // expire discards the history of one file, as a retention rule does.

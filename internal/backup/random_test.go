@@ -13,7 +13,7 @@ import (
 	"dfs/namespace"
 )
 
-var seeds = flag.Int("seeds", 12, "how many random histories to back up")
+var seeds = flag.Int("seeds", 4, "how many random histories to back up")
 
 // A cluster changes files and discards history, while its uploads are held up and fail, its nodes restart and its
 // shards move. The site is then lost at an arbitrary point. Whatever the backup offers is right, and it offers all

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 	"dfs/shards/registry"
 )
@@ -462,5 +463,29 @@ func TestFullDiskAndSlowStore(t *testing.T) {
 			t.Errorf("the packs have %d bytes", size)
 		}
 		m.checkLatest(m.store)
+	})
+}
+
+// The backup keeps every moment of a cluster that itself keeps them for less than the interval.
+func TestShortRetentionHasNoGap(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		name := m.fill(1, 100)[0]
+		m.do(namespace.SetPolicy{Policy: retention.Policy{All: 10 * time.Second}})
+		m.startBackup(settings)
+		m.sync(false)
+		m.write(name, 0, m.random(100))
+		early := now()
+		for range 30 {
+			m.pass(time.Second)
+			m.write(name, 0, m.random(100))
+			m.do(namespace.Thin{Now: now()})
+			m.collect()
+		}
+		if b := m.sync(false); len(b.Gaps) > 0 {
+			t.Errorf("gaps: %v", b.Gaps)
+		}
+		restored, _, err := restore(t, open(m.store), early)
+		m.must(err)
+		m.checkRestored(restored, early, false)
 	})
 }

@@ -81,7 +81,11 @@ func (s *Shipper) Init(ctx context.Context, settings control.BackupSettings) err
 			return nil, hint.Add(errs.New(errs.Exists, "the cluster already has a backup, at %s", old.Target),
 				"change it with dfs backup set, or end it with dfs backup stop")
 		}
-		return &State{BackupSettings: settings, Created: created}, s.claimTarget(ctx, settings)
+		err := s.claimTarget(ctx, settings)
+		if errs.KindOf(err) == errs.AccessDenied { // the user may have credentials that the node lacks
+			err = errBlocked(s.cfg.Self, err.Error(), settings)
+		}
+		return &State{BackupSettings: settings, Created: created}, err
 	})
 	if err != nil {
 		return err
@@ -118,8 +122,7 @@ func (s *Shipper) awaitAccess(ctx context.Context, created hlc.Timestamp, settin
 			if problem, known := v.state.Access[node]; !known {
 				silent = append(silent, node)
 			} else if problem != "" {
-				return hint.Add(errs.New(errs.AccessDenied, "node %d cannot use the target: %s", node, problem),
-					"%s", accessHint(settings))
+				return errBlocked(node, problem, settings)
 			}
 		}
 		if len(silent) == 0 {
@@ -130,6 +133,10 @@ func (s *Shipper) awaitAccess(ctx context.Context, created hlc.Timestamp, settin
 				"%s", accessHint(settings))
 		}
 	}
+}
+
+func errBlocked(node ids.NodeID, problem string, s control.BackupSettings) error {
+	return hint.Add(errs.New(errs.AccessDenied, "node %d cannot use the target: %s", node, problem), "%s", accessHint(s))
 }
 
 // accessHint says what the nodes need in order to use a target.

@@ -80,8 +80,8 @@ func (r *run) addSubgroup(ctx context.Context, sub ids.Subgroup) error {
 	lossKey := contents.LossKey()
 	if sub == ids.Namespace {
 		lossKey = namespace.MissedKey()
-		_, retained := namespace.Retained(x.At(sub, cut))
-		r.report.Thinned = retained.From
+		policy, retained := namespace.Retained(x.At(sub, cut))
+		r.report.Thinned, r.report.Window = retained.From, policy.All
 	}
 	if since, lost := x.Since(sub, lossKey, hlc.Latest); lost && since > hlc.Timestamp(r.chain.ID) {
 		return errRewound

@@ -62,6 +62,7 @@ type Chain struct {
 	Runs    []format.Run  `json:"runs,omitempty"`
 	Marks   []Mark        `json:"marks,omitempty"` // the latest first
 	Thinned hlc.Timestamp `json:"thinned,omitempty"`
+	Window  time.Duration `json:"window,omitempty"` // see Report
 
 	Lead         time.Duration `json:"lead,omitempty"`
 	Failures     int           `json:"failures,omitempty"` // since the last progress
@@ -125,7 +126,10 @@ type Report struct {
 	Subs    []ids.Subgroup // all of the run, in the order of their upload
 	Done    int            // how many of those are complete
 	End     []byte         // the keys before this one of the next are complete too, unless it is nil
-	Thinned hlc.Timestamp  // retention.Retained.From at the cut, if the run has the namespace
+
+	// These are 0 unless the run has the namespace.
+	Thinned hlc.Timestamp // retention.Retained.From at the cut
+	Window  time.Duration // retention.Policy.All at the cut
 }
 
 // errSuperseded is the error of a change that belongs to an attempt which has ended.
@@ -148,7 +152,7 @@ func (c *Chain) Record(r Report) error {
 	if r.End != nil {
 		c.mark(Mark{UpTo: r.Attempt, Subs: []ids.Subgroup{r.Subs[r.Done]}, End: r.End})
 	}
-	c.Thinned = max(c.Thinned, r.Thinned)
+	c.Thinned, c.Window = max(c.Thinned, r.Thinned), cmp.Or(r.Window, c.Window)
 	return nil
 }
 
@@ -163,7 +167,9 @@ func (s *State) Due(c *Chain, shards int) hlc.Timestamp {
 	case c.Cut < s.Wanted || c.Cut < s.Latest: // somebody waits, or it has to overtake its predecessor
 		return c.Retry
 	}
-	return max(c.Retry, c.Cut+hlc.Timestamp(s.Interval-c.lead()))
+	// A cluster that keeps every moment only briefly needs more rounds, or each would have a gap.
+	interval := min(s.Interval, max(c.Window/3, time.Second))
+	return max(c.Retry, c.Cut+hlc.Timestamp(interval-c.lead()))
 }
 
 func (c *Chain) lead() time.Duration { return max(c.Lead, minLead) }
@@ -208,7 +214,7 @@ func (s *State) Commit(c *Chain, r format.Round) {
 	if r.Thinned != 0 {
 		s.addGap(control.BackupGap{After: c.Cut, Before: r.Thinned})
 	}
-	*c = Chain{ID: c.ID, Rounds: c.Rounds, Cut: r.Cut, Size: c.Size, Bytes: c.Bytes, Lead: c.Lead * 7 / 8}
+	*c = Chain{ID: c.ID, Rounds: c.Rounds, Cut: r.Cut, Size: c.Size, Bytes: c.Bytes, Window: c.Window, Lead: c.Lead * 7 / 8}
 	s.Latest = max(s.Latest, r.Cut)
 	if len(s.Chains) > 1 && s.Chains[1].Cut != 0 && s.Chains[1].Cut >= s.Chains[0].Cut {
 		s.Chains = s.Chains[1:]
