@@ -12,6 +12,7 @@
 //   - Disks compares nodes with four disks and with one, and measures how much a rebuild slows a client.
 //   - Scale deploys clusters of two sizes, and compares the cost of an operation.
 //   - History compares dfs diff and dfs restore with diff -rq and cp -a.
+//   - Backup compares dfs backup with restic, and measures what it costs a writer and a node.
 //   - Ageing compares a mounted filesystem with many files, versions and extents with a young one.
 //
 // Absolute numbers vary from day to day even on one machine, so each benchmark alternates with a

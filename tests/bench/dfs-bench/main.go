@@ -61,6 +61,7 @@ func newRoot() *cobra.Command {
   dfs-bench objects                  # replicated objects against multicast
   dfs-bench replicate                # three copies of Redis against one
   dfs-bench history                  # dfs diff and dfs restore against diff and cp
+  dfs-bench backup                   # dfs backup against restic
   dfs-bench ageing                   # an old filesystem against a young one
   dfs-bench idle                     # the CPU time of an idle node
   dfs-bench scrub                    # a client during a scrub
@@ -73,7 +74,7 @@ func newRoot() *cobra.Command {
 	root.PersistentFlags().BoolVar(&e.asJSON, "json", false, "print JSON")
 	root.AddCommand(newFS(e), newFailover(e), newMulticast(e), newReplication(e), newObjects(e), newScale(e),
 		newAgeing(e), newHistory(e), newReplicate(e), newIdle(e), newScrub(e), newDisks(e), newRebuild(e),
-		newMember(), newLoopback())
+		newBackup(e), newMember(), newLoopback())
 	return root
 }
 
