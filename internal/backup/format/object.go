@@ -119,7 +119,7 @@ func (w *Writer) Begin(name string, to Recipients, limit int) {
 	}
 	if w.compressed == nil { // the options are valid, and age authenticates the data
 		w.compressed, _ = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
-			zstd.WithWindowSize(1<<20), zstd.WithEncoderCRC(false), zstd.WithLowerEncoderMem(true))
+			zstd.WithWindowSize(1<<20), zstd.WithEncoderCRC(false))
 	}
 	w.compressed.Reset(w.encrypted)
 	// Whoever renames an object can correct its checksum, but not the name inside.
