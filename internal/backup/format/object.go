@@ -173,7 +173,11 @@ func Decrypt(name string, object []byte, keys Identities) ([]byte, error) {
 	}
 	var contents []byte
 	if err == nil {
-		contents, err = decoder().DecodeAll(compressed.Bytes(), make([]byte, 0, compressed.Len()))
+		room := compressed.Len()
+		if room > smallObject { // probably a full pack, for which the decoder would grow its buffer many times
+			room = PackBytes + smallObject
+		}
+		contents, err = decoder().DecodeAll(compressed.Bytes(), make([]byte, 0, room))
 	}
 	if err != nil {
 		return nil, errs.Wrap(errs.Corrupt, err, "it was altered")
