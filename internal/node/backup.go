@@ -22,6 +22,12 @@ func (n *instance) openBackup() {
 		IsLeader: func() bool { return n.members.IsLeader() && !n.api.recovering.Load() },
 		Nodes:    func() (all, running []ids.NodeID) { return n.engine.Members(), n.placement.Running() },
 		Stored:   n.placement.Stored, Now: n.clock.Now, Expiry: n.clock.Expiry,
+		Activity: func() (sum uint64) { // without the root group, in which the backup records its own progress
+			for _, r := range n.host.Replicas() {
+				sum += uint64(r.Engine.Progress().Version)
+			}
+			return sum
+		},
 	})
 	n.host.OnStart(func(r *replicas.Replica) func(context.Context) {
 		return func(ctx context.Context) { s.Serve(ctx, r.Replica, r.IsLeader) }

@@ -47,6 +47,8 @@ type run struct {
 	// record stores a report in the registry.
 	record func(context.Context, Report) error
 
+	throttle throttle
+
 	report  Report
 	shipped shipped
 	buf     []byte         // for the data of one row
@@ -190,6 +192,7 @@ func last[T any](all iter.Seq[T]) iter.Seq[T] {
 // The chain has all data that was written by its last cut, as far as a later row can refer to it. Such a row is a
 // piece or a copy of one that was current or retained at that cut, and BS1 covers those.
 func (r *run) addRow(ctx context.Context, sub ids.Subgroup, row group.Row) error {
+	r.throttle.yield(ctx)
 	if ref, id, ok := format.DataOf(sub, row.Key, row.Value, row.Since); ok {
 		if format.Written(id) > r.chain.Cut && r.shipped.add(id) {
 			if err := r.addData(ctx, ref, id); err != nil {

@@ -19,7 +19,7 @@ import (
 	"dfs/shards/router"
 )
 
-// Config configures a Shipper. All fields but the last two are required.
+// Config configures a Shipper. All fields but the last three are required.
 type Config struct {
 	Self     ids.NodeID
 	Shards   int // number of data shards
@@ -35,6 +35,10 @@ type Config struct {
 
 	Now    func() hlc.Timestamp
 	Expiry func() hlc.Timestamp // the time by which old history may be deleted; see clock.Clock.Expiry
+
+	// Activity returns a number that changes when the node applies an operation on files or streams. If it is nil,
+	// a full backup does not yield to writers.
+	Activity func() uint64
 
 	Open func(store.Location) (store.Store, error) // default store.Open
 	// PartBytes is about how much memory the rows of a part take; default 2 MiB.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -176,6 +177,9 @@ func (w *worker) run(ctx context.Context, s *State, c *Chain, subs []ids.Subgrou
 		discardedBefore: sync.OnceValues(func() (hlc.Timestamp, error) {
 			return discardedMethod.CallNamespace(ctx, w.cfg.Router, c.Attempt)
 		}),
+	}
+	if c.Cut == 0 {
+		r.throttle = throttle{activity: w.cfg.Activity, factor: pauseFactor(runtime.NumCPU())}
 	}
 	err = r.do(ctx)
 	if cancel(err); err != nil {
