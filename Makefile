@@ -41,7 +41,7 @@ export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
 .PHONY: help build package demo test long check race faults posix systemd ui sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race
-.PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-s3
+.PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-s3 soak-fuzz
 
 help: ## list the targets
 	@printf 'usage: make TARGET\n\n'
@@ -131,10 +131,10 @@ sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with S
 		$(if $(SEED),-run '^Test(Sim|Objects|Leases|WriteBack)$$',-run '^Test(Sim|Objects|LostViews|Copies|Disks)$$' -args -seeds=$$(($(SEEDS) / 2)))
 	$(if $(SEED),,$(gotest) -v -timeout 60m ./tests/sim/groups -run '^Test(Leases|WriteBack)$$' -args -seeds=$$(($(SEEDS) / 5)))
 
-SOAK ?= groups objects leases engine clusters s3
+SOAK ?= groups objects leases engine clusters s3 fuzz
 soak_sim = $(gotest) -v -timeout 0 $(1) -run '^$(2)$$' -args -first=$(FIRST) -seeds=$(SOAK_SEEDS)
 
-soak: $(addprefix soak-,$(SOAK)) ## hours of faults: SOAK="groups objects leases engine clusters s3", SOAK_SEEDS=100000 from FIRST=1
+soak: $(addprefix soak-,$(SOAK)) ## hours of faults: SOAK="groups objects leases engine clusters s3 fuzz", SOAK_SEEDS=100000 from FIRST=1
 
 soak-groups: prepare
 	$(call soak_sim,./tests/sim/groups,TestSim) -failures=100
@@ -161,6 +161,9 @@ soak-s3: prepare
 	$(gotest) -timeout 0 ./internal/backup -run '^TestRandomHistories$$' -args -seeds=2000
 	$(gotest) ./internal/backup/store -run '^TestS3Server$$' -args -pages -server=minio
 	$(gotest) ./internal/backup/store -run '^TestS3Server$$' -args -pages -server=weed
+
+soak-fuzz:
+	$(MAKE) --no-print-directory fuzz FUZZTIME=30s
 
 model: prepare ## check the Promela models of view change, takeover and hand-over, and their mutants
 	@scripts/prepare cc spin
@@ -204,8 +207,10 @@ lint: prepare ## go vet, staticcheck, gofmt
 	go tool staticcheck ./...
 	$(if $(VERBS),CGO_ENABLED=1 go vet -tags verbs ./internal/fabric/verbs)
 
-fuzz: prepare ## fuzz every decoder with FUZZTIME=5000x inputs, or for a time: FUZZTIME=1m
-	scripts/fuzz $(FUZZTIME)
+comma := ,
+
+fuzz: prepare ## fuzz every decoder with FUZZTIME=5000x inputs, or for a time: FUZZTIME=1m; FUZZ=views,sst selects
+	scripts/fuzz $(FUZZTIME) $(addprefix ./,$(subst $(comma), ,$(FUZZ)))
 
 clean: ## remove build output
 	go clean -testcache

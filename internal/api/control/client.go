@@ -19,7 +19,8 @@ var ErrNotRunning = errs.New(errs.Unavailable, "no node is running")
 // Call sends the command to the node of a data directory. It fails with ErrNotRunning if there is no
 // node, errs.Unavailable on a timeout, errs.TooLarge beyond MaxRequest, or the error that the node sent.
 func (c Command[Req, Reply]) Call(ctx context.Context, data string, req Req) (reply Reply, _ error) {
-	if err := rpc.CheckSize(c.method.Request(req), MaxRequest); err != nil {
+	request := c.method.Request(req)
+	if err := rpc.CheckSize(request, MaxRequest); err != nil {
 		return reply, err
 	}
 	limited, cancel := context.WithTimeout(ctx, c.timeout)
@@ -29,7 +30,11 @@ func (c Command[Req, Reply]) Call(ctx context.Context, data string, req Req) (re
 		return reply, err
 	}
 	defer conn.Close()
-	switch reply, err = c.method.Call(limited, rpc.Over(conn, MaxResponse), req); {
+	answer, err := rpc.Over(conn, MaxResponse)(limited, request)
+	if err == nil {
+		reply, err = rpc.ParseReply[Reply](answer)
+	}
+	switch {
 	case err == nil || rpc.Answered(err):
 		return reply, err
 	case errors.Is(ctx.Err(), context.Canceled):
