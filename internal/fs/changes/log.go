@@ -127,6 +127,8 @@ func (q *logQuery) find(follow bool) error {
 		return cmp.Or(cmp.Compare(b.time, a.time), cmp.Compare(b.new.at, a.new.at),
 			strings.Compare(a.old.Name, b.old.Name), cmp.Compare(b.new.Ino, a.new.Ino), // a batch creates in that order
 			strings.Compare(a.new.Name, b.new.Name),
+			cmp.Compare(b.new.Dir, a.new.Dir), cmp.Compare(b.old.Dir, a.old.Dir), // hard links may have the same name
+			cmp.Compare(b.old.Ino, a.old.Ino),
 			cmp.Compare(b.author.Node, a.author.Node))
 	})
 	// The rename of a directory is also a change of its own inode.
