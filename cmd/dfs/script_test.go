@@ -20,6 +20,7 @@ import (
 	"dfs/internal/linux/watchdog"
 	"dfs/tests/testenv"
 
+	"filippo.io/age"
 	"github.com/rogpeppe/go-internal/testscript"
 )
 
@@ -94,6 +95,13 @@ func TestScripts(t *testing.T) {
 			// address NAME: set NAME to a reserved, unused loopback address.
 			"address": func(ts *testscript.TestScript, _ bool, args []string) {
 				ts.Setenv(args[0], testenv.FreeAddress(t))
+			},
+			// keygen NAME: write a new private key of age to the file NAME, and set NAME to its public key.
+			"keygen": func(ts *testscript.TestScript, _ bool, args []string) {
+				identity, err := age.GenerateX25519Identity()
+				ts.Check(err)
+				ts.Check(os.WriteFile(ts.MkAbs(args[0]), fmt.Appendln(nil, identity), 0o600))
+				ts.Setenv(args[0], identity.Recipient().String())
 			},
 			// die DIR: kill the node of the data directory with SIGKILL.
 			"die": func(ts *testscript.TestScript, _ bool, args []string) {
