@@ -27,6 +27,7 @@ CYCLES ?= 50
 HISTORIES ?= 50
 ROUNDS ?= 6
 PARTITIONS ?= 4
+BACKUPS ?= 1
 LONG ?= 1
 FUZZTIME ?= 5000x
 PEERS ?= $(notdir $(patsubst %/main.go,%,$(wildcard tests/peers/*/main.go)))
@@ -94,9 +95,10 @@ race: prepare-race build ## tests of the packages with goroutines under the race
 		$(gotest) -race -short -timeout 15m -skip '$(sequential_tests)$(if $(LONG),,|$(long_tests))' $(CONCURRENT)
 
 faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 checked for linearizability, groups
-	@scripts/prepare fuse git net programs
+	@scripts/prepare fuse git net programs minio
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 120m ./tests/faults -run '$(long_tests)' \
-		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -partitions=$(PARTITIONS) -rebalance=7 -takeovers=4
+		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -partitions=$(PARTITIONS) -backups=$(BACKUPS) \
+		-rebalance=7 -takeovers=4
 	@scripts/prepare mariadb
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -tags mariadb -run MariaDB ./internal/service/interpose ./tests/faults
 
@@ -151,7 +153,7 @@ soak-engine: prepare
 	$(call soak_sim,./tests/sim,TestSim)
 
 soak-clusters:
-	$(MAKE) --no-print-directory faults CYCLES=200 HISTORIES=200 ROUNDS=30 PARTITIONS=40
+	$(MAKE) --no-print-directory faults CYCLES=200 HISTORIES=200 ROUNDS=30 PARTITIONS=40 BACKUPS=20
 	$(MAKE) --no-print-directory posix FEWER=
 	$(MAKE) --no-print-directory race
 	$(gotest) -timeout 0 ./tests/cluster -run TestHistoryAgainstModel -args -model-first-seed=$(FIRST) -model-seeds=300

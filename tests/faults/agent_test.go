@@ -22,7 +22,7 @@ const agentEnv = "DFS_TEST_AGENT"
 // agents maps each kind of agent to its main function.
 var agents = map[string]func(args []string) error{
 	"calls": serveCalls, "append": appendRecords, "create": createFiles,
-	"causal": writeCausally, "observe": observeCausally,
+	"causal": writeCausally, "observe": observeCausally, "scribble": scribble, "describe": describeTrees,
 }
 
 // process is a running agent.

@@ -26,4 +26,6 @@
 //	    is fenced from writing. The locks of a dead process are released immediately.
 //	F8  When a test ends, all running replicas of a group have the same log and the same state.
 //	F9  A disk that fails, hangs, fills up or is not mounted disturbs only the groups that it has replicas of.
+//	F10 A cluster that is restored from a backup has every moment of the old one up to a consistent cut, however
+//	    the old one has ended.
 package faults
