@@ -27,9 +27,10 @@ import (
 
 // archiveFlags are the flags of the commands that read a backup themselves.
 type archiveFlags struct {
-	data, endpoint string
-	identities     []string
-	asJSON         bool
+	data, endpoint        string
+	chain, uploadedBefore string
+	identities            []string
+	asJSON                bool
 }
 
 func (f *archiveFlags) addTo(cmd *cobra.Command) {
@@ -39,6 +40,30 @@ func (f *archiveFlags) addTo(cmd *cobra.Command) {
 
 func (f *archiveFlags) addData(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.data, "data", "", backupDataUsage)
+}
+
+// addFilters adds the flags that hide parts of a backup.
+func (f *archiveFlags) addFilters(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.chain, "chain", "", "use only the chain with this `name`; see dfs backup status TARGET")
+	cmd.Flags().StringVar(&f.uploadedBefore, "uploaded-before", "",
+		"ignore the objects that the store has received since this `time`, as after an attack")
+}
+
+func (f *archiveFlags) applyFilters(a *archive.Archive) error {
+	if f.chain != "" {
+		var ok bool
+		if a.Chain, ok = format.ParseChain(f.chain); !ok {
+			return usageError("dfs backup status TARGET lists them", "%q is not the name of a chain", f.chain)
+		}
+	}
+	if f.uploadedBefore != "" {
+		t, err := timefmt.Parse(f.uploadedBefore, time.Now().In(timefmt.Local()))
+		if err != nil {
+			return usageError("for example: 2026-11-22T10:42", "--uploaded-before: %q %v", f.uploadedBefore, err)
+		}
+		a.UploadedBefore = t
+	}
+	return nil
 }
 
 func (f *archiveFlags) addIdentity(cmd *cobra.Command) {
@@ -55,6 +80,9 @@ type backupReader struct {
 // openBackup opens the backup at the target in args or, if there is none, that of the cluster.
 func (e *env) openBackup(cmd *cobra.Command, args []string, f archiveFlags) (r *backupReader, err error) {
 	r = &backupReader{bar: e.newProgress(inBytes, f.asJSON)}
+	if err := f.applyFilters(&r.Archive); err != nil {
+		return nil, err
+	}
 	var l store.Location
 	if len(args) > 0 {
 		if l, err = store.Parse(args[0], f.endpoint); err != nil {
@@ -150,7 +178,8 @@ finds objects that are missing, truncated or altered by accident, and needs no k
 With --identity, also decrypt the objects, and check that the backup has a consistent filesystem with
 all of its data. Do that now and then, since only this shows that you still have the right key.
 
-The command lists the damaged objects and exits with 5. To replace them: dfs backup sync --full.`,
+The command lists the damaged objects and exits with 5. To make a chain that does not need them:
+dfs backup sync --full.`,
 		Example: "  dfs backup verify\n  dfs backup verify s3://bucket/prefix --identity key.txt",
 		Args:    optionalArgs("a target"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -169,7 +198,8 @@ The command lists the damaged objects and exits with 5. To replace them: dfs bac
 			switch target := r.Store.Location().Target; {
 			case len(v.Problems) > 0:
 				return hint.Add(errs.New(errs.Corrupt, "the backup at %s has %s", target, describe.Count(len(v.Problems), "problem")),
-					"while the cluster exists, upload everything anew with: dfs backup sync --full")
+					"while the cluster exists, upload everything anew with dfs backup sync --full; "+
+						"the damaged chain stays until it expires, or until dfs backup expire")
 			case v.Latest == 0:
 				return hint.Add(errs.New(errs.NotFound, "the first full backup at %s is not complete", target),
 					"wait for it with: dfs backup sync")
@@ -318,6 +348,7 @@ cost, and exits with 5. Reading those files fails; dfs lost lists them.`,
 	f.addTo(cmd)
 	f.addData(cmd)
 	f.addIdentity(cmd)
+	f.addFilters(cmd)
 	cmd.Flags().StringVar(&at, "at", "", backupAtUsage)
 	return cmd
 }
@@ -383,6 +414,7 @@ had data in it gets the suffix ` + archive.DamagedSuffix + `, and has zeros ther
 	}
 	f.addTo(cmd)
 	f.addIdentity(cmd)
+	f.addFilters(cmd)
 	cmd.Flags().StringVar(&at, "at", "", backupAtUsage)
 	cmd.Flags().StringVar(&to, "to", "", "`directory` to write into; it is created if necessary")
 	_ = cmd.MarkFlagDirname("to") // the flag exists
@@ -396,11 +428,12 @@ func (e *env) reportBackupResult(r *archive.Result, verb string, asJSON bool, he
 	}
 	switch {
 	case len(r.Damage) > 0:
-		return hint.Add(errs.New(errs.Corrupt, "some files are lost, because %s", strings.Join(r.Damage[:min(len(r.Damage), 3)], "; ")),
-			"%s", help)
+		damage := strings.Join(r.Damage[:min(len(r.Damage), 3)], "; ")
+		return hint.Add(errs.New(errs.Corrupt, "some files are lost, because %s", damage), "%s", help)
 	case len(r.LostFiles) > 0:
-		return hint.Add(errs.New(errs.Stale, "the backup does not have %s at that moment: the cluster had discarded or lost them",
-			describe.Count(len(r.LostFiles), "file")), "%s", help)
+		err := errs.New(errs.Stale, "the backup lacks %s at that moment, which the cluster had discarded or lost",
+			describe.Count(len(r.LostFiles), "file"))
+		return hint.Add(err, "%s", help)
 	}
 	return nil
 }

@@ -68,11 +68,12 @@ type cluster struct {
 	born     hlc.Timestamp
 	stored   atomic.Int64 // what each group claims to store
 
-	store       *memStore
-	partBytes   int
-	unreachable ids.NodeID // a node that cannot use the store, or 0
-	shippers    map[ids.Group]*shipper.Shipper
-	stops       map[ids.Group]func()
+	store     *memStore
+	partBytes int
+	unmounted ids.NodeID // a node that finds beneath in place of the store, or 0
+	beneath   *memStore
+	shippers  map[ids.Group]*shipper.Shipper
+	stops     map[ids.Group]func()
 }
 
 var groups, nodes = []ids.Group{1, 2}, []ids.NodeID{1, 2}
@@ -196,8 +197,8 @@ func (c *cluster) startShipper(g ids.Group) {
 		Stored: func() map[ids.Group]int64 { return map[ids.Group]int64{1: c.stored.Load(), 2: c.stored.Load()} },
 		Now:    now, Expiry: now, PartBytes: c.partBytes,
 		Open: func(store.Location) (store.Store, error) {
-			if node == c.unreachable {
-				return nil, errDown
+			if node == c.unmounted {
+				return c.beneath, nil
 			}
 			return c.store, nil
 		},

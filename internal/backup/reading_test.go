@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -374,6 +375,66 @@ func TestPurgedVersionIsLost(t *testing.T) {
 		defer im.Close()
 		if missing, err := im.SelectSnapshot("t"), im.SelectSnapshot("s"); missing == nil || err != nil || im.At != at {
 			t.Errorf("SelectSnapshot: %v and %v", missing, err)
+		}
+	})
+}
+
+// After a change of the recipient and a full backup, the new key suffices. A full backup also mends the descriptor.
+func TestNewKey(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		old, _ := age.GenerateX25519Identity()
+		first := settings
+		first.Recipients = []string{old.Recipient().String()}
+		m.fill(2, 100)
+		m.startBackup(first)
+		early := m.sync(false).Latest
+		m.store.change(func() { m.store.objects[format.DescriptorName] = []byte("damaged") })
+		m.must(m.shippers[1].Set(t.Context(), settings))
+		m.sync(true)
+		for _, at := range []hlc.Timestamp{0, early} {
+			_, err := m.checkExtracted(open(m.store), at)
+			m.must(err)
+		}
+		if v, err := open(m.store).Verify(t.Context(), 0, 0); err != nil || len(v.Problems) > 0 {
+			t.Errorf("Verify: %+v, %v", v, err)
+		}
+	})
+}
+
+// Under object lock an attacker can only add objects, such as a chain that seems both older and more recent.
+func TestForgedChainIsIgnored(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.fill(2, 100)
+		m.startBackup(settings)
+		b := m.sync(false)
+		m.pass(time.Second)
+		attack, name := time.Now(), format.Chain(1).RoundName(0)
+		forged, err := format.Round{Cut: now(), Shards: dataShards}.Encode(name, format.Recipients{key.Recipient()})
+		m.must(cmp.Or(err, m.store.Create(t.Context(), name, forged, nil)))
+		byTime, byName := open(m.store), open(m.store)
+		byTime.UploadedBefore, byName.Chain = attack, format.Chain(b.Chain)
+		for _, a := range []*archive.Archive{byTime, byName} {
+			if result, err := m.checkExtracted(a, 0); err != nil || result.At != b.Latest {
+				t.Errorf("got %+v, %v", result, err)
+			}
+		}
+	})
+}
+
+// A share that goes away during a restore is not damage, for which the cluster would begin to serve without files.
+func TestTargetVanishes(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.fill(2, 100)
+		m.startBackup(settings)
+		m.sync(false)
+		s, c := m.store.clone(), newCluster(t)
+		im, err := open(s).Load(t.Context(), 0)
+		m.must(err)
+		defer im.Close()
+		s.change(func() { clear(s.objects) })
+		in := c.receive()
+		if _, err := im.Restore(t.Context(), in); errs.KindOf(err) != errs.Unavailable || !in.Restoring() {
+			t.Errorf("Restore: %v", err)
 		}
 	})
 }

@@ -370,7 +370,7 @@ func TestCopyOfClusterHalts(t *testing.T) {
 
 func TestInitNeedsEveryNode(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
-		m.unreachable = 2
+		m.unmounted, m.beneath = 2, newMemStore()
 		m.startShippers(newMemStore())
 		err := m.shippers[1].Init(t.Context(), settings)
 		if err == nil || !strings.Contains(err.Error(), "node 2 cannot use the target") || m.status() != nil {
@@ -487,5 +487,24 @@ func TestShortRetentionHasNoGap(t *testing.T) {
 		restored, _, err := restore(t, open(m.store), early)
 		m.must(err)
 		m.checkRestored(restored, early, false)
+	})
+}
+
+// A node that starts without the share of a directory target must not take its own disk for it.
+func TestShareIsNotMounted(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.startBackup(settings)
+		before := m.sync(false).Latest
+		m.unmounted, m.beneath = 2, newMemStore()
+		m.restart(2)
+		m.fill(6, 100)
+		m.pass(2 * settings.Interval)
+		if b := m.status(); b.Latest != before || len(b.Blocked) != 1 || m.beneath.creates > 0 {
+			t.Errorf("it has written %q; the status is %+v", m.beneath.names(""), b)
+		}
+		m.unmounted = 0
+		m.restart(2)
+		m.sync(false)
+		m.checkLatest(m.store)
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"dfs/internal/backup/store"
 	"dfs/internal/leaf/errs"
@@ -17,6 +18,7 @@ import (
 type memStore struct {
 	mu      sync.Mutex
 	objects map[string][]byte
+	written map[string]time.Time
 	down    bool
 	locked  bool
 	allowed int // how many more uploads succeed before the next ones wait; negative for no limit
@@ -25,7 +27,7 @@ type memStore struct {
 }
 
 func newMemStore() *memStore {
-	return &memStore{objects: map[string][]byte{}, allowed: -1, changed: make(chan struct{})}
+	return &memStore{objects: map[string][]byte{}, written: map[string]time.Time{}, allowed: -1, changed: make(chan struct{})}
 }
 
 var errDown = errs.New(errs.IO, "the store is down")
@@ -45,7 +47,7 @@ func (s *memStore) setDown(down bool) { s.change(func() { s.down = down }) }
 // clone returns what a reader would find if the cluster were lost now.
 func (s *memStore) clone() *memStore {
 	c := newMemStore()
-	s.change(func() { c.objects = maps.Clone(s.objects) })
+	s.change(func() { c.objects, c.written = maps.Clone(s.objects), maps.Clone(s.written) })
 	return c
 }
 
@@ -92,7 +94,7 @@ func (s *memStore) Create(ctx context.Context, name string, data []byte, pace st
 	case exists:
 		return errs.Exists
 	}
-	s.objects[name] = bytes.Clone(data)
+	s.objects[name], s.written[name] = bytes.Clone(data), time.Now()
 	s.allowed, s.creates = max(s.allowed-1, -1), s.creates+1
 	return nil
 }
@@ -114,7 +116,7 @@ func (s *memStore) List(_ context.Context, prefix string) (listed []store.Object
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.objects)) {
 		if strings.HasPrefix(name, prefix) {
-			listed = append(listed, store.Object{Name: name, Size: int64(len(s.objects[name]))})
+			listed = append(listed, store.Object{Name: name, Size: int64(len(s.objects[name])), Written: s.written[name]})
 		}
 	}
 	return listed, nil

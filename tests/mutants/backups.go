@@ -43,5 +43,6 @@ var backups = []mutant{
 	one("an extraction ignores purges", "./internal/backup TestPurgedVersionIsLost",
 		archive+"extract.go", " || namespace.Purged(e.names(), n.ino, e.At)", ""),
 	one("a restore replaces a cluster that was used before the seal", "./internal/backup TestRestoreNeedsEmptyCluster",
-		"internal/backup/intake/intake.go", "if errors.Is(err, errNotEmpty) {", "if errors.Is(err, errNotEmpty) {\nerr = nil\n} else if false {"),
+		"internal/backup/intake/intake.go", "if errors.Is(err, errNotEmpty) {",
+		"if errors.Is(err, errNotEmpty) {\nerr = nil\n} else if false {"),
 }

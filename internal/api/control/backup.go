@@ -31,7 +31,7 @@ type Backup struct {
 
 	Chain  hlc.Timestamp `json:"chain,omitempty"` // when the chain with Latest began, which is also its name
 	Rounds int           `json:"rounds"`          // complete rounds of that chain
-	Bytes  int64         `json:"bytes"`           // what that chain takes in the store
+	Bytes  int64         `json:"bytes"`           // what the rows and data of that chain take in the store
 
 	Full    *BackupProgress `json:"full,omitempty"` // a full backup that is under way
 	Pending int64           `json:"pending_bytes"`  // uploaded so far by the next round, before compression

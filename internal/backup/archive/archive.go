@@ -26,6 +26,10 @@ const (
 type Archive struct {
 	Store store.Store
 	Keys  format.Identities // without them, only Chains and Verify work
+	// Chain, unless it is 0, hides all other chains. UploadedBefore, unless it is zero, hides the objects that the
+	// store has received since then, which may be an attacker's.
+	Chain          format.Chain
+	UploadedBefore time.Time
 	// TempDir is where an Image keeps its index, which has the names of all files. The default is os.TempDir.
 	TempDir  string
 	InMemory bool // it keeps the index in memory instead
@@ -63,7 +67,7 @@ func (a *Archive) listChains(ctx context.Context) (chains []*chain, _ error) {
 	}
 	for _, dir := range dirs {
 		id, ok := format.ParseChain(dir)
-		if !ok {
+		if !ok || a.Chain != 0 && id != a.Chain {
 			continue
 		}
 		c := &chain{Archive: a, id: id, objects: map[string]store.Object{}}
@@ -85,18 +89,42 @@ func (a *Archive) listChains(ctx context.Context) (chains []*chain, _ error) {
 func (c *chain) list(ctx context.Context, prefix string) error {
 	objects, err := c.Store.List(ctx, prefix)
 	for _, o := range objects {
-		c.objects[o.Name] = o
+		if c.shows(o) {
+			c.objects[o.Name] = o
+		}
 	}
 	return err
+}
+
+func (a *Archive) shows(o store.Object) bool {
+	return a.UploadedBefore.IsZero() || o.Written.Before(a.UploadedBefore)
 }
 
 // listAll lists the parts and packs. It finds all that the listed rounds need, because those were written first.
 func (c *chain) listAll(ctx context.Context) error { return c.list(ctx, c.id.Prefix()) }
 
+// errVanished is the error of an object that was listed and is gone. That is no damage, for which a restore would
+// give up files.
+var errVanished = errs.New(errs.Unavailable,
+	"it has disappeared: its chain has expired, or the target is no longer mounted")
+
+// A decoder checks an object, and returns its contents.
+type decoder[T any] = func(name string, object []byte) (T, error)
+
 // read returns what decode makes of an object. It fails with errs.Corrupt if that is missing or damaged.
-func read[T any](ctx context.Context, c *chain, name string, decode func(name string, object []byte) (T, error)) (none T, _ error) {
-	o, url := c.objects[name], c.Store.Location().URL(name)
-	o.Name = name // it may have been written after the listing
+func read[T any](ctx context.Context, c *chain, name string, decode decoder[T]) (none T, _ error) {
+	url := c.Store.Location().URL(name)
+	o, listed := c.objects[name]
+	if !listed { // a restore would give up files for that, so a long listing is not proof enough
+		found, err := c.Store.List(ctx, name)
+		if err != nil {
+			return none, err
+		}
+		if len(found) == 0 || found[0].Name != name || !c.shows(found[0]) {
+			return none, errs.New(errs.Corrupt, "%s is missing", url)
+		}
+		o = found[0]
+	}
 	object, err := c.Store.Read(ctx, o)
 	for i := 1; i < readAttempts && errs.KindOf(err) == errs.Unavailable && tasks.Sleep(ctx, readPause); i++ {
 		object, err = c.Store.Read(ctx, o)
@@ -104,7 +132,7 @@ func read[T any](ctx context.Context, c *chain, name string, decode func(name st
 	switch errs.KindOf(err) {
 	case errs.OK:
 	case errs.NotFound:
-		return none, errs.New(errs.Corrupt, "%s is missing", url)
+		return none, errs.Wrap(errs.Unavailable, errVanished, "%s", url)
 	case errs.TooLarge:
 		return none, errs.New(errs.Corrupt, "%s is damaged: it is too large", url)
 	default:
@@ -121,7 +149,7 @@ func read[T any](ctx context.Context, c *chain, name string, decode func(name st
 }
 
 // readEither is read for an object that is stored twice.
-func readEither[T any](ctx context.Context, c *chain, name string, decode func(string, []byte) (T, error)) (T, error) {
+func readEither[T any](ctx context.Context, c *chain, name string, decode decoder[T]) (T, error) {
 	names := format.Copies(name)
 	v, err := read(ctx, c, names[0], decode)
 	if !isDamage(err) {
@@ -139,6 +167,11 @@ func readEither[T any](ctx context.Context, c *chain, name string, decode func(s
 
 func isDamage(err error) bool { return errs.KindOf(err) == errs.Corrupt }
 
+// isUnreadable reports whether an error concerns only one chain, so that another may still be readable.
+func isUnreadable(err error) bool {
+	return isDamage(err) || errors.Is(err, format.ErrWrongKey) || errs.KindOf(err) == errs.NotSupported
+}
+
 func (c *chain) decodeRound(name string, object []byte) (format.Round, error) {
 	return format.DecodeRound(name, object, c.Keys)
 }
@@ -151,12 +184,14 @@ func (c *chain) round(ctx context.Context, number int) (format.Round, error) {
 	return readEither(ctx, c, c.id.RoundName(number), c.decodeRound)
 }
 
-// end returns the last cut of the chain, or 0 if it has none.
+// end returns the last cut of the chain, or 0 if it has none. It uses no key, because the chain may have another.
 func (c *chain) end(ctx context.Context) (hlc.Timestamp, error) {
 	if c.count == 0 {
 		return 0, nil
 	}
-	r, err := c.round(ctx, c.count-1)
+	r, err := readEither(ctx, c, c.id.RoundName(c.count-1), func(name string, object []byte) (format.Round, error) {
+		return format.DecodeRound(name, object, nil)
+	})
 	return r.Cut, err
 }
 

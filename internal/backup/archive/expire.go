@@ -33,7 +33,8 @@ func Expire(
 	// The cluster only believes that it has written the current chain. Somebody may have deleted it.
 	i := slices.IndexFunc(chains, func(c *chain) bool { return c.id == current })
 	if i < 0 || chains[i].count == 0 {
-		return nil, errs.New(errs.Corrupt, "%s is missing, so the older chains are kept", s.Location().URL(current.RoundName(0)))
+		url := s.Location().URL(current.RoundName(0))
+		return nil, errs.New(errs.Corrupt, "%s is missing, so the older chains are kept", url)
 	}
 	for _, c := range chains[:i] {
 		end, err := c.intactEnd(ctx)

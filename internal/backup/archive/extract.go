@@ -37,7 +37,7 @@ const DamagedSuffix = ".damaged"
 func (im *Image) Extract(ctx context.Context, name, dir string) (*Result, error) {
 	e := &extraction{
 		Image: im, then: namespace.HistoricalReader(im.x, im.At), result: &Result{At: im.At},
-		first: map[ids.Ino]*node{}, wants: map[int][]want{},
+		first: map[ids.Ino]*node{}, wants: map[int][]want{}, setsOwners: os.Geteuid() == 0,
 	}
 	name = path.Clean("/" + name)
 	top, err := e.resolve(name)
@@ -65,6 +65,8 @@ type extraction struct {
 	base   string       // the directory in the filesystem that the paths of nodes are relative to
 	result *Result
 
+	setsOwners bool
+
 	nodes []*node           // each directory before its entries
 	first map[ids.Ino]*node // of the directories, and of the files with several names
 	wants map[int][]want    // by pack
@@ -78,6 +80,7 @@ type node struct {
 	attr    contents.Attr // of a regular file
 	link    *node         // an earlier name of the same file, or nil
 	damaged bool
+	skipped bool // the caller may not make such a file
 }
 
 // A want is a range of a file and its place in a pack.
@@ -200,6 +203,8 @@ func (e *extraction) write(ctx context.Context, dir string) (err error) {
 			return err
 		}
 	}
+	isSkipped := func(n *node) bool { return n.skipped }
+	e.nodes, tops = slices.DeleteFunc(e.nodes, isSkipped), slices.DeleteFunc(tops, isSkipped)
 	if err := e.writeData(ctx, stage); err != nil {
 		return err
 	}
@@ -237,6 +242,9 @@ func (e *extraction) write(ctx context.Context, dir string) (err error) {
 func (e *extraction) create(dir string, n *node) error {
 	name := filepath.Join(dir, n.path)
 	switch t := n.inode.Type(); {
+	case n.link != nil && n.link.skipped:
+		n.skipped = true
+		return nil
 	case n.link != nil:
 		return os.Link(filepath.Join(dir, n.link.path), name)
 	case t == namespace.Directory:
@@ -244,7 +252,12 @@ func (e *extraction) create(dir string, n *node) error {
 	case t == namespace.Symlink:
 		return os.Symlink(n.inode.Target, name)
 	case t != namespace.Regular:
-		return pathError("mknod", name, unix.Mknod(name, t.Mode()|0o600, int(n.inode.Rdev)))
+		err := unix.Mknod(name, t.Mode()|0o600, int(n.inode.Rdev))
+		if n.skipped = err == unix.EPERM; n.skipped {
+			e.chain.warn(errs.Wrap(errs.NotPermitted, err, "leaving out the special file %s", path.Join(e.base, n.path)))
+			return nil
+		}
+		return pathError("mknod", name, err)
 	}
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
@@ -305,10 +318,11 @@ func (e *extraction) markDamaged(dir string) error {
 }
 
 func (e *extraction) setMetadata(dir string, n *node) error {
-	name, isRoot := filepath.Join(dir, n.path), os.Geteuid() == 0
-	if isRoot { // first, because it clears the set-user-ID bit and capabilities
-		if err := os.Lchown(name, int(n.inode.UID), int(n.inode.GID)); err != nil {
-			return err
+	name := filepath.Join(dir, n.path)
+	if e.setsOwners { // first, because it clears the set-user-ID bit and capabilities
+		if err := os.Lchown(name, int(n.inode.UID), int(n.inode.GID)); err != nil { // as on NFS with root_squash
+			e.chain.warn(errs.Wrap(errs.NotPermitted, err, "not restoring the owners"))
+			e.setsOwners = false
 		}
 	}
 	xattrs, _ := namespace.ListXattr(e.then, n.ino) // the inode exists
@@ -320,7 +334,7 @@ func (e *extraction) setMetadata(dir string, n *node) error {
 		}
 	}
 	mode := n.inode.Mode & namespace.ModePerm
-	if !isRoot && !n.inode.IsDir() { // the file would run as the caller
+	if !e.setsOwners && !n.inode.IsDir() { // the file would run as the caller
 		mode &^= unix.S_ISUID | unix.S_ISGID
 	}
 	if n.inode.Type() != namespace.Symlink {

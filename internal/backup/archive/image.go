@@ -61,9 +61,9 @@ func (a *Archive) Load(ctx context.Context, at hlc.Timestamp) (*Image, error) {
 	var failure error
 	for _, c := range chains {
 		im, err := c.load(ctx, at)
-		if !isDamage(err) {
+		if !isUnreadable(err) {
 			if err == nil && failure != nil {
-				a.warn(errs.Wrap(errs.Corrupt, failure, "using a later chain"))
+				a.warn(errs.Wrap(errs.KindOf(failure), failure, "using a later chain"))
 			}
 			return im, err
 		}
@@ -82,7 +82,7 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 	var latest hlc.Timestamp
 	for i, c := range chains {
 		end, err := c.end(ctx)
-		if isDamage(err) { // it may end as late as its successor has caught up; loading it reports the damage
+		if isUnreadable(err) { // it may end as late as its successor has caught up; loading it reports the error
 			if end, err = hlc.Latest, nil; i+1 < len(chains) && at == 0 {
 				end = hlc.Timestamp(chains[i+1].id)
 			}
@@ -150,7 +150,8 @@ func (c *chain) withIntactHint(err error, intact hlc.Timestamp) error {
 	case !isDamage(err):
 		return err
 	case intact == 0:
-		return hint.Add(err, "this chain is lost; to list the others: dfs backup status %s", hint.Quote(c.Store.Location().Target))
+		return hint.Add(err, "this chain is lost; to list the others: dfs backup status %s",
+			hint.Quote(c.Store.Location().Target))
 	}
 	return hint.Add(err, "the moments before that object are intact: pass --at %v or earlier", intact)
 }

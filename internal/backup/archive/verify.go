@@ -63,13 +63,19 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 	}
 	err = v.check(ctx, root, descriptors, 1)
 	for i := 0; i < len(chains) && err == nil; i++ {
-		known, complete := len(v.Problems), 0
-		if chains[i].id == current {
+		c, before, complete := chains[i], v.Verification, 0
+		if c.id == current {
 			complete = rounds
 		}
-		err = v.verifyChain(ctx, chains[i], complete)
-		if err == nil && len(v.Problems) > known && i < len(chains)-1 && chains[i].id != current && chains[i].hasExpired(ctx) {
-			v.Problems = v.Problems[:known]
+		isOld := i < len(chains)-1 && c.id != current
+		if err = v.verifyChain(ctx, c, complete); isOld && errors.Is(err, format.ErrWrongKey) {
+			a.warn(errs.Wrap(errs.AccessDenied, err, "checking only the checksums of an earlier chain"))
+			keyless := *a
+			keyless.Keys, c.Archive, v.Verification = nil, &keyless, before
+			err = v.verifyChain(ctx, c, complete)
+		}
+		if isOld && (errors.Is(err, errVanished) || len(v.Problems) > len(before.Problems)) && c.hasExpired(ctx) {
+			v.Verification, err = before, nil
 		}
 	}
 	return &v.Verification, err

@@ -23,7 +23,7 @@ const (
 	checksumSize = 8
 
 	// PackBytes is the most data in a pack, before compression.
-	PackBytes = 8 << 20
+	PackBytes = 4 << 20
 	// smallObject is the size beyond which a Writer gets its whole buffer at once. Most rounds need less.
 	smallObject = 256 << 10
 	// maxContents bounds what an encrypted object may expand to.
@@ -98,7 +98,7 @@ func ParseIdentities(file io.Reader) (Identities, error) {
 var ErrWrongKey = hint.Add(errs.New(errs.AccessDenied, "it is encrypted to another key"),
 	"pass the file with the private key of a recipient of this backup")
 
-// A Writer makes encrypted objects, one after the other. It keeps its buffers, about 10 MiB. The zero value is
+// A Writer makes encrypted objects, one after the other. It keeps its buffers, about 7 MiB. The zero value is
 // ready for use.
 type Writer struct {
 	name        string

@@ -164,7 +164,8 @@ func (in *Intake) Begin(ctx context.Context, shards int) (plan control.RestorePl
 func (in *Intake) Import(ctx context.Context, req control.ImportRequest) error {
 	switch err := in.Router.Import(ctx, req.Group, req.Sub, req.Step, req.Data); errs.KindOf(err) {
 	case errs.Stale:
-		return errs.New(errs.Stale, "group %d has lost a part of the restore in a crash, or another restore has begun", req.Group)
+		return errs.New(errs.Stale, "group %d has lost a part of the restore in a crash, or another restore has begun",
+			req.Group)
 	case errs.NoSpace:
 		return errs.New(errs.NoSpace, "the disks of group %d are too small for the backup", req.Group)
 	default:

@@ -56,7 +56,8 @@ func CheckSettings(s control.BackupSettings) error {
 	case s.Interval < minInterval || s.Interval > 24*time.Hour:
 		return errs.New(errs.Invalid, "the interval must be between %v and a day", minInterval)
 	case s.Keep < s.Interval:
-		return errs.New(errs.Invalid, "the backup must keep its moments for at least its interval, %s", hlc.FormatSpan(s.Interval))
+		return errs.New(errs.Invalid, "the backup must keep its moments for at least its interval, %s",
+			hlc.FormatSpan(s.Interval))
 	case s.Renew != 0 && s.Renew < s.Interval:
 		return errs.New(errs.Invalid, "a chain cannot be renewed sooner than its interval, %s", hlc.FormatSpan(s.Interval))
 	case s.Limit != 0 && s.Limit < minLimit:
@@ -165,9 +166,12 @@ func (s *Shipper) Set(ctx context.Context, settings control.BackupSettings) erro
 
 // Sync asks for a round now, or for a full backup (control.SyncBackup).
 func (s *Shipper) Sync(ctx context.Context, full bool) (reply control.BackupSync, err error) {
-	if full && s.view().state != nil {
+	if state := s.view().state; full && state != nil {
 		if err := s.awaitErasure(ctx); err != nil {
 			return reply, err
+		}
+		if target, err := s.open(state.BackupSettings); err == nil && s.checkTarget(ctx, state.BackupSettings) == nil {
+			s.repairDescriptor(ctx, target) // a full backup is the remedy for all damage
 		}
 	}
 	err = s.command(ctx, func(state *State) error {

@@ -1,6 +1,7 @@
 package shipper
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"reflect"
@@ -105,20 +106,29 @@ func (s *Shipper) writeRound(ctx context.Context, state *State, name string, rou
 	if err != nil {
 		return err
 	}
-	for _, name := range format.Copies(name) {
-		err := target.Create(ctx, name, object, nil)
+	// A server may ignore the condition of Create, so the names are checked first too.
+	if err := cmp.Or(s.checkMounted(ctx, state.BackupSettings), checkSameRound(ctx, target, name, round)); err != nil {
+		return err
+	}
+	for _, stored := range format.Copies(name) {
+		err := target.Create(ctx, stored, object, nil)
 		if errs.KindOf(err) == errs.Exists {
-			err = checkSameRound(ctx, target, name, round)
+			err = checkSameRound(ctx, target, stored, round)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	return nil
+	return s.checkMounted(ctx, state.BackupSettings)
 }
 
+// checkSameRound fails with errOtherCluster if the store has another round under a name.
 func checkSameRound(ctx context.Context, target store.Store, name string, round format.Round) error {
-	object, err := target.Read(ctx, store.Object{Name: name})
+	listed, err := target.List(ctx, name)
+	if err != nil || len(listed) == 0 {
+		return err
+	}
+	object, err := target.Read(ctx, listed[0])
 	if err != nil {
 		return err
 	}

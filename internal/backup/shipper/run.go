@@ -201,7 +201,8 @@ func (r *run) addRow(ctx context.Context, sub ids.Subgroup, row group.Row) error
 		}
 		row.Value = r.replica.Application().Relocate(sub, row.Key, row.Value, statemachine.DataRef{Len: ref.Len})
 	}
-	r.section.Rows = append(r.section.Rows, format.Row{Key: row.Key, Value: row.Value, Since: row.Since, Deleted: row.Deleted})
+	r.section.Rows = append(r.section.Rows,
+		format.Row{Key: row.Key, Value: row.Value, Since: row.Since, Deleted: row.Deleted})
 	r.partSize += rowOverhead + len(row.Key) + len(row.Value)
 	return nil
 }

@@ -94,7 +94,8 @@ func (s *Shipper) now() hlc.Timestamp { return max(s.cfg.Now(), s.cfg.Router.Clo
 func (s *Shipper) open(settings control.BackupSettings) (store.Store, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if l := (store.Location{Target: settings.Target, Endpoint: settings.Endpoint}); s.store == nil || s.store.Location() != l {
+	l := store.Location{Target: settings.Target, Endpoint: settings.Endpoint}
+	if s.store == nil || s.store.Location() != l {
 		opened, err := s.cfg.Open(l)
 		if err != nil {
 			return nil, err

@@ -1,6 +1,7 @@
 package shipper
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -30,7 +31,10 @@ func (s *Shipper) claimTarget(ctx context.Context, settings control.BackupSettin
 	if err != nil {
 		return err
 	}
-	if err := s.checkTarget(ctx, settings); errs.KindOf(err) != errs.NotFound {
+	if err := s.checkTarget(ctx, settings); err == nil {
+		s.repairDescriptor(ctx, target)
+		return nil
+	} else if errs.KindOf(err) != errs.NotFound {
 		return err
 	}
 	dirs, err := target.Dirs(ctx)
@@ -53,6 +57,30 @@ func (s *Shipper) claimTarget(ctx context.Context, settings control.BackupSettin
 		}
 	}
 	return nil
+}
+
+// repairDescriptor replaces a copy of the descriptor that is missing or damaged, in a target of this cluster. If
+// it cannot, the other copy serves, and dfs backup verify reports this one.
+func (s *Shipper) repairDescriptor(ctx context.Context, target store.Store) {
+	want := s.cfg.Cluster().Encode()
+	for _, name := range format.Copies(format.DescriptorName) {
+		object, err := target.Read(ctx, store.Object{Name: name})
+		if err == nil && !bytes.Equal(object, want) {
+			_ = target.Delete(ctx, name)
+		}
+		if !bytes.Equal(object, want) {
+			_ = target.Create(ctx, name, want, nil)
+		}
+	}
+}
+
+// checkMounted is checkTarget for a directory. If its share is not mounted, a node would otherwise write to its own
+// disk, and take that for an upload.
+func (s *Shipper) checkMounted(ctx context.Context, settings control.BackupSettings) error {
+	if !(store.Location{Target: settings.Target}).IsDir() {
+		return nil
+	}
+	return s.checkTarget(ctx, settings)
 }
 
 // readDescriptor returns the first intact copy of a target's descriptor, and its name. It fails with

@@ -165,15 +165,19 @@ func (w *worker) run(ctx context.Context, s *State, c *Chain, subs []ids.Subgrou
 	if err != nil {
 		return err
 	}
+	if err := w.checkMounted(ctx, s.BackupSettings); err != nil {
+		return err
+	}
 	if err := w.awaitCut(ctx, subs[0], c.Attempt); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	r := &run{
-		replica: w.replica, chain: c, to: to, capture: capture, dirty: w.dirty, moves: w.moves, record: w.record,
+		replica: w.replica, chain: c, to: to, capture: capture, dirty: w.dirty, moves: w.moves,
 		upload:    &uploader{store: target, writers: &w.writers, limiter: w.limiter, cancel: cancel},
 		report:    Report{Attempt: c.Attempt, Run: format.Run{ID: format.NewRunID()}, Subs: subs},
 		partBytes: w.cfg.PartBytes,
+		record:    func(ctx context.Context, r Report) error { return w.record(ctx, s, r) },
 		discardedBefore: sync.OnceValues(func() (hlc.Timestamp, error) {
 			return discardedMethod.CallNamespace(ctx, w.cfg.Router, c.Attempt)
 		}),
@@ -214,7 +218,10 @@ func serveDiscarded(ctx context.Context, r *group.Replica, at hlc.Timestamp) (hl
 }
 
 // record stores the progress of a run.
-func (w *worker) record(ctx context.Context, r Report) error {
+func (w *worker) record(ctx context.Context, s *State, r Report) error {
+	if err := w.checkMounted(ctx, s.BackupSettings); err != nil {
+		return err
+	}
 	return w.updateChain(ctx, w.id, func(_ *State, c *Chain) error {
 		if r.Run.Parts > 0 && r.Done < len(r.Subs) { // a long round is getting on
 			c.Failures, c.Error, c.FailingSince = 0, "", 0

@@ -70,6 +70,9 @@ func findKeys(ctx context.Context, transport *http.Transport, region string) (cr
 	}
 	from := func(source string, p credentials.Provider) (credentials.Value, error) {
 		keys, err := retrieve(p, 10*time.Second)
+		if ini.IsErrDelimiterNotFound(err) { // its text has the line, which may be the secret key
+			err = errors.New("the file has a line without an equals sign")
+		}
 		if err != nil {
 			return keys, hint.Add(errs.New(errs.AccessDenied, "%s: %v", source, err), credentialsHint)
 		}

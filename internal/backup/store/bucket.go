@@ -79,7 +79,7 @@ func (b *bucket) Create(ctx context.Context, name string, data []byte, pace Pace
 			} else if err != nil && responseOf(err).StatusCode/100 != 4 {
 				return err
 			}
-			body := &pacedReader{c, pace, data}
+			body := &pacedReader{call: c, pace: pace, rest: data}
 			info, err := s.PutObject(c, b.name, b.prefix+name, body, int64(len(data)), digest, "", options)
 			if err != nil {
 				return err
@@ -108,6 +108,7 @@ type pacedReader struct {
 	call *call
 	pace Pace
 	rest []byte
+	fast bool // the last chunk did not have to wait long
 }
 
 func (r *pacedReader) Read(p []byte) (int, error) {
@@ -115,9 +116,14 @@ func (r *pacedReader) Read(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 	n := min(len(p), len(r.rest), chunkSize)
+	if !r.fast { // S3 gives up on a connection that is silent for 20 seconds
+		n = min(n, chunkSize/8)
+	}
+	began := time.Now()
 	if err := r.call.pay(r.pace, n); err != nil {
 		return 0, err
 	}
+	r.fast = time.Since(began) < time.Second/10
 	copy(p, r.rest[:n])
 	r.rest = r.rest[n:]
 	return n, nil
@@ -171,8 +177,7 @@ func readBody(body io.Reader, size int64) ([]byte, error) {
 // A version is an entry of a listing: a version of an object, a delete marker, or a common prefix.
 type version struct {
 	Object
-	modified int64 // Unix milliseconds
-	marker   bool
+	marker bool
 }
 
 // isObject is false for delete markers, common prefixes and the folders that consoles create.
@@ -189,8 +194,8 @@ func (b *bucket) scan(c *call, s *session, options minio.ListObjectsOptions, vis
 		if !strings.HasPrefix(e.Key, options.Prefix) {
 			continue
 		}
-		o := Object{Name: e.Key[len(b.prefix):], Size: e.Size, Version: e.VersionID}
-		if !visit(version{o, e.LastModified.UnixMilli(), e.IsDeleteMarker}) {
+		o := Object{Name: e.Key[len(b.prefix):], Size: e.Size, Written: e.LastModified, Version: e.VersionID}
+		if !visit(version{o, e.IsDeleteMarker}) {
 			return nil
 		}
 	}
@@ -209,7 +214,7 @@ func withVersions(list func(versions bool) error) error {
 // it keeps the order of the server, which lists the newest first.
 func sortVersions(versions []version) {
 	slices.SortStableFunc(versions, func(a, b version) int {
-		return cmp.Or(byName(a.Object, b.Object), cmp.Compare(b.modified, a.modified))
+		return cmp.Or(byName(a.Object, b.Object), b.Written.Compare(a.Written))
 	})
 }
 

@@ -315,7 +315,7 @@ func walk(c *call, root *os.Root, prefix string, visit func(Object) error) error
 		case e.IsDir():
 			err = walk(c, root, name+"/", visit)
 		case e.Mode().IsRegular():
-			err = visit(Object{Name: name, Size: e.Size()})
+			err = visit(Object{Name: name, Size: e.Size(), Written: e.ModTime()})
 		}
 		if err != nil {
 			return err
@@ -385,7 +385,8 @@ func (d *directory) sweepDue(dir string) bool {
 	return due
 }
 
-// sweep removes the stale temporary files of an open directory, as far as it can.
+// sweep removes the temporary files of an open directory, as far as it can. They may have purged data. Below the
+// root even recent ones go, because nobody writes to a chain that is being deleted.
 func sweep(c *call, root *os.Root, f *os.File, dir string) {
 	for c.Err() == nil {
 		names, err := f.Readdirnames(256)
@@ -393,8 +394,10 @@ func sweep(c *call, root *os.Root, f *os.File, dir string) {
 			return
 		}
 		for _, name := range names {
-			if strings.HasPrefix(name, tempPrefix) {
-				removeIfStale(root, path.Join(dir, name))
+			if strings.HasPrefix(name, tempPrefix) && dir == "." {
+				removeIfStale(root, name)
+			} else if strings.HasPrefix(name, tempPrefix) {
+				root.Remove(path.Join(dir, name))
 			}
 		}
 		c.progress()

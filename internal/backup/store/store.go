@@ -20,9 +20,10 @@ func (l Location) URL(name string) string { return l.Target + "/" + name }
 
 // An Object is an entry of a listing.
 type Object struct {
-	Name    string // relative to the Location, with slashes
-	Size    int64  // bytes
-	Version string // of the oldest version, if the store keeps versions
+	Name    string    // relative to the Location, with slashes
+	Size    int64     // bytes
+	Written time.Time // by the clock of the server
+	Version string    // of the oldest version, if the store keeps versions
 }
 
 // A Pace is called before n bytes are sent. It may block, and its error ends the upload.

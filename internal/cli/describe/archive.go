@@ -51,7 +51,8 @@ func Verification(v *archive.Verification) string {
 // BackupResult returns the output of dfs backup restore and get. verb says what they have done.
 func BackupResult(r *archive.Result, verb string) string {
 	var text strings.Builder
-	fmt.Fprintf(&text, "%s %s and %s of data, as of %s\n", verb, Count(int(r.Files), "file"), Bytes(r.Bytes), Timestamp(r.At))
+	fmt.Fprintf(&text, "%s %s and %s of data, as of %s\n",
+		verb, Count(int(r.Files), "file"), Bytes(r.Bytes), Timestamp(r.At))
 	for _, damage := range r.Damage {
 		fmt.Fprintln(&text, damage)
 	}
