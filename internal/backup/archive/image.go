@@ -90,7 +90,7 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 		switch {
 		case err != nil:
 			return nil, err
-		case at == 0 && end > latest:
+		case at == 0 && end >= latest:
 			found = []*chain{c}
 		case at != 0 && end >= at:
 			found = append(found, c)

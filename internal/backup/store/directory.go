@@ -24,9 +24,12 @@ import (
 const (
 	// tempPrefix begins the names of files that are not objects yet.
 	tempPrefix = ".dfs-tmp-"
-	// staleAfter is the age at which a temporary file counts as left by a crash. It allows for a file server
+	// staleAfter is the age at which a lock file counts as left by a crash. It allows for a file server
 	// whose clock is wrong.
 	staleAfter = 24 * time.Hour
+	// sweepAfter is the same for a temporary file. It is short because the file may have purged data, and because
+	// a Create that loses its file only fails.
+	sweepAfter = time.Minute
 	// readSize is the most bytes that are read without a sign of progress.
 	readSize = 1 << 20
 )
@@ -197,7 +200,7 @@ func renameUnderLock(ctx context.Context, root *os.Root, temp, name string) erro
 		} else if !errors.Is(err, fs.ErrExist) {
 			return err
 		}
-		removeIfStale(root, lock)
+		removeIfOlder(root, lock, staleAfter)
 		if attempt == 100 || !tasks.Sleep(ctx, 50*time.Millisecond) {
 			return hint.Add(errs.New(errs.Unavailable, "another writer has locked the name"),
 				"if it has crashed: rm %s", hint.Quote(filepath.Join(root.Name(), lock)))
@@ -385,8 +388,7 @@ func (d *directory) sweepDue(dir string) bool {
 	return due
 }
 
-// sweep removes the temporary files of an open directory, as far as it can. They may have purged data. Below the
-// root even recent ones go, because nobody writes to a chain that is being deleted.
+// sweep removes the old temporary files of an open directory, as far as it can.
 func sweep(c *call, root *os.Root, f *os.File, dir string) {
 	for c.Err() == nil {
 		names, err := f.Readdirnames(256)
@@ -394,18 +396,16 @@ func sweep(c *call, root *os.Root, f *os.File, dir string) {
 			return
 		}
 		for _, name := range names {
-			if strings.HasPrefix(name, tempPrefix) && dir == "." {
-				removeIfStale(root, name)
-			} else if strings.HasPrefix(name, tempPrefix) {
-				root.Remove(path.Join(dir, name))
+			if strings.HasPrefix(name, tempPrefix) {
+				removeIfOlder(root, path.Join(dir, name), sweepAfter)
 			}
 		}
 		c.progress()
 	}
 }
 
-func removeIfStale(root *os.Root, name string) {
-	if info, err := root.Lstat(name); err == nil && time.Since(info.ModTime()) > staleAfter {
+func removeIfOlder(root *os.Root, name string, age time.Duration) {
+	if info, err := root.Lstat(name); err == nil && time.Since(info.ModTime()) > age {
 		root.Remove(name)
 	}
 }

@@ -76,15 +76,13 @@ func TestOnlyPrepareMakesTheRoot(t *testing.T) {
 func TestTemporaryFiles(t *testing.T) {
 	s := emptyDirectory(t)
 	create(t, s, "d/x")
-	stale, recent := s.Location().URL(".dfs-tmp-stale"), s.Location().URL(".dfs-tmp-recent")
-	check(t, os.WriteFile(s.Location().URL("d/.dfs-tmp-recent"), nil, 0o600))
+	stale, recent := s.Location().URL("d/.dfs-tmp-stale"), s.Location().URL("d/.dfs-tmp-recent")
 	check(t, os.WriteFile(stale, nil, 0o600))
 	check(t, os.WriteFile(recent, nil, 0o600))
 	check(t, os.Chtimes(stale, time.Time{}, time.Now().Add(-48*time.Hour)))
 	wantObjects(t, s, "", "d/x")
 	check(t, s.Delete(t.Context(), "d/x"))
-	check(t, s.Delete(t.Context(), "y"))
-	wantTree(t, s, ".dfs-tmp-recent 600")
+	wantTree(t, s, "d 700", "d/.dfs-tmp-recent 600")
 	wantDirs(t, s)
 }
 
