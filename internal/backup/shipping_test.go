@@ -416,8 +416,10 @@ func TestShardLeavesDuringRound(t *testing.T) {
 		m.store.allow(2) // the descriptor
 		m.must(m.shippers[1].Init(t.Context(), settings))
 		m.pass(time.Second)
-		m.move(2, 3)
+		m.Move(2, 3)
 		m.store.allow(-1)
+		m.pass(time.Second)
+		m.move(2) // only now do the nodes see the new layout
 		m.sync(false)
 		m.checkLatest(m.store)
 	})
