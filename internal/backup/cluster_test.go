@@ -186,6 +186,7 @@ func (c *cluster) startShippers(s *memStore) {
 func (c *cluster) startBackup(s control.BackupSettings) {
 	c.startShippers(newMemStore())
 	c.must(c.shippers[1].Init(c.Context(), s))
+	synctest.Wait() // until the first cut is announced
 }
 
 func (c *cluster) startShipper(g ids.Group) {
@@ -228,6 +229,7 @@ func (c *cluster) status() *control.Backup {
 // sync waits until the backup has all changes so far, and returns its state.
 func (c *cluster) sync(full bool) *control.Backup {
 	c.Helper()
+	synctest.Wait()
 	want, err := c.shippers[1].Sync(c.Context(), full)
 	c.must(err)
 	for began := time.Now(); ; {

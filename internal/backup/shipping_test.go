@@ -51,10 +51,10 @@ func TestRoundUploadsOnlyChanges(t *testing.T) {
 		m.move(1, 2)
 		names := m.fill(200, 1000)
 		m.startBackup(settings)
-		m.sync(false)
+		rounds := m.sync(false).Rounds
 		creates, bytes := m.store.creates, m.store.size("")
 		m.write(names[0], 0, m.random(100))
-		if m.pass(settings.Interval); m.status().Rounds != 2 || m.status().Age > time.Second {
+		if m.pass(settings.Interval); m.status().Rounds != rounds+1 || m.status().Age > time.Second {
 			t.Fatalf("after one interval: %+v", m.status())
 		}
 		// A pack, and two copies each of a part and a round.
@@ -358,7 +358,7 @@ func TestCopyOfClusterHalts(t *testing.T) {
 
 		m.must(registry.Update(t.Context(), m.client, shipper.Key, func(*shipper.State) (*shipper.State, error) { return copied, nil }))
 		m.pass(3 * settings.Interval)
-		if b := m.status(); !b.Halted || !strings.Contains(b.Error, format.Chain(b.Chain).RoundName(1)) {
+		if b := m.status(); !b.Halted || !strings.Contains(b.Error, format.Chain(b.Chain).RoundName(b.Rounds)) {
 			t.Errorf("the copy: %+v", b)
 		}
 		if chains, err := open(m.store).Chains(t.Context()); err != nil || chains[0].Last != original.Latest {
