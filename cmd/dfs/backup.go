@@ -146,8 +146,9 @@ func newBackupSet(e *env) *cobra.Command {
 		Short: "Change the settings of the backup",
 		Long: `Change the settings of the backup. Those that are not given stay as they are.
 
---recipient replaces all recipients. Only the objects from now on are encrypted to the new ones, so a
-restore needs an old key too, until the next full backup. To make that now: dfs backup sync --full.`,
+--recipient replaces all recipients. Only the objects from now on are encrypted to a new one, so it
+begins a full backup. Keep the old key until that is complete, and for the moments that only the older
+chains have.`,
 		Example: "  dfs backup set --limit 5MiB\n  dfs backup set --keep 365d",
 		Args:    needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {

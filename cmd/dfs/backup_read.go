@@ -256,18 +256,18 @@ func (e *env) expireBackup(ctx context.Context, r *backupReader, discard discard
 	if !ok {
 		return err
 	}
-	deleted, err := archive.Expire(ctx, r.Store, current, hlc.Latest, r.Progress)
+	result, err := archive.Expire(ctx, r.Store, current, hlc.Latest, r.Progress)
 	if r.bar.clear(); errors.Is(err, store.ErrLocked) {
 		return hint.Add(err, "the chain stays whole; run this command again when its lock has ended")
 	} else if err != nil {
 		return err
 	}
 	var bytes int64
-	for _, c := range deleted {
+	for _, c := range result.Deleted {
 		bytes += c.Bytes
 	}
-	return e.printAs(asJSON, map[string]any{"deleted": append([]archive.ChainInfo{}, deleted...)},
-		fmt.Sprintf("deleted %s, %s\n", describe.Count(len(deleted), "chain"), describe.Bytes(bytes)))
+	return e.printAs(asJSON, map[string]any{"deleted": append([]archive.ChainInfo{}, result.Deleted...)},
+		fmt.Sprintf("deleted %s, %s\n", describe.Count(len(result.Deleted), "chain"), describe.Bytes(bytes)))
 }
 
 const backupAtUsage = "a time as in @t=, or the name of a snapshot (default: the latest moment in the backup)"
@@ -342,7 +342,7 @@ cost, and exits with 5. Reading those files fails; dfs lost lists them.`,
 			if r.bar.clear(); err != nil {
 				return err
 			}
-			return e.reportBackupResult(result, "restored", f.asJSON, "reading them fails; see: dfs lost")
+			return e.reportBackupResult(im, result, "restored", f.asJSON, "reading them fails; see: dfs lost")
 		},
 	}
 	f.addTo(cmd)
@@ -409,7 +409,8 @@ had data in it gets the suffix ` + archive.DamagedSuffix + `, and has zeros ther
 			if r.bar.clear(); err != nil {
 				return err
 			}
-			return e.reportBackupResult(result, "extracted", f.asJSON, "another moment may have them; see: dfs backup get --help")
+			return e.reportBackupResult(im, result, "extracted", f.asJSON,
+				"another moment may have them; see: dfs backup get --help")
 		},
 	}
 	f.addTo(cmd)
@@ -422,12 +423,15 @@ had data in it gets the suffix ` + archive.DamagedSuffix + `, and has zeros ther
 }
 
 // reportBackupResult prints what was written, and fails if anything is missing. help is the hint for that case.
-func (e *env) reportBackupResult(r *archive.Result, verb string, asJSON bool, help string) error {
+func (e *env) reportBackupResult(im *archive.Image, r *archive.Result, verb string, asJSON bool, help string) error {
 	if err := e.printAs(asJSON, r, describe.BackupResult(r, verb)); err != nil {
 		return err
 	}
 	switch {
 	case len(r.Damage) > 0:
+		if im.Alternative != 0 {
+			help = fmt.Sprintf("a later chain may have them: start over with --chain %v", im.Alternative)
+		}
 		damage := strings.Join(r.Damage[:min(len(r.Damage), 3)], "; ")
 		return hint.Add(errs.New(errs.Corrupt, "some files are lost, because %s", damage), "%s", help)
 	case len(r.LostFiles) > 0:

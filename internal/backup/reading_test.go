@@ -379,7 +379,7 @@ func TestPurgedVersionIsLost(t *testing.T) {
 	})
 }
 
-// After a change of the recipient and a full backup, the new key suffices. A full backup also mends the descriptor.
+// A new recipient begins a full backup, after which its key suffices. A full backup by hand also mends the descriptor.
 func TestNewKey(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		old, _ := age.GenerateX25519Identity()
@@ -389,12 +389,21 @@ func TestNewKey(t *testing.T) {
 		m.startBackup(first)
 		early := m.sync(false).Latest
 		m.store.change(func() { m.store.objects[format.DescriptorName] = []byte("damaged") })
+		m.store.allow(0)
 		m.must(m.shippers[1].Set(t.Context(), settings))
-		m.sync(true)
+		m.pass(time.Second)
+		s, next := m.store.clone(), format.Chain(m.status().Full.Began)
+		m.must(s.Create(t.Context(), next.PackName("left", 0), nil, nil))
+		if v, err := open(s).Verify(t.Context(), 0, 0); !errors.Is(err, format.ErrWrongKey) {
+			t.Errorf("Verify with a key that can restore nothing yet: %+v, %v", v, err)
+		}
+		m.store.allow(-1)
+		m.pass(settings.Interval)
 		for _, at := range []hlc.Timestamp{0, early} {
 			_, err := m.checkExtracted(open(m.store), at)
 			m.must(err)
 		}
+		m.sync(true)
 		if v, err := open(m.store).Verify(t.Context(), 0, 0); err != nil || len(v.Problems) > 0 {
 			t.Errorf("Verify: %+v, %v", v, err)
 		}
@@ -435,6 +444,82 @@ func TestTargetVanishes(t *testing.T) {
 		in := c.receive()
 		if _, err := im.Restore(t.Context(), in); errs.KindOf(err) != errs.Unavailable || !in.Restoring() {
 			t.Errorf("Restore: %v", err)
+		}
+	})
+}
+
+// BA3: the deletion of a long chain takes hours, in which the others must stay readable.
+func TestOldChainIsBeingDeleted(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.fill(2, 100)
+		m.startBackup(settings)
+		old := format.Chain(m.sync(false).Chain)
+		m.sync(true)
+		expiring := func() *archive.Archive {
+			s := m.store.clone()
+			s.beforeRead = func(name string) error {
+				if strings.HasPrefix(name, old.Prefix()) {
+					return s.Delete(t.Context(), name)
+				}
+				return nil
+			}
+			return open(s)
+		}
+		if _, err := m.checkExtracted(expiring(), 0); err != nil {
+			t.Errorf("the latest moment: %v", err)
+		}
+		if chains, err := expiring().Chains(t.Context()); err != nil || len(chains) != 1 {
+			t.Errorf("Chains: %+v, %v", chains, err)
+		}
+	})
+}
+
+// An object with a bad sector is named, and its copy serves. But the fault may pass, so no file is given up for it.
+func TestObjectCannotBeRead(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.fill(4, 100)
+		m.startBackup(settings)
+		m.sync(false)
+		s := m.store.clone()
+		for _, bad := range s.names("") {
+			s.beforeRead = func(name string) error {
+				if name == bad {
+					return errs.Wrap(errs.IO, unix.EIO, "read %s", name)
+				}
+				return nil
+			}
+			if v, err := open(s).Verify(t.Context(), 0, 0); err != nil || len(v.Problems) != 1 || !strings.Contains(v.Problems[0], bad) {
+				t.Errorf("Verify with %s: %+v, %v", bad, v, err)
+			}
+			_, err := m.checkExtracted(open(s), 0)
+			if isPack := strings.Contains(bad, "/data/"); isPack != (err != nil) || isPack && !strings.Contains(hint.Of(err), "move") {
+				t.Errorf("an extraction with %s: %v", bad, err)
+			}
+		}
+	})
+}
+
+// The owner of the directory into which root extracts can rename all that is in there.
+func TestStageIsReplaced(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		name := m.fill(1, 100)[0]
+		m.startBackup(settings)
+		m.sync(false)
+		s, to, other := m.store.clone(), t.TempDir(), t.TempDir()
+		m.must(os.WriteFile(filepath.Join(other, name), []byte("mine"), 0o600))
+		im, err := open(s).Load(t.Context(), 0)
+		m.must(err)
+		defer im.Close()
+		s.beforeRead = func(string) error {
+			stages, err := filepath.Glob(to + "/.dfs-backup-*")
+			return cmp.Or(err, os.Rename(stages[0], filepath.Join(to, "moved")), os.Symlink(other, stages[0]))
+		}
+		_, _ = im.Extract(t.Context(), name, to) // it cannot remove the stage
+		if got, err := os.ReadFile(filepath.Join(other, name)); string(got) != "mine" {
+			t.Errorf("the other file has %q, %v", got, err)
+		}
+		if got, err := os.ReadFile(filepath.Join(to, name)); len(got) != 100 {
+			t.Errorf("the extracted file has %q, %v", got, err)
 		}
 	})
 }

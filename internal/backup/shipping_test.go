@@ -2,6 +2,7 @@ package backup
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -278,8 +279,8 @@ func TestOldChainOutlastsFullBackup(t *testing.T) {
 		for _, name := range s.names(format.Chain(b.Chain).RoundPrefix()) {
 			m.must(s.Delete(t.Context(), name))
 		}
-		if deleted, err := archive.Expire(t.Context(), s, format.Chain(b.Chain), hlc.Latest, nil); err == nil || len(deleted) > 0 {
-			t.Errorf("the last chain was deleted: %+v, %v", deleted, err)
+		if r, err := archive.Expire(t.Context(), s, format.Chain(b.Chain), hlc.Latest, nil); err == nil || len(r.Deleted) > 0 {
+			t.Errorf("the last chain was deleted: %+v, %v", r, err)
 		}
 		m.checkLatest(s)
 	})
@@ -492,21 +493,80 @@ func TestShortRetentionHasNoGap(t *testing.T) {
 	})
 }
 
-// A node that starts without the share of a directory target must not take its own disk for it.
+// A node that starts without the share of a directory target must not take its own disk for it, even if an Init
+// that has failed has left a descriptor there.
 func TestShareIsNotMounted(t *testing.T) {
+	for _, node := range nodes {
+		t.Run(fmt.Sprint("node ", node), func(t *testing.T) {
+			simulate(t, func(t *testing.T, m *model) { testUnmounted(t, m, node) })
+		})
+	}
+}
+
+func testUnmounted(t *testing.T, m *model, node ids.NodeID) {
+	mount := func(except ids.NodeID) {
+		m.unmounted = except
+		m.restart(ids.Group(node))
+	}
+	m.unmounted, m.beneath = node, newMemStore()
+	m.startShippers(newMemStore())
+	for _, g := range groups {
+		if m.shippers[g].Init(t.Context(), settings) == nil {
+			t.Fatalf("node %d has accepted two directories", g)
+		}
+	}
+	mount(0)
+	m.must(m.shippers[1].Init(t.Context(), settings))
+	before := m.sync(false).Latest
+	mount(node)
+	m.fill(12, 100) // some of which node 2 uploads
+	m.pass(2 * settings.Interval)
+	_, err := m.shippers[ids.Group(node)].Sync(t.Context(), true) // which must not repair that descriptor
+	m.must(err)
+	m.pass(settings.Interval)
+	if b := m.status(); b.Latest != before || len(b.Blocked) != 1 || m.beneath.creates != 2 {
+		t.Errorf("it has written %q; the status is %+v", m.beneath.names(""), b)
+	}
+	mount(0)
+	m.sync(false)
+	m.checkLatest(m.store)
+}
+
+// A lifecycle rule of a bucket deletes the oldest objects first, which are the copies of the descriptor.
+func TestBothDescriptorsAreLost(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		m.startBackup(settings)
-		before := m.sync(false).Latest
-		m.unmounted, m.beneath = 2, newMemStore()
-		m.restart(2)
-		m.fill(6, 100)
-		m.pass(2 * settings.Interval)
-		if b := m.status(); b.Latest != before || len(b.Blocked) != 1 || m.beneath.creates > 0 {
-			t.Errorf("it has written %q; the status is %+v", m.beneath.names(""), b)
-		}
-		m.unmounted = 0
-		m.restart(2)
 		m.sync(false)
+		for _, name := range format.Copies(format.DescriptorName) {
+			m.must(m.store.Delete(t.Context(), name))
+		}
+		m.fill(2, 100)
+		if m.pass(2 * settings.Interval); !strings.Contains(m.status().Error, "/target/descriptor is missing") {
+			t.Errorf("the status is %+v", m.status())
+		}
+		m.sync(true)
 		m.checkLatest(m.store)
+	})
+}
+
+// A chain may have a million rounds, so the cluster does not list them again and again while it keeps that chain.
+func TestKeptChainIsListedOnce(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		rare := settings
+		rare.Interval, rare.Keep = 100*time.Second, 100*time.Second
+		m.startBackup(rare)
+		old := format.Chain(m.sync(false).Chain)
+		m.sync(true)
+		lists := func() (count int) {
+			m.pass(rare.Keep / 4)
+			m.store.change(func() { count = m.store.lists })
+			return count
+		}
+		if before, after := lists(), lists(); before != after || len(m.store.names(old.Prefix())) == 0 {
+			t.Errorf("%d listings; the old chain has %q", after-before, m.store.names(old.Prefix()))
+		}
+		if m.pass(rare.Keep); len(m.store.names(old.Prefix())) > 0 {
+			t.Error("the old chain has not expired")
+		}
 	})
 }

@@ -24,6 +24,9 @@ type memStore struct {
 	allowed int // how many more uploads succeed before the next ones wait; negative for no limit
 	changed chan struct{}
 	creates int
+	lists   int
+
+	beforeRead func(name string) error // may be nil
 }
 
 func newMemStore() *memStore {
@@ -99,7 +102,28 @@ func (s *memStore) Create(ctx context.Context, name string, data []byte, pace st
 	return nil
 }
 
+func (s *memStore) Require(m store.Marker) store.Store { return markedStore{s, m} }
+
+type markedStore struct {
+	*memStore
+	marker store.Marker
+}
+
+func (s markedStore) Create(ctx context.Context, name string, data []byte, pace store.Pace) error {
+	for _, marker := range s.marker.Names {
+		if found, _ := s.Read(ctx, store.Object{Name: marker}); bytes.Equal(found, s.marker.Contents) {
+			return s.memStore.Create(ctx, name, data, pace)
+		}
+	}
+	return store.ErrNoMarker
+}
+
 func (s *memStore) Read(_ context.Context, o store.Object) ([]byte, error) {
+	if s.beforeRead != nil {
+		if err := s.beforeRead(o.Name); err != nil {
+			return nil, err
+		}
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if data, ok := s.objects[o.Name]; ok {
@@ -111,7 +135,7 @@ func (s *memStore) Read(_ context.Context, o store.Object) ([]byte, error) {
 func (s *memStore) List(_ context.Context, prefix string) (listed []store.Object, _ error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.down {
+	if s.lists++; s.down {
 		return nil, errDown
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.objects)) {

@@ -31,6 +31,10 @@ var backups = []mutant{
 		shipper+"run.go", "err := r.upload.wait(); err != nil", "err := error(nil); err != nil"),
 	one("a backup continues across a loss", "./internal/backup TestLossBeginsChain", shipper+"run.go",
 		"lost && since >", "lost && false && since >"),
+	one("a backup writes beneath its mount point", "./internal/backup TestShareIsNotMounted", shipper+"shipper.go",
+		"return target.Require(marker), nil", "_ = marker; return target, nil"),
+	one("a backup takes any of its descriptors for the target", "./internal/backup TestShareIsNotMounted",
+		shipper+"target.go", "d.ID = rand.Text()", "_ = rand.Text"),
 
 	// A reader gives the right bytes or none (BA1, BI1).
 	one("a restore promises moments that were thinned before the upload", "./internal/backup TestHistoryThatWasThinnedLater",
@@ -42,6 +46,10 @@ var backups = []mutant{
 		"v.Value = a.Encode()", ""),
 	one("an extraction ignores purges", "./internal/backup TestPurgedVersionIsLost",
 		archive+"extract.go", " || namespace.Purged(e.names(), n.ino, e.At)", ""),
+	one("verify accepts a key that can restore nothing", "./internal/backup TestNewKey",
+		archive+"verify.go", "i < newest &&", "i < len(chains)-1 &&"),
+	one("an extraction follows the name of its stage", "./internal/backup TestStageIsReplaced",
+		archive+"stage.go", "{ return procPath(s.dir) }", "{ return s.dir.Name() }"),
 	one("a restore replaces a cluster that was used before the seal", "./internal/backup TestRestoreNeedsEmptyCluster",
 		"internal/backup/intake/intake.go", "if errors.Is(err, errNotEmpty) {",
 		"if errors.Is(err, errNotEmpty) {\nerr = nil\n} else if false {"),

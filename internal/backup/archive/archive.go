@@ -59,31 +59,41 @@ type chain struct {
 	objects map[string]store.Object // the rounds and, after listAll, all others
 }
 
-// listChains returns the chains, the oldest first.
-func (a *Archive) listChains(ctx context.Context) (chains []*chain, _ error) {
+// chainIDs returns the chains, the oldest first.
+func (a *Archive) chainIDs(ctx context.Context) (found []format.Chain, _ error) {
 	dirs, err := a.Store.Dirs(ctx)
-	if err != nil {
+	for _, dir := range dirs {
+		if id, ok := format.ParseChain(dir); ok && (a.Chain == 0 || id == a.Chain) {
+			found = append(found, id)
+		}
+	}
+	return found, err
+}
+
+// listChain lists the rounds of a chain.
+func (a *Archive) listChain(ctx context.Context, id format.Chain) (*chain, error) {
+	c := &chain{Archive: a, id: id, objects: map[string]store.Object{}}
+	if err := c.list(ctx, id.RoundPrefix()); err != nil {
 		return nil, err
 	}
-	for _, dir := range dirs {
-		id, ok := format.ParseChain(dir)
-		if !ok || a.Chain != 0 && id != a.Chain {
-			continue
+	for name := range c.objects {
+		if number, ok := id.ParseRoundName(name); ok {
+			c.count = max(c.count, number+1)
 		}
-		c := &chain{Archive: a, id: id, objects: map[string]store.Object{}}
-		if err := c.list(ctx, id.RoundPrefix()); err != nil {
-			return nil, err
-		}
-		for name := range c.objects {
-			if number, ok := id.ParseRoundName(name); ok {
-				c.count = max(c.count, number+1)
-			}
-		}
-		// A stray name with a huge number must not make a reader ask for each round before it.
-		c.count = min(c.count, 2*len(c.objects)+parallelRounds)
-		chains = append(chains, c)
 	}
-	return chains, nil
+	// A stray name with a huge number must not make a reader ask for each round before it.
+	c.count = min(c.count, 2*len(c.objects)+parallelRounds)
+	return c, nil
+}
+
+// listChains lists the rounds of all chains, the oldest first.
+func (a *Archive) listChains(ctx context.Context) ([]*chain, error) {
+	found, err := a.chainIDs(ctx)
+	chains := make([]*chain, len(found))
+	for i := 0; i < len(found) && err == nil; i++ {
+		chains[i], err = a.listChain(ctx, found[i])
+	}
+	return chains, err
 }
 
 func (c *chain) list(ctx context.Context, prefix string) error {
@@ -107,6 +117,11 @@ func (c *chain) listAll(ctx context.Context) error { return c.list(ctx, c.id.Pre
 // give up files.
 var errVanished = errs.New(errs.Unavailable,
 	"it has disappeared: its chain has expired, or the target is no longer mounted")
+
+// errBadRead is the error of an object that the store lists, but fails to return, as with a bad sector. That may pass,
+// so a reader uses the object's copy, but gives up no files.
+var errBadRead = hint.Add(errs.New(errs.IO, "the store has it, but cannot read it"),
+	"if that persists, move the object out of the target; the command then does without it")
 
 // A decoder checks an object, and returns its contents.
 type decoder[T any] = func(name string, object []byte) (T, error)
@@ -135,6 +150,11 @@ func read[T any](ctx context.Context, c *chain, name string, decode decoder[T]) 
 		return none, errs.Wrap(errs.Unavailable, errVanished, "%s", url)
 	case errs.TooLarge:
 		return none, errs.New(errs.Corrupt, "%s is damaged: it is too large", url)
+	case errs.IO, errs.Unavailable:
+		if found, _ := c.Store.List(ctx, name); len(found) > 0 { // so the rest of the store works
+			return none, errs.Wrap(errs.IO, errBadRead, "%v", err)
+		}
+		return none, err
 	default:
 		return none, err
 	}
@@ -152,24 +172,35 @@ func read[T any](ctx context.Context, c *chain, name string, decode decoder[T]) 
 func readEither[T any](ctx context.Context, c *chain, name string, decode decoder[T]) (T, error) {
 	names := format.Copies(name)
 	v, err := read(ctx, c, names[0], decode)
-	if !isDamage(err) {
+	if !isProblem(err) {
 		return v, err
 	}
 	v, second := read(ctx, c, names[1], decode)
-	if isDamage(second) {
-		return v, errs.New(errs.Corrupt, "%v, and %v", err, second)
-	}
-	if second == nil {
+	switch {
+	case second == nil:
 		c.warn(errs.Wrap(errs.Corrupt, err, "using its copy"))
+	case isDamage(second) && isDamage(err):
+		return v, errs.New(errs.Corrupt, "%v, and %v", err, second)
+	case isDamage(second):
+		return v, err
 	}
 	return v, second
 }
+
+// isProblem reports whether an error concerns only one object.
+func isProblem(err error) bool { return isDamage(err) || errors.Is(err, errBadRead) }
 
 func isDamage(err error) bool { return errs.KindOf(err) == errs.Corrupt }
 
 // isUnreadable reports whether an error concerns only one chain, so that another may still be readable.
 func isUnreadable(err error) bool {
 	return isDamage(err) || errors.Is(err, format.ErrWrongKey) || errs.KindOf(err) == errs.NotSupported
+}
+
+// isBeingDeleted reports whether an error in reading the rounds of chains[i] comes from its expiry, which may take hours.
+// The last chain never expires, so a target that has gone away as a whole still causes an error.
+func isBeingDeleted(chains []*chain, i int, err error) bool {
+	return i < len(chains)-1 && errors.Is(err, errVanished)
 }
 
 func (c *chain) decodeRound(name string, object []byte) (format.Round, error) {
@@ -276,10 +307,13 @@ func (a *Archive) Chains(ctx context.Context) (infos []ChainInfo, _ error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, c := range chains {
+	for i, c := range chains {
 		rounds, err := c.rounds(ctx, hlc.Latest)
+		if isBeingDeleted(chains, i, err) {
+			continue
+		}
 		info := ChainInfo{Name: c.id.String(), Rounds: len(rounds), Last: cutBefore(rounds, len(rounds))}
-		if isDamage(err) {
+		if isProblem(err) {
 			info.Damage, err = err.Error(), nil
 		}
 		if err == nil {
@@ -312,9 +346,14 @@ func (c *chain) bytes() (sum int64) {
 // findChains is listChains, and fails with errs.NotFound if there is none.
 func (a *Archive) findChains(ctx context.Context) ([]*chain, error) {
 	chains, err := a.listChains(ctx)
-	if err == nil && len(chains) == 0 {
-		err = hint.Add(errs.New(errs.NotFound, "there is no backup at %s", a.Store.Location().Target),
+	switch target := a.Store.Location().Target; {
+	case err != nil || len(chains) > 0:
+		return chains, err
+	case a.Chain != 0:
+		return nil, hint.Add(errs.New(errs.NotFound, "there is no chain %v at %s", a.Chain, target),
+			"pass --chain a name from: dfs backup status %s", hint.Quote(target))
+	default:
+		return nil, hint.Add(errs.New(errs.NotFound, "there is no backup at %s", target),
 			"give the target as it was given to dfs backup init")
 	}
-	return chains, err
 }

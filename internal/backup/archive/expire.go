@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -15,39 +16,56 @@ import (
 
 const parallelDeletes = 16
 
+// Expired is the result of Expire.
+type Expired struct {
+	Deleted []ChainInfo
+	Next    hlc.Timestamp // the earliest last cut of an older chain that has not expired, or hlc.Latest
+}
+
 // Expire deletes the chains that are older than current, and whose last cut is before a time. current must have
 // a cut. If a chain cannot be deleted, Expire goes on with the next, and returns the first such error, which is
 // store.ErrLocked under object lock. progress may be nil.
 func Expire(
 	ctx context.Context, s store.Store, current format.Chain, before hlc.Timestamp,
 	progress func(activity string, done, total int64),
-) (deleted []ChainInfo, failure error) {
-	dirs, err := s.Dirs(ctx)
-	if err != nil || len(dirs) == 0 || dirs[0] == current.String() { // the usual case takes one request
-		return nil, err
-	}
-	chains, err := (&Archive{Store: s, Progress: progress}).listChains(ctx)
-	if err != nil {
-		return nil, err
+) (result Expired, failure error) {
+	a := &Archive{Store: s, Progress: progress}
+	result.Next = hlc.Latest
+	older, err := a.chainIDs(ctx)
+	if older = slices.DeleteFunc(older, func(id format.Chain) bool { return id >= current }); len(older) == 0 {
+		return result, err
 	}
 	// The cluster only believes that it has written the current chain. Somebody may have deleted it.
-	i := slices.IndexFunc(chains, func(c *chain) bool { return c.id == current })
-	if i < 0 || chains[i].count == 0 {
+	if first, err := s.List(ctx, current.RoundName(0)); err != nil {
+		return result, err
+	} else if len(first) == 0 {
 		url := s.Location().URL(current.RoundName(0))
-		return nil, errs.New(errs.Corrupt, "%s is missing, so the older chains are kept", url)
+		return result, errs.New(errs.Corrupt, "%s is missing, so the older chains are kept", url)
 	}
-	for _, c := range chains[:i] {
-		end, err := c.intactEnd(ctx)
-		if err == nil && end < before {
-			if err = c.delete(ctx); err == nil {
-				deleted = append(deleted, ChainInfo{Name: c.id.String(), Rounds: c.count, Last: end, Bytes: c.bytes()})
-			}
+	for _, id := range older {
+		c, err := a.listChain(ctx, id)
+		if err == nil {
+			err = c.expire(ctx, before, &result)
 		}
-		if failure == nil {
-			failure = err
-		}
+		failure = cmp.Or(failure, err)
 	}
-	return deleted, failure
+	return result, failure
+}
+
+func (c *chain) expire(ctx context.Context, before hlc.Timestamp, result *Expired) error {
+	end, err := c.intactEnd(ctx)
+	if err != nil {
+		return err
+	}
+	if end >= before {
+		result.Next = min(result.Next, end)
+		return nil
+	}
+	if err := c.delete(ctx); err != nil {
+		return err
+	}
+	result.Deleted = append(result.Deleted, ChainInfo{Name: c.id.String(), Rounds: c.count, Last: end, Bytes: c.bytes()})
+	return nil
 }
 
 // intactEnd returns the cut of the last round that can be read. No later moment can be restored anyway.

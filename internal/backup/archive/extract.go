@@ -83,6 +83,8 @@ type node struct {
 	skipped bool // the caller may not make such a file
 }
 
+func (n *node) isTop() bool { return !strings.Contains(n.path, "/") }
+
 // A want is a range of a file and its place in a pack.
 type want struct {
 	file     *node
@@ -187,17 +189,18 @@ func (e *extraction) write(ctx context.Context, dir string) (err error) {
 	if err := os.MkdirAll(dir, 0o777); err != nil {
 		return err
 	}
-	tops := slices.DeleteFunc(slices.Clone(e.nodes), func(n *node) bool { return strings.Contains(n.path, "/") })
+	tops := slices.DeleteFunc(slices.Clone(e.nodes), func(n *node) bool { return !n.isTop() })
 	for _, n := range tops {
 		if _, err := os.Lstat(filepath.Join(dir, n.path)); err == nil {
 			return hint.Add(errs.New(errs.Exists, "%s exists", filepath.Join(dir, n.path)), "choose another directory with --to")
 		}
 	}
-	stage, err := os.MkdirTemp(dir, ".dfs-backup-")
+	s, err := newStage(dir)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(stage)) }()
+	defer func() { err = errors.Join(s.explain(err), s.remove(tops)) }()
+	stage := s.path()
 	for _, n := range e.nodes {
 		if err := cmp.Or(e.create(stage, n), ctx.Err()); err != nil {
 			return err
@@ -211,10 +214,10 @@ func (e *extraction) write(ctx context.Context, dir string) (err error) {
 	if err := e.markDamaged(stage); err != nil {
 		return err
 	}
-	// Directories come last, because they may be read-only, and the entries of one change its times.
-	for _, n := range e.nodes {
-		if n.link == nil && !n.inode.IsDir() {
-			if err := e.setMetadata(stage, n); err != nil {
+	// A directory comes after its entries, because it may deny access to them.
+	for _, n := range slices.Backward(e.nodes) {
+		if n.link == nil && !(n.inode.IsDir() && n.isTop()) {
+			if err := e.setMetadata(filepath.Join(stage, n.path), n); err != nil {
 				return err
 			}
 		}
@@ -223,19 +226,28 @@ func (e *extraction) write(ctx context.Context, dir string) (err error) {
 		return err
 	}
 	for _, n := range tops {
-		if err := renameNew(filepath.Join(stage, n.path), filepath.Join(dir, n.path)); err != nil {
+		if err := e.publish(filepath.Join(stage, n.path), filepath.Join(dir, n.path), n); err != nil {
 			return err
-		}
-	}
-	for _, n := range slices.Backward(e.nodes) {
-		if n.inode.IsDir() {
-			if err := e.setMetadata(dir, n); err != nil {
-				return err
-			}
 		}
 	}
 	e.result.Files = int64(len(e.nodes))
 	return syncFilesystem(stage)
+}
+
+// publish moves a file or a tree out of the stage. A read-only directory cannot move, so it gets its metadata afterwards.
+func (e *extraction) publish(from, to string, n *node) error {
+	if !n.inode.IsDir() {
+		return renameNew(from, to)
+	}
+	f, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if err := renameNew(from, to); err != nil {
+		return err
+	}
+	return e.setMetadata(procPath(f)+"/.", n)
 }
 
 // create makes a file without its data, for the owner only.
@@ -317,10 +329,9 @@ func (e *extraction) markDamaged(dir string) error {
 	return nil
 }
 
-func (e *extraction) setMetadata(dir string, n *node) error {
-	name := filepath.Join(dir, n.path)
+func (e *extraction) setMetadata(name string, n *node) error {
 	if e.setsOwners { // first, because it clears the set-user-ID bit and capabilities
-		if err := os.Lchown(name, int(n.inode.UID), int(n.inode.GID)); err != nil { // as on NFS with root_squash
+		if err := unix.Lchown(name, int(n.inode.UID), int(n.inode.GID)); err != nil { // as on NFS with root_squash
 			e.chain.warn(errs.Wrap(errs.NotPermitted, err, "not restoring the owners"))
 			e.setsOwners = false
 		}
@@ -329,7 +340,7 @@ func (e *extraction) setMetadata(dir string, n *node) error {
 	slices.Reverse(xattrs)                          // user.* needs the permission that system.posix_acl_access may take away
 	for _, xattr := range xattrs {
 		value, _ := namespace.GetXattr(e.then, n.ino, xattr)
-		if err := pathError("set "+xattr+" of", name, unix.Lsetxattr(name, xattr, value, 0)); err != nil {
+		if err := pathError("set "+xattr+" of", path.Join(e.base, n.path), unix.Lsetxattr(name, xattr, value, 0)); err != nil {
 			e.chain.warn(err) // the filesystem or the caller may be unable to; the contents matter more
 		}
 	}

@@ -39,6 +39,8 @@ type Image struct {
 	At     hlc.Timestamp // the moment that was asked for
 	Born   hlc.Timestamp // the beginning of history
 	Shards int           // number of data shards
+	// Alternative, unless it is 0, is a later chain that also reaches At. It may have what this one has lost.
+	Alternative format.Chain
 
 	chain    *chain
 	cut      hlc.Timestamp // of the last round that it has, which is not before At
@@ -59,8 +61,11 @@ func (a *Archive) Load(ctx context.Context, at hlc.Timestamp) (*Image, error) {
 		return nil, err
 	}
 	var failure error
-	for _, c := range chains {
+	for i, c := range chains {
 		im, err := c.load(ctx, at)
+		if err == nil && i+1 < len(chains) {
+			im.Alternative = chains[i+1].id
+		}
 		if !isUnreadable(err) {
 			if err == nil && failure != nil {
 				a.warn(errs.Wrap(errs.KindOf(failure), failure, "using a later chain"))
@@ -82,6 +87,9 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 	var latest hlc.Timestamp
 	for i, c := range chains {
 		end, err := c.end(ctx)
+		if isBeingDeleted(chains, i, err) {
+			continue
+		}
 		if isUnreadable(err) { // it may end as late as its successor has caught up; loading it reports the error
 			if end, err = hlc.Latest, nil; i+1 < len(chains) && at == 0 {
 				end = hlc.Timestamp(chains[i+1].id)
@@ -99,6 +107,12 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 	}
 	target := a.Store.Location().Target
 	switch {
+	case latest == 0 && !a.UploadedBefore.IsZero():
+		return nil, hint.Add(errs.New(errs.NotFound, "%s had no complete backup at %v", target, hlc.FromTime(a.UploadedBefore)),
+			"pass a later time to --uploaded-before")
+	case latest == 0 && a.Chain != 0:
+		return nil, hint.Add(errs.New(errs.NotFound, "the full backup of the chain %v is not complete", a.Chain),
+			"leave out --chain")
 	case latest == 0:
 		return nil, hint.Add(errs.New(errs.NotFound, "the first full backup at %s is not complete", target),
 			"wait for it with: dfs backup sync")

@@ -61,13 +61,22 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 			return err
 		}})
 	}
+	// The key must fit the chain that a restore would use, which is not the last while a full backup is under way.
+	newest := len(chains) - 1
+	for ; newest > 0; newest-- {
+		if end, err := chains[newest].end(ctx); end != 0 || isProblem(err) {
+			break
+		} else if err != nil {
+			return nil, err
+		}
+	}
 	err = v.check(ctx, root, descriptors, 1)
 	for i := 0; i < len(chains) && err == nil; i++ {
 		c, before, complete := chains[i], v.Verification, 0
 		if c.id == current {
 			complete = rounds
 		}
-		isOld := i < len(chains)-1 && c.id != current
+		isOld := i < newest && c.id != current
 		if err = v.verifyChain(ctx, c, complete); isOld && errors.Is(err, format.ErrWrongKey) {
 			a.warn(errs.Wrap(errs.AccessDenied, err, "checking only the checksums of an earlier chain"))
 			keyless := *a
@@ -105,7 +114,7 @@ func (v *verifier) check(ctx context.Context, c *chain, checks []check, parallel
 		_, err = read(ctx, c, checks[i].name, func(name string, object []byte) (any, error) {
 			return nil, checks[i].decode(name, object)
 		})
-		if isDamage(err) {
+		if isProblem(err) {
 			return err, nil
 		}
 		return nil, err
@@ -185,7 +194,7 @@ func (v *verifier) verifyImage(ctx context.Context, c *chain, end hlc.Timestamp)
 	quiet := *c.Archive // the damaged copies are known
 	quiet.Warn, c.Archive = nil, &quiet
 	im, err := c.load(ctx, end)
-	if isDamage(err) {
+	if isProblem(err) {
 		v.Problems = append(v.Problems, fmt.Sprintf("%s cannot be restored to its end: %v", url, err))
 		return nil
 	} else if err != nil {

@@ -89,7 +89,7 @@ func TestObjectIsAsDocumented(t *testing.T) {
 // These bytes are in existing backups. A change of them needs a new version of the format.
 func TestEncodingIsStable(t *testing.T) {
 	const descriptor = "dfs-backup 1\n{\"cluster\":\"c\",\"created\":1}\n\x9b\xf0\\\x00RI\x9f\xf9"
-	if got := (Descriptor{"c", 1}).Encode(); string(got) != descriptor {
+	if got := (Descriptor{Cluster: "c", Created: 1}).Encode(); string(got) != descriptor {
 		t.Errorf("the descriptor is %q", got)
 	}
 	const part = "\x82\x81\x89\x01Aa\xf6\x03\x81\x84AkAv\x04\xf4\xf5\x81Au\xf4\xf6\x81\x85\x82\x05\x06\a\b\x00\t"

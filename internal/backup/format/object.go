@@ -26,6 +26,8 @@ const (
 	PackBytes = 4 << 20
 	// smallObject is the size beyond which a Writer gets its whole buffer at once. Most rounds need less.
 	smallObject = 256 << 10
+	// window is how far back compression looks. 1 MiB would save 1% of the space of source code, and take 20% longer.
+	window = 256 << 10
 	// maxContents bounds what an encrypted object may expand to.
 	maxContents = 256 << 20
 )
@@ -98,7 +100,7 @@ func ParseIdentities(file io.Reader) (Identities, error) {
 var ErrWrongKey = hint.Add(errs.New(errs.AccessDenied, "it is encrypted to another key"),
 	"pass the file with the private key of a recipient of this backup")
 
-// A Writer makes encrypted objects, one after the other. It keeps its buffers, about 7 MiB. The zero value is
+// A Writer makes encrypted objects, one after the other. It keeps its buffers, about 5 MiB. The zero value is
 // ready for use.
 type Writer struct {
 	name        string
@@ -119,7 +121,7 @@ func (w *Writer) Begin(name string, to Recipients, limit int) {
 	}
 	if w.compressed == nil { // the options are valid, and age authenticates the data
 		w.compressed, _ = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
-			zstd.WithWindowSize(1<<20), zstd.WithEncoderCRC(false))
+			zstd.WithWindowSize(window), zstd.WithLowerEncoderMem(true), zstd.WithEncoderCRC(false))
 	}
 	w.compressed.Reset(w.encrypted)
 	// Whoever renames an object can correct its checksum, but not the name inside.
@@ -129,7 +131,10 @@ func (w *Writer) Begin(name string, to Recipients, limit int) {
 // Append adds to the contents, and returns the offset of p in them.
 func (w *Writer) Append(p []byte) (off int) {
 	if w.size <= smallObject && w.size+len(p) > smallObject {
-		w.object.Grow(w.limit + w.limit/128 - w.object.Len())
+		// Grow would at least double a buffer that is a little too small.
+		if size := w.limit + w.limit/128; w.object.Cap() < size {
+			w.object = *bytes.NewBuffer(append(make([]byte, 0, size), w.object.Bytes()...))
+		}
 	}
 	if w.err == nil {
 		_, w.err = w.compressed.Write(p)

@@ -13,6 +13,9 @@ import (
 type Descriptor struct {
 	Cluster string        `json:"cluster"`
 	Created hlc.Timestamp `json:"created"` // of the cluster, which tells it from others of the same name
+	// ID is random. It tells the target from another that the cluster has claimed at the same path, such as the
+	// directory beneath a mount point.
+	ID string `json:"id,omitempty"`
 }
 
 // Encode returns the object.

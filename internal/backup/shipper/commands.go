@@ -82,11 +82,11 @@ func (s *Shipper) Init(ctx context.Context, settings control.BackupSettings) err
 			return nil, hint.Add(errs.New(errs.Exists, "the cluster already has a backup, at %s", old.Target),
 				"change it with dfs backup set, or end it with dfs backup stop")
 		}
-		err := s.claimTarget(ctx, settings)
+		descriptor, err := s.claimTarget(ctx, settings)
 		if errs.KindOf(err) == errs.AccessDenied { // the user may have credentials that the node lacks
 			err = errBlocked(s.cfg.Self, err.Error(), settings)
 		}
-		return &State{BackupSettings: settings, Created: created}, err
+		return &State{BackupSettings: settings, Created: created, Descriptor: descriptor}, err
 	})
 	if err != nil {
 		return err
@@ -149,7 +149,8 @@ func accessHint(s control.BackupSettings) string {
 		"of its user; see: dfs backup init --help"
 }
 
-// Set changes the settings other than the target (control.SetBackup).
+// Set changes the settings other than the target (control.SetBackup). A new recipient begins a full backup,
+// because it could read no moment of the current chain.
 func (s *Shipper) Set(ctx context.Context, settings control.BackupSettings) error {
 	if err := CheckSettings(settings); err != nil {
 		return err
@@ -159,6 +160,10 @@ func (s *Shipper) Set(ctx context.Context, settings control.BackupSettings) erro
 			return hint.Add(errs.New(errs.Invalid, "the target of the backup is %s", state.Target),
 				"to change it: dfs backup stop, and then dfs backup init")
 		}
+		isNew := func(key string) bool { return !slices.Contains(state.Recipients, key) }
+		if slices.ContainsFunc(settings.Recipients, isNew) {
+			state.StartChain(s.now())
+		}
 		state.BackupSettings = settings
 		return nil
 	})
@@ -166,13 +171,12 @@ func (s *Shipper) Set(ctx context.Context, settings control.BackupSettings) erro
 
 // Sync asks for a round now, or for a full backup (control.SyncBackup).
 func (s *Shipper) Sync(ctx context.Context, full bool) (reply control.BackupSync, err error) {
-	if state := s.view().state; full && state != nil {
+	if state := s.view().state; full && state != nil && len(state.Chains) > 0 {
 		if err := s.awaitErasure(ctx); err != nil {
 			return reply, err
 		}
-		if target, err := s.open(state.BackupSettings); err == nil && s.checkTarget(ctx, state.BackupSettings) == nil {
-			s.repairDescriptor(ctx, target) // a full backup is the remedy for all damage
-		}
+		// A full backup is the remedy for all damage. If the target is unusable, its first attempt reports that.
+		_ = s.repairTarget(ctx, state)
 	}
 	err = s.command(ctx, func(state *State) error {
 		state.Wanted = max(state.Wanted, s.now())

@@ -1,7 +1,6 @@
 package shipper
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"reflect"
@@ -69,7 +68,7 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 		round.Born, round.Shards, round.DataFormat = v.layout.Born, s.cfg.Shards, dataformat.Current
 		failure = s.writeRound(ctx, v.state, seen.ID.RoundName(seen.Rounds), round)
 	} else {
-		failure = s.checkTarget(ctx, v.state.BackupSettings)
+		failure = s.checkTarget(ctx, v.state)
 	}
 	if failure != nil && ctx.Err() == nil {
 		s.cfg.Logger.Warn("the backup failed", "err", failure)
@@ -94,7 +93,7 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 // writeRound stores both copies of a round. An earlier coordinator may have stored the same already. Another
 // round in its place comes from a cluster that was copied from this one, disks and all.
 func (s *Shipper) writeRound(ctx context.Context, state *State, name string, round format.Round) error {
-	target, err := s.open(state.BackupSettings)
+	target, err := s.target(state)
 	if err != nil {
 		return err
 	}
@@ -106,9 +105,11 @@ func (s *Shipper) writeRound(ctx context.Context, state *State, name string, rou
 	if err != nil {
 		return err
 	}
-	// A server may ignore the condition of Create, so the names are checked first too.
-	if err := cmp.Or(s.checkMounted(ctx, state.BackupSettings), checkSameRound(ctx, target, name, round)); err != nil {
-		return err
+	// An S3 server may ignore the condition of Create. A directory does not, and would list all rounds to find one.
+	if !target.Location().IsDir() {
+		if err := checkSameRound(ctx, target, name, round); err != nil {
+			return err
+		}
 	}
 	for _, stored := range format.Copies(name) {
 		err := target.Create(ctx, stored, object, nil)
@@ -119,7 +120,7 @@ func (s *Shipper) writeRound(ctx context.Context, state *State, name string, rou
 			return err
 		}
 	}
-	return s.checkMounted(ctx, state.BackupSettings)
+	return nil
 }
 
 // checkSameRound fails with errOtherCluster if the store has another round under a name.
@@ -143,13 +144,14 @@ func checkSameRound(ctx context.Context, target store.Store, name string, round 
 // until ctx ends.
 func (s *Shipper) expire(ctx context.Context) {
 	var last time.Time
+	var known expiry
 	for ctx.Err() == nil {
 		v := s.view()
 		var pause time.Duration
 		if state := v.state; len(v.chains()) > 0 && state.Keep != retention.Forever {
 			pause = min(max(state.Keep/100, time.Second), time.Hour)
 			if s.cfg.IsLeader() && state.Chains[0].Cut != 0 && state.Halted == "" && time.Since(last) >= pause {
-				s.expireOnce(ctx, state)
+				known = s.expireOnce(ctx, state, known)
 				last = time.Now()
 			}
 		}
@@ -157,14 +159,25 @@ func (s *Shipper) expire(ctx context.Context) {
 	}
 }
 
-func (s *Shipper) expireOnce(ctx context.Context, state *State) {
+// An expiry says that no chain before the current one ends before some time. It saves listing their rounds, of which
+// there may be a million, while they are kept.
+type expiry struct {
+	current format.Chain
+	next    hlc.Timestamp
+}
+
+func (s *Shipper) expireOnce(ctx context.Context, state *State, known expiry) expiry {
+	current, before := state.Chains[0].ID, s.cfg.Expiry()-hlc.Timestamp(state.Keep)
+	if known.current == current && before <= known.next && state.ExpireError == "" {
+		return known
+	}
+	var result archive.Expired
 	target, err := s.open(state.BackupSettings)
 	if err == nil {
-		var deleted []archive.ChainInfo
-		deleted, err = archive.Expire(ctx, target, state.Chains[0].ID, s.cfg.Expiry()-hlc.Timestamp(state.Keep), nil)
-		for _, c := range deleted {
-			s.cfg.Logger.Info("deleted an expired chain of the backup", "chain", c.Name, "bytes", c.Bytes)
-		}
+		result, err = archive.Expire(ctx, target, current, before, nil)
+	}
+	for _, c := range result.Deleted {
+		s.cfg.Logger.Info("deleted an expired chain of the backup", "chain", c.Name, "bytes", c.Bytes)
 	}
 	problem := ""
 	if err != nil && !errors.Is(err, store.ErrLocked) { // a lock is meant to outlast the retention
@@ -176,4 +189,8 @@ func (s *Shipper) expireOnce(ctx context.Context, state *State) {
 			return nil
 		})
 	}
+	if err != nil {
+		return expiry{}
+	}
+	return expiry{current, result.Next}
 }

@@ -27,7 +27,7 @@ type Config struct {
 	Router   *router.Router
 	Logger   *slog.Logger
 
-	Cluster  func() format.Descriptor
+	Cluster  func() format.Descriptor           // without an ID
 	IsLeader func() bool                        // reports whether this node leads the root group
 	Nodes    func() (all, running []ids.NodeID) // ascending
 	// Stored returns the bytes in the log of one replica of each group that is known.
@@ -64,7 +64,7 @@ func New(cfg Config) *Shipper {
 	cfg.PartBytes = cmp.Or(cfg.PartBytes, 2<<20)
 	discardedMethod.Handle(cfg.Router, serveDiscarded)
 	erasedMethod.Handle(cfg.Router, serveErased)
-	return &Shipper{cfg: cfg, writers: writers{slots: make(chan struct{}, maxWriters)}}
+	return &Shipper{cfg: cfg, writers: newWriters()}
 }
 
 // Run does the work that belongs to no replica, until ctx ends.
@@ -103,6 +103,16 @@ func (s *Shipper) open(settings control.BackupSettings) (store.Store, error) {
 		s.store = opened
 	}
 	return s.store, nil
+}
+
+// target returns the store of a backup, which writes only where it finds that backup's descriptor.
+func (s *Shipper) target(state *State) (store.Store, error) {
+	target, err := s.open(state.BackupSettings)
+	if err != nil {
+		return nil, err
+	}
+	marker := store.Marker{Names: format.Copies(format.DescriptorName), Contents: state.Descriptor.Encode()}
+	return target.Require(marker), nil
 }
 
 // A view is what one snapshot of the registry says about the backup. It must not be modified.

@@ -35,7 +35,8 @@ const (
 // State is the replicated state of a backup. Its methods decide, and do no I/O.
 type State struct {
 	control.BackupSettings
-	Created hlc.Timestamp `json:"created"`
+	Created    hlc.Timestamp     `json:"created"`
+	Descriptor format.Descriptor `json:"descriptor"` // of the target
 
 	// Chains has the current chain, and then its successor if that has begun. It is empty until all running
 	// nodes have found that they can use the target.

@@ -3,6 +3,7 @@ package shipper
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"errors"
 	"slices"
 	"time"
@@ -19,68 +20,88 @@ import (
 // A node checks this often that it could take over the backup, and sooner while it cannot.
 const accessPeriod, blockedPeriod = 10 * time.Minute, 5 * time.Second
 
+const emptyHint = "choose a target that is empty"
+
 // errOtherCluster is in the error for a target to which another cluster writes.
 var errOtherCluster = errs.New(errs.Exists, "two clusters cannot share a target")
 
-// claimTarget reserves a target for this cluster, unless it is already.
-func (s *Shipper) claimTarget(ctx context.Context, settings control.BackupSettings) error {
+// claimTarget reserves a target for this cluster, unless it is already, and returns its descriptor.
+func (s *Shipper) claimTarget(ctx context.Context, settings control.BackupSettings) (d format.Descriptor, _ error) {
 	target, err := s.open(settings)
 	if err == nil {
 		err = store.Prepare(target.Location())
 	}
 	if err != nil {
-		return err
+		return d, err
 	}
-	if err := s.checkTarget(ctx, settings); err == nil {
-		s.repairDescriptor(ctx, target)
-		return nil
-	} else if errs.KindOf(err) != errs.NotFound {
-		return err
+	if d, err = s.readOwnDescriptor(ctx, target); errs.KindOf(err) == errs.NotFound {
+		d, err = s.createDescriptor(ctx, target)
 	}
+	if errs.KindOf(err) == errs.Corrupt {
+		return d, hint.Add(err, emptyHint)
+	} else if err != nil {
+		return d, err
+	}
+	return d, repairDescriptor(ctx, target, d)
+}
+
+// createDescriptor stores the first copy of a new descriptor.
+func (s *Shipper) createDescriptor(ctx context.Context, target store.Store) (d format.Descriptor, _ error) {
 	dirs, err := target.Dirs(ctx)
 	if err != nil {
-		return err
+		return d, err
 	}
 	for _, dir := range dirs {
 		if _, isChain := format.ParseChain(dir); isChain { // this cluster would delete it when it expires
-			return hint.Add(errs.New(errs.Exists, "%s has a backup, but %s is missing", settings.Target,
-				target.Location().URL(format.DescriptorName)), "choose a target that is empty")
+			l := target.Location()
+			err := errs.New(errs.Exists, "%s has a backup, but %s is missing", l.Target, l.URL(format.DescriptorName))
+			return d, hint.Add(err, emptyHint)
 		}
 	}
+	d = s.cfg.Cluster()
+	d.ID = rand.Text()
+	if err = target.Create(ctx, format.DescriptorName, d.Encode(), nil); errs.KindOf(err) == errs.Exists {
+		return s.readOwnDescriptor(ctx, target) // another cluster may have been faster
+	}
+	return d, err
+}
+
+// repairDescriptor replaces the copies of a descriptor that are missing or damaged, as far as object lock allows.
+func repairDescriptor(ctx context.Context, target store.Store, d format.Descriptor) error {
+	want := d.Encode()
 	for _, name := range format.Copies(format.DescriptorName) {
-		err := target.Create(ctx, name, s.cfg.Cluster().Encode(), nil)
-		if errs.KindOf(err) == errs.Exists { // another cluster may have been faster
-			err = s.checkTarget(ctx, settings)
+		object, err := target.Read(ctx, store.Object{Name: name})
+		switch kind := errs.KindOf(err); {
+		case kind == errs.OK && bytes.Equal(object, want):
+			continue
+		case kind == errs.OK || kind == errs.IO || kind == errs.TooLarge:
+			_ = target.Delete(ctx, name) // if it stays, the other copy serves, and dfs backup verify reports this one
+		case kind != errs.NotFound:
+			return err
 		}
-		if err != nil {
+		if err := target.Create(ctx, name, want, nil); err != nil && errs.KindOf(err) != errs.Exists {
 			return err
 		}
 	}
 	return nil
 }
 
-// repairDescriptor replaces a copy of the descriptor that is missing or damaged, in a target of this cluster. If
-// it cannot, the other copy serves, and dfs backup verify reports this one.
-func (s *Shipper) repairDescriptor(ctx context.Context, target store.Store) {
-	want := s.cfg.Cluster().Encode()
-	for _, name := range format.Copies(format.DescriptorName) {
-		object, err := target.Read(ctx, store.Object{Name: name})
-		if err == nil && !bytes.Equal(object, want) {
-			_ = target.Delete(ctx, name)
-		}
-		if !bytes.Equal(object, want) {
-			_ = target.Create(ctx, name, want, nil)
+// repairTarget repairs the descriptor of a backup, if the target is recognizable by one copy or by the current chain.
+func (s *Shipper) repairTarget(ctx context.Context, state *State) error {
+	target, err := s.open(state.BackupSettings)
+	if err != nil {
+		return err
+	}
+	err = s.checkTarget(ctx, state)
+	if kind := errs.KindOf(err); kind == errs.NotFound || kind == errs.Corrupt {
+		if dirs, _ := target.Dirs(ctx); slices.Contains(dirs, state.Chains[0].ID.String()) {
+			err = nil
 		}
 	}
-}
-
-// checkMounted is checkTarget for a directory. If its share is not mounted, a node would otherwise write to its own
-// disk, and take that for an upload.
-func (s *Shipper) checkMounted(ctx context.Context, settings control.BackupSettings) error {
-	if !(store.Location{Target: settings.Target}).IsDir() {
-		return nil
+	if err != nil {
+		return err
 	}
-	return s.checkTarget(ctx, settings)
+	return repairDescriptor(ctx, target, state.Descriptor)
 }
 
 // readDescriptor returns the first intact copy of a target's descriptor, and its name. It fails with
@@ -97,33 +118,40 @@ func readDescriptor(ctx context.Context, target store.Store) (d format.Descripto
 		}
 		object, err := target.Read(ctx, o)
 		if err != nil {
-			return d, "", err
+			failure = err
+			continue
 		}
 		url = target.Location().URL(o.Name)
 		if d, err = format.DecodeDescriptor(object); err == nil {
 			return d, url, nil
 		}
-		failure = hint.Add(errs.Wrap(errs.KindOf(err), err, "cannot use %s", url), "choose a target that is empty")
+		failure = errs.Wrap(errs.KindOf(err), err, "cannot use %s", url)
 	}
 	return d, "", failure
 }
 
-// checkTarget fails unless this node can read the target, and that belongs to this cluster.
-func (s *Shipper) checkTarget(ctx context.Context, settings control.BackupSettings) error {
-	target, err := s.open(settings)
+// readOwnDescriptor is readDescriptor, and fails with errOtherCluster unless the target belongs to this cluster.
+func (s *Shipper) readOwnDescriptor(ctx context.Context, target store.Store) (format.Descriptor, error) {
+	d, url, err := readDescriptor(ctx, target)
+	if own := s.cfg.Cluster(); err == nil && (d.Cluster != own.Cluster || d.Created != own.Created) {
+		err = errs.Wrap(errs.Exists, errOtherCluster, "%s belongs to the cluster %q that was created at %v",
+			url, d.Cluster, d.Created)
+		err = hint.Add(err, "choose another prefix or directory, also for a cluster that was restored from this one")
+	}
+	return d, err
+}
+
+// checkTarget fails unless this node can read the target, and that is the one in which the backup began.
+func (s *Shipper) checkTarget(ctx context.Context, state *State) error {
+	target, err := s.open(state.BackupSettings)
 	if err != nil {
 		return err
 	}
-	owner, url, err := readDescriptor(ctx, target)
-	if err != nil {
-		return err
+	d, err := s.readOwnDescriptor(ctx, target)
+	if err == nil && d != state.Descriptor {
+		return errs.Wrap(errs.Invalid, store.ErrNoMarker, "%s", state.Target)
 	}
-	if owner != s.cfg.Cluster() {
-		err := errs.Wrap(errs.Exists, errOtherCluster, "%s belongs to the cluster %q that was created at %v",
-			url, owner.Cluster, owner.Created)
-		return hint.Add(err, "choose another prefix or directory, also for a cluster that was restored from this one")
-	}
-	return nil
+	return err
 }
 
 // watchAccess keeps State.Access current for this node, until ctx ends.
@@ -149,7 +177,7 @@ func (s *Shipper) watchAccess(ctx context.Context) {
 
 func (s *Shipper) reportAccess(ctx context.Context, state *State) {
 	problem := ""
-	if err := s.checkTarget(ctx, state.BackupSettings); err != nil {
+	if err := s.checkTarget(ctx, state); err != nil {
 		problem = err.Error()
 	}
 	if recorded, known := state.Access[s.cfg.Self]; known && recorded == problem || ctx.Err() != nil {

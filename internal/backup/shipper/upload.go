@@ -1,9 +1,10 @@
 package shipper
 
 import (
+	"cmp"
 	"context"
-	"sync"
 	"sync/atomic"
+	"weak"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
@@ -17,36 +18,34 @@ import (
 // maxWriters is how many objects a node makes or uploads at a time. It bounds the memory of a backup.
 const maxWriters = 4
 
-// writers lends a node's buffers to its runs.
-type writers struct {
-	slots chan struct{}
-	idle  sync.Pool // of *format.Writer; the garbage collector frees them between rounds
+// writers lends a node's buffers to its runs. The pointers are weak, so that the garbage collector frees the buffers
+// between rounds. A sync.Pool would do that too, but it keeps another one for each processor.
+type writers chan weak.Pointer[format.Writer]
+
+func newWriters() writers {
+	ws := make(writers, maxWriters)
+	for range maxWriters {
+		ws.give(nil)
+	}
+	return ws
 }
 
-func (ws *writers) take(ctx context.Context) (*format.Writer, error) {
+func (ws writers) take(ctx context.Context) (*format.Writer, error) {
 	select {
-	case ws.slots <- struct{}{}:
+	case idle := <-ws:
+		return cmp.Or(idle.Value(), new(format.Writer)), nil
 	case <-ctx.Done():
 		return nil, tasks.Interrupted(ctx)
 	}
-	if w, ok := ws.idle.Get().(*format.Writer); ok {
-		return w, nil
-	}
-	return new(format.Writer), nil
 }
 
-// give returns a writer, or only its slot if w is nil.
-func (ws *writers) give(w *format.Writer) {
-	if w != nil {
-		ws.idle.Put(w)
-	}
-	<-ws.slots
-}
+// give returns a writer, or only the right to make one if w is nil.
+func (ws writers) give(w *format.Writer) { ws <- weak.Make(w) }
 
 // An uploader stores the objects of one run in the background.
 type uploader struct {
 	store   store.Store
-	writers *writers
+	writers writers
 	limiter *rate.Limiter
 	cancel  context.CancelCauseFunc // of the run
 

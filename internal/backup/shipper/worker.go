@@ -161,11 +161,8 @@ func (w *worker) run(ctx context.Context, s *State, c *Chain, subs []ids.Subgrou
 	if err != nil {
 		return err
 	}
-	target, err := w.open(s.BackupSettings)
+	target, err := w.target(s)
 	if err != nil {
-		return err
-	}
-	if err := w.checkMounted(ctx, s.BackupSettings); err != nil {
 		return err
 	}
 	if err := w.awaitCut(ctx, subs[0], c.Attempt); err != nil {
@@ -174,10 +171,10 @@ func (w *worker) run(ctx context.Context, s *State, c *Chain, subs []ids.Subgrou
 	ctx, cancel := context.WithCancelCause(ctx)
 	r := &run{
 		replica: w.replica, chain: c, to: to, capture: capture, dirty: w.dirty, moves: w.moves,
-		upload:    &uploader{store: target, writers: &w.writers, limiter: w.limiter, cancel: cancel},
+		upload:    &uploader{store: target, writers: w.writers, limiter: w.limiter, cancel: cancel},
 		report:    Report{Attempt: c.Attempt, Run: format.Run{ID: format.NewRunID()}, Subs: subs},
 		partBytes: w.cfg.PartBytes,
-		record:    func(ctx context.Context, r Report) error { return w.record(ctx, s, r) },
+		record:    w.record,
 		discardedBefore: sync.OnceValues(func() (hlc.Timestamp, error) {
 			return discardedMethod.CallNamespace(ctx, w.cfg.Router, c.Attempt)
 		}),
@@ -218,10 +215,7 @@ func serveDiscarded(ctx context.Context, r *group.Replica, at hlc.Timestamp) (hl
 }
 
 // record stores the progress of a run.
-func (w *worker) record(ctx context.Context, s *State, r Report) error {
-	if err := w.checkMounted(ctx, s.BackupSettings); err != nil {
-		return err
-	}
+func (w *worker) record(ctx context.Context, r Report) error {
 	return w.updateChain(ctx, w.id, func(_ *State, c *Chain) error {
 		if r.Run.Parts > 0 && r.Done < len(r.Subs) { // a long round is getting on
 			c.Failures, c.Error, c.FailingSince = 0, "", 0

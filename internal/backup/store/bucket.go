@@ -60,6 +60,8 @@ func openBucket(l Location) (*bucket, error) {
 
 func (b *bucket) Location() Location { return b.location }
 
+func (b *bucket) Require(Marker) Store { return b }
+
 func (b *bucket) Create(ctx context.Context, name string, data []byte, pace Pace) error {
 	if err := checkName(b.location, name); err != nil {
 		return err

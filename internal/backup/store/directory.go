@@ -1,6 +1,8 @@
 package store
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -24,6 +26,8 @@ import (
 const (
 	// tempPrefix begins the names of files that are not objects yet.
 	tempPrefix = ".dfs-tmp-"
+	// lockSuffix ends the names of those that are lock files.
+	lockSuffix = ".lock"
 	// staleAfter is the age at which a lock file counts as left by a crash. It allows for a file server
 	// whose clock is wrong.
 	staleAfter = 24 * time.Hour
@@ -94,11 +98,42 @@ func inRoot[T any](ctx context.Context, d *directory, what string, fn func(*call
 
 func (d *directory) Location() Location { return d.location }
 
+func (d *directory) Require(m Marker) Store { return markedDirectory{d, m} }
+
+type markedDirectory struct {
+	*directory
+	marker Marker
+}
+
+func (d markedDirectory) Create(ctx context.Context, name string, data []byte, pace Pace) error {
+	return d.create(ctx, name, data, pace, func(c *call, root *os.Root) error {
+		var failure error
+		for _, name := range d.marker.Names {
+			if found, err := readFile(c, root, name); err == nil && bytes.Equal(found, d.marker.Contents) {
+				return nil
+			} else if err != errNoObject {
+				failure = cmp.Or(failure, err)
+			}
+		}
+		return cmp.Or(failure, ErrNoMarker)
+	})
+}
+
 func (d *directory) Create(ctx context.Context, name string, data []byte, pace Pace) error {
+	return d.create(ctx, name, data, pace, func(*call, *os.Root) error { return nil })
+}
+
+// create is Create if check succeeds. Both use the same open directory, whatever is mounted meanwhile.
+func (d *directory) create(
+	ctx context.Context, name string, data []byte, pace Pace, check func(*call, *os.Root) error,
+) error {
 	if err := checkName(d.location, name); err != nil {
 		return err
 	}
 	_, err := inRoot(ctx, d, "write "+d.location.URL(name), func(c *call, root *os.Root) (any, error) {
+		if err := check(c, root); err != nil {
+			return nil, err
+		}
 		err := createFile(c, root, name, data, pace)
 		if err != nil && !errors.Is(err, fs.ErrExist) {
 			removeEmpty(root, path.Dir(name))
@@ -191,7 +226,7 @@ func renameNoReplace(_ context.Context, root *os.Root, temp, name string) error 
 // renameUnderLock excludes other writers of the name with a lock file. If a crash leaves one behind, the name
 // cannot be used until the lock is stale. To break it sooner could replace an object.
 func renameUnderLock(ctx context.Context, root *os.Root, temp, name string) error {
-	lock := path.Join(path.Dir(name), tempPrefix+path.Base(name)+".lock")
+	lock := path.Join(path.Dir(name), tempPrefix+path.Base(name)+lockSuffix)
 	for attempt := 0; ; attempt++ {
 		f, err := root.OpenFile(lock, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 		if err == nil {
@@ -233,30 +268,34 @@ func (d *directory) Read(ctx context.Context, o Object) ([]byte, error) {
 		return nil, err
 	}
 	return inRoot(ctx, d, "read "+d.location.URL(o.Name), func(c *call, root *os.Root) ([]byte, error) {
-		f, err := root.OpenFile(o.Name, os.O_RDONLY|unix.O_NONBLOCK, 0) // a FIFO would block
-		if absent(err) {
-			return nil, errNoObject
-		} else if err != nil {
-			return nil, err
-		}
-		defer f.Close()
-		info, err := f.Stat()
-		switch {
-		case err != nil:
-			return nil, err
-		case !info.Mode().IsRegular():
-			return nil, errNoObject
-		case info.Size() > MaxSize:
-			return nil, errTooLarge
-		}
-		data := make([]byte, info.Size())
-		for chunk := range slices.Chunk(data, readSize) {
-			if _, err := io.ReadFull(watchedReader{f, c}, chunk); err != nil {
-				return nil, err
-			}
-		}
-		return data, nil
+		return readFile(c, root, o.Name)
 	})
+}
+
+func readFile(c *call, root *os.Root, name string) ([]byte, error) {
+	f, err := root.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0) // a FIFO would block
+	if absent(err) {
+		return nil, errNoObject
+	} else if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	switch {
+	case err != nil:
+		return nil, err
+	case !info.Mode().IsRegular():
+		return nil, errNoObject
+	case info.Size() > MaxSize:
+		return nil, errTooLarge
+	}
+	data := make([]byte, info.Size())
+	for chunk := range slices.Chunk(data, readSize) {
+		if _, err := io.ReadFull(watchedReader{f, c}, chunk); err != nil {
+			return nil, err
+		}
+	}
+	return data, nil
 }
 
 func absent(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) }
@@ -275,18 +314,18 @@ func (d *directory) List(ctx context.Context, prefix string) ([]Object, error) {
 
 func (d *directory) Dirs(ctx context.Context) ([]string, error) {
 	return inRoot(ctx, d, "list "+d.location.Target, func(c *call, root *os.Root) ([]string, error) {
-		entries, err := readDir(c, root, ".")
+		entries, err := readDir(c, root, ".", "")
 		if err != nil {
 			return nil, err
 		}
 		var dirs []string
 		for _, e := range entries {
-			if !e.IsDir() {
+			if !e.isDir {
 				continue
 			}
-			err := walk(c, root, e.Name()+"/", func(Object) error { return fs.SkipAll })
+			err := walk(c, root, e.Name+"/", func(Object) error { return fs.SkipAll })
 			if err == fs.SkipAll {
-				dirs = append(dirs, e.Name())
+				dirs = append(dirs, e.Name)
 			} else if err != nil {
 				return nil, err
 			}
@@ -305,20 +344,17 @@ func walk(c *call, root *os.Root, prefix string, visit func(Object) error) error
 	} else if !validName(dir) || dir == "lost+found" { // which only root may read
 		return nil
 	}
-	entries, err := readDir(c, root, dir)
+	entries, err := readDir(c, root, dir, start)
 	if absent(err) && dir != "." {
 		return nil
 	} else if err != nil {
 		return err
 	}
 	for _, e := range entries {
-		name := parent + e.Name()
-		switch {
-		case !strings.HasPrefix(e.Name(), start) || !validName(name):
-		case e.IsDir():
-			err = walk(c, root, name+"/", visit)
-		case e.Mode().IsRegular():
-			err = visit(Object{Name: name, Size: e.Size(), Written: e.ModTime()})
+		if e.isDir {
+			err = walk(c, root, e.Name+"/", visit)
+		} else {
+			err = visit(e.Object)
 		}
 		if err != nil {
 			return err
@@ -327,21 +363,43 @@ func walk(c *call, root *os.Root, prefix string, visit func(Object) error) error
 	return nil
 }
 
-func readDir(c *call, root *os.Root, dir string) ([]fs.FileInfo, error) {
+// An entry is an object or a directory.
+type entry struct {
+	Object
+	isDir bool
+}
+
+// readDir returns the entries of dir whose last elements begin with start. It asks for the attributes of only those,
+// because each may take a round trip to a file server.
+func readDir(c *call, root *os.Root, dir, start string) ([]entry, error) {
 	f, err := root.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	var entries []fs.FileInfo
+	var entries []entry
 	for c.Err() == nil {
-		batch, err := f.Readdir(256)
+		names, err := f.Readdirnames(256)
 		if err == io.EOF {
 			return entries, nil
 		} else if err != nil {
 			return nil, err
 		}
-		entries = append(entries, batch...)
+		for _, name := range names {
+			if !strings.HasPrefix(name, start) || !validName(name) {
+				continue
+			}
+			var st unix.Stat_t
+			if err := unix.Fstatat(int(f.Fd()), name, &st, unix.AT_SYMLINK_NOFOLLOW); absent(err) {
+				continue
+			} else if err != nil {
+				return nil, err
+			}
+			if kind := st.Mode & unix.S_IFMT; kind == unix.S_IFREG || kind == unix.S_IFDIR {
+				o := Object{Name: path.Join(dir, name), Size: st.Size, Written: time.Unix(st.Mtim.Unix())}
+				entries = append(entries, entry{o, kind == unix.S_IFDIR})
+			}
+		}
 		c.progress()
 	}
 	return nil, c.Err()
@@ -396,7 +454,11 @@ func sweep(c *call, root *os.Root, f *os.File, dir string) {
 			return
 		}
 		for _, name := range names {
-			if strings.HasPrefix(name, tempPrefix) {
+			switch {
+			case !strings.HasPrefix(name, tempPrefix):
+			case strings.HasSuffix(name, lockSuffix):
+				removeIfOlder(root, path.Join(dir, name), staleAfter)
+			default:
 				removeIfOlder(root, path.Join(dir, name), sweepAfter)
 			}
 		}

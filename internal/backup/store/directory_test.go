@@ -2,6 +2,7 @@ package store_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -80,9 +81,31 @@ func TestTemporaryFiles(t *testing.T) {
 	check(t, os.WriteFile(stale, nil, 0o600))
 	check(t, os.WriteFile(recent, nil, 0o600))
 	check(t, os.Chtimes(stale, time.Time{}, time.Now().Add(-48*time.Hour)))
+	lock := s.Location().URL("d/.dfs-tmp-y.lock") // a server whose clock is behind makes it look older than it is
+	check(t, os.WriteFile(lock, nil, 0o600))
+	check(t, os.Chtimes(lock, time.Time{}, time.Now().Add(-time.Hour)))
 	wantObjects(t, s, "", "d/x")
 	check(t, s.Delete(t.Context(), "d/x"))
-	wantTree(t, s, "d 700", "d/.dfs-tmp-recent 600")
+	wantTree(t, s, "d 700", "d/.dfs-tmp-recent 600", "d/.dfs-tmp-y.lock 600")
+	wantDirs(t, s)
+}
+
+// Renaming the root stands in for unmounting it.
+func TestCreateRequiresMarker(t *testing.T) {
+	s := emptyDirectory(t)
+	ctx, root := t.Context(), s.Location().Target
+	marked := s.Require(store.Marker{Names: []string{"first", "second"}, Contents: []byte("id")})
+	check(t, s.Create(ctx, "first", []byte("damaged"), nil))
+	check(t, s.Create(ctx, "second", []byte("id"), nil))
+	share := open(t, store.Location{Target: filepath.Join(t.TempDir(), "share")})
+	check(t, marked.Create(ctx, "d/x", []byte("d/x"), func(context.Context, int) error {
+		return errors.Join(os.Rename(root, share.Location().Target), os.Mkdir(root, 0o700))
+	}))
+	wantObjects(t, share, "d/", "d/x")
+	check(t, s.Create(ctx, "second", []byte("another"), nil))
+	if err := marked.Create(ctx, "d/y", nil, nil); !errors.Is(err, store.ErrNoMarker) {
+		t.Errorf("Create without the marker: %v", err)
+	}
 	wantDirs(t, s)
 }
 

@@ -36,6 +36,15 @@ var ErrLocked = errs.New(errs.Busy, "the object is locked")
 // missing object, which is also of kind errs.NotFound.
 var ErrNoStore = errs.New(errs.NotFound, "no such bucket or directory")
 
+// A Marker identifies a store: one of the objects with these names has these contents.
+type Marker struct {
+	Names    []string
+	Contents []byte
+}
+
+// ErrNoMarker is in the error of a Create in a store that lacks the required Marker.
+var ErrNoMarker = errs.New(errs.NotFound, "this is not the directory in which the backup began; check that it is mounted")
+
 // A Store holds the objects below one Location. It is safe for concurrent use.
 //
 // Its methods return soon after their context ends, even if the server or the filesystem hangs, and give up
@@ -52,6 +61,10 @@ type Store interface {
 	// taken, which may also be by an earlier attempt of the same call. pace may be nil. If Create fails, it
 	// may still be reading data, so the caller must not reuse that.
 	Create(ctx context.Context, name string, data []byte, pace Pace) error
+	// Require returns the same store, but with a Create that fails with ErrNoMarker unless the store has a marker.
+	// A path leads to the local disk while its share is not mounted, and a writer would take that for an upload.
+	// The name of a bucket always leads to that bucket, so a bucket checks nothing.
+	Require(m Marker) Store
 	// Read returns the contents of a listed object, or of the current version if o has only a Name. It fails
 	// with errs.NotFound, and with errs.TooLarge for more than MaxSize bytes.
 	Read(ctx context.Context, o Object) ([]byte, error)

@@ -7,4 +7,4 @@ package dataformat
 
 // Current is the format of this binary. It increases with every change to a data directory or to a
 // protocol that an earlier binary would misread.
-const Current = 22
+const Current = 23
