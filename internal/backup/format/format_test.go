@@ -3,6 +3,7 @@ package format
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"reflect"
 	"strings"
@@ -34,6 +35,16 @@ func encrypt(t testing.TB, name string, contents []byte) []byte {
 // reframe gives an object a correct checksum, as somebody who alters it on purpose would.
 func reframe(name string, object []byte) []byte {
 	return frame(name, bytes.Clone(object[:len(object)-checksumSize]))
+}
+
+func TestTextWithoutRepetitionsIsCompressed(t *testing.T) {
+	var numbers []byte
+	for i := range 20000 {
+		numbers = fmt.Appendln(numbers, i+1)
+	}
+	if object := encrypt(t, "name", numbers); len(object) > len(numbers)/2 {
+		t.Errorf("%d bytes have become %d", len(numbers), len(object))
+	}
 }
 
 // BF1, BF2.

@@ -121,7 +121,8 @@ func (w *Writer) Begin(name string, to Recipients, limit int) {
 	}
 	if w.compressed == nil { // the options are valid, and age authenticates the data
 		w.compressed, _ = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
-			zstd.WithWindowSize(window), zstd.WithLowerEncoderMem(true), zstd.WithEncoderCRC(false))
+			zstd.WithWindowSize(window), zstd.WithLowerEncoderMem(true), zstd.WithEncoderCRC(false),
+			zstd.WithAllLitEntropyCompression(true)) // or numbers and base64 would stay as they are
 	}
 	w.compressed.Reset(w.encrypted)
 	// Whoever renames an object can correct its checksum, but not the name inside.
