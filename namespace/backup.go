@@ -30,30 +30,102 @@ func DiscardedBefore(r index.Reader) hlc.Timestamp {
 // MissedKey returns the key of the row that Missed changes.
 func MissedKey() []byte { return []byte{tableMissed} }
 
-// CheckRevert fails with errs.Stale unless a copy of the filesystem can go back to then, its state at t.
+// A Revert takes a copy of the filesystem back from the state Later to the state Then, at the timestamp At.
 //
-// The copy has received the history after the timestamp copied by the rules of later. Those may have discarded
-// versions which the rules of then still promise, and reading one of them would give wrong bytes. The retained
-// timestamps are no obstacle, because NarrowRetained can take them from later.
-func CheckRevert(then, later index.Reader, copied, t hlc.Timestamp) error {
-	budget := GetBudget(later)
-	switch _, missed := GapAt(later, t); {
-	case missed:
+// The copy has received the history after the timestamp Copied by the rules of Later. Those may have discarded
+// versions which the rules of Then still promise, and reading one of them would give wrong bytes.
+type Revert struct {
+	Then, Later index.Reader
+	Copied, At  hlc.Timestamp
+}
+
+// Check fails with errs.Stale unless the copy has the whole state at At, apart from the contents of purged files.
+func (r Revert) Check() error {
+	if _, missed := GapAt(r.Later, r.At); missed {
 		return errs.New(errs.Stale, "the cluster had lost its state at that time")
-	case t < windowStart(later) && !isRetained(later, t):
-		return errs.New(errs.Stale, "the cluster had discarded that moment before it was uploaded")
-	case budget.Trims != GetBudget(then).Trims && budget.Cutoff > copied:
-		return errs.New(errs.Stale, "a retention rule or a budget discarded versions before they were uploaded")
-	case Purges(later) != Purges(then):
-		return errs.New(errs.Stale, "files were purged before they were uploaded")
 	}
-	for _, h := range Holds(then) {
-		exposed := h.At > copied && h.At < max(windowStart(later), budget.Cutoff)
-		if exposed && !h.Removed && SnapshotAt(later, h.At) == 0 {
-			return errs.New(errs.Stale, "a snapshot was deleted before it was uploaded")
+	if r.At < windowStart(r.Later) && !isRetained(r.Later, r.At) {
+		return errs.New(errs.Stale, "the cluster had discarded that moment before it was uploaded")
+	}
+	// Before the cutoff, only a snapshot of the root keeps the rows that belong to no inode, such as counters and quotas.
+	if r.At < GetBudget(r.Later).Cutoff && SnapshotAt(r.Later, r.At) != ids.RootIno {
+		return errs.New(errs.Stale, "a retention rule or a budget discarded a part of it before the upload")
+	}
+	for _, h := range Holds(r.Then) {
+		if h.At < r.At && r.isExposed(h.At) && h.NeedsScope(r.Then) && !h.NeedsScope(r.Later) {
+			return errs.New(errs.Stale, "the cluster was still listing the files of a snapshot")
 		}
 	}
 	return nil
+}
+
+// isExposed reports whether the copy has all of a timestamp only if a snapshot has kept it.
+func (r Revert) isExposed(t hlc.Timestamp) bool {
+	return t > r.Copied && t < max(windowStart(r.Later), GetBudget(r.Later).Cutoff)
+}
+
+// Discards returns the operations that make Then promise nothing before At that Later has discarded. They must be
+// applied before NarrowRetained. The contents of the files in lost are purged up to the time of the operations.
+func (r Revert) Discards(lost map[ids.Ino]bool) (ops []Op) {
+	for _, s := range AllSnapshots(r.Then) {
+		if r.isExposed(s.At) && SnapshotAt(r.Later, s.At) == 0 {
+			ops = append(ops, RemoveSnapshot{Dir: s.Dir, Name: s.Name})
+		}
+	}
+	for inodes := range slices.Chunk(r.horizons(), MaxTrim) {
+		ops = append(ops, Expire{Cutoff: min(GetBudget(r.Later).Cutoff, r.At), Inodes: inodes})
+	}
+	var request PurgeRequest
+	for _, p := range PurgeRecords(r.Later) {
+		if p.At > r.At {
+			request = p.PurgeRequest
+			ops = append(ops, Purge{PurgeRequest: request})
+		}
+	}
+	files := r.Purged()
+	for i, f := range files {
+		if files[i].Before = min(f.Before, r.At); lost[f.Ino] {
+			files[i].Before = hlc.Latest
+		}
+	}
+	for files := range slices.Chunk(files, MaxPurge) {
+		ops = append(ops, Purge{request, files})
+	}
+	return ops
+}
+
+// horizons returns the horizons that have advanced beyond Copied since Then, but no further than to At.
+func (r Revert) horizons() (advanced []InodeHorizon) {
+	if b := GetBudget(r.Later); b.Trims == GetBudget(r.Then).Trims || b.Cutoff <= r.Copied {
+		return nil
+	}
+	last := LastInode(r.Then)
+	r.Later.Scan([]byte{tableHorizon}, inoKey(tableHorizon, last+1, 0), func(k, v []byte) bool {
+		s := mustSpan(k, v)
+		for ino := s.first; ino <= min(s.last, last); ino++ {
+			h, old := s.Horizon, spanOf(r.Then, ino)
+			if h != Erased || !Deleted(r.Then, ino) {
+				h = Horizon{Before: min(h.Before, r.At), Stable: min(h.Stable, r.At)}
+			}
+			if h.Before > max(old.Before, r.Copied) {
+				advanced = append(advanced, InodeHorizon{ino, h})
+			}
+			ino = max(ino, old.last)
+		}
+		return true
+	})
+	return advanced
+}
+
+// Purged returns the files of Then of which Later has purged more, in ascending order.
+func (r Revert) Purged() (files []PurgedFile) {
+	r.Later.Scan(PurgedKey(0), PurgedKey(LastInode(r.Then)+1), func(k, _ []byte) bool {
+		if before := PurgedBefore(r.Later, keyIno(k)); before > PurgedBefore(r.Then, keyIno(k)) {
+			files = append(files, PurgedFile{keyIno(k), before})
+		}
+		return true
+	})
+	return files
 }
 
 // NarrowRetained makes a namespace that has gone back to t retain only the timestamps that k retains, which are

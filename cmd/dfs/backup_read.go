@@ -179,7 +179,8 @@ With --identity, also decrypt the objects, and check that the backup has a consi
 all of its data. Do that now and then, since only this shows that you still have the right key.
 
 The command lists the damaged objects and exits with 5. To make a chain that does not need them:
-dfs backup sync --full.`,
+dfs backup sync --full. Without TARGET it also tells the cluster, which is then degraded and lets no
+older chain expire, until that full backup is complete or this command finds the chain intact.`,
 		Example: "  dfs backup verify\n  dfs backup verify s3://bucket/prefix --identity key.txt",
 		Args:    optionalArgs("a target"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -194,6 +195,12 @@ dfs backup sync --full.`,
 			}
 			if err := e.printAs(f.asJSON, v, describe.Verification(v)); err != nil {
 				return err
+			}
+			if known.Chain != 0 && v.Current != known.Damage {
+				damage := control.BackupDamage{Chain: known.Chain, Problem: v.Current}
+				if _, err := askNode(cmd.Context(), e, f.data, control.ReportBackupDamage, damage); err != nil {
+					r.Warn(errs.Wrap(errs.KindOf(err), err, "cannot record the result in the cluster"))
+				}
 			}
 			switch target := r.Store.Location().Target; {
 			case len(v.Problems) > 0:
@@ -244,6 +251,9 @@ func (e *env) expireBackup(ctx context.Context, r *backupReader, discard discard
 	current := format.Chain(r.cluster.Chain)
 	if r.cluster.Full != nil || r.cluster.Halted || current == 0 {
 		return hint.Add(errs.New(errs.Busy, "the latest full backup is not complete"), "see: dfs backup status")
+	}
+	if r.cluster.Damaged {
+		return errs.Wrap(errs.Corrupt, archive.ErrIncomplete, "%s", r.cluster.Damage)
 	}
 	ok, err := e.approve(ctx, discard, asJSON, func() (string, error) {
 		chains, err := r.Chains(ctx)
@@ -429,13 +439,16 @@ func (e *env) reportBackupResult(im *archive.Image, r *archive.Result, verb stri
 	}
 	switch {
 	case len(r.Damage) > 0:
+		if len(r.LostPrograms) > 0 {
+			help += "; lost objects and servers: " + strings.Join(r.LostPrograms, ", ")
+		}
 		if im.Alternative != 0 {
 			help = fmt.Sprintf("a later chain may have them: start over with --chain %v", im.Alternative)
 		}
 		damage := strings.Join(r.Damage[:min(len(r.Damage), 3)], "; ")
 		return hint.Add(errs.New(errs.Corrupt, "some files are lost, because %s", damage), "%s", help)
 	case len(r.LostFiles) > 0:
-		err := errs.New(errs.Stale, "the backup lacks %s at that moment, which the cluster had discarded or lost",
+		err := errs.New(errs.Stale, "the backup lacks %s at that moment, which the cluster had discarded, purged or lost",
 			describe.Count(len(r.LostFiles), "file"))
 		return hint.Add(err, "%s", help)
 	}

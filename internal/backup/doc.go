@@ -16,7 +16,7 @@
 //	BS2  Each version is in the runs of a chain at most once, after the earlier versions of its key.
 //	BS3  A chain does not continue across a rewind, in which the cluster loses changes that the chain has.
 //	BS4  No operation of the cluster waits for the store.
-//	BS5  A chain is deleted only if a later one has a cut.
+//	BS5  A chain is deleted only if a later one has a cut, and the store lists all that this one needs.
 //	BA1  A file is extracted or restored with the bytes that it had at that moment, or is reported as lost.
 //	BA2  A damaged pack costs only the versions of files, and the streams, that have data in it.
 //	BA3  While a chain is being deleted, it is either complete up to some round or has no round.

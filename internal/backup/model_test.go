@@ -149,6 +149,15 @@ func (m *model) expire(name string) {
 	m.do(namespace.Expire{Cutoff: now(), Inodes: []namespace.InodeHorizon{{Ino: m.files()[name].ino, Horizon: horizon}}})
 }
 
+// expireNames discards the history of the root directory, and all of a file if that has been deleted.
+func (m *model) expireNames(deleted ids.Ino) {
+	inodes := []namespace.InodeHorizon{{Ino: ids.RootIno, Horizon: namespace.Horizon{Before: now(), Stable: now()}}}
+	if deleted > ids.RootIno {
+		inodes = append(inodes, namespace.InodeHorizon{Ino: deleted, Horizon: namespace.Erased})
+	}
+	m.do(namespace.Expire{Cutoff: now(), Inodes: inodes})
+}
+
 // purge erases the earlier versions of a file.
 func (m *model) purge(name string) {
 	files := []namespace.PurgedFile{{Ino: m.files()[name].ino, Before: now()}}
@@ -219,7 +228,9 @@ func (m *model) change(discardOneIn int) {
 		m.moments = append(m.moments, moment{m.do(namespace.Snapshot{Name: fmt.Sprint("s", now())}).Timestamp, m.files()})
 	case m.rng.IntN(discardOneIn) == 0:
 		snapshots := namespace.AllSnapshots(m.latest(ids.Namespace))
-		switch n := m.rng.IntN(8); {
+		switch n := m.rng.IntN(9); {
+		case n == 8:
+			m.expireNames(past.files[m.pick(past.files)].ino)
 		case n < 2:
 			m.thin()
 		case n < 4:
@@ -268,7 +279,8 @@ func (m *model) checkRestored(c *cluster, upTo hlc.Timestamp, mayBeLost bool) (c
 			listed++
 			return true
 		})
-		if listed != len(want.files) {
+		hasNames := namespace.VisibilityAt(names, ids.RootIno, want.at) == namespace.Intact
+		if listed != len(want.files) && hasNames {
 			m.Fatalf("restored to %d: at %d there are %d files, want %d", upTo, want.at, listed, len(want.files))
 		}
 		for name, f := range want.files {
@@ -283,7 +295,7 @@ func (m *model) checkRestored(c *cluster, upTo hlc.Timestamp, mayBeLost bool) (c
 			if err == contents.ErrLost && mayBeLost {
 				continue
 			}
-			if compared++; err != nil || ino != f.ino || !bytes.Equal(data, f.data) {
+			if compared++; err != nil || ino != f.ino && hasNames || !bytes.Equal(data, f.data) {
 				m.Fatalf("restored to %d: at %d, %s is inode %d with %d bytes (%v), want %d with %d bytes",
 					upTo, want.at, name, ino, len(data), err, f.ino, len(f.data))
 			}

@@ -3,6 +3,7 @@ package backup
 import (
 	"flag"
 	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -78,11 +79,23 @@ func testRandomHistory(t *testing.T, seed uint64) {
 			t.Fatalf("the cut %d is not whole: %+v, %v", cut, result, err)
 		}
 	}
-	for range 6 {
+	snapshots := namespace.SnapshotTimes(m.latest(ids.Namespace))
+	for i := range 6 {
 		at := m.moments[m.rng.IntN(len(m.moments))].at
-		restored, _, err := restore(t, open(m.store), at, 3)
+		if i < min(2, len(snapshots)) {
+			at = snapshots[m.rng.IntN(len(snapshots))]
+		}
+		restored, result, err := restore(t, open(m.store), at, 3)
 		if err == nil {
-			m.checkRestored(restored, at, false)
+			restored.collect()
+			m.checkRestored(restored, at, len(result.LostFiles) > 0)
+			for name, f := range m.filesAt(at) {
+				_, err := restored.read(f.ino, hlc.Latest)
+				if lost := slices.Contains(result.LostFiles, "/"+name); lost != (err != nil) ||
+					lost && !namespace.Purged(m.latest(ids.Namespace), f.ino, at) {
+					t.Fatalf("restored to %d: reading %s: %v; the lost files are %q", at, name, err, result.LostFiles)
+				}
+			}
 		}
 		_, extractErr := m.checkExtracted(open(m.store), at)
 		for _, err := range []error{err, extractErr} {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -143,7 +144,8 @@ func TestIncompleteMomentIsRefused(t *testing.T) {
 	for name, discard := range map[string]func(m *model){
 		"thinned": (*model).thin,
 		"expired": func(m *model) { m.expire("file1") },
-		"purged":  func(m *model) { m.purge("file1") },
+		"renamed": func(m *model) { m.create(); m.expireNames(0) },
+		"erased":  func(m *model) { ino := m.files()["file1"].ino; m.remove("file1"); m.expireNames(ino) },
 		"trimmed": (*model).trimStream,
 		"deleted": func(m *model) { m.onStream(streams.Op{Code: streams.Delete}, nil) },
 		"retyped": func(m *model) { m.onStream(streams.Op{Code: streams.Create, Spec: []byte("new"), Replace: true}, nil) },
@@ -167,6 +169,63 @@ func TestIncompleteMomentIsRefused(t *testing.T) {
 				c.do(namespace.Snapshot{Name: "the-cluster-still-serves"})
 			})
 		})
+	}
+}
+
+// BA1: what the cluster has discarded before the upload costs only the moments and the files that needed it.
+func TestDiscardsAreRepeated(t *testing.T) {
+	for _, isSnapshot := range []bool{false, true} {
+		t.Run(fmt.Sprint("snapshot=", isSnapshot), func(t *testing.T) {
+			simulate(t, func(t *testing.T, m *model) { testDiscards(t, m, isSnapshot) })
+		})
+	}
+}
+
+func testDiscards(t *testing.T, m *model, isSnapshot bool) {
+	files := m.fill(4, 100)
+	purged, purgedEarlier, deleted, busy := files[0], files[1], files[2], files[3]
+	m.moments = append(m.moments, moment{m.do(namespace.Snapshot{Name: "old"}).Timestamp, m.files()})
+	for _, name := range files {
+		m.write(name, 0, m.random(100))
+	}
+	gone := m.files()[deleted].ino
+	m.remove(deleted)
+	at := now()
+	cutoff := at // as for a rule that keeps some time
+	if isSnapshot {
+		at = m.do(namespace.Snapshot{Name: "s"}).Timestamp
+	}
+	m.write(busy, 0, m.random(100))
+	m.write(purged, 0, m.random(100))
+	m.create()
+	m.do(namespace.RemoveSnapshot{Name: "old"})
+	if isSnapshot {
+		cutoff = now()
+	}
+	horizon := namespace.Horizon{Before: cutoff, Stable: cutoff}
+	m.do(namespace.Expire{Cutoff: cutoff, Inodes: []namespace.InodeHorizon{
+		{Ino: ids.RootIno, Horizon: horizon}, {Ino: gone, Horizon: namespace.Erased}, {Ino: m.files()[busy].ino, Horizon: horizon},
+	}})
+	m.purge(purged)
+	m.purge(purgedEarlier)
+	m.collect()
+	m.startBackup(settings)
+	m.sync(false)
+
+	restored, result, err := restore(t, open(m.store), at)
+	if m.must(err); !slices.Equal(result.LostFiles, []string{"/" + purged}) || len(result.Damage) > 0 {
+		t.Errorf("the result is %+v", result)
+	}
+	m.checkRestored(restored, at, true)
+	names := restored.latest(ids.Namespace)
+	for name, f := range m.filesAt(at) {
+		if _, err := restored.read(f.ino, hlc.Latest); (err != nil) != (name == purged) ||
+			namespace.ContentsRetained(names, f.ino, at) == (name == purged) {
+			t.Errorf("reading %s: %v", name, err)
+		}
+	}
+	if _, err := namespace.FindSnapshot(names, ids.RootIno, "old"); err == nil || len(namespace.PurgeRecords(names)) != 2 {
+		t.Errorf("there are the snapshots %v and the purges %v", namespace.AllSnapshots(names), namespace.PurgeRecords(names))
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"dfs/internal/api/control"
 	"dfs/internal/backup/archive"
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/shipper"
@@ -110,7 +111,7 @@ func TestFullBackupResumes(t *testing.T) {
 		m.fill(files, size)
 		m.partBytes = 500
 		m.startShippers(newMemStore())
-		m.store.allow(2) // the descriptor
+		m.store.allow(4) // the descriptor and the empty first round
 		m.must(m.shippers[1].Init(t.Context(), settings))
 		restarts := 0
 		for ; m.status().Latest == 0 && restarts < 100; restarts++ {
@@ -132,7 +133,7 @@ func TestSlowRoundKeepsItsCut(t *testing.T) {
 		m.appendBatch()
 		m.partBytes = 200
 		m.startShippers(newMemStore())
-		m.store.allow(2) // the descriptor
+		m.store.allow(4) // the descriptor and the empty first round
 		m.must(m.shippers[1].Init(t.Context(), settings))
 		m.pass(time.Second)
 		began := now()
@@ -414,7 +415,7 @@ func TestShardLeavesDuringRound(t *testing.T) {
 		m.fill(12, 100)
 		m.partBytes = 200
 		m.startShippers(newMemStore())
-		m.store.allow(2) // the descriptor
+		m.store.allow(4) // the descriptor and the empty first round
 		m.must(m.shippers[1].Init(t.Context(), settings))
 		m.pass(time.Second)
 		m.Move(2, 3)
@@ -567,6 +568,81 @@ func TestKeptChainIsListedOnce(t *testing.T) {
 		}
 		if m.pass(rare.Keep); len(m.store.names(old.Prefix())) > 0 {
 			t.Error("the old chain has not expired")
+		}
+	})
+}
+
+// If somebody deletes the chain, or the round that the next one builds on, further rounds would be of no use.
+func TestLostChainIsReplaced(t *testing.T) {
+	for name, lost := range map[string]func(b *control.Backup) string{
+		"whole": func(b *control.Backup) string { return format.Chain(b.Chain).Prefix() },
+		"first": func(b *control.Backup) string { return format.Chain(b.Chain).RoundName(0) },
+		"last":  func(b *control.Backup) string { return format.Chain(b.Chain).RoundName(b.Rounds - 1) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, m *model) {
+				m.fill(3, 100_000)
+				m.startBackup(settings)
+				before, slow := m.sync(false), settings
+				for _, name := range m.store.names(lost(before)) {
+					m.must(m.store.Delete(t.Context(), name))
+				}
+				slow.Limit = 20_000
+				m.must(m.shippers[1].Set(t.Context(), slow))
+				m.pass(settings.Interval + time.Second)
+				if b := m.status(); b.Latest != 0 || b.Full == nil || !strings.Contains(b.Damage, "/rounds/") {
+					t.Errorf("the status is %+v", b)
+				}
+				if b := m.sync(false); b.Damaged {
+					t.Errorf("after the full backup, the status is %+v", b)
+				}
+				m.checkLatest(m.store)
+			})
+		})
+	}
+}
+
+// BS5: an intact chain is not deleted in favour of one that lacks an object, or that dfs backup verify has found altered.
+func TestDamagedChainKeepsItsPredecessor(t *testing.T) {
+	for _, isMissing := range []bool{true, false} {
+		t.Run(fmt.Sprint("missing=", isMissing), func(t *testing.T) {
+			simulate(t, func(t *testing.T, m *model) {
+				short := settings
+				short.Interval, short.Keep = 5*time.Second, 20*time.Second
+				m.fill(3, 100)
+				m.startBackup(short)
+				old := format.Chain(m.sync(false).Chain)
+				b := m.sync(true)
+				pack := m.store.names(format.Chain(b.Chain).Prefix() + "data/")[0]
+				if m.must(m.store.Delete(t.Context(), pack)); !isMissing {
+					m.must(m.store.Create(t.Context(), pack, []byte("altered"), nil))
+					v, err := open(m.store).Verify(t.Context(), format.Chain(b.Chain), b.Rounds)
+					m.must(err)
+					m.must(m.shippers[2].ReportDamage(t.Context(), control.BackupDamage{Chain: b.Chain, Problem: v.Current}))
+				}
+				m.pass(2 * short.Keep)
+				if b := m.status(); !strings.Contains(b.Damage, pack) || len(m.store.names(old.Prefix())) == 0 {
+					t.Errorf("the status is %+v, and the store has %q", b, m.store.names(""))
+				}
+				m.sync(true)
+				if m.pass(2 * short.Keep); m.status().Damaged || len(m.store.names(old.Prefix())) > 0 {
+					t.Errorf("after a full backup, the status is %+v", m.status())
+				}
+			})
+		})
+	}
+}
+
+// A copy of the cluster that begins a chain of its own overwrites no round, but readers would prefer that chain.
+func TestLaterChainOfCopyHalts(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.startBackup(settings)
+		before := m.sync(false).Latest
+		other := format.Chain(now())
+		m.must(m.store.Create(t.Context(), other.RoundName(0), []byte("round"), nil))
+		m.pass(2 * settings.Interval)
+		if b := m.status(); !b.Halted || b.Latest != before || !strings.Contains(b.Error, other.String()) {
+			t.Errorf("the status is %+v", b)
 		}
 	})
 }

@@ -54,6 +54,9 @@ func (c *controlAPI) addBackupCommands(mux rpc.Mux) {
 	control.AwaitBackup.Handle(mux, func(ctx context.Context, want control.BackupSync) (*control.Backup, error) {
 		return c.shipper.Await(ctx, want)
 	})
+	control.ReportBackupDamage.Handle(mux, func(ctx context.Context, d control.BackupDamage) (none rpc.None, _ error) {
+		return none, c.explain(ctx, c.shipper.ReportDamage(ctx, d))
+	})
 	control.StopBackup.Handle(mux, func(ctx context.Context, none rpc.None) (rpc.None, error) {
 		return none, c.explain(ctx, c.shipper.Stop(ctx))
 	})

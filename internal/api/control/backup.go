@@ -41,6 +41,11 @@ type Backup struct {
 	Halted       bool          `json:"halted,omitempty"`        // another cluster writes to the target; see Error
 	ExpireError  string        `json:"expire_error,omitempty"`  // why expired chains could not be deleted
 
+	// Damaged is set if a check has found an object of the current chain missing or altered, which Damage names. No
+	// earlier chain expires then.
+	Damaged bool   `json:"damaged,omitempty"`
+	Damage  string `json:"damage,omitempty"`
+
 	Blocked []BackupAccess `json:"blocked,omitempty"` // nodes that cannot use the target, by ID
 	Gaps    []BackupGap    `json:"gaps,omitempty"`    // the latest few that are within Keep, oldest first
 }
@@ -78,9 +83,17 @@ var (
 	SyncBackup = Command[bool, BackupSync]{"backup-sync", LongTimeout, true}
 	// AwaitBackup returns the state of the backup when it has changed, has reached its argument, or after a second.
 	AwaitBackup = Command[BackupSync, *Backup]{"backup-await", Timeout, false}
+	// ReportBackupDamage records the result of a check.
+	ReportBackupDamage = Command[BackupDamage, rpc.None]{"backup-damage", LongTimeout, true}
 	// StopBackup ends the backup.
 	StopBackup = Command[rpc.None, rpc.None]{"backup-stop", LongTimeout, true}
 )
+
+// A BackupDamage is the result of a check of a chain.
+type BackupDamage struct {
+	Chain   hlc.Timestamp
+	Problem string // "" if the chain is intact
+}
 
 // A BackupSync is what SyncBackup has asked for.
 type BackupSync struct {

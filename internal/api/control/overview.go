@@ -54,7 +54,7 @@ func publicBackup(b *Backup) *Backup {
 	}
 	public := *b
 	public.Endpoint, public.Recipients, public.Error, public.ExpireError = "", nil, "", ""
-	public.Blocked = nil
+	public.Blocked, public.Damage = nil, ""
 	for _, a := range b.Blocked {
 		public.Blocked = append(public.Blocked, BackupAccess{Node: a.Node})
 	}

@@ -213,6 +213,8 @@ func TestAssess(t *testing.T) {
 		"a backup has halted": {func(st *control.Status) { backUp(st, time.Hour).Halted = true },
 			"degraded backup-halted", "the backup has halted, because another cluster writes to its target",
 			"dfs backup stop"},
+		"a backup is damaged": {func(st *control.Status) { backUp(st, time.Second).Damaged = true },
+			"degraded backup-damaged", "an object of the backup is missing or altered", "dfs backup sync --full"},
 		"a node cannot use the target": {func(st *control.Status) {
 			backUp(st, time.Hour).Blocked = []control.BackupAccess{{Node: 2}, {Node: 9}} // the latter has been removed
 		}, "degraded 55m0s backup-blocked backup-late", "node 2 (h2) cannot use the target of the backup",
@@ -303,6 +305,7 @@ func TestOverviewOfBackup(t *testing.T) {
 		st := five()
 		b := backUp(st, time.Hour)
 		b.Endpoint, b.Recipients, b.Error, b.ExpireError = "secret", []string{"secret"}, "secret", "secret"
+		b.Damage = "secret"
 		b.Halted, b.Blocked = halted, []control.BackupAccess{{Node: 2, Error: "secret"}}
 		st.Health = Assess(st)
 		public, err := json.Marshal(st.Overview().Status())

@@ -24,6 +24,9 @@ func (c cluster) backupFaults() (faults []control.Fault) {
 		}
 		return []control.Fault{fault}
 	}
+	if b.Damaged {
+		faults = append(faults, control.Fault{Kind: BackupDamaged, Detail: b.Damage})
+	}
 	for _, a := range b.Blocked {
 		if c.node(a.Node).Connected {
 			faults = append(faults, control.Fault{Kind: BackupBlocked, Node: a.Node, Detail: a.Error})

@@ -37,6 +37,7 @@ const (
 	KeysWaiting    control.Kind = "keys-waiting"    // a rotation of the keys has not reached all nodes
 
 	BackupHalted  control.Kind = "backup-halted"  // another cluster writes to the target of the backup
+	BackupDamaged control.Kind = "backup-damaged" // an object of the backup is missing or altered
 	BackupBlocked control.Kind = "backup-blocked" // a node cannot use the target of the backup
 	BackupLate    control.Kind = "backup-late"    // the backup is too old, or the first one does not advance
 )
@@ -120,6 +121,11 @@ var kinds = []kind{
 		name: BackupHalted, verdict: control.Degraded,
 		summary: "the backup has halted, because another cluster writes to its target",
 		next:    "Nothing new is backed up. Run dfs backup stop, and then dfs backup init with another target.",
+	},
+	{
+		name: BackupDamaged, verdict: control.Degraded,
+		summary: "an object of the backup is missing or altered",
+		next:    "A restore may lose files until a full backup is complete. To begin one: dfs backup sync --full.",
 	},
 	{
 		name: BackupBlocked, verdict: control.Degraded,

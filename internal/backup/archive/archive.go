@@ -197,8 +197,8 @@ func isUnreadable(err error) bool {
 	return isDamage(err) || errors.Is(err, format.ErrWrongKey) || errs.KindOf(err) == errs.NotSupported
 }
 
-// isBeingDeleted reports whether an error in reading the rounds of chains[i] comes from its expiry, which may take hours.
-// The last chain never expires, so a target that has gone away as a whole still causes an error.
+// isBeingDeleted reports whether an error in reading the rounds of chains[i] comes from its expiry, which may take
+// hours. The last chain never expires, so a target that has gone away as a whole still causes an error.
 func isBeingDeleted(chains []*chain, i int, err error) bool {
 	return i < len(chains)-1 && errors.Is(err, errVanished)
 }

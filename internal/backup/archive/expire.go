@@ -5,12 +5,14 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 )
 
@@ -22,8 +24,12 @@ type Expired struct {
 	Next    hlc.Timestamp // the earliest last cut of an older chain that has not expired, or hlc.Latest
 }
 
-// Expire deletes the chains that are older than current, and whose last cut is before a time. current must have
-// a cut. If a chain cannot be deleted, Expire goes on with the next, and returns the first such error, which is
+// ErrIncomplete is in the error of an Expire that finds an object of the current chain missing.
+var ErrIncomplete = hint.Add(errs.New(errs.Corrupt, "the older chains are kept"),
+	"upload everything anew with: dfs backup sync --full")
+
+// Expire deletes the chains that are older than current, and whose last cut is before a time. It deletes nothing
+// unless current is complete. If a chain cannot be deleted, Expire goes on with the next, and returns the first such error, which is
 // store.ErrLocked under object lock. progress may be nil.
 func Expire(
 	ctx context.Context, s store.Store, current format.Chain, before hlc.Timestamp,
@@ -35,24 +41,25 @@ func Expire(
 	if older = slices.DeleteFunc(older, func(id format.Chain) bool { return id >= current }); len(older) == 0 {
 		return result, err
 	}
-	// The cluster only believes that it has written the current chain. Somebody may have deleted it.
-	if first, err := s.List(ctx, current.RoundName(0)); err != nil {
-		return result, err
-	} else if len(first) == 0 {
-		url := s.Location().URL(current.RoundName(0))
-		return result, errs.New(errs.Corrupt, "%s is missing, so the older chains are kept", url)
-	}
+	// The cluster only believes that the current chain is there. Somebody may have deleted a part of it.
+	checkCurrent := sync.OnceValue(func() error {
+		err := a.checkComplete(ctx, current)
+		if isDamage(err) {
+			return errs.Wrap(errs.Corrupt, ErrIncomplete, "%v", err)
+		}
+		return err
+	})
 	for _, id := range older {
 		c, err := a.listChain(ctx, id)
 		if err == nil {
-			err = c.expire(ctx, before, &result)
+			err = c.expire(ctx, before, checkCurrent, &result)
 		}
 		failure = cmp.Or(failure, err)
 	}
 	return result, failure
 }
 
-func (c *chain) expire(ctx context.Context, before hlc.Timestamp, result *Expired) error {
+func (c *chain) expire(ctx context.Context, before hlc.Timestamp, check func() error, result *Expired) error {
 	end, err := c.intactEnd(ctx)
 	if err != nil {
 		return err
@@ -61,11 +68,45 @@ func (c *chain) expire(ctx context.Context, before hlc.Timestamp, result *Expire
 		result.Next = min(result.Next, end)
 		return nil
 	}
+	if err := check(); err != nil {
+		return err
+	}
 	if err := c.delete(ctx); err != nil {
 		return err
 	}
 	result.Deleted = append(result.Deleted, ChainInfo{Name: c.id.String(), Rounds: c.count, Last: end, Bytes: c.bytes()})
 	return nil
+}
+
+// checkComplete fails with errs.Corrupt unless a chain has a cut, and the store lists all objects that it needs.
+func (a *Archive) checkComplete(ctx context.Context, id format.Chain) error {
+	c, err := a.listChain(ctx, id)
+	if err != nil {
+		return err
+	}
+	rounds, err := c.rounds(ctx, hlc.Latest)
+	if err == nil && len(rounds) == 0 {
+		err = errs.New(errs.Corrupt, "%s is missing", a.Store.Location().URL(id.RoundName(c.count)))
+	}
+	if err == nil {
+		err = c.listAll(ctx)
+	}
+	need := func(copies ...string) {
+		if err == nil && !slices.ContainsFunc(copies, func(name string) bool { return c.objects[name].Size > 0 }) {
+			err = errs.New(errs.Corrupt, "%s is missing", a.Store.Location().URL(copies[0]))
+		}
+	}
+	for _, r := range rounds {
+		for _, run := range r.Runs {
+			for n := range run.Parts {
+				need(format.Copies(id.PartName(run.ID, n))...)
+			}
+			for n := range run.Packs {
+				need(id.PackName(run.ID, n))
+			}
+		}
+	}
+	return err
 }
 
 // intactEnd returns the cut of the last round that can be read. No later moment can be restored anyway.

@@ -234,7 +234,8 @@ func (e *extraction) write(ctx context.Context, dir string) (err error) {
 	return syncFilesystem(stage)
 }
 
-// publish moves a file or a tree out of the stage. A read-only directory cannot move, so it gets its metadata afterwards.
+// publish moves a file or a tree out of the stage. A read-only directory cannot move, so it gets its metadata
+// afterwards.
 func (e *extraction) publish(from, to string, n *node) error {
 	if !n.inode.IsDir() {
 		return renameNew(from, to)
@@ -340,8 +341,8 @@ func (e *extraction) setMetadata(name string, n *node) error {
 	slices.Reverse(xattrs)                          // user.* needs the permission that system.posix_acl_access may take away
 	for _, xattr := range xattrs {
 		value, _ := namespace.GetXattr(e.then, n.ino, xattr)
-		if err := pathError("set "+xattr+" of", path.Join(e.base, n.path), unix.Lsetxattr(name, xattr, value, 0)); err != nil {
-			e.chain.warn(err) // the filesystem or the caller may be unable to; the contents matter more
+		if err := unix.Lsetxattr(name, xattr, value, 0); err != nil { // the contents matter more
+			e.chain.warn(pathError("set "+xattr+" of", path.Join(e.base, n.path), err))
 		}
 	}
 	mode := n.inode.Mode & namespace.ModePerm

@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"os"
 	"strings"
 
@@ -50,6 +51,8 @@ type Image struct {
 	dir   string
 	x     *index.Index
 	clock hlc.Timestamp // of the last change of the subgroups
+
+	purged []string // the files that revert has given up, because their contents at At were purged before the upload
 }
 
 // Load reads the rows that a moment needs, or the latest moment if at is 0. The caller must close the result. Load
@@ -108,8 +111,8 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 	target := a.Store.Location().Target
 	switch {
 	case latest == 0 && !a.UploadedBefore.IsZero():
-		return nil, hint.Add(errs.New(errs.NotFound, "%s had no complete backup at %v", target, hlc.FromTime(a.UploadedBefore)),
-			"pass a later time to --uploaded-before")
+		err := errs.New(errs.NotFound, "%s had no complete backup at %v", target, hlc.FromTime(a.UploadedBefore))
+		return nil, hint.Add(err, "pass a later time to --uploaded-before")
 	case latest == 0 && a.Chain != 0:
 		return nil, hint.Add(errs.New(errs.NotFound, "the full backup of the chain %v is not complete", a.Chain),
 			"leave out --chain")
@@ -413,18 +416,21 @@ func (im *Image) refuse(cause error) error {
 		return im.refuseAround(cause)
 	}
 	point, _ := retained.Resolve(im.At)
-	return im.refuseBetween(cause, max(im.previous, point), retained.First(im.At))
+	err := errs.Wrap(errs.Stale, cause, "%v is not in the backup at %s", im.At, im.chain.Store.Location().Target)
+	return hint.Add(err, "%s", nearest(max(im.previous, point), retained.First(im.At)))
 }
 
 // refuseAround is refuse for a cause that only a cut is safe from.
-func (im *Image) refuseAround(cause error) error { return im.refuseBetween(cause, im.previous, im.cut) }
+func (im *Image) refuseAround(cause error) error {
+	err := errs.Wrap(errs.Stale, cause, "the backup at %s has only a part of %v", im.chain.Store.Location().Target, im.At)
+	return hint.Add(err, "%s; dfs backup get can extract the files that it has", nearest(im.previous, im.cut))
+}
 
-func (im *Image) refuseBetween(cause error, before, after hlc.Timestamp) error {
-	err := errs.Wrap(errs.Stale, cause, "%v is not in the backup at %s", im.At, im.chain.Store.Location().Target)
+func nearest(before, after hlc.Timestamp) string {
 	if before == 0 {
-		return hint.Add(err, "the next moment that it has is: --at %v", after)
+		return fmt.Sprintf("the next whole moment is: --at %v", after)
 	}
-	return hint.Add(err, "the nearest moments that it has are: --at %v and --at %v", before, after)
+	return fmt.Sprintf("the nearest whole moments are: --at %v and --at %v", before, after)
 }
 
 // isStreamKey reports whether a key belongs to package streams.

@@ -2,7 +2,6 @@ package archive
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"iter"
 	"math"
@@ -12,7 +11,6 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
-	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
@@ -76,53 +74,6 @@ func (im *Image) prepare(ctx context.Context) error {
 	return im.x.Err()
 }
 
-// revert undoes the changes of files after At.
-func (im *Image) revert(ctx context.Context) error {
-	then := im.x.At(ids.Namespace, im.At)
-	if err := namespace.CheckRevert(then, im.names(), im.previous, im.At); err != nil {
-		return im.refuse(err)
-	}
-	if namespace.LastInode(then) < ids.RootIno {
-		return im.refuse(errs.New(errs.Stale, "the root directory did not exist yet"))
-	}
-	for sub := range im.shards() {
-		if since, ok := im.x.Since(sub, contents.LossKey(), hlc.Latest); ok && since > im.At {
-			return im.refuseAround(errs.New(errs.Stale, "the cluster has lost changes since then"))
-		}
-	}
-	_, retained := namespace.Retained(im.names())
-	for sub := range im.subgroups() {
-		keys, then := [][]byte{}, im.x.At(sub, im.At)
-		undo := func(tx *index.Tx) {
-			for _, key := range keys {
-				if value, ok := then.Get(key); ok {
-					tx.Writer(sub, im.cut+1).Put(key, value)
-				} else {
-					tx.Writer(sub, im.cut+1).Delete(key)
-				}
-			}
-			keys = keys[:0]
-		}
-		for key := range group.ChangedKeys(im.x, sub, nil, nil, im.At, im.cut) {
-			if !isStreamKey(sub, key) {
-				keys = append(keys, key)
-			}
-			if len(keys) == txRows {
-				if err := cmp.Or(im.commit(undo), ctx.Err()); err != nil {
-					return err
-				}
-			}
-		}
-		if err := im.commit(undo); err != nil {
-			return err
-		}
-	}
-	if retained.From <= im.previous {
-		return nil
-	}
-	return im.repair(ids.Namespace, func(w index.Writer, _ hlc.Timestamp) { namespace.NarrowRetained(w, retained, im.At) })
-}
-
 // dropNameless deletes the contents of files that have no inode. A mount stores the contents of queued files
 // before their names, and the record by which the cluster would have cleaned up after it is not in a backup.
 func (im *Image) dropNameless(sub ids.Subgroup) error {
@@ -169,6 +120,17 @@ func (im *Image) drop(sub ids.Subgroup, files []ids.Ino) (err error) {
 	}
 	for err == nil && contents.HasGarbage(im.x.At(sub, hlc.Latest)) {
 		err = im.repairContents(sub, contents.Prune{})
+	}
+	return err
+}
+
+// markLost replaces the contents of files with the record that they are lost.
+func (im *Image) markLost(sub ids.Subgroup, files []ids.Ino) error {
+	err := im.drop(sub, files)
+	for inos := range slices.Chunk(files, contents.MaxBatch) {
+		if err == nil {
+			err = im.repairContents(sub, contents.MarkLost{Inos: inos})
+		}
 	}
 	return err
 }

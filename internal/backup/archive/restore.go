@@ -134,7 +134,7 @@ func (r *restore) run(ctx context.Context) error {
 	if err = cmp.Or(err, r.x.Err()); err != nil {
 		return err
 	}
-	r.result.Files = int64(namespace.Count(r.names()))
+	r.result.Files, r.result.LostFiles = int64(namespace.Count(r.names())), append(r.result.LostFiles, r.purged...)
 	return r.to.Finish(ctx, control.FinishRestoreRequest{Move: r.plan.Move, Imports: r.imports, Born: r.Born})
 }
 
@@ -258,10 +258,7 @@ func (r *restore) giveUpMissing(sub ids.Subgroup) error {
 		}
 	}
 	r.lost[sub] = files
-	err := r.drop(sub, current)
-	for inos := range slices.Chunk(current, contents.MaxBatch) {
-		err = cmp.Or(err, r.repairContents(sub, contents.MarkLost{Inos: inos}))
-	}
+	err := r.markLost(sub, current)
 	if len(r.result.Damage) == 0 && len(r.result.LostFiles)+r.result.LostHistory+len(lostStreams) > 0 {
 		r.result.addDamage(errNoData)
 	}

@@ -23,6 +23,8 @@ type Verification struct {
 	Latest    hlc.Timestamp `json:"latest"`    // the last cut of any chain, in Unix nanoseconds; 0 if there is none
 	Decrypted bool          `json:"decrypted"` // the contents were checked too, and not only the checksums
 	Problems  []string      `json:"problems,omitempty"`
+	// Current is one of the problems of the descriptor or the cluster's current chain, or "" if those have none.
+	Current string `json:"-"`
 }
 
 // Verify reads every object that a round lists, and checks it. With a.Keys it also decrypts them, and checks that
@@ -71,6 +73,9 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 		}
 	}
 	err = v.check(ctx, root, descriptors, 1)
+	if len(v.Problems) > 0 {
+		v.Current = v.Problems[0]
+	}
 	for i := 0; i < len(chains) && err == nil; i++ {
 		c, before, complete := chains[i], v.Verification, 0
 		if c.id == current {
@@ -85,6 +90,9 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 		}
 		if isOld && (errors.Is(err, errVanished) || len(v.Problems) > len(before.Problems)) && c.hasExpired(ctx) {
 			v.Verification, err = before, nil
+		}
+		if c.id == current && len(v.Problems) > len(before.Problems) {
+			v.Current = v.Problems[len(before.Problems)]
 		}
 	}
 	return &v.Verification, err

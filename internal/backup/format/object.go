@@ -98,7 +98,7 @@ func ParseIdentities(file io.Reader) (Identities, error) {
 
 // ErrWrongKey is the error of an intact object that none of the identities can decrypt.
 var ErrWrongKey = hint.Add(errs.New(errs.AccessDenied, "it is encrypted to another key"),
-	"pass the file with the private key of a recipient of this backup")
+	"pass the file with the private key of a recipient; if they have changed, repeat --identity for the old key")
 
 // A Writer makes encrypted objects, one after the other. It keeps its buffers, about 5 MiB. The zero value is
 // ready for use.

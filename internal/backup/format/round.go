@@ -47,6 +47,7 @@ type Run struct {
 type Round struct {
 	// Cut is the moment up to which the chain has all subgroups with this round. It is that of the round before,
 	// or 0, if an attempt that is still incomplete has piled up so many runs that they had to be written down.
+	// The first round is written when the chain begins, and has neither a cut nor runs.
 	Cut  hlc.Timestamp `json:"cut"`
 	Runs []Run         `json:"runs,omitempty"` // in the order in which they apply
 	// Thinned, unless it is 0, says that the cluster had thinned its history before this timestamp when the round

@@ -221,6 +221,16 @@ func serveErased(ctx context.Context, r *group.Replica, nodes []ids.NodeID) (boo
 	return !slices.ContainsFunc(nodes, behind), r.Index.Err()
 }
 
+// ReportDamage records the result of a check of a chain, unless that has been replaced (control.ReportBackupDamage).
+func (s *Shipper) ReportDamage(ctx context.Context, d control.BackupDamage) error {
+	return s.command(ctx, func(state *State) error {
+		if c := state.Chain(format.Chain(d.Chain)); c != nil {
+			c.Damage = d.Problem
+		}
+		return nil
+	})
+}
+
 // Stop ends the backup, and leaves its objects in the target (control.StopBackup).
 func (s *Shipper) Stop(ctx context.Context) error {
 	return registry.Update(ctx, s.cfg.Registry, Key, func(state *State) (*State, error) {

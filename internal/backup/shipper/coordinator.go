@@ -1,11 +1,13 @@
 package shipper
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"reflect"
 	"time"
 
+	"dfs/internal/api/control"
 	"dfs/internal/backup/archive"
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
@@ -64,21 +66,27 @@ func (s *Shipper) schedule(ctx context.Context, v *view) (next hlc.Timestamp, er
 func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 	var failure error
 	round, complete := seen.Round(s.cfg.Shards)
-	if complete {
+	if !complete {
+		failure = s.checkTarget(ctx, v.state)
+	} else if failure = s.checkChain(ctx, v.state, seen); failure == nil {
 		round.Born, round.Shards, round.DataFormat = v.layout.Born, s.cfg.Shards, dataformat.Current
 		failure = s.writeRound(ctx, v.state, seen.ID.RoundName(seen.Rounds), round)
-	} else {
-		failure = s.checkTarget(ctx, v.state)
 	}
 	if failure != nil && ctx.Err() == nil {
 		s.cfg.Logger.Warn("the backup failed", "err", failure)
+	} else if failure == nil && complete && seen.Cut == 0 && round.Cut != 0 {
+		s.cfg.Logger.Info("completed a full backup", "chain", seen.ID.String(), "cut", round.Cut)
 	}
 	return s.updateChain(ctx, seen.ID, func(state *State, c *Chain) error {
 		switch _, isComplete := c.Round(s.cfg.Shards); {
 		case c.Rounds != seen.Rounds || c.Attempt != seen.Attempt || isComplete != complete:
 			return errSuperseded
+		case failure != nil && state.last() != v.state.last(): // the failure may come from a chain that v lacks
+			return errSuperseded
 		case errors.Is(failure, errOtherCluster):
 			state.Halted = failure.Error()
+		case errors.Is(failure, errChainLost):
+			state.Replace(c.ID, failure.Error(), s.now())
 		case failure != nil:
 			c.Fail(errs.Wrap(errs.IO, failure, "node %d", s.cfg.Self), s.now(), state.Interval)
 		case complete:
@@ -88,6 +96,45 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 		}
 		return nil
 	})
+}
+
+// errChainLost is in the error for a chain from which no further moment could be restored.
+var errChainLost = errs.New(errs.Lost, "beginning a full backup")
+
+// checkChain fails unless another round of a chain would be of use.
+//
+// It fails with errOtherCluster if the store has a later chain than the cluster knows. That comes from a copy of this
+// cluster, and readers would prefer it. It fails with errChainLost if the first or the last round is missing. The first
+// is the oldest object of the chain, so it is gone if somebody has emptied the chain, or a lifecycle rule has begun to.
+func (s *Shipper) checkChain(ctx context.Context, state *State, c *Chain) error {
+	target, err := s.open(state.BackupSettings)
+	if err != nil {
+		return err
+	}
+	dirs, err := target.Dirs(ctx)
+	if err != nil {
+		return err
+	}
+	for _, dir := range dirs {
+		if id, ok := format.ParseChain(dir); ok && id > state.last() {
+			return errs.Wrap(errs.Exists, errOtherCluster, "%s was begun by a copy of this cluster", target.Location().URL(dir))
+		}
+	}
+	if c.Rounds == 0 {
+		return nil
+	}
+	for _, name := range []string{c.ID.RoundName(0), c.ID.RoundName(c.Rounds - 1)} {
+		if _, err := target.Read(ctx, store.Object{Name: name}); err == nil {
+			continue
+		}
+		if copies, err := target.List(ctx, name); err != nil {
+			return err
+		} else if len(copies) == 0 { // which it also is while the target is not mounted
+			lost := errs.Wrap(errs.Lost, errChainLost, "%s is missing", target.Location().URL(name))
+			return cmp.Or(s.checkTarget(ctx, state), lost)
+		}
+	}
+	return nil
 }
 
 // writeRound stores both copies of a round. An earlier coordinator may have stored the same already. Another
@@ -135,7 +182,8 @@ func checkSameRound(ctx context.Context, target store.Store, name string, round 
 	}
 	// If it is damaged, the other copy serves, and dfs backup verify reports it.
 	if found, err := format.DecodeRound(name, object, nil); err == nil && !reflect.DeepEqual(found, round) {
-		return errs.Wrap(errs.Exists, errOtherCluster, "%s was written by a copy of this cluster", target.Location().URL(name))
+		url := target.Location().URL(name)
+		return errs.Wrap(errs.Exists, errOtherCluster, "%s was written by a copy of this cluster", url)
 	}
 	return nil
 }
@@ -150,7 +198,7 @@ func (s *Shipper) expire(ctx context.Context) {
 		var pause time.Duration
 		if state := v.state; len(v.chains()) > 0 && state.Keep != retention.Forever {
 			pause = min(max(state.Keep/100, time.Second), time.Hour)
-			if s.cfg.IsLeader() && state.Chains[0].Cut != 0 && state.Halted == "" && time.Since(last) >= pause {
+			if s.cfg.IsLeader() && state.mayExpire() && time.Since(last) >= pause {
 				known = s.expireOnce(ctx, state, known)
 				last = time.Now()
 			}
@@ -180,7 +228,12 @@ func (s *Shipper) expireOnce(ctx context.Context, state *State, known expiry) ex
 		s.cfg.Logger.Info("deleted an expired chain of the backup", "chain", c.Name, "bytes", c.Bytes)
 	}
 	problem := ""
-	if err != nil && !errors.Is(err, store.ErrLocked) { // a lock is meant to outlast the retention
+	switch {
+	case errors.Is(err, store.ErrLocked): // a lock is meant to outlast the retention, and each try reads all rounds
+		result.Next, err = before+hlc.Timestamp(state.Keep/100), nil
+	case errors.Is(err, archive.ErrIncomplete) && s.checkTarget(ctx, state) == nil:
+		_ = s.ReportDamage(ctx, control.BackupDamage{Chain: hlc.Timestamp(current), Problem: err.Error()})
+	case err != nil:
 		problem = err.Error()
 	}
 	if problem != state.ExpireError && ctx.Err() == nil {

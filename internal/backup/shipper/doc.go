@@ -15,7 +15,7 @@
 // a later cut. What the workers have recorded stays: the next attempt uploads only the newer versions of those
 // keys, and then goes on where the last one stopped.
 //
-// The first round of a chain is a full backup. The cluster cannot read its backup, and may not change an
+// The first cut of a chain is a full backup. The cluster cannot read its backup, and may not change an
 // object, so it reclaims space by beginning another chain and deleting the old one when that has expired.
 // The old chain goes on until the new one has caught up.
 //

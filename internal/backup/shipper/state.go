@@ -46,6 +46,7 @@ type State struct {
 	Wanted hlc.Timestamp         `json:"wanted,omitempty"` // dfs backup sync waits for a cut after this
 
 	Halted      string              `json:"halted,omitempty"` // why the cluster has stopped writing for good
+	Lost        string              `json:"lost,omitempty"`   // why no chain has a cut any more
 	ExpireError string              `json:"expire_error,omitempty"`
 	Gaps        []control.BackupGap `json:"gaps,omitempty"`
 }
@@ -57,6 +58,7 @@ type Chain struct {
 	Cut    hlc.Timestamp `json:"cut,omitempty"`    // of the last round, or 0
 	Size   int64         `json:"size,omitempty"`   // the sums over the runs of those rounds
 	Bytes  int64         `json:"bytes,omitempty"`
+	Damage string        `json:"damage,omitempty"` // names an object that was found missing or altered
 
 	// The next round.
 	Attempt hlc.Timestamp `json:"attempt,omitempty"` // the cut of the attempt that is under way, or 0
@@ -187,8 +189,8 @@ func (c *Chain) Begin(now hlc.Timestamp) {
 // Round returns the round to write, if there is one. Neither a report nor Abort changes it, so every
 // coordinator writes the same.
 func (c *Chain) Round(shards int) (r format.Round, ok bool) {
-	if c.Attempt == 0 {
-		return format.Round{Cut: c.Cut, Runs: c.Runs}, len(c.Runs) >= maxRuns
+	if c.Attempt == 0 { // the first round is empty; see Shipper.checkChain
+		return format.Round{Cut: c.Cut, Runs: c.Runs}, c.Rounds == 0 || len(c.Runs) >= maxRuns
 	}
 	done := 0
 	for _, m := range c.Marks {
@@ -215,8 +217,11 @@ func (s *State) Commit(c *Chain, r format.Round) {
 	if r.Thinned != 0 {
 		s.addGap(control.BackupGap{After: c.Cut, Before: r.Thinned})
 	}
-	*c = Chain{ID: c.ID, Rounds: c.Rounds, Cut: r.Cut, Size: c.Size, Bytes: c.Bytes, Window: c.Window, Lead: c.Lead * 7 / 8}
-	s.Latest = max(s.Latest, r.Cut)
+	*c = Chain{
+		ID: c.ID, Rounds: c.Rounds, Cut: r.Cut, Size: c.Size, Bytes: c.Bytes, Damage: c.Damage,
+		Window: c.Window, Lead: c.Lead * 7 / 8,
+	}
+	s.Latest, s.Lost = max(s.Latest, r.Cut), ""
 	if len(s.Chains) > 1 && s.Chains[1].Cut != 0 && s.Chains[1].Cut >= s.Chains[0].Cut {
 		s.Chains = s.Chains[1:]
 	}
@@ -279,10 +284,29 @@ func (s *State) StartChain(now hlc.Timestamp) format.Chain {
 
 // Abandon gives up a chain because the cluster has lost changes that it may have (BS3).
 func (s *State) Abandon(id format.Chain, now hlc.Timestamp) {
-	if s.Chains[len(s.Chains)-1].ID == id {
+	if s.last() == id {
 		s.StartChain(now)
 	}
 	s.Chains = slices.DeleteFunc(s.Chains, func(c *Chain) bool { return c.ID <= id })
+}
+
+// Replace gives up a chain that the store has lost, and begins another unless that is under way.
+func (s *State) Replace(id format.Chain, problem string, now hlc.Timestamp) {
+	if s.last() == id {
+		s.StartChain(now)
+	}
+	s.Chains = slices.DeleteFunc(s.Chains, func(c *Chain) bool { return c.ID == id })
+	if s.Latest = s.Chains[0].Cut; s.Latest == 0 {
+		s.Lost = problem
+	}
+}
+
+// last returns the latest chain that the cluster has begun.
+func (s *State) last() format.Chain { return s.Chains[len(s.Chains)-1].ID }
+
+// mayExpire reports whether the current chain can take the place of the earlier ones (BS5).
+func (s *State) mayExpire() bool {
+	return s.Chains[0].Cut != 0 && s.Chains[0].Damage == "" && s.Halted == ""
 }
 
 // Chain returns a chain that is being written, or nil. s may be nil.
@@ -300,6 +324,7 @@ func (s *State) Status(now hlc.Timestamp, nodes []ids.NodeID, stored int64) *con
 	b := &control.Backup{
 		BackupSettings: s.BackupSettings, Created: s.Created, Latest: s.Latest,
 		Age: max(0, time.Duration(now-max(s.Latest, s.Created))), ExpireError: s.ExpireError,
+		Damaged: s.Lost != "", Damage: s.Lost,
 	}
 	for _, c := range s.Chains {
 		var pending int64
@@ -311,6 +336,7 @@ func (s *State) Status(now hlc.Timestamp, nodes []ids.NodeID, stored int64) *con
 			b.Full.Total = max(stored, b.Full.Copied)
 		} else if b.Chain == 0 {
 			b.Chain, b.Rounds, b.Bytes, b.Pending = hlc.Timestamp(c.ID), c.Rounds, c.Bytes, pending
+			b.Damaged, b.Damage = c.Damage != "", c.Damage
 		}
 		if b.Error == "" {
 			b.Error, b.FailingSince = c.Error, c.FailingSince

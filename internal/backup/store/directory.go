@@ -313,25 +313,18 @@ func (d *directory) List(ctx context.Context, prefix string) ([]Object, error) {
 }
 
 func (d *directory) Dirs(ctx context.Context) ([]string, error) {
-	return inRoot(ctx, d, "list "+d.location.Target, func(c *call, root *os.Root) ([]string, error) {
-		entries, err := readDir(c, root, ".", "")
-		if err != nil {
-			return nil, err
-		}
-		var dirs []string
-		for _, e := range entries {
-			if !e.isDir {
-				continue
+	return inRoot(ctx, d, "list "+d.location.Target, func(c *call, root *os.Root) (dirs []string, _ error) {
+		err := readDir(c, root, ".", "", func(o Object, isDir bool) (err error) {
+			if isDir {
+				err = walk(c, root, o.Name+"/", func(Object) error { return fs.SkipAll })
 			}
-			err := walk(c, root, e.Name+"/", func(Object) error { return fs.SkipAll })
 			if err == fs.SkipAll {
-				dirs = append(dirs, e.Name)
-			} else if err != nil {
-				return nil, err
+				dirs, err = append(dirs, o.Name), nil
 			}
-		}
+			return err
+		})
 		slices.Sort(dirs)
-		return dirs, nil
+		return dirs, err
 	})
 }
 
@@ -344,65 +337,50 @@ func walk(c *call, root *os.Root, prefix string, visit func(Object) error) error
 	} else if !validName(dir) || dir == "lost+found" { // which only root may read
 		return nil
 	}
-	entries, err := readDir(c, root, dir, start)
+	err := readDir(c, root, dir, start, func(o Object, isDir bool) error {
+		if isDir {
+			return walk(c, root, o.Name+"/", visit)
+		}
+		return visit(o)
+	})
 	if absent(err) && dir != "." {
 		return nil
-	} else if err != nil {
-		return err
 	}
-	for _, e := range entries {
-		if e.isDir {
-			err = walk(c, root, e.Name+"/", visit)
-		} else {
-			err = visit(e.Object)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+	return err
 }
 
-// An entry is an object or a directory.
-type entry struct {
-	Object
-	isDir bool
-}
-
-// readDir returns the entries of dir whose last elements begin with start. It asks for the attributes of only those,
-// because each may take a round trip to a file server.
-func readDir(c *call, root *os.Root, dir, start string) ([]entry, error) {
+// readDir calls visit for the objects and directories in dir whose last elements begin with start, until it returns an
+// error. It asks for the attributes of only those, because each may take a round trip to a file server.
+func readDir(c *call, root *os.Root, dir, start string, visit func(o Object, isDir bool) error) error {
 	f, err := root.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer f.Close()
-	var entries []entry
 	for c.Err() == nil {
 		names, err := f.Readdirnames(256)
 		if err == io.EOF {
-			return entries, nil
+			return nil
 		} else if err != nil {
-			return nil, err
+			return err
 		}
 		for _, name := range names {
 			if !strings.HasPrefix(name, start) || !validName(name) {
 				continue
 			}
 			var st unix.Stat_t
-			if err := unix.Fstatat(int(f.Fd()), name, &st, unix.AT_SYMLINK_NOFOLLOW); absent(err) {
-				continue
-			} else if err != nil {
-				return nil, err
-			}
-			if kind := st.Mode & unix.S_IFMT; kind == unix.S_IFREG || kind == unix.S_IFDIR {
+			err := unix.Fstatat(int(f.Fd()), name, &st, unix.AT_SYMLINK_NOFOLLOW)
+			if kind := st.Mode & unix.S_IFMT; err == nil && (kind == unix.S_IFREG || kind == unix.S_IFDIR) {
 				o := Object{Name: path.Join(dir, name), Size: st.Size, Written: time.Unix(st.Mtim.Unix())}
-				entries = append(entries, entry{o, kind == unix.S_IFDIR})
+				err = visit(o, kind == unix.S_IFDIR)
+			}
+			if err != nil && !absent(err) {
+				return err
 			}
 		}
 		c.progress()
 	}
-	return nil, c.Err()
+	return c.Err()
 }
 
 func (d *directory) Delete(ctx context.Context, name string) error {

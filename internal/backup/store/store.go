@@ -43,7 +43,8 @@ type Marker struct {
 }
 
 // ErrNoMarker is in the error of a Create in a store that lacks the required Marker.
-var ErrNoMarker = errs.New(errs.NotFound, "this is not the directory in which the backup began; check that it is mounted")
+var ErrNoMarker = errs.New(errs.NotFound,
+	"this is not the directory in which the backup began; check that it is mounted")
 
 // A Store holds the objects below one Location. It is safe for concurrent use.
 //

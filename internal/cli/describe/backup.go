@@ -43,6 +43,9 @@ func Backup(b *control.Backup) string {
 	case b.Error != "":
 		line("failing\t%s", oneLine(b.Error))
 	}
+	if b.Damaged {
+		line("damaged\t%s", oneLine(b.Damage))
+	}
 	for _, a := range b.Blocked {
 		line("blocked\tnode %d cannot use the target: %s", a.Node, oneLine(a.Error))
 	}
@@ -70,6 +73,9 @@ func backupText(b *control.Backup) string {
 		parts = append(parts, "halted")
 	} else if b.FailingSince != 0 {
 		parts = append(parts, "failing")
+	}
+	if b.Damaged {
+		parts = append(parts, "damaged")
 	}
 	if b.ExpireError != "" {
 		parts = append(parts, "not expiring")

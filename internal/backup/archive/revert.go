@@ -1,0 +1,126 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+	"dfs/shards/group"
+)
+
+// revert takes the files back from the cut to At. What the cluster has discarded in between stays discarded, because
+// the backup may never have had it.
+func (im *Image) revert(ctx context.Context) error {
+	r := namespace.Revert{
+		Then: im.x.At(ids.Namespace, im.At), Later: im.x.At(ids.Namespace, im.cut), Copied: im.previous, At: im.At,
+	}
+	if err := r.Check(); err != nil {
+		return im.refuse(err)
+	}
+	if namespace.LastInode(r.Then) < ids.RootIno {
+		return im.refuse(errs.New(errs.Stale, "the root directory did not exist yet"))
+	}
+	for sub := range im.shards() {
+		if since, ok := im.x.Since(sub, contents.LossKey(), hlc.Latest); ok && since > im.At {
+			return im.refuseAround(errs.New(errs.Stale, "the cluster has lost changes since then"))
+		}
+	}
+	if err := im.undo(ctx); err != nil {
+		return err
+	}
+	lost, err := im.dropPurged(r)
+	for _, op := range r.Discards(lost) {
+		if err == nil {
+			err = im.repairNames(op)
+		}
+	}
+	_, retained := namespace.Retained(r.Later)
+	if err != nil || retained.From <= im.previous {
+		return err
+	}
+	return im.repair(ids.Namespace, func(w index.Writer, _ hlc.Timestamp) { namespace.NarrowRetained(w, retained, im.At) })
+}
+
+// contentsChanged reports whether a file has been written or defragmented between At and the cut.
+func (im *Image) contentsChanged(ino ids.Ino) bool {
+	for _, keys := range [][2][]byte{
+		{contents.AttrKey(ino), contents.AttrKey(ino + 1)},
+		{contents.ExtentKey(ino, 0, 0), contents.ExtentKey(ino+1, 0, 0)},
+	} {
+		for range group.ChangedKeys(im.x, ids.ShardOf(ino, im.Shards), keys[0], keys[1], im.At, im.cut) {
+			return true
+		}
+	}
+	return false
+}
+
+// undo gives the rows of files that have changed after At their values at that time.
+func (im *Image) undo(ctx context.Context) error {
+	for sub := range im.subgroups() {
+		keys, then := [][]byte{}, im.x.At(sub, im.At)
+		undo := func(tx *index.Tx) {
+			for _, key := range keys {
+				if value, ok := then.Get(key); ok {
+					tx.Writer(sub, im.cut+1).Put(key, value)
+				} else {
+					tx.Writer(sub, im.cut+1).Delete(key)
+				}
+			}
+			keys = keys[:0]
+		}
+		for key := range group.ChangedKeys(im.x, sub, nil, nil, im.At, im.cut) {
+			if !isStreamKey(sub, key) {
+				keys = append(keys, key)
+			}
+			if len(keys) == txRows {
+				if err := cmp.Or(im.commit(undo), ctx.Err()); err != nil {
+					return err
+				}
+			}
+		}
+		if err := im.commit(undo); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// dropPurged makes the files lost whose contents at At were purged before the upload, and returns them.
+func (im *Image) dropPurged(r namespace.Revert) (lost map[ids.Ino]bool, _ error) {
+	lost = map[ids.Ino]bool{}
+	byShard := map[ids.Subgroup][]ids.Ino{}
+	for _, f := range r.Purged() {
+		if _, err := namespace.Stat(r.Then, f.Ino); err != nil || f.Before <= im.At {
+			continue
+		}
+		if f.Before == hlc.Latest || im.contentsChanged(f.Ino) {
+			sub := ids.ShardOf(f.Ino, im.Shards)
+			lost[f.Ino], byShard[sub] = true, append(byShard[sub], f.Ino)
+			if path, ok := pathOf(r.Then, f.Ino); ok {
+				im.purged = append(im.purged, path)
+			}
+		}
+	}
+	for _, sub := range slices.Sorted(maps.Keys(byShard)) {
+		if err := im.markLost(sub, byShard[sub]); err != nil {
+			return nil, err
+		}
+	}
+	return lost, nil
+}
+
+func (im *Image) repairNames(op namespace.Op) error {
+	var kind errs.Kind
+	err := im.repair(ids.Namespace, func(w index.Writer, at hlc.Timestamp) { kind, _ = namespace.Apply(w, at, op.Encode()) })
+	if err == nil && kind != errs.OK {
+		err = im.refuseAround(errs.Wrap(errs.Stale, kind, "cannot repeat the cluster's %T", op))
+	}
+	return err
+}
