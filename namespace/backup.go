@@ -129,10 +129,11 @@ func (r Revert) Purged() (files []PurgedFile) {
 }
 
 // NarrowRetained makes a namespace that has gone back to t retain only the timestamps that k retains, which are
-// those of a later state.
+// those of a later state, and those of its own snapshots.
 func NarrowRetained(w index.Writer, k retention.Retained, t hlc.Timestamp) {
 	policy, _ := Retained(w)
 	k.From = min(k.From, t)
-	k.Points = slices.DeleteFunc(slices.Clone(k.Points), func(point hlc.Timestamp) bool { return point >= k.From })
+	points := slices.Compact(slices.Sorted(slices.Values(slices.Concat(k.Points, SnapshotTimes(w)))))
+	k.Points = slices.DeleteFunc(points, func(point hlc.Timestamp) bool { return point >= k.From })
 	w.Put(retentionKey, encodeRetention(policy, k))
 }

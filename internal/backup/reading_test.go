@@ -395,10 +395,12 @@ func TestRestoreStartsOver(t *testing.T) {
 	})
 }
 
-// BA1: the cluster has thinned its history after the moment to restore, but before the upload.
+// BA1: the cluster has thinned its history after the moment to restore, but before the upload. A snapshot from an
+// earlier round stays, although the cluster has deleted it too.
 func TestHistoryThatWasThinnedLater(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		name := m.fill(1, 100)[0]
+		m.moments = append(m.moments, moment{m.do(namespace.Snapshot{Name: "s"}).Timestamp, m.files()})
 		m.startBackup(settings)
 		m.sync(false)
 		for range 3 {
@@ -406,6 +408,7 @@ func TestHistoryThatWasThinnedLater(t *testing.T) {
 			m.pass(time.Second)
 		}
 		at := now()
+		m.do(namespace.RemoveSnapshot{Name: "s"})
 		m.do(namespace.SetPolicy{Policy: retention.Policy{All: time.Second / 2}})
 		m.do(namespace.Thin{Now: now()})
 		m.collect()
