@@ -72,8 +72,11 @@ func (r Revert) Discards(lost map[ids.Ino]bool) (ops []Op) {
 			ops = append(ops, RemoveSnapshot{Dir: s.Dir, Name: s.Name})
 		}
 	}
-	for inodes := range slices.Chunk(r.horizons(), MaxTrim) {
-		ops = append(ops, Expire{Cutoff: min(GetBudget(r.Later).Cutoff, r.At), Inodes: inodes})
+	if b := GetBudget(r.Later); b.Trims != GetBudget(r.Then).Trims && b.Cutoff > r.Copied {
+		ops = append(ops, Expire{Cutoff: r.At})
+		for inodes := range slices.Chunk(r.horizons(), MaxTrim) {
+			ops = append(ops, Expire{Cutoff: r.At, Inodes: inodes})
+		}
 	}
 	var request PurgeRequest
 	for _, p := range PurgeRecords(r.Later) {
@@ -96,9 +99,6 @@ func (r Revert) Discards(lost map[ids.Ino]bool) (ops []Op) {
 
 // horizons returns the horizons that have advanced beyond Copied since Then, but no further than to At.
 func (r Revert) horizons() (advanced []InodeHorizon) {
-	if b := GetBudget(r.Later); b.Trims == GetBudget(r.Then).Trims || b.Cutoff <= r.Copied {
-		return nil
-	}
 	last := LastInode(r.Then)
 	r.Later.Scan([]byte{tableHorizon}, inoKey(tableHorizon, last+1, 0), func(k, v []byte) bool {
 		s := mustSpan(k, v)

@@ -231,6 +231,9 @@ func (e *env) syncBackup(ctx context.Context, data string, full bool) error {
 		switch {
 		case err != nil:
 			return err
+		case want.Reached(b) && b.Damaged:
+			return hint.Add(errs.New(errs.Corrupt, "the backup is up to date, but damaged: %s", b.Damage),
+				"upload everything anew with: dfs backup sync --full")
 		case want.Reached(b):
 			bar.clear()
 			e.say("the backup has every moment up to %s", describe.Timestamp(b.Latest))

@@ -196,7 +196,7 @@ older chain expire, until that full backup is complete or this command finds the
 			if err := e.printAs(f.asJSON, v, describe.Verification(v)); err != nil {
 				return err
 			}
-			if known.Chain != 0 && v.Current != known.Damage {
+			if known.Chain != 0 && v.Latest != 0 && v.Current != known.Damage { // no cut: the share may not be mounted
 				damage := control.BackupDamage{Chain: known.Chain, Problem: v.Current}
 				if _, err := askNode(cmd.Context(), e, f.data, control.ReportBackupDamage, damage); err != nil {
 					r.Warn(errs.Wrap(errs.KindOf(err), err, "cannot record the result in the cluster"))

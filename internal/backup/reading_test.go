@@ -144,6 +144,7 @@ func TestIncompleteMomentIsRefused(t *testing.T) {
 	for name, discard := range map[string]func(m *model){
 		"thinned": (*model).thin,
 		"expired": func(m *model) { m.expire("file1") },
+		"purged":  func(m *model) { m.purge("file1") },
 		"renamed": func(m *model) { m.create(); m.expireNames(0) },
 		"erased":  func(m *model) { ino := m.files()["file1"].ino; m.remove("file1"); m.expireNames(ino) },
 		"trimmed": (*model).trimStream,

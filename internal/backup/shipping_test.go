@@ -528,25 +528,31 @@ func testUnmounted(t *testing.T, m *model, node ids.NodeID) {
 	if b := m.status(); b.Latest != before || len(b.Blocked) != 1 || m.beneath.creates != 2 {
 		t.Errorf("it has written %q; the status is %+v", m.beneath.names(""), b)
 	}
+	if _, err := archive.Expire(t.Context(), m.beneath, format.Chain(m.status().Chain), hlc.Latest, nil); err == nil {
+		t.Error("Expire has taken the directory beneath for a backup without old chains")
+	}
 	mount(0)
 	m.sync(false)
 	m.checkLatest(m.store)
 }
 
-// A lifecycle rule of a bucket deletes the oldest objects first, which are the copies of the descriptor.
-func TestBothDescriptorsAreLost(t *testing.T) {
+// A lifecycle rule deletes the oldest objects first, which are the copies of the descriptor, and in the end all.
+func TestLifecycleRule(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
-		m.startBackup(settings)
-		m.sync(false)
-		for _, name := range format.Copies(format.DescriptorName) {
-			m.must(m.store.Delete(t.Context(), name))
+		m.startShippers(newMemStore())
+		m.store.target = "s3://bucket"
+		m.must(m.shippers[1].Init(t.Context(), settings))
+		first := m.sync(false).Chain
+		for _, deleted := range []string{format.DescriptorName, ""} {
+			for _, name := range m.store.names(deleted) {
+				m.must(m.store.Delete(t.Context(), name))
+			}
+			m.fill(2, 100)
+			if b := m.sync(false); (b.Chain == first) != (deleted != "") {
+				t.Errorf("the status is %+v", b)
+			}
+			m.checkLatest(m.store)
 		}
-		m.fill(2, 100)
-		if m.pass(2 * settings.Interval); !strings.Contains(m.status().Error, "/target/descriptor is missing") {
-			t.Errorf("the status is %+v", m.status())
-		}
-		m.sync(true)
-		m.checkLatest(m.store)
 	})
 }
 

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -16,6 +17,8 @@ import (
 
 // A memStore is a store.Store whose uploads a test can hold up.
 type memStore struct {
+	target string // instead of /target
+
 	mu      sync.Mutex
 	objects map[string][]byte
 	written map[string]time.Time
@@ -68,7 +71,9 @@ func (s *memStore) size(containing string) (sum int) {
 	return sum
 }
 
-func (s *memStore) Location() store.Location { return store.Location{Target: "/target"} }
+func (s *memStore) Location() store.Location {
+	return store.Location{Target: cmp.Or(s.target, "/target")}
+}
 
 func (s *memStore) Create(ctx context.Context, name string, data []byte, pace store.Pace) error {
 	for chunk := range slices.Chunk(data, 32<<10) {

@@ -29,17 +29,21 @@ var ErrIncomplete = hint.Add(errs.New(errs.Corrupt, "the older chains are kept")
 	"upload everything anew with: dfs backup sync --full")
 
 // Expire deletes the chains that are older than current, and whose last cut is before a time. It deletes nothing
-// unless current is complete. If a chain cannot be deleted, Expire goes on with the next, and returns the first such error, which is
-// store.ErrLocked under object lock. progress may be nil.
+// unless current is complete. If a chain cannot be deleted, Expire goes on with the next, and returns the first
+// such error, which is store.ErrLocked under object lock. progress may be nil.
 func Expire(
 	ctx context.Context, s store.Store, current format.Chain, before hlc.Timestamp,
 	progress func(activity string, done, total int64),
 ) (result Expired, failure error) {
 	a := &Archive{Store: s, Progress: progress}
 	result.Next = hlc.Latest
-	older, err := a.chainIDs(ctx)
-	if older = slices.DeleteFunc(older, func(id format.Chain) bool { return id >= current }); len(older) == 0 {
+	all, err := a.chainIDs(ctx)
+	if err != nil {
 		return result, err
+	}
+	count := slices.Index(all, current)
+	if count < 0 { // as in the directory beneath a mount point
+		return result, errs.Wrap(errs.Corrupt, ErrIncomplete, "%s is missing", s.Location().URL(current.String()))
 	}
 	// The cluster only believes that the current chain is there. Somebody may have deleted a part of it.
 	checkCurrent := sync.OnceValue(func() error {
@@ -49,7 +53,7 @@ func Expire(
 		}
 		return err
 	})
-	for _, id := range older {
+	for _, id := range all[:count] {
 		c, err := a.listChain(ctx, id)
 		if err == nil {
 			err = c.expire(ctx, before, checkCurrent, &result)

@@ -337,6 +337,11 @@ func (e *extraction) setMetadata(name string, n *node) error {
 			e.setsOwners = false
 		}
 	}
+	atime, mtime, _ := n.attr.Times(n.inode.Atime, n.inode.Mtime, n.inode.Ctime)
+	times := []unix.Timespec{unix.NsecToTimespec(atime), unix.NsecToTimespec(mtime)}
+	if err := unix.UtimesNanoAt(unix.AT_FDCWD, name, times, unix.AT_SYMLINK_NOFOLLOW); err != nil {
+		return pathError("set the times of", name, err)
+	}
 	xattrs, _ := namespace.ListXattr(e.then, n.ino) // the inode exists
 	slices.Reverse(xattrs)                          // user.* needs the permission that system.posix_acl_access may take away
 	for _, xattr := range xattrs {
@@ -349,14 +354,10 @@ func (e *extraction) setMetadata(name string, n *node) error {
 	if !e.setsOwners && !n.inode.IsDir() { // the file would run as the caller
 		mode &^= unix.S_ISUID | unix.S_ISGID
 	}
-	if n.inode.Type() != namespace.Symlink {
-		if err := unix.Chmod(name, mode); err != nil {
-			return pathError("chmod", name, err)
-		}
+	if n.inode.Type() == namespace.Symlink {
+		return nil
 	}
-	atime, mtime, _ := n.attr.Times(n.inode.Atime, n.inode.Mtime, n.inode.Ctime)
-	times := []unix.Timespec{unix.NsecToTimespec(atime), unix.NsecToTimespec(mtime)}
-	return pathError("set the times of", name, unix.UtimesNanoAt(unix.AT_FDCWD, name, times, unix.AT_SYMLINK_NOFOLLOW))
+	return pathError("chmod", name, unix.Chmod(filepath.Clean(name), mode)) // an ACL may have denied the search for "."
 }
 
 // renameNew renames a file, and fails with fs.ErrExist if the new name is taken.

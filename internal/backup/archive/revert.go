@@ -37,9 +37,13 @@ func (im *Image) revert(ctx context.Context) error {
 	}
 	lost, err := im.dropPurged(r)
 	for _, op := range r.Discards(lost) {
-		if err == nil {
-			err = im.repairNames(op)
+		if err != nil {
+			break
 		}
+		if s, ok := op.(namespace.RemoveSnapshot); ok {
+			im.chain.warn(errs.New(errs.Stale, "leaving out the snapshot %q, which was deleted before it was uploaded", s.Name))
+		}
+		err = im.repairNames(op)
 	}
 	_, retained := namespace.Retained(r.Later)
 	if err != nil || retained.From <= im.previous {
@@ -92,7 +96,8 @@ func (im *Image) undo(ctx context.Context) error {
 	return nil
 }
 
-// dropPurged makes the files lost whose contents at At were purged before the upload, and returns them.
+// dropPurged makes the files lost whose contents at At were purged before the upload, and returns them. It refuses At
+// instead if the previous cut has such a file, because a cluster cannot be restored twice.
 func (im *Image) dropPurged(r namespace.Revert) (lost map[ids.Ino]bool, _ error) {
 	lost = map[ids.Ino]bool{}
 	byShard := map[ids.Subgroup][]ids.Ino{}
@@ -103,9 +108,14 @@ func (im *Image) dropPurged(r namespace.Revert) (lost map[ids.Ino]bool, _ error)
 		if f.Before == hlc.Latest || im.contentsChanged(f.Ino) {
 			sub := ids.ShardOf(f.Ino, im.Shards)
 			lost[f.Ino], byShard[sub] = true, append(byShard[sub], f.Ino)
-			if path, ok := pathOf(r.Then, f.Ino); ok {
-				im.purged = append(im.purged, path)
+			path, ok := pathOf(r.Then, f.Ino)
+			if !ok {
+				continue
 			}
+			if im.previous != 0 && has(im.x.At(ids.Namespace, im.previous), namespace.InodeKey(f.Ino)) {
+				return nil, im.refuseAround(errs.New(errs.Stale, "%s was purged before that version was uploaded", path))
+			}
+			im.purged = append(im.purged, path)
 		}
 	}
 	for _, sub := range slices.Sorted(maps.Keys(byShard)) {

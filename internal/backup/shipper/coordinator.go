@@ -64,11 +64,15 @@ func (s *Shipper) schedule(ctx context.Context, v *view) (next hlc.Timestamp, er
 // advance writes the round of a chain if that is complete, and otherwise begins an attempt. It first checks
 // the target, so that no replica keeps history for an attempt that cannot succeed.
 func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
-	var failure error
 	round, complete := seen.Round(s.cfg.Shards)
-	if !complete {
-		failure = s.checkTarget(ctx, v.state)
-	} else if failure = s.checkChain(ctx, v.state, seen); failure == nil {
+	failure := s.checkTarget(ctx, v.state)
+	if lacksDescriptor(failure) {
+		failure = s.repairTarget(ctx, v.state)
+	}
+	if failure == nil && complete {
+		failure = s.checkChain(ctx, v.state, seen)
+	}
+	if failure == nil && complete {
 		round.Born, round.Shards, round.DataFormat = v.layout.Born, s.cfg.Shards, dataformat.Current
 		failure = s.writeRound(ctx, v.state, seen.ID.RoundName(seen.Rounds), round)
 	}

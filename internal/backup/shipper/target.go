@@ -87,14 +87,16 @@ func repairDescriptor(ctx context.Context, target store.Store, d format.Descript
 }
 
 // repairTarget repairs the descriptor of a backup, if the target is recognizable by one copy or by the current chain.
+// A bucket without any chain has been emptied, but such a directory may be the one beneath a mount point.
 func (s *Shipper) repairTarget(ctx context.Context, state *State) error {
 	target, err := s.open(state.BackupSettings)
 	if err != nil {
 		return err
 	}
-	err = s.checkTarget(ctx, state)
-	if kind := errs.KindOf(err); kind == errs.NotFound || kind == errs.Corrupt {
-		if dirs, _ := target.Dirs(ctx); slices.Contains(dirs, state.Chains[0].ID.String()) {
+	if err = s.checkTarget(ctx, state); lacksDescriptor(err) {
+		dirs, listErr := target.Dirs(ctx)
+		isEmptyBucket := listErr == nil && len(dirs) == 0 && !target.Location().IsDir()
+		if isEmptyBucket || slices.Contains(dirs, state.Chains[0].ID.String()) {
 			err = nil
 		}
 	}
@@ -102,6 +104,11 @@ func (s *Shipper) repairTarget(ctx context.Context, state *State) error {
 		return err
 	}
 	return repairDescriptor(ctx, target, state.Descriptor)
+}
+
+// lacksDescriptor reports whether checkTarget has found no intact copy of the descriptor.
+func lacksDescriptor(err error) bool {
+	return errs.KindOf(err) == errs.NotFound || errs.KindOf(err) == errs.Corrupt
 }
 
 // readDescriptor returns the first intact copy of a target's descriptor, and its name. It fails with
