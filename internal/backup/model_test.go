@@ -117,6 +117,7 @@ func (m *model) truncate(name string, size int) {
 // clone copies a file as it was at a moment, or is now if that is 0, over the beginning of another, by sharing its
 // data. It does nothing unless the cluster can.
 func (m *model) clone(source file, at hlc.Timestamp, name string) {
+	time.Sleep(time.Millisecond) // the check of retention must be later than the last move
 	f := m.files()[name]
 	if f.ino == source.ino || len(source.data) == 0 || m.owner(shardOf(f.ino)) != m.owner(shardOf(source.ino)) ||
 		at != 0 && !namespace.ContentsRetained(m.latest(ids.Namespace), source.ino, at) {
