@@ -185,6 +185,9 @@ chains have.`,
 			if ok {
 				_, err = askNode(cmd.Context(), e, data, control.SetBackup, s)
 			}
+			if ok && err == nil && s.AddsRecipient(b.BackupSettings) {
+				e.say("began a full backup for the new key; keep the old one, which the earlier chains need")
+			}
 			return err
 		},
 	}

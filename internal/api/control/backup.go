@@ -1,6 +1,7 @@
 package control
 
 import (
+	"slices"
 	"time"
 
 	"dfs/internal/leaf/hlc"
@@ -72,6 +73,11 @@ type BackupGap struct {
 
 // LateAfter returns the Age beyond which the backup counts as late: five intervals, and at least a minute.
 func (s BackupSettings) LateAfter() time.Duration { return max(5*s.Interval, time.Minute) }
+
+// AddsRecipient reports whether s has a recipient that old lacks.
+func (s BackupSettings) AddsRecipient(old BackupSettings) bool {
+	return slices.ContainsFunc(s.Recipients, func(key string) bool { return !slices.Contains(old.Recipients, key) })
+}
 
 // The commands for the backup.
 var (

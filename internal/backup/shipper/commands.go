@@ -160,8 +160,7 @@ func (s *Shipper) Set(ctx context.Context, settings control.BackupSettings) erro
 			return hint.Add(errs.New(errs.Invalid, "the target of the backup is %s", state.Target),
 				"to change it: dfs backup stop, and then dfs backup init")
 		}
-		isNew := func(key string) bool { return !slices.Contains(state.Recipients, key) }
-		if slices.ContainsFunc(settings.Recipients, isNew) {
+		if settings.AddsRecipient(state.BackupSettings) {
 			state.StartChain(s.now())
 		}
 		state.BackupSettings = settings
