@@ -39,6 +39,8 @@ type Config struct {
 	// Root is the directory that the mount shows as its root. Neither paths nor history lead out of
 	// it. 0 means the root of the filesystem.
 	Root ids.Ino
+	// Manager allows changes to the quotas below a Root that is not that of the filesystem.
+	Manager bool
 	// ReadOnly mounts the filesystem read-only. The mount then submits only the operations that
 	// locks, leases, pins of history and the release of unlinked files need.
 	ReadOnly bool

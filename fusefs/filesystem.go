@@ -88,7 +88,7 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 	}
 	f.calls = &callServer{
 		ctx: ctx, cfg: &f.cfg, fs: f.fs, purges: f.purges,
-		commands: &command.Mount{Store: f.store, Reads: f.reads, History: f.history, Root: cfg.Root},
+		commands: &command.Mount{Store: f.store, Reads: f.reads, History: f.history, Root: cfg.Root, Manager: cfg.Manager},
 	}
 	f.calls.restorer = restore.New(ctx, restore.Config{
 		FS: f.fs, History: f.history, FlushNames: f.cache.FlushNames, Paused: f.calls.isPaused,

@@ -16,9 +16,9 @@ import (
 	"dfs/namespace"
 )
 
-// A mount can be handed over without its state: before it has any (Reserve), or after its Server has died
-// and another process has kept the connection open (Spare). The kernel's mount is then the same, so bind
-// mounts and containers keep working.
+// A mount can be handed over without its state: before it has any (Reserve), after its Server has died
+// and another process has kept the connection open (Spare), or after its Store has failed (Abandon). The kernel's
+// mount is then the same, so bind mounts and containers keep working.
 //
 // Such an orphaned mount enters a new epoch (U35). The files that the kernel knows may have pages of lost
 // writes, and their programs may believe that they hold locks. So handle numbers and the node IDs of files
@@ -58,6 +58,27 @@ func Reserve(cfg Config) (Handover, error) {
 func (s *Server) Spare() Handover {
 	fd, handshake := s.conn.Identity()
 	return Handover{Connection: fd, State: orphanedState(s.mount, handshake)}
+}
+
+// abandonTimeout is for the requests in flight to fail.
+const abandonTimeout = 10 * time.Second
+
+// Abandon stops a Server whose Store was closed, and returns the mount as if the process had died. The caller owns
+// the descriptor, and must wait for OrphanDelay before TakeOver. After an error, continue with Shutdown.
+func (s *Server) Abandon() (Handover, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), abandonTimeout)
+	defer cancel()
+	if err := s.pause(func() error { return s.conn.Quiesce(ctx) }); err != nil {
+		return Handover{}, err
+	}
+	saved, fd, err := s.conn.HandOver()
+	if err != nil {
+		s.Resume()
+		return Handover{}, err
+	}
+	_ = s.Wait() // it says that queued changes are lost, as the mount has logged
+	c := upgradeState{Mount: s.mount, Conn: saved, Blank: true, Orphaned: true}
+	return Handover{Connection: fd, State: c.encode()}, nil
 }
 
 // Spare is like Server.Spare. h still owns the descriptor.

@@ -57,6 +57,11 @@ func (s *Server) Pause(ctx context.Context) error {
 	if err := s.f.fs.AwaitStart(ctx); err != nil {
 		return err
 	}
+	return s.pause(func() error { return s.quiesce(ctx) })
+}
+
+// pause stops the background work and calls quiesce. If that fails, it resumes.
+func (s *Server) pause(quiesce func() error) error {
 	s.stopWorkers()
 	s.workers.Wait() // before quiescing: workers may wait for the kernel, and it for replies
 	s.pauseMu.Lock()
@@ -66,7 +71,7 @@ func (s *Server) Pause(ctx context.Context) error {
 	}
 	s.f.fs.SetPaused(true)
 	s.f.calls.setPaused(true)
-	err := s.quiesce(ctx)
+	err := quiesce()
 	if err != nil {
 		s.resumeLocked()
 	}

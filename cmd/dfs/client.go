@@ -34,7 +34,7 @@ func newClientList(e *env) *cobra.Command {
 		Short: "List the clients of the cluster",
 		Long: `List the machines that were admitted with a client token. A client is mounted, unmounted, revoked,
 or expired: silent for ten seconds, so that others may take its locks. HOME is the node that watches it.
-A program calls replicated objects, and mounts nothing.`,
+A program calls replicated objects, and mounts nothing. A revoked client is listed for a day.`,
 		Example: "  dfs client list\n  dfs client list --json",
 		Args:    needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -198,10 +198,14 @@ func (e *env) remount(ctx context.Context, c client.Config, options string) erro
 func (e *env) serveClient(ctx context.Context, c client.Config, upgrade *mount.Upgrade, keeper *watchdog.Keeper) error {
 	outliveTerminal()
 	watchdog.ReleaseGuard()
+	reload := e.reload(ctx, func() (string, error) { return client.UpgradeFingerprint(), nil }, "mount it again")
+	exec := reload.Exec
+	reload.Exec = func(u *mount.Upgrade) error {
+		return watchdog.GuardExec(ctx, c.Mount, c.Data, func() error { return exec(u) })
+	}
 	ready := false
 	err := client.Run(ctx, c, client.Options{
-		Program: binaryVersion(), Watchdog: true, LimitMemory: true, Upgrade: upgrade, Keeper: keeper,
-		Reload: e.reload(ctx, func() (string, error) { return client.UpgradeFingerprint(), nil }, "mount it again"),
+		Program: binaryVersion(), Watchdog: true, LimitMemory: true, Upgrade: upgrade, Keeper: keeper, Reload: reload,
 		Logger: slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: c.Level()})),
 		Ready: func() {
 			ready = true

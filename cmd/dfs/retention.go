@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"dfs/internal/api/control"
@@ -261,15 +260,6 @@ func policyEffect(st *control.Status, p control.Policy) string {
 	return text
 }
 
-// parseRetention is hlc.ParseSpan for a time that decides what is discarded. Other tools read "6m" as
-// months, so minutes alone must be written "6min".
-func parseRetention(text string) (time.Duration, error) {
-	if number, ok := strings.CutSuffix(text, "m"); ok && number != "" && strings.Trim(number, "0123456789") == "" {
-		return 0, fmt.Errorf("could be minutes or months: write %smin, or a number of days", number)
-	}
-	return hlc.ParseSpan(strings.Replace(text, "min", "m", 1))
-}
-
 // getRetention returns the status of a node, and fails if that lacks the retention state.
 func (e *env) getRetention(ctx context.Context, data string) (*control.Status, error) {
 	st, err := e.askStatus(ctx, data)
@@ -296,7 +286,7 @@ func (s *durationFlag) Set(text string) error {
 		*s = 0
 		return nil
 	}
-	d, err := parseRetention(text)
+	d, err := retention.ParseSpan(text)
 	if err != nil {
 		return fmt.Errorf("%q %w; for example: 24h or 7d", text, err)
 	}

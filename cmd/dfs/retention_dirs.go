@@ -20,19 +20,9 @@ type keepFlag time.Duration
 
 // Set implements pflag.Value.
 func (k *keepFlag) Set(text string) error {
-	switch text {
-	case "none", "0":
-		*k = 0
-	case "cluster":
-		*k = keepFlag(retention.Forever)
-	default:
-		d, err := parseRetention(text)
-		if err != nil {
-			return fmt.Errorf("%q %w; for example: 1h, 7d, none, or cluster for as long as the cluster's policy", text, err)
-		}
-		*k = keepFlag(d)
-	}
-	return nil
+	d, err := retention.ParseKeep(text)
+	*k = keepFlag(d)
+	return err
 }
 
 // String implements pflag.Value. It is empty, because there is no default.

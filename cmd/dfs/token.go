@@ -15,6 +15,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/cli/describe"
 	"dfs/internal/client/dial"
+	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -38,7 +39,7 @@ func newTokenCreate(e *env) *cobra.Command {
 	var data, dir string
 	var expires time.Duration
 	var objects []string
-	var forClient, readOnly bool
+	var forClient, readOnly, issuer bool
 	cmd := &cobra.Command{
 		Use:   "create",
 		Short: "Print a token that admits one node or client",
@@ -50,24 +51,35 @@ mount on this machine, or else a path from the root of the filesystem. The clien
 root, even if it is renamed later.
 
 With --objects, the client is a Go program that calls those replicated objects, and can mount nothing.
-A * in a name stands for any text. A client without --objects has no access to objects.`,
+A * in a name stands for any text. A client without --objects has no access to objects.
+
+With --issuer, the token is for a program that admits clients itself, such as the Kubernetes driver.
+It can be used any number of times, for ten years by default, to admit and revoke clients at or below
+DIR. Those can set the quotas and delete the snapshots below DIR. dfs keys rotate makes it void.`,
 		Example: `  dfs token create
   dfs token create --expires 15m --data /var/lib/dfs
   dfs token create --client --read-only --path /mnt/dfs/datasets
-  dfs token create --client --objects 'orders,stock-*'`,
+  dfs token create --client --objects 'orders,stock-*'
+  dfs token create --issuer --path /mnt/dfs/kubernetes`,
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			if !forClient && (readOnly || cmd.Flags().Changed("path")) {
+			if issuer && (forClient || readOnly || cmd.Flags().Changed("objects")) {
+				return usageError("for example: --issuer --path DIR", "--issuer excludes --client, --read-only and --objects")
+			}
+			if issuer && !cmd.Flags().Changed("expires") {
+				expires = identity.MaxIssuerLifetime
+			}
+			if !forClient && !issuer && (readOnly || cmd.Flags().Changed("path")) {
 				return usageError("add --client", "--read-only and --path apply only to client tokens")
 			}
 			if cmd.Flags().Changed("objects") && (!forClient || len(objects) == 0 || cmd.Flags().Changed("path")) {
 				return usageError("for example: --client --objects orders",
 					"--objects needs --client and a name, and excludes --path")
 			}
-			if !forClient {
+			if !forClient && !issuer {
 				return e.printToken(cmd.Context(), data, expires, 0)
 			}
-			req := control.ClientTokenRequest{Lifetime: expires, ReadOnly: readOnly, Objects: objects}
+			req := control.ClientTokenRequest{Lifetime: expires, ReadOnly: readOnly, Objects: objects, Issuer: issuer}
 			if cmd.Flags().Changed("path") {
 				if req.Path, data, err = e.filesystemPath(cmd.Context(), dir, data); err != nil {
 					return err
@@ -78,6 +90,7 @@ A * in a name stands for any text. A client without --objects has no access to o
 	}
 	tokenFlags(cmd, &data, &expires)
 	cmd.Flags().BoolVar(&forClient, "client", false, "admit a client mount instead of a node")
+	cmd.Flags().BoolVar(&issuer, "issuer", false, "let a program admit and revoke clients")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "the client may not change anything")
 	cmd.Flags().StringVar(&dir, "path", "", "confine the client to the directory `DIR`")
 	cmd.Flags().StringSliceVar(&objects, "objects", nil, "admit a program that calls the objects with these `NAMES`")
@@ -147,6 +160,8 @@ func admitsText(t control.Token) string {
 	switch {
 	case t.UsedBy != 0:
 		return fmt.Sprintf("client %d, %s", t.UsedBy, describe.Access(t.ReadOnly, t.Path, t.Objects))
+	case t.Issuer:
+		return "any number of clients in " + cmp.Or(t.Path, "/")
 	case t.Client:
 		return "a client, " + describe.Access(t.ReadOnly, t.Path, t.Objects)
 	case t.Replace != 0:
@@ -170,7 +185,9 @@ has already admitted is not affected; see dfs node remove and dfs client revoke.
 				return err
 			}
 			e.say("revoked token %s", t.ID)
-			if t.UsedBy != 0 {
+			if t.Issuer {
+				e.say("the clients that it has admitted keep their access: dfs client list")
+			} else if t.UsedBy != 0 {
 				e.say("it has already admitted a client; to end its access: dfs client revoke %d", t.UsedBy)
 			} else if t.State == control.TokenUsed && !t.Client {
 				e.say("a node has already presented it; check the list of nodes: dfs status")

@@ -18,7 +18,6 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
-	"dfs/internal/linux/watchdog"
 	"dfs/internal/node/mount"
 )
 
@@ -28,6 +27,7 @@ import (
 //	                                          open files and locks
 //	a live upgrade, or a remount              stay valid
 //	the keeper has restarted the process      fail; see fusefs.Server.Spare
+//	the client was fenced                     fail; see fusefs.Server.Abandon
 //	no node has answered yet                  do not exist
 
 // A heldMount is a mount that waits for an incarnation.
@@ -83,7 +83,9 @@ func (p *process) inherit() (inherited bool, err error) {
 		return false, err
 	}
 	if p.announced = true; u.Mount != nil {
-		if err := p.hold(fusefs.Handover{Connection: u.Mount.Connection, State: u.Mount.State}, u.Incarnation); err != nil {
+		h := fusefs.Handover{Connection: u.Mount.Connection, State: u.Mount.State}
+		u.Mount = nil
+		if err := p.hold(h, u.Incarnation); err != nil {
 			p.log.Error("aborting the mount; applications must reopen their files", "err", err)
 		}
 	}
@@ -173,7 +175,7 @@ func (p *process) reconfigure(c Config) error {
 
 // restart ends the incarnation of a paused mount, and executes the new binary for a live upgrade. If it
 // returns errAgain, the mount is held for the next incarnation.
-func (p *process) restart(ctx context.Context, req *restartRequest, r *remote, server *fusefs.Server) error {
+func (p *process) restart(req *restartRequest, r *remote, server *fusefs.Server) error {
 	p.setPhase(control.Stopping)
 	r.close()
 	h, err := server.HandOver()
@@ -184,7 +186,7 @@ func (p *process) restart(ctx context.Context, req *restartRequest, r *remote, s
 	if req.options == nil {
 		p.log.Info("starting live upgrade", "mount", p.cfg.Mount)
 		u := &mount.Upgrade{Incarnation: owner, Mount: &mount.Handover{Connection: h.Connection, State: h.State}}
-		err := watchdog.GuardExec(ctx, p.cfg.Mount, p.cfg.Data, func() error { return p.opts.Reload.Exec(u) })
+		err := p.opts.Reload.Exec(u)
 		p.log.Error("live upgrade failed; continuing with the old binary", "err", err)
 		p.ready = sync.OnceFunc(p.opts.Ready)
 	}

@@ -50,7 +50,7 @@ type Options struct {
 	LimitMemory bool
 	// Reload enables live upgrades if it is not nil.
 	Reload *mount.Reload
-	// Upgrade is the state inherited from the previous binary, or nil.
+	// Upgrade is the state inherited from the previous binary, or nil. Run takes the mount out of it.
 	Upgrade *mount.Upgrade
 	// Keeper, if it is not nil, restarts the process when it dies.
 	Keeper *watchdog.Keeper
@@ -88,8 +88,10 @@ type process struct {
 // Run mounts the filesystem with the credentials in c.Data, and serves it until ctx ends or it is
 // unmounted. It fails with errs.IO if it cannot then apply its queued changes, RevokedError if the
 // client was revoked, errs.Busy if another mount uses the credentials, and errs.Unavailable if no node
-// accepts the first mount within c.Timeout and c.Background is not set. If it fails with errs.Fenced, the
-// process must exit, so that its keeper restarts it. c must come from NewConfig.
+// accepts the first mount within c.Timeout and c.Background is not set. c must come from NewConfig.
+//
+// A process may run several clients. Each then needs its own name at the keeper (watchdog.Keeper.For), and the
+// process must take care of LimitMemory itself.
 func Run(ctx context.Context, c Config, o Options) (err error) {
 	data, err := dial.Open(ctx, c.Data, false)
 	if err != nil {
@@ -111,6 +113,9 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 	}
 	api, err := control.Serve(c.Data, p.handler())
 	if err != nil {
+		if p.held != nil {
+			p.held.Close()
+		}
 		return err
 	}
 	defer api.Close()
@@ -215,7 +220,7 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) err
 	p.announce(server.Spare())
 	paused, err := p.supervise(ctx, s, server)
 	if paused != nil {
-		return p.restart(ctx, paused, r, server)
+		return p.restart(paused, r, server)
 	}
 	if err != nil {
 		return p.abandon(ctx, err, r, server)
@@ -283,7 +288,8 @@ func (p *process) retryConnect(ctx context.Context, err error) error {
 // mount serves the held mount, or makes a new one.
 func (p *process) mount(r *remote) (*fusefs.Server, error) {
 	c := p.mountConfig(r.store)
-	c.Root, c.Purger, c.Watch = r.first.Grant.Root, purge.Client{Router: r.store.Router}, r.watch
+	c.Root, c.Manager = r.first.Grant.Root, r.first.Grant.Manager
+	c.Purger, c.Watch = purge.Client{Router: r.store.Router}, r.watch
 	if held := p.held; held != nil {
 		p.held = nil
 		server, err := fusefs.TakeOver(c, held.Handover)
@@ -304,7 +310,16 @@ func (p *process) abandon(ctx context.Context, cause error, r *remote, server *f
 		p.log.Warn("this client was fenced; mounting again", "reason", cause)
 	}
 	if fenced && p.opts.Keeper.Alive() {
-		return cause // the next process gets the same connection, so containers keep their mounts
+		// The next incarnation gets the same connection, as after a crash, so containers keep their mounts.
+		h, err := server.Abandon()
+		if err == nil {
+			err = p.hold(h, 0)
+		}
+		if err == nil {
+			time.Sleep(fusefs.OrphanDelay)
+			return errAgain
+		}
+		p.log.Warn("cannot keep the mount", "err", err)
 	}
 	p.release()
 	_ = server.Shutdown(true) // it logs its error

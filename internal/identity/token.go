@@ -48,8 +48,11 @@ type Token struct {
 // MaxAddresses is the maximum number of addresses in a token.
 const MaxAddresses = 8
 
-// maxLifetime is the longest validity period of a token.
-const maxLifetime = 30 * 24 * time.Hour
+// The longest validity periods of a token that is used once, and of that of an issuer.
+const (
+	maxLifetime       = 30 * 24 * time.Hour
+	MaxIssuerLifetime = 10 * 365 * 24 * time.Hour
+)
 
 // signingPrefix is prepended to the signed bytes for domain separation: nothing else that the CA
 // key signs starts with it.
@@ -79,8 +82,22 @@ func (a *Authority) NewToken(
 func NewClientToken(
 	authority Fingerprint, cluster string, addresses []string, lifetime time.Duration, now time.Time,
 ) (Token, error) {
-	if lifetime < time.Second || lifetime > maxLifetime {
-		return Token{}, errs.New(errs.Invalid, "token lifetime must be between 1s and %v", maxLifetime)
+	return newUnsigned(authority, cluster, addresses, lifetime, maxLifetime, now)
+}
+
+// NewIssuerToken is NewClientToken with a lifetime of up to MaxIssuerLifetime. Only the cluster's record tells the
+// two kinds apart.
+func NewIssuerToken(
+	authority Fingerprint, cluster string, addresses []string, lifetime time.Duration, now time.Time,
+) (Token, error) {
+	return newUnsigned(authority, cluster, addresses, lifetime, MaxIssuerLifetime, now)
+}
+
+func newUnsigned(
+	authority Fingerprint, cluster string, addresses []string, lifetime, limit time.Duration, now time.Time,
+) (Token, error) {
+	if lifetime < time.Second || lifetime > limit {
+		return Token{}, errs.New(errs.Invalid, "token lifetime must be between 1s and %v", limit)
 	}
 	t := Token{
 		Client: true, Authority: authority, Expires: time.Unix(now.Add(lifetime).Unix(), 0), Cluster: cluster,

@@ -1,7 +1,9 @@
 package node
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"path"
 	"strings"
 	"sync/atomic"
@@ -159,38 +161,52 @@ func (b *clientBackend) createClientToken(ctx context.Context, req control.Clien
 	if len(req.Objects) > 0 && req.Path != "" {
 		return "", errs.New(errs.Invalid, "a token is either for objects or for a directory")
 	}
-	t, err := b.members.NewClientToken(req.Lifetime)
+	if req.Issuer && (len(req.Objects) > 0 || req.ReadOnly) {
+		return "", errs.New(errs.Invalid, "an issuer token is neither read-only nor for objects")
+	}
+	t, err := b.members.NewClientToken(req.Lifetime, req.Issuer)
 	if err != nil {
 		return "", err
 	}
-	grant, err := b.resolveGrant(ctx, req.Path)
+	grant, err := b.Confine(ctx, clientlink.Grant{}, req.Path)
+	if errors.Is(err, errs.NotFound) || errors.Is(err, errs.NotDirectory) {
+		err = hint.Add(err, "name a directory in a mount on this machine, or give its path from the root of the filesystem")
+	}
 	if err != nil {
 		return "", err
+	}
+	if req.Issuer {
+		return t.Encode(), b.server.RecordIssuer(ctx, t, grant)
 	}
 	grant.ReadOnly, grant.Objects = req.ReadOnly, req.Objects
 	return t.Encode(), b.server.RecordToken(ctx, t, grant)
 }
 
-// resolveGrant returns the grant for a directory. It follows no symbolic links.
-func (b *clientBackend) resolveGrant(ctx context.Context, dir string) (clientlink.Grant, error) {
+// NewToken implements clients.Backend.
+func (b *clientBackend) NewToken(lifetime time.Duration) (identity.Token, error) {
+	return b.members.NewClientToken(lifetime, false)
+}
+
+// Confine implements clients.Backend. It follows no symbolic links, and ".." does not lead out of within.
+func (b *clientBackend) Confine(ctx context.Context, within clientlink.Grant, dir string) (clientlink.Grant, error) {
 	dir = path.Clean("/" + dir)
 	if dir == "/" {
-		return clientlink.Grant{}, nil
+		return clientlink.Grant{Root: within.Root, Path: within.Path}, nil
 	}
 	if err := b.router.AwaitLatest(ctx, ids.Namespace); err != nil {
 		return clientlink.Grant{}, err
 	}
-	names, ino := b.router.At(index.NewScope(ctx), ids.Namespace, hlc.Latest), ids.RootIno // Lookup reports failures
+	names := b.router.At(index.NewScope(ctx), ids.Namespace, hlc.Latest) // Lookup reports failures
+	ino := cmp.Or(within.Root, ids.RootIno)
 	for name := range strings.SplitSeq(dir[1:], "/") {
 		next, kind, err := namespace.Lookup(names, ino, name)
 		if err == nil && kind != namespace.Directory {
 			err = errs.NotDirectory
 		}
 		if err != nil {
-			return clientlink.Grant{}, hint.Add(errs.Wrap(errs.KindOf(err), err, "%s in the filesystem", dir),
-				"name a directory in a mount on this machine, or give its path from the root of the filesystem")
+			return clientlink.Grant{}, errs.Wrap(errs.KindOf(err), err, "%s in the filesystem", within.Path+dir)
 		}
 		ino = next
 	}
-	return clientlink.Grant{Root: ino, Path: dir}, nil
+	return clientlink.Grant{Root: ino, Path: within.Path + dir}, nil
 }

@@ -27,7 +27,26 @@ const (
 	Mount  Action = "mount"  // start a new incarnation with this node as its home
 	Link   Action = "link"   // add a connection to Hello.Incarnation
 	Call   Action = "call"   // open a session for a program that calls objects; see Conn.Stream
+
+	// The actions of an issuer, whose token is in Hello.Token. Both concern the clients that Hello.Order describes, and
+	// the node then hangs up.
+	Issue    Action = "issue"    // create a client token, and return it in Welcome.Token
+	Withdraw Action = "withdraw" // revoke the clients, and delete their tokens
 )
+
+// UsesToken reports whether the sender proves its rights with Hello.Token, and not as a client.
+func (a Action) UsesToken() bool { return a == Enroll || a == Issue || a == Withdraw }
+
+// An Order describes the clients that an issuer admits or revokes.
+type Order struct {
+	// Path is the directory that confines them, relative to that of the issuer. It must exist.
+	Path string
+	// Label is a text by which the issuer tells its clients apart, such as the name of a machine. For Withdraw, ""
+	// selects all clients of the directory, whoever has admitted them. That is not allowed for the issuer's own.
+	Label string
+	// ReadOnly and Manager are for Issue; see Grant.
+	ReadOnly, Manager bool
+}
 
 // The requests of a mount. A node also serves mountcall.Overview and mountcall.Watch, which the mount
 // passes on.
@@ -59,7 +78,7 @@ type Hello struct {
 	// Key identifies the client on a plain connection. With TLS, the handshake does.
 	Key    ed25519.PublicKey
 	Token  string
-	Client ids.NodeID // 0 for Enroll
+	Client ids.NodeID // 0 if Action.UsesToken
 	// Incarnation is the current one for Link, and the last one of this Directory for Mount.
 	Incarnation uint32
 	// Keep, for Mount, is the Welcome.Mount of a mount that has survived a live upgrade, or 0. The new
@@ -73,19 +92,20 @@ type Hello struct {
 	// Program says that Enroll is for a client that calls objects. A token for the other kind of
 	// client is refused, and stays unused.
 	Program bool
+	Order   Order `cbor:",omitzero"`
 }
 
-// MaxName is the maximum length of Hello.Name, Directory and Nonce in bytes.
+// MaxName is the maximum length of Hello.Name, Directory, Nonce and Order.Label in bytes.
 const MaxName = 256
 
 // Check returns errs.Invalid for invalid fields.
 func (h *Hello) Check() error {
 	switch {
-	case h.Action != Enroll && h.Action != Mount && h.Action != Link && h.Action != Call,
-		h.Action != Enroll && !h.Client.IsClient(),
+	case !h.Action.UsesToken() && h.Action != Mount && h.Action != Link && h.Action != Call,
+		!h.Action.UsesToken() && !h.Client.IsClient(),
 		len(h.Key) != ed25519.PublicKeySize,
-		max(len(h.Name), len(h.Directory), len(h.Nonce)) > MaxName || !identity.ValidCluster(h.Cluster),
-		strings.ContainsFunc(h.Name, unicode.IsControl):
+		max(len(h.Name), len(h.Directory), len(h.Nonce), len(h.Order.Label)) > MaxName,
+		!identity.ValidCluster(h.Cluster), strings.ContainsFunc(h.Name+h.Order.Label, unicode.IsControl):
 		return errs.New(errs.Invalid, "malformed handshake message")
 	}
 	return nil
@@ -110,6 +130,7 @@ type Welcome struct {
 	Mount       uint32 // the incarnation that made the mount, which owns its locks
 	Grant       Grant
 	Trust       identity.Trust
+	Token       string `cbor:",omitempty"` // the result of Issue
 }
 
 // A Grant limits what a client may do. The zero value allows a mount of the whole filesystem.
@@ -120,6 +141,10 @@ type Grant struct {
 	// Objects, unless it is empty, makes the client a program that may call these objects and mount
 	// nothing. Each is a name, in which * stands for any text.
 	Objects []string `json:"objects,omitempty"`
+	// Manager lets a confined client set the quotas and the protected snapshots of the directories below its root,
+	// though not those of the root itself.
+	Manager bool   `json:"manager,omitempty"`
+	Label   string `json:"label,omitempty"` // see Order
 }
 
 // IsProgram reports whether the grant is for calling objects, and not for a mount.

@@ -26,6 +26,7 @@ type Client struct {
 	ReadOnly bool       `json:"read_only"`
 	Path     string     `json:"path,omitempty"`    // the directory that confines it
 	Objects  []string   `json:"objects,omitempty"` // those that a program may call
+	Label    string     `json:"label,omitempty"`   // given by the issuer of its token
 }
 
 // The values of Token.State.
@@ -36,10 +37,11 @@ const (
 	TokenRevoked = "revoked"
 )
 
-// Token describes a join token or a client token, without its secret.
+// Token describes a join token, a client token or an issuer token, without its secret.
 type Token struct {
 	ID       string     `json:"id"`
 	Client   bool       `json:"client"`
+	Issuer   bool       `json:"issuer,omitempty"` // it issues client tokens
 	State    string     `json:"state"`
 	Expires  time.Time  `json:"expires"`
 	Replace  ids.NodeID `json:"replace,omitempty"` // join token: the node that it replaces

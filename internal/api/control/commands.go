@@ -110,6 +110,9 @@ type ClientTokenRequest struct {
 	ReadOnly bool
 	Path     string   // the directory that confines the client, relative to the root of the filesystem
 	Objects  []string // see clientlink.Grant; excludes Path
+	// Issuer asks for a token that admits no client itself, but issues and withdraws the tokens of clients at or
+	// below Path, any number of times. It excludes ReadOnly and Objects.
+	Issuer bool
 }
 
 // NewToken is a token with its secret.

@@ -24,6 +24,7 @@ type Snapshot struct {
 	Dir            string    `json:"directory"` // absolute; ".." if it is above the mount's directory
 	Time           time.Time `json:"time"`
 	UID            uint32    `json:"uid"`
+	Protected      bool      `json:"-"` // a confined client cannot delete it; only Snapshots sets this
 	*SnapshotSizes           // nil unless asked for
 }
 
@@ -49,7 +50,7 @@ func Snapshots(ctx context.Context, t mountcall.Target, o SnapshotOptions) ([]Sn
 	report, err := askUsage(ctx, t, q)
 	all := make([]Snapshot, len(report.Snapshots))
 	for i, s := range report.Snapshots {
-		all[i] = Snapshot{Name: string(s.Name), Dir: s.Place.String(), Time: s.At.Time(), UID: s.UID}
+		all[i] = Snapshot{Name: string(s.Name), Dir: s.Place.String(), Time: s.At.Time(), UID: s.UID, Protected: s.Protected}
 		if !s.Outside {
 			all[i].Dir = filepath.Join(t.Mount.Dir, all[i].Dir)
 		}

@@ -146,6 +146,8 @@ func (d *Dialer) follow(
 		return mismatch
 	case action == clientlink.Enroll:
 		return Refusal{hint.Add(identity.ErrOldToken, "create a new token on a node: dfs token create --client")}
+	case action.UsesToken():
+		return Refusal{hint.Add(identity.ErrOldToken, "create a new one on a node: dfs token create --issuer")}
 	}
 	// This is no Refusal: the node may be an impostor, and a true one may answer at another address.
 	return errs.New(errs.AccessDenied, "it has new keys, for which too few of the nodes that this client knows vouch "+

@@ -19,6 +19,7 @@ type Mount struct {
 	Reads   *vfs.StateReader
 	History *history.History
 	Root    ids.Ino // the directory that the mount shows
+	Manager bool    // see fusefs.Config
 
 	items atomic.Int64 // the sum of Call.items
 }

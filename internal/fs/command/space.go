@@ -176,7 +176,7 @@ func SetQuota(c *Call, w Writer, req mountcall.SetQuotaRequest) (none struct{}, 
 	if !c.isAdministrator() {
 		return none, hint.Add(errs.New(errs.NotPermitted, "only root may change quotas"), "%s", administratorHint)
 	}
-	if c.Root != ids.RootIno {
+	if c.Root != ids.RootIno && (!c.Manager || dir == c.Root) {
 		return none, hint.Add(errs.New(errs.NotPermitted, "a mount of a subdirectory cannot change quotas"),
 			"use a mount of the whole filesystem")
 	}

@@ -34,6 +34,7 @@ type Config struct {
 	Mount       uint32 // the incarnation that made the mount; 0 means Incarnation
 	ReadOnly    bool
 	Root        ids.Ino // 0 or ids.RootIno for the whole filesystem
+	Manager     bool    // see clientlink.Grant
 	NoLeases    bool    // refuse leases, so that the client cannot delay others
 	WriteBack   bool    // allow exclusive leases
 

@@ -58,23 +58,27 @@ func (c *check) namespaceOp(encoded []byte) ([]byte, error) {
 // markConfined returns the replacement for a confined client's operation on snapshots, and otherwise nil. The
 // namespace then limits the number of the client's snapshots, and refuses changes to protected ones (GD4).
 func (c *check) markConfined(op namespace.Op) []byte {
-	if !c.confined {
-		return nil
-	}
 	switch op := op.(type) {
 	case namespace.Snapshot:
-		op.Attr.Mode |= namespace.Directory.Mode() // the client may have sent no attributes
-		op.Attr.ClientRoot = c.cfg.Root
-		return op.Encode()
+		if !c.manages(op.Dir) {
+			op.Attr.Mode |= namespace.Directory.Mode() // the client may have sent no attributes
+			op.Attr.ClientRoot = c.cfg.Root
+			return op.Encode()
+		}
 	case namespace.RenameSnapshot:
-		op.Confined = true
-		return op.Encode()
+		if op.Confined = !c.manages(op.Dir); op.Confined {
+			return op.Encode()
+		}
 	case namespace.RemoveSnapshot:
-		op.Confined = true
-		return op.Encode()
+		if op.Confined = !c.manages(op.Dir); op.Confined {
+			return op.Encode()
+		}
 	}
 	return nil
 }
+
+// manages reports whether the client may change the quota and the protected snapshots of a directory that it reaches.
+func (c *check) manages(dir ids.Ino) bool { return !c.confined || c.cfg.Manager && dir != c.cfg.Root }
 
 // change checks an operation that changes the tree, the snapshots or the settings of a directory.
 func (c *check) change(op namespace.Op, encoded []byte) error {
@@ -110,13 +114,13 @@ func (c *check) checkSize(op []byte) error {
 
 // maySubmit reports whether the client may make a kind of change. A new kind is refused until it is listed.
 func (c *check) maySubmit(op namespace.Op) bool {
-	switch op.(type) {
+	switch op := op.(type) {
 	case namespace.Create, namespace.Tmpfile, namespace.Link, namespace.Unlink, namespace.Rmdir, namespace.Rename,
 		namespace.SetAttr, namespace.SetXattr, namespace.RemoveXattr, namespace.SetKeep, namespace.SetFlags,
 		namespace.Snapshot, namespace.RenameSnapshot, namespace.RemoveSnapshot:
 		return true
 	case namespace.SetQuota:
-		return !c.confined // a quota can lift the one around it
+		return c.manages(op.Dir) // a quota can lift the one around it
 	}
 	return false
 }

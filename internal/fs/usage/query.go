@@ -111,6 +111,7 @@ type Snapshot struct {
 	Name      []byte
 	At        hlc.Timestamp
 	UID       uint32
+	Protected bool  // see namespace.SnapshotAttr
 	Exclusive int64 // history that no other snapshot shows
 	Frees     int64 // the part of Exclusive that the retention policy no longer keeps
 }

@@ -32,7 +32,9 @@ func (f *Finder) Snapshots() (all []Snapshot) {
 		}
 		place, ok := f.Find(s.Dir)
 		if rights, _ := f.rights(s.Dir); ok && rights == mayList {
-			all = append(all, Snapshot{Place: place, Name: []byte(s.Name), At: s.At, UID: s.Attr.UID})
+			all = append(all, Snapshot{
+				Place: place, Name: []byte(s.Name), At: s.At, UID: s.Attr.UID, Protected: s.Attr.Protected(),
+			})
 		}
 	}
 	slices.SortFunc(all, func(a, b Snapshot) int { return cmp.Compare(a.At, b.At) })

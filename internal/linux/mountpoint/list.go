@@ -23,6 +23,7 @@ type Mount struct {
 	Source string // mount source; for dfs, the data directory of the node
 	ID     string // mount ID in decimal; the kernel may reuse it after an unmount
 
+	Root               string // the directory of its filesystem that it shows; "/" unless it is a bind mount
 	Device             string // "MAJOR:MINOR"; all mounts of one filesystem have the same
 	ReadOnly, Idmapped bool   // of this mount
 
@@ -62,7 +63,7 @@ func parse(r io.Reader) ([]Mount, error) {
 		options := strings.Split(m.Options, ",")
 		mounts[i] = Mount{
 			Path: m.Mountpoint, Type: m.FSType, Source: m.Source, ID: strconv.Itoa(m.ID),
-			Device:   fmt.Sprintf("%d:%d", m.Major, m.Minor),
+			Root: m.Root, Device: fmt.Sprintf("%d:%d", m.Major, m.Minor),
 			ReadOnly: slices.Contains(options, "ro"), Idmapped: slices.Contains(options, "idmapped"),
 		}
 	}

@@ -44,7 +44,7 @@ func GuardExec(ctx context.Context, path, source string, exec func() error) erro
 		return errs.Wrap(errs.IO, err, "open a pidfd")
 	}
 	defer unix.Close(self)
-	h, err := spawn(self, 0, roleGuard, path, source)
+	h, err := spawn([]int{self}, 0, roleGuard, path, source)
 	if err != nil {
 		return err
 	}

@@ -19,7 +19,8 @@ import (
 // "pkill -9 dfs" spares the helpers.
 const Name = "fuse-watchdog"
 
-// The role of a helper is its first argument, and determines what targetFD is.
+// The role of a helper is its first argument, and determines what targetFD is. The helper of Watch has one of the
+// first two roles for each mount, and their descriptors follow each other.
 const (
 	roleAbort  = "abort"  // the connection's abort file
 	roleReject = "reject" // the connection
@@ -41,10 +42,8 @@ func Main(args []string) error {
 	}
 	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM)
 	switch {
-	case slices.Equal(args, []string{roleAbort}):
-		return watch(abort)
-	case slices.Equal(args, []string{roleReject}):
-		return watch(reject)
+	case len(args) > 0 && !slices.ContainsFunc(args, func(role string) bool { return disconnectors[role] == nil }):
+		return watch(args)
 	case len(args) == 3 && args[0] == roleGuard:
 		return guard(args[1], args[2])
 	}
@@ -59,17 +58,21 @@ type helper struct {
 
 // spawn starts a helper in a new session and waits until it is ready. Unless onDeath is 0, the
 // helper receives that signal when the calling thread exits.
-func spawn(target int, onDeath syscall.Signal, args ...string) (*helper, error) {
+func spawn(targets []int, onDeath syscall.Signal, args ...string) (*helper, error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, errs.Wrap(errs.IO, err, "start %s", Name)
 	}
 	h := &helper{socket: os.NewFile(uintptr(pair[0]), Name)}
 	const closed = ^uintptr(0)
+	files := []uintptr{closed, closed, uintptr(unix.Stderr), serverFD: uintptr(pair[1])}
+	for _, fd := range targets {
+		files = append(files, uintptr(fd))
+	}
 	pid, err := syscall.ForkExec("/proc/self/exe", append([]string{Name}, args...), &syscall.ProcAttr{
 		Dir:   "/",
 		Env:   os.Environ(),
-		Files: []uintptr{closed, closed, uintptr(unix.Stderr), serverFD: uintptr(pair[1]), targetFD: uintptr(target)},
+		Files: files,
 		Sys:   &syscall.SysProcAttr{Setsid: true, Pdeathsig: onDeath},
 	})
 	unix.Close(pair[1])

@@ -1,13 +1,17 @@
 package watchdog
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"os/signal"
+	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -16,9 +20,10 @@ import (
 	"dfs/internal/linux/mountpoint"
 )
 
-// A keeper is the parent of a server, and they share a socket. Each message is one byte, followed by a state
-// and accompanied by a connection if there is one. The server says which connection to keep, and waits for an
-// empty answer. A server that was restarted finds a first message with the connection that was kept.
+// A keeper is the parent of a server, and they share a socket. Each message is the length of a name in one
+// byte, the name and a state, accompanied by a connection if there is one. The server says which connection to keep
+// under a name, and waits for an empty answer. A server that was restarted finds a message for each connection that
+// was kept. The last one has the empty name, which is the only one that a server with a single mount uses.
 //
 // Both leave the session of their starter only once the filesystem is mounted. While an automount is in
 // progress, the kernel lets only the process group of the automounter use the mount point.
@@ -35,7 +40,7 @@ const (
 type Service struct {
 	Path   string
 	Args   []string      // including the name of the program
-	Source string        // of its mount; the keeper restarts the server only while that is mounted
+	Source string        // of its mount, or the directory above those of several; it is restarted only while one exists
 	Final  []int         // exit codes after which it is not restarted
 	Pause  time.Duration // before a restart
 }
@@ -68,15 +73,21 @@ func StartKeeper(ctx context.Context, s Service, log *os.File) error {
 // keeper is the state of the helper of StartKeeper.
 type keeper struct {
 	Service
-	ready *os.File // to StartKeeper; nil once the server has mounted
-	conn  int      // a clone of the server's connection, or -1
+	ready *os.File           // to StartKeeper; nil once the server has mounted
+	kept  map[string]message // with clones of the server's connections
+}
+
+// A message describes a mount.
+type message struct {
+	name  string
+	conn  int // or -1
 	state []byte
 }
 
 // keep is the helper's side of StartKeeper.
 func keep() error {
 	unix.CloseOnExec(serverFD)
-	k := &keeper{ready: os.NewFile(serverFD, "ready"), conn: -1}
+	k := &keeper{ready: os.NewFile(serverFD, "ready"), kept: map[string]message{}}
 	if err := json.Unmarshal([]byte(os.Getenv(serviceVariable)), &k.Service); err != nil {
 		return errs.New(errs.Invalid, "%s is started by dfs mount, not by hand", Name)
 	}
@@ -92,7 +103,9 @@ func keep() error {
 		}
 		time.Sleep(k.Pause)
 		mounts, _ := mountpoint.List()
-		if !slices.ContainsFunc(mounts, func(m mountpoint.Mount) bool { return m.Source == k.Source }) {
+		if !slices.ContainsFunc(mounts, func(m mountpoint.Mount) bool {
+			return m.Source == k.Source || filepath.Dir(m.Source) == k.Source
+		}) {
 			return nil
 		}
 		fmt.Fprintf(os.Stderr, "%s: the server has ended (%v); starting it again\n", Name, end)
@@ -111,10 +124,10 @@ func (k *keeper) runServer(ctx context.Context, adopt func(pid int)) (*os.Proces
 		Path: k.Path, Args: k.Args, Stdout: os.Stdout, Stderr: os.Stderr, ExtraFiles: []*os.File{theirs},
 		Env: append(os.Environ(), keeperVariable+"=1"),
 	}
-	if k.ready == nil {
-		conn := clone(k.conn)
-		err = send(socket, conn, k.state)
-		unix.Close(conn)
+	// The server must find the first message when it starts. All of them might not fit into the socket.
+	names := k.inheritance()
+	if len(names) > 0 {
+		err, names = k.pass(socket, names[0]), names[1:]
 	}
 	if err == nil {
 		err = cmd.Start()
@@ -124,6 +137,9 @@ func (k *keeper) runServer(ctx context.Context, adopt func(pid int)) (*os.Proces
 	}
 	adopt(cmd.Process.Pid)
 	defer context.AfterFunc(ctx, func() { _ = cmd.Process.Signal(unix.SIGTERM) })()
+	for _, name := range names {
+		_ = k.pass(socket, name) // the server may have died again
+	}
 	for k.serve(socket) {
 	}
 	_ = cmd.Wait()
@@ -133,22 +149,47 @@ func (k *keeper) runServer(ctx context.Context, adopt func(pid int)) (*os.Proces
 	return cmd.ProcessState, nil
 }
 
+// inheritance returns the names of the messages for a new server.
+func (k *keeper) inheritance() []string {
+	if k.ready != nil {
+		return nil
+	}
+	names := slices.DeleteFunc(slices.Collect(maps.Keys(k.kept)), func(name string) bool { return name == "" })
+	return append(names, "")
+}
+
+// pass sends what is kept under a name.
+func (k *keeper) pass(socket int, name string) error {
+	m, ok := k.kept[name]
+	if !ok {
+		return send(socket, message{name: name, conn: -1})
+	}
+	m.conn = clone(m.conn)
+	defer unix.Close(m.conn)
+	return send(socket, m)
+}
+
 // serve handles one message, and returns false once the server has closed the socket.
 func (k *keeper) serve(socket int) bool {
-	conn, state, ok := receive(socket, 0)
+	m, ok := receive(socket, 0)
 	if !ok {
 		return false
 	}
-	unix.Close(k.conn)
-	k.conn, k.state = clone(conn), state
-	unix.Close(conn)
+	if old, ok := k.kept[m.name]; ok {
+		unix.Close(old.conn)
+		delete(k.kept, m.name)
+	}
+	if m.conn >= 0 {
+		k.kept[m.name] = message{m.name, clone(m.conn), bytes.Clone(m.state)}
+		unix.Close(m.conn)
+	}
 	if k.ready != nil {
 		_, _ = unix.Setsid()
 		_, _ = k.ready.Write([]byte{0})
 		k.ready.Close()
 		k.ready = nil
 	}
-	_ = send(socket, -1, nil)
+	_ = send(socket, message{conn: -1})
 	return true
 }
 
@@ -168,59 +209,112 @@ func clone(conn int) int {
 	return fd
 }
 
-func send(socket, conn int, state []byte) error {
+func send(socket int, m message) error {
 	var rights []byte
-	if conn >= 0 {
-		rights = unix.UnixRights(conn)
+	if m.conn >= 0 {
+		rights = unix.UnixRights(m.conn)
 	}
-	return os.NewSyscallError("sendmsg", unix.Sendmsg(socket, append([]byte{0}, state...), rights, nil, unix.MSG_NOSIGNAL))
+	data := slices.Concat([]byte{byte(len(m.name))}, []byte(m.name), m.state)
+	err := unix.Sendmsg(socket, data, rights, nil, unix.MSG_NOSIGNAL)
+	if err == unix.EINTR {
+		return send(socket, m)
+	}
+	return os.NewSyscallError("sendmsg", err)
 }
 
-// receive returns the next message. conn is -1 if that has no connection.
-func receive(socket, flags int) (conn int, state []byte, ok bool) {
+// receive returns the next message.
+func receive(socket, flags int) (m message, ok bool) {
 	data, control := make([]byte, maxMessage), make([]byte, unix.CmsgSpace(4))
 	n, length, _, _, err := unix.Recvmsg(socket, data, control, flags|unix.MSG_CMSG_CLOEXEC)
 	if err == unix.EINTR {
 		return receive(socket, flags)
-	} else if err != nil || n == 0 {
-		return -1, nil, false
 	}
+	end := 1 + int(data[0])
+	if err != nil || n < end {
+		return m, false
+	}
+	m = message{string(data[1:end]), -1, data[end:n]}
 	if messages, _ := unix.ParseSocketControlMessage(control[:length]); len(messages) == 1 {
 		if fds, _ := unix.ParseUnixRights(&messages[0]); len(fds) == 1 {
-			return fds[0], data[1:n], true
+			m.conn = fds[0]
 		}
 	}
-	return -1, nil, true
+	return m, true
 }
 
-// A Keeper is a server's handle on the helper of StartKeeper. The methods of a nil Keeper do nothing.
-type Keeper struct{ socket int }
+// A Keeper is a server's handle on the helper of StartKeeper, for one mount. It is safe for concurrent use. The
+// methods of a nil Keeper do nothing.
+type Keeper struct {
+	*keeperLink
+	name string
+}
 
-// FindKeeper returns the keeper of this process, or nil.
+// A keeperLink is what the Keepers of a process share.
+type keeperLink struct {
+	socket int
+
+	mu        sync.Mutex
+	inherited map[string]message // until Inherit
+}
+
+// FindKeeper returns the keeper of this process, or nil. Call it once.
 func FindKeeper() *Keeper {
 	if os.Getenv(keeperVariable) == "" {
 		return nil
 	}
-	return &Keeper{serverFD} // it stays open across execve(2)
+	l := &keeperLink{socket: serverFD, inherited: map[string]message{}} // it stays open across execve(2)
+	for m, ok := receive(l.socket, unix.MSG_DONTWAIT); ok; m, ok = receive(l.socket, 0) {
+		if l.inherited[m.name] = m; m.name == "" {
+			break
+		}
+	}
+	return &Keeper{keeperLink: l}
 }
 
-// Inherit reports whether the keeper has restarted this server. If so, it returns the connection that was
+// For returns the Keeper for one of several mounts. name has 1 to 255 bytes.
+func (k *Keeper) For(name string) *Keeper {
+	if k == nil {
+		return nil
+	}
+	return &Keeper{k.keeperLink, name}
+}
+
+// Inherited returns the arguments of For that have something to Inherit.
+func (k *Keeper) Inherited() []string {
+	if k == nil {
+		return nil
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(k.inherited)), func(name string) bool { return name == "" })
+}
+
+// Inherit reports, once, whether the keeper has restarted this server. If so, it returns the connection that was
 // kept, which the caller then owns, and its state. conn is -1 if there is none.
 func (k *Keeper) Inherit() (conn int, state []byte, restarted bool) {
 	if k == nil {
 		return -1, nil, false
 	}
-	return receive(k.socket, unix.MSG_DONTWAIT)
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	m, ok := k.inherited[k.name]
+	if !ok {
+		return -1, nil, false
+	}
+	delete(k.inherited, k.name)
+	return m.conn, m.state, true
 }
 
 // Keep makes the keeper hold the FUSE connection conn in place of an earlier one, and pass it to the next server
-// with state, which must be smaller than 64 KiB. With -1 it holds none, so that closing a connection ends it.
+// with state, which must be smaller than 63 KiB. With -1 it holds none, so that closing a connection ends it.
 func (k *Keeper) Keep(conn int, state []byte) {
 	if k == nil {
 		return
 	}
 	_, _ = unix.Setsid() // it fails if that has been done
-	if send(k.socket, conn, state) == nil {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if send(k.socket, message{k.name, conn, state}) == nil {
 		receive(k.socket, 0)
 	}
 }

@@ -1,18 +1,20 @@
 package watchdog
 
 import (
-	"context"
 	"encoding/binary"
 	"fmt"
 	"log/slog"
 	"os"
 	"os/signal"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/mountpoint"
 )
 
@@ -27,25 +29,23 @@ const respawnInterval = time.Second
 // connection is kept by a [Keeper], the helper only fails its requests, where the kernel allows that. Watch
 // returns after the first attempt to start the helper; failures are logged and retried.
 // The caller must call stop before it closes conn, and before execve(2), which looks like death.
+//
+// All mounts of a process share one helper, which is replaced whenever one is added or removed.
 func Watch(conn int, m mountpoint.Mount, kept bool, log *slog.Logger) (stop func()) {
-	ctx, cancel := context.WithCancel(context.Background())
-	started := make(chan struct{})
-	var running sync.WaitGroup
-	running.Go(func() {
-		role, target := roleReject, conn
+	t := &target{roleReject, conn, log}
+	var abortFile *os.File
+	if !kept || !kernelResends() {
 		if f, err := m.OpenAbort(); err == nil {
-			defer f.Close()
-			if !kept || !kernelResends() {
-				role, target = roleAbort, int(f.Fd())
-			}
+			abortFile, t.role, t.fd = f, roleAbort, int(f.Fd())
 		}
-		supervise(ctx, role, target, log, sync.OnceFunc(func() { close(started) }))
-	})
-	<-started
-	return func() {
-		cancel()
-		running.Wait()
 	}
+	watched.change(func(all []*target) []*target { return append(all, t) })
+	return sync.OnceFunc(func() {
+		watched.change(func(all []*target) []*target {
+			return slices.DeleteFunc(all, func(other *target) bool { return other == t })
+		})
+		abortFile.Close() // it may be nil
+	})
 }
 
 // kernelResends reports whether reject can fail the requests that the server has read (Linux 6.9).
@@ -57,33 +57,106 @@ func kernelResends() bool {
 	return major > 6 || major == 6 && minor >= 9
 }
 
-// supervise keeps a helper running until ctx ends. It calls spawned after each attempt.
-func supervise(ctx context.Context, role string, target int, log *slog.Logger, spawned func()) {
+// A target is a mount that the helper watches.
+type target struct {
+	role string
+	fd   int
+	log  *slog.Logger
+}
+
+// A supervisor keeps a helper running for as long as it has targets.
+type supervisor struct {
+	changed chan struct{} // capacity 1
+
+	mu      sync.Mutex
+	targets []*target
+	running bool
+	waiting []chan struct{} // for the next helper
+}
+
+var watched = supervisor{changed: make(chan struct{}, 1)}
+
+// change edits the targets, and waits until no helper has the former ones.
+func (s *supervisor) change(edit func([]*target) []*target) {
+	done := make(chan struct{})
+	s.mu.Lock()
+	s.targets, s.waiting = edit(slices.Clone(s.targets)), append(s.waiting, done)
+	if tasks.Poke(s.changed); !s.running {
+		s.running = true
+		go s.run()
+	}
+	s.mu.Unlock()
+	<-done
+}
+
+func (s *supervisor) run() {
 	runtime.LockOSThread() // the helper watches this thread, which must not block in FUSE or exit
 	defer runtime.UnlockOSThread()
-	for ctx.Err() == nil {
-		retry := time.After(respawnInterval)
-		h, err := spawn(target, deathSignal, role)
-		spawned()
-		if err == nil {
-			release := context.AfterFunc(ctx, func() { _ = h.Kill() })
-			_, err = h.socket.Read(make([]byte, 1)) // returns when the helper exits
-			release()
-			h.stop()
+	for stopOld := func() {}; ; {
+		s.mu.Lock()
+		targets, waiting := s.targets, s.waiting
+		s.waiting, s.running = nil, len(targets) > 0
+		select {
+		case <-s.changed:
+		default:
 		}
-		if ctx.Err() == nil {
-			log.Warn("the watchdog of the mount is not running; restarting it", "error", err)
+		s.mu.Unlock()
+		retry := time.After(respawnInterval)
+		stop, ended := startHelper(targets) // first, so that the other mounts are never without one
+		stopOld()
+		stopOld = stop
+		for _, done := range waiting {
+			close(done)
+		}
+		if len(targets) == 0 {
+			return
 		}
 		select {
-		case <-ctx.Done():
-		case <-retry:
+		case <-s.changed:
+		case err := <-ended:
+			targets[0].log.Warn("the watchdog of the mount is not running; restarting it", "error", err)
+			select {
+			case <-s.changed:
+			case <-retry:
+			}
 		}
 	}
 }
 
-// watch is the helper's side of Watch. It calls disconnect once the server starts to exit, and
+// startHelper starts a helper, unless there are no targets. ended receives why it does not run.
+func startHelper(targets []*target) (stop func(), ended <-chan error) {
+	if len(targets) == 0 {
+		return func() {}, nil
+	}
+	var roles []string
+	var fds []int
+	for _, t := range targets {
+		roles, fds = append(roles, t.role), append(fds, t.fd)
+	}
+	why := make(chan error, 1)
+	h, err := spawn(fds, deathSignal, roles...)
+	if err != nil {
+		why <- err
+		return func() {}, why
+	}
+	var reaped sync.WaitGroup
+	reaped.Go(func() {
+		_, err := h.socket.Read(make([]byte, 1)) // returns when the helper exits
+		h.stop()
+		why <- err
+	})
+	return func() {
+		_ = h.Kill() // it may have exited
+		reaped.Wait()
+	}, why
+}
+
+// disconnectors has what the helper of Watch does with the descriptor of each role.
+var disconnectors = map[string]func(fd int) error{roleAbort: abort, roleReject: reject}
+
+// watch is the helper's side of Watch. It disconnects the mounts once the server starts to exit, and
 // returns when the server's descriptors are closed.
-func watch(disconnect func() error) error {
+func watch(roles []string) error {
 	dying := make(chan os.Signal, 1)
 	signal.Notify(dying, deathSignal)
 	isolate()
@@ -93,7 +166,11 @@ func watch(disconnect func() error) error {
 	done := make(chan error, 2)
 	go func() {
 		<-dying
-		done <- disconnect()
+		var all errgroup.Group
+		for i, role := range roles {
+			all.Go(func() error { return disconnectors[role](targetFD + i) })
+		}
+		done <- all.Wait()
 	}()
 	go func() {
 		awaitReadable(serverFD)
@@ -103,14 +180,14 @@ func watch(disconnect func() error) error {
 }
 
 // abort ends the connection through the FUSE control filesystem.
-func abort() error {
-	_, err := unix.Write(targetFD, []byte("1"))
+func abort(fd int) error {
+	_, err := unix.Write(fd, []byte("1"))
 	return os.NewSyscallError("write", err)
 }
 
 // reject answers all requests with ENOTCONN. It stands in for abort when the connection is to
 // survive, or the server is unprivileged and the control filesystem is not mounted.
-func reject() error {
+func reject(fd int) error {
 	const (
 		notifyResend = 7       // FUSE_NOTIFY_RESEND, since Linux 6.9
 		maxRequest   = 2 << 20 // bytes; must exceed the connection's max_write
@@ -121,13 +198,13 @@ func reject() error {
 		binary.NativeEndian.PutUint32(out[0:], uint32(len(out)))
 		binary.NativeEndian.PutUint32(out[4:], uint32(code))
 		binary.NativeEndian.PutUint64(out[8:], unique)
-		_, _ = unix.Write(targetFD, out[:]) // fails for requests that take no reply
+		_, _ = unix.Write(fd, out[:]) // fails for requests that take no reply
 	}
-	if err := unix.SetNonblock(targetFD, true); err != nil {
+	if err := unix.SetNonblock(fd, true); err != nil {
 		return os.NewSyscallError("fcntl", err)
 	}
 	for request := make([]byte, maxRequest); ; {
-		switch _, err := unix.Read(targetFD, request); err {
+		switch _, err := unix.Read(fd, request); err {
 		case nil:
 			send(-int32(unix.ENOTCONN), binary.NativeEndian.Uint64(request[8:]))
 		case unix.EAGAIN, unix.EINTR:

@@ -62,7 +62,7 @@ func (s *Server) Greet(nc net.Conn) (serve func(context.Context)) {
 		_ = nc.SetWriteDeadline(time.Now().Add(requestTimeout))
 		sendErr := clientlink.Write(nc, clientlink.KindWelcome, rpc.Reply(welcome, err))
 		_ = nc.SetWriteDeadline(time.Time{})
-		if err != nil || sendErr != nil || h.Action == clientlink.Enroll {
+		if err != nil || sendErr != nil || h.Action.UsesToken() {
 			s.cfg.Logger.Debug("ended a client handshake", "from", c.address, "err", errors.Join(err, sendErr))
 			return
 		}
@@ -109,6 +109,7 @@ func (s *Server) admit(ctx context.Context, c *conn) (none clientlink.Welcome, e
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	var r *record
+	var token string
 	trust := s.cfg.Trust()
 	switch h := c.hello; {
 	case h.Cluster != s.cfg.Cluster: // not final: another cluster may have taken over an old address
@@ -124,6 +125,11 @@ func (s *Server) admit(ctx context.Context, c *conn) (none clientlink.Welcome, e
 		if r, err = s.enroll(ctx, h); err == nil {
 			s.cfg.Logger.Info("admitted a client", "client", r.ID.ClientNumber(), "name", h.Name, "from", c.address)
 		}
+	case h.Action == clientlink.Issue:
+		r = new(record)
+		token, err = s.issue(ctx, h)
+	case h.Action == clientlink.Withdraw:
+		r, err = new(record), s.withdraw(ctx, h)
 	case h.Action == clientlink.Mount:
 		if r, err = s.mount(ctx, h, c.address); err == nil {
 			s.cfg.Logger.Info("a client mounted", "client", r.ID.ClientNumber(), "name", h.Name, "from", c.address)
@@ -138,7 +144,7 @@ func (s *Server) admit(ctx context.Context, c *conn) (none clientlink.Welcome, e
 	}
 	return clientlink.Welcome{
 		Node: s.cfg.Self, Clock: hlc.FromTime(s.cfg.Clock()), MaxSkew: s.cfg.MaxSkew, Shards: s.cfg.Shards,
-		Client: r.ID, Incarnation: r.Incarnation, Mount: r.mount(), Grant: r.Grant, Trust: trust,
+		Client: r.ID, Incarnation: r.Incarnation, Mount: r.mount(), Grant: r.Grant, Trust: trust, Token: token,
 		ClockReport: s.cfg.ClockReport(s.cfg.Backend.View().Serving),
 	}, nil
 }

@@ -19,6 +19,10 @@
 // A client whose grant names objects is a program, which calls them (programs.go). It holds no locks, so
 // it has no incarnations and no home, and its record changes only when it is revoked.
 //
+// An issuer, such as the Kubernetes driver, has a token with which it admits and revokes the clients of a
+// directory tree (issuers.go). Its clients come and go with pods, so the leader deletes the record of a client a
+// day after it was revoked.
+//
 // # Invariants
 //
 //	CN1  A client token admits one key, at any node, and only until it expires or is revoked. A join
@@ -33,4 +37,6 @@
 //	     existed.
 //	CN6  A program cannot mount, and a mount cannot call objects. No request of a program is accepted
 //	     once Revoke has returned.
+//	CN7  An issuer admits and revokes only clients that are confined to its directory or to one below, and only
+//	     until its token expires or is revoked. A withdrawn token leaves no client behind.
 package clients

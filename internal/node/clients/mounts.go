@@ -178,6 +178,21 @@ func (s *Server) Revoke(ctx context.Context, id ids.NodeID) error {
 	})
 }
 
+// forget deletes the record of a client whose revocation is complete, and its fence in the registry. Call it
+// only while all nodes are in the view. One that is cut off may still serve the client, whose operations only the
+// fence stops when their group returns.
+func (s *Server) forget(ctx context.Context, id ids.NodeID) error {
+	if err := s.deleteKey(ctx, registry.FenceKey(id)); err != nil {
+		return err
+	}
+	return s.deleteKey(ctx, recordKey(id))
+}
+
+// deleteKey deletes a key of the registry.
+func (s *Server) deleteKey(ctx context.Context, key string) error {
+	return registry.Update(ctx, s.cfg.Registry, key, func(*any) (*any, error) { return nil, nil })
+}
+
 // FenceSilent fences a lock holder on behalf of a client (CN5). It fails with errs.NotPermitted
 // unless the holder is silent, which an earlier mount of any client is.
 func (s *Server) FenceSilent(ctx context.Context, holder ids.NodeID, incarnation uint32) error {
@@ -187,6 +202,8 @@ func (s *Server) FenceSilent(ctx context.Context, holder ids.NodeID, incarnation
 	latest, silent := s.cfg.Backend.View().Silent[holder]
 	if r := s.roll().records[holder]; r != nil {
 		latest, silent = r.Incarnation, !r.live() || incarnation < r.mount()
+	} else if s.Silent(holder) { // it was fenced before it was forgotten
+		return nil
 	}
 	if !silent || incarnation > latest {
 		return errs.New(errs.NotPermitted, "the lock holder %d is not silent", holder)

@@ -18,7 +18,7 @@ import (
 
 const clientPrefix = "client/"
 
-// A record is the registry entry of a client. Records are never deleted, so IDs are not reused.
+// A record is the registry entry of a client. That with the highest ID is never deleted, so IDs are not reused.
 type record struct {
 	ID    ids.NodeID       `json:"id"`
 	Token string           `json:"token"` // digest of the token that admitted it
@@ -54,6 +54,9 @@ func (r *record) mount() uint32 { return cmp.Or(r.Kept, r.Incarnation) }
 // live reports whether the client is a member.
 func (r *record) live() bool { return r.State == control.ClientMounted && !r.Revoked }
 
+// ended reports whether the client's revocation is complete.
+func (r *record) ended() bool { return r.Revoked && r.State == control.ClientUnmounted }
+
 // enter records a change of state or home. home is 0 unless the client is mounted.
 func (r *record) enter(state string, home ids.NodeID, now time.Time) {
 	if r.State != state || r.Home != home {
@@ -64,7 +67,7 @@ func (r *record) enter(state string, home ids.NodeID, now time.Time) {
 func (r *record) describe() control.Client {
 	c := control.Client{
 		Number: r.ID.ClientNumber(), Name: r.Name, State: r.State, Since: r.Since, Home: r.Home, Address: r.Address,
-		ReadOnly: r.Grant.ReadOnly, Path: r.Grant.Path, Objects: r.Grant.Objects,
+		ReadOnly: r.Grant.ReadOnly, Path: r.Grant.Path, Objects: r.Grant.Objects, Label: r.Grant.Label,
 	}
 	if r.Grant.IsProgram() {
 		c.State = control.ClientProgram

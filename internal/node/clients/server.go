@@ -31,6 +31,11 @@ type Backend interface {
 	Overview(ctx context.Context) (*control.Overview, error)
 	// Watch reads the change feed. Unless root is 0, it returns only events below that directory.
 	Watch(ctx context.Context, req mountcall.WatchRequest, root ids.Ino) (mountcall.WatchReply, error)
+	// NewToken returns a client token that is not recorded yet.
+	NewToken(lifetime time.Duration) (identity.Token, error)
+	// Confine returns the grant for a directory, given its path below the root of another grant. It fails with
+	// errs.NotFound or errs.NotDirectory.
+	Confine(ctx context.Context, within clientlink.Grant, path string) (clientlink.Grant, error)
 	// RefreshRoutes brings Placement up to date with the registry.
 	RefreshRoutes(ctx context.Context) error
 	// Placement returns the body of a clientlink.KindPlacement frame, or nil if it is not known
@@ -128,8 +133,9 @@ func (s *Server) Attached() []ids.NodeID { return s.roll().attached }
 
 // Silent reports whether id is a client whose locks may be revoked.
 func (s *Server) Silent(id ids.NodeID) bool {
-	r := s.roll().records[id]
-	return r != nil && !r.live()
+	l := s.roll()
+	r := l.records[id]
+	return id.IsClient() && id <= l.last && (r == nil || !r.live())
 }
 
 // Clients lists all clients. It waits for a quorum.

@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"errors"
@@ -19,8 +20,8 @@ import (
 
 const (
 	tokenPrefix = "token/"
-	// tokenRetention is how long a token stays listed after it has expired.
-	tokenRetention = 24 * time.Hour
+	// retention is how long a token stays listed after it has expired, and a client after it was revoked.
+	retention = 24 * time.Hour
 	// shortID is the number of digits of a digest that lists show.
 	shortID = 12
 )
@@ -29,6 +30,7 @@ const (
 // with one. A join token is signed, and needs one only to be listed or revoked.
 type tokenRecord struct {
 	Client  bool             `json:"client,omitempty"`
+	Issuer  bool             `json:"issuer,omitempty"` // excludes Client
 	Expires time.Time        `json:"expires"`
 	Replace ids.NodeID       `json:"replace,omitempty"`
 	Grant   clientlink.Grant `json:"grant,omitzero"`
@@ -47,18 +49,20 @@ var errTokenRevoked = errs.New(errs.AccessDenied, "the token was revoked")
 // RecordToken stores a new token, so that it can be listed and revoked. grant applies to a client
 // token. It also deletes the records of tokens that expired long ago.
 func (s *Server) RecordToken(ctx context.Context, t identity.Token, grant clientlink.Grant) error {
+	r := newTokenRecord(t)
+	r.Grant = grant
+	return s.record(ctx, t, r)
+}
+
+func (s *Server) record(ctx context.Context, t identity.Token, fresh *tokenRecord) error {
 	err := registry.Update(ctx, s.cfg.Registry, tokenPrefix+t.Digest(), func(r *tokenRecord) (*tokenRecord, error) {
-		if r == nil {
-			r = newTokenRecord(t)
-			r.Grant = grant
-		}
-		return r, nil
+		return cmp.Or(r, fresh), nil
 	})
 	snapshot, _ := s.cfg.Registry.Snapshot()
 	for _, key := range snapshot.Keys(tokenPrefix) {
 		r, ok := registry.Get[tokenRecord](snapshot, key)
-		if err == nil && ok && s.cfg.Clock().Sub(r.Expires) > tokenRetention {
-			err = registry.Update(ctx, s.cfg.Registry, key, func(*any) (*any, error) { return nil, nil })
+		if err == nil && ok && s.cfg.Clock().Sub(r.Expires) > retention {
+			err = s.deleteKey(ctx, key)
 		}
 	}
 	return err
@@ -91,7 +95,11 @@ func (s *Server) enroll(ctx context.Context, h *clientlink.Hello) (*record, erro
 	if err != nil {
 		return nil, withTokenHint(err)
 	}
-	return s.register(ctx, h, t.Digest(), grant)
+	r, err := s.register(ctx, h, t.Digest(), grant)
+	if err != nil {
+		return nil, err
+	}
+	return r, s.checkNotWithdrawn(ctx, t, r)
 }
 
 // register returns the client that a token has admitted, and creates it if there is none.
@@ -127,6 +135,9 @@ func (s *Server) claim(
 		switch {
 		case !s.cfg.Clock().Before(t.Expires):
 			return nil, identity.ErrExpired(t.Expires)
+		case r != nil && r.Issuer:
+			return nil, hint.Add(errs.New(errs.AccessDenied, "the token is for an issuer, and admits no client itself"),
+				"create one without --issuer: dfs token create --client")
 		case r == nil || !r.Client:
 			return nil, errs.New(errs.AccessDenied, "the token is not a client token of this cluster")
 		case r.Revoked:
@@ -167,7 +178,7 @@ func (s *Server) Tokens(ctx context.Context) ([]control.Token, error) {
 func (s *Server) describeToken(digest string, r *tokenRecord) control.Token {
 	t := control.Token{
 		ID: digest[:min(len(digest), shortID)], Client: r.Client, State: control.TokenUnused, Expires: r.Expires,
-		Replace: r.Replace, ReadOnly: r.Grant.ReadOnly, Path: r.Grant.Path, Objects: r.Grant.Objects,
+		Issuer: r.Issuer, Replace: r.Replace, ReadOnly: r.Grant.ReadOnly, Path: r.Grant.Path, Objects: r.Grant.Objects,
 	}
 	if client := s.roll().admittedBy(digest); client != nil {
 		t.UsedBy = client.ID.ClientNumber()

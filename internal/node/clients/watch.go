@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"dfs/internal/api/clientlink"
-	"dfs/internal/api/control"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -19,6 +18,9 @@ import (
 // maxUnserved is how long a node without a quorum remains a home. It exceeds the duration of a view
 // change, and leaves its clients most of a lease to attach elsewhere.
 const maxUnserved = 3 * time.Second
+
+// maxForgotten bounds the records of revoked clients that one tick deletes.
+const maxForgotten = 8
 
 var (
 	errStopping = errs.New(errs.Unavailable, "the node is stopping")
@@ -135,10 +137,13 @@ func (s *Server) tick(ctx context.Context) {
 	leader := v.InView[0] == s.cfg.Self
 	before := s.silence
 	s.silence = map[ids.NodeID]time.Duration{}
-	for id, r := range s.roll().records {
+	l, mayForget := s.roll(), leader && len(v.InView) == len(v.Nodes)
+	for id, r := range l.records {
 		switch {
-		case r.Revoked && r.State != control.ClientUnmounted && leader:
+		case r.Revoked && !r.ended() && leader:
 			s.write(ctx, id, func(ctx context.Context) error { return s.Revoke(ctx, id) })
+		case r.Revoked && mayForget && id != l.last && s.cfg.Clock().Sub(r.Since) > retention && len(s.busy) < maxForgotten:
+			s.write(ctx, id, func(ctx context.Context) error { return s.forget(ctx, id) })
 		case r.live() && (r.Home == s.cfg.Self || leader && !slices.Contains(v.InView, r.Home)):
 			silence, connected := heard[id]
 			if !connected {

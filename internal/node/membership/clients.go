@@ -54,8 +54,8 @@ func (m *Manager) Nodes() []identity.Peer {
 	return nodes
 }
 
-// NewClientToken returns a token for a client mount. It is not valid until it has been recorded.
-func (m *Manager) NewClientToken(lifetime time.Duration) (identity.Token, error) {
+// NewClientToken returns a token for a client or an issuer. It is not valid until it has been recorded.
+func (m *Manager) NewClientToken(lifetime time.Duration, issuer bool) (identity.Token, error) {
 	if m.cfg.Listen == "" {
 		err := errs.New(errs.NotSupported, "this node is standalone and accepts no connections")
 		return identity.Token{}, hint.Add(err, "to create a cluster that clients can mount: dfs init --help")
@@ -74,5 +74,9 @@ func (m *Manager) NewClientToken(lifetime time.Duration) (identity.Token, error)
 			rest = append(rest, p.Addr)
 		}
 	}
-	return identity.NewClientToken(m.Trust().Authority, m.cfg.Cluster, append(running, rest...), lifetime, m.clock.Time())
+	create := identity.NewClientToken
+	if issuer {
+		create = identity.NewIssuerToken
+	}
+	return create(m.Trust().Authority, m.cfg.Cluster, append(running, rest...), lifetime, m.clock.Time())
 }

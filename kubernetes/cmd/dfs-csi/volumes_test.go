@@ -1,0 +1,308 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"golang.org/x/sys/unix"
+	"google.golang.org/grpc/codes"
+)
+
+// now returns the present as a time that lies strictly between the changes before and after the call.
+func now() string {
+	time.Sleep(5 * time.Millisecond)
+	defer time.Sleep(5 * time.Millisecond)
+	return time.Now().Format(time.RFC3339Nano)
+}
+
+func (w *world) attach(v *csi.Volume, machine string, c *csi.VolumeCapability) error {
+	return errorOf(w.controller.ControllerPublishVolume(w.Context(),
+		&csi.ControllerPublishVolumeRequest{VolumeId: v.VolumeId, NodeId: "machine/" + machine, VolumeCapability: c}))
+}
+
+func (w *world) detach(v *csi.Volume, machine string) error {
+	return errorOf(w.controller.ControllerUnpublishVolume(w.Context(),
+		&csi.ControllerUnpublishVolumeRequest{VolumeId: v.VolumeId, NodeId: "machine/" + machine}))
+}
+
+func (w *world) expand(v *csi.Volume, size int64) (int64, error) {
+	reply, err := w.controller.ControllerExpandVolume(w.Context(), &csi.ControllerExpandVolumeRequest{
+		VolumeId: v.VolumeId, CapacityRange: &csi.CapacityRange{RequiredBytes: size},
+	})
+	return reply.GetCapacityBytes(), err
+}
+
+// writeSynced is os.WriteFile with fsync.
+func writeSynced(path string, data []byte) error {
+	f, err := os.Create(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(errorOf(f.Write(data)), f.Sync(), f.Close())
+}
+
+func TestVolumes(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 5)
+	other := w.newPlugin("node", "--machine", "two")
+	for name, test := range map[string]func(w *world, other *plugin){
+		"sharing": testSharing, "exclusive": testExclusive, "size": testSize, "confinement": testConfinement,
+		"history": testHistory, "clones": testClones, "short retention": testShortRetention, "deletion": testDeletion,
+		"bad input": testBadInput,
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := *w
+			controller, node, other := *w.controller, *w.node, *other
+			w.TB, w.controller, w.node, node.w, other.w = t, &controller, &node, &w, &w
+			test(&w, &other)
+			w.wantNoLeftovers()
+		})
+	}
+}
+
+func testSharing(w *world, other *plugin) {
+	v := w.create(claim("shared", nil))
+	here := w.node.mount(v)
+	w.must(w.node.publish(v, "reader", true), other.stage(v, readOnlyMany), other.publish(v, "pod", false))
+	w.run(here, "setpriv --reuid 1000 --regid 1000 --clear-groups sh -c 'echo any user >file'")
+	for _, dir := range []string{w.node.target(v, "reader"), other.target(v, "pod")} {
+		w.wantFile(dir+"/file", "any user\n")
+		if err := os.Remove(dir + "/file"); !errors.Is(err, unix.EROFS) {
+			w.Errorf("removing a file in %s: %v", dir, err)
+		}
+	}
+	if list := w.dfs("client", "list", "--data", w.cluster.Nodes[0].Config.Data); !strings.Contains(list,
+		"read-only /kubernetes/volumes/shared/data") {
+		w.Errorf("the nodes do not enforce ReadOnlyMany:\n%s", list)
+	}
+	w.wantCode(w.node.publish(v, "reader", false), codes.AlreadyExists)
+	w.wantCode(other.stage(v, readWriteMany), codes.AlreadyExists)
+	w.must(w.node.unpublish(v, "reader"), other.unpublish(v, "pod"), other.unstage(v))
+	w.wantCode(other.publish(v, "pod", false), codes.FailedPrecondition, "not staged")
+	w.node.discard(v)
+}
+
+// A machine from which a volume was taken cannot write to it, and does not get it back by itself.
+func testExclusive(w *world, other *plugin) {
+	v, bystander := w.create(claim("exclusive", nil)), w.create(claim("bystander", nil))
+	w.must(w.attach(v, "one", readWriteOnce), w.attach(v, "one", readWriteOnce))
+	w.wantCode(w.attach(v, "two", readWriteOnce), codes.FailedPrecondition, "in use on one")
+	first, err1 := os.Create(w.node.mount(v) + "/db")
+	unaffected, err2 := os.Create(w.node.mount(bystander) + "/file")
+	w.must(err1, err2, errorOf(first.WriteString("first")), first.Sync(), unix.Flock(int(first.Fd()), unix.LOCK_EX))
+
+	w.must(w.detach(v, "one"), w.attach(v, "two", readWriteOnce))
+	second, err := os.Open(other.mount(v) + "/db")
+	w.must(err, unix.Flock(int(second.Fd()), unix.LOCK_EX|unix.LOCK_NB), second.Close())
+	if errors.Join(errorOf(first.WriteString(" again")), first.Sync(), first.Close()) == nil {
+		w.Error("the first machine has written")
+	}
+	w.await("the removal of the revoked client", func() error {
+		return unless(errorOf(os.Stat(filepath.Join(w.node.state(), "clients", v.VolumeId))) != nil, "it has credentials")
+	})
+	if writeSynced(w.node.target(v, "pod")+"/new", nil) == nil {
+		w.Error("the pod on the first machine has created a file")
+	}
+	w.wantFile(other.target(v, "pod")+"/db", "first")
+	w.must(errorOf(unaffected.WriteString("x")), unaffected.Sync(), unaffected.Close())
+	w.must(other.unpublish(v, "pod"), other.unstage(v))
+	w.node.discard(v, bystander)
+}
+
+func testSize(w *world, _ *plugin) {
+	req := claim("size", nil)
+	req.CapacityRange.RequiredBytes = 4 << 20
+	v := w.create(req)
+	dir := w.node.mount(v)
+	stats := func(total, used int64) func() error {
+		return func() error {
+			reply, err := w.node.NodeGetVolumeStats(w.Context(),
+				&csi.NodeGetVolumeStatsRequest{VolumeId: v.VolumeId, VolumePath: dir})
+			w.must(err)
+			u := reply.Usage[0]
+			return unless(u.Total == total && u.Used == used && u.Available == total-used, "the usage is %v", u)
+		}
+	}
+	w.must(writeSynced(dir+"/a", make([]byte, 3<<20)))
+	w.await("the statistics", stats(4<<20, 3<<20))
+	if err := writeSynced(dir+"/b", make([]byte, 8<<20)); !errors.Is(err, unix.EDQUOT) {
+		w.Errorf("writing beyond the size: %v", err)
+	}
+	for _, step := range [][2]int64{{16 << 20, 16 << 20}, {32 << 20, 32 << 20}, {16 << 20, 32 << 20}} {
+		if size, err := w.expand(v, step[0]); size != step[1] || err != nil {
+			w.Errorf("expanding to %d: %d, %v", step[0], size, err)
+		}
+	}
+	w.wantCode(errorOf(w.expand(v, 4<<20)), codes.OutOfRange, "cannot shrink", "smaller claim")
+	w.await("room", func() error { return writeSynced(dir+"/b", make([]byte, 8<<20)) })
+	w.await("the statistics", stats(32<<20, 11<<20))
+	w.create(req) // a repetition that comes late
+
+	small := claim("too-small", fromVolume(v))
+	small.CapacityRange.RequiredBytes = 4 << 20
+	w.wantCode(errorOf(w.controller.CreateVolume(w.Context(), small)), codes.OutOfRange, "larger claim")
+	small.CapacityRange = nil
+	copied := w.create(small)
+	if copied.CapacityBytes != 32<<20 {
+		w.Errorf("a clone without a size has %d bytes", copied.CapacityBytes)
+	}
+	w.node.discard(v, copied)
+}
+
+func testConfinement(w *world, _ *plugin) {
+	secret, v := w.create(claim("secret-volume", nil, "retention", "1h")), w.create(claim("curious", nil))
+	w.run(w.node.mount(secret), "echo a >secret-file && echo b >secret-file && mkdir @snapshots/secret-own")
+	theirs, ours := w.snapshot(secret, "snapshot-secret"), w.snapshot(v, "snapshot-ours")
+	dir := w.node.mount(v)
+	seen := w.run(dir, `touch file; exec 2>&1
+		ls -aR . @snapshots @history @t=-0s/.. @t=-0s/../volumes @snapshots/snapshot-ours/..  | sed '/^\/mnt\/\.\./d'
+		for command in status du quota retention 'snapshot list --recursive' log lost 'purge --status'; do
+			dfs $command; dfs $command --json
+		done; true`)
+	if strings.Contains(seen, "secret") || !strings.Contains(seen, "snapshot-ours") {
+		w.Errorf("a pod has seen:\n%s", seen)
+	}
+	for _, script := range []string{
+		"ls @t=snapshot-secret", "ls @t=secret-own", "rmdir @snapshots/snapshot-ours",
+		"mv @snapshots/snapshot-ours @snapshots/x", "dfs quota set . --size 1TiB", "mkdir d && dfs quota set d --size 1TiB",
+	} {
+		w.run(dir, "! { "+script+"; }")
+	}
+	w.must(w.deleteSnapshot(theirs), w.deleteSnapshot(ours))
+	w.node.discard(secret, v)
+}
+
+func testHistory(w *world, _ *plugin) {
+	v, hidden := w.create(claim("visible", nil)), w.create(claim("hidden", nil, "history", "off"))
+	w.run(w.node.mount(v), `set -ex
+		echo one >file; sleep 0.01; t=$(date +%s.%N); sleep 0.01; echo two >file
+		test "$(cat @t=$t/file)" = one
+		test "$(dfs log file | grep -c root)" = 2
+		dfs restore --at $t file; test "$(cat file)" = one
+		rm file; dfs restore file; test "$(cat file)" = one`)
+	w.run(w.node.mount(hidden), "echo one >file && ! ls @t=-0s && ! ls @snapshots && ! dfs log file")
+	w.node.discard(v, hidden)
+}
+
+func testClones(w *world, _ *plugin) {
+	early := now()
+	v := w.create(claim("source", nil))
+	dir := w.node.mount(v)
+	const describe = `find . -printf '%p %y %m %U:%G %n %l\n' | sort; getfattr -d d/file; cat d/file`
+	w.run(dir, `mkdir d && echo first >d/file && ln d/file link && ln -s /etc/hostname symlink && mkfifo fifo &&
+		setfattr -n user.a -v b d/file && chown 7:8 d . && chmod 2770 .`)
+	want := map[string]string{"at-time": w.run(dir, describe)}
+	at := now()
+	want["of-snapshot"] = w.run(dir, "echo second >d/file; rm fifo; "+describe)
+	snapshot := w.snapshot(v, "any name")
+	want["of-volume"] = w.run(dir, "echo third >d/file; touch unsynced; "+describe)
+	clones := []*csi.Volume{
+		w.create(claim("of-volume", fromVolume(v))), w.create(claim("at-time", fromVolume(v), "at", at)),
+	}
+	w.run(dir, "test $(ls @snapshots | wc -l) = 1")
+	for _, bad := range []string{early, "2001-01-01", "2200-01-01", "yesterday at tea"} {
+		err := errorOf(w.controller.CreateVolume(w.Context(), claim("bad", fromVolume(v), "at", bad)))
+		w.wantCode(err, codes.InvalidArgument, "create the claim again")
+	}
+	w.wantCode(errorOf(w.controller.CreateVolume(w.Context(), claim("at-time", fromVolume(v), "at", now()))),
+		codes.AlreadyExists)
+
+	w.node.discard(v) // its snapshot stays
+	clones = append(clones, w.create(claim("of-snapshot", fromSnapshot(snapshot))))
+	w.wantCode(errorOf(w.controller.CreateVolume(w.Context(), claim("bad", fromVolume(v)))), codes.NotFound)
+	w.must(w.deleteSnapshot(snapshot))
+	w.wantCode(errorOf(w.controller.CreateVolume(w.Context(), claim("bad", fromSnapshot(snapshot)))), codes.NotFound)
+	for _, clone := range clones {
+		if got := w.run(w.node.mount(clone), describe); got != want[clone.VolumeId] {
+			w.Errorf("%s has\n%s\nwant\n%s", clone.VolumeId, got, want[clone.VolumeId])
+		}
+	}
+	w.node.discard(clones...)
+}
+
+// A clone is complete or refused, whatever a rule has discarded.
+func testShortRetention(w *world, _ *plugin) {
+	none, partly := w.create(claim("none", nil, "retention", "none")), w.create(claim("partly", nil))
+	w.run(w.node.mount(partly), "mkdir cache && dfs retention set cache --keep none --yes && echo old >cache/file")
+	w.run(w.node.mount(none), "mkdir cache && echo old >cache/file")
+	at := now()
+	snapshot := w.snapshot(none, "snapshot-1")
+	for _, v := range []*csi.Volume{none, partly} {
+		w.run(w.node.target(v, "pod"), "echo new >cache/file")
+	}
+	for _, v := range []*csi.Volume{none, partly} {
+		w.await("the rule", func() error {
+			reply, err := w.controller.CreateVolume(w.Context(), claim("late", fromVolume(v), "at", at))
+			if err == nil {
+				w.wantFile(w.dataOf(reply.Volume)+"/cache/file", "old\n")
+				return fmt.Errorf("the clone of %s succeeds; %v", v.VolumeId, w.delete(reply.Volume))
+			}
+			w.wantCode(err, codes.InvalidArgument, "retention")
+			return nil
+		})
+	}
+	old, current := w.create(claim("old", fromSnapshot(snapshot))), w.create(claim("current", fromVolume(none)))
+	w.wantFile(w.dataOf(old)+"/cache/file", "old\n")
+	w.wantFile(w.dataOf(current)+"/cache/file", "new\n")
+	w.must(w.deleteSnapshot(snapshot))
+	w.node.discard(none, partly, old, current)
+}
+
+// Nothing that a pod does keeps its volume from being deleted.
+func testDeletion(w *world, _ *plugin) {
+	v := w.create(claim("stubborn", nil))
+	dir := w.node.mount(v)
+	w.run(dir, `mkdir -p a/b && echo text >a/b/file && mkdir a/@snapshots/own @snapshots/snapshot-own &&
+		ln -s ../../.. a/up && mkfifo a/fifo && chmod 0 a/b && chattr +i a/b/file a && chattr +a .`)
+	before := now()
+	snapshot := w.snapshot(v, "snapshot-kept")
+	w.must(w.attach(v, "one", readWriteMany), w.delete(v))
+	if writeSynced(dir+"/late", nil) == nil || errorOf(os.ReadFile(dir+"/@t="+before+"/a/b/file")) == nil {
+		w.Error("a pod still has access")
+	}
+	w.wantFile(filepath.Join(w.top, "@t="+before, "volumes/stubborn/data/a/b/file"), "text\n")
+	if left, _ := filepath.Glob(w.top + "/deleted/*/data/*"); len(left) > 0 {
+		w.Errorf("the deleted volume still has %s", left)
+	}
+	w.wantCode(w.node.stage(v, readWriteMany), codes.NotFound)
+	w.wantCode(errorOf(w.controller.CreateVolume(w.Context(), claim("stubborn", nil))), codes.AlreadyExists)
+	w.must(w.deleteSnapshot(snapshot))
+	w.node.discard(v)
+}
+
+func testBadInput(w *world, _ *plugin) {
+	with := func(c *csi.VolumeCapability) *csi.CreateVolumeRequest {
+		req := claim("bad", nil)
+		req.VolumeCapabilities = append(req.VolumeCapabilities, c)
+		return req
+	}
+	block := &csi.VolumeCapability{AccessMode: readWriteOnce.AccessMode, AccessType: &csi.VolumeCapability_Block{
+		Block: &csi.VolumeCapability_BlockVolume{},
+	}}
+	for advice, req := range map[string]*csi.CreateVolumeRequest{
+		"they are retention, history": claim("bad", nil, "replicas", "2"),
+		"write 6min":                  claim("bad", nil, "retention", "6m"),
+		`"on", "root" and "off"`:      claim("bad", nil, "history", "false"),
+		"such as 384MiB":              claim("bad", nil, "historyBudget", "much"),
+		"as its dataSource":           claim("bad", nil, "at", "-1h"),
+		"volumeMode: Filesystem":      with(block),
+		"dfs mount --help":            with(capability(readWriteOnce.AccessMode.Mode, "nfsvers=4")),
+		"set the parameter history":   with(capability(readWriteOnce.AccessMode.Mode, "noatime,history=on")),
+	} {
+		w.wantCode(errorOf(w.controller.CreateVolume(w.Context(), req)), codes.InvalidArgument, advice)
+	}
+	// IDs come from objects that a user may write.
+	v := w.create(claim("victim", nil))
+	for _, id := range []string{"..", ".", "../volumes", "victim/data", "_controller"} {
+		w.must(w.delete(&csi.Volume{VolumeId: id}), w.deleteSnapshot(id+"/x"), w.node.unstage(&csi.Volume{VolumeId: id}))
+		w.wantCode(w.node.stage(&csi.Volume{VolumeId: id}, readWriteMany), codes.NotFound)
+	}
+	w.wantCode(w.attach(v, "../x", readWriteMany), codes.NotFound)
+	w.must(errorOf(os.Stat(w.dataOf(v))), w.delete(v))
+}

@@ -1,0 +1,163 @@
+package volumes
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"path"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/api/mountcall"
+	"dfs/internal/cli/history"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/retention"
+)
+
+// clonePrefix, followed by the ID of a new volume, names the snapshot that keeps its source still while it is
+// copied. A source that keeps little history could otherwise lose the moment.
+const clonePrefix = "clone-"
+
+// Create makes a volume that does not exist. A copy shares the stored data of its source.
+//
+// It fails with errs.NotFound if the source does not exist, errs.Invalid if its time is malformed or not retained,
+// errs.Range if its files do not fit, and errs.Exists if a deleted volume still has the ID. It then leaves nothing
+// behind.
+func (s *Store) Create(ctx context.Context, id string, spec Spec) error {
+	if err := s.Abandon(ctx, id); err != nil {
+		return err
+	}
+	if ok, err := s.exists(deletedDir, id); ok || err != nil {
+		return cmp.Or(err, hint.Add(errs.New(errs.Exists, "a deleted volume still has the ID %s", id),
+			"choose another name, or delete its snapshots"))
+	}
+	if err := s.build(ctx, id, spec); err != nil {
+		return cmp.Or(s.Abandon(ctx, id), err) // the caller does not try again after some errors
+	}
+	if err := s.root.MkdirAll(liveDir, 0o700); err != nil {
+		return err
+	}
+	return s.root.Rename(path.Join(creatingDir, id), path.Join(liveDir, id))
+}
+
+// build makes creating/ID. The limits come before the files, so that those are charged to them from the start.
+func (s *Store) build(ctx context.Context, id string, spec Spec) error {
+	t := s.target(creatingDir, id)
+	if err := s.root.MkdirAll(t.Path, 0o700); err != nil {
+		return err
+	}
+	if err := s.writeSpec(t.Path, spec); err != nil {
+		return err
+	}
+	limits := mountcall.SetQuotaRequest{Bytes: new(uint64(spec.Size)), History: new(uint64(spec.Budget))}
+	if err := history.SetQuota(ctx, t, limits); err != nil {
+		return err
+	}
+	if spec.Keep != retention.Forever {
+		if err := history.SetKeep(ctx, t, history.KeepChange{Keep: spec.Keep}); err != nil {
+			return err
+		}
+	}
+	data := path.Join(t.Path, dataName)
+	if spec.Source != (Source{}) {
+		return s.clone(ctx, spec.Source, id, data)
+	}
+	if err := s.root.Mkdir(data, 0o777); err != nil {
+		return err
+	}
+	return s.root.Chmod(data, 0o777) // as an emptyDir, so that a pod can write whatever its user
+}
+
+func (s *Store) writeSpec(name string, spec Spec) error {
+	dir, err := s.root.Open(name)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	text, _ := json.Marshal(spec) // it has only strings and numbers
+	if err := unix.Fsetxattr(int(dir.Fd()), specXattr, text, 0); err != nil {
+		return errs.Wrap(errs.IO, err, "describe the volume")
+	}
+	return nil
+}
+
+// clone copies a source to the path data, for the volume id.
+func (s *Store) clone(ctx context.Context, src Source, id, data string) error {
+	if src.Snapshot != "" {
+		snapshot, err := s.Snapshot(ctx, src.Volume, src.Snapshot)
+		if err != nil {
+			return err
+		}
+		return s.copySnapshot(ctx, snapshot.dir, src.Snapshot, data)
+	}
+	if err := s.require(src.Volume); err != nil {
+		return err
+	}
+	from := s.target(DataPath(src.Volume))
+	if src.At != "" {
+		err := s.copy(ctx, from, src.At, data)
+		switch errs.KindOf(err) {
+		case errs.Invalid, errs.Future, errs.BeforeBeginning, errs.Stale, errs.NotFound:
+			return hint.Add(errs.New(errs.Invalid, "volume %s cannot be cloned as of %s: %s", src.Volume, src.At, hint.Text(err)),
+				"create the claim again with a time at which the source existed and that its retention covers")
+		}
+		return err
+	}
+	if _, err := history.CreateSnapshot(from, clonePrefix+id); err != nil {
+		return err
+	}
+	if err := s.copySnapshot(ctx, from.Path, clonePrefix+id, data); err != nil {
+		return err
+	}
+	return s.dropCloneSnapshots(ctx, id)
+}
+
+// copySnapshot copies a snapshot of the directory dir, which may have had another path then.
+func (s *Store) copySnapshot(ctx context.Context, dir, name, data string) error {
+	from, err := mountcall.Resolve(filepath.Join(s.mount.Dir, dir, "@snapshots", name))
+	if err != nil {
+		return errs.New(errs.Unavailable, "find snapshot %s: %v", name, err)
+	}
+	return s.copy(ctx, from, from.Time, data)
+}
+
+// copy restores a directory as of a time to the new path data.
+func (s *Store) copy(ctx context.Context, from mountcall.Target, at, data string) error {
+	moment, err := mountcall.ResolveTime(ctx, from, at)
+	if err != nil {
+		return err
+	}
+	result, err := history.Restore(ctx, from, history.RestoreOptions{At: moment, To: data})
+	switch {
+	case errors.Is(err, errs.OverQuota):
+		return hint.Add(errs.New(errs.Range, "the files of the source do not fit: %v", err), "create a larger claim")
+	case err == nil && len(result.Expired) > 0: // a restore skips what the rule of a subdirectory has discarded
+		return errs.New(errs.Stale, "a retention rule in it has discarded %s", result.Expired[0])
+	}
+	return err
+}
+
+// dropCloneSnapshots deletes the snapshot that was taken for the volume id, wherever its source is now.
+func (s *Store) dropCloneSnapshots(ctx context.Context, id string) error {
+	all, err := s.snapshots(ctx, ".", clonePrefix)
+	for _, snapshot := range all {
+		if snapshot.Name == clonePrefix+id && err == nil {
+			err = history.DeleteSnapshot(s.target(snapshot.dir), snapshot.Name)
+		}
+	}
+	return err
+}
+
+// Abandon removes what an unfinished Create has left, if anything.
+func (s *Store) Abandon(ctx context.Context, id string) error {
+	if ok, err := s.exists(creatingDir, id); !ok {
+		return err
+	}
+	if err := s.dropCloneSnapshots(ctx, id); err != nil {
+		return err
+	}
+	return s.removeAll(path.Join(creatingDir, id))
+}
