@@ -41,7 +41,7 @@ gotest := go test -count=1 -vet=off
 export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
-.PHONY: help build package demo test long check race faults posix systemd ui sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race
+.PHONY: help build package demo test long check race faults posix systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race
 .PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-s3 soak-fuzz
 
 help: ## list the targets
@@ -77,7 +77,7 @@ long: build ## the long tests that no other target runs
 	@DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 20m -run '$(long_tests)' \
 		$(filter-out ./tests/faults/ ./tests/model/ ./tests/posix/,$(long_packages))
 
-check: test long sim lint race demo mutants ## the checks before a commit; .ci/run adds posix, systemd, model, faults, fuzz, ui and lab
+check: test long sim lint race demo mutants ## the checks before a commit; .ci/run adds posix, systemd, model, faults, fuzz, ui, csi and lab
 
 # The pure cores have nothing that could race.
 CONCURRENT := ./examples/... ./tests/bench/... ./cmd/... ./internal/api/... ./internal/backup/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/fs/lease/... ./internal/fs/vfs/... ./internal/client/... ./internal/fs/guard/... ./internal/fs/changes/... ./internal/fs/history/... ./internal/fs/restore/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
@@ -126,6 +126,11 @@ ui: build ## the page of dfs ui, in Chromium; SCREENSHOTS=dir saves its views
 	@scripts/prepare fuse browser
 	DFS_BINARY=$(CURDIR)/bin/dfs go -C tests/browser test -count=1 -timeout 10m . -args -screenshots=$(abspath $(SCREENSHOTS))
 
+csi: build ## the Kubernetes driver without Kubernetes: csi-sanity, and CRASHES=2 crashes in each call
+	@scripts/prepare fuse programs
+	DFS_BINARY=$(CURDIR)/bin/dfs go -C kubernetes test -count=1 -vet=off -parallel 4 -timeout 30m \
+		$(if $(CRASHES),./cmd/dfs-csi -args -crashes=$(CRASHES),./...)
+
 # The targets test and long run the simulators' other tests, which do not depend on SEEDS.
 sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with SEED=7
 	$(gotest) -v -timeout 60m ./tests/sim -run '^TestSim$$' $(if $(SEED),,-args -seeds=$(SEEDS))
@@ -156,6 +161,7 @@ soak-clusters:
 	$(MAKE) --no-print-directory faults CYCLES=200 HISTORIES=200 ROUNDS=30 PARTITIONS=40 BACKUPS=20
 	$(MAKE) --no-print-directory posix FEWER=
 	$(MAKE) --no-print-directory race
+	$(MAKE) --no-print-directory csi CRASHES=100
 	$(gotest) -timeout 0 ./tests/cluster -run TestHistoryAgainstModel -args -model-first-seed=$(FIRST) -model-seeds=300
 
 soak-s3: prepare
@@ -206,7 +212,9 @@ lint: prepare ## go vet, staticcheck, gofmt
 	go vet ./...
 	go -C tests/peers vet ./...
 	go -C tests/browser vet ./...
+	go -C kubernetes vet ./...
 	go tool staticcheck ./...
+	staticcheck=$$(go tool -n staticcheck) && cd kubernetes && $$staticcheck ./...
 	$(if $(VERBS),CGO_ENABLED=1 go vet -tags verbs ./internal/fabric/verbs)
 
 comma := ,

@@ -4,6 +4,8 @@ package mutants
 var authorization = []mutant{
 	one("a client chooses the members of a release", "./internal/fs/guard TestOperations",
 		"internal/fs/guard/namespace_ops.go", "slices.Concat(members, op.Members)", "op.Members"),
+	one("a manager lifts its own quota", "./internal/fs/guard TestManager", "internal/fs/guard/namespace_ops.go",
+		"c.cfg.Manager && dir != c.cfg.Root", "c.cfg.Manager"),
 	one("a hard link may come from outside the root", "./internal/fs/guard TestOperations",
 		"internal/fs/guard/namespace_ops.go",
 		"op.Footprint().Inodes()", "op.Footprint().Inodes()[:min(1, len(op.Footprint().Inodes()))]"),

@@ -331,3 +331,34 @@ func TestProtectedSnapshot(t *testing.T) {
 		}
 	}
 }
+
+// GD4: a manager has an administrator's rights to the quotas and snapshots below its root, and nowhere else.
+func TestManager(t *testing.T) {
+	w := newWorld(t)
+	manager, tenant := w.guard(false, "/home"), w.guard(false, "/home/sub")
+	manager.cfg.Manager = true
+	home, sub, outside := w.inos["/home"], w.inos["/home/sub"], w.inos["/secret/sub"]
+	w.do(0, namespace.Snapshot{Dir: home, Name: "nightly", Attr: takenBy(0)}, 0)
+	limits := namespace.Limits{Files: 9}
+	for i, step := range []struct {
+		by   *Guard
+		op   namespace.Op
+		want errs.Kind
+	}{
+		{manager, namespace.SetQuota{Dir: sub, Limits: limits}, ok},
+		{manager, namespace.SetQuota{Dir: home, Limits: limits}, errs.AccessDenied},
+		{manager, namespace.SetQuota{Dir: outside, Limits: limits}, errs.Stale},
+		{manager, namespace.SetQuota{Limits: limits}, errs.Stale},
+		{manager, namespace.Snapshot{Dir: sub, Name: "s", Attr: takenBy(0)}, ok},
+		{tenant, namespace.RemoveSnapshot{Dir: sub, Name: "s"}, errs.NotPermitted},
+		{manager, namespace.RenameSnapshot{Dir: sub, OldName: "s", NewName: "t"}, ok},
+		{manager, namespace.RemoveSnapshot{Dir: sub, Name: "t"}, ok},
+		{manager, namespace.RemoveSnapshot{Dir: home, Name: "nightly"}, errs.NotPermitted},
+		{manager, namespace.RemoveSnapshot{Name: "first"}, errs.Stale},
+		{manager, namespace.Snapshot{Dir: outside, Name: "s"}, errs.Stale},
+	} {
+		if got := w.submit(step.by, router.Request{Op: step.op.Encode()}); got != step.want {
+			t.Errorf("step %d, %#v: %v, want %v", i, step.op, got, step.want)
+		}
+	}
+}

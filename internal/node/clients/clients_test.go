@@ -191,7 +191,7 @@ func TestTokens(t *testing.T) {
 	if err := two.UseJoinToken(t.Context(), join, key(3)); !errors.Is(err, errs.AccessDenied) {
 		t.Errorf("using a revoked join token: %v", err)
 	}
-	c.now = c.now.Add(2 * tokenRetention)
+	c.now = c.now.Add(2 * retention)
 	enroll(errs.AccessDenied, two, late, 3)
 	c.token(two, true)
 	if all, err := one.Tokens(t.Context()); err != nil || len(all) != 1 {
@@ -338,6 +338,8 @@ func FuzzConnection(f *testing.F) {
 	}
 	hello.Action = clientlink.Enroll
 	hello.Token = identity.Token{Client: true, Cluster: "test", Addresses: []string{"a:1"}}.Encode()
+	f.Add(frame(clientlink.KindHello, rpc.Marshal(hello)))
+	hello.Action, hello.Order = clientlink.Withdraw, clientlink.Order{Path: "a", Label: "b"}
 	f.Add(frame(clientlink.KindHello, rpc.Marshal(hello)))
 	f.Fuzz(func(t *testing.T, input []byte) {
 		c := newCluster(t)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -193,7 +194,7 @@ type plugin struct {
 func (w *world) newPlugin(args ...string) *plugin {
 	dir := w.path(args[len(args)-1])
 	self, err := os.Executable()
-	p := &plugin{w: w, dir: dir, program: self}
+	p := &plugin{w: w, dir: dir, program: cmp.Or(*built, self)}
 	p.args = append(args, "--endpoint", p.endpoint(), "--token-file", w.token, "--state", p.state())
 	w.must(err, os.Mkdir(dir, 0o755))
 	w.Cleanup(func() {

@@ -1,0 +1,72 @@
+package driver
+
+import (
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+
+	"dfs/internal/leaf/errs"
+	"dfs/kubernetes/kubeapi"
+)
+
+// A clone must never get the present because the time of its claim went unnoticed.
+func TestTimeOfClaim(t *testing.T) {
+	annotations := map[string]map[string]string{
+		"plain": {"other": "x"}, "absolute": {atAnnotation: "2026-01-31T09:00:00+01:00"}, "named": {atAnnotation: "nightly"},
+		"relative": {atAnnotation: "-90s"}, "ago": {atAnnotation: "2 hours ago"},
+		"misspelt": {Name + "/time": "-1h"}, "empty": {atAnnotation: ""},
+	}
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		found, ok := annotations[strings.TrimPrefix(r.URL.Path, "/api/v1/namespaces/ns/persistentvolumeclaims/")]
+		if !ok {
+			w.WriteHeader(http.StatusForbidden)
+		}
+		_ = json.NewEncoder(w).Encode(map[string]any{
+			"metadata": map[string]any{"creationTimestamp": time.Date(2026, 1, 31, 10, 0, 0, 0, time.UTC), "annotations": found},
+		})
+	}))
+	defer server.Close()
+	c := NewController(Config{}, &kubeapi.Client{Server: server.URL, TokenFile: os.DevNull, HTTP: server.Client()})
+	for claim, want := range map[string]any{
+		"plain": "", "absolute": "2026-01-31T09:00:00+01:00", "named": "nightly",
+		"relative": "2026-01-31T09:58:30Z", "ago": "2026-01-31T08:00:00Z",
+		"misspelt": errs.Invalid, "empty": errs.Invalid, "forbidden": errs.Unavailable, "": errs.NotSupported,
+	} {
+		spec, err := c.specOf(t.Context(), &csi.CreateVolumeRequest{
+			Name: "copy", Parameters: map[string]string{claimSpaceKey: "ns", claimNameKey: claim},
+			VolumeCapabilities: []*csi.VolumeCapability{{
+				AccessMode: &csi.VolumeCapability_AccessMode{Mode: csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER},
+				AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{}},
+			}},
+			VolumeContentSource: &csi.VolumeContentSource{
+				Type: &csi.VolumeContentSource_Volume{Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: "source"}},
+			},
+		})
+		var got any = spec.Source.At
+		if err != nil {
+			got = errs.KindOf(err)
+		}
+		if got != want {
+			t.Errorf("claim %q: got %q, %v; want %q", claim, got, err, want)
+		}
+	}
+}
+
+func TestChooseSize(t *testing.T) {
+	const refused = 0
+	for _, c := range []struct{ least, most, want int64 }{
+		{0, 0, defaultSize}, {1, 0, minSize}, {5e9, 0, 5e9}, {5e9, 5e9, 5e9}, {0, 5e6, 5e6}, {0, 5e9, defaultSize},
+		{1, 1000, refused}, {6e6, 5e6, refused}, {-1, 0, refused},
+	} {
+		got, err := chooseSize(&csi.CapacityRange{RequiredBytes: c.least, LimitBytes: c.most}, defaultSize)
+		if got != c.want || (err != nil) != (c.want == refused) {
+			t.Errorf("%d to %d: got %d, %v; want %d", c.least, c.most, got, err, c.want)
+		}
+	}
+}
