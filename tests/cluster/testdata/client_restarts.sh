@@ -53,8 +53,10 @@ exec 3>&-; mkfifo resume
 sh -c 'exec 3> m/locked; flock 3; echo line >&3; sync m/locked; read _ < resume; ! echo more >&3' & holder=$!
 await test -s node/locked
 dfs client reload --data client; container_works
+incarnation=$(dfs status --json --data client | grep -m 1 '"incarnation"')
 pid=$(pid_of client); kill -STOP $pid; flock node/locked true; kill -CONT $pid
-await restarted; echo > resume; wait $holder; container_works
+await fails status_has client "$incarnation"; await status_has client '"phase": "serving"'
+echo > resume; wait $holder; container_works; test "$(pid_of client)" = $pid
 
 # If the keeper dies too, the status says what to do.
 kill -9 $box; wait $box || true
