@@ -128,7 +128,7 @@ ui: build ## the page of dfs ui, in Chromium; SCREENSHOTS=dir saves its views
 
 csi: build ## the Kubernetes driver without Kubernetes: csi-sanity, and CRASHES=2 crashes in each call
 	@scripts/prepare fuse programs
-	DFS_BINARY=$(CURDIR)/bin/dfs go -C kubernetes test -count=1 -vet=off -parallel 4 -timeout 30m \
+	DFS_BINARY=$(CURDIR)/bin/dfs go -C kubernetes test -count=1 -vet=off -timeout 30m \
 		$(if $(CRASHES),./cmd/dfs-csi -args -crashes=$(CRASHES),./...)
 
 # The targets test and long run the simulators' other tests, which do not depend on SEEDS.

@@ -41,6 +41,9 @@ type Config struct {
 	Root ids.Ino
 	// Manager allows changes to the quotas below a Root that is not that of the filesystem.
 	Manager bool
+	// Tenant means that root administers neither the mount nor the machine, as in a pod. It then cannot change
+	// retention, and its commands get no more memory than those of other users.
+	Tenant bool
 	// ReadOnly mounts the filesystem read-only. The mount then submits only the operations that
 	// locks, leases, pins of history and the release of unlinked files need.
 	ReadOnly bool

@@ -226,6 +226,13 @@ func (s *Server) Shutdown(storeFailed bool) (err error) {
 	return err
 }
 
+// Disconnect stops serving those who still use the mount after Shutdown, as the end of the process would.
+func (s *Server) Disconnect() {
+	if !tasks.Closed(s.conn.Done()) && s.disconnect() == nil {
+		_ = s.awaitCleanup() // Shutdown has reported what is lost
+	}
+}
+
 // disconnect aborts the connection without an unmount. Programs that retry a failed call would otherwise write to
 // the directory below the mount, and be told that their files are durable.
 func (s *Server) disconnect() error {

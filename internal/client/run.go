@@ -288,7 +288,8 @@ func (p *process) retryConnect(ctx context.Context, err error) error {
 // mount serves the held mount, or makes a new one.
 func (p *process) mount(r *remote) (*fusefs.Server, error) {
 	c := p.mountConfig(r.store)
-	c.Root, c.Manager = r.first.Grant.Root, r.first.Grant.Manager
+	grant := &r.first.Grant
+	c.Root, c.Manager, c.Tenant = grant.Root, grant.Manager, grant.IsTenant()
 	c.Purger, c.Watch = purge.Client{Router: r.store.Router}, r.watch
 	if held := p.held; held != nil {
 		p.held = nil
@@ -415,6 +416,7 @@ func (p *process) unmount(server *fusefs.Server, store vfs.Store) error {
 	if err := store.Sync(ctx); err != nil {
 		p.log.Warn("stopped before all writes were durable", "err", err)
 	}
+	server.Disconnect()
 	return failure
 }
 

@@ -14,8 +14,8 @@ import (
 func (n *instance) newGuard(client ids.NodeID, incarnation, mount uint32, grant clientlink.Grant) router.Guard {
 	return guard.New(guard.Config{
 		Client: client, Incarnation: incarnation, Mount: mount, ReadOnly: grant.ReadOnly, Root: grant.Root,
-		Manager: grant.Manager,
-		State:   n.router, Shards: n.data.Shards, Members: n.clients.Members, Absent: n.clients.Absent,
+		Manager: grant.Manager, Tenant: grant.IsTenant(),
+		State: n.router, Shards: n.data.Shards, Members: n.clients.Members, Absent: n.clients.Absent,
 		Fence: n.clients.server.FenceSilent, NoLeases: n.cfg.Leases == config.NoLeases,
 		WriteBack: n.cfg.Leases == config.WriteBack,
 		Stalled:   n.router.Stalled,

@@ -33,7 +33,7 @@ func (c *Config) asIssuer(ctx context.Context, fn func(ctx context.Context, issu
 	return err
 }
 
-// withdraw revokes clients and their tokens. A directory that is gone has none, because its deletion has revoked them.
+// withdraw revokes clients and their tokens. If their directory is gone, that is left to its deletion.
 func (c *Config) withdraw(ctx context.Context, o clientlink.Order) error {
 	err := c.asIssuer(ctx, func(ctx context.Context, issuer string) error { return dial.Withdraw(ctx, issuer, o) })
 	if errors.Is(err, errs.NotFound) {
@@ -69,6 +69,9 @@ func (c *Config) mount(ctx context.Context, m mounter.Mount, o clientlink.Order)
 	case err != nil && token != "":
 		// The caller need not undo a call that has failed. If this fails too, the next withdrawal makes up for it.
 		_ = c.unmount(ctx, m, o)
+		if errors.Is(err, errs.TooLarge) {
+			return hint.Add(err, "each volume counts once for each machine that uses it; stop some pods")
+		}
 		return errs.Wrap(errs.Unavailable, err, "mount %s", m.Name)
 	case errors.Is(err, errs.Exists):
 		return hint.Add(err, "stop its pods on this machine first")

@@ -37,14 +37,15 @@ type Controller struct {
 	cfg Config
 	api *kubeapi.Client
 
-	locks    locks // by the ID of a volume
+	locks    locks         // by the ID of a volume
+	cloning  chan struct{} // has an element for each clone in progress
 	mounting singleflight.Group
 	mounted  chan struct{} // signals each successful mount; capacity 1
 }
 
 // NewController returns a Controller. It reads the annotations of claims through api, unless that is nil.
 func NewController(cfg Config, api *kubeapi.Client) *Controller {
-	return &Controller{cfg: cfg, api: api, mounted: make(chan struct{}, 1)}
+	return &Controller{cfg: cfg, api: api, cloning: make(chan struct{}, maxClones), mounted: make(chan struct{}, 1)}
 }
 
 func (c *Controller) register(s *grpc.Server) { csi.RegisterControllerServer(s, c) }
@@ -139,94 +140,6 @@ func (c *Controller) ControllerGetCapabilities(
 	return reply, nil
 }
 
-// CreateVolume implements csi.ControllerServer.
-func (c *Controller) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse, error) {
-	spec, err := c.specOf(ctx, req)
-	if err != nil {
-		return nil, err
-	}
-	id := volumes.IDFor(req.Name)
-	return withStore(ctx, c, id, func(ctx context.Context, s *volumes.Store) (*csi.CreateVolumeResponse, error) {
-		v, err := s.Get(ctx, id)
-		if errors.Is(err, errs.NotFound) {
-			v, err = c.create(ctx, s, id, spec, req.CapacityRange)
-		}
-		if err != nil {
-			return nil, err
-		}
-		if spec.Size = v.Spec.Size; v.Spec != spec || !within(req.CapacityRange, v.Capacity) &&
-			!within(req.CapacityRange, v.Spec.Size) { // it may have been expanded since
-			return nil, hint.Add(errs.New(errs.Exists, "volume %s exists with another size, source or parameters", id),
-				"choose another name")
-		}
-		return &csi.CreateVolumeResponse{Volume: &csi.Volume{
-			VolumeId: id, CapacityBytes: v.Capacity, ContentSource: req.VolumeContentSource,
-			VolumeContext: map[string]string{historyKey: spec.History},
-		}}, nil
-	})
-}
-
-// specOf checks a request, and returns its Spec without the size.
-func (c *Controller) specOf(ctx context.Context, req *csi.CreateVolumeRequest) (volumes.Spec, error) {
-	spec, err := parseParameters(req.Parameters)
-	_, sizeErr := chooseSize(req.CapacityRange, defaultSize)
-	if err := cmp.Or(require("name", req.Name), checkCapabilities(req.VolumeCapabilities...), err, sizeErr); err != nil {
-		return spec, err
-	}
-	if len(req.MutableParameters) > 0 {
-		return spec, invalid("remove volumeAttributesClassName from the claim", "dfs volumes have no mutable parameters")
-	}
-	src := &spec.Source
-	if c.api != nil {
-		at, err := claimTime(ctx, c.api, req.Parameters)
-		if err != nil {
-			return spec, err
-		}
-		src.At = cmp.Or(at, src.At)
-	}
-	from := req.VolumeContentSource
-	switch {
-	case src.At != "" && from.GetVolume() == nil:
-		return spec, invalid("create the claim again with another claim as its dataSource, or without "+atAnnotation,
-			"the time %q needs a volume to clone", src.At)
-	case len(src.At) > maxTime:
-		return spec, invalid("create the claim again", "the time has more than %d bytes", maxTime)
-	case from.GetVolume() != nil:
-		src.Volume = from.GetVolume().VolumeId
-		return spec, require("source volume", src.Volume)
-	case from.GetSnapshot() != nil:
-		var ok bool
-		if src.Volume, src.Snapshot, ok = parseSnapshotID(from.GetSnapshot().SnapshotId); !ok {
-			return spec, errs.New(errs.NotFound, "there is no snapshot %q", from.GetSnapshot().SnapshotId)
-		}
-	case from != nil:
-		return spec, errs.New(errs.Invalid, "the source is neither a volume nor a snapshot")
-	}
-	return spec, nil
-}
-
-// create makes a volume. Unless the range asks for a size, a copy gets that of its source.
-func (c *Controller) create(
-	ctx context.Context, s *volumes.Store, id string, spec volumes.Spec, r *csi.CapacityRange,
-) (v volumes.Volume, err error) {
-	preferred := int64(defaultSize)
-	if src := spec.Source; src.Snapshot != "" {
-		var snapshot volumes.Snapshot
-		snapshot, err = s.Snapshot(ctx, src.Volume, src.Snapshot)
-		preferred = snapshot.Size
-	} else if src.Volume != "" {
-		v, err = s.Get(ctx, src.Volume)
-		preferred = v.Capacity
-	}
-	if err == nil {
-		spec.Size, err = chooseSize(r, preferred)
-	}
-	if tidyErr := s.Tidy(ctx, id, c.revokeAll); err != nil || tidyErr != nil { // the source may have gone since a crash
-		return v, cmp.Or(tidyErr, err)
-	}
-	return volumes.Volume{ID: id, Spec: spec, Capacity: spec.Size}, s.Create(ctx, id, spec)
-}
-
 // DeleteVolume implements csi.ControllerServer. The snapshots of the volume stay usable.
 func (c *Controller) DeleteVolume(ctx context.Context, req *csi.DeleteVolumeRequest) (*csi.DeleteVolumeResponse, error) {
 	reply := new(csi.DeleteVolumeResponse)
@@ -253,7 +166,11 @@ func (c *Controller) ControllerPublishVolume(
 	return withStore(ctx, c, req.VolumeId, func(
 		_ context.Context, s *volumes.Store,
 	) (*csi.ControllerPublishVolumeResponse, error) {
-		return new(csi.ControllerPublishVolumeResponse), s.Attach(req.VolumeId, machine, isExclusive(req.VolumeCapability))
+		reply := new(csi.ControllerPublishVolumeResponse)
+		if !isReadOnly(req.VolumeCapability, nil) {
+			reply.PublishContext = map[string]string{writableKey: "true"}
+		}
+		return reply, s.Attach(req.VolumeId, machine, isExclusive(req.VolumeCapability))
 	})
 }
 
@@ -301,8 +218,8 @@ func (c *Controller) ValidateVolumeCapabilities(
 
 // ControllerExpandVolume implements csi.ControllerServer. Mounts see the new size by themselves.
 //
-// As the specification asks, a size that the volume has already outgrown succeeds, since that may be a repeated
-// call. But no expansion can have asked for the size at creation or less, so that is refused as a shrink.
+// Take a volume that was created with 1 GiB and has grown to 4 GiB. A request for 2 GiB may repeat an earlier call, so
+// it succeeds and reports 4 GiB, as the specification asks. One for 1 GiB or less can only be a shrink, and is refused.
 func (c *Controller) ControllerExpandVolume(
 	ctx context.Context, req *csi.ControllerExpandVolumeRequest,
 ) (*csi.ControllerExpandVolumeResponse, error) {

@@ -83,7 +83,8 @@ func cleanPath(name string, path *string) error {
 // NodeStageVolume implements csi.NodeServer.
 func (n *Node) NodeStageVolume(ctx context.Context, req *csi.NodeStageVolumeRequest) (*csi.NodeStageVolumeResponse, error) {
 	id := req.VolumeId
-	options, err := mountOptions(req.VolumeCapability, req.VolumeContext[historyKey])
+	readOnly := isReadOnly(req.VolumeCapability, req.PublishContext)
+	options, err := mountOptions(req.VolumeCapability, req.VolumeContext[historyKey], readOnly)
 	err = cmp.Or(require("volume ID", id), cleanPath("staging path", &req.StagingTargetPath),
 		checkCapabilities(req.VolumeCapability), err)
 	if err != nil {
@@ -93,7 +94,7 @@ func (n *Node) NodeStageVolume(ctx context.Context, req *csi.NodeStageVolumeRequ
 		return nil, volumes.NotFound(id)
 	}
 	order := n.order(id)
-	order.ReadOnly = isReadOnly(req.VolumeCapability)
+	order.ReadOnly = readOnly
 	return do(ctx, &n.locks, id, func(ctx context.Context) (*csi.NodeStageVolumeResponse, error) {
 		err := n.cfg.mount(ctx, mounter.Mount{Name: id, Path: req.StagingTargetPath, Options: options}, order)
 		if errs.KindOf(err) == errs.NotFound {
@@ -138,7 +139,7 @@ func (n *Node) NodePublishVolume(
 		if err != nil {
 			return nil, err
 		}
-		readOnly := req.Readonly || isReadOnly(req.VolumeCapability) || staged.ReadOnly ||
+		readOnly := req.Readonly || isReadOnly(req.VolumeCapability, req.PublishContext) || staged.ReadOnly ||
 			slices.Contains(req.VolumeCapability.GetMount().MountFlags, "ro")
 		switch old, ours := n.cfg.mountAt(req.TargetPath, id); {
 		case old.Path != "" && (!ours || old.ReadOnly != readOnly):

@@ -3,6 +3,7 @@ package driver
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -76,8 +77,10 @@ func parseParameters(parameters map[string]string) (volumes.Spec, error) {
 	return spec, nil
 }
 
-// claimTime returns the time in the annotation of the claim that some parameters name, or "" if there is none.
-func claimTime(ctx context.Context, api *kubeapi.Client, parameters map[string]string) (string, error) {
+// claimTime returns the time in the annotation of the claim that a request is for, or "" if it has none. It fails
+// with errs.NotFound if the claim is gone.
+func claimTime(ctx context.Context, api *kubeapi.Client, req *csi.CreateVolumeRequest) (string, error) {
+	parameters := req.Parameters
 	name := kubeapi.Name{
 		Namespace: parameters[claimSpaceKey], Resource: "persistentvolumeclaims", Name: parameters[claimNameKey],
 	}
@@ -87,11 +90,16 @@ func claimTime(ctx context.Context, api *kubeapi.Client, parameters map[string]s
 	}
 	var claim struct {
 		Metadata struct {
+			UID               string
 			CreationTimestamp time.Time
 			Annotations       map[string]string
 		}
 	}
-	if err := api.Get(ctx, name, &claim); err != nil {
+	// The provisioner names a volume after the UID of its claim.
+	switch err := api.Get(ctx, name, &claim); {
+	case errors.Is(err, errs.NotFound), err == nil && !strings.HasSuffix(req.Name, claim.Metadata.UID):
+		return "", errs.New(errs.NotFound, "the claim of volume %s was deleted", req.Name)
+	case err != nil:
 		return "", hint.Add(err, "the controller's service account must be allowed to get claims")
 	}
 	const fix = "create the claim again with an annotation such as " + atAnnotation + ": 2026-01-31T10:00:00Z"
@@ -152,18 +160,20 @@ func checkCapabilities(all ...*csi.VolumeCapability) error {
 		case fsType != "" && fsType != "dfs" && fsType != mountpoint.Type:
 			return invalid("remove csi.storage.k8s.io/fstype from the StorageClass", "a dfs volume cannot be of type %q", fsType)
 		}
-		if _, err := mountOptions(c, ""); err != nil {
+		if _, err := mountOptions(c, "", false); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// isReadOnly reports whether no pod may write with a capability.
-func isReadOnly(c *csi.VolumeCapability) bool {
-	mode := c.GetAccessMode().GetMode()
-	return mode == csi.VolumeCapability_AccessMode_SINGLE_NODE_READER_ONLY ||
-		mode == csi.VolumeCapability_AccessMode_MULTI_NODE_READER_ONLY
+// writableKey is in the publish context of a volume that the machine may write. The Node cannot tell from its own
+// capability: the kubelet passes only the first access mode of a claim that is both ReadOnlyMany and ReadWriteMany.
+const writableKey = "writable"
+
+// isReadOnly reports whether no pod may write with a capability and a publish context, which may be nil.
+func isReadOnly(c *csi.VolumeCapability, published map[string]string) bool {
+	return strings.HasSuffix(c.GetAccessMode().GetMode().String(), "_READER_ONLY") && published[writableKey] == ""
 }
 
 // isExclusive reports whether a capability is for one machine at a time.
@@ -172,7 +182,7 @@ func isExclusive(c *csi.VolumeCapability) bool {
 }
 
 // mountOptions returns the options of dfs mount for a capability and the parameter history, which may be "".
-func mountOptions(c *csi.VolumeCapability, history string) (string, error) {
+func mountOptions(c *csi.VolumeCapability, history string, readOnly bool) (string, error) {
 	const fix = "correct the mountOptions; dfs mount --help lists them"
 	given := strings.Join(c.GetMount().GetMountFlags(), ",")
 	for option := range strings.SplitSeq(given, ",") {
@@ -181,7 +191,7 @@ func mountOptions(c *csi.VolumeCapability, history string) (string, error) {
 		}
 	}
 	options := strings.TrimPrefix(given+",fg,timeout="+patience.String()+",history="+cmp.Or(history, "on"), ",")
-	if isReadOnly(c) {
+	if readOnly {
 		options += ",ro"
 	}
 	if _, err := client.NewConfig("/data", "/mount", options, false); err != nil {

@@ -1,10 +1,12 @@
 package driver
 
 import (
+	"cmp"
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"path"
 	"strings"
 	"testing"
 	"time"
@@ -20,35 +22,33 @@ func TestTimeOfClaim(t *testing.T) {
 	annotations := map[string]map[string]string{
 		"plain": {"other": "x"}, "absolute": {atAnnotation: "2026-01-31T09:00:00+01:00"}, "named": {atAnnotation: "nightly"},
 		"relative": {atAnnotation: "-90s"}, "ago": {atAnnotation: "2 hours ago"},
-		"misspelt": {Name + "/time": "-1h"}, "empty": {atAnnotation: ""},
+		"misspelt": {Name + "/time": "-1h"}, "empty": {atAnnotation: ""}, "recreated": {"uid": "5678"},
 	}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		found, ok := annotations[strings.TrimPrefix(r.URL.Path, "/api/v1/namespaces/ns/persistentvolumeclaims/")]
 		if !ok {
-			w.WriteHeader(http.StatusForbidden)
+			w.WriteHeader(http.StatusNotFound)
 		}
 		_ = json.NewEncoder(w).Encode(map[string]any{
-			"metadata": map[string]any{"creationTimestamp": time.Date(2026, 1, 31, 10, 0, 0, 0, time.UTC), "annotations": found},
+			"reason": path.Base(r.URL.Path),
+			"metadata": map[string]any{
+				"uid": cmp.Or(found["uid"], "1234"), "annotations": found,
+				"creationTimestamp": time.Date(2026, 1, 31, 10, 0, 0, 0, time.UTC),
+			},
 		})
 	}))
 	defer server.Close()
-	c := NewController(Config{}, &kubeapi.Client{Server: server.URL, TokenFile: os.DevNull, HTTP: server.Client()})
+	api := &kubeapi.Client{Server: server.URL, TokenFile: os.DevNull, HTTP: server.Client()}
 	for claim, want := range map[string]any{
 		"plain": "", "absolute": "2026-01-31T09:00:00+01:00", "named": "nightly",
 		"relative": "2026-01-31T09:58:30Z", "ago": "2026-01-31T08:00:00Z",
-		"misspelt": errs.Invalid, "empty": errs.Invalid, "forbidden": errs.Unavailable, "": errs.NotSupported,
+		"misspelt": errs.Invalid, "empty": errs.Invalid, "": errs.NotSupported,
+		"recreated": errs.NotFound, "NotFound": errs.NotFound, "Other": errs.Unavailable, // the last two are the server's reasons
 	} {
-		spec, err := c.specOf(t.Context(), &csi.CreateVolumeRequest{
-			Name: "copy", Parameters: map[string]string{claimSpaceKey: "ns", claimNameKey: claim},
-			VolumeCapabilities: []*csi.VolumeCapability{{
-				AccessMode: &csi.VolumeCapability_AccessMode{Mode: csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER},
-				AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{}},
-			}},
-			VolumeContentSource: &csi.VolumeContentSource{
-				Type: &csi.VolumeContentSource_Volume{Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: "source"}},
-			},
+		at, err := claimTime(t.Context(), api, &csi.CreateVolumeRequest{
+			Name: "pvc-1234", Parameters: map[string]string{claimSpaceKey: "ns", claimNameKey: claim},
 		})
-		var got any = spec.Source.At
+		var got any = at
 		if err != nil {
 			got = errs.KindOf(err)
 		}

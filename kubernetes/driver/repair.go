@@ -3,64 +3,77 @@ package driver
 import (
 	"context"
 	"errors"
+	"os"
 	"slices"
+	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/mountpoint"
 	"dfs/kubernetes/mounter"
 )
 
+const repairInterval = 2 * time.Second
+
+// The pauses between attempts to upgrade the mounter, each of which may pause the volumes.
 const (
-	repairInterval  = 2 * time.Second
-	upgradeInterval = 30 * time.Second // between attempts, each of which may pause the volumes
+	minUpgradePause = 5 * time.Second
+	maxUpgradePause = time.Hour
 )
 
-// run upgrades the mounter of an earlier plugin, and then keeps repairing mounts.
+// run upgrades the mounter of an earlier plugin, and keeps repairing mounts.
 func (n *Node) run(ctx context.Context) {
-	upgraded, tried := false, time.Time{}
+	var upgrading sync.WaitGroup
+	defer upgrading.Wait()
+	upgrading.Go(func() { n.upgrade(ctx) })
 	for ok := true; ok; ok = tasks.Sleep(ctx, repairInterval) {
-		names := n.cfg.Mounter.Names()
-		if len(names) == 0 { // the mounter may exit
+		ids := n.cfg.Mounter.Names()
+		if len(ids) == 0 { // the mounter may exit
 			continue
 		}
-		if !upgraded && time.Since(tried) > upgradeInterval {
-			err := n.cfg.Mounter.Upgrade(ctx)
-			if upgraded, tried = err == nil, time.Now(); !upgraded && ctx.Err() == nil {
-				n.cfg.Logger.Warn("the volumes continue with the earlier version for now", "reason", hint.Text(err))
+		running, err := n.cfg.Mounter.Mounts(ctx)
+		table, _ := mountpoint.List()
+		for _, id := range ids {
+			mounts := n.mountsOf(id, table)
+			mixed := slices.ContainsFunc(mounts, func(m mountpoint.Mount) bool { return m.Device != mounts[0].Device })
+			if err == nil && (mixed || !isRunning(running, id)) {
+				n.locks.ifFree(id, func() {
+					if err := n.repair(ctx, id); err != nil && ctx.Err() == nil {
+						n.cfg.Logger.Warn("failed to repair a mount", "volume", id, "err", hint.Text(err))
+					}
+				})
 			}
-		}
-		for _, id := range n.suspects(ctx, names) {
-			n.locks.ifFree(id, func() {
-				if err := n.repair(ctx, id); err != nil && ctx.Err() == nil {
-					n.cfg.Logger.Warn("failed to repair a mount", "volume", id, "err", hint.Text(err))
-				}
-			})
+			go n.locks.ifFree("the files of "+id, func() { detachStaleFiles(mounts) }) // it waits during an outage
 		}
 	}
 }
 
-// suspects returns the volumes that have no client, or mounts of more than one connection.
-func (n *Node) suspects(ctx context.Context, ids []string) []string {
-	running, err := n.cfg.Mounter.Mounts(ctx)
-	if err != nil {
-		return ids // repair reports it
-	}
-	table, _ := mountpoint.List()
-	devices, mixed := map[string]string{}, map[string]bool{}
-	for _, m := range table {
-		if first, seen := devices[m.Source]; seen && first != m.Device && m.Root == "/" {
-			mixed[m.Source] = true
-		} else if m.Root == "/" {
-			devices[m.Source] = m.Device
+// upgrade returns once the mounter runs this program, or never can.
+func (n *Node) upgrade(ctx context.Context) {
+	for pause := minUpgradePause; ; pause = min(2*pause, maxUpgradePause) {
+		err := n.cfg.Mounter.Upgrade(ctx)
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		n.cfg.Logger.Warn("the volumes continue with the earlier version", "reason", hint.Text(err))
+		if errors.Is(err, errs.NotSupported) || !tasks.Sleep(ctx, pause) {
+			return
 		}
 	}
-	return slices.DeleteFunc(ids, func(id string) bool { return isRunning(running, id) && !mixed[n.cfg.Mounter.Data(id)] })
 }
 
 func isRunning(all []mounter.Mount, name string) bool {
 	return slices.ContainsFunc(all, func(m mounter.Mount) bool { return m.Name == name })
+}
+
+// mountsOf returns the mounts of a volume in a table.
+func (n *Node) mountsOf(id string, table []mountpoint.Mount) []mountpoint.Mount {
+	source := n.cfg.Mounter.Data(id)
+	return slices.DeleteFunc(slices.Clone(table), func(m mountpoint.Mount) bool { return m.Source != source })
 }
 
 // repair replaces the mounts of a volume whose connection has ended, as it does if the mounter and its keeper are
@@ -73,24 +86,48 @@ func (n *Node) repair(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
+	table, err := mountpoint.List()
+	if err != nil {
+		return err
+	}
+	mounts := n.mountsOf(id, table)
 	m, err := n.cfg.Mounter.Load(id)
 	if !isRunning(running, id) {
-		if _, staged := n.cfg.mountAt(m.Path, id); err != nil || !staged { // revoked, or from before a reboot
+		if err != nil || len(mounts) == 0 { // from before a reboot
 			return n.cfg.Mounter.Unmount(ctx, id)
 		}
-		n.cfg.Logger.Warn("mounting a volume again; restart the containers that use it", "volume", id)
-		err = n.cfg.Mounter.Mount(ctx, m, "")
+		if err = n.cfg.Mounter.Mount(ctx, m, ""); errors.Is(err, errs.AccessDenied) { // revoked
+			return n.cfg.Mounter.Unmount(ctx, id)
+		} else if err == nil {
+			n.cfg.Logger.Warn("mounted a volume again; restart the containers that use it", "volume", id)
+		}
 	}
 	staged, ok := n.cfg.mountAt(m.Path, id)
 	if err != nil || !ok {
 		return err
 	}
-	table, err := mountpoint.List()
-	for _, old := range table {
-		if old.Source == staged.Source && old.Device != staged.Device && old.Root == "/" &&
-			mountpoint.HasStale(old.Path, old.Source) {
+	for _, old := range mounts {
+		switch {
+		case old.Device == staged.Device || !mountpoint.HasStale(old.Path, old.Source):
+		case old.Root == "/":
 			err = errors.Join(err, bind(staged, old.Path, old.ReadOnly))
+		default: // a subPath, which the kubelet binds again when its container starts
+			err = errors.Join(err, mountpoint.Detach(old.Path))
 		}
 	}
 	return err
+}
+
+// detachStaleFiles removes the bind mounts of single files that have failed in a restart of the mounter. The kubelet
+// makes those for a subPath. It refuses to start a container with such a mount, and makes a new one if there is none.
+func detachStaleFiles(mounts []mountpoint.Mount) {
+	for _, m := range mounts {
+		if m.Root == "/" {
+			continue
+		}
+		if _, err := os.Stat(m.Path); errors.Is(err, unix.ESTALE) {
+			// mountpoint.Detach would not find it, because the kernel may call its root deleted.
+			_ = unix.Unmount(m.Path, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW) // the next round tries again
+		}
+	}
 }

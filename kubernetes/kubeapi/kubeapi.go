@@ -60,7 +60,8 @@ type Name struct {
 	Name      string
 }
 
-// Get decodes the JSON of an object into result. Every failure is of kind errs.Unavailable.
+// Get decodes the JSON of an object into result. It fails with errs.NotFound if there is none, and otherwise with
+// errs.Unavailable.
 func (c *Client) Get(ctx context.Context, n Name, result any) error {
 	return c.send(ctx, http.MethodGet, n, nil, result)
 }
@@ -75,9 +76,10 @@ func (c *Client) Patch(ctx context.Context, n Name, patch any) error {
 }
 
 func (c *Client) send(ctx context.Context, method string, n Name, body io.Reader, result any) (err error) {
+	kind := errs.Unavailable
 	defer func() {
 		if err != nil {
-			err = errs.New(errs.Unavailable, "ask Kubernetes for %s %s/%s: %v", n.Resource, n.Namespace, n.Name, err)
+			err = errs.New(kind, "ask Kubernetes for %s %s/%s: %v", n.Resource, n.Namespace, n.Name, err)
 		}
 	}()
 	token, err := os.ReadFile(c.TokenFile)
@@ -97,8 +99,11 @@ func (c *Client) send(ctx context.Context, method string, n Name, body io.Reader
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		var status struct{ Message string }
+		var status struct{ Message, Reason string }
 		_ = json.NewDecoder(resp.Body).Decode(&status) // a proxy may have answered
+		if status.Reason == "NotFound" {
+			kind = errs.NotFound
+		}
 		return errors.New(resp.Status + ": " + status.Message)
 	}
 	return json.NewDecoder(resp.Body).Decode(result)

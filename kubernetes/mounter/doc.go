@@ -20,5 +20,5 @@
 //   - Open files and locks stay valid when the plugin ends, and when the mounter is upgraded.
 //   - If the mounter dies, the files that were open fail, and the mounts serve new calls after about a second.
 //   - A client that is revoked or fenced does not disturb the others.
-//   - Unmount succeeds only when the changes through the mount are durable, or can never be.
+//   - Unmount succeeds only when the changes through the mount are durable, or the client has ended before.
 package mounter

@@ -116,9 +116,12 @@ func (r *Remote) Unmount(ctx context.Context, name string) error {
 	return err
 }
 
-// Upgrade returns once the mounter runs the program that Open has installed. After an error the mounts continue as
+// Upgrade returns once no mounter runs another program than the one that Open has installed. After an error the mounts continue as
 // before. It fails with errs.NotSupported if the two programs have different formats.
 func (r *Remote) Upgrade(ctx context.Context) error {
+	if pid, err := control.Holder(string(r.State)); pid == 0 && err == nil {
+		return nil
+	}
 	_, err := call(ctx, r, upgradeMethod, rpc.None{})
 	return err
 }

@@ -30,12 +30,10 @@ const (
 
 // A server is the state of the mounter process.
 type server struct {
-	ctx     context.Context
 	state   State
 	version string
 	log     *slog.Logger
 	keeper  *watchdog.Keeper
-	running sync.WaitGroup
 
 	// changing is held for writing by an upgrade and for reading while a client is added or removed.
 	changing sync.RWMutex
@@ -43,7 +41,8 @@ type server struct {
 	mu        sync.Mutex
 	clients   map[string]*served
 	lastUse   time.Time // when there was last a client or a request
-	upgrading *barrier  // nil unless the clients are pausing for an upgrade
+	retired   bool
+	upgrading *barrier // nil unless the clients are pausing for an upgrade
 }
 
 // A served is a client that is starting or running.
@@ -55,8 +54,11 @@ type served struct {
 	err   error         // valid after done
 }
 
-// Serve is the mounter. It continues the mounts of its predecessor, and returns when ctx ends or it has been idle
-// for a minute. version is shown in the status of its clients. The program must call watchdog.Main.
+// Serve is the mounter. It continues the mounts of its predecessor, and returns nil when it has been idle for a
+// minute. version is shown in the status of its clients. The program must call watchdog.Main.
+//
+// If ctx ends, it makes the changes so far durable, and fails without unmounting. The process must then exit with
+// an error, so that the keeper restarts it: pods could never get their volumes back from an unmount.
 func Serve(ctx context.Context, state State, version string) error {
 	upgrades, err := inheritUpgrades() // before any child could inherit their descriptors
 	if err != nil {
@@ -68,13 +70,10 @@ func Serve(ctx context.Context, state State, version string) error {
 	}
 	defer lock.Release()
 	useResolver(state.file(resolverName))
-	ctx, stop := context.WithCancel(ctx)
 	s := &server{
-		ctx: ctx, state: state, version: version, log: newLogger(slog.LevelInfo), keeper: watchdog.FindKeeper(),
+		state: state, version: version, log: newLogger(slog.LevelInfo), keeper: watchdog.FindKeeper(),
 		clients: map[string]*served{}, lastUse: time.Now(),
 	}
-	defer s.running.Wait()
-	defer stop()
 	for _, name := range s.keeper.Inherited() {
 		s.resume(name, nil)
 	}
@@ -88,16 +87,28 @@ func Serve(ctx context.Context, state State, version string) error {
 	defer api.Close()
 	s.keeper.Keep(-1, nil) // Start waits for this
 	s.log.Info("the mounter is running", "version", version, "pid", os.Getpid())
-	tasks.Every(ctx, time.Second, func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if len(s.clients) > 0 {
-			s.lastUse = time.Now()
-		} else if time.Since(s.lastUse) > maxIdle {
-			stop()
+	for tasks.Sleep(ctx, time.Second) {
+		if s.retireIfIdle() {
+			return nil
 		}
-	})
-	return nil
+	}
+	var syncing sync.WaitGroup
+	for _, c := range s.all() {
+		syncing.Go(func() { _ = s.sync(context.Background(), c) }) // otherwise it is as in a crash
+	}
+	syncing.Wait()
+	return errs.New(errs.Interrupted, "the mounter was told to stop, and leaves its mounts to its keeper")
+}
+
+// retireIfIdle reports whether the mounter should exit. If so, it accepts no further client.
+func (s *server) retireIfIdle() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.clients) > 0 {
+		s.lastUse = time.Now()
+	}
+	s.retired = time.Since(s.lastUse) > maxIdle
+	return s.retired
 }
 
 func newLogger(level slog.Level) *slog.Logger {
@@ -145,17 +156,18 @@ func (s *server) resume(name string, u *mount.Upgrade) {
 	s.start(m, "", u)
 }
 
-// start returns the client with the name of m, after starting it if there is none.
+// start returns the client with the name of m, after starting it if there is none. It returns nil if the mounter has
+// retired.
 func (s *server) start(m Mount, token string, u *mount.Upgrade) *served {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if c := s.clients[m.Name]; c != nil {
+	if c := s.clients[m.Name]; c != nil || s.retired {
 		return c
 	}
-	ctx, stop := context.WithCancel(s.ctx)
+	ctx, stop := context.WithCancel(context.Background())
 	c := &served{Mount: m, stop: stop, ready: make(chan struct{}), done: make(chan struct{})}
 	s.clients[m.Name] = c
-	s.running.Go(func() {
+	go func() {
 		defer close(c.done)
 		defer stop()
 		if c.err = s.run(ctx, c, token, u); c.err != nil {
@@ -165,7 +177,7 @@ func (s *server) start(m Mount, token string, u *mount.Upgrade) *served {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.clients, m.Name)
-	})
+	}()
 	return c
 }
 
@@ -209,7 +221,9 @@ func (s *server) mount(ctx context.Context, req mountRequest) error {
 	s.changing.RLock()
 	defer s.changing.RUnlock()
 	c := s.start(req.Mount, req.Token, nil)
-	if c.Mount != req.Mount {
+	if c == nil {
+		return errStopping
+	} else if c.Mount != req.Mount {
 		return errs.New(errs.Exists, "%s is already mounted at %s, with the options %q", c.Name, c.Path, c.Options)
 	}
 	select {
@@ -235,7 +249,9 @@ func (s *server) unmount(ctx context.Context, name string) error {
 			return err
 		}
 		c.stop()
-		<-c.done
+		if <-c.done; errs.KindOf(c.err) == errs.IO { // the next attempt succeeds, but the loss must be seen
+			return c.err
+		}
 	}
 	return os.RemoveAll(s.state.Data(name))
 }

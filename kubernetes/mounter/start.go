@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
@@ -90,15 +91,17 @@ func leaveCgroups() error {
 
 // runOnHost runs a command in the mount namespace of process 1, and returns its output.
 func runOnHost(cmd *exec.Cmd) (output []byte, err error) {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		runtime.LockOSThread() // for ever, so that the thread ends with the goroutine
-		if err = enterHost(); err == nil {
+	var thread sync.WaitGroup
+	thread.Go(func() {
+		runtime.LockOSThread()              // for ever, so that the thread ends with the goroutine
+		if unix.Gettid() == unix.Getpid() { // but the main thread would stay, and /proc/self shows its mounts
+			defer runtime.UnlockOSThread()
+			output, err = runOnHost(cmd)
+		} else if err = enterHost(); err == nil {
 			output, err = cmd.CombinedOutput()
 		}
-	}()
-	<-done
+	})
+	thread.Wait()
 	return output, err
 }
 

@@ -63,7 +63,11 @@ func (s *Store) build(ctx context.Context, id string, spec Spec) error {
 	}
 	data := path.Join(t.Path, dataName)
 	if spec.Source != (Source{}) {
-		return s.clone(ctx, spec.Source, id, data)
+		err := s.clone(ctx, spec.Source, id, data)
+		if size, _ := s.SizeOf(ctx, spec.Source); errors.Is(err, errs.Range) && size <= spec.Size {
+			return s.cloneOverfull(ctx, spec, id, data)
+		}
+		return err
 	}
 	if err := s.root.Mkdir(data, 0o777); err != nil {
 		return err
@@ -82,6 +86,16 @@ func (s *Store) writeSpec(name string, spec Spec) error {
 		return errs.Wrap(errs.IO, err, "describe the volume")
 	}
 	return nil
+}
+
+// SizeOf returns the capacity of the volume of a source, in bytes. It fails with errs.NotFound.
+func (s *Store) SizeOf(ctx context.Context, src Source) (int64, error) {
+	if src.Snapshot != "" {
+		snapshot, err := s.Snapshot(ctx, src.Volume, src.Snapshot)
+		return snapshot.Size, err
+	}
+	v, err := s.Get(ctx, src.Volume)
+	return v.Capacity, err
 }
 
 // clone copies a source to the path data, for the volume id.
@@ -106,7 +120,10 @@ func (s *Store) clone(ctx context.Context, src Source, id, data string) error {
 		}
 		return err
 	}
-	if _, err := history.CreateSnapshot(from, clonePrefix+id); err != nil {
+	if _, err := history.CreateSnapshot(from, clonePrefix+id); errors.Is(err, errs.TooManyLinks) ||
+		errors.Is(err, errs.OverQuota) {
+		return s.copy(ctx, from, "", data) // it fails if the moment is lost
+	} else if err != nil {
 		return err
 	}
 	if err := s.copySnapshot(ctx, from.Path, clonePrefix+id, data); err != nil {
@@ -115,9 +132,24 @@ func (s *Store) clone(ctx context.Context, src Source, id, data string) error {
 	return s.dropCloneSnapshots(ctx, id)
 }
 
+// cloneOverfull is clone for a source whose files exceed its own size, as they can after writes on several machines.
+// A volume of that size must still get them all.
+func (s *Store) cloneOverfull(ctx context.Context, spec Spec, id, data string) error {
+	resize := func(size uint64) error {
+		return history.SetQuota(ctx, s.target(creatingDir, id), mountcall.SetQuotaRequest{Bytes: &size})
+	}
+	if err := errors.Join(s.dropCloneSnapshots(ctx, id), resize(2*uint64(spec.Size)+1<<30)); err != nil {
+		return err
+	}
+	if err := s.clone(ctx, spec.Source, id, data); err != nil {
+		return err
+	}
+	return resize(uint64(spec.Size))
+}
+
 // copySnapshot copies a snapshot of the directory dir, which may have had another path then.
 func (s *Store) copySnapshot(ctx context.Context, dir, name, data string) error {
-	from, err := mountcall.Resolve(filepath.Join(s.mount.Dir, dir, "@snapshots", name))
+	from, err := mountcall.Resolve(filepath.Join(s.mount.Dir, dir, snapshotsName, name))
 	if err != nil {
 		return errs.New(errs.Unavailable, "find snapshot %s: %v", name, err)
 	}
@@ -159,5 +191,5 @@ func (s *Store) Abandon(ctx context.Context, id string) error {
 	if err := s.dropCloneSnapshots(ctx, id); err != nil {
 		return err
 	}
-	return s.removeAll(path.Join(creatingDir, id))
+	return s.remove(path.Join(creatingDir, id), nil)
 }

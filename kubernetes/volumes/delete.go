@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"os"
 	"path"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -56,90 +55,101 @@ func (s *Store) Tidy(ctx context.Context, id string, revoke Revoker) error {
 		return err
 	}
 	data := path.Join(dir, dataName)
-	if ok, err := s.exists(data); err != nil {
-		return err
-	} else if !ok {
-		return s.removeAll(dir)
+	ok, err := s.exists(data)
+	if ok {
+		err = revoke(ctx, data) // first, or a pod could go on writing
 	}
-	if err := revoke(ctx, data); err != nil { // first, or a pod could go on writing
-		return err
-	}
-	kept, err := s.dropOwnSnapshots(ctx, dir)
 	if err != nil {
 		return err
 	}
-	return s.removeExcept(dir, kept)
-}
-
-// dropOwnSnapshots deletes the snapshots that pods have taken below dir, and returns the directories of the others.
-func (s *Store) dropOwnSnapshots(ctx context.Context, dir string) (kept []string, _ error) {
-	all, err := history.Snapshots(ctx, s.target(dir), history.SnapshotOptions{Below: true})
+	protected, err := history.Snapshots(ctx, s.target(dir), history.SnapshotOptions{Below: true, Protected: true})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	for _, snapshot := range all {
-		of, err := filepath.Rel(s.mount.Dir, snapshot.Dir)
-		if err == nil && snapshot.Protected {
-			kept = append(kept, of)
-		} else if err == nil {
-			err = history.DeleteSnapshot(s.target(of), snapshot.Name)
-		}
-		if err != nil {
-			return nil, err
-		}
+	var kept []string
+	for _, snapshot := range protected {
+		kept = append(kept, strings.TrimPrefix(path.Join(snapshot.Dir, snapshotsName, snapshot.Name), s.mount.Dir+"/"))
 	}
-	return kept, nil
+	return s.remove(dir, kept)
 }
 
-// removeExcept removes a tree, except for some directories in it and those above them.
-func (s *Store) removeExcept(name string, kept []string) error {
-	if !slices.ContainsFunc(kept, func(dir string) bool { return strings.HasPrefix(dir+"/", name+"/") }) {
-		return s.removeAll(name)
+// snapshotsName is the directory in which each directory shows its snapshots.
+const snapshotsName = "@snapshots"
+
+// remove removes a tree and its snapshots, whatever a pod has done to it. It leaves the snapshots with the paths in
+// kept, and the directories on those.
+func (s *Store) remove(name string, kept []string) error {
+	parent, err := s.root.Open(path.Dir(name))
+	if err != nil {
+		return err
 	}
-	clearFlags(s.root, name)
-	entries, err := s.list(name)
+	defer parent.Close()
+	if err := removeAt(int(parent.Fd()), path.Base(name), below(kept, path.Dir(name))); err != nil {
+		return &fs.PathError{Op: "remove", Path: name, Err: err}
+	}
+	return nil
+}
+
+// below returns the paths that lead through the directory name, relative to it.
+func below(paths []string, name string) (inside []string) {
+	for _, p := range paths {
+		if rest, ok := strings.CutPrefix(p, name+"/"); ok {
+			inside = append(inside, rest)
+		}
+	}
+	return inside
+}
+
+// removeAt is remove for an entry of an open directory. It uses no paths, because a tree can be deeper than those reach.
+func removeAt(parent int, name string, kept []string) error {
+	err := unix.Unlinkat(parent, name, 0)
+	if err != unix.EISDIR && err != unix.EPERM {
+		return err
+	}
+	fd, err := unix.Openat(parent, name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	f := os.NewFile(uintptr(fd), name)
+	defer f.Close()
+	if flags, err := unix.IoctlGetUint32(fd, unix.FS_IOC_GETFLAGS); err == nil && flags != 0 { // from chattr(1)
+		_ = unix.IoctlSetPointerInt(fd, unix.FS_IOC_SETFLAGS, 0) // the removal reports a failure
+	}
+	entries, err := f.Readdirnames(0)
+	if errors.Is(err, unix.ENOTDIR) {
+		return unix.Unlinkat(parent, name, 0)
+	}
+	kept = below(kept, name)
 	for _, entry := range entries {
 		if err == nil {
-			err = s.removeExcept(path.Join(name, entry), kept)
+			err = removeAt(fd, entry, kept)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if err := unix.Unlinkat(parent, name, unix.AT_REMOVEDIR); err != unix.ENOTEMPTY {
+		return err
+	}
+	if err := removeSnapshots(fd, below(kept, snapshotsName)); err != nil || len(kept) > 0 {
+		return err
+	}
+	return unix.Unlinkat(parent, name, unix.AT_REMOVEDIR)
+}
+
+// removeSnapshots deletes the snapshots of an open directory, except for those with some names.
+func removeSnapshots(dir int, kept []string) error {
+	fd, err := unix.Openat(dir, snapshotsName, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	f := os.NewFile(uintptr(fd), snapshotsName)
+	defer f.Close()
+	names, err := f.Readdirnames(0)
+	for _, name := range names {
+		if err == nil && !slices.Contains(kept, name) {
+			err = unix.Unlinkat(fd, name, unix.AT_REMOVEDIR)
 		}
 	}
 	return err
-}
-
-// removeAll removes a tree, even if a pod has made files in it immutable or append-only.
-func (s *Store) removeAll(name string) error {
-	err := s.root.RemoveAll(name)
-	if !errors.Is(err, fs.ErrPermission) {
-		return err
-	}
-	clearAllFlags(s.root, name)
-	return s.root.RemoveAll(name)
-}
-
-// clearAllFlags calls clearFlags for a tree. The removal that follows reports what has failed.
-func clearAllFlags(parent *os.Root, name string) {
-	info, err := parent.Lstat(name)
-	if err != nil || !info.IsDir() && !info.Mode().IsRegular() {
-		return
-	}
-	clearFlags(parent, name)
-	dir, err := parent.OpenRoot(name)
-	if err != nil {
-		return
-	}
-	defer dir.Close()
-	entries, _ := fs.ReadDir(dir.FS(), ".")
-	for _, e := range entries {
-		clearAllFlags(dir, e.Name())
-	}
-}
-
-// clearFlags undoes chattr(1) on a directory or a regular file.
-func clearFlags(parent *os.Root, name string) {
-	if f, err := parent.Open(name); err == nil {
-		defer f.Close()
-		if flags, err := unix.IoctlGetUint32(int(f.Fd()), unix.FS_IOC_GETFLAGS); err == nil && flags != 0 {
-			_ = unix.IoctlSetPointerInt(int(f.Fd()), unix.FS_IOC_SETFLAGS, 0)
-		}
-	}
 }

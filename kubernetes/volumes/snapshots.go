@@ -38,12 +38,12 @@ func SnapshotNameFor(name string) string {
 
 // snapshots returns the protected snapshots of the volumes at or below dir whose names have a prefix, without sizes.
 func (s *Store) snapshots(ctx context.Context, dir, prefix string) (all []Snapshot, _ error) {
-	found, err := history.Snapshots(ctx, s.target(dir), history.SnapshotOptions{Below: true})
+	found, err := history.Snapshots(ctx, s.target(dir), history.SnapshotOptions{Below: true, Protected: true})
 	for _, f := range found {
 		of, _ := filepath.Rel(s.mount.Dir, f.Dir)
 		names := strings.Split(of, "/")
 		isVolume := len(names) == 3 && (names[0] == liveDir || names[0] == deletedDir) && names[2] == dataName
-		if isVolume && f.Protected && strings.HasPrefix(f.Name, prefix) {
+		if isVolume && strings.HasPrefix(f.Name, prefix) {
 			all = append(all, Snapshot{Volume: names[1], Name: f.Name, Time: f.Time, dir: of})
 		}
 	}

@@ -13,6 +13,7 @@ var clientMounts = []mutant{
 		"t.Digest()]; ok {", "t.Digest()]; ok || true {"),
 	one("the last client is forgotten, and its ID reused", clientTests, "internal/node/clients/watch.go",
 		"id != l.last && ", ""),
+	one("a forgotten client enrols again", clientTests, "internal/node/clients/mounts.go", "tokenPrefix + r.Token, ", ""),
 	one("a client is forgotten while a node is absent", clientTests, "internal/node/clients/watch.go",
 		"len(v.InView) == len(v.Nodes)", "true"),
 	one("a client displaces its own connection at a stale address", "./internal/client TestUnsuitableNodes",

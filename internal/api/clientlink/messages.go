@@ -41,8 +41,9 @@ func (a Action) UsesToken() bool { return a == Enroll || a == Issue || a == With
 type Order struct {
 	// Path is the directory that confines them, relative to that of the issuer. It must exist.
 	Path string
-	// Label is a text by which the issuer tells its clients apart, such as the name of a machine. For Withdraw, ""
-	// selects all clients of the directory, whoever has admitted them. That is not allowed for the issuer's own.
+	// Label is a text by which the issuer tells its clients apart, such as the name of a machine. Only for
+	// Withdraw may it be "". It then selects all clients of the directory, whoever has admitted them, which is not
+	// allowed for the issuer's own directory.
 	Label string
 	// ReadOnly and Manager are for Issue; see Grant.
 	ReadOnly, Manager bool
@@ -146,6 +147,10 @@ type Grant struct {
 	Manager bool   `json:"manager,omitempty"`
 	Label   string `json:"label,omitempty"` // see Order
 }
+
+// IsTenant reports whether an issuer has admitted the client, and not as a manager. The root user of a tenant is not
+// the directory's administrator, so it cannot change how long history is kept.
+func (g *Grant) IsTenant() bool { return g.Label != "" && !g.Manager }
 
 // IsProgram reports whether the grant is for calling objects, and not for a mount.
 func (g *Grant) IsProgram() bool { return len(g.Objects) > 0 }

@@ -24,7 +24,6 @@ type Snapshot struct {
 	Dir            string    `json:"directory"` // absolute; ".." if it is above the mount's directory
 	Time           time.Time `json:"time"`
 	UID            uint32    `json:"uid"`
-	Protected      bool      `json:"-"` // a confined client cannot delete it; only Snapshots sets this
 	*SnapshotSizes           // nil unless asked for
 }
 
@@ -41,16 +40,18 @@ type SnapshotOptions struct {
 	Above bool // also those of the directories above the target, which may then be a file or be deleted
 	Below bool // also those of the directories below it
 	Sizes bool // this takes as long as Du
+	// Protected omits those that a confined client could delete.
+	Protected bool
 }
 
 // Snapshots lists the snapshots of a directory, oldest first. It omits those of directories that the
 // caller may not list.
 func Snapshots(ctx context.Context, t mountcall.Target, o SnapshotOptions) ([]Snapshot, error) {
-	q := usage.Query{Topic: usage.TopicSnapshots, Above: o.Above, Below: o.Below, Sizes: o.Sizes}
+	q := usage.Query{Topic: usage.TopicSnapshots, Above: o.Above, Below: o.Below, Sizes: o.Sizes, Protected: o.Protected}
 	report, err := askUsage(ctx, t, q)
 	all := make([]Snapshot, len(report.Snapshots))
 	for i, s := range report.Snapshots {
-		all[i] = Snapshot{Name: string(s.Name), Dir: s.Place.String(), Time: s.At.Time(), UID: s.UID, Protected: s.Protected}
+		all[i] = Snapshot{Name: string(s.Name), Dir: s.Place.String(), Time: s.At.Time(), UID: s.UID}
 		if !s.Outside {
 			all[i].Dir = filepath.Join(t.Mount.Dir, all[i].Dir)
 		}
@@ -121,6 +122,8 @@ func changeSnapshot(t mountcall.Target, name, verb string, change func(path stri
 	case errors.Is(err, unix.EINVAL), errors.Is(err, unix.ENAMETOOLONG):
 		kind, text = errs.Invalid, "the name is not valid"
 		next = "use up to 255 bytes without @ or /, which do not look like a time"
+	case errors.Is(err, unix.EIO), errors.Is(err, unix.ENOTCONN), errors.Is(err, unix.ECONNABORTED):
+		kind = errs.Unavailable // it may still take effect
 	case errors.Is(missing, unix.ENOENT), errors.Is(missing, unix.ENOTDIR):
 		kind, text, next = errs.NotFound, quoted+" is not a directory", "name the directory that the snapshot is of"
 	case unreachable != nil:

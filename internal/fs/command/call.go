@@ -20,6 +20,7 @@ type Mount struct {
 	History *history.History
 	Root    ids.Ino // the directory that the mount shows
 	Manager bool    // see fusefs.Config
+	Tenant  bool    // likewise
 
 	items atomic.Int64 // the sum of Call.items
 }

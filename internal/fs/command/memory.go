@@ -31,7 +31,7 @@ func (c *Call) CheckItems(n int) error {
 
 // CheckHeld is CheckItems for an unchanged number of changes.
 func (c *Call) CheckHeld() error {
-	n, root := c.changes.Load()+c.extra.Load(), c.Creds.Is(0)
+	n, root := c.changes.Load()+c.extra.Load(), c.Creds.Is(0) && !c.Tenant
 	if n > MaxItems || n > maxUserItems && !root {
 		return hint.Add(errs.New(errs.TooLarge, "there are too many changes, or their paths are too long"),
 			"name a subdirectory or a shorter interval")

@@ -141,6 +141,10 @@ func SetKeep(c *Call, w Writer, req mountcall.SetKeepRequest) (none struct{}, _ 
 // ruleMaker returns the user in whose name the caller sets the retention of a directory. A rule of user 0
 // covers everybody's files, so it takes CAP_FOWNER. With that capability, others act for the owner, as in chmod(2).
 func (c *Call) ruleMaker(dir ids.Ino) (uint32, error) {
+	if c.Tenant {
+		return 0, hint.Add(errs.New(errs.NotPermitted, "the retention of a volume cannot be changed from within"),
+			"its StorageClass sets it, and an administrator can change it on a node")
+	}
 	inode, err := namespace.Stat(c.Store.Applied(c.Ctx, ids.Namespace), dir)
 	switch capable := c.Creds.CapableOver(unix.CAP_FOWNER, inode.UID, inode.GID); {
 	case err != nil:

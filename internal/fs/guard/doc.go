@@ -33,7 +33,7 @@
 //	GD3  A read-only client changes only its locks, its leases, its pins and its releases of orphans.
 //	GD4  A confined client neither changes nor locks an inode that it cannot reach, nor its snapshots.
 //	     It cannot remove or rename a protected snapshot of any directory. A manager can, and can set
-//	     quotas, but only in the directories below its root.
+//	     quotas, but only in the directories below its root. A tenant cannot set keep rules.
 //	GD5  A confined client reads no attribute, name or content of an inode that it cannot reach, and
 //	     no client reads streams. Change notifications reveal no more than reads.
 //	GD6  Any gateway admits the requests of an honest mount, also for files that were renamed or

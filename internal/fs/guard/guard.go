@@ -35,6 +35,7 @@ type Config struct {
 	ReadOnly    bool
 	Root        ids.Ino // 0 or ids.RootIno for the whole filesystem
 	Manager     bool    // see clientlink.Grant
+	Tenant      bool    // likewise
 	NoLeases    bool    // refuse leases, so that the client cannot delay others
 	WriteBack   bool    // allow exclusive leases
 

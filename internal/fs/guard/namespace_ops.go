@@ -116,9 +116,11 @@ func (c *check) checkSize(op []byte) error {
 func (c *check) maySubmit(op namespace.Op) bool {
 	switch op := op.(type) {
 	case namespace.Create, namespace.Tmpfile, namespace.Link, namespace.Unlink, namespace.Rmdir, namespace.Rename,
-		namespace.SetAttr, namespace.SetXattr, namespace.RemoveXattr, namespace.SetKeep, namespace.SetFlags,
+		namespace.SetAttr, namespace.SetXattr, namespace.RemoveXattr, namespace.SetFlags,
 		namespace.Snapshot, namespace.RenameSnapshot, namespace.RemoveSnapshot:
 		return true
+	case namespace.SetKeep:
+		return !c.cfg.Tenant
 	case namespace.SetQuota:
 		return c.manages(op.Dir) // a quota can lift the one around it
 	}

@@ -336,7 +336,7 @@ func TestProtectedSnapshot(t *testing.T) {
 func TestManager(t *testing.T) {
 	w := newWorld(t)
 	manager, tenant := w.guard(false, "/home"), w.guard(false, "/home/sub")
-	manager.cfg.Manager = true
+	manager.cfg.Manager, tenant.cfg.Tenant = true, true
 	home, sub, outside := w.inos["/home"], w.inos["/home/sub"], w.inos["/secret/sub"]
 	w.do(0, namespace.Snapshot{Dir: home, Name: "nightly", Attr: takenBy(0)}, 0)
 	limits := namespace.Limits{Files: 9}
@@ -351,6 +351,8 @@ func TestManager(t *testing.T) {
 		{manager, namespace.SetQuota{Limits: limits}, errs.Stale},
 		{manager, namespace.Snapshot{Dir: sub, Name: "s", Attr: takenBy(0)}, ok},
 		{tenant, namespace.RemoveSnapshot{Dir: sub, Name: "s"}, errs.NotPermitted},
+		{tenant, namespace.SetKeep{Dir: sub}, errs.AccessDenied},
+		{manager, namespace.SetKeep{Dir: sub}, ok},
 		{manager, namespace.RenameSnapshot{Dir: sub, OldName: "s", NewName: "t"}, ok},
 		{manager, namespace.RemoveSnapshot{Dir: sub, Name: "t"}, ok},
 		{manager, namespace.RemoveSnapshot{Dir: home, Name: "nightly"}, errs.NotPermitted},

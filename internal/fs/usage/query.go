@@ -37,6 +37,7 @@ type Query struct {
 	// For TopicSnapshots, which lists those of Dir.
 	Above, Below bool // also those of the directories above it, or below it
 	Sizes        bool // measure what they hold at and below Dir
+	Protected    bool // only those that are protected; see namespace.SnapshotAttr
 
 	// For TopicPreview: the rule to set on Dir, or its removal.
 	Keep   time.Duration
@@ -111,7 +112,6 @@ type Snapshot struct {
 	Name      []byte
 	At        hlc.Timestamp
 	UID       uint32
-	Protected bool  // see namespace.SnapshotAttr
 	Exclusive int64 // history that no other snapshot shows
 	Frees     int64 // the part of Exclusive that the retention policy no longer keeps
 }

@@ -30,11 +30,12 @@ func (f *Finder) Snapshots() (all []Snapshot) {
 		if dir, _ := namespace.Stat(f.names, s.Dir); s.Attr.Mode == 0 {
 			s.Attr.UID = dir.UID
 		}
+		if f.q.Protected && !s.Attr.Protected() {
+			continue
+		}
 		place, ok := f.Find(s.Dir)
 		if rights, _ := f.rights(s.Dir); ok && rights == mayList {
-			all = append(all, Snapshot{
-				Place: place, Name: []byte(s.Name), At: s.At, UID: s.Attr.UID, Protected: s.Attr.Protected(),
-			})
+			all = append(all, Snapshot{Place: place, Name: []byte(s.Name), At: s.At, UID: s.Attr.UID})
 		}
 	}
 	slices.SortFunc(all, func(a, b Snapshot) int { return cmp.Compare(a.At, b.At) })

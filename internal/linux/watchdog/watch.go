@@ -102,7 +102,7 @@ func (s *supervisor) run() {
 		}
 		s.mu.Unlock()
 		retry := time.After(respawnInterval)
-		stop, ended := startHelper(targets) // first, so that the other mounts are never without one
+		stop, ended := startHelper(targets) // first, so that the other mounts stay watched
 		stopOld()
 		stopOld = stop
 		for _, done := range waiting {

@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -55,12 +56,22 @@ func (s *Server) issue(ctx context.Context, h *clientlink.Hello) (token string, 
 	if err != nil {
 		return "", err
 	}
+	if h.Order.Label == "" {
+		return "", errs.New(errs.Invalid, "an issued token needs a label")
+	}
 	t, err := s.cfg.Backend.NewToken(issuedLifetime)
 	if err != nil {
 		return "", err
 	}
 	grant.ReadOnly, grant.Manager, grant.Label = h.Order.ReadOnly, h.Order.Manager, h.Order.Label
-	return t.Encode(), s.RecordToken(ctx, t, grant)
+	if err := s.RecordToken(ctx, t, grant); err != nil {
+		return "", err
+	}
+	// Whoever deletes a directory moves it away and then withdraws its tokens. That may just have happened.
+	if _, now, err := s.authorize(ctx, h); err != nil || now.Root != grant.Root {
+		return "", cmp.Or(s.deleteKey(ctx, tokenPrefix+t.Digest()), err, errs.New(errs.Unavailable, "%s has moved", grant.Path))
+	}
+	return t.Encode(), nil
 }
 
 // withdraw serves clientlink.Withdraw. The tokens go first, so that none admits a client behind its back.

@@ -138,7 +138,12 @@ func TestForget(t *testing.T) {
 	c := newCluster(t)
 	c.view.Nodes = []identity.Peer{{Node: 1}, {Node: 2}, {Node: 3}}
 	leader, _ := c.mounted()
-	first, second := ids.ClientID(1), c.enroll(errs.OK, leader, c.token(leader, true).Encode()).Client
+	lasting, _ := c.NewToken(7 * retention)
+	if err := leader.RecordToken(t.Context(), lasting, clientlink.Grant{}); err != nil {
+		t.Fatal(err)
+	}
+	first, second := ids.ClientID(1), c.enroll(errs.OK, leader, lasting.Encode()).Client
+	last := c.enroll(errs.OK, leader, c.token(leader, true).Encode()).Client
 	listed := func(want int) {
 		t.Helper()
 		c.pass(leader, time.Second)
@@ -146,15 +151,15 @@ func TestForget(t *testing.T) {
 			t.Fatalf("the clients are %v, want %d", all, want)
 		}
 	}
-	for _, id := range []ids.NodeID{first, second} {
+	for _, id := range []ids.NodeID{first, second, last} {
 		if err := leader.Revoke(t.Context(), id); err != nil {
 			t.Fatal(err)
 		}
 	}
 	c.view.InView = []ids.NodeID{1, 2, 3}
-	listed(2)
+	listed(3)
 	c.now, c.view.InView = c.now.Add(retention+time.Minute), []ids.NodeID{1, 2}
-	listed(2) // node 3 may still serve the client
+	listed(3) // node 3 may still serve the client
 	c.view.InView = []ids.NodeID{1, 2, 3}
 	listed(1)
 
@@ -165,7 +170,8 @@ func TestForget(t *testing.T) {
 		t.Errorf("fence in the registry: %v; fencing: %v; silent: %v", fenced, err, leader.Silent(first))
 	}
 	c.want(errs.AccessDenied, leader, clientlink.Hello{Action: clientlink.Link, Incarnation: 1})
-	if third := c.enroll(errs.OK, leader, c.token(leader, true).Encode()).Client; third != second+1 {
-		t.Errorf("the next client has the number %d", third.ClientNumber())
+	c.enroll(errs.AccessDenied, leader, lasting.Encode())
+	if next := c.enroll(errs.OK, leader, c.token(leader, true).Encode()).Client; next != last+1 {
+		t.Errorf("the next client has the number %d", next.ClientNumber())
 	}
 }

@@ -16,6 +16,9 @@ import (
 // for these and all nodes.
 const MaxMounted = 1000
 
+// maxMountedForTenants leaves room for the managers that revoke tenants, and for administrators.
+const maxMountedForTenants = MaxMounted - 10
+
 // checkKey fails with errs.AccessDenied unless r is a valid client, and has sent h. r may be
 // nil.
 func (r *record) checkKey(h *clientlink.Hello) error {
@@ -96,8 +99,12 @@ func (s *Server) mount(ctx context.Context, h *clientlink.Hello, address string)
 	if err := previous.checkVacant(h); err != nil {
 		return nil, err
 	}
-	if !previous.live() && len(s.roll().members) >= MaxMounted {
-		return nil, errs.New(errs.TooLarge, "%d clients are mounted, which is the maximum", MaxMounted)
+	limit := MaxMounted
+	if previous.Grant.IsTenant() {
+		limit = maxMountedForTenants
+	}
+	if !previous.live() && len(s.roll().members) >= limit {
+		return nil, errs.New(errs.TooLarge, "%d clients are mounted, which is the maximum", limit)
 	}
 	err = s.update(ctx, h.Client, func(r *record) error {
 		if r.Incarnation != previous.Incarnation || r.Revoked || r.checkVacant(h) != nil {
@@ -178,14 +185,16 @@ func (s *Server) Revoke(ctx context.Context, id ids.NodeID) error {
 	})
 }
 
-// forget deletes the record of a client whose revocation is complete, and its fence in the registry. Call it
-// only while all nodes are in the view. One that is cut off may still serve the client, whose operations only the
-// fence stops when their group returns.
-func (s *Server) forget(ctx context.Context, id ids.NodeID) error {
-	if err := s.deleteKey(ctx, registry.FenceKey(id)); err != nil {
-		return err
+// forget deletes the record of a client whose revocation is complete, its fence, and its token, with which it could
+// otherwise enrol again. Call it only while all nodes are in the view. One that is cut off may still serve the
+// client, whose operations only the fence stops when their group returns.
+func (s *Server) forget(ctx context.Context, r *record) error {
+	for _, key := range []string{tokenPrefix + r.Token, registry.FenceKey(r.ID), recordKey(r.ID)} {
+		if err := s.deleteKey(ctx, key); err != nil {
+			return err
+		}
 	}
-	return s.deleteKey(ctx, recordKey(id))
+	return nil
 }
 
 // deleteKey deletes a key of the registry.

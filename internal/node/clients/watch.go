@@ -143,7 +143,7 @@ func (s *Server) tick(ctx context.Context) {
 		case r.Revoked && !r.ended() && leader:
 			s.write(ctx, id, func(ctx context.Context) error { return s.Revoke(ctx, id) })
 		case r.Revoked && mayForget && id != l.last && s.cfg.Clock().Sub(r.Since) > retention && len(s.busy) < maxForgotten:
-			s.write(ctx, id, func(ctx context.Context) error { return s.forget(ctx, id) })
+			s.write(ctx, id, func(ctx context.Context) error { return s.forget(ctx, r) })
 		case r.live() && (r.Home == s.cfg.Self || leader && !slices.Contains(v.InView, r.Home)):
 			silence, connected := heard[id]
 			if !connected {

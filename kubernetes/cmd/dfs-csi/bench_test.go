@@ -115,7 +115,8 @@ func memoryOf(field, dir string) (total int64) {
 		if _, err := fmt.Sscan(e.Name(), &pid); err != nil {
 			continue
 		}
-		if strings.Contains(read(pid, "cmdline")+read(pid, "environ"), dir) { // helpers have it in their environment
+		// A keeper has it in its environment, and a watchdog only in its parent.
+		if strings.Contains(read(pid, "cmdline")+read(pid, "environ")+read(parentOf(pid), "cmdline"), dir) {
 			var kib int64
 			_, rest, _ := strings.Cut(read(pid, "smaps_rollup"), "\n"+field+":")
 			_, _ = fmt.Sscan(rest, &kib)

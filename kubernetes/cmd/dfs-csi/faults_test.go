@@ -133,10 +133,27 @@ func TestMountsOutliveTheDriver(t *testing.T) {
 	each((*application).check)
 
 	t.Log("a crash of the mounter, without a plugin")
+	first := apps[0].volume
+	subFile, subDir := w.node.target(first, "file"), w.node.target(first, "directory") // as the kubelet binds a subPath
+	w.write(subFile, "")
+	w.must(os.Mkdir(subDir, 0o755), apps[0].root.Mkdir("sub", 0o755),
+		unix.Mount(w.node.target(first, "pod")+"/log", subFile, "", unix.MS_BIND, ""),
+		unix.Mount(w.node.target(first, "pod")+"/sub", subDir, "", unix.MS_BIND, ""))
+	unmounted := func(path string) func() error {
+		return func() error { return unless(!slices.Contains(w.mounts(w.node.dir), path), "%s is mounted", path) }
+	}
 	w.node.kill()
 	w.node.killMounter(false)
 	each((*application).reopen)
 	w.node.start()
+	w.await("the removal of a file's mount", unmounted(subFile))
+
+	t.Log("a request to stop is a restart too")
+	mounter = w.node.mounter()
+	w.must(unix.Kill(mounter, unix.SIGTERM))
+	w.await("a new mounter", func() error { return unless(!slices.Contains([]int{0, mounter}, w.node.mounter()), "none") })
+	each((*application).reopen)
+	w.must(writeSynced(subDir+"/file", nil), errorOf(apps[0].root.Stat("sub/file")))
 
 	t.Log("a crash of the mounter and its keeper")
 	w.must(w.node.publish(apps[0].volume, "reader", true))
@@ -150,6 +167,7 @@ func TestMountsOutliveTheDriver(t *testing.T) {
 		err := os.Remove(w.node.target(apps[0].volume, "reader") + "/log")
 		return unless(errors.Is(err, unix.EROFS), "removing a file: %v", err)
 	})
+	w.await("the removal of a dead subPath", unmounted(subDir))
 	w.must(w.node.unpublish(apps[0].volume, "reader"))
 	each(func(a *application) { w.node.discard(a.volume) })
 	w.wantNoLeftovers()

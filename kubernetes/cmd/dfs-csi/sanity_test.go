@@ -1,18 +1,20 @@
 package main
 
 import (
+	"flag"
 	"testing"
 
 	"github.com/kubernetes-csi/csi-test/v5/pkg/sanity"
 )
 
-// TestSanity runs csi-sanity, the conformance suite of the CSI specification. It can run only once in a process.
+// TestSanity runs csi-sanity, the conformance suite of the CSI specification.
 func TestSanity(t *testing.T) {
-	if sanityHasRun {
-		t.Log("the suite has run already")
-		return
-	}
-	sanityHasRun = true
+	// Its framework, Ginkgo, would end the process, and leave the clusters of the other tests running.
+	flag.Visit(func(f *flag.Flag) {
+		if f.Name == "test.parallel" || f.Name == "test.count" && f.Value.String() != "1" {
+			t.Fatalf("csi-sanity cannot run with -%s; add -skip TestSanity", f.Name)
+		}
+	})
 	t.Parallel()
 	w := newWorld(t, 1)
 	c := sanity.NewTestConfig()
@@ -21,5 +23,3 @@ func TestSanity(t *testing.T) {
 	sanity.Test(t, c)
 	w.wantNoLeftovers()
 }
-
-var sanityHasRun bool

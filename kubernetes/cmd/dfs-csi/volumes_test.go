@@ -85,6 +85,22 @@ func testSharing(w *world, other *plugin) {
 	w.wantCode(other.stage(v, readWriteMany), codes.AlreadyExists)
 	w.must(w.node.unpublish(v, "reader"), other.unpublish(v, "pod"), other.unstage(v))
 	w.wantCode(other.publish(v, "pod", false), codes.FailedPrecondition, "not staged")
+
+	// The kubelet passes only the first access mode of a claim.
+	attached, err := w.controller.ControllerPublishVolume(w.Context(),
+		&csi.ControllerPublishVolumeRequest{VolumeId: v.VolumeId, NodeId: "machine/two", VolumeCapability: readWriteMany})
+	w.must(err, errorOf(other.NodeStageVolume(w.Context(), &csi.NodeStageVolumeRequest{
+		VolumeId: v.VolumeId, StagingTargetPath: other.staging(v), VolumeCapability: readOnlyMany,
+		PublishContext: attached.GetPublishContext(),
+	})), os.Remove(other.staging(v)+"/file"))
+
+	// Another mount namespace may keep a copy of the mount. The mounter must let go of it all the same.
+	copied, err := os.OpenRoot(other.staging(v))
+	w.must(err, other.unstage(v))
+	if _, err := copied.Stat("any"); !errors.Is(err, unix.ENOTCONN) {
+		w.Errorf("using a volume that is unstaged: %v", err)
+	}
+	copied.Close()
 	w.node.discard(v)
 }
 
@@ -152,7 +168,14 @@ func testSize(w *world, _ *plugin) {
 	if copied.CapacityBytes != 32<<20 {
 		w.Errorf("a clone without a size has %d bytes", copied.CapacityBytes)
 	}
-	w.node.discard(v, copied)
+
+	// A volume may hold more than its size, and so may its copy.
+	w.dfs("quota", "set", filepath.Dir(w.dataOf(v)), "--size", "10MiB")
+	overfull := w.create(&csi.CreateVolumeRequest{
+		Name: "overfull", VolumeCapabilities: req.VolumeCapabilities, VolumeContentSource: fromVolume(v),
+	})
+	w.run(w.node.mount(overfull), "test $(cat a b | wc -c) = $((11 << 20)) && test $(df -k --output=size . | tail -1) = 10240")
+	w.node.discard(v, copied, overfull)
 }
 
 func testConfinement(w *world, _ *plugin) {
@@ -168,11 +191,18 @@ func testConfinement(w *world, _ *plugin) {
 	if strings.Contains(seen, "secret") || !strings.Contains(seen, "snapshot-ours") {
 		w.Errorf("a pod has seen:\n%s", seen)
 	}
-	for _, script := range []string{
-		"ls @t=snapshot-secret", "ls @t=secret-own", "rmdir @snapshots/snapshot-ours",
-		"mv @snapshots/snapshot-ours @snapshots/x", "dfs quota set . --size 1TiB", "mkdir d && dfs quota set d --size 1TiB",
+	for script, refusal := range map[string]string{
+		"ls @t=snapshot-secret":                    "No such file",
+		"ls @t=secret-own":                         "No such file",
+		"rmdir @snapshots/snapshot-ours":           "not permitted",
+		"mv @snapshots/snapshot-ours @snapshots/x": "not permitted",
+		"dfs quota set . --size 1TiB":              "cannot change quotas",
+		"mkdir d && dfs quota set d --size 1TiB":   "cannot change quotas",
+		"dfs retention set . --keep none --yes":    "StorageClass",
 	} {
-		w.run(dir, "! { "+script+"; }")
+		if out := w.run(dir, "! { "+script+"; }"); !strings.Contains(out, refusal) {
+			w.Errorf("%s: %s", script, out)
+		}
 	}
 	w.must(w.deleteSnapshot(theirs), w.deleteSnapshot(ours))
 	w.node.discard(secret, v)
@@ -229,7 +259,8 @@ func testClones(w *world, _ *plugin) {
 // A clone is complete or refused, whatever a rule has discarded.
 func testShortRetention(w *world, _ *plugin) {
 	none, partly := w.create(claim("none", nil, "retention", "none")), w.create(claim("partly", nil))
-	w.run(w.node.mount(partly), "mkdir cache && dfs retention set cache --keep none --yes && echo old >cache/file")
+	w.run(w.node.mount(partly), "mkdir cache && echo old >cache/file")
+	w.dfs("retention", "set", w.dataOf(partly)+"/cache", "--keep", "none", "--yes")
 	w.run(w.node.mount(none), "mkdir cache && echo old >cache/file")
 	at := now()
 	snapshot := w.snapshot(none, "snapshot-1")
@@ -258,7 +289,9 @@ func testShortRetention(w *world, _ *plugin) {
 func testDeletion(w *world, _ *plugin) {
 	v := w.create(claim("stubborn", nil))
 	dir := w.node.mount(v)
-	w.run(dir, `mkdir -p a/b && echo text >a/b/file && mkdir a/@snapshots/own @snapshots/snapshot-own &&
+	w.run(dir, `mkdir deep deep/@snapshots/far; long=$(printf %0250d 0)
+		for i in $(seq 20); do mkdir next && mv deep next/$long && mv next deep || exit; done
+		mkdir -p a/b && echo text >a/b/file && mkdir a/@snapshots/own @snapshots/snapshot-own &&
 		ln -s ../../.. a/up && mkfifo a/fifo && chmod 0 a/b && chattr +i a/b/file a && chattr +a .`)
 	before := now()
 	snapshot := w.snapshot(v, "snapshot-kept")

@@ -88,7 +88,7 @@ func (w *world) close() {
 		}
 	}
 	for _, m := range w.mounts(w.dir) {
-		_ = mountpoint.Abort(m)
+		_ = unix.Unmount(m, unix.MNT_DETACH|unix.MNT_FORCE)
 	}
 	if err := os.RemoveAll(w.dir); err != nil {
 		w.Error(err)
