@@ -15,6 +15,7 @@ verbs_build := $(if $(VERBS),CGO_ENABLED=1)
 verbs_tags := $(if $(VERBS),-tags "verbs netgo osusergo")
 
 REVISION := $(shell git describe --always --dirty 2>/dev/null)
+IMAGE ?= localhost/dfs:$(or $(REVISION),unknown)
 PACKAGES ?= ./tests/faults ./tests/cluster ./tests/posix ./cmd/... ./fusefs ./...
 SEEDS ?= 500
 FIRST ?= 1
@@ -42,6 +43,7 @@ export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
 .PHONY: help build package demo test long check race faults posix systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race
+.PHONY: image kubernetes kubernetes-cluster kubernetes-programs
 .PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-s3 soak-fuzz
 
 help: ## list the targets
@@ -57,6 +59,18 @@ build: shim ## build bin/dfs
 
 package: build ## build a Debian package: bin/dfs_*.deb
 	@scripts/package bin/dfs
+
+# The same sources and the same Go give the same bytes. GOARCH=arm64 builds for that architecture.
+image: shim ## build an OCI image for Kubernetes: bin/dfs-image.tar, named IMAGE=localhost/dfs:REVISION
+	@rm -rf bin/image && mkdir -p bin/image/usr/bin bin/image/etc/ssl/certs
+	$(image_build) ./cmd/dfs
+	cd kubernetes && $(image_build) ./cmd/dfs-csi
+	GOARCH= go -C scripts/image run ./roots >bin/image/etc/ssl/certs/ca-certificates.crt
+	GOARCH= go -C scripts/image run . -name $(IMAGE) -arch $(shell go env GOARCH) -entrypoint /usr/bin/dfs-csi \
+		-o $(CURDIR)/bin/dfs-image.tar $(CURDIR)/bin/image
+
+image_build = CGO_ENABLED=0 go build -trimpath -buildvcs=false -ldflags '-s -w -X main.revision=$(REVISION)' \
+	-o $(CURDIR)/bin/image/usr/bin/
 
 demo: build ## start three nodes, show the tour of the README, stop them
 	@scripts/prepare fuse
@@ -121,6 +135,19 @@ posix: build ## POSIX semantics on three nodes, on five and on clients; also PJD
 systemd: build ## the Debian package on six machines with systemd, through an upgrade and a power cut
 	@scripts/prepare fuse net systemd
 	tests/systemd/run bin/dfs
+
+kubernetes: kubernetes-programs ## the Helm chart on a real kubelet, through faults and upgrades; PARTS="volumes nodes existing"
+	tests/kubernetes/cluster tests/kubernetes/run $(PARTS)
+
+kubernetes-cluster: kubernetes-programs ## start that Kubernetes with the image of dfs, and say how to enter it
+	tests/kubernetes/cluster
+
+kubernetes-programs: image
+	@scripts/prepare fuse net kubernetes
+	@$(MAKE) --no-print-directory bin/kubernetes/idle.tar
+
+bin/kubernetes/idle.tar: tests/kubernetes/images tests/kubernetes/go.mod kubernetes/chart/values.yaml
+	tests/kubernetes/images
 
 ui: build ## the page of dfs ui, in Chromium; SCREENSHOTS=dir saves its views
 	@scripts/prepare fuse browser
