@@ -137,6 +137,7 @@ systemd: build ## the Debian package on six machines with systemd, through an up
 	tests/systemd/run bin/dfs
 
 kubernetes: kubernetes-programs ## the Helm chart on a real kubelet, through faults and upgrades; PARTS="volumes nodes existing"
+	go -C scripts/image test ./...
 	tests/kubernetes/cluster tests/kubernetes/run $(PARTS)
 
 kubernetes-cluster: kubernetes-programs ## start that Kubernetes with the image of dfs, and say how to enter it

@@ -54,6 +54,10 @@ type standing struct {
 // A List is the addresses of all nodes of a cluster, and a secret that they share. It replaces the
 // operator who would run Init on one machine and carry tokens to the others.
 type List struct {
+	// Elastic lets a node admit programs that have another list, so that the cluster can grow without a
+	// restart. Programs without a node must still agree, because they may found a cluster (ND10).
+	Elastic bool
+
 	addresses []string // sorted
 	secret    *identity.Secret
 }
@@ -235,7 +239,7 @@ func (l *List) answerEmpty(listener net.Listener, c config.Config) (stop func())
 				defer cancel()
 				context.AfterFunc(ctx, func() { nc.Close() })
 				if secured, err := l.secret.Accept(ctx, nc); err == nil {
-					l.answer(secured, c, func(string) (standing, error) { return empty, nil })
+					l.answer(secured, c, false, func(string) (standing, error) { return empty, nil })
 				}
 			})
 		}
@@ -245,7 +249,7 @@ func (l *List) answerEmpty(listener net.Listener, c config.Config) (stop func())
 
 // answer serves one introduction on an authenticated connection. It calls decide with the sender's
 // address if their configurations agree.
-func (l *List) answer(nc net.Conn, c config.Config, decide func(from string) (standing, error)) {
+func (l *List) answer(nc net.Conn, c config.Config, anyList bool, decide func(from string) (standing, error)) {
 	_ = nc.SetDeadline(time.Now().Add(messageTimeout))
 	var q introduction
 	var answer standing
@@ -258,7 +262,7 @@ func (l *List) answer(nc net.Conn, c config.Config, decide func(from string) (st
 	}
 	switch {
 	case err != nil:
-	case !slices.Equal(q.Addresses, l.addresses):
+	case !anyList && !slices.Equal(q.Addresses, l.addresses):
 		err = errs.New(errs.Invalid, "its list is %v, not %v", l.addresses, q.Addresses)
 	case q.Cluster != c.Cluster:
 		err = errs.New(errs.Invalid, "its cluster is %q, not %q", c.Cluster, q.Cluster)
@@ -313,7 +317,7 @@ func (m *Manager) ServeList(l *List, groups Groups) {
 func (m *Manager) serveIntroduction(ctx context.Context, nc net.Conn) {
 	ctx, cancel := context.WithTimeout(ctx, messageTimeout/2)
 	defer cancel()
-	m.list.answer(nc, m.cfg, func(from string) (standing, error) {
+	m.list.answer(nc, m.cfg, m.list.Elastic, func(from string) (standing, error) {
 		token, err := m.listToken(ctx, from)
 		if err != nil && errs.KindOf(err) != errs.Lost {
 			err = errs.New(errs.Unavailable, "it is node %d, and cannot admit this one yet: %v", m.cfg.ID, err)

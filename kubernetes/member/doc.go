@@ -1,0 +1,20 @@
+// Package member runs a node of dfs as a pod of a StatefulSet.
+//
+// The pods are a [membership.List]: they know each other's names and share a secret. A pod with an empty
+// volume asks the others for a token. If the cluster had a node at its address, the token replaces that node,
+// unless files would be lost. The first pod founds the cluster only when all pods run and are empty. None of
+// this involves the Kubernetes API, and each step can be repeated after a crash.
+//
+// The chart mounts a ConfigMap with these files:
+//
+//	addresses  HOST:PORT of each pod, separated by white space
+//	hold       those of the pods that must not run their node, so that an operator can work on its directory
+//	settings   keys of node.toml for all nodes
+//
+// A pod follows changes of the first two. New settings take a restart, which the chart brings about.
+//
+// One running node keeps a Secret up to date. It has the issuer token with which the driver reaches the
+// cluster, and the addresses of the nodes, by which the chart refuses to drop a pod that is still a member.
+//
+// [Ready] and [Alive] are the probes.
+package member

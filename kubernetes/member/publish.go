@@ -1,0 +1,104 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"dfs/internal/api/control"
+	"dfs/internal/identity"
+	"dfs/internal/leaf/tasks"
+	"dfs/internal/node/membership"
+	"dfs/internal/rpc"
+	"dfs/kubernetes/kubeapi"
+)
+
+// The keys of the published Secret.
+const (
+	tokenKey   = "token"   // the issuer token of the driver
+	membersKey = "members" // the addresses of the nodes, separated by spaces
+)
+
+const (
+	tokenLifetime = 365 * 24 * time.Hour
+	renewBefore   = 30 * 24 * time.Hour // the old token works until the kubelets have passed on the new one
+)
+
+// publish keeps the Secret up to date until ctx ends, whenever this node is the first of the view.
+func (p Pod) publish(ctx context.Context, list *membership.List) {
+	log, reported := p.Logger(slog.LevelInfo), ""
+	for pause := period; tasks.Sleep(ctx, pause); {
+		st, err := control.GetStatus(ctx, p.Data)
+		// The loss of one disk can undo a cluster that has not formed, so it must not get any files.
+		if err != nil || st.Phase != control.Serving || !list.Formed(st, false) || !isFirst(st) {
+			continue
+		}
+		pause = recheckPeriods * period
+		if err := p.update(ctx, st); err == nil {
+			reported = ""
+		} else if ctx.Err() == nil && err.Error() != reported {
+			reported = err.Error()
+			log.Warn("failed to update the driver's Secret; retrying", "reason", err)
+		}
+	}
+}
+
+func isFirst(st *control.Status) bool {
+	return !slices.ContainsFunc(st.Members, func(m control.Member) bool { return m.Node < st.Node })
+}
+
+// A secret is a Secret of the Kubernetes API. As a patch, it fails unless ResourceVersion is current.
+type secret struct {
+	Metadata struct {
+		ResourceVersion string `json:"resourceVersion"`
+	} `json:"metadata"`
+	Data map[string][]byte `json:"data"`
+}
+
+// update writes the Secret if it is out of date. Two nodes may both be first during a change of the view;
+// one of them then fails.
+func (p Pod) update(ctx context.Context, st *control.Status) error {
+	name := kubeapi.Name{Namespace: p.API.Namespace, Resource: "secrets", Name: p.Published}
+	var old secret
+	if err := p.API.Get(ctx, name, &old); err != nil {
+		return err
+	}
+	var addresses []string
+	for _, n := range st.Nodes {
+		addresses = append(addresses, n.Address)
+	}
+	patch := secret{old.Metadata, map[string][]byte{membersKey: []byte(strings.Join(addresses, " "))}}
+	switch valid, err := p.isValid(ctx, string(old.Data[tokenKey])); {
+	case err != nil || valid && slices.Equal(patch.Data[membersKey], old.Data[membersKey]):
+		return err
+	case valid:
+		return p.API.Patch(ctx, name, patch)
+	}
+
+	req := control.ClientTokenRequest{Issuer: true, Lifetime: tokenLifetime}
+	issued, err := control.CreateClientToken.Call(ctx, p.Data, req)
+	if err != nil {
+		return err
+	}
+	patch.Data[tokenKey] = []byte(issued.Token)
+	if err := p.API.Patch(ctx, name, patch); err != nil { // if it took effect after all, the next round mends that
+		_, revoking := control.RevokeToken.Call(ctx, p.Data, issued.Token)
+		return errors.Join(err, revoking)
+	}
+	return nil
+}
+
+// isValid reports whether text is a token that this cluster will accept for a good while.
+func (p Pod) isValid(ctx context.Context, text string) (bool, error) {
+	token, err := identity.ParseToken(text)
+	if err != nil || time.Until(token.Expires) < renewBefore {
+		return false, nil
+	}
+	tokens, err := control.ListTokens.Call(ctx, p.Data, rpc.None{})
+	return slices.ContainsFunc(tokens, func(t control.Token) bool {
+		return strings.HasPrefix(token.Digest(), t.ID) && t.State != control.TokenRevoked && t.State != control.TokenExpired
+	}), err
+}
