@@ -37,6 +37,6 @@ func newRoot() *cobra.Command {
 		Use: "dfs-csi", Short: "The Kubernetes driver of dfs", Version: revision, SilenceErrors: true, SilenceUsage: true,
 	}
 	root.CompletionOptions.DisableDefaultCmd = true
-	root.AddCommand(newController(), newNode(), newMounter())
+	root.AddCommand(newController(), newNode(), newMounter(), newMember(), newInstall())
 	return root
 }
