@@ -136,7 +136,8 @@ systemd: build ## the Debian package on six machines with systemd, through an up
 	@scripts/prepare fuse net systemd
 	tests/systemd/run bin/dfs
 
-kubernetes: kubernetes-programs ## the Helm chart on a real kubelet, through faults and upgrades; PARTS="volumes nodes existing"
+kubernetes: kubernetes-programs ## the Helm chart on a real kubelet, through faults and upgrades; PARTS="volumes nodes existing", or bench
+	$(if $(filter bench,$(PARTS)),CGO_ENABLED=0 go build -o bin/kubernetes/ ./tests/bench/dfs-bench)
 	go -C scripts/image test ./...
 	tests/kubernetes/cluster tests/kubernetes/run $(PARTS)
 
