@@ -68,7 +68,7 @@ func (c *Config) mount(ctx context.Context, m mounter.Mount, o clientlink.Order)
 	switch err := c.Mounter.Mount(ctx, m, token); {
 	case err != nil && token != "":
 		// The caller need not undo a call that has failed. If this fails too, the next withdrawal makes up for it.
-		_ = c.unmount(ctx, m, o)
+		_ = c.withdraw(ctx, o)
 		if errors.Is(err, errs.TooLarge) {
 			return hint.Add(err, "each volume counts once for each machine that uses it; stop some pods")
 		}

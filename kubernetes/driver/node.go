@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"sync"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"golang.org/x/sys/unix"
@@ -25,12 +26,13 @@ import (
 // validMachine matches the names of Kubernetes nodes that fit into a node ID of 256 bytes.
 var validMachine = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,239}$`)
 
-// A Node implements the Node service. It keeps no state: the mounter and the kernel's mount table have it all.
+// A Node implements the Node service. All that must survive it is in the mounter and in the kernel's mount table.
 type Node struct {
 	csi.UnimplementedNodeServer
 	cfg     Config
 	machine string
-	locks   locks // by the ID of a volume
+	locks   locks    // by the ID of a volume
+	revoked sync.Map // has the IDs of the volumes that repair has given up
 }
 
 // NewNode returns the Node of a machine, whose name must be unique and stay the same. It fails with errs.Invalid if
@@ -93,15 +95,22 @@ func (n *Node) NodeStageVolume(ctx context.Context, req *csi.NodeStageVolumeRequ
 	if !volumes.IsID(id) {
 		return nil, volumes.NotFound(id)
 	}
-	order := n.order(id)
-	order.ReadOnly = readOnly
 	return do(ctx, &n.locks, id, func(ctx context.Context) (*csi.NodeStageVolumeResponse, error) {
-		err := n.cfg.mount(ctx, mounter.Mount{Name: id, Path: req.StagingTargetPath, Options: options}, order)
-		if errs.KindOf(err) == errs.NotFound {
-			err = volumes.NotFound(id)
-		}
-		return new(csi.NodeStageVolumeResponse), err
+		m := mounter.Mount{Name: id, Path: req.StagingTargetPath, Options: options}
+		return new(csi.NodeStageVolumeResponse), n.stage(ctx, m, readOnly)
 	})
+}
+
+// stage makes sure that a client of this machine serves m.
+func (n *Node) stage(ctx context.Context, m mounter.Mount, readOnly bool) error {
+	order := n.order(m.Name)
+	order.ReadOnly = readOnly
+	n.revoked.Delete(m.Name)
+	err := n.cfg.mount(ctx, m, order)
+	if errs.KindOf(err) == errs.NotFound {
+		return volumes.NotFound(m.Name)
+	}
+	return err
 }
 
 // NodeUnstageVolume implements csi.NodeServer. While the cluster is down it fails, and keeps the pods' last changes.
@@ -117,6 +126,7 @@ func (n *Node) NodeUnstageVolume(
 		if m, err := n.cfg.Mounter.Load(id); err == nil && m.Path != req.StagingTargetPath {
 			return reply, nil // it is not staged there
 		}
+		n.revoked.Delete(id)
 		return reply, n.cfg.unmount(ctx, mounter.Mount{Name: id, Path: req.StagingTargetPath}, n.order(id))
 	})
 }
@@ -135,7 +145,7 @@ func (n *Node) NodePublishVolume(
 		return nil, volumes.NotFound(id)
 	}
 	return do(ctx, &n.locks, id, func(ctx context.Context) (*csi.NodePublishVolumeResponse, error) {
-		staged, err := n.staged(ctx, id, req.StagingTargetPath)
+		staged, err := n.staged(ctx, req)
 		if err != nil {
 			return nil, err
 		}
@@ -157,17 +167,21 @@ func (n *Node) NodePublishVolume(
 
 // staged returns the mount of a volume at its staging path. It fails with errs.Busy unless a client serves it, so that
 // no pod gets the bare directory.
-func (n *Node) staged(ctx context.Context, id, path string) (mountpoint.Mount, error) {
-	running, err := n.cfg.Mounter.Mounts(ctx)
-	if err != nil {
+//
+// A volume that was taken from this machine gets a new client here. If it comes back before the kubelet has unstaged
+// it, the kubelet publishes it without staging it again.
+func (n *Node) staged(ctx context.Context, req *csi.NodePublishVolumeRequest) (mountpoint.Mount, error) {
+	id := req.VolumeId
+	m, err := n.cfg.Mounter.Load(id)
+	if err != nil || m.Path != filepath.Clean(req.StagingTargetPath) {
+		return mountpoint.Mount{}, hint.Add(errs.New(errs.Busy, "volume %s is not staged at %q", id, req.StagingTargetPath),
+			"stop all its pods on this machine, so that the kubelet stages it again")
+	}
+	if err := n.stage(ctx, m, isReadOnly(req.VolumeCapability, req.PublishContext)); err != nil {
 		return mountpoint.Mount{}, err
 	}
-	m, ok := n.cfg.mountAt(path, id)
-	if !ok || !isRunning(running, id) {
-		return m, hint.Add(errs.New(errs.Busy, "volume %s is not staged at %q", id, path),
-			"if its client was revoked, stop all its pods on this machine, so that the kubelet stages it again")
-	}
-	return m, nil
+	staged, _ := n.cfg.mountAt(m.Path, id)
+	return staged, nil
 }
 
 // bind mounts a staged volume at target too, in the place of a dead mount of it if there is one.

@@ -93,11 +93,15 @@ func (n *Node) repair(ctx context.Context, id string) error {
 	mounts := n.mountsOf(id, table)
 	m, err := n.cfg.Mounter.Load(id)
 	if !isRunning(running, id) {
-		if err != nil || len(mounts) == 0 { // from before a reboot
-			return n.cfg.Mounter.Unmount(ctx, id)
+		switch _, revoked := n.revoked.Load(id); {
+		case len(mounts) == 0 && (err != nil || errors.Is(unix.Access(m.Path, unix.F_OK), unix.ENOENT)):
+			n.revoked.Delete(id)
+			return n.cfg.Mounter.Unmount(ctx, id) // the kubelet has forgotten the volume, as it may in a reboot
+		case len(mounts) == 0, revoked, err != nil:
+			return nil
 		}
-		if err = n.cfg.Mounter.Mount(ctx, m, ""); errors.Is(err, errs.AccessDenied) { // revoked
-			return n.cfg.Mounter.Unmount(ctx, id)
+		if err = n.cfg.Mounter.Mount(ctx, m, ""); errors.Is(err, errs.AccessDenied) {
+			n.revoked.Store(id, true)
 		} else if err == nil {
 			n.cfg.Logger.Warn("mounted a volume again; restart the containers that use it", "volume", id)
 		}

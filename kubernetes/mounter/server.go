@@ -188,13 +188,10 @@ func (s *server) run(ctx context.Context, c *served, token string, u *mount.Upgr
 		return err
 	}
 	if token != "" {
-		if err := os.RemoveAll(cfg.Data); err != nil {
+		if err := s.state.reset(c.Mount); err != nil {
 			return err
 		}
 		if err := client.Enroll(ctx, token, cfg); err != nil {
-			return err
-		}
-		if err := s.state.save(c.Mount); err != nil {
 			return err
 		}
 	}

@@ -2,6 +2,7 @@ package mounter
 
 import (
 	"encoding/json"
+	"errors"
 	"os"
 	"path/filepath"
 
@@ -64,7 +65,11 @@ func (s State) Load(name string) (m Mount, _ error) {
 	return m, json.Unmarshal(text, &m)
 }
 
-func (s State) save(m Mount) error {
+// reset leaves nothing in the data directory of a client but its Mount.
+func (s State) reset(m Mount) error {
+	if err := errors.Join(os.RemoveAll(s.Data(m.Name)), os.MkdirAll(s.Data(m.Name), 0o700)); err != nil {
+		return err
+	}
 	text, _ := json.Marshal(m) // it has only strings
 	return datadir.ReplaceFile(filepath.Join(s.Data(m.Name), mountName), text)
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -53,7 +54,7 @@ func TestVolumes(t *testing.T) {
 	other := w.newPlugin("node", "--machine", "two")
 	for name, test := range map[string]func(w *world, other *plugin){
 		"sharing": testSharing, "exclusive": testExclusive, "size": testSize, "confinement": testConfinement,
-		"history": testHistory, "clones": testClones, "short retention": testShortRetention, "deletion": testDeletion,
+		"history": testHistory, "shared data": testSharedData, "clones": testClones, "short retention": testShortRetention, "deletion": testDeletion,
 		"bad input": testBadInput,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -119,15 +120,26 @@ func testExclusive(w *world, other *plugin) {
 	if errors.Join(errorOf(first.WriteString(" again")), first.Sync(), first.Close()) == nil {
 		w.Error("the first machine has written")
 	}
-	w.await("the removal of the revoked client", func() error {
-		return unless(errorOf(os.Stat(filepath.Join(w.node.state(), "clients", v.VolumeId))) != nil, "it has credentials")
+	w.await("an attempt to repair the mount", func() error {
+		log, err := os.ReadFile(filepath.Join(w.node.dir, "log"))
+		return errors.Join(err, unless(strings.Contains(string(log), `failed to repair a mount" volume=exclusive`), "none"))
 	})
 	if writeSynced(w.node.target(v, "pod")+"/new", nil) == nil {
 		w.Error("the pod on the first machine has created a file")
 	}
 	w.wantFile(other.target(v, "pod")+"/db", "first")
 	w.must(errorOf(unaffected.WriteString("x")), unaffected.Sync(), unaffected.Close())
-	w.must(other.unpublish(v, "pod"), other.unstage(v))
+
+	// The volume returns before the kubelet has unstaged it.
+	w.must(other.unpublish(v, "pod"), other.unstage(v), w.detach(v, "two"), w.attach(v, "one", readWriteOnce))
+	w.must(w.node.unpublish(v, "pod"), w.node.publish(v, "pod", false), writeSynced(w.node.target(v, "pod")+"/new", nil))
+
+	// After a reboot, the kubelet may have nothing left of a volume.
+	w.must(w.node.unpublish(v, "pod"), w.detach(v, "one"))
+	w.await("the removal of its credentials", func() error {
+		_ = os.Remove(w.node.staging(v)) // once the revoked client has unmounted
+		return unless(errorOf(os.Stat(filepath.Join(w.node.state(), "clients", v.VolumeId))) != nil, "they exist")
+	})
 	w.node.discard(v, bystander)
 }
 
@@ -254,6 +266,27 @@ func testClones(w *world, _ *plugin) {
 		}
 	}
 	w.node.discard(clones...)
+}
+
+// The bytes of a clone do not pass through the controller, although five nodes spread files over several groups.
+func testSharedData(w *world, _ *plugin) {
+	const files, size = 32, 1 << 20
+	v := w.create(claim("large", nil))
+	w.fill(w.node.mount(v), files, size)
+	read := func() (bytes int) {
+		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", w.controller.mounter()))
+		w.must(err, errorOf(fmt.Sscanf(string(text), "rchar: %d", &bytes)))
+		return bytes
+	}
+	at, before := now(), read()
+	present, past := w.create(claim("present", fromVolume(v))), w.create(claim("past", fromVolume(v), "at", at))
+	if n := read() - before; n > files*size/4 {
+		w.Errorf("the controller has read %d bytes", n)
+	}
+	for _, clone := range []*csi.Volume{present, past} {
+		w.must(exec.Command("diff", "-r", w.dataOf(v), w.dataOf(clone)).Run())
+	}
+	w.node.discard(v, present, past)
 }
 
 // A clone is complete or refused, whatever a rule has discarded.

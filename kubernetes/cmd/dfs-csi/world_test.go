@@ -412,6 +412,9 @@ func (w *world) leftovers() (found []string) {
 			found = append(found, fmt.Sprintf("%+v", t))
 		}
 	}
+	if quotas := w.dfs("quota", "--json", w.top); len(found) == 0 && strings.TrimSpace(quotas) != "[]" {
+		found = append(found, quotas)
+	}
 	credentials, _ := filepath.Glob(filepath.Join(w.node.state(), "clients", "*"))
 	return slices.Concat(found, credentials, w.mounts(w.node.dir))
 }
