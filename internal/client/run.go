@@ -90,8 +90,8 @@ type process struct {
 // client was revoked, errs.Busy if another mount uses the credentials, and errs.Unavailable if no node
 // accepts the first mount within c.Timeout and c.Background is not set. c must come from NewConfig.
 //
-// A process may run several clients. Each then needs its own name at the keeper (watchdog.Keeper.For), and the
-// process must take care of LimitMemory itself.
+// A process may run several clients. Each then needs its own name at the keeper (watchdog.Keeper.For), and none
+// may set LimitMemory.
 func Run(ctx context.Context, c Config, o Options) (err error) {
 	data, err := dial.Open(ctx, c.Data, false)
 	if err != nil {

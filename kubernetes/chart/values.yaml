@@ -1,7 +1,7 @@
 # The image that `make image` builds, in a registry of yours. Both repository and tag are required.
 image:
   repository: ""
-  tag: ""
+  tag: "" # a string; use --set-string for one of digits
   pullPolicy: IfNotPresent
   pullSecrets: [] # names of Secrets
 
@@ -23,12 +23,13 @@ nodes:
   hold: []
   # A Secret whose key "secret" has at least 16 random bytes, which admit a pod to the cluster. By default the
   # chart makes one. Tools that render the chart without access to Kubernetes would change it every time.
+  # After a change, restart the StatefulSet.
   joinSecret: ""
   resources:
     requests: {cpu: 100m, memory: 512Mi}
   nodeSelector: {}
   tolerations: []
-  priorityClassName: ""
+  priorityClassName: system-cluster-critical
   podAnnotations: {}
 
 storageClass:
@@ -48,7 +49,7 @@ controller:
     requests: {cpu: 10m, memory: 128Mi}
   nodeSelector: {}
   tolerations: []
-  priorityClassName: ""
+  priorityClassName: system-cluster-critical
 
 # The node plugin, on each machine whose pods may use volumes.
 plugin:

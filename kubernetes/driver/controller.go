@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
 
@@ -166,10 +167,10 @@ func (c *Controller) ControllerPublishVolume(
 	return withStore(ctx, c, req.VolumeId, func(
 		_ context.Context, s *volumes.Store,
 	) (*csi.ControllerPublishVolumeResponse, error) {
-		reply := new(csi.ControllerPublishVolumeResponse)
-		if !isReadOnly(req.VolumeCapability, nil) {
-			reply.PublishContext = map[string]string{writableKey: "true"}
-		}
+		reply := &csi.ControllerPublishVolumeResponse{PublishContext: map[string]string{
+			permitKey:   volumes.PermitPath(req.VolumeId, machine),
+			writableKey: strconv.FormatBool(!isReadOnly(req.VolumeCapability, nil)),
+		}}
 		return reply, s.Attach(req.VolumeId, machine, isExclusive(req.VolumeCapability))
 	})
 }
@@ -187,10 +188,9 @@ func (c *Controller) ControllerUnpublishVolume(
 	return withStore(ctx, c, req.VolumeId, func(
 		ctx context.Context, s *volumes.Store,
 	) (*csi.ControllerUnpublishVolumeResponse, error) {
-		if err := c.cfg.withdraw(ctx, clientlink.Order{Path: volumes.DataPath(req.VolumeId), Label: machine}); err != nil {
-			return nil, err
-		}
-		return reply, s.Detach(req.VolumeId, machine)
+		return reply, s.Detach(req.VolumeId, machine, func() error {
+			return c.cfg.withdraw(ctx, clientlink.Order{Path: volumes.DataPath(req.VolumeId), Label: machine})
+		})
 	})
 }
 

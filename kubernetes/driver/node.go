@@ -97,18 +97,21 @@ func (n *Node) NodeStageVolume(ctx context.Context, req *csi.NodeStageVolumeRequ
 	}
 	return do(ctx, &n.locks, id, func(ctx context.Context) (*csi.NodeStageVolumeResponse, error) {
 		m := mounter.Mount{Name: id, Path: req.StagingTargetPath, Options: options}
-		return new(csi.NodeStageVolumeResponse), n.stage(ctx, m, readOnly)
+		return new(csi.NodeStageVolumeResponse), n.stage(ctx, m, req.VolumeCapability, req.PublishContext)
 	})
 }
 
 // stage makes sure that a client of this machine serves m.
-func (n *Node) stage(ctx context.Context, m mounter.Mount, readOnly bool) error {
+func (n *Node) stage(ctx context.Context, m mounter.Mount, c *csi.VolumeCapability, published map[string]string) error {
 	order := n.order(m.Name)
-	order.ReadOnly = readOnly
+	order.ReadOnly, order.Requires = isReadOnly(c, published), published[permitKey]
 	n.revoked.Delete(m.Name)
 	err := n.cfg.mount(ctx, m, order)
-	if errs.KindOf(err) == errs.NotFound {
+	switch errs.KindOf(err) {
+	case errs.NotFound:
 		return volumes.NotFound(m.Name)
+	case errs.NotPermitted:
+		return hint.Add(errs.New(errs.Busy, "volume %s was taken from this machine", m.Name), "delete the pod")
 	}
 	return err
 }
@@ -177,10 +180,13 @@ func (n *Node) staged(ctx context.Context, req *csi.NodePublishVolumeRequest) (m
 		return mountpoint.Mount{}, hint.Add(errs.New(errs.Busy, "volume %s is not staged at %q", id, req.StagingTargetPath),
 			"stop all its pods on this machine, so that the kubelet stages it again")
 	}
-	if err := n.stage(ctx, m, isReadOnly(req.VolumeCapability, req.PublishContext)); err != nil {
+	if err := n.stage(ctx, m, req.VolumeCapability, req.PublishContext); err != nil {
 		return mountpoint.Mount{}, err
 	}
-	staged, _ := n.cfg.mountAt(m.Path, id)
+	staged, ok := n.cfg.mountAt(m.Path, id)
+	if !ok {
+		return staged, errs.New(errs.Unavailable, "the mount of %s has just ended", id)
+	}
 	return staged, nil
 }
 

@@ -167,13 +167,19 @@ func checkCapabilities(all ...*csi.VolumeCapability) error {
 	return nil
 }
 
-// writableKey is in the publish context of a volume that the machine may write. The Node cannot tell from its own
-// capability: the kubelet passes only the first access mode of a claim that is both ReadOnlyMany and ReadWriteMany.
-const writableKey = "writable"
+// The keys of the publish context, which the Controller sends to a Node.
+const (
+	// permitKey has the directory without which the machine gets no client. A call that was delayed until the volume
+	// has moved on could otherwise make a second writer.
+	permitKey = "permit"
+	// writableKey has "true" if the machine may write. The Node cannot tell from its own capability: the kubelet
+	// passes only the first access mode of a claim that is both ReadOnlyMany and ReadWriteMany.
+	writableKey = "writable"
+)
 
 // isReadOnly reports whether no pod may write with a capability and a publish context, which may be nil.
 func isReadOnly(c *csi.VolumeCapability, published map[string]string) bool {
-	return strings.HasSuffix(c.GetAccessMode().GetMode().String(), "_READER_ONLY") && published[writableKey] == ""
+	return strings.HasSuffix(c.GetAccessMode().GetMode().String(), "_READER_ONLY") && published[writableKey] != "true"
 }
 
 // isExclusive reports whether a capability is for one machine at a time.

@@ -2,16 +2,15 @@
 //
 // The pods are a [membership.List]: they know each other's names and share a secret. A pod with an empty
 // volume asks the others for a token. If the cluster had a node at its address, the token replaces that node,
-// unless files would be lost. The first pod founds the cluster only when all pods run and are empty. None of
-// this involves the Kubernetes API, and each step can be repeated after a crash.
+// unless files would be lost. The first pod founds the cluster only when all pods run and are empty. It
+// also checks that the Secret below tells of no earlier cluster. Each step can be repeated after a crash.
 //
 // The chart mounts a ConfigMap with these files:
 //
 //	addresses  HOST:PORT of each pod, separated by white space
 //	hold       those of the pods that must not run their node, so that an operator can work on its directory
-//	settings   keys of node.toml for all nodes
 //
-// A pod follows changes of the first two. New settings take a restart, which the chart brings about.
+// A pod follows changes of hold, and of addresses until it has a node.
 //
 // One running node keeps a Secret up to date. It has the issuer token with which the driver reaches the
 // cluster, and the addresses of the nodes, by which the chart refuses to drop a pod that is still a member.

@@ -34,7 +34,10 @@ type Pod struct {
 	Address string // HOST:PORT at which the others reach it; it must outlive the pod
 	Zone    string // the failure domain of its machine, or ""
 	Config  string // the directory of the ConfigMap; see the package's documentation
-	Secret  string // the text that all pods share; it is as powerful as a node's keys
+	// Settings has keys of node.toml. They are not in the ConfigMap, so that a mistake in them stops only the
+	// first pod of a rollout.
+	Settings string
+	Secret   string // the text that all pods share; it is as powerful as a node's keys
 
 	API       *kubeapi.Client
 	Published string // the name of the Secret that gets the driver's token
@@ -42,8 +45,8 @@ type Pod struct {
 	Logger    func(slog.Level) *slog.Logger
 }
 
-// Run creates the pod's node if its volume has none, and runs it until ctx ends or the node has left the
-// cluster. While the cluster cannot admit it, Run waits and logs why.
+// Run creates the pod's node if its volume has none, and runs it until ctx ends. While the cluster
+// cannot admit it, or after it has left, Run waits and logs why.
 func (p Pod) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		plan, err := p.readPlan()
@@ -67,12 +70,14 @@ func (p Pod) Run(ctx context.Context) error {
 		default:
 			err = p.enter(step, plan)
 		}
+		if errors.As(err, new(datadir.NotMemberError)) { // an exit would also kill dfs node leave
+			p.Logger(slog.LevelInfo).Warn("lower nodes.count, or delete this pod and its claim to let it join as a new node",
+				"reason", err)
+			<-step.Done()
+			err = nil
+		}
 		interrupted := step.Err() != nil
-		cancel()
-		switch {
-		case joined && err != nil && !errors.Is(err, errs.Interrupted):
-			return err
-		case !interrupted && (joined || err != nil):
+		if cancel(); err != nil && (!interrupted || joined && !errors.Is(err, errs.Interrupted)) {
 			return err
 		}
 	}
@@ -89,11 +94,10 @@ type plan struct {
 func (p Pod) readPlan() (plan, error) {
 	addresses, err1 := os.ReadFile(filepath.Join(p.Config, "addresses"))
 	hold, err2 := os.ReadFile(filepath.Join(p.Config, "hold"))
-	text, err3 := os.ReadFile(filepath.Join(p.Config, "settings"))
-	if err := errors.Join(err1, err2, err3); err != nil {
+	if err := errors.Join(err1, err2); err != nil {
 		return plan{}, errs.Wrap(errs.IO, err, "read the ConfigMap")
 	}
-	c, err := config.Parse(text)
+	c, err := config.Parse([]byte(p.Settings))
 	if c.Data, c.Listen, c.Advertise, c.Zone = p.Data, p.Listen, p.Address, p.Zone; err == nil {
 		err = c.WithDefaults().Validate()
 	}
@@ -106,7 +110,7 @@ func (p Pod) readPlan() (plan, error) {
 func (p Pod) list(plan plan) (*membership.List, error) {
 	list, err := membership.NewList(plan.addresses, p.Secret)
 	if err == nil {
-		list.Elastic = true
+		list.Elastic, list.MayFound = true, p.mayFound
 	}
 	return list, err
 }
@@ -152,9 +156,5 @@ func (p Pod) serve(ctx context.Context, plan plan) error {
 	defer cancel()
 	publishing.Go(func() { p.publish(ctx, list) })
 
-	err = node.Run(ctx, c, node.Options{Program: p.Program, List: list, Logger: p.Logger})
-	if errors.As(err, new(datadir.NotMemberError)) {
-		return hint.Add(err, "lower nodes.count, or delete this pod and its claim to let it join as a new node")
-	}
-	return err
+	return node.Run(ctx, c, node.Options{Program: p.Program, List: list, Logger: p.Logger})
 }

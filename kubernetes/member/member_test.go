@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -67,6 +68,13 @@ func (a *api) get(key string) string {
 	return string(a.data[key])
 }
 
+func (a *api) set(key, value string) {
+	a.Lock()
+	defer a.Unlock()
+	a.data[key] = []byte(value)
+	a.version++
+}
+
 // A set is a StatefulSet in this process.
 type set struct {
 	t      *testing.T
@@ -95,12 +103,12 @@ func newSet(t *testing.T, n int) *set {
 		s.pods = append(s.pods, Pod{
 			Data: t.TempDir(), Listen: address, Address: address, Config: s.config, Secret: "sixteen or more bytes",
 			API: &kubeapi.Client{Server: server.URL, TokenFile: os.DevNull, HTTP: server.Client()}, Published: "token",
-			Logger: func(slog.Level) *slog.Logger { return slog.New(slog.NewTextHandler(s, nil)) },
+			Settings: "shards = 4\nreplicas = 3\n",
+			Logger:   func(slog.Level) *slog.Logger { return slog.New(slog.NewTextHandler(s, nil)) },
 		})
 	}
 	s.configure("addresses", s.addresses(3))
 	s.configure("hold", "")
-	s.configure("settings", "shards = 4\nreplicas = 3\n")
 	return s
 }
 
@@ -187,16 +195,30 @@ func TestGrowAndShrink(t *testing.T) {
 	isMember := func() bool { return strings.Contains(s.api.get(membersKey), s.pods[3].Address) }
 	s.await("the new node is published", isMember)
 
-	for moving := true; moving; {
-		var err error
-		moving, err = control.Leave.Call(ctx, s.pods[3].Data, control.LeaveRequest{})
-		must(t, err)
-	}
+	s.awaitLog("delete this pod and its claim", func() {
+		for moving := true; moving; {
+			var err error
+			moving, err = control.Leave.Call(ctx, s.pods[3].Data, control.LeaveRequest{})
+			must(t, err)
+		}
+	})
 	s.await("its leaving is published", func() bool { return !isMember() })
 	must(t, s.stops[3]())
-	if err := s.pods[3].Run(ctx); !strings.Contains(hint.Of(err), "delete this pod and its claim") {
-		t.Errorf("a pod whose node has left: got error %v", err)
+}
+
+// A pod started with a longer list than the cluster now has. It must go on publishing.
+func TestPublishAfterShrinking(t *testing.T) {
+	t.Parallel()
+	s := newSet(t, 7)
+	s.start(0, 1, 2)
+	s.await("the cluster has formed", func() bool { return s.api.get(tokenKey) != "" })
+	s.configure("addresses", s.addresses(7))
+	for i := range 3 {
+		must(t, s.stops[i]())
 	}
+	s.api.set(membersKey, s.addresses(7))
+	s.start(0, 1, 2)
+	s.await("the members are published", func() bool { return len(strings.Fields(s.api.get(membersKey))) == 3 })
 }
 
 func TestLostVolumes(t *testing.T) {
@@ -226,8 +248,16 @@ func TestLostVolumes(t *testing.T) {
 		must(t, Alive(t.Context(), p.Data))
 	}
 	if datadir.IsDataDir(s.pods[0].Data) || datadir.IsDataDir(s.pods[1].Data) {
-		t.Error("two empty pods have founded a second cluster")
+		t.Fatal("two empty pods have founded a second cluster")
 	}
+
+	s.wipe(2)
+	s.awaitLog("there has been a cluster", func() { s.start(2) })
+	if slices.ContainsFunc(s.pods, func(p Pod) bool { return datadir.IsDataDir(p.Data) }) {
+		t.Fatal("the pods have founded a second cluster unasked")
+	}
+	s.api.set(membersKey, "")
+	s.awaitReady(0, 1, 2)
 }
 
 func TestFollowsTheConfigMap(t *testing.T) {

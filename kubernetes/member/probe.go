@@ -52,7 +52,7 @@ func liesWith(st *control.Status, f control.Fault) bool {
 	switch f.Kind {
 	case health.NoQuorum, health.NotServing:
 		return true
-	case health.NodeBehind, health.Corrupt, health.RebuildStuck, health.DiskDown,
+	case health.NodeBehind, health.RebuildStuck, health.DiskDown,
 		health.ReplicaDiffers, health.ReplicaFailed, health.ReplicaDamaged:
 		return f.Node == st.Node
 	}

@@ -10,6 +10,8 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/membership"
 	"dfs/internal/rpc"
@@ -32,12 +34,14 @@ func (p Pod) publish(ctx context.Context, list *membership.List) {
 	log, reported := p.Logger(slog.LevelInfo), ""
 	for pause := period; tasks.Sleep(ctx, pause); {
 		st, err := control.GetStatus(ctx, p.Data)
-		// The loss of one disk can undo a cluster that has not formed, so it must not get any files.
-		if err != nil || st.Phase != control.Serving || !list.Formed(st, false) || !isFirst(st) {
+		if err != nil || st.Phase != control.Serving || !isFirst(st) {
 			continue
 		}
-		pause = recheckPeriods * period
-		if err := p.update(ctx, st); err == nil {
+		formed := list.Formed(st, false)
+		if formed {
+			pause = recheckPeriods * period
+		}
+		if err := p.update(ctx, st, formed); err == nil {
 			reported = ""
 		} else if ctx.Err() == nil && err.Error() != reported {
 			reported = err.Error()
@@ -58,13 +62,32 @@ type secret struct {
 	Data map[string][]byte `json:"data"`
 }
 
+func (p Pod) secretName() kubeapi.Name {
+	return kubeapi.Name{Namespace: p.API.Namespace, Resource: "secrets", Name: p.Published}
+}
+
+// mayFound fails if the Secret tells of an earlier cluster. An empty one in its place would look healthy, and the
+// driver would report all volumes as deleted.
+func (p Pod) mayFound(ctx context.Context) error {
+	var s secret
+	if err := p.API.Get(ctx, p.secretName(), &s); err != nil || len(s.Data[membersKey]) == 0 {
+		return err
+	}
+	return hint.Add(errs.New(errs.Exists, "there has been a cluster with the nodes %s", s.Data[membersKey]),
+		"bring their volumes back, or give all its files up: kubectl patch secret -n %s %s --type merge -p '{\"data\":null}'",
+		p.API.Namespace, p.Published)
+}
+
 // update writes the Secret if it is out of date. Two nodes may both be first during a change of the view;
-// one of them then fails.
-func (p Pod) update(ctx context.Context, st *control.Status) error {
-	name := kubeapi.Name{Namespace: p.API.Namespace, Resource: "secrets", Name: p.Published}
+// one of them then fails. formed is the result of membership.List.Formed, which says nothing once the cluster has shrunk.
+func (p Pod) update(ctx context.Context, st *control.Status, formed bool) error {
+	name := p.secretName()
 	var old secret
 	if err := p.API.Get(ctx, name, &old); err != nil {
 		return err
+	}
+	if !formed && len(old.Data[membersKey]) == 0 { // the loss of one disk could undo it, so it must not get any files
+		return nil
 	}
 	var addresses []string
 	for _, n := range st.Nodes {

@@ -89,7 +89,7 @@ func leaveCgroups() error {
 	return nil
 }
 
-// runOnHost runs a command in the mount namespace of process 1, and returns its output.
+// runOnHost runs a command in the namespaces of enterHost, and returns its output.
 func runOnHost(cmd *exec.Cmd) (output []byte, err error) {
 	var thread sync.WaitGroup
 	thread.Go(func() {
@@ -105,22 +105,23 @@ func runOnHost(cmd *exec.Cmd) (output []byte, err error) {
 	return output, err
 }
 
-// enterHost moves the calling thread into the mount namespace of process 1.
+// enterHost moves the calling thread into the mount and cgroup namespaces of process 1.
 func enterHost() error {
 	const advice = "the plugin's pod needs hostPID and a privileged container"
 	if os.Getpid() == 1 {
 		return hint.Add(errs.New(errs.NotPermitted, "the host's processes are not visible"), advice)
 	}
-	host, err := os.Open("/proc/1/ns/mnt")
-	if err == nil {
+	enter := func(namespace string) error {
+		host, err := os.Open("/proc/1/ns/" + namespace)
+		if err != nil {
+			return err
+		}
 		defer host.Close()
-		err = unix.Unshare(unix.CLONE_FS) // setns(2) refuses a thread that shares its root directory
+		return unix.Setns(int(host.Fd()), 0)
 	}
-	if err == nil {
-		err = unix.Setns(int(host.Fd()), unix.CLONE_NEWNS)
-	}
-	if err != nil {
-		return hint.Add(errs.Wrap(errs.NotPermitted, err, "enter the mount namespace of the host"), advice)
+	// setns(2) refuses a thread that shares its root directory.
+	if err := errors.Join(unix.Unshare(unix.CLONE_FS), enter("cgroup"), enter("mnt")); err != nil {
+		return hint.Add(errs.Wrap(errs.NotPermitted, err, "enter the namespaces of the host"), advice)
 	}
 	return nil
 }

@@ -51,7 +51,7 @@ func (s *Store) Tidy(ctx context.Context, id string, revoke Revoker) error {
 	if ok, err := s.exists(dir); !ok {
 		return err
 	}
-	if err := s.Detach(id, ""); err != nil {
+	if err := s.root.RemoveAll(path.Join(attachedDir, id)); err != nil {
 		return err
 	}
 	data := path.Join(dir, dataName)

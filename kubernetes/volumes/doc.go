@@ -7,7 +7,7 @@
 //	volumes/ID            has the quota, the retention rule and, in an extended attribute, the Spec
 //	creating/ID           a volume that is not complete yet
 //	deleted/ID            a volume that is being removed; it stays, empty, while it has snapshots
-//	attached/ID/MACHINE   an empty file for each machine that may mount the volume
+//	attached/ID/MACHINE   a directory for each machine that has the volume
 //
 // A volume's client is confined to data, so a pod reaches neither the limits nor the Spec. A rename completes a
 // creation and begins a deletion. So a crash leaves unfinished work only in creating and deleted, where the repeated

@@ -229,15 +229,29 @@ func (s *Store) Attach(id, machine string, exclusive bool) error {
 	}
 	if others = slices.DeleteFunc(others, func(m string) bool { return m == machine }); exclusive && len(others) > 0 {
 		return hint.Add(errs.New(errs.Busy, "volume %s is in use on %s", id, strings.Join(others, ", ")),
-			"stop its pods there, or use a claim with ReadWriteMany")
+			"stop its pods there, or use ReadWriteMany; if Kubernetes no longer knows that machine, "+
+				"remove %s below the driver's directory", dir)
 	}
-	if err := s.root.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
-	return s.root.WriteFile(path.Join(dir, machine), nil, 0o600)
+	return s.root.MkdirAll(PermitPath(id, machine), 0o700)
 }
 
-// Detach undoes Attach, for all machines if machine is "". id must satisfy IsID.
-func (s *Store) Detach(id, machine string) error {
+// PermitPath returns the directory that exists from Attach until Detach begins, relative to that of the Store.
+func PermitPath(id, machine string) string { return path.Join(attachedDir, id, machine, "permit") }
+
+// Detach undoes Attach, for all machines if machine is "". id must satisfy IsID. It calls revoke when the machine has
+// lost its permit, and before another can get the volume.
+func (s *Store) Detach(id, machine string, revoke func() error) error {
+	machines, err := s.list(path.Join(attachedDir, id))
+	for _, m := range machines {
+		if err == nil && (machine == "" || m == machine) {
+			err = s.root.RemoveAll(PermitPath(id, m))
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if err := revoke(); err != nil {
+		return err
+	}
 	return s.root.RemoveAll(path.Join(attachedDir, id, machine))
 }

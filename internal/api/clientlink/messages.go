@@ -41,12 +41,17 @@ func (a Action) UsesToken() bool { return a == Enroll || a == Issue || a == With
 type Order struct {
 	// Path is the directory that confines them, relative to that of the issuer. It must exist.
 	Path string
-	// Label is a text by which the issuer tells its clients apart, such as the name of a machine. Only for
-	// Withdraw may it be "". It then selects all clients of the directory, whoever has admitted them, which is not
-	// allowed for the issuer's own directory.
+	// Label is a text by which the issuer tells its clients apart, such as the name of a machine. A directory
+	// has one client for each label, so a new one revokes its predecessor.
+	//
+	// Only for Withdraw may it be "". It then selects all clients of the directory, whoever has admitted them, which
+	// is not allowed for the issuer's own directory.
 	Label string
 	// ReadOnly and Manager are for Issue; see Grant.
 	ReadOnly, Manager bool
+	// Requires, unless it is "", is a directory like Path without which Issue fails with errs.NotPermitted. Whoever removes it
+	// and then withdraws the label can be sure that no request in flight admits another client.
+	Requires string
 }
 
 // The requests of a mount. A node also serves mountcall.Overview and mountcall.Watch, which the mount

@@ -38,5 +38,6 @@
 //	CN6  A program cannot mount, and a mount cannot call objects. No request of a program is accepted
 //	     once Revoke has returned.
 //	CN7  An issuer admits and revokes only clients that are confined to its directory or to one below, and only
-//	     until its token expires or is revoked. A withdrawn token leaves no client behind.
+//	     until its token expires or is revoked. A withdrawn token leaves no client behind. Once a client is
+//	     enrolled, no earlier one with its directory and its label has access.
 package clients

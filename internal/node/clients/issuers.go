@@ -67,11 +67,23 @@ func (s *Server) issue(ctx context.Context, h *clientlink.Hello) (token string, 
 	if err := s.RecordToken(ctx, t, grant); err != nil {
 		return "", err
 	}
-	// Whoever deletes a directory moves it away and then withdraws its tokens. That may just have happened.
-	if _, now, err := s.authorize(ctx, h); err != nil || now.Root != grant.Root {
-		return "", cmp.Or(s.deleteKey(ctx, tokenPrefix+t.Digest()), err, errs.New(errs.Unavailable, "%s has moved", grant.Path))
+	if err := s.checkStillWanted(ctx, h, grant); err != nil {
+		return "", cmp.Or(s.deleteKey(ctx, tokenPrefix+t.Digest()), err)
 	}
 	return t.Encode(), nil
+}
+
+// checkStillWanted checks the directories of an order whose token has been recorded. Whoever takes access away moves
+// one of them first, and then withdraws the tokens. So either this fails, or the withdrawal finds the token.
+func (s *Server) checkStillWanted(ctx context.Context, h *clientlink.Hello, grant clientlink.Grant) error {
+	issuer, now, err := s.authorize(ctx, h)
+	if err != nil || now.Root != grant.Root {
+		return cmp.Or(err, errs.New(errs.Unavailable, "%s has moved", grant.Path))
+	}
+	if _, err = s.cfg.Backend.Confine(ctx, issuer, h.Order.Requires); errors.Is(err, errs.NotFound) {
+		return errs.New(errs.NotPermitted, "the directory %s is required, and does not exist", h.Order.Requires)
+	}
+	return err
 }
 
 // withdraw serves clientlink.Withdraw. The tokens go first, so that none admits a client behind its back.
@@ -95,6 +107,18 @@ func (s *Server) withdraw(ctx context.Context, h *clientlink.Hello) error {
 	}
 	for id, r := range s.roll().records {
 		if !r.ended() && selected(r.Grant) {
+			if err := s.Revoke(ctx, id); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// revokePredecessors revokes the earlier clients with the directory and the label of a new one (CN7).
+func (s *Server) revokePredecessors(ctx context.Context, r *record) error {
+	for id, old := range s.roll().records {
+		if g := &old.Grant; id < r.ID && !old.ended() && g.Label != "" && g.Label == r.Grant.Label && g.Root == r.Grant.Root {
 			if err := s.Revoke(ctx, id); err != nil {
 				return err
 			}

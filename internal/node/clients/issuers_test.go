@@ -115,6 +115,30 @@ func TestWithdraw(t *testing.T) {
 	c.wantAdmitted(one, 3, 5)
 }
 
+// CN7.
+func TestOneClientForEachLabel(t *testing.T) {
+	c := newCluster(t)
+	s := c.node(1)
+	issuer := c.issuer(s, "/granted")
+	var tokens []string
+	for _, o := range [][2]string{{"a", "x"}, {"a", "y"}, {"b", "x"}, {"a", "x"}} {
+		tokens = append(tokens, c.order(errs.OK, s, clientlink.Issue, issuer, o[0], o[1]))
+	}
+	for _, token := range append(tokens, tokens[0]) {
+		c.enroll(errs.OK, s, token)
+	}
+	c.wantAdmitted(s, 2, 3, 4)
+
+	before, _ := s.Tokens(t.Context())
+	h := clientlink.Hello{Action: clientlink.Issue, Token: issuer, Order: clientlink.Order{Label: "x", Requires: "gone"}}
+	c.want(errs.NotPermitted, s, h)
+	if after, _ := s.Tokens(t.Context()); len(after) != len(before) {
+		t.Errorf("a refused order has left a token: %v", after)
+	}
+	h.Order.Requires = "b"
+	c.want(errs.OK, s, h)
+}
+
 // CN7: a token is withdrawn after a node has accepted it, and before that has registered its client.
 func TestWithdrawDuringEnrolment(t *testing.T) {
 	c := newCluster(t)

@@ -99,7 +99,10 @@ func (s *Server) enroll(ctx context.Context, h *clientlink.Hello) (*record, erro
 	if err != nil {
 		return nil, err
 	}
-	return r, s.checkNotWithdrawn(ctx, t, r)
+	if err := s.checkNotWithdrawn(ctx, t, r); err != nil {
+		return nil, err
+	}
+	return r, s.revokePredecessors(ctx, r)
 }
 
 // register returns the client that a token has admitted, and creates it if there is none.

@@ -28,6 +28,8 @@ import (
 const (
 	// surveyPeriod is the pause before a program without a node asks the others again.
 	surveyPeriod = 200 * time.Millisecond
+	// objectionPause is the further pause before List.MayFound is asked again.
+	objectionPause = time.Second
 	// listTokenLifetime only has to cover one attempt to join, and the skew of the clocks.
 	listTokenLifetime = 10 * time.Minute
 )
@@ -57,6 +59,8 @@ type List struct {
 	// Elastic lets a node admit programs that have another list, so that the cluster can grow without a
 	// restart. Programs without a node must still agree, because they may found a cluster (ND10).
 	Elastic bool
+	// MayFound, if it is set, is asked before a cluster is founded. While it fails, Enter logs why and waits.
+	MayFound func(context.Context) error
 
 	addresses []string // sorted
 	secret    *identity.Secret
@@ -131,6 +135,11 @@ func (l *List) await(ctx context.Context, c config.Config, log *slog.Logger) (to
 	var last survey
 	for {
 		s := l.survey(ctx, c)
+		// Equal answers show that all were empty at one time, between the two surveys.
+		found := len(s.failures) == 0 && maps.Equal(s.empty, last.empty) && c.Advertised() == l.addresses[0]
+		if found && l.MayFound != nil {
+			s.objection = l.MayFound(ctx)
+		}
 		switch {
 		case ctx.Err() != nil:
 			if last.empty == nil {
@@ -143,8 +152,13 @@ func (l *List) await(ctx context.Context, c config.Config, log *slog.Logger) (to
 			return "", s.lost
 		case 2*s.differing >= len(l.addresses):
 			return "", errs.New(errs.Invalid, "the other programs are configured differently: %s", s.reasons())
-		case len(s.failures) == 0 && maps.Equal(s.empty, last.empty) && c.Advertised() == l.addresses[0]:
-			return "", nil // equal answers show that all were empty at one time, between the two surveys
+		case s.objection != nil:
+			if last.objection == nil {
+				log.Warn("all on the list are empty, but this program founds no cluster", "reason", hint.Text(s.objection))
+			}
+			tasks.Sleep(ctx, objectionPause)
+		case found:
+			return "", nil
 		case s.reasons() != last.reasons():
 			log.Warn("this program has no node yet", "reason", s.explain())
 		}
@@ -160,6 +174,7 @@ type survey struct {
 	failures  []string
 	differing int   // failures that come from another list or secret
 	lost      error // a failure of kind errs.Lost
+	objection error // of List.MayFound
 }
 
 func (s *survey) reasons() string {

@@ -15,6 +15,7 @@ spec:
       labels: {{- include "dfs.labels" (list $ "controller") | nindent 8 }}
     spec:
       serviceAccountName: {{ $name }}
+      securityContext: {seLinuxOptions: {type: spc_t}} # so that sidecars may use the socket of a privileged container
       {{- include "dfs.placement" (list $ .Values.controller) | nindent 6 }}
       containers:
         - name: dfs

@@ -39,7 +39,7 @@ spec:
   template:
     metadata:
       labels: {{- include "dfs.labels" (list $ "node") | nindent 8 }}
-      annotations: {{ merge (dict "csi.dfs/settings" (sha256sum $settings)) $nodes.podAnnotations | toJson }}
+      annotations: {{ toJson $nodes.podAnnotations }}
     spec:
       serviceAccountName: {{ $name }}
       {{- include "dfs.placement" (list $ $nodes) | nindent 6 }}
@@ -76,6 +76,7 @@ spec:
             - --config=/etc/dfs/config
             - --secret-file=/etc/dfs/join/secret
             - --publish={{ $name }}-token
+            - {{ print "--settings=" $settings | quote }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
@@ -118,7 +119,6 @@ metadata:
 data:
   addresses: {{ join " " $addresses | quote }}
   hold: "{{ range $nodes.hold }}{{ include "dfs.address" (list $ (print $name "-" .)) }} {{ end }}"
-  settings: {{ quote $settings }}
 ---
 apiVersion: v1
 kind: Service
@@ -154,6 +154,8 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $name }}-token
+  annotations:
+    helm.sh/resource-policy: keep # with the nodes' claims, since it says which nodes there are
 ---
 apiVersion: v1
 kind: ServiceAccount

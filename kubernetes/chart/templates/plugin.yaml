@@ -13,6 +13,7 @@ spec:
       labels: {{- include "dfs.labels" (list $ "plugin") | nindent 8 }}
     spec:
       automountServiceAccountToken: false
+      securityContext: {seLinuxOptions: {type: spc_t}} # so that sidecars may use the socket of a privileged container
       # The process that serves the mounts outlives this pod, so it uses the machine's namespaces.
       hostPID: true
       hostNetwork: true

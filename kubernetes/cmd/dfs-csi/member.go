@@ -38,6 +38,7 @@ func newMember() *cobra.Command {
 	cmd.Flags().StringVar(&pod.Address, "advertise", "", "`host:port` that the other pods dial")
 	cmd.Flags().StringVar(&pod.Zone, "zone", "", "failure domain of the machine")
 	cmd.Flags().StringVar(&pod.Config, "config", "", "`directory` of the chart's ConfigMap")
+	cmd.Flags().StringVar(&pod.Settings, "settings", "", "keys of node.toml, as `text`")
 	cmd.Flags().StringVar(&secretFile, "secret-file", "", "`file` with the secret that all pods share")
 	cmd.Flags().StringVar(&pod.Published, "publish", "", "`name` of the Secret that gets the driver's token")
 

@@ -108,7 +108,9 @@ func testSharing(w *world, other *plugin) {
 // A machine from which a volume was taken cannot write to it, and does not get it back by itself.
 func testExclusive(w *world, other *plugin) {
 	v, bystander := w.create(claim("exclusive", nil)), w.create(claim("bystander", nil))
-	w.must(w.attach(v, "one", readWriteOnce), w.attach(v, "one", readWriteOnce))
+	attached, err := w.controller.ControllerPublishVolume(w.Context(),
+		&csi.ControllerPublishVolumeRequest{VolumeId: v.VolumeId, NodeId: "machine/one", VolumeCapability: readWriteOnce})
+	w.must(err, w.attach(v, "one", readWriteOnce))
 	w.wantCode(w.attach(v, "two", readWriteOnce), codes.FailedPrecondition, "in use on one")
 	first, err1 := os.Create(w.node.mount(v) + "/db")
 	unaffected, err2 := os.Create(w.node.mount(bystander) + "/file")
@@ -129,6 +131,12 @@ func testExclusive(w *world, other *plugin) {
 	}
 	w.wantFile(other.target(v, "pod")+"/db", "first")
 	w.must(errorOf(unaffected.WriteString("x")), unaffected.Sync(), unaffected.Close())
+
+	// Nor does a call that was delayed until now give it back.
+	w.wantCode(errorOf(w.node.NodeStageVolume(w.Context(), &csi.NodeStageVolumeRequest{
+		VolumeId: v.VolumeId, StagingTargetPath: w.node.staging(v), VolumeCapability: readWriteOnce,
+		PublishContext: attached.PublishContext,
+	})), codes.FailedPrecondition, "taken from this machine")
 
 	// The volume returns before the kubelet has unstaged it.
 	w.must(other.unpublish(v, "pod"), other.unstage(v), w.detach(v, "two"), w.attach(v, "one", readWriteOnce))
