@@ -64,7 +64,8 @@ DIR. Those can set the quotas and delete the snapshots below DIR. dfs keys rotat
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if issuer && (forClient || readOnly || cmd.Flags().Changed("objects")) {
-				return usageError("for example: --issuer --path DIR", "--issuer excludes --client, --read-only and --objects")
+				return usageError("for example: --issuer --path DIR",
+					"--issuer excludes --client, --read-only and --objects")
 			}
 			if issuer && !cmd.Flags().Changed("expires") {
 				expires = identity.MaxIssuerLifetime

@@ -23,7 +23,7 @@ func (c *Config) asIssuer(ctx context.Context, fn func(ctx context.Context, issu
 	text, err := os.ReadFile(c.TokenFile)
 	if err != nil || len(text) == 0 {
 		return hint.Add(errs.New(errs.Unavailable, "the driver has no token in %s", c.TokenFile),
-			"wait until the chart's nodes are ready, or put the output of dfs token create --issuer into the driver's Secret")
+			"wait until the chart's nodes are ready, or fill its Secret with dfs token create --issuer")
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()

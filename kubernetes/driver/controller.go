@@ -246,7 +246,8 @@ func (c *Controller) ControllerExpandVolume(
 			err = s.Resize(ctx, v.ID, size)
 		case size < v.Capacity && (size <= v.Spec.Size || !within(req.CapacityRange, v.Capacity)):
 			err = hint.Add(errs.New(errs.Range, "volume %s has %v, and cannot shrink to %v", v.ID,
-				config.Size(v.Capacity), config.Size(size)), "ask for at least its size, or copy its files to a smaller claim")
+				config.Size(v.Capacity), config.Size(size)),
+				"ask for at least its size, or copy its files to a smaller claim")
 		}
 		return &csi.ControllerExpandVolumeResponse{CapacityBytes: max(size, v.Capacity)}, err
 	})
@@ -260,7 +261,8 @@ func (c *Controller) ListVolumes(ctx context.Context, req *csi.ListVolumesReques
 			return nil, err
 		}
 		reply := new(csi.ListVolumesResponse)
-		all, reply.NextToken, err = page(all, func(v volumes.Volume) string { return v.ID }, req.StartingToken, req.MaxEntries)
+		id := func(v volumes.Volume) string { return v.ID }
+		all, reply.NextToken, err = page(all, id, req.StartingToken, req.MaxEntries)
 		for _, v := range all {
 			reply.Entries = append(reply.Entries, &csi.ListVolumesResponse_Entry{
 				Volume: &csi.Volume{VolumeId: v.ID, CapacityBytes: v.Capacity},

@@ -47,7 +47,8 @@ func Serve(ctx context.Context, endpoint, version string, p Plugin, log *slog.Lo
 	}
 	listener, err := net.Listen("unix", socket)
 	if err != nil {
-		return hint.Add(errs.Wrap(errs.Invalid, err, "serve CSI"), "give --endpoint as unix:///PATH, in a directory that exists")
+		return hint.Add(errs.Wrap(errs.Invalid, err, "serve CSI"),
+			"give --endpoint as unix:///PATH, in a directory that exists")
 	}
 	listener.(*net.UnixListener).SetUnlinkOnClose(false) // a successor may have the path by then
 	server := grpc.NewServer(grpc.UnaryInterceptor(intercept(log)))

@@ -258,10 +258,14 @@ func (n *Node) NodeGetVolumeStats(
 		if err := unix.Statfs(path, &st); err != nil {
 			return nil, &fs.PathError{Op: "statfs", Path: path, Err: err}
 		}
-		bytes := func(blocks uint64) int64 { return int64(blocks) * st.Frsize }
+		usage := func(unit csi.VolumeUsage_Unit, each int64, total, free, available uint64) *csi.VolumeUsage {
+			return &csi.VolumeUsage{
+				Unit: unit, Total: each * int64(total), Used: each * int64(total-free), Available: each * int64(available),
+			}
+		}
 		return &csi.NodeGetVolumeStatsResponse{Usage: []*csi.VolumeUsage{
-			{Unit: csi.VolumeUsage_BYTES, Total: bytes(st.Blocks), Used: bytes(st.Blocks - st.Bfree), Available: bytes(st.Bavail)},
-			{Unit: csi.VolumeUsage_INODES, Total: int64(st.Files), Used: int64(st.Files - st.Ffree), Available: int64(st.Ffree)},
+			usage(csi.VolumeUsage_BYTES, st.Frsize, st.Blocks, st.Bfree, st.Bavail),
+			usage(csi.VolumeUsage_INODES, 1, st.Files, st.Ffree, st.Ffree),
 		}}, nil
 	})
 }

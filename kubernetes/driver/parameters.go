@@ -68,7 +68,8 @@ func parseParameters(parameters map[string]string) (volumes.Spec, error) {
 		case key == atKey:
 			spec.Source.At = value
 		case !strings.HasPrefix(key, kubernetesPrefix):
-			return spec, invalid(fix+": they are "+retentionKey+", "+historyKey+" and "+budgetKey, "unknown parameter %q", key)
+			return spec, invalid(fix+": they are "+retentionKey+", "+historyKey+" and "+budgetKey,
+				"unknown parameter %q", key)
 		}
 		if err != nil {
 			return spec, invalid(fix, "parameter %s: %v", key, err)
@@ -158,7 +159,8 @@ func checkCapabilities(all ...*csi.VolumeCapability) error {
 		case c.GetMount() == nil || c.GetAccessMode().GetMode() == csi.VolumeCapability_AccessMode_UNKNOWN:
 			return errs.New(errs.Invalid, "a volume capability has no access type or no access mode")
 		case fsType != "" && fsType != "dfs" && fsType != mountpoint.Type:
-			return invalid("remove csi.storage.k8s.io/fstype from the StorageClass", "a dfs volume cannot be of type %q", fsType)
+			return invalid("remove csi.storage.k8s.io/fstype from the StorageClass",
+				"a dfs volume cannot be of type %q", fsType)
 		}
 		if _, err := mountOptions(c, "", false); err != nil {
 			return err
@@ -193,7 +195,8 @@ func mountOptions(c *csi.VolumeCapability, history string, readOnly bool) (strin
 	given := strings.Join(c.GetMount().GetMountFlags(), ",")
 	for option := range strings.SplitSeq(given, ",") {
 		if strings.HasPrefix(option, historyKey+"=") {
-			return "", invalid("set the parameter history of the StorageClass", "%s is not a mount option of a volume", option)
+			return "", invalid("set the parameter history of the StorageClass",
+				"%s is not a mount option of a volume", option)
 		}
 	}
 	options := strings.TrimPrefix(given+",fg,timeout="+patience.String()+",history="+cmp.Or(history, "on"), ",")

@@ -43,7 +43,8 @@ func TestTimeOfClaim(t *testing.T) {
 		"plain": "", "absolute": "2026-01-31T09:00:00+01:00", "named": "nightly",
 		"relative": "2026-01-31T09:58:30Z", "ago": "2026-01-31T08:00:00Z",
 		"misspelt": errs.Invalid, "empty": errs.Invalid, "": errs.NotSupported,
-		"recreated": errs.NotFound, "NotFound": errs.NotFound, "Other": errs.Unavailable, // the last two are the server's reasons
+		"recreated": errs.NotFound,
+		"NotFound":  errs.NotFound, "Other": errs.Unavailable, // reasons of the server
 	} {
 		at, err := claimTime(t.Context(), api, &csi.CreateVolumeRequest{
 			Name: "pvc-1234", Parameters: map[string]string{claimSpaceKey: "ns", claimNameKey: claim},

@@ -74,7 +74,8 @@ func (p Pod) mayFound(ctx context.Context) error {
 		return err
 	}
 	return hint.Add(errs.New(errs.Exists, "there has been a cluster with the nodes %s", s.Data[membersKey]),
-		"bring their volumes back, or give all its files up: kubectl patch secret -n %s %s --type merge -p '{\"data\":null}'",
+		"bring their volumes back, or give all its files up: "+
+			"kubectl patch secret -n %s %s --type merge -p '{\"data\":null}'",
 		p.API.Namespace, p.Published)
 }
 

@@ -116,8 +116,8 @@ func (r *Remote) Unmount(ctx context.Context, name string) error {
 	return err
 }
 
-// Upgrade returns once no mounter runs another program than the one that Open has installed. After an error the mounts continue as
-// before. It fails with errs.NotSupported if the two programs have different formats.
+// Upgrade returns once no mounter runs another program than the one that Open has installed. After an error the
+// mounts continue as before. It fails with errs.NotSupported if the two programs have different formats.
 func (r *Remote) Upgrade(ctx context.Context) error {
 	if pid, err := control.Holder(string(r.State)); pid == 0 && err == nil {
 		return nil

@@ -115,8 +115,8 @@ func (s *Store) clone(ctx context.Context, src Source, id, data string) error {
 		err := s.copy(ctx, from, src.At, data)
 		switch errs.KindOf(err) {
 		case errs.Invalid, errs.Future, errs.BeforeBeginning, errs.Stale, errs.NotFound:
-			return hint.Add(errs.New(errs.Invalid, "volume %s cannot be cloned as of %s: %s", src.Volume, src.At, hint.Text(err)),
-				"create the claim again with a time at which the source existed and that its retention covers")
+			err = errs.New(errs.Invalid, "volume %s cannot be cloned as of %s: %s", src.Volume, src.At, hint.Text(err))
+			return hint.Add(err, "create the claim again with a time at which the source existed and that its retention covers")
 		}
 		return err
 	}

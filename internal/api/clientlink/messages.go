@@ -49,8 +49,8 @@ type Order struct {
 	Label string
 	// ReadOnly and Manager are for Issue; see Grant.
 	ReadOnly, Manager bool
-	// Requires, unless it is "", is a directory like Path without which Issue fails with errs.NotPermitted. Whoever removes it
-	// and then withdraws the label can be sure that no request in flight admits another client.
+	// Requires, unless it is "", is a directory like Path without which Issue fails with errs.NotPermitted.
+	// Whoever removes it and then withdraws the label can be sure that no request in flight admits another client.
 	Requires string
 }
 

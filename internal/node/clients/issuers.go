@@ -118,7 +118,8 @@ func (s *Server) withdraw(ctx context.Context, h *clientlink.Hello) error {
 // revokePredecessors revokes the earlier clients with the directory and the label of a new one (CN7).
 func (s *Server) revokePredecessors(ctx context.Context, r *record) error {
 	for id, old := range s.roll().records {
-		if g := &old.Grant; id < r.ID && !old.ended() && g.Label != "" && g.Label == r.Grant.Label && g.Root == r.Grant.Root {
+		same := old.Grant.Label == r.Grant.Label && old.Grant.Root == r.Grant.Root
+		if same && r.Grant.Label != "" && id < r.ID && !old.ended() {
 			if err := s.Revoke(ctx, id); err != nil {
 				return err
 			}

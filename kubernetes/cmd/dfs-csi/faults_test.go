@@ -238,7 +238,9 @@ func TestToken(t *testing.T) {
 	w.await("the end of the first controller's mount", func() error {
 		return unless(len(w.mounts(w.controller.dir)) == 0, "it is mounted")
 	})
-	w.await("the first controller", func() error { return errorOf(w.controller.CreateVolume(w.Context(), claim("last", nil))) })
+	w.await("the first controller", func() error {
+		return errorOf(w.controller.CreateVolume(w.Context(), claim("last", nil)))
+	})
 }
 
 // Each call is interrupted by a crash at a random moment, and then repeated.

@@ -26,7 +26,7 @@ func (f *pluginFlags) register(cmd *cobra.Command) {
 	set := cmd.Flags()
 	set.StringVar(&f.endpoint, "endpoint", "unix:///csi/csi.sock", "`socket` on which to serve CSI")
 	set.StringVar(&f.tokenFile, "token-file", "/etc/dfs/token", "`file` with the output of dfs token create --issuer")
-	set.StringVar(&f.state, "state", defaultState, "`directory` for the credentials of mounts and the process that serves them")
+	set.StringVar(&f.state, "state", defaultState, "`directory` for the mounter and its credentials")
 }
 
 // serve runs the plugin that create returns.
@@ -76,7 +76,9 @@ func newNode() *cobra.Command {
 		Short: "Mount volumes for the pods of this machine",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return f.serve(cmd.Context(), func(cfg driver.Config) (driver.Plugin, error) { return driver.NewNode(cfg, machine) })
+			return f.serve(cmd.Context(), func(cfg driver.Config) (driver.Plugin, error) {
+				return driver.NewNode(cfg, machine)
+			})
 		},
 	}
 	f.register(cmd)

@@ -54,8 +54,9 @@ func TestVolumes(t *testing.T) {
 	other := w.newPlugin("node", "--machine", "two")
 	for name, test := range map[string]func(w *world, other *plugin){
 		"sharing": testSharing, "exclusive": testExclusive, "size": testSize, "confinement": testConfinement,
-		"history": testHistory, "shared data": testSharedData, "clones": testClones, "short retention": testShortRetention, "deletion": testDeletion,
-		"bad input": testBadInput,
+		"history": testHistory, "shared data": testSharedData, "clones": testClones,
+		"short retention": testShortRetention,
+		"deletion":        testDeletion, "bad input": testBadInput,
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := *w
@@ -194,7 +195,8 @@ func testSize(w *world, _ *plugin) {
 	overfull := w.create(&csi.CreateVolumeRequest{
 		Name: "overfull", VolumeCapabilities: req.VolumeCapabilities, VolumeContentSource: fromVolume(v),
 	})
-	w.run(w.node.mount(overfull), "test $(cat a b | wc -c) = $((11 << 20)) && test $(df -k --output=size . | tail -1) = 10240")
+	w.run(w.node.mount(overfull),
+		"test $(cat a b | wc -c) = $((11 << 20)) && test $(df -k --output=size . | tail -1) = 10240")
 	w.node.discard(v, copied, overfull)
 }
 

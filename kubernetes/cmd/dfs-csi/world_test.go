@@ -329,7 +329,8 @@ func (w *world) delete(v *csi.Volume) error {
 
 func (w *world) snapshot(v *csi.Volume, name string) string {
 	w.Helper()
-	reply, err := w.controller.CreateSnapshot(w.Context(), &csi.CreateSnapshotRequest{SourceVolumeId: v.VolumeId, Name: name})
+	reply, err := w.controller.CreateSnapshot(w.Context(),
+		&csi.CreateSnapshotRequest{SourceVolumeId: v.VolumeId, Name: name})
 	w.must(err)
 	return reply.Snapshot.SnapshotId
 }
