@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"dfs/internal/cli/devcluster"
+	"dfs/tests/testenv"
 )
 
 // These benchmarks compare the driver with plain client mounts, in one run:
@@ -77,6 +78,34 @@ func BenchmarkClone(b *testing.B) {
 	b.Log("clones:", cloning, "cp -a:", copying)
 	median := func(all []time.Duration) float64 { return slices.Sorted(slices.Values(all))[len(all)/2].Seconds() }
 	b.ReportMetric(median(copying)/median(cloning), "times-as-fast")
+}
+
+// BenchmarkSync overwrites 4 KiB and syncs it, in a volume and on a client mount of the same cluster. They take
+// turns of 50 calls, so that a disk whose speed drifts treats both alike.
+func BenchmarkSync(b *testing.B) {
+	const blocks, size = 2048, 4096
+	w := newWorld(b, 3)
+	w.must(w.cluster.DeployClient(b.Context()))
+	var files [2]*os.File
+	for i, dir := range []string{w.node.mount(w.create(claim("volume", nil))), w.cluster.Clients[0].Config.Mount} {
+		w.fill(dir, 1, blocks*size)
+		f, err := os.OpenFile(dir+"/0/0", os.O_WRONLY, 0)
+		w.must(err)
+		defer f.Close()
+		files[i] = f
+	}
+	var took [2]time.Duration
+	block, random := make([]byte, size), testenv.Rand(b)
+	for b.Loop() {
+		for turn := range 100 {
+			f, began := files[turn%2], time.Now()
+			for range 50 {
+				w.must(errorOf(f.WriteAt(block, random.Int64N(blocks)*size)), f.Sync())
+			}
+			took[turn%2] += time.Since(began)
+		}
+	}
+	b.ReportMetric(took[1].Seconds()/took[0].Seconds(), "speed-ratio")
 }
 
 // BenchmarkMemory compares the node plugin and its helpers, for 30 volumes, with the processes of 30 client mounts.
