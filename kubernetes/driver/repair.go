@@ -126,7 +126,9 @@ func (n *Node) repair(ctx context.Context, id string) error {
 // makes those for a subPath. It refuses to start a container with such a mount, and makes a new one if there is none.
 func detachStaleFiles(mounts []mountpoint.Mount) {
 	for _, m := range mounts {
-		if m.Root == "/" {
+		var st unix.Statx_t // from the kernel's cache: a call that waits for the cluster would keep the mount busy
+		err := unix.Statx(unix.AT_FDCWD, m.Path, unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &st)
+		if err == nil && st.Mode&unix.S_IFMT == unix.S_IFDIR {
 			continue
 		}
 		if _, err := os.Stat(m.Path); errors.Is(err, unix.ESTALE) {

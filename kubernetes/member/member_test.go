@@ -291,7 +291,7 @@ func TestToken(t *testing.T) {
 			tokens, _ := control.ListTokens.Call(ctx, s.pods[0].Data, rpc.None{})
 			usable := 0
 			for _, token := range tokens {
-				if token.Issuer && token.State == control.TokenUnused {
+				if token.State == control.TokenValid {
 					usable++
 				}
 			}

@@ -123,6 +123,6 @@ func (p Pod) isValid(ctx context.Context, text string) (bool, error) {
 	}
 	tokens, err := control.ListTokens.Call(ctx, p.Data, rpc.None{})
 	return slices.ContainsFunc(tokens, func(t control.Token) bool {
-		return strings.HasPrefix(token.Digest(), t.ID) && t.State != control.TokenRevoked && t.State != control.TokenExpired
+		return strings.HasPrefix(token.Digest(), t.ID) && t.State == control.TokenValid
 	}), err
 }

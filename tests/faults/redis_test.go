@@ -352,3 +352,7 @@ func (s *copies) corrupt(n int, old, new string) {
 		s.t.Fatalf("%q is not in the server's memory", old)
 	}
 }
+
+// work keeps a copy busy for a moment. A digest that was slow on a busy machine is repeated only after enough work, or
+// after minutes.
+func (s *copies) work(n int) { s.ask(n, `EVAL "for i = 1, 2e6 do end" 0`) }

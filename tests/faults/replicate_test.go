@@ -244,7 +244,7 @@ func testNoDigest(t *testing.T, c *cluster) {
 	for _, rule := range []string{"-save", "+save"} {
 		s.expect(1, "ACL SETUSER dfs-replicate "+rule, "OK")
 		waitFor(t, "the status to follow", func() bool {
-			s.ask(1, "PING")
+			s.work(1)
 			return strings.Contains(string(s.state(1).Members[0].Info), "cannot compare") == (rule == "-save")
 		})
 	}
@@ -256,9 +256,7 @@ func testDivergence(t *testing.T, c *cluster) {
 	s := c.replicate(t, "votes", "--check-interval 50ms", redisServer, 1, 2, 3)
 	s.expect(3, fmt.Sprintf("SET key %q", right), "OK")
 	s.corrupt(3, right, wrong)
-	// A digest that was slow on a busy machine is repeated only after enough work, or after minutes.
-	work := func() { s.ask(1, `EVAL "for i = 1, 2e6 do end" 0`) }
-	waitFor(t, "copy 3 to diverge", func() bool { work(); return strings.Contains(s.log(3), "has diverged") })
+	waitFor(t, "copy 3 to diverge", func() bool { s.work(1); return strings.Contains(s.log(3), "has diverged") })
 	s.expect(3, "GET key", right)
 	if members := s.state(1).Members; !strings.Contains(string(members[len(members)-1].Info), "diverged") {
 		t.Errorf("the status of the copy is %s", members[len(members)-1].Info)
@@ -268,7 +266,7 @@ func testDivergence(t *testing.T, c *cluster) {
 	s.stop(3)
 	s.corrupt(2, right, wrong)
 	for n := 1; n <= 2; n++ {
-		waitFor(t, "a conflict", func() bool { work(); return strings.Contains(s.log(n), "all copies differed") })
+		waitFor(t, "a conflict", func() bool { s.work(1); return strings.Contains(s.log(n), "all copies differed") })
 	}
 	waitFor(t, "one state", func() bool { return s.ask(1, "GET key") == s.ask(2, "GET key") })
 	waitFor(t, "the status to report it", func() bool {

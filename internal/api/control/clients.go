@@ -33,6 +33,7 @@ type Client struct {
 const (
 	TokenUnused  = "unused"
 	TokenUsed    = "used"
+	TokenValid   = "valid" // of an issuer, which can use it again and again
 	TokenExpired = "expired"
 	TokenRevoked = "revoked"
 )

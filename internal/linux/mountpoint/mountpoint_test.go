@@ -25,10 +25,10 @@ const sample = `22 28 0:20 / /proc rw,nosuid shared:12 - proc proc rw
 
 func TestParse(t *testing.T) {
 	want := []Mount{
-		{"/proc", "proc", "proc", "22", "0:20", false, false, nil},
-		{"/mnt/with space", Type, "/var/lib/dfs\t1", "90", "0:52", false, false, nil},
-		{"/data", "ext4", "/dev/sda1", "91", "8:1", true, true, nil},
-		{"/mnt/no\u00a0break", Type, "/data", "92", "0:53", false, false, nil},
+		{"/proc", "proc", "proc", "22", "/", "0:20", false, false, nil},
+		{"/mnt/with space", Type, "/var/lib/dfs\t1", "90", "/", "0:52", false, false, nil},
+		{"/data", "ext4", "/dev/sda1", "91", "/sub", "8:1", true, true, nil},
+		{"/mnt/no\u00a0break", Type, "/data", "92", "/", "0:53", false, false, nil},
 	}
 	if got, err := parse(strings.NewReader(sample)); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %v, %v, want %v", got, err, want)

@@ -195,6 +195,8 @@ func (s *Server) describeToken(digest string, r *tokenRecord) control.Token {
 		t.State = control.TokenExpired
 	case r.Authority != s.cfg.Trust().Authority:
 		t.State = control.TokenRevoked
+	case r.Issuer:
+		t.State = control.TokenValid
 	}
 	return t
 }
