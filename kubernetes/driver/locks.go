@@ -3,6 +3,7 @@ package driver
 import (
 	"context"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -20,6 +21,11 @@ type locks struct {
 // fn then continues, and its context does not end. A system call cannot be cancelled, and a large volume may take
 // longer to copy or delete than the caller waits. The repeated call finds the work done.
 func do[T any](ctx context.Context, l *locks, key string, fn func(context.Context) (T, error)) (none T, _ error) {
+	if deadline, ok := ctx.Deadline(); ok { // the caller would not read a later answer
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-min(time.Until(deadline)/20, time.Second)))
+		defer cancel()
+	}
 	release, ok := l.acquire(ctx, key)
 	if !ok {
 		return none, status.Errorf(codes.Aborted, "an earlier operation on %s is still running; try again", key)
@@ -36,7 +42,8 @@ func do[T any](ctx context.Context, l *locks, key string, fn func(context.Contex
 	case err := <-done:
 		return result, err
 	case <-ctx.Done():
-		return none, status.Errorf(codes.DeadlineExceeded, "the operation on %s continues; try again", key)
+		return none, status.Errorf(codes.DeadlineExceeded,
+			"the operation on %s takes longer, and continues; Kubernetes tries again by itself", key)
 	}
 }
 

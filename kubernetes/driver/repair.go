@@ -102,6 +102,7 @@ func (n *Node) repair(ctx context.Context, id string) error {
 		}
 		if err = n.cfg.Mounter.Mount(ctx, m, ""); errors.Is(err, errs.AccessDenied) {
 			n.revoked.Store(id, true)
+			err = hint.Add(err, "its pods on this machine have lost the volume; delete them")
 		} else if err == nil {
 			n.cfg.Logger.Warn("mounted a volume again; restart the containers that use it", "volume", id)
 		}

@@ -102,7 +102,8 @@ func (p Pod) readPlan() (plan, error) {
 		err = c.WithDefaults().Validate()
 	}
 	if err != nil {
-		return plan{}, hint.Add(errs.Wrap(errs.Invalid, err, "settings"), "correct nodes.settings with helm upgrade")
+		return plan{}, hint.Add(errs.Wrap(errs.Invalid, err, "settings"),
+			"correct nodes.settings with helm upgrade; --set nodes.settings.KEY=null removes a key")
 	}
 	return plan{strings.Fields(string(addresses)), slices.Contains(strings.Fields(string(hold)), p.Address), c}, nil
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"path"
 	"path/filepath"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -115,7 +116,11 @@ func (s *Store) clone(ctx context.Context, src Source, id, data string) error {
 		err := s.copy(ctx, from, src.At, data)
 		switch errs.KindOf(err) {
 		case errs.Invalid, errs.Future, errs.BeforeBeginning, errs.Stale, errs.NotFound:
-			err = errs.New(errs.Invalid, "volume %s cannot be cloned as of %s: %s", src.Volume, src.At, hint.Text(err))
+			why := err.Error()
+			if next := hint.Of(err); !strings.Contains(next, "--") { // a claim cannot pass the flags of dfs restore
+				why = hint.Text(err)
+			}
+			err = errs.New(errs.Invalid, "volume %s cannot be cloned as of %s: %s", src.Volume, src.At, why)
 			return hint.Add(err, "create the claim again with a time at which the source existed and that its retention covers")
 		}
 		return err

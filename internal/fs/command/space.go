@@ -176,6 +176,10 @@ func SetQuota(c *Call, w Writer, req mountcall.SetQuotaRequest) (none struct{}, 
 	if err := cmp.Or(c.ReadOnly, err); err != nil {
 		return none, err
 	}
+	if c.Tenant {
+		return none, hint.Add(errs.New(errs.NotPermitted, "a pod cannot change quotas"),
+			"raise the storage of its claim; an administrator can change the history budget on a node")
+	}
 	// The files below a quota do not count for the one around it, so any quota can lift another.
 	if !c.isAdministrator() {
 		return none, hint.Add(errs.New(errs.NotPermitted, "only root may change quotas"), "%s", administratorHint)
