@@ -194,9 +194,8 @@ func TestUnreachableCluster(t *testing.T) {
 	w := newWorld(t, 1)
 	app, idle := w.newApplications(1)[0], w.create(claim("idle", nil))
 	node, err := control.Holder(w.cluster.Nodes[0].Config.Data)
-	w.must(err, unix.Kill(node, unix.SIGSTOP))
+	w.must(err, errorOf(app.file.WriteString("y")), app.file.Close(), app.root.Close(), unix.Kill(node, unix.SIGSTOP))
 	defer unix.Kill(node, unix.SIGCONT)
-	w.must(errorOf(app.file.WriteString("y")))
 	var calls sync.WaitGroup
 	for _, call := range []func() error{
 		func() error { return errorOf(w.controller.CreateVolume(w.Context(), claim("new", nil))) },
@@ -207,7 +206,7 @@ func TestUnreachableCluster(t *testing.T) {
 		calls.Go(func() { w.wantCode(call(), codes.Unavailable, "; ") })
 	}
 	calls.Wait()
-	w.must(unix.Kill(node, unix.SIGCONT), app.file.Close(), app.root.Close())
+	w.must(unix.Kill(node, unix.SIGCONT))
 	w.await("the cluster", func() error { return w.node.unstage(app.volume) })
 	w.wantFile(w.dataOf(app.volume)+"/log", "xy")
 	w.await("the cluster", func() error { return w.delete(idle) })
