@@ -142,7 +142,7 @@ func TestOpenAndLockRevalidateCache(t *testing.T) {
 	defer f.Close()
 	ino := ids.Ino(cachedIno(t, f))
 	m.store.OnApply(func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
-		if m.f.fs.OnApply(sub, origin, op); sub != ids.Namespace && origin != vfstest.Self {
+		if m.f.fs.OnApply(sub, origin, at, op); sub != ids.Namespace && origin != vfstest.Self {
 			m.f.cache.MarkStale(ino)
 		}
 	})

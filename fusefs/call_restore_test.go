@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -259,6 +260,22 @@ func TestRestoreIsRepeatable(t *testing.T) {
 	m.restore(t, req)
 	m.wantTree(t, "repeated", "new", old)
 	m.expect(t, "", "ls -A", "d\nnew")
+}
+
+// HI1: the result of a restore is a version, although a program on the same mount goes on writing to the file.
+func TestRestoreEndsWriteRuns(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "printf old >f")
+	at := m.moment(t)
+	f := m.openFile(t, "f", os.O_WRONLY|os.O_APPEND)
+	_, err := f.WriteString("1")
+	must(t, cmp.Or(err, f.Sync()))
+	m.restore(t, restoreRequest{Path: "f", At: at, Force: true})
+	_, err = f.WriteString("2")
+	must(t, cmp.Or(err, f.Close()))
+	if got := fmt.Sprintf("%q", m.versions(t, "", "f")); got != `["old" "old1" "old" "old2"]` {
+		t.Errorf("versions: %s", got)
+	}
 }
 
 // A copy shares data whichever shards the files are in, and keeps it when the source expires.

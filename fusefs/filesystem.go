@@ -132,7 +132,7 @@ func (f *filesystem) subscribe() {
 
 // onApply passes an applied operation to the layers. It must not block or read state.
 func (f *filesystem) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
-	f.fs.OnApply(sub, origin, op)
+	f.fs.OnApply(sub, origin, at, op)
 	f.cache.OnApply(sub, origin, at, op)
 }
 

@@ -239,7 +239,7 @@ func TestOutageAtEveryRead(t *testing.T) {
 			m.f.SetAttr(nil, &fuse.SetAttrIn{SetAttrInCommon: in}, new(fuse.AttrOut))
 		},
 		"write": func() {
-			m.f.fs.OnApply(ids.Namespace, 0, nil) // the handle checks its rules again
+			m.f.fs.OnApply(ids.Namespace, 0, 0, nil) // the handle checks its rules again
 			in := fuse.WriteIn{InHeader: header, Fh: fh, Size: 1, WriteFlags: fuse.WRITE_KILL_SUIDGID}
 			m.f.Write(nil, &in, []byte("x"))
 		},

@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -420,6 +421,44 @@ func TestVersionOfOtherNodeBetweenWrites(t *testing.T) {
 	if got := fmt.Sprintf("%q", m.versions(t, "", "f")); got != `["1" "12" "1234"]` {
 		t.Errorf("HI1: versions: %s", got)
 	}
+}
+
+// HI1: a report of another machine's write or close may arrive after this mount has begun to rewrite the file. It must
+// not make a version of the half-written file.
+func TestLateReportSplitsNoVersion(t *testing.T) {
+	beginnings := map[string]func(*os.File) (*os.File, error){ // each returns the file through which to go on
+		"O_TRUNC":   func(f *os.File) (*os.File, error) { return os.Create(f.Name()) },
+		"ftruncate": func(f *os.File) (*os.File, error) { return f, f.Truncate(0) },
+		"fallocate": func(f *os.File) (*os.File, error) { return f, unix.Fallocate(int(f.Fd()), 0, 0, 4) },
+		"write": func(f *os.File) (*os.File, error) {
+			_, err := f.WriteString("m")
+			return f, cmp.Or(err, f.Sync())
+		},
+	}
+	check := func(t *testing.T, m *testMount, report func()) {
+		for name, begin := range beginnings {
+			write(t, filepath.Join(m.dir, name), "")
+			ino := ids.Ino(stat(t, filepath.Join(m.dir, name)).Ino)
+			shard := m.store.DataShard(ino)
+			f := m.openFile(t, name, os.O_WRONLY)
+			m.store.MustFrom(vfstest.Other, shard, contents.Begin(contents.Write{Ino: ino}.Encode()), []byte("old"))
+			f, err := begin(f)
+			must(t, err)
+			m.store.MustFrom(vfstest.Other, shard, contents.Closed{Inos: []ids.Ino{ino}}.Encode())
+			report()
+			_, err = f.WriteAt([]byte("mine"), 0)
+			must(t, err)
+			must(t, f.Close())
+			if got := fmt.Sprintf("%q", m.versions(t, "", name)); got != `["old" "mine"]` {
+				t.Errorf("versions of a file whose rewrite began with %s: %s", name, got)
+			}
+		}
+	}
+	t.Run("replica", func(t *testing.T) { check(t, mount(t), func() {}) })
+	t.Run("client", func(t *testing.T) {
+		m, s := mountRemote(t)
+		check(t, m, s.ReportAll)
+	})
 }
 
 // History stays readable without quorum, for root and for ordinary users.

@@ -18,6 +18,8 @@ var mounts = []mutant{
 		"f.cache.Revalidates(h.Pid)", "false"),
 	one("the kernel is taken to accept every owner", "./fusefs TestIgnoredLookupAfterRemoteChown",
 		"fusefs/internal/kcache/owner.go", "same && !o.doubtful", "same"),
+	one("a late close makes a version of a half-written file", "./fusefs TestLateReportSplitsNoVersion",
+		"internal/fs/vfs/write_run.go", "r.began < hlc.Timestamp(", "0 < hlc.Timestamp("),
 	one("a failover wakes no lock waiter", "./internal/fs/vfs TestMissedOperationsWakeWaiters",
 		"internal/fs/vfs/events.go", "fs.locks.wakeWaiters()", ""),
 	one("a failover loses renames", "./fusefs TestFailoverFollowsRenames", "fusefs/internal/kcache/events.go",

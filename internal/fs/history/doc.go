@@ -32,14 +32,15 @@
 // # Versions
 //
 // A version in @history is the end of a write run: the writes through one handle up to a close.
-// When one run of a file ends, so do its other runs on that node, and on other nodes once the close
-// is reported; the next write starts a new run. A remote shard reports no closes, so there every
-// write by another node ends the runs. The first operation of a run is tagged (contents.Begin), and
-// the history of the file's attributes records the tag. A truncation by path is a run by itself.
-// Setting only the times, as touch(1) does, creates no version. A renamed file's first version is
-// at the time of the rename. A directory has a version wherever its subtree stayed unchanged for a
-// second. Before the window of full retention, each state visible at a retained timestamp is a
-// version.
+// When one run of a file ends, so do its other runs on that node; the next write starts a new run. On
+// other nodes, the report of the close ends the runs that began before the last write. A remote shard
+// reports no closes, so there every write by another node counts as one.
+//
+// The first operation of a run is tagged (contents.Begin), and the history of the file's attributes
+// records the tag. A truncation by path is a run by itself. Setting only the times, as touch(1) does,
+// creates no version. A renamed file's first version is at the time of the rename. A directory has a
+// version wherever its subtree stayed unchanged for a second. Before the window of full retention,
+// each state visible at a retained timestamp is a version.
 //
 // # Invariants
 //

@@ -247,7 +247,7 @@ func (fs *FS) truncate(ctx context.Context, f *File, h *Handle, to int64) error 
 		if err != nil {
 			return err
 		}
-		h.advanceRun(runWrote)
+		h.advanceRun(runWrote, res.Timestamp)
 		op.Limit = contents.StepLimit // the first step is larger, so that most files need no other
 		if size, err = contents.DecodeOffset(res.Body); err != nil {
 			return err

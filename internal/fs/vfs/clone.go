@@ -146,7 +146,7 @@ func (fs *FS) Clone(ctx *Caller, src *File, srcOff int64, dst *Handle, dstOff, l
 	}
 	copied, err := contents.DecodeLength(res.Body)
 	if copied > 0 {
-		dst.advanceRun(runWrote)
+		dst.advanceRun(runWrote, res.Timestamp)
 	}
 	return copied, err
 }

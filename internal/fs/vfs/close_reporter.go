@@ -22,7 +22,6 @@ import (
 type closeReporter struct {
 	store Store
 	ops   *submitter
-	files *openFiles
 	log   *slog.Logger
 
 	wake  chan struct{}
@@ -38,8 +37,8 @@ const (
 	closeFinalTimeout = time.Second // for the last flush, at unmount
 )
 
-func newCloseReporter(store Store, ops *submitter, files *openFiles, log *slog.Logger) *closeReporter {
-	return &closeReporter{store: store, ops: ops, files: files, log: log, wake: make(chan struct{}, 1)}
+func newCloseReporter(store Store, ops *submitter, log *slog.Logger) *closeReporter {
+	return &closeReporter{store: store, ops: ops, log: log, wake: make(chan struct{}, 1)}
 }
 
 // closeRun ends h's write run if it has reached the state least. Each run is one version in
@@ -57,17 +56,6 @@ func (c *closeReporter) add(ino ids.Ino) {
 	c.count.Store(int32(len(c.inos)))
 	c.mu.Unlock()
 	tasks.Poke(c.wake)
-}
-
-// onRemoteClose ends the local write runs of files that another node has closed, so that its result
-// becomes a version and the next local write starts a new run (HI1). Local writes made before the
-// report arrives, within closeFlushDelay, belong to that version.
-func (c *closeReporter) onRemoteClose(inos []ids.Ino) {
-	for _, ino := range inos {
-		if f := c.files.find(ino); f != nil && f.InRun() {
-			f.mutableState().endedRuns.Add(1)
-		}
-	}
 }
 
 // flush submits the pending reports.
@@ -130,7 +118,10 @@ func (c *closeReporter) run(ctx context.Context) {
 }
 
 // ReportClosed ends the version of a file that was changed through Submit, and tells watchers of it.
-func (fs *FS) ReportClosed(ino ids.Ino) { fs.closes.add(ino) }
+func (fs *FS) ReportClosed(ino ids.Ino) {
+	fs.onOtherClose(ino)
+	fs.closes.add(ino)
+}
 
 // FlushCloses submits the reports of ReportClosed now, so that they precede what follows.
 func (fs *FS) FlushCloses(ctx context.Context) { fs.closes.flush(ctx) }

@@ -10,6 +10,7 @@
 //
 //	StateReader, submitter  killable reads from and submissions to the Store
 //	File, Handle            what the kernel knows, and what is open
+//	writeRun                the writes that form one version of a file
 //	pendingWrites           writes that have returned but are not delivered
 //	writeCoalescer          merges small writes into one operation
 //	lockTable               cluster-wide fcntl and flock locks

@@ -32,7 +32,7 @@ func (c *ChangeCounter) Advance(sub ids.Subgroup) {
 func (fs *FS) OnAcknowledge(sub ids.Subgroup) { fs.Changes.Advance(sub) }
 
 // OnApply must be called from Events.OnApply, before the kernel's caches are invalidated.
-func (fs *FS) OnApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
+func (fs *FS) OnApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
 	if op == nil {
 		fs.onMissedOps(sub)
 		return
@@ -47,7 +47,7 @@ func (fs *FS) OnApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
 	if sub == ids.Namespace {
 		fs.onNamespaceOp(op, remote)
 	} else if !own {
-		fs.onRemoteDataOp(sub, op)
+		fs.onRemoteDataOp(sub, at, op)
 	}
 }
 
@@ -67,20 +67,32 @@ func (fs *FS) onNamespaceOp(op []byte, remote bool) {
 }
 
 // onRemoteDataOp handles another node's operation on a data shard.
-func (fs *FS) onRemoteDataOp(sub ids.Subgroup, encoded []byte) {
+func (fs *FS) onRemoteDataOp(sub ids.Subgroup, at hlc.Timestamp, encoded []byte) {
 	op, err := contents.Decode(encoded)
 	if err != nil {
 		return
 	}
-	// A remote shard reports no closes, so any write may be a run's last.
-	if ino := op.Footprint().Written; ino != 0 && IsRemote(fs.store, sub) {
-		fs.closes.onRemoteClose([]ids.Ino{ino})
+	if f := fs.files.find(op.Footprint().Written); f != nil {
+		runs := &f.mutableState().runs
+		runs.onOtherWrite(at)
+		if IsRemote(fs.store, sub) { // a remote shard reports no closes, so any write may be a run's last
+			runs.onOtherClose()
+		}
 	}
 	switch op := op.(type) {
 	case contents.Closed:
-		fs.closes.onRemoteClose(op.Inos)
+		for _, ino := range op.Inos {
+			fs.onOtherClose(ino)
+		}
 	case contents.Truncate, contents.Drop:
 		fs.reaper.schedulePrune(sub)
+	}
+}
+
+// onOtherClose handles the close of a file by a writer that has no handle here.
+func (fs *FS) onOtherClose(ino ids.Ino) {
+	if f := fs.files.find(ino); f != nil {
+		f.mutableState().runs.onOtherClose()
 	}
 }
 
@@ -91,8 +103,8 @@ func (fs *FS) onMissedOps(sub ids.Subgroup) {
 	fs.Changes.Advance(sub)
 	if sub != ids.Namespace {
 		for _, f := range fs.files.files() {
-			if fs.store.DataShard(f.Ino) == sub {
-				fs.closes.onRemoteClose([]ids.Ino{f.Ino})
+			if fs.store.DataShard(f.Ino) == sub && f.InRun() {
+				f.mutableState().runs.ended.Add(1) // another machine may have written and closed it
 			}
 		}
 		return
@@ -121,7 +133,7 @@ func (fs *FS) Bypassed(sub ids.Subgroup, at hlc.Timestamp, op []byte) {
 	if sub == ids.Namespace {
 		fs.onOwnInodeChange(op)
 	} else {
-		fs.onRemoteDataOp(sub, op)
+		fs.onRemoteDataOp(sub, at, op)
 	}
 	fs.kernel.Bypassed(sub, at, op)
 }

@@ -34,8 +34,7 @@ type fileState struct {
 	appends    appendQueue
 	lastOpen   lastOpenAttr
 	lockOwners lockOwners
-	openRuns   atomic.Int32 // local write runs in progress
-	endedRuns  atomic.Int64 // incremented when a write run ends, on any node
+	runs       fileRuns
 	// unprivilegedAt is 1 + the namespace's change count at which the file was found to have no setuid bit,
 	// setgid bit or capabilities; 0 if never.
 	unprivilegedAt atomic.Uint64
@@ -72,7 +71,7 @@ func (f *File) IsOpen() bool { return f.opens.Load() > 0 }
 func (f *File) Idle() bool { return f.state().writes.idle() }
 
 // InRun reports whether the file has been changed through a handle that has not been closed since.
-func (f *File) InRun() bool { return f.state().openRuns.Load() > 0 }
+func (f *File) InRun() bool { return f.state().runs.open.Load() > 0 }
 
 // WasLocked reports whether a lock on the file has ever been requested through this File.
 func (f *File) WasLocked() bool { return f.state().lockOwners.used.Load() }

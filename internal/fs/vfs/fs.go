@@ -147,7 +147,7 @@ func New(ctx context.Context, cfg Config) *FS {
 	}
 	fs.quotas = newQuotaEnforcer(store, fs.Reads, fs.ops, fs.files)
 	fs.atimes = newAtimeTracker(store, cfg.NoAtime || cfg.ReadOnly, cfg.StrictAtime)
-	fs.closes = newCloseReporter(store, fs.ops, fs.files, fs.log)
+	fs.closes = newCloseReporter(store, fs.ops, fs.log)
 	fs.reaper = newReaper(&cfg, fs.ops, fs.files, wakeReaper, fs.log)
 	fs.locks = &lockTable{
 		ctx: ctx, store: store, kernel: cfg.Kernel, reads: fs.Reads, ops: fs.ops, files: fs.files, tasks: fs.Tasks,

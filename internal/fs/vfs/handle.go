@@ -8,7 +8,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -37,9 +36,8 @@ type Handle struct {
 
 	mu         sync.Mutex
 	failed     errs.Kind // first unreported write error (U7)
-	run        runState  // state of the current write run
-	runsBefore int64     // fileState.endedRuns when the run started
-	lockOwners []uint64  // owners that requested locks through this handle
+	run        writeRun
+	lockOwners []uint64 // owners that requested locks through this handle
 
 	errorsSeen uint64 // writeErrors.failures already seen; guarded by pendingWrites.mu
 }
@@ -65,16 +63,6 @@ func (h *Handle) writeError(synced bool) error {
 	return nil
 }
 
-// runState is the state of a handle's write run: its writes since the last close, which form one
-// version.
-type runState int
-
-const (
-	runNone      runState = iota // no changes
-	runTruncated                 // only O_TRUNC so far; shells then close a duplicate before writing
-	runWrote
-)
-
 // fail records that a write through h failed after it had returned.
 func (h *Handle) fail(k errs.Kind) {
 	h.mu.Lock()
@@ -91,91 +79,6 @@ func (h *Handle) takeError() errs.Kind {
 	k := h.failed
 	h.failed = errs.OK
 	return k
-}
-
-// addToRun adds op to the write run, and returns it tagged if it starts the run. op must be unable
-// to fail once submitted.
-func (h *Handle) addToRun(op []byte) []byte {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	op = h.tagForRunLocked(op)
-	h.advanceRunLocked(runWrote)
-	return op
-}
-
-// withdraw undoes addToRun for an operation that was not submitted. If op was to start the run, the
-// next operation does.
-func (h *Handle) withdraw(op []byte) {
-	if contents.Begins(op) {
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		h.resetRunLocked()
-	}
-}
-
-// tagForRun is addToRun for an operation that may fail and so lose its tag. The run starts only
-// when advanceRun is called. Concurrent operations are tagged too, since an extra version is better
-// than a missing one.
-func (h *Handle) tagForRun(op []byte) []byte {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.tagForRunLocked(op)
-}
-
-// tagForRunLocked also starts a new run if another run of the file has ended, whose result must
-// remain a version (HI1).
-func (h *Handle) tagForRunLocked(op []byte) []byte {
-	op = contents.WithAuthor(op, h.author)
-	if h.run != runNone && h.runsBefore != h.File.state().endedRuns.Load() {
-		h.resetRunLocked()
-	}
-	if h.run == runNone {
-		return contents.Begin(op)
-	}
-	return op
-}
-
-func (h *Handle) resetRunLocked() {
-	if h.run != runNone {
-		h.File.mutableState().openRuns.Add(-1)
-		h.run = runNone
-	}
-}
-
-// advanceRun raises the run's state after an operation has changed the file.
-func (h *Handle) advanceRun(to runState) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.advanceRunLocked(to)
-}
-
-func (h *Handle) advanceRunLocked(to runState) {
-	if u := h.File.mutableState(); h.run == runNone {
-		u.openRuns.Add(1)
-		h.runsBefore = u.endedRuns.Load()
-	}
-	h.run = max(h.run, to)
-}
-
-// continuesRun reports whether the next write would continue a run rather than start one.
-func (h *Handle) continuesRun() bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.run == runWrote && h.runsBefore == h.File.state().endedRuns.Load()
-}
-
-// endRun ends the write run if it has reached the state least, and reports whether it did.
-func (h *Handle) endRun(least runState) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.run < least || h.run == runNone {
-		return false
-	}
-	if h.run == runWrote { // a truncate-only run ends at RELEASE, possibly after another run has started
-		h.File.mutableState().endedRuns.Add(1)
-	}
-	h.resetRunLocked()
-	return true
 }
 
 // addLockOwner records that owner requested a lock through h.

@@ -149,10 +149,7 @@ func (h *Handle) Save() SavedHandle {
 	defer h.mu.Unlock()
 	saved := SavedHandle{
 		Flags: h.Flags, LockIno: h.lockIno, ExecOwner: h.execOwner, AppendOnly: h.appendOnly, Failed: h.failed,
-		ErrorsSeen: h.errorsSeen, LockOwners: h.lockOwners, Lost: h.lost.Load(),
-	}
-	if h.runsBefore == s.endedRuns.Load() { // otherwise the run has ended
-		saved.Run = int(h.run)
+		ErrorsSeen: h.errorsSeen, LockOwners: h.lockOwners, Lost: h.lost.Load(), Run: int(h.runStateLocked()),
 	}
 	s.lockOwners.mu.Lock()
 	defer s.lockOwners.mu.Unlock()
@@ -176,7 +173,7 @@ func (fs *FS) RestoreHandle(f *File, saved SavedHandle) (*Handle, error) {
 	h.failed, h.errorsSeen, h.lockOwners = saved.Failed, saved.ErrorsSeen, saved.LockOwners
 	h.lost.Store(saved.Lost)
 	if run != runNone {
-		h.advanceRun(run)
+		h.advanceRun(run, 0)
 	}
 	for _, owner := range saved.Latest {
 		f.mutableState().lockOwners.add(fs.ctx, owner, h)

@@ -88,7 +88,7 @@ func TestWaitForLock(t *testing.T) {
 func TestMissedOperationsWakeWaiters(t *testing.T) {
 	fs := newFS(t)
 	changed := fs.LocksChanged()
-	fs.OnApply(ids.Namespace, 0, nil)
+	fs.OnApply(ids.Namespace, 0, 0, nil)
 	select {
 	case <-changed:
 	default:

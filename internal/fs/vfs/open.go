@@ -40,15 +40,15 @@ func (fs *FS) Open(ctx *Caller, h *Handle, killPrivileges bool) (unchanged bool,
 	sub := fs.store.DataShard(f.Ino)
 	if h.Flags&unix.O_TRUNC != 0 {
 		if killPrivileges {
-			err = fs.killPrivileges(ctx, f)
+			if err := fs.killPrivileges(ctx, f); err != nil {
+				return false, err
+			}
 		}
-		if err == nil {
-			_, err = fs.ops.do(ctx, sub, h.tagForRun(contents.Truncate{Ino: f.Ino}.Encode()))
-		}
+		res, err := fs.ops.do(ctx, sub, h.tagForRun(contents.Truncate{Ino: f.Ino}.Encode()))
 		if err != nil {
 			return false, err
 		}
-		h.advanceRun(runTruncated)
+		h.advanceRun(runTruncated, res.Timestamp)
 		fs.reaper.schedulePrune(sub)
 	}
 	if IsRemote(fs.store, sub) {

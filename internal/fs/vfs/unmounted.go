@@ -15,7 +15,7 @@ import (
 // must say so too. RunUnmounted takes over the Store's events, and returns when ctx ends.
 func RunUnmounted(ctx context.Context, store Store, logger *slog.Logger) {
 	fs := New(ctx, Config{Store: store, Kernel: noKernel{}, Logger: logger})
-	store.OnApply(func(sub ids.Subgroup, origin ids.NodeID, _ hlc.Timestamp, op []byte) { fs.OnApply(sub, origin, op) })
+	store.OnApply(fs.OnApply)
 	fs.reaper.run(ctx)
 }
 

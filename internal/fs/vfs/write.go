@@ -180,6 +180,7 @@ func (fs *FS) submitInRun(ctx context.Context, w Write, op, data []byte) (err er
 		w.Handle.withdraw(op)
 		return err
 	}
+	w.Handle.submitted(op, call)
 	fs.trackWrite(w, call)
 	return nil
 }
@@ -234,7 +235,7 @@ func (fs *FS) Fallocate(ctx *Caller, h *Handle, mode uint32, off, length int64) 
 		if err != nil {
 			return err
 		}
-		h.advanceRun(runWrote)
+		h.advanceRun(runWrote, res.Timestamp)
 		done, err := contents.DecodeLength(res.Body)
 		off, length = off+done, length-done
 		if err != nil || length <= 0 {

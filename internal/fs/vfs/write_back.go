@@ -67,7 +67,7 @@ func (fs *FS) queueWrite(ctx index.Scope, w Write) bool {
 		h.fills.Store(false)
 		return false
 	}
-	h.advanceRun(runWrote)
+	h.advanceRun(runWrote, 0)
 	fs.onQueued(ctx, 0, fs.store.DataShard(h.File.Ino), contents.Write{Ino: h.File.Ino}.Encode())
 	return true
 }

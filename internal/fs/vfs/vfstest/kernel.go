@@ -66,9 +66,7 @@ func NewFS(t testing.TB, cfg vfs.Config) *vfs.FS {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	fs := vfs.New(t.Context(), cfg)
 	cfg.Store.OnAcknowledge(func(sub ids.Subgroup, _ []byte) { fs.OnAcknowledge(sub) })
-	cfg.Store.OnApply(func(sub ids.Subgroup, origin ids.NodeID, _ hlc.Timestamp, op []byte) {
-		fs.OnApply(sub, origin, op)
-	})
+	cfg.Store.OnApply(fs.OnApply)
 	return fs
 }
 
