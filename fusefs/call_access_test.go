@@ -1,6 +1,8 @@
 package fusefs
 
 import (
+	"runtime"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -10,7 +12,6 @@ import (
 	"dfs/internal/leaf/errs"
 )
 
-// delayedRestore plans a restore, calls whileDelayed, and then carries out the plan.
 // The paths of a deep tree, which are far larger than the tree, count toward the memory of a call.
 func TestCallsBoundLongPaths(t *testing.T) {
 	m := mount(t)
@@ -18,9 +19,12 @@ func TestCallsBoundLongPaths(t *testing.T) {
 	before := m.moment(t)
 	dir, err := unix.Open(m.dir+"/top", unix.O_PATH|unix.O_CLOEXEC, 0)
 	must(t, err)
-	for range 1500 {
+	for depth := range 1500 {
 		name := strings.Repeat("d", 255)
 		must(t, unix.Mkdirat(dir, name, 0o755))
+		for i := 0; depth == 1000 && i < 8000; i++ { // the paths in this one directory have 2 GB
+			must(t, unix.Symlinkat("x", dir, strconv.Itoa(i)))
+		}
 		below, err := unix.Openat(dir, name, unix.O_PATH|unix.O_CLOEXEC, 0)
 		unix.Close(dir)
 		must(t, err)
@@ -31,13 +35,23 @@ func TestCallsBoundLongPaths(t *testing.T) {
 	onThreadOf(t, 1001, func() {
 		_, diff := mountcall.Diff.Do(ctx, top, mountcall.DiffRequest{Path: ".", From: before, To: after})
 		_, log := mountcall.Log.Do(ctx, top, mountcall.LogRequest{Path: "."})
+		allocated := allocatedBytes()
 		_, restore := mountcall.Restore.Do(ctx, top, restoreRequest{Path: ".", At: after, To: "copy", DryRun: true})
+		if allocated = allocatedBytes() - allocated; allocated > 1<<30 {
+			t.Errorf("the restore has allocated %d MiB", allocated>>20)
+		}
 		for name, err := range map[string]error{"diff": diff, "log": log, "restore": restore} {
 			if errs.KindOf(err) != errs.TooLarge {
 				t.Errorf("%s: %.200v", name, err)
 			}
 		}
 	})
+}
+
+func allocatedBytes() uint64 {
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return stats.TotalAlloc
 }
 
 // Neither a read-only bind mount nor a root without CAP_SYS_ADMIN, as in a container, can purge or

@@ -21,8 +21,6 @@ type Mount struct {
 	Root    ids.Ino // the directory that the mount shows
 	Manager bool    // see fusefs.Config
 	Tenant  bool    // likewise
-
-	items atomic.Int64 // the sum of Call.items
 }
 
 // A Caller describes who makes a call, and from where.
@@ -51,7 +49,8 @@ type Call struct {
 	Send func(reply any) error
 
 	changes, extra atomic.Int64 // see CheckItems and Hold
-	items          atomic.Int64 // their sum, as included in Mount.items
+	items          atomic.Int64 // their sum, as included in sharedItems
+	paths          atomic.Int64 // see HoldPath
 }
 
 // NewCall begins a call. The caller must call End, and pass the result through index.Outcome.

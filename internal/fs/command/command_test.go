@@ -2,6 +2,7 @@ package command_test
 
 import (
 	"context"
+	"strings"
 	"testing"
 
 	"dfs/internal/api/mountcall"
@@ -69,14 +70,11 @@ func TestTime(t *testing.T) {
 	}
 }
 
-// Users share the memory of a mount, and get it back when their calls end. Root is not held up by them.
+// Users share the memory of a process, whatever their mounts, and get it back when their calls end. Root is not
+// held up by them.
 func TestMemory(t *testing.T) {
 	s := commandtest.NewStore(t)
-	first := commandtest.Call(t, s, ann)
-	another := func(uid uint32) *command.Call {
-		c := commandtest.Call(t, s, uid)
-		return first.NewCall(c.Ctx, c.Caller, nil)
-	}
+	another := func(uid uint32) *command.Call { return commandtest.Call(t, s, uid) }
 	const most = 1 << 20
 	check := func(what string, c *command.Call, items int, want errs.Kind) {
 		t.Helper()
@@ -84,7 +82,7 @@ func TestMemory(t *testing.T) {
 			t.Errorf("%s: %v, want %v", what, err, want)
 		}
 	}
-	second, third := another(ann), another(ann)
+	first, second, third := another(ann), another(ann), another(ann)
 	check("too many for one call", first, most+1, errs.TooLarge)
 	check("the first call", first, most, errs.OK)
 	check("the second call", second, most, errs.OK)
@@ -95,6 +93,15 @@ func TestMemory(t *testing.T) {
 	check("after another has ended", third, most, errs.OK)
 	third.Hold(command.ItemBytes)
 	check("with a long path", third, most, errs.TooLarge)
+
+	manager, long := another(0), strings.Repeat("x", most)
+	manager.Manager = true
+	check("many files of a manager", manager, 2*most, errs.OK)
+	for i := range command.ItemBytes + 1 {
+		if err := manager.HoldPath(long); (err != nil) != (i == command.ItemBytes) {
+			t.Fatalf("a manager with %d MiB of paths: %v", i+1, err)
+		}
+	}
 }
 
 // writer applies operations directly.

@@ -1,6 +1,8 @@
 package command
 
 import (
+	"sync/atomic"
+
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 )
@@ -8,9 +10,15 @@ import (
 // The limits on the changes that calls hold in memory, at a few hundred bytes each.
 const (
 	maxUserItems   = 1 << 20 // of one call
-	maxSharedItems = 1 << 21 // of all calls together
+	maxSharedItems = 1 << 21 // of all calls in the process
 	MaxItems       = 1 << 24 // of one call by root, to which the others do not apply
 )
+
+// sharedItems is the sum of Call.items. It belongs to no mount, because one process may serve those of many users.
+var sharedItems atomic.Int64
+
+var errTooMany = hint.Add(errs.New(errs.TooLarge, "there are too many changes, or their paths are too long"),
+	"name a subdirectory or a shorter interval")
 
 // ItemBytes is the memory that counts as one change.
 const ItemBytes = 256
@@ -19,8 +27,21 @@ const ItemBytes = 256
 // ends. The paths of a deep tree take memory in proportion to the square of its depth.
 func (c *Call) Hold(bytes int) { c.extra.Add(int64(bytes / ItemBytes)) }
 
+// HoldPath is Hold and CheckHeld for the path of a file that is to be copied. A manager copies for users, so its paths
+// have their limit although it is root. The number of its files does not, because a quota bounds that.
+func (c *Call) HoldPath(path string) error {
+	c.Hold(len(path))
+	if c.Manager && c.paths.Add(int64(len(path)/ItemBytes)) > maxUserItems {
+		return errTooMany
+	}
+	return c.CheckHeld()
+}
+
 // Release takes back all that Hold has counted, for a call that starts over.
-func (c *Call) Release() { c.extra.Store(0) }
+func (c *Call) Release() {
+	c.extra.Store(0)
+	c.paths.Store(0)
+}
 
 // CheckItems records that the call holds n changes. It fails if those are too many, or if the call
 // is canceled.
@@ -33,10 +54,9 @@ func (c *Call) CheckItems(n int) error {
 func (c *Call) CheckHeld() error {
 	n, root := c.changes.Load()+c.extra.Load(), c.Creds.Is(0) && !c.Tenant
 	if n > MaxItems || n > maxUserItems && !root {
-		return hint.Add(errs.New(errs.TooLarge, "there are too many changes, or their paths are too long"),
-			"name a subdirectory or a shorter interval")
+		return errTooMany
 	}
-	if !root && c.Mount.items.Add(n-c.items.Swap(n)) > maxSharedItems && n > ReplyItems {
+	if !root && sharedItems.Add(n-c.items.Swap(n)) > maxSharedItems && n > ReplyItems {
 		return hint.Add(errs.New(errs.Busy, "other commands are using the mount's memory"), "try again later")
 	}
 	return c.Ctx.Err()
@@ -45,5 +65,5 @@ func (c *Call) CheckHeld() error {
 // ReplyItems is the number of changes in each part of a long reply.
 const ReplyItems = 1024
 
-// End returns the call's share of the mount's memory. Call it when the handler has returned.
-func (c *Call) End() { c.Mount.items.Add(-c.items.Load()) }
+// End returns the call's share of the memory. Call it when the handler has returned.
+func (c *Call) End() { sharedItems.Add(-c.items.Swap(0)) }

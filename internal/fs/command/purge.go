@@ -52,7 +52,7 @@ func Purges(c *Call, p Purger, req mountcall.PurgesRequest) (reply mountcall.Pur
 // admitPurger checks that the caller may know about purges, and returns the path of c.Dir.
 func (c *Call) admitPurger(p Purger) (dir string, _ error) {
 	switch {
-	case !c.isAdministrator():
+	case c.Root == ids.RootIno && !c.isAdministrator(): // on a confined mount, sudo would not help
 		return "", hint.Add(errs.New(errs.AccessDenied, "only root may purge"), "%s", administratorHint)
 	case c.Root != ids.RootIno || p == nil:
 		return "", hint.Add(errs.New(errs.AccessDenied, "a mount that is confined to a directory may not purge"),

@@ -80,7 +80,9 @@ func (p *planner) readSource() error {
 			}
 			for _, src := range children[i] {
 				child := &item{parent: it, name: src.Name, path: path.Join(it.path, src.Name), src: src}
-				p.c.Hold(len(child.path))
+				if err := p.c.HoldPath(child.path); err != nil {
+					return err
+				}
 				next = append(next, child)
 			}
 		}
