@@ -1,13 +1,16 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 
 	"dfs/internal/api/control"
 	"dfs/internal/cli/describe"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
 
 	"github.com/spf13/cobra"
 )
@@ -31,7 +34,8 @@ func newKeysRotate(e *env) *cobra.Command {
 		Short: "Replace the certificate authority and the keys of all nodes",
 		Long: `Replace the certificate authority and the keys of all nodes, while the cluster serves. Do this when
 a disk with a node's data directory has left your hands, after you have removed or replaced that node.
-Afterwards the old keys and all unused tokens are refused. Every node gets keys/authority.key anew.
+Afterwards the old keys, all unused tokens and all issuer tokens are refused. Every node gets
+keys/authority.key anew.
 
 A node that is down gets the new keys when it returns, on proof of its own key. Whoever has its disk
 can give that proof, so the command refuses unless you vouch for the node with --absent. Clients follow
@@ -50,6 +54,8 @@ force. It is always safe to run the command again.`,
 				}
 				nodes = append(nodes, id)
 			}
+			// The list serves only for a reminder, so its failure must not keep anyone from replacing the keys.
+			tokens, _ := askNode(cmd.Context(), e, data, control.ListTokens, rpc.None{})
 			keys, err := askNode(cmd.Context(), e, data, control.RotateKeys, nodes)
 			if err != nil {
 				return err
@@ -57,6 +63,12 @@ force. It is always safe to run the command again.`,
 			e.say("replaced the keys; the certificate authority is now %.8s", keys.Authority)
 			if waiting := describe.Rotation(keys); waiting != "" {
 				e.say("%s", waiting)
+			}
+			for _, t := range tokens {
+				if t.Issuer && t.State == control.TokenValid {
+					e.say("the issuer token %s no longer works; give its holder a new one: "+
+						"dfs token create --issuer --path %s", t.ID, hint.Quote(cmp.Or(t.Path, "/")))
+				}
 			}
 			return nil
 		},
