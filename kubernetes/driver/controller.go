@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"time"
 
@@ -41,7 +40,7 @@ type Controller struct {
 	locks    locks         // by the ID of a volume
 	cloning  chan struct{} // has an element for each clone in progress
 	mounting singleflight.Group
-	mounted  chan struct{} // signals each successful mount; capacity 1
+	mounted  chan struct{} // signals the first successful mount; capacity 1
 }
 
 // NewController returns a Controller. It reads the annotations of claims through api, unless that is nil.
@@ -59,22 +58,20 @@ func (c *Controller) ownMount() mounter.Mount {
 	}
 }
 
-// run sweeps after a call has mounted, and unmounts at the end. It never mounts itself, or a Controller that has been
+// run sweeps once a call has mounted, and unmounts at the end. It never mounts itself, or a Controller that has been
 // replaced would revoke its successor.
 func (c *Controller) run(ctx context.Context) {
-	for {
-		select {
-		case <-c.mounted:
+	select {
+	case <-c.mounted:
+		for ok := true; ok; ok = tasks.Sleep(ctx, sweepInterval) {
 			c.sweep(ctx)
-			tasks.Sleep(ctx, sweepInterval)
-		case <-ctx.Done():
-			m := c.ownMount()
-			if _, ok := c.cfg.mountAt(m.Path, m.Name); ok {
-				// The client stays listed. Withdrawing its label could revoke a successor.
-				_ = c.cfg.Mounter.Unmount(context.WithoutCancel(ctx), m.Name)
-			}
-			return
 		}
+	case <-ctx.Done():
+	}
+	m := c.ownMount()
+	if _, ok := c.cfg.mountAt(m.Path, m.Name); ok {
+		// The client stays listed. Withdrawing its label could revoke a successor.
+		_ = c.cfg.Mounter.Unmount(context.WithoutCancel(ctx), m.Name)
 	}
 }
 
@@ -167,10 +164,9 @@ func (c *Controller) ControllerPublishVolume(
 	return withStore(ctx, c, req.VolumeId, func(
 		_ context.Context, s *volumes.Store,
 	) (*csi.ControllerPublishVolumeResponse, error) {
-		reply := &csi.ControllerPublishVolumeResponse{PublishContext: map[string]string{
-			permitKey:   volumes.PermitPath(req.VolumeId, machine),
-			writableKey: strconv.FormatBool(!isReadOnly(req.VolumeCapability, nil)),
-		}}
+		reply := &csi.ControllerPublishVolumeResponse{
+			PublishContext: map[string]string{permitKey: volumes.PermitPath(req.VolumeId, machine)},
+		}
 		return reply, s.Attach(req.VolumeId, machine, isExclusive(req.VolumeCapability))
 	})
 }

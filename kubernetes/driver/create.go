@@ -32,7 +32,7 @@ func (c *Controller) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequ
 		}
 		// The claim is not asked again. If it was deleted, Kubernetes needs this reply to delete the volume.
 		if spec.Size = v.Spec.Size; c.api != nil {
-			spec.Source.At = v.Spec.Source.At
+			spec.Source.At, spec.Source.SkipPurged = v.Spec.Source.At, v.Spec.Source.SkipPurged
 		}
 		fits := within(req.CapacityRange, v.Capacity) || within(req.CapacityRange, v.Spec.Size) // it may have grown since
 		if v.Spec != spec || !fits {
@@ -41,12 +41,12 @@ func (c *Controller) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequ
 		}
 		return &csi.CreateVolumeResponse{Volume: &csi.Volume{
 			VolumeId: id, CapacityBytes: v.Capacity, ContentSource: req.VolumeContentSource,
-			VolumeContext: map[string]string{historyKey: spec.History},
+			VolumeContext: volumeContext(spec, req.VolumeCapabilities),
 		}}, nil
 	})
 }
 
-// specOf checks a request, and returns its Spec without the size and the time of its claim.
+// specOf checks a request, and returns its Spec without the size and the annotations of its claim.
 func specOf(req *csi.CreateVolumeRequest) (volumes.Spec, error) {
 	spec, err := parseParameters(req.Parameters)
 	_, sizeErr := chooseSize(req.CapacityRange, defaultSize)
@@ -79,11 +79,9 @@ func (c *Controller) create(
 	}
 	src, preferred := &spec.Source, int64(defaultSize)
 	if c.api != nil {
-		at, err := claimTime(ctx, c.api, req)
-		if err != nil {
+		if err := applyAnnotations(ctx, c.api, req, src); err != nil {
 			return v, err
 		}
-		src.At = cmp.Or(at, src.At)
 	}
 	switch {
 	case src.At != "" && (src.Volume == "" || src.Snapshot != ""):
@@ -101,5 +99,8 @@ func (c *Controller) create(
 	if spec.Size, err = chooseSize(req.CapacityRange, preferred); err != nil {
 		return v, err
 	}
-	return volumes.Volume{ID: id, Spec: spec, Capacity: spec.Size}, s.Create(ctx, id, spec)
+	if err = s.Create(ctx, id, spec); errors.Is(err, volumes.ErrPurged) {
+		err = invalid("to get the other files, annotate the claim with "+skipPurgedAnnotation+"=true", "%v", err)
+	}
+	return volumes.Volume{ID: id, Spec: spec, Capacity: spec.Size}, err
 }

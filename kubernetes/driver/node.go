@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"sync"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -85,7 +84,7 @@ func cleanPath(name string, path *string) error {
 // NodeStageVolume implements csi.NodeServer.
 func (n *Node) NodeStageVolume(ctx context.Context, req *csi.NodeStageVolumeRequest) (*csi.NodeStageVolumeResponse, error) {
 	id := req.VolumeId
-	readOnly := isReadOnly(req.VolumeCapability, req.PublishContext)
+	readOnly := isReadOnly(req.VolumeCapability, req.VolumeContext)
 	options, err := mountOptions(req.VolumeCapability, req.VolumeContext[historyKey], readOnly)
 	err = cmp.Or(require("volume ID", id), cleanPath("staging path", &req.StagingTargetPath),
 		checkCapabilities(req.VolumeCapability), err)
@@ -97,14 +96,15 @@ func (n *Node) NodeStageVolume(ctx context.Context, req *csi.NodeStageVolumeRequ
 	}
 	return do(ctx, &n.locks, id, func(ctx context.Context) (*csi.NodeStageVolumeResponse, error) {
 		m := mounter.Mount{Name: id, Path: req.StagingTargetPath, Options: options}
-		return new(csi.NodeStageVolumeResponse), n.stage(ctx, m, req.VolumeCapability, req.PublishContext)
+		return new(csi.NodeStageVolumeResponse), n.stage(ctx, m, req.PublishContext[permitKey])
 	})
 }
 
-// stage makes sure that a client of this machine serves m.
-func (n *Node) stage(ctx context.Context, m mounter.Mount, c *csi.VolumeCapability, published map[string]string) error {
+// stage makes sure that a client of this machine serves m. The machine gets a new one only if the directory permit
+// exists, unless that is "". Otherwise stage fails with errs.Busy, or with errs.NotFound if the volume is gone.
+func (n *Node) stage(ctx context.Context, m mounter.Mount, permit string) error {
 	order := n.order(m.Name)
-	order.ReadOnly, order.Requires = isReadOnly(c, published), published[permitKey]
+	order.ReadOnly, order.Requires = hasReadOnly(m.Options), permit
 	n.revoked.Delete(m.Name)
 	err := n.cfg.mount(ctx, m, order)
 	switch errs.KindOf(err) {
@@ -139,11 +139,14 @@ func (n *Node) NodePublishVolume(
 	ctx context.Context, req *csi.NodePublishVolumeRequest,
 ) (*csi.NodePublishVolumeResponse, error) {
 	id, reply := req.VolumeId, new(csi.NodePublishVolumeResponse)
-	err := cmp.Or(require("volume ID", id), cleanPath("target path", &req.TargetPath),
-		checkCapabilities(req.VolumeCapability))
+	readOnly := req.Readonly || isReadOnly(req.VolumeCapability, req.VolumeContext)
+	options, err := mountOptions(req.VolumeCapability, "", readOnly)
+	err = cmp.Or(require("volume ID", id), cleanPath("target path", &req.TargetPath),
+		checkCapabilities(req.VolumeCapability), err)
 	if err != nil {
 		return nil, err
 	}
+	readOnly = hasReadOnly(options) // the mountOptions may say so too
 	if !volumes.IsID(id) {
 		return nil, volumes.NotFound(id)
 	}
@@ -152,9 +155,10 @@ func (n *Node) NodePublishVolume(
 		if err != nil {
 			return nil, err
 		}
-		readOnly := req.Readonly || isReadOnly(req.VolumeCapability, req.PublishContext) || staged.ReadOnly ||
-			slices.Contains(req.VolumeCapability.GetMount().MountFlags, "ro")
 		switch old, ours := n.cfg.mountAt(req.TargetPath, id); {
+		case staged.ReadOnly && !readOnly: // two PersistentVolumes with one handle share the staged mount
+			return nil, hint.Add(errs.New(errs.Busy, "volume %s is mounted read-only on this machine", id),
+				"delete this pod and the volume's readers there, and start the writer first, or on another machine")
 		case old.Path != "" && (!ours || old.ReadOnly != readOnly):
 			return nil, errs.New(errs.Exists, "%s has another mount, or this volume with other access", req.TargetPath)
 		case old.Device == staged.Device:
@@ -180,7 +184,7 @@ func (n *Node) staged(ctx context.Context, req *csi.NodePublishVolumeRequest) (m
 		return mountpoint.Mount{}, hint.Add(errs.New(errs.Busy, "volume %s is not staged at %q", id, req.StagingTargetPath),
 			"stop all its pods on this machine, so that the kubelet stages it again")
 	}
-	if err := n.stage(ctx, m, req.VolumeCapability, req.PublishContext); err != nil {
+	if err := n.stage(ctx, m, req.PublishContext[permitKey]); err != nil {
 		return mountpoint.Mount{}, err
 	}
 	staged, ok := n.cfg.mountAt(m.Path, id)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
+	"golang.org/x/sys/unix"
 
 	"dfs/internal/client"
 	"dfs/internal/leaf/errs"
@@ -28,14 +29,17 @@ const (
 	retentionKey = "retention"
 	historyKey   = "history" // also in the volume's context, which the Node gets
 	budgetKey    = "historyBudget"
-	atKey        = "at" // in Kubernetes, atAnnotation gives it for each claim
+	// In Kubernetes, annotations give these two for each claim.
+	atKey         = "at"
+	skipPurgedKey = "skipPurged"
 
 	// The provisioner and the snapshotter add parameters with this prefix.
 	kubernetesPrefix = "csi.storage.k8s.io/"
 	claimNameKey     = kubernetesPrefix + "pvc/name"
 	claimSpaceKey    = kubernetesPrefix + "pvc/namespace"
 
-	atAnnotation = Name + "/at"
+	atAnnotation         = Name + "/" + atKey
+	skipPurgedAnnotation = Name + "/" + skipPurgedKey
 )
 
 // Sizes in bytes. A quota also limits names and extended attributes, so a tiny one would admit no file.
@@ -67,6 +71,8 @@ func parseParameters(parameters map[string]string) (volumes.Spec, error) {
 			err = (*config.Size)(&spec.Budget).UnmarshalText([]byte(value))
 		case key == atKey:
 			spec.Source.At = value
+		case key == skipPurgedKey:
+			spec.Source.SkipPurged = value == "true"
 		case !strings.HasPrefix(key, kubernetesPrefix):
 			return spec, invalid(fix+": they are "+retentionKey+", "+historyKey+" and "+budgetKey,
 				"unknown parameter %q", key)
@@ -78,15 +84,17 @@ func parseParameters(parameters map[string]string) (volumes.Spec, error) {
 	return spec, nil
 }
 
-// claimTime returns the time in the annotation of the claim that a request is for, or "" if it has none. It fails
-// with errs.NotFound if the claim is gone.
-func claimTime(ctx context.Context, api *kubeapi.Client, req *csi.CreateVolumeRequest) (string, error) {
+// applyAnnotations adds to src what the annotations of a request's claim say. It fails with errs.NotFound if the claim
+// is gone.
+func applyAnnotations(
+	ctx context.Context, api *kubeapi.Client, req *csi.CreateVolumeRequest, src *volumes.Source,
+) error {
 	parameters := req.Parameters
 	name := kubeapi.Name{
 		Namespace: parameters[claimSpaceKey], Resource: "persistentvolumeclaims", Name: parameters[claimNameKey],
 	}
 	if name.Name == "" {
-		return "", hint.Add(errs.New(errs.NotSupported, "the request does not name its claim, which may ask for a time"),
+		return hint.Add(errs.New(errs.NotSupported, "the request does not name its claim, which may ask for a time"),
 			"start the provisioner with --extra-create-metadata")
 	}
 	var claim struct {
@@ -99,19 +107,24 @@ func claimTime(ctx context.Context, api *kubeapi.Client, req *csi.CreateVolumeRe
 	// The provisioner names a volume after the UID of its claim.
 	switch err := api.Get(ctx, name, &claim); {
 	case errors.Is(err, errs.NotFound), err == nil && !strings.HasSuffix(req.Name, claim.Metadata.UID):
-		return "", errs.New(errs.NotFound, "the claim of volume %s was deleted", req.Name)
+		return errs.New(errs.NotFound, "the claim of volume %s was deleted", req.Name)
 	case err != nil:
-		return "", hint.Add(err, "the controller's service account must be allowed to get claims")
+		return hint.Add(err, "the controller's service account must be allowed to get claims")
 	}
 	const fix = "create the claim again with an annotation such as " + atAnnotation + ": 2026-01-31T10:00:00Z"
 	for key, value := range claim.Metadata.Annotations {
-		if strings.HasPrefix(key, Name+"/") && key != atAnnotation {
-			return "", invalid(fix, "unknown annotation %s", key)
-		} else if key == atAnnotation && strings.TrimSpace(value) == "" {
-			return "", invalid(fix, "the annotation %s is empty", key)
+		switch {
+		case key == skipPurgedAnnotation:
+			src.SkipPurged = value == "true"
+		case key == atAnnotation && strings.TrimSpace(value) == "":
+			return invalid(fix, "the annotation %s is empty", key)
+		case key == atAnnotation:
+			src.At = anchor(value, claim.Metadata.CreationTimestamp)
+		case strings.HasPrefix(key, Name+"/"):
+			return invalid(fix, "unknown annotation %s", key)
 		}
 	}
-	return anchor(claim.Metadata.Annotations[atAnnotation], claim.Metadata.CreationTimestamp), nil
+	return nil
 }
 
 // anchor makes a time such as "-10m" count from the creation of its claim. Otherwise it would name a later moment
@@ -169,19 +182,28 @@ func checkCapabilities(all ...*csi.VolumeCapability) error {
 	return nil
 }
 
-// The keys of the publish context, which the Controller sends to a Node.
-const (
-	// permitKey has the directory without which the machine gets no client. A call that was delayed until the volume
-	// has moved on could otherwise make a second writer.
-	permitKey = "permit"
-	// writableKey has "true" if the machine may write. The Node cannot tell from its own capability: the kubelet
-	// passes only the first access mode of a claim that is both ReadOnlyMany and ReadWriteMany.
-	writableKey = "writable"
-)
+// permitKey, in the publish context, has the directory without which the machine gets no client. A call that was
+// delayed until the volume has moved on could otherwise make a second writer.
+const permitKey = "permit"
 
-// isReadOnly reports whether no pod may write with a capability and a publish context, which may be nil.
-func isReadOnly(c *csi.VolumeCapability, published map[string]string) bool {
-	return strings.HasSuffix(c.GetAccessMode().GetMode().String(), "_READER_ONLY") && published[writableKey] != "true"
+// writableKey is "true" in the context of a volume that has both a reader's and a writer's access mode. The Node cannot
+// tell from its capability, because the kubelet passes only the first mode. The publish context would not do: two
+// PersistentVolumes with one handle share it, although one of them may be only for reading.
+const writableKey = "writable"
+
+// isReadOnly reports whether no pod may write with a capability and a volume context, which may be nil.
+func isReadOnly(c *csi.VolumeCapability, volume map[string]string) bool {
+	return strings.HasSuffix(c.GetAccessMode().GetMode().String(), "_READER_ONLY") && volume[writableKey] != "true"
+}
+
+// volumeContext returns what a Node needs to know of a new volume.
+func volumeContext(spec volumes.Spec, all []*csi.VolumeCapability) map[string]string {
+	volume := map[string]string{historyKey: spec.History}
+	writers := slices.DeleteFunc(slices.Clone(all), func(c *csi.VolumeCapability) bool { return isReadOnly(c, nil) })
+	if len(writers) > 0 && len(writers) < len(all) {
+		volume[writableKey] = "true"
+	}
+	return volume
 }
 
 // isExclusive reports whether a capability is for one machine at a time.
@@ -207,4 +229,10 @@ func mountOptions(c *csi.VolumeCapability, history string, readOnly bool) (strin
 		return "", invalid(fix, "%v", err)
 	}
 	return options, nil
+}
+
+// hasReadOnly reports whether a result of mountOptions is for a read-only mount.
+func hasReadOnly(options string) bool {
+	c, _ := client.NewConfig("/data", "/mount", options, false)
+	return c.Flags.Has(unix.MS_RDONLY)
 }

@@ -15,6 +15,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/kubernetes/kubeapi"
+	"dfs/kubernetes/volumes"
 )
 
 // A clone must never get the present because the time of its claim went unnoticed.
@@ -23,6 +24,7 @@ func TestTimeOfClaim(t *testing.T) {
 		"plain": {"other": "x"}, "absolute": {atAnnotation: "2026-01-31T09:00:00+01:00"}, "named": {atAnnotation: "nightly"},
 		"relative": {atAnnotation: "-90s"}, "ago": {atAnnotation: "2 hours ago"},
 		"misspelt": {Name + "/time": "-1h"}, "empty": {atAnnotation: ""}, "recreated": {"uid": "5678"},
+		"partial": {skipPurgedAnnotation: "true"},
 	}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		found, ok := annotations[strings.TrimPrefix(r.URL.Path, "/api/v1/namespaces/ns/persistentvolumeclaims/")]
@@ -40,16 +42,20 @@ func TestTimeOfClaim(t *testing.T) {
 	defer server.Close()
 	api := &kubeapi.Client{Server: server.URL, TokenFile: os.DevNull, HTTP: server.Client()}
 	for claim, want := range map[string]any{
-		"plain": "", "absolute": "2026-01-31T09:00:00+01:00", "named": "nightly",
+		"plain": "", "partial": "", "absolute": "2026-01-31T09:00:00+01:00", "named": "nightly",
 		"relative": "2026-01-31T09:58:30Z", "ago": "2026-01-31T08:00:00Z",
 		"misspelt": errs.Invalid, "empty": errs.Invalid, "": errs.NotSupported,
 		"recreated": errs.NotFound,
 		"NotFound":  errs.NotFound, "Other": errs.Unavailable, // reasons of the server
 	} {
-		at, err := claimTime(t.Context(), api, &csi.CreateVolumeRequest{
+		var src volumes.Source
+		err := applyAnnotations(t.Context(), api, &csi.CreateVolumeRequest{
 			Name: "pvc-1234", Parameters: map[string]string{claimSpaceKey: "ns", claimNameKey: claim},
-		})
-		var got any = at
+		}, &src)
+		if src.SkipPurged != (claim == "partial") {
+			t.Errorf("claim %q: got %+v", claim, src)
+		}
+		var got any = src.At
 		if err != nil {
 			got = errs.KindOf(err)
 		}

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/mountpoint"
 	"dfs/kubernetes/mounter"
+	"dfs/kubernetes/volumes"
 )
 
 const repairInterval = 2 * time.Second
@@ -80,7 +81,8 @@ func (n *Node) mountsOf(id string, table []mountpoint.Mount) []mountpoint.Mount 
 // both killed. The kubelet would not notice. Running containers keep the dead mount, and get the new one when they
 // restart.
 //
-// It uses the saved credentials, and never asks for new ones, because the volume may have been taken from this machine.
+// If the saved credentials are revoked, it gets new ones as long as the volume is attached to this machine. That
+// happens if the volume was taken away and given back while the machine could not reach the nodes.
 func (n *Node) repair(ctx context.Context, id string) error {
 	running, err := n.cfg.Mounter.Mounts(ctx)
 	if err != nil {
@@ -101,6 +103,9 @@ func (n *Node) repair(ctx context.Context, id string) error {
 			return nil
 		}
 		if err = n.cfg.Mounter.Mount(ctx, m, ""); errors.Is(err, errs.AccessDenied) {
+			err = n.stage(ctx, m, volumes.PermitPath(id, n.machine))
+		}
+		if errors.Is(err, errs.Busy) || errors.Is(err, errs.NotFound) {
 			n.revoked.Store(id, true)
 			err = hint.Add(err, "its pods on this machine have lost the volume; delete them")
 		} else if err == nil {

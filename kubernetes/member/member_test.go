@@ -302,9 +302,21 @@ func TestToken(t *testing.T) {
 	if valid, err := s.pods[0].isValid(ctx, token); !valid {
 		t.Fatalf("the published token would be replaced again: %v", err)
 	}
+	issued := func() int {
+		tokens, err := control.ListTokens.Call(ctx, s.pods[0].Data, rpc.None{})
+		must(t, err)
+		return len(slices.DeleteFunc(tokens, func(token control.Token) bool { return !token.Issuer }))
+	}
+	before := issued()
+	s.api.Lock()
+	s.api.races = 3
+	s.api.Unlock()
 	_, err := control.RevokeToken.Call(ctx, s.pods[0].Data, token)
 	must(t, err)
 	renewed()
+	if n := issued() - before; n != 1 {
+		t.Errorf("four attempts to write the Secret have made %d tokens", n)
+	}
 	_, err = control.RotateKeys.Call(ctx, s.pods[0].Data, nil)
 	must(t, err)
 	renewed()

@@ -31,7 +31,7 @@ const (
 
 // publish keeps the Secret up to date until ctx ends, whenever this node is the first of the view.
 func (p Pod) publish(ctx context.Context, list *membership.List) {
-	log, reported := p.Logger(slog.LevelInfo), ""
+	log, reported, unpublished := p.Logger(slog.LevelInfo), "", ""
 	for pause := period; tasks.Sleep(ctx, pause); {
 		st, err := control.GetStatus(ctx, p.Data)
 		if err != nil || st.Phase != control.Serving || !isFirst(st) {
@@ -41,7 +41,7 @@ func (p Pod) publish(ctx context.Context, list *membership.List) {
 		if formed {
 			pause = recheckPeriods * period
 		}
-		if err := p.update(ctx, st, formed); err == nil {
+		if err := p.update(ctx, st, formed, &unpublished); err == nil {
 			reported = ""
 		} else if ctx.Err() == nil && err.Error() != reported {
 			reported = err.Error()
@@ -81,7 +81,10 @@ func (p Pod) mayFound(ctx context.Context) error {
 
 // update writes the Secret if it is out of date. Two nodes may both be first during a change of the view;
 // one of them then fails. formed is the result of membership.List.Formed, which says nothing once the cluster has shrunk.
-func (p Pod) update(ctx context.Context, st *control.Status, formed bool) error {
+//
+// unpublished keeps a new token from one call to the next until the Secret has it. The cluster remembers even a revoked
+// token until it expires, so a Secret that cannot be written must not cost one for each attempt.
+func (p Pod) update(ctx context.Context, st *control.Status, formed bool, unpublished *string) error {
 	name := p.secretName()
 	var old secret
 	if err := p.API.Get(ctx, name, &old); err != nil {
@@ -95,24 +98,38 @@ func (p Pod) update(ctx context.Context, st *control.Status, formed bool) error 
 		addresses = append(addresses, n.Address)
 	}
 	patch := secret{old.Metadata, map[string][]byte{membersKey: []byte(strings.Join(addresses, " "))}}
-	switch valid, err := p.isValid(ctx, string(old.Data[tokenKey])); {
-	case err != nil || valid && slices.Equal(patch.Data[membersKey], old.Data[membersKey]):
-		return err
-	case valid:
-		return p.API.Patch(ctx, name, patch)
-	}
-
-	req := control.ClientTokenRequest{Issuer: true, Lifetime: tokenLifetime}
-	issued, err := control.CreateClientToken.Call(ctx, p.Data, req)
+	published := string(old.Data[tokenKey])
+	valid, err := p.isValid(ctx, published)
 	if err != nil {
 		return err
 	}
-	patch.Data[tokenKey] = []byte(issued.Token)
-	if err := p.API.Patch(ctx, name, patch); err != nil { // if it took effect after all, the next round mends that
-		_, revoking := control.RevokeToken.Call(ctx, p.Data, issued.Token)
-		return errors.Join(err, revoking)
+	if !valid {
+		if *unpublished, err = p.ensureToken(ctx, *unpublished); err != nil {
+			return err
+		}
+		patch.Data[tokenKey] = []byte(*unpublished)
+	} else if *unpublished != "" && *unpublished != published { // another node was faster
+		if _, err := control.RevokeToken.Call(ctx, p.Data, *unpublished); err != nil && !errors.Is(err, errs.NotFound) {
+			return err
+		}
 	}
+	if !valid || !slices.Equal(patch.Data[membersKey], old.Data[membersKey]) {
+		if err := p.API.Patch(ctx, name, patch); err != nil {
+			return err
+		}
+	}
+	*unpublished = ""
 	return nil
+}
+
+// ensureToken returns text if it is a valid token, and otherwise a new one.
+func (p Pod) ensureToken(ctx context.Context, text string) (string, error) {
+	if valid, err := p.isValid(ctx, text); valid || err != nil {
+		return text, err
+	}
+	issued, err := control.CreateClientToken.Call(ctx, p.Data,
+		control.ClientTokenRequest{Issuer: true, Lifetime: tokenLifetime})
+	return issued.Token, err
 }
 
 // isValid reports whether text is a token that this cluster will accept for a good while.

@@ -22,11 +22,14 @@ import (
 // copied. A source that keeps little history could otherwise lose the moment.
 const clonePrefix = "clone-"
 
+// ErrPurged is the refusal of a copy that would lack files. See Source.SkipPurged.
+var ErrPurged = errors.New("dfs purge has erased files of the source, so a copy would be incomplete")
+
 // Create makes a volume that does not exist. A copy shares the stored data of its source.
 //
 // It fails with errs.NotFound if the source does not exist, errs.Invalid if its time is malformed or not retained,
-// errs.Range if its files do not fit, and errs.Exists if a deleted volume still has the ID. It then leaves nothing
-// behind.
+// errs.Range if its files do not fit, errs.TooLarge if they are too many, ErrPurged if some are purged, and errs.Exists
+// if a deleted volume still has the ID. It then leaves nothing behind.
 func (s *Store) Create(ctx context.Context, id string, spec Spec) error {
 	if err := s.Abandon(ctx, id); err != nil {
 		return err
@@ -63,12 +66,15 @@ func (s *Store) build(ctx context.Context, id string, spec Spec) error {
 		}
 	}
 	data := path.Join(t.Path, dataName)
-	if spec.Source != (Source{}) {
+	if spec.Source.Volume != "" {
 		err := s.clone(ctx, spec.Source, id, data)
-		if size, _ := s.SizeOf(ctx, spec.Source); errors.Is(err, errs.Range) && size <= spec.Size {
-			return s.cloneOverfull(ctx, spec, id, data)
+		if !errors.Is(err, errs.Range) {
+			return err
 		}
-		return err
+		if size, sizeErr := s.SizeOf(ctx, spec.Source); sizeErr != nil || size > spec.Size {
+			return cmp.Or(sizeErr, err)
+		}
+		return s.cloneOverfull(ctx, spec, id, data)
 	}
 	if err := s.root.Mkdir(data, 0o777); err != nil {
 		return err
@@ -101,37 +107,34 @@ func (s *Store) SizeOf(ctx context.Context, src Source) (int64, error) {
 
 // clone copies a source to the path data, for the volume id.
 func (s *Store) clone(ctx context.Context, src Source, id, data string) error {
+	to := destination{data, src.SkipPurged}
 	if src.Snapshot != "" {
 		snapshot, err := s.Snapshot(ctx, src.Volume, src.Snapshot)
 		if err != nil {
 			return err
 		}
-		return s.copySnapshot(ctx, snapshot.dir, src.Snapshot, data)
+		return s.copySnapshot(ctx, snapshot.dir, src.Snapshot, to)
 	}
 	if err := s.require(src.Volume); err != nil {
 		return err
 	}
 	from := s.target(DataPath(src.Volume))
 	if src.At != "" {
-		err := s.copy(ctx, from, src.At, data)
+		err := s.copy(ctx, from, src.At, to)
 		switch errs.KindOf(err) {
 		case errs.Invalid, errs.Future, errs.BeforeBeginning, errs.Stale, errs.NotFound:
-			why := err.Error()
-			if next := hint.Of(err); !strings.Contains(next, "--") { // a claim cannot pass the flags of dfs restore
-				why = hint.Text(err)
-			}
-			err = errs.New(errs.Invalid, "volume %s cannot be cloned as of %s: %s", src.Volume, src.At, why)
+			err = errs.New(errs.Invalid, "volume %s cannot be cloned as of %s: %s", src.Volume, src.At, hint.Text(err))
 			return hint.Add(err, "create the claim again with a time at which the source existed and that its retention covers")
 		}
 		return err
 	}
 	if _, err := history.CreateSnapshot(from, clonePrefix+id); errors.Is(err, errs.TooManyLinks) ||
 		errors.Is(err, errs.OverQuota) {
-		return s.copy(ctx, from, "", data) // it fails if the moment is lost
+		return s.copy(ctx, from, "", to) // it fails if the moment is lost
 	} else if err != nil {
 		return err
 	}
-	if err := s.copySnapshot(ctx, from.Path, clonePrefix+id, data); err != nil {
+	if err := s.copySnapshot(ctx, from.Path, clonePrefix+id, to); err != nil {
 		return err
 	}
 	return s.dropCloneSnapshots(ctx, id)
@@ -152,25 +155,39 @@ func (s *Store) cloneOverfull(ctx context.Context, spec Spec, id, data string) e
 	return resize(uint64(spec.Size))
 }
 
+// A destination is the new path of a copy, and what that may lack.
+type destination struct {
+	path       string
+	skipPurged bool
+}
+
 // copySnapshot copies a snapshot of the directory dir, which may have had another path then.
-func (s *Store) copySnapshot(ctx context.Context, dir, name, data string) error {
+func (s *Store) copySnapshot(ctx context.Context, dir, name string, to destination) error {
 	from, err := mountcall.Resolve(filepath.Join(s.mount.Dir, dir, snapshotsName, name))
 	if err != nil {
 		return errs.New(errs.Unavailable, "find snapshot %s: %v", name, err)
 	}
-	return s.copy(ctx, from, from.Time, data)
+	return s.copy(ctx, from, from.Time, to)
 }
 
-// copy restores a directory as of a time to the new path data.
-func (s *Store) copy(ctx context.Context, from mountcall.Target, at, data string) error {
+// copy restores a directory as of a time.
+func (s *Store) copy(ctx context.Context, from mountcall.Target, at string, to destination) error {
 	moment, err := mountcall.ResolveTime(ctx, from, at)
 	if err != nil {
 		return err
 	}
-	result, err := history.Restore(ctx, from, history.RestoreOptions{At: moment, To: data})
+	result, err := history.Restore(ctx, from, history.RestoreOptions{At: moment, To: to.path})
+	if next, _, ok := strings.Cut(hint.Of(err), "; --"); ok { // a claim cannot pass the flags of dfs restore
+		err = hint.Add(err, "%s", next)
+	}
 	switch {
 	case errors.Is(err, errs.OverQuota):
 		return hint.Add(errs.New(errs.Range, "the files of the source do not fit: %v", err), "create a larger claim")
+	case errors.Is(err, errs.TooLarge):
+		return hint.Add(errs.New(errs.TooLarge, "the source has too many files, or their paths are too long"),
+			"copy it with cp -a in a pod that has both claims")
+	case err == nil && result.Purged > 0 && !to.skipPurged:
+		return ErrPurged
 	case err == nil && len(result.Expired) > 0: // a restore skips what the rule of a subdirectory has discarded
 		return errs.New(errs.Stale, "a retention rule in it has discarded %s", result.Expired[0])
 	}

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/cli/history"
+	"dfs/internal/leaf/errs"
 )
 
 // A Revoker ends the access of all clients that are confined to a directory, given relative to that of the Store.
@@ -84,10 +85,15 @@ func (s *Store) remove(name string, kept []string) error {
 		return err
 	}
 	defer parent.Close()
-	if err := removeAt(int(parent.Fd()), path.Base(name), below(kept, path.Dir(name))); err != nil {
+	switch err := removeAt(int(parent.Fd()), path.Base(name), below(kept, path.Dir(name))); {
+	case err == nil:
+		return nil
+	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ENOTEMPTY):
+		// A copy whose caller has crashed takes a moment to stop, and then removes its own files.
+		return errs.New(errs.Unavailable, "%s is still changing, and cannot be removed yet", name)
+	default:
 		return &fs.PathError{Op: "remove", Path: name, Err: err}
 	}
-	return nil
 }
 
 // below returns the paths that lead through the directory name, relative to it.

@@ -140,6 +140,8 @@ type Source struct {
 	Volume   string `json:"volume,omitempty"`
 	Snapshot string `json:"snapshot,omitempty"` // the name of one of that volume
 	At       string `json:"at,omitempty"`       // in place of Snapshot: anything that @t= takes, or "" for the present
+	// SkipPurged accepts a copy without the files whose contents dfs purge has erased.
+	SkipPurged bool `json:"skip_purged,omitempty"`
 }
 
 // A Volume describes a volume that exists.

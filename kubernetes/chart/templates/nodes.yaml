@@ -139,6 +139,29 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels: {{- include "dfs.labels" (list $ "node") | nindent 6 }}
+---
+# kubectl scale would skip the check above, and leave new pods off the list of addresses.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $name }}-scale
+spec:
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [apps]
+        apiVersions: [v1]
+        operations: [UPDATE]
+        resources: [statefulsets/scale]
+        resourceNames: [{{ $name }}]
+  validations:
+    - expression: request.namespace != {{ quote .Release.Namespace }}
+      message: set the number of dfs nodes with helm upgrade --set nodes.count=N, or stop some with nodes.hold
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ $name }}-scale
+spec: {policyName: {{ $name }}-scale, validationActions: [Deny]}
 {{- if not $nodes.joinSecret }}
 ---
 apiVersion: v1

@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -201,9 +202,13 @@ func TestUnreachableCluster(t *testing.T) {
 		func() error { return errorOf(w.controller.CreateVolume(w.Context(), claim("new", nil))) },
 		func() error { return w.delete(idle) },
 		func() error { return w.node.stage(idle, readWriteMany) },
-		func() error { return errors.Join(w.node.unpublish(app.volume, "pod"), w.node.unstage(app.volume)) },
 	} {
 		calls.Go(func() { w.wantCode(call(), codes.Unavailable, "; ") })
+	}
+	w.must(w.node.unpublish(app.volume, "pod"))
+	w.wantCode(w.node.unstage(app.volume), codes.Unavailable, "stays mounted")
+	if !slices.Contains(w.mounts(w.node.dir), w.node.staging(app.volume)) {
+		t.Error("the volume is unmounted, although its last write may not be durable")
 	}
 	calls.Wait()
 	w.must(unix.Kill(node, unix.SIGCONT))
@@ -220,7 +225,8 @@ func TestToken(t *testing.T) {
 	w := newWorld(t, 1)
 	data := w.cluster.Nodes[0].Config.Data
 	app, v := w.newApplications(1)[0], w.create(claim("later", nil))
-	w.dfs("keys", "rotate", "--data", data)
+	out, err := exec.Command(dfsBinary, "keys", "rotate", "--data", data).CombinedOutput()
+	w.must(err, unless(strings.Contains(string(out), "dfs token create --issuer --path /kubernetes"), "it says %s", out))
 	w.wantCode(w.node.stage(v, readWriteMany), codes.Unauthenticated, "replaced its keys", "--issuer", "Secret")
 	w.write(w.token, w.dfs("token", "create", "--client", "--data", data))
 	w.wantCode(w.node.stage(v, readWriteMany), codes.Unauthenticated, "not an issuer token")

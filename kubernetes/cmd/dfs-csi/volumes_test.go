@@ -55,8 +55,8 @@ func TestVolumes(t *testing.T) {
 	for name, test := range map[string]func(w *world, other *plugin){
 		"sharing": testSharing, "exclusive": testExclusive, "size": testSize, "confinement": testConfinement,
 		"history": testHistory, "shared data": testSharedData, "clones": testClones,
-		"short retention": testShortRetention,
-		"deletion":        testDeletion, "bad input": testBadInput,
+		"short retention": testShortRetention, "purged files": testPurgedFiles,
+		"deletion": testDeletion, "bad input": testBadInput,
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := *w
@@ -71,9 +71,12 @@ func TestVolumes(t *testing.T) {
 func testSharing(w *world, other *plugin) {
 	v := w.create(claim("shared", nil))
 	here := w.node.mount(v)
-	w.must(w.node.publish(v, "reader", true), other.stage(v, readOnlyMany), other.publish(v, "pod", false))
+	w.must(w.node.publish(v, "reader", true))
+	w.must(other.stage(v, readOnlyMany), other.publishAs(v, "pod", readOnlyMany, false))
+	w.must(w.node.publishAs(v, "second", readOnlyMany, false)) // another PersistentVolume with the same handle
+	w.wantCode(other.publish(v, "writer", false), codes.FailedPrecondition, "mounted read-only", "start the writer first")
 	w.run(here, "setpriv --reuid 1000 --regid 1000 --clear-groups sh -c 'echo any user >file'")
-	for _, dir := range []string{w.node.target(v, "reader"), other.target(v, "pod")} {
+	for _, dir := range []string{w.node.target(v, "reader"), w.node.target(v, "second"), other.target(v, "pod")} {
 		w.wantFile(dir+"/file", "any user\n")
 		if err := os.Remove(dir + "/file"); !errors.Is(err, unix.EROFS) {
 			w.Errorf("removing a file in %s: %v", dir, err)
@@ -85,16 +88,15 @@ func testSharing(w *world, other *plugin) {
 	}
 	w.wantCode(w.node.publish(v, "reader", false), codes.AlreadyExists)
 	w.wantCode(other.stage(v, readWriteMany), codes.AlreadyExists)
-	w.must(w.node.unpublish(v, "reader"), other.unpublish(v, "pod"), other.unstage(v))
+	w.must(w.node.unpublish(v, "reader"), w.node.unpublish(v, "second"), other.unpublish(v, "pod"), other.unstage(v))
 	w.wantCode(other.publish(v, "pod", false), codes.FailedPrecondition, "not staged")
 
 	// The kubelet passes only the first access mode of a claim.
-	attached, err := w.controller.ControllerPublishVolume(w.Context(),
-		&csi.ControllerPublishVolumeRequest{VolumeId: v.VolumeId, NodeId: "machine/two", VolumeCapability: readWriteMany})
-	w.must(err, errorOf(other.NodeStageVolume(w.Context(), &csi.NodeStageVolumeRequest{
-		VolumeId: v.VolumeId, StagingTargetPath: other.staging(v), VolumeCapability: readOnlyMany,
-		PublishContext: attached.GetPublishContext(),
-	})), os.Remove(other.staging(v)+"/file"))
+	both := claim("shared", nil)
+	both.VolumeCapabilities = []*csi.VolumeCapability{readOnlyMany, readWriteMany}
+	v = w.create(both)
+	w.must(other.stage(v, readOnlyMany), other.publishAs(v, "pod", readOnlyMany, false),
+		os.Remove(other.target(v, "pod")+"/file"), other.unpublish(v, "pod"))
 
 	// Another mount namespace may keep a copy of the mount. The mounter must let go of it all the same.
 	copied, err := os.OpenRoot(other.staging(v))
@@ -142,6 +144,12 @@ func testExclusive(w *world, other *plugin) {
 	// The volume returns before the kubelet has unstaged it.
 	w.must(other.unpublish(v, "pod"), other.unstage(v), w.detach(v, "two"), w.attach(v, "one", readWriteOnce))
 	w.must(w.node.unpublish(v, "pod"), w.node.publish(v, "pod", false), writeSynced(w.node.target(v, "pod")+"/new", nil))
+
+	// It returns so fast that a pod gets the revoked client, which does not know yet.
+	mounter := w.node.mounter()
+	w.must(unix.Kill(mounter, unix.SIGSTOP))
+	w.must(errors.Join(w.detach(v, "one"), w.attach(v, "one", readWriteOnce), unix.Kill(mounter, unix.SIGCONT)))
+	w.await("a new client", func() error { return writeSynced(w.node.target(v, "pod")+"/newer", nil) })
 
 	// After a reboot, the kubelet may have nothing left of a volume.
 	w.must(w.node.unpublish(v, "pod"), w.detach(v, "one"))
@@ -221,6 +229,7 @@ func testConfinement(w *world, _ *plugin) {
 		"dfs quota set . --size 1TiB":              "cannot change quotas",
 		"mkdir d && dfs quota set d --size 1TiB":   "cannot change quotas",
 		"dfs retention set . --keep none --yes":    "StorageClass",
+		"dfs purge --yes file":                     "on a node",
 	} {
 		if out := w.run(dir, "! { "+script+"; }"); !strings.Contains(out, refusal) {
 			w.Errorf("%s: %s", script, out)
@@ -261,6 +270,9 @@ func testClones(w *world, _ *plugin) {
 	for _, bad := range []string{early, "2001-01-01", "2200-01-01", "yesterday at tea"} {
 		err := errorOf(w.controller.CreateVolume(w.Context(), claim("bad", fromVolume(v), "at", bad)))
 		w.wantCode(err, codes.InvalidArgument, "create the claim again")
+		if bad == "2001-01-01" {
+			w.wantCode(err, codes.InvalidArgument, "the nearest retained moment is")
+		}
 	}
 	w.wantCode(errorOf(w.controller.CreateVolume(w.Context(), claim("at-time", fromVolume(v), "at", now()))),
 		codes.AlreadyExists)
@@ -317,7 +329,10 @@ func testShortRetention(w *world, _ *plugin) {
 				w.wantFile(w.dataOf(reply.Volume)+"/cache/file", "old\n")
 				return fmt.Errorf("the clone of %s succeeds; %v", v.VolumeId, w.delete(reply.Volume))
 			}
-			w.wantCode(err, codes.InvalidArgument, "retention")
+			w.wantCode(err, codes.InvalidArgument, "discarded")
+			if strings.Contains(err.Error(), "--") {
+				w.Errorf("the event would name a flag that a claim cannot pass: %v", err)
+			}
 			return nil
 		})
 	}
@@ -326,6 +341,25 @@ func testShortRetention(w *world, _ *plugin) {
 	w.wantFile(w.dataOf(current)+"/cache/file", "new\n")
 	w.must(w.deleteSnapshot(snapshot))
 	w.node.discard(none, partly, old, current)
+}
+
+// A copy lacks purged files only if its claim says so.
+func testPurgedFiles(w *world, _ *plugin) {
+	v := w.create(claim("purged", nil))
+	w.write(w.dataOf(v)+"/kept", "kept")
+	w.write(w.dataOf(v)+"/erased", "erased")
+	at, snapshot := now(), w.snapshot(v, "snapshot-1")
+	w.dfs("purge", "--yes", w.dataOf(v)+"/erased")
+	for _, req := range []*csi.CreateVolumeRequest{
+		claim("of-snapshot", fromSnapshot(snapshot)), claim("at-time", fromVolume(v), "at", at),
+	} {
+		w.wantCode(errorOf(w.controller.CreateVolume(w.Context(), req)), codes.InvalidArgument, "csi.dfs/skipPurged=true")
+		req.Parameters["skipPurged"] = "true"
+		partial := w.create(req)
+		w.run(w.node.mount(partial), `test "$(ls)" = kept`)
+		w.node.discard(partial)
+	}
+	w.must(w.deleteSnapshot(snapshot), w.delete(v))
 }
 
 // Nothing that a pod does keeps its volume from being deleted.

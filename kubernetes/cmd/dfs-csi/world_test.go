@@ -364,9 +364,13 @@ func (p *plugin) unstage(v *csi.Volume) error {
 }
 
 func (p *plugin) publish(v *csi.Volume, pod string, readOnly bool) error {
+	return p.publishAs(v, pod, readWriteMany, readOnly)
+}
+
+func (p *plugin) publishAs(v *csi.Volume, pod string, c *csi.VolumeCapability, readOnly bool) error {
 	return errorOf(p.NodePublishVolume(p.w.Context(), &csi.NodePublishVolumeRequest{
 		VolumeId: v.VolumeId, StagingTargetPath: p.staging(v), TargetPath: p.target(v, pod),
-		VolumeCapability: readWriteMany, Readonly: readOnly,
+		VolumeCapability: c, Readonly: readOnly, VolumeContext: v.VolumeContext,
 	}))
 }
 
