@@ -23,7 +23,7 @@ SOAK_SEEDS ?= 100000
 SEED ?= $(DFS_SEED)
 BENCHTIME ?= 1s
 CUTS ?= 3
-JOBS ?= $(if $(LONG),,fabric cluster groups nvm power)
+JOBS ?= $(if $(LONG),,fabric groups nvm power)
 CYCLES ?= 50
 HISTORIES ?= 50
 ROUNDS ?= 6
@@ -94,7 +94,7 @@ long: build ## the long tests that no other target runs
 check: test long sim lint race demo mutants ## the checks before a commit; .ci/run adds posix, systemd, model, faults, fuzz, ui, csi and lab
 
 # The pure cores have nothing that could race.
-CONCURRENT := ./examples/... ./tests/bench/... ./cmd/... ./internal/api/... ./internal/backup/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/fs/lease/... ./internal/fs/vfs/... ./internal/client/... ./internal/fs/guard/... ./internal/fs/changes/... ./internal/fs/history/... ./internal/fs/restore/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
+CONCURRENT = ./examples/... $(if $(LONG),./tests/bench/...) ./cmd/... ./internal/api/... ./internal/backup/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/fs/lease/... ./internal/fs/vfs/... ./internal/client/... ./internal/fs/guard/... ./internal/fs/changes/... ./internal/fs/history/... ./internal/fs/restore/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
 
 # Nor have these tests, which take minutes under the race detector: each makes one call at a time,
 # on thousands of inputs or a huge one. The targets test and long run them.
@@ -112,7 +112,7 @@ faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 chec
 	@scripts/prepare fuse git net programs minio
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 120m ./tests/faults -run '$(long_tests)' \
 		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -partitions=$(PARTITIONS) -backups=$(BACKUPS) \
-		-rebalance=7 -takeovers=4
+		-rebalance=7 -takeovers=$(if $(LONG),4,2)
 	@scripts/prepare mariadb
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -tags mariadb -run MariaDB ./internal/service/interpose ./tests/faults
 
@@ -191,6 +191,7 @@ soak-clusters:
 	$(MAKE) --no-print-directory posix FEWER=
 	$(MAKE) --no-print-directory race
 	$(MAKE) --no-print-directory csi CRASHES=100
+	$(MAKE) --no-print-directory lab
 	$(gotest) -timeout 0 ./tests/cluster -run TestHistoryAgainstModel -args -model-first-seed=$(FIRST) -model-seeds=300
 
 soak-s3: prepare
@@ -225,7 +226,7 @@ peers: build ## benchmarks against other systems: PEERS="etcd filesystems zookee
 	@scripts/prepare $(if $(filter-out filesystems,$(PEERS)),peers) $(if $(filter filesystems,$(PEERS)),fuse filesystems)
 	set -e; for peer in $(PEERS); do go -C tests/peers run ./$$peer $(FLAGS); done
 
-lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw cluster groups nvm power" CUTS=3; LONG= omits siw
+lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw cluster groups nvm power" CUTS=3; LONG= omits siw and cluster
 	@scripts/prepare go git cc lab
 	$(MAKE) --no-print-directory lab-programs
 	CUTS=$(CUTS) tests/lab/run $(JOBS)
