@@ -186,6 +186,19 @@ func TestCacheCoherence(t *testing.T) {
 	}
 }
 
+// After its own writes, a router knows what a shard has charged to their quota without asking.
+func TestChargeIsEchoed(t *testing.T) {
+	const quota = 7
+	r := newSplitCluster(t, nil).Router(outsider)
+	for size := int64(1); size <= 3; size++ {
+		do(t, r, 1, contents.Append{Ino: file, Quota: quota}.Encode(), []byte("x"))
+		state, before := must(r.ReadLatest(index.NewScope(t.Context()), 1)), r.Requests()
+		if charged, sent := contents.Charged(state, quota), r.Requests()-before; charged != size || sent != 0 {
+			t.Errorf("%d of %d bytes are charged, and that took %d requests", charged, size, sent)
+		}
+	}
+}
+
 // RT5: a router whose acknowledged write is lost with its group is fenced rather than told that it is
 // durable. A router that has seen only durable state continues.
 func TestLostTailFences(t *testing.T) {

@@ -51,6 +51,9 @@ func quotaKey(q ids.Quota) []byte {
 	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), tableQuota), uint64(q))
 }
 
+// IsQuotaKey reports whether a key is that of the bytes charged to a quota; see Charged.
+func IsQuotaKey(key []byte) bool { return key[0] == tableQuota }
+
 // tableRange returns the bounds of a table.
 func tableRange(table byte) (from, to []byte) { return []byte{table}, []byte{table + 1} }
 

@@ -65,12 +65,16 @@ func (Machine) IsMessage(sub ids.Subgroup, op []byte) bool {
 	return sub != ids.Namespace && streams.IsOp(op)
 }
 
-// Echoes selects inodes, directory entries and the attributes of files.
+// Echoes selects inodes, directory entries, the attributes of files, and the bytes that a shard charges to a quota. A
+// mount that writes below a quota adds those up ten times a second, and would otherwise ask each shard that it has
+// written to. A confined client can write only to its own files, so it learns only what they are charged to.
+//
+// The namespace's record of a quota must not be echoed: a confined client changes it by releasing a foreign orphan.
 func (Machine) Echoes(sub ids.Subgroup, key []byte) bool {
 	if sub == ids.Namespace {
 		return namespace.IsInodeKey(key) || index.Family(key) != nil
 	}
-	return contents.Owner(key) != 0 && !contents.IsExtentKey(key)
+	return contents.Owner(key) != 0 && !contents.IsExtentKey(key) || contents.IsQuotaKey(key)
 }
 
 // IsUrgent selects the operations on leases, since another mount waits for the answer to a recall.
