@@ -30,6 +30,10 @@ import (
 // cgroupName is the name of the mounter's cgroup, at the top of each hierarchy.
 const cgroupName = "dfs-csi"
 
+// cpuWeights gives that cgroup ten times the default weight, in versions 1 and 2. By default the whole mounter would
+// count as one thread beside all pods, although those wait for it in each call to a volume.
+var cpuWeights = map[string]string{"cpu.shares": "10240", "cpu.weight": "1000"}
+
 // Start starts the mounter and its keeper in the background, unless one of them runs. The caller must be the program in
 // the shared directory. With onHost, it moves into the mounter's cgroups first.
 func Start(ctx context.Context, state State, onHost bool) error {
@@ -77,6 +81,9 @@ func leaveCgroups() error {
 			if all, err := os.ReadFile(filepath.Join(m.Path, name)); err == nil && m.Type == "cgroup" {
 				_ = os.WriteFile(filepath.Join(dir, name), all, 0) // the next write reports a failure
 			}
+		}
+		for name, weight := range cpuWeights { // a hierarchy has at most one of these files
+			_ = os.WriteFile(filepath.Join(dir, name), []byte(weight), 0)
 		}
 		if err := os.WriteFile(filepath.Join(dir, "cgroup.procs"), fmt.Append(nil, os.Getpid()), 0); err != nil {
 			return err

@@ -155,7 +155,11 @@ func (c FS) Run(ctx context.Context) (rows []FSResult, err error) {
 	}
 	sums := make([][2]totals, len(chosen))
 	for round := range max(c.Rounds, 1) {
-		for _, p := range targets {
+		// The targets take turns in going first. That includes the removal of the files, whose background work slows
+		// what follows.
+		first := round % len(targets)
+		inTurn := slices.Concat(targets[first:], targets[:first])
+		for _, p := range inTurn {
 			if err := p.setUp(); err != nil {
 				return nil, err
 			}
@@ -166,7 +170,7 @@ func (c FS) Run(ctx context.Context) (rows []FSResult, err error) {
 			}
 			c.Progress(fmt.Sprintf("round %d: %s", round+1, w.name))
 			for k := range targets {
-				k = (k + round) % len(targets)
+				k = (first + k) % len(targets)
 				o, err := w.measure(targets[k], &c)
 				if err != nil {
 					return nil, fmt.Errorf("%s in %s: %w", w.name, targets[k].mounts[0], err)
@@ -174,7 +178,7 @@ func (c FS) Run(ctx context.Context) (rows []FSResult, err error) {
 				sums[i][k].add(o)
 			}
 		}
-		for _, p := range targets {
+		for _, p := range inTurn {
 			if err := p.cleanUp(); err != nil {
 				return nil, err
 			}
