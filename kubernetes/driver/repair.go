@@ -80,9 +80,6 @@ func (n *Node) mountsOf(id string, table []mountpoint.Mount) []mountpoint.Mount 
 // repair replaces the mounts of a volume whose connection has ended, as it does if the mounter and its keeper are
 // both killed. The kubelet would not notice. Running containers keep the dead mount, and get the new one when they
 // restart.
-//
-// If the saved credentials are revoked, it gets new ones as long as the volume is attached to this machine. That
-// happens if the volume was taken away and given back while the machine could not reach the nodes.
 func (n *Node) repair(ctx context.Context, id string) error {
 	running, err := n.cfg.Mounter.Mounts(ctx)
 	if err != nil {
@@ -102,13 +99,7 @@ func (n *Node) repair(ctx context.Context, id string) error {
 		case len(mounts) == 0, revoked, err != nil:
 			return nil
 		}
-		if err = n.cfg.Mounter.Mount(ctx, m, ""); errors.Is(err, errs.AccessDenied) {
-			err = n.stage(ctx, m, volumes.PermitPath(id, n.machine))
-		}
-		if errors.Is(err, errs.Busy) || errors.Is(err, errs.NotFound) {
-			n.revoked.Store(id, true)
-			err = hint.Add(err, "its pods on this machine have lost the volume; delete them")
-		} else if err == nil {
+		if err = n.remount(ctx, m); err == nil {
 			n.cfg.Logger.Warn("mounted a volume again; restart the containers that use it", "volume", id)
 		}
 	}
@@ -124,6 +115,23 @@ func (n *Node) repair(ctx context.Context, id string) error {
 		default: // a subPath, which the kubelet binds again when its container starts
 			err = errors.Join(err, mountpoint.Detach(old.Path))
 		}
+	}
+	return err
+}
+
+// remount mounts a volume again, with new credentials if necessary, as long as it is attached to this machine.
+//
+// The saved ones are revoked if the volume was taken away and given back while the machine could not reach the nodes.
+// They are missing if an attempt to replace them has failed.
+func (n *Node) remount(ctx context.Context, m mounter.Mount) error {
+	err := n.cfg.Mounter.Mount(ctx, m, "")
+	if !errors.Is(err, errs.AccessDenied) && !errors.Is(err, errs.NotFound) {
+		return err
+	}
+	err = n.stage(ctx, m, volumes.PermitPath(m.Name, n.machine))
+	if kind := errs.KindOf(err); kind == errs.Busy || kind == errs.NotFound {
+		n.revoked.Store(m.Name, true)
+		return hint.Add(err, "its pods on this machine have lost the volume; delete them")
 	}
 	return err
 }

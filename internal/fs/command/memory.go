@@ -57,7 +57,7 @@ func (c *Call) CheckHeld() error {
 		return errTooMany
 	}
 	if !root && sharedItems.Add(n-c.items.Swap(n)) > maxSharedItems && n > ReplyItems {
-		return hint.Add(errs.New(errs.Busy, "other commands are using the mount's memory"), "try again later")
+		return hint.Add(errs.New(errs.Busy, "other commands are using too much memory"), "try again later")
 	}
 	return c.Ctx.Err()
 }

@@ -67,7 +67,8 @@ func (Machine) IsMessage(sub ids.Subgroup, op []byte) bool {
 
 // Echoes selects inodes, directory entries, the attributes of files, and the bytes that a shard charges to a quota. A
 // mount that writes below a quota adds those up ten times a second, and would otherwise ask each shard that it has
-// written to. A confined client can write only to its own files, so it learns only what they are charged to.
+// written to. A confined client can write only to its own files, so it learns only of the quotas that they are
+// charged to. For a moment after a quota is set on its root, that includes the quota above.
 //
 // The namespace's record of a quota must not be echoed: a confined client changes it by releasing a foreign orphan.
 func (Machine) Echoes(sub ids.Subgroup, key []byte) bool {

@@ -174,6 +174,28 @@ func TestMountsOutliveTheDriver(t *testing.T) {
 	w.wantNoLeftovers()
 }
 
+// An attempt to replace revoked credentials may fail after it has deleted them.
+func TestRepairWithoutCredentials(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 1)
+	v := w.create(claim("volume", nil))
+	w.must(w.attach(v, "one", readWriteOnce))
+	dir := w.node.mount(v)
+	w.node.kill()
+	w.node.killMounter(true)
+	files, _ := filepath.Glob(filepath.Join(w.node.state(), "clients", v.VolumeId, "*"))
+	for _, file := range files {
+		if filepath.Base(file) != "mount.json" {
+			w.must(os.RemoveAll(file))
+		}
+	}
+	w.node.start()
+	w.await("a new client", func() error { return writeSynced(dir+"/file", nil) })
+	w.wantFile(w.dataOf(v)+"/file", "")
+	w.node.discard(v)
+	w.wantNoLeftovers()
+}
+
 // A machine is silent until another takes the lock in one of its volumes. Only the files of that volume fail.
 func TestFencedVolume(t *testing.T) {
 	t.Parallel()
