@@ -65,10 +65,14 @@ force. It is always safe to run the command again.`,
 				e.say("%s", waiting)
 			}
 			for _, t := range tokens {
-				if t.Issuer && t.State == control.TokenValid {
-					e.say("the issuer token %s no longer works; give its holder a new one: "+
-						"dfs token create --issuer --path %s", t.ID, hint.Quote(cmp.Or(t.Path, "/")))
+				if !t.Issuer || t.State != control.TokenValid {
+					continue
 				}
+				next := "dfs token create --issuer --path " + hint.Quote(cmp.Or(t.Path, "/"))
+				if data != "" {
+					next += " --data " + hint.Quote(data)
+				}
+				e.say("the issuer token %s no longer works; give its holder a new one: %s", t.ID, next)
 			}
 			return nil
 		},
