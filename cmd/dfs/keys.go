@@ -56,6 +56,9 @@ force. It is always safe to run the command again.`,
 			}
 			// The list serves only for a reminder, so its failure must not keep anyone from replacing the keys.
 			tokens, _ := askNode(cmd.Context(), e, data, control.ListTokens, rpc.None{})
+			if err := cmd.Context().Err(); err != nil {
+				return err
+			}
 			keys, err := askNode(cmd.Context(), e, data, control.RotateKeys, nodes)
 			if err != nil {
 				return err

@@ -28,10 +28,10 @@ var validMachine = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,239}$`)
 // A Node implements the Node service. All that must survive it is in the mounter and in the kernel's mount table.
 type Node struct {
 	csi.UnimplementedNodeServer
-	cfg     Config
-	machine string
-	locks   locks    // by the ID of a volume
-	revoked sync.Map // has the IDs of the volumes that repair has given up
+	cfg      Config
+	machine  string
+	locks    locks    // by the ID of a volume
+	backoffs sync.Map // by the ID of a volume that repair has failed to mount
 }
 
 // NewNode returns the Node of a machine, whose name must be unique and stay the same. It fails with errs.Invalid if
@@ -105,7 +105,7 @@ func (n *Node) NodeStageVolume(ctx context.Context, req *csi.NodeStageVolumeRequ
 func (n *Node) stage(ctx context.Context, m mounter.Mount, permit string) error {
 	order := n.order(m.Name)
 	order.ReadOnly, order.Requires = hasReadOnly(m.Options), permit
-	n.revoked.Delete(m.Name)
+	n.backoffs.Delete(m.Name)
 	err := n.cfg.mount(ctx, m, order)
 	switch errs.KindOf(err) {
 	case errs.NotFound:
@@ -129,7 +129,7 @@ func (n *Node) NodeUnstageVolume(
 		if m, err := n.cfg.Mounter.Load(id); err == nil && m.Path != req.StagingTargetPath {
 			return reply, nil // it is not staged there
 		}
-		n.revoked.Delete(id)
+		n.backoffs.Delete(id)
 		return reply, n.cfg.unmount(ctx, mounter.Mount{Name: id, Path: req.StagingTargetPath}, n.order(id))
 	})
 }

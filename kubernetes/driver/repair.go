@@ -20,6 +20,19 @@ import (
 
 const repairInterval = 2 * time.Second
 
+// The pauses between attempts to get a new client for a volume. An attempt that fails late leaves a revoked client,
+// which the cluster remembers for a day. The kubelet waits about as long between its own attempts.
+const (
+	minRemountPause = 5 * time.Second
+	maxRemountPause = 2 * time.Minute
+)
+
+// A backoff says when repair may next try to get a new client for a volume. The zero value means at once.
+type backoff struct {
+	pause time.Duration
+	until time.Time
+}
+
 // The pauses between attempts to upgrade the mounter, each of which may pause the volumes.
 const (
 	minUpgradePause = 5 * time.Second
@@ -92,11 +105,11 @@ func (n *Node) repair(ctx context.Context, id string) error {
 	mounts := n.mountsOf(id, table)
 	m, err := n.cfg.Mounter.Load(id)
 	if !isRunning(running, id) {
-		switch _, revoked := n.revoked.Load(id); {
+		switch {
 		case len(mounts) == 0 && (err != nil || errors.Is(unix.Access(m.Path, unix.F_OK), unix.ENOENT)):
-			n.revoked.Delete(id)
+			n.backoffs.Delete(id)
 			return n.cfg.Mounter.Unmount(ctx, id) // the kubelet has forgotten the volume, as it may in a reboot
-		case len(mounts) == 0, revoked, err != nil:
+		case len(mounts) == 0, err != nil, time.Now().Before(n.backoff(id).until):
 			return nil
 		}
 		if err = n.remount(ctx, m); err == nil {
@@ -128,12 +141,21 @@ func (n *Node) remount(ctx context.Context, m mounter.Mount) error {
 	if !errors.Is(err, errs.AccessDenied) && !errors.Is(err, errs.NotFound) {
 		return err
 	}
-	err = n.stage(ctx, m, volumes.PermitPath(m.Name, n.machine))
+	pause := min(max(2*n.backoff(m.Name).pause, minRemountPause), maxRemountPause)
+	if err = n.stage(ctx, m, volumes.PermitPath(m.Name, n.machine)); err == nil {
+		return nil
+	}
+	n.backoffs.Store(m.Name, backoff{pause, time.Now().Add(pause)})
 	if kind := errs.KindOf(err); kind == errs.Busy || kind == errs.NotFound {
-		n.revoked.Store(m.Name, true)
 		return hint.Add(err, "its pods on this machine have lost the volume; delete them")
 	}
 	return err
+}
+
+func (n *Node) backoff(id string) backoff {
+	stored, _ := n.backoffs.Load(id)
+	b, _ := stored.(backoff)
+	return b
 }
 
 // detachStaleFiles removes the bind mounts of single files that have failed in a restart of the mounter. The kubelet

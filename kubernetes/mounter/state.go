@@ -65,11 +65,22 @@ func (s State) Load(name string) (m Mount, _ error) {
 	return m, json.Unmarshal(text, &m)
 }
 
-// reset leaves nothing in the data directory of a client but its Mount.
+// reset leaves nothing in the data directory of a client but its Mount. An earlier Mount stays until the new one
+// replaces it, because the plugin could not repair the volume without one.
 func (s State) reset(m Mount) error {
-	if err := errors.Join(os.RemoveAll(s.Data(m.Name)), os.MkdirAll(s.Data(m.Name), 0o700)); err != nil {
+	dir := s.Data(m.Name)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		if e.Name() != mountName {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+		}
+	}
+	if err != nil {
 		return err
 	}
 	text, _ := json.Marshal(m) // it has only strings
-	return datadir.ReplaceFile(filepath.Join(s.Data(m.Name), mountName), text)
+	return datadir.ReplaceFile(filepath.Join(dir, mountName), text)
 }

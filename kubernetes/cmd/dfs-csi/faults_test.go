@@ -189,8 +189,17 @@ func TestRepairWithoutCredentials(t *testing.T) {
 			w.must(os.RemoveAll(file))
 		}
 	}
+
+	// The first attempt fails too. Each may leave a revoked client, so the next must not follow in the usual two seconds.
+	w.must(os.Rename(w.token, w.token+".away"))
+	began := time.Now()
 	w.node.start()
+	w.node.awaitFailedRepair(v, "has no token")
+	w.must(os.Rename(w.token+".away", w.token))
 	w.await("a new client", func() error { return writeSynced(dir+"/file", nil) })
+	if took := time.Since(began); took < 5*time.Second {
+		t.Errorf("two attempts to get a client came within %v", took)
+	}
 	w.wantFile(w.dataOf(v)+"/file", "")
 	w.node.discard(v)
 	w.wantNoLeftovers()

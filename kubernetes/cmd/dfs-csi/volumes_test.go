@@ -125,10 +125,7 @@ func testExclusive(w *world, other *plugin) {
 	if errors.Join(errorOf(first.WriteString(" again")), first.Sync(), first.Close()) == nil {
 		w.Error("the first machine has written")
 	}
-	w.await("an attempt to repair the mount", func() error {
-		log, err := os.ReadFile(filepath.Join(w.node.dir, "log"))
-		return errors.Join(err, unless(strings.Contains(string(log), `failed to repair a mount" volume=exclusive`), "none"))
-	})
+	w.node.awaitFailedRepair(v, "was taken from this machine")
 	if writeSynced(w.node.target(v, "pod")+"/new", nil) == nil {
 		w.Error("the pod on the first machine has created a file")
 	}
@@ -145,7 +142,7 @@ func testExclusive(w *world, other *plugin) {
 	w.must(other.unpublish(v, "pod"), other.unstage(v), w.detach(v, "two"), w.attach(v, "one", readWriteOnce))
 	w.must(w.node.unpublish(v, "pod"), w.node.publish(v, "pod", false), writeSynced(w.node.target(v, "pod")+"/new", nil))
 
-	// It returns so fast that a pod gets the revoked client, which does not know yet.
+	// It returns before the revoked client knows that it was gone. Repair gives the existing pod a new one.
 	mounter := w.node.mounter()
 	w.must(unix.Kill(mounter, unix.SIGSTOP))
 	w.must(errors.Join(w.detach(v, "one"), w.attach(v, "one", readWriteOnce), unix.Kill(mounter, unix.SIGCONT)))

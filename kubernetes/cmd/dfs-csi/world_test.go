@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -238,6 +239,16 @@ func (p *plugin) kill() {
 	if p.conn != nil {
 		p.conn.Close()
 	}
+}
+
+// awaitFailedRepair waits until the plugin logs that it could not repair the mount of v, for a reason.
+func (p *plugin) awaitFailedRepair(v *csi.Volume, reason string) {
+	p.w.Helper()
+	line := regexp.MustCompile(`failed to repair a mount" volume=` + v.VolumeId + ` .*` + reason)
+	p.w.await("an attempt to repair the mount", func() error {
+		log, err := os.ReadFile(filepath.Join(p.dir, "log"))
+		return errors.Join(err, unless(line.Match(log), "none has failed with %q", reason))
+	})
 }
 
 // mounter returns the process ID of the plugin's mounter, or 0.
