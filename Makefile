@@ -99,7 +99,8 @@ CONCURRENT = ./examples/... $(if $(LONG),./tests/bench/...) ./cmd/... ./internal
 # Nor have these tests, which take minutes under the race detector: each makes one call at a time,
 # on thousands of inputs or a huge one. The targets test and long run them.
 SEQUENTIAL := CallsBoundLongPaths CrashAtEveryOperation CrashDuringCompaction CrashDuringRecovery FailEveryOperation \
-	FlippedBits.* ManyLinks MovementIsSmall RepairGap TornAtEveryWord TruncateAndCrash TruncateKeepsCopies
+	FlippedBits.* FlipsInSmallFiles ManyLinks MovementIsSmall Operations RepairGap ScanCostIgnoresOtherTimes \
+	TornAtEveryWord TruncateAndCrash TruncateKeepsCopies
 sequential_tests = ^Test($(shell tr ' ' '|' <<<'$(SEQUENTIAL)'))$$
 
 # By default the race detector delays every exit by a second, and the scripts run hundreds of commands.
