@@ -222,6 +222,7 @@ func (cs *callServer) sendCall(ctx *vfs.Caller, in *fuse.IoctlIn, h *handle, pag
 			data, err = cs.runCall(c, request)
 		}
 		if err != nil {
+			c.End() // it may hold more than its share, and the command need not read the error
 			data = rpc.Frame(rpc.Reply(nil, err))
 		}
 		if c.Ctx.Err() == nil {

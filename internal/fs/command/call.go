@@ -21,6 +21,8 @@ type Mount struct {
 	Root    ids.Ino // the directory that the mount shows
 	Manager bool    // see fusefs.Config
 	Tenant  bool    // likewise
+
+	mountItems atomic.Int64 // the part of sharedItems that its calls hold
 }
 
 // A Caller describes who makes a call, and from where.

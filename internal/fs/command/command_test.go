@@ -104,6 +104,26 @@ func TestMemory(t *testing.T) {
 	}
 }
 
+// Tenants that hold all that they can leave memory for the next.
+func TestMemoryOfTenants(t *testing.T) {
+	s := commandtest.NewStore(t)
+	for _, share := range []int{1 << 20, 1 << 19, 1 << 18} {
+		first := commandtest.Call(t, s, 0)
+		first.Tenant = true
+		second := first.NewCall(first.Ctx, first.Caller, nil)
+		if err := first.CheckItems(share); err != nil {
+			t.Errorf("a share of %d: %v", share, err)
+		}
+		if err := second.CheckItems(command.ReplyItems + 1); errs.KindOf(err) != errs.Busy {
+			t.Errorf("a second call beyond a share of %d: %v", share, err)
+		}
+		second.End()
+		if err := first.CheckHeld(); err != nil {
+			t.Errorf("a share of %d after the second call has ended: %v", share, err)
+		}
+	}
+}
+
 // writer applies operations directly.
 type writer struct{ *vfstest.Store }
 

@@ -56,14 +56,28 @@ func (c *Call) CheckHeld() error {
 	if n > MaxItems || n > maxUserItems && !root {
 		return errTooMany
 	}
-	if !root && sharedItems.Add(n-c.items.Swap(n)) > maxSharedItems && n > ReplyItems {
-		return hint.Add(errs.New(errs.Busy, "other commands are using too much memory"), "try again later")
+	if !root && !c.setShare(n) && n > ReplyItems {
+		return hint.Add(errs.New(errs.Busy, "other commands on this machine are using too much memory"),
+			"try again later, or name a subdirectory or a shorter interval")
 	}
 	return c.Ctx.Err()
+}
+
+// setShare records that the call holds n of sharedItems, and reports whether it may.
+//
+// A call keeps its share for as long as its command does not read the reply. So the calls of a tenant must leave as
+// much free as they take. If one pod holds all that it can, the next still gets a quarter, and a third an eighth.
+func (c *Call) setShare(n int64) bool {
+	growth := n - c.items.Swap(n)
+	taken, free := c.mountItems.Add(growth), maxSharedItems-sharedItems.Add(growth)
+	if c.Tenant {
+		return free >= taken
+	}
+	return free >= 0
 }
 
 // ReplyItems is the number of changes in each part of a long reply.
 const ReplyItems = 1024
 
-// End returns the call's share of the memory. Call it when the handler has returned.
-func (c *Call) End() { sharedItems.Add(-c.items.Swap(0)) }
+// End returns the call's share of the memory. Call it when the handler has returned. It may be called again.
+func (c *Call) End() { c.setShare(0) }
