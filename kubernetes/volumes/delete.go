@@ -2,6 +2,7 @@ package volumes
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"io/fs"
 	"os"
@@ -85,7 +86,7 @@ func (s *Store) remove(name string, kept []string) error {
 		return err
 	}
 	defer parent.Close()
-	switch err := removeAt(int(parent.Fd()), path.Base(name), below(kept, path.Dir(name))); {
+	switch err := removeAt([]*openDir{{fd: int(parent.Fd())}}, path.Base(name), below(kept, path.Dir(name))); {
 	case err == nil:
 		return nil
 	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ENOTEMPTY):
@@ -106,8 +107,23 @@ func below(paths []string, name string) (inside []string) {
 	return inside
 }
 
-// removeAt is remove for an entry of an open directory. It uses no paths, because a tree can be deeper than those reach.
-func removeAt(parent int, name string, kept []string) error {
+// An openDir is a directory that is being emptied.
+type openDir struct {
+	fd      int
+	entries []string // those that are still to be removed
+}
+
+// A pod can build a tree of any depth, but each level costs the removal a descriptor, and the nodes a step in every
+// check of access. So a directory at maxDepth is moved up into the volume's root, and removed from there.
+const (
+	maxDepth  = 32
+	rootDepth = 2 // as in deleted/ID/data
+)
+
+// removeAt is remove for an entry of the last of some nested directories. It uses no paths, because a tree can be
+// deeper than those reach.
+func removeAt(above []*openDir, name string, kept []string) error {
+	parent := above[len(above)-1].fd
 	err := unix.Unlinkat(parent, name, 0)
 	if err != unix.EISDIR && err != unix.EPERM {
 		return err
@@ -126,10 +142,15 @@ func removeAt(parent int, name string, kept []string) error {
 		return unix.Unlinkat(parent, name, 0)
 	}
 	kept = below(kept, name)
-	for _, entry := range entries {
-		if err == nil {
-			err = removeAt(fd, entry, kept)
+	if len(above) >= maxDepth && len(kept) == 0 {
+		// This fails if an administrator has set a quota in between. The directory is then removed where it is.
+		if root, moved := above[rootDepth], rand.Text(); unix.Renameat(parent, name, root.fd, moved) == nil {
+			root.entries = append(root.entries, moved)
+			return nil
 		}
+	}
+	for dir := (&openDir{fd, entries}); err == nil && len(dir.entries) > 0; dir.entries = dir.entries[1:] {
+		err = removeAt(append(above, dir), dir.entries[0], kept)
 	}
 	if err != nil {
 		return err

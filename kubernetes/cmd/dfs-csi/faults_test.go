@@ -224,10 +224,19 @@ func TestFencedVolume(t *testing.T) {
 func TestUnreachableCluster(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
-	app, idle := w.newApplications(1)[0], w.create(claim("idle", nil))
-	node, err := control.Holder(w.cluster.Nodes[0].Config.Data)
-	w.must(err, errorOf(app.file.WriteString("y")), app.file.Close(), app.root.Close(), unix.Kill(node, unix.SIGSTOP))
+	busy, idle := w.create(claim("busy", nil)), w.create(claim("idle", nil))
+	// Another process has the file open, because each child of this one would wait for the node when it closes its copy.
+	writer := exec.Command("sh", "-c", `exec timeout 120 tee /dev/stderr >"$0"`, w.node.mount(busy)+"/log")
+	input, err1 := writer.StdinPipe()
+	written, err2 := writer.StderrPipe()
+	node, err3 := control.Holder(w.cluster.Nodes[0].Config.Data)
+	w.must(err1, err2, err3, writer.Start())
+	defer input.Close()
+	write := func(b byte) { w.must(errorOf(input.Write([]byte{b})), errorOf(written.Read([]byte{0}))) }
+	write('x')
+	w.must(unix.Kill(node, unix.SIGSTOP))
 	defer unix.Kill(node, unix.SIGCONT)
+	write('y') // only now, or the node could make it durable unasked
 	var calls sync.WaitGroup
 	for _, call := range []func() error{
 		func() error { return errorOf(w.controller.CreateVolume(w.Context(), claim("new", nil))) },
@@ -236,17 +245,17 @@ func TestUnreachableCluster(t *testing.T) {
 	} {
 		calls.Go(func() { w.wantCode(call(), codes.Unavailable, "; ") })
 	}
-	w.must(w.node.unpublish(app.volume, "pod"))
-	w.wantCode(w.node.unstage(app.volume), codes.Unavailable, "stays mounted")
-	if !slices.Contains(w.mounts(w.node.dir), w.node.staging(app.volume)) {
+	w.must(w.node.unpublish(busy, "pod"))
+	w.wantCode(w.node.unstage(busy), codes.Unavailable, "stays mounted")
+	if !slices.Contains(w.mounts(w.node.dir), w.node.staging(busy)) {
 		t.Error("the volume is unmounted, although its last write may not be durable")
 	}
 	calls.Wait()
-	w.must(unix.Kill(node, unix.SIGCONT))
-	w.await("the cluster", func() error { return w.node.unstage(app.volume) })
-	w.wantFile(w.dataOf(app.volume)+"/log", "xy")
+	w.must(unix.Kill(node, unix.SIGCONT), input.Close(), writer.Wait())
+	w.await("the cluster", func() error { return w.node.unstage(busy) })
+	w.wantFile(w.dataOf(busy)+"/log", "xy")
 	w.await("the cluster", func() error { return w.delete(idle) })
-	w.node.discard(app.volume, w.create(claim("new", nil)))
+	w.node.discard(busy, w.create(claim("new", nil)))
 	w.wantNoLeftovers()
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // now returns the present as a time that lies strictly between the changes before and after the call.
@@ -56,7 +57,7 @@ func TestVolumes(t *testing.T) {
 		"sharing": testSharing, "exclusive": testExclusive, "size": testSize, "confinement": testConfinement,
 		"history": testHistory, "shared data": testSharedData, "clones": testClones,
 		"short retention": testShortRetention, "purged files": testPurgedFiles,
-		"deletion": testDeletion, "bad input": testBadInput,
+		"deletion": testDeletion, "deep tree": testDeepTree, "bad input": testBadInput,
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := *w
@@ -377,10 +378,35 @@ func testDeletion(w *world, _ *plugin) {
 	if left, _ := filepath.Glob(w.top + "/deleted/*/data/*"); len(left) > 0 {
 		w.Errorf("the deleted volume still has %s", left)
 	}
-	w.wantCode(w.node.stage(v, readWriteMany), codes.NotFound)
+	w.await("the end of the revoked client", func() error {
+		err := w.node.stage(v, readWriteMany)
+		return unless(status.Code(err) == codes.NotFound, "staging the volume: %v", err)
+	})
 	w.wantCode(errorOf(w.controller.CreateVolume(w.Context(), claim("stubborn", nil))), codes.AlreadyExists)
 	w.must(w.deleteSnapshot(snapshot))
 	w.node.discard(v)
+}
+
+// A tree can have more levels than the controller has descriptors. Its deletion leaves a snapshot of it intact.
+func testDeepTree(w *world, _ *plugin) {
+	const descriptors = 100
+	v := w.create(claim("deep", nil, "retention", "none"))
+	bottom := strings.Repeat("d/", descriptors+20)
+	w.run(w.node.mount(v), "mkdir -p "+bottom+"@snapshots/own && echo text >"+bottom+"file && chattr -R +i d")
+	snapshot := w.snapshot(v, "snapshot-deep")
+
+	var limit unix.Rlimit
+	controller := w.controller.process.Process.Pid
+	w.must(unix.Prlimit(controller, unix.RLIMIT_NOFILE, nil, &limit))
+	w.must(unix.Prlimit(controller, unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: descriptors, Max: limit.Max}, nil))
+	defer unix.Prlimit(controller, unix.RLIMIT_NOFILE, &limit, nil)
+	w.node.discard(v)
+	if left, _ := filepath.Glob(w.top + "/deleted/deep/data/*"); len(left) > 0 {
+		w.Errorf("the deleted volume still has %s", left)
+	}
+	restored := w.create(claim("restored", fromSnapshot(snapshot)))
+	w.wantFile(w.dataOf(restored)+"/"+bottom+"file", "text\n")
+	w.must(w.deleteSnapshot(snapshot), w.delete(restored))
 }
 
 func testBadInput(w *world, _ *plugin) {
