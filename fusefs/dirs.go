@@ -439,8 +439,8 @@ func (f *filesystem) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.
 	space := f.fs.Space(ctx, ino)
 	*out = fuse.StatfsOut{
 		Bsize: block, Frsize: block, NameLen: namespace.MaxName,
-		Blocks: space.TotalBytes / block, Bfree: space.FreeBytes / block, Bavail: space.FreeBytes / block,
-		Files: space.Files, Ffree: space.FreeFiles,
+		Blocks: space.TotalBytes / block, Bfree: (space.FreeBytes + space.UnavailableBytes) / block,
+		Bavail: space.FreeBytes / block, Files: space.Files, Ffree: space.FreeFiles,
 	}
 	return fuse.OK
 }

@@ -1,6 +1,7 @@
 package vfs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -393,17 +394,16 @@ func (q *quotaEnforcer) capSpace(ctx index.Scope, ino ids.Ino, space Space) Spac
 	}
 	limits, _ := namespace.GetQuota(names, inode.Quota)
 	if limits.Bytes > 0 {
-		space.TotalBytes, space.FreeBytes = capToLimit(limits.Bytes, q.charged(ctx, inode.Quota), space.FreeBytes)
+		unused := limits.Bytes - min(limits.Bytes, q.charged(ctx, inode.Quota))
+		space.TotalBytes, space.FreeBytes = limits.Bytes, min(unused, space.FreeBytes)
+		space.UnavailableBytes = unused - space.FreeBytes
 	}
-	if limits.Files > 0 {
-		space.Files, space.FreeFiles = capToLimit(limits.Files, limits.Used, space.FreeFiles)
+	if limits.Bytes > 0 || limits.Files > 0 {
+		// statfs(2) has only one count of free files, and df takes all others for used. So the total is what fits.
+		space.Files = min(limits.Used+space.FreeFiles, cmp.Or(limits.Files, math.MaxUint64))
+		space.FreeFiles = space.Files - min(space.Files, limits.Used)
 	}
 	return space
-}
-
-// capToLimit returns the total and free amounts to report under a limit.
-func capToLimit(limit, used, free uint64) (uint64, uint64) {
-	return limit, min(free, limit-min(limit, used))
 }
 
 // CheckQuota fails with errs.OverQuota unless a quota has room for more bytes, which the caller will

@@ -238,5 +238,6 @@ type Result struct {
 type Space struct {
 	TotalBytes, FreeBytes uint64
 	FileFreeBytes         uint64 // the part of FreeBytes that any single file can use
+	UnavailableBytes      uint64 // neither used nor free: the part of a quota for which the cluster has no room
 	Files, FreeFiles      uint64
 }

@@ -203,6 +203,17 @@ func testSize(w *world, _ *plugin) {
 	})
 	w.run(w.node.mount(overfull),
 		"test $(cat a b | wc -c) = $((11 << 20)) && test $(df -k --output=size . | tail -1) = 10240")
+
+	// What the cluster has no room for is not available, but not used either. Nor do the files of other volumes count.
+	w.must(errorOf(w.expand(v, 1<<60)))
+	w.await("the statistics of a volume that is larger than the cluster", func() error {
+		reply, err := w.node.NodeGetVolumeStats(w.Context(),
+			&csi.NodeGetVolumeStatsRequest{VolumeId: v.VolumeId, VolumePath: dir})
+		w.must(err)
+		bytes, files := reply.Usage[0], reply.Usage[1] // a, b, the root and the directory of the quota
+		return unless(bytes.Total == 1<<60 && bytes.Used == 11<<20 && bytes.Available < 1<<59 && files.Used == 4,
+			"the usage is %v", reply)
+	})
 	w.node.discard(v, copied, overfull)
 }
 
