@@ -62,7 +62,7 @@ package: build ## build a Debian package: bin/dfs_*.deb
 
 # The same sources and the same Go give the same bytes. GOARCH=arm64 builds for that architecture.
 image: shim ## build an OCI image for Kubernetes: bin/dfs-image.tar, named IMAGE=localhost/dfs:REVISION
-	@rm -rf bin/image && mkdir -p bin/image/usr/bin bin/image/etc/ssl/certs
+	@rm -rf bin/image && mkdir -p bin/image/usr/bin bin/image/etc/ssl/certs bin/image/mnt
 	$(image_build) ./cmd/dfs
 	cd kubernetes && $(image_build) ./cmd/dfs-csi
 	GOARCH= go -C scripts/image run ./roots >bin/image/etc/ssl/certs/ca-certificates.crt

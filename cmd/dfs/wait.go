@@ -73,8 +73,8 @@ func whyWaiting(ctx context.Context, data string) (why, next string) {
 	}
 	st, err := control.GetStatus(ctx, data)
 	next = "dfs status --data " + hint.Quote(data)
-	switch {
-	case errs.KindOf(err) == errs.AccessDenied: // other users have to ask through the mount
+	switch kind := errs.KindOf(err); {
+	case kind == errs.AccessDenied, kind == errs.NotFound: // other users and containers have to ask through the mount
 		return "the filesystem does not answer", "dfs status"
 	case err != nil:
 		return err.Error(), hint.Of(err)

@@ -100,7 +100,9 @@ func (c *Controller) create(
 		return v, err
 	}
 	if err = s.Create(ctx, id, spec); errors.Is(err, volumes.ErrPurged) {
-		err = invalid("to get the other files, annotate the claim with "+skipPurgedAnnotation+"=true", "%v", err)
+		// Annotating this claim works too, but the provisioner repeats an invalid request only after minutes.
+		err = invalid("to get the other files, create the claim again with the annotation "+skipPurgedAnnotation+"=true",
+			"%v", err)
 	}
 	return volumes.Volume{ID: id, Spec: spec, Capacity: spec.Size}, err
 }

@@ -71,11 +71,14 @@ func (m *Mount) NewCall(ctx *vfs.Caller, caller Caller, send func(reply any) err
 
 // Admit fails with errs.AccessDenied unless the mount lets the caller use history.
 func (c *Call) Admit() error {
-	if c.Viewer.Admit() != nil {
-		return hint.Add(errs.New(errs.AccessDenied, "history is not available to this user on this mount"),
-			"see the setting history in the configuration of the mount")
+	if c.Viewer.Admit() == nil {
+		return nil
 	}
-	return nil
+	err := errs.New(errs.AccessDenied, "history is not available to this user on this mount")
+	if c.Tenant {
+		return hint.Add(err, "see the parameter history of the volume's StorageClass")
+	}
+	return hint.Add(err, "see the setting history in the configuration of the mount")
 }
 
 // isAdministrator reports whether the caller may purge and set quotas. Root needs CAP_SYS_ADMIN, as for

@@ -143,7 +143,7 @@ func SetKeep(c *Call, w Writer, req mountcall.SetKeepRequest) (none struct{}, _ 
 func (c *Call) ruleMaker(dir ids.Ino) (uint32, error) {
 	if c.Tenant {
 		return 0, hint.Add(errs.New(errs.NotPermitted, "the retention of a volume cannot be changed from within"),
-			"its StorageClass sets it, and an administrator can change it on a node")
+			"its StorageClass sets it, and an administrator can change it from outside")
 	}
 	inode, err := namespace.Stat(c.Store.Applied(c.Ctx, ids.Namespace), dir)
 	switch capable := c.Creds.CapableOver(unix.CAP_FOWNER, inode.UID, inode.GID); {
@@ -178,7 +178,7 @@ func SetQuota(c *Call, w Writer, req mountcall.SetQuotaRequest) (none struct{}, 
 	}
 	if c.Tenant {
 		return none, hint.Add(errs.New(errs.NotPermitted, "a pod cannot change quotas"),
-			"raise the storage of its claim; an administrator can change the history budget on a node")
+			"raise the storage of its claim; an administrator can change the history budget from outside")
 	}
 	// The files below a quota do not count for the one around it, so any quota can lift another.
 	if !c.isAdministrator() {
