@@ -144,8 +144,8 @@ func (c Cluster) Settled(l Layout) bool {
 			return false
 		}
 	}
-	p := newPlanner(l, c)
-	return l.Planned() && len(l.Moves) == 0 && l.Basis == p.basis()
+	// Only the next plan has the moves into a group that has just started, and those that follow a finished batch.
+	return l.Planned() && len(l.Moves) == 0 && l.Basis == newPlanner(l, c).basis() && len(Plan(l, c).Moves) == 0
 }
 
 // Holding returns the groups of which a node is a wanted or actual replica.

@@ -51,15 +51,20 @@ func (s *State) install(down ...ids.NodeID) {
 // settle carries out plans until none remains.
 func (s *State) settle() {
 	for s.Layout = s.Plan(placement.Plan); !s.Cluster().Settled(s.Layout); s.Layout = s.Plan(placement.Plan) {
-		for _, g := range s.Layout.Groups {
-			s.Groups[g.ID] = arbiter.Record{Epoch: 1, View: 1, Members: g.Nodes, Nodes: g.Nodes}
-		}
-		for _, m := range slices.Clone(s.Layout.Moves) {
-			s.Layout.Advance(m.ID, placement.Sealing, s.Now)
-			s.Layout.Advance(m.ID, placement.Activating, s.Now)
-			s.Layout.Advance(m.ID, placement.Done, s.Now)
-			s.Layout.Forget(m.ID)
-		}
+		s.carryOut()
+	}
+}
+
+// carryOut starts the groups of the layout, and completes its moves.
+func (s *State) carryOut() {
+	for _, g := range s.Layout.Groups {
+		s.Groups[g.ID] = arbiter.Record{Epoch: 1, View: 1, Members: g.Nodes, Nodes: g.Nodes}
+	}
+	for _, m := range slices.Clone(s.Layout.Moves) {
+		s.Layout.Advance(m.ID, placement.Sealing, s.Now)
+		s.Layout.Advance(m.ID, placement.Activating, s.Now)
+		s.Layout.Advance(m.ID, placement.Done, s.Now)
+		s.Layout.Forget(m.ID)
 	}
 }
 
@@ -264,5 +269,29 @@ func TestRemovalOfReplacedDisk(t *testing.T) {
 		if losses, err := s.CheckDiskRemoval(1, true, true); len(losses) != want || err != nil {
 			t.Errorf("without the nodes %v, the losses are %q: %v", down, losses, err)
 		}
+	}
+}
+
+// The leader plans a move only when its target has started, and a batch only after the previous one. The status must
+// not say "settled" in the moments between.
+func TestNotSettledBetweenPlans(t *testing.T) {
+	s := newState(1, 1)
+	s.settle()
+	sizes := map[ids.Subgroup]int64{}
+	for sub := range ids.Subgroup(s.Shards) {
+		sizes[sub+1] = gib / 4 // one batch each
+	}
+	s.Nodes[1], s.Nodes[2] = NodeRecord{Disks: oneDisk(10 * gib), Sizes: sizes}, NodeRecord{Disks: oneDisk(10 * gib)}
+	s.Disks[placement.DiskID{Node: 2}] = s.Disks[placement.DiskID{Node: 1}]
+	s.install()
+	for plans := 0; s.rebalancing(s.Cluster()) != nil; plans++ {
+		if plans == 20 {
+			t.Fatalf("the layout does not settle: %+v", s.Layout)
+		}
+		s.Layout = s.Plan(placement.Plan)
+		s.carryOut()
+	}
+	if moved := s.Layout.Owned(2); len(moved) != s.Shards/2 {
+		t.Errorf("settled, although the new node has the shards %v", moved)
 	}
 }
