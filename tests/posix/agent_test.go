@@ -20,6 +20,8 @@ import (
 type user struct {
 	UID, GID int
 	Groups   []int
+	// Contained gives the agent PID and user namespaces of its own, like root in a container.
+	Contained bool
 }
 
 // Test users. They need no entry in /etc/passwd.
@@ -36,7 +38,8 @@ type request struct {
 	ID          int
 	Op          string
 	Path, Path2 string
-	FD          int
+	FD, FD2     int
+	Way         string // a key of ways
 	A, B, C     int64
 	Data        []byte
 	Step        model.Step
@@ -81,6 +84,12 @@ func startAgent(t testing.TB, u user, dir string) *agent {
 	cmd.Env = append(os.Environ(), agentVariable+"=1", "GOMAXPROCS=1")
 	cmd.Stderr = os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if u.Contained {
+		same := []syscall.SysProcIDMap{{Size: 1 << 16}}
+		cmd.SysProcAttr = &syscall.SysProcAttr{
+			Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWUSER, UidMappings: same, GidMappings: same,
+		}
+	}
 	in, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)

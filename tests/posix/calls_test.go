@@ -54,7 +54,20 @@ var calls = map[string]func(r *request, out *reply) error{
 		}
 		return nil
 	},
-	"nop": func(*request, *reply) error { return nil },
+	"get":        get,
+	"put":        put,
+	"copy":       copyBetween,
+	"store":      store,
+	"unmap":      unmap,
+	"getdents":   getdents,
+	"burst":      burst,
+	"ringrename": renameInRing,
+	"setfl": func(r *request, _ *reply) error {
+		_, err := unix.FcntlInt(uintptr(r.FD), unix.F_SETFL, int(r.A))
+		return err
+	},
+	"fadvise": func(r *request, _ *reply) error { return unix.Fadvise(r.FD, 0, 0, int(r.A)) },
+	"nop":     func(*request, *reply) error { return nil },
 	"open": func(r *request, out *reply) error {
 		fd, err := unix.Open(r.Path, int(r.A)|unix.O_CLOEXEC, uint32(r.B))
 		out.N = int64(fd)

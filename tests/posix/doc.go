@@ -16,6 +16,10 @@
 // coherence stress tests, and drivers for third-party suites, which `make posix` runs if they are
 // installed.
 //
+// TestDifferential makes the same random calls on the mounts and in a local directory, one at a time,
+// and compares the results. TestConcurrentHistories lets such calls race, and checks that they are
+// linearizable.
+//
 // # Known deviations
 //
 // exclusions.txt lists each deviation from the man pages with its reason. A test keeps the list
