@@ -37,11 +37,11 @@ The command returns once the filesystem is mounted. The process that serves it w
 "log" in the data directory, is restarted if it dies, and ends with umount. With the data directory
 as the source, mount -t dfs and /etc/fstab work too:
 
-  /var/lib/dfs-client/mnt-dfs  /mnt/dfs  dfs  _netdev  0 0
+  /var/lib/dfs-client/mnt-dfs  /mnt/dfs  dfs  _netdev,nosuid,nodev  0 0
 
 Options for -o, separated by commas, are those that mount(8) has for every filesystem, and:
 
-  suid, dev             honour set-user-ID bits and device nodes; needs root
+  suid, dev             honour set-user-ID bits and device nodes; needs root; the default for mount(8)
   allow_other           other users may use the mount; the default for root, or noallow_other
   addr=HOST:PORT        try this node first, for example after all nodes have moved
   memory=160MiB         soft memory limit, which also bounds the number of cached files

@@ -28,7 +28,13 @@ const (
 )
 
 func mountHelper(ctx context.Context, args []string) int {
-	args = append([]string{"mount", "-o", "bg"}, args...) // a machine may boot before its cluster
+	defaults := "bg" // a machine may boot before its cluster
+	if os.Geteuid() == 0 {
+		// For mount(8), suid and dev are the defaults. It passes nosuid and nodev to a helper, but
+		// drops suid and dev, so their absence is the only way in which it asks for them.
+		defaults += ",suid,dev"
+	}
+	args = append([]string{"mount", "-o", defaults}, args...)
 	switch run(ctx, args, os.Stdin, os.Stdout, os.Stderr) {
 	case exitOK:
 		return exitOK

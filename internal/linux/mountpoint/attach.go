@@ -35,12 +35,12 @@ func attach(tree int, path, source string, beneath int) error {
 	return move(0)
 }
 
-// countMounts returns the number of mounts stacked on path.
+// countMounts returns the number of dfs mounts stacked on path.
 func countMounts(path string) int {
 	all, _ := List()
 	n := 0
 	for _, m := range all {
-		if m.Path == path {
+		if m.Path == path && m.Type == Type {
 			n++
 		}
 	}

@@ -99,9 +99,9 @@ func HasReplaceable(path, source string) bool {
 func (m Mount) isReplaceable() bool { return os.Geteuid() == 0 || m.ReadOnly }
 
 // Check returns an error with a hint if source cannot be mounted on path. path must be
-// absolute. It must be a directory with nothing but autofs mounted on it, or have a stale mount for which
-// HasReplaceable holds. Without root it must also be writable and empty, because only root can look
-// below a mount; see Hidden.
+// absolute. It must be a directory, which may be the root of any filesystem but dfs, or have a stale mount
+// for which HasReplaceable holds. Without root it must also be writable and empty, because only root can
+// look below a mount; see Hidden.
 func Check(path, source string) error { return check(path, source, os.Geteuid() != 0) }
 
 // CheckEmpty is Check for a mount point that the user has just named. It refuses one that is not empty,
@@ -110,7 +110,7 @@ func CheckEmpty(path, source string) error { return check(path, source, true) }
 
 func check(path, source string, wantEmpty bool) error {
 	quoted := hint.Quote(path)
-	m, mounted := At(path)
+	m, _ := At(path)
 	if m.isStaleMountOf(source) {
 		if m.isReplaceable() {
 			return nil
@@ -131,10 +131,6 @@ func check(path, source string, wantEmpty bool) error {
 	if m.Type == "autofs" { // it is waiting for this mount
 		return nil
 	}
-	if mounted {
-		err := errs.New(errs.Busy, "mount point %s is busy: a filesystem of type %s is mounted there", path, m.Type)
-		return hint.Add(err, "choose an empty directory, or: umount %s", quoted)
-	}
 	err := probe(path)
 	if errs.KindOf(err) != errs.Unavailable {
 		err = withTimeout("check "+path, func() error { return checkDirectory(path, wantEmpty) })
@@ -151,7 +147,7 @@ func check(path, source string, wantEmpty bool) error {
 	return err
 }
 
-// checkDirectory is the part of check for a path on which nothing is mounted.
+// checkDirectory is the part of check for a path on which dfs is not mounted.
 func checkDirectory(path string, wantEmpty bool) error {
 	quoted := hint.Quote(path)
 	info, err := os.Stat(path)

@@ -18,6 +18,10 @@ func Hidden(path string) error {
 		return nil
 	}
 	parent, name := filepath.Dir(path), filepath.Base(path)
+	if m, mounted := At(path); mounted && m.Type != Type && m.Type != "autofs" { // dfs is about to cover m
+		parent = path
+		name = "."
+	}
 	err = withTimeout("list "+path, func() error {
 		tree, err := unix.OpenTree(unix.AT_FDCWD, parent, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC) // no submounts
 		if err != nil {
@@ -37,6 +41,9 @@ func Hidden(path string) error {
 	})
 	if errs.KindOf(err) != errs.NotEmpty {
 		return nil
+	}
+	if parent == path {
+		return hint.Add(err, "to reach them: umount %s", hint.Quote(path))
 	}
 	return hint.Add(err, "to reach them: d=$(mktemp -d); mount --bind --make-private %s $d; ls -A $d/%s",
 		hint.Quote(parent), hint.Quote(name))

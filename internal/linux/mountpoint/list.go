@@ -88,7 +88,9 @@ func At(path string) (Mount, bool) {
 		path = full
 	}
 	for _, m := range slices.Backward(all) {
-		if m.Path == path {
+		// The latest mount need not be on top. If path is a shared bind mount of itself, the kernel
+		// puts a copy of each new mount below the bind mount.
+		if m.Path == path && !slices.Contains(m.Covered, m.Root) {
 			return m, true
 		}
 	}

@@ -54,7 +54,7 @@ func TestCheck(t *testing.T) {
 		{filepath.Join(dir, "not there"), errs.NotFound, "mkdir -p '" + dir + "/not there'"},
 		{file, errs.NotDirectory, "choose an empty directory"},
 		{full, errs.NotEmpty, "choose an empty directory, for example: mkdir -p " + full + "-dfs"},
-		{"/proc", errs.Busy, "choose an empty directory, or: umount /proc"},
+		{"/proc", errs.NotEmpty, "choose an empty directory, for example: mkdir -p /proc-dfs"},
 		{file + "/below", errs.IO, "ls -ld " + file + "/below"},
 	}
 	for _, c := range cases {
@@ -258,6 +258,36 @@ func TestDetachHiddenMount(t *testing.T) {
 	}
 	if err := Detach(dir); errs.KindOf(err) != errs.Busy {
 		t.Errorf("got %v", err)
+	}
+}
+
+// A mount on a bind mount is found and removed, also if the kernel propagates a copy of it to the same path.
+func TestMountOnSharedBindMount(t *testing.T) {
+	if os.Geteuid() != 0 {
+		testenv.Unavailable(t, "needs root to mount")
+	}
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	top := t.TempDir()
+	dir := filepath.Join(top, "volume")
+	must(unix.Mount("test", top, "tmpfs", 0, ""))
+	defer unix.Unmount(top, unix.MNT_DETACH)
+	must(unix.Mount("", top, "", unix.MS_SHARED, ""))
+	must(os.Mkdir(dir, 0o755))
+	must(unix.Mount(dir, dir, "", unix.MS_BIND, ""))
+	must(CheckEmpty(dir, "test"))
+	unix.Close(mountUnresponsive(t, dir))
+	m, _ := At(dir)
+	root, err := m.OpenRoot()
+	must(err)
+	unix.Close(root)
+	must(Detach(dir))
+	if m, _ := At(dir); m.Type != "tmpfs" {
+		t.Errorf("after Detach the mount point has %+v, want the bind mount", m)
 	}
 }
 

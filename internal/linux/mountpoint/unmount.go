@@ -52,7 +52,7 @@ func unmountOne(path string, flags int) error {
 			return hint.Add(err, "list the processes using it: fuser -vm %s", hint.Quote(path))
 		}
 		if err == unix.EINVAL { // already unmounted, or unreachable
-			if _, still := At(path); still {
+			if m, _ := At(path); m.Type == Type {
 				err := errs.New(errs.Busy,
 					"unmount %s: it is hidden by another mount or belongs to the container's host", path)
 				return hint.Add(err, "see what is mounted: findmnt")
@@ -69,7 +69,7 @@ func unmountOne(path string, flags int) error {
 		args = []string{"-u", "-z", path}
 	}
 	out, err := exec.Command("fusermount3", args...).CombinedOutput()
-	if _, still := At(path); err != nil && still {
+	if m, _ := At(path); err != nil && m.Type == Type {
 		err := errs.New(errs.Busy, "unmount %s: %s", path, strings.TrimSpace(string(out)))
 		return hint.Add(err, "list the processes using it: fuser -vm %s", hint.Quote(path))
 	}

@@ -40,6 +40,20 @@ for option in sync dirsync; do
 	umount m
 done
 
+# suid and dev follow the rules of mount(8), although it does not pass these words on.
+mknod node/zero c 1 5
+mount -o suid,dev m; fails has_option nosuid; head -c1 m/zero > /dev/null
+mount -o remount,nosuid,nodev m; has_option nosuid; fails head -c1 m/zero
+mount -o remount,suid,nodev m; fails has_option nosuid; has_option nodev; umount m
+mount -o nosuid m; has_option nosuid; fails has_option nodev; umount m
+dfs mount client m; has_option nosuid; has_option nodev
+LIBMOUNT_FSTAB=/dev/null mount -o remount,noexec m; has_option nosuid; has_option nodev; umount m
+
+# The mount point may be another mount, such as a container's volume, which stays intact.
+mount -t tmpfs volume m; touch m/inside
+mount m 2>&1 | grep 'hides files.*inside'; test -e m/file
+umount m; test -e m/inside; umount m
+
 # A read-only token stays read-only.
 mkdir limited; dfs mount "$(dfs token create --client --read-only --data d1)" limited --data reader
 exits 32 mount -o remount,rw limited; umount limited

@@ -33,8 +33,9 @@ dfs node reload --data d2; reports 'does not exist'
 touch "$m2"; reports 'not a directory'
 mount -t tmpfs none parent; mkdir "$m2"; mounts
 stop; umount parent; rm "$m2"; mkdir "$m2"
-mount -t tmpfs none "$m2"; start; reports 'type tmpfs'
-umount "$m2"; mounts
+mount -t tmpfs none "$m2"; touch "$m2/inside"; start; mounts
+kill -9 $node; fails wait $node; start; mounts
+stop; test -e "$m2/inside"; umount "$m2"; start; mounts
 
 # The mount point is in a filesystem that hangs, and then in one that is dead.
 stop
