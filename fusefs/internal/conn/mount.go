@@ -128,6 +128,28 @@ func newTree(cfg *MountOptions, fd int) (int, error) {
 	return unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, attributes)
 }
 
+// MountAgain returns a new, detached mount of the connection's filesystem; see fsmount(2). It neither
+// sends a request nor uses an existing mount. It requires root and Linux 5.14, and fails once the last
+// mount of the filesystem is gone.
+func (c *Conn) MountAgain() (int, error) {
+	if !c.acquire() {
+		return -1, unix.ENOTCONN
+	}
+	defer c.release()
+	fs, err := unix.Fsopen("fuse", unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return -1, err
+	}
+	defer unix.Close(fs)
+	if err := unix.FsconfigSetString(fs, "fd", strconv.Itoa(c.fd)); err != nil {
+		return -1, err
+	}
+	if err := unix.FsconfigCreate(fs); err != nil {
+		return -1, err
+	}
+	return unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, 0)
+}
+
 func mountError(cfg *MountOptions, err error) error {
 	wrapped := errs.Wrap(errs.IO, err, "mount %s", cfg.MountPoint)
 	switch {

@@ -137,7 +137,7 @@ func (w *renameFollower) follow(ctx context.Context, to Name) {
 	if path == nil {
 		return
 	}
-	dir, _, err := cloneRoot(w.openRoot)
+	dir, err := w.openRoot()
 	for i := 1; err == nil && i < len(path); i++ {
 		if w.cached { // the kernel may have cached the name's old target
 			for _, id := range w.nodes.IDs(path[i-1].Ino) {

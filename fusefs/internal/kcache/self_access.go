@@ -12,23 +12,6 @@ import (
 // FUSE has no notification that writes pages back without dropping them, nor one that moves a
 // directory. The server gets both done by making system calls on its own mount.
 
-// cloneRoot opens the root directory of the mount. If the process may, it does so through a private
-// clone of the mount, so that what it holds open does not make umount(2) fail with EBUSY.
-func cloneRoot(openRoot func() (int, error)) (fd int, private bool, err error) {
-	root, err := openRoot()
-	if err != nil {
-		return -1, false, err
-	}
-	defer unix.Close(root)
-	clone, err := unix.OpenTree(root, "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH)
-	if err == nil {
-		defer unix.Close(clone)
-		root, private = clone, true
-	}
-	fd, err = unix.Openat(root, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
-	return fd, private, err
-}
-
 const nodePrefix = "@v=node-"
 
 // nodeName returns the name under which the server's own threads find a node in the root.

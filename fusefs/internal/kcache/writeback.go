@@ -44,13 +44,12 @@ type writeback struct {
 	busy    vfs.Mutex // guards the fields below; held while waiting for the kernel
 	running bool      // descriptors may be opened
 	root    int       // -1 if closed
-	private bool      // root does not keep the mount busy
 	files   map[*Inode]int
 }
 
 const (
 	writebackInterval = time.Second
-	// rootLinger is how long an unused root stays open; cloning a mount is slow.
+	// rootLinger is how long an unused root stays open; opening it takes several requests.
 	rootLinger = 50 * time.Millisecond
 	// maxWritebackFiles bounds the descriptors kept between flushes.
 	maxWritebackFiles = 2048
@@ -186,15 +185,24 @@ func (w *writeback) open(n *Inode) (fd int, ok bool) {
 
 // holdRoot opens w.root if necessary, and reports whether it is open. The caller holds w.busy.
 func (w *writeback) holdRoot() bool {
-	if w.root < 0 && w.running {
-		if fd, private, err := cloneRoot(w.openRoot); err == nil {
-			w.mu.Lock()
-			w.root, w.private, w.holding = fd, private, true
-			w.mu.Unlock()
-			tasks.Poke(w.wake)
-		}
+	if w.root >= 0 || !w.running {
+		return w.root >= 0
 	}
-	return w.root >= 0
+	path, err := w.openRoot()
+	if err != nil {
+		return false
+	}
+	defer unix.Close(path)
+	fd, err := unix.Openat(path, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return false
+	}
+	w.mu.Lock()
+	w.root = fd
+	w.holding = true
+	w.mu.Unlock()
+	tasks.Poke(w.wake)
+	return true
 }
 
 // run does the periodic pass and closes unused descriptors, until ctx ends.
@@ -209,7 +217,7 @@ func (w *writeback) run(ctx context.Context) {
 			w.exclusively(w.startAll)
 			tick.Reset(tasks.Aligned(writebackInterval))
 		case <-w.wake:
-			w.exclusively(func() { w.closeUnused(!w.private) })
+			w.exclusively(func() { w.closeUnused(unix.Geteuid() != 0) }) // a user's w.root keeps the mount busy
 			linger = time.After(rootLinger)
 		case <-linger:
 			w.exclusively(func() { w.closeUnused(true) })
@@ -264,6 +272,13 @@ func (w *writeback) closeUnused(root bool) {
 
 // WriteBack returns once all pages that were dirtied through mappings have been written; see flush.
 func (c *Cache) WriteBack(ctx context.Context) error { return c.writeback.flush(ctx) }
+
+// MayHaveDirtyPages reports whether any file is open in a way that allows stores through a mapping.
+func (c *Cache) MayHaveDirtyPages() bool {
+	c.writeback.mu.Lock()
+	defer c.writeback.mu.Unlock()
+	return len(c.writeback.handles) > 0
+}
 
 // WritesBack reports whether a thread is the one that opens files for WriteBack. Its handles must not
 // disturb the page cache, and their FSYNC persists nothing.
