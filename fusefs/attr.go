@@ -191,7 +191,14 @@ func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 		return f.toStatus("setattr", err)
 	}
 	change := f.attrChange(in)
+	if f.isEmptyChown(in, n) {
+		change.EmptyChown = true
+		change.KillPrivileges = true
+	}
 	change.Authorize = func(c vfs.AttrChange, r index.Reader, inode namespace.Inode) (bool, error) {
+		if c.EmptyChown {
+			return false, f.authorizeEmptyChown(ctx, &inode)
+		}
 		return f.recheckOwner(ctx, n, &c, r, inode)
 	}
 	f.cache.ExpectSizeReply(&n.cached)

@@ -98,6 +98,18 @@ func (t *handleTable) writable(fh uint64) *handle {
 	return nil
 }
 
+// hasWriter reports whether a node is open for writing.
+func (t *handleTable) hasWriter(n *node) bool {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, h := range t.all {
+		if h.n == n && h.isLiveFile() && vfs.IsWritable(h.file.Flags) {
+			return true
+		}
+	}
+	return false
+}
+
 // OpenFiles returns the live files that are open, each once.
 func (t *handleTable) OpenFiles() (all []*kcache.Inode) {
 	for _, n := range t.files() {

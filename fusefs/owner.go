@@ -3,8 +3,10 @@ package fusefs
 import (
 	"slices"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
@@ -56,6 +58,40 @@ func (f *filesystem) recheckAsChmod(ctx *vfs.Caller, id uint64) (killSetgid bool
 		return false, n.file().StaleIfMissing(err)
 	}
 	return f.recheckOwner(ctx, n, &vfs.AttrChange{SetMode: true, Mode: inode.Mode}, r, inode)
+}
+
+// isEmptyChown reports whether a request comes from chown(2) with -1 for both the user and the group.
+// Like any chown, that call clears the privileges of a program and updates the ctime.
+//
+// The request has no attributes at all. The kernel sends the same request before a write to a privileged
+// program, and a write by root must keep the set-user-ID bit. So while the file is open for writing, only the
+// system call tells the two apart. If the call cannot be read, the request changes nothing. That is safe:
+// a write clears privileges by itself, and such a chown leaves the owner and the contents as they were.
+func (f *filesystem) isEmptyChown(in *fuse.SetAttrIn, n *node) bool {
+	if in.Valid&^fuse.FATTR_KILL_SUIDGID != 0 {
+		return false
+	}
+	return !f.handles.hasWriter(n) || proc.SyscallOf(in.Pid).Chowns()
+}
+
+// authorizeEmptyChown fails if an empty chown would change the mode of another user's file. On FUSE the
+// kernel omits this check, because the kernel leaves the mode to the server.
+func (f *filesystem) authorizeEmptyChown(ctx *vfs.Caller, inode *namespace.Inode) error {
+	if inode.IsDir() || inode.Mode&(namespace.ModeSetuid|namespace.ModeSetgid) == 0 {
+		return nil
+	}
+	who := f.cfg.credentialsOf(ctx.Thread)
+	if !who.Identified {
+		who = ctx.Sender()
+		if who.Is(0) {
+			return nil
+		}
+	}
+	keepsMode := inode.Mode&(namespace.ModeSetuid|unix.S_IXGRP) == 0 && slices.Contains(who.Groups, inode.GID)
+	if keepsMode || who.Is(inode.UID) || who.CapableOver(unix.CAP_FOWNER, inode.UID, inode.GID) {
+		return nil
+	}
+	return errs.NotPermitted
 }
 
 // mayChangeAttrs has the rules of may_setattr and setattr_prepare in Linux's fs/attr.c.

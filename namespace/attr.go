@@ -1,11 +1,17 @@
 package namespace
 
 import (
+	"bytes"
+
 	"dfs/internal/leaf/errs"
 )
 
-// capabilityXattr holds file capabilities (capabilities(7)). It is cleared along with setuid.
-const capabilityXattr = "security.capability"
+// CapabilityXattr holds file capabilities (capabilities(7)). It is cleared along with setuid.
+const CapabilityXattr = "security.capability"
+
+// GrantsCapabilities reports whether an encoded operation, or a step of it, may give capabilities to a
+// file. It only searches for the name of the attribute, which is cheaper than decoding every batch.
+func GrantsCapabilities(op []byte) bool { return bytes.Contains(op, []byte(CapabilityXattr)) }
 
 func (o SetAttr) apply(c *change) (errs.Kind, []byte) {
 	n := c.inode(o.Ino)
@@ -33,8 +39,8 @@ func (o SetAttr) apply(c *change) (errs.Kind, []byte) {
 		n.killPriv(AttrKillPriv)
 	}
 	n.killPriv(o.Valid)
-	if (chown || o.Valid&AttrKillPriv != 0) && !n.IsDir() {
-		c.dropXattr(n, capabilityXattr)
+	if (chown || o.Valid&(AttrKillPriv|AttrKillCaps) != 0) && !n.IsDir() {
+		c.dropXattr(n, CapabilityXattr)
 	}
 	o.setTimes(c, n)
 	return c.inodeResult(n)
@@ -43,7 +49,7 @@ func (o SetAttr) apply(c *change) (errs.Kind, []byte) {
 // check validates the fields selected by Valid against the inode.
 func (o SetAttr) check(n *loadedInode) errs.Kind {
 	both := func(a, b AttrMask) bool { return o.Valid&a != 0 && o.Valid&b != 0 }
-	const touch = AttrAtimeNow | AttrMtimeNow | AttrKillPriv | AttrKillSetgid // side effects of an append
+	const touch = AttrAtimeNow | AttrMtimeNow | AttrKillPriv | AttrKillSetgid | AttrKillCaps // as an append may
 	switch {
 	case o.Valid != 0 && n.Flags&Immutable != 0, o.Valid&^touch != 0 && n.protected():
 		return errs.NotPermitted

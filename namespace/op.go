@@ -174,6 +174,8 @@ const (
 	// AttrKillSetgid makes AttrKillPriv clear setgid even if the file is not group-executable. It
 	// is set when the writer is not in the file's group.
 	AttrKillSetgid
+	// AttrKillCaps clears only the capabilities, as a write by root does.
+	AttrKillCaps
 	attrAll AttrMask = 1<<iota - 1
 
 	attrTimes = AttrAtime | AttrAtimeNow | AttrMtime | AttrMtimeNow

@@ -491,7 +491,7 @@ func (w *oracle) setAttr(op SetAttr, now int64) errs.Kind {
 	case o == nil:
 		return errs.NotFound
 	case o.flags&Immutable != 0 && op.Valid != 0,
-		o.protected() && has(^(AttrAtimeNow | AttrMtimeNow | AttrKillPriv | AttrKillSetgid)):
+		o.protected() && has(^(AttrAtimeNow | AttrMtimeNow | AttrKillPriv | AttrKillSetgid | AttrKillCaps)):
 		return errs.NotPermitted
 	case has(AttrAtime) && has(AttrAtimeNow), has(AttrMtime) && has(AttrMtimeNow):
 		return errs.Invalid
@@ -525,7 +525,7 @@ func (w *oracle) setAttr(op SetAttr, now int64) errs.Kind {
 				o.mode &^= 0o2000
 			}
 		}
-		if has(AttrKillPriv | AttrUID | AttrGID) {
+		if has(AttrKillPriv | AttrKillCaps | AttrUID | AttrGID) {
 			delete(o.xattrs, "security.capability")
 		}
 	}

@@ -61,7 +61,7 @@ func (p *generator) inos() (list []ids.Ino) {
 
 func (p *generator) op() Op {
 	node := ids.NodeID(1 + p.rng.IntN(3))
-	xattrs := []string{"user.a", "user.b", capabilityXattr}
+	xattrs := []string{"user.a", "user.b", CapabilityXattr}
 	xattr := xattrs[p.rng.IntN(len(xattrs))]
 	coin := p.rng.IntN(2) == 0
 	switch p.rng.IntN(27) {
@@ -83,7 +83,7 @@ func (p *generator) op() Op {
 		return Rename{OldParent: p.dir(), OldName: p.name(), NewParent: p.dir(), NewName: p.name(),
 			Flags: RenameFlags(p.pick(0, 0, 0, 1, 2, 2, 3, 4, 5, 6)), UID: 1}
 	case 15:
-		return SetAttr{Ino: p.ino(), Valid: AttrMask(p.rng.Uint32N(1 << 9)),
+		return SetAttr{Ino: p.ino(), Valid: AttrMask(p.rng.Uint32()) & attrAll,
 			Mode: p.pick(0o777, 0o6755, 0o40600, 0o2666),
 			UID:  p.pick(0, 5), GID: p.pick(0, 6), Atime: p.rng.Int64(), Mtime: -p.rng.Int64(), Ctime: 5}
 	case 16:

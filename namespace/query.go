@@ -88,7 +88,7 @@ func GetXattr(r index.Reader, ino ids.Ino, name string) ([]byte, error) {
 }
 
 // Privileged reports whether a SetAttr with the given mask would clear setuid, setgid or
-// capabilities from the inode. mask is AttrKillPriv, optionally with AttrKillSetgid.
+// capabilities from the inode. mask is AttrKillCaps, or AttrKillPriv with or without AttrKillSetgid.
 func Privileged(r index.Reader, ino ids.Ino, n Inode, mask AttrMask) bool {
 	mode := n.Mode
 	n.killPriv(mask)
@@ -98,7 +98,7 @@ func Privileged(r index.Reader, ino ids.Ino, n Inode, mask AttrMask) bool {
 	if n.XattrBytes == 0 || n.IsDir() {
 		return false
 	}
-	_, ok := r.Get(XattrKey(ino, capabilityXattr))
+	_, ok := r.Get(XattrKey(ino, CapabilityXattr))
 	return ok
 }
 

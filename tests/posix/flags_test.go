@@ -71,6 +71,11 @@ func TestFileFlags(t *testing.T) {
 		before.want(0, "text and more")
 
 		r.chattr(0, "d", appendOnly)
+		for _, path := range []string{"d", "d/f"} {
+			refused(req("utimes", path, unix.UTIME_NOW, unix.UTIME_OMIT))
+			refused(req("utimes", path, unix.UTIME_OMIT, unix.UTIME_NOW))
+			r.call(0, req("utimes", path, unix.UTIME_NOW, unix.UTIME_NOW))
+		}
 		refused(req("unlink", "d/g"), request{Op: "rename", Path: "d/g", Path2: "d/h"},
 			request{Op: "rename", Path: "d/g", Path2: "d/other"})
 		r.create("d/new", 0o600)

@@ -29,6 +29,18 @@ func TestTimes(t *testing.T) {
 				h.call(0, req("fallocate", "", 0, 100, 0))
 				h.close()
 			}},
+			{"fallocate inside the file", "mc", "", "", func() {
+				h := a.open("d/f", unix.O_WRONLY, 0)
+				h.call(0, req("fallocate", "", 0, 10, 0))
+				h.close()
+			}},
+			{"fallocate that keeps the size", "mc", "", "", func() {
+				h := a.open("d/f", unix.O_WRONLY, 0)
+				h.call(0, req("fallocate", "", 0, 1000, unix.FALLOC_FL_KEEP_SIZE))
+				h.close()
+			}},
+			{"empty chown", "c", "", "", func() { a.call(0, req("chown", "d/f", -1, -1)) }},
+			{"empty chown of a directory", "", "c", "", func() { a.call(0, req("chown", "d", -1, -1)) }},
 			{"chmod", "c", "", "", func() { a.call(0, req("chmod", "d/f", 0o600)) }},
 			{"chown", "c", "", "", func() { a.call(0, req("chown", "d/f", int64(alice.UID), int64(alice.GID))) }},
 			{"setxattr", "c", "", "", func() { a.call(0, request{Op: "setxattr", Path: "d/f", Path2: "user.a"}) }},

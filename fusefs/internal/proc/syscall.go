@@ -42,10 +42,11 @@ func SyscallOf(thread uint32) Syscall {
 	}
 }
 
-// amd64PathCalls maps open(2), access(2), rename(2) and readlink(2), which newer architectures lack,
-// to the equivalents that take a directory descriptor first.
+// amd64PathCalls maps open(2), access(2), rename(2), readlink(2), chown(2) and lchown(2), which newer
+// architectures lack, to the equivalents that take a directory descriptor first.
 var amd64PathCalls = map[int64]int64{
 	2: unix.SYS_OPENAT, 21: unix.SYS_FACCESSAT, 82: unix.SYS_RENAMEAT, 89: unix.SYS_READLINKAT,
+	92: unix.SYS_FCHOWNAT, 94: unix.SYS_FCHOWNAT,
 }
 
 func parseSyscall(thread uint32, text string) Syscall {
@@ -70,6 +71,11 @@ func (in Syscall) AccessMode() uint64 {
 		return in.args[2]
 	}
 	return 0
+}
+
+// Chowns reports whether the call is chown(2) or one of its variants.
+func (in Syscall) Chowns() bool {
+	return in.number == unix.SYS_FCHOWN || in.number == unix.SYS_FCHOWNAT
 }
 
 // ReadsLink reports whether the caller asks for the text of the symbolic link with this name,

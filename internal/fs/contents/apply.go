@@ -242,7 +242,7 @@ func (o Allocate) apply(c *change) (errs.Kind, []byte) {
 		f.Size = end
 		f.markWritten()
 	} else {
-		f.updateCtime()
+		f.updateMtime()
 	}
 	f.save()
 	return errs.OK, encodeSize(o.Len)

@@ -126,9 +126,8 @@ func (w oracle) apply(op Op, data []byte, now int64) (kind errs.Kind, body []byt
 		f := w.file(op.Ino)
 		if end := op.Off + op.Len; !op.KeepSize && end > int64(len(f.data)) {
 			f.resize(end)
-			f.modified(now)
 		}
-		f.c, f.set = now, f.set|CtimeSet
+		f.modified(now)
 		return errs.OK, encodeSize(op.Len)
 	case Clone:
 		return w.clone(op, now)

@@ -55,6 +55,9 @@ func (g *Guard) redactNamespace(c router.Change) []byte {
 		if namespace.ChangesFlags(c.Op) {
 			return namespace.SetFlags{Ino: f.Attrs[0]}.Encode()
 		}
+		if namespace.GrantsCapabilities(c.Op) {
+			return namespace.SetXattr{Ino: f.Attrs[0], Name: namespace.CapabilityXattr}.Encode()
+		}
 		return namespace.SetAttr{Ino: f.Attrs[0]}.Encode()
 	}
 	return nil

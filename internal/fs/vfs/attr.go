@@ -63,6 +63,7 @@ type AttrChange struct {
 	Atime, Mtime                     contents.Time
 
 	KillPrivileges bool    // the caller may not keep the set-user-ID bit and the like
+	EmptyChown     bool    // chown(2) with neither a user nor a group
 	Handle         *Handle // of ftruncate(2); otherwise nil
 
 	// Authorize, if set, may refuse the change or clear the set-group-ID bit of Mode. It gets the inode that
@@ -138,7 +139,7 @@ func (fs *FS) prepareAttrChange(
 		err = errs.New(errs.Invalid, "cannot truncate a non-regular file")
 	case c.SetSize && (c.Size < 0 || c.Size > contents.MaxSize):
 		err = errs.TooLarge
-	case regular:
+	default:
 		err = maySet(&inode, c)
 	}
 	if err == nil && c.Authorize != nil {
@@ -173,6 +174,7 @@ func (c *AttrChange) namespaceOp(ino ids.Ino, regular bool) namespace.SetAttr {
 	set(c.SetMode, namespace.AttrMode)
 	set(c.SetUID, namespace.AttrUID)
 	set(c.SetGID, namespace.AttrGID)
+	set(c.EmptyChown, namespace.AttrKillCaps) // this also updates the ctime
 	if !regular {
 		set(c.Atime.Kind == contents.TimeNow, namespace.AttrAtimeNow)
 		set(c.Atime.Kind == contents.TimeAt, namespace.AttrAtime)

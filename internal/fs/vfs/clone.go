@@ -135,7 +135,7 @@ func (fs *FS) Clone(ctx *Caller, src *File, srcOff int64, dst *Handle, dstOff, l
 	}
 	var res Result
 	err = fs.quotas.checkCopyQuota(ctx, src, dst.File, &op, func() (err error) {
-		if err := fs.killUnlessRoot(ctx, dst.File); err != nil {
+		if err := fs.killUnlessRoot(ctx, dst); err != nil {
 			return err
 		}
 		res, err = fs.ops.do(ctx, fs.store.DataShard(op.Dst), dst.tagForRun(op.Encode()))

@@ -57,7 +57,7 @@ func (fs *FS) onNamespaceOp(op []byte, remote bool) {
 		fs.cfg.OnNamespace(op)
 	}
 	fs.locks.onApply(op)
-	if namespace.ChangesFlags(op) || namespace.ChangesQuotas(op) {
+	if namespace.ChangesFlags(op) || namespace.ChangesQuotas(op) || namespace.GrantsCapabilities(op) {
 		fs.ruleChanges.Add(1)
 		fs.quotas.reset()
 	}

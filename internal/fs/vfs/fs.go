@@ -118,7 +118,7 @@ type FS struct {
 	reaper    *reaper
 	pause     pause
 
-	ruleChanges atomic.Uint64 // applied operations that changed inode flags or quotas
+	ruleChanges atomic.Uint64 // applied operations that changed inode flags, file capabilities or quotas
 }
 
 // New returns a filesystem that lives until ctx ends. Its user must pass the Store's events to

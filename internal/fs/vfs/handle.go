@@ -33,6 +33,7 @@ type Handle struct {
 	released    atomic.Bool   // FS.endIntent has been called
 	lost        atomic.Bool   // the file was lost when it was opened, and no write has found it truncated since
 	ruleChanges atomic.Uint64 // FS.ruleChanges when mayChange last passed
+	mayHaveCaps atomic.Bool   // see FS.killCapabilities
 
 	mu         sync.Mutex
 	failed     errs.Kind // first unreported write error (U7)

@@ -32,14 +32,15 @@ func mayOpen(inode *namespace.Inode, how uint32) error {
 	return nil
 }
 
-// maySet fails if a file's inode flags forbid the requested change of size or times. The namespace
+// maySet fails if an inode's flags forbid the requested change of size or times. The namespace
 // checks the other attributes itself.
 func maySet(inode *namespace.Inode, c *AttrChange) error {
-	given := c.Atime.Kind == contents.TimeAt || c.Mtime.Kind == contents.TimeAt
+	// Linux lets an append-only inode be touched, which means that both times become the present.
+	touches := c.Atime.Kind == contents.TimeNow && c.Mtime.Kind == contents.TimeNow
 	switch {
 	case inode.Flags&namespace.Immutable != 0 && (c.setsTimes() || c.SetSize):
 		return errImmutable
-	case inode.Flags&namespace.AppendOnly != 0 && (given || c.SetSize):
+	case inode.Flags&namespace.AppendOnly != 0 && (c.setsTimes() && !touches || c.SetSize):
 		return errAppendOnly
 	}
 	return nil
@@ -59,8 +60,8 @@ func (fs *FS) mayOverwrite(ctx index.Scope, h *Handle) error {
 }
 
 // mayChange fails if the file became immutable after it was opened, or if its producer has exceeded
-// a history budget. It also refreshes the file's quota ID. Success is cached until flags or quotas
-// change.
+// a history budget. It also refreshes the file's quota ID. Success is cached until flags, file
+// capabilities or quotas change.
 func (fs *FS) mayChange(ctx index.Scope, h *Handle) error {
 	changes := fs.ruleChanges.Load()
 	if h.ruleChanges.Load() == changes {
@@ -77,6 +78,7 @@ func (fs *FS) mayChange(ctx index.Scope, h *Handle) error {
 // from before that.
 func (fs *FS) checkRules(h *Handle, changes uint64, r index.Reader, inode *namespace.Inode) error {
 	h.File.mutableState().quota.Store(uint64(inode.Quota))
+	h.mayHaveCaps.Store(inode.XattrBytes != 0)
 	if inode.Flags&namespace.Immutable != 0 {
 		return errImmutable
 	}
@@ -87,6 +89,31 @@ func (fs *FS) checkRules(h *Handle, changes uint64, r index.Reader, inode *names
 		h.ruleChanges.Store(changes)
 	}
 	return r.Err()
+}
+
+// killCapabilities clears the capabilities of a file that anybody modifies, even root. If it fails, the
+// file must not be modified. The caller must have called mayChange.
+//
+// The kernel does this itself only for writes through its cache, which appends and O_DIRECT bypass. The
+// kernel also remembers that a file has no capabilities, although another mount may add some.
+func (fs *FS) killCapabilities(ctx *Caller, h *Handle) error {
+	if !h.mayHaveCaps.Load() {
+		return nil
+	}
+	f := h.File
+	r, inode, err := fs.Reads.inode(ctx, f)
+	if err != nil {
+		return err
+	}
+	if namespace.Privileged(r, f.Ino, inode, namespace.AttrKillCaps) {
+		_, err = fs.ops.do(ctx, ids.Namespace, namespace.SetAttr{Ino: f.Ino, Valid: namespace.AttrKillCaps}.Encode())
+		return f.StaleIfMissing(err)
+	}
+	if err := r.Err(); err != nil {
+		return err
+	}
+	h.mayHaveCaps.Store(false)
+	return nil
 }
 
 // killPrivileges clears the setuid and setgid bits and the capabilities of a file that an
@@ -155,13 +182,14 @@ func (fs *FS) privilegesToKill(
 }
 
 // killUnlessRoot is killPrivileges for requests that do not say whether the caller has CAP_FSETID.
-// It assumes that only root has.
-func (fs *FS) killUnlessRoot(ctx *Caller, f *File) error {
+// It assumes that only root has. Root's changes still clear the capabilities.
+func (fs *FS) killUnlessRoot(ctx *Caller, h *Handle) error {
+	f := h.File
 	if fs.unprivileged(ctx, f) {
 		return nil
 	}
 	if uid, _ := ctx.Owner(); uid == 0 {
-		return nil
+		return fs.killCapabilities(ctx, h)
 	}
 	return fs.killPrivileges(ctx, f)
 }

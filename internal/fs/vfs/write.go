@@ -110,6 +110,10 @@ func (fs *FS) checkWrite(ctx *Caller, w *Write) error {
 		if err := fs.killPrivileges(ctx, f); err != nil {
 			return err
 		}
+	} else if !w.Writeback {
+		if err := fs.killCapabilities(ctx, h); err != nil {
+			return err
+		}
 	}
 	if err := f.mutableState().writes.awaitCapacity(ctx, fs.cfg.MaxPending); err != nil || w.Append || w.Writeback {
 		return err
@@ -227,7 +231,7 @@ func (fs *FS) Fallocate(ctx *Caller, h *Handle, mode uint32, off, length int64) 
 	default:
 		return errs.NotSupported
 	}
-	if err := fs.killUnlessRoot(ctx, h.File); err != nil {
+	if err := fs.killUnlessRoot(ctx, h); err != nil {
 		return err
 	}
 	for { // a fragmented range takes several operations
