@@ -61,5 +61,8 @@ var workloads = []workload{
 	{"two mounts in one directory", perSecond, nil, shareDirectory},
 	{"close to seen on another mount", perSecond, nil, closeToVisible},
 	{"ping-pong between two mounts", perSecond, nil, pingPong},
+	{"shared 1 MiB blocks", mebibytes, nil, sharedBlocks},
+	{"shared 4 KiB records", perSecond, nil, sharedRecords},
+	{"followed log", perSecond, nil, followedLog},
 	{"three writers", mebibytes, nil, threeWriters},
 }

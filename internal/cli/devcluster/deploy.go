@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -59,8 +60,9 @@ func Deploy(ctx context.Context, binary, dir string, o Options) (*Cluster, error
 	return c, nil
 }
 
-// DeployClient mounts one more client of a cluster from Deploy, with the same binary.
-func (c *Cluster) DeployClient(ctx context.Context) error {
+// DeployClient mounts one more client of a cluster from Deploy, with the same binary. options are
+// further mount options.
+func (c *Cluster) DeployClient(ctx context.Context, options ...string) error {
 	if err := c.AddClients(len(c.Clients) + 1); err != nil {
 		return err
 	}
@@ -71,7 +73,10 @@ func (c *Cluster) DeployClient(ctx context.Context) error {
 	}
 	args := []string{"mount", "--data", cfg.Data, string(bytes.TrimSpace(token)), cfg.Mount}
 	if c.leases != "" {
-		args = append(args, "-o", "leases="+c.leases)
+		options = append(options, "leases="+c.leases)
+	}
+	if list := strings.Trim(strings.Join(options, ","), ","); list != "" {
+		args = append(args, "-o", list)
 	}
 	_, err = output(ctx, first.deployed, args...)
 	return err

@@ -23,8 +23,9 @@ import (
 func newFS(e *env) *cobra.Command {
 	var c bench.FS
 	var o devcluster.Options
-	var cluster, client, plain bool
-	var against string
+	var cluster, plain bool
+	var clients int
+	var against, againstOptions string
 	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use:   "fs DIR...",
@@ -56,13 +57,17 @@ Workloads:
 				return usageError("for example: dfs-bench fs /mnt/new --against-dir /mnt/old",
 					"--against-dir excludes --against and --alone")
 			}
+			if againstOptions != "" && (against == "" || clients == 0) {
+				return usageError("add --against and --clients", "--against-options applies to the clients of a baseline")
+			}
 			c.Dirs, c.AgainstPids = args, serverPIDs(c.Against)
 			if against != "" {
 				if against, err = findBinary(against); err != nil {
 					return err
 				}
 				var stop func() error
-				if c.Against, c.AgainstPids, stop, err = deploy(cmd.Context(), against, c.DiskDir, o, client); err != nil {
+				c.Against, c.AgainstPids, stop, err = deploy(cmd.Context(), against, c.DiskDir, o, clients, againstOptions)
+				if err != nil {
 					return err
 				}
 				defer func() { err = errors.Join(err, stop()) }()
@@ -73,7 +78,7 @@ Workloads:
 					return err
 				}
 				var stop func() error
-				if c.Dirs, c.Pids, stop, err = deploy(cmd.Context(), binary, c.DiskDir, o, client); err != nil {
+				if c.Dirs, c.Pids, stop, err = deploy(cmd.Context(), binary, c.DiskDir, o, clients, ""); err != nil {
 					return err
 				}
 				defer func() { err = errors.Join(err, stop()) }()
@@ -101,7 +106,8 @@ Workloads:
 	f.BoolVar(&cluster, "cluster", false, "run on a temporary local cluster, with TCP and TLS")
 	f.StringVar(&against, "against", "", "for --cluster: use a cluster of this dfs `binary` as the baseline")
 	f.StringSliceVar(&c.Against, "against-dir", nil, "use these `directories` of another filesystem as the baseline")
-	f.BoolVar(&client, "client", false, "for --cluster: add a client as the last mount, where tar runs")
+	f.StringVar(&againstOptions, "against-options", "", "for --against and --clients: mount `options` of the baseline")
+	f.IntVar(&clients, "clients", 0, "for --cluster: run the workloads on this many clients instead of the nodes")
 	f.IntVar(&o.Nodes, "nodes", 3, "number of nodes for --cluster")
 	f.StringVar(&o.Consistency, "consistency", "", "consistency mode for --cluster: causal or strict")
 	f.StringVar(&c.DiskDir, "disk", os.TempDir(), "directory on the disk that the filesystem stores its data on")
@@ -115,9 +121,9 @@ Workloads:
 }
 
 // deploy starts a cluster of binary in a temporary directory below disk, and returns its mounts and
-// processes. stop shuts it down and removes it.
+// processes. If there are clients, it returns only their mounts. stop shuts the cluster down and removes it.
 func deploy(
-	ctx context.Context, binary, disk string, o devcluster.Options, client bool,
+	ctx context.Context, binary, disk string, o devcluster.Options, clients int, mountOptions string,
 ) (mounts []string, pids []int, stop func() error, err error) {
 	if err := mountpoint.CheckFUSE("/dev/fuse"); err != nil {
 		return nil, nil, nil, err
@@ -136,15 +142,19 @@ func deploy(
 		_, err := c.Stop(c.All())
 		return errors.Join(err, c.Close(), os.RemoveAll(top))
 	}
-	if client {
-		if err := c.DeployClient(ctx); err != nil {
+	for range clients {
+		if err := c.DeployClient(ctx, mountOptions); err != nil {
 			return nil, nil, nil, errors.Join(err, stop())
 		}
 	}
 	for _, n := range c.All() {
 		mounts = append(mounts, n.Config.Mount)
 	}
-	return mounts, serverPIDs(mounts), stop, nil
+	pids = serverPIDs(mounts)
+	if clients > 0 {
+		mounts = mounts[len(c.Nodes):]
+	}
+	return mounts, pids, stop, nil
 }
 
 // serverPIDs returns the process IDs of the local nodes that serve dirs.
