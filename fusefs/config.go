@@ -47,8 +47,6 @@ type Config struct {
 	// ReadOnly mounts the filesystem read-only. The mount then submits only the operations that
 	// locks, leases, pins of history and the release of unlinked files need.
 	ReadOnly bool
-	// Strict makes each write wait until every member has received it.
-	Strict bool
 	// AllowOther gives other users access, subject to the kernel's permission checks. It requires
 	// root, or user_allow_other in /etc/fuse.conf.
 	AllowOther bool

@@ -9,6 +9,7 @@ import (
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -45,7 +46,8 @@ type creation struct {
 	in     fuse.CreateIn
 	name   string // empty for O_TMPFILE
 	author ids.Author
-	done   func() // see vfs.FS.TrackCreate
+	opened *handle // set by fill
+	done   func()  // see vfs.FS.TrackCreate
 }
 
 // start submits the creation of a named file. fill must follow.
@@ -71,12 +73,22 @@ func (c *creation) fill(ctx context.Context, made namespace.CreateResult, err er
 	c.f.cache.OpenCreated(ctx, &h.cached, &h.n.cached, c.in.Flags, c.author, &made.Inode)
 	h.file = h.cached.Handle
 	c.f.addFile(h, false, &out.OpenOut)
+	c.opened = h
+	if vfs.IsReadable(c.in.Flags) && !c.f.fs.MayCache(h.n.file()) {
+		return errRetry
+	}
 	return nil
 }
 
-// retry opens the file that has the name, or creates it if that has been removed again.
+// retry opens the file that has the name, or creates it if that has been removed again. For a new
+// file that fill has opened, retry gets the right to cache it.
 func (c *creation) retry(ctx *vfs.Caller, out *fuse.CreateOut) (err error) {
 	for err = errRetry; err == errRetry; {
+		if c.opened != nil {
+			// The file exists, so the request must not fail. The mount goes on asking in the background.
+			_ = c.f.fs.CacheFile(index.NewScope(ctx), c.opened.n.file())
+			return nil
+		}
 		if err = c.f.openExisting(ctx, &c.in, c.name, out); errs.KindOf(err) == errs.NotFound {
 			p := c.start(ctx)
 			made, failure := p.Wait(ctx)

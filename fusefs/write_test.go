@@ -168,19 +168,8 @@ func TestPendingIsBounded(t *testing.T) {
 	}
 }
 
-func TestStrictAndSync(t *testing.T) {
-	m := mount(t, func(c *Config) { c.Strict = true })
-	f := m.openFile(t, "strict", os.O_RDWR)
-	m.store.Hold(true)
-	done := inBackground(func() { _, _ = f.WriteString("x") })
-	eventually(t, "the write is submitted", func() bool { return m.store.Undelivered() == 1 })
-	if isDone(done) {
-		t.Error("a strict write did not wait")
-	}
-	m.store.Hold(false)
-	<-done
-
-	m = mount(t)
+func TestSyncWrites(t *testing.T) {
+	m := mount(t)
 	for _, flag := range []int{unix.O_SYNC, unix.O_DSYNC} {
 		f := m.openFile(t, fmt.Sprint(flag), os.O_RDWR|flag)
 		before := m.store.Syncs.Load()

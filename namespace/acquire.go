@@ -263,16 +263,6 @@ func (d *decoder) acquire(h Holder) Acquire {
 	return o
 }
 
-// AcquiredDirs returns the directories of an encoded Acquire, and nil for any other operation.
-func AcquiredDirs(encoded []byte) []ids.Ino {
-	if len(encoded) > 0 && code(encoded[0]) == codeAcquire {
-		if op, err := Decode(encoded); err == nil {
-			return op.Footprint().Read
-		}
-	}
-	return nil
-}
-
 // DecodeAcquireResult parses the result of Acquire.
 func DecodeAcquireResult(b []byte) (AcquireResult, error) {
 	d := decoder{codec.NewDecoder(b)}

@@ -36,6 +36,7 @@ func Check(r index.Reader, report func(problem string)) {
 	c.checkTree()
 	c.checkLocks()
 	c.checkLeases()
+	c.checkRights()
 	c.checkDelegations()
 	c.checkRetention()
 	c.checkQuotas()

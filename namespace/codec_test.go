@@ -24,6 +24,12 @@ var ops = []Op{
 	Lease{Holder{1, 2}, []Claim{{3, AllParts, 4}}, true},
 	Intend{Holder{1, 2}, []Claim{{3, Contents, 4}}, []Blocker{{5, 6, true}}},
 	Return{Holder{1, 2}, []Claim{{3, Paths, 4}}, []Claim{{5, Listing, 6}}, true, true, true, []ids.Ino{7}},
+	Share{
+		Holder: Holder{1, 2}, Seq: 3, Reset: true, Stalled: true, Keep: []Grant{{FileRef{4, 5}, Uses}},
+		Answers:  []FileRecall{{1, 6, 7, Grant{FileRef{4, 5}, MayBuffer}}},
+		Overdue:  []FileRecall{{6, 1, 8, Grant{FileRef{4, 9}, Caches}}},
+		Requests: []FileRequest{{FileRef{4, 9}, UsesFile, CachesPages, true, false}},
+	},
 	Acquire{Holder{1, 2}, true, 3, []ids.Ino{4}, []ids.Ino{5, 6}, MaxReserved},
 	Batch{Holder{1, 2}, 3, []Step{{Unlink{1, "u"}.Encode(), 9, 5, true, true}, {Op: Rmdir{1, "d"}.Encode(), Called: 8}}},
 	EndHolding{Holder{1, 2}},
@@ -212,6 +218,7 @@ func FuzzRecords(f *testing.F) {
 		DecodeReleaseResult(b)
 		DecodeLeaseResult(b)
 		DecodeAcquireResult(b)
+		DecodeShareResult(b)
 		DecodeStop(b)
 		DecodeBlockers(b)
 		DecodeConflicts(b)

@@ -80,7 +80,7 @@ func (d *decoder) op() Op {
 		return Refuse{Producer: d.producer(), Refused: d.Bool()}
 	case codeSetQuota, codeInherit, codeInherited:
 		return d.quotaOp(c)
-	case codeLease, codeIntend, codeReturn, codeEndHolding, codeAcquire, codeBatch:
+	case codeLease, codeIntend, codeReturn, codeEndHolding, codeAcquire, codeBatch, codeShare:
 		return d.leaseOp(c)
 	case codeSetPins:
 		return d.setPins()

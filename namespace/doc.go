@@ -8,6 +8,11 @@
 // The first byte of a key selects the table. Inode numbers in keys are 8 bytes, big-endian, so a
 // directory's entries are adjacent and sorted by name.
 //
+//	'H' dir file     rights to a file, or with file 0 to the directory: list of node and Rights
+//	'I' node(4)      Sharing: Incarnation, Seq, number of grants, four times about slow answers,
+//	                 Revoked, list of Recalls, list of Waits
+//	'I' node(4) dir file
+//	                 marks an 'H' record that has the node; the value is empty
 //	'J' 0            Delegates: Ended, list of node, quota and when it was Heard
 //	'J' dir          exclusive lease: node
 //	'K' node(8)      Delegation: Quota, number of batches, steps since it was told to stop,
@@ -172,6 +177,8 @@
 //	     another that uses the directory or its files succeeds or fails, except with errs.Leased.
 //	T17  A step has the outcome of its preview, unless the lease was revoked, the holder has queued
 //	     more than MaxQueued steps, or it has ignored a request to stop.
+//	T18  A privilege is granted only while no other mount has a use that conflicts with it. A request
+//	     recalls every right of another mount that conflicts with it.
 //
 // Check verifies T2, T3, T6, T7, T9, T11, T13, T15 and T16 over an entire state.
 package namespace

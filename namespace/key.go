@@ -10,6 +10,8 @@ import (
 
 // The first byte of a key selects its table.
 const (
+	tableSharers    = 'H'
+	tableSharing    = 'I'
 	tableExclusive  = 'J'
 	tableDelegation = 'K'
 	tableTenure     = 'L'
@@ -40,7 +42,7 @@ const (
 
 // unversioned reports whether a key is stored without history.
 func unversioned(key []byte) bool {
-	return key[0] == tableLock || key[0] == tableWait || tableExclusive <= key[0] && key[0] <= tableHolding
+	return key[0] == tableLock || key[0] == tableWait || tableSharers <= key[0] && key[0] <= tableHolding
 }
 
 func inoKey(table byte, ino ids.Ino, extra int) []byte {

@@ -59,14 +59,14 @@ type Return struct {
 	Draining []ids.Ino
 }
 
-// EndHolding removes the leases and intents of a holder that has stopped or was fenced, or those of an earlier
+// EndHolding removes the leases, intents and rights of a holder that has stopped or was fenced, or those of an earlier
 // incarnation. Result: none.
 type EndHolding struct{ Holder Holder }
 
-// IsLeaseOp reports whether an encoded operation is a Lease, Intend, Return, EndHolding or Acquire.
+// IsLeaseOp reports whether an encoded operation is a Lease, Intend, Return, EndHolding, Acquire or Share.
 // These change no file.
 func IsLeaseOp(op []byte) bool {
-	return len(op) > 0 && code(op[0]) >= codeLease && code(op[0]) <= codeAcquire
+	return len(op) > 0 && (code(op[0]) >= codeLease && code(op[0]) <= codeAcquire || code(op[0]) == codeShare)
 }
 
 func (o Lease) apply(c *change) (errs.Kind, []byte) {
@@ -184,6 +184,7 @@ func (o EndHolding) apply(c *change) (errs.Kind, []byte) {
 		}
 	}
 	l.save()
+	c.endSharing(o.Holder)
 	return errs.OK, nil
 }
 
@@ -256,6 +257,8 @@ func (d *decoder) leaseOp(c code) Op {
 		return d.acquire(h)
 	case codeBatch:
 		return d.batch(h)
+	case codeShare:
+		return d.share(h)
 	}
 	return EndHolding{h}
 }

@@ -163,12 +163,18 @@ func (l *leaseTable) save() {
 		}
 	}
 	for _, node := range slices.Sorted(maps.Keys(l.holdings)) {
-		h, key := l.holdings[node], HoldingKey(node)
-		switch old, value := get(l.c.r, key), h.encode(); {
-		case h.Incarnation == 0 && old != nil:
-			l.c.delete(key)
-		case h.Incarnation != 0 && !slices.Equal(value, old): // a write makes the holder look
-			l.c.put(key, value)
-		}
+		h := l.holdings[node]
+		l.c.saveHolder(HoldingKey(node), h.Incarnation, h.encode())
+	}
+}
+
+// saveHolder stores a record that a mount watches, or deletes the record if it has no incarnation.
+func (c *change) saveHolder(key []byte, incarnation uint32, value []byte) {
+	old := get(c.r, key)
+	switch {
+	case incarnation == 0 && old != nil:
+		c.delete(key)
+	case incarnation != 0 && !slices.Equal(value, old): // a write makes the holder look
+		c.put(key, value)
 	}
 }

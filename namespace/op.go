@@ -79,6 +79,7 @@ const (
 	codeEndHolding code = 59
 	codeAcquire    code = 60
 	codeBatch      code = 61
+	codeShare      code = 62
 )
 
 // Op is a namespace operation. Encode returns the input for Apply and Decode. Each operation's

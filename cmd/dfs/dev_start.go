@@ -26,8 +26,7 @@ mounted and serving, and the groups of a new cluster have formed. Running nodes 
 alone. --clients adds client mounts, also to an existing cluster.`,
 		Example: `  dfs dev start /tmp/dfs
   dfs dev start /tmp/one --nodes 1
-  dfs dev start /tmp/dfs --clients 2
-  dfs dev start /tmp/strict --consistency strict`,
+  dfs dev start /tmp/dfs --clients 2`,
 		Args: needArgs("a directory"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if clients < 0 || clients > devcluster.MaxClients {
@@ -41,7 +40,6 @@ alone. --clients adds client mounts, also to an existing cluster.`,
 	cmd.Flags().IntVar(&clients, "clients", 0, "have at least this many client mounts, DIR/client1 and so on")
 	cmd.Flags().IntVar(&o.Shards, "shards", 0, "number of data shards of a new cluster (default 128)")
 	cmd.Flags().IntVar(&o.Replicas, "replicas", 0, "replicas per data shard, for a new cluster (default 3)")
-	cmd.Flags().StringVar(&o.Consistency, "consistency", "", "causal or strict, for a new cluster (default causal)")
 	cmd.Flags().DurationVar(&o.Cache, "cache", 0,
 		"kernel cache timeout for names and attributes, for a new cluster (default 0s: coherent)")
 	cmd.Flags().DurationVar(&timeout, "wait", time.Minute, "how long to wait for the nodes to serve")
@@ -108,7 +106,6 @@ func openOrCreate(cmd *cobra.Command, dir string, o devcluster.Options) (c *devc
 		{"nodes", o.Nodes != len(c.Nodes)},
 		{"shards", o.Shards != c.Nodes[0].Config.Shards},
 		{"replicas", o.Replicas != c.Nodes[0].Config.Replicas},
-		{"consistency", o.Consistency != c.Nodes[0].Config.Consistency},
 		{"cache", o.Cache != time.Duration(c.Nodes[0].Config.Cache)},
 	} {
 		if cmd.Flags().Changed(flag.name) && flag.different {

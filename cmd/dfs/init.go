@@ -73,7 +73,6 @@ func newNodeFlags(cmd *cobra.Command, c *node.Config) {
 	cmd.Flags().StringVar(&c.Advertise, "advertise", "", advertiseUsage)
 	cmd.Flags().StringVar(&c.Mount, "mount", "", "mount point (default: none)")
 	cmd.Flags().StringVar(&c.Zone, "zone", "", zoneUsage)
-	cmd.Flags().StringVar(&c.Consistency, "consistency", "", "causal or strict (default causal)")
 }
 
 // needFlags returns a usage error unless all named flags were given.

@@ -50,7 +50,7 @@ Options for -o, separated by commas, are those that mount(8) has for every files
   timeout=30s           how long fg waits for the cluster; 0 waits forever
   soft=30s              fail with EIO after this long without a quorum; omit to wait
   remount               change the options of a mount; open files stay valid
-  consistency=, cache=, leases=, history=, log_level=     as in dfs node --help`
+  cache=, leases=, history=, log_level=                   as in dfs node --help`
 
 // mountFlags are the flags of dfs mount.
 type mountFlags struct {

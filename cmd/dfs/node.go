@@ -39,7 +39,6 @@ Otherwise use --config, flags, or both; flags override the file. All settings:
   zone = "rack-1"              # failure domain; replicas go to different zones
   scrub_every = "168h"         # pause between two scrubs of a replica; "0s" for none
   rebuild_after = "10m"        # how long a node may be down before others take over its replicas
-  consistency = "causal"       # "strict": write() waits until every replica has the data
   cache = "0s"                 # kernel cache timeout; above 0, remote changes appear slightly late
   leases = "write-back"        # "read": queue no changes; "off": also cache no directory
   atime = "relatime"           # "noatime": reads do not update access times
@@ -150,7 +149,6 @@ func (f *nodeFlags) register(set *pflag.FlagSet) {
 	set.IntVar(&f.config.Shards, "shards", 0, "number of data shards, for a new data directory")
 	set.IntVar(&f.config.Replicas, "replicas", 0, "replicas per data shard, for a new data directory")
 	set.StringVar(&f.config.Zone, "zone", "", zoneUsage)
-	set.StringVar(&f.config.Consistency, "consistency", "", "causal or strict")
 	set.DurationVar((*time.Duration)(&f.config.Cache), "cache", 0, "kernel cache timeout for names and attributes")
 	set.BoolVar(&f.config.Insecure, "insecure", false, "do not encrypt links to other machines")
 	set.StringVar(&f.config.LogLevel, "log-level", "", "debug, info, warn or error")
@@ -162,8 +160,8 @@ func (f *nodeFlags) apply(set *pflag.FlagSet, c *node.Config) error {
 	for name, field := range map[string]struct{ from, to *string }{
 		"cluster": {&f.config.Cluster, &c.Cluster}, "listen": {&f.config.Listen, &c.Listen},
 		"data": {&f.config.Data, &c.Data}, "mount": {&f.config.Mount, &c.Mount},
-		"consistency": {&f.config.Consistency, &c.Consistency}, "log-level": {&f.config.LogLevel, &c.LogLevel},
-		"metrics": {&f.config.Metrics, &c.Metrics}, "advertise": {&f.config.Advertise, &c.Advertise},
+		"log-level": {&f.config.LogLevel, &c.LogLevel},
+		"metrics":   {&f.config.Metrics, &c.Metrics}, "advertise": {&f.config.Advertise, &c.Advertise},
 		"zone": {&f.config.Zone, &c.Zone},
 	} {
 		if set.Changed(name) {

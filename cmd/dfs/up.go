@@ -41,7 +41,6 @@ To add nodes or clients later, stop it and give its data directory to dfs init.`
 		},
 	}
 	cmd.Flags().StringVar(&c.Data, "data", "", "data directory (default: one for each mount point)")
-	cmd.Flags().StringVar(&c.Consistency, "consistency", "", "causal or strict (default causal)")
 	cmd.Flags().IntVar(&c.Shards, "shards", 0, "number of data shards, for a new data directory (default 128)")
 	e.registerFingerprintFlag(cmd.Flags())
 	cmd.Flags().StringVar(&c.LogLevel, "log-level", "warn", "debug, info, warn or error")

@@ -110,8 +110,6 @@ func (c *Config) setValue(name, value string) (known bool, err error) {
 		}
 	case "leases":
 		c.Leases = value
-	case "consistency":
-		c.Consistency = value
 	case "history":
 		c.History = value
 	case "log_level":

@@ -25,7 +25,6 @@ import (
 	"dfs/internal/linux/clock"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
-	"dfs/internal/node/config"
 	"dfs/internal/node/mount"
 	"dfs/internal/rpc"
 )
@@ -363,7 +362,7 @@ func (p *process) mountConfig(store vfs.Store) fusefs.Config {
 	return fusefs.Config{
 		MountPoint: c.Mount, Source: c.Data, Store: store, Logger: p.log, Overview: p.overview,
 		Watchdog: p.opts.Watchdog, Kept: p.opts.Keeper.Alive(),
-		Strict: c.Consistency == config.Strict, Cache: time.Duration(c.Cache), History: c.HistoryAccess(),
+		Cache: time.Duration(c.Cache), History: c.HistoryAccess(),
 		AllowOther: *c.AllowOther, Suid: c.Suid, Dev: c.Dev, Flags: c.Flags,
 		ReadOnly: c.Flags.Has(unix.MS_RDONLY) || p.data.State.ReadOnly, NoAtime: c.Flags.Has(unix.MS_NOATIME),
 		ReadAhead: readAhead, MaxInodes: c.maxInodes(),

@@ -50,7 +50,7 @@ func (c *controlAPI) observe(ctx context.Context) *control.Status {
 	st := &control.Status{
 		Node: c.cfg.ID, Cluster: c.cfg.Cluster, Phase: phase, PID: os.Getpid(), Program: c.program,
 		Incarnation: c.data.Incarnation, Started: c.started, Now: c.clock.Time(), Clock: c.clock.Status(),
-		Mount: c.cfg.Mount, Data: c.data.Path, Listen: c.cfg.Listen, Consistency: c.cfg.Consistency,
+		Mount: c.cfg.Mount, Data: c.data.Path, Listen: c.cfg.Listen,
 		Memory:  memoryUsage(),
 		Members: []control.Member{}, Nodes: []control.Node{}, Subgroups: []control.Subgroup{},
 		Groups: []control.Group{},

@@ -453,7 +453,7 @@ func (c *conn) completeLocked(p *response) {
 			r.cache.put(tag, &q.request, p)
 		}
 	case verbReadLatest:
-		if r.observe(p.at); !q.optional {
+		if r.observe(p.at); !q.optional && !q.peeks {
 			r.Foreground().dependLocked(c, p.version)
 		}
 	case verbFetch:
@@ -467,7 +467,7 @@ func (c *conn) completeLocked(p *response) {
 		}
 	}
 	if wrote := q.verb == verbSubmit && q.envelope.Lane == foreground; p.kind == errs.OK && !q.optional &&
-		(wrote || q.verb == verbReadLatest) {
+		(wrote || q.verb == verbReadLatest && !q.peeks) {
 		r.noteReadLocked(q.sub, q.id)
 	}
 	if q.verb == verbSubmit && !q.optional {

@@ -78,6 +78,7 @@ type request struct {
 	spans    []Span // verbFetch only
 
 	corked bool // not sent, so only a local replica corks
+	peeks  bool // see Router.PeekLatest; it is not encoded
 
 	// These are set by the session, and not sent.
 	verdict

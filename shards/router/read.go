@@ -60,6 +60,17 @@ func (r *Router) AwaitLatest(ctx context.Context, sub ids.Subgroup) error {
 	return err
 }
 
+// PeekLatest is like AwaitLatest, for a caller that shows nothing of what it reads to applications.
+// Later operations do not wait until that state is durable, and its loss does not fence the router.
+func (r *Router) PeekLatest(ctx index.Scope, sub ids.Subgroup) error {
+	_, local := r.localOwner(sub)
+	if local != nil && local.Engine.CanReadLatest(sub) && local.State(sub) == group.Owned {
+		return nil
+	}
+	_, err := r.askIn(ctx, request{verb: verbReadLatest, sub: sub, peeks: true})
+	return err
+}
+
 // AwaitAt waits like ReadAt, for a caller that reads no rows.
 func (r *Router) AwaitAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) error {
 	_, err := r.ReadAt(index.NewScope(ctx), sub, t)

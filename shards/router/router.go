@@ -406,6 +406,9 @@ var (
 // Err returns why the router has stopped, or nil.
 func (r *Router) Err() error { return context.Cause(r.ctx) }
 
+// Done returns a channel that is closed once Err is not nil.
+func (r *Router) Done() <-chan struct{} { return r.ctx.Done() }
+
 // Abandon fences the router, because its user has lost changes that later ones may depend on.
 func (r *Router) Abandon(reason error) {
 	r.fence(errs.Wrap(errs.Fenced, reason, "this mount has lost changes"))

@@ -144,9 +144,9 @@ func TestReaderFollowsWriter(t *testing.T) {
 	}
 }
 
-// In strict mode, a write is visible on all nodes once it returns.
-func TestStrict(t *testing.T) {
-	c := start(t, "--consistency", "strict")
+// A write is visible on all nodes once it returns.
+func TestWriteIsVisible(t *testing.T) {
+	c := start(t)
 	f, err := os.Create(c.path(1, "f"))
 	if err != nil {
 		t.Fatal(err)

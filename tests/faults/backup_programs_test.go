@@ -20,7 +20,6 @@ import (
 	"dfs/internal/backup/store"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
 	"dfs/internal/streams"
 	"dfs/replicated"
 )
@@ -101,7 +100,7 @@ func (s *counters) stepThroughTrim() (last int) {
 // F10: an object and a server that trim their logs come back from a backup, at the same cut as the files. That
 // holds at the last cut, on five nodes after a restore that was cut off, and at a moment between two cuts.
 func TestBackupOfPrograms(t *testing.T) {
-	old, key, target := startMounts(t, 3, 1, config.Causal), newBackupKey(t), filepath.Join(t.TempDir(), "backup")
+	old, key, target := startWithClients(t, 3, 1), newBackupKey(t), filepath.Join(t.TempDir(), "backup")
 	old.inMount(1, `: >count; mkdir tmp; dfs quota set tmp --size 1GiB; head -c 4M /dev/urandom >tmp/orphan`)
 	old.command(1, 0, "backup", "init", target, "--recipient", key.recipient, "--interval", "100ms")
 	s := old.openCounters(1, 2)
@@ -132,7 +131,7 @@ func TestBackupOfPrograms(t *testing.T) {
 	s.node.Close()
 
 	t.Run("Between", func(t *testing.T) {
-		c := startMounts(t, 1, 0, config.Causal)
+		c := startWithClients(t, 1, 0)
 		if got := c.restore(target, key, "--at", mountcall.FormatTime(between)); got.At != between {
 			t.Errorf("restored %v, want %v", got.At, between)
 		}
@@ -144,7 +143,7 @@ func TestBackupOfPrograms(t *testing.T) {
 
 	t.Run("Interrupted", func(t *testing.T) {
 		const client = 6
-		c := startMounts(t, 5, 1, config.Causal)
+		c := startWithClients(t, 5, 1)
 		c.awaitLayout("all nodes to hold data", 3, func(holders []ids.NodeID) bool { return len(holders) == 5 })
 		c.inMount(client, `for i in $(seq 100); do ls; test ! -e count; done`) // so that it caches the empty root
 		c.interruptRestore(target, key)

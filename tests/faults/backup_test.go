@@ -23,7 +23,6 @@ import (
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
 	"dfs/tests/residue"
 	"dfs/tests/storetest"
 	"dfs/tests/testenv"
@@ -149,7 +148,7 @@ func TestBackupToS3(t *testing.T) {
 // function that it returns waits until that is late, and repairs it.
 func loseAccess(t *testing.T, target string, key backupKey) (finish func()) {
 	const wrongSecret = "a-secret-that-is-wrong"
-	c := startMounts(t, 1, 0, config.Causal)
+	c := startWithClients(t, 1, 0)
 	restartWith := func(secret string) {
 		c.stop(1)
 		t.Setenv("AWS_SECRET_ACCESS_KEY", secret)

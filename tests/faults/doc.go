@@ -15,7 +15,7 @@
 //	    current reads.
 //	F3  A read that starts after a write was acknowledged returns that write or a newer one, even if
 //	    the reader's node has just resumed from a pause of any length.
-//	F4  With consistency = strict, calls across all mounts are linearizable: each takes effect at
+//	F4  Calls across all mounts are linearizable: each takes effect at
 //	    one instant between its start and its return. A call with an unknown outcome takes effect at
 //	    any time after its start, or never. The exception is a read that returns the bytes of a write
 //	    on the same mount before that has returned.

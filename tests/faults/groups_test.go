@@ -13,7 +13,6 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/cli/devcluster"
-	"dfs/internal/node/config"
 	"dfs/tests/testenv"
 )
 
@@ -25,11 +24,7 @@ const groupNodes, groupClients = 7, 2
 func startGroups(t *testing.T) *cluster { return startWithClients(t, groupNodes, groupClients) }
 
 func startWithClients(t *testing.T, nodes, clients int) *cluster {
-	return startMounts(t, nodes, clients, config.Strict)
-}
-
-func startMounts(t *testing.T, nodes, clients int, consistency string) *cluster {
-	o := devcluster.Options{Nodes: nodes, Consistency: consistency}
+	o := devcluster.Options{Nodes: nodes}
 	dev, err := devcluster.Create(filepath.Join(t.TempDir(), "cluster"), o)
 	if err != nil {
 		t.Fatal(err)

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"dfs/internal/cli/devcluster"
-	"dfs/internal/node/config"
 	"dfs/tests/testenv"
 
 	"github.com/anishathalye/porcupine"
@@ -240,7 +239,7 @@ func (h *history) injectFault(which int, rng *rand.Rand) string {
 }
 
 func TestLinearizable(t *testing.T) {
-	c, rng := start(t, devcluster.Options{Consistency: config.Strict}), testenv.Rand(t)
+	c, rng := start(t, devcluster.Options{}), testenv.Rand(t)
 	for i := range *historyCount {
 		c.checkHistory(i, size*perNode, rng, func(h *history) string { return h.injectFault(i, rng) })
 	}

@@ -11,7 +11,6 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/node"
-	"dfs/internal/node/config"
 	"dfs/tests/testenv"
 
 	"golang.org/x/sys/unix"
@@ -35,9 +34,7 @@ const failureTimeout = 2 * time.Second
 // still work.
 func TestPausedNode(t *testing.T) {
 	t.Parallel()
-	// The files stay open, so only strict mode guarantees that other nodes see a write once it
-	// returns.
-	c, rng := start(t, devcluster.Options{Consistency: config.Strict}), testenv.Rand(t)
+	c, rng := start(t, devcluster.Options{}), testenv.Rand(t)
 	stops := []time.Duration{
 		100 * time.Millisecond, 500 * time.Millisecond, 1400 * time.Millisecond, 1600 * time.Millisecond,
 		1900 * time.Millisecond, 2100 * time.Millisecond, 2500 * time.Millisecond, 6 * time.Second,

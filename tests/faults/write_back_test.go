@@ -20,7 +20,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/control"
-	"dfs/internal/node/config"
 	"dfs/namespace"
 	"dfs/tests/testenv"
 )
@@ -35,7 +34,7 @@ type burster struct {
 const sourceDirs, sourceFiles = 10, 30
 
 func TestExclusiveLeases(t *testing.T) {
-	c := startMounts(t, leaseNodes, 5, config.Causal)
+	c := startWithClients(t, leaseNodes, 5)
 	c.awaitAllReplicas()
 	source := filepath.Join(t.TempDir(), "source")
 	c.shell(`mkdir "$0"; cd "$0"
@@ -404,7 +403,7 @@ func TestStopOfHiddenMount(t *testing.T) {
 
 // A cluster that is stopped in the middle of a burst loses no call that has returned.
 func TestStopDuringBurst(t *testing.T) {
-	c := startMounts(t, size, 0, config.Causal)
+	c := startWithClients(t, size, 0)
 	for range 3 {
 		dir := must(os.MkdirTemp(c.path(1), "d"))(t)
 		last := c.burstUntilFailure(1, dir)
@@ -444,7 +443,7 @@ func TestLeaveDuringBurst(t *testing.T) {
 
 // The process of a mount fails if it cannot apply its queue before it exits.
 func TestLostQueueFailsShutdown(t *testing.T) {
-	c := startMounts(t, size, 1, config.Causal)
+	c := startWithClients(t, size, 1)
 	const member, client = 1, size + 1
 	commands := map[int][]string{
 		member: {"node", "--config", c.Nodes[0].ConfigPath()},

@@ -134,6 +134,9 @@ func tests(by string) (pkg, pattern string) {
 	if by == tenants {
 		return "./tests/sim/groups", "TestLeases$"
 	}
+	if by == sharers {
+		return "./tests/sim/groups", "TestRights$"
+	}
 	if by == objects {
 		return "./tests/sim/groups", "TestObjects$"
 	}
@@ -152,7 +155,7 @@ func (b *binaries) run(t *testing.T, by string, number int, seeds, replay string
 		args = append(args, "-seeds="+seeds, "-stop")
 	case groups:
 		args = append(args, "-seeds="+seeds+"0")
-	case objects, tenants, chains, disks:
+	case objects, tenants, sharers, chains, disks:
 		args = append(args, "-seeds="+seeds)
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies

@@ -18,6 +18,7 @@ const (
 	groups     = "groups"
 	objects    = "objects"
 	tenants    = "tenants"
+	sharers    = "sharers"
 	chains     = "chains"
 	disks      = "disks"
 	simulation = "simulation"
@@ -34,7 +35,7 @@ var table = slices.Concat(
 	arbitration, authorization, reading, engine, membership, sweeping,
 	purging, slowMembers, ringSizes, budgets, clientMounts, keyRotation, nonMembers,
 	mounts, routing, rebalancing, severalDisks, programs, hubs, extents, sharing, restores, backups, historyCommands,
-	directoryLeases, writeBack,
+	directoryLeases, fileRights, writeBack,
 )
 
 // engine holds the mutants that belong to none of the more specific lists.

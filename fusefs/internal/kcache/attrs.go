@@ -53,6 +53,7 @@ func (p *pageInvalidator) beforeAttrReply(ctx *vfs.Caller, n *Inode, a *vfs.Attr
 	// The size may neither shrink (see sizeRevalidator) nor grow over a padded page.
 	if (n.SizeMayBeStale() || !reads && n.mayShowPadding() && p.isStale(n)) && !p.revalidator.unusable.Load() {
 		p.kernel.InvalidateAttr(n.Node) // makes the kernel ignore this reply
+		n.sentSize.Store(unknownSize)
 	}
 	if reads && p.isStale(n) { // otherwise a read will send its own GETATTR
 		p.refresh(ctx, n)

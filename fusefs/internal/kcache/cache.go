@@ -78,6 +78,7 @@ type Cache struct {
 	follower  *renameFollower
 	writeback *writeback
 	twins     twins
+	recalls   recallWorkers
 
 	directMmap bool // the kernel can map direct handles
 }
@@ -108,8 +109,9 @@ func (c *Cache) SetProtocol(minor uint32, directMmap bool) {
 // makes system calls on the mount, so requests must be served until it has stopped.
 func (c *Cache) Start(ctx context.Context, workers *sync.WaitGroup) {
 	c.pages.revalidator.start()
+	c.recalls.enable(true)
 	runs := []func(context.Context){
-		c.pages.run, c.pages.revalidator.run, c.writeback.run, c.follower.run, c.names.run,
+		c.pages.run, c.pages.revalidator.run, c.writeback.run, c.follower.run, c.names.run, c.recalls.run,
 	}
 	for _, run := range runs {
 		workers.Go(func() { run(ctx) })

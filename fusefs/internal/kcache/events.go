@@ -21,12 +21,8 @@ func (c *Cache) OnAcknowledge(sub ids.Subgroup, op []byte) {
 	if sub != ids.Namespace {
 		return
 	}
-	if acquired := namespace.AcquiredDirs(op); len(acquired) > 0 { // their changes will return before this node has them
-		dirs := map[ids.Ino]bool{}
-		for _, dir := range acquired {
-			dirs[dir] = true
-		}
-		c.leases.recall(dirs)
+	if dirs := namespace.BufferedDirs(op); len(dirs) > 0 { // their changes will return before this node has them
+		c.ExpireAttrsIn(dirs)
 	}
 }
 
@@ -153,7 +149,7 @@ func (c *Cache) Revalidate(ctx context.Context, locked *vfs.File) {
 		stale = stale || n.SizeMayBeStale()
 		if slices.Contains(down, c.store.DataShard(n.Ino)) ||
 			(stale || &n.File == locked && c.pages.isStale(n)) && !c.unlessDown(ctx, n, c.pages.refresh) {
-			c.pages.dropUnverified(ctx, n)
+			c.pages.dropAroundRequests(ctx, n, true)
 		}
 	}
 }

@@ -17,8 +17,9 @@ type Inode struct {
 	vfs.File
 	Owner KernelOwner
 
-	minSize atomic.Int64 // regular files: a lower bound on the kernel's cached size
-	maxSize atomic.Int64 // likewise an upper bound; unknownSize once the file may have been written here
+	minSize  atomic.Int64 // regular files: a lower bound on the kernel's cached size
+	maxSize  atomic.Int64 // likewise an upper bound; unknownSize once the file may have been written here
+	sentSize atomic.Int64 // regular files: the size that the kernel was given last
 	// truncatedClosed is set if another node has truncated the file while it was closed here.
 	truncatedClosed atomic.Bool
 	// invalidateMu is held during page cache invalidation. The kernel may block the holder until
@@ -33,8 +34,10 @@ type Inode struct {
 // fileState is the state of a file that has been opened. It is allocated lazily, because the kernel
 // may know millions of files that never are.
 type fileState struct {
-	eof    eofState
-	remote remoteChanges
+	eof     eofState
+	remote  remoteChanges
+	waiting waitingChanges
+	readers atomic.Int32 // handles that can read
 }
 
 // emptyFileState is shared by all files that have not been opened. It must not be modified.
@@ -59,6 +62,7 @@ func (n *Inode) mutableFile() *fileState {
 // NoteSize records that the kernel's cached file size may be size. Call it with the size in a
 // reply that has not come from Cache.Attr.
 func (n *Inode) NoteSize(size int64) {
+	n.sentSize.Store(size)
 	for old := n.minSize.Load(); size < old && !n.minSize.CompareAndSwap(old, size); old = n.minSize.Load() {
 	}
 	for old := n.maxSize.Load(); size > old && !n.maxSize.CompareAndSwap(old, size); old = n.maxSize.Load() {
@@ -119,8 +123,29 @@ func (c *Cache) Open(ctx *vfs.Caller, h *Handle, n *Inode, flags uint32, killPri
 	}
 	if err == nil {
 		c.finishOpen(h)
+		c.catchUpSize(ctx, h)
 	}
 	return keep, err
+}
+
+// catchUpSize refreshes a file that has changed between its lookup and its open. The mount had no right
+// to cache the size then, so the writer has not waited for it.
+func (c *Cache) catchUpSize(ctx *vfs.Caller, h *Handle) {
+	n := h.n
+	if c.cfg.Standalone || !vfs.IsReadable(h.Flags) || h.Flags&unix.O_TRUNC != 0 || h.SizeAtOpen == n.sentSize.Load() {
+		return
+	}
+	if c.fs.IsShared(&n.File) || c.pages.isStale(n) { // otherwise the kernel has made the change itself
+		c.pages.markStale(n.Ino)
+		c.unlessDown(ctx, n, c.pages.refresh)
+	}
+}
+
+// countReader adds delta to the readers of a file if the handle is one.
+func (h *Handle) countReader(delta int32) {
+	if vfs.IsReadable(h.Flags) {
+		h.n.mutableFile().readers.Add(delta)
+	}
 }
 
 // OpenCreated is vfs.FS.OpenCreated. It initializes h.
@@ -142,6 +167,7 @@ func (c *Cache) OpenCreated(
 // O_RDWR handles are exempt on kernels before 6.6, which reject shared mappings of direct handles. For an
 // append-only file that is welcome, since a mapping could overwrite it.
 func (c *Cache) finishOpen(h *Handle) {
+	h.countReader(1)
 	appends := h.Flags&unix.O_APPEND != 0 && vfs.IsWritable(h.Flags)
 	h.Direct = appends && (c.directMmap || !h.mayMap()) || h.AppendOnly()
 	if c.writeback.opened(h); vfs.IsWritable(h.Flags) {
@@ -151,6 +177,7 @@ func (c *Cache) finishOpen(h *Handle) {
 
 // Release must be called when a handle, and so every mapping made through it, is gone.
 func (c *Cache) Release(h *Handle) {
+	h.countReader(-1)
 	h.n.file().eof.onRelease(h)
 	c.writeback.released(h)
 }
@@ -164,6 +191,7 @@ func (h *Handle) Save() SavedHandle { return SavedHandle{h.Direct, h.maps.Load()
 // RestoreHandle is the inverse of Handle.Save. h.Handle must be set.
 func (c *Cache) RestoreHandle(h *Handle, n *Inode, saved SavedHandle) {
 	h.n, h.Direct = n, saved.Direct
+	h.countReader(1)
 	c.pages.askForRevalidation(n) // another node may have truncated it during the pause
 	n.mutableFile().eof.everRead.Store(true)
 	c.writeback.opened(h)

@@ -7,10 +7,10 @@ import (
 
 // Read is vfs.FS.Read for a live file. cached means that the bytes go to the page cache.
 func (c *Cache) Read(ctx index.Scope, h *Handle, off int64, buf []byte, cached bool) (int, error) {
-	if !cached || c.isColocated(h.n) {
+	if !cached {
 		return c.read(ctx, h, off, buf, cached)
 	}
-	for locked := &h.n.mutableFile().remote.locked; ; { // the bytes must be newer than any lock granted meanwhile
+	for locked := &h.n.mutableFile().remote.locked; ; { // the bytes must be newer than any drop that has skipped them
 		pages := locked.add(off, off+int64(len(buf)), false)
 		length, err := c.read(ctx, h, off, buf, cached)
 		if !locked.remove(pages) || err != nil {
@@ -26,6 +26,9 @@ func (c *Cache) isColocated(n *Inode) bool { return c.store.Colocated(c.store.Da
 func (c *Cache) read(ctx index.Scope, h *Handle, off int64, buf []byte, cached bool) (int, error) {
 	n := h.n
 	if cached {
+		if err := c.fs.CacheFile(ctx, &n.File); err != nil {
+			return 0, err
+		}
 		n.mutableFile().eof.onPageRead(h)
 	}
 	var earlier func() index.Reader
@@ -59,10 +62,12 @@ func (c *Cache) Write(ctx *vfs.Caller, h *Handle, w vfs.Write, direct bool) (err
 	} else {
 		c.twins.applyWrite(n.Ino, w.Off, w.Data, direct || h.Direct)
 	}
-	if end := w.Off + int64(len(w.Data)); !w.Writeback && !h.Direct && !c.isColocated(n) {
+	if end := w.Off + int64(len(w.Data)); !w.Writeback && !h.Direct {
 		locked := &n.mutableFile().remote.locked
 		defer locked.remove(locked.add(end-1, end, true)) // the kernel unlocks all pages but the last
 	}
+	readable := n.file().readers.Load() > 0 && !w.Writeback
+	cached := readable && c.fs.MayCache(&n.File)
 	switch {
 	case w.Append && h.Direct:
 		err = c.fs.Write(ctx, w, func(submit func() error) error { return c.pages.append(ctx, n, &w, submit) })
@@ -73,6 +78,16 @@ func (c *Cache) Write(ctx *vfs.Caller, h *Handle, w vfs.Write, direct bool) (err
 	}
 	if err != nil {
 		c.twins.drop(n.Ino, w.Off)
+		return err
 	}
-	return err
+	if !readable || cached && !c.fs.IsShared(&n.File) {
+		return nil
+	}
+	if !direct && !h.Direct {
+		c.dropWritten(ctx, n, &w)
+	}
+	if w.Append {
+		c.afterSharedAppend(ctx, n)
+	}
+	return nil
 }

@@ -5,25 +5,30 @@ import (
 	"context"
 	"math"
 	"os"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/tasks"
 )
 
-// When a lock is granted while the group of an open file is down, the mount drops the file's pages, so
-// that a mapping waits for the group instead of showing old bytes (U24). But the kernel locks a page that
-// has no contents yet until its READ or WRITE is answered, and an invalidation stops there. So the mount
-// remembers those pages, and drops the ones around them.
+// The kernel locks a page that has no contents yet until its READ or WRITE is answered, and an invalidation
+// stops there. At times the mount must drop a file's pages although such a request cannot be answered: while
+// the file's group is down, so that a mapping does not show old bytes (U24), and while a WRITE waits for the
+// mount that has asked for the drop (recalls.go). So the mount remembers those pages, and drops the others.
 
 // lockedPages holds the requests for which the kernel may have locked pages of a file. The zero value is
 // ready to use.
 type lockedPages struct {
 	mu       sync.Mutex
 	requests []*pageRequest
+	added    uint64 // requests so far
 }
 
 type pageRequest struct {
@@ -41,6 +46,7 @@ func (l *lockedPages) add(from, to int64, write bool) *pageRequest {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.requests = append(l.requests, r)
+	l.added++
 	return r
 }
 
@@ -52,55 +58,51 @@ func (l *lockedPages) remove(r *pageRequest) (skipped bool) {
 	return r.skipped
 }
 
-// skip marks all requests as skipped, and returns them as they were before, ordered by offset.
-func (l *lockedPages) skip() (all []pageRequest) {
+// skip marks the WRITEs as skipped and, if reads is set, also the READs. It returns them, ordered by offset.
+func (l *lockedPages) skip(reads bool) (all []pageRequest) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, r := range l.requests {
-		all, r.skipped = append(all, *r), true
+		if r.write || reads {
+			r.skipped = true
+			all = append(all, *r)
+		}
 	}
 	slices.SortFunc(all, func(a, b pageRequest) int { return cmp.Compare(a.from, b.from) })
 	return all
 }
 
+// count returns the number of calls of add.
+func (l *lockedPages) count() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.added
+}
+
 // dropAllPages drops the cached pages of a file, whether or not its group is down.
 func (p *pageInvalidator) dropAllPages(n *Inode) {
 	if vfs.IsDown(p.store, p.store.DataShard(n.Ino)) {
-		p.dropUnverified(p.ctx, n)
+		p.dropAroundRequests(p.ctx, n, true)
 	} else {
 		p.dropPages(n, 0)
 	}
 }
 
-// dropUnverified drops the cached pages of a file whose group is down. It waits for the group if a page
-// is dirty, because the kernel writes that back first.
-func (p *pageInvalidator) dropUnverified(ctx context.Context, n *Inode) {
-	locked, done := &n.mutableFile().remote.locked, make(chan struct{}, 1)
-	poll := time.NewTicker(vfs.OutagePollInterval)
-	defer poll.Stop()
-	drop := func(busy []pageRequest) {
-		from := int64(0)
-		for _, r := range busy {
-			if r.from > from {
-				_ = p.kernel.InvalidatePages(n.Node, from, r.from-from)
-			}
-			from = max(from, r.to)
-		}
-		p.dropPages(n, from)
+// dropAroundRequests drops the cached pages of a file without waiting for its WRITEs nor, if reads is set,
+// for its READs. It does wait if a page is dirty, because the kernel writes that back first.
+func (p *pageInvalidator) dropAroundRequests(ctx context.Context, n *Inode, reads bool) {
+	locked := &n.mutableFile().remote.locked
+	done := make(chan struct{}, 1)
+	attempt := func() {
+		p.dropAround(n, locked.skip(reads))
 		tasks.Poke(done)
 	}
-	isNew := func(r pageRequest) bool { return !r.skipped }
+	known := locked.count()
+	go attempt()
+	poll := time.NewTicker(vfs.OutagePollInterval)
+	defer poll.Stop()
 	_ = vfs.WaitKillable(ctx, func(ctx context.Context) error {
-		for first := true; ; first = false {
-			busy := locked.skip()
-			for _, r := range busy {
-				if r.write && isNew(r) {
-					p.dropUnlessLocked(n, r)
-				}
-			}
-			if first || slices.ContainsFunc(busy, isNew) { // a new request may have stopped the last attempt
-				go drop(busy)
-			}
+		for {
 			select {
 			case <-done:
 				return nil
@@ -108,13 +110,60 @@ func (p *pageInvalidator) dropUnverified(ctx context.Context, n *Inode) {
 				return errs.Wrap(errs.Interrupted, ctx.Err(), "dropping pages")
 			case <-poll.C:
 			}
+			if count := locked.count(); count != known { // a new request may have stopped the last attempt
+				known = count
+				go attempt()
+			}
 		}
 	})
 }
 
-// dropUnlessLocked drops the page of a WRITE. The kernel has locked it only if it has no contents.
-func (p *pageInvalidator) dropUnlessLocked(n *Inode, r pageRequest) {
-	limited, cancel := context.WithTimeout(p.ctx, vfs.DownAfter)
-	defer cancel()
-	_ = awaitKernel(limited, func() { _ = p.kernel.InvalidatePages(n.Node, r.from, r.to-r.from) })
+func (p *pageInvalidator) dropAround(n *Inode, busy []pageRequest) {
+	from := int64(0)
+	for _, r := range busy {
+		if r.from > from {
+			_ = p.kernel.InvalidatePages(n.Node, from, r.from-from)
+		}
+		if r.write {
+			p.dropUnlessLocked(n, r.from)
+		}
+		from = max(from, r.to)
+	}
+	p.dropPages(n, from)
+}
+
+// dropUnlessLocked drops the last page of a WRITE. The kernel has locked the page only if it has no
+// contents, and the request does not say which is the case.
+func (p *pageInvalidator) dropUnlessLocked(n *Inode, page int64) {
+	untilBlocked(func() { _ = p.kernel.InvalidatePages(n.Node, page, int64(pageSize)) })
+}
+
+// maxBlockedCheck ends untilBlocked where this process cannot see the state of its own threads.
+const maxBlockedCheck = 200 * time.Millisecond
+
+// untilBlocked makes a call that locks one page. It returns when the call has returned, or is waiting for
+// the lock. The call then goes on as soon as the page is unlocked.
+func untilBlocked(call func()) {
+	started := make(chan uint32, 1)
+	done := make(chan struct{})
+	go func() {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		defer close(done)
+		started <- uint32(unix.Gettid())
+		call()
+	}()
+	thread := <-started
+	deadline := time.Now().Add(maxBlockedCheck)
+	for {
+		blocked, known := proc.IsBlocked(thread)
+		if blocked || !known && time.Now().After(deadline) {
+			return
+		}
+		select {
+		case <-done:
+			return
+		case <-time.After(100 * time.Microsecond):
+		}
+	}
 }

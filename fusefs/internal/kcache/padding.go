@@ -145,8 +145,13 @@ func (n *Inode) takeReaders() (threads []uint32) {
 // its processor in between, most likely to dropPages, which wakes up when the same page is unlocked. So
 // dropPadding lets the readers run first.
 func (p *pageInvalidator) dropPadding(ctx context.Context, n *Inode, from int64) {
+	p.letReadersRun(ctx, n, func() { p.dropPages(n, from) })
+}
+
+// letReadersRun is dropPadding with another way to drop the pages.
+func (p *pageInvalidator) letReadersRun(ctx context.Context, n *Inode, drop func()) {
 	earlier := n.takeReaders()
-	p.dropPages(n, from)
+	drop()
 	concurrent := n.takeReaders()
 	for _, thread := range concurrent { // its page may have outlived this drop
 		n.mutableFile().eof.readers.add(thread)

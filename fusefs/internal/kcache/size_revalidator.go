@@ -211,15 +211,26 @@ func (m *sizeRevalidator) submit(r *revalidation) {
 	r.end(false)
 }
 
-// revalidate makes the system calls for r. If it fails, the kernel's size stays marked as stale.
+// revalidate carries out r. If it fails, the kernel's size stays marked as stale.
+//
+// While that mark is set, the kernel is made to ignore the size in all other replies. So revalidate fails
+// only for reasons that pass. After any other error, as after umount -l, the kernel learns the size from
+// those replies.
 func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error {
-	file, err := m.open(r.n.Ino)
-	if err == unix.EIO || err == unix.EINTR { // a group is down
+	err := m.callKernel(ctx, r)
+	if err == nil || err == unix.EIO || err == unix.EINTR || err == unix.EAGAIN { // a group is down, or a race
 		return err
-	} else if err != nil { // as after umount -l; the kernel must then learn the size from other replies
-		err = r.lock(ctx)
-		r.n.file().remote.sizeInReply.Store(false)
-		m.markStale(r.n.Ino) // so that invalidateNow makes up for any growth that it has left to r
+	}
+	err = r.lock(ctx)
+	r.n.file().remote.sizeInReply.Store(false)
+	m.markStale(r.n.Ino) // so that invalidateNow makes up for any growth that it has left to r
+	return err
+}
+
+// callKernel makes the system calls for r.
+func (m *sizeRevalidator) callKernel(ctx context.Context, r *revalidation) error {
+	file, err := m.open(r.n.Node)
+	if err != nil {
 		return err
 	}
 	defer unix.Close(file)
@@ -253,7 +264,10 @@ const inoHandle = 0x81
 
 // open opens a file with O_PATH. It prefers a handle, which only root may use, because a name
 // makes it wait for changes to the root directory.
-func (m *sizeRevalidator) open(ino ids.Ino) (int, error) {
+//
+// Both must have the node ID, not the inode number. After a restart in place the two differ, and the
+// inode number finds the kernel's inode from before the restart, on which every request fails (U35).
+func (m *sizeRevalidator) open(node uint64) (int, error) {
 	path, err := m.openRoot()
 	if err != nil {
 		return -1, err
@@ -265,8 +279,8 @@ func (m *sizeRevalidator) open(ino ids.Ino) (int, error) {
 	}
 	defer unix.Close(root)
 	if !m.byName.Load() {
-		handle := binary.NativeEndian.AppendUint32(nil, uint32(ino>>32))
-		handle = binary.NativeEndian.AppendUint32(handle, uint32(ino))
+		handle := binary.NativeEndian.AppendUint32(nil, uint32(node>>32))
+		handle = binary.NativeEndian.AppendUint32(handle, uint32(node))
 		handle = binary.NativeEndian.AppendUint32(handle, 0)
 		file, err := unix.OpenByHandleAt(root, unix.NewFileHandle(inoHandle, handle), unix.O_PATH|unix.O_CLOEXEC)
 		if err != unix.EPERM && err != unix.ENOSYS {
@@ -274,7 +288,7 @@ func (m *sizeRevalidator) open(ino ids.Ino) (int, error) {
 		}
 		m.byName.Store(true)
 	}
-	return unix.Openat(root, nodeName(uint64(ino)), unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	return unix.Openat(root, nodeName(node), unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 }
 
 // lock takes the file's invalidateMu until r ends. It must not be called while r still waits for the
@@ -402,6 +416,14 @@ func (c *remoteChanges) isTruncated() bool { return c.lastTruncate.Load() > c.si
 // sizeMayBeStale reports whether the kernel's cached size awaits a revalidation.
 func (c *remoteChanges) sizeMayBeStale() bool {
 	return c.isTruncated() || c.asked.Load() > 0
+}
+
+// endEarlierState makes READs return the current contents although the kernel's size predates a truncation,
+// as after a local write. The truncation is about to return, so later reads are no longer concurrent with it.
+func (c *remoteChanges) endEarlierState() {
+	if c.isTruncated() {
+		c.lastOwnWrite.Store(max(c.lastTruncate.Load(), c.lastOwnWrite.Load()))
+	}
 }
 
 // askForRevalidation makes the next refresh of a file revalidate its size. It is for reasons other than a

@@ -93,6 +93,13 @@ func isRunnable(thread uint32) bool {
 	return strings.HasPrefix(stat[strings.LastIndexByte(stat, ')')+1:], " R")
 }
 
+// IsBlocked reports whether a thread is in an uninterruptible wait, as for the lock of a page. That is
+// the state D in proc_pid_stat(5).
+func IsBlocked(thread uint32) (blocked, known bool) {
+	stat := procFile(thread, "stat")
+	return strings.HasPrefix(stat[strings.LastIndexByte(stat, ')')+1:], " D"), stat != ""
+}
+
 // runTime returns the time that a thread has spent on processors (Linux's sched-stats.rst).
 func runTime(thread uint32) (_ time.Duration, ok bool) {
 	field, _, _ := strings.Cut(procFile(thread, "schedstat"), " ")

@@ -41,7 +41,6 @@ type Status struct {
 	Links       string       `json:"links,omitempty"`       // LinksTLS or LinksPlain; empty if standalone
 	Certificate *time.Time   `json:"certificate,omitempty"` // expiry of the node's certificate, if any
 	Keys        *Keys        `json:"keys,omitempty"`        // nil without a certificate authority
-	Consistency string       `json:"consistency"`
 
 	// MountProblem says why a node that serves has no working mount at Mount, and what to do. It keeps trying.
 	MountProblem string `json:"mount_problem,omitempty"`

@@ -14,7 +14,6 @@ import (
 	"dfs/internal/client"
 	"dfs/internal/client/dial"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/node/config"
 )
 
 // MaxClients is the maximum number of client mounts of a development cluster.
@@ -96,8 +95,7 @@ func (c *Cluster) startClients(ctx context.Context, binary string, clients []*No
 // changed since the last mount, in an order that spreads the clients over the nodes.
 func (c *Cluster) launchClient(ctx context.Context, binary string, n *Node) (*startup, error) {
 	first := c.Nodes[0].Config
-	options := fmt.Sprintf("timeout=0,consistency=%s,cache=%v", cmp.Or(first.Consistency, config.Causal),
-		time.Duration(first.Cache))
+	options := fmt.Sprintf("timeout=0,cache=%v", time.Duration(first.Cache))
 	if first.Soft > 0 {
 		options += ",soft=" + time.Duration(first.Soft).String()
 	}

@@ -66,13 +66,12 @@ type Cluster struct {
 // Options configures the cluster that Create sets up. Nodes must be between 1 and MaxNodes. The
 // other fields are passed to node.Config, where zero values select the defaults.
 type Options struct {
-	Nodes       int
-	Shards      int
-	Replicas    int
-	Consistency string
-	Cache       time.Duration
-	Soft        time.Duration
-	Leases      string // for Deploy only; it also applies to the clients
+	Nodes    int
+	Shards   int
+	Replicas int
+	Cache    time.Duration
+	Soft     time.Duration
+	Leases   string // for Deploy only; it also applies to the clients
 
 	RebuildAfter time.Duration
 }
@@ -196,7 +195,7 @@ func (c *Cluster) plan(o Options) error {
 	for n := 1; n <= o.Nodes; n++ {
 		c.Nodes = append(c.Nodes, c.node(n, node.Config{
 			Cluster: "dev-" + hex.EncodeToString(name), Shards: o.Shards, Replicas: o.Replicas,
-			Consistency: o.Consistency, Cache: config.Duration(o.Cache), Soft: config.Duration(o.Soft),
+			Cache: config.Duration(o.Cache), Soft: config.Duration(o.Soft),
 			RebuildAfter: config.Duration(o.RebuildAfter),
 		}))
 	}

@@ -116,7 +116,7 @@ func (c *Cluster) enrollNode(ctx context.Context, binary string, n *Node) error 
 		}
 		args = []string{"join", string(bytes.TrimSpace(token))}
 	}
-	args = append(args, "--data", cfg.Data, "--listen", cfg.Listen, "--mount", cfg.Mount, "--consistency", cfg.Consistency)
+	args = append(args, "--data", cfg.Data, "--listen", cfg.Listen, "--mount", cfg.Mount)
 	var settings []byte
 	if c.leases != "" {
 		settings = fmt.Appendf(settings, "leases = %q\n", c.leases)

@@ -37,10 +37,11 @@ func (o Write) apply(c *change) (errs.Kind, []byte) {
 		return errs.IO, nil
 	}
 	f.quota = o.Quota
+	size := f.Size
 	f.write(o.Off, length, c.data.LSN, int64(c.data.Off))
 	f.markWritten()
 	f.save()
-	return errs.OK, nil
+	return errs.OK, growthResult(size, f.Size)
 }
 
 func (o WriteMany) apply(c *change) (errs.Kind, []byte) {
@@ -62,6 +63,7 @@ func (o WriteMany) apply(c *change) (errs.Kind, []byte) {
 		return errs.IO, nil
 	}
 	f.quota = o.Quota
+	size := f.Size
 	at := int64(c.data.Off)
 	for _, p := range o.Parts {
 		f.write(p.Off, p.Len, c.data.LSN, at)
@@ -69,8 +71,19 @@ func (o WriteMany) apply(c *change) (errs.Kind, []byte) {
 	}
 	f.markWritten()
 	f.save()
-	return errs.OK, nil
+	return errs.OK, growthResult(size, f.Size)
 }
+
+// growthResult returns the result of a write that has taken a file from one size to another.
+func growthResult(before, after int64) []byte {
+	if after == before {
+		return nil
+	}
+	return []byte{1}
+}
+
+// Grew reports, given its result, whether a Write, WriteMany or Append has made its file longer.
+func Grew(result []byte) bool { return len(result) > 0 }
 
 func (o Append) apply(c *change) (errs.Kind, []byte) {
 	f := c.file(o.Ino)

@@ -96,7 +96,7 @@ type Op interface {
 	apply(c *change) (errs.Kind, []byte)
 }
 
-// Write writes the log record's data at offset Off. An empty write changes nothing. Result: none.
+// Write writes the log record's data at offset Off. An empty write changes nothing. Result: see Grew.
 type Write struct {
 	Ino   ids.Ino
 	Off   int64
@@ -104,7 +104,7 @@ type Write struct {
 }
 
 // WriteMany applies several writes to one file, in order. The log record's data must be exactly the
-// concatenation of the parts. Result: none.
+// concatenation of the parts. Result: see Grew.
 type WriteMany struct {
 	Ino   ids.Ino
 	Parts []Part

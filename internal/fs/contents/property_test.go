@@ -69,13 +69,19 @@ func (w oracle) apply(op Op, data []byte, now int64) (kind errs.Kind, body []byt
 	switch op := op.(type) {
 	case Write:
 		if len(data) > 0 {
-			w.file(op.Ino).put(op.Off, data, now)
+			f := w.file(op.Ino)
+			size := len(f.data)
+			f.put(op.Off, data, now)
+			return errs.OK, growthResult(int64(size), int64(len(f.data)))
 		}
 	case WriteMany:
+		f := w.file(op.Ino)
+		size := len(f.data)
 		for _, p := range op.Parts {
-			w.file(op.Ino).put(p.Off, data[:p.Len], now)
+			f.put(p.Off, data[:p.Len], now)
 			data = data[p.Len:]
 		}
+		return errs.OK, growthResult(int64(size), int64(len(f.data)))
 	case Append:
 		at := 0
 		if w[op.Ino] != nil {

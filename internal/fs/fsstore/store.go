@@ -148,6 +148,9 @@ func (s *Store) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) { s.acked.St
 // Leases implements vfs.Store.
 func (s *Store) Leases() vfs.Leases { return s.leases }
 
+// Rights implements vfs.Store.
+func (s *Store) Rights() vfs.Rights { return s.leases.Sharer() }
+
 // LeaseStats describes the leases of the mount.
 func (s *Store) LeaseStats() control.Leases {
 	st := s.leases.Stats()

@@ -32,7 +32,7 @@ func (g *Guard) redactNamespace(c router.Change) []byte {
 	case namespace.SetLock, namespace.Unlock, namespace.CancelLock, namespace.ReleaseNode, namespace.Release,
 		namespace.SetPins, namespace.Tmpfile:
 		return namespace.NoOp() // it makes the waiters for locks look again
-	case namespace.Lease, namespace.Intend, namespace.Return, namespace.EndHolding, namespace.Acquire:
+	case namespace.Lease, namespace.Intend, namespace.Return, namespace.EndHolding, namespace.Acquire, namespace.Share:
 		return namespace.Return{Holder: g.holder()}.Encode() // it makes the client look for recalls
 	}
 	tracked := func(ino ids.Ino) bool { return c.Tracked(namespace.InodeKey(ino)) }

@@ -67,6 +67,8 @@ type Guard struct {
 	credit  cache[ids.Quota, int64]             // bytes that may be written before a quota is checked again
 	recalls cache[namespace.Blocker, time.Time] // when the guard first saw a recall that the client waits for
 
+	fileRecalls cache[namespace.FileRecall, time.Time] // like recalls
+
 	mu         sync.Mutex
 	lockCredit int // lock requests before the client's locks are counted again
 }

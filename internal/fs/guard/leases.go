@@ -134,19 +134,24 @@ func (c *check) mayRevoke(b namespace.Blocker) bool {
 		return false
 	}
 	now := hlc.FromTime(c.cfg.Now())
-	if !namespace.GetDelegates(c.now.names).IsDraining(b.Node, now) ||
-		time.Duration(now-b.At) > namespace.MaxStall && !c.cfg.GroupDown() {
-		return true
+	if namespace.GetDelegates(c.now.names).IsDraining(b.Node, now) && c.stallExcuses(b.At) {
+		c.recalls.put(recall, time.Now())
+		return false
+	}
+	return true
+}
+
+// stallExcuses reports whether a stalled group excuses a draining holder that was recalled at a time.
+func (c *check) stallExcuses(recalled hlc.Timestamp) bool {
+	if time.Duration(hlc.FromTime(c.cfg.Now())-recalled) > namespace.MaxStall && !c.cfg.GroupDown() {
+		return false
 	}
 	if c.groupStalls == nil { // one wait is enough for all blockers (GD7)
 		ctx, cancel := context.WithTimeout(c.ctx, namespace.StallTime)
 		defer cancel()
 		c.groupStalls = new(len(c.cfg.Stalled(ctx)) > 0)
 	}
-	if *c.groupStalls {
-		c.recalls.put(recall, time.Now())
-	}
-	return !*c.groupStalls
+	return *c.groupStalls
 }
 
 // ageOfRecall returns for how long the guard has known of a recall. It keeps that time itself, because a client that

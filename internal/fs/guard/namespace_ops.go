@@ -37,6 +37,8 @@ func (c *check) namespaceOp(encoded []byte) ([]byte, error) {
 		return c.lease(op)
 	case namespace.Intend:
 		return c.intend(op)
+	case namespace.Share:
+		return c.share(op)
 	case namespace.Return:
 		return nil, c.requireHolder(op.Holder)
 	}

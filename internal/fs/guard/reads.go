@@ -27,14 +27,14 @@ const (
 	perLink           // those in reachable directories
 	perLock           // those of the files that it may lock
 	perQuota          // those of the quotas that apply to its tree
-	perHolder         // its own pins and its own namespace.Holding
+	perHolder         // its own pins, namespace.Holding and namespace.Sharing
 )
 
 // The tables by the first byte of their keys; see packages namespace and contents.
 var (
 	namespaceTables = [256]class{
 		'i': perInode, 'd': perInode, 'x': perInode, 'l': perLink, 'y': perLock, 'q': perQuota,
-		'n': perHolder, 'M': perHolder, 'J': pointwise,
+		'n': perHolder, 'M': perHolder, 'I': perHolder, 'J': pointwise, 'H': pointwise,
 		'u': pointwise, 'e': pointwise, 'f': pointwise, 'p': perSnapshot,
 		'b': shared, 'g': shared, 'h': shared, 'k': shared, 'm': shared, 'o': shared, 's': shared, 't': shared,
 	}
@@ -100,7 +100,8 @@ func (c *check) read(q router.Request) (rowFilter, error) {
 		return nil, nil
 	case class == perHolder:
 		holder, _ := namespace.PinHolder(q.Key)
-		if holder == c.cfg.Client || bytes.Equal(q.Key, namespace.HoldingKey(c.cfg.Client)) {
+		if holder == c.cfg.Client || bytes.Equal(q.Key, namespace.HoldingKey(c.cfg.Client)) ||
+			bytes.Equal(q.Key, namespace.SharingKey(c.cfg.Client)) {
 			return nil, nil
 		}
 	case class == perLock:

@@ -253,6 +253,9 @@ func (h *Holder) endDelegation(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := h.sharer.recordReadersLocked(ctx); err != nil {
+		return err
+	}
 	h.delegation = nil
 	h.keepOnlyLocked(d, nil)
 	return nil

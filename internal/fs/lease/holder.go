@@ -21,7 +21,7 @@ type Config struct {
 	Router *router.Router
 	Self   namespace.Holder // with the incarnation of Router
 	Shards int              // number of data shards
-	// Disabled keeps the mount from taking leases. It still respects those of others.
+	// Disabled keeps the mount from taking leases and rights. It still respects those of others.
 	Disabled bool
 	// WriteBack lets the mount queue changes. Physical is then required; it is the clock for their times.
 	WriteBack bool
@@ -74,6 +74,7 @@ type Holder struct {
 	pathsAfter   time.Duration     // they are not asked for before this time
 
 	intents map[ids.Ino]*intent
+	sharer  *Sharer
 
 	delegation       *delegation // may be nil, but not while anything is queued
 	acquiring        bool
@@ -108,8 +109,12 @@ func New(cfg Config) *Holder {
 	h.queue = queue{
 		rows: map[string]draftRow{}, created: map[ids.Ino]*newInode{}, window: 2 * batchSteps, maxBytes: firstQueuedBytes,
 	}
+	h.sharer = newSharer(h)
 	return h
 }
+
+// Sharer returns the mount's rights to the contents of files.
+func (h *Holder) Sharer() *Sharer { return h.sharer }
 
 // Observe replaces the Observer.
 func (h *Holder) Observe(o Observer) {
@@ -135,6 +140,8 @@ func (h *Holder) OnApply(sub ids.Subgroup, origin ids.NodeID, _ hlc.Timestamp, o
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.startLocked(&h.reviewer)
+		h.sharer.look = true
+		h.startLocked(&h.sharer.exchanger)
 	}
 }
 
@@ -180,10 +187,10 @@ func (h *Holder) termLocked() time.Duration {
 	return left
 }
 
-// ReturnAll gives up all leases, and the intents that are not in use, so that nobody waits for a mount that is
-// about to stop. Call Drain first. The Holder stays usable.
+// ReturnAll gives up all leases, and the intents and rights that are not in use, so that nobody waits for a mount
+// that is about to stop. Call Drain first. The Holder stays usable.
 func (h *Holder) ReturnAll(ctx context.Context) error {
-	if err := cmp.Or(h.returnIdleDelegation(ctx, 0), h.returnIdleLeases(ctx, 0)); err != nil {
+	if err := cmp.Or(h.returnIdleDelegation(ctx, 0), h.returnIdleLeases(ctx, 0), h.sharer.returnAll(ctx)); err != nil {
 		return err
 	}
 	return h.returnIntents(ctx, false, func(*intent) bool { return true })

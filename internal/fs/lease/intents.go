@@ -249,13 +249,17 @@ func (h *Holder) reportOverdue(blockers []namespace.Blocker) {
 	if i < 0 {
 		return
 	}
-	holder := fmt.Sprint("node ", uint32(blockers[i].Node))
-	if id := blockers[i].Node; id.IsClient() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.reportSilentLocked(blockers[i].Node)
+}
+
+func (h *Holder) reportSilentLocked(id ids.NodeID) {
+	holder := fmt.Sprint("node ", uint32(id))
+	if id.IsClient() {
 		holder = fmt.Sprint("client ", id.ClientNumber())
 	}
 	h.cfg.Logger.Warn("a call has waited for a mount that did not return its lease", "holder", holder)
-	h.mu.Lock()
-	defer h.mu.Unlock()
 	h.stats.Revocations++
 }
 

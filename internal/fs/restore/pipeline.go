@@ -61,6 +61,7 @@ func (p *pipeline) wait() error {
 			err = res.Kind
 		} else if err == nil {
 			p.rs.fs.Bypassed(o.sub, res.Timestamp, o.op)
+			p.err = cmp.Or(p.err, p.rs.fs.Announce(ctx, o.sub, o.op))
 		}
 		p.err = cmp.Or(p.err, o.then(res, err))
 	}

@@ -121,6 +121,9 @@ func (fs *FS) Clone(ctx *Caller, src *File, srcOff int64, dst *Handle, dstOff, l
 	}
 	from, err := fs.CloneSource(ctx, src.Ino, src.At, dst.File.Ino, new(RetentionCheck))
 	if err == nil {
+		err = fs.Reads.settle(ctx, src, false)
+	}
+	if err == nil {
 		err = fs.mayChange(ctx, dst)
 	}
 	if err == nil {

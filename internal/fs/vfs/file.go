@@ -35,6 +35,8 @@ type fileState struct {
 	lastOpen   lastOpenAttr
 	lockOwners lockOwners
 	runs       fileRuns
+	// writebacks counts the writes of mapped pages, and announced those before the last announceWriteback.
+	writebacks, announced atomic.Uint64
 	// unprivilegedAt is 1 + the namespace's change count at which the file was found to have no setuid bit,
 	// setgid bit or capabilities; 0 if never.
 	unprivilegedAt atomic.Uint64
@@ -98,9 +100,12 @@ func (sr *StateReader) StateOf(ctx index.Scope, f *File, sub ids.Subgroup) (inde
 }
 
 // Contents returns the state of a file's data shard at its timestamp. For a live file, it includes
-// every write that has returned on this node.
+// every write that has returned on any mount.
 func (sr *StateReader) Contents(ctx index.Scope, f *File) (index.Reader, error) {
 	if err := sr.awaitWrites(ctx, f); err != nil {
+		return nil, err
+	}
+	if err := sr.settle(ctx, f, sawNamespace(ctx)); err != nil {
 		return nil, err
 	}
 	return sr.StateOf(ctx, f, sr.store.DataShard(f.Ino))
@@ -120,8 +125,9 @@ func (sr *StateReader) FileAttr(ctx context.Context, f *File) (a contents.Attr, 
 	if a, queued := sr.store.Leases().QueuedAttr(f.Ino); queued && f.Live() && f.Idle() {
 		return a, nil
 	}
+	current := sawNamespace(ctx)
 	err = sr.readShard(ctx, sr.store.DataShard(f.Ino), func(ctx index.Scope) error {
-		r, err := sr.leasedContents(ctx, f)
+		r, err := sr.leasedContents(ctx, f, current)
 		if err == nil && f.Live() {
 			r = index.Strict(r) // or a file whose directory has left the root would look empty
 		}
@@ -134,14 +140,17 @@ func (sr *StateReader) FileAttr(ctx context.Context, f *File) (a contents.Attr, 
 }
 
 // leasedContents is like Contents, but under a lease the state is not fixed at a timestamp. It then suits one read, of
-// the file's attributes or of its bytes.
-func (sr *StateReader) leasedContents(ctx index.Scope, f *File) (index.Reader, error) {
+// the file's attributes or of its bytes. current is as for Rights.Settle.
+func (sr *StateReader) leasedContents(ctx index.Scope, f *File, current bool) (index.Reader, error) {
 	sub := sr.store.DataShard(f.Ino)
 	if err := sr.awaitWrites(ctx, f); err != nil {
 		return nil, err
 	}
 	if f.Live() && sr.leased(ctx, sub, f.claim(namespace.Contents), 0) {
-		return sr.store.Applied(ctx, sub), nil
+		return sr.store.Applied(ctx, sub), nil // no other mount has an intent, so none has a buffered write
+	}
+	if err := sr.settle(ctx, f, current); err != nil {
+		return nil, err
 	}
 	return sr.StateOf(ctx, f, sub)
 }

@@ -32,8 +32,6 @@ type Config struct {
 	// ReadOnly keeps the background work from submitting anything but the operations that locks and the
 	// release of orphans need. The user of the package must refuse changes.
 	ReadOnly bool
-	// Strict makes each write wait until every member has received it.
-	Strict bool
 	// NoAtime disables access time updates.
 	NoAtime bool
 	// StrictAtime makes every read update the access time.
@@ -59,7 +57,7 @@ const (
 )
 
 // Kernel is the layer above the filesystem, which caches what it has been told and references inodes.
-// Only WriteBack, Revalidate, Recall, BeforeRemoval and Evict may block.
+// Only WriteBack, Revalidate, Refresh, DropPages, AwaitsOthers, Recall, BeforeRemoval and Evict may block.
 type Kernel interface {
 	// OnQueued takes the place of Events.OnAcknowledge for an operation that the mount has queued. thread is that of
 	// the kernel's request for it, or 0.
@@ -76,6 +74,14 @@ type Kernel interface {
 	// Revalidate returns once the mappings of a file that has just been locked, and of all others that the
 	// lock may guard, show what was submitted before the lock was last released.
 	Revalidate(ctx context.Context, locked *File)
+
+	// Refresh, DropPages and ExpireAttrsIn carry out the calls of a lease.FileObserver.
+	Refresh(ino ids.Ino) error
+	DropPages(ino ids.Ino)
+	ExpireAttrsIn(homes []ids.Ino)
+	// AwaitsOthers reports that a request which has changed a file is waiting for other mounts. Until
+	// done is called, Refresh must not wait for the locks that the kernel holds for that request.
+	AwaitsOthers(ino ids.Ino) (done func())
 
 	// Recall returns once the kernel caches nothing under the leases on claims.
 	Recall(claims []namespace.Claim)
@@ -101,6 +107,7 @@ type FS struct {
 	cfg    Config
 	store  Store
 	leases Leases
+	rights Rights
 	kernel Kernel
 	log    *slog.Logger
 
@@ -136,14 +143,18 @@ func New(ctx context.Context, cfg Config) *FS {
 		ctx: ctx, cfg: cfg, store: store, leases: store.Leases(), kernel: cfg.Kernel, log: lograte.Limit(cfg.Logger),
 		files: newOpenFiles(cfg.Kernel, wakeReaper), pause: pause{begun: make(chan struct{})},
 	}
-	if fs.leases.WritesBack() && !cfg.Strict {
+	if cfg.Standalone {
+		fs.Reads.rights = SoleRights{}
+	}
+	fs.rights = fs.Reads.rights
+	if fs.leases.WritesBack() {
 		fs.bursts = new(bursts)
 		fs.Callers.bursts = fs.bursts
 	}
 	fs.coalescer = newWriteCoalescer(store, fs.trackWrite, cfg.Logger)
 	fs.ops = &submitter{
 		ctx: ctx, store: store, leases: fs.leases, kernel: cfg.Kernel, threads: cfg.Threads, files: fs.files,
-		coalescer: fs.coalescer, tasks: fs.Tasks, bypassed: fs.Bypassed, standalone: cfg.Standalone,
+		coalescer: fs.coalescer, tasks: fs.Tasks, rights: fs.rights, bypassed: fs.Bypassed, standalone: cfg.Standalone,
 	}
 	fs.quotas = newQuotaEnforcer(store, fs.Reads, fs.ops, fs.files)
 	fs.atimes = newAtimeTracker(store, cfg.NoAtime || cfg.ReadOnly, cfg.StrictAtime)
@@ -192,6 +203,7 @@ func (fs *FS) FinalFlush() error {
 	fs.coalescer.finalFlush()
 	ctx, cancel := context.WithTimeout(context.Background(), namespace.LeaseTerm)
 	defer cancel()
+	fs.closeAll(ctx)
 	if outage, _ := fs.store.Outage(ids.Namespace); outage == 0 {
 		_ = fs.leases.ReturnAll(ctx) // otherwise the next writer revokes them
 	}

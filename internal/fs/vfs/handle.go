@@ -25,6 +25,7 @@ type Handle struct {
 	lockIno    ids.Ino // the number under which the file is locked
 	execOwner  uint64  // the owner of the lock of a running program, or 0; see exec.go
 	appendOnly bool
+	unregister func() // see FS.registerHandle; may be nil
 
 	accessed    atomic.Bool   // a read through this handle has been checked for an atime update
 	fills       atomic.Bool   // it has created its file in the queue, which may still take its writes

@@ -92,6 +92,7 @@ type SavedFile struct {
 // SavedHandle is the state of a Handle.
 type SavedHandle struct {
 	Flags      uint32
+	Home       ids.Ino // the Inode.Home of a live regular file, and otherwise 0
 	LockIno    ids.Ino
 	ExecOwner  uint64
 	AppendOnly bool
@@ -151,6 +152,9 @@ func (h *Handle) Save() SavedHandle {
 		Flags: h.Flags, LockIno: h.lockIno, ExecOwner: h.execOwner, AppendOnly: h.appendOnly, Failed: h.failed,
 		ErrorsSeen: h.errorsSeen, LockOwners: h.lockOwners, Lost: h.lost.Load(), Run: int(h.runStateLocked()),
 	}
+	if h.unregister != nil {
+		saved.Home = h.File.LeaseDir()
+	}
 	s.lockOwners.mu.Lock()
 	defer s.lockOwners.mu.Unlock()
 	for owner, latest := range s.lockOwners.all {
@@ -172,6 +176,10 @@ func (fs *FS) RestoreHandle(f *File, saved SavedHandle) (*Handle, error) {
 	h.lockIno, h.execOwner, h.appendOnly = saved.LockIno, saved.ExecOwner, saved.AppendOnly
 	h.failed, h.errorsSeen, h.lockOwners = saved.Failed, saved.ErrorsSeen, saved.LockOwners
 	h.lost.Store(saved.Lost)
+	if saved.Home != 0 {
+		f.leaseDir.Store(uint64(saved.Home))
+		fs.registerHandle(h)
+	}
 	if run != runNone {
 		h.advanceRun(run, 0)
 	}

@@ -46,11 +46,6 @@ func (fs *FS) intendToWrite(ctx index.Scope, h *Handle) error {
 	if h.intends.Load() {
 		return nil
 	}
-	if h.File.LeaseDir() == 0 { // after a live upgrade
-		if _, _, err := fs.Reads.currentInode(ctx, h.File); err != nil {
-			return err
-		}
-	}
 	claim := h.File.claim(namespace.Contents)
 	err := fs.ops.intend(ctx, claim)
 	if err == nil && h.intends.Swap(true) {

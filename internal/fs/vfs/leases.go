@@ -204,6 +204,11 @@ func (fs *FS) AttrsValidFor(f *File, regular bool) time.Duration {
 	if regular && left > 0 {
 		left = min(left, remaining(fs.store.DataShard(f.Ino), namespace.Contents))
 	}
+	// A local shard does not hear of a write that another mount has buffered. A local namespace hears of
+	// the request for that right, and a lease on the contents rules it out.
+	if regular && left > 0 && IsRemote(fs.store, ids.Namespace) && !IsRemote(fs.store, fs.store.DataShard(f.Ino)) {
+		left = min(left, fs.rights.Remaining(f.ref(), namespace.UsesFile))
+	}
 	return left
 }
 
@@ -221,6 +226,7 @@ func (fs *FS) NamesValidFor(dir ids.Ino, part namespace.Parts, keep time.Duratio
 
 // ObserveLeases keeps the kernel's caches within the leases. The change count stops the replies that are under way.
 func (fs *FS) ObserveLeases() {
+	fs.observeRights()
 	fs.leases.Observe(lease.Observer{
 		Granted: func() { fs.Changes.Advance(ids.Namespace) },
 		Recalled: func(claims []namespace.Claim) {

@@ -31,11 +31,18 @@ func (fs *FS) Open(ctx *Caller, h *Handle, killPrivileges bool) (unchanged bool,
 		if err != nil {
 			fs.closes.closeRun(h, runTruncated)
 			fs.endIntent(h)
+			fs.unregisterHandle(h)
 			fs.files.remove(f)
 		}
 	}()
 	if err := fs.checkOpen(ctx, h); err != nil {
 		return false, err
+	}
+	fs.registerHandle(h)
+	if IsReadable(h.Flags) {
+		if err := fs.CacheFile(ctx, f); err != nil {
+			return false, err
+		}
 	}
 	sub := fs.store.DataShard(f.Ino)
 	if h.Flags&unix.O_TRUNC != 0 {
@@ -105,6 +112,7 @@ func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, ino
 	s, names := h.File.mutableState(), fs.Changes.names.Load()
 	h.author = author
 	h.File.noteInode(inode)
+	fs.registerHandle(h)
 	h.intends.Store(IsWritable(h.Flags) && fs.ops.tryIntend(h.File.claim(namespace.Contents)))
 	changes, r := fs.ruleChanges.Load(), draft(index.NewScope(ctx), fs.store)
 	if now, err := namespace.Stat(r, h.File.Ino); err == nil {
@@ -169,6 +177,9 @@ func (fs *FS) Fsync(ctx context.Context, h *Handle) Pending[struct{}] {
 // awaitWrites waits until the pending writes of a file are delivered or, if synced is set, durable. Its
 // outcome is h.writeError (U7).
 func (fs *FS) awaitWrites(ctx context.Context, h *Handle, synced bool) Pending[struct{}] {
+	if err := fs.announceWriteback(ctx, h.File); err != nil {
+		return Failed[struct{}](err)
+	}
 	writes := &h.File.state().writes
 	if !synced && writes.idle() {
 		return finished(struct{}{}, h.writeError(false))
@@ -253,6 +264,7 @@ func (fs *FS) Release(h *Handle, willWait func()) {
 	fs.locks.onRelease(h, willWait)
 	fs.endExec(h)
 	fs.endIntent(h)
+	fs.unregisterHandle(h)
 	fs.files.remove(f)
 }
 

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/errs"
 )
 
@@ -19,7 +20,8 @@ type pendingWrite struct {
 // pendingWrites is the queue of one inode's pending writes, oldest first (U7). Requests for the
 // inode's contents or attributes drain it first, so a node always reads its own writes.
 type pendingWrites struct {
-	count atomic.Int32 // len(queue), for a lock-free fast path
+	count   atomic.Int32  // len(queue), for a lock-free fast path
+	growths atomic.Uint64 // delivered writes that have made the file longer
 
 	mu    sync.Mutex
 	queue []pendingWrite
@@ -154,7 +156,7 @@ func waitDelivered(ctx context.Context, c Call) error {
 func (w *pendingWrites) reapLocked() {
 	n := 0
 	for n < len(w.queue) && w.queue[n].call.Ready() {
-		if k := w.queue[n].finish(); k != errs.OK {
+		if k := w.finish(&w.queue[n]); k != errs.OK {
 			w.queue[n].h.fail(k)
 			w.failures, w.lastError = w.failures+1, k
 		}
@@ -170,13 +172,16 @@ func (w *pendingWrites) reapLocked() {
 }
 
 // finish returns a delivered write's result, and runs its callback on success.
-func (p *pendingWrite) finish() errs.Kind {
+func (w *pendingWrites) finish(p *pendingWrite) errs.Kind {
 	res, err := p.call.Wait(context.Background())
 	switch {
 	case err != nil:
 		return KindOf(err)
 	case res.Kind == errs.OK && p.done != nil:
 		p.done(res)
+	}
+	if contents.Grew(res.Body) {
+		w.growths.Add(1)
 	}
 	return res.Kind
 }

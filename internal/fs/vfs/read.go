@@ -43,7 +43,7 @@ func (fs *FS) Read(
 }
 
 func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier func() index.Reader) (int, error) {
-	r, err := fs.Reads.leasedContents(ctx, f)
+	r, err := fs.Reads.leasedContents(ctx, f, sawNamespace(ctx))
 	if err != nil {
 		return 0, err
 	}

@@ -18,6 +18,7 @@ import (
 // StateReader reads the replicated state on behalf of requests.
 type StateReader struct {
 	store       Store
+	rights      Rights
 	root        ids.Ino
 	rootTimeout time.Duration
 	// unavailableSince is when ForRoot first had to wait for the current state. It is nil
@@ -30,7 +31,7 @@ type StateReader struct {
 
 // NewStateReader returns a reader for a mount of the directory root; see ForRoot for rootTimeout.
 func NewStateReader(store Store, root ids.Ino, rootTimeout time.Duration) *StateReader {
-	return &StateReader{store: store, root: root, rootTimeout: rootTimeout}
+	return &StateReader{store: store, rights: store.Rights(), root: root, rootTimeout: rootTimeout}
 }
 
 // Latest returns a subgroup's current state (a linearizable read). That of the namespace has what this mount has
@@ -48,6 +49,9 @@ func (sr *StateReader) latest(ctx index.Scope, sub ids.Subgroup) (index.Reader, 
 	r, err := sr.store.ReadLatest(ctx, sub)
 	if err == nil && sub == ids.Namespace {
 		sr.MarkAvailable()
+		if c, ok := ctx.(*Caller); ok {
+			c.SawNamespace.Store(true)
+		}
 	}
 	return r, err
 }

@@ -19,6 +19,7 @@ type unreachableStore struct {
 	replica, down bool // replica means that it uses a local replica while it is up
 }
 
+func (s *unreachableStore) Rights() Rights                     { return SoleRights{} }
 func (s *unreachableStore) Colocated(ids.Subgroup) bool        { return false }
 func (s *unreachableStore) CanReadLatest(...ids.Subgroup) bool { return s.replica && !s.down }
 

@@ -32,6 +32,8 @@ type Store interface {
 
 	// Leases returns the leases and intents of this node.
 	Leases() Leases
+	// Rights returns the rights of this node to the contents of files.
+	Rights() Rights
 	// Space returns the capacity of the cluster as this node knows it, without blocking.
 	Space() Space
 	// Usage asks a replica of the namespace about the space below a directory. It waits for all groups.
@@ -51,6 +53,18 @@ type Leases interface {
 	ReturnAll(context.Context) error
 	Settle(index.Scope, namespace.Claim) (since hlc.Timestamp, _ error)
 	Queue
+}
+
+// Rights is a *lease.Sharer, which documents the methods.
+type Rights interface {
+	Observe(lease.FileObserver)
+	Open(f namespace.FileRef, reads bool) (closed func())
+	CloseAll()
+	Remaining(namespace.FileRef, namespace.Rights) time.Duration
+	Settle(ctx index.Scope, f namespace.FileRef, current bool) error
+	Cache(index.Scope, namespace.FileRef) error
+	BeforeChange(index.Scope, namespace.FileRef) error
+	AfterChange(ctx index.Scope, f namespace.FileRef, resized bool) error
 }
 
 // Queue is the part of Leases for write-back.

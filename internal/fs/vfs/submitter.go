@@ -16,6 +16,7 @@ type submitter struct {
 	ctx       context.Context // ends with the mount
 	store     Store
 	leases    Leases
+	rights    Rights
 	kernel    Kernel
 	threads   Threads
 	files     *openFiles
@@ -46,6 +47,9 @@ func (s *submitter) submitAs(
 		return nil, err
 	}
 	defer s.release(claims...)
+	if err := s.beforeChange(ctx, claims); err != nil {
+		return nil, err
+	}
 	if !IsBackground(ctx) {
 		if err := s.coalescer.flush(ctx); err != nil {
 			return nil, err
@@ -91,7 +95,7 @@ func (s *submitter) trySubmit(ctx context.Context, sub ids.Subgroup, op []byte, 
 		return nil, false
 	}
 	claims, err := s.requiredClaims(ctx, sub, op, data)
-	if err != nil || !s.tryIntend(claims...) {
+	if err != nil || !s.isSettled(claims) || !s.tryIntend(claims...) {
 		return nil, false
 	}
 	defer s.release(claims...)
@@ -134,13 +138,21 @@ func (s *submitter) withAuthor(ctx context.Context, sub ids.Subgroup, op []byte)
 	return op
 }
 
-// do submits an operation and waits for its result.
+// do submits an operation and waits for its result, and for the kernels of other mounts.
 func (s *submitter) do(ctx context.Context, sub ids.Subgroup, op []byte) (Result, error) {
 	call, err := s.submit(ctx, sub, op)
 	if err != nil {
 		return Result{}, err
 	}
-	return s.await(ctx, call, sub, op)
+	res, err := s.await(ctx, call, sub, op)
+	if err != nil {
+		return res, err
+	}
+	if err := s.afterOp(ctx, sub, op); err != nil {
+		s.bypassed(sub, res.Timestamp, op) // the kernel assumes that the operation has failed
+		return res, err
+	}
+	return res, nil
 }
 
 // await waits for the result of an operation.
@@ -165,7 +177,7 @@ func failureOf(res Result, err error) error {
 }
 
 // Submit submits an operation, after all that this mount has answered, without waiting for its delivery.
-// If ctx is a Caller, that is its author. Call Bypassed once it has taken effect, unless it changes
+// If ctx is a Caller, that is its author. Call Bypassed and Announce once it has taken effect, unless it changes
 // nothing that the kernel caches.
 func (fs *FS) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
 	claims, err := fs.ops.allClaims(ctx, sub, op)
@@ -176,6 +188,9 @@ func (fs *FS) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[
 		return nil, err
 	}
 	defer fs.ops.release(claims...)
+	if err := fs.ops.beforeChange(ctx, claims); err != nil {
+		return nil, err
+	}
 	call, err := fs.ops.submit(ctx, sub, op, data...)
 	return inOrder(call), err
 }

@@ -34,3 +34,7 @@ func (noKernel) Closed(*File)                                 {}
 func (noKernel) Recall([]namespace.Claim)                     {}
 
 func (noKernel) BeforeRemoval(context.Context, []footprint.Name) func() { return func() {} }
+func (noKernel) Refresh(ids.Ino) error                                  { return nil }
+func (noKernel) DropPages(ids.Ino)                                      {}
+func (noKernel) ExpireAttrsIn([]ids.Ino)                                {}
+func (noKernel) AwaitsOthers(ids.Ino) func()                            { return func() {} }

@@ -31,8 +31,9 @@ type Write struct {
 // end returns the offset after the write's last byte.
 func (w *Write) end() int64 { return w.Off + int64(len(w.Data)) }
 
-// Write submits a write, or adds it to a batch. It does not wait for the delivery, unless the write is
-// synchronous; a later call reports a failure (U7). An append fails with ErrPostponed if the mount pauses.
+// Write submits a write, or adds it to a batch. It waits for the delivery only if the write is
+// synchronous or another mount uses the file (U36). Otherwise a later call reports a failure (U7).
+// An append fails with ErrPostponed if the mount pauses.
 //
 // If around is not nil, Write calls it once the write has passed its checks and is next in order. around
 // must call submit, or else WriteParts.
@@ -54,20 +55,44 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 			return err
 		}
 	}
+	growths := f.state().writes.growths.Load()
 	if around == nil {
 		err = fs.submitWrite(ctx, w)
 	} else {
 		w := w // only this copy escapes to the heap
 		err = around(func() error { return fs.submitWrite(ctx, w) })
 	}
-	if err != nil || !fs.cfg.Strict && !w.Sync {
+	if err != nil {
 		return err
 	}
+	return fs.finishWrite(ctx, &w, growths)
+}
+
+// finishWrite waits for what must happen before a submitted write returns. growths is the count of
+// pendingWrites from before the write.
+func (fs *FS) finishWrite(ctx *Caller, w *Write, growths uint64) error {
+	h := w.Handle
+	f := h.File
+	if w.Writeback {
+		f.mutableState().writebacks.Add(1)
+	}
+	queued := h.fills.Load() && f.Idle()
+	shared := !w.Writeback && !queued && !fs.mayBuffer(f)
+	if !shared && !w.Sync {
+		return nil
+	}
+	submitted(ctx) // also if it is only in a batch
 	if err := f.state().writes.drain(ctx); err != nil {
 		return err
 	}
 	if k := h.takeError(); k != errs.OK {
 		return errs.New(k, "write")
+	}
+	if shared {
+		resized := f.state().writes.growths.Load() != growths
+		if err := fs.ops.afterChange(ctx, f.ref(), resized); err != nil {
+			return err
+		}
 	}
 	if w.Sync {
 		return fs.Sync(ctx, fs.store.DataShard(f.Ino))
@@ -136,7 +161,12 @@ func (fs *FS) submitWrite(ctx index.Scope, w Write) error {
 		if err := fs.intendToWrite(ctx, w.Handle); err != nil {
 			return err
 		}
-		if !fs.cfg.Strict && !w.Sync && ctx.ReadErr() == nil {
+		if !w.Writeback { // the file is open for reading, so no other mount buffers
+			if err := fs.rights.BeforeChange(ctx, f.ref()); err != nil {
+				return err
+			}
+		}
+		if !w.Sync && ctx.ReadErr() == nil {
 			if taken, err := fs.coalescer.add(ctx, w); taken || err != nil {
 				return err
 			}

@@ -39,12 +39,6 @@ const (
 	MaxCache = Duration(time.Hour)
 )
 
-// The values of Config.Consistency.
-const (
-	Causal = "causal" // write(2) returns once the operation is submitted; order is preserved
-	Strict = "strict" // write(2) returns once every member has the operation
-)
-
 // The values of Config.Leases.
 const (
 	WriteBack  = "write-back" // the mount caches directories under leases, and queues bursts of changes
@@ -105,8 +99,6 @@ type Config struct {
 	// RebuildAfter is how long a node may be down before other nodes take over its replicas. The
 	// value on the leader applies.
 	RebuildAfter Duration `toml:"rebuild_after,omitempty"`
-	// Consistency is Causal (the default) or Strict.
-	Consistency string `toml:"consistency,omitempty"`
 	// Cache is how long the kernel caches dentries and attributes. With 0 it caches them only under
 	// a lease, so they are never stale.
 	Cache Duration `toml:"cache,omitempty"`
@@ -165,7 +157,6 @@ func (c Config) WithDefaults() Config {
 		c.ID = 1
 	}
 	c.Listen, c.Advertise = withPortOf(c.Listen, c.Advertise), withPortOf(c.Advertise, c.Listen)
-	c.Consistency = cmp.Or(c.Consistency, Causal)
 	c.Leases = cmp.Or(c.Leases, WriteBack)
 	c.Atime = cmp.Or(c.Atime, Relatime)
 	c.History = cmp.Or(c.History, "on")
@@ -265,9 +256,6 @@ func (c Config) Validate() error {
 	}
 	if c.RebuildAfter < Duration(time.Second) {
 		report("rebuild_after: %v is less than 1s", time.Duration(c.RebuildAfter))
-	}
-	if c.Consistency != Causal && c.Consistency != Strict {
-		report("consistency: %q is neither %q nor %q", c.Consistency, Causal, Strict)
 	}
 	if c.Cache != 0 && c.Cache < minCache || c.Cache > MaxCache {
 		report("cache: %v is not 0 or between %v and %v",

@@ -19,7 +19,6 @@ listen = "10.0.0.1:7940"
 data = "/var/lib/dfs"
 mount = "/mnt/dfs"
 shards = 8
-consistency = "strict"
 atime = "noatime"
 allow_other = false
 max_clock_skew = "250ms"
@@ -45,7 +44,7 @@ func TestParseConfig(t *testing.T) {
 		t.Errorf("members %v", got)
 	}
 	if time.Duration(c.MaxSkew) != 250*time.Millisecond || c.Memory != 1<<30 || *c.AllowOther ||
-		c.Consistency != Strict || c.Atime != NoAtime {
+		c.Atime != NoAtime {
 		t.Errorf("got %+v", c)
 	}
 	text, err := c.Encode()
@@ -70,7 +69,7 @@ func TestDefaults(t *testing.T) {
 // ND1: all errors are reported at once, each with its key.
 func TestValidateReportsEverything(t *testing.T) {
 	c := Config{
-		Cluster: "a b", Listen: "7940", Mount: "/mnt/dfs", Data: "/mnt/dfs/data", Shards: -1, Consistency: "maybe",
+		Cluster: "a b", Listen: "7940", Mount: "/mnt/dfs", Data: "/mnt/dfs/data", Shards: -1,
 		Atime:   "strictatime",
 		MaxSkew: 1, Memory: 1, LogLevel: "loud",
 		Peers: map[string]string{"x": "h:1", "2": "h", "3": "h:0", "4": "7940", "5": ":1"},
@@ -80,7 +79,7 @@ func TestValidateReportsEverything(t *testing.T) {
 	if !errors.As(err, &found) || errs.KindOf(err) != errs.Invalid {
 		t.Fatalf("got %v", err)
 	}
-	for _, field := range []string{"cluster:", "id:", "listen:", "mount:", "shards:", "consistency:", "atime:",
+	for _, field := range []string{"cluster:", "id:", "listen:", "mount:", "shards:", "atime:",
 		"max_clock_skew:", "memory:", "log_level:",
 		`peers: "x"`, "peers: node 2", "peers: node 3", "peers: node 4", "peers: node 5"} {
 		if !strings.Contains(err.Error(), "\n  "+field) {

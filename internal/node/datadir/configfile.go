@@ -102,9 +102,6 @@ func minimalConfig(c config.Config) config.Config {
 		Cluster: c.Cluster, ID: c.ID, Listen: c.Listen, Advertise: c.Advertise,
 		Data: c.Data, Mount: c.Mount, Zone: c.Zone, Insecure: c.Insecure,
 	}
-	if c.Consistency != config.Causal {
-		short.Consistency = c.Consistency
-	}
 	return short
 }
 

@@ -109,7 +109,6 @@ Workloads:
 	f.StringVar(&againstOptions, "against-options", "", "for --against and --clients: mount `options` of the baseline")
 	f.IntVar(&clients, "clients", 0, "for --cluster: run the workloads on this many clients instead of the nodes")
 	f.IntVar(&o.Nodes, "nodes", 3, "number of nodes for --cluster")
-	f.StringVar(&o.Consistency, "consistency", "", "consistency mode for --cluster: causal or strict")
 	f.StringVar(&c.DiskDir, "disk", os.TempDir(), "directory on the disk that the filesystem stores its data on")
 	f.BoolVar(&c.Drop, "drop-caches", true, "drop the kernel's caches before cold reads (needs root)")
 	f.BoolVar(&plain, "alone", false, "skip the loopback baseline")

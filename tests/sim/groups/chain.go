@@ -66,9 +66,12 @@ func (r recorder) applyQueued(
 	return kind, body
 }
 
-// noteLeaseOp records whether a lease may have been revoked.
-func (y *tenancy) noteLeaseOp(encoded []byte) {
+// noteLeaseOp records whether a lease may have been revoked. r is the state after the operation.
+func (y *tenancy) noteLeaseOp(r index.Reader, encoded []byte) {
 	op, _ := namespace.Decode(encoded)
+	if share, ok := op.(namespace.Share); ok {
+		y.sharing.onShare(r, share)
+	}
 	intend, _ := op.(namespace.Intend)
 	y.revoked = y.revoked || slices.ContainsFunc(intend.Waited, func(b namespace.Blocker) bool { return b.Overdue })
 }

@@ -33,6 +33,8 @@ func report(s *scenario, failed failure) string {
 		test = "TestObjects"
 	} else if s.tenancy != nil && s.tenancy.writesBack {
 		test = "TestWriteBack"
+	} else if s.tenancy != nil && s.tenancy.sharing != nil {
+		test = "TestRights"
 	} else if s.tenancy != nil {
 		test = "TestLeases"
 	} else if s.copies {
@@ -56,6 +58,7 @@ type totals struct {
 	leasedReads, refusals, recalls, revocations             int
 	replaced, restored, relocated                           int
 	queued, lostQueues                                      int
+	buffered, writtenThrough, cachedReads                   int
 	simulated                                               time.Duration
 }
 
@@ -86,6 +89,11 @@ func (t *totals) add(s *scenario) {
 	if y := s.tenancy; y != nil {
 		t.leasedReads, t.refusals = t.leasedReads+y.leasedReads, t.refusals+y.refusals
 		t.lostQueues += count(y.lostQueues > 0)
+		if g := y.sharing; g != nil {
+			t.buffered += g.buffered
+			t.writtenThrough += g.writtenThrough
+			t.cachedReads += g.cachedReads
+		}
 		for _, h := range y.holders {
 			t.queued += int(h.Stats().Queued)
 			t.recalls, t.revocations = t.recalls+int(h.Stats().Recalls), t.revocations+int(h.Stats().Revocations)
@@ -134,6 +142,16 @@ func TestLeases(t *testing.T) {
 	t.Logf("%v; %d reads under a lease, %d refused operations, %d recalls answered, %d waited out",
 		total, total.leasedReads, total.refusals, total.recalls, total.revocations)
 	if total.seeds >= 20 && min(total.leasedReads, total.refusals, total.recalls, total.revocations) == 0 {
+		t.Error("the runs have missed a part of the protocol")
+	}
+}
+
+// GS26 GS27 LE8 LE9: TestRights is TestSim with mounts that buffer and cache the same files.
+func TestRights(t *testing.T) {
+	total := runSeeds(t, newRightsScenario)
+	t.Logf("%v; %d buffered writes, %d others, %d reads of cached pages, %d recalls answered, %d waited out",
+		total, total.buffered, total.writtenThrough, total.cachedReads, total.recalls, total.revocations)
+	if total.seeds >= 20 && min(total.buffered, total.writtenThrough, total.cachedReads, total.revocations) == 0 {
 		t.Error("the runs have missed a part of the protocol")
 	}
 }

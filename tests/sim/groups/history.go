@@ -113,7 +113,7 @@ func (r recorder) Apply(
 	w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
 	if sub == ids.Namespace && namespace.IsLeaseOp(op) { // it has no tag
-		r.s.tenancy.noteLeaseOp(op)
+		defer r.s.tenancy.noteLeaseOp(w, op)
 		return r.Machine.Apply(w, sub, at, op, data)
 	}
 	if y := r.s.tenancy; y != nil && y.writesBack {

@@ -22,6 +22,8 @@ type tenancy struct {
 	tenants map[ids.NodeID]*tenant
 	floors  map[item]floor
 
+	sharing *sharing // if set, the mounts share open files instead
+
 	writesBack bool // the mounts extend chains instead
 	chains     []*fileChain
 	revoked    bool
@@ -88,6 +90,10 @@ func (y *tenancy) start(m *mount) {
 	})
 	t.holder.Observe(lease.Observer{Granted: func() {}, Recalled: t.onRecalled})
 	y.tenants[m.id], y.holders, m.holder = t, append(y.holders, t.holder), t.holder
+	if y.sharing != nil {
+		y.sharing.start(m)
+		return
+	}
 	if y.writesBack {
 		m.addWorker(t.extendChain)
 		return
@@ -230,6 +236,9 @@ func (t *tenant) change(w *worker) {
 // checkPromises is called when an operation has first succeeded, with the state after it. The write of a process that
 // has died is exempt: it has not returned, and the next process may have ended its intent.
 func (y *tenancy) checkPromises(r index.Reader, e *effect) {
+	if y.sharing != nil {
+		y.sharing.onEffect(r, e)
+	}
 	for id, t := range y.tenants {
 		if t.m.dead || e.op.mount.dead || id == e.op.mount.id {
 			continue

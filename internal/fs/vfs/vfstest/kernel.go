@@ -72,3 +72,15 @@ func NewFS(t testing.TB, cfg vfs.Config) *vfs.FS {
 
 // OnQueued does nothing.
 func (k *Kernel) OnQueued(uint32, ids.Subgroup, []byte) {}
+
+// Refresh does nothing.
+func (k *Kernel) Refresh(ids.Ino) error { return nil }
+
+// DropPages does nothing.
+func (k *Kernel) DropPages(ids.Ino) {}
+
+// ExpireAttrsIn does nothing.
+func (k *Kernel) ExpireAttrsIn([]ids.Ino) {}
+
+// AwaitsOthers does nothing.
+func (k *Kernel) AwaitsOthers(ids.Ino) func() { return func() {} }

@@ -34,6 +34,9 @@ type Leases struct {
 // Leases implements vfs.Store.
 func (s *Store) Leases() vfs.Leases { return &s.Holder }
 
+// Rights implements vfs.Store. The operations of other nodes recall nothing.
+func (s *Store) Rights() vfs.Rights { return vfs.SoleRights{} }
+
 // Observe implements vfs.Leases.
 func (l *Leases) Observe(o lease.Observer) {
 	l.mu.Lock()

@@ -29,7 +29,6 @@ func (m Mounter) config(c config.Config, s mount.Services) fusefs.Config {
 		Standalone: standalone,
 		MountPoint: c.Mount,
 		Source:     c.Data,
-		Strict:     c.Consistency == config.Strict,
 		Cache:      cache,
 		AllowOther: *c.AllowOther,
 		Suid:       c.Suid,

@@ -1,0 +1,194 @@
+package kcache
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
+)
+
+// A change on another mount returns only when this kernel has no older pages, and has the new size
+// (U36). sendfile(2), splice(2) and copy_file_range(2) need that, because they ask for no attributes.
+//
+// Two mounts may change one file at the same time. Each request then waits for the other mount's
+// refresh, while its own kernel holds the inode's lock and perhaps that of a page. A refresh that
+// waited for those locks would never end. So it goes around them while a local request waits for
+// other mounts, and the complete refresh follows as soon as that request has its reply.
+
+// recallWorkers runs the calls into the kernel that recalls need. None may run during a pause, when
+// nobody answers the requests for which the kernel makes such a call wait.
+type recallWorkers struct {
+	mu      sync.Mutex
+	enabled bool
+	running sync.WaitGroup
+}
+
+func (w *recallWorkers) enable(enabled bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.enabled = enabled
+}
+
+// run returns once ctx has ended and no call is left.
+func (w *recallWorkers) run(ctx context.Context) {
+	<-ctx.Done()
+	w.enable(false)
+	w.running.Wait()
+}
+
+// start runs call in the background, and returns a channel that its end closes. During a pause, start
+// returns nil.
+func (w *recallWorkers) start(call func()) <-chan struct{} {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !w.enabled {
+		return nil
+	}
+	done := make(chan struct{})
+	w.running.Go(func() {
+		defer close(done)
+		call()
+	})
+	return done
+}
+
+// waitingChanges counts the requests that have changed a file, and are waiting for other mounts.
+type waitingChanges struct {
+	mu    sync.Mutex
+	count int
+	ended uint64 // such requests so far
+	begun tasks.Signal
+}
+
+// AwaitsOthers implements vfs.Kernel.
+func (c *Cache) AwaitsOthers(ino ids.Ino) (done func()) {
+	n := c.nodes.Inode(ino)
+	if n == nil {
+		return func() {}
+	}
+	w := &n.mutableFile().waiting
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.count++
+	w.begun.Broadcast()
+	return func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.count--
+		w.ended++
+	}
+}
+
+// headStart is how long a complete refresh runs alone. It usually meets no lock.
+const headStart = 2 * time.Millisecond
+
+// Refresh implements vfs.Kernel. It fails with errs.Unavailable during a pause.
+func (c *Cache) Refresh(ino ids.Ino) error {
+	n := c.nodes.Inode(ino)
+	if n == nil {
+		return nil
+	}
+	c.pages.markStale(ino) // a remote shard may not have reported the change yet
+	complete := c.recalls.start(func() { c.pages.refresh(c.ctx, n) })
+	if complete == nil {
+		return errs.New(errs.Unavailable, "the mount is paused")
+	}
+	select {
+	case <-complete:
+		return nil
+	case <-time.After(headStart):
+	}
+	for w := &n.mutableFile().waiting; !tasks.Closed(complete); {
+		w.mu.Lock()
+		waiting := w.count > 0
+		ended := w.ended
+		begun := w.begun.Next()
+		w.mu.Unlock()
+		if waiting && c.pages.refreshAroundLocks(c.ctx, n, ended) {
+			return nil
+		}
+		select {
+		case <-complete:
+		case <-begun:
+		}
+	}
+	return nil
+}
+
+// refreshAroundLocks drops a file's pages and raises the kernel's size, without waiting for the request
+// that holds the inode's lock. ended is waitingChanges.ended during that request. If the request ends
+// first, another may truncate the file, so refreshAroundLocks gives up and returns false.
+//
+// Nothing can lower the size without the inode's lock. Until then, a short READ tells the kernel.
+func (p *pageInvalidator) refreshAroundLocks(ctx context.Context, n *Inode, ended uint64) bool {
+	a, err := p.reads.FileAttr(ctx, &n.File)
+	if err != nil {
+		return false
+	}
+	s := n.mutableFile()
+	s.remote.endEarlierState()
+	p.letReadersRun(ctx, n, func() { p.dropAroundRequests(ctx, n, false) })
+	p.markStale(n.Ino) // the reply to the request may set an older size
+
+	s.waiting.mu.Lock()
+	defer s.waiting.mu.Unlock()
+	if s.waiting.ended != ended {
+		return false
+	}
+	if a.Size > 0 {
+		n.NoteSize(a.Size)
+		untilBlocked(func() { _ = p.kernel.ExtendSize(n.Node, a.Size) }) // it sets the size before it locks a page
+	}
+	return true
+}
+
+// DropPages implements vfs.Kernel.
+func (c *Cache) DropPages(ino ids.Ino) {
+	if n := c.nodes.Inode(ino); n != nil {
+		c.recalls.start(func() { c.pages.dropAroundRequests(c.ctx, n, true) })
+	}
+}
+
+// ExpireAttrsIn implements vfs.Kernel.
+func (c *Cache) ExpireAttrsIn(homes []ids.Ino) {
+	dirs := map[ids.Ino]bool{}
+	for _, dir := range homes {
+		dirs[dir] = true
+	}
+	c.leases.recall(dirs)
+}
+
+// dropWritten drops the pages that a write to a shared file has left in the kernel. A mount that only
+// writes then needs no right to cache, and the other writers need not wait for it.
+func (c *Cache) dropWritten(ctx *vfs.Caller, n *Inode, w *vfs.Write) {
+	vfs.WillWait(ctx)
+	end := w.Off + int64(len(w.Data))
+	last := (end - 1) &^ int64(pageSize-1)
+	if w.Off <= last && end-last == int64(pageSize) {
+		_ = c.cfg.Kernel.InvalidatePages(n.Node, w.Off, end-w.Off)
+		return
+	}
+	if w.Off < last {
+		_ = c.cfg.Kernel.InvalidatePages(n.Node, w.Off, last-w.Off)
+	}
+	if n.file().eof.everRead.Load() { // a write to a part of a page does not make the page valid
+		c.pages.dropUnlessLocked(n, last)
+	}
+}
+
+// afterSharedAppend gives the kernel the size after an append that another mount's has overtaken. The
+// kernel would add the length to the size that it had before both.
+func (c *Cache) afterSharedAppend(ctx *vfs.Caller, n *Inode) {
+	if _, marked := c.pages.findMark(n.Ino); !marked {
+		return
+	}
+	w := &n.mutableFile().waiting
+	w.mu.Lock()
+	ended := w.ended
+	w.mu.Unlock()
+	c.unlessDown(ctx, n, func(ctx context.Context, n *Inode) { c.pages.refreshAroundLocks(ctx, n, ended) })
+}

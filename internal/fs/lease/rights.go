@@ -1,0 +1,409 @@
+package lease
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
+	"dfs/namespace"
+)
+
+// A FileObserver keeps the buffers and the kernel of a mount within its rights. Calls may block, and
+// may overlap. A call that fails is repeated.
+type FileObserver struct {
+	// Drain returns once the writes to a file that have returned are ordered.
+	Drain func(ids.Ino) error
+	// Refresh returns once the kernel has the current size of a file, and no older page.
+	Refresh func(ids.Ino) error
+	// DropPages drops the kernel's pages of a file. It must work while all groups are down.
+	DropPages func(ids.Ino)
+	// ExpireAttrs drops the cached attributes of the files in some directories, before the mount gives
+	// up namespace.UsesFile there. It must not block.
+	ExpireAttrs func(homes []ids.Ino)
+}
+
+// A Sharer has the rights of one mount to the contents of files. It is safe for concurrent use.
+//
+// Calls only read its state and queue requests. The job exchange changes the rights, one
+// namespace.Share at a time, so a grant and a return never overtake each other.
+type Sharer struct {
+	h *Holder // its mutex guards the fields below
+
+	observer FileObserver
+	changed  tasks.Signal
+	dirs     map[ids.Ino]*dirRights
+	dirty    map[ids.Ino]bool // directories in which the mount may have rights to give up
+	readers  int              // handles that are open for reading
+	mount    int              // counts the calls of CloseAll
+
+	requests []*request
+	yields   []*yield
+	waits    []*pendingRecall
+
+	seq      uint64
+	joined   bool             // the namespace has the mount's Sharing; otherwise a Reset is due
+	inFlight *namespace.Share // it is repeated until its outcome is known
+	look     bool             // another mount may have changed the Sharing
+	renew    bool             // the next round must be linearizable
+	speak    bool             // the next round must be a Share, even an empty one
+
+	confirmedAt  time.Duration // when the latest successful linearizable round began
+	rounds       uint64        // rounds that have begun
+	confirmed    uint64        // the number of that successful round
+	failed       uint64        // the number of the latest round that has failed with err
+	err          error
+	spokeAt      time.Duration // when the latest Share began
+	resetAt      time.Duration // a Reset waits for the buffered writes until this time
+	refusedUntil time.Duration // the mount expects no rights before this time
+	excusedUntil time.Duration // see namespace.Share.Stalled
+
+	exchanger, renewer, monitor, sweeper job
+}
+
+// grantState is the mount's side of one namespace.Grant.
+type grantState struct {
+	recorded namespace.Rights // in the namespace
+	usable   namespace.Rights // granted, and not recalled since
+	used     time.Duration
+}
+
+// dirRights holds the rights to all files of a directory, and to single files there.
+type dirRights struct {
+	grantState
+	files map[ids.Ino]*fileRights
+}
+
+// fileRights is the state of a file that is open, or to which the mount has rights of its own.
+type fileRights struct {
+	grantState
+	inherited namespace.Rights // from the directory, and not recorded yet; see splitLocked
+	opens     int
+	readers   int           // those of the opens that can read
+	cached    bool          // the kernel may have pages
+	askAfter  time.Duration // a writer does not ask for privileges again before this time
+}
+
+// A request is a namespace.FileRequest on its way.
+type request struct {
+	namespace.FileRequest
+	state   requestState
+	granted namespace.Rights       // the uses that become usable with the last answer
+	waits   []namespace.FileRecall // the recalls that it has made
+	err     error                  // why the callers should stop waiting
+}
+
+type requestState int
+
+const (
+	requestQueued requestState = iota
+	requestSent
+	requestWaiting // for the answers to its recalls
+	requestDone
+)
+
+// askInterval is how often the writer of a shared file asks whether it may buffer again.
+const askInterval = time.Second
+
+func newSharer(h *Holder) *Sharer {
+	s := &Sharer{h: h, dirs: map[ids.Ino]*dirRights{}, dirty: map[ids.Ino]bool{}, look: true}
+	nothing := func(ids.Ino) error { return nil }
+	s.observer = FileObserver{Drain: nothing, Refresh: nothing, DropPages: func(ids.Ino) {}, ExpireAttrs: func([]ids.Ino) {}}
+	s.exchanger.run = s.exchange
+	s.renewer.run = s.keepRenewed
+	s.monitor.run = s.watchRecalls
+	s.sweeper.run = s.sweep
+	return s
+}
+
+// Observe replaces the FileObserver.
+func (s *Sharer) Observe(o FileObserver) {
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	s.observer = o
+}
+
+// Open records that a file has a handle, until the returned function is called. The handle's writes
+// must be ordered by then. reads says whether the handle can read. Open does not block.
+func (s *Sharer) Open(f namespace.FileRef, reads bool) (closed func()) {
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	file := s.fileLocked(f)
+	file.opens++
+	if reads {
+		file.readers++
+		s.readers++
+		s.h.startLocked(&s.renewer)
+	}
+	mount := s.mount
+	return func() {
+		s.h.mu.Lock()
+		defer s.h.mu.Unlock()
+		if mount != s.mount {
+			return
+		}
+		file.opens--
+		if reads {
+			file.readers--
+			s.readers--
+		}
+		s.pruneLocked(f)
+	}
+}
+
+// CloseAll undoes all calls of Open. The kernel does not release the handles of a mount that ends.
+func (s *Sharer) CloseAll() {
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	s.mount++
+	s.readers = 0
+	for _, file := range s.allFilesLocked() {
+		file.opens = 0
+		file.readers = 0
+	}
+}
+
+// Remaining returns for how much longer the mount has all of some rights to a file, or 0. It does not
+// block.
+//
+// A write may return before it is ordered if Remaining is positive for namespace.MayBuffer. The writer
+// must ask after FileObserver.Drain can see the write, or a recall in between would miss the write.
+func (s *Sharer) Remaining(f namespace.FileRef, rights namespace.Rights) time.Duration {
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	if !s.useLocked(f, rights) {
+		return 0
+	}
+	return s.termLocked()
+}
+
+// Settle returns once a file's data shard has every write that had returned on another mount before
+// the call (LE8). current says that the caller has just made a linearizable read of the namespace.
+//
+// Settle submits an operation only if another mount may be buffering. It then waits like Cache.
+func (s *Sharer) Settle(ctx index.Scope, f namespace.FileRef, current bool) error {
+	if s.Remaining(f, namespace.UsesFile) > 0 {
+		return nil
+	}
+	return s.recallIfHeld(ctx, namespace.FileRequest{File: f, Uses: namespace.UsesFile}, current)
+}
+
+// Cache is Settle for a file that is open for reading, before the kernel gets its size or pages. From
+// then on, a change by another mount returns only after FileObserver.Refresh (LE9).
+//
+// Cache waits while the namespace is unavailable, and for about namespace.RevokeAfter if a writer does
+// not answer (LE10). It fails like router.Lane.Submit.
+func (s *Sharer) Cache(ctx index.Scope, f namespace.FileRef) error {
+	return s.need(ctx, namespace.Uses, namespace.FileRequest{File: f, Uses: namespace.Uses})
+}
+
+// BeforeChange is Settle before a change, which must not be overtaken by a write that has returned.
+// It also asks for privileges, but does not wait for those.
+func (s *Sharer) BeforeChange(ctx index.Scope, f namespace.FileRef) error {
+	q := namespace.FileRequest{File: f, Uses: namespace.UsesFile, Writes: true}
+	s.h.mu.Lock()
+	if s.useLocked(f, namespace.UsesFile) && !s.useLocked(f, namespace.MayBuffer) {
+		if s.h.cfg.Monotonic() >= s.fileLocked(f).askAfter {
+			s.queueLocked(q)
+		}
+	}
+	s.h.mu.Unlock()
+	return s.need(ctx, namespace.UsesFile, q)
+}
+
+// AfterChange must be called once a change is ordered. It returns when no other kernel has pages from
+// before the change nor, if resized is set, the former size (LE9). It waits like Cache.
+func (s *Sharer) AfterChange(ctx index.Scope, f namespace.FileRef, resized bool) error {
+	q := namespace.FileRequest{File: f, Outdated: namespace.CachesPages, Writes: true}
+	if resized {
+		q.Outdated = namespace.Caches
+	}
+	return s.need(ctx, PrivilegeFor(resized), q)
+}
+
+// PrivilegeFor returns the privilege with which AfterChange has nothing to do.
+func PrivilegeFor(resized bool) namespace.Rights {
+	if resized {
+		return namespace.MayResize
+	}
+	return namespace.MayOverwrite
+}
+
+// need makes a request, unless the mount has the rights that make the request unnecessary.
+func (s *Sharer) need(ctx index.Scope, rights namespace.Rights, q namespace.FileRequest) error {
+	s.h.mu.Lock()
+	has := s.useLocked(q.File, rights)
+	valid := has && s.termLocked() > 0
+	refused := s.isRefusedLocked()
+	s.h.mu.Unlock()
+	if valid {
+		return nil
+	}
+	if refused {
+		return s.recallIfHeld(ctx, q, false)
+	}
+	return ctx.Wait(func(ctx context.Context) error {
+		if has {
+			still, err := s.confirm(ctx, q.File, rights)
+			if still || err != nil {
+				return err
+			}
+		}
+		return s.request(ctx, q)
+	})
+}
+
+// confirm reports whether the mount still has rights whose term has ended.
+func (s *Sharer) confirm(ctx context.Context, f namespace.FileRef, rights namespace.Rights) (bool, error) {
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	begun := s.rounds
+	s.renewLocked()
+	err := s.awaitLocked(ctx, func() bool { return s.confirmed > begun })
+	return s.useLocked(f, rights), err
+}
+
+// recallIfHeld makes a request only if it would recall something. current is as for Settle.
+func (s *Sharer) recallIfHeld(ctx index.Scope, q namespace.FileRequest, current bool) error {
+	if !current {
+		if err := s.h.router.PeekLatest(ctx, ids.Namespace); err != nil {
+			return err
+		}
+	}
+	newest := s.h.router.Applied(ctx, ids.Namespace)
+	if !namespace.OthersHave(newest, q.File, q.Conflicts(), s.h.cfg.Self.Node) {
+		return newest.Err()
+	}
+	return ctx.Wait(func(ctx context.Context) error { return s.request(ctx, q) })
+}
+
+// request makes a request, and waits for the answers to its recalls. After an error, it goes on.
+func (s *Sharer) request(ctx context.Context, q namespace.FileRequest) error {
+	if err := s.h.AwaitCreated(ctx, q.File.Ino); err != nil { // the guard must be able to find the file
+		return err
+	}
+	defer s.h.router.DeliverEagerly()()
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	r := s.queueLocked(q)
+	err := s.awaitLocked(ctx, func() bool { return r.state == requestDone || r.err != nil })
+	return cmp.Or(err, r.err)
+}
+
+// queueLocked adds a request to the next Share.
+func (s *Sharer) queueLocked(q namespace.FileRequest) *request {
+	if q.Writes && q.Outdated == 0 {
+		s.fileLocked(q.File).askAfter = s.h.cfg.Monotonic() + askInterval
+	}
+	for _, r := range s.requests {
+		if r.state == requestQueued && r.FileRequest == q {
+			return r
+		}
+	}
+	r := &request{FileRequest: q}
+	s.requests = append(s.requests, r)
+	s.h.startLocked(&s.exchanger)
+	return r
+}
+
+// awaitLocked waits until the exchanges with the namespace have made done true, or one has failed.
+func (s *Sharer) awaitLocked(ctx context.Context, done func() bool) (err error) {
+	failed := s.failed
+	for err == nil && !done() {
+		if err := s.h.router.Err(); err != nil {
+			return err
+		}
+		if s.failed != failed {
+			return s.err
+		}
+		next := s.changed.Next()
+		tasks.Unlocked(&s.h.mu, func() { err = s.h.tasks.WaitEither(ctx, next, s.h.router.Done()) })
+	}
+	return err
+}
+
+func (s *Sharer) isRefusedLocked() bool {
+	return s.h.cfg.Disabled || s.h.cfg.Monotonic() < s.refusedUntil
+}
+
+// useLocked reports whether all of some rights to a file are usable, whatever is left of the term. If
+// so, they count as used.
+func (s *Sharer) useLocked(f namespace.FileRef, rights namespace.Rights) bool {
+	dir := s.dirs[f.Home]
+	if dir == nil {
+		return false
+	}
+	file := dir.files[f.Ino]
+	if file == nil {
+		file = new(fileRights)
+	}
+	usable := dir.usable | file.usable
+	if file.opens == 0 { // a recall of the directory would not drain the file
+		usable &^= namespace.MayBuffer
+	}
+	if rights&^usable != 0 {
+		return false
+	}
+	dir.used = s.h.cfg.Monotonic()
+	file.used = dir.used
+	file.cached = file.cached || rights&namespace.CachesPages != 0
+	return true
+}
+
+// termEndLocked returns the time before which no other mount can have revoked the rights.
+//
+// A waiter revokes RevokeAfter after it has made its recall. The recalls that the mount does not know
+// yet were made after confirmedAt. Each of the others has its own bound until it is answered.
+func (s *Sharer) termEndLocked() time.Duration {
+	start := s.confirmedAt
+	for _, y := range s.yields {
+		start = min(start, y.madeAfter)
+	}
+	return start + namespace.LeaseTerm
+}
+
+// termLocked returns the rest of the term, and starts a renewal in time.
+func (s *Sharer) termLocked() time.Duration {
+	if s.h.router.Err() != nil {
+		return 0
+	}
+	now := s.h.cfg.Monotonic()
+	left := max(s.termEndLocked()-now, 0)
+	if left > 0 && now-s.confirmedAt > renewAfter && !s.exchanger.running {
+		s.renewLocked()
+	}
+	return left
+}
+
+func (s *Sharer) renewLocked() {
+	s.renew = true
+	s.h.startLocked(&s.exchanger)
+}
+
+// dirLocked returns the state of a directory, and adds it if necessary.
+func (s *Sharer) dirLocked(home ids.Ino) *dirRights {
+	if s.dirs[home] == nil {
+		s.dirs[home] = &dirRights{files: map[ids.Ino]*fileRights{}}
+		s.h.startLocked(&s.sweeper)
+	}
+	return s.dirs[home]
+}
+
+// fileLocked returns the state of a file, and adds it if necessary.
+func (s *Sharer) fileLocked(f namespace.FileRef) *fileRights {
+	dir := s.dirLocked(f.Home)
+	if dir.files[f.Ino] == nil {
+		dir.files[f.Ino] = new(fileRights)
+	}
+	return dir.files[f.Ino]
+}
+
+// pruneLocked forgets a file that is closed and has no rights of its own.
+func (s *Sharer) pruneLocked(f namespace.FileRef) {
+	files := s.dirs[f.Home].files
+	if file := files[f.Ino]; file.opens == 0 && file.recorded|file.inherited == 0 {
+		delete(files, f.Ino)
+	}
+}

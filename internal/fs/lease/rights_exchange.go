@@ -1,0 +1,296 @@
+package lease
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
+	"dfs/namespace"
+)
+
+// exchange is one round with the namespace: a Share if the mount has anything to say, and otherwise a
+// read of its Sharing.
+func (s *Sharer) exchange(ctx context.Context) (err error) {
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	defer s.changed.Broadcast()
+	if s.inFlight == nil {
+		s.inFlight = s.nextShareLocked()
+	}
+	if s.inFlight == nil && !s.look && !s.renew {
+		return nil
+	}
+	s.rounds++
+	if s.inFlight != nil {
+		err = s.shareLocked(ctx)
+	} else {
+		err = s.readLocked(ctx)
+	}
+	if err != nil && errs.KindOf(err) != errs.Unavailable { // calls wait for a group that is down
+		s.failed = s.rounds
+		s.err = err
+	}
+	s.h.startLocked(&s.exchanger) // the round may have left something to say
+	return err
+}
+
+// nextShareLocked returns all that the mount has to say, or nil.
+func (s *Sharer) nextShareLocked() *namespace.Share {
+	if !s.joined && s.isDrainingLocked() && s.h.cfg.Monotonic() < s.resetAt {
+		return nil // a Reset would let others go on without the buffered writes
+	}
+	op := &namespace.Share{
+		Holder:   s.h.cfg.Self,
+		Seq:      s.seq + 1,
+		Reset:    !s.joined,
+		NoRights: s.h.cfg.Disabled,
+		Stalled:  s.h.cfg.Monotonic() < s.excusedUntil,
+		Keep:     s.returnsLocked(),
+	}
+	for _, y := range s.yields {
+		op.Draining = op.Draining || !y.done
+		// A waiter that came after the answer would find the rights again, and recall them for nothing.
+		if y.done && len(s.dirty) == 0 && len(op.Answers) < namespace.MaxClaims {
+			op.Answers = append(op.Answers, y.FileRecall)
+		}
+	}
+	for _, w := range s.waits {
+		if w.overdue && len(op.Overdue) < namespace.MaxClaims {
+			op.Overdue = append(op.Overdue, w.FileRecall)
+		}
+	}
+	for _, r := range s.requests {
+		if r.state == requestQueued && len(op.Requests) < namespace.MaxFileRequests && len(s.waits) < namespace.MaxWaits {
+			r.state = requestSent
+			op.Requests = append(op.Requests, r.FileRequest)
+		}
+	}
+	if !s.speak && len(op.Keep)+len(op.Answers)+len(op.Requests) == 0 {
+		return nil
+	}
+	s.speak = false
+	s.seq++
+	return op
+}
+
+// returnsLocked returns the Share.Keep that gives up the rights on which nothing relies any more.
+func (s *Sharer) returnsLocked() (keep []namespace.Grant) {
+	busy := map[namespace.FileRef]namespace.Rights{}
+	for _, y := range s.yields {
+		if !y.done {
+			busy[y.File] |= y.Rights
+		}
+	}
+	for _, r := range s.requests {
+		busy[r.File] |= r.granted
+	}
+	record := func(f namespace.FileRef, g *grantState, rights namespace.Rights) {
+		if rights != g.recorded {
+			g.recorded = rights
+			keep = append(keep, namespace.Grant{File: f, Rights: rights})
+		}
+	}
+	for _, home := range slices.Sorted(maps.Keys(s.dirty)) {
+		dir := s.dirLocked(home)
+		var marks namespace.Rights
+		for f, file := range s.filesLocked(home) {
+			if len(keep) == namespace.MaxClaims {
+				return keep
+			}
+			record(f, &file.grantState, (file.recorded|file.inherited)&(file.usable|busy[f]))
+			file.inherited = 0
+			marks |= file.recorded.Marks()
+			s.pruneLocked(f)
+		}
+		if len(keep) == namespace.MaxClaims {
+			return keep
+		}
+		record(namespace.FileRef{Home: home}, &dir.grantState, dir.usable|marks)
+		delete(s.dirty, home)
+	}
+	return keep
+}
+
+// shareLocked submits s.inFlight, and adopts its result.
+//
+// The operation is optional, so that a crash which loses it does not fence a mount that has only read.
+func (s *Sharer) shareLocked(ctx context.Context) (err error) {
+	op := *s.inFlight
+	began := s.h.cfg.Monotonic()
+	s.spokeAt = began
+	s.renew = false
+	var result namespace.ShareResult
+	var at hlc.Timestamp
+	tasks.Unlocked(&s.h.mu, func() { result, at, err = s.submit(ctx, op) })
+	if errs.KindOf(err) == errs.Busy {
+		s.inFlight = nil
+		s.startOverLocked()
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	s.inFlight = nil
+	s.joined = true
+	if result.Refused {
+		s.refusedUntil = began + refusalTime
+	}
+	for _, r := range s.requests {
+		if r.state == requestSent {
+			s.onGrantLocked(r, result.Grants[0])
+			result.Grants = result.Grants[1:]
+			r.waits = slices.DeleteFunc(slices.Clone(result.Sharing.Waits), func(w namespace.FileRecall) bool {
+				return w.At != at || w.File != r.File || w.Rights != r.Conflicts()
+			})
+		}
+	}
+	s.adoptLocked(&result.Sharing)
+	s.confirmLocked(began)
+	return nil
+}
+
+// refusalTime is for how long a mount that got no rights does not ask again.
+const refusalTime = 5 * time.Second
+
+func (s *Sharer) submit(ctx context.Context, op namespace.Share) (namespace.ShareResult, hlc.Timestamp, error) {
+	s.expireAttrs(op.Keep)
+	res, err := do(ctx, s.h.router.Leases().SubmitOptional, op)
+	if err != nil {
+		return namespace.ShareResult{}, 0, err
+	}
+	result, err := namespace.DecodeShareResult(res.Body)
+	if err == nil && len(result.Grants) != len(op.Requests) {
+		err = errs.New(errs.Corrupt, "%d grants for %d requests", len(result.Grants), len(op.Requests))
+	}
+	return result, res.Timestamp, err
+}
+
+// expireAttrs makes the Observer drop the attributes that it caches because nobody else can buffer.
+func (s *Sharer) expireAttrs(keep []namespace.Grant) {
+	var homes []ids.Ino
+	for _, g := range keep {
+		if g.Rights&namespace.UsesFile == 0 {
+			homes = append(homes, g.File.Home)
+		}
+	}
+	s.h.mu.Lock()
+	expire := s.observer.ExpireAttrs
+	s.h.mu.Unlock()
+	if len(homes) > 0 {
+		expire(homes)
+	}
+}
+
+// onGrantLocked records what a request has got. Only uses of a single file can conflict with the
+// rights of others, so everything else is usable at once.
+func (s *Sharer) onGrantLocked(r *request, g namespace.Grant) {
+	r.state = requestWaiting
+	if g.Rights == 0 {
+		return
+	}
+	dir := s.dirLocked(r.File.Home)
+	dir.used = s.h.cfg.Monotonic()
+	if g.File.Ino == 0 {
+		dir.recorded |= g.Rights
+		dir.usable |= g.Rights
+		return
+	}
+	dir.recorded |= g.Rights.Marks()
+	file := s.fileLocked(r.File)
+	file.used = dir.used
+	file.recorded |= g.Rights
+	file.usable |= g.Rights & namespace.Privileges
+	r.granted = g.Rights & namespace.Uses
+}
+
+// readLocked reads the mount's Sharing, which also subscribes to its changes.
+func (s *Sharer) readLocked(ctx context.Context) (err error) {
+	began := s.h.cfg.Monotonic()
+	renews := s.renew
+	s.renew = false
+	s.look = false
+	var sharing namespace.Sharing
+	tasks.Unlocked(&s.h.mu, func() {
+		err = index.Read(ctx, func(ctx index.Scope) error {
+			if renews {
+				if err := s.h.router.PeekLatest(ctx, ids.Namespace); err != nil {
+					return err
+				}
+			}
+			sharing = namespace.GetSharing(s.h.router.Applied(ctx, ids.Namespace), s.h.cfg.Self.Node)
+			return nil
+		})
+	})
+	switch {
+	case err != nil:
+		s.look = true
+		s.renew = s.renew || renews
+		return err
+	case !s.joined: // others may be waiting for an earlier incarnation
+		s.speak = s.speak || len(sharing.Recalls) > 0
+	case sharing.Incarnation != s.h.cfg.Self.Incarnation || sharing.Seq != s.seq || sharing.Revoked:
+		s.speak = true // the state that was read may be old, so the namespace decides
+		return nil
+	default:
+		s.adoptLocked(&sharing)
+	}
+	if renews {
+		s.confirmLocked(began)
+	}
+	return nil
+}
+
+// confirmLocked starts a term, after a linearizable round whose recalls have been adopted.
+func (s *Sharer) confirmLocked(began time.Duration) {
+	s.confirmedAt = began
+	s.confirmed = s.rounds
+}
+
+// adoptLocked starts to answer the new recalls, and finishes the requests that have their answers.
+func (s *Sharer) adoptLocked(sharing *namespace.Sharing) {
+	s.adoptRecallsLocked(sharing.Recalls)
+	s.adoptWaitsLocked(sharing.Waits)
+	unanswered := func(w namespace.FileRecall) bool { return slices.Contains(sharing.Waits, w) }
+	for _, r := range s.requests {
+		if r.state == requestWaiting && !slices.ContainsFunc(r.waits, unanswered) {
+			r.state = requestDone
+			file := s.fileLocked(r.File)
+			file.usable |= r.granted
+			file.cached = file.cached || r.Uses&namespace.CachesPages != 0
+		}
+	}
+	s.requests = slices.DeleteFunc(s.requests, func(r *request) bool { return r.state == requestDone })
+	if len(s.yields)+len(s.waits) > 0 {
+		s.h.startLocked(&s.monitor)
+	}
+}
+
+// startOverLocked gives up all rights, because the namespace has revoked or forgotten them, or has
+// banned the mount. The next Share is a Reset, and asks again for what the open files need.
+func (s *Sharer) startOverLocked() {
+	s.h.cfg.Logger.Warn("this mount has lost its rights to cache and buffer files, probably because it was slow to answer")
+	s.joined = false
+	s.speak = true
+	s.waits = nil
+	for _, r := range s.requests {
+		*r = request{FileRequest: r.FileRequest}
+	}
+	s.yieldPrivilegesLocked()
+	s.dropPagesLocked()
+	for _, file := range s.allFilesLocked() {
+		file.grantState = grantState{}
+		file.inherited = 0
+	}
+	for _, dir := range s.dirs {
+		dir.grantState = grantState{}
+	}
+	s.resetAt = s.h.cfg.Monotonic() + namespace.LeaseTerm
+	s.h.startLocked(&s.monitor)
+	s.coverReadersLocked()
+}

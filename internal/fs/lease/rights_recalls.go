@@ -1,0 +1,249 @@
+package lease
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// A yield is a recall that this mount is answering. If it has no Waiter, the mount gives up the rights
+// by itself.
+type yield struct {
+	namespace.FileRecall
+	madeAfter time.Duration // the recall did not exist at this time
+	began     time.Duration
+	rerouted  bool
+	done      bool // the FileObserver has done its part
+}
+
+// A pendingRecall is a recall by this mount that has no answer yet.
+type pendingRecall struct {
+	namespace.FileRecall
+	learned  time.Duration
+	since    time.Duration // when the holder's time began
+	restarts int           // of that time
+	timed    bool          // a Share has followed, from which the guard of a client counts the holder's time
+	overdue  bool
+}
+
+// adoptRecallsLocked starts to answer the recalls that are new, and forgets those that are over.
+func (s *Sharer) adoptRecallsLocked(recalls []namespace.FileRecall) {
+	s.yields = slices.DeleteFunc(s.yields, func(y *yield) bool {
+		return y.done && !slices.Contains(recalls, y.FileRecall)
+	})
+	for _, r := range recalls {
+		if !slices.ContainsFunc(s.yields, func(y *yield) bool { return y.FileRecall == r }) {
+			s.h.stats.Recalls++
+			s.splitLocked(r.File.Home)
+			s.yieldLocked(r)
+		}
+	}
+}
+
+// splitLocked replaces the rights to a whole directory by rights to the files that are open. It also
+// gives up those of the closed files, which a program such as ls -l would go on to recall one by one.
+func (s *Sharer) splitLocked(home ids.Ino) {
+	dir := s.dirLocked(home)
+	for _, file := range dir.files {
+		file.inherited |= dir.usable
+		file.usable |= dir.usable
+		file.dropUnneeded()
+	}
+	dir.usable = 0
+	s.returnLocked(home)
+}
+
+// dropUnneeded stops the use of the rights that no handle needs. The next open checks whether the
+// kernel's pages of a closed file are still current.
+func (file *fileRights) dropUnneeded() {
+	if file.readers == 0 {
+		file.usable &^= namespace.Caches
+	}
+	if file.opens == 0 {
+		file.usable = 0
+	}
+}
+
+// returnLocked makes the next Share give up the rights in a directory that are no longer usable.
+func (s *Sharer) returnLocked(home ids.Ino) {
+	s.dirty[home] = true
+	s.h.startLocked(&s.exchanger)
+}
+
+// yieldLocked stops the use of the rights that a recall names, and tells the FileObserver. The rights
+// to the directory must have been split.
+//
+// Each recall has its own goroutine. Dropping pages waits for the reads in progress, and such a read
+// may be waiting for another mount, which in turn waits for this mount to answer a different recall.
+func (s *Sharer) yieldLocked(r namespace.FileRecall) {
+	y := &yield{FileRecall: r, madeAfter: s.confirmedAt, began: s.h.cfg.Monotonic()}
+	s.yields = append(s.yields, y)
+	lost := r.Rights &^ namespace.CachesSize
+	file := s.fileLocked(r.File)
+	file.usable &^= lost
+	for _, q := range s.requests {
+		if q.File == r.File {
+			q.granted &^= lost
+		}
+	}
+	var comply func(ids.Ino) error
+	switch {
+	case r.Rights&namespace.Caches != 0 && file.readers > 0:
+		comply = s.observer.Refresh
+	case r.Rights&namespace.MayBuffer&(file.recorded|file.inherited) != 0 && file.opens > 0:
+		comply = s.observer.Drain
+	default:
+		y.done = true
+		return
+	}
+	s.h.tasks.Go(func() {
+		for comply(r.File.Ino) != nil && s.h.router.Err() == nil {
+			_ = s.h.tasks.Sleep(context.Background(), retryInterval)
+		}
+		s.h.mu.Lock()
+		defer s.h.mu.Unlock()
+		y.done = true
+		s.returnLocked(r.File.Home)
+	})
+}
+
+// yieldPrivilegesLocked gives up all rights but the uses of the open files.
+func (s *Sharer) yieldPrivilegesLocked() {
+	for home := range s.dirs {
+		s.splitLocked(home)
+	}
+	for f, file := range s.allFilesLocked() {
+		if file.usable&namespace.Privileges != 0 {
+			s.yieldLocked(namespace.FileRecall{Grant: namespace.Grant{File: f, Rights: namespace.Privileges}})
+		}
+	}
+}
+
+// isDrainingLocked reports whether the mount is giving up the right to buffer a file.
+func (s *Sharer) isDrainingLocked() bool {
+	return slices.ContainsFunc(s.yields, func(y *yield) bool { return !y.done && y.Rights&namespace.MayBuffer != 0 })
+}
+
+// adoptWaitsLocked records which of the mount's own recalls have no answer yet.
+func (s *Sharer) adoptWaitsLocked(waits []namespace.FileRecall) {
+	known := map[namespace.FileRecall]*pendingRecall{}
+	var silent ids.NodeID
+	for _, w := range s.waits {
+		known[w.FileRecall] = w
+		if w.overdue && w.Rights != 0 && !slices.Contains(waits, w.FileRecall) {
+			silent = w.Holder
+		}
+	}
+	if silent != 0 {
+		s.h.reportSilentLocked(silent)
+	}
+	now := s.h.cfg.Monotonic()
+	s.waits = nil
+	for _, r := range waits {
+		if known[r] == nil {
+			known[r] = &pendingRecall{FileRecall: r, learned: now, since: now}
+		}
+		s.waits = append(s.waits, known[r])
+	}
+}
+
+// maxRestarts limits how often a stall of the namespace gives a holder its time again. A dead holder
+// could otherwise hide behind a namespace that is always slow.
+const maxRestarts = 3
+
+// watchRecalls looks after the recalls that take long, on both sides. It starts itself again for as
+// long as any recall is unanswered.
+func (s *Sharer) watchRecalls(ctx context.Context) error {
+	_ = s.h.tasks.Sleep(ctx, retryInterval)
+	longest, reroute := s.reviewRecalls()
+	if reroute { // see endDelegation
+		s.h.router.Foreground().Reroute()
+	}
+	if longest < namespace.StallTime {
+		return nil
+	}
+	began := s.h.cfg.Monotonic()
+	err := s.h.router.PeekLatest(index.NewScope(ctx), ids.Namespace)
+	namespaceStalled := err != nil || s.h.cfg.Monotonic()-began > namespace.StallTime
+	groupStalled := s.seesStall(ctx, longest)
+
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	now := s.h.cfg.Monotonic()
+	if groupStalled || namespaceStalled {
+		s.excusedUntil = now + namespace.FailoverPatience
+	}
+	for _, w := range s.waits {
+		if namespaceStalled && w.restarts < maxRestarts { // the holder could not have answered
+			w.restarts++
+			w.since = now
+		}
+		w.overdue = now-w.since >= namespace.RevokeAfter
+		s.speak = s.speak || w.overdue
+	}
+	s.h.startLocked(&s.exchanger)
+	return nil
+}
+
+// reviewRecalls makes the mount say that it is alive while it is slow to answer. It returns the age of
+// the mount's own oldest recall, and whether the mount's writes should try another gateway.
+func (s *Sharer) reviewRecalls() (longest time.Duration, reroute bool) {
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	now := s.h.cfg.Monotonic()
+	for _, y := range s.yields {
+		if y.done || now-y.began < namespace.StallTime {
+			continue
+		}
+		if !y.rerouted || now-s.spokeAt > namespace.LeaseTerm {
+			s.speak = true
+			s.h.startLocked(&s.exchanger)
+		}
+		reroute = reroute || !y.rerouted
+		y.rerouted = true
+	}
+	for _, w := range s.waits {
+		longest = max(longest, now-w.learned)
+		if !w.timed && now-w.learned > retryInterval/2 {
+			w.timed = true
+			s.speak = true
+			s.h.startLocked(&s.exchanger)
+		}
+	}
+	if len(s.yields)+len(s.waits) > 0 {
+		s.h.startLocked(&s.monitor)
+	}
+	return longest, reroute
+}
+
+// seesStall reports whether a stalled group may be keeping a holder from draining its writes. The
+// waiter looks at the groups itself, because a hostile holder could always say that it is draining.
+func (s *Sharer) seesStall(ctx context.Context, waited time.Duration) bool {
+	ctx, cancel := s.h.tasks.WithTimeout(ctx, namespace.StallTime)
+	defer cancel()
+	return slices.ContainsFunc(s.h.router.Stalled(ctx), func(sub ids.Subgroup) bool {
+		outage, timedOut := s.h.router.Outage(sub)
+		if timedOut != nil { // the mount is soft
+			s.h.mu.Lock()
+			defer s.h.mu.Unlock()
+			s.failOverdueLocked(timedOut)
+		}
+		return outage > 0 || waited < namespace.MaxStall
+	})
+}
+
+// failOverdueLocked ends the wait of the calls for holders whose time is up.
+func (s *Sharer) failOverdueLocked(err error) {
+	for _, w := range s.waits {
+		for _, r := range s.requests {
+			if w.overdue && slices.Contains(r.waits, w.FileRecall) {
+				r.err = err
+			}
+		}
+	}
+	s.changed.Broadcast()
+}

@@ -1,0 +1,308 @@
+package lease_test
+
+import (
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"dfs/internal/fs/lease"
+	"dfs/internal/index"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+	"dfs/shards/router/routertest"
+)
+
+// A user is a mount that shares files, with an observer that counts its calls.
+type user struct {
+	*lease.Sharer
+	m *mount
+
+	drains, refreshes, drops atomic.Int32
+	delay                    atomic.Int64 // of Drain and Refresh, as a time.Duration
+}
+
+func newUser(m *mount) *user {
+	u := &user{Sharer: m.Sharer(), m: m}
+	slowly := func(count *atomic.Int32) func(ids.Ino) error {
+		return func(ids.Ino) error {
+			time.Sleep(time.Duration(u.delay.Load()))
+			count.Add(1)
+			return nil
+		}
+	}
+	u.Observe(lease.FileObserver{
+		Drain:       slowly(&u.drains),
+		Refresh:     slowly(&u.refreshes),
+		DropPages:   func(ids.Ino) { u.drops.Add(1) },
+		ExpireAttrs: func([]ids.Ino) {},
+	})
+	return u
+}
+
+func runUsers(t *testing.T, test func(t *testing.T, c *routertest.Cluster, reader, writer *user)) {
+	run(t, func(t *testing.T, c *routertest.Cluster, reader, writer *mount) {
+		test(t, c, newUser(reader), newUser(writer))
+	})
+}
+
+func fileRef(ino ids.Ino) namespace.FileRef { return namespace.FileRef{Home: ids.RootIno, Ino: ino} }
+
+var shared = fileRef(100)
+
+func (u *user) scope() index.Scope { return index.NewScope(u.m.t.Context()) }
+
+func (u *user) openToRead(f namespace.FileRef) (closed func()) {
+	closed = u.Open(f, true)
+	must(0, u.Cache(u.scope(), f))
+	return closed
+}
+
+// write makes the calls around a write, and reports whether that may be buffered.
+func (u *user) write(f namespace.FileRef, resizes bool) (buffered bool) {
+	must(0, u.BeforeChange(u.scope(), f))
+	if u.Remaining(f, namespace.MayBuffer) > 0 {
+		return true
+	}
+	must(0, u.AfterChange(u.scope(), f, resizes))
+	return false
+}
+
+func (u *user) stat(f namespace.FileRef) { must(0, u.Settle(u.scope(), f, false)) }
+
+// requests returns the number of messages that the mount sends during work.
+func (u *user) requests(work func()) uint64 {
+	synctest.Wait()
+	before := u.m.router.Requests()
+	work()
+	synctest.Wait()
+	return u.m.router.Requests() - before
+}
+
+func timed(work func()) time.Duration {
+	began := time.Now()
+	work()
+	return time.Since(began)
+}
+
+// A file that only one mount uses causes no recall and no message, after the first in its directory.
+func TestUnsharedFilesCostNothing(t *testing.T) {
+	runUsers(t, func(t *testing.T, _ *routertest.Cluster, other, u *user) {
+		other.openToRead(namespace.FileRef{Home: 7, Ino: 8})
+		u.write(shared, true)
+		sent := u.requests(func() {
+			for ino := range ids.Ino(100) {
+				f := fileRef(200 + ino)
+				closed := u.openToRead(f)
+				if !u.write(f, true) {
+					t.Fatal("a write is not buffered")
+				}
+				u.stat(f)
+				closed()
+			}
+		})
+		if recalls := u.m.Stats().Recalls + other.m.Stats().Recalls; sent+recalls != 0 {
+			t.Errorf("%d messages and %d recalls", sent, recalls)
+		}
+	})
+}
+
+// Mounts that write different files of one directory meet once, and all go on buffering.
+func TestNeighboursKeepBuffering(t *testing.T) {
+	runUsers(t, func(t *testing.T, _ *routertest.Cluster, a, b *user) {
+		a.Open(shared, false)
+		a.write(shared, true)
+		b.write(fileRef(101), true)
+		synctest.Wait()
+		recalls := a.m.Stats().Recalls
+		for ino := range ids.Ino(20) {
+			f := fileRef(200 + ino)
+			b.Open(f, false)
+			if !b.write(f, true) || !a.write(shared, true) {
+				t.Fatal("a write is not buffered")
+			}
+		}
+		if more := a.m.Stats().Recalls + b.m.Stats().Recalls - recalls; more != 0 || a.drains.Load() != 0 {
+			t.Errorf("%d further recalls, %d drains", more, a.drains.Load())
+		}
+	})
+}
+
+// LE8 LE9: the whole life of a shared file.
+func TestSharingBeginsAndEnds(t *testing.T) {
+	runUsers(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *user) {
+		writer.Open(shared, false)
+		writer.write(shared, true)
+		writer.delay.Store(int64(10 * time.Millisecond))
+		reader.delay.Store(int64(10 * time.Millisecond))
+		closed := reader.openToRead(shared)
+		if writer.drains.Load() != 1 {
+			t.Fatal("the reader has not waited for the buffered writes")
+		}
+		expect := func(what string, resizes bool, want int32) {
+			t.Helper()
+			buffered := writer.write(shared, resizes)
+			if got := reader.refreshes.Swap(0); buffered || got != want {
+				t.Errorf("%s: buffered: %v; %d refreshes, want %d", what, buffered, got, want)
+			}
+		}
+		expect("an overwrite after a read", false, 1)
+		expect("a second overwrite", false, 0)
+		if sent := writer.requests(func() { expect("a third overwrite", false, 0) }); sent != 0 {
+			t.Errorf("a reader without pages costs the writer %d messages", sent)
+		}
+		expect("an append", true, 1)
+		must(0, reader.Cache(reader.scope(), shared))
+		expect("an overwrite after another read", false, 1)
+
+		closed()
+		for range 5 {
+			time.Sleep(800 * time.Millisecond)
+			writer.write(shared, false)
+		}
+		if !writer.write(shared, false) {
+			t.Error("the writer does not buffer again")
+		}
+	})
+}
+
+// LE10: a reader that is cut off drops its pages in time, and delays a writer once.
+func TestSilentReader(t *testing.T) {
+	runUsers(t, func(t *testing.T, c *routertest.Cluster, reader, writer *user) {
+		reader.openToRead(shared)
+		time.Sleep(10 * time.Second)
+		if reader.drops.Load() != 0 {
+			t.Error("an idle reader has lost its pages")
+		}
+		c.Hold(1, reader.m.id)
+		took := timed(func() { writer.write(shared, true) })
+		if took < namespace.RevokeAfter || took > namespace.RevokeAfter+250*time.Millisecond {
+			t.Errorf("the writer waited for %v", took)
+		}
+		if reader.drops.Load() != 1 {
+			t.Error("the reader has kept its pages")
+		}
+		if took := timed(func() { writer.write(shared, true) }); took > 0 {
+			t.Errorf("the writer waited again, for %v", took)
+		}
+		c.Reconnect(1, reader.m.id)
+		time.Sleep(3 * time.Second)
+		reader.refreshes.Store(0)
+		writer.write(shared, true)
+		if reader.refreshes.Load() != 1 {
+			t.Error("the reader has not got its rights back")
+		}
+	})
+}
+
+// LE10: a reader that answers late or never, and keeps coming back, cannot take much of a writer's time.
+func TestHostileReader(t *testing.T) {
+	for _, delay := range []time.Duration{time.Second, 20 * time.Second} {
+		runUsers(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *user) {
+			reader.delay.Store(int64(delay))
+			var lost time.Duration
+			for range 100 {
+				reader.openToRead(shared)
+				lost += timed(func() { writer.write(shared, true) })
+				time.Sleep(100 * time.Millisecond)
+			}
+			if lost > 5*time.Second {
+				t.Errorf("with answers after %v, the writer has lost %v", delay, lost)
+			}
+		})
+	}
+}
+
+// LE9: a mount that has not answered a recall may lose all its rights, so it must not renew them.
+func TestNoRightsDuringLateAnswer(t *testing.T) {
+	runUsers(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *user) {
+		reader.openToRead(shared)
+		reader.delay.Store(int64(5 * time.Second))
+		go writer.write(shared, true)
+		time.Sleep(namespace.LeaseTerm + 50*time.Millisecond)
+		if reader.Remaining(shared, namespace.CachesSize) > 0 {
+			t.Error("the reader has renewed its term")
+		}
+		time.Sleep(time.Second)
+	})
+}
+
+// LE10: a writer keeps its rights while its buffered writes wait for a group that the reader sees stall.
+func TestStallExcusesWriter(t *testing.T) {
+	runUsers(t, func(t *testing.T, c *routertest.Cluster, reader, writer *user) {
+		writer.Open(shared, false)
+		writer.write(shared, true)
+		writer.delay.Store(int64(8 * time.Second))
+		c.Hold(2, reader.m.id)
+		reader.stat(shared)
+		if writer.drains.Load() != 1 {
+			t.Error("the reader has gone on without the buffered writes")
+		}
+	})
+}
+
+// The rights of a mount that has died do not keep a writer from buffering for ever.
+func TestDeadUserIsForgotten(t *testing.T) {
+	runUsers(t, func(t *testing.T, _ *routertest.Cluster, dead, writer *user) {
+		writer.Open(shared, false)
+		writer.write(shared, true)
+		dead.stat(shared)
+		dead.m.router.Close()
+		for range 5 {
+			time.Sleep(time.Second)
+			writer.write(shared, true)
+		}
+		if !writer.write(shared, true) {
+			t.Error("the writer does not buffer again")
+		}
+	})
+}
+
+// A recall of a directory with more open files than one operation can name loses none of them.
+func TestSplitOfManyFiles(t *testing.T) {
+	runUsers(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *user) {
+		const files = 2*namespace.MaxClaims + 1
+		for ino := range ids.Ino(files) {
+			reader.openToRead(fileRef(200 + ino))
+		}
+		for _, ino := range []ids.Ino{0, files - 1, files / 2} {
+			writer.write(fileRef(200+ino), false)
+		}
+		if got := reader.refreshes.Load(); got != 3 {
+			t.Errorf("%d refreshes, want 3", got)
+		}
+	})
+}
+
+// LE8 LE9: a mount without leases respects the rights of others, and delays nobody.
+func TestMountWithoutRights(t *testing.T) {
+	runUsers(t, func(t *testing.T, c *routertest.Cluster, _, other *user) {
+		u := newUser(newMount(t, c, 10, true))
+		other.openToRead(shared)
+		other.write(shared, true)
+		synctest.Wait()
+		u.openToRead(shared)
+		if u.write(shared, true) || other.drains.Load() != 1 || other.refreshes.Load() != 1 {
+			t.Errorf("%d drains and %d refreshes", other.drains.Load(), other.refreshes.Load())
+		}
+		other.write(shared, true)
+		if u.m.Stats().Recalls != 0 {
+			t.Error("the mount had rights")
+		}
+	})
+}
+
+// A mount notices that a crash has lost its rights, and takes them again.
+func TestRightsAfterPowerCut(t *testing.T) {
+	runUsers(t, func(t *testing.T, c *routertest.Cluster, reader, writer *user) {
+		reader.openToRead(namespace.FileRef{Home: 7, Ino: 8})
+		must(0, writer.m.router.Sync(t.Context(), ids.Namespace))
+		reader.openToRead(shared)
+		c.PowerCycle(1)
+		time.Sleep(3 * time.Second)
+		writer.write(shared, true)
+		if reader.refreshes.Load() != 1 {
+			t.Error("the write has not waited for the reader")
+		}
+	})
+}

@@ -1,0 +1,161 @@
+package lease
+
+import (
+	"context"
+	"iter"
+	"maps"
+	"slices"
+	"time"
+
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+const (
+	// renewAfter is the age of a term from which the mount renews it.
+	renewAfter = namespace.LeaseTerm * 2 / 5
+	// fileIdleTime is short, because a use of a file keeps its writer from buffering.
+	fileIdleTime = time.Second
+)
+
+// keepRenewed renews the term for as long as a file is open for reading, because the kernel serves
+// sendfile(2) from its pages without a request. If the term ends, keepRenewed drops those pages.
+func (s *Sharer) keepRenewed(ctx context.Context) error {
+	s.h.mu.Lock()
+	pause := s.h.tasks.Aligned(namespace.LeaseTerm / 4)
+	if left := s.termEndLocked() - s.h.cfg.Monotonic(); left > 0 {
+		pause = min(pause, left+time.Millisecond)
+	}
+	s.h.mu.Unlock()
+	_ = s.h.tasks.Sleep(ctx, pause)
+
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	if s.readers == 0 || s.h.cfg.Disabled {
+		return nil
+	}
+	now := s.h.cfg.Monotonic()
+	if now-s.confirmedAt > renewAfter {
+		s.renewLocked()
+	}
+	if now >= s.termEndLocked() {
+		s.dropPagesLocked()
+	}
+	s.h.startLocked(&s.renewer)
+	return nil
+}
+
+// dropPagesLocked starts to drop the pages of all files that are open for reading.
+func (s *Sharer) dropPagesLocked() {
+	drop := s.observer.DropPages
+	for f, file := range s.allFilesLocked() {
+		if file.cached && file.readers > 0 {
+			file.cached = false
+			s.h.tasks.Go(func() { drop(f.Ino) })
+		}
+	}
+}
+
+// sweep gives up the rights that have not been used for a while. It starts itself again for as long
+// as anything is left.
+func (s *Sharer) sweep(ctx context.Context) error {
+	_ = s.h.tasks.Sleep(ctx, s.h.tasks.Aligned(sweepInterval))
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	for home, dir := range s.dirs {
+		s.sweepDirLocked(home, dir)
+	}
+	s.coverReadersLocked()
+	if len(s.dirs) > 0 {
+		s.h.startLocked(&s.sweeper)
+	}
+	return nil
+}
+
+func (s *Sharer) sweepDirLocked(home ids.Ino, dir *dirRights) {
+	now := s.h.cfg.Monotonic()
+	for ino, file := range dir.files {
+		before := file.usable
+		buffers := file.opens > 0 && file.usable&namespace.MayBuffer != 0
+		if now-file.used >= fileIdleTime && file.readers == 0 && !buffers {
+			file.usable = 0
+		}
+		if file.usable != before {
+			s.returnLocked(home)
+		}
+		s.pruneLocked(namespace.FileRef{Home: home, Ino: ino})
+	}
+	idle := leaseIdleTime
+	if dir.usable&namespace.Privileges != 0 || len(s.dirs) > namespace.MaxLeases {
+		idle = intentIdleTime
+	}
+	if dir.usable != 0 && now-dir.used >= idle {
+		s.splitLocked(home)
+	}
+	if dir.recorded == 0 && len(dir.files) == 0 {
+		delete(s.dirs, home)
+	}
+}
+
+// coverReadersLocked asks for the rights to the files that are open for reading without them. Such a
+// file was created in the queue, is from before a live upgrade, or has lost its rights.
+func (s *Sharer) coverReadersLocked() (made []*request) {
+	if s.readers == 0 || s.isRefusedLocked() {
+		return nil
+	}
+	for f, file := range s.allFilesLocked() {
+		covered := (s.dirs[f.Home].usable|file.usable)&namespace.CachesSize != 0
+		if file.readers == 0 || covered || s.h.queue.created[f.Ino] != nil {
+			continue
+		}
+		q := namespace.FileRequest{File: f, Uses: namespace.Uses}
+		if i := slices.IndexFunc(s.requests, func(r *request) bool { return r.FileRequest == q }); i >= 0 {
+			made = append(made, s.requests[i])
+		} else {
+			made = append(made, s.queueLocked(q))
+		}
+	}
+	return made
+}
+
+// recordReadersLocked returns once the namespace knows of all files that are open for reading. No
+// other mount can see a queued file, so its creator needs rights only when its exclusive lease ends.
+func (s *Sharer) recordReadersLocked(ctx context.Context) error {
+	made := s.coverReadersLocked()
+	return s.awaitLocked(ctx, func() bool {
+		return !slices.ContainsFunc(made, func(r *request) bool { return r.state < requestWaiting })
+	})
+}
+
+// returnAll gives up all rights but the uses of the open files.
+func (s *Sharer) returnAll(ctx context.Context) error {
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	s.yieldPrivilegesLocked()
+	return s.awaitLocked(ctx, func() bool { return len(s.dirty) == 0 && s.inFlight == nil && !s.isDrainingLocked() })
+}
+
+// filesLocked iterates over the files of a directory, in a fixed order.
+func (s *Sharer) filesLocked(home ids.Ino) iter.Seq2[namespace.FileRef, *fileRights] {
+	return func(yield func(namespace.FileRef, *fileRights) bool) {
+		files := s.dirs[home].files
+		for _, ino := range slices.Sorted(maps.Keys(files)) {
+			if !yield(namespace.FileRef{Home: home, Ino: ino}, files[ino]) {
+				return
+			}
+		}
+	}
+}
+
+// allFilesLocked iterates over all files, in a fixed order.
+func (s *Sharer) allFilesLocked() iter.Seq2[namespace.FileRef, *fileRights] {
+	return func(yield func(namespace.FileRef, *fileRights) bool) {
+		for _, home := range slices.Sorted(maps.Keys(s.dirs)) {
+			for f, file := range s.filesLocked(home) {
+				if !yield(f, file) {
+					return
+				}
+			}
+		}
+	}
+}

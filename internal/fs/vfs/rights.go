@@ -1,0 +1,236 @@
+package vfs
+
+import (
+	"context"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/lease"
+	"dfs/internal/index"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// A mount buffers or caches a file only while no other mount can notice (U36). Package lease keeps
+// the rights for that, and each kind of call has one duty:
+//
+//	a read of the data shard     settle first
+//	a read by the kernel's cache CacheFile first
+//	a change                     beforeChange first, and afterChange once it is ordered
+//	a write that returns early   mayBuffer, in place of afterChange
+
+// ref returns the name of a live regular file for its rights. The mount must have seen the inode.
+func (f *File) ref() namespace.FileRef { return namespace.FileRef{Home: f.LeaseDir(), Ino: f.Ino} }
+
+func refOf(c namespace.Claim) namespace.FileRef { return namespace.FileRef{Home: c.Dir, Ino: c.For} }
+
+// IsReadable reports whether open(2) flags permit reading.
+func IsReadable(flags uint32) bool { return flags&unix.O_ACCMODE != unix.O_WRONLY }
+
+// scopeOf returns ctx if that is a Scope, whose waits may be killable, and otherwise a new one.
+func scopeOf(ctx context.Context) index.Scope {
+	if s, ok := ctx.(index.Scope); ok {
+		return s
+	}
+	return index.NewScope(ctx)
+}
+
+// sawNamespace returns the Caller.SawNamespace of the request that ctx belongs to.
+func sawNamespace(ctx context.Context) bool {
+	c, ok := ctx.(*Caller)
+	return ok && c.SawNamespace.Load()
+}
+
+// settle returns once a file's data shard has the writes that have returned on other mounts.
+func (sr *StateReader) settle(ctx index.Scope, f *File, current bool) error {
+	if !f.Live() {
+		return nil
+	}
+	if f.LeaseDir() == 0 {
+		if _, _, err := sr.currentInode(ctx, f); err != nil {
+			return err
+		}
+	}
+	return sr.rights.Settle(ctx, f.ref(), current)
+}
+
+// registerHandle tells the Rights of a handle of a live regular file, until unregisterHandle.
+func (fs *FS) registerHandle(h *Handle) {
+	h.unregister = fs.rights.Open(h.File.ref(), IsReadable(h.Flags))
+}
+
+func (fs *FS) unregisterHandle(h *Handle) {
+	if h.unregister != nil {
+		h.unregister()
+	}
+}
+
+// closeAll is unregisterHandle for the handles that are left when the mount ends.
+func (fs *FS) closeAll(ctx context.Context) {
+	for _, f := range fs.files.files() {
+		if f.state().writes.drain(ctx) != nil {
+			return // the rights must cover the buffered writes
+		}
+	}
+	fs.rights.CloseAll()
+}
+
+// CacheFile must be called before the kernel gets pages of a live file that is open for reading.
+// Other mounts then call for Kernel.Refresh before their changes return.
+func (fs *FS) CacheFile(ctx index.Scope, f *File) error {
+	if fs.MayCache(f) {
+		return nil
+	}
+	return fs.rights.Cache(ctx, f.ref())
+}
+
+// MayCache reports whether CacheFile has nothing to do. It does not block.
+func (fs *FS) MayCache(f *File) bool {
+	return fs.rights.Remaining(f.ref(), namespace.Uses) > 0 || fs.isQueued(f)
+}
+
+// IsShared reports whether writes to a file wait because another mount may be using it. It does not block.
+func (fs *FS) IsShared(f *File) bool { return !fs.mayBuffer(f) && !fs.isQueued(f) }
+
+// isQueued reports whether the creation of a file is queued, so that no other mount can see the file.
+func (fs *FS) isQueued(f *File) bool {
+	_, queued := fs.leases.QueuedAttr(f.Ino)
+	return queued
+}
+
+// mayBuffer reports whether a write to a file may return before it is ordered.
+func (fs *FS) mayBuffer(f *File) bool { return fs.rights.Remaining(f.ref(), namespace.MayBuffer) > 0 }
+
+// beforeChange orders an operation after the writes that have returned on other mounts. claims are the
+// intents of the operation.
+func (s *submitter) beforeChange(ctx context.Context, claims []namespace.Claim) error {
+	for _, c := range claims {
+		if c.Parts == namespace.Contents {
+			return s.rights.BeforeChange(scopeOf(ctx), refOf(c))
+		}
+	}
+	return nil
+}
+
+// isSettled reports whether beforeChange would not wait.
+func (s *submitter) isSettled(claims []namespace.Claim) bool {
+	return len(claims) == 0 || s.rights.Remaining(refOf(claims[0]), namespace.UsesFile) > 0
+}
+
+// afterChange returns once no other kernel has what a change has made out of date.
+func (s *submitter) afterChange(ctx context.Context, f namespace.FileRef, resized bool) error {
+	if s.rights.Remaining(f, lease.PrivilegeFor(resized)) > 0 {
+		return nil
+	}
+	WillWait(ctx)
+	defer s.kernel.AwaitsOthers(f.Ino)()
+	return s.rights.AfterChange(scopeOf(ctx), f, resized)
+}
+
+// afterOp is afterChange for any operation that has succeeded.
+func (s *submitter) afterOp(ctx context.Context, sub ids.Subgroup, encoded []byte) error {
+	if writtenBy(sub, encoded) == 0 {
+		return nil
+	}
+	claims, err := s.contentsClaims(ctx, encoded)
+	if len(claims) == 0 {
+		return err
+	}
+	return s.afterChange(ctx, refOf(claims[0]), true)
+}
+
+// writtenBy returns the file whose bytes or size an operation changes, or 0.
+func writtenBy(sub ids.Subgroup, encoded []byte) ids.Ino {
+	if sub == ids.Namespace {
+		return 0
+	}
+	op, err := contents.Decode(encoded)
+	if err != nil {
+		return 0
+	}
+	return op.Footprint().Written
+}
+
+// Announce returns once no kernel has pages or a size from before an operation that was passed to
+// Submit and then to Bypassed.
+func (fs *FS) Announce(ctx context.Context, sub ids.Subgroup, op []byte) error {
+	if err := fs.ops.afterOp(ctx, sub, op); err != nil {
+		return err
+	}
+	if ino := writtenBy(sub, op); fs.IsOpen(ino) {
+		_ = fs.kernel.Refresh(ino) // it fails during a pause, after which all files are refreshed
+	}
+	return nil
+}
+
+// announceWriteback is afterChange for the mapped pages that the kernel has written back. The requests
+// for those cannot wait for other mounts, because this mount waits for them when it drops pages. So
+// the next fsync(2), msync(2) or close(2) does.
+func (fs *FS) announceWriteback(ctx context.Context, f *File) error {
+	s := f.state()
+	written := s.writebacks.Load()
+	if written == s.announced.Load() {
+		return nil
+	}
+	if !fs.mayBuffer(f) {
+		if err := s.writes.drain(ctx); err != nil {
+			return err
+		}
+		if err := fs.ops.afterChange(ctx, f.ref(), false); err != nil {
+			return err
+		}
+	}
+	s.announced.Store(written)
+	return nil
+}
+
+// observeRights carries out the recalls of rights.
+func (fs *FS) observeRights() {
+	fs.rights.Observe(lease.FileObserver{
+		Drain: func(ino ids.Ino) error {
+			if f := fs.files.find(ino); f != nil {
+				return f.state().writes.drain(context.Background()) // also while the mount ends
+			}
+			return nil
+		},
+		Refresh:   fs.kernel.Refresh,
+		DropPages: fs.kernel.DropPages,
+		ExpireAttrs: func(homes []ids.Ino) {
+			if IsRemote(fs.store, ids.Namespace) { // see AttrsValidFor
+				fs.Changes.data.Add(1)
+				fs.kernel.ExpireAttrsIn(homes)
+			}
+		},
+	})
+}
+
+// SoleRights implements Rights for a mount that has all of them, because there is no other mount.
+type SoleRights struct{}
+
+// Observe does nothing.
+func (SoleRights) Observe(lease.FileObserver) {}
+
+// Open does nothing.
+func (SoleRights) Open(namespace.FileRef, bool) func() { return func() {} }
+
+// CloseAll does nothing.
+func (SoleRights) CloseAll() {}
+
+// Remaining returns a whole term.
+func (SoleRights) Remaining(namespace.FileRef, namespace.Rights) time.Duration {
+	return namespace.LeaseTerm
+}
+
+// Settle does nothing.
+func (SoleRights) Settle(index.Scope, namespace.FileRef, bool) error { return nil }
+
+// Cache does nothing.
+func (SoleRights) Cache(index.Scope, namespace.FileRef) error { return nil }
+
+// BeforeChange does nothing.
+func (SoleRights) BeforeChange(index.Scope, namespace.FileRef) error { return nil }
+
+// AfterChange does nothing.
+func (SoleRights) AfterChange(index.Scope, namespace.FileRef, bool) error { return nil }

@@ -1,0 +1,240 @@
+package namespace
+
+import (
+	"slices"
+
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/footprint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+)
+
+// These limit the time for which one Share occupies the replicas.
+const (
+	// MaxFileRequests limits Share.Requests.
+	MaxFileRequests = 64
+	// MaxWaits is the number of unanswered recalls from which a mount may make no further request.
+	MaxWaits = 1024
+	// MaxGrants limits the files and directories to which one mount has rights.
+	MaxGrants = 1 << 17
+)
+
+// Share is the one operation by which a mount asks for rights to files, gives them up, and recalls
+// those of others. A mount has one Share in flight, and may repeat that if its outcome is unknown.
+//
+// Result: ShareResult. Errors: Busy if the mount must start over with Reset, and Stale if a later
+// Share or a later incarnation has replaced this one.
+type Share struct {
+	Holder Holder
+	// Seq counts the holder's operations. A gap shows that the namespace has lost one in a crash.
+	Seq uint64
+	// Reset first ends all rights and recalls of the holder, and of its earlier incarnations.
+	Reset bool
+	// NoRights makes Requests recall what is in their way, but grant nothing.
+	NoRights bool
+	// Draining says that the holder is alive, and still working on a recall.
+	Draining bool
+	// Stalled says that a group has stalled lately. Overdue then spares the mounts that are draining.
+	Stalled bool
+
+	// Keep reduces the holder's rights. A file may also keep what the holder has for the file's whole
+	// directory, so the directory must come after its files. At most MaxClaims.
+	Keep []Grant
+	// Answers lists the recalls that the holder has carried out. At most MaxClaims.
+	Answers []FileRecall
+	// Overdue lists recalls for which the holder has waited for RevokeAfter. A mount that has still
+	// not answered loses all its rights. At most MaxClaims.
+	Overdue  []FileRecall
+	Requests []FileRequest
+}
+
+// A FileRequest asks for rights to one file. The zero value asks for nothing.
+type FileRequest struct {
+	File FileRef
+	// Uses are the uses that the mount needs. It may rely on them once its recalls are answered.
+	Uses Rights
+	// Outdated names the Caches of other mounts that a change by this mount has made out of date.
+	Outdated Rights
+	// Writes asks for the privileges that conflict with nothing.
+	Writes bool
+	// OnlyFile keeps the namespace from granting rights to the whole directory.
+	OnlyFile bool
+}
+
+// Conflicts returns the rights of other mounts that the request recalls.
+func (q FileRequest) Conflicts() Rights { return q.Uses.Excludes() | q.Outdated }
+
+// ShareResult is the result of Share.
+type ShareResult struct {
+	Grants  []Grant // one for each request: for its file, or for that file's directory
+	Refused bool    // the holder gets no rights at present
+	Sharing Sharing // after the operation
+}
+
+func (o Share) apply(c *change) (errs.Kind, []byte) {
+	t := newRightsTable(c)
+	self := o.Holder.Node
+	s := t.sharing(self)
+	if kind := o.checkOrder(s, t.now); kind != errs.OK {
+		return kind, nil
+	}
+	if o.Reset {
+		t.end(self)
+	}
+	s.Incarnation = o.Holder.Incarnation
+	s.Seq = o.Seq
+	s.Revoked = false
+	if o.Draining {
+		s.drainingAt = t.now
+	}
+	for _, r := range o.Overdue {
+		if slices.Contains(s.Waits, r) && !(o.Stalled && t.sharing(r.Holder).IsDraining(r, t.now)) {
+			t.revoke(r.Holder)
+		}
+	}
+	for _, g := range o.Keep {
+		t.keep(self, g)
+	}
+	for _, r := range o.Answers {
+		if slices.Contains(s.Recalls, r) {
+			t.answer(r)
+		}
+	}
+	if s.grants > MaxGrants {
+		t.ban(s)
+	}
+	refused := o.NoRights || t.now < s.bannedUntil
+	var grants []Grant
+	for _, q := range o.Requests {
+		t.recallConflicts(self, q)
+		if refused {
+			q = FileRequest{}
+		}
+		grants = append(grants, t.grant(self, q))
+	}
+	t.save()
+	result := codec.AppendBool(appendGrants(nil, grants), refused)
+	return errs.OK, append(result, s.encode()...)
+}
+
+// checkOrder fails unless the operation continues from the state that the namespace has recorded.
+func (o Share) checkOrder(s *Sharing, now hlc.Timestamp) errs.Kind {
+	sameRun := o.Holder.Incarnation == s.Incarnation
+	switch {
+	case o.Holder.Incarnation < s.Incarnation, sameRun && o.Seq < s.Seq:
+		return errs.Stale
+	case o.Reset:
+		return errs.OK
+	case !sameRun, s.Revoked, o.Seq > s.Seq+1:
+		return errs.Busy
+	case now < s.bannedUntil && s.grants > 0: // it can answer no further recall without giving up its rights
+		return errs.Busy
+	case len(o.Requests) > 0 && len(s.Waits) >= MaxWaits:
+		return errs.Busy
+	}
+	return errs.OK
+}
+
+// Footprint implements Op.
+func (Share) Footprint() footprint.Set { return footprint.Set{} }
+
+// Encode implements Op.
+func (o Share) Encode() []byte {
+	b := codec.AppendUvarints(o.Holder.begin(codeShare), o.Seq)
+	for _, flag := range [...]bool{o.Reset, o.NoRights, o.Draining, o.Stalled} {
+		b = codec.AppendBool(b, flag)
+	}
+	b = appendGrants(b, o.Keep)
+	b = appendFileRecalls(b, o.Answers)
+	b = appendFileRecalls(b, o.Overdue)
+	b = codec.AppendUvarints(b, uint64(len(o.Requests)))
+	for _, q := range o.Requests {
+		b = append(q.File.append(b), byte(q.Uses), byte(q.Outdated))
+		b = codec.AppendBool(b, q.Writes)
+		b = codec.AppendBool(b, q.OnlyFile)
+	}
+	return b
+}
+
+func (f FileRef) append(b []byte) []byte {
+	return codec.AppendUvarints(b, uint64(f.Home), uint64(f.Ino))
+}
+
+func (g Grant) append(b []byte) []byte { return append(g.File.append(b), byte(g.Rights)) }
+
+func appendGrants(b []byte, grants []Grant) []byte {
+	b = codec.AppendUvarints(b, uint64(len(grants)))
+	for _, g := range grants {
+		b = g.append(b)
+	}
+	return b
+}
+
+func appendFileRecalls(b []byte, recalls []FileRecall) []byte {
+	b = codec.AppendUvarints(b, uint64(len(recalls)))
+	for _, r := range recalls {
+		b = codec.AppendUvarints(b, uint64(r.Holder), uint64(r.Waiter), uint64(r.At))
+		b = r.append(b)
+	}
+	return b
+}
+
+func (d *decoder) share(h Holder) Share {
+	return Share{
+		Holder:   h,
+		Seq:      d.Uvarint(),
+		Reset:    d.Bool(),
+		NoRights: d.Bool(),
+		Draining: d.Bool(),
+		Stalled:  d.Bool(),
+		Keep:     codec.List(d.Count(MaxClaims), d.grant),
+		Answers:  d.fileRecalls(MaxClaims),
+		Overdue:  d.fileRecalls(MaxClaims),
+		Requests: codec.List(d.Count(MaxFileRequests), d.fileRequest),
+	}
+}
+
+func (d *decoder) fileRef() FileRef { return FileRef{d.ino(), d.ino()} }
+
+func (d *decoder) grant() Grant { return Grant{d.fileRef(), Rights(d.Byte())} }
+
+func (d *decoder) fileRequest() FileRequest {
+	q := FileRequest{d.fileRef(), Rights(d.Byte()), Rights(d.Byte()), d.Bool(), d.Bool()}
+	d.Require(q.Uses&^Uses == 0 && q.Outdated&^Caches == 0)
+	d.Require(q.File.Ino != 0 || q == FileRequest{})
+	return q
+}
+
+func (d *decoder) fileRecalls(limit int) []FileRecall {
+	return codec.List(d.Count(limit), func() FileRecall {
+		return FileRecall{d.node(), d.node(), d.timestamp(), d.grant()}
+	})
+}
+
+// DecodeShareResult parses the result of Share.
+func DecodeShareResult(b []byte) (ShareResult, error) {
+	d := decoder{codec.NewDecoder(b)}
+	r := ShareResult{codec.List(d.Count(MaxFileRequests), d.grant), d.Bool(), d.sharing()}
+	return r, d.resultErr("share", b)
+}
+
+// BufferedDirs returns the directories in which an encoded operation may let a mount return from
+// changes before they are ordered: those of an Acquire, and those in which a Share asks for privileges.
+func BufferedDirs(encoded []byte) (dirs []ids.Ino) {
+	if !IsLeaseOp(encoded) {
+		return nil
+	}
+	op, _ := Decode(encoded)
+	switch op := op.(type) {
+	case Acquire:
+		return op.Footprint().Read
+	case Share:
+		for _, q := range op.Requests {
+			if q.Writes {
+				dirs = append(dirs, q.File.Home)
+			}
+		}
+	}
+	return dirs
+}

@@ -1,0 +1,226 @@
+package namespace
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+)
+
+// A mount that keeps answering slowly is banned, as for leases. But a ban only slows the holder of a
+// lease, whereas a mount without rights learns of changes after they have returned. So the limits are
+// wider here: a busy machine, or one that has hung once, keeps its rights.
+const (
+	// promptFileAnswer is the time that any answer to a FileRecall may take.
+	promptFileAnswer = 250 * time.Millisecond
+	// fileAnswerBudget is what the answers of a mount may take beyond that, in total. The second
+	// revocation in a row exceeds it.
+	fileAnswerBudget = 1500 * time.Millisecond
+)
+
+// A rightsTable holds the records of rights that one operation has changed, until save.
+type rightsTable struct {
+	c      *change
+	now    hlc.Timestamp
+	files  map[FileRef][]sharer
+	mounts map[ids.NodeID]*Sharing
+}
+
+func newRightsTable(c *change) *rightsTable {
+	return &rightsTable{c, hlc.Timestamp(c.now), map[FileRef][]sharer{}, map[ids.NodeID]*Sharing{}}
+}
+
+// sharing loads the record of a mount for modification.
+func (t *rightsTable) sharing(node ids.NodeID) *Sharing {
+	if t.mounts[node] == nil {
+		t.mounts[node] = new(GetSharing(t.c.r, node))
+	}
+	return t.mounts[node]
+}
+
+func (t *rightsTable) sharers(f FileRef) []sharer {
+	if all, changed := t.files[f]; changed {
+		return all
+	}
+	return loadSharers(t.c.r, f)
+}
+
+// covering returns the mounts with rights to a file, including those with rights to its directory.
+func (t *rightsTable) covering(f FileRef) []sharer {
+	return slices.Concat(t.sharers(f.Dir()), t.sharers(f))
+}
+
+func (t *rightsTable) get(node ids.NodeID, f FileRef) Rights {
+	for _, s := range t.sharers(f) {
+		if s.node == node {
+			return s.rights
+		}
+	}
+	return 0
+}
+
+// set replaces the rights of a mount. For a single file, it also marks the directory.
+func (t *rightsTable) set(node ids.NodeID, f FileRef, rights Rights) {
+	if f.Ino != 0 && rights != 0 {
+		t.set(node, f.Dir(), t.get(node, f.Dir())|rights.Marks())
+	}
+	old := t.get(node, f)
+	if rights == old {
+		return
+	}
+	t.files[f] = slices.DeleteFunc(t.sharers(f), func(s sharer) bool { return s.node == node })
+	if rights == 0 {
+		t.sharing(node).grants--
+		t.c.delete(grantKey(node, f))
+		return
+	}
+	t.files[f] = append(t.files[f], sharer{node, rights})
+	if old == 0 {
+		t.sharing(node).grants++
+		t.c.put(grantKey(node, f), nil)
+	}
+}
+
+// keep carries out one element of Share.Keep.
+func (t *rightsTable) keep(node ids.NodeID, g Grant) {
+	inherited := t.get(node, g.File.Dir()) & (Uses | Privileges)
+	t.set(node, g.File, g.Rights&(t.get(node, g.File)|inherited))
+}
+
+// grant records the rights that a request gets (T18). They cover the whole directory if no other mount
+// is in the way there, so that a mount which works alone needs no operation for each file.
+func (t *rightsTable) grant(self ids.NodeID, q FileRequest) Grant {
+	g := Grant{q.File, q.Uses}
+	inDir := rightsOfOthers(t.sharers(q.File.Dir()), self)
+	switch {
+	case q.Writes && inDir == 0 && !q.OnlyFile:
+		g = Grant{q.File.Dir(), Uses | Privileges}
+	case q.Writes:
+		g.Rights |= Privileges &^ rightsOfOthers(t.covering(q.File), self).Excludes()
+		if g.Rights&MayBuffer != 0 { // so that the kernel can keep the pages that it writes
+			g.Rights |= Uses
+		} else if q.Outdated == 0 {
+			t.askForUnused(self, q.File)
+		}
+	case q.Uses&Caches != 0 && inDir&(Privileges|writesSome) == 0 && !q.OnlyFile:
+		g = Grant{q.File.Dir(), Uses}
+	}
+	t.set(self, g.File, t.get(self, g.File)|g.Rights)
+	return g
+}
+
+// recallConflicts recalls the rights of other mounts that conflict with a request (T18).
+func (t *rightsTable) recallConflicts(self ids.NodeID, q FileRequest) {
+	for _, s := range t.covering(q.File) {
+		if s.node == self || s.rights&q.Conflicts() == 0 {
+			continue
+		}
+		t.recall(FileRecall{s.node, self, t.now, Grant{q.File, q.Conflicts()}})
+	}
+}
+
+// askForUnused asks one of the mounts that keep a writer from buffering whether it still uses the
+// file. A live mount returns unused rights by itself, but those of a dead one would stay for ever.
+func (t *rightsTable) askForUnused(self ids.NodeID, f FileRef) {
+	for _, s := range t.covering(f) {
+		if s.node != self && s.rights.Excludes() != 0 {
+			t.recall(FileRecall{s.node, self, t.now, Grant{File: f}})
+			return
+		}
+	}
+}
+
+func (t *rightsTable) recall(r FileRecall) {
+	holder := t.sharing(r.Holder)
+	if !slices.Contains(holder.Recalls, r) {
+		waiter := t.sharing(r.Waiter)
+		holder.Recalls = append(holder.Recalls, r)
+		waiter.Waits = append(waiter.Waits, r)
+	}
+}
+
+// withdraw removes a recall from the records of both mounts.
+func (t *rightsTable) withdraw(r FileRecall) {
+	same := func(other FileRecall) bool { return other == r }
+	holder := t.sharing(r.Holder)
+	holder.Recalls = slices.DeleteFunc(holder.Recalls, same)
+	waiter := t.sharing(r.Waiter)
+	waiter.Waits = slices.DeleteFunc(waiter.Waits, same)
+}
+
+// answer ends a recall, and charges its holder for the time that it has taken. Recalls that were
+// waiting at the same time count once, because one pause of the holder delays them all.
+func (t *rightsTable) answer(r FileRecall) {
+	t.withdraw(r)
+	s := t.sharing(r.Holder)
+	took := min(t.now-max(r.At, s.chargedTo), hlc.Timestamp(RevokeAfter))
+	excess := took - hlc.Timestamp(promptFileAnswer)
+	if excess <= 0 {
+		return
+	}
+	s.chargedTo = t.now
+	s.forgivenAt = max(s.forgivenAt, t.now) + forgiveness*excess
+	if s.forgivenAt-t.now > forgiveness*hlc.Timestamp(fileAnswerBudget) {
+		t.ban(s)
+	}
+}
+
+func (t *rightsTable) ban(s *Sharing) { s.bannedUntil = t.now + hlc.Timestamp(LeaseBan) }
+
+// revoke ends all rights that a mount had before this operation, which answers its recalls.
+func (t *rightsTable) revoke(node ids.NodeID) {
+	s := t.sharing(node)
+	s.Revoked = true
+	for len(s.Recalls) > 0 {
+		t.answer(s.Recalls[0])
+	}
+	if s.grants == 0 {
+		return
+	}
+	last := grantKey(node, FileRef{^ids.Ino(0), ^ids.Ino(0)})
+	t.c.r.Scan(grantKey(node, FileRef{}), append(last, 0), func(k, _ []byte) bool {
+		t.set(node, keyFile(k), 0)
+		return true
+	})
+}
+
+// end is revoke for a mount that also no longer waits for its own recalls.
+func (t *rightsTable) end(node ids.NodeID) {
+	t.revoke(node)
+	for s := t.sharing(node); len(s.Waits) > 0; {
+		t.withdraw(s.Waits[0])
+	}
+}
+
+// endSharing is the part of EndHolding for rights.
+func (c *change) endSharing(h Holder) {
+	t := newRightsTable(c)
+	s := t.sharing(h.Node)
+	if s.Incarnation > h.Incarnation {
+		return
+	}
+	t.end(h.Node)
+	if t.now >= max(s.bannedUntil, s.forgivenAt) { // a new session must not lift a ban
+		*s = Sharing{}
+	}
+	t.save()
+}
+
+// save adds the changed records to the writes of the operation.
+func (t *rightsTable) save() {
+	byKey := func(a, b FileRef) int { return cmp.Or(cmp.Compare(a.Home, b.Home), cmp.Compare(a.Ino, b.Ino)) }
+	for _, f := range slices.SortedFunc(maps.Keys(t.files), byKey) {
+		if all := t.files[f]; len(all) > 0 {
+			t.c.put(sharersKey(f), encodeSharers(all))
+		} else {
+			t.c.delete(sharersKey(f))
+		}
+	}
+	for _, node := range slices.Sorted(maps.Keys(t.mounts)) {
+		s := t.mounts[node]
+		t.c.saveHolder(SharingKey(node), s.Incarnation, s.encode())
+	}
+}

@@ -1,0 +1,67 @@
+package namespace
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"dfs/internal/leaf/ids"
+	"dfs/tests/testenv"
+)
+
+// T6 T18: whatever mounts send, the records agree, a request recalls each right in its way, and it gets
+// no privilege beside a conflicting use. The end of all mounts leaves no rights.
+func TestRandomShares(t *testing.T) {
+	rng := testenv.Rand(t)
+	h := newWithRoot(t)
+	const mounts = 3
+	for range 3000 {
+		self := ids.NodeID(1 + rng.IntN(mounts))
+		op := randomShare(rng, self, GetSharing(h.r(), self))
+		res, err := DecodeShareResult(h.must(op))
+		if err != nil {
+			t.Fatal(err)
+		}
+		h.check()
+		q := op.Requests[0]
+		for _, other := range slices.Concat(loadSharers(h.r(), q.File), loadSharers(h.r(), q.File.Dir())) {
+			if other.node == self {
+				continue
+			}
+			recalled := slices.ContainsFunc(res.Sharing.Waits, func(r FileRecall) bool {
+				return r.Holder == other.node && r.Grant == Grant{q.File, q.Conflicts()}
+			})
+			if other.rights&q.Conflicts() != 0 && !recalled || res.Grants[0].Rights&other.rights.Excludes() != 0 {
+				t.Fatalf("%+v gets %+v beside %+v", q, res, other)
+			}
+		}
+	}
+	for node := range ids.NodeID(mounts) {
+		h.must(EndHolding{Holder{node + 1, 1}})
+	}
+	h.check()
+	if key, _, left := h.r().Last(tableRange(tableSharers)); left {
+		t.Errorf("rights to %+v are left", keyFile(key))
+	}
+}
+
+func randomShare(rng *rand.Rand, self ids.NodeID, s Sharing) Share {
+	file := func() FileRef { return FileRef{ids.Ino(1 + rng.IntN(2)), ids.Ino(1 + rng.IntN(2))} }
+	op := Share{
+		Holder:  Holder{self, 1},
+		Seq:     s.Seq + 1,
+		Reset:   s.Incarnation == 0 || s.Revoked || s.bannedUntil != 0 || rng.IntN(10) == 0,
+		Keep:    []Grant{{file(), Rights(rng.Uint32())}, {file().Dir(), Rights(rng.Uint32()) | Privileges.Marks()}},
+		Answers: s.Recalls[:rng.IntN(len(s.Recalls)+1)],
+		Requests: []FileRequest{{
+			File:     file(),
+			Uses:     Rights(rng.Uint32()) & Uses,
+			Outdated: Rights(rng.Uint32()) & Caches,
+			Writes:   rng.IntN(2) == 0,
+		}},
+	}
+	if rng.IntN(10) == 0 {
+		op.Overdue = s.Waits
+	}
+	return op
+}

@@ -1,0 +1,57 @@
+package mutants
+
+const (
+	rightsGo         = "internal/fs/lease/rights.go"
+	rightsExchangeGo = "internal/fs/lease/rights_exchange.go"
+	rightsRecallsGo  = "internal/fs/lease/rights_recalls.go"
+	rightsUpkeepGo   = "internal/fs/lease/rights_upkeep.go"
+	rightsTableGo    = "namespace/rights_table.go"
+	rightsOpsGo      = "namespace/rights_ops.go"
+)
+
+// fileRights holds a bug for each rule of the rights to files.
+var fileRights = []mutant{
+	// The namespace (T18).
+	one("rights: a use recalls no privilege", sharers, rightsOpsGo, "q.Uses.Excludes() | q.Outdated", "q.Outdated"),
+	one("rights: a privilege is granted beside a use", sharers, rightsTableGo,
+		"Privileges &^ rightsOfOthers(t.covering(q.File), self).Excludes()", "Privileges"),
+	one("rights: a writer gets a directory in which others have files", sharers, rightsTableGo,
+		"inDir == 0 &&", "inDir&Uses == 0 &&"),
+	one("rights: a reader gets a directory in which others write", sharers, rightsTableGo,
+		"inDir&(Privileges|writesSome) == 0", "inDir&Privileges == 0"),
+	one("rights: a file grows behind a cached size", sharers, "namespace/rights.go",
+		"return MayResize | MayBuffer", "return MayBuffer"),
+	one("rights: stat overlooks the writer of a single file", sharers, "namespace/rights.go",
+		"others&mark != 0", "others&mark == 0"),
+	one("rights: a hostile reader is never banned", holderTest+"TestHostileReader", rightsTableGo,
+		"t.now + hlc.Timestamp(LeaseBan)", "t.now"),
+	one("rights: a stalled writer is revoked", holderTest+"TestStallExcusesWriter", rightsOpsGo, "o.Stalled && ", "false && "),
+	one("rights: a dead mount keeps a writer from buffering", holderTest+"TestDeadUserIsForgotten", rightsTableGo,
+		"t.askForUnused(self, q.File)", ""),
+	one("rights: a loss in a crash goes unnoticed", holderTest+"TestRightsAfterPowerCut", rightsOpsGo,
+		", o.Seq > s.Seq+1", ""),
+
+	// The mount (LE8 to LE10).
+	one("rights: a writer answers before it has drained", sharers, rightsRecallsGo,
+		"comply = s.observer.Drain", "comply = func(ids.Ino) error { return nil }"),
+	one("rights: a reader answers before it has dropped its pages", sharers, rightsRecallsGo,
+		"comply = s.observer.Refresh", "comply = s.observer.Drain"),
+	one("rights: an append recalls only pages", sharers, rightsGo, "q.Outdated = namespace.Caches\n", "\n"),
+	one("rights: a write overtakes a buffered one", sharers, rightsGo,
+		"return s.need(ctx, namespace.UsesFile, q)", "s.h.tasks.Go(func() { _ = s.need(ctx, namespace.UsesFile, q) })\n\treturn nil"),
+	one("rights: a request does not wait for its answers", sharers, rightsExchangeGo,
+		"return slices.Contains(sharing.Waits, w)", "return false"),
+	one("rights: open files lose the rights of their directory", sharers, rightsRecallsGo, "file.inherited |= dir.usable", ""),
+	one("rights: they are returned while a recall is in progress", sharers, rightsExchangeGo, "busy[y.File] |= y.Rights", ""),
+	one("rights: pages outlive the term", sharers, rightsUpkeepGo, "now >= s.termEndLocked()", "false"),
+	one("rights: they are revoked within their term", sharers, rightsRecallsGo,
+		"now-w.since >= namespace.RevokeAfter", "now-w.since >= namespace.StallTime"),
+	one("rights: they are renewed during a recall", holderTest+"TestNoRightsDuringLateAnswer", rightsGo,
+		"min(start, y.madeAfter)", "max(start, y.madeAfter)"),
+
+	// The guard (GD10).
+	one("rights: a client revokes them early", "./internal/fs/guard TestEarlyRevocationOfRights",
+		"internal/fs/guard/rights.go", " || time.Since(seen) < namespace.RevokeAfter", ""),
+	one("rights: a hard link gives a client a foreign directory", "./internal/fs/guard TestShareOperations",
+		"internal/fs/guard/rights.go", "OnlyFile = true", "OnlyFile = false"),
+}

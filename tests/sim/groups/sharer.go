@@ -1,0 +1,290 @@
+package groups
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/lease"
+	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// sharedFiles is the number of files that the mounts of TestRights share. Two have the same home.
+const sharedFiles = 3
+
+// A sharing makes the mounts of a run open, read and write the same files under the real lease.Sharer.
+// A model of the kernel keeps a page and a size for each open file, and serves them without asking.
+type sharing struct {
+	s        *scenario
+	returned [sharedFiles][]*sharedWrite
+	writes   map[*operation]*sharedWrite
+	revoked  map[ids.NodeID]time.Duration // when each mount has last lost its rights
+
+	crashes int
+	// calmFrom is a term after the latest crash. Until then, a mount may use rights that the crash has lost.
+	calmFrom time.Duration
+
+	buffered, writtenThrough, cachedReads int
+}
+
+// A sharedWrite is one call of write(2).
+type sharedWrite struct {
+	pendingCall
+	began, returned time.Duration
+	buffered        bool
+	follows         []*sharedWrite // the writes that had returned when it began
+
+	at   hlc.Timestamp // 0 until it is applied
+	size int64         // of the file afterwards, if it has grown
+}
+
+// A sharer is one mount with its rights.
+type sharer struct {
+	*sharing
+	m      *mount
+	rights *lease.Sharer
+	files  [sharedFiles]kernelFile
+	slow   bool // it takes its time with recalls, as a hostile mount would
+}
+
+// A kernelFile is what a mount has buffered and cached of one file.
+type kernelFile struct {
+	pending []*sharedWrite
+	reading bool // a READ has locked the page
+	hasPage bool
+	page    hlc.Timestamp // the ctime of its contents
+	drops   int
+	size    int64
+	sizedAt time.Duration // when the file was opened with the right to cache its size; -1 if without
+}
+
+func newRightsScenario(seed uint64) *scenario {
+	s := newLeaseScenario(seed)
+	s.duration = 6 * time.Second
+	s.tenancy.sharing = &sharing{s: s, writes: map[*operation]*sharedWrite{}, revoked: map[ids.NodeID]time.Duration{}}
+	if seed%2 == 0 { // crashes excuse a lot, so half of the runs have none
+		s.faults = []func(){s.tenancy.strandHolder, s.tenancy.silenceLink, func() {}, func() {}}
+	}
+	return s
+}
+
+func sharedFile(i int) namespace.FileRef {
+	return namespace.FileRef{Home: ids.RootIno + ids.Ino(i/2), Ino: leasedFiles + ids.Ino(i)}
+}
+
+func (g *sharing) start(m *mount) {
+	t := &sharer{sharing: g, m: m, rights: m.holder.Sharer(), slow: g.s.rng.IntN(8) == 0}
+	t.rights.Observe(lease.FileObserver{
+		Drain:       t.drain,
+		Refresh:     t.refresh,
+		DropPages:   func(ino ids.Ino) { t.files[ino-leasedFiles].drop() },
+		ExpireAttrs: func([]ids.Ino) {},
+	})
+	pause := pick(g.s.rng, 300*time.Millisecond, 2*time.Second, 4*time.Second)
+	for i := range sharedFiles {
+		m.addWorker(func(w *worker) {
+			w.await(w.connected)
+			for w.sleep(g.s.delay(pause)); g.s.phase == working; w.sleep(g.s.delay(pause)) {
+				t.use(w, i)
+			}
+		})
+	}
+}
+
+func (f *kernelFile) drop() {
+	f.hasPage = false
+	f.drops++
+}
+
+func (t *sharer) drain(ino ids.Ino) error {
+	f := &t.files[ino-leasedFiles]
+	for _, write := range slices.Clone(f.pending) {
+		_, _ = write.call.Wait(context.Background())
+	}
+	return nil
+}
+
+func (t *sharer) refresh(ino ids.Ino) error {
+	delay := pick(t.s.rng, 0, time.Millisecond, 20*time.Millisecond)
+	if t.slow {
+		delay = pick(t.s.rng, 0, time.Second, 3*time.Second)
+	}
+	t.m.sleep(delay)
+	a, err := t.attr(ino)
+	f := &t.files[ino-leasedFiles]
+	t.m.await(func() bool { return !f.reading })
+	f.drop()
+	f.size = max(f.size, a.Size)
+	return err
+}
+
+// attr reads a file from its data shard.
+func (t *sharer) attr(ino ids.Ino) (contents.Attr, error) {
+	_ = t.drain(ino)
+	state, err := t.m.router.ReadLatest(index.NewScope(context.Background()), ids.ShardOf(ino, dataShards))
+	if err != nil {
+		return contents.Attr{}, err
+	}
+	a, _ := contents.Stat(state, ino)
+	return a, state.Err()
+}
+
+// use is stat(2) of a file, or opens the file for a while.
+func (t *sharer) use(w *worker, i int) {
+	reads := w.rng.IntN(2) == 0
+	writes := w.rng.IntN(2) == 0
+	if !reads && !writes {
+		t.stat(w, i)
+		return
+	}
+	closed := t.rights.Open(sharedFile(i), reads)
+	if f := &t.files[i]; reads {
+		f.sizedAt = t.s.now()
+		f.drop()
+		size := t.fillPage(w, i)
+		f.size = max(f.size, size)
+	}
+	pause := pick(w.rng, time.Millisecond, 20*time.Millisecond, 200*time.Millisecond)
+	for left := 1 + w.rng.IntN(30); left > 0 && t.s.phase == working; left-- {
+		if writes && (!reads || w.rng.IntN(2) == 0) {
+			t.write(w, i)
+		} else {
+			t.sendfile(w, i)
+		}
+		w.sleep(t.s.delay(pause))
+	}
+	for _, write := range t.files[i].pending {
+		w.finish(write.pendingCall)
+	}
+	t.files[i].pending = nil
+	closed()
+}
+
+func (t *sharer) stat(w *worker, i int) {
+	earlier := t.returned[i]
+	w.check(t.rights.Settle(index.NewScope(context.Background()), sharedFile(i), false), "Settle")
+	a, err := t.attr(sharedFile(i).Ino)
+	w.check(err, "stat")
+	t.checkSeen("GS26: stat on "+name(w.id), earlier, hlc.Timestamp(a.Ctime))
+}
+
+// fillPage is a READ for the page cache. It returns the size of the file.
+func (t *sharer) fillPage(w *worker, i int) int64 {
+	f := &t.files[i]
+	earlier := t.returned[i]
+	f.reading = true
+	w.check(t.rights.Cache(index.NewScope(context.Background()), sharedFile(i)), "Cache")
+	covered := t.rights.Remaining(sharedFile(i), namespace.CachesSize) > 0
+	drops := f.drops
+	a, err := t.attr(sharedFile(i).Ino)
+	w.check(err, "read")
+	f.reading = false
+	f.hasPage = covered && drops == f.drops
+	f.page = hlc.Timestamp(a.Ctime)
+	if !covered {
+		f.sizedAt = -1
+	}
+	t.checkSeen("GS26: a read on "+name(w.id), earlier, f.page)
+	return a.Size
+}
+
+// sendfile reads what the kernel has cached.
+func (t *sharer) sendfile(w *worker, i int) {
+	if w.pausedUntil > 0 && t.s.now() < w.pausedUntil+namespace.LeaseTerm/2 {
+		return // a mount that hangs cannot drop pages
+	}
+	f := &t.files[i]
+	if f.hasPage {
+		t.cachedReads++
+		t.checkSeen("GS27: a cached page on "+name(w.id), t.returned[i], f.page)
+	}
+	for _, write := range t.returned[i] {
+		if t.counts(write) && f.sizedAt > max(t.revoked[w.id], t.calmFrom) && write.mount != t.m && f.size < write.size {
+			fail("GS27: %s caches the size %d after operation %d has returned with %d", name(w.id), f.size, write.id, write.size)
+		}
+	}
+	if !f.hasPage && w.rng.IntN(2) == 0 {
+		t.fillPage(w, i)
+	}
+}
+
+// write is write(2) as package vfs makes it.
+func (t *sharer) write(w *worker, i int) {
+	ctx := index.NewScope(context.Background())
+	ref := sharedFile(i)
+	t.noteCrashes()
+	write := &sharedWrite{began: t.s.now(), follows: t.returned[i]}
+	w.check(t.rights.BeforeChange(ctx, ref), "BeforeChange")
+	op := pick[contents.Op](w.rng, contents.Append{Ino: ref.Ino}, contents.Write{Ino: ref.Ino})
+	write.pendingCall = w.submit(ids.ShardOf(ref.Ino, dataShards), op.Encode(), []byte{1}, false)
+	t.writes[write.operation] = write
+	t.files[i].pending = append(t.files[i].pending, write)
+	t.files[i].drop()
+	write.buffered = t.rights.Remaining(ref, namespace.MayBuffer) > 0
+	if write.buffered {
+		t.buffered++
+	} else {
+		t.writtenThrough++
+		res, err := write.call.Wait(ctx)
+		w.check(err, "a write")
+		w.check(t.rights.AfterChange(ctx, ref, contents.Grew(res.Body[tagLen:])), "AfterChange")
+	}
+	write.returned = t.s.now()
+	t.returned[i] = append(t.returned[i], write)
+}
+
+// onEffect is called when an operation has first succeeded, with the state after it.
+func (g *sharing) onEffect(r index.Reader, e *effect) {
+	write := g.writes[e.op]
+	if write == nil {
+		return
+	}
+	write.at = e.at
+	if op, _ := contents.Decode(e.op.op); op == (contents.Append{Ino: op.Footprint().Written}) {
+		a, _ := contents.Stat(r, op.Footprint().Written)
+		write.size = a.Size
+	}
+	g.checkSeen("GS26: a write on "+name(e.op.mount.id), write.follows, e.at)
+}
+
+// onShare is called for each Share, with the state after it.
+func (g *sharing) onShare(r index.Reader, op namespace.Share) {
+	if op.Reset && op.Seq > 1 {
+		g.revoked[op.Holder.Node] = g.s.now()
+	}
+	for _, recall := range op.Overdue {
+		if namespace.GetSharing(r, recall.Holder).Revoked {
+			g.revoked[recall.Holder] = g.s.now()
+		}
+	}
+}
+
+// checkSeen fails unless the state of a file with a ctime includes some writes.
+func (g *sharing) checkSeen(what string, writes []*sharedWrite, ctime hlc.Timestamp) {
+	for _, write := range writes {
+		if (write.at == 0 || write.at > ctime) && g.counts(write) {
+			fail("%s misses operation %d of %s, which returned at %v (buffered: %v)",
+				what, write.id, name(write.mount.id), write.returned, write.buffered)
+		}
+	}
+}
+
+// counts reports whether every later call must see a write. That excludes what a crash may have lost,
+// and what a mount had buffered when it stopped or lost its rights.
+func (g *sharing) counts(write *sharedWrite) bool {
+	g.noteCrashes()
+	m := write.mount
+	excused := m.dead || m.router.Err() != nil || g.revoked[m.id] >= write.returned
+	return write.began >= g.calmFrom && !(write.buffered && excused)
+}
+
+func (g *sharing) noteCrashes() {
+	if len(g.s.crashes) > g.crashes {
+		g.crashes = len(g.s.crashes)
+		g.calmFrom = g.s.now() + namespace.RevokeAfter
+	}
+}
