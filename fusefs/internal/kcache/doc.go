@@ -17,10 +17,11 @@
 // milliseconds; a call that removes such a name, on any mount, waits for that time. Those names, and the
 // attributes from a remote subgroup, are cached only within the mount's directory leases (package lease).
 //
-// The kernel fetches a file's attributes before it reads cached pages (AUTO_INVAL_DATA). After a
-// remote change, the first such request waits until the pages are invalidated and, after a
-// truncation, until the kernel has the new size. Reads are therefore as fresh as the Store's. Mapped pages
-// are invalidated shortly after the change is delivered.
+// A remote change to an open file returns only after Refresh has dropped the pages and given the kernel the
+// new size (recalls.go). That serves all later calls. A read that is concurrent with the change needs more,
+// because it must not miss what another reader has seen. The kernel fetches a file's attributes before it
+// reads cached pages (AUTO_INVAL_DATA), and that request waits for the same refresh. Stores through remote
+// mappings wait for nobody, so pages are also invalidated shortly after any change is delivered.
 //
 // The kernel pads a file's last page with zeros, which a reader would see if the size grew first. padding.go
 // lists the ways in which it can grow.

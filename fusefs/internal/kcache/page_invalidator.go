@@ -26,7 +26,7 @@ import (
 // may be too small.
 //
 // Accesses through mappings send no requests. For them, the pages are invalidated after
-// invalidateDelay, or when an application locks the file.
+// invalidateDelay, when an application locks the file, or when the writer recalls them (recalls.go).
 type pageInvalidator struct {
 	ctx    context.Context // ends with the mount
 	store  vfs.Store

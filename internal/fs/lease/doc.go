@@ -42,6 +42,34 @@
 // their inode numbers from a reservation. A round takes all that is queued (sender.go), so the groups sync once for many
 // files. Any other operation is direct: it waits until the queue has been applied, and is then submitted as usual.
 //
+// # Rights to files
+//
+// Leases and intents keep the rows of a directory current. They do not suit the contents of an open file: a
+// writer keeps its intent for as long as the file is open, and a reader that is denied a lease cannot keep
+// its kernel from caching. So a Sharer also holds namespace.Rights, and a mount buffers or caches a file only
+// while no other mount can notice. See Nelson, Welch and Ousterhout, Caching in the Sprite Network File System (1988).
+//
+//	reader                      namespace                      writer
+//	  |                             |<---- asks for privileges ---|  buffers its writes
+//	  |-- asks for uses ----------->|---------- recall ---------->|  drains them
+//	  |<----------------------------|<--------- answer -----------|
+//	  |   fills the kernel's cache  |                             |  writes, and waits for the shard
+//	  |<--------- recall -----------|<---- caches are outdated ---|
+//	  |   refreshes the kernel      |                             |
+//	  |---------- answer ---------->|---------------------------->|  the write returns
+//
+// The writer recalls after its change, not before. sendfile(2) stops at the kernel's size without a request,
+// so the reader must give its kernel the new size, and that is known only once the change is ordered. For
+// the same reason a reader keeps the right to cache the size until it closes the file. It does lose the
+// right to cache pages, so further overwrites need no recall until it reads again.
+//
+// A mount that meets no other in a directory gets its rights for all files there. The first recall splits
+// them into rights to the files that are open. Rights have a term and are revoked as leases are, but by
+// themselves: a mount that is banned from leases keeps its rights.
+//
+// A mount uses a right before the grant is durable, or the first open in each directory would wait for the
+// disks. If the namespace loses a grant in a crash, the mount notices within a term.
+//
 // # Concurrency
 //
 // The package starts goroutines and blocks only through Config.Scheduler, so a simulator can run it.
@@ -63,4 +91,10 @@
 //	     fenced. What remains of its queued and direct changes is a prefix, whichever groups crash.
 //	     CheckLost reports such a loss on the next mount, unless the machine has restarted.
 //	LE7  No call starts to change another inode while a change has been queued for half of MaxLag.
+//	LE8  After Sharer.Settle, Cache or BeforeChange, a file's shard has every write that had returned on
+//	     another mount, unless that mount has lost its rights while the write was buffered.
+//	LE9  When a change returns, no other mount that has its rights caches older pages or an older size.
+//	     A mount starts to drop its pages before another can revoke its rights.
+//	LE10 A mount that does not answer a recall of rights delays a call by about namespace.RevokeAfter. While
+//	     it is draining and the waiter sees a group stall, the limits of LE4 apply instead.
 package lease

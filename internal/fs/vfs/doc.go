@@ -23,8 +23,9 @@
 //
 // A change of names or attributes succeeds once it is delivered, which means that every member has received
 // it. Its method returns a Pending as soon as the operation is submitted. A write returns at that point
-// too. Its result is collected later, and local calls for the file's contents or attributes first wait for
-// its pending writes. Small writes are coalesced while the previous write is in flight.
+// too, unless another mount uses the file (rights.go). Its result is collected later, and local calls for the
+// file's contents or attributes first wait for its pending writes.
+// Small writes are coalesced while the previous write is in flight.
 //
 // Within a burst (bursts.go), changes and the first writes to new files are queued instead (write_back.go).
 //
@@ -54,7 +55,7 @@
 // A read that is given up finds no rows, and fails the index.Scope of its reader. For a request that is
 // the Caller: nothing more is submitted for it, and its reply is the error.
 //
-// Writes do not read the namespace. So if it is remote, another node's change to a file's set-user-ID bit,
+// Writes do not read their inode. So if the namespace is remote, another node's change to a file's set-user-ID bit,
 // flags or quota affects writes through existing handles only once it is reported.
 //
 // # Invariants
@@ -83,6 +84,8 @@
 //	     creates by them. Every later call on any mount sees them, unless this mount dies.
 //	U34  A caller that survives a signal gets EINTR only while it waits for a lock, or during an outage
 //	     if the signal asks it to stop. Its request has then changed nothing, and can be repeated.
+//	U36  A change of a file's contents that has returned is seen by every later call on every mount,
+//	     within the limits of LE8 and LE9.
 //
 // # Locking
 //
