@@ -213,3 +213,24 @@ func TestRevalidationsAreIndependent(t *testing.T) {
 	eventually(t, "a thread takes it", func() bool { return thread() != 0 })
 	seekAfterTruncations(t, m)
 }
+
+// U2 U35: after a restart in place, the kernel may have a file twice. The new inode must get the size.
+func TestSizeAfterRestartInPlace(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "printf old >f")
+	before, err := os.Open(m.dir + "/f") // it keeps the old inode in the kernel
+	must(t, err)
+	defer before.Close()
+	h, err := m.Abandon()
+	must(t, err)
+	m.Server, err = TakeOver(m.cfg, h)
+	must(t, err)
+
+	f := m.openFile(t, "f", os.O_RDONLY)
+	m.wantContents(t, f, "old")
+	ino := ids.Ino(cachedIno(t, f))
+	m.f.onApply(m.store.DataShard(ino), 0, 0, nil) // as when the gateway changes
+	m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), contents.Append{Ino: ino}.Encode(), []byte("+new"))
+	m.wantContents(t, f, "old+new")
+	seekAfterTruncations(t, m)
+}

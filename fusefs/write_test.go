@@ -179,7 +179,7 @@ func TestSyncWrites(t *testing.T) {
 			t.Errorf("flags %#x: a write was not persisted", flag)
 		}
 	}
-	f = m.openFile(t, "f", os.O_RDWR)
+	f := m.openFile(t, "f", os.O_RDWR)
 	before := m.store.Syncs.Load()
 	must(t, f.Sync())
 	d, err := os.Open(m.dir)

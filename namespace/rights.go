@@ -229,6 +229,12 @@ func OthersHave(r index.Reader, f FileRef, rights Rights, self ids.NodeID) bool 
 	return others&rights != 0
 }
 
+// OthersWriteIn reports whether a mount other than self has a privilege to any file with a home. r must
+// show the newest state.
+func OthersWriteIn(r index.Reader, home ids.Ino, self ids.NodeID) bool {
+	return rightsOfOthers(loadSharers(r, FileRef{Home: home}), self)&(Privileges|writesSome) != 0
+}
+
 // checkRights verifies that the records of files and of mounts agree.
 func (c *checker) checkRights() {
 	grants := map[ids.NodeID]uint64{}

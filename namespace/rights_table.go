@@ -105,7 +105,7 @@ func (t *rightsTable) grant(self ids.NodeID, q FileRequest) Grant {
 		} else if q.Outdated == 0 {
 			t.askForUnused(self, q.File)
 		}
-	case q.Uses&Caches != 0 && inDir&(Privileges|writesSome) == 0 && !q.OnlyFile:
+	case q.Uses != 0 && inDir&(Privileges|writesSome) == 0 && !q.OnlyFile:
 		g = Grant{q.File.Dir(), Uses}
 	}
 	t.set(self, g.File, t.get(self, g.File)|g.Rights)

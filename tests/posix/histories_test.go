@@ -48,6 +48,8 @@ type race struct {
 	callers [mounts]*actor
 	start   time.Time
 	history []porcupine.Operation
+
+	truncates bool // the calls include ftruncate(2)
 }
 
 // round makes the calls that draw returns for each mount, on all mounts at about the same time. It then
@@ -62,14 +64,18 @@ func (r *race) round(model porcupine.Model, draw func(mount int) []request) {
 			_ = unix.Nanosleep(&delay, nil) // time.Sleep rounds up to a millisecond
 			for _, in := range requests {
 				op := porcupine.Operation{ClientId: mount, Input: in, Call: int64(time.Since(r.start))}
-				op.Output = caller.do(in)
+				out := caller.do(in)
+				for out.Errno == unix.EINTR && in.Op == "get" && r.truncates { // see docs/consistency.md
+					out = caller.do(in)
+				}
+				op.Output = out
 				op.Return = int64(time.Since(r.start))
 				done[mount] = append(done[mount], op)
 			}
 		})
 	}
 	running.Wait()
-	r.history = append(r.history, slices.Concat(done[:]...)...)
+	r.history = append(r.history, backdateSplices(slices.Concat(done[:]...))...)
 	if porcupine.CheckOperations(model, r.history) {
 		return
 	}
@@ -81,6 +87,23 @@ func (r *race) round(model porcupine.Model, draw func(mount int) []request) {
 			in.Op, in.Way, in.Path, in.Path2, in.A, in.Data, summary(out), out.Data)
 	}
 	r.t.Fatal("the last round is not linearizable")
+}
+
+// backdateSplices lets a read that sends no request miss the changes that were in progress when it began.
+// Two kernels cannot get a new size at the same instant; see sendfile in exclusions.txt.
+func backdateSplices(round []porcupine.Operation) []porcupine.Operation {
+	for i, read := range round {
+		if in := read.Input.(request); in.Op != "get" || in.Way != "splice" && in.Way != "sendfile" {
+			continue
+		}
+		for _, other := range round {
+			changes := slices.Contains([]string{"put", "write", "ftruncate"}, other.Input.(request).Op)
+			if changes && other.Return >= read.Call {
+				round[i].Call = min(round[i].Call, other.Call)
+			}
+		}
+	}
+	return round
 }
 
 // recordSize is the unit in which raceOnContents writes. A record lies within one page.
@@ -126,6 +149,7 @@ func raceOnContents(r *race) {
 	chosen := slices.DeleteFunc(append(someKeys(r.rng, ways), "plain"), func(way string) bool { return way == "mmap" })
 	ops := append(someKeys(r.rng, map[string]bool{"write": true, "ftruncate": true, "fstat": true, "seek": true}),
 		"put", "get", "get")
+	r.truncates = slices.Contains(ops, "ftruncate")
 	for round := range roundsPerRace {
 		r.round(contentsModel, func(mount int) (requests []request) {
 			for range 3 {

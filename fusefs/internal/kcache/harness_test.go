@@ -10,6 +10,7 @@ import (
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace"
 )
 
 func must(t testing.TB, err error) {
@@ -73,6 +74,7 @@ func (k *fakeKernel) lookup(ino ids.Ino) *Inode {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.inodes[ino] = newInode(ino)
+	k.fs.Merge(&k.inodes[ino].File, &namespace.Inode{Home: ids.RootIno}, contents.Attr{}) // as for the reply
 	return k.inodes[ino]
 }
 

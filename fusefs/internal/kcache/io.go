@@ -80,14 +80,8 @@ func (c *Cache) Write(ctx *vfs.Caller, h *Handle, w vfs.Write, direct bool) (err
 		c.twins.drop(n.Ino, w.Off)
 		return err
 	}
-	if !readable || cached && !c.fs.IsShared(&n.File) {
-		return nil
-	}
-	if !direct && !h.Direct {
-		c.dropWritten(ctx, n, &w)
-	}
-	if w.Append {
-		c.afterSharedAppend(ctx, n)
+	if readable && (!cached || c.fs.IsShared(&n.File)) {
+		c.afterSharedWrite(ctx, n, &w, direct || h.Direct)
 	}
 	return nil
 }

@@ -99,16 +99,14 @@ func (p *pageInvalidator) dropAroundRequests(ctx context.Context, n *Inode, read
 	}
 	known := locked.count()
 	go attempt()
-	poll := time.NewTicker(vfs.OutagePollInterval)
-	defer poll.Stop()
 	_ = vfs.WaitKillable(ctx, func(ctx context.Context) error {
-		for {
+		for pause := time.Millisecond; ; pause = min(2*pause, vfs.OutagePollInterval) {
 			select {
 			case <-done:
 				return nil
 			case <-ctx.Done():
 				return errs.Wrap(errs.Interrupted, ctx.Err(), "dropping pages")
-			case <-poll.C:
+			case <-time.After(pause):
 			}
 			if count := locked.count(); count != known { // a new request may have stopped the last attempt
 				known = count

@@ -64,6 +64,13 @@ type waitingChanges struct {
 	begun tasks.Signal
 }
 
+// state reports whether a request is waiting, and how many have ended. The next one closes begun.
+func (w *waitingChanges) state() (waiting bool, ended uint64, begun <-chan struct{}) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.count > 0, w.ended, w.begun.Next()
+}
+
 // AwaitsOthers implements vfs.Kernel.
 func (c *Cache) AwaitsOthers(ino ids.Ino) (done func()) {
 	n := c.nodes.Inode(ino)
@@ -102,12 +109,8 @@ func (c *Cache) Refresh(ino ids.Ino) error {
 		return nil
 	case <-time.After(headStart):
 	}
-	for w := &n.mutableFile().waiting; !tasks.Closed(complete); {
-		w.mu.Lock()
-		waiting := w.count > 0
-		ended := w.ended
-		begun := w.begun.Next()
-		w.mu.Unlock()
+	for !tasks.Closed(complete) {
+		waiting, ended, begun := n.mutableFile().waiting.state()
 		if waiting && c.pages.refreshAroundLocks(c.ctx, n, ended) {
 			return nil
 		}
@@ -180,15 +183,18 @@ func (c *Cache) dropWritten(ctx *vfs.Caller, n *Inode, w *vfs.Write) {
 	}
 }
 
-// afterSharedAppend gives the kernel the size after an append that another mount's has overtaken. The
-// kernel would add the length to the size that it had before both.
-func (c *Cache) afterSharedAppend(ctx *vfs.Caller, n *Inode) {
-	if _, marked := c.pages.findMark(n.Ino); !marked {
-		return
+// afterSharedWrite mends what the kernel assumes about its own write to a shared file that is open for
+// reading. A write of another mount may have come first, whose recall is still on its way.
+func (c *Cache) afterSharedWrite(ctx *vfs.Caller, n *Inode, w *vfs.Write, direct bool) {
+	_, overtaken := c.pages.findMark(n.Ino)
+	switch {
+	case overtaken && w.Append: // the kernel would add the length to the size from before both writes
+		vfs.WillWait(ctx)
+		_, ended, _ := n.mutableFile().waiting.state()
+		c.unlessDown(ctx, n, func(ctx context.Context, n *Inode) { c.pages.refreshAroundLocks(ctx, n, ended) })
+	case overtaken && n.mayShowPadding(): // a larger size would show zeros in place of the other write
+		c.pages.dropAroundRequests(ctx, n, false)
+	case !direct:
+		c.dropWritten(ctx, n, w)
 	}
-	w := &n.mutableFile().waiting
-	w.mu.Lock()
-	ended := w.ended
-	w.mu.Unlock()
-	c.unlessDown(ctx, n, func(ctx context.Context, n *Inode) { c.pages.refreshAroundLocks(ctx, n, ended) })
 }

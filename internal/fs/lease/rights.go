@@ -182,12 +182,33 @@ func (s *Sharer) Remaining(f namespace.FileRef, rights namespace.Rights) time.Du
 // Settle returns once a file's data shard has every write that had returned on another mount before
 // the call (LE8). current says that the caller has just made a linearizable read of the namespace.
 //
-// Settle submits an operation only if another mount may be buffering. It then waits like Cache.
+// Settle waits for an operation only if another mount may be buffering. It then waits like Cache.
 func (s *Sharer) Settle(ctx index.Scope, f namespace.FileRef, current bool) error {
 	if s.Remaining(f, namespace.UsesFile) > 0 {
 		return nil
 	}
-	return s.recallIfHeld(ctx, namespace.FileRequest{File: f, Uses: namespace.UsesFile}, current)
+	q := namespace.FileRequest{File: f, Uses: namespace.UsesFile}
+	err := s.recallIfHeld(ctx, q, current)
+	if _, local := s.h.router.Locate(ids.Namespace); err == nil && !current && !local {
+		s.wantDir(ctx, q)
+	}
+	return err
+}
+
+// wantDir asks in the background for the uses of a directory in which nobody else writes. A program such
+// as ls -l would otherwise read the remote namespace once for each file, even under a lease on the names.
+func (s *Sharer) wantDir(ctx index.Scope, q namespace.FileRequest) {
+	if namespace.OthersWriteIn(s.h.router.Applied(ctx, ids.Namespace), q.File.Home, s.h.cfg.Self.Node) {
+		return
+	}
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	switch {
+	case s.useLocked(q.File, q.Uses):
+		s.renewLocked()
+	case len(s.requests) == 0 && !s.isRefusedLocked():
+		s.queueLocked(q)
+	}
 }
 
 // Cache is Settle for a file that is open for reading, before the kernel gets its size or pages. From

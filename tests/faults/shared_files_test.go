@@ -1,0 +1,129 @@
+package faults
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// U36 on five nodes and two clients: what sharing costs, and what happens when a mount fails.
+func TestSharedFiles(t *testing.T) {
+	c := startWithClients(t, leaseNodes, 2)
+	c.awaitAllReplicas()
+	run := func(name string, test func(*cluster)) {
+		t.Run(name, func(t *testing.T) { test(&cluster{t: t, Cluster: c.Cluster, program: c.program}) })
+	}
+	run("unshared files", (*cluster).checkUnsharedFiles)
+	run("writers of one page", (*cluster).checkWritersOfOnePage)
+	run("reader hangs", (*cluster).checkHangingReader)
+}
+
+// recalls returns how many recalls all mounts have answered, and for how many they have waited in vain.
+func (c *cluster) recalls() (answered, revoked uint64) {
+	for n := range len(c.All()) {
+		stats := c.leases(n + 1)
+		answered += stats.Recalls
+		revoked += stats.Revocations
+	}
+	return answered, revoked
+}
+
+func (c *cluster) openShared(n int, name string) *os.File {
+	f := must(os.OpenFile(c.path(n, name), os.O_RDWR|os.O_CREATE, 0o644))(c.t)
+	c.t.Cleanup(func() { f.Close() })
+	return f
+}
+
+// spliced returns the start of a file as splice(2) sees it, which asks the mount for no attributes.
+func (c *cluster) spliced(f *os.File) []byte {
+	r, w, err := os.Pipe()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer r.Close()
+	defer w.Close()
+	data := make([]byte, must(unix.Splice(int(f.Fd()), new(int64), int(w.Fd()), nil, 4096, 0))(c.t))
+	must(r.Read(data))(c.t)
+	return data
+}
+
+// A file that only one mount uses causes no recall, and no message but those of its writes.
+func (c *cluster) checkUnsharedFiles() {
+	const writes = 200
+	c.shell(`mkdir "$0"`, c.path(firstClient, "alone"))
+	f := c.openShared(firstClient, "alone/f")
+	block := make([]byte, 64<<10) // too large to be merged
+	must(f.Write(block))(c.t)
+	recalled, _ := c.recalls()
+	before := c.leases(firstClient).Requests
+	began := time.Now()
+	for range writes {
+		must(f.Write(block))(c.t)
+	}
+	sent := int(c.leases(firstClient).Requests - before)
+	if limit := writes + int((1+time.Since(began).Seconds())*requestsPerSecond); sent > limit {
+		c.t.Errorf("%d writes take %d requests, want at most %d", writes, sent, limit)
+	}
+	if now, _ := c.recalls(); now != recalled {
+		c.t.Errorf("%d recalls", now-recalled)
+	}
+}
+
+// Each writer holds the lock of a page that the others need dropped. If the mounts waited for each
+// other, only revocations would end that.
+func (c *cluster) checkWritersOfOnePage() {
+	const rounds = 50
+	var files []*os.File
+	for _, n := range []int{1, leaseNodes, firstClient} {
+		files = append(files, c.openShared(n, "page"))
+	}
+	_, before := c.recalls()
+	var want []byte
+	for round := range rounds {
+		results := make(chan error)
+		for i, f := range files {
+			at := int64(len(want))
+			want = append(want, byte('a'+i))
+			go func() {
+				_, err := f.WriteAt([]byte{byte('a' + i)}, at)
+				results <- err
+			}()
+		}
+		for range files {
+			must(0, <-results)(c.t)
+		}
+		if got := c.spliced(files[round%len(files)]); !bytes.Equal(got, want) {
+			c.t.Fatalf("round %d: read %q, want %q", round, got, want)
+		}
+	}
+	if _, revoked := c.recalls(); revoked != before {
+		c.t.Errorf("%d revocations", revoked-before)
+	}
+}
+
+// A reader that hangs delays a writer once, and reads the new bytes when it is back.
+func (c *cluster) checkHangingReader() {
+	writer := c.openShared(firstClient, "log")
+	must(writer.WriteString("start"))(c.t)
+	reader := c.openShared(secondClient, "log")
+	want := c.spliced(reader)
+	before := c.leases(firstClient).Revocations
+	c.signal(secondClient, unix.SIGSTOP)
+	defer c.signal(secondClient, unix.SIGCONT)
+	for i := range 20 {
+		must(fmt.Fprint(writer, i))(c.t)
+		want = fmt.Append(want, i)
+	}
+	if revoked := c.leases(firstClient).Revocations - before; revoked != 1 {
+		c.t.Errorf("the writer has waited %d times", revoked)
+	}
+	c.signal(secondClient, unix.SIGCONT)
+	got := make([]byte, 4096)
+	if length, err := reader.ReadAt(got, 0); !bytes.Equal(got[:length], want) {
+		c.t.Errorf("read %q, %v; want %q", got[:length], err, want)
+	}
+}
