@@ -42,7 +42,7 @@ gotest := go test -count=1 -vet=off
 export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
-.PHONY: help build package demo test long check race faults posix systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race
+.PHONY: help build package demo test long check race faults posix suites systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race
 .PHONY: image kubernetes kubernetes-cluster kubernetes-programs
 .PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-s3 soak-fuzz
 
@@ -117,21 +117,29 @@ faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 chec
 	@scripts/prepare mariadb
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -tags mariadb -run MariaDB ./internal/service/interpose ./tests/faults
 
-# External test suites, if their directories are given.
-SUITES := $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp=$(abspath $(LTP))) $(if $(XFSTESTS),-xfstests=$(abspath $(XFSTESTS))) \
-	$(if $(SQLITE),-sqlite=$(abspath $(SQLITE)))
-
 # Calls that cross the network take several times as long, so those runs repeat less. LONG= omits the run
 # on the mounts of five nodes.
 FEWER ?= -steps=5000 -fsx=500 -crowd=100
 
-posix: build ## POSIX semantics on three nodes, on five and on clients; also PJDFSTEST=dir LTP=dir XFSTESTS=dir SQLITE=dir
+posix: build ## POSIX semantics on three nodes, on five and on clients
 	@scripts/prepare fuse git programs servers
 	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix
 	$(if $(LONG),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix -args -nodes=5 $(FEWER))
 	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix -args -nodes=5 -clients $(FEWER)
-	$(if $(strip $(SUITES)),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -v -timeout 240m -run '^Test(Pjdfstest|LTP|Xfstests|SQLiteLocking)$$' ./tests/posix -args $(SUITES))
-	$(if $(PJDFSTEST),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -v -timeout 240m -run '^TestPjdfstest$$' ./tests/posix -args -nodes=5 -clients $(SUITES))
+
+# The third-party suites whose directories are given, and how to run them; see docs/posix.md.
+suite_dirs = $(strip $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp=$(abspath $(LTP))) \
+	$(if $(XFSTESTS),-xfstests=$(abspath $(XFSTESTS))) $(if $(SQLITE),-sqlite=$(abspath $(SQLITE))))
+suite_flags = -nodes=$(or $(NODES),5) $(if $(CLIENTS),-clients) -cases='$(CASES)' $(if $(GROUP),-group=$(GROUP)) \
+	$(if $(LIMIT),-limit=$(LIMIT))
+
+suites: build ## PJDFSTEST=dir, LTP=dir, XFSTESTS=dir or SQLITE=dir, with CLIENTS=1 CASES="..." WRITEBACK=1; see docs/posix.md
+	@scripts/prepare fuse suites
+	@test -n '$(suite_dirs)' || { echo 'dfs: error: no suite is given'; echo 'dfs: hint: see docs/posix.md'; exit 1; } >&2
+	$(if $(WRITEBACK),go build -ldflags '-X dfs/internal/fs/lease.forced=1' -o bin/write-back/dfs ./cmd/dfs)
+	cd tests/posix && DFS_BINARY=$(CURDIR)/bin/$(if $(WRITEBACK),write-back/)dfs $(gotest) -timeout 0 \
+		-exec $(CURDIR)/tests/posix/testdata/suites/machine -run '^Test(Pjdfstest|LTP|Xfstests|SQLiteLocking)$$' \
+		-args $(suite_dirs) $(suite_flags)
 
 systemd: build ## the Debian package on six machines with systemd, through an upgrade and a power cut
 	@scripts/prepare fuse net systemd

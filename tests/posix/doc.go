@@ -13,8 +13,8 @@
 // mounts are on nodes outside the namespace's group, and with -clients all three are on clients.
 //
 // The package also has a fuzzer that checks random programs against an in-memory model, cache
-// coherence stress tests, and drivers for third-party suites, which `make posix` runs if they are
-// installed.
+// coherence stress tests, and drivers for third-party suites, which `make suites` runs; see
+// docs/posix.md.
 //
 // TestDifferential makes the same random calls on the mounts and in a local directory, one at a time,
 // and compares the results. TestConcurrentHistories lets such calls race, and checks that they are

@@ -1,18 +1,23 @@
 package posix
 
 import (
-	"bytes"
+	"errors"
 	"flag"
 	"fmt"
+	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"dfs/internal/linux/mountpoint"
 )
 
-var ltp = flag.String("ltp", "", "directory where LTP is installed")
+var ltp = flag.String("ltp", "", "directory where LTP was built")
 
 // fsCalls matches the LTP cases that test filesystem system calls.
 var fsCalls = regexp.MustCompile(`^(access|chdir|chmod|chown|chroot|copy_file_range|creat|dup|execve|` +
@@ -29,71 +34,128 @@ var fsPrograms = regexp.MustCompile(`^(fs_inod|linker|openfile|inode|stream|ftes
 	`gf0[2-5]|gf19|gf2[78]|rwtest05|acl_[a-z_]+)[0-9]*$`)
 
 // ltpExcluded maps known failures to their entries in exclusions.txt.
-var ltpExcluded = map[string]string{}
+var ltpExcluded = map[string]string{"fallocate04": "fallocate", "fallocate05": "fallocate", "fallocate06": "fallocate"}
 
-// TestLTP runs the filesystem cases of the Linux Test Project. Cases that create their own
-// filesystem do not exercise dfs and use tmpfs. A failing case is rerun on the local disk, and
-// counts as skipped if it fails there too.
+// Exit codes of a case.
+const (
+	ltpNotApplicable = 32
+	commandNotFound  = 127
+)
+
+// TestLTP runs the filesystem cases of the Linux Test Project. A case counts as passed only if it has
+// used dfs. A failing case is rerun on the local disk, and counts as skipped if it fails there too.
 func TestLTP(t *testing.T) {
-	if *ltp == "" {
-		t.Skip("run with make posix LTP=dir")
-	}
+	needSuite(t, *ltp, "lib/libltp.a")
+	programs := ltpCases(t)
+	names := chosen(t, slices.Sorted(maps.Keys(programs)))
 	w := newWorkspace(t, false)
-	dir := filepath.Join(cluster.mount(0), w.dir)
-	var cases []string
-	for file, wanted := range map[string]*regexp.Regexp{"syscalls": fsCalls, "fs": fsPrograms} {
-		list, err := os.ReadFile(filepath.Join(*ltp, "runtest", file))
-		if err != nil {
-			t.Fatal(err)
-		}
-		for line := range strings.Lines(string(list)) {
-			line = strings.ReplaceAll(strings.TrimSpace(line), "\t", " ")
-			if name, _, ok := strings.Cut(line, " "); ok && wanted.MatchString(name) {
-				cases = append(cases, line)
+	mustSucceed(t, mountpoint.Remount(cluster.mount(0), 0)) // suid and dev
+	env := installLTP(t)
+	const parallelism = 1 // some cases race for the first free loop device
+	reportSuite(t, "LTP", inParallel(parallelism, names, func(name string) outcome {
+		r := runLTP(filepath.Join(cluster.mount(0), w.dir, name), env, programs[name])
+		skip := ""
+		switch {
+		case r.code == commandNotFound, errors.Is(r.err, errTimedOut):
+		case r.code == ltpNotApplicable:
+			skip = ltpReason(r.out)
+		case strings.Contains(r.out, "the case mounts another filesystem"), r.err == nil && !r.usedDir:
+			skip = "does not use dfs"
+		case r.err != nil && ltpExcluded[name] == "":
+			control := runLTP(filepath.Join(cluster.dir, "disk", name), env, programs[name])
+			if control.usedDir && control.err != nil && control.code != ltpNotApplicable {
+				skip = "fails on ext4 too: " + ltpReason(r.out)
 			}
 		}
-	}
-	env := []string{
-		"LTPROOT=" + *ltp, "PATH=" + filepath.Join(*ltp, "testcases", "bin") + ":" + os.Getenv("PATH"),
-		"LTP_SINGLE_FS_TYPE=tmpfs", "LTP_TIMEOUT_MUL=5",
-	}
-	run := func(dir, program string) (string, int, error) {
-		return command(dir, 10*time.Minute, append([]string{"TMPDIR=" + dir}, env...), "sh", "-c", program)
-	}
-	failed := func(_ string, code int, _ error) bool { return code != 0 && code != 32 }
-	disk := filepath.Join(cluster.dir, "disk") // accessible to other users, unlike t.TempDir
-	if err := os.Mkdir(disk, 0o755); err != nil {
-		t.Fatal(err)
-	}
-	const parallelism = 1 // some cases race for the first free loop device
-	reportSuite(t, "LTP", inParallel(parallelism, cases, func(line string) outcome {
-		name, program, _ := strings.Cut(line, " ")
 		o := outcome{part: strings.TrimRight(strings.TrimSuffix(name, "_64"), "0123456789ABCDEF")}
-		switch out, code, err := run(dir, program); {
-		case code == 0:
-			o.passed++
-		case code == 32 || ltpExcluded[name] != "":
-			o.skipped++
-		case failed(run(disk, program)):
-			o.skipped++
-			fmt.Printf("%s fails on the disk as well: %s\n", name, failureLine(out))
-		default:
-			o.failed++
-			o.failures = append(o.failures, fmt.Sprintf("%s: %v: %s", name, err, failureLine(out)))
-		}
+		o.verdict(name, skip, ltpExcluded[name], r.err, r.out)
 		return o
 	}))
+	fmt.Println("changes queued for write-back:", suiteMountOf("c").queued())
 }
 
-// failureLine returns the line of a case's output that best explains its failure.
-func failureLine(out string) string {
-	lines := bytes.Split(bytes.TrimSpace([]byte(out)), []byte("\n"))
-	for _, word := range []string{"TFAIL", "TBROK"} {
-		for _, line := range lines {
-			if bytes.Contains(line, []byte(word)) {
-				return string(line)
+// ltpCases returns the command line of each case.
+func ltpCases(t *testing.T) map[string]string {
+	programs := map[string]string{}
+	for file, wanted := range map[string]*regexp.Regexp{"syscalls": fsCalls, "fs": fsPrograms} {
+		list, err := os.ReadFile(filepath.Join(*ltp, "runtest", file))
+		mustSucceed(t, err)
+		for line := range strings.Lines(string(list)) {
+			line = strings.ReplaceAll(strings.TrimSpace(line), "\t", " ")
+			if name, program, ok := strings.Cut(line, " "); ok && wanted.MatchString(name) {
+				programs[name] = program
 			}
 		}
 	}
-	return string(lines[len(lines)-1])
+	return programs
+}
+
+// installLTP links the programs of the source tree into one directory, where the cases look for each
+// other. It returns their environment.
+func installLTP(t *testing.T) []string {
+	root := filepath.Join(cluster.dir, "ltp")
+	bin := filepath.Join(root, "testcases", "bin")
+	installScripts(t, bin, "mkfs.fuse")
+	link := func(path string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() {
+			return err
+		}
+		if extension := filepath.Ext(path); extension == "" || extension == ".sh" {
+			err = os.Symlink(filepath.Join(suiteDir, path), filepath.Join(bin, d.Name()))
+		}
+		if errors.Is(err, fs.ErrExist) { // such as a Makefile
+			return nil
+		}
+		return err
+	}
+	for _, dir := range []string{"testcases/lib", "testcases/kernel/syscalls", "testcases/kernel/fs"} {
+		mustSucceed(t, fs.WalkDir(os.DirFS(*ltp), dir, link))
+	}
+	library := filepath.Join(root, "mount.so")
+	out, _, err := command(suiteScripts, *limitFlag, nil, "cc", "-shared", "-fPIC", "-o", library, "ltp_mount.c")
+	if err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	return []string{
+		"LTPROOT=" + root, "PATH=" + bin + ":" + os.Getenv("PATH"), "LD_PRELOAD=" + library,
+		"LTP_SINGLE_FS_TYPE=fuse", "LTP_DEV_FS_TYPE=fuse", "LTP_TIMEOUT_MUL=10",
+	}
+}
+
+// An ltpRun is the result of one case.
+type ltpRun struct {
+	out     string
+	code    int
+	err     error
+	usedDir bool // the case has made something in its temporary directory
+}
+
+// runLTP runs a case, with its temporary directory and its device in a new directory.
+func runLTP(dir string, env []string, program string) (r ltpRun) {
+	defer os.RemoveAll(dir)
+	tmp := filepath.Join(dir, "tmp")
+	device := filepath.Join(dir, "device")
+	unused := time.Unix(1, 0)
+	r.err = errors.Join(os.MkdirAll(device, 0o755), os.Mkdir(tmp, 0o755), os.Chmod(tmp, 0o777),
+		os.Chtimes(tmp, unused, unused))
+	if r.err != nil {
+		return r
+	}
+	args := slices.Concat([]string{"env", "TMPDIR=" + tmp, "DFS_LTP_DEVICE=" + device}, env)
+	r.out, r.code, r.err = sandboxed(*ltp, tmp, nil, append(args, "sh", "-c", program)...)
+	info, err := os.Stat(tmp)
+	r.usedDir = err != nil || !info.ModTime().Equal(unused)
+	return r
+}
+
+// ltpReason returns the line of a case's output that best explains why it has not passed.
+func ltpReason(out string) string {
+	for _, word := range []string{"TFAIL", "TBROK", "TCONF"} {
+		for line := range strings.Lines(out) {
+			if strings.Contains(line, word) {
+				return strings.TrimSpace(line)
+			}
+		}
+	}
+	return "no reason given"
 }

@@ -60,7 +60,7 @@ var (
 // TestSQLiteLocking runs SQLite's locking tests with their child processes spread over the mounts.
 func TestSQLiteLocking(t *testing.T) {
 	if *sqlite == "" {
-		t.Skip("run with make posix SQLITE=dir")
+		t.Skip("run with make suites SQLITE=dir")
 	}
 	built, err := filepath.Abs(*sqlite)
 	if err != nil {

@@ -1,24 +1,28 @@
 package posix
 
 import (
+	"errors"
 	"flag"
 	"fmt"
+	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
-	"dfs/internal/api/control"
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/linux/mountpoint"
 )
 
 var (
 	xfstests      = flag.String("xfstests", "", "directory where xfstests was built")
-	xfstestsGroup = flag.String("xfstests-group", "quick", "xfstests group to run")
-	xfstestsCases = flag.String("xfstests-cases", "", "cases to run instead of a group: \"generic/001 generic/002\"")
-	xfstestsLimit = flag.Duration("xfstests-limit", 10*time.Minute, "timeout per xfstests case")
+	xfstestsGroup = flag.String("group", "auto", "group of xfstests from which the cases are taken")
 )
 
 // xfstestsExcluded maps known failures to their entries in exclusions.txt.
@@ -44,161 +48,142 @@ func TestSuiteExclusionsHaveReasons(t *testing.T) {
 	}
 }
 
-// mountScript replaces mount(8). It starts the node that owns the mount point, passing noatime
-// through the node's configuration, and applies kernel options with a remount. Any other target
-// gets a bind mount, which mimics mounting a block device twice.
-const mountScript = `#!/bin/bash
-dir=${!#} options=
-[[ " $* " == *" -t fuse.dfs "* ]] || exec %[1]s "$@"
-while getopts "o:t:" o; do [ $o != o ] || options=$options,$OPTARG; done
-if [[ $dir != */mnt[0-9] ]]; then
-	[[ ${*: -2:1} =~ ^(.*)/node([0-9])/data$ ]] || { echo "mount: ${*: -2:1}: not a node" >&2; exit 32; }
-	own=${BASH_REMATCH[1]}/mnt${BASH_REMATCH[2]}
-	mountpoint -q "$own" || "$0" -t fuse.dfs "${*: -2:1}" "$own" || exit 32
-	%[1]s --bind "$own" "$dir" || exit 32
-elif [[ ,$options, != *,remount,* ]]; then
-	! mountpoint -q "$dir" || { echo "mount: $dir: already mounted" >&2; exit 32; }
-	config=${dir%%/*}/node${dir##*/mnt}/node.toml
-	sed -i '/^atime = /d' "$config"
-	[[ ,$options, != *,noatime,* ]] || sed -i '1i atime = "noatime"' "$config"
-	%[2]s dev restart "$(dirname "$dir")" "${dir##*/mnt}" >&2 || exit 32
-fi
-options=$(tr , '\n' <<<"$options" | grep -xE 'r[ow]|(no)?(suid|dev|exec|(dir|rel)?atime)' | paste -sd ,)
-[ -z "$options" ] || exec %[1]s -o "remount,bind,$options" "$dir"
-`
-
-// unmountScript replaces umount(8). It translates a node's data directory to its mount point, and
-// stops the node after its last mount, or it would mount again.
-const unmountScript = `#!/bin/bash
-args=()
-for a; do [[ $a =~ ^(.*)/node([0-9])/data$ ]] && a=${BASH_REMATCH[1]}/mnt${BASH_REMATCH[2]}; args+=("$a"); done
-data=$(findmnt -n -t fuse.dfs -o SOURCE -M "${args[-1]}")
-last=$(findmnt -n -t fuse.dfs -o SOURCE | grep -cxF "$data")
-%s "${args[@]}" || exit
-[ -n "$data" ] && [ "$last" = 1 ] && kill "$(cat "$data/lock")" || exit 0
-while [ -S "$data/` + control.SocketName + `" ]; do sleep 0.05; done
-`
-
-// dfScript replaces df(1). It strips the subtype from the filesystem type.
-const dfScript = `#!/bin/bash
-set -o pipefail
-%s "$@" | sed 's/fuse\.dfs/fuse    /'
-`
-
 // limits overrides ulimit to set only soft limits, capped at the hard limits, which root cannot
 // raise in a container.
 const limits = `ulimit() { builtin ulimit -S "$@" 2>/dev/null || builtin ulimit -S "$1" hard; }
 `
 
-// xfstestsPrograms writes the replacement scripts to a directory and returns its path.
-func xfstestsPrograms(t *testing.T) string {
-	t.Helper()
-	dir := t.TempDir()
-	for name, script := range map[string]string{"mount": mountScript, "umount": unmountScript, "df": dfScript} {
-		real, err := exec.LookPath(name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		text := fmt.Sprintf(script, real, cluster.binary)
-		if !strings.Contains(script, "%[2]s") {
-			text = fmt.Sprintf(script, real)
-		}
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o755); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return dir
-}
-
-// TestXfstests runs a group of xfstests in FUSE mode. The test filesystem is the shared cluster's
-// first mount, and the scratch filesystem belongs to a second cluster. Mounting starts a node and
-// unmounting stops it. Some cases are skipped unless the users named in the xfstests README exist.
+// TestXfstests runs the generic cases of xfstests in FUSE mode. The test filesystem is the shared cluster's
+// first mount, and the scratch filesystem belongs to a second cluster. Each case runs by itself, so that
+// a hang does not block the rest.
 func TestXfstests(t *testing.T) {
-	if *xfstests == "" {
-		t.Skip("run with make posix XFSTESTS=dir")
+	needSuite(t, *xfstests, "tests/generic/group.list")
+	names := chosen(t, xfstestsCases(t))
+	cluster.start(t)
+	mustSucceed(t, cluster.startNodes("scratch"))
+	test := suiteMountOf("c")
+	scratch := suiteMountOf("scratch")
+	mustSucceed(t, errors.Join(test.stop(), scratch.stop())) // xfstests mounts them with its own options
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	mustSucceed(t, err)
+	defer listener.Close()
+	var queued atomic.Uint64
+	go serveMounts(listener, map[string]suiteMount{test.data: test, scratch.data: scratch}, &queued)
+
+	dir := filepath.Join(cluster.dir, "xfstests")
+	installScripts(t, dir, "mount", "umount", "df")
+	mustSucceed(t, os.WriteFile(dir+"/functions", []byte(limits), 0o644))
+	mustSucceed(t, os.WriteFile(dir+"/options", nil, 0o644)) // to ignore the host's settings
+	check := []string{
+		"env", "PATH=" + dir + ":" + os.Getenv("PATH"), "TMPDIR=/tmp", "FSTYP=fuse", "FUSE_SUBTYP=.dfs", "DIFF_LENGTH=40",
+		"RESULT_BASE=" + dir + "/results", "HOST_OPTIONS=" + dir + "/options", "BASH_ENV=" + dir + "/functions",
+		"TEST_DEV=" + test.data, "TEST_DIR=" + test.dir, "SCRATCH_DEV=" + scratch.data, "SCRATCH_MNT=" + scratch.dir,
+		fmt.Sprint("DFS_MOUNT_PORT=", listener.Addr().(*net.TCPAddr).Port), "./check",
 	}
-	newWorkspace(t, false)
-	scratch := filepath.Join(cluster.dir, "scratch")
-	if err := cluster.startNodes("scratch"); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := cluster.dfs("dev", "stop", scratch); err != nil {
-			t.Error(err)
+	reportSuite(t, "xfstests", inParallel(1, names, func(name string) outcome {
+		out, _, err := sandboxed(*xfstests, suiteDir, nil, append(slices.Clip(check), name)...)
+		_, skip, _ := strings.Cut(out, "[not run] ")
+		skip, _, _ = strings.Cut(skip, "\n")
+		if err == nil && !strings.Contains(out, "Ran: "+name) {
+			err = errors.New("xfstests has not run the case")
 		}
-	})
-	test := filepath.Join(cluster.dir, "c")
-	for _, c := range []string{test, scratch} {
-		config := filepath.Join(c, "node1", "node.toml")
-		text, err := os.ReadFile(config)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(config, []byte("suid = true\ndev = true\n"+string(text)), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if err := cluster.dfs("dev", "restart", c, mountOwner(0)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	results := t.TempDir()
-	excluded := filepath.Join(results, "excluded")
-	var names string
-	for name := range xfstestsExcluded {
-		names += name + "\n"
-	}
-	options := filepath.Join(results, "options")         // empty, to ignore the host's settings
-	functions := filepath.Join(cluster.dir, "functions") // readable by other users
-	for file, text := range map[string]string{excluded: names, options: "", functions: limits} {
-		if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	env := []string{"PATH=" + xfstestsPrograms(t) + ":" + os.Getenv("PATH"), "FSTYP=fuse", "FUSE_SUBTYP=.dfs",
-		"RESULT_BASE=" + results, "HOST_OPTIONS=" + options, "BASH_ENV=" + functions,
-		"TEST_DEV=" + filepath.Join(test, "node1", "data"), "TEST_DIR=" + filepath.Join(test, "mnt1"),
-		"SCRATCH_DEV=" + filepath.Join(scratch, "node1", "data"), "SCRATCH_MNT=" + filepath.Join(scratch, "mnt1"),
-		"DIFF_LENGTH=40"}
-	args := append([]string{"-n", "-E", excluded}, strings.Fields(*xfstestsCases)...)
-	if *xfstestsCases == "" {
-		args = append(args, "-g", *xfstestsGroup,
-			"-x", "shutdown,clone,dedupe,fiemap,quota,log,encrypt,verity,casefold,scrub,swap,freeze,blockdev,dangerous,mount")
-	}
-	list, _, err := command(*xfstests, time.Minute, env, "./check", args...)
-	cases := xfstestsCase.FindAllStringSubmatch(list, -1)
-	if len(cases) == 0 {
-		t.Fatalf("nothing to run: %v\n%s", err, list)
-	}
-	var all []outcome
-	for _, c := range cases {
-		o := outcome{part: c[1], skipped: 1}
-		if c[2] == "" {
-			o = runXfstest(t, env, c[1])
-		}
-		all = append(all, o)
-	}
-	reportSuite(t, "xfstests", all)
+		o := outcome{part: name}
+		o.verdict(name, skip, xfstestsExcluded[name], err, out)
+		return o
+	}))
+	fmt.Println("changes queued for write-back:", queued.Load())
 }
 
-// xfstestsCase matches a line of "check -n": a case name, and a marker if it is excluded.
-var xfstestsCase = regexp.MustCompile(`(?m)^(\w+/\d+)[ \t]*(\[expunged\])?[ \t]*$`)
-
-// runXfstest runs one case with its own timeout, so that a hang does not block the rest.
-func runXfstest(t *testing.T, env []string, name string) outcome {
-	o, began := outcome{part: name}, time.Now()
-	out, _, err := command(*xfstests, *xfstestsLimit, env, "./check", name)
-	o.took = time.Since(began)
-	status := "passed"
-	switch _, reason, notRun := strings.Cut(out, "[not run] "); {
-	case notRun:
-		reason, _, _ = strings.Cut(reason, "\n")
-		status, o.skipped = "not run: "+reason, 1
-	case err != nil:
-		// out includes the diff.
-		status, o.failed, o.failures = "FAILED", 1, []string{fmt.Sprintf("%s: %v\n%s", name, err, out)}
-	default:
-		o.passed = 1
+// xfstestsCases returns the generic cases of the chosen group.
+func xfstestsCases(t *testing.T) (names []string) {
+	list, err := os.ReadFile(filepath.Join(*xfstests, "tests/generic/group.list"))
+	mustSucceed(t, err)
+	for line := range strings.Lines(string(list)) {
+		words := strings.Fields(line)
+		if !strings.HasPrefix(line, "#") && slices.Contains(words, *xfstestsGroup) {
+			names = append(names, "generic/"+words[0])
+		}
 	}
-	fmt.Printf("%s %s, %.0f s\n", name, status, o.took.Seconds()) // progress; a full run takes an hour
-	return o
+	return names
+}
+
+// serveMounts starts and stops mounts for the scripts mount and umount. If the scripts did that
+// themselves, dfs would run in the sandbox, where it cannot see all processes and so has no idmapped mounts.
+func serveMounts(listener net.Listener, mounts map[string]suiteMount, queued *atomic.Uint64) {
+	for {
+		conn, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		var verb, source, options string
+		_, err = fmt.Fscanln(conn, &verb, &source, &options)
+		m, known := mounts[source]
+		switch {
+		case err != nil:
+		case !known:
+			err = fmt.Errorf("%s is not a data directory", source)
+		case verb == "start":
+			err = m.start(options)
+		default:
+			queued.Add(m.queued())
+			err = m.stop()
+		}
+		if err != nil {
+			fmt.Fprintf(conn, "error %q\n", err)
+		} else {
+			fmt.Fprintln(conn, "ok", m.dir)
+		}
+		conn.Close()
+	}
+}
+
+var mountSettings = regexp.MustCompile(`(?m)^(suid|dev|atime) = .*\n`)
+
+// start starts the node or the client, unless it is running.
+func (m suiteMount) start(options string) error {
+	if mountpoint.StateOf(m.dir) == mountpoint.Live {
+		return nil
+	}
+	if *clientsFlag {
+		return cluster.dfs("mount", "-o", options, m.data, m.dir)
+	}
+	config := filepath.Join(m.data, "..", "node.toml")
+	text, err := os.ReadFile(config)
+	if err != nil {
+		return err
+	}
+	settings := "suid = true\ndev = true\n"
+	if slices.Contains(strings.Split(options, ","), "noatime") {
+		settings += "atime = \"noatime\"\n"
+	}
+	if err := os.WriteFile(config, []byte(settings+mountSettings.ReplaceAllString(string(text), "")), 0o600); err != nil {
+		return err
+	}
+	return cluster.dfs("dev", "restart", m.cluster, nodeID(0))
+}
+
+// stop ends the node or the client, which unmounts it.
+func (m suiteMount) stop() error {
+	text, err := os.ReadFile(filepath.Join(m.data, "lock"))
+	if err != nil {
+		return err
+	}
+	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	if err != nil {
+		return err
+	}
+	process, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(process)
+	if err := unix.PidfdSendSignal(process, unix.SIGTERM, nil, 0); err != nil {
+		return err
+	}
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
+		if exited, _ := unix.Poll([]unix.PollFd{{Fd: int32(process), Events: unix.POLLIN}}, 1000); exited > 0 {
+			return nil
+		}
+	}
+	return fmt.Errorf("the process of %s does not exit", m.dir)
 }

@@ -382,7 +382,7 @@ func (h *Holder) drainLocked(ctx context.Context) error {
 	if q.isEmpty() {
 		return nil
 	}
-	if q.uninterrupted >= shortRun {
+	if q.uninterrupted >= shortRun || IsForced() {
 		q.shortRuns, q.pause = 0, 0
 	} else if q.shortRuns++; q.shortRuns >= maxShortRuns {
 		h.pauseLocked()

@@ -66,6 +66,9 @@ func (h *Holder) untilRoundLocked() time.Duration {
 	if b := q.open(); b != nil && len(b.writers) > 0 {
 		idle = idleDelay // the writer of an open file has more likely been preempted
 	}
+	if IsForced() {
+		idle = roundInterval
+	}
 	return min(q.batches[0].began+roundInterval-now, idle)
 }
 

@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"dfs/internal/fs/lease"
 )
 
 // bursts tells programs such as tar and rm -r, whose changes are queued, from scripts and from programs that change a
@@ -60,7 +62,7 @@ func (bs *bursts) count(c *Caller) bool {
 		}
 	}
 	b.changes, b.active = b.changes+1, time.Now()
-	return b.changes > BurstChanges
+	return b.changes > BurstChanges || lease.IsForced()
 }
 
 // waiting is called when a caller begins to wait for the cluster. That is no pause, so done discounts it.
