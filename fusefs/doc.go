@@ -11,7 +11,7 @@
 //	vfs                the filesystem without FUSE: open files, writes, locks, quotas, orphans
 //	history            the names of the past, and who may use them
 //
-// This package has what only FUSE needs: node IDs (nodes.go), handle numbers, directory offsets (dirs.go),
+// This package has what only FUSE needs: node IDs (nodes.go), handle numbers, directory offsets (listing.go),
 // errno values, file handles for NFS (export.go), the transport of calls (call.go, probes.go), and the
 // handover to a new process (upgrade.go, orphan.go).
 //
@@ -43,9 +43,10 @@
 //
 //	U1   Every error passes through the table in errno.go exactly once. An unlisted kind becomes EIO
 //	     and is logged.
-//	U3   A historical handle keeps its timestamp, as does an open directory from its first read or
-//	     rewind. Once the timestamp is no longer retained, reads of data without a local copy may
-//	     fail with ESTALE, and a live directory continues with its current entries.
+//	U3   A historical handle keeps its timestamp. Once that is no longer retained, reads of data without
+//	     a local copy may fail with ESTALE. An open directory keeps the entries of its first read or
+//	     rewind, until a live upgrade. A listing that continues at one of its offsets, through any handle
+//	     on any mount, has each name once that nobody has added or removed meanwhile.
 //	U4   History is read-only (EROFS).
 //	U5   A node stays in the table exactly as long as it has kernel references or open handles.
 //	U11  No application finds a directory's node ID under a parent other than the one that the
@@ -58,11 +59,12 @@
 //	U30  With Config.ReadOnly, the mount submits only locks, leases, pins and releases of orphans.
 //	U35  After a mount was taken over without its state, no request on a file that was open before
 //	     succeeds, and no new open shares its pages.
+//	U38  The two lookups of a rename get the same node ID only if the inode has both names (rename_race.go).
 //
 // # Locking
 //
 // Mutexes are neither nested nor held while waiting for the Store or the kernel, with these exceptions:
-// dirStream.mu and callState.mu are held across a whole request, Server.pauseMu may be held around all
+// callState.mu is held across a whole request, Server.pauseMu may be held around all
 // others, and HandOver nests several while nothing else runs.
 //
 // # Lifecycle

@@ -1,8 +1,10 @@
 package fusefs
 
 import (
+	"context"
 	"encoding/binary"
 	"hash/crc32"
+	"slices"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
@@ -20,6 +22,64 @@ import (
 // directory, it looks up ".." and lists the parent. The IDs of live inodes are the same on every
 // node and across restarts, and are never reused. The same holds in snapshots. Other historical IDs
 // are valid only on this mount and while the kernel references them.
+
+// lookupHandle resolves a file handle for which the kernel has no inode.
+//
+// The kernel would give a file a dentry without a name, and such a dentry never passes a revalidation. But overlayfs
+// finds the lower file of each changed file by a handle, and revalidates that dentry at every use. The changed file
+// would fail with ESTALE from its second use on. The kernel prefers a dentry that it has, so the mount looks up the
+// file by its path before it answers. The kernel finds the path of a directory by itself.
+func (f *filesystem) lookupHandle(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) error {
+	if err := f.lookupSelf(ctx, id, out); err != nil || out.IsDir() {
+		return err
+	}
+	key := f.nodes.find(out.NodeId).Node
+	// The handle is valid even if the file has no path.
+	_ = vfs.WaitKillable(ctx, func(ctx context.Context) error {
+		path, err := index.ReadValue(ctx, func(ctx index.Scope) []string { return f.pathOf(ctx, key) })
+		if err != nil || path == nil {
+			return err
+		}
+		return f.cache.Visit(ctx, path)
+	})
+	return nil
+}
+
+// pathOf returns the names that lead from the root of the mount to a live file or to a file in a snapshot, or nil.
+func (f *filesystem) pathOf(ctx index.Scope, key history.Node) (path []string) {
+	r := f.store.Applied(ctx, ids.Namespace)
+	if key.Kind == history.Live {
+		namespace.Links(r, key.Ino, func(dir ids.Ino, name string) bool {
+			path = f.pathBelow(r, dir, name)
+			return path == nil
+		})
+		return path
+	}
+	if _, lasting := key.Fingerprint(); !lasting {
+		return nil
+	}
+	for key.Kind != history.Live {
+		parent, name, err := f.history.Above(ctx, key)
+		if err != nil || name == "" {
+			return nil
+		}
+		path = slices.Insert(path, 0, name)
+		key = parent
+	}
+	return f.pathBelow(r, key.Ino, path...)
+}
+
+// pathBelow puts the path of a live directory before names. It returns nil if the directory is outside the mount.
+func (f *filesystem) pathBelow(r index.Reader, dir ids.Ino, names ...string) (path []string) {
+	steps, err := namespace.Path(r, f.cfg.Root, dir)
+	if err != nil {
+		return nil
+	}
+	for _, step := range steps[1:] {
+		path = append(path, step.Name)
+	}
+	return append(path, names...)
+}
 
 // lookupSelf looks up ".". The ID must belong to a known node, a node in a snapshot or a linked live inode.
 func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) error {
@@ -124,25 +184,18 @@ func (f *filesystem) lookupHistoricalParent(ctx *vfs.Caller, n *node, out *fuse.
 // reconnects. Applications and the NFS server's own listings have O_DIRECTORY or O_LARGEFILE.
 func isNameSearch(flags uint32) bool { return flags == 0 }
 
-// withUnlisted puts names such as @snapshots before a listing for which isNameSearch holds.
-func withUnlisted(unlisted []dirEntry, list lister) lister {
-	return func(ctx index.Scope, after string, fn func(dirEntry) bool) {
-		rest := unlisted
-		for i, e := range unlisted {
-			if e.name == after { // the last match counts: a removed snapshot can have the name of its successor
-				rest = unlisted[i+1:]
-			}
-		}
-		if after == "" || len(rest) < len(unlisted) {
-			for _, e := range rest {
-				if !fn(e) {
-					return
-				}
-			}
-			after = ""
-		}
-		list(ctx, after, fn)
+// withUnlisted adds names such as @snapshots to a listing for which isNameSearch holds.
+func (f *filesystem) withUnlisted(ctx index.Scope, dir *node, l *listing) *listing {
+	unlisted := f.nodes.unlistedIn(dir.Ino)
+	if len(unlisted) == 0 {
+		return l
 	}
+	l = &listing{entries: slices.Clone(l.entries)}
+	for _, e := range unlisted {
+		l.add(e.Name, f.history.InoOf(ctx, e.Node), e.Type)
+	}
+	l.sort()
+	return l
 }
 
 // checkInside fails with errs.Stale unless a directory is the mount's root or lies below it (U29).

@@ -41,9 +41,9 @@ type filesystem struct {
 	snapshots snapshotEditor
 	purges    *purgeWatcher
 
-	nodes      *nodeTable
-	handles    *handleTable
-	recentDirs recentDirs
+	nodes   *nodeTable
+	handles *handleTable
+	lookups *recentLookups
 }
 
 // connection is the part of *conn.Conn that the handlers use.
@@ -63,7 +63,7 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 		RawFileSystem: fuse.NewDefaultRawFileSystem(),
 
 		ctx: ctx, cfg: cfg, conn: c, store: cfg.Store, log: lograte.Limit(cfg.Logger),
-		nodes: newNodeTable(cfg.Root), handles: newHandleTable(),
+		nodes: newNodeTable(cfg.Root), handles: newHandleTable(), lookups: newRecentLookups(),
 	}
 	k := &kernel{nodeTable: f.nodes, conn: c}
 	f.fs = vfs.New(ctx, vfs.Config{
@@ -156,6 +156,7 @@ func (f *filesystem) OnInit(in *fuse.InitIn, out *fuse.InitOut) {
 func (f *filesystem) OnRequest(h conn.Header) {
 	if !h.IsBackground() {
 		f.cache.OnRequest(h.Thread)
+		f.lookups.onRequest(h)
 	}
 }
 

@@ -100,18 +100,6 @@ func findHistorical(v *history.Viewer, dir *node, name string) (history.Node, er
 	return v.Lookup(dir.Node, name)
 }
 
-// listVirtual returns a lister for a virtual directory.
-func (f *filesystem) listVirtual(ctx *vfs.Caller, dir *node) (lister, error) {
-	vfs.WillWait(ctx)
-	list, err := f.history.Viewer(ctx).List(dir.Node)
-	if err != nil {
-		return nil, err
-	}
-	return func(ctx index.Scope, after string, fn func(dirEntry) bool) {
-		list(ctx, after, func(e history.Entry) bool { return fn(dirEntry{e.Name, e.Node, e.Type.Mode()}) })
-	}, nil
-}
-
 // historicalEntry authorizes the lookup of a node that is not live, fills the reply, and counts the
 // kernel's reference. parent is the directory of the lookup if that is not live, and otherwise nil.
 func (f *filesystem) historicalEntry(

@@ -40,7 +40,7 @@ func (f *filesystem) lookup(ctx *vfs.Caller, h *fuse.InHeader, name string, out 
 	}
 	switch name {
 	case ".":
-		return f.lookupSelf(ctx, h.NodeId, out)
+		return f.lookupHandle(ctx, h.NodeId, out)
 	case "..":
 		return f.lookupParent(ctx, h.NodeId, out)
 	}
@@ -79,8 +79,15 @@ func (f *filesystem) liveEntry(ctx *vfs.Caller, parent *node, name string, out *
 		return err
 	}
 	at := kcache.Dentry{Parent: uint64(parent.id), Name: name}
+	moved := f.movedBetweenLookups(ctx, parent, name, ino, &inode)
+	if moved && !inode.IsDir() {
+		f.lookups.record(ctx.Thread, parent, name, 0)
+		f.standInEntry(ino, &inode, out)
+		return nil
+	}
+	f.lookups.record(ctx.Thread, parent, name, ino)
 	if inode.IsDir() {
-		f.cache.BeforeLookupReply(ctx, ino, at)
+		f.cache.BeforeLookupReply(ctx, ino, at, moved)
 	}
 	n := f.nodes.refLive(ino, inode.IsDir(), at)
 	// The kernel locks the directory meanwhile, so waiting for a file whose group is down would block every
@@ -107,6 +114,15 @@ func (f *filesystem) liveEntry(ctx *vfs.Caller, parent *node, name string, out *
 	out.SetEntryTimeout(entryTTL)
 	out.SetAttrTimeout(attrTTL)
 	return nil
+}
+
+// standInEntry fills the reply with a stand-in for a file; see rename_race.go. The kernel may cache nothing of it.
+func (f *filesystem) standInEntry(ino ids.Ino, inode *namespace.Inode, out *fuse.EntryOut) {
+	out.NodeId = f.lookups.newStandIn(ino)
+	out.Attr = fuse.Attr{
+		Ino: uint64(ino), Mode: inode.Mode, Nlink: inode.Nlink, Rdev: inode.Rdev,
+		Owner: fuse.Owner{Uid: inode.UID, Gid: inode.GID},
+	}
 }
 
 // createdEntry fills the reply for a newly created inode and counts the kernel's reference. It never blocks.

@@ -166,6 +166,7 @@ func (f *filesystem) remove(
 	if err != nil {
 		return f.toStatus(what, err)
 	}
+	parent.removals.Add(1)
 	ctx := f.caller(cancel, h)
 	defer f.end(ctx, &code)
 	return answer[none, none]{
@@ -214,6 +215,8 @@ func (f *filesystem) renameOp(in *fuse.RenameIn, oldName, newName string) (op na
 	if err != nil {
 		return op, err
 	}
+	from.removals.Add(1)
+	to.removals.Add(1)
 	flags := namespace.RenameFlags(in.Flags)
 	if flags&^(namespace.RenameNoReplace|namespace.RenameExchange|namespace.RenameWhiteout) != 0 {
 		return op, errs.New(errs.Invalid, "rename with flags %#x", in.Flags)

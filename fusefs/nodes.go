@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"weak"
 
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
@@ -80,6 +81,11 @@ type node struct {
 	// entry found in it. Programs look up a name twice in a row, for stat(2) and open(2).
 	walker    atomic.Uint32
 	lastFound atomic.Pointer[node]
+
+	listing atomic.Pointer[weak.Pointer[listing]] // see sharedListing
+	// removals counts the requests to remove or rename an entry of a live directory. The kernel sends them under the
+	// directory's lock, so each shows that no earlier rename there is still between its lookups.
+	removals atomic.Uint32
 
 	// Guarded by nodeTable.mu.
 	lookups uint64        // the kernel's reference count
@@ -350,12 +356,12 @@ func (t *nodeTable) noteUnlisted(n *node, at kcache.Name) {
 }
 
 // unlistedIn returns the entries that noteUnlisted has recorded for a directory.
-func (t *nodeTable) unlistedIn(dir ids.Ino) (all []dirEntry) {
+func (t *nodeTable) unlistedIn(dir ids.Ino) (all []history.Entry) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for n, at := range t.unlisted {
 		if at.Dir == dir {
-			all = append(all, dirEntry{at.Name, n.Node, namespace.Directory.Mode()})
+			all = append(all, history.Entry{Name: at.Name, Node: n.Node, Type: namespace.Directory})
 		}
 	}
 	return all

@@ -262,7 +262,6 @@ func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		return
 	}
 	if h.dir != nil {
-		h.dir.close()
 		f.calls.close(in.Fh)
 	}
 	if h.isLiveFile() {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -20,7 +21,7 @@ import (
 // throughout.
 func TestListingOutlivesRetention(t *testing.T) {
 	m := mount(t)
-	const entries = 3 * batchSize
+	const entries = 3 * largeDirectory
 	name := func(i int) string { return fmt.Sprintf("%04d", i) }
 	for i := range entries {
 		m.store.Must(ids.Namespace, namespace.Create{
@@ -131,7 +132,7 @@ func TestExpiredTimestamp(t *testing.T) {
 	if n, _ := f.ReadAt(buf, 4); string(buf[:n]) != " longer" {
 		t.Errorf("U3: an open file holds %q", buf[:n])
 	}
-	if names, err := d.Readdirnames(-1); err != nil || fmt.Sprint(names) != "[f g]" {
+	if names, err := d.Readdirnames(-1); err != nil || fmt.Sprint(slices.Sorted(slices.Values(names))) != "[f g]" {
 		t.Errorf("U3: an open directory lists %v, %v", names, err)
 	}
 	g := fmt.Sprintf("/proc/self/fd/%d/g", d.Fd())

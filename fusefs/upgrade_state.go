@@ -40,6 +40,7 @@ type upgradeState struct {
 	Nodes      []savedNode // if an inode has several nodes, the newest is last
 	NextHandle uint64
 	Handles    []savedHandle
+	Sightings  []savedSighting
 }
 
 type savedNode struct {
@@ -74,13 +75,7 @@ type savedHandle struct {
 	Internal bool
 }
 
-type savedStream struct {
-	Dots  [2]uint64
-	At    hlc.Timestamp
-	Next  uint64
-	Last  string
-	Marks []string
-}
+type savedStream struct{ Dots [dotEntries]uint64 }
 
 // Names may be any bytes. The kernel sets no limit on the number of nodes, but the decoder checks each length
 // against the size of its input.
@@ -107,7 +102,7 @@ func decodeUpgradeState(b []byte) (c upgradeState, err error) {
 
 // save returns the state for the next Server, apart from that of the connection. The mount must be quiescent.
 func (f *filesystem) save() *upgradeState {
-	c := &upgradeState{FS: f.fs.Save(), Pins: f.history.Pins.Save()}
+	c := &upgradeState{FS: f.fs.Save(), Pins: f.history.Pins.Save(), Sightings: f.lookups.save()}
 	f.handles.save(c)
 	f.nodes.save(c)
 	c.Cache = f.cache.Save() // last: saving a handle collects the results of appends, which can make it stale
@@ -124,9 +119,7 @@ func (t *handleTable) save(c *upgradeState) {
 			saved.Cached = new(h.cached.Save())
 		}
 		if d := h.dir; d != nil {
-			d.mu.Lock()
-			saved.Dir = &savedStream{Dots: d.dots, At: d.at, Next: d.next, Last: d.last, Marks: d.marks}
-			d.mu.Unlock()
+			saved.Dir = &savedStream{Dots: d.dots}
 		}
 		c.Handles = append(c.Handles, saved)
 	}
@@ -184,6 +177,11 @@ func (f *filesystem) restore(c *upgradeState) error {
 			return err
 		}
 	}
+	for _, s := range c.Sightings {
+		if dir := f.nodes.find(uint64(s.Dir)); dir != nil {
+			f.lookups.record(s.Thread, dir, s.Name, s.Ino)
+		}
+	}
 	f.history.Pins.Restore(c.Pins)
 	f.cache.Restore(c.Cache)
 	return nil
@@ -207,11 +205,7 @@ func (f *filesystem) restoreHandle(saved *savedHandle) (err error) {
 		f.history.Pins.RestoreHandle(n.Node, &n.visits, saved.Dir != nil)
 	}
 	if d := saved.Dir; d != nil {
-		h.dir = f.newStream(n, saved.File.Flags, d.Dots)
-		h.dir.at, h.dir.next, h.dir.last, h.dir.marks = d.At, d.Next, d.Last, d.Marks
-		if len(d.Marks) == 0 {
-			h.dir.at = 0 // the directory has not been read yet
-		}
+		h.dir = &dirStream{dots: d.Dots}
 	}
 	f.handles.all[saved.Number] = h
 	return nil

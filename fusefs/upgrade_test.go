@@ -230,8 +230,10 @@ func TestClientFilesSurviveUpgrade(t *testing.T) {
 		if err != nil {
 			break
 		}
-		write(t, fmt.Sprintf("file-%04d-%d", entries-1, i), "") // too late to appear in the listing
+		write(t, fmt.Sprint("late-", i), "")
 	}
+	// POSIX leaves open whether a listing has the names that were added after it began.
+	listed = slices.DeleteFunc(listed, func(name string) bool { return strings.HasPrefix(name, "late-") })
 	slices.Sort(listed)
 	if len(listed) != entries || len(slices.Compact(listed)) != entries {
 		t.Errorf("U3: %d names of %d are listed", len(listed), entries)

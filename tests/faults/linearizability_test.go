@@ -34,7 +34,6 @@ type event struct {
 	key  string
 	from string // base names
 	to   string
-	ino  uint64 // rename only: the inode that moves from a unique name to from
 }
 
 // registerModel is the step function for a small file: a read returns the last write.
@@ -90,8 +89,10 @@ func dirModel(state string, e event, a reply) (bool, string) {
 		}
 		return ino == fmt.Sprint(a.Ino), state
 	case "rename":
-		m[e.from] = fmt.Sprint(e.ino)
-		return want(0), formatDir(m)
+		if exists {
+			delete(m, e.from)
+			m[e.to] = ino
+		}
 	case "unlink":
 		delete(m, e.from)
 	case "move":
@@ -165,10 +166,7 @@ func (h *history) draw(rng *rand.Rand, node int, unique string) event {
 	if h.readsOnly.Load() {
 		e.Op = "stat"
 	}
-	switch e.Op {
-	case "rename": // use a unique source: the kernel skips a rename between two names of one inode
-		e.Path, e.To = path(key+"/"+unique), e.Path
-	case "move":
+	if e.Op == "rename" || e.Op == "move" {
 		e.to = all[1]
 		e.To = path(key + "/" + e.to)
 	}
@@ -189,13 +187,6 @@ func (h *history) client(id, node int, seed uint64) {
 			continue
 		}
 		e := h.draw(rng, node, fmt.Sprintf("%02d-%05d", id, k))
-		if e.Op == "rename" {
-			made := p.do(call{Op: "create", Path: e.Path})
-			e.ino = made.Ino
-			if !made.ok() {
-				continue
-			}
-		}
 		h.begun.Add(1)
 		a := p.do(e.call)
 		op := porcupine.Operation{ClientId: id, Input: e, Call: a.Begin, Output: a, Return: a.End}

@@ -220,7 +220,7 @@ func (c *Cache) Recall(claims []namespace.Claim) {
 }
 
 // BeforeLookupReply must be called before a LOOKUP returns a directory. If the kernel has it elsewhere and
-// can move it, that is passed to Nodes.Moved.
-func (c *Cache) BeforeLookupReply(ctx *vfs.Caller, dir ids.Ino, at Dentry) {
-	c.follower.onLookup(ctx, dir, at)
+// can move it, that is passed to Nodes.Moved. justSeen means that the caller's previous lookup found it there.
+func (c *Cache) BeforeLookupReply(ctx *vfs.Caller, dir ids.Ino, at Dentry, justSeen bool) {
+	c.follower.onLookup(ctx, dir, at, justSeen)
 }

@@ -34,13 +34,15 @@ type renameFollower struct {
 	renamed  chan Name            // queue of new names; overflow is dropped
 	missed   chan struct{}        // signals that renames may have gone unreported
 	moving   atomic.Pointer[move] // the move in progress, or nil
+	visits   chan visit
+	stopped  atomic.Pointer[<-chan struct{}] // closed when run is to end; nil before the first run
 }
 
 func newRenameFollower(cfg *Config) *renameFollower {
 	return &renameFollower{
 		store: cfg.FS.Store(), nodes: cfg.Nodes, kernel: cfg.Kernel, root: cfg.Root, cached: cfg.TTL > 0,
 		openRoot: cfg.OpenRoot,
-		renamed:  make(chan Name, maxRenamed), missed: make(chan struct{}, 1),
+		renamed:  make(chan Name, maxRenamed), missed: make(chan struct{}, 1), visits: make(chan visit),
 	}
 }
 
@@ -83,6 +85,7 @@ func (w *renameFollower) onApply(sub ids.Subgroup, op []byte) {
 
 // run follows renames until ctx ends.
 func (w *renameFollower) run(ctx context.Context) {
+	w.stopped.Store(new(ctx.Done()))
 	for {
 		select {
 		case <-ctx.Done():
@@ -91,6 +94,9 @@ func (w *renameFollower) run(ctx context.Context) {
 			w.follow(ctx, to)
 		case <-w.missed:
 			w.followMissed(ctx)
+		case v := <-w.visits:
+			w.walk(v.path, 0)
+			close(v.done)
 		}
 	}
 }
@@ -134,9 +140,13 @@ func (w *renameFollower) pathTo(ctx index.Scope, to Name) []namespace.PathStep {
 // After an error the directory stays where the kernel has it.
 func (w *renameFollower) follow(ctx context.Context, to Name) {
 	path, _ := index.ReadValue(ctx, func(ctx index.Scope) []namespace.PathStep { return w.pathTo(ctx, to) })
-	if path == nil {
-		return
+	if path != nil {
+		w.walk(path, unix.O_DIRECTORY)
 	}
+}
+
+// walk opens each step of a path after the first, which is the root, with O_PATH and flags.
+func (w *renameFollower) walk(path []namespace.PathStep, flags int) {
 	dir, err := w.openRoot()
 	for i := 1; err == nil && i < len(path); i++ {
 		if w.cached { // the kernel may have cached the name's old target
@@ -145,7 +155,7 @@ func (w *renameFollower) follow(ctx context.Context, to Name) {
 			}
 		}
 		parent := dir
-		dir, err = w.thread.openat(parent, path[i].Name, unix.O_PATH|unix.O_DIRECTORY)
+		dir, err = w.thread.openat(parent, path[i].Name, unix.O_PATH|flags)
 		unix.Close(parent)
 		if m := w.moving.Load(); m != nil {
 			w.finish(m, err == nil)
@@ -156,9 +166,43 @@ func (w *renameFollower) follow(ctx context.Context, to Name) {
 	}
 }
 
+// A visit is a call of Cache.Visit.
+type visit struct {
+	path []namespace.PathStep // only the names are set
+	done chan struct{}
+}
+
+// visitTimeout bounds a visit, which may need the lock of a directory in which another call is blocked.
+const visitTimeout = 5 * time.Second
+
+// Visit looks up a path below the root through the mount, so that the kernel has a dentry for it. It gives up if a
+// lookup fails or the background work stops, and returns an error only if ctx ends.
+func (c *Cache) Visit(ctx context.Context, names []string) error {
+	stopped := c.follower.stopped.Load()
+	if stopped == nil {
+		return nil
+	}
+	v := visit{path: make([]namespace.PathStep, 1+len(names)), done: make(chan struct{})}
+	for i, name := range names {
+		v.path[1+i].Name = name
+	}
+	limited, cancel := context.WithTimeout(ctx, visitTimeout)
+	defer cancel()
+	select {
+	case c.follower.visits <- v:
+		select {
+		case <-v.done:
+		case <-limited.Done():
+		}
+	case <-*stopped:
+	case <-limited.Done():
+	}
+	return ctx.Err()
+}
+
 // onLookup is called before a thread's lookup returns a directory. If the kernel has the directory
 // elsewhere and can move it, onLookup records the move, so that it keeps its node ID.
-func (w *renameFollower) onLookup(ctx *vfs.Caller, ino ids.Ino, at Dentry) {
+func (w *renameFollower) onLookup(ctx *vfs.Caller, ino ids.Ino, at Dentry, justSeen bool) {
 	thread := ctx.Thread
 	own := w.thread.sent(thread)
 	if m := w.moving.Load(); m != nil && own {
@@ -177,8 +221,9 @@ func (w *renameFollower) onLookup(ctx *vfs.Caller, ino ids.Ino, at Dentry) {
 		w.moving.Store(&move{ino: ino, from: from, to: at, done: make(chan struct{})})
 		w.nodes.Moved(ino, from, at)
 	// If the source of a rename(2) moved onto its target, the call would succeed without a request,
-	// although another node won the race.
-	case from.Parent == at.Parent && thread != 0 && !proc.SyscallOf(thread).Renames():
+	// although another node won the race (U38). The mount sees no lookup of a source whose name the
+	// kernel has cached, so it also asks which call the thread is in.
+	case from.Parent == at.Parent && thread != 0 && !justSeen && !proc.SyscallOf(thread).Renames():
 		w.nodes.Moved(ino, from, at)
 	}
 }

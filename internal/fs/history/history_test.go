@@ -99,10 +99,9 @@ func list(t *testing.T, v *Viewer, path string) (names []string) {
 	must(t, err)
 	listing, err := v.List(dir)
 	must(t, err)
-	listing(v.ctx, "", func(e Entry) bool {
+	for _, e := range listing {
 		names = append(names, e.Name)
-		return true
-	})
+	}
 	return names
 }
 

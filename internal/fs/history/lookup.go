@@ -1,9 +1,6 @@
 package history
 
 import (
-	"sort"
-
-	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -47,12 +44,8 @@ type Entry struct {
 	Type namespace.Type
 }
 
-// A Listing calls fn for the entries after a name, in order, until fn returns false. It may outlast
-// the request that has made it.
-type Listing func(ctx index.Scope, after string, fn func(Entry) bool)
-
 // List returns the entries of a virtual directory that the caller may see.
-func (v *Viewer) List(dir Node) (Listing, error) {
+func (v *Viewer) List(dir Node) ([]Entry, error) {
 	switch dir.Kind {
 	case HistoryDir:
 		return v.history.listHistory(v, dir)
@@ -62,14 +55,4 @@ func (v *Viewer) List(dir Node) (Listing, error) {
 		return v.history.listSnapshots(v.ctx, dir)
 	}
 	return nil, errs.NotDirectory
-}
-
-// listSorted returns a Listing for entries that are sorted by name.
-func listSorted(entries []Entry) Listing {
-	return func(_ index.Scope, after string, fn func(e Entry) bool) {
-		i := sort.Search(len(entries), func(i int) bool { return entries[i].Name > after })
-		for i < len(entries) && fn(entries[i]) {
-			i++
-		}
-	}
 }

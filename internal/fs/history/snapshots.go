@@ -155,7 +155,7 @@ func (v *Viewer) lookupSnapshot(dir Node, name string) (Node, error) {
 }
 
 // listSnapshots lists the names in @snapshots.
-func (h *History) listSnapshots(ctx index.Scope, dir Node) (Listing, error) {
+func (h *History) listSnapshots(ctx index.Scope, dir Node) ([]Entry, error) {
 	r, err := h.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
 		return nil, err
@@ -170,7 +170,7 @@ func (h *History) listSnapshots(ctx index.Scope, dir Node) (Listing, error) {
 			return nil, err
 		}
 	}
-	return listSorted(entries), r.Err()
+	return entries, r.Err()
 }
 
 // CheckSnapshotTaker fails with errs.NotPermitted unless a user may take a snapshot of a directory. That is

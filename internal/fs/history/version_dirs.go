@@ -162,7 +162,7 @@ func (h *History) AllNames(ctx index.Scope, dirs []Binding, after string) iter.S
 }
 
 // listHistory lists @history: the names that the caller could list at some retained timestamp.
-func (h *History) listHistory(v *Viewer, n Node) (Listing, error) {
+func (h *History) listHistory(v *Viewer, n Node) ([]Entry, error) {
 	retained := v.Focus(n.Ino)
 	dirs, err := v.Lineage(retained, n.Ino)
 	if err != nil {
@@ -180,11 +180,11 @@ func (h *History) listHistory(v *Viewer, n Node) (Listing, error) {
 			return nil, err
 		}
 	}
-	return listSorted(entries), nil
+	return entries, nil
 }
 
 // listVersionDir lists the versions of a name that the caller could reach.
-func (h *History) listVersionDir(v *Viewer, n Node) (Listing, error) {
+func (h *History) listVersionDir(v *Viewer, n Node) ([]Entry, error) {
 	retained := v.Focus(n.Ino)
 	dirs, err := v.Lineage(retained, n.Ino)
 	if err != nil {
@@ -212,5 +212,5 @@ func (h *History) listVersionDir(v *Viewer, n Node) (Listing, error) {
 		until = ver.at
 	}
 	slices.Reverse(entries)
-	return listSorted(entries), nil
+	return entries, nil
 }

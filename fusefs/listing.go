@@ -1,0 +1,166 @@
+package fusefs
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"slices"
+	"sort"
+	"strings"
+	"weak"
+
+	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// A listing has the entries of a directory at one moment, in the order of their offsets. It is immutable.
+//
+// The offset of an entry is a hash of its name (U3). An NFS server opens the directory anew for each page, and seeks
+// to the last offset that its client has seen. By then that entry may be gone, others may have come, and the client
+// may have failed over to another machine. A hash still divides the names into those before and those after.
+//
+// The index orders entries by name, so the mount reads the whole directory before it returns the first entry.
+type listing struct {
+	entries []dirEntry
+	changed int64 // the ctime of the directory
+}
+
+// dirEntry is one entry of a listing.
+type dirEntry struct {
+	name   string
+	offset uint64 // a read at this offset continues with the next entry
+	// ino is the entry's st_ino. In a historical directory it is the ids.Ino instead, because st_ino changes
+	// with the name of a snapshot.
+	ino  uint64
+	mode uint32 // type bits
+}
+
+const (
+	// dotEntries is the offset of "..". The offset of "." is 1.
+	dotEntries = 2
+	// largeDirectory is the number of entries from which a listing takes long to make.
+	largeDirectory = 512
+)
+
+// offsetOf returns the offset of a name, which is a positive off_t. NFS clients keep offsets across upgrades, so the
+// function must not change. The hash is cryptographic so that no user can make a name collide with another's.
+func offsetOf(name string) uint64 {
+	hash := sha256.Sum256([]byte(name))
+	return dotEntries + 1 + binary.BigEndian.Uint64(hash[:])>>2
+}
+
+func (l *listing) add(name string, ino uint64, t namespace.Type) {
+	l.entries = append(l.entries, dirEntry{name: name, offset: offsetOf(name), ino: ino, mode: t.Mode()})
+}
+
+// collect is add as a callback for namespace.List.
+func (l *listing) collect(name string, ino ids.Ino, t namespace.Type) bool {
+	l.add(name, uint64(ino), t)
+	return true
+}
+
+// sort completes a listing. Names with the same hash get consecutive offsets.
+func (l *listing) sort() {
+	slices.SortFunc(l.entries, func(a, b dirEntry) int {
+		if a.offset != b.offset {
+			return cmp.Compare(a.offset, b.offset)
+		}
+		return strings.Compare(a.name, b.name)
+	})
+	for i := 1; i < len(l.entries); i++ {
+		l.entries[i].offset = max(l.entries[i].offset, l.entries[i-1].offset+1)
+	}
+}
+
+// after returns the entries that follow an offset, which need not belong to an entry.
+func (l *listing) after(offset uint64) []dirEntry {
+	return l.entries[sort.Search(len(l.entries), func(i int) bool { return l.entries[i].offset > offset }):]
+}
+
+// list returns the current listing of an open directory.
+func (f *filesystem) list(ctx *vfs.Caller, h *handle) (*listing, error) {
+	if h.n.virtual() {
+		return f.listVirtual(ctx, h.n)
+	}
+	l, err := f.listStored(ctx, h.n, h.file.Flags)
+	if err == nil && h.n.live() && isNameSearch(h.file.Flags) {
+		l = f.withUnlisted(ctx, h.n, l)
+	}
+	return l, err
+}
+
+// listVirtual lists a directory such as @history. The result depends on the caller.
+func (f *filesystem) listVirtual(ctx *vfs.Caller, dir *node) (*listing, error) {
+	vfs.WillWait(ctx)
+	entries, err := f.history.Viewer(ctx).List(dir.Node)
+	if err != nil {
+		return nil, err
+	}
+	l := new(listing)
+	for _, e := range entries {
+		l.add(e.Name, f.history.InoOf(ctx, e.Node), e.Type)
+	}
+	l.sort()
+	return l, nil
+}
+
+// listStored lists a live or historical directory that was opened with flags.
+func (f *filesystem) listStored(ctx *vfs.Caller, dir *node, flags uint32) (*listing, error) {
+	if dir.live() {
+		l := new(listing)
+		if inode, ok := f.reads.LeasedListing(ctx, dir.Ino, l.collect); ok {
+			f.fs.RecordRead(dir.file(), flags, &inode)
+			l.sort()
+			return l, nil
+		}
+	}
+	began := f.store.Physical()
+	r, err := f.namespaceOf(ctx, dir)
+	if err != nil {
+		return nil, err
+	}
+	inode, err := namespace.Stat(r, dir.Ino)
+	if err != nil {
+		return nil, err
+	}
+	f.fs.RecordRead(dir.file(), flags, &inode)
+	if l := dir.sharedListing(); l != nil && l.changed == inode.ChangeTime() {
+		return l, nil
+	}
+	large := inode.Entries >= largeDirectory
+	if large {
+		vfs.WillWait(ctx)
+	}
+	l := &listing{entries: make([]dirEntry, 0, inode.Entries), changed: inode.ChangeTime()}
+	namespace.List(r, dir.Ino, "", l.collect)
+	if dir.live() && f.hasExpired(ctx, dir, began, r) {
+		// Garbage collection may have taken the old row of a name that was bound to another inode meanwhile.
+		l.entries = l.entries[:0]
+		namespace.List(f.store.Applied(ctx, ids.Namespace), dir.Ino, "", l.collect)
+	}
+	if err := ctx.ReadErr(); err != nil {
+		return nil, err
+	}
+	l.sort()
+	if large {
+		dir.listing.Store(new(weak.Make(l)))
+	}
+	return l, nil
+}
+
+// hasExpired reports whether r, which was the current state at the time began, is no longer retained for a directory.
+func (f *filesystem) hasExpired(ctx index.Scope, dir *node, began hlc.Timestamp, r index.Reader) bool {
+	return f.store.Retained(ctx).From > began || !f.reads.Intact(ctx, dir.Ino, index.TimestampOf(r))
+}
+
+// sharedListing returns the last listing of a large directory if that is still in memory, and otherwise nil. Sharing
+// spares an NFS server a scan for each page, and many open handles a copy each.
+func (n *node) sharedListing() *listing {
+	if p := n.listing.Load(); p != nil {
+		return p.Value()
+	}
+	return nil
+}
