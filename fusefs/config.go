@@ -163,7 +163,7 @@ func (c *Config) mountOptions() *conn.MountOptions {
 // options returns the settings that go-fuse negotiates in INIT.
 func (c *Config) options() *fuse.MountOptions {
 	return &fuse.MountOptions{
-		MaxWrite: conn.MaxIO, MaxBackground: 128, EnableAcl: true, EnableLocks: true,
+		MaxWrite: conn.MaxIO, MaxBackground: conn.MaxBackground, EnableAcl: true, EnableLocks: true,
 		// With this, most requests lack the caller's user, and /proc is the only other source.
 		IDMappedMount: proc.SeesAllThreads(),
 		// go-fuse logs only malformed requests, which matter only for debugging.

@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"context"
+	"iter"
 	"log/slog"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -52,6 +53,7 @@ type connection interface {
 	Prune(nodes []uint64)
 	Detach(unique uint64)
 	ReadBarrier()
+	AwaitReleases(ctx context.Context, open iter.Seq[uint64], match func(node uint64) bool) error
 	ReplyLater(in *fuse.InHeader, signal <-chan struct{}) bool
 	Reply(unique uint64, status fuse.Status, body ...byte) bool
 }
@@ -65,7 +67,7 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 		ctx: ctx, cfg: cfg, conn: c, store: cfg.Store, log: lograte.Limit(cfg.Logger),
 		nodes: newNodeTable(cfg.Root), handles: newHandleTable(), lookups: newRecentLookups(),
 	}
-	k := &kernel{nodeTable: f.nodes, conn: c}
+	k := &kernel{nodeTable: f.nodes, handles: f.handles, conn: c}
 	f.fs = vfs.New(ctx, vfs.Config{
 		Store: cfg.Store, Kernel: k, Threads: proc.Threads{}, WillWait: c.Detach, OnNamespace: f.onNamespace,
 		Root: cfg.Root, ReadOnly: cfg.ReadOnly, NoAtime: cfg.NoAtime, Standalone: cfg.Standalone,
@@ -102,7 +104,8 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 type kernel struct {
 	*kcache.Cache
 	*nodeTable
-	conn connection
+	handles *handleTable
+	conn    connection
 }
 
 // Evict asks the kernel to drop the nodes of inodes that it merely caches.
@@ -112,6 +115,16 @@ func (k *kernel) Evict(inos []ids.Ino) {
 		nodes = append(nodes, k.IDs(ino)...)
 	}
 	k.conn.Prune(nodes)
+}
+
+// AwaitReleases implements vfs.Kernel. The number of a historical file is a hash, so it stands for all of them.
+func (k *kernel) AwaitReleases(ctx context.Context, number ids.Ino) error {
+	return k.conn.AwaitReleases(ctx, k.handles.fileIDs, func(node uint64) bool {
+		if number&namespace.HistoricalLock != 0 {
+			return node&historicalBit != 0
+		}
+		return nodeID(node).liveIno() == number
+	})
 }
 
 // tables implements kcache.Nodes.

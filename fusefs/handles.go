@@ -74,6 +74,17 @@ func (t *handleTable) nodes() (all []*node) {
 	return all
 }
 
+// fileIDs yields the node ID of each open file. yield must not block.
+func (t *handleTable) fileIDs(yield func(uint64) bool) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, h := range t.all {
+		if h.dir == nil && !yield(uint64(h.n.id)) {
+			return
+		}
+	}
+}
+
 // file returns the handle numbered fh if it is that of a file, and otherwise nil.
 func (t *handleTable) file(fh uint64) *handle {
 	if h := t.get(fh); h != nil && h.dir == nil {

@@ -3,6 +3,7 @@ package fusefs
 import (
 	"context"
 	"encoding/binary"
+	"fmt"
 	"syscall"
 	"testing"
 
@@ -192,4 +193,29 @@ func TestReleaseFreesNoNewLock(t *testing.T) {
 	if holders := w.lockHolders(node); len(holders) != 0 {
 		t.Fatalf("U10: held by %v", holders)
 	}
+}
+
+// U10: a RELEASE counts although the kernel still holds it back behind those of many other files.
+func TestLockEndsBehindManyReleases(t *testing.T) { mount(t).client(t, "^TestClientManyReleases$") }
+
+func TestClientManyReleases(t *testing.T) {
+	if clientDir == "" {
+		t.Skip("runs in a child process")
+	}
+	open := func(i int) int { // read-only, so that close(2) sends no FLUSH
+		fd, err := unix.Open(fmt.Sprint(clientDir, "/", i), unix.O_RDONLY|unix.O_CREAT, 0o644)
+		must(t, err)
+		return fd
+	}
+	held := make([]int, 6*conn.MaxBackground)
+	other := open(len(held) - 1)
+	defer unix.Close(other)
+	for i := range held {
+		held[i] = open(i)
+		must(t, unix.Flock(held[i], unix.LOCK_EX))
+	}
+	for _, fd := range held {
+		must(t, unix.Close(fd))
+	}
+	must(t, unix.Flock(other, unix.LOCK_EX|unix.LOCK_NB))
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"iter"
 	"log/slog"
 	"runtime/debug"
 	"slices"
@@ -48,6 +49,10 @@ func (c *fakeConn) Detach(uint64)                { c.detached.Store(true) }
 
 func (c *fakeConn) InvalidatePages(uint64, int64, int64) error {
 	c.pageInvalidations.Add(1)
+	return nil
+}
+
+func (*fakeConn) AwaitReleases(context.Context, iter.Seq[uint64], func(uint64) bool) error {
 	return nil
 }
 

@@ -49,6 +49,7 @@ var ops = []Op{
 	},
 	Unlock{Ino: 5, Owner: LockOwner{1, math.MaxUint32, 3}, Flock: true, End: MaxLockEnd},
 	TestLock{Ino: 5, Lock: Lock{Owner: LockOwner{1, 2, 3}, Start: 4, End: 5, PID: 6}},
+	LockNote{Kind: NoteSettled, Ino: 5, From: 1, To: 2, Ticket: 9},
 	CancelLock{Ino: 5, Owner: LockOwner{1, 2, 3}, Ticket: 9},
 	ReleaseNode{Node: 1, Incarnation: 2},
 	SetPolicy{retention.Policy{All: retention.Forever,

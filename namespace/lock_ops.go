@@ -162,6 +162,8 @@ func (d *decoder) lockOp(c code) Op {
 		return o
 	case codeCancelLock:
 		return CancelLock{Ino: d.ino(), Owner: d.owner(), Ticket: d.Uvarint()}
+	case codeLockNote:
+		return d.lockNote()
 	case codeReleaseNode:
 		return ReleaseNode{Node: d.node(), Incarnation: d.Uint32()}
 	}

@@ -42,6 +42,7 @@ const (
 	codeTestLock    code = 17
 	codeCancelLock  code = 18
 	codeReleaseNode code = 19
+	codeLockNote    code = 20
 
 	codeSetPolicy      code = 22
 	codeThin           code = 23
@@ -258,7 +259,7 @@ func Optional(op []byte) bool {
 	}
 	switch code(op[0]) {
 	case codeRename, codeSetAttr, codeSetFlags, codeRemoveXattr, codeTouch, codeSetLock, codeTestLock, codeSnapshot,
-		codeLease, codeAcquire:
+		codeLease, codeAcquire, codeLockNote:
 		return true
 	}
 	return false

@@ -155,15 +155,63 @@ func TestCloseReleasesLocks(t *testing.T) {
 	f[2].lock(unix.EAGAIN, setlk, rd, 0, 0)
 	f[0].fd = copied
 	f[0].close()
-	eventually(w, "the locks of a closed file are free", func() bool {
-		return f[2].agent.do(f[2].withFD(f[2].lockRequest(ofdSet, wr, 0, 0))).Errno == 0
-	})
+	f[2].lock(0, ofdSet, wr, 0, 0)
+}
+
+// A lock has ended when close(2) returns, whatever delays the kernel's RELEASE or the unlock.
+func TestLockEndsWithClose(t *testing.T) {
+	w := newWorkspace(t, true)
+	block := make([]byte, 2<<20)
+	w.require(os.WriteFile(w.pathOn(0, "f"), block, 0o644))
+	open := func(node int, name string) int {
+		fd, err := unix.Open(w.pathOn(node, name), unix.O_RDWR|unix.O_CREAT|unix.O_CLOEXEC, 0o644)
+		w.require(err)
+		return fd
+	}
+	flock := func(fd int) error { return unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB) }
+	fcntl := func(cmd int) func(int) error {
+		return func(fd int) error {
+			l := unix.Flock_t{Type: wr}
+			err := unix.FcntlFlock(uintptr(fd), cmd, &l)
+			if err == nil && cmd == unix.F_GETLK && l.Type != un {
+				return unix.EAGAIN
+			}
+			return err
+		}
+	}
+	output := open(0, "output")
+	defer unix.Close(output)
+	delays := map[string]func(held int) (int, error){
+		"writes": func(int) (int, error) { return unix.Pwrite(output, block, 0) },
+		"read-ahead": func(held int) (int, error) {
+			w.require(unix.Fadvise(held, 0, 0, unix.FADV_DONTNEED))
+			return 0, unix.Fadvise(held, 0, 0, unix.FADV_WILLNEED)
+		},
+	}
+	for name, c := range map[string]struct{ take, probe func(int) error }{
+		"flock": {flock, flock}, "F_SETLK": {fcntl(ofdSet), fcntl(setlk)}, "F_GETLK": {fcntl(ofdSet), fcntl(unix.F_GETLK)},
+	} {
+		for cause, delay := range delays {
+			for node := range 3 {
+				held := open(0, "f")
+				other := open(node, "f")
+				w.require(c.take(held))
+				before := c.probe(other)
+				_, err := delay(held)
+				w.require(err)
+				w.require(unix.Close(held))
+				if after := c.probe(other); before != unix.EAGAIN || after != nil {
+					t.Errorf("%s on mount %d, behind %s: %v before the close, %v after", name, node, cause, before, after)
+				}
+				w.require(unix.Close(other))
+			}
+		}
+	}
 }
 
 func (f *file) withFD(r request) request { r.FD = f.fd; return r }
 
-// eventually polls ok for up to ten seconds. It is for asynchronous effects, such as the kernel
-// releasing locks after close(2) has returned.
+// eventually polls ok for up to ten seconds. It is for asynchronous effects.
 func eventually(w *workspace, what string, ok func() bool) {
 	w.Helper()
 	deadline := time.After(10 * time.Second)

@@ -59,6 +59,8 @@ func New(fd int, cfg Config) (*Conn, error) {
 		async: asyncReplies{pending: map[uint64]*asyncReply{}}, ready: make(chan struct{}),
 		done: make(chan struct{}), offer: make(chan *readerSlot, maxIdle), wakeMonitor: make(chan struct{}, 1),
 	}
+	c.background.serving = map[uint64]backgroundRequest{}
+	c.background.markers = map[uint64]chan struct{}{}
 	c.users.Store(1)
 	c.large.New = func() any { b := make([]byte, MaxIO+headRoom); return &b }
 	c.small.New = func() any { b := make([]byte, maxInlineReply); return &b }
@@ -189,9 +191,12 @@ func IsAppend(in *fuse.WriteIn) bool {
 	return in.Flags&unix.O_APPEND != 0 && in.WriteFlags&fuse.WRITE_CACHE == 0
 }
 
-// onReceived tells the handler of a request that has just been read, if it is an append.
+// onReceived records a request that has just been read, and tells the handler if it is an append.
 func (c *Conn) onReceived(request []byte) {
 	h, ok := parseHeader(request)
+	if ok && h.IsBackground() {
+		c.background.begin(h)
+	}
 	if !ok || h.Opcode != OpWrite {
 		return
 	}

@@ -51,6 +51,7 @@ type Conn struct {
 	detachedCount  atomic.Uint64 // requests that were detached or answered later
 	interrupted    atomic.Uint64 // replies of EINTR
 	async          asyncReplies
+	background     backgroundRequests
 	metrics        requestMetrics
 	failures       failureCounts
 	slow           slowDiskDetector
@@ -217,6 +218,8 @@ func (c *Conn) serve(slot *readerSlot) {
 		switch {
 		case !ok:
 			c.cfg.Logger.Warn("request has an invalid length", "bytes", n, "header", h.length)
+		case h.Opcode == OpNotifyReply:
+			c.background.endMarker(h.Unique)
 		case c.quiescing.postponing.Load() && c.postpone(h, request):
 		case h.Opcode == OpInterrupt && c.interruptAsync(request):
 		default:
@@ -361,6 +364,9 @@ func (c *Conn) interrupt(unique uint64) {
 
 // handle serves one request through go-fuse. It reports how long that took, unless the reply is yet to come.
 func (c *Conn) handle(h Header, request, reply []byte) (took time.Duration, replied bool) {
+	if h.IsBackground() {
+		defer c.background.finish(h)
+	}
 	began := time.Now()
 	n, _ := c.protocol.HandleRequest([][]byte{request}, [][]byte{reply})
 	if h.Opcode == OpInterrupt {

@@ -33,6 +33,7 @@ const (
 	OpIoctl          = 39
 	OpPoll           = 40
 	OpCreate         = 35
+	OpNotifyReply    = 41
 	OpBatchForget    = 42
 	OpFallocate      = 43
 	OpReaddirplus    = 44
@@ -42,6 +43,7 @@ const (
 	notifyInvalInode = 2 // FUSE_NOTIFY_INVAL_INODE
 	notifyInvalEntry = 3 // FUSE_NOTIFY_INVAL_ENTRY
 	notifyStore      = 4 // FUSE_NOTIFY_STORE
+	notifyRetrieve   = 5 // FUSE_NOTIFY_RETRIEVE
 	notifyPrune      = 9 // FUSE_NOTIFY_PRUNE
 
 	interruptBit = 1 // FUSE_INT_REQ_BIT: an INTERRUPT's ID is its target's with this bit set

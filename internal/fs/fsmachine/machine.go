@@ -78,9 +78,9 @@ func (Machine) Echoes(sub ids.Subgroup, key []byte) bool {
 	return contents.Owner(key) != 0 && !contents.IsExtentKey(key) || contents.IsQuotaKey(key)
 }
 
-// IsUrgent selects the operations on leases, since another mount waits for the answer to a recall.
+// IsUrgent selects the operations on leases and the notes on locks, since another mount waits for the answer.
 func (Machine) IsUrgent(sub ids.Subgroup, op []byte) bool {
-	return sub == ids.Namespace && namespace.IsLeaseOp(op)
+	return sub == ids.Namespace && (namespace.IsLeaseOp(op) || namespace.IsLockNote(op))
 }
 
 // IsVolatile reports whether op appends to a volatile stream.

@@ -62,6 +62,8 @@ func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ..
 	submit := lane.Submit
 	if sub != ids.Namespace && (vfs.IsBackground(ctx) || contents.IsClosed(op)) {
 		submit = lane.SubmitOptional
+	} else if sub == ids.Namespace && namespace.IsLockNote(op) {
+		submit = s.Router.Leases().SubmitOptional
 	} else if len(data) > 0 && vfs.IsParallel(ctx) {
 		submit = s.SubmitParallel
 	}

@@ -29,6 +29,11 @@ func (g *Guard) redactNamespace(c router.Change) []byte {
 		return nil
 	case namespace.Batch:
 		return g.redactBatch(c, op)
+	case namespace.LockNote:
+		if op.To == g.cfg.Client {
+			return c.Op
+		}
+		return namespace.NoOp()
 	case namespace.SetLock, namespace.Unlock, namespace.CancelLock, namespace.ReleaseNode, namespace.Release,
 		namespace.SetPins, namespace.Tmpfile:
 		return namespace.NoOp() // it makes the waiters for locks look again

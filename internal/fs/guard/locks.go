@@ -57,6 +57,14 @@ func (c *check) setLock(op namespace.SetLock) error {
 	return nil
 }
 
+// lockNote keeps a client from speaking for another mount, and from asking about files that it may not lock.
+func (c *check) lockNote(op namespace.LockNote) error {
+	if op.From != c.cfg.Client {
+		return errForbidden
+	}
+	return c.requireLockable(op.Ino)
+}
+
 // takeLockCredit reports whether the client may request another lock.
 func (c *check) takeLockCredit() bool {
 	c.mu.Lock()

@@ -20,6 +20,8 @@ func (c *check) namespaceOp(encoded []byte) ([]byte, error) {
 		return nil, c.setLock(op)
 	case namespace.TestLock:
 		return nil, c.requireLockable(op.Ino)
+	case namespace.LockNote:
+		return nil, c.lockNote(op)
 	case namespace.Unlock:
 		return c.unlock(op)
 	case namespace.CancelLock:

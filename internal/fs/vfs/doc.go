@@ -71,7 +71,8 @@
 //	U10  A granted lock is released when POSIX requires, at the latest when the handle that
 //	     requested it is closed or the node restarts. Until then no conflicting lock is granted,
 //	     unless the node has long been unreachable (Store.Silent). In that case its mount is aborted
-//	     before it makes another change.
+//	     before it makes another change. No call that starts after the close is refused because of the
+//	     lock, unless the holder's mount does not answer (lock_questions.go).
 //	U14  An explicitly set atime is never overwritten because of an earlier read.
 //	U17  The mount submits operations in the order of its replies: coalesced writes precede every
 //	     later request. One append stays in order even if the kernel splits it into concurrent

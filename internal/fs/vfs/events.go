@@ -41,6 +41,10 @@ func (fs *FS) OnApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op 
 	if sub == ids.Namespace && namespace.IsLeaseOp(op) {
 		return
 	}
+	if sub == ids.Namespace && namespace.IsLockNote(op) {
+		fs.locks.onNote(op)
+		return
+	}
 	if remote {
 		fs.Changes.Advance(sub) // the reads since OnAcknowledge, if there was one, may have missed op
 	}
@@ -115,6 +119,7 @@ func (fs *FS) onMissedOps(sub ids.Subgroup) {
 	fs.ruleChanges.Add(1)
 	fs.quotas.reset()
 	fs.locks.wakeWaiters()
+	fs.locks.resubscribe()
 	fs.reaper.poke()
 }
 

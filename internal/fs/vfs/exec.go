@@ -2,8 +2,6 @@ package vfs
 
 import (
 	"context"
-	"slices"
-	"time"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -15,13 +13,8 @@ import (
 // machine. To tell the others, a handle opened by execve(2) holds a shared lock in the namespace,
 // under a number that no file has (U27). Writers only look the lock up.
 
-const (
-	// OpenForExec is the kernel's __FMODE_EXEC in the flags of OPEN.
-	OpenForExec = 0x20
-	// exitGrace is how long a writer waits for such a lock to go. The kernel sends RELEASE in the
-	// background, so the lock outlasts the program.
-	exitGrace = 500 * time.Millisecond
-)
+// OpenForExec is the kernel's __FMODE_EXEC in the flags of OPEN.
+const OpenForExec = 0x20
 
 // beginExec takes the lock if a handle was opened by execve(2). The program starts without waiting for
 // the lock, and without it if it cannot be submitted.
@@ -29,6 +22,7 @@ func (fs *FS) beginExec(ctx context.Context, h *Handle) {
 	if h.Flags&OpenForExec == 0 || fs.cfg.Standalone {
 		return
 	}
+	fs.locks.listen()
 	h.execOwner = fs.locks.tickets.Add(1)
 	lock := namespace.Lock{Owner: fs.locks.lockOwner(h.execOwner), Flock: true, End: namespace.MaxLockEnd}
 	op := namespace.SetLock{Ino: h.File.Ino | namespace.ExecLock, Lock: lock}
@@ -44,32 +38,34 @@ func (fs *FS) endExec(h *Handle) {
 		Ino: h.File.Ino | namespace.ExecLock, Owner: fs.locks.lockOwner(h.execOwner), Flock: true,
 		End: namespace.MaxLockEnd,
 	}
-	fs.locks.retryInBackground(h.File, func() error {
-		_, err := fs.ops.submit(fs.ctx, ids.Namespace, op.Encode())
+	fs.locks.retryInBackground(h, func() error {
+		_, err := fs.ops.do(fs.ctx, ids.Namespace, op.Encode())
 		return err
 	})
 }
 
 // checkNotRunning returns errs.TextBusy if another node executes the file. The caller has just read
 // the current namespace.
-func (fs *FS) checkNotRunning(ctx index.Scope, f *File) (err error) {
-	r := fs.store.Applied(ctx, ids.Namespace)
-	elsewhere := func(l namespace.Lock) bool {
-		return l.Owner.Node != fs.store.Self() && !fs.store.Silent(l.Owner.Node)
+func (fs *FS) checkNotRunning(ctx index.Scope, f *File) error {
+	number := f.Ino | namespace.ExecLock
+	current := true
+	res, err := fs.locks.confirm(ctx, number, func() (namespace.LockResult, error) {
+		if !current {
+			if _, err := fs.Reads.Newest(ctx); err != nil {
+				return namespace.LockResult{}, err
+			}
+		}
+		current = false
+		r := fs.store.Applied(ctx, ids.Namespace)
+		for _, l := range namespace.Locks(r, number) {
+			if l.Owner.Node != fs.store.Self() && !fs.store.Silent(l.Owner.Node) {
+				return namespace.LockResult{Holder: l}, nil
+			}
+		}
+		return namespace.LockResult{Granted: true}, r.Err()
+	})
+	if err == nil && !res.Granted {
+		return errs.New(errs.TextBusy, "inode %d is being executed on another node", f.Ino)
 	}
-	for waited := time.Duration(0); ; {
-		if !slices.ContainsFunc(namespace.Locks(r, f.Ino|namespace.ExecLock), elsewhere) {
-			return r.Err()
-		}
-		if waited >= exitGrace {
-			return errs.New(errs.TextBusy, "inode %d is being executed on another node", f.Ino)
-		}
-		WillWait(ctx)
-		pause := max(waited, closeGrace)
-		time.Sleep(pause)
-		waited += pause
-		if r, err = fs.Reads.Newest(ctx); err != nil {
-			return err
-		}
-	}
+	return err
 }

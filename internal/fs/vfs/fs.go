@@ -57,7 +57,8 @@ const (
 )
 
 // Kernel is the layer above the filesystem, which caches what it has been told and references inodes.
-// Only WriteBack, Revalidate, Refresh, DropPages, AwaitsOthers, Recall, BeforeRemoval and Evict may block.
+// Only WriteBack, Revalidate, Refresh, DropPages, AwaitsOthers, AwaitReleases, Recall, BeforeRemoval and Evict
+// may block.
 type Kernel interface {
 	// OnQueued takes the place of Events.OnAcknowledge for an operation that the mount has queued. thread is that of
 	// the kernel's request for it, or 0.
@@ -82,6 +83,9 @@ type Kernel interface {
 	// AwaitsOthers reports that a request which has changed a file is waiting for other mounts. Until
 	// done is called, Refresh must not wait for the locks that the kernel holds for that request.
 	AwaitsOthers(ino ids.Ino) (done func())
+	// AwaitReleases returns once FS.Release has returned for each handle that was closed before the call, and whose
+	// locks have a number. It fails only if ctx ends.
+	AwaitReleases(ctx context.Context, number ids.Ino) error
 
 	// Recall returns once the kernel caches nothing under the leases on claims.
 	Recall(claims []namespace.Claim)
@@ -163,7 +167,7 @@ func New(ctx context.Context, cfg Config) *FS {
 	fs.locks = &lockTable{
 		ctx: ctx, store: store, kernel: cfg.Kernel, reads: fs.Reads, ops: fs.ops, files: fs.files, tasks: fs.Tasks,
 		log: fs.log, pause: &fs.pause, standalone: cfg.Standalone,
-		ready: make(chan struct{}), wake: make(chan struct{}),
+		ready: make(chan struct{}), wake: make(chan struct{}), questions: newLockQuestions(),
 	}
 	fs.ruleChanges.Store(1) // a new handle has checked no rule
 	return fs

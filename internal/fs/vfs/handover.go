@@ -183,6 +183,9 @@ func (fs *FS) RestoreHandle(f *File, saved SavedHandle) (*Handle, error) {
 	if run != runNone {
 		h.advanceRun(run, 0)
 	}
+	if len(saved.Latest) > 0 || saved.ExecOwner != 0 {
+		fs.locks.listen()
+	}
 	for _, owner := range saved.Latest {
 		f.mutableState().lockOwners.add(fs.ctx, owner, h)
 	}

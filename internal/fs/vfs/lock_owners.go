@@ -57,6 +57,14 @@ func (l *lockOwners) has(owner uint64) bool {
 	return ok
 }
 
+// usedOther reports whether owner is in the set, and its latest request used another handle than h.
+func (l *lockOwners) usedOther(owner uint64, h *Handle) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	last, ok := l.all[owner]
+	return ok && last != h
+}
+
 // removeLast removes an owner only if its latest request used the released handle. RELEASE arrives
 // after close(2) has returned, so the process may already have reopened and relocked the file.
 func (l *lockOwners) removeLast(owner uint64, released *Handle) bool {

@@ -2,12 +2,10 @@ package vfs
 
 import (
 	"context"
-	"time"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -29,37 +27,23 @@ func (req *LockRequest) registerOwner(ctx context.Context) {
 	req.Handle.addLockOwner(req.Owner.ID)
 }
 
-// closeGrace is how long a non-blocking lock request or query waits before it retries after a
-// conflict. RELEASE is asynchronous, so a lock can briefly outlast its holder's last close(2).
-const closeGrace = 2 * time.Millisecond
-
-// waitCloseGrace sleeps for closeGrace, or until ctx ends.
-func waitCloseGrace(ctx context.Context) {
-	WillWait(ctx)
-	tasks.Sleep(ctx, closeGrace)
-}
-
 // TestLock returns a lock that conflicts with a request, if there is one.
 func (fs *FS) TestLock(ctx context.Context, req LockRequest) (holder namespace.Lock, found bool, err error) {
 	req.Owner = fs.locks.lockOwner(req.Owner.ID)
 	test := namespace.TestLock{Ino: req.Handle.lockIno, Lock: req.Lock}.Encode()
-	res, err := fs.locks.lockResult(ctx, test)
-	if err == nil && !res.Granted {
-		waitCloseGrace(ctx)
-		res, err = fs.locks.lockResult(ctx, test)
-	}
+	res, err := fs.locks.confirm(ctx, req.Handle.lockIno, func() (namespace.LockResult, error) {
+		return fs.locks.lockResult(ctx, test)
+	})
 	return res.Holder, err == nil && !res.Granted, err
 }
 
 // TryLock acquires a lock, or fails with errs.WouldBlock.
 func (fs *FS) TryLock(ctx context.Context, req LockRequest) error {
 	req.Owner = fs.locks.lockOwner(req.Owner.ID)
-	acquired, err := fs.locks.tryLock(ctx, &req)
-	if err == nil && !acquired {
-		waitCloseGrace(ctx)
-		acquired, err = fs.locks.tryLock(ctx, &req)
-	}
-	if err == nil && !acquired {
+	res, err := fs.locks.confirm(ctx, req.Handle.lockIno, func() (namespace.LockResult, error) {
+		return fs.locks.tryLock(ctx, &req)
+	})
+	if err == nil && !res.Granted {
 		return errs.WouldBlock
 	}
 	return err
@@ -70,8 +54,8 @@ func (fs *FS) TryLock(ctx context.Context, req LockRequest) error {
 // fail with errs.Deadlock in case of a cycle.
 func (fs *FS) Lock(ctx index.Scope, req LockRequest, detect func() bool) error {
 	req.Owner = fs.locks.lockOwner(req.Owner.ID)
-	acquired, err := fs.locks.tryLock(ctx, &req)
-	if err != nil || acquired {
+	res, err := fs.locks.tryLock(ctx, &req)
+	if err != nil || res.Granted {
 		return err
 	}
 	fs.locks.waiting.Add(1)

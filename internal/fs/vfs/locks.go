@@ -31,6 +31,7 @@ type lockTable struct {
 	tasks      *Tasks
 	log        *slog.Logger
 	pause      *pause
+	questions  *lockQuestions
 	standalone bool // Config.Standalone
 
 	tickets atomic.Uint64
@@ -127,26 +128,31 @@ func (t *lockTable) awaitReady(ctx context.Context) error {
 }
 
 // tryLock acquires a lock unless it conflicts with another.
-func (t *lockTable) tryLock(ctx context.Context, req *LockRequest) (acquired bool, err error) {
-	err = t.awaitReady(ctx)
+func (t *lockTable) tryLock(ctx context.Context, req *LockRequest) (namespace.LockResult, error) {
+	err := t.awaitReady(ctx)
+	if err == nil && req.Handle.File.state().lockOwners.usedOther(req.Owner.ID, req.Handle) {
+		// The kernel may have given the ID of a closed file to a new one, which must not inherit the old locks.
+		err = t.settle(ctx, req.Handle.lockIno, req.Owner)
+	}
 	if err == nil && req.mayRelease() {
 		err = t.beforeRelease(ctx)
 	}
 	if err != nil {
-		return false, err
+		return namespace.LockResult{}, err
 	}
 	req.registerOwner(ctx) // first, so that a concurrent close releases the lock
 	res, err := t.requestLock(ctx, namespace.SetLock{Ino: req.Handle.lockIno, Lock: req.Lock})
 	if res.Granted {
 		t.finishAcquire(ctx, req)
 	}
-	return res.Granted, err
+	return res, err
 }
 
 // requestLock submits a lock request and returns its result. It revokes conflicting locks of nodes
 // that have long been unreachable. Their other locks stay, so their applications keep the
 // uncontended ones if the node returns.
 func (t *lockTable) requestLock(ctx context.Context, op namespace.SetLock) (namespace.LockResult, error) {
+	t.listen()
 	for {
 		res, err := t.lockResult(ctx, op.Encode())
 		l := &res.Holder
@@ -235,7 +241,7 @@ func (t *lockTable) cancelWait(ctx context.Context, req *LockRequest, op *namesp
 // a holder. If the file has been closed by then, it also releases any lock granted meanwhile.
 func (t *lockTable) abandonWait(req *LockRequest, op *namespace.SetLock, cause error) error {
 	h, owner := req.Handle, op.Lock.Owner
-	t.retryInBackground(h.File, func() error {
+	t.retryInBackground(h, func() error {
 		l := &h.File.mutableState().lockOwners
 		if err := l.releaseMu.Lock(t.ctx); err != nil {
 			return err
@@ -252,11 +258,13 @@ func (t *lockTable) abandonWait(req *LockRequest, op *namespace.SetLock, cause e
 }
 
 // retryInBackground retries an operation on a file's locks until it succeeds or the mount ends.
-func (t *lockTable) retryInBackground(f *File, do func() error) {
-	t.files.add(f) // keeps the File, and thus its lockOwners, in use
+func (t *lockTable) retryInBackground(h *Handle, do func() error) {
+	t.files.add(h.File) // keeps the File, and thus its lockOwners, in use
+	end := t.questions.beginRetry(h.lockIno)
 	t.tasks.Start(func() {
 		retry(t.ctx, do)
-		t.files.remove(f)
+		end()
+		t.files.remove(h.File)
 	})
 }
 
@@ -282,7 +290,7 @@ func (t *lockTable) submitUnlock(ctx context.Context, ino ids.Ino, owner namespa
 }
 
 // onFlush releases the locks of a process that closes a descriptor of the file. The kernel does not
-// repeat FLUSH, so if the submission fails because the process is killed or there is no quorum, it
+// repeat FLUSH, so if the release fails because the process is killed or there is no quorum, it
 // is retried in the background.
 func (t *lockTable) onFlush(ctx context.Context, h *Handle, owner uint64) error {
 	l := &h.File.state().lockOwners
@@ -290,14 +298,15 @@ func (t *lockTable) onFlush(ctx context.Context, h *Handle, owner uint64) error 
 		return nil
 	}
 	call, err := t.unlockAll(ctx, h, owner)
+	if err == nil {
+		_, err = Await(ctx, call)
+	}
 	if err != nil {
 		// Not h, through which the process may lock the file again.
 		released := &Handle{File: h.File, lockIno: h.lockIno}
 		l.restore(owner, released)
-		t.retryInBackground(h.File, func() error { return t.releaseOwner(owner, released) })
-		return err
+		t.retryInBackground(h, func() error { return t.releaseOwner(owner, released) })
 	}
-	_, err = Await(ctx, call)
 	return err
 }
 
@@ -310,23 +319,27 @@ func (t *lockTable) onRelease(h *Handle, willWait func()) {
 	willWait()
 	for _, owner := range owners {
 		if t.releaseOwner(owner, h) != nil {
-			t.retryInBackground(h.File, func() error { return t.releaseOwner(owner, h) })
+			t.retryInBackground(h, func() error { return t.releaseOwner(owner, h) })
 		}
 	}
 }
 
-// releaseOwner releases an owner's locks if its latest request used the released handle.
+// releaseOwner releases an owner's locks if its latest request used the released handle, and waits for that.
 func (t *lockTable) releaseOwner(owner uint64, released *Handle) error {
 	f := released.File
 	l := &f.mutableState().lockOwners
 	if err := l.releaseMu.Lock(t.ctx); err != nil {
 		return err
 	}
-	defer l.releaseMu.Unlock()
 	if !l.removeLast(owner, released) {
+		l.releaseMu.Unlock()
 		return nil
 	}
-	_, err := t.unlockAll(t.ctx, released, owner)
+	call, err := t.unlockAll(t.ctx, released, owner)
+	l.releaseMu.Unlock()
+	if err == nil {
+		_, err = call.Wait(t.ctx)
+	}
 	if err != nil {
 		t.log.Warn("failed to release the locks of a closed file; retrying", "inode", f.Ino, "error", err)
 		l.restore(owner, released)

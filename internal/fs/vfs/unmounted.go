@@ -28,6 +28,7 @@ func (noKernel) ExpireAttrs(*File)                            {}
 func (noKernel) MarkStale(ids.Ino)                            {}
 func (noKernel) WriteBack(context.Context) error              { return nil }
 func (noKernel) Revalidate(context.Context, *File)            {}
+func (noKernel) AwaitReleases(context.Context, ids.Ino) error { return nil }
 func (noKernel) References(ids.Ino) bool                      { return false }
 func (noKernel) Evict([]ids.Ino)                              {}
 func (noKernel) Closed(*File)                                 {}

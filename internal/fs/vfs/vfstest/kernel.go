@@ -19,6 +19,8 @@ type Kernel struct {
 	Bypasses   atomic.Int64 // calls of Bypassed
 	StaleMarks atomic.Int64 // calls of MarkStale
 	WriteBacks atomic.Int64
+
+	OnAwaitReleases func(context.Context) error
 }
 
 // Bypassed implements vfs.Kernel.
@@ -44,6 +46,14 @@ func (k *Kernel) Recall([]namespace.Claim) {}
 
 // BeforeRemoval does nothing.
 func (k *Kernel) BeforeRemoval(context.Context, []footprint.Name) func() { return func() {} }
+
+// AwaitReleases calls OnAwaitReleases, if that is set.
+func (k *Kernel) AwaitReleases(ctx context.Context, _ ids.Ino) error {
+	if k.OnAwaitReleases == nil {
+		return nil
+	}
+	return k.OnAwaitReleases(ctx)
+}
 
 // References implements vfs.Kernel.
 func (k *Kernel) References(ids.Ino) bool { return false }

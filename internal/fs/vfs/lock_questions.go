@@ -1,0 +1,298 @@
+package vfs
+
+import (
+	"context"
+	"maps"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// close(2) does not wait for the RELEASE that ends a flock(2) or OFD lock. So a program can close a file and tell
+// another machine to lock it, as HDF5 programs do, while the namespace still has the lock. Before a mount refuses a
+// lock or reports one, it therefore settles the file with the holder's mount (U10):
+//
+//	asker                     namespace                    holder
+//	  |-- SetLock: refused ------>|                           |
+//	  |-- NoteQuestion ---------->|-------------------------->|  serves what its kernel has queued
+//	  |                           |<--------------- Unlock ---|  if the file was closed
+//	  |<--------------------------|<---------- NoteSettled ---|
+//	  |-- SetLock --------------->|                           |
+//
+// A lock that is still there was held at some moment of the call. A note never releases a lock, so a holder that is
+// dead or lies can only keep its own locks, and delay the refusal.
+
+const (
+	// askInterval is how often a question is repeated, because a note can be lost.
+	askInterval = 250 * time.Millisecond
+	// answerWithin is the time after which a holder answers with namespace.NoteBusy.
+	answerWithin = 2 * askInterval
+	// An asker gives up after maxUnanswered questions in a row without any answer, or after maxQuestions in all. It
+	// counts questions rather than time, so that a stall of the namespace does not count against the holder.
+	maxUnanswered, maxQuestions = 8, 100
+	// muteFor is how long the mount does not wait again for a holder that has not answered, unless a note comes.
+	muteFor = 30 * time.Second
+	// maxAnswering bounds the questions that a mount works on. It ignores further ones, which are repeated.
+	maxAnswering = 1024
+)
+
+// lockQuestions is the state of a lockTable for notes.
+type lockQuestions struct {
+	listening atomic.Bool // the mount may hold locks, and so must get questions
+	answering atomic.Int32
+
+	mu      sync.Mutex
+	open    map[uint64]*question      // by ticket
+	mute    map[ids.NodeID]muteHolder // holders that have not answered
+	retries map[chan struct{}]ids.Ino // releases in the background, by a channel that their end closes
+}
+
+type muteHolder struct {
+	incarnation uint32
+	until       time.Time
+}
+
+// A question is one that this mount has asked.
+type question struct {
+	to         ids.NodeID
+	unanswered atomic.Int32  // repetitions since the last answer
+	settled    chan struct{} // closed by namespace.NoteSettled
+}
+
+// confirm calls try until that finds no conflict, or the lock of a mount that has settled the file since confirm began.
+func (t *lockTable) confirm(
+	ctx context.Context, ino ids.Ino, try func() (namespace.LockResult, error),
+) (namespace.LockResult, error) {
+	settled := map[ids.NodeID]bool{}
+	for {
+		res, err := try()
+		holder := res.Holder.Owner
+		if err != nil || res.Granted || settled[holder.Node] {
+			return res, err
+		}
+		if err := t.settle(ctx, ino, holder); err != nil {
+			return res, err
+		}
+		settled[holder.Node] = true
+	}
+}
+
+// settle waits until the mount of a holder has released the locks under a number whose descriptors are closed, or
+// has failed to do so in time. It returns ErrPostponed if this mount pauses.
+func (t *lockTable) settle(ctx context.Context, ino ids.Ino, holder namespace.LockOwner) error {
+	paused := t.pause.started()
+	return WaitKillable(ctx, func(ctx context.Context) (err error) {
+		limited, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		go func() {
+			select {
+			case <-paused:
+				cancel(ErrPostponed)
+			case <-limited.Done():
+			}
+		}()
+		if holder.Node == t.store.Self() {
+			t.awaitCloses(limited, ino, maxQuestions*askInterval)
+		} else {
+			err = t.ask(limited, ino, holder)
+		}
+		if limited.Err() != nil {
+			return context.Cause(limited)
+		}
+		return err
+	})
+}
+
+// ask is settle for another mount.
+func (t *lockTable) ask(ctx context.Context, ino ids.Ino, holder namespace.LockOwner) error {
+	note := namespace.LockNote{Ino: ino, From: t.store.Self(), To: holder.Node, Ticket: rand.Uint64()}
+	q := t.questions.add(note)
+	defer t.questions.remove(note)
+	for range maxQuestions {
+		if err := t.subscribe(ctx); err != nil {
+			return err
+		}
+		switch err := t.sendNote(ctx, note); KindOf(err) {
+		case errs.OK, errs.Unavailable: // a note does not wait for a group that is down
+		case errs.NotFound:
+			return nil
+		default:
+			return err
+		}
+		if t.questions.isMute(holder) || t.store.Silent(holder.Node) {
+			return nil
+		}
+		select {
+		case <-q.settled:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(askInterval):
+		}
+		if q.unanswered.Add(1) >= maxUnanswered {
+			break
+		}
+	}
+	t.log.Warn("lock holder has not confirmed its lock; taking the lock for held", "holder", holder.Node, "inode", ino)
+	t.questions.markMute(holder)
+	return nil
+}
+
+// sendNote submits a note and waits for its delivery. The note does not wait for the mount's writes.
+func (t *lockTable) sendNote(ctx context.Context, note namespace.LockNote) error {
+	call, err := t.store.Submit(AsBackground(ctx), ids.Namespace, note.Encode())
+	if err != nil {
+		return err
+	}
+	return failureOf(call.Wait(ctx))
+}
+
+// subscribe makes a remote namespace report the notes for this mount (U28).
+func (t *lockTable) subscribe(ctx context.Context) error {
+	return index.Read(ctx, func(ctx index.Scope) error {
+		namespace.GetHolding(t.store.Applied(ctx, ids.Namespace), t.store.Self())
+		return nil
+	})
+}
+
+// listen must be called before the mount takes a lock. It does not block.
+func (t *lockTable) listen() {
+	if !t.questions.listening.Swap(true) {
+		t.resubscribe()
+	}
+}
+
+// resubscribe calls subscribe in the background if the mount may hold locks.
+func (t *lockTable) resubscribe() {
+	if t.questions.listening.Load() && IsRemote(t.store, ids.Namespace) {
+		go retry(t.ctx, func() error { return t.subscribe(t.ctx) })
+	}
+}
+
+// onNote handles an encoded namespace.LockNote. It does not block.
+func (t *lockTable) onNote(encoded []byte) {
+	op, _ := namespace.Decode(encoded)
+	note, ok := op.(namespace.LockNote)
+	if !ok || note.To != t.store.Self() {
+		return
+	}
+	t.questions.heard(note)
+	if note.Kind == namespace.NoteQuestion && t.questions.answering.Load() < maxAnswering {
+		t.questions.answering.Add(1)
+		go t.answer(note)
+	}
+}
+
+func (t *lockTable) answer(q namespace.LockNote) {
+	defer t.questions.answering.Add(-1)
+	note := namespace.LockNote{Kind: namespace.NoteBusy, Ino: q.Ino, From: q.To, To: q.From, Ticket: q.Ticket}
+	if t.awaitCloses(t.ctx, q.Ino, answerWithin) {
+		note.Kind = namespace.NoteSettled
+	}
+	_ = t.sendNote(t.ctx, note) // the asker repeats its question
+}
+
+// awaitCloses waits until the namespace has lost this mount's locks under a number whose descriptors were closed
+// before the call. It reports whether that has happened within a timeout.
+func (t *lockTable) awaitCloses(ctx context.Context, ino ids.Ino, timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if ino&namespace.HistoricalLock == 0 {
+		ino &^= namespace.ExecLock
+	}
+	if t.kernel.AwaitReleases(ctx, ino) != nil {
+		return false
+	}
+	for _, done := range t.questions.retriesOf(ino) {
+		select {
+		case <-done:
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return true
+}
+
+func newLockQuestions() *lockQuestions {
+	return &lockQuestions{
+		open: map[uint64]*question{}, mute: map[ids.NodeID]muteHolder{}, retries: map[chan struct{}]ids.Ino{},
+	}
+}
+
+func (s *lockQuestions) add(note namespace.LockNote) *question {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	q := &question{to: note.To, settled: make(chan struct{})}
+	s.open[note.Ticket] = q
+	return q
+}
+
+func (s *lockQuestions) remove(note namespace.LockNote) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.open, note.Ticket)
+}
+
+// heard records a note for this mount.
+func (s *lockQuestions) heard(note namespace.LockNote) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if note.Kind != namespace.NoteBusy {
+		delete(s.mute, note.From)
+	}
+	q := s.open[note.Ticket]
+	if q == nil || q.to != note.From {
+		return
+	}
+	q.unanswered.Store(0)
+	if note.Kind == namespace.NoteSettled {
+		close(q.settled)
+		delete(s.open, note.Ticket)
+	}
+}
+
+func (s *lockQuestions) isMute(holder namespace.LockOwner) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	m := s.mute[holder.Node]
+	return m.incarnation == holder.Incarnation && time.Now().Before(m.until)
+}
+
+func (s *lockQuestions) markMute(holder namespace.LockOwner) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := time.Now()
+	maps.DeleteFunc(s.mute, func(_ ids.NodeID, m muteHolder) bool { return now.After(m.until) })
+	s.mute[holder.Node] = muteHolder{incarnation: holder.Incarnation, until: now.Add(muteFor)}
+}
+
+// beginRetry makes awaitCloses for a number wait until end is called.
+func (s *lockQuestions) beginRetry(ino ids.Ino) (end func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	done := make(chan struct{})
+	s.retries[done] = ino
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.retries, done)
+		close(done)
+	}
+}
+
+func (s *lockQuestions) retriesOf(ino ids.Ino) (all []chan struct{}) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for done, of := range s.retries {
+		if of == ino {
+			all = append(all, done)
+		}
+	}
+	return all
+}
