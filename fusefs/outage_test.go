@@ -201,14 +201,12 @@ func TestOutageEndsReads(t *testing.T) {
 	ctx := m.f.caller(nil, &fuse.InHeader{})
 	r, err := m.f.reads.Latest(ctx, ids.Namespace)
 	must(t, err)
-	list := m.f.newStream(root, 0, [2]uint64{})
-	must(t, list.rewind(ctx))
 	s.Soft.Store(true)
 	s.Down.Store(1)
 	defer s.Down.Store(0)
 	_, _, lookup := m.f.reads.ResolveName(ctx, root.Ino, "name")
 	_, stat := namespace.Stat(r, 99)
-	_, readdir := list.fill(ctx)
+	_, readdir := m.f.listStored(ctx, root, 0)
 	for call, err := range map[string]error{"lookup": lookup, "stat": stat, "readdir": readdir} {
 		if m.f.toStatus(call, err) != fuse.EIO {
 			t.Errorf("%s: %v, want EIO", call, err)

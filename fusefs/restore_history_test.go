@@ -34,7 +34,7 @@ func TestRestoreOfDiscardedHistory(t *testing.T) {
 	if got := m.restore(t, restoreRequest{Path: "d", At: at, To: "copy"}).Expired; len(got) != 2 {
 		t.Errorf("left out %q", got)
 	}
-	m.expect(t, "", "find copy | xargs", "copy copy/busy copy/db copy/f")
+	m.expect(t, "", "find copy | sort | xargs", "copy copy/busy copy/db copy/f")
 
 	discard("busy")
 	for _, path := range []string{"d", "d/db", "d/scratch"} {

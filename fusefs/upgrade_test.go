@@ -122,9 +122,7 @@ func sampleUpgradeState() upgradeState {
 				Flags: unix.O_RDWR, LockIno: 9, Failed: errs.NoSpace, ErrorsSeen: 2, Run: 2,
 				LockOwners: []uint64{77}, Latest: []uint64{77}, Lost: true,
 			}},
-			{Number: 2, Node: 8, Dir: &savedStream{
-				Dots: [2]uint64{8, 1}, At: 6, Next: 1, Last: "a", Marks: []string{""},
-			}},
+			{Number: 2, Node: 8, Dir: &savedStream{Dots: [2]uint64{8, 1}}},
 			{Number: 4, Node: historicalBit + 1},
 		},
 	}

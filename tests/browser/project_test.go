@@ -27,7 +27,7 @@ func testProject(t *testing.T, browser context.Context, c cluster, address strin
 		for f in docs/{plan,todo,old/plan-1} conf/plan.toml log; do echo "first $f" >$f; done
 		exec 3>journal; echo begin >&3; sync journal; date +%s.%N; echo end >&3`)
 	c.shell(t, "./dfs snapshot create nightly c/mnt1")
-	c.userShell(t, "c/mnt2/home/p", `for f in $(find docs -depth); do rm -d $f; echo $f >>log; done`)
+	c.userShell(t, "c/mnt2/home/p", `for f in docs/{old/plan-1,old,plan,todo} docs; do rm -d $f; echo $f >>log; done`)
 	c.userShell(t, "c/mnt3/home/p", `mkdir conf/@snapshots/mine; echo second >conf/plan.toml`)
 	t.Run("zone", pr.testZone)
 	t.Run("moment", pr.testMoment)

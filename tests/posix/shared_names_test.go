@@ -14,7 +14,7 @@ import (
 
 // pathOn returns the path of a name in the workspace on a node's mount.
 func (w *workspace) pathOn(node int, name ...any) string {
-	return filepath.Join(cluster.mount(node), w.dir, fmt.Sprint(name...))
+	return filepath.Join(cluster.mount(node%mounts), w.dir, fmt.Sprint(name...))
 }
 
 func (w *workspace) require(err error) {
@@ -69,11 +69,14 @@ func TestResumedListing(t *testing.T) {
 	for i := range files {
 		w.require(unix.Mknod(w.pathOn(0, "file", i), unix.S_IFREG|0o644, 0))
 	}
-	seen := map[string]int{}
+	seen := map[string]bool{}
 	names, offset := w.readPage(w.pathOn(0), 0)
 	for page := 1; len(names) > 0; page++ {
 		for _, name := range names {
-			seen[name]++
+			if seen[name] {
+				t.Fatalf("%s is listed twice", name)
+			}
+			seen[name] = true
 		}
 		w.require(os.Remove(w.pathOn(page+1, names[len(names)-1])))
 		w.require(os.Mkdir(w.pathOn(page+1, "a", page), 0o755))
@@ -84,8 +87,8 @@ func TestResumedListing(t *testing.T) {
 		names, offset = w.readPage(w.pathOn(page), offset)
 	}
 	for i := range files {
-		if name := fmt.Sprint("file", i); seen[name] != 1 {
-			t.Errorf("%s is listed %d times", name, seen[name])
+		if name := fmt.Sprint("file", i); !seen[name] {
+			t.Errorf("%s is not listed", name)
 		}
 	}
 }

@@ -66,7 +66,7 @@ func (w *world) namespaceCases() (all []opCase) {
 		want[1] = ok
 		add("lock in "+dir, lockOf(file, client), want)
 		add("execution in "+dir, lockOf(file|namespace.ExecLock, client), want)
-		add("lock note in "+dir, namespace.LockNote{Ino: file, From: client, To: liveNode}, want)
+		add("lock note in "+dir, namespace.LockNote{Kind: namespace.NoteBusy, Ino: file, From: client}, want)
 		add("lock note of another in "+dir, namespace.LockNote{Ino: file, From: liveNode}, never)
 		add("lock test in "+dir, namespace.TestLock{Ino: file}, want)
 		add("revocation in "+dir, unlockOf(lockOf(file, silentNode)), want)
