@@ -119,7 +119,7 @@ faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 chec
 
 # Calls that cross the network take several times as long, so those runs repeat less. LONG= omits the run
 # on the mounts of five nodes.
-FEWER ?= -steps=5000 -fsx=500 -crowd=100
+FEWER ?= -steps=5000 -fsx=500 -crowd=100 -seeds=6
 
 posix: build ## POSIX semantics on three nodes, on five and on clients
 	@scripts/prepare fuse git programs servers
@@ -198,7 +198,7 @@ soak-engine: prepare
 
 soak-clusters:
 	$(MAKE) --no-print-directory faults CYCLES=200 HISTORIES=200 ROUNDS=30 PARTITIONS=40 BACKUPS=20
-	$(MAKE) --no-print-directory posix FEWER=
+	$(MAKE) --no-print-directory posix FEWER=-seeds=100
 	$(MAKE) --no-print-directory race
 	$(MAKE) --no-print-directory csi CRASHES=100
 	$(MAKE) --no-print-directory lab

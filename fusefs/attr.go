@@ -147,7 +147,9 @@ func (f *filesystem) fillAttr(n *node, a *vfs.Attr, out *fuse.Attr) {
 	}
 	switch a.Type() {
 	case namespace.Regular:
-		out.Size, out.Blocks = uint64(a.Size), uint64(a.Bytes+511)/512
+		n.cached.Size.Offered(a.Size)
+		out.Size = uint64(a.Size)
+		out.Blocks = f.cache.Blocks(&n.cached, a)
 	case namespace.Symlink:
 		out.Size = uint64(len(a.Target))
 	case namespace.Directory:

@@ -11,6 +11,8 @@ import (
 
 // handle is one open file or directory.
 type handle struct {
+	end checkedEnd // see isAppend
+
 	n    *node
 	file *vfs.Handle
 

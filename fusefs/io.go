@@ -67,8 +67,15 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
+	appends, err := f.isAppend(ctx, h, in)
+	if !appends && conn.MayAppendInPieces(in) {
+		defer h.file.CancelAppend(int64(in.Offset))
+	}
+	if err != nil {
+		return 0, f.toStatus("write", err)
+	}
 	w := vfs.Write{
-		Off: int64(in.Offset), Data: data[:in.Size], Append: conn.IsAppend(in),
+		Off: int64(in.Offset), Data: data[:in.Size], Append: appends,
 		Writeback:      in.WriteFlags&fuse.WRITE_CACHE != 0,
 		Sync:           in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0,
 		KillPrivileges: in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0,
@@ -78,6 +85,9 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 	}
 	if err := f.cache.Write(ctx, &h.cached, w, in.Flags&syscall.O_DIRECT != 0); err != nil {
 		return 0, f.toStatus("write", err)
+	}
+	if !w.Writeback {
+		h.n.cached.Size.Reached(w.Off + int64(in.Size))
 	}
 	return in.Size, fuse.OK
 }
@@ -93,7 +103,23 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) (co
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
-	return f.toStatus("fallocate", f.fs.Fallocate(ctx, h.file, in.Mode, int64(in.Offset), int64(in.Length)))
+	err := f.fs.Fallocate(ctx, h.file, in.Mode, int64(in.Offset), int64(in.Length))
+	if err == nil {
+		err = f.syncIfAsked(ctx, h)
+	}
+	if err == nil && in.Mode&unix.FALLOC_FL_KEEP_SIZE == 0 {
+		h.n.cached.Size.Reached(int64(in.Offset + in.Length))
+	}
+	return f.toStatus("fallocate", err)
+}
+
+// syncIfAsked makes a change durable if its handle has O_SYNC or O_DSYNC. The kernel sends no FSYNC after
+// fallocate(2) and copy_file_range(2).
+func (f *filesystem) syncIfAsked(ctx *vfs.Caller, h *handle) error {
+	if h.file.Flags&(unix.O_SYNC|unix.O_DSYNC) == 0 {
+		return nil
+	}
+	return f.fs.Sync(ctx, f.store.DataShard(h.n.Ino))
 }
 
 // CopyFileRange is copy_file_range(2). Where the copy cannot share the stored data, EXDEV makes the kernel
@@ -115,6 +141,12 @@ func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRang
 	if vfs.KindOf(err) == errs.Stale && !src.n.live() { // a pin may still let this node read it
 		err = errs.CrossDevice
 	}
+	if err == nil {
+		err = f.syncIfAsked(ctx, dst)
+	}
+	if err == nil && copied > 0 {
+		dst.n.cached.Size.Reached(int64(in.OffOut) + copied)
+	}
 	return uint32(copied), f.toStatus("copy_file_range", err)
 }
 
@@ -131,7 +163,7 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
-	at, err := f.fs.Seek(ctx, h.n.file(), int64(in.Offset), in.Whence == unix.SEEK_HOLE)
+	at, err := f.cache.Seek(ctx, &h.n.cached, int64(in.Offset), in.Whence == unix.SEEK_HOLE)
 	if err := f.history.CheckRetained(ctx, h.n.Node, err); err != nil {
 		return f.toStatus("lseek", err)
 	}

@@ -170,6 +170,11 @@ func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 	if !n.live() {
 		return f.toStatus("open", f.openHistorical(ctx, n, in.Flags, out))
 	}
+	if !mayModify(in.Flags) {
+		if err := f.cache.FillHoles(ctx, &n.cached); err != nil {
+			return f.toStatus("open", err)
+		}
+	}
 	return f.toStatus("open", f.open(ctx, n, in.Flags, in.Mode&fuse.OPEN_KILL_SUIDGID != 0, out))
 }
 

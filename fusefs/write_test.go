@@ -356,3 +356,24 @@ func TestPrivilegesAreKilled(t *testing.T) {
 		t.Errorf("root's write: mode %o", got)
 	}
 }
+
+// O_SYNC and O_DSYNC also cover the changes that are not writes.
+func TestSyncFlagCoversCopies(t *testing.T) {
+	m := mount(t)
+	for _, flag := range []int{unix.O_SYNC, unix.O_DSYNC} {
+		fd := int(m.openFile(t, fmt.Sprint(flag), os.O_RDWR|flag).Fd())
+		_, err := unix.Write(fd, []byte("text"))
+		must(t, err)
+		before := m.store.Syncs.Load()
+		_, err = unix.CopyFileRange(fd, new(int64), fd, nil, 4, 0)
+		must(t, err)
+		if m.store.Syncs.Load() == before {
+			t.Errorf("flags %#x: a copy was not persisted", flag)
+		}
+		before = m.store.Syncs.Load()
+		must(t, unix.Fallocate(fd, unix.FALLOC_FL_ZERO_RANGE, 0, 2))
+		if m.store.Syncs.Load() == before {
+			t.Errorf("flags %#x: a zeroed range was not persisted", flag)
+		}
+	}
+}

@@ -7,7 +7,10 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
+
+	"golang.org/x/sys/unix"
 )
 
 // appendedLine returns the i-th line of a writer. Lines are unique and up to three pages long.
@@ -63,5 +66,47 @@ func TestAppendedLines(t *testing.T) {
 	}
 	if next != [mounts]int{lines, lines, lines} {
 		t.Errorf("lines per writer = %v, want %d each", next, lines)
+	}
+}
+
+// RWF_APPEND and RWF_NOAPPEND override the descriptor, although each kernel has an old size.
+func TestAppendFlags(t *testing.T) {
+	w := newWorkspace(t, true)
+	for name, way := range ways {
+		if !way.hasFlags {
+			continue
+		}
+		plain := w.at(0, alice).open(name, unix.O_CREAT|unix.O_WRONLY, 0o666)
+		direct := w.at(1, root).open(name, unix.O_WRONLY|unix.O_DIRECT, 0)
+		log := w.at(2, root).open(name, unix.O_WRONLY|unix.O_APPEND, 0)
+		var want []byte
+		// The long run lets the first mount find out that it is alone, which must not last.
+		for i, f := range append(slices.Repeat([]*file{plain}, 300), direct, plain, log, direct, plain, log) {
+			line := fmt.Appendln(nil, "line", i)
+			f.call(0, request{Op: "put", Way: name, Data: line, C: unix.RWF_APPEND})
+			want = append(want, line...)
+		}
+		log.call(0, request{Op: "put", Way: name, Data: []byte("HEAD"), C: unix.RWF_NOAPPEND})
+		copy(want, "HEAD")
+		log.call(0, request{Op: "put", Way: name, Data: []byte("TAIL"), A: int64(len(want) + 1), C: unix.RWF_NOAPPEND})
+		want = append(want, "\x00TAIL"...)
+		got := w.at(0, root).open(name, unix.O_RDONLY, 0).call(0, request{Op: "pread", A: 1 << 16}).Data
+		if !bytes.Equal(got, want) {
+			t.Errorf("%s: got %q, want %q", name, got, want)
+		}
+	}
+}
+
+// The rings of a process have an append and another write, and either could have caused the request. The
+// write fails if the difference matters.
+func TestMixedAppendFlags(t *testing.T) {
+	w := newWorkspace(t, true)
+	f := w.at(0, root).open("f", unix.O_CREAT|unix.O_WRONLY, 0o666)
+	other := w.at(1, root).open("f", unix.O_RDWR, 0)
+	other.call(0, request{Op: "write", Data: []byte("other")})
+	f.call(0, request{Op: "leaveappend"})
+	f.call(unix.EOPNOTSUPP, request{Op: "put", Way: "uring", A: 5, Data: []byte("x")})
+	if got := other.call(0, request{Op: "pread", A: 100}).Data; string(got) != "other" {
+		t.Errorf("the file has %q", got)
 	}
 }

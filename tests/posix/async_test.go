@@ -96,6 +96,7 @@ func runInRing(ring func() (*uring, error), e uringEntry) (int, error) {
 	const completionSize, resultOffset = 16, 8
 	result := u.word(u.params.completions.entries + head.Load()%2*completionSize + resultOffset).Load()
 	head.Add(1)
+	*u.entry = uringEntry{} // TestMixedAppendFlags covers the entries that other programs leave behind
 	return countOrErrno(int(int32(result)))
 }
 
@@ -121,6 +122,15 @@ func throughRing(ring func() (*uring, error), op, entryFlags uint8) transfer {
 			length: uint32(len(buf)), opFlags: uint32(flags),
 		})
 	}
+}
+
+// leaveAppend creates a ring that looks as if it had appended to FD.
+func leaveAppend(r *request, _ *reply) error {
+	u, err := newUring(0)
+	if err == nil {
+		*u.entry = uringEntry{op: uringWrite, fd: int32(r.FD), length: 1, opFlags: unix.RWF_APPEND}
+	}
+	return err
 }
 
 // renameInRing is the call "rename", made by a worker thread of io_uring.

@@ -54,14 +54,15 @@ var calls = map[string]func(r *request, out *reply) error{
 		}
 		return nil
 	},
-	"get":        get,
-	"put":        put,
-	"copy":       copyBetween,
-	"store":      store,
-	"unmap":      unmap,
-	"getdents":   getdents,
-	"burst":      burst,
-	"ringrename": renameInRing,
+	"get":         get,
+	"put":         put,
+	"copy":        copyBetween,
+	"store":       store,
+	"unmap":       unmap,
+	"getdents":    getdents,
+	"leaveappend": leaveAppend,
+	"burst":       burst,
+	"ringrename":  renameInRing,
 	"setfl": func(r *request, _ *reply) error {
 		_, err := unix.FcntlInt(uintptr(r.FD), unix.F_SETFL, int(r.A))
 		return err

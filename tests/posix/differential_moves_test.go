@@ -150,9 +150,13 @@ func (c *comparison) transfer(d *descriptor, r request) {
 	if r.C&optionalFlags != 0 && (got.Errno == unix.EOPNOTSUPP || got.Errno == unix.EAGAIN) {
 		return
 	}
+	if r.Way == "aio" && r.C&unix.RWF_NOAPPEND != 0 && got.Errno == unix.EOPNOTSUPP { // see exclusions.txt
+		return
+	}
 	r.C &^= optionalFlags
 	c.expect(got, c.locally(d.owner, r, d))
-	if r.Op == "put" && (d.flags&unix.O_APPEND != 0 || r.C&unix.RWF_APPEND != 0) && leftOut("position") {
+	appended := r.Op == "put" && (d.flags&unix.O_APPEND != 0 || r.C&unix.RWF_APPEND != 0)
+	if appended && d.flags&unix.O_ACCMODE == unix.O_WRONLY { // the position may differ; see exclusions.txt
 		c.compare(d.owner, request{Op: "seek", A: c.offset()}, d)
 	}
 }

@@ -356,3 +356,28 @@ func TestLinkCount(t *testing.T) {
 		t.Fatalf("%d links, want 1", st.Nlink)
 	}
 }
+
+// A store through a mapping fills a hole at once, for stat(2), lseek(2) and the programs that trust them.
+func TestStoreFillsHole(t *testing.T) {
+	w := newWorkspace(t, false)
+	stored := func(name string, offset int64) *file {
+		p := w.spawn(0, root)
+		f := p.open(name, unix.O_CREAT|unix.O_RDWR, 0o644)
+		f.call(0, request{Op: "ftruncate", A: 1 << 20})
+		f.call(0, request{Op: "store", A: offset, Data: []byte("hello")})
+		return f
+	}
+	if got := stored("blocks", 8192).call(0, request{Op: "fstat"}).Stat.Blocks; got == 0 {
+		t.Error("the file has no blocks")
+	}
+	if got := stored("data", 1<<16).call(0, request{Op: "seek", B: unix.SEEK_DATA}).N; got != 1<<16 {
+		t.Errorf("the data begins at %d", got)
+	}
+	if got := stored("hole", 0).call(0, request{Op: "seek", B: unix.SEEK_HOLE}).N; got != int64(unix.Getpagesize()) {
+		t.Errorf("the hole begins at %d", got)
+	}
+	stored("cp", 8192)
+	w.shell(0, "cp cp copy; cmp cp copy")
+	stored("tar", 8192)
+	w.shell(0, "tar -Scf archive tar; tar -xOf archive | cmp - tar")
+}

@@ -180,12 +180,12 @@ func store(r *request, out *reply) error {
 	return err
 }
 
-// unmap removes the agent's mapping, which writes its pages back.
+// unmap writes back the agent's mapping, and removes it.
 func unmap(*request, *reply) error {
 	if mapped == nil {
 		return nil
 	}
-	err := unix.Munmap(mapped)
+	err := errors.Join(unix.Msync(mapped, unix.MS_SYNC), unix.Munmap(mapped))
 	mapped = nil
 	return err
 }

@@ -27,7 +27,8 @@ type Handler interface {
 	OnInit(in *fuse.InitIn, out *fuse.InitOut)
 	// OnRequest is called before each request is served.
 	OnRequest(h Header)
-	// OnAppendReceived is called as soon as a WRITE has been read for which IsAppend holds; see ReadBarrier.
+	// OnAppendReceived is called as soon as a WRITE has been read for which MayAppendInPieces holds;
+	// see ReadBarrier.
 	OnAppendReceived(fh, offset uint64)
 	// Publish sends the operations that pending replies wait for.
 	Publish()
@@ -185,13 +186,13 @@ func (c *Conn) release() {
 	}
 }
 
-// IsAppend reports whether a write goes to the end of the file. Page writeback never does, even with
-// O_APPEND.
-func IsAppend(in *fuse.WriteIn) bool {
-	return in.Flags&unix.O_APPEND != 0 && in.WriteFlags&fuse.WRITE_CACHE == 0
+// MayAppendInPieces reports whether a write may be one of several requests that the kernel sends at once
+// for an append. With O_DIRECT, the append may be due to RWF_APPEND. Page writeback never appends.
+func MayAppendInPieces(in *fuse.WriteIn) bool {
+	return in.Flags&(unix.O_APPEND|unix.O_DIRECT) != 0 && in.WriteFlags&fuse.WRITE_CACHE == 0
 }
 
-// onReceived records a request that has just been read, and tells the handler if it is an append.
+// onReceived records a request that has just been read, and tells the handler if it may be an append.
 func (c *Conn) onReceived(request []byte) {
 	h, ok := parseHeader(request)
 	if ok && h.IsBackground() {
@@ -201,7 +202,8 @@ func (c *Conn) onReceived(request []byte) {
 		return
 	}
 	var in fuse.WriteIn
-	if n := copy(BytesOf(&in), request); n == len(BytesOf(&in)) && IsAppend(&in) && len(request)-n >= int(in.Size) {
+	if n := copy(BytesOf(&in), request); n == len(BytesOf(&in)) && MayAppendInPieces(&in) &&
+		len(request)-n >= int(in.Size) {
 		c.handler.OnAppendReceived(in.Fh, in.Offset)
 	}
 }

@@ -16,12 +16,14 @@ import (
 type Inode struct {
 	vfs.File
 	Owner KernelOwner
+	Size  KernelSize
 
 	minSize  atomic.Int64 // regular files: a lower bound on the kernel's cached size
 	maxSize  atomic.Int64 // likewise an upper bound; unknownSize once the file may have been written here
 	sentSize atomic.Int64 // regular files: the size that the kernel was given last
 	// truncatedClosed is set if another node has truncated the file while it was closed here.
 	truncatedClosed atomic.Bool
+	sparse          atomic.Bool // the file had holes in the latest reply
 	// invalidateMu is held during page cache invalidation. The kernel may block the holder until
 	// page reads and writes have replies, so neither their handlers nor a reader of requests may
 	// wait for it.
@@ -62,6 +64,7 @@ func (n *Inode) mutableFile() *fileState {
 // NoteSize records that the kernel's cached file size may be size. Call it with the size in a
 // reply that has not come from Cache.Attr.
 func (n *Inode) NoteSize(size int64) {
+	n.Size.Offered(size)
 	n.sentSize.Store(size)
 	for old := n.minSize.Load(); size < old && !n.minSize.CompareAndSwap(old, size); old = n.minSize.Load() {
 	}
@@ -74,6 +77,7 @@ func (n *Inode) MinSize() int64 { return n.minSize.Load() }
 
 // RestoreMinSize is the inverse of MinSize, for a live upgrade.
 func (n *Inode) RestoreMinSize(size int64) {
+	n.Size.Offered(size)
 	n.minSize.Store(size)
 	n.maxSize.Store(unknownSize)
 }

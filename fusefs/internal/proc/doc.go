@@ -6,4 +6,32 @@
 //
 // The thread may be hidden, as in another PID namespace, or closed to a mount that does not run as root.
 // Each function says what it returns then. Nothing is granted because a file could not be read.
+//
+// # Guesses from the system call
+//
+// /proc/THREAD/syscall misleads for some callers. A worker of io_uring shows the call during which it was
+// created, and a 32-bit program has other numbers for its calls. SyscallOf recognizes both, and reports
+// their calls as unknown, like those of kernel threads and of threads that the mount may not trace.
+//
+// These are the guesses, and what happens without each. Neither access control nor the immutability of
+// history depends on one.
+//
+//   - AccessMode and Climbs let access(2) fail for writing in history. Otherwise access(2) answers from
+//     the mode, and the open(2) that follows fails.
+//   - ReadsLink gives readlink(2) the stored text of a historical link that leaves its tree. Otherwise
+//     the caller gets a longer text, which leads to the same file at the same time.
+//   - EntersDirectory pins a relative time, as in "cd @t=-1h". Otherwise the directory still has the
+//     same contents, but getcwd(3) fails once another process has used that name.
+//   - WaitsForOFDLock exempts a wait from deadlock detection. Otherwise a cycle of waits fails with
+//     EDEADLK, even if another thread would have ended the cycle. No lock is granted wrongly.
+//   - WriteFlags and WritesPlainly find RWF_APPEND and RWF_NOAPPEND where the offset of a write does not
+//     decide. The write fails if the candidates disagree. Without a candidate, the descriptor's O_APPEND
+//     decides, which is right for every write without those flags; see tests/posix/exclusions.txt.
+//   - Chowns finds a chown(2) to the user and group -1 while the file is open for writing. Otherwise
+//     that call leaves the ctime and the set-user-ID bit alone.
+//   - HoldsInodeLock saves a wait for a lock that the caller holds itself. Otherwise the wait times out.
+//   - Reads makes a read fail with EINTR if it races with both a remote truncation and a local write.
+//     Otherwise the read may return zeros after the end of the file, as a mapping does.
+//   - Renames keeps a directory that another mount has renamed from moving under a rename(2) whose
+//     source the kernel has cached. Otherwise both mounts may report that one rename as theirs.
 package proc

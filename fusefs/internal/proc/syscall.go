@@ -2,6 +2,9 @@ package proc
 
 import (
 	"bytes"
+	"cmp"
+	"fmt"
+	"math"
 	"runtime"
 	"slices"
 	"strconv"
@@ -14,20 +17,25 @@ import (
 // Syscall is the system call in which a thread waits for a reply, from proc_pid_syscall(5). FUSE does
 // not say why the kernel sends a request. The methods are all that the mount decides from it.
 //
-// The call is unknown if the node may not trace the caller, and all predicates are then false.
-// Neither access control nor the immutability of history depends on it.
+// If the call is unknown, all predicates are false. The package comment lists the consequences.
 type Syscall struct {
 	thread uint32
 	number int64 // -1 if unknown
-	args   [3]uint64
+	args   [6]uint64
+	worker bool // the thread never runs a program, like the workers of io_uring
 }
 
 // syscallTimeout bounds the wait for a caller that was preempted after it queued its request.
 const syscallTimeout = 2 * time.Second
 
+// maxRunBeforeWait is more processor time than a thread needs between sending a request and waiting
+// for the reply. A thread that runs for longer has sent an asynchronous request.
+const maxRunBeforeWait = 10 * time.Millisecond
+
 // SyscallOf returns the system call in which a thread waits for a reply.
 func SyscallOf(thread uint32) Syscall {
 	start := time.Now()
+	var ranBefore time.Duration
 	for {
 		text := syscallFile.read(thread)
 		waited := time.Since(start)
@@ -37,10 +45,25 @@ func SyscallOf(thread uint32) Syscall {
 		case waited < time.Millisecond:
 			_, _, _ = unix.RawSyscall(unix.SYS_SCHED_YIELD, 0, 0, 0)
 		default:
+			ran := processorTime(thread)
+			ranBefore = cmp.Or(ranBefore, ran)
+			if ran-ranBefore > maxRunBeforeWait {
+				return parseSyscall(thread, text)
+			}
 			time.Sleep(time.Millisecond)
 		}
 	}
 }
+
+// processorTime returns the sum of utime and stime in proc_pid_stat(5) for one thread.
+func processorTime(thread uint32) time.Duration {
+	const utime, stime, tick = 14, 15, 10 * time.Millisecond
+	stat := procFile(thread, fmt.Sprint("task/", thread, "/stat"))
+	return time.Duration(statField(stat, utime)+statField(stat, stime)) * tick
+}
+
+// pwritev2Of32Bits has the number of pwritev2(2) for the 32-bit programs of each architecture.
+var pwritev2Of32Bits = map[string]int64{"amd64": 379, "arm64": 393}
 
 // amd64PathCalls maps open(2), access(2), rename(2), readlink(2), chown(2) and lchown(2), which newer
 // architectures lack, to the equivalents that take a directory descriptor first.
@@ -52,15 +75,31 @@ var amd64PathCalls = map[int64]int64{
 func parseSyscall(thread uint32, text string) Syscall {
 	in := Syscall{thread: thread, number: -1}
 	words := strings.Fields(text)
-	if len(words) <= len(in.args) {
+	var registers [len(in.args) + 2]uint64 // the last two are the stack pointer and the program counter
+	if len(words) != 1+len(registers) {
+		in.worker = text == "-1 0x0 0x0\n"
 		return in
 	}
-	in.number, _ = strconv.ParseInt(words[0], 10, 64)
-	for i := range in.args {
-		in.args[i], _ = strconv.ParseUint(words[1+i], 0, 64)
+	number, err := strconv.ParseInt(words[0], 10, 64)
+	if err != nil {
+		return in
 	}
-	if at, ok := amd64PathCalls[in.number]; ok && runtime.GOARCH == "amd64" {
-		in.number, in.args = at, [3]uint64{0, in.args[0], in.args[1]}
+	for i := range registers {
+		registers[i], _ = strconv.ParseUint(words[1+i], 0, 64)
+	}
+	copy(in.args[:], registers[:])
+	switch addresses := registers[6] | registers[7]; {
+	case addresses == 0: // the other registers are those of the thread that has created this one
+		in.worker = true
+	case addresses <= math.MaxUint32 && strconv.IntSize == 64: // a 32-bit program numbers its calls differently
+		if number == pwritev2Of32Bits[runtime.GOARCH] {
+			in.number = unix.SYS_PWRITEV2
+		}
+	case amd64PathCalls[number] != 0 && runtime.GOARCH == "amd64":
+		in.number = amd64PathCalls[number]
+		in.args = [6]uint64{0, in.args[0], in.args[1]}
+	default:
+		in.number = number
 	}
 	return in
 }
@@ -84,8 +123,8 @@ func (in Syscall) ReadsLink(name string) bool {
 	if in.number != unix.SYS_READLINKAT {
 		return false
 	}
-	path := in.path()
-	return path == "" || path[strings.LastIndexByte(path, '/')+1:] == name
+	path, ok := in.path()
+	return ok && (path == "" || path[strings.LastIndexByte(path, '/')+1:] == name)
 }
 
 // EntersDirectory reports whether the caller follows symbolic links to a directory that becomes, or
@@ -97,31 +136,46 @@ func (in Syscall) EntersDirectory() bool {
 	return in.number == unix.SYS_CHDIR
 }
 
-// Climbs reports whether the path of the call contains "..".
-func (in Syscall) Climbs() bool { return slices.Contains(strings.Split(in.path(), "/"), "..") }
+// Climbs reports whether the path of the call contains "..", or cannot be read.
+func (in Syscall) Climbs() bool {
+	path, ok := in.path()
+	return !ok || slices.Contains(strings.Split(path, "/"), "..")
+}
 
-// path returns the path argument of faccessat(2) or readlinkat(2), or "" if it cannot be read. It
-// touches only pages that the kernel has just read the path from.
-func (in Syscall) path() string {
+// path returns the path argument of faccessat(2) or readlinkat(2). It touches only pages that the kernel
+// has just read the path from.
+func (in Syscall) path() (_ string, ok bool) {
 	const chunk = 256 // divides the page size
 	var path []byte
-	for addr := uintptr(in.args[1]); len(path) < unix.PathMax; {
-		buf := make([]byte, chunk-addr%chunk)
-		local := unix.Iovec{Base: &buf[0]}
-		local.SetLen(len(buf))
-		remote := unix.RemoteIovec{Base: addr, Len: len(buf)}
-		_, err := unix.ProcessVMReadv(int(in.thread), []unix.Iovec{local}, []unix.RemoteIovec{remote}, 0)
-		if err != nil {
+	for len(path) < unix.PathMax {
+		addr := in.args[1] + uint64(len(path))
+		buf := in.memory(addr, chunk-addr%chunk)
+		if buf == nil {
 			break
 		}
 		text, _, ended := bytes.Cut(buf, []byte{0})
 		path = append(path, text...)
 		if ended {
-			return string(path)
+			return string(path), true
 		}
-		addr += uintptr(len(buf))
 	}
-	return ""
+	return "", false
+}
+
+// memory returns a range of the caller's memory, or nil unless all of the range can be read.
+func (in Syscall) memory(addr, length uint64) []byte {
+	if length == 0 {
+		return nil
+	}
+	buf := make([]byte, length)
+	local := unix.Iovec{Base: &buf[0]}
+	local.SetLen(len(buf))
+	remote := unix.RemoteIovec{Base: uintptr(addr), Len: len(buf)}
+	n, err := unix.ProcessVMReadv(int(in.thread), []unix.Iovec{local}, []unix.RemoteIovec{remote}, 0)
+	if err != nil || n < len(buf) {
+		return nil
+	}
+	return buf
 }
 
 // Known reports whether the system call could be read.

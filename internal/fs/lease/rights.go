@@ -43,6 +43,7 @@ type Sharer struct {
 	yields   []*yield
 	waits    []*pendingRecall
 
+	grants   uint64 // counts them; see Tenure
 	seq      uint64
 	joined   bool             // the namespace has the mount's Sharing; otherwise a Reset is due
 	inFlight *namespace.Share // it is repeated until its outcome is known
@@ -68,6 +69,7 @@ type grantState struct {
 	recorded namespace.Rights // in the namespace
 	usable   namespace.Rights // granted, and not recalled since
 	used     time.Duration
+	tenure   uint64 // Sharer.grants at the latest grant
 }
 
 // dirRights holds the rights to all files of a directory, and to single files there.
@@ -177,6 +179,17 @@ func (s *Sharer) Remaining(f namespace.FileRef, rights namespace.Rights) time.Du
 		return 0
 	}
 	return s.termLocked()
+}
+
+// Tenure returns 0 unless the mount may buffer an open file. For as long as Tenure returns the same other
+// number, no other mount has changed the file. It does not block.
+func (s *Sharer) Tenure(f namespace.FileRef) uint64 {
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	if !s.useLocked(f, namespace.MayBuffer) || s.termLocked() == 0 {
+		return 0
+	}
+	return max(s.dirLocked(f.Home).tenure, s.fileLocked(f).tenure)
 }
 
 // Settle returns once a file's data shard has every write that had returned on another mount before

@@ -196,7 +196,9 @@ func (s *Sharer) onGrantLocked(r *request, g namespace.Grant) {
 	}
 	dir := s.dirLocked(r.File.Home)
 	dir.used = s.h.cfg.Monotonic()
+	s.grants++
 	if g.File.Ino == 0 {
+		dir.tenure = s.grants
 		dir.recorded |= g.Rights
 		dir.usable |= g.Rights
 		return
@@ -204,6 +206,7 @@ func (s *Sharer) onGrantLocked(r *request, g namespace.Grant) {
 	dir.recorded |= g.Rights.Marks()
 	file := s.fileLocked(r.File)
 	file.used = dir.used
+	file.tenure = s.grants
 	file.recorded |= g.Rights
 	file.usable |= g.Rights & namespace.Privileges
 	r.granted = g.Rights & namespace.Uses

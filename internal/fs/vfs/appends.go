@@ -52,6 +52,9 @@ func (h *Handle) ExpectAppend(off int64) {
 	p.offsets = append(p.offsets, off)
 }
 
+// CancelAppend undoes ExpectAppend for a request that has turned out not to append.
+func (h *Handle) CancelAppend(off int64) { h.File.mutableState().appends.remove(off) }
+
 // awaitTurn waits until no queued append precedes offset at. It returns ErrPostponed if the mount is
 // pausing, because one of those may have been postponed.
 func (p *appendQueue) awaitTurn(ctx context.Context, at int64, pause *pause) error {

@@ -103,6 +103,18 @@ func (fs *FS) isQueued(f *File) bool {
 // mayBuffer reports whether a write to a file may return before it is ordered.
 func (fs *FS) mayBuffer(f *File) bool { return fs.rights.Remaining(f.ref(), namespace.MayBuffer) > 0 }
 
+// Tenure is lease.Sharer.Tenure.
+func (fs *FS) Tenure(f *File) uint64 { return fs.rights.Tenure(f.ref()) }
+
+// IsQueued reports whether a handle has created its file in the queue, where no other mount can see it yet.
+func (fs *FS) IsQueued(h *Handle) bool {
+	if !h.fills.Load() {
+		return false
+	}
+	_, queued := fs.leases.QueuedAttr(h.File.Ino)
+	return queued
+}
+
 // beforeChange orders an operation after the writes that have returned on other mounts. claims are the
 // intents of the operation.
 func (s *submitter) beforeChange(ctx context.Context, claims []namespace.Claim) error {
@@ -222,6 +234,9 @@ func (SoleRights) CloseAll() {}
 func (SoleRights) Remaining(namespace.FileRef, namespace.Rights) time.Duration {
 	return namespace.LeaseTerm
 }
+
+// Tenure never changes.
+func (SoleRights) Tenure(namespace.FileRef) uint64 { return 1 }
 
 // Settle does nothing.
 func (SoleRights) Settle(index.Scope, namespace.FileRef, bool) error { return nil }

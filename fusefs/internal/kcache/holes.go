@@ -1,0 +1,73 @@
+package kcache
+
+import (
+	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+)
+
+// A store through a mapping can fill a hole, and the mount learns of the store only when the kernel writes
+// the page back. cp and tar do not read what they take for a hole, so they would copy zeros.
+
+// Seek is vfs.FS.Seek. Before it reports a hole in a file that may be mapped, it invalidates the hole's
+// pages, which makes the kernel write back the dirty ones. Pages with data stay cached.
+func (c *Cache) Seek(ctx index.Scope, n *Inode, off int64, hole bool) (int64, error) {
+	for mapped := c.writeback.mayBeDirty(n); ; {
+		at, err := c.fs.Seek(ctx, &n.File, off, hole)
+		if err != nil || !mapped || hole && at < 0 {
+			return at, err
+		}
+		if !hole {
+			return c.recheckHole(ctx, n, off, at)
+		}
+		data, err := c.Seek(ctx, n, at, false)
+		if err != nil || data != at {
+			return at, err
+		}
+		off = at // a store has filled the start of this hole
+	}
+}
+
+// recheckHole writes back the pages of a hole, and returns the offset of the next data after that. An end or
+// a result of -1 stands for the end of the file.
+func (c *Cache) recheckHole(ctx index.Scope, n *Inode, start, end int64) (int64, error) {
+	if start == end {
+		return end, nil
+	}
+	vfs.WillWait(ctx)
+	if err := c.cfg.Kernel.InvalidatePages(n.Node, start, max(end-start, 0)); err != nil {
+		return 0, err
+	}
+	return c.fs.Seek(ctx, &n.File, start, false)
+}
+
+// FillHoles writes back a sparse file that may have dirty pages, before a reader opens the file. The reader
+// then sees the exact st_blocks. If Seek wrote the pages back, the file's times would change during the
+// copy, and tar would fail. The kernel must hold no lock for the caller's request.
+func (c *Cache) FillHoles(ctx *vfs.Caller, n *Inode) error {
+	if !n.file().eof.everRead.Load() || !n.sparse.Load() || !c.writeback.mayBeDirty(n) {
+		return nil
+	}
+	vfs.WillWait(ctx)
+	return c.writeback.flushFiles(ctx, []*Inode{n})
+}
+
+// Blocks returns the st_blocks of a regular file, for a reply.
+//
+// tar takes a file without blocks for one large hole, and otherwise asks lseek(2). So a file that may have a
+// dirty page has at least one block. An exact count is impossible, because a store to a cached page causes
+// no request, and the kernel may cache this reply.
+func (c *Cache) Blocks(n *Inode, a *vfs.Attr) uint64 {
+	const unit, block = 512, 4096
+	n.sparse.Store(a.Bytes < a.Size)
+	if a.Bytes == 0 && a.Size > 0 && !a.Lost && n.file().eof.everRead.Load() && c.writeback.mayBeDirty(n) {
+		return block / unit
+	}
+	return uint64(a.Bytes+unit-1) / unit
+}
+
+// mayBeDirty reports whether a file may have a writable mapping.
+func (w *writeback) mayBeDirty(n *Inode) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.handles[n] > 0
+}
