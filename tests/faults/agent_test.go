@@ -208,6 +208,12 @@ func (c *call) run(a *reply, held map[string]*os.File) error {
 		err = syscall.Fstat(int(f.Fd()), &st)
 		a.Ino = st.Ino
 		return errors.Join(err, f.Close())
+	case "extend":
+		return c.grow(os.O_RDWR)
+	case "append":
+		return c.grow(os.O_WRONLY | os.O_APPEND)
+	case "follow":
+		return c.follow(a, held)
 	case "hold":
 		f, err := os.OpenFile(c.Path, os.O_RDWR, 0)
 		held[c.Path] = f
@@ -221,6 +227,9 @@ func (c *call) run(a *reply, held map[string]*os.File) error {
 	}
 	return errors.New("no such call")
 }
+
+// maxSmallFile is how many bytes a call reads.
+const maxSmallFile = 32 << 10
 
 // access reads or overwrites a small file. The "held" operations use the descriptor opened by
 // "hold".
@@ -241,7 +250,7 @@ func (c *call) access(a *reply, held map[string]*os.File) error {
 		_, err := f.WriteAt([]byte(c.Data), 0)
 		return err
 	}
-	b := make([]byte, 4096)
+	b := make([]byte, maxSmallFile)
 	n, err := f.ReadAt(b, 0)
 	a.Data = string(b[:n])
 	if err == io.EOF {

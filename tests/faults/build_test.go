@@ -97,6 +97,7 @@ func TestBuildDuringPartitions(t *testing.T) {
 		}
 	}()
 	ledgers := []*ledger{c.startAppender(1, "log"), c.startAppender(2, "log")}
+	c.checkGrowth()
 	for round := range *partitionCount {
 		if round%2 == 0 {
 			c.forceTakeover(w, rng)
@@ -105,6 +106,7 @@ func TestBuildDuringPartitions(t *testing.T) {
 		}
 		w.heal()
 		settle("the partition to heal")
+		c.checkGrowth()
 	}
 	close(stop)
 	if err := <-built; err != nil {

@@ -208,6 +208,7 @@ func (s *shelves) group(namespace bool) control.Group {
 func (s *shelves) underLoad(fault func(ledgers []*ledger)) {
 	s.t.Helper()
 	s.round++
+	s.checkGrowth()
 	var ledgers []*ledger
 	for n := range len(s.All()) {
 		ledgers = append(ledgers, s.startAppender(n+1, fmt.Sprintf("log%d-%d", s.round, n+1)))
@@ -220,6 +221,7 @@ func (s *shelves) underLoad(fault func(ledgers []*ledger)) {
 		checkLedgers(s.t, 1, s.readFile(1, fmt.Sprintf("log%d-%d", s.round, l.node)), []*ledger{l})
 	}
 	s.checkFiles()
+	s.checkGrowth()
 }
 
 func (s *shelves) checkFiles() {

@@ -52,6 +52,7 @@ func upTo(n int) (all []int) {
 func TestGroupsUnderFaults(t *testing.T) {
 	c, rng := startGroups(t), testenv.Rand(t)
 	files := map[string]string{}
+	c.checkGrowth()
 	for round := range *roundCount {
 		log := fmt.Sprint("log", round)
 		ledgers := c.startLedgers(log, rng)
@@ -80,6 +81,7 @@ func TestGroupsUnderFaults(t *testing.T) {
 		if t.Failed() {
 			t.Fatalf("round %d", round)
 		}
+		c.checkGrowth()
 	}
 }
 

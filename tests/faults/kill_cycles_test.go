@@ -148,6 +148,7 @@ func TestKillCycles(t *testing.T) {
 	var verified []verifiedLog
 	records := 0
 	r := &recovery{}
+	c.checkGrowth()
 	for cycle := range *cycleCount {
 		dead := victims(cycle, perm(rng))
 		a := verifiedLog{log: fmt.Sprintf("log%04d", cycle)}
@@ -166,6 +167,7 @@ func TestKillCycles(t *testing.T) {
 		if t.Failed() {
 			t.Fatalf("cycle %d, killed %v", cycle, dead)
 		}
+		c.checkGrowth()
 		records += len(a.text) / recordBytes
 		verified = append(verified, a)
 		if cycle%10 == 9 || cycle == *cycleCount-1 { // recheck recent cycles

@@ -147,6 +147,7 @@ func (c *cluster) checkHistoryIsCurrent() {
 // stopped or killed (F4).
 func (c *cluster) checkFailingHolders() {
 	rng := testenv.Rand(c.t)
+	c.checkGrowth()
 	for i, victim := range []int{firstClient, secondClient} {
 		c.checkHistory(i, len(c.All()), rng, func(h *history) string {
 			for range 3 {
@@ -171,6 +172,7 @@ func (c *cluster) checkFailingHolders() {
 			c.shell(`touch "$0"`, c.path(1, leased))
 			return fmt.Sprintf("mount %d failed with leases", victim)
 		})
+		c.checkGrowth()
 	}
 	revocations := uint64(0)
 	for n := range len(c.All()) {

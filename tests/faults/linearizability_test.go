@@ -231,8 +231,10 @@ func (h *history) injectFault(which int, rng *rand.Rand) string {
 
 func TestLinearizable(t *testing.T) {
 	c, rng := start(t, devcluster.Options{}), testenv.Rand(t)
+	c.checkGrowth()
 	for i := range *historyCount {
 		c.checkHistory(i, size*perNode, rng, func(h *history) string { return h.injectFault(i, rng) })
+		c.checkGrowth()
 	}
 }
 

@@ -53,6 +53,7 @@ type cluster struct {
 	*devcluster.Cluster
 	program string // executable that starts a node
 
+	growth    *growth        // see checkGrowth
 	expected  []string       // a node may log errors that contain one of these
 	afterStop []func() error // these release what the nodes have used
 }

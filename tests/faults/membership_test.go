@@ -24,6 +24,7 @@ func TestMembershipChangesUnderCrashes(t *testing.T) {
 		c.killDuring(n, soon(), during)
 		c.restart(n)
 	}
+	c.checkGrowth()
 	for cycle := range *changeCount {
 		log := fmt.Sprintf("log%04d", cycle)
 		ledgers := []*ledger{c.startAppender(1, log), c.startAppender(2, log)}
@@ -60,6 +61,7 @@ func TestMembershipChangesUnderCrashes(t *testing.T) {
 		killed(3, func() { c.launch(3) })
 		c.awaitMembers(1, 3)
 		step("the replacement for node 3 crashed while joining")
+		c.checkGrowth()
 
 		for _, l := range ledgers {
 			l.finish()

@@ -13,6 +13,7 @@ import (
 func TestPartitions(t *testing.T) {
 	w := newNetwork(t, size)
 	c := startIn(t, w, func(*node.Config) {})
+	c.checkGrowth()
 	for _, p := range []struct {
 		name     string
 		cut      func()
@@ -27,6 +28,7 @@ func TestPartitions(t *testing.T) {
 		{"nodes 1 and 3 reach only node 2", func() { w.isolate(1, 3) }, 0, 2},
 	} {
 		c.partition(w, p.name, p.cut, p.minority, p.majority)
+		c.checkGrowth()
 	}
 }
 

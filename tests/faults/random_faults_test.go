@@ -23,6 +23,7 @@ func TestRandomFaultsUnderLoad(t *testing.T) {
 	}
 	awaitProgress(t, "to start", ledgers)
 	last := 0 // the killed node, if any; its writer died with its mount
+	c.checkGrowth()
 	for range *faultCount {
 		order, d := perm(rng), time.Duration(100+rng.IntN(3000))*time.Millisecond
 		a, b, e := order[0], order[1], order[2]
@@ -98,6 +99,7 @@ func TestRandomFaultsUnderLoad(t *testing.T) {
 		awaitProgress(t, "to resume after fault: "+fault.name, survivors)
 		t.Logf("%s: node %d, for %v; writers resumed %v later",
 			fault.name, a, ended.Sub(began).Round(time.Millisecond), time.Since(ended).Round(time.Millisecond))
+		c.checkGrowth()
 	}
 	for _, l := range ledgers {
 		if l.survived {

@@ -35,6 +35,7 @@ func TestTakeover(t *testing.T) {
 	}
 	awaitProgress(t, "to start", ledgers)
 
+	c.checkGrowth()
 	for round := range *takeovers {
 		if round%2 == 0 {
 			c.kill(a, b)
@@ -48,6 +49,7 @@ func TestTakeover(t *testing.T) {
 			c.signal(b, unix.SIGCONT)
 		}
 		c.awaitLayout("the replicas to rejoin", 3, settled)
+		c.checkGrowth()
 	}
 
 	for _, l := range ledgers {
