@@ -14,6 +14,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/conn"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/hlc"
@@ -63,6 +64,10 @@ func (d *simMount) lookup(parent uint64, name string) (fuse.EntryOut, syscall.Er
 	var out fuse.EntryOut
 	h := hdr(parent)
 	st := d.f.Lookup(nil, &h, name, &out)
+	if out.NodeId&standInTagMask == standInTag { // the kernel's next request gets ESTALE, and it tries once more
+		d.f.OnRequest(conn.Header{Opcode: conn.OpGetattr, Node: out.NodeId})
+		st = d.f.Lookup(nil, &h, name, &out)
+	}
 	if st.Ok() {
 		d.refs = append(d.refs, out.NodeId)
 	}
@@ -440,7 +445,7 @@ func (d *simMount) attribute(s reference.Step) (string, syscall.Errno) {
 		n, st := d.f.ListXAttr(nil, &h, buf)
 		names := strings.Fields(strings.ReplaceAll(string(buf[:n]), "\x00", " "))
 		slices.Sort(names)
-		return strings.Join(names, " "), asErrno(st)
+		return strings.Join(slices.Sorted(slices.Values(names)), " "), asErrno(st)
 	case link && s.Op == "chmod":
 		return "", syscall.ENOENT
 	case (link || device) && s.Op == "getxattr":
@@ -506,7 +511,7 @@ func (d *simMount) list(id uint64) (string, syscall.Errno) {
 		}
 		b = b[(24+n+7)&^7:]
 	}
-	return strings.Join(names, " "), asErrno(st)
+	return strings.Join(slices.Sorted(slices.Values(names)), " "), asErrno(st)
 }
 
 // runProgram checks each step of p, and the final tree on every mount, against the model. It then

@@ -418,13 +418,16 @@ func TestRareWaitsGiveUpTheReader(t *testing.T) {
 	fh := w.openNew("f")
 	ino := w.f.handles.get(fh).n.Ino
 	w.f.cache.Bypassed(w.store.DataShard(ino), 1, contents.Truncate{Ino: ino}.Encode())
+	for i := range 2 * largeDirectory { // too many for a leased listing
+		w.changeRemotely(namespace.Create{Parent: ids.RootIno, Name: fmt.Sprint(i), Mode: unix.S_IFREG})
+	}
 	_, dir := w.call(conn.OpOpendir, 1, make([]byte, 8))
 	for name, c := range map[string]struct {
 		op uint32
 		in fuse.ReadIn
 	}{
 		"a READ after a remote truncation": {conn.OpRead, fuse.ReadIn{Fh: fh, Size: 4096}},
-		"a READDIR that continues another": {
+		"a READDIR of a large directory": {
 			conn.OpReaddir, fuse.ReadIn{Fh: binary.NativeEndian.Uint64(dir), Offset: 2, Size: 4096},
 		},
 	} {
