@@ -93,7 +93,7 @@ func newComparison(t *testing.T, seed uint64, twins []*twin) *comparison {
 	return &comparison{
 		t: t, rng: rng, dir: fmt.Sprint("s", seed),
 		twins: twins[:len(twins)/mounts*oneOf(rng, 2, 3)],
-		moves: append(someKeys(rng, moves), "read", "read", "read", "write", "write", "write"),
+		moves: slices.DeleteFunc(append(someKeys(rng, moves), "read", "read", "read", "write", "write", "write"), leftOut),
 		ways:  append(someKeys(rng, ways), "plain"),
 		names: []string{"a", "b", "c"}[:oneOf(rng, 1, 2, 3)],
 		span:  oneOf[int64](rng, 100, 10_000, 10_000, 300_000),
