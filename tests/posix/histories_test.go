@@ -83,7 +83,7 @@ func (r *race) round(model porcupine.Model, draw func(mount int) []request) {
 	for _, op := range r.history[max(0, len(r.history)-30):] {
 		in := op.Input.(request)
 		out := op.Output.(reply)
-		r.t.Logf("%d to %d µs, mount %d: %s %s %s %s A=%d data=%.1x: %s %x", op.Call/1000, op.Return/1000, op.ClientId+1,
+		r.t.Logf("%d to %d µs, mount %d: %s %s %s %s A=%d data=%.1x: %s %.8x", op.Call/1000, op.Return/1000, op.ClientId+1,
 			in.Op, in.Way, in.Path, in.Path2, in.A, in.Data, summary(out), out.Data)
 	}
 	r.t.Fatal("the last round is not linearizable")
@@ -109,6 +109,9 @@ func backdateSplices(round []porcupine.Operation) []porcupine.Operation {
 // recordSize is the unit in which raceOnContents writes. A record lies within one page.
 const recordSize = 1024
 
+// wholeFile exceeds the size that the file of raceOnContents can reach.
+const wholeFile = 512 * recordSize
+
 // contentsModel is a file of records that each repeat one byte. The state has that byte for each record.
 var contentsModel = porcupine.Model{
 	Init: func() any { return "" },
@@ -132,6 +135,13 @@ var contentsModel = porcupine.Model{
 			return int(out.Stat.Size) == len(records)*recordSize, state
 		case "seek":
 			return int(out.N) == len(records)*recordSize, state
+		}
+		if in.B == wholeFile {
+			var want []byte
+			for _, b := range []byte(records) {
+				want = append(want, bytes.Repeat([]byte{b}, recordSize)...)
+			}
+			return bytes.Equal(out.Data, want), state
 		}
 		return string(out.Data) == records[min(at, len(records)):min(at+1, len(records))], state
 	},
@@ -171,6 +181,13 @@ func raceOnContents(r *race) {
 				requests = append(requests, in)
 			}
 			return requests
+		})
+		// Each pair of writes whose order no read has shown would double the work of the checker.
+		r.round(contentsModel, func(mount int) []request {
+			if mount != round%mounts {
+				return nil
+			}
+			return []request{{Op: "get", Way: "plain", FD: files[mount].fd, B: wholeFile}}
 		})
 	}
 }

@@ -189,7 +189,7 @@ func (fs *FS) RestoreHandle(f *File, saved SavedHandle) (*Handle, error) {
 	for _, owner := range saved.Latest {
 		f.mutableState().lockOwners.add(fs.ctx, owner, h)
 	}
-	if IsWritable(h.Flags) {
+	if IsWritable(h.Flags) && saved.Home != 0 {
 		go func() { _ = fs.intendToWrite(index.NewScope(fs.ctx), h) }() // on failure, the next write tries again
 	}
 	return h, nil
