@@ -88,7 +88,7 @@ func guessAppend(n *node, in *fuse.WriteIn, atEnd bool) (bool, error) {
 	if len(candidates) == 0 {
 		// The kernel makes the caller wait for an append, even for an asynchronous one. A caller that has
 		// gone on to another call has probably used RWF_NOAPPEND.
-		if byDescriptor && !atEnd && call.Known() {
+		if byDescriptor && !atEnd && call.Known() && !call.EntersRing() {
 			return false, errUnclearAppend
 		}
 		return byDescriptor, nil

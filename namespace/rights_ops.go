@@ -35,7 +35,7 @@ type Share struct {
 	NoRights bool
 	// Draining says that the holder is alive, and still working on a recall.
 	Draining bool
-	// Stalled says that a group has stalled lately. Overdue then spares the mounts that are draining.
+	// Stalled says that a group has stalled lately. That may excuse a mount that is draining.
 	Stalled bool
 
 	// Keep reduces the holder's rights. A file may also keep what the holder has for the file's whole
@@ -89,7 +89,7 @@ func (o Share) apply(c *change) (errs.Kind, []byte) {
 		s.drainingAt = t.now
 	}
 	for _, r := range o.Overdue {
-		if slices.Contains(s.Waits, r) && !(o.Stalled && t.sharing(r.Holder).IsDraining(r, t.now)) {
+		if slices.Contains(s.Waits, r) && !o.spares(t.sharing(r.Holder), r, t.now) {
 			t.revoke(r.Holder)
 		}
 	}
@@ -116,6 +116,23 @@ func (o Share) apply(c *change) (errs.Kind, []byte) {
 	t.save()
 	result := codec.AppendBool(appendGrants(nil, grants), refused)
 	return errs.OK, append(result, s.encode()...)
+}
+
+// spares reports whether a holder keeps its rights although a recall is overdue.
+//
+// The buffered writes of a revoked mount land on top of later ones. So a writer that says that it is
+// draining gets MaxStall, which a slow link may need, and then for as long as a group is down. A hostile
+// writer can use that to delay only files that it could also destroy. The holder of a cache gets more time
+// only during a stall, and never more than MaxStall.
+func (o Share) spares(holder *Sharing, r FileRecall, now hlc.Timestamp) bool {
+	if !holder.IsDraining(r, now) {
+		return false
+	}
+	recent := now-r.At < hlc.Timestamp(MaxStall)
+	if r.Rights&MayBuffer != 0 {
+		return recent || o.Stalled
+	}
+	return recent && o.Stalled
 }
 
 // checkOrder fails unless the operation continues from the state that the namespace has recorded.

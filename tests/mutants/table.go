@@ -324,7 +324,7 @@ var engine = []mutant{
 	one("a signal interrupts a change that will take effect", "./fusefs TestSubmittedChangeIsNotInterrupted",
 		"internal/fs/vfs/submitter.go", "c.SetInterruptible(false)", "_ = c"),
 	one("a killed caller's operation causes no invalidation", "./internal/fs/vfs TestUnreportedChangeReachesTheKernel",
-		"internal/fs/vfs/submitter.go", "s.bypassed(sub, res.Timestamp, op)", ""),
+		"internal/fs/vfs/submitter.go", "s.bypassed(sub, res.Timestamp, op)\n", "\n"),
 	one("a killed caller's asynchronous operation causes no invalidation", "./fusefs TestKilledCaller",
 		"internal/fs/vfs/pending.go", "ops.bypassed(sub, res.Timestamp, op)", "_, _ = ops, sub"),
 	one("a lookup leases an open file's attributes", "./fusefs TestOpenRevokesAttrLease",

@@ -98,7 +98,7 @@ var writeBack = []mutant{
 	one("a client starts a queue during an outage", "./internal/fs/guard TestLeaseOperations",
 		"internal/fs/guard/leases.go", "if c.cfg.GroupDown() {", "if false {"),
 	one("a client revokes a queue that waits for a group", "./internal/fs/guard TestRevocationOfDrainingHolder",
-		"internal/fs/guard/leases.go", "return !*c.groupStalls", "return true"),
+		"internal/fs/guard/leases.go", "return *c.groupStalls", "return false"),
 	one("a client backdates a queued change", "./internal/fs/guard TestBackdatedStep",
 		"internal/fs/guard/leases.go", "max(op.Steps[i].Called, earliest)", "min(op.Steps[i].Called, earliest)"),
 	one("a client queues contents for any number", "./internal/fs/guard TestFill",

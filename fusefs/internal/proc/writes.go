@@ -25,7 +25,7 @@ func (in Syscall) WriteFlags(ino uint64, offset int64, appends bool) (flags []ui
 		return []uint32{0}
 	case in.number == unix.SYS_IO_SUBMIT:
 		queued = in.submittedWrites()
-	case in.worker || in.number == unix.SYS_IO_URING_ENTER:
+	case in.worker || in.EntersRing():
 		queued = in.ringWrites()
 	}
 	for _, w := range queued {
@@ -35,6 +35,9 @@ func (in Syscall) WriteFlags(ino uint64, offset int64, appends bool) (flags []ui
 	}
 	return flags
 }
+
+// EntersRing reports whether the call is io_uring_enter(2).
+func (in Syscall) EntersRing() bool { return in.number == unix.SYS_IO_URING_ENTER }
 
 // plainWrites are the calls that write to a file and take no flags for the write.
 var plainWrites = []int64{

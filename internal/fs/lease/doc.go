@@ -95,6 +95,6 @@
 //	     another mount, unless that mount has lost its rights while the write was buffered.
 //	LE9  When a change returns, no other mount that has its rights caches older pages or an older size.
 //	     A mount starts to drop its pages before another can revoke its rights.
-//	LE10 A mount that does not answer a recall of rights delays a call by about namespace.RevokeAfter. While
-//	     it is draining and the waiter sees a group stall, the limits of LE4 apply instead.
+//	LE10 A mount that does not answer a recall of rights delays a call by about namespace.RevokeAfter. A writer
+//	     that says that it is draining may take namespace.MaxStall, and longer while a group is down.
 package lease

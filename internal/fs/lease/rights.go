@@ -125,6 +125,7 @@ func (s *Sharer) Observe(o FileObserver) {
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()
 	s.observer = o
+	s.coverReadersLocked() // after a live upgrade
 }
 
 // Open records that a file has a handle, until the returned function is called. The handle's writes

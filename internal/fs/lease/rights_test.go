@@ -227,18 +227,19 @@ func TestNoRightsDuringLateAnswer(t *testing.T) {
 	})
 }
 
-// LE10: a writer keeps its rights while its buffered writes wait for a group that the reader sees stall.
-func TestStallExcusesWriter(t *testing.T) {
-	runUsers(t, func(t *testing.T, c *routertest.Cluster, reader, writer *user) {
-		writer.Open(shared, false)
-		writer.write(shared, true)
-		writer.delay.Store(int64(8 * time.Second))
-		c.Hold(2, reader.m.id)
-		reader.stat(shared)
-		if writer.drains.Load() != 1 {
-			t.Error("the reader has gone on without the buffered writes")
-		}
-	})
+// LE10: a writer on a slow link keeps its rights while it drains, but not for ever.
+func TestDrainingWriter(t *testing.T) {
+	for _, delay := range []time.Duration{8 * time.Second, 2 * namespace.MaxStall} {
+		runUsers(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *user) {
+			writer.Open(shared, false)
+			writer.write(shared, true)
+			writer.delay.Store(int64(delay))
+			want := min(delay, namespace.MaxStall)
+			if took := timed(func() { reader.stat(shared) }); took < want || took > want+time.Second {
+				t.Errorf("the reader has waited for %v, want %v", took, want)
+			}
+		})
+	}
 }
 
 // The rights of a mount that has died do not keep a writer from buffering for ever.
