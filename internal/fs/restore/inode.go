@@ -73,7 +73,7 @@ func (l *loader) load(ino ids.Ino, at hlc.Timestamp) (*inodeState, error) {
 		}
 	}
 	if s.Type() == namespace.Regular {
-		if s.rows, err = l.reader(l.c.Store.DataShard(ino), at); err != nil {
+		if s.rows, err = l.contentsOf(s); err != nil {
 			return nil, err
 		}
 		s.contents, _ = contents.Stat(s.rows, ino)
@@ -81,6 +81,16 @@ func (l *loader) load(ino ids.Ino, at hlc.Timestamp) (*inodeState, error) {
 	}
 	l.c.Hold(size)
 	return s, l.c.CheckHeld()
+}
+
+// contentsOf returns a state of a regular file's shard. For a live file, that has the writes which another
+// mount has buffered. A restore could otherwise take the file for unchanged.
+func (l *loader) contentsOf(s *inodeState) (index.Reader, error) {
+	file := namespace.FileRef{Home: s.Home, Ino: s.ino}
+	if s.at == hlc.Latest && namespace.OthersHave(l.now, file, namespace.MayBuffer, l.c.Store.Self()) {
+		return l.c.Reads.Contents(l.c.Ctx, &vfs.File{Ino: s.ino})
+	}
+	return l.reader(l.c.Store.DataShard(s.ino), s.at)
 }
 
 // each calls read for each index below count. The calls are concurrent, because they may wait for other nodes.
