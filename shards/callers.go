@@ -14,8 +14,9 @@ import (
 type callers struct {
 	*env
 
-	woken atomic.Bool  // a blocked goroutine was woken since the last yieldToWoken
-	eager atomic.Int32 // number of active DeliverEagerly calls
+	woken  atomic.Bool  // a blocked goroutine was woken since the last yieldToWoken
+	eager  atomic.Int32 // number of active DeliverEagerly calls
+	urgent atomic.Bool  // see Node.DeliverNow
 
 	observed atomic.Int64 // highest timestamp passed to Observe
 	serving  atomic.Bool  // a view is open

@@ -100,6 +100,10 @@ func futureError(t, now hlc.Timestamp) error {
 // Applied returns the newest local state of a subgroup without waiting. It may be stale.
 func (n *Node) Applied(sub ids.Subgroup) index.Reader { return n.cfg.Index.At(sub, hlc.Latest) }
 
+// DeliverNow turns off delayed delivery for the operations that this node is acknowledging. Call it from
+// the OnAcknowledge callback.
+func (n *Node) DeliverNow() { n.callers.urgent.Store(true) }
+
 // DeliverEagerly turns off delayed delivery until done is called. By default, operations of other
 // nodes may stay unapplied for some milliseconds unless a read needs them.
 func (n *Node) DeliverEagerly() (done func()) {

@@ -104,7 +104,8 @@ func (n *Node) stepView(v *activeView) (again bool) {
 	o.publishProgress(v)
 	o.floor.Store(max(o.floor.Load(), int64(n.floor.reachedByAll(v))))
 	n.callers.runCallbacks() // after publishing, so that the callers' next reads need not wait
-	again = n.callers.eager.Load() > 0 && o.expediteDelivery(v) || again
+	eager := n.callers.urgent.Swap(false) || n.callers.eager.Load() > 0
+	again = eager && o.expediteDelivery(v) || again
 	n.floor.saveIfWanted()
 	n.timers.setDeliveryDeferred(o.mc.HasDeferredWork())
 	return again

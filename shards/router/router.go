@@ -212,6 +212,9 @@ func (r *Router) Attach(replica *group.Replica) {
 			if r.table.Load().conns[sub] == c {
 				r.observer.Load().Acknowledged(sub, op)
 			}
+			if isUrgent(replica, sub, op) {
+				replica.Engine.DeliverNow()
+			}
 		},
 	})
 }

@@ -319,7 +319,6 @@ func (s *Sharer) request(ctx context.Context, q namespace.FileRequest) error {
 	if err := s.h.AwaitCreated(ctx, q.File.Ino); err != nil { // the guard must be able to find the file
 		return err
 	}
-	defer s.h.router.DeliverEagerly()()
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()
 	r := s.queueLocked(q)
