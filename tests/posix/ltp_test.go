@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"dfs/internal/linux/mountpoint"
 )
 
@@ -96,20 +98,24 @@ func installLTP(t *testing.T) []string {
 	root := filepath.Join(cluster.dir, "ltp")
 	bin := filepath.Join(root, "testcases", "bin")
 	installScripts(t, bin, "mkfs.fuse")
-	link := func(path string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() {
+	install := func(path string, d fs.DirEntry, err error) error {
+		if extension := filepath.Ext(path); err != nil || d.IsDir() || extension != "" && extension != ".sh" {
 			return err
 		}
-		if extension := filepath.Ext(path); extension == "" || extension == ".sh" {
-			err = os.Symlink(filepath.Join(suiteDir, path), filepath.Join(bin, d.Name()))
+		source := filepath.Join(*ltp, path)
+		target := filepath.Join(bin, d.Name())
+		_ = os.Remove(target) // some names repeat, such as Makefile
+		if unix.Access(source, unix.X_OK) == nil {
+			return os.Symlink(filepath.Join(suiteDir, path), target)
 		}
-		if errors.Is(err, fs.ErrExist) { // such as a Makefile
-			return nil
+		script, err := os.ReadFile(source) // some scripts are executable only once they are installed
+		if err != nil {
+			return err
 		}
-		return err
+		return os.WriteFile(target, script, 0o755)
 	}
 	for _, dir := range []string{"testcases/lib", "testcases/kernel/syscalls", "testcases/kernel/fs"} {
-		mustSucceed(t, fs.WalkDir(os.DirFS(*ltp), dir, link))
+		mustSucceed(t, fs.WalkDir(os.DirFS(*ltp), dir, install))
 	}
 	library := filepath.Join(root, "mount.so")
 	out, _, err := command(suiteScripts, *limitFlag, nil, "cc", "-shared", "-fPIC", "-o", library, "ltp_mount.c")
