@@ -13,7 +13,7 @@ type mutant struct {
 type edit struct{ file, old, new string }
 
 // Values of mutant.by that select tests/sim: all seeds, or only those with state transfers; or
-// tests/sim/groups, alone, with replicated objects, with leases or with several disks.
+// tests/sim/groups, alone, with replicated objects, with leases, with rights or with several disks.
 const (
 	groups     = "groups"
 	objects    = "objects"

@@ -96,7 +96,7 @@ const headStart = 2 * time.Millisecond
 // Refresh implements vfs.Kernel. It fails with errs.Unavailable during a pause.
 func (c *Cache) Refresh(ino ids.Ino) error {
 	n := c.nodes.Inode(ino)
-	if n == nil {
+	if n == nil || c.ctx.Err() != nil { // a mount that has ended caches nothing
 		return nil
 	}
 	c.pages.markStale(ino) // a remote shard may not have reported the change yet
