@@ -212,7 +212,7 @@ func (c *call) run(a *reply, held map[string]*os.File) error {
 		return c.grow(os.O_RDWR)
 	case "append":
 		return c.grow(os.O_WRONLY | os.O_APPEND)
-	case "follow":
+	case "follow", "send":
 		return c.follow(a, held)
 	case "hold":
 		f, err := os.OpenFile(c.Path, os.O_RDWR, 0)

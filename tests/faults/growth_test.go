@@ -2,8 +2,10 @@ package faults
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"os"
+	"strings"
 
 	"golang.org/x/sys/unix"
 )
@@ -12,11 +14,15 @@ import (
 // all that was written (F3). Tests call checkGrowth before their first fault and after every round, when
 // all mounts serve.
 //
-// The files last for the whole test, and a reader on each mount keeps one of them open. So each kernel
+// The files last for the whole test, and a reader on each mount keeps two of them open. So each kernel
 // enters the next fault with their pages and sizes in its cache.
+//
+// A fault can leave a mount without rights, and no writer waits for such a mount. After the first fault,
+// sendfile(2) may therefore stop short at first, but must catch up by itself. read(2) gets no such time.
 func (c *cluster) checkGrowth() {
 	c.t.Helper()
-	if c.growth == nil {
+	afterFault := c.growth != nil
+	if !afterFault {
 		c.growth = &growth{agent: spawn(c.t, "calls")}
 		c.growth.agent.must(c.t, call{Op: "mkdir", Path: c.path(1, "growing")})
 	}
@@ -27,7 +33,12 @@ func (c *cluster) checkGrowth() {
 			g.agent.must(c.t, call{Op: file.write, Path: c.path(writer, "growing", file.name), Data: next})
 			g.contents[i] += next
 			for _, reader := range upTo(len(c.All())) {
-				got := g.agent.must(c.t, call{Op: file.read, Path: c.path(reader, "growing", file.name)}).Data
+				var got string
+				waitFor(c.t, fmt.Sprintf("sendfile on mount %d to catch up", reader), func() bool {
+					got = g.agent.must(c.t, call{Op: file.read, Path: c.path(reader, "growing", file.name)}).Data
+					short := got != g.contents[i] && strings.HasPrefix(g.contents[i], got)
+					return !short || !afterFault || file.read != "send"
+				})
 				if got != g.contents[i] {
 					c.t.Fatalf("F3: mount %d has extended the file %q to %q, and mount %d reads %q",
 						writer, file.name, g.contents[i], reader, got)
@@ -41,6 +52,7 @@ func (c *cluster) checkGrowth() {
 var growingFiles = [...]struct{ name, write, read string }{
 	{"reopened", "extend", "get"},
 	{"followed", "append", "follow"},
+	{"sent", "append", "send"},
 }
 
 // growth is the state of checkGrowth.
@@ -63,10 +75,14 @@ func (c *call) grow(flags int) error {
 }
 
 // follow reads a file through a descriptor that stays open. It opens the file again if the descriptor has
-// died with its mount. It uses sendfile(2), for which the kernel trusts its cache without a request.
+// died with its mount. The call "send" uses sendfile(2), for which the kernel trusts its cache without a request.
 func (c *call) follow(a *reply, held map[string]*os.File) (err error) {
+	read := preadAll
+	if c.Op == "send" {
+		read = sendAll
+	}
 	if f := held[c.Path]; f != nil {
-		a.Data, err = sendAll(f)
+		a.Data, err = read(f)
 		// The call fails if the mount was killed or fenced. It comes second, since it may refresh the cache.
 		if _, dead := f.Seek(0, unix.SEEK_DATA); dead == nil {
 			return err
@@ -75,9 +91,14 @@ func (c *call) follow(a *reply, held map[string]*os.File) (err error) {
 	}
 	held[c.Path], err = os.Open(c.Path)
 	if err == nil {
-		a.Data, err = sendAll(held[c.Path])
+		a.Data, err = read(held[c.Path])
 	}
 	return err
+}
+
+func preadAll(f *os.File) (string, error) {
+	text, err := io.ReadAll(io.NewSectionReader(f, 0, maxSmallFile))
+	return string(text), err
 }
 
 func sendAll(f *os.File) (string, error) {

@@ -94,7 +94,11 @@ func testGroupIsDown(t *testing.T, soft time.Duration) {
 		holder := c.begin(dir(n), "exec 9<>down/open; cat <&9; sync down/open; mkdir ready; sleep 1000")
 		defer holder.kill()
 	}
-	unconfirmed := c.begin(dir(writer), `perl -e 'open F, "+<down/a"; mkdir "ready";
+	// The write must return while the victim is stopped, so the mount first gets the right to buffer. The
+	// victim has written the file last, and gives up its own rights once they have been idle.
+	unconfirmed := c.begin(dir(writer), `perl -MIO::Handle -e 'open F, "+<down/a";
+		for (1 .. 8) { syswrite F, "x"; F->sync; select undef, undef, undef, 0.5 }
+		mkdir "ready";
 		select undef, undef, undef, 0.01 until -e $ARGV[0]; syswrite F, "x"; rmdir $ARGV[0]' $0`, filepath.Join(c.Dir, "stopped"))
 	defer unconfirmed.kill()
 	for _, n := range []int{node, client, writer} {

@@ -319,7 +319,7 @@ var engine = []mutant{
 		"fusefs/internal/kcache/attr_leases.go", "l.readLease(&n.File, lease.file) > 0 && ", ""),
 	one("a renamed name keeps its long term", "./fusefs TestRenameEndsTerm",
 		"fusefs/internal/kcache/events.go", "c.names.invalidate(to, staleName{})", ""),
-	one("open does not expire cached attributes", "./fusefs TestOpenAndLockRevalidateCache",
+	one("open does not expire cached attributes", "./fusefs TestOpenRevokesAttrLease",
 		"fusefs/internal/kcache/inode.go", "c.leases.revokeOnOpen(n.Ino)\n\t\tc.ExpireAttrs(&n.File)", ""),
 	one("a signal interrupts a change that will take effect", "./fusefs TestSubmittedChangeIsNotInterrupted",
 		"internal/fs/vfs/submitter.go", "c.SetInterruptible(false)", "_ = c"),
