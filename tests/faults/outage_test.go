@@ -95,9 +95,9 @@ func testGroupIsDown(t *testing.T, soft time.Duration) {
 		defer holder.kill()
 	}
 	// The write must return while the victim is stopped, so the mount first gets the right to buffer. The
-	// victim has written the file last, and gives up its own rights once they have been idle.
+	// victim's kernel still remembers the file, which must not take that right away again.
 	unconfirmed := c.begin(dir(writer), `perl -MIO::Handle -e 'open F, "+<down/a";
-		for (1 .. 8) { syswrite F, "x"; F->sync; select undef, undef, undef, 0.5 }
+		for (1 .. 4) { syswrite F, "x"; F->sync; select undef, undef, undef, 0.5 }
 		mkdir "ready";
 		select undef, undef, undef, 0.01 until -e $ARGV[0]; syswrite F, "x"; rmdir $ARGV[0]' $0`, filepath.Join(c.Dir, "stopped"))
 	defer unconfirmed.kill()

@@ -185,7 +185,7 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *Inode) {
 		}
 		_ = p.reads.Subscribe(ctx, n.Ino) // before the kernel reads new pages; see onMissedOps
 	}
-	before, err := p.reads.FileAttr(ctx, &n.File)
+	before, err := p.reads.OrderedAttr(ctx, &n.File)
 	p.dropPadding(ctx, n, 0)
 	if err != nil || before.Size <= n.minSize.Load() {
 		return // the next read reports any error
@@ -193,9 +193,9 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *Inode) {
 	if n.file().remote.sizeInReply.Load() && n.IsOpen() {
 		p.askForRevalidation(n)
 	}
-	n.NoteSize(before.Size)                      // raises maxSize before the kernel can have that size
-	old := n.minSize.Swap(before.Size)           // first, so that a concurrent NoteSize prevails
-	after, err := p.reads.FileAttr(ctx, &n.File) // a local truncation may have come in between
+	n.NoteSize(before.Size)                         // raises maxSize before the kernel can have that size
+	old := n.minSize.Swap(before.Size)              // first, so that a concurrent NoteSize prevails
+	after, err := p.reads.OrderedAttr(ctx, &n.File) // a local truncation may have come in between
 	size := min(before.Size, after.Size)
 	if err != nil || size == 0 || n.file().remote.sizeMayBeStale() && p.revalidator.running.Load() ||
 		p.kernel.ExtendSize(n.Node, size) != nil { // on failure, the next read finds the end of file

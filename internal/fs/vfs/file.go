@@ -139,6 +139,27 @@ func (sr *StateReader) FileAttr(ctx context.Context, f *File) (a contents.Attr, 
 	return a, err
 }
 
+// OrderedAttr is FileAttr for the upkeep of the kernel's cache. If the file is closed here, the result may
+// lack writes that another mount has buffered. Recalling those would keep a writer from buffering for
+// as long as any other kernel remembers the file.
+func (sr *StateReader) OrderedAttr(ctx context.Context, f *File) (a contents.Attr, err error) {
+	if _, queued := sr.store.Leases().QueuedAttr(f.Ino); queued || f.IsOpen() {
+		return sr.FileAttr(ctx, f)
+	}
+	sub := sr.store.DataShard(f.Ino)
+	err = sr.readShard(ctx, sub, func(ctx index.Scope) error {
+		if err := sr.awaitWrites(ctx, f); err != nil {
+			return err
+		}
+		r, err := sr.StateOf(ctx, f, sub)
+		if err == nil {
+			a, _ = contents.Stat(r, f.Ino)
+		}
+		return err
+	})
+	return a, err
+}
+
 // leasedContents is like Contents, but under a lease the state is not fixed at a timestamp. It then suits one read, of
 // the file's attributes or of its bytes. current is as for Rights.Settle.
 func (sr *StateReader) leasedContents(ctx index.Scope, f *File, current bool) (index.Reader, error) {
