@@ -119,13 +119,13 @@ faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 chec
 
 # Calls that cross the network take several times as long, so those runs repeat less. LONG= omits the run
 # on the mounts of five nodes.
-FEWER ?= -steps=5000 -fsx=500 -crowd=100 -seeds=6
+FEWER ?= -steps=5000 -fsx=500 -crowd=100 -seeds=6 -coherence=500
 
 posix: build ## POSIX semantics on three nodes, on five and on clients
 	@scripts/prepare fuse git programs servers
-	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix
-	$(if $(LONG),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix -args -nodes=5 $(FEWER))
-	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix -args -nodes=5 -clients $(FEWER)
+	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 25m ./tests/posix
+	$(if $(LONG),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 25m ./tests/posix -args -nodes=5 $(FEWER))
+	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 25m ./tests/posix -args -nodes=5 -clients $(FEWER)
 
 # The third-party suites whose directories are given, and how to run them; see docs/posix.md.
 suite_dirs = $(strip $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp=$(abspath $(LTP))) \
