@@ -12,13 +12,13 @@ import (
 
 // A mount that keeps answering slowly is banned, as for leases. But a ban only slows the holder of a
 // lease, whereas a mount without rights learns of changes after they have returned. So the limits are
-// wider here: a busy machine, or one that has hung once, keeps its rights.
+// wider here: a busy machine, or one that has a few outages in a row, keeps its rights.
 const (
 	// promptFileAnswer is the time that any answer to a FileRecall may take.
 	promptFileAnswer = 250 * time.Millisecond
-	// fileAnswerBudget is what the answers of a mount may take beyond that, in total. The second
+	// fileAnswerBudget is what the answers of a mount may take beyond that, in total. The sixth
 	// revocation in a row exceeds it.
-	fileAnswerBudget = 1500 * time.Millisecond
+	fileAnswerBudget = 5 * time.Second
 )
 
 // A rightsTable holds the records of rights that one operation has changed, until save.

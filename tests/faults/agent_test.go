@@ -218,6 +218,8 @@ func (c *call) run(a *reply, held map[string]*os.File) error {
 		f, err := os.OpenFile(c.Path, os.O_RDWR, 0)
 		held[c.Path] = f
 		return err
+	case "heldsync":
+		return held[c.Path].Sync()
 	case "heldlock":
 		return unix.Flock(int(held[c.Path].Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	case "heldunlock":

@@ -104,6 +104,11 @@ func (w *network) isolate(a int, others ...int) {
 	}
 }
 
+// unplug drops all packets of a node from one instant on, until plug.
+func (w *network) unplug(n int) { w.must("link set " + w.port(n) + " nomaster") }
+
+func (w *network) plug(n int) { w.must("link set " + w.port(n) + " master " + w.name) }
+
 // heal restores full connectivity.
 func (w *network) heal() {
 	for a := 1; a <= w.nodes; a++ {

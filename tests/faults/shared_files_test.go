@@ -8,6 +8,9 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"dfs/internal/node"
+	"dfs/namespace"
 )
 
 // U36 on five nodes and two clients: what sharing costs, and what happens when a mount fails.
@@ -105,25 +108,93 @@ func (c *cluster) checkWritersOfOnePage() {
 	}
 }
 
-// A reader that hangs delays a writer once, and reads the new bytes when it is back.
+// A reader that hangs delays a writer once, and reads the new bytes when it is back. Writers then wait for
+// the reader again, also after several such outages.
 func (c *cluster) checkHangingReader() {
 	writer := c.openShared(firstClient, "log")
-	must(writer.WriteString("start"))(c.t)
 	reader := c.openShared(secondClient, "log")
-	want := c.spliced(reader)
-	before := c.leases(firstClient).Revocations
-	c.signal(secondClient, unix.SIGSTOP)
 	defer c.signal(secondClient, unix.SIGCONT)
-	for i := range 20 {
-		must(fmt.Fprint(writer, i))(c.t)
-		want = fmt.Append(want, i)
+	var want []byte
+	write := func(text any) {
+		must(fmt.Fprint(writer, text))(c.t)
+		want = fmt.Append(want, text)
 	}
-	if revoked := c.leases(firstClient).Revocations - before; revoked != 1 {
-		c.t.Errorf("the writer has waited %d times", revoked)
+	for outage := range 3 {
+		write("start")
+		if got := c.spliced(reader); !bytes.Equal(got, want) {
+			c.t.Fatalf("after %d outages, splice gives %q, want %q", outage, got, want)
+		}
+		before := c.leases(firstClient).Revocations
+		c.signal(secondClient, unix.SIGSTOP)
+		for i := range 20 {
+			write(i)
+		}
+		if revoked := c.leases(firstClient).Revocations - before; revoked != 1 {
+			c.t.Errorf("the writer has waited %d times", revoked)
+		}
+		c.signal(secondClient, unix.SIGCONT)
+		if got := must(preadAll(reader))(c.t); got != string(want) {
+			c.t.Errorf("read %q, want %q", got, want)
+		}
 	}
-	c.signal(secondClient, unix.SIGCONT)
-	got := make([]byte, 4096)
-	if length, err := reader.ReadAt(got, 0); !bytes.Equal(got[:length], want) {
-		c.t.Errorf("read %q, %v; want %q", got[:length], err, want)
+}
+
+// LE11: a node is cut off with buffered writes to two files, and another node writes and syncs both files.
+// The late write to the same bytes fails, and the one to other bytes takes effect.
+func TestLateWrites(t *testing.T) {
+	t.Parallel()
+	const late = 3
+	w := newNetwork(t, 3)
+	c := startIn(t, w, func(*node.Config) {})
+	writer := spawn(t, "calls")
+	c.bufferAndCutOff(w, late, writer, "same", "apart")
+	c.shell(`cd "$0"
+		printf new | dd of=same conv=notrunc,fsync
+		printf new | dd of=apart conv=notrunc,fsync bs=3 seek=1`, c.path(1))
+	w.plug(late)
+
+	if got := writer.do(call{Op: "heldsync", Path: c.path(late, "same")}); got.Errno != unix.ESTALE {
+		t.Errorf("the sync of the overtaken write gives %+v, want ESTALE", got)
 	}
+	writer.must(t, call{Op: "heldsync", Path: c.path(late, "apart")})
+	for name, want := range map[string]string{"same": "new...", "apart": "oldnew"} {
+		for _, read := range []call{{Op: "heldget", Path: c.path(late, name)}, {Op: "get", Path: c.path(1, name)}} {
+			if got := writer.must(t, read).Data; got != want {
+				t.Errorf("%s has %q, want %q", read.Path, got, want)
+			}
+		}
+	}
+}
+
+// bufferAndCutOff creates files of six dots on node n, cuts the node off, and then writes "old" to each file.
+// The node buffers only for the rest of its term, so a slow machine may need several attempts.
+func (c *cluster) bufferAndCutOff(w *network, n int, writer *process, names ...string) {
+	each := func(op, data string) <-chan reply {
+		done := make(chan reply, 1)
+		go func() {
+			var last reply
+			for i := 0; i < len(names) && last.ok(); i++ {
+				last = writer.do(call{Op: op, Path: c.path(n, names[i]), Data: data})
+			}
+			done <- last
+		}()
+		return done
+	}
+	await(c.t, "create", each("create", ""))
+	await(c.t, "open", each("hold", ""))
+	for range 10 {
+		await(c.t, "write", each("heldput", "......"))
+		await(c.t, "sync", each("heldsync", ""))
+		w.unplug(n)
+		returned := each("heldput", "old")
+		select {
+		case <-returned:
+			return
+		case <-time.After(namespace.LeaseTerm):
+		}
+		w.plug(n)
+		await(c.t, "write", returned)
+		c.awaitMembers(n, w.nodes)
+	}
+	c.t.Fatal("the node buffers no write")
 }

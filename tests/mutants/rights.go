@@ -51,6 +51,12 @@ var fileRights = []mutant{
 	one("rights: they are renewed during a recall", holderTest+"TestNoRightsDuringLateAnswer", rightsGo,
 		"min(start, y.madeAfter)", "max(start, y.madeAfter)"),
 
+	// Late writes (LE11, O8).
+	one("rights: a late write lands on top of a later one", sharers, rightsGo,
+		"max(left-namespace.LeaseTerm/2, 0)", "left+time.Hour"),
+	one("rights: a late write undoes a truncation", "./internal/fs/contents TestLateWrite", "internal/fs/contents/late.go",
+		"f.Remapped > since", "false"),
+
 	// The guard (GD10).
 	one("rights: a client revokes them early", "./internal/fs/guard TestEarlyRevocationOfRights",
 		"internal/fs/guard/rights.go", " || time.Since(seen) < namespace.RevokeAfter", ""),

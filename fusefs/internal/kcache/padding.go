@@ -35,7 +35,7 @@ func (n *Inode) mayShowPadding() bool { return n.file().eof.everRead.Load() && n
 func (p *pageInvalidator) awaitReports(ctx context.Context, n *Inode, size int64) {
 	e, sub := &n.mutableFile().eof, p.store.DataShard(n.Ino)
 	if e.reportedSize.Load() != size && !p.store.CanReadLatest(sub) && !vfs.IsRemote(p.store, sub) {
-		_, _ = p.reads.OrderedAttr(ctx, &n.File) // the next read reports any error
+		_, _ = p.reads.ReportedAttr(ctx, &n.File) // the next read reports any error
 	}
 	e.reportedSize.Store(size)
 }
@@ -79,7 +79,7 @@ func (p *pageInvalidator) currentSize(ctx context.Context, n *Inode, size int64)
 		return size
 	}
 	defer n.invalidateMu.Unlock()
-	a, err := p.reads.OrderedAttr(ctx, &n.File)
+	a, err := p.reads.ReportedAttr(ctx, &n.File)
 	if err != nil {
 		return size
 	}

@@ -178,14 +178,11 @@ func (p *pageInvalidator) invalidateIfStale(ctx context.Context, n *Inode) {
 // which it has read a page. The size is therefore taken before the pages are invalidated, and is left
 // to revalidateSize while reads show the state before a truncation.
 func (p *pageInvalidator) invalidateNow(ctx context.Context, n *Inode) {
-	if vfs.IsRemote(p.store, p.store.DataShard(n.Ino)) {
-		if !n.IsOpen() {
-			p.dropPages(n, 0)
-			return // the kernel fetches the size after the next open
-		}
-		_ = p.reads.Subscribe(ctx, n.Ino) // before the kernel reads new pages; see onMissedOps
+	if vfs.IsRemote(p.store, p.store.DataShard(n.Ino)) && !n.IsOpen() {
+		p.dropPages(n, 0)
+		return // the kernel fetches the size after the next open
 	}
-	before, err := p.reads.OrderedAttr(ctx, &n.File)
+	before, err := p.reads.ReportedAttr(ctx, &n.File)
 	p.dropPadding(ctx, n, 0)
 	if err != nil || before.Size <= n.minSize.Load() {
 		return // the next read reports any error
@@ -193,9 +190,9 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *Inode) {
 	if n.file().remote.sizeInReply.Load() && n.IsOpen() {
 		p.askForRevalidation(n)
 	}
-	n.NoteSize(before.Size)                         // raises maxSize before the kernel can have that size
-	old := n.minSize.Swap(before.Size)              // first, so that a concurrent NoteSize prevails
-	after, err := p.reads.OrderedAttr(ctx, &n.File) // a local truncation may have come in between
+	n.NoteSize(before.Size)                          // raises maxSize before the kernel can have that size
+	old := n.minSize.Swap(before.Size)               // first, so that a concurrent NoteSize prevails
+	after, err := p.reads.ReportedAttr(ctx, &n.File) // a local truncation may have come in between
 	size := min(before.Size, after.Size)
 	if err != nil || size == 0 || n.file().remote.sizeMayBeStale() && p.revalidator.running.Load() ||
 		p.kernel.ExtendSize(n.Node, size) != nil { // on failure, the next read finds the end of file

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -99,7 +100,9 @@ func (c *Cache) Refresh(ino ids.Ino) error {
 	if n == nil || c.ctx.Err() != nil { // a mount that has ended caches nothing
 		return nil
 	}
-	c.pages.markStale(ino) // a remote shard may not have reported the change yet
+	// A remote shard may not have reported the change yet. The pages must go even if this read fails.
+	_, _ = c.fs.Reads.Latest(index.NewScope(c.ctx), c.store.DataShard(ino))
+	c.pages.markStale(ino)
 	complete := c.recalls.start(func() { c.pages.refresh(c.ctx, n) })
 	if complete == nil {
 		return errs.New(errs.Unavailable, "the mount is paused")
@@ -128,7 +131,7 @@ func (c *Cache) Refresh(ino ids.Ino) error {
 //
 // Nothing can lower the size without the inode's lock. Until then, a short READ tells the kernel.
 func (p *pageInvalidator) refreshAroundLocks(ctx context.Context, n *Inode, ended uint64) bool {
-	a, err := p.reads.FileAttr(ctx, &n.File)
+	a, err := p.reads.ReportedAttr(ctx, &n.File)
 	if err != nil {
 		return false
 	}

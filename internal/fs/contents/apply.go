@@ -36,6 +36,9 @@ func (o Write) apply(c *change) (errs.Kind, []byte) {
 	if f.Lost {
 		return errs.IO, nil
 	}
+	if f.isOvertaken(o.AloneUntil, Part{o.Off, length}) {
+		return errs.Stale, nil
+	}
 	f.quota = o.Quota
 	size := f.Size
 	f.write(o.Off, length, c.data.LSN, int64(c.data.Off))
@@ -61,6 +64,9 @@ func (o WriteMany) apply(c *change) (errs.Kind, []byte) {
 	f := c.file(o.Ino)
 	if f.Lost {
 		return errs.IO, nil
+	}
+	if f.isOvertaken(o.AloneUntil, o.Parts...) {
+		return errs.Stale, nil
 	}
 	f.quota = o.Quota
 	size := f.Size
@@ -119,6 +125,7 @@ func (o Truncate) apply(c *change) (errs.Kind, []byte) {
 		size = f.truncateStep(o.Size, limit)
 	}
 	f.unmap(size, f.Size, MaxUnmap)
+	f.Remapped = c.now
 	if f.Size == size {
 		f.updateMtime()
 	} else {
@@ -235,6 +242,7 @@ func (o ZeroRange) apply(c *change) (errs.Kind, []byte) {
 		return errs.IO, nil
 	}
 	end := f.unmap(o.Off, o.Off+o.Len, MaxUnmap)
+	f.Remapped = c.now
 	if !o.KeepSize {
 		f.Size = max(f.Size, end)
 	}
@@ -292,6 +300,7 @@ func (o Clone) apply(c *change) (errs.Kind, []byte) {
 	}
 	f.quota = o.Quota
 	copied = f.unmap(o.DstOff, o.DstOff+copied, MaxUnmap) - o.DstOff
+	f.Remapped = c.now
 	for _, p := range pieces {
 		if left := o.SrcOff + copied - p.FileOff; !p.Hole && left > 0 {
 			f.put(Extent{

@@ -35,6 +35,10 @@ type Attr struct {
 	Written             int64      // last change of the contents; equals Mtime unless that was set later
 	Author              ids.Author // of the operation that last set Ctime
 	Called              int64      // if that was a Fill, the time of the call, which stat(2) shows instead
+
+	// These times are for late writes (O8). They are 0 if there has been no such change.
+	OtherCtime int64 // last change by a mount other than Author.Node
+	Remapped   int64 // last Truncate, PunchHole, ZeroRange or Clone, whose time no extent records
 }
 
 // TimeMask records which times of an Attr have been set. The others come from the inode.
@@ -65,7 +69,11 @@ func (a *Attr) Times(atime, mtime, ctime int64) (int64, int64, int64) {
 
 const (
 	attrFormat = 1
-	calledBit  = 0x80 // in the byte of the format: the record ends with Called
+
+	// These bits share a byte with the format. They say which optional times end the record.
+	calledBit     = 0x80
+	otherCtimeBit = 0x40
+	remappedBit   = 0x20
 
 	firstBit   = 0x80 // Attr.First; these bits share a byte with the TimeMask
 	quotaBit   = 0x40 // the record includes Quota
@@ -108,11 +116,28 @@ func (a *Attr) Encode() []byte {
 	if a.Author.Node != 0 {
 		b = a.Author.Append(b)
 	}
-	if a.Called != 0 {
-		b[0] |= calledBit
-		b = binary.AppendVarint(b, a.Called-a.Ctime)
+	b = a.appendOptionalTime(b, calledBit, a.Called)
+	b = a.appendOptionalTime(b, otherCtimeBit, a.OtherCtime)
+	return a.appendOptionalTime(b, remappedBit, a.Remapped)
+}
+
+// appendOptionalTime adds a time to a record and sets its bit, unless the time is 0.
+func (a *Attr) appendOptionalTime(record []byte, bit byte, t int64) []byte {
+	if t == 0 {
+		return record
 	}
-	return b
+	record[0] |= bit
+	return binary.AppendVarint(record, t-a.Ctime)
+}
+
+// optionalTime is the inverse of Attr.appendOptionalTime.
+func (d *decoder) optionalTime(present bool, ctime int64) int64 {
+	if !present {
+		return 0
+	}
+	t := ctime + d.Varint()
+	d.Require(t != 0)
+	return t
 }
 
 // DecodeAttr parses a file's attributes. It fails with errs.Corrupt.
@@ -136,11 +161,10 @@ func DecodeAttr(b []byte) (Attr, error) {
 	if set&authorBit != 0 {
 		a.Author = d.author()
 	}
-	if format&calledBit != 0 {
-		a.Called = a.Ctime + d.Varint()
-		d.Require(a.Called != 0)
-	}
-	if !d.Done() || format&^calledBit != attrFormat || a.Set&^allSet != 0 {
+	a.Called = d.optionalTime(format&calledBit != 0, a.Ctime)
+	a.OtherCtime = d.optionalTime(format&otherCtimeBit != 0, a.Ctime)
+	a.Remapped = d.optionalTime(format&remappedBit != 0, a.Ctime)
+	if !d.Done() || format&^(calledBit|otherCtimeBit|remappedBit) != attrFormat || a.Set&^allSet != 0 {
 		return Attr{}, errs.New(errs.Corrupt, "malformed attributes %x", b)
 	}
 	return a, nil

@@ -19,7 +19,7 @@ func TakesAuthor(op []byte) bool {
 	}
 	switch code(op[0]) &^ (flagBegin | flagQuota) {
 	case codeWrite, codeWriteMany, codeAppend, codeTruncate, codeSetTimes, codePunchHole, codeZeroRange, codeAllocate,
-		codeClone, codeCloneFrom, codeTruncateStep, codeFill:
+		codeClone, codeCloneFrom, codeTruncateStep, codeFill, codeBufferedWrite, codeBufferedWriteMany:
 		return true
 	}
 	return false

@@ -72,6 +72,7 @@ func (f *file) updateMtime() {
 
 // updateCtime sets the ctime and the author to those of the operation.
 func (f *file) updateCtime() {
+	f.OtherCtime = f.changedByOthers()
 	f.Ctime, f.Called, f.Author = f.c.now, 0, f.c.author
 	f.Set |= CtimeSet
 }

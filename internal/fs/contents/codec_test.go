@@ -31,6 +31,8 @@ var ops = []Op{
 	Fill{Ino: 2, Set: AtimeSet | MtimeSet, Atime: -3, Mtime: 4, Called: 5, Quota: 6},
 	Charge{Quota: 5, Inos: []ids.Ino{2, 3}},
 	Write{Ino: 2, Off: 3},
+	Write{Ino: 2, Off: 3, Quota: 4, AloneUntil: 5},
+	WriteMany{Ino: 2, Parts: []Part{{Off: 3, Len: 4}}, Quota: 5, AloneUntil: 6},
 	Defragment{Ino: 2, Off: MaxSize, Extents: MaxUnmap, AsOf: 5},
 	WriteMany{Ino: 2, Parts: []Part{{Off: MaxSize, Len: 1}, {Off: 3, Len: MaxSize}}, Quota: 4},
 }

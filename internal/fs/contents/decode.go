@@ -5,6 +5,7 @@ import (
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
@@ -45,6 +46,10 @@ func (d *decoder) op() Op {
 		return Write{Ino: d.ino(), Off: d.size(), Quota: d.quota()}
 	case codeWriteMany:
 		return WriteMany{Ino: d.ino(), Parts: d.parts(), Quota: d.quota()}
+	case codeBufferedWrite:
+		return Write{Ino: d.ino(), Off: d.size(), AloneUntil: d.aloneUntil(), Quota: d.quota()}
+	case codeBufferedWriteMany:
+		return WriteMany{Ino: d.ino(), Parts: d.parts(), AloneUntil: d.aloneUntil(), Quota: d.quota()}
 	case codeAppend:
 		return Append{Ino: d.ino(), Quota: d.quota()}
 	case codeTruncate:
@@ -95,6 +100,12 @@ func (d *decoder) size() int64 {
 		return 0
 	}
 	return int64(v)
+}
+
+func (d *decoder) aloneUntil() hlc.Timestamp {
+	t := d.size()
+	d.Require(t != 0)
+	return hlc.Timestamp(t)
 }
 
 // limit decodes a number of extents from 1 to most.

@@ -18,7 +18,8 @@
 //	'a' inode               attributes: format (1), flags, size, bytes in extents, number of
 //	                        extents, generation; ctime; mtime and atime relative to ctime; quota,
 //	                        if any; Written relative to ctime, unless it equals mtime; last,
-//	                        Called relative to ctime, if 128 is added to the format
+//	                        Called, OtherCtime and Remapped relative to ctime, if 128, 64 and 32
+//	                        are added to the format
 //	'e' inode generation offset
 //	                        extent: length, LSN, offset within the log record's data;
 //	                        origin: inode number, timestamp, offset
@@ -83,6 +84,7 @@
 //	    garbage generation, never both. The count of garbage records is exact.
 //	O7  Defragment changes neither the bytes nor the holes of any file, whatever was applied since
 //	    its data was read, and no record other than the extents of its range.
+//	O8  A write with AloneUntil undoes no change that another mount has made after that time.
 //
 // Check verifies O2, O3 and O6 over an entire state.
 package contents

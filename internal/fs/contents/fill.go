@@ -38,6 +38,7 @@ func (o Fill) apply(c *change) (errs.Kind, []byte) {
 		f.write(0, int64(c.data.Len), c.data.LSN, int64(c.data.Off))
 		f.Written = c.now
 	}
+	f.Author = c.author // no other mount has changed the file
 	f.updateCtime()
 	f.Called, c.begins = min(o.Called, c.now+int64(time.Second)), true // a ctime far ahead would hide a later chmod
 	f.save()

@@ -6,6 +6,7 @@ import (
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/footprint"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
@@ -46,6 +47,9 @@ const (
 	codeCloneFrom  code = 16 // Clone with a Source
 	codeMarkLost   code = 17
 	codeFill       code = 18
+
+	codeBufferedWrite     code = 19 // Write with AloneUntil
+	codeBufferedWriteMany code = 20 // WriteMany with AloneUntil
 
 	codeTruncateStep code = 24 // Truncate with a Limit
 	codePruneStep    code = 25 // Prune with a Limit
@@ -101,6 +105,10 @@ type Write struct {
 	Ino   ids.Ino
 	Off   int64
 	Quota ids.Quota // quota to charge if the file has no data yet
+
+	// AloneUntil is set if write(2) may return before the operation is applied. The operation then fails with
+	// errs.Stale if it could undo a change that another mount has made after that time (O8).
+	AloneUntil hlc.Timestamp
 }
 
 // WriteMany applies several writes to one file, in order. The log record's data must be exactly the
@@ -109,6 +117,8 @@ type WriteMany struct {
 	Ino   ids.Ino
 	Parts []Part
 	Quota ids.Quota // as in Write
+
+	AloneUntil hlc.Timestamp // as in Write
 }
 
 // Part is a range of a file.
@@ -242,7 +252,8 @@ type Prune struct {
 
 // Encode implements Op.
 func (o Write) Encode() []byte {
-	return appendQuota(codec.AppendUvarints([]byte{byte(codeWrite)}, uint64(o.Ino), uint64(o.Off)), o.Quota)
+	b := codec.AppendUvarints(make([]byte, 0, 40), uint64(codeWrite), uint64(o.Ino), uint64(o.Off))
+	return appendQuota(appendAloneUntil(b, codeBufferedWrite, o.AloneUntil), o.Quota)
 }
 
 // Encode implements Op.
@@ -252,7 +263,16 @@ func (o WriteMany) Encode() []byte {
 	for _, p := range o.Parts {
 		b = codec.AppendUvarints(b, uint64(p.Off), uint64(p.Len))
 	}
-	return appendQuota(b, o.Quota)
+	return appendQuota(appendAloneUntil(b, codeBufferedWriteMany, o.AloneUntil), o.Quota)
+}
+
+// appendAloneUntil adds that field to an encoded write and changes the opcode, unless the field is 0.
+func appendAloneUntil(op []byte, buffered code, t hlc.Timestamp) []byte {
+	if t == 0 {
+		return op
+	}
+	op[0] = byte(buffered)
+	return binary.AppendUvarint(op, uint64(t))
 }
 
 // Encode implements Op.

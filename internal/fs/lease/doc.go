@@ -97,4 +97,6 @@
 //	     A mount starts to drop its pages before another can revoke its rights.
 //	LE10 A mount that does not answer a recall of rights delays a call by about namespace.RevokeAfter. A writer
 //	     that says that it is draining may take namespace.MaxStall, and longer while a group is down.
+//	LE11 A write that a mount had buffered when it lost its rights undoes no later change of another mount.
+//	     The shard refuses the write instead.
 package lease

@@ -135,7 +135,10 @@ func (h *Holder) Stats() Stats {
 }
 
 // OnApply must be called from group.Observer.Applied. It does not block.
-func (h *Holder) OnApply(sub ids.Subgroup, origin ids.NodeID, _ hlc.Timestamp, op []byte) {
+func (h *Holder) OnApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
+	if sub != ids.Namespace && op != nil && origin != h.cfg.Self.Node {
+		h.sharer.onRemoteChange(at)
+	}
 	if sub == ids.Namespace && (op == nil || origin != h.cfg.Self.Node && namespace.IsLeaseOp(op)) {
 		h.mu.Lock()
 		defer h.mu.Unlock()

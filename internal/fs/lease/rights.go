@@ -3,9 +3,11 @@ package lease
 import (
 	"cmp"
 	"context"
+	"sync/atomic"
 	"time"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
@@ -30,6 +32,8 @@ type FileObserver struct {
 // Calls only read its state and queue requests. The job exchange changes the rights, one
 // namespace.Share at a time, so a grant and a return never overtake each other.
 type Sharer struct {
+	reported atomic.Int64 // an hlc.Timestamp; see onRemoteChange
+
 	h *Holder // its mutex guards the fields below
 
 	observer FileObserver
@@ -170,9 +174,6 @@ func (s *Sharer) CloseAll() {
 
 // Remaining returns for how much longer the mount has all of some rights to a file, or 0. It does not
 // block.
-//
-// A write may return before it is ordered if Remaining is positive for namespace.MayBuffer. The writer
-// must ask after FileObserver.Drain can see the write, or a recall in between would miss the write.
 func (s *Sharer) Remaining(f namespace.FileRef, rights namespace.Rights) time.Duration {
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()
@@ -180,6 +181,30 @@ func (s *Sharer) Remaining(f namespace.FileRef, rights namespace.Rights) time.Du
 		return 0
 	}
 	return s.termLocked()
+}
+
+// AloneUntil returns the contents.Write.AloneUntil for a write that begins now, or 0 if the mount may not
+// buffer the file. It does not block.
+//
+// The write may return before it is ordered if, once it is submitted, Remaining is still positive for
+// namespace.MayBuffer. FileObserver.Drain must wait for the write from before the call of AloneUntil.
+//
+// The result is later than every change that the mount has seen, and earlier than any change that follows a
+// revocation (LE11). Half of the term is left as a margin for the clocks of the groups.
+func (s *Sharer) AloneUntil(f namespace.FileRef) hlc.Timestamp {
+	seen := max(s.h.router.Clock(), hlc.Timestamp(s.reported.Load())) // first, so that it is within the term
+	left := s.Remaining(f, namespace.MayBuffer)
+	if left == 0 {
+		return 0
+	}
+	return seen + hlc.Timestamp(max(left-namespace.LeaseTerm/2, 0))
+}
+
+// onRemoteChange notes the time of another mount's change to a data shard. The router's clock may lack it.
+func (s *Sharer) onRemoteChange(at hlc.Timestamp) {
+	for old := s.reported.Load(); int64(at) > old && !s.reported.CompareAndSwap(old, int64(at)); {
+		old = s.reported.Load()
+	}
 }
 
 // Tenure returns 0 unless the mount may buffer an open file. For as long as Tenure returns the same other

@@ -3,6 +3,7 @@ package vfs
 import (
 	"cmp"
 	"context"
+	"sync"
 	"sync/atomic"
 
 	"dfs/internal/fs/contents"
@@ -31,6 +32,7 @@ type File struct {
 type fileState struct {
 	quota      atomic.Uint64 // the ids.Quota to charge
 	writes     pendingWrites
+	buffering  sync.RWMutex // see beginBuffering
 	appends    appendQueue
 	lastOpen   lastOpenAttr
 	lockOwners lockOwners
@@ -139,23 +141,28 @@ func (sr *StateReader) FileAttr(ctx context.Context, f *File) (a contents.Attr, 
 	return a, err
 }
 
-// OrderedAttr is FileAttr for the upkeep of the kernel's cache. If the file is closed here, the result may
-// lack writes that another mount has buffered. Recalling those would keep a writer from buffering for
-// as long as any other kernel remembers the file.
-func (sr *StateReader) OrderedAttr(ctx context.Context, f *File) (a contents.Attr, err error) {
-	if _, queued := sr.store.Leases().QueuedAttr(f.Ino); queued || f.IsOpen() {
-		return sr.FileAttr(ctx, f)
+// ReportedAttr is FileAttr for the upkeep of the kernel's cache. The result has the mount's own writes, and
+// the changes that OnApply has reported. A remote shard goes on to report the later ones.
+//
+// ReportedAttr asks for no right and no lease. A recall would keep a writer from buffering for as long as any
+// other kernel remembers the file, and a writer that is waiting for this mount would also wait for the lease.
+func (sr *StateReader) ReportedAttr(ctx context.Context, f *File) (a contents.Attr, err error) {
+	if a, queued := sr.store.Leases().QueuedAttr(f.Ino); queued && f.Idle() {
+		return a, nil
 	}
 	sub := sr.store.DataShard(f.Ino)
-	err = sr.readShard(ctx, sub, func(ctx index.Scope) error {
+	err = sr.readShard(ctx, sub, func(ctx index.Scope) (err error) {
 		if err := sr.awaitWrites(ctx, f); err != nil {
 			return err
 		}
-		r, err := sr.StateOf(ctx, f, sub)
-		if err == nil {
-			a, _ = contents.Stat(r, f.Ino)
+		var r index.Reader
+		if IsRemote(sr.store, sub) {
+			r = sr.store.Applied(ctx, sub)
+		} else if r, err = sr.Latest(ctx, sub); err != nil {
+			return err
 		}
-		return err
+		a, _ = contents.Stat(index.Strict(r), f.Ino)
+		return nil
 	})
 	return a, err
 }

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/lease"
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -19,7 +20,7 @@ import (
 //	a read of the data shard     settle first
 //	a read by the kernel's cache CacheFile first
 //	a change                     beforeChange first, and afterChange once it is ordered
-//	a write that returns early   mayBuffer, in place of afterChange
+//	a write that returns early   beginBuffering first, and mayBuffer in place of afterChange
 
 // ref returns the name of a live regular file for its rights. The mount must have seen the inode.
 func (f *File) ref() namespace.FileRef { return namespace.FileRef{Home: f.LeaseDir(), Ino: f.Ino} }
@@ -102,6 +103,30 @@ func (fs *FS) isQueued(f *File) bool {
 
 // mayBuffer reports whether a write to a file may return before it is ordered.
 func (fs *FS) mayBuffer(f *File) bool { return fs.rights.Remaining(f.ref(), namespace.MayBuffer) > 0 }
+
+// beginBuffering returns lease.Sharer.AloneUntil for a write. Unless that is 0, the caller must call
+// endBuffering once the write is among the file's pending writes, or has failed.
+func (fs *FS) beginBuffering(f *File) hlc.Timestamp {
+	if !f.mutableState().buffering.TryRLock() { // a recall is waiting
+		return 0
+	}
+	until := fs.rights.AloneUntil(f.ref())
+	if until == 0 {
+		f.endBuffering()
+	}
+	return until
+}
+
+func (f *File) endBuffering() { f.mutableState().buffering.RUnlock() }
+
+// drainBuffered returns once the writes that have begun with the right to buffer are ordered. That includes
+// a write that is still waiting for its group, which the shard would refuse if another mount went first.
+func (f *File) drainBuffered() error {
+	s := f.mutableState()
+	s.buffering.Lock()
+	defer s.buffering.Unlock()
+	return s.writes.drain(context.Background()) // also while the mount ends
+}
 
 // Tenure is lease.Sharer.Tenure.
 func (fs *FS) Tenure(f *File) uint64 { return fs.rights.Tenure(f.ref()) }
@@ -203,7 +228,7 @@ func (fs *FS) observeRights() {
 	fs.rights.Observe(lease.FileObserver{
 		Drain: func(ino ids.Ino) error {
 			if f := fs.files.find(ino); f != nil {
-				return f.state().writes.drain(context.Background()) // also while the mount ends
+				return f.drainBuffered()
 			}
 			return nil
 		},
@@ -234,6 +259,9 @@ func (SoleRights) CloseAll() {}
 func (SoleRights) Remaining(namespace.FileRef, namespace.Rights) time.Duration {
 	return namespace.LeaseTerm
 }
+
+// AloneUntil returns the end of time.
+func (SoleRights) AloneUntil(namespace.FileRef) hlc.Timestamp { return hlc.Latest }
 
 // Tenure never changes.
 func (SoleRights) Tenure(namespace.FileRef) uint64 { return 1 }

@@ -61,6 +61,7 @@ type Rights interface {
 	Open(f namespace.FileRef, reads bool) (closed func())
 	CloseAll()
 	Remaining(namespace.FileRef, namespace.Rights) time.Duration
+	AloneUntil(namespace.FileRef) hlc.Timestamp
 	Tenure(namespace.FileRef) uint64
 	Settle(ctx index.Scope, f namespace.FileRef, current bool) error
 	Cache(index.Scope, namespace.FileRef) error

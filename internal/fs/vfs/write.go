@@ -10,6 +10,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
@@ -24,8 +25,9 @@ type Write struct {
 	Sync           bool // O_SYNC or O_DSYNC
 	KillPrivileges bool // see AttrChange
 
-	quota    ids.Quota
-	parallel bool // see bulkFiles
+	quota      ids.Quota
+	parallel   bool          // see bulkFiles
+	aloneUntil hlc.Timestamp // see beginBuffering
 }
 
 // end returns the offset after the write's last byte.
@@ -57,10 +59,11 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 	}
 	growths := f.state().writes.growths.Load()
 	if around == nil {
-		err = fs.submitWrite(ctx, w)
+		err = fs.submitWrite(ctx, &w)
 	} else {
-		w := w // only this copy escapes to the heap
-		err = around(func() error { return fs.submitWrite(ctx, w) })
+		escaping := w // only this copy is on the heap
+		err = around(func() error { return fs.submitWrite(ctx, &escaping) })
+		w = escaping
 	}
 	if err != nil {
 		return err
@@ -77,7 +80,8 @@ func (fs *FS) finishWrite(ctx *Caller, w *Write, growths uint64) error {
 		f.mutableState().writebacks.Add(1)
 	}
 	queued := h.fills.Load() && f.Idle()
-	shared := !w.Writeback && !queued && !fs.mayBuffer(f)
+	buffered := w.aloneUntil != 0 && fs.mayBuffer(f)
+	shared := !w.Writeback && !queued && !buffered
 	if !shared && !w.Sync {
 		return nil
 	}
@@ -147,7 +151,7 @@ func (fs *FS) checkWrite(ctx *Caller, w *Write) error {
 }
 
 // submitWrite submits a write, or hands it to the coalescer, if the file's quota allows it.
-func (fs *FS) submitWrite(ctx index.Scope, w Write) error {
+func (fs *FS) submitWrite(ctx index.Scope, w *Write) error {
 	f := w.Handle.File
 	w.quota = f.quota()
 	overwritten := int64(len(w.Data)) // upper bound
@@ -155,7 +159,7 @@ func (fs *FS) submitWrite(ctx index.Scope, w Write) error {
 		overwritten = 0
 	}
 	return fs.quotas.checkQuota(ctx, f, int64(len(w.Data)), w.Off, overwritten, func() (err error) {
-		if fs.queueWrite(ctx, w) {
+		if fs.queueWrite(ctx, *w) {
 			return nil
 		}
 		if err := fs.intendToWrite(ctx, w.Handle); err != nil {
@@ -166,8 +170,14 @@ func (fs *FS) submitWrite(ctx index.Scope, w Write) error {
 				return err
 			}
 		}
+		if !w.Writeback && !w.Sync {
+			w.aloneUntil = fs.beginBuffering(f)
+		}
+		if w.aloneUntil != 0 {
+			defer f.endBuffering()
+		}
 		if !w.Sync && ctx.ReadErr() == nil {
-			if taken, err := fs.coalescer.add(ctx, w); taken || err != nil {
+			if taken, err := fs.coalescer.add(ctx, *w); taken || err != nil {
 				return err
 			}
 		}
@@ -175,9 +185,9 @@ func (fs *FS) submitWrite(ctx index.Scope, w Write) error {
 		if w.Append {
 			op = contents.Append{Ino: f.Ino, Quota: w.quota}.Encode()
 		} else {
-			op = contents.Write{Ino: f.Ino, Off: w.Off, Quota: w.quota}.Encode()
+			op = contents.Write{Ino: f.Ino, Off: w.Off, Quota: w.quota, AloneUntil: w.aloneUntil}.Encode()
 		}
-		return fs.submitInRun(ctx, w, op, w.Data)
+		return fs.submitInRun(ctx, *w, op, w.Data)
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 )
@@ -43,6 +44,8 @@ type writeBatch struct {
 	parts     []contents.Part
 	atEnd     bool // an append; its only part starts at the kernel's end of file
 	prev      Call // the previous write, whose delivery triggers submission
+
+	aloneUntil hlc.Timestamp // of the first write
 
 	submitted chan struct{} // closed once call or err is set
 	call      Call
@@ -85,7 +88,7 @@ func (c *writeCoalescer) addLocked(w Write) bool {
 	}
 	part := contents.Part{Off: w.Off, Len: int64(len(w.Data))}
 	if b := c.batch.Load(); b != nil {
-		if b.h != w.Handle || b.quota != w.quota || b.atEnd != w.Append {
+		if b.h != w.Handle || b.quota != w.quota || b.atEnd != w.Append || (b.aloneUntil == 0) != (w.aloneUntil == 0) {
 			return false
 		}
 		if last := b.parts[len(b.parts)-1]; !b.atEnd && last.Off <= w.Off && w.end() <= last.Off+last.Len {
@@ -107,7 +110,7 @@ func (c *writeCoalescer) addLocked(w Write) bool {
 	}
 	b := &writeBatch{
 		coalescer: c, h: w.Handle, quota: w.quota, parts: []contents.Part{part}, atEnd: w.Append, prev: prev,
-		submitted: make(chan struct{}),
+		aloneUntil: w.aloneUntil, submitted: make(chan struct{}),
 	}
 	c.data = append(slices.Grow(c.data[:0], maxBatchBytes), w.Data...)
 	c.batch.Store(b)
@@ -138,9 +141,9 @@ func (b *writeBatch) op() contents.Op {
 	case b.atEnd:
 		return contents.Append{Ino: ino, Quota: b.quota}
 	case len(b.parts) == 1:
-		return contents.Write{Ino: ino, Off: b.parts[0].Off, Quota: b.quota}
+		return contents.Write{Ino: ino, Off: b.parts[0].Off, Quota: b.quota, AloneUntil: b.aloneUntil}
 	}
-	return contents.WriteMany{Ino: ino, Parts: b.parts, Quota: b.quota}
+	return contents.WriteMany{Ino: ino, Parts: b.parts, Quota: b.quota, AloneUntil: b.aloneUntil}
 }
 
 // flush submits the batch, if any. It fails only if ctx ends.

@@ -49,7 +49,7 @@
 // other's leases, during the same faults and moves. In addition their monotonic clocks run at different rates, they
 // are slow to answer recalls, and clients hear nothing for longer than a term. These runs check GS22 and GS23 instead
 // of the history of operations. In TestWriteBack the mounts create files in bursts instead, and check GS24 and GS25.
-// In TestRights they buffer and cache the same files, some answer recalls late or never, and they check GS26 and GS27.
+// In TestRights they buffer and cache the same files, some answer recalls late or never, and they check GS26 to GS28.
 //
 //	go test ./tests/sim/groups -run TestLeases -args -seeds=2000
 //
@@ -123,4 +123,5 @@
 //	     writes up to a term after a crash, and those that a mount had buffered when it lost its rights.
 //	GS27 So does a page that a kernel has cached, unless its mount hangs. So does a cached size, unless
 //	     the mount has lost its rights.
+//	GS28 A write that a mount had buffered when it lost its rights does not replace a later write.
 package groups

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/lease"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -34,8 +35,10 @@ type sharing struct {
 // A sharedWrite is one call of write(2).
 type sharedWrite struct {
 	pendingCall
+	file            int
 	began, returned time.Duration
 	buffered        bool
+	overwrites      bool           // it writes the first byte; the others append
 	follows         []*sharedWrite // the writes that had returned when it began
 
 	at   hlc.Timestamp // 0 until it is applied
@@ -53,13 +56,14 @@ type sharer struct {
 
 // A kernelFile is what a mount has buffered and cached of one file.
 type kernelFile struct {
-	pending []*sharedWrite
-	reading bool // a READ has locked the page
-	hasPage bool
-	page    hlc.Timestamp // the ctime of its contents
-	drops   int
-	size    int64
-	sizedAt time.Duration // when the file was opened with the right to cache its size; -1 if without
+	pending   []*sharedWrite
+	buffering bool // a write with the right to buffer is being submitted
+	reading   bool // a READ has locked the page
+	hasPage   bool
+	page      hlc.Timestamp // the ctime of its contents
+	drops     int
+	size      int64
+	sizedAt   time.Duration // when the file was opened with the right to cache its size; -1 if without
 }
 
 func newRightsScenario(seed uint64) *scenario {
@@ -102,6 +106,9 @@ func (f *kernelFile) drop() {
 
 func (t *sharer) drain(ino ids.Ino) error {
 	f := &t.files[ino-leasedFiles]
+	if f.buffering {
+		t.m.await(func() bool { return !f.buffering })
+	}
 	for _, write := range slices.Clone(f.pending) {
 		_, _ = write.call.Wait(context.Background())
 	}
@@ -217,20 +224,28 @@ func (t *sharer) write(w *worker, i int) {
 	ctx := index.NewScope(context.Background())
 	ref := sharedFile(i)
 	t.noteCrashes()
-	write := &sharedWrite{began: t.s.now(), follows: t.returned[i]}
+	write := &sharedWrite{file: i, began: t.s.now(), follows: t.returned[i]}
 	w.check(t.rights.BeforeChange(ctx, ref), "BeforeChange")
-	op := pick[contents.Op](w.rng, contents.Append{Ino: ref.Ino}, contents.Write{Ino: ref.Ino})
-	write.pendingCall = w.submit(ids.ShardOf(ref.Ino, dataShards), op.Encode(), []byte{1}, false)
+	until := t.rights.AloneUntil(ref)
+	op := pick[contents.Op](w.rng, contents.Append{Ino: ref.Ino}, contents.Write{Ino: ref.Ino, AloneUntil: until})
+	_, write.overwrites = op.(contents.Write)
+	encoded := contents.WithAuthor(op.Encode(), ids.Author{Node: w.id})
+	t.files[i].buffering = until != 0
+	write.pendingCall = w.submit(ids.ShardOf(ref.Ino, dataShards), encoded, []byte{1}, false)
+	t.files[i].buffering = false
 	t.writes[write.operation] = write
 	t.files[i].pending = append(t.files[i].pending, write)
 	t.files[i].drop()
-	write.buffered = t.rights.Remaining(ref, namespace.MayBuffer) > 0
+	write.buffered = until != 0 && t.rights.Remaining(ref, namespace.MayBuffer) > 0
 	if write.buffered {
 		t.buffered++
 	} else {
 		t.writtenThrough++
 		res, err := write.call.Wait(ctx)
 		w.check(err, "a write")
+		if res.Kind == errs.Stale {
+			return
+		}
 		w.check(t.rights.AfterChange(ctx, ref, contents.Grew(res.Body[tagLen:])), "AfterChange")
 	}
 	write.returned = t.s.now()
@@ -244,11 +259,24 @@ func (g *sharing) onEffect(r index.Reader, e *effect) {
 		return
 	}
 	write.at = e.at
-	if op, _ := contents.Decode(e.op.op); op == (contents.Append{Ino: op.Footprint().Written}) {
-		a, _ := contents.Stat(r, op.Footprint().Written)
+	if write.overwrites {
+		g.checkNotLate(write)
+	} else {
+		a, _ := contents.Stat(r, sharedFile(write.file).Ino)
 		write.size = a.Size
 	}
 	g.checkSeen("GS26: a write on "+name(e.op.mount.id), write.follows, e.at)
+}
+
+// checkNotLate fails if a write that has just been applied replaces the byte of a later write.
+func (g *sharing) checkNotLate(write *sharedWrite) {
+	g.noteCrashes()
+	for _, later := range g.returned[write.file] {
+		if later.overwrites && later.at != 0 && write.began >= g.calmFrom && slices.Contains(later.follows, write) {
+			fail("GS28: operation %d of %s lands on top of operation %d of %s",
+				write.id, name(write.mount.id), later.id, name(later.mount.id))
+		}
+	}
 }
 
 // onShare is called for each Share, with the state after it.
