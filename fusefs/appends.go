@@ -62,7 +62,7 @@ type checkedEnd struct {
 // kernelKnowsEnd reports whether the kernel has the true size of a file that no other mount can change.
 func (f *filesystem) kernelKnowsEnd(h *handle) bool {
 	checked := h.end.tenure.Load()
-	return checked != 0 && checked == f.fs.Tenure(h.n.file()) || f.fs.IsQueued(h.file)
+	return checked != 0 && checked == f.fs.Tenure(h.n.file()) || f.fs.FillsQueuedFile(h.file)
 }
 
 // checkEnd compares the kernel's size with the file's, and returns kernelKnowsEnd.

@@ -220,6 +220,9 @@ func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 				return errRetry
 			}
 			n.cached.NoteSize(a.Size) // the kernel always accepts the size in this reply
+			if truncates {
+				n.cached.Size.Reached(a.Size)
+			}
 			n.cached.Owner.Accepted(a.UID, a.GID)
 			return nil
 		},

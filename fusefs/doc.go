@@ -45,8 +45,8 @@
 //	     and is logged.
 //	U3   A historical handle keeps its timestamp. Once that is no longer retained, reads of data without
 //	     a local copy may fail with ESTALE. An open directory keeps the entries of its first read or
-//	     rewind, until a live upgrade. A listing that continues at one of its offsets, through any handle
-//	     on any mount, has each name once that nobody has added or removed meanwhile.
+//	     rewind, until a live upgrade or until it is huge. A listing that continues at one of its offsets,
+//	     through any handle on any mount, has each name once that nobody has added or removed meanwhile.
 //	U4   History is read-only (EROFS).
 //	U5   A node stays in the table exactly as long as it has kernel references or open handles.
 //	U11  No application finds a directory's node ID under a parent other than the one that the
@@ -59,7 +59,7 @@
 //	U30  With Config.ReadOnly, the mount submits only locks, leases, pins and releases of orphans.
 //	U35  After a mount was taken over without its state, no request on a file that was open before
 //	     succeeds, and no new open shares its pages.
-//	U38  The two lookups of a rename get the same node ID only if the inode has both names (rename_race.go).
+//	U37  The two lookups of a rename get the same node ID only if the inode has both names (rename_race.go).
 //
 // # Locking
 //

@@ -190,7 +190,7 @@ func (f *filesystem) withUnlisted(ctx index.Scope, dir *node, l *listing) *listi
 	if len(unlisted) == 0 {
 		return l
 	}
-	l = &listing{entries: slices.Clone(l.entries)}
+	l = &listing{entries: slices.Clone(l.after(0))}
 	for _, e := range unlisted {
 		l.add(e.Name, f.history.InoOf(ctx, e.Node), e.Type)
 	}

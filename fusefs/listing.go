@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sort"
 	"strings"
+	"sync"
 	"weak"
 
 	"dfs/internal/fs/vfs"
@@ -16,7 +17,8 @@ import (
 	"dfs/namespace"
 )
 
-// A listing has the entries of a directory at one moment, in the order of their offsets. It is immutable.
+// A listing has the entries of a directory at one moment, in the order of their offsets. Once it is
+// sorted, only catchUp changes it.
 //
 // The offset of an entry is a hash of its name (U3). An NFS server opens the directory anew for each page, and seeks
 // to the last offset that its client has seen. By then that entry may be gone, others may have come, and the client
@@ -24,6 +26,7 @@ import (
 //
 // The index orders entries by name, so the mount reads the whole directory before it returns the first entry.
 type listing struct {
+	mu      sync.Mutex // for catchUp
 	entries []dirEntry
 	changed int64 // the ctime of the directory
 }
@@ -43,6 +46,8 @@ const (
 	dotEntries = 2
 	// largeDirectory is the number of entries from which a listing takes long to make.
 	largeDirectory = 512
+	// hugeDirectory is the number of entries, about 1 MiB, from which all handles of a directory share one listing.
+	hugeDirectory = 1 << 14
 )
 
 // offsetOf returns the offset of a name, which is a positive off_t. NFS clients keep offsets across upgrades, so the
@@ -77,7 +82,27 @@ func (l *listing) sort() {
 
 // after returns the entries that follow an offset, which need not belong to an entry.
 func (l *listing) after(offset uint64) []dirEntry {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	return l.entries[sort.Search(len(l.entries), func(i int) bool { return l.entries[i].offset > offset }):]
+}
+
+// isFrom reports whether the listing shows a directory at a ctime.
+func (l *listing) isFrom(ctime int64) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.changed == ctime
+}
+
+// catchUp replaces the entries by those of another listing of the directory, unless that is older. Each handle of
+// a directory that keeps changing would otherwise hold its own copy. The offsets of the handles stay valid.
+func (l *listing) catchUp(other *listing) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if other.changed > l.changed {
+		l.entries = other.entries
+		l.changed = other.changed
+	}
 }
 
 // list returns the current listing of an open directory.
@@ -127,14 +152,14 @@ func (f *filesystem) listStored(ctx *vfs.Caller, dir *node, flags uint32) (*list
 		return nil, err
 	}
 	f.fs.RecordRead(dir.file(), flags, &inode)
-	if l := dir.sharedListing(); l != nil && l.changed == inode.ChangeTime() {
+	if l := dir.sharedListing(); l != nil && l.isFrom(inode.Ctime) {
 		return l, nil
 	}
 	large := inode.Entries >= largeDirectory
 	if large {
 		vfs.WillWait(ctx)
 	}
-	l := &listing{entries: make([]dirEntry, 0, inode.Entries), changed: inode.ChangeTime()}
+	l := &listing{entries: make([]dirEntry, 0, inode.Entries), changed: inode.Ctime}
 	namespace.List(r, dir.Ino, "", l.collect)
 	if dir.live() && f.hasExpired(ctx, dir, began, r) {
 		// Garbage collection may have taken the old row of a name that was bound to another inode meanwhile.
@@ -145,6 +170,10 @@ func (f *filesystem) listStored(ctx *vfs.Caller, dir *node, flags uint32) (*list
 		return nil, err
 	}
 	l.sort()
+	if shared := dir.sharedListing(); shared != nil && len(l.entries) >= hugeDirectory {
+		shared.catchUp(l)
+		return shared, nil
+	}
 	if large {
 		dir.listing.Store(new(weak.Make(l)))
 	}

@@ -17,3 +17,16 @@ func TestListingOffsets(t *testing.T) {
 		t.Errorf("pages of one entry have the names %q", names)
 	}
 }
+
+// U3: a reader of a shared listing continues at its offset in the newest entries.
+func TestListingCatchesUp(t *testing.T) {
+	at := func(ctime int64, last string) *listing {
+		return &listing{changed: ctime, entries: []dirEntry{{name: "first", offset: 7}, {name: last, offset: 8}}}
+	}
+	shared := at(1, "old")
+	shared.catchUp(at(3, "newest"))
+	shared.catchUp(at(2, "overtaken"))
+	if rest := shared.after(7); len(rest) != 1 || rest[0].name != "newest" || !shared.isFrom(3) {
+		t.Errorf("the rest is %+v", rest)
+	}
+}

@@ -9,7 +9,6 @@ import (
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
-	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -85,8 +84,8 @@ func (c *creation) fill(ctx context.Context, made namespace.CreateResult, err er
 func (c *creation) retry(ctx *vfs.Caller, out *fuse.CreateOut) (err error) {
 	for err = errRetry; err == errRetry; {
 		if c.opened != nil {
-			// The file exists, so the request must not fail. The mount goes on asking in the background.
-			_ = c.f.fs.CacheFile(index.NewScope(ctx), c.opened.n.file())
+			c.f.fs.CacheCreated(ctx, c.opened.file)
+			c.opened.replyWithSize(out)
 			return nil
 		}
 		if err = c.f.openExisting(ctx, &c.in, c.name, out); errs.KindOf(err) == errs.NotFound {
@@ -133,10 +132,18 @@ func (f *filesystem) openExisting(ctx *vfs.Caller, in *fuse.CreateIn, name strin
 		f.Forget(out.NodeId, 1)
 		return err
 	}
-	if in.Flags&syscall.O_TRUNC != 0 {
-		out.Size, out.Blocks = 0, 0
-	}
+	f.handles.file(out.Fh).replyWithSize(out)
 	return nil
+}
+
+// replyWithSize gives the reply to a CREATE the size that the file had once the mount could cache it. Another
+// mount may have written the file before that without a recall, and sendfile(2) would stop at the older size.
+func (h *handle) replyWithSize(out *fuse.CreateOut) {
+	if size := h.file.SizeAtOpen; uint64(size) != out.Size {
+		out.Size = uint64(size)
+		out.SetAttrTimeout(0) // the other attributes are older
+		h.n.cached.NoteSize(size)
+	}
 }
 
 // addFile registers the handle of a file, and fills the reply. keep lets the kernel keep the file's pages.

@@ -445,7 +445,7 @@ func (d *simMount) attribute(s reference.Step) (string, syscall.Errno) {
 		n, st := d.f.ListXAttr(nil, &h, buf)
 		names := strings.Fields(strings.ReplaceAll(string(buf[:n]), "\x00", " "))
 		slices.Sort(names)
-		return strings.Join(slices.Sorted(slices.Values(names)), " "), asErrno(st)
+		return strings.Join(names, " "), asErrno(st)
 	case link && s.Op == "chmod":
 		return "", syscall.ENOENT
 	case (link || device) && s.Op == "getxattr":

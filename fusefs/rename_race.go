@@ -16,7 +16,7 @@ import (
 // kernel takes them for hard links, and returns 0 without a request. Suppose that another mount makes the same rename
 // between the two lookups. Both machines would then succeed, and both would run the job that they meant to claim.
 //
-// So two lookups in a row never get one node ID for two names, unless the inode has both names (U38). For a
+// So two lookups in a row never get one node ID for two names, unless the inode has both names (U37). For a
 // directory, the second lookup gets a new node; see nodeTable.refDir. A file must keep its one node and page cache, so
 // the second lookup gets a stand-in: a node ID that is in no table. The kernel then sends RENAME, which names no
 // file's node, and the namespace decides.

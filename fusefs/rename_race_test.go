@@ -40,7 +40,7 @@ func forUnknownThreads(t *testing.T, test func(t *testing.T, w *wire)) {
 	}
 }
 
-// U38: the target of a rename never has the node ID of the source, however often the kernel looks it up.
+// U37: the target of a rename never has the node ID of the source, however often the kernel looks it up.
 func TestRenameBetweenLookups(t *testing.T) {
 	for _, mode := range []uint32{unix.S_IFREG, unix.S_IFIFO, unix.S_IFDIR} {
 		forUnknownThreads(t, func(t *testing.T, w *wire) {
@@ -58,7 +58,7 @@ func TestRenameBetweenLookups(t *testing.T) {
 	}
 }
 
-// U38: hard links share a node, and a caller that uses a stand-in is sent back to that node.
+// U37: hard links share a node, and a caller that uses a stand-in is sent back to that node.
 func TestFileKeepsOneNode(t *testing.T) {
 	forUnknownThreads(t, func(t *testing.T, w *wire) {
 		w.changeRemotely(namespace.Create{Parent: ids.RootIno, Name: "a", Mode: unix.S_IFREG})

@@ -89,8 +89,12 @@ func (o Share) apply(c *change) (errs.Kind, []byte) {
 		s.drainingAt = t.now
 	}
 	for _, r := range o.Overdue {
-		if slices.Contains(s.Waits, r) && !o.spares(t.sharing(r.Holder), r, t.now) {
+		switch {
+		case !slices.Contains(s.Waits, r):
+		case !o.spares(t.sharing(r.Holder), r, t.now):
 			t.revoke(r.Holder)
+		case o.Stalled: // the delay so far is not the holder's fault
+			t.sharing(r.Holder).chargedTo = t.now
 		}
 	}
 	for _, g := range o.Keep {
@@ -120,10 +124,10 @@ func (o Share) apply(c *change) (errs.Kind, []byte) {
 
 // spares reports whether a holder keeps its rights although a recall is overdue.
 //
-// The buffered writes of a revoked mount land on top of later ones. So a writer that says that it is
-// draining gets MaxStall, which a slow link may need, and then for as long as a group is down. A hostile
-// writer can use that to delay only files that it could also destroy. The holder of a cache gets more time
-// only during a stall, and never more than MaxStall.
+// Other mounts miss the buffered writes of a revoked mount, and the shard may then refuse those writes. So a
+// writer that says that it is draining gets MaxStall, which a slow link may need, and then for as long as a
+// group is down. A hostile writer can say the same, so the time counts towards a ban. The holder of a cache
+// gets more time only during a stall, and never more than MaxStall.
 func (o Share) spares(holder *Sharing, r FileRecall, now hlc.Timestamp) bool {
 	if !holder.IsDraining(r, now) {
 		return false

@@ -156,7 +156,11 @@ func (t *rightsTable) withdraw(r FileRecall) {
 func (t *rightsTable) answer(r FileRecall) {
 	t.withdraw(r)
 	s := t.sharing(r.Holder)
-	took := min(t.now-max(r.At, s.chargedTo), hlc.Timestamp(RevokeAfter))
+	patience := RevokeAfter
+	if s.drainingAt > r.At && r.Rights&MayBuffer != 0 { // see Share.spares
+		patience = MaxStall
+	}
+	took := min(t.now-max(r.At, s.chargedTo), hlc.Timestamp(patience))
 	excess := took - hlc.Timestamp(promptFileAnswer)
 	if excess <= 0 {
 		return

@@ -26,6 +26,7 @@ var fileRights = []mutant{
 	one("rights: a hostile reader is never banned", holderTest+"TestHostileReader", rightsTableGo,
 		"t.now + hlc.Timestamp(LeaseBan)", "t.now"),
 	one("rights: a slow writer is revoked", holderTest+"TestDrainingWriter", rightsOpsGo, "recent || o.Stalled", "o.Stalled"),
+	one("rights: a slow writer is never banned", holderTest+"TestDrainingWriter", rightsTableGo, "patience = MaxStall", ""),
 	one("rights: a reader may say that it is draining", holderTest+"TestHostileReader", rightsOpsGo,
 		"recent && o.Stalled", "recent"),
 	one("rights: a dead mount keeps a writer from buffering", holderTest+"TestDeadUserIsForgotten", rightsTableGo,

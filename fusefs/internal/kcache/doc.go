@@ -23,6 +23,11 @@
 // reads cached pages (AUTO_INVAL_DATA), and that request waits for the same refresh. Stores through remote
 // mappings wait for nobody, so pages are also invalidated shortly after any change is delivered.
 //
+// A recall before the change would not make that work unnecessary. The kernel has no state in which it asks
+// for the size before sendfile(2), so it must be given the new size, which is known only after the change. No
+// notification lowers a size, so a truncation needs sizeRevalidator. And read(2) takes no lock that a recall
+// could wait for, so a reader may be copying from a page at the moment when the size changes.
+//
 // The kernel pads a file's last page with zeros, which a reader would see if the size grew first. padding.go
 // lists the ways in which it can grow.
 //

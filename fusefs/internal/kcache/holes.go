@@ -48,7 +48,8 @@ func (c *Cache) FillHoles(ctx *vfs.Caller, n *Inode) error {
 		return nil
 	}
 	vfs.WillWait(ctx)
-	return c.writeback.flushFiles(ctx, []*Inode{n})
+	// The flush may queue behind one for a group that is down. Seek finds the stores in any case.
+	return vfs.UntilOutage(ctx, c.store, func(ctx index.Scope) error { return c.writeback.flushFiles(ctx, []*Inode{n}) })
 }
 
 // Blocks returns the st_blocks of a regular file, for a reply.

@@ -134,12 +134,18 @@ func (c *Cache) Open(ctx *vfs.Caller, h *Handle, n *Inode, flags uint32, killPri
 
 // catchUpSize refreshes a file that has changed between its lookup and its open. The mount had no right
 // to cache the size then, so the writer has not waited for it.
+//
+// It is not enough that the latest reply had the right size. The invalidation for the change makes the
+// kernel ignore a reply that is on its way.
 func (c *Cache) catchUpSize(ctx *vfs.Caller, h *Handle) {
 	n := h.n
-	if c.cfg.Standalone || !vfs.IsReadable(h.Flags) || h.Flags&unix.O_TRUNC != 0 || h.SizeAtOpen == n.sentSize.Load() {
+	if c.cfg.Standalone || !vfs.IsReadable(h.Flags) || h.Flags&unix.O_TRUNC != 0 {
 		return
 	}
-	if c.fs.IsShared(&n.File) || c.pages.isStale(n) { // otherwise the kernel has made the change itself
+	least, _ := n.Size.Get()
+	mayBeShort := h.SizeAtOpen > max(least, n.minSize.Load())
+	changed := h.SizeAtOpen != n.sentSize.Load() // possibly by this kernel
+	if mayBeShort || changed && (c.fs.IsShared(&n.File) || c.pages.isStale(n)) {
 		c.pages.markStale(n.Ino)
 		c.unlessDown(ctx, n, c.pages.refresh)
 	}

@@ -94,11 +94,16 @@ func (c *Cache) AwaitsOthers(ino ids.Ino) (done func()) {
 // headStart is how long a complete refresh runs alone. It usually meets no lock.
 const headStart = 2 * time.Millisecond
 
-// Refresh implements vfs.Kernel. It fails with errs.Unavailable during a pause.
+// Refresh implements vfs.Kernel. It fails with errs.Unavailable if the caller must try again.
 func (c *Cache) Refresh(ino ids.Ino) error {
 	n := c.nodes.Inode(ino)
 	if n == nil || c.ctx.Err() != nil { // a mount that has ended caches nothing
 		return nil
+	}
+	// The kernel ignores notifications for a file until it has taken the reply to its CREATE. A CREATE that is
+	// still waiting for other mounts reads the size afterwards.
+	if waiting, _, _ := n.mutableFile().waiting.state(); !waiting && n.IsOpen() && !c.cfg.Kernel.InvalidateAttr(n.Node) {
+		return errs.New(errs.Unavailable, "the file is being created")
 	}
 	// A remote shard may not have reported the change yet. The pages must go even if this read fails.
 	_, _ = c.fs.Reads.Latest(index.NewScope(c.ctx), c.store.DataShard(ino))

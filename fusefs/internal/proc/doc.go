@@ -27,6 +27,7 @@
 //   - WriteFlags and WritesPlainly find RWF_APPEND and RWF_NOAPPEND where the offset of a write does not
 //     decide. The write fails if the candidates disagree. Without a candidate, the descriptor's O_APPEND
 //     decides, which is right for every write without those flags; see tests/posix/exclusions.txt.
+//     A write below the size that the kernel is known to have appends only if WritesPlainly says so.
 //   - Chowns finds a chown(2) to the user and group -1 while the file is open for writing. Otherwise
 //     that call leaves the ctime and the set-user-ID bit alone.
 //   - HoldsInodeLock saves a wait for a lock that the caller holds itself. Otherwise the wait times out.
@@ -34,4 +35,11 @@
 //     Otherwise the read may return zeros after the end of the file, as a mapping does.
 //   - Renames keeps a directory that another mount has renamed from moving under a rename(2) whose
 //     source the kernel has cached. Otherwise both mounts may report that one rename as theirs.
+//
+// # Guesses from the scheduler
+//
+//   - AwaitProgress lets a preempted reader finish its copy before a file grows. Otherwise that read may
+//     return zeros at the end of the file.
+//   - IsBlocked shows that a thread of the mount waits for a page that has no contents yet. If the thread
+//     waits for memory instead, sendfile(2) can see that one page, or the old size, until the thread goes on.
 package proc

@@ -20,7 +20,11 @@ func (in Syscall) WriteFlags(ino uint64, offset int64, appends bool) (flags []ui
 	var queued []queuedWrite
 	switch {
 	case in.number == unix.SYS_PWRITEV2:
-		return []uint32{uint32(in.args[5])}
+		given := uint32(in.args[5])
+		if Appends(given, appends) != appends && !in.mayBeFile(int32(in.args[0]), ino) {
+			return nil // the caller of an asynchronous write has gone on to another file
+		}
+		return []uint32{given}
 	case slices.Contains(plainWrites, in.number):
 		return []uint32{0}
 	case in.number == unix.SYS_IO_SUBMIT:

@@ -11,8 +11,10 @@ import (
 // buffered write is older, so it must not replace those bytes when it finally arrives (O8).
 //
 // A buffered write therefore carries the time until which its mount was alone with the file. The shard
-// accepts the write if no other mount has changed the file since, or if the order cannot matter. So two
-// ranks of a job that fill separate ranges lose nothing when one of them stalls.
+// accepts the write if no other mount has changed the file since, or if the order cannot matter, as
+// when two ranks of a job fill separate ranges. An extent does not record its author, so in doubt the shard
+// refuses: for bytes that the mount itself has written late, except in the last operation, and for bytes
+// that Defragment has rewritten.
 
 // isOvertaken reports whether a write to some ranges could undo a change that another mount has made after
 // aloneUntil. It is false if aloneUntil is 0.
@@ -35,10 +37,11 @@ func (f *file) changedByOthers() int64 {
 	return f.Ctime
 }
 
-// isWrittenAfter reports whether a range has a byte that any mount has written after a time.
+// isWrittenAfter reports whether a range has a byte that another mount may have written after a time.
 func (f *file) isWrittenAfter(since int64, p Part) (found bool) {
 	mapFile(f.c.w, f.ino, &f.Attr, p.Off, p.Len, func(piece Piece) bool {
-		found = !piece.Hole && piece.Origin.At > since
+		own := f.Author.Node == f.c.author.Node && piece.Origin.At == f.Ctime
+		found = !piece.Hole && piece.Origin.At > since && !own
 		return !found
 	})
 	return found

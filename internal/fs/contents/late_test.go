@@ -24,6 +24,7 @@ func TestLateWrite(t *testing.T) {
 		"own write":                {[]step{write(self, 2)}, errs.OK},
 		"own truncation":           {[]step{{self, Truncate{Ino: 1}, ""}}, errs.OK},
 		"writes on both sides":     {[]step{write(other, 0), write(other, 4)}, errs.OK},
+		"own write after another":  {[]step{write(other, 0), write(self, 2)}, errs.OK},
 		"append":                   {[]step{{other, Append{Ino: 1}, "X"}}, errs.OK},
 		"write to the first byte":  {[]step{write(other, 1)}, errs.Stale},
 		"write to the last byte":   {[]step{write(other, 3)}, errs.Stale},

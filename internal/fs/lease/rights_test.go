@@ -227,7 +227,8 @@ func TestNoRightsDuringLateAnswer(t *testing.T) {
 	})
 }
 
-// LE10: a writer on a slow link keeps its rights while it drains, but not for ever.
+// LE10: a writer on a slow link keeps its rights while it drains, but not for ever. After such a
+// delay, the writer may not buffer for a while.
 func TestDrainingWriter(t *testing.T) {
 	for _, delay := range []time.Duration{8 * time.Second, 2 * namespace.MaxStall} {
 		runUsers(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *user) {
@@ -237,6 +238,12 @@ func TestDrainingWriter(t *testing.T) {
 			want := min(delay, namespace.MaxStall)
 			if took := timed(func() { reader.stat(shared) }); took < want || took > want+time.Second {
 				t.Errorf("the reader has waited for %v, want %v", took, want)
+			}
+			time.Sleep(delay - want + time.Second)
+			other := namespace.FileRef{Home: 7, Ino: 8}
+			writer.Open(other, false)
+			if writer.write(other, true) {
+				t.Error("the writer can delay readers again at once")
 			}
 		})
 	}

@@ -41,7 +41,7 @@ func (s *submitter) release(claims ...namespace.Claim) {
 	}
 }
 
-// intendToWrite gives a handle the intent for its writes. The handle keeps it, so that they need no namespace.
+// intendToWrite gives a handle the intent for its writes. The handle keeps it, so that they need no further Intend.
 func (fs *FS) intendToWrite(ctx index.Scope, h *Handle) error {
 	if h.intends.Load() {
 		return nil

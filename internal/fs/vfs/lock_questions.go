@@ -56,6 +56,7 @@ type lockQuestions struct {
 type muteHolder struct {
 	incarnation uint32
 	until       time.Time
+	stalls      bool // it has kept answering that it is busy, so a further note proves nothing
 }
 
 // A question is one that this mount has asked.
@@ -140,7 +141,7 @@ func (t *lockTable) ask(ctx context.Context, ino ids.Ino, holder namespace.LockO
 		}
 	}
 	t.log.Warn("lock holder has not confirmed its lock; taking the lock for held", "holder", holder.Node, "inode", ino)
-	t.questions.markMute(holder)
+	t.questions.markMute(holder, q.unanswered.Load() < maxUnanswered)
 	return nil
 }
 
@@ -243,7 +244,7 @@ func (s *lockQuestions) remove(note namespace.LockNote) {
 func (s *lockQuestions) heard(note namespace.LockNote) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if note.Kind != namespace.NoteBusy {
+	if note.Kind != namespace.NoteBusy && !s.mute[note.From].stalls {
 		delete(s.mute, note.From)
 	}
 	q := s.open[note.Ticket]
@@ -264,12 +265,12 @@ func (s *lockQuestions) isMute(holder namespace.LockOwner) bool {
 	return m.incarnation == holder.Incarnation && time.Now().Before(m.until)
 }
 
-func (s *lockQuestions) markMute(holder namespace.LockOwner) {
+func (s *lockQuestions) markMute(holder namespace.LockOwner, stalls bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
 	maps.DeleteFunc(s.mute, func(_ ids.NodeID, m muteHolder) bool { return now.After(m.until) })
-	s.mute[holder.Node] = muteHolder{incarnation: holder.Incarnation, until: now.Add(muteFor)}
+	s.mute[holder.Node] = muteHolder{incarnation: holder.Incarnation, until: now.Add(muteFor), stalls: stalls}
 }
 
 // beginRetry makes awaitCloses for a number wait until end is called.

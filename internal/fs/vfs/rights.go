@@ -87,6 +87,24 @@ func (fs *FS) CacheFile(ctx index.Scope, f *File) error {
 	return fs.rights.Cache(ctx, f.ref())
 }
 
+// CacheCreated is CacheFile after OpenCreated, and sets h.SizeAtOpen. The file exists by now, so CacheCreated
+// cannot fail. After an error, the mount goes on asking in the background.
+func (fs *FS) CacheCreated(ctx context.Context, h *Handle) {
+	f := h.File
+	if IsWritable(h.Flags) { // one request usually gets the rights for both reading and writing
+		_ = fs.rights.BeforeChange(index.NewScope(ctx), f.ref())
+	}
+	_ = fs.CacheFile(index.NewScope(ctx), f)
+	_ = UnlessDown(ctx, fs.store, fs.store.DataShard(f.Ino), func(ctx index.Scope) error {
+		r, err := fs.Reads.Contents(ctx, f)
+		if err == nil {
+			a, _ := contents.Stat(r, f.Ino)
+			h.SizeAtOpen = a.Size
+		}
+		return err
+	})
+}
+
 // MayCache reports whether CacheFile has nothing to do. It does not block.
 func (fs *FS) MayCache(f *File) bool {
 	return fs.rights.Remaining(f.ref(), namespace.Uses) > 0 || fs.isQueued(f)
@@ -131,14 +149,8 @@ func (f *File) drainBuffered() error {
 // Tenure is lease.Sharer.Tenure.
 func (fs *FS) Tenure(f *File) uint64 { return fs.rights.Tenure(f.ref()) }
 
-// IsQueued reports whether a handle has created its file in the queue, where no other mount can see it yet.
-func (fs *FS) IsQueued(h *Handle) bool {
-	if !h.fills.Load() {
-		return false
-	}
-	_, queued := fs.leases.QueuedAttr(h.File.Ino)
-	return queued
-}
+// FillsQueuedFile reports whether a handle has created its file in the queue, where no other mount can see it yet.
+func (fs *FS) FillsQueuedFile(h *Handle) bool { return h.fills.Load() && fs.isQueued(h.File) }
 
 // beforeChange orders an operation after the writes that have returned on other mounts. claims are the
 // intents of the operation.

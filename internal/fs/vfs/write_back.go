@@ -88,16 +88,21 @@ func (sr *StateReader) Settle(ctx index.Scope, dir ids.Ino) error {
 	if _, err := sr.ForRoot(ctx); err != nil || sr.QuorumLost() {
 		return err
 	}
+	return UntilOutage(ctx, sr.store, func(ctx index.Scope) error {
+		_, err := sr.store.Leases().Settle(ctx, namespace.Claim{Dir: dir, Parts: namespace.ExclusiveBelow})
+		return err
+	})
+}
+
+// UntilOutage is Until for optional work. It gives up without an error once any group is down.
+func UntilOutage(ctx context.Context, store Store, work func(index.Scope) error) error {
 	checkAllUp := func() error {
-		if HasOutage(sr.store) {
+		if HasOutage(store) {
 			return ErrGroupDown
 		}
 		return nil
 	}
-	err := Until(ctx, checkAllUp, func(ctx index.Scope) error {
-		_, err := sr.store.Leases().Settle(ctx, namespace.Claim{Dir: dir, Parts: namespace.ExclusiveBelow})
-		return err
-	})
+	err := Until(ctx, checkAllUp, work)
 	if errors.Is(err, ErrGroupDown) {
 		return nil
 	}
