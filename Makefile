@@ -113,17 +113,17 @@ faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 chec
 	@scripts/prepare fuse git net programs minio
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 120m ./tests/faults -run '$(long_tests)' \
 		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -partitions=$(PARTITIONS) -backups=$(BACKUPS) \
-		-rebalance=7 -takeovers=$(if $(LONG),4,2)
+		-rebalance=7 -takeovers=$(if $(LONG),4,2) -moments=$(if $(LONG),1000,400)
 	@scripts/prepare mariadb
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -tags mariadb -run MariaDB ./internal/service/interpose ./tests/faults
 
 # Calls that cross the network take several times as long, so those runs repeat less. LONG= omits the run
-# on the mounts of five nodes.
+# on the mounts of five nodes. On three nodes, it omits what the target test runs, and repeats less too.
 FEWER ?= -steps=5000 -fsx=500 -crowd=100 -seeds=6 -coherence=500
 
 posix: build ## POSIX semantics on three nodes, on five and on clients
 	@scripts/prepare fuse git programs servers
-	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 25m ./tests/posix
+	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 25m ./tests/posix $(if $(LONG),,-run '$(long_tests)' -args $(FEWER))
 	$(if $(LONG),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 25m ./tests/posix -args -nodes=5 $(FEWER))
 	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 25m ./tests/posix -args -nodes=5 -clients $(FEWER)
 
@@ -169,12 +169,13 @@ csi: build ## the Kubernetes driver without Kubernetes: csi-sanity, and CRASHES=
 	DFS_BINARY=$(CURDIR)/bin/dfs go -C kubernetes test -count=1 -vet=off -timeout 30m \
 		$(if $(CRASHES),./cmd/dfs-csi -args -crashes=$(CRASHES),./...)
 
-# The targets test and long run the simulators' other tests, which do not depend on SEEDS.
+# The targets test and long run the simulators' other tests, which do not depend on SEEDS. LONG= omits the
+# scenarios for leases and rights, of which the target mutants runs 50 seeds each.
 sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with SEED=7
 	$(gotest) -v -timeout 60m ./tests/sim -run '^TestSim$$' $(if $(SEED),,-args -seeds=$(SEEDS))
 	$(gotest) -v -timeout 60m ./tests/sim/groups \
 		$(if $(SEED),-run '^Test(Sim|Objects|Leases|WriteBack|Rights)$$',-run '^Test(Sim|Objects|LostViews|Copies|Disks)$$' -args -seeds=$$(($(SEEDS) / 2)))
-	$(if $(SEED),,$(gotest) -v -timeout 60m ./tests/sim/groups -run '^Test(Leases|WriteBack|Rights)$$' -args -seeds=$$(($(SEEDS) / 5)))
+	$(if $(SEED),,$(if $(LONG),$(gotest) -v -timeout 60m ./tests/sim/groups -run '^Test(Leases|WriteBack|Rights)$$' -args -seeds=$$(($(SEEDS) / 5))))
 
 SOAK ?= groups objects leases engine clusters s3 fuzz
 soak_sim = $(gotest) -v -timeout 0 $(1) -run '^$(2)$$' -args -first=$(FIRST) -seeds=$(SOAK_SEEDS)

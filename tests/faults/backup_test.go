@@ -28,7 +28,10 @@ import (
 	"dfs/tests/testenv"
 )
 
-var backupCount = flag.Int("backups", 1, "number of clusters that TestBackupToS3 destroys and restores")
+var (
+	backupCount = flag.Int("backups", 1, "number of clusters that TestBackupToS3 destroys and restores")
+	momentCount = flag.Int("moments", 1000, "number of moments that TestBackupToS3 compares")
+)
 
 // A backupKey is a public key of age, and the file with its private key.
 type backupKey struct{ recipient, file string }
@@ -200,10 +203,7 @@ func loseAccess(t *testing.T, target string, key backupKey) (finish func()) {
 	}
 }
 
-const (
-	momentCount = 1000    // that are compared
-	sharedBytes = 1 << 20 // of a file that has many copies
-)
+const sharedBytes = 1 << 20 // of a file that has many copies
 
 // testHistories writes a random history on five nodes and a client, destroys them during an upload, and compares
 // what three new nodes get from the backup.
@@ -215,11 +215,11 @@ func testHistories(t *testing.T, server *storetest.Server, target string, key ba
 
 	rng.Shuffle(len(w.moments), func(i, j int) { w.moments[i], w.moments[j] = w.moments[j], w.moments[i] })
 	views := []string{"tree", "tree/@t=joined", "tree/@t=outage", "tree/quota/@snapshots/own"}
-	for _, moment := range slices.Sorted(slices.Values(w.moments[:momentCount])) {
+	for _, moment := range slices.Sorted(slices.Values(w.moments[:*momentCount])) {
 		views = append(views, "tree/@t="+moment)
 	}
 	want, wantMetadata := old.describeAll(readOnce, views), old.describeMetadata()
-	if states := len(slices.Compact(slices.Sorted(maps.Values(want)))); states < momentCount/4 {
+	if states := len(slices.Compact(slices.Sorted(maps.Values(want)))); states < *momentCount/4 {
 		t.Fatalf("the moments have only %d different states", states)
 	}
 	old.destroyDuringUpload(w)
@@ -294,7 +294,7 @@ func (c *secure) writeHistory(w *scribblers, server *storetest.Server, target st
 		w.await()
 		check(server.Restart(c.t.Context()))
 	})
-	for len(w.moments) < momentCount {
+	for len(w.moments) < *momentCount {
 		w.during(func() {})
 	}
 	c.awaitLayout("all replicas to run", 3, func([]ids.NodeID) bool { return true })
