@@ -13,6 +13,7 @@ import (
 
 	"dfs/internal/node"
 	"dfs/namespace"
+	"dfs/tests/testenv"
 )
 
 // U36 on five nodes and two clients: what sharing costs, and what happens when a mount fails.
@@ -25,6 +26,8 @@ func TestSharedFiles(t *testing.T) {
 	run("unshared files", (*cluster).checkUnsharedFiles)
 	run("writers of one page", (*cluster).checkWritersOfOnePage)
 	run("creators", (*cluster).checkCreatorsOfOneFile)
+	run("truncation among writes", (*cluster).checkTruncationAmongWrites)
+	run("capabilities", (*cluster).checkRemoteCapabilities)
 	run("reader hangs", (*cluster).checkHangingReader)
 }
 
@@ -135,6 +138,53 @@ func (c *cluster) checkCreatorsOfOneFile() {
 			}
 			f.Close()
 		}
+	}
+}
+
+// One mount truncates a file while two others write. Once all have returned, every kernel has the same bytes.
+func (c *cluster) checkTruncationAmongWrites() {
+	files := []*os.File{c.openShared(1, "cut"), c.openShared(leaseNodes, "cut"), c.openShared(firstClient, "cut")}
+	for round := range 60 {
+		failures := make([]error, len(files))
+		seen := make([]string, len(files))
+		var changed, done sync.WaitGroup
+		changed.Add(len(files))
+		for i, f := range files {
+			done.Go(func() {
+				var err error
+				if i == round%len(files) {
+					err = f.Truncate(100)
+				} else {
+					_, err = f.WriteAt(bytes.Repeat([]byte{byte(1 + round)}, 700), int64(700*(round%7*len(files)+i)))
+				}
+				changed.Done()
+				changed.Wait()
+				seen[i], failures[i] = sendAll(f)
+				failures[i] = errors.Join(err, failures[i])
+			})
+		}
+		done.Wait()
+		want := string(must(os.ReadFile(c.path(2, "cut")))(c.t))
+		for i, got := range seen {
+			if got != want || failures[i] != nil {
+				c.t.Errorf("round %d: file %d sends %d bytes, %v; want %d others", round, i, len(got), failures[i], len(want))
+			}
+		}
+	}
+}
+
+// After a write, the kernel remembers that the file has no capabilities, although another mount may add some.
+func (c *cluster) checkRemoteCapabilities() {
+	if os.Geteuid() != 0 {
+		testenv.Unavailable(c.t, "only root can set capabilities")
+	}
+	const name = "security.capability"
+	f := c.openShared(firstClient, "program")
+	must(f.WriteString("text"))(c.t)
+	must(0, unix.Setxattr(c.path(1, "program"), name, []byte{0: 1, 3: 2, 5: 0x20, 19: 0}, 0))(c.t)
+	must(0, f.Truncate(1))(c.t)
+	if _, err := unix.Getxattr(c.path(1, "program"), name, nil); err != unix.ENODATA {
+		c.t.Errorf("getxattr after the truncation gives %v, want ENODATA", err)
 	}
 }
 

@@ -38,7 +38,7 @@ var fileRights = []mutant{
 	one("rights: a writer answers before it has drained", sharers, rightsRecallsGo,
 		"comply = s.observer.Drain", "comply = func(ids.Ino) error { return nil }"),
 	one("rights: a reader answers before it has dropped its pages", sharers, rightsRecallsGo,
-		"comply = s.observer.Refresh", "comply = s.observer.Drain"),
+		"refresh := s.observer.Refresh", "refresh := func(ids.Ino, bool) error { return nil }"),
 	one("rights: an append recalls only pages", sharers, rightsGo, "q.Outdated = namespace.Caches\n", "\n"),
 	one("rights: a write overtakes a buffered one", sharers, rightsGo,
 		"return s.need(ctx, namespace.UsesFile, q)", "s.h.tasks.Go(func() { _ = s.need(ctx, namespace.UsesFile, q) })\n\treturn nil"),

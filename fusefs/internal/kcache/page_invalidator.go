@@ -184,11 +184,11 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *Inode) {
 	}
 	before, err := p.reads.ReportedAttr(ctx, &n.File)
 	p.dropPadding(ctx, n, 0)
+	if n.file().remote.sizeInReply.Load() && n.IsOpen() { // the reply to a truncation may yet lower minSize
+		p.askForRevalidation(n)
+	}
 	if err != nil || before.Size <= n.minSize.Load() {
 		return // the next read reports any error
-	}
-	if n.file().remote.sizeInReply.Load() && n.IsOpen() {
-		p.askForRevalidation(n)
 	}
 	n.NoteSize(before.Size)                          // raises maxSize before the kernel can have that size
 	old := n.minSize.Swap(before.Size)               // first, so that a concurrent NoteSize prevails

@@ -3,6 +3,7 @@ package kcache
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"dfs/internal/fs/vfs"
@@ -19,6 +20,10 @@ import (
 // refresh, while its own kernel holds the inode's lock and perhaps that of a page. A refresh that
 // waited for those locks would never end. So it goes around them while a local request waits for
 // other mounts, and the complete refresh follows as soon as that request has its reply.
+//
+// Only the complete refresh can lower the size. So the recall for a truncation does wait for a local write. That
+// makes no cycle, because the recalls for the write go around the locks. It goes around a local truncation,
+// whose reply sets the size.
 
 // recallWorkers runs the calls into the kernel that recalls need. None may run during a pause, when
 // nobody answers the requests for which the kernel makes such a call wait.
@@ -63,6 +68,8 @@ type waitingChanges struct {
 	count int
 	ended uint64 // such requests so far
 	begun tasks.Signal
+
+	truncations atomic.Int32 // among count
 }
 
 // state reports whether a request is waiting, and how many have ended. The next one closes begun.
@@ -73,7 +80,7 @@ func (w *waitingChanges) state() (waiting bool, ended uint64, begun <-chan struc
 }
 
 // AwaitsOthers implements vfs.Kernel.
-func (c *Cache) AwaitsOthers(ino ids.Ino) (done func()) {
+func (c *Cache) AwaitsOthers(ino ids.Ino, truncated bool) (done func()) {
 	n := c.nodes.Inode(ino)
 	if n == nil {
 		return func() {}
@@ -82,11 +89,17 @@ func (c *Cache) AwaitsOthers(ino ids.Ino) (done func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.count++
+	if truncated {
+		w.truncations.Add(1)
+	}
 	w.begun.Broadcast()
 	return func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.count--
+		if truncated {
+			w.truncations.Add(-1)
+		}
 		w.ended++
 	}
 }
@@ -95,7 +108,7 @@ func (c *Cache) AwaitsOthers(ino ids.Ino) (done func()) {
 const headStart = 2 * time.Millisecond
 
 // Refresh implements vfs.Kernel. It fails with errs.Unavailable if the caller must try again.
-func (c *Cache) Refresh(ino ids.Ino) error {
+func (c *Cache) Refresh(ino ids.Ino, truncated bool) error {
 	n := c.nodes.Inode(ino)
 	if n == nil || c.ctx.Err() != nil { // a mount that has ended caches nothing
 		return nil
@@ -119,7 +132,8 @@ func (c *Cache) Refresh(ino ids.Ino) error {
 	}
 	for !tasks.Closed(complete) {
 		waiting, ended, begun := n.mutableFile().waiting.state()
-		if waiting && c.pages.refreshAroundLocks(c.ctx, n, ended) {
+		mayGoAround := !truncated || n.file().waiting.truncations.Load() > 0
+		if waiting && mayGoAround && c.pages.refreshAroundLocks(c.ctx, n, ended) {
 			return nil
 		}
 		select {

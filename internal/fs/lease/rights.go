@@ -18,8 +18,9 @@ import (
 type FileObserver struct {
 	// Drain returns once the writes to a file that have returned are ordered.
 	Drain func(ids.Ino) error
-	// Refresh returns once the kernel has the current size of a file, and no older page.
-	Refresh func(ids.Ino) error
+	// Refresh returns once the kernel has the current size of a file, and no older page. truncated says
+	// that the recall comes from AfterTruncate.
+	Refresh func(ino ids.Ino, truncated bool) error
 	// DropPages drops the kernel's pages of a file. It must work while all groups are down.
 	DropPages func(ids.Ino)
 	// ExpireAttrs drops the cached attributes of the files in some directories, before the mount gives
@@ -115,8 +116,12 @@ const askInterval = time.Second
 
 func newSharer(h *Holder) *Sharer {
 	s := &Sharer{h: h, dirs: map[ids.Ino]*dirRights{}, dirty: map[ids.Ino]bool{}, look: true}
-	nothing := func(ids.Ino) error { return nil }
-	s.observer = FileObserver{Drain: nothing, Refresh: nothing, DropPages: func(ids.Ino) {}, ExpireAttrs: func([]ids.Ino) {}}
+	s.observer = FileObserver{
+		Drain:       func(ids.Ino) error { return nil },
+		Refresh:     func(ids.Ino, bool) error { return nil },
+		DropPages:   func(ids.Ino) {},
+		ExpireAttrs: func([]ids.Ino) {},
+	}
 	s.exchanger.run = s.exchange
 	s.renewer.run = s.keepRenewed
 	s.monitor.run = s.watchRecalls
@@ -282,6 +287,15 @@ func (s *Sharer) AfterChange(ctx index.Scope, f namespace.FileRef, resized bool)
 	}
 	return s.need(ctx, PrivilegeFor(resized), q)
 }
+
+// AfterTruncate is AfterChange for a change that may have made the file shorter.
+func (s *Sharer) AfterTruncate(ctx index.Scope, f namespace.FileRef) error {
+	return s.need(ctx, namespace.MayResize, namespace.FileRequest{File: f, Outdated: truncation, Writes: true})
+}
+
+// truncation is what AfterTruncate recalls, and nothing else does. The holder drops its pages as for any
+// recall of a cache, but may fetch them again without asking.
+const truncation = namespace.CachesSize
 
 // PrivilegeFor returns the privilege with which AfterChange has nothing to do.
 func PrivilegeFor(resized bool) namespace.Rights {

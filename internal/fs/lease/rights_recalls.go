@@ -93,7 +93,8 @@ func (s *Sharer) yieldLocked(r namespace.FileRecall) {
 	var comply func(ids.Ino) error
 	switch {
 	case r.Rights&namespace.Caches != 0 && file.readers > 0:
-		comply = s.observer.Refresh
+		refresh := s.observer.Refresh
+		comply = func(ino ids.Ino) error { return refresh(ino, r.Rights == truncation) }
 	case r.Rights&namespace.MayBuffer&(file.recorded|file.inherited) != 0 && file.opens > 0:
 		comply = s.observer.Drain
 	default:

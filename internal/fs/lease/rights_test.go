@@ -33,7 +33,7 @@ func newUser(m *mount) *user {
 	}
 	u.Observe(lease.FileObserver{
 		Drain:       slowly(&u.drains),
-		Refresh:     slowly(&u.refreshes),
+		Refresh:     func(ino ids.Ino, _ bool) error { return slowly(&u.refreshes)(ino) },
 		DropPages:   func(ids.Ino) { u.drops.Add(1) },
 		ExpireAttrs: func([]ids.Ino) {},
 	})

@@ -155,6 +155,9 @@ func (fs *FS) prepareAttrChange(
 		err = fs.atimes.discard(ctx, f.Ino)
 	}
 	op = c.namespaceOp(f.Ino, regular)
+	if err == nil && c.SetSize && namespace.Privileged(r, f.Ino, inode, namespace.AttrKillCaps) {
+		op.Valid |= namespace.AttrKillCaps // see killCapabilities
+	}
 	if err == nil && c.KillPrivileges {
 		var how namespace.AttrMask
 		how, err = fs.privilegesToKill(ctx, r, f.Ino, inode)

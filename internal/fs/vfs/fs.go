@@ -77,12 +77,13 @@ type Kernel interface {
 	Revalidate(ctx context.Context, locked *File)
 
 	// Refresh, DropPages and ExpireAttrsIn carry out the calls of a lease.FileObserver.
-	Refresh(ino ids.Ino) error
+	Refresh(ino ids.Ino, truncated bool) error
 	DropPages(ino ids.Ino)
 	ExpireAttrsIn(homes []ids.Ino)
 	// AwaitsOthers reports that a request which has changed a file is waiting for other mounts. Until
-	// done is called, Refresh must not wait for the locks that the kernel holds for that request.
-	AwaitsOthers(ino ids.Ino) (done func())
+	// done is called, Refresh must not wait for the locks that the kernel holds for that request, unless
+	// Refresh is for a truncation and the request is not.
+	AwaitsOthers(ino ids.Ino, truncated bool) (done func())
 	// AwaitReleases returns once FS.Release has returned for each handle that was closed before the call, and whose
 	// locks have a number. It fails only if ctx ends.
 	AwaitReleases(ctx context.Context, number ids.Ino) error

@@ -174,7 +174,7 @@ func (s *submitter) afterChange(ctx context.Context, f namespace.FileRef, resize
 		return nil
 	}
 	WillWait(ctx)
-	defer s.kernel.AwaitsOthers(f.Ino)()
+	defer s.kernel.AwaitsOthers(f.Ino, false)()
 	return s.rights.AfterChange(scopeOf(ctx), f, resized)
 }
 
@@ -187,7 +187,19 @@ func (s *submitter) afterOp(ctx context.Context, sub ids.Subgroup, encoded []byt
 	if len(claims) == 0 {
 		return err
 	}
-	return s.afterChange(ctx, refOf(claims[0]), true)
+	f := refOf(claims[0])
+	if !isTruncate(encoded) || s.rights.Remaining(f, namespace.MayResize) > 0 {
+		return s.afterChange(ctx, f, true)
+	}
+	WillWait(ctx)
+	defer s.kernel.AwaitsOthers(f.Ino, true)()
+	return s.rights.AfterTruncate(scopeOf(ctx), f)
+}
+
+func isTruncate(encoded []byte) bool {
+	op, _ := contents.Decode(encoded)
+	_, ok := op.(contents.Truncate)
+	return ok
 }
 
 // writtenBy returns the file whose bytes or size an operation changes, or 0.
@@ -209,7 +221,7 @@ func (fs *FS) Announce(ctx context.Context, sub ids.Subgroup, op []byte) error {
 		return err
 	}
 	if ino := writtenBy(sub, op); fs.IsOpen(ino) {
-		_ = fs.kernel.Refresh(ino) // it fails during a pause, after which all files are refreshed
+		_ = fs.kernel.Refresh(ino, isTruncate(op)) // it fails during a pause, after which all files are refreshed
 	}
 	return nil
 }
@@ -289,3 +301,6 @@ func (SoleRights) BeforeChange(index.Scope, namespace.FileRef) error { return ni
 
 // AfterChange does nothing.
 func (SoleRights) AfterChange(index.Scope, namespace.FileRef, bool) error { return nil }
+
+// AfterTruncate does nothing.
+func (SoleRights) AfterTruncate(index.Scope, namespace.FileRef) error { return nil }

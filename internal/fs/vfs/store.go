@@ -67,6 +67,7 @@ type Rights interface {
 	Cache(index.Scope, namespace.FileRef) error
 	BeforeChange(index.Scope, namespace.FileRef) error
 	AfterChange(ctx index.Scope, f namespace.FileRef, resized bool) error
+	AfterTruncate(index.Scope, namespace.FileRef) error
 }
 
 // Queue is the part of Leases for write-back.

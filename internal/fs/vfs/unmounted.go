@@ -35,7 +35,7 @@ func (noKernel) Closed(*File)                                 {}
 func (noKernel) Recall([]namespace.Claim)                     {}
 
 func (noKernel) BeforeRemoval(context.Context, []footprint.Name) func() { return func() {} }
-func (noKernel) Refresh(ids.Ino) error                                  { return nil }
+func (noKernel) Refresh(ids.Ino, bool) error                            { return nil }
 func (noKernel) DropPages(ids.Ino)                                      {}
 func (noKernel) ExpireAttrsIn([]ids.Ino)                                {}
-func (noKernel) AwaitsOthers(ids.Ino) func()                            { return func() {} }
+func (noKernel) AwaitsOthers(ids.Ino, bool) func()                      { return func() {} }

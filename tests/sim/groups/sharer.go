@@ -115,7 +115,7 @@ func (t *sharer) drain(ino ids.Ino) error {
 	return nil
 }
 
-func (t *sharer) refresh(ino ids.Ino) error {
+func (t *sharer) refresh(ino ids.Ino, _ bool) error {
 	delay := pick(t.s.rng, 0, time.Millisecond, 20*time.Millisecond)
 	if t.slow {
 		delay = pick(t.s.rng, 0, time.Second, 3*time.Second)

@@ -84,7 +84,7 @@ func NewFS(t testing.TB, cfg vfs.Config) *vfs.FS {
 func (k *Kernel) OnQueued(uint32, ids.Subgroup, []byte) {}
 
 // Refresh does nothing.
-func (k *Kernel) Refresh(ids.Ino) error { return nil }
+func (k *Kernel) Refresh(ids.Ino, bool) error { return nil }
 
 // DropPages does nothing.
 func (k *Kernel) DropPages(ids.Ino) {}
@@ -93,4 +93,4 @@ func (k *Kernel) DropPages(ids.Ino) {}
 func (k *Kernel) ExpireAttrsIn([]ids.Ino) {}
 
 // AwaitsOthers does nothing.
-func (k *Kernel) AwaitsOthers(ids.Ino) func() { return func() {} }
+func (k *Kernel) AwaitsOthers(ids.Ino, bool) func() { return func() {} }
