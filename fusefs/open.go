@@ -132,7 +132,9 @@ func (f *filesystem) openExisting(ctx *vfs.Caller, in *fuse.CreateIn, name strin
 		f.Forget(out.NodeId, 1)
 		return err
 	}
-	f.handles.file(out.Fh).replyWithSize(out)
+	if h := f.handles.file(out.Fh); h.file.SizeAtOpen > 0 || in.Flags&syscall.O_TRUNC != 0 { // 0 may mean unknown
+		h.replyWithSize(out)
+	}
 	return nil
 }
 

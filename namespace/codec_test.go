@@ -25,7 +25,7 @@ var ops = []Op{
 	Intend{Holder{1, 2}, []Claim{{3, Contents, 4}}, []Blocker{{5, 6, true}}},
 	Return{Holder{1, 2}, []Claim{{3, Paths, 4}}, []Claim{{5, Listing, 6}}, true, true, true, []ids.Ino{7}},
 	Share{
-		Holder: Holder{1, 2}, Seq: 3, Reset: true, Stalled: true, Keep: []Grant{{FileRef{4, 5}, Uses}},
+		Holder: Holder{1, 2}, Seq: 3, Reset: true, Pausing: true, Stalled: true, Keep: []Grant{{FileRef{4, 5}, Uses}},
 		Answers:  []FileRecall{{1, 6, 7, Grant{FileRef{4, 5}, MayBuffer}}},
 		Overdue:  []FileRecall{{6, 1, 8, Grant{FileRef{4, 9}, Caches}}},
 		Requests: []FileRequest{{FileRef{4, 9}, UsesFile, CachesPages, true, false}},

@@ -107,6 +107,7 @@ type Sharing struct {
 
 	grants      uint64        // number of files and directories to which the mount has rights
 	drainingAt  hlc.Timestamp // of the latest Share.Draining
+	pausedAt    hlc.Timestamp // of the latest Share.Pausing
 	chargedTo   hlc.Timestamp // the delays before this time are included in forgivenAt
 	forgivenAt  hlc.Timestamp // when the mount's slow answers no longer count
 	bannedUntil hlc.Timestamp
@@ -116,6 +117,11 @@ type Sharing struct {
 // working on a recall.
 func (s *Sharing) IsDraining(r FileRecall, now hlc.Timestamp) bool {
 	return s.drainingAt > r.At && now-s.drainingAt < hlc.Timestamp(SilencePatience)
+}
+
+// PausedFor reports whether a recall has met a pause of the mount; see Share.Pausing.
+func (s *Sharing) PausedFor(r FileRecall) bool {
+	return s.pausedAt != 0 && r.At-s.pausedAt < hlc.Timestamp(MaxPause)
 }
 
 // SharingKey returns the key of a node's or a client's Sharing.
@@ -160,6 +166,7 @@ func (d *decoder) sharing() Sharing {
 		Seq:         d.Uvarint(),
 		grants:      d.Uvarint(),
 		drainingAt:  d.timestamp(),
+		pausedAt:    d.timestamp(),
 		chargedTo:   d.timestamp(),
 		forgivenAt:  d.timestamp(),
 		bannedUntil: d.timestamp(),
@@ -171,7 +178,7 @@ func (d *decoder) sharing() Sharing {
 
 func (s *Sharing) encode() []byte {
 	b := codec.AppendUvarints(nil, uint64(s.Incarnation), s.Seq, s.grants,
-		uint64(s.drainingAt), uint64(s.chargedTo), uint64(s.forgivenAt), uint64(s.bannedUntil))
+		uint64(s.drainingAt), uint64(s.pausedAt), uint64(s.chargedTo), uint64(s.forgivenAt), uint64(s.bannedUntil))
 	b = codec.AppendBool(b, s.Revoked)
 	b = appendFileRecalls(b, s.Recalls)
 	return appendFileRecalls(b, s.Waits)

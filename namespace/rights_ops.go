@@ -2,6 +2,7 @@ package namespace
 
 import (
 	"slices"
+	"time"
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
@@ -20,6 +21,9 @@ const (
 	MaxGrants = 1 << 17
 )
 
+// MaxPause is how long a recall waits for a mount that has announced a live upgrade.
+const MaxPause = 5 * time.Second
+
 // Share is the one operation by which a mount asks for rights to files, gives them up, and recalls
 // those of others. A mount has one Share in flight, and may repeat that if its outcome is unknown.
 //
@@ -35,6 +39,9 @@ type Share struct {
 	NoRights bool
 	// Draining says that the holder is alive, and still working on a recall.
 	Draining bool
+	// Pausing says that the holder is about to pass its open files to a later incarnation. Its kernel keeps serving
+	// them meanwhile. So the recalls of the next MaxPause wait for that long, and a Reset does not end them.
+	Pausing bool
 	// Stalled says that a group has stalled lately. That may excuse a mount that is draining.
 	Stalled bool
 
@@ -80,7 +87,10 @@ func (o Share) apply(c *change) (errs.Kind, []byte) {
 		return kind, nil
 	}
 	if o.Reset {
-		t.end(self)
+		t.reset(self)
+	}
+	if o.Pausing {
+		s.pausedAt = t.now
 	}
 	s.Incarnation = o.Holder.Incarnation
 	s.Seq = o.Seq
@@ -95,6 +105,8 @@ func (o Share) apply(c *change) (errs.Kind, []byte) {
 			t.revoke(r.Holder)
 		case o.Stalled: // the delay so far is not the holder's fault
 			t.sharing(r.Holder).chargedTo = t.now
+		case t.uncharged(r) >= hlc.Timestamp(RevokeAfter):
+			t.charge(r)
 		}
 	}
 	for _, g := range o.Keep {
@@ -129,6 +141,9 @@ func (o Share) apply(c *change) (errs.Kind, []byte) {
 // group is down. A hostile writer can say the same, so the time counts towards a ban. The holder of a cache
 // gets more time only during a stall, and never more than MaxStall.
 func (o Share) spares(holder *Sharing, r FileRecall, now hlc.Timestamp) bool {
+	if holder.PausedFor(r) && now-r.At < hlc.Timestamp(MaxPause) {
+		return true
+	}
 	if !holder.IsDraining(r, now) {
 		return false
 	}
@@ -163,7 +178,7 @@ func (Share) Footprint() footprint.Set { return footprint.Set{} }
 // Encode implements Op.
 func (o Share) Encode() []byte {
 	b := codec.AppendUvarints(o.Holder.begin(codeShare), o.Seq)
-	for _, flag := range [...]bool{o.Reset, o.NoRights, o.Draining, o.Stalled} {
+	for _, flag := range [...]bool{o.Reset, o.NoRights, o.Draining, o.Pausing, o.Stalled} {
 		b = codec.AppendBool(b, flag)
 	}
 	b = appendGrants(b, o.Keep)
@@ -208,6 +223,7 @@ func (d *decoder) share(h Holder) Share {
 		Reset:    d.Bool(),
 		NoRights: d.Bool(),
 		Draining: d.Bool(),
+		Pausing:  d.Bool(),
 		Stalled:  d.Bool(),
 		Keep:     codec.List(d.Count(MaxClaims), d.grant),
 		Answers:  d.fileRecalls(MaxClaims),

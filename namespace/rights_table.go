@@ -151,25 +151,31 @@ func (t *rightsTable) withdraw(r FileRecall) {
 	waiter.Waits = slices.DeleteFunc(waiter.Waits, same)
 }
 
-// answer ends a recall, and charges its holder for the time that it has taken. Recalls that were
-// waiting at the same time count once, because one pause of the holder delays them all.
+// answer ends a recall, and bans its holder if that has used up its budget.
 func (t *rightsTable) answer(r FileRecall) {
 	t.withdraw(r)
+	t.charge(r)
 	s := t.sharing(r.Holder)
-	patience := RevokeAfter
-	if s.drainingAt > r.At && r.Rights&MayBuffer != 0 { // see Share.spares
-		patience = MaxStall
-	}
-	took := min(t.now-max(r.At, s.chargedTo), hlc.Timestamp(patience))
-	excess := took - hlc.Timestamp(promptFileAnswer)
-	if excess <= 0 {
-		return
-	}
-	s.chargedTo = t.now
-	s.forgivenAt = max(s.forgivenAt, t.now) + forgiveness*excess
-	if s.forgivenAt-t.now > forgiveness*hlc.Timestamp(fileAnswerBudget) {
+	if limit := t.now + forgiveness*hlc.Timestamp(fileAnswerBudget); s.forgivenAt > limit {
+		s.forgivenAt = limit
 		t.ban(s)
 	}
+}
+
+// charge counts the time that a recall has taken against its holder. Recalls that were waiting at the same
+// time count once, because one pause of the holder delays them all. One call counts at most RevokeAfter: if
+// the waiter has been silent for longer, the namespace itself may have been down.
+func (t *rightsTable) charge(r FileRecall) {
+	excess := min(t.uncharged(r), hlc.Timestamp(RevokeAfter)) - hlc.Timestamp(promptFileAnswer)
+	if excess > 0 {
+		s := t.sharing(r.Holder)
+		s.chargedTo = t.now
+		s.forgivenAt = max(s.forgivenAt, t.now) + forgiveness*excess
+	}
+}
+
+func (t *rightsTable) uncharged(r FileRecall) hlc.Timestamp {
+	return t.now - max(r.At, t.sharing(r.Holder).chargedTo)
 }
 
 func (t *rightsTable) ban(s *Sharing) { s.bannedUntil = t.now + hlc.Timestamp(LeaseBan) }
@@ -197,6 +203,15 @@ func (t *rightsTable) end(node ids.NodeID) {
 	for s := t.sharing(node); len(s.Waits) > 0; {
 		t.withdraw(s.Waits[0])
 	}
+}
+
+// reset is end, but leaves the recalls that have met a pause. The next incarnation must refresh the kernel.
+func (t *rightsTable) reset(node ids.NodeID) {
+	s := t.sharing(node)
+	inherited := slices.DeleteFunc(slices.Clone(s.Recalls), func(r FileRecall) bool { return !s.PausedFor(r) })
+	s.Recalls = slices.DeleteFunc(s.Recalls, s.PausedFor)
+	t.end(node)
+	s.Recalls = inherited
 }
 
 // endSharing is the part of EndHolding for rights.

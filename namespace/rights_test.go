@@ -51,6 +51,7 @@ func randomShare(rng *rand.Rand, self ids.NodeID, s Sharing) Share {
 		Holder:  Holder{self, 1},
 		Seq:     s.Seq + 1,
 		Reset:   s.Incarnation == 0 || s.Revoked || s.bannedUntil != 0 || rng.IntN(10) == 0,
+		Pausing: rng.IntN(1000) == 0,
 		Keep:    []Grant{{file(), Rights(rng.Uint32())}, {file().Dir(), Rights(rng.Uint32()) | Privileges.Marks()}},
 		Answers: s.Recalls[:rng.IntN(len(s.Recalls)+1)],
 		Requests: []FileRequest{{

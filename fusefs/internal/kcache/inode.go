@@ -110,6 +110,11 @@ func (c *Cache) Open(ctx *vfs.Caller, h *Handle, n *Inode, flags uint32, killPri
 	if !mayHaveRegrown {
 		c.pages.noticeEarlierTruncate(n)
 	}
+	// After O_TRUNC the kernel sets the size to 0, even if another mount has written since.
+	resetsSize := flags&unix.O_TRUNC != 0 && (vfs.IsReadable(flags) || n.file().readers.Load() > 0)
+	if resetsSize {
+		c.ExpectSizeReply(n)
+	}
 	keep, err = c.fs.Open(ctx, h.Handle, killPrivileges)
 	if mayHaveRegrown {
 		n.truncatedClosed.CompareAndSwap(true, err != nil || h.SizeAtOpen < n.maxSize.Load())
@@ -124,6 +129,10 @@ func (c *Cache) Open(ctx *vfs.Caller, h *Handle, n *Inode, flags uint32, killPri
 	}
 	if flags&unix.O_TRUNC != 0 {
 		n.NoteSize(0)
+	}
+	if resetsSize && h.SizeAtOpen > 0 {
+		c.pages.askForRevalidation(n)
+		c.pages.markStale(n.Ino)
 	}
 	if err == nil {
 		c.finishOpen(h)
@@ -143,9 +152,10 @@ func (c *Cache) catchUpSize(ctx *vfs.Caller, h *Handle) {
 		return
 	}
 	least, _ := n.Size.Get()
-	mayBeShort := h.SizeAtOpen > max(least, n.minSize.Load())
-	changed := h.SizeAtOpen != n.sentSize.Load() // possibly by this kernel
-	if mayBeShort || changed && (c.fs.IsShared(&n.File) || c.pages.isStale(n)) {
+	if h.SizeAtOpen == n.sentSize.Load() && h.SizeAtOpen <= max(least, n.minSize.Load()) {
+		return
+	}
+	if c.fs.IsShared(&n.File) || c.pages.isStale(n) { // otherwise the kernel has made the change itself
 		c.pages.markStale(n.Ino)
 		c.unlessDown(ctx, n, c.pages.refresh)
 	}

@@ -96,7 +96,8 @@
 //	LE9  When a change returns, no other mount that has its rights caches older pages or an older size.
 //	     A mount starts to drop its pages before another can revoke its rights.
 //	LE10 A mount that does not answer a recall of rights delays a call by about namespace.RevokeAfter. A writer
-//	     that says that it is draining may take namespace.MaxStall, and longer while a group is down.
+//	     that says that it is draining may take namespace.MaxStall, and longer while a group is down. A mount
+//	     that has announced a live upgrade may take namespace.MaxPause.
 //	LE11 A write that a mount had buffered when it lost its rights undoes no later change of another mount.
 //	     The shard refuses the write instead.
 package lease

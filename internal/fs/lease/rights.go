@@ -55,6 +55,7 @@ type Sharer struct {
 	look     bool             // another mount may have changed the Sharing
 	renew    bool             // the next round must be linearizable
 	speak    bool             // the next round must be a Share, even an empty one
+	pausing  bool             // for the next Share
 
 	confirmedAt  time.Duration // when the latest successful linearizable round began
 	rounds       uint64        // rounds that have begun

@@ -50,6 +50,7 @@ func (s *Sharer) nextShareLocked() *namespace.Share {
 		Seq:      s.seq + 1,
 		Reset:    !s.joined,
 		NoRights: s.h.cfg.Disabled,
+		Pausing:  s.pausing,
 		Stalled:  s.h.cfg.Monotonic() < s.excusedUntil,
 		Keep:     s.returnsLocked(),
 	}
@@ -75,6 +76,7 @@ func (s *Sharer) nextShareLocked() *namespace.Share {
 		return nil
 	}
 	s.speak = false
+	s.pausing = false
 	s.seq++
 	return op
 }
@@ -235,8 +237,10 @@ func (s *Sharer) readLocked(ctx context.Context) (err error) {
 		s.look = true
 		s.renew = s.renew || renews
 		return err
-	case !s.joined: // others may be waiting for an earlier incarnation
-		s.speak = s.speak || len(sharing.Recalls) > 0
+	case !s.joined:
+		// Others may be waiting for an earlier incarnation. If that has paused, the answers need its open files, so
+		// the first Share is left to Observe.
+		s.speak = s.speak || len(sharing.Recalls) > 0 && !slices.ContainsFunc(sharing.Recalls, sharing.PausedFor)
 	case sharing.Incarnation != s.h.cfg.Self.Incarnation || sharing.Seq != s.seq || sharing.Revoked:
 		s.speak = true // the state that was read may be old, so the namespace decides
 		return nil

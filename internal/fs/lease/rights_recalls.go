@@ -102,8 +102,10 @@ func (s *Sharer) yieldLocked(r namespace.FileRecall) {
 		return
 	}
 	s.h.tasks.Go(func() {
+		pause := time.Millisecond
 		for comply(r.File.Ino) != nil && s.h.router.Err() == nil {
-			_ = s.h.tasks.Sleep(context.Background(), retryInterval)
+			_ = s.h.tasks.Sleep(context.Background(), pause)
+			pause = min(2*pause, retryInterval)
 		}
 		s.h.mu.Lock()
 		defer s.h.mu.Unlock()

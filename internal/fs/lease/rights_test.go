@@ -314,3 +314,31 @@ func TestRightsAfterPowerCut(t *testing.T) {
 		}
 	})
 }
+
+// LE8: stat(2) waits for a writer that has the rights to a single file.
+func TestStatRecallsSingleFile(t *testing.T) {
+	runUsers(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *user) {
+		writer.Open(shared, false)
+		writer.write(shared, true)
+		reader.stat(fileRef(101))
+		reader.stat(shared)
+		if writer.drains.Load() != 1 {
+			t.Error("the writer has not drained the file")
+		}
+	})
+}
+
+// LE10: a writer waits for a reader that is being upgraded. A hostile reader cannot keep claiming that.
+func TestPausingReader(t *testing.T) {
+	runUsers(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *user) {
+		reader.delay.Store(int64(namespace.MaxPause + time.Second))
+		for _, want := range []time.Duration{namespace.MaxPause, namespace.MaxPause, 0} {
+			reader.openToRead(shared)
+			must(0, reader.m.ReturnAll(t.Context()))
+			if took := timed(func() { writer.write(shared, true) }); took < want || took > want+time.Second/2 {
+				t.Errorf("the writer has waited for %v, want %v", took, want)
+			}
+			time.Sleep(2 * time.Second)
+		}
+	})
+}

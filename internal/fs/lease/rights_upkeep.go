@@ -127,12 +127,20 @@ func (s *Sharer) recordReadersLocked(ctx context.Context) error {
 	})
 }
 
-// returnAll gives up all rights but the uses of the open files.
+// returnAll gives up all rights but the uses of the open files. A mount that still has readers is pausing for
+// a live upgrade, and returnAll announces that.
 func (s *Sharer) returnAll(ctx context.Context) error {
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()
 	s.yieldPrivilegesLocked()
-	return s.awaitLocked(ctx, func() bool { return len(s.dirty) == 0 && s.inFlight == nil && !s.isDrainingLocked() })
+	if s.readers > 0 && s.joined {
+		s.pausing = true
+		s.speak = true
+		s.h.startLocked(&s.exchanger)
+	}
+	return s.awaitLocked(ctx, func() bool {
+		return len(s.dirty) == 0 && !s.pausing && s.inFlight == nil && !s.isDrainingLocked()
+	})
 }
 
 // filesLocked iterates over the files of a directory, in a fixed order.

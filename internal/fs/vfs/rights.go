@@ -221,7 +221,7 @@ func (fs *FS) Announce(ctx context.Context, sub ids.Subgroup, op []byte) error {
 		return err
 	}
 	if ino := writtenBy(sub, op); fs.IsOpen(ino) {
-		_ = fs.kernel.Refresh(ino, isTruncate(op)) // it fails during a pause, after which all files are refreshed
+		_ = fs.kernel.Refresh(ino, isTruncate(op)) // if it fails, the invalidation that Bypassed has scheduled follows
 	}
 	return nil
 }

@@ -132,10 +132,12 @@ func (t *sharer) refresh(ino ids.Ino, _ bool) error {
 // attr reads a file from its data shard.
 func (t *sharer) attr(ino ids.Ino) (contents.Attr, error) {
 	_ = t.drain(ino)
-	state, err := t.m.router.ReadLatest(index.NewScope(context.Background()), ids.ShardOf(ino, dataShards))
-	if err != nil {
+	sub := ids.ShardOf(ino, dataShards)
+	if err := t.m.router.AwaitLatest(context.Background(), sub); err != nil {
 		return contents.Attr{}, err
 	}
+	// A run retains so little history that a state with a fixed timestamp could expire during a fault.
+	state := t.m.router.Applied(index.NewScope(context.Background()), sub)
 	a, _ := contents.Stat(state, ino)
 	return a, state.Err()
 }
@@ -225,17 +227,24 @@ func (t *sharer) write(w *worker, i int) {
 	ref := sharedFile(i)
 	t.noteCrashes()
 	write := &sharedWrite{file: i, began: t.s.now(), follows: t.returned[i]}
+	write.operation = &operation{id: -1, mount: t.m} // until it is submitted
 	w.check(t.rights.BeforeChange(ctx, ref), "BeforeChange")
 	until := t.rights.AloneUntil(ref)
 	op := pick[contents.Op](w.rng, contents.Append{Ino: ref.Ino}, contents.Write{Ino: ref.Ino, AloneUntil: until})
 	_, write.overwrites = op.(contents.Write)
 	encoded := contents.WithAuthor(op.Encode(), ids.Author{Node: w.id})
 	t.files[i].buffering = until != 0
+	if until != 0 && w.rng.IntN(4) == 0 {
+		t.holdBack(w, write)
+	}
 	write.pendingCall = w.submit(ids.ShardOf(ref.Ino, dataShards), encoded, []byte{1}, false)
 	t.files[i].buffering = false
 	t.writes[write.operation] = write
 	t.files[i].pending = append(t.files[i].pending, write)
 	t.files[i].drop()
+	if write.buffered {
+		return
+	}
 	write.buffered = until != 0 && t.rights.Remaining(ref, namespace.MayBuffer) > 0
 	if write.buffered {
 		t.buffered++
@@ -250,6 +259,21 @@ func (t *sharer) write(w *worker, i int) {
 	}
 	write.returned = t.s.now()
 	t.returned[i] = append(t.returned[i], write)
+}
+
+// holdBack lets a write return before it is submitted, as one in a batch does. At times the mount is cut off
+// meanwhile, for long enough to lose its rights.
+func (t *sharer) holdBack(w *worker, write *sharedWrite) {
+	t.buffered++
+	write.buffered = true
+	write.returned = t.s.now()
+	t.returned[write.file] = append(t.returned[write.file], write)
+	delay := t.s.delay(100 * time.Millisecond)
+	if w.id.IsClient() && w.rng.IntN(4) == 0 {
+		delay = 2 * namespace.RevokeAfter
+		w.deafUntil = max(w.deafUntil, t.s.now()+delay)
+	}
+	w.sleep(delay)
 }
 
 // onEffect is called when an operation has first succeeded, with the state after it.
