@@ -50,16 +50,18 @@ func TestLTP(t *testing.T) {
 	needSuite(t, *ltp, "lib/libltp.a")
 	programs := ltpCases(t)
 	names := chosen(t, slices.Sorted(maps.Keys(programs)))
-	w := newWorkspace(t, false)
-	mustSucceed(t, mountpoint.Remount(cluster.mount(0), 0)) // suid and dev
+	cluster.start(t)
+	mount := suiteMountOf("c")
+	mustSucceed(t, mountpoint.Remount(mount.dir, 0)) // suid and dev
+	var queued uint64
 	env := installLTP(t)
 	const parallelism = 1 // some cases race for the first free loop device
 	reportSuite(t, "LTP", inParallel(parallelism, names, func(name string) outcome {
-		r := runLTP(filepath.Join(cluster.mount(0), w.dir, name), env, programs[name])
+		r := runLTP(filepath.Join(mount.dir, name), env, programs[name])
 		skip := ""
 		switch {
 		case r.code == commandNotFound, errors.Is(r.err, errTimedOut):
-		case r.code == ltpNotApplicable:
+		case r.code == ltpNotApplicable, slices.Contains(sysctlCases, name):
 			skip = ltpReason(r.out)
 		case strings.Contains(r.out, "the case mounts another filesystem"), r.err == nil && !r.usedDir:
 			skip = "does not use dfs"
@@ -70,10 +72,20 @@ func TestLTP(t *testing.T) {
 			}
 		}
 		o := outcome{part: strings.TrimRight(strings.TrimSuffix(name, "_64"), "0123456789ABCDEF")}
-		o.verdict(name, skip, ltpExcluded[name], r.err, r.out)
+		exclusion := ""
+		if strings.Contains(r.out, "TFAIL") { // the case has reached its checks
+			exclusion = ltpExcluded[name]
+		}
+		o.verdict(name, skip, exclusion, r.err, r.out)
+		if diskIsFilling() { // the history keeps the files that the case has deleted
+			queued += mount.queued()
+			if err := errors.Join(mount.remove(), cluster.startNodes("c"), mountpoint.Remount(mount.dir, 0)); err != nil {
+				t.Errorf("after %s: %v", name, err)
+			}
+		}
 		return o
 	}))
-	fmt.Println("changes queued for write-back:", suiteMountOf("c").queued())
+	fmt.Println("changes queued for write-back:", queued+mount.queued())
 }
 
 // ltpCases returns the command line of each case.

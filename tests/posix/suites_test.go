@@ -34,6 +34,9 @@ const (
 	suiteDir     = "/run/suite" // where a case finds its suite
 )
 
+// sysctlCases fail unless they can change a sysctl, which the sandbox forbids.
+var sysctlCases = []string{"fcntl35", "fcntl35_64", "generic/460", "generic/597", "generic/598"}
+
 // needSuite skips the test unless the directory of its suite is given. built is a file that the
 // suite's build makes.
 func needSuite(t *testing.T, dir, built string) {
@@ -151,6 +154,7 @@ type outcome struct {
 // verdict counts a case as skipped if skip has a reason, as passed if err is nil, and otherwise as
 // failed, unless exclusion names an entry of exclusions.txt. It prints a line, because a run takes long.
 func (o *outcome) verdict(name, skip, exclusion string, err error, output string) {
+	output = output[max(0, len(output)-4000):]
 	switch {
 	case skip != "":
 		o.skipped++
@@ -160,11 +164,11 @@ func (o *outcome) verdict(name, skip, exclusion string, err error, output string
 		fmt.Printf("%s passed\n", name)
 	case exclusion != "" && !errors.Is(err, errTimedOut):
 		o.excluded++
-		fmt.Printf("%s excluded: %s\n", name, exclusion)
+		fmt.Printf("%s excluded: %s\n%s\n", name, exclusion, output)
 	default:
 		o.failed++
 		o.failures = append(o.failures, fmt.Sprintf("%s: %v", name, err))
-		fmt.Printf("%s FAILED: %v\n%s\n", name, err, output[max(0, len(output)-4000):])
+		fmt.Printf("%s FAILED: %v\n%s\n", name, err, output)
 	}
 }
 

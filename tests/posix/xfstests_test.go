@@ -31,6 +31,7 @@ var xfstestsExcluded = map[string]string{
 	"generic/424": "statx",
 	"generic/504": "F_GETLK, /proc/locks",
 	"generic/568": "fallocate",
+	"generic/701": "fallocate",
 }
 
 // Every excluded third-party test refers to an entry in exclusions.txt.
@@ -60,10 +61,9 @@ func TestXfstests(t *testing.T) {
 	needSuite(t, *xfstests, "tests/generic/group.list")
 	names := chosen(t, xfstestsCases(t))
 	cluster.start(t)
-	mustSucceed(t, cluster.startNodes("scratch"))
 	test := suiteMountOf("c")
 	scratch := suiteMountOf("scratch")
-	mustSucceed(t, errors.Join(test.stop(), scratch.stop())) // xfstests mounts them with its own options
+	mustSucceed(t, errors.Join(test.stop(), scratch.create())) // xfstests mounts them with its own options
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	mustSucceed(t, err)
 	defer listener.Close()
@@ -71,27 +71,62 @@ func TestXfstests(t *testing.T) {
 	go serveMounts(listener, map[string]suiteMount{test.data: test, scratch.data: scratch}, &queued)
 
 	dir := filepath.Join(cluster.dir, "xfstests")
-	installScripts(t, dir, "mount", "umount", "df")
+	installScripts(t, dir, "mount", "umount", "df", "xfstest")
 	mustSucceed(t, os.WriteFile(dir+"/functions", []byte(limits), 0o644))
 	mustSucceed(t, os.WriteFile(dir+"/options", nil, 0o644)) // to ignore the host's settings
-	check := []string{
-		"env", "PATH=" + dir + ":" + os.Getenv("PATH"), "TMPDIR=/tmp", "FSTYP=fuse", "FUSE_SUBTYP=.dfs", "DIFF_LENGTH=40",
-		"RESULT_BASE=" + dir + "/results", "HOST_OPTIONS=" + dir + "/options", "BASH_ENV=" + dir + "/functions",
+	runner := []string{
+		"env", "PATH=" + dir + ":" + os.Getenv("PATH"), "TMPDIR=/tmp", "FSTYP=fuse", "FUSE_SUBTYP=.dfs",
+		"HOST_OPTIONS=" + dir + "/options", "BASH_ENV=" + dir + "/functions",
 		"TEST_DEV=" + test.data, "TEST_DIR=" + test.dir, "SCRATCH_DEV=" + scratch.data, "SCRATCH_MNT=" + scratch.dir,
-		fmt.Sprint("DFS_MOUNT_PORT=", listener.Addr().(*net.TCPAddr).Port), "./check",
+		fmt.Sprint("DFS_MOUNT_PORT=", listener.Addr().(*net.TCPAddr).Port), "xfstest",
 	}
 	reportSuite(t, "xfstests", inParallel(1, names, func(name string) outcome {
-		out, _, err := sandboxed(*xfstests, suiteDir, nil, append(slices.Clip(check), name)...)
-		_, skip, _ := strings.Cut(out, "[not run] ")
-		skip, _, _ = strings.Cut(skip, "\n")
-		if err == nil && !strings.Contains(out, "Ran: "+name) {
-			err = errors.New("xfstests has not run the case")
-		}
 		o := outcome{part: name}
+		if need := unmetNeed(name); need != "" {
+			o.verdict(name, "not started, because it calls "+need, "", nil, "")
+			return o
+		}
+		out, _, err := sandboxed(*xfstests, suiteDir, nil, append(slices.Clip(runner), name)...)
+		skip := ""
+		if err == nil {
+			_, skip, _ = strings.Cut(out, "[not run] ")
+			skip, _, _ = strings.Cut(skip, "\n")
+		}
 		o.verdict(name, skip, xfstestsExcluded[name], err, out)
+		queued.Add(scratch.queued())
+		err = scratch.stop()
+		if o.failed > 0 || diskIsFilling() { // what the case has left must not fail the next one
+			queued.Add(test.queued())
+			err = errors.Join(err, test.remove(), scratch.remove(), test.create(), scratch.create())
+		}
+		if err != nil {
+			t.Errorf("after %s: %v", name, err)
+		}
 		return o
 	}))
-	fmt.Println("changes queued for write-back:", queued.Load())
+	fmt.Println("changes queued for write-back:", queued.Load()+test.queued())
+}
+
+// unmetNeeds matches the calls with which a case skips itself, because they need a block device or an
+// operation that dfs lacks. A call that is indented may be conditional, and does not match.
+var unmetNeeds = regexp.MustCompile(`(?m)^(_require_(` +
+	`(scratch|test)_(reflink|dedupe)|scratch_(encryption|verity|swapfile|shutdown)|dm_target|log_writes|quota|` +
+	`(block|local)_device "?\$(SCRATCH|TEST)_DEV"?|xfs_io_command "?(fiemap|fcollapse|finsert|exchangerange)"?` +
+	`)|_scratch_mkfs_sized)\s`)
+
+// unmetNeed returns the call that keeps a case from running, or "" if it knows of none.
+func unmetNeed(name string) string {
+	if slices.Contains(sysctlCases, name) {
+		return "sysctl"
+	}
+	script, _ := os.ReadFile(filepath.Join(*xfstests, "tests", name)) // an unreadable case fails when it runs
+	return strings.TrimSpace(string(unmetNeeds.Find(script)))
+}
+
+// diskIsFilling reports whether the clusters use more than a quarter of their disk.
+func diskIsFilling() bool {
+	var disk unix.Statfs_t
+	return unix.Statfs(cluster.dir, &disk) != nil || disk.Bfree < disk.Blocks/4*3
 }
 
 // xfstestsCases returns the generic cases of the chosen group.
@@ -137,6 +172,22 @@ func serveMounts(listener net.Listener, mounts map[string]suiteMount, queued *at
 	}
 }
 
+// create starts a new cluster, and leaves the mount stopped.
+func (m suiteMount) create() error {
+	if err := cluster.startNodes(filepath.Base(m.cluster)); err != nil {
+		return err
+	}
+	return m.stop()
+}
+
+// remove stops the cluster and deletes its files.
+func (m suiteMount) remove() error {
+	if err := errors.Join(m.stop(), cluster.dfs("dev", "stop", m.cluster)); err != nil {
+		return err
+	}
+	return os.RemoveAll(m.cluster)
+}
+
 var mountSettings = regexp.MustCompile(`(?m)^(suid|dev|atime) = .*\n`)
 
 // start starts the node or the client, unless it is running.
@@ -162,8 +213,15 @@ func (m suiteMount) start(options string) error {
 	return cluster.dfs("dev", "restart", m.cluster, nodeID(0))
 }
 
-// stop ends the node or the client, which unmounts it.
+// stop ends the node or the client, if it is running, which unmounts it.
 func (m suiteMount) stop() error {
+	state := mountpoint.StateOf(m.dir)
+	if state == mountpoint.Free {
+		return nil
+	}
+	if state == mountpoint.Stale {
+		return fmt.Errorf("the process of %s has crashed", m.dir)
+	}
 	text, err := os.ReadFile(filepath.Join(m.data, "lock"))
 	if err != nil {
 		return err
