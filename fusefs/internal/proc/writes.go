@@ -21,7 +21,7 @@ func (in Syscall) WriteFlags(ino uint64, offset int64, appends bool) (flags []ui
 	switch {
 	case in.number == unix.SYS_PWRITEV2:
 		given := uint32(in.args[5])
-		if Appends(given, appends) != appends && !in.mayBeFile(int32(in.args[0]), ino) {
+		if Appends(given, appends) != appends && in.isOtherFile(int32(in.args[0]), ino) {
 			return nil // the caller of an asynchronous write has gone on to another file
 		}
 		return []uint32{given}
@@ -72,8 +72,18 @@ func (w queuedWrite) mayCover(offset int64) bool {
 
 // mayBeFile reports whether a descriptor of the caller may belong to an inode.
 func (in Syscall) mayBeFile(fd int32, ino uint64) bool {
-	found := statusField(procFile(in.thread, fmt.Sprint("fdinfo/", fd)), "ino")
-	return fd < 0 || found == strconv.FormatUint(ino, 10)
+	return fd < 0 || in.inodeOf(fd) == strconv.FormatUint(ino, 10)
+}
+
+// isOtherFile reports whether a descriptor of the caller is known not to belong to an inode.
+func (in Syscall) isOtherFile(fd int32, ino uint64) bool {
+	found := in.inodeOf(fd)
+	return found != "" && found != strconv.FormatUint(ino, 10)
+}
+
+// inodeOf returns the inode number of a descriptor of the caller in decimal, or "".
+func (in Syscall) inodeOf(fd int32) string {
+	return statusField(procFile(in.thread, fmt.Sprint("fdinfo/", fd)), "ino")
 }
 
 const (
