@@ -40,6 +40,8 @@ type fileState struct {
 	remote  remoteChanges
 	waiting waitingChanges
 	readers atomic.Int32 // handles that can read
+
+	directWriters atomic.Int32 // handles that were opened for writing with O_DIRECT
 }
 
 // emptyFileState is shared by all files that have not been opened. It must not be modified.
@@ -161,10 +163,13 @@ func (c *Cache) catchUpSize(ctx *vfs.Caller, h *Handle) {
 	}
 }
 
-// countReader adds delta to the readers of a file if the handle is one.
-func (h *Handle) countReader(delta int32) {
+// count adds delta to those of the file's counts that include the handle.
+func (h *Handle) count(delta int32) {
 	if vfs.IsReadable(h.Flags) {
 		h.n.mutableFile().readers.Add(delta)
+	}
+	if vfs.IsWritable(h.Flags) && h.Flags&unix.O_DIRECT != 0 {
+		h.n.mutableFile().directWriters.Add(delta)
 	}
 }
 
@@ -187,7 +192,7 @@ func (c *Cache) OpenCreated(
 // O_RDWR handles are exempt on kernels before 6.6, which reject shared mappings of direct handles. For an
 // append-only file that is welcome, since a mapping could overwrite it.
 func (c *Cache) finishOpen(h *Handle) {
-	h.countReader(1)
+	h.count(1)
 	appends := h.Flags&unix.O_APPEND != 0 && vfs.IsWritable(h.Flags)
 	h.Direct = appends && (c.directMmap || !h.mayMap()) || h.AppendOnly()
 	if c.writeback.opened(h); vfs.IsWritable(h.Flags) {
@@ -197,7 +202,7 @@ func (c *Cache) finishOpen(h *Handle) {
 
 // Release must be called when a handle, and so every mapping made through it, is gone.
 func (c *Cache) Release(h *Handle) {
-	h.countReader(-1)
+	h.count(-1)
 	h.n.file().eof.onRelease(h)
 	c.writeback.released(h)
 }
@@ -211,7 +216,7 @@ func (h *Handle) Save() SavedHandle { return SavedHandle{h.Direct, h.maps.Load()
 // RestoreHandle is the inverse of Handle.Save. h.Handle must be set.
 func (c *Cache) RestoreHandle(h *Handle, n *Inode, saved SavedHandle) {
 	h.n, h.Direct = n, saved.Direct
-	h.countReader(1)
+	h.count(1)
 	c.pages.askForRevalidation(n) // another node may have truncated it during the pause
 	n.mutableFile().eof.everRead.Store(true)
 	c.writeback.opened(h)
