@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -93,6 +94,29 @@ func TestAppendFlags(t *testing.T) {
 		got := w.at(0, root).open(name, unix.O_RDONLY, 0).call(0, request{Op: "pread", A: 1 << 16}).Data
 		if !bytes.Equal(got, want) {
 			t.Errorf("%s: got %q, want %q", name, got, want)
+		}
+	}
+}
+
+// An asynchronous direct write keeps RWF_APPEND although another mount makes the file grow at that moment. The
+// first write to a file is the likeliest to meet that, because the kernel asks for the file's capabilities.
+func TestAsyncAppendWhileFileGrows(t *testing.T) {
+	const lines = 3
+	w := newWorkspace(t, true)
+	for round := range 60 {
+		name := fmt.Sprint("log", round)
+		direct := w.at(1, root).open(name, unix.O_CREAT|unix.O_RDWR|unix.O_DIRECT, 0o666)
+		appended := w.at(0, root).agent.begin(request{Op: "appendlines", Path: name, B: lines})
+		time.Sleep(time.Duration(round) * 300 * time.Microsecond) // to meet each phase of those appends
+		direct.call(0, request{Op: "put", Way: "aio", Data: []byte("!"), C: unix.RWF_APPEND})
+		<-appended
+		direct.close()
+		want := 1
+		for i := range lines {
+			want += len(appendedLine(0, i))
+		}
+		if got, err := os.ReadFile(filepath.Join(cluster.mount(0), w.dir, name)); len(got) != want {
+			t.Errorf("%s has %d bytes, %v; want %d", name, len(got), err, want)
 		}
 	}
 }

@@ -192,7 +192,7 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *Inode) {
 	}
 	// io_submit(2) waits for a direct write only if that extends the file. If the size grew after the kernel had chosen
 	// the offset for RWF_APPEND, the caller would be gone before the mount could see its flag. A revalidation holds
-	// the inode's lock, and so cannot come in between.
+	// the inode's lock, and so cannot come in between (findings/fuse-aio-append-stops-waiting.sh).
 	if n.file().directWriters.Load() > 0 && before.Size != n.sentSize.Load() {
 		p.askForRevalidation(n)
 	}
