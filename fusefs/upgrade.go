@@ -57,6 +57,7 @@ func (s *Server) Pause(ctx context.Context) error {
 	if err := s.f.fs.AwaitStart(ctx); err != nil {
 		return err
 	}
+	s.f.fs.AnnouncePause()
 	return s.pause(func() error { return s.quiesce(ctx) })
 }
 

@@ -43,11 +43,16 @@ func (c *cluster) recalls() (answered, revoked uint64) {
 	return answered, revoked
 }
 
-// hasStalled reports whether a busy machine has cost a mount its rights once or twice, which excuses sendfile(2).
-func (c *cluster) hasStalled() bool {
-	_, revoked := c.recalls()
-	c.t.Logf("%d revocations so far", revoked)
-	return revoked == 1 || revoked == 2
+// stallWatch returns a function that reports whether a busy machine has cost a mount its rights since the
+// last call. That excuses sendfile(2), but only twice.
+func (c *cluster) stallWatch() (stalled func() bool) {
+	_, first := c.recalls()
+	last := first
+	return func() bool {
+		before := last
+		_, last = c.recalls()
+		return last > before && last <= first+2
+	}
 }
 
 func (c *cluster) openShared(n int, name string) *os.File {
@@ -127,6 +132,7 @@ func (c *cluster) checkWritersOfOnePage() {
 func (c *cluster) checkCreatorsOfOneFile() {
 	const data = "header"
 	mounts := []int{1, leaseNodes, firstClient, secondClient}
+	stalled := c.stallWatch()
 	for round := range 40 {
 		files := make([]*os.File, len(mounts))
 		failures := make([]error, len(mounts))
@@ -142,7 +148,7 @@ func (c *cluster) checkCreatorsOfOneFile() {
 		ranks.Wait()
 		must(0, errors.Join(failures...))(c.t)
 		for _, f := range files {
-			if got := c.spliced(f); string(got) != data && !c.hasStalled() {
+			if got := c.spliced(f); string(got) != data && !stalled() {
 				c.t.Errorf("splice of %s gives %q", f.Name(), got)
 			}
 			f.Close()
@@ -153,6 +159,7 @@ func (c *cluster) checkCreatorsOfOneFile() {
 // One mount truncates a file while two others write. Once all have returned, every kernel has the same bytes.
 func (c *cluster) checkTruncationAmongWrites() {
 	files := []*os.File{c.openShared(1, "cut"), c.openShared(leaseNodes, "cut"), c.openShared(firstClient, "cut")}
+	stalled := c.stallWatch()
 	for round := range 60 {
 		failures := make([]error, len(files))
 		seen := make([]string, len(files))
@@ -175,7 +182,7 @@ func (c *cluster) checkTruncationAmongWrites() {
 		done.Wait()
 		want := string(must(os.ReadFile(c.path(2, "cut")))(c.t))
 		for i, got := range seen {
-			if (got != want || failures[i] != nil) && !c.hasStalled() {
+			if (got != want || failures[i] != nil) && !stalled() {
 				c.t.Errorf("round %d: file %d sends %d bytes, %v; want %d others", round, i, len(got), failures[i], len(want))
 			}
 		}

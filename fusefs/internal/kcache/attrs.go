@@ -49,6 +49,7 @@ func (p *pageInvalidator) beforeAttrReply(ctx *vfs.Caller, n *Inode, a *vfs.Attr
 	if n.file().eof.appending.Load() > 0 && n.invalidateMu.Lock(ctx) == nil { // see append
 		n.invalidateMu.Unlock()
 	}
+	p.protectDirectAppends(n, a.Size)
 	n.NoteSize(a.Size)
 	// The size may neither shrink (see sizeRevalidator) nor grow over a padded page.
 	if (n.SizeMayBeStale() || !reads && n.mayShowPadding() && p.isStale(n)) && !p.revalidator.unusable.Load() {

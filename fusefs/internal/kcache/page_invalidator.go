@@ -190,12 +190,7 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *Inode) {
 	if err != nil || before.Size <= n.minSize.Load() {
 		return // the next read reports any error
 	}
-	// io_submit(2) waits for a direct write only if that extends the file. If the size grew after the kernel had chosen
-	// the offset for RWF_APPEND, the caller would be gone before the mount could see its flag. A revalidation holds
-	// the inode's lock, and so cannot come in between (findings/fuse-aio-append-stops-waiting.sh).
-	if n.file().directWriters.Load() > 0 && before.Size != n.sentSize.Load() {
-		p.askForRevalidation(n)
-	}
+	p.protectDirectAppends(n, before.Size)
 	n.NoteSize(before.Size)                          // raises maxSize before the kernel can have that size
 	old := n.minSize.Swap(before.Size)               // first, so that a concurrent NoteSize prevails
 	after, err := p.reads.ReportedAttr(ctx, &n.File) // a local truncation may have come in between

@@ -222,6 +222,7 @@ func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error
 		return err
 	}
 	err = r.lock(ctx)
+	r.n.mutableFile().remote.unreachable.Store(true)
 	r.n.file().remote.sizeInReply.Store(false)
 	m.markStale(r.n.Ino) // so that invalidateNow makes up for any growth that it has left to r
 	return err
@@ -403,6 +404,7 @@ type remoteChanges struct {
 	// asked counts the calls of askForRevalidation that no revalidation has followed yet.
 	asked       atomic.Int32
 	sizeInReply atomic.Bool  // see ExpectSizeReply
+	unreachable atomic.Bool  // a revalidation has failed for a lasting reason
 	inodeCtime  atomic.Int64 // see noteInode
 
 	locked lockedPages

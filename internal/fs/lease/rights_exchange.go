@@ -132,6 +132,7 @@ func (s *Sharer) shareLocked(ctx context.Context) (err error) {
 	tasks.Unlocked(&s.h.mu, func() { result, at, err = s.submit(ctx, op) })
 	if errs.KindOf(err) == errs.Busy {
 		s.inFlight = nil
+		s.pausing = s.pausing || op.Pausing
 		s.startOverLocked()
 		return nil
 	}

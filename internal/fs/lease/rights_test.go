@@ -334,6 +334,7 @@ func TestPausingReader(t *testing.T) {
 		reader.delay.Store(int64(namespace.MaxPause + time.Second))
 		for _, want := range []time.Duration{namespace.MaxPause, namespace.MaxPause, 0} {
 			reader.openToRead(shared)
+			reader.AnnouncePause()
 			must(0, reader.m.ReturnAll(t.Context()))
 			if took := timed(func() { writer.write(shared, true) }); took < want || took > want+time.Second/2 {
 				t.Errorf("the writer has waited for %v, want %v", took, want)

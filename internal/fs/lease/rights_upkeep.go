@@ -127,17 +127,23 @@ func (s *Sharer) recordReadersLocked(ctx context.Context) error {
 	})
 }
 
-// returnAll gives up all rights but the uses of the open files. A mount that still has readers is pausing for
-// a live upgrade, and returnAll announces that.
-func (s *Sharer) returnAll(ctx context.Context) error {
+// AnnouncePause makes writers wait for a mount that is about to be upgraded; see namespace.Share.Pausing. It
+// does not block. Holder.ReturnAll waits until the namespace knows.
+func (s *Sharer) AnnouncePause() {
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()
-	s.yieldPrivilegesLocked()
-	if s.readers > 0 && s.joined {
+	if s.readers > 0 {
 		s.pausing = true
 		s.speak = true
 		s.h.startLocked(&s.exchanger)
 	}
+}
+
+// returnAll gives up all rights but the uses of the open files.
+func (s *Sharer) returnAll(ctx context.Context) error {
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	s.yieldPrivilegesLocked()
 	return s.awaitLocked(ctx, func() bool {
 		return len(s.dirty) == 0 && !s.pausing && s.inFlight == nil && !s.isDrainingLocked()
 	})

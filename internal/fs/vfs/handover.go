@@ -69,6 +69,7 @@ func (fs *FS) Quiesce(ctx context.Context) error {
 	if err := fs.Tasks.Wait(ctx); err != nil {
 		return err
 	}
+	fs.AnnouncePause() // again, because the work above may have used up the time
 	if err := fs.leases.ReturnAll(ctx); err != nil {
 		return err
 	}

@@ -146,6 +146,9 @@ func (f *File) drainBuffered() error {
 	return s.writes.drain(context.Background()) // also while the mount ends
 }
 
+// AnnouncePause must be called before a pause keeps Kernel.Refresh from working.
+func (fs *FS) AnnouncePause() { fs.rights.AnnouncePause() }
+
 // Tenure is lease.Sharer.Tenure.
 func (fs *FS) Tenure(f *File) uint64 { return fs.rights.Tenure(f.ref()) }
 
@@ -278,6 +281,9 @@ func (SoleRights) Open(namespace.FileRef, bool) func() { return func() {} }
 
 // CloseAll does nothing.
 func (SoleRights) CloseAll() {}
+
+// AnnouncePause does nothing.
+func (SoleRights) AnnouncePause() {}
 
 // Remaining returns a whole term.
 func (SoleRights) Remaining(namespace.FileRef, namespace.Rights) time.Duration {

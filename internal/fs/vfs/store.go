@@ -60,6 +60,7 @@ type Rights interface {
 	Observe(lease.FileObserver)
 	Open(f namespace.FileRef, reads bool) (closed func())
 	CloseAll()
+	AnnouncePause()
 	Remaining(namespace.FileRef, namespace.Rights) time.Duration
 	AloneUntil(namespace.FileRef) hlc.Timestamp
 	Tenure(namespace.FileRef) uint64
