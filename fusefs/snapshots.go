@@ -41,6 +41,9 @@ func (e *snapshotEditor) create(ctx *vfs.Caller, dir ids.Ino, in *fuse.MkdirIn, 
 	if err := e.cache.WriteBack(ctx); err != nil {
 		return err
 	}
+	if err := e.fs.SettleAll(ctx); err != nil {
+		return err
+	}
 	mode := namespace.Directory.Mode() | in.Mode&^in.Umask&namespace.ModePerm
 	op := namespace.Snapshot{Dir: dir, Name: name, Attr: namespace.SnapshotAttr{Mode: mode, UID: in.Uid, GID: in.Gid}}
 	_, err := e.fs.Do(ctx, ids.Namespace, op.Encode())

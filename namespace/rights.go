@@ -80,6 +80,9 @@ type FileRef struct{ Home, Ino ids.Ino }
 // Dir returns the FileRef for all files with the same home as f.
 func (f FileRef) Dir() FileRef { return FileRef{Home: f.Home} }
 
+// AllFiles stands for every file of the filesystem. It appears only in DrainAll and in its recalls.
+var AllFiles = FileRef{}
+
 // A Grant is a set of rights to a file, or to all files of a directory.
 type Grant struct {
 	File   FileRef
@@ -88,7 +91,7 @@ type Grant struct {
 
 // A FileRecall asks a mount to give up rights to a file. A mount that has the file open for reading
 // keeps CachesSize, and brings its kernel's size up to date instead. A recall without Rights asks
-// only for the rights that the holder is not using.
+// only for the rights that the holder is not using. For a recall of AllFiles, see DrainAll.
 type FileRecall struct {
 	Holder ids.NodeID
 	Waiter ids.NodeID
@@ -106,6 +109,7 @@ type Sharing struct {
 	Waits       []FileRecall // that the mount has made, and that have no answer yet
 
 	grants      uint64        // number of files and directories to which the mount has rights
+	buffered    uint64        // number of those grants that include MayBuffer
 	drainingAt  hlc.Timestamp // of the latest Share.Draining
 	pausedAt    hlc.Timestamp // of the latest Share.Pausing
 	chargedTo   hlc.Timestamp // the delays before this time are included in forgivenAt
@@ -139,6 +143,9 @@ func (f FileRef) appendKey(key []byte) []byte {
 	return binary.BigEndian.AppendUint64(key, uint64(f.Ino))
 }
 
+// keyMount returns the mount in a SharingKey or a grantKey.
+func keyMount(key []byte) ids.NodeID { return ids.NodeID(binary.BigEndian.Uint32(key[1:])) }
+
 // keyFile returns the file in a grantKey or a sharersKey.
 func keyFile(key []byte) FileRef {
 	key = key[len(key)-16:]
@@ -165,6 +172,7 @@ func (d *decoder) sharing() Sharing {
 		Incarnation: d.Uint32(),
 		Seq:         d.Uvarint(),
 		grants:      d.Uvarint(),
+		buffered:    d.Uvarint(),
 		drainingAt:  d.timestamp(),
 		pausedAt:    d.timestamp(),
 		chargedTo:   d.timestamp(),
@@ -177,7 +185,7 @@ func (d *decoder) sharing() Sharing {
 }
 
 func (s *Sharing) encode() []byte {
-	b := codec.AppendUvarints(nil, uint64(s.Incarnation), s.Seq, s.grants,
+	b := codec.AppendUvarints(nil, uint64(s.Incarnation), s.Seq, s.grants, s.buffered,
 		uint64(s.drainingAt), uint64(s.pausedAt), uint64(s.chargedTo), uint64(s.forgivenAt), uint64(s.bannedUntil))
 	b = codec.AppendBool(b, s.Revoked)
 	b = appendFileRecalls(b, s.Recalls)
@@ -245,11 +253,15 @@ func OthersWriteIn(r index.Reader, home ids.Ino, self ids.NodeID) bool {
 // checkRights verifies that the records of files and of mounts agree.
 func (c *checker) checkRights() {
 	grants := map[ids.NodeID]uint64{}
+	buffered := map[ids.NodeID]uint64{}
 	from, to := tableRange(tableSharers)
 	c.r.Scan(from, to, func(k, _ []byte) bool {
 		f := keyFile(k)
 		for _, s := range loadSharers(c.r, f) {
 			grants[s.node]++
+			if s.rights&MayBuffer != 0 {
+				buffered[s.node]++
+			}
 			if _, listed := c.r.Get(grantKey(s.node, f)); !listed {
 				c.report("T6: mount %d does not list its rights to %+v", s.node, f)
 			}
@@ -261,10 +273,13 @@ func (c *checker) checkRights() {
 		if len(v) == 0 { // a grantKey
 			return true
 		}
-		node := ids.NodeID(binary.BigEndian.Uint32(k[1:]))
+		node := keyMount(k)
 		s := GetSharing(c.r, node)
 		if s.grants != grants[node] {
 			c.report("T6: mount %d has %d grants, counted %d", node, s.grants, grants[node])
+		}
+		if s.buffered != buffered[node] {
+			c.report("T6: mount %d has %d grants to buffer, counted %d", node, s.buffered, buffered[node])
 		}
 		for _, r := range slices.Concat(s.Recalls, s.Waits) {
 			holder := GetSharing(c.r, r.Holder)

@@ -69,6 +69,17 @@ type FileRequest struct {
 	OnlyFile bool
 }
 
+// DrainAll is the request that precedes a snapshot. Every other mount that may buffer a file gets a recall of
+// AllFiles, and answers once the writes that it had buffered are ordered. The request cannot be limited to the
+// snapshot's directory, because a file that was moved there keeps its home.
+//
+// So one client reaches mounts that work outside of its directory, and must not be able to harm them. They keep their
+// rights unless they are silent, and a slow answer does not count towards a ban.
+var DrainAll = FileRequest{File: AllFiles, Uses: UsesFile}
+
+// SnapshotPatience is how long each step of a snapshot waits for a group that has stalled.
+const SnapshotPatience = 5 * time.Second
+
 // Conflicts returns the rights of other mounts that the request recalls.
 func (q FileRequest) Conflicts() Rights { return q.Uses.Excludes() | q.Outdated }
 
@@ -101,6 +112,10 @@ func (o Share) apply(c *change) (errs.Kind, []byte) {
 	for _, r := range o.Overdue {
 		switch {
 		case !slices.Contains(s.Waits, r):
+		case r.File == AllFiles && t.sharing(r.Holder).IsDraining(r, t.now):
+			if t.now-r.At >= hlc.Timestamp(o.drainAllLimit()) {
+				t.withdraw(r)
+			}
 		case !o.spares(t.sharing(r.Holder), r, t.now):
 			t.revoke(r.Holder)
 		case o.Stalled: // the delay so far is not the holder's fault
@@ -124,7 +139,7 @@ func (o Share) apply(c *change) (errs.Kind, []byte) {
 	var grants []Grant
 	for _, q := range o.Requests {
 		t.recallConflicts(self, q)
-		if refused {
+		if refused || q == DrainAll {
 			q = FileRequest{}
 		}
 		grants = append(grants, t.grant(self, q))
@@ -132,6 +147,14 @@ func (o Share) apply(c *change) (errs.Kind, []byte) {
 	t.save()
 	result := codec.AppendBool(appendGrants(nil, grants), refused)
 	return errs.OK, append(result, s.encode()...)
+}
+
+// drainAllLimit returns how long DrainAll waits for a mount that says that it is draining.
+func (o Share) drainAllLimit() time.Duration {
+	if o.Stalled { // snapshots must work while a data group is down
+		return SnapshotPatience
+	}
+	return MaxStall
 }
 
 // spares reports whether a holder keeps its rights although a recall is overdue.
@@ -239,7 +262,7 @@ func (d *decoder) grant() Grant { return Grant{d.fileRef(), Rights(d.Byte())} }
 func (d *decoder) fileRequest() FileRequest {
 	q := FileRequest{d.fileRef(), Rights(d.Byte()), Rights(d.Byte()), d.Bool(), d.Bool()}
 	d.Require(q.Uses&^Uses == 0 && q.Outdated&^Caches == 0)
-	d.Require(q.File.Ino != 0 || q == FileRequest{})
+	d.Require(q.File.Ino != 0 || q == FileRequest{} || q == DrainAll)
 	return q
 }
 

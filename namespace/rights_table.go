@@ -53,6 +53,26 @@ func (t *rightsTable) covering(f FileRef) []sharer {
 	return slices.Concat(t.sharers(f.Dir()), t.sharers(f))
 }
 
+// buffering returns the mounts that may buffer any file. It skips over their grants, which can be many.
+func (t *rightsTable) buffering() (all []sharer) {
+	from, to := tableRange(tableSharing)
+	for {
+		key, _, ok := t.c.r.Last(from, to)
+		if !ok {
+			return all
+		}
+		node := keyMount(key)
+		s := t.mounts[node]
+		if s == nil { // with t.sharing, save would rewrite the record and wake the mount
+			s = new(GetSharing(t.c.r, node))
+		}
+		if s.buffered > 0 {
+			all = append(all, sharer{node, MayBuffer})
+		}
+		to = SharingKey(node)
+	}
+}
+
 func (t *rightsTable) get(node ids.NodeID, f FileRef) Rights {
 	for _, s := range t.sharers(f) {
 		if s.node == node {
@@ -70,6 +90,12 @@ func (t *rightsTable) set(node ids.NodeID, f FileRef, rights Rights) {
 	old := t.get(node, f)
 	if rights == old {
 		return
+	}
+	if old&MayBuffer != 0 {
+		t.sharing(node).buffered--
+	}
+	if rights&MayBuffer != 0 {
+		t.sharing(node).buffered++
 	}
 	t.files[f] = slices.DeleteFunc(t.sharers(f), func(s sharer) bool { return s.node == node })
 	if rights == 0 {
@@ -114,7 +140,11 @@ func (t *rightsTable) grant(self ids.NodeID, q FileRequest) Grant {
 
 // recallConflicts recalls the rights of other mounts that conflict with a request (T18).
 func (t *rightsTable) recallConflicts(self ids.NodeID, q FileRequest) {
-	for _, s := range t.covering(q.File) {
+	holders := t.covering(q.File)
+	if q == DrainAll {
+		holders = t.buffering()
+	}
+	for _, s := range holders {
 		if s.node == self || s.rights&q.Conflicts() == 0 {
 			continue
 		}
@@ -154,6 +184,9 @@ func (t *rightsTable) withdraw(r FileRecall) {
 // answer ends a recall, and bans its holder if that has used up its budget.
 func (t *rightsTable) answer(r FileRecall) {
 	t.withdraw(r)
+	if r.File == AllFiles { // see DrainAll
+		return
+	}
 	t.charge(r)
 	s := t.sharing(r.Holder)
 	if limit := t.now + forgiveness*hlc.Timestamp(fileAnswerBudget); s.forgivenAt > limit {

@@ -62,6 +62,9 @@ func randomShare(rng *rand.Rand, self ids.NodeID, s Sharing) Share {
 		}},
 	}
 	if rng.IntN(10) == 0 {
+		op.Requests = append(op.Requests, DrainAll)
+	}
+	if rng.IntN(10) == 0 {
 		op.Overdue = s.Waits
 	}
 	return op

@@ -28,6 +28,7 @@ func TestSharedFiles(t *testing.T) {
 	run("writers of one page", (*cluster).checkWritersOfOnePage)
 	run("creators", (*cluster).checkCreatorsOfOneFile)
 	run("truncation among writes", (*cluster).checkTruncationAmongWrites)
+	run("snapshots", (*cluster).checkSnapshotsOfBufferedWrites)
 	run("capabilities", (*cluster).checkRemoteCapabilities)
 	run("reader is upgraded", (*cluster).checkUpgradedReaders)
 	run("reader hangs", (*cluster).checkHangingReader)
@@ -254,6 +255,30 @@ func (c *cluster) checkHangingReader() {
 		c.signal(secondClient, unix.SIGCONT)
 		if got := must(preadAll(reader))(c.t); got != string(want) {
 			c.t.Errorf("read %q, want %q", got, want)
+		}
+	}
+}
+
+// LE8: a snapshot has the writes that have returned on another mount, although the file was created outside of the
+// snapshot's directory.
+func (c *cluster) checkSnapshotsOfBufferedWrites() {
+	for writer, taker := range map[int]int{firstClient: 1, 2: firstClient} {
+		dir := fmt.Sprint("kept", writer)
+		c.shell(`mkdir "$0" && touch "$0.log" && mv "$0.log" "$0/log"`, c.path(writer, dir))
+		f := c.openShared(writer, dir+"/log")
+		stalled := c.stallWatch()
+		var want []byte
+		for round := range 20 {
+			for i := range 20 { // the mount holds such writes back, to merge them
+				line := fmt.Appendln(nil, round, i)
+				must(f.Write(line))(c.t)
+				want = append(want, line...)
+			}
+			snapshot := c.path(taker, dir, "@snapshots", fmt.Sprint("s", round))
+			must(0, os.Mkdir(snapshot, 0o755))(c.t)
+			if got := must(os.ReadFile(snapshot + "/log"))(c.t); !bytes.Equal(got, want) && !stalled() {
+				c.t.Errorf("%s has %d of %d bytes", snapshot, len(got), len(want))
+			}
 		}
 	}
 }

@@ -52,6 +52,12 @@ var fileRights = []mutant{
 		"now-w.since >= namespace.RevokeAfter", "now-w.since >= namespace.StallTime"),
 	one("rights: they are renewed during a recall", holderTest+"TestNoRightsDuringLateAnswer", rightsGo,
 		"min(start, y.madeAfter)", "max(start, y.madeAfter)"),
+	one("rights: a truncation recalls only pages", sharers, rightsGo,
+		"truncation = namespace.CachesSize", "truncation = namespace.CachesPages"),
+
+	// Snapshots (LE8).
+	one("rights: a snapshot overlooks buffered writes", sharers, rightsRecallsGo, "y.done = left == 0", "y.done = true"),
+	one("rights: snapshots get a slow writer banned", holderTest+"TestSettleAll", rightsTableGo, "r.File == AllFiles", "false"),
 
 	// Late writes (LE11, O8).
 	one("rights: a late write lands on top of a later one", sharers, rightsGo,

@@ -182,9 +182,6 @@ func (s *Store) fenceHolder(ctx context.Context, holder ids.NodeID, incarnation 
 	return s.Cluster.Fence(ctx, holder, incarnation)
 }
 
-// snapshotTimeout is how long a snapshot waits for the other groups, before and after.
-const snapshotTimeout = 5 * time.Second
-
 // spansGroups reports whether op is a snapshot whose timestamp other groups must agree with.
 // Their clocks may differ from that of the namespace.
 func (s *Store) spansGroups(op []byte) bool {
@@ -203,14 +200,14 @@ func (s *Store) settleSnapshot(ctx context.Context, c *router.Call) {
 }
 
 // eachGroup calls fn concurrently with one subgroup of each group, unless that has been down for
-// snapshotTimeout already.
+// namespace.SnapshotPatience already.
 func (s *Store) eachGroup(ctx context.Context, fn func(context.Context, ids.Subgroup)) {
-	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
+	ctx, cancel := context.WithTimeout(ctx, namespace.SnapshotPatience)
 	defer cancel()
 	var wg sync.WaitGroup
 	groups, subs := s.Owners()
 	for _, g := range groups {
-		if outage, _ := s.Outage(subs[g][0]); outage < snapshotTimeout {
+		if outage, _ := s.Outage(subs[g][0]); outage < namespace.SnapshotPatience {
 			wg.Go(func() { fn(ctx, subs[g][0]) })
 		}
 	}

@@ -46,5 +46,5 @@
 //	GD9  A client queues changes only in directories that it reaches. It stores contents without an inode
 //	     only under numbers that it has reserved, and is charged to the quota of its exclusive leases.
 //	GD10 A confined client gets and recalls rights only to files that it reaches, or whose home it reaches.
-//	     No client revokes rights before their term has ended.
+//	     It may make all mounts drain their writes for a snapshot. No client revokes rights before their term has ended.
 package guard

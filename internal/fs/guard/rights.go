@@ -19,9 +19,9 @@ func (c *check) share(op namespace.Share) ([]byte, error) {
 	op.Draining = op.Draining && !c.cfg.ReadOnly // it has no writes to drain
 	for i, q := range op.Requests {
 		switch {
-		case c.cfg.ReadOnly && (q.Writes || q.Outdated != 0): // GD3
+		case c.cfg.ReadOnly && (q.Writes || q.Outdated != 0 || q == namespace.DrainAll): // GD3
 			return nil, errReadOnly
-		case c.now.reaches(q.File.Home):
+		case q == namespace.DrainAll, c.now.reaches(q.File.Home):
 		case !c.fresh:
 			return nil, errUnreachable
 		case c.reachesFileOf(namespace.Claim{Dir: q.File.Home, For: q.File.Ino}):

@@ -86,3 +86,15 @@ func TestEarlyRevocationOfRights(t *testing.T) {
 		}
 	})
 }
+
+// GD3 GD10: only a client that can take snapshots makes other mounts drain their writes.
+func TestDrainAll(t *testing.T) {
+	for readOnly, recalls := range map[bool]int{true: 0, false: 1} {
+		w := newWorld(t)
+		w.do(0, firstShare(nodeHolder, namespace.FileRequest{File: w.fileRef("/secret", "/home/shared"), Writes: true}), 0)
+		w.submit(w.guard(readOnly, "/home"), router.Request{Op: firstShare(clientHolder, namespace.DrainAll).Encode()})
+		if got := w.sharing(liveNode).Recalls; len(got) != recalls {
+			t.Errorf("read-only: %v; the writer has the recalls %+v, want %d", readOnly, got, recalls)
+		}
+	}
+}

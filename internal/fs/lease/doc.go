@@ -92,7 +92,8 @@
 //	     CheckLost reports such a loss on the next mount, unless the machine has restarted.
 //	LE7  No call starts to change another inode while a change has been queued for half of MaxLag.
 //	LE8  After Sharer.Settle, Cache or BeforeChange, a file's shard has every write that had returned on
-//	     another mount, unless that mount has lost its rights while the write was buffered.
+//	     another mount, unless that mount has lost its rights while the write was buffered. After SettleAll, that holds
+//	     for every file, except for writes that take longer than namespace.SnapshotPatience.
 //	LE9  When a change returns, no other mount that has its rights caches older pages or an older size.
 //	     A mount starts to drop its pages before another can revoke its rights.
 //	LE10 A mount that does not answer a recall of rights delays a call by about namespace.RevokeAfter. A writer

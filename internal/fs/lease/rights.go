@@ -240,6 +240,12 @@ func (s *Sharer) Settle(ctx index.Scope, f namespace.FileRef, current bool) erro
 	return err
 }
 
+// SettleAll is Settle for all files, and precedes a snapshot. It waits like Cache, except that it goes on after
+// namespace.SnapshotPatience without the writes that a stalled group holds up.
+func (s *Sharer) SettleAll(ctx index.Scope) error {
+	return ctx.Wait(func(ctx context.Context) error { return s.request(ctx, namespace.DrainAll) })
+}
+
 // wantDir asks in the background for the uses of a directory in which nobody else writes. A program such
 // as ls -l would otherwise read the remote namespace once for each file, even under a lease on the names.
 func (s *Sharer) wantDir(ctx index.Scope, q namespace.FileRequest) {

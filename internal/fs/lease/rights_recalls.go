@@ -33,11 +33,16 @@ type pendingRecall struct {
 // adoptRecallsLocked starts to answer the recalls that are new, and forgets those that are over.
 func (s *Sharer) adoptRecallsLocked(recalls []namespace.FileRecall) {
 	s.yields = slices.DeleteFunc(s.yields, func(y *yield) bool {
-		return y.done && !slices.Contains(recalls, y.FileRecall)
+		return (y.done || y.File == namespace.AllFiles) && !slices.Contains(recalls, y.FileRecall)
 	})
 	for _, r := range recalls {
-		if !slices.ContainsFunc(s.yields, func(y *yield) bool { return y.FileRecall == r }) {
-			s.h.stats.Recalls++
+		if slices.ContainsFunc(s.yields, func(y *yield) bool { return y.FileRecall == r }) {
+			continue
+		}
+		s.h.stats.Recalls++
+		if r.File == namespace.AllFiles {
+			s.drainAllLocked(r)
+		} else {
 			s.splitLocked(r.File.Home)
 			s.yieldLocked(r)
 		}
@@ -80,8 +85,7 @@ func (s *Sharer) returnLocked(home ids.Ino) {
 // Each recall has its own goroutine. Dropping pages waits for the reads in progress, and such a read
 // may be waiting for another mount, which in turn waits for this mount to answer a different recall.
 func (s *Sharer) yieldLocked(r namespace.FileRecall) {
-	y := &yield{FileRecall: r, madeAfter: s.confirmedAt, began: s.h.cfg.Monotonic()}
-	s.yields = append(s.yields, y)
+	y := s.addYieldLocked(r)
 	lost := r.Rights &^ namespace.CachesSize
 	file := s.fileLocked(r.File)
 	file.usable &^= lost
@@ -101,16 +105,50 @@ func (s *Sharer) yieldLocked(r namespace.FileRecall) {
 		y.done = true
 		return
 	}
+	s.complyThen(comply, r.File.Ino, func() {
+		y.done = true
+		s.returnLocked(r.File.Home)
+	})
+}
+
+// drainAllLocked starts to answer a recall of namespace.AllFiles. The mount keeps its rights.
+func (s *Sharer) drainAllLocked(r namespace.FileRecall) {
+	y := s.addYieldLocked(r)
+	left := 0
+	for f, file := range s.allFilesLocked() {
+		held := s.dirs[f.Home].recorded | file.recorded | file.inherited
+		if held&namespace.MayBuffer == 0 || file.opens == 0 {
+			continue
+		}
+		left++
+		s.complyThen(s.observer.Drain, f.Ino, func() {
+			left--
+			if left == 0 {
+				y.done = true
+				s.h.startLocked(&s.exchanger)
+			}
+		})
+	}
+	y.done = left == 0
+}
+
+func (s *Sharer) addYieldLocked(r namespace.FileRecall) *yield {
+	y := &yield{FileRecall: r, madeAfter: s.confirmedAt, began: s.h.cfg.Monotonic()}
+	s.yields = append(s.yields, y)
+	return y
+}
+
+// complyThen starts a goroutine that repeats a call of the FileObserver until the call succeeds.
+func (s *Sharer) complyThen(comply func(ids.Ino) error, ino ids.Ino, doneLocked func()) {
 	s.h.tasks.Go(func() {
 		pause := time.Millisecond
-		for comply(r.File.Ino) != nil && s.h.router.Err() == nil {
+		for comply(ino) != nil && s.h.router.Err() == nil {
 			_ = s.h.tasks.Sleep(context.Background(), pause)
 			pause = min(2*pause, retryInterval)
 		}
 		s.h.mu.Lock()
 		defer s.h.mu.Unlock()
-		y.done = true
-		s.returnLocked(r.File.Home)
+		doneLocked()
 	})
 }
 
@@ -239,11 +277,11 @@ func (s *Sharer) seesStall(ctx context.Context, waited time.Duration) bool {
 	})
 }
 
-// failOverdueLocked ends the wait of the calls for holders whose time is up.
+// failOverdueLocked ends the wait of the calls for holders whose time is up. SettleAll has its own limit.
 func (s *Sharer) failOverdueLocked(err error) {
 	for _, w := range s.waits {
 		for _, r := range s.requests {
-			if w.overdue && slices.Contains(r.waits, w.FileRecall) {
+			if w.overdue && w.File != namespace.AllFiles && slices.Contains(r.waits, w.FileRecall) {
 				r.err = err
 			}
 		}

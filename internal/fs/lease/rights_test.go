@@ -249,6 +249,50 @@ func TestDrainingWriter(t *testing.T) {
 	}
 }
 
+// LE8: a snapshot waits for every file that another mount buffers. However slow that mount is, it keeps its rights.
+func TestSettleAll(t *testing.T) {
+	for delay, snapshots := range map[time.Duration]int{time.Second: 20, 8 * time.Second: 2, 2 * namespace.MaxStall: 1} {
+		runUsers(t, func(t *testing.T, _ *routertest.Cluster, taker, writer *user) {
+			writer.openToRead(fileRef(101))
+			must(0, taker.SettleAll(taker.scope()))
+			if writer.m.Stats().Recalls != 0 {
+				t.Error("a mount that only reads got a recall")
+			}
+			files := []namespace.FileRef{{Home: 5, Ino: 6}, {Home: 7, Ino: 8}}
+			for _, f := range files {
+				writer.Open(f, false)
+				writer.write(f, true)
+			}
+			writer.delay.Store(int64(delay))
+			for range snapshots {
+				want := min(delay, namespace.MaxStall)
+				took := timed(func() { must(0, taker.SettleAll(taker.scope())) })
+				if took < want || took > want+time.Second {
+					t.Fatalf("the snapshot has waited for %v, want %v", took, want)
+				}
+				time.Sleep(2 * (delay - want))
+				if drains := writer.drains.Swap(0); int(drains) != len(files) || !writer.write(files[0], true) {
+					t.Fatalf("delay %v: %d drains, or the writer has lost its rights", delay, drains)
+				}
+			}
+		})
+	}
+}
+
+// LE10: a dead writer delays only one snapshot.
+func TestSettleAllWithDeadWriter(t *testing.T) {
+	runUsers(t, func(t *testing.T, _ *routertest.Cluster, taker, dead *user) {
+		dead.Open(shared, false)
+		dead.write(shared, true)
+		dead.m.router.Close()
+		for _, want := range []time.Duration{namespace.RevokeAfter, 0} {
+			if took := timed(func() { must(0, taker.SettleAll(taker.scope())) }); took < want || took > want+time.Second/2 {
+				t.Errorf("the snapshot has waited for %v, want %v", took, want)
+			}
+		}
+	})
+}
+
 // The rights of a mount that has died do not keep a writer from buffering for ever.
 func TestDeadUserIsForgotten(t *testing.T) {
 	runUsers(t, func(t *testing.T, _ *routertest.Cluster, dead, writer *user) {

@@ -18,6 +18,7 @@ import (
 // the rights for that, and each kind of call has one duty:
 //
 //	a read of the data shard     settle first
+//	a snapshot                   SettleAll first
 //	a read by the kernel's cache CacheFile first
 //	a change                     beforeChange first, and afterChange once it is ordered
 //	a write that returns early   beginBuffering first, and mayBuffer in place of afterChange
@@ -56,6 +57,9 @@ func (sr *StateReader) settle(ctx index.Scope, f *File, current bool) error {
 	}
 	return sr.rights.Settle(ctx, f.ref(), current)
 }
+
+// SettleAll is lease.Sharer.SettleAll.
+func (fs *FS) SettleAll(ctx index.Scope) error { return fs.rights.SettleAll(ctx) }
 
 // registerHandle tells the Rights of a handle of a live regular file, until unregisterHandle.
 func (fs *FS) registerHandle(h *Handle) {
@@ -298,6 +302,9 @@ func (SoleRights) Tenure(namespace.FileRef) uint64 { return 1 }
 
 // Settle does nothing.
 func (SoleRights) Settle(index.Scope, namespace.FileRef, bool) error { return nil }
+
+// SettleAll does nothing.
+func (SoleRights) SettleAll(index.Scope) error { return nil }
 
 // Cache does nothing.
 func (SoleRights) Cache(index.Scope, namespace.FileRef) error { return nil }

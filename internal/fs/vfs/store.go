@@ -65,6 +65,7 @@ type Rights interface {
 	AloneUntil(namespace.FileRef) hlc.Timestamp
 	Tenure(namespace.FileRef) uint64
 	Settle(ctx index.Scope, f namespace.FileRef, current bool) error
+	SettleAll(index.Scope) error
 	Cache(index.Scope, namespace.FileRef) error
 	BeforeChange(index.Scope, namespace.FileRef) error
 	AfterChange(ctx index.Scope, f namespace.FileRef, resized bool) error

@@ -119,7 +119,7 @@
 //	GS24 A lookup on any mount, and a snapshot, have each queued change that had returned, unless it is lost.
 //	GS25 A queued operation fails only after a revocation or a crash. What remains of a mount's changes is a
 //	     prefix, which has all that it has synced.
-//	GS26 A read or a write of a file follows every write that had returned on any mount. The exceptions are
+//	GS26 A read, a write or a snapshot follows every write that had returned on any mount. The exceptions are
 //	     writes up to a term after a crash, and those that a mount had buffered when it lost its rights.
 //	GS27 So does a page that a kernel has cached, unless its mount hangs. So does a cached size, unless
 //	     the mount has lost its rights.

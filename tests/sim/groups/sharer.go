@@ -142,12 +142,12 @@ func (t *sharer) attr(ino ids.Ino) (contents.Attr, error) {
 	return a, state.Err()
 }
 
-// use is stat(2) of a file, or opens the file for a while.
+// use is stat(2) of a file, or a snapshot, or opens the file for a while.
 func (t *sharer) use(w *worker, i int) {
 	reads := w.rng.IntN(2) == 0
 	writes := w.rng.IntN(2) == 0
 	if !reads && !writes {
-		t.stat(w, i)
+		pick(w.rng, t.stat, t.stat, t.snapshot)(w, i)
 		return
 	}
 	closed := t.rights.Open(sharedFile(i), reads)
@@ -179,6 +179,16 @@ func (t *sharer) stat(w *worker, i int) {
 	a, err := t.attr(sharedFile(i).Ino)
 	w.check(err, "stat")
 	t.checkSeen("GS26: stat on "+name(w.id), earlier, hlc.Timestamp(a.Ctime))
+}
+
+// snapshot checks that a snapshot would have all writes that have returned on other mounts.
+func (t *sharer) snapshot(w *worker, _ int) {
+	earlier := slices.DeleteFunc(slices.Concat(t.returned[:]...), func(write *sharedWrite) bool { return write.mount == t.m })
+	began := t.s.now()
+	w.check(t.rights.SettleAll(index.NewScope(context.Background())), "SettleAll")
+	if t.s.now()-began < namespace.SnapshotPatience {
+		t.checkSeen("GS26: a snapshot on "+name(w.id), earlier, hlc.Latest)
+	}
 }
 
 // fillPage is a READ for the page cache. It returns the size of the file.
@@ -255,7 +265,11 @@ func (t *sharer) write(w *worker, i int) {
 		if res.Kind == errs.Stale {
 			return
 		}
-		w.check(t.rights.AfterChange(ctx, ref, contents.Grew(res.Body[tagLen:])), "AfterChange")
+		if w.rng.IntN(8) == 0 { // the recall of a truncation must refresh the same kernels
+			w.check(t.rights.AfterTruncate(ctx, ref), "AfterTruncate")
+		} else {
+			w.check(t.rights.AfterChange(ctx, ref, contents.Grew(res.Body[tagLen:])), "AfterChange")
+		}
 	}
 	write.returned = t.s.now()
 	t.returned[i] = append(t.returned[i], write)
