@@ -4,7 +4,7 @@
 # it with the size afterwards. If the server raises the size in between, the append is sent as an asynchronous
 # overwrite at the old end.
 # Seen: "alone: offset 3, caller waits; grown to 8: offset 4, caller has returned".
-# fusefs/internal/kcache/page_invalidator.go works around it.
+# fusefs/internal/kcache/appends.go works around it.
 #
 # The subject is the running kernel, so nothing is installed. It needs x86-64, root, python3 and unshare.
 set -eu

@@ -73,8 +73,8 @@ type FileRequest struct {
 // AllFiles, and answers once the writes that it had buffered are ordered. The request cannot be limited to the
 // snapshot's directory, because a file that was moved there keeps its home.
 //
-// So one client reaches mounts that work outside of its directory, and must not be able to harm them. They keep their
-// rights unless they are silent, and a slow answer does not count towards a ban.
+// A confined client can thus send recalls to mounts outside of its directory. To limit the harm, those mounts keep
+// their rights unless they are silent, and a slow answer does not count towards a ban.
 var DrainAll = FileRequest{File: AllFiles, Uses: UsesFile}
 
 // SnapshotPatience is how long each step of a snapshot waits for a group that has stalled.
@@ -137,8 +137,10 @@ func (o Share) apply(c *change) (errs.Kind, []byte) {
 	}
 	refused := o.NoRights || t.now < s.bannedUntil
 	var grants []Grant
-	for _, q := range o.Requests {
-		t.recallConflicts(self, q)
+	for i, q := range o.Requests {
+		if !slices.Contains(o.Requests[:i], q) { // each DrainAll visits all mounts
+			t.recallConflicts(self, q)
+		}
 		if refused || q == DrainAll {
 			q = FileRequest{}
 		}

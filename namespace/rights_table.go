@@ -62,11 +62,7 @@ func (t *rightsTable) buffering() (all []sharer) {
 			return all
 		}
 		node := keyMount(key)
-		s := t.mounts[node]
-		if s == nil { // with t.sharing, save would rewrite the record and wake the mount
-			s = new(GetSharing(t.c.r, node))
-		}
-		if s.buffered > 0 {
+		if t.sharing(node).buffered > 0 {
 			all = append(all, sharer{node, MayBuffer})
 		}
 		to = SharingKey(node)

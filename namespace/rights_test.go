@@ -4,7 +4,9 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"time"
 
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/tests/testenv"
 )
@@ -42,6 +44,25 @@ func TestRandomShares(t *testing.T) {
 	h.check()
 	if key, _, left := h.r().Last(tableRange(tableSharers)); left {
 		t.Errorf("rights to %+v are left", keyFile(key))
+	}
+}
+
+// A snapshot stops waiting for a draining writer at a limit, and the writer keeps its rights.
+func TestDrainAllLimit(t *testing.T) {
+	writer := Holder{1, 1}
+	taker := Holder{2, 1}
+	for stalled, limit := range map[bool]time.Duration{true: SnapshotPatience, false: MaxStall} {
+		h := newWithRoot(t)
+		h.must(Share{Holder: writer, Reset: true, Requests: []FileRequest{{File: FileRef{1, 2}, Writes: true}}})
+		h.must(Share{Holder: taker, Reset: true, Requests: []FileRequest{DrainAll}})
+		for waited := time.Second; waited <= limit; waited += time.Second {
+			h.now += hlc.Timestamp(time.Second)
+			h.must(Share{Holder: writer, Draining: true})
+			h.must(Share{Holder: taker, Stalled: stalled, Overdue: GetSharing(h.r(), taker.Node).Waits})
+			if s := GetSharing(h.r(), writer.Node); s.Revoked || (len(s.Recalls) == 0) != (waited == limit) {
+				t.Fatalf("after %v of %v, the writer has %+v", waited, limit, s)
+			}
+		}
 	}
 }
 

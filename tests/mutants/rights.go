@@ -53,10 +53,12 @@ var fileRights = []mutant{
 	one("rights: they are renewed during a recall", holderTest+"TestNoRightsDuringLateAnswer", rightsGo,
 		"min(start, y.madeAfter)", "max(start, y.madeAfter)"),
 	one("rights: a truncation recalls only pages", sharers, rightsGo,
-		"truncation = namespace.CachesSize", "truncation = namespace.CachesPages"),
+		"Outdated: truncation", "Outdated: namespace.CachesPages"),
 
 	// Snapshots (LE8).
-	one("rights: a snapshot overlooks buffered writes", sharers, rightsRecallsGo, "y.done = left == 0", "y.done = true"),
+	one("rights: a snapshot overlooks buffered writes", sharers, rightsRecallsGo, "held&namespace.MayBuffer != 0", "held == 0"),
+	one("rights: a snapshot shares a drain that began before it", holderTest+"TestOverlappingSnapshots", rightsRecallsGo,
+		"range answered", "range append(answered, s.yields...)"),
 	one("rights: snapshots get a slow writer banned", holderTest+"TestSettleAll", rightsTableGo, "r.File == AllFiles", "false"),
 
 	// Late writes (LE11, O8).

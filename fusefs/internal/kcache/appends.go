@@ -89,14 +89,17 @@ func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, su
 	return nil
 }
 
-// protectDirectAppends leaves a new size to a revalidation while the file is open for direct writes.
+// protectDirectAppends lets only a revalidation change the kernel's size while the file is open for direct writes.
 //
 // io_submit(2) waits for a direct write only if that extends the file. If the size grew after the kernel had
 // chosen the offset for RWF_APPEND, the caller would be gone before the mount could see its flag
 // (findings/fuse-aio-append-stops-waiting.sh). A revalidation holds the inode's lock, and so cannot come in between.
 func (p *pageInvalidator) protectDirectAppends(n *Inode, size int64) {
 	s := n.file()
-	if s.directWriters.Load() > 0 && size != n.sentSize.Load() && !s.remote.unreachable.Load() && p.isStale(n) {
+	if s.directWriters.Load() == 0 || s.remote.unreachable.Load() || n.SizeMayBeStale() {
+		return
+	}
+	if size != n.sentSize.Load() && p.isStale(n) {
 		p.askForRevalidation(n)
 	}
 }

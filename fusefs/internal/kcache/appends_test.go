@@ -72,3 +72,22 @@ func TestAppendSurvivesStaleWriteback(t *testing.T) {
 		t.Errorf("unexpected notifications for a file that is neither mapped nor read: %v", order)
 	}
 }
+
+// The kernel learns of remote growth through one revalidation, also if O_DIRECT was set after the open.
+func TestGrowthBesideDirectWriter(t *testing.T) {
+	k := newFakeKernel(t)
+	n := k.fileWith("old")
+	h := k.open(n, unix.O_WRONLY)
+	must(t, k.Write(k.store.Caller(t, 0), h, vfs.Write{Data: []byte("new")}, true))
+	k.pages.markStale(n.Ino)
+	for range 3 {
+		k.pages.beforeAttrReply(k.store.Caller(t, 0), n, &vfs.Attr{Size: 9}, false)
+	}
+	if got := n.file().remote.asked.Load(); got != 1 {
+		t.Errorf("%d revalidations are asked for, want 1", got)
+	}
+	k.Release(h)
+	if got := n.file().directWriters.Load(); got != 0 {
+		t.Errorf("%d direct writers are left", got)
+	}
+}

@@ -41,7 +41,7 @@ type fileState struct {
 	waiting waitingChanges
 	readers atomic.Int32 // handles that can read
 
-	directWriters atomic.Int32 // handles that were opened for writing with O_DIRECT
+	directWriters atomic.Int32 // handles that write with O_DIRECT
 }
 
 // emptyFileState is shared by all files that have not been opened. It must not be modified.
@@ -95,8 +95,9 @@ type Handle struct {
 	*vfs.Handle
 	n *Inode
 
-	Direct bool        // I/O bypasses the page cache
-	maps   atomic.Bool // counted in eofState.mappers
+	Direct         bool        // I/O bypasses the page cache
+	maps           atomic.Bool // counted in eofState.mappers
+	writesDirectly atomic.Bool // see noteDirectWriter
 }
 
 // mayMap reports whether a writable shared mapping can be made through the handle.
@@ -163,13 +164,22 @@ func (c *Cache) catchUpSize(ctx *vfs.Caller, h *Handle) {
 	}
 }
 
-// count adds delta to those of the file's counts that include the handle.
-func (h *Handle) count(delta int32) {
+// count adds a new handle to the counts of its file.
+func (h *Handle) count() {
 	if vfs.IsReadable(h.Flags) {
-		h.n.mutableFile().readers.Add(delta)
+		h.n.mutableFile().readers.Add(1)
 	}
 	if vfs.IsWritable(h.Flags) && h.Flags&unix.O_DIRECT != 0 {
-		h.n.mutableFile().directWriters.Add(delta)
+		h.noteDirectWriter()
+	}
+}
+
+// noteDirectWriter counts a handle that has O_DIRECT, from open(2) or from fcntl(2).
+func (h *Handle) noteDirectWriter() {
+	if !h.writesDirectly.Swap(true) {
+		s := h.n.mutableFile()
+		s.directWriters.Add(1)
+		s.remote.unreachable.Store(false) // the reason may have passed
 	}
 }
 
@@ -192,7 +202,7 @@ func (c *Cache) OpenCreated(
 // O_RDWR handles are exempt on kernels before 6.6, which reject shared mappings of direct handles. For an
 // append-only file that is welcome, since a mapping could overwrite it.
 func (c *Cache) finishOpen(h *Handle) {
-	h.count(1)
+	h.count()
 	appends := h.Flags&unix.O_APPEND != 0 && vfs.IsWritable(h.Flags)
 	h.Direct = appends && (c.directMmap || !h.mayMap()) || h.AppendOnly()
 	if c.writeback.opened(h); vfs.IsWritable(h.Flags) {
@@ -202,7 +212,12 @@ func (c *Cache) finishOpen(h *Handle) {
 
 // Release must be called when a handle, and so every mapping made through it, is gone.
 func (c *Cache) Release(h *Handle) {
-	h.count(-1)
+	if vfs.IsReadable(h.Flags) {
+		h.n.mutableFile().readers.Add(-1)
+	}
+	if h.writesDirectly.Load() {
+		h.n.mutableFile().directWriters.Add(-1)
+	}
 	h.n.file().eof.onRelease(h)
 	c.writeback.released(h)
 }
@@ -216,7 +231,7 @@ func (h *Handle) Save() SavedHandle { return SavedHandle{h.Direct, h.maps.Load()
 // RestoreHandle is the inverse of Handle.Save. h.Handle must be set.
 func (c *Cache) RestoreHandle(h *Handle, n *Inode, saved SavedHandle) {
 	h.n, h.Direct = n, saved.Direct
-	h.count(1)
+	h.count()
 	c.pages.askForRevalidation(n) // another node may have truncated it during the pause
 	n.mutableFile().eof.everRead.Store(true)
 	c.writeback.opened(h)

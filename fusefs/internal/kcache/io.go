@@ -55,6 +55,9 @@ func (c *Cache) read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 func (c *Cache) Write(ctx *vfs.Caller, h *Handle, w vfs.Write, direct bool) (err error) {
 	n := h.n
 	w.Handle = h.Handle
+	if direct {
+		h.noteDirectWriter()
+	}
 	if w.Writeback {
 		if w.Data = w.Data[:n.file().eof.clampWriteback(w.Off, len(w.Data))]; len(w.Data) == 0 {
 			return nil

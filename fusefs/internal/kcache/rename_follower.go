@@ -223,7 +223,7 @@ func (w *renameFollower) onLookup(ctx *vfs.Caller, ino ids.Ino, at Dentry, justS
 	// If the source of a rename(2) moved onto its target, the call would succeed without a request,
 	// although another node won the race (U37). The mount sees no lookup of a source whose name the
 	// kernel has cached, so it also asks which call the thread is in.
-	case from.Parent == at.Parent && thread != 0 && !justSeen && !proc.SyscallOf(thread).Renames():
+	case from.Parent == at.Parent && !justSeen && !proc.SyscallOf(thread).MayRename():
 		w.nodes.Moved(ino, from, at)
 	}
 }

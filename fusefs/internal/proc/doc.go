@@ -33,8 +33,8 @@
 //   - HoldsInodeLock saves a wait for a lock that the caller holds itself. Otherwise the wait times out.
 //   - Reads makes a read fail with EINTR if it races with both a remote truncation and a local write.
 //     Otherwise the read may return zeros after the end of the file, as a mapping does.
-//   - Renames keeps a directory that another mount has renamed from moving under a rename(2) whose
-//     source the kernel has cached. Otherwise both mounts may report that one rename as theirs.
+//   - MayRename lets a directory that another mount has renamed keep its node ID, if a call other than
+//     rename(2) is the first to use the new name. Otherwise getcwd(3) there returns the old name or fails.
 //
 // # Guesses from the scheduler
 //

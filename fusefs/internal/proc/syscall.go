@@ -17,7 +17,7 @@ import (
 // Syscall is the system call in which a thread waits for a reply, from proc_pid_syscall(5). FUSE does
 // not say why the kernel sends a request. The methods are all that the mount decides from it.
 //
-// If the call is unknown, all predicates are false. The package comment lists the consequences.
+// If the call is unknown, all predicates but MayRename are false. The package comment lists the consequences.
 type Syscall struct {
 	thread uint32
 	number int64 // -1 if unknown
@@ -181,9 +181,9 @@ func (in Syscall) memory(addr, length uint64) []byte {
 // Known reports whether the system call could be read.
 func (in Syscall) Known() bool { return in.number >= 0 }
 
-// Renames reports whether the call is rename(2) or one of its variants.
-func (in Syscall) Renames() bool {
-	return in.number == unix.SYS_RENAMEAT || in.number == unix.SYS_RENAMEAT2
+// MayRename reports whether the call is rename(2), one of its variants, or unknown.
+func (in Syscall) MayRename() bool {
+	return !in.Known() || in.number == unix.SYS_RENAMEAT || in.number == unix.SYS_RENAMEAT2
 }
 
 // WaitsForOFDLock reports whether the call is fcntl(2) with F_OFD_SETLKW.

@@ -7,6 +7,6 @@
 //     writes can follow those of a later holder. A group that is down gets the fence before a later
 //     holder uses it (RT10).
 //   - A snapshot includes every operation that completed before it was requested, and none that began
-//     after it returned, in all groups that answer within snapshotTimeout. It is a causally
+//     after it returned, in all groups that answer within namespace.SnapshotPatience. It is a causally
 //     consistent cut in any case.
 package fsstore

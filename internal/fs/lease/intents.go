@@ -255,12 +255,15 @@ func (h *Holder) reportOverdue(blockers []namespace.Blocker) {
 }
 
 func (h *Holder) reportSilentLocked(id ids.NodeID) {
-	holder := fmt.Sprint("node ", uint32(id))
-	if id.IsClient() {
-		holder = fmt.Sprint("client ", id.ClientNumber())
-	}
-	h.cfg.Logger.Warn("a call has waited for a mount that did not return its lease", "holder", holder)
+	h.cfg.Logger.Warn("a call has waited for a mount that did not return its lease", "holder", mountName(id))
 	h.stats.Revocations++
+}
+
+func mountName(id ids.NodeID) string {
+	if id.IsClient() {
+		return fmt.Sprint("client ", id.ClientNumber())
+	}
+	return fmt.Sprint("node ", uint32(id))
 }
 
 // answerAsk returns the intents that are not in use, because another mount wants a lease.

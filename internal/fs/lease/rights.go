@@ -67,7 +67,7 @@ type Sharer struct {
 	refusedUntil time.Duration // the mount expects no rights before this time
 	excusedUntil time.Duration // see namespace.Share.Stalled
 
-	exchanger, renewer, monitor, sweeper job
+	exchanger, renewer, monitor, sweeper, drainer job
 }
 
 // grantState is the mount's side of one namespace.Grant.
@@ -126,6 +126,7 @@ func newSharer(h *Holder) *Sharer {
 	s.exchanger.run = s.exchange
 	s.renewer.run = s.keepRenewed
 	s.monitor.run = s.watchRecalls
+	s.drainer.run = s.drainAll
 	s.sweeper.run = s.sweep
 	return s
 }
@@ -240,8 +241,8 @@ func (s *Sharer) Settle(ctx index.Scope, f namespace.FileRef, current bool) erro
 	return err
 }
 
-// SettleAll is Settle for all files, and precedes a snapshot. It waits like Cache, except that it goes on after
-// namespace.SnapshotPatience without the writes that a stalled group holds up.
+// SettleAll is Settle for all files, and precedes a snapshot. It waits like Cache, but goes on without the writes
+// of a mount that is still draining after namespace.MaxStall, or after namespace.SnapshotPatience during a stall.
 func (s *Sharer) SettleAll(ctx index.Scope) error {
 	return ctx.Wait(func(ctx context.Context) error { return s.request(ctx, namespace.DrainAll) })
 }

@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -41,7 +42,8 @@ func (s *Sharer) adoptRecallsLocked(recalls []namespace.FileRecall) {
 		}
 		s.h.stats.Recalls++
 		if r.File == namespace.AllFiles {
-			s.drainAllLocked(r)
+			s.addYieldLocked(r)
+			s.h.startLocked(&s.drainer)
 		} else {
 			s.splitLocked(r.File.Home)
 			s.yieldLocked(r)
@@ -111,25 +113,34 @@ func (s *Sharer) yieldLocked(r namespace.FileRecall) {
 	})
 }
 
-// drainAllLocked starts to answer a recall of namespace.AllFiles. The mount keeps its rights.
-func (s *Sharer) drainAllLocked(r namespace.FileRecall) {
-	y := s.addYieldLocked(r)
+// drainAll answers the recalls of namespace.AllFiles that the mount knows of. Those that arrive meanwhile share the
+// next run, so that a flood of them does not multiply the work.
+func (s *Sharer) drainAll(ctx context.Context) error {
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	answered := slices.DeleteFunc(slices.Clone(s.yields), func(y *yield) bool { return y.File != namespace.AllFiles })
 	left := 0
+	drained := make(chan struct{})
 	for f, file := range s.allFilesLocked() {
 		held := s.dirs[f.Home].recorded | file.recorded | file.inherited
-		if held&namespace.MayBuffer == 0 || file.opens == 0 {
-			continue
+		if held&namespace.MayBuffer != 0 && file.opens > 0 {
+			left++
+			s.complyThen(s.observer.Drain, f.Ino, func() {
+				left--
+				if left == 0 {
+					close(drained)
+				}
+			})
 		}
-		left++
-		s.complyThen(s.observer.Drain, f.Ino, func() {
-			left--
-			if left == 0 {
-				y.done = true
-				s.h.startLocked(&s.exchanger)
-			}
-		})
 	}
-	y.done = left == 0
+	if left > 0 {
+		tasks.Unlocked(&s.h.mu, func() { _ = s.h.tasks.Wait(ctx, drained) }) // the ctx of a job never ends
+	}
+	for _, y := range answered {
+		y.done = true
+	}
+	s.h.startLocked(&s.exchanger)
+	return nil
 }
 
 func (s *Sharer) addYieldLocked(r namespace.FileRecall) *yield {
@@ -177,6 +188,9 @@ func (s *Sharer) adoptWaitsLocked(waits []namespace.FileRecall) {
 		known[w.FileRecall] = w
 		if w.overdue && w.Rights != 0 && !slices.Contains(waits, w.FileRecall) {
 			silent = w.Holder
+			if w.File == namespace.AllFiles {
+				s.h.cfg.Logger.Warn("a snapshot may lack the last writes of a slow mount", "holder", mountName(w.Holder))
+			}
 		}
 	}
 	if silent != 0 {

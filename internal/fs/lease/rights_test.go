@@ -1,6 +1,7 @@
 package lease_test
 
 import (
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -277,6 +278,29 @@ func TestSettleAll(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A drain that is in progress may have missed writes, so the snapshots that begin meanwhile share one more.
+func TestOverlappingSnapshots(t *testing.T) {
+	runUsers(t, func(t *testing.T, _ *routertest.Cluster, taker, writer *user) {
+		const delay = 100 * time.Millisecond
+		writer.Open(shared, false)
+		writer.write(shared, true)
+		writer.delay.Store(int64(delay))
+		var snapshots sync.WaitGroup
+		for range 5 {
+			snapshots.Go(func() {
+				if took := timed(func() { must(0, taker.SettleAll(taker.scope())) }); took < delay {
+					t.Errorf("a snapshot has waited for only %v", took)
+				}
+			})
+			time.Sleep(delay / 10)
+		}
+		snapshots.Wait()
+		if got := writer.drains.Load(); got != 2 {
+			t.Errorf("%d drains, want 2", got)
+		}
+	})
 }
 
 // LE10: a dead writer delays only one snapshot.

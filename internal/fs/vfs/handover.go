@@ -69,7 +69,7 @@ func (fs *FS) Quiesce(ctx context.Context) error {
 	if err := fs.Tasks.Wait(ctx); err != nil {
 		return err
 	}
-	fs.AnnouncePause() // again, because the work above may have used up the time
+	fs.AnnouncePause() // again, because the work above may have taken longer than namespace.MaxPause
 	if err := fs.leases.ReturnAll(ctx); err != nil {
 		return err
 	}

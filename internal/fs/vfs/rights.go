@@ -150,7 +150,7 @@ func (f *File) drainBuffered() error {
 	return s.writes.drain(context.Background()) // also while the mount ends
 }
 
-// AnnouncePause must be called before a pause keeps Kernel.Refresh from working.
+// AnnouncePause must be called before a pause, during which Kernel.Refresh fails.
 func (fs *FS) AnnouncePause() { fs.rights.AnnouncePause() }
 
 // Tenure is lease.Sharer.Tenure.
