@@ -48,6 +48,7 @@ var fileRights = []mutant{
 	one("rights: open files lose the rights of their directory", sharers, rightsRecallsGo, "file.inherited |= dir.usable", ""),
 	one("rights: they are returned while a recall is in progress", sharers, rightsExchangeGo, "busy[y.File] |= y.Rights", ""),
 	one("rights: pages outlive the term", holderTest+"TestSilentReader", rightsUpkeepGo, "now >= s.termEndLocked()", "false"),
+	one("rights: a slow read loses its pages at once", holderTest+"TestPagesOfSlowRead", rightsUpkeepGo, "2*took", "0"),
 	one("rights: they are revoked within their term", sharers, rightsRecallsGo,
 		"now-w.since >= namespace.RevokeAfter", "now-w.since >= namespace.StallTime"),
 	one("rights: they are renewed during a recall", holderTest+"TestNoRightsDuringLateAnswer", rightsGo,

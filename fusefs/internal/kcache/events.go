@@ -149,7 +149,7 @@ func (c *Cache) Revalidate(ctx context.Context, locked *vfs.File) {
 		stale = stale || n.SizeMayBeStale()
 		if slices.Contains(down, c.store.DataShard(n.Ino)) ||
 			(stale || &n.File == locked && c.pages.isStale(n)) && !c.unlessDown(ctx, n, c.pages.refresh) {
-			c.pages.dropAroundRequests(ctx, n, true)
+			c.pages.dropDuringOutage(ctx, n)
 		}
 	}
 }

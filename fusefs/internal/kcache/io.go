@@ -1,6 +1,8 @@
 package kcache
 
 import (
+	"time"
+
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 )
@@ -10,10 +12,12 @@ func (c *Cache) Read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 	if !cached {
 		return c.read(ctx, h, off, buf, cached)
 	}
-	for locked := &h.n.mutableFile().remote.locked; ; { // the bytes must be newer than any drop that has skipped them
+	began := time.Now()
+	for locked := &h.n.mutableFile().remote.locked; ; {
 		pages := locked.add(off, off+int64(len(buf)), false)
 		length, err := c.read(ctx, h, off, buf, cached)
 		if !locked.remove(pages) || err != nil {
+			c.fs.Fetched(&h.n.File, time.Since(began))
 			return length, err
 		}
 	}

@@ -34,7 +34,7 @@ type lockedPages struct {
 type pageRequest struct {
 	from, to int64 // whole pages
 	write    bool
-	skipped  bool // an invalidation has left out the pages; guarded by lockedPages.mu
+	repeat   bool // see repeatReads; guarded by lockedPages.mu
 }
 
 // add records a request for the bytes in [from, to).
@@ -50,21 +50,29 @@ func (l *lockedPages) add(from, to int64, write bool) *pageRequest {
 	return r
 }
 
-// remove forgets a request, and reports whether an invalidation has left out its pages.
-func (l *lockedPages) remove(r *pageRequest) (skipped bool) {
+// remove forgets a request, and reports whether repeatReads was called meanwhile.
+func (l *lockedPages) remove(r *pageRequest) (repeat bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.requests = slices.DeleteFunc(l.requests, func(other *pageRequest) bool { return other == r })
-	return r.skipped
+	return r.repeat
 }
 
-// skip marks the WRITEs as skipped and, if reads is set, also the READs. It returns them, ordered by offset.
-func (l *lockedPages) skip(reads bool) (all []pageRequest) {
+// repeatReads makes the READs in progress fetch their bytes again before they reply.
+func (l *lockedPages) repeatReads() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, r := range l.requests {
+		r.repeat = true
+	}
+}
+
+// list returns the WRITEs and, if reads is set, also the READs, ordered by offset.
+func (l *lockedPages) list(reads bool) (all []pageRequest) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, r := range l.requests {
 		if r.write || reads {
-			r.skipped = true
 			all = append(all, *r)
 		}
 	}
@@ -82,10 +90,16 @@ func (l *lockedPages) count() uint64 {
 // dropAllPages drops the cached pages of a file, whether or not its group is down.
 func (p *pageInvalidator) dropAllPages(n *Inode) {
 	if vfs.IsDown(p.store, p.store.DataShard(n.Ino)) {
-		p.dropAroundRequests(p.ctx, n, true)
+		p.dropDuringOutage(p.ctx, n)
 	} else {
 		p.dropPages(n, 0)
 	}
+}
+
+// dropDuringOutage drops the cached pages of a file, and keeps the READs in progress from adding older ones.
+func (p *pageInvalidator) dropDuringOutage(ctx context.Context, n *Inode) {
+	n.mutableFile().remote.locked.repeatReads()
+	p.dropAroundRequests(ctx, n, true)
 }
 
 // dropAroundRequests drops the cached pages of a file without waiting for its WRITEs nor, if reads is set,
@@ -94,7 +108,7 @@ func (p *pageInvalidator) dropAroundRequests(ctx context.Context, n *Inode, read
 	locked := &n.mutableFile().remote.locked
 	done := make(chan struct{}, 1)
 	attempt := func() {
-		p.dropAround(n, locked.skip(reads))
+		p.dropAround(n, locked.list(reads))
 		tasks.Poke(done)
 	}
 	known := locked.count()

@@ -91,6 +91,7 @@ type fileRights struct {
 	opens     int
 	readers   int           // those of the opens that can read
 	cached    bool          // the kernel may have pages
+	dropAfter time.Duration // the end of the term leaves the pages alone until this time; see Fetched
 	askAfter  time.Duration // a writer does not ask for privileges again before this time
 }
 

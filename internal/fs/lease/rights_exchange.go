@@ -290,11 +290,12 @@ func (s *Sharer) startOverLocked() {
 		*r = request{FileRequest: r.FileRequest}
 	}
 	s.yieldPrivilegesLocked()
-	s.dropPagesLocked()
 	for _, file := range s.allFilesLocked() {
 		file.grantState = grantState{}
 		file.inherited = 0
+		file.dropAfter = 0
 	}
+	s.dropPagesLocked()
 	for _, dir := range s.dirs {
 		dir.grantState = grantState{}
 	}

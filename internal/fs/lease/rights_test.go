@@ -196,6 +196,29 @@ func TestSilentReader(t *testing.T) {
 	})
 }
 
+// The end of the term spares the pages of a slow read, but only for a while, and no other file.
+func TestPagesOfSlowRead(t *testing.T) {
+	runUsers(t, func(t *testing.T, c *routertest.Cluster, reader, _ *user) {
+		const took = 3 * time.Second
+		expect := func(after time.Duration, want int32) {
+			t.Helper()
+			time.Sleep(after)
+			if got := reader.drops.Load(); got != want {
+				t.Errorf("%d drops, want %d", got, want)
+			}
+		}
+		reader.openToRead(shared)
+		reader.openToRead(fileRef(101))
+		reader.Fetched(shared, took)
+		c.Hold(1, reader.m.id)
+		expect(took, 1)
+		expect(took+time.Second, 2)
+		reader.Fetched(shared, 0) // this read was in progress during the drop
+		expect(time.Second, 3)
+		c.Reconnect(1, reader.m.id)
+	})
+}
+
 // LE10: a reader that answers late or never, and keeps coming back, cannot take much of a writer's time.
 func TestHostileReader(t *testing.T) {
 	for _, delay := range []time.Duration{time.Second, 20 * time.Second} {

@@ -45,11 +45,25 @@ func (s *Sharer) keepRenewed(ctx context.Context) error {
 	return nil
 }
 
-// dropPagesLocked starts to drop the pages of all files that are open for reading.
+// Fetched records that the kernel has got pages of an open file, and how long the read took. It does not block.
+//
+// If reads fill the mount's link, renewals queue behind them, and the term ends although the mount is not cut off.
+// Dropping what was read ahead would then cause more reads, and a program might never get to the end of its file.
+// So the pages of a file stay for twice as long as its latest read took. On a healthy link that makes no difference.
+// On a congested one, sendfile(2) sees a remote write only when the data shard's report gets through.
+func (s *Sharer) Fetched(f namespace.FileRef, took time.Duration) {
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	file := s.fileLocked(f)
+	file.cached = true
+	file.dropAfter = s.h.cfg.Monotonic() + min(2*took, namespace.MaxStall)
+}
+
+// dropPagesLocked starts to drop the pages of the files that are open for reading, unless Fetched spares them.
 func (s *Sharer) dropPagesLocked() {
 	drop := s.observer.DropPages
 	for f, file := range s.allFilesLocked() {
-		if file.cached && file.readers > 0 {
+		if file.cached && file.readers > 0 && s.h.cfg.Monotonic() >= file.dropAfter {
 			file.cached = false
 			s.h.tasks.Go(func() { drop(f.Ino) })
 		}

@@ -19,7 +19,7 @@ import (
 //
 //	a read of the data shard     settle first
 //	a snapshot                   SettleAll first
-//	a read by the kernel's cache CacheFile first
+//	a read by the kernel's cache CacheFile first, and Fetched afterwards
 //	a change                     beforeChange first, and afterChange once it is ordered
 //	a write that returns early   beginBuffering first, and mayBuffer in place of afterChange
 
@@ -113,6 +113,9 @@ func (fs *FS) CacheCreated(ctx context.Context, h *Handle) {
 func (fs *FS) MayCache(f *File) bool {
 	return fs.rights.Remaining(f.ref(), namespace.Uses) > 0 || fs.isQueued(f)
 }
+
+// Fetched is lease.Sharer.Fetched.
+func (fs *FS) Fetched(f *File, took time.Duration) { fs.rights.Fetched(f.ref(), took) }
 
 // IsShared reports whether writes to a file wait because another mount may be using it. It does not block.
 func (fs *FS) IsShared(f *File) bool { return !fs.mayBuffer(f) && !fs.isQueued(f) }
@@ -308,6 +311,9 @@ func (SoleRights) SettleAll(index.Scope) error { return nil }
 
 // Cache does nothing.
 func (SoleRights) Cache(index.Scope, namespace.FileRef) error { return nil }
+
+// Fetched does nothing.
+func (SoleRights) Fetched(namespace.FileRef, time.Duration) {}
 
 // BeforeChange does nothing.
 func (SoleRights) BeforeChange(index.Scope, namespace.FileRef) error { return nil }

@@ -67,6 +67,7 @@ type Rights interface {
 	Settle(ctx index.Scope, f namespace.FileRef, current bool) error
 	SettleAll(index.Scope) error
 	Cache(index.Scope, namespace.FileRef) error
+	Fetched(f namespace.FileRef, took time.Duration)
 	BeforeChange(index.Scope, namespace.FileRef) error
 	AfterChange(ctx index.Scope, f namespace.FileRef, resized bool) error
 	AfterTruncate(index.Scope, namespace.FileRef) error

@@ -56,14 +56,15 @@ type sharer struct {
 
 // A kernelFile is what a mount has buffered and cached of one file.
 type kernelFile struct {
-	pending   []*sharedWrite
-	buffering bool // a write with the right to buffer is being submitted
-	reading   bool // a READ has locked the page
-	hasPage   bool
-	page      hlc.Timestamp // the ctime of its contents
-	drops     int
-	size      int64
-	sizedAt   time.Duration // when the file was opened with the right to cache its size; -1 if without
+	pending     []*sharedWrite
+	buffering   bool // a write with the right to buffer is being submitted
+	reading     bool // a READ has locked the page
+	hasPage     bool
+	page        hlc.Timestamp // the ctime of its contents
+	drops       int
+	sparedUntil time.Duration // see lease.Sharer.Fetched
+	size        int64
+	sizedAt     time.Duration // when the file was opened with the right to cache its size; -1 if without
 }
 
 func newRightsScenario(seed uint64) *scenario {
@@ -196,12 +197,16 @@ func (t *sharer) fillPage(w *worker, i int) int64 {
 	f := &t.files[i]
 	earlier := t.returned[i]
 	f.reading = true
+	began := t.s.now()
 	w.check(t.rights.Cache(index.NewScope(context.Background()), sharedFile(i)), "Cache")
 	covered := t.rights.Remaining(sharedFile(i), namespace.CachesSize) > 0
 	drops := f.drops
 	a, err := t.attr(sharedFile(i).Ino)
 	w.check(err, "read")
 	f.reading = false
+	took := t.s.now() - began
+	t.rights.Fetched(sharedFile(i), took)
+	f.sparedUntil = t.s.now() + 2*took + namespace.LeaseTerm/4
 	f.hasPage = covered && drops == f.drops
 	f.page = hlc.Timestamp(a.Ctime)
 	if !covered {
@@ -217,7 +222,8 @@ func (t *sharer) sendfile(w *worker, i int) {
 		return // a mount that hangs cannot drop pages
 	}
 	f := &t.files[i]
-	if f.hasPage {
+	spared := t.s.now() < f.sparedUntil && (t.revoked[w.id] > 0 || len(t.s.crashes) > 0)
+	if f.hasPage && !spared {
 		t.cachedReads++
 		t.checkSeen("GS27: a cached page on "+name(w.id), t.returned[i], f.page)
 	}
