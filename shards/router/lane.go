@@ -212,6 +212,7 @@ func (s *Lane) enqueue(c *conn, call *Call) (_ *Call, retry <-chan struct{}, err
 		return nil, s.freed, nil
 	}
 	s.queue, s.bytes = append(s.queue, call), s.bytes+len(call.op)+len(call.data)
+	r.window.inFlight.Add(int64(len(call.data)))
 	s.advanceWithLocked(call)
 	return call, nil, nil
 }
@@ -324,6 +325,9 @@ func (s *Lane) finishLocked() {
 	for ; answered < s.sent && s.queue[answered].state == callAnswered; answered++ {
 		c := s.queue[answered]
 		s.bytes -= len(c.op) + len(c.data)
+		if len(c.data) > 0 {
+			s.router.window.onAnswer(len(c.data), s.router.cfg.Monotonic())
+		}
 		c.op, c.data = nil, nil
 		s.countWriting(c, -1)
 		c.finishLocked(c.answer, c.answerErr)

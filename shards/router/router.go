@@ -44,6 +44,7 @@ type Router struct {
 	conns      []*conn
 	up         map[ids.NodeID]bool
 	lanes      [numLanes]Lane
+	window     window
 	stragglers []*Call // from SubmitParallel, which has returned before they were durable
 	nodeCalls  nodeCalls
 	skipped    uint32 // highest value of group.SkipCounter seen

@@ -38,20 +38,41 @@ func TestSlowLinkIsDemoted(t *testing.T) {
 	c.awaitMembers(3, size)
 }
 
-// Readers fill a client's link, so that the terms of its rights end. The client must not answer that by
-// fetching the same bytes again and again.
-func TestReadersFillTheLink(t *testing.T) {
-	t.Parallel()
-	const client, files, fileSize = size + 1, 8, 4 << 20
+// The messages about rights share a client's link with its data.
+func TestClientFillsItsLink(t *testing.T) {
+	const client = size + 1
 	w := newNetwork(t, client)
 	c := deployIn(t, w)
+	w.limitNode(client, 32)
+	defer w.unlimitNode(client)
+	c.checkWriterOnFullLink(client)
+	c.checkReadersOnFullLink(w, client)
+}
+
+// LE8: another mount sees the writes that have returned, although the link needs seconds for them.
+func (c *cluster) checkWriterOnFullLink(client int) {
+	const length = 10 << 20
+	f := must(os.Create(c.path(client, "written")))(c.t)
+	defer f.Close()
+	for range length >> 20 {
+		must(f.Write(make([]byte, 1<<20)))(c.t)
+	}
+	if got := must(os.Stat(c.path(1, "written")))(c.t).Size(); got != length {
+		c.t.Errorf("another mount sees %d of %d bytes", got, length)
+	}
+	must(0, os.Remove(f.Name()))(c.t)
+}
+
+// The terms of the client's rights end during its reads. The client must not answer that by fetching the same
+// bytes again and again.
+func (c *cluster) checkReadersOnFullLink(w *network, client int) {
+	const files, fileSize = 8, 4 << 20
+	t := c.t
 	data := make([]byte, fileSize)
 	rand.Read(data)
 	for i := range files {
 		must(0, os.WriteFile(c.path(1, fmt.Sprint(i)), data, 0o644))(t)
 	}
-	w.limitNode(client, 32)
-	defer w.unlimitNode(client)
 	readers := exec.CommandContext(t.Context(), "sh", "-c", `ls "$0" | xargs -P0 -I@ cmp "$0/@" "$1/@"`, c.path(1), c.path(client))
 	done := make(chan error, 1)
 	go func() { done <- readers.Run() }()

@@ -208,6 +208,13 @@ func (s *Sharer) AloneUntil(f namespace.FileRef) hlc.Timestamp {
 	return seen + hlc.Timestamp(max(left-namespace.LeaseTerm/2, 0))
 }
 
+// Congested reports whether a write must wait for its file's earlier writes, and then for itself, although the
+// mount may buffer it. It does not block.
+//
+// A mount that needs long to drain says so, but that message may queue behind the very writes. The waiter then
+// takes the mount for dead, and goes on without them. So a mount buffers only what it can send in half a term.
+func (s *Sharer) Congested() bool { return s.h.router.Congested() }
+
 // onRemoteChange notes the time of another mount's change to a data shard. The router's clock may lack it.
 func (s *Sharer) onRemoteChange(at hlc.Timestamp) {
 	for old := s.reported.Load(); int64(at) > old && !s.reported.CompareAndSwap(old, int64(at)); {

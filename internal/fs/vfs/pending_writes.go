@@ -67,6 +67,17 @@ func (w *pendingWrites) newest() Call {
 	return w.queue[len(w.queue)-1].call
 }
 
+// oldest returns the oldest undelivered write among those numbered up to upTo, or nil.
+func (w *pendingWrites) oldest(upTo uint64) Call {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.reapLocked()
+	if len(w.queue) == 0 || w.queue[0].seq > upTo {
+		return nil
+	}
+	return w.queue[0].call
+}
+
 // lastSeq returns the sequence number of the newest write.
 func (w *pendingWrites) lastSeq() uint64 {
 	w.mu.Lock()

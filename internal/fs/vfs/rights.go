@@ -144,6 +144,26 @@ func (fs *FS) beginBuffering(f *File) hlc.Timestamp {
 
 func (f *File) endBuffering() { f.mutableState().buffering.RUnlock() }
 
+// limitBuffered waits until the mount is not congested, or until a file's writes so far are ordered.
+// See lease.Sharer.Congested.
+func (fs *FS) limitBuffered(ctx *Caller, f *File) error {
+	if !fs.rights.Congested() {
+		return nil
+	}
+	writes := &f.state().writes
+	for last := writes.lastSeq(); fs.rights.Congested(); {
+		oldest := writes.oldest(last)
+		if oldest == nil {
+			break
+		}
+		submitted(ctx)
+		if err := waitDelivered(ctx, oldest); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // drainBuffered returns once the writes that have begun with the right to buffer are ordered. That includes
 // a write that is still waiting for its group, which the shard would refuse if another mount went first.
 func (f *File) drainBuffered() error {
@@ -299,6 +319,9 @@ func (SoleRights) Remaining(namespace.FileRef, namespace.Rights) time.Duration {
 
 // AloneUntil returns the end of time.
 func (SoleRights) AloneUntil(namespace.FileRef) hlc.Timestamp { return hlc.Latest }
+
+// Congested is false, because nobody waits for the writes.
+func (SoleRights) Congested() bool { return false }
 
 // Tenure never changes.
 func (SoleRights) Tenure(namespace.FileRef) uint64 { return 1 }

@@ -63,6 +63,7 @@ type Rights interface {
 	AnnouncePause()
 	Remaining(namespace.FileRef, namespace.Rights) time.Duration
 	AloneUntil(namespace.FileRef) hlc.Timestamp
+	Congested() bool
 	Tenure(namespace.FileRef) uint64
 	Settle(ctx index.Scope, f namespace.FileRef, current bool) error
 	SettleAll(index.Scope) error

@@ -34,7 +34,8 @@ type Write struct {
 func (w *Write) end() int64 { return w.Off + int64(len(w.Data)) }
 
 // Write submits a write, or adds it to a batch. It waits for the delivery only if the write is
-// synchronous or another mount uses the file (U36). Otherwise a later call reports a failure (U7).
+// synchronous, another mount uses the file (U36), or the link is full. Otherwise a later call reports
+// a failure (U7).
 // An append fails with ErrPostponed if the mount pauses.
 //
 // If around is not nil, Write calls it once the write has passed its checks and is next in order. around
@@ -78,6 +79,11 @@ func (fs *FS) finishWrite(ctx *Caller, w *Write, growths uint64) error {
 	f := h.File
 	if w.Writeback {
 		f.mutableState().writebacks.Add(1)
+	}
+	if w.aloneUntil != 0 {
+		if err := fs.limitBuffered(ctx, f); err != nil {
+			return err
+		}
 	}
 	queued := h.fills.Load() && f.Idle()
 	buffered := w.aloneUntil != 0 && fs.mayBuffer(f)

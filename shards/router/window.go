@@ -1,0 +1,57 @@
+package router
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// windowPeriod is the length of each of the two periods over which a window counts.
+	windowPeriod = 250 * time.Millisecond
+	// minWindow is the window of a router that has been idle. A link of 5 Mbit/s carries it in two periods.
+	minWindow = 256 << 10
+)
+
+// A window compares the data in flight on all lanes with what the groups have answered lately. Like the slow
+// start of TCP, it doubles with each round trip until the link is full. Router.mu guards all changes.
+type window struct {
+	inFlight atomic.Int64 // bytes
+
+	period            int64 // number of the current period
+	current, previous int64 // bytes answered in that period, and in the one before
+}
+
+func (w *window) advance(now time.Duration) {
+	period := int64(now / windowPeriod)
+	if period == w.period {
+		return
+	}
+	w.previous = 0
+	if period == w.period+1 {
+		w.previous = w.current
+	}
+	w.period = period
+	w.current = 0
+}
+
+func (w *window) onAnswer(bytes int, now time.Duration) {
+	w.advance(now)
+	w.inFlight.Add(-int64(bytes))
+	w.current += int64(bytes)
+}
+
+func (w *window) isFull(now time.Duration) bool {
+	w.advance(now)
+	return w.inFlight.Load() > max(minWindow, w.current+w.previous)
+}
+
+// Congested reports whether the data in flight may need over half a second at the recent rate. The router does not
+// act on that itself. Congested does not block.
+func (r *Router) Congested() bool {
+	if r.window.inFlight.Load() <= minWindow {
+		return false
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.window.isFull(r.cfg.Monotonic())
+}
