@@ -13,7 +13,8 @@ const (
 )
 
 // A window compares the data in flight on all lanes with what the groups have answered lately. Like the slow
-// start of TCP, it doubles with each round trip until the link is full. Router.mu guards all changes.
+// start of TCP, it doubles with each round trip until the link is full, if a round trip is shorter than a period.
+// Router.mu guards all changes.
 type window struct {
 	inFlight atomic.Int64 // bytes
 

@@ -1,6 +1,7 @@
 package faults
 
 import (
+	"context"
 	"crypto/rand"
 	"fmt"
 	"os"
@@ -73,7 +74,9 @@ func (c *cluster) checkReadersOnFullLink(w *network, client int) {
 	for i := range files {
 		must(0, os.WriteFile(c.path(1, fmt.Sprint(i)), data, 0o644))(t)
 	}
-	readers := exec.CommandContext(t.Context(), "sh", "-c", `ls "$0" | xargs -P0 -I@ cmp "$0/@" "$1/@"`, c.path(1), c.path(client))
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	readers := exec.CommandContext(ctx, "sh", "-c", `ls "$0" | xargs -P0 -I@ cmp "$0/@" "$1/@"`, c.path(1), c.path(client))
 	done := make(chan error, 1)
 	go func() { done <- readers.Run() }()
 	for len(done) == 0 {

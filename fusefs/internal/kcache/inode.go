@@ -174,12 +174,13 @@ func (h *Handle) count() {
 	}
 }
 
-// noteDirectWriter counts a handle that has O_DIRECT, from open(2) or from fcntl(2).
+// noteDirectWriter counts a handle that has O_DIRECT. The kernel does not report fcntl(2), so the mount learns
+// of a flag that was set that way from the first write, also after a live upgrade.
 func (h *Handle) noteDirectWriter() {
 	if !h.writesDirectly.Swap(true) {
 		s := h.n.mutableFile()
 		s.directWriters.Add(1)
-		s.remote.unreachable.Store(false) // the reason may have passed
+		s.remote.unreachable.Store(false) // an earlier revalidation may have failed only temporarily
 	}
 }
 

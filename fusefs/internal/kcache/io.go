@@ -12,13 +12,16 @@ func (c *Cache) Read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 	if !cached {
 		return c.read(ctx, h, off, buf, cached)
 	}
-	began := time.Now()
 	for locked := &h.n.mutableFile().remote.locked; ; {
+		began := time.Now()
 		pages := locked.add(off, off+int64(len(buf)), false)
 		length, err := c.read(ctx, h, off, buf, cached)
-		if !locked.remove(pages) || err != nil {
-			c.fs.Fetched(&h.n.File, time.Since(began))
-			return length, err
+		repeat := locked.remove(pages)
+		if err != nil {
+			return 0, err
+		}
+		if !repeat && c.fs.Fetched(&h.n.File, time.Since(began)) {
+			return length, nil
 		}
 	}
 }

@@ -95,7 +95,7 @@
 //	     another mount, unless that mount has lost its rights while the write was buffered. After SettleAll, that holds
 //	     for every file, except for writes that take longer than namespace.SnapshotPatience.
 //	LE9  When a change returns, no other mount that has its rights caches older pages or an older size.
-//	     A mount starts to drop its pages before another can revoke its rights, except just after a slow read (Fetched).
+//	     A mount starts to drop its pages before another can revoke its rights, except just after a slow read.
 //	LE10 A mount that does not answer a recall of rights delays a call by about namespace.RevokeAfter. A writer
 //	     that says that it is draining may take namespace.MaxStall, and longer while a group is down. A mount
 //	     that has announced a live upgrade may take namespace.MaxPause.

@@ -58,6 +58,8 @@ type Sharer struct {
 	pausing  bool             // for the next Share
 
 	confirmedAt  time.Duration // when the latest successful linearizable round began
+	promptAt     time.Duration // the same, among the rounds that took less than renewAfter
+	lostAt       time.Duration // when the mount has last learned that it has lost all rights
 	rounds       uint64        // rounds that have begun
 	confirmed    uint64        // the number of that successful round
 	failed       uint64        // the number of the latest round that has failed with err
@@ -91,7 +93,8 @@ type fileRights struct {
 	opens     int
 	readers   int           // those of the opens that can read
 	cached    bool          // the kernel may have pages
-	dropAfter time.Duration // the end of the term leaves the pages alone until this time; see Fetched
+	fetchedAt time.Duration // of the latest call of Fetched
+	fetchTook time.Duration
 	askAfter  time.Duration // a writer does not ask for privileges again before this time
 }
 
@@ -208,8 +211,7 @@ func (s *Sharer) AloneUntil(f namespace.FileRef) hlc.Timestamp {
 	return seen + hlc.Timestamp(max(left-namespace.LeaseTerm/2, 0))
 }
 
-// Congested reports whether a write must wait for its file's earlier writes, and then for itself, although the
-// mount may buffer it. It does not block.
+// Congested reports whether too much data is in flight for a write to return early. It does not block.
 //
 // A mount that needs long to drain says so, but that message may queue behind the very writes. The waiter then
 // takes the mount for dead, and goes on without them. So a mount buffers only what it can send in half a term.

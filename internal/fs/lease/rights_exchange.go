@@ -258,6 +258,9 @@ func (s *Sharer) readLocked(ctx context.Context) (err error) {
 func (s *Sharer) confirmLocked(began time.Duration) {
 	s.confirmedAt = began
 	s.confirmed = s.rounds
+	if s.h.cfg.Monotonic()-began < renewAfter {
+		s.promptAt = began
+	}
 }
 
 // adoptLocked starts to answer the new recalls, and finishes the requests that have their answers.
@@ -284,6 +287,7 @@ func (s *Sharer) adoptLocked(sharing *namespace.Sharing) {
 func (s *Sharer) startOverLocked() {
 	s.h.cfg.Logger.Warn("this mount has lost its rights to cache and buffer files, probably because it was slow to answer")
 	s.joined = false
+	s.lostAt = s.h.cfg.Monotonic()
 	s.speak = true
 	s.waits = nil
 	for _, r := range s.requests {
@@ -293,7 +297,7 @@ func (s *Sharer) startOverLocked() {
 	for _, file := range s.allFilesLocked() {
 		file.grantState = grantState{}
 		file.inherited = 0
-		file.dropAfter = 0
+		file.fetchTook = 0
 	}
 	s.dropPagesLocked()
 	for _, dir := range s.dirs {

@@ -209,6 +209,8 @@ func TestPagesOfSlowRead(t *testing.T) {
 		}
 		reader.openToRead(shared)
 		reader.openToRead(fileRef(101))
+		reader.Fetched(fileRef(101), time.Minute)
+		time.Sleep(2 * namespace.LeaseTerm) // the link is free again
 		reader.Fetched(shared, took)
 		c.Hold(1, reader.m.id)
 		expect(took, 1)
@@ -216,6 +218,23 @@ func TestPagesOfSlowRead(t *testing.T) {
 		reader.Fetched(shared, 0) // this read was in progress during the drop
 		expect(time.Second, 3)
 		c.Reconnect(1, reader.m.id)
+	})
+}
+
+// LE9: a read that was in progress when its mount lost its rights may have missed a write that has returned.
+func TestReadDuringRevocation(t *testing.T) {
+	runUsers(t, func(t *testing.T, c *routertest.Cluster, reader, writer *user) {
+		reader.openToRead(shared)
+		time.Sleep(time.Second)
+		took := timed(func() {
+			c.Hold(1, reader.m.id)
+			writer.write(shared, true)
+			c.Reconnect(1, reader.m.id)
+			time.Sleep(3 * time.Second)
+		})
+		if reader.Fetched(shared, took) || !reader.Fetched(shared, time.Millisecond) {
+			t.Error("exactly the read from before the revocation must be repeated")
+		}
 	})
 }
 

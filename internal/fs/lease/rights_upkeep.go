@@ -45,25 +45,34 @@ func (s *Sharer) keepRenewed(ctx context.Context) error {
 	return nil
 }
 
-// Fetched records that the kernel has got pages of an open file, and how long the read took. It does not block.
-//
-// If reads fill the mount's link, renewals queue behind them, and the term ends although the mount is not cut off.
-// Dropping what was read ahead would then cause more reads, and a program might never get to the end of its file.
-// So the pages of a file stay for twice as long as its latest read took. On a healthy link that makes no difference.
-// On a congested one, sendfile(2) sees a remote write only when the data shard's report gets through.
-func (s *Sharer) Fetched(f namespace.FileRef, took time.Duration) {
+// Fetched must be called before the kernel gets the pages of a read, with the time that the read took. Unless it
+// returns true, the mount has lost its rights meanwhile, and must repeat the read. Fetched does not block.
+func (s *Sharer) Fetched(f namespace.FileRef, took time.Duration) (valid bool) {
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()
 	file := s.fileLocked(f)
-	file.cached = true
-	file.dropAfter = s.h.cfg.Monotonic() + min(2*took, namespace.MaxStall)
+	file.cached = true // a drop during the read has left out these pages
+	file.fetchedAt = s.h.cfg.Monotonic()
+	file.fetchTook = took
+	return file.fetchedAt-took >= s.lostAt
 }
 
-// dropPagesLocked starts to drop the pages of the files that are open for reading, unless Fetched spares them.
+// isFetchingLocked reports whether a file keeps its pages although the term has ended.
+//
+// If reads fill the mount's link, renewals queue behind them, and the term ends although the mount is not cut off.
+// Dropping what was read ahead would then cause more reads, and a program might never get to the end of its file.
+// So the pages stay for twice as long as the latest read took, unless a prompt renewal a term later shows that the
+// link is free. Meanwhile sendfile(2) sees a remote write only when the data shard's report gets through.
+func (s *Sharer) isFetchingLocked(file *fileRights) bool {
+	recent := s.h.cfg.Monotonic()-file.fetchedAt < min(2*file.fetchTook, namespace.MaxStall)
+	return recent && s.promptAt < file.fetchedAt+namespace.LeaseTerm
+}
+
+// dropPagesLocked starts to drop the pages of the files that are open for reading.
 func (s *Sharer) dropPagesLocked() {
 	drop := s.observer.DropPages
 	for f, file := range s.allFilesLocked() {
-		if file.cached && file.readers > 0 && s.h.cfg.Monotonic() >= file.dropAfter {
+		if file.cached && file.readers > 0 && !s.isFetchingLocked(file) {
 			file.cached = false
 			s.h.tasks.Go(func() { drop(f.Ino) })
 		}

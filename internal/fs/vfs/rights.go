@@ -115,7 +115,9 @@ func (fs *FS) MayCache(f *File) bool {
 }
 
 // Fetched is lease.Sharer.Fetched.
-func (fs *FS) Fetched(f *File, took time.Duration) { fs.rights.Fetched(f.ref(), took) }
+func (fs *FS) Fetched(f *File, took time.Duration) (valid bool) {
+	return fs.rights.Fetched(f.ref(), took)
+}
 
 // IsShared reports whether writes to a file wait because another mount may be using it. It does not block.
 func (fs *FS) IsShared(f *File) bool { return !fs.mayBuffer(f) && !fs.isQueued(f) }
@@ -335,8 +337,8 @@ func (SoleRights) SettleAll(index.Scope) error { return nil }
 // Cache does nothing.
 func (SoleRights) Cache(index.Scope, namespace.FileRef) error { return nil }
 
-// Fetched does nothing.
-func (SoleRights) Fetched(namespace.FileRef, time.Duration) {}
+// Fetched accepts every read.
+func (SoleRights) Fetched(namespace.FileRef, time.Duration) bool { return true }
 
 // BeforeChange does nothing.
 func (SoleRights) BeforeChange(index.Scope, namespace.FileRef) error { return nil }

@@ -34,9 +34,8 @@ type Write struct {
 func (w *Write) end() int64 { return w.Off + int64(len(w.Data)) }
 
 // Write submits a write, or adds it to a batch. It waits for the delivery only if the write is
-// synchronous, another mount uses the file (U36), or the link is full. Otherwise a later call reports
-// a failure (U7).
-// An append fails with ErrPostponed if the mount pauses.
+// synchronous, another mount uses the file (U36), or too much data is in flight. Otherwise a later
+// call reports a failure (U7). An append fails with ErrPostponed if the mount pauses.
 //
 // If around is not nil, Write calls it once the write has passed its checks and is next in order. around
 // must call submit, or else WriteParts.

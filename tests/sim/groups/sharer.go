@@ -61,7 +61,6 @@ type kernelFile struct {
 	reading     bool // a READ has locked the page
 	hasPage     bool
 	page        hlc.Timestamp // the ctime of its contents
-	drops       int
 	sparedUntil time.Duration // see lease.Sharer.Fetched
 	size        int64
 	sizedAt     time.Duration // when the file was opened with the right to cache its size; -1 if without
@@ -102,7 +101,6 @@ func (g *sharing) start(m *mount) {
 
 func (f *kernelFile) drop() {
 	f.hasPage = false
-	f.drops++
 }
 
 func (t *sharer) drain(ino ids.Ino) error {
@@ -200,14 +198,13 @@ func (t *sharer) fillPage(w *worker, i int) int64 {
 	began := t.s.now()
 	w.check(t.rights.Cache(index.NewScope(context.Background()), sharedFile(i)), "Cache")
 	covered := t.rights.Remaining(sharedFile(i), namespace.CachesSize) > 0
-	drops := f.drops
 	a, err := t.attr(sharedFile(i).Ino)
 	w.check(err, "read")
 	f.reading = false
 	took := t.s.now() - began
-	t.rights.Fetched(sharedFile(i), took)
+	valid := t.rights.Fetched(sharedFile(i), took)
 	f.sparedUntil = t.s.now() + 2*took + namespace.LeaseTerm/4
-	f.hasPage = covered && drops == f.drops
+	f.hasPage = covered && valid
 	f.page = hlc.Timestamp(a.Ctime)
 	if !covered {
 		f.sizedAt = -1
@@ -222,7 +219,7 @@ func (t *sharer) sendfile(w *worker, i int) {
 		return // a mount that hangs cannot drop pages
 	}
 	f := &t.files[i]
-	spared := t.s.now() < f.sparedUntil && (t.revoked[w.id] > 0 || len(t.s.crashes) > 0)
+	spared := t.s.now() < f.sparedUntil && t.rights.Remaining(sharedFile(i), namespace.UsesFile) == 0
 	if f.hasPage && !spared {
 		t.cachedReads++
 		t.checkSeen("GS27: a cached page on "+name(w.id), t.returned[i], f.page)
