@@ -50,7 +50,7 @@ var fileRights = []mutant{
 	one("rights: pages outlive the term", holderTest+"TestSilentReader", rightsUpkeepGo, "now >= s.termEndLocked()", "false"),
 	one("rights: a slow read loses its pages at once", holderTest+"TestPagesOfSlowRead", rightsUpkeepGo, "2*file.fetchTook", "0"),
 	one("rights: a read outlives their revocation", holderTest+"TestReadDuringRevocation", rightsExchangeGo,
-		"s.lostAt = s.h.cfg.Monotonic()", ""),
+		"s.losses.Add(1)", ""),
 	one("rights: they are revoked within their term", sharers, rightsRecallsGo,
 		"now-w.since >= namespace.RevokeAfter", "now-w.since >= namespace.StallTime"),
 	one("rights: they are renewed during a recall", holderTest+"TestNoRightsDuringLateAnswer", rightsGo,

@@ -12,16 +12,29 @@ func (c *Cache) Read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 	if !cached {
 		return c.read(ctx, h, off, buf, cached)
 	}
+	length, valid, err := c.readPages(ctx, h, off, buf)
+	if err == nil && !valid {
+		// One repetition is the limit. A mount whose reads fill its link may lose its rights during every attempt.
+		// Outdated pages then stay until the data shard's report arrives.
+		length, _, err = c.readPages(ctx, h, off, buf)
+	}
+	return length, err
+}
+
+// readPages reads for the page cache, and starts over if a recall has had to leave out the locked pages.
+// valid is the result of vfs.FS.Fetched.
+func (c *Cache) readPages(ctx index.Scope, h *Handle, off int64, buf []byte) (length int, valid bool, err error) {
 	for locked := &h.n.mutableFile().remote.locked; ; {
 		began := time.Now()
+		losses := c.fs.RightsLosses()
 		pages := locked.add(off, off+int64(len(buf)), false)
-		length, err := c.read(ctx, h, off, buf, cached)
+		length, err = c.read(ctx, h, off, buf, true)
 		repeat := locked.remove(pages)
 		if err != nil {
-			return 0, err
+			return 0, false, err
 		}
-		if !repeat && c.fs.Fetched(&h.n.File, time.Since(began)) {
-			return length, nil
+		if !repeat {
+			return length, c.fs.Fetched(&h.n.File, losses, time.Since(began)), nil
 		}
 	}
 }

@@ -175,6 +175,7 @@ func (p *pageInvalidator) refreshAroundLocks(ctx context.Context, n *Inode, ende
 //
 // It lets the READs in progress finish. On a slow link, their own bytes delay the renewal of the term, so READs that
 // started over would never end. If the term is still over afterwards, a later DropPages drops their pages.
+// If the mount has lost its rights, Read repeats them once.
 func (c *Cache) DropPages(ino ids.Ino) {
 	if n := c.nodes.Inode(ino); n != nil {
 		c.recalls.start(func() { c.pages.dropAroundRequests(c.ctx, n, true) })

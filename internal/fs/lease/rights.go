@@ -33,7 +33,8 @@ type FileObserver struct {
 // Calls only read its state and queue requests. The job exchange changes the rights, one
 // namespace.Share at a time, so a grant and a return never overtake each other.
 type Sharer struct {
-	reported atomic.Int64 // an hlc.Timestamp; see onRemoteChange
+	reported atomic.Int64  // an hlc.Timestamp; see onRemoteChange
+	losses   atomic.Uint64 // see Losses
 
 	h *Holder // its mutex guards the fields below
 
@@ -59,7 +60,6 @@ type Sharer struct {
 
 	confirmedAt  time.Duration // when the latest successful linearizable round began
 	promptAt     time.Duration // the same, among the rounds that took less than renewAfter
-	lostAt       time.Duration // when the mount has last learned that it has lost all rights
 	rounds       uint64        // rounds that have begun
 	confirmed    uint64        // the number of that successful round
 	failed       uint64        // the number of the latest round that has failed with err
@@ -93,7 +93,7 @@ type fileRights struct {
 	opens     int
 	readers   int           // those of the opens that can read
 	cached    bool          // the kernel may have pages
-	fetchedAt time.Duration // of the latest call of Fetched
+	fetchedAt time.Duration // of the latest valid read; see Fetched
 	fetchTook time.Duration
 	askAfter  time.Duration // a writer does not ask for privileges again before this time
 }

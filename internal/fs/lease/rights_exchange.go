@@ -287,7 +287,7 @@ func (s *Sharer) adoptLocked(sharing *namespace.Sharing) {
 func (s *Sharer) startOverLocked() {
 	s.h.cfg.Logger.Warn("this mount has lost its rights to cache and buffer files, probably because it was slow to answer")
 	s.joined = false
-	s.lostAt = s.h.cfg.Monotonic()
+	s.losses.Add(1)
 	s.speak = true
 	s.waits = nil
 	for _, r := range s.requests {

@@ -209,13 +209,13 @@ func TestPagesOfSlowRead(t *testing.T) {
 		}
 		reader.openToRead(shared)
 		reader.openToRead(fileRef(101))
-		reader.Fetched(fileRef(101), time.Minute)
+		reader.Fetched(fileRef(101), 0, time.Minute)
 		time.Sleep(2 * namespace.LeaseTerm) // the link is free again
-		reader.Fetched(shared, took)
+		reader.Fetched(shared, 0, took)
 		c.Hold(1, reader.m.id)
 		expect(took, 1)
 		expect(took+time.Second, 2)
-		reader.Fetched(shared, 0) // this read was in progress during the drop
+		reader.Fetched(shared, 0, 0) // this read was in progress during the drop
 		expect(time.Second, 3)
 		c.Reconnect(1, reader.m.id)
 	})
@@ -226,15 +226,21 @@ func TestReadDuringRevocation(t *testing.T) {
 	runUsers(t, func(t *testing.T, c *routertest.Cluster, reader, writer *user) {
 		reader.openToRead(shared)
 		time.Sleep(time.Second)
-		took := timed(func() {
-			c.Hold(1, reader.m.id)
-			writer.write(shared, true)
-			c.Reconnect(1, reader.m.id)
-			time.Sleep(3 * time.Second)
-		})
-		if reader.Fetched(shared, took) || !reader.Fetched(shared, time.Millisecond) {
+		losses := reader.Losses()
+		c.Hold(1, reader.m.id)
+		writer.write(shared, true)
+		c.Reconnect(1, reader.m.id)
+		time.Sleep(3 * time.Second)
+		if !reader.Fetched(shared, reader.Losses(), 0) || reader.Fetched(shared, losses, time.Minute) {
 			t.Error("exactly the read from before the revocation must be repeated")
 		}
+		drops := reader.drops.Load()
+		c.Hold(1, reader.m.id)
+		time.Sleep(2 * namespace.LeaseTerm)
+		if reader.drops.Load() == drops {
+			t.Error("the rejected read has made the pages outlive the term")
+		}
+		c.Reconnect(1, reader.m.id)
 	})
 }
 

@@ -45,16 +45,25 @@ func (s *Sharer) keepRenewed(ctx context.Context) error {
 	return nil
 }
 
-// Fetched must be called before the kernel gets the pages of a read, with the time that the read took. Unless it
-// returns true, the mount has lost its rights meanwhile, and must repeat the read. Fetched does not block.
-func (s *Sharer) Fetched(f namespace.FileRef, took time.Duration) (valid bool) {
+// Losses returns how often the mount has learned that it had lost all its rights. It does not block.
+func (s *Sharer) Losses() uint64 { return s.losses.Load() }
+
+// Fetched must be called before the kernel gets the pages of a read. The caller passes the result of Losses from
+// before its call of Cache, and the time since then. Fetched does not block.
+//
+// Fetched returns false if the mount has learned of a loss meanwhile. The read may then lack a write that has
+// returned, and the drop that followed the loss has left out the read's pages.
+func (s *Sharer) Fetched(f namespace.FileRef, losses uint64, took time.Duration) (valid bool) {
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()
 	file := s.fileLocked(f)
 	file.cached = true // a drop during the read has left out these pages
+	if losses != s.Losses() {
+		return false
+	}
 	file.fetchedAt = s.h.cfg.Monotonic()
 	file.fetchTook = took
-	return file.fetchedAt-took >= s.lostAt
+	return true
 }
 
 // isFetchingLocked reports whether a file keeps its pages although the term has ended.
@@ -68,7 +77,7 @@ func (s *Sharer) isFetchingLocked(file *fileRights) bool {
 	return recent && s.promptAt < file.fetchedAt+namespace.LeaseTerm
 }
 
-// dropPagesLocked starts to drop the pages of the files that are open for reading.
+// dropPagesLocked starts to drop the pages of the files that are open for reading, except after a slow read.
 func (s *Sharer) dropPagesLocked() {
 	drop := s.observer.DropPages
 	for f, file := range s.allFilesLocked() {

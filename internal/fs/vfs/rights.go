@@ -114,9 +114,12 @@ func (fs *FS) MayCache(f *File) bool {
 	return fs.rights.Remaining(f.ref(), namespace.Uses) > 0 || fs.isQueued(f)
 }
 
+// RightsLosses is lease.Sharer.Losses.
+func (fs *FS) RightsLosses() uint64 { return fs.rights.Losses() }
+
 // Fetched is lease.Sharer.Fetched.
-func (fs *FS) Fetched(f *File, took time.Duration) (valid bool) {
-	return fs.rights.Fetched(f.ref(), took)
+func (fs *FS) Fetched(f *File, losses uint64, took time.Duration) (valid bool) {
+	return fs.rights.Fetched(f.ref(), losses, took)
 }
 
 // IsShared reports whether writes to a file wait because another mount may be using it. It does not block.
@@ -337,8 +340,11 @@ func (SoleRights) SettleAll(index.Scope) error { return nil }
 // Cache does nothing.
 func (SoleRights) Cache(index.Scope, namespace.FileRef) error { return nil }
 
+// Losses returns 0.
+func (SoleRights) Losses() uint64 { return 0 }
+
 // Fetched accepts every read.
-func (SoleRights) Fetched(namespace.FileRef, time.Duration) bool { return true }
+func (SoleRights) Fetched(namespace.FileRef, uint64, time.Duration) bool { return true }
 
 // BeforeChange does nothing.
 func (SoleRights) BeforeChange(index.Scope, namespace.FileRef) error { return nil }

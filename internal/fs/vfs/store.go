@@ -68,7 +68,8 @@ type Rights interface {
 	Settle(ctx index.Scope, f namespace.FileRef, current bool) error
 	SettleAll(index.Scope) error
 	Cache(index.Scope, namespace.FileRef) error
-	Fetched(f namespace.FileRef, took time.Duration) (valid bool)
+	Losses() uint64
+	Fetched(f namespace.FileRef, losses uint64, took time.Duration) (valid bool)
 	BeforeChange(index.Scope, namespace.FileRef) error
 	AfterChange(ctx index.Scope, f namespace.FileRef, resized bool) error
 	AfterTruncate(index.Scope, namespace.FileRef) error

@@ -121,7 +121,7 @@
 //	     prefix, which has all that it has synced.
 //	GS26 A read, a write or a snapshot follows every write that had returned on any mount. The exceptions are
 //	     writes up to a term after a crash, and those that a mount had buffered when it lost its rights.
-//	GS27 So does a page that a kernel has cached, unless its mount hangs or loses its rights just after
+//	GS27 So does a page that a kernel has cached, unless its mount hangs or the term ends just after
 //	     the read. So does a cached size, unless the mount has lost its rights.
 //	GS28 A write that a mount had buffered when it lost its rights does not replace a later write.
 package groups

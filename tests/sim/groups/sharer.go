@@ -61,7 +61,7 @@ type kernelFile struct {
 	reading     bool // a READ has locked the page
 	hasPage     bool
 	page        hlc.Timestamp // the ctime of its contents
-	sparedUntil time.Duration // see lease.Sharer.Fetched
+	sparedUntil time.Duration // the page of a slow read may outlive the term until then
 	size        int64
 	sizedAt     time.Duration // when the file was opened with the right to cache its size; -1 if without
 }
@@ -196,13 +196,14 @@ func (t *sharer) fillPage(w *worker, i int) int64 {
 	earlier := t.returned[i]
 	f.reading = true
 	began := t.s.now()
+	losses := t.rights.Losses()
 	w.check(t.rights.Cache(index.NewScope(context.Background()), sharedFile(i)), "Cache")
 	covered := t.rights.Remaining(sharedFile(i), namespace.CachesSize) > 0
 	a, err := t.attr(sharedFile(i).Ino)
 	w.check(err, "read")
 	f.reading = false
 	took := t.s.now() - began
-	valid := t.rights.Fetched(sharedFile(i), took)
+	valid := t.rights.Fetched(sharedFile(i), losses, took)
 	f.sparedUntil = t.s.now() + 2*took + namespace.LeaseTerm/4
 	f.hasPage = covered && valid
 	f.page = hlc.Timestamp(a.Ctime)
