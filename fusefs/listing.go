@@ -2,8 +2,6 @@ package fusefs
 
 import (
 	"cmp"
-	"crypto/sha256"
-	"encoding/binary"
 	"slices"
 	"sort"
 	"strings"
@@ -50,12 +48,8 @@ const (
 	hugeDirectory = 1 << 14
 )
 
-// offsetOf returns the offset of a name, which is a positive off_t. NFS clients keep offsets across upgrades, so the
-// function must not change. The hash is cryptographic so that no user can make a name collide with another's.
-func offsetOf(name string) uint64 {
-	hash := sha256.Sum256([]byte(name))
-	return dotEntries + 1 + binary.BigEndian.Uint64(hash[:])>>2
-}
+// offsetOf returns the offset of a name, which is a positive off_t. Like the hash, it must not change.
+func offsetOf(name string) uint64 { return dotEntries + 1 + namespace.ListingHash(name)>>2 }
 
 func (l *listing) add(name string, ino uint64, t namespace.Type) {
 	l.entries = append(l.entries, dirEntry{name: name, offset: offsetOf(name), ino: ino, mode: t.Mode()})

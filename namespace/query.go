@@ -75,6 +75,14 @@ func List(r index.Reader, dir ids.Ino, after string, fn func(name string, ino id
 	})
 }
 
+// ListingHash returns the number by which a mount orders a name in readdir(3). NFS clients keep their offsets in
+// a listing across upgrades, so the function must not change. The hash is cryptographic so that no user can make a name
+// collide with another's.
+func ListingHash(name string) uint64 {
+	hash := sha256.Sum256([]byte(name))
+	return binary.BigEndian.Uint64(hash[:])
+}
+
 // GetXattr returns the value of an extended attribute. The caller must not modify it. It fails with
 // errs.NotFound or errs.NoAttribute.
 func GetXattr(r index.Reader, ino ids.Ino, name string) ([]byte, error) {

@@ -47,6 +47,11 @@ func (d *delegation) has(dir ids.Ino) (ok bool) {
 	return ok
 }
 
+// hasRoomFor reports whether the delegation can get some more directories. d may be nil.
+func (d *delegation) hasRoomFor(dirs int) bool {
+	return d == nil || len(d.dirs)+dirs <= namespace.MaxExclusive
+}
+
 func exclusive(dir ids.Ino) namespace.Claim {
 	return namespace.Claim{Dir: dir, Parts: namespace.Exclusive}
 }
@@ -95,7 +100,7 @@ func (h *Holder) startAcquireLocked(w wish) {
 func (h *Holder) acquire(ctx index.Scope, w wish) error {
 	op := namespace.Acquire{Holder: h.cfg.Self, Needed: w.dirs}
 	if len(w.dirs) > 0 {
-		op.Likely = h.likelyNext(ctx, w.dirs[0])
+		op.Likely = h.likelyNext(ctx, w.dirs)
 	}
 	var g grant
 	err := h.exclusively(ctx, func() (err error) { g, err = h.requestExclusive(ctx, op, w.numbers); return err })
@@ -133,7 +138,7 @@ type grant struct {
 
 func (h *Holder) requestExclusive(ctx context.Context, op namespace.Acquire, numbers bool) (g grant, _ error) {
 	err := h.returnDelegationIf(ctx, func(d *delegation) bool {
-		return d.ending || len(d.dirs)+len(op.Needed)+len(op.Likely) > namespace.MaxExclusive
+		return d.ending || !d.hasRoomFor(len(op.Needed)+len(op.Likely))
 	})
 	if err != nil {
 		return g, err
@@ -169,9 +174,10 @@ func (h *Holder) requestExclusive(ctx context.Context, op namespace.Acquire, num
 	return g, nil
 }
 
-// likelyNext returns the directories that a burst is about to change: the tree around dir, once it has also been in a
-// directory beside dir.
-func (h *Holder) likelyNext(ctx index.Scope, dir ids.Ino) []ids.Ino {
+// likelyNext returns the directories that a burst is about to change: the tree around the first needed directory, once
+// the burst has also been in a directory beside that one.
+func (h *Holder) likelyNext(ctx index.Scope, needed []ids.Ino) []ids.Ino {
+	dir := needed[0]
 	parent, err := namespace.Parent(h.router.Applied(ctx, ids.Namespace), dir)
 	h.mu.Lock()
 	above, top := h.demandLocked(parent), ids.Ino(0)
@@ -183,7 +189,17 @@ func (h *Holder) likelyNext(ctx index.Scope, dir ids.Ino) []ids.Ino {
 	if err != nil || top == 0 {
 		return nil
 	}
-	return h.walk(ctx, top, namespace.Exclusive)
+	likely := h.walk(ctx, top, dir, func(ino ids.Ino) bool { return h.wantedLocked(exclusive(ino)) != 0 })
+	h.mu.Lock()
+	fits := h.delegation.hasRoomFor(len(needed) + len(likely))
+	h.mu.Unlock()
+	if fits {
+		return likely
+	}
+	// requestExclusive will return the delegation, so the guess must include what the mount has now.
+	return h.walk(ctx, top, dir, func(ino ids.Ino) bool {
+		return h.delegation.has(ino) || h.wantedLocked(exclusive(ino)) != 0
+	})
 }
 
 // fetchForRemoval fetches what the lookup and the removal of each entry in some directories will read.

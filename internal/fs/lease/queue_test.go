@@ -1,7 +1,9 @@
 package lease_test
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -121,6 +123,40 @@ func TestQueuedCallsSendNothing(t *testing.T) {
 			t.Errorf("the mount shows %s, and has shown %s", applied, queued)
 		}
 	})
+}
+
+// A program removes more directories than a mount can lease at once. In each usual order, few of its calls have to ask
+// for a lease. generic/339 of xfstests v2026.01.27 does this with rm -r.
+func TestRemoveWideDirectory(t *testing.T) {
+	const dirs = 2 * namespace.MaxExclusive
+	for order, compare := range map[string]func(a, b string) int{
+		"name":    strings.Compare,
+		"listing": func(a, b string) int { return cmp.Compare(namespace.ListingHash(a), namespace.ListingHash(b)) },
+		"inode":   func(string, string) int { return 0 },
+	} {
+		t.Run(order, func(t *testing.T) {
+			run(t, func(t *testing.T, _ *routertest.Cluster, _, m *mount) {
+				top := m.create(ids.RootIno, "top", namespace.Directory)
+				var names []string
+				for i := range dirs {
+					names = append(names, fmt.Sprint(i*787%dirs)) // a permutation
+					m.create(top, names[i], namespace.Directory)
+				}
+				slices.SortStableFunc(names, compare)
+				asked := 0
+				for _, name := range names {
+					ino, _, err := namespace.Lookup(m.Draft(m.scope()), top, name)
+					if m.Remaining(listingOf(must(ino, err))) == 0 {
+						asked++
+					}
+					m.queue(namespace.Rmdir{Parent: top, Name: name})
+				}
+				if m.drain(); asked == 0 || asked > dirs/50 {
+					t.Errorf("%d of %d calls had to ask", asked, dirs)
+				}
+			})
+		})
+	}
 }
 
 // An untar of a file a millisecond takes under 0.5 syncs a file, with three replicas in each of two groups.

@@ -1,7 +1,9 @@
 package lease
 
 import (
+	"cmp"
 	"context"
+	"math"
 	"slices"
 	"time"
 
@@ -60,7 +62,9 @@ func (h *Holder) survey(ctx index.Scope, s *survey) {
 	}
 	dirs := []ids.Ino{s.top}
 	if s.tree {
-		dirs = h.walk(ctx, s.top, parts)
+		dirs = h.walk(ctx, s.top, 0, func(dir ids.Ino) bool {
+			return h.wantedLocked(namespace.Claim{Dir: dir, Parts: parts}) != 0
+		})
 	}
 	var claims []namespace.Claim
 	for _, dir := range dirs {
@@ -93,24 +97,63 @@ func (h *Holder) held(dir ids.Ino) lease {
 	return lease{}
 }
 
-// walk returns top and the nearest directories below it on which the mount wants parts.
-func (h *Holder) walk(ctx index.Scope, top ids.Ino, parts namespace.Parts) []ids.Ino {
+// walk returns top and the nearest directories below it that the caller wants. current is the
+// subdirectory of top that a program has reached, or 0.
+func (h *Holder) walk(ctx index.Scope, top, current ids.Ino, wantsLocked func(ids.Ino) bool) []ids.Ino {
 	names, dirs, budget := h.router.Applied(ctx, ids.Namespace), []ids.Ino{top}, surveyEntries
 	for done := 0; done < len(dirs); {
 		level := h.fetchListings(ctx, dirs[done:], &budget)
 		dirs = append(dirs[:done], level...)
 		done = len(dirs)
 		for _, dir := range level {
-			namespace.List(names, dir, "", func(_ string, ino ids.Ino, t namespace.Type) bool {
-				if t == namespace.Directory && len(dirs) < namespace.MaxClaims &&
-					h.wanted([]namespace.Claim{{Dir: ino, Parts: parts}}) != nil {
-					dirs = append(dirs, ino)
+			subdirs := subdirsFrom(names, dir, current)
+			h.mu.Lock()
+			for _, sub := range subdirs {
+				if len(dirs) < namespace.MaxClaims && wantsLocked(sub.ino) {
+					dirs = append(dirs, sub.ino)
 				}
-				return true
-			})
+			}
+			h.mu.Unlock()
 		}
 	}
 	return dirs
+}
+
+// A subdir is a directory that a program may visit.
+type subdir struct {
+	ino      ids.Ino
+	hash     uint64 // namespace.ListingHash
+	distance int    // the smallest number of directories that the program may visit before this one
+}
+
+// subdirsFrom returns the subdirectories of dir, starting with those that a program is likely to visit after current.
+// If current is not among them, the program is taken to be at the start.
+//
+// A mount cannot lease thousands of directories at once, and each wrong guess makes it read all of dir again. It
+// does not know the program's order, so it allows for the three usual ones. Shells and git sort by name. rm -r and find
+// follow the listing, but sort a very long listing by inode number.
+func subdirsFrom(names index.Reader, dir, current ids.Ino) []subdir {
+	var subdirs []subdir
+	namespace.List(names, dir, "", func(name string, ino ids.Ino, t namespace.Type) bool {
+		if t == namespace.Directory {
+			subdirs = append(subdirs, subdir{ino: ino, hash: namespace.ListingHash(name), distance: math.MaxInt})
+		}
+		return true
+	})
+	measure := func() {
+		start := max(slices.IndexFunc(subdirs, func(s subdir) bool { return s.ino == current }), 0)
+		for distance := range subdirs {
+			s := &subdirs[(start+distance)%len(subdirs)]
+			s.distance = min(s.distance, distance)
+		}
+	}
+	measure() // List sorts by name
+	slices.SortFunc(subdirs, func(a, b subdir) int { return cmp.Compare(a.hash, b.hash) })
+	measure()
+	slices.SortFunc(subdirs, func(a, b subdir) int { return cmp.Compare(a.ino, b.ino) })
+	measure()
+	slices.SortStableFunc(subdirs, func(a, b subdir) int { return cmp.Compare(a.distance, b.distance) })
+	return subdirs
 }
 
 // fetchListings fetches the inodes of directories, and the entries of those that fit into a budget of entries. It
