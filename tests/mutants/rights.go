@@ -49,6 +49,8 @@ var fileRights = []mutant{
 	one("rights: they are returned while a recall is in progress", sharers, rightsExchangeGo, "busy[y.File] |= y.Rights", ""),
 	one("rights: pages outlive the term", holderTest+"TestSilentReader", rightsUpkeepGo, "now >= s.termEndLocked()", "false"),
 	one("rights: a slow read loses its pages at once", holderTest+"TestPagesOfSlowRead", rightsUpkeepGo, "2*file.fetchTook", "0"),
+	one("rights: a writer is silent while it splits a directory", holderTest+"TestRecallAmongManyOpenFiles",
+		rightsExchangeGo, "op.Draining = true", "op.Draining = op.Draining || !y.done"),
 	one("rights: a read outlives their revocation", holderTest+"TestReadDuringRevocation", rightsExchangeGo,
 		"s.losses.Add(1)", ""),
 	one("rights: they are revoked within their term", sharers, rightsRecallsGo,

@@ -61,7 +61,7 @@ func TestLTP(t *testing.T) {
 		skip := ""
 		switch {
 		case r.code == commandNotFound, errors.Is(r.err, errTimedOut):
-		case r.code == ltpNotApplicable, slices.Contains(sysctlCases, name):
+		case r.code == ltpNotApplicable, slices.Contains(kernelSettingCases, name):
 			skip = ltpReason(r.out)
 		case strings.Contains(r.out, "the case mounts another filesystem"), r.err == nil && !r.usedDir:
 			skip = "does not use dfs"

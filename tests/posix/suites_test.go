@@ -34,8 +34,8 @@ const (
 	suiteDir     = "/run/suite" // where a case finds its suite
 )
 
-// sysctlCases fail unless they can change a sysctl, which the sandbox forbids.
-var sysctlCases = []string{"fcntl35", "fcntl35_64", "generic/460", "generic/597", "generic/598"}
+// kernelSettingCases fail unless they can write to /proc/sys or /sys, which the sandbox forbids.
+var kernelSettingCases = []string{"fcntl35", "fcntl35_64", "generic/460", "generic/597", "generic/598", "generic/650"}
 
 // needSuite skips the test unless the directory of its suite is given. built is a file that the
 // suite's build makes.

@@ -116,8 +116,8 @@ var unmetNeeds = regexp.MustCompile(`(?m)^(_require_(` +
 
 // unmetNeed returns the call that keeps a case from running, or "" if it knows of none.
 func unmetNeed(name string) string {
-	if slices.Contains(sysctlCases, name) {
-		return "sysctl"
+	if slices.Contains(kernelSettingCases, name) {
+		return "for a change of the kernel's settings"
 	}
 	script, _ := os.ReadFile(filepath.Join(*xfstests, "tests", name)) // an unreadable case fails when it runs
 	return strings.TrimSpace(string(unmetNeeds.Find(script)))

@@ -55,10 +55,11 @@ func (s *Sharer) nextShareLocked() *namespace.Share {
 		Keep:     s.returnsLocked(),
 	}
 	for _, y := range s.yields {
-		op.Draining = op.Draining || !y.done
 		// A waiter that came after the answer would find the rights again, and recall them for nothing.
 		if y.done && len(s.dirty) == 0 && len(op.Answers) < namespace.MaxClaims {
 			op.Answers = append(op.Answers, y.FileRecall)
+		} else {
+			op.Draining = true // with thousands of open files, even splitting a directory takes many rounds
 		}
 	}
 	for _, w := range s.waits {
@@ -101,10 +102,21 @@ func (s *Sharer) returnsLocked() (keep []namespace.Grant) {
 	for _, home := range slices.Sorted(maps.Keys(s.dirty)) {
 		dir := s.dirLocked(home)
 		var marks namespace.Rights
-		for f, file := range s.filesLocked(home) {
+		var changing []ids.Ino // usually one of many, and only these need a fixed order
+		for ino, file := range dir.files {
+			if file.inherited != 0 || file.recorded&^file.usable != 0 || file.opens == 0 {
+				changing = append(changing, ino)
+			} else {
+				marks |= file.recorded.Marks()
+			}
+		}
+		slices.Sort(changing)
+		for _, ino := range changing {
 			if len(keep) == namespace.MaxClaims {
 				return keep
 			}
+			f := namespace.FileRef{Home: home, Ino: ino}
+			file := dir.files[ino]
 			record(f, &file.grantState, (file.recorded|file.inherited)&(file.usable|busy[f]))
 			file.inherited = 0
 			marks |= file.recorded.Marks()

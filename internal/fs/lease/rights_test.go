@@ -244,6 +244,23 @@ func TestReadDuringRevocation(t *testing.T) {
 	})
 }
 
+// LE8: a writer with thousands of open files needs many rounds to give up its directory, and does not count as dead.
+func TestRecallAmongManyOpenFiles(t *testing.T) {
+	runUsers(t, func(t *testing.T, c *routertest.Cluster, other, writer *user) {
+		const rounds, roundTrip = 16, namespace.RevokeAfter / 6
+		for i := range ids.Ino(rounds * namespace.MaxClaims) {
+			writer.Open(fileRef(shared.Ino+i), false)
+		}
+		writer.write(shared, true)
+		c.Delay(1, writer.m.id, roundTrip)
+		took := timed(func() { other.stat(shared) })
+		time.Sleep(time.Minute)
+		if took < namespace.RevokeAfter || writer.Losses() != 0 {
+			t.Errorf("the recall took %v, and the writer has lost its rights %d times", took, writer.Losses())
+		}
+	})
+}
+
 // LE10: a reader that answers late or never, and keeps coming back, cannot take much of a writer's time.
 func TestHostileReader(t *testing.T) {
 	for _, delay := range []time.Duration{time.Second, 20 * time.Second} {

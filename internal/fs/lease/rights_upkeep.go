@@ -181,24 +181,13 @@ func (s *Sharer) returnAll(ctx context.Context) error {
 	})
 }
 
-// filesLocked iterates over the files of a directory, in a fixed order.
-func (s *Sharer) filesLocked(home ids.Ino) iter.Seq2[namespace.FileRef, *fileRights] {
-	return func(yield func(namespace.FileRef, *fileRights) bool) {
-		files := s.dirs[home].files
-		for _, ino := range slices.Sorted(maps.Keys(files)) {
-			if !yield(namespace.FileRef{Home: home, Ino: ino}, files[ino]) {
-				return
-			}
-		}
-	}
-}
-
 // allFilesLocked iterates over all files, in a fixed order.
 func (s *Sharer) allFilesLocked() iter.Seq2[namespace.FileRef, *fileRights] {
 	return func(yield func(namespace.FileRef, *fileRights) bool) {
 		for _, home := range slices.Sorted(maps.Keys(s.dirs)) {
-			for f, file := range s.filesLocked(home) {
-				if !yield(f, file) {
+			files := s.dirs[home].files
+			for _, ino := range slices.Sorted(maps.Keys(files)) {
+				if !yield(namespace.FileRef{Home: home, Ino: ino}, files[ino]) {
 					return
 				}
 			}

@@ -2,6 +2,7 @@ package routertest
 
 import (
 	"sync"
+	"time"
 
 	"dfs/internal/leaf/ids"
 )
@@ -16,6 +17,7 @@ type link struct {
 	held       bool
 	arrived    chan struct{} // closed when a message is held
 	draining   bool
+	delay      time.Duration
 }
 
 func (c *Cluster) link(from, to ids.NodeID) *link {
@@ -38,7 +40,9 @@ func (l *link) send(msg []byte) {
 	}
 	if !l.draining {
 		l.draining = true
+		delay := l.delay
 		go func() {
+			time.Sleep(delay)
 			for l.deliverNext() {
 			}
 		}()
@@ -58,6 +62,14 @@ func (l *link) deliverNext() bool {
 	l.mu.Unlock()
 	l.deliver(msg)
 	return true
+}
+
+// Delay makes each burst of messages from one node to another arrive late.
+func (c *Cluster) Delay(from, to ids.NodeID, delay time.Duration) {
+	l := c.link(from, to)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.delay = delay
 }
 
 // Hold keeps the messages from one node to another from arriving, until Reconnect. The result is
