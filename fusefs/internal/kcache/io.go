@@ -15,7 +15,7 @@ func (c *Cache) Read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 	length, valid, err := c.readPages(ctx, h, off, buf)
 	if err == nil && !valid {
 		// One repetition is the limit. A mount whose reads fill its link may lose its rights during every attempt.
-		// Outdated pages then stay until the data shard's report arrives.
+		// Outdated pages then stay until the term ends or the data shard's report arrives.
 		length, _, err = c.readPages(ctx, h, off, buf)
 	}
 	return length, err

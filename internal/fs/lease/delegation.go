@@ -49,7 +49,7 @@ func (d *delegation) has(dir ids.Ino) (ok bool) {
 
 // hasRoomFor reports whether the delegation can get some more directories. d may be nil.
 func (d *delegation) hasRoomFor(dirs int) bool {
-	return d == nil || len(d.dirs)+dirs <= namespace.MaxExclusive
+	return d == nil || !d.ending && len(d.dirs)+dirs <= namespace.MaxExclusive
 }
 
 func exclusive(dir ids.Ino) namespace.Claim {
@@ -138,7 +138,7 @@ type grant struct {
 
 func (h *Holder) requestExclusive(ctx context.Context, op namespace.Acquire, numbers bool) (g grant, _ error) {
 	err := h.returnDelegationIf(ctx, func(d *delegation) bool {
-		return d.ending || !d.hasRoomFor(len(op.Needed)+len(op.Likely))
+		return !d.hasRoomFor(len(op.Needed) + len(op.Likely))
 	})
 	if err != nil {
 		return g, err
@@ -184,20 +184,21 @@ func (h *Holder) likelyNext(ctx index.Scope, needed []ids.Ino) []ids.Ino {
 	if above.walked != 0 && above.walked != dir && dir != parent && h.cfg.Monotonic() >= h.guessAfter {
 		top = parent
 	}
+	from := trail{previous: above.walked, current: dir}
 	above.walked = dir
 	h.mu.Unlock()
 	if err != nil || top == 0 {
 		return nil
 	}
-	likely := h.walk(ctx, top, dir, func(ino ids.Ino) bool { return h.wantedLocked(exclusive(ino)) != 0 })
+	likely := h.walk(ctx, top, from, func(ino ids.Ino) bool { return h.wantedLocked(exclusive(ino)) != 0 })
 	h.mu.Lock()
 	fits := h.delegation.hasRoomFor(len(needed) + len(likely))
 	h.mu.Unlock()
 	if fits {
 		return likely
 	}
-	// requestExclusive will return the delegation, so the guess must include what the mount has now.
-	return h.walk(ctx, top, dir, func(ino ids.Ino) bool {
+	// requestExclusive returns a delegation that has no room, so the guess must include what the mount has now.
+	return h.walk(ctx, top, from, func(ino ids.Ino) bool {
 		return h.delegation.has(ino) || h.wantedLocked(exclusive(ino)) != 0
 	})
 }

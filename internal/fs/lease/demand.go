@@ -78,7 +78,8 @@ func (h *Holder) countMiss(c namespace.Claim, parent ids.Ino) *survey {
 	if parent != 0 && parent != c.Dir {
 		if above := h.demandLocked(parent); len(above.subdirs) < walkSubdirs && !slices.Contains(above.subdirs, c.Dir) {
 			if above.subdirs = append(above.subdirs, c.Dir); len(above.subdirs) == walkSubdirs {
-				return h.startSurveyLocked(&survey{top: parent, tree: true, files: true})
+				from := trail{previous: above.subdirs[walkSubdirs-2], current: c.Dir}
+				return h.startSurveyLocked(&survey{top: parent, tree: true, from: from, files: true})
 			}
 		}
 	}

@@ -151,7 +151,7 @@ func TestRemoveWideDirectory(t *testing.T) {
 					}
 					m.queue(namespace.Rmdir{Parent: top, Name: name})
 				}
-				if m.drain(); asked == 0 || asked > dirs/50 {
+				if m.drain(); asked == 0 || asked > dirs/100 {
 					t.Errorf("%d of %d calls had to ask", asked, dirs)
 				}
 			})

@@ -55,11 +55,11 @@ func (s *Sharer) nextShareLocked() *namespace.Share {
 		Keep:     s.returnsLocked(),
 	}
 	for _, y := range s.yields {
-		// A waiter that came after the answer would find the rights again, and recall them for nothing.
-		if y.done && len(s.dirty) == 0 && len(op.Answers) < namespace.MaxClaims {
+		op.Draining = op.Draining || !y.done
+		// The answer does not wait for the rest of a full Keep, which takes many rounds with thousands of open files.
+		// The mount has stopped using the rights, so their records only cause needless recalls.
+		if y.done && len(op.Answers) < namespace.MaxClaims {
 			op.Answers = append(op.Answers, y.FileRecall)
-		} else {
-			op.Draining = true // with thousands of open files, even splitting a directory takes many rounds
 		}
 	}
 	for _, w := range s.waits {

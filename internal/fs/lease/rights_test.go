@@ -244,19 +244,23 @@ func TestReadDuringRevocation(t *testing.T) {
 	})
 }
 
-// LE8: a writer with thousands of open files needs many rounds to give up its directory, and does not count as dead.
+// LE9: a mount with thousands of open files needs many rounds to give up its directory. It answers meanwhile, and
+// keeps its rights to all those files.
 func TestRecallAmongManyOpenFiles(t *testing.T) {
-	runUsers(t, func(t *testing.T, c *routertest.Cluster, other, writer *user) {
-		const rounds, roundTrip = 16, namespace.RevokeAfter / 6
-		for i := range ids.Ino(rounds * namespace.MaxClaims) {
-			writer.Open(fileRef(shared.Ino+i), false)
+	runUsers(t, func(t *testing.T, c *routertest.Cluster, reader, writer *user) {
+		const files = 16 * namespace.MaxClaims
+		for i := range ids.Ino(files) {
+			reader.openToRead(fileRef(shared.Ino + i))
 		}
-		writer.write(shared, true)
-		c.Delay(1, writer.m.id, roundTrip)
-		took := timed(func() { other.stat(shared) })
-		time.Sleep(time.Minute)
-		if took < namespace.RevokeAfter || writer.Losses() != 0 {
-			t.Errorf("the recall took %v, and the writer has lost its rights %d times", took, writer.Losses())
+		c.Delay(1, reader.m.id, namespace.RevokeAfter/8)
+		for i, ino := range []ids.Ino{shared.Ino + files - 1, shared.Ino + files - 2, shared.Ino} {
+			if writer.write(fileRef(ino), true) || int(reader.refreshes.Load()) != i+1 {
+				t.Errorf("the write to file %d has returned without a refresh", ino)
+			}
+		}
+		time.Sleep(10 * time.Second)
+		if reader.Losses() != 0 {
+			t.Error("the reader has lost its rights")
 		}
 	})
 }

@@ -18,8 +18,9 @@ import (
 // two round trips for each level of the tree, however many files there are.
 type survey struct {
 	top   ids.Ino
-	tree  bool // include the directories below top
-	files bool // include the inodes and the attributes of files
+	tree  bool  // include the directories below top
+	from  trail // for a tree
+	files bool  // include the inodes and the attributes of files
 
 	began time.Duration
 	done  chan struct{}
@@ -62,7 +63,7 @@ func (h *Holder) survey(ctx index.Scope, s *survey) {
 	}
 	dirs := []ids.Ino{s.top}
 	if s.tree {
-		dirs = h.walk(ctx, s.top, 0, func(dir ids.Ino) bool {
+		dirs = h.walk(ctx, s.top, s.from, func(dir ids.Ino) bool {
 			return h.wantedLocked(namespace.Claim{Dir: dir, Parts: parts}) != 0
 		})
 	}
@@ -97,16 +98,16 @@ func (h *Holder) held(dir ids.Ino) lease {
 	return lease{}
 }
 
-// walk returns top and the nearest directories below it that the caller wants. current is the
-// subdirectory of top that a program has reached, or 0.
-func (h *Holder) walk(ctx index.Scope, top, current ids.Ino, wantsLocked func(ids.Ino) bool) []ids.Ino {
+// walk returns top and the nearest directories below it that the caller wants, as far as their entries fit into
+// surveyEntries. from is among the subdirectories of top.
+func (h *Holder) walk(ctx index.Scope, top ids.Ino, from trail, wantsLocked func(ids.Ino) bool) []ids.Ino {
 	names, dirs, budget := h.router.Applied(ctx, ids.Namespace), []ids.Ino{top}, surveyEntries
 	for done := 0; done < len(dirs); {
 		level := h.fetchListings(ctx, dirs[done:], &budget)
 		dirs = append(dirs[:done], level...)
 		done = len(dirs)
 		for _, dir := range level {
-			subdirs := subdirsFrom(names, dir, current)
+			subdirs := from.ahead(listSubdirs(names, dir))
 			h.mu.Lock()
 			for _, sub := range subdirs {
 				if len(dirs) < namespace.MaxClaims && wantsLocked(sub.ino) {
@@ -119,41 +120,58 @@ func (h *Holder) walk(ctx index.Scope, top, current ids.Ino, wantsLocked func(id
 	return dirs
 }
 
+// A trail has the last two subdirectories of one directory in which a program has missed a lease. The zero value
+// stands for a program that has not begun.
+type trail struct{ previous, current ids.Ino }
+
 // A subdir is a directory that a program may visit.
 type subdir struct {
-	ino      ids.Ino
-	hash     uint64 // namespace.ListingHash
-	distance int    // the smallest number of directories that the program may visit before this one
+	ino  ids.Ino
+	name string
+	hash uint64 // namespace.ListingHash
 }
 
-// subdirsFrom returns the subdirectories of dir, starting with those that a program is likely to visit after current.
-// If current is not among them, the program is taken to be at the start.
-//
-// A mount cannot lease thousands of directories at once, and each wrong guess makes it read all of dir again. It
-// does not know the program's order, so it allows for the three usual ones. Shells and git sort by name. rm -r and find
+// visitOrders are the usual orders in which programs visit directories. Shells and git sort by name. rm -r and find
 // follow the listing, but sort a very long listing by inode number.
-func subdirsFrom(names index.Reader, dir, current ids.Ino) []subdir {
-	var subdirs []subdir
+var visitOrders = []func(a, b subdir) int{
+	func(a, b subdir) int { return cmp.Compare(a.name, b.name) },
+	func(a, b subdir) int { return cmp.Compare(a.hash, b.hash) },
+	func(a, b subdir) int { return cmp.Compare(a.ino, b.ino) },
+}
+
+func listSubdirs(names index.Reader, dir ids.Ino) (subdirs []subdir) {
 	namespace.List(names, dir, "", func(name string, ino ids.Ino, t namespace.Type) bool {
 		if t == namespace.Directory {
-			subdirs = append(subdirs, subdir{ino: ino, hash: namespace.ListingHash(name), distance: math.MaxInt})
+			subdirs = append(subdirs, subdir{ino, name, namespace.ListingHash(name)})
 		}
 		return true
 	})
-	measure := func() {
-		start := max(slices.IndexFunc(subdirs, func(s subdir) bool { return s.ino == current }), 0)
-		for distance := range subdirs {
-			s := &subdirs[(start+distance)%len(subdirs)]
-			s.distance = min(s.distance, distance)
+	return subdirs
+}
+
+// ahead returns subdirs in the order in which the program is likely to visit them, starting with t.current. It may
+// reorder its argument.
+//
+// A mount cannot lease thousands of directories at once, and each wrong guess makes it list them all again. So ahead
+// takes the order in which t.current follows t.previous most closely. If that order is wrong, the program misses the very
+// next directory, and the next trail shows the right order.
+func (t trail) ahead(subdirs []subdir) []subdir {
+	find := func(ino ids.Ino) int { return slices.IndexFunc(subdirs, func(s subdir) bool { return s.ino == ino }) }
+	if find(t.current) < 0 {
+		return subdirs
+	}
+	best := subdirs
+	shortest := math.MaxInt
+	for _, order := range visitOrders {
+		slices.SortFunc(subdirs, order)
+		current := find(t.current)
+		step := current - find(t.previous) // a removed directory is before all others
+		if step > 0 && step < shortest {
+			shortest = step
+			best = slices.Concat(subdirs[current:], subdirs[:current])
 		}
 	}
-	measure() // List sorts by name
-	slices.SortFunc(subdirs, func(a, b subdir) int { return cmp.Compare(a.hash, b.hash) })
-	measure()
-	slices.SortFunc(subdirs, func(a, b subdir) int { return cmp.Compare(a.ino, b.ino) })
-	measure()
-	slices.SortStableFunc(subdirs, func(a, b subdir) int { return cmp.Compare(a.distance, b.distance) })
-	return subdirs
+	return best
 }
 
 // fetchListings fetches the inodes of directories, and the entries of those that fit into a budget of entries. It

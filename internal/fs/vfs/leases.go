@@ -169,7 +169,7 @@ func resolve(r index.Reader, parent ids.Ino, name string) (ino ids.Ino, inode na
 // maxLeasedListing bounds the entries of LeasedListing, which an open directory keeps in memory.
 const maxLeasedListing = 1024
 
-// LeasedListing calls fn for all entries of a small live directory, in order, and returns its inode. If ok is false,
+// LeasedListing calls fn for all entries of a small live directory, by name, and returns its inode. If ok is false,
 // no lease covers the directory or it has changed meanwhile, and the caller must discard the entries.
 func (sr *StateReader) LeasedListing(
 	ctx index.Scope, dir ids.Ino, fn func(name string, ino ids.Ino, t namespace.Type) bool,
