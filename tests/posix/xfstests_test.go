@@ -61,9 +61,10 @@ func TestXfstests(t *testing.T) {
 	needSuite(t, *xfstests, "tests/generic/group.list")
 	names := chosen(t, xfstestsCases(t))
 	cluster.start(t)
-	test := suiteMountOf("c")
-	scratch := suiteMountOf("scratch")
-	mustSucceed(t, errors.Join(test.stop(), scratch.create())) // xfstests mounts them with its own options
+	test := xfstestsMountOf("c")
+	scratch := xfstestsMountOf("scratch")
+	mustSucceed(t, errors.Join(test.takeOver(), scratch.create()))
+	defer func() { mustSucceed(t, test.stop()) }()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	mustSucceed(t, err)
 	defer listener.Close()
@@ -172,12 +173,27 @@ func serveMounts(listener net.Listener, mounts map[string]suiteMount, queued *at
 	}
 }
 
+// xfstestsMountOf is suiteMountOf with another mount point for a client. generic/241 runs dbench, which cannot work
+// below a directory named client1; see findings/dbench-rewrites-directory.sh.
+func xfstestsMountOf(name string) suiteMount {
+	m := suiteMountOf(name)
+	if *clientsFlag {
+		m.dir = filepath.Join(m.cluster, "mount")
+	}
+	return m
+}
+
 // create starts a new cluster, and leaves the mount stopped.
 func (m suiteMount) create() error {
 	if err := cluster.startNodes(filepath.Base(m.cluster)); err != nil {
 		return err
 	}
-	return m.stop()
+	return m.takeOver()
+}
+
+// takeOver ends the mount that a new cluster has started, because xfstests mounts with its own options.
+func (m suiteMount) takeOver() error {
+	return errors.Join(suiteMountOf(filepath.Base(m.cluster)).stop(), os.MkdirAll(m.dir, 0o755))
 }
 
 // remove stops the cluster and deletes its files.
