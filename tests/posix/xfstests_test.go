@@ -56,7 +56,7 @@ const limits = `ulimit() { builtin ulimit -S "$@" 2>/dev/null || builtin ulimit 
 
 // TestXfstests runs the generic cases of xfstests in FUSE mode. The test filesystem is the shared cluster's
 // first mount, and the scratch filesystem belongs to a second cluster. Each case runs by itself, so that
-// a hang does not block the rest.
+// a hang does not block the rest. The test leaves that first mount stopped, so it must run last.
 func TestXfstests(t *testing.T) {
 	needSuite(t, *xfstests, "tests/generic/group.list")
 	names := chosen(t, xfstestsCases(t))

@@ -57,7 +57,8 @@ func (s *Sharer) nextShareLocked() *namespace.Share {
 	for _, y := range s.yields {
 		op.Draining = op.Draining || !y.done
 		// The answer does not wait for the rest of a full Keep, which takes many rounds with thousands of open files.
-		// The mount has stopped using the rights, so their records only cause needless recalls.
+		// That is safe because the directory's record stays until its last file is recorded. Until then, other mounts
+		// find more rights than this mount uses, and repeat their recalls.
 		if y.done && len(op.Answers) < namespace.MaxClaims {
 			op.Answers = append(op.Answers, y.FileRecall)
 		}

@@ -259,8 +259,29 @@ func TestRecallAmongManyOpenFiles(t *testing.T) {
 			}
 		}
 		time.Sleep(10 * time.Second)
-		if reader.Losses() != 0 {
+		writer.write(fileRef(shared.Ino+files-3), true)
+		if reader.Losses() != 0 || reader.refreshes.Load() != 4 {
 			t.Error("the reader has lost its rights")
+		}
+	})
+}
+
+// LE8: a writer drains a file that the split of its directory has not reached yet.
+func TestDrainAmongManyOpenFiles(t *testing.T) {
+	runUsers(t, func(t *testing.T, c *routertest.Cluster, other, writer *user) {
+		const files = 16 * namespace.MaxClaims
+		for i := range ids.Ino(files) {
+			writer.Open(fileRef(shared.Ino+i), false)
+		}
+		writer.write(shared, true)
+		writer.delay.Store(int64(namespace.RevokeAfter / 2))
+		c.Delay(1, writer.m.id, namespace.RevokeAfter/8)
+		for i := range 2 {
+			f := fileRef(shared.Ino + files - 1 - ids.Ino(i))
+			other.stat(f)
+			if int(writer.drains.Load()) != i+1 || writer.Remaining(f, namespace.MayBuffer) > 0 {
+				t.Errorf("the writer may still have buffered writes to file %d", f.Ino)
+			}
 		}
 	})
 }

@@ -99,7 +99,7 @@ func (h *Holder) held(dir ids.Ino) lease {
 }
 
 // walk returns top and the nearest directories below it that the caller wants, as far as their entries fit into
-// surveyEntries. from is among the subdirectories of top.
+// surveyEntries. from decides which subdirectories of top come first.
 func (h *Holder) walk(ctx index.Scope, top ids.Ino, from trail, wantsLocked func(ids.Ino) bool) []ids.Ino {
 	names, dirs, budget := h.router.Applied(ctx, ids.Namespace), []ids.Ino{top}, surveyEntries
 	for done := 0; done < len(dirs); {
@@ -153,20 +153,23 @@ func listSubdirs(names index.Reader, dir ids.Ino) (subdirs []subdir) {
 // reorder its argument.
 //
 // A mount cannot lease thousands of directories at once, and each wrong guess makes it list them all again. So ahead
-// takes the order in which t.current follows t.previous most closely. If that order is wrong, the program misses the very
-// next directory, and the next trail shows the right order.
+// takes the order in which t.current follows t.previous most closely. If that order is wrong, the program soon misses
+// again, and a later trail shows the right order.
 func (t trail) ahead(subdirs []subdir) []subdir {
 	find := func(ino ids.Ino) int { return slices.IndexFunc(subdirs, func(s subdir) bool { return s.ino == ino }) }
 	if find(t.current) < 0 {
 		return subdirs
 	}
-	best := subdirs
+	var best []subdir
 	shortest := math.MaxInt
 	for _, order := range visitOrders {
 		slices.SortFunc(subdirs, order)
 		current := find(t.current)
-		step := current - find(t.previous) // a removed directory is before all others
-		if step > 0 && step < shortest {
+		step := current - find(t.previous) // under rm -r, a removed directory came before all that are left
+		if step < 0 {
+			step += len(subdirs)
+		}
+		if step < shortest {
 			shortest = step
 			best = slices.Concat(subdirs[current:], subdirs[:current])
 		}
