@@ -94,7 +94,7 @@ long: build ## the long tests that no other target runs
 check: test long sim lint race demo mutants ## the checks before a commit; .ci/run adds posix, systemd, model, faults, fuzz, ui, csi and lab
 
 # The pure cores have nothing that could race.
-CONCURRENT = ./examples/... $(if $(LONG),./tests/bench/...) ./cmd/... ./internal/api/... ./internal/backup/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/fs/lease/... ./internal/fs/vfs/... ./internal/client/... ./internal/fs/guard/... ./internal/fs/changes/... ./internal/fs/history/... ./internal/fs/restore/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
+CONCURRENT = ./examples/... $(if $(LONG),./tests/bench/... ./cmd/... ./internal/backup/...) ./internal/api/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/fs/lease/... ./internal/fs/vfs/... ./internal/client/... ./internal/fs/guard/... ./internal/fs/changes/... ./internal/fs/history/... ./internal/fs/restore/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
 
 # Nor have these tests, which take minutes under the race detector: each makes one call at a time,
 # on thousands of inputs or a huge one. The targets test and long run them.
@@ -104,7 +104,7 @@ SEQUENTIAL := CallsBoundLongPaths CrashAtEveryOperation CrashDuringCompaction Cr
 sequential_tests = ^Test($(shell tr ' ' '|' <<<'$(SEQUENTIAL)'))$$
 
 # By default the race detector delays every exit by a second, and the scripts run hundreds of commands.
-race: prepare-race build ## tests of the packages with goroutines under the race detector; LONG= omits the long ones
+race: prepare-race build ## tests of the packages with goroutines under the race detector; LONG= omits the long ones, cmd and backup
 	@scripts/prepare fuse programs servers $(if $(LONG),minio)
 	DFS_BINARY=$(CURDIR)/bin/dfs GORACE="atexit_sleep_ms=0 $$GORACE" CGO_ENABLED=1 \
 		$(gotest) -race -short -timeout 15m -skip '$(sequential_tests)$(if $(LONG),,|$(long_tests))' $(CONCURRENT)
