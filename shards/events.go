@@ -27,7 +27,7 @@ func (n *Node) onLinkUp(p ids.NodeID) {
 	n.logger.Info("link is up", "peer", p)
 	n.detector.onLinkUp(p)
 	n.demoter.onLinkUp(p)
-	n.loop.Send(p, n.disks.Ping())
+	n.disks.Ping(p)
 }
 
 // onPeerUp is called for the first message over a link.

@@ -73,7 +73,7 @@ func (h *heartbeats) requestLease(v *activeView, now hlc.Timestamp) {
 func (n *Node) ping() {
 	for _, p := range n.loop.Peers() {
 		if !n.view.isOpenWith(p) {
-			n.loop.Send(p, n.disks.Ping())
+			n.disks.Ping(p)
 		}
 	}
 }

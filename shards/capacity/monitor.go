@@ -40,13 +40,15 @@ type Monitor struct {
 	full      bool           // the local disk has no space for new data
 	fullSince versionlog.LSN // end of the log when full last changed
 
+	told map[ids.NodeID]bool // the peers that have been sent this node's latest report
+
 	summary  atomic.Pointer[diskSummary]
 	peerFull atomic.Bool // another member's disk is full
 }
 
 // NewMonitor returns a monitor that knows only the local disk.
 func NewMonitor(l *loop.Loop, cfg Config) *Monitor {
-	m := &Monitor{cfg: cfg, loop: l, reports: diskReports{}}
+	m := &Monitor{cfg: cfg, loop: l, reports: diskReports{}, told: map[ids.NodeID]bool{}}
 	disk := cfg.Disk()
 	m.OnReport(l.Self, wire.DiskReport{Total: disk.Total, Available: disk.Available})
 	return m
@@ -103,17 +105,36 @@ func (m *Monitor) clearStranded(node ids.NodeID) {
 	}
 }
 
-// Ping returns a ping with this node's latest report.
-func (m *Monitor) Ping() wire.Ping {
+// Ping sends this node's latest report to a peer.
+func (m *Monitor) Ping(to ids.NodeID) {
 	r := m.reports[m.loop.Self]
 	r.Durable = m.cfg.Durable()
 	r.Stranded = m.cfg.NoOpenFiles && m.members == nil && r.Available <= 0
-	return wire.Ping{Disk: &r}
+	m.loop.Send(to, wire.Ping{Disk: &r})
+	m.told[to] = true
 }
 
 // Poll checks the local disk. It tells the peers at once if the disk became full or its free space
 // changed by a sixteenth, and reports smaller changes on a tick.
+//
+// A tick also tells the peers that have missed a change. A peer counts as connected only from its first
+// message on, so a change just after the link has come up reaches nobody. That is when a new node first
+// measures its further disks, and a disk that is idle may not change again for hours.
 func (m *Monitor) Poll(onTick bool) {
+	if m.measure(onTick) {
+		clear(m.told)
+	} else if !onTick {
+		return
+	}
+	for _, p := range m.loop.Peers() {
+		if !m.told[p] {
+			m.Ping(p)
+		}
+	}
+}
+
+// measure replaces this node's report if the change is worth telling, and reports whether it did.
+func (m *Monitor) measure(onTick bool) (changed bool) {
 	disk, last := m.cfg.Disk(), m.reports[m.loop.Self]
 	if disk.Full() != m.full {
 		m.full, m.fullSince = disk.Full(), m.cfg.LogEnd()
@@ -129,12 +150,12 @@ func (m *Monitor) Poll(onTick bool) {
 	change := max(disk.Available-last.Available, last.Available-disk.Available)
 	if change < threshold && m.full == (last.Available <= 0) && exhausted == last.Exhausted &&
 		slices.EqualFunc(others, last.Others, isSimilar) {
-		return
+		return false
 	}
 	m.OnReport(m.loop.Self, wire.DiskReport{
 		Total: disk.Total, Available: disk.Available, Exhausted: exhausted, Others: others,
 	})
-	m.loop.Broadcast(m.Ping())
+	return true
 }
 
 // minChange is the least change of free space that is worth a report, in bytes.
