@@ -128,6 +128,9 @@ func tests(by string) (pkg, pattern string) {
 	if by == disks {
 		return "./tests/sim/groups", "TestDisks$"
 	}
+	if by == formation {
+		return "./tests/sim/groups", "TestFormation$"
+	}
 	if by == chains {
 		return "./tests/sim/groups", "TestWriteBack$"
 	}
@@ -155,7 +158,7 @@ func (b *binaries) run(t *testing.T, by string, number int, seeds, replay string
 		args = append(args, "-seeds="+seeds, "-stop")
 	case groups:
 		args = append(args, "-seeds="+seeds+"0")
-	case objects, tenants, sharers, chains, disks:
+	case objects, tenants, sharers, chains, disks, formation:
 		args = append(args, "-seeds="+seeds)
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies

@@ -24,6 +24,12 @@ var rebalancing = []mutant{
 		"shards/placement/topology.go", "s.bytes > 0 && s.bytes >= d.room() || ", ""),
 	one("the only replica of a group is replaced", "./shards/placement TestLastReplicaIsKept",
 		"shards/placement/plan.go", "return d != nil && !d.Lost", "return d != nil"),
+	one("a peer that has missed a disk report never gets it", formation, "shards/capacity/monitor.go",
+		"} else if !onTick {\n\t\treturn", "} else {\n\t\treturn"),
+	one("the leader waits for a report without a deadline", "./internal/node/rebalance TestWaitsHaveDeadlines",
+		"internal/node/rebalance/state.go", "w.essential || !s.overdue(w.subject)", "true"),
+	one("a disk without a report counts as full", "./internal/node/rebalance TestPlanWithoutReport",
+		"internal/node/rebalance/disks.go", "return max(free, 0)", "return 0"),
 	one("a node is lost as soon as it is down", "./internal/node/rebalance TestRebuildAfterDelay",
 		"internal/node/rebalance/disks.go", "down && s.Monotonic-since >= s.RebuildAfter", "down && since >= 0"),
 }

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 )
 
@@ -49,5 +50,5 @@ func updateSeeds(t *testing.T, report []line) {
 
 // simulated reports whether a search through the seeds of a simulator must catch the mutant.
 func (m mutant) simulated() bool {
-	return slices.Contains([]string{simulation, copies, groups, objects, tenants, sharers, chains, disks}, m.by)
+	return !strings.HasPrefix(m.by, "./")
 }

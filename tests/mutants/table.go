@@ -13,7 +13,8 @@ type mutant struct {
 type edit struct{ file, old, new string }
 
 // Values of mutant.by that select tests/sim: all seeds, or only those with state transfers; or
-// tests/sim/groups, alone, with replicated objects, with leases, with rights or with several disks.
+// tests/sim/groups, alone, with replicated objects, with leases, with rights, with several disks, or with nodes
+// that join.
 const (
 	groups     = "groups"
 	objects    = "objects"
@@ -21,6 +22,7 @@ const (
 	sharers    = "sharers"
 	chains     = "chains"
 	disks      = "disks"
+	formation  = "formation"
 	simulation = "simulation"
 	copies     = "copies"
 )

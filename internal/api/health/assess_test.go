@@ -112,6 +112,12 @@ func TestAssess(t *testing.T) {
 			st.Groups[2].Nodes, st.Groups[2].Wanted, st.Groups[2].Members =
 				st.Groups[1].Nodes, st.Groups[1].Nodes, st.Groups[1].Nodes
 		}, "degraded 11m0s node-down", "node 5 (h5) is down", "only if it is lost for good: dfs node remove 5"},
+		"a node has not reported to the planner": {func(st *control.Status) {
+			st.Nodes[0].Faults = []control.Fault{{Kind: PlanOverdue, Node: 4, Since: now.Add(-time.Minute)}}
+		}, "degraded 1m0s plan-overdue", "node 4 (h4) has not reported on its disks", "restart it"},
+		"too few copies are planned": {func(st *control.Status) { report(st, 4, CopiesTooFew) },
+			"degraded 1h0m0s copies-too-few", "no further copies of group 2 are planned, although there are nodes for them",
+			"Stop none of its nodes"},
 		"a rotation waits": {func(st *control.Status) {
 			st.Keys = &control.Keys{Since: now.Add(-time.Minute), Preparing: true, Nodes: []ids.NodeID{4}}
 		}, "degraded 1m0s keys-waiting", "the old keys are still in force: their rotation waits for node 4 (h4)", "rotate again"},

@@ -30,6 +30,8 @@ const (
 	NodeSlow       control.Kind = "node-slow"       // a node is far slower than its peers
 	NodeBehind     control.Kind = "node-behind"     // a node is connected, but not in the view
 	CopiesMissing  control.Kind = "copies-missing"  // a group has fewer current replicas than it should
+	PlanOverdue    control.Kind = "plan-overdue"    // the leader has waited too long for what it needs to plan
+	CopiesTooFew   control.Kind = "copies-too-few"  // the layout has fewer copies than the nodes could hold
 	MoveFailed     control.Kind = "move-failed"     // a replica cannot be moved to another disk of its node
 	MountFailed    control.Kind = "mount-failed"    // a node serves, but has no working mount
 	MountHides     control.Kind = "mount-hides"     // a node's mount covers files on its local disk
@@ -96,6 +98,13 @@ var kinds = []kind{
 		next:    "It rejoins when it has caught up. dfs status on that node says what it waits for.",
 	},
 	{name: CopiesMissing, verdict: control.Degraded, explain: cluster.explainCopiesMissing},
+	{name: PlanOverdue, verdict: control.Degraded, explain: cluster.explainPlanOverdue},
+	{
+		name: CopiesTooFew, verdict: control.Degraded,
+		summary: "no further copies of {group} are planned, although there are nodes for them",
+		next: "Stop none of its nodes. Add space if the others lack it; " +
+			"otherwise restart the first node that runs, which plans, and see its log.",
+	},
 	{name: KeysWaiting, verdict: control.Degraded, explain: cluster.explainKeysWaiting},
 	{
 		name: MoveFailed, verdict: control.Degraded,
@@ -263,6 +272,15 @@ func (c cluster) explainCopiesMissing(f control.Fault) (summary, next string) {
 		return summary, "The data is being copied to " + c.names(coming) + ". Stop no other node meanwhile."
 	}
 	return summary, "Stop no other node until the copies are back."
+}
+
+func (c cluster) explainPlanOverdue(f control.Fault) (summary, next string) {
+	if f.Node == 0 {
+		return "the members of the cluster keep changing, so the layout is planned in between",
+			"No data is at risk from that. See the logs for the node that keeps leaving."
+	}
+	return c.name(f.Node) + " has not reported on its disks",
+		"Replicas are placed without knowing its free space. See its log, and restart it if this lasts."
 }
 
 func (c cluster) explainKeysWaiting(control.Fault) (summary, next string) {

@@ -74,6 +74,8 @@ type Controller struct {
 	routing sync.Mutex    // keeps older routes from replacing newer ones
 	routes  router.Routes // the last that the router got; guarded by routing
 
+	watched time.Duration // the time of the last state that watchWaits got
+
 	mu       sync.Mutex
 	state    State
 	decoded  <-chan struct{} // identifies the snapshot from which state.Records came
@@ -141,7 +143,12 @@ func (c *Controller) current() (s *State, ok bool) {
 // Run feeds the router, publishes the node's record, plans and moves shards until ctx ends.
 func (c *Controller) Run(ctx context.Context) {
 	loops := tasks.Group{Scheduler: c.cfg.Scheduler}
-	loops.Go(func() { c.loop(ctx, c.viewed, func(*State) { c.route() }) })
+	loops.Go(func() {
+		c.loop(ctx, c.viewed, func(s *State) {
+			c.route()
+			c.watchWaits(s)
+		})
+	})
 	loops.Go(func() { c.loop(ctx, nil, func(s *State) { c.mover.reconcile(ctx, s.Tasks()) }) })
 	var published time.Duration
 	c.loop(ctx, c.replan, func(s *State) {

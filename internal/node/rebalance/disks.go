@@ -86,25 +86,40 @@ func (s *State) node(p views.Peer) placement.Node {
 		broken := d.Fault != ""
 		n.Disks = append(n.Disks, placement.Disk{
 			Number: d.Number, Capacity: d.Capacity, Groups: d.Groups, Abandoned: d.Abandoned, Overfull: d.Overfull,
-			Free:      s.Disks[placement.DiskID{Node: p.Node, Number: d.Number}].Available,
+			Free:      s.free(p.Node, d),
 			Condition: placement.Condition{Down: broken, Lost: broken && s.Now >= s.rebuildAt(d), Leaving: d.Removing},
 		})
 	}
 	if n.Disks == nil { // it has not published its record yet
-		n.Disks = []placement.Disk{{Free: s.Disks[placement.DiskID{Node: p.Node}].Available}}
+		free := s.Disks[placement.DiskID{Node: p.Node}].Available
+		n.Disks = []placement.Disk{{Capacity: free, Free: free}}
 	}
 	return n
+}
+
+// free returns the space for new data on a disk, or 0 if the disk or its node is down.
+//
+// If the node's heartbeats have not brought that number, free estimates it from the record. The planner
+// would otherwise take the disk for full, and move its replicas away.
+func (s *State) free(node ids.NodeID, d DiskRecord) int64 {
+	space, reported := s.Disks[placement.DiskID{Node: node, Number: d.Number}]
+	if reported || d.Fault != "" || !s.running(node) {
+		return space.Available
+	}
+	free := d.Capacity
+	for _, g := range d.Groups {
+		var stored int64
+		for _, r := range s.Nodes {
+			stored = max(stored, r.Stored[g])
+		}
+		free -= stored
+	}
+	return max(free, 0)
 }
 
 // rebuildAt returns when other disks take the replicas of one that does not work.
 func (s *State) rebuildAt(d DiskRecord) hlc.Timestamp {
 	return d.Since + hlc.Timestamp(min(s.RebuildAfter, DiskGrace))
-}
-
-// reported reports whether a node has published its record, and the space on all its disks that work.
-func (s *State) reported(node ids.NodeID) bool {
-	r, published := s.Nodes[node]
-	return published && s.measured(node, r.Disks)
 }
 
 // measured reports whether the heartbeats of a node have brought the space on all those of its disks that work.

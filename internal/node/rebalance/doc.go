@@ -11,7 +11,8 @@
 //
 //	RB2  A node counts as lost only after it has been outside the root group's view for the
 //	     configured delay.
-//	RB3  The leader plans only with the records and disk reports of all running nodes.
+//	RB3  The leader waits for the records and disk reports of all running nodes before it plans, but
+//	     for none longer than PlanDeadline. A longer wait is in the log and in the verdict.
 //	RB4  Each step of a move follows the phase in the registry that allows it. So the source seals only
 //	     when someone will finish or revert the move, the destination serves only once the registry
 //	     names it, and the source drops its copy only once the destination serves.

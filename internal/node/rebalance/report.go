@@ -36,6 +36,7 @@ func (c *Controller) report(s *State) (r Report) {
 		return r
 	}
 	r = c.cfg.Report()
+	r.Faults = slices.Concat(r.Faults, s.overdueWaits())
 	r.Missing, r.RebuildAfter = map[ids.NodeID]time.Time{}, s.RebuildAfter
 	for node, since := range s.downSince {
 		r.Missing[node] = s.timeOf(since)
@@ -72,6 +73,9 @@ func (s *State) addReports(st *control.Status, own Report) {
 		}
 		if j := slices.Index(nodes, n.Node); j >= 0 && n.InView && n.Node != s.Self {
 			n.Faults = reports[j].Faults
+		}
+		if n.Node == s.Self {
+			n.Faults = slices.Concat(n.Faults, s.overdueWaits(), s.unplannedCopies())
 		}
 		if _, missing := s.downSince[n.Node]; !missing {
 			continue

@@ -15,14 +15,6 @@ import (
 	"dfs/views"
 )
 
-const (
-	// planDelay is how long the root group's view must have lasted before the leader plans, so that
-	// one plan covers changes that come together.
-	planDelay = 500 * time.Millisecond
-	// firstStartWait is how long the leader waits for a node that has never published a record.
-	firstStartWait = 10 * time.Second
-)
-
 // Settings are the parameters of a node that concern placement.
 type Settings struct {
 	Self         ids.NodeID
@@ -48,6 +40,8 @@ type State struct {
 	downSince map[ids.NodeID]time.Duration
 
 	groupSince map[ids.Group]time.Duration // when the present view of each group was first seen
+
+	waitingSince map[string]time.Duration // by wait.subject; see noteWaits
 }
 
 // setRecords replaces the records with those of the monotonic time now.
@@ -121,7 +115,7 @@ func (s *State) quiet() bool {
 		}
 	}
 	return !slices.ContainsFunc(s.Layout.Moves, placement.Move.Active) &&
-		len(s.downSince) == 0 && s.Monotonic-s.viewSince > firstStartWait
+		len(s.downSince) == 0 && s.Monotonic-s.viewSince > PlanDeadline
 }
 
 // running reports whether a node is in the view of the root group.
@@ -140,22 +134,12 @@ func (s *State) Leads(id ids.Group) bool {
 // A Planner returns the layout that follows another, like placement.Plan.
 type Planner func(placement.Layout, placement.Cluster) placement.Layout
 
-// Plan returns the next layout. It is s.Layout unless this node is the leader and knows enough
-// (RB3).
+// Plan returns the next layout. It is s.Layout unless this node is the leader, and has nothing left to
+// wait for (RB3).
 func (s *State) Plan(planner Planner) placement.Layout {
-	if s.Layout.Restore.Move != 0 {
+	holdsUp := func(w wait) bool { return w.essential || !s.overdue(w.subject) }
+	if !s.Leads(group.Root) || slices.ContainsFunc(s.planWaits(), holdsUp) {
 		return s.Layout
-	}
-	urgent := len(s.view.Nodes) <= s.Cluster().Wanted(s.Layout) // every node is needed, so there is no choice
-	if !s.Leads(group.Root) || s.Born == 0 || !urgent && s.Layout.Planned() && s.Monotonic-s.viewSince < planDelay {
-		return s.Layout
-	}
-	for _, p := range s.view.Nodes {
-		_, published := s.Nodes[p.Node]
-		since, down := s.downSince[p.Node]
-		if !down && !s.reported(p.Node) || down && !published && !urgent && s.Monotonic-since < firstStartWait {
-			return s.Layout
-		}
 	}
 	return planner(s.Layout, s.Cluster())
 }

@@ -210,6 +210,11 @@ func (s *State) rebalancing(c placement.Cluster) *control.Rebalancing {
 // waits returns a sentence for each move and each change of replicas that is not making progress.
 func (s *State) waits(c placement.Cluster) (waits []string) {
 	add := func(format string, args ...any) { waits = append(waits, fmt.Sprintf(format, args...)) }
+	for _, w := range s.planWaits() {
+		if w.node != 0 && s.running(w.node) && !s.overdue(w.subject) { // the verdict has the others
+			add("the next plan waits for %s", w.subject)
+		}
+	}
 	giving := map[ids.Group]bool{}
 	for _, m := range s.Layout.Moves {
 		giving[m.From] = giving[m.From] || m.Active()

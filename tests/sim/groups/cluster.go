@@ -33,6 +33,7 @@ type parameters struct {
 	rebuildAfter time.Duration // see rebalance.Settings
 	hubs         bool          // the nodes serve streams
 	lowDisk      bool          // the disks report little space, which makes GC eager
+	reportsDisks bool          // the nodes tell the planner about all their disks, and not just disk 0
 
 	// Mean delays. They are constant if steady is set.
 	wakeup time.Duration // from an event until the process runs

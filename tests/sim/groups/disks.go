@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
-	"dfs/internal/node/rebalance"
 	"dfs/internal/node/replicas"
 	"dfs/shards/arbiter"
 	"dfs/shards/placement"
@@ -34,6 +34,10 @@ type drive struct {
 	lossy     bool // it loses what has not been synced
 	full      bool // no replica can run on it
 
+	downSince hlc.Timestamp // when the node noticed
+	absent    bool          // the node does not have this disk, or no longer
+	removing  bool          // it takes no new replica
+
 	usable  context.Context // nil until it is held
 	disable context.CancelFunc
 	holders map[*process]int
@@ -44,9 +48,13 @@ type dirs struct{ p *process }
 
 func (d dirs) Open() func()                 { return func() {} }
 func (d dirs) Dir(g ids.Group) replicas.Dir { return &dir{p: d.p, g: g, disk: d.p.located[g]} }
-func (d dirs) Receives(disk ids.Disk) bool  { return !d.p.drives[disk].down }
 func (d dirs) Emptiest() ids.Disk           { return 0 }
 func (d dirs) Changed() <-chan struct{}     { return d.p.changed.Next() }
+
+func (d dirs) Receives(disk ids.Disk) bool {
+	drive := &d.p.drives[disk]
+	return !drive.down && !drive.absent && !drive.removing
+}
 
 func (d dirs) Groups() []ids.Group {
 	groups := slices.Collect(maps.Keys(d.p.located))
@@ -160,11 +168,6 @@ func (d *dir) NoteDurable(ids.Version)        {}
 func (d *dir) Blame(error) bool               { return d.p.drives[d.disk].down }
 func (d *dir) Verify(*replicas.Replica) error { return nil }
 
-// diskRecords describes disk 0 for the planner. Runs that use the planner have no replica elsewhere.
-func (p *process) diskRecords() []rebalance.DiskRecord {
-	return []rebalance.DiskRecord{{Groups: dirs{p}.Groups()}}
-}
-
 // useDisks makes a run place replicas on several disks of each node, and break those.
 func (s *scenario) useDisks() {
 	s.severalDisks, s.loses = true, false
@@ -211,6 +214,7 @@ func (s *scenario) breakDiskOf(m *machine, g ids.Group) {
 			d.disable()
 		}
 		d.usable = nil
+		d.downSince = m.system()
 		m.wakeKeepers()
 		s.vacate(m, number)
 		s.after(s.outage()+s.outage(), func() { s.mendDisk(m, number) })

@@ -60,6 +60,11 @@
 // replaced. In the end each replica must be on its wanted disk, without leftovers. The mounts also use
 // SubmitParallel.
 //
+// # Formation
+//
+// In TestFormation one node starts alone, and the others join it on busy machines (formation.go). Nodes have one to
+// three disks, and the real planner is in charge from the beginning (planner.go).
+//
 // # Limits
 //
 // The simulator has its own code for what package node does to start a node, for the data directory,
@@ -124,4 +129,5 @@
 //	GS27 So does a page that a kernel has cached, unless its mount hangs or the term ends just after
 //	     the read. So does a cached size, unless the mount has lost its rights.
 //	GS28 A write that a mount had buffered when it lost its rights does not replace a later write.
+//	GS29 In the end each node knows the space on all disks, and all files have the wanted number of copies.
 package groups

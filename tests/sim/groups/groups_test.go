@@ -37,6 +37,8 @@ func report(s *scenario, failed failure) string {
 		test = "TestRights"
 	} else if s.tenancy != nil {
 		test = "TestLeases"
+	} else if s.formation != nil {
+		test = "TestFormation"
 	} else if s.copies {
 		test = "TestCopies"
 	} else if s.severalDisks {

@@ -36,7 +36,7 @@ func (s *scenario) planFirstGroup(l placement.Layout, _ placement.Cluster) place
 func (s *scenario) change(fn func(*placement.Layout)) {
 	if p := s.node(pick(s.rng, s.nodes...)).process; s.now() >= s.quietUntil && p != nil && !p.editing {
 		p.editLayout(func(l *placement.Layout) {
-			if s.phase == working && !s.loss.happened {
+			if s.phase == working && s.planning.replicas == 0 {
 				fn(l)
 			}
 		})

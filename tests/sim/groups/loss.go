@@ -1,7 +1,6 @@
 package groups
 
 import (
-	"reflect"
 	"slices"
 	"time"
 
@@ -16,7 +15,6 @@ import (
 // or for good. From then on the real planner replaces administer, and has to settle the layout.
 type loss struct {
 	happened bool
-	planned  bool                 // the planner has nothing more to do
 	gone     []ids.NodeID         // the nodes that never return
 	emptied  [dataShards + 1]bool // the subgroups that have lost their history
 }
@@ -35,7 +33,8 @@ func (s *scenario) loseSide(m placement.Move) {
 		return
 	}
 	s.note(0, "nodes %v are lost during move %d (for good: %v)", nodes, m.ID, forGood)
-	s.loss.happened, s.planner = true, s.plan
+	s.loss.happened = true
+	s.usePlanner(2)
 	for _, id := range nodes {
 		if forGood {
 			s.node(id).offUntil = forever
@@ -80,15 +79,6 @@ func (s *scenario) removeGone() {
 		p.wake()
 	}
 	s.after(100*time.Millisecond, s.removeGone)
-}
-
-// plan is placement.Plan with two replicas, and with a clock on which a minute takes a second.
-func (s *scenario) plan(l placement.Layout, facts placement.Cluster) placement.Layout {
-	l.Replicas, facts.Now = 2, epoch+60*hlc.Timestamp(s.now())
-	next := placement.Plan(l, facts)
-	s.loss.planned = reflect.DeepEqual(next, l) && facts.Settled(l) &&
-		!slices.ContainsFunc(facts.Nodes, func(n placement.Node) bool { return n.Down })
-	return next
 }
 
 // noteEmptied is called when the destination of a move without a source has its copy. Only a loss for

@@ -113,6 +113,10 @@ func (p *process) openRoot() {
 	cfg, machine := p.engineConfig(), group.NewMachine(p.c.app, group.Root)
 	cfg.Self, cfg.Machine = views.Member{Node: p.id, Incarnation: p.incarnation}, machine
 	cfg.RingBytes, cfg.Logger = p.c.rootRing, p.logger()
+	cfg.Join = p.joins
+	if p.c.reportsDisks {
+		cfg.OtherDisks = p.otherDisks
+	}
 	for _, id := range p.c.nodes {
 		cfg.Nodes = append(cfg.Nodes, views.Peer{Node: id})
 	}

@@ -29,6 +29,7 @@ type machine struct {
 	id     ids.NodeID
 	stores map[ids.Group]*store // nil on a client
 	shelf
+	joins       bool // the node is not among those that form the root group
 	incarnation uint32
 	engines     uint32   // starts of engines other than the root
 	process     *process // nil while it is down

@@ -76,7 +76,7 @@ func (p *process) openReplica(g ids.Group, cfg *shards.Config) *replica {
 	cfg.ViewState, cfg.SaveState = s.state, func(state views.PersistentState) error { s.state = state; return nil }
 	cfg.Floor, cfg.SaveFloor = s.floor, func(t hlc.Timestamp) error { s.floor = t; return nil }
 	cfg.Work = func(fn func()) { r.after(p.c.delay(p.c.wakeup), fn) }
-	cfg.Sync, cfg.Disk, cfg.Checkpoint, cfg.NewTransferTarget = r.startSync, r.space, r.checkpoint, r.newTransferTarget
+	cfg.Sync, cfg.Disk, cfg.Checkpoint, cfg.NewTransferTarget = r.startSync, p.c.space, r.checkpoint, r.newTransferTarget
 	return r
 }
 
@@ -150,8 +150,9 @@ func (r *replica) startSync() {
 	})
 }
 
-func (r *replica) space() shards.Disk {
-	if r.p.c.lowDisk {
+// space returns the size and the free space of every disk.
+func (c *cluster) space() shards.Disk {
+	if c.lowDisk {
 		return shards.Disk{Total: 1 << 30, Available: 8 << 20}
 	}
 	return shards.Disk{Total: 1 << 40, Available: 1 << 39}

@@ -55,12 +55,17 @@ type scenario struct {
 	defragmented, outrun int  // calls of Defragment that succeeded, and that met a change
 
 	severalDisks bool // see useDisks
+	planning     planning
+	formation    *formation // nil unless the nodes join one by one
 
 	copies bool // half of the operations on files copy from another shard
 	loans  int  // rows that moves have tried to borrow
 }
 
-func newScenario(seed uint64) *scenario {
+func newScenario(seed uint64) *scenario { return newScenarioWith(seed, nil) }
+
+// newScenarioWith lets adjust, if it is not nil, change what the seed has chosen before the machines exist.
+func newScenarioWith(seed uint64, adjust func(s *scenario, p *parameters, nodes *int)) *scenario {
 	const us, ms = time.Microsecond, time.Millisecond
 	rng := rand.New(rand.NewPCG(seed, 0x6209))
 	s := &scenario{
@@ -94,6 +99,9 @@ func newScenario(seed uint64) *scenario {
 	} else if s.loses = rng.IntN(4) == 0; s.loses { // every node has all data of the root group
 		nodes, p.replicas, p.rebuildAfter = 5, 7, pick(rng, time.Second, time.Hour)
 		s.duration *= 2 // until subgroups move between groups other than the root
+	}
+	if adjust != nil {
+		adjust(s, &p, &nodes)
 	}
 	s.cluster = newCluster(p, rng, network, nodes, pick(rng, 1, 1, 2))
 	s.onMilestone, s.onRecreated = s.reach, s.noteEmptied
@@ -191,8 +199,8 @@ func (s *scenario) unsettled(done func(*mount) bool) error {
 	if moves := registry.layout.Moves; len(moves) > 0 {
 		return fmt.Errorf("the moves %+v are not over", moves)
 	}
-	if s.loss.happened && !s.loss.planned {
-		return fmt.Errorf("the planner has not settled %+v", registry.layout)
+	if err := s.unplanned(); err != nil {
+		return err
 	}
 	if s.world != nil && s.world.unsettled() != nil {
 		return fmt.Errorf("program %d is still waiting", s.world.unsettled().number)
