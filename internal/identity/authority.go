@@ -16,13 +16,21 @@ import (
 	"dfs/internal/leaf/errs"
 )
 
-// Certificate lifetimes. Credentials renews a node certificate when a third of its lifetime
-// remains.
-const (
-	authorityYears   = 50
-	nodeCertLifetime = 365 * 24 * time.Hour
-	// backdate makes a new certificate valid immediately despite clock skew.
-	backdate = time.Hour
+// nodeCertLifetime is how long a node certificate lasts. Credentials renews the certificate when a third of
+// that time remains.
+const nodeCertLifetime = 365 * 24 * time.Hour
+
+// The widest period of validity.
+//
+// Every certificate is valid from the beginning. A node whose clock is behind learns the right time from a
+// peer, so the node must be able to connect to that peer first. A later start would keep no attacker out,
+// because the attacker could wait.
+//
+// The certificate of an authority never expires (RFC 5280, section 4.1.2.5). Clients pin its fingerprint, so
+// it cannot be renewed. A rotation is what ends an authority.
+var (
+	beginning = time.Unix(0, 0)
+	never     = time.Date(9999, time.December, 31, 23, 59, 59, 0, time.UTC)
 )
 
 // Fingerprint is the SHA-256 hash of a CA certificate.
@@ -54,16 +62,16 @@ type Authority struct {
 }
 
 // NewAuthority generates the key and the self-signed CA certificate of a new cluster.
-func NewAuthority(cluster string, now time.Time) (*Authority, error) {
-	return generateAuthority(pkix.Name{CommonName: "dfs " + cluster}, now)
+func NewAuthority(cluster string) (*Authority, error) {
+	return generateAuthority(pkix.Name{CommonName: "dfs " + cluster})
 }
 
 // Successor generates an authority of the next generation. Nothing of it is derived from the key of a.
-func (a *Authority) Successor(now time.Time) (*Authority, error) {
+func (a *Authority) Successor() (*Authority, error) {
 	return generateAuthority(pkix.Name{
 		CommonName: a.Cert.Subject.CommonName, OrganizationalUnit: []string{a.Origin()},
 		SerialNumber: strconv.Itoa(a.Generation() + 1),
-	}, now)
+	})
 }
 
 // Generation returns 1 for the first authority of a cluster, and one more for each successor.
@@ -83,16 +91,14 @@ func (a *Authority) Origin() string {
 	return a.Fingerprint().String()
 }
 
-func generateAuthority(subject pkix.Name, now time.Time) (*Authority, error) {
+func generateAuthority(subject pkix.Name) (*Authority, error) {
 	pub, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		return nil, errs.Wrap(errs.IO, err, "generate CA key")
 	}
 	template := &x509.Certificate{
 		SerialNumber: serial(), Subject: subject,
-		// Valid since the epoch, because a new machine's clock may be hours ahead and this
-		// certificate cannot be renewed.
-		NotBefore: time.Unix(0, 0), NotAfter: now.AddDate(authorityYears, 0, 0),
+		NotBefore: beginning, NotAfter: never,
 		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, pub, key)
@@ -123,8 +129,8 @@ func ParseAuthority(der []byte, key ed25519.PrivateKey) (*Authority, error) {
 // Fingerprint returns the fingerprint of the authority.
 func (a *Authority) Fingerprint() Fingerprint { return sha256.Sum256(a.Cert.Raw) }
 
-// Issue signs a certificate that binds pub to name for one year. It returns errs.NotPermitted if
-// a.Key is nil, and errs.Invalid if name is malformed.
+// Issue signs a certificate that binds pub to name until a year after now. It returns
+// errs.NotPermitted if a.Key is nil, and errs.Invalid if name is malformed.
 func (a *Authority) Issue(name Name, pub ed25519.PublicKey, now time.Time) (*x509.Certificate, error) {
 	if a.Key == nil {
 		return nil, errs.New(errs.NotPermitted, "this node does not have the cluster's CA key")
@@ -134,7 +140,7 @@ func (a *Authority) Issue(name Name, pub ed25519.PublicKey, now time.Time) (*x50
 	}
 	template := &x509.Certificate{
 		SerialNumber: serial(), URIs: []*url.URL{name.url()},
-		NotBefore: now.Add(-backdate), NotAfter: now.Add(nodeCertLifetime),
+		NotBefore: beginning, NotAfter: now.Add(nodeCertLifetime),
 		KeyUsage: x509.KeyUsageDigitalSignature, BasicConstraintsValid: true,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}

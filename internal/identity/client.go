@@ -19,7 +19,7 @@ import (
 func DialClient(
 	ctx context.Context, nc net.Conn, want Fingerprint, key ed25519.PrivateKey, clock func() time.Time,
 ) (net.Conn, ids.NodeID, error) {
-	cert, err := clientCertificate(key, clock())
+	cert, err := clientCertificate(key)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -36,9 +36,9 @@ func DialClient(
 	return tc, server.Node, err
 }
 
-// clientCertificate returns a self-signed certificate for key.
-func clientCertificate(key ed25519.PrivateKey, now time.Time) (tls.Certificate, error) {
-	template := &x509.Certificate{SerialNumber: serial(), NotBefore: now.Add(-backdate), NotAfter: now.Add(backdate)}
+// clientCertificate returns a self-signed certificate for key. The peer looks only at the key.
+func clientCertificate(key ed25519.PrivateKey) (tls.Certificate, error) {
+	template := &x509.Certificate{SerialNumber: serial(), NotBefore: beginning, NotAfter: never}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
 		return tls.Certificate{}, errs.Wrap(errs.Invalid, err, "create client certificate")

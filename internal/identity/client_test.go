@@ -43,7 +43,7 @@ func TestClientConnection(t *testing.T) {
 // ID6: a client's certificate is rejected on links and membership connections.
 func TestClientCertificateIsNoNodeCertificate(t *testing.T) {
 	server := node(t, newAuthority(t, "photos"), Name{"photos", 1, noon.Unix()}, noon)
-	cert := must[tls.Certificate](t)(clientCertificate(must[ed25519.PrivateKey](t)(NewKey()), noon))
+	cert := must[tls.Certificate](t)(clientCertificate(must[ed25519.PrivateKey](t)(NewKey())))
 	for _, protocol := range []string{linkProtocol, membershipProtocol} {
 		near, far := pair(t)
 		go tls.Client(near, &tls.Config{

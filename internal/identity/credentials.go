@@ -31,6 +31,8 @@ const (
 type Credentials struct {
 	Name  Name
 	Clock func() time.Time
+	// SystemClock, if set, is the clock of the machine, whose jumps Clock does not follow. See Certificate.
+	SystemClock func() time.Time
 	// Accept, if set, is called with the name and the key of each verified peer. It returns an error to
 	// reject the peer, for example because it was replaced (ID2).
 	Accept func(Name, ed25519.PublicKey) error
@@ -86,8 +88,11 @@ func NewCredentials(
 }
 
 // Certificate returns the node's certificate. If the node has the CA key, it first renews a
-// certificate that has less than a third of its lifetime left, or that is not valid yet because the
-// clock was wrong when it was issued.
+// certificate that has less than a third of its lifetime left, by Clock or by SystemClock.
+//
+// SystemClock matters after the cluster has been off for more than a year. All nodes then go on with their
+// old time, until the operator accepts the new time on one node. The other nodes hear of that in a
+// handshake, so their certificates must already be valid at the new time.
 func (c *Credentials) Certificate() *x509.Certificate {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -96,7 +101,10 @@ func (c *Credentials) Certificate() *x509.Certificate {
 
 func (c *Credentials) certificateLocked() *x509.Certificate {
 	now := c.Clock()
-	if c.authority.Key != nil && (now.After(c.cert.NotAfter.Add(-nodeCertLifetime/3)) || now.Before(c.cert.NotBefore)) {
+	if c.SystemClock != nil && c.SystemClock().After(now) {
+		now = c.SystemClock()
+	}
+	if c.authority.Key != nil && now.After(c.cert.NotAfter.Add(-nodeCertLifetime/3)) {
 		if fresh, err := c.authority.Issue(c.Name, PublicKey(c.key), now); err == nil {
 			c.cert = fresh
 		}

@@ -74,8 +74,8 @@
 //
 // # Invariants
 //
-//	ID1  A certificate is accepted only if the cluster's CA issued it to a node, it is within its
-//	     validity period, and the peer has proved possession of its key. The CA certificate is not a
+//	ID1  A certificate is accepted only if the cluster's CA issued it to a node, it has not
+//	     expired, and the peer has proved possession of its key. The CA certificate is not a
 //	     valid node certificate.
 //	ID2  Of two certificates for one node ID, the one with the later admission time wins. A node
 //	     that has seen the later one rejects the earlier one.

@@ -30,7 +30,7 @@ func must[T any](t testing.TB) func(T, error) T {
 }
 
 func newAuthority(t testing.TB, cluster string) *Authority {
-	return must[*Authority](t)(NewAuthority(cluster, noon.Add(-3*nodeCertLifetime)))
+	return must[*Authority](t)(NewAuthority(cluster))
 }
 
 // node returns credentials with a new key and a certificate issued at the given time.
@@ -87,8 +87,7 @@ func TestLinks(t *testing.T) {
 	foreign := node(t, others, name(2), noon)
 	old := node(t, &Authority{ours.Cert, ours.Key}, name(2), noon.Add(-2*nodeCertLifetime))
 	old.authority = must[*Authority](t)(ParseAuthority(ours.Cert.Raw, nil)) // prevents renewal
-	early := node(t, ours, name(2), noon.Add(48*time.Hour))
-	early.authority = old.authority
+	early := node(t, ours, name(2), noon.Add(2*nodeCertLifetime))           // its clock is ahead
 	otherCluster := node(t, ours, Name{"music", 2, noon.Unix()}, noon)
 	stolen := node(t, ours, name(2), noon)
 	ca := &Credentials{authority: ours, Name: name(2), key: ours.Key, Clock: at(noon), cert: ours.Cert}
@@ -103,8 +102,7 @@ func TestLinks(t *testing.T) {
 				ours.Fingerprint().Short()},
 		"expired": {old,
 			`the certificate of node 2 of cluster "photos" expired at 2025-11-22T12:00:00Z (now 2026-11-22T12:00:00Z)`},
-		"early": {early,
-			`the certificate of node 2 of cluster "photos" is not valid before 2026-11-24T11:00:00Z`},
+		"early":          {early, ""},
 		"other cluster":  {otherCluster, `node 2 belongs to cluster "music", not to "photos"`},
 		"stolen":         {stolen, "tls: "},
 		"CA certificate": {ca, "not a node certificate"},
@@ -180,7 +178,7 @@ func TestRenewal(t *testing.T) {
 	if before := c.Certificate(); before != c.Certificate() || !before.NotAfter.Equal(noon.Add(nodeCertLifetime)) {
 		t.Error("renewed too early")
 	}
-	for _, later := range []time.Duration{nodeCertLifetime * 3 / 4, 3 * nodeCertLifetime} {
+	for _, later := range []time.Duration{nodeCertLifetime * 3 / 4, 3 * nodeCertLifetime, 200 * nodeCertLifetime} {
 		c.Clock = at(noon.Add(later))
 		fresh := c.Certificate()
 		if name, err := a.Verify(fresh, noon.Add(later)); err != nil || name != c.Name {
@@ -188,7 +186,7 @@ func TestRenewal(t *testing.T) {
 		}
 	}
 	// The clock was ahead when the cluster was created.
-	young, early := must[*Authority](t)(NewAuthority("photos", noon)), noon.Add(-8*time.Hour)
+	young, early := must[*Authority](t)(NewAuthority("photos")), noon.Add(-8*time.Hour)
 	c = node(t, young, Name{"photos", 3, 100}, noon)
 	c.Clock = at(early)
 	if name, err := young.Verify(c.Certificate(), early); err != nil || name != c.Name {

@@ -96,12 +96,8 @@ func (a *Authority) explain(cert *x509.Certificate, now time.Time, err error) er
 			subject, a.Fingerprint().Short())
 	case now.After(cert.NotAfter):
 		return errs.New(errs.AccessDenied,
-			"%s expired at %s (now %s): compare the clocks; a node renews its certificate on every start",
+			"%s expired at %s (now %s): compare the clocks; a node renews its certificate if it has keys/authority.key",
 			subject, cert.NotAfter.UTC().Format(form), now.UTC().Format(form))
-	case now.Before(cert.NotBefore):
-		return errs.New(errs.AccessDenied,
-			"%s is not valid before %s (now %s): set the clocks (chronyc tracking)",
-			subject, cert.NotBefore.UTC().Format(form), now.UTC().Format(form))
 	}
 	return errs.Wrap(errs.AccessDenied, err, "%s is invalid", subject)
 }

@@ -251,11 +251,11 @@ func (r *Ring) Reached(generation int, runs func(ids.NodeID) bool) bool {
 
 // Advance takes the next step of a rotation, if all nodes have contributed to it: it drafts a successor of
 // current, or puts the draft in force.
-func (r *Ring) Advance(current *Authority, now time.Time) error {
+func (r *Ring) Advance(current *Authority) error {
 	switch next := r.Next; {
 	case next == nil || len(r.Waiting()) > 0:
 	case next.Draft == nil:
-		return r.draft(current, now)
+		return r.draft(current)
 	default:
 		r.Charters = append(r.Charters[max(0, len(r.Charters)+1-maxCharters):], *next.Draft)
 		for node, n := range r.Nodes {
@@ -269,8 +269,8 @@ func (r *Ring) Advance(current *Authority, now time.Time) error {
 	return nil
 }
 
-func (r *Ring) draft(current *Authority, now time.Time) error {
-	successor, err := current.Successor(now)
+func (r *Ring) draft(current *Authority) error {
+	successor, err := current.Successor()
 	if err != nil {
 		return err
 	}

@@ -100,7 +100,7 @@ func (s *site) step(node ids.NodeID) {
 		d.spare = Spare{s.newKey(), purpose}
 	default:
 		r.Contribute(node, d.key, d.spare)
-		s.check(r.Advance(d.authority, noon))
+		s.check(r.Advance(d.authority))
 	}
 	text := must[[]byte](s.t)(json.Marshal(r))
 	s.log, s.ring = append(s.log, text), Ring{}

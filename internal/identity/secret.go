@@ -7,7 +7,6 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"net"
-	"time"
 
 	"dfs/internal/leaf/errs"
 )
@@ -40,7 +39,7 @@ func NewSecret(text string) (*Secret, error) {
 		return nil, errs.Wrap(errs.Invalid, err, "derive a key from the secret")
 	}
 	key := ed25519.NewKeyFromSeed(seed)
-	cert, err := clientCertificate(key, time.Now()) // only its key is checked
+	cert, err := clientCertificate(key)
 	return &Secret{key.Public().(ed25519.PublicKey), cert}, err
 }
 

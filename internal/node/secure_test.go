@@ -79,7 +79,7 @@ func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	theirs, err := identity.NewAuthority("photos", time.Now())
+	theirs, err := identity.NewAuthority("photos")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -108,7 +108,7 @@ func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 			issue(theirs, 2, time.Now()), 2,
 			`the certificate of node 2 of cluster \"photos\" was not signed by this cluster`,
 		},
-		{issue(ours.Authority(), 2, time.Now().Add(48*time.Hour)), 2, "set the clocks (chronyc tracking)"},
+		{issue(ours.Authority(), 2, time.Now().AddDate(-2, 0, 0)), 2, "expired at"},
 		{issue(ours.Authority(), 9, time.Now()), 9, "node 1 does not know node 9: it never joined or was removed"},
 		{nil, 9, "does not look like a TLS handshake"},
 	} {

@@ -156,6 +156,9 @@ func (c *Clock) Time() time.Time {
 	return c.state.Load().real(hlc.FromTime(c.cfg.System()), c.cfg.SinceBoot()).Time().Local()
 }
 
+// System returns the system clock, with all its jumps.
+func (c *Clock) System() time.Time { return c.cfg.System() }
+
 // Now returns the physical time for timestamps. It equals Time, except after Reach.
 func (c *Clock) Now() hlc.Timestamp {
 	s := c.state.Load()

@@ -16,8 +16,8 @@ func TestInterruptedInstallOfKeys(t *testing.T) {
 		d, name := &Dir{Path: t.TempDir()}, identity.Name{Cluster: "c", Node: 1, AdmittedAt: 1}
 		key, err1 := LoadNodeKey(d.Path)
 		newKey, err2 := identity.NewKey()
-		old, err3 := identity.NewAuthority("c", time.Now())
-		next, err4 := old.Successor(time.Now())
+		old, err3 := identity.NewAuthority("c")
+		next, err4 := old.Successor()
 		cert, err5 := old.Issue(name, identity.PublicKey(key), time.Now())
 		newCert, err6 := next.Issue(name, identity.PublicKey(newKey), time.Now())
 		obstacle := filepath.Join(d.Path, keysName, failing+".tmp")

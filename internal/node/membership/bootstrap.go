@@ -53,7 +53,7 @@ func Init(c config.Config) (*Created, error) {
 		return nil, datadir.WithDiskHint(err, c.Data)
 	}
 	now := time.Now()
-	authority, err := identity.NewAuthority(c.Cluster, now)
+	authority, err := identity.NewAuthority(c.Cluster)
 	if err != nil {
 		return nil, err
 	}

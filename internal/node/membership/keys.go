@@ -214,7 +214,7 @@ func (k *keyKeeper) contribute(ctx context.Context, snapshot registry.Snapshot) 
 			return nil
 		}
 		r.Prune(k.admission.members())
-		return r.Advance(k.creds.Authority(), k.clock.Time())
+		return r.Advance(k.creds.Authority())
 	}
 	trial, _ := registry.Get[identity.Ring](snapshot, ringKey)
 	if err := change(&trial); err != nil || bytes.Equal(encodeRing(&trial), snapshot[ringKey].Value) {

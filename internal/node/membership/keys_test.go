@@ -27,7 +27,7 @@ func TestOpenLinksAfterRotation(t *testing.T) {
 	for _, peer := range []string{"confirms", "has another link", "has only the old keys"} {
 		d, now := newJoinServer(t, "photos"), time.Now()
 		old := d.creds.Authority()
-		next, err1 := old.Successor(now)
+		next, err1 := old.Successor()
 		key, err2 := identity.NewKey()
 		name := identity.Name{Cluster: "photos", Node: 2, AdmittedAt: 1}
 		oldCert, err3 := old.Issue(name, identity.PublicKey(key), now)

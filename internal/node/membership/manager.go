@@ -83,6 +83,7 @@ func New(
 	if m.creds, err = datadir.LoadCredentials(data.Path, clock.Time); err != nil {
 		return nil, err
 	}
+	m.creds.SystemClock = clock.System
 	if m.forced, err = data.Forced(); err != nil {
 		return nil, err
 	}
