@@ -95,6 +95,7 @@ type Config struct {
 
 	rootTimeout, groupTimeout time.Duration // see vfs.Config
 	recentMounts              *proc.RecentMounts
+	loopControl               string // conn.MountOptions.LoopControl
 	mountDevice               string // mountpoint.Mount.Device, once the filesystem is mounted
 
 	moreCalls func(rpc.Mux, *command.Call) // adds the handlers of a test
@@ -120,6 +121,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.Device == "" {
 		c.Device = "/dev/fuse"
+	}
+	if c.loopControl == "" {
+		c.loopControl = "/dev/loop-control"
 	}
 	return c
 }
@@ -157,6 +161,7 @@ func (c *Config) kernelFlags() mountpoint.Flags {
 func (c *Config) mountOptions() *conn.MountOptions {
 	return &conn.MountOptions{
 		MountPoint: c.MountPoint, Source: c.Source, Device: c.Device, AllowOther: c.AllowOther, Flags: c.kernelFlags(),
+		LoopControl: c.loopControl, Logger: c.Logger,
 	}
 }
 
@@ -176,6 +181,6 @@ func (c *Config) options() *fuse.MountOptions {
 		DisabledCapabilities: fuse.CAP_PASSTHROUGH | fuse.CAP_NO_OPEN_SUPPORT,
 		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC | fuse.CAP_HANDLE_KILLPRIV_V2 | fuse.CAP_DONT_MASK |
 			fuse.CAP_SETXATTR_EXT | fuse.CAP_READDIRPLUS_AUTO | fuse.CAP_ASYNC_DIO |
-			fuse.CAP_DIRECT_IO_ALLOW_MMAP | fuse.CAP_EXPORT_SUPPORT,
+			fuse.CAP_DIRECT_IO_ALLOW_MMAP | fuse.CAP_EXPORT_SUPPORT | conn.CapSyncfs,
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"iter"
 	"log/slog"
+	"sync/atomic"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -45,6 +46,8 @@ type filesystem struct {
 	nodes   *nodeTable
 	handles *handleTable
 	lookups *recentLookups
+
+	askedForSyncfs atomic.Bool // INIT has negotiated conn.CapSyncfs
 }
 
 // connection is the part of *conn.Conn that the handlers use.
@@ -163,6 +166,7 @@ func (f *filesystem) String() string { return "dfs" }
 // OnInit records the capabilities that were negotiated.
 func (f *filesystem) OnInit(in *fuse.InitIn, out *fuse.InitOut) {
 	f.cache.SetProtocol(in.Minor, out.Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0)
+	f.askedForSyncfs.Store(out.Flags64()&conn.CapSyncfs != 0)
 }
 
 // OnRequest implements conn.Handler.

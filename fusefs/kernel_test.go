@@ -287,7 +287,11 @@ func TestStatFS(t *testing.T) {
 	if !ok || mnt.Type != mountpoint.Type || mnt.Source != "dfs:"+m.dir {
 		t.Errorf("mount table entry = %+v", mnt)
 	}
-	if kb := m.sh(t, "cat /sys/class/bdi/0:$(stat -c %d . | awk '{print $1 % 256}')/read_ahead_kb"); kb != "1024" {
+	bdi := "/sys/class/bdi/" + mnt.Device
+	if _, isBlock := mnt.BlockDevice(); isBlock {
+		bdi += "-fuseblk"
+	}
+	if kb := m.sh(t, "cat "+bdi+"/read_ahead_kb"); kb != "1024" {
 		t.Errorf("read-ahead is %s KiB", kb)
 	}
 }

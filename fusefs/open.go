@@ -6,6 +6,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"dfs/fusefs/internal/conn"
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/vfs"
@@ -255,8 +256,11 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) (code fuse.
 	return f.sendStatus("fsync", ctx, &in.InHeader, f.fs.Fsync(ctx, h.file))
 }
 
-// FsyncDir is fsync(2) of a directory.
+// FsyncDir is fsync(2) of a directory, or syncfs(2).
 func (f *filesystem) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) (code fuse.Status) {
+	if in.Fh == conn.WholeFilesystem {
+		return f.syncFilesystem(&in.InHeader)
+	}
 	if f.handles.isOrphan(in.Fh) {
 		return f.handles.refuse(in.Fh)
 	}

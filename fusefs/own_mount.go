@@ -53,7 +53,7 @@ func (m *ownMount) openRoot() (int, error) {
 }
 
 func (m *ownMount) mountLocked() {
-	fd, err := m.conn.MountAgain()
+	fd, err := m.conn.MountAgain(m.public)
 	if err != nil {
 		return
 	}

@@ -16,7 +16,12 @@ import (
 
 // caller returns the context of a request. The handler must defer end.
 func (f *filesystem) caller(signal <-chan struct{}, h *fuse.InHeader) *vfs.Caller {
-	c := f.fs.Callers.New(f.ctx, signal, vfs.Origin{Request: h.Unique, Thread: h.Pid, UID: h.Uid, GID: h.Gid})
+	return f.callerWithin(f.ctx, signal, h)
+}
+
+// callerWithin is like caller, but mount takes the place of the mount's context.
+func (f *filesystem) callerWithin(mount context.Context, signal <-chan struct{}, h *fuse.InHeader) *vfs.Caller {
+	c := f.fs.Callers.New(mount, signal, vfs.Origin{Request: h.Unique, Thread: h.Pid, UID: h.Uid, GID: h.Gid})
 	c.SetInterruptible(conn.IsInterruptible(h.Opcode))
 	return c
 }

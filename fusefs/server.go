@@ -91,7 +91,9 @@ func Cover(cfg Config) error {
 	if mountpoint.HasStale(cfg.MountPoint, cfg.Source) {
 		return nil // a killed process has left a disconnected mount
 	}
-	fd, err := conn.Mount(cfg.mountOptions())
+	options := cfg.mountOptions()
+	options.LoopControl = "" // there is nothing to sync
+	fd, err := conn.Mount(options)
 	if err != nil {
 		return err
 	}
@@ -317,12 +319,15 @@ type Stats struct {
 	conn.Stats
 	Nodes, Past int // live and historical nodes that the kernel knows
 	Handles     int
+	SyncIgnored bool // the kernel does not pass sync(2) and syncfs(2) on to this mount
 }
 
 // Stats returns the current statistics.
 func (s *Server) Stats() Stats {
 	st := Stats{Stats: s.conn.Stats(), Handles: s.f.handles.count()}
 	st.Nodes, st.Past = s.f.nodes.counts()
+	_, isBlock := s.mount.BlockDevice()
+	st.SyncIgnored = !isBlock && !s.f.askedForSyncfs.Load()
 	return st
 }
 

@@ -193,7 +193,7 @@ func TestHandoverFormat(t *testing.T) {
 		all = binary.NativeEndian.AppendUint32(all, v)
 	}
 	_, reply := w.call(conn.OpInit, 0, append(all, make([]byte, 44)...))
-	const agreed = "7: 070000001c000000000010007ff45470800060000000100000000000000100001001000001" +
+	const agreed = "8: 070000001c000000000010007ff45470800060000000100000000000000100001009000001" +
 		"000000000000000000000000000000000000000000000000000000"
 	if got := fmt.Sprintf("%d: %x", HandoverFormat, reply); got != agreed {
 		t.Errorf("U19: INIT reply = %q, want %q", got, agreed)

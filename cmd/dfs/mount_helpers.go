@@ -16,9 +16,11 @@ import (
 )
 
 // helpers has the names under which mount(8) and umount(8) run this program. They take the type from
-// /etc/fstab or the command line, where it is dfs, or from the kernel, which calls it fuse.dfs.
+// /etc/fstab or the command line, where it is dfs, or from the kernel, which calls it fuse.dfs or
+// fuseblk.dfs.
 var helpers = map[string]func(ctx context.Context, args []string) int{
-	"mount.dfs": mountHelper, "mount.fuse.dfs": mountHelper, "umount.fuse.dfs": umountHelper,
+	"mount.dfs": mountHelper, "mount.fuse.dfs": mountHelper, "mount.fuseblk.dfs": mountHelper,
+	"umount.fuse.dfs": umountHelper, "umount.fuseblk.dfs": umountHelper,
 }
 
 // The exit codes of mount(8) and umount(8).

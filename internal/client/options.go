@@ -36,7 +36,7 @@ type Config struct {
 // ignoredOptions concern only mount(8) or systemd, or are how the kernel shows a FUSE mount.
 var ignoredOptions = []string{
 	"", "defaults", "_netdev", "nofail", "auto", "noauto", "user", "users", "nouser", "owner", "noowner", "group",
-	"nogroup", "comment", "remount", "user_id", "group_id", "default_permissions", "max_read", "seclabel",
+	"nogroup", "comment", "remount", "user_id", "group_id", "default_permissions", "max_read", "blksize", "seclabel",
 }
 
 // NewConfig returns the valid configuration for a data directory, a mount point and a comma-separated list

@@ -82,6 +82,8 @@ type process struct {
 	session *session       // nil between incarnations
 	store   *fsstore.Store // of session
 	grant   clientlink.Grant
+
+	syncIgnored bool // see control.Status
 }
 
 // Run mounts the filesystem with the credentials in c.Data, and serves it until ctx ends or it is
@@ -214,6 +216,9 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) err
 	if c := p.cfg; p.opts.LimitMemory {
 		s.running.Go(func() { c.limitMemory(s.ctx, server) })
 	}
+	p.mu.Lock()
+	p.syncIgnored = server.Stats().SyncIgnored
+	p.mu.Unlock()
 	p.setPhase(control.Serving)
 	p.log.Info("serving", "mount", p.cfg.Mount, "incarnation", s.first.Incarnation, "home", s.first.Node)
 	p.announce(server.Spare())

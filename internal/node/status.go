@@ -56,6 +56,7 @@ func (c *controlAPI) observe(ctx context.Context) *control.Status {
 		Groups: []control.Group{},
 	}
 	st.MountProblem, st.MountHides = c.mount.report()
+	st.SyncIgnored = c.mount.stats().SyncIgnored
 	st.PhaseSince = st.Now.Add(-lasted)
 	c.members.AddIdentity(st)
 	if !ready {

@@ -75,6 +75,27 @@ func untar(r *run) error {
 	return r.timeTool("tar", "-xf", source+".tar")
 }
 
+// syncAfterUntar measures only the sync(1) that follows each of several untars.
+func syncAfterUntar(options ...string) func(*run) error {
+	return func(r *run) error {
+		const untars = 5
+		for range untars {
+			dir, err := os.MkdirTemp(r.dir(0), "untar")
+			if err != nil {
+				return err
+			}
+			if err := tool(dir, "tar", "-xf", filepath.Join(r.scratch, "source.tar")); err != nil {
+				return err
+			}
+			err = r.time(1, func() error { return tool(r.scratch, "sync", append(options, dir)...) })
+			if err := errors.Join(err, os.RemoveAll(dir)); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
 // tarLive and tarSnapshot archive the untarred tree through the last mount, which has not written it.
 func tarLive(cold bool) func(*run) error {
 	return func(r *run) error { return r.timeTar(r.dir(len(r.mounts)-1), cold) }

@@ -54,6 +54,8 @@ var workloads = []workload{
 	{"warm tar", perSecond, []string{"untar"}, tarLive(false)},
 	{"cold tar" + ofSnapshot, perSecond, []string{"untar"}, tarSnapshot(true)},
 	{"warm tar" + ofSnapshot, perSecond, []string{"untar"}, tarSnapshot(false)},
+	{"sync DIR after untar", perSecond, []string{"untar"}, syncAfterUntar()},
+	{"sync -f after untar", perSecond, []string{"untar"}, syncAfterUntar("-f")},
 	{"git clone", perSecond, nil, gitClone},
 	{"git status", perSecond, []string{"git clone"}, gitStatus},
 	{"rm -rf", perSecond, []string{"untar"}, removeUntarred},

@@ -24,7 +24,7 @@ pid_of() { cat "$1/lock"; }
 
 // clientPrelude starts five nodes with TLS, and puts a client of theirs into ./fstab.
 const clientPrelude = `
-mkdir sbin m node; for helper in mount.dfs mount.fuse.dfs umount.fuse.dfs; do ln -s "$PWD/bin/dfs" sbin/$helper; done
+mkdir sbin m node; for helper in mount.dfs {mount,umount}.{fuse,fuseblk}.dfs; do ln -s "$PWD/bin/dfs" sbin/$helper; done
 mount --bind sbin /sbin
 ended() { dfs status --data client 2>&1 | grep 'no client is running'; }
 start_node() { dfs node --data d$1 2>> log$1 & }
@@ -69,6 +69,9 @@ func runIsolated(t *testing.T, prelude, name string) {
 		}
 	}
 }
+
+// syncfs(2) makes the changes of a client durable, gives up without a cluster, and leaves no loop device behind.
+func TestClientSyncfs(t *testing.T) { runIsolated(t, clientPrelude, "client_syncfs.sh") }
 
 // ND10: a node stores and votes whatever happens to its mount, says why it has none, and mounts when it can.
 func TestNodeWithMountProblems(t *testing.T) { runIsolated(t, "", "mount_problems.sh") }

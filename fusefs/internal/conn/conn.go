@@ -13,13 +13,14 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/tasks"
+	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/sched"
 )
 
 // A Handler serves the requests of a connection. The methods of fuse.RawFileSystem run on the goroutine
 // that has read the request, so they must call Conn.Detach before they wait for anything but the local
 // disk. They may return StatusPostponed, and StatusLater after Conn.ReplyLater. The other methods must not
-// block.
+// block. SYNCFS arrives as a call of FsyncDir with the handle WholeFilesystem.
 type Handler interface {
 	fuse.RawFileSystem
 
@@ -51,6 +52,7 @@ type Handshake struct{ Request, Reply []byte }
 
 // New returns a Conn that owns the descriptor fd, unless it fails. Call Start or Restore next.
 func New(fd int, cfg Config) (*Conn, error) {
+	mountpoint.PinNamespace() // the descriptor may come from another process
 	unreadable, err := unix.Mmap(-1, 0, os.Getpagesize(), unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	if err != nil {
 		return nil, errs.Wrap(errs.IO, err, "reserve a page")
@@ -71,13 +73,10 @@ func New(fd int, cfg Config) (*Conn, error) {
 // Initialize answers the INIT of a new connection as a Conn with these options would, and makes the
 // descriptor non-blocking, like one that was handed over.
 func Initialize(fd int, options *fuse.MountOptions) (Handshake, error) {
-	request, reply := make([]byte, MaxIO+headRoom), make([]byte, smallReply)
-	n, errno := readDevice(fd, request)
-	for errno == unix.EINTR {
-		n, errno = readDevice(fd, request)
-	}
+	var n int
+	reply := make([]byte, smallReply)
+	request, errno := readInit(fd)
 	if errno == 0 {
-		request = slices.Clone(request[:n])
 		n, _ = fuse.NewProtocolServer(fuse.NewDefaultRawFileSystem(), options).HandleRequest(
 			[][]byte{request}, [][]byte{reply})
 		errno = writeDevice(fd, reply[:n])
@@ -86,6 +85,19 @@ func Initialize(fd int, options *fuse.MountOptions) (Handshake, error) {
 		return Handshake{}, errs.Wrap(errs.IO, errno, "initialize the FUSE connection")
 	}
 	return Handshake{request, reply[:n]}, os.NewSyscallError("fcntl", unix.SetNonblock(fd, true))
+}
+
+// readInit reads the first request of a connection.
+func readInit(fd int) ([]byte, unix.Errno) {
+	buf := make([]byte, MaxIO+headRoom)
+	n, errno := readDevice(fd, buf)
+	for errno == unix.EINTR {
+		n, errno = readDevice(fd, buf)
+	}
+	if errno != 0 {
+		return nil, errno
+	}
+	return slices.Clone(buf[:n]), 0
 }
 
 // Identity returns the descriptor, which the Conn still owns, and the handshake. Call it after Ready.

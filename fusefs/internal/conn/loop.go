@@ -368,7 +368,11 @@ func (c *Conn) handle(h Header, request, reply []byte) (took time.Duration, repl
 		defer c.background.finish(h)
 	}
 	began := time.Now()
-	n, _ := c.protocol.HandleRequest([][]byte{request}, [][]byte{reply})
+	served := request
+	if h.Opcode == OpSyncfs {
+		served = asFsyncDir(request)
+	}
+	n, _ := c.protocol.HandleRequest([][]byte{served}, [][]byte{reply})
 	if h.Opcode == OpInterrupt {
 		// Its target may have called ReplyLater since serve looked. go-fuse has
 		// then consumed the INTERRUPT, and the kernel will not send another.
@@ -378,7 +382,7 @@ func (c *Conn) handle(h Header, request, reply []byte) (took time.Duration, repl
 		if c.addPostponed(request) {
 			return 0, false
 		}
-		n, _ = c.protocol.HandleRequest([][]byte{request}, [][]byte{reply})
+		n, _ = c.protocol.HandleRequest([][]byte{served}, [][]byte{reply})
 	}
 	if statusOf(reply[:n]) == StatusLater {
 		if c.async.count.Load() > 0 { // otherwise the reply has been sent already
@@ -396,6 +400,18 @@ func (c *Conn) handle(h Header, request, reply []byte) (took time.Duration, repl
 		c.finishInit()
 	}
 	return took, true
+}
+
+// WholeFilesystem is the handle of an FSYNCDIR that stands for SYNCFS. No open directory may have it.
+const WholeFilesystem = 1<<64 - 1
+
+// asFsyncDir converts a SYNCFS, which go-fuse does not know, to an FSYNCDIR with the handle WholeFilesystem.
+func asFsyncDir(request []byte) []byte {
+	in := &fuse.FsyncIn{Fh: WholeFilesystem}
+	copy(BytesOf(&in.InHeader), request)
+	in.Opcode = OpFsyncdir
+	in.Length = uint32(len(BytesOf(in)))
+	return BytesOf(in)
 }
 
 // statusOf returns the status in a reply, which may be empty.

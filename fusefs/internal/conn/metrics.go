@@ -18,7 +18,7 @@ var requestNames = [...]string{
 	22: "getxattr", 23: "listxattr", 24: "removexattr", 25: "flush", 27: "opendir", 28: "readdir",
 	29: "releasedir", 30: "fsyncdir", 31: "getlk", 32: "setlk", 33: "setlkw", 34: "access",
 	35: "create", 39: "ioctl", 43: "fallocate", 44: "readdirplus", 45: "rename2", 46: "lseek",
-	47: "copy_file_range", 51: "tmpfile", 52: "statx",
+	47: "copy_file_range", 50: "syncfs", 51: "tmpfile", 52: "statx",
 }
 
 // LatencyBuckets are the inclusive upper bounds of the request latency histogram.

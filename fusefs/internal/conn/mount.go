@@ -3,6 +3,7 @@ package conn
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -29,6 +30,9 @@ type MountOptions struct {
 	MountPoint, Source, Device string
 	AllowOther                 bool
 	Flags                      mountpoint.Flags
+	// LoopControl is the path of the device that hands out loop devices. If it is empty, the mount uses none.
+	LoopControl string
+	Logger      *slog.Logger
 }
 
 // mountFlags says how each flag reaches the kernel: as an attribute of the mount, as an option of the
@@ -62,36 +66,53 @@ func Mount(cfg *MountOptions) (int, error) {
 	if os.Geteuid() != 0 {
 		return fusermount(cfg)
 	}
+	mountpoint.PinNamespace()
 	return directMount(cfg)
 }
 
 // directMount mounts with system calls, which requires root.
 func directMount(cfg *MountOptions) (int, error) {
-	fd, err := unix.Open(cfg.Device, unix.O_RDWR|unix.O_CLOEXEC, 0)
+	fd, tree, err := newSyncableFilesystem(cfg)
 	if err != nil {
-		return -1, errs.Wrap(errs.Unavailable, err, "open %s", cfg.Device)
+		return -1, mountError(cfg, err)
 	}
-	tree, err := newTree(cfg, fd)
-	if err == nil {
-		err = mountpoint.Attach(tree, cfg.MountPoint, cfg.Source)
-		unix.Close(tree)
-	}
-	if err != nil {
+	defer unix.Close(tree)
+	if err := mountpoint.Attach(tree, cfg.MountPoint, cfg.Source); err != nil {
 		unix.Close(fd)
 		return -1, mountError(cfg, err)
 	}
 	return fd, nil
 }
 
-// newTree creates the filesystem for the connection fd and returns a detached mount of it; see
-// fsmount(2).
-func newTree(cfg *MountOptions, fd int) (int, error) {
-	fs, err := unix.Fsopen("fuse", unix.FSOPEN_CLOEXEC)
-	if err != nil {
-		return -1, err
+// newSyncableFilesystem is newFilesystem for a type to which the kernel sends SYNCFS, where that is possible;
+// see block_device.go.
+func newSyncableFilesystem(cfg *MountOptions) (fd, tree int, _ error) {
+	if cfg.LoopControl == "" {
+		return newFilesystem(cfg, "fuse", unix.FsconfigCreate)
 	}
-	defer unix.Close(fs)
-	for _, option := range [][2]string{
+	needed, obstacle := needsBlockDevice(cfg)
+	if needed {
+		fd, tree, obstacle = newBlockFilesystem(cfg)
+		if obstacle == nil {
+			return fd, tree, nil
+		}
+	}
+	fd, tree, err := newFilesystem(cfg, "fuse", unix.FsconfigCreate)
+	if err == nil && obstacle != nil {
+		cfg.Logger.Info("sync and sync -f will do nothing on this mount; use sync DIR",
+			"mount", cfg.MountPoint, "reason", obstacle)
+	}
+	return fd, tree, err
+}
+
+// newFilesystem opens a connection, and returns it with a detached mount of its filesystem. The last two
+// arguments are for mountDetached.
+func newFilesystem(cfg *MountOptions, fsType string, create func(fs int) error) (fd, tree int, _ error) {
+	fd, err := unix.Open(cfg.Device, unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return -1, -1, &os.PathError{Op: "open", Path: cfg.Device, Err: err}
+	}
+	options := [][2]string{
 		{"source", cfg.Source},
 		{"subtype", subtype},
 		{"fd", strconv.Itoa(fd)},
@@ -99,55 +120,81 @@ func newTree(cfg *MountOptions, fd int) (int, error) {
 		{"user_id", strconv.Itoa(os.Geteuid())},
 		{"group_id", strconv.Itoa(os.Getegid())},
 		{"max_read", strconv.Itoa(MaxIO)},
-	} {
-		if err := unix.FsconfigSetString(fs, option[0], option[1]); err != nil {
-			return -1, err
-		}
+		{"default_permissions"},
 	}
-	flags := []string{"default_permissions"}
 	if cfg.AllowOther {
-		flags = append(flags, "allow_other")
+		options = append(options, [2]string{"allow_other"})
 	}
 	attributes := 0
 	for _, f := range mountFlags {
 		if !cfg.Flags.Has(f.flag) {
 			continue
 		}
-		if attributes |= f.attribute; f.filesystem {
-			flags = append(flags, f.name)
+		attributes |= f.attribute
+		if f.filesystem {
+			options = append(options, [2]string{f.name})
 		}
 	}
-	for _, flag := range flags {
-		if err := unix.FsconfigSetFlag(fs, flag); err != nil {
+	tree, err = mountDetached(fsType, options, attributes, create)
+	if err != nil {
+		unix.Close(fd)
+		return -1, -1, err
+	}
+	return fd, tree, nil
+}
+
+// mountDetached returns a mount that has no mount point; see fsmount(2). An option is a name and a value, or
+// a flag if the value is empty. create must call unix.FsconfigCreate.
+func mountDetached(fsType string, options [][2]string, attributes int, create func(fs int) error) (int, error) {
+	fs, err := unix.Fsopen(fsType, unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return -1, err
+	}
+	defer unix.Close(fs)
+	for _, option := range options {
+		if option[1] == "" {
+			err = unix.FsconfigSetFlag(fs, option[0])
+		} else {
+			err = unix.FsconfigSetString(fs, option[0], option[1])
+		}
+		if err != nil {
 			return -1, err
 		}
 	}
-	if err := unix.FsconfigCreate(fs); err != nil {
+	if err := create(fs); err != nil {
 		return -1, err
 	}
 	return unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, attributes)
 }
 
-// MountAgain returns a new, detached mount of the connection's filesystem; see fsmount(2). It neither
-// sends a request nor uses an existing mount. It requires root and Linux 5.14, and fails once the last
-// mount of the filesystem is gone.
-func (c *Conn) MountAgain() (int, error) {
+// MountAgain returns a new, detached mount of the connection's filesystem; see fsmount(2). m is a past or
+// present mount of that filesystem. MountAgain neither sends a request nor uses an existing mount. It requires
+// root and Linux 5.14, and fails once the last mount of the filesystem is gone.
+func (c *Conn) MountAgain(m mountpoint.Mount) (int, error) {
 	if !c.acquire() {
 		return -1, unix.ENOTCONN
 	}
 	defer c.release()
-	fs, err := unix.Fsopen("fuse", unix.FSOPEN_CLOEXEC)
-	if err != nil {
-		return -1, err
+	device, isBlock := m.BlockDevice()
+	if !isBlock {
+		return mountDetached("fuse", [][2]string{{"fd", strconv.Itoa(c.fd)}}, 0, unix.FsconfigCreate)
 	}
-	defer unix.Close(fs)
-	if err := unix.FsconfigSetString(fs, "fd", strconv.Itoa(c.fd)); err != nil {
-		return -1, err
+	tree, err := mountBlockAgain(device)
+	if err == nil && hasEnded(c.fd) { // another filesystem may have got the device
+		unix.Close(tree)
+		return -1, unix.ENOTCONN
 	}
-	if err := unix.FsconfigCreate(fs); err != nil {
-		return -1, err
+	return tree, err
+}
+
+// hasEnded reports whether the connection fd was unmounted or aborted.
+func hasEnded(fd int) bool {
+	poll := []unix.PollFd{{Fd: int32(fd)}}
+	_, err := unix.Poll(poll, 0)
+	for err == unix.EINTR {
+		_, err = unix.Poll(poll, 0)
 	}
-	return unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, 0)
+	return err != nil || poll[0].Revents != 0
 }
 
 func mountError(cfg *MountOptions, err error) error {
@@ -262,6 +309,9 @@ func RaiseReadAhead(mountPoint string, size int) error {
 	if err := unix.Statx(unix.AT_FDCWD, mountPoint, unix.AT_STATX_DONT_SYNC, 0, &st); err != nil {
 		return err
 	}
-	path := fmt.Sprintf("/sys/class/bdi/%d:%d/read_ahead_kb", st.Dev_major, st.Dev_minor)
-	return os.WriteFile(path, fmt.Appendf(nil, "%d", size>>10), 0)
+	dir := fmt.Sprintf("/sys/class/bdi/%d:%d", st.Dev_major, st.Dev_minor)
+	if st.Dev_major != 0 { // that directory belongs to the loop device
+		dir += "-fuseblk"
+	}
+	return os.WriteFile(dir+"/read_ahead_kb", fmt.Appendf(nil, "%d", size>>10), 0)
 }

@@ -39,6 +39,7 @@ const (
 	OpReaddirplus    = 44
 	OpLseek          = 46
 	OpCopyFileRange  = 47
+	OpSyncfs         = 50
 	OpStatx          = 52
 	notifyInvalInode = 2 // FUSE_NOTIFY_INVAL_INODE
 	notifyInvalEntry = 3 // FUSE_NOTIFY_INVAL_ENTRY
@@ -58,7 +59,7 @@ func IsInterruptible(opcode uint32) bool {
 	switch opcode {
 	case OpLookup, OpGetattr, OpStatx, OpReadlink, OpGetxattr, OpListxattr, OpOpendir, OpReaddir, OpReaddirplus,
 		OpOpen, OpLseek, OpWrite, OpSetattr, OpFallocate, OpCopyFileRange, OpFlush, OpFsync, OpFsyncdir,
-		OpGetlk, OpSetlk, OpSetlkw:
+		OpSyncfs, OpGetlk, OpSetlk, OpSetlkw:
 		return true
 	}
 	return false

@@ -11,6 +11,7 @@ import (
 
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/linux/mountpoint"
 )
 
 // A WaitingRoom reads the connection of a mount that was handed over while no Conn does, which can last long
@@ -38,6 +39,7 @@ type waitingRequest struct {
 // NewWaitingRoom looks after the requests of a connection that was handed over, until Leave. A caller that
 // is killed or interrupted (U34) stops waiting. After soft, unless that is 0, all calls fail with EIO.
 func NewWaitingRoom(fd int, requests [][]byte, soft time.Duration) *WaitingRoom {
+	mountpoint.PinNamespace()
 	w := &WaitingRoom{
 		fd: fd, opened: time.Now(), soft: soft,
 		stop: make(chan struct{}), done: make(chan struct{}), gone: make(chan struct{}),
@@ -98,6 +100,8 @@ func (w *WaitingRoom) run() {
 func (w *WaitingRoom) admit(request []byte) {
 	switch h, ok := parseHeader(request); {
 	case !ok:
+	case h.Opcode == OpDestroy: // umount(2) waits for the reply, and then ends the connection
+		w.reply(h.Unique, 0)
 	case h.Opcode != OpInterrupt:
 		w.requests = append(w.requests, waitingRequest{Header: h, raw: request})
 	case len(request) >= InHeaderSize+8:
@@ -121,8 +125,12 @@ func managesMounts(thread uint32) bool {
 // verdict returns the error with which a request fails now, or 0 if it keeps waiting.
 func (w *WaitingRoom) verdict(r waitingRequest) unix.Errno {
 	switch r.Opcode {
-	case OpForget, OpBatchForget, OpRelease, OpReleasedir, OpDestroy: // the next Conn must learn of these
+	case OpForget, OpBatchForget, OpRelease, OpReleasedir: // the next Conn must learn of these
 		return 0
+	case OpSyncfs:
+		if time.Since(w.opened) >= vfs.SyncTimeout {
+			return unix.EIO
+		}
 	case OpGetattr, OpStatx, OpStatfs:
 		if r.Node == fuse.FUSE_ROOT_ID && time.Since(w.opened) >= managerPatience && managesMounts(r.Thread) {
 			return unix.ENOTCONN

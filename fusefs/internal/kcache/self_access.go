@@ -20,16 +20,22 @@ func nodeName(id uint64) string { return nodePrefix + strconv.FormatUint(id, 10)
 // ownThread identifies the requests that the server's own system calls cause.
 type ownThread struct{ id atomic.Uint32 }
 
-// openat is openat(2). Calls must not overlap.
-func (t *ownThread) openat(dir int, name string, flags int) (int, error) {
+// run calls do on the thread. Calls must not overlap.
+func (t *ownThread) run(do func()) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	t.id.Store(uint32(unix.Gettid()))
 	defer t.id.Store(0)
-	return unix.Openat(dir, name, flags|unix.O_CLOEXEC|unix.O_NOFOLLOW, 0)
+	do()
 }
 
-// sent reports whether a request with this thread ID comes from openat.
+// openat is openat(2) within run.
+func (t *ownThread) openat(dir int, name string, flags int) (fd int, err error) {
+	t.run(func() { fd, err = unix.Openat(dir, name, flags|unix.O_CLOEXEC|unix.O_NOFOLLOW, 0) })
+	return fd, err
+}
+
+// sent reports whether a request with this thread ID comes from run.
 func (t *ownThread) sent(thread uint32) bool { return thread != 0 && thread == t.id.Load() }
 
 // NodeOfName returns the node ID that a thread of this Cache means by a name that it looks up. own is false

@@ -121,13 +121,20 @@ func (w *writeback) flushFiles(ctx context.Context, nodes []*Inode) error {
 	if err := w.busy.Lock(ctx); err != nil {
 		return err
 	}
-	done := make(chan struct{})
-	w.tasks.Start(func() { // the system calls cannot be interrupted
-		defer close(done)
+	return w.await(ctx, func() {
 		defer w.busy.Unlock()
 		for _, n := range nodes {
 			w.flushFile(n)
 		}
+	})
+}
+
+// await waits for system calls that cannot be interrupted. If ctx ends, they go on in the background.
+func (w *writeback) await(ctx context.Context, calls func()) error {
+	done := make(chan struct{})
+	w.tasks.Start(func() {
+		defer close(done)
+		calls()
 	})
 	return vfs.WaitKillable(ctx, func(ctx context.Context) error {
 		select {
@@ -243,7 +250,7 @@ func (w *writeback) exclusively(do func()) {
 func (w *writeback) startAll() {
 	nodes := w.candidates()
 	if len(nodes) > 0 && w.holdRoot() {
-		_ = unix.Syncfs(w.root) // see flush for errors
+		w.thread.run(func() { _ = unix.Syncfs(w.root) }) // see flush for errors
 		return
 	}
 	for _, n := range nodes {
@@ -275,6 +282,25 @@ func (w *writeback) closeUnused(root bool) {
 // WriteBack returns once all pages that were dirtied through mappings have been written; see flush.
 func (c *Cache) WriteBack(ctx context.Context) error { return c.writeback.flush(ctx) }
 
+// WriteBackForSync is WriteBack for the handler of SYNCFS. The kernel has begun to write the pages back by
+// then, but skips some if the mount is congested.
+//
+// It empties the cache of every file that may be mapped, because the server must not use its own mount here.
+// The caller of syncfs(2) holds the lock of the superblock, for which a new mount and the periodic pass may
+// be waiting.
+func (c *Cache) WriteBackForSync(ctx context.Context) error {
+	w := c.writeback
+	nodes := w.candidates()
+	if len(nodes) == 0 {
+		return nil
+	}
+	return w.await(ctx, func() {
+		for _, n := range nodes {
+			w.dropPages(n)
+		}
+	})
+}
+
 // MayHaveDirtyPages reports whether any file is open in a way that allows stores through a mapping.
 func (c *Cache) MayHaveDirtyPages() bool {
 	c.writeback.mu.Lock()
@@ -282,6 +308,6 @@ func (c *Cache) MayHaveDirtyPages() bool {
 	return len(c.writeback.handles) > 0
 }
 
-// WritesBack reports whether a thread is the one that opens files for WriteBack. Its handles must not
-// disturb the page cache, and their FSYNC persists nothing.
+// WritesBack reports whether a thread is the one that makes system calls for WriteBack. Its handles must not
+// disturb the page cache, and its FSYNC and SYNCFS persist nothing.
 func (c *Cache) WritesBack(thread uint32) bool { return c.writeback.thread.sent(thread) }

@@ -35,6 +35,8 @@
 //     Otherwise the read may return zeros after the end of the file, as a mapping does.
 //   - MayRename lets a directory that another mount has renamed keep its node ID, if a call other than
 //     rename(2) is the first to use the new name. Otherwise getcwd(3) there returns the old name or fails.
+//   - DiscardsSyncResult keeps sync(2), which returns nothing, from using up an error that is reported once.
+//     Otherwise sync(2) counts as syncfs(2).
 //
 // # Guesses from the scheduler
 //

@@ -211,3 +211,13 @@ func (in Syscall) Reads() bool {
 	}
 	return false
 }
+
+// DiscardsSyncResult reports whether the call is one of those that sync a filesystem, but do not tell the
+// program whether that has succeeded: sync(2), a remount, or an unmount of an overlay.
+func (in Syscall) DiscardsSyncResult() bool {
+	switch in.number {
+	case unix.SYS_SYNC, unix.SYS_MOUNT, unix.SYS_FSCONFIG, unix.SYS_UMOUNT2:
+		return true
+	}
+	return false
+}

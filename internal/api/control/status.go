@@ -46,6 +46,8 @@ type Status struct {
 	MountProblem string `json:"mount_problem,omitempty"`
 	// MountHides says that the mount hides files on the local disk, and how to reach them.
 	MountHides string `json:"mount_hides,omitempty"`
+	// SyncIgnored says that the kernel does not pass sync(2) and syncfs(2) on to the mount.
+	SyncIgnored bool `json:"sync_ignored,omitempty"`
 
 	Damaged []ids.Group  `json:"damaged,omitempty"` // groups whose replica on this node awaits a rebuild
 	Scrub   *ScrubStatus `json:"scrub,omitempty"`   // nil while the node is starting

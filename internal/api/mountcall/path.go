@@ -52,7 +52,7 @@ func (t Target) AbsAt(at hlc.Timestamp) string {
 
 const (
 	maxSymlinks = 40 // as in path_resolution(7)
-	hintMounted = "name a path below a mount point; to see them: findmnt -t fuse.dfs"
+	hintMounted = "name a path below a mount point; to see them: findmnt -t fuse.dfs,fuseblk.dfs"
 )
 
 // Resolve finds the mount of a path that a user gave. It follows symbolic links, except one in dfs

@@ -45,6 +45,9 @@ func Status(st *control.Status, details bool) string {
 	if trouble := cmp.Or(st.MountProblem, st.MountHides); trouble != "" || details && st.PID != 0 {
 		line("mount\t%s", cmp.Or(trouble, orNone(st.Mount)))
 	}
+	if details && st.SyncIgnored {
+		line("sync\t%s", syncIgnoredText)
+	}
 	if details && st.PID != 0 {
 		writeDetails(w, st)
 	}
@@ -359,3 +362,7 @@ func linkText(n control.Node, said string) string {
 	}
 	return n.Transport + ": " + n.Why
 }
+
+// syncIgnoredText explains control.Status.SyncIgnored.
+const syncIgnoredText = "sync and sync -f do nothing on this mount, so use sync DIR; " +
+	"they need root, Linux 6.18 and a loop device"

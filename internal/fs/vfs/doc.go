@@ -64,7 +64,8 @@
 //
 //	U7   A write that returned successfully is delivered, at the latest by close unless it is queued, or
 //	     else a later write, fsync or close returns its error. An error is reported once to a write or close of
-//	     the handle, and once to an fsync through any handle. A file's pending writes are bounded.
+//	     the handle, and once to an fsync through any handle. syncfs reports it too (FailedWrites). A file's
+//	     pending writes are bounded.
 //	U9   An unlinked inode is released only when it is not open here, and is never opened
 //	     afterwards. Its contents are deleted, despite any crashes, once all nodes have released it,
 //	     except those absent for very long (Store.Members).

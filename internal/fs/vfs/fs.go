@@ -129,6 +129,7 @@ type FS struct {
 	closes    *closeReporter
 	reaper    *reaper
 	pause     pause
+	failures  failureLog
 
 	ruleChanges atomic.Uint64 // applied operations that changed inode flags, file capabilities or quotas
 }

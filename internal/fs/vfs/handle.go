@@ -26,6 +26,7 @@ type Handle struct {
 	execOwner  uint64  // the owner of the lock of a running program, or 0; see exec.go
 	appendOnly bool
 	unregister func() // see FS.registerHandle; may be nil
+	failures   *failureLog
 
 	accessed    atomic.Bool   // a read through this handle has been checked for an atime update
 	fills       atomic.Bool   // it has created its file in the queue, which may still take its writes
@@ -67,6 +68,7 @@ func (h *Handle) writeError(synced bool) error {
 
 // fail records that a write through h failed after it had returned.
 func (h *Handle) fail(k errs.Kind) {
+	h.failures.add(h.author.UID, k)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.failed == errs.OK {

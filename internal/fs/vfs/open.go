@@ -19,7 +19,7 @@ import (
 // If one of those fails, it releases the handle.
 func (fs *FS) NewHandle(f *File, flags uint32) *Handle {
 	fs.files.add(f)
-	return &Handle{File: f, Flags: flags, lockIno: f.Ino}
+	return &Handle{File: f, Flags: flags, lockIno: f.Ino, failures: &fs.failures}
 }
 
 // Open is open(2) of a live regular file. killPrivileges applies to O_TRUNC; see AttrChange. Open

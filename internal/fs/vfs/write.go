@@ -48,6 +48,13 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 			}
 		}()
 	}
+	if w.Writeback { // the store into the mapping has long returned
+		defer func() {
+			if err != nil {
+				fs.failures.add(h.author.UID, KindOf(err))
+			}
+		}()
+	}
 	w.parallel = fs.noteGrowth(h, int64(len(w.Data)), len(w.Data) >= bulkWrite && !w.Writeback)
 	if err := fs.checkWrite(ctx, &w); err != nil {
 		return err

@@ -46,7 +46,8 @@ func (m Mount) OpenAbort() (*os.File, error) {
 		defer unix.Close(control)
 		dir = fmt.Sprint("/proc/self/fd/", control)
 	}
-	f, err := os.OpenFile(fmt.Sprintf("%s/%d/abort", dir, st.Dev_minor), os.O_WRONLY, 0)
+	number := st.Dev_major<<20 | st.Dev_minor // as the kernel encodes a device internally
+	f, err := os.OpenFile(fmt.Sprintf("%s/%d/abort", dir, number), os.O_WRONLY, 0)
 	if err != nil {
 		return nil, errs.Wrap(errs.IO, err, "open the FUSE connection of %s", m.Path)
 	}

@@ -14,7 +14,7 @@
 //
 //   - Check has no side effects, and every error that it returns has a hint.
 //   - No call blocks beyond its timeout on an unresponsive filesystem.
-//   - Only mounts of type fuse.dfs are ever unmounted.
+//   - Only mounts of dfs are ever unmounted.
 //   - The mount of a killed process stays until a new mount of the same source replaces it. In
 //     between, writes fail instead of creating files in the underlying directory. Without root
 //     that cannot be ensured, so Check refuses to replace a writable mount.

@@ -13,8 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Type is the filesystem type that the kernel reports for a dfs mount.
+// Type is the Mount.Type of every dfs mount.
 const Type = "fuse.dfs"
+
+// blockType is what the kernel reports instead of Type for a mount with a Mount.BlockDevice.
+const blockType = "fuseblk.dfs"
 
 // Mount is an entry of the kernel's mount table; see proc_pid_mountinfo(5).
 type Mount struct {
@@ -30,6 +33,13 @@ type Mount struct {
 	// Covered has the paths on which other mounts hide this one, from the root of its filesystem and with a
 	// leading slash. A writable bind mount of a path onto itself hides nothing.
 	Covered []string
+}
+
+// BlockDevice returns the number of the block device that the filesystem occupies, if there is one.
+func (m Mount) BlockDevice() (device uint64, ok bool) {
+	var major, minor uint32
+	_, err := fmt.Sscanf(m.Device, "%d:%d", &major, &minor)
+	return unix.Mkdev(major, minor), err == nil && major != 0
 }
 
 // List returns the mounts visible to this process, in mount order. A later mount hides an earlier
@@ -60,6 +70,9 @@ func parse(r io.Reader) ([]Mount, error) {
 	byID := make(map[int]int, len(infos))
 	for i, m := range infos {
 		byID[m.ID] = i
+		if m.FSType == blockType {
+			m.FSType = Type
+		}
 		options := strings.Split(m.Options, ",")
 		mounts[i] = Mount{
 			Path: m.Mountpoint, Type: m.FSType, Source: m.Source, ID: strconv.Itoa(m.ID),

@@ -37,7 +37,8 @@ const (
 // Main runs a helper with the arguments that follow [Name], and returns when its work is done.
 func Main(args []string) error {
 	_ = os.WriteFile("/proc/self/comm", []byte(Name), 0) // or ps shows "exe"
-	if slices.Equal(args, []string{roleKeep}) {          // its children would inherit ignored signals
+	mountpoint.PinNamespace()
+	if slices.Equal(args, []string{roleKeep}) { // its children would inherit ignored signals
 		return keep()
 	}
 	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM)

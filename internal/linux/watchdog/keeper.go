@@ -142,11 +142,34 @@ func (k *keeper) runServer(ctx context.Context, adopt func(pid int)) (*os.Proces
 	}
 	for k.serve(socket) {
 	}
-	_ = cmd.Wait()
+	k.awaitExit(cmd)
 	for err == nil || err == unix.EINTR { // until the server's watchdog is gone, which would fail new requests
 		_, err = unix.Wait4(-1, nil, 0, nil)
 	}
 	return cmd.ProcessState, nil
+}
+
+// awaitExit waits for a server that has closed its socket.
+//
+// A server that dies with the last reference to a fuseblk mount cannot exit until somebody answers the
+// DESTROY request, because the keeper has the connection open. So the keeper fails the requests on its
+// connections for as long as the exit is overdue.
+func (k *keeper) awaitExit(cmd *exec.Cmd) {
+	exited := make(chan struct{})
+	go func() {
+		defer close(exited)
+		_ = cmd.Wait()
+	}()
+	for {
+		select {
+		case <-exited:
+			return
+		case <-time.After(exitTimeout):
+		}
+		for _, m := range k.kept {
+			_ = rejectQueued(m.conn, make([]byte, maxRequest)) // the connection may have ended
+		}
+	}
 }
 
 // inheritance returns the names of the messages for a new server.

@@ -189,26 +189,16 @@ func abort(fd int) error {
 // survive, or the server is unprivileged and the control filesystem is not mounted.
 func reject(fd int) error {
 	const (
-		notifyResend = 7       // FUSE_NOTIFY_RESEND, since Linux 6.9
-		maxRequest   = 2 << 20 // bytes; must exceed the connection's max_write
+		notifyResend = 7 // FUSE_NOTIFY_RESEND, since Linux 6.9
 		pollInterval = 5 * time.Millisecond
 	)
-	send := func(code int32, unique uint64) {
-		var out [16]byte // struct fuse_out_header
-		binary.NativeEndian.PutUint32(out[0:], uint32(len(out)))
-		binary.NativeEndian.PutUint32(out[4:], uint32(code))
-		binary.NativeEndian.PutUint64(out[8:], unique)
-		_, _ = unix.Write(fd, out[:]) // fails for requests that take no reply
-	}
 	if err := unix.SetNonblock(fd, true); err != nil {
 		return os.NewSyscallError("fcntl", err)
 	}
-	for request := make([]byte, maxRequest); ; {
-		switch _, err := unix.Read(fd, request); err {
-		case nil:
-			send(-int32(unix.ENOTCONN), binary.NativeEndian.Uint64(request[8:]))
+	for buf := make([]byte, maxRequest); ; {
+		switch err := rejectQueued(fd, buf); err {
 		case unix.EAGAIN, unix.EINTR:
-			send(notifyResend, 0) // requeue what the server read and did not answer
+			sendHeader(fd, notifyResend, 0) // requeue what the server read and did not answer
 			time.Sleep(pollInterval)
 		case unix.ENODEV, unix.ECONNABORTED:
 			return nil
@@ -216,4 +206,27 @@ func reject(fd int) error {
 			return os.NewSyscallError("read", err)
 		}
 	}
+}
+
+// maxRequest is the size of a buffer for requests. It must exceed the connection's max_write.
+const maxRequest = 2 << 20
+
+// rejectQueued answers the requests on a non-blocking connection with ENOTCONN, until a read fails. It returns
+// the error of that read.
+func rejectQueued(fd int, buf []byte) error {
+	for {
+		if _, err := unix.Read(fd, buf); err != nil {
+			return err
+		}
+		sendHeader(fd, -int32(unix.ENOTCONN), binary.NativeEndian.Uint64(buf[8:]))
+	}
+}
+
+// sendHeader sends a reply or a notification that has no body.
+func sendHeader(fd int, code int32, unique uint64) {
+	var out [16]byte // struct fuse_out_header
+	binary.NativeEndian.PutUint32(out[0:], uint32(len(out)))
+	binary.NativeEndian.PutUint32(out[4:], uint32(code))
+	binary.NativeEndian.PutUint64(out[8:], unique)
+	_, _ = unix.Write(fd, out[:]) // fails for requests that take no reply
 }

@@ -75,6 +75,8 @@ type Stats struct {
 	Entries  int // inodes and open files that the kernel makes the mount keep in memory
 	Requests []Requests
 	Failures map[string]uint64 // requests that have failed, by the name of the error, such as EIO
+
+	SyncIgnored bool // see control.Status
 }
 
 // Requests is the latency histogram of one kind of request.

@@ -163,7 +163,7 @@ func (w *world) dfs(args ...string) string {
 // inPod returns a shell command that sees a volume at /mnt and no other mount of dfs, in its own PID namespace.
 func (w *world) inPod(target, script string) *exec.Cmd {
 	// umount fails for a mount whose directory another test has just removed, so only its effect is checked.
-	const enter = `others() { findmnt -rn -t fuse.dfs -o TARGET | grep -vx /mnt; }; dfs() { "$DFS" "$@"; }
+	const enter = `others() { findmnt -rn -t fuse.dfs,fuseblk.dfs -o TARGET | grep -vx /mnt; }; dfs() { "$DFS" "$@"; }
 		mount --make-rprivate / && mount --bind "$1" /mnt && mount -t proc proc /proc || exit
 		others | xargs umount -l -c 2>/dev/null
 		! others | grep -F "$2/" && cd /mnt && `

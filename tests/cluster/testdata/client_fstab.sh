@@ -25,7 +25,7 @@ test "$(cat <&3 | wc -l)" = 2; exec 3<&-
 umount m; mount -o ro m; fails touch m/new
 mount -o remount,rw m; touch m/new
 LIBMOUNT_FSTAB=/dev/null mount -o remount,ro m; fails touch m/new
-umount -a -t fuse.dfs -O ro; fails findmnt "$PWD/m"; await ended
+umount -a -t fuse.dfs,fuseblk.dfs -O ro; fails findmnt "$PWD/m"; await ended
 
 # The options that every filesystem has take effect.
 ln -s file node/link

@@ -115,6 +115,7 @@ func (m *mounted) UnmountIfIdle() error {
 func (m *mounted) Stats() mount.Stats {
 	tables := m.Server.Stats()
 	stats := mount.Stats{Entries: tables.Nodes + tables.Past + tables.Handles, Failures: m.Failures()}
+	stats.SyncIgnored = tables.SyncIgnored
 	for _, r := range m.Requests() {
 		buckets := map[float64]uint64{}
 		for i, n := range r.Buckets {
