@@ -155,11 +155,12 @@ func (a *Authority) Issue(name Name, pub ed25519.PublicKey, now time.Time) (*x50
 	return cert, nil
 }
 
-// serial returns a random 127-bit serial number, so that issuers need no shared counter.
+// serial returns a random serial number, so that issuers need no shared counter. It always has 127 bits, so
+// that the size of a certificate does not depend on chance, and a simulated run can be repeated.
 func serial() *big.Int {
 	b := make([]byte, 16)
 	_, _ = rand.Read(b) // never fails
-	b[0] &= 0x7f
+	b[0] = b[0]&0x3f | 0x40
 	return new(big.Int).SetBytes(b)
 }
 

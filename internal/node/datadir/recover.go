@@ -84,7 +84,7 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	if r.Replicas, err = i.affectedReplicas(r, layout, records); err != nil {
 		return r, err
 	}
-	r.Stale, err = i.id.checkData(v, lost, layout, records)
+	r.Stale, err = i.id.CheckData(v, lost, layout, records)
 	if r.Quorum && (err != nil || len(r.Stale)+len(r.Replicas) == 0) {
 		err := errs.New(errs.Invalid, "a quorum remains: %s", ids.Names(r.Remaining))
 		return r, hint.Add(err, "start them, and then: dfs node remove ID")
@@ -173,9 +173,9 @@ func (id Identity) checkRecoverable(v views.View, lost []ids.NodeID) error {
 	return nil
 }
 
-// checkData fails if all replicas of some subgroup are lost. It returns the groups whose remaining
+// CheckData fails if all replicas of some subgroup are lost. It returns the groups whose remaining
 // replicas are out of date.
-func (id Identity) checkData(
+func (id Identity) CheckData(
 	v views.View, lost []ids.NodeID, layout placement.Layout, records map[ids.Group]arbiter.Record,
 ) (stale []ids.Group, err error) {
 	remains := func(n ids.NodeID) bool { return v.Configured(n) && !slices.Contains(lost, n) }

@@ -41,7 +41,7 @@ func (m *Manager) Trust() identity.Trust {
 	if m.keys == nil {
 		return identity.Trust{}
 	}
-	return *m.keys.trust.Load()
+	return m.keys.Keeper.Trust()
 }
 
 // Nodes returns the configured nodes and the addresses at which they are dialed, in order of ID.
@@ -60,7 +60,7 @@ func (m *Manager) NewClientToken(lifetime time.Duration, issuer bool) (identity.
 		err := errs.New(errs.NotSupported, "this node is standalone and accepts no connections")
 		return identity.Token{}, hint.Add(err, "to create a cluster that clients can mount: dfs init --help")
 	}
-	if m.keys != nil && m.keys.ring().Next != nil {
+	if m.keys != nil && m.keys.Ring().Next != nil {
 		return identity.Token{}, identity.ErrRotating
 	}
 	isRunning := func(id ids.NodeID) bool { return id == m.cfg.ID || m.links.connected(id) }

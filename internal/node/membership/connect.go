@@ -17,7 +17,6 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/tasks"
 )
 
 // Network is a fabric with a changeable set of peers. It is idle until Start.
@@ -41,7 +40,7 @@ func (m *Manager) Connect(listener net.Listener, events fabric.Events) (Network,
 		up(p)
 		m.wakePromoter()
 		if m.keys != nil {
-			tasks.Poke(m.keys.wake)
+			m.keys.Wake()
 		}
 	}
 	cfg := tcp.Config{
@@ -133,7 +132,7 @@ func (m *Manager) secure(cfg *tcp.Config) {
 		cfg.Secure = func(ctx context.Context, nc net.Conn, peer ids.NodeID) (net.Conn, error) {
 			tc, err := m.creds.Secure(ctx, nc, peer)
 			if err != nil {
-				m.keys.doubt()
+				m.keys.Doubt()
 			}
 			return tc, err
 		}

@@ -54,7 +54,7 @@ func (m *Manager) diagnoseLinks(ctx context.Context) (removed []ids.NodeID, chan
 		}
 		err := callPeer(ctx, m.creds, id, others[id], checkMethod, nil)
 		if errs.KindOf(err) == errs.AccessDenied {
-			m.keys.doubt()
+			m.keys.Doubt()
 		}
 		reason := fmt.Sprintf("node %d rejects this node: %v", id, err)
 		switch kind := errs.KindOf(err); {

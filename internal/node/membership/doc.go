@@ -16,7 +16,7 @@
 // Programs that embed a node can share a List of addresses and a secret instead (list.go). One without a
 // node asks the others for a token, and the first on the list calls Init if none has a node.
 //
-// Each node does its part of a rotation of the keys in keys.go. Package identity has the protocol.
+// Package rotation does a node's part of a rotation of the keys, with the files and connections of keys.go.
 //
 // A replaced node is removed before its successor becomes a learner, because its Paxos promises
 // were lost with its disk. A removal that would leave no quorum is rejected.

@@ -56,20 +56,20 @@ func TestOpenLinksAfterRotation(t *testing.T) {
 		network := &oneLink{conn: ours}
 		k := newKeyKeeper(&Manager{creds: creds, roster: roster, fab: network, log: slog.New(slog.DiscardHandler)},
 			datadir.KeyState{Ring: new(identity.Ring)})
-		if !k.checkLinks(t.Context()) {
+		if !k.CheckLinks(t.Context()) {
 			t.Fatal("the link fails before the rotation")
 		}
 
 		creds.Replace(next, key, newCert)
 		if peer != "has only the old keys" {
 			d.creds.Replace(next, d.creds.Key(), peerCert)
-		} else if k.checkLinks(t.Context()) || network.conn == nil {
+		} else if k.CheckLinks(t.Context()) || network.conn == nil {
 			t.Fatal("a peer that is late passes, or gets no time")
 		} else {
 			k.checked[1].failing = now.Add(-confirmGrace)
 		}
 		want := peer == "confirms"
-		if clean := k.checkLinks(t.Context()); clean != want || (network.conn != nil) != want {
+		if clean := k.CheckLinks(t.Context()); clean != want || (network.conn != nil) != want {
 			t.Errorf("the peer %s: clean %v, open %v", peer, clean, network.conn != nil)
 		}
 	}

@@ -100,7 +100,7 @@ func New(
 	}
 	m.mover = &mover{admission: m.admission, redial: m.connectPeers, added: make(chan struct{}, 1)}
 	m.keys = newKeyKeeper(m, keyState)
-	m.admission.onAnnounce, m.admission.ring, m.admission.binding = m.mover.learn, m.keys.ring, m.keys.binding
+	m.admission.onAnnounce, m.admission.ring, m.admission.binding = m.mover.learn, m.keys.Ring, m.keys.binding
 	return m, nil
 }
 
@@ -122,7 +122,7 @@ func (m *Manager) Start(ctx context.Context) {
 	}
 	m.background.Go(func() { m.promoteLoop(ctx) })
 	m.background.Go(func() { m.diagnoseLoop(ctx) })
-	m.background.Go(func() { m.keys.run(ctx) })
+	m.background.Go(func() { m.keys.Run(ctx, m.admission.registry) })
 	m.background.Go(func() { m.removeForced(ctx) })
 	m.background.Go(func() { m.mover.run(ctx) })
 	m.background.Go(func() { tasks.Every(ctx, drainAbandonedAfter, func() { m.cancelAbandonedDrain(ctx) }) })
@@ -146,7 +146,7 @@ func (m *Manager) OnView(v views.View) {
 	m.setConfiguration(v.Nodes)
 	m.leader.Store(v.Members[0].Node == m.cfg.ID)
 	if m.keys != nil {
-		tasks.Poke(m.keys.wake)
+		m.keys.Wake()
 	}
 	m.wakePromoter()
 }

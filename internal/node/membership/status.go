@@ -85,8 +85,8 @@ func AddSlow(st *control.Status, engine *shards.Status) {
 
 // WaitReason explains to the operator why the node is not serving.
 func (m *Manager) WaitReason() string {
-	if m.keys != nil && m.keys.currentProblem() != "" {
-		return m.keys.currentProblem()
+	if m.keys != nil && m.keys.Problem() != "" {
+		return m.keys.Problem()
 	}
 	if trouble := m.links.problems(); trouble != "" {
 		if moved := m.UnannouncedMove(); moved != "" && !strings.Contains(trouble, moved) {
