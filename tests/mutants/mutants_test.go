@@ -131,6 +131,9 @@ func tests(by string) (pkg, pattern string) {
 	if by == formation {
 		return "./tests/sim/groups", "TestFormation$"
 	}
+	if by == disasters {
+		return "./tests/sim/groups", "TestDisasters$"
+	}
 	if by == chains {
 		return "./tests/sim/groups", "TestWriteBack$"
 	}
@@ -158,7 +161,7 @@ func (b *binaries) run(t *testing.T, by string, number int, seeds, replay string
 		args = append(args, "-seeds="+seeds, "-stop")
 	case groups:
 		args = append(args, "-seeds="+seeds+"0")
-	case objects, tenants, sharers, chains, disks, formation:
+	case objects, tenants, sharers, chains, disks, formation, disasters:
 		args = append(args, "-seeds="+seeds)
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies

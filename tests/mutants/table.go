@@ -13,8 +13,8 @@ type mutant struct {
 type edit struct{ file, old, new string }
 
 // Values of mutant.by that select tests/sim: all seeds, or only those with state transfers; or
-// tests/sim/groups, alone, with replicated objects, with leases, with rights, with several disks, or with nodes
-// that join.
+// tests/sim/groups, alone, with replicated objects, with leases, with rights, with several disks, with nodes
+// that join, or with nodes and disks that are lost.
 const (
 	groups     = "groups"
 	objects    = "objects"
@@ -23,6 +23,7 @@ const (
 	chains     = "chains"
 	disks      = "disks"
 	formation  = "formation"
+	disasters  = "disasters"
 	simulation = "simulation"
 	copies     = "copies"
 )
@@ -37,7 +38,7 @@ var table = slices.Concat(
 	arbitration, authorization, reading, engine, membership, sweeping,
 	purging, slowMembers, ringSizes, budgets, clientMounts, keyRotation, nonMembers,
 	mounts, routing, rebalancing, severalDisks, programs, hubs, extents, sharing, restores, backups, historyCommands,
-	directoryLeases, fileRights, writeBack,
+	directoryLeases, fileRights, writeBack, worstDays,
 )
 
 // engine holds the mutants that belong to none of the more specific lists.

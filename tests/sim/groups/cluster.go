@@ -65,9 +65,10 @@ type cluster struct {
 	onStart     func(*process) // starts the applications of a process
 	onKill      func(*process)
 	onFenced    func(*process, error)
-	onAdvance   func(*process, placement.Move)         // runs in the task that has stored the move's phase
-	onRecreated func(placement.Move)                   // the destination of a move without a source has its copy
-	onMilestone func(ids.NodeID, ids.Group, milestone) // a view change, a takeover or a move has taken a step
+	onAdvance   func(*process, placement.Move)                  // runs in the task that has stored the move's phase
+	onRecreated func(placement.Move)                            // the destination of a move without a source has its copy
+	onTakeover  func(g ids.Group, before, after arbiter.Record) // the registry has a new epoch of a group
+	onMilestone func(ids.NodeID, ids.Group, milestone)          // a view change, a takeover or a move has taken a step
 
 	takeovers, truncations int
 	rewound                bool // a replica that was out of date has tried to take over
@@ -81,6 +82,7 @@ func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients
 	c.programs = func() []*process { return nil }
 	c.synced = map[ids.Group]hlc.Timestamp{}
 	c.onStart, c.onKill, c.onFenced = func(*process) {}, func(*process) {}, func(*process, error) {}
+	c.onTakeover = func(ids.Group, arbiter.Record, arbiter.Record) {}
 	c.onMilestone = func(ids.NodeID, ids.Group, milestone) {}
 	c.onAdvance, c.onRecreated = func(*process, placement.Move) {}, func(placement.Move) {}
 	for i := range nodes {

@@ -37,6 +37,8 @@ type drive struct {
 	downSince hlc.Timestamp // when the node noticed
 	absent    bool          // the node does not have this disk, or no longer
 	removing  bool          // it takes no new replica
+	dead      bool          // it never works again
+	abandoned bool          // the operator has given it up
 
 	usable  context.Context // nil until it is held
 	disable context.CancelFunc
@@ -94,6 +96,9 @@ func (d dirs) leave(g ids.Group) {
 }
 
 func (d dirs) Assign(g ids.Group, to ids.Disk) error {
+	if d.p.drives[to].abandoned {
+		return errs.Unavailable
+	}
 	from, had := d.p.located[g]
 	if _, replacing := d.p.replacing[g]; had && !replacing {
 		d.p.c.note(d.p.id, "replaces its replica of group %d on disk %d", g, to)
@@ -263,10 +268,12 @@ func (s *scenario) vacate(m *machine, number ids.Disk) {
 	})
 }
 
-// mendDisk lets the calls to a disk return, and puts it into use once they have.
+// mendDisk lets the calls to a disk return, and puts it into use once they have, unless it is dead.
 func (s *scenario) mendDisk(m *machine, number ids.Disk) {
 	d := &m.drives[number]
-	if d.hangs = false; d.holders[m.process] > 0 {
+	if d.hangs = false; d.dead {
+		s.abandonDisk(m, number)
+	} else if d.holders[m.process] > 0 {
 		s.after(10*time.Millisecond, func() { s.mendDisk(m, number) })
 	} else {
 		s.note(m.id, "disk %d works again", number)

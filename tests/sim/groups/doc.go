@@ -65,11 +65,23 @@
 // In TestFormation one node starts alone, and the others join it on busy machines (formation.go). Nodes have one to
 // three disks, and the real planner is in charge from the beginning (planner.go).
 //
+// # Disasters
+//
+// TestDisasters adds one disaster to the faults of TestDisks (disaster.go). In two thirds of the runs it strikes
+// each replica of a group: the node is lost, the disk dies, or the disk only hangs. The operator gives up what is
+// lost, and the real planner has to restore all copies. In the other runs it takes a majority of the nodes, which
+// may have gone on without the survivors, and the operator recovers those by force (recovery.go). In most runs the
+// real rotation.Keeper of each node also rotates the keys meanwhile, and links need matching keys (keys.go).
+// Unless a current replica or a part of the registry is lost, the checkers still require all that was synced.
+//
+//	go test ./tests/sim/groups -run TestDisasters -args -seeds=2000
+//
 // # Limits
 //
 // The simulator has its own code for what package node does to start a node, for the data directory,
-// and for the handshakes and the links of clients. Only the namespace's group discards history. Full
-// disks, corruption, timeouts of calls, optional operations (SubmitOptional), forced recovery, and
+// and for the handshakes and the links of clients. Only the namespace's group discards history. Of a forced
+// recovery it runs the check and the change of the view state, but does not record the gap in history. Clients have
+// no keys. Full disks, corruption, timeouts of calls, optional operations (SubmitOptional), and
 // races between goroutines are not covered. Neither are the deletion of objects, snapshots of several
 // chunks, and the limits of the hub's memory. Runs with objects have no losses, and their clocks stay
 // within the allowed skew.
@@ -130,4 +142,7 @@
 //	     the read. So does a cached size, unless the mount has lost its rights.
 //	GS28 A write that a mount had buffered when it lost its rights does not replace a later write.
 //	GS29 In the end each node knows the space on all disks, and all files have the wanted number of copies.
+//	GS30 A replica that is out of date takes over only if all current ones are lost for good.
+//	GS31 Every rotation of the keys finishes, and locks no remaining node out. All nodes then have the same
+//	     authority, and keys that they have not used under an earlier one.
 package groups

@@ -37,6 +37,8 @@ func report(s *scenario, failed failure) string {
 		test = "TestRights"
 	} else if s.tenancy != nil {
 		test = "TestLeases"
+	} else if s.disaster != nil {
+		test = "TestDisasters"
 	} else if s.formation != nil {
 		test = "TestFormation"
 	} else if s.copies {
@@ -59,6 +61,7 @@ type totals struct {
 	defragmented, outrun, fences, skips, loans              int
 	leasedReads, refusals, recalls, revocations             int
 	replaced, restored, relocated                           int
+	deadDisks, recoveries, turnedBack, rotations, handovers int
 	queued, lostQueues                                      int
 	buffered, writtenThrough, cachedReads                   int
 	simulated                                               time.Duration
@@ -81,6 +84,13 @@ func (t *totals) add(s *scenario) {
 	}
 	for _, m := range s.machines {
 		t.replaced, t.restored, t.relocated = t.replaced+m.replaced, t.restored+m.restored, t.relocated+m.relocated
+	}
+	if d := s.disaster; d != nil {
+		t.deadDisks += d.deadDisks
+		t.recoveries += count(d.recovered)
+		t.turnedBack += count(d.turnedBack)
+		t.rotations += d.keys.generation - 1
+		t.handovers += d.keys.handovers
 	}
 	for _, f := range s.fences {
 		t.fences, t.skips = t.fences+1, t.skips+count(f.skipped)

@@ -47,7 +47,7 @@ func (s *scenario) randomNodes() []ids.NodeID {
 	nodes := slices.Clone(s.nodes)
 	s.rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	size := pick(s.rng, 1, 2, 2, 3, 3)
-	if s.stormy {
+	if s.stormy || s.disaster != nil && s.disaster.losesQuorum {
 		size = pick(s.rng, 2, 3, 3, 3, 3)
 	} else if s.loses {
 		size = pick(s.rng, 1, 1, 2, 2, 2)

@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/views"
@@ -16,7 +17,23 @@ import (
 type loss struct {
 	happened bool
 	gone     []ids.NodeID         // the nodes that never return
+	ruined   map[holding]bool     // the replicas that the operator has given up with their disks
 	emptied  [dataShards + 1]bool // the subgroups that have lost their history
+}
+
+// A holding is a node's replica of a group.
+type holding struct {
+	node  ids.NodeID
+	group ids.Group
+}
+
+// forGood reports whether any node or replica will never return.
+func (l *loss) forGood() bool { return len(l.gone)+len(l.ruined) > 0 }
+
+// hasTaken reports whether there are nodes, and none of their replicas of a group will ever return.
+func (l *loss) hasTaken(g ids.Group, nodes []ids.NodeID) bool {
+	remains := func(id ids.NodeID) bool { return !slices.Contains(l.gone, id) && !l.ruined[holding{id, g}] }
+	return len(nodes) > 0 && !slices.ContainsFunc(nodes, remains)
 }
 
 // loseSide causes the loss, unless it would leave the cluster without a quorum or a namespace.
@@ -35,16 +52,36 @@ func (s *scenario) loseSide(m placement.Move) {
 	s.note(0, "nodes %v are lost during move %d (for good: %v)", nodes, m.ID, forGood)
 	s.loss.happened = true
 	s.usePlanner(2)
+	if forGood {
+		s.loseForGood(nodes)
+		s.after(s.delay(pick(s.rng, 50*time.Millisecond, time.Second)), s.removeGone)
+		return
+	}
 	for _, id := range nodes {
-		if forGood {
-			s.node(id).offUntil = forever
-		}
 		s.crash(s.node(id), true, s.delay(2*time.Second))
 	}
-	if forGood {
-		s.loss.gone = nodes
-		s.nodes = slices.DeleteFunc(slices.Clone(s.nodes), func(id ids.NodeID) bool { return slices.Contains(nodes, id) })
-		s.after(s.delay(pick(s.rng, 50*time.Millisecond, time.Second)), s.removeGone)
+}
+
+// loseForGood crashes nodes, which never start again.
+func (s *scenario) loseForGood(nodes []ids.NodeID) {
+	for _, id := range nodes {
+		s.node(id).offUntil = forever
+		s.crash(s.node(id), true, s.delay(2*time.Second))
+	}
+	s.loss.gone = append(s.loss.gone, nodes...)
+	s.nodes = without(s.nodes, nodes)
+}
+
+// without returns those of nodes that are not among others.
+func without(nodes, others []ids.NodeID) []ids.NodeID {
+	return slices.DeleteFunc(slices.Clone(nodes), func(id ids.NodeID) bool { return slices.Contains(others, id) })
+}
+
+// checkTakeover checks that a replica which is out of date takes over only if all current ones are lost (GS30).
+func (s *scenario) checkTakeover(g ids.Group, before, after arbiter.Record) {
+	if len(after.Members) == 1 && !within(after.Members, before.Members) && !s.loss.hasTaken(g, before.Members) &&
+		!s.disaster.hasTurnedBack() {
+		fail("GS30: node %d takes over group %d, whose current replicas on %v are not lost", after.Members[0], g, before.Members)
 	}
 }
 
@@ -84,7 +121,7 @@ func (s *scenario) removeGone() {
 // noteEmptied is called when the destination of a move without a source has its copy. Only a loss for
 // good justifies such a move (GS21).
 func (s *scenario) noteEmptied(m placement.Move) {
-	if nodes := s.registry.records[m.From].Holders(); !within(nodes, s.loss.gone) {
+	if nodes := s.registry.records[m.From].Holders(); !s.loss.hasTaken(m.From, nodes) {
 		fail("GS21: move %d gives up group %d, which is on %v", m.ID, m.From, nodes)
 	}
 	for _, sub := range m.Shards {
@@ -99,8 +136,8 @@ func (s *scenario) noteEmptied(m placement.Move) {
 
 // noteServed is called when a move is reverted whose destination may have accepted changes.
 func (s *scenario) noteServed(m placement.Move) {
-	if s.loss.gone == nil {
-		fail("GS21: move %d takes back what group %d has served, although no node is lost", m.ID, m.To)
+	if !s.loss.forGood() {
+		fail("GS21: move %d takes back what group %d has served, although nothing is lost", m.ID, m.To)
 	}
 	for _, sub := range m.Shards {
 		s.loss.emptied[sub] = true
@@ -112,8 +149,9 @@ func (s *scenario) noteServed(m placement.Move) {
 func (s *scenario) beyondRepair() bool {
 	l := &s.registry.layout
 	rescue := func(m placement.Move) bool { return m.Active() && m.Shards[0] == ids.Namespace }
-	return s.namespaceLost || within(s.registry.records[l.OwnerOf(ids.Namespace)].Holders(), s.loss.gone) &&
-		!slices.ContainsFunc(l.Moves, rescue)
+	g := l.OwnerOf(ids.Namespace)
+	return s.namespaceLost || s.disaster != nil && s.disaster.refused ||
+		s.loss.hasTaken(g, s.registry.records[g].Holders()) && !slices.ContainsFunc(l.Moves, rescue)
 }
 
 // forgetEmptied removes what the mounts did in the emptied subgroups from the history, so that the

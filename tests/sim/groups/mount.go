@@ -339,7 +339,7 @@ func (w *worker) readApplied(sub ids.Subgroup) {
 	want := w.depth[sub]
 	state := w.router.Applied(index.NewScope(context.Background()), sub)
 	got := w.s.head(state, sub).depth
-	if w.check(state.Err(), "Get"); got < want && w.s.loss.gone == nil {
+	if w.check(state.Err(), "Get"); got < want && !w.s.loss.forGood() {
 		fail("GS3: Applied on %s shows %d operations of subgroup %d, after it has seen %d", name(w.id), got, sub, want)
 	}
 }

@@ -45,8 +45,9 @@ func (p *process) startNode() {
 	host := replicas.New(replicas.Config{
 		Self: p.id, Store: dirs{p}, Mux: p.mux, Registry: p.registry, Logger: logger, Application: c.app,
 		Engine: p.engineConfig(), Address: func(ids.NodeID) string { return "" }, Attach: r.Attach, Detach: r.Detach,
-		Removed: func(id ids.NodeID) bool { return p.view.ID > 0 && !p.view.Configured(id) },
-		Mark:    p.placement.Mark, Revive: p.placement.Revive,
+		Removed:   func(id ids.NodeID) bool { return p.view.ID > 0 && !p.view.Configured(id) },
+		Abandoned: rebalance.Abandoned,
+		Mark:      p.placement.Mark, Revive: p.placement.Revive,
 		Scheduler: scheduler, RunEngine: p.runEngine,
 	})
 	if c.hubs {
@@ -64,6 +65,9 @@ func (p *process) startNode() {
 		})
 	}
 	p.root.Engine.Start(p.mux.Root())
+	if p.keyFiles != nil {
+		p.startKeys()
+	}
 	p.spawn(func() { p.registry.Run(ctx) })
 	p.spawn(func() { p.placement.Run(ctx) })
 	p.spawn(func() { host.Run(ctx) })
@@ -78,6 +82,10 @@ func (p *process) connect() {
 				p.endpoint.Disconnect(peer, errSkew)
 				return
 			}
+			if err := p.keys.shakeHands(peer); err != nil {
+				p.endpoint.Disconnect(peer, err)
+				return
+			}
 			up[peer] = true
 			e.Up(peer)
 			p.wake()
@@ -85,6 +93,7 @@ func (p *process) connect() {
 		Down: func(peer ids.NodeID, err error) {
 			if up[peer] {
 				delete(up, peer)
+				p.keys.onLinkDown(peer)
 				e.Down(peer, err)
 				p.wake()
 			}
@@ -123,6 +132,9 @@ func (p *process) openRoot() {
 	cfg.OnView = func(v views.View) {
 		p.view, p.root.store.logLost = v, false
 		p.registry.Notify()
+		if p.keys != nil {
+			p.keys.Wake()
+		}
 		if p.placement.OnView(v); p.hub != nil {
 			p.hub.OnView(v)
 		}

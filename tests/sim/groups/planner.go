@@ -71,7 +71,7 @@ func (m *machine) otherDisks() map[ids.Disk]shards.Disk {
 	for number, d := range m.drives {
 		space := m.c.space()
 		if d.full {
-			space.Available = 0
+			space.Available = 1 // with none, the routers would refuse writes
 		}
 		if number > 0 && !d.absent && !d.down {
 			disks[ids.Disk(number)] = space
@@ -88,7 +88,7 @@ func (p *process) diskRecords() (records []rebalance.DiskRecord) {
 	}
 	for number, d := range p.drives {
 		r := rebalance.DiskRecord{
-			Number: ids.Disk(number), Overfull: d.full && !d.down, Removing: d.removing,
+			Number: ids.Disk(number), Overfull: d.full && !d.down, Removing: d.removing, Abandoned: d.abandoned,
 			Groups: groupsOn(p.located, ids.Disk(number)), Replaced: groupsOn(p.replacing, ids.Disk(number)),
 		}
 		if d.down {

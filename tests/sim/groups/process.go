@@ -29,7 +29,8 @@ type machine struct {
 	id     ids.NodeID
 	stores map[ids.Group]*store // nil on a client
 	shelf
-	joins       bool // the node is not among those that form the root group
+	keyFiles    *keyFiles // nil unless the run rotates keys
+	joins       bool      // the node is not among those that form the root group
 	incarnation uint32
 	engines     uint32   // starts of engines other than the root
 	process     *process // nil while it is down
@@ -68,6 +69,7 @@ type process struct {
 	view      views.View // of the root group
 	editing   bool       // editLayout is under way
 	hub       *hub.Hub   // nil unless the node serves streams
+	keys      *keyHost   // nil unless the run rotates keys
 	skips     int        // calls of Fence that have skipped a group
 
 	held map[ids.NodeID][][]byte // see holdMessages

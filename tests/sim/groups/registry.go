@@ -56,6 +56,7 @@ func (c *cluster) observe(read registry.Snapshot) {
 		r := decoded.Groups[g]
 		if s.records[g] = r; r.Epoch > old.records[g].Epoch && old.records[g].View > 0 {
 			c.takeovers++
+			c.onTakeover(g, old.records[g], r)
 		}
 		c.note(0, "group %d is registered as %s", g, newer[arbiter.Key(g)].Value)
 	}

@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -57,6 +58,7 @@ type scenario struct {
 	severalDisks bool // see useDisks
 	planning     planning
 	formation    *formation // nil unless the nodes join one by one
+	disaster     *disaster  // nil unless nodes and disks are lost together
 
 	copies bool // half of the operations on files copy from another shard
 	loans  int  // rows that moves have tried to borrow
@@ -105,6 +107,7 @@ func newScenarioWith(seed uint64, adjust func(s *scenario, p *parameters, nodes 
 	}
 	s.cluster = newCluster(p, rng, network, nodes, pick(rng, 1, 1, 2))
 	s.onMilestone, s.onRecreated = s.reach, s.noteEmptied
+	s.onTakeover = s.checkTakeover
 	s.onStart, s.onFenced, s.onAdvance = s.startMount, s.checkFenced, s.disturbMove
 	for _, m := range s.machines {
 		m.offset = s.randomOffset()
@@ -133,8 +136,8 @@ func (s *scenario) run() failure {
 		s.after(time.Second, s.correctClocks)
 		s.settle(settling, func(m *mount) bool { return m.synced })
 		s.settle(verifying, func(m *mount) bool { return m.verified })
-		if s.rewound && s.loss.gone == nil {
-			fail("GS20: a replica was rewound, although no node is lost")
+		if s.rewound && !s.loss.forGood() {
+			fail("GS20: a replica was rewound, although nothing is lost")
 		}
 		if s.beyondRepair() {
 			return
@@ -199,7 +202,7 @@ func (s *scenario) unsettled(done func(*mount) bool) error {
 	if moves := registry.layout.Moves; len(moves) > 0 {
 		return fmt.Errorf("the moves %+v are not over", moves)
 	}
-	if err := s.unplanned(); err != nil {
+	if err := errors.Join(s.unplanned(), s.disaster.unsettled()); err != nil {
 		return err
 	}
 	if s.world != nil && s.world.unsettled() != nil {

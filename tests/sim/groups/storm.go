@@ -68,6 +68,10 @@ func (s *scenario) reach(node ids.NodeID, g ids.Group, m milestone) {
 
 // change fails or restores some paths, and schedules the next change.
 func (t *storm) change() {
+	if len(t.nodes) < 3 { // a disaster has taken the others
+		t.subside()
+		return
+	}
 	nodes := t.nodes
 	if members := t.members(); len(members) > 1 && t.rng.IntN(4) > 0 {
 		nodes = members
