@@ -44,6 +44,7 @@ var errnos = map[errs.Kind]syscall.Errno{
 	errs.Fenced:       syscall.EIO,
 	errs.Leased:       syscall.EIO,
 	errs.Lost:         syscall.EIO,
+	errs.RolledBack:   syscall.EIO,
 	// Timestamps are requested by name, so an unavailable one is a missing file. The reason is
 	// logged.
 	errs.Future:          syscall.ENOENT,

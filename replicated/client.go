@@ -36,6 +36,9 @@ type ClientConfig struct {
 // all guarantees hold. If it is revoked, the Node ends with ErrDenied, and updates that were under way
 // may or may not have been executed.
 //
+// If the machines of the cluster are restored from snapshots, the Node ends with [ErrRolledBack], or the next Dial
+// fails with it. The Dial after that accepts the older state.
+//
 // Dial fails with ErrDenied if the token is expired, revoked, used or not for objects, with [ErrInvalid]
 // if it is damaged, and with [ErrBusy] if another program uses c.Dir.
 func Dial(ctx context.Context, c ClientConfig) (_ *Node, err error) {

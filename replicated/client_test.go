@@ -341,3 +341,36 @@ func TestClientsFollowNewKeys(t *testing.T) {
 	shard = ok(replicated.Open(ctx, late, journals, "j", asClient)).Shard(0)
 	wantLines(t, "at the absent program", ok(lines.Call(ctx, shard, none)), want...)
 }
+
+// A program whose cluster is rolled back ends, and can then accept the older state.
+func TestClientOfRolledBackCluster(t *testing.T) {
+	t.Parallel()
+	ctx, c := testContext(t), replicatedtest.Start(t, 1)
+	restart := func(script string) {
+		check(c.Stop(0))
+		check(exec.Command("sh", "-ec", script, c.Dir(0)).Run())
+		check(c.Restart(ctx, 0))
+		ok(replicated.Open(ctx, c.Node(0), journals, "j", replicated.Options{}))
+	}
+	ok(replicated.Open(ctx, c.Node(0), journals, "j", replicated.Options{}))
+	config := replicated.ClientConfig{Dir: t.TempDir()}
+	config.Token = ok(c.Node(0).ClientToken(ctx, replicated.Grant{Objects: []string{"j"}}))
+	client := ok(replicated.Dial(ctx, config))
+	defer client.Close()
+	shard := ok(replicated.Open(ctx, client, journals, "j", asClient)).Shard(0)
+	ok(write.Call(ctx, shard, "old"))
+	restart(`cp -a "$0" "$0.image"`)
+	ok(write.Call(ctx, shard, "later"))
+	restart(`rm -r "$0"; mv "$0.image" "$0"`)
+
+	select {
+	case <-client.Done():
+	case <-ctx.Done():
+	}
+	wantError(t, "the client", client.Err(), replicated.ErrRolledBack)
+	client.Close()
+	again := ok(replicated.Dial(ctx, config))
+	defer again.Close()
+	shard = ok(replicated.Open(ctx, again, journals, "j", asClient)).Shard(0)
+	wantLines(t, "after accepting", ok(lines.Call(ctx, shard, none)), "old")
+}

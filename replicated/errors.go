@@ -27,6 +27,7 @@ var (
 	ErrVolatile      error = errs.NotPermitted // only a persistent object can do that
 	ErrDenied        error = errs.AccessDenied // the token does not allow that, or is no longer valid
 	ErrUnavailable   error = errs.Unavailable  // a change of the cluster needs nodes that are down
+	ErrRolledBack    error = errs.RolledBack   // the cluster has forgotten changes that were durable
 	ErrClosed        error = client.ErrClosed  // the object or the node was closed
 )
 

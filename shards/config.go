@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/multicast"
 	"dfs/shards/arbiter"
 	"dfs/shards/capacity"
@@ -54,6 +55,9 @@ type Config struct {
 	Index     *index.Index
 	ViewState views.PersistentState // the last value passed to SaveState
 	Floor     hlc.Timestamp         // the last value passed to SaveFloor
+	// Landmark is a value that an earlier run has passed to OnLandmark, or zero. The later it is, the more
+	// operations G21 protects.
+	Landmark landmark.Landmark
 	// LogLost means that the log that went with ViewState is lost. The caller must set it on every
 	// start until the node has installed a view again.
 	LogLost bool
@@ -69,6 +73,8 @@ type Config struct {
 	SaveFloor func(hlc.Timestamp) error
 	// OnView, if set, is called on the event loop when a view is installed. It must not block.
 	OnView func(views.View)
+	// OnLandmark, if set, is like OnView for each new result of Node.Landmark.
+	OnLandmark func(landmark.Landmark)
 	// OnNodes is like OnView, but reports the configured nodes of a view that excludes this node.
 	OnNodes func([]views.Peer)
 	// OnStanding, if set, makes the engine arbitrated (package arbiter): a view opens only after

@@ -5,27 +5,50 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/shards/internal/logmeta"
 	"dfs/shards/internal/wire"
 )
 
-// DivergenceError stops a node whose log has operations after version After that the log of Source
-// does not have, and that may have been reported as synced (G13). This happens if some node is
-// started from an old copy of its data directory: it forgets what it agreed with some nodes, and
-// then agrees on something else with others. Only the operator can decide to give them up.
+// DivergenceError stops a node whose log has operations that the log of Source does not have, and that may have
+// been reported as synced (G13, G21). This happens if some node is started from an old copy of its data: it
+// forgets what it agreed with some nodes, and then agrees on something else with others. Only the operator can
+// decide to give those operations up.
 type DivergenceError struct {
 	Source ids.NodeID
-	After  ids.Version
+	After  ids.Version // the last version that both logs have, or 0 if that is not known
+	// Missing, unless it is zero, is a landmark that Source lacks.
+	Missing landmark.Landmark
 }
 
 // Error names the other node and the likely cause.
 func (e *DivergenceError) Error() string {
+	if !e.Missing.IsZero() {
+		return fmt.Sprintf("history has diverged from node %d, which lacks %v although all members had it",
+			e.Source, e.Missing)
+	}
 	return fmt.Sprintf("history has diverged from node %d after version %v: "+
 		"one of the nodes was started on an old copy of its data", e.Source, e.After)
 }
 
-// Unwrap returns errs.Corrupt.
-func (e *DivergenceError) Unwrap() error { return errs.Corrupt }
+// Unwrap returns errs.RolledBack if a landmark is missing, and otherwise errs.Corrupt.
+func (e *DivergenceError) Unwrap() error {
+	if !e.Missing.IsZero() {
+		return errs.RolledBack
+	}
+	return errs.Corrupt
+}
+
+// protectsLandmark stops the replica if cutting its log after version common would remove its landmark (G21),
+// and reports whether it did.
+func (l *logFetcher) protectsLandmark(source ids.NodeID, common ids.Version) bool {
+	own := l.order.landmarks.get()
+	if own.Version <= common {
+		return false
+	}
+	l.loop.Fail(&DivergenceError{Source: source, After: common, Missing: own})
+	return true
+}
 
 // A tailSearch finds the first operation of the local log that the sources of a fetch do not have,
 // by bisection. A probe is an ordinary fetch request for what follows a prefix of the local log: the
@@ -100,6 +123,9 @@ func (l *logFetcher) continueSearch(f *fetch, from ids.NodeID) {
 // belongs to a history that a takeover has ended. Any other node cannot tell which side is right. If
 // compaction has left no tail to cut, the owner treats the log as corrupt.
 func (l *logFetcher) onDiverged(source ids.NodeID, common ids.Version) {
+	if l.protectsLandmark(source, common) {
+		return
+	}
 	last := l.order.last
 	if !l.cfg.arbitrated() || common >= last {
 		l.loop.Fail(&DivergenceError{Source: source, After: common})

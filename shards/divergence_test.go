@@ -176,3 +176,22 @@ func TestHashOfPrefix(t *testing.T) {
 		}
 	}
 }
+
+// G21: a source that has compacted its log offers no state transfer to a replica whose landmark it lacks.
+func TestNoTransferOverLandmark(t *testing.T) {
+	c := newSimCluster(t, 1)
+	c.prepare(1, 10, -1)
+	c.start(1)
+	r := c.replicas[1]
+	for seen, want := range map[position]wire.FetchStatus{
+		{}:                               wire.FetchCompacted,
+		{Version: versionOf(4), Time: 5}: wire.FetchCompacted,
+		{Version: versionOf(4), Time: 6}: wire.FetchForgotten,
+	} {
+		resp := wire.FetchResp{Status: wire.FetchCompacted}
+		r.logServer.compare(wire.FetchReq{Landmark: seen}, &resp, r.order.lastPrefix())
+		if resp.Status != want {
+			t.Errorf("%+v: status %d, want %d", seen, resp.Status, want)
+		}
+	}
+}

@@ -91,4 +91,6 @@
 //	    next compare their digests.
 //	G20 A rebuild discards a damaged replica only once a verified and complete copy is durable beside
 //	    it, and while its source is in the open view or a view runs without the damaged replica.
+//	G21 A replica does not give up its landmark, an operation that all members have persisted, to follow a
+//	    peer that lacks it. That peer has been rolled back, and the replica may have the last copy.
 package shards

@@ -181,7 +181,9 @@ func (l *logFetcher) request() {
 	f := l.active
 	f.askedAt = l.cfg.Monotonic()
 	if after, ok := l.asked(); ok {
-		l.loop.Send(f.sources[0], wire.FetchReq{Ballot: f.ballot, After: after.Position, Hash: after.Hash})
+		l.loop.Send(f.sources[0], wire.FetchReq{
+			Ballot: f.ballot, After: after.Position, Hash: after.Hash, Landmark: position(l.order.landmarks.get()),
+		})
 	}
 }
 
@@ -259,6 +261,9 @@ func (l *logFetcher) onResponse(from ids.NodeID, m wire.FetchResp) error {
 	case wire.FetchCompacted:
 		l.transfer.StartCatchUp(from)
 		return nil
+	case wire.FetchForgotten:
+		l.loop.Fail(&DivergenceError{Source: from, Missing: o.landmarks.get()})
+		return nil
 	case wire.FetchDiverged:
 		l.searchTail(f, from)
 		return nil
@@ -314,6 +319,9 @@ func (l *logFetcher) store(recs []record.Record) bool {
 // were truncated, and stops only when that view is decided.
 func (l *logFetcher) onTruncate(from ids.NodeID, m wire.FetchResp) error {
 	f, o := l.active, l.order
+	if l.protectsLandmark(from, m.Common) {
+		return nil
+	}
 	if durable := ids.Version(o.durable.Load()); m.Common >= o.last || m.Common < durable {
 		return errs.New(errs.Corrupt, "cannot truncate after %v: the log ends at %v and is durable everywhere up to %v",
 			m.Common, o.last, durable)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/shards/internal/logmeta"
 	"dfs/shards/internal/wire"
 	"dfs/shards/repair"
@@ -112,6 +113,8 @@ func (s *logServer) compare(q wire.FetchReq, resp *wire.FetchResp, applied logme
 	case resp.Status.Truncates():
 		common, _ := s.hashes.UpTo(resp.Common, applied)
 		resp.Hash = common.Hash
+	case resp.Status == wire.FetchCompacted && s.hashes.Lacks(landmark.Landmark(q.Landmark)): // G21
+		resp.Status = wire.FetchForgotten
 	case resp.Status == wire.FetchMore, resp.Status == wire.FetchDone:
 		local, err := s.hashes.UpTo(q.After.Version, applied)
 		if err == nil && local.Version == q.After.Version && local.Hash != q.Hash {

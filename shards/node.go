@@ -89,6 +89,10 @@ func New(cfg Config) (*Node, error) {
 	if err := n.applier.recover(); err != nil {
 		return nil, err
 	}
+	if !n.Lacks(cfg.Landmark) { // otherwise the log has been replaced since
+		n.order.landmarks.advance(cfg.Landmark)
+	}
+	n.order.landmarks.onAdvance = cfg.OnLandmark
 	n.missing.backfilled = cfg.ViewState.View.ID > 0 && !n.missing.wanted.nonEmpty
 	n.core = views.New(views.Config{
 		Self: cfg.Self, Nodes: cfg.Nodes, State: cfg.ViewState, Grace: n.cfg.Grace,

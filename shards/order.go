@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/multicast"
 	"dfs/shards/internal/logmeta"
 	"dfs/shards/internal/wire"
@@ -49,6 +50,7 @@ type order struct {
 	floor       atomic.Int64    // all members would continue after this timestamp if they crashed
 	durable     atomic.Uint64   // last version persisted by all members
 	durableTime atomic.Int64    // all members have persisted the operations up to this timestamp
+	landmarks   landmarkKeeper
 }
 
 // batchEnd is the end of an appended batch, as a log position and as a version.
@@ -120,9 +122,15 @@ func (o *order) setDurable(v ids.Version) {
 		return
 	}
 	o.durable.Store(uint64(v))
+	var latest position // of which both the version and the timestamp are known
 	for o.uncommitted.len() > 0 && o.uncommitted.front().Version <= v {
-		o.durableTime.Store(int64(o.uncommitted.pop().Time))
+		latest = o.uncommitted.pop()
+		o.durableTime.Store(int64(latest.Time))
 	}
+	if v >= o.last {
+		latest = o.lastPosition()
+	}
+	o.landmarks.advance(landmark.Landmark(latest))
 	if o.uncommitted.len() == 0 {
 		o.durableTime.Store(max(o.durableTime.Load(), o.now.Load()))
 	}

@@ -44,7 +44,7 @@ const exitCodeHelp = `Exit codes:
   3    a precondition failed (mount point, port, disk, clock, /dev/fuse); nothing was started
   4    the node is not running
   5    stored data is corrupt
-  6    the node has left or was removed from its cluster, or the client was revoked; do not restart it
+  6    the node has left or was removed, the client was revoked, or the cluster was rolled back; do not restart it
   7    dfs status: the cluster is degraded
   8    dfs status: some or all files are unavailable
   130  interrupted
@@ -137,6 +137,8 @@ func exitCode(err error) int {
 		return exitUsage
 	case errors.Is(err, control.ErrNotRunning):
 		return exitNotRunning
+	case errors.Is(err, errs.RolledBack):
+		return exitNotMember
 	case errors.Is(err, errs.Corrupt):
 		return exitCorrupt
 	case errors.As(err, new(datadir.NotMemberError)), errors.As(err, new(client.RevokedError)):

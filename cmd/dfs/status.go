@@ -158,6 +158,11 @@ func (errNotMounted) Unwrap() error { return control.ErrNotRunning }
 func (e *env) status(ctx context.Context, source mountcall.Mount, asJSON, details bool) (control.Verdict, error) {
 	st, err := control.GetStatus(ctx, source.Source)
 	var shown any = st
+	if errors.Is(err, errs.RolledBack) {
+		st = &control.Status{Health: health.Halted(err.Error(), hint.Of(err))}
+		shown = map[string]any{"health": st.Health, "data": source.Source}
+		err = nil
+	}
 	// In a container, the data directory is missing or another one.
 	if kind := errs.KindOf(err); source.Dir != "" && (kind == errs.AccessDenied || kind == errs.NotFound ||
 		errors.Is(err, control.ErrNotRunning)) {

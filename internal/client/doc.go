@@ -19,4 +19,6 @@
 //	     that the client was revoked or that the incarnation is over.
 //	CM4  With the option bg, a client that reaches no node mounts anyway. Calls wait, and it keeps trying.
 //	CM5  Open files and locks survive a live upgrade and a remount, unless the client is fenced meanwhile.
+//	CM6  A client that finds its cluster rolled back stops, and says so in its status. Only a new mount, which
+//	     has no open files, accepts the older state, and only once the client has reported the rollback.
 package client

@@ -178,6 +178,7 @@ func (p *process) reconfigure(c Config) error {
 func (p *process) restart(req *restartRequest, r *remote, server *fusefs.Server) error {
 	p.setPhase(control.Stopping)
 	r.close()
+	p.data.Seen.Save() // the open files depend on these landmarks, and the next binary must check them
 	h, err := server.HandOver()
 	if err != nil {
 		return err

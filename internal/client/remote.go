@@ -45,6 +45,7 @@ func newRemote(s *session, c *config.Config) *remote {
 	cfg := router.Config{
 		Self: w.Client, Incarnation: w.Incarnation, Shards: w.Shards, Send: s.Send, Dial: s.Dial, OnFenced: s.end,
 		Query: fsstore.Query, Timeout: time.Duration(c.Soft), Monotonic: sched.SinceBoot, Logger: s.log,
+		Seen: s.dialer.Seen,
 	}
 	r.router = router.New(cfg)
 	r.store = fsstore.New(fsstore.Config{

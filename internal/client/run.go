@@ -20,6 +20,7 @@ import (
 	"dfs/internal/fs/purge"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/lograte"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/clock"
@@ -88,7 +89,8 @@ type process struct {
 
 // Run mounts the filesystem with the credentials in c.Data, and serves it until ctx ends or it is
 // unmounted. It fails with errs.IO if it cannot then apply its queued changes, RevokedError if the
-// client was revoked, errs.Busy if another mount uses the credentials, and errs.Unavailable if no node
+// client was revoked, errs.RolledBack if the cluster has forgotten what the client has seen, errs.Busy if
+// another mount uses the credentials, and errs.Unavailable if no node
 // accepts the first mount within c.Timeout and c.Background is not set. c must come from NewConfig.
 //
 // A process may run several clients. Each then needs its own name at the keeper (watchdog.Keeper.For), and none
@@ -125,6 +127,9 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 	defer stop()
 	watching.Go(func() { wall.Watch(ctx, p.log, func() {}) })
 	if !inherited {
+		if err := data.AcceptRollback(); err != nil {
+			return err
+		}
 		if err := p.mountFirst(ctx); !errors.Is(err, errAgain) {
 			return p.finish(err)
 		}
@@ -146,11 +151,22 @@ func (p *process) finish(err error) error {
 		err = nil
 	case isRevoked(err):
 		err = RevokedError{err}
+	case errors.Is(err, errs.RolledBack):
+		return p.halt(err)
 	case err != nil:
 		return err // the dead mount keeps applications from writing to the directory below
 	}
 	p.release()
 	return errors.Join(err, mountpoint.DetachStale(p.cfg.Mount, p.cfg.Data))
+}
+
+// halt ends a client whose cluster has been rolled back (CM6). Its mount stays behind dead, so that all calls fail.
+func (p *process) halt(cause error) error {
+	err := p.data.Halt(cause, "Check the work of the programs on this mount, and restart them after you have accepted "+
+		"the older state by mounting again: dfs mount "+hint.Quote(p.cfg.Data)+" "+hint.Quote(p.cfg.Mount))
+	p.log.Error("stopping", "err", err, "hint", hint.Of(err))
+	p.release()
+	return err
 }
 
 func isRevoked(err error) bool {
@@ -171,7 +187,7 @@ func (p *process) mountFirst(ctx context.Context) error {
 		return err
 	case errors.Is(err, errs.Busy): // it takes a lease to tell whether the other mount is dead
 		return p.runIncarnation(ctx, p.cfg.Timeout)
-	case errors.As(err, new(dial.Refusal)):
+	case errors.As(err, new(dial.Refusal)), errors.Is(err, errs.RolledBack):
 		return err
 	}
 	p.log.Warn("mounting without the cluster; calls wait until it answers", "reason", err)
@@ -211,7 +227,7 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) err
 	server, err := p.mount(r)
 	if err != nil {
 		p.detach(s)
-		return err
+		return cmp.Or(rolledBack(s), err)
 	}
 	if c := p.cfg; p.opts.LimitMemory {
 		s.running.Go(func() { c.limitMemory(s.ctx, server) })
@@ -233,6 +249,15 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) err
 	err = p.unmount(server, r.store)
 	p.detach(s)
 	return err
+}
+
+// rolledBack returns the reason if a session has ended for a rollback, and otherwise nil. The calls that failed
+// with the session have less precise errors.
+func rolledBack(s *session) error {
+	if cause := context.Cause(s.ctx); errors.Is(cause, errs.RolledBack) {
+		return cause
+	}
+	return nil
 }
 
 // connect starts an incarnation, and returns its store once that can serve a mount.
@@ -276,7 +301,8 @@ func (p *process) disconnect(r *remote) {
 // retryConnect returns errAgain, after a pause, if the client must keep trying after an error of connect.
 func (p *process) retryConnect(ctx context.Context, err error) error {
 	fenced := errors.Is(err, errs.Fenced)
-	if errors.Is(err, context.Canceled) || isRevoked(err) || p.held == nil && !fenced {
+	if errors.Is(err, context.Canceled) || isRevoked(err) || errors.Is(err, errs.RolledBack) ||
+		p.held == nil && !fenced {
 		return connectError{err}
 	}
 	p.log.Warn("cannot connect; trying again", "reason", err)

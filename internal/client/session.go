@@ -184,9 +184,10 @@ func (s *session) connect(node ids.NodeID) *dial.Greeting {
 	return nil
 }
 
-// endIfRefused ends the session if a node says that the client or its incarnation is not valid.
+// endIfRefused ends the session if a node says that the client or its incarnation is not valid, or if the
+// cluster has been rolled back.
 func (s *session) endIfRefused(err error) {
-	if kind := errs.KindOf(err); kind == errs.AccessDenied || kind == errs.Fenced {
+	if kind := errs.KindOf(err); kind == errs.AccessDenied || kind == errs.Fenced || kind == errs.RolledBack {
 		s.end(dial.Refusal{Err: err})
 	}
 }
@@ -222,6 +223,8 @@ func (s *session) handle(node ids.NodeID, kind clientlink.Kind, body []byte) err
 	switch kind {
 	case clientlink.KindRouter:
 		s.observer.OnMessage(node, body)
+	case clientlink.KindLandmark:
+		return s.dialer.NoteLandmark(body)
 	case clientlink.KindDisown:
 		s.loseHome(node, errs.New(errs.Unavailable, "node %d has no quorum or has given up on this client", node))
 	case clientlink.KindCluster, clientlink.KindPlacement:

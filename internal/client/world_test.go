@@ -23,6 +23,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/internal/linux/clock"
 	"dfs/internal/node/clients"
 	"dfs/internal/rpc"
@@ -113,6 +114,7 @@ func newWorld(t *testing.T, addresses []string) *world {
 		store := w.store.NewClient()
 		n.server = clients.New(clients.Config{
 			Self: n.id, Cluster: testCluster, Shards: testShards, MaxSkew: testSkew, Registry: store, Backend: n,
+			Root:        noHistory{},
 			Clock:       func() time.Time { return time.Now().Add(time.Duration(n.skew.Load())) },
 			Trust:       func() identity.Trust { return identity.Trust{} },
 			ClockReport: func(bool) clock.Report { return clock.Report{} }, Logger: discard,
@@ -349,3 +351,10 @@ func (w *world) expectHome(m *testMount, want ids.NodeID) {
 		w.Errorf("the routes are those of node %d, want %d", from, want)
 	}
 }
+
+// noHistory is a root group that has every landmark, and hands out none.
+type noHistory struct{}
+
+func (noHistory) Born() hlc.Timestamp          { return 0 }
+func (noHistory) Landmark() landmark.Landmark  { return landmark.Landmark{} }
+func (noHistory) Lacks(landmark.Landmark) bool { return false }

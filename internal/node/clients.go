@@ -45,7 +45,7 @@ func (n *instance) openClients(c *cluster) {
 	c.clients = clients.New(clients.Config{
 		Self: n.cfg.ID, Cluster: n.cfg.Cluster, Trust: n.members.Trust, Shards: n.data.Shards,
 		MaxSkew: time.Duration(n.cfg.MaxSkew), Registry: n.registry, Backend: n.clients,
-		Clock: n.clock.Time, ClockReport: n.clock.Report, Logger: n.log, ServeProgram: n.serveProgram,
+		Clock: n.clock.Time, ClockReport: n.clock.Report, Logger: n.log, ServeProgram: n.serveProgram, Root: n.engine,
 		Lookup: func(ctx context.Context, key string) ([]byte, error) { return registry.Lookup(ctx, n.root, key) },
 	})
 	n.members.ServeClients(c.clients)

@@ -17,6 +17,7 @@ import (
 	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/internal/linux/clock"
 	"dfs/internal/linux/sched"
 	"dfs/internal/node/config"
@@ -48,6 +49,8 @@ type instance struct {
 	repairs   repair.Counters // of all replicas
 
 	data     *datadir.Dir
+	seen     *datadir.LandmarkFile // of the router
+	stored   *datadir.LandmarkFile // of the replicas
 	disks    *datadir.Disks
 	clock    *clock.Clock
 	roster   *datadir.Roster
@@ -131,6 +134,9 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		return err
 	}
 	n.api.disks = n.disks
+	if err := n.openLandmarks(); err != nil {
+		return err
+	}
 	lastView, err := n.openRoot()
 	if err != nil {
 		return err
@@ -195,6 +201,8 @@ func (n *instance) openRoot() (_ views.View, err error) {
 	c.Machine, c.Nodes, c.Join = machine, n.roster.Configured(), n.data.Identity.Joins()
 	c.QuorumTimeout, c.NoOpenFiles = time.Duration(n.cfg.Soft), !n.opts.UpgradeState.hasMount()
 	c.OnView, c.OnNodes = n.onView, n.members.OnConfigChanged
+	c.Landmark = n.stored.Get(group.Root)
+	c.OnLandmark = func(l landmark.Landmark) { n.stored.Note(group.Root, l) }
 	if n.engine, err = shards.New(c); err != nil {
 		return last, err
 	}
@@ -219,9 +227,9 @@ func (n *instance) openRouter() {
 			n.mux.Messages().Flush()
 			buffers.Put(msg)
 		},
-		OnFenced: func(err error) { n.engine.Abandon(&fencedError{err}) },
-		Fences:   registry.Fences{Client: n.registry},
-		Query:    fsstore.Query, Timeout: time.Duration(n.cfg.Soft), Monotonic: sched.SinceBoot, Logger: n.log,
+		OnFenced: n.onRouterStopped,
+		Fences:   registry.Fences{Client: n.registry}, Seen: n.seen.Set, GivenUp: n.registry.GivenUp,
+		Query: fsstore.Query, Timeout: time.Duration(n.cfg.Soft), Monotonic: sched.SinceBoot, Logger: n.log,
 	})
 	n.mux = mux.New(n.cfg.ID, n.data.Incarnation, n.engine.Events(), fabric.Events{
 		Up: n.router.OnUp, Down: func(p ids.NodeID, _ error) { n.router.OnDown(p) }, Message: n.router.OnMessage,
@@ -245,7 +253,8 @@ func (n *instance) openHost() {
 		Removed: func(node ids.NodeID) bool { return !slices.Contains(n.engine.Members(), node) },
 		Mark:    n.placement.Mark, Revive: n.placement.Revive,
 		Application: fsmachine.Machine{}, Address: n.roster.Address, Attach: n.router.Attach, Detach: n.router.Detach,
-		Alone: n.alone, OnFailure: n.onReplicaFailure,
+		Alone: n.alone, OnFailure: n.onReplicaFailure, Stored: n.stored.Set,
+		OnRolledBack: func(err error) { n.engine.Abandon(&groupError{err}) },
 		OnUnreliable: func(err error) { n.engine.Abandon(&fencedError{err}) },
 	})
 	n.host.OnStart(func(r *replicas.Replica) func(context.Context) {

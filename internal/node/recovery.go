@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/shards/registry"
 	"dfs/views"
 )
 
@@ -28,6 +29,9 @@ func (n *instance) noteRecovery(first views.View) {
 // finishRecovery records that the cluster may have missed the changes in a gap. The survivors of
 // dfs node recover cannot tell whether the lost nodes went on without them.
 func (n *instance) finishRecovery(ctx context.Context, gap hlc.Gap) error {
+	if err := registry.NoteGivenUp(ctx, n.registry); err != nil {
+		return err
+	}
 	missed := namespace.Missed{Since: gap.After, Until: gap.Before}
 	if err := n.apply(ctx, "note the gap in history", ids.Namespace, missed.Encode()); err != nil {
 		return err

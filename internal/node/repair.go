@@ -67,8 +67,8 @@ func (r *rootRepairs) repair(data string, f *rootFailure, log *slog.Logger) erro
 	return nil
 }
 
-// groupError ends a node without peers whose replica of a group has failed. No other replica can serve
-// the group's files, so the mount would block for ever.
+// groupError ends a node for a failure in a group other than the root. Either that group has been rolled back, or
+// the node has no peers. No other replica can then serve the group's files, so the mount would block for ever.
 type groupError struct{ error }
 
 func (e *groupError) Unwrap() error { return e.error }

@@ -20,7 +20,6 @@ import (
 	"dfs/internal/node/memlimit"
 	"dfs/internal/node/mount"
 	"dfs/internal/streams/session"
-	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/router"
 )
@@ -180,6 +179,9 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 		n.log.Info("starting live upgrade", "mount", c.Mount)
 		failure = nil
 		paused, err = n.mount.export(listener)
+	case n.data != nil && (errors.Is(err, errs.RolledBack) || isRootFork(err)):
+		failure = nil
+		err = n.halt(err)
 	case failure != nil && n.mount.paused:
 		failure.state, err = n.mount.export(listener)
 		failure.Cause = errors.Join(failure.Cause, err)
@@ -212,10 +214,6 @@ func (n *instance) withCorruptionHint(err error, replica *datadir.Dir) error {
 			restore += ", but keep groups/, which holds the files"
 		}
 		return hint.Add(err, "dfs check --data %s   (then %s)", hint.Quote(n.cfg.Data), restore)
-	}
-	if diverged := (*shards.DivergenceError)(nil); errors.As(err, &diverged) {
-		return hint.Add(err, "dfs node truncate --data %s --after %v   (gives up the changes that only this node has)",
-			hint.Quote(n.cfg.Data), diverged.After)
 	}
 	return hint.Add(err, "keep this replica unless dfs scrub succeeds on the node of another; "+
 		"if it does: rm -r %s %s   (then restart this node to fetch everything from its peers)",

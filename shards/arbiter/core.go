@@ -50,6 +50,8 @@ type Input struct {
 
 	// RolledBack says that the replica is an old copy. Its log counts as lost until the operator accepts it.
 	RolledBack bool
+	// LacksLandmark says that the log of the running engine lacks Record.Landmark.
+	LacksLandmark bool
 	// Replacing is Place.Replacing: the node's original replica, on another disk, may have more data.
 	Replacing bool
 }
@@ -83,6 +85,8 @@ const (
 	Rebuild
 	// Delete removes the replica.
 	Delete
+	// Distrust stops the engine, and marks the replica as an old copy; see Input.RolledBack.
+	Distrust
 )
 
 // An Action is work for the caller.
@@ -201,6 +205,8 @@ func (c *Core) mustFound(in Input) bool {
 func (c *Core) supervise(in Input) Action {
 	s, r := in.Standing, in.Record
 	switch {
+	case s.Intact && in.LacksLandmark && in.IsMember(c.Self): // AR9
+		return Action{Kind: Distrust}
 	case s.Phase == Unconfirmed && s.View.ID == r.View && slices.Equal(r.withView(&s.View).Members, r.Members):
 		return Action{Kind: Confirm, Record: r}
 	case s.Phase == Unconfirmed && s.View.ID > r.View:
@@ -314,3 +320,6 @@ func (c *Core) mayTakeOver(in Input) bool {
 func (in *Input) MembersLost() bool {
 	return len(without(in.Record.Members, in.Lost...)) == 0
 }
+
+// IsMember reports whether a node is a member of the registered view.
+func (in *Input) IsMember(node ids.NodeID) bool { return slices.Contains(in.Record.Members, node) }

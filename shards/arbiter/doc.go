@@ -53,4 +53,6 @@
 //	AR8  A replica whose disk does not work or is overfull is replaced only when the group has continued
 //	     without it. If the disks of all members go away together, the group waits for one of them.
 //	     If the members are lost before the replacement has joined, the group waits for the original.
+//	AR9  A member of the registered view whose log lacks the registered landmark neither confirms a view nor
+//	     takes over. It has been rolled back, and the other groups have not.
 package arbiter

@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/views"
 )
 
@@ -31,9 +32,12 @@ type Record struct {
 	// Offers has the last version of each replica that is ready to take over, although it is out of
 	// date or has lost its view state.
 	Offers map[ids.NodeID]ids.Version `json:"offers,omitempty"`
+	// Landmark is a recent one of this epoch, or zero. Each of Members has it, unless it is an old copy (AR9).
+	Landmark landmark.Landmark `json:"landmark,omitzero"`
 }
 
-// Equal reports whether two records are the same.
+// Equal reports whether two records are the same, apart from their landmarks. A busy group renews its landmark
+// every few seconds, and no decision must fail for that.
 func (r Record) Equal(o Record) bool {
 	return r.Epoch == o.Epoch && r.View == o.View && r.Stale == o.Stale && slices.Equal(r.Members, o.Members) &&
 		slices.Equal(r.Nodes, o.Nodes) && reflect.DeepEqual(r.Trim, o.Trim) && slices.Equal(r.Former, o.Former) &&
@@ -84,7 +88,7 @@ func (r Record) withOffer(node ids.NodeID, last ids.Version) Record {
 
 // withView returns the record that registers v in the epoch of r.
 func (r Record) withView(v *views.View) Record {
-	next := Record{Epoch: r.Epoch, View: v.ID, Nodes: v.NodeIDs(), Former: r.Former}
+	next := Record{Epoch: r.Epoch, View: v.ID, Nodes: v.NodeIDs(), Former: r.Former, Landmark: r.Landmark}
 	for _, m := range v.Members {
 		next.Members = append(next.Members, m.Node)
 	}

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/internal/leaf/tasks"
 	"dfs/shards"
 	"dfs/shards/group"
@@ -27,13 +28,18 @@ type Config struct {
 	// Dial, if set, asks for a link to a node. It is called repeatedly, under the rules of Send.
 	Dial func(to ids.NodeID)
 	// OnFenced is called once if the router stops because it was fenced, or because a group has lost
-	// operations that it had seen. It must not block.
+	// operations that it had seen. The error is errs.RolledBack if those were durable. It must not block.
 	OnFenced func(error)
 	// Query answers Router.Query on a replica. It fills p and returns the bytes used. request comes
 	// from the network. p is not zeroed. It may block.
 	Query func(r index.Reader, readData ReadData, request, p []byte) (int, error)
 	// Fences is required on a node. It gives a group the fences that it missed while it was unavailable.
 	Fences FenceRegistry
+	// Seen, if set, has the landmarks that earlier routers of this node or client have seen. The router
+	// checks them and adds its own (RT11).
+	Seen *landmark.Set
+	// GivenUp is registry.Client.GivenUp on a node. It must not block.
+	GivenUp func() hlc.Timestamp
 
 	// Timeout makes calls fail with errs.IO after their group was unavailable for this long; 0 means
 	// that they wait. Reads through an index.Reader always wait.
@@ -59,6 +65,12 @@ func (c Config) withDefaults() Config {
 	}
 	if c.OnFenced == nil {
 		c.OnFenced = func(error) {}
+	}
+	if c.Seen == nil {
+		c.Seen = landmark.NewSet()
+	}
+	if c.GivenUp == nil {
+		c.GivenUp = func() hlc.Timestamp { return 0 }
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)

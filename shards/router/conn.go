@@ -169,7 +169,9 @@ func (c *conn) openLocked() {
 	}
 	c.leaveBy = 0 // if the next gateway refuses, the last one gets its turn again
 	c.startLocked(gateway)
-	c.sendLocked(request{verb: verbOpen, id: c.sessionID, version: c.unconfirmedLocked()})
+	c.sendLocked(request{
+		verb: verbOpen, id: c.sessionID, version: c.unconfirmedLocked(), landmark: r.cfg.Seen.Get(c.group),
+	})
 }
 
 // unconfirmedLocked returns the version that the group must not have lost, or 0 (RT5). A version of a
@@ -347,6 +349,7 @@ func (c *conn) noteReadsLocked() {
 	read := c.read.Swap(false)
 	p := replica.Engine.Progress()
 	c.durable = max(c.durable, p.Durable)
+	c.router.cfg.Seen.Note(c.group, replica.Engine.Landmark())
 	if read {
 		c.router.observe(p.Time)
 		c.router.Foreground().dependLocked(c, p.Visible)
@@ -364,6 +367,7 @@ func (r *Router) onResponse(p *response) {
 	c := r.conns[i]
 	if tasks.Closed(c.opened) { // until then, the group may have lost a lower version (RT5)
 		c.durable = max(c.durable, p.durable)
+		r.cfg.Seen.Note(c.group, p.landmark)
 	}
 	c.full.Store(p.full)
 	c.slowed.Store(p.slowed)
@@ -388,6 +392,10 @@ func (c *conn) onOpenLocked(p *response) {
 		r.fenceLocked(p.err())
 		return
 	}
+	if p.kind == errs.RolledBack || p.kind == errs.Lost { // RT11
+		c.onLandmarkMissingLocked(p)
+		return
+	}
 	if p.kind != errs.OK || tasks.Closed(c.opened) || c.skipped < r.skipped {
 		c.endLocked()
 		return
@@ -397,6 +405,7 @@ func (c *conn) onOpenLocked(p *response) {
 		return
 	}
 	c.durable = max(c.durable, p.durable)
+	r.cfg.Seen.Note(c.group, p.landmark)
 	if c.session != nil {
 		c.observed.Store(c.replica)
 	}

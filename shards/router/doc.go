@@ -88,4 +88,6 @@
 //	RT10 Once a router has a response from the owner of subgroup 0 that follows a Fence, no operation
 //	     of the fenced mount takes effect in a subgroup after one of that router's later operations or
 //	     current reads there.
+//	RT11 A session opens only if the group still has the latest landmark that this node or client has seen of
+//	     it, or the operator has given that up. Otherwise the router stops with errs.RolledBack.
 package router

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/versionlog/record"
@@ -27,7 +28,7 @@ type verb byte
 
 const (
 	verbResponse    verb = iota
-	verbOpen             // start a session; fails with errs.Fenced if version was lost
+	verbOpen             // start a session; see checkLandmark and checkVersion
 	verbClose            // end the session; there is no response
 	verbSubmit           // submit envelope and data
 	verbSync             // wait until all completed operations are durable; fails like verbOpen
@@ -75,7 +76,8 @@ type request struct {
 	key, end []byte         // a nil end means no bound
 	envelope group.Envelope // Incarnation is always set
 	data     []byte
-	spans    []Span // verbFetch only
+	spans    []Span            // verbFetch only
+	landmark landmark.Landmark // verbOpen only
 
 	corked bool // not sent, so only a local replica corks
 	peeks  bool // see Router.PeekLatest; it is not encoded
@@ -100,6 +102,9 @@ func (q *request) encode() []byte {
 	if q.verb == verbChangedKeys {
 		b = codec.AppendUvarints(b, uint64(q.after))
 	}
+	if q.verb == verbOpen {
+		b = appendLandmark(b, q.landmark)
+	}
 	if q.verb == verbFetch {
 		b = appendSpans(b, q.spans)
 	}
@@ -120,6 +125,14 @@ func (d *decoder) upTo(limit uint64) uint64 {
 }
 
 func (d *decoder) time() hlc.Timestamp { return hlc.Timestamp(d.upTo(math.MaxInt64)) }
+
+func appendLandmark(b []byte, l landmark.Landmark) []byte {
+	return codec.AppendUvarints(b, uint64(l.Version), uint64(l.Time))
+}
+
+func (d *decoder) landmark() landmark.Landmark {
+	return landmark.Landmark{Version: ids.Version(d.Uvarint()), Time: d.time()}
+}
 
 // optional reads a byte string, which is nil if it is empty.
 func (d *decoder) optional(limit int) []byte {
@@ -146,6 +159,9 @@ func decodeRequest(b []byte, maxSub int) (*request, error) {
 	}
 	if q.verb == verbChangedKeys {
 		q.after = d.time()
+	}
+	if q.verb == verbOpen {
+		q.landmark = d.landmark()
 	}
 	if q.verb == verbFetch {
 		q.spans = d.spans(maxSub)
@@ -183,6 +199,8 @@ type response struct {
 	full    bool          // the group has no space for new data
 	slowed  bool          // see group.Replica.Throttled
 
+	landmark landmark.Landmark // the latest one of the replica
+
 	body      []byte
 	rows      []group.Row
 	more      bool      // rows is incomplete
@@ -210,6 +228,7 @@ func (p *response) encode() []byte {
 	b := append(buffers.Get(128 + len(p.body))[:0], byte(verbResponse))
 	b = codec.AppendUvarints(b, uint64(p.group), p.session, p.id, uint64(p.kind),
 		uint64(p.at), uint64(p.version), uint64(p.durable), uint64(p.skipped))
+	b = appendLandmark(b, p.landmark)
 	for _, flag := range [...]bool{p.ended, p.full, p.slowed, p.more, p.cacheable, p.reset} {
 		b = codec.AppendBool(b, flag)
 	}
@@ -234,7 +253,7 @@ func decodeResponse(b []byte, maxSub int) (*response, error) {
 		group: ids.Group(d.upTo(math.MaxUint16)), session: d.Uvarint(), id: d.Uvarint(),
 		kind: errs.Kind(d.upTo(math.MaxUint16)), at: d.time(),
 		version: ids.Version(d.Uvarint()),
-		durable: ids.Version(d.Uvarint()), skipped: d.Uint32(),
+		durable: ids.Version(d.Uvarint()), skipped: d.Uint32(), landmark: d.landmark(),
 		ended: d.Bool(), full: d.Bool(), slowed: d.Bool(), more: d.Bool(), cacheable: d.Bool(), reset: d.Bool(),
 		text: d.String(MaxMessage), body: d.optional(MaxMessage), rows: group.ReadRows(&d.Decoder),
 	}

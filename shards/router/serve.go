@@ -76,6 +76,9 @@ func (s *session) read(q *request) (*response, error) {
 func (s *session) execute(q *request) (*response, error) {
 	switch q.verb {
 	case verbOpen, verbSync:
+		if refusal := s.checkLandmark(q); refusal != nil {
+			return refusal, nil
+		}
 		return s.checkVersion(q)
 	case verbCall:
 		return s.call(q)
@@ -110,6 +113,9 @@ func startsReads(replica *group.Replica, sub ids.Subgroup) bool {
 
 // checkVersion fails the request with errs.Fenced if the log lacks q.version.
 func (s *session) checkVersion(q *request) (*response, error) {
+	if q.version == 0 {
+		return &response{}, nil
+	}
 	switch _, err := s.replica.Engine.TimeOf(q.version); errs.KindOf(err) {
 	case errs.OK, errs.Stale:
 		return &response{}, nil

@@ -142,6 +142,7 @@ func (s *session) fill(q *request, p *response) {
 	engine := s.replica.Engine
 	p.group, p.session, p.durable, p.full = s.replica.ID, s.id, engine.Progress().Durable, !engine.Disks().HasSpace()
 	p.skipped = s.replica.SkippedFences()
+	p.landmark = engine.Landmark()
 	p.slowed, _ = s.replica.Throttled()
 	if q != nil {
 		p.id = q.id
@@ -347,7 +348,7 @@ func (s *session) sync(q *request) {
 		switch {
 		case q.limit > 0 && (!owned || s.replica.State(q.sub) != group.Owned):
 			s.respond(q, &response{kind: errs.Moved})
-		case q.version != 0:
+		case q.version != 0 || !q.landmark.IsZero():
 			s.router.cfg.Scheduler.Go(func() { s.serve(q) })
 		default:
 			s.respond(q, &response{})

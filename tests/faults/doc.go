@@ -28,4 +28,6 @@
 //	F9  A disk that fails, hangs, fills up or is not mounted disturbs only the groups that it has replicas of.
 //	F10 A cluster that is restored from a backup has every moment of the old one up to a consistent cut, however
 //	    the old one has ended.
+//	F11 After machines are restored from snapshots, no descriptor reaches another file, and no node drops a synced
+//	    change without the operator's word.
 package faults

@@ -26,6 +26,7 @@ const (
 	KindCluster   Kind = 'S' // Cluster, from the client's home node
 	KindPlacement Kind = 'P' // a placement.Map, from the client's home node
 	KindDisown    Kind = 'D' // no body; the node is no longer the client's home
+	KindLandmark  Kind = 'L' // a landmark.Landmark of the root group, from the node
 	KindStream    Kind = 'B' // the next bytes of a Conn.Stream
 )
 
@@ -35,7 +36,7 @@ const headerSize = 5
 var bodyLimits = map[Kind]int{
 	KindHello: 16 << 10, KindWelcome: 64 << 10, KindHeartbeat: 0, KindRouter: router.MaxMessage,
 	KindRequest: 1 << 10, KindReply: 4 << 20, KindCancel: idSize,
-	KindCluster: 1 << 20, KindPlacement: 1 << 20, KindDisown: 0, KindStream: writeChunk,
+	KindCluster: 1 << 20, KindPlacement: 1 << 20, KindDisown: 0, KindStream: writeChunk, KindLandmark: 128,
 }
 
 func appendFrame(b []byte, kind Kind, body []byte) []byte {

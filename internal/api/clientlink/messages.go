@@ -11,6 +11,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/internal/linux/clock"
 	"dfs/internal/rpc"
 )
@@ -99,6 +100,8 @@ type Hello struct {
 	// client is refused, and stays unused.
 	Program bool
 	Order   Order `cbor:",omitzero"`
+	// Landmark is the latest one of the root group that the client has received, or zero.
+	Landmark landmark.Landmark `cbor:",omitzero"`
 }
 
 // MaxName is the maximum length of Hello.Name, Directory, Nonce and Order.Label in bytes.
@@ -122,6 +125,7 @@ func (h *Hello) Check() error {
 //
 //	errs.AccessDenied  the token or key is not valid, or no longer
 //	errs.Fenced        the incarnation has ended
+//	errs.RolledBack    the cluster lacks Hello.Landmark
 //	errs.Busy          another mount uses the same credentials
 //	errs.NotSupported  the node has another data format
 //	errs.Unavailable   this node cannot tell; try again or try another
@@ -136,7 +140,8 @@ type Welcome struct {
 	Mount       uint32 // the incarnation that made the mount, which owns its locks
 	Grant       Grant
 	Trust       identity.Trust
-	Token       string `cbor:",omitempty"` // the result of Issue
+	Token       string            `cbor:",omitempty"` // the result of Issue
+	Landmark    landmark.Landmark // of the root group
 }
 
 // A Grant limits what a client may do. The zero value allows a mount of the whole filesystem.

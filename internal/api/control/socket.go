@@ -90,6 +90,9 @@ func Dial(ctx context.Context, data, name string) (*net.UnixConn, error) {
 		if locked := CheckUnlocked(data); locked != nil {
 			return nil, hint.Add(fmt.Errorf("%w: %v", notRunning{"node", data}, locked), "%s", hint.Of(locked))
 		}
+		if why := Halted(data); why != nil {
+			return nil, halted{why}
+		}
 		if unix.Faccessat(dir, ClientStateName, unix.F_OK, 0) == nil {
 			return nil, clientNotRunning(data)
 		}

@@ -43,9 +43,14 @@ func AssessClient(st *control.Status, home *control.Overview, unreachable map[id
 }
 
 // Silent returns the health that follows when a node, a client or a mount gives no status.
-func Silent(summary, next string) control.Health {
+func Silent(summary, next string) control.Health { return unavailable(NoAnswer, summary, next) }
+
+// Halted is Silent for a node or a client that has stopped because its cluster was rolled back.
+func Halted(summary, next string) control.Health { return unavailable(RolledBack, summary, next) }
+
+func unavailable(kind control.Kind, summary, next string) control.Health {
 	p := control.Problem{
-		Fault: control.Fault{Kind: NoAnswer}, Verdict: control.Unavailable, Summary: summary, Next: next,
+		Fault: control.Fault{Kind: kind}, Verdict: control.Unavailable, Summary: summary, Next: next,
 	}
 	return control.Health{Verdict: p.Verdict, Summary: summary, Problems: []control.Problem{p}}
 }

@@ -14,6 +14,7 @@ import (
 // The kinds of problems. Scripts and alert rules depend on their values.
 const (
 	NoAnswer   control.Kind = "no-answer"   // the node, client or mount that was asked does not answer
+	RolledBack control.Kind = "rolled-back" // the node or client has stopped, because the cluster was rolled back
 	NoQuorum   control.Kind = "no-quorum"   // the node reaches no majority of the cluster
 	NotServing control.Kind = "not-serving" // the node or client is starting, stopping or waiting
 	Restoring  control.Kind = "restoring"   // dfs backup restore has begun and not finished

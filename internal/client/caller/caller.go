@@ -56,6 +56,9 @@ func Open(ctx context.Context, cfg Config) (*Caller, error) {
 	if err != nil {
 		return nil, explain(ctx, err)
 	}
+	if err := data.AcceptRollback(); err != nil {
+		return nil, errors.Join(err, data.Close())
+	}
 	wall := clock.New(clock.Machine(time.Now), clock.State{})
 	dialer, err := data.Dialer(program, wall)
 	if err != nil {
@@ -108,14 +111,21 @@ func (c *Caller) greet(ctx context.Context) (*dial.Greeting, error) {
 	rand.Shuffle(len(known), func(i, j int) { known[i], known[j] = known[j], known[i] })
 	all := slices.Concat(c.cfg.Addresses, known)
 	preferred := slices.DeleteFunc(slices.Clone(all), func(address string) bool { return address == last })
-	return c.dialer.DialAny(ctx, preferred, all, clientlink.Call, func(why error) {
+	g, err := c.dialer.DialAny(ctx, preferred, all, clientlink.Call, func(why error) {
 		c.cfg.Logger.Warn("waiting for a node", "reason", why)
 	})
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if errors.Is(err, errs.RolledBack) && c.data != nil {
+		err = c.data.Halt(err, "Replies that the program has received may no longer hold. To accept the older state, "+
+			"call Dial again")
+	}
+	return g, err
 }
 
 // Dial is a session.Dialer, whose sessions serve no calls. It waits for a node with a quorum, and fails
-// with errs.AccessDenied once the client is revoked. The clock of this machine may be wrong, because the
-// nodes stamp the operations.
+// with errs.AccessDenied once the client is revoked, or errs.RolledBack once it has found its cluster rolled
+// back. The clock of this machine may be wrong, because the nodes stamp the operations.
 func (c *Caller) Dial(ctx context.Context, _ session.Handler) (session.Session, error) {
 	if err := c.Err(); err != nil {
 		return nil, err
@@ -123,7 +133,7 @@ func (c *Caller) Dial(ctx context.Context, _ session.Handler) (session.Session, 
 	g, err := c.greet(ctx)
 	switch {
 	case err == nil:
-	case errs.KindOf(err) == errs.AccessDenied:
+	case errs.KindOf(err) == errs.AccessDenied, errors.Is(err, errs.RolledBack):
 		c.revoke(explain(ctx, err))
 		return nil, c.Err()
 	case ctx.Err() != nil:
@@ -137,6 +147,9 @@ func (c *Caller) Dial(ctx context.Context, _ session.Handler) (session.Session, 
 	conn := clientlink.NewConn(g.Conn)
 	go conn.Monitor(dial.MaxSilence)
 	s, err := socket.Open(ctx, conn.Stream(func(kind clientlink.Kind, body []byte) error {
+		if kind == clientlink.KindLandmark {
+			return c.dialer.NoteLandmark(body)
+		}
 		cluster, err := rpc.Unmarshal[clientlink.Cluster](body)
 		if err != nil || kind != clientlink.KindCluster {
 			return errors.Join(errs.New(errs.Invalid, "unexpected frame of kind %q", kind), err)

@@ -53,7 +53,8 @@ type Dir struct {
 	path  string
 	lock  *control.Lock
 	Key   ed25519.PrivateKey
-	State State // zero before the enrolment
+	State State                 // zero before the enrolment
+	Seen  *datadir.LandmarkFile // what the client knows to have been durable
 }
 
 // IsEnrolled reports whether data is the data directory of a client.
@@ -92,6 +93,9 @@ func Open(ctx context.Context, path string, create bool) (*Dir, error) {
 	}
 	d := &Dir{path: path, lock: lock}
 	if err := d.load(); err != nil {
+		return nil, errors.Join(err, lock.Release())
+	}
+	if d.Seen, err = datadir.OpenLandmarks(path, datadir.SeenName); err != nil {
 		return nil, errors.Join(err, lock.Release())
 	}
 	return d, nil
@@ -164,7 +168,28 @@ func (d *Dir) createKey() (err error) {
 }
 
 // Close releases the lock.
-func (d *Dir) Close() error { return d.lock.Release() }
+func (d *Dir) Close() error { return errors.Join(d.Seen.Close(), d.lock.Release()) }
+
+// Halt records that the client has stopped for cause, an errs.RolledBack, and returns the error for its user.
+// next says how to go on.
+func (d *Dir) Halt(cause error, next string) error {
+	why := hint.Add(errs.New(errs.RolledBack, "the cluster was rolled back, so this client has stopped: %v", cause),
+		"the changes since the snapshots of its machines are gone; what the cluster has now is intact. %s", next)
+	return errors.Join(why, datadir.Halt(d.path, why))
+}
+
+// AcceptRollback makes a client that has reported a rollback with Halt forget the later state. It does nothing for
+// any other client. The caller must have kept nothing of that state, such as open files.
+func (d *Dir) AcceptRollback() error {
+	if control.Halted(d.path) == nil {
+		return nil
+	}
+	d.Seen.Clear()
+	if err := os.Remove(filepath.Join(d.path, control.HaltedName)); err != nil {
+		return errs.Wrap(errs.IO, err, "accept the rollback of the cluster")
+	}
+	return nil
+}
 
 // Save durably writes d.State.
 func (d *Dir) Save() error {

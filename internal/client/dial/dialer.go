@@ -19,6 +19,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/clock"
 	"dfs/internal/rpc"
@@ -39,6 +40,7 @@ type Dialer struct {
 	trust *keeper // shared by the copies of a Dialer
 	Key   ed25519.PrivateKey
 	Clock *clock.Clock
+	Seen  *landmark.Set    // nil unless the client has a data directory
 	Hello clientlink.Hello // the fields that all connections share
 	Open  func(ctx context.Context, address string) (net.Conn, error)
 }
@@ -46,6 +48,7 @@ type Dialer struct {
 // Dialer is NewDialer for the client in d. It keeps what it learns about the cluster's keys in d.
 func (d *Dir) Dialer(place string, clock *clock.Clock) (Dialer, error) {
 	dialer := NewDialer(d.State, d.Key, place, clock)
+	dialer.Seen = d.Seen.Set
 	return dialer, dialer.trust.open(filepath.Join(d.path, trustName))
 }
 
@@ -94,6 +97,7 @@ func (d *Dialer) Dial(ctx context.Context, address string, action clientlink.Act
 	_ = nc.SetDeadline(time.Now().Add(ReplyTimeout))
 	g, hello, sent := &Greeting{Conn: nc, Address: address, Authority: authority}, d.Hello, time.Now()
 	hello.Action, hello.Authority = action, authority
+	hello.Landmark = d.Seen.Get(rootGroup)
 	switch g.Welcome, err = clientlink.Greet(nc, hello); {
 	case rpc.Answered(err):
 		if errs.KindOf(err) != errs.Unavailable {
@@ -111,11 +115,24 @@ func (d *Dialer) Dial(ctx context.Context, address string, action clientlink.Act
 		d.Clock.Compare(g.Clock, g.ClockReport, g.MaxSkew+took)
 		received := d.Clock.Time()
 		g.Skew = checkSkew(&g.Welcome, received.Add(-took), received)
+		d.Seen.Note(rootGroup, g.Landmark)
 		_ = d.Learn(g.Trust) // the next greeting or update tries again
 		return g, nil
 	}
 	nc.Close()
 	return nil, err
+}
+
+// rootGroup is the group of the landmarks in a handshake and in a frame of clientlink.KindLandmark.
+const rootGroup ids.Group = 0
+
+// NoteLandmark handles the body of a frame of clientlink.KindLandmark.
+func (d *Dialer) NoteLandmark(body []byte) error {
+	l, err := rpc.Unmarshal[landmark.Landmark](body)
+	if err == nil {
+		d.Seen.Note(rootGroup, l)
+	}
+	return err
 }
 
 // connect opens a connection, with TLS unless the cluster is static. node is 0 without TLS.

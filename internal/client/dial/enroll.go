@@ -47,6 +47,7 @@ func Enroll(ctx context.Context, e Enrolment) (*Dir, error) {
 	g, err := d.DialAny(ctx, e.Addresses, t.Addresses, clientlink.Enroll, func(error) {})
 	if err == nil {
 		g.Conn.Close()
+		data.Seen.Clear() // it may be another cluster
 		data.State.Client, data.State.ReadOnly = g.Client, g.Grant.ReadOnly
 		err = errors.Join(data.Save(), d.trust.saveIn(data))
 	}

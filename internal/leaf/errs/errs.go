@@ -48,7 +48,8 @@ const (
 	Fenced          Kind = 34 // the mount has lost a lock or acknowledged operations, and must restart
 	Lost            Kind = 35 // the object may have been given up with its last replica
 	Leased          Kind = 36 // another mount has a lease on what the operation would change
-	numKinds        Kind = 37
+	RolledBack      Kind = 37 // the cluster lacks changes that the caller knows to have been durable
+	numKinds        Kind = 38
 )
 
 var names = [numKinds]string{
@@ -58,7 +59,7 @@ var names = [numKinds]string{
 	"busy", "cross-device", "stale", "interrupted", "unavailable", "corrupt", "would create a loop",
 	"in the future", "before the beginning", "locked by another owner",
 	"would deadlock", "too many locks", "quota exceeded", "text file busy", "moved to another group",
-	"duplicate operation", "fenced", "lost", "leased to another mount",
+	"duplicate operation", "fenced", "lost", "leased to another mount", "rolled back",
 }
 
 // Kinds returns every Kind except OK, for checking that a table covers them all.

@@ -97,6 +97,7 @@ func (e echo) Close()                  {}
 func (c *cluster) node(id ids.NodeID) *Server {
 	s := New(Config{
 		Self: id, Cluster: "test", Registry: c.store.NewClient(), Backend: c, Logger: slog.New(slog.DiscardHandler),
+		Root:        new(history),
 		Trust:       func() identity.Trust { return identity.Trust{} },
 		ClockReport: func(bool) clock.Report { return clock.Report{} },
 		Clock:       func() time.Time { return c.now },

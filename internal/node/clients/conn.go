@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/rpc"
+	"dfs/shards/registry"
 )
 
 // Limits on what clients may ask of a node, apart from the router.
@@ -34,6 +35,7 @@ type conn struct {
 	// These are guarded by Server.mu.
 	home               bool   // the client was told that this node is its home
 	cluster, placement []byte // the last updates sent
+	landmark           []byte // likewise
 }
 
 // Greet reads the Hello of a client connection and returns the function that serves it. Until Greet
@@ -130,14 +132,8 @@ func (s *Server) admit(ctx context.Context, c *conn) (none clientlink.Welcome, e
 		token, err = s.issue(ctx, h)
 	case h.Action == clientlink.Withdraw:
 		r, err = new(record), s.withdraw(ctx, h)
-	case h.Action == clientlink.Mount:
-		if r, err = s.mount(ctx, h, c.address); err == nil {
-			s.cfg.Logger.Info("a client mounted", "client", r.ID.ClientNumber(), "name", h.Name, "from", c.address)
-		}
-	case h.Action == clientlink.Call:
-		r, err = s.admitProgram(ctx, h)
 	default:
-		r, err = s.link(ctx, h)
+		r, err = s.admitClient(ctx, c)
 	}
 	if err != nil {
 		return none, s.explain(err)
@@ -145,8 +141,53 @@ func (s *Server) admit(ctx context.Context, c *conn) (none clientlink.Welcome, e
 	return clientlink.Welcome{
 		Node: s.cfg.Self, Clock: hlc.FromTime(s.cfg.Clock()), MaxSkew: s.cfg.MaxSkew, Shards: s.cfg.Shards,
 		Client: r.ID, Incarnation: r.Incarnation, Mount: r.mount(), Grant: r.Grant, Trust: trust, Token: token,
-		ClockReport: s.cfg.ClockReport(s.cfg.Backend.View().Serving),
+		ClockReport: s.cfg.ClockReport(s.cfg.Backend.View().Serving), Landmark: s.cfg.Root.Landmark(),
 	}, nil
+}
+
+// admitClient is admit for a client that has enrolled before.
+func (s *Server) admitClient(ctx context.Context, c *conn) (*record, error) {
+	h := c.hello
+	if err := s.checkLandmark(ctx, c); err != nil {
+		return nil, err
+	}
+	switch h.Action {
+	case clientlink.Mount:
+		r, err := s.mount(ctx, h, c.address)
+		if err == nil {
+			s.cfg.Logger.Info("a client mounted", "client", r.ID.ClientNumber(), "name", h.Name, "from", c.address)
+		}
+		return r, err
+	case clientlink.Call:
+		return s.admitProgram(ctx, h)
+	}
+	return s.link(ctx, h)
+}
+
+// checkLandmark fails with errs.RolledBack if the client has seen a state of the registry that the cluster has
+// forgotten (CN8). It precedes the look at the client's record, which would be forgotten too, and make the client
+// believe that it was revoked or fenced.
+//
+// If the operator has given that state up, only a mount with open files must end, and gets errs.Fenced.
+func (s *Server) checkLandmark(ctx context.Context, c *conn) error {
+	h, root := c.hello, s.cfg.Root
+	if !root.Lacks(h.Landmark) {
+		return nil
+	}
+	snapshot, err := s.cfg.Registry.Refresh(ctx) // this node may be behind
+	switch {
+	case err != nil:
+		return err
+	case !root.Lacks(h.Landmark), h.Landmark.Time < root.Born(): // or another cluster has taken the name
+		return nil
+	case h.Landmark.Time >= registry.GivenUp(snapshot):
+		s.cfg.Logger.Warn("a client says that this cluster was rolled back", "name", h.Name, "from", c.address,
+			"seen", h.Landmark)
+		return errs.New(errs.RolledBack, "group 0 lacks %v, which this client has seen on all nodes", h.Landmark)
+	case h.Action == clientlink.Link || h.Keep != 0:
+		return errs.New(errs.Fenced, "a forced recovery has given up changes that this mount has seen")
+	}
+	return nil
 }
 
 // explain turns a timeout into an error that tells the client to try elsewhere.

@@ -40,4 +40,6 @@
 //	CN7  An issuer admits and revokes only clients that are confined to its directory or to one below, and only
 //	     until its token expires or is revoked. A withdrawn token leaves no client behind. Once a client is
 //	     enrolled, no earlier one with its directory and its label has access.
+//	CN8  A client is served only if the root group has the latest landmark that the client has received, or the
+//	     operator has given that up.
 package clients

@@ -101,6 +101,7 @@ func (s *Server) informProgramsLocked(l *roll, trust identity.Trust) {
 		return
 	}
 	cluster := rpc.Marshal(clientlink.Cluster{Nodes: s.cfg.Backend.View().Nodes, Trust: trust})
+	latest := rpc.Marshal(s.cfg.Root.Landmark())
 	for c := range s.programs {
 		if err := l.records[c.hello.Client].checkKey(c.hello); err != nil {
 			c.Close(err)
@@ -109,6 +110,7 @@ func (s *Server) informProgramsLocked(l *roll, trust identity.Trust) {
 		} else if s.unserved >= maxUnserved {
 			c.Close(errs.New(errs.Unavailable, "this node has no quorum"))
 		} else {
+			c.sendChanged(clientlink.KindLandmark, &c.landmark, latest)
 			c.sendChanged(clientlink.KindCluster, &c.cluster, cluster)
 		}
 	}

@@ -12,7 +12,9 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/internal/linux/clock"
 	"dfs/shards/registry"
 )
@@ -43,6 +45,13 @@ type Backend interface {
 	Placement() (body []byte, changed <-chan struct{})
 }
 
+// History is the node's replica of the root group. Its methods are those of shards.Node.
+type History interface {
+	Born() hlc.Timestamp
+	Landmark() landmark.Landmark
+	Lacks(landmark.Landmark) bool
+}
+
 // A Gateway serves the router messages of one connection.
 type Gateway interface {
 	Handle(msg []byte) error // an error closes the connection
@@ -68,6 +77,7 @@ type Config struct {
 	Shards   int
 	MaxSkew  time.Duration
 	Registry *registry.Client
+	Root     History
 	Backend  Backend
 	Clock    func() time.Time
 	Logger   *slog.Logger

@@ -72,6 +72,7 @@ func (s *Server) inform() (registryChanged, routesChanged <-chan struct{}) {
 	l, trust := s.roll(), s.cfg.Trust()
 	s.informProgramsLocked(l, trust)
 	var cluster []byte
+	latest := rpc.Marshal(s.cfg.Root.Landmark())
 	for id, c := range s.conns {
 		switch r := l.records[id]; {
 		case r == nil || r.Revoked || r.Incarnation != c.incarnation || l.fenced[id] >= c.mount:
@@ -86,6 +87,7 @@ func (s *Server) inform() (registryChanged, routesChanged <-chan struct{}) {
 			if cluster == nil {
 				cluster = s.encodeCluster(l, trust)
 			}
+			c.sendChanged(clientlink.KindLandmark, &c.landmark, latest)
 			c.sendChanged(clientlink.KindCluster, &c.cluster, cluster)
 			c.sendChanged(clientlink.KindPlacement, &c.placement, placement)
 		}

@@ -104,6 +104,12 @@ func (d *Dir) open(c config.Config) error {
 		return NewNotMemberError("data directory %s belongs to node %d, which left cluster %q at %s",
 			d.Path, id.Node, id.Cluster, strings.TrimSpace(string(when)))
 	}
+	if err := control.Halted(d.Path); err != nil {
+		return err
+	}
+	if err := os.RemoveAll(filepath.Join(d.Path, forkedName)); err != nil { // the operator has undone the rollback
+		return errs.Wrap(errs.IO, err, "open the data directory")
+	}
 	if d.opened, err = os.Stat(filepath.Join(d.Path, control.LockName)); err != nil {
 		return errs.Wrap(errs.IO, err, "open the data directory")
 	}

@@ -10,6 +10,9 @@
 //	checkpoints/  the latest checkpoint of the index
 //	lost          present while the node recovers from the loss of its log
 //	recovered     present after dfs node recover, until the namespace knows what it may have missed
+//	seen, stored  the landmarks of the node's router and of its replicas (package landmark)
+//	halted        present after the node has noticed a rollback of its cluster; prevents further starts
+//	forked        present beside it if the history of the root group differs too
 //	aside/        damaged files that only a peer can replace, until the replica is verified
 //
 // The log and index above belong to the root group, which stores only the registry. The files of the

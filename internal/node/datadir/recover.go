@@ -101,6 +101,9 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	if r.Quorum {
 		return r, writeNumbers(filepath.Join(data, forcedName), lost...)
 	}
+	if err := d.forgetLandmarks(); err != nil {
+		return r, err
+	}
 	// The lost nodes have made no change after now. An earlier recovery may not have reached the namespace.
 	stored, _ := i.dir.LoadClock()
 	missed, _ := i.dir.Recovered()

@@ -18,14 +18,14 @@ func TestRecoverGroups(t *testing.T) {
 		1: {Nodes: []ids.NodeID{1, 2}, Members: []ids.NodeID{1, 2}},
 		2: {Nodes: []ids.NodeID{3, 4}, Members: []ids.NodeID{3}},
 	}
-	if stale, err := id.checkData(v, []ids.NodeID{2, 3}, layout, records); err != nil || len(stale) != 1 || stale[0] != 2 {
+	if stale, err := id.CheckData(v, []ids.NodeID{2, 3}, layout, records); err != nil || len(stale) != 1 || stale[0] != 2 {
 		t.Errorf("without nodes 2 and 3: %v, %v", stale, err)
 	}
-	if _, err := id.checkData(v, []ids.NodeID{3, 4}, layout, records); errs.KindOf(err) != errs.Invalid {
+	if _, err := id.CheckData(v, []ids.NodeID{3, 4}, layout, records); errs.KindOf(err) != errs.Invalid {
 		t.Errorf("without nodes 3 and 4: %v", err)
 	}
 	records[2] = arbiter.Record{Nodes: []ids.NodeID{3}, Members: []ids.NodeID{3}, Former: []ids.NodeID{4}}
-	if stale, err := id.checkData(v, []ids.NodeID{3}, layout, records); err != nil || len(stale) != 1 {
+	if stale, err := id.CheckData(v, []ids.NodeID{3}, layout, records); err != nil || len(stale) != 1 {
 		t.Errorf("without node 3, which had taken over: %v, %v", stale, err)
 	}
 }

@@ -2,42 +2,97 @@ package datadir
 
 import (
 	"errors"
+	"path/filepath"
 
+	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-	"dfs/shards"
-	"dfs/versionlog"
-	"dfs/versionlog/record"
 )
 
-// CutTail removes the operations after a version from the root group's log of a stopped node, so that it
-// can fetch those of its peers instead. It does so only if approve, which gets their number, agrees. It
-// fails with errs.Invalid if there are none, or if the node has no peers.
-func CutTail(data string, after ids.Version, approve func(count int) (bool, error)) (err error) {
-	i, err := Inspect(data, false)
+// forkedName is a file that exists beside control.HaltedName if the root group's history differs from that of
+// the peers.
+const forkedName = "forked"
+
+// Halt durably records why a node or a client has stopped for a rollback. Its status then says so, and a node
+// does not start again until the operator has decided.
+func Halt(data string, why error) error {
+	return ReplaceFile(filepath.Join(data, control.HaltedName), control.EncodeHalt(why))
+}
+
+// MarkForked precedes Halt if the node's replica of the root group has diverged from those of its peers.
+func (d *Dir) MarkForked() error {
+	return ReplaceFile(filepath.Join(d.Path, forkedName), []byte("The history of group 0 differs from the peers'.\n"))
+}
+
+// Truncate lets a node that has halted give up what its cluster has forgotten. The node drops those changes when it
+// starts again. Truncate changes nothing unless approve returns true. It fails with errs.Invalid if the node has
+// not halted, and with errs.Busy if it runs.
+func Truncate(data string, approve func() (bool, error)) (err error) {
+	id, err := ReadIdentity(data)
+	if err != nil {
+		return WithDiskHint(err, data)
+	}
+	lock, err := control.TakeLock(data)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, i.lock.Release()) }()
-	count := 0
-	from, _ := i.vlog.Locate(after + 1)
-	err = i.vlog.ScanMetadata(from, func(_ versionlog.LSN, r record.Record) error {
-		if r.Kind() == record.Op && r.Header().Version > after {
-			count++
+	defer func() { err = errors.Join(err, lock.Release()) }()
+	if control.Halted(data) == nil {
+		err := errs.New(errs.Invalid, "node %d has not stopped for a rollback, so it has nothing to give up", id.Node)
+		return hint.Add(err, "start it; it stops by itself if its cluster lacks changes that it has")
+	}
+	if ok, err := approve(); !ok {
+		return err
+	}
+	if exists(data, forkedName) {
+		if err := leaveFork(data); err != nil {
+			return err
 		}
-		return nil
-	})
-	state, _, viewErr := i.dir.loadView()
-	switch err := errors.Join(err, viewErr, i.vlog.Close()); {
-	case err != nil:
-		return err
-	case count == 0:
-		return errs.New(errs.Invalid, "the log has no operation after version %v", after)
-	case len(state.View.Nodes) < 2:
-		return errs.New(errs.Invalid, "node %d has no peer to fetch the rest of the log from", i.id.Node)
 	}
-	if ok, err := approve(count); !ok {
+	return (&Dir{Path: data}).forgetLandmarks()
+}
+
+// leaveFork makes all replicas of a node join their groups like new ones. Their views and epochs belong to a history
+// that the cluster does not have, and may have higher numbers than the cluster's, which would then follow them.
+// The replicas of files keep their logs, of which they drop only the part that differs.
+func leaveFork(data string) error {
+	t, err := readDiskTable(data)
+	if err != nil {
 		return err
 	}
-	return TruncateLog(data, &shards.TruncateError{After: after, Diverged: true})
+	for _, g := range t.groups() {
+		if disk := t.entry(t.Replicas[g]); !exists(disk.root()) {
+			err := errs.New(errs.Unavailable, "the disk with the replica of group %d is missing; nothing was changed", g)
+			return hint.Add(err, "mount it at %s", hint.Quote(disk.Path))
+		}
+	}
+	for _, g := range t.groups() {
+		if err := retireCopy(t.path(g)); err != nil {
+			return err
+		}
+	}
+	if len(t.Durable) > 0 {
+		t.Durable = map[ids.Group]ids.Version{}
+		if err := ReplaceFile(filepath.Join(data, disksName), t.encode()); err != nil {
+			return err
+		}
+	}
+	if err := (&Dir{Path: data}).writeLostMarker(); err != nil {
+		return err
+	}
+	if err := SetAside(data); err != nil {
+		return err
+	}
+	return createViewFile(data)
+}
+
+// forgetLandmarks makes a stopped node accept any history that its cluster continues with.
+func (d *Dir) forgetLandmarks() error {
+	for _, name := range []string{SeenName, StoredName, forkedName, control.HaltedName} {
+		if err := d.remove(name); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"strings"
 	"syscall"
 	"time"
 
@@ -48,6 +49,9 @@ func (m *Manager) Connect(listener net.Listener, events fabric.Events) (Network,
 		Hello: func() []byte { return m.hello().encode() },
 		Check: m.checkHello,
 		Refused: func(peer ids.NodeID, reason string) {
+			if strings.Contains(reason, outvoted) {
+				m.stopOutvoted(peer)
+			}
 			m.links.recordRefusal(peer, fmt.Sprintf("node %d rejects this node: %s", peer, reason))
 		},
 	}
@@ -68,6 +72,8 @@ func (m *Manager) hello() hello {
 		Clock:       hlc.FromTime(m.clock.Time()),
 		ClockReport: m.clock.Report(m.engine.Serving()),
 		Incarnation: m.data.Incarnation,
+		Landmark:    m.engine.Landmark(),
+		Serving:     m.engine.Serving(),
 	}
 	if h.Authority == "" {
 		h.Members = m.data.Identity.Members
@@ -88,6 +94,9 @@ func (m *Manager) checkHello(peer ids.NodeID, b []byte) error {
 			theirs = theirs.expectCorrection(ours).discountQueueing(ours)
 		}
 		err = ours.check(peer, theirs, time.Duration(m.cfg.MaxSkew))
+	}
+	if err == nil {
+		err = m.checkHistory(peer, theirs)
 	}
 	if err == nil {
 		err = m.links.checkIncarnation(peer, theirs)

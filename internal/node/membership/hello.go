@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/internal/linux/clock"
 )
 
@@ -25,6 +26,9 @@ type hello struct {
 	Clock       hlc.Timestamp `json:"clock"`
 	ClockReport clock.Report  `json:"clock_report,omitzero"`
 	Incarnation uint32        `json:"incarnation,omitempty"` // see ND3
+
+	Landmark landmark.Landmark `json:"landmark,omitzero"` // of the root group
+	Serving  bool              `json:"serving,omitempty"` // the node is part of a quorum
 }
 
 // encode returns the wire form of h.

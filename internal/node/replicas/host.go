@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/fabric/mux"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/internal/leaf/tasks"
 	"dfs/shards"
 	"dfs/shards/arbiter"
@@ -44,6 +45,11 @@ type Config struct {
 	// has met damage that no replica can get around, and the router would repeat it for ever. Or a replica has
 	// differed from its group, and the kernel may have cached its wrong answers.
 	OnUnreliable func(error)
+	// Stored, if set, keeps the landmarks of the node's replicas across restarts.
+	Stored *landmark.Set
+	// OnRolledBack, if set, is called when a replica has durable operations that its group has forgotten. The
+	// replica keeps them, and does not start again.
+	OnRolledBack func(error)
 	// Mark and Revive are the methods of rebalance.Controller. Only a rewind needs them.
 	Mark   func(context.Context, *group.Replica) (uint64, error)
 	Revive func(ctx context.Context, others []ids.Subgroup, mark uint64) error
@@ -87,6 +93,12 @@ func New(cfg Config) *Host {
 	}
 	if cfg.OnUnreliable == nil {
 		cfg.OnUnreliable = func(error) {}
+	}
+	if cfg.Stored == nil {
+		cfg.Stored = landmark.NewSet()
+	}
+	if cfg.OnRolledBack == nil {
+		cfg.OnRolledBack = func(error) {}
 	}
 	if cfg.RunEngine == nil {
 		cfg.RunEngine = func(ctx context.Context, r *Replica) error { return r.Engine.Run(ctx) }

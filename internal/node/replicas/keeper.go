@@ -273,6 +273,7 @@ type registered struct {
 
 	input     arbiter.Input
 	disk      ids.Disk        // on which this node should have its replica
+	groups    int             // of the cluster
 	abandoned []ids.NodeID    // whose replica the operator has given up with its disk
 	decoded   <-chan struct{} // identifies the snapshot from which those came
 }
@@ -286,6 +287,7 @@ func (r *registered) read() (arbiter.Input, <-chan struct{}) {
 		record, _ := registry.Get[arbiter.Record](snapshot, arbiter.Key(r.id))
 		g, listed := layout.Group(r.id)
 		r.decoded, r.disk = changed, g.Disks[r.host.cfg.Self]
+		r.groups = len(layout.Groups)
 		r.input = arbiter.Input{
 			Known: snapshot != nil, Record: record, Wanted: g.Nodes, Gone: !listed && r.id <= layout.LastGroup,
 		}

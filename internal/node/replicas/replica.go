@@ -9,6 +9,7 @@ import (
 	"dfs/internal/fabric/mux"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/datadir"
 	"dfs/shards"
@@ -24,12 +25,13 @@ type Replica struct {
 	Storage *datadir.Storage // opened by that Store
 	Logger  *slog.Logger
 
-	sole       bool          // the group has no other replica, as far as the supervisor knows
-	tolerated  error         // see Repairs
-	served     atomic.Bool   // the engine has been in a view
-	hidden     bool          // it runs only for Host.rewind
-	rolledBack bool          // Dir.Open has found that the replica is an old copy
-	since      hlc.Timestamp // if hidden: it had all changes up to here
+	sole       bool              // the group has no other replica, as far as the supervisor knows
+	tolerated  error             // see Repairs
+	served     atomic.Bool       // the engine has been in a view
+	hidden     bool              // it runs only for Host.rewind
+	rolledBack bool              // Dir.Open has found that the replica is an old copy
+	since      hlc.Timestamp     // if hidden: it had all changes up to here
+	has        landmark.Landmark // one that the log is known to have; only for the supervisor
 	standing   atomic.Pointer[arbiter.Standing]
 	changed    func() // tells the supervisor and the keeper about a new standing
 
@@ -62,6 +64,8 @@ func (r *Replica) open(h *Host, g ids.Group, epoch uint32, start arbiter.Action)
 	c.Self.Node, c.Nodes, c.Join = h.cfg.Self, h.peers(start.Record.Nodes), start.Join
 	c.Machine, c.Imports, c.Logger = machine, true, r.Logger
 	c.FirstEpoch = epoch == 1
+	c.Landmark = h.cfg.Stored.Get(g)
+	c.OnLandmark = func(l landmark.Landmark) { h.cfg.Stored.Note(g, l) }
 	clearMarker := sync.OnceFunc(func() {
 		r.tasks.Go(func() {
 			if err := r.dir.ClearLostMarker(); err != nil {

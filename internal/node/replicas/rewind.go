@@ -66,8 +66,8 @@ func (k *supervisor) mustRewind() bool { return k.state.Rewind != 0 && k.state.R
 func (h *Host) rewind(ctx context.Context, r *Replica) {
 	r.Logger.Warn("continuing from a replica that was out of date; later changes in this group are lost",
 		"after", r.since)
-	err := errReassigned
-	for errors.Is(err, errReassigned) {
+	err := registry.NoteGivenUp(ctx, h.cfg.Registry)
+	for again := err == nil; again; again = errors.Is(err, errReassigned) {
 		err = h.tryRewind(ctx, r)
 	}
 	if err == nil {

@@ -2,6 +2,7 @@ package replicas
 
 import (
 	"context"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -46,6 +47,8 @@ type Dir interface {
 	Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error
 	SetRewind(epoch uint32, since hlc.Timestamp) error
 	ClearLostMarker() error
+	// Distrust marks a replica that is not open as an old copy, and logs what the operator can do.
+	Distrust(log *slog.Logger) error
 	// Delete removes the replica, and its entry in the Store.
 	Delete() error
 	// NoteDurable tells the Store, now and then, that the log is durable up to a version.
@@ -145,13 +148,20 @@ func (d *diskDir) Open(r *Replica, c *shards.Config) (err error) {
 	if err := d.Close(); err != nil {
 		return err
 	}
+	if err := d.Distrust(r.Logger); err != nil {
+		return err
+	}
+	r.Storage, r.rolledBack = &datadir.Storage{}, true
+	return d.Open(r, c)
+}
+
+func (d *diskDir) Distrust(log *slog.Logger) error {
 	if err := d.MarkRolledBack(); err != nil {
 		return err
 	}
 	why := d.LogLostError(d.Identity.Node)
-	r.Logger.Error("the disk has been rolled back", "err", why, "hint", hint.Of(why))
-	r.Storage, r.rolledBack = &datadir.Storage{}, true
-	return d.Open(r, c)
+	log.Error("the disk has been rolled back", "err", why, "hint", hint.Of(why))
+	return nil
 }
 
 func (d *diskDir) TruncateLog(cut *shards.TruncateError) error {

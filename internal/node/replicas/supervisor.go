@@ -57,6 +57,9 @@ type supervisor struct {
 	damagedUntil time.Duration
 	repairs      Repairs
 	postponed    *Failure // its repair waits for the registry
+
+	diverged   *shards.DivergenceError // the group lacks the replica's landmark; see judgeDivergence
+	landmarkAt time.Duration           // when registerLandmark may write again
 }
 
 // startSupervisor starts a supervisor, or returns nil if the group has no replica on a disk that works. It
@@ -123,6 +126,10 @@ func (k *supervisor) step(ctx context.Context) (gone bool, err error) {
 	if k.replica != nil && k.replica.Engine.Err() != nil { // its standing is void
 		return false, k.reap()
 	}
+	if k.diverged != nil {
+		k.judgeDivergence(ctx)
+		return false, nil
+	}
 	if k.postponed != nil {
 		if snapshot, changed := k.host.cfg.Registry.Snapshot(); snapshot == nil {
 			k.scheduler.Select(ctx, 0, changed, nil, nil)
@@ -146,6 +153,7 @@ func (k *supervisor) step(ctx context.Context) (gone bool, err error) {
 		return action.Kind == arbiter.Delete && err == nil, err
 	}
 	k.tend(in)
+	k.registerLandmark(ctx, in)
 	return false, k.wait(ctx, in, registryChanged)
 }
 
@@ -157,6 +165,7 @@ func (k *supervisor) input() (arbiter.Input, <-chan struct{}) {
 	in.RolledBack, in.Replacing = k.state.RolledBack, k.host.cfg.Store.Place(k.id).Replacing
 	if k.replica != nil {
 		in.Standing = k.replica.standing.Load()
+		in.LacksLandmark = k.lacksLandmark(in)
 	}
 	return in, registryChanged
 }
@@ -166,7 +175,7 @@ var errEmpty = errors.New("it has lost its data, and no other current replica ha
 	"if all have lost theirs, see what dfs node remove --force --dry-run says about their nodes")
 
 // errRolledBack is errEmpty for a replica that is an old copy.
-var errRolledBack = errors.New("its disk is an old copy, and no current replica has answered; " +
+var errRolledBack = errors.New("it has been rolled back: its disk is an old copy, and no current replica has answered; " +
 	"start one, or see the hint in the log of this node")
 
 // errReplacing is the state of a replacement whose group has lost all members.
@@ -265,6 +274,12 @@ func (k *supervisor) execute(ctx context.Context, in arbiter.Input, a arbiter.Ac
 		k.log.Warn("rebuilding the replica from its peers")
 		k.damagedUntil, k.repairs = 0, Repairs{}
 		return k.dir.Discard()
+	case arbiter.Distrust:
+		k.replica.stop()
+		if err := k.reap(); err != nil {
+			return err
+		}
+		return k.dir.Distrust(k.log)
 	case arbiter.Delete:
 		k.log.Info("deleting the replica")
 		k.state, k.damagedUntil = nil, 0
@@ -337,6 +352,9 @@ func (k *supervisor) repair(r *Replica, cause error) error {
 	k.state = nil
 	if cause == nil || errors.Is(cause, shards.ErrSalvaged) {
 		return closeErr
+	}
+	if errors.Is(cause, errs.RolledBack) && errors.As(cause, &k.diverged) {
+		return nil
 	}
 	if k.dir.Blame(nil) { // the files may be intact, and must stay as they are
 		return cause

@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog"
@@ -30,6 +31,7 @@ type Hashes struct {
 // Log is the part of *versionlog.Log that Hashes reads.
 type Log interface {
 	ScanMetadata(from versionlog.LSN, fn func(versionlog.LSN, record.Record) error) error
+	FindVersion(v ids.Version) (hlc.Timestamp, bool, error)
 	Locate(v ids.Version) (versionlog.LSN, ids.Version)
 	CompactionHorizon() (from versionlog.LSN, after ids.Version)
 }
@@ -59,6 +61,9 @@ func (h Hashes) Extend(tx *index.Tx, p Prefix, r record.Record) Prefix {
 	next := wire.PositionOf(r.Header())
 	if _, before := h.log.Locate(next.Version); before == p.Version { // r is the first of its segment
 		Set(tx, hashAtKey(before), p.Hash)
+	}
+	if next.Version.View() != p.Version.View() {
+		noteNewView(tx, p.Position, next)
 	}
 	return Prefix{next, r.Chain(p.Hash)}
 }

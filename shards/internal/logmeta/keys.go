@@ -17,6 +17,8 @@ const (
 	KeyOrder   = "order"   // last version u64, its timestamp u64, durable time u64
 	KeyHash    = "hash"    // running hash u64 of the log up to the last version
 	keyHashAt  = "hash."   // + version u64 that precedes a segment: running hash u64 up to it
+	keyBegan   = "began."  // + view u64: timestamp u64 of its first operation
+	keyEnded   = "ended."  // + view u64: version u64 and timestamp u64 of its last one, once a later view has one
 	KeyMissing = "lacks"   // LSN u64, version u64 from which records may lack their data
 	KeyErased  = "erased"  // label of the last erasure
 	keyCopy    = "copy."   // + LSN u64 of a metadata-only record: LSN u64 of its copy

@@ -74,7 +74,8 @@ func (m Digest) Encode() []byte {
 
 // Encode implements Message.
 func (m FetchReq) Encode() []byte {
-	return encoder{msgFetchReq}.u64(m.Ballot).version(m.After.Version).u64(uint64(m.After.Time)).u64(m.Hash)
+	e := encoder{msgFetchReq}.u64(m.Ballot).version(m.After.Version).u64(uint64(m.After.Time)).u64(m.Hash)
+	return e.version(m.Landmark.Version).u64(uint64(m.Landmark.Time))
 }
 
 // Encode implements Message.
@@ -142,7 +143,9 @@ func (d *decoder) message(kind byte) Message {
 	case msgDigest:
 		return Digest{d.compare(), d.version(), d.u64(), d.u64()}
 	case msgFetchReq:
-		return FetchReq{d.u64(), Position{d.version(), hlc.Timestamp(d.u64())}, d.u64()}
+		return FetchReq{
+			d.u64(), Position{d.version(), hlc.Timestamp(d.u64())}, d.u64(), Position{d.version(), hlc.Timestamp(d.u64())},
+		}
 	case msgFetchResp:
 		m := FetchResp{Ballot: d.u64(), After: d.version(), Status: FetchStatus(d.Byte())}
 		if m.Status.Truncates() {

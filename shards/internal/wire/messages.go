@@ -77,6 +77,8 @@ type FetchReq struct {
 	Ballot uint64 // number of the view change's ballot, or ForCatchUp, or ForGapRepair
 	After  Position
 	Hash   uint64 // running hash of the sender's log up to After; unused with ForGapRepair
+	// Landmark is the sender's latest one, or zero. See FetchForgotten.
+	Landmark Position
 }
 
 // Values of FetchReq.Ballot outside of a view change.
@@ -107,6 +109,7 @@ const (
 	FetchCompacted  FetchStatus = 3 // the records were compacted away; use state transfer
 	FetchSourceEnds FetchStatus = 4 // the source's log ends at Common
 	FetchDiverged   FetchStatus = 5 // the source has version After, but other operations up to it
+	FetchForgotten  FetchStatus = 6 // like FetchCompacted, but the source's history lacks the landmark
 )
 
 // Truncates reports whether the requester's log has a suffix that the source's lacks.

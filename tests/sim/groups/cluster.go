@@ -73,6 +73,7 @@ type cluster struct {
 	takeovers, truncations int
 	rewound                bool // a replica that was out of date has tried to take over
 	namespaceLost          bool // and was older than the arrival of the namespace
+	rolledBack             bool // machines have been restored from snapshots
 }
 
 func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients int) *cluster {

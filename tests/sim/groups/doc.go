@@ -76,6 +76,11 @@
 //
 //	go test ./tests/sim/groups -run TestDisasters -args -seeds=2000
 //
+// # Rollbacks
+//
+// TestImages restores all nodes, or a majority, from images of running or of stopped machines (rollback.go). The
+// clients and the other nodes return at once, or after the cluster has passed the versions that they know.
+//
 // # Limits
 //
 // The simulator has its own code for what package node does to start a node, for the data directory,
@@ -145,4 +150,8 @@
 //	GS30 A replica that is out of date takes over only if all current ones are lost for good.
 //	GS31 Every rotation of the keys finishes, and locks no remaining node out. All nodes then have the same
 //	     authority, and keys that they have not used under an earlier one.
+//	GS32 No node or client reports a rollback unless there was one.
+//	GS33 A client never reads an older state than it has synced, even after a rollback and its own restart.
+//	GS34 A node that was not rolled back keeps every operation that it knows to have been durable.
+//	GS35 A group that was rolled back does not serve under a registry that knows of its later state.
 package groups

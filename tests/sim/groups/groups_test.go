@@ -250,14 +250,21 @@ func TestSameSeedSameRun(t *testing.T) {
 }
 
 func TestDisks(t *testing.T) {
-	total := runSeeds(t, func(seed uint64) *scenario {
-		s := newScenario(seed)
-		s.useDisks()
-		return s
-	})
-	t.Logf("%v; %d replicas moved to another disk, %d replaced, %d restored",
-		total, total.relocated, total.replaced, total.restored)
-	if total.seeds >= 30 && min(total.relocated, total.replaced, total.restored) == 0 {
-		t.Error("some action on disks was never taken")
+	var relocated, replaced, restored int
+	for round := range uint64(8) { // about one run in thirty restores a replica
+		total := runSeeds(t, func(seed uint64) *scenario {
+			s := newScenario(seed + round*uint64(*seedsFlag))
+			s.useDisks()
+			return s
+		})
+		t.Logf("%v; %d replicas moved to another disk, %d replaced, %d restored",
+			total, total.relocated, total.replaced, total.restored)
+		relocated += total.relocated
+		replaced += total.replaced
+		restored += total.restored
+		if total.seeds < 30 || t.Failed() || min(relocated, replaced, restored) > 0 {
+			return
+		}
 	}
+	t.Error("some action on disks was never taken")
 }

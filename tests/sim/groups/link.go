@@ -42,7 +42,7 @@ func (p *process) dial(to ids.NodeID) {
 	p.dialing[to] = true
 	p.after(p.c.delay(4*p.c.link+time.Millisecond), func() {
 		node := p.c.node(to).process
-		if node == nil || p.c.now() < p.cutOffUntil || !p.compareClocks(node) {
+		if node == nil || node.recovering || p.c.now() < p.cutOffUntil || !p.compareClocks(node) {
 			p.after(50*time.Millisecond, func() { delete(p.dialing, to) })
 			return
 		}

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/fabric/mux"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/internal/node/rebalance"
 	"dfs/internal/node/replicas"
 	"dfs/internal/streams/hub"
@@ -48,6 +49,7 @@ func (p *process) startNode() {
 		Removed:   func(id ids.NodeID) bool { return p.view.ID > 0 && !p.view.Configured(id) },
 		Abandoned: rebalance.Abandoned,
 		Mark:      p.placement.Mark, Revive: p.placement.Revive,
+		Stored: p.stored, OnRolledBack: func(err error) { p.fenced = err; p.wake() },
 		Scheduler: scheduler, RunEngine: p.runEngine,
 	})
 	if c.hubs {
@@ -71,6 +73,9 @@ func (p *process) startNode() {
 	p.spawn(func() { p.registry.Run(ctx) })
 	p.spawn(func() { p.placement.Run(ctx) })
 	p.spawn(func() { host.Run(ctx) })
+	if p.recovering {
+		p.spawn(p.finishRecovery)
+	}
 }
 
 // connect attaches the node to the network. It refuses a peer whose clock differs too much.
@@ -139,6 +144,8 @@ func (p *process) openRoot() {
 			p.hub.OnView(v)
 		}
 	}
+	cfg.Landmark = p.stored.Get(group.Root)
+	cfg.OnLandmark = func(l landmark.Landmark) { p.stored.Note(group.Root, l) }
 	p.root = p.openReplica(group.Root, &cfg)
 	engine, err := shards.New(cfg)
 	if err != nil {

@@ -13,10 +13,13 @@ import (
 	"dfs/internal/fabric/mux"
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/internal/linux/clock"
 	"dfs/internal/node/rebalance"
 	"dfs/internal/streams/hub"
+	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/registry"
 	"dfs/shards/router"
@@ -39,6 +42,9 @@ type machine struct {
 	step       time.Duration // a further error of the system clock
 	boots      int           // power failures so far
 	clockState clock.State
+
+	seen, stored *landmark.Set // of its routers and of its replicas; nil before the first start
+	recovering   bool          // see finishRecovery
 
 	costs
 	cpu, disk resource
@@ -99,6 +105,10 @@ func (m *machine) start() {
 		c.net.At(int64(m.offUntil), m.start)
 		return
 	}
+	if m.seen == nil {
+		m.seen = landmark.NewSet()
+		m.stored = landmark.NewSet()
+	}
 	m.incarnation++
 	c.note(m.id, "starts incarnation %d", m.incarnation)
 	p := &process{machine: m, dialing: map[ids.NodeID]bool{}, held: map[ids.NodeID][][]byte{}}
@@ -108,6 +118,7 @@ func (m *machine) start() {
 		Self: m.id, Incarnation: m.incarnation, Shards: c.engine.Shards, Send: p.send, Dial: p.dial,
 		OnFenced: func(err error) { p.fenced = err; p.wake() }, Query: fsstore.Query, Fences: fenceRegistry{p},
 		Logger: p.logger(), ImportBytes: c.importBytes,
+		Seen: m.seen, GivenUp: func() hlc.Timestamp { return p.registry.GivenUp() },
 		Monotonic: c.now, Scheduler: p.scheduler(),
 	})
 	if m.id.IsClient() {
@@ -277,6 +288,11 @@ func (p *process) exited() bool {
 		return false
 	}
 	p.c.note(p.id, "exits: %v, %v", err, p.fenced)
+	if cause := errors.Join(err, p.fenced); errors.Is(cause, errs.RolledBack) ||
+		errors.As(cause, new(*shards.DivergenceError)) {
+		p.halt(cause)
+		return true
+	}
 	if p.fenced != nil {
 		p.c.onFenced(p, p.fenced)
 	}
@@ -319,6 +335,8 @@ func (h *logHandler) Handle(_ context.Context, r slog.Record) error {
 		h.p.c.namespaceLost = true
 	} else if errors.Is(err, errs.Fenced) && h.p.router.Err() != nil {
 		// A rewind needs the router. It is repeated after the restart that the fence causes.
+	} else if errors.As(err, new(*shards.DivergenceError)) {
+		// The process halts, unless the operator has given up what the group lacks.
 	} else if r.Level >= slog.LevelError && !errors.Is(err, errDiskFull) && !h.p.c.refusesClock(line.String()) {
 		fail("%s logged an error in group %d: %v", name(h.p.id), h.group, line)
 	}

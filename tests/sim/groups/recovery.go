@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"context"
 	"slices"
 	"time"
 
@@ -86,6 +87,8 @@ func (d *disaster) recover(registries map[ids.NodeID]registry.Snapshot) {
 			return
 		}
 		root.state = root.state.Without(d.loss.gone)
+		d.node(id).seen = nil
+		d.node(id).recovering = true
 	}
 	for key, e := range d.registry.entries {
 		knows := func(id ids.NodeID) bool { return registries[id][key].Revision >= e.Revision }
@@ -98,4 +101,12 @@ func (d *disaster) recover(registries map[ids.NodeID]registry.Snapshot) {
 		d.registry = &snapshot{entries: registry.Snapshot{}, records: map[ids.Group]arbiter.Record{}}
 	}
 	d.then(d.delay(500*time.Millisecond), func() {}) // the faults and the workload go on for a while
+}
+
+// finishRecovery is the part of a node's first start after a recovery that its clients wait for.
+func (p *process) finishRecovery() {
+	for registry.NoteGivenUp(context.Background(), p.registry) != nil {
+		p.sleep(100 * time.Millisecond)
+	}
+	p.recovering = false
 }

@@ -26,6 +26,7 @@ type store struct {
 	checkpoint     *index.Mem
 	checkpointUpTo ids.Version
 	logLost        bool
+	distrusted     bool     // it is marked as an old copy
 	opened         *replica // the latest run
 }
 
@@ -64,6 +65,7 @@ type dir struct {
 func (d *dir) State() (state datadir.GroupState, _ error) {
 	if s := d.p.stores[d.g]; s != nil {
 		state.Epoch, state.Formed, state.Rewind, state.Since = s.epoch, s.state.View.ID > 0, s.rewind, s.since
+		state.RolledBack = s.distrusted
 	}
 	return state, nil
 }
@@ -128,6 +130,7 @@ func (d *dir) Delete() error {
 
 func (d *dir) ClearLostMarker() error {
 	d.p.stores[d.g].logLost = false
+	d.p.stores[d.g].distrusted = false
 	return nil
 }
 
