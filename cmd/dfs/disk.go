@@ -116,8 +116,8 @@ func (d newDisks) requests(c node.Config) (all []datadir.NewDiskRequest) {
 }
 
 // check precedes the creation of the node.
-func (d newDisks) check(c node.Config, joins bool) error {
-	return datadir.CheckDisks(absolute(c.Data), d.requests(c), joins)
+func (d newDisks) check(c node.Config, continues bool) error {
+	return datadir.CheckDisks(absolute(c.Data), d.requests(c), continues)
 }
 
 // add follows it.

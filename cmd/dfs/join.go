@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/linux/systemd"
 	"dfs/internal/node"
+	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
 
 	"github.com/spf13/cobra"
@@ -44,7 +45,11 @@ func newJoin(e *env) *cobra.Command {
 			if err := disks.check(c, true); err != nil {
 				return refused{err}
 			}
-			made, err := membership.Join(cmd.Context(), args[0], c)
+			found, err := datadir.FindManifest(disks.requests(c))
+			if err != nil {
+				return refused{err}
+			}
+			made, err := membership.Rejoin(cmd.Context(), args[0], c, found.Manifest)
 			if err != nil {
 				return refused{err}
 			}
@@ -59,6 +64,7 @@ func newJoin(e *env) *cobra.Command {
 			if err := disks.add(e, made.Config); err != nil {
 				return err
 			}
+			e.reportMissingDisks(found)
 			if start {
 				defer e.showTransfers(cmd.Context(), made.Config.Data, true)()
 				return e.serve(cmd.Context(), made.Config, "")

@@ -4,18 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/linux/systemd"
-	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
-	"dfs/internal/node/rebalance"
 
 	"github.com/spf13/cobra"
 )
@@ -213,110 +208,4 @@ dials the new address, passes it on to the others, and commits it once there is 
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
 	return cmd
-}
-
-func newNodeRecover(e *env) *cobra.Command {
-	var data string
-	var texts []string
-	var discard discardFlags
-	cmd := &cobra.Command{
-		Use:   "recover --data DIR --lost ID...",
-		Short: "Continue after most nodes, or all current replicas of a group, are lost",
-		Long: `When a majority of the nodes is lost permanently, the rest wait forever, because they cannot tell
-that from a partition. This command removes the lost nodes from a stopped node's configuration. Run
-it on every surviving node with the same list, then start them.
-
-If a majority remains, but a group has only a replica that was out of date, run it on the node of that
-replica alone. Once started, that node removes the lost ones from the cluster, like dfs node remove
---force, and the group continues from the freshest replica that is running. It removes none if one of
-them has returned by then. Nodes that list their peers in their configuration cannot remove any; run
-it on all of them.
-
-It prints the time of the last change that the node has. If the node was down before the others were
-lost, later changes are gone. Lost nodes are refused if they return, so never use this during a
-network partition. Add new machines with dfs token create and dfs join.
-
---dry-run shows what would be lost. At a terminal the command asks first. In a script, --lost counts
-as the answer.`,
-		Example: `  dfs node recover --data /var/lib/dfs --lost 2,3
-  dfs node recover --data /var/lib/dfs --lost 2,3 --dry-run`,
-		Args: needArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			if data == "" || len(texts) == 0 {
-				return usageError("for example: "+firstExample(cmd), "dfs node recover needs --data DIR and --lost ID")
-			}
-			var lost []ids.NodeID
-			for _, text := range texts {
-				id, err := parseNode(cmd, text)
-				if err != nil {
-					return err
-				}
-				lost = append(lost, id)
-			}
-			var approved bool
-			r, err := datadir.Recover(data, lost, func(r datadir.Recovered) (_ bool, err error) {
-				approved, err = e.approveNamed(cmd.Context(), discard, func() (string, error) { return recoveryEffect(r), nil })
-				return approved, err
-			})
-			if err == nil && approved {
-				e.reportRecovery(r, data)
-			}
-			return err
-		},
-	}
-	cmd.Flags().StringVar(&data, "data", "", "data directory of the stopped node")
-	cmd.Flags().StringSliceVar(&texts, "lost", nil, "ID of a lost node; repeat the flag or separate IDs by commas")
-	discard.addTo(cmd)
-	return cmd
-}
-
-// recoveryEffect says what dfs node recover would give up.
-func recoveryEffect(r datadir.Recovered) string {
-	text := fmt.Sprintf("would reduce the cluster to %s", ids.Names(r.Remaining))
-	lines := slices.Concat([]string{text}, recoveredGroups(r))
-	return strings.Join(lines, "\n") + "\nwould discard the changes that only the lost nodes have\n"
-}
-
-// recoveredGroups says how the groups of the lost nodes continue, as far as a stopped node can tell.
-func recoveredGroups(r datadir.Recovered) (lines []string) {
-	for _, g := range r.Stale {
-		lines = append(lines, fmt.Sprintf("group %d has only replicas that are out of date", g))
-	}
-	for _, g := range r.Replicas {
-		text := fmt.Sprintf("group %d: node %d has the changes up to %v", g.Group, r.Node, g.Upto)
-		if len(g.Others) > 0 {
-			text += fmt.Sprintf("; any later changes are lost, unless the replica on %s has them", ids.Names(g.Others))
-		} else {
-			text += ", and the last replica; any later changes are lost"
-		}
-		if lines = append(lines, text); g.Namespace {
-			lines = append(lines, fmt.Sprintf("group %d holds the namespace: if it has missed changes, %s",
-				g.Group, rebalance.NamespaceLoss))
-		}
-	}
-	return lines
-}
-
-// reportRecovery says what dfs node recover has done, what may be lost, and what to do next.
-func (e *env) reportRecovery(r datadir.Recovered, data string) {
-	if !r.Quorum {
-		e.say("the cluster is now %s", ids.Names(r.Remaining))
-	}
-	for _, line := range recoveredGroups(r) {
-		e.say("%s", line)
-	}
-	if r.Static {
-		e.say("remove the lost nodes from peers in its configuration")
-	}
-	if !r.Quorum && len(r.Remaining) > 1 {
-		e.say("run this on all of %s before you start any", ids.Names(r.Remaining))
-	}
-	e.say("start it with: %s", systemd.Local.Start(data))
-	if r.Quorum {
-		e.say("it then removes %s from the cluster", ids.Names(r.Lost))
-	}
-	if len(r.Stale)+len(r.Replicas) > 0 {
-		e.say("then list the files whose contents are gone: dfs lost MOUNT, or MOUNT/@snapshots/NAME")
-		e.say("other files may have the contents of the times above; keep your backups until you have checked")
-	}
 }

@@ -17,6 +17,15 @@ type JoinRequest struct {
 	CSR     []byte // PKCS #10: the public key and proof of possession
 	Address string
 	Nonce   []byte // if set, the member verifies that Address leads to the joiner
+	// Former, unless it is zero, is the node that has used the joiner's disks.
+	Former FormerNode `cbor:",omitzero"`
+}
+
+// A FormerNode names a node of any cluster.
+type FormerNode struct {
+	Cluster   string
+	Authority string // see Authority.Origin
+	Node      ids.NodeID
 }
 
 // JoinReply admits a new node. Certificates and keys are DER-encoded.
@@ -31,6 +40,7 @@ type JoinReply struct {
 	Shards       int
 	Replicas     int
 	Insecure     bool // links are not encrypted
+	Reassembling bool // the cluster is being made from the disks of JoinRequest.Former's cluster
 }
 
 // Peer is a configured node and its address (host:port).

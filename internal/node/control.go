@@ -20,6 +20,7 @@ import (
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/maintenance"
 	"dfs/internal/node/membership"
+	"dfs/internal/node/reassembly"
 	"dfs/internal/node/rebalance"
 	"dfs/internal/node/replicas"
 	"dfs/internal/rpc"
@@ -67,6 +68,9 @@ type controlAPI struct {
 
 	placement   *rebalance.Controller
 	clockKeeper *clockKeeper
+
+	reassembly *reassembly.Coordinator // nil unless the node has started for a recovery from disks
+	assembled  chan struct{}           // closed unless that is under way
 }
 
 // handler returns the handler of the control socket.
@@ -105,6 +109,7 @@ func (c *controlAPI) commands() rpc.Mux {
 	})
 
 	control.Leave.Handle(mux, c.leave)
+	control.Reassemble.Handle(mux, c.giveUpDisks)
 	control.PredictLosses.Handle(mux, c.losses)
 	control.RemoveNode.Handle(mux, func(ctx context.Context, req control.RemoveRequest) (none rpc.None, _ error) {
 		return none, c.members.RemovePeer(ctx, req, c.placement)

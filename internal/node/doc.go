@@ -20,6 +20,7 @@
 //	replicas.Host         the replicas of the other groups
 //	rebalance.Controller  plans the groups, feeds the router and moves shards
 //	membership.Manager    links to peers; joining, leaving and moving nodes
+//	reassembly.Coordinator  makes a new registry from the disks, after all data directories were lost
 //	changefeed.Feed       the change feed behind dfs watch
 //	maintenance.Tasks     retention, budgets, quotas and garbage collection
 //	shipper.Shipper       uploads the backup; intake.Intake receives one

@@ -128,6 +128,10 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		n.cleanup.push("metrics", serveMetrics(metrics, c))
 	}
 
+	survey, err := n.surveyDisks()
+	if err != nil {
+		return err
+	}
 	watching, stopWatching := context.WithCancel(context.Background())
 	n.cleanup.push("disks", func() error { stopWatching(); return nil })
 	if n.disks, err = n.data.OpenDisks(watching, n.log); err != nil {
@@ -149,6 +153,7 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 	}
 	n.isNew = len(n.disks.Groups()) == 0
 	n.attachComponents(lastView)
+	n.openReassembly(survey)
 	if err := n.connect(listener); err != nil {
 		return err
 	}

@@ -44,7 +44,6 @@ func (n *instance) finishRecovery(ctx context.Context, gap hlc.Gap) error {
 	if err := n.router.Sync(ctx); err != nil {
 		return err
 	}
-	n.api.recovering.Store(false)
 	return n.data.ClearRecovered()
 }
 

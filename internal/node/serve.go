@@ -35,7 +35,7 @@ const (
 func (n *instance) serve(ctx context.Context) error {
 	n.log.Info("starting", "data", n.data.Path, "incarnation", n.data.Incarnation)
 	_, recovered := n.data.Recovered()
-	n.api.recovering.Store(recovered)
+	n.api.recovering.Store(recovered || n.api.reassembly != nil)
 	engineCtx, stopEngine := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	n.engine.Start(n.mux.Root())
@@ -47,7 +47,9 @@ func (n *instance) serve(ctx context.Context) error {
 	n.background.Go(func() { n.api.withReplica(group.Root, func(r localReplica) { n.api.tend(engineCtx, r) }) })
 	n.background.Go(func() { n.router.Run(engineCtx) })
 	n.background.Go(func() { n.registry.Run(engineCtx) })
-	n.background.Go(func() { n.placement.Run(engineCtx) })
+	n.background.Go(func() { n.reassemble(engineCtx) })
+	n.background.Go(func() { n.whenAssembled(engineCtx, n.placement.Run) })
+	n.background.Go(func() { n.whenAssembled(engineCtx, n.keepManifest) })
 	n.background.Go(func() { n.clients.server.Run(engineCtx) })
 	n.background.Go(func() { n.rootTasks(engineCtx) })
 	n.background.Go(func() { n.api.clockKeeper.run(engineCtx) })
@@ -55,7 +57,7 @@ func (n *instance) serve(ctx context.Context) error {
 	n.background.Go(func() { n.api.intake.Run(engineCtx) })
 	n.members.Start(engineCtx)
 	var hosting sync.WaitGroup
-	hosting.Go(func() { n.host.Run(engineCtx) })
+	hosting.Go(func() { n.whenAssembled(engineCtx, n.host.Run) })
 	defer func() {
 		n.hub.Close()
 		stopEngine()
@@ -232,6 +234,11 @@ func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error
 // initialize creates the root directory if necessary, and releases the locks of earlier mounts.
 // Operations are delivered only in an open view, so it also waits for one.
 func (n *instance) initialize(ctx context.Context) error {
+	select {
+	case <-n.api.assembled:
+	case <-ctx.Done():
+		return tasks.Interrupted(ctx)
+	}
 	if err := n.awaitReplicas(ctx); err != nil {
 		return err
 	}
@@ -240,10 +247,17 @@ func (n *instance) initialize(ctx context.Context) error {
 	if missed, recovered := n.data.Recovered(); err == nil && recovered {
 		err = n.finishRecovery(ctx, hlc.Gap{After: missed.From, Before: cmp.Or(missed.Until, hlc.Latest)})
 	}
-	if err == nil && n.store.Incarnation() == n.data.Incarnation {
-		err = n.locks.releaseOwnLocks(ctx)
+	if err == nil {
+		err = n.releaseFormerHolders(ctx)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	n.api.recovering.Store(false)
+	if n.store.Incarnation() == n.data.Incarnation {
+		return n.locks.releaseOwnLocks(ctx)
+	}
+	return nil
 }
 
 // awaitReplicas waits until the node has current routes, and gives its own replicas a moment to serve, so

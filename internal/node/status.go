@@ -138,6 +138,9 @@ func (c *controlAPI) waitReason(ctx context.Context) string {
 	if !c.engine.Serving() {
 		return c.members.WaitReason()
 	}
+	if !tasks.Closed(c.assembled) {
+		return c.reassembly.Reason()
+	}
 	if failures := c.host.Failures(); len(failures) > 0 {
 		g := slices.Min(slices.Collect(maps.Keys(failures)))
 		return cmp.Or(c.replicaReason(ctx), fmt.Sprintf("the replica of group %d has failed: %v", g, failures[g]))

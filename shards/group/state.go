@@ -104,6 +104,40 @@ func StateOf(x *index.Index, g ids.Group, sub ids.Subgroup) ShardState {
 	return getShard(x.At(system, hlc.Latest), g, sub).state
 }
 
+// Holdings is what a replica has, as far as it matters for a registry that must be made anew.
+type Holdings struct {
+	Shards     map[ids.Subgroup]Holding `json:"shards"`              // those that are not Absent
+	LastNode   ids.NodeID               `json:"last_node,omitempty"` // the highest IDs that have sent an operation
+	LastClient ids.NodeID               `json:"last_client,omitempty"`
+	Skipped    uint32                   `json:"skipped,omitempty"` // see SkipCounter
+}
+
+// A Holding is the state of a subgroup in a replica, and the ID of the move that has led to that state, or 0.
+type Holding struct {
+	State ShardState `json:"state"`
+	Move  uint64     `json:"move,omitempty"`
+}
+
+// HoldingsOf reads the index of a replica of g, in a cluster with a number of data shards.
+func HoldingsOf(x *index.Index, g ids.Group, dataShards int) Holdings {
+	own := x.At(system, hlc.Latest)
+	h := Holdings{Shards: map[ids.Subgroup]Holding{}, Skipped: fenceOf(own, SkipCounter)}
+	for sub := range ids.Subgroup(dataShards + 1) {
+		if s := getShard(own, g, sub); s.state != Absent {
+			h.Shards[sub] = Holding{s.state, s.move}
+		}
+	}
+	own.Scan([]byte{tableLane}, []byte{tableLane + 1}, func(key, _ []byte) bool {
+		if origin := ids.NodeID(binary.BigEndian.Uint32(key[1:])); origin.IsClient() {
+			h.LastClient = max(h.LastClient, origin)
+		} else {
+			h.LastNode = max(h.LastNode, origin)
+		}
+		return true
+	})
+	return h
+}
+
 var skippedKey = []byte{tableSkipped}
 
 // skip records that the operation at a timestamp did not reach the application (GR6), and returns

@@ -30,4 +30,5 @@
 //	    the old one has ended.
 //	F11 After machines are restored from snapshots, no descriptor reaches another file, and no node drops a synced
 //	    change without the operator's word.
+//	F12 The disks of the nodes are enough to get all files back, with their history, snapshots and quotas.
 package faults

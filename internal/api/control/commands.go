@@ -53,6 +53,8 @@ var (
 	// PredictLosses is a dry run of RemoveNode or Leave. It returns sentences on the groups that would
 	// lose changes or are down.
 	PredictLosses = Command[LossesRequest, []string]{"losses", LongTimeout, false}
+	// Reassemble lets a recovery from disks go on without some of them, or only says what that would lose.
+	Reassemble = Command[ReassembleRequest, Reassembly]{"reassemble", LongTimeout, true}
 	// MoveNode changes the address of a node.
 	MoveNode = Command[MoveRequest, MoveReply]{"move", LongTimeout, true}
 	// RotateKeys replaces the certificate authority and the keys of the nodes. Its argument lists the nodes

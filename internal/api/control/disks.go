@@ -3,6 +3,7 @@ package control
 import (
 	"time"
 
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
@@ -51,4 +52,19 @@ type DiskProgress struct {
 	Left     bool   `json:"left"`
 	Wiped    bool   `json:"wiped,omitempty"`    // it has left, and the node has deleted its files from it
 	Obstacle string `json:"obstacle,omitempty"` // why the last attempt to move some replica has failed
+}
+
+// A ReassembleRequest is the argument of Reassemble.
+type ReassembleRequest struct {
+	Lost   []ids.NodeID // the nodes whose disks will not return
+	Commit bool         // otherwise nothing changes
+	Losses []string     // with Commit: Reassembly.Losses, as the operator has seen them
+}
+
+// A Reassembly says what a recovery from disks gives up.
+type Reassembly struct {
+	Missing []ids.NodeID  // the nodes that it leaves out
+	Losses  []string      // sentences on the changes that are known to be lost
+	Notes   []string      // sentences on disks and replicas that are missing or unusable
+	Since   hlc.Timestamp // unless it is 0, the missing nodes may have made changes after this time
 }

@@ -245,3 +245,21 @@ func (s *Server) findToken(ctx context.Context, which string) (digest string, ab
 	}
 	return digest, absent, hint.Add(err, "dfs token list")
 }
+
+// ReserveIDs keeps new clients from getting the IDs up to last, which may be 0. The groups remember the clients of a
+// registry that was lost, and would take a new client for the one that had its ID.
+func (s *Server) ReserveIDs(ctx context.Context, last ids.NodeID) error {
+	if last == 0 {
+		return nil
+	}
+	return registry.Update(ctx, s.cfg.Registry, recordKey(last), func(r *record) (*record, error) {
+		if r == nil {
+			r = &record{ID: last, Revoked: true}
+			r.enter(control.ClientUnmounted, 0, s.cfg.Clock())
+		}
+		return r, nil
+	})
+}
+
+// LastID returns the highest ID of a client, or 0.
+func (s *Server) LastID() ids.NodeID { return s.roll().last }

@@ -46,6 +46,10 @@ func missingIdentity(dir string) error {
 	if exists(dir, segmentsName) && exists(dir, incarnationName) {
 		return damagedIdentity(dir, "is missing")
 	}
+	if m := readManifest(dir); m != nil {
+		err := errs.New(errs.NotFound, "%s is not a data directory, but part of a disk of %v", dir, m.Owner)
+		return recoverHint(err, m.Owner, filepath.Dir(filepath.Clean(dir)))
+	}
 	err := errs.New(errs.NotFound, "%s is not a data directory of dfs", dir)
 	if exists(dir, keysName, nodeKeyName) {
 		return hint.Add(err, "dfs init or dfs join did not finish there: run that command again")

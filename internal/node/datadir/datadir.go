@@ -177,11 +177,20 @@ func LockEmpty(dir string) (*control.Lock, error) {
 		lock.Release()
 		return nil, WithDiskHint(err, dir)
 	}
-	if err := checkEmpty(dir, keysName, ConfigName, rosterName); err != nil {
+	if err := checkEmpty(dir, unfinished(dir)...); err != nil {
 		lock.Release()
 		return nil, WithDiskHint(err, dir)
 	}
 	return lock, nil
+}
+
+// unfinished returns the names that an interrupted init, join or recovery may have left in a directory.
+func unfinished(dir string) []string {
+	names := []string{keysName, ConfigName, rosterName, reassemblyName}
+	if !exists(dir, segmentsName) {
+		names = append(names, incarnationName)
+	}
+	return names
 }
 
 // LockForInit is LockEmpty for the first node of a cluster, but also accepts the directory of a standalone

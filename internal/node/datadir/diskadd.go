@@ -29,19 +29,24 @@ const MaxDisks = 33
 
 const (
 	rootPrefix = "dfs-"  // of DiskEntry.Root
-	labelName  = "label" // the file in that directory with the diskLabel
+	labelName  = "label" // the file in that directory with the Label
 )
 
-// A diskLabel says to which node a disk belongs. It holds no secret.
-type diskLabel struct {
+// A Label says to which node a disk belongs. It holds no secret.
+type Label struct {
 	Format    int        `json:"format"`
 	Cluster   string     `json:"cluster"`
 	Authority string     `json:"authority,omitempty"`
 	Node      ids.NodeID `json:"node"`
 }
 
-func (id Identity) label() diskLabel {
-	return diskLabel{dataformat.Current, id.Cluster, id.Authority, id.Node}
+// String names the node and its cluster.
+func (l Label) String() string {
+	return fmt.Sprintf("node %d of a cluster called %q", l.Node, l.Cluster)
+}
+
+func (id Identity) label() Label {
+	return Label{dataformat.Current, id.Cluster, id.Authority, id.Node}
 }
 
 // A NewDiskRequest names a directory to use as a disk.
@@ -77,13 +82,13 @@ func (t *diskTable) examine(id Identity, req NewDiskRequest) (c candidate, err e
 		return c, hint.Add(errs.Wrap(errs.Invalid, err, "read the disk"), "mount the disk there first")
 	}
 	for _, e := range entries {
-		var label diskLabel
+		var label Label
 		text, err := os.ReadFile(filepath.Join(c.path, e.Name(), labelName))
 		switch i := slices.IndexFunc(t.Disks, func(d DiskEntry) bool { return d.Root == e.Name() }); {
 		case slices.Contains(t.GivenUp, e.Name()):
 			err := errs.New(errs.NotPermitted, "the replicas on %s have been given up, and dfs cannot take them back", c.path)
-			return c, hint.Add(err, "they may be the last copy of the files that dfs lost lists; "+
-				"to destroy them and use the disk again, delete %s", hint.Quote(filepath.Join(c.path, e.Name())))
+			return c, hint.Add(err, "keep this disk, which may have the last copy of the files that dfs lost lists, "+
+				"and add an empty one")
 		case i >= 0 && t.Disks[i].Path != c.path && !t.Disks[i].Abandoned && exists(t.Disks[i].root()):
 			err := errs.New(errs.Exists, "%s is disk %d or a copy of it, and that is in use at %s",
 				c.path, t.Disks[i].Number, t.Disks[i].Path)
@@ -92,11 +97,8 @@ func (t *diskTable) examine(id Identity, req NewDiskRequest) (c candidate, err e
 		case i >= 0:
 			return candidate{c.path, e.Name(), t.Disks[i].Path != c.path}, nil
 		case !strings.HasPrefix(e.Name(), rootPrefix) || err != nil || json.Unmarshal(text, &label) != nil:
-		case label != id.label() || c.root != "":
-			err := errs.New(errs.Exists, "%s has data of another node: node %d of a cluster called %q",
-				c.path, label.Node, label.Cluster)
-			return c, hint.Add(err, "name another disk; to destroy that data, if no cluster needs it, delete %s",
-				hint.Quote(filepath.Join(c.path, e.Name())))
+		case !t.owns(id, label, filepath.Join(c.path, e.Name())) || c.root != "":
+			return c, recoverHint(errs.New(errs.Exists, "%s has data of another node: %v", c.path, label), label, c.path)
 		default:
 			c.root = e.Name()
 		}
@@ -104,13 +106,21 @@ func (t *diskTable) examine(id Identity, req NewDiskRequest) (c candidate, err e
 	if len(t.Disks) == MaxDisks {
 		return c, errs.New(errs.TooLarge, "a node can have %d disks besides its data directory", MaxDisks-1)
 	}
-	if !req.Force {
+	if !req.Force && (c.root == "" || t.former == nil) { // a former disk was accepted once
 		err = t.checkOwnFilesystem(c.path)
 	}
 	if err == nil && c.root == "" {
 		err = checkDiskSpace(c.path, newNodeSpace)
 	}
 	return c, err
+}
+
+// owns reports whether the root of a disk, which has a label, belongs to the node id or to the one that it continues.
+func (t *diskTable) owns(id Identity, label Label, root string) bool {
+	if m := readManifest(root); m != nil { // it is written first
+		label = m.Owner
+	}
+	return label == id.label() || t.former != nil && label == *t.former
 }
 
 // checkOwnFilesystem fails if a directory is on the filesystem of one of the disks, whose space the node would
@@ -229,8 +239,7 @@ func (t *diskTable) checkNoReplicas(c candidate) error {
 	groups, err := listGroups(root)
 	if len(groups) > 0 {
 		err = hint.Add(errs.New(errs.Exists, "%s has replicas from an earlier life of this node", c.path),
-			"to keep their data, stop the node and repeat this command; "+
-				"to destroy it, if dfs status says ok and dfs lost lists nothing, delete %s", hint.Quote(root))
+			"they may be the last copy of some files: stop the node and repeat this command, which keeps them")
 	}
 	return err
 }
@@ -261,6 +270,14 @@ func AddDisks(data string, disks []NewDiskRequest, exclusive bool) error {
 		return err
 	}
 	t.Disks[0].Removing = t.Disks[0].Removing || exclusive
+	r, err := ReadReassembly(data)
+	if err != nil {
+		return err
+	}
+	if r != nil {
+		t.former = &r.Former
+		t.GivenUp = r.GivenUp
+	}
 	for _, req := range disks {
 		c, err := t.examine(id, req)
 		if err == nil && c.path != data {
@@ -282,15 +299,16 @@ func AddDisks(data string, disks []NewDiskRequest, exclusive bool) error {
 }
 
 // CheckDisks fails if AddDisks would refuse a directory for a new node in data. It changes nothing, so it
-// can precede a join, which uses up its token. A join may replace the node whose data a disk has.
-func CheckDisks(data string, disks []NewDiskRequest, joins bool) error {
+// can precede a join, which uses up its token. continues says that the new node may be the successor of the one
+// whose data a disk has.
+func CheckDisks(data string, disks []NewDiskRequest, continues bool) error {
 	t := &diskTable{Disks: []DiskEntry{{Path: data}}}
 	for !exists(t.Disks[0].root()) { // the data directory will be on the filesystem of its parent
 		t.Disks[0].Root += "../"
 	}
 	for _, req := range disks {
 		c, err := t.examine(Identity{}, req)
-		if joins && errors.Is(err, errs.Exists) {
+		if continues && errors.Is(err, errs.Exists) {
 			err = nil
 		}
 		if err != nil {

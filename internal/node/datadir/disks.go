@@ -37,6 +37,7 @@ type Disks struct {
 	removing sync.Mutex // serializes FinishRemovals
 	updating sync.Mutex // held while the table is written
 	table    atomic.Pointer[diskTable]
+	manifest atomic.Pointer[[]byte] // the contents of that file; see SetManifest
 
 	mu      sync.Mutex // never held during I/O; also guards the condition of each disk
 	disks   map[ids.Disk]*Disk

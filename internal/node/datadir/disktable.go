@@ -32,6 +32,8 @@ type diskTable struct {
 	Durable map[ids.Group]ids.Version `json:"durable,omitempty"`
 	// GivenUp has the roots of the disks that have been abandoned.
 	GivenUp []string `json:"given_up,omitempty"`
+
+	former *Label // Reassembly.Former, while AddDisks uses the table
 }
 
 // A DiskEntry is one of the disks of a node.

@@ -156,7 +156,8 @@ func (d *Disk) keepMeasuring(ctx context.Context) {
 	}
 }
 
-// probe writes a block and syncs it. It keeps no file open, so that a failed disk can be unmounted.
+// probe writes a block and syncs it, and brings the manifest up to date. It keeps no file open, so that a failed
+// disk can be unmounted.
 func (d *Disk) probe() error {
 	f, err := os.OpenFile(filepath.Join(d.dir, probeName), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err == nil {
@@ -164,6 +165,9 @@ func (d *Disk) probe() error {
 			err = unix.Fdatasync(int(f.Fd()))
 		}
 		err = errors.Join(err, f.Close())
+	}
+	if err == nil {
+		err = d.saveManifest()
 	}
 	if IsNoSpace(err) || errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE) || errors.Is(err, unix.ENOMEM) {
 		return nil // these say nothing against the disk

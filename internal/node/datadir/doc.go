@@ -27,6 +27,7 @@
 //
 //	disks                     in the data directory: the disks, and which has each replica
 //	DISK/dfs-RANDOM/label     the cluster and node that it belongs to
+//	DISK/dfs-RANDOM/manifest  what dfs node recover needs to know if all data directories are lost
 //	DISK/dfs-RANDOM/probe     written every few seconds, to find out whether the disk works
 //	DISK/dfs-RANDOM/groups/   as above
 //
@@ -38,6 +39,7 @@
 //	keys/         certificates and keys of the node and the CA
 //	roster        each node's admission time, the last configuration, and pending moves
 //	forced        the nodes that dfs node recover has declared lost, until they are removed
+//	reassembly    present while the node waits for the disks of the other nodes (package reassembly)
 //	left          the time at which the node left the cluster; prevents further starts
 //	node.toml     the configuration that dfs init or dfs join wrote
 //

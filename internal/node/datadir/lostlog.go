@@ -44,7 +44,7 @@ func (d *Dir) logMissing() (bool, error) {
 		return false, err
 	}
 	// Other groups prove that the root group has had a view, even if its view state is lost too.
-	if groups, err := Groups(d.Path); len(groups) > 0 || err != nil {
+	if groups, err := Groups(d.Path); len(groups) > 0 && !exists(d.Path, reassemblyName) || err != nil {
 		return err == nil, err
 	}
 	v, _, err := d.loadView()

@@ -55,6 +55,8 @@ type admission struct {
 	joinSlots   chan struct{}                          // semaphore of size maxJoins
 	// useToken, if set, fails for a revoked token.
 	useToken func(context.Context, identity.Token, ed25519.PublicKey) error
+	// former, if set, returns the cluster from whose disks this one is being made, or nil; see Manager.Reassemble.
+	former func() *datadir.Label
 }
 
 // newToken returns an encoded join token. replace is the ID of the node to replace, or 0 to add a
@@ -155,6 +157,10 @@ func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identi
 	if err == nil {
 		err = config.CheckDialable(req.Address)
 	}
+	issued := token
+	if err == nil {
+		token.Replace, err = a.replacedBy(token, req.Former)
+	}
 	if err == nil {
 		err = a.checkVacancy(token, sha256.Sum256(key), req.Address) // explains more than a failed probe
 	}
@@ -162,7 +168,7 @@ func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identi
 		err = probeJoiner(ctx, req.Address, req.Nonce)
 	}
 	if err == nil && a.useToken != nil {
-		err = a.useToken(ctx, token, key)
+		err = a.useToken(ctx, issued, key)
 	}
 	if err != nil {
 		return identity.JoinReply{}, err
@@ -215,6 +221,7 @@ func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identi
 		Shards:       a.shards,
 		Replicas:     a.replicas,
 		Insecure:     a.insecure,
+		Reassembling: a.reassembles(req.Former),
 	}, nil
 }
 

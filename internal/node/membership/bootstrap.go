@@ -48,6 +48,15 @@ func Init(c config.Config) (*Created, error) {
 		return nil, err
 	}
 	defer lock.Release()
+	if err := datadir.SetReassembly(c.Data, nil, nil); err != nil {
+		return nil, datadir.WithDiskHint(err, c.Data)
+	}
+	return found(c, standalone)
+}
+
+// found creates an authority and its first node, in a directory that the caller has locked. standalone is the identity
+// that the directory has, or nil.
+func found(c config.Config, standalone *datadir.Identity) (*Created, error) {
 	key, err := datadir.LoadNodeKey(c.Data)
 	if err != nil {
 		return nil, datadir.WithDiskHint(err, c.Data)
@@ -83,6 +92,12 @@ func Init(c config.Config) (*Created, error) {
 // interrupted Join can be repeated with the same token and directory. It fails with
 // errs.AccessDenied if the token is forged, expired or used.
 func Join(ctx context.Context, text string, c config.Config) (*Created, error) {
+	return Rejoin(ctx, text, c, nil)
+}
+
+// Rejoin is Join for a machine with the disks of an earlier node, whose manifest is m, or nil if there are none. It
+// fails with errs.Exists unless the cluster can continue with those disks. The caller adds them.
+func Rejoin(ctx context.Context, text string, c config.Config, m *datadir.Manifest) (*Created, error) {
 	token, err := identity.ParseToken(text)
 	if err != nil {
 		return nil, hint.Add(err, "copy the whole line that dfs token create printed")
@@ -103,7 +118,11 @@ func Join(ctx context.Context, text string, c config.Config) (*Created, error) {
 	if err != nil {
 		return nil, datadir.WithDiskHint(err, c.Data)
 	}
-	resp, err := requestJoin(ctx, token, key, c)
+	var former identity.FormerNode
+	if m != nil {
+		former = identity.FormerNode{Cluster: m.Owner.Cluster, Authority: m.Owner.Authority, Node: m.Owner.Node}
+	}
+	resp, err := requestJoin(ctx, token, key, c, former)
 	if err != nil {
 		return nil, err
 	}
@@ -112,8 +131,11 @@ func Join(ctx context.Context, text string, c config.Config) (*Created, error) {
 		return nil, err
 	}
 	c.ID, c.Insecure = resp.Node, resp.Insecure
+	if !resp.Reassembling {
+		m = nil
+	}
 	err = errors.Join(datadir.SaveAuthority(c.Data, authority), datadir.SaveCertificate(c.Data, resp.Certificate),
-		datadir.SaveRing(c.Data, &resp.Ring))
+		datadir.SaveRing(c.Data, &resp.Ring), datadir.SetReassembly(c.Data, m, nil))
 	if err != nil {
 		return nil, datadir.WithDiskHint(err, c.Data)
 	}
@@ -179,7 +201,7 @@ func (n *Created) identity(dataShards, replicas int) datadir.Identity {
 // requestJoin tries the token's addresses in order until a node admits this one or rejects it
 // permanently.
 func requestJoin(
-	ctx context.Context, token identity.Token, key ed25519.PrivateKey, c config.Config,
+	ctx context.Context, token identity.Token, key ed25519.PrivateKey, c config.Config, former identity.FormerNode,
 ) (identity.JoinReply, error) {
 	req, err := identity.NewJoinRequest(token, key, c.Advertised())
 	if err != nil {
@@ -189,6 +211,7 @@ func requestJoin(
 		return identity.JoinReply{}, withTokenHint(identity.ErrExpired(token.Expires))
 	}
 	req.Nonce = []byte(rand.Text())
+	req.Former = former
 	var all []error
 	for _, address := range token.Addresses {
 		stop, err := answerProbe(c.Listen, req.Nonce)

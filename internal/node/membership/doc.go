@@ -28,7 +28,7 @@
 // # Invariants
 //
 //	ND6  Node IDs are assigned in increasing order through the registry. Only dfs node
-//	     replace reuses one.
+//	     replace and a reassembly reuse one, for the successor of a node.
 //	ND7  The identity file is written last when a data directory is created, so an interrupted init
 //	     or join can be repeated.
 //	ND10 A program founds a cluster from a List only if, at one moment, every program on it was

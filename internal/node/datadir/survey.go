@@ -1,0 +1,151 @@
+package datadir
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/shards/group"
+)
+
+// reassemblyName is the file with the Reassembly. It exists from the creation of the data directory until the new
+// registry describes the node's replicas.
+const reassemblyName = "reassembly"
+
+// A Reassembly says which node's disks a new data directory continues.
+type Reassembly struct {
+	Former Label        `json:"former"`
+	Lost   []ids.NodeID `json:"lost,omitempty"` // the nodes whose disks the operator does not expect back
+	// GivenUp is Manifest.GivenUp. The groups have gone on without those disks, whose logs may be longer.
+	GivenUp []string `json:"given_up,omitempty"`
+}
+
+// SetReassembly precedes the creation of a data directory. m is the manifest of the node that the directory
+// continues, or nil for a new node.
+func SetReassembly(data string, m *Manifest, lost []ids.NodeID) error {
+	if m == nil { // an interrupted attempt may have left the file
+		return (&Dir{Path: data}).remove(reassemblyName)
+	}
+	if err := writeNumbers(filepath.Join(data, incarnationName), m.Incarnation+1); err != nil { // ND3
+		return err
+	}
+	text, _ := json.Marshal(Reassembly{m.Owner, lost, m.GivenUp}) // cannot fail for this type
+	return ReplaceFile(filepath.Join(data, reassemblyName), withChecksum(append(text, '\n')))
+}
+
+// ReadReassembly returns nil unless a data directory is waiting for the reassembly of its cluster.
+func ReadReassembly(data string) (*Reassembly, error) {
+	path := filepath.Join(data, reassemblyName)
+	if !exists(path) {
+		return nil, nil
+	}
+	file, err := os.ReadFile(path)
+	if err != nil {
+		return nil, errs.Wrap(errs.IO, err, "read %s", path)
+	}
+	r := new(Reassembly)
+	if text, ok := checkedText(file); !ok || json.Unmarshal(text, r) != nil {
+		return nil, hint.Add(damaged(path), "the disks are intact: repeat the recovery with a new data directory")
+	}
+	return r, nil
+}
+
+// A Survey is what the disks of one node have for a reassembly.
+type Survey struct {
+	Manifest *Manifest          `json:"manifest"` // the latest; nil if no disk has one
+	Copies   map[ids.Group]Copy `json:"copies"`
+	Notes    []string           `json:"notes,omitempty"` // on the disks and replicas that are missing or unusable
+}
+
+// A Copy is the best replica of a group that a node has.
+type Copy struct {
+	Disk ids.Disk      `json:"disk"`
+	Last ids.Version   `json:"last"` // the last operation in its log; never 0
+	Time hlc.Timestamp `json:"time"` // of that operation
+	// Rewinding says that the replica was out of date, and had not been reconciled with the other groups yet.
+	Rewinding bool `json:"rewinding,omitempty"`
+	group.Holdings
+}
+
+// Survey opens every replica on the disks of a node that has not opened them yet, as a start would. Where several
+// disks have a group, it enters the one with the longest log into the table.
+func (d *Dir) Survey() (Survey, error) {
+	s := Survey{Copies: map[ids.Group]Copy{}}
+	t, err := readDiskTable(d.Path)
+	if err != nil || len(t.Disks) == 1 {
+		return s, err
+	}
+	for _, e := range t.Disks[1:] {
+		s.Manifest = newer(s.Manifest, readManifest(e.root()))
+		groups, err := listGroups(e.root())
+		if err != nil {
+			s.Notes = append(s.Notes, "its disk "+e.Path+" is unreadable: "+err.Error())
+		}
+		for _, g := range groups {
+			c, err := d.surveyReplica(e, g)
+			if err != nil {
+				s.Notes = append(s.Notes, groupPath(e.root(), g)+" is unusable: "+err.Error())
+			} else if c.Last > s.Copies[g].Last {
+				s.Copies[g] = c
+				t.Replicas[g] = e.Number
+			}
+		}
+	}
+	if s.Manifest != nil {
+		for _, former := range s.Manifest.Disks {
+			present := func(e DiskEntry) bool { return e.Root == former.Root && exists(e.root()) }
+			if !former.Abandoned && !slices.ContainsFunc(t.Disks, present) {
+				s.Notes = append(s.Notes, "its disk "+former.Path+" is missing")
+			}
+		}
+	}
+	return s, ReplaceFile(filepath.Join(d.Path, disksName), t.encode())
+}
+
+// surveyReplica returns the zero Copy for a replica that is empty, or knows that its log is incomplete.
+func (d *Dir) surveyReplica(e DiskEntry, g ids.Group) (c Copy, err error) {
+	i := &Inspection{id: d.Identity, dir: Dir{Path: groupPath(e.root(), g), Group: g}}
+	if err := resumeInstall(i.dir.Path); err != nil {
+		return c, err
+	}
+	if found, err := i.dir.hasSegments(); !found || i.dir.HasLostLog() {
+		return c, err
+	}
+	if _, _, err := i.dir.loadView(); errors.As(err, new(*viewLostError)) { // see retireCopy
+		if err := createViewFile(i.dir.Path); err != nil {
+			return c, err
+		}
+	}
+	if err := i.openLog(false); err != nil {
+		return c, err
+	}
+	defer func() { err = cmp.Or(err, i.vlog.Close()) }()
+	c = Copy{Disk: e.Number, Rewinding: exists(i.dir.Path, rewindName)}
+	c.Last, c.Time = i.vlog.Last()
+	read := func(x *index.Index) { c.Holdings = group.HoldingsOf(x, g, d.Shards) }
+	err = i.withIndex(read)
+	if errors.Is(err, errs.Corrupt) && RemoveIndex(i.dir.Path, AnyCheckpoint) == nil {
+		err = i.withIndex(read)
+	}
+	return c, err
+}
+
+// FinishReassembly makes the data directory an ordinary one. No replica must have run yet. The replicas keep only
+// their logs, because their views and epochs belong to the former registry.
+func (s *Disks) FinishReassembly() error {
+	t := s.table.Load()
+	for _, g := range t.groups() {
+		if err := s.disk(t.Replicas[g]).do(func(root string) error { return retireCopy(groupPath(root, g)) }); err != nil {
+			return errs.Wrap(errs.KindOf(err), err, "prepare the replica of group %d", g)
+		}
+	}
+	return s.dir.remove(reassemblyName)
+}
