@@ -252,7 +252,7 @@ func (e *env) awaitDiskRemoval(ctx context.Context, data string, number ids.Disk
 			return nil
 		case p.Left && !p.Wiped:
 			e.say("removed disk %d, but could not delete its data, which may include purged files; "+
-				"wipe it before it leaves your hands", number)
+				"keep it until dfs status says ok and dfs lost lists nothing, and wipe it before it leaves your hands", number)
 			return nil
 		case p.Left:
 			e.say("removed disk %d; it can be unmounted", number)

@@ -48,7 +48,12 @@ asks first.`,
 				}
 			}
 			stop()
-			if err == nil {
+			switch {
+			case err != nil:
+			case force:
+				e.say("the node has left its cluster; it may have the last copy of some files, so keep its data " +
+					"until dfs status says ok and dfs lost lists nothing")
+			default:
 				e.say("the node has left its cluster; its data directory can be deleted")
 			}
 			return err

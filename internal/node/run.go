@@ -216,6 +216,6 @@ func (n *instance) withCorruptionHint(err error, replica *datadir.Dir) error {
 		return hint.Add(err, "dfs check --data %s   (then %s)", hint.Quote(n.cfg.Data), restore)
 	}
 	return hint.Add(err, "keep this replica unless dfs scrub succeeds on the node of another; "+
-		"if it does: rm -r %s %s   (then restart this node to fetch everything from its peers)",
+		"if it does, move %s and %s elsewhere, and restart this node to fetch everything from its peers",
 		hint.Quote(replica.Segments()), hint.Quote(replica.Index()))
 }

@@ -141,8 +141,7 @@ func (c *copier) checkImport(ctx context.Context, s session.Session, members int
 		return false, c.withLossHint(err)
 	case stored.Origin != importing:
 		err := errs.New(errs.Exists, "service %s exists, and an import would replace its data", c.id.Name)
-		return true, hint.Add(err,
-			"choose another --name, or stop the copies and remove the service: %s", c.command("--delete"))
+		return true, hint.Add(err, "choose another --name")
 	case len(state.Members) > members:
 		return true, errs.New(errs.Busy, "another import into service %s is running", c.id.Name)
 	}

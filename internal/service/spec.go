@@ -180,7 +180,7 @@ func (c *copier) checkReplace(ctx context.Context, s session.Session, state *str
 		return stillRunning(c.id.Name)
 	case stored.Profile != c.program.Profile:
 		return hint.Add(errs.New(errs.Exists, "service %s is a %s server, and cannot become a %s server",
-			c.id.Name, stored.Profile, c.program.Profile), "choose another --name, or remove the service with --delete")
+			c.id.Name, stored.Profile, c.program.Profile), "choose another --name")
 	}
 	base, dirty, err := c.findBase(ctx, s, state)
 	if err != nil {

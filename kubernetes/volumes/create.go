@@ -36,7 +36,7 @@ func (s *Store) Create(ctx context.Context, id string, spec Spec) error {
 	}
 	if ok, err := s.exists(deletedDir, id); ok || err != nil {
 		return cmp.Or(err, hint.Add(errs.New(errs.Exists, "a deleted volume still has the ID %s", id),
-			"choose another name, or delete its snapshots"))
+			"choose another name: its snapshots still use that one"))
 	}
 	if err := s.build(ctx, id, spec); err != nil {
 		return cmp.Or(s.Abandon(ctx, id), err) // the caller does not try again after some errors

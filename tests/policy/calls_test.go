@@ -3,7 +3,9 @@ package policy
 import (
 	"go/ast"
 	"go/token"
+	"go/types"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -113,5 +115,26 @@ func TestRestrictedImports(t *testing.T) {
 				t.Errorf("%s imports %s", s.path, path)
 			}
 		}
+	})
+}
+
+// No hint proposes to delete a tree. dfs cannot know that the operator still has another copy when the command runs,
+// so a hint says to move the files instead.
+func TestNoHintDeletesData(t *testing.T) {
+	destructive := regexp.MustCompile(`\brm -\w*r|\bmkfs\b|\bto destroy\b`)
+	eachSource(t, func(s *source) {
+		ast.Inspect(s.file, func(n ast.Node) bool {
+			call, ok := n.(*ast.CallExpr)
+			if !ok || s.test || types.ExprString(call.Fun) != "hint.Add" {
+				return true
+			}
+			ast.Inspect(call, func(n ast.Node) bool {
+				if text, ok := n.(*ast.BasicLit); ok && destructive.MatchString(text.Value) {
+					t.Errorf("%s proposes to delete data: %s", s.at(text), text.Value)
+				}
+				return true
+			})
+			return true
+		})
 	})
 }

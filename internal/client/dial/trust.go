@@ -43,7 +43,7 @@ func (k *keeper) open(path string) error {
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) { // going on would bring a replaced authority back
 		return hint.Add(errs.Wrap(errs.Corrupt, err, "read %s", path),
-			"remove that directory and mount with a new token")
+			"mount with a new token and another --data")
 	}
 	if err == nil && stored.Token == k.Token {
 		k.trustFile = stored

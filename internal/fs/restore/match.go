@@ -139,7 +139,7 @@ func (p *planner) matchOmitted(it *item) error {
 		}
 		if names := p.live[it.src.Ino]; len(names) > 0 && !claimed(names) && names[0].dir != p.holder.cur {
 			return hint.Add(errs.New(errs.NotEmpty, "it has no history, and cannot be moved back from %q", names[0].path),
-				"move it back or out of the tree, or remove it")
+				"move it back or out of the tree")
 		}
 	}
 	if e := p.stranger(it); e != nil {

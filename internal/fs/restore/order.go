@@ -185,7 +185,7 @@ func (p *planner) orderRemovals() error {
 		}
 		if e.IsDir() && namespace.HasSnapshots(p.now, e.ino) {
 			return hint.Add(errs.New(errs.NotEmpty, "%q has snapshots, and the restore would remove it", e.path),
-				"move it out of the tree, or delete them; see dfs snapshot list")
+				"move it out of the tree; see dfs snapshot list")
 		}
 		if e.dir.item != nil {
 			e.dir.item.dirty = true

@@ -5,7 +5,8 @@
 //	dfs: hint: mkdir -p /mnt/dfs
 //
 // The error describes the problem in terms of the user's input. Add a hint only if the next step is
-// obvious: a misleading hint is worse than none.
+// obvious: a misleading hint is worse than none. A hint never proposes to delete what may be the last
+// copy of something; it says to keep or to move it.
 //
 // # Guarantees
 //

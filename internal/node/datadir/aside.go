@@ -59,7 +59,7 @@ func moveAside(replica string, names ...string) error {
 func WithDiscardHint(err error, replica string) error {
 	d := &Dir{Path: replica}
 	return hint.Add(err, "free some space; or, if dfs scrub succeeds on another replica's node, "+
-		"stop this node, run rm -r %s %s and start it", hint.Quote(d.Segments()), hint.Quote(d.Index()))
+		"stop this node, move %s and %s to another disk, and start it", hint.Quote(d.Segments()), hint.Quote(d.Index()))
 }
 
 // sizeOfFiles returns the total size of the files in a directory, as far as it can be read.

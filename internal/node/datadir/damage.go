@@ -78,7 +78,7 @@ func withRestoreHint(err error, dir, what string) error {
 		return hint.Add(err, "on another node: dfs node replace %s, then join with a new directory   (or %s)",
 			id, restore)
 	}
-	return hint.Add(err, "%s; or, if the other nodes serve, start this one with an empty data directory", restore)
+	return hint.Add(err, "%s; or, if the other nodes serve, keep this data directory and start the node with a new one", restore)
 }
 
 // exists reports whether there is a file at the path.

@@ -170,7 +170,7 @@ func LockEmpty(dir string) (*control.Lock, error) {
 		err := errs.New(errs.Exists, "%s is the data directory of node %d of cluster %q already",
 			dir, id.Node, id.Cluster)
 		if _, left := os.Stat(filepath.Join(dir, leftName)); left == nil {
-			return nil, hint.Add(err, "that node has left the cluster: remove its directory, or choose another")
+			return nil, hint.Add(err, "that node has left the cluster: choose another directory, or move that one away")
 		}
 		return nil, hint.Add(err, "start that node: %s   (or choose another directory)", systemd.Local.Start(dir))
 	} else if !errors.Is(err, errs.NotFound) {

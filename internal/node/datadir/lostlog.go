@@ -111,6 +111,7 @@ func (d *Dir) LogLostError(node ids.NodeID) error {
 	})
 	err := errs.New(errs.Corrupt, "node %d has set its damaged replica aside, and has not fetched another", node)
 	return hint.Add(err, "start it with its peers; if they are gone for good, go back to the damaged replica: "+
-		"cd %s && rm -rf %s %s %s %s && mv %s/* .", hint.Quote(d.Path),
-		segmentsName, indexName, checkpointsName, lostName, filepath.Join(asideName, filepath.Dir(largest)))
+		"cd %s && to=$(mktemp -dp %s) && for f in %s %s %s %s; do [ ! -e $f ] || mv $f $to; done && mv %s/* .",
+		hint.Quote(d.Path), asideName, segmentsName, indexName, checkpointsName, lostName,
+		filepath.Join(asideName, filepath.Dir(largest)))
 }
