@@ -188,20 +188,29 @@ func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, 
 	}
 	from, to := kcache.Dentry{Parent: in.NodeId, Name: oldName}, kcache.Dentry{Parent: in.Newdir, Name: newName}
 	exchange := op.Flags&namespace.RenameExchange != 0
+	var done namespace.RenameResult
+	record := func(renamed namespace.RenameResult, err error) error {
+		if err != nil {
+			return nameError(oldName, err)
+		}
+		done = renamed
+		f.moveNodes(renamed, from, to, exchange)
+		f.cache.Renamed(kcache.Name{Dir: op.NewParent, Name: newName})
+		if exchange {
+			f.cache.Renamed(kcache.Name{Dir: op.OldParent, Name: oldName})
+		}
+		return nil
+	}
 	return answer[namespace.RenameResult, none]{
 		what: "rename",
 		fill: func(_ context.Context, renamed namespace.RenameResult, err error, _ *none) error {
-			if err != nil {
-				return nameError(oldName, err)
+			if vfs.KindOf(err) == errs.CrossDevice {
+				return errRetry
 			}
-			f.moveNodes(renamed, from, to, exchange)
-			f.cache.Renamed(kcache.Name{Dir: op.NewParent, Name: newName})
-			if exchange {
-				f.cache.Renamed(kcache.Name{Dir: op.OldParent, Name: oldName})
-			}
-			return nil
+			return record(renamed, err)
 		},
-		undo: func(renamed namespace.RenameResult, _ *none) { f.moveNodes(renamed, to, from, exchange) },
+		retry: func(ctx *vfs.Caller, _ *none) error { return record(f.fs.RenameQuota(ctx, op)) },
+		undo:  func(namespace.RenameResult, *none) { f.moveNodes(done, to, from, exchange) },
 	}.send(f, ctx, &in.InHeader, f.fs.Rename(ctx, op), nil)
 }
 

@@ -94,7 +94,7 @@ func (a *acquisition) grant(dir ids.Ino, needed bool) bool {
 	}
 	quota := a.c.account(inode.Quota)
 	// There must be room for this holder's queue, and for one more so that the lease lasts a while.
-	if len(d.dirs) > 0 && quota.quotaID() != d.Quota || quota.isNear(a.delegates.within(inode.Quota)+2, a.c.now) {
+	if len(d.dirs) > 0 && quota.quotaID() != d.Quota || a.c.lacksRoom(inode.Quota, a.delegates, 2) {
 		return false
 	}
 	if quota != nil && Refused(a.c.r, &inode) {
@@ -143,7 +143,7 @@ func (a *acquisition) inspectTree(dir ids.Ino, depth int) treeState {
 	}
 	quota := a.c.account(inode.Quota)
 	tree.inRoot = tree.inRoot || dir == max(a.Root, ids.RootIno)
-	tree.barred = tree.barred || quota != nil && quota.Pending
+	tree.barred = tree.barred || quota != nil && (quota.Pending || quota.Remnant)
 	for _, t := range slices.Clone(a.tenures(dir)) {
 		if t.intent&ExclusiveBelow != 0 && a.contest(t, dir, true)&ExclusiveBelow != 0 {
 			tree.barred = true

@@ -158,7 +158,7 @@ func (o Tmpfile) apply(c *change) (errs.Kind, []byte) {
 // group and setgid bit of a setgid directory (the BSD rule), and the default ACL, which overrides
 // the umask.
 func (c *change) inherit(dir *loadedInode, inode Inode, umask uint32) *loadedInode {
-	inode.Quota = c.account(dir.Quota).quotaID()
+	inode.Quota = c.quotaOf(dir).quotaID()
 	if !inode.IsDir() {
 		inode.Home = dir.ino
 	}
@@ -219,7 +219,7 @@ func (c *change) dropLink(dir, n *loadedInode) (orphan bool) {
 	}
 	c.orphan(n.ino, dir.ino)
 	if own := c.ownQuota(n); own != nil {
-		own.remove()
+		c.dissolve(own)
 	}
 	c.account(n.Quota).addFiles(-1)
 	return true

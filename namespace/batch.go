@@ -225,8 +225,8 @@ func (o Batch) apply(c *change) (errs.Kind, []byte) {
 			return kind, nil
 		}
 	}
-	quota := newChange(b, c.now).account(d.Quota)
-	if b.refused || d.overdraft > 0 || len(d.dirs) > MaxExclusive || quota.isNear(GetDelegates(c.r).within(d.Quota), c.now) {
+	near := newChange(b, c.now).lacksRoom(d.Quota, GetDelegates(c.r), 0)
+	if b.refused || d.overdraft > 0 || len(d.dirs) > MaxExclusive || near {
 		d.overdraft += uint64(len(o.Steps))
 	}
 	if d.overdraft > MaxQueued {

@@ -250,6 +250,33 @@ func TestBatchNearQuota(t *testing.T) {
 	}
 }
 
+// An outer quota keeps room for the queues under the quotas inside it.
+func TestBatchNearOuterQuota(t *testing.T) {
+	h := newWithRoot(t)
+	const limit = 2*MaxQueued + 10
+	h.must(SetQuota{ids.RootIno, Limits{Files: limit}})
+	h.must(Create{Parent: ids.RootIno, Name: "d", Mode: Directory.Mode()})
+	dir, _, _ := Lookup(h.r(), ids.RootIno, "d")
+	h.must(SetQuota{dir, Limits{Bytes: 1 << 40}})
+	q := h.acquire(Acquire{Needed: []ids.Ino{dir}})
+	for kind, files := errs.OK, 0; kind == errs.OK; files++ {
+		if kind, _ = h.apply(newFile(ids.RootIno, files).Encode()); kind != errs.OK && kind != errs.Leased {
+			t.Fatalf("another mount gets %v while the holder may have a queue", kind)
+		}
+	}
+	for i := range MaxQueued {
+		if kind, stop := q.send(q.step(newFile(dir, i))); kind != errs.OK || !stop {
+			t.Fatalf("step %d: %v, and stop is %v", i, kind, stop)
+		}
+	}
+	if root, _ := Stat(h.r(), ids.RootIno); mustQuota(root.Quota, get(h.r(), quotaKey(root.Quota))).Used > limit {
+		t.Error("the outer quota is exceeded")
+	}
+	if len(h.acquire(Acquire{Needed: []ids.Ino{dir}}).Granted) > 0 {
+		t.Error("the holder gets a lease at the limit")
+	}
+}
+
 // The unused numbers of a dead node are left to the reaper, and those of one that returns its delegation are not.
 func TestUnusedNumbers(t *testing.T) {
 	for want, end := range map[int]Op{0: Return{Holder: reader, Delegation: true}, MaxReserved - 1: EndHolding{reader}} {

@@ -103,8 +103,8 @@ func GetBudget(r index.Reader) Budget {
 
 // ProducerOf returns the producer that an inode's history is charged to.
 func ProducerOf(r index.Reader, quota ids.Quota, uid uint32) Producer {
-	if _, ok := GetQuota(r, quota); ok {
-		return Producer{Quota: quota}
+	if innermost := Innermost(r, quota); innermost != 0 {
+		return Producer{Quota: innermost}
 	}
 	return Producer{UID: uid}
 }

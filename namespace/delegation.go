@@ -171,10 +171,10 @@ func (s Delegates) HasOther(self ids.NodeID) bool {
 	return len(s.all) > 1 || len(s.all) == 1 && s.all[0].node != self
 }
 
-// within returns the number of delegations under a quota.
-func (s Delegates) within(id ids.Quota) (n uint64) {
+// within returns the number of delegations under a quota, or under one inside it.
+func (s Delegates) within(r index.Reader, a *account) (n uint64) {
 	for _, d := range s.all {
-		if d.quota == id {
+		if d.quota == a.id || a.Inner > 0 && Encloses(r, a.id, d.quota) {
 			n++
 		}
 	}
@@ -204,8 +204,13 @@ func (c *change) putExclusive(dir ids.Ino, node ids.NodeID) {
 // top counts even if its directories have been deleted.
 func exclusiveBelow(r index.Reader, d delegate, top ids.Ino) ids.Ino {
 	dirs := GetDelegation(r, d.node).dirs
-	if q, _ := GetQuota(r, d.quota); top == ids.RootIno || q.Dir == top {
+	if top == ids.RootIno {
 		return dirs[0]
+	}
+	for _, q := range Enclosing(r, d.quota) {
+		if q.Dir == top {
+			return dirs[0]
+		}
 	}
 	outside := map[ids.Ino]bool{0: true, ids.RootIno: true}
 	for _, dir := range dirs {
@@ -223,6 +228,17 @@ func (a *account) isNear(holders uint64, now int64) bool {
 	steps := holders * MaxQueued
 	return a != nil && (a.Files > 0 && a.Used+steps > a.Files ||
 		a.Admit(Demand{metadata: steps * maxStep, logged: steps * maxStep}, hlc.Timestamp(now)) != nil)
+}
+
+// lacksRoom reports whether isNear holds for a quota or for one around it, given the delegations under each and
+// some more.
+func (c *change) lacksRoom(id ids.Quota, delegates Delegates, more uint64) bool {
+	for a := c.account(id); a != nil; a = a.outer {
+		if a.isNear(delegates.within(c.r, a)+more, c.now) {
+			return true
+		}
+	}
+	return false
 }
 
 // delegated returns the claims for the exclusive leases that must end before the operation has an outcome (T16). That
@@ -247,7 +263,7 @@ func (c *change) delegated(op []byte) (conflicts []Claim) {
 		}
 	}
 	for _, a := range c.accounts {
-		if holders := delegates.within(a.id); holders > 0 && a.live().isNear(holders, c.now) {
+		if holders := delegates.within(c.r, a); holders > 0 && a.live().isNear(holders, c.now) {
 			conflicts = append(conflicts, Claim{Dir: a.Dir, Parts: ExclusiveBelow})
 		}
 	}

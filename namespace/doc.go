@@ -51,7 +51,7 @@
 //	'p' dir          number of the directory's snapshots, time of their last change
 //	'p' dir name     snapshot: timestamp, then optionally mode, uid, gid and ClientRoot
 //	'q' quota        quota: Pending (0 or 1), directory, byte limit, file limit, history budget,
-//	                 files used, metadata bytes, bytes logged and when
+//	                 files used, metadata bytes, bytes logged and when, Outer, Inner, Remnant (0 or 1)
 //	's'              next inode number (also used for quota IDs), number of inodes
 //	't'              time of the last change of a hold
 //	't' at           hold: directory, Removed (0 or 1)
@@ -114,6 +114,9 @@
 // When a non-empty directory gets a quota, the leader propagates it top-down with Inherit, one
 // directory at a time.
 //
+// Quotas nest. An inode stores only the innermost one, and each quota stores the one around it. The counts
+// of a quota include those of the quotas inside it, and a change must fit into all of them.
+//
 // # Retention
 //
 // Package retention computes which timestamps are retained. The result is stored here, so that all
@@ -162,14 +165,14 @@
 //	     timestamp is never retained again.
 //	T10  No caller can change the links or attributes of an immutable or append-only inode, or
 //	     remove entries from such a directory.
-//	T11  A quota's file count is the number of linked inodes charged to it, which include its own
-//	     directory. Any other inode is charged to its directory's quota, unless it predates that
-//	     quota or has a link elsewhere.
+//	T11  A quota's file count is the number of linked inodes charged to it or to a quota inside it,
+//	     which include its own directory. Any other inode is charged to its directory's quota, unless it
+//	     predates that quota or has a link elsewhere.
 //	T12  Horizons only advance and never affect a snapshot. A read that VisibilityAt allows returns
 //	     the same result as before any Trim, except for the times and counts of a Traversable
 //	     directory.
-//	T13  A quota's Metadata is that of the inodes charged to it. Only SetQuota and Inherit can take
-//	     it over the limit.
+//	T13  A quota's Metadata is that of the inodes charged to it or to a quota inside it. Only SetQuota,
+//	     Inherit and the steps that follow an Inherit can take it over the limit.
 //	T14  Contents that are Purged stay so. The current contents of a file with links never are.
 //	T15  While a mount has a lease, no operation of another changes the Paths or the Listing that it
 //	     covers. A lease that conflicts with another mount's intent is older, and has been recalled.

@@ -233,7 +233,7 @@ func ClaimsOf(r index.Reader, op Op) (claims []Claim) {
 	}
 	for _, ino := range append(f.Dirs(), changed...) { // the quota may be near a limit
 		n, _ := Stat(r, ino)
-		if q, ok := GetQuota(r, n.Quota); ok {
+		for _, q := range Enclosing(r, n.Quota) {
 			claims = append(claims, Claim{Dir: q.Dir, Parts: ExclusiveBelow})
 		}
 	}

@@ -45,7 +45,7 @@ func (l Limits) HistoryBudget() uint64 {
 	return max(historyFactor*l.Bytes, minHistory)
 }
 
-// A Meter counts what a quota directory stores besides file contents.
+// A Meter counts what the tree of a quota stores besides file contents.
 type Meter struct {
 	Metadata uint64 // bytes in existing inodes, orphans included
 
@@ -103,9 +103,9 @@ func (c *change) xattrGrowth(ino ids.Ino) (bytes int64) {
 	return bytes
 }
 
-// grow adds metadata to a quota, if there is one.
+// grow adds metadata to a quota, if there is one, and to those around it.
 func (a *account) grow(bytes int64) {
-	if a != nil {
+	for ; a != nil; a = a.outer {
 		a.growth += bytes
 	}
 }
@@ -141,17 +141,19 @@ func (c *change) meter(op []byte) errs.Kind {
 		}
 		if a.growth != 0 {
 			a.Metadata, a.changed = uint64(int64(a.Metadata)+a.growth), true
-			if limited && a.growth > 0 && a.Metadata > a.MetadataLimit() {
+			if limited && a.growth > 0 && a.Metadata > a.MetadataLimit() && c.enforces(a) {
 				return errs.OverQuota
 			}
+			a.growth = 0
 		}
 		if now := hlc.Timestamp(c.now); limited && len(op) > freeOpBytes {
 			a.logged, a.loggedAt, a.changed = a.Logged(now)+uint64(len(op)-freeOpBytes), now, true
-			if a.logged > a.HistoryBudget() {
+			if a.logged > a.HistoryBudget() && c.enforces(a) {
 				return errs.OverQuota
 			}
 		}
 	}
+	c.dropUnusedRemnants()
 	return errs.OK
 }
 

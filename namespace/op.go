@@ -147,6 +147,10 @@ const (
 	RenameNoReplace RenameFlags = 1 // the new name must not exist
 	RenameExchange  RenameFlags = 2 // swap two existing names
 	RenameWhiteout  RenameFlags = 4 // leave a whiteout (a character device 0:0) at the old name
+
+	// RenameAdmitted lets a directory with a quota of its own move into other quotas. The caller has found room
+	// for its bytes there, which the namespace cannot count. Without the flag such a move fails with CrossDevice.
+	RenameAdmitted RenameFlags = 64
 )
 
 // Rename moves a directory entry, replacing any entry at the new name. Result: RenameResult.

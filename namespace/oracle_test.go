@@ -126,7 +126,7 @@ func (w *oracle) dropLink(o *modelInode, now int64) {
 	if o.is(Directory) {
 		o.removed = true
 		if w.isQuotaRoot(o) {
-			delete(w.quotas, o.quota)
+			w.dissolve(o.quota)
 		}
 	}
 	if w.nlink(o) == 0 {
@@ -134,23 +134,34 @@ func (w *oracle) dropLink(o *modelInode, now int64) {
 	}
 }
 
-// quotaOf returns the quota that an inode is charged to, or 0.
+// quotaOf returns the innermost quota of an inode, or 0.
 func (w *oracle) quotaOf(o *modelInode) ids.Quota {
-	if w.quotas[o.quota] == nil {
+	switch q := w.quotas[o.quota]; {
+	case q == nil:
 		return 0
+	case q.Remnant:
+		return q.Outer
 	}
 	return o.quota
 }
 
 // isQuotaRoot reports whether a directory has its own quota.
 func (w *oracle) isQuotaRoot(o *modelInode) bool {
-	return w.quotaOf(o) != 0 && w.quotas[o.quota].Dir == o.ino
+	return w.quotas[o.quota] != nil && w.quotas[o.quota].Dir == o.ino
 }
 
-// used counts the linked inodes that are charged to a quota.
+// around returns a quota and those around it.
+func (w *oracle) around(id ids.Quota) (all []ids.Quota) {
+	for ; w.quotas[id] != nil; id = w.quotas[id].Outer {
+		all = append(all, id)
+	}
+	return all
+}
+
+// used counts the linked inodes that are charged to a quota or to one inside it.
 func (w *oracle) used(id ids.Quota) (n uint64) {
 	for _, o := range w.inodes {
-		if o.quota == id && w.nlink(o) > 0 {
+		if slices.Contains(w.around(o.quota), id) && w.nlink(o) > 0 {
 			n++
 		}
 	}
@@ -158,16 +169,67 @@ func (w *oracle) used(id ids.Quota) (n uint64) {
 }
 
 func (w *oracle) atFileLimit(dir *modelInode) bool {
-	q := w.quotas[dir.quota]
-	return q != nil && q.Files > 0 && w.used(dir.quota) >= q.Files
+	return slices.ContainsFunc(w.around(dir.quota), func(id ids.Quota) bool {
+		return w.quotas[id].Files > 0 && w.used(id) >= w.quotas[id].Files
+	})
 }
 
 // withinQuotaTree reports whether quotas allow moving o between two directories. from is nil for a
 // new link.
 func (w *oracle) withinQuotaTree(o, from, to *modelInode) bool {
 	into := w.quotaOf(to)
-	return w.isQuotaRoot(o) || into == w.quotaOf(o) || from != nil && into == w.quotaOf(from) ||
-		into != 0 && w.quotas[into].Pending || from == to
+	if w.isQuotaRoot(o) || into == w.quotaOf(o) || from != nil && into == w.quotaOf(from) || from == to {
+		return true
+	}
+	q := w.quotas[into]
+	return q != nil && q.Pending && (q.Outer == 0 || slices.Contains(w.around(o.quota), q.Outer))
+}
+
+// admit checks the move of o, if it has a quota of its own, into another directory.
+func (w *oracle) admit(o, to *modelInode, flags RenameFlags) errs.Kind {
+	for _, id := range w.around(w.quotaOf(to)) {
+		switch limit := w.quotas[id].Files; {
+		case !w.isQuotaRoot(o) || slices.Contains(w.around(o.quota), id):
+		case flags&RenameAdmitted == 0:
+			return errs.CrossDevice
+		case limit > 0 && w.used(id)+w.used(o.quota) > limit:
+			return errs.OverQuota
+		}
+	}
+	return errs.OK
+}
+
+// nest puts the quota of o, if it has one of its own, into another.
+func (w *oracle) nest(o *modelInode, outer ids.Quota) {
+	if !w.isQuotaRoot(o) || outer == o.quota {
+		return
+	}
+	for _, id := range w.around(outer) {
+		if w.quotas[id].Outer == o.quota {
+			w.quotas[id].Outer = w.quotas[o.quota].Outer
+		}
+	}
+	w.quotas[o.quota].Outer = outer
+}
+
+// dissolve turns a quota into a remnant.
+func (w *oracle) dissolve(id ids.Quota) {
+	outer := w.quotas[id].Outer
+	for _, q := range w.quotas {
+		if q.Outer == id {
+			q.Outer = outer
+		}
+	}
+	w.quotas[id] = &Quota{Outer: outer, Remnant: true}
+}
+
+// dropRemnants deletes the remnants that are no longer needed.
+func (w *oracle) dropRemnants() {
+	for id, q := range w.quotas {
+		if q.Remnant && (q.Outer == 0 || w.metadata(id) == 0 && !w.quotas[q.Outer].Pending) {
+			delete(w.quotas, id)
+		}
+	}
 }
 
 func (w *oracle) quotaOp(op Op) errs.Kind {
@@ -182,19 +244,21 @@ func (w *oracle) quotaOp(op Op) errs.Kind {
 		case op.Limits == Limits{} && !w.isQuotaRoot(d):
 			return errs.NotFound
 		case op.Limits == Limits{}:
-			delete(w.quotas, d.quota)
-			d.quota = 0
+			own := d.quota
 			if d.ino != ids.RootIno {
-				d.quota = w.quotaOf(w.inodes[d.parent])
+				w.nest(d, w.quotaOf(w.inodes[d.parent]))
 			}
+			d.quota = w.quotas[own].Outer
+			w.dissolve(own)
 			if above := w.quotas[d.quota]; above != nil && len(d.children) > 0 {
 				above.Pending = true
 			}
 		case w.isQuotaRoot(d):
 			w.quotas[d.quota].Limits = op.Limits
 		default:
+			q := &Quota{Dir: d.ino, Limits: op.Limits, Pending: len(d.children) > 0, Outer: w.quotaOf(d)}
 			d.quota = ids.Quota(w.next)
-			w.quotas[d.quota] = &Quota{Dir: d.ino, Limits: op.Limits, Pending: len(d.children) > 0}
+			w.quotas[d.quota] = q
 			w.next++
 		}
 	case Inherit:
@@ -205,8 +269,12 @@ func (w *oracle) quotaOp(op Op) errs.Kind {
 		case d.children == nil:
 			return errs.NotDirectory
 		}
-		for name, child := range d.children {
-			if name > op.After && !w.isQuotaRoot(child) {
+		for _, name := range slices.Sorted(maps.Keys(d.children)) {
+			switch child := d.children[name]; {
+			case name <= op.After:
+			case w.isQuotaRoot(child):
+				w.nest(child, w.quotaOf(d))
+			default:
 				child.quota = w.quotaOf(d)
 			}
 		}
@@ -233,6 +301,7 @@ func badName(s string) bool { return s == "" || s == "." || s == ".." || strings
 
 // apply executes an operation, without checking size limits.
 func (w *oracle) apply(op Op, now int64) errs.Kind {
+	defer w.dropRemnants()
 	switch op := op.(type) {
 	case Init:
 		if w.inodes[ids.RootIno] == nil {
@@ -414,7 +483,7 @@ func (w *oracle) remove(parent ids.Ino, name string, rmdir bool, now int64) errs
 
 func (w *oracle) rename(op Rename, now int64) errs.Kind {
 	exchange := op.Flags&RenameExchange != 0
-	if exchange && op.Flags != RenameExchange || badName(op.OldName) {
+	if exchange && op.Flags&^RenameAdmitted != RenameExchange || badName(op.OldName) {
 		return errs.Invalid
 	}
 	from, kind := w.writableDir(op.OldParent)
@@ -449,6 +518,10 @@ func (w *oracle) rename(op Rename, now int64) errs.Kind {
 		return errs.OK
 	case !w.withinQuotaTree(o, from, to), exchange && !w.withinQuotaTree(old, to, from):
 		return errs.CrossDevice
+	case from != to && w.admit(o, to, op.Flags) != errs.OK:
+		return w.admit(o, to, op.Flags)
+	case from != to && exchange && w.admit(old, from, op.Flags) != errs.OK:
+		return w.admit(old, from, op.Flags)
 	case exchange:
 	case op.Flags&RenameWhiteout != 0 && w.atFileLimit(from):
 		return errs.OverQuota
@@ -480,6 +553,12 @@ func (w *oracle) rename(op Rename, now int64) errs.Kind {
 		whiteout := w.make(0o20000, op.UID, op.GID, now)
 		whiteout.quota = w.quotaOf(from)
 		from.children[op.OldName] = whiteout
+	}
+	if from != to {
+		w.nest(o, w.quotaOf(to))
+		if exchange {
+			w.nest(old, w.quotaOf(from))
+		}
 	}
 	return errs.OK
 }
@@ -631,6 +710,11 @@ func (w *oracle) dump() string {
 	for _, id := range slices.Sorted(maps.Keys(w.quotas)) {
 		q := *w.quotas[id]
 		q.Used, q.Metadata = w.used(id), w.metadata(id)
+		for _, other := range w.quotas {
+			if other.Outer == id {
+				q.Inner++
+			}
+		}
 		fmt.Fprintf(&b, "quota %d %+v\n", id, q)
 	}
 	return b.String() + describeRetention(w.policy, w.retained, w.snapshots)
@@ -645,7 +729,7 @@ func (w *oracle) metadata(id ids.Quota) (bytes uint64) {
 		}
 	}
 	for _, o := range w.inodes {
-		if o.quota != id {
+		if !slices.Contains(w.around(o.quota), id) {
 			continue
 		}
 		bytes += uint64(max(1, names[o])*nameCost + len(o.target))

@@ -81,7 +81,7 @@ func (p *generator) op() Op {
 		return Rmdir{Parent: p.dir(), Name: p.name()}
 	case 11, 12, 13, 14:
 		return Rename{OldParent: p.dir(), OldName: p.name(), NewParent: p.dir(), NewName: p.name(),
-			Flags: RenameFlags(p.pick(0, 0, 0, 1, 2, 2, 3, 4, 5, 6)), UID: 1}
+			Flags: RenameFlags(p.pick(0, 0, 0, 1, 2, 2, 3, 4, 5, 6) | p.pick(0, uint32(RenameAdmitted))), UID: 1}
 	case 15:
 		return SetAttr{Ino: p.ino(), Valid: AttrMask(p.rng.Uint32()) & attrAll,
 			Mode: p.pick(0o777, 0o6755, 0o40600, 0o2666),

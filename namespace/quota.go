@@ -18,13 +18,20 @@ type Limits struct {
 	History uint64 // bytes of history; 0 is the default, see HistoryBudget
 }
 
-// Quota limits a directory tree, excluding subtrees that have their own quota.
+// Quota limits a directory tree, including the subtrees that have quotas of their own.
 type Quota struct {
 	Limits
 	Dir     ids.Ino
-	Used    uint64 // number of linked inodes charged to the quota
+	Used    uint64 // number of linked inodes charged to the quota or to one inside it
 	Pending bool   // Inherit has yet to propagate the quota below Dir
 	Meter
+
+	Outer ids.Quota // the nearest quota around this one, or 0
+	Inner uint64    // number of quotas that have this one as their Outer
+
+	// Remnant means that the quota was removed while it was inside another, and that inodes may still be
+	// charged to it. Until none is, the record makes them count for Outer. It has no Dir and no Limits.
+	Remnant bool
 }
 
 // SetQuota sets a directory's quota, or removes it if Limits is zero. Existing usage may exceed the
@@ -35,8 +42,8 @@ type SetQuota struct {
 	Limits
 }
 
-// Inherit charges a batch of Dir's entries, starting after the name After, to Dir's quota. Only
-// files that predate the quota need it. Result: see DecodeNext.
+// Inherit charges a batch of Dir's entries, starting after the name After, to Dir's quota. An entry
+// with a quota of its own gets Dir's as its Outer instead. Only entries that predate the quota need it. Result: see DecodeNext.
 type Inherit struct {
 	Dir   ids.Ino
 	After string
@@ -88,8 +95,8 @@ func DecodeNext(b []byte) (string, error) {
 	return after, d.resultErr("inherit", b)
 }
 
-// GetQuota returns a quota and whether it exists. An inode that still refers to a removed quota is
-// not charged to any.
+// GetQuota returns the record of a quota, which may be a Remnant, and whether that exists. An inode that
+// refers to a quota without a record is not charged to any.
 func GetQuota(r index.Reader, id ids.Quota) (Quota, bool) {
 	if id == 0 {
 		return Quota{}, false
@@ -101,7 +108,7 @@ func GetQuota(r index.Reader, id ids.Quota) (Quota, bool) {
 	return mustQuota(id, v), true
 }
 
-// Quotas calls fn for all quotas, until fn returns false.
+// Quotas calls fn for all quotas and remnants, until fn returns false.
 func Quotas(r index.Reader, fn func(id ids.Quota, q Quota) bool) {
 	from, to := tableRange(tableQuota)
 	r.Scan(from, to, func(k, v []byte) bool {
@@ -111,8 +118,9 @@ func Quotas(r index.Reader, fn func(id ids.Quota, q Quota) bool) {
 }
 
 func (q *Quota) encode() []byte {
-	return codec.AppendUvarints(codec.AppendBool(nil, q.Pending), uint64(q.Dir), q.Bytes, q.Files, q.History, q.Used,
-		q.Metadata, q.logged, uint64(q.loggedAt))
+	b := codec.AppendUvarints(codec.AppendBool(nil, q.Pending), uint64(q.Dir), q.Bytes, q.Files, q.History, q.Used,
+		q.Metadata, q.logged, uint64(q.loggedAt), uint64(q.Outer), q.Inner)
+	return codec.AppendBool(b, q.Remnant)
 }
 
 func decodeQuota(b []byte) (Quota, error) {
@@ -120,6 +128,13 @@ func decodeQuota(b []byte) (Quota, error) {
 	q := Quota{
 		Pending: d.Bool(), Dir: d.ino(), Limits: Limits{Bytes: d.Uvarint(), Files: d.Uvarint(), History: d.Uvarint()},
 		Used: d.Uvarint(), Meter: Meter{Metadata: d.Uvarint(), logged: d.Uvarint(), loggedAt: d.timestamp()},
+	}
+	if d.Len() == 0 { // a backup from before format 27 does not say which quotas are inside this one
+		q.Pending = true
+	} else {
+		q.Outer = ids.Quota(d.Uvarint())
+		q.Inner = d.Uvarint()
+		q.Remnant = d.Bool()
 	}
 	if !d.Done() {
 		return Quota{}, errs.New(errs.Corrupt, "malformed quota record %x", b)
@@ -139,12 +154,13 @@ func mustQuota(id ids.Quota, v []byte) Quota {
 type account struct {
 	Quota
 	id      ids.Quota
-	growth  int64 // metadata bytes added by this operation
+	outer   *account // of Quota.Outer
+	growth  int64    // metadata bytes added by this operation
 	changed bool
 	removed bool // the quota does not exist; if changed is set, this operation removed it
 }
 
-// account loads a quota, or returns nil if it does not exist.
+// account loads a quota and those around it, or returns nil if it does not exist.
 func (c *change) account(id ids.Quota) *account {
 	if id == 0 {
 		return nil
@@ -157,7 +173,17 @@ func (c *change) account(id ids.Quota) *account {
 	q, ok := GetQuota(c.r, id)
 	a := &account{Quota: q, id: id, removed: !ok}
 	c.accounts = append(c.accounts, a)
+	a.outer = c.account(q.Outer)
 	return a.live()
+}
+
+// quotaOf returns the innermost quota that applies to an inode, or nil. It is never a remnant.
+func (c *change) quotaOf(n *loadedInode) *account {
+	a := c.account(n.Quota)
+	if a != nil && a.Remnant {
+		return a.outer
+	}
+	return a
 }
 
 func (a *account) live() *account {
@@ -167,9 +193,9 @@ func (a *account) live() *account {
 	return a
 }
 
-// addFiles adjusts the file count. It does nothing on a nil account.
-func (a *account) addFiles(files int) {
-	if a != nil {
+// addFiles adjusts the file counts of a quota and of those around it. It does nothing on a nil account.
+func (a *account) addFiles(files int64) {
+	for ; a != nil; a = a.outer {
 		a.Used += uint64(files)
 		a.changed = true
 	}
@@ -193,10 +219,23 @@ func (c *change) ownQuota(n *loadedInode) *account {
 	return nil
 }
 
-// atFileLimit reports whether dir's quota allows no more inodes.
+// atFileLimit reports whether one of dir's quotas allows no more inodes.
 func (c *change) atFileLimit(dir *loadedInode) bool {
-	a := c.account(dir.Quota)
-	return a != nil && a.Files > 0 && a.Used >= a.Files
+	for a := c.account(dir.Quota); a != nil; a = a.outer {
+		if c.enforces(a) && a.Files > 0 && a.Used >= a.Files {
+			return true
+		}
+	}
+	return false
+}
+
+// enforces reports whether the limits of a quota can refuse the operation.
+//
+// A step has already returned to its caller. Every quota keeps room for the queues below it (isNear), but
+// Inherit can take that room in an outer quota without a recall. The step then exceeds that limit a little,
+// so that the queue is not lost.
+func (c *change) enforces(a *account) bool {
+	return c.called == 0 || !slices.ContainsFunc(c.accounts, func(inner *account) bool { return inner.outer == a })
 }
 
 // withinQuotaTree reports whether n can be linked into the directory to without crossing a quota
@@ -205,9 +244,12 @@ func (c *change) withinQuotaTree(n, from, to *loadedInode) bool {
 	if n.Quota == to.Quota || from == to {
 		return true
 	}
-	a := c.account(to.Quota)
-	return c.account(n.Quota) == a || c.ownQuota(n) != nil || from != nil && c.account(from.Quota) == a ||
-		a != nil && a.Pending
+	a := c.quotaOf(to)
+	if c.quotaOf(n) == a || c.ownQuota(n) != nil || from != nil && c.quotaOf(from) == a {
+		return true
+	}
+	// Inherit may not have reached n yet. But n must not be new to the quotas further out.
+	return a != nil && a.Pending && c.quotaOf(n).isWithin(a.outer)
 }
 
 // recharge moves a linked inode to another quota.
@@ -237,16 +279,19 @@ func (o SetQuota) apply(c *change) (errs.Kind, []byte) {
 		}
 		count.next++
 		c.accounts = append(c.accounts, own)
+		own.nestIn(c.quotaOf(dir))
 		c.recharge(dir, own)
 	case own == nil:
 		return errs.NotFound, nil
 	default:
 		var parent *account
 		if dir.ino != ids.RootIno {
-			parent = c.account(c.mustInode(dir.Parent).Quota)
+			parent = c.quotaOf(c.mustInode(dir.Parent))
 		}
+		own.nestIn(parent)
+		parent = own.outer
 		c.recharge(dir, parent)
-		own.remove()
+		c.dissolve(own)
 		if parent != nil && dir.Entries > 0 {
 			parent.Pending = true
 		}
@@ -265,13 +310,15 @@ func (o Inherit) apply(c *change) (errs.Kind, []byte) {
 	case !dir.IsDir():
 		return errs.NotDirectory, nil
 	}
-	to, left, next := c.account(dir.Quota), inheritBatch, ""
+	to, left, next := c.quotaOf(dir), inheritBatch, ""
 	List(c.r, o.Dir, o.After, func(name string, ino ids.Ino, _ Type) bool {
 		if n, err := Stat(c.r, ino); err != nil || n.Quota == to.quotaID() {
 			return true
 		}
 		if n := c.mustInode(ino); c.ownQuota(n) == nil {
 			c.recharge(n, to)
+		} else {
+			c.ownQuota(n).nestIn(to)
 		}
 		left--
 		if left == 0 {
@@ -288,6 +335,9 @@ func (o Inherited) apply(c *change) (errs.Kind, []byte) {
 		return errs.NotFound, nil
 	}
 	a.Pending, a.changed = false, true
+	for _, id := range c.inside(a, func(q *Quota) bool { return q.Remnant }) {
+		c.account(id) // see dropUnusedRemnants
+	}
 	return errs.OK, nil
 }
 
@@ -297,19 +347,40 @@ func quotaKey(id ids.Quota) []byte {
 
 // checkQuotas verifies each quota against the inodes charged to it.
 func (c *checker) checkQuotas() {
+	records := map[ids.Quota]Quota{}
+	inner := map[ids.Quota]uint64{}
+	Quotas(c.r, func(id ids.Quota, q Quota) bool {
+		records[id] = q
+		inner[q.Outer]++
+		return true
+	})
 	files := map[ids.Quota]uint64{}
 	metadata := map[ids.Quota]int64{}
 	for ino, n := range c.inodes {
-		if n.Quota != 0 {
-			metadata[n.Quota] += n.charge().bytes + xattrsSize(c.r, ino)
+		if n.Quota == 0 {
+			continue
 		}
-		if n.Nlink > 0 {
-			files[n.Quota]++
+		size := n.charge().bytes + xattrsSize(c.r, ino)
+		for id, depth := n.Quota, 0; id != 0; id, depth = records[id].Outer, depth+1 {
+			if depth > len(records) {
+				c.report("T11: quota %d is inside itself", id)
+				return
+			}
+			metadata[id] += size
+			if n.Nlink > 0 {
+				files[id]++
+			}
 		}
 	}
 	Quotas(c.r, func(id ids.Quota, q Quota) bool {
-		if dir, ok := c.inodes[q.Dir]; !ok || !dir.IsDir() || dir.Quota != id || dir.Nlink == 0 {
+		if dir, ok := c.inodes[q.Dir]; !q.Remnant && (!ok || !dir.IsDir() || dir.Quota != id || dir.Nlink == 0) {
 			c.report("T11: quota %d is rooted at inode %d, which does not have it", id, q.Dir)
+		}
+		if outer, ok := records[q.Outer]; outer.Remnant || !ok && (q.Outer != 0 || q.Remnant) {
+			c.report("T11: quota %d is inside quota %d, which does not exist", id, q.Outer)
+		}
+		if q.Inner != inner[id] {
+			c.report("T11: quota %d has %d quotas inside, counted %d", id, q.Inner, inner[id])
 		}
 		if int64(q.Metadata) != metadata[id] {
 			c.report("T13: quota %d has %d bytes of metadata, counted %d", id, q.Metadata, metadata[id])

@@ -26,22 +26,46 @@ func (o Rename) apply(c *change) (errs.Kind, []byte) {
 		// alone.
 		return errs.OK, RenameResult{Ino: m.from.ino}.encode()
 	}
-	if !c.withinQuotaTree(m.from, m.oldDir, m.newDir) ||
-		o.Flags&RenameExchange != 0 && !c.withinQuotaTree(m.to, m.newDir, m.oldDir) {
-		return errs.CrossDevice, nil
+	if kind := m.checkQuotas(); kind != errs.OK {
+		return kind, nil
 	}
-	if o.Flags&RenameExchange != 0 {
-		return m.exchange()
+	exchange := o.Flags&RenameExchange != 0
+	run := m.replace
+	if exchange {
+		run = m.exchange
 	}
-	return m.replace()
+	kind, result := run()
+	if kind == errs.OK && m.oldDir != m.newDir {
+		c.moveQuota(m.from, m.newDir)
+		if exchange {
+			c.moveQuota(m.to, m.oldDir)
+		}
+	}
+	return kind, result
+}
+
+// checkQuotas checks whether the inodes may cross the quota boundaries between the two directories.
+func (m *move) checkQuotas() errs.Kind {
+	c, exchange := m.c, m.Flags&RenameExchange != 0
+	switch {
+	case !c.withinQuotaTree(m.from, m.oldDir, m.newDir), exchange && !c.withinQuotaTree(m.to, m.newDir, m.oldDir):
+		return errs.CrossDevice
+	case m.oldDir == m.newDir:
+		return errs.OK
+	}
+	kind := c.admitQuota(m.from, m.newDir, m.Flags)
+	if kind == errs.OK && exchange {
+		return c.admitQuota(m.to, m.oldDir, m.Flags)
+	}
+	return kind
 }
 
 // resolve loads the inodes and runs the checks common to replace and exchange. It checks in the
 // same order as Linux, so that invalid calls fail with the same errors.
 func (m *move) resolve() errs.Kind {
-	const known = RenameNoReplace | RenameExchange | RenameWhiteout
+	const known = RenameNoReplace | RenameExchange | RenameWhiteout | RenameAdmitted
 	exchange := m.Flags&RenameExchange != 0
-	if m.Flags&^known != 0 || exchange && m.Flags != RenameExchange {
+	if m.Flags&^known != 0 || exchange && m.Flags&^RenameAdmitted != RenameExchange {
 		return errs.Invalid
 	}
 	var kind errs.Kind
@@ -157,7 +181,7 @@ func (m *move) replace() (errs.Kind, []byte) {
 	c.link(m.newDir, m.NewName, from)
 	if m.Flags&RenameWhiteout != 0 {
 		whiteout := Inode{
-			Mode: CharDev.Mode(), UID: m.UID, GID: m.GID, Nlink: 1, Quota: c.account(m.oldDir.Quota).quotaID(),
+			Mode: CharDev.Mode(), UID: m.UID, GID: m.GID, Nlink: 1, Quota: c.quotaOf(m.oldDir).quotaID(),
 			Home: m.oldDir.ino,
 		}
 		c.link(m.oldDir, m.OldName, c.add(whiteout))

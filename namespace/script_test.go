@@ -208,6 +208,7 @@ func (h *harness) inos(a args) (list []ids.Ino) {
 func renameFlags(a args) (flags RenameFlags) {
 	for name, f := range map[string]RenameFlags{
 		"noreplace": RenameNoReplace, "exchange": RenameExchange, "whiteout": RenameWhiteout, "unknown": 8,
+		"admitted": RenameAdmitted,
 	} {
 		if a.has(name) {
 			flags |= f
@@ -296,6 +297,9 @@ func (h *harness) query(verb string, a args) (string, bool) {
 		Quotas(r, func(id ids.Quota, q Quota) bool {
 			all = append(all, fmt.Sprintf("%d: dir=%d limits=%+v files=%d metadata=%d pending=%t",
 				id, q.Dir, q.Limits, q.Used, q.Metadata, q.Pending))
+			if q.Outer != 0 {
+				all[len(all)-1] += fmt.Sprintf(" outer=%d remnant=%t", q.Outer, q.Remnant)
+			}
 			return true
 		})
 		return strings.Join(all, "\n  "), true

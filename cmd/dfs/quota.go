@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -27,14 +26,14 @@ func newQuota(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "quota [DIR]",
 		Short: "Show or change directory quotas",
-		Long: `Show the limits and usage of the quotas at, below and directly above DIR. The default is the mount
+		Long: `Show the limits and usage of the quotas at, below and above DIR. The default is the mount
 that contains the working directory, or else the only one on this machine. Users see the quotas of
 the directories that are open to them. Only root and the user that runs the node change quotas.
 
-A file is charged to the nearest ancestor with a quota. Bytes are current file sizes without holes;
+A file counts for the quota of every directory above it. Bytes are current file sizes without holes;
 history has its own budget, which dfs retention shows. Names, symlinks and extended attributes may
 take as many bytes again. Exceeding a limit fails with "disk quota exceeded" on every node. df shows
-the quota of the directory that it is given.
+the smallest quota above the directory that it is given.
 
 Files cannot be renamed or linked across quota boundaries; mv copies them instead.`,
 		Example: `  dfs quota /mnt/dfs
@@ -77,7 +76,7 @@ func (e *env) quotas(ctx context.Context, t mountcall.Target) ([]history.Quota, 
 
 // quotaEffect describes the history that a change of a quota would discard, or returns "".
 func (e *env) quotaEffect(ctx context.Context, t mountcall.Target, change mountcall.SetQuotaRequest) (string, error) {
-	if !change.Remove && change.Bytes == nil && change.History == nil {
+	if change.Remove || change.Bytes == nil && change.History == nil { // the outer budgets apply already
 		return "", nil
 	}
 	quotaOf := func(t mountcall.Target) (q history.Quota, err error) { // the nearest at or above t
@@ -101,15 +100,7 @@ func (e *env) quotaEffect(ctx context.Context, t mountcall.Target, change mountc
 	}
 	limits.Bytes, limits.History = *cmp.Or(change.Bytes, &limits.Bytes), *cmp.Or(change.History, &limits.History)
 	budget := limits.HistoryBudget()
-	if change.Remove { // the history then counts for the quota above
-		t.Path = path.Dir(t.Path)
-		above, err := quotaOf(t)
-		if err != nil || above.Path == "" || above.Path == old.Path {
-			return "", err
-		}
-		budget = above.HistoryBudget
-		t.Path, _ = filepath.Rel(t.Mount.Dir, above.Path)
-	} else if old.Path == t.Abs() && budget >= old.HistoryBudget {
+	if old.Path == t.Abs() && budget >= old.HistoryBudget {
 		return "", nil
 	}
 	if budget >= namespace.Unlimited {

@@ -28,8 +28,9 @@ var ErrPurged = errors.New("dfs purge has erased files of the source, so a copy 
 // Create makes a volume that does not exist. A copy shares the stored data of its source.
 //
 // It fails with errs.NotFound if the source does not exist, errs.Invalid if its time is malformed or not retained,
-// errs.Range if its files do not fit, errs.TooLarge if they are too many, ErrPurged if some are purged, and errs.Exists
-// if a deleted volume still has the ID. It then leaves nothing behind.
+// errs.Range if its files do not fit, errs.TooLarge if they are too many, ErrPurged if some are purged, errs.Exists
+// if a deleted volume still has the ID, and errs.OverQuota if a quota around the volumes is full. It then leaves nothing
+// behind.
 func (s *Store) Create(ctx context.Context, id string, spec Spec) error {
 	if err := s.Abandon(ctx, id); err != nil {
 		return err
@@ -44,7 +45,12 @@ func (s *Store) Create(ctx context.Context, id string, spec Spec) error {
 	if err := s.root.MkdirAll(liveDir, 0o700); err != nil {
 		return err
 	}
-	return s.root.Rename(path.Join(creatingDir, id), path.Join(liveDir, id))
+	err := s.root.Rename(path.Join(creatingDir, id), path.Join(liveDir, id))
+	if errors.Is(err, unix.EDQUOT) { // an administrator has set a quota on liveDir
+		return cmp.Or(s.Abandon(ctx, id), hint.Add(
+			errs.New(errs.OverQuota, "the quota of all volumes has no room for the files of %s", id), "see dfs quota"))
+	}
+	return err
 }
 
 // build makes creating/ID. The limits come before the files, so that those are charged to them from the start.

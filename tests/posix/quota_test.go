@@ -79,3 +79,61 @@ func TestQuota(t *testing.T) {
 		a.call(0, request{Op: "rename", Path: "d/c", Path2: "c"})
 	})
 }
+
+// An outer quota limits all that is below it, whatever the inner quotas allow, and however they come and go.
+func TestNestedQuotas(t *testing.T) {
+	runBothModes(t, func(w *workspace) {
+		const kib = 1 << 10
+		r := w.as(root)
+		path := func(name string) string { return filepath.Join(cluster.nodeMount(0), w.dir, name) }
+		quota := func(verb, dir string, flags ...string) {
+			w.Helper()
+			if err := cluster.dfs(append([]string{"quota", verb, path(dir)}, flags...)...); err != nil {
+				w.Fatal(err)
+			}
+		}
+		write := func(want unix.Errno, name string, size int) {
+			w.Helper()
+			f := r.open(name, unix.O_CREAT|unix.O_RDWR, 0o666)
+			f.call(want, request{Op: "pwrite", Data: make([]byte, size)})
+			f.close()
+		}
+		for _, dir := range []string{"team", "team/files", "team/large", "team/large/equal", "other"} {
+			r.call(0, req("mkdir", dir, 0o777))
+		}
+		write(0, "team/files/old", 100*kib)
+		write(0, "team/large/equal/old", 100*kib)
+		write(0, "other/old", 100*kib)
+		quota("set", "team/files", "--files", "100") // before the outer one
+		quota("set", "team", "--size", "400KiB")
+		quota("set", "team/large/equal", "--size", "400KiB")
+		quota("set", "team/large", "--size", "1GiB") // between two
+		quota("set", "other", "--history", "1GiB")
+
+		for _, dir := range []string{"team", "team/files", "team/large", "team/large/equal"} {
+			write(unix.EDQUOT, dir+"/new", 201*kib)
+		}
+		write(0, "team/large/new", 150*kib)
+		for _, dir := range []string{"team", "team/files", "team/large", "team/large/equal"} {
+			var st unix.Statfs_t
+			w.require(unix.Statfs(path(dir), &st))
+			if size, free := st.Blocks*uint64(st.Bsize), st.Bavail*uint64(st.Bsize); size != 400*kib || free != 48*kib {
+				w.Errorf("%s has %d bytes, and %d are available", dir, size, free)
+			}
+		}
+
+		// A directory with a quota enters only if it fits.
+		r.call(unix.EDQUOT, request{Op: "rename", Path: "other", Path2: "team/files/other"})
+		r.call(0, req("unlink", "team/large/new"))
+		r.call(0, request{Op: "rename", Path: "other", Path2: "team/files/other"})
+		write(unix.EDQUOT, "team/files/other/new", 101*kib)
+
+		quota("remove", "team/large/equal")
+		write(unix.EDQUOT, "team/large/equal/new", 101*kib)
+		write(0, "team/large/equal/new", 100*kib)
+
+		r.call(0, request{Op: "rename", Path: "team/files", Path2: "files"})
+		write(0, "team/new", 200*kib)
+		write(0, "files/other/new", 1000*kib)
+	})
+}

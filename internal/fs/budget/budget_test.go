@@ -327,3 +327,51 @@ func TestThrottle(t *testing.T) {
 		t.Errorf("with 200 MiB free, %d MiB were written in 5 s", got/mib)
 	}
 }
+
+// nestedWorld returns a world in which two quotas with large budgets are inside one of 4 MiB, and a file in each.
+func nestedWorld(t *testing.T) (w *world, dirs, files []ids.Ino) {
+	w = newWorld(t)
+	outer := w.create(ids.RootIno, "outer", namespace.Directory, 0)
+	w.must(namespace.SetQuota{Dir: outer, Limits: namespace.Limits{History: 4 * mib}})
+	for i, limits := range []namespace.Limits{{History: 100 * mib}, {Files: 100}} {
+		dir := w.create(outer, fmt.Sprint(i), namespace.Directory, 0)
+		w.must(namespace.SetQuota{Dir: dir, Limits: limits})
+		dirs = append(dirs, dir)
+		files = append(files, w.create(dir, "f", namespace.Regular, 0))
+	}
+	return w, dirs, files
+}
+
+// BU1: the budget of a quota bounds the sum of those inside it, and the heaviest of them pays.
+func TestOuterBudgetThins(t *testing.T) {
+	w, _, files := nestedWorld(t)
+	then := w.now
+	w.overwrite(files[0], mib, 2)
+	w.overwrite(files[1], mib, 10)
+	w.enforce(unlimited, w.now)
+	if total := w.census(w.now).Total(); total > 4*mib || !w.intact(files[0], then) {
+		t.Errorf("%d bytes of history; quiet file intact: %t", total, w.intact(files[0], then))
+	}
+}
+
+// BU3: snapshots that exceed the budget of a quota refuse all that is inside it.
+func TestOuterBudgetRefuses(t *testing.T) {
+	w, dirs, files := nestedWorld(t)
+	for i := range 6 {
+		w.overwrite(files[0], mib, 1)
+		w.must(namespace.Snapshot{Name: fmt.Sprint(i)})
+	}
+	create := func(want errs.Kind) {
+		t.Helper()
+		w.enforce(unlimited, w.now)
+		for _, dir := range dirs {
+			if got, _ := w.do(namespace.Create{Parent: dir, Name: "new", Mode: 0o100644}); got != want {
+				t.Errorf("create in %d: %v, want %v", dir, got, want)
+			}
+		}
+	}
+	create(errs.OverQuota)
+	w.must(namespace.RemoveSnapshot{Name: "0"})
+	w.must(namespace.RemoveSnapshot{Name: "1"})
+	create(errs.OK)
+}

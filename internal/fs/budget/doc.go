@@ -10,7 +10,8 @@
 // A budget is divided by max-min fairness (Bertsekas and Gallager, Data Networks, section 6.5.2):
 // among producers, then among the file owners of a producer, then among the sources of an owner. A
 // source is an existing inode, or everything that was deleted from one existing directory. A source
-// that exceeds its share loses its oldest versions.
+// that exceeds its share loses its oldest versions. The budget of a quota is divided likewise among its own
+// files and the quotas inside it.
 //
 // Invariants
 //

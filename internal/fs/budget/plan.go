@@ -42,13 +42,14 @@ type Plan struct {
 // Plan decides which history to thin and which producers to refuse.
 func (c *Census) Plan(limit Limit) Plan {
 	plan := Plan{Headroom: max(0, limit.Bytes-c.Total())}
-	budgets := map[ids.Quota]int64{}
-	namespace.Quotas(c.names, func(id ids.Quota, q namespace.Quota) bool {
-		budgets[id] = int64(q.HistoryBudget())
-		plan.Headroom = min(plan.Headroom, max(0, budgets[id]-c.Producers[namespace.Producer{Quota: id}].Total()))
-		return true
-	})
-	budget := func(p namespace.Producer) int64 { return cmp.Or(budgets[p.Quota], namespace.Unlimited) }
+	quotas := c.divideQuotas()
+	plan.Headroom = min(plan.Headroom, quotas.headroom)
+	budget := func(p namespace.Producer) int64 {
+		if bytes, ok := quotas.shares[p.Quota]; ok {
+			return bytes
+		}
+		return namespace.Unlimited
+	}
 
 	var demands, held []int64
 	for p, u := range c.Producers {
@@ -60,12 +61,9 @@ func (c *Census) Plan(limit Limit) Plan {
 	}
 
 	groups := groupBy(c.counted, func(n *inodeHistory) namespace.Producer { return n.producer })
-	for _, p := range c.AllProducers() {
+	for _, p := range c.producersWith(quotas.refused) {
 		u := c.Producers[p]
-		if u.Fragments > budget(p) {
-			plan.Headroom = min(plan.Headroom, 0) // deleting even a small file may end the refusal
-		}
-		refuse := u.Snapshots > snapshotShare || max(u.Snapshots, u.Fragments) > budget(p)
+		refuse := u.Snapshots > snapshotShare || quotas.refused[p.Quota]
 		if refuse != namespace.GetProducer(c.names, p).Refused {
 			plan.Ops = append(plan.Ops, namespace.Refuse{Producer: p, Refused: refuse})
 		}
@@ -82,8 +80,14 @@ func (c *Census) Plan(limit Limit) Plan {
 
 // AllProducers returns the producers that have history or were ever thinned or refused, heaviest
 // first.
-func (c *Census) AllProducers() []namespace.Producer {
+func (c *Census) AllProducers() []namespace.Producer { return c.producersWith(nil) }
+
+// producersWith is like AllProducers, but includes some quotas in any case.
+func (c *Census) producersWith(quotas map[ids.Quota]bool) []namespace.Producer {
 	all := slices.Collect(maps.Keys(c.Producers))
+	for id := range quotas {
+		all = append(all, namespace.Producer{Quota: id})
+	}
 	namespace.Producers(c.names, func(p namespace.Producer, _ namespace.ProducerState) { all = append(all, p) })
 	slices.SortFunc(all, func(a, b namespace.Producer) int {
 		return cmp.Or(cmp.Compare(c.Producers[b].Total(), c.Producers[a].Total()),

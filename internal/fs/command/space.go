@@ -53,6 +53,9 @@ func (c *Call) requireLiveDir(path string) (index.Reader, ids.Ino, error) {
 // Usage serves mountcall.Usage.
 func Usage(c *Call, req mountcall.UsageRequest) (report usage.Report, err error) {
 	q, name := req.Query, ""
+	if q.Topic == usage.TopicCharged { // it checks no permissions
+		return report, errs.New(errs.NotSupported, "unknown topic %d", q.Topic)
+	}
 	if q.Topic != usage.TopicQuotas {
 		err = c.Admit()
 	}
@@ -180,7 +183,6 @@ func SetQuota(c *Call, w Writer, req mountcall.SetQuotaRequest) (none struct{}, 
 		return none, hint.Add(errs.New(errs.NotPermitted, "a pod cannot change quotas"),
 			"raise the storage of its claim; an administrator can change the history budget from outside")
 	}
-	// The files below a quota do not count for the one around it, so any quota can lift another.
 	if !c.isAdministrator() {
 		return none, hint.Add(errs.New(errs.NotPermitted, "only root may change quotas"), "%s", administratorHint)
 	}

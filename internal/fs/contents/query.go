@@ -199,6 +199,35 @@ func Charged(r index.Reader, q ids.Quota) int64 {
 	if !ok {
 		return 0
 	}
+	return mustCharged(q, v)
+}
+
+// maxChargedGets is the number of quotas up to which reading each is cheaper than a scan of all.
+const maxChargedGets = 16
+
+// ChargedEach returns Charged for each of some quotas.
+func ChargedEach(r index.Reader, quotas []ids.Quota) []int64 {
+	bytes := make([]int64, len(quotas))
+	if len(quotas) <= maxChargedGets {
+		for i, q := range quotas {
+			bytes[i] = Charged(r, q)
+		}
+		return bytes
+	}
+	all := map[ids.Quota]int64{}
+	from, to := tableRange(tableQuota)
+	r.Scan(from, to, func(k, v []byte) bool {
+		q := ids.Quota(binary.BigEndian.Uint64(k[1:]))
+		all[q] = mustCharged(q, v)
+		return true
+	})
+	for i, q := range quotas {
+		bytes[i] = all[q]
+	}
+	return bytes
+}
+
+func mustCharged(q ids.Quota, v []byte) int64 {
 	d := decoder{Decoder: codec.NewDecoder(v)}
 	n := d.size()
 	if !d.Done() {

@@ -5,6 +5,7 @@ import (
 
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/purge"
+	"dfs/internal/fs/usage"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/router"
 )
@@ -29,6 +30,9 @@ func (c *check) call(q router.Request) error {
 	query, subs, err := fsstore.UsageMethod.Decode(q.Op)
 	if err != nil || !slices.Equal(subs, []ids.Subgroup{ids.Namespace}) {
 		return errForbidden
+	}
+	if query.Topic == usage.TopicCharged && c.confined {
+		return c.requireQuota(query.Quota)
 	}
 	return c.require(query.Root)
 }

@@ -160,9 +160,18 @@ func (c *check) checkQuota(q router.Request, op contents.Op, inode *namespace.In
 	return c.checkBytes(q, op, inode.Quota)
 }
 
-// checkBytes is the part of checkQuota for the limit.
+// checkBytes is the part of checkQuota for the limits. id is the file's innermost quota.
 func (c *check) checkBytes(q router.Request, op contents.Op, id ids.Quota) error {
-	quota, _ := namespace.GetQuota(c.now.names, id)
+	for id, quota := range namespace.Enclosing(c.now.names, id) {
+		if err := c.checkLimit(q, op, id, &quota); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkLimit is checkBytes for one quota.
+func (c *check) checkLimit(q router.Request, op contents.Op, id ids.Quota, quota *namespace.Quota) error {
 	if quota.Bytes == 0 || quota.Bytes > namespace.Unlimited/2 {
 		return nil
 	}
@@ -177,10 +186,14 @@ func (c *check) checkBytes(q router.Request, op contents.Op, id ids.Quota) error
 	if err != nil {
 		return err
 	}
-	left := int64(quota.Bytes+quota.Bytes/quotaSlackDivisor+quotaSlack) - contents.Charged(rows, id)
+	tree := []ids.Quota{id}
+	if quota.Inner > 0 {
+		tree = namespace.QuotaTrees(c.now.names)[id]
+	}
+	left := int64(quota.Bytes+quota.Bytes/quotaSlackDivisor+quotaSlack) - chargedIn(rows, tree)
 	for sub := ids.Subgroup(1); int(sub) <= c.cfg.Shards; sub++ {
 		if sub != q.Sub {
-			left -= c.charged(sub, id)
+			left -= c.charged(sub, tree)
 		}
 	}
 	if size > left {
@@ -189,17 +202,25 @@ func (c *check) checkBytes(q router.Request, op contents.Op, id ids.Quota) error
 		}
 	}
 	if c.ctx.ReadErr() == nil {
-		c.credit.put(id, min(left-size, maxCredit))
+		c.credit.put(id, min(left-size, maxCredit*int64(len(tree)))) // the sum costs more with each quota
 	}
 	return nil
 }
 
-// charged returns the bytes that a shard charges to a quota, or 0 if its group is down.
-func (c *check) charged(sub ids.Subgroup, id ids.Quota) (bytes int64) {
+// chargedIn returns the bytes that the rows of a shard charge to some quotas.
+func chargedIn(rows index.Reader, quotas []ids.Quota) (sum int64) {
+	for _, bytes := range contents.ChargedEach(rows, quotas) {
+		sum += bytes
+	}
+	return sum
+}
+
+// charged is chargedIn for a shard, or 0 if its group is down.
+func (c *check) charged(sub ids.Subgroup, quotas []ids.Quota) (bytes int64) {
 	_ = vfs.Until(c.ctx, func() error { return vfs.CheckUp(c.cfg.State, sub) }, func(ctx index.Scope) error {
 		r, err := c.shard(ctx, sub)
 		if err == nil {
-			bytes = contents.Charged(r, id)
+			bytes = chargedIn(r, quotas)
 		}
 		return err
 	})

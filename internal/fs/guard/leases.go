@@ -61,11 +61,15 @@ func (c *check) reachesFileOf(claim namespace.Claim) bool {
 		c.now.reaches(claim.For)
 }
 
-// isOwnQuota reports whether a claim is for the exclusive leases under the quota of the client's root.
+// isOwnQuota reports whether a claim is for the exclusive leases under a quota of the client's root.
 func (c *check) isOwnQuota(claim namespace.Claim) bool {
 	root, _ := namespace.Stat(c.now.names, c.cfg.Root)
-	quota, exists := namespace.GetQuota(c.now.names, root.Quota)
-	return exists && claim.Dir == quota.Dir && claim.Parts == namespace.ExclusiveBelow
+	for _, quota := range namespace.Enclosing(c.now.names, root.Quota) {
+		if claim.Dir == quota.Dir {
+			return claim.Parts == namespace.ExclusiveBelow
+		}
+	}
+	return false
 }
 
 // acquire checks an Acquire, and returns its replacement. The namespace grants nothing outside of the root, and ends the

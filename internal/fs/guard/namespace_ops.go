@@ -126,7 +126,7 @@ func (c *check) maySubmit(op namespace.Op) bool {
 	case namespace.SetKeep:
 		return !c.cfg.Tenant
 	case namespace.SetQuota:
-		return c.manages(op.Dir) // a quota can lift the one around it
+		return c.manages(op.Dir)
 	}
 	return false
 }

@@ -241,6 +241,27 @@ func TestQuota(t *testing.T) {
 	}
 }
 
+// A quota inside another does not lift the outer limit for a client that ignores it.
+func TestOuterQuota(t *testing.T) {
+	w := newWorld(t)
+	g := w.grant(2)
+	var files []ids.Ino
+	for _, dir := range []string{"/home/sub/a", "/home/sub/b"} {
+		w.do(0, namespace.SetQuota{Dir: w.create(dir, namespace.Directory), Limits: namespace.Limits{Files: 9}}, 0)
+		files = append(files, w.create(dir+"/f", namespace.Regular))
+	}
+	written := 0
+	for ; written < 100; written++ {
+		ino := files[written%len(files)]
+		if w.submit(g, router.Request{Sub: shardOf(ino), Op: contents.Append{Ino: ino}.Encode(), Size: 1 << 20}) != ok {
+			break
+		}
+	}
+	if written != 1+quotaSlack>>20 {
+		t.Errorf("wrote %d MiB under a limit of 1", written)
+	}
+}
+
 // GD7: a client cannot fill the lock table, even by reconnecting.
 func TestLockLimit(t *testing.T) {
 	w := newWorld(t)

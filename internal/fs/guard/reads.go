@@ -227,10 +227,15 @@ func (c *check) firstVersion(sub ids.Subgroup, key []byte) hlc.Timestamp {
 	return first
 }
 
-// requireQuota fails unless a quota is that of the client's root or of a directory below it.
+// requireQuota fails unless a quota applies to the client's root, or is that of a directory below it. A remnant
+// goes with the quota around it.
 func (c *check) requireQuota(id ids.Quota) error {
 	quota, exists := namespace.GetQuota(c.now.names, id)
-	if root, _ := namespace.Stat(c.now.names, c.cfg.Root); root.Quota == id || exists && c.now.contains(quota.Dir) {
+	if quota.Remnant {
+		return c.requireQuota(quota.Outer)
+	}
+	root, _ := namespace.Stat(c.now.names, c.cfg.Root)
+	if root.Quota == id || namespace.Encloses(c.now.names, id, root.Quota) || exists && c.now.contains(quota.Dir) {
 		return nil
 	}
 	return errUnreachable

@@ -100,8 +100,5 @@ func (l *loader) each(count int, read func(i int) error) error {
 
 // quotaOf returns the quota that a live inode is charged to, or 0. An inode may refer to one that was removed.
 func (l *loader) quotaOf(s *inodeState) ids.Quota {
-	if _, ok := namespace.GetQuota(l.now, s.Quota); ok {
-		return s.Quota
-	}
-	return 0
+	return namespace.Innermost(l.now, s.Quota)
 }

@@ -2,6 +2,7 @@ package restore
 
 import (
 	"cmp"
+	"slices"
 
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
@@ -19,11 +20,22 @@ type quotaNeed struct {
 	freedBytes       int64
 }
 
-func (p *plan) need(id ids.Quota) *quotaNeed {
-	if p.needs[id] == nil {
-		p.needs[id] = new(quotaNeed)
+// needsOf returns the need of each quota that applies to an inode whose innermost quota is id.
+func (p *planner) needsOf(id ids.Quota) (needs []*quotaNeed) {
+	if _, known := p.enclosing[id]; !known {
+		var all []ids.Quota
+		for outer := range namespace.Enclosing(p.now, id) {
+			all = append(all, outer)
+		}
+		p.enclosing[id] = all
 	}
-	return p.needs[id]
+	for _, outer := range p.enclosing[id] {
+		if p.needs[outer] == nil {
+			p.needs[outer] = new(quotaNeed)
+		}
+		needs = append(needs, p.needs[outer])
+	}
+	return needs
 }
 
 // checkLimits fails with errs.OverQuota or errs.NoSpace unless every step of the plan fits.
@@ -50,7 +62,7 @@ func (p *planner) checkLimits() error {
 // quotaError adds to an error, unless it is nil, the highest restored path to which a quota applies.
 func (p *plan) quotaError(id ids.Quota, err error) error {
 	for i := 0; i < len(p.items) && err != nil; i++ {
-		if p.items[i].want.quota == id {
+		if slices.Contains(p.enclosing[p.items[i].want.quota], id) {
 			return pathError(p.items[i].path, err)
 		}
 	}
@@ -74,21 +86,27 @@ func (p *planner) checkFiles(q *namespace.Quota, need *quotaNeed) error {
 // countNeeds goes through the steps in their order.
 func (p *planner) countNeeds() {
 	p.needs = map[ids.Quota]*quotaNeed{}
+	p.enclosing = map[ids.Quota][]ids.Quota{}
 	removed := map[ids.Ino]uint32{}
 	remove := func(e *entry) {
 		if e == nil || !e.surplus() {
 			return
 		}
 		if removed[e.ino]++; e.IsDir() || removed[e.ino] == e.Nlink {
-			need := p.need(e.Quota)
-			need.files, need.freedBytes = need.files-1, need.freedBytes+e.contents.Bytes
+			for _, need := range p.needsOf(e.Quota) {
+				need.files--
+				need.freedBytes += e.contents.Bytes
+			}
 		}
 	}
 	for _, it := range p.earlyDirs {
 		p.countInode(it)
 	}
 	for _, r := range p.renames {
-		if p.need(r.to.want.quota).Rename(r.oldName, r.newName); r.flags == 0 {
+		for _, need := range p.needsOf(r.to.want.quota) {
+			need.Rename(r.oldName, r.newName)
+		}
+		if r.flags == 0 {
 			remove(r.occupant)
 		}
 	}
@@ -100,13 +118,21 @@ func (p *planner) countNeeds() {
 		remove(it.replaces)
 	}
 	for _, it := range p.links {
-		p.need(it.linkTo.want.quota).AddName(it.staging+it.name, "")
+		for _, need := range p.needsOf(it.linkTo.want.quota) {
+			need.AddName(it.staging+it.name, "")
+		}
 		remove(it.replaces)
 	}
 }
 
 func (p *planner) countInode(it *item) {
-	need := p.need(it.want.quota)
+	for _, need := range p.needsOf(it.want.quota) {
+		need.addInode(it)
+	}
+}
+
+// addInode counts the steps that create or change the inode of an item.
+func (need *quotaNeed) addInode(it *item) {
 	var has map[string]string
 	if it.cur == nil {
 		if need.files++; !need.creates || need.files > need.peakFiles {
@@ -143,8 +169,11 @@ func (p *planner) checkAccepted(it *item) error {
 func (p *plan) checkBytes(ctx index.Scope, fs *vfs.FS, items []*item) error {
 	bytes := map[ids.Quota]int64{}
 	for _, it := range items {
-		if it.write {
-			bytes[it.want.quota] += it.old.contents.Bytes
+		if !it.write {
+			continue
+		}
+		for _, id := range p.enclosing[it.want.quota] {
+			bytes[id] += it.old.contents.Bytes
 		}
 	}
 	for id, need := range bytes {

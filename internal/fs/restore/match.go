@@ -125,7 +125,10 @@ func (p *planner) mayMove(e *entry, it *item) bool {
 	}
 	own, _ := namespace.GetQuota(p.now, e.Quota)
 	to := it.parent.want.quota
-	withinQuota := own.Dir == e.ino || p.quotaOf(e.inodeState) == to || p.quotaOf(e.dir.inodeState) == to
+	withinQuota := p.quotaOf(e.inodeState) == to || p.quotaOf(e.dir.inodeState) == to
+	if own.Dir == e.ino { // the restore copies a tree that would enter another quota, and so checks its limits
+		withinQuota = len(namespace.Entered(p.now, e.Quota, to)) == 0
+	}
 	return withinQuota && (!e.IsDir() || p.user.may(e.inodeState, mayWrite)) // rename(2) changes ".."
 }
 

@@ -76,7 +76,8 @@ type plan struct {
 	links     []*item
 
 	needs       map[ids.Quota]*quotaNeed
-	maxReplaced int // how many files may exist beside their replacements, within the quotas
+	enclosing   map[ids.Quota][]ids.Quota // see namespace.Enclosing; for the quotas of the inodes that change
+	maxReplaced int                       // how many files may exist beside their replacements, within the quotas
 
 	bytes   int64 // of the contents to copy
 	reduced int   // inodes that do not get all of their old attributes

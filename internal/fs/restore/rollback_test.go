@@ -228,6 +228,23 @@ func TestQuotas(t *testing.T) {
 	}
 }
 
+// A restore into an inner quota is refused as a whole if an outer one has no room for it.
+func TestOuterQuotaIsCheckedFirst(t *testing.T) {
+	for limits, want := range map[namespace.Limits]errs.Kind{
+		{Bytes: 8}: errs.OK, {Bytes: 7}: errs.OverQuota, {Files: 5}: errs.OK, {Files: 4}: errs.OverQuota,
+	} {
+		w := newWorld(t)
+		w.run("mkdir d; quota d 99; mkdir d/a; mkdir d/b; quota d/a 99; quota d/b 99")
+		at := w.run("write d/a/f 1234; write d/b/f 5678")
+		w.run("rm d/a/f; rm d/b/f")
+		w.Must(ids.Namespace, namespace.SetQuota{Dir: w.InoAt(t, "d"), Limits: limits}.Encode())
+		err := w.restore(0, request{Path: "d", At: at}, nil)
+		if errs.KindOf(err) != want || err != nil && w.kernel.Bypasses.Load() > 0 {
+			t.Errorf("under %+v: %v, and the tree is %s", limits, err, w.tree("d"))
+		}
+	}
+}
+
 func TestOtherLimitsAreCheckedFirst(t *testing.T) {
 	quota := func(l namespace.Limits) func(*world) {
 		return func(w *world) { w.Must(ids.Namespace, namespace.SetQuota{Dir: w.InoAt(t, "d"), Limits: l}.Encode()) }

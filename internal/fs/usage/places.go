@@ -90,21 +90,10 @@ func (f *Finder) Shows(uid uint32) bool {
 	return f.q.Root == ids.RootIno && (f.q.Caller.Override || f.q.Caller.is(uid))
 }
 
-// applies reports whether the quota of a directory is below Query.Dir, or is the nearest above it.
-func (f *Finder) applies(quotaDir ids.Ino) bool {
-	for _, dir := range f.above[:max(0, slices.Index(f.above, quotaDir))] {
-		inode, _ := namespace.Stat(f.names, dir)
-		if q, ok := namespace.GetQuota(f.names, inode.Quota); ok && q.Dir == dir {
-			return false
-		}
-	}
-	return true
-}
-
-// Quotas returns the quotas below Query.Dir and the one that applies to it, without Quota.Bytes.
+// Quotas returns the quotas at, below and above Query.Dir, without Quota.Bytes.
 func (f *Finder) Quotas() (all []Quota) {
 	namespace.Quotas(f.names, func(id ids.Quota, q namespace.Quota) bool {
-		if place, ok := f.Find(q.Dir); ok && f.applies(q.Dir) {
+		if place, ok := f.Find(q.Dir); ok && !q.Remnant {
 			all = append(all, Quota{
 				Place: place, ID: id, Limits: q.Limits, HistoryBudget: q.HistoryBudget(), Files: q.Used,
 				Metadata: q.Metadata, MetadataLimit: q.MetadataLimit(), Counting: q.Pending,

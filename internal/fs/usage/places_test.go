@@ -26,8 +26,8 @@ func TestQuotas(t *testing.T) {
 	}{
 		{w.query(Root, "/"), []string{".", "home/ann", "home/bob", "open/bob"}},
 		{w.query(user(ann), "/"), []string{".", "home/ann"}},
-		{w.query(user(bob), "/home/ann/src"), []string{"home/ann"}},
-		{confined, []string{".."}},
+		{w.query(user(bob), "/home/ann/src"), []string{".", "home/ann"}},
+		{confined, []string{"..", ".."}},
 	} {
 		var got []string
 		for _, q := range check(NewFinder(w.names(), c.q)).Quotas() {

@@ -19,6 +19,7 @@ const (
 	TopicQuotas                     // Report.Quotas
 	TopicRetention                  // Report.Retention and Report.History
 	TopicPreview                    // Report.Preview and Report.Tree
+	TopicCharged                    // Report.Quotas, with only the Bytes of Query.Quota; for mounts, not for users
 )
 
 // A Query asks about the space below a directory.
@@ -42,11 +43,14 @@ type Query struct {
 	// For TopicPreview: the rule to set on Dir, or its removal.
 	Keep   time.Duration
 	Remove bool
+
+	// For TopicCharged, which ignores Caller, Base and Dir.
+	Quota ids.Quota
 }
 
 // Measures reports whether the answer takes a survey of all groups.
 func (q *Query) Measures() bool {
-	return q.Topic != TopicQuotas && (q.Topic != TopicSnapshots || q.Sizes)
+	return q.Topic != TopicQuotas && q.Topic != TopicCharged && (q.Topic != TopicSnapshots || q.Sizes)
 }
 
 // Caller is the user behind a Query.
@@ -136,7 +140,7 @@ type Quota struct {
 	ID                      ids.Quota
 	Limits                  namespace.Limits
 	HistoryBudget           uint64 // the effective value of Limits.History
-	Bytes, Files            uint64 // used
+	Bytes, Files            uint64 // used, also in the quotas inside this one
 	Metadata, MetadataLimit uint64 // bytes of names, symlink targets and extended attributes
 	Counting                bool   // existing files are still being counted
 	Partial                 bool   // Bytes lacks the files of a group that is down

@@ -162,7 +162,7 @@ func New(ctx context.Context, cfg Config) *FS {
 		ctx: ctx, store: store, leases: fs.leases, kernel: cfg.Kernel, threads: cfg.Threads, files: fs.files,
 		coalescer: fs.coalescer, tasks: fs.Tasks, rights: fs.rights, bypassed: fs.Bypassed, standalone: cfg.Standalone,
 	}
-	fs.quotas = newQuotaEnforcer(store, fs.Reads, fs.ops, fs.files)
+	fs.quotas = newQuotaEnforcer(store, fs.Reads, fs.ops, fs.files, cfg.Root)
 	fs.atimes = newAtimeTracker(store, cfg.NoAtime || cfg.ReadOnly, cfg.StrictAtime)
 	fs.closes = newCloseReporter(store, fs.ops, fs.log)
 	fs.reaper = newReaper(&cfg, fs.ops, fs.files, wakeReaper, fs.log)

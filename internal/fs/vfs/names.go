@@ -52,7 +52,7 @@ func (fs *FS) Remove(ctx *Caller, op namespace.Op) Pending[struct{}] {
 	})
 }
 
-// Rename is renameat2(2).
+// Rename is renameat2(2). After errs.CrossDevice, continue with RenameQuota.
 func (fs *FS) Rename(ctx *Caller, op namespace.Rename) Pending[namespace.RenameResult] {
 	fs.closes.flush(ctx) // as in Remove
 	return change(ctx, fs, op, decodeRenamed)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/usage"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -22,9 +23,12 @@ import (
 // periodically computes the remaining space and takes a small share of it for its own writes. A
 // write that exceeds the share waits for earlier writes and is checked against the actual usage.
 // Concurrent writes on other nodes may overshoot the limit.
+//
+// A write must fit into each quota around its file, and the mount has a share of each.
 
 const (
 	quotaShareTTL       = 100 * time.Millisecond // lifetime of a share
+	maxQuotaShareTTL    = time.Second            // the same, if the usage took long to add up
 	quotaShareDivisor   = 8                      // all nodes' shares total at most 1/8 of the remaining space
 	minQuotaShare       = 64 << 10               // bytes; below this, every write is checked
 	reclaimPollInterval = 20 * time.Millisecond  // how often to check whether removed files have freed space
@@ -42,12 +46,21 @@ type quotaEnforcer struct {
 	reads *StateReader
 	ops   *submitter
 	files *openFiles
+	root  ids.Ino // Config.Root
 
 	mu       sync.Mutex
+	limits   map[ids.Quota]limitList // by the innermost quota of a file
 	shares   map[ids.Quota]share
 	timedOut map[ids.Quota]time.Time // when awaitReclaim last timed out
 	flows    map[ids.Quota]flow
 	charges  map[groupCharge]uint64 // the latest results, for groups that are down
+	sums     map[ids.Quota]uint64   // the latest results of chargedInTree, likewise
+}
+
+// A limitList has the quotas around a file that limit its bytes, innermost first.
+type limitList struct {
+	quotas []ids.Quota
+	until  time.Time
 }
 
 // groupCharge identifies the bytes that one group charges to a quota.
@@ -56,10 +69,10 @@ type groupCharge struct {
 	group ids.Group
 }
 
-func newQuotaEnforcer(store Store, reads *StateReader, ops *submitter, files *openFiles) *quotaEnforcer {
+func newQuotaEnforcer(store Store, reads *StateReader, ops *submitter, files *openFiles, root ids.Ino) *quotaEnforcer {
 	q := &quotaEnforcer{
-		store: store, reads: reads, ops: ops, files: files, flows: map[ids.Quota]flow{},
-		charges: map[groupCharge]uint64{},
+		store: store, reads: reads, ops: ops, files: files, root: root, flows: map[ids.Quota]flow{},
+		charges: map[groupCharge]uint64{}, sums: map[ids.Quota]uint64{},
 	}
 	q.reset()
 	return q
@@ -102,9 +115,7 @@ func (q *quotaEnforcer) update(id ids.Quota, fn func(*flow)) {
 
 // submitted records that admitted bytes were submitted, or never will be.
 func (q *quotaEnforcer) submitted(id ids.Quota, bytes int64) {
-	if id != 0 {
-		q.update(id, func(fl *flow) { fl.submitted += bytes })
-	}
+	q.update(id, func(fl *flow) { fl.submitted += bytes })
 }
 
 func (q *quotaEnforcer) flow(id ids.Quota) flow {
@@ -114,10 +125,38 @@ func (q *quotaEnforcer) flow(id ids.Quota) flow {
 }
 
 // setShare replaces the share of a quota.
-func (q *quotaEnforcer) setShare(id ids.Quota, bytes int64) {
+func (q *quotaEnforcer) setShare(id ids.Quota, bytes int64, lifetime time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.shares[id] = share{bytes, time.Now().Add(quotaShareTTL)}
+	q.shares[id] = share{bytes, time.Now().Add(lifetime)}
+}
+
+// limiting returns the quotas that limit the bytes of a file whose innermost quota is id, innermost first.
+func (q *quotaEnforcer) limiting(ctx index.Scope, id ids.Quota) ([]ids.Quota, error) {
+	if id == 0 {
+		return nil, nil
+	}
+	q.mu.Lock()
+	known := q.limits // if reset replaces the map during the read, the result is forgotten too
+	list := known[id]
+	q.mu.Unlock()
+	if time.Now().Before(list.until) {
+		return list.quotas, nil
+	}
+	WillWait(ctx)
+	list = limitList{until: time.Now().Add(quotaShareTTL)}
+	for outer, quota := range namespace.Enclosing(q.store.Applied(ctx, ids.Namespace), id) {
+		if quota.Bytes > 0 {
+			list.quotas = append(list.quotas, outer)
+		}
+	}
+	if err := ctx.ReadErr(); err != nil {
+		return nil, err
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	known[id] = list
+	return list.quotas, nil
 }
 
 // inBackoff reports whether awaitReclaim timed out recently.
@@ -138,11 +177,38 @@ func (q *quotaEnforcer) reset() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.shares, q.timedOut = map[ids.Quota]share{}, map[ids.Quota]time.Time{}
+	q.limits = map[ids.Quota]limitList{}
 }
 
-// charged returns the bytes charged to a quota across all shards. A group that is down counts with
-// what this mount last saw of it.
+// chargedInTree is charged for a quota with others inside it. There may be thousands, which a confined client
+// must not see, so a node adds them up.
+func (q *quotaEnforcer) chargedInTree(ctx index.Scope, id ids.Quota) uint64 {
+	var report usage.Report
+	err := UnlessDown(ctx, q.store, ids.Namespace, func(ctx index.Scope) error {
+		return ctx.Wait(func(ctx context.Context) (err error) {
+			report, err = q.store.Usage(ctx, usage.Query{Topic: usage.TopicCharged, Root: q.root, Quota: id})
+			return err
+		})
+	})
+	if err != nil && !errors.Is(err, ErrGroupDown) && !IsDown(q.store, ids.Namespace) {
+		ctx.Fail(err)
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, sum := range report.Quotas {
+		if !sum.Partial || sum.Bytes > q.sums[id] {
+			q.sums[id] = sum.Bytes
+		}
+	}
+	return q.sums[id]
+}
+
+// charged returns the bytes charged to a quota and to those inside it, across all shards. A group that is down
+// counts with what this mount last saw of it.
 func (q *quotaEnforcer) charged(ctx index.Scope, id ids.Quota) (bytes uint64) {
+	if quota, _ := namespace.GetQuota(q.store.Applied(ctx, ids.Namespace), id); quota.Inner > 0 {
+		return q.chargedInTree(ctx, id)
+	}
 	groups := ByGroup(q.store, DataShards(q.store))
 	_ = InParallel(len(groups), func(g int) error {
 		subs := groups[g]
@@ -196,18 +262,22 @@ func (q *quotaEnforcer) catchUp(ctx context.Context) error {
 	return err
 }
 
-// checkQuota calls submit if the file's quota allows writing the given number of bytes within [off,
+// checkQuota calls submit if the file's quotas allow writing the given number of bytes within [off,
 // off+length), and otherwise returns errs.OverQuota. Overwritten bytes are free.
-func (q *quotaEnforcer) checkQuota(
-	ctx index.Scope, f *File, bytes, off, length int64, submit func() error,
-) (err error) {
-	id := f.quota()
-	if id != 0 && !q.take(id, bytes) {
-		if bytes, err = q.admit(ctx, f, id, bytes, off, length); err != nil {
-			return err
-		}
+func (q *quotaEnforcer) checkQuota(ctx index.Scope, f *File, bytes, off, length int64, submit func() error) error {
+	quotas, err := q.limiting(ctx, f.quota())
+	if err != nil {
+		return err
 	}
-	defer q.submitted(id, bytes)
+	for _, id := range quotas {
+		admitted := bytes
+		if !q.take(id, bytes) {
+			if admitted, err = q.admit(ctx, f, id, bytes, off, length); err != nil {
+				return err
+			}
+		}
+		defer q.submitted(id, admitted)
+	}
 	return submit()
 }
 
@@ -218,12 +288,12 @@ func (q *quotaEnforcer) admit(ctx index.Scope, f *File, id ids.Quota, bytes, off
 	if err := ctx.ReadErr(); err != nil {
 		return 0, err
 	}
-	if limits.Bytes == 0 {
-		q.setShare(id, math.MaxInt64)
+	if limits.Bytes == 0 { // the limit has just been lifted
 		return 0, nil
 	}
 	available := func() int64 { return q.available(ctx, id, limits.Bytes) }
 	fl := q.flow(id)
+	began := time.Now()
 	left, parts := available(), quotaShareDivisor*int64(len(q.store.Members())+1)
 	if left/parts >= max(minQuotaShare, bytes) {
 		if fl.admitted-fl.applied > left/2 {
@@ -231,7 +301,11 @@ func (q *quotaEnforcer) admit(ctx index.Scope, f *File, id ids.Quota, bytes, off
 				return 0, err
 			}
 		} else {
-			q.setShare(id, left/parts)
+			lifetime := quotaShareTTL
+			if limits.Inner > 0 { // leave the node that adds up the usage idle for most of the time
+				lifetime = min(max(lifetime, 20*time.Since(began)), maxQuotaShareTTL)
+			}
+			q.setShare(id, left/parts, lifetime)
 			if q.take(id, bytes) {
 				return bytes, nil
 			}
@@ -245,7 +319,7 @@ func (q *quotaEnforcer) admit(ctx index.Scope, f *File, id ids.Quota, bytes, off
 	if bytes <= 0 {
 		return 0, nil
 	}
-	q.setShare(id, 0) // the share did not allow for this write
+	q.setShare(id, 0, 0) // the share did not allow for this write
 	if err := q.refresh(ctx); err != nil {
 		return 0, err
 	}
@@ -363,7 +437,8 @@ func (q *quotaEnforcer) hasReclaimable(ctx index.Scope, id ids.Quota) (found boo
 		sub := q.store.DataShard(ino)
 		_ = UnlessDown(ctx, q.store, sub, func(ctx index.Scope) error { // such a group frees nothing
 			a, _ := contents.Stat(q.store.Applied(ctx, sub), ino)
-			found = a.Quota == id && a.Bytes > 0 && q.files.find(ino) == nil
+			found = a.Bytes > 0 && q.files.find(ino) == nil &&
+				(a.Quota == id || namespace.Encloses(q.store.Applied(ctx, ids.Namespace), id, a.Quota))
 			return nil
 		})
 		return !found
@@ -371,8 +446,9 @@ func (q *quotaEnforcer) hasReclaimable(ctx index.Scope, id ids.Quota) (found boo
 	return found
 }
 
-// Space returns the result of statfs(2), limited to the quota of an inode, or of none if ino is 0. It
-// ignores a quota that it cannot read before ctx ends.
+// Space returns the result of statfs(2), limited to the quotas of an inode, or to none if ino is 0. The
+// smallest limit is the size, and what all of them leave is free. Space ignores quotas that it cannot read
+// before ctx ends.
 func (fs *FS) Space(ctx context.Context, ino ids.Ino) Space {
 	total := fs.store.Space()
 	space, err := index.ReadValue(ctx, func(ctx index.Scope) Space { return fs.quotas.capSpace(ctx, ino, total) })
@@ -392,18 +468,87 @@ func (q *quotaEnforcer) capSpace(ctx index.Scope, ino ids.Ino, space Space) Spac
 	if err != nil {
 		return space
 	}
-	limits, _ := namespace.GetQuota(names, inode.Quota)
-	if limits.Bytes > 0 {
-		unused := limits.Bytes - min(limits.Bytes, q.charged(ctx, inode.Quota))
-		space.TotalBytes, space.FreeBytes = limits.Bytes, min(unused, space.FreeBytes)
-		space.UnavailableBytes = unused - space.FreeBytes
+	var smallest, fewest namespace.Quota // the quotas that give the totals of bytes and of files
+	var unusedOfSmallest uint64
+	for id, quota := range namespace.Enclosing(names, inode.Quota) {
+		if quota.Bytes > 0 {
+			unused := quota.Bytes - min(quota.Bytes, q.charged(ctx, id))
+			space.FreeBytes = min(space.FreeBytes, unused)
+			if smallest.Bytes == 0 || quota.Bytes < smallest.Bytes {
+				smallest = quota
+				unusedOfSmallest = unused
+			}
+		}
+		if quota.Files > 0 {
+			space.FreeFiles = min(space.FreeFiles, quota.Files-min(quota.Files, quota.Used))
+			if fewest.Files == 0 || quota.Files < fewest.Files {
+				fewest = quota
+			}
+		}
 	}
-	if limits.Bytes > 0 || limits.Files > 0 {
+	if smallest.Bytes > 0 {
+		space.TotalBytes = smallest.Bytes
+		space.UnavailableBytes = unusedOfSmallest - space.FreeBytes
+	}
+	if counted := cmp.Or(fewest, smallest); counted.Dir != 0 {
 		// statfs(2) has only one count of free files, and df takes all others for used. So the total is what fits.
-		space.Files = min(limits.Used+space.FreeFiles, cmp.Or(limits.Files, math.MaxUint64))
-		space.FreeFiles = space.Files - min(space.Files, limits.Used)
+		space.Files = min(counted.Used+space.FreeFiles, cmp.Or(counted.Files, math.MaxUint64))
 	}
 	return space
+}
+
+// RenameQuota continues a rename that has failed with errs.CrossDevice. If the reason is that a directory with
+// a quota of its own would enter other quotas, it checks their byte limits, and repeats the rename. It fails
+// with errs.OverQuota if the directory does not fit, and with errs.CrossDevice if there was another reason.
+func (fs *FS) RenameQuota(ctx *Caller, op namespace.Rename) (res namespace.RenameResult, _ error) {
+	enters, err := fs.admitQuota(ctx, op.OldParent, op.OldName, op.NewParent)
+	if err == nil && op.Flags&namespace.RenameExchange != 0 {
+		var otherEnters bool
+		otherEnters, err = fs.admitQuota(ctx, op.NewParent, op.NewName, op.OldParent)
+		enters = enters || otherEnters
+	}
+	if err != nil {
+		return res, err
+	}
+	if !enters {
+		return res, errs.CrossDevice
+	}
+	op.Flags |= namespace.RenameAdmitted
+	defer fs.quotas.reset()
+	renamed := fs.Rename(ctx, op)
+	return renamed.Wait(ctx)
+}
+
+// admitQuota reports whether a name is that of a quota's directory which would enter other quotas in the
+// directory to. If so, it checks that they have room for its bytes.
+func (fs *FS) admitQuota(ctx *Caller, dir ids.Ino, name string, to ids.Ino) (enters bool, _ error) {
+	r, err := fs.Reads.Latest(ctx, ids.Namespace)
+	if err != nil {
+		return false, err
+	}
+	ino, _, _ := namespace.Lookup(r, dir, name)
+	if ino == 0 {
+		return false, r.Err()
+	}
+	moved, _ := namespace.Stat(r, ino)
+	target, _ := namespace.Stat(r, to)
+	if own, _ := namespace.GetQuota(r, moved.Quota); own.Dir != ino {
+		return false, r.Err()
+	}
+	entered := namespace.Entered(r, moved.Quota, target.Quota)
+	if len(entered) == 0 {
+		return false, r.Err()
+	}
+	if err := fs.quotas.catchUp(ctx); err != nil {
+		return false, err
+	}
+	bytes := fs.quotas.charged(ctx, moved.Quota)
+	for _, id := range entered {
+		if err := fs.CheckQuota(ctx, id, int64(bytes)); err != nil {
+			return false, err
+		}
+	}
+	return true, ctx.ReadErr()
 }
 
 // CheckQuota fails with errs.OverQuota unless a quota has room for more bytes, which the caller will
@@ -417,7 +562,7 @@ func (fs *FS) CheckQuota(ctx index.Scope, id ids.Quota, need int64) error {
 	if err := q.catchUp(ctx); err != nil {
 		return err
 	}
-	q.setShare(id, 0) // the share does not allow for these bytes
+	q.setShare(id, 0, 0) // the share does not allow for these bytes
 	fits := func() bool { return need <= q.available(ctx, id, limits.Bytes) }
 	if fits() {
 		return nil

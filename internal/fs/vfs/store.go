@@ -260,6 +260,6 @@ type Result struct {
 type Space struct {
 	TotalBytes, FreeBytes uint64
 	FileFreeBytes         uint64 // the part of FreeBytes that any single file can use
-	UnavailableBytes      uint64 // neither used nor free: the part of a quota for which the cluster has no room
+	UnavailableBytes      uint64 // neither used nor free: the part of a quota for which there is no room around it
 	Files, FreeFiles      uint64
 }

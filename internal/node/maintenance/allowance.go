@@ -49,13 +49,15 @@ func (t *Tasks) serveAllowance(ctx context.Context, r *group.Replica, q allowanc
 		}
 		a.Total = min(a.Total, groupLimit(used, q.Space).Bytes/2-used)
 	}
-	namespace.Quotas(names, func(id ids.Quota, quota namespace.Quota) bool {
-		used := census.Producers[namespace.Producer{Quota: id}].Total()
-		if left := share(int64(quota.HistoryBudget()), used); left < a.Total {
-			a.Quotas[id] = left
+	for id, tree := range namespace.QuotaTrees(names) {
+		quota, _ := namespace.GetQuota(names, id)
+		left := share(int64(quota.HistoryBudget()), census.Sum(tree).Total()) / int64(len(tree))
+		for _, inner := range tree {
+			if old, limited := a.Quotas[inner]; left < a.Total && (!limited || left < old) {
+				a.Quotas[inner] = left
+			}
 		}
-		return true
-	})
+	}
 	return a, nil
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/usage"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -74,6 +75,7 @@ func (w *worker) inheritIn(ctx context.Context, id ids.Quota, dir ids.Ino) (belo
 		}
 		if inode.Quota != id {
 			if q, ok := namespace.GetQuota(names, inode.Quota); ok && q.Dir == ino {
+				changed = changed || q.Outer != id
 				return true // the root of a nested quota
 			}
 			changed = true
@@ -163,30 +165,50 @@ func serveUncharged(_ context.Context, r *group.Replica, q unchargedRequest) (fi
 	return others, nil
 }
 
-// addCharged fills in the bytes that each quota uses.
-func (t *Tasks) addCharged(ctx context.Context, quotas []usage.Quota) error {
-	for batch := range slices.Chunk(quotas, maxCharged) {
-		var listed []ids.Quota
-		for _, q := range batch {
-			listed = append(listed, q.ID)
-		}
-		groups, subs := t.dataOwners()
-		charged, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) ([]uint64, error) {
-			return t.chargedIn(ctx, g, chargedRequest{listed, subs[g]})
-		})
-		if err != nil {
-			return err
-		}
-		for _, inGroup := range charged {
-			for i := range batch {
-				batch[i].Partial = batch[i].Partial || inGroup == nil
-			}
-			for i, bytes := range inGroup {
-				batch[i].Bytes += bytes
-			}
+// addCharged fills in the bytes that each quota uses, with the quotas inside it.
+func (t *Tasks) addCharged(ctx context.Context, names index.Reader, quotas []usage.Quota) error {
+	trees := namespace.QuotaTrees(names)
+	if err := names.Err(); err != nil {
+		return err
+	}
+	var needed []ids.Quota
+	for _, q := range quotas {
+		needed = append(needed, trees[q.ID]...)
+	}
+	slices.Sort(needed)
+	own, partial, err := t.chargedTo(ctx, slices.Compact(needed))
+	if err != nil {
+		return err
+	}
+	for i := range quotas {
+		quotas[i].Partial = partial
+		for _, id := range trees[quotas[i].ID] {
+			quotas[i].Bytes += own[id]
 		}
 	}
 	return nil
+}
+
+// chargedTo returns the bytes that the data shards charge to each of some quotas. partial means that a group
+// is down, and its bytes are missing.
+func (t *Tasks) chargedTo(ctx context.Context, quotas []ids.Quota) (_ map[ids.Quota]uint64, partial bool, _ error) {
+	own := map[ids.Quota]uint64{}
+	for batch := range slices.Chunk(quotas, maxCharged) {
+		groups, subs := t.dataOwners()
+		charged, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) ([]uint64, error) {
+			return t.chargedIn(ctx, g, chargedRequest{batch, subs[g]})
+		})
+		if err != nil {
+			return nil, false, err
+		}
+		for _, inGroup := range charged {
+			partial = partial || inGroup == nil
+			for i, bytes := range inGroup {
+				own[batch[i]] += bytes
+			}
+		}
+	}
+	return own, partial, nil
 }
 
 // chargedIn calls chargedMethod in a group. It returns nil if the group has been down for a second.
@@ -217,8 +239,8 @@ func serveCharged(ctx context.Context, r *group.Replica, q chargedRequest) ([]ui
 	}
 	bytes := make([]uint64, len(q.Quotas))
 	for _, sub := range q.Shards {
-		for i, id := range q.Quotas {
-			bytes[i] += uint64(contents.Charged(r.Index.At(sub, hlc.Latest), id))
+		for i, charged := range contents.ChargedEach(r.Index.At(sub, hlc.Latest), q.Quotas) {
+			bytes[i] += uint64(charged)
 		}
 	}
 	return bytes, nil

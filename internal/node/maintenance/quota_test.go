@@ -34,7 +34,7 @@ func (w *world) fill(dir ids.Ino) {
 	}
 }
 
-// A new quota covers the files below it in all groups, apart from those of a nested quota.
+// A new quota covers the files below it in all groups, also those of a nested quota.
 func TestQuotaOfExistingFiles(t *testing.T) {
 	simulate(t, func(w *world) {
 		top := w.create(ids.RootIno, namespace.Directory)
@@ -47,7 +47,7 @@ func TestQuotaOfExistingFiles(t *testing.T) {
 		w.pass(2 * inheritPeriod)
 		w.limit(top)
 		w.pass(2 * inheritPeriod)
-		for i, files := range []uint64{4, 2} {
+		for i, files := range []uint64{6, 2} {
 			if q := w.quotas()[i]; q.Bytes != files*versionSize || q.Counting || q.Partial {
 				w.Errorf("got %+v, want the bytes of %d files", q, files)
 			}

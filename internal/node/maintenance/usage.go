@@ -33,6 +33,10 @@ func (t *Tasks) serveUsage(ctx context.Context, r *group.Replica, q usage.Query)
 	if err != nil {
 		return out, err
 	}
+	if q.Topic == usage.TopicCharged {
+		out.Quotas = []usage.Quota{{ID: q.Quota}}
+		return out, t.addCharged(ctx, names, out.Quotas)
+	}
 	finder, err := usage.NewFinder(names, q)
 	if err != nil {
 		return out, err
@@ -52,7 +56,7 @@ func (t *Tasks) serveUsage(ctx context.Context, r *group.Replica, q usage.Query)
 		}
 	case usage.TopicQuotas:
 		out.Quotas = finder.Quotas()
-		err = t.addCharged(ctx, out.Quotas)
+		err = t.addCharged(ctx, names, out.Quotas)
 	case usage.TopicRetention:
 		out.Retention = describeRetention(names)
 		out.History, err = t.describeHistory(ctx, r, finder, "")

@@ -58,6 +58,7 @@ func TestVolumes(t *testing.T) {
 		"history": testHistory, "shared data": testSharedData, "clones": testClones,
 		"short retention": testShortRetention, "purged files": testPurgedFiles,
 		"deletion": testDeletion, "deep tree": testDeepTree, "bad input": testBadInput,
+		"outer quota": testOuterQuota,
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := *w
@@ -215,6 +216,23 @@ func testSize(w *world, _ *plugin) {
 			"the usage is %v", reply)
 	})
 	w.node.discard(v, copied, overfull)
+}
+
+// A quota on the directory of all volumes limits their sum, although no volume's client sees the others.
+func testOuterQuota(w *world, _ *plugin) {
+	first := w.create(claim("first-of-two", nil))
+	all := filepath.Dir(filepath.Dir(w.dataOf(first)))
+	w.dfs("quota", "set", all, "--size", "3MiB")
+	second := w.create(claim("second-of-two", nil))
+	w.run(w.node.mount(first), "head -c 2M /dev/zero >a && sync -f a")
+	dir := w.node.mount(second)
+	w.run(dir, "test $(df -k --output=size,avail . | tail -1 | tr -s ' ' _) = _3072_1024")
+	if err := writeSynced(dir+"/b", make([]byte, 2<<20)); !errors.Is(err, unix.EDQUOT) {
+		w.Errorf("writing beyond the outer limit: %v", err)
+	}
+	w.wantCode(errorOf(w.controller.CreateVolume(w.Context(), claim("copy", fromVolume(first)))), codes.ResourceExhausted)
+	w.node.discard(first, second)
+	w.dfs("quota", "remove", all)
 }
 
 func testConfinement(w *world, _ *plugin) {

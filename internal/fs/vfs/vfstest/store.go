@@ -170,9 +170,19 @@ func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ..
 	return s.SubmitAdmitted(ctx, sub, op, data...)
 }
 
-// Usage fails with errs.NotSupported.
-func (s *Store) Usage(context.Context, usage.Query) (usage.Report, error) {
-	return usage.Report{}, errs.NotSupported
+// Usage implements vfs.Store for usage.TopicCharged alone.
+func (s *Store) Usage(_ context.Context, q usage.Query) (usage.Report, error) {
+	if q.Topic != usage.TopicCharged {
+		return usage.Report{}, errs.NotSupported
+	}
+	sum := usage.Quota{ID: q.Quota}
+	tree := namespace.QuotaTrees(s.Rows(ids.Namespace))[q.Quota]
+	for _, sub := range vfs.DataShards(s) {
+		for _, bytes := range contents.ChargedEach(s.Rows(sub), tree) {
+			sum.Bytes += uint64(bytes)
+		}
+	}
+	return usage.Report{Quotas: []usage.Quota{sum}}, nil
 }
 
 // HasDiskSpace implements vfs.Writer.
