@@ -145,12 +145,16 @@ func (p *Pebble) Compact(ctx context.Context) error {
 	return p.disk.Err()
 }
 
-// OpenPebble opens or creates the store in dir.
+// OpenPebble opens or creates the store in dir. If the list of its tables is lost or damaged, it fails with
+// errs.Corrupt and changes nothing.
 func OpenPebble(dir string, cfg PebbleConfig) (*Pebble, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
 	cfg.withDefaults()
+	if err := checkManifest(cfg.FS, dir); err != nil {
+		return nil, wrapPebbleError(err, "open index "+dir)
+	}
 	kv := &pebbleKV{fs: newStoppableFS(cfg.FS, cfg.BeforeFlush), dir: dir}
 	opts := cfg.options(kv.fs)
 	defer opts.Cache.Unref()

@@ -32,7 +32,7 @@ func (n *instance) rootFailure(err error) *rootFailure {
 	}
 	f := &rootFailure{detached: n.engine != nil && n.storage.Log.CheckOpenFiles() != nil}
 	f.Failure = replicas.Failure{
-		Cause: n.withCorruptionHint(err, n.data), IndexDamaged: n.storage.IndexDamaged() && !f.detached,
+		Cause: n.withCorruptionHint(err, n.data), IndexDamaged: n.storage.IndexDamaged(err) && !f.detached,
 		Sole: n.alone(), Served: n.served,
 	}
 	if unreadable := n.engine == nil && errors.Is(err, errs.Corrupt); unreadable || f.detached || f.Repairable() {

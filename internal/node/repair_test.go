@@ -3,6 +3,7 @@ package node
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -227,6 +228,95 @@ func TestOnlyIndexIsKept(t *testing.T) {
 	l = startNode(t, c)
 	checkFiles(t, names)
 	l.release()
+}
+
+// manifestDamages are the ways in which an index can lose the list of its tables. Pebble reports none of them.
+var manifestDamages = []struct {
+	name, pattern string
+	keepsTables   bool // Open finds the damage before Pebble deletes tables
+	do            func(path string) error
+}{
+	{"no marker", "marker.manifest.*", true, os.Remove},
+	{"a flipped bit in the middle", "MANIFEST-*", true, func(path string) error {
+		manifest, ends, err := readManifest(path)
+		if err == nil {
+			manifest[ends[len(ends)-2]-1] ^= 1
+			err = os.WriteFile(path, manifest, 0o600)
+		}
+		return err
+	}},
+	{"no end", "MANIFEST-*", false, func(path string) error {
+		_, ends, err := readManifest(path)
+		return errors.Join(err, os.Truncate(path, int64(ends[len(ends)-2])))
+	}},
+	{"no files", "*", false, os.Remove},
+}
+
+// readManifest returns a manifest of less than one block, and the offsets at which its records end.
+func readManifest(path string) (manifest []byte, ends []int, err error) {
+	manifest, err = os.ReadFile(path)
+	for at := 0; at < len(manifest); {
+		at += 7 + int(binary.LittleEndian.Uint16(manifest[at+4:]))
+		ends = append(ends, at)
+	}
+	return manifest, ends, err
+}
+
+// A node without peers rebuilds an index that has lost the list of its tables, also if its log no longer
+// goes back to the start. If it cannot, it keeps the tables.
+func TestLostManifest(t *testing.T) {
+	c := mountConfig(t)
+	names := fill(t, c)
+	damage := func(pattern string, do func(string) error) {
+		t.Helper()
+		files, _ := filepath.Glob(filepath.Join(filesOf(c), "index", pattern))
+		must(t, do(files[len(files)-1])) // the newest
+		for _, file := range files[:len(files)-1] {
+			must(t, os.Remove(file))
+		}
+	}
+	addFile := func() {
+		l := startNode(t, c)
+		checkFiles(t, names)
+		names = append(names, filepath.Join(c.Mount, fmt.Sprint("later", len(names))))
+		must(t, os.WriteFile(names[len(names)-1], []byte(names[len(names)-1]), 0o600))
+		l.release()
+	}
+	for _, compacted := range []bool{false, true} {
+		if compacted {
+			dropOldRecords(t, c, filesOf(c))
+			addFile()
+		}
+		for _, d := range manifestDamages {
+			t.Logf("%s; the log is compacted: %t", d.name, compacted)
+			damage(d.pattern, d.do)
+			addFile()
+		}
+	}
+
+	must(t, os.RemoveAll(filepath.Join(filesOf(c), "checkpoints")))
+	dir := filepath.Join(filesOf(c), "index")
+	saved := t.TempDir()
+	must(t, os.CopyFS(saved, os.DirFS(dir)))
+	for _, d := range manifestDamages {
+		if !d.keepsTables {
+			continue
+		}
+		tables := tablesOf(c)
+		damage(d.pattern, d.do)
+		ctx, cancel := context.WithCancel(t.Context())
+		unmounted := c
+		unmounted.Mount = ""
+		err := Run(ctx, unmounted, Options{Ready: func(Config) { cancel() }})
+		cancel()
+		if !errors.Is(err, errs.Corrupt) || !strings.Contains(hint.Of(err), "has deleted nothing") {
+			t.Errorf("%s, and no checkpoint: %v, hint %q", d.name, err, hint.Of(err))
+		}
+		if left := tablesOf(c); !slices.Equal(left, tables) {
+			t.Errorf("%s: %v are left of %v", d.name, left, tables)
+		}
+		must(t, errors.Join(os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(saved))))
+	}
 }
 
 // inodesIn returns the inode numbers of the files of a log, an index or a checkpoint that must last.

@@ -111,8 +111,12 @@ func (s *Storage) OpenFor(engine *shards.Config, d *Dir, disk *Disk, c StorageCo
 }
 
 // IndexDamaged reports whether the index failed verification. An index that could not be flushed because
-// the log is detached does not count.
-func (s *Storage) IndexDamaged() bool {
+// the log is detached does not count. cause is why the run of the engine has ended.
+func (s *Storage) IndexDamaged(cause error) bool {
+	// An index that has lost all of its files, or the end of its manifest, opens as an older one.
+	if errors.Is(cause, shards.ErrLogCompacted) && HasCheckpoint(s.dir.Path) {
+		return true
+	}
 	return s.indexDamaged || s.Index != nil && errs.KindOf(s.Index.Err()) == errs.Corrupt && s.Log.Detached() == nil
 }
 

@@ -359,7 +359,7 @@ func (k *supervisor) repair(r *Replica, cause error) error {
 	if k.dir.Blame(nil) { // the files may be intact, and must stay as they are
 		return cause
 	}
-	failure := Failure{Cause: cause, IndexDamaged: r.Storage.IndexDamaged(), Sole: k.sole(), Served: r.served.Load()}
+	failure := Failure{Cause: cause, IndexDamaged: r.Storage.IndexDamaged(cause), Sole: k.sole(), Served: r.served.Load()}
 	if failure.Served && (r.tolerated != nil && failure.IndexDamaged || errors.As(cause, new(*compare.StateError))) {
 		k.host.cfg.OnUnreliable(cause)
 	}
