@@ -28,4 +28,5 @@
 //	IP6  A step that does not end in time and a server that exits are reported, never waited for.
 //	IP7  A server that starts from a checkpoint continues as the one that wrote it. Taking a
 //	     checkpoint leaves no trace in that one.
+//	IP8  What a child of the server writes to an inherited pipe or connection arrives, or the write fails.
 package interpose

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"dfs/internal/leaf/hint"
 	"dfs/tests/testenv"
 )
@@ -101,6 +103,23 @@ func TestGenericServer(t *testing.T) {
 		if got := string(r.unread[1]); got != "\r\n0\r\n" || len(r.unread[2]) > 0 || r.closed[1] || !r.closed[2] {
 			t.Errorf("the output is %v, and closed are %v", r.unread, r.closed)
 		}
+	})
+
+	// IP8
+	t.Run("the output of a child arrives", func(t *testing.T) {
+		launch(t, Config{Program: p}).want(1, "c", "child 0")
+	})
+
+	// IP3, IP8
+	t.Run("a child gets an error beyond the credit", func(t *testing.T) {
+		r := launch(t, Config{Program: p})
+		r.window = 4
+		r.want(1, "f", "xxxx")
+		var b Batch
+		b.Step(r.now, slice)
+		b.Credit(1, 100)
+		r.mustRun(&b)
+		r.want(1, "", fmt.Sprintf("%x", int(unix.ENOBUFS)))
 	})
 
 	t.Run("never listens", func(t *testing.T) {

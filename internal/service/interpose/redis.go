@@ -195,6 +195,9 @@ func writeRedisFiles(c *conversation) error {
 			// expire a tenth of a second early. No new child may begin then.
 			c.sendf("CONFIG SET save \"\"\r\n")
 			c.line()
+			// A child that has written a dump for a client counts as running until the client has read it.
+			c.sendf("CLIENT KILL TYPE replica\r\n")
+			c.line()
 			c.time = max(c.time, min(c.s.nextTimer, c.time+int64(time.Second)))
 			c.sendf("%s\r\n", step.command)
 			if line, err = c.line(); strings.Contains(line, "already in progress") { // it has read before its timer

@@ -127,6 +127,38 @@ func TestRedisCheckpoint(t *testing.T) {
 	r.restart().want(1, fmt.Sprintf("EVALSHA %x 0", sha1.Sum([]byte("return 7"))), ":7")
 }
 
+// IP8: a dump that a child sends through a pipe reaches a slow client whole. Meanwhile the server can be saved.
+func TestRedisSendsDumpOfChild(t *testing.T) {
+	needCheckpoints(t)
+	r := startRedis(t, "--repl-diskless-sync-delay", "0", "--rdbcompression", "no")
+	library := "#!lua name=l\nredis.register_function('f', function() return 1 end) -- " + strings.Repeat("x", 200_000)
+	r.want(1, resp("FUNCTION", "LOAD", library), "$1 l")
+	begin := func(conn uint64) {
+		r.window = 1000
+		r.want(conn, "REPLCONF capa eof rdb-only 1 rdb-filter-only functions", "+OK") // as redis-cli --functions-rdb
+		if err := r.send(conn, "SYNC\r\n"); err != nil {
+			t.Fatal(err)
+		}
+		r.pass(3 * time.Second)
+	}
+	begin(2)
+	r.digest()
+	r.migrate()
+	var b Batch
+	b.Step(r.now, slice)
+	b.Credit(2, 1<<20)
+	r.mustRun(&b)
+	r.pass(time.Second)
+	header, dump, _ := strings.Cut(strings.TrimSpace(string(r.unread[2])), "\r\n")
+	mark, ok := strings.CutPrefix(header, "$EOF:")
+	if !ok || !strings.Contains(dump, library) || !strings.HasSuffix(dump, mark) {
+		t.Errorf("got %q and %d bytes", header, len(dump))
+	}
+	begin(3)
+	r.window = 1 << 20
+	r.restart().want(1, "FCALL f 0", ":1")
+}
+
 func needCheckpoints(t *testing.T) {
 	if runtime.GOARCH != "amd64" {
 		t.Skip("checkpoints need amd64")

@@ -19,7 +19,7 @@ var redisForced = []string{
 	"port 6379", "bind 127.0.0.1", "protected-mode no",
 	"dir .", "dbfilename " + redisDump, `save ""`, "appendonly no",
 	"io-threads 1",              // they spin while they wait for each other
-	"repl-diskless-sync no",     // its child process talks to the parent, which is paused
+	"repl-diskless-sync no",     // the output of its child process would have to fit into memory
 	"crash-memcheck-enabled no", // the check waits for other threads, so that a crash would hang
 	"set-proc-title no", "oom-score-adj no",
 }

@@ -72,6 +72,8 @@ static int64_t real_time(void)
 
 void flush(void)
 {
+	if (forked) // the buffer has a copy of the server's output
+		return;
 	transmit(output, output_size);
 	output_size = 0;
 	flushed_at = real_time();

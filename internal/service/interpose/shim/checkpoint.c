@@ -137,7 +137,7 @@ static void restore_descriptors(void)
 	}
 	for (int fd = 0; fd < max_files; fd++)
 		if (file_of(fd))
-			place(REAL(open)("/dev/null", O_RDWR), fd, true);
+			place(open_placeholder(), fd, true);
 	place(REAL(open)("/dev/null", O_RDWR), FD_IMAGE, true); // frees the space of the image
 }
 

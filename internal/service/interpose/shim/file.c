@@ -18,6 +18,7 @@ struct file *file_new(enum file_kind kind, bool nonblocking)
 	f->kind = kind;
 	f->nonblocking = nonblocking;
 	f->references = 1;
+	f->generation = generation;
 	return f;
 }
 
@@ -27,10 +28,17 @@ struct file *file_of(int fd)
 	return fd >= 0 && fd < MAX_FILES ? files[fd] : NULL;
 }
 
+// open_placeholder returns a descriptor that reserves a number. Its access mode allows neither reads nor writes.
+// So a caller that bypasses this library, such as stdio or another program, gets an error and loses no data.
+int open_placeholder(void)
+{
+	return SYS(openat, AT_FDCWD, "/dev/null", O_ACCMODE | O_CLOEXEC);
+}
+
 // file_install returns a descriptor that takes over the reference to f, or releases f and fails.
 int file_install(struct file *f)
 {
-	int fd = REAL(open)(f->kind == RANDOM ? "/dev/urandom" : "/dev/null", O_RDWR | O_CLOEXEC);
+	int fd = f->kind == RANDOM ? REAL(open)("/dev/urandom", O_RDWR | O_CLOEXEC) : open_placeholder();
 	if (fd < 0) {
 		file_release(f);
 		return fail(EMFILE);
@@ -45,6 +53,7 @@ void file_shut(struct file *f)
 	if (f->shut)
 		return;
 	f->shut = true;
+	end_children_waiting_for(f);
 	if (f->kind == CONNECTION) {
 		connection_forget(f);
 	} else if (f->peer) {
@@ -57,6 +66,11 @@ void file_release(struct file *f)
 {
 	if (--f->references > 0)
 		return;
+	if (inherited(f)) { // the parent still has it
+		if (f->peer && !f->peer->eof)
+			f->peer->eof = f->peer->presumed_eof = true;
+		return;
+	}
 	file_shut(f);
 	unwatch(f);
 	if (f->peer)
@@ -122,10 +136,26 @@ static size_t read_input(struct file *f, const struct iovec *iov, int count, boo
 		memcpy(iov[i].iov_base, f->input + f->head + total, n);
 		total += n;
 	}
-	if (peek || total == 0)
-		return total;
-	note_progress();
-	f->head += total;
+	if (available == 0 && f->presumed_eof) {
+		f->presumed_eof = false;
+		journal_add(SAW_END, f, NULL, 0, 0);
+	}
+	if (!peek && total > 0) {
+		note_progress();
+		file_consume(f, total);
+	}
+	return total;
+}
+
+// file_consume removes bytes from the input of f, or lowers the count of an eventfd.
+void file_consume(struct file *f, uint64_t amount)
+{
+	journal_add(CONSUMED, f, NULL, 0, amount);
+	if (f->kind == EVENTFD) {
+		f->count -= amount;
+		return;
+	}
+	f->head += amount;
 	if (f->head == f->tail) {
 		f->head = f->tail = 0;
 		if (f->capacity > KEPT_CAPACITY) {
@@ -134,7 +164,6 @@ static size_t read_input(struct file *f, const struct iovec *iov, int count, boo
 			f->capacity = 0;
 		}
 	}
-	return total;
 }
 
 static ssize_t read_ready(struct file *f, const struct iovec *iov, int count, int flags)
@@ -148,7 +177,7 @@ static ssize_t read_ready(struct file *f, const struct iovec *iov, int count, in
 	if (f->kind != EVENTFD || count == 0 || iov->iov_len < sizeof f->count)
 		return fail(EINVAL);
 	uint64_t n = f->type & EFD_SEMAPHORE ? 1 : f->count;
-	f->count -= n;
+	file_consume(f, n);
 	memcpy(iov->iov_base, &n, sizeof n);
 	return sizeof n;
 }
@@ -164,10 +193,14 @@ ssize_t file_read(struct file *f, const struct iovec *iov, int count, int flags)
 	return n;
 }
 
-// write_output writes as far as the connection's credit goes, and waits for more if it may block.
+// write_output writes as far as the connection's credit goes, and waits for more if it may block. A child gets
+// no more credit, because its parent is waiting for it.
 static ssize_t write_output(struct file *f, const struct iovec *iov, size_t size, bool block)
 {
 	size_t done = 0;
+	if (forked && is_full(f) && size > 0)
+		return fail(ENOBUFS);
+	block = block && !forked;
 	f->references++;
 	while (done < size && !f->shut && !f->reset && (block || !is_full(f))) {
 		size_t n = MIN(size - done, f->credit);
@@ -176,7 +209,10 @@ static ssize_t write_output(struct file *f, const struct iovec *iov, size_t size
 			continue;
 		}
 		note_progress();
-		emit_data(f->id, iov, done, n);
+		if (forked)
+			journal_add(WROTE, f, iov, done, n);
+		else
+			emit_data(f->id, iov, done, n);
 		f->credit -= n;
 		done += n;
 	}
@@ -191,22 +227,26 @@ ssize_t file_write(struct file *f, const struct iovec *iov, int count, int flags
 	size_t size = 0;
 	for (int i = 0; i < count; i++)
 		size += iov[i].iov_len;
-	if (forked) // the parent has the file, and would never see the data
-		return size;
+	if (inherited(f) && size > journal_room())
+		return fail(ENOBUFS);
 	if (f->kind == CONNECTION)
 		return write_output(f, iov, MIN(size, MAX_TRANSFER), !f->nonblocking && !(flags & MSG_DONTWAIT));
-	if (f->shut || (f->kind == PIPE && !f->peer))
+	if (f->reader_gone)
+		end_children_waiting_for(f);
+	if (f->shut || f->reader_gone || (f->kind == PIPE && !f->peer))
 		return fail(EPIPE);
 	note_progress();
 	uint64_t n;
 	switch (f->kind) {
 	case PIPE:
+		journal_add(WROTE, f, iov, 0, size);
 		for (int i = 0; i < count; i++)
 			file_append(f->peer, iov[i].iov_base, iov[i].iov_len);
 		return size;
 	case EVENTFD:
 		if (count == 0 || iov->iov_len < sizeof n)
 			return fail(EINVAL);
+		journal_add(WROTE, f, iov, 0, sizeof n);
 		memcpy(&n, iov->iov_base, sizeof n);
 		f->count += n;
 		notify(f);

@@ -24,8 +24,19 @@ static uint64_t heap_offset;
 static struct child {
 	pid_t pid;
 	int status;
+	// A child that has read a pipe to its end would still be waiting while the server has the other end open.
+	// Until the server closes that end, the child counts as running. Redis relies on this: it drops what it has
+	// not yet read of a child's output as soon as it learns that the child has exited.
+	const struct file *awaited;
 } children[64];
 static size_t child_count;
+
+void end_children_waiting_for(const struct file *f)
+{
+	for (size_t i = 0; i < child_count; i++)
+		if (children[i].awaited == f)
+			children[i].awaited = NULL;
+}
 
 void limit_files(void)
 {
@@ -66,9 +77,13 @@ EXPORT int kill(pid_t target, int signal)
 {
 	if (target == pid)
 		return post_signal(signal) ? 0 : raise(signal);
-	for (size_t i = 0; i < child_count; i++)
-		if (children[i].pid == target)
-			return 0;
+	for (size_t i = 0; i < child_count; i++) {
+		if (children[i].pid != target)
+			continue;
+		if (signal != 0)
+			children[i].awaited = NULL;
+		return 0;
+	}
 	return fail(ESRCH);
 }
 
@@ -78,10 +93,14 @@ EXPORT int pthread_kill(pthread_t thread, int signal)
 }
 
 // fork runs the child to its end before the parent continues, so that every copy sees it end at the
-// same point. That suits a child that writes a snapshot, and not one that serves clients.
+// same point. That suits a child that writes a snapshot, and not one that serves clients. The parent then
+// gets what the child has written to their common descriptors; see journal.c.
 EXPORT pid_t fork(void)
 {
 	if (child_count == sizeof children / sizeof *children)
+		return fail(EAGAIN);
+	struct journal *journal = journal_new();
+	if (!journal)
 		return fail(EAGAIN);
 	pid_t real = REAL(fork)();
 	if (real < 0)
@@ -90,21 +109,23 @@ EXPORT pid_t fork(void)
 	if (real == 0) {
 		prctl(PR_SET_PDEATHSIG, SIGKILL);
 		forked = true;
+		journal_begin(journal);
 		pid = last_pid;
 		child_count = 0;
 		thread_forked();
-		for (int fd = FD_INPUT; fd < FD_FIRST_FREE; fd++)
+		for (int fd = FD_INPUT; generation == 1 && fd < FD_FIRST_FREE; fd++) // a child may reuse the numbers
 			close(fd);
 		return 0;
 	}
 	struct child *c = &children[child_count++];
-	*c = (struct child){last_pid, 0};
+	*c = (struct child){.pid = last_pid};
 	emit(REC_WAITING, true);
 	flush();
 	while (REAL(waitpid)(real, &c->status, 0) < 0 && errno == EINTR)
 		;
 	emit(REC_WAITING, false);
 	flush();
+	c->awaited = journal_replay(journal);
 	return last_pid;
 }
 
@@ -112,16 +133,21 @@ EXPORT pid_t waitpid(pid_t target, int *status, int options)
 {
 	if (target > 0 && target < FIRST_PID) // from posix_spawn
 		return REAL(waitpid)(target, status, options & ~WNOHANG);
+	bool running = false;
 	for (size_t i = 0; i < child_count; i++) {
 		struct child c = children[i];
 		if (target > 0 && target != c.pid)
 			continue;
+		if (c.awaited && options & WNOHANG) {
+			running = true;
+			continue;
+		}
 		children[i] = children[--child_count];
 		if (status)
 			*status = c.status;
 		return c.pid;
 	}
-	return fail(ECHILD);
+	return running ? 0 : fail(ECHILD);
 }
 
 EXPORT pid_t wait3(int *status, int options, struct rusage *)

@@ -175,6 +175,8 @@ void freeze_file_times(void);
 
 // process.c
 
+struct file;
+
 #define MAX_FILES 65536
 
 extern bool forked;   // this process is a child of the server
@@ -183,6 +185,7 @@ extern int max_files; // the limit on open files
 pid_t thread_id(void);
 void limit_files(void);
 void process_start(void);
+void end_children_waiting_for(const struct file *f);
 void set_counter(uint64_t current, uint64_t next);
 
 // file.c: descriptors that exist only in this library.
@@ -192,6 +195,7 @@ enum file_kind { SOCKET, CONNECTION, PIPE, EVENTFD, EPOLL, RANDOM };
 struct file {
 	enum file_kind kind;
 	int references;
+	int generation; // of the process that has created it
 	bool nonblocking;
 	struct watch *watches; // the epoll instances that watch this file
 
@@ -201,6 +205,10 @@ struct file {
 	bool eof;          // no more input follows
 	bool shut;         // no more output follows
 	struct file *peer; // PIPE: the other end, until it is closed
+
+	// PIPE: a child that has closed the other end sees the end of the input, although its parent still has
+	// that end open (presumed_eof). The child cannot wait, so the parent's later writes fail (reader_gone).
+	bool presumed_eof, reader_gone;
 
 	// SOCKET and CONNECTION.
 	int type;
@@ -226,7 +234,23 @@ void file_append(struct file *f, const void *data, size_t size);
 int file_events(struct file *f);
 ssize_t file_read(struct file *f, const struct iovec *iov, int count, int flags);
 ssize_t file_write(struct file *f, const struct iovec *iov, int count, int flags);
+void file_consume(struct file *f, uint64_t amount);
 void file_shut(struct file *f);
+int open_placeholder(void);
+
+// journal.c
+
+// The size of CONSUMED is the argument of file_consume, and that of SHUT the one of shutdown(2).
+enum action { WROTE, CONSUMED, SHUT, SAW_END };
+
+extern int generation; // the number of forks between the server and this process
+
+bool inherited(const struct file *f);
+struct journal *journal_new(void);
+void journal_begin(struct journal *j);
+size_t journal_room(void);
+void journal_add(enum action action, struct file *f, const struct iovec *iov, size_t skip, size_t size);
+struct file *journal_replay(struct journal *j);
 
 // socket.c
 
@@ -240,6 +264,7 @@ void connection_reset(uint64_t id);
 void connection_data(uint64_t id, const void *data, size_t size);
 void connection_eof(uint64_t id);
 void connection_forget(struct file *f);
+void shutdown_file(struct file *f, int how);
 
 // poll.c
 

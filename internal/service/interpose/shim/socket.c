@@ -175,6 +175,8 @@ EXPORT int accept4(int fd, struct sockaddr *address, socklen_t *size, int flags)
 	}
 	if (!l || l->kind != SOCKET)
 		return fail(EINVAL);
+	if (forked) // the parent would accept the same connection
+		return fail(EPERM);
 	struct file *f = backlog;
 	if (!(backlog = f->next_in_backlog))
 		backlog_end = &backlog;
@@ -193,17 +195,23 @@ EXPORT int accept(int fd, struct sockaddr *address, socklen_t *size)
 	return accept4(fd, address, size, 0);
 }
 
-EXPORT int shutdown(int fd, int how)
+void shutdown_file(struct file *f, int how)
 {
-	struct file *f = file_of(fd);
-	if (!f)
-		return fail(ENOTSOCK);
+	journal_add(SHUT, f, NULL, 0, how);
 	if (how != SHUT_RD)
 		file_shut(f);
 	if (how != SHUT_WR) {
 		f->eof = true;
 		notify(f);
 	}
+}
+
+EXPORT int shutdown(int fd, int how)
+{
+	struct file *f = file_of(fd);
+	if (!f)
+		return fail(ENOTSOCK);
+	shutdown_file(f, how);
 	return 0;
 }
 
