@@ -84,6 +84,9 @@ func XattrKey(ino ids.Ino, name string) []byte {
 
 func orphanKey(ino ids.Ino) []byte { return inoKey(tableOrphan, ino, 0) }
 
+// IsOrphanKey reports whether a key is that of an orphan's record.
+func IsOrphanKey(key []byte) bool { return key[0] == tableOrphan }
+
 func counterKey() []byte { return []byte{tableCounter} }
 
 // Owner returns the inode whose attributes, directory entry or extended attribute is stored under

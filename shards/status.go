@@ -156,3 +156,9 @@ func (n *Node) StatusNow() Status {
 	}
 	return s
 }
+
+// IsSole reports whether this node is the only configured one. It does not block.
+func (n *Node) IsSole() bool { return n.loop.GroupSize() == 1 }
+
+// Monotonic reads Config.Monotonic.
+func (n *Node) Monotonic() time.Duration { return n.cfg.Monotonic() }

@@ -57,7 +57,7 @@ func TestExpiry(t *testing.T) {
 				w.Fatalf("the client has a home (%v), or has not expired: %+v", err, w.record(m.id))
 			}
 			if fenced {
-				w.must(n.server.FenceSilent(w.Context(), m.id, m.first.Incarnation))
+				w.must(n.server.FenceSilent(w.Context(), m.id+1, m.id, m.first.Incarnation))
 			}
 			n.set(up)
 			if w.pass(clientlink.Lease); !fenced {

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"time"
 
 	"dfs/internal/api/clientlink"
@@ -16,7 +17,10 @@ func (n *instance) newGuard(client ids.NodeID, incarnation, mount uint32, grant 
 		Client: client, Incarnation: incarnation, Mount: mount, ReadOnly: grant.ReadOnly, Root: grant.Root,
 		Manager: grant.Manager, Tenant: grant.IsTenant(),
 		State: n.router, Shards: n.data.Shards, Members: n.clients.Members, Absent: n.clients.Absent,
-		Fence: n.clients.server.FenceSilent, NoLeases: n.cfg.Leases == config.NoLeases,
+		Fence: func(ctx context.Context, holder ids.NodeID, incarnation uint32) error {
+			return n.clients.server.FenceSilent(ctx, client, holder, incarnation)
+		},
+		NoLeases:  n.cfg.Leases == config.NoLeases,
 		WriteBack: n.cfg.Leases == config.WriteBack,
 		Stalled:   n.router.Stalled,
 		GroupDown: func() bool { m, _ := n.placement.Map(); return m.AnyDown() },

@@ -62,6 +62,7 @@ func (n *instance) serveProgram(ctx context.Context, p clients.Program) {
 		}
 		return object.Confine(s, object.Rights{
 			Client: p.Client, Objects: p.Grant.Objects, ReadOnly: p.Grant.ReadOnly, Check: p.Check,
+			Admit: p.Admit, Wasted: p.Wasted,
 		}), nil
 	})
 }

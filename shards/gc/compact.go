@@ -5,7 +5,9 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
+	"dfs/shards/capacity"
 	"dfs/shards/internal/logmeta"
+	"dfs/shards/statemachine"
 	"dfs/versionlog"
 )
 
@@ -93,21 +95,68 @@ func (g *Run) expired(segment uint64) bool {
 type earlyExpiry struct {
 	before        hlc.Timestamp    // segments that ended earlier count as expired
 	metadataBytes map[uint64]int64 // cached per segment
+	dropped       int64            // so much of statemachine.Wasteful.Overhead is in expired segments
 }
 
-// expireEarly expires the segments that ended before the latest history trim, if their metadata
-// exceeds both half of the free space and a sixteenth of the disk.
+// OverheadLimit returns how many bytes of a log may be overhead (see statemachine.Wasteful) before its oldest
+// records expire. It shrinks with the free space, so that the logs on a disk never fill it together.
+func OverheadLimit(disk capacity.Disk) int64 { return max(disk.Available/8, 16<<20) }
+
+// expireEarly expires segments whose metadata threatens to fill the disk.
 func (g *Run) expireEarly() {
-	e := &g.expiry
-	if g.cutoff <= e.before || g.loop.GroupSize() == 1 {
+	if g.loop.GroupSize() > 1 {
+		g.expireTrimmed()
+		g.expireOverhead()
+	}
+}
+
+// expireTrimmed expires the segments that ended before the latest history trim, if their metadata
+// exceeds both half of the free space and a sixteenth of the disk.
+func (g *Run) expireTrimmed() {
+	if g.cutoff <= g.expiry.before {
 		return
 	}
+	total := g.unexpiredMetadata(g.cutoff)
+	if disk := g.cfg.Disk(); total > max(disk.Available/2, disk.Total/16) {
+		g.expireBefore(g.cutoff, total)
+	}
+}
+
+// expireOverhead expires the oldest segments if the overhead in the log may exceed OverheadLimit, until half of that
+// is left. Overhead makes no history, so no trim ever comes to expire it.
+func (g *Run) expireOverhead() {
+	machine, ok := g.cfg.Machine.(statemachine.Wasteful)
+	if !ok {
+		return
+	}
+	overhead, limit := machine.Overhead(), OverheadLimit(g.cfg.Disk())
+	if overhead-g.expiry.dropped <= limit {
+		return
+	}
+	total := g.unexpiredMetadata(hlc.Latest)
+	left := total
+	if total > limit {
+		before := g.expiry.before
+		for _, segment := range g.segments {
+			if left > limit/2 && !g.expired(segment) {
+				left -= g.expiry.metadataBytes[segment]
+				before = max(before, g.cfg.Log.SegmentEndTime(segment)+1)
+			}
+		}
+		g.expireBefore(before, total)
+	}
+	g.expiry.dropped = overhead - left // the log cannot have more overhead than metadata
+}
+
+// unexpiredMetadata returns the bytes of metadata in the run's segments that ended before a time, and
+// have not expired.
+func (g *Run) unexpiredMetadata(before hlc.Timestamp) (total int64) {
+	e := &g.expiry
 	if e.metadataBytes == nil {
 		e.metadataBytes = map[uint64]int64{}
 	}
-	var total int64
 	for _, segment := range g.segments {
-		if g.expired(segment) || g.cfg.Log.SegmentEndTime(segment) >= g.cutoff {
+		if g.expired(segment) || g.cfg.Log.SegmentEndTime(segment) >= before {
 			continue
 		}
 		if e.metadataBytes[segment] == 0 {
@@ -115,10 +164,14 @@ func (g *Run) expireEarly() {
 		}
 		total += e.metadataBytes[segment]
 	}
-	if disk := g.cfg.Disk(); total > max(disk.Available/2, disk.Total/16) {
-		g.loop.Logger.Warn("record metadata is filling the disk; truncating the log before catch_up has passed",
-			"bytes", total, "before", g.cutoff)
-		*e = earlyExpiry{before: g.cutoff}
-		g.Unfinished = true // the checkpoint may become usable only later
-	}
+	return total
+}
+
+// expireBefore expires the segments that ended before a time. metadata is for the log.
+func (g *Run) expireBefore(before hlc.Timestamp, metadata int64) {
+	g.loop.Logger.Warn("record metadata is filling the disk; truncating the log before catch_up has passed",
+		"bytes", metadata, "before", before)
+	g.expiry.before = before
+	g.expiry.metadataBytes = nil
+	g.Unfinished = true // the checkpoint may become usable only later
 }

@@ -234,3 +234,39 @@ func TestEarlyTruncation(t *testing.T) {
 		}
 	}
 }
+
+// floodedLog is a log whose segment i ended at time i and has 8 MiB of metadata.
+type floodedLog struct{ churnLog }
+
+func (*floodedLog) MetadataBytes(uint64) int64 { return 8 << 20 }
+
+type wasteful struct {
+	fsmachine.Machine
+	overhead int64
+}
+
+func (m *wasteful) Overhead() int64 { return m.overhead }
+
+// Overhead makes the oldest records expire without any trim, and other metadata does not.
+func TestOverheadExpires(t *testing.T) {
+	machine := &wasteful{}
+	gc := newCompactingRun(&floodedLog{}, 0, 1, 2, 3, 4, 5)
+	gc.cfg.Machine = machine
+	gc.cfg.Disk = func() capacity.Disk { return capacity.Disk{Total: 1 << 30, Available: 8 * 32 << 20} }
+	expect := func(when string, want int) {
+		t.Helper()
+		gc.expireEarly()
+		if kept := slices.DeleteFunc(slices.Clone(gc.segments), gc.expired); len(kept) != want {
+			t.Errorf("%s, the segments %v have not expired; want %d", when, kept, want)
+		}
+	}
+	machine.overhead = 40 << 20
+	expect("on a single node", 6)
+	gc.loop.SetNodes([]views.Peer{{Node: 1}, {Node: 2}})
+	machine.overhead = 30 << 20
+	expect("below the limit", 6)
+	machine.overhead = 40 << 20
+	expect("above the limit", 2)
+	gc.segments = append(gc.segments, 6, 7, 8)
+	expect("without further overhead", 5)
+}

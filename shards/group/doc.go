@@ -55,4 +55,6 @@
 //	     replica can have collected it.
 //	GR8  After Replica.Rewind, the group owns the subgroups that the cluster expects it to own, and
 //	     the application has heard of each that may have lost changes.
+//	GR9  A client is charged for all that its operations store beyond the rows that the application
+//	     accounts for, and the charges of all clients are bounded (overhead.go).
 package group

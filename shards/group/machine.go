@@ -19,10 +19,12 @@ type Application = statemachine.Movable
 // until that engine stops.
 type Machine struct {
 	Application
-	messenger statemachine.Messenger // the application, or nil
-	sharer    statemachine.Sharer    // the application, or nil
-	id        ids.Group
-	journal   Journal
+	messenger  statemachine.Messenger  // the application, or nil
+	sharer     statemachine.Sharer     // the application, or nil
+	accountant statemachine.Accountant // the application, or nil
+	id         ids.Group
+	journal    Journal
+	overhead   overhead
 
 	// These are owned by the event loop. They mirror the index, including uncommitted changes.
 	loaded bool
@@ -43,7 +45,8 @@ type Machine struct {
 func NewMachine(app Application, id ids.Group) *Machine {
 	messenger, _ := app.(statemachine.Messenger)
 	sharer, _ := app.(statemachine.Sharer)
-	return &Machine{Application: app, messenger: messenger, sharer: sharer, id: id}
+	accountant, _ := app.(statemachine.Accountant)
+	return &Machine{Application: app, messenger: messenger, sharer: sharer, accountant: accountant, id: id}
 }
 
 // Dispatch implements statemachine.Dispatcher.
@@ -56,7 +59,9 @@ func (m *Machine) Dispatch(
 	switch {
 	case isEnvelope(op):
 		if e, ok := decodeEnvelope(op); ok {
-			return m.applyEnvelope(tx, sub, at, &e, data)
+			kind, body := m.applyEnvelope(tx, sub, at, &e, data)
+			m.charge(sub, &e, kind, len(op), data.Len)
+			return kind, body
 		}
 	case isCode(op, codePut):
 		return applyPut(tx.Writer(system, at), at, op), nil
@@ -78,7 +83,7 @@ func (m *Machine) Dispatch(
 func (m *Machine) apply(
 	tx *index.Tx, sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
-	w := tx.Writer(sub, at)
+	w := m.writer(tx.Writer(sub, at), sub, origin)
 	if !m.journal.begin(at) {
 		m.noteChange(sub, at)
 		return m.run(tx, w, sub, at, op, data)

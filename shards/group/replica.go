@@ -40,6 +40,7 @@ type Observer struct {
 // the engine's OnAcknowledge callback.
 func NewReplica(m *Machine, engine *shards.Node, x *index.Index) *Replica {
 	r := &Replica{ID: m.id, Engine: engine, Index: x, machine: m, drained: make(chan struct{}, 1)}
+	m.overhead.start(engine)
 	m.states = make([]atomic.Uint32, engine.DataShards()+1)
 	m.changed = make([]atomic.Int64, len(m.states))
 	for sub := range ids.Subgroup(len(m.states)) {

@@ -34,8 +34,12 @@ func (g funcGuard) Check(_ context.Context, q router.Request) (router.Permit, er
 
 // connectClient returns the router of a client of node 1, and the errors of its gateway.
 func connectClient(t *testing.T, c *routertest.Cluster, g router.Guard) (*router.Router, <-chan error) {
+	return connectAs(t, c, ids.ClientID(1), g)
+}
+
+// connectAs is connectClient for any client.
+func connectAs(t *testing.T, c *routertest.Cluster, id ids.NodeID, g router.Guard) (*router.Router, <-chan error) {
 	requests, responses, failed := make(chan []byte, 4096), make(chan []byte, 4096), make(chan error, 1)
-	id := ids.ClientID(1)
 	r := router.New(router.Config{Self: id, Incarnation: 1, Shards: 3, Send: func(_ ids.NodeID, msg []byte) { requests <- msg }})
 	r.SetRoutes(router.Routes{Nodes: map[ids.Group][]ids.NodeID{group.First: {1}}})
 	r.OnUp(1)

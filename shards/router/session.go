@@ -21,6 +21,8 @@ const (
 	// admittedBytes is how much a client may submit without the check for disk space after a group
 	// has become full. It covers the writes that the client accepted before it knew.
 	admittedBytes = 2 * laneBytes
+	// holdBackPoll is how often a session looks whether a client that it holds back may go on.
+	holdBackPoll = 50 * time.Millisecond
 )
 
 // A session serves the requests of one conn from one replica. It submits the operations of a
@@ -264,6 +266,9 @@ func (s *session) drain(b *backlog) {
 		if !ok {
 			return
 		}
+		if s.holdBack(b) {
+			return
+		}
 		q := next.request
 		submit := s.replica.Engine.TrySubmitAdmitted
 		if q.corked {
@@ -285,6 +290,29 @@ func (s *session) drain(b *backlog) {
 			call.Then(func() { s.onApplied(q, call) })
 		}
 	}
+}
+
+// holdBack reports whether the peer is a client that has caused too much overhead (GR9). If so, it continues to
+// drain the backlog when that has faded. To refuse the operations would not help: the log stores refusals too.
+func (s *session) holdBack(b *backlog) bool {
+	if s.guard() == nil {
+		return false
+	}
+	why := s.replica.Overdrawn(s.origin)
+	if why == "" {
+		return false
+	}
+	s.router.cfg.Logger.Warn("slowing a client whose operations change no files; if it is hostile: dfs client revoke",
+		"client", s.origin.ClientNumber(), "group", s.replica.ID, "reason", why)
+	s.router.cfg.Scheduler.Go(func() {
+		for s.router.cfg.Scheduler.Sleep(s.context(), holdBackPoll) == nil {
+			if s.replica.Overdrawn(s.origin) == "" {
+				s.drain(b)
+				return
+			}
+		}
+	})
+	return true
 }
 
 // front returns the next submission. If there is none, the caller must stop draining.

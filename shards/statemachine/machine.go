@@ -159,3 +159,17 @@ type CacheAdvisor interface {
 	// IsUrgent reports whether the routers that have read a key which op changes must hear of it at once.
 	IsUrgent(sub ids.Subgroup, op []byte) bool
 }
+
+// An Accountant is a Machine that limits the space of some versioned rows and their history itself, for
+// example by quotas. A group charges a client for all else that its operations store.
+type Accountant interface {
+	// Accounts reports whether a key is that of such a row. The data to which the row refers counts with it.
+	Accounts(sub ids.Subgroup, key []byte) bool
+}
+
+// A Wasteful is a Machine that knows how much of the log no history budget limits. The engine drops the
+// oldest records early to keep those bytes from filling a disk.
+type Wasteful interface {
+	// Overhead returns the bytes of such records and of their unused data since the engine started.
+	Overhead() int64
+}

@@ -38,7 +38,7 @@ var table = slices.Concat(
 	arbitration, authorization, reading, engine, membership, sweeping,
 	purging, slowMembers, ringSizes, budgets, clientMounts, keyRotation, nonMembers,
 	mounts, routing, rebalancing, severalDisks, programs, hubs, extents, sharing, restores, backups, historyCommands,
-	directoryLeases, fileRights, writeBack, worstDays, rollbacks,
+	directoryLeases, fileRights, writeBack, worstDays, rollbacks, overheads,
 )
 
 // engine holds the mutants that belong to none of the more specific lists.

@@ -214,6 +214,15 @@ func (Machine) Unversioned(sub ids.Subgroup, key []byte) bool {
 	return streams.Unversioned(key)
 }
 
+// Accounts selects the rows of files and directories, which quotas and history budgets limit. The record of an
+// orphan counts with its file: each mount changes it once, whoever has deleted the file.
+func (Machine) Accounts(sub ids.Subgroup, key []byte) bool {
+	if sub == ids.Namespace {
+		return namespace.Owner(key) != 0 || namespace.IsOrphanKey(key)
+	}
+	return contents.Owner(key) != 0
+}
+
 // Mark returns the highest inode number that has been given out.
 func (Machine) Mark(names index.Reader) uint64 { return uint64(namespace.LastInode(names)) }
 

@@ -305,7 +305,7 @@ func TestFenceOnRequest(t *testing.T) {
 	c.view.Silent = map[ids.NodeID]uint32{3: 50}
 	fence := func(want errs.Kind, holder ids.NodeID, incarnation uint32) {
 		t.Helper()
-		if err := s.FenceSilent(t.Context(), holder, incarnation); errs.KindOf(err) != want {
+		if err := s.FenceSilent(t.Context(), ids.ClientID(9), holder, incarnation); errs.KindOf(err) != want {
 			t.Errorf("fencing %d.%d: %v, want %v", holder, incarnation, err, want)
 		}
 	}
@@ -398,7 +398,7 @@ func TestInheritedMount(t *testing.T) {
 		}
 	}
 	next(errs.Fenced, 3, 3) // its locks would be safe from a fence of the first
-	if err := other.FenceSilent(t.Context(), ids.ClientID(1), 1); !errors.Is(err, errs.NotPermitted) {
+	if err := other.FenceSilent(t.Context(), ids.ClientID(9), ids.ClientID(1), 1); !errors.Is(err, errs.NotPermitted) {
 		t.Errorf("CN5: fencing the locks of an inherited mount: %v", err)
 	}
 	if err := c.Fence(t.Context(), ids.ClientID(1), 1); err != nil {

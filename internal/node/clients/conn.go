@@ -247,7 +247,7 @@ func (s *Server) handler(c *conn, grant clientlink.Grant) rpc.Handler {
 		return none, s.detach(ctx, c.hello.Client, c.incarnation)
 	})
 	clientlink.Fence.Handle(mux, func(ctx context.Context, h clientlink.Holder) (none rpc.None, _ error) {
-		return none, s.FenceSilent(ctx, h.ID, h.Incarnation)
+		return none, s.FenceSilent(ctx, c.hello.Client, h.ID, h.Incarnation)
 	})
 	mountcall.Overview.Method.Handle(mux, func(ctx context.Context, _ rpc.None) (*control.Overview, error) {
 		return s.cfg.Backend.Overview(ctx)

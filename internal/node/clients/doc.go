@@ -42,4 +42,6 @@
 //	     enrolled, no earlier one with its directory and its label has access.
 //	CN8  A client is served only if the root group has the latest landmark that the client has received, or the
 //	     operator has given that up.
+//	CN9  A client or an issuer is charged for each request that makes this node write in its own name, and the
+//	     charges are bounded (charges.go). The groups charge for the operations of a mount themselves.
 package clients

@@ -59,6 +59,10 @@ func (s *Server) issue(ctx context.Context, h *clientlink.Hello) (token string, 
 	if h.Order.Label == "" {
 		return "", errs.New(errs.Invalid, "an issued token needs a label")
 	}
+	issuer, _ := identity.ParseToken(h.Token) // authorize has parsed it
+	if err := s.charge(payer{issuer: issuer.Digest()}, issueCost); err != nil {
+		return "", err
+	}
 	t, err := s.cfg.Backend.NewToken(issuedLifetime)
 	if err != nil {
 		return "", err

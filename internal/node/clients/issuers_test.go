@@ -188,7 +188,7 @@ func TestForget(t *testing.T) {
 	listed(1)
 
 	c.expect("fence 1.1", "release 1.1")
-	err := leader.FenceSilent(t.Context(), first, 1)
+	err := leader.FenceSilent(t.Context(), ids.ClientID(9), first, 1)
 	snapshot, _ := leader.cfg.Registry.Snapshot()
 	if _, fenced := snapshot[registry.FenceKey(first)]; fenced || err != nil || !leader.Silent(first) {
 		t.Errorf("fence in the registry: %v; fencing: %v; silent: %v", fenced, err, leader.Silent(first))

@@ -106,6 +106,9 @@ func (s *Server) mount(ctx context.Context, h *clientlink.Hello, address string)
 	if !previous.live() && len(s.roll().members) >= limit {
 		return nil, errs.New(errs.TooLarge, "%d clients are mounted, which is the maximum", limit)
 	}
+	if err := s.charge(payer{client: h.Client}, requestCost); err != nil {
+		return nil, err
+	}
 	err = s.update(ctx, h.Client, func(r *record) error {
 		if r.Incarnation != previous.Incarnation || r.Revoked || r.checkVacant(h) != nil {
 			return errs.New(errs.Unavailable, "the record of the client changed during the mount")
@@ -124,6 +127,9 @@ func (s *Server) mount(ctx context.Context, h *clientlink.Hello, address string)
 
 // attach makes this node the home of a mount, which may have expired.
 func (s *Server) attach(ctx context.Context, h *clientlink.Hello, incarnation uint32, address string) error {
+	if err := s.charge(payer{client: h.Client}, requestCost); err != nil {
+		return err
+	}
 	return s.update(ctx, h.Client, func(r *record) error {
 		r.Address = address
 		err := s.roll().checkMount(r, h, incarnation)
@@ -134,6 +140,9 @@ func (s *Server) attach(ctx context.Context, h *clientlink.Hello, incarnation ui
 
 // detach ends a mount at its own request.
 func (s *Server) detach(ctx context.Context, id ids.NodeID, incarnation uint32) error {
+	if err := s.charge(payer{client: id}, requestCost); err != nil {
+		return err
+	}
 	if err := s.cfg.Backend.ReleaseLocks(ctx, id, incarnation); err != nil {
 		return err
 	}
@@ -204,7 +213,7 @@ func (s *Server) deleteKey(ctx context.Context, key string) error {
 
 // FenceSilent fences a lock holder on behalf of a client (CN5). It fails with errs.NotPermitted
 // unless the holder is silent, which an earlier mount of any client is.
-func (s *Server) FenceSilent(ctx context.Context, holder ids.NodeID, incarnation uint32) error {
+func (s *Server) FenceSilent(ctx context.Context, client, holder ids.NodeID, incarnation uint32) error {
 	if _, err := s.cfg.Registry.Refresh(ctx); err != nil {
 		return err
 	}
@@ -216,6 +225,9 @@ func (s *Server) FenceSilent(ctx context.Context, holder ids.NodeID, incarnation
 	}
 	if !silent || incarnation > latest {
 		return errs.New(errs.NotPermitted, "the lock holder %d is not silent", holder)
+	}
+	if err := s.charge(payer{client: client}, requestCost); err != nil {
+		return err
 	}
 	return s.cfg.Backend.Fence(ctx, holder, incarnation)
 }

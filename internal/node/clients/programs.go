@@ -24,6 +24,10 @@ type Program struct {
 	Stream io.ReadWriteCloser
 	// Check fails with errs.AccessDenied if the client has been revoked (CN6), and like Config.Lookup.
 	Check func(context.Context) error
+	// Admit fails with errs.Unavailable while the client has had too many operations logged that were of no
+	// effect (CN9). Wasted counts one.
+	Admit  func() error
+	Wasted func()
 }
 
 // errOtherKind refuses a program that has the grant of a mount, or the other way round (CN6).
@@ -70,7 +74,12 @@ func (s *Server) serveProgram(ctx context.Context, c *conn, grant clientlink.Gra
 		}
 		return nil
 	}
-	s.cfg.ServeProgram(ctx, Program{Client: c.hello.Client, Grant: grant, Stream: c.Stream(nil), Check: check})
+	caller := payer{client: c.hello.Client}
+	s.cfg.ServeProgram(ctx, Program{
+		Client: c.hello.Client, Grant: grant, Stream: c.Stream(nil), Check: check,
+		Admit:  func() error { return s.charge(caller, 0) },
+		Wasted: func() { s.requests.Charge(caller, wasteCost, s.monotonic()) },
+	})
 	return errs.New(errs.Unavailable, "the session has ended")
 }
 

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/landmark"
+	"dfs/internal/leaf/ration"
 	"dfs/internal/linux/clock"
 	"dfs/shards/registry"
 )
@@ -96,6 +97,7 @@ type Server struct {
 	greetings chan struct{} // semaphore of size maxGreetings
 	wake      chan struct{} // makes Run update the connections; capacity 1
 	serving   sync.WaitGroup
+	requests  ration.Pool[payer] // see charge
 
 	mu       sync.Mutex
 	conns    map[ids.NodeID]*conn         // at most one for each client; nil after Run
@@ -110,6 +112,7 @@ func New(cfg Config) *Server {
 	return &Server{
 		cfg: cfg, greetings: make(chan struct{}, maxGreetings), wake: make(chan struct{}, 1),
 		conns: map[ids.NodeID]*conn{}, programs: map[*conn]bool{}, busy: map[ids.NodeID]bool{},
+		requests: ration.Pool[payer]{Lifetime: requestLifetime},
 	}
 }
 

@@ -55,6 +55,7 @@ type lastRun struct {
 	began      time.Time
 	idleUntil  time.Time // end of the pause after the run
 	free       int64     // free bytes at its start or end, whichever is more
+	overhead   int64     // group.Replica.Overhead at its start
 	unfinished bool      // the run failed or left work to do
 	thorough   bool      // the run was thorough and is unfinished
 
@@ -72,6 +73,11 @@ func (l lastRun) due(now time.Time, current gcRoots, disk shards.Disk) bool {
 		return true
 	}
 	return now.After(l.idleUntil) && (changed || l.unfinished || now.Sub(l.began) >= gcMaxInterval)
+}
+
+// flooded reports whether so much overhead has been logged since the run that the next must not wait.
+func (l lastRun) flooded(overhead int64, disk shards.Disk) bool {
+	return overhead-l.overhead > gc.OverheadLimit(disk)/2
 }
 
 // LastGC returns the result of the latest garbage collection that freed space, or nil.
@@ -123,11 +129,12 @@ func (w *worker) runGC(ctx context.Context) {
 	for period, applied := gcPollPeriod, int64(0); tasks.Sleep(ctx, tasks.Aligned(period)); {
 		period = gcPollPeriod
 		current, copied := w.roots(ctx)
-		began, disk := time.Now(), w.Disk()
+		began, disk, overhead := time.Now(), w.Disk(), w.Overhead()
 		if last.captured != 0 && (last.captured != w.Captured() || disk.Low() && last.captured < w.captureDeadline()) {
 			last.unfinished = true // a run can now free what the capture has kept
 		}
-		if !w.scheduleErasure(ctx, copied, began.After(last.idleUntil)) && !last.due(began, current, disk) {
+		due := last.due(began, current, disk) || last.flooded(overhead, disk)
+		if !w.scheduleErasure(ctx, copied, began.After(last.idleUntil)) && !due {
 			before := applied
 			applied = w.Engine.AppliedBytes()
 			if applied == before && !disk.Low() && began.Sub(last.began) > idleAfter {
@@ -165,6 +172,7 @@ func (w *worker) runGC(ctx context.Context) {
 			gcRoots: current, began: began, idleUntil: time.Now().Add(idle),
 			free:       max(disk.Available, w.Disk().Available),
 			captured:   captured,
+			overhead:   overhead,
 			unfinished: s.Unfinished || err != nil || s.Durable < current.streamTrim,
 		}
 		last.thorough = s.Thorough && last.unfinished

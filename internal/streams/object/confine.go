@@ -30,6 +30,10 @@ type Rights struct {
 	ReadOnly bool     // it may not send updates
 	// Check is called before each request, and fails with errs.AccessDenied once the rights have ended.
 	Check func(context.Context) error
+	// Wasted is called for each operation that the log has stored, although it has added nothing to its stream.
+	// Admit is called before each operation, and fails while there have been too many. Either may be nil.
+	Wasted func()
+	Admit  func() error
 }
 
 // CheckPatterns fails with errs.Invalid unless patterns are valid as Rights.Objects.
@@ -48,6 +52,12 @@ func CheckPatterns(patterns []string) error {
 // Confine returns a session that passes on to s only what a client of the objects in rights needs, and
 // fails with errs.AccessDenied otherwise (OB14). It runs on the node.
 func Confine(s session.Session, rights Rights) session.Session {
+	if rights.Wasted == nil {
+		rights.Wasted = func() {}
+	}
+	if rights.Admit == nil {
+		rights.Admit = func() error { return nil }
+	}
 	return &confined{inner: s, rights: rights, known: map[streams.ID]*verified{}}
 }
 
@@ -148,6 +158,9 @@ func (c *confined) Submit(ctx context.Context, op *streams.Op, data []byte, done
 	case c.rights.ReadOnly:
 		return errs.New(errs.AccessDenied, "the token of this client is read-only")
 	}
+	if err := c.rights.Admit(); err != nil {
+		return errs.Wrap(errs.WouldBlock, err, "submit to object %q", op.Stream.Name) // the sender tries again
+	}
 	passed := *op
 	passed.Sender = c.senderID(op.Sender)
 	v, err := c.lookup(ctx, op.Stream, op.CreatedBy, func(v *verified) bool { return v.asked == op.CreatedBy })
@@ -160,7 +173,12 @@ func (c *confined) Submit(ctx context.Context, op *streams.Op, data []byte, done
 	if op.CreatedBy == 0 || op.CreatedBy > v.state.Created {
 		passed.CreatedBy = v.state.Created
 	}
-	return c.inner.Submit(ctx, &passed, data, done)
+	return c.inner.Submit(ctx, &passed, data, func(result streams.Result, err error) {
+		if result.Prev == (streams.Position{}) { // only a new entry has a predecessor
+			c.rights.Wasted()
+		}
+		done(result, err)
+	})
 }
 
 // vet fails unless the hosts can execute a batch, because one with an unknown method or field would stop
@@ -188,6 +206,7 @@ func (c *confined) vet(ctx context.Context, v *verified, op *streams.Op, data []
 	case errs.OK, errs.Interrupted, errs.Unavailable, errs.WouldBlock:
 		return err
 	}
+	c.rights.Wasted()
 	confirm := streams.Op{Code: streams.Confirm, Stream: op.Stream, Sender: op.Sender, Counter: op.Counter}
 	if _, failure := client.Submit(ctx, nil, c.inner, &confirm, nil); errs.KindOf(failure) != errs.Stale {
 		return failure // nil for a repetition, which must not be reported as refused (SC1)

@@ -29,7 +29,8 @@ type target struct {
 	trusted   session.Session
 	confined  session.Session
 	revoked   atomic.Bool
-	afterCall func() // runs when a call of the client has returned; may be nil
+	wasted    atomic.Int32 // calls of Rights.Wasted
+	afterCall func()       // runs when a call of the client has returned; may be nil
 }
 
 // hooked is the session below target.confined.
@@ -46,6 +47,9 @@ func (h hooked) Call(ctx context.Context, to streams.MemberID, request []byte) (
 }
 
 const countMethod Method = 7
+
+// maxWasted is how many useless operations the client of a target may have logged.
+const maxWasted = 100
 
 func newTarget(t *testing.T) *target {
 	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 2, Groups: 1})
@@ -75,6 +79,13 @@ func newTarget(t *testing.T) *target {
 		}
 		return nil
 	}}
+	rights.Wasted = func() { g.wasted.Add(1) }
+	rights.Admit = func() error {
+		if g.wasted.Load() >= maxWasted {
+			return errs.Unavailable
+		}
+		return nil
+	}
 	g.confined = Confine(hooked{inner, g}, rights)
 	return g
 }
@@ -241,4 +252,22 @@ func TestTimeOfQueries(t *testing.T) {
 		_, err := s.Query(t.Context(), Query{Method: 1})
 		g.want("query", err, errs.OK)
 	}
+}
+
+// A caller pays for each operation that adds nothing to its object, and for no other.
+func TestConfinedPaysForWaste(t *testing.T) {
+	g, id := newTarget(t), streams.ID{Name: "mine", Shard: 1}
+	for counter := range uint64(2 * maxWasted) {
+		g.want("an update", g.submit(g.confined, appendOf(id, 1, counter+1), batchOf(countMethod)), errs.OK)
+	}
+	for range maxWasted / 4 {
+		g.want("a repetition", g.submit(g.confined, appendOf(id, 1, 2*maxWasted), batchOf(countMethod)), errs.OK)
+		g.want("a gap", g.submit(g.confined, appendOf(id, 2, 5), batchOf(countMethod)), errs.Stale)
+		confirm := streams.Op{Code: streams.Confirm, Stream: id, Sender: 1, Counter: 1}
+		g.want("a confirmation", g.submit(g.confined, confirm, nil), errs.OK)
+		if g.submit(g.confined, appendOf(id, 3, 1), batchOf(countMethod+1)) == nil {
+			t.Fatal("an unknown method was accepted")
+		}
+	}
+	g.want("one more", g.submit(g.confined, appendOf(id, 1, 1), batchOf(countMethod)), errs.WouldBlock)
 }

@@ -31,6 +31,8 @@ type Config struct {
 	Router router.Config               // template for all routers
 	// RingBytes is the size of the rings; default 8 MiB, which is too small for shards.MaxData.
 	RingBytes int
+	// Disk, if set, is shards.Config.Disk for all replicas.
+	Disk func() shards.Disk
 	// OnStart, if set, is called before the engine of a replica starts, with its node's router.
 	OnStart func(*router.Router, *group.Replica, *versionlog.Log)
 }
@@ -134,7 +136,7 @@ func (c *Cluster) start(g ids.Group) {
 	r.incarnation++
 	machine, x := group.NewMachine(c.cfg.App, g), index.New(r.kv, index.Config{})
 	engine, err := shards.New(shards.Config{
-		Machine: machine, Shards: c.cfg.Shards, Imports: true, Log: log, Index: x,
+		Machine: machine, Shards: c.cfg.Shards, Imports: true, Log: log, Index: x, Disk: c.cfg.Disk,
 		RingBytes: cmp.Or(c.cfg.RingBytes, 8<<20),
 		Self:      views.Member{Node: node, Incarnation: r.incarnation}, Nodes: []views.Peer{{Node: node}},
 		ViewState: r.state, SaveState: func(s views.PersistentState) error { r.state = s; return nil },
