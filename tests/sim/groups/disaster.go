@@ -69,24 +69,40 @@ func (d *disaster) whenFormed(step func()) {
 	}
 }
 
-// strikeGroup takes the node or the disk of each replica of a group, or makes that disk hang. The strikes come
-// together, or so far apart that the group goes on in between and leaves the earlier victims out of date.
+// strikeGroup strikes a group with files, preferably one with several members. In half of the runs one of those
+// is down until then, for so long that it is out of date.
 func (d *disaster) strikeGroup() {
-	g := pick(d.rng, d.registry.layout.Owner...)
-	var spared ids.NodeID // the loss of all replicas of the namespace would end the run
-	if holders := d.registry.records[g].Members; g == d.registry.layout.OwnerOf(ids.Namespace) {
-		spared = pick(d.rng, holders...)
-	}
+	const alone = 1500 * time.Millisecond
 	d.loss.happened = true
+	g := pick(d.rng, d.registry.layout.Owner...)
+	if len(d.registry.records[g].Members) < 2 {
+		g = pick(d.rng, d.registry.layout.Owner...)
+	}
+	members := d.registry.records[g].Members
+	if len(members) < 2 || d.rng.IntN(2) == 0 {
+		var spared ids.NodeID
+		if g == d.registry.layout.OwnerOf(ids.Namespace) { // the loss of all its replicas would end the run
+			spared = pick(d.rng, members...)
+		}
+		d.strikeReplicas(g, spared, pick(d.rng, time.Millisecond, 100*time.Millisecond, time.Second))
+		return
+	}
+	stranded := pick(d.rng, members...)
+	d.crash(d.node(stranded), true, alone)
+	d.quietUntil = max(d.quietUntil, d.now()+alone)
+	d.then(alone-10*time.Millisecond, func() { d.strikeReplicas(g, stranded, time.Millisecond) })
+}
+
+// strikeReplicas takes the node or the disk of each replica of a group, or makes that disk hang. The disk of the
+// node spared only hangs. apart is the mean time until each strike.
+func (d *disaster) strikeReplicas(g ids.Group, spared ids.NodeID, apart time.Duration) {
 	d.usePlanner(pick(d.rng, 2, 2, 3))
-	apart := pick(d.rng, time.Millisecond, 100*time.Millisecond, time.Second)
 	for _, id := range d.replicasOf(g) {
-		m := d.node(id)
-		strike := pick(d.rng, d.loseNode, d.loseNode, d.killDisk, d.killDisk, d.breakDiskOf)
+		strike := pick(d.rng, d.loseNode, d.killDisk, d.killDisk, d.breakDiskOf)
 		if id == spared {
 			strike = d.breakDiskOf
 		}
-		d.then(d.delay(apart), func() { strike(m, g) })
+		d.then(d.delay(apart), func() { strike(d.node(id), g) })
 	}
 }
 
