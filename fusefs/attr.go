@@ -188,7 +188,7 @@ func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 	if f.cache.Revalidates(in.Pid) {
 		return f.toStatus("setattr", f.revalidateSize(ctx, in.NodeId, &out.Attr))
 	}
-	n, err := f.mutableNode(in.NodeId)
+	n, err := f.mutableNode(ctx, in.NodeId)
 	if err != nil {
 		return f.toStatus("setattr", err)
 	}

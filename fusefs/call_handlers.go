@@ -21,7 +21,7 @@ func (cs *callServer) handlers(c *command.Call) rpc.Mux {
 	handleCall(mux, c, mountcall.Moments, changes.Moments)
 	handleCall(mux, c, mountcall.PathAt, changes.PathAt)
 	handleCall(mux, c, mountcall.Diff, changes.Diff)
-	handleCall(mux, c, mountcall.Restore, cs.restorer.Restore)
+	handleCall(mux, c, mountcall.Restore, cs.callRestore)
 	handleCall(mux, c, mountcall.Watch, cs.callWatch)
 	handleCall(mux, c, mountcall.SetKeep, cs.callSetKeep)
 	handleCall(mux, c, mountcall.SetQuota, cs.callSetQuota)
@@ -40,19 +40,43 @@ func handleCall[Req, Reply any](
 	def.Method.Handle(mux, func(_ context.Context, req Req) (Reply, error) { return fn(c, req) })
 }
 
+// beginChange is vfs.FS.BeginChange for a command. It does nothing for a dry run.
+func (cs *callServer) beginChange(c *command.Call, dryRun bool) error {
+	if dryRun || c.ReadOnly != nil {
+		return nil
+	}
+	return cs.fs.BeginChange(c.Ctx, cs.cfg.Root, "")
+}
+
+func (cs *callServer) callRestore(c *command.Call, req mountcall.RestoreRequest) (mountcall.RestoreReply, error) {
+	if err := cs.beginChange(c, req.DryRun); err != nil {
+		return mountcall.RestoreReply{}, err
+	}
+	return cs.restorer.Restore(c, req)
+}
+
 func (cs *callServer) callWatch(c *command.Call, req mountcall.WatchRequest) (mountcall.WatchReply, error) {
 	return changes.Watch(c, cs.cfg.Watch, req)
 }
 
 func (cs *callServer) callSetKeep(c *command.Call, req mountcall.SetKeepRequest) (struct{}, error) {
+	if err := cs.beginChange(c, false); err != nil {
+		return struct{}{}, err
+	}
 	return command.SetKeep(c, cs.fs, req)
 }
 
 func (cs *callServer) callSetQuota(c *command.Call, req mountcall.SetQuotaRequest) (struct{}, error) {
+	if err := cs.beginChange(c, false); err != nil {
+		return struct{}{}, err
+	}
 	return command.SetQuota(c, cs.fs, req)
 }
 
 func (cs *callServer) callPurge(c *command.Call, req mountcall.PurgeRequest) (mountcall.PurgeReply, error) {
+	if err := cs.beginChange(c, req.DryRun); err != nil {
+		return mountcall.PurgeReply{}, err
+	}
 	reply, err := command.Purge(c, cs.cfg.Purger, req)
 	if err == nil && !req.DryRun {
 		cs.purges.dropPages(c.Ctx) // other mounts do so when they hear of it

@@ -103,6 +103,9 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) (co
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
+	if err := f.fs.BeginChange(ctx, h.n.Ino, ""); err != nil {
+		return f.toStatus("fallocate", err)
+	}
 	err := f.fs.Fallocate(ctx, h.file, in.Mode, int64(in.Offset), int64(in.Length))
 	if err == nil {
 		err = f.syncIfAsked(ctx, h)
@@ -134,6 +137,9 @@ func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRang
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
+	if err := f.fs.BeginChange(ctx, dst.n.Ino, ""); err != nil {
+		return 0, f.toStatus("copy_file_range", err)
+	}
 	f.history.Pins.Reading(src.n.Node)
 	const maxLen = 1<<32 - 4096 // the reply has 32 bits
 	copied, err := f.fs.Clone(ctx, src.n.file(), int64(in.OffIn), dst.file, int64(in.OffOut),

@@ -31,7 +31,7 @@ func nameError(name string, err error) error {
 func (f *filesystem) startCreate(
 	ctx *vfs.Caller, h *fuse.InHeader, op namespace.Create,
 ) vfs.Pending[namespace.CreateResult] {
-	parent, err := f.mutableNode(h.NodeId)
+	parent, err := f.mutableNode(ctx, h.NodeId)
 	if err == nil {
 		err = history.CheckNewName(op.Name)
 	}
@@ -110,7 +110,7 @@ func (f *filesystem) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, 
 }
 
 func (f *filesystem) link(ctx *vfs.Caller, in *fuse.LinkIn, name string, out *fuse.EntryOut) error {
-	parent, err := f.mutableNode(in.NodeId)
+	parent, err := f.mutableNode(ctx, in.NodeId)
 	if err != nil {
 		return err
 	}
@@ -162,13 +162,13 @@ func (f *filesystem) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string
 func (f *filesystem) remove(
 	what string, cancel <-chan struct{}, h *fuse.InHeader, name string, op func(parent ids.Ino) namespace.Op,
 ) (code fuse.Status) {
-	parent, err := f.mutableNode(h.NodeId)
+	ctx := f.caller(cancel, h)
+	defer f.end(ctx, &code)
+	parent, err := f.mutableParent(ctx, h.NodeId, name)
 	if err != nil {
 		return f.toStatus(what, err)
 	}
 	parent.removals.Add(1)
-	ctx := f.caller(cancel, h)
-	defer f.end(ctx, &code)
 	return answer[none, none]{
 		what: what,
 		fill: func(_ context.Context, _ none, err error, _ *none) error { return nameError(name, err) },
@@ -182,7 +182,7 @@ func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, 
 	if dir := f.snapshotsDir(in.NodeId); dir != nil && in.Newdir == in.NodeId {
 		return f.toStatus("rename", f.snapshots.rename(ctx, dir.Ino, in, oldName, newName))
 	}
-	op, err := f.renameOp(in, oldName, newName)
+	op, err := f.renameOp(ctx, in, oldName, newName)
 	if err != nil {
 		return f.toStatus("rename", err)
 	}
@@ -215,12 +215,14 @@ func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, 
 }
 
 // renameOp checks a RENAME request and converts it.
-func (f *filesystem) renameOp(in *fuse.RenameIn, oldName, newName string) (op namespace.Rename, _ error) {
-	from, err := f.mutableNode(in.NodeId)
+func (f *filesystem) renameOp(
+	ctx *vfs.Caller, in *fuse.RenameIn, oldName, newName string,
+) (op namespace.Rename, _ error) {
+	from, err := f.mutableNode(ctx, in.NodeId)
 	if err != nil {
 		return op, err
 	}
-	to, err := f.mutableNode(in.Newdir)
+	to, err := f.mutableNode(ctx, in.Newdir)
 	if err != nil {
 		return op, err
 	}
@@ -249,7 +251,7 @@ func (f *filesystem) moveNodes(renamed namespace.RenameResult, from, to kcache.D
 
 // changeInode starts an operation on the live inode with a node ID.
 func (f *filesystem) changeInode(ctx *vfs.Caller, id uint64, op func(ino ids.Ino) namespace.Op) vfs.Pending[none] {
-	n, err := f.mutableNode(id)
+	n, err := f.mutableNode(ctx, id)
 	if err != nil {
 		return vfs.Failed[none](err)
 	}

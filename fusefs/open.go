@@ -9,6 +9,7 @@ import (
 	"dfs/fusefs/internal/conn"
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/losses"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -27,13 +28,13 @@ func (f *filesystem) Create(
 
 // Tmpfile is open(2) with O_TMPFILE: a file without a name.
 func (f *filesystem) Tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateOut) (code fuse.Status) {
-	parent, err := f.mutableNode(in.NodeId)
+	ctx := f.caller(cancel, &in.InHeader)
+	defer f.end(ctx, &code)
+	parent, err := f.mutableNode(ctx, in.NodeId)
 	if err != nil {
 		return f.toStatus("tmpfile", err)
 	}
-	ctx := f.caller(cancel, &in.InHeader)
-	defer f.end(ctx, &code)
-	c := &creation{f: f, in: *in, author: ctx.Author(), done: f.fs.TrackCreate()}
+	c := &creation{f: f, in: *in, author: ctx.Author(), job: ctx.Job(), done: f.fs.TrackCreate()}
 	return c.answer("tmpfile").send(f, ctx, &in.InHeader, f.fs.Tmpfile(ctx, namespace.Tmpfile{
 		Parent: parent.Ino, Mode: in.Mode & namespace.ModePerm, Umask: in.Umask, UID: in.Uid, GID: in.Gid,
 		Linkable: in.Flags&syscall.O_EXCL == 0,
@@ -46,6 +47,7 @@ type creation struct {
 	in     fuse.CreateIn
 	name   string // empty for O_TMPFILE
 	author ids.Author
+	job    *losses.Job
 	opened *handle // set by fill
 	done   func()  // see vfs.FS.TrackCreate
 }
@@ -54,7 +56,9 @@ type creation struct {
 func (c *creation) start(ctx *vfs.Caller) vfs.Pending[namespace.CreateResult] {
 	c.done = c.f.fs.TrackCreate()
 	op := namespace.Create{Name: c.name, Mode: c.in.Mode&namespace.ModePerm | syscall.S_IFREG, Umask: c.in.Umask}
-	return c.f.startCreate(ctx, &c.in.InHeader, op)
+	p := c.f.startCreate(ctx, &c.in.InHeader, op)
+	c.job = ctx.Job()
+	return p
 }
 
 func (c *creation) answer(what string) answer[namespace.CreateResult, fuse.CreateOut] {
@@ -72,6 +76,7 @@ func (c *creation) fill(ctx context.Context, made namespace.CreateResult, err er
 	h := &handle{n: c.f.createdEntry(&made, kcache.Dentry{}, &out.EntryOut)}
 	c.f.cache.OpenCreated(ctx, &h.cached, &h.n.cached, c.in.Flags, c.author, &made.Inode)
 	h.file = h.cached.Handle
+	h.file.NoteOpener(c.job)
 	c.f.addFile(h, false, &out.OpenOut)
 	c.opened = h
 	if vfs.IsReadable(c.in.Flags) && !c.f.fs.MayCache(h.n.file()) {
@@ -192,8 +197,10 @@ func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 func mayModify(flags uint32) bool { return vfs.IsWritable(flags) || flags&syscall.O_TRUNC != 0 }
 
 func (f *filesystem) open(ctx *vfs.Caller, n *node, flags uint32, killPrivileges bool, out *fuse.OpenOut) error {
-	if f.cfg.ReadOnly && mayModify(flags) {
-		return errReadOnlyMount
+	if mayModify(flags) { // even without O_TRUNC: a store into a mapping sends no request that could be refused
+		if _, err := f.mutableNode(ctx, uint64(n.id)); err != nil {
+			return err
+		}
 	}
 	h := &handle{n: n}
 	keep, err := f.cache.Open(ctx, &h.cached, &n.cached, flags, killPrivileges)
@@ -201,6 +208,7 @@ func (f *filesystem) open(ctx *vfs.Caller, n *node, flags uint32, killPrivileges
 		return err
 	}
 	h.file = h.cached.Handle
+	h.file.NoteOpener(ctx.Job())
 	f.addFile(h, keep, out)
 	return nil
 }
@@ -250,8 +258,10 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) (code fuse.
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
-	if err := f.store.Leases().CheckLost(ctx, h.n.Ino); err != nil {
-		return f.toStatus("fsync", err)
+	if !h.internal { // the mount's own writeback must not use up an error
+		if err := f.fs.BeginFsync(ctx, h.file); err != nil {
+			return f.toStatus("fsync", err)
+		}
 	}
 	return f.sendStatus("fsync", ctx, &in.InHeader, f.fs.Fsync(ctx, h.file))
 }
@@ -268,7 +278,7 @@ func (f *filesystem) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) (code fu
 	defer f.end(ctx, &code)
 	err := f.fs.Sync(ctx, ids.Namespace)
 	if h := f.handles.get(in.Fh); err == nil && h != nil && h.n.live() {
-		err = f.store.Leases().CheckLost(ctx, h.n.Ino)
+		err = f.fs.CheckDir(ctx, h.n.Ino)
 	}
 	return f.toStatus("fsync", err)
 }

@@ -45,7 +45,7 @@ func (f *filesystem) recheckOwner(
 
 // recheckAsChmod is recheckOwner for a change of an ACL or of inode flags, which follows the rules of chmod(2).
 func (f *filesystem) recheckAsChmod(ctx *vfs.Caller, id uint64) (killSetgid bool, _ error) {
-	n, err := f.mutableNode(id)
+	n, err := f.mutableNode(ctx, id)
 	if err != nil {
 		return false, err
 	}

@@ -47,16 +47,24 @@ func (f *filesystem) node(id uint64) (*node, error) {
 var errReadOnlyMount = errs.New(errs.ReadOnly, "the mount is read-only")
 
 // mutableNode returns the node that a request is about to modify. It fails with errs.ReadOnly
-// unless the node is live (U4) and the mount is writable.
-func (f *filesystem) mutableNode(id uint64) (*node, error) {
+// unless the node is live (U4) and the mount is writable, and like vfs.FS.BeginChange.
+func (f *filesystem) mutableNode(ctx *vfs.Caller, id uint64) (*node, error) {
+	return f.mutableParent(ctx, id, "")
+}
+
+// mutableParent is mutableNode for a request that unlinks a name, unless that is "".
+func (f *filesystem) mutableParent(ctx *vfs.Caller, id uint64, removed string) (*node, error) {
 	if f.cfg.ReadOnly {
 		return nil, errReadOnlyMount
 	}
 	n, err := f.node(id)
-	if err == nil && !n.live() {
-		err = errs.New(errs.ReadOnly, "history is read-only")
+	if err != nil {
+		return nil, err
 	}
-	return n, err
+	if !n.live() {
+		return nil, errs.New(errs.ReadOnly, "history is read-only")
+	}
+	return n, f.fs.BeginChange(ctx, n.Ino, removed)
 }
 
 // toStatus converts the result of the request named what to a FUSE status. It logs unexpected

@@ -22,17 +22,17 @@ type snapshotEditor struct {
 	history *history.History
 }
 
-// mayChange fails unless the mount may change snapshots.
-func (e *snapshotEditor) mayChange() error {
+// mayChange fails unless the caller's mount and job may change the snapshots of a directory.
+func (e *snapshotEditor) mayChange(ctx *vfs.Caller, dir ids.Ino) error {
 	if e.cfg.ReadOnly {
 		return errReadOnlyMount
 	}
-	return nil
+	return e.fs.BeginChange(ctx, dir, "")
 }
 
 // create is mkdir(2) in dir/@snapshots.
 func (e *snapshotEditor) create(ctx *vfs.Caller, dir ids.Ino, in *fuse.MkdirIn, name string) error {
-	if err := cmp.Or(e.mayChange(), e.history.CheckSnapshotName(name)); err != nil {
+	if err := cmp.Or(e.mayChange(ctx, dir), e.history.CheckSnapshotName(name)); err != nil {
 		return err
 	}
 	if err := e.history.CheckSnapshotTaker(ctx, e.credentials(ctx), dir); err != nil {
@@ -55,7 +55,7 @@ func (e *snapshotEditor) rename(ctx *vfs.Caller, dir ids.Ino, in *fuse.RenameIn,
 	if namespace.RenameFlags(in.Flags)&^namespace.RenameNoReplace != 0 {
 		return errs.New(errs.Invalid, "rename a snapshot with flags %#x", in.Flags)
 	}
-	if err := cmp.Or(e.mayChange(), e.history.CheckSnapshotName(newName)); err != nil {
+	if err := cmp.Or(e.mayChange(ctx, dir), e.history.CheckSnapshotName(newName)); err != nil {
 		return err
 	}
 	if err := e.checkOwner(ctx, dir, oldName); err != nil {
@@ -68,7 +68,7 @@ func (e *snapshotEditor) rename(ctx *vfs.Caller, dir ids.Ino, in *fuse.RenameIn,
 
 // remove is rmdir(2) in dir/@snapshots.
 func (e *snapshotEditor) remove(ctx *vfs.Caller, dir ids.Ino, name string) error {
-	if err := e.mayChange(); err != nil {
+	if err := e.mayChange(ctx, dir); err != nil {
 		return err
 	}
 	if err := e.checkOwner(ctx, dir, name); err != nil {

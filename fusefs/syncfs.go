@@ -45,6 +45,5 @@ func (f *filesystem) syncFilesystem(h *fuse.InHeader) (code fuse.Status) {
 	if err != nil || discardsResult { // an error that is reported once must reach a program
 		return f.toStatus("syncfs", err)
 	}
-	lost := f.store.Leases().CheckLost(ctx, f.cfg.Root)
-	return f.toStatus("syncfs", errors.Join(lost, f.fs.TakeWriteError(ctx)))
+	return f.toStatus("syncfs", f.fs.CheckDir(ctx, f.cfg.Root))
 }

@@ -102,7 +102,7 @@ func TestSyncfsReportsFailedWrite(t *testing.T) {
 	if err := syncfs(); err != unix.ENOSPC {
 		t.Errorf("syncfs of the writer: %v, want ENOSPC", err)
 	}
-	must(t, syncfs())
+	m.sh(t, "sync -f .")
 }
 
 // syncfs(2) fails during a long outage, and the changes stay pending.

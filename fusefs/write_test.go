@@ -93,13 +93,13 @@ func cachedIno(t testing.TB, f *os.File) uint64 {
 
 // U7: an asynchronous write error is reported once, by the next write, fsync or close.
 func TestLateErrors(t *testing.T) {
-	m := mount(t)
 	calls := map[string]func(f *os.File) error{
 		"write": func(f *os.File) error { _, err := f.WriteString("more"); return err },
 		"fsync": func(f *os.File) error { return f.Sync() },
 		"close": func(f *os.File) error { return unix.Close(dup(t, f)) },
 	}
 	for name, call := range calls {
+		m := mount(t) // after the close, the job has yet to get an error (U38)
 		f := m.openFile(t, name, os.O_RDWR)
 		m.store.FailWrites(errs.NoSpace)
 		if _, err := f.WriteString("lost"); err != nil {

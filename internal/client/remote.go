@@ -7,9 +7,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/api/clientlink"
+	"dfs/internal/api/control"
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/sched"
 	"dfs/internal/node/config"
 	"dfs/internal/rpc"
@@ -55,11 +58,34 @@ func newRemote(s *session, c *config.Config) *remote {
 	})
 	s.running.Go(func() { r.router.Run(s.ctx) })
 	s.start(r.router, r.setPlacement)
+	s.running.Go(r.reportLosses)
 	return r
+}
+
+// reportLosses keeps the home informed of the mount's losses, because a client has no metrics of its own.
+func (r *remote) reportLosses() {
+	var reported control.Losses
+	var reportedTo *link
+	tasks.Every(r.ctx, clientlink.Interval, func() {
+		losses := r.store.LossStats()
+		r.mu.Lock()
+		home := r.links[r.home]
+		r.mu.Unlock()
+		if losses.Count == 0 || losses == reported && home == reportedTo {
+			return
+		}
+		if _, err := clientlink.ReportLosses.Call(r.ctx, r.toHome, losses); err == nil {
+			reported = losses
+			reportedTo = home
+		}
+	})
 }
 
 // close fails the calls in flight and closes the connections. It is idempotent.
 func (r *remote) close() {
+	if rolledBack(r.session) != nil { // the router may not have heard of it
+		r.store.Losses().Close(true)
+	}
 	r.store.Close()
 	r.session.close()
 }

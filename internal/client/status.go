@@ -107,6 +107,7 @@ func (p *process) status() *control.Status {
 	why := p.waiting
 	if s := p.session; s != nil {
 		st.Leases = p.store.LeaseStats()
+		st.Losses = p.store.LossStats()
 		st.Client.State, st.Client.Name = control.ClientMounted, s.dialer.Hello.Name
 		st.Client.Home, why = s.currentHome()
 		s.mu.Lock()
@@ -179,6 +180,7 @@ func (p *process) overview(ctx context.Context) (*control.Overview, error) {
 		return st.Overview(), nil
 	}
 	home.Health = st.Overview().Health
+	home.Losses = st.Losses
 	return home, nil
 }
 

@@ -104,6 +104,7 @@ var failures = map[string]func(*observation){
 	"DfsStuck":                      func(o *observation) { o.Subgroups[0].Frontier = 1 },
 	"DfsRequestsFail":               func(o *observation) { o.mount.Failures["EIO"] = uint64(o.minute) },
 	"DfsClientExpired":              func(o *observation) { o.Clients[0].State = control.ClientExpired },
+	"DfsCallsLost":                  func(o *observation) { o.Clients[0].Losses = control.Losses{Count: 1, Latest: o.Now} },
 	"DfsProblem":                    func(o *observation) { o.report(health.ReplicaFailed) },
 	"DfsNodeSlow":                   func(o *observation) { o.Nodes[2].Slow = "disk" },
 	"DfsRingFull":                   func(o *observation) { o.Groups[1].Rings[0].Used = 99 },

@@ -160,6 +160,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	}
 	c.collectReplication(st, gauge)
 	collectHealth(st, gauge)
+	collectLosses(st, gauge, counter)
 	collectPlacement(st, gauge)
 	collectPrograms(st, gauge)
 	collectBackup(st, gauge)

@@ -14,8 +14,12 @@ var (
 	metricProblem = metric("problem", "1 for each problem that dfs status lists. Labels that do not apply are empty.",
 		"kind", "peer", "group", "disk")
 	metricClients = metric("clients", "Clients of the cluster that are mounted or expired.", "state")
+	metricLosses  = metric("losses_total",
+		"Occasions on which calls that had returned may have been lost, since the mount's machine has started. "+
+			"client is empty for the node's own mount; a client is reported by its home.", "client")
+	metricLastLoss = metric("last_loss_timestamp_seconds", "When a mount noticed its latest loss.", "client")
 
-	healthMetrics = []*prometheus.Desc{metricHealth, metricProblem, metricClients}
+	healthMetrics = []*prometheus.Desc{metricHealth, metricProblem, metricClients, metricLosses, metricLastLoss}
 )
 
 // collectHealth emits the verdict and its problems.
@@ -45,5 +49,21 @@ func collectHealth(st *control.Status, gauge func(*prometheus.Desc, float64, ...
 	}
 	for state, count := range clients {
 		gauge(metricClients, count, state)
+	}
+}
+
+// collectLosses emits the losses of the node's mount, and those of the clients whose home it is.
+func collectLosses(st *control.Status, gauge, counter func(*prometheus.Desc, float64, ...string)) {
+	emit := func(l control.Losses, client string) {
+		counter(metricLosses, float64(l.Count), client)
+		if l.Count > 0 {
+			gauge(metricLastLoss, float64(l.Latest.Unix()), client)
+		}
+	}
+	emit(st.Losses, "")
+	for _, c := range st.Clients {
+		if c.Losses.Count > 0 {
+			emit(c.Losses, fmt.Sprint(c.Number))
+		}
 	}
 }

@@ -352,7 +352,7 @@ func (n *instance) awaitQueues() {
 func (n *instance) finalSync() {
 	ctx, cancel := context.WithTimeout(context.Background(), finalSyncTimeout)
 	defer cancel()
-	if err := n.router.Sync(ctx); err != nil {
+	if err := n.store.Sync(ctx); err != nil {
 		n.log.Info("stopped before all nodes had persisted everything", "err", err)
 	}
 }

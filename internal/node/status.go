@@ -73,6 +73,7 @@ func (c *controlAPI) observe(ctx context.Context) *control.Status {
 	st.Clients = c.clients.server.Status()
 	c.members.AddClientsBehind(st.Keys)
 	st.Leases = c.store.LeaseStats()
+	st.Losses = c.store.LossStats()
 	c.addLogs(st)
 	st.Scrub = c.scrubStatus()
 	st.Backup, st.Restoring = c.shipper.Status(), c.intake.Restoring()

@@ -35,6 +35,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: calls on the mount have failed with {{ $labels.error }}"
+      - alert: DfsCallsLost
+        expr: time() - dfs_last_loss_timestamp_seconds < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the mount of this node or of a client may have lost calls that had returned"
       - alert: DfsClientExpired
         expr: max without (instance) (delta(dfs_clients{state="expired"}[1h])) > 0
         labels: {severity: warning}

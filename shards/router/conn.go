@@ -401,7 +401,7 @@ func (c *conn) onOpenLocked(p *response) {
 		return
 	}
 	if c.rewound = cmp.Or(c.rewound, &p.at); *c.rewound != p.at { // even durable versions may be gone
-		r.fenceLocked(errs.New(errs.Fenced, "group %d has continued from a replica that was out of date", c.group))
+		r.fenceLocked(errs.Wrap(errs.Fenced, ErrRewound, "group %d has continued from a replica that was out of date", c.group))
 		return
 	}
 	c.durable = max(c.durable, p.durable)

@@ -47,6 +47,7 @@ type Lane struct {
 type laneGroup struct {
 	conn    *conn
 	depends ids.Version    // highest version written or read
+	wrote   ids.Version    // highest version written
 	seals   uint64         // see group.Ownership
 	owned   []ids.Subgroup // owned by the group until its next seal
 }
@@ -463,6 +464,7 @@ func (s *Lane) onResult(c *conn, call *Call, p *response) {
 	default:
 		if !call.optional {
 			s.dependLocked(c, p.version)
+			g.wrote = max(g.wrote, p.version)
 		}
 		if !slices.Contains(g.owned, call.sub) {
 			g.owned = append(g.owned, call.sub)

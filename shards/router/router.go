@@ -2,6 +2,7 @@ package router
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -135,7 +136,7 @@ func (r *Router) SetRoutes(routes Routes) {
 	t, old := &table{Routes: routes, conns: make([]*conn, r.cfg.Shards+1)}, r.table.Load()
 	for _, c := range r.conns {
 		if c.rewound != nil && routes.Undone[c.group] != old.Undone[c.group] { // it has had a session
-			r.fenceLocked(errs.New(errs.Fenced, "group %d has lost what it accepted during a move", c.group))
+			r.fenceLocked(errs.Wrap(errs.Fenced, ErrRewound, "group %d has lost what it accepted during a move", c.group))
 			return
 		}
 	}
@@ -406,6 +407,9 @@ var (
 	errClosed  = errs.New(errs.Unavailable, "the router was closed")
 	errRevoked = errs.New(errs.Fenced, "this mount was fenced while it was unresponsive")
 )
+
+// ErrRewound is part of the error of a router that has stopped because a group has lost even durable operations.
+var ErrRewound = errors.New("synced changes may be lost")
 
 // Err returns why the router has stopped, or nil.
 func (r *Router) Err() error { return context.Cause(r.ctx) }

@@ -362,10 +362,10 @@ func (b burster) checkFenced(dir, workingDir string) {
 	b.shell(`test -d "$1"/"$2".later; sync "$0"/"$2".later`, b.path(b.writer), b.path(b.reader), dir)
 }
 
-// checkLossIsReported checks that the first sync of a file whose replacement is lost fails, and that of each directory above it.
+// checkLossIsReported checks that the first sync of each directory above a lost change fails.
 func (b burster) checkLossIsReported(dir string) {
 	b.shell(`cd "$0"
-		for lost in "$1"/name "$1" .; do
+		for lost in "$1" .; do
 			if sync "$lost"; then exit 1; fi
 			sync "$lost"
 		done`, b.path(b.writer), dir)

@@ -137,6 +137,9 @@ func tests(by string) (pkg, pattern string) {
 	if by == chains {
 		return "./tests/sim/groups", "TestWriteBack$"
 	}
+	if by == scripts {
+		return "./tests/sim/groups", "TestScripts$"
+	}
 	if by == tenants {
 		return "./tests/sim/groups", "TestLeases$"
 	}
@@ -161,7 +164,7 @@ func (b *binaries) run(t *testing.T, by string, number int, seeds, replay string
 		args = append(args, "-seeds="+seeds, "-stop")
 	case groups:
 		args = append(args, "-seeds="+seeds+"0")
-	case objects, tenants, sharers, chains, disks, formation, disasters:
+	case objects, tenants, sharers, chains, scripts, disks, formation, disasters:
 		args = append(args, "-seeds="+seeds)
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies

@@ -21,6 +21,7 @@ const (
 	tenants    = "tenants"
 	sharers    = "sharers"
 	chains     = "chains"
+	scripts    = "scripts"
 	disks      = "disks"
 	formation  = "formation"
 	disasters  = "disasters"
@@ -38,7 +39,7 @@ var table = slices.Concat(
 	arbitration, authorization, reading, engine, membership, sweeping,
 	purging, slowMembers, ringSizes, budgets, clientMounts, keyRotation, nonMembers,
 	mounts, routing, rebalancing, severalDisks, programs, hubs, extents, sharing, restores, backups, historyCommands,
-	directoryLeases, fileRights, writeBack, worstDays, rollbacks, overheads,
+	directoryLeases, fileRights, writeBack, lostCalls, worstDays, rollbacks, overheads,
 )
 
 // engine holds the mutants that belong to none of the more specific lists.

@@ -101,6 +101,10 @@ func (c *Cache) Write(ctx *vfs.Caller, h *Handle, w vfs.Write, direct bool) (err
 	}
 	if err != nil {
 		c.twins.drop(n.Ino, w.Off)
+		if !w.Writeback && !direct && !h.Direct { // the kernel has put the bytes into its pages, and leaves them there
+			c.MarkStale(n.Ino)
+			c.cfg.Kernel.InvalidateAttr(n.Node)
+		}
 		return err
 	}
 	if readable && (!cached || c.fs.IsShared(&n.File)) {

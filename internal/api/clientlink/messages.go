@@ -6,6 +6,7 @@ import (
 	"time"
 	"unicode"
 
+	"dfs/internal/api/control"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -64,6 +65,9 @@ const (
 	Detach rpc.Method[rpc.None, rpc.None] = "detach"
 	// Fence fences a lock holder. It fails with errs.NotPermitted unless the holder is silent.
 	Fence rpc.Method[Holder, rpc.None] = "fence"
+	// ReportLosses gives the home the losses of the mount, for its status and its metrics. The home keeps only the
+	// latest report, and only for as long as the connection lasts.
+	ReportLosses rpc.Method[control.Losses, rpc.None] = "report-losses"
 )
 
 // A Holder is a mount that holds locks.

@@ -27,6 +27,7 @@ type Client struct {
 	Path     string     `json:"path,omitempty"`    // the directory that confines it
 	Objects  []string   `json:"objects,omitempty"` // those that a program may call
 	Label    string     `json:"label,omitempty"`   // given by the issuer of its token
+	Losses   Losses     `json:"losses,omitzero"`   // known only to the client's home
 }
 
 // The values of Token.State.

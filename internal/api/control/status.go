@@ -61,6 +61,7 @@ type Status struct {
 	Retention *Retention `json:"retention,omitempty"` // nil while the node is starting
 	Memory    Memory     `json:"memory"`
 	Leases    Leases     `json:"leases"`
+	Losses    Losses     `json:"losses,omitzero"`
 
 	Replicas    int          `json:"replicas"`              // wanted copies of data; 0 while the node is starting
 	Rebalancing *Rebalancing `json:"rebalancing,omitempty"` // nil once the layout has settled
@@ -102,6 +103,15 @@ type Leases struct {
 	Exclusive int    `json:"exclusive"` // directories in which it may queue changes
 	Queued    uint64 `json:"queued"`    // changes of names and attributes that have returned before they were applied
 	Drains    uint64 `json:"drains"`    // calls that have waited for those, such as fsync
+}
+
+// Losses describes the occasions on which calls that had returned on a mount may have been lost. It covers the time
+// since the mount's machine has started.
+type Losses struct {
+	Count  uint64    `json:"count"`
+	Latest time.Time `json:"latest"` // when the mount noticed the latest loss
+	Cause  string    `json:"cause"`  // of the latest loss
+	Errors uint64    `json:"errors"` // calls that have failed so that their programs learn of a loss
 }
 
 // The values of Status.Links.

@@ -38,6 +38,14 @@ func Status(st *control.Status, details bool) string {
 	if st.Clock.Problem != "" {
 		line("clock\t%s", st.Clock.Problem)
 	}
+	if st.Losses.Count > 0 {
+		line("lost\t%s", lossesText(st.Losses, st.Now))
+	}
+	for _, c := range st.Clients {
+		if c.Losses.Count > 0 {
+			line("lost\ton client %d: %s", c.Number, lossesText(c.Losses, st.Now))
+		}
+	}
 	if st.Node == 0 {
 		writeClient(w, st, details)
 		return b.String()
@@ -126,6 +134,12 @@ func writeDetails(w *tabwriter.Writer, st *control.Status) {
 	default:
 		line("view\t%d with members %s", st.View, membersText(st.Members))
 	}
+}
+
+// lossesText describes the losses of one mount.
+func lossesText(l control.Losses, now time.Time) string {
+	return fmt.Sprintf("calls that had returned may have been lost %s ago: %s (%s, %s to programs)",
+		Seconds(max(now.Sub(l.Latest), 0)), l.Cause, Count(int(l.Count), "time"), Count(int(l.Errors), "error"))
 }
 
 func scrubText(s *control.ScrubStatus, now time.Time) string {

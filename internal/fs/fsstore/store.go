@@ -2,17 +2,18 @@ package fsstore
 
 import (
 	"context"
-	"io"
+	"errors"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"sync/atomic"
 	"time"
 
 	"dfs/internal/api/control"
 	"dfs/internal/fs/lease"
+	"dfs/internal/fs/losses"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
@@ -47,7 +48,7 @@ type Config struct {
 	Clock       *clock.Clock
 	NoLeases    bool         // see lease.Config.Disabled
 	WriteBack   bool         // see lease.Config
-	Dir         string       // the data directory, for the file of lease.Losses; may be empty
+	Dir         string       // the data directory, for the journal of package losses; may be empty
 	Logger      *slog.Logger // may be nil
 }
 
@@ -55,9 +56,10 @@ type Config struct {
 type Store struct {
 	*router.Router
 	Cluster
-	cfg       Config
-	leases    *lease.Holder
-	queueFile *os.File // may be nil
+	cfg     Config
+	leases  *lease.Holder
+	losses  *losses.Ledger
+	journal *os.File // of losses; may be nil
 
 	incarnation atomic.Uint32
 	applied     atomic.Pointer[func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)]
@@ -75,8 +77,9 @@ func New(cfg Config) *Store {
 	s.leases = lease.New(lease.Config{
 		Router: cfg.Router, Self: namespace.Holder{Node: cfg.Self, Incarnation: cfg.Router.Incarnation()},
 		Shards: cfg.Shards, Disabled: cfg.NoLeases, Monotonic: sched.SinceBoot, Logger: cfg.Logger,
-		WriteBack: cfg.WriteBack, Physical: s.Physical, Losses: s.openLosses(),
+		WriteBack: cfg.WriteBack, Physical: s.Physical,
 	})
+	s.openLosses()
 	s.Watch(s.leases.OnApply)
 	s.SetIncarnation(cfg.Incarnation)
 	cfg.Router.SetObserver(group.Observer{Applied: s.onApply, Acknowledged: func(sub ids.Subgroup, op []byte) {
@@ -87,28 +90,11 @@ func New(cfg Config) *Store {
 	return s
 }
 
-// queueName is the name of the file of lease.Losses.
-const queueName = "queue"
-
-func (s *Store) openLosses() *lease.Losses {
-	if s.cfg.Dir == "" {
-		return nil
-	}
-	var saved []byte
-	var err error
-	if s.queueFile, err = os.OpenFile(filepath.Join(s.cfg.Dir, queueName), os.O_RDWR|os.O_CREATE, 0o600); err == nil {
-		saved, err = io.ReadAll(s.queueFile)
-	}
-	if err != nil && s.cfg.Logger != nil { // a full disk must not keep the node from starting
-		s.cfg.Logger.Warn("cannot record what the mount has queued; bursts of changes may be slow", "err", err)
-	}
-	return lease.NewLosses(s.queueFile, saved, clock.Machine(nil).Boot)
-}
-
 // Close stops the router, and leaves the data directory to the next Store. It is idempotent.
 func (s *Store) Close() {
+	s.losses.Close(errors.Is(s.Err(), router.ErrRewound) || errors.Is(s.Err(), errs.RolledBack))
 	s.Router.Close()
-	_ = s.queueFile.Close() // nothing is buffered
+	_ = s.journal.Close() // nothing is buffered
 }
 
 func (s *Store) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {

@@ -104,7 +104,9 @@ func (s *Store) Sync(ctx context.Context, subs ...ids.Subgroup) error {
 	if err := s.leases.Drain(ctx); err != nil {
 		return err
 	}
-	return s.Router.Sync(ctx, subs...)
+	err := s.Router.Sync(ctx, subs...)
+	s.losses.Sweep() // the router of a node that is stopping may be closed before the next sweep
+	return err
 }
 
 // SyncThen implements vfs.Writer.

@@ -89,7 +89,7 @@
 //	     unless that mount has died or will be fenced.
 //	LE6  A queued change takes effect with the outcome that Queue has returned, or else the mount dies or is
 //	     fenced. What remains of its queued and direct changes is a prefix, whichever groups crash.
-//	     CheckLost reports such a loss on the next mount, unless the machine has restarted.
+//	     Package losses reports such a loss to the programs.
 //	LE7  No call starts to change another inode while a change has been queued for half of MaxLag.
 //	LE8  After Sharer.Settle, Cache or BeforeChange, a file's shard has every write that had returned on
 //	     another mount, unless that mount has lost its rights while the write was buffered. After SettleAll, that holds

@@ -28,7 +28,6 @@ type Config struct {
 	Physical  func() hlc.Timestamp
 	// Monotonic must go on while the machine is suspended, because the clocks of the other mounts do.
 	Monotonic func() time.Duration
-	Losses    *Losses          // may be nil; a lost queue is then not reported to the next Holder
 	Logger    *slog.Logger     // may be nil
 	Scheduler *tasks.Scheduler // nil for the Go runtime
 }
@@ -76,12 +75,12 @@ type Holder struct {
 	intents map[ids.Ino]*intent
 	sharer  *Sharer
 
-	delegation       *delegation // may be nil, but not while anything is queued
-	acquiring        bool
-	acquireAfter     time.Duration // the mount submits no Acquire before this time
-	guessAfter       time.Duration // nor one with Likely directories, which other mounts may want
-	queue            queue
-	sender, recorder job
+	delegation   *delegation // may be nil, but not while anything is queued
+	acquiring    bool
+	acquireAfter time.Duration // the mount submits no Acquire before this time
+	guessAfter   time.Duration // nor one with Likely directories, which other mounts may want
+	queue        queue
+	sender       job
 
 	reviewer, answerer, sweeper, pathTaker job
 	renewalDue                             bool
@@ -105,7 +104,7 @@ func New(cfg Config) *Holder {
 		leases:   map[ids.Ino]*lease{}, demands: map[ids.Ino]*demand{}, intents: map[ids.Ino]*intent{},
 	}
 	h.reviewer.run, h.answerer.run, h.sweeper.run, h.pathTaker.run = h.review, h.answerAsk, h.sweep, h.takePaths
-	h.sender.run, h.recorder.run = h.sendRounds, func(context.Context) error { return h.recordQueue() }
+	h.sender.run = h.sendRounds
 	h.queue = queue{
 		rows: map[string]draftRow{}, created: map[ids.Ino]*newInode{}, window: 2 * batchSteps, maxBytes: firstQueuedBytes,
 	}

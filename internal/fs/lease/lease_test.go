@@ -43,7 +43,6 @@ type mount struct {
 	t        *testing.T
 	id       ids.NodeID
 	router   *router.Router
-	file     lossFile
 	recalled atomic.Int32 // calls of Observer.Recalled
 }
 
@@ -63,7 +62,7 @@ func newMount(t *testing.T, c *routertest.Cluster, id ids.NodeID, disabled bool)
 	m, began := &mount{t: t, id: id, router: c.Router(id)}, time.Now()
 	m.Holder = lease.New(lease.Config{
 		Router: m.router, Self: namespace.Holder{Node: id, Incarnation: m.router.Incarnation()}, Shards: shards,
-		Monotonic: func() time.Duration { return time.Since(began) }, Disabled: disabled, Losses: m.file.open("boot"),
+		Monotonic: func() time.Duration { return time.Since(began) }, Disabled: disabled,
 		WriteBack: !disabled, Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) },
 	})
 	m.Observe(lease.Observer{Granted: func() {}, Recalled: func([]namespace.Claim) { m.recalled.Add(1) }})

@@ -60,14 +60,13 @@ func (q *queue) dirs() (all []ids.Ino) {
 // A batch is a namespace.Batch, with the contents of the files that it creates.
 type batch struct {
 	namespace.Batch
-	began    time.Duration
-	keys     []string  // of its rows in the draft
-	dirs     []ids.Ino // see queue.dirs; with repetitions
-	affected []ids.Ino // attempt.affected of all steps
-	created  []*newInode
-	names    map[footprint.Name]bool // that its steps change
-	inodes   map[ids.Ino]bool        // likewise
-	writers  []*newInode             // the new files that are still open
+	began   time.Duration
+	keys    []string  // of its rows in the draft
+	dirs    []ids.Ino // see queue.dirs; with repetitions
+	created []*newInode
+	names   map[footprint.Name]bool // that its steps change
+	inodes  map[ids.Ino]bool        // likewise
+	writers []*newInode             // the new files that are still open
 
 	author     ids.Author // of all its changes of names; zero if they have several
 	removes    bool       // one of those removes a name
@@ -117,10 +116,6 @@ type attempt struct {
 	creates bool
 	shards  namespace.ShardSet
 	asked   int // how often it has waited for an Acquire
-
-	// These are set once the step is in the queue.
-	batch    uint64    // queue.started
-	affected []ids.Ino // the directories that it needs, and the inodes of earlier batches that it changes
 }
 
 // Queue makes a change in the mount's Draft, and submits it within MaxLag (LE6, LE7). It acquires the exclusive leases
@@ -140,16 +135,7 @@ func (h *Holder) Queue(ctx index.Scope, c Change) (_ Outcome, ok bool, _ error) 
 		a.Op = create
 	}
 	a.step.Op = namespace.WithAuthor(a.Op.Encode(), c.Author)
-	outcome, ok, err := h.enqueue(ctx, a)
-	if a.batch != 0 && h.recordStep(a) != nil { // nobody would learn of its loss, so the call waits for it
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		h.pauseLocked()
-		if h.drainLocked(ctx) != nil {
-			err = h.router.Err() // if that is nil, the caller has given up, and the change is still on its way
-		}
-	}
-	return outcome, ok, err
+	return h.enqueue(ctx, a)
 }
 
 func (h *Holder) enqueue(ctx index.Scope, a *attempt) (_ Outcome, ok bool, _ error) {
@@ -322,17 +308,15 @@ func (h *Holder) addStepLocked(a *attempt, p *namespace.Preview) {
 	for _, at := range slices.Concat(a.Added, a.Removed) {
 		b.names[at], b.inodes[at.Dir] = true, true
 	}
-	a.batch, a.affected = q.started, p.Dirs
 	for _, ino := range p.Targets {
-		if b.inodes[ino] = true; q.created[ino] == nil || q.created[ino].batch != b {
-			a.affected = append(a.affected, ino)
-		}
+		b.inodes[ino] = true
 	}
 	q.putRows(b, p.Rows)
 	if a.creates {
 		h.addInodeLocked(b, a)
 	}
-	b.Steps, b.dirs, b.affected = append(b.Steps, a.step), append(b.dirs, p.Dirs...), append(b.affected, a.affected...)
+	b.Steps = append(b.Steps, a.step)
+	b.dirs = append(b.dirs, p.Dirs...)
 	q.steps, q.uninterrupted, q.version = q.steps+1, q.uninterrupted+1, q.version+1
 	if h.stats.Queued++; q.steps == q.window/2 || q.bytes >= q.maxBytes/4 {
 		h.changed.Broadcast()
@@ -356,11 +340,30 @@ func (h *Holder) sealLocked(ctx context.Context, caller ids.Author) {
 // Drain returns once the changes that are queued now have been applied. It fails if ctx ends, and like
 // router.Lane.Submit. If ctx is an index.Scope, it waits through that.
 func (h *Holder) Drain(ctx context.Context) error {
-	// The file must be current afterwards, or a mount that is stopped next would report a loss.
-	defer func() { _ = h.recordQueue() }()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.drainLocked(ctx)
+}
+
+// Checkpoint is like router.Router.Checkpoint, and also covers the changes that are queued now. Unlike Drain, it does
+// not hurry them.
+func (h *Holder) Checkpoint() (isDurable func() bool) {
+	h.mu.Lock()
+	last := h.queue.started
+	h.mu.Unlock()
+	var isSubmittedDurable func() bool
+	return func() bool {
+		if isSubmittedDurable == nil {
+			h.mu.Lock()
+			applied := h.queue.applied >= last
+			h.mu.Unlock()
+			if !applied {
+				return false
+			}
+			isSubmittedDurable = h.router.Checkpoint()
+		}
+		return isSubmittedDurable()
+	}
 }
 
 // IsDrained reports whether nothing is queued.

@@ -182,7 +182,6 @@ func (h *Holder) finishRoundLocked(round []*batch, last shards.Result, took time
 		q.steps -= len(b.Steps)
 	}
 	q.batches, q.applied, q.appliedAt = slices.Delete(q.batches, 0, len(round)), q.applied+uint64(len(round)), last.Timestamp
-	h.startLocked(&h.recorder) // the next round must not wait for the local disk
 	q.adapt(took, before-q.bytes)
 	h.changed.Broadcast()
 

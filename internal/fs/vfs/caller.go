@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/fs/losses"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -39,6 +40,9 @@ type Caller struct {
 	waited        atomic.Pointer[func()] // see bursts.waiting
 	author        atomic.Uint64          // 1 + the user ID that Author has found
 	interruptible atomic.Bool            // see SetInterruptible
+
+	job     *losses.Job     // set by FS.BeginChange
+	changes []losses.Change // likewise
 }
 
 // Origin says where a request comes from.
@@ -65,6 +69,10 @@ type Threads interface {
 	Process(thread uint32) uint32
 	// Children returns a number that changes whenever a thread's process has waited for a child.
 	Children(thread uint32) uint64
+	// Session returns the session ID of a thread. It is cheap.
+	Session(thread uint32) (id uint32, ok bool)
+	// Lineage returns a thread's process and then its ancestors, or nil if they cannot all be seen.
+	Lineage(thread uint32) []losses.Process
 	// Credentials returns a thread's credentials, which are zero if it cannot be identified.
 	Credentials(thread uint32) Credentials
 }
@@ -145,6 +153,10 @@ type killContext struct {
 
 // End releases the context's resources.
 func (c *Caller) End() {
+	for _, change := range c.changes {
+		change.End()
+	}
+	c.changes = nil
 	if waited := c.waited.Swap(nil); waited != nil {
 		(*waited)()
 	}

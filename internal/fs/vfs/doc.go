@@ -64,7 +64,7 @@
 //
 //	U7   A write that returned successfully is delivered, at the latest by close unless it is queued, or
 //	     else a later write, fsync or close returns its error. An error is reported once to a write or close of
-//	     the handle, and once to an fsync through any handle. syncfs reports it too (FailedWrites). A file's
+//	     the handle, and once to an fsync through any handle. It also counts as a loss (U38). A file's
 //	     pending writes are bounded.
 //	U9   An unlinked inode is released only when it is not open here, and is never opened
 //	     afterwards. Its contents are deleted, despite any crashes, once all nodes have released it,
@@ -88,6 +88,8 @@
 //	     if the signal asks it to stop. Its request has then changed nothing, and can be repeated.
 //	U36  A change of a file's contents that has returned is seen by every later call on every mount,
 //	     within the limits of LE8 and LE9.
+//	U38  Every change is recorded in the losses.Ledger from before it returns until it is durable. The Ledger
+//	     admits every change and every sync of an application.
 //
 // # Locking
 //

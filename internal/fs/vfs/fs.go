@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/fs/losses"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/hlc"
@@ -113,6 +114,7 @@ type FS struct {
 	store  Store
 	leases Leases
 	rights Rights
+	losses *losses.Ledger
 	kernel Kernel
 	log    *slog.Logger
 
@@ -129,7 +131,6 @@ type FS struct {
 	closes    *closeReporter
 	reaper    *reaper
 	pause     pause
-	failures  failureLog
 
 	ruleChanges atomic.Uint64 // applied operations that changed inode flags, file capabilities or quotas
 }
@@ -149,6 +150,7 @@ func New(ctx context.Context, cfg Config) *FS {
 		ctx: ctx, cfg: cfg, store: store, leases: store.Leases(), kernel: cfg.Kernel, log: lograte.Limit(cfg.Logger),
 		files: newOpenFiles(cfg.Kernel, wakeReaper), pause: pause{begun: make(chan struct{})},
 	}
+	fs.losses = store.Losses()
 	if cfg.Standalone {
 		fs.Reads.rights = SoleRights{}
 	}

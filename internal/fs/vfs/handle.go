@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/losses"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -26,21 +27,23 @@ type Handle struct {
 	execOwner  uint64  // the owner of the lock of a running program, or 0; see exec.go
 	appendOnly bool
 	unregister func() // see FS.registerHandle; may be nil
-	failures   *failureLog
+	losses     *losses.Ledger
 
-	accessed    atomic.Bool   // a read through this handle has been checked for an atime update
-	fills       atomic.Bool   // it has created its file in the queue, which may still take its writes
-	unwritten   atomic.Bool   // it has created its file, and not written to it yet; see bulkFiles
-	intends     atomic.Bool   // see FS.intendToWrite
-	released    atomic.Bool   // FS.endIntent has been called
-	lost        atomic.Bool   // the file was lost when it was opened, and no write has found it truncated since
-	ruleChanges atomic.Uint64 // FS.ruleChanges when mayChange last passed
-	mayHaveCaps atomic.Bool   // see FS.killCapabilities
+	job         atomic.Pointer[losses.Job] // see FS.beginWrite; may be nil
+	accessed    atomic.Bool                // a read through this handle has been checked for an atime update
+	fills       atomic.Bool                // it has created its file in the queue, which may still take its writes
+	unwritten   atomic.Bool                // it has created its file, and not written to it yet; see bulkFiles
+	intends     atomic.Bool                // see FS.intendToWrite
+	released    atomic.Bool                // FS.endIntent has been called
+	lost        atomic.Bool                // the file was lost when it was opened, and no write has found it truncated since
+	ruleChanges atomic.Uint64              // FS.ruleChanges when mayChange last passed
+	mayHaveCaps atomic.Bool                // see FS.killCapabilities
 
-	mu         sync.Mutex
-	failed     errs.Kind // first unreported write error (U7)
-	run        writeRun
-	lockOwners []uint64 // owners that requested locks through this handle
+	mu           sync.Mutex
+	failed       errs.Kind // first unreported write error (U7)
+	lossReported func()    // the result of losses.Ledger.WriteFailed for that error, or nil
+	run          writeRun
+	lockOwners   []uint64 // owners that requested locks through this handle
 
 	errorsSeen uint64 // writeErrors.failures already seen; guarded by pendingWrites.mu
 }
@@ -51,8 +54,22 @@ func IsWritable(flags uint32) bool { return flags&unix.O_ACCMODE != unix.O_RDONL
 // AppendOnly reports whether the handle was opened for writing while the file was append-only.
 func (h *Handle) AppendOnly() bool { return h.appendOnly }
 
-// writeError returns and clears the error of delivered writes through h. If synced is set, as for
-// fsync, it includes writes through the file's other handles (U7).
+// closeError returns and clears the error of delivered writes through h, for close(2).
+//
+// The job that made the write still gets an error from its next change. Shells ignore the result of close, and the
+// close may even be that of a child process which has inherited the descriptor and runs execve(2).
+func (h *Handle) closeError() error {
+	h.File.state().writes.idle() // collects the results
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	k := h.failed
+	h.failed = errs.OK
+	h.lossReported = nil
+	return earlierWriteError(k)
+}
+
+// writeError returns and clears the error of delivered writes through h, for write(2) or fsync(2). If synced is set,
+// as for fsync, it includes writes through the file's other handles (U7).
 func (h *Handle) writeError(synced bool) error {
 	w := &h.File.state().writes
 	w.idle() // collects the results
@@ -60,15 +77,18 @@ func (h *Handle) writeError(synced bool) error {
 	if synced {
 		k = cmp.Or(w.takeSyncError(h), k)
 	}
-	if k != errs.OK {
-		return errs.New(k, "an earlier write failed")
+	return earlierWriteError(k)
+}
+
+func earlierWriteError(k errs.Kind) error {
+	if k == errs.OK {
+		return nil
 	}
-	return nil
+	return errs.New(k, "an earlier write failed")
 }
 
 // fail records that a write through h failed after it had returned.
 func (h *Handle) fail(k errs.Kind) {
-	h.failures.add(h.author.UID, k)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.failed == errs.OK {
@@ -76,12 +96,16 @@ func (h *Handle) fail(k errs.Kind) {
 	}
 }
 
-// takeError returns and clears the unreported write error.
+// takeError returns and clears the unreported write error, for a write or an fsync that fails with it.
 func (h *Handle) takeError() errs.Kind {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	k := h.failed
 	h.failed = errs.OK
+	if h.lossReported != nil {
+		h.lossReported()
+		h.lossReported = nil
+	}
 	return k
 }
 

@@ -80,7 +80,6 @@ func (fs *FS) Quiesce(ctx context.Context) error {
 type Saved struct {
 	Tickets  uint64
 	Released []ids.Ino // orphans that must not be opened
-	Failed   FailedWrites
 }
 
 // SavedFile is the state of a File that has been opened.
@@ -110,15 +109,12 @@ type SavedHandle struct {
 func (fs *FS) Save() Saved {
 	fs.files.mu.Lock()
 	defer fs.files.mu.Unlock()
-	return Saved{
-		Tickets: fs.locks.tickets.Load(), Released: slices.Collect(maps.Keys(fs.files.released)), Failed: fs.failures.save(),
-	}
+	return Saved{Tickets: fs.locks.tickets.Load(), Released: slices.Collect(maps.Keys(fs.files.released))}
 }
 
 // Restore is the inverse of Save. It takes the place of Start, so existing locks stay valid.
 func (fs *FS) Restore(s Saved) {
 	fs.locks.tickets.Store(s.Tickets)
-	fs.failures.unreported = s.Failed
 	for _, ino := range s.Released {
 		fs.files.released[ino] = struct{}{}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/losses"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
@@ -51,9 +52,11 @@ const killedUser, stoppedUser = 666, 667
 
 type testThreads struct{ vfstest.Users }
 
-func (testThreads) Killed(thread uint32) bool      { return thread == killedUser }
-func (testThreads) Children(uint32) uint64         { return 0 }
-func (testThreads) AskedToStop(thread uint32) bool { return thread == stoppedUser }
+func (testThreads) Killed(thread uint32) bool       { return thread == killedUser }
+func (testThreads) Session(uint32) (uint32, bool)   { return 0, false }
+func (testThreads) Lineage(uint32) []losses.Process { return nil }
+func (testThreads) Children(uint32) uint64          { return 0 }
+func (testThreads) AskedToStop(thread uint32) bool  { return thread == stoppedUser }
 
 func newFS(t *testing.T, change ...func(*vfs.Config)) *testFS {
 	fs := &testFS{t: t, store: vfstest.NewStore(), kernel: new(vfstest.Kernel)}

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/losses"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -19,7 +20,7 @@ import (
 // If one of those fails, it releases the handle.
 func (fs *FS) NewHandle(f *File, flags uint32) *Handle {
 	fs.files.add(f)
-	return &Handle{File: f, Flags: flags, lockIno: f.Ino, failures: &fs.failures}
+	return &Handle{File: f, Flags: flags, lockIno: f.Ino, losses: fs.losses}
 }
 
 // Open is open(2) of a live regular file. killPrivileges applies to O_TRUNC; see AttrChange. Open
@@ -175,14 +176,18 @@ func (fs *FS) Fsync(ctx context.Context, h *Handle) Pending[struct{}] {
 }
 
 // awaitWrites waits until the pending writes of a file are delivered or, if synced is set, durable. Its
-// outcome is h.writeError (U7).
+// outcome is the error of those writes (U7).
 func (fs *FS) awaitWrites(ctx context.Context, h *Handle, synced bool) Pending[struct{}] {
 	if err := fs.announceWriteback(ctx, h.File); err != nil {
 		return Failed[struct{}](err)
 	}
 	writes := &h.File.state().writes
 	if !synced && writes.idle() {
-		return finished(struct{}{}, h.writeError(false))
+		return finished(struct{}{}, h.closeError())
+	}
+	var mark losses.Mark
+	if synced {
+		mark = fs.losses.Mark()
 	}
 	if !fs.coalescer.tryFlush() {
 		if err := fs.coalescer.flush(ctx); err != nil {
@@ -196,7 +201,11 @@ func (fs *FS) awaitWrites(ctx context.Context, h *Handle, synced bool) Pending[s
 			if waited(); err != nil {
 				return none, err
 			}
-			return none, h.writeError(synced)
+			if !synced {
+				return none, h.closeError()
+			}
+			fs.losses.Synced(mark)
+			return none, h.writeError(true)
 		},
 	}
 }
@@ -257,8 +266,8 @@ func (fs *FS) Release(h *Handle, willWait func()) {
 		willWait()
 	}
 	if err := f.state().writes.drain(fs.ctx); err == nil {
-		if k := h.takeError(); k != errs.OK { // pages of a mapping that were written back after close
-			fs.log.Warn("a write failed after its file was closed", "inode", f.Ino, "error", k)
+		if err := h.closeError(); err != nil { // pages of a mapping that were written back after close
+			fs.log.Warn("a write failed after its file was closed", "inode", f.Ino, "error", err)
 		}
 	}
 	fs.locks.onRelease(h, willWait)

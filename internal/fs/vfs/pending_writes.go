@@ -1,11 +1,13 @@
 package vfs
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"sync/atomic"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/losses"
 	"dfs/internal/leaf/errs"
 )
 
@@ -15,6 +17,21 @@ type pendingWrite struct {
 	seq  uint64
 	h    *Handle
 	done func(Result) // called after successful delivery; may be nil
+
+	job          *losses.Job
+	returnsFirst bool // write(2) does not wait for the delivery, so a failure is a loss
+}
+
+// fail records that the write has failed.
+func (p *pendingWrite) fail(k errs.Kind) {
+	h := p.h
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.failed = cmp.Or(h.failed, k)
+	// If the mount itself has failed, the next one reports all that was pending.
+	if p.returnsFirst && h.lossReported == nil && k != errs.Fenced {
+		h.lossReported = h.losses.WriteFailed(p.job, h.File.Ino, k)
+	}
 }
 
 // pendingWrites is the queue of one inode's pending writes, oldest first (U7). Requests for the
@@ -26,6 +43,7 @@ type pendingWrites struct {
 	mu    sync.Mutex
 	queue []pendingWrite
 	seq   uint64
+	hold  *writeHold // for the newest writes, or nil
 	writeErrors
 }
 
@@ -168,7 +186,7 @@ func (w *pendingWrites) reapLocked() {
 	n := 0
 	for n < len(w.queue) && w.queue[n].call.Ready() {
 		if k := w.finish(&w.queue[n]); k != errs.OK {
-			w.queue[n].h.fail(k)
+			w.queue[n].fail(k)
 			w.failures, w.lastError = w.failures+1, k
 		}
 		n++

@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/lease"
+	"dfs/internal/fs/losses"
 	"dfs/internal/fs/usage"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -34,6 +35,8 @@ type Store interface {
 	Leases() Leases
 	// Rights returns the rights of this node to the contents of files.
 	Rights() Rights
+	// Losses returns the record of the changes that may be lost, which outlasts the Store.
+	Losses() *losses.Ledger
 	// Space returns the capacity of the cluster as this node knows it, without blocking.
 	Space() Space
 	// Usage asks a replica of the namespace about the space below a directory. It waits for all groups.
@@ -87,7 +90,6 @@ type Queue interface {
 	AwaitCreated(context.Context, ids.Ino) error
 	Drain(context.Context) error
 	IsDrained() bool
-	CheckLost(index.Scope, ids.Ino) error
 }
 
 // Writer submits operations to the replicated state machines. Operations and syncs first wait until the

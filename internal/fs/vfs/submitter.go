@@ -200,8 +200,16 @@ func (fs *FS) Do(ctx context.Context, sub ids.Subgroup, op []byte) (Result, erro
 	return fs.ops.do(ctx, sub, op)
 }
 
-// Sync waits until all submitted operations, and all completed operations on subs, are durable on
+// Sync waits until all changes that have returned, and all completed operations on subs, are durable on
 // every replica.
 func (fs *FS) Sync(ctx context.Context, subs ...ids.Subgroup) error {
-	return WaitKillable(ctx, func(ctx context.Context) error { return fs.store.Sync(ctx, subs...) })
+	mark := fs.losses.Mark()
+	if err := fs.coalescer.flush(ctx); err != nil {
+		return err
+	}
+	if err := WaitKillable(ctx, func(ctx context.Context) error { return fs.store.Sync(ctx, subs...) }); err != nil {
+		return err
+	}
+	fs.losses.Synced(mark)
+	return nil
 }

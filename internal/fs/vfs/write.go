@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/losses"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -25,6 +26,7 @@ type Write struct {
 	Sync           bool // O_SYNC or O_DSYNC
 	KillPrivileges bool // see AttrChange
 
+	job        *losses.Job
 	quota      ids.Quota
 	parallel   bool          // see bulkFiles
 	aloneUntil hlc.Timestamp // see beginBuffering
@@ -48,10 +50,15 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 			}
 		}()
 	}
+	if err := fs.beginWrite(ctx, &w); err != nil {
+		return err
+	}
 	if w.Writeback { // the store into the mapping has long returned
 		defer func() {
 			if err != nil {
-				fs.failures.add(h.author.UID, KindOf(err))
+				// The kernel passes the error to the next msync(2), fsync(2) or close(2).
+				reported := fs.losses.WriteFailed(w.job, f.Ino, KindOf(err))
+				reported()
 			}
 		}()
 	}
@@ -243,7 +250,7 @@ func (fs *FS) submitInRun(ctx context.Context, w Write, op, data []byte) (err er
 
 // trackWrite adds a submitted write to its file's pending writes.
 func (fs *FS) trackWrite(w Write, call Call) {
-	p := pendingWrite{call: call, h: w.Handle}
+	p := pendingWrite{call: call, h: w.Handle, job: w.job, returnsFirst: w.aloneUntil != 0 || w.Writeback}
 	if ino, assumed := w.Handle.File.Ino, w.Off; w.Append {
 		// The kernel has cached the bytes at the offset that it assumed, so its pages are stale if
 		// another node had extended the file.
@@ -254,6 +261,7 @@ func (fs *FS) trackWrite(w Write, call Call) {
 		}
 	}
 	w.Handle.File.mutableState().writes.add(p)
+	fs.holdWrites(w.Handle.File, w.job)
 }
 
 // Fallocate is fallocate(2). It supports allocating, punching holes and zeroing ranges.

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"net"
+	"strings"
 	"time"
+	"unicode"
 
 	"dfs/internal/api/clientlink"
 	"dfs/internal/api/control"
@@ -33,9 +35,10 @@ type conn struct {
 	address     string // the client's host
 
 	// These are guarded by Server.mu.
-	home               bool   // the client was told that this node is its home
-	cluster, placement []byte // the last updates sent
-	landmark           []byte // likewise
+	home               bool           // the client was told that this node is its home
+	cluster, placement []byte         // the last updates sent
+	landmark           []byte         // likewise
+	losses             control.Losses // the client's latest report
 }
 
 // Greet reads the Hello of a client connection and returns the function that serves it. Until Greet
@@ -248,6 +251,15 @@ func (s *Server) handler(c *conn, grant clientlink.Grant) rpc.Handler {
 	})
 	clientlink.Fence.Handle(mux, func(ctx context.Context, h clientlink.Holder) (none rpc.None, _ error) {
 		return none, s.FenceSilent(ctx, c.hello.Client, h.ID, h.Incarnation)
+	})
+	clientlink.ReportLosses.Handle(mux, func(_ context.Context, l control.Losses) (none rpc.None, _ error) {
+		if len(l.Cause) > clientlink.MaxName || strings.ContainsFunc(l.Cause, unicode.IsControl) {
+			return none, errs.New(errs.Invalid, "malformed report of losses")
+		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		c.losses = l
+		return none, nil
 	})
 	mountcall.Overview.Method.Handle(mux, func(ctx context.Context, _ rpc.None) (*control.Overview, error) {
 		return s.cfg.Backend.Overview(ctx)

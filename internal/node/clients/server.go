@@ -171,7 +171,15 @@ func (s *Server) Behind() (all []control.Client) {
 
 // Status lists the clients that are mounted or expired, as far as this node knows.
 func (s *Server) Status() []control.Client {
-	return slices.DeleteFunc(s.roll().describe(), func(c control.Client) bool {
+	all := slices.DeleteFunc(s.roll().describe(), func(c control.Client) bool {
 		return c.State != control.ClientMounted && c.State != control.ClientExpired
 	})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i := range all {
+		if c := s.conns[ids.ClientID(all[i].Number)]; c != nil && c.home {
+			all[i].Losses = c.losses
+		}
+	}
+	return all
 }

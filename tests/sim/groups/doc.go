@@ -50,6 +50,7 @@
 // are slow to answer recalls, and clients hear nothing for longer than a term. These runs check GS22 and GS23 instead
 // of the history of operations. In TestWriteBack the mounts create files in bursts instead, and check GS24 and GS25.
 // In TestRights they buffer and cache the same files, some answer recalls late or never, and they check GS26 to GS28.
+// In TestScripts, programs that outlive their mounts create the files, and check GS40 and GS41 (script.go).
 //
 //	go test ./tests/sim/groups -run TestLeases -args -seeds=2000
 //
@@ -154,4 +155,6 @@
 //	GS33 A client never reads an older state than it has synced, even after a rollback and its own restart.
 //	GS34 A node that was not rolled back keeps every operation that it knows to have been durable.
 //	GS35 A group that was rolled back does not serve under a registry that knows of its later state.
+//	GS40 The files that a script creates between two errors are a prefix, however often its mount restarts.
+//	GS41 A mount that ends just after a sync causes no error.
 package groups

@@ -31,6 +31,8 @@ func report(s *scenario, failed failure) string {
 	test := "TestSim"
 	if s.world != nil {
 		test = "TestObjects"
+	} else if s.tenancy != nil && s.tenancy.scripts != nil {
+		test = "TestScripts"
 	} else if s.tenancy != nil && s.tenancy.writesBack {
 		test = "TestWriteBack"
 	} else if s.tenancy != nil && s.tenancy.sharing != nil {
@@ -62,6 +64,7 @@ type totals struct {
 	leasedReads, refusals, recalls, revocations             int
 	replaced, restored, relocated                           int
 	deadDisks, recoveries, turnedBack, rotations, handovers int
+	outlived, refusedScripts, cleanEnds                     int
 	queued, lostQueues                                      int
 	buffered, writtenThrough, cachedReads                   int
 	simulated                                               time.Duration
@@ -101,6 +104,11 @@ func (t *totals) add(s *scenario) {
 	if y := s.tenancy; y != nil {
 		t.leasedReads, t.refusals = t.leasedReads+y.leasedReads, t.refusals+y.refusals
 		t.lostQueues += count(y.lostQueues > 0)
+		if all := y.scripts; all != nil {
+			t.outlived += all.outlived
+			t.refusedScripts += all.refused
+			t.cleanEnds += all.cleanEnds
+		}
 		if g := y.sharing; g != nil {
 			t.buffered += g.buffered
 			t.writtenThrough += g.writtenThrough
@@ -173,6 +181,16 @@ func TestWriteBack(t *testing.T) {
 	t.Logf("%v; %d queued changes, %d recalls answered, %d waited out, %d runs with a revoked queue",
 		total, total.queued, total.recalls, total.revocations, total.lostQueues)
 	if total.seeds >= 20 && min(total.queued, total.refusals, total.recalls) == 0 {
+		t.Error("the runs have missed a part of the protocol")
+	}
+}
+
+// GS40 GS41 LO1 LO2 LO5: TestScripts is TestWriteBack with programs that outlive their mounts.
+func TestScripts(t *testing.T) {
+	total := runSeeds(t, newScriptScenario)
+	t.Logf("%v; scripts went on after %d mounts without an error, and got %d errors; %d mounts ended just after a sync",
+		total, total.outlived, total.refusedScripts, total.cleanEnds)
+	if total.seeds >= 20 && min(total.outlived, total.refusedScripts, total.cleanEnds) == 0 {
 		t.Error("the runs have missed a part of the protocol")
 	}
 }

@@ -24,7 +24,8 @@ type tenancy struct {
 
 	sharing *sharing // if set, the mounts share open files instead
 
-	writesBack bool // the mounts extend chains instead
+	writesBack bool     // the mounts extend chains instead
+	scripts    *scripts // if set, programs that outlive their mounts extend the chains
 	chains     []*fileChain
 	revoked    bool
 	lostQueues int // batches that came too late, once for each replica
@@ -92,6 +93,10 @@ func (y *tenancy) start(m *mount) {
 	y.tenants[m.id], y.holders, m.holder = t, append(y.holders, t.holder), t.holder
 	if y.sharing != nil {
 		y.sharing.start(m)
+		return
+	}
+	if y.scripts != nil {
+		y.scripts.start(t)
 		return
 	}
 	if y.writesBack {

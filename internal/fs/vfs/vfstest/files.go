@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/losses"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -101,6 +102,12 @@ func (Users) AskedToStop(uint32) bool { return false }
 
 // Children returns 0.
 func (Users) Children(uint32) uint64 { return 0 }
+
+// Session hides all sessions.
+func (Users) Session(uint32) (uint32, bool) { return 0, false }
+
+// Lineage hides all processes.
+func (Users) Lineage(uint32) []losses.Process { return nil }
 
 // Process implements vfs.Threads.
 func (Users) Process(uint32) uint32 { return 0 }

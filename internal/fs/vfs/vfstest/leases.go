@@ -145,7 +145,6 @@ func (noQueue) Close(ids.Ino) bool                          { return false }
 func (noQueue) QueuedAttr(ids.Ino) (contents.Attr, bool)    { return contents.Attr{}, false }
 func (noQueue) AwaitCreated(context.Context, ids.Ino) error { return nil }
 func (noQueue) Drain(context.Context) error                 { return nil }
-func (noQueue) CheckLost(index.Scope, ids.Ino) error        { return nil }
 func (noQueue) IsDrained() bool                             { return true }
 func (noQueue) Draft(index.Scope) index.Reader              { return nil }
 

@@ -12,6 +12,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
+	"dfs/internal/fs/losses"
 	"dfs/internal/fs/usage"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
@@ -20,6 +21,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/internal/leaf/tasks"
+	"dfs/internal/linux/sched"
 	"dfs/namespace"
 )
 
@@ -30,6 +32,8 @@ type Store struct {
 	Holder Leases
 
 	Faults Faults
+	// Ledger is the result of Losses. It takes every operation for durable at once.
+	Ledger *losses.Ledger
 
 	Index    *index.Index
 	Shards   int
@@ -115,10 +119,16 @@ func NewStore() *Store {
 	s.changed = sync.NewCond(&s.Mu)
 	s.createdAt = s.Clock.Now(s.Physical())
 	s.Holder.store = s
+	s.Ledger = losses.New(losses.Config{
+		Checkpoint: func() func() bool { return func() bool { return true } }, SinceBoot: sched.SinceBoot, Time: time.Now,
+	})
 	go s.deliver()
 	s.Must(ids.Namespace, namespace.Init{}.Encode())
 	return s
 }
+
+// Losses implements vfs.Store.
+func (s *Store) Losses() *losses.Ledger { return s.Ledger }
 
 // Must applies an operation from this node and panics if it fails.
 func (s *Store) Must(sub ids.Subgroup, op []byte, data ...[]byte) vfs.Result {
@@ -330,6 +340,7 @@ func (s *Store) Hold(held bool) {
 
 // Close stops delivery.
 func (s *Store) Close() {
+	s.Ledger.Close(false)
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
 	s.closed = true

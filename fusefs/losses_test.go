@@ -1,0 +1,59 @@
+package fusefs
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+)
+
+// U38: after a loss, each kind of change or sync fails once, and changes nothing. Reads do not use up the error.
+func TestLossRefusesEveryChange(t *testing.T) {
+	const look = `find . -printf '%p %m %n %U %s %T@ %C@\n'; cat file; getfattr -d file; lsattr file; flock file ls @snapshots`
+	m := mount(t)
+	m.sh(t, "echo data > file; echo other > source; mkdir dir @snapshots/s; setfattr -n user.old file")
+	file := m.openFile(t, "file", os.O_RDWR)
+	perl := func(code string) string { return `perl -e 'open F, "+<&=3"; ` + code + ` or die $!'` }
+	for _, change := range []string{
+		"echo > new", "echo > file", "true >> file", "mkdir new", "mkfifo new", "ln -s file new", "ln file new",
+		"mv file new", "rm file", "rmdir dir", "chmod 600 file", "chown 1 file", "touch -h file", "chattr +d file",
+		"setfattr -n user.new file", "setfattr -x user.old file", "sync file", "sync -d file", "sync dir",
+		"mkdir @snapshots/new", "mv @snapshots/s @snapshots/new", "rmdir @snapshots/s",
+		perl(`syswrite F, "x"`), perl(`truncate F, 0`), perl(`sysopen T, ".", 020200002`), // O_TMPFILE|O_RDWR
+		perl(`syscall(0+$ENV{FALLOCATE}, 3, 0, 0, 100) == 0`),
+		perl(`open G, "source"; syscall(0+$ENV{COPY_FILE_RANGE}, fileno(G), 0, 3, 0, 5, 0) >= 0`),
+	} {
+		m.store.Ledger.WriteFailed(nil, ids.RootIno, errs.IO)
+		before := m.sh(t, look)
+		cmd := exec.Command("sh", "-c", change)
+		cmd.Dir = m.dir
+		cmd.Env = append(os.Environ(), "LC_ALL=C",
+			fmt.Sprint("FALLOCATE=", unix.SYS_FALLOCATE), fmt.Sprint("COPY_FILE_RANGE=", unix.SYS_COPY_FILE_RANGE))
+		cmd.ExtraFiles = []*os.File{file}
+		if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "Input/output error") {
+			t.Errorf("%s: %v, %s", change, err, out)
+		}
+		if after := m.sh(t, look); after != before {
+			t.Errorf("%s has changed\n%s\nto\n%s", change, before, after)
+		}
+		m.sh(t, "sync file")
+	}
+}
+
+// U38: a job whose buffered write has failed cannot go on elsewhere, whether or not a close has got the error.
+func TestFailedWriteStopsJob(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir dir other")
+	f := m.openFile(t, "dir/file", os.O_WRONLY)
+	m.store.FailWrites(errs.NoSpace)
+	_, err := f.Write(make([]byte, largeWrite))
+	must(t, err)
+	eventually(t, "the mount has noticed the failure", func() bool { return m.store.Ledger.Summary().Count == 1 })
+	m.sh(t, "if mkdir marker; then exit 1; fi; mkdir marker; sync other; if sync dir; then exit 1; fi; sync dir")
+}

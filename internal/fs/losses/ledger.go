@@ -1,0 +1,228 @@
+package losses
+
+import (
+	"cmp"
+	"log/slog"
+	"sync"
+	"time"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/lograte"
+	"dfs/internal/leaf/tasks"
+)
+
+// Config configures a Ledger. Checkpoint, SinceBoot and Time are required.
+type Config struct {
+	// File passes the Ledger's state to the next Ledger of the mount point. If File is nil, nothing is passed on.
+	File File
+	// Saved is what File contains now, or nil if File is new. Contents that are empty or damaged count as a loss
+	// that affects everybody.
+	Saved []byte
+	// Boot identifies one run of the kernel. What was saved with another Boot is ignored.
+	Boot string
+	// PIDNamespace identifies the namespace of the process and session IDs.
+	PIDNamespace string
+
+	// Checkpoint returns a function that reports whether all that the mount had submitted or queued before
+	// Checkpoint is durable. Neither function may block.
+	Checkpoint func() (isDurable func() bool)
+	// SinceBoot is the clock of Process.Started.
+	SinceBoot func() time.Duration
+	// Time is the clock of Summary.Latest.
+	Time func() time.Time
+
+	Logger    *slog.Logger     // may be nil
+	Scheduler *tasks.Scheduler // nil for the Go runtime
+}
+
+// A Caller is the thread behind a call.
+type Caller interface {
+	// ThreadID returns the ID of the thread, or 0 if the mount cannot see it.
+	ThreadID() uint32
+	// User returns the effective user ID.
+	User() uint32
+	// Session returns the session ID; see getsid(2). It must be cheap.
+	Session() (id uint32, ok bool)
+	// Lineage returns the caller's process and then its ancestors, or nil if they cannot all be seen.
+	Lineage() []Process
+}
+
+// A Process describes one process; see proc_pid_stat(5).
+type Process struct {
+	ID      uint32
+	Session uint32
+	Started time.Duration // since boot; it may be rounded down by up to StartedPrecision
+}
+
+// StartedPrecision is the clock tick in which the kernel reports when a process has started.
+const StartedPrecision = 10 * time.Millisecond
+
+// Summary describes the losses of a mount point since the machine has started.
+type Summary struct {
+	Count  uint64    // losses
+	Latest time.Time // when the mount noticed the latest loss
+	Cause  string    // of the latest loss, for people
+	Errors uint64    // calls that have failed because of a loss
+}
+
+// A Ledger knows the unconfirmed changes and the losses of one mount point. It is safe for concurrent use. Its methods
+// block only for Config.File and for the methods of a Caller.
+type Ledger struct {
+	cfg Config
+
+	sweepMu sync.Mutex  // serializes Sweep and Synced; may be held around mu
+	waiting *checkpoint // from an earlier Sweep, or nil
+
+	mu          sync.Mutex
+	closed      bool
+	journal     journal
+	state       state
+	unconfirmed unconfirmed
+	jobs        map[uint32]*Job // by session; see JobOf
+	refusals    refusals
+}
+
+// state is what a Ledger knows about losses, and passes to the next Ledger.
+type state struct {
+	Boot, PIDNamespace string
+	Summary            Summary
+	Losses             []*loss
+	Places             places
+}
+
+// New returns a Ledger. If the previous Ledger had unconfirmed changes, New records and logs their loss.
+func New(cfg Config) *Ledger {
+	cfg.Logger = lograte.Limit(cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)))
+	l := &Ledger{cfg: cfg, journal: journal{file: cfg.File, log: cfg.Logger}, jobs: map[uint32]*Job{}}
+	l.unconfirmed.init()
+
+	saved, left := decodeJournal(cfg.Saved, cfg.Boot)
+	if saved.Boot != "" && saved.PIDNamespace != cfg.PIDNamespace { // the saved IDs mean other processes here
+		for _, lost := range saved.Losses {
+			lost.Everybody = true
+		}
+		left.Everybody = !left.isEmpty()
+	}
+	l.state = saved
+	l.state.Boot = cfg.Boot
+	l.state.PIDNamespace = cfg.PIDNamespace
+	if !left.isEmpty() {
+		l.addCrashLocked(left)
+	}
+	l.saveLocked()
+	return l
+}
+
+// addCrashLocked records the loss of the changes that an earlier mount has left unconfirmed.
+func (l *Ledger) addCrashLocked(left note) {
+	l.state.addCrash(&loss{
+		Noticed: l.cfg.SinceBoot(), Since: left.Since, Sessions: setOf(left.Sessions...), Everybody: left.Everybody,
+	})
+	l.state.Places.add(left, errs.IO)
+	cause := "the mount ended before its last changes were durable"
+	if left.Everywhere {
+		cause = "the mount ended, and cannot tell which of its changes have survived"
+	}
+	l.reportLocked(cause, left)
+}
+
+const advice = "check the last changes through this mount, and repeat the work that is missing"
+
+// reportLocked counts and logs a new loss.
+func (l *Ledger) reportLocked(cause string, lost note) {
+	summary := &l.state.Summary
+	summary.Count++
+	summary.Latest = l.cfg.Time()
+	summary.Cause = cause
+	l.refusals.forgetAdmitted()
+	l.cfg.Logger.Warn("calls that had returned may be lost; the jobs that made them get an error",
+		"cause", cause, "sessions", lost.Sessions, "inodes", len(lost.Inodes), "hint", advice)
+}
+
+// WriteFailed records that a write to a file has failed after it had returned. job has made the write, and may be nil
+// if that is not known.
+//
+// The caller must call reported if a later write or fsync of the file returns the error. The job then needs no other
+// error. The syncs of the directories above the file still fail.
+func (l *Ledger) WriteFailed(job *Job, file ids.Ino, kind errs.Kind) (reported func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed {
+		return func() {}
+	}
+	failed := note{Inodes: []ids.Ino{file}, Everybody: true}
+	if job != nil && len(job.sessions) > 0 {
+		// The sessions of the ancestors are left out. Otherwise any user could make the next call of
+		// every new login fail, by exceeding a quota.
+		failed = note{Inodes: failed.Inodes, Sessions: job.sessions[:1]}
+	}
+	lost := l.state.addFailedWrite(failed, l.cfg.SinceBoot())
+	l.state.Places.add(failed, kind)
+	l.reportLocked("a write failed after it had returned: "+kind.Error(), failed)
+	l.saveLocked()
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.state.retractFailedWrite(lost)
+		l.saveLocked()
+	}
+}
+
+// Summary describes the losses so far.
+func (l *Ledger) Summary() Summary {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.state.Summary
+}
+
+// Close leaves Config.File to the next Ledger, which reports the changes that are still unconfirmed. If rewound is set,
+// the cluster has lost even durable changes, so the next Ledger reports a loss to everybody. Close is idempotent.
+func (l *Ledger) Close(rewound bool) {
+	l.Sweep()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if rewound {
+		l.appendLocked(note{Everybody: true, Everywhere: true})
+	}
+	l.closed = true
+	l.journal.file = nil
+}
+
+// saveLocked replaces the whole journal.
+func (l *Ledger) saveLocked() { l.journal.write(&l.state, l.unconfirmed.note()) }
+
+// appendLocked adds a note to the journal.
+func (l *Ledger) appendLocked(n note) {
+	if l.journal.broken {
+		l.saveLocked()
+	}
+	l.journal.append(n)
+}
+
+// A set is a map whose values are all true.
+type set[T comparable] map[T]bool
+
+func setOf[T comparable](members ...T) set[T] {
+	s := set[T]{}
+	for _, m := range members {
+		s[m] = true
+	}
+	return s
+}
+
+// maxTold limits each set of those who have got an error. A set that grows beyond it starts empty again, so that some
+// get the error twice.
+const maxTold = 4096
+
+// tell adds a member to a set of those who have got an error, and reports whether the member is new.
+func tell[T comparable](told *set[T], member T) bool {
+	if (*told)[member] {
+		return false
+	}
+	if *told == nil || len(*told) >= maxTold {
+		*told = set[T]{}
+	}
+	(*told)[member] = true
+	return true
+}

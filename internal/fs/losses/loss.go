@@ -1,0 +1,125 @@
+package losses
+
+import (
+	"maps"
+	"slices"
+	"time"
+)
+
+// A loss says which jobs must get an error, and which have got it.
+type loss struct {
+	Noticed time.Duration // when the mount learned of the loss
+	Since   time.Duration // no lost call has returned before this time
+
+	Sessions  set[uint32] // of the makers of the lost calls, and of their ancestors
+	Everybody bool        // the makers are not all known
+
+	// FailedWrites is 0 for a crash. Otherwise the loss is one of buffered writes, and this counts the files that
+	// have not returned the error yet.
+	FailedWrites int
+
+	Told set[jobKey]
+}
+
+// A jobKey names the callers that share one error for a loss.
+type jobKey struct {
+	_ struct{} `cbor:",toarray"`
+
+	// Process and Started identify the nearest process in the caller's lineage that is older than the loss. They
+	// are 0 if the lineage is not known.
+	Process uint32
+	Started time.Duration
+	// Detached is set if the caller has left the session of that process. A daemon that a script has started does
+	// not use up the error of the script.
+	Detached bool
+	User     uint32
+}
+
+// affects reports whether a caller may belong to a job that has made a lost call.
+//
+// The caller's own session is not enough. In "tar x && sudo rm", the loss may strike while sudo is starting. So affects
+// also looks at the ancestors, up to the first one that is older than all lost calls.
+func (lost *loss) affects(lineage []Process) bool {
+	if lost.Everybody || lineage == nil {
+		return true
+	}
+	for _, p := range lineage {
+		if lost.Sessions[p.Session] {
+			return true
+		}
+		if p.Started+StartedPrecision < lost.Since {
+			break
+		}
+	}
+	return false
+}
+
+// jobOf returns the key under which a caller gets its error.
+func (lost *loss) jobOf(lineage []Process, user uint32) jobKey {
+	for _, p := range lineage {
+		if p.Started+StartedPrecision <= lost.Noticed {
+			return jobKey{Process: p.ID, Started: p.Started, Detached: p.Session != lineage[0].Session, User: user}
+		}
+	}
+	return jobKey{User: user}
+}
+
+// absorb makes a loss stand for an earlier one too. The jobs that had got the error of the earlier loss get another.
+func (lost *loss) absorb(earlier *loss) {
+	lost.Since = min(lost.Since, earlier.Since)
+	lost.Everybody = lost.Everybody || earlier.Everybody
+	lost.Told = nil
+	if lost.Sessions == nil {
+		lost.Sessions = set[uint32]{}
+	}
+	maps.Copy(lost.Sessions, earlier.Sessions)
+	if len(lost.Sessions) > maxSessions {
+		lost.Sessions = nil
+		lost.Everybody = true
+	}
+}
+
+// A loss stays until the machine restarts, because a script may pause for any time. These constants limit the memory.
+const (
+	maxLosses   = 32 // of each kind: crashes and failed writes
+	maxSessions = 4096
+)
+
+// addCrash adds the loss of all that a mount had not confirmed.
+func (s *state) addCrash(lost *loss) {
+	s.add(lost, func(other *loss) bool { return other.FailedWrites == 0 })
+}
+
+// addFailedWrite adds the loss of a write.
+func (s *state) addFailedWrite(failed note, now time.Duration) *loss {
+	lost := &loss{
+		Noticed: now, Since: now, Sessions: setOf(failed.Sessions...), Everybody: failed.Everybody, FailedWrites: 1,
+	}
+	s.add(lost, func(other *loss) bool { return other.FailedWrites > 0 })
+	return lost
+}
+
+// retractFailedWrite removes a loss whose job has got the error from the file. It keeps a loss that has absorbed another.
+func (s *state) retractFailedWrite(lost *loss) {
+	if lost.FailedWrites == 1 {
+		s.Losses = slices.DeleteFunc(s.Losses, func(other *loss) bool { return other == lost })
+	}
+}
+
+// add adds a loss. If there are too many of its kind, add merges the oldest two.
+func (s *state) add(lost *loss, isSameKind func(*loss) bool) {
+	s.Losses = append(s.Losses, lost)
+	var same []int
+	for i, other := range s.Losses {
+		if isSameKind(other) {
+			same = append(same, i)
+		}
+	}
+	if len(same) > maxLosses {
+		oldest := s.Losses[same[0]]
+		next := s.Losses[same[1]]
+		next.absorb(oldest)
+		next.FailedWrites += oldest.FailedWrites
+		s.Losses = slices.Delete(s.Losses, same[0], same[0]+1)
+	}
+}

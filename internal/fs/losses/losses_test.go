@@ -1,0 +1,460 @@
+package losses
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
+)
+
+// A machine has a clock, processes and the journal of one mount point.
+type machine struct {
+	t      *testing.T
+	now    time.Duration
+	lastID uint32
+	init   *process
+
+	file       memoryFile
+	boot, pids string
+	*Ledger
+	submitted, durable int // counts of changes
+}
+
+func newMachine(t *testing.T) *machine {
+	m := &machine{t: t, boot: "first"}
+	m.init = &process{m: m, Process: Process{ID: 1, Session: 1}}
+	m.lastID = 1
+	m.restart()
+	return m
+}
+
+// restart kills the mount's process, and starts another.
+func (m *machine) restart() {
+	m.now += time.Second
+	m.Ledger = New(Config{
+		File: &m.file, Saved: m.file.bytes, Boot: m.boot, PIDNamespace: m.pids,
+		Checkpoint: func() func() bool {
+			upTo := m.submitted
+			return func() bool { return m.durable >= upTo }
+		},
+		SinceBoot: func() time.Duration { return m.now },
+		Time:      func() time.Time { return time.Unix(0, int64(m.now)) },
+		Scheduler: &tasks.Scheduler{Spawn: func(func()) {}}, // the tests sweep themselves
+	})
+}
+
+// A process is a Caller.
+type process struct {
+	Process
+	m      *machine
+	parent *process
+	user   uint32
+	hidden bool
+}
+
+func (p *process) User() uint32            { return p.user }
+func (p *process) Session() (uint32, bool) { return p.Process.Session, !p.hidden }
+
+func (p *process) ThreadID() uint32 {
+	if p.hidden {
+		return 0
+	}
+	return p.ID
+}
+
+func (p *process) Lineage() (lineage []Process) {
+	for at := p; at != nil && !p.hidden; at = at.parent {
+		lineage = append(lineage, at.Process)
+	}
+	return lineage
+}
+
+func (p *process) fork() *process {
+	p.m.lastID++
+	p.m.now += 2 * StartedPrecision
+	child := *p
+	child.ID = p.m.lastID
+	child.Started = p.m.now
+	child.parent = p
+	p.m.now += 2 * StartedPrecision
+	return &child
+}
+
+// login forks a process that starts a session as a user, as sshd and sudo do.
+func (p *process) login(user uint32) *process {
+	child := p.fork()
+	child.Process.Session = child.ID
+	child.user = user
+	return child
+}
+
+func (p *process) change(ino ids.Ino) {
+	c := p.m.Begin(p.m.JobOf(p), ino)
+	p.m.submitted++
+	c.End()
+}
+
+func (p *process) isRefused() bool { return p.m.Admit(p, Removal{}) != nil }
+
+func (p *process) cannotRemove(name string) bool {
+	return p.m.Admit(p, Removal{Dir: 1, Name: name}) != nil
+}
+
+// expect compares whether a call has failed.
+func (m *machine) expect(what string, failed, want bool) {
+	m.t.Helper()
+	if failed != want {
+		m.t.Errorf("%s: failed is %v, want %v", what, failed, want)
+	}
+}
+
+type memoryFile struct {
+	bytes []byte
+	err   error
+}
+
+func (f *memoryFile) WriteAt(p []byte, off int64) (int, error) {
+	if f.err != nil {
+		return 0, f.err
+	}
+	f.bytes = slices.Concat(f.bytes[:off], p, f.bytes[min(int(off)+len(p), len(f.bytes)):])
+	return len(p), nil
+}
+
+func (f *memoryFile) Truncate(size int64) error {
+	f.bytes = f.bytes[:size]
+	return nil
+}
+
+const alice, bob = 1000, 1001
+
+// LO1: the job that made a lost call is affected, whichever sessions it uses. Other running jobs are not.
+func TestWhoIsAffected(t *testing.T) {
+	type command func(script *process) *process
+	commands := map[string]command{
+		"the script itself": func(p *process) *process { return p },
+		"a command":         (*process).fork,
+		"sudo":              func(p *process) *process { return p.login(0).fork() },
+		"another ssh login": func(p *process) *process { return p.parent.login(alice) },
+		"a hidden process": func(p *process) *process {
+			child := p.fork()
+			child.hidden = true
+			return child
+		},
+	}
+	for writer, write := range commands {
+		for next, start := range commands {
+			for _, startsFirst := range []bool{false, true} {
+				m := newMachine(t)
+				sshd := m.init.login(0)
+				script := sshd.login(alice)
+				bystander := sshd.login(alice)
+				write(script).change(1)
+				var p *process
+				if startsFirst {
+					p = start(script)
+				}
+				m.restart()
+				if !startsFirst {
+					p = start(script)
+				}
+				// A shell on the same machine is not part of a job that is driven over ssh.
+				if writer != "another ssh login" || next == writer || next == "a hidden process" {
+					m.expect(next+" after "+writer, p.isRefused(), true)
+				}
+				m.expect("a bystander of "+writer, bystander.fork().isRefused(), writer == "a hidden process")
+			}
+		}
+	}
+}
+
+// LO2 LO4: only the job itself uses up its error, and can then go on.
+func TestErrorIsForOneJob(t *testing.T) {
+	m := newMachine(t)
+	script := m.init.login(alice)
+	background := script.fork()
+	script.fork().change(1)
+	m.restart()
+
+	otherUser := script.fork()
+	otherUser.user = bob
+	for _, p := range []*process{otherUser, background, script.login(alice), m.init.login(alice)} {
+		m.expect("another caller", p.isRefused(), true)
+	}
+	m.restart() // as for an upgrade
+	m.now += 100 * time.Hour
+	first := script.fork()
+	m.expect("the script's next command", first.isRefused(), true)
+	m.expect("its next call", first.isRefused(), true)
+	m.expect("the command after it", script.fork().isRefused(), false)
+	m.expect("a second new service", m.init.login(alice).isRefused(), false)
+	m.now += RefusalTime
+	m.expect("the first command, later", first.isRefused(), false)
+	if s := m.Summary(); s.Count != 1 || s.Errors != 6 {
+		t.Errorf("the summary is %+v, want 1 loss and 6 errors", s)
+	}
+	m.restart()
+	m.expect("the script, after a restart", script.isRefused(), false)
+
+	script.change(1)
+	m.restart()
+	m.expect("the script, after another loss", script.isRefused(), true)
+}
+
+// LO4: a server that never pauses works again after RefusalTime.
+func TestServerRecovers(t *testing.T) {
+	m := newMachine(t)
+	server := m.init.login(alice)
+	server.change(1)
+	m.restart()
+	for began := m.now; m.now-began < 2*RefusalTime; m.now += 100 * time.Millisecond {
+		early := m.now-began < RefusalTime
+		m.expect("a write", server.isRefused(), early)
+		m.expect("a removal", server.cannotRemove(fmt.Sprint(m.now)), early)
+	}
+}
+
+// A job that goes on removing files after an error removes none, however long that takes.
+func TestRemovalsKeepFailing(t *testing.T) {
+	for name, end := range map[string]func(m *machine, script *process){
+		"a pause":        func(m *machine, _ *process) { m.now += RefusalTime },
+		"another change": func(_ *machine, script *process) { script.fork().isRefused() },
+		"a second try":   func(_ *machine, script *process) { script.fork().cannotRemove("0") },
+		"the limit": func(m *machine, script *process) {
+			for range MaxRemovalTime / time.Second {
+				m.now += time.Second
+				script.cannotRemove("other")
+			}
+		},
+	} {
+		m := newMachine(t)
+		script := m.init.login(alice)
+		script.fork().change(1)
+		m.restart()
+		rm := script.fork()
+		for i := range 100 {
+			m.expect("rm -r", rm.cannotRemove(fmt.Sprint(i)), true)
+			m.expect("xargs rm", script.fork().cannotRemove(fmt.Sprint(-1-i)), true)
+			m.now += RefusalTime / 2
+		}
+		end(m, script)
+		m.expect("a removal after "+name, script.fork().cannotRemove("next"), false)
+	}
+}
+
+// tree has the directories 1 to 9, each below its half. The other inodes are files in their last digit.
+func tree(ino ids.Ino) (parents []ids.Ino, isDir bool, _ error) {
+	switch {
+	case ino == 1:
+		return nil, true, nil
+	case ino < 10:
+		return []ids.Ino{ino / 2}, true, nil
+	}
+	return []ids.Ino{ino % 10}, false, nil
+}
+
+// failedSyncs returns the directories whose sync by a new command fails.
+func (p *process) failedSyncs() (dirs []ids.Ino) {
+	for dir := ids.Ino(1); dir < 10; dir++ {
+		if p.m.CheckDir(p.fork(), dir, tree) != nil {
+			dirs = append(dirs, dir)
+		}
+	}
+	return dirs
+}
+
+// LO3: the directories above a lost change report it once to each user, and once more to the job that made it.
+func TestSyncOfDirectory(t *testing.T) {
+	m := newMachine(t)
+	script := m.init.login(alice)
+	others := []*process{m.init.login(bob), m.init.login(alice)}
+	script.change(8)
+	script.change(16)
+	m.restart()
+	script.fork().isRefused()
+	if err := m.CheckDir(script, 1, func(ids.Ino) ([]ids.Ino, bool, error) { return nil, false, errs.Interrupted }); err == nil {
+		t.Error("a sync succeeds although it cannot tell where the loss is")
+	}
+	for _, p := range append(others, script) {
+		if got, want := p.failedSyncs(), []ids.Ino{1, 2, 3, 4, 6, 8}; !slices.Equal(got, want) {
+			t.Errorf("the syncs of %v fail for process %d, want %v", got, p.ID, want)
+		}
+		m.restart()
+		if got := p.failedSyncs(); got != nil {
+			t.Errorf("the syncs of %v fail twice", got)
+		}
+	}
+}
+
+// LO5: exactly the changes that are not known to be durable count as lost.
+func TestConfirmation(t *testing.T) {
+	for name, c := range map[string]struct {
+		calls func(m *machine, p *process)
+		lost  bool
+	}{
+		"no change": {func(*machine, *process) {}, false},
+		"a confirmation": {func(m *machine, p *process) {
+			p.change(1)
+			m.durable = m.submitted
+			m.Sweep()
+		}, false},
+		"a sync while another job writes": {func(m *machine, p *process) {
+			m.Begin(m.JobOf(p), 1).EndWhen(func() bool { return true })
+			p.change(1)
+			mark := m.Mark()
+			m.init.login(bob).change(1)
+			m.Synced(mark)
+		}, false},
+		"a change during a sync": {func(m *machine, p *process) {
+			mark := m.Mark()
+			p.change(1)
+			m.Synced(mark)
+		}, true},
+		"no sync": {func(m *machine, p *process) {
+			p.change(1)
+			m.Sweep()
+		}, true},
+		"a change after the checkpoint": {func(m *machine, p *process) {
+			p.change(1)
+			m.Sweep()
+			p.change(1)
+			m.durable = 1
+			m.Sweep()
+		}, true},
+		"another job's change after the checkpoint": {func(m *machine, p *process) {
+			other := m.init.login(bob)
+			p.change(1)
+			m.Sweep()
+			other.change(2)
+			m.durable = 1
+			m.Sweep()
+		}, false},
+		"a call under way": {func(m *machine, p *process) {
+			m.Begin(m.JobOf(p), 1)
+			m.Sweep()
+		}, true},
+		"a buffered write": {func(m *machine, p *process) {
+			m.Begin(m.JobOf(p), 1).EndWhen(func() bool { return false })
+			m.Sweep()
+		}, true},
+		"a write that was buffered": {func(m *machine, p *process) {
+			m.Begin(m.JobOf(p), 1).EndWhen(func() bool { return true })
+			m.Close(false)
+		}, false},
+		"a restart of the machine": {func(m *machine, p *process) {
+			p.change(1)
+			m.boot = "second"
+		}, false},
+		"a restart in another PID namespace": {func(m *machine, _ *process) {
+			m.init.login(bob).change(1)
+			m.pids = "other"
+		}, true},
+		"a rewind": {func(m *machine, _ *process) { m.Close(true) }, true},
+	} {
+		m := newMachine(t)
+		p := m.init.login(alice)
+		c.calls(m, p)
+		m.restart()
+		m.expect("after "+name, p.isRefused(), c.lost)
+	}
+}
+
+// A job learns of a failed write from the file or from the Ledger. The directories report it in either case.
+func TestWriteFailed(t *testing.T) {
+	for _, closes := range []bool{false, true} {
+		m := newMachine(t)
+		script := m.init.login(alice)
+		reported := m.WriteFailed(m.JobOf(script), 12, errs.NoSpace)
+		if closes {
+			reported()
+		}
+		m.expect("a new login", m.init.login(alice).isRefused(), false)
+		m.expect("the next command", script.fork().isRefused(), !closes)
+		if err := m.CheckDir(script.fork(), 2, tree); errs.KindOf(err) != errs.NoSpace {
+			t.Errorf("the sync of the directory returns %v", err)
+		}
+	}
+}
+
+// No number of later losses makes the Ledger forget one, or grow without a limit.
+func TestManyLosses(t *testing.T) {
+	m := newMachine(t)
+	crashed := m.init.login(alice)
+	failed := m.init.login(alice)
+	told := m.init.login(alice)
+	crashed.change(2)
+	told.change(2)
+	m.restart()
+	told.fork().isRefused()
+	m.WriteFailed(m.JobOf(failed), 13, errs.NoSpace)
+	for range 3 * maxLosses {
+		m.WriteFailed(m.JobOf(m.init.login(bob)), 14, errs.NoSpace)
+	}
+	m.expect("a job that had its error before the failed writes", told.fork().isRefused(), false)
+	for i := range ids.Ino(maxLosses + 2) {
+		other := m.init.login(bob)
+		for file := range ids.Ino(maxPlaces / maxLosses) {
+			other.change(10*(1+i*maxPlaces+file) + 1)
+		}
+		m.restart()
+	}
+	m.expect("the job of the first crash", crashed.fork().isRefused(), true)
+	m.expect("the job of the first failed write", failed.fork().isRefused(), true)
+	if dirs := crashed.failedSyncs(); !slices.Contains(dirs, 2) || !slices.Contains(dirs, 3) {
+		t.Errorf("only the syncs of %v fail", dirs)
+	}
+	if n := len(m.state.Losses); n > 2*maxLosses || len(m.state.Places.Changed) > maxPlaces {
+		t.Errorf("the Ledger has %d losses and %d inodes", n, len(m.state.Places.Changed))
+	}
+}
+
+// A journal that cannot be written, or whose last write was cut short, hides no loss.
+func TestJournalFails(t *testing.T) {
+	m := newMachine(t)
+	p := m.init.login(alice)
+	m.file.err = errs.NoSpace
+	p.change(2)
+	m.file.err = nil
+	m.restart()
+	m.expect("after a failed write", p.isRefused(), true)
+
+	m = newMachine(t)
+	p = m.init.login(alice)
+	for ino := range ids.Ino(5) {
+		m.init.login(bob).change(11 + ino)
+	}
+	m.Sweep()
+	m.durable = m.submitted
+	p.change(8)
+	before := m.file.bytes
+	m.Sweep()
+	after := m.file.bytes
+	for cut := range len(after) {
+		m.file.bytes = slices.Concat(after[:cut], before[cut:])
+		m.restart()
+		m.expect(fmt.Sprint("after a write of ", cut, " bytes"), p.isRefused(), true)
+		if !slices.Contains(p.failedSyncs(), 8) {
+			t.Errorf("after a write of %d bytes, the sync succeeds", cut)
+		}
+	}
+}
+
+func FuzzJournal(f *testing.F) {
+	m := newMachine(nil)
+	p := m.init.login(alice)
+	p.change(12)
+	m.restart()
+	p.failedSyncs()
+	p.change(13)
+	f.Add(m.file.bytes[headerSize:m.journal.notesAt], m.file.bytes[m.journal.notesAt:])
+	f.Fuzz(func(t *testing.T, encodedState, notes []byte) {
+		m := newMachine(t)
+		m.file.bytes = append(appendEncoded(nil, encodedState), notes...) // no random input has a valid checksum
+		m.restart()
+		m.init.login(alice).failedSyncs()
+	})
+}

@@ -1,0 +1,281 @@
+package losses
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"dfs/internal/leaf/ids"
+)
+
+// A Job stands for the callers in one session, as the makers of changes.
+type Job struct {
+	// sessions has the callers' session and then those of their ancestors. It is empty if they are not known.
+	sessions []uint32
+	found    time.Duration
+}
+
+// note returns the note for changes of the job that have begun at a time.
+func (j *Job) note(began time.Duration) note {
+	return note{Since: began, Sessions: j.sessions, Everybody: len(j.sessions) == 0}
+}
+
+// unknownJob is the Job of the callers that the mount cannot see. The loss of their changes affects everybody.
+var unknownJob = new(Job)
+
+const (
+	// cacheTime is how long the Ledger relies on what it has found out about a session or a thread. The kernel takes
+	// far longer to reuse an ID.
+	cacheTime = time.Second
+	// maxCached limits the entries of each such cache.
+	maxCached = 1024
+)
+
+// JobOf returns the Job of a caller. It reads the caller's lineage at most once a second for each session.
+func (l *Ledger) JobOf(c Caller) *Job {
+	session, ok := c.Session()
+	if !ok {
+		return unknownJob
+	}
+	now := l.cfg.SinceBoot()
+	l.mu.Lock()
+	job := l.jobs[session]
+	l.mu.Unlock()
+	if job != nil && now-job.found < cacheTime {
+		return job
+	}
+
+	lineage := c.Lineage()
+	if lineage == nil {
+		return unknownJob
+	}
+	job = &Job{found: now}
+	for _, p := range lineage {
+		job.sessions = append(job.sessions, p.Session)
+	}
+	job.sessions = slices.Compact(job.sessions)
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.jobs) >= maxCached {
+		clear(l.jobs)
+	}
+	l.jobs[session] = job
+	return job
+}
+
+// unconfirmed has the jobs and the inodes of the changes that are not known to be durable.
+type unconfirmed struct {
+	jobs   map[*Job]*entry
+	inodes map[ids.Ino]*entry
+	holds  []hold
+
+	marks    Mark // the latest
+	sweeping bool // Ledger.sweepUntilEmpty is running
+}
+
+// An entry says until when a job or an inode stays unconfirmed.
+type entry struct {
+	began    time.Duration // of the first change
+	changes  int           // between Begin and End
+	returned Mark          // the latest when a call last ended
+	ended    Mark          // the same, but a hold counts too
+}
+
+// A hold is a Change that ends once isDone returns true.
+type hold struct {
+	Change
+	isDone func() bool
+}
+
+func (u *unconfirmed) init() {
+	u.jobs = map[*Job]*entry{}
+	u.inodes = map[ids.Ino]*entry{}
+}
+
+func (u *unconfirmed) isEmpty() bool { return len(u.jobs) == 0 && len(u.inodes) == 0 }
+
+// note describes all of u.
+func (u *unconfirmed) note() note {
+	var n note
+	for job, e := range u.jobs {
+		n.merge(job.note(e.began))
+	}
+	n.Inodes = slices.Sorted(maps.Keys(u.inodes))
+	slices.Sort(n.Sessions)
+	n.Sessions = slices.Compact(n.Sessions)
+	return n
+}
+
+// A Change is a call between Ledger.Begin and End.
+type Change struct {
+	ledger     *Ledger
+	job, inode *entry
+}
+
+// Begin notes that a job is about to change a file or the entries of a directory. It must be called before the change
+// returns. The note stays until End has been called, and all that the mount had submitted by then is durable.
+// job may be nil if it is not known.
+func (l *Ledger) Begin(job *Job, ino ids.Ino) Change {
+	job = cmp.Or(job, unknownJob)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	u := &l.unconfirmed
+	var added note
+	if u.jobs[job] == nil {
+		now := l.cfg.SinceBoot()
+		u.jobs[job] = &entry{began: now}
+		added = job.note(now)
+	}
+	if u.inodes[ino] == nil {
+		u.inodes[ino] = new(entry)
+		added.Since = u.jobs[job].began
+		added.Inodes = []ids.Ino{ino}
+	}
+	if !added.isEmpty() {
+		l.appendLocked(added)
+	}
+	if !u.sweeping {
+		u.sweeping = true
+		l.cfg.Scheduler.Go(l.sweepUntilEmpty)
+	}
+	c := Change{ledger: l, job: u.jobs[job], inode: u.inodes[ino]}
+	c.job.changes++
+	c.inode.changes++
+	return c
+}
+
+// End says that the change has been submitted or queued, or has failed. Call End or EndWhen once.
+func (c Change) End() { c.end(true) }
+
+func (c Change) end(returns bool) {
+	c.ledger.mu.Lock()
+	defer c.ledger.mu.Unlock()
+	for _, e := range [...]*entry{c.job, c.inode} {
+		e.changes--
+		e.ended = c.ledger.unconfirmed.marks
+		if returns {
+			e.returned = e.ended
+		}
+	}
+}
+
+// EndWhen is for a change that the mount submits only after its call has returned. The call itself needs a Change of its
+// own. EndWhen ends c as soon as a sweep finds that isDone returns true. isDone may call WriteFailed.
+func (c Change) EndWhen(isDone func() bool) {
+	c.ledger.mu.Lock()
+	defer c.ledger.mu.Unlock()
+	u := &c.ledger.unconfirmed
+	u.holds = append(u.holds, hold{c, isDone})
+}
+
+// A Mark is a point in the sequence of changes.
+type Mark uint64
+
+// Mark returns the present point, for Synced.
+func (l *Ledger) Mark() Mark {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.unconfirmed.marks++
+	return l.unconfirmed.marks
+}
+
+// Synced says that every change which had returned at a mark is durable. A mount calls Mark when a sync begins, and
+// Synced before it answers that the sync has succeeded (LO5).
+func (l *Ledger) Synced(mark Mark) {
+	l.sweepMu.Lock()
+	defer l.sweepMu.Unlock()
+	l.endHolds()
+	l.confirm(func(e *entry) bool { return e.returned < mark })
+}
+
+// A checkpoint says when the changes are durable that had been submitted at a mark.
+type checkpoint struct {
+	mark      Mark
+	isDurable func() bool
+}
+
+func (c *checkpoint) covers(e *entry) bool { return e.ended < c.mark }
+
+// sweepInterval is the time between sweeps while any change is unconfirmed.
+const sweepInterval = 50 * time.Millisecond
+
+func (l *Ledger) sweepUntilEmpty() {
+	for sweeping := true; sweeping; {
+		_ = l.cfg.Scheduler.Sleep(context.Background(), sweepInterval) // the context does not end
+		l.Sweep()
+		l.mu.Lock()
+		sweeping = !l.closed && !l.unconfirmed.isEmpty()
+		l.unconfirmed.sweeping = sweeping
+		l.mu.Unlock()
+	}
+}
+
+// Sweep removes the notes of the changes that are durable, and notices the writes that have failed. It sends no request.
+// The Ledger sweeps by itself until it is closed.
+func (l *Ledger) Sweep() {
+	l.sweepMu.Lock()
+	defer l.sweepMu.Unlock()
+	l.endHolds()
+
+	l.mu.Lock()
+	idle := l.closed || l.unconfirmed.isEmpty()
+	l.mu.Unlock()
+	if idle {
+		return
+	}
+	now := &checkpoint{mark: l.Mark()}
+	now.isDurable = l.cfg.Checkpoint()
+
+	switch {
+	case now.isDurable():
+		l.confirm(now.covers)
+		l.waiting = nil
+	case l.waiting == nil:
+		l.waiting = now
+	case l.waiting.isDurable(): // under a steady load, the newest checkpoint is never durable
+		l.confirm(l.waiting.covers)
+		l.waiting = now
+	}
+}
+
+// endHolds ends the holds that are done.
+func (l *Ledger) endHolds() {
+	l.mu.Lock()
+	holds := l.unconfirmed.holds
+	l.unconfirmed.holds = nil
+	l.mu.Unlock()
+
+	holds = slices.DeleteFunc(holds, func(h hold) bool {
+		done := h.isDone()
+		if done {
+			h.end(false)
+		}
+		return done
+	})
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.unconfirmed.holds = append(holds, l.unconfirmed.holds...)
+}
+
+// confirm removes the notes of the changes that have ended and are durable.
+func (l *Ledger) confirm(isDurable func(*entry) bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	u := &l.unconfirmed
+	before := len(u.jobs) + len(u.inodes)
+	covers := func(e *entry) bool { return e.changes == 0 && isDurable(e) }
+	maps.DeleteFunc(u.jobs, func(_ *Job, e *entry) bool { return covers(e) })
+	maps.DeleteFunc(u.inodes, func(_ ids.Ino, e *entry) bool { return covers(e) })
+	if len(u.jobs)+len(u.inodes) == before {
+		return
+	}
+	if l.journal.broken {
+		l.saveLocked()
+	} else {
+		l.journal.replaceNotes(u.note())
+	}
+}

@@ -1,0 +1,148 @@
+package vfs
+
+import (
+	"cmp"
+
+	"dfs/internal/fs/losses"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// This file connects the calls of a mount to package losses (U38).
+
+// lossCaller implements losses.Caller.
+type lossCaller struct{ *Caller }
+
+// ThreadID implements losses.Caller. A command has only a process, whose ID is also that of its first thread.
+func (c lossCaller) ThreadID() uint32          { return cmp.Or(c.Thread, c.Process) }
+func (c lossCaller) User() uint32              { return c.Author().UID }
+func (c lossCaller) Session() (uint32, bool)   { return c.from.Threads.Session(c.ThreadID()) }
+func (c lossCaller) Lineage() []losses.Process { return c.from.Threads.Lineage(c.ThreadID()) }
+
+// BeginChange must be called before a request changes a file, or the entries of a directory. It fails with errs.IO
+// if the caller's job has to learn that earlier calls were lost. Otherwise it records the change until ctx.End, so
+// that its own loss can be reported. removed is the name that the request unlinks, or "".
+func (fs *FS) BeginChange(ctx *Caller, ino ids.Ino, removed string) error {
+	var removal losses.Removal
+	if removed != "" {
+		removal = losses.Removal{Dir: ino, Name: removed}
+	}
+	if err := fs.losses.Admit(lossCaller{ctx}, removal); err != nil {
+		return err
+	}
+	if ctx.job == nil {
+		ctx.job = fs.losses.JobOf(lossCaller{ctx})
+	}
+	ctx.changes = append(ctx.changes, fs.losses.Begin(ctx.job, ino))
+	return nil
+}
+
+// beginWrite is BeginChange for a write.
+//
+// The kernel writes back mapped pages on its own behalf. They count as written by the last job that has opened or
+// written the handle, and are never refused, because that would lose them.
+func (fs *FS) beginWrite(ctx *Caller, w *Write) error {
+	h := w.Handle
+	if w.Writeback {
+		w.job = h.job.Load()
+		ctx.changes = append(ctx.changes, fs.losses.Begin(w.job, h.File.Ino))
+		return nil
+	}
+	if err := fs.BeginChange(ctx, h.File.Ino, ""); err != nil {
+		return cmp.Or(h.writeError(false), err) // the file's own error, such as ENOSPC, says more
+	}
+	w.job = ctx.job
+	h.job.Store(w.job)
+	return nil
+}
+
+// BeginFsync must be called before Fsync for an application. It fails like BeginChange.
+func (fs *FS) BeginFsync(ctx *Caller, h *Handle) error {
+	if err := fs.losses.Admit(lossCaller{ctx}, losses.Removal{}); err != nil {
+		return cmp.Or(h.writeError(true), err) // as in beginWrite
+	}
+	return nil
+}
+
+// NoteOpener records who has opened a handle for writing, after BeginChange. See beginWrite.
+func (h *Handle) NoteOpener(job *losses.Job) { h.job.Store(job) }
+
+// Job returns the caller's job if BeginChange has succeeded, and otherwise nil.
+func (c *Caller) Job() *losses.Job { return c.job }
+
+// A writeHold keeps the record of a job's writes to a file until they have been delivered. The request that makes a
+// buffered write ends earlier, and a coalesced write has not even been submitted by then.
+//
+// Its fields are guarded by pendingWrites.mu.
+type writeHold struct {
+	job  *losses.Job
+	upTo uint64 // the number of the last write
+}
+
+// holdWrites extends the record of a write that has just been added to its file's pending writes.
+func (fs *FS) holdWrites(f *File, job *losses.Job) {
+	w := &f.mutableState().writes
+	w.mu.Lock()
+	if w.hold != nil && w.hold.job == job {
+		w.hold.upTo = w.seq
+		w.mu.Unlock()
+		return
+	}
+	hold := &writeHold{job: job, upTo: w.seq}
+	w.hold = hold
+	w.mu.Unlock()
+
+	fs.losses.Begin(job, f.Ino).EndWhen(func() bool {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.reapLocked() // this also notices a failed write in a file that nobody uses
+		delivered := len(w.queue) == 0 || w.queue[0].seq > hold.upTo
+		if delivered && w.hold == hold {
+			w.hold = nil
+		}
+		return delivered
+	})
+}
+
+// CheckDir must be called when the sync of a live directory has otherwise succeeded. It fails if the caller has to
+// learn of a loss; see losses.Ledger.CheckDir.
+func (fs *FS) CheckDir(ctx *Caller, dir ids.Ino) error {
+	current := false
+	return fs.losses.CheckDir(lossCaller{ctx}, dir, func(ino ids.Ino) ([]ids.Ino, bool, error) {
+		if !current {
+			if _, err := fs.Reads.Latest(ctx, ids.Namespace); err != nil {
+				return nil, false, err
+			}
+			current = true
+		}
+		return fs.parentsOf(ctx, ino)
+	})
+}
+
+// parentsOf is a losses.Tree. An inode that has no name in the mount counts as an entry of the root, so that a sync
+// of the whole mount reports every loss.
+func (fs *FS) parentsOf(caller *Caller, ino ids.Ino) (parents []ids.Ino, isDir bool, _ error) {
+	if ino == fs.cfg.Root {
+		return nil, true, nil
+	}
+	ctx := index.NewScope(caller) // a refused read must not fail the request
+	r := fs.store.Applied(ctx, ids.Namespace)
+	inode, err := namespace.Stat(r, ino)
+	parents = []ids.Ino{fs.cfg.Root}
+	if err == nil && inode.Relinked {
+		namespace.Links(r, ino, func(dir ids.Ino, _ string) bool {
+			parents = append(parents, dir)
+			return true
+		})
+	} else if err == nil {
+		parents = append(parents, cmp.Or(inode.Parent, inode.Home))
+	}
+	switch err := ctx.ReadErr(); errs.KindOf(err) {
+	case errs.OK, errs.AccessDenied, errs.NotPermitted: // a confined client may have lost sight of the inode
+		return parents, inode.IsDir(), nil
+	default:
+		return nil, false, err
+	}
+}

@@ -1,0 +1,70 @@
+package router
+
+import (
+	"slices"
+
+	"dfs/internal/leaf/ids"
+)
+
+// Checkpoint returns a function that reports whether the operations that the foreground lane and SubmitParallel have
+// been given so far are durable, or have failed. Optional operations do not count.
+// Unlike Sync, it sends no request: a group confirms an operation by
+// itself within about a quarter of a second. The function returns false once the router has stopped.
+//
+// Neither Checkpoint nor the function blocks. Calls of the function must not overlap.
+func (r *Router) Checkpoint() (isDurable func() bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	c := &checkpoint{router: r, stragglers: slices.Clone(r.stragglers)}
+	for _, call := range slices.Backward(r.Foreground().queue) {
+		if !call.optional {
+			c.last = call
+			break
+		}
+	}
+	return c.isDurable
+}
+
+// A checkpoint first waits for the results of the operations, and then until their versions are durable.
+type checkpoint struct {
+	router     *Router
+	last       *Call // of the foreground lane, or nil
+	stragglers []*Call
+
+	answered bool
+	wrote    []position // set with answered
+}
+
+// A position is a version of a group.
+type position struct {
+	conn    *conn
+	version ids.Version
+}
+
+func (c *checkpoint) isDurable() bool {
+	r := c.router
+	r.mu.Lock()
+	defer r.unlock()
+	if r.Err() != nil {
+		return false
+	}
+	if !c.answered {
+		isStraggler := func(call *Call) bool { return slices.Contains(r.stragglers, call) }
+		if slices.Contains(r.Foreground().queue, c.last) || slices.ContainsFunc(c.stragglers, isStraggler) {
+			return false
+		}
+		c.answered = true
+		for _, g := range r.Foreground().groups {
+			c.wrote = append(c.wrote, position{g.conn, g.wrote})
+		}
+	}
+	return !slices.ContainsFunc(c.wrote, func(p position) bool { return p.version > p.conn.durableLocked() })
+}
+
+// durableLocked returns the highest version that is known to be durable.
+func (c *conn) durableLocked() ids.Version {
+	if replica := c.local.Load(); replica != nil {
+		return max(c.durable, replica.Engine.Progress().Durable)
+	}
+	return c.durable
+}
