@@ -33,7 +33,7 @@ type shelves struct {
 const diskRebuildAfter = 3 * time.Second
 
 // startShelves starts a cluster with a client, writes some files, and then moves them to new disks. A secure
-// one uses TCP and TLS, but cannot restart its nodes.
+// one uses TCP and TLS.
 func startShelves(t *testing.T, nodes, disks int, secure bool) *shelves {
 	testenv.NeedPrograms(t, "mkfs.ext4")
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)

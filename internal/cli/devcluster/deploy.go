@@ -26,7 +26,7 @@ import (
 
 // Deploy creates and starts a cluster in the existing, empty directory dir in the way that users do:
 // with dfs init, and dfs join for each further node. Its links are TCP with TLS. Open does not find
-// such a cluster, and Start can start only its clients. It ignores o.Cache. Deploy returns when the
+// such a cluster. It ignores o.Cache. Deploy returns when the
 // groups have formed. On failure it stops what it has started.
 func Deploy(ctx context.Context, binary, dir string, o Options) (*Cluster, error) {
 	dir, err := filepath.Abs(dir)

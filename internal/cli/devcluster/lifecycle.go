@@ -76,7 +76,11 @@ func (c *Cluster) startNodes(ctx context.Context, binary string, nodes []*Node) 
 		if running[n.N] {
 			continue
 		}
-		s, err := n.launch(binary, "node", "--config", n.ConfigPath())
+		args := []string{"node", "--config", n.ConfigPath()}
+		if n.deployed != "" { // its configuration is in its data directory
+			args = []string{"node", "--data", n.Config.Data}
+		}
+		s, err := n.launch(binary, args...)
 		if err != nil {
 			abortStartups(launched)
 			return nil, err
