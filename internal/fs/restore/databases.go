@@ -1,119 +1,174 @@
 package restore
 
 import (
-	"cmp"
 	"path"
 	"slices"
 	"strings"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/command"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
-// A database consists of several files, and locks one of them at most. This file has the conventions by which
-// a restore recognizes the others.
+// A database consists of several files, and locks one of them at most. This file has the rules by which a restore
+// finds that a program is using the files that it would change. A lock protects
+//
+//   - its own file, and the files that are named after it, as db-wal is;
+//   - if the locked file is too small to hold a page, and so exists only to be locked: its whole directory. If the restore
+//     is of a part of that directory, the lock protects only the binary files of its owner. Otherwise the lock of a cron
+//     job would stop all restores in a home directory;
+//   - the binary files beside it that are open on any mount.
+//
+// A binary file is also in use while a program on the mount of the restore has written to it and keeps it open.
 
+// isLockFile reports whether a file may exist only to be locked, on behalf of its whole directory.
+func isLockFile(e *entry) bool { return e.Type() == namespace.Regular && e.contents.Size < sectorSize }
+
+// basesOf returns the paths after which a path may be named; see isNamedAfter.
+func basesOf(name string) (bases []string) {
+	for i := strings.LastIndexByte(name, '/') + 2; i < len(name); i++ {
+		if isNamedAfter(name, name[:i]) {
+			bases = append(bases, name[:i])
+		}
+	}
+	return bases
+}
+
+// postgresPID is the one file that is known by its name. PostgreSQL takes no lock: it creates this file, and removes it
+// when it stops.
 const postgresPID = "postmaster.pid"
 
-// journalSuffixes end the names of SQLite's journals. See https://sqlite.org/tempfiles.html.
-var journalSuffixes = []string{"-journal", "-wal"}
-
-// databaseOf returns the name of the database to which a journal of SQLite belongs. SQLite locks only that.
-func databaseOf(name string) (_ string, ok bool) {
-	i := strings.LastIndexByte(name, '-')
-	return name[:max(i, 0)], i > 0 && slices.Contains(journalSuffixes, name[i:])
-}
-
-// isLockFile reports whether a file may exist only to be locked, on behalf of its whole directory. LevelDB,
-// Lucene and MongoDB use such files.
-func isLockFile(e *entry) bool {
-	name := strings.ToLower(path.Base(e.path))
-	return e.Type() == namespace.Regular &&
-		(e.contents.Size == 0 || name == "lock" || slices.Contains([]string{".lock", ".lck", ".pid"}, path.Ext(name)))
-}
-
-// findDatabases sets p.databases, from the directories that the planner has not listed.
-func (p *planner) findDatabases() (err error) {
-	add := func(dir *entry, name string) {
-		e, failed := p.readEntry(dir, name)
-		if err = cmp.Or(err, failed); e != nil {
-			p.databases = append(p.databases, e)
-		}
-	}
+// findDatabases sets p.databases, from the directories that the planner has not listed, and p.binaries.
+func (p *planner) findDatabases() error {
 	for _, it := range p.items {
-		if db, ok := databaseOf(it.name); ok && it.parent.passive {
-			add(it.parent.cur, db)
+		if it.parent.passive && it.isNew() || it == p.top && !p.isNew {
+			if err := p.addDatabases(it.parent.cur, basesOf(it.name)...); err != nil {
+				return err
+			}
 		}
 	}
-	if p.req.At == 0 || p.isNew {
-		return err // nothing that exists changes
+	if p.req.At == 0 || p.isNew || p.req.Force {
+		return nil // nothing that exists changes, or nothing stops the restore
+	}
+	if err := p.findBinaries(); err != nil {
+		return err
 	}
 	dirPath := "."
-	for _, dir := range p.above {
-		dirPath = path.Join(dirPath, dir.Name)
-		inode, _ := namespace.Stat(p.now, dir.Ino)
+	for _, above := range p.above {
+		dirPath = path.Join(dirPath, above.Name)
+		inode, _ := namespace.Stat(p.now, above.Ino)
 		if inode.Mode&namespace.ModeSticky != 0 {
 			continue // in a directory such as /tmp, one user's file must not stop the restores of the others
 		}
-		for _, name := range []string{"LOCK", "write.lock", "mongod.lock", postgresPID} {
-			add(&entry{inodeState: &inodeState{ino: dir.Ino}, path: dirPath}, name)
-		}
-	}
-	return err
-}
-
-// checkJournals refuses to restore a single file whose journal is not what it was. The database would lack the
-// transactions in the old journal, and SQLite would corrupt it by applying the present one.
-func (p *planner) checkJournals() error {
-	i := slices.IndexFunc(p.items, func(it *item) bool { return !it.src.above })
-	if p.req.Force || i < 0 || p.items[i].src.Type != namespace.Regular {
-		return nil
-	}
-	db := p.items[i]
-	for _, suffix := range journalSuffixes {
-		if same, err := p.sameJournal(db, suffix); err != nil {
+		dir := &entry{inodeState: &inodeState{ino: above.Ino}, path: dirPath}
+		if err := p.addDatabases(dir, postgresPID); err != nil {
 			return err
-		} else if !same {
-			return hint.Add(errs.New(errs.Busy, "%q cannot be restored without its journal %q", db.path, db.src.Name+suffix),
-				"restore their directory, here or with --to; --force goes ahead, which can corrupt the database")
+		}
+		if err := p.addLockedFiles(dir); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-// sameJournal reports whether a restored database will have the journal that it had. An empty one counts as none.
-func (p *planner) sameJournal(db *item, suffix string) (bool, error) {
-	old, err := p.loadName(db.src.Dir, db.src.Name+suffix, db.src.at)
-	if err != nil {
-		return false, err
-	}
-	cur, err := p.loadName(db.parent.ino, db.name+suffix, hlc.Latest)
-	if err != nil {
-		return false, err
-	}
-	return p.sameContents(old, cur)
-}
-
-// loadName reads the inode of a name, or returns the zero state if there is none. dir is 0 for a new directory.
-func (p *planner) loadName(dir ids.Ino, name string, at hlc.Timestamp) (*inodeState, error) {
-	names, err := p.reader(ids.Namespace, at)
-	if err != nil || dir == 0 {
-		return &inodeState{}, err
-	}
-	if ino, _, missing := namespace.Lookup(names, dir, name); missing == nil {
-		if s, err := p.load(ino, at); vfs.KindOf(err) != errs.NotFound {
-			return s, err
+// addDatabases adds those of some names in a live directory to p.databases that exist.
+func (p *planner) addDatabases(dir *entry, names ...string) error {
+	for _, name := range names {
+		e, err := p.readEntry(dir, name)
+		if err != nil {
+			return err
+		}
+		if e != nil {
+			p.databases = append(p.databases, e)
 		}
 	}
-	return &inodeState{}, nil
+	return nil
+}
+
+// findBinaries sets p.binaries.
+func (p *planner) findBinaries() error {
+	changed := slices.DeleteFunc(slices.Clone(p.entries), func(e *entry) bool {
+		return e.Type() != namespace.Regular || !e.surplus() && (e.item == nil || !e.item.write)
+	})
+	binary := make([]bool, len(changed))
+	err := p.each(len(changed), func(i int) error {
+		head, err := p.readHead(changed[i].inodeState)
+		binary[i] = isBinary(head) || err != nil // a file that is being overwritten may be unreadable for a moment
+		return nil
+	})
+	for i, e := range changed {
+		if binary[i] {
+			p.binaries = append(p.binaries, e)
+		}
+	}
+	return err
+}
+
+// addLockedFiles adds the locked files of a directory above the top to p.databases, if they may protect p.binaries.
+func (p *planner) addLockedFiles(dir *entry) error {
+	if len(p.binaries) == 0 {
+		return nil
+	}
+	owners := map[uint32]bool{}
+	for _, e := range p.binaries {
+		owners[e.UID] = true
+	}
+	listed := command.ListEntries(p.now, dir.ino)
+	found := make([]*entry, len(listed))
+	err := p.each(len(listed), func(i int) (err error) {
+		if listed[i].Type == namespace.Regular && len(p.locksOf(listed[i].Ino)) > 0 {
+			found[i], err = p.readListed(dir, listed[i])
+		}
+		return err
+	})
+	for _, e := range found {
+		if e != nil && owners[e.UID] {
+			p.databases = append(p.databases, e)
+		}
+	}
+	return err
+}
+
+func (l *loader) locksOf(ino ids.Ino) []namespace.Lock {
+	return namespace.Locks(l.c.Store.Applied(l.c.Ctx, ids.Namespace), ino)
+}
+
+// openDirs returns the paths of the directories in which another mount, or this one, has one of p.binaries open.
+//
+// A mount that is alone in a directory has rights to all files there. But the planner has read the live files, which has
+// reduced those to the files that are open.
+func (j *job) openDirs(p *plan) (map[string]bool, error) {
+	dirs := map[string]bool{}
+	if len(p.binaries) == 0 {
+		return dirs, nil
+	}
+	newest, err := j.reads.Newest(j.c.Ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range p.binaries {
+		file := namespace.FileRef{Home: e.Home, Ino: e.ino}
+		if j.fs.IsOpen(e.ino) || namespace.OthersHave(newest, file, namespace.Uses, j.store.Self()) {
+			dirs[path.Dir(e.path)] = true
+		}
+	}
+	return dirs, nil
+}
+
+// checkWriters fails with errs.Busy if a program on this mount has written to one of p.binaries, and keeps it open.
+func (j *job) checkWriters(p *plan) error {
+	for _, e := range p.binaries {
+		if j.fs.IsBeingWritten(e.ino) {
+			return hint.Add(errs.New(errs.Busy, "%q is open for writing on this machine", e.path), stopHint)
+		}
+	}
+	return nil
 }
 
 // checkPostgres fails with errs.Busy if a PostgreSQL server may be using a directory in which a plan changes
-// something. That server takes no lock: it creates postmaster.pid, and removes it when it stops.
+// something.
 func (j *job) checkPostgres(p *plan, sensitive []*entry) error {
 	for _, e := range sensitive {
 		if path.Base(e.path) != postgresPID || e.Mtime < e.BirthTime() { // a copy is older than its inode

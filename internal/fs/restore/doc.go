@@ -8,7 +8,8 @@
 //  2. Read the source (source.go) and the live tree (live.go).
 //  3. Decide which live inodes are kept, under their present name or another (match.go).
 //  4. Put the renames and removals in an order in which each succeeds (order.go).
-//  5. Check the quotas (limits.go) and the locks (locks.go, databases.go).
+//  5. Check the quotas (limits.go) and the locks (locks.go, databases.go), and that a single file needs no other
+//     (companions.go).
 //
 // A runner then carries out the plan with ordinary operations, many at a time (run.go). Files share their
 // stored data with the past where they can (contents.go). Before each batch, the runner verifies that no

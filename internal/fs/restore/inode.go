@@ -54,6 +54,20 @@ func (l *loader) reader(sub ids.Subgroup, at hlc.Timestamp) (index.Reader, error
 
 // load reads an inode. It fails with errs.NotFound if that does not exist, or is no longer retained.
 func (l *loader) load(ino ids.Ino, at hlc.Timestamp) (*inodeState, error) {
+	s, err := l.read(ino, at)
+	if err != nil {
+		return nil, err
+	}
+	size := command.ItemBytes + len(s.Target)
+	for name, value := range s.xattrs {
+		size += len(name) + len(value)
+	}
+	l.c.Hold(size)
+	return s, l.c.CheckHeld()
+}
+
+// read is load for an inode that the plan does not keep, so that it does not count against the memory of the call.
+func (l *loader) read(ino ids.Ino, at hlc.Timestamp) (*inodeState, error) {
 	names, err := l.reader(ids.Namespace, at)
 	if err != nil {
 		return nil, err
@@ -63,13 +77,12 @@ func (l *loader) load(ino ids.Ino, at hlc.Timestamp) (*inodeState, error) {
 		return nil, err
 	}
 	s.perm = namespace.PermissionOf(names, ino, &s.Inode)
-	size := command.ItemBytes + len(s.Target)
 	if s.XattrBytes > 0 {
 		all, _ := namespace.ListXattr(names, ino)
 		s.xattrs = make(map[string]string, len(all))
 		for _, name := range all {
 			value, _ := namespace.GetXattr(names, ino, name)
-			s.xattrs[name], size = string(value), size+len(name)+len(value)
+			s.xattrs[name] = string(value)
 		}
 	}
 	if s.Type() == namespace.Regular {
@@ -79,8 +92,7 @@ func (l *loader) load(ino ids.Ino, at hlc.Timestamp) (*inodeState, error) {
 		s.contents, _ = contents.Stat(s.rows, ino)
 		s.Atime, s.Mtime, s.Ctime = s.contents.Times(s.Atime, s.Mtime, s.Ctime)
 	}
-	l.c.Hold(size)
-	return s, l.c.CheckHeld()
+	return s, nil
 }
 
 // contentsOf returns a state of a regular file's shard. For a live file, that has the writes which another

@@ -30,13 +30,14 @@ const (
 	maxHeldLocks = 4096
 )
 
-// sensitive returns the live entries on which a lock means that a program uses what the plan changes.
-func (p *plan) sensitive() (found []*entry) {
+// sensitive returns the live entries on which a lock means that a program uses what the plan changes. openDirs
+// is the result of job.openDirs.
+func (p *plan) sensitive(openDirs map[string]bool) (found []*entry) {
 	changed, above := map[string]bool{}, map[string]bool{} // by path
 	mark := func(name string) {
 		changed[name] = true
-		if db, ok := databaseOf(name); ok {
-			changed[db] = true
+		for _, base := range basesOf(name) {
+			changed[base] = true
 		}
 		for dir := path.Dir(name); !above[dir]; dir = path.Dir(dir) {
 			above[dir] = true
@@ -53,7 +54,8 @@ func (p *plan) sensitive() (found []*entry) {
 		}
 	}
 	for _, e := range slices.Concat(p.entries, p.databases) {
-		if changed[e.path] || above[e.path] || above[path.Dir(e.path)] && isLockFile(e) {
+		if changed[e.path] || above[e.path] || above[path.Dir(e.path)] && isLockFile(e) ||
+			openDirs[path.Dir(e.path)] {
 			found = append(found, e)
 		}
 	}
@@ -63,7 +65,11 @@ func (p *plan) sensitive() (found []*entry) {
 // excludePrograms fails with errs.Busy if a program has locked what a plan changes. Unless the restore is a
 // dry run, it then holds locks until the job ends.
 func (j *job) excludePrograms(p *plan) error {
-	sensitive := p.sensitive()
+	openDirs, err := j.openDirs(p)
+	if err != nil {
+		return err
+	}
+	sensitive := p.sensitive(openDirs)
 	if j.req.Force {
 		sensitive = slices.DeleteFunc(sensitive, func(e *entry) bool { return !command.IsStaging(e.name) })
 	} else if err := j.checkPostgres(p, sensitive); err != nil {
@@ -158,6 +164,8 @@ func errLocked(e *entry, l *namespace.Lock) error {
 			"wait until it has finished")
 	}
 	err := errs.New(errs.Busy, "%q is locked by %s", e.path, holder)
-	return hint.Add(err, "stop that program first, or restore elsewhere with --to; "+
-		"--force goes ahead, which can corrupt a database that is in use")
+	return hint.Add(err, stopHint)
 }
+
+const stopHint = "stop that program first, or restore elsewhere with --to; " +
+	"--force goes ahead, which can corrupt a database that is in use"

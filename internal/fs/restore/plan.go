@@ -65,6 +65,7 @@ type plan struct {
 	items     []*item  // the restored tree, directories before their entries
 	entries   []*entry // the live tree, in the same order
 	databases []*entry // the files outside of entries whose locks protect what changes
+	binaries  []*entry // the live files that lose their contents and are not text
 	lastInode ids.Ino  // the newest inode before the planner read the live tree
 
 	// The steps, in the order in which they run.

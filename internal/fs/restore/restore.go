@@ -165,7 +165,7 @@ func (j *job) attempt() error {
 		return err
 	}
 	p := &planner.plan
-	if err := cmp.Or(j.excludePrograms(p), planner.checkJournals()); err != nil {
+	if err := cmp.Or(j.excludePrograms(p), j.checkWriters(p), planner.checkCompanions()); err != nil {
 		return err
 	}
 	if err := j.announce(p); err != nil || j.reply.Before == 0 {

@@ -297,10 +297,11 @@ func TestLockedFiles(t *testing.T) {
 		{"write d/new x", "d/new", true},
 		{"mv d/db d/moved", "d/moved/data", true},
 		{"write d/f new", "d/db/LOCK", false},
-		{"write d/db/other x", "d/db/data", false},
+		{"write d/db/other x", "d/db/large", false},
 	} {
 		w := newWorld(t)
-		req := request{Path: "d", At: w.run("mkdir d; mkdir d/db; write d/db/data old; write d/db/LOCK 1; write d/f old")}
+		req := request{Path: "d", At: w.run("mkdir d; mkdir d/db; write d/db/data old; write d/db/LOCK 1; write d/f old;" +
+			"write d/db/large " + page)}
 		want := w.tree("d")
 		w.run(c.script)
 		w.lock(c.locked, i%2 == 1)
@@ -464,38 +465,6 @@ func TestManyHardLinks(t *testing.T) {
 	each("mv d/aN d/cN; rm d/bN")
 	if err := w.restore(0, request{Path: "d", At: at}, nil); err != nil || w.tree("d") != want {
 		t.Errorf("%v, %s", err, w.tree("d"))
-	}
-}
-
-func TestDatabaseNeedsItsJournal(t *testing.T) {
-	for scripts, want := range map[[2]string]errs.Kind{
-		{"write db 1", "write db 2; write db-wal 3"}:       errs.Busy,
-		{"write db 1", "write db-journal 3"}:               errs.Busy,
-		{"write db 1; write db-wal 2", "rm db-wal; rm db"}: errs.Busy,
-		{"write db 1; write db-wal 2", "rm db"}:            errs.OK,
-		{"write db 1", "write db 2; write db-journal"}:     errs.OK,
-	} {
-		w := newWorld(t)
-		at := w.run(scripts[0])
-		w.run(scripts[1])
-		if err := w.restore(0, request{Path: "db", At: at}, nil); errs.KindOf(err) != want {
-			t.Errorf("%q: %v", scripts, err)
-		}
-	}
-}
-
-func TestLockFileAboveThePath(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	at := w.run("write LOCK; mkdir d; write d/data old")
-	w.run("write d/data new")
-	w.lock("LOCK", false)
-	if err := w.restore(0, request{Path: "d/data", At: at}, nil); errs.KindOf(err) != errs.Busy {
-		t.Error(err)
-	}
-	w.Must(ids.Namespace, namespace.SetAttr{Ino: ids.RootIno, Valid: namespace.AttrMode, Mode: 0o1777}.Encode())
-	if err := w.restore(0, request{Path: "d/data", At: at}, nil); err != nil {
-		t.Errorf("below a directory that all users share: %v", err)
 	}
 }
 

@@ -247,8 +247,14 @@ func (s *search) traceName(dir *trace, name string) (t *trace, _ error) {
 
 // isSpentJournal reports whether a removed file is a journal that SQLite has finished with. Applied again, it
 // would undo transactions or corrupt the database. Any process that uses the database may have removed it.
+//
+// This only spares the user a refusal. The spent log of any other database stays away because its own program has removed
+// it, or else checkCompanions finds that the database has changed since.
 func (s *search) isSpentJournal(t *trace) bool {
-	db, ok := databaseOf(t.Name)
+	db, ok := strings.CutSuffix(t.Name, "-journal")
+	if !ok {
+		db, ok = strings.CutSuffix(t.Name, "-wal")
+	}
 	if !ok || t.Type != namespace.Regular {
 		return false
 	}

@@ -85,6 +85,12 @@ func (t *openFiles) files() (all []*File) {
 // IsOpen reports whether a live inode is open on this mount.
 func (fs *FS) IsOpen(ino ids.Ino) bool { return fs.files.find(ino) != nil }
 
+// IsBeingWritten reports whether a live inode has been changed through a handle that is still open on this mount.
+func (fs *FS) IsBeingWritten(ino ids.Ino) bool {
+	f := fs.files.find(ino)
+	return f != nil && f.InRun()
+}
+
 // Forgotten tells the filesystem that the kernel no longer references an inode.
 func (fs *FS) Forgotten(ino ids.Ino) {
 	t := fs.files
