@@ -131,7 +131,7 @@ func (e *env) recoverFromDisks(cmd *cobra.Command, f recoverFlags, resume bool) 
 		return n == found.Owner.Node || slices.Contains(f.lost, n)
 	})
 	if f.discard.dryRun {
-		e.print("%s", describeDisks(found, awaited))
+		e.print("%s", describeDisks(found, awaited, f.lost))
 		return nil
 	}
 	f.Data = absolute(f.Data)
@@ -153,6 +153,9 @@ func (e *env) recoverFromDisks(cmd *cobra.Command, f recoverFlags, resume bool) 
 		return err
 	}
 	e.reportMissingDisks(found)
+	if len(f.lost) > 0 {
+		e.say("once started, it goes on %s", withoutDisks(f.lost))
+	}
 	e.say("start it with: %s", systemd.Local.Enable(f.Data))
 	if len(awaited) > 0 {
 		e.say("it then waits for %s. For each, run dfs token create here, and there: "+
@@ -163,7 +166,7 @@ func (e *env) recoverFromDisks(cmd *cobra.Command, f recoverFlags, resume bool) 
 }
 
 // describeDisks is the dry run of recoverFromDisks.
-func describeDisks(found datadir.FormerDisks, awaited []ids.NodeID) string {
+func describeDisks(found datadir.FormerDisks, awaited, lost []ids.NodeID) string {
 	text := fmt.Sprintf("these are disks of %v, which had %s at %v\n", found.Owner, ids.Names(found.Nodes), found.Time)
 	for _, path := range slices.Sorted(maps.Keys(found.Replicated)) {
 		text += fmt.Sprintf("%s has replicas of the groups %v\n", path, found.Replicated[path])
@@ -174,7 +177,16 @@ func describeDisks(found datadir.FormerDisks, awaited []ids.NodeID) string {
 	if len(awaited) > 0 {
 		text += fmt.Sprintf("would wait for the disks of %s\n", ids.Names(awaited))
 	}
-	return text + "would discard nothing that a disk knows of without asking again\n"
+	if len(lost) > 0 {
+		text += "would go on " + withoutDisks(lost) + "\n"
+	}
+	return text + "would ask first if the disks show that changes are missing\n"
+}
+
+// withoutDisks says what it costs to give nodes up before any disks have been compared.
+func withoutDisks(lost []ids.NodeID) string {
+	return fmt.Sprintf("without %s, whose disks cannot be added later, and without any changes that only they have",
+		ids.Names(lost))
 }
 
 // reportMissingDisks warns of the disks that a former node had, and that the command was not given.
