@@ -187,12 +187,16 @@ func (r *rollback) run() failure {
 
 		witnessed, registered := r.witnessed(), r.registry
 		r.rolledBack = r.rng.IntN(4) > 0
+		keepsRoot := r.rng.IntN(2) == 0 // or the root group would nearly always notice first
 		for id, im := range images {
+			if keepsRoot {
+				im.stores[group.Root] = r.node(id).stores[group.Root]
+			}
 			if r.rolledBack {
 				r.node(id).restore(im)
 			}
 		}
-		r.note(0, "rolled back: %v, except for %v", r.rolledBack, r.spared)
+		r.note(0, "rolled back: %v, except for %v, and for the root group: %v", r.rolledBack, r.spared, keepsRoot)
 		r.startNodes(pick(r.rng, 0, 4*time.Second))
 		for _, m := range r.machines[len(r.nodes):] { // a client returns at once or late, and may have restarted
 			r.cutOff(m, pick(r.rng, 0, 5*time.Second), r.rng.IntN(2) == 0)
