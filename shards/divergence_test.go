@@ -10,6 +10,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/landmark"
 	"dfs/shards/internal/logmeta"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog"
@@ -144,6 +145,24 @@ func TestSyncedTailIsNotTruncated(t *testing.T) {
 	r := old.replicas[1]
 	old.runUntil("node 1 to stop", func() bool { return r.Err() != nil || r.Serving() })
 	if diverged := (&DivergenceError{}); !errors.As(r.Err(), &diverged) || diverged.After != versionOf(899) {
+		t.Errorf("node 1 stopped with %#v", r.Err())
+	}
+}
+
+// G21: an arbitrated replica keeps a divergent tail that contains its landmark.
+func TestLandmarkIsNotCut(t *testing.T) {
+	c := newSimCluster(t, 3)
+	c.arbitrated = true
+	c.prepare(1, 1000, 998)
+	c.prepare(2, 1000, -1)
+	c.prepare(3, 1000, -1)
+	r, own := c.replicas[1], landmark.Landmark{Version: versionOf(998), Time: 999}
+	r.cfg.Landmark = own
+	c.start(2, 3)
+	c.awaitView(2, 3)
+	c.start(1)
+	c.runUntil("node 1 to stop", func() bool { return r.Err() != nil || r.Serving() })
+	if diverged := (&DivergenceError{}); !errors.As(r.Err(), &diverged) || diverged.Missing != own {
 		t.Errorf("node 1 stopped with %#v", r.Err())
 	}
 }

@@ -42,17 +42,15 @@ var arbitration = []mutant{
 		"internal/fabric/mux/channel.go", "l.fence.Allows(region)", "l.fence.Open()"),
 }
 
-const rolledBack = "./tests/sim/groups TestImages"
-
 // rollbacks holds the mutants of the checks of landmarks.
 var rollbacks = []mutant{
-	one("a session opens without a check of its landmark", rolledBack, "shards/router/landmark.go",
+	one("a session opens without a check of its landmark", images, "shards/router/landmark.go",
 		"if !s.replica.Engine.Lacks(q.landmark) {", "if q.verb != verbClose {"),
-	one("a landmark is only a version", rolledBack, "shards/internal/logmeta/landmarks.go",
+	one("a landmark is only a version", images, "shards/internal/logmeta/landmarks.go",
 		"return at != l.Time", "return at == 0"),
-	one("a replica drops its landmark to follow a peer", rolledBack, "shards/divergence.go",
+	one("a replica drops its landmark to follow a peer", "./shards TestLandmarkIsNotCut", "shards/divergence.go",
 		"if own.Version <= common {", "if own.Version <= common || l.cfg.arbitrated() {"),
-	one("a group opens without its registered landmark", rolledBack, "shards/arbiter/core.go",
+	one("a group opens without its registered landmark", images, "shards/arbiter/core.go",
 		"case s.Intact && in.LacksLandmark", "case s.Intact && s.Last == 0 && in.LacksLandmark"),
 	one("a compacted log has every landmark", "./shards/internal/logmeta TestLandmarks",
 		"shards/internal/logmeta/landmarks.go", "case h.index.Err() != nil:", "case h.index != nil:"),

@@ -134,6 +134,9 @@ func tests(by string) (pkg, pattern string) {
 	if by == disasters {
 		return "./tests/sim/groups", "TestDisasters$"
 	}
+	if by == images {
+		return "./tests/sim/groups", "TestImages$"
+	}
 	if by == chains {
 		return "./tests/sim/groups", "TestWriteBack$"
 	}
@@ -164,7 +167,7 @@ func (b *binaries) run(t *testing.T, by string, number int, seeds, replay string
 		args = append(args, "-seeds="+seeds, "-stop")
 	case groups:
 		args = append(args, "-seeds="+seeds+"0")
-	case objects, tenants, sharers, chains, scripts, disks, formation, disasters:
+	case objects, tenants, sharers, chains, scripts, disks, formation, disasters, images:
 		args = append(args, "-seeds="+seeds)
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies

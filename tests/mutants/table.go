@@ -25,6 +25,7 @@ const (
 	disks      = "disks"
 	formation  = "formation"
 	disasters  = "disasters"
+	images     = "images"
 	simulation = "simulation"
 	copies     = "copies"
 )
