@@ -23,8 +23,9 @@ import (
 // it. It refuses if a companion is not what it was. No list of names is involved. Two files are companions if
 //
 //  1. one consists of pages, and the other is named after it and is not a copy of it, as shop.db.wal is;
-//  2. both are binary and were written in turns while they stayed open, as the log and the manifest of LevelDB are; or
-//  3. they have the same stem, and one is a log that its own program removed after it had updated the other.
+//  2. both are binary and were written in turns while they stayed open, as the log and the data of Berkeley DB are; or
+//  3. both are binary or have the same stem, and one is a log that its own program removed after it had updated the
+//     other, as LevelDB and HSQLDB do.
 //
 // Rule 1 needs no history of the writes, which retention may have thinned out. The other two keep a text that merely
 // lies beside a busy program, or its backup copy, from counting.
@@ -218,12 +219,12 @@ func (p *planner) isChangedCompanion(it *item, file *pairedFile, name string) (b
 	if isLogOf(other, file) || isLogOf(file, other) {
 		return true, nil
 	}
-	if isBinary(file.head) && isBinary(other.head) && p.req.To == "" {
-		if inTurns(p.writesOf(file, it.src.at), p.writesOf(other, it.src.at)) {
-			return true, nil
-		}
+	binary := isBinary(file.head) && isBinary(other.head) && p.req.To == ""
+	if binary && inTurns(p.writesOf(file, it.src.at), p.writesOf(other, it.src.at)) {
+		return true, nil
 	}
-	return stemOf(name) == stemOf(file.name) && p.wasCheckpointed(it, other, file), nil
+	related := binary || stemOf(name) == stemOf(file.name)
+	return related && (p.wasCheckpointed(it, other, file) || p.wasCheckpointed(it, file, other)), nil
 }
 
 // isLogOf is rule 1.
@@ -292,8 +293,8 @@ func (p *planner) wasCheckpointed(it *item, log, main *pairedFile) bool {
 	}
 	var removed hlc.Timestamp
 	p.c.Store.History(p.c.Ctx, ids.Namespace, namespace.DirentKey(it.src.Dir, log.name),
-		func(since hlc.Timestamp, _ []byte, _ bool) bool {
-			if since > it.src.at {
+		func(since hlc.Timestamp, _ []byte, deleted bool) bool {
+			if since > it.src.at && deleted { // a file that is merely replaced is no log
 				removed = since
 			}
 			return since > it.src.at

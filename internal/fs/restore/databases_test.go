@@ -60,6 +60,8 @@ func TestCompanions(t *testing.T) {
 		"a checkpoint": {
 			"write db.script 1; write db.log 2", "write db.new 3; mv db.new db.script; rm db.log", "db.script", "", true,
 		},
+		"a compaction":     {"write 3.log BIN", "write 5.table BIN; rm 3.log", "3.log", "", true},
+		"two replacements": {"write a BIN; write b BIN", "write t BIN1; mv t a; write t BIN2; mv t b", "b", "", false},
 		"a temporary file": {"write a.txt 1; write a.tmp 2", "mv a.tmp a.txt", "a.txt", "", false},
 		"a swap file":      {"write a.txt 1; write .a.txt.swp 2", "write a.txt 2; rm .a.txt.swp", "a.txt", "", false},
 	} {
