@@ -10,6 +10,8 @@ var worstDays = []mutant{
 		"shards/placement/plan.go", "(d == nil || !d.Abandoned)", "(d == nil || d != nil)"),
 	one("disaster: a recovery keeps the lost nodes in the configuration", disasters, "views/view.go",
 		"func(p Peer) bool { return gone(p.Node) })", "func(p Peer) bool { return gone(p.Node) && len(lost) < 3 })"),
+	one("disaster: a recovery repeats the views of a log that is ahead", "./internal/node/datadir TestRecoveredView",
+		"internal/node/datadir/recover.go", "max(state.View.ID, last.View())", "max(state.View.ID, 0*last.View())"),
 	one("disaster: a node forgets the key that it has offered", disasters, "internal/node/rotation/keeper.go",
 		"spare: cfg.State.Spare,", ""),
 	one("disaster: a node that has missed a rotation never asks for it", disasters, "internal/node/rotation/catchup.go",

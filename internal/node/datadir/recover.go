@@ -114,7 +114,8 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	if err := i.dir.SetRecovered(missed); err != nil {
 		return r, err
 	}
-	state = state.Without(lost)
+	last, _ := i.vlog.Last()
+	state = RecoveredView(state, lost, last)
 	if r.Static { // reject the lost nodes; done first because it is idempotent
 		i.id.Members = r.Remaining
 		if err := writeIdentity(data, i.id); err != nil {
@@ -122,6 +123,18 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 		}
 	}
 	return r, file.Save(state)
+}
+
+// RecoveredView returns the view state with which a survivor continues without the lost nodes. last is the last
+// version in its log of the root group.
+//
+// The log may be ahead of the view state, because a node that returns first catches up with the open view, and is
+// admitted only then. If the majority is lost in between, the next view must still get a higher number than
+// those records have. Otherwise versions would repeat, or go backwards.
+func RecoveredView(state views.PersistentState, lost []ids.NodeID, last ids.Version) views.PersistentState {
+	state = state.Without(lost)
+	state.View.ID = max(state.View.ID, last.View())
+	return state
 }
 
 // Forced returns the nodes that Recover has declared lost, and that the node must remove from its

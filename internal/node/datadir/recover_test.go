@@ -29,3 +29,14 @@ func TestRecoverGroups(t *testing.T) {
 		t.Errorf("without node 3, which had taken over: %v, %v", stale, err)
 	}
 }
+
+// A survivor that had caught up with a later view, without being admitted, must not use that view's versions again.
+func TestRecoveredViewFollowsLog(t *testing.T) {
+	state := views.PersistentState{View: views.View{ID: 18, Nodes: []views.Peer{{Node: 1}, {Node: 2}}}}
+	for logged, want := range map[ids.ViewID]ids.ViewID{17: 18, 18: 18, 21: 21} {
+		got := RecoveredView(state, []ids.NodeID{2}, ids.MakeVersion(logged, 8)).View
+		if got.ID != want || got.Configured(2) {
+			t.Errorf("with a log that ends in view %d, the view is %+v; want the ID %d", logged, got, want)
+		}
+	}
+}

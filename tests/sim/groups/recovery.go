@@ -86,9 +86,14 @@ func (d *disaster) recover(registries map[ids.NodeID]registry.Snapshot) {
 			d.refused = true
 			return
 		}
-		root.state = root.state.Without(d.loss.gone)
+		last, _ := root.opened.log.Last()
+		root.state = datadir.RecoveredView(root.state, d.loss.gone, last)
 		d.node(id).seen = nil
 		d.node(id).recovering = true
+	}
+	for _, m := range d.machines { // Recover forgets the landmarks, and registry.GivenUp excuses those of clients
+		m.seen = nil
+		m.stored = nil
 	}
 	for key, e := range d.registry.entries {
 		knows := func(id ids.NodeID) bool { return registries[id][key].Revision >= e.Revision }
