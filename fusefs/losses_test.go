@@ -57,3 +57,20 @@ func TestFailedWriteStopsJob(t *testing.T) {
 	eventually(t, "the mount has noticed the failure", func() bool { return m.store.Ledger.Summary().Count == 1 })
 	m.sh(t, "if mkdir marker; then exit 1; fi; mkdir marker; sync other; if sync dir; then exit 1; fi; sync dir")
 }
+
+// U38: an fsync fails if a write to another file fails while it waits.
+func TestFsyncFindsFailedWrite(t *testing.T) {
+	m := mount(t)
+	data := m.openFile(t, "data", os.O_WRONLY)
+	marker := m.openFile(t, "marker", os.O_WRONLY)
+	m.store.Hold(true)
+	m.store.FailWrites(errs.NoSpace)
+	_, err := data.Write(make([]byte, largeWrite))
+	must(t, err)
+	before := m.store.Syncs.Load()
+	result := make(chan error, 1)
+	go func() { result <- marker.Sync() }()
+	eventually(t, "the fsync waits", func() bool { return m.store.Syncs.Load() > before })
+	m.store.Hold(false)
+	wantErrno(t, "fsync", <-result, unix.EIO)
+}

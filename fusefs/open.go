@@ -258,12 +258,23 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) (code fuse.
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
-	if !h.internal { // the mount's own writeback must not use up an error
-		if err := f.fs.BeginFsync(ctx, h.file); err != nil {
-			return f.toStatus("fsync", err)
-		}
+	if h.internal { // the mount's own writeback must not use up an error
+		return f.sendStatus("fsync", ctx, &in.InHeader, f.fs.Fsync(ctx, h.file))
 	}
-	return f.sendStatus("fsync", ctx, &in.InHeader, f.fs.Fsync(ctx, h.file))
+	known := f.store.Losses().Summary().Count
+	if err := f.fs.CheckFsync(ctx, h.file); err != nil {
+		return f.toStatus("fsync", err)
+	}
+	return answer[none, none]{
+		what: "fsync",
+		fill: func(_ context.Context, _ none, err error, _ *none) error {
+			if err == nil && f.store.Losses().Summary().Count != known { // a write to another file has just failed
+				return errRetry
+			}
+			return err
+		},
+		retry: func(ctx *vfs.Caller, _ *none) error { return f.fs.CheckFsync(ctx, h.file) },
+	}.send(f, ctx, &in.InHeader, f.fs.Fsync(ctx, h.file), nil)
 }
 
 // FsyncDir is fsync(2) of a directory, or syncfs(2).

@@ -106,7 +106,7 @@ type none = struct{}
 func (a answer[T, Out]) send(f *filesystem, ctx *vfs.Caller, h *fuse.InHeader, p vfs.Pending[T], out *Out) fuse.Status {
 	durable := f.syncsChanges() && h.Opcode != conn.OpFlush && h.Opcode != conn.OpFsync
 	if !durable && !p.Done() && f.conn.ReplyLater(h, ctx.Done()) {
-		a.sendLater(f, *h, p)
+		a.sendLater(f, *h, p, ctx.KeepChanges())
 		return conn.StatusLater
 	}
 	outcome, err := p.Wait(ctx)
@@ -136,8 +136,9 @@ func (f *filesystem) syncChange(ctx *vfs.Caller) error {
 	return f.fs.Sync(ctx, ids.Namespace)
 }
 
-func (a answer[T, Out]) sendLater(f *filesystem, h fuse.InHeader, p vfs.Pending[T]) {
+func (a answer[T, Out]) sendLater(f *filesystem, h fuse.InHeader, p vfs.Pending[T], endChanges func()) {
 	p.Then(func(outcome T, err error) (reported bool) {
+		endChanges()
 		out := new(Out)
 		if a.fill != nil {
 			err = a.fill(f.ctx, outcome, err, out) // the connection answers a killed caller

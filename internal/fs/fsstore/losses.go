@@ -13,8 +13,8 @@ import (
 	"dfs/internal/linux/sched"
 )
 
-// journalName is the file of package losses in the data directory.
-const journalName = "unconfirmed"
+// JournalName is the file of package losses in the data directory.
+const JournalName = "unconfirmed"
 
 // openLosses continues the Ledger of the previous Store.
 func (s *Store) openLosses() {
@@ -25,7 +25,7 @@ func (s *Store) openLosses() {
 	}
 	if s.cfg.Dir != "" {
 		var err error
-		s.journal, cfg.Saved, err = openJournal(filepath.Join(s.cfg.Dir, journalName))
+		s.journal, cfg.Saved, err = openJournal(filepath.Join(s.cfg.Dir, JournalName))
 		if err == nil {
 			cfg.File = s.journal
 		} else if s.cfg.Logger != nil { // a full disk must not keep the node from starting

@@ -215,14 +215,14 @@ func setOf[T comparable](members ...T) set[T] {
 // get the error twice.
 const maxTold = 4096
 
-// tell adds a member to a set of those who have got an error, and reports whether the member is new.
-func tell[T comparable](told *set[T], member T) bool {
-	if (*told)[member] {
+// tell adds a key to a map of those who have got an error, unless the map has it. It reports whether the key is new.
+func tell[K comparable, V any](told *map[K]V, key K, value V) bool {
+	if _, ok := (*told)[key]; ok {
 		return false
 	}
 	if *told == nil || len(*told) >= maxTold {
-		*told = set[T]{}
+		*told = map[K]V{}
 	}
-	(*told)[member] = true
+	(*told)[key] = value
 	return true
 }

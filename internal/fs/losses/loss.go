@@ -1,6 +1,7 @@
 package losses
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -18,7 +19,7 @@ type loss struct {
 	// have not returned the error yet.
 	FailedWrites int
 
-	Told set[jobKey]
+	Told map[jobKey]commandKey // the jobs that have got the error, and through which command
 }
 
 // A jobKey names the callers that share one error for a loss.
@@ -54,14 +55,36 @@ func (lost *loss) affects(lineage []Process) bool {
 	return false
 }
 
-// jobOf returns the key under which a caller gets its error.
-func (lost *loss) jobOf(lineage []Process, user uint32) jobKey {
+// A commandKey identifies a child of a job's process. The zero value stands for that process itself.
+type commandKey struct {
+	_ struct{} `cbor:",toarray"`
+
+	Started time.Duration
+	Process uint32
+}
+
+func (c commandKey) isBefore(other commandKey) bool {
+	return cmp.Or(cmp.Compare(c.Started, other.Started), cmp.Compare(c.Process, other.Process)) < 0
+}
+
+// jobOf returns the key under which a caller gets its error, and the command of that job to which the caller belongs.
+//
+// A command that still runs after a later command has got the error counts as a job of its own. In
+// "rm -rv a | tee log", the error for tee must not stand for that of rm.
+func (lost *loss) jobOf(lineage []Process, user uint32) (jobKey, commandKey) {
+	var command commandKey
 	for _, p := range lineage {
-		if p.Started+StartedPrecision <= lost.Noticed {
-			return jobKey{Process: p.ID, Started: p.Started, Detached: p.Session != lineage[0].Session, User: user}
+		if p.Started+StartedPrecision > lost.Noticed {
+			command = commandKey{Started: p.Started, Process: p.ID}
+			continue
 		}
+		job := jobKey{Process: p.ID, Started: p.Started, Detached: p.Session != lineage[0].Session, User: user}
+		if command.Process != 0 && command.isBefore(lost.Told[job]) {
+			return jobKey{Process: command.Process, Started: command.Started, User: user}, commandKey{}
+		}
+		return job, command
 	}
-	return jobKey{User: user}
+	return jobKey{User: user}, commandKey{}
 }
 
 // absorb makes a loss stand for an earlier one too. The jobs that had got the error of the earlier loss get another.

@@ -246,6 +246,27 @@ func TestRemovalsKeepFailing(t *testing.T) {
 	}
 }
 
+// In "rm -rv a | tee log", rm removes nothing, whichever command calls first.
+func TestPipeline(t *testing.T) {
+	for _, teeIsFirst := range []bool{false, true} {
+		m := newMachine(t)
+		script := m.init.login(alice)
+		script.fork().change(1)
+		m.restart()
+		rm := script.fork()
+		tee := script.fork()
+		if teeIsFirst {
+			m.expect("tee", tee.isRefused(), true)
+		}
+		for i := range 10 {
+			m.expect("rm", rm.cannotRemove(fmt.Sprint(i)), true)
+			tee.isRefused()
+			m.now += RefusalTime / 2
+		}
+		m.expect("the next command", script.fork().cannotRemove("next"), false)
+	}
+}
+
 // tree has the directories 1 to 9, each below its half. The other inodes are files in their last digit.
 func tree(ino ids.Ino) (parents []ids.Ino, isDir bool, _ error) {
 	switch {

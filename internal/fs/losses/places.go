@@ -24,7 +24,7 @@ type places struct {
 // A place is the error for the syncs of a directory.
 type place struct {
 	Kind errs.Kind
-	Told set[syncKey]
+	Told map[syncKey]bool
 }
 
 // A syncKey names the callers that share one error for a directory.
@@ -145,7 +145,7 @@ func (l *Ledger) checkPlace(c Caller, dir ids.Ino) error {
 	}
 	kind := errs.OK
 	for _, at := range []*place{p.Anywhere, p.Dirs[dir]} {
-		if at != nil && tell(&at.Told, key) {
+		if at != nil && tell(&at.Told, key, true) {
 			kind = at.Kind
 		}
 	}

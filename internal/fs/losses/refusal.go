@@ -44,8 +44,11 @@ type runKey struct {
 //
 // rm -r and "find | xargs rm" do that. After "cp -a a b", the lost files are the last that they reach, so no fixed time
 // would protect those files. The removals therefore fail until the job pauses for RefusalTime, or shows that it has
-// seen the error: it makes another kind of change, or starts again with the first file.
+// seen the error: it makes another kind of change, or starts again with the first file. Such a sign from one process does
+// not count for the process that began the run.
 type removalRun struct {
+	process       processKey // that began the run
+	alone         bool       // the run is over for all other processes
 	first         Removal
 	began, latest time.Duration
 }
@@ -111,16 +114,19 @@ func (l *Ledger) refusesLocked(lineage []Process, user uint32, removes Removal) 
 		if !lost.affects(lineage) {
 			continue
 		}
-		key := runKey{lost, lost.jobOf(lineage, user)}
+		job, command := lost.jobOf(lineage, user)
+		key := runKey{lost, job}
 		run := r.removals[key]
 		switch {
-		case tell(&lost.Told, key.job):
+		case tell(&lost.Told, job, command):
 			first = true
-			r.beginRun(key, removes, now)
-		case run == nil:
+			r.beginRun(key, process, removes, now)
+		case run == nil, run.alone && process != run.process:
 		case removes != Removal{} && (removes != run.first || repeats):
 			run.latest = now
 			continues = true
+		case process != run.process:
+			run.alone = true
 		case !repeats:
 			delete(r.removals, key)
 		}
@@ -140,12 +146,12 @@ func (l *Ledger) refusesLocked(lineage []Process, user uint32, removes Removal) 
 }
 
 // beginRun starts a removalRun if the first call that a job is refused is a removal.
-func (r *refusals) beginRun(key runKey, removes Removal, now time.Duration) {
+func (r *refusals) beginRun(key runKey, process processKey, removes Removal, now time.Duration) {
 	if removes == (Removal{}) {
 		return
 	}
 	if r.removals == nil {
 		r.removals = map[runKey]*removalRun{}
 	}
-	r.removals[key] = &removalRun{first: removes, began: now, latest: now}
+	r.removals[key] = &removalRun{process: process, first: removes, began: now, latest: now}
 }

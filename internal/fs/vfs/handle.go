@@ -102,7 +102,7 @@ func (h *Handle) takeError() errs.Kind {
 	defer h.mu.Unlock()
 	k := h.failed
 	h.failed = errs.OK
-	if h.lossReported != nil {
+	if k != errs.OK && h.lossReported != nil {
 		h.lossReported()
 		h.lossReported = nil
 	}

@@ -58,8 +58,9 @@ func (fs *FS) beginWrite(ctx *Caller, w *Write) error {
 	return nil
 }
 
-// BeginFsync must be called before Fsync for an application. It fails like BeginChange.
-func (fs *FS) BeginFsync(ctx *Caller, h *Handle) error {
+// CheckFsync must be called before Fsync for an application, and again if the mount has noticed a loss
+// meanwhile. It fails like BeginChange.
+func (fs *FS) CheckFsync(ctx *Caller, h *Handle) error {
 	if err := fs.losses.Admit(lossCaller{ctx}, losses.Removal{}); err != nil {
 		return cmp.Or(h.writeError(true), err) // as in beginWrite
 	}
@@ -71,6 +72,31 @@ func (h *Handle) NoteOpener(job *losses.Job) { h.job.Store(job) }
 
 // Job returns the caller's job if BeginChange has succeeded, and otherwise nil.
 func (c *Caller) Job() *losses.Job { return c.job }
+
+// noteLoss records that a write through h has failed after it had returned. Further failures count as the same loss
+// until a call on h has returned the error.
+func (h *Handle) noteLoss(job *losses.Job, k errs.Kind) {
+	if k == errs.Fenced { // the next mount reports all that was pending
+		return
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.lossReported == nil {
+		h.lossReported = h.losses.WriteFailed(job, h.File.Ino, k)
+	}
+}
+
+// KeepChanges is for a request that is answered after End. Its changes stay under way until end is called, because the
+// mount may have to submit them again, for example after it has recalled a lease.
+func (c *Caller) KeepChanges() (end func()) {
+	changes := c.changes
+	c.changes = nil
+	return func() {
+		for _, change := range changes {
+			change.End()
+		}
+	}
+}
 
 // A writeHold keeps the record of a job's writes to a file until they have been delivered. The request that makes a
 // buffered write ends earlier, and a coalesced write has not even been submitted by then.

@@ -1,7 +1,6 @@
 package vfs
 
 import (
-	"cmp"
 	"context"
 	"sync"
 	"sync/atomic"
@@ -24,14 +23,10 @@ type pendingWrite struct {
 
 // fail records that the write has failed.
 func (p *pendingWrite) fail(k errs.Kind) {
-	h := p.h
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.failed = cmp.Or(h.failed, k)
-	// If the mount itself has failed, the next one reports all that was pending.
-	if p.returnsFirst && h.lossReported == nil && k != errs.Fenced {
-		h.lossReported = h.losses.WriteFailed(p.job, h.File.Ino, k)
+	if p.returnsFirst {
+		p.h.noteLoss(p.job, k)
 	}
+	p.h.fail(k)
 }
 
 // pendingWrites is the queue of one inode's pending writes, oldest first (U7). Requests for the

@@ -56,9 +56,7 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 	if w.Writeback { // the store into the mapping has long returned
 		defer func() {
 			if err != nil {
-				// The kernel passes the error to the next msync(2), fsync(2) or close(2).
-				reported := fs.losses.WriteFailed(w.job, f.Ino, KindOf(err))
-				reported()
+				h.noteLoss(w.job, KindOf(err))
 			}
 		}()
 	}
@@ -117,10 +115,13 @@ func (fs *FS) finishWrite(ctx *Caller, w *Write, growths uint64) error {
 			return err
 		}
 	}
-	if w.Sync {
-		return fs.Sync(ctx, fs.store.DataShard(f.Ino))
+	if !w.Sync {
+		return nil
 	}
-	return nil
+	if err := fs.Sync(ctx, fs.store.DataShard(f.Ino)); err != nil {
+		return err
+	}
+	return fs.losses.Admit(lossCaller{ctx}, losses.Removal{}) // the sync may have found that another write has failed
 }
 
 // checkWrite fails if a write must not be made, and waits until the file has room for another pending one.
