@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"dfs/internal/fs/fsstore"
 	"dfs/internal/node/datadir"
 	"dfs/internal/rpc"
 )
@@ -65,8 +66,8 @@ func (s State) Load(name string) (m Mount, _ error) {
 	return m, json.Unmarshal(text, &m)
 }
 
-// reset leaves nothing in the data directory of a client but its Mount. An earlier Mount stays until the new one
-// replaces it, because the plugin could not repair the volume without one.
+// reset leaves nothing in the data directory of a client but its Mount and its lost calls, which pods outlive.
+// An earlier Mount stays until the new one replaces it, because the plugin could not repair the volume without one.
 func (s State) reset(m Mount) error {
 	dir := s.Data(m.Name)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -74,7 +75,7 @@ func (s State) reset(m Mount) error {
 	}
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
-		if e.Name() != mountName {
+		if e.Name() != mountName && e.Name() != fsstore.JournalName {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
 		}
 	}
