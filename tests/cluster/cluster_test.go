@@ -68,6 +68,9 @@ func (c *cluster) dfs(args ...string) string {
 	if err != nil {
 		c.t.Fatalf("dfs %v: %v\n%s%s", args, err, out, stderr.Bytes())
 	}
+	if args[0] == "dev" && (args[1] == "kill" || args[1] == "stop") {
+		program.RebootCluster(c.dir)
+	}
 	return string(out)
 }
 

@@ -67,6 +67,6 @@ func (c *cluster) killAfter(n int, script string) (lost bool) {
 	before := must(control.GetStatus(c.t.Context(), data))(c.t)
 	c.shell(`cd "$0"; `+script+`; kill -9 "$1"`, c.path(n), fmt.Sprint(before.PID))
 	c.kill(n)
-	c.restart(n)
+	c.restartProcess(n)
 	return must(control.GetStatus(c.t.Context(), data))(c.t).Losses.Count > before.Losses.Count
 }

@@ -122,8 +122,17 @@ func (c *cluster) kill(which ...int) {
 	}
 }
 
-// restart starts nodes and waits until they serve.
+// restart starts nodes as if their machines had restarted, and waits until they serve.
 func (c *cluster) restart(which ...int) {
+	c.t.Helper()
+	for _, n := range c.selected(which) {
+		program.Reboot(n.Config.Data)
+	}
+	c.restartProcess(which...)
+}
+
+// restartProcess is restart for machines that have gone on running, so that their mounts report lost calls.
+func (c *cluster) restartProcess(which ...int) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()

@@ -342,7 +342,7 @@ func (b burster) checkFailure(signal unix.Signal) {
 		}
 	}
 	b.kill(b.writer)
-	if b.restart(b.writer); lost {
+	if b.restartProcess(b.writer); lost {
 		b.checkLossIsReported(dir)
 	}
 	left := b.shell(`ls -I name "$0"`, b.path(b.reader, dir))

@@ -22,7 +22,7 @@ var lostCalls = []mutant{
 	one("another user uses up the error of a job", scripts,
 		"internal/fs/losses/loss.go", "lineage[0].Session, User: user}", "lineage[0].Session}"),
 	one("a background process uses up the error of a script", scripts,
-		"internal/fs/losses/loss.go", "Process: p.ID, Started: p.Started, ", ""),
+		"internal/fs/losses/loss.go", "jobKey{Process: p.ID, Started: p.Started, ", "jobKey{"),
 	one("a command in a new session escapes the error of its script", scripts,
 		"internal/fs/losses/loss.go", "if p.Started+StartedPrecision < lost.Since {", "if true {"),
 	one("a script escapes the error of its command in another session", "./internal/fs/losses TestWhoIsAffected",

@@ -198,6 +198,9 @@ func (c *testCluster) dfs(args ...string) error {
 	if out, err := exec.CommandContext(ctx, c.binary, args...).CombinedOutput(); err != nil {
 		return fmt.Errorf("dfs %v: %w\n%s", args, err, out)
 	}
+	if args[0] == "dev" && args[1] == "kill" {
+		program.RebootCluster(args[2])
+	}
 	return nil
 }
 

@@ -42,7 +42,9 @@ for _ in 1 2; do
 	fails cat <&4; fsync_fails 5; fsync_fails 6; fails echo more >&6
 	grep -x $round m/volume/data; cmp m/unsynced node/unsynced
 	fails cat <&4
-	exec 4<&- 5<&- 6>&-; container_works
+	exec 4<&- 5<&- 6>&-
+	await touch m/volume # the script has lost calls, and gets an error first
+	container_works
 done
 fails echo more >&3; : > node/locked; flock -w 60 node/locked true
 test "$(grep -c " $PWD/m .*noexec" /proc/mounts)" = 1
