@@ -55,7 +55,7 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 	}
 	if w.Writeback { // the store into the mapping has long returned
 		defer func() {
-			if err != nil {
+			if err != nil && err != errAppendOnly { // such a store was not allowed in the first place
 				h.noteLoss(w.job, KindOf(err))
 			}
 		}()
