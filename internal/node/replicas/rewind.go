@@ -73,7 +73,7 @@ func (h *Host) rewind(ctx context.Context, r *Replica) {
 	if err == nil {
 		err = r.dir.SetRewind(0, 0)
 	}
-	if err != nil {
+	if err != nil && ctx.Err() == nil { // a replica that is being stopped has not failed, and rewinds at its next start
 		r.Engine.Abandon(err)
 	} else {
 		r.stop()

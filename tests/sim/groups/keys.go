@@ -84,6 +84,9 @@ func (d *disaster) rotate() {
 	if p == nil || len(ring.Nodes) < len(p.keys.Members()) { // no admission has recorded the first keys
 		return
 	}
+	if ring.Generation() >= 6 { // with more charters, the value would not fit into the small rings of a run
+		return
+	}
 	p.spawn(func() {
 		ctx, cancel := p.scheduler().WithTimeout(context.Background(), time.Second)
 		defer cancel()
