@@ -294,6 +294,16 @@ func TestRecoverWithoutFiles(t *testing.T) {
 	}
 	must(t, exec.Command("sh", "-ec", command).Run())
 	must(t, try())
+
+	// A recovery that fails halfway leaves the landmarks, which protect the node from a rollback of the others.
+	obstacle := filepath.Join(data, "recovered")
+	must(t, os.MkdirAll(filepath.Join(obstacle, "full"), 0o700))
+	_, err = datadir.Recover(data, []ids.NodeID{2}, func(datadir.Recovered) (bool, error) { return true, nil })
+	if _, gone := os.Stat(filepath.Join(data, datadir.StoredName)); err == nil || gone != nil {
+		t.Errorf("the recovery returned %v, and the landmarks: %v", err, gone)
+	}
+	must(t, os.RemoveAll(obstacle))
+
 	for _, name := range []string{"view", ""} { // as in the middle of a rebuild, and then without anything
 		must(t, os.RemoveAll(filepath.Join(filesOf(*c.config[1]), name)))
 		if err := try(); !errors.Is(err, errs.Corrupt) {

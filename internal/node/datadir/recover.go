@@ -101,9 +101,6 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	if r.Quorum {
 		return r, writeNumbers(filepath.Join(data, forcedName), lost...)
 	}
-	if err := d.forgetLandmarks(); err != nil {
-		return r, err
-	}
 	// The lost nodes have made no change after now. An earlier recovery may not have reached the namespace.
 	stored, _ := i.dir.LoadClock()
 	missed, _ := i.dir.Recovered()
@@ -122,7 +119,11 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 			return r, err
 		}
 	}
-	return r, file.Save(state)
+	if err := file.Save(state); err != nil {
+		return r, err
+	}
+	// Until now, the landmarks had to keep the node from following the others into an older state.
+	return r, d.forgetLandmarks()
 }
 
 // RecoveredView returns the view state with which a survivor continues without the lost nodes. last is the last
