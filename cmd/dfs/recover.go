@@ -43,7 +43,7 @@ on without some nodes or disks, run this command for the running node with --los
 has new keys, so clients need new tokens, and a backup must be set up again.
 
 --dry-run shows what would be lost. At a terminal the command asks first. In a script, --lost and --force
-count as the answer.`
+count as the answer. With --disk it never asks: the nodes named by --lost are given up once the node starts.`
 
 // recoverFlags are the flags of dfs node recover.
 type recoverFlags struct {

@@ -124,7 +124,7 @@ func (n *instance) finishReassembly(plan reassembly.Plan) error {
 			return err
 		}
 	}
-	return n.disks.FinishReassembly()
+	return n.disks.FinishReassembly(plan.Copies[n.cfg.ID])
 }
 
 // whenAssembled calls run, after the end of a reassembly if there is one. It does not if ctx ends first.

@@ -280,6 +280,9 @@ func AddDisks(data string, disks []NewDiskRequest, exclusive bool) error {
 	}
 	for _, req := range disks {
 		c, err := t.examine(id, req)
+		if err == nil && c.root != "" {
+			err = checkIdle(filepath.Join(c.path, c.root))
+		}
 		if err == nil && c.path != data {
 			err = c.prepare(id)
 		}

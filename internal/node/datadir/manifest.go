@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -119,7 +120,7 @@ type FormerDisks struct {
 }
 
 // FindManifest looks at disks that a node has used, without changing them. It fails with errs.Invalid if they belong
-// to different nodes, and with errs.NotSupported if they have another data format.
+// to different nodes, with errs.NotSupported if they have another data format, and with errs.Busy if the node runs.
 func FindManifest(disks []NewDiskRequest) (FormerDisks, error) {
 	f, roots := FormerDisks{Replicated: map[string][]ids.Group{}}, map[string]bool{}
 	for _, disk := range disks {
@@ -128,6 +129,9 @@ func FindManifest(disks []NewDiskRequest) (FormerDisks, error) {
 			root := filepath.Join(disk.Path, e.Name())
 			if !strings.HasPrefix(e.Name(), rootPrefix) {
 				continue
+			}
+			if err := checkIdle(root); err != nil {
+				return f, err
 			}
 			roots[e.Name()] = true
 			f.Replicated[disk.Path], _ = listGroups(root)
@@ -154,6 +158,19 @@ func FindManifest(disks []NewDiskRequest) (FormerDisks, error) {
 		}
 	}
 	return f, nil
+}
+
+// checkIdle fails with errs.Busy if a replica is running on the disk with a root. To open its log a second time would
+// cut off the record that is being written. The calling process must have no replica open there: see index.IsOpen.
+func checkIdle(root string) error {
+	groups, _ := listGroups(root) // nothing can open the replicas of an unreadable disk
+	for _, g := range groups {
+		if index.IsOpen(filepath.Join(groupPath(root, g), indexName)) {
+			err := errs.New(errs.Busy, "%s is in use by a running node", filepath.Dir(root))
+			return hint.Add(err, "the disk is unchanged; see dfs status, and stop that node if you mean to replace it")
+		}
+	}
+	return nil
 }
 
 // recoverHint says what can be done with the disk of a node that has lost its data directory.

@@ -2,11 +2,15 @@ package datadir
 
 import (
 	"cmp"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -76,7 +80,8 @@ type Copy struct {
 }
 
 // Survey opens every replica on the disks of a node that has not opened them yet, as a start would. Where several
-// disks have a group, it enters the one with the longest log into the table.
+// disks have a group, it enters the one with the longest log into the table. It fails with errs.Busy if another node
+// is using a disk.
 func (d *Dir) Survey() (Survey, error) {
 	s := Survey{Copies: map[ids.Group]Copy{}}
 	t, err := readDiskTable(d.Path)
@@ -84,6 +89,9 @@ func (d *Dir) Survey() (Survey, error) {
 		return s, err
 	}
 	for _, e := range t.Disks[1:] {
+		if err := checkIdle(e.root()); err != nil { // the former node may have been started again
+			return s, err
+		}
 		s.Manifest = newer(s.Manifest, readManifest(e.root()))
 		groups, err := listGroups(e.root())
 		if err != nil {
@@ -138,14 +146,55 @@ func (d *Dir) surveyReplica(e DiskEntry, g ids.Group) (c Copy, err error) {
 	return c, err
 }
 
-// FinishReassembly makes the data directory an ordinary one. No replica must have run yet. The replicas keep only
-// their logs, because their views and epochs belong to the former registry.
-func (s *Disks) FinishReassembly() error {
+// FinishReassembly makes the data directory an ordinary one. No replica must have run yet. planned has the groups
+// whose replica on this node the new cluster counts on. Those replicas keep only their logs, because their views
+// and epochs belong to the former registry. All other copies leave the node: see keepUnused.
+func (s *Disks) FinishReassembly(planned []ids.Group) error {
 	t := s.table.Load()
-	for _, g := range t.groups() {
-		if err := s.disk(t.Replicas[g]).do(func(root string) error { return retireCopy(groupPath(root, g)) }); err != nil {
-			return errs.Wrap(errs.KindOf(err), err, "prepare the replica of group %d", g)
+	for _, e := range t.Disks[1:] {
+		if !s.works(e.Number) && len(t.groupsOn(e.Number)) == 0 {
+			continue
+		}
+		used := slices.DeleteFunc(t.groupsOn(e.Number), func(g ids.Group) bool { return !slices.Contains(planned, g) })
+		if err := s.disk(e.Number).do(func(string) error { return s.prepareReplicas(e, used) }); err != nil {
+			return errs.Wrap(errs.KindOf(err), err, "prepare the replicas on %s", e.Path)
 		}
 	}
+	err := s.update(func(t *diskTable) error {
+		maps.DeleteFunc(t.Replicas, func(g ids.Group, _ ids.Disk) bool { return !slices.Contains(planned, g) })
+		return nil
+	})
+	if err != nil {
+		return err
+	}
 	return s.dir.remove(reassemblyName)
+}
+
+// prepareReplicas does the work of FinishReassembly on one disk, whose copies of the groups in used will run.
+func (s *Disks) prepareReplicas(e DiskEntry, used []ids.Group) error {
+	groups, err := listGroups(e.root())
+	for _, g := range groups {
+		if slices.Contains(used, g) {
+			err = errors.Join(err, retireCopy(groupPath(e.root(), g)))
+		} else {
+			err = errors.Join(err, s.keepUnused(e, g))
+		}
+	}
+	return err
+}
+
+// keepUnused moves a copy of a group out of the root of its disk, to where the node never deletes anything.
+//
+// The survey may have failed to open the copy, or have skipped it because its log is incomplete. It can still be the
+// last or the latest copy of some files. In the root, it would be deleted as a replica that no group needs.
+func (s *Disks) keepUnused(e DiskEntry, g ids.Group) error {
+	from := groupPath(e.root(), g)
+	to := filepath.Join(e.Path, fmt.Sprintf("kept-group-%d-%s", g, strings.ToLower(rand.Text()[:8])))
+	if err := os.Rename(from, to); err != nil {
+		return errs.Wrap(errs.IO, err, "keep the unused replica of group %d", g)
+	}
+	s.noteCopy(e.Number, g, false)
+	s.log.Warn("the recovery from disks does not use a replica; keep it until dfs lost lists nothing and you have "+
+		"checked the files", "group", g, "dir", to)
+	return errors.Join(syncDir(e.Path), syncDir(filepath.Dir(from)))
 }

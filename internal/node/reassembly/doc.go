@@ -11,9 +11,9 @@
 //	any node                  makes the Plan once no node is missing, and stores it by compare-and-set
 //	each node                 writes the layout and the records of the Plan, and starts its replicas
 //
-// Until the Plan is stored, no replica runs and no log changes. So an interrupted step can be repeated, and the
-// operator can start over with new data directories. The Plan waits for the operator's word if it would leave out a
-// node, or give up a change that is known to have been made.
+// Until the Plan is stored, no replica runs and no log loses a complete record. So an interrupted step can be
+// repeated, and the operator can start over with new data directories. The Plan waits for the operator's word if it
+// would leave out a node, or give up a change that is known to have been made.
 //
 // Each disk has a datadir.Manifest, which lags behind the registry by some seconds, or by months if its node was down.
 // The latest one says which nodes to wait for, and how far each group had come at least. Which group owns a subgroup

@@ -20,6 +20,8 @@ import (
 type Plan struct {
 	Layout  placement.Layout             `json:"layout"`
 	Records map[ids.Group]arbiter.Record `json:"records"`
+	// Copies has the groups of which the plan uses each node's replica. It stays when Layout and Records are dropped.
+	Copies map[ids.NodeID][]ids.Group `json:"copies"`
 
 	LastNode   ids.NodeID `json:"last_node"`
 	LastClient ids.NodeID `json:"last_client,omitempty"`
@@ -210,9 +212,13 @@ func (p *planner) lose(format string, args ...any) {
 // describeGroups enters the groups that have a copy into the layout, and makes their records.
 func (p *planner) describeGroups() {
 	p.Records = map[ids.Group]arbiter.Record{}
+	p.Copies = map[ids.NodeID][]ids.Group{}
 	for _, id := range slices.Sorted(maps.Keys(p.groups)) {
 		f, former := p.groups[id], p.manifest.Groups[id]
 		nodes := slices.Sorted(maps.Keys(f.disks))
+		for _, node := range nodes {
+			p.Copies[node] = append(p.Copies[node], id)
+		}
 		was, _ := p.manifest.Layout.Group(id)
 		p.Layout.Groups = append(p.Layout.Groups, placement.Group{
 			ID: id, Nodes: nodes, Founders: nodes, Disks: f.disks, Dedicated: was.Dedicated, Retired: was.Retired,

@@ -1,0 +1,56 @@
+package datadir
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+)
+
+// The copies that a reassembly does not use outlast every clean-up, and even the removal of their disk.
+func TestUnusedReplicasAreKept(t *testing.T) {
+	s := openShelf(t)
+	disk := s.List()[1].Path
+	must(t, s.Assign(2, 1))
+	formGroup(t, s.GroupDir(2))
+	must(t, s.Assign(2, 2)) // the survey has chosen another copy of group 2, and has found none of group 1
+	formGroup(t, s.GroupDir(2))
+	for range 2 { // the node repeats it after a failure
+		must(t, s.FinishReassembly([]ids.Group{2}))
+	}
+	if used := s.GroupDir(2); !slices.Equal(s.Groups(), []ids.Group{2}) || s.Place(2).Leftover ||
+		!exists(used.Segments(), "segment") || exists(used.Path, viewName) {
+		t.Errorf("the node has the groups %v, and group 2 is at %+v", s.Groups(), s.Place(2))
+	}
+	must(t, errors.Join(s.Forget(1), s.Replaced(2), s.DropLeftovers(2), s.Remove(1, false)))
+	s.FinishRemovals()
+	kept, _ := filepath.Glob(filepath.Join(disk, "kept-group-[12]-*", segmentsName, "segment"))
+	if len(kept) != 2 || !s.Wiped(1) {
+		t.Errorf("kept %v; the disk was wiped: %v", kept, s.Wiped(1))
+	}
+}
+
+// Nothing takes over a disk on which a replica is running.
+func TestRunningDiskIsRefused(t *testing.T) {
+	s := openShelf(t)
+	disks := []NewDiskRequest{{Path: s.List()[1].Path, Force: true}}
+	must(t, errors.Join(s.dir.Close(), os.MkdirAll(s.GroupDir(1).Index(), 0o700)))
+	for name, take := range map[string]func() error{
+		"FindManifest": func() error { _, err := FindManifest(disks); return err },
+		"AddDisks":     func() error { return AddDisks(s.dir.Path, disks, false) },
+		"Survey":       func() error { _, err := s.dir.Survey(); return err },
+	} {
+		store, err := index.OpenPebble(s.GroupDir(1).Index(), index.PebbleConfig{})
+		must(t, err)
+		if err := take(); !errors.Is(err, errs.Busy) {
+			t.Errorf("%s: %v", name, err)
+		}
+		must(t, store.Close())
+		must(t, take())
+	}
+}
