@@ -181,7 +181,7 @@ func (r *Replica) Overhead() int64 { return r.machine.Overhead() }
 func (r *Replica) Overdrawn(client ids.NodeID) string {
 	o, disks, now := &r.machine.overhead, r.Engine.Disks(), r.Engine.Monotonic()
 	switch {
-	case !o.lasting.Admits(client, max(disks.Capacity().Total/lastingDivisor, minLastingLimit), now):
+	case !o.lasting.Admits(client, r.lastingLimit(), now):
 		return "they have used up its share of the disks"
 	case !o.reserve.Admits(client, reserveLimit, now) && !disks.HasSpace():
 		return "a disk is full"
@@ -189,4 +189,23 @@ func (r *Replica) Overdrawn(client ids.NodeID) string {
 		return "they come too fast"
 	}
 	return ""
+}
+
+// ShouldDelay reports whether an operation of a client should wait briefly, so that the client does not become
+// Overdrawn. It does not block.
+//
+// The lasting pool and the reserve take hours to fade. A client that is Overdrawn in one of them cannot send its queued
+// changes or return a lease, so another mount would revoke the lease, and the changes would be lost. The last part of
+// a client's share is therefore meant for such operations, and for unlocks and deletions, which are never delayed.
+// A program that takes a lock in a loop is slowed before it gets there.
+func (r *Replica) ShouldDelay(client ids.NodeID, sub ids.Subgroup, op []byte) bool {
+	o := &r.machine.overhead
+	now := r.Engine.Monotonic()
+	low := o.lasting.IsLow(client, r.lastingLimit(), now) ||
+		o.reserve.IsLow(client, reserveLimit, now) && !r.Engine.Disks().HasSpace()
+	return low && r.machine.Application.Optional(sub, op)
+}
+
+func (r *Replica) lastingLimit() int64 {
+	return max(r.Engine.Disks().Capacity().Total/lastingDivisor, minLastingLimit)
 }

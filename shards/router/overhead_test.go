@@ -128,6 +128,32 @@ func TestHostileClient(t *testing.T) {
 	}
 }
 
+// A client that keeps asking for leases on a full disk is slowed while it can still return them and delete files.
+func TestHonestClientIsSlowedFirst(t *testing.T) {
+	client := ids.ClientID(1)
+	holder := namespace.Holder{Node: client, Incarnation: 1}
+	claims := slices.Repeat([]namespace.Claim{{Dir: 1 << 60, Parts: namespace.AllParts, For: 1 << 60}}, namespace.MaxClaims)
+	lease := namespace.Lease{Holder: holder, Claims: claims}
+	v := newVictim(t)
+	r, _ := connectAs(t, v.Cluster, client, admitAll)
+	do(t, r, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "a", Mode: 0o100644}.Encode(), nil)
+	v.full.Store(true)
+	v.flood(t, r, 10<<20, func(int) namespace.Op { return lease })
+	do(t, r, ids.Namespace, lease.Encode(), nil)
+	if why := v.Replica(1).Overdrawn(client); why != "" || !v.Replica(1).ShouldDelay(client, ids.Namespace, lease.Encode()) {
+		t.Fatalf("the client is not merely slowed: %q", why)
+	}
+	for _, op := range []namespace.Op{
+		namespace.Return{Holder: holder, Leases: claims},
+		namespace.Unlink{Parent: ids.RootIno, Name: "a"},
+	} {
+		if v.Replica(1).ShouldDelay(client, ids.Namespace, op.Encode()) {
+			t.Errorf("%T is delayed", op)
+		}
+		do(t, r, ids.Namespace, op.Encode(), nil)
+	}
+}
+
 // GR9: the data of a write that fails is overhead.
 func TestHostileClientLeavesGarbage(t *testing.T) {
 	v := newVictim(t)

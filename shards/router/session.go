@@ -23,6 +23,9 @@ const (
 	admittedBytes = 2 * laneBytes
 	// holdBackPoll is how often a session looks whether a client that it holds back may go on.
 	holdBackPoll = 50 * time.Millisecond
+	// overheadDelay is how long an operation waits if group.Replica.ShouldDelay says so. The rest of its lane waits
+	// too, so the delay must be far shorter than the time in which a mount has to answer a recall.
+	overheadDelay = 100 * time.Millisecond
 )
 
 // A session serves the requests of one conn from one replica. It submits the operations of a
@@ -59,6 +62,7 @@ type backlog struct {
 type submission struct {
 	request *request
 	op      []byte
+	due     time.Duration // unless it is 0, the reading of Config.Monotonic before which op must wait
 }
 
 // reserve accounts for a request of the peer, and reports whether it is within the limits.
@@ -248,9 +252,14 @@ func (s *session) control(q *request) {
 }
 
 func (s *session) submit(q *request, op []byte) {
+	next := submission{request: q, op: op}
+	if s.guard() != nil && s.replica.ShouldDelay(s.origin, q.sub, q.envelope.Op) {
+		s.warnOfOverhead("they have nearly used up its share of the disks")
+		next.due = s.router.cfg.Monotonic() + overheadDelay // from now, so that the delays in a lane do not add up
+	}
 	b := &s.backlogs[q.envelope.Lane]
 	s.mu.Lock()
-	b.queue = append(b.queue, submission{q, op})
+	b.queue = append(b.queue, next)
 	idle := !b.submitting
 	b.submitting = true
 	s.mu.Unlock()
@@ -264,6 +273,9 @@ func (s *session) drain(b *backlog) {
 	for {
 		next, ok := s.front(b)
 		if !ok {
+			return
+		}
+		if s.delay(b, next.due) {
 			return
 		}
 		if s.holdBack(b) {
@@ -302,8 +314,7 @@ func (s *session) holdBack(b *backlog) bool {
 	if why == "" {
 		return false
 	}
-	s.router.cfg.Logger.Warn("slowing a client whose operations change no files; if it is hostile: dfs client revoke",
-		"client", s.origin.ClientNumber(), "group", s.replica.ID, "reason", why)
+	s.warnOfOverhead(why)
 	s.router.cfg.Scheduler.Go(func() {
 		for s.router.cfg.Scheduler.Sleep(s.context(), holdBackPoll) == nil {
 			if s.replica.Overdrawn(s.origin) == "" {
@@ -313,6 +324,28 @@ func (s *session) holdBack(b *backlog) bool {
 		}
 	})
 	return true
+}
+
+// delay reports whether the first submission of a backlog is not due yet. If so, it continues to drain the backlog then.
+func (s *session) delay(b *backlog, due time.Duration) bool {
+	if due == 0 {
+		return false
+	}
+	left := due - s.router.cfg.Monotonic()
+	if left <= 0 {
+		return false
+	}
+	s.router.cfg.Scheduler.Go(func() {
+		if s.router.cfg.Scheduler.Sleep(s.context(), left) == nil {
+			s.drain(b)
+		}
+	})
+	return true
+}
+
+func (s *session) warnOfOverhead(why string) {
+	s.router.cfg.Logger.Warn("slowing a client whose operations change no files; if it is hostile: dfs client revoke",
+		"client", s.origin.ClientNumber(), "group", s.replica.ID, "reason", why)
 }
 
 // front returns the next submission. If there is none, the caller must stop draining.

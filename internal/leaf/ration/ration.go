@@ -56,10 +56,21 @@ func (p *Pool[K]) Charge(party K, bytes int64, now time.Duration) {
 
 // Admits reports whether a party may use more of a pool of limit bytes.
 func (p *Pool[K]) Admits(party K, limit int64, now time.Duration) bool {
+	return p.holdsLess(party, 1, limit, now)
+}
+
+// IsLow reports whether a party is near the point at which Admits fails, or beyond it. A party that is alone gets
+// there with two thirds of its share.
+func (p *Pool[K]) IsLow(party K, limit int64, now time.Duration) bool {
+	return !p.holdsLess(party, 0.5, limit, now)
+}
+
+// holdsLess reports whether a party holds less than a fraction of what is free.
+func (p *Pool[K]) holdsLess(party K, fraction float64, limit int64, now time.Duration) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	a, known := p.accounts[party]
-	return !known || p.balance(a, now) < max(float64(limit)-p.balance(p.total, now), negligible)
+	return !known || p.balance(a, now) < fraction*max(float64(limit)-p.balance(p.total, now), negligible)
 }
 
 // Clear forgets all charges.
