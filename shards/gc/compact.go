@@ -99,8 +99,9 @@ type earlyExpiry struct {
 }
 
 // OverheadLimit returns how many bytes of a log may be overhead (see statemachine.Wasteful) before its oldest
-// records expire. It shrinks with the free space, so that the logs on a disk never fill it together.
-func OverheadLimit(disk capacity.Disk) int64 { return max(disk.Available/8, 16<<20) }
+// records expire. It shrinks with the free space, so that the logs on a disk do not fill it together. It stops
+// at a 64th of the disk. Otherwise a few locks would cost a nearly full cluster the log from which nodes catch up.
+func OverheadLimit(disk capacity.Disk) int64 { return max(disk.Available/8, disk.Total/64, 16<<20) }
 
 // expireEarly expires segments whose metadata threatens to fill the disk.
 func (g *Run) expireEarly() {

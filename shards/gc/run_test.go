@@ -269,4 +269,7 @@ func TestOverheadExpires(t *testing.T) {
 	expect("above the limit", 2)
 	gc.segments = append(gc.segments, 6, 7, 8)
 	expect("without further overhead", 5)
+	machine.overhead = 100 << 20
+	gc.cfg.Disk = func() capacity.Disk { return capacity.Disk{Total: 1 << 40, Available: 1 << 20} }
+	expect("on a large disk that is nearly full", 5)
 }
