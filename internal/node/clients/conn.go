@@ -174,23 +174,49 @@ func (s *Server) admitClient(ctx context.Context, c *conn) (*record, error) {
 // If the operator has given that state up, only a mount with open files must end, and gets errs.Fenced.
 func (s *Server) checkLandmark(ctx context.Context, c *conn) error {
 	h, root := c.hello, s.cfg.Root
-	if !root.Lacks(h.Landmark) {
-		return nil
+	if lacks, err := s.lacksLandmark(ctx, h); !lacks {
+		return err
 	}
 	snapshot, err := s.cfg.Registry.Refresh(ctx) // this node may be behind
+	if err != nil {
+		return err
+	}
+	lacks, err := s.lacksLandmark(ctx, h)
 	switch {
 	case err != nil:
 		return err
-	case !root.Lacks(h.Landmark), h.Landmark.Time < root.Born(): // or another cluster has taken the name
+	case !lacks, h.Landmark.Time < root.Born(): // or another cluster has taken the name
 		return nil
 	case h.Landmark.Time >= registry.GivenUp(snapshot):
-		s.cfg.Logger.Warn("a client says that this cluster was rolled back", "name", h.Name, "from", c.address,
-			"seen", h.Landmark)
+		if s.knows(h) {
+			s.cfg.Logger.Warn("a client says that this cluster was rolled back", "name", h.Name, "from", c.address,
+				"seen", h.Landmark)
+		}
 		return errs.New(errs.RolledBack, "group 0 lacks %v, which this client has seen on all nodes", h.Landmark)
 	case h.Action == clientlink.Link || h.Keep != 0:
 		return errs.New(errs.Fenced, "a forced recovery has given up changes that this mount has seen")
 	}
 	return nil
+}
+
+// knows reports whether the sender of h has the key of a valid client, as far as this node has heard.
+func (s *Server) knows(h *clientlink.Hello) bool {
+	return s.roll().records[h.Client].checkKey(h) == nil
+}
+
+// lacksLandmark reports whether the root group lacks the landmark of h, which may take a scan of the log. A sender with
+// an unknown key gets an answer too, because a rollback may have undone its admission. But anybody can be such a
+// sender, so those take turns.
+func (s *Server) lacksLandmark(ctx context.Context, h *clientlink.Hello) (bool, error) {
+	if !s.knows(h) {
+		select {
+		case s.strangers <- struct{}{}:
+			defer func() { <-s.strangers }()
+		case <-ctx.Done():
+			return false, errs.New(errs.Unavailable, "too many unknown clients are connecting")
+		}
+	}
+	return s.cfg.Root.Lacks(h.Landmark), nil
 }
 
 // explain turns a timeout into an error that tells the client to try elsewhere.

@@ -1,11 +1,15 @@
 package clients
 
 import (
+	"context"
+	"log/slog"
+	"strings"
 	"testing"
 
 	"dfs/internal/api/clientlink"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/landmark"
 	"dfs/shards/registry"
 )
@@ -44,4 +48,32 @@ func TestMissingLandmark(t *testing.T) {
 			t.Errorf("CN8: %+v: %v, want %v", c.hello, err, c.want)
 		}
 	}
+}
+
+// A stranger cannot make a node report a rollback, and waits for other strangers. A client does not wait for them.
+func TestLandmarkOfStranger(t *testing.T) {
+	s := newCluster(t).node(1)
+	var log strings.Builder
+	s.cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	client := clientlink.Hello{Client: ids.ClientID(1), Key: []byte("key"), Landmark: landmark.Landmark{Version: 1, Time: 1}}
+	err := registry.Update(t.Context(), s.cfg.Registry, recordKey(client.Client), func(*record) (*record, error) {
+		return &record{ID: client.Client, Key: keyHash(client.Key)}, nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	stranger := client
+	stranger.Key = []byte("another")
+	check := func(ctx context.Context, h clientlink.Hello, want errs.Kind, warns bool) {
+		t.Helper()
+		if err := s.checkLandmark(ctx, &conn{hello: &h}); errs.KindOf(err) != want || (log.Len() > 0) != warns {
+			t.Errorf("got %v, want %v; the log has %q", err, want, log.String())
+		}
+	}
+	check(t.Context(), stranger, errs.RolledBack, false)
+	s.strangers <- struct{}{}
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	check(ended, stranger, errs.Unavailable, false)
+	check(t.Context(), client, errs.RolledBack, true)
 }

@@ -95,6 +95,7 @@ type Server struct {
 	cfg       Config
 	cached    atomic.Pointer[roll]
 	greetings chan struct{} // semaphore of size maxGreetings
+	strangers chan struct{} // semaphore of size 1; see lacksLandmark
 	wake      chan struct{} // makes Run update the connections; capacity 1
 	serving   sync.WaitGroup
 	requests  ration.Pool[payer] // see charge
@@ -112,7 +113,7 @@ func New(cfg Config) *Server {
 	return &Server{
 		cfg: cfg, greetings: make(chan struct{}, maxGreetings), wake: make(chan struct{}, 1),
 		conns: map[ids.NodeID]*conn{}, programs: map[*conn]bool{}, busy: map[ids.NodeID]bool{},
-		requests: ration.Pool[payer]{Lifetime: requestLifetime},
+		requests: ration.Pool[payer]{Lifetime: requestLifetime}, strangers: make(chan struct{}, 1),
 	}
 }
 
