@@ -187,6 +187,10 @@ func (s *server) run(ctx context.Context, c *served, token string, u *mount.Upgr
 	if err != nil {
 		return err
 	}
+	if why := control.Halted(s.state.Data(c.Name)); why != nil {
+		s.log.Warn("accepting the older state of a cluster that was rolled back; check the work of the volume's pods",
+			"volume", c.Name, "reason", why)
+	}
 	if token != "" {
 		if err := s.state.reset(c.Mount); err != nil {
 			return err

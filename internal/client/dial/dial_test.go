@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"dfs/internal/api/clientlink"
+	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 )
@@ -47,6 +48,22 @@ func TestSkew(t *testing.T) {
 		err := checkSkew(&w, sent, received)
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("node clock at %v: got %v, want %q", offset, err, want)
+		}
+	}
+}
+
+// Only a client that has seen a later rotation than the node suspects a rollback.
+func TestOlderKeys(t *testing.T) {
+	rotated := []identity.Charter{{Generation: 2}}
+	for _, c := range []struct {
+		generation int
+		charters   []identity.Charter
+		want       bool
+	}{{0, nil, false}, {1, nil, false}, {2, nil, true}, {1, rotated, false}, {2, rotated, false}, {3, rotated, true}} {
+		var k keeper
+		k.Generation = c.generation
+		if k.isAheadOf(c.charters) != c.want {
+			t.Errorf("wrong result for %+v", c)
 		}
 	}
 }

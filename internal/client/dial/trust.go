@@ -79,6 +79,17 @@ func (k *keeper) update(fn func(identity.Trust) identity.Trust) error {
 	return err
 }
 
+// isAheadOf reports whether the client has followed more rotations than a node with the given charters has made.
+func (k *keeper) isAheadOf(charters []identity.Charter) bool {
+	generation := 1
+	for _, c := range charters {
+		generation = max(generation, c.Generation)
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.Generation > generation
+}
+
 // Authority returns the authority that the client trusts, or zero for a static cluster.
 func (d *Dialer) Authority() identity.Fingerprint {
 	d.trust.mu.Lock()
@@ -139,9 +150,13 @@ func (d *Dialer) inquire(ctx context.Context, address string) ([]identity.Charte
 func (d *Dialer) follow(
 	ctx context.Context, address string, tried identity.Fingerprint, action clientlink.Action, mismatch error,
 ) error {
-	switch charters, _ := d.inquire(ctx, address); {
+	charters, err := d.inquire(ctx, address)
+	switch {
 	case d.Authority() != tried:
 		return nil
+	case err == nil && d.trust.isAheadOf(charters): // no Refusal either: one node may just have missed the rotation
+		return errs.New(errs.Unavailable, "it has older keys than this client (if all nodes do, the cluster was probably "+
+			"rolled back to before dfs keys rotate: repeat that, and use a new token from dfs token create --client)")
 	case !slices.ContainsFunc(charters, func(c identity.Charter) bool { return c.Replaces == tried }):
 		return mismatch
 	case action == clientlink.Enroll:
