@@ -174,8 +174,8 @@ csi: build ## the Kubernetes driver without Kubernetes: csi-sanity, and CRASHES=
 sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with SEED=7
 	$(gotest) -v -timeout 60m ./tests/sim -run '^TestSim$$' $(if $(SEED),,-args -seeds=$(SEEDS))
 	$(gotest) -v -timeout 60m ./tests/sim/groups \
-		$(if $(SEED),-run '^Test(Sim|Objects|Leases|WriteBack|Scripts|Rights)$$',-run '^Test(Sim|Objects|LostViews|Copies|Disks)$$' -args -seeds=$$(($(SEEDS) / 2)))
-	$(if $(SEED),,$(if $(LONG),$(gotest) -v -timeout 60m ./tests/sim/groups -run '^Test(Leases|WriteBack|Scripts|Rights)$$' -args -seeds=$$(($(SEEDS) / 5))))
+		$(if $(SEED),-run '^Test(Sim|Objects|Leases|WriteBack|Jobs|Rights)$$',-run '^Test(Sim|Objects|LostViews|Copies|Disks)$$' -args -seeds=$$(($(SEEDS) / 2)))
+	$(if $(SEED),,$(if $(LONG),$(gotest) -v -timeout 60m ./tests/sim/groups -run '^Test(Leases|WriteBack|Jobs|Rights)$$' -args -seeds=$$(($(SEEDS) / 5))))
 
 SOAK ?= groups objects leases engine clusters s3 fuzz
 soak_sim = $(gotest) -v -timeout 0 $(1) -run '^$(2)$$' -args -first=$(FIRST) -seeds=$(SOAK_SEEDS)
@@ -194,7 +194,7 @@ soak-objects: prepare
 soak-leases: prepare
 	$(call soak_sim,./tests/sim/groups,TestLeases) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestWriteBack) -failures=100
-	$(call soak_sim,./tests/sim/groups,TestScripts) -failures=100
+	$(call soak_sim,./tests/sim/groups,TestJobs) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestRights) -failures=100
 
 soak-engine: prepare

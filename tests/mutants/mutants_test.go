@@ -141,7 +141,7 @@ func tests(by string) (pkg, pattern string) {
 		return "./tests/sim/groups", "TestWriteBack$"
 	}
 	if by == scripts {
-		return "./tests/sim/groups", "TestScripts$"
+		return "./tests/sim/groups", "TestJobs$"
 	}
 	if by == tenants {
 		return "./tests/sim/groups", "TestLeases$"

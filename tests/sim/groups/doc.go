@@ -50,7 +50,7 @@
 // are slow to answer recalls, and clients hear nothing for longer than a term. These runs check GS22 and GS23 instead
 // of the history of operations. In TestWriteBack the mounts create files in bursts instead, and check GS24 and GS25.
 // In TestRights they buffer and cache the same files, some answer recalls late or never, and they check GS26 to GS28.
-// In TestScripts, programs that outlive their mounts create the files, and check GS40 and GS41 (script.go).
+// In TestJobs, programs that outlive their mounts create the files, and check GS40 and GS41 (script.go).
 //
 //	go test ./tests/sim/groups -run TestLeases -args -seeds=2000
 //

@@ -32,7 +32,7 @@ func report(s *scenario, failed failure) string {
 	if s.world != nil {
 		test = "TestObjects"
 	} else if s.tenancy != nil && s.tenancy.scripts != nil {
-		test = "TestScripts"
+		test = "TestJobs"
 	} else if s.tenancy != nil && s.tenancy.writesBack {
 		test = "TestWriteBack"
 	} else if s.tenancy != nil && s.tenancy.sharing != nil {
@@ -185,8 +185,8 @@ func TestWriteBack(t *testing.T) {
 	}
 }
 
-// GS40 GS41 LO1 LO2 LO5: TestScripts is TestWriteBack with programs that outlive their mounts.
-func TestScripts(t *testing.T) {
+// GS40 GS41 LO1 LO2 LO5: TestJobs is TestWriteBack with programs that outlive their mounts.
+func TestJobs(t *testing.T) {
 	total := runSeeds(t, newScriptScenario)
 	t.Logf("%v; scripts went on after %d mounts without an error, and got %d errors; %d mounts ended just after a sync",
 		total, total.outlived, total.refusedScripts, total.cleanEnds)
