@@ -106,6 +106,8 @@ func TestDecisions(t *testing.T) {
 		{"AR7: a takeover obeys the trim", edits{ended}, Action{Kind: Put, Record: withTrim(takeover)}},
 		{"AR7: a stale replica reuses no view number", edits{excluded, func(in *Input) { in.Record.View, in.Lost = 9, nodes{2, 3} }},
 			Action{Kind: Put, Record: Record{Epoch: 2, View: 9, Stale: true, Members: nodes{1}, Nodes: nodes{1}, Former: nodes{2, 3}}}},
+		{"AR7: nor one that only its log has", edits{ended, func(in *Input) { in.Standing.Last = ids.MakeVersion(9, 1) }},
+			Action{Kind: Put, Record: Record{Epoch: 2, View: 9, Stale: true, Members: nodes{1}, Nodes: nodes{1}, Former: nodes{2, 3}}}},
 		{"AR7: and does not salvage", edits{func(in *Input) { in.Record = takeover; in.Record.View, in.Record.Stale = 9, true }},
 			Action{Kind: Stop}},
 		{"AR4: a founder starts", edits{unformed}, Action{Kind: Start}},

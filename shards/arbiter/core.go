@@ -240,13 +240,17 @@ func (in *Input) restored() bool {
 }
 
 // takeOver starts an epoch that names this node alone.
+//
+// The log may have records of a view that neither the replica nor the registry knows: the replica was catching up
+// with that view, and a forced recovery has turned the registry back. The epoch must not use its number again.
 func (c *Core) takeOver(in Input) Action {
 	s, r, self := in.Standing, in.Record, []ids.NodeID{c.Self}
+	view := max(s.View.ID, r.View, s.Last.View())
 	next := Record{
-		Epoch: r.Epoch + 1, View: max(s.View.ID, r.View), Members: self, Nodes: self,
-		Stale: s.View.ID < r.View, Former: without(r.Holders(), c.Self),
+		Epoch: r.Epoch + 1, View: view, Members: self, Nodes: self,
+		Stale: s.View.ID < view, Former: without(r.Holders(), c.Self),
 	}
-	if s.View.ID == r.View {
+	if s.View.ID == r.View && !next.Stale {
 		next.Trim = r.Trim // other replicas may have logged it
 	}
 	return in.ifFresh(Action{Kind: Put, Record: next})
